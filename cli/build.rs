@@ -26,10 +26,10 @@ fn git(arguments: &[&str]) -> Option<String> {
     output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
-fn commit() -> Option<String> {
+fn commit_hash() -> Option<String> {
     println!("cargo:rerun-if-env-changed={COMMIT_VARIABLE}");
-    if let Some(named) = env::var(COMMIT_VARIABLE).ok().filter(|named| !named.is_empty()) {
-        return Some(named);
+    if let Some(hash) = env::var(COMMIT_VARIABLE).ok().filter(|hash| !hash.is_empty()) {
+        return Some(hash);
     }
     // `HEAD` changes with the branch, and `logs/HEAD` with every commit.
     for name in ["HEAD", "logs/HEAD"] {
@@ -42,7 +42,7 @@ fn commit() -> Option<String> {
 }
 
 fn main() {
-    println!("cargo:rustc-env={COMMIT_VARIABLE}={}", commit().as_deref().unwrap_or("unknown"));
+    println!("cargo:rustc-env={COMMIT_VARIABLE}={}", commit_hash().as_deref().unwrap_or("unknown"));
     let allocator = workspace().join(ALLOCATOR_CONFIG_SOURCE);
     println!("cargo:rerun-if-changed={}", allocator.display());
     println!("cargo:rustc-link-arg=-Wl,-rpath,{PACKAGED_LIBRARY_PATH}");

@@ -2,8 +2,8 @@
 
 fn main() {
     prerequisites::wait();
-    if let Some(folder) = prerequisites::Z3_DIRECTORY {
-        println!("cargo:rustc-link-search=native={folder}");
-        println!("cargo:rustc-link-arg=-Wl,-rpath,{folder}");
+    if let Some(directory) = prerequisites::Z3_DIRECTORY {
+        println!("cargo:rustc-link-search=native={directory}");
+        println!("cargo:rustc-link-arg=-Wl,-rpath,{directory}");
     }
 }

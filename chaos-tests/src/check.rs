@@ -131,7 +131,7 @@ impl Property {
 
     /// The property as a short sentence.
     #[must_use]
-    pub const fn sentence(self) -> &'static str {
+    pub const fn description(self) -> &'static str {
         match self {
             Self::SingleSpend => "no output is consumed twice",
             Self::KnownInputs => "only existing outputs are consumed, after their creation",
@@ -213,21 +213,21 @@ pub struct PropertyViolation {
     /// The property that does not hold.
     pub property: Property,
     /// A description of the violation, with the evidence.
-    pub what: String,
+    pub description: String,
     /// Whether the check was inconclusive rather than finding a definite violation. The run fails in both cases.
     pub is_undecided: bool,
 }
 
 impl PropertyViolation {
     /// A violation of this property.
-    pub fn new(property: Property, what: impl Into<String>) -> Self {
-        Self { property, what: what.into(), is_undecided: false }
+    pub fn new(property: Property, description: impl Into<String>) -> Self {
+        Self { property, description: description.into(), is_undecided: false }
     }
 }
 
 impl fmt::Display for PropertyViolation {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{}: {}", self.property.label(), self.what)
+        write!(out, "{}: {}", self.property.label(), self.description)
     }
 }
 
@@ -255,44 +255,44 @@ impl OrderedBatch {
 /// The number of checks performed for each property, and the violations found.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CheckResults {
-    checked: BTreeMap<Property, u64>,
+    check_counts: BTreeMap<Property, u64>,
     violations: Vec<PropertyViolation>,
 }
 
 impl CheckResults {
     /// Adds `count` to the number of checks performed for a property.
     pub fn count_checks(&mut self, property: Property, count: usize) {
-        *self.checked.entry(property).or_default() += u64::try_from(count).unwrap_or(u64::MAX);
+        *self.check_counts.entry(property).or_default() += u64::try_from(count).unwrap_or(u64::MAX);
     }
 
     /// Records a violation.
-    pub fn violation(&mut self, property: Property, what: impl Into<String>) {
-        self.violations.push(PropertyViolation::new(property, what));
+    pub fn record_violation(&mut self, property: Property, description: impl Into<String>) {
+        self.violations.push(PropertyViolation::new(property, description));
     }
 
     /// Records that a check could not decide. [`Self::violations`] includes it, so it never counts as passed.
-    pub fn undecided(&mut self, property: Property, why: impl Into<String>) {
-        self.violations.push(PropertyViolation { property, what: why.into(), is_undecided: true });
+    pub fn record_undecided(&mut self, property: Property, reason: impl Into<String>) {
+        self.violations.push(PropertyViolation { property, description: reason.into(), is_undecided: true });
     }
 
     /// Reclassifies the violations of a property as undecided.
     pub fn mark_undecided(&mut self, property: Property) {
         self.violations
             .iter_mut()
-            .filter(|found| found.property == property)
-            .for_each(|found| found.is_undecided = true);
+            .filter(|violation| violation.property == property)
+            .for_each(|violation| violation.is_undecided = true);
     }
 
     /// Returns whether there is a definite violation, as opposed to only undecided checks.
     #[must_use]
     pub fn is_violated(&self) -> bool {
-        self.violations.iter().any(|found| !found.is_undecided)
+        self.violations.iter().any(|violation| !violation.is_undecided)
     }
 
     /// Adds the findings of another check.
     pub fn extend(&mut self, other: Self) {
-        for (property, count) in other.checked {
-            *self.checked.entry(property).or_default() += count;
+        for (property, count) in other.check_counts {
+            *self.check_counts.entry(property).or_default() += count;
         }
         self.violations.extend(other.violations);
     }
@@ -305,20 +305,20 @@ impl CheckResults {
 
     /// Returns the number of checks performed for a property.
     #[must_use]
-    pub fn checked(&self, property: Property) -> u64 {
-        self.checked.get(&property).copied().unwrap_or_default()
+    pub fn check_count(&self, property: Property) -> u64 {
+        self.check_counts.get(&property).copied().unwrap_or_default()
     }
 
     /// Every property that was checked or violated, with the number of checks and the violations.
     pub fn verdicts(&self) -> impl Iterator<Item = (Property, u64, Vec<&PropertyViolation>)> {
         let (numbered, named) = Property::ALL.split_at(11);
         let optional = [Property::Availability, Property::Coverage, Property::Governors];
-        let of_workloads = [Property::Policies, Property::GaplessProofs, Property::CompleteHistory];
-        let all = [numbered, &of_workloads, named, &optional, &Property::DESK_PROPERTIES].concat();
+        let workload_specific = [Property::Policies, Property::GaplessProofs, Property::CompleteHistory];
+        let all = [numbered, &workload_specific, named, &optional, &Property::DESK_PROPERTIES].concat();
         all.into_iter().filter_map(|property| {
             let violations: Vec<&PropertyViolation> =
                 self.violations.iter().filter(|violation| violation.property == property).collect();
-            let checked = self.checked.get(&property).copied();
+            let checked = self.check_counts.get(&property).copied();
             (checked.is_some() || !violations.is_empty()).then(|| (property, checked.unwrap_or_default(), violations))
         })
     }

@@ -25,9 +25,9 @@ pub struct Operation {
     /// The client that made the call.
     pub client: u64,
     /// When the request was first sent.
-    pub invoked: Duration,
+    pub invoked_at: Duration,
     /// When the last of the call's responses arrived, or `None` while any is outstanding.
-    pub answered: Option<Duration>,
+    pub responded_at: Option<Duration>,
     /// The request and its responses.
     pub call: ClientCall,
 }
@@ -42,7 +42,7 @@ pub enum ClientCall {
         /// The transactions' identifiers.
         ids: Vec<TransactionId>,
         /// The reported outcome of each transaction, or `None` where it is still unknown.
-        answers: Vec<Option<ReportedOutcome>>,
+        responses: Vec<Option<ReportedOutcome>>,
     },
     /// A read of a party's holdings.
     Read {
@@ -51,7 +51,7 @@ pub enum ClientCall {
         /// The consistency that was requested.
         level: ConsistencyLevel,
         /// The result of the read, once the response has arrived.
-        found: Option<ReadResult>,
+        result: Option<ReadResult>,
     },
 }
 
@@ -93,7 +93,7 @@ impl ReportedOutcome {
     /// earlier attempt was abandoned, a refusal also counts as unknown, because the earlier attempt may still take
     /// effect.
     #[must_use]
-    pub fn of_outcome(outcome: &Outcome, was_abandoned: bool) -> Option<Self> {
+    pub fn from_outcome(outcome: &Outcome, was_abandoned: bool) -> Option<Self> {
         match outcome {
             Outcome::Committed { record, .. } | Outcome::Rejected { record: Some(record), .. } => {
                 Some(Self::Sequenced(record.clone()))
@@ -127,7 +127,7 @@ pub struct OperationId(usize);
 impl OperationId {
     /// The call's index in the journal, from 0.
     #[must_use]
-    pub fn number(self) -> usize {
+    pub fn index(self) -> usize {
         self.0
     }
 }
@@ -165,13 +165,13 @@ impl Journal {
 
     /// The current state of one call.
     #[must_use]
-    pub fn operation(&self, ticket: OperationId) -> Option<&Operation> {
-        self.operations.get(ticket.0)
+    pub fn operation(&self, operation_id: OperationId) -> Option<&Operation> {
+        self.operations.get(operation_id.0)
     }
 
     /// Records that a client begins a call.
     pub fn invoke(&mut self, client: u64, now: Duration, call: ClientCall) -> OperationId {
-        self.operations.push(Operation { client, invoked: now, answered: None, call });
+        self.operations.push(Operation { client, invoked_at: now, responded_at: None, call });
         OperationId(self.operations.len() - 1)
     }
 
@@ -180,19 +180,19 @@ impl Journal {
     ///
     /// # Errors
     /// If an outcome contradicts one that was reported earlier.
-    pub fn learn(
+    pub fn record_outcomes(
         &mut self,
-        ticket: OperationId,
+        operation_id: OperationId,
         now: Duration,
         reported: &[Option<ReportedOutcome>],
     ) -> Result<bool, ConflictingOutcomes> {
-        let Some(Operation { answered, call: ClientCall::Submission { answers, ids, .. }, .. }) =
-            self.operations.get_mut(ticket.0)
+        let Some(Operation { responded_at, call: ClientCall::Submission { responses, ids, .. }, .. }) =
+            self.operations.get_mut(operation_id.0)
         else {
             return Ok(false);
         };
         let mut contradiction = None;
-        for ((known, id), reported) in answers.iter_mut().zip(ids.iter()).zip(reported) {
+        for ((known, id), reported) in responses.iter_mut().zip(ids.iter()).zip(reported) {
             match (&known, reported) {
                 (_, None) => {}
                 (Some(first), Some(second)) if !first.agrees_with(second) => {
@@ -202,30 +202,30 @@ impl Journal {
                 (None | Some(_), Some(reported)) => *known = Some(reported.clone()),
             }
         }
-        let all = answers.iter().all(Option::is_some);
-        if all && answered.is_none() {
-            *answered = Some(now);
+        let all_known = responses.iter().all(Option::is_some);
+        if all_known && responded_at.is_none() {
+            *responded_at = Some(now);
         }
-        contradiction.map_or(Ok(all), Err)
+        contradiction.map_or(Ok(all_known), Err)
     }
 
     /// Records the response to a read.
-    pub fn read(&mut self, ticket: OperationId, now: Duration, answer: ReadResult) {
-        if let Some(Operation { answered, call: ClientCall::Read { found, .. }, .. }) =
-            self.operations.get_mut(ticket.0)
+    pub fn record_read(&mut self, operation_id: OperationId, now: Duration, response: ReadResult) {
+        if let Some(Operation { responded_at, call: ClientCall::Read { result, .. }, .. }) =
+            self.operations.get_mut(operation_id.0)
         {
-            *answered = Some(now);
-            *found = Some(answer);
+            *responded_at = Some(now);
+            *result = Some(response);
         }
     }
 
     /// Returns the submissions in which at least one transaction still has an unknown outcome.
     #[must_use]
-    pub fn unknown(&self) -> Vec<(OperationId, Vec<Bytes>)> {
-        let unknown = self.operations.iter().enumerate().filter(|(_, operation)| operation.answered.is_none());
+    pub fn unresolved_submissions(&self) -> Vec<(OperationId, Vec<Bytes>)> {
+        let unknown = self.operations.iter().enumerate().filter(|(_, operation)| operation.responded_at.is_none());
         unknown
-            .filter_map(|(number, operation)| match &operation.call {
-                ClientCall::Submission { members, .. } => Some((OperationId(number), members.clone())),
+            .filter_map(|(index, operation)| match &operation.call {
+                ClientCall::Submission { members, .. } => Some((OperationId(index), members.clone())),
                 ClientCall::Read { .. } => None,
             })
             .collect()

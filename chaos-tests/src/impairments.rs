@@ -67,19 +67,19 @@ pub struct FlowProperties {
 }
 
 impl FlowProperties {
-    fn draw(dice: &SeededRng) -> Self {
+    fn random(rng: &SeededRng) -> Self {
         Self {
-            is_blocked: dice.chance(200),
-            message_bytes_max: sometimes(dice, &MESSAGE_SIZE_LIMITS_BYTES),
-            bytes_per_second: sometimes(dice, &BANDWIDTHS_BYTES_PER_SECOND),
-            delay: Duration::from_millis(sometimes(dice, &DELAYS_MS).unwrap_or(0)),
-            loss_per_mille: sometimes(dice, &LOSSES_PER_MILLE).unwrap_or(0),
+            is_blocked: rng.chance(200),
+            message_bytes_max: maybe_pick(rng, &MESSAGE_SIZE_LIMITS_BYTES),
+            bytes_per_second: maybe_pick(rng, &BANDWIDTHS_BYTES_PER_SECOND),
+            delay: Duration::from_millis(maybe_pick(rng, &DELAYS_MS).unwrap_or(0)),
+            loss_per_mille: maybe_pick(rng, &LOSSES_PER_MILLE).unwrap_or(0),
         }
     }
 
     /// Whether a message of this size arrives at all.
     #[must_use]
-    pub fn passes(&self, bytes: usize) -> bool {
+    pub fn can_deliver(&self, bytes: usize) -> bool {
         !self.is_blocked && self.message_bytes_max.is_none_or(|max| bytes <= max)
     }
 
@@ -92,8 +92,8 @@ impl FlowProperties {
 
     /// The delay of one packet. As in TCP, the first retransmission takes 200 ms, and each further one twice as long.
     #[must_use]
-    pub fn draw_delay(&self, dice: &SeededRng) -> Duration {
-        let losses = (0..5).take_while(|_| self.loss_per_mille > 0 && dice.chance(self.loss_per_mille));
+    pub fn draw_delay(&self, rng: &SeededRng) -> Duration {
+        let losses = (0..5).take_while(|_| self.loss_per_mille > 0 && rng.chance(self.loss_per_mille));
         self.delay + losses.map(|number| Duration::from_millis(200 << number)).sum::<Duration>()
     }
 }
@@ -104,7 +104,7 @@ pub struct NodeProperties {
     /// Whether the node does not run at all.
     pub is_down: bool,
     /// The duration of each disk sync, or zero for the normal duration.
-    pub sync: Duration,
+    pub sync_time: Duration,
     /// The length of the pause that follows each [`PAUSE_INTERVAL`].
     pub pause: Duration,
 }
@@ -154,35 +154,35 @@ impl Impairments {
     /// Generates at least one random fault. Faults are biased towards the leader and the whole cluster, where they
     /// matter most.
     #[must_use]
-    pub fn draw(dice: &SeededRng, voters: &[NodeId], leader: NodeId) -> Self {
-        let some_nodes = || match dice.between(0..=9) {
+    pub fn random(rng: &SeededRng, voters: &[NodeId], leader: NodeId) -> Self {
+        let some_nodes = || match rng.between(0..=9) {
             0..=2 => vec![leader],
-            3..=4 => dice.pick(voters).copied().into_iter().collect(),
-            5 => voters.iter().copied().filter(|_| dice.chance(500)).collect(),
+            3..=4 => rng.pick(voters).copied().into_iter().collect(),
+            5 => voters.iter().copied().filter(|_| rng.chance(500)).collect(),
             _ => voters.to_vec(),
         };
-        let mut drawn = Self::default();
-        while drawn == Self::default() {
-            for _ in 0..dice.between(0..=3) {
+        let mut impairments = Self::default();
+        while impairments == Self::default() {
+            for _ in 0..rng.between(0..=3) {
                 let rule = FlowRule {
-                    classes: one_or_all(dice, &TrafficClass::ALL),
-                    directions: one_or_all(dice, &FlowDirection::ALL),
-                    ..FlowRule::between(&some_nodes(), &some_nodes(), FlowProperties::draw(dice))
+                    classes: pick_one_or_all(rng, &TrafficClass::ALL),
+                    directions: pick_one_or_all(rng, &FlowDirection::ALL),
+                    ..FlowRule::between(&some_nodes(), &some_nodes(), FlowProperties::random(rng))
                 };
                 let has_pair = rule.openers.iter().any(|opener| rule.acceptors.iter().any(|it| it != opener));
-                drawn.rules.extend((has_pair && rule.properties != FlowProperties::default()).then_some(rule));
+                impairments.rules.extend((has_pair && rule.properties != FlowProperties::default()).then_some(rule));
             }
-            if let Some(sync) = sometimes(dice, &SYNC_TIMES_MS).map(Duration::from_millis) {
-                some_nodes().into_iter().for_each(|id| drawn.nodes.entry(id).or_default().sync = sync);
+            if let Some(sync_time) = maybe_pick(rng, &SYNC_TIMES_MS).map(Duration::from_millis) {
+                some_nodes().into_iter().for_each(|id| impairments.nodes.entry(id).or_default().sync_time = sync_time);
             }
-            if let Some(pause) = sometimes(dice, &PAUSES_MS).map(Duration::from_millis) {
-                some_nodes().into_iter().for_each(|id| drawn.nodes.entry(id).or_default().pause = pause);
+            if let Some(pause) = maybe_pick(rng, &PAUSES_MS).map(Duration::from_millis) {
+                some_nodes().into_iter().for_each(|id| impairments.nodes.entry(id).or_default().pause = pause);
             }
         }
-        if let Some(id) = sometimes(dice, &some_nodes()) {
-            drawn.nodes.entry(id).or_default().is_down = true;
+        if let Some(id) = maybe_pick(rng, &some_nodes()) {
+            impairments.nodes.entry(id).or_default().is_down = true;
         }
-        drawn
+        impairments
     }
 
     /// The properties of a flow.
@@ -220,10 +220,10 @@ impl fmt::Display for Impairments {
             ]);
             format!("connections from {openers:?} to {acceptors:?}: {faults}")
         });
-        let nodes = self.nodes.iter().map(|(id, NodeProperties { is_down, sync, pause })| {
+        let nodes = self.nodes.iter().map(|(id, NodeProperties { is_down, sync_time, pause })| {
             let faults = list(&[
                 is_down.then(|| "down".to_owned()),
-                (!sync.is_zero()).then(|| format!("syncs of {sync:?}")),
+                (!sync_time.is_zero()).then(|| format!("syncs of {sync_time:?}")),
                 (!pause.is_zero()).then(|| format!("pauses of {pause:?}")),
             ]);
             format!("node {id}: {faults}")
@@ -232,10 +232,10 @@ impl fmt::Display for Impairments {
     }
 }
 
-fn sometimes<T: Copy>(dice: &SeededRng, values: &[T]) -> Option<T> {
-    dice.pick(values).copied().filter(|_| dice.chance(250))
+fn maybe_pick<T: Copy>(rng: &SeededRng, values: &[T]) -> Option<T> {
+    rng.pick(values).copied().filter(|_| rng.chance(250))
 }
 
-fn one_or_all<T: Copy>(dice: &SeededRng, values: &[T]) -> Vec<T> {
-    sometimes(dice, values).map_or_else(|| values.to_vec(), |one| vec![one])
+fn pick_one_or_all<T: Copy>(rng: &SeededRng, values: &[T]) -> Vec<T> {
+    maybe_pick(rng, values).map_or_else(|| values.to_vec(), |one| vec![one])
 }

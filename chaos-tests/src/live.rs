@@ -51,6 +51,6 @@ pub use run::{LiveFault, LiveOptions, ProgressLog, run};
 
 /// The name of a fault, a workload or a network on the command line and in reports.
 #[must_use]
-pub fn name(choice: &impl ValueEnum) -> String {
+pub fn cli_name(choice: &impl ValueEnum) -> String {
     choice.to_possible_value().map_or_else(String::new, |value| value.get_name().to_owned())
 }

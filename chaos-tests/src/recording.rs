@@ -18,17 +18,17 @@ const FORWARD_QUEUE_CAPACITY: usize = 1;
 /// Records submissions and the nodes' responses to them.
 pub(crate) trait SubmissionJournal: Debug + Send + Sync + 'static {
     /// Records a submission, which may be a retry of an earlier one.
-    fn sent(&self, members: &[Bytes]);
+    fn record_sent(&self, members: &[Bytes]);
 
     /// Records a submission and returns `true`. Returns `false` if the run has ended, in which case the submission must
     /// not be sent.
     fn admit(&self, members: &[Bytes]) -> bool {
-        self.sent(members);
+        self.record_sent(members);
         true
     }
 
     /// Records a node's response to a submission.
-    fn answered(&self, answers: &[Answer]);
+    fn record_response(&self, responses: &[Answer]);
 }
 
 /// Wraps a node's API to record all submissions and responses in a journal.
@@ -44,11 +44,11 @@ fn admit(journal: &Arc<dyn SubmissionJournal>, request: &wire::SubmitRequest) ->
     request.submissions.iter().all(|submission| journal.admit(&submission.transactions))
 }
 
-fn answered(journal: &Arc<dyn SubmissionJournal>, response: &Result<wire::SubmitResponse, Problem>) {
+fn record_response(journal: &Arc<dyn SubmissionJournal>, response: &Result<wire::SubmitResponse, Problem>) {
     for result in response.iter().flat_map(|response| &response.results) {
         // a refusal of the whole submission is not recorded, because an earlier attempt may have been accepted
-        if let Ok(SubmissionResult { answers: Ok(answers), .. }) = SubmissionResult::try_from(result) {
-            journal.answered(&answers);
+        if let Ok(SubmissionResult { answers: Ok(responses), .. }) = SubmissionResult::try_from(result) {
+            journal.record_response(&responses);
         }
     }
 }
@@ -67,23 +67,23 @@ impl LedgerApi for RecordingNode {
             return std::future::pending().boxed();
         }
         let (journal, response) = (Arc::clone(&self.journal), self.node.submit(request));
-        response.inspect(move |response| answered(&journal, response)).boxed()
+        response.inspect(move |response| record_response(&journal, response)).boxed()
     }
 
     fn submit_batches(&self) -> ApiFuture<BatchStream> {
         let (journal, opened) = (Arc::clone(&self.journal), self.node.submit_batches());
         async move {
-            let BatchStream { outgoing: onwards, incoming } = opened.await?;
+            let BatchStream { outgoing: upstream, incoming } = opened.await?;
             let (outgoing, mut requests) = mpsc::channel(FORWARD_QUEUE_CAPACITY);
             let writer = Arc::clone(&journal);
             drop(tokio::spawn(async move {
                 while let Some(request) = requests.recv().await {
-                    if admit(&writer, &request) && onwards.send(request).await.is_err() {
+                    if admit(&writer, &request) && upstream.send(request).await.is_err() {
                         break;
                     }
                 }
             }));
-            let incoming = incoming.inspect(move |response| answered(&journal, response)).boxed();
+            let incoming = incoming.inspect(move |response| record_response(&journal, response)).boxed();
             Ok(BatchStream { outgoing, incoming })
         }
         .boxed()

@@ -16,7 +16,7 @@ use crate::check::availability::AvailabilityWindow;
 use crate::history::{ClientCall, Journal, Operation, ReportedOutcome};
 
 pub use availability::{LeaderChange, Outage};
-pub use page::page;
+pub use page::render_html;
 
 /// Width of a slice of the timeline, in seconds.
 const SLICE_SECONDS: f64 = 0.5;
@@ -266,7 +266,7 @@ impl LiveReport {
         journal: &Journal,
         faults: Vec<FaultSpan>,
         tracks: Vec<NodeTimeline>,
-        loaded: &Range<Duration>,
+        load_period: &Range<Duration>,
         findings: &CheckResults,
         batches: usize,
     ) -> Self {
@@ -275,22 +275,22 @@ impl LiveReport {
             |(property, checked, violations): (crate::check::Property, u64, Vec<&crate::check::PropertyViolation>)| {
                 CheckVerdict {
                     label: property.label().to_owned(),
-                    sentence: property.sentence().to_owned(),
+                    sentence: property.description().to_owned(),
                     checked,
                     violations: count(violations.iter().filter(|found| !found.is_undecided).count()),
                     undecided: count(violations.iter().filter(|found| found.is_undecided).count()),
                     reported: violations
                         .iter()
                         .take(LISTED_VIOLATIONS_MAX)
-                        .map(|violation| violation.what.clone())
+                        .map(|violation| violation.description.clone())
                         .collect(),
                 }
             };
-        let kills = faults.iter().filter(|fault| fault.name == "kill-leader" && is_alone(fault, &faults));
-        let recoveries: Vec<LeaderFailover> = kills.map(|kill| recovery(kill.begin, operations)).collect();
-        let answered = operations.iter().filter_map(|operation| operation.answered);
-        let moments = answered.chain(operations.iter().map(|operation| operation.invoked));
-        let end = moments.max().unwrap_or_default().as_secs_f64();
+        let kills = faults.iter().filter(|fault| fault.name == "kill-leader" && began_without_overlap(fault, &faults));
+        let recoveries: Vec<LeaderFailover> = kills.map(|kill| measure_failover(kill.begin, operations)).collect();
+        let responded_at = operations.iter().filter_map(|operation| operation.responded_at);
+        let timestamps = responded_at.chain(operations.iter().map(|operation| operation.invoked_at));
+        let end = timestamps.max().unwrap_or_default().as_secs_f64();
         let until = |recovery: &LeaderFailover| recovery.seconds.unwrap_or((end - recovery.at).max(0.0));
         let mut outages: Vec<f64> = recoveries.iter().map(until).collect();
         outages.sort_by(f64::total_cmp);
@@ -304,7 +304,7 @@ impl LiveReport {
             recovery_median: outages.get(outages.len() / 2).copied(),
             recovery_worst: outages.last().copied(),
             recoveries,
-            outages: availability::outages(operations, &tracks, loaded),
+            outages: availability::outages(operations, &tracks, load_period),
             leader_changes: availability::leader_changes(&tracks),
             availability_windows: Vec::new(),
             faults,
@@ -381,7 +381,7 @@ impl LiveReport {
 }
 
 /// Returns whether no other fault was active when `fault` began.
-fn is_alone(fault: &FaultSpan, faults: &[FaultSpan]) -> bool {
+fn began_without_overlap(fault: &FaultSpan, faults: &[FaultSpan]) -> bool {
     !faults.iter().any(|other| other != fault && other.begin <= fault.begin && fault.begin < other.end)
 }
 
@@ -409,19 +409,19 @@ fn client_outcome(reported: Option<&ReportedOutcome>) -> ClientOutcome {
     }
 }
 
-fn answers(operation: &Operation) -> impl Iterator<Item = ClientOutcome> {
-    let answers = match &operation.call {
-        ClientCall::Submission { answers, .. } => answers.as_slice(),
+fn client_outcomes(operation: &Operation) -> impl Iterator<Item = ClientOutcome> {
+    let responses = match &operation.call {
+        ClientCall::Submission { responses, .. } => responses.as_slice(),
         ClientCall::Read { .. } => &[],
     };
-    answers.iter().map(|reported| client_outcome(reported.as_ref()))
+    responses.iter().map(|reported| client_outcome(reported.as_ref()))
 }
 
 fn totals(operations: &[Operation]) -> Totals {
     let mut totals = Totals { operations: count(operations.len()), ..Totals::default() };
     for operation in operations {
-        totals.reads += u64::from(matches!(operation.call, ClientCall::Read { found: Some(_), .. }));
-        for client_outcome in answers(operation) {
+        totals.reads += u64::from(matches!(operation.call, ClientCall::Read { result: Some(_), .. }));
+        for client_outcome in client_outcomes(operation) {
             *match client_outcome {
                 ClientOutcome::Committed => &mut totals.committed,
                 ClientOutcome::Rejected => &mut totals.rejected,
@@ -434,32 +434,33 @@ fn totals(operations: &[Operation]) -> Totals {
 }
 
 /// Measures the time from `killed_at` until the first commit of a transaction that was submitted afterwards.
-fn recovery(at: f64, operations: &[Operation]) -> LeaderFailover {
-    let after = Duration::from_secs_f64(at);
-    let commits = operations.iter().filter(|operation| operation.invoked >= after);
-    let commits =
-        commits.filter(|operation| answers(operation).any(|client_outcome| client_outcome == ClientOutcome::Committed));
-    let first = commits.filter_map(|operation| operation.answered).min();
-    LeaderFailover { at, seconds: first.map(|first| first.as_secs_f64() - at) }
+fn measure_failover(killed_at: f64, operations: &[Operation]) -> LeaderFailover {
+    let after = Duration::from_secs_f64(killed_at);
+    let commits = operations.iter().filter(|operation| operation.invoked_at >= after);
+    let commits = commits.filter(|operation| {
+        client_outcomes(operation).any(|client_outcome| client_outcome == ClientOutcome::Committed)
+    });
+    let first = commits.filter_map(|operation| operation.responded_at).min();
+    LeaderFailover { at: killed_at, seconds: first.map(|first| first.as_secs_f64() - killed_at) }
 }
 
 fn slices(operations: &[Operation]) -> Vec<TimeSlice> {
     let mut latencies: Vec<Vec<f64>> = Vec::new();
     let mut slices: Vec<TimeSlice> = Vec::new();
     for operation in operations.iter().filter(|operation| matches!(operation.call, ClientCall::Submission { .. })) {
-        let Some(answered) = operation.answered else { continue };
-        let position = usize::try_from(answered.as_millis() / 500).unwrap_or(usize::MAX);
+        let Some(responded_at) = operation.responded_at else { continue };
+        let position = usize::try_from(responded_at.as_millis() / 500).unwrap_or(usize::MAX);
         while slices.len() <= position {
             let at = f64::from(u32::try_from(slices.len()).unwrap_or(u32::MAX)) * SLICE_SECONDS;
             slices.push(TimeSlice { at, ..TimeSlice::default() });
             latencies.push(Vec::new());
         }
         let (Some(slice), Some(latencies)) = (slices.get_mut(position), latencies.get_mut(position)) else { continue };
-        let took = answered.saturating_sub(operation.invoked);
-        if took <= RESPONSE_TIME_MAX {
-            latencies.push(took.as_secs_f64() * 1_000.0);
+        let latency = responded_at.saturating_sub(operation.invoked_at);
+        if latency <= RESPONSE_TIME_MAX {
+            latencies.push(latency.as_secs_f64() * 1_000.0);
         }
-        for client_outcome in answers(operation) {
+        for client_outcome in client_outcomes(operation) {
             match client_outcome {
                 ClientOutcome::Committed => slice.committed += 1,
                 ClientOutcome::Rejected => slice.rejected += 1,
@@ -489,7 +490,7 @@ mod tests {
             span("kill-leader", 3.0, 6.0),
             span("kill-leader", 6.0, 7.0),
         ];
-        let alone: Vec<bool> = faults.iter().map(|fault| is_alone(fault, &faults)).collect();
+        let alone: Vec<bool> = faults.iter().map(|fault| began_without_overlap(fault, &faults)).collect();
         assert_eq!(alone, [true, true, false, true]);
     }
 }

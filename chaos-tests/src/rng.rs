@@ -26,29 +26,29 @@ impl SeededRng {
     /// Creates an independent generator, seeded with one value from this generator. Later draws from either do not
     /// affect the other.
     #[must_use]
-    pub fn branch(&self) -> Self {
-        Self::new(self.number())
+    pub fn fork(&self) -> Self {
+        Self::new(self.next_u64())
     }
 
-    fn random(&self) -> MutexGuard<'_, StdRng> {
+    fn lock_rng(&self) -> MutexGuard<'_, StdRng> {
         lock(&self.0)
     }
 
     /// Returns a uniformly random `u64`.
     #[must_use]
-    pub fn number(&self) -> u64 {
-        self.random().next_u64()
+    pub fn next_u64(&self) -> u64 {
+        self.lock_rng().next_u64()
     }
 
     /// Returns a uniformly random number in `range`.
     #[must_use]
     pub fn between(&self, range: RangeInclusive<u64>) -> u64 {
-        self.random().random_range(range)
+        self.lock_rng().random_range(range)
     }
 
     /// Returns a random duration in `range`, in whole milliseconds, which is the resolution of the runtime's timers.
     #[must_use]
-    pub fn pause(&self, range: &RangeInclusive<Duration>) -> Duration {
+    pub fn duration_between(&self, range: &RangeInclusive<Duration>) -> Duration {
         let millis = |duration: &Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         Duration::from_millis(self.between(millis(range.start())..=millis(range.end())))
     }
@@ -56,14 +56,14 @@ impl SeededRng {
     /// Returns `true` with a probability of `per_mille` in 1,000.
     #[must_use]
     pub fn chance(&self, per_mille: u32) -> bool {
-        per_mille > 0 && self.random().random_ratio(per_mille.min(1000), 1000)
+        per_mille > 0 && self.lock_rng().random_ratio(per_mille.min(1000), 1000)
     }
 
     /// Returns a random item, or `None` if the slice is empty. Always draws exactly once, so that later draws do not
     /// depend on the slice's length.
     #[must_use]
     pub fn pick<'a, T>(&self, items: &'a [T]) -> Option<&'a T> {
-        let drawn = self.number();
+        let drawn = self.next_u64();
         let count = u64::try_from(items.len()).ok().filter(|count| *count > 0)?;
         items.get(usize::try_from(drawn % count).ok()?)
     }
@@ -78,7 +78,7 @@ impl SeededRng {
 
     /// Fills the buffer from the seeded sequence.
     pub fn fill(&self, buffer: &mut [u8]) {
-        self.random().fill_bytes(buffer);
+        self.lock_rng().fill_bytes(buffer);
     }
 }
 

@@ -18,15 +18,15 @@ pub(crate) use swaps::SwapTraders;
 pub use trade::TradeKind;
 
 /// Converts the transactions of a submission to the client library's type.
-pub(crate) fn signed(members: &[Transaction]) -> Vec<SignedTransaction> {
-    decoded(&members.iter().map(|member| Bytes::from(member.encode())).collect::<Vec<_>>())
+pub(crate) fn to_signed_transactions(members: &[Transaction]) -> Vec<SignedTransaction> {
+    decode_transactions(&members.iter().map(|member| Bytes::from(member.encode())).collect::<Vec<_>>())
 }
 
 /// Decodes encoded transactions into the client library's type.
 ///
 /// # Panics
 /// If the bytes are not canonical.
-pub(crate) fn decoded(members: &[Bytes]) -> Vec<SignedTransaction> {
+pub(crate) fn decode_transactions(members: &[Bytes]) -> Vec<SignedTransaction> {
     let decode = |bytes: &Bytes| SignedTransaction::decode(bytes.clone());
     members.iter().map(decode).collect::<Result<_, _>>().expect("the market produces canonical transactions")
 }

@@ -8,28 +8,28 @@ use clap::{Arg, Command, CommandFactory, Parser};
 use proto::problem::{MESSAGE_BYTES_MAX, abridged};
 
 use crate::cli::{Cli, command_tree, help, shortcuts};
-use crate::environment::tidy_list;
+use crate::environment::normalise_list;
 
 /// Normalises and parses the command line arguments. Exits if they are invalid.
 #[must_use]
 pub fn parse_arguments<T: Parser>() -> T {
-    T::try_parse_from(tidy_arguments(T::command)).unwrap_or_else(|error| exit_with(&error))
+    T::try_parse_from(normalised_process_arguments(T::command)).unwrap_or_else(|error| exit_with(&error))
 }
 
 /// Parses the arguments of `seriatim` itself, which also has shortcuts and grouped help. Exits if they are invalid.
 pub(crate) fn parse_product_arguments() -> Cli {
-    let arguments = help::delegated(Cli::command, tidy_arguments(command_tree));
-    Cli::try_parse_from(shortcuts::expanded(&arguments)).unwrap_or_else(|error| {
+    let arguments = help::delegate_harness_help(Cli::command, normalised_process_arguments(command_tree));
+    Cli::try_parse_from(shortcuts::expand_shortcut(&arguments)).unwrap_or_else(|error| {
         // The whole tree is built only for help and errors, which then name the command as it was typed.
         let as_typed = help::with_headings(command_tree()).try_get_matches_from(arguments);
         exit_with(&as_typed.err().unwrap_or(error))
     })
 }
 
-fn tidy_arguments(program: fn() -> Command) -> Vec<OsString> {
-    let given: Vec<OsString> = std::env::args_os().collect();
+fn normalised_process_arguments(root_command: fn() -> Command) -> Vec<OsString> {
+    let raw_arguments: Vec<OsString> = std::env::args_os().collect();
     let is_plain = |argument: &OsString| argument.to_str().is_none_or(|text| !text.contains([',', '\r', '\u{feff}']));
-    if given.iter().all(is_plain) { given } else { tidied(&program(), given) }
+    if raw_arguments.iter().all(is_plain) { raw_arguments } else { normalise_arguments(&root_command(), raw_arguments) }
 }
 
 /// Exits as clap does, but does not repeat an oversized argument in full.
@@ -43,19 +43,19 @@ fn exit_with(error: &clap::Error) -> ! {
     std::process::exit(error.exit_code())
 }
 
-fn tidied(program: &Command, given: Vec<OsString>) -> Vec<OsString> {
-    let mut position = ArgumentCursor { commands: vec![program], option: None };
-    let mut tidy = |argument: OsString| match argument.to_str() {
+fn normalise_arguments(root_command: &Command, raw_arguments: Vec<OsString>) -> Vec<OsString> {
+    let mut cursor = ArgumentCursor { commands: vec![root_command], pending_option: None };
+    let mut normalise = |argument: OsString| match argument.to_str() {
         // Leave the name of an existing file unchanged, because an earlier run may have created a file with exactly
         // this name.
         Some(text) if Path::new(text).exists() && !text.contains(',') => {
-            position.tidy(text);
+            cursor.normalise(text);
             argument
         }
-        Some(text) => position.tidy(text.trim_start_matches('\u{feff}').trim_end_matches('\r')).into(),
+        Some(text) => cursor.normalise(text.trim_start_matches('\u{feff}').trim_end_matches('\r')).into(),
         None => argument,
     };
-    given.into_iter().map(&mut tidy).collect()
+    raw_arguments.into_iter().map(&mut normalise).collect()
 }
 
 /// Tracks the current subcommand and option while the command line is scanned.
@@ -63,23 +63,23 @@ struct ArgumentCursor<'a> {
     /// The root command, followed by the subcommands seen so far.
     commands: Vec<&'a Command>,
     /// The option whose value comes next.
-    option: Option<&'a Arg>,
+    pending_option: Option<&'a Arg>,
 }
 
 impl<'a> ArgumentCursor<'a> {
     /// Moves past an argument, and returns it without empty items if it is a list.
-    fn tidy(&mut self, text: &str) -> String {
+    fn normalise(&mut self, text: &str) -> String {
         let value_of = |option: Option<&Arg>, value: &str| match option.and_then(Arg::get_value_delimiter) {
-            Some(_) => tidy_list(value),
+            Some(_) => normalise_list(value),
             None => value.to_owned(),
         };
-        let option = self.option.take();
+        let option = self.pending_option.take();
         if let Some(long) = text.strip_prefix("--") {
             let Some((name, value)) = long.split_once('=') else {
-                self.option = self.named(long).filter(|option| option.get_action().takes_values());
+                self.pending_option = self.find_option(long).filter(|option| option.get_action().takes_values());
                 return text.to_owned();
             };
-            return format!("--{name}={}", value_of(self.named(name), value));
+            return format!("--{name}={}", value_of(self.find_option(name), value));
         }
         let command = *self.commands.last().expect("the root command is always present");
         if let (None, Some(subcommand)) = (option, command.find_subcommand(text)) {
@@ -89,7 +89,7 @@ impl<'a> ArgumentCursor<'a> {
         value_of(option.or_else(|| command.get_positionals().next()), text)
     }
 
-    fn named(&self, name: &str) -> Option<&'a Arg> {
+    fn find_option(&self, name: &str) -> Option<&'a Arg> {
         let has_name = |option: &&Arg| {
             option.get_long() == Some(name) || option.get_all_aliases().is_some_and(|aliases| aliases.contains(&name))
         };
@@ -103,7 +103,7 @@ mod tests {
 
     #[test]
     fn lists_lose_their_empty_items_and_other_values_keep_their_commas() {
-        for (given, expected) in [
+        for (raw_arguments, expected) in [
             ("wallet --endpoint a:1,,b:2, balance\r", "wallet --endpoint a:1,b:2 balance"),
             ("wallet balance --json --endpoints=\u{feff}a:1,\r", "wallet balance --json --endpoints=a:1"),
             (
@@ -116,7 +116,7 @@ mod tests {
             ("verify receipt file, --node-key k,", "verify receipt file, --node-key k"),
         ] {
             let words = |line: &str| format!("seriatim {line}").split(' ').map(OsString::from).collect::<Vec<_>>();
-            assert_eq!(tidied(&command_tree(), words(given)), words(expected));
+            assert_eq!(normalise_arguments(&command_tree(), words(raw_arguments)), words(expected));
         }
     }
 }

@@ -47,7 +47,7 @@ use seams::priority::{self, Priority};
 
 use crate::harness::{self, HarnessArguments};
 
-pub use signals::{end_by_signals, until_stopped};
+pub use signals::{exit_on_signals, run_until_signal};
 
 /// A settlement ledger: parties swap assets atomically over a replicated UTXO ledger.
 #[derive(Debug, Parser)]
@@ -140,11 +140,11 @@ impl Cli {
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
         // Leave one core for the threads that apply, validate and write. On two cores, this also avoids wake-ups
         // between workers.
-        let settles = matches!(
+        let processes_transactions = matches!(
             self.command,
             CliCommand::Node(_) | CliCommand::Validator(_) | CliCommand::Desk(_) | CliCommand::Bench(_)
         );
-        if settles && std::env::var_os("TOKIO_WORKER_THREADS").is_none() {
+        if processes_transactions && std::env::var_os("TOKIO_WORKER_THREADS").is_none() {
             runtime.worker_threads(std::thread::available_parallelism().map_or(1, |cores| (cores.get() - 1).max(1)));
         }
         runtime
@@ -169,7 +169,7 @@ impl Cli {
     /// Runs the command.
     pub async fn run(self) -> anyhow::Result<ExitCode> {
         if !self.handles_signals() {
-            end_by_signals();
+            exit_on_signals();
         }
         match self.command {
             CliCommand::Init(arguments) => Box::pin(init::run(*arguments)).await,
@@ -182,7 +182,7 @@ impl Cli {
             CliCommand::Dev(arguments) => Box::pin(dev::run(arguments)).await,
             CliCommand::Wallet(arguments) => wallet::run(*arguments).await,
             CliCommand::Demo(arguments) => demo::run(arguments).await,
-            CliCommand::Bench(command) => until_stopped(Box::pin(bench::run(command))).await,
+            CliCommand::Bench(command) => run_until_signal(Box::pin(bench::run(command))).await,
             CliCommand::Admin(arguments) => admin::run(arguments).await,
             CliCommand::Backups(command) => backups::run(command).await,
             CliCommand::Restore(arguments) => restore::run(arguments).await,
@@ -193,7 +193,7 @@ impl Cli {
             CliCommand::Trust(arguments) => Box::pin(trust::run(arguments)).await,
             CliCommand::Verify(command) => verify::run(command).await,
             CliCommand::Proof(command) => proof::run(command).await,
-            CliCommand::Replay(_) | CliCommand::Chaos(_) => harness::run_there(),
+            CliCommand::Replay(_) | CliCommand::Chaos(_) => harness::exec_harness(),
             CliCommand::Explain(arguments) => explain::run(&arguments),
             CliCommand::Completions(arguments) => completions::run(&arguments),
         }
@@ -203,11 +203,11 @@ impl Cli {
 /// The whole command tree, including the shortcuts `status` and `backup`.
 #[must_use]
 pub fn command_tree() -> Command {
-    shortcuts::added_to(Cli::command())
+    shortcuts::add_shortcuts(Cli::command())
 }
 
 /// A random number that distinguishes this run's parties from those of other runs.
 #[must_use]
-pub fn fresh_run() -> u64 {
+pub fn random_run_id() -> u64 {
     seams::next_u64(&seams::OsEntropy)
 }

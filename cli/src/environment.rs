@@ -8,7 +8,7 @@ use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::Command;
 
-use service::settings::{list_items, unpadded, unquoted};
+use service::settings::{list_items, trim_padding, trim_quotes};
 
 /// The prefixes of the environment variables that this binary reads: Seriatim's own settings, OpenTelemetry tracing and
 /// S3.
@@ -21,18 +21,18 @@ const CLUSTER_VARIABLE: &str = "SERIATIM_CLUSTER";
 
 /// Re-executes the binary with a normalised environment if any setting needs normalising. A multi-threaded process
 /// cannot safely change its own environment, and many modules read settings.
-pub(crate) fn tidy_settings() {
-    let given: BTreeMap<OsString, OsString> = env::vars_os().collect();
-    let tidy = tidied(&given);
-    if tidy != given
-        && let Ok(program) = env::current_exe()
+pub(crate) fn normalise_settings() {
+    let original: BTreeMap<OsString, OsString> = env::vars_os().collect();
+    let normalised = normalise_variables(&original);
+    if normalised != original
+        && let Ok(binary) = env::current_exe()
     {
         let mut arguments = env::args_os();
         let name = arguments.next().unwrap_or_default();
-        let fault = Command::new(program).arg0(name).args(arguments).env_clear().envs(tidy).exec();
+        let fault = Command::new(binary).arg0(name).args(arguments).env_clear().envs(normalised).exec();
         eprintln!("seriatim: cannot strip white space and quotes from environment variables: {fault}");
     }
-    if env::var(CLUSTER_VARIABLE).is_ok_and(|name| unquoted(&name) != name) {
+    if env::var(CLUSTER_VARIABLE).is_ok_and(|name| trim_quotes(&name) != name) {
         eprintln!(
             "seriatim: the quotes in {CLUSTER_VARIABLE} are treated as part of the ledger's name: remove them unless this \
              is intended"
@@ -40,24 +40,26 @@ pub(crate) fn tidy_settings() {
     }
 }
 
-fn tidied(given: &BTreeMap<OsString, OsString>) -> BTreeMap<OsString, OsString> {
-    let mut tidy = given.clone();
-    for (written, value) in given {
+fn normalise_variables(original: &BTreeMap<OsString, OsString>) -> BTreeMap<OsString, OsString> {
+    let mut normalised = original.clone();
+    for (raw_name, value) in original {
         let is_read = |name: &&str| VARIABLE_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
-        let Some((name, value)) = written.to_str().map(unpadded).filter(is_read).zip(value.to_str()) else { continue };
-        if written == name || !given.contains_key(OsStr::new(name)) {
-            tidy.remove(written);
-            tidy.insert(name.into(), tidy_value(name, value).into());
+        let Some((name, value)) = raw_name.to_str().map(trim_padding).filter(is_read).zip(value.to_str()) else {
+            continue;
+        };
+        if raw_name == name || !original.contains_key(OsStr::new(name)) {
+            normalised.remove(raw_name);
+            normalised.insert(name.into(), normalise_value(name, value).into());
         }
     }
-    tidy
+    normalised
 }
 
-fn tidy_value(name: &str, value: &str) -> String {
-    let (trimmed, bare) = (value.trim(), unquoted(value));
+fn normalise_value(name: &str, value: &str) -> String {
+    let (trimmed, bare) = (value.trim(), trim_quotes(value));
     match name {
-        CLUSTER_VARIABLE => unpadded(value).to_owned(),
-        ENDPOINTS_VARIABLE => tidy_list(bare),
+        CLUSTER_VARIABLE => trim_padding(value).to_owned(),
+        ENDPOINTS_VARIABLE => normalise_list(bare),
         // Keep the quotes if a path with that exact name exists, because it holds the data of earlier runs.
         _ if bare != trimmed && Path::new(trimmed).exists() => trimmed.to_owned(),
         _ => bare.to_owned(),
@@ -65,7 +67,7 @@ fn tidy_value(name: &str, value: &str) -> String {
 }
 
 /// Removes empty items from a comma-separated list. A list of only empty items becomes empty, and is refused later.
-pub(crate) fn tidy_list(list: &str) -> String {
+pub(crate) fn normalise_list(list: &str) -> String {
     list_items(list).collect::<Vec<_>>().join(",")
 }
 
@@ -74,14 +76,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_our_own_settings_are_tidied() {
+    fn only_variables_that_seriatim_reads_are_normalised() {
         let variables = |text: &str| -> BTreeMap<OsString, OsString> {
             text.split('|')
                 .filter_map(|it| it.split_once('='))
                 .map(|(name, value)| (name.into(), value.into()))
                 .collect()
         };
-        for (given, expected) in [
+        for (original, expected) in [
             ("SERIATIM_ID=1\r", "SERIATIM_ID=1"),
             ("\u{feff}SERIATIM_ID = \"1\"\r", "SERIATIM_ID=1"),
             ("\u{feff}SERIATIM_ID=1|SERIATIM_ID=2", "\u{feff}SERIATIM_ID=1|SERIATIM_ID=2"),
@@ -95,8 +97,8 @@ mod tests {
             ("HOME=/a \r\n", "HOME=/a \r\n"),
         ] {
             let expected = variables(expected);
-            assert_eq!(tidied(&variables(given)), expected, "{given:?}");
-            assert_eq!(tidied(&expected), expected, "one restart is enough");
+            assert_eq!(normalise_variables(&variables(original)), expected, "{original:?}");
+            assert_eq!(normalise_variables(&expected), expected, "one restart is enough");
         }
     }
 }

@@ -18,7 +18,7 @@ pub struct HarnessArguments {
 
 /// Whether the test harness binary is installed.
 #[must_use]
-pub fn is_here() -> bool {
+pub fn is_installed() -> bool {
     find(HARNESS_BINARY).is_some()
 }
 
@@ -26,8 +26,8 @@ pub fn is_here() -> bool {
 ///
 /// # Errors
 /// Fails if the test harness is not installed. The message explains how to install it.
-pub fn run_there() -> anyhow::Result<ExitCode> {
-    let Some(laboratory) = find(HARNESS_BINARY) else {
+pub fn exec_harness() -> anyhow::Result<ExitCode> {
+    let Some(harness_binary) = find(HARNESS_BINARY) else {
         let message = format!(
             "this command needs the test harness binary {HARNESS_BINARY}, which is neither next to {PRODUCT_BINARY} nor on \
              the PATH\n  \
@@ -40,9 +40,9 @@ pub fn run_there() -> anyhow::Result<ExitCode> {
         }
         bail!(message);
     };
-    let own = env::current_exe().context("locating this binary")?;
-    let mut command = Command::new(&laboratory);
-    command.args(env::args_os().skip(1)).env(PRODUCT_BINARY_VARIABLE, own);
-    let failed = command.exec();
-    Err(failed).with_context(|| format!("starting {}", laboratory.display()))
+    let current_binary = env::current_exe().context("locating this binary")?;
+    let mut command = Command::new(&harness_binary);
+    command.args(env::args_os().skip(1)).env(PRODUCT_BINARY_VARIABLE, current_binary);
+    let exec_error = command.exec();
+    Err(exec_error).with_context(|| format!("starting {}", harness_binary.display()))
 }

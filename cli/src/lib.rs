@@ -17,7 +17,7 @@ pub use arguments::parse_arguments;
 /// so the binary crate would otherwise compile that code again.
 #[must_use]
 pub fn main() -> ExitCode {
-    environment::tidy_settings();
+    environment::normalise_settings();
     let cli = arguments::parse_product_arguments();
     cli.set_priority();
     let mut runtime = cli.runtime();
@@ -34,21 +34,22 @@ pub fn run(runtime: &mut tokio::runtime::Builder, command: LocalBoxFuture<'_, an
             return ExitCode::FAILURE;
         }
     };
-    let ended = runtime.block_on(async {
-        let ended = command.await;
+    let result = runtime.block_on(async {
+        let result = command.await;
         // This runs on a separate thread, because it waits for work of this runtime. A panic in it would have aborted the
         // process.
         drop(tokio::task::spawn_blocking(service::telemetry::shut_down_traces).await);
-        ended
+        result
     });
-    let code = match ended {
+    let code = match result {
         Ok(code) => {
             service::telemetry::flush();
             code
         }
         Err(error) => {
-            let advice = cli::explain::of_fault(&error).map(|entry| format!("\n  What to do: {}", entry.advice));
-            let causes = cli::explain::with_causes(&error);
+            let advice =
+                cli::explain::catalogue_entry_for(&error).map(|entry| format!("\n  What to do: {}", entry.advice));
+            let causes = cli::explain::format_with_causes(&error);
             service::telemetry::print_exit_message(&format!("seriatim: {causes}{}", advice.unwrap_or_default()));
             ExitCode::FAILURE
         }

@@ -20,9 +20,9 @@ async fn main() -> anyhow::Result<()> {
     let open = || Account::open(&client, Key::generate(&seams::OsEntropy));
     let (bank, alice, bob) = (open().await?, open().await?, open().await?);
     let (usd, eur) = (bank.asset("USD".parse()?), bank.asset("EUR".parse()?));
-    committed("USD issued to Alice", &bank.issue(usd.symbol, alice.party(), Quantity::new(1_000)).await?)?;
+    report_commit("USD issued to Alice", &bank.issue(usd.symbol, alice.party(), Quantity::new(1_000)).await?)?;
     let issued = bank.issue(eur.symbol, bob.party(), Quantity::new(1_000)).await?;
-    let batch = committed("EUR issued to Bob", &issued)?;
+    let batch = report_commit("EUR issued to Bob", &issued)?;
     alice.wallet().wait_until_batch(&client, batch).await?;
 
     let leg = |from: &Account, to: &Account, asset, units| Leg {
@@ -33,12 +33,12 @@ async fn main() -> anyhow::Result<()> {
     };
     let terms = Terms { legs: vec![leg(&alice, &bob, usd, 300), leg(&bob, &alice, eur, 250)], nonce: client.nonce() };
     let (proposed, _) = alice.propose(&terms, client.now().plus_millis(60_000)).await?;
-    let batch = committed("Alice's proposal", &proposed)?;
+    let batch = report_commit("Alice's proposal", &proposed)?;
 
     bob.wallet().wait_until_batch(&client, batch).await?;
     let proposal = bob.wallet().proposal(&terms.id()).context("Bob's wallet shows the proposal")?;
     let settled = bob.settle(&proposal).await?;
-    let batch = committed("Bob's acceptance and settlement", &settled)?;
+    let batch = report_commit("Bob's acceptance and settlement", &settled)?;
 
     alice.wallet().wait_until_batch(&client, batch).await?;
     for (name, account) in [("Alice", &alice), ("Bob", &bob)] {
@@ -56,9 +56,9 @@ async fn main() -> anyhow::Result<()> {
 }
 
 /// Prints an outcome, and returns the batch that contains the transaction.
-fn committed(what: &str, outcome: &Outcome) -> anyhow::Result<u64> {
-    ensure!(outcome.is_committed(), "{what}: {outcome:?}");
-    let Outcome::Committed { record, batch } = outcome else { anyhow::bail!("{what} is not committed") };
-    println!("{what}: transaction {} at place {}, batch {batch}", record.transaction, record.sequence);
+fn report_commit(label: &str, outcome: &Outcome) -> anyhow::Result<u64> {
+    ensure!(outcome.is_committed(), "{label}: {outcome:?}");
+    let Outcome::Committed { record, batch } = outcome else { anyhow::bail!("{label} is not committed") };
+    println!("{label}: transaction {} at place {}, batch {batch}", record.transaction, record.sequence);
     Ok(*batch)
 }

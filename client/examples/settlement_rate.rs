@@ -45,7 +45,7 @@ async fn main() -> anyhow::Result<()> {
     );
     let workload = Arc::new(Workload { kind: kind.clone(), buyer, seller, price, purchase, sale });
 
-    let earlier = workload.run("W", WARM_UP, concurrency).await?.len();
+    let warm_up_count = workload.run("W", WARM_UP, concurrency).await?.len();
     let started = Instant::now();
     let mut latencies = workload.run("S", duration, concurrency).await?;
     let rate = f64::from(u32::try_from(latencies.len())?) / started.elapsed().as_secs_f64();
@@ -54,7 +54,7 @@ async fn main() -> anyhow::Result<()> {
     let median = latencies[latencies.len() / 2].as_secs_f64() * 1_000.0;
 
     let usd = workload.price.asset();
-    let expected = usd.minor_units(i128::try_from(earlier + latencies.len())?)?;
+    let expected = usd.minor_units(i128::try_from(warm_up_count + latencies.len())?)?;
     ensure!(
         *workload.seller.balance(usd).await?.total() == expected,
         "the balance does not match the settlements"

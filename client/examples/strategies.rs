@@ -17,8 +17,9 @@ const SETTLEMENTS: usize = 100;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> anyhow::Result<()> {
-    let named: Vec<String> = std::env::args().skip(1).collect();
-    let strategies = if named.is_empty() { vec!["batching:50".to_owned(), "shards:20:1".to_owned()] } else { named };
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let strategies =
+        if arguments.is_empty() { vec!["batching:50".to_owned(), "shards:20:1".to_owned()] } else { arguments };
     for text in strategies {
         let config: StrategyConfig = text.parse()?;
         let ledger = LocalLedger::with_costs("example", CostModel::SLOW_LEDGER);

@@ -27,10 +27,10 @@ const CONCURRENCY: usize = 64;
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let mut arguments = std::env::args().skip(1);
-    let folder = arguments.next().context("the first argument is a folder for keys, outboxes and the journal")?;
+    let directory = arguments.next().context("the first argument is a folder for keys, outboxes and the journal")?;
     let trades: u64 = arguments.next().context("the second argument is the number of trades")?.parse()?;
     let client = Client::builder().endpoints(arguments).connect()?;
-    let service = TradingService::open(Path::new(&folder), client).await?;
+    let service = TradingService::open(Path::new(&directory), client).await?;
     service.settle_all(trades).await
 }
 
@@ -40,26 +40,27 @@ struct TradingService {
     buyer: Party,
     stock: AssetType,
     cash: AssetType,
-    sells: Arc<dyn Strategy>,
-    buys: Arc<dyn Strategy>,
+    seller_strategy: Arc<dyn Strategy>,
+    buyer_strategy: Arc<dyn Strategy>,
     journal: TradeJournal,
 }
 
 impl TradingService {
-    async fn open(folder: &Path, client: Client) -> anyhow::Result<Self> {
+    async fn open(directory: &Path, client: Client) -> anyhow::Result<Self> {
         let key = |name: &str| -> anyhow::Result<Key> {
-            let file = folder.join(name);
+            let file = directory.join(name);
             if !file.exists() {
                 Key::generate(&seams::OsEntropy).save(&file)?;
             }
             Ok(Key::load(&file)?)
         };
-        std::fs::create_dir_all(folder)?;
+        std::fs::create_dir_all(directory)?;
         let (bank, seller, buyer) = (key("bank.key")?, key("seller.key")?, key("buyer.key")?);
-        let journal = TradeJournal::open(&folder.join("journal"))?;
+        let journal = TradeJournal::open(&directory.join("journal"))?;
         // first resolve the open transactions of an earlier process, so that nothing is requested twice
-        let (sold, bought) = (Outbox::open(folder.join("seller"))?, Outbox::open(folder.join("buyer"))?);
-        for (transaction, outcome) in sold.recover(&client).await? {
+        let (seller_outbox, buyer_outbox) =
+            (Outbox::open(directory.join("seller"))?, Outbox::open(directory.join("buyer"))?);
+        for (transaction, outcome) in seller_outbox.recover(&client).await? {
             ensure!(outcome.is_definite(), "what became of {} is not known yet: start again", transaction.id());
             // payments have no terms: a service that makes payments records `transaction.references()` here
             for terms in transaction.settles().into_iter().filter(|_| outcome.is_committed()) {
@@ -67,23 +68,23 @@ impl TradingService {
             }
         }
         // a committed proposal can be read from the ledger, so it needs no journal entry
-        for (transaction, outcome) in bought.recover(&client).await? {
+        for (transaction, outcome) in buyer_outbox.recover(&client).await? {
             ensure!(outcome.is_definite(), "what became of {} is not known yet: start again", transaction.id());
         }
 
         let issuer = Account::open(&client, bank).await?;
         let (stock, cash) = (issuer.asset("STOCK".parse()?), issuer.asset("CASH".parse()?));
         for (asset, owner) in [(stock, seller.party()), (cash, buyer.party())] {
-            let held = client.holdings(&owner, None, 1, Consistency::Linearizable).await?;
-            if held.outputs.is_empty() {
+            let holdings = client.holdings(&owner, None, 1, Consistency::Linearizable).await?;
+            if holdings.outputs.is_empty() {
                 ensure!(issuer.issue(asset.symbol, owner, Quantity::new(1_000_000)).await?.is_committed());
             }
         }
         let parties = (seller.party(), buyer.party());
-        let with = |outbox| StrategyOptions { outbox: Some(outbox), ..StrategyOptions::default() };
-        let sells = open(&client, seller, &"shards:16:8".parse()?, &with(sold)).await?;
-        let buys = open(&client, buyer, &"shards:16:8".parse()?, &with(bought)).await?;
-        Ok(Self { client, seller: parties.0, buyer: parties.1, stock, cash, sells, buys, journal })
+        let options_with = |outbox| StrategyOptions { outbox: Some(outbox), ..StrategyOptions::default() };
+        let seller_strategy = open(&client, seller, &"shards:16:8".parse()?, &options_with(seller_outbox)).await?;
+        let buyer_strategy = open(&client, buyer, &"shards:16:8".parse()?, &options_with(buyer_outbox)).await?;
+        Ok(Self { client, seller: parties.0, buyer: parties.1, stock, cash, seller_strategy, buyer_strategy, journal })
     }
 
     async fn settle_all(&self, trades: u64) -> anyhow::Result<()> {
@@ -96,21 +97,21 @@ impl TradingService {
 
     async fn settle(&self, number: u64, open: &BTreeMap<TermsId, Proposal>) -> anyhow::Result<()> {
         let terms = self.terms(number);
-        let name = terms.id();
-        if self.journal.has(&name) {
+        let terms_id = terms.id();
+        if self.journal.contains(&terms_id) {
             return Ok(());
         }
-        let proposal = match open.get(&name) {
+        let proposal = match open.get(&terms_id) {
             Some(proposal) => proposal.clone(),
             None => {
                 let expires_at = self.client.now().plus_millis(3_600_000);
-                let proposed = self.buys.settle(Request::Propose { terms, expires_at }).await?;
+                let proposed = self.buyer_strategy.settle(Request::Propose { terms, expires_at }).await?;
                 proposed.proposal.context("a proposal was made")?
             }
         };
         // if the write fails, the result must not be dropped: the outbox then keeps the transaction for the next start
-        let settled = ManuallyDrop::new(self.sells.settle(Request::Settle(proposal)).await?);
-        self.journal.write(&name, &settled.transaction)?;
+        let settled = ManuallyDrop::new(self.seller_strategy.settle(Request::Settle(proposal)).await?);
+        self.journal.write(&terms_id, &settled.transaction)?;
         // only now may the outbox drop the transaction
         drop(ManuallyDrop::into_inner(settled));
         Ok(())
@@ -138,7 +139,7 @@ impl TradingService {
 
 /// A file of settled trades. Each line has a terms id and a transaction id.
 struct TradeJournal {
-    known: Mutex<BTreeMap<TermsId, TransactionId>>,
+    settled: Mutex<BTreeMap<TermsId, TransactionId>>,
     file: File,
 }
 
@@ -154,18 +155,18 @@ impl TradeJournal {
         if !text.is_empty() && !text.ends_with('\n') {
             writeln!(file)?;
         }
-        Ok(Self { known: Mutex::new(text.lines().filter_map(line).collect()), file })
+        Ok(Self { settled: Mutex::new(text.lines().filter_map(line).collect()), file })
     }
 
-    fn has(&self, terms: &TermsId) -> bool {
-        self.known.lock().is_ok_and(|known| known.contains_key(terms))
+    fn contains(&self, terms: &TermsId) -> bool {
+        self.settled.lock().is_ok_and(|settled| settled.contains_key(terms))
     }
 
     /// Records a settled trade, and returns only after the line is synced to disk.
     fn write(&self, terms: &TermsId, transaction: &TransactionId) -> anyhow::Result<()> {
         (&self.file).write_all(format!("{terms} {transaction}\n").as_bytes())?;
         self.file.sync_data()?;
-        self.known.lock().map_err(|_poisoned| anyhow!("a thread died while it wrote"))?.insert(*terms, *transaction);
+        self.settled.lock().map_err(|_poisoned| anyhow!("a thread died while it wrote"))?.insert(*terms, *transaction);
         Ok(())
     }
 }

@@ -67,10 +67,10 @@ fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
 }
 
-fn millis(time: std::time::Duration) -> u64 {
+fn to_millis(time: std::time::Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-fn log_time(time: std::time::SystemTime) -> ledger::LogTime {
-    ledger::LogTime::from_unix_millis(millis(time.duration_since(std::time::UNIX_EPOCH).unwrap_or_default()))
+fn to_log_time(time: std::time::SystemTime) -> ledger::LogTime {
+    ledger::LogTime::from_unix_millis(to_millis(time.duration_since(std::time::UNIX_EPOCH).unwrap_or_default()))
 }

@@ -67,7 +67,7 @@ impl Clock for ManualClock {
 /// An in-memory ledger for tests. Clones share the same state.
 #[derive(Debug, Clone)]
 pub struct LocalLedger {
-    core: Arc<LocalLedgerInner>,
+    inner: Arc<LocalLedgerInner>,
 }
 
 /// The state of a [`LocalLedger`] at one point in time.
@@ -84,12 +84,12 @@ struct LocalLedgerInner {
     clock: Arc<ManualClock>,
     state: Mutex<LocalLedgerState>,
     /// The number of the latest applied batch. Streams wait for it to change.
-    applied: watch::Sender<u64>,
+    applied_batch: watch::Sender<u64>,
     /// Notified on every restore, which terminates all open streams.
-    restored: watch::Sender<()>,
+    restore_signal: watch::Sender<()>,
     /// The clock that delays outcomes according to a cost model, and its start time. With `None`, outcomes are not
     /// delayed.
-    work: Option<(Mutex<WorkClock>, Instant)>,
+    work_clock: Option<(Mutex<WorkClock>, Instant)>,
 }
 
 impl LocalLedgerInner {
@@ -99,12 +99,12 @@ impl LocalLedgerInner {
 
     /// Returns the time at which the outcomes of these transactions are due under the cost model, or the current time
     /// if there is no cost model.
-    fn due(&self, members: &[Bytes]) -> Instant {
+    fn outcomes_due_at(&self, members: &[Bytes]) -> Instant {
         let now = Instant::now();
-        let Some((clock, begun)) = &self.work else { return now };
+        let Some((clock, started_at)) = &self.work_clock else { return now };
         let mut clock = clock.lock().unwrap_or_else(PoisonError::into_inner);
-        let due = members.iter().map(|member| clock.take_in(now.duration_since(*begun), Cost::of(member))).max();
-        due.map_or(now, |due| *begun + due)
+        let due = members.iter().map(|member| clock.take_in(now.duration_since(*started_at), Cost::of(member))).max();
+        due.map_or(now, |due| *started_at + due)
     }
 }
 
@@ -112,42 +112,42 @@ impl LocalLedger {
     /// An empty ledger with this name.
     #[must_use]
     pub fn new(name: &str) -> Self {
-        Self::with_work(name, None)
+        Self::with_work_clock(name, None)
     }
 
     /// Creates an empty ledger that delays outcomes according to a cost model, using `tokio`'s clock. Must be called on
     /// a Tokio runtime.
     #[must_use]
     pub fn with_costs(name: &str, model: CostModel) -> Self {
-        Self::with_work(name, Some((Mutex::new(WorkClock::new(model)), Instant::now())))
+        Self::with_work_clock(name, Some((Mutex::new(WorkClock::new(model)), Instant::now())))
     }
 
-    fn with_work(name: &str, work: Option<(Mutex<WorkClock>, Instant)>) -> Self {
+    fn with_work_clock(name: &str, work_clock: Option<(Mutex<WorkClock>, Instant)>) -> Self {
         let identity = LedgerIdentity { cluster: ClusterId::of_name(name), group: 0 };
-        let core = LocalLedgerInner {
+        let inner = LocalLedgerInner {
             blocked_readers: watch::Sender::new(None),
             name: name.to_owned(),
             identity,
             node_key: SigningKey::from_seed([0xAB; 32]),
             clock: Arc::new(ManualClock(AtomicU64::new(START_UNIX_MILLIS))),
             state: Mutex::new(LocalLedgerState::new(identity)),
-            applied: watch::Sender::new(0),
-            restored: watch::Sender::new(()),
-            work,
+            applied_batch: watch::Sender::new(0),
+            restore_signal: watch::Sender::new(()),
+            work_clock,
         };
-        Self { core: Arc::new(core) }
+        Self { inner: Arc::new(inner) }
     }
 
     /// A new connection to the ledger.
     #[must_use]
     pub fn node(&self) -> Arc<LocalNode> {
-        Arc::new(LocalNode::new(Arc::clone(&self.core)))
+        Arc::new(LocalNode::new(Arc::clone(&self.inner)))
     }
 
     /// The clock that log time follows.
     #[must_use]
     pub fn clock(&self) -> Arc<ManualClock> {
-        Arc::clone(&self.core.clock)
+        Arc::clone(&self.inner.clock)
     }
 
     /// A client builder that has this ledger's clock, but no node yet.
@@ -168,53 +168,53 @@ impl LocalLedger {
     /// The public key of the node that signs the ledger's heads.
     #[must_use]
     pub fn node_key(&self) -> Party {
-        self.core.node_key.party()
+        self.inner.node_key.party()
     }
 
     /// The trusted nodes for verifying this ledger's receipts and heads.
     #[must_use]
     pub fn trusted(&self) -> TrustedNodes {
-        TrustedNodes { cluster: self.core.identity.cluster, keys: vec![self.node_key()], required: 1 }
+        TrustedNodes { cluster: self.inner.identity.cluster, keys: vec![self.node_key()], required: 1 }
     }
 
     /// The newest log time.
     #[must_use]
     pub fn log_time(&self) -> LogTime {
-        self.core.state().head().log_time
+        self.inner.state().head().log_time
     }
 
     /// The number of transactions in the log.
     #[must_use]
     pub fn size(&self) -> u64 {
-        self.core.state().head().size.get()
+        self.inner.state().head().size.get()
     }
 
     /// Simulates the pruning of one transaction that had expired by `expired_by`.
     pub fn forget(&self, transaction: &TransactionId, expired_by: LogTime) {
-        self.core.state().forget(transaction, expired_by);
+        self.inner.state().prune_transaction(transaction, expired_by);
     }
 
     /// Limits the validity period of transactions, as a real ledger with a short history retention does.
-    pub fn limit_validity(&self, longest: std::time::Duration) {
-        self.core.state().validity_ms_max = u64::try_from(longest.as_millis()).unwrap_or(u64::MAX);
+    pub fn limit_validity(&self, validity_max: std::time::Duration) {
+        self.inner.state().validity_ms_max = u64::try_from(validity_max.as_millis()).unwrap_or(u64::MAX);
     }
 
     /// Prunes all batches but the newest, with their outcomes, heads, proofs and references, as a real ledger does
     /// before protocol 7.
     pub fn prune_history(&self) {
-        self.core.state().prune_history();
+        self.inner.state().prune_history();
     }
 
     /// Prunes all batches but the newest, with their outcomes, heads and proofs. References are retained, which is a real
     /// ledger's default.
     pub fn prune_batches(&self) {
-        self.core.state().prune_batches();
+        self.inner.state().prune_batches();
     }
 
     /// Copies the ledger's current state, for [`Self::restore`].
     #[must_use]
     pub fn backup(&self) -> LocalBackup {
-        LocalBackup(Arc::new(self.core.state().clone()))
+        LocalBackup(Arc::new(self.inner.state().clone()))
     }
 
     /// Discards everything since the backup, breaks all streams and starts a new incarnation. The clock does not go back.
@@ -225,29 +225,29 @@ impl LocalLedger {
     /// # Panics
     /// If the backup is of a ledger with another name.
     pub fn restore(&self, backup: &LocalBackup) {
-        assert_eq!(backup.0.head().cluster, self.core.identity.cluster, "the backup is of another ledger");
-        let mut state = self.core.state();
+        assert_eq!(backup.0.head().cluster, self.inner.identity.cluster, "the backup is of another ledger");
+        let mut state = self.inner.state();
         let previous = state.incarnation.max(backup.0.incarnation).map_or(0, u128::from_be_bytes);
         *state = LocalLedgerState::clone(&backup.0);
         state.incarnation = Some(previous.wrapping_add(1).to_be_bytes());
-        self.core.restored.send_replace(());
-        self.core.applied.send_replace(state.head().batch);
+        self.inner.restore_signal.send_replace(());
+        self.inner.applied_batch.send_replace(state.head().batch);
     }
 
     /// Gives the ledger an incarnation, as forming or restoring a cluster does. It has none at first.
     pub fn set_incarnation(&self, incarnation: [u8; 16]) {
-        self.core.state().incarnation = Some(incarnation);
+        self.inner.state().incarnation = Some(incarnation);
     }
 
     /// Makes reads of transactions, holdings and events require current credentials, and refuses those of the blocked parties.
     /// Unlike a private ledger, it does not filter the responses.
     #[doc(hidden)]
     pub fn require_credentials(&self, blocked: &[Party]) {
-        self.core.blocked_readers.send_replace(Some(blocked.to_vec()));
+        self.inner.blocked_readers.send_replace(Some(blocked.to_vec()));
     }
 
     /// Prunes the updates of all batches before `batch`.
     pub fn prune_before(&self, batch: u64) {
-        self.core.state().prune_before(batch);
+        self.inner.state().prune_before(batch);
     }
 }

@@ -9,36 +9,36 @@ const LIBRARY_PATH_VARIABLE: &str = "Z3_LIBRARY_PATH_OVERRIDE";
 const Z3_VERSION_MIN: &str = "4.13.3";
 
 /// The output of a program, or `None` if it fails.
-fn printed_by(program: &str, arguments: &[&str]) -> Option<String> {
+fn command_output(program: &str, arguments: &[&str]) -> Option<String> {
     let output = Command::new(program).args(arguments).output().ok().filter(|output| output.status.success())?;
     Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
 /// Returns the library directory of the Python package `z3-solver`, if it is installed.
-fn of_python() -> Option<String> {
-    let folder =
+fn python_z3_directory() -> Option<String> {
+    let directory =
         "import importlib.util as i, os; print(os.path.join(os.path.dirname(i.find_spec('z3').origin), 'lib'))";
-    printed_by("python3", &["-c", folder]).filter(|folder| Path::new(folder).join("libz3.so").exists())
+    command_output("python3", &["-c", directory]).filter(|directory| Path::new(directory).join("libz3.so").exists())
 }
 
 /// Returns whether the linker can find libz3 without the help of pkg-config.
-fn is_linked() -> bool {
-    printed_by("cc", &["-shared", "-o", "/dev/null", "-Wl,--no-as-needed", "-lz3"]).is_some()
+fn can_link_z3() -> bool {
+    command_output("cc", &["-shared", "-o", "/dev/null", "-Wl,--no-as-needed", "-lz3"]).is_some()
 }
 
 /// Returns the directory of libz3, or `None` if the linker finds the library by default. The error contains
 /// installation advice.
-fn z3_folder() -> Result<Option<String>, String> {
-    if let Some(named) = setting(LIBRARY_PATH_VARIABLE) {
-        return Ok(Some(named));
+fn z3_directory() -> Result<Option<String>, String> {
+    if let Some(configured) = tracked_env_var(LIBRARY_PATH_VARIABLE) {
+        return Ok(Some(configured));
     }
-    if printed_by("pkg-config", &["--atleast-version", Z3_VERSION_MIN, "z3"]).is_some() {
+    if command_output("pkg-config", &["--atleast-version", Z3_VERSION_MIN, "z3"]).is_some() {
         return Ok(None);
     }
-    let found = match (of_python(), printed_by("pkg-config", &["--modversion", "z3"])) {
-        (Some(folder), _) => return Ok(Some(folder)),
+    let found = match (python_z3_directory(), command_output("pkg-config", &["--modversion", "z3"])) {
+        (Some(directory), _) => return Ok(Some(directory)),
         (None, Some(older)) => format!("the system has {older}"),
-        (None, None) if is_linked() => return Ok(None),
+        (None, None) if can_link_z3() => return Ok(None),
         (None, None) => "there is none".to_owned(),
     };
     Err(format!(
@@ -47,41 +47,46 @@ fn z3_folder() -> Result<Option<String>, String> {
     ))
 }
 
-fn setting(name: &str) -> Option<String> {
+fn tracked_env_var(name: &str) -> Option<String> {
     println!("cargo:rerun-if-env-changed={name}");
     env::var(name).ok()
 }
 
-fn runs(program: &str) -> bool {
-    printed_by(program, &["--version"]).is_some()
+fn is_installed(program: &str) -> bool {
+    command_output(program, &["--version"]).is_some()
 }
 
 /// Returns `false` only if libclang is certainly missing. bindgen searches many locations, and this function knows only
 /// Debian's.
 fn may_have_libclang() -> bool {
     let is_libclang = |line: &str| line.contains("libclang") && !line.contains("libclang-cpp");
-    setting("LIBCLANG_PATH").is_some()
-        || runs("llvm-config")
+    tracked_env_var("LIBCLANG_PATH").is_some()
+        || is_installed("llvm-config")
         || !Path::new("/etc/debian_version").exists()
-        || printed_by("/sbin/ldconfig", &["-p"]).is_none_or(|libraries| libraries.lines().any(is_libclang))
+        || command_output("/sbin/ldconfig", &["-p"]).is_none_or(|libraries| libraries.lines().any(is_libclang))
 }
 
 fn main() {
     println!("cargo:rerun-if-changed=build.rs");
-    let missing =
-        |what, package| println!("cargo::error={what} is missing. On Debian or Ubuntu: apt-get install {package}");
-    let names_compiler = env::vars_os().any(|(name, _)| name.to_string_lossy().split('_').any(|word| word == "CXX"));
-    if cfg!(feature = "rocksdb") && setting("ROCKSDB_LIB_DIR").is_none() && !names_compiler && !runs("c++") {
-        missing("a C++ compiler (or CXX, to name one)", "g++");
+    let report_missing = |dependency, package| {
+        println!("cargo::error={dependency} is missing. On Debian or Ubuntu: apt-get install {package}")
+    };
+    let has_cxx_variable = env::vars_os().any(|(name, _)| name.to_string_lossy().split('_').any(|word| word == "CXX"));
+    if cfg!(feature = "rocksdb")
+        && tracked_env_var("ROCKSDB_LIB_DIR").is_none()
+        && !has_cxx_variable
+        && !is_installed("c++")
+    {
+        report_missing("a C++ compiler (or CXX, to name one)", "g++");
     }
     if cfg!(feature = "rocksdb") && !may_have_libclang() {
-        missing("libclang (or set LIBCLANG_PATH to its directory)", "clang libclang-dev");
+        report_missing("libclang (or set LIBCLANG_PATH to its directory)", "clang libclang-dev");
     }
-    if cfg!(feature = "jemalloc") && setting("JEMALLOC_OVERRIDE").is_none() && !runs("make") {
-        missing("make", "make");
+    if cfg!(feature = "jemalloc") && tracked_env_var("JEMALLOC_OVERRIDE").is_none() && !is_installed("make") {
+        report_missing("make", "make");
     }
-    match if cfg!(feature = "z3") { z3_folder() } else { Ok(None) } {
-        Ok(Some(folder)) => println!("cargo:rustc-env=SERIATIM_Z3_FOLDER={folder}"),
+    match if cfg!(feature = "z3") { z3_directory() } else { Ok(None) } {
+        Ok(Some(directory)) => println!("cargo:rustc-env=SERIATIM_Z3_FOLDER={directory}"),
         Ok(None) => {}
         Err(advice) => println!("cargo::error={advice}"),
     }

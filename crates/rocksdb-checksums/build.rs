@@ -10,7 +10,7 @@ const CACHE_PATH_MARKER: &str = "/seriatim/rocksdb-";
 /// The suffix of the unoptimised library that release 0.4.0 configured.
 const UNOPTIMISED_SUFFIX: &str = "-O0";
 
-fn check(directory: &str) -> Result<(), String> {
+fn check_cached_library(directory: &str) -> Result<(), String> {
     let Some((_, cached_version)) = directory.rsplit_once(CACHE_PATH_MARKER) else { return Ok(()) };
     if !Path::new(directory).join("librocksdb.a").exists() || directory.ends_with(UNOPTIMISED_SUFFIX) {
         return Err(format!("{directory} has no optimised RocksDB library. Run scripts/setup"));
@@ -26,7 +26,7 @@ fn check(directory: &str) -> Result<(), String> {
 
 fn main() {
     println!("cargo:rerun-if-env-changed=ROCKSDB_LIB_DIR");
-    if let Err(advice) = check(&env::var("ROCKSDB_LIB_DIR").unwrap_or_default()) {
+    if let Err(advice) = check_cached_library(&env::var("ROCKSDB_LIB_DIR").unwrap_or_default()) {
         println!("cargo::error={advice}");
     }
 }

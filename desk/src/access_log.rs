@@ -32,10 +32,10 @@ const UNREADY_AFTER_FAILURE: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(crate) struct AccessLog {
-    folder: PathBuf,
+    directory: PathBuf,
     /// The current date and its open log file, or `None` after a failed write.
-    today: Mutex<Option<(String, File)>>,
-    strangers: Mutex<UnauthenticatedRequests>,
+    current_file: Mutex<Option<(String, File)>>,
+    unauthenticated: Mutex<UnauthenticatedRequests>,
     /// Set if the latest write failed.
     failed_at: Mutex<Option<Instant>>,
 }
@@ -84,9 +84,14 @@ struct AccessLine<'a> {
 }
 
 impl AccessLog {
-    pub(crate) fn open(folder: PathBuf) -> Result<Self, DeskFault> {
-        fs::create_dir_all(&folder).map_err(|fault| DeskFault::file(&folder, fault))?;
-        Ok(Self { folder, today: Mutex::default(), strangers: Mutex::default(), failed_at: Mutex::default() })
+    pub(crate) fn open(directory: PathBuf) -> Result<Self, DeskFault> {
+        fs::create_dir_all(&directory).map_err(|fault| DeskFault::file(&directory, fault))?;
+        Ok(Self {
+            directory,
+            current_file: Mutex::default(),
+            unauthenticated: Mutex::default(),
+            failed_at: Mutex::default(),
+        })
     }
 
     pub(crate) fn write(&self, requester: &Requester, entry: &AccessEntry<'_>) -> Result<(), Problem> {
@@ -104,25 +109,34 @@ impl AccessLog {
 
     /// Logs a request and its response status. Unauthenticated requests beyond the limit for the interval are only
     /// counted.
-    pub(crate) fn write_request(&self, by: &Requester, method: &str, path: &str, status: u16) -> Result<(), Problem> {
-        if by.token.is_none() && !self.strangers.lock().unwrap_or_else(PoisonError::into_inner).admit(by.from) {
+    pub(crate) fn write_request(
+        &self,
+        requester: &Requester,
+        method: &str,
+        path: &str,
+        status: u16,
+    ) -> Result<(), Problem> {
+        if requester.token.is_none()
+            && !self.unauthenticated.lock().unwrap_or_else(PoisonError::into_inner).admit(requester.from)
+        {
             return Ok(());
         }
-        let path = start_of(path, if by.token.is_some() { PATH_BYTES_MAX } else { UNAUTHENTICATED_PATH_BYTES_MAX });
-        self.write(by, &AccessEntry::Request { method: start_of(method, METHOD_BYTES_MAX), path, status })
+        let path =
+            truncate(path, if requester.token.is_some() { PATH_BYTES_MAX } else { UNAUTHENTICATED_PATH_BYTES_MAX });
+        self.write(requester, &AccessEntry::Request { method: truncate(method, METHOD_BYTES_MAX), path, status })
     }
 
     /// Logs a summary of the unauthenticated requests counted since the previous summary.
     pub(crate) fn summarise(&self) {
-        let strangers = std::mem::take(&mut *self.strangers.lock().unwrap_or_else(PoisonError::into_inner));
-        if strangers.requests > 0 {
-            let nobody = Requester { request: String::new(), from: None, token: None };
+        let unauthenticated = std::mem::take(&mut *self.unauthenticated.lock().unwrap_or_else(PoisonError::into_inner));
+        if unauthenticated.requests > 0 {
+            let anonymous = Requester { request: String::new(), from: None, token: None };
             // `write` has already logged any failure.
-            drop(self.write(&nobody, &AccessEntry::Unauthenticated(&strangers)));
+            drop(self.write(&anonymous, &AccessEntry::Unauthenticated(&unauthenticated)));
         }
     }
 
-    pub(crate) async fn summarise_for_ever(&self) -> ! {
+    pub(crate) async fn summarise_periodically(&self) -> ! {
         loop {
             tokio::time::sleep(SUMMARY_INTERVAL).await;
             self.summarise();
@@ -134,18 +148,18 @@ impl AccessLog {
         let mut line = serde_json::to_vec(&AccessLine { time: &time, requester, entry })?;
         line.push(b'\n');
         let date = time.get(..DATE_LENGTH).unwrap_or_default();
-        let mut today = self.today.lock().unwrap_or_else(PoisonError::into_inner);
-        let (date, mut file) = match today.take().filter(|(known, _)| known == date) {
+        let mut current_file = self.current_file.lock().unwrap_or_else(PoisonError::into_inner);
+        let (date, mut file) = match current_file.take().filter(|(file_date, _)| file_date == date) {
             Some(open) => open,
-            None => (date.to_owned(), open_for_append(&self.folder.join(format!("{date}.jsonl")))?),
+            None => (date.to_owned(), open_for_append(&self.directory.join(format!("{date}.jsonl")))?),
         };
         file.write_all(&line)?;
-        *today = Some((date, file));
+        *current_file = Some((date, file));
         Ok(())
     }
 }
 
-fn start_of(text: &str, bytes_max: usize) -> &str {
+fn truncate(text: &str, bytes_max: usize) -> &str {
     (0..=bytes_max.min(text.len())).rev().find_map(|end| text.get(..end)).unwrap_or_default()
 }
 

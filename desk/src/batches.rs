@@ -25,7 +25,7 @@ pub(crate) enum ReadBatch {
 pub(crate) type TransactionWithOutcome = (OutcomeRecord, ReceivedTransaction);
 
 /// Streams every batch, starting at batch number `first`.
-pub(crate) async fn from(
+pub(crate) async fn stream_from(
     client: &Client,
     first: u64,
 ) -> Result<BoxStream<'static, Result<ReadBatch, Problem>>, Problem> {
@@ -46,7 +46,7 @@ impl ReadBatch {
     }
 
     /// Returns the approximate size of the batch as read, in bytes.
-    pub(crate) fn bytes(&self) -> usize {
+    pub(crate) fn size_bytes(&self) -> usize {
         match self {
             Self::Full(batch) => batch.bundle.len(),
             Self::OwnPartiesOnly(update) => {
@@ -67,9 +67,10 @@ impl ReadBatch {
     pub(crate) async fn transactions(
         self,
         client: &Client,
-        is_wanted: fn(&OutcomeRecord) -> bool,
+        should_fetch: fn(&OutcomeRecord) -> bool,
     ) -> Result<Vec<TransactionWithOutcome>, Problem> {
-        let doubtful = |fault: &dyn std::fmt::Display| Problem::new(ProblemKind::DoubtfulAnswer, fault.to_string());
+        let invalid_response =
+            |fault: &dyn std::fmt::Display| Problem::new(ProblemKind::DoubtfulAnswer, fault.to_string());
         let mut records = match self {
             Self::OwnPartiesOnly(update) => update.records,
             Self::Full(batch) => {
@@ -77,14 +78,17 @@ impl ReadBatch {
                     move || batch.transactions(&Limits::V1).map(|all| batch.records.into_iter().zip(all).collect());
                 let decoded = tokio::task::spawn_blocking(decode).await;
                 let decoded = decoded.map_err(|stopped| Problem::new(ProblemKind::Internal, stopped.to_string()))?;
-                return decoded.map_err(|fault| doubtful(&fault));
+                return decoded.map_err(|fault| invalid_response(&fault));
             }
         };
-        records.retain(is_wanted);
+        records.retain(should_fetch);
         let fetches = stream::iter(records).map(|record| async move {
             let fresh = Consistency::AtLeast(record.sequence.plus(1));
             let Some(bytes) = client.transaction(&record.transaction, fresh, true).await?.body else { return Ok(None) };
-            Ok::<_, Problem>(Some((record, ReceivedTransaction::decode(&bytes).map_err(|fault| doubtful(&fault))?)))
+            Ok::<_, Problem>(Some((
+                record,
+                ReceivedTransaction::decode(&bytes).map_err(|fault| invalid_response(&fault))?,
+            )))
         });
         let found: Vec<Option<TransactionWithOutcome>> = fetches.buffered(CONCURRENT_FETCHES_MAX).try_collect().await?;
         Ok(found.into_iter().flatten().collect())
@@ -92,8 +96,8 @@ impl ReadBatch {
 }
 
 /// Whether a caller is in a transaction's audience.
-pub(crate) fn is_seen(sight: &Visibility, (record, received): &TransactionWithOutcome) -> bool {
+pub(crate) fn is_visible(visibility: &Visibility, (record, received): &TransactionWithOutcome) -> bool {
     let changed = received.policy_change().map(|signed| signed.change.party);
-    !sight.is_confined()
-        || record.audience(&received.transaction().body).chain(changed).any(|party| sight.includes(&party))
+    !visibility.is_scoped()
+        || record.audience(&received.transaction().body).chain(changed).any(|party| visibility.includes(&party))
 }

@@ -25,14 +25,14 @@ const LOOKUPS_MAX: usize = 64;
 #[derive(Debug)]
 pub(crate) struct ContentionScanner {
     engine: Arc<Engine>,
-    read: tokio::sync::Mutex<ScanState>,
+    state: tokio::sync::Mutex<ScanState>,
 }
 
 #[derive(Debug, Default)]
 struct ScanState {
     /// The last batch that was read.
-    reached: u64,
-    lost: VecDeque<LostRace>,
+    last_batch: u64,
+    lost_races: VecDeque<LostRace>,
 }
 
 #[derive(Debug, Clone)]
@@ -42,7 +42,7 @@ pub(crate) struct LostRace {
     pub(crate) loser: Option<Party>,
     /// The first signer of the transaction that won; `None` while it is not known.
     pub(crate) winner: Option<Party>,
-    pub(crate) prize: ContendedResource,
+    pub(crate) resource: ContendedResource,
     pub(crate) output: Option<OutputId>,
     /// The id of the winning transaction, while its signer has not yet been looked up.
     unresolved_winner: Option<TransactionId>,
@@ -73,41 +73,44 @@ pub(crate) fn winner_of(outcome: &RecordedOutcome) -> Option<TransactionId> {
 
 impl ContentionScanner {
     pub(crate) fn new(engine: &Arc<Engine>) -> Self {
-        Self { engine: Arc::clone(engine), read: tokio::sync::Mutex::default() }
+        Self { engine: Arc::clone(engine), state: tokio::sync::Mutex::default() }
     }
 
     /// Returns the conflicts found so far in the last [`SCAN_BATCHES`] batches. A party-scoped caller sees only
     /// conflicts that its parties lost, with other winners hidden. This method is cancel-safe.
-    pub(crate) async fn lost(&self, sight: &Visibility) -> Result<Vec<LostRace>, Problem> {
-        let mut races = self.read.lock().await;
-        let newest = self.engine.follower().reached();
+    pub(crate) async fn recent_conflicts(&self, visibility: &Visibility) -> Result<Vec<LostRace>, Problem> {
+        let mut races = self.state.lock().await;
+        let newest = self.engine.follower().reached_batch();
         let oldest = newest.saturating_sub(SCAN_BATCHES);
-        races.lost.retain(|race| race.batch > oldest);
-        races.reached = races.reached.max(oldest);
-        if races.reached < newest {
+        races.lost_races.retain(|race| race.batch > oldest);
+        races.last_batch = races.last_batch.max(oldest);
+        if races.last_batch < newest {
             match self.read_races(&mut races, newest).await {
-                Err(Problem { earliest_batch: Some(earliest), .. }) => races.reached = earliest.saturating_sub(1),
+                Err(Problem { earliest_batch: Some(earliest), .. }) => races.last_batch = earliest.saturating_sub(1),
                 read => read?,
             }
         }
         self.resolve_winners(&mut races).await?;
-        let is_seen = |party: &Option<Party>| !sight.is_confined() || party.is_some_and(|party| sight.includes(&party));
-        let seen = races.lost.iter().filter(|race| is_seen(&race.loser));
-        Ok(seen
-            .map(|race| LostRace { winner: race.winner.filter(|_| is_seen(&race.winner)), ..race.clone() })
+        let is_visible =
+            |party: &Option<Party>| !visibility.is_scoped() || party.is_some_and(|party| visibility.includes(&party));
+        let visible = races.lost_races.iter().filter(|race| is_visible(&race.loser));
+        Ok(visible
+            .map(|race| LostRace { winner: race.winner.filter(|_| is_visible(&race.winner)), ..race.clone() })
             .collect())
     }
 
     async fn read_races(&self, races: &mut ScanState, newest: u64) -> Result<(), Problem> {
-        let (mut batches, mut bytes) = (batches::from(self.engine.client(), races.reached + 1).await?, 0);
-        while races.reached < newest && bytes < SCAN_BYTES_MAX {
+        let (mut batches, mut bytes) = (batches::stream_from(self.engine.client(), races.last_batch + 1).await?, 0);
+        while races.last_batch < newest && bytes < SCAN_BYTES_MAX {
             let Some(batch) = batches.next().await.transpose()? else { break };
-            let (number, length) = (batch.head().batch, batch.bytes());
-            if batch.records().iter().any(has_lost) {
-                races.lost.extend(lost_in(number, &batch.transactions(self.engine.client(), has_lost).await?));
+            let (number, length) = (batch.head().batch, batch.size_bytes());
+            if batch.records().iter().any(has_lost_race) {
+                races
+                    .lost_races
+                    .extend(lost_races_in(number, &batch.transactions(self.engine.client(), has_lost_race).await?));
             }
-            races.lost.drain(..races.lost.len().saturating_sub(RACES_MAX));
-            races.reached = number;
+            races.lost_races.drain(..races.lost_races.len().saturating_sub(RACES_MAX));
+            races.last_batch = number;
             bytes += length;
         }
         Ok(())
@@ -115,10 +118,10 @@ impl ContentionScanner {
 
     async fn resolve_winners(&self, races: &mut ScanState) -> Result<(), Problem> {
         for _ in 0..LOOKUPS_MAX {
-            let Some(id) = races.lost.iter().rev().find_map(|race| race.unresolved_winner) else { break };
+            let Some(id) = races.lost_races.iter().rev().find_map(|race| race.unresolved_winner) else { break };
             let bytes = self.engine.client().transaction(&id, Consistency::Local, true).await?.body;
             let winner = bytes.and_then(|bytes| first_signer(&ReceivedTransaction::decode(&bytes).ok()?));
-            for race in races.lost.iter_mut().filter(|race| race.unresolved_winner == Some(id)) {
+            for race in races.lost_races.iter_mut().filter(|race| race.unresolved_winner == Some(id)) {
                 (race.winner, race.unresolved_winner) = (winner, None);
             }
         }
@@ -126,22 +129,23 @@ impl ContentionScanner {
     }
 }
 
-fn has_lost(record: &ledger::OutcomeRecord) -> bool {
+fn has_lost_race(record: &ledger::OutcomeRecord) -> bool {
     winner_of(&record.outcome).is_some()
 }
 
-fn lost_in(batch: u64, decided: &[TransactionWithOutcome]) -> Vec<LostRace> {
-    let signers: BTreeMap<_, _> = decided.iter().map(|(_, sent)| (sent.id(), first_signer(sent))).collect();
-    let lost = decided.iter().filter_map(|(record, sent)| {
+fn lost_races_in(batch: u64, transactions: &[TransactionWithOutcome]) -> Vec<LostRace> {
+    let signers: BTreeMap<_, _> =
+        transactions.iter().map(|(_, transaction)| (transaction.id(), first_signer(transaction))).collect();
+    let lost = transactions.iter().filter_map(|(record, transaction)| {
         let (winner, RecordedOutcome::Rejected(rejection)) = (winner_of(&record.outcome)?, &record.outcome) else {
             return None;
         };
-        let (prize, output) = prize_of(rejection, &sent.transaction().body)?;
+        let (resource, output) = contended_resource(rejection, &transaction.transaction().body)?;
         Some(LostRace {
             batch,
-            loser: first_signer(sent),
+            loser: first_signer(transaction),
             winner: signers.get(&winner).copied().flatten(),
-            prize,
+            resource,
             output,
             unresolved_winner: Some(winner).filter(|winner| !signers.contains_key(winner)),
         })
@@ -149,23 +153,23 @@ fn lost_in(batch: u64, decided: &[TransactionWithOutcome]) -> Vec<LostRace> {
     lost.collect()
 }
 
-fn prize_of(rejection: &Rejection, body: &Body) -> Option<(ContendedResource, Option<OutputId>)> {
+fn contended_resource(rejection: &Rejection, body: &Body) -> Option<(ContendedResource, Option<OutputId>)> {
     if let (Rejection::InputSpent { input, output, .. }, Intent::Movements(movements)) = (rejection, &body.intent) {
-        let prize = match movements.inputs.get(usize::from(*input))?.contract {
+        let resource = match movements.inputs.get(usize::from(*input))?.contract {
             Contract::Position(position) => ContendedResource::Position(position.asset.symbol),
             Contract::Allocation(_) => ContendedResource::Proposal,
             Contract::Grant(_) => ContendedResource::Grant,
         };
-        return Some((prize, Some(*output)));
+        return Some((resource, Some(*output)));
     }
-    let prizes = [
+    let resources = [
         (matches!(rejection, Rejection::ReferenceSpent { .. }), ContendedResource::Grant),
         (matches!(rejection, Rejection::TermsSettled { .. }), ContendedResource::Proposal),
         (matches!(rejection, Rejection::NoteRepeated { .. }), ContendedResource::Reference),
     ];
-    prizes.into_iter().find_map(|(is_it, prize)| is_it.then_some((prize, None)))
+    resources.into_iter().find_map(|(is_match, resource)| is_match.then_some((resource, None)))
 }
 
-pub(crate) fn first_signer(sent: &ReceivedTransaction) -> Option<Party> {
-    sent.transaction().body.signers.first().copied().or_else(|| Some(sent.policy_change()?.change.party))
+pub(crate) fn first_signer(transaction: &ReceivedTransaction) -> Option<Party> {
+    transaction.transaction().body.signers.first().copied().or_else(|| Some(transaction.policy_change()?.change.party))
 }

@@ -51,7 +51,7 @@ pub struct Desk {
     pub(crate) results: Arc<Results>,
     pub(crate) uploads: Uploads,
     pub(crate) counters: Arc<DeskCounters>,
-    pub(crate) races: ContentionScanner,
+    pub(crate) contention: ContentionScanner,
     pub(crate) nodes: Arc<NodeWatch>,
     pub(crate) proof_alarms: ProofAlarms,
     pub(crate) policies: PolicyWatch,
@@ -66,14 +66,16 @@ impl Desk {
     pub fn open(client: Client, options: DeskOptions) -> Result<Arc<Self>, DeskFault> {
         let DeskOptions { data_dir, keys, address_book, token_file, strategies, new_journal } = options;
         let (tokens, access_log) = (data_dir.join(TOKENS_FILE), data_dir.join("access"));
-        let (sessions, folder) = (data_dir.join("sessions.json"), data_dir.clone());
+        let (sessions, directory) = (data_dir.join("sessions.json"), data_dir.clone());
         let options =
             EngineOptions { disk: Arc::new(LocalDisk), data_dir, keys, address_book, strategies, new_journal };
         // Open the engine first, because it creates and locks the data directory.
         let engine = Engine::open(client, options)?;
         let tokens = Arc::new(Tokens::open(tokens, &token_file)?);
-        engine.day().set_token_levels(tokens.all().iter().map(|it| (it.name.clone(), it.hold_level())).collect());
-        if tokens.all().iter().any(|token| token.is_confined) {
+        engine
+            .instruction_service()
+            .set_token_levels(tokens.all().iter().map(|it| (it.name.clone(), it.hold_level())).collect());
+        if tokens.all().iter().any(|token| token.is_scoped) {
             engine.client().separate_counterparties();
         }
         Ok(Arc::new(Self {
@@ -81,12 +83,12 @@ impl Desk {
             tokens,
             access_log: Arc::new(AccessLog::open(access_log)?),
             idempotency_keys: IdempotencyKeys::default(),
-            results: Results::open(&engine, &LocalDisk, &folder, new_journal)?,
+            results: Results::open(&engine, &LocalDisk, &directory, new_journal)?,
             uploads: Uploads::default(),
             counters: Arc::default(),
-            races: ContentionScanner::new(&engine),
+            contention: ContentionScanner::new(&engine),
             proof_alarms: ProofAlarms::default(),
-            policies: PolicyWatch::new(&folder),
+            policies: PolicyWatch::new(&directory),
             nodes: NodeWatch::new(engine.client()),
             trust: OnceLock::new(),
             engine,
@@ -98,9 +100,9 @@ impl Desk {
     pub async fn run(self: Arc<Self>) -> DeskFault {
         tokio::select! {
             fault = Box::pin(self.run_engine()) => fault,
-            never = self.proof_alarms.poll_for_ever(self.engine.client()) => never,
-            never = Box::pin(self.policies.poll_for_ever(&self.engine)) => never,
-            never = self.access_log.summarise_for_ever() => never,
+            never = self.proof_alarms.poll_forever(self.engine.client()) => never,
+            never = Box::pin(self.policies.poll_forever(&self.engine)) => never,
+            never = self.access_log.summarise_periodically() => never,
         }
     }
 
@@ -113,7 +115,7 @@ impl Desk {
         tokio::select! {
             fault = Arc::clone(&self.engine).run() => fault,
             fault = trust.watch(&self.engine) => {
-                self.engine.distrust_journal();
+                self.engine.mark_journal_unverified();
                 fault
             }
         }
@@ -121,26 +123,26 @@ impl Desk {
 
     /// Sets the trust file, so that [`Self::run`] fails on a fork, a rollback or a different ledger. Call this once,
     /// before `run`.
-    pub fn trust(&self, file: TrustFile) {
+    pub fn set_trust_file(&self, file: TrustFile) {
         self.trust.get_or_init(|| TrustWatch::new(file));
     }
 
     /// Accepts the operator's assurance that the ledger contains all of the journal's events, when the history that
     /// would prove it has been pruned. Call this before [`Self::run`].
-    pub fn vouch_for_ledger(&self) {
-        self.engine.follower().vouch_for_ledger();
+    pub fn assume_same_ledger(&self) {
+        self.engine.follower().assume_ledger_continuity();
     }
 
     /// Accepts the operator's assurance that a journal written by an earlier release has no gaps. Call this after the
     /// desk has started.
-    pub async fn vouch_for_journal(&self) -> Result<(), DeskFault> {
-        self.engine.journal().vouch_for_past().await.map_err(DeskFault::Journal)
+    pub async fn assume_journal_complete(&self) -> Result<(), DeskFault> {
+        self.engine.journal().assume_history_complete().await.map_err(DeskFault::Journal)
     }
 
     /// Fetches the last proofs and movements, for a few seconds at most: the ledger may have pruned them by the next start.
-    pub async fn keep_last_proofs(&self) {
-        if self.engine.why_not_ready().is_none() {
-            let last = futures::future::join(self.engine.proofs().keep_all(), self.engine.statements().record_all());
+    pub async fn store_final_proofs(&self) {
+        if self.engine.not_ready_reason().is_none() {
+            let last = futures::future::join(self.engine.proofs().archive_all(), self.engine.statements().record_all());
             drop(tokio::time::timeout(FINAL_PROOFS_TIMEOUT, last).await);
         }
     }
@@ -157,7 +159,7 @@ impl Desk {
     }
 
     /// Runs work on the blocking thread pool, for long computations and calls to the disk or a key service.
-    pub(crate) async fn blocking<T: Send + 'static>(
+    pub(crate) async fn run_blocking<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&Self) -> Result<T, HttpFailure> + Send + 'static,
     ) -> Result<T, HttpFailure> {

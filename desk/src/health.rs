@@ -16,21 +16,24 @@ impl Desk {
     pub fn health_monitor(self: &Arc<Self>, process: ProcessHealth) -> HealthMonitor {
         let desk = Arc::clone(self);
         HealthMonitor::new(process, move |report| {
-            let outage = desk.engine.why_not_ready();
+            let outage = desk.engine.not_ready_reason();
             let (starting, outage) = if desk.engine.has_started() { (None, outage) } else { (outage, None) };
-            report.not_ready("starting", starting);
-            report.not_ready("ledger_unreachable", outage.or_else(|| desk.lost_contact()));
+            report.add_not_ready("starting", starting);
+            report.add_not_ready("ledger_unreachable", outage.or_else(|| desk.lost_contact_reason()));
             let unwritable =
                 "the access log cannot be written, so instructions are refused. See the desk's log for the cause";
-            report.not_ready("access_log_failed", desk.access_log.has_failed_recently().then(|| unwritable.to_owned()));
+            report.add_not_ready(
+                "access_log_failed",
+                desk.access_log.has_failed_recently().then(|| unwritable.to_owned()),
+            );
             desk.proof_alarms.check_health(report);
             desk.policies.check_health(report);
         })
     }
 
     /// Returns an explanation if the journal has not followed the ledger for longer than a failover takes.
-    pub(crate) fn lost_contact(&self) -> Option<String> {
-        let silence = self.engine.follower().silence();
+    pub(crate) fn lost_contact_reason(&self) -> Option<String> {
+        let silence = self.engine.follower().time_since_contact();
         (silence > LEDGER_CONTACT_TIMEOUT).then(|| {
             format!(
                 "the desk has not been able to follow the ledger for {} s: check that its nodes are ready",

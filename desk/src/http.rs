@@ -24,7 +24,7 @@ use axum::Router;
 use axum::extract::State;
 use axum::middleware::from_fn_with_state;
 use axum::routing::{delete, get, post};
-use rest::{DeclaredRoutes, HttpFailure, declared_only};
+use rest::{DeclaredRoutes, HttpFailure, refuse_undeclared_inputs};
 
 use crate::desk::Desk;
 
@@ -41,19 +41,19 @@ pub(crate) fn router(desk: &Arc<Desk>) -> Router<Arc<Desk>> {
         .route("/v1/settlements/{reference}/proof", get(settlements::get_proof))
         .route("/v1/files", post(files::settle_file).get(results::list_files))
         .route("/v1/files/{id}", get(results::get_file))
-        .route("/v1/files/{id}/answer", get(results::get_file_answer))
+        .route("/v1/files/{id}/answer", get(results::get_response_file))
         .route("/v1/files/{id}/approve", post(results::approve_file))
         .route("/v1/failures", get(results::list_failures))
         .route("/v1/failures/{id}/dismiss", post(results::dismiss_failure))
-        .route("/v1/instructions", post(queued::keep_instruction).get(queued::list_instructions))
+        .route("/v1/instructions", post(queued::queue_instruction).get(queued::list_instructions))
         .route("/v1/instructions/{reference}", get(queued::get_instruction))
         .route("/v1/instructions/{reference}/hold", post(queued::hold_instruction))
         .route("/v1/instructions/{reference}/release", post(queued::release_instruction))
         .route("/v1/instructions/{reference}/approve", post(queued::approve_instruction))
         .route("/v1/instructions/{reference}/amend", post(queued::amend_instruction))
         .route("/v1/instructions/{reference}/cancel", post(queued::cancel_instruction))
-        .route("/v1/day", get(queued::get_day))
-        .route("/v1/day/release", post(queued::release_day))
+        .route("/v1/day", get(queued::get_day_totals))
+        .route("/v1/day/release", post(queued::release_restore_holds))
         .route("/v1/settings", get(queued::get_settings).post(queued::change_settings))
         .route("/v1/mappings", get(mappings::list_mappings).post(mappings::save_mapping))
         .route("/v1/mappings/{name}", get(mappings::get_mapping).delete(mappings::remove_mapping))
@@ -65,13 +65,13 @@ pub(crate) fn router(desk: &Arc<Desk>) -> Router<Arc<Desk>> {
         .route("/v1/assets/{asset}", get(assets::get_asset))
         .route("/v1/prepare", post(signing::prepare))
         .route("/v1/prepare/description", post(signing::prepare_description))
-        .route("/v1/prepare/pass", post(read_credentials::prepare_pass))
-        .route("/v1/passes", post(read_credentials::add_pass))
+        .route("/v1/prepare/pass", post(read_credentials::prepare_read_credential))
+        .route("/v1/passes", post(read_credentials::add_read_credential))
         .route("/v1/submit", post(signing::submit))
         .route("/v1/tokens", get(tokens::list_tokens).post(tokens::add_token))
         .route("/v1/tokens/{name}", delete(tokens::revoke_token))
         .route_layer(from_fn_with_state(Arc::clone(desk), idempotency::replay));
-    declared_only(routes, || DeclaredRoutes::of(&document::document()))
-        .route_layer(from_fn_with_state(Arc::clone(desk), guard::guard))
-        .merge(rest::described(document::document))
+    refuse_undeclared_inputs(routes, || DeclaredRoutes::from_openapi(&document::document()))
+        .route_layer(from_fn_with_state(Arc::clone(desk), guard::authenticate_and_log))
+        .merge(rest::documentation_routes(document::document))
 }

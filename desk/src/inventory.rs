@@ -52,7 +52,7 @@ impl Desk {
             let file = file?;
             party_files.extend(has_key(&*options.keys, &file).then(|| party_file_entry(&name, &file)));
         }
-        let lost = find_lost(&inventory, &directory, &signers, &party_files).map_err(unusable)?;
+        let lost = find_lost_state(&inventory, &directory, &signers, &party_files).map_err(data_directory_fault)?;
         refuse_unless_accepted(&lost, accept_lost).map_err(|fault| DeskFault::Settings(fault.to_string()))?;
 
         let key_entries: Vec<String> =
@@ -71,23 +71,24 @@ impl Desk {
             });
             entries.extend(files.iter().filter(|file| directory.join(file).exists()).chain(&key_entries).cloned());
         });
-        updated.map(|()| desk).map_err(unusable)
+        updated.map(|()| desk).map_err(data_directory_fault)
     }
 }
 
-fn find_lost(
+fn find_lost_state(
     inventory: &Inventory,
     directory: &Path,
     signers: &Signers,
     party_files: &BTreeSet<String>,
 ) -> io::Result<Vec<LostState>> {
-    let mut known = inventory.entries()?;
+    let mut entries = inventory.entries()?;
     // Releases without an inventory created the instructions file first, so a results file implies that it existed.
     if directory.join(RESULTS_FILE).exists() {
-        known.insert(INSTRUCTIONS_FILE.to_owned());
+        entries.insert(INSTRUCTIONS_FILE.to_owned());
     }
-    let files =
-        IRREPLACEABLE_FILES.into_iter().filter(|(file, ..)| known.contains(*file) && is_missing(&directory.join(file)));
+    let files = IRREPLACEABLE_FILES
+        .into_iter()
+        .filter(|(file, ..)| entries.contains(*file) && is_missing(&directory.join(file)));
     let files = files.map(|(file, name, consequence)| LostState {
         name,
         description: format!("the file {}", directory.join(file).display()),
@@ -96,8 +97,8 @@ fn find_lost(
     // Match keys by party, because a key file may be renamed.
     let parties: BTreeSet<String> = signers.values().map(|signer| signer.party().to_string()).collect();
     let (present, expected) =
-        (names_by_party(party_files, PARTY_FILE_PREFIX), names_by_party(&known, PARTY_FILE_PREFIX));
-    let mut keys = names_by_party(&known, KEY_PREFIX);
+        (names_by_party(party_files, PARTY_FILE_PREFIX), names_by_party(&entries, PARTY_FILE_PREFIX));
+    let mut keys = names_by_party(&entries, KEY_PREFIX);
     keys.retain(|party, _| !parties.contains(*party) && !present.contains_key(party) && !expected.contains_key(party));
     let keys = keys.iter().map(|(party, name)| format!("the key {name}.key of party {party}"));
     let rotated = expected.iter().filter(|(party, _)| !present.contains_key(*party));
@@ -135,7 +136,7 @@ fn key_entry(name: &str, signer: &dyn Signer) -> String {
     format!("{KEY_PREFIX}{} {name}", signer.party())
 }
 
-fn unusable(error: io::Error) -> DeskFault {
+fn data_directory_fault(error: io::Error) -> DeskFault {
     DeskFault::Settings(format!("{error}. Check the permissions and the free space of --data-dir"))
 }
 

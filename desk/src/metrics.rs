@@ -59,13 +59,17 @@ impl Metrics for DeskMetrics {
             &results,
         )?;
         let help = "Settlements read from the ledger that involve the desk's parties";
-        writer.counter("desk_settlements", help, engine.pulse().settlements())?;
-        writer.gauge("desk_journal_batch", "Last batch recorded in the desk's journal", engine.follower().reached())?;
+        writer.counter("desk_settlements", help, engine.recent_activity().settlements())?;
+        writer.gauge(
+            "desk_journal_batch",
+            "Last batch recorded in the desk's journal",
+            engine.follower().reached_batch(),
+        )?;
         let help = "Parties that the desk follows whose keys a pending recovery will replace";
         writer.gauge("desk_pending_recoveries", help, policies.count(PolicyAlert::RecoveryPending))?;
         let help = "Parties that the desk cannot act for because it lacks their current keys or marker secret";
         writer.gauge("desk_blocked_parties", help, policies.count(PolicyAlert::Blocked))?;
         let help = "Time since the desk last received a batch or confirmed that it is current";
-        writer.seconds_gauge("desk_ledger_silence", help, engine.follower().silence())
+        writer.seconds_gauge("desk_ledger_silence", help, engine.follower().time_since_contact())
     }
 }

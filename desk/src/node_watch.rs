@@ -22,10 +22,10 @@ pub(crate) struct NodeWatch {
 
 #[derive(Debug, Default)]
 struct WatchedNodes {
-    asked_at: Option<Instant>,
+    probed_at: Option<Instant>,
     /// The id of the node that last responded at each endpoint.
-    behind: BTreeMap<usize, u64>,
-    silent: Vec<u64>,
+    node_by_endpoint: BTreeMap<usize, u64>,
+    unresponsive: Vec<u64>,
 }
 
 impl NodeWatch {
@@ -34,34 +34,34 @@ impl NodeWatch {
     }
 
     /// Returns the ids of the members that did not respond to the last probe.
-    pub(crate) fn silent(&self) -> Vec<u64> {
-        self.lock().silent.clone()
+    pub(crate) fn unresponsive(&self) -> Vec<u64> {
+        self.lock().unresponsive.clone()
     }
 
     /// Probes the nodes if the last result is stale. Only the first screen after an idle period waits, for at most a
     /// second.
-    pub(crate) async fn renew(self: &Arc<Self>) {
+    pub(crate) async fn refresh(self: &Arc<Self>) {
         let age = {
             let mut state = self.lock();
-            let age = state.asked_at.map_or(Duration::MAX, |asked| asked.elapsed());
+            let age = state.probed_at.map_or(Duration::MAX, |time| time.elapsed());
             if age < REFRESH_AFTER {
                 return;
             }
-            state.asked_at = Some(Instant::now());
+            state.probed_at = Some(Instant::now());
             age
         };
-        let asking = tokio::spawn(Arc::clone(self).ask());
+        let probe_task = tokio::spawn(Arc::clone(self).probe());
         if age > PROBE_AGE_MAX {
-            drop(asking.await);
+            drop(probe_task.await);
         }
     }
 
-    async fn ask(self: Arc<Self>) {
+    async fn probe(self: Arc<Self>) {
         let (probes, cluster) =
             tokio::join!(self.client.probe_nodes(), timeout(MEMBERS_TIMEOUT, self.client.cluster()));
         let nodes: Vec<Option<u64>> = probes.into_iter().map(|probe| probe.ok().map(|probe| probe.node)).collect();
         let members = cluster.ok().and_then(Result::ok).map(|it| it.members.iter().map(|member| member.node).collect());
-        self.lock().note(&nodes, members);
+        self.lock().record_probe(&nodes, members);
     }
 
     fn lock(&self) -> MutexGuard<'_, WatchedNodes> {
@@ -72,14 +72,16 @@ impl NodeWatch {
 impl WatchedNodes {
     /// Records which node responded at each endpoint. A member that may have no configured endpoint is not reported as
     /// unresponsive.
-    fn note(&mut self, answers: &[Option<u64>], members: Option<BTreeSet<u64>>) {
-        self.behind.extend(answers.iter().enumerate().filter_map(|(endpoint, node)| Some((endpoint, (*node)?))));
-        let members = members.unwrap_or_else(|| self.behind.values().copied().collect());
-        let may_reach_all = answers.len() >= members.len() && answers.contains(&None);
-        let has_fallen_silent =
-            |node: &u64| self.behind.iter().any(|(endpoint, last)| last == node && answers[*endpoint].is_none());
-        let unheard = members.into_iter().filter(|node| !answers.contains(&Some(*node)));
-        self.silent = unheard.filter(|node| may_reach_all || has_fallen_silent(node)).collect();
+    fn record_probe(&mut self, responders: &[Option<u64>], members: Option<BTreeSet<u64>>) {
+        self.node_by_endpoint
+            .extend(responders.iter().enumerate().filter_map(|(endpoint, node)| Some((endpoint, (*node)?))));
+        let members = members.unwrap_or_else(|| self.node_by_endpoint.values().copied().collect());
+        let may_reach_all = responders.len() >= members.len() && responders.contains(&None);
+        let has_stopped_responding = |node: &u64| {
+            self.node_by_endpoint.iter().any(|(endpoint, last)| last == node && responders[*endpoint].is_none())
+        };
+        let missing = members.into_iter().filter(|node| !responders.contains(&Some(*node)));
+        self.unresponsive = missing.filter(|node| may_reach_all || has_stopped_responding(node)).collect();
     }
 }
 
@@ -88,17 +90,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_member_that_an_endpoint_should_lead_to_is_silent() {
-        let silent_after = |rounds: &[&[Option<u64>]]| {
+    fn only_members_with_an_endpoint_are_reported_as_unresponsive() {
+        let unresponsive_after = |rounds: &[&[Option<u64>]]| {
             let mut nodes = WatchedNodes::default();
-            rounds.iter().for_each(|answers| nodes.note(answers, Some([1, 2, 3].into())));
-            nodes.silent
+            rounds.iter().for_each(|responders| nodes.record_probe(responders, Some([1, 2, 3].into())));
+            nodes.unresponsive
         };
-        assert_eq!(silent_after(&[&[Some(1), None, Some(3)]]), [2]);
-        assert_eq!(silent_after(&[&[Some(1), None, Some(3)], &[Some(1), Some(2), Some(3)]]), [0; 0]);
+        assert_eq!(unresponsive_after(&[&[Some(1), None, Some(3)]]), [2]);
+        assert_eq!(unresponsive_after(&[&[Some(1), None, Some(3)], &[Some(1), Some(2), Some(3)]]), [0; 0]);
         // Three cases: a spare endpoint, one endpoint for all nodes, and endpoints for only some nodes.
-        assert_eq!(silent_after(&[&[None, Some(1), Some(2), Some(3)]]), [0; 0]);
-        assert_eq!(silent_after(&[&[Some(1)], &[Some(2)]]), [0; 0]);
-        assert_eq!(silent_after(&[&[Some(1), Some(2)], &[Some(1), None]]), [2]);
+        assert_eq!(unresponsive_after(&[&[None, Some(1), Some(2), Some(3)]]), [0; 0]);
+        assert_eq!(unresponsive_after(&[&[Some(1)], &[Some(2)]]), [0; 0]);
+        assert_eq!(unresponsive_after(&[&[Some(1), Some(2)], &[Some(1), None]]), [2]);
     }
 }

@@ -3,7 +3,7 @@
 use desk_engine::{DeskTimeZone, SettlementFilter};
 use ledger::LogTime;
 use proto::Problem;
-use rest::parsed_time;
+use rest::parse_time;
 
 use crate::desk::Desk;
 
@@ -11,16 +11,16 @@ const DAY_MS: u64 = 86_400_000;
 
 /// Parses the inclusive start of a period. A date means the start of that day.
 pub(crate) fn period_start(desk: &Desk, field: &str, text: &str) -> Result<LogTime, Problem> {
-    moment(desk, field, text, 0)
+    parse_boundary(desk, field, text, 0)
 }
 
 /// Parses the exclusive end of a period. A date means the end of that day.
 pub(crate) fn period_end(desk: &Desk, field: &str, text: &str) -> Result<LogTime, Problem> {
-    moment(desk, field, text, 1)
+    parse_boundary(desk, field, text, 1)
 }
 
 /// Narrows a search to the period that `from` and `to` name.
-pub(crate) fn within(
+pub(crate) fn restrict_to_period(
     desk: &Desk,
     filter: SettlementFilter,
     from: Option<&str>,
@@ -36,19 +36,19 @@ pub(crate) fn within(
 
 /// Formats the date of `time` in the desk's time zone.
 pub(crate) fn date_text(desk: &Desk, time: LogTime) -> String {
-    desk.engine.day().time_zone().date_at(time).to_string()
+    desk.engine.instruction_service().time_zone().date_at(time).to_string()
 }
 
-fn moment(desk: &Desk, field: &str, text: &str, days_later: u32) -> Result<LogTime, Problem> {
-    let (zone, time) = (desk.engine.day().time_zone(), parsed_time(field, text)?);
-    let can_take = |part: &str| parsed_time(field, &format!("{}{part}", text.trim())).is_ok();
-    if can_take("T00") {
+fn parse_boundary(desk: &Desk, field: &str, text: &str, days_later: u32) -> Result<LogTime, Problem> {
+    let (zone, time) = (desk.engine.instruction_service().time_zone(), parse_time(field, text)?);
+    let parses_with_suffix = |part: &str| parse_time(field, &format!("{}{part}", text.trim())).is_ok();
+    if parses_with_suffix("T00") {
         return Ok(zone.start_of(DeskTimeZone::default().date_at(time).plus(days_later)));
     }
-    if !can_take("Z") {
+    if !parses_with_suffix("Z") {
         let is_date_with_offset = !text.trim().contains(['T', 't', ' ']);
         return Ok(time.plus_millis(if is_date_with_offset { u64::from(days_later) * DAY_MS } else { 0 }));
     }
-    let why = || format!("is skipped or repeated by a clock change in {zone}: add an offset, such as +01:00");
-    zone.when_clocks_show(time).ok_or_else(|| Problem::bad_request(field, why()))
+    let reason = || format!("is skipped or repeated by a clock change in {zone}: add an offset, such as +01:00");
+    zone.resolve_local_time(time).ok_or_else(|| Problem::bad_request(field, reason()))
 }

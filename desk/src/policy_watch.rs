@@ -56,33 +56,33 @@ const CONDITIONS: [(PolicyAlert, &str, &str); 4] = [
 #[derive(Debug)]
 pub(crate) struct PolicyWatch {
     /// The directory with one party file, without keys, for each party that has a signing policy.
-    folder: PathBuf,
+    directory: PathBuf,
     alerts: watch::Sender<BTreeMap<(Party, PolicyAlert), String>>,
     /// The current errors that prevent keys in an HSM from signing.
-    token_faults: watch::Sender<BTreeSet<String>>,
+    hsm_faults: watch::Sender<BTreeSet<String>>,
 }
 
 impl PolicyWatch {
     pub(crate) fn new(data_dir: &Path) -> Self {
         Self {
-            folder: data_dir.join("policies"),
+            directory: data_dir.join("policies"),
             alerts: watch::Sender::default(),
-            token_faults: watch::Sender::default(),
+            hsm_faults: watch::Sender::default(),
         }
     }
 
-    pub(crate) async fn poll_for_ever(&self, engine: &Engine) -> ! {
+    pub(crate) async fn poll_forever(&self, engine: &Engine) -> ! {
         let mut copied = BTreeMap::new();
         loop {
             // the follower reports an unreachable ledger
             let statuses = engine.names().refresh_keys().await.unwrap_or_default();
-            let faults = engine.names().token_faults();
-            for fault in faults.difference(&self.token_faults.send_replace(faults.clone())) {
+            let faults = engine.names().hsm_faults();
+            for fault in faults.difference(&self.hsm_faults.send_replace(faults.clone())) {
                 tracing::warn!(fault, "an HSM is unavailable");
             }
             for status in &*statuses {
-                self.set(status.party, PolicyAlert::RecoveryPending, recovery_warning(engine, status));
-                self.set(status.party, PolicyAlert::Blocked, engine.names().why_blocked(&status.party));
+                self.set_alert(status.party, PolicyAlert::RecoveryPending, recovery_warning(engine, status));
+                self.set_alert(status.party, PolicyAlert::Blocked, engine.names().blocked_reason(&status.party));
             }
             for status in &*statuses {
                 // until the desk has started, the nodes may belong to a ledger that it will refuse
@@ -99,13 +99,13 @@ impl PolicyWatch {
     /// Stores a party's policy changes. Returns whether the stored changes now match the ledger's and no lost change
     /// awaits review.
     async fn update_copy(&self, engine: &Engine, status: &PolicyStatus) -> bool {
-        let (party, folder, mut file) = (status.party, self.folder.clone(), PartyFile::new(status.party));
+        let (party, directory, mut file) = (status.party, self.directory.clone(), PartyFile::new(status.party));
         file.ledger = Some(status.head.cluster);
         if status.revision() > 0 {
             let Ok(changes) = engine.client().policy_changes(&party).await else { return false };
             file.changes = changes;
         }
-        let stored = tokio::task::spawn_blocking(move || store_copy(&folder, &file)).await;
+        let stored = tokio::task::spawn_blocking(move || store_copy(&directory, &file)).await;
         let (stored, name) =
             (stored.unwrap_or_else(|stopped| Err(stopped.into())), engine.names().book().party_text(&party));
         let rollback = matches!(stored, Ok(false)).then(|| {
@@ -115,14 +115,14 @@ impl PolicyWatch {
                  have replaced them, or they are an attacker's, see docs/desk/operations.md#discard-lost-changes"
             )
         });
-        self.set(party, PolicyAlert::RolledBack, rollback);
+        self.set_alert(party, PolicyAlert::RolledBack, rollback);
         let failure =
             stored.as_ref().err().map(|fault| format!("the policy changes of {name} cannot be stored: {fault}"));
-        self.set(party, PolicyAlert::CopyFailed, failure);
+        self.set_alert(party, PolicyAlert::CopyFailed, failure);
         stored.unwrap_or_default()
     }
 
-    fn set(&self, party: Party, alert: PolicyAlert, text: Option<String>) {
+    fn set_alert(&self, party: Party, alert: PolicyAlert, text: Option<String>) {
         self.alerts.send_modify(|alerts| {
             let before = alerts.remove(&(party, alert));
             let Some(text) = text else { return };
@@ -148,13 +148,13 @@ impl PolicyWatch {
     }
 
     pub(crate) fn check_health(&self, report: &mut HealthReport) {
-        report.warning(
+        report.add_warning(
             "hsm_unavailable",
-            self.token_faults.borrow().iter().cloned().reduce(|all, next| format!("{all}; {next}")),
+            self.hsm_faults.borrow().iter().cloned().reduce(|all, next| format!("{all}; {next}")),
         );
         for (alert, condition, cause) in CONDITIONS {
             let message = || format!("{cause}. See the desk's log or GET /v1/parties for the party and the remedy");
-            report.warning(condition, (self.count(alert) > 0).then(message));
+            report.add_warning(condition, (self.count(alert) > 0).then(message));
         }
     }
 }
@@ -172,8 +172,8 @@ fn recovery_warning(engine: &Engine, status: &PolicyStatus) -> Option<String> {
 
 /// Stores the ledger's policy changes without discarding any stored change. Returns false if a stored change, even in a
 /// superseded file, is missing from the ledger.
-fn store_copy(folder: &Path, file: &PartyFile) -> Result<bool, CopyFault> {
-    let path = folder.join(format!("{}.party", file.party.address()));
+fn store_copy(directory: &Path, file: &PartyFile) -> Result<bool, CopyFault> {
+    let path = directory.join(format!("{}.party", file.party.address()));
     let stored = if path.try_exists()? { PartyFile::load(&path)? } else { PartyFile::new(file.party) };
     let shared = stored.changes.iter().zip(&file.changes).take_while(|(old, new)| old.change == new.change).count();
     if let Some(lost) = stored.changes.get(shared) {
@@ -181,21 +181,21 @@ fn store_copy(folder: &Path, file: &PartyFile) -> Result<bool, CopyFault> {
             return Ok(false);
         }
         let reason = if stored.ledger == file.ledger { SUPERSEDED } else { "other-ledger" };
-        let aside = path.with_extension(format!("{reason}-{}", lost.change.hash()));
-        std::fs::rename(&path, &aside)?;
+        let archived_path = path.with_extension(format!("{reason}-{}", lost.change.hash()));
+        std::fs::rename(&path, &archived_path)?;
         tracing::warn!(
-            file = %aside.display(),
+            file = %archived_path.display(),
             "the ledger has other policy changes than the desk had stored: check them with `seriatim wallet policy show --history`"
         );
     }
     if shared < file.changes.len() {
-        LocalDisk.create_folder(folder)?;
+        LocalDisk.create_directory(directory)?;
         file.save(&path)?;
     }
     if file.changes.is_empty() {
         return Ok(true);
     }
     let prefix = format!("{}.{SUPERSEDED}-", file.party.address());
-    let entries = folder.read_dir()?.collect::<Result<Vec<_>, _>>()?;
+    let entries = directory.read_dir()?.collect::<Result<Vec<_>, _>>()?;
     Ok(!entries.iter().any(|entry| entry.file_name().to_string_lossy().starts_with(&prefix)))
 }

@@ -36,12 +36,12 @@ impl Principal {
     }
 
     /// Returns a copy of this principal for executing a file, which does not record failed instructions individually.
-    pub(crate) fn of_file(&self) -> Arc<Self> {
+    pub(crate) fn for_file(&self) -> Arc<Self> {
         Arc::new(Self { results: None, ..self.clone() })
     }
 
     pub(crate) fn owner(&self) -> ResultOwner {
-        ResultOwner { name: self.token.name.clone(), sight: self.token.sight() }
+        ResultOwner { name: self.token.name.clone(), visibility: self.token.visibility() }
     }
 
     pub(crate) fn log(&self, entry: &AccessEntry<'_>) -> Result<(), Problem> {
@@ -49,9 +49,9 @@ impl Principal {
     }
 
     /// Checks that the token has the `administer` right, and logs a change before it is made.
-    pub(crate) fn log_change(&self, what: &str, to: &impl serde::Serialize) -> Result<(), Problem> {
-        self.token.may(TokenRight::Administer)?;
-        self.log(&AccessEntry::Change { what, to: serde_json::to_value(to).unwrap_or_default() })
+    pub(crate) fn log_change(&self, change: &str, new_value: &impl serde::Serialize) -> Result<(), Problem> {
+        self.token.require_right(TokenRight::Administer)?;
+        self.log(&AccessEntry::Change { what: change, to: serde_json::to_value(new_value).unwrap_or_default() })
     }
 }
 
@@ -60,12 +60,12 @@ impl Caller for Principal {
         self.log(&AccessEntry::Instruction { index, instruction })
     }
 
-    fn record_change(&self, what: &str, to: serde_json::Value) -> Result<(), Problem> {
-        self.log(&AccessEntry::Change { what, to })
+    fn record_change(&self, change: &str, new_value: serde_json::Value) -> Result<(), Problem> {
+        self.log(&AccessEntry::Change { what: change, to: new_value })
     }
 
     fn record_refusal(&self, request: &QueuedRequest, error: &EngineError) {
-        self.results.iter().for_each(|results| results.note_unkept(&self.owner(), request, error));
+        self.results.iter().for_each(|results| results.record_queueing_failure(&self.owner(), request, error));
     }
 
     fn name(&self) -> &str {
@@ -76,16 +76,16 @@ impl Caller for Principal {
         self.token.hold_level()
     }
 
-    fn still_valid(&self) -> Result<(), Problem> {
-        self.tokens.still_valid(&self.token)
+    fn check_still_valid(&self) -> Result<(), Problem> {
+        self.tokens.check_not_revoked(&self.token)
     }
 
     fn may_act_for(&self, party: &Party) -> Result<(), Problem> {
         self.token.may_act_for(party)
     }
 
-    fn sight(&self) -> Visibility {
-        self.token.sight()
+    fn visibility(&self) -> Visibility {
+        self.token.visibility()
     }
 
     fn may_deliver(&self, party: &Party, legs: &[Leg]) -> Result<(), Problem> {
@@ -97,7 +97,7 @@ impl Caller for Principal {
         // A failed write is logged and does not change the instruction's outcome.
         drop(self.log(&AccessEntry::result(index, instruction, result.map_err(EngineError::code))));
         if let (Err(error), Some(results)) = (result, &self.results) {
-            results.note_failure(&self.owner(), instruction, error);
+            results.record_failure(&self.owner(), instruction, error);
         }
     }
 }

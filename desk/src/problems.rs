@@ -20,7 +20,7 @@ pub(crate) fn http_failure(error: EngineError) -> HttpFailure {
         | EngineError::ProposalEnded(_)
         | EngineError::InstructionEnded(_)
         | EngineError::FileUnreadable(_)
-        | EngineError::TradeMismatch(_) => HttpFailure::numbered(error.code(), error.detail()),
+        | EngineError::TradeMismatch(_) => HttpFailure::from_code(error.code(), error.detail()),
     }
 }
 
@@ -31,15 +31,15 @@ pub fn file_failure(fault: FileFault) -> HttpFailure {
     let detail = fault.to_string();
     match fault {
         FileFault::Failed(error) => http_failure(error),
-        FileFault::Questions(asked) => {
-            let detail = asked.reading.iter().fold(detail, |detail, reading| format!("{detail}. {reading}"));
-            let violations = asked.questions.iter().map(|question| ViolationView {
+        FileFault::Questions(ambiguity) => {
+            let detail = ambiguity.reading.iter().fold(detail, |detail, reading| format!("{detail}. {reading}"));
+            let violations = ambiguity.questions.iter().map(|question| ViolationView {
                 field: question.option.to_owned(),
                 description: abridged(question.to_string(), REPORT_BYTES_MAX),
             });
             ProblemDetails {
                 violations: violations.collect(),
-                ..ProblemDetails::numbered(codes::FILE_AMBIGUOUS, detail)
+                ..ProblemDetails::from_code(codes::FILE_AMBIGUOUS, detail)
             }
             .into()
         }
@@ -122,8 +122,18 @@ impl From<ReadingReport> for ColumnsView {
 impl From<LineReport> for LineReportView {
     fn from(report: LineReport) -> Self {
         let (status, local_only) = (report.status_name(), report.local_only);
-        let LineReport { line, reference, understood, instruction, settlement, warnings, error, reading, sums, .. } =
-            report;
+        let LineReport {
+            line,
+            reference,
+            description: understood,
+            instruction,
+            settlement,
+            warnings,
+            error,
+            reading,
+            sums,
+            ..
+        } = report;
         let columns = reading.map(|reading| (*reading).into());
         Self {
             line,

@@ -16,7 +16,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 pub(crate) struct ProofAlarms(watch::Sender<Vec<ProverStatus>>);
 
 impl ProofAlarms {
-    pub(crate) async fn poll_for_ever(&self, client: &Client) -> ! {
+    pub(crate) async fn poll_forever(&self, client: &Client) -> ! {
         loop {
             match client.proof_status(Consistency::Local).await {
                 Ok(status) => self.update(status),
@@ -46,14 +46,14 @@ impl ProofAlarms {
             let (batch, _) = prover.alarm.as_ref().filter(|(_, reason)| !reason.starts_with("INCONCLUSIVE"))?;
             Some(format!("prover {} disputes batch {batch}, so the ledger may be incorrect. {REMEDY}", prover.key))
         });
-        report.warning("proof_refuted", refuted);
+        report.add_warning("proof_refuted", refuted);
         let inconclusive = provers.iter().find(|prover| prover.inconclusive > 0).map(|prover| {
             format!(
                 "prover {} could not decide a batch, so settlement proofs may lack attestations. {REMEDY}",
                 prover.key
             )
         });
-        report.warning("proof_inconclusive", inconclusive);
+        report.add_warning("proof_inconclusive", inconclusive);
     }
 }
 

@@ -53,39 +53,48 @@ impl Sessions {
     }
 
     /// Returns the access token for a session secret, or `None` if the session has ended.
-    pub(crate) fn token(&self, pass: &str, now: LogTime) -> Option<Arc<AccessToken>> {
+    pub(crate) fn token(&self, session_secret: &str, now: LogTime) -> Option<Arc<AccessToken>> {
         let table = self.table.borrow();
-        self.tokens.of_hash(&table.get(&hash(pass)).filter(|session| now.unix_millis() < session.until)?.token)
+        self.tokens
+            .find_by_hash(&table.get(&hash(session_secret)).filter(|session| now.unix_millis() < session.until)?.token)
     }
 
     /// Starts a session, ends the sessions in `replaced`, and returns the new session secret. Blocks on disk I/O.
     pub(crate) fn begin(&self, secret: &str, replaced: &[String], now: LogTime) -> Result<String, Problem> {
-        let (pass, token) = (new_secret(), hash(secret));
+        let (session_secret, token) = (new_secret(), hash(secret));
         let until = now.plus_millis(SESSION_LIFETIME.as_secs() * 1_000).unix_millis();
-        self.change(replaced, now, |table| {
-            let own = || table.iter().filter(|(_, session)| session.token == token);
-            let oldest =
-                own().min_by_key(|(_, session)| session.until).filter(|_| own().count() >= SESSIONS_PER_TOKEN_MAX);
+        self.update_table(replaced, now, |table| {
+            let token_sessions = || table.iter().filter(|(_, session)| session.token == token);
+            let oldest = token_sessions()
+                .min_by_key(|(_, session)| session.until)
+                .filter(|_| token_sessions().count() >= SESSIONS_PER_TOKEN_MAX);
             if let Some(oldest) = oldest.map(|(key, _)| key.clone()) {
                 table.remove(&oldest);
             }
-            table.insert(hash(&pass), StoredSession { token, until });
+            table.insert(hash(&session_secret), StoredSession { token, until });
         })?;
-        Ok(pass)
+        Ok(session_secret)
     }
 
     /// Ends the given sessions, and those of revoked tokens because a token could be added again. Blocks on disk I/O.
-    pub(crate) fn end(&self, passes: &[String], now: LogTime) -> Result<(), Problem> {
-        self.change(passes, now, |_| {})
+    pub(crate) fn end(&self, session_secrets: &[String], now: LogTime) -> Result<(), Problem> {
+        self.update_table(session_secrets, now, |_| {})
     }
 
-    fn change(&self, ended: &[String], now: LogTime, change: impl FnOnce(&mut SessionTable)) -> Result<(), Problem> {
+    fn update_table(
+        &self,
+        ended: &[String],
+        now: LogTime,
+        change: impl FnOnce(&mut SessionTable),
+    ) -> Result<(), Problem> {
         let file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
         let mut table = self.table.borrow().clone();
-        for pass in ended {
-            table.remove(&hash(pass));
+        for session_secret in ended {
+            table.remove(&hash(session_secret));
         }
-        table.retain(|_, session| now.unix_millis() < session.until && self.tokens.of_hash(&session.token).is_some());
+        table.retain(|_, session| {
+            now.unix_millis() < session.until && self.tokens.find_by_hash(&session.token).is_some()
+        });
         change(&mut table);
         if table == *self.table.borrow() {
             return Ok(());

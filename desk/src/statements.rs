@@ -161,7 +161,7 @@ pub(crate) struct StatementReport {
     /// The assets that appear in the statement, in alphabetical order.
     pub(crate) assets: Vec<AssetType>,
     /// The decimals and display name of each asset.
-    units: BTreeMap<AssetType, (u8, String)>,
+    asset_formats: BTreeMap<AssetType, (u8, String)>,
     book: Arc<AddressBook>,
     zone: DeskTimeZone,
     /// The transactions that have netted movements.
@@ -170,25 +170,26 @@ pub(crate) struct StatementReport {
 }
 
 impl StatementReport {
-    pub(crate) async fn make(desk: &Desk, sight: &Visibility, request: StatementRequest) -> Result<Self, Problem> {
-        let (limit, zone) = (request.limit, desk.engine.day().time_zone());
-        let (statement, book) = (desk.engine.statements().statement(sight, request).await?, desk.engine.names().book());
+    pub(crate) async fn load(desk: &Desk, visibility: &Visibility, request: StatementRequest) -> Result<Self, Problem> {
+        let (limit, zone) = (request.limit, desk.engine.instruction_service().time_zone());
+        let (statement, book) =
+            (desk.engine.statements().statement(visibility, request).await?, desk.engine.names().book());
         let moved = statement.movements().map(|(_, movement)| movement.asset);
         let assets: BTreeSet<AssetType> = statement.opening.keys().copied().chain(moved).collect();
         let decimals = desk.engine.assets().decimals(assets.clone()).await?;
         let mut units = BTreeMap::new();
         for asset in &assets {
-            units.insert(*asset, (decimals.of(asset), book.asset_text(asset)));
+            units.insert(*asset, (decimals.for_asset(asset), book.asset_text(asset)));
         }
         let mut assets: Vec<AssetType> = assets.into_iter().collect();
         assets.sort_by_key(|asset| &units[asset].1);
         let netted = statement.postings.iter().filter(|it| it.is_netted()).map(|it| it.sequence).collect();
-        Ok(Self { statement, assets, units, book, zone, netted, limit })
+        Ok(Self { statement, assets, asset_formats: units, book, zone, netted, limit })
     }
 
     /// Builds the HTTP response in `format`, with a link to any next page. Formatting runs on the blocking pool,
     /// because a long statement would stall the runtime.
-    pub(crate) async fn answer(
+    pub(crate) async fn respond(
         self,
         desk: &Arc<Desk>,
         format: StatementFormat,
@@ -202,25 +203,29 @@ impl StatementReport {
             let query = format!("format={}&from={from}&to={to}&limit={limit}&page={next}", format.name());
             [(header::LINK, format!("</v1/parties/{}/statement?{query}>; rel=\"next\"", party.address()))]
         });
-        desk.blocking(move |_| Ok((link, self.response(format, page)?).into_response())).await
+        desk.run_blocking(move |_| Ok((link, self.response(format, page)?).into_response())).await
     }
 
     fn response(&self, format: StatementFormat, page: PageToken) -> Result<Response, Problem> {
         fn unwritable(fault: impl ToString) -> Problem {
             Problem::bad_request("format", fault.to_string())
         }
-        let (xml, written) = ("application/xml", || self.written(format, page));
+        let (xml, document) = ("application/xml", || self.to_document(format, page));
         let (media, extension, content) = match format {
             StatementFormat::Json => return Ok(axum::Json(self.view()).into_response()),
-            StatementFormat::Csv => (CsvWriter::MEDIA_TYPE, "csv", written().csv().into_bytes()),
-            StatementFormat::Xlsx => (XLSX_MEDIA_TYPE, "xlsx", written().xlsx().map_err(unwritable)?),
-            StatementFormat::Holdings => (xml, "semt.002.xml", written().holdings_report().map_err(unwritable)?.into()),
-            StatementFormat::Postings => (xml, "semt.017.xml", written().postings_report().map_err(unwritable)?.into()),
+            StatementFormat::Csv => (CsvWriter::MEDIA_TYPE, "csv", document().csv().into_bytes()),
+            StatementFormat::Xlsx => (XLSX_MEDIA_TYPE, "xlsx", document().xlsx().map_err(unwritable)?),
+            StatementFormat::Holdings => {
+                (xml, "semt.002.xml", document().holdings_report().map_err(unwritable)?.into())
+            }
+            StatementFormat::Postings => {
+                (xml, "semt.017.xml", document().postings_report().map_err(unwritable)?.into())
+            }
         };
         let stem = format!(
             "statement {} {}",
             self.book.party_text(&self.statement.party),
-            self.zone.date_at(last_before(self.statement.to))
+            self.zone.date_at(last_millisecond_before(self.statement.to))
         );
         Ok(attachment(media, &stem, extension, content))
     }
@@ -232,7 +237,7 @@ impl StatementReport {
     /// Returns notes for the reader about gaps, netting and any remaining parts of the statement.
     pub(crate) fn remarks(&self) -> Vec<String> {
         let Statement { from, to, gaps, has_more, .. } = &self.statement;
-        let of_gap = |MovementGap { from: first, until, .. }: &MovementGap| {
+        let gap_remark = |MovementGap { from: first, until, .. }: &MovementGap| {
             let effect = match *from <= first.time && until.time < *to {
                 true => "Their movements are missing, and are shown as one net movement of kind gap per asset",
                 false => "The period is shortened to leave them out",
@@ -246,24 +251,26 @@ impl StatementReport {
         let next = has_more.then(|| format!("This statement is partial. The next part begins at {}.", time_text(*to)));
         let netting =
             "Netted rows of one transaction settled together. The running balance between them can be negative.";
-        gaps.iter().map(of_gap).chain((!self.netted.is_empty()).then(|| netting.to_owned())).chain(next).collect()
+        gaps.iter().map(gap_remark).chain((!self.netted.is_empty()).then(|| netting.to_owned())).chain(next).collect()
     }
 
-    pub(crate) fn number(&self, asset: &AssetType, units: MinorUnits) -> String {
-        with_decimals(&units, self.units[asset].0)
+    pub(crate) fn format_amount(&self, asset: &AssetType, units: MinorUnits) -> String {
+        with_decimals(&units, self.asset_formats[asset].0)
     }
 
     /// The opening and the closing balance.
-    pub(crate) fn ends(&self, asset: &AssetType) -> [AssetBalance; 2] {
+    pub(crate) fn opening_and_closing(&self, asset: &AssetType) -> [AssetBalance; 2] {
         [&self.statement.opening, &self.statement.closing].map(|held| held.get(asset).copied().unwrap_or_default())
     }
 
     /// The movements of each asset, each with its posting and the total after it.
-    pub(crate) fn by_asset(&self) -> BTreeMap<AssetType, Vec<(&Posting, &Movement, MinorUnits)>> {
+    pub(crate) fn movements_by_asset(&self) -> BTreeMap<AssetType, Vec<(&Posting, &Movement, MinorUnits)>> {
         let mut lines = BTreeMap::<_, Vec<_>>::new();
         for (posting, movement) in self.statement.movements() {
             let lines = lines.entry(movement.asset).or_default();
-            let before = lines.last().map_or_else(|| self.ends(&movement.asset)[0].total(), |(_, _, total)| *total);
+            let before = lines
+                .last()
+                .map_or_else(|| self.opening_and_closing(&movement.asset)[0].total(), |(_, _, total)| *total);
             lines.push((posting, movement, before + movement.change.total()));
         }
         lines
@@ -274,12 +281,12 @@ impl StatementReport {
         let funds = |asset: &AssetType, funds: AssetBalance| {
             let parts = [funds.total(), funds.free, funds.locked];
             let [total, free, locked] =
-                parts.map(|units| format!("{} {}", self.number(asset, units), self.units[asset].1));
+                parts.map(|units| format!("{} {}", self.format_amount(asset, units), self.asset_formats[asset].1));
             let [minor_units, free_minor_units, locked_minor_units] = parts.map(|units| units.to_string());
             FundsView { total, free, locked, minor_units, free_minor_units, locked_minor_units }
         };
         let balance = |asset: &AssetType| {
-            let [opening, closing] = self.ends(asset).map(|held| funds(asset, held));
+            let [opening, closing] = self.opening_and_closing(asset).map(|held| funds(asset, held));
             StatementBalanceView { asset: asset.to_string(), opening, closing }
         };
         let movement = |(posting, movement): (&Posting, &Movement)| MovementView {
@@ -301,7 +308,7 @@ impl StatementReport {
             since: time_text(from.time),
             until: time_text(until.time),
         };
-        let WrittenHead { batch, time, hash, canonical } = self.written_head();
+        let WrittenHead { batch, time, hash, canonical } = self.format_head();
         let signers = head.signatures.iter().map(|signature| signature.node.to_string()).collect();
         StatementView {
             party: self.book.party_text(party),
@@ -316,21 +323,21 @@ impl StatementReport {
         }
     }
 
-    fn written(&self, format: StatementFormat, page: PageToken) -> WrittenStatement {
-        let (Statement { party, from, to, has_more, .. }, mut lines) = (&self.statement, self.by_asset());
+    fn to_document(&self, format: StatementFormat, page: PageToken) -> WrittenStatement {
+        let (Statement { party, from, to, has_more, .. }, mut lines) = (&self.statement, self.movements_by_asset());
         let account = |asset: &AssetType| {
-            let [opening, closing] = self.ends(asset).map(|held| self.written_balance(asset, held));
+            let [opening, closing] = self.opening_and_closing(asset).map(|held| self.format_balance(asset, held));
             let lines = lines.remove(asset).unwrap_or_default().into_iter();
             WrittenAccount {
-                asset: self.units[asset].1.clone(),
+                asset: self.asset_formats[asset].1.clone(),
                 symbol: asset.symbol.to_string(),
                 identifier: asset.to_string(),
                 opening,
-                movements: lines.map(|(posting, moved, total)| self.written_movement(posting, moved, total)).collect(),
+                movements: lines.map(|(posting, moved, total)| self.format_movement(posting, moved, total)).collect(),
                 closing,
             }
         };
-        let span = |from: LogTime, to| [from.min(last_before(to)), last_before(to)];
+        let span = |from: LogTime, to| [from.min(last_millisecond_before(to)), last_millisecond_before(to)];
         let period = span(page.start, self.statement.period_end).map(|time| self.zone.offset_text(time));
         let mut references =
             self.statement.movements().flat_map(|(_, it)| it.reference.iter().chain(&it.counterparty_reference));
@@ -347,14 +354,14 @@ impl StatementReport {
             address: party.address(),
             from: time_text(*from),
             to: time_text(*to),
-            head: self.written_head(),
+            head: self.format_head(),
             accounts: self.assets.iter().map(account).collect(),
             remarks: self.remarks().into_iter().chain(warning).collect(),
             has_more: *has_more,
         }
     }
 
-    fn written_head(&self) -> WrittenHead {
+    fn format_head(&self) -> WrittenHead {
         let signed = &self.statement.head;
         WrittenHead {
             batch: signed.head.batch,
@@ -364,30 +371,35 @@ impl StatementReport {
         }
     }
 
-    fn written_balance(&self, asset: &AssetType, funds: AssetBalance) -> WrittenBalance {
-        let [total, free, locked] = [funds.total(), funds.free, funds.locked].map(|units| self.number(asset, units));
+    fn format_balance(&self, asset: &AssetType, funds: AssetBalance) -> WrittenBalance {
+        let [total, free, locked] =
+            [funds.total(), funds.free, funds.locked].map(|units| self.format_amount(asset, units));
         WrittenBalance { total, free, locked }
     }
 
-    fn written_movement(&self, posting: &Posting, moved: &Movement, total: MinorUnits) -> WrittenMovement {
+    fn format_movement(&self, posting: &Posting, moved: &Movement, total: MinorUnits) -> WrittenMovement {
         let is_leg = |other: &&Movement| other.kind == MovementKind::Swap && other.event == moved.event;
-        let leaves = |movement: &Movement| movement.change.total() < MinorUnits::ZERO;
+        let is_outflow = |movement: &Movement| movement.change.total() < MinorUnits::ZERO;
         let legs: Vec<&Movement> =
             if is_leg(&moved) { posting.movements.iter().filter(is_leg).collect() } else { Vec::new() };
-        let against = legs.iter().find(|other| legs.len() == 2 && leaves(other) != leaves(moved)).map(|other| {
-            (other.asset.symbol.to_string(), self.number(&other.asset, other.change.total()).replace('-', ""))
-        });
+        let against =
+            legs.iter().find(|other| legs.len() == 2 && is_outflow(other) != is_outflow(moved)).map(|other| {
+                (
+                    other.asset.symbol.to_string(),
+                    self.format_amount(&other.asset, other.change.total()).replace('-', ""),
+                )
+            });
         WrittenMovement {
             kind: moved.kind.name(),
             local_time: self.zone.offset_text(posting.time),
             is_netted: self.is_netted(posting),
             time: time_text(posting.time),
-            change: self.written_balance(&moved.asset, moved.change),
-            balance: self.number(&moved.asset, total),
+            change: self.format_balance(&moved.asset, moved.change),
+            balance: self.format_amount(&moved.asset, total),
             reference: moved.reference.as_ref().map(ToString::to_string).unwrap_or_default(),
             counterparty: moved.counterparty.map(|other| self.book.party_text(&other)).unwrap_or_default(),
             counterparty_reference: moved.counterparty_reference.as_ref().map(ToString::to_string).unwrap_or_default(),
-            against,
+            other_leg: against,
             transaction: posting.transaction.map(|id| id.to_string()).unwrap_or_default(),
             sequence: posting.sequence.get(),
             batch: posting.batch,
@@ -396,7 +408,7 @@ impl StatementReport {
 }
 
 /// Returns the last millisecond of a period whose exclusive end is `end`.
-const fn last_before(end: LogTime) -> LogTime {
+const fn last_millisecond_before(end: LogTime) -> LogTime {
     LogTime::from_unix_millis(end.unix_millis().saturating_sub(1))
 }
 

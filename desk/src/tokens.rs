@@ -42,16 +42,16 @@ pub(crate) struct AccessToken {
     /// The parties that the token may act for, or `None` for all parties.
     pub(crate) parties: Option<BTreeSet<Party>>,
     /// Whether the token is party-scoped, so that it sees only the activity of `parties`.
-    pub(crate) is_confined: bool,
+    pub(crate) is_scoped: bool,
     /// The maximum quantity of each asset that one instruction may deliver. Unlisted assets are forbidden, and `None`
     /// means no limits.
     pub(crate) limits: Option<BTreeMap<AssetType, Quantity>>,
 }
 
 impl AccessToken {
-    pub(crate) fn may(&self, right: TokenRight) -> Result<(), Problem> {
-        let word = format!("{right:?}").to_lowercase();
-        self.require(self.rights.contains(&right), || format!("does not have the right `{word}`"))
+    pub(crate) fn require_right(&self, right: TokenRight) -> Result<(), Problem> {
+        let right_name = format!("{right:?}").to_lowercase();
+        self.require(self.rights.contains(&right), || format!("does not have the right `{right_name}`"))
     }
 
     pub(crate) fn may_act_for(&self, party: &Party) -> Result<(), Problem> {
@@ -59,28 +59,27 @@ impl AccessToken {
         self.require(permitted, || "may not act for this party".to_owned())
     }
 
-    pub(crate) fn sight(&self) -> Visibility {
-        if self.is_confined {
-            Visibility::confined_to(self.parties.clone().unwrap_or_default())
-        } else {
-            Visibility::ALL
-        }
+    pub(crate) fn visibility(&self) -> Visibility {
+        if self.is_scoped { Visibility::scoped_to(self.parties.clone().unwrap_or_default()) } else { Visibility::ALL }
     }
 
     /// Fails if the token may not see the party's balances.
     pub(crate) fn may_see(&self, party: &Party) -> Result<(), Problem> {
-        self.require(self.sight().includes(party), || "sees only its own parties".to_owned())
+        self.require(self.visibility().includes(party), || "sees only its own parties".to_owned())
     }
 
     /// Fails if the party's total payments in `legs` exceed the token's limits.
     pub(crate) fn may_deliver(&self, party: &Party, legs: &[Leg]) -> Result<(), Problem> {
         let Some(limits) = &self.limits else { return Ok(()) };
-        let mut left = limits.clone();
+        let mut remaining = limits.clone();
         for Leg { asset, quantity, .. } in legs.iter().filter(|leg| leg.payer == *party) {
-            let rest = left.get(asset).and_then(|left| left.checked_sub(*quantity)).filter(|rest| !rest.is_negative());
-            let why = if limits.contains_key(asset) { "that much" } else { "any" };
-            self.require(rest.is_some(), || format!("may not deliver {why} {}: see its limits", asset.symbol))?;
-            left.extend(rest.map(|rest| (*asset, rest)));
+            let rest = remaining
+                .get(asset)
+                .and_then(|remaining| remaining.checked_sub(*quantity))
+                .filter(|rest| !rest.is_negative());
+            let reason = if limits.contains_key(asset) { "that much" } else { "any" };
+            self.require(rest.is_some(), || format!("may not deliver {reason} {}: see its limits", asset.symbol))?;
+            remaining.extend(rest.map(|rest| (*asset, rest)));
         }
         Ok(())
     }
@@ -93,11 +92,11 @@ impl AccessToken {
         }
     }
 
-    fn require(&self, permitted: bool, why: impl FnOnce() -> String) -> Result<(), Problem> {
+    fn require(&self, permitted: bool, reason: impl FnOnce() -> String) -> Result<(), Problem> {
         if permitted {
             Ok(())
         } else {
-            Err(Problem::new(ProblemKind::Forbidden, format!("token {} {}", self.name, why())))
+            Err(Problem::new(ProblemKind::Forbidden, format!("token {} {}", self.name, reason())))
         }
     }
 }
@@ -132,27 +131,28 @@ pub(crate) struct Tokens {
 }
 
 impl Tokens {
-    pub(crate) fn open(file: PathBuf, administrators: &Path) -> Result<Self, DeskFault> {
+    pub(crate) fn open(file: PathBuf, admin_token_file: &Path) -> Result<Self, DeskFault> {
         let mut table = read(&file).map_err(|fault| DeskFault::file(&file, fault))?;
-        let secret = administrators_secret(administrators).map_err(|fault| DeskFault::file(administrators, fault))?;
+        let secret =
+            load_or_create_admin_secret(admin_token_file).map_err(|fault| DeskFault::file(admin_token_file, fault))?;
         let rights = [TokenRight::See, TokenRight::Settle, TokenRight::Administer].into();
         let token =
-            AccessToken { name: ADMIN_TOKEN_NAME.to_owned(), rights, parties: None, is_confined: false, limits: None };
+            AccessToken { name: ADMIN_TOKEN_NAME.to_owned(), rights, parties: None, is_scoped: false, limits: None };
         table.insert(hash(&secret), Arc::new(token));
         Ok(Self { file: Mutex::new(file), table: watch::Sender::new(table) })
     }
 
-    pub(crate) fn of_secret(&self, secret: &str) -> Option<Arc<AccessToken>> {
-        self.of_hash(&hash(secret))
+    pub(crate) fn find_by_secret(&self, secret: &str) -> Option<Arc<AccessToken>> {
+        self.find_by_hash(&hash(secret))
     }
 
-    pub(crate) fn of_hash(&self, hash: &str) -> Option<Arc<AccessToken>> {
+    pub(crate) fn find_by_hash(&self, hash: &str) -> Option<Arc<AccessToken>> {
         self.table.borrow().get(hash).cloned()
     }
 
     /// Refuses a token that was revoked after its request began.
-    pub(crate) fn still_valid(&self, token: &Arc<AccessToken>) -> Result<(), Problem> {
-        let is_valid = self.table.borrow().values().any(|known| Arc::ptr_eq(known, token));
+    pub(crate) fn check_not_revoked(&self, token: &Arc<AccessToken>) -> Result<(), Problem> {
+        let is_valid = self.table.borrow().values().any(|existing| Arc::ptr_eq(existing, token));
         if is_valid { Ok(()) } else { Err(Problem::new(ProblemKind::Unauthenticated, "the token has been revoked")) }
     }
 
@@ -164,13 +164,13 @@ impl Tokens {
 
     /// Adds a token. Blocks on the disk.
     pub(crate) fn add(&self, token: AccessToken, secret: &str) -> Result<(), HttpFailure> {
-        valid_secret(secret).map_err(|why| Problem::bad_request("secret", why))?;
-        self.change(|table| {
-            if table.get(&hash(secret)).is_some_and(|known| **known == token) {
+        valid_secret(secret).map_err(|reason| Problem::bad_request("secret", reason))?;
+        self.update_table(|table| {
+            if table.get(&hash(secret)).is_some_and(|existing| **existing == token) {
                 return Ok(());
             }
-            if table.contains_key(&hash(secret)) || table.values().any(|known| known.name == token.name) {
-                return Err(HttpFailure::numbered(
+            if table.contains_key(&hash(secret)) || table.values().any(|existing| existing.name == token.name) {
+                return Err(HttpFailure::from_code(
                     NAME_TAKEN,
                     "a token with this name or secret already exists: revoke it first",
                 ));
@@ -187,20 +187,20 @@ impl Tokens {
                 Problem::bad_request("name", "to replace this token, delete its file and restart the desk").into()
             );
         }
-        self.change(|table| {
+        self.update_table(|table| {
             let before = table.len();
             table.retain(|_, token| token.name != name);
             if table.len() == before { Err(Problem::not_found("token", name).into()) } else { Ok(()) }
         })
     }
 
-    fn change(&self, change: impl FnOnce(&mut TokenTable) -> Result<(), HttpFailure>) -> Result<(), HttpFailure> {
+    fn update_table(&self, change: impl FnOnce(&mut TokenTable) -> Result<(), HttpFailure>) -> Result<(), HttpFailure> {
         let file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
         let mut table = self.table.borrow().clone();
         change(&mut table)?;
         write(&file, &table).map_err(|fault| disk_failed("token file", fault))?;
         self.table.send_replace(table);
-        let (inventory, entry) = Inventory::beside(&file);
+        let (inventory, entry) = Inventory::for_path(&file);
         crate::inventory::record(&inventory, &entry);
         Ok(())
     }
@@ -234,7 +234,7 @@ pub(crate) fn hash(secret: &str) -> String {
     blake3::hash(secret.as_bytes()).to_string()
 }
 
-fn administrators_secret(path: &Path) -> io::Result<String> {
+fn load_or_create_admin_secret(path: &Path) -> io::Result<String> {
     if !path.try_exists()? {
         seams::files::replace_with_mode(path, format!("{}\n", new_secret()).as_bytes(), 0o600)?;
     }
@@ -250,23 +250,23 @@ fn read(file: &Path) -> Result<TokenTable, Box<dyn std::error::Error>> {
     let stored: Vec<StoredToken> =
         if file.try_exists()? { serde_json::from_str(&seams::files::read_text(file)?)? } else { Vec::new() };
     let (mut table, keys) = (TokenTable::new(), AddressBook::default());
-    for StoredToken { name, blake3, rights, parties, confined, limits } in stored {
+    for StoredToken { name, blake3, rights, parties, confined: is_scoped, limits } in stored {
         let parties = parties.map(|parties| parties.iter().map(|party| keys.party(party)).collect()).transpose()?;
         let limit = |(asset, units): (String, i128)| keys.asset(&asset).map(|asset| (asset, Quantity::new(units)));
         let limits = limits.map(|limits| limits.into_iter().map(limit).collect()).transpose()?;
-        table.insert(blake3, Arc::new(AccessToken { name, rights, parties, is_confined: confined, limits }));
+        table.insert(blake3, Arc::new(AccessToken { name, rights, parties, is_scoped: is_scoped, limits }));
     }
     Ok(table)
 }
 
 fn write(file: &Path, table: &TokenTable) -> io::Result<()> {
-    let limit = |(asset, most): (&AssetType, &Quantity)| (asset.to_string(), most.minor_units());
+    let limit = |(asset, quantity_max): (&AssetType, &Quantity)| (asset.to_string(), quantity_max.minor_units());
     let stored = table.iter().filter(|(_, token)| token.name != ADMIN_TOKEN_NAME).map(|(hash, token)| StoredToken {
         name: token.name.clone(),
         blake3: hash.clone(),
         rights: token.rights.clone(),
         parties: token.parties.as_ref().map(|parties| parties.iter().map(Party::to_string).collect()),
-        confined: token.is_confined,
+        confined: token.is_scoped,
         limits: token.limits.as_ref().map(|limits| limits.iter().map(limit).collect()),
     });
     let content = serde_json::to_vec_pretty(&stored.collect::<Vec<_>>())?;

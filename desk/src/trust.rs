@@ -20,19 +20,19 @@ const FAILURES_MAX: u32 = 10;
 /// Holds the desk's trust file and periodically checks the ledger against it.
 #[derive(Debug)]
 pub(crate) struct TrustWatch {
-    newest: Mutex<Arc<TrustFile>>,
+    current_file: Mutex<Arc<TrustFile>>,
     /// The warnings from the last check, so that a persistent warning is logged only once.
     warnings: Mutex<Vec<String>>,
 }
 
 impl TrustWatch {
     pub(crate) fn new(file: TrustFile) -> Self {
-        Self { newest: Mutex::new(Arc::new(file)), warnings: Mutex::default() }
+        Self { current_file: Mutex::new(Arc::new(file)), warnings: Mutex::default() }
     }
 
     /// The file as of the last check.
     pub(crate) fn file(&self) -> Arc<TrustFile> {
-        Arc::clone(&self.newest.lock().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.current_file.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Waits until a first check has succeeded.
@@ -49,31 +49,31 @@ impl TrustWatch {
         let (mut previous, mut failures) = (None, 0);
         loop {
             sleep(CHECK_INTERVAL).await;
-            let followed = engine.pulse().head();
-            match self.check(engine, followed).await {
+            let journal_head = engine.recent_activity().head();
+            match self.check(engine, journal_head).await {
                 Err(fault) => return fault,
                 Ok(true) => failures = 0,
                 // Count a failure only if the journal advanced. During an outage the desk reports nothing new, so it
                 // can wait indefinitely.
-                Ok(false) => failures += u32::from(followed != previous),
+                Ok(false) => failures += u32::from(journal_head != previous),
             }
-            previous = followed;
+            previous = journal_head;
             if failures > FAILURES_MAX {
-                let why = self.warnings.lock().unwrap_or_else(PoisonError::into_inner).join("; ");
+                let reasons = self.warnings.lock().unwrap_or_else(PoisonError::into_inner).join("; ");
                 return DeskFault::Untrusted(format!(
-                    "the ledger is advancing, but has failed {failures} checks in a row: {why}"
+                    "the ledger is advancing, but has failed {failures} checks in a row: {reasons}"
                 ));
             }
         }
     }
 
     /// Whether the ledger, and the head up to which the journal has followed it, were found to be trusted.
-    async fn check(&self, engine: &Engine, followed: Option<Head>) -> Result<bool, DeskFault> {
+    async fn check(&self, engine: &Engine, journal_head: Option<Head>) -> Result<bool, DeskFault> {
         let mut file = TrustFile::clone(&self.file());
         let mut acceptance = Acceptance::default();
         acceptance.old_keys = true;
         let updated = file.update(engine.client(), acceptance).await;
-        *self.newest.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(file.clone());
+        *self.current_file.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(file.clone());
         let checked = match updated {
             Ok(update) => {
                 update
@@ -83,7 +83,9 @@ impl TrustWatch {
                 if update.continuity != Continuity::Proved || !update.lost.is_empty() {
                     tracing::warn!(how = ?update.continuity, "cannot prove that the ledger contains every previously seen head");
                 }
-                has_journal(file.trust(), engine, followed).await.map(|has| (has, update.warnings))
+                contains_journal_head(file.trust(), engine, journal_head)
+                    .await
+                    .map(|is_contained| (is_contained, update.warnings))
             }
             Err(fault) => Err(fault),
         };
@@ -120,8 +122,12 @@ impl TrustWatch {
 }
 
 /// Returns whether the trusted log contains the journal's head, or `None` if that cannot be determined.
-async fn has_journal(trust: &Trust, engine: &Engine, followed: Option<Head>) -> Result<Option<bool>, TrustFault> {
-    match followed {
+async fn contains_journal_head(
+    trust: &Trust,
+    engine: &Engine,
+    journal_head: Option<Head>,
+) -> Result<Option<bool>, TrustFault> {
+    match journal_head {
         None => Ok(Some(true)),
         Some(head) if head.batch > trust.newest().head.batch => Ok(None),
         Some(head) => trust.has_log_of(engine.client(), &head).await,

@@ -27,16 +27,16 @@ pub(crate) struct UnauthenticatedRequests {
 
 impl UnauthenticatedRequests {
     /// Returns whether to log a request individually. Otherwise, counts the request for the summary.
-    pub(crate) fn admit(&mut self, from: Option<IpAddr>) -> bool {
+    pub(crate) fn admit(&mut self, address: Option<IpAddr>) -> bool {
         if self.lines < LINES_MAX {
             self.lines += 1;
             return true;
         }
         self.requests += 1;
-        if let Some(from) =
-            from.filter(|from| self.addresses.len() < ADDRESSES_MAX || self.addresses.contains_key(from))
+        if let Some(address) =
+            address.filter(|address| self.addresses.len() < ADDRESSES_MAX || self.addresses.contains_key(address))
         {
-            *self.addresses.entry(from).or_default() += 1;
+            *self.addresses.entry(address).or_default() += 1;
         }
         false
     }

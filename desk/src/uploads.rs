@@ -40,7 +40,7 @@ pub(crate) struct Upload {
     /// see the upload.
     owner: Arc<AccessToken>,
     file: SpooledFile,
-    pass: Mutex<UploadRun>,
+    latest_run: Mutex<UploadRun>,
 }
 
 /// The progress and results of one run of an uploaded file, either a dry run or the settlement.
@@ -57,52 +57,58 @@ pub(crate) struct UploadRun {
     pub(crate) counts: BTreeMap<&'static str, u64>,
     /// The number of valid lines that had already settled before this run.
     pub(crate) settled_before: u64,
-    pub(crate) first: Vec<LineResult>,
-    pub(crate) failed: Vec<LineResult>,
+    pub(crate) first_lines: Vec<LineResult>,
+    pub(crate) failed_lines: Vec<LineResult>,
     /// Whether the file's new instructions need approval.
     pub(crate) needs_approval: bool,
     /// The id of the file whose approval these lines await: this file, or the file that first submitted them.
-    pub(crate) awaited: Option<u64>,
+    pub(crate) approval_file: Option<u64>,
     /// The totals that the file would move, as calculated by a dry run.
     pub(crate) sums: Vec<FileSumView>,
-    pub(crate) end: Option<RunOutcome>,
+    pub(crate) outcome: Option<RunOutcome>,
     /// Whether the requested settlement was replaced by another dry run, because the date or the address book had
     /// changed.
-    pub(crate) is_repeated: bool,
-    read_with: Option<(CalendarDay, Arc<AddressBook>)>,
+    pub(crate) is_recheck: bool,
+    date_and_address_book: Option<(CalendarDay, Arc<AddressBook>)>,
     stop: CancellationToken,
 }
 
 #[derive(Debug, Clone)]
 pub(crate) enum RunOutcome {
-    Completed { answer: SpooledFile, media_type: String, extension: &'static str },
+    Completed { response: SpooledFile, media_type: String, extension: &'static str },
     Ambiguous(Vec<FileQuestion>),
     Failed(Box<ProblemDetails>),
     Stopped,
 }
 
 impl Uploads {
-    pub(crate) fn add(&self, by: &Principal, id: u64, name: String, file: SpooledFile) -> Result<Arc<Upload>, Problem> {
+    pub(crate) fn add(
+        &self,
+        principal: &Principal,
+        id: u64,
+        name: String,
+        file: SpooledFile,
+    ) -> Result<Arc<Upload>, Problem> {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if all.len() >= UPLOADS_MAX {
-            let idle = all.iter().position(|upload| upload.lock().end.is_some());
+            let idle = all.iter().position(|upload| upload.lock().outcome.is_some());
             all.remove(idle.ok_or_else(|| Problem::overloaded(Duration::from_secs(10)))?);
         }
-        let pass = Mutex::new(UploadRun { end: Some(RunOutcome::Stopped), ..UploadRun::default() });
-        let upload = Arc::new(Upload { id, name, owner: Arc::clone(&by.token), file, pass });
+        let latest_run = Mutex::new(UploadRun { outcome: Some(RunOutcome::Stopped), ..UploadRun::default() });
+        let upload = Arc::new(Upload { id, name, owner: Arc::clone(&principal.token), file, latest_run });
         all.push_back(Arc::clone(&upload));
         Ok(upload)
     }
 
     /// Returns the caller's uploads, newest first.
-    pub(crate) fn of(&self, by: &Principal) -> Vec<Arc<Upload>> {
+    pub(crate) fn owned_by(&self, principal: &Principal) -> Vec<Arc<Upload>> {
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        all.iter().rev().filter(|upload| upload.owner == by.token).cloned().collect()
+        all.iter().rev().filter(|upload| upload.owner == principal.token).cloned().collect()
     }
 }
 
 impl Upload {
-    pub(crate) fn pass(&self) -> UploadRun {
+    pub(crate) fn latest_run(&self) -> UploadRun {
         self.lock().clone()
     }
 
@@ -116,54 +122,64 @@ impl Upload {
     pub(crate) fn begin(
         self: &Arc<Self>,
         desk: &Arc<Desk>,
-        by: &Arc<Principal>,
-        asked: FileOptions,
+        principal: &Arc<Principal>,
+        requested: FileOptions,
         save_as: Option<String>,
     ) {
-        let (engine, mut pass) = (&desk.engine, self.lock());
-        let read_with = Some((engine.day().time_zone().date_at(engine.day().now()).into(), engine.names().book()));
-        let (options, is_repeated) = match &pass.end {
-            Some(_) if asked.dry_run => (asked, false),
-            Some(RunOutcome::Completed { .. }) if pass.options.dry_run => {
-                let is_stale = pass.read_with != read_with;
-                (FileOptions { dry_run: is_stale, ..pass.options.clone() }, is_stale)
+        let (engine, mut latest_run) = (&desk.engine, self.lock());
+        let date_and_address_book = Some((
+            engine.instruction_service().time_zone().date_at(engine.instruction_service().now()).into(),
+            engine.names().book(),
+        ));
+        let (options, is_recheck) = match &latest_run.outcome {
+            Some(_) if requested.dry_run => (requested, false),
+            Some(RunOutcome::Completed { .. }) if latest_run.options.dry_run => {
+                let is_stale = latest_run.date_and_address_book != date_and_address_book;
+                (FileOptions { dry_run: is_stale, ..latest_run.options.clone() }, is_stale)
             }
             Some(_) | None => return,
         };
         let (reading, save_as) =
-            (pass.reading.take().filter(|_| !options.dry_run), save_as.filter(|_| options.dry_run));
-        *pass =
-            UploadRun { options: options.clone(), save_as, reading, read_with, is_repeated, ..UploadRun::default() };
-        let (upload, desk, by, stop) = (Arc::clone(self), Arc::clone(desk), Arc::clone(by), pass.stop.clone());
+            (latest_run.reading.take().filter(|_| !options.dry_run), save_as.filter(|_| options.dry_run));
+        *latest_run = UploadRun {
+            options: options.clone(),
+            save_as,
+            reading,
+            date_and_address_book,
+            is_recheck,
+            ..UploadRun::default()
+        };
+        let (upload, desk, principal, stop) =
+            (Arc::clone(self), Arc::clone(desk), Arc::clone(principal), latest_run.stop.clone());
         drop(seams::tasks::spawn(async move {
-            let end = match stop.run_until_cancelled(upload.run(&desk, by, options)).await {
-                Some(end) => end.unwrap_or_else(|failure| RunOutcome::Failed(failure.0)),
+            let outcome = match stop.run_until_cancelled(upload.run(&desk, principal, options)).await {
+                Some(outcome) => outcome.unwrap_or_else(|failure| RunOutcome::Failed(failure.0)),
                 None => RunOutcome::Stopped,
             };
-            upload.lock().end = Some(end);
+            upload.lock().outcome = Some(outcome);
         }));
     }
 
     async fn run(
         self: &Arc<Self>,
         desk: &Arc<Desk>,
-        by: Arc<Principal>,
+        principal: Arc<Principal>,
         options: FileOptions,
     ) -> Result<RunOutcome, HttpFailure> {
         let (engine, files) = (&desk.engine, desk.engine.files());
         let reviewed = match files
             .review(
-                &*by,
+                &*principal,
                 self.file.clone(),
                 FileOptions { with_sums: true, id: Some(self.id), ..options.clone() },
                 files.mappings(),
             )
             .await
         {
-            Err(FileFault::Questions(asked)) => {
-                let mut pass = self.lock();
-                (pass.reading, pass.options.dry_run) = (asked.reading, true);
-                return Ok(RunOutcome::Ambiguous(asked.questions));
+            Err(FileFault::Questions(ambiguity)) => {
+                let mut latest_run = self.lock();
+                (latest_run.reading, latest_run.options.dry_run) = (ambiguity.reading, true);
+                return Ok(RunOutcome::Ambiguous(ambiguity.questions));
             }
             reviewed => reviewed.map_err(file_failure)?,
         };
@@ -174,25 +190,25 @@ impl Upload {
         }
         let save_as = self.lock().save_as.take();
         if let Some(name) = save_as {
-            let name = mappings::save(desk, &by, reviewed.mapping(&name)?).await?.name;
+            let name = mappings::save(desk, &principal, reviewed.mapping(&name)?).await?.name;
             self.lock().reading.iter_mut().for_each(|reading| reading.mapping = Some(name.clone()));
             self.lock().options.mapping = Some(name);
         }
-        let origin = FileOrigin { id: self.id, name: Some(self.name.clone()), owner: by.owner() };
-        let run = files.begin(by.of_file(), reviewed).await.map_err(file_failure)?;
+        let origin = FileOrigin { id: self.id, name: Some(self.name.clone()), owner: principal.owner() };
+        let run = files.begin(principal.for_file(), reviewed).await.map_err(file_failure)?;
         self.lock().needs_approval = run.needs_approval;
         let RecordedFile { lines, media_type, extension, parts } = desk.results.record(origin, run);
         self.lock().lines = Some(lines);
         let bytes = parts.map_ok(|part| {
-            let mut pass = self.lock();
-            part.reports.iter().for_each(|report| pass.record(report));
-            part.answer
+            let mut latest_run = self.lock();
+            part.reports.iter().for_each(|report| latest_run.record(report));
+            part.response
         });
-        Ok(RunOutcome::Completed { answer: engine.spool().store(bytes).await?, media_type, extension })
+        Ok(RunOutcome::Completed { response: engine.spool().store(bytes).await?, media_type, extension })
     }
 
     fn lock(&self) -> MutexGuard<'_, UploadRun> {
-        self.pass.lock().unwrap_or_else(PoisonError::into_inner)
+        self.latest_run.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -208,10 +224,11 @@ impl UploadRun {
 
     fn record(&mut self, report: &LineReport) {
         *self.counts.entry(report.status_name()).or_default() += 1;
-        let awaits = report.kept.is_some_and(|kept| kept.status == QueuedStatus::AwaitingApproval);
-        self.awaited = self.awaited.max(report.instruction.as_ref().filter(|_| awaits).and_then(|it| it.file));
+        let awaits = report.queued_outcome.is_some_and(|queued| queued.status == QueuedStatus::AwaitingApproval);
+        self.approval_file =
+            self.approval_file.max(report.instruction.as_ref().filter(|_| awaits).and_then(|it| it.file));
         self.settled_before += u64::from(report.has_settled_before);
-        let shown = if report.status == LineStatus::Failed { &mut self.failed } else { &mut self.first };
+        let shown = if report.status == LineStatus::Failed { &mut self.failed_lines } else { &mut self.first_lines };
         if shown.len() < SHOWN_LINES_MAX {
             shown.push(report.into());
         }

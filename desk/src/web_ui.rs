@@ -53,10 +53,10 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use proto::Problem;
-use rest::{DeclaredBody, DeclaredRoutes, HttpFailure, PathParameter, declared_only};
+use rest::{DeclaredBody, DeclaredRoutes, HttpFailure, PathParameter, refuse_undeclared_inputs};
 
 use crate::desk::Desk;
-use crate::http::guard::guard;
+use crate::http::guard::authenticate_and_log;
 
 pub(crate) use components::file_stem;
 
@@ -79,11 +79,11 @@ pub(crate) fn router(desk: &Arc<Desk>) -> Router<Arc<Desk>> {
         .route("/new", get(instruct::show).post(instruct::send))
         .route("/new/review", post(instruct::review))
         .route("/submit", post(signing::submit))
-        .route("/settlements/{position}", get(settlement::show).post(settlement::answer))
+        .route("/settlements/{position}", get(settlement::show).post(settlement::respond_to_proposal))
         .route("/settlements/{position}/review", post(settlement::review))
         .route("/settlements/{position}/proof", get(proof::download))
         .route("/files", get(files::show_all).post(files::receive))
-        .route("/files/{id}", get(files::show).post(files::decide))
+        .route("/files/{id}", get(files::show).post(files::handle_action))
         .route("/files/{id}/answer", get(files::download))
         .route("/files/{id}/approve", get(file_approval::show).post(file_approval::approve))
         .route("/failures", get(failures::show))
@@ -92,7 +92,7 @@ pub(crate) fn router(desk: &Arc<Desk>) -> Router<Arc<Desk>> {
         .route("/parties/review", post(parties::review))
         .route("/tokens", post(access::add_token))
         .route("/tokens/review", post(access::review_token))
-        .route("/passes", get(access::ask_for_pass).post(access::add_pass))
+        .route("/passes", get(access::show_credential_form).post(access::add_read_credential))
         .route("/assets", post(parties::add_asset))
         .route("/assets/review", post(parties::review_asset))
         .route("/example", post(parties::add_example))
@@ -100,20 +100,20 @@ pub(crate) fn router(desk: &Arc<Desk>) -> Router<Arc<Desk>> {
         .route("/statements", get(statement::show))
         .route("/statements/download", get(statement::download))
         .route("/ledger", get(ledger::show))
-        .route("/batches", get(batch::find))
+        .route("/batches", get(batch::redirect_to_batch))
         .route("/batches/{number}", get(batch::show));
     let sessions = Router::new()
         .route("/sign-in", get(session::show).post(session::sign_in))
         .route("/sign-out", post(session::sign_out));
-    declared_only(screens, declared)
-        .route_layer(from_fn_with_state(Arc::clone(desk), guard))
-        .merge(declared_only(sessions, declared))
-        .route("/page/{file}", get(file))
-        .route_layer(from_fn_with_state(Arc::clone(desk), for_browsers))
+    refuse_undeclared_inputs(screens, declared_routes)
+        .route_layer(from_fn_with_state(Arc::clone(desk), authenticate_and_log))
+        .merge(refuse_undeclared_inputs(sessions, declared_routes))
+        .route("/page/{file}", get(static_file))
+        .route_layer(from_fn_with_state(Arc::clone(desk), browser_middleware))
 }
 
 /// Declares the query parameters and form fields that each route accepts. All others are refused.
-fn declared() -> DeclaredRoutes {
+fn declared_routes() -> DeclaredRoutes {
     use DeclaredBody::{Form, None, Other};
     const INSTRUCTION_FIELDS: &[&str] = &[
         "action",
@@ -151,70 +151,70 @@ fn declared() -> DeclaredRoutes {
     const PARTY_FORMS: &[&str] =
         &["name", "key", "address", "token", "party", "rights", "sight", "issuer", "symbol", "decimals"];
     DeclaredRoutes::default()
-        .with("GET", "/", BLOTTER_PARAMETERS, None)
-        .with("GET", "/blotter", BLOTTER_PARAMETERS, None)
-        .with("GET", "/new", INSTRUCTION_FIELDS, None)
-        .with("POST", "/new", &[], Form(INSTRUCTION_FIELDS))
-        .with("POST", "/new/review", &[], Form(INSTRUCTION_FIELDS))
-        .with("GET", "/instructions", queued_list::PARAMETERS, None)
-        .with("POST", "/instructions", &[], Form(queue_form::FIELDS))
-        .with("GET", "/instructions/new", queue_form::FIELDS, None)
-        .with("POST", "/instructions/review", &[], Form(queue_form::FIELDS))
-        .with("GET", "/instruction", &["party", "reference"], None)
-        .with("POST", "/instruction", &[], Form(queued_change::FIELDS))
-        .with("GET", "/instruction/amend", queued_change::FIELDS, None)
-        .with("POST", "/instruction/review", &[], Form(queued_change::FIELDS))
-        .with("GET", "/settings", settings::FIELDS, None)
-        .with("POST", "/settings", &[], Form(settings::FIELDS))
-        .with("POST", "/settings/review", &[], Form(settings::FIELDS))
-        .with("POST", "/submit", &[], Form(&["body", "signature-*", "policy", "key-*", "key-signature-*"]))
-        .with(
+        .with_route("GET", "/", BLOTTER_PARAMETERS, None)
+        .with_route("GET", "/blotter", BLOTTER_PARAMETERS, None)
+        .with_route("GET", "/new", INSTRUCTION_FIELDS, None)
+        .with_route("POST", "/new", &[], Form(INSTRUCTION_FIELDS))
+        .with_route("POST", "/new/review", &[], Form(INSTRUCTION_FIELDS))
+        .with_route("GET", "/instructions", queued_list::PARAMETERS, None)
+        .with_route("POST", "/instructions", &[], Form(queue_form::FIELDS))
+        .with_route("GET", "/instructions/new", queue_form::FIELDS, None)
+        .with_route("POST", "/instructions/review", &[], Form(queue_form::FIELDS))
+        .with_route("GET", "/instruction", &["party", "reference"], None)
+        .with_route("POST", "/instruction", &[], Form(queued_change::FIELDS))
+        .with_route("GET", "/instruction/amend", queued_change::FIELDS, None)
+        .with_route("POST", "/instruction/review", &[], Form(queued_change::FIELDS))
+        .with_route("GET", "/settings", settings::FIELDS, None)
+        .with_route("POST", "/settings", &[], Form(settings::FIELDS))
+        .with_route("POST", "/settings/review", &[], Form(settings::FIELDS))
+        .with_route("POST", "/submit", &[], Form(&["body", "signature-*", "policy", "key-*", "key-signature-*"]))
+        .with_route(
             "GET",
             "/failures",
             &["reference", "party", "amount", "asset", "since", "until", "state", "file", "after"],
             None,
         )
-        .with("GET", "/files", &["after"], None)
-        .with("POST", "/settlements/{position}", &[], Form(PROPOSAL_RESPONSE_FIELDS))
-        .with("POST", "/settlements/{position}/review", &[], Form(PROPOSAL_RESPONSE_FIELDS))
-        .with("POST", "/files", &["name"], Other)
-        .with("GET", "/files/{id}", &["status", "after"], None)
-        .with("POST", "/files/{id}/approve", &[], Form(&["digest"]))
-        .with("POST", "/files/{id}", &[], Form(FILE_OPTION_FIELDS))
-        .with("GET", "/parties", PARTY_FORMS, None)
-        .with("POST", "/parties", &[], Form(PARTY_FIELDS))
-        .with("POST", "/parties/review", &[], Form(PARTY_FIELDS))
-        .with("POST", "/tokens", &[], Form(TOKEN_FIELDS))
-        .with("POST", "/tokens/review", &[], Form(TOKEN_FIELDS))
-        .with("GET", "/passes", &["party"], None)
-        .with("POST", "/passes", &[], Form(&["content", "signature", "key"]))
-        .with("POST", "/assets", &[], Form(ASSET_FIELDS))
-        .with("POST", "/assets/review", &[], Form(ASSET_FIELDS))
-        .with("GET", "/blotter/export", blotter::EXPORT_PARAMETERS, None)
-        .with("GET", "/statements", statement::PARAMETERS, None)
-        .with("GET", "/statements/download", statement::DOWNLOAD_PARAMETERS, None)
-        .with("GET", "/batches", &["number"], None)
-        .with("POST", "/sign-in", &[], Form(&["token", "next"]))
+        .with_route("GET", "/files", &["after"], None)
+        .with_route("POST", "/settlements/{position}", &[], Form(PROPOSAL_RESPONSE_FIELDS))
+        .with_route("POST", "/settlements/{position}/review", &[], Form(PROPOSAL_RESPONSE_FIELDS))
+        .with_route("POST", "/files", &["name"], Other)
+        .with_route("GET", "/files/{id}", &["status", "after"], None)
+        .with_route("POST", "/files/{id}/approve", &[], Form(&["digest"]))
+        .with_route("POST", "/files/{id}", &[], Form(FILE_OPTION_FIELDS))
+        .with_route("GET", "/parties", PARTY_FORMS, None)
+        .with_route("POST", "/parties", &[], Form(PARTY_FIELDS))
+        .with_route("POST", "/parties/review", &[], Form(PARTY_FIELDS))
+        .with_route("POST", "/tokens", &[], Form(TOKEN_FIELDS))
+        .with_route("POST", "/tokens/review", &[], Form(TOKEN_FIELDS))
+        .with_route("GET", "/passes", &["party"], None)
+        .with_route("POST", "/passes", &[], Form(&["content", "signature", "key"]))
+        .with_route("POST", "/assets", &[], Form(ASSET_FIELDS))
+        .with_route("POST", "/assets/review", &[], Form(ASSET_FIELDS))
+        .with_route("GET", "/blotter/export", blotter::EXPORT_PARAMETERS, None)
+        .with_route("GET", "/statements", statement::PARAMETERS, None)
+        .with_route("GET", "/statements/download", statement::DOWNLOAD_PARAMETERS, None)
+        .with_route("GET", "/batches", &["number"], None)
+        .with_route("POST", "/sign-in", &[], Form(&["token", "next"]))
 }
 
 /// Middleware that reads the token from the session, refuses cross-site requests, and renders errors as HTML.
-async fn for_browsers(State(desk): State<Arc<Desk>>, mut request: Request, next: Next) -> Response {
-    let signed_in = session::signed_in(&desk, request.headers());
+async fn browser_middleware(State(desk): State<Arc<Desk>>, mut request: Request, next: Next) -> Response {
+    let signed_in = session::current_session(&desk, request.headers());
     let token = signed_in.as_ref().map(|session| Arc::clone(&session.token));
     if let Some(session) = signed_in {
         request.extensions_mut().insert(session);
     }
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
-    let here = request.uri().path_and_query().filter(|_| is_read).map_or("/", |path| path.as_str()).to_owned();
-    let response = match session::expect_own_origin(request.headers()) {
+    let current_path = request.uri().path_and_query().filter(|_| is_read).map_or("/", |path| path.as_str()).to_owned();
+    let response = match session::require_same_origin(request.headers()) {
         Err(foreign) if !is_read => HttpFailure::from(foreign).into_response(),
         Ok(()) | Err(_) => next.run(request).await,
     };
     let screen = response.extensions().get::<HttpFailure>().map(|failure| match response.status() {
-        StatusCode::UNAUTHORIZED => session::screen(&here, None),
+        StatusCode::UNAUTHORIZED => session::screen(&current_path, None),
         // Disable automatic updates, because reloading a form's response would resubmit the form.
-        _ if !is_read => layout::failure(failure).live(false),
-        _ => layout::failure(failure),
+        _ if !is_read => layout::error_screen(failure).with_auto_updates(false),
+        _ => layout::error_screen(failure),
     });
     let response = match screen {
         Some(screen) => {
@@ -234,7 +234,7 @@ async fn for_browsers(State(desk): State<Arc<Desk>>, mut request: Request, next:
     (headers, response).into_response()
 }
 
-async fn file(PathParameter(name): PathParameter) -> Result<Response, HttpFailure> {
+async fn static_file(PathParameter(name): PathParameter) -> Result<Response, HttpFailure> {
     let (media, content) = match name.as_str() {
         "page.css" => ("text/css", include_str!("../page/page.css")),
         "page.js" => ("text/javascript", include_str!("../page/page.js")),

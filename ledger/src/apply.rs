@@ -18,7 +18,7 @@ mod resolve;
 use std::borrow::Cow;
 use std::ops::Range;
 
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 
 use crate::bundle::{self, BundleFault, BundleLayout};
 use crate::certificate::{Certificate, CertificateFault, ValidatorSet, VerdictBitmap};
@@ -91,8 +91,12 @@ impl<'a> AdmittedBundle<'a> {
     ) -> Result<Self, AdmissionFault> {
         let bytes = bundle::unpack(&certified.bundle, limits)?;
         let layout = BundleLayout::read(&bytes, limits)?;
-        let verdicts =
-            validators.admit_knowing(&layout.digest(), layout.members().len(), &certified.certificates, verified)?;
+        let verdicts = validators.admit_with_verified(
+            &layout.digest(),
+            layout.members().len(),
+            &certified.certificates,
+            verified,
+        )?;
         Ok(Self { bytes, layout, verdicts: Cow::Borrowed(verdicts) })
     }
 
@@ -104,10 +108,10 @@ impl<'a> AdmittedBundle<'a> {
     pub fn recorded(bundle: &'a [u8], sequenced: &[u32], limits: &Limits) -> Result<Self, BundleFault> {
         let bytes = bundle::unpack(bundle, limits)?;
         let layout = BundleLayout::read(&bytes, limits)?;
-        let has_place =
+        let is_sequenced =
             |member: usize| u32::try_from(member).is_ok_and(|member| sequenced.binary_search(&member).is_ok());
         let passed = layout.submissions().iter().flat_map(|submission| {
-            std::iter::repeat_n(submission.members.clone().any(has_place), submission.members.len())
+            std::iter::repeat_n(submission.members.clone().any(is_sequenced), submission.members.len())
         });
         let verdicts = Cow::Owned(VerdictBitmap::of(&passed.collect::<Vec<_>>()));
         Ok(Self { bytes, layout, verdicts })
@@ -119,11 +123,11 @@ impl<'a> AdmittedBundle<'a> {
     /// # Errors
     /// Fails if a transaction that is certified as valid belongs to another ledger.
     pub fn of_ledger(self, identity: &LedgerIdentity) -> Result<Self, AdmissionFault> {
-        let beginning = canonical_bytes(&(identity.cluster, identity.group));
-        let is_own =
-            |range: &Range<usize>| self.bytes.get(range.clone()).is_some_and(|bytes| bytes.starts_with(&beginning));
+        let ledger_prefix = canonical_bytes(&(identity.cluster, identity.group));
+        let belongs_to_ledger =
+            |range: &Range<usize>| self.bytes.get(range.clone()).is_some_and(|bytes| bytes.starts_with(&ledger_prefix));
         let mut members = self.layout.members().iter().enumerate();
-        if members.all(|(member, range)| self.verdicts.passed(member) != Some(true) || is_own(range)) {
+        if members.all(|(member, range)| self.verdicts.passed(member) != Some(true) || belongs_to_ledger(range)) {
             Ok(self)
         } else {
             Err(CertificateFault::OtherBundle.into())
@@ -268,14 +272,18 @@ pub fn apply_with_policies(
     assert_eq!(bundle.protocol, context.protocol, "a bundle is decoded for the active version");
     let members = prepare::prepare_members(view, policies, threads, context, bundle)?;
     assert_eq!(members.len(), bundle.layout.members().len(), "every member of the bundle has one slot");
-    let hashing = IdHasherBuilder::new(bundle.layout.digest().as_bytes());
+    let id_hasher = IdHasherBuilder::new(bundle.layout.digest().as_bytes());
     let mut policies = BatchPolicies::new(policies, context.log_time);
-    let placed = prepare::place(&members, bundle.layout.submissions(), context, &mut policies, hashing)?;
+    let sequenced =
+        prepare::assign_log_positions(&members, bundle.layout.submissions(), context, &mut policies, id_hasher)?;
     let components = &bundle.components;
-    debug_assert!(components.iter().all(|units| units.is_sorted()), "a component keeps the order of the log");
-    let resolved = parallel_resolve(view, threads, context, &members, &placed, components)?;
-    let mut effects = assemble(threads, context, &members, placed, resolved);
-    if is_planted(Flaw::OutcomesByChance) && flaws::toss() {
+    debug_assert!(
+        components.iter().all(|submissions| submissions.is_sorted()),
+        "a component keeps the order of the log"
+    );
+    let resolved = parallel_resolve(view, threads, context, &members, &sequenced, components)?;
+    let mut effects = assemble_effects(threads, context, &members, sequenced, resolved);
+    if is_injected(Flaw::OutcomesByChance) && flaws::toss() {
         effects.leaves.reverse();
     }
     Ok((effects, policies.effects))
@@ -306,19 +314,19 @@ struct SequencedMember {
 #[derive(Debug, Clone)]
 struct SequencedSubmission {
     /// The submission's newly sequenced transactions, as a range of [`SequencedBundle::transactions`].
-    places: Range<usize>,
+    transaction_range: Range<usize>,
     /// The index of the first group member that was already sequenced, if any. It causes the other members to be
     /// rejected.
-    barred_by: Option<usize>,
+    first_duplicate: Option<usize>,
 }
 
 /// A bundle whose transactions have been assigned log positions but not yet outcomes.
 struct SequencedBundle {
     transactions: Vec<SequencedMember>,
-    units: Vec<SequencedSubmission>,
+    submissions: Vec<SequencedSubmission>,
     results: Vec<MemberResult>,
     has_commands: bool,
-    hashing: IdHasherBuilder,
+    id_hasher: IdHasherBuilder,
 }
 
 fn parallel_resolve(
@@ -326,43 +334,44 @@ fn parallel_resolve(
     threads: &dyn Parallel,
     context: &BatchContext<'_>,
     members: &[Option<PreparedMember<'_>>],
-    placed: &SequencedBundle,
+    sequenced: &SequencedBundle,
     components: &[Vec<usize>],
 ) -> Result<Vec<Option<ResolvedTransaction>>, ViewFault> {
-    let resolved =
-        parallel::map(threads, components, |units| resolve::resolve_component(view, context, members, placed, units));
-    let mut by_place: Vec<Option<ResolvedTransaction>> = placed.transactions.iter().map(|_| None).collect();
+    let resolved = parallel::map(threads, components, |submissions| {
+        resolve::resolve_component(view, context, members, sequenced, submissions)
+    });
+    let mut by_index: Vec<Option<ResolvedTransaction>> = sequenced.transactions.iter().map(|_| None).collect();
     for component in resolved {
-        for (place, outcome) in component? {
-            let slot = by_place.get_mut(place).expect("only sequenced transactions are resolved");
+        for (index, outcome) in component? {
+            let slot = by_index.get_mut(index).expect("only sequenced transactions are resolved");
             assert!(slot.replace(outcome).is_none(), "a transaction is resolved once");
         }
     }
-    Ok(by_place)
+    Ok(by_index)
 }
 
-fn assemble(
+fn assemble_effects(
     threads: &dyn Parallel,
     context: &BatchContext<'_>,
     members: &[Option<PreparedMember<'_>>],
-    placed: SequencedBundle,
+    sequenced: SequencedBundle,
     resolved: Vec<Option<ResolvedTransaction>>,
 ) -> BatchEffects {
-    let mut effects = BatchEffects { results: placed.results, ..BatchEffects::default() };
+    let mut effects = BatchEffects { results: sequenced.results, ..BatchEffects::default() };
     let created = resolved.iter().flatten().map(|resolved| resolved.created.len()).sum();
     let consumed = resolved.iter().flatten().map(|resolved| resolved.consumed.len()).sum();
     let mut is_consumed = vec![false; created];
     effects.records.reserve(resolved.len());
     effects.created.reserve(created);
     effects.consumed.reserve(consumed);
-    for (place, resolved) in placed.transactions.iter().zip(resolved) {
+    for (member, resolved) in sequenced.transactions.iter().zip(resolved) {
         let resolved = resolved.expect("every sequenced transaction is in exactly one component");
-        let prepared = members.get(place.member).and_then(Option::as_ref);
+        let prepared = members.get(member.member).and_then(Option::as_ref);
         let prepared = prepared.expect("only prepared members are sequenced");
         let transaction = prepared.id();
         assert!(
             resolved.outcome.is_committed()
-                || (resolved.consumed.is_empty() && resolved.created.is_empty() && resolved.claimed.is_empty()),
+                || (resolved.consumed.is_empty() && resolved.created.is_empty() && resolved.claimed_keys.is_empty()),
             "a rejected transaction has no effect"
         );
         effects.expired_by = effects.expired_by.max(prepared.body().valid_until);
@@ -372,21 +381,21 @@ fn assemble(
             let creation = (output.place.sequence >= context.next).then(find).flatten();
             let slot = creation.and_then(|index| is_consumed.get_mut(index));
             let born_in_batch = slot.is_some_and(|slot| !std::mem::replace(slot, true));
-            effects.consumed.push(ConsumedOutput { output, spender: place.sequence, born_in_batch });
+            effects.consumed.push(ConsumedOutput { output, spender: member.sequence, born_in_batch });
         }
-        effects.settled.extend(resolved.claimed.into_iter().map(|key| (key, place.sequence)));
+        effects.settled.extend(resolved.claimed_keys.into_iter().map(|key| (key, member.sequence)));
         effects.created.extend(resolved.created);
         let record = OutcomeRecord {
-            sequence: place.sequence,
+            sequence: member.sequence,
             transaction,
-            stamp: place.stamp,
+            stamp: member.stamp,
             log_time: context.log_time,
             outcome: resolved.outcome,
         };
         effects.refunds.extend(refunds(&record, &prepared.body().intent));
         for note in prepared.body().notes.iter().filter(|_| record.outcome.is_committed()) {
             if let Note::Description(description) = note {
-                effects.descriptions.push((description.clone(), place.sequence));
+                effects.descriptions.push((description.clone(), member.sequence));
             }
         }
         let expected = effects.records.last().map_or(context.next, |last| last.sequence.plus(1));
@@ -396,22 +405,22 @@ fn assemble(
     let mut is_consumed = is_consumed.into_iter();
     effects.created.retain(|_| is_consumed.next() == Some(false));
     effects.leaves = parallel::map(threads, &effects.records, OutcomeRecord::leaf);
-    assert_eq!(effects.leaves.len(), placed.transactions.len(), "every sequenced transaction has one leaf");
+    assert_eq!(effects.leaves.len(), sequenced.transactions.len(), "every sequenced transaction has one leaf");
     effects
 }
 
-fn live_output(
-    place: &SequencedMember,
+fn unspent_output(
+    member: &SequencedMember,
     transaction: &TransactionId,
     position: usize,
     id: OutputId,
     contract: Contract,
 ) -> LiveOutput {
-    let index = crate::effects::small_index(position);
+    let index = crate::effects::index_to_u16(position);
     LiveOutput {
         id,
         origin: Origin { transaction: *transaction, index },
-        place: Place { sequence: place.sequence, index },
+        place: Place { sequence: member.sequence, index },
         contract,
     }
 }

@@ -14,8 +14,8 @@ impl OutcomeRecord {
     /// and, if it committed, the parties whose holdings it changes or that its terms name.
     /// [`BatchUpdate::counterparties`] returns the rest of the audience.
     pub fn audience<'a>(&self, body: &'a Body) -> impl Iterator<Item = Party> + use<'a> {
-        let named = self.outcome.is_committed().then(|| named_by(&body.intent));
-        body.signers.iter().copied().chain(named.into_iter().flatten())
+        let involved = self.outcome.is_committed().then(|| involved_parties(&body.intent));
+        body.signers.iter().copied().chain(involved.into_iter().flatten())
     }
 }
 
@@ -24,13 +24,13 @@ impl BatchUpdate {
     /// A withdrawal or expiry transaction does not list these parties itself.
     #[must_use]
     pub fn counterparties(&self) -> BTreeMap<Sequence, BTreeSet<Party>> {
-        let mut found = BTreeMap::<Sequence, BTreeSet<Party>>::new();
+        let mut counterparties = BTreeMap::<Sequence, BTreeSet<Party>>::new();
         for (output, spender) in &self.consumed {
             if let Some(parties) = self.revealed.get(&output.id) {
-                found.entry(*spender).or_default().extend(parties);
+                counterparties.entry(*spender).or_default().extend(parties);
             }
         }
-        found
+        counterparties
     }
 }
 
@@ -54,7 +54,7 @@ impl Terms {
     }
 }
 
-fn named_by(intent: &Intent) -> Vec<Party> {
+fn involved_parties(intent: &Intent) -> Vec<Party> {
     match intent {
         Intent::Movements(movements) => {
             let contracts = movements.inputs.iter().map(|input| &input.contract).chain(&movements.outputs);

@@ -77,7 +77,7 @@ fn read_change<R: Read>(reader: &mut R) -> io::Result<Option<ConfigurationChange
 
 fn change_tag(change: Option<&ConfigurationChange>) -> u8 {
     let signed = change
-        .map(DecodedChange::claimed)
+        .map(DecodedChange::decode_with_newest_protocol)
         .and_then(DecodedChange::signed)
         .map(|signed| (signed.change.before.protocol, signed.change.after.protocol));
     match (change, signed) {
@@ -94,7 +94,7 @@ fn change_tag(change: Option<&ConfigurationChange>) -> u8 {
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 struct StoredOutput {
     origin: Origin,
-    place: Place,
+    location: Place,
     contract: Contract,
 }
 
@@ -151,7 +151,7 @@ impl BatchRecord {
         let mut creators = Vec::new();
         for consumed in &effects.consumed {
             match by_command(consumed.spender) {
-                Some(()) => chosen.push(StoredOutput::of(&consumed.output)),
+                Some(()) => chosen.push(StoredOutput::from_output(&consumed.output)),
                 None => creators.push(consumed.output.place.sequence),
             }
         }
@@ -181,8 +181,8 @@ impl BatchRecord {
         const RECORD_BYTES: usize = 96;
         const OVERHEAD_BYTES: usize = 1024;
         let records_bytes = self.records.len().saturating_mul(RECORD_BYTES);
-        let bytes_about = self.bundle.len().saturating_add(records_bytes).saturating_add(OVERHEAD_BYTES);
-        let mut bytes = Vec::with_capacity(bytes_about);
+        let estimated_bytes = self.bundle.len().saturating_add(records_bytes).saturating_add(OVERHEAD_BYTES);
+        let mut bytes = Vec::with_capacity(estimated_bytes);
         append_canonical_bytes(&mut bytes, self);
         bytes
     }
@@ -223,7 +223,7 @@ impl BatchRecord {
     #[must_use]
     pub fn transaction_bytes(&self, position: usize, limits: &Limits) -> Option<Vec<u8>> {
         let (bundle, layout) = self.unpacked(limits).ok()?;
-        bundle.get(self.member(position, &layout)?).map(<[u8]>::to_vec)
+        bundle.get(self.member_range(position, &layout)?).map(<[u8]>::to_vec)
     }
 
     /// The unpacked bundle, and the positions of its parts.
@@ -237,7 +237,7 @@ impl BatchRecord {
     }
 
     /// The byte range of the transaction of the record at `position`.
-    fn member(&self, position: usize, layout: &BundleParts) -> Option<Range<usize>> {
+    fn member_range(&self, position: usize, layout: &BundleParts) -> Option<Range<usize>> {
         let member = usize::try_from(*self.members.get(position)?).ok()?;
         layout.members().get(member).cloned()
     }
@@ -251,17 +251,17 @@ impl BatchRecord {
             return Ok(Vec::new());
         }
         let (bundle, layout) = self.unpacked(limits).map_err(|_reason| BatchFault("batches (bundle)"))?;
-        (0..self.records.len()).map(|position| self.received(position, &bundle, &layout)).collect()
+        (0..self.records.len()).map(|position| self.decode_transaction(position, &bundle, &layout)).collect()
     }
 
     /// The transaction of the record at `position`.
-    fn received(
+    fn decode_transaction(
         &self,
         position: usize,
         bundle: &[u8],
         layout: &BundleParts,
     ) -> Result<ReceivedTransaction, BatchFault> {
-        let bytes = self.member(position, layout).and_then(|range| bundle.get(range));
+        let bytes = self.member_range(position, layout).and_then(|range| bundle.get(range));
         ReceivedTransaction::decode(bytes.ok_or(BatchFault("batches (member)"))?)
             .map_err(|_reason| BatchFault("batches (transaction)"))
     }
@@ -278,7 +278,7 @@ impl BatchRecord {
         let (bundle, layout) = self.unpacked(limits).map_err(|_reason| BatchFault("batches (bundle)"))?;
         let mut proposed = BTreeMap::new();
         for position in positions {
-            let received = self.received(*position, &bundle, &layout)?;
+            let received = self.decode_transaction(*position, &bundle, &layout)?;
             if let Intent::Movements(movements) = received.into_transaction().body.intent {
                 let entries = movements.terms.into_iter().filter(|entry| entry.action == TermsAction::Propose);
                 proposed.extend(entries.map(|entry| (entry.terms.id(), entry.terms)));
@@ -320,7 +320,7 @@ impl BatchRecord {
         let mut chosen = self.chosen.iter();
         let mut creators = self.creators.iter();
         for (record, received) in self.records.iter().zip(self.transactions(limits)?) {
-            let RecordedOutcome::Committed { chosen: names } = &record.outcome else { continue };
+            let RecordedOutcome::Committed { chosen: chosen_ids } = &record.outcome else { continue };
             update.events.extend(record.events(&received));
             match &received.transaction().body.intent {
                 Intent::Movements(movements) => {
@@ -331,8 +331,8 @@ impl BatchRecord {
                     }
                     for (input, (id, origin)) in movements.inputs.iter().zip(&effects.consumed) {
                         let sequence = *creators.next().ok_or(BatchFault("batches (creators)"))?;
-                        let place = Place { sequence, index: origin.index };
-                        let output = LiveOutput { id: *id, origin: *origin, place, contract: input.contract };
+                        let location = Place { sequence, index: origin.index };
+                        let output = LiveOutput { id: *id, origin: *origin, place: location, contract: input.contract };
                         update.consumed.push((output, record.sequence));
                     }
                     let created = update.created.get(first..).unwrap_or_default();
@@ -341,8 +341,8 @@ impl BatchRecord {
                 }
                 Intent::Command(command) => {
                     let outputs: Vec<LiveOutput> =
-                        chosen.by_ref().take(names.len()).map(StoredOutput::output).collect();
-                    let created = apply_outputs(&received.id(), command, &outputs)?;
+                        chosen.by_ref().take(chosen_ids.len()).map(StoredOutput::output).collect();
+                    let created = recompute_command_outputs(&received.id(), command, &outputs)?;
                     for (position, (id, contract)) in created.into_iter().enumerate() {
                         update.created.push(created_output(record, position, id, contract));
                     }
@@ -354,7 +354,7 @@ impl BatchRecord {
     }
 }
 
-fn apply_outputs(
+fn recompute_command_outputs(
     id: &TransactionId,
     command: &Command,
     chosen: &[LiveOutput],
@@ -375,7 +375,7 @@ fn created_output(record: &OutcomeRecord, position: usize, id: OutputId, contrac
 fn proposals(terms: &[TermsEntry], created: &[LiveOutput]) -> Vec<(TermsEntry, Vec<LiveOutput>)> {
     let locked_to = |entry: &TermsEntry| {
         let id = entry.terms.id();
-        let locked = |output: &&LiveOutput| matches!(&output.contract, Contract::Allocation(held) if held.terms == id);
+        let locked = |output: &&LiveOutput| matches!(&output.contract, Contract::Allocation(allocation) if allocation.terms == id);
         created.iter().filter(locked).copied().collect::<Vec<_>>()
     };
     let proposed = terms.iter().filter(|entry| entry.action == TermsAction::Propose);
@@ -388,18 +388,19 @@ fn revealed(movements: &Movements) -> impl Iterator<Item = (OutputId, BTreeSet<P
     concluded.flat_map(|entry| {
         let id = entry.terms.id();
         let parties = entry.terms.parties();
-        let locked = move |input: &&Input| matches!(&input.contract, Contract::Allocation(held) if held.terms == id);
+        let locked =
+            move |input: &&Input| matches!(&input.contract, Contract::Allocation(allocation) if allocation.terms == id);
         movements.inputs.iter().filter(locked).map(move |input| (input.output_id(), parties.clone()))
     })
 }
 
 impl StoredOutput {
-    const fn of(output: &LiveOutput) -> Self {
-        Self { origin: output.origin, place: output.place, contract: output.contract }
+    const fn from_output(output: &LiveOutput) -> Self {
+        Self { origin: output.origin, location: output.place, contract: output.contract }
     }
 
     fn output(&self) -> LiveOutput {
         let id = self.origin.output_id(&self.contract);
-        LiveOutput { id, origin: self.origin, place: self.place, contract: self.contract }
+        LiveOutput { id, origin: self.origin, place: self.location, contract: self.contract }
     }
 }

@@ -13,6 +13,6 @@ pub mod hold;
 mod movement;
 mod changes;
 
-pub use balance::{AssetBalance, AssetBalances, MinorUnits, add_to};
-pub use changes::{Change, ChangeEvent, EventSource, changes_of};
+pub use balance::{AssetBalance, AssetBalances, MinorUnits, add_to_balance};
+pub use changes::{Change, ChangeEvent, EventSource, derive_change_events};
 pub use movement::{EventContent, MovementCause, PartyEffect, PartyMovement};

@@ -141,8 +141,8 @@ impl BundleParts {
 #[derive(Debug)]
 pub struct BundleBuilder {
     bytes: Vec<u8>,
-    submissions: u32,
-    transactions: usize,
+    submission_count: u32,
+    transaction_count: usize,
 }
 
 impl BundleBuilder {
@@ -151,7 +151,7 @@ impl BundleBuilder {
     pub fn new() -> Self {
         let mut bytes = vec![VERSION];
         bytes.extend_from_slice(&0_u32.to_le_bytes());
-        Self { bytes, submissions: 0, transactions: 0 }
+        Self { bytes, submission_count: 0, transaction_count: 0 }
     }
 
     /// Encoded size so far, in bytes.
@@ -163,7 +163,7 @@ impl BundleBuilder {
     /// Returns the number of transactions added so far.
     #[must_use]
     pub const fn transactions(&self) -> usize {
-        self.transactions
+        self.transaction_count
     }
 
     /// Size that a submission adds, in bytes.
@@ -176,7 +176,7 @@ impl BundleBuilder {
     #[must_use]
     pub fn fits<B: AsRef<[u8]>>(&self, members: &[B], limits: &Limits) -> bool {
         self.bytes.len().saturating_add(Self::submission_bytes(members)) <= limits.bundle_bytes_max
-            && self.transactions.saturating_add(members.len()) <= limits.bundle_transactions_max
+            && self.transaction_count.saturating_add(members.len()) <= limits.bundle_transactions_max
     }
 
     /// Appends a submission.
@@ -193,15 +193,15 @@ impl BundleBuilder {
             self.bytes.extend_from_slice(&length.to_le_bytes());
             self.bytes.extend_from_slice(member.as_ref());
         }
-        self.submissions = self.submissions.checked_add(1).expect("the limits keep bundles small");
-        self.transactions = self.transactions.saturating_add(members.len());
+        self.submission_count = self.submission_count.checked_add(1).expect("the limits keep bundles small");
+        self.transaction_count = self.transaction_count.saturating_add(members.len());
     }
 
     /// The bundle's bytes.
     #[must_use]
     pub fn finish(mut self) -> Vec<u8> {
         if let Some(count) = self.bytes.get_mut(1..5) {
-            count.copy_from_slice(&self.submissions.to_le_bytes());
+            count.copy_from_slice(&self.submission_count.to_le_bytes());
         }
         self.bytes
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io::{self, Read};
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 
 use crate::identifier::{BundleDigest, Party, canonical_bytes, tagged_hash};
 use crate::signature::{Signature, SignatureClaim, SigningKey, message};
@@ -66,10 +66,10 @@ impl BorshDeserialize for VerdictBitmap {
     fn deserialize_reader<R: Read>(reader: &mut R) -> io::Result<Self> {
         let transactions = u32::deserialize_reader(reader)?;
         let bits = Vec::<u8>::deserialize_reader(reader)?;
-        let whole = u32::try_from(bits.len()) == Ok(transactions.div_ceil(8));
-        let used_of_last = transactions.checked_rem(8).filter(|used| *used != 0).unwrap_or(8);
-        let above_last = bits.last().and_then(|last| last.checked_shr(used_of_last)).unwrap_or(0);
-        if !whole || above_last != 0 {
+        let has_exact_length = u32::try_from(bits.len()) == Ok(transactions.div_ceil(8));
+        let last_byte_bits = transactions.checked_rem(8).filter(|used| *used != 0).unwrap_or(8);
+        let padding_bits = bits.last().and_then(|last| last.checked_shr(last_byte_bits)).unwrap_or(0);
+        if !has_exact_length || padding_bits != 0 {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "a verdict bitmap has one bit per transaction"));
         }
         Ok(Self { transactions, bits })
@@ -119,7 +119,7 @@ impl Certificate {
     }
 
     fn verify(&self) -> Result<(), CertificateFault> {
-        if self.claim().holds() || is_planted(Flaw::CertificateUnchecked) {
+        if self.claim().holds() || is_injected(Flaw::CertificateUnchecked) {
             Ok(())
         } else {
             Err(CertificateFault::FalseSignature(self.validator))
@@ -182,11 +182,11 @@ impl ValidatorSet {
         transactions: usize,
         certificates: &'a [Certificate],
     ) -> Result<&'a VerdictBitmap, CertificateFault> {
-        self.admit_knowing(bundle, transactions, certificates, &[])
+        self.admit_with_verified(bundle, transactions, certificates, &[])
     }
 
     /// Like [`Self::admit`], but skips the signature check for certificates that are equal to one in `verified`.
-    pub(crate) fn admit_knowing<'a>(
+    pub(crate) fn admit_with_verified<'a>(
         &self,
         bundle: &BundleDigest,
         transactions: usize,
@@ -194,19 +194,21 @@ impl ValidatorSet {
         verified: &[Certificate],
     ) -> Result<&'a VerdictBitmap, CertificateFault> {
         let mut validators = BTreeSet::new();
-        let mut agreed: Option<&VerdictBitmap> = None;
+        let mut agreed_verdicts: Option<&VerdictBitmap> = None;
         for certificate in certificates {
             self.check(bundle, transactions, certificate)?;
             if !verified.contains(certificate) {
                 certificate.verify()?;
             }
-            if *agreed.get_or_insert(&certificate.attested.verdicts) != &certificate.attested.verdicts {
+            if *agreed_verdicts.get_or_insert(&certificate.attested.verdicts) != &certificate.attested.verdicts {
                 return Err(CertificateFault::Disagreement);
             }
             validators.insert(certificate.validator);
         }
-        let enough = validators.len() >= usize::from(self.required.max(1));
-        agreed.filter(|_| enough).ok_or(CertificateFault::TooFew { found: validators.len(), required: self.required })
+        let has_quorum = validators.len() >= usize::from(self.required.max(1));
+        agreed_verdicts
+            .filter(|_| has_quorum)
+            .ok_or(CertificateFault::TooFew { found: validators.len(), required: self.required })
     }
 
     fn check(
@@ -219,7 +221,7 @@ impl ValidatorSet {
         if attested.bundle != *bundle || attested.verdicts.len() != transactions {
             return Err(CertificateFault::OtherBundle);
         }
-        if attested.epoch != self.epoch && !is_planted(Flaw::OldEpochAccepted) {
+        if attested.epoch != self.epoch && !is_injected(Flaw::OldEpochAccepted) {
             return Err(CertificateFault::OtherEpoch { found: attested.epoch, current: self.epoch });
         }
         if !self.keys.contains(&certificate.validator) {

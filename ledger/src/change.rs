@@ -24,7 +24,7 @@ pub enum DecodedChange<'a> {
 impl<'a> DecodedChange<'a> {
     /// Decodes a change under the active protocol. Before the protocol that introduced an encoding, its bytes are a plain removal.
     #[must_use]
-    pub fn under(protocol: Protocol, change: &'a ConfigurationChange) -> Self {
+    pub fn decode(protocol: Protocol, change: &'a ConfigurationChange) -> Self {
         if let Some(signed) = SignedChange::of(change).filter(|_| protocol >= Protocol::GOVERNORS) {
             return Self::Signed(Box::new(signed));
         }
@@ -34,8 +34,8 @@ impl<'a> DecodedChange<'a> {
     /// Decodes a change under the newest protocol, whichever protocol is active. A change that is recorded in a batch
     /// took effect with this meaning.
     #[must_use]
-    pub fn claimed(change: &'a ConfigurationChange) -> Self {
-        Self::under(Protocol::NEWEST, change)
+    pub fn decode_with_newest_protocol(change: &'a ConfigurationChange) -> Self {
+        Self::decode(Protocol::NEWEST, change)
     }
 
     /// Returns the governor-signed change, or `None` for any other kind of change.
@@ -58,7 +58,7 @@ mod tests {
     #[test]
     fn a_setting_is_a_plain_removal_before_its_protocol() {
         let change = Setting::MakePrivate.change();
-        assert_eq!(DecodedChange::under(Protocol::REFERENCES, &change), DecodedChange::Plain(&change));
-        assert_eq!(DecodedChange::under(Protocol::PRIVACY, &change), DecodedChange::Setting(Setting::MakePrivate));
+        assert_eq!(DecodedChange::decode(Protocol::REFERENCES, &change), DecodedChange::Plain(&change));
+        assert_eq!(DecodedChange::decode(Protocol::PRIVACY, &change), DecodedChange::Setting(Setting::MakePrivate));
     }
 }

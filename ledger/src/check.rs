@@ -9,9 +9,9 @@ mod notes;
 
 use std::collections::BTreeSet;
 
-pub(crate) use command::{command_legs, command_owes};
+pub(crate) use command::{amounts_owed, command_legs};
 
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 
 use crate::identifier::{AtomicGroupId, ClusterId, TransactionId};
 use crate::limits::Limits;
@@ -55,15 +55,15 @@ pub fn check_submissions<'a>(
         .map(|members| {
             let group = check_group(members, limits);
             let structure = |member| check_structure(member, identity, limits);
-            members.iter().map(|member| lower(structure(member), group.clone())).collect()
+            members.iter().map(|member| lowest_rejection(structure(member), group.clone())).collect()
         })
         .collect();
-    reject_false_signatures(submissions, &mut verdicts);
+    reject_invalid_signatures(submissions, &mut verdicts);
     submissions
         .iter()
         .zip(verdicts)
         .map(|(members, verdicts)| {
-            let verdicts = spread_over_group(verdicts);
+            let verdicts = propagate_group_rejection(verdicts);
             members.iter().zip(verdicts).map(|(received, verdict)| verdict.map(|()| Checked { received })).collect()
         })
         .collect()
@@ -91,9 +91,9 @@ pub fn check_structure(
     if body.group != identity.group {
         return Err(Rejection::WrongGroup { group: body.group });
     }
-    at_most(Counted::Signers, body.signers.len(), limits.signers_max)?;
+    check_count_limit(Counted::Signers, body.signers.len(), limits.signers_max)?;
     if received.uses_policies() {
-        at_most(Counted::Signers, received.signature_count(), SIGNATURES_MAX)?;
+        check_count_limit(Counted::Signers, received.signature_count(), SIGNATURES_MAX)?;
     }
     if let Some(signed) = received.policy_change() {
         return signed.change.action.policy().map_or(Ok(()), Policy::check).map_err(|_fault| Rejection::Malformed {});
@@ -130,7 +130,7 @@ fn check_signers(received: &ReceivedTransaction) -> Result<(), Rejection> {
 }
 
 /// Combines two verdicts. If both are rejections, returns the rejection with the lower error code.
-fn lower(a: Result<(), Rejection>, b: Result<(), Rejection>) -> Result<(), Rejection> {
+fn lowest_rejection(a: Result<(), Rejection>, b: Result<(), Rejection>) -> Result<(), Rejection> {
     match (a, b) {
         (Err(a), Err(b)) => Err(if b.code() < a.code() { b } else { a }),
         (a, b) => a.and(b),
@@ -139,7 +139,7 @@ fn lower(a: Result<(), Rejection>, b: Result<(), Rejection>) -> Result<(), Rejec
 
 /// Checks that an atomic group is within the size limit, complete and in its signed order.
 fn check_group(members: &[ReceivedTransaction], limits: &Limits) -> Result<(), Rejection> {
-    at_most(Counted::GroupMembers, members.len(), limits.group_members_max)?;
+    check_count_limit(Counted::GroupMembers, members.len(), limits.group_members_max)?;
     if group_is_complete(members) { Ok(()) } else { Err(Rejection::GroupIncomplete {}) }
 }
 
@@ -147,18 +147,18 @@ fn check_group(members: &[ReceivedTransaction], limits: &Limits) -> Result<(), R
 /// its signed order.
 #[must_use]
 pub fn group_is_complete(members: &[ReceivedTransaction]) -> bool {
-    let mut named = members.iter().map(|member| member.transaction().body.atomic);
-    if members.len() == 1 && named.clone().all(|group| group.is_none()) {
+    let mut group_ids = members.iter().map(|member| member.transaction().body.atomic);
+    if members.len() == 1 && group_ids.clone().all(|group| group.is_none()) {
         return true;
     }
     let ids: Vec<TransactionId> = members.iter().map(ReceivedTransaction::id).collect();
     let distinct: BTreeSet<&TransactionId> = ids.iter().collect();
     let group = AtomicGroupId::of(&ids);
-    distinct.len() == ids.len() && named.all(|name| name == Some(group))
+    distinct.len() == ids.len() && group_ids.all(|group_id| group_id == Some(group))
 }
 
 /// Rejects every member of an atomic group if any member is rejected.
-fn spread_over_group(verdicts: Vec<Result<(), Rejection>>) -> Vec<Result<(), Rejection>> {
+fn propagate_group_rejection(verdicts: Vec<Result<(), Rejection>>) -> Vec<Result<(), Rejection>> {
     let first = verdicts
         .iter()
         .enumerate()
@@ -168,13 +168,13 @@ fn spread_over_group(verdicts: Vec<Result<(), Rejection>>) -> Vec<Result<(), Rej
 }
 
 /// Verifies the signatures of all transactions that passed so far in one batch, and one by one only if the batch fails.
-fn reject_false_signatures(submissions: &[&[ReceivedTransaction]], verdicts: &mut [Vec<Result<(), Rejection>>]) {
+fn reject_invalid_signatures(submissions: &[&[ReceivedTransaction]], verdicts: &mut [Vec<Result<(), Rejection>>]) {
     let passed = || {
         submissions.iter().zip(verdicts.iter()).flat_map(|(members, verdicts)| {
             members.iter().zip(verdicts).filter(|(_, verdict)| verdict.is_ok()).map(|(member, _)| member)
         })
     };
-    if is_planted(Flaw::SignatureUnchecked) || KeyClaim::all_hold(passed().flat_map(claims_of)) {
+    if is_injected(Flaw::SignatureUnchecked) || KeyClaim::all_valid(passed().flat_map(signature_claims)) {
         return;
     }
     for (members, verdicts) in submissions.iter().zip(verdicts.iter_mut()) {
@@ -186,21 +186,21 @@ fn reject_false_signatures(submissions: &[&[ReceivedTransaction]], verdicts: &mu
 
 fn check_signatures(received: &ReceivedTransaction) -> Result<(), Rejection> {
     // Skip batch verification for a single signature, so that it is not verified twice.
-    if received.signature_count() > 1 && KeyClaim::all_hold(claims_of(received)) {
+    if received.signature_count() > 1 && KeyClaim::all_valid(signature_claims(received)) {
         return Ok(());
     }
-    match received.claims().find(|(_, claim)| !claim.holds()) {
+    match received.claims().find(|(_, claim)| !claim.is_valid()) {
         Some((signer, _)) => Err(Rejection::SignatureInvalid { signer: index(signer) }),
         None => Ok(()),
     }
 }
 
-fn claims_of(received: &ReceivedTransaction) -> impl Iterator<Item = KeyClaim> {
-    let is_skipped = is_planted(Flaw::PolicySignatureUnchecked) && received.uses_policies();
+fn signature_claims(received: &ReceivedTransaction) -> impl Iterator<Item = KeyClaim> {
+    let is_skipped = is_injected(Flaw::PolicySignatureUnchecked) && received.uses_policies();
     received.claims().map(|(_, claim)| claim).filter(move |_| !is_skipped)
 }
 
-fn at_most(counted: Counted, length: usize, length_max: usize) -> Result<(), Rejection> {
+fn check_count_limit(counted: Counted, length: usize, length_max: usize) -> Result<(), Rejection> {
     if length <= length_max {
         return Ok(());
     }

@@ -2,7 +2,7 @@
 //! log.
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 
 use crate::apply::BatchEffects;
 use crate::digest::UnspentDigest;
@@ -61,7 +61,10 @@ impl Commitments {
         for created in &effects.created {
             self.head.unspent.insert(&created.id);
         }
-        assert!(log_time >= self.head.log_time || is_planted(Flaw::LogTimeRunsBack), "log time never runs backwards");
+        assert!(
+            log_time >= self.head.log_time || is_injected(Flaw::LogTimeRunsBack),
+            "log time never runs backwards"
+        );
         self.head = Head {
             batch: self.head.batch.checked_add(1).expect("fewer than 2^64 batches"),
             size: Sequence::new(self.log.size()),

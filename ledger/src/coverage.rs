@@ -36,7 +36,7 @@ pub struct Coverage {
 impl Coverage {
     /// Returns the first batch at or after `from` that is neither proved nor acknowledged.
     #[must_use]
-    pub fn first_needed(&self, from: u64) -> u64 {
+    pub fn first_needing_proof(&self, from: u64) -> u64 {
         self.proved.union(&self.acknowledged).first_missing(from)
     }
 }
@@ -122,12 +122,12 @@ impl BatchSet {
     /// The batches that are in both sets.
     #[must_use]
     pub fn intersection(&self, other: &Self) -> Self {
-        self.without(&self.without(other))
+        self.difference(&self.difference(other))
     }
 
     /// The batches that are not in the other set.
     #[must_use]
-    pub fn without(&self, other: &Self) -> Self {
+    pub fn difference(&self, other: &Self) -> Self {
         let mut rest = Vec::new();
         for &(first, last) in &self.0 {
             let mut next = Some(first);
@@ -194,14 +194,14 @@ mod tests {
         for (one, other) in (0..64).flat_map(|one| (0..64).map(move |other| (one, other))) {
             assert_eq!(set(one).union(&set(other)), set(one | other));
             assert_eq!(set(one).intersection(&set(other)), set(one & other));
-            assert_eq!(set(one).without(&set(other)), set(one & !other));
+            assert_eq!(set(one).difference(&set(other)), set(one & !other));
             assert_eq!(set(one).count(), u64::from(one.count_ones()));
             assert_eq!(set(one).first_missing(0), u64::from(one.trailing_ones()));
             let quorums = [1, 2, 3, 4].map(|required| BatchSet::quorum(&[one, other, third].map(set), required));
             let majority = (one & other) | (third & (one | other));
             assert_eq!(quorums, [one | other | third, majority, one & other & third, 0].map(set));
         }
-        assert!(BatchSet::from(5..=u64::MAX).without(&(0..=u64::MAX).into()).is_empty());
+        assert!(BatchSet::from(5..=u64::MAX).difference(&(0..=u64::MAX).into()).is_empty());
         assert_eq!([0b100, 0b10_1110].map(|bits| set(bits).to_string()), ["batch 2", "batches 1-3, 5"]);
     }
 }

@@ -58,7 +58,7 @@ pub struct Dependencies {
     /// The depth of each transaction in the dependency graph.
     levels: Vec<usize>,
     /// For each transaction, the predecessor that determines its level, if any.
-    deciding: Vec<Option<usize>>,
+    critical_predecessors: Vec<Option<usize>>,
 }
 
 impl Dependencies {
@@ -66,35 +66,38 @@ impl Dependencies {
     #[must_use]
     pub fn of(batch: &[(TransactionId, &Effects)]) -> Self {
         let transactions: Vec<TransactionId> = batch.iter().map(|(id, _)| *id).collect();
-        let names: Vec<&[u8]> = transactions.iter().map(|id| id.as_bytes().as_slice()).collect();
+        let id_bytes: Vec<&[u8]> = transactions.iter().map(|id| id.as_bytes().as_slice()).collect();
         let outputs = batch.iter().map(|(_, effects)| effects.changed_count()).sum();
-        let mut histories = AccessTable::new(IdHasherBuilder::new(&tagged_hash(b"seriatim depends", &names)), outputs);
-        let mut dependencies = Self { transactions, conflicts: Vec::new(), levels: Vec::new(), deciding: Vec::new() };
-        for (place, (_, effects)) in batch.iter().enumerate() {
-            let before = dependencies.conflicts.len();
+        let mut access_table =
+            AccessTable::new(IdHasherBuilder::new(&tagged_hash(b"seriatim depends", &id_bytes)), outputs);
+        let mut dependencies =
+            Self { transactions, conflicts: Vec::new(), levels: Vec::new(), critical_predecessors: Vec::new() };
+        for (index, (_, effects)) in batch.iter().enumerate() {
+            let first_conflict = dependencies.conflicts.len();
             for (access, name) in accesses(effects) {
                 let output = OutputId::from_bytes(*name);
-                histories.of(name).access(place, access, output, &mut dependencies.conflicts);
+                access_table.get_or_insert(name).record_access(index, access, output, &mut dependencies.conflicts);
             }
-            dependencies.assign_level(before);
+            dependencies.assign_level(first_conflict);
         }
         dependencies
     }
 
     /// Computes the level of the next transaction from its conflicts, which are `self.conflicts[first_conflict..]`.
-    fn assign_level(&mut self, first: usize) {
-        let predecessors = self.conflicts.get(first..).unwrap_or_default().iter().map(|conflict| conflict.earlier);
-        let ranked = predecessors.map(|place| (self.level(place), std::cmp::Reverse(place)));
-        let (level, deciding) = match ranked.max() {
-            Some((level, std::cmp::Reverse(place))) => (level.saturating_add(1), Some(place)),
+    fn assign_level(&mut self, first_conflict: usize) {
+        let predecessors =
+            self.conflicts.get(first_conflict..).unwrap_or_default().iter().map(|conflict| conflict.earlier);
+        let ranked = predecessors.map(|index| (self.level(index), std::cmp::Reverse(index)));
+        let (level, critical_predecessor) = match ranked.max() {
+            Some((level, std::cmp::Reverse(index))) => (level.saturating_add(1), Some(index)),
             None => (0, None),
         };
         self.levels.push(level);
-        self.deciding.push(deciding);
+        self.critical_predecessors.push(critical_predecessor);
     }
 
-    fn level(&self, place: usize) -> usize {
-        self.levels.get(place).copied().unwrap_or_default()
+    fn level(&self, index: usize) -> usize {
+        self.levels.get(index).copied().unwrap_or_default()
     }
 
     /// The transactions in their order.
@@ -126,12 +129,12 @@ impl Dependencies {
     #[must_use]
     pub fn levels(&self) -> Vec<Vec<usize>> {
         let mut levels: Vec<Vec<usize>> = Vec::new();
-        for (place, level) in self.levels.iter().enumerate() {
+        for (index, level) in self.levels.iter().enumerate() {
             if levels.len() <= *level {
                 levels.resize_with(level.saturating_add(1), Vec::new);
             }
-            if let Some(places) = levels.get_mut(*level) {
-                places.push(place);
+            if let Some(indices) = levels.get_mut(*level) {
+                indices.push(index);
             }
         }
         levels
@@ -152,10 +155,10 @@ impl Dependencies {
     /// steps of any parallel execution. Ties go to the chain with the smallest indices, compared from the end.
     #[must_use]
     pub fn critical_path(&self) -> Vec<usize> {
-        let highest = self.levels.iter().enumerate().max_by_key(|(place, level)| (**level, std::cmp::Reverse(*place)));
-        let last = highest.map(|(place, _)| place);
+        let highest = self.levels.iter().enumerate().max_by_key(|(index, level)| (**level, std::cmp::Reverse(*index)));
+        let last = highest.map(|(index, _)| index);
         let mut path: Vec<usize> =
-            std::iter::successors(last, |place| self.deciding.get(*place).copied().flatten()).collect();
+            std::iter::successors(last, |index| self.critical_predecessors.get(*index).copied().flatten()).collect();
         path.reverse();
         path
     }
@@ -188,26 +191,26 @@ fn accesses(effects: &Effects) -> impl Iterator<Item = (AccessKind, &[u8; 32])> 
 /// The latest accesses to each output. The hash table holds only indices into a list, because most outputs are accessed
 /// once, and a table with a few bytes per output stays in the CPU caches even for a large batch.
 struct AccessTable<'a> {
-    hashing: IdHasherBuilder,
-    places: HashTable<usize>,
-    found: Vec<(&'a [u8; 32], LastAccesses)>,
+    id_hasher: IdHasherBuilder,
+    indices: HashTable<usize>,
+    entries: Vec<(&'a [u8; 32], LastAccesses)>,
 }
 
 impl<'a> AccessTable<'a> {
-    fn new(hashing: IdHasherBuilder, outputs: usize) -> Self {
-        Self { hashing, places: HashTable::with_capacity(outputs), found: Vec::with_capacity(outputs) }
+    fn new(id_hasher: IdHasherBuilder, outputs: usize) -> Self {
+        Self { id_hasher, indices: HashTable::with_capacity(outputs), entries: Vec::with_capacity(outputs) }
     }
 
-    fn of(&mut self, output: &'a [u8; 32]) -> &mut LastAccesses {
-        let Self { hashing, places, found } = self;
-        let is_match = |place: &usize| found.get(*place).is_some_and(|(other, _)| *other == output);
-        let hash = |place: &usize| found.get(*place).map(|(other, _)| hashing.hash_one(other)).unwrap_or_default();
-        let entry = places.entry(hashing.hash_one(output), is_match, hash);
-        let place = *entry.or_insert(found.len()).get();
-        if place == found.len() {
-            found.push((output, LastAccesses::default()));
+    fn get_or_insert(&mut self, output: &'a [u8; 32]) -> &mut LastAccesses {
+        let Self { id_hasher, indices, entries } = self;
+        let is_match = |index: &usize| entries.get(*index).is_some_and(|(other, _)| *other == output);
+        let hash = |index: &usize| entries.get(*index).map(|(other, _)| id_hasher.hash_one(other)).unwrap_or_default();
+        let entry = indices.entry(id_hasher.hash_one(output), is_match, hash);
+        let index = *entry.or_insert(entries.len()).get();
+        if index == entries.len() {
+            entries.push((output, LastAccesses::default()));
         }
-        &mut found.get_mut(place).expect("the table holds indices into the list").1
+        &mut entries.get_mut(index).expect("the table holds indices into the list").1
     }
 }
 
@@ -216,28 +219,28 @@ impl<'a> AccessTable<'a> {
 #[derive(Debug, Default)]
 struct LastAccesses {
     last_change: Option<(usize, AccessKind)>,
-    references_since: Vec<usize>,
+    references_since_change: Vec<usize>,
 }
 
 impl LastAccesses {
-    fn access(&mut self, place: usize, access: AccessKind, output: OutputId, conflicts: &mut Vec<Conflict>) {
+    fn record_access(&mut self, index: usize, access: AccessKind, output: OutputId, conflicts: &mut Vec<Conflict>) {
         let mut conflict = |earlier: usize, kind: ConflictKind| {
             // a transaction does not depend on itself
-            if earlier != place {
-                conflicts.push(Conflict { earlier, later: place, kind, output });
+            if earlier != index {
+                conflicts.push(Conflict { earlier, later: index, kind, output });
             }
         };
         if let Some((earlier, change)) = self.last_change {
             conflict(earlier, kind_after_change(change, access));
         }
         if access == AccessKind::Reference {
-            self.references_since.push(place);
+            self.references_since_change.push(index);
             return;
         }
-        for earlier in self.references_since.drain(..) {
+        for earlier in self.references_since_change.drain(..) {
             conflict(earlier, ConflictKind::WriteAfterRead);
         }
-        self.last_change = Some((place, access));
+        self.last_change = Some((index, access));
     }
 }
 

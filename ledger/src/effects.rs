@@ -40,18 +40,18 @@ impl Effects {
     pub fn of(id: &TransactionId, body: &Body) -> Self {
         let noted = body.notes.iter().map(Note::id).collect();
         match &body.intent {
-            Intent::Movements(movements) => Self::of_movements(id, movements, noted),
+            Intent::Movements(movements) => Self::from_movements(id, movements, noted),
             Intent::Command(_) => Self { settled: settled(&body.intent), noted, ..Self::default() },
         }
     }
 
-    fn of_movements(id: &TransactionId, movements: &Movements, noted: Vec<NoteId>) -> Self {
-        let timed = |unlock: Unlock| {
+    fn from_movements(id: &TransactionId, movements: &Movements, noted: Vec<NoteId>) -> Self {
+        let expiries_for = |unlock: Unlock| {
             let inputs = movements.inputs.iter().enumerate();
             inputs
                 .filter_map(|(position, input)| match &input.contract {
                     Contract::Allocation(locked) if input.unlock == unlock => {
-                        Some((small_index(position), locked.expires_at))
+                        Some((index_to_u16(position), locked.expires_at))
                     }
                     Contract::Allocation(_) | Contract::Position(_) | Contract::Grant(_) => None,
                 })
@@ -65,10 +65,10 @@ impl Effects {
                 .map(|reference| (reference.output_id(), reference.origin))
                 .collect(),
             created: created_outputs(id, &movements.outputs),
-            expirations: timed(Unlock::Expire),
-            settlements: timed(Unlock::Settle),
+            expirations: expiries_for(Unlock::Expire),
+            settlements: expiries_for(Unlock::Settle),
             // every proposal locks an allocation to its terms
-            proposed: ascending(movements.outputs.iter().filter_map(locked_to)),
+            proposed: sorted_unique(movements.outputs.iter().filter_map(allocation_terms)),
             settled: settled_by_movements(movements),
             noted,
         }
@@ -81,8 +81,8 @@ impl Effects {
 
     /// Returns the transaction's write set: the ids of consumed and created outputs, settled terms and notes.
     pub fn changed_names(&self) -> impl Iterator<Item = &[u8; 32]> {
-        let once = self.settled.iter().map(TermsId::as_bytes).chain(self.noted.iter().map(NoteId::as_bytes));
-        self.changed().map(OutputId::as_bytes).chain(once)
+        let unique_keys = self.settled.iter().map(TermsId::as_bytes).chain(self.noted.iter().map(NoteId::as_bytes));
+        self.changed().map(OutputId::as_bytes).chain(unique_keys)
     }
 
     /// Returns the transaction's read set: the ids of referenced outputs and proposed terms, which must still be
@@ -110,34 +110,39 @@ pub(crate) fn settled(intent: &Intent) -> Vec<TermsId> {
 fn settled_by_movements(movements: &Movements) -> Vec<TermsId> {
     let entries = || movements.terms.iter().filter(|entry| entry.action == TermsAction::Settle);
     let inputs = movements.inputs.iter().filter(|input| input.unlock == Unlock::Settle);
-    let named = ascending(inputs.filter_map(|input| locked_to(&input.contract)));
+    let from_allocations = sorted_unique(inputs.filter_map(|input| allocation_terms(&input.contract)));
     // terms are hashed only if the consumed allocations do not name all of them
-    if named.len() == entries().count() { named } else { ascending(entries().map(|entry| entry.terms.id())) }
+    if from_allocations.len() == entries().count() {
+        from_allocations
+    } else {
+        sorted_unique(entries().map(|entry| entry.terms.id()))
+    }
 }
 
-fn locked_to(contract: &Contract) -> Option<TermsId> {
+fn allocation_terms(contract: &Contract) -> Option<TermsId> {
     match contract {
         Contract::Allocation(locked) => Some(locked.terms),
         Contract::Position(_) | Contract::Grant(_) => None,
     }
 }
 
-fn ascending(names: impl Iterator<Item = TermsId>) -> Vec<TermsId> {
-    let mut names: Vec<TermsId> = names.collect();
-    names.sort_unstable();
-    names.dedup();
-    names
+fn sorted_unique(ids: impl Iterator<Item = TermsId>) -> Vec<TermsId> {
+    let mut ids: Vec<TermsId> = ids.collect();
+    ids.sort_unstable();
+    ids.dedup();
+    ids
 }
 
 /// The outputs of a transaction with their identifiers.
 #[must_use]
 pub fn created_outputs(id: &TransactionId, contracts: &[Contract]) -> Vec<(OutputId, Contract)> {
-    let named = |(position, contract): (usize, &Contract)| (output_id(id, small_index(position), contract), *contract);
-    contracts.iter().enumerate().map(named).collect()
+    let with_id =
+        |(position, contract): (usize, &Contract)| (output_id(id, index_to_u16(position), contract), *contract);
+    contracts.iter().enumerate().map(with_id).collect()
 }
 
 /// Converts an index, which the limits keep below 2^16.
-pub(crate) fn small_index(position: usize) -> u16 {
+pub(crate) fn index_to_u16(position: usize) -> u16 {
     u16::try_from(position).unwrap_or(u16::MAX)
 }
 

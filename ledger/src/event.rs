@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use borsh::{BorshDeserialize, BorshSerialize};
 
 use crate::contract::{Allocation, Contract};
-use crate::effects::small_index;
+use crate::effects::index_to_u16;
 use crate::identifier::{Party, TermsId, TransactionId};
 use crate::note::{Note, ReferenceTarget, SettlementReference};
 use crate::outcome::OutcomeRecord;
@@ -85,7 +85,7 @@ impl SettlementEvent {
     #[must_use]
     pub fn of(transaction: TransactionId, sequence: Sequence, body: &Body) -> Vec<Self> {
         let blank = |kind| Self::blank(transaction, sequence, kind);
-        let of_terms = |kind, terms: &Terms| Self {
+        let terms_event = |kind, terms: &Terms| Self {
             terms: Some(terms.id()),
             legs: terms.legs.clone(),
             nonce: terms.nonce,
@@ -93,9 +93,9 @@ impl SettlementEvent {
         };
         let mut events: Vec<Self> = match &body.intent {
             Intent::Movements(movements) => {
-                movements.terms.iter().map(|entry| of_terms(kind_of(entry.action), &entry.terms)).collect()
+                movements.terms.iter().map(|entry| terms_event(kind_of(entry.action), &entry.terms)).collect()
             }
-            Intent::Command(Command::Settle { terms }) => vec![of_terms(EventKind::Settled, terms)],
+            Intent::Command(Command::Settle { terms }) => vec![terms_event(EventKind::Settled, terms)],
             Intent::Command(Command::Transfer { .. }) => Vec::new(),
         };
         for note in &body.notes {
@@ -118,18 +118,18 @@ impl SettlementEvent {
             }
         }
         if let Intent::Movements(movements) = &body.intent {
-            let keyed = |(place, event): (usize, &Self)| Some(((event.terms?, event.kind), place));
-            let mut places: BTreeMap<_, _> = events.iter().enumerate().filter_map(keyed).collect();
+            let keyed = |(index, event): (usize, &Self)| Some(((event.terms?, event.kind), index));
+            let mut event_indices: BTreeMap<_, _> = events.iter().enumerate().filter_map(keyed).collect();
             for (kind, origin, locked) in allocations(transaction, movements) {
-                let place = *places.entry((locked.terms, kind)).or_insert_with(|| {
-                    let place = events.len();
+                let index = *event_indices.entry((locked.terms, kind)).or_insert_with(|| {
+                    let index = events.len();
                     events.push(Self { terms: Some(locked.terms), ..blank(kind) });
-                    place
+                    index
                 });
-                events.get_mut(place).into_iter().for_each(|event| event.allocations.push((origin, locked)));
+                events.get_mut(index).into_iter().for_each(|event| event.allocations.push((origin, locked)));
             }
         }
-        events.iter_mut().enumerate().for_each(|(number, event)| event.number = small_index(number));
+        events.iter_mut().enumerate().for_each(|(number, event)| event.number = index_to_u16(number));
         events
     }
 
@@ -150,14 +150,14 @@ impl SettlementEvent {
     /// Returns the payers and receivers of the event's legs and the payers of its allocations, possibly with
     /// duplicates.
     pub fn parties(&self) -> impl Iterator<Item = Party> {
-        let of_legs = self.legs.iter().flat_map(|leg| [leg.payer, leg.receiver]);
-        of_legs.chain(self.allocations.iter().map(|(_, locked)| locked.payer))
+        let leg_parties = self.legs.iter().flat_map(|leg| [leg.payer, leg.receiver]);
+        leg_parties.chain(self.allocations.iter().map(|(_, locked)| locked.payer))
     }
 
     /// Whether the event has this reference of this party.
     #[must_use]
     pub fn has_reference(&self, party: &Party, reference: &SettlementReference) -> bool {
-        self.references.iter().any(|(by, given)| by == party && given == reference)
+        self.references.iter().any(|(author, given)| author == party && given == reference)
     }
 }
 
@@ -184,11 +184,11 @@ const fn kind_of(action: TermsAction) -> EventKind {
 fn payment(intent: &Intent, payer: Party, output: u16) -> Option<(EventKind, Leg)> {
     match intent {
         Intent::Movements(movements) => {
-            let Contract::Position(held) = movements.outputs.get(usize::from(output))? else { return None };
+            let Contract::Position(position) = movements.outputs.get(usize::from(output))? else { return None };
             let mut issued = movements.supply.iter().filter(|change| change.quantity.is_positive());
-            let is_issued = held.asset.issuer == payer && issued.any(|change| change.asset == held.asset);
+            let is_issued = position.asset.issuer == payer && issued.any(|change| change.asset == position.asset);
             let kind = if is_issued { EventKind::Issued } else { EventKind::Paid };
-            Some((kind, Leg { payer, receiver: held.owner, asset: held.asset, quantity: held.quantity }))
+            Some((kind, Leg { payer, receiver: position.owner, asset: position.asset, quantity: position.quantity }))
         }
         Intent::Command(Command::Transfer { asset, to, quantity, .. }) => {
             Some((EventKind::Paid, Leg { payer, receiver: *to, asset: *asset, quantity: *quantity }))
@@ -204,7 +204,7 @@ fn allocations(
 ) -> impl Iterator<Item = (EventKind, Origin, Allocation)> {
     let locked = movements.outputs.iter().enumerate().filter_map(move |(position, output)| {
         let Contract::Allocation(locked) = output else { return None };
-        Some((EventKind::Proposed, Origin { transaction, index: small_index(position) }, *locked))
+        Some((EventKind::Proposed, Origin { transaction, index: index_to_u16(position) }, *locked))
     });
     let returned = movements.inputs.iter().filter_map(|input| {
         let Contract::Allocation(locked) = input.contract else { return None };

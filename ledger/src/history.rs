@@ -101,7 +101,7 @@ impl KeptHistory {
         while let Some(first) = self.marks.front()
             && first.log_time.plus_millis(keep_ms) <= log_time
             && first.expired_by <= log_time
-            && first.log_time.plus_millis(keep_ms).plus_millis(self.leaps_ms(protocol, keep_ms)) <= log_time
+            && first.log_time.plus_millis(keep_ms).plus_millis(self.clock_jumps_ms(protocol, keep_ms)) <= log_time
         {
             self.beginning = *first;
             self.marks.pop_front();
@@ -110,15 +110,15 @@ impl KeptHistory {
 
     /// Returns the milliseconds since the first mark that are attributed to clock jumps and do not count towards
     /// retention.
-    fn leaps_ms(&self, protocol: Protocol, keep_ms: u64) -> u64 {
+    fn clock_jumps_ms(&self, protocol: Protocol, keep_ms: u64) -> u64 {
         if protocol < Protocol::LEAPS_PRUNE_NOTHING {
             return 0;
         }
         let step = keep_ms / MARKS_PER_PERIOD;
         let times = || self.marks.iter().map(|mark| mark.log_time.unix_millis());
         let gaps = times().zip(times().skip(1)).map(|(before, after)| after.saturating_sub(before));
-        let leaps = gaps.filter(|gap| *gap > step.saturating_mul(2).max(CLOCK_JUMP_MS_MIN));
-        leaps.reduce(|total, gap| total.saturating_sub(step).saturating_add(gap)).unwrap_or(0)
+        let jumps = gaps.filter(|gap| *gap > step.saturating_mul(2).max(CLOCK_JUMP_MS_MIN));
+        jumps.reduce(|total, gap| total.saturating_sub(step).saturating_add(gap)).unwrap_or(0)
     }
 }
 
@@ -139,37 +139,43 @@ mod tests {
         history.advance((batch, Sequence::new(batch * 10), time(batch)), expired_by, keep_ms);
     }
 
-    fn after(batches: std::ops::RangeInclusive<u64>, keep_ms: Option<u64>) -> KeptHistory {
+    fn history_after(batches: std::ops::RangeInclusive<u64>, keep_ms: Option<u64>) -> KeptHistory {
         let mut history = KeptHistory::default();
         for batch in batches {
             advance(&mut history, batch, keep_ms, VALIDITY_MS);
-            let kept = batch * 100 - history.beginning().log_time.unix_millis();
-            let keep = keep_ms.unwrap_or(u64::MAX);
-            assert!(history.beginning() == Mark::BEGINNING || kept >= keep, "{batch}: {kept} ms are retained");
+            let retained_ms = batch * 100 - history.beginning().log_time.unix_millis();
+            let retention_ms = keep_ms.unwrap_or(u64::MAX);
+            assert!(
+                history.beginning() == Mark::BEGINNING || retained_ms >= retention_ms,
+                "{batch}: {retained_ms} ms are retained"
+            );
             // Allow one interval between marks (1/32 of the period), plus three batches.
-            let keep = keep.max(VALIDITY_MS);
-            assert!(kept <= keep.saturating_add(keep / MARKS_PER_PERIOD).saturating_add(300), "{batch}: {kept} ms");
+            let retention_ms = retention_ms.max(VALIDITY_MS);
+            assert!(
+                retained_ms <= retention_ms.saturating_add(retention_ms / MARKS_PER_PERIOD).saturating_add(300),
+                "{batch}: {retained_ms} ms"
+            );
         }
         history
     }
 
     #[test]
     fn the_beginning_trails_log_time_by_the_retention_period() {
-        for keep in [0, 1_000, 5_000, 64_000] {
-            let history = after(1..=2_000, Some(keep));
+        for retention_ms in [0, 1_000, 5_000, 64_000] {
+            let history = history_after(1..=2_000, Some(retention_ms));
             let beginning = history.beginning();
-            assert!(beginning.batch > 1_000, "{keep}");
+            assert!(beginning.batch > 1_000, "{retention_ms}");
             assert_eq!(
                 (beginning.sequence, beginning.log_time),
                 (Sequence::new(beginning.batch * 10), time(beginning.batch))
             );
             assert!(history.marks.len() <= usize::try_from(MARKS_PER_PERIOD).unwrap() + 2);
         }
-        assert_eq!(after(1..=2_000, None).beginning(), Mark::BEGINNING);
+        assert_eq!(history_after(1..=2_000, None).beginning(), Mark::BEGINNING);
     }
 
     #[test]
-    fn a_leap_of_log_time_prunes_nothing_and_a_rarely_used_ledger_forgets() {
+    fn a_clock_jump_prunes_nothing_but_a_rarely_used_ledger_is_still_pruned() {
         const DAY: u64 = 86_400_000;
         // Returns the first retained batch, given one batch on each of `days` and a retention period of 30 days.
         let beginning = |protocol, days: &[u64]| {
@@ -181,10 +187,10 @@ mod tests {
             history.beginning().batch
         };
         let (before, since) = (Protocol::NOTES, Protocol::LEAPS_PRUNE_NOTHING);
-        let with_leap: Vec<u64> = (1..=20).chain(420..=440).collect();
-        assert_eq!(beginning(before, &with_leap[..21]), 20);
-        assert_eq!(beginning(since, &with_leap[..21]), 1);
-        assert_eq!(beginning(since, &with_leap), 10, "ten days before the leap and twenty after it");
+        let with_jump: Vec<u64> = (1..=20).chain(420..=440).collect();
+        assert_eq!(beginning(before, &with_jump[..21]), 20);
+        assert_eq!(beginning(since, &with_jump[..21]), 1);
+        assert_eq!(beginning(since, &with_jump), 10, "ten days before the leap and twenty after it");
         let daily: Vec<u64> = (1..=100).collect();
         assert_eq!((beginning(before, &daily), beginning(since, &daily)), (70, 70));
         let monthly: Vec<u64> = (1..=100).map(|month| month * 30).collect();
@@ -192,8 +198,8 @@ mod tests {
     }
 
     #[test]
-    fn every_forgotten_transaction_has_expired() {
-        let history = after(1..=2_000, Some(2_000));
+    fn every_pruned_transaction_has_expired() {
+        let history = history_after(1..=2_000, Some(2_000));
         let beginning = history.beginning();
         // The last pruned transaction was sequenced one batch before the retained history, and had the longest
         // validity.
@@ -205,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_with_a_long_validity_is_kept_until_it_expires() {
+    fn a_transaction_with_a_long_validity_is_retained_until_it_expires() {
         let mut history = KeptHistory::default();
         advance(&mut history, 1, None, 50_000);
         for batch in 2..=501 {
@@ -217,8 +223,8 @@ mod tests {
     }
 
     #[test]
-    fn a_longer_retention_does_not_bring_forgotten_history_back() {
-        let mut history = after(1..=2_000, Some(2_000));
+    fn a_longer_retention_period_does_not_restore_pruned_history() {
+        let mut history = history_after(1..=2_000, Some(2_000));
         let beginning = history.beginning();
         advance(&mut history, 2_001, None, VALIDITY_MS);
         assert_eq!(history.beginning(), beginning);
@@ -227,8 +233,8 @@ mod tests {
         }
         assert_eq!(history.beginning(), beginning);
         for batch in 2_101..=100_000 {
-            let keep = if batch % 2 == 0 { 1_000 } else { u64::MAX };
-            advance(&mut history, batch, Some(keep), VALIDITY_MS);
+            let retention_ms = if batch % 2 == 0 { 1_000 } else { u64::MAX };
+            advance(&mut history, batch, Some(retention_ms), VALIDITY_MS);
         }
         assert!(history.marks.len() <= MARKS_MAX);
         assert!(history.beginning().batch > 99_000);

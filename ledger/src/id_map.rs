@@ -24,7 +24,7 @@ impl IdHasherBuilder {
     }
 
     /// An empty map with space for `capacity` entries.
-    pub(crate) fn map<K, V>(self, capacity: usize) -> IdMap<K, V> {
+    pub(crate) fn new_map<K, V>(self, capacity: usize) -> IdMap<K, V> {
         HashMap::with_capacity_and_hasher(capacity, self)
     }
 }

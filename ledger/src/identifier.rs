@@ -68,14 +68,14 @@ macro_rules! hexadecimal {
             type Err = IdentifierSyntax;
 
             fn from_str(text: &str) -> Result<Self, Self::Err> {
-                bytes_of(text).map(Self)
+                parse_hex_id(text).map(Self)
             }
         }
     )+};
 }
 
 /// Parses 64 hexadecimal digits.
-pub(crate) fn bytes_of(text: &str) -> Result<[u8; 32], IdentifierSyntax> {
+pub(crate) fn parse_hex_id(text: &str) -> Result<[u8; 32], IdentifierSyntax> {
     let mut bytes = [0_u8; 32];
     let read = hex::decode_to_slice(text.trim(), &mut bytes);
     read.map_err(|_fault| IdentifierSyntax::new("64 hexadecimal digits", text)).map(|()| bytes)

@@ -63,8 +63,8 @@ pub fn leaf_hash(bytes: &[u8]) -> Hash {
 pub fn node_hash(left: &Hash, right: &Hash) -> Hash {
     let mut bytes = [NODE_PREFIX; 1 + 2 * HASH_BYTES];
     let (children, _) = bytes.split_at_mut(1).1.as_chunks_mut::<HASH_BYTES>();
-    for (place, child) in children.iter_mut().zip([left, right]) {
-        *place = *child.as_bytes();
+    for (slot, child) in children.iter_mut().zip([left, right]) {
+        *slot = *child.as_bytes();
     }
     Hash::from_bytes(*blake3::hash(&bytes).as_bytes())
 }

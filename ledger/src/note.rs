@@ -194,7 +194,7 @@ mod tests {
     use crate::identifier::canonical_bytes;
 
     #[test]
-    fn a_reference_decodes_only_if_it_can_be_typed() {
+    fn decoding_and_parsing_accept_the_same_references() {
         let longest = "é".repeat(70);
         for (text, expected) in [
             ("T-1", Ok(())),
@@ -207,11 +207,11 @@ mod tests {
             ("T-1 ", Err(ShortTextSyntax::Padded)),
             (" T-1", Err(ShortTextSyntax::Padded)),
         ] {
-            let typed = text.parse::<SettlementReference>();
-            assert_eq!(typed.clone().map(drop), expected, "{text:?}");
+            let parsed = text.parse::<SettlementReference>();
+            assert_eq!(parsed.clone().map(drop), expected, "{text:?}");
             let bytes = [&[u8::try_from(text.len()).unwrap_or_default()], text.as_bytes()].concat();
-            assert_eq!(SettlementReference::try_from_slice(&bytes).ok(), typed.clone().ok(), "{text:?}");
-            assert!(typed.iter().all(|typed| canonical_bytes(typed) == bytes));
+            assert_eq!(SettlementReference::try_from_slice(&bytes).ok(), parsed.clone().ok(), "{text:?}");
+            assert!(parsed.iter().all(|parsed| canonical_bytes(parsed) == bytes));
         }
         assert!(SettlementReference::try_from_slice(&[1, 0xFF]).is_err());
     }

@@ -6,7 +6,7 @@ use bech32::primitives::decode::CheckedHrpstring;
 use bech32::{Bech32m, Hrp};
 use curve25519_dalek::edwards::CompressedEdwardsY;
 
-use crate::identifier::{IdentifierSyntax, Party, bytes_of};
+use crate::identifier::{IdentifierSyntax, Party, parse_hex_id};
 
 /// The Bech32m human-readable prefix of an address, which precedes the separator `1`.
 const PREFIX: Hrp = Hrp::parse_unchecked("party");
@@ -25,15 +25,15 @@ impl FromStr for Party {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let text = text.trim();
-        let bytes = if text.get(..6).is_some_and(|begins| begins.eq_ignore_ascii_case("party1")) {
-            let wrong = || IdentifierSyntax::new("a valid party address (check for typing errors)", text);
-            let checked = CheckedHrpstring::new::<Bech32m>(text).map_err(|_fault| wrong())?;
+        let bytes = if text.get(..6).is_some_and(|prefix| prefix.eq_ignore_ascii_case("party1")) {
+            let syntax_error = || IdentifierSyntax::new("a valid party address (check for typing errors)", text);
+            let checked = CheckedHrpstring::new::<Bech32m>(text).map_err(|_fault| syntax_error())?;
             let bytes: Vec<u8> = checked.byte_iter().collect();
-            bytes.try_into().map_err(|_other| wrong())?
+            bytes.try_into().map_err(|_other| syntax_error())?
         } else {
-            let wrong =
+            let syntax_error =
                 |_syntax| IdentifierSyntax::new("64 hexadecimal digits, or an address that begins with party1", text);
-            bytes_of(text).map_err(wrong)?
+            parse_hex_id(text).map_err(syntax_error)?
         };
         if !is_usable_key(bytes) {
             return Err(IdentifierSyntax::new("a party's public key (check for a mistyped digit)", text));
@@ -63,16 +63,16 @@ mod tests {
             assert_eq!(address.parse::<Party>().unwrap(), party);
             assert_eq!(format!(" {}\n", address.to_uppercase()).parse::<Party>().unwrap(), party);
             assert_eq!(party.to_string().parse::<Party>().unwrap(), party);
-            for place in 0..address.len() {
+            for index in 0..address.len() {
                 for wrong in "0123456789abcdefghijklmnopqrstuvwxyz".chars() {
                     let mut typed: Vec<char> = address.chars().collect();
-                    if std::mem::replace(&mut typed[place], wrong) != wrong {
+                    if std::mem::replace(&mut typed[index], wrong) != wrong {
                         let typed: String = typed.into_iter().collect();
                         assert!(typed.parse::<Party>().is_err(), "{typed} for {address}");
                     }
                 }
                 let mut short = address.clone();
-                short.remove(place);
+                short.remove(index);
                 assert!(short.parse::<Party>().is_err(), "{short} for {address}");
             }
         }
@@ -81,9 +81,9 @@ mod tests {
     #[test]
     fn bytes_that_are_not_a_public_key_do_not_parse_as_a_party() {
         let digits = SigningKey::from_seed([1; 32]).party().to_string();
-        let mistyped = (0..64).filter(|place| {
+        let mistyped = (0..64).filter(|index| {
             let mut typed = digits.clone().into_bytes();
-            typed[*place] = if typed[*place] == b'7' { b'8' } else { b'7' };
+            typed[*index] = if typed[*index] == b'7' { b'8' } else { b'7' };
             String::from_utf8(typed).unwrap().parse::<Party>().is_err()
         });
         assert!(mistyped.count() > 16, "about half of all numbers are no keys");

@@ -69,8 +69,8 @@ pub struct Sequence(u64);
 impl Sequence {
     /// Wraps a log position.
     #[must_use]
-    pub const fn new(place: u64) -> Self {
-        Self(place)
+    pub const fn new(position: u64) -> Self {
+        Self(position)
     }
 
     /// Returns the log position as an integer.

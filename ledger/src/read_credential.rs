@@ -159,17 +159,17 @@ pub(crate) fn decode_text(text: &str) -> Result<Vec<u8>, PassFault> {
 mod tests {
     use super::*;
 
-    fn pass(valid_until_ms: u64) -> Pass {
+    fn credential(valid_until_ms: u64) -> Pass {
         let key = SigningKey::from_seed([1; 32]);
         let valid_until = LogTime::from_unix_millis(valid_until_ms);
         UnsignedPass::new(ClusterId::of_name("venue"), [2; 16], key.party(), valid_until).sign(&key)
     }
 
     #[test]
-    fn a_pass_holds_for_one_ledger_and_at_most_a_day() {
+    fn a_credential_is_valid_for_one_ledger_and_at_most_a_day() {
         let check = |valid_until_ms, name, incarnation| {
             let now = LogTime::from_unix_millis(1_000);
-            pass(valid_until_ms).content.check(ClusterId::of_name(name), [incarnation; 16], now)
+            credential(valid_until_ms).content.check(ClusterId::of_name(name), [incarnation; 16], now)
         };
         assert_eq!(check(1_001, "venue", 2), Ok(()));
         assert_eq!(check(86_701_000, "venue", 2), Ok(()));
@@ -181,27 +181,27 @@ mod tests {
 
     #[test]
     fn the_signature_covers_every_byte() {
-        let bytes = canonical_bytes(&pass(5));
-        assert_eq!(Pass::decode(&bytes).map(|pass| pass.claim().holds()), Ok(true));
+        let bytes = canonical_bytes(&credential(5));
+        assert_eq!(Pass::decode(&bytes).map(|credential| credential.claim().holds()), Ok(true));
         for changed in 0..bytes.len() {
-            let altered: Vec<u8> = (0..).zip(&bytes).map(|(place, byte)| byte ^ u8::from(place == changed)).collect();
-            assert!(!Pass::decode(&altered).is_ok_and(|pass| pass.claim().holds()), "{changed}");
+            let altered: Vec<u8> = (0..).zip(&bytes).map(|(index, byte)| byte ^ u8::from(index == changed)).collect();
+            assert!(!Pass::decode(&altered).is_ok_and(|credential| credential.claim().holds()), "{changed}");
         }
     }
 
     #[test]
-    fn the_text_survives_mail_and_is_not_in_debug_output() {
-        let text = pass(5).to_string();
+    fn parsing_ignores_whitespace_and_debug_output_omits_the_signature() {
+        let text = credential(5).to_string();
         let (first, second) = text.split_at(100);
-        assert_eq!(format!("\u{feff}{first}\r\n {}\n", second.to_uppercase()).parse(), Ok(pass(5)));
+        assert_eq!(format!("\u{feff}{first}\r\n {}\n", second.to_uppercase()).parse(), Ok(credential(5)));
         assert_eq!((text.len(), first.parse::<Pass>()), (304, Err(PassFault::Malformed)));
-        assert!(!format!("{:?}", pass(5)).contains(&hex::encode(pass(5).signature.as_bytes())));
+        assert!(!format!("{:?}", credential(5)).contains(&hex::encode(credential(5).signature.as_bytes())));
     }
 
     #[test]
     fn the_signed_message_never_changes() {
         assert_eq!(
-            hex::encode(pass(5).content.message()),
+            hex::encode(credential(5).content.message()),
             "736572696174696d207369676e207073e07953a3e03ea399a38bf7f14de0162d681f70d55b71262d005d2fc3045b68e6"
         );
     }

@@ -23,7 +23,7 @@ pub struct ReferenceMemory {
     keep_ms: Option<u64>,
     beginning: Mark,
     /// Tracks where the retained references would begin if only their own retention period applied.
-    aged: KeptHistory,
+    period_window: KeptHistory,
 }
 
 impl ReferenceMemory {
@@ -31,7 +31,12 @@ impl ReferenceMemory {
     /// references.
     #[must_use]
     pub fn of(history: &KeptHistory, batch: u64) -> Self {
-        Self { made_after_batch: batch, keep_ms: None, beginning: history.beginning(), aged: KeptHistory::default() }
+        Self {
+            made_after_batch: batch,
+            keep_ms: None,
+            beginning: history.beginning(),
+            period_window: KeptHistory::default(),
+        }
     }
 
     /// Returns the last batch that was sequenced before [`Protocol::REFERENCES`] was active.
@@ -61,8 +66,8 @@ impl ReferenceMemory {
 
     /// Records a batch, given as its number, first log position and log time. `history` must already include the batch.
     pub fn advance(&mut self, batch: (u64, Sequence, LogTime), history: &KeptHistory) {
-        self.aged.advance_under(Protocol::REFERENCES, batch, LogTime::ZERO, self.keep_ms);
-        let allowed = std::cmp::min_by_key(self.aged.beginning(), history.beginning(), |mark| mark.batch);
+        self.period_window.advance_under(Protocol::REFERENCES, batch, LogTime::ZERO, self.keep_ms);
+        let allowed = std::cmp::min_by_key(self.period_window.beginning(), history.beginning(), |mark| mark.batch);
         if self.keep_ms.is_some() && allowed.batch > self.beginning.batch {
             self.beginning = allowed;
         }
@@ -111,8 +116,8 @@ pub struct ReferenceStatus {
 impl ReferenceStatus {
     /// The status of a reference that is not found.
     #[must_use]
-    pub const fn absent(head: Head, forgotten: Option<ForgottenReferences>) -> Self {
-        Self { head, found: None, ended: None, forgotten }
+    pub const fn absent(head: Head, pruned: Option<ForgottenReferences>) -> Self {
+        Self { head, found: None, ended: None, forgotten: pruned }
     }
 }
 
@@ -123,30 +128,35 @@ mod tests {
 
     /// Adds one batch per second, retaining history for `history_seconds`. Returns the first retained batch of the
     /// history and of the references.
-    fn run(
-        (history, memory): &mut (KeptHistory, ReferenceMemory),
+    fn add_batches(
+        (history, references): &mut (KeptHistory, ReferenceMemory),
         batches: std::ops::Range<u64>,
         history_seconds: Option<u64>,
     ) -> (u64, u64) {
         for batch in batches {
-            let place = (batch, Sequence::new(batch), LogTime::from_unix_millis(batch * 1_000));
-            history.advance_under(Protocol::NEWEST, place, place.2, history_seconds.map(|seconds| seconds * 1_000));
-            memory.advance(place, history);
+            let batch_start = (batch, Sequence::new(batch), LogTime::from_unix_millis(batch * 1_000));
+            history.advance_under(
+                Protocol::NEWEST,
+                batch_start,
+                batch_start.2,
+                history_seconds.map(|seconds| seconds * 1_000),
+            );
+            references.advance(batch_start, history);
         }
-        (history.beginning().batch, memory.beginning().batch)
+        (history.beginning().batch, references.beginning().batch)
     }
 
     #[test]
-    fn references_outlast_history_by_their_period_and_never_go_before_it() {
-        let mut both = (KeptHistory::default(), ReferenceMemory::of(&KeptHistory::default(), 0));
-        assert_eq!(run(&mut both, 1..101, Some(10)), (90, 1));
-        assert_eq!(ForgottenReferences::before(both.1.beginning()), None);
-        assert_eq!((both.1.keeping(None), both.1.keeping(Some(9_999))), (None, None));
-        both.1 = both.1.keeping(Some(30_000)).unwrap();
-        assert_eq!(run(&mut both, 101..131, Some(10)), (120, 1), "nothing is pruned immediately");
-        assert_eq!(run(&mut both, 131..201, Some(10)), (190, 170));
-        assert_eq!(run(&mut both, 201..301, None), (190, 190));
-        both.1 = both.1.keeping(None).unwrap();
-        assert_eq!(run(&mut both, 301..401, Some(10)), (390, 190));
+    fn references_follow_their_own_period_but_are_never_pruned_before_history() {
+        let mut state = (KeptHistory::default(), ReferenceMemory::of(&KeptHistory::default(), 0));
+        assert_eq!(add_batches(&mut state, 1..101, Some(10)), (90, 1));
+        assert_eq!(ForgottenReferences::before(state.1.beginning()), None);
+        assert_eq!((state.1.keeping(None), state.1.keeping(Some(9_999))), (None, None));
+        state.1 = state.1.keeping(Some(30_000)).unwrap();
+        assert_eq!(add_batches(&mut state, 101..131, Some(10)), (120, 1), "nothing is pruned immediately");
+        assert_eq!(add_batches(&mut state, 131..201, Some(10)), (190, 170));
+        assert_eq!(add_batches(&mut state, 201..301, None), (190, 190));
+        state.1 = state.1.keeping(None).unwrap();
+        assert_eq!(add_batches(&mut state, 301..401, Some(10)), (390, 190));
     }
 }

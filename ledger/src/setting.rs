@@ -74,7 +74,7 @@ impl Setting {
     /// Encodes the setting as the [`ConfigurationChange`] that is written to the log.
     #[must_use]
     pub fn change(&self) -> ConfigurationChange {
-        ConfigurationChange::RemoveProvers(vec![self.key()])
+        ConfigurationChange::RemoveProvers(vec![self.pseudo_key()])
     }
 
     /// The settings that acknowledge these batches.
@@ -83,7 +83,7 @@ impl Setting {
     }
 
     /// Encodes the setting as a pseudo-key: the tag followed by the setting's bytes.
-    pub(crate) fn key(&self) -> Party {
+    pub(crate) fn pseudo_key(&self) -> Party {
         let mut key = [0; 32];
         key.iter_mut().zip(TAG.iter().chain(&canonical_bytes(self))).for_each(|(slot, byte)| *slot = *byte);
         Party::from_bytes(key)
@@ -115,7 +115,7 @@ mod tests {
         let private = ConfigurationChange::RemoveProvers(vec![key(&[1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0])]);
         assert_eq!((Setting::of(&private), Setting::MakePrivate.change()), (Some(Setting::MakePrivate), private));
         let gap = Setting::AcknowledgeGap { first_batch: 0x102, last_batch: BATCH_MAX };
-        assert_eq!(gap.key(), key(&[4, 2, 1, 0, 0, 0, 0, 0, 255, 255, 255, 255, 255, 255, 255, 0]));
+        assert_eq!(gap.pseudo_key(), key(&[4, 2, 1, 0, 0, 0, 0, 0, 255, 255, 255, 255, 255, 255, 255, 0]));
         assert_eq!(Setting::of(&gap.change()), Some(gap));
         let padded = key(&[0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1]);
         for keys in [vec![], vec![day, day], vec![padded], vec![key(&[9; 16])], vec![Party::from_bytes([0; 32])]] {

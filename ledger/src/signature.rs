@@ -131,11 +131,11 @@ impl SignatureClaim {
         if self.is_cached() {
             return true;
         }
-        let holds = self.holds_strictly() || self.holds_by_zip_215();
-        if holds {
+        let is_valid = self.is_valid_strict() || self.is_valid_zip_215();
+        if is_valid {
             cache(*self);
         }
-        holds
+        is_valid
     }
 
     /// A stricter check that is faster than [`Self::is_valid_zip_215`] on most CPUs. It accepts every normally
@@ -143,13 +143,13 @@ impl SignatureClaim {
     ///
     /// The strict check requires the bytes of `R` to equal the encoding of the computed point (RFC 8032 without the
     /// cofactor). ZIP-215 multiplies both sides by 8, and accepts non-canonical encodings of `R`.
-    fn holds_strictly(&self) -> bool {
+    fn is_valid_strict(&self) -> bool {
         let key = UnparsedPublicKey::new(&ED25519, self.signer.as_bytes());
         key.verify(&self.message, self.signature.as_bytes()).is_ok()
     }
 
-    fn holds_by_zip_215(&self) -> bool {
-        equation::holds(&[*self])
+    fn is_valid_zip_215(&self) -> bool {
+        equation::verify_batch(&[*self])
     }
 
     fn is_cached(&self) -> bool {
@@ -190,7 +190,7 @@ pub fn all_hold(claims: &[SignatureClaim]) -> bool {
     if is_caching() || claims.len() <= UNBATCHED_SIGNATURES_MAX {
         return claims.iter().all(SignatureClaim::holds);
     }
-    equation::holds(claims)
+    equation::verify_batch(claims)
 }
 
 /// Returns the index of the first invalid signature, if any.
@@ -210,44 +210,47 @@ pub type Claim = SignatureClaim;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::identifier::bytes_of;
+    use crate::identifier::parse_hex_id;
 
     /// A point of order 8, as a key.
     const SMALL_ORDER_KEY: &str = "c7176a703d4dd84fba3c0b760d10670f2a2053fa2c39ccc64ec7fd7792ac037a";
 
-    fn hold_as_batch(claims: &[SignatureClaim]) -> bool {
+    fn verify_as_batch(claims: &[SignatureClaim]) -> bool {
         let many = claims.iter().copied().cycle().take(claims.len().max(UNBATCHED_SIGNATURES_MAX + 1));
         all_hold(&many.collect::<Vec<_>>())
     }
 
     #[test]
-    fn every_way_to_verify_follows_the_same_rule() {
+    fn single_and_batch_verification_both_follow_zip_215() {
         // `R` is the identity point and `s` is zero. Under cofactored verification, this is the key's signature of
         // every message.
         let mut neutral = [0; 64];
         neutral[0] = 1;
         // not parsed as a party, which would fail for a key of small order
-        let signer = Party::from_bytes(bytes_of(SMALL_ORDER_KEY).expect("64 digits"));
+        let signer = Party::from_bytes(parse_hex_id(SMALL_ORDER_KEY).expect("64 digits"));
         let claim = |number| SignatureClaim {
             signer,
             message: message(b"seriatim sign tx", &[number; 32]),
             signature: Signature::from_bytes(neutral),
         };
         let claims: Vec<SignatureClaim> = (0..64).map(claim).collect();
-        let strictly = claims.iter().filter(|claim| claim.holds_strictly()).count();
-        assert!((1..32).contains(&strictly), "without the multiplication about one in eight holds, not {strictly}");
+        let strictly_valid = claims.iter().filter(|claim| claim.is_valid_strict()).count();
+        assert!(
+            (1..32).contains(&strictly_valid),
+            "without the multiplication about one in eight holds, not {strictly_valid}"
+        );
         assert!(claims.iter().all(SignatureClaim::holds));
-        assert!(claims.iter().all(|claim| hold_as_batch(&[*claim])) && hold_as_batch(&claims));
+        assert!(claims.iter().all(|claim| verify_as_batch(&[*claim])) && verify_as_batch(&claims));
     }
 
     #[test]
-    fn a_false_signature_holds_neither_alone_nor_among_others() {
+    fn an_invalid_signature_fails_single_and_batch_verification() {
         let key = SigningKey::from_seed([1; 32]);
         let message = |number| message(b"seriatim sign tx", &[number; 32]);
         let right = SignatureClaim { signer: key.party(), message: message(1), signature: key.sign(&message(1)) };
         let wrong = SignatureClaim { message: message(2), ..right };
-        assert!(right.holds() && right.holds_strictly() && right.holds_by_zip_215() && hold_as_batch(&[right]));
-        assert!(!wrong.holds() && !hold_as_batch(&[wrong]) && !hold_as_batch(&[right, right, right, wrong]));
+        assert!(right.holds() && right.is_valid_strict() && right.is_valid_zip_215() && verify_as_batch(&[right]));
+        assert!(!wrong.holds() && !verify_as_batch(&[wrong]) && !verify_as_batch(&[right, right, right, wrong]));
         assert!(!all_hold(&[right, wrong]) && all_hold(&[right, right]) && all_hold(&[]));
         for (claims, expected) in [
             (vec![], None),

@@ -250,7 +250,7 @@ impl Body {
     #[must_use]
     pub fn id(&self) -> TransactionId {
         let bytes = canonical_bytes(self);
-        transaction_id(self.identifying(&bytes))
+        transaction_id(self.id_preimage(&bytes))
     }
 
     /// The message that the signers sign.
@@ -260,7 +260,7 @@ impl Body {
     }
 
     /// The part of this body's canonical bytes that the identifier hashes: all but the atomic group, which comes last.
-    fn identifying<'a>(&self, canonical: &'a [u8]) -> &'a [u8] {
+    fn id_preimage<'a>(&self, canonical: &'a [u8]) -> &'a [u8] {
         let group_bytes = if self.atomic.is_some() { 33 } else { 1 };
         canonical.get(..canonical.len().saturating_sub(group_bytes)).unwrap_or_default()
     }
@@ -324,7 +324,7 @@ impl ReceivedTransaction {
     pub fn encode(transaction: Transaction) -> (Self, Vec<u8>) {
         let mut bytes = buffer_for(&transaction);
         append_canonical_bytes(&mut bytes, &transaction.body);
-        let id = transaction_id(transaction.body.identifying(&bytes));
+        let id = transaction_id(transaction.body.id_preimage(&bytes));
         append_canonical_bytes(&mut bytes, &transaction.signatures);
         (Self { transaction, extension: None, id, encoded_bytes: bytes.len() }, bytes)
     }
@@ -338,7 +338,7 @@ impl ReceivedTransaction {
         let body = Body::deserialize(&mut rest)?;
         let body_length = bytes.len().saturating_sub(rest.len());
         // the encoding is one-to-one, so the bytes read are the canonical bytes of the body
-        let id = transaction_id(body.identifying(bytes.get(..body_length).unwrap_or_default()));
+        let id = transaction_id(body.id_preimage(bytes.get(..body_length).unwrap_or_default()));
         let transaction = Transaction { body, signatures: Vec::deserialize(&mut rest)? };
         let trailing =
             || io::Error::new(io::ErrorKind::InvalidData, format!("{} bytes follow the transaction", rest.len()));

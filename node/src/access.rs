@@ -7,7 +7,7 @@ use std::fmt;
 
 use proto::{Problem, ProblemKind};
 use seams::Method;
-use service::access::refused;
+use service::access::access_denied;
 use tls::{Peer, Role};
 
 use crate::peers;
@@ -25,7 +25,7 @@ pub(crate) enum ExpectedRole {
 
 impl ExpectedRole {
     /// The role that serves this method.
-    pub(crate) const fn serving(method: Method) -> Self {
+    pub(crate) const fn for_method(method: Method) -> Self {
         match method {
             Method::RaftAppend
             | Method::RaftVote
@@ -41,19 +41,19 @@ impl ExpectedRole {
     }
 
     /// Returns the id of the node that must serve the call, if a specific node is required.
-    pub(crate) const fn number(self) -> Option<u64> {
+    pub(crate) const fn node_id(self) -> Option<u64> {
         match self {
-            Self::Member(number) => Some(number),
+            Self::Member(node_id) => Some(node_id),
             Self::Node | Self::Validator => None,
         }
     }
 
     /// Whether a peer with this role may serve the call.
-    pub(crate) fn accepts(self, found: Option<Role>) -> bool {
+    pub(crate) fn accepts(self, peer_role: Option<Role>) -> bool {
         match self {
-            Self::Node => found.is_some_and(Role::is_node),
-            Self::Member(number) => found == Some(Role::Node(number)),
-            Self::Validator => matches!(found, Some(Role::Validator | Role::Node(_))),
+            Self::Node => peer_role.is_some_and(Role::is_node),
+            Self::Member(node_id) => peer_role == Some(Role::Node(node_id)),
+            Self::Validator => matches!(peer_role, Some(Role::Validator | Role::Node(_))),
         }
     }
 }
@@ -62,7 +62,7 @@ impl fmt::Display for ExpectedRole {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Node => formatter.write_str("a node"),
-            Self::Member(number) => Role::Node(*number).fmt(formatter),
+            Self::Member(node_id) => Role::Node(*node_id).fmt(formatter),
             Self::Validator => formatter.write_str("a validator"),
         }
     }
@@ -70,24 +70,26 @@ impl fmt::Display for ExpectedRole {
 
 /// Authorises an internal call by the peer's role. If the message names a sending node, the certificate must belong to
 /// that node.
-pub(crate) fn permit(peer: Peer, method: Method, body: &[u8]) -> Result<(), Problem> {
+pub(crate) fn authorise(peer: Peer, method: Method, body: &[u8]) -> Result<(), Problem> {
     match (peer, method) {
         (Peer::Plain, _) | (Peer::Known(Role::Validator), Method::AnnounceValidator) => Ok(()),
-        (_, Method::AnnounceValidator) => Err(refused(peer, "announcing a validator", "a validator")),
-        (Peer::Known(Role::Node(number)), _) => match peers::senders(method, body).find(|sender| *sender != number) {
-            Some(sender) => {
-                let message =
-                    format!("the message is from node {sender}, but the certificate belongs to node {number}");
-                Err(Problem::new(ProblemKind::Forbidden, message))
+        (_, Method::AnnounceValidator) => Err(access_denied(peer, "announcing a validator", "a validator")),
+        (Peer::Known(Role::Node(node_id)), _) => {
+            match peers::claimed_senders(method, body).find(|sender| *sender != node_id) {
+                Some(sender) => {
+                    let message =
+                        format!("the message is from node {sender}, but the certificate belongs to node {node_id}");
+                    Err(Problem::new(ProblemKind::Forbidden, message))
+                }
+                None => Ok(()),
             }
-            None => Ok(()),
-        },
+        }
         (
             Peer::Unknown
             | Peer::WithoutRole
             | Peer::Known(Role::Validator | Role::Prover | Role::Operator | Role::Client | Role::Desk | Role::Auditor),
             _,
-        ) => Err(refused(peer, &format!("{method:?}"), "a node")),
+        ) => Err(access_denied(peer, &format!("{method:?}"), "a node")),
     }
 }
 
@@ -101,14 +103,14 @@ mod tests {
     #[test]
     fn each_internal_method_is_permitted_to_one_role() {
         for method in Method::ALL {
-            let validators = *method == Method::AnnounceValidator;
-            assert_eq!(permit(Peer::Known(Role::Node(1)), *method, b"").is_ok(), !validators, "{method:?}");
-            assert_eq!(permit(Peer::Known(Role::Validator), *method, b"").is_ok(), validators, "{method:?}");
-            assert!(permit(Peer::Known(Role::Operator), *method, b"").is_err(), "{method:?}");
+            let is_for_validators = *method == Method::AnnounceValidator;
+            assert_eq!(authorise(Peer::Known(Role::Node(1)), *method, b"").is_ok(), !is_for_validators, "{method:?}");
+            assert_eq!(authorise(Peer::Known(Role::Validator), *method, b"").is_ok(), is_for_validators, "{method:?}");
+            assert!(authorise(Peer::Known(Role::Operator), *method, b"").is_err(), "{method:?}");
             for peer in UNAUTHORISED_PEERS {
-                assert!(permit(peer, *method, b"").is_err(), "{peer:?} {method:?}");
+                assert!(authorise(peer, *method, b"").is_err(), "{peer:?} {method:?}");
             }
-            assert!(permit(Peer::Plain, *method, b"").is_ok());
+            assert!(authorise(Peer::Plain, *method, b"").is_ok());
         }
     }
 }

@@ -109,10 +109,10 @@ pub struct NodeInfo {
     /// The advertised address of the node's HTTP server.
     pub http_address: Option<String>,
     /// Whether the node started with an empty disk.
-    pub fresh: bool,
+    pub started_empty: bool,
     /// Whether the node was started with `--initialize` and without `--members`, and so forms a single-node ledger on
     /// an empty disk.
-    pub forms_alone: bool,
+    pub forms_single_node_cluster: bool,
     /// Whether the node was started with `--initialize` as an initial member, so that the cluster forms without
     /// operator action.
     pub is_founding_member: bool,
@@ -129,21 +129,21 @@ struct ApiInner {
     tasks: TaskGroup,
     replica: OnceLock<Replica>,
     integrity: OnceLock<Integrity>,
-    forming: AtomicBool,
+    is_forming: AtomicBool,
     stopping: AtomicBool,
     process_health: ProcessHealth,
     outage: watch::Sender<Option<Outage>>,
-    recent: RecentUpdates,
+    recent_updates: RecentUpdates,
     feed: SharedFeed,
     credentials: VerifiedCredentials,
-    intake: MessageLimits,
-    unattested: std::sync::Mutex<proof_health::WaitingBatch>,
-    unarchived: std::sync::Mutex<proof_health::WaitingBatch>,
+    message_limits: MessageLimits,
+    oldest_unattested_batch: std::sync::Mutex<proof_health::WaitingBatch>,
+    oldest_unarchived_batch: std::sync::Mutex<proof_health::WaitingBatch>,
     idempotency_keys: IdempotencyKeys,
-    rates: ClientRateLimiter,
-    turns: FairQueue,
+    rate_limiter: ClientRateLimiter,
+    fair_queue: FairQueue,
     /// Allows one backup at a time, because each keeps a snapshot on disk.
-    backups: Arc<Semaphore>,
+    backup_permits: Arc<Semaphore>,
     backup_reports: diagnostics::BackupReports,
     prover_reports: diagnostics::ProverReports,
 }
@@ -168,18 +168,18 @@ impl Api {
             tasks: TaskGroup::current().unwrap_or_default(),
             replica: OnceLock::new(),
             integrity: OnceLock::new(),
-            forming: AtomicBool::new(false),
+            is_forming: AtomicBool::new(false),
             stopping: AtomicBool::new(false),
-            recent: RecentUpdates::default(),
+            recent_updates: RecentUpdates::default(),
             feed: SharedFeed::default(),
             credentials: VerifiedCredentials::default(),
-            intake: MessageLimits::default(),
-            unattested: std::sync::Mutex::default(),
-            unarchived: std::sync::Mutex::default(),
+            message_limits: MessageLimits::default(),
+            oldest_unattested_batch: std::sync::Mutex::default(),
+            oldest_unarchived_batch: std::sync::Mutex::default(),
             idempotency_keys: IdempotencyKeys::default(),
-            rates: ClientRateLimiter::new(gateway.client_rate),
-            turns: FairQueue::new(gateway),
-            backups: Arc::new(Semaphore::new(1)),
+            rate_limiter: ClientRateLimiter::new(gateway.client_rate),
+            fair_queue: FairQueue::new(gateway),
+            backup_permits: Arc::new(Semaphore::new(1)),
             backup_reports: diagnostics::BackupReports::default(),
             prover_reports: diagnostics::ProverReports::default(),
         }))
@@ -189,7 +189,7 @@ impl Api {
     ///
     /// # Panics
     /// If called twice: a node starts one replica.
-    pub fn started(&self, replica: Replica) {
+    pub fn set_replica(&self, replica: Replica) {
         let integrity = replica.integrity().clone();
         assert!(self.0.replica.set(replica).is_ok(), "a node starts one replica");
         integrity.replica_started();
@@ -199,12 +199,12 @@ impl Api {
     ///
     /// # Panics
     /// If called twice.
-    pub fn ask_members_through(&self, source: MemberStatusSource) {
+    pub fn set_member_status_source(&self, source: MemberStatusSource) {
         assert!(self.0.member_status.set(source).is_ok(), "the member status source is set only once");
     }
 
     /// Marks the node as stopping, so that new requests are refused.
-    pub fn stopping(&self) {
+    pub fn mark_stopping(&self) {
         self.0.stopping.store(true, Ordering::Release);
     }
 
@@ -231,8 +231,9 @@ impl Api {
     /// Fails while the replica is starting.
     pub fn replica(&self) -> Result<&Replica, Problem> {
         let starting = || {
-            let why = if self.is_repairing() { "this node is repairing its tables" } else { "this node is starting" };
-            Problem::new(ProblemKind::Starting, why).after(Duration::from_millis(500))
+            let reason =
+                if self.is_repairing() { "this node is repairing its tables" } else { "this node is starting" };
+            Problem::new(ProblemKind::Starting, reason).after(Duration::from_millis(500))
         };
         self.0.replica.get().ok_or_else(starting)
     }
@@ -243,37 +244,37 @@ impl Api {
     }
 
     /// The memory limit for incomplete client messages.
-    pub(crate) fn intake(&self) -> &MessageLimits {
-        &self.0.intake
+    pub(crate) fn message_limits(&self) -> &MessageLimits {
+        &self.0.message_limits
     }
 
     /// Returns the number of request pieces waiting in the fair queue, and the number of submissions refused because no
     /// permits were available.
-    pub(crate) fn turn_metrics(&self) -> (u64, u64) {
-        (self.turns().waiting_pieces(), self.turns().refused().get())
+    pub(crate) fn fair_queue_metrics(&self) -> (u64, u64) {
+        (self.fair_queue().waiting_pieces(), self.fair_queue().refused_submissions().get())
     }
 
     /// Returns the rate limiter's metrics.
     pub(crate) fn rate_metrics(&self) -> RateMetrics {
-        self.rates().metrics()
+        self.rate_limiter().metrics()
     }
 
     /// Removes clients without recent submissions from the rate limits; never returns.
     pub async fn evict_idle_clients(self) {
-        self.rates().clone().evict_idle_clients().await;
+        self.rate_limiter().clone().evict_idle_clients().await;
     }
 
     /// The rate limits of clients.
-    fn rates(&self) -> &ClientRateLimiter {
-        &self.0.rates
+    fn rate_limiter(&self) -> &ClientRateLimiter {
+        &self.0.rate_limiter
     }
 
     /// Returns the fair queue that admits clients to the gateway, resized to the gateway's current window.
-    fn turns(&self) -> &FairQueue {
+    fn fair_queue(&self) -> &FairQueue {
         if let Ok(replica) = self.replica() {
-            self.0.turns.resize(replica.gateway().window());
+            self.0.fair_queue.resize(replica.gateway().window());
         }
-        &self.0.turns
+        &self.0.fair_queue
     }
 
     pub(crate) fn channels(&self) -> &Channels {
@@ -281,12 +282,12 @@ impl Api {
     }
 
     /// Connects to another member's admin service. The client adds the required envelope to every request.
-    pub(crate) async fn admin_of(&self, node: NodeId) -> Result<MemberAdminClient, Problem> {
-        let unreachable = |why: String| Problem::new(ProblemKind::Unreachable, format!("node {node}: {why}"));
+    pub(crate) async fn member_admin_client(&self, node: NodeId) -> Result<MemberAdminClient, Problem> {
+        let unreachable = |reason: String| Problem::new(ProblemKind::Unreachable, format!("node {node}: {reason}"));
         let peers = self.replica()?.peers();
         let address = peers.address_of(node).ok_or_else(|| unreachable("not a member".to_owned()))?;
         let connection = self.channels().get(&address, ExpectedRole::Member(node), TrafficClass::Control).await;
-        let channel = connection.map_err(|why| unreachable(why.to_string()))?.channel;
+        let channel = connection.map_err(|reason| unreachable(reason.to_string()))?.channel;
         Ok(AdminClient::with_interceptor(
             channel,
             EnvelopeInterceptor(MetadataValue::from_bytes(&peers.seal(node, &[]))),
@@ -294,12 +295,12 @@ impl Api {
     }
 
     /// The status of another member.
-    async fn status_of(&self, node: NodeId) -> Result<wire::NodeStatus, Problem> {
+    async fn fetch_member_status(&self, node: NodeId) -> Result<wire::NodeStatus, Problem> {
         if let Some(source) = self.0.member_status.get() {
             return source(node).await;
         }
-        let answer = self.admin_of(node).await?.get_status(wire::GetStatusRequest {}).await;
-        let status = answer.map_err(|status| Problem::from(&status))?.into_inner();
+        let response = self.member_admin_client(node).await?.get_status(wire::GetStatusRequest {}).await;
+        let status = response.map_err(|status| Problem::from(&status))?.into_inner();
         // Older binaries respond even to a request that is addressed to another node.
         if status.node != node {
             return Err(Problem::new(

@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use futures::FutureExt;
 use ledger::{Head, LogTime};
 use seams::{Address, BoxFuture, CallError, Clock, Duplex, Method, Transport};
@@ -61,12 +61,12 @@ pub fn day(unix_millis: u64) -> String {
 /// This node's clock and the latest readings of the other nodes' clocks.
 #[derive(Debug)]
 pub struct Clocks {
-    own: Arc<dyn Clock>,
-    others: Mutex<BTreeMap<NodeId, ClockSample>>,
+    local_clock: Arc<dyn Clock>,
+    peer_samples: Mutex<BTreeMap<NodeId, ClockSample>>,
     /// The Raft status, which lists the current members. Unset until the node participates in consensus.
     status: OnceLock<watch::Receiver<Status>>,
     /// Whether the warning about this clock has been logged.
-    warned: AtomicBool,
+    has_warned: AtomicBool,
     /// The last clock reading that this process accepted, so that a long idle period while the node is running needs no
     /// operator confirmation.
     last_accepted: Mutex<Option<ClockSample>>,
@@ -77,18 +77,18 @@ pub struct Clocks {
 #[derive(Debug, Clone, Copy)]
 struct ClockSample {
     unix_millis: u64,
-    at: Instant,
+    received_at: Instant,
 }
 
 impl ClockSample {
     /// Estimates the sampled clock's current time. Uses monotonic elapsed time, because this node's wall clock may have
     /// been changed since the sample.
     fn now(&self) -> i64 {
-        signed(self.unix_millis).saturating_add(millis(self.at.elapsed()))
+        to_signed(self.unix_millis).saturating_add(millis(self.received_at.elapsed()))
     }
 }
 
-fn signed(unix_millis: u64) -> i64 {
+fn to_signed(unix_millis: u64) -> i64 {
     i64::try_from(unix_millis).unwrap_or(i64::MAX)
 }
 
@@ -99,12 +99,12 @@ fn millis(time: Duration) -> i64 {
 impl Clocks {
     /// Starts with this node's clock alone.
     #[must_use]
-    pub fn new(own: Arc<dyn Clock>) -> Self {
+    pub fn new(local: Arc<dyn Clock>) -> Self {
         Self {
-            own,
-            others: Mutex::default(),
+            local_clock: local,
+            peer_samples: Mutex::default(),
             status: OnceLock::new(),
-            warned: AtomicBool::new(false),
+            has_warned: AtomicBool::new(false),
             last_accepted: Mutex::default(),
             accepted_day_ms: None,
         }
@@ -112,7 +112,7 @@ impl Clocks {
 
     /// Allows a single voter's clock to jump to the given day (its first millisecond), or to the day before or after.
     #[must_use]
-    pub fn accepting(self, accepted_day_ms: Option<u64>) -> Self {
+    pub fn with_accepted_day(self, accepted_day_ms: Option<u64>) -> Self {
         Self { accepted_day_ms, ..self }
     }
 
@@ -121,7 +121,7 @@ impl Clocks {
     ///
     /// # Errors
     /// Fails if this node is the only voter and its clock has jumped too far ahead.
-    pub fn stamp(&self, head: &Head) -> Result<Option<LogTime>, ClockLeap> {
+    pub fn next_log_time(&self, head: &Head) -> Result<Option<LogTime>, ClockLeap> {
         let unix_millis = self.unix_millis();
         let stamp = Some(LogTime::from_unix_millis(unix_millis));
         let Some(status) = self.status.get().map(watch::Receiver::borrow) else { return Ok(stamp) };
@@ -137,46 +137,47 @@ impl Clocks {
         if head.batch > 0 && unix_millis.saturating_sub(known) > LEAP_MS_MAX && !is_accepted {
             return Err(ClockLeap { unix_millis, days: (unix_millis - head.log_time.unix_millis()) / DAY_MS });
         }
-        *last_accepted = Some(ClockSample { unix_millis, at: Instant::now() });
+        *last_accepted = Some(ClockSample { unix_millis, received_at: Instant::now() });
         Ok(stamp)
     }
 
     /// How far this node's clock is ahead of the median, in milliseconds; negative if it is behind.
     #[must_use]
     pub fn ahead_ms(&self) -> i64 {
-        let own = signed(self.own.unix_millis());
+        let local = to_signed(self.local_clock.unix_millis());
         let members = self.status.get().map(|status| Arc::clone(&status.borrow().members));
-        let counts = |node: NodeId| members.as_ref().is_none_or(|members| members.address(node).is_some());
-        let others = self.others();
-        let samples = others.iter().filter(|(node, sample)| counts(**node) && sample.at.elapsed() <= SAMPLE_LIFETIME);
+        let is_member = |node: NodeId| members.as_ref().is_none_or(|members| members.address(node).is_some());
+        let others = self.peer_samples();
+        let samples =
+            others.iter().filter(|(node, sample)| is_member(**node) && sample.received_at.elapsed() <= SAMPLE_LIFETIME);
         let samples = samples.map(|(_, sample)| sample.now());
-        let mut clocks: Vec<i64> = samples.chain([own]).collect();
+        let mut clocks: Vec<i64> = samples.chain([local]).collect();
         clocks.sort_unstable();
-        let median = clocks.get((clocks.len() - 1) / 2).copied().unwrap_or(own);
-        own.saturating_sub(median)
+        let median = clocks.get((clocks.len() - 1) / 2).copied().unwrap_or(local);
+        local.saturating_sub(median)
     }
 
     /// Appends this node's time to a response.
-    pub(crate) fn add_time(&self, answer: &Bytes) -> Bytes {
-        [answer.as_ref(), &self.own.unix_millis().to_be_bytes()].concat().into()
+    pub(crate) fn append_time(&self, response: &Bytes) -> Bytes {
+        [response.as_ref(), &self.local_clock.unix_millis().to_be_bytes()].concat().into()
     }
 
     /// Removes the appended time from the response to a call made at `sent_at`, and records it.
-    fn record_time(&self, from: NodeId, asked: Instant, mut answer: Bytes) -> Result<Bytes, CallError> {
-        let time = answer.len().checked_sub(TIME_BYTES).map(|end| answer.split_off(end));
+    fn record_time(&self, from: NodeId, sent_at: Instant, mut response: Bytes) -> Result<Bytes, CallError> {
+        let time = response.len().checked_sub(TIME_BYTES).map(|end| response.split_off(end));
         let time = time.and_then(|time| <[u8; TIME_BYTES]>::try_from(time.as_ref()).ok());
         let time = time.ok_or_else(|| CallError::Lost(format!("node {from} did not report its time")))?;
-        if asked.elapsed() > ROUND_TRIP_MAX {
-            return Ok(answer);
+        if sent_at.elapsed() > ROUND_TRIP_MAX {
+            return Ok(response);
         }
         // Assume that the response took half of the round trip.
-        let transit_ms = u64::try_from(asked.elapsed().as_millis() / 2).unwrap_or_default();
+        let transit_ms = u64::try_from(sent_at.elapsed().as_millis() / 2).unwrap_or_default();
         let unix_millis = u64::from_be_bytes(time).saturating_add(transit_ms);
-        let mut others = self.others();
-        others.retain(|_, sample| sample.at.elapsed() <= SAMPLE_LIFETIME);
-        others.insert(from, ClockSample { unix_millis, at: Instant::now() });
+        let mut others = self.peer_samples();
+        others.retain(|_, sample| sample.received_at.elapsed() <= SAMPLE_LIFETIME);
+        others.insert(from, ClockSample { unix_millis, received_at: Instant::now() });
         drop(others);
-        Ok(answer)
+        Ok(response)
     }
 
     /// Restricts the median to the clocks of current members, because responses from removed nodes may still arrive.
@@ -184,26 +185,26 @@ impl Clocks {
         self.status.get_or_init(|| status);
     }
 
-    fn others(&self) -> MutexGuard<'_, BTreeMap<NodeId, ClockSample>> {
-        self.others.lock().unwrap_or_else(PoisonError::into_inner)
+    fn peer_samples(&self) -> MutexGuard<'_, BTreeMap<NodeId, ClockSample>> {
+        self.peer_samples.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Log time: this node's clock, limited to [`DEVIATION_MAX_MS`] around the median.
 impl Clock for Clocks {
     fn unix_millis(&self) -> u64 {
-        let ahead = if is_planted(Flaw::OneClockBelieved) { 0 } else { self.ahead_ms() };
+        let ahead = if is_injected(Flaw::OneClockBelieved) { 0 } else { self.ahead_ms() };
         let excess = ahead.saturating_sub(ahead.clamp(-DEVIATION_MAX_MS, DEVIATION_MAX_MS));
         let is_wrong = excess != 0;
-        if is_wrong && !self.warned.swap(is_wrong, Ordering::Relaxed) {
+        if is_wrong && !self.has_warned.swap(is_wrong, Ordering::Relaxed) {
             tracing::warn!(
                 ahead_ms = ahead,
                 "this node's clock is wrong: synchronize it with a time server; log time follows the other nodes' clocks"
             );
         } else if !is_wrong {
-            self.warned.store(false, Ordering::Relaxed);
+            self.has_warned.store(false, Ordering::Relaxed);
         }
-        self.own.unix_millis().saturating_add_signed(excess.saturating_neg())
+        self.local_clock.unix_millis().saturating_add_signed(excess.saturating_neg())
     }
 }
 
@@ -238,12 +239,12 @@ impl Transport for ClockedTransport {
         body: Bytes,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, CallError>> {
-        let answer = self.transport.call_node(node, at, method, body, timeout);
+        let response = self.transport.call_node(node, at, method, body, timeout);
         if !carries_time(method) {
-            return answer;
+            return response;
         }
-        let (clocks, asked) = (Arc::clone(&self.clocks), Instant::now());
-        async move { clocks.record_time(node, asked, answer.await?) }.boxed()
+        let (clocks, sent_at) = (Arc::clone(&self.clocks), Instant::now());
+        async move { clocks.record_time(node, sent_at, response.await?) }.boxed()
     }
 
     fn open(&self, to: &Address, method: Method) -> BoxFuture<'static, Result<Duplex, CallError>> {
@@ -278,13 +279,13 @@ mod tests {
     }
 
     /// Returns log time on a node whose clock shows `local`, after it has received the other nodes' times.
-    fn log_time(own: u64, others: &[u64]) -> u64 {
-        let clocks = Clocks::new(Arc::new(TestClock(AtomicU64::new(own))));
+    fn log_time(local: u64, others: &[u64]) -> u64 {
+        let clocks = Clocks::new(Arc::new(TestClock(AtomicU64::new(local))));
         for (node, time) in (1..).zip(others) {
             let other = Clocks::new(Arc::new(TestClock(AtomicU64::new(*time))));
-            let answer = other.add_time(&Bytes::from_static(b"granted"));
-            let answer = clocks.record_time(node, Instant::now(), answer);
-            assert_eq!(answer.unwrap().as_ref(), b"granted");
+            let response = other.append_time(&Bytes::from_static(b"granted"));
+            let response = clocks.record_time(node, Instant::now(), response);
+            assert_eq!(response.unwrap().as_ref(), b"granted");
         }
         clocks.unix_millis()
     }
@@ -304,7 +305,7 @@ mod tests {
     async fn clocks_of_former_members_do_not_count() {
         let clocks = Clocks::new(Arc::new(TestClock(AtomicU64::new(NOON))));
         for (node, time) in [(1, NOON), (2, NOON - DAY), (3, NOON - DAY)] {
-            let sample = Clocks::new(Arc::new(TestClock(AtomicU64::new(time)))).add_time(&Bytes::new());
+            let sample = Clocks::new(Arc::new(TestClock(AtomicU64::new(time)))).append_time(&Bytes::new());
             clocks.record_time(node, Instant::now(), sample).unwrap();
         }
         assert_eq!(clocks.unix_millis(), NOON - DAY + 1_000);
@@ -317,11 +318,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn setting_the_leaders_clock_does_not_move_log_time() {
         let clock = Arc::new(TestClock(AtomicU64::new(NOON)));
-        let own: Arc<dyn Clock> = clock.clone();
-        let clocks = Clocks::new(own);
+        let local: Arc<dyn Clock> = clock.clone();
+        let clocks = Clocks::new(local);
         for node in [2, 3] {
-            let answer = clocks.add_time(&Bytes::new());
-            clocks.record_time(node, Instant::now(), answer).unwrap();
+            let response = clocks.append_time(&Bytes::new());
+            clocks.record_time(node, Instant::now(), response).unwrap();
         }
         tokio::time::advance(Duration::from_secs(5)).await;
         clock.0.store(NOON + DAY, Ordering::Relaxed);
@@ -332,19 +333,21 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_lone_voter_takes_a_leap_only_to_the_day_that_an_operator_names() {
+    async fn a_single_voter_accepts_a_clock_jump_only_to_the_date_that_an_operator_confirms() {
         let genesis = ledger::commitments::Commitments::genesis(ledger::ClusterId::of_name("venue"), 0);
         let head = Head { batch: 7, log_time: LogTime::from_unix_millis(NOON), ..*genesis.head() };
-        let lone = |voters: &[NodeId], applied_term, accepted_day_ms, now| {
+        let clocks_with_voters = |voters: &[NodeId], applied_term, accepted_day_ms, now| {
             let clock = Arc::new(TestClock(AtomicU64::new(now)));
-            let clocks = Clocks::new(clock.clone()).accepting(accepted_day_ms);
+            let clocks = Clocks::new(clock.clone()).with_accepted_day(accepted_day_ms);
             let voters = voters.iter().map(|node| (*node, Address::new("a:1"))).collect();
             let members = Arc::new(Members { voters, ..Members::default() });
             let applied = Some(sequencer::EntryId { term: applied_term, node: 1, index: 9 });
             clocks.follow_members(watch::channel(Status { id: 1, term: 2, members, applied, ..Status::default() }).1);
             (clocks, clock)
         };
-        let stamp = |voters, term, accepted, days| lone(voters, term, accepted, NOON + days * DAY).0.stamp(&head);
+        let stamp = |voters, term, accepted, days| {
+            clocks_with_voters(voters, term, accepted, NOON + days * DAY).0.next_log_time(&head)
+        };
         let after = |days| Ok(Some(LogTime::from_unix_millis(NOON + days * DAY)));
         assert_eq!(stamp(&[1], 2, None, 28), after(28));
         let leap = stamp(&[1], 2, None, 400).unwrap_err().to_string();
@@ -354,17 +357,17 @@ mod tests {
         assert_eq!(stamp(&[1], 1, None, 400), Ok(None), "its log is not applied yet");
         assert_eq!(stamp(&[1, 2, 3], 2, None, 400), after(400), "the others' clocks decide");
 
-        let (clocks, clock) = lone(&[1], 2, None, NOON);
-        assert_eq!(clocks.stamp(&head), after(0));
+        let (clocks, clock) = clocks_with_voters(&[1], 2, None, NOON);
+        assert_eq!(clocks.next_log_time(&head), after(0));
         tokio::time::advance(Duration::from_millis(60 * DAY)).await;
         clock.0.store(NOON + 60 * DAY, Ordering::Relaxed);
-        assert_eq!(clocks.stamp(&head), after(60), "the ledger was idle while the node ran");
+        assert_eq!(clocks.next_log_time(&head), after(60), "the ledger was idle while the node ran");
         clock.0.store(NOON + 460 * DAY, Ordering::Relaxed);
-        assert!(clocks.stamp(&head).is_err());
+        assert!(clocks.next_log_time(&head).is_err());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_answer_without_a_time_is_refused() {
+    async fn a_response_without_a_time_is_refused() {
         let clocks = Clocks::new(Arc::new(TestClock(AtomicU64::new(NOON))));
         assert!(clocks.record_time(2, Instant::now(), Bytes::from_static(b"short")).is_err());
     }

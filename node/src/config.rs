@@ -13,8 +13,8 @@ use ledger::protocol::Protocol;
 use serde::{Deserialize, Serialize};
 use service::resources;
 use service::settings::{
-    AddressList, ConfigFault, LogFormat, MemberList, byte_count, byte_count_in_file, cluster_name, loopback, tls_files,
-    trimmed, within,
+    AddressList, ConfigFault, LogFormat, MemberList, byte_count, byte_count_in_file, check_range, cluster_name,
+    loopback, tls_files, trim_setting,
 };
 use state::FlushSize;
 use storage::KvOptions;
@@ -334,8 +334,8 @@ impl TryFrom<NodeSettings> for NodeConfig {
             return Err(ConfigFault::Settings("--id 0 is invalid: node ids start at 1".to_owned()));
         }
         let members = settings.members.unwrap_or_default();
-        let own = members.get(id).map(|address| address.as_str().to_owned());
-        if !members.is_empty() && own.is_none() && settings.advertise.is_none() {
+        let member_address = members.get(id).map(|address| address.as_str().to_owned());
+        if !members.is_empty() && member_address.is_none() && settings.advertise.is_none() {
             let message = format!(
                 "--members does not list this node ({id}). Add it to the list, or correct --id. If the node is \
                  joining an existing cluster, set --advertise HOST:PORT, the address at which the members reach it"
@@ -343,11 +343,11 @@ impl TryFrom<NodeSettings> for NodeConfig {
             return Err(ConfigFault::Settings(message));
         }
         let data_dir = settings.data_dir.unwrap_or_else(|| PathBuf::from(format!("data/node-{id}")));
-        let advertise = trimmed("--advertise", settings.advertise)?.or(own);
+        let advertise = trim_setting("--advertise", settings.advertise)?.or(member_address);
         let listen = settings.listen.unwrap_or_else(|| loopback(7400));
         require_advertise(listen, advertise.as_deref())?;
         let initialize = settings.initialize.unwrap_or(false);
-        let is_too_late = has_passed(settings.initialize_until.as_deref().unwrap_or_default())?;
+        let is_too_late = has_deadline_passed(settings.initialize_until.as_deref().unwrap_or_default())?;
         Ok(Self {
             id,
             cluster: cluster_name(settings.cluster)?,
@@ -358,7 +358,7 @@ impl TryFrom<NodeSettings> for NodeConfig {
             listen,
             http_listen: settings.http_listen.unwrap_or_else(|| loopback(7480)),
             advertise,
-            http_advertise: trimmed("--http-advertise", settings.http_advertise)?,
+            http_advertise: trim_setting("--http-advertise", settings.http_advertise)?,
             members,
             initialize: initialize && !is_too_late,
             has_initialize_expired: initialize && is_too_late,
@@ -370,15 +370,15 @@ impl TryFrom<NodeSettings> for NodeConfig {
             log_bytes_max: settings.log_bytes_max,
             filter_bytes: filter_bytes(settings.filter_bytes)?,
             tables: table_options(settings.cache_bytes, settings.background_threads, settings.write_bytes_per_second)?,
-            flush_rows: within("--flush-rows", settings.flush_rows, 1_000..=1_000_000)?
+            flush_rows: check_range("--flush-rows", settings.flush_rows, 1_000..=1_000_000)?
                 .unwrap_or(FlushSize::default().rows),
             scrub: scrub_options(settings.scrub_bytes_per_second, settings.scrub_interval.as_deref())?,
             queued_transactions_max: settings.queued_transactions_max,
             client_rate: client_rate(settings.client_rate_max, settings.client_burst_max)?,
             compute_threads: settings.compute_threads.unwrap_or(0),
-            accepted_day_ms: settings.accept_clock.as_deref().map(day_ms).transpose()?,
+            accepted_day_ms: settings.accept_clock.as_deref().map(parse_day_ms).transpose()?,
             expects_governors: settings.governed.unwrap_or(false),
-            accepted_state: settings.accept_state.as_deref().map(state_hash).transpose()?,
+            accepted_state: settings.accept_state.as_deref().map(parse_state_hash).transpose()?,
             clock_offset_ms: settings.clock_offset_ms.unwrap_or(0),
             protocol_newest: settings.protocol_newest.and_then(Protocol::new).unwrap_or(Protocol::NEWEST),
             cost_model: settings.cost_model,
@@ -389,7 +389,7 @@ impl TryFrom<NodeSettings> for NodeConfig {
 
 /// Whether the `--initialize-until` time has passed. An empty value means no limit, because deployment templates pass
 /// unset variables that way.
-fn has_passed(until: &str) -> Result<bool, ConfigFault> {
+fn has_deadline_passed(until: &str) -> Result<bool, ConfigFault> {
     if until.trim().is_empty() {
         return Ok(false);
     }
@@ -424,10 +424,10 @@ fn table_options(cache: Option<usize>, threads: Option<i32>, rate: Option<i64>) 
     let memory = resources::memory_bytes();
     let default = KvOptions::for_machine(resources::cores().get(), memory);
     Ok(KvOptions {
-        block_cache_bytes: within("--cache-bytes", cache, 1 << 20..=memory.unwrap_or(1 << 40))?
+        block_cache_bytes: check_range("--cache-bytes", cache, 1 << 20..=memory.unwrap_or(1 << 40))?
             .unwrap_or(default.block_cache_bytes),
-        background_jobs: within("--background-threads", threads, 2..=64)?.unwrap_or(default.background_jobs),
-        write_bytes_per_second: within("--write-bytes-per-second", rate, 1 << 20..=1 << 40)?
+        background_jobs: check_range("--background-threads", threads, 2..=64)?.unwrap_or(default.background_jobs),
+        write_bytes_per_second: check_range("--write-bytes-per-second", rate, 1 << 20..=1 << 40)?
             .unwrap_or(default.write_bytes_per_second),
         ..default
     })
@@ -436,7 +436,7 @@ fn table_options(cache: Option<usize>, threads: Option<i32>, rate: Option<i64>) 
 fn filter_bytes(configured: Option<usize>) -> Result<usize, ConfigFault> {
     let memory = resources::memory_bytes();
     let default = (memory.unwrap_or_default() / 8).max(state::FILTER_BYTES_DEFAULT);
-    Ok(within("--filter-bytes", configured, 1 << 20..=memory.unwrap_or(1 << 40))?.unwrap_or(default))
+    Ok(check_range("--filter-bytes", configured, 1 << 20..=memory.unwrap_or(1 << 40))?.unwrap_or(default))
 }
 
 fn scrub_options(rate: Option<u64>, interval: Option<&str>) -> Result<ScrubOptions, ConfigFault> {
@@ -456,7 +456,7 @@ fn scrub_options(rate: Option<u64>, interval: Option<&str>) -> Result<ScrubOptio
     Ok(ScrubOptions { bytes_per_second: rate.ok_or_else(|| ConfigFault::Settings(zero.to_owned()))?, interval })
 }
 
-fn state_hash(text: &str) -> Result<ledger::Hash, ConfigFault> {
+fn parse_state_hash(text: &str) -> Result<ledger::Hash, ConfigFault> {
     text.trim().to_ascii_lowercase().parse().map_err(|_reason| {
         let advice = "specify the 64 hexadecimal digits that `seriatim verify backup` prints as the state";
         ConfigFault::Settings(format!("--accept-state {text:?} is not a hash: {advice}"))
@@ -464,7 +464,7 @@ fn state_hash(text: &str) -> Result<ledger::Hash, ConfigFault> {
 }
 
 /// The first millisecond of a day in UTC.
-fn day_ms(day: &str) -> Result<u64, ConfigFault> {
+fn parse_day_ms(day: &str) -> Result<u64, ConfigFault> {
     let time = humantime::parse_rfc3339(&format!("{}T00:00:00Z", day.trim())).ok();
     let millis = time.and_then(|time| u64::try_from(time.duration_since(std::time::UNIX_EPOCH).ok()?.as_millis()).ok());
     millis
@@ -476,7 +476,7 @@ impl TryFrom<ValidatorSettings> for ValidatorConfig {
 
     fn try_from(settings: ValidatorSettings) -> Result<Self, ConfigFault> {
         let listen = settings.listen.unwrap_or_else(|| loopback(7500));
-        let advertise = trimmed("--advertise", settings.advertise)?;
+        let advertise = trim_setting("--advertise", settings.advertise)?;
         require_advertise(listen, advertise.as_deref())?;
         Ok(Self {
             cluster: cluster_name(settings.cluster)?,
@@ -529,15 +529,16 @@ mod tests {
 
     use super::*;
 
-    fn file(text: &str) -> NodeSettings {
+    fn settings_from_toml(text: &str) -> NodeSettings {
         toml::from_str(text).unwrap()
     }
 
     #[test]
     fn flags_override_the_file_setting_by_setting() {
         let flags = NodeSettings { id: Some(3), ..NodeSettings::default() };
-        let file =
-            file("id = 4\ncluster = \"venue\"\nmembers = \"3=a:1,4=b:2\"\ninitialize = true\nlog-format = \"json\"");
+        let file = settings_from_toml(
+            "id = 4\ncluster = \"venue\"\nmembers = \"3=a:1,4=b:2\"\ninitialize = true\nlog-format = \"json\"",
+        );
         let config = NodeConfig::try_from(flags.or(file)).unwrap();
         assert_eq!((config.id, config.cluster.as_str(), config.initialize), (3, "venue", true));
         assert_eq!(config.advertise.as_deref(), Some("a:1"));
@@ -551,14 +552,16 @@ mod tests {
             [("", (true, false)), ("9999-01-01T00:00:00Z", (true, false)), ("2020-01-01T00:00:00Z", (false, true))]
         {
             let config =
-                NodeConfig::try_from(file(&format!("initialize = true\ninitialize-until = {until:?}"))).unwrap();
+                NodeConfig::try_from(settings_from_toml(&format!("initialize = true\ninitialize-until = {until:?}")))
+                    .unwrap();
             assert_eq!((config.initialize, config.has_initialize_expired), expected, "{until}");
         }
     }
 
     #[test]
     fn line_ends_are_trimmed_from_settings() {
-        let config = NodeConfig::try_from(file("cluster = \"venue\\r\"\nadvertise = \" a:1\\r\\n\"")).unwrap();
+        let config =
+            NodeConfig::try_from(settings_from_toml("cluster = \"venue\\r\"\nadvertise = \" a:1\\r\\n\"")).unwrap();
         assert_eq!((config.cluster.as_str(), config.advertise.as_deref()), ("venue", Some("a:1")));
     }
 
@@ -584,7 +587,7 @@ mod tests {
             ("tls-certificate = \"a.crt\"\ntls-key = \"a.key\"", "must be used together"),
         ];
         for (text, advice) in table {
-            let refused = NodeConfig::try_from(file(text)).unwrap_err().to_string();
+            let refused = NodeConfig::try_from(settings_from_toml(text)).unwrap_err().to_string();
             assert!(refused.contains(advice), "{text}: {refused}");
         }
     }
@@ -592,7 +595,7 @@ mod tests {
     #[test]
     fn a_node_that_joins_later_is_not_among_the_first_members() {
         let text = "id = 4\nmembers = \"1=a:1,2=b:2\"\nadvertise = \"d:4\"\ninitialize = true";
-        let config = NodeConfig::try_from(file(text)).unwrap();
+        let config = NodeConfig::try_from(settings_from_toml(text)).unwrap();
         assert_eq!((config.advertise.as_deref(), config.members.get(4)), (Some("d:4"), None));
     }
 
@@ -622,7 +625,8 @@ mod tests {
 
     #[test]
     fn settings_round_trip_through_toml() {
-        let settings = file("id = 4\nlisten = \"127.0.0.1:1\"\nmembers = \"4=b:2\"\nvalidators = \"c:3,d:4\"");
-        assert_eq!(file(&toml::to_string(&settings).unwrap()), settings);
+        let settings =
+            settings_from_toml("id = 4\nlisten = \"127.0.0.1:1\"\nmembers = \"4=b:2\"\nvalidators = \"c:3,d:4\"");
+        assert_eq!(settings_from_toml(&toml::to_string(&settings).unwrap()), settings);
     }
 }

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use ledger::Party;
 use seams::{Address, Method, Transport};
 use sequencer::{Members, NodeId};
@@ -55,7 +55,7 @@ pub(crate) enum ConnectivityRequest {
 struct ConnectivityReport {
     can_settle: bool,
     /// The members that responded to the reporting node's latest probe.
-    reaches: Vec<NodeId>,
+    reachable_members: Vec<NodeId>,
 }
 
 /// A node's connectivity state, and the [`Transport`] that routes around a broken link to the leader. Clones share the
@@ -91,7 +91,7 @@ impl Connectivity {
 
     /// For how long a member's response to this node's probes is overdue.
     pub(crate) fn unreachable_for(&self, node: NodeId) -> Duration {
-        self.0.links.borrow().silence(node).saturating_sub(PROBE_INTERVAL)
+        self.0.links.borrow().time_since_response(node).saturating_sub(PROBE_INTERVAL)
     }
 
     /// Returns the connectivity faults that have lasted long enough to be reported.
@@ -100,14 +100,15 @@ impl Connectivity {
     }
 
     /// Responds to a probe or a relay request. The response to an unknown request is empty.
-    pub(crate) async fn answer(&self, request: Option<ConnectivityRequest>) -> Bytes {
+    pub(crate) async fn respond(&self, request: Option<ConnectivityRequest>) -> Bytes {
         match request {
             Some(ConnectivityRequest::Probe { can_settle }) => {
                 if can_settle {
                     self.detector().record_settling_peer(Instant::now());
                 }
-                let reaches = self.0.links.borrow().reached();
-                CONNECTIVITY_PREFIX.encode(&ConnectivityReport { can_settle: self.detector().can_settle(), reaches })
+                let reachable_members = self.0.links.borrow().responding_members();
+                CONNECTIVITY_PREFIX
+                    .encode(&ConnectivityReport { can_settle: self.detector().can_settle(), reachable_members })
             }
             Some(ConnectivityRequest::Relay(request)) => {
                 CONNECTIVITY_PREFIX.encode(&request.deliver(&self.0.peers).await)
@@ -134,7 +135,7 @@ pub(crate) async fn monitor(replica: Replica) {
     let sampling = async {
         loop {
             let sample = sample(&replica);
-            replica.paths().detector().record(sample, Instant::now());
+            replica.connectivity().detector().record(sample, Instant::now());
             sleep(SAMPLE_INTERVAL).await;
         }
     };
@@ -145,27 +146,32 @@ async fn probe_members(replica: &Replica) {
     loop {
         let members = replica.sequencer().status().members;
         replica.round_trips().retain(&members);
-        replica.paths().0.links.send_modify(|links| links.retain(&members));
-        for (node, at) in members.all().filter(|(node, _)| *node != replica.id()) {
+        replica.connectivity().0.links.send_modify(|links| links.retain(&members));
+        for (node, address) in members.all().filter(|(node, _)| *node != replica.id()) {
             // not awaited, so that an unresponsive member delays no other probe
-            drop(seams::tasks::spawn(probe(replica.clone(), node, at.clone())));
+            drop(seams::tasks::spawn(probe(replica.clone(), node, address.clone())));
         }
         sleep(PROBE_INTERVAL).await;
     }
 }
 
-async fn probe(replica: Replica, node: NodeId, at: Address) {
-    let (paths, sent) = (replica.paths(), Instant::now());
-    let request = CONNECTIVITY_PREFIX.encode(&ConnectivityRequest::Probe { can_settle: paths.detector().can_settle() });
+async fn probe(replica: Replica, node: NodeId, address: Address) {
+    let (connectivity, sent_at) = (replica.connectivity(), Instant::now());
+    let request =
+        CONNECTIVITY_PREFIX.encode(&ConnectivityRequest::Probe { can_settle: connectivity.detector().can_settle() });
     let timeout = PROBE_TIMEOUT_MIN.max(replica.sequencer().options().rtt_max() * 4);
-    let response = paths.0.peers.call_node(node, &at, Method::Status, request, timeout).await;
+    let response = connectivity.0.peers.call_node(node, &address, Method::Status, request, timeout).await;
     let report =
         response.map(|response| CONNECTIVITY_PREFIX.decode::<ConnectivityReport>(&response).unwrap_or_default());
     if report.as_ref().is_ok_and(|report| report.can_settle) {
-        paths.detector().record_settling_peer(sent);
+        connectivity.detector().record_settling_peer(sent_at);
     }
-    let round_trip = report.is_ok().then(|| sent.elapsed());
-    if paths.0.links.send_if_modified(|links| links.record(node, sent, report.map(|report| report.reaches))) {
+    let round_trip = report.is_ok().then(|| sent_at.elapsed());
+    if connectivity
+        .0
+        .links
+        .send_if_modified(|links| links.record(node, sent_at, report.map(|report| report.reachable_members)))
+    {
         replica.round_trips().record(node, round_trip);
     }
 }
@@ -173,23 +179,23 @@ async fn probe(replica: Replica, node: NodeId, at: Address) {
 /// Samples connectivity to the leader and the validators. Returns `None` if this node is not expected to settle.
 fn sample(replica: &Replica) -> Option<ConnectivitySample> {
     let (sequencer, configuration) = (replica.sequencer(), replica.state().configuration());
-    replica.pool().set_standbys(standbys(replica, configuration.nodes));
+    replica.pool().set_standbys(standby_validators(replica, configuration.nodes));
     let supply = replica.pool().check_supply(&configuration.validators);
     let status = sequencer.status();
     if !status.members.voters.contains_key(&status.id) || replica.state().awaits_governors() {
         return None;
     }
-    let leader = status.leader.filter(|_| sequencer.is_led());
-    let leader = leader.map(|it| (it.id, replica.paths().0.links.borrow().route(it.id)));
-    Some(ConnectivitySample { leader, is_leader_running: sequencer.has_heard_leader_within(REPORT_LIFETIME), supply })
+    let leader = status.leader.filter(|_| sequencer.has_active_leader());
+    let leader = leader.map(|it| (it.id, replica.connectivity().0.links.borrow().route(it.id)));
+    Some(ConnectivitySample { leader, is_leader_running: sequencer.has_leader_contact_within(REPORT_LIFETIME), supply })
 }
 
 /// The keys and addresses of the other members, except those that do not respond.
-fn standbys(replica: &Replica, keys: impl IntoIterator<Item = (NodeId, Party)>) -> Vec<(Party, Address)> {
-    if is_planted(Flaw::NoPeerCertificates) {
+fn standby_validators(replica: &Replica, keys: impl IntoIterator<Item = (NodeId, Party)>) -> Vec<(Party, Address)> {
+    if is_injected(Flaw::NoPeerCertificates) {
         return Vec::new();
     }
-    let is_usable = |node: NodeId| node != replica.id() && !replica.paths().0.links.borrow().is_down(node);
+    let is_usable = |node: NodeId| node != replica.id() && !replica.connectivity().0.links.borrow().is_down(node);
     let usable = keys.into_iter().filter(|(node, _)| is_usable(*node));
     usable.filter_map(|(node, key)| Some((key, replica.peers().address_of(node)?))).collect()
 }

@@ -30,7 +30,7 @@ pub(crate) fn data_owner(data_dir: &Path) -> anyhow::Result<(String, u64)> {
 pub(crate) fn volume(data_dir: &Path, cluster: &str, node: u64) -> RocksVolume {
     RocksVolume {
         path: data_dir.join(LEDGER_DIRECTORY),
-        record: data_dir.join(INTEGRITY_FILE),
+        record_path: data_dir.join(INTEGRITY_FILE),
         identity: data_identity(cluster, node),
         options: KvOptions::default(),
     }

@@ -48,7 +48,7 @@ use window::Window;
 
 pub use delivery::Deliveries;
 pub use forward::{ConfigureFault, ForwardRequest, ForwardResponse};
-pub(crate) use forward::{attest, configure, hold_settings, misstates_members, order_update, serve as serve_forward};
+pub(crate) use forward::{attest, commit_update, configure, lock_settings, misstates_members, serve as serve_forward};
 pub use waiting::BundleWaiters;
 
 /// A queue through the gateway. The lanes do not block each other, so a few submissions in the light lane do not wait behind many
@@ -79,7 +79,7 @@ const WINDOW_INTERVAL: Duration = Duration::from_millis(250);
 /// Delays submissions, so that a benchmark measures the latencies of a model. Never set in production.
 pub trait SubmissionDelays: fmt::Debug + Send + Sync {
     /// Returns the time at which to admit transactions that arrive now.
-    fn due(&self, members: &[Bytes]) -> Instant;
+    fn admission_time(&self, members: &[Bytes]) -> Instant;
 }
 
 /// Limits and timing of a gateway.
@@ -166,9 +166,9 @@ pub struct GatewayMetrics {
     /// Forwarding attempts after the first one of each bundle.
     pub repeated_forwards: u64,
     /// Bundles certified again because the validator set changed.
-    pub certified_again: u64,
+    pub recertified: u64,
     /// Transactions for which an outcome was returned.
-    pub answered: u64,
+    pub completed: u64,
     /// Transactions rejected by validation.
     pub rejected: u64,
     /// Transactions whose outcome was reported as unknown.
@@ -183,8 +183,8 @@ struct GatewayCounters {
     overloaded: AtomicU64,
     bundles: AtomicU64,
     repeated_forwards: AtomicU64,
-    certified_again: AtomicU64,
-    answered: AtomicU64,
+    recertified: AtomicU64,
+    completed: AtomicU64,
     rejected: AtomicU64,
     unknown: AtomicU64,
     unauthorised: AtomicU64,
@@ -231,13 +231,13 @@ struct GatewayInner {
     options: GatewayOptions,
     dependencies: GatewayDependencies,
     waiting: Arc<BundleWaiters>,
-    light: mpsc::UnboundedSender<PendingSubmission>,
-    bulk: mpsc::UnboundedSender<PendingSubmission>,
+    light_lane: mpsc::UnboundedSender<PendingSubmission>,
+    bulk_lane: mpsc::UnboundedSender<PendingSubmission>,
     queued_transactions: AtomicUsize,
     queued_bytes: AtomicUsize,
     counters: GatewayCounters,
     in_flight: [Arc<InFlight>; 2],
-    pace: BundleLinger,
+    linger: BundleLinger,
     window: watch::Sender<Window>,
     /// Limits the tasks that wait for an attestation only to record it in a trace.
     awaited_attestations: Arc<Semaphore>,
@@ -251,9 +251,9 @@ pub type GatewayPermits = Box<dyn fmt::Debug + Send + Sync>;
 struct PendingSubmission {
     stamp: Sequence,
     members: Vec<Bytes>,
-    work: PolicyWork,
+    policy_work: PolicyWork,
     /// When the submission was admitted.
-    arrived: Instant,
+    admitted_at: Instant,
     deadline: Instant,
     reply: oneshot::Sender<Vec<Decision>>,
     /// The trace span, which stays open until the response is sent.
@@ -289,13 +289,13 @@ impl Gateway {
             options,
             dependencies,
             waiting,
-            light,
-            bulk,
+            light_lane: light,
+            bulk_lane: bulk,
             queued_transactions: AtomicUsize::new(0),
             queued_bytes: AtomicUsize::new(0),
             counters: GatewayCounters::default(),
             in_flight,
-            pace: BundleLinger::default(),
+            linger: BundleLinger::default(),
             window: watch::Sender::default(),
             awaited_attestations: Arc::new(Semaphore::new(AWAITED_ATTESTATIONS_MAX)),
         }));
@@ -308,18 +308,18 @@ impl Gateway {
 
     /// Adjusts the window as round-trip times, validator load and leadership change, until the sequencer stops.
     async fn adjust_window(self) {
-        let GatewayInner { dependencies, options, window, pace, .. } = &*self.0;
-        let (mut leadership, mut paced) = (dependencies.sequencer.watch_leadership(), Duration::ZERO);
+        let GatewayInner { dependencies, options, window, linger, .. } = &*self.0;
+        let (mut leadership, mut delay_at_last_reset) = (dependencies.sequencer.watch_leadership(), Duration::ZERO);
         let mut busy = 0_usize;
         while !matches!(timeout(WINDOW_INTERVAL, leadership.changed()).await, Ok(Err(_))) {
             let delay = dependencies.round_trips.commit_delay(&dependencies.sequencer.status());
             let capacity = dependencies.pool.capacity(&dependencies.state.configuration().validators);
             // the count falls gradually, because one sample may catch the validators between two bundles
-            busy = (capacity.at_once - capacity.idle).max(busy.saturating_sub(1));
+            busy = (capacity.concurrent - capacity.idle).max(busy.saturating_sub(1));
             window.send_replace(Window::for_delay(delay, options).with_busy_validators(busy, options));
-            if delay.abs_diff(paced) > crate::round_trips::SAME_REGION_RTT_MAX {
-                paced = delay;
-                pace.reset();
+            if delay.abs_diff(delay_at_last_reset) > crate::round_trips::SAME_REGION_RTT_MAX {
+                delay_at_last_reset = delay;
+                linger.reset();
             }
         }
     }
@@ -354,19 +354,19 @@ impl Gateway {
             return Err(Refusal::Malformed(format!("the group has {found} transactions; the limit is {max}")));
         }
         if let Some(long) = members.iter().find(|member| member.len() > limits.transaction_bytes_max) {
-            return Ok(self.answer_too_large(&members, long.len()));
+            return Ok(self.reject_too_large(&members, long.len()));
         }
-        let work = PolicyWork::of(&members);
-        if work.uses_policies() && self.lacks_policy_support() {
+        let policy_work = PolicyWork::estimate(&members);
+        if policy_work.uses_policies() && self.is_missing_policy_support() {
             return Err(Refusal::OutdatedValidators);
         }
-        let (reply, answers) = oneshot::channel();
+        let (reply, decisions) = oneshot::channel();
         let stamp = self.0.dependencies.heads.borrow().size;
         let pending = PendingSubmission {
             stamp,
             members,
-            work,
-            arrived: Instant::now(),
+            policy_work,
+            admitted_at: Instant::now(),
             deadline,
             reply,
             span,
@@ -374,31 +374,31 @@ impl Gateway {
         };
         self.reserve(&pending)?;
         let lane = match lane {
-            Lane::Light => &self.0.light,
-            Lane::Bulk => &self.0.bulk,
+            Lane::Light => &self.0.light_lane,
+            Lane::Bulk => &self.0.bulk_lane,
         };
         match &self.0.options.delays {
             None => lane.send(pending).map_err(|_closed| Refusal::Stopping)?,
-            Some(delays) => send_at(delays.due(&pending.members), pending, lane.clone()),
+            Some(delays) => send_at(delays.admission_time(&pending.members), pending, lane.clone()),
         }
-        Ok(answers)
+        Ok(decisions)
     }
 
-    fn lacks_policy_support(&self) -> bool {
+    fn is_missing_policy_support(&self) -> bool {
         let GatewayDependencies { pool, state, .. } = &self.0.dependencies;
-        pool.lacks_policy_support(&state.configuration().validators)
+        pool.is_missing_policy_support(&state.configuration().validators)
     }
 
     /// Rejects every transaction in an atomic group because one of them is too large.
-    fn answer_too_large(&self, members: &[Bytes], bytes: usize) -> oneshot::Receiver<Vec<Decision>> {
+    fn reject_too_large(&self, members: &[Bytes], bytes: usize) -> oneshot::Receiver<Vec<Decision>> {
         let bytes_max = self.0.dependencies.state.limits().transaction_bytes_max;
         let count = |length: usize| u64::try_from(length).unwrap_or(u64::MAX);
         let reason = Rejection::TooLarge { bytes: count(bytes), bytes_max: count(bytes_max) };
-        let (reply, answers) = oneshot::channel();
-        members.iter().for_each(|member| self.0.dependencies.metrics.rejected(&reason, member));
+        let (reply, decisions) = oneshot::channel();
+        members.iter().for_each(|member| self.0.dependencies.metrics.record_rejection(&reason, member));
         self.0.counters.rejected.fetch_add(count(members.len()), Ordering::Relaxed);
         drop(reply.send(members.iter().map(|_| Decision::Rejected(reason.clone())).collect()));
-        answers
+        decisions
     }
 
     fn reserve(&self, pending: &PendingSubmission) -> Result<(), Refusal> {
@@ -457,8 +457,8 @@ impl Gateway {
             overloaded: read(&counters.overloaded),
             bundles: read(&counters.bundles),
             repeated_forwards: read(&counters.repeated_forwards),
-            certified_again: read(&counters.certified_again),
-            answered: read(&counters.answered),
+            recertified: read(&counters.recertified),
+            completed: read(&counters.completed),
             rejected: read(&counters.rejected),
             unknown: read(&counters.unknown),
             unauthorised: read(&counters.unauthorised),

@@ -15,7 +15,7 @@ use proto::wire::admin_server::AdminServer;
 use proto::wire::ledger_server::{Ledger, LedgerServer};
 use proto::wire::proofs_server::{Proofs, ProofsServer};
 use seams::Service;
-use service::access::{peer_of, permit_admin};
+use service::access::{request_peer, require_admin};
 use service::connections::{LimitedListener, SUBSCRIPTIONS_PER_CONNECTION_MAX, TrackCalls};
 use service::metrics::CountCalls;
 use tonic::codegen::http;
@@ -74,8 +74,10 @@ pub fn node_routes(api: &Api) -> anyhow::Result<Routes> {
     let proofs = ProofsServer::new(proofs_service(api))
         .max_decoding_message_size(REQUEST_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
-    let intake = api.intake().clone();
-    let metered = MapRequestLayer::new(move |request: http::Request<_>| request.map(|body| intake.framed(body)));
+    let message_limits = api.message_limits().clone();
+    let metered = MapRequestLayer::new(move |request: http::Request<_>| {
+        request.map(|body| message_limits.meter_grpc_stream(body))
+    });
     let admin = AdminServer::with_interceptor(admin::AdminService::new(api.clone()), operators_only);
     let own_ledger = LedgerIdentityInterceptor(api.clone());
     let mut routes = RoutesBuilder::default();
@@ -83,7 +85,7 @@ pub fn node_routes(api: &Api) -> anyhow::Result<Routes> {
         .add_service(InterceptedService::new(metered.named_layer(ledger), own_ledger.clone()))
         .add_service(InterceptedService::new(metered.named_layer(proofs), own_ledger.clone()))
         .add_service(InterceptedService::new(admin, own_ledger))
-        .add_service(InternalServer::serving(Arc::new(api.clone())))
+        .add_service(InternalServer::grpc_service(Arc::new(api.clone())))
         .add_service(health)
         .add_service(reflection().build_v1()?)
         // the official Python and Java clients use this version
@@ -93,7 +95,7 @@ pub fn node_routes(api: &Api) -> anyhow::Result<Routes> {
 
 /// Permits only callers that may administer the cluster.
 fn operators_only(request: Request<()>) -> Result<Request<()>, Status> {
-    permit_admin(peer_of(request.extensions()))?;
+    require_admin(request_peer(request.extensions()))?;
     Ok(request)
 }
 
@@ -114,7 +116,7 @@ pub fn proofs_service(api: &Api) -> impl Proofs + use<> {
 pub fn validator_routes(service: Arc<dyn Service>) -> Routes {
     let (_reporter, health) = health_reporter();
     let mut routes = RoutesBuilder::default();
-    routes.add_service(InternalServer::serving(service)).add_service(health);
+    routes.add_service(InternalServer::grpc_service(service)).add_service(health);
     routes.routes()
 }
 

@@ -52,8 +52,8 @@ pub struct Handshake {
 ///
 /// # Errors
 /// Returns an error message if no valid handshake is received.
-pub async fn greet(transport: &dyn Transport, address: &Address) -> Result<Handshake, String> {
-    let answer = transport.call(address, Method::Status, Bytes::new(), HANDSHAKE_TIMEOUT).await;
-    let answer = answer.map_err(|fault| fault.to_string())?;
-    Handshake::try_from_slice(&answer).map_err(|fault| format!("its greeting cannot be read: {fault}"))
+pub async fn request_handshake(transport: &dyn Transport, address: &Address) -> Result<Handshake, String> {
+    let response = transport.call(address, Method::Status, Bytes::new(), HANDSHAKE_TIMEOUT).await;
+    let response = response.map_err(|fault| fault.to_string())?;
+    Handshake::try_from_slice(&response).map_err(|fault| format!("its greeting cannot be read: {fault}"))
 }

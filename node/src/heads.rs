@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use futures::StreamExt;
 use futures::stream::FuturesOrdered;
 use ledger::description::FirstDescription;
@@ -105,11 +105,13 @@ impl ReplicaProgress {
     /// Detects a divergence that heads do not reveal: a replica that has skipped batches and will never catch up, or
     /// that has different policies.
     fn contradiction(self, other: Self) -> Option<String> {
-        if let Some(difference) = self.policies.zip(other.policies).and_then(|(own, other)| own.contradiction(&other)) {
+        if let Some(difference) =
+            self.policies.zip(other.policies).and_then(|(local, other)| local.describe_divergence(&other))
+        {
             return Some(difference);
         }
-        let lacks_batches = |one: Self, other: Self| one.index >= other.index && one.batch < other.batch;
-        (lacks_batches(self, other) || lacks_batches(other, self)).then(|| {
+        let is_missing_batches = |one: Self, other: Self| one.index >= other.index && one.batch < other.batch;
+        (is_missing_batches(self, other) || is_missing_batches(other, self)).then(|| {
             format!(
                 "this replica is at batch {} after log entry {}, and the other at batch {} after entry {}",
                 self.batch, self.index, other.batch, other.index
@@ -125,18 +127,18 @@ pub struct HeadExchange {
     sequencer: Sequencer,
     state: Arc<LedgerState>,
     peers: Peers,
-    newest: watch::Receiver<Head>,
-    signed: Mutex<VecDeque<SignedHead>>,
+    newest_head: watch::Receiver<Head>,
+    signed_heads: Mutex<VecDeque<SignedHead>>,
     statements: StatementCaches,
     round_trips: RoundTrips,
     /// The members that rounds do not wait for, because they were late.
-    overdue: Mutex<BTreeSet<u64>>,
+    overdue_members: Mutex<BTreeSet<u64>>,
     /// Notified whenever a signed head is stored.
     published: watch::Sender<()>,
     /// The largest size of the ledger that a receipt has waited for.
-    wanted: watch::Sender<Sequence>,
+    requested_size: watch::Sender<Sequence>,
     difference: Mutex<Option<HeadDifference>>,
-    diverged: watch::Sender<Option<String>>,
+    divergence: watch::Sender<Option<String>>,
 }
 
 impl HeadExchange {
@@ -155,15 +157,15 @@ impl HeadExchange {
             sequencer,
             state,
             peers,
-            newest,
-            signed: Mutex::default(),
+            newest_head: newest,
+            signed_heads: Mutex::default(),
             statements: StatementCaches::default(),
             round_trips,
-            overdue: Mutex::default(),
+            overdue_members: Mutex::default(),
             published: watch::Sender::new(()),
-            wanted: watch::Sender::default(),
+            requested_size: watch::Sender::default(),
             difference: Mutex::default(),
-            diverged: watch::Sender::new(None),
+            divergence: watch::Sender::new(None),
         });
         drop(seams::tasks::spawn(Arc::clone(&heads).run()));
         heads
@@ -171,8 +173,8 @@ impl HeadExchange {
 
     /// Returns a watch that holds the reason once this replica finds that its own state has diverged.
     #[must_use]
-    pub fn diverged(&self) -> watch::Receiver<Option<String>> {
-        self.diverged.subscribe()
+    pub fn watch_divergence(&self) -> watch::Receiver<Option<String>> {
+        self.divergence.subscribe()
     }
 
     /// How this replica differed from others in the last round.
@@ -184,29 +186,29 @@ impl HeadExchange {
     /// The newest signed head. Before the first round, only this node has signed it.
     #[must_use]
     pub fn newest_signed(&self) -> SignedHead {
-        let kept = self.signed().back().cloned();
-        kept.unwrap_or_else(|| self.sign_alone(*self.newest.borrow()))
+        let stored = self.signed_heads().back().cloned();
+        stored.unwrap_or_else(|| self.sign_locally(*self.newest_head.borrow()))
     }
 
     /// The newest head, with the signatures that its round collected. Before its round, only this node has signed it.
     #[must_use]
     pub fn current_signed(&self) -> SignedHead {
-        let head = *self.newest.borrow();
-        let kept = self.signed().iter().find(|signed| signed.head == head).cloned();
-        kept.unwrap_or_else(|| self.sign_alone(head))
+        let head = *self.newest_head.borrow();
+        let stored = self.signed_heads().iter().find(|signed| signed.head == head).cloned();
+        stored.unwrap_or_else(|| self.sign_locally(head))
     }
 
     /// A signed head that covers the first `size` transactions, with as many signatures as a round collects. Waits for the next
     /// round if there is none yet.
-    pub async fn covering(&self, size: Sequence, time_limit: Duration) -> Option<SignedHead> {
+    pub async fn await_head_covering(&self, size: Sequence, time_limit: Duration) -> Option<SignedHead> {
         let mut published = self.published.subscribe();
         let wait = async {
             loop {
-                let kept = self.kept_covering(size);
-                if kept.is_some() {
-                    return kept;
+                let stored = self.stored_head_covering(size);
+                if stored.is_some() {
+                    return stored;
                 }
-                self.wanted.send_modify(|wanted| *wanted = size.max(*wanted));
+                self.requested_size.send_modify(|requested_size| *requested_size = size.max(*requested_size));
                 if published.changed().await.is_err() {
                     return None;
                 }
@@ -216,22 +218,22 @@ impl HeadExchange {
     }
 
     /// Returns the stored head that covers `size` and has the most signatures. The oldest head wins a tie.
-    fn kept_covering(&self, size: Sequence) -> Option<SignedHead> {
-        let signed = self.signed();
+    fn stored_head_covering(&self, size: Sequence) -> Option<SignedHead> {
+        let signed = self.signed_heads();
         let covering = signed.iter().filter(|signed| signed.head.size >= size);
         covering.max_by_key(|signed| (signed.signatures.len(), std::cmp::Reverse(signed.head.batch))).cloned()
     }
 
-    fn signed(&self) -> MutexGuard<'_, VecDeque<SignedHead>> {
-        self.signed.lock().expect("no holder panics")
+    fn signed_heads(&self) -> MutexGuard<'_, VecDeque<SignedHead>> {
+        self.signed_heads.lock().expect("no holder panics")
     }
 
-    fn sign_alone(&self, head: Head) -> SignedHead {
+    fn sign_locally(&self, head: Head) -> SignedHead {
         SignedHead { head, signatures: vec![head.sign(&self.key)] }
     }
 
     async fn run(self: Arc<Self>) {
-        let (mut rounds, mut wanted) = (FuturesOrdered::new(), self.wanted.subscribe());
+        let (mut rounds, mut requested_size) = (FuturesOrdered::new(), self.requested_size.subscribe());
         let (mut last, mut covered) = (None, Sequence::default());
         let (mut began, mut due) = (Instant::now(), Instant::now());
         loop {
@@ -240,7 +242,7 @@ impl HeadExchange {
                 if is_running {
                     sleep_until(began + ROUND_SPACING).await;
                 }
-                wanted.wait_for(|size| *size > covered).await.map(|size| *size)
+                requested_size.wait_for(|size| *size > covered).await.map(|size| *size)
             };
             // cancelling loses nothing: the rounds stay in the queue, and the other branches only wait
             tokio::select! {
@@ -258,59 +260,60 @@ impl HeadExchange {
                     }
                 }
             }
-            let (head, progress) = self.own_progress();
+            let (head, progress) = self.local_progress();
             (last, covered, began) = (Some(head.batch), covered.max(head.size), Instant::now());
-            rounds.push_back(self.round(head, progress));
+            rounds.push_back(self.run_round(head, progress));
         }
     }
 
     /// Whether a periodic round is useful, given the batch and the start of the last round.
     fn needs_round(&self, last: Option<u64>, began: Instant) -> bool {
-        let head = *self.newest.borrow();
-        let is_due = began.elapsed() >= IDLE_INTERVAL && !is_planted(Flaw::HeadsComparedAtOneBatch);
+        let head = *self.newest_head.borrow();
+        let is_due = began.elapsed() >= IDLE_INTERVAL && !is_injected(Flaw::HeadsComparedAtOneBatch);
         head.batch > 0
-            && (last != Some(head.batch) || self.lacks_signatures(&head) || is_due || self.difference().is_some())
+            && (last != Some(head.batch) || self.is_missing_signatures(&head) || is_due || self.difference().is_some())
     }
 
     /// Whether the head is still missing some voters' signatures.
-    fn lacks_signatures(&self, head: &Head) -> bool {
+    fn is_missing_signatures(&self, head: &Head) -> bool {
         let voters = self.sequencer.status().members.voters.len();
-        let signed = self.signed();
+        let signed = self.signed_heads();
         !signed.iter().any(|signed| signed.head == *head && signed.signatures.len() >= voters)
     }
 
     /// Returns this replica's newest head and the corresponding progress.
-    fn own_progress(&self) -> (Head, ReplicaProgress) {
+    fn local_progress(&self) -> (Head, ReplicaProgress) {
         let (position, head) = self.state.position_and_head();
         let index = position.and_then(|position| Applied::decode(&position)).map_or(0, |applied| applied.last.index);
         (head, ReplicaProgress { index, batch: head.batch, policies: self.state.policy_checkpoint() })
     }
 
-    async fn round(&self, head: Head, progress: ReplicaProgress) -> RoundResult {
+    async fn run_round(&self, head: Head, progress: ReplicaProgress) -> RoundResult {
         let status = self.sequencer.status();
-        let own = HeadStatement { node: status.id, head, signature: head.sign(&self.key) };
-        let request = own.encode(self.peers.incarnation().map(|_| progress));
+        let local = HeadStatement { node: status.id, head, signature: head.sign(&self.key) };
+        let request = local.encode(self.peers.incarnation().map(|_| progress));
         let mut collection = SignatureCollection::begin(self, &status.members, &request);
         let (mut agreeing, mut differences) = (Vec::new(), BTreeMap::new());
-        let mut compare = |node: u64, answer: Option<Bytes>| {
-            let (statement, theirs) = HeadStatement::decode(&answer?).filter(|(it, _)| self.is_authentic(node, it))?;
-            match self.contradiction(&head, &statement.head).or_else(|| progress.contradiction(theirs?)) {
+        let mut compare = |node: u64, response: Option<Bytes>| {
+            let (statement, peer_progress) =
+                HeadStatement::decode(&response?).filter(|(it, _)| self.is_authentic(node, it))?;
+            match self.contradiction(&head, &statement.head).or_else(|| progress.contradiction(peer_progress?)) {
                 Some(difference) => drop(differences.insert(node, difference)),
                 None => agreeing.push(node),
             }
             (statement.head == head).then_some(statement.signature)
         };
-        let mut signed = SignedHead { head, signatures: vec![own.signature] };
-        while let Some((node, answer)) = collection.next_prompt().await {
-            signed.signatures.extend(compare(node, answer).inspect(|_| collection.count(node)));
+        let mut signed = SignedHead { head, signatures: vec![local.signature] };
+        while let Some((node, response)) = collection.next_within_grace_period().await {
+            signed.signatures.extend(compare(node, response).inspect(|_| collection.record_signer(node)));
         }
-        if self.lacks_signatures(&head) {
-            self.keep(signed.clone());
+        if self.is_missing_signatures(&head) {
+            self.store(signed.clone());
         }
-        while let Some((node, answer)) = collection.next().await {
-            signed.signatures.extend(compare(node, answer));
+        while let Some((node, response)) = collection.next().await {
+            signed.signatures.extend(compare(node, response));
         }
-        self.keep(signed);
+        self.store(signed);
         RoundResult { voters: status.members.voters.clone(), agreeing, differences }
     }
 
@@ -324,24 +327,29 @@ impl HeadExchange {
     /// Describes how another node's head differs from this replica's head for the same batch. Returns `None` if they
     /// agree or this replica does not have the batch.
     fn contradiction(&self, newest: &Head, other: &Head) -> Option<String> {
-        let own = if other.batch == newest.batch { *newest } else { self.state.batch(other.batch).ok()??.head };
-        (own != *other).then(|| {
-            format!("at batch {} this replica's head is {} and the other's is {}", own.batch, own.hash(), other.hash())
+        let local = if other.batch == newest.batch { *newest } else { self.state.batch(other.batch).ok()??.head };
+        (local != *other).then(|| {
+            format!(
+                "at batch {} this replica's head is {} and the other's is {}",
+                local.batch,
+                local.hash(),
+                other.hash()
+            )
         })
     }
 
     fn record_differences(&self, RoundResult { voters, agreeing, differences }: &RoundResult) {
-        let own = self.sequencer.id();
+        let local_id = self.sequencer.id();
         let nodes: Vec<u64> = differences.keys().copied().collect();
         let are_majority =
             |nodes: &[u64]| nodes.iter().filter(|node| voters.contains_key(node)).count() > voters.len() / 2;
         let difference = differences.values().next().map(|first| HeadDifference {
             message: format!(
-                "the ledger of node {own} differs from that of nodes {nodes:?}: {first}. Keep every node's data \
+                "the ledger of node {local_id} differs from that of nodes {nodes:?}: {first}. Keep every node's data \
                  directory, because after a disk rollback only one node may still hold the acknowledged transactions"
             ),
             is_undecided: nodes.iter().any(|node| voters.contains_key(node))
-                && !are_majority(&[agreeing.as_slice(), &[own]].concat()),
+                && !are_majority(&[agreeing.as_slice(), &[local_id]].concat()),
         });
         let before = std::mem::replace(&mut *self.difference.lock().expect("no holder panics"), difference.clone());
         let Some(HeadDifference { message, .. }) = difference else { return };
@@ -349,17 +357,17 @@ impl HeadExchange {
             tracing::error!("{message}");
         }
         if are_majority(&nodes) {
-            self.diverged.send_replace(Some(format!(
+            self.divergence.send_replace(Some(format!(
                 "{message}. The majority prevails, and this node stops. Compare the ledgers with clients' receipts. \
                  Then add this node again as a new node, or restore a backup of the correct ledger"
             )));
         }
     }
 
-    fn keep(&self, head: SignedHead) {
-        let mut signed = self.signed();
-        signed.retain(|kept| kept.head.batch != head.head.batch);
-        let position = signed.partition_point(|kept| kept.head.batch < head.head.batch);
+    fn store(&self, head: SignedHead) {
+        let mut signed = self.signed_heads();
+        signed.retain(|stored| stored.head.batch != head.head.batch);
+        let position = signed.partition_point(|stored| stored.head.batch < head.head.batch);
         signed.insert(position, head);
         self.published.send_replace(());
         if signed.len() > SIGNED_HEADS_MAX {
@@ -376,13 +384,13 @@ impl HeadExchange {
             return self.serve_statement::<PolicyStatement>(policy).await;
         }
         let refused = |message: &str| CallError::Refused { code: 409, message: message.to_owned(), retry_after: None };
-        let (asked, theirs) = HeadStatement::decode(body).ok_or_else(|| refused("not a head statement"))?;
-        let batch = asked.head.batch;
-        let mut newest = self.newest.clone();
+        let (request, peer_progress) = HeadStatement::decode(body).ok_or_else(|| refused("not a head statement"))?;
+        let batch = request.head.batch;
+        let mut newest = self.newest_head.clone();
         // A replica that does not reach the batch in time responds with its newest head.
         drop(timeout(CATCH_UP_TIMEOUT, newest.wait_for(|head| head.batch >= batch)).await);
-        let (newest, progress) = self.own_progress();
-        let progress = theirs.map(|_| progress).filter(|_| !is_planted(Flaw::HeadsComparedAtOneBatch));
+        let (newest, progress) = self.local_progress();
+        let progress = peer_progress.map(|_| progress).filter(|_| !is_injected(Flaw::HeadsComparedAtOneBatch));
         let same_batch = self.state.batch(batch).ok().flatten().map(|record| record.head);
         let head =
             same_batch.or(progress.map(|_| newest)).ok_or_else(|| refused("this node does not have that batch"))?;

@@ -18,7 +18,7 @@ use axum::Router;
 use axum::extract::State;
 use axum::response::Response;
 use axum::routing::{get, post};
-use rest::{DeclaredRoutes, HttpFailure, declared_only};
+use rest::{DeclaredRoutes, HttpFailure, refuse_undeclared_inputs};
 use service::health::HealthMonitor;
 use service::http::index_router;
 use service::http::{log_level_router, metrics_response, with_probes_and_metrics};
@@ -33,7 +33,7 @@ use document::NodeDocument;
 type JsonResult = Result<axum::Json<serde_json::Value>, HttpFailure>;
 
 fn respond(view: impl serde::Serialize) -> JsonResult {
-    Ok(axum::Json(json::value(view)))
+    Ok(axum::Json(json::to_value(view)))
 }
 
 /// The HTTP routes of a node.
@@ -67,8 +67,8 @@ pub fn node_router(api: &Api) -> Router {
         .route("/attestations", get(proofs::attestations))
         .route("/attestations/watch", get(proofs::watch_attestations))
         .route("/attestations/{batch}", get(proofs::attestations_of));
-    declared_only(Router::new().nest("/v1", v1), || DeclaredRoutes::of(&NodeDocument::openapi()))
-        .merge(rest::described(NodeDocument::openapi))
+    refuse_undeclared_inputs(Router::new().nest("/v1", v1), || DeclaredRoutes::from_openapi(&NodeDocument::openapi()))
+        .merge(rest::documentation_routes(NodeDocument::openapi))
         .merge(health::node_router(api))
         .merge(log_level_router())
         .merge(index_router("node", &LINKS))
@@ -82,10 +82,10 @@ pub fn node_router(api: &Api) -> Router {
 pub fn validator_router(service: &ValidatorService, health: HealthMonitor) -> Router {
     let service = service.clone();
     with_probes_and_metrics(log_level_router().merge(index_router("validator", &[])), "validator", health, move || {
-        metrics::of_validator(&service)
+        metrics::validator_metrics(&service)
     })
 }
 
 async fn node_metrics(State(api): State<Api>) -> Response {
-    metrics_response(metrics::of_node(&api).await)
+    metrics_response(metrics::render_node_metrics(&api).await)
 }

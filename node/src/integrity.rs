@@ -38,7 +38,7 @@ pub(crate) use self::scheduler::schedule_repairs;
 pub use self::scrubber::ScrubOptions;
 pub(crate) use self::scrubber::Scrubber;
 pub(crate) use self::startup_files::StartupFiles;
-pub(crate) use self::survey::{SURVEY_PREFIX as SURVEY, SurveyRequest, answer_survey};
+pub(crate) use self::survey::{SURVEY_PREFIX as SURVEY, SurveyRequest, respond_to_survey};
 
 /// Shortest time between two log lines about what a repair is waiting for.
 const ACTIVITY_LOG_INTERVAL: Duration = Duration::from_secs(3);
@@ -55,10 +55,10 @@ struct IntegrityInner {
     clock: Arc<dyn Clock>,
     state: Mutex<IntegrityState>,
     /// Held while the record is written, so that an older version never replaces a newer one.
-    writing: Mutex<()>,
+    write_lock: Mutex<()>,
     /// The repair that the next start of the replica runs, or that is running.
-    due: watch::Sender<Option<RepairMode>>,
-    found: Notify,
+    pending_repair: watch::Sender<Option<RepairMode>>,
+    corruption_found: Notify,
     scrub_requested: Notify,
 }
 
@@ -68,19 +68,19 @@ struct IntegrityState {
     /// Whether the stored record was corrupt, so that it may have hidden an interrupted repair.
     was_record_lost: bool,
     /// How often each kind of data was reported as corrupt, including repetitions.
-    reports: BTreeMap<DataKind, u64>,
+    report_counts: BTreeMap<DataKind, u64>,
     scrub: ScrubProgress,
     /// The files that are read only at startup. `None` in the simulator, which has no such files.
     startup_files: Option<StartupFiles>,
     startup_findings: Vec<String>,
     /// What the repair is doing or waiting for.
-    activity: Option<String>,
+    repair_activity: Option<String>,
     logged_activity: Option<(String, Instant)>,
     tables: Option<Weak<dyn KvStore>>,
     /// Planned repairs that were abandoned since the last successful one.
-    abandoned: u32,
+    abandoned_repairs: u32,
     /// The node that holds the lease to stop for a repair, and the lease's expiry time.
-    lease: Option<(NodeId, Instant)>,
+    repair_lease: Option<(NodeId, Instant)>,
     /// Responds to the probes of other nodes while a repair runs.
     repair_peers: Option<Peers>,
 }
@@ -111,9 +111,9 @@ impl Integrity {
             volume,
             clock,
             state: Mutex::new(IntegrityState { record, was_record_lost, ..IntegrityState::default() }),
-            writing: Mutex::default(),
-            due: watch::Sender::new(None),
-            found: Notify::new(),
+            write_lock: Mutex::default(),
+            pending_repair: watch::Sender::new(None),
+            corruption_found: Notify::new(),
             scrub_requested: Notify::new(),
         })))
     }
@@ -124,58 +124,58 @@ impl Integrity {
     #[must_use]
     pub fn restarts_for_repair(&self, reason: &StopReason) -> bool {
         if self.can_repair(reason) {
-            self.0.due.send_replace(Some(RepairMode::Forced));
+            self.0.pending_repair.send_replace(Some(RepairMode::Forced));
             return true;
         }
-        self.due() == Some(RepairMode::Planned) && *reason == StopReason::PlannedRepair
+        self.pending_repair() == Some(RepairMode::Planned) && *reason == StopReason::PlannedRepair
     }
 
     /// Whether new tables would fix this failure. A full disk or a disputed head does not trigger a repair.
     pub(crate) fn can_repair(&self, reason: &StopReason) -> bool {
         matches!(reason, StopReason::CorruptTables(_))
             && self.has_corrupt_tables()
-            && self.due() != Some(RepairMode::Forced)
+            && self.pending_repair() != Some(RepairMode::Forced)
     }
 
     /// Whether the node has stopped taking part in order to repair its tables.
     #[must_use]
     pub fn is_repairing(&self) -> bool {
-        self.due().is_some()
+        self.pending_repair().is_some()
     }
 
     /// Whether corruption was found in the tables, and is not repaired yet.
     #[must_use]
     pub fn has_corrupt_tables(&self) -> bool {
-        self.state().record.tables.is_some()
+        self.state().record.tables_finding.is_some()
     }
 
     /// Fails if the tables are known to be corrupt, and so must not be copied.
     pub(crate) fn require_intact_tables(&self) -> Result<(), StorageFault> {
-        let Some(finding) = self.state().record.tables.clone() else { return Ok(()) };
+        let Some(finding) = self.state().record.tables_finding.clone() else { return Ok(()) };
         let subject = format!("the ledger of node {}", self.0.node);
         let detail = format!("{finding}. Use another node until this one is repaired");
         Err(StorageFault::corruption(crate::data_dir::LEDGER_DIRECTORY.as_ref(), subject, detail))
     }
 
     /// Records a fault if it is corruption. A new finding is durable when this returns, so it can block.
-    fn report(&self, kind: DataKind, fault: &StorageFault) {
+    fn report_fault(&self, kind: DataKind, fault: &StorageFault) {
         if !fault.is_corruption() {
             return;
         }
         let is_new = {
             let mut state = self.state();
-            *state.reports.entry(kind).or_default() += 1;
+            *state.report_counts.entry(kind).or_default() += 1;
             state.record.add_finding(kind, fault.cause())
         };
         if is_new {
             tracing::error!(?kind, "found corruption: {}", fault.cause());
             self.save_or_warn();
-            self.0.found.notify_one();
+            self.0.corruption_found.notify_one();
         }
     }
 
     fn save(&self) -> Result<(), StorageFault> {
-        let _writing = self.0.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _writing = self.0.write_lock.lock().unwrap_or_else(PoisonError::into_inner);
         let record = self.state().record.clone();
         record.write(&*self.0.volume)
     }
@@ -199,12 +199,12 @@ impl Integrity {
 
     fn set_activity(&self, activity: String) {
         let mut state = self.state();
-        let is_news = |(text, at): &(String, Instant)| *text != activity && at.elapsed() >= ACTIVITY_LOG_INTERVAL;
-        if state.logged_activity.as_ref().is_none_or(is_news) {
+        let should_log = |(text, at): &(String, Instant)| *text != activity && at.elapsed() >= ACTIVITY_LOG_INTERVAL;
+        if state.logged_activity.as_ref().is_none_or(should_log) {
             tracing::warn!("this node has corrupt tables. {activity}");
             state.logged_activity = Some((activity.clone(), Instant::now()));
         }
-        state.activity = Some(activity);
+        state.repair_activity = Some(activity);
     }
 
     /// Whether anything still uses the tables of the last replica.
@@ -212,8 +212,8 @@ impl Integrity {
         self.state().tables.as_ref().is_some_and(|tables| tables.strong_count() > 0)
     }
 
-    fn due(&self) -> Option<RepairMode> {
-        *self.0.due.borrow()
+    fn pending_repair(&self) -> Option<RepairMode> {
+        *self.0.pending_repair.borrow()
     }
 
     fn state(&self) -> MutexGuard<'_, IntegrityState> {

@@ -23,8 +23,8 @@ use tokio::time::timeout;
 
 pub(crate) use self::demotion::Demotion;
 pub(crate) use self::history::TransferHistory;
-pub(crate) use self::successor::{OFFER_PREFIX, answer_offer};
-pub(crate) use self::trial::{PROGRESS_PREFIX, ProgressRequest, TRIAL_DATA_PREFIX, answer_progress};
+pub(crate) use self::successor::{OFFER_PREFIX, respond_to_offer};
+pub(crate) use self::trial::{PROGRESS_PREFIX, ProgressRequest, TRIAL_DATA_PREFIX, respond_to_progress_request};
 use crate::replica::Replica;
 
 /// The longest time that a stopping leader spends on its handover.
@@ -83,7 +83,7 @@ pub(crate) async fn hand_over(replica: &Replica, reason: HandoverReason) -> Resu
 
 /// Returns how long work may wait before the leader counts as stalled. This is two election timeouts, and always longer
 /// than the leader may take to accept a bundle.
-fn patience(replica: &Replica) -> Duration {
+fn stall_timeout(replica: &Replica) -> Duration {
     (replica.sequencer().options().election_timeout_max * 2).max(Duration::from_millis(1_500))
 }
 

@@ -34,7 +34,7 @@ pub enum LimitValue {
 
 /// The limits of the protocol, which are the same on every replica.
 #[must_use]
-pub fn of_transactions() -> Vec<Limit> {
+pub fn transaction_limits() -> Vec<Limit> {
     let limits = Limits::V1;
     vec![
         Limit {
@@ -96,7 +96,7 @@ pub fn of_transactions() -> Vec<Limit> {
 
 /// The limits of one node's servers.
 #[must_use]
-pub fn of_requests() -> Vec<Limit> {
+pub fn request_limits() -> Vec<Limit> {
     vec![
         Limit { name: "request_bytes_max", value: Bytes(message_limits::REQUEST_BYTES_MAX), meaning: "Request size" },
         Limit {

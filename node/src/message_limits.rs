@@ -40,33 +40,33 @@ const PREFIX_BYTES: usize = 5;
 /// Tracks the memory held by the incomplete messages of a process. Clones share the counter.
 #[derive(Debug, Clone, Default)]
 pub struct MessageLimits {
-    held: Arc<AtomicUsize>,
+    held_bytes: Arc<AtomicUsize>,
 }
 
 impl MessageLimits {
     /// Meters a body that is a single message.
-    pub fn whole<B>(&self, body: B) -> MeteredBody<B> {
+    pub fn meter_single_message<B>(&self, body: B) -> MeteredBody<B> {
         self.meter(body, None)
     }
 
     /// Meters a body that is a stream of messages in gRPC framing.
-    pub fn framed<B>(&self, body: B) -> MeteredBody<B> {
+    pub fn meter_grpc_stream<B>(&self, body: B) -> MeteredBody<B> {
         self.meter(body, Some(FramingState::default()))
     }
 
     /// Returns the total size of incomplete messages, excluding the exempt bytes of each.
     #[must_use]
     pub fn held_bytes(&self) -> usize {
-        self.held.load(Ordering::Acquire)
+        self.held_bytes.load(Ordering::Acquire)
     }
 
     fn release(&self, bytes: usize) {
-        let held = self.held.fetch_sub(bytes, Ordering::AcqRel);
-        assert!(held >= bytes, "a message releases only the bytes that it was charged");
+        let held_bytes = self.held_bytes.fetch_sub(bytes, Ordering::AcqRel);
+        assert!(held_bytes >= bytes, "a message releases only the bytes that it was charged");
     }
 
     fn meter<B>(&self, body: B, framing: Option<FramingState>) -> MeteredBody<B> {
-        MeteredBody { body, framing, incomplete: 0, charged: 0, deadline: None, intake: self.clone() }
+        MeteredBody { body, framing, incomplete_bytes: 0, charged_bytes: 0, deadline: None, limits: self.clone() }
     }
 }
 
@@ -75,33 +75,34 @@ impl MessageLimits {
 struct FramingState {
     prefix: Vec<u8>,
     /// Bytes missing from the current message.
-    missing: usize,
+    missing_bytes: usize,
 }
 
 impl FramingState {
     /// Reads further bytes. Returns how many bytes of the last message have arrived, or 0 if that message is complete.
-    fn read(&mut self, mut incomplete: usize, mut bytes: &[u8]) -> usize {
+    fn read(&mut self, mut incomplete_bytes: usize, mut bytes: &[u8]) -> usize {
         while !bytes.is_empty() {
-            let wanted = if self.missing > 0 { self.missing } else { PREFIX_BYTES - self.prefix.len() };
-            let (now, rest) = bytes.split_at(wanted.min(bytes.len()));
+            let needed_bytes =
+                if self.missing_bytes > 0 { self.missing_bytes } else { PREFIX_BYTES - self.prefix.len() };
+            let (consumed, rest) = bytes.split_at(needed_bytes.min(bytes.len()));
             bytes = rest;
-            incomplete += now.len();
-            if self.missing > 0 {
-                self.missing -= now.len();
+            incomplete_bytes += consumed.len();
+            if self.missing_bytes > 0 {
+                self.missing_bytes -= consumed.len();
             } else {
-                self.prefix.extend_from_slice(now);
+                self.prefix.extend_from_slice(consumed);
                 if let [_, length @ ..] = self.prefix.as_slice()
                     && let Ok(length) = <[u8; 4]>::try_from(length)
                 {
-                    self.missing = usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX);
+                    self.missing_bytes = usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX);
                     self.prefix.clear();
                 }
             }
-            if self.missing == 0 && self.prefix.is_empty() {
-                incomplete = 0;
+            if self.missing_bytes == 0 && self.prefix.is_empty() {
+                incomplete_bytes = 0;
             }
         }
-        incomplete
+        incomplete_bytes
     }
 }
 
@@ -111,43 +112,43 @@ pub struct MeteredBody<B> {
     body: B,
     framing: Option<FramingState>,
     /// The bytes received so far for the current message.
-    incomplete: usize,
+    incomplete_bytes: usize,
     /// The part of `incomplete_bytes` that counts towards the shared memory limit.
-    charged: usize,
+    charged_bytes: usize,
     deadline: Option<Pin<Box<Sleep>>>,
-    intake: MessageLimits,
+    limits: MessageLimits,
 }
 
 impl<B> MeteredBody<B> {
     /// Charges received bytes to the shared memory limit, and fails if the limit is exceeded.
-    fn count(&mut self, bytes: &[u8]) -> Result<(), Status> {
-        self.incomplete = match &mut self.framing {
-            Some(framing) => framing.read(self.incomplete, bytes),
-            None => self.incomplete + bytes.len(),
+    fn charge_bytes(&mut self, bytes: &[u8]) -> Result<(), Status> {
+        self.incomplete_bytes = match &mut self.framing {
+            Some(framing) => framing.read(self.incomplete_bytes, bytes),
+            None => self.incomplete_bytes + bytes.len(),
         };
-        if self.incomplete == 0 {
+        if self.incomplete_bytes == 0 {
             self.deadline = None;
         }
-        let charge = self.incomplete.saturating_sub(EXEMPT_BYTES);
-        if charge <= self.charged {
-            self.intake.release(self.charged - charge);
-            self.charged = charge;
+        let charge = self.incomplete_bytes.saturating_sub(EXEMPT_BYTES);
+        if charge <= self.charged_bytes {
+            self.limits.release(self.charged_bytes - charge);
+            self.charged_bytes = charge;
             return Ok(());
         }
-        let more = charge - self.charged;
-        if self.intake.held.fetch_add(more, Ordering::AcqRel) + more > INCOMPLETE_BYTES_MAX {
-            self.intake.release(more);
+        let extra_bytes = charge - self.charged_bytes;
+        if self.limits.held_bytes.fetch_add(extra_bytes, Ordering::AcqRel) + extra_bytes > INCOMPLETE_BYTES_MAX {
+            self.limits.release(extra_bytes);
             let message = "too many large requests are being received at once".to_owned();
             return Err(Problem { message, ..Problem::overloaded(RETRY_AFTER) }.into());
         }
-        self.charged = charge;
+        self.charged_bytes = charge;
         Ok(())
     }
 }
 
 impl<B> Drop for MeteredBody<B> {
     fn drop(&mut self) {
-        self.intake.release(self.charged);
+        self.limits.release(self.charged_bytes);
     }
 }
 
@@ -161,15 +162,15 @@ impl<B: Body<Data = Bytes, Error: fmt::Display> + Unpin> Body for MeteredBody<B>
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         match Pin::new(&mut self.body).poll_frame(context) {
             Poll::Ready(Some(Ok(frame))) => {
-                let counted = frame.data_ref().map_or(Ok(()), |bytes| self.count(bytes));
+                let counted = frame.data_ref().map_or(Ok(()), |bytes| self.charge_bytes(bytes));
                 Poll::Ready(Some(counted.map(|()| frame)))
             }
             Poll::Ready(Some(Err(error))) => Poll::Ready(Some(Err(Status::cancelled(error.to_string())))),
             Poll::Ready(None) => Poll::Ready(None),
-            Poll::Pending if self.incomplete == 0 && self.framing.is_some() => Poll::Pending,
+            Poll::Pending if self.incomplete_bytes == 0 && self.framing.is_some() => Poll::Pending,
             Poll::Pending => {
                 let deadline = self.deadline.get_or_insert_with(|| Box::pin(sleep(MESSAGE_TIMEOUT)));
-                deadline.as_mut().poll(context).map(|()| Some(Err(too_slow())))
+                deadline.as_mut().poll(context).map(|()| Some(Err(timeout_status())))
             }
         }
     }
@@ -183,13 +184,13 @@ impl<B: Body<Data = Bytes, Error: fmt::Display> + Unpin> Body for MeteredBody<B>
     }
 }
 
-fn too_slow() -> Status {
+fn timeout_status() -> Status {
     Problem::bad_request("message", format!("was not received completely within {MESSAGE_TIMEOUT:?}")).into()
 }
 
 /// Converts a failure to receive a message into a `Problem`, searching the error's source chain for the cause.
 #[must_use]
-pub fn problem(fault: &(dyn Error + 'static)) -> Problem {
+pub fn to_problem(fault: &(dyn Error + 'static)) -> Problem {
     let mut next = Some(fault);
     while let Some(reason) = next {
         if let Some(status) = reason.downcast_ref::<Status>() {
@@ -215,13 +216,18 @@ mod tests {
     use super::*;
 
     /// Returns a body in chunks of `chunk_bytes` bytes, which never ends if `stays_open` is set.
-    fn body(bytes: &[u8], piece: usize, open: bool) -> impl Body<Data = Bytes, Error = Infallible> + Unpin + use<> {
-        let pieces: Vec<_> = bytes.chunks(piece).map(|piece| Ok(Frame::data(Bytes::copy_from_slice(piece)))).collect();
-        let rest = if open { stream::pending().boxed() } else { stream::empty().boxed() };
+    fn chunked_body(
+        bytes: &[u8],
+        chunk_bytes: usize,
+        stays_open: bool,
+    ) -> impl Body<Data = Bytes, Error = Infallible> + Unpin + use<> {
+        let pieces: Vec<_> =
+            bytes.chunks(chunk_bytes).map(|chunk_bytes| Ok(Frame::data(Bytes::copy_from_slice(chunk_bytes)))).collect();
+        let rest = if stays_open { stream::pending().boxed() } else { stream::empty().boxed() };
         StreamBody::new(stream::iter(pieces).chain(rest))
     }
 
-    fn message(length: u32) -> Vec<u8> {
+    fn framed_message(length: u32) -> Vec<u8> {
         let mut bytes = vec![0];
         bytes.extend_from_slice(&length.to_be_bytes());
         bytes.resize(PREFIX_BYTES + usize::try_from(length).unwrap(), 7);
@@ -230,46 +236,48 @@ mod tests {
 
     #[tokio::test]
     async fn complete_messages_hold_no_memory_however_they_are_split() {
-        let stream = [message(0), message(100_000), message(3)].concat();
-        for piece in [1, 7, 4_096, 1 << 20] {
-            let intake = MessageLimits::default();
-            let mut metered = intake.framed(body(&stream, piece, false));
+        let stream = [framed_message(0), framed_message(100_000), framed_message(3)].concat();
+        for chunk_bytes in [1, 7, 4_096, 1 << 20] {
+            let limits = MessageLimits::default();
+            let mut metered = limits.meter_grpc_stream(chunked_body(&stream, chunk_bytes, false));
             let mut peak = 0;
             while let Some(frame) = metered.frame().await {
                 frame.unwrap();
-                peak = peak.max(intake.held.load(Ordering::Acquire));
+                peak = peak.max(limits.held_bytes.load(Ordering::Acquire));
             }
-            assert_eq!(intake.held.load(Ordering::Acquire), 0);
+            assert_eq!(limits.held_bytes.load(Ordering::Acquire), 0);
             assert!(peak < 100_000 - EXEMPT_BYTES + PREFIX_BYTES, "{peak}");
-            assert_eq!(peak > 0, piece < 1 << 20);
+            assert_eq!(peak > 0, chunk_bytes < 1 << 20);
         }
     }
 
     #[tokio::test]
     async fn a_dropped_body_releases_its_memory() {
-        let intake = MessageLimits::default();
-        let mut metered = intake.whole(body(&[1; 50_000], 50_000, true));
+        let limits = MessageLimits::default();
+        let mut metered = limits.meter_single_message(chunked_body(&[1; 50_000], 50_000, true));
         metered.frame().await.unwrap().unwrap();
-        assert_eq!(intake.held.load(Ordering::Acquire), 50_000 - EXEMPT_BYTES);
+        assert_eq!(limits.held_bytes.load(Ordering::Acquire), 50_000 - EXEMPT_BYTES);
         drop(metered);
-        assert_eq!(intake.held.load(Ordering::Acquire), 0);
+        assert_eq!(limits.held_bytes.load(Ordering::Acquire), 0);
     }
 
     #[tokio::test]
     async fn only_large_messages_are_refused_at_the_memory_limit() {
-        let intake = MessageLimits { held: Arc::new(AtomicUsize::new(INCOMPLETE_BYTES_MAX)) };
-        let refused = intake.framed(body(&message(30_000), 8_000, false)).collect().await.unwrap_err();
+        let limits = MessageLimits { held_bytes: Arc::new(AtomicUsize::new(INCOMPLETE_BYTES_MAX)) };
+        let refused =
+            limits.meter_grpc_stream(chunked_body(&framed_message(30_000), 8_000, false)).collect().await.unwrap_err();
         assert_eq!(Problem::from(refused).kind, ProblemKind::Overloaded);
-        intake.framed(body(&message(10_000), 1_000, false)).collect().await.unwrap();
+        limits.meter_grpc_stream(chunked_body(&framed_message(10_000), 1_000, false)).collect().await.unwrap();
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_stalled_message_times_out_but_an_idle_stream_does_not() {
-        let half = message(10);
-        let cut = MessageLimits::default().framed(body(&half[..9], 3, true)).collect().await.unwrap_err();
-        assert_eq!(Problem::from(cut).kind, ProblemKind::BadRequest);
-        let mut quiet = MessageLimits::default().framed(body(&half, 3, true));
-        let ended = tokio::time::timeout(MESSAGE_TIMEOUT * 10, async { while quiet.frame().await.is_some() {} }).await;
+        let half = framed_message(10);
+        let stalled =
+            MessageLimits::default().meter_grpc_stream(chunked_body(&half[..9], 3, true)).collect().await.unwrap_err();
+        assert_eq!(Problem::from(stalled).kind, ProblemKind::BadRequest);
+        let mut idle = MessageLimits::default().meter_grpc_stream(chunked_body(&half, 3, true));
+        let ended = tokio::time::timeout(MESSAGE_TIMEOUT * 10, async { while idle.frame().await.is_some() {} }).await;
         assert!(ended.is_err());
     }
 }

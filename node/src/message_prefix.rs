@@ -9,7 +9,7 @@ use ledger::identifier::append_canonical_bytes;
 pub(crate) struct MessagePrefix(pub(crate) &'static [u8]);
 
 impl MessagePrefix {
-    pub(crate) fn begins(self, message: &[u8]) -> bool {
+    pub(crate) fn matches(self, message: &[u8]) -> bool {
         message.starts_with(self.0)
     }
 

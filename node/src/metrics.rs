@@ -8,7 +8,7 @@ mod validator;
 use std::fmt;
 
 use ::validator::ValidatorService;
-use service::metrics::{Metrics, exposition};
+use service::metrics::{Metrics, render_metrics};
 
 use self::node::NodeMetrics;
 use self::validator::ValidatorMetrics;
@@ -18,11 +18,11 @@ use crate::api::Api;
 ///
 /// # Errors
 /// Never, because the text is written to memory.
-pub async fn of_node(api: &Api) -> Result<String, fmt::Error> {
-    exposition("node", &api.health_monitor(), NodeMetrics::read(api).await)
+pub async fn render_node_metrics(api: &Api) -> Result<String, fmt::Error> {
+    render_metrics("node", &api.health_monitor(), NodeMetrics::read(api).await)
 }
 
 /// The metrics of a validator.
-pub(crate) fn of_validator(service: &ValidatorService) -> impl Metrics + use<> {
+pub(crate) fn validator_metrics(service: &ValidatorService) -> impl Metrics + use<> {
     ValidatorMetrics { counters: service.metrics(), check_times: service.check_times() }
 }

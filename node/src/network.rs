@@ -28,13 +28,13 @@ pub const MESSAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
 const BYTES_PER_SECOND_MIN: u32 = 64_000;
 
 /// Returns the time needed to transfer `bytes` on the slowest supported link.
-pub(crate) fn slowest_transfer(bytes: impl TryInto<u32>) -> Duration {
+pub(crate) fn slowest_link_transfer_time(bytes: impl TryInto<u32>) -> Duration {
     Duration::from_secs(bytes.try_into().unwrap_or(u32::MAX).into()) / BYTES_PER_SECOND_MIN
 }
 
 /// Returns the time needed to transfer `bytes` when connections to four peers share the slowest supported link.
-pub(crate) fn useful_transfer(bytes: impl TryInto<u32>) -> Duration {
-    slowest_transfer(bytes) * 4
+pub(crate) fn shared_link_transfer_time(bytes: impl TryInto<u32>) -> Duration {
+    slowest_link_transfer_time(bytes) * 4
 }
 
 /// The HTTP/2 window of a stream. It holds several entries at any latency, without letting one stream starve the

@@ -12,7 +12,7 @@ use crate::connectivity::{self, ConnectivityRequest};
 use crate::integrity::{SURVEY, SurveyRequest};
 use crate::leadership::{OFFER_PREFIX, PROGRESS_PREFIX, ProgressRequest, TRIAL_DATA_PREFIX};
 use crate::network::TrafficClass;
-use crate::peers::{Peers, REMOVAL_INQUIRY, unsealed};
+use crate::peers::{Peers, REMOVAL_INQUIRY, strip_envelope};
 use crate::restore_guard::LINEAGE_PREFIX;
 use crate::state_transfer::{GOVERNED_QUERY, STATE_TRANSFER, StateRequest};
 
@@ -60,27 +60,27 @@ impl PeerRequest {
             Method::ExchangeHead => Self::ExchangeHead,
             Method::Validate => Self::Validate,
             Method::AnnounceValidator => Self::AnnounceValidator,
-            Method::Status if Peers::is_sealed(message) => Self::decode_marked(&unsealed(message.clone())),
+            Method::Status if Peers::has_envelope(message) => Self::decode_prefixed(&strip_envelope(message.clone())),
             Method::Status if message == GOVERNED_QUERY => Self::Governed,
-            Method::Status if LINEAGE_PREFIX.begins(message) => Self::Lineage,
+            Method::Status if LINEAGE_PREFIX.matches(message) => Self::Lineage,
             Method::Status => Self::Handshake,
         }
     }
 
-    fn decode_marked(body: &[u8]) -> Self {
-        if connectivity::CONNECTIVITY_PREFIX.begins(body) {
+    fn decode_prefixed(body: &[u8]) -> Self {
+        if connectivity::CONNECTIVITY_PREFIX.matches(body) {
             Self::Connectivity(connectivity::CONNECTIVITY_PREFIX.decode(body))
-        } else if STATE_TRANSFER.begins(body) {
+        } else if STATE_TRANSFER.matches(body) {
             Self::StateTransfer(STATE_TRANSFER.decode(body))
-        } else if SURVEY.begins(body) {
+        } else if SURVEY.matches(body) {
             Self::RepairSurvey(SURVEY.decode(body).unwrap_or(SurveyRequest::Report))
-        } else if OFFER_PREFIX.begins(body) {
+        } else if OFFER_PREFIX.matches(body) {
             Self::LeadershipOffer(OFFER_PREFIX.decode(body))
-        } else if PROGRESS_PREFIX.begins(body) {
+        } else if PROGRESS_PREFIX.matches(body) {
             Self::Progress(PROGRESS_PREFIX.decode(body))
-        } else if TRIAL_DATA_PREFIX.begins(body) {
+        } else if TRIAL_DATA_PREFIX.matches(body) {
             Self::TrialData
-        } else if REMOVAL_INQUIRY.begins(body) {
+        } else if REMOVAL_INQUIRY.matches(body) {
             Self::RemovalInquiry(REMOVAL_INQUIRY.decode(body))
         } else {
             Self::Probe
@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_released_marks_are_recognised_only_inside_an_envelope() {
+    fn released_message_prefixes_are_recognised_only_inside_an_envelope() {
         for (body, expected) in [
             (b"".as_slice(), "Probe"),
             (b"\xffunknown\x01", "Probe"),
@@ -133,7 +133,7 @@ mod tests {
             (b"\xfflead?\xff\x01\x01\0\0\0\x07\0\0\0\0\0\0\0", "LeadershipOffer(Some([7]))"),
             (b"\xffremoved?\x01\x07\0\0\0\0\0\0\0", "RemovalInquiry(Some(7))"),
         ] {
-            let request = PeerRequest::decode_marked(body);
+            let request = PeerRequest::decode_prefixed(body);
             assert_eq!(format!("{request:?}"), expected);
             assert_eq!((request.needs_envelope(), request.traffic_class()), (true, TrafficClass::Control));
             assert!(matches!(PeerRequest::decode(Method::Status, &Bytes::from_static(body)), PeerRequest::Handshake));
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn questions_about_the_cluster_need_no_envelope() {
+    fn governance_and_lineage_queries_need_no_envelope() {
         for (body, expected) in [(b"\xffgoverned?\x01".as_slice(), "Governed"), (b"\xfflineage?\x01", "Lineage")] {
             let request = PeerRequest::decode(Method::Status, &Bytes::from_static(body));
             assert_eq!((format!("{request:?}").as_str(), request.needs_envelope()), (expected, false));
@@ -150,7 +150,7 @@ mod tests {
 
     #[test]
     fn snapshots_and_rows_use_the_bulk_connection() {
-        let rows = PeerRequest::decode_marked(&[STATE_TRANSFER.0, &[5], &[0; 25]].concat());
+        let rows = PeerRequest::decode_prefixed(&[STATE_TRANSFER.0, &[5], &[0; 25]].concat());
         let snapshot = PeerRequest::decode(Method::RaftSnapshotChunk, &Bytes::new());
         assert_eq!([rows.traffic_class(), snapshot.traffic_class()], [TrafficClass::Bulk; 2]);
     }

@@ -44,10 +44,10 @@ use self::record::NodeRecord;
 use self::refusal::RefusalLog;
 
 pub use self::applied::AppliedCluster;
-pub(crate) use self::applied::{StoredCluster, follow_signed_changes};
+pub(crate) use self::applied::{StoredCluster, apply_signed_changes};
 pub(crate) use self::candidate::CandidateHistory;
 pub(crate) use self::envelope::is_from_other_node;
-pub use self::envelope::{senders, unsealed};
+pub use self::envelope::{claimed_senders, strip_envelope};
 pub use self::refusal::Exclusion;
 pub(crate) use self::removal::REMOVAL_INQUIRY_PREFIX as REMOVAL_INQUIRY;
 pub use self::undo::undo_removal;
@@ -66,7 +66,7 @@ pub struct PeerOptions {
     /// The advertised address of this node's HTTP server.
     pub http_address: Option<String>,
     /// The members listed in `--members`.
-    pub listed: BTreeMap<NodeId, Address>,
+    pub configured_members: BTreeMap<NodeId, Address>,
     /// How long the first election after startup waits for voters that do not respond.
     pub first_election_grace: Duration,
 }
@@ -91,16 +91,16 @@ struct PeersInner {
     dependencies: PeersDependencies,
     /// The history of node starts on this process's disk.
     disk: DiskLineage,
-    vote: (u64, NodeId),
+    vote_at_start: (u64, NodeId),
     /// The Raft status, which is set once the sequencer runs.
     status: OnceLock<watch::Receiver<Status>>,
     state: Mutex<PeersState>,
     /// Why the node has to exit: a durably recorded exclusion, or a disk fault.
-    ended: watch::Sender<Option<String>>,
+    exit_reason: watch::Sender<Option<String>>,
     /// Notified when a new process is seen for a member.
-    started: Notify,
+    member_started: Notify,
     /// Notified when a member is found at a new address.
-    moved: Notify,
+    member_moved: Notify,
     refusals: RefusalLog,
     tasks: TaskGroup,
 }
@@ -111,13 +111,13 @@ struct PeersState {
     peers: BTreeMap<NodeId, PeerState>,
     first_election: FirstElection,
     /// Whether the other voters are being asked about this node's removal.
-    is_inquiring: bool,
+    is_checking_removal: bool,
     /// Set when another [`Peers`] is about to take over the record.
     is_closed: bool,
 }
 
 impl PeersState {
-    const fn has_ended(&self) -> bool {
+    const fn is_excluded_or_closed(&self) -> bool {
         self.record.excluded.is_some() || self.is_closed
     }
 }
@@ -127,30 +127,30 @@ impl PeersState {
 struct PeerState {
     /// The disk of the process that is accepted as this peer, and the index before which it has acknowledged all
     /// entries.
-    seen: Option<(DiskLineage, u64)>,
+    accepted_disk: Option<(DiskLineage, u64)>,
     /// Identifies the peer's latest process that has exchanged votes or entries with this process.
-    took_part: Option<NodeStart>,
+    last_participating_start: Option<NodeStart>,
     /// The peer's last unconfirmed claim that this node is excluded, and the time of that claim.
-    claim: Option<(Exclusion, Instant)>,
+    exclusion_claim: Option<(Exclusion, Instant)>,
     /// The address at which the peer's accepted process has responded.
-    answered_at: Option<Address>,
+    responding_address: Option<Address>,
     /// The address that the peer's accepted process advertises.
-    advertised: Option<Address>,
+    advertised_address: Option<Address>,
     /// Identifies a process that requests its advertised address in the membership, even if the old address still
     /// works.
-    requests_move: Option<NodeStart>,
+    move_requested_by: Option<NodeStart>,
     /// The address in the membership, and the one at which the node was found instead.
-    moved: Option<(Address, Address)>,
+    address_change: Option<(Address, Address)>,
     /// The nonce of an unreachable process whose messages are accepted because no other process responds with this node
     /// id.
-    unreachable: Option<u64>,
+    unreachable_nonce: Option<u64>,
     /// The nonce of a process that must not take part, and why.
-    excluded: Option<(u64, Exclusion)>,
+    excluded_process: Option<(u64, Exclusion)>,
     /// Possible addresses of the peer, keyed by the member that reported each.
-    hints: BTreeMap<NodeId, Address>,
+    address_hints: BTreeMap<NodeId, Address>,
     is_searching: bool,
     /// Whether the peer runs an older binary that does not support envelopes.
-    is_older_program: bool,
+    is_older_binary: bool,
     /// The peer's HTTP address, once known. The string is empty if the peer has none.
     http_address: Option<String>,
 }
@@ -172,7 +172,7 @@ impl Peers {
         let log = &*dependencies.log;
         let extent = LogExtent::read(log)?;
         let mut record = NodeRecord::read(log)?;
-        let disk = record.start(&*dependencies.entropy, extent.end.max(applied_end));
+        let disk = record.record_start(&*dependencies.entropy, extent.end.max(applied_end));
         let found = record.exclusion().or(dependencies.applied.borrow().exclusion(dependencies.node, &disk));
         if let Some(exclusion) = found {
             return Ok(Err(exclusion));
@@ -185,25 +185,25 @@ impl Peers {
             options,
             dependencies,
             disk,
-            vote: extent.vote,
+            vote_at_start: extent.vote,
             status: OnceLock::new(),
             state: Mutex::new(PeersState {
                 record,
                 peers: BTreeMap::new(),
                 first_election,
-                is_inquiring: false,
+                is_checking_removal: false,
                 is_closed: false,
             }),
-            ended: watch::Sender::new(None),
-            started: Notify::new(),
-            moved: Notify::new(),
+            exit_reason: watch::Sender::new(None),
+            member_started: Notify::new(),
+            member_moved: Notify::new(),
             refusals: RefusalLog::default(),
             tasks: TaskGroup::current().unwrap_or_default(),
         }))))
     }
 
     /// Begins to probe the members, and to register them while this node leads.
-    pub(crate) fn follow(&self, sequencer: &Sequencer, heads: watch::Receiver<ledger::Head>) {
+    pub(crate) fn spawn_background_tasks(&self, sequencer: &Sequencer, heads: watch::Receiver<ledger::Head>) {
         assert!(self.0.status.set(sequencer.watch()).is_ok(), "a node follows one sequencer");
         drop(self.0.tasks.spawn(self.clone().follow_registry(sequencer.clone())));
         drop(self.0.tasks.spawn(self.clone().register_members(sequencer.clone(), heads)));
@@ -221,7 +221,7 @@ impl Peers {
     /// true before protocol 6.
     #[must_use]
     pub fn is_registered(&self) -> bool {
-        self.incarnation().is_none() || self.applied().start_of(self.id()) == Some(self.0.disk.start)
+        self.incarnation().is_none() || self.applied().registered_start(self.id()) == Some(self.0.disk.start)
     }
 
     /// Returns the reason why this process is excluded from the cluster, if it is.
@@ -231,8 +231,8 @@ impl Peers {
     }
 
     /// Watches for a reason why the node has to exit.
-    pub(crate) fn ended(&self) -> watch::Receiver<Option<String>> {
-        self.0.ended.subscribe()
+    pub(crate) fn watch_exit_reason(&self) -> watch::Receiver<Option<String>> {
+        self.0.exit_reason.subscribe()
     }
 
     /// The HTTP address of a node, if known.
@@ -247,13 +247,19 @@ impl Peers {
     /// Returns a member's current address.
     #[must_use]
     pub fn address_of(&self, node: NodeId) -> Option<Address> {
-        let known = self.membership_address(node)?;
-        Some(self.state().peers.get(&node).and_then(|peer| peer.moved_from(&known)).unwrap_or(known))
+        let membership_address = self.membership_address(node)?;
+        Some(
+            self.state()
+                .peers
+                .get(&node)
+                .and_then(|peer| peer.new_address_for(&membership_address))
+                .unwrap_or(membership_address),
+        )
     }
 
     /// Returns the unverified address last advertised by a node that is not in this node's membership.
     pub(crate) fn claimed_address_of(&self, node: NodeId) -> Option<Address> {
-        self.state().peers.get(&node)?.hints.get(&node).cloned()
+        self.state().peers.get(&node)?.address_hints.get(&node).cloned()
     }
 
     /// Returns a warning for each refused process that used a member's id, for each unconfirmed claim that this node is
@@ -262,11 +268,11 @@ impl Peers {
     pub fn warnings(&self) -> Vec<String> {
         let state = self.state();
         let members = state.peers.iter().filter(|(node, _)| self.membership_address(**node).is_some());
-        let refused = members.filter_map(|(node, peer)| Some((*node, peer.excluded?.1)));
+        let refused = members.filter_map(|(node, peer)| Some((*node, peer.excluded_process?.1)));
         let refused = refused.map(|(node, exclusion)| format!("a peer was refused: {}", exclusion.advice(node)));
         let claims = state.peers.iter().filter_map(|(node, peer)| {
-            let (claim, _) = peer.claim.filter(|(_, at)| at.elapsed() < CLAIM_WARNING_DURATION)?;
-            Some(claim.unconfirmed(*node, self.id()))
+            let (claim, _) = peer.exclusion_claim.filter(|(_, at)| at.elapsed() < CLAIM_WARNING_DURATION)?;
+            Some(claim.unconfirmed_claim_warning(*node, self.id()))
         });
         refused.chain(claims).chain(self.address_warning()).collect()
     }
@@ -282,7 +288,7 @@ impl Peers {
         let applied = self.applied();
         let members =
             applied.members.all().map(|(node, at)| (node, self.address_of(node).unwrap_or_else(|| at.clone())));
-        members.chain(self.0.options.listed.clone()).filter(|(node, _)| *node != self.id()).collect()
+        members.chain(self.0.options.configured_members.clone()).filter(|(node, _)| *node != self.id()).collect()
     }
 
     /// Refuses all further messages, so that the record no longer changes.
@@ -341,7 +347,7 @@ impl Peers {
 
     /// Whether this node takes part in an election of this candidate now.
     fn admits_candidate(&self, state: &PeersState, candidate: NodeId) -> bool {
-        state.first_election.admits(candidate, (self.id(), self.log_end()), self.other_voters().into_iter())
+        state.first_election.may_vote_for(candidate, (self.id(), self.log_end()), self.other_voters().into_iter())
     }
 
     /// Writes the node record in the background. The node exits if the record contains an exclusion or cannot be
@@ -349,7 +355,7 @@ impl Peers {
     fn save(&self, record: &NodeRecord) {
         let (written, excluded, peers) = (record.write(&*self.0.dependencies.log), record.excluded, self.clone());
         drop(self.0.tasks.spawn(async move {
-            let ending = match (written.await, excluded) {
+            let reason = match (written.await, excluded) {
                 (Err(fault), None) => format!("log: {fault}"),
                 (Err(fault), Some(exclusion)) => {
                     format!("{}. This could not be recorded on disk: {fault}", exclusion.advice(peers.id()))
@@ -357,13 +363,13 @@ impl Peers {
                 (Ok(()), Some(exclusion)) => exclusion.advice(peers.id()),
                 (Ok(()), None) => return,
             };
-            peers.0.ended.send_modify(|first| *first = first.take().or(Some(ending)));
+            peers.0.exit_reason.send_modify(|first| *first = first.take().or(Some(reason)));
         }));
     }
 
     /// Permanently excludes this node from the cluster, also after restarts.
     fn exclude_self(&self, state: &mut PeersState, exclusion: Exclusion) {
-        if !state.has_ended() {
+        if !state.is_excluded_or_closed() {
             state.record.excluded = Some(exclusion);
             self.save(&state.record);
         }
@@ -371,7 +377,7 @@ impl Peers {
 }
 
 impl PeerState {
-    fn moved_from(&self, known: &Address) -> Option<Address> {
-        self.moved.as_ref().filter(|(from, _)| from == known).map(|(_, to)| to.clone())
+    fn new_address_for(&self, membership_address: &Address) -> Option<Address> {
+        self.address_change.as_ref().filter(|(from, _)| from == membership_address).map(|(_, to)| to.clone())
     }
 }

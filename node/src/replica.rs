@@ -58,12 +58,12 @@ struct ReplicaInner {
     log: Arc<dyn LogEngine>,
     integrity: Integrity,
     peers: Peers,
-    paths: Connectivity,
+    connectivity: Connectivity,
     gateway: Gateway,
     heads: Arc<HeadExchange>,
-    vouching: Arc<StateTransfer>,
+    state_transfer: Arc<StateTransfer>,
     attestations: watch::Receiver<u64>,
-    service: ValidatorService,
+    validator_service: ValidatorService,
     compute: Arc<dyn Compute>,
     key: SigningKey,
     preferred_leaders: Vec<NodeId>,
@@ -100,8 +100,8 @@ impl Replica {
 
     /// Returns this node's connectivity to the leader and the validators.
     #[must_use]
-    pub fn paths(&self) -> &Connectivity {
-        &self.0.paths
+    pub fn connectivity(&self) -> &Connectivity {
+        &self.0.connectivity
     }
 
     /// What is known about corruption on this node's disk.
@@ -139,7 +139,7 @@ impl Replica {
     }
 
     pub(crate) fn fetcher(&self) -> &Fetcher {
-        self.0.vouching.fetcher()
+        self.0.state_transfer.fetcher()
     }
 
     /// Why this node accepts no writes, if it was restored and may not be the only restore.
@@ -152,7 +152,7 @@ impl Replica {
     /// sequencing for that reason.
     #[must_use]
     pub fn clock_leap(&self) -> Option<ClockLeap> {
-        self.clocks().stamp(&self.0.dependencies.heads.borrow()).err()
+        self.clocks().next_log_time(&self.0.dependencies.heads.borrow()).err()
     }
 
     /// The gateway, which takes submissions.
@@ -225,12 +225,12 @@ impl Replica {
         let integrity = self.0.integrity.clone();
         let verified_snapshot = move || {
             integrity.require_intact_tables()?;
-            let made = state.snapshot_with_head()?;
+            let snapshot = state.snapshot_with_head()?;
             // taking the snapshot verified the new files, and may have found corruption
             integrity.require_intact_tables()?;
-            Ok(made)
+            Ok(snapshot)
         };
-        self.sequencer().undisturbed(verified_snapshot).await
+        self.sequencer().with_snapshot_lock(verified_snapshot).await
     }
 
     /// Watches the newest head.
@@ -253,7 +253,7 @@ impl Replica {
 
     /// How this replica differs from others, if the last comparison found that it does.
     #[must_use]
-    pub fn difference(&self) -> Option<HeadDifference> {
+    pub fn head_difference(&self) -> Option<HeadDifference> {
         self.0.heads.difference()
     }
 
@@ -267,7 +267,7 @@ impl Replica {
                 restored.head.batch, restored.state
             )
         });
-        unapproved.into_iter().chain(self.0.vouching.warning()).collect()
+        unapproved.into_iter().chain(self.0.state_transfer.warning()).collect()
     }
 
     /// The newest head, possibly signed by this node alone.
@@ -278,7 +278,7 @@ impl Replica {
 
     /// Whether this node is empty, and knows that its ledger has governors.
     pub(crate) async fn joins_governed_ledger(&self) -> bool {
-        self.0.vouching.awaits_first_state().await
+        self.0.state_transfer.awaits_first_state().await
     }
 
     /// Initializes a new cluster with these members.
@@ -301,10 +301,10 @@ impl Replica {
         deadline: Instant,
     ) -> Result<(), gateway::ConfigureFault> {
         gateway::configure(&self.0.dependencies, change.clone(), deadline).await?;
-        let change = match DecodedChange::claimed(&change) {
+        let change = match DecodedChange::decode_with_newest_protocol(&change) {
             DecodedChange::Plain(change) => format!("{change:?}"),
             DecodedChange::Setting(setting) => format!("{setting:?}"),
-            DecodedChange::Signed(signed) => json::governance::effects(&signed.change).join("; "),
+            DecodedChange::Signed(signed) => json::governance::describe_effects(&signed.change).join("; "),
         };
         tracing::info!(%change, "the configuration was changed through this node");
         Ok(())
@@ -312,8 +312,8 @@ impl Replica {
 
     /// Locks the settings on the leader. Until the guard is dropped, the applied settings are the newest, and no signed
     /// change is sequenced in the term of the returned entry.
-    pub(crate) async fn hold_settings(&self) -> Result<(tokio::sync::MutexGuard<'_, ()>, EntryId), MemberFault> {
-        gateway::hold_settings(&self.0.dependencies).await
+    pub(crate) async fn lock_settings(&self) -> Result<(tokio::sync::MutexGuard<'_, ()>, EntryId), MemberFault> {
+        gateway::lock_settings(&self.0.dependencies).await
     }
 
     /// Commits a change of the restore hold to the log.
@@ -321,8 +321,12 @@ impl Replica {
     /// # Errors
     /// If the change is unconfirmed by the deadline.
     #[compiled_once]
-    pub async fn update_hold(&self, update: HoldUpdate, deadline: Instant) -> Result<(), gateway::ConfigureFault> {
-        gateway::order_update(&self.0.dependencies, gateway::ForwardRequest::Hold(update), deadline).await
+    pub async fn update_restore_hold(
+        &self,
+        update: HoldUpdate,
+        deadline: Instant,
+    ) -> Result<(), gateway::ConfigureFault> {
+        gateway::commit_update(&self.0.dependencies, gateway::ForwardRequest::Hold(update), deadline).await
     }
 
     /// Commits an archive confirmation to the log.
@@ -331,7 +335,7 @@ impl Replica {
         confirmation: ArchiveConfirmation,
         deadline: Instant,
     ) -> Result<(), gateway::ConfigureFault> {
-        gateway::order_update(&self.0.dependencies, gateway::ForwardRequest::Archive(confirmation), deadline).await
+        gateway::commit_update(&self.0.dependencies, gateway::ForwardRequest::Archive(confirmation), deadline).await
     }
 
     /// Commits an attestation to the log.

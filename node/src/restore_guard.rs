@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use futures::future::join_all;
 use ledger::Party;
 use seams::{Address, Method, Transport};
@@ -43,9 +43,9 @@ struct Lineage {
 }
 
 impl Lineage {
-    fn of(peers: &Peers) -> Self {
+    fn from_peers(peers: &Peers) -> Self {
         let applied = peers.applied();
-        let has_taken_part = |node| applied.members.address(node).is_some() || applied.disk_of(node).is_some();
+        let has_taken_part = |node| applied.members.address(node).is_some() || applied.registered_disk(node).is_some();
         let (current, predecessors) = applied.keys.clone().into_iter().partition(|(node, _)| has_taken_part(*node));
         Self {
             node: (peers.id(), peers.key()),
@@ -64,7 +64,7 @@ impl Lineage {
     /// Whether the other node belongs to a separate restore of the same original cluster.
     fn competes_with(&self, other: &Self) -> bool {
         let is_same_cluster = match self.incarnation.zip(other.incarnation) {
-            Some((own, other)) => own == other,
+            Some((local, other)) => local == other,
             None => {
                 self.node == other.node
                     || (self.learners.contains(&other.node.0) && other.voters.contains(&self.node.0))
@@ -76,8 +76,8 @@ impl Lineage {
 }
 
 /// Builds the response to a request for this node's lineage.
-pub(crate) fn answer(peers: &Peers) -> Bytes {
-    LINEAGE_PREFIX.encode(&Lineage::of(peers))
+pub(crate) fn lineage_response(peers: &Peers) -> Bytes {
+    LINEAGE_PREFIX.encode(&Lineage::from_peers(peers))
 }
 
 /// Why a restored node accepts no writes.
@@ -110,12 +110,17 @@ pub struct RestoreGuard(Arc<RwLock<Option<RestoreObstacle>>>);
 impl RestoreGuard {
     /// Starts checking for competing restores, in the caller's task group. `transport` must send messages without an
     /// envelope.
-    pub(crate) fn start(peers: &Peers, listed: &BTreeMap<NodeId, Address>, transport: Arc<dyn Transport>) -> Self {
+    pub(crate) fn start(
+        peers: &Peers,
+        configured_members: &BTreeMap<NodeId, Address>,
+        transport: Arc<dyn Transport>,
+    ) -> Self {
         let guard = Self::default();
-        let others: Vec<_> = listed.iter().filter(|(node, _)| **node != peers.id()).map(|(_, at)| at.clone()).collect();
-        if Lineage::of(peers).is_sole_restored_voter()
+        let others: Vec<_> =
+            configured_members.iter().filter(|(node, _)| **node != peers.id()).map(|(_, at)| at.clone()).collect();
+        if Lineage::from_peers(peers).is_sole_restored_voter()
             && !others.is_empty()
-            && !is_planted(Flaw::ParallelRestoreUnchecked)
+            && !is_injected(Flaw::ParallelRestoreUnchecked)
         {
             guard.set(Some(RestoreObstacle::Checking));
             drop(seams::tasks::spawn(guard.clone().check(peers.clone(), others, transport)));
@@ -136,16 +141,18 @@ impl RestoreGuard {
     /// Polls the listed members for competing restores until a second voter has joined.
     async fn check(self, peers: Peers, others: Vec<Address>, transport: Arc<dyn Transport>) {
         let (mut conflicts, began) = (BTreeMap::new(), Instant::now());
-        while Lineage::of(&peers).is_sole_restored_voter() {
-            let ask = |at| transport.call(at, Method::Status, Bytes::from_static(LINEAGE_PREFIX.0), HANDSHAKE_TIMEOUT);
-            let answers = join_all(others.iter().map(ask)).await;
-            let (own, mut is_opening) = (Lineage::of(&peers), false);
-            for (at, answer) in others.iter().zip(answers).filter_map(|(at, answer)| Some((at, answer.ok()?))) {
+        while Lineage::from_peers(&peers).is_sole_restored_voter() {
+            let request_lineage =
+                |at| transport.call(at, Method::Status, Bytes::from_static(LINEAGE_PREFIX.0), HANDSHAKE_TIMEOUT);
+            let responses = join_all(others.iter().map(request_lineage)).await;
+            let (local, mut is_opening) = (Lineage::from_peers(&peers), false);
+            for (at, response) in others.iter().zip(responses).filter_map(|(at, response)| Some((at, response.ok()?))) {
                 // a node whose replica is not running yet responds with its handshake
-                if Handshake::try_from_slice(&answer).is_ok_and(|greeting| greeting.stage == StartupStage::Opening) {
+                if Handshake::try_from_slice(&response).is_ok_and(|handshake| handshake.stage == StartupStage::Opening)
+                {
                     is_opening = true;
                 } else if let Some(other) =
-                    LINEAGE_PREFIX.decode::<Lineage>(&answer).filter(|other| own.competes_with(other))
+                    LINEAGE_PREFIX.decode::<Lineage>(&response).filter(|other| local.competes_with(other))
                 {
                     conflicts.insert(at.clone(), other.node.0);
                 } else {
@@ -183,9 +190,9 @@ mod tests {
     #[test]
     fn only_another_restore_of_the_same_ledger_is_a_conflict() {
         // nodes 4 and 5 were a restore of nodes 1 to 3, and node 7 is a restore of them
-        let own = Lineage { learners: [8].into(), ..lineage(7, &[7], &[1, 2, 3, 4, 5]) };
+        let local = Lineage { learners: [8].into(), ..lineage(7, &[7], &[1, 2, 3, 4, 5]) };
         let table = [
-            ("itself, at the address of an old member", own.clone(), false),
+            ("itself, at the address of an old member", local.clone(), false),
             ("its learner", lineage(8, &[7], &[1, 2, 3, 4, 5]), false),
             ("an empty node", lineage(9, &[], &[]), false),
             ("an old member", lineage(4, &[4, 5], &[1, 2, 3]), false),
@@ -199,7 +206,7 @@ mod tests {
             ("a restore of a later backup", lineage(9, &[9], &[1, 2, 3, 4, 5, 6]), true),
         ];
         for (name, other, competes) in table {
-            assert_eq!(own.competes_with(&other), competes, "{name}");
+            assert_eq!(local.competes_with(&other), competes, "{name}");
         }
     }
 }

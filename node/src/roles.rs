@@ -45,7 +45,7 @@ const HOSTNAME_FILE: &str = "/proc/sys/kernel/hostname";
 ///
 /// # Errors
 /// If the address contains `{hostname}` and the name cannot be read.
-fn advertised(configured: Option<&str>, bound: std::net::SocketAddr) -> anyhow::Result<Address> {
+fn advertised_address(configured: Option<&str>, bound: std::net::SocketAddr) -> anyhow::Result<Address> {
     let address = match configured {
         None => bound.to_string(),
         Some(configured) if configured.contains(HOSTNAME_PLACEHOLDER) => {
@@ -68,8 +68,8 @@ mod tests {
         let bound = "127.0.0.1:7400".parse().unwrap();
         let name = std::fs::read_to_string(HOSTNAME_FILE).unwrap();
         let expected = format!("{}:7400", name.trim());
-        assert_eq!(advertised(Some("{hostname}:7400"), bound).unwrap().as_str(), expected);
-        assert_eq!(advertised(Some("a:1"), bound).unwrap().as_str(), "a:1");
-        assert_eq!(advertised(None, bound).unwrap().as_str(), "127.0.0.1:7400");
+        assert_eq!(advertised_address(Some("{hostname}:7400"), bound).unwrap().as_str(), expected);
+        assert_eq!(advertised_address(Some("a:1"), bound).unwrap().as_str(), "a:1");
+        assert_eq!(advertised_address(None, bound).unwrap().as_str(), "127.0.0.1:7400");
     }
 }

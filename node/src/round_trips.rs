@@ -40,20 +40,20 @@ impl RoundTrips {
 
     /// Returns the RTT to each member that has responded to one of its last two probes.
     #[must_use]
-    pub fn all(&self) -> BTreeMap<NodeId, Duration> {
+    pub fn by_member(&self) -> BTreeMap<NodeId, Duration> {
         let results = self.results();
-        let answering = results.iter().filter(|(_, samples)| samples.iter().rev().take(2).any(Option::is_some));
-        answering.filter_map(|(node, samples)| Some((*node, *samples.iter().flatten().min()?))).collect()
+        let responding = results.iter().filter(|(_, samples)| samples.iter().rev().take(2).any(Option::is_some));
+        responding.filter_map(|(node, samples)| Some((*node, *samples.iter().flatten().min()?))).collect()
     }
 
     /// The network's share of the time that a write through this node takes. A follower assumes that the leader is as far from a
     /// quorum as it is itself.
     pub(crate) fn commit_delay(&self, status: &Status) -> Duration {
-        let (all, voters) = (self.all(), &status.members.voters);
-        let mut to_voters: Vec<Duration> = voters.keys().filter_map(|voter| all.get(voter).copied()).collect();
+        let (by_member, voters) = (self.by_member(), &status.members.voters);
+        let mut to_voters: Vec<Duration> = voters.keys().filter_map(|voter| by_member.get(voter).copied()).collect();
         to_voters.sort_unstable();
         let to_quorum = to_voters.iter().take(voters.len() / 2).next_back();
-        to_quorum.into_iter().chain(status.leader.as_ref().and_then(|leader| all.get(&leader.id))).sum()
+        to_quorum.into_iter().chain(status.leader.as_ref().and_then(|leader| by_member.get(&leader.id))).sum()
     }
 
     /// A warning if a member has been consistently further away than the timers allow.

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
 use bytes::Bytes;
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use ledger::parallel::{Parallel, Serial};
 use ledger::{Head, Party};
 use seams::priority::Priority;
@@ -55,7 +55,7 @@ pub struct LedgerMachine {
 #[derive(Debug)]
 struct BackgroundFlush {
     /// The amount of unflushed changes at which the next flush starts, as a percentage of the nominal flush threshold.
-    threshold: AtomicUsize,
+    threshold_percent: AtomicUsize,
     running: AtomicBool,
     fault: Mutex<Option<MachineFault>>,
 }
@@ -98,14 +98,14 @@ fn with_threads<T>(compute: &dyn Compute, entry_bytes: usize, work: impl FnOnce(
     if entry_bytes <= SERIAL_BYTES_MAX { work(&Serial) } else { work(&ParallelCompute(compute)) }
 }
 
-fn yield_if<T: Send>(yields: bool, work: impl FnOnce() -> T + Send) -> T {
-    if yields { Priority::Reduced.run(work) } else { work() }
+fn with_reduced_priority_if<T: Send>(is_reduced: bool, work: impl FnOnce() -> T + Send) -> T {
+    if is_reduced { Priority::Reduced.run(work) } else { work() }
 }
 
 impl BackgroundFlush {
     fn new(entropy: &dyn Entropy) -> Self {
         Self {
-            threshold: AtomicUsize::new(draw_threshold(entropy)),
+            threshold_percent: AtomicUsize::new(draw_threshold(entropy)),
             running: AtomicBool::new(false),
             fault: Mutex::default(),
         }
@@ -185,44 +185,45 @@ impl LedgerMachine {
     /// Checks that a membership change on a governed ledger only moves towards the voters that the governors signed.
     /// Raft has used the entry since it was appended, so a replica cannot skip an invalid change and stops instead.
     fn check_members(&self, next: Applied) -> Result<(), MachineFault> {
-        let Some(settings) = self.state.governed_settings().filter(|_| !is_planted(Flaw::VotersUnchecked)) else {
+        let Some(settings) = self.state.governed_settings().filter(|_| !is_injected(Flaw::VotersUnchecked)) else {
             return Ok(());
         };
         let after = next.members().ok_or_else(|| MachineFault::new("the membership in a log entry cannot be read"))?;
         let before = &self.cluster.borrow().members;
-        let Some(what) = unsigned_difference(before, &after, &settings.voters) else { return Ok(()) };
+        let Some(change) = unsigned_membership_change(before, &after, &settings.voters) else { return Ok(()) };
         Err(MachineFault::new(format!(
-            "log entry {} {what}, which the governors have not signed. Treat the key of node {} as stolen, keep every \
+            "log entry {} {change}, which the governors have not signed. Treat the key of node {} as stolen, keep every \
              data directory as evidence, and restore the ledger from a backup",
             next.last, next.last.node
         )))
     }
 
     fn apply_all(&self, entries: &[CommittedEntry]) -> Result<Vec<Bytes>, MachineFault> {
-        let mut answers = Vec::with_capacity(entries.len());
+        let mut responses = Vec::with_capacity(entries.len());
         let (is_catching_up, ahead) = (entries.len() >= BACKLOG_ENTRIES_MIN, lookahead::ENTRIES_MAX / 2);
         for group in entries.chunks(VERIFICATION_BATCH_ENTRIES_MAX) {
             if group.len() > 1 {
                 self.state.verify_certificates(
-                    group.iter().filter_map(|entry| content(entry, self.lookahead.inline_bytes_max)),
+                    group.iter().filter_map(|entry| small_entry_payload(entry, self.lookahead.inline_bytes_max)),
                 );
             }
             for step in group.chunks(if is_catching_up { ahead } else { 1 }) {
                 // a node that restarts or lags did not prepare these entries when they were appended
-                for later in entries.iter().skip(answers.len() + 1).take(step.len() - 1 + ahead) {
+                for later in entries.iter().skip(responses.len() + 1).take(step.len() - 1 + ahead) {
                     if let EntryKind::Entry(bytes) = &later.kind {
                         self.lookahead.schedule(later.id.index, bytes);
                     }
                 }
-                let apply = |entry: &CommittedEntry| self.apply_one(entry.clone()).map(|answer| answers.push(answer));
-                yield_if(is_catching_up, || step.iter().try_for_each(apply))?;
+                let apply =
+                    |entry: &CommittedEntry| self.apply_one(entry.clone()).map(|response| responses.push(response));
+                with_reduced_priority_if(is_catching_up, || step.iter().try_for_each(apply))?;
             }
         }
         if self.state.memory_percent() >= FILL_PERCENT_MAX {
-            self.await_room();
+            self.wait_for_flush();
         }
         self.flush_if_due()?;
-        Ok(answers)
+        Ok(responses)
     }
 
     fn apply_one(&self, committed: CommittedEntry) -> Result<Bytes, MachineFault> {
@@ -263,7 +264,7 @@ impl LedgerMachine {
         if let Some(prepared) = entry.and_then(|bytes| self.lookahead.take(index, bytes))
             && let Some((applied, decoded)) = self.state.apply_prepared(threads, prepared, position)?
         {
-            self.lookahead.retire(decoded);
+            self.lookahead.free_later(decoded);
             return Ok(applied);
         }
         self.state.apply(threads, index, entry.map(AsRef::as_ref), position.clone())
@@ -279,7 +280,11 @@ impl LedgerMachine {
         self.next_index.store(index + 1, Ordering::Relaxed);
         self.record_metrics(applied, began);
         if let EntryResult::Attested(Ok(Some(alarm))) = &applied.result {
-            tracing::error!(batch = alarm.batch, words = alarm.words, "ALARM: a prover's attestation reports an error");
+            tracing::error!(
+                batch = alarm.batch,
+                words = alarm.description,
+                "ALARM: a prover's attestation reports an error"
+            );
         }
         self.attestations.send_if_modified(|count| {
             let changed = matches!(&applied.result, EntryResult::Attested(Ok(_)));
@@ -294,16 +299,16 @@ impl LedgerMachine {
         // the head is published before the observer responds to clients, because a client may submit again immediately
         // and rely on that head
         self.observer.applied(index, applied, began);
-        answer(applied)
+        proposer_response(applied)
     }
 
     fn record_metrics(&self, applied: &AppliedEntry, began: Instant) {
         match &applied.result {
             EntryResult::Applied { batch, .. } => {
                 self.metrics.stages.apply.record(began.elapsed());
-                self.metrics.applied(batch.as_ref().map_or(&[], |batch| batch.records.as_slice()));
+                self.metrics.record_applied_bundle(batch.as_ref().map_or(&[], |batch| batch.records.as_slice()));
             }
-            EntryResult::NotAdmitted(_) => self.metrics.applied(&[]),
+            EntryResult::NotAdmitted(_) => self.metrics.record_applied_bundle(&[]),
             EntryResult::Configured { .. }
             | EntryResult::Attested(_)
             | EntryResult::RegistryUpdated
@@ -313,18 +318,18 @@ impl LedgerMachine {
 
     /// Blocks until the running flush has finished and the next flush has begun. The next flush also runs on another
     /// thread.
-    fn await_room(&self) {
+    fn wait_for_flush(&self) {
         let _activity = Stage::Apply.activity("waiting for a flush");
         let (state, flush) = (Arc::clone(&self.state), Arc::clone(&self.flush));
-        let (made_room, room) = mpsc::channel();
+        let (space_sender, space_receiver) = mpsc::channel();
         self.compute.execute(Box::new(move || {
             // the receiver is dropped once applying has resumed
-            if let Err(fault) = state.flush_for_room(&|| made_room.send(()).unwrap_or_default()) {
+            if let Err(fault) = state.flush_for_room(&|| space_sender.send(()).unwrap_or_default()) {
                 *flush.fault.lock().expect("no holder panics") = Some(machine_fault(fault));
             }
         }));
         // without a message, the flush has failed or the node is stopping
-        room.recv().unwrap_or_default();
+        space_receiver.recv().unwrap_or_default();
     }
 
     /// Starts a flush in the background if one is due.
@@ -333,16 +338,16 @@ impl LedgerMachine {
             return Err(fault);
         }
         let fill = self.state.fill_percent();
-        let is_due = fill >= self.flush.threshold.load(Ordering::Relaxed) || self.state.is_sealed();
+        let is_due = fill >= self.flush.threshold_percent.load(Ordering::Relaxed) || self.state.has_pending_export();
         if is_due && !self.flush.running.swap(true, Ordering::AcqRel) {
-            self.flush.threshold.store(draw_threshold(&*self.entropy), Ordering::Relaxed);
+            self.flush.threshold_percent.store(draw_threshold(&*self.entropy), Ordering::Relaxed);
             let (state, flush) = (Arc::clone(&self.state), Arc::clone(&self.flush));
             self.compute.execute(Box::new(move || {
                 // the applying thread or a snapshot may have flushed in the meantime
-                let is_due = state.fill_percent() >= FLUSH_THRESHOLD_PERCENT.start || state.is_sealed();
+                let is_due = state.fill_percent() >= FLUSH_THRESHOLD_PERCENT.start || state.has_pending_export();
                 // a flush that starts late already delays admission, so it does not yield
                 let is_late = state.memory_percent() >= FLUSH_THRESHOLD_PERCENT.end;
-                if is_due && let Err(fault) = yield_if(!is_late, || state.flush_paced()) {
+                if is_due && let Err(fault) = with_reduced_priority_if(!is_late, || state.flush_paced()) {
                     *flush.fault.lock().expect("no holder panics") = Some(machine_fault(fault));
                 }
                 let was_running = flush.running.swap(false, Ordering::AcqRel);
@@ -354,7 +359,7 @@ impl LedgerMachine {
 }
 
 /// Returns the payload of an ordinary entry, unless it is longer than `bytes_max`.
-fn content(entry: &CommittedEntry, bytes_max: usize) -> Option<&[u8]> {
+fn small_entry_payload(entry: &CommittedEntry, bytes_max: usize) -> Option<&[u8]> {
     match &entry.kind {
         EntryKind::Entry(bytes) if bytes.len() <= bytes_max => Some(bytes),
         EntryKind::Entry(_) | EntryKind::Blank | EntryKind::Membership(_) => None,
@@ -362,11 +367,12 @@ fn content(entry: &CommittedEntry, bytes_max: usize) -> Option<&[u8]> {
 }
 
 /// Describes the first membership change that does not move towards the signed set of voters.
-fn unsigned_difference(before: &Members, after: &Members, signed: &BTreeMap<NodeId, Party>) -> Option<String> {
-    let gains = |node: &NodeId| {
+fn unsigned_membership_change(before: &Members, after: &Members, signed: &BTreeMap<NodeId, Party>) -> Option<String> {
+    let is_added_or_promoted = |node: &NodeId| {
         before.address(*node).is_none() || (after.voters.contains_key(node) && !before.voters.contains_key(node))
     };
-    let admitted = after.all().map(|(node, _)| node).find(|node| gains(node) && !signed.contains_key(node));
+    let admitted =
+        after.all().map(|(node, _)| node).find(|node| is_added_or_promoted(node) && !signed.contains_key(node));
     let removed = before.voters.keys().find(|node| !after.voters.contains_key(node) && signed.contains_key(node));
     admitted.map(|node| format!("admits node {node}")).or_else(|| Some(format!("removes voter {}", removed?)))
 }
@@ -383,11 +389,11 @@ fn assert_advances(before: &Head, applied: &AppliedEntry) {
 }
 
 /// Encodes the response to the proposer as one byte, which is 1 if the entry changed anything.
-fn answer(applied: &AppliedEntry) -> Bytes {
+fn proposer_response(applied: &AppliedEntry) -> Bytes {
     let changed = match &applied.result {
         EntryResult::Applied { batch, .. } => batch.is_some(),
         EntryResult::Configured { changed } => *changed,
-        EntryResult::Attested(kept) => kept.is_ok(),
+        EntryResult::Attested(stored) => stored.is_ok(),
         EntryResult::NotAdmitted(_) | EntryResult::RegistryUpdated | EntryResult::Nothing => false,
     };
     Bytes::from(vec![u8::from(changed)])
@@ -398,7 +404,7 @@ fn machine_fault(fault: StateFault) -> MachineFault {
 }
 
 fn applied_cluster(state: &LedgerState) -> Result<AppliedCluster, MachineFault> {
-    AppliedCluster::of(state)
+    AppliedCluster::from_state(state)
         .ok_or_else(|| MachineFault::new("the membership stored with the ledger's log position cannot be read"))
 }
 
@@ -431,16 +437,16 @@ impl Machine for LedgerMachine {
 
     fn try_apply(&self, entry: &CommittedEntry) -> Result<Option<Bytes>, MachineFault> {
         let has_room = || self.state.memory_percent() < FILL_PERCENT_MAX;
-        let Some(bytes) = content(entry, self.lookahead.inline_bytes_max).filter(|_| has_room()) else {
+        let Some(bytes) = small_entry_payload(entry, self.lookahead.inline_bytes_max).filter(|_| has_room()) else {
             return Ok(None);
         };
         let (began, before) = (Instant::now(), self.state.head());
         let Some(applied) = Stage::Apply.measure(|| self.state.try_apply(bytes, self.position(entry.id))) else {
             return Ok(None);
         };
-        let answer = self.publish(entry.id.index, &before, &applied, began);
+        let response = self.publish(entry.id.index, &before, &applied, began);
         self.flush_if_due()?;
-        Ok(Some(answer))
+        Ok(Some(response))
     }
 
     fn durable_index(&self) -> Option<u64> {

@@ -55,35 +55,35 @@ pub(crate) struct StateTransferDependencies {
 pub(crate) struct StateTransfer {
     dependencies: StateTransferDependencies,
     /// The leader's newest deferred offer of a snapshot or of initial log entries.
-    deferred: watch::Sender<Option<StateOffer>>,
+    deferred_offer: watch::Sender<Option<StateOffer>>,
     /// The time and result of the last query to the members about whether the ledger has governors. The lock is held
     /// during a query.
-    heard: tokio::sync::Mutex<Option<(Instant, bool)>>,
+    governance_query_cache: tokio::sync::Mutex<Option<(Instant, bool)>>,
     /// When this node last proposed a cluster-wide state export. The lock is held while any export is prepared.
-    prepared: tokio::sync::Mutex<Option<Instant>>,
+    last_export_proposed_at: tokio::sync::Mutex<Option<Instant>>,
     /// The log indexes of the state exports that are being hashed.
-    hashing: Mutex<BTreeSet<u64>>,
+    exports_being_hashed: Mutex<BTreeSet<u64>>,
     /// When a peer last sent a state transfer request.
-    asked: Mutex<Instant>,
+    last_request_at: Mutex<Instant>,
     /// A disk fault that must stop the node, which would otherwise wait for a state indefinitely.
-    fatal: watch::Sender<Option<StopReason>>,
+    fatal_fault: watch::Sender<Option<StopReason>>,
 }
 
 impl StateTransfer {
     /// Starts the state transfer tasks in the caller's task group.
     pub(crate) fn start(dependencies: StateTransferDependencies) -> Arc<Self> {
-        let vouching = Arc::new(Self {
+        let state_transfer = Arc::new(Self {
             dependencies,
-            deferred: watch::Sender::new(None),
-            heard: tokio::sync::Mutex::default(),
-            prepared: tokio::sync::Mutex::default(),
-            hashing: Mutex::default(),
-            asked: Mutex::new(Instant::now()),
-            fatal: watch::Sender::new(None),
+            deferred_offer: watch::Sender::new(None),
+            governance_query_cache: tokio::sync::Mutex::default(),
+            last_export_proposed_at: tokio::sync::Mutex::default(),
+            exports_being_hashed: Mutex::default(),
+            last_request_at: Mutex::new(Instant::now()),
+            fatal_fault: watch::Sender::new(None),
         });
-        drop(seams::tasks::spawn(Arc::clone(&vouching).fetch_when_offered()));
-        drop(seams::tasks::spawn(Arc::clone(&vouching).drop_unused_copies()));
-        vouching
+        drop(seams::tasks::spawn(Arc::clone(&state_transfer).fetch_when_offered()));
+        drop(seams::tasks::spawn(Arc::clone(&state_transfer).remove_unused_exports()));
+        state_transfer
     }
 
     /// Why this node waits for a state, and what to do.
@@ -97,8 +97,8 @@ impl StateTransfer {
     }
 
     /// Watches for a fault that must stop this node.
-    pub(crate) fn fatal(&self) -> watch::Receiver<Option<StopReason>> {
-        self.fatal.subscribe()
+    pub(crate) fn watch_fatal_fault(&self) -> watch::Receiver<Option<StopReason>> {
+        self.fatal_fault.subscribe()
     }
 
     pub(crate) const fn fetcher(&self) -> &Fetcher {
@@ -106,7 +106,7 @@ impl StateTransfer {
     }
 
     fn needed_offer(&self) -> Option<StateOffer> {
-        self.deferred.borrow().clone().filter(|offer| self.dependencies.sequencer.needs(offer))
+        self.deferred_offer.borrow().clone().filter(|offer| self.dependencies.sequencer.needs_offer(offer))
     }
 
     /// Runs a blocking call on the ledger state, outside the async runtime.

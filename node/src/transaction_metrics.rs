@@ -181,7 +181,7 @@ pub struct TransactionMetrics {
 
 impl TransactionMetrics {
     /// Counts the rejection of a transaction that this gateway admitted, before or after ordering.
-    pub(crate) fn rejected(&self, rejection: &Rejection, transaction: &[u8]) {
+    pub(crate) fn record_rejection(&self, rejection: &Rejection, transaction: &[u8]) {
         if let Some(counter) = self.rejections.counter(rejection.code()) {
             counter.add(1);
         }
@@ -189,7 +189,7 @@ impl TransactionMetrics {
     }
 
     /// Counts an applied bundle with these new transactions.
-    pub(crate) fn applied(&self, records: &[OutcomeRecord]) {
+    pub(crate) fn record_applied_bundle(&self, records: &[OutcomeRecord]) {
         let count = |length: usize| u64::try_from(length).unwrap_or(u64::MAX);
         let committed = records.iter().filter(|record| record.outcome.is_committed()).count();
         self.ordered.committed.add(count(committed));
@@ -205,9 +205,9 @@ mod tests {
     #[test]
     fn every_reason_has_a_counter_of_its_own() {
         let metrics = TransactionMetrics::default();
-        metrics.rejected(&Rejection::Malformed {}, b"");
-        metrics.rejected(&Rejection::Empty {}, b"");
-        metrics.rejected(&Rejection::Empty {}, b"");
+        metrics.record_rejection(&Rejection::Malformed {}, b"");
+        metrics.record_rejection(&Rejection::Empty {}, b"");
+        metrics.record_rejection(&Rejection::Empty {}, b"");
         let counted: Vec<_> = metrics.rejections.named().filter(|(_, _, count)| *count > 0).collect();
         assert_eq!(counted, [(100, "Malformed", 1), (105, "Empty", 2)]);
         assert_eq!(metrics.rejections.named().count(), CATALOGUE.len());

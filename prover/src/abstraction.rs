@@ -57,7 +57,7 @@ impl Instance {
 
     /// Returns the transaction behind each [part](crate::formula::Label::part) of the obligation, or `None` for a part
     /// that is a state listed in the evidence.
-    pub(crate) fn parts(&self, index: &BatchIndex<'_>) -> Vec<Option<usize>> {
+    pub(crate) fn part_transactions(&self, index: &BatchIndex<'_>) -> Vec<Option<usize>> {
         let transaction = |mention| match mention {
             MentionKind::Access { transaction, .. } => Some(transaction),
             MentionKind::Listed(_) => None,
@@ -77,7 +77,7 @@ type InstanceVisitor<'a> = &'a mut dyn FnMut(&Instance);
 struct ClaimedResult {
     claim: ClaimedExecution,
     /// The index of the access that the transaction's rejection cites as its cause.
-    cited: Option<usize>,
+    cited_access: Option<usize>,
     winner: Option<TransactionId>,
     /// False in a failed group that contains a command. The evidence omits the outputs that the command selected before the
     /// rollback, so only the replay can check what the members observed and which of them failed.
@@ -85,8 +85,8 @@ struct ClaimedResult {
 }
 
 impl ClaimedResult {
-    fn rank(&self, access: usize) -> Comparison {
-        match self.cited.map(|cited| access.cmp(&cited)) {
+    fn compare_to_cited(&self, access: usize) -> Comparison {
+        match self.cited_access.map(|cited| access.cmp(&cited)) {
             Some(Ordering::Less) | None => Comparison::Less,
             Some(Ordering::Equal) => Comparison::Equal,
             Some(Ordering::Greater) => Comparison::Greater,
@@ -94,7 +94,7 @@ impl ClaimedResult {
     }
 
     fn winner_of(&self, access: usize) -> Option<TransactionId> {
-        if self.cited == Some(access) { self.winner } else { None }
+        if self.cited_access == Some(access) { self.winner } else { None }
     }
 }
 
@@ -111,7 +111,7 @@ pub(crate) fn for_each_instance(
     let (mut claims, mut amounts) = (Vec::with_capacity(index.transactions.len()), Vec::new());
     for unit in &index.units {
         let transactions = &index.transactions[unit.clone()];
-        let group = group(transactions);
+        let group = group_pattern(transactions);
         let is_observable = group.as_ref().is_none_or(|group| is_observable(group, transactions));
         if let Some(group) = group.clone() {
             visit(&Instance { subject: Subject::Group, ..Instance::new(Pattern::Group(group), unit.start) });
@@ -119,16 +119,18 @@ pub(crate) fn for_each_instance(
         for (member, number) in unit.clone().enumerate() {
             let entry = transactions[member].entry;
             let claim = match &group {
-                None => own_result(entry),
+                None => individual_result(entry),
                 Some(group) if is_observable => group.members[member].result,
                 Some(_) => ClaimedExecution::Skipped,
             };
             let cited = if claim == ClaimedExecution::Skipped { None } else { facts::cited_access(index, number) };
-            let claimed = ClaimedResult { claim, cited, winner: winner(entry), is_observable };
-            visit(&order(index, number, claim));
-            visit(&transaction(index, number, &claimed, replay_accepts));
+            let claimed = ClaimedResult { claim, cited_access: cited, winner: winner(entry), is_observable };
+            visit(&order_instance(index, number, claim));
+            visit(&transaction_instance(index, number, &claimed, replay_accepts));
             collect_amounts(index, number, &mut amounts);
-            amounts.chunk_by(|one, next| one.asset == next.asset).for_each(|amounts| visit(&balance(number, amounts)));
+            amounts
+                .chunk_by(|one, next| one.asset == next.asset)
+                .for_each(|amounts| visit(&balance_instance(number, amounts)));
             claims.push(claimed);
         }
     }
@@ -136,11 +138,17 @@ pub(crate) fn for_each_instance(
     policies::for_each_instance(chunks, visit)
 }
 
-fn transaction(index: &BatchIndex<'_>, number: usize, claimed: &ClaimedResult, replay_accepts: bool) -> Instance {
+fn transaction_instance(
+    index: &BatchIndex<'_>,
+    number: usize,
+    claimed: &ClaimedResult,
+    replay_accepts: bool,
+) -> Instance {
     let IndexedTransaction { chunk, entry, .. } = index.transactions[number];
     let body = &entry.received.transaction().body;
     let inputs = facts::movements(entry).map(|movements| movements.inputs.as_slice()).unwrap_or_default();
-    let untimely = |(access, input)| facts::expiry(input, chunk.log_time).map(|expiry| (claimed.rank(access), expiry));
+    let untimely =
+        |(access, input)| facts::expiry(input, chunk.log_time).map(|expiry| (claimed.compare_to_cited(access), expiry));
     let pattern = TransactionPattern {
         admissible: replay_accepts || facts::is_admissible(chunk, entry),
         details_match: facts::details_match(index, number),
@@ -148,23 +156,23 @@ fn transaction(index: &BatchIndex<'_>, number: usize, claimed: &ClaimedResult, r
         head_unknown: body.seen_head.is_some_and(|seen| entry.observed_root != Some(seen.log_root)),
         untimely_inputs: sorted_set(inputs.iter().enumerate().filter_map(untimely)),
         claim: claimed.claim,
-        cited: claimed.cited.and_then(|cited| index.accesses(number).nth(cited)).map(|(_, role)| role),
+        cited_role: claimed.cited_access.and_then(|cited| index.accesses(number).nth(cited)).map(|(_, role)| role),
     };
     Instance::new(Pattern::Transaction(pattern), number)
 }
 
-fn order(index: &BatchIndex<'_>, number: usize, claim: ClaimedExecution) -> Instance {
+fn order_instance(index: &BatchIndex<'_>, number: usize, claim: ClaimedExecution) -> Instance {
     let IndexedTransaction { chunk, entry, .. } = index.transactions[number];
-    let wide = |sequence: ledger::Sequence| i128::from(sequence.get());
+    let to_i128 = |sequence: ledger::Sequence| i128::from(sequence.get());
     let previous = number.checked_sub(1).map(|previous| index.transactions[previous].entry.sequence);
-    let next = previous.map_or(wide(chunk.before.next), |previous| wide(previous) + 1);
-    let (position, stamp, responded) = (wide(entry.sequence), wide(entry.invoked), entry.responded.map(wide));
-    let head_size = entry.received.transaction().body.seen_head.map(|head| wide(head.size));
+    let next = previous.map_or(to_i128(chunk.before.next), |previous| to_i128(previous) + 1);
+    let (position, stamp, responded) = (to_i128(entry.sequence), to_i128(entry.invoked), entry.responded.map(to_i128));
+    let head_size = entry.received.transaction().body.seen_head.map(|head| to_i128(head.size));
     let pattern = OrderPattern {
-        next_is_above: next > position,
-        stamp_is_above: stamp > position,
-        response_is_above: responded.map(|responded| responded > position),
-        head_is_above: head_size.map(|size| (size > position, claim)),
+        next_exceeds_position: next > position,
+        stamp_exceeds_position: stamp > position,
+        response_exceeds_position: responded.map(|responded| responded > position),
+        head_exceeds_position: head_size.map(|size| (size > position, claim)),
     };
     let numbers = vec![position, next, stamp, responded.unwrap_or(0), head_size.unwrap_or(0)];
     Instance { numbers, ..Instance::new(Pattern::Order(pattern), number) }
@@ -196,7 +204,7 @@ fn collect_amounts(index: &BatchIndex<'_>, number: usize, amounts: &mut Vec<Asse
     amounts.sort_unstable_by_key(|term| term.asset);
 }
 
-fn balance(number: usize, amounts: &[AssetTerm]) -> Instance {
+fn balance_instance(number: usize, amounts: &[AssetTerm]) -> Instance {
     // the amounts of a valid command can add up to more than a quantity holds
     let (mut inflow, mut outflow) = (Total::default(), Total::default());
     for AssetTerm { quantity, flow, .. } in amounts {
@@ -213,7 +221,7 @@ fn balance(number: usize, amounts: &[AssetTerm]) -> Instance {
     }
 }
 
-fn group(unit: &[IndexedTransaction<'_>]) -> Option<GroupPattern> {
+fn group_pattern(unit: &[IndexedTransaction<'_>]) -> Option<GroupPattern> {
     let id = unit[0].entry.received.transaction().body.atomic?;
     let entries: Vec<&Entry> = unit.iter().map(|member| member.entry).collect();
     let completeness = facts::completeness(unit[0].chunk, id, &entries);
@@ -231,7 +239,7 @@ fn is_observable(group: &GroupPattern, unit: &[IndexedTransaction<'_>]) -> bool 
 fn member_patterns(entries: &[&Entry], completeness: Completeness) -> Vec<MemberPattern> {
     let (blamed, mut is_running) = (blamed_member(entries), completeness == Completeness::Complete);
     let pattern = |(member, entry)| {
-        let result = if is_running { own_result(entry) } else { ClaimedExecution::Skipped };
+        let result = if is_running { individual_result(entry) } else { ClaimedExecution::Skipped };
         is_running = result == ClaimedExecution::Passes;
         MemberPattern { result, blamed: blamed == Some(member), outcome: member_outcome(entry) }
     };
@@ -239,7 +247,7 @@ fn member_patterns(entries: &[&Entry], completeness: Completeness) -> Vec<Member
 }
 
 /// The result that an outcome implies for a transaction that was executed.
-fn own_result(entry: &Entry) -> ClaimedExecution {
+fn individual_result(entry: &Entry) -> ClaimedExecution {
     match (&entry.outcome, member_outcome(entry)) {
         (RecordedOutcome::Rejected(reason), MemberOutcome::Rejected) => ClaimedExecution::Fails(reason.code()),
         _ => ClaimedExecution::Passes,

@@ -66,12 +66,12 @@ pub struct AttesterOptions {
     pub data_dir: PathBuf,
     /// A checkpoint file from another prover of this ledger, which is imported if the data directory has no checkpoint.
     /// The history before the checkpoint is then not needed.
-    pub copy: Option<PathBuf>,
+    pub initial_checkpoint: Option<PathBuf>,
     /// The key that this prover's key replaces. Until its own key has attested something, the prover continues at the first
     /// batch that the previous key did not prove.
-    pub succeeds: Option<Party>,
+    pub predecessor: Option<Party>,
     /// The settings for proving.
-    pub proving: ProverSettings,
+    pub prover_settings: ProverSettings,
     /// The minimum time between two attestations, unless an attestation is full. Each attestation is a log entry.
     pub interval: Duration,
     /// Settings for moving old replay history to disk. If `None`, all history stays in memory.
@@ -85,14 +85,14 @@ impl AttesterOptions {
     /// Options with the default settings.
     #[must_use]
     pub fn new(cluster: ClusterId, key: SigningKey, data_dir: PathBuf) -> Self {
-        let (proving, interval) = (ProverSettings::default(), Duration::from_millis(250));
+        let (prover_settings, interval) = (ProverSettings::default(), Duration::from_millis(250));
         Self {
             cluster,
             key,
             data_dir,
-            copy: None,
-            succeeds: None,
-            proving,
+            initial_checkpoint: None,
+            predecessor: None,
+            prover_settings,
             interval,
             archiving: None,
             workers: NonZeroUsize::MIN,
@@ -111,7 +111,7 @@ pub struct AttesterDependencies {
     pub entropy: Arc<dyn Entropy>,
     /// For simulations: blocks the runtime's thread while a batch is checked, so that the check takes no simulated
     /// time.
-    pub judged_at_once: bool,
+    pub checks_synchronously: bool,
     /// The provers from which a checkpoint is downloaded if the nodes have pruned a needed batch.
     pub peers: Vec<Arc<dyn CheckpointSource>>,
     /// The archive from which pruned batches are read.
@@ -133,21 +133,21 @@ impl AttesterDependencies {
     ///
     /// # Errors
     /// If an address is invalid.
-    pub fn of_nodes(access: &Access) -> Result<Self, ConfigurationFault> {
+    pub fn for_nodes(access: &Access) -> Result<Self, ConfigurationFault> {
         let node = |address: &String| Ok((address.clone(), client::node_at(address, access.tls.as_ref())?));
         let nodes = access.addresses.iter().map(node).collect::<Result<_, ConfigurationFault>>()?;
         Ok(Self {
             nodes,
             clock: Arc::new(SystemClock),
             entropy: Arc::new(OsEntropy),
-            judged_at_once: false,
+            checks_synchronously: false,
             peers: Vec::new(),
             archive: None,
         })
     }
 
     /// Starts the configuration of a client for these nodes.
-    fn client(&self, cluster: ClusterId) -> ClientBuilder {
+    fn client_builder(&self, cluster: ClusterId) -> ClientBuilder {
         let client =
             Client::builder().ledger(cluster).clock(Arc::clone(&self.clock)).entropy(Arc::clone(&self.entropy));
         self.nodes.iter().fold(client, |client, (_, node)| client.node(Arc::clone(node)))
@@ -161,10 +161,10 @@ pub enum AttesterFault {
     #[error(transparent)]
     Endpoint(#[from] ConfigurationFault),
     /// The prover's directory, its files or its thread cannot be set up.
-    #[error("{what}: {source}")]
+    #[error("{operation}: {source}")]
     Io {
         /// The step that failed.
-        what: &'static str,
+        operation: &'static str,
         /// The error that the operating system reported.
         source: std::io::Error,
     },
@@ -176,8 +176,8 @@ pub struct Attester {
     shared: Arc<ProverState>,
     files: ProverDirectory,
     stop: watch::Sender<bool>,
-    following: JoinHandle<()>,
-    comparing: JoinHandle<()>,
+    follow_task: JoinHandle<()>,
+    head_comparison_task: JoinHandle<()>,
 }
 
 /// A client that connects to exactly one node, with that node's address.
@@ -193,23 +193,26 @@ impl Attester {
     /// # Errors
     /// If there is no node, or the directory cannot be used.
     pub fn start(options: AttesterOptions, dependencies: AttesterDependencies) -> Result<Self, AttesterFault> {
-        let io = |what| move |source| AttesterFault::Io { what, source };
+        let io = |operation| move |source| AttesterFault::Io { operation, source };
         std::fs::create_dir_all(&options.data_dir).map_err(io("creating the prover's directory"))?;
         let files = ProverDirectory::new(options.data_dir.clone(), options.cluster).with_archiving(options.archiving);
-        if let Some(copy) = &options.copy {
-            let taken = files.import_copy(copy).map_err(io("importing the prover checkpoint"))?;
-            tracing::info!(taken, copy = %copy.display(), "read a prover checkpoint");
+        if let Some(checkpoint) = &options.initial_checkpoint {
+            let imported = files.import_checkpoint(checkpoint).map_err(io("importing the prover checkpoint"))?;
+            tracing::info!(taken = imported, copy = %checkpoint.display(), "read a prover checkpoint");
         }
-        let all = dependencies.client(options.cluster).connect()?.with_archive(dependencies.archive.clone());
+        let cluster_client =
+            dependencies.client_builder(options.cluster).connect()?.with_archive(dependencies.archive.clone());
         let node = |((address, _), client): (&(String, _), Client)| NodeClient { address: address.clone(), client };
-        let nodes: Vec<NodeClient> = dependencies.nodes.iter().zip(all.each(NODE_TIMEOUT)).map(node).collect();
+        let nodes: Vec<NodeClient> =
+            dependencies.nodes.iter().zip(cluster_client.each(NODE_TIMEOUT)).map(node).collect();
         let shared = Arc::new(ProverState::default());
         let jobs = batch_checker::start(&options, &dependencies, files.clone(), Arc::clone(&shared))
             .map_err(io("starting the prover's thread"))?;
         let (stop, stopped) = watch::channel(false);
-        let following = session::follow(options, all, nodes.clone(), dependencies, jobs, Arc::clone(&shared), stopped);
-        let comparing = seams::tasks::spawn(heads::compare(nodes, Arc::clone(&shared)));
-        Ok(Self { following: seams::tasks::spawn(following), comparing, shared, files, stop })
+        let follow_task =
+            session::follow(options, cluster_client, nodes.clone(), dependencies, jobs, Arc::clone(&shared), stopped);
+        let head_comparison_task = seams::tasks::spawn(heads::compare(nodes, Arc::clone(&shared)));
+        Ok(Self { follow_task: seams::tasks::spawn(follow_task), head_comparison_task, shared, files, stop })
     }
 
     /// Opens the newest checkpoint, for another prover that cannot start at the first batch. Returns `None` if there is
@@ -217,16 +220,16 @@ impl Attester {
     ///
     /// # Errors
     /// The directory cannot be read, or too many checkpoints are being exported (`ResourceBusy`).
-    pub fn newest_copy(&self) -> std::io::Result<Option<std::fs::File>> {
-        self.files.newest_copy(u64::MAX)
+    pub fn newest_checkpoint(&self) -> std::io::Result<Option<std::fs::File>> {
+        self.files.newest_checkpoint(u64::MAX)
     }
 
     /// Opens the newest checkpoint from which `batch` can be replayed.
     ///
     /// # Errors
     /// Fails for the same reasons as [`Self::newest_checkpoint`].
-    pub fn copy_before(&self, batch: u64) -> std::io::Result<Option<std::fs::File>> {
-        self.files.newest_copy(batch)
+    pub fn checkpoint_before(&self, batch: u64) -> std::io::Result<Option<std::fs::File>> {
+        self.files.newest_checkpoint(batch)
     }
 
     /// The prover's counters, and how far it is behind.
@@ -241,7 +244,7 @@ impl Attester {
     pub async fn stop(mut self) {
         self.stop.send_replace(true);
         // The checker thread saves its checkpoint before it exits.
-        if let Err(fault) = (&mut self.following).await {
+        if let Err(fault) = (&mut self.follow_task).await {
             tracing::warn!(%fault, "the prover did not stop cleanly; the next start resumes from its last checkpoint");
         }
     }
@@ -249,7 +252,7 @@ impl Attester {
 
 impl Drop for Attester {
     fn drop(&mut self) {
-        self.following.abort();
-        self.comparing.abort();
+        self.follow_task.abort();
+        self.head_comparison_task.abort();
     }
 }

@@ -22,7 +22,7 @@ pub struct Decomposition {
     /// The error, if the evidence is too malformed for all of its obligations to be extracted.
     pub defect: Option<Finding>,
     pub(crate) components: usize,
-    pub(crate) took: Duration,
+    pub(crate) duration: Duration,
 }
 
 /// A canonical pattern and its uses in a batch.
@@ -31,7 +31,7 @@ pub struct UsedPattern {
     /// The canonical pattern.
     pub pattern: Pattern,
     /// The first obligation that has this pattern.
-    pub first: Arc<Instance>,
+    pub first_instance: Arc<Instance>,
     /// For each use of the pattern, the first transaction of the obligation that uses it.
     pub uses: Vec<usize>,
 }
@@ -39,16 +39,16 @@ pub struct UsedPattern {
 impl Decomposition {
     /// Decomposes the chunks of a batch. One in `audit_every` log positions is audited, or none if it is 0.
     #[must_use]
-    pub fn of(chunks: &[&Chunk], replay_accepts: bool, audit_every: u64) -> Self {
+    pub fn from_chunks(chunks: &[&Chunk], replay_accepts: bool, audit_every: u64) -> Self {
         let started = Instant::now();
         let mut decomposition = Self::default();
         decomposition.defect = decomposition.collect(chunks, replay_accepts, audit_every).err();
-        decomposition.took = started.elapsed();
+        decomposition.duration = started.elapsed();
         decomposition
     }
 
     fn collect(&mut self, chunks: &[&Chunk], replay_accepts: bool, audit_every: u64) -> Result<(), Finding> {
-        let index = BatchIndex::of(chunks)?;
+        let index = BatchIndex::from_chunks(chunks)?;
         self.components = index.components().into_iter().max().map_or(0, |last| last + 1);
         let sequences = index.transactions.iter().map(|transaction| transaction.entry.sequence.get());
         let is_audited: Vec<bool> = sequences.map(|it| it.saturating_add(1).is_multiple_of(audit_every)).collect();
@@ -65,7 +65,11 @@ impl Decomposition {
                 let position = positions.get(pattern).copied().unwrap_or_else(|| {
                     let first = Arc::clone(shared.get_or_insert_with(|| Arc::new(instance.clone())));
                     positions.insert(pattern.clone(), self.patterns.len());
-                    self.patterns.push(UsedPattern { pattern: pattern.clone(), first, uses: Vec::new() });
+                    self.patterns.push(UsedPattern {
+                        pattern: pattern.clone(),
+                        first_instance: first,
+                        uses: Vec::new(),
+                    });
                     self.patterns.len() - 1
                 });
                 self.patterns[position].uses.push(instance.transaction);

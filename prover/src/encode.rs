@@ -12,7 +12,7 @@ use checker::Invariant::{
 use z3::ast::{Bool, Int};
 
 use crate::abstraction::Instance;
-use crate::formula::{Formula, ViolationLabel, all, any, implies, number, sum, truth};
+use crate::formula::{Formula, ViolationLabel, all, any, bool_literal, implies, number, sum};
 use crate::pattern::{
     BalancePattern, ClaimedExecution, Comparison, Completeness, Expiry, Flow, GroupPattern, MemberOutcome,
     OrderPattern, Pattern, Role, TransactionPattern,
@@ -54,19 +54,19 @@ struct Encoder<'a> {
 impl Encoder<'_> {
     fn encode(mut self, pattern: &Pattern) -> Formula {
         match pattern {
-            Pattern::History(pattern) => self.history(pattern),
-            Pattern::Transaction(pattern) => self.transaction(pattern),
-            Pattern::Order(pattern) => self.order(pattern),
-            Pattern::Balance(pattern) => self.balance(pattern),
-            Pattern::Group(pattern) => self.group(pattern),
-            Pattern::PolicyOrder(pattern) => self.policy_order(pattern),
-            Pattern::Quorum(pattern) => self.quorum(pattern),
-            Pattern::Transition(pattern) => self.transition(pattern),
+            Pattern::History(pattern) => self.encode_history(pattern),
+            Pattern::Transaction(pattern) => self.encode_transaction(pattern),
+            Pattern::Order(pattern) => self.encode_order(pattern),
+            Pattern::Balance(pattern) => self.encode_balance(pattern),
+            Pattern::Group(pattern) => self.encode_group(pattern),
+            Pattern::PolicyOrder(pattern) => self.encode_policy_order(pattern),
+            Pattern::Quorum(pattern) => self.encode_quorum(pattern),
+            Pattern::Transition(pattern) => self.encode_transition(pattern),
         }
         self.formula
     }
 
-    fn local(&self, name: &str) -> String {
+    fn local_name(&self, name: &str) -> String {
         format!("{}{name}", self.names.prefix)
     }
 
@@ -76,18 +76,18 @@ impl Encoder<'_> {
 
     /// Declares a named fact, and assumes its value.
     fn assume(&mut self, name: &str, value: bool) -> Bool {
-        self.formula.define_bool(&self.local(name), value)
+        self.formula.define_bool(&self.local_name(name), value)
     }
 
     fn define(&mut self, name: &str, value: &Int) -> Int {
-        self.formula.define_int(&self.local(name), value)
+        self.formula.define_int(&self.local_name(name), value)
     }
 
     /// Returns the obligation's next concrete number or, when encoding a pattern, a new symbolic integer.
     fn next_number(&mut self, name: &str) -> Int {
         match self.numbers.as_mut().and_then(Iterator::next) {
             Some(value) => Int::from_i128(*value),
-            None => self.formula.declare_int(&self.local(name)),
+            None => self.formula.declare_int(&self.local_name(name)),
         }
     }
 
@@ -96,37 +96,38 @@ impl Encoder<'_> {
     fn assume_relation(&mut self, relation: Bool, value: bool) -> Bool {
         let fact = if value { relation.clone() } else { relation.not() };
         match self.numbers {
-            Some(_) => self.rule(Complete, &fact, "the numbers do not fit their pattern"),
+            Some(_) => self.require(Complete, &fact, "the numbers do not fit their pattern"),
             None => self.formula.assertions.push(fact),
         }
         relation
     }
 
     /// Requires a condition. `cause` describes its violation.
-    fn rule(&mut self, invariant: Invariant, condition: &Bool, cause: &'static str) {
+    fn require(&mut self, invariant: Invariant, condition: &Bool, cause: &'static str) {
         self.formula.require(ViolationLabel { invariant, part: None, cause }, condition);
     }
 
-    fn rule_for(&mut self, part: usize, invariant: Invariant, condition: &Bool, cause: &'static str) {
+    fn require_for_part(&mut self, part: usize, invariant: Invariant, condition: &Bool, cause: &'static str) {
         self.formula.require(ViolationLabel { invariant, part: Some(part), cause }, condition);
     }
 
     /// A transaction's claimed result. Indexes are [relative](relative_index) to the cited one.
-    fn claimed(&mut self, part: usize, claim: ClaimedExecution, state: Int) -> ExecutionResult {
+    fn claimed_result(&mut self, part: usize, claim: ClaimedExecution, state: Int) -> ExecutionResult {
         let name = self.transaction_name(part);
-        let code = self.formula.define_int(&format!("{name}_result"), &code_of(claim));
+        let code = self.formula.define_int(&format!("{name}_result"), &result_code(claim));
         // an export spells out the precedence, so that a reader can change a result
-        let stage = rules::stage_of(&if self.names.transactions.is_empty() { code_of(claim) } else { code.clone() });
+        let stage =
+            rules::stage_of(&if self.names.transactions.is_empty() { result_code(claim) } else { code.clone() });
         let stage = self.formula.define_int(&format!("{name}_stage"), &stage);
         ExecutionResult { code, stage, index: number(0), state }
     }
 
-    fn transaction(&mut self, pattern: &TransactionPattern) {
+    fn encode_transaction(&mut self, pattern: &TransactionPattern) {
         let admissible = self.assume("admissible", pattern.admissible);
-        self.rule(Admission, &admissible, "it fails stateless validation");
+        self.require(Admission, &admissible, "it fails stateless validation");
         let details_match = self.assume("details_match", pattern.details_match);
-        self.rule(Outcome, &details_match, "the details of its outcome do not match it");
-        let claimed = self.claimed(0, pattern.claim, number(0));
+        self.require(Outcome, &details_match, "the details of its outcome do not match it");
+        let claimed = self.claimed_result(0, pattern.claim, number(0));
         let facts = [
             (rules::EXPIRED, self.assume("expired", pattern.expired)),
             (rules::HEAD_UNKNOWN, self.assume("head_unknown", pattern.head_unknown)),
@@ -135,49 +136,53 @@ impl Encoder<'_> {
         // checked.
         let funds = [rules::INSUFFICIENT_FUNDS, rules::TOO_FRAGMENTED].into_iter();
         let funds =
-            funds.filter(|code| pattern.claim == ClaimedExecution::Fails(*code)).map(|code| (code, truth(true)));
+            funds.filter(|code| pattern.claim == ClaimedExecution::Fails(*code)).map(|code| (code, bool_literal(true)));
         let mut checks: Vec<_> =
             facts.into_iter().chain(funds).map(|(code, fails)| RuleCheck::stateless(code, number(0), &fails)).collect();
         checks.extend(pattern.untimely_inputs.iter().map(|(rank, expiry)| {
             let code = if *expiry == Expiry::TooEarly { rules::NOT_YET_EXPIRED } else { rules::ALLOCATION_EXPIRED };
-            RuleCheck::stateless(code, relative_index(*rank), &truth(true))
+            RuleCheck::stateless(code, relative_index(*rank), &bool_literal(true))
         }));
         let agrees = all(checks.iter().map(|check| claimed.agrees_with(check)));
-        self.rule(Outcome, &agrees, "its outcome contradicts a deadline or its signed head");
+        self.require(Outcome, &agrees, "its outcome contradicts a deadline or its signed head");
         // the cited object's history shows that this check fails
-        checks.extend(pattern.cited.map(|role| ObjectUse::in_role(role).check(number(0), &number(0))));
+        checks.extend(pattern.cited_role.map(|role| ObjectUse::in_role(role).check(number(0), &number(0))));
         let is_justified = claimed.is_justified(any(checks.iter().map(|check| claimed.cites(check))));
-        self.rule(Outcome, &is_justified, "it is rejected by a check that it does not fail");
+        self.require(Outcome, &is_justified, "it is rejected by a check that it does not fail");
     }
 
-    fn order(&mut self, pattern: &OrderPattern) {
+    fn encode_order(&mut self, pattern: &OrderPattern) {
         let [position, next, stamp, responded, head_size] =
             ["position", "next", "stamp", "responded", "head_size"].map(|name| self.next_number(name));
-        let other = self.formula.declare_int(&self.local("other_position"));
+        let other = self.formula.declare_int(&self.local_name("other_position"));
         let mut compare = |value: &Int, is_above| self.assume_relation(value.gt(&position), is_above);
-        compare(&next, pattern.next_is_above);
-        compare(&stamp, pattern.stamp_is_above);
-        let has_response = pattern.response_is_above.map(|is_above| compare(&responded, is_above)).is_some();
-        if let Some((is_above, claim)) = pattern.head_is_above {
+        compare(&next, pattern.next_exceeds_position);
+        compare(&stamp, pattern.stamp_exceeds_position);
+        let has_response = pattern.response_exceeds_position.map(|is_above| compare(&responded, is_above)).is_some();
+        if let Some((is_above, claim)) = pattern.head_exceeds_position {
             compare(&head_size, is_above);
-            let is_accepted = self.claimed(0, claim, number(0)).accepts_head();
+            let is_accepted = self.claimed_result(0, claim, number(0)).accepts_head();
             let follows = implies(&is_accepted, rules::follows_seen(&position, &head_size, &other));
-            self.rule(RealTime, &follows, "it does not follow every transaction that its signed head contains");
+            self.require(RealTime, &follows, "it does not follow every transaction that its signed head contains");
         }
         let follows = rules::follows_seen(&position, &stamp, &other);
-        self.rule(RealTime, &follows, "it does not follow every transaction that was applied when it arrived");
+        self.require(RealTime, &follows, "it does not follow every transaction that was applied when it arrived");
         if has_response {
-            self.rule(RealTime, &rules::responds_after(&position, &responded), "its response precedes its execution");
+            self.require(
+                RealTime,
+                &rules::responds_after(&position, &responded),
+                "its response precedes its execution",
+            );
         }
-        self.rule(Order, &position.ge(next), "its log position is already taken");
+        self.require(Order, &position.ge(next), "its log position is already taken");
     }
 
-    fn balance(&mut self, pattern: &BalancePattern) {
+    fn encode_balance(&mut self, pattern: &BalancePattern) {
         let [mut inputs, mut changes, mut outputs, mut before, mut after] = [const { Vec::new() }; 5];
         // The history obligations show that a transaction succeeds only if its inputs are unspent and its outputs
         // absent.
         let [spending, creating] = [(Role::Input, 1), (Role::Created, 0)].map(|(role, state)| {
-            (number(state), ObjectUse::in_role(role).apply(&number(state), &truth(true), &number(2)))
+            (number(state), ObjectUse::in_role(role).apply(&number(state), &bool_literal(true), &number(2)))
         });
         for (index, term) in pattern.terms.iter().enumerate() {
             let amount = self.next_number(&format!("amount_{index}"));
@@ -185,13 +190,13 @@ impl Encoder<'_> {
             let (side, states) = match term.flow {
                 Flow::Input => (&mut inputs, Some(&spending)),
                 Flow::Supply { issuer_signs } => {
-                    let is_allowed = rules::may_change_supply(&amount, truth(issuer_signs));
-                    self.rule(Admission, &is_allowed, "it changes a supply without the issuer");
+                    let is_allowed = rules::may_change_supply(&amount, bool_literal(issuer_signs));
+                    self.require(Admission, &is_allowed, "it changes a supply without the issuer");
                     (&mut changes, None)
                 }
                 Flow::Output { granted } => {
-                    let is_allowed = rules::may_create(&amount, truth(granted));
-                    self.rule(Constraint, &is_allowed, "it creates a negative position without a grant");
+                    let is_allowed = rules::may_create(&amount, bool_literal(granted));
+                    self.require(Constraint, &is_allowed, "it creates a negative position without a grant");
                     (&mut outputs, Some(&creating))
                 }
             };
@@ -203,19 +208,19 @@ impl Encoder<'_> {
         let is_conserved =
             self.assume_relation(rules::is_conserved(&sum(&inputs), &change, &sum(&outputs)), pattern.conserved);
         let keeps_total = sum(&after).eq(sum(&before) + change);
-        self.rule(
+        self.require(
             Conservation,
             &all([is_conserved, keeps_total]),
             "its inputs and supply change differ from its outputs",
         );
     }
 
-    fn group(&mut self, pattern: &GroupPattern) {
+    fn encode_group(&mut self, pattern: &GroupPattern) {
         let complete = self.assume("complete", pattern.completeness == Completeness::Complete);
         let (mut run, mut failures) = (GroupRun { is_running: complete.clone() }, Vec::new());
         for (index, member) in pattern.members.iter().enumerate() {
-            let code = self.define(&format!("{}_result", self.transaction_name(index)), &code_of(member.result));
-            self.rule_for(
+            let code = self.define(&format!("{}_result", self.transaction_name(index)), &result_code(member.result));
+            self.require_for_part(
                 index,
                 Group,
                 &run.permits(&code),
@@ -234,15 +239,15 @@ impl Encoder<'_> {
                     any(blamed.map(|blamed| failures[blamed].clone()))
                 }
                 MemberOutcome::OtherSequenced(other) => {
-                    all([complete.not(), truth(pattern.completeness == Completeness::PartlySequenced(other))])
+                    all([complete.not(), bool_literal(pattern.completeness == Completeness::PartlySequenced(other))])
                 }
             };
-            self.rule_for(index, Group, &is_right, "its outcome does not follow from the results of its group");
+            self.require_for_part(index, Group, &is_right, "its outcome does not follow from the results of its group");
         }
     }
 }
 
-fn code_of(claim: ClaimedExecution) -> Int {
+fn result_code(claim: ClaimedExecution) -> Int {
     number(match claim {
         ClaimedExecution::Passes => rules::SUCCESS,
         ClaimedExecution::Skipped => rules::SKIPPED,

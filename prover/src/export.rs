@@ -45,7 +45,7 @@ pub fn lemma_files() -> Vec<SmtFile> {
 /// # Errors
 /// If the evidence is too malformed to have all of its obligations.
 pub fn batch_file(chunks: &[&Chunk], progress: &dyn Fn(usize, usize)) -> Result<SmtFile, Finding> {
-    let (index, mut instances) = (BatchIndex::of(chunks)?, Vec::new());
+    let (index, mut instances) = (BatchIndex::from_chunks(chunks)?, Vec::new());
     for_each_instance(&index, chunks, false, &mut |instance| instances.push(instance.clone()))?;
     let batch = chunks.first().map_or(0, |chunk| chunk.batch);
     let mut script = Script::new("QF_LIA", &format!("Batch {batch}: is any claim about it wrong?"));
@@ -53,8 +53,10 @@ pub fn batch_file(chunks: &[&Chunk], progress: &dyn Fn(usize, usize)) -> Result<
         script.comment(&describe_transaction(&index, transaction));
     }
     for (number, instance) in instances.iter().enumerate() {
-        let transactions =
-            instance.parts(&index).into_iter().map(|it| it.map(|it| symbol(&index, it)).unwrap_or_default());
+        let transactions = instance
+            .part_transactions(&index)
+            .into_iter()
+            .map(|it| it.map(|it| transaction_symbol(&index, it)).unwrap_or_default());
         let names = SymbolNames { prefix: format!("o{number}_"), transactions: transactions.collect() };
         script.lines.push(String::new());
         script.comment(&describe(&index, instance));
@@ -70,11 +72,14 @@ pub fn batch_file(chunks: &[&Chunk], progress: &dyn Fn(usize, usize)) -> Result<
 /// The evidence is too malformed for all of its obligations to be extracted.
 pub fn pattern_files(chunks: &[&Chunk]) -> Result<Vec<SmtFile>, Finding> {
     let (index, Decomposition { patterns, defect, .. }) =
-        (BatchIndex::of(chunks)?, Decomposition::of(chunks, false, 0));
+        (BatchIndex::from_chunks(chunks)?, Decomposition::from_chunks(chunks, false, 0));
     let files = patterns.iter().map(|used| {
         let mut script = Script::new("QF_LIA", &format!("A pattern. Uses in this batch: {}.", used.uses.len()));
-        script.comment(&format!("The first use is all or part of this obligation:\n{}", describe(&index, &used.first)));
-        for transaction in used.first.parts(&index).into_iter().flatten() {
+        script.comment(&format!(
+            "The first use is all or part of this obligation:\n{}",
+            describe(&index, &used.first_instance)
+        ));
+        for transaction in used.first_instance.part_transactions(&index).into_iter().flatten() {
             script.comment(&describe_transaction(&index, transaction));
         }
         script.add("", &encode(&used.pattern), &[]);
@@ -84,7 +89,7 @@ pub fn pattern_files(chunks: &[&Chunk]) -> Result<Vec<SmtFile>, Finding> {
 }
 
 /// A transaction's name, from its log position. Claimed positions are not used, because false evidence can repeat them.
-fn symbol(index: &BatchIndex<'_>, transaction: usize) -> String {
+fn transaction_symbol(index: &BatchIndex<'_>, transaction: usize) -> String {
     let first = u128::from(index.transactions[0].chunk.before.next.get());
     format!("tx{}", first + u128::try_from(transaction).unwrap_or_default())
 }
@@ -92,11 +97,17 @@ fn symbol(index: &BatchIndex<'_>, transaction: usize) -> String {
 fn describe_transaction(index: &BatchIndex<'_>, transaction: usize) -> String {
     let entry = index.transactions[transaction].entry;
     let lost_to = winner(entry).map_or_else(String::new, |winner| format!(", lost to {winner}"));
-    format!("{} is transaction {}: {}{lost_to}", symbol(index, transaction), entry.id(), outcome_name(entry))
+    format!(
+        "{} is transaction {}: {}{lost_to}",
+        transaction_symbol(index, transaction),
+        entry.id(),
+        outcome_name(entry)
+    )
 }
 
 fn describe(index: &BatchIndex<'_>, instance: &Instance) -> String {
-    let names: Vec<String> = instance.parts(index).into_iter().flatten().map(|it| symbol(index, it)).collect();
+    let names: Vec<String> =
+        instance.part_transactions(index).into_iter().flatten().map(|it| transaction_symbol(index, it)).collect();
     let names = names.join(", ");
     match (&instance.subject, &instance.pattern) {
         (Subject::Object(object), _) => describe_history(index, *object),
@@ -113,7 +124,7 @@ fn describe_history(index: &BatchIndex<'_>, object: usize) -> String {
         ObjectName::Output(output) => format!("The history of output {}", output.id),
         ObjectName::Key(key) => format!("The history of the terms or note {key}"),
     };
-    let lines = index.users(object).map(|(transaction, role)| {
+    let lines = index.accessors(object).map(|(transaction, role)| {
         let action = match role {
             Role::Input => "spends it",
             Role::Reference => "reads it",
@@ -124,7 +135,7 @@ fn describe_history(index: &BatchIndex<'_>, object: usize) -> String {
         };
         format!(
             "\n  {} {action} ({})",
-            symbol(index, transaction),
+            transaction_symbol(index, transaction),
             outcome_name(index.transactions[transaction].entry)
         )
     });
@@ -136,7 +147,7 @@ struct Script {
     lines: Vec<String>,
     /// The commands already emitted. Used to skip duplicates, because obligations repeat the facts about a shared
     /// transaction.
-    written: HashSet<String>,
+    emitted_commands: HashSet<String>,
     violations: Vec<String>,
 }
 
@@ -153,7 +164,7 @@ impl Script {
     }
 
     fn command(&mut self, command: String) {
-        if self.written.insert(command.clone()) {
+        if self.emitted_commands.insert(command.clone()) {
             self.lines.push(command);
         }
     }
@@ -162,11 +173,11 @@ impl Script {
         formula.declarations.iter().for_each(|declaration| self.command(declaration.clone()));
         for (number, assertion) in formula.assertions.iter().enumerate() {
             self.comment(descriptions.get(number).unwrap_or(&""));
-            self.command(format!("(assert {})", text_of(assertion)));
+            self.command(format!("(assert {})", to_smtlib(assertion)));
         }
         for (number, (label, violation)) in formula.violations.iter().enumerate() {
             let name = format!("{prefix}violation_{number}");
-            self.lines.push(format!("(define-fun {name} () Bool ; {}\n  {})", label.cause, text_of(violation)));
+            self.lines.push(format!("(define-fun {name} () Bool ; {}\n  {})", label.cause, to_smtlib(violation)));
             self.violations.push(name);
         }
     }
@@ -182,7 +193,7 @@ impl Script {
 }
 
 /// Removes the weight with which Z3 annotates each quantifier, because other solvers warn about it.
-fn text_of(term: &Bool) -> String {
+fn to_smtlib(term: &Bool) -> String {
     let text = term.to_string().replace("(! ", "");
     text.split(":weight 0)").map(str::trim_end).collect::<String>().replace('\n', "\n  ")
 }

@@ -63,7 +63,7 @@ impl Formula {
 
 // These constructors drop literal `true` and `false` operands, which keeps exported formulas readable.
 
-pub(crate) fn truth(value: bool) -> Bool {
+pub(crate) fn bool_literal(value: bool) -> Bool {
     Bool::from_bool(value)
 }
 
@@ -72,19 +72,19 @@ pub(crate) fn number(value: impl Into<i64>) -> Int {
 }
 
 pub(crate) fn all(conditions: impl IntoIterator<Item = Bool>) -> Bool {
-    connect(conditions.into_iter().collect(), true, Bool::and)
+    combine_operands(conditions.into_iter().collect(), true, Bool::and)
 }
 
 pub(crate) fn any(conditions: impl IntoIterator<Item = Bool>) -> Bool {
-    connect(conditions.into_iter().collect(), false, Bool::or)
+    combine_operands(conditions.into_iter().collect(), false, Bool::or)
 }
 
-fn connect(mut operands: Vec<Bool>, neutral: bool, connective: fn(&[Bool]) -> Bool) -> Bool {
+fn combine_operands(mut operands: Vec<Bool>, neutral: bool, connective: fn(&[Bool]) -> Bool) -> Bool {
     operands.retain(|operand| operand.as_bool() != Some(neutral));
     match operands.as_slice() {
-        [] => truth(neutral),
+        [] => bool_literal(neutral),
         [only] => only.clone(),
-        several if several.iter().any(|operand| operand.as_bool().is_some()) => truth(!neutral),
+        several if several.iter().any(|operand| operand.as_bool().is_some()) => bool_literal(!neutral),
         several => connective(several),
     }
 }
@@ -92,12 +92,12 @@ fn connect(mut operands: Vec<Bool>, neutral: bool, connective: fn(&[Bool]) -> Bo
 pub(crate) fn implies(condition: &Bool, consequence: Bool) -> Bool {
     match condition.as_bool() {
         Some(true) => consequence,
-        Some(false) => truth(true),
+        Some(false) => bool_literal(true),
         None => condition.implies(consequence),
     }
 }
 
-pub(crate) fn choose(condition: &Bool, if_true: &Int, if_false: &Int) -> Int {
+pub(crate) fn if_then_else(condition: &Bool, if_true: &Int, if_false: &Int) -> Int {
     match condition.as_bool() {
         Some(true) => if_true.clone(),
         Some(false) => if_false.clone(),

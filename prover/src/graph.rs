@@ -50,8 +50,8 @@ impl Graph {
     ///
     /// # Errors
     /// The evidence does not list every output that its transactions name.
-    pub fn of(chunk: &Chunk) -> Result<Self, checker::Finding> {
-        let index = BatchIndex::of(&[chunk])?;
+    pub fn from_chunk(chunk: &Chunk) -> Result<Self, checker::Finding> {
+        let index = BatchIndex::from_chunks(&[chunk])?;
         let components = index.components();
         let effects: Vec<Effects> =
             chunk.entries.iter().map(|entry| with_policies(effects(chunk, entry), entry)).collect();
@@ -59,9 +59,9 @@ impl Graph {
         let dependencies = Dependencies::of(&named);
         let mut nodes: Vec<GraphNode> = chunk.entries.iter().map(node).collect();
         let levels = dependencies.levels();
-        for (level, places) in levels.iter().enumerate() {
-            for place in places {
-                if let Some(node) = nodes.get_mut(*place) {
+        for (level, indexes) in levels.iter().enumerate() {
+            for node_index in indexes {
+                if let Some(node) = nodes.get_mut(*node_index) {
                     node.level = level;
                 }
             }
@@ -109,10 +109,10 @@ fn effects(chunk: &Chunk, entry: &Entry) -> Effects {
         return Effects::of(&entry.id(), body);
     };
     let listed = |id: &OutputId| chunk.touched.iter().find(|output| output.id == *id);
-    let own = chunk.touched.iter().filter(|output| output.origin.transaction == entry.id());
+    let created_outputs = chunk.touched.iter().filter(|output| output.origin.transaction == entry.id());
     Effects {
         consumed: chosen.iter().filter_map(listed).map(|output| (output.id, output.origin)).collect(),
-        created: own.map(|output| (output.id, output.contract)).collect(),
+        created: created_outputs.map(|output| (output.id, output.contract)).collect(),
         ..Effects::default()
     }
 }

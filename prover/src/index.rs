@@ -67,7 +67,7 @@ pub(crate) enum MentionKind<'a> {
 
 impl<'a> BatchIndex<'a> {
     /// Builds the index. Fails unless each chunk lists every output that its transactions touch exactly once.
-    pub(crate) fn of(chunks: &[&'a Chunk]) -> Result<Self, Finding> {
+    pub(crate) fn from_chunks(chunks: &[&'a Chunk]) -> Result<Self, Finding> {
         let entries = || chunks.iter().flat_map(|chunk| &chunk.entries);
         let (count, listed) = (entries().count(), chunks.iter().map(|chunk| chunk.touched.len()).sum());
         let needs_ids = chunks.len() > 1 || entries().any(is_command);
@@ -83,9 +83,13 @@ impl<'a> BatchIndex<'a> {
         index.mentions.reserve(3 * listed);
         index.outputs.reserve(if needs_ids { listed } else { 0 });
         for chunk in chunks {
-            let touched = TouchedIndex::of(&chunk.touched).map_err(|twice| listed_twice(&chunk.touched[twice]))?;
-            let objects =
-                chunk.touched.iter().map(|output| index.list(output, needs_ids)).collect::<Result<Vec<_>, _>>()?;
+            let touched =
+                TouchedIndex::new(&chunk.touched).map_err(|duplicate| listed_twice(&chunk.touched[duplicate]))?;
+            let objects = chunk
+                .touched
+                .iter()
+                .map(|output| index.add_listed_output(output, needs_ids))
+                .collect::<Result<Vec<_>, _>>()?;
             let find = |origin: &Origin, contract: &Contract| Some(objects[touched.find(origin, contract)?]);
             for unit in chunk.units() {
                 let first = index.transactions.len();
@@ -101,20 +105,20 @@ impl<'a> BatchIndex<'a> {
                 index.units.push(first..index.transactions.len());
             }
             for (object, output) in objects.iter().zip(&chunk.touched) {
-                index.mention(*object, MentionKind::Listed(&output.after));
+                index.add_mention(*object, MentionKind::Listed(&output.after));
             }
         }
         Ok(index)
     }
 
     /// Returns the object for an output. If an earlier chunk has listed it, its prior state is only a claim.
-    fn list(&mut self, output: &'a Touched, needs_ids: bool) -> Result<usize, Finding> {
+    fn add_listed_output(&mut self, output: &'a Touched, needs_ids: bool) -> Result<usize, Finding> {
         let new = self.objects.len();
         let object = if needs_ids { *self.outputs.entry(&output.id).or_insert(new) } else { new };
         if object == new {
             self.objects.push(IndexedObject { name: ObjectName::Output(output), mentions: None });
         } else if self.output(object).is_some_and(|it| (it.origin, it.contract) == (output.origin, output.contract)) {
-            self.mention(object, MentionKind::Listed(&output.before));
+            self.add_mention(object, MentionKind::Listed(&output.before));
         } else {
             return Err(listed_twice(output));
         }
@@ -122,14 +126,14 @@ impl<'a> BatchIndex<'a> {
     }
 
     fn add_outputs(&mut self, entry: &Entry, find: &impl Fn(&Origin, &Contract) -> Option<usize>) -> Option<()> {
-        let of_command;
+        let command_outputs;
         let created = match (&entry.received.transaction().body.intent, &entry.outcome) {
             (Intent::Movements(Movements { inputs, references, outputs, .. }), _) => {
                 for input in inputs {
-                    self.access(find(&input.origin, &input.contract)?, Role::Input);
+                    self.add_access(find(&input.origin, &input.contract)?, Role::Input);
                 }
                 for reference in references {
-                    self.access(find(&reference.origin, &reference.contract)?, Role::Reference);
+                    self.add_access(find(&reference.origin, &reference.contract)?, Role::Reference);
                 }
                 outputs
             }
@@ -137,18 +141,18 @@ impl<'a> BatchIndex<'a> {
                 let mut positions: Vec<Position> = Vec::with_capacity(chosen.len());
                 for id in chosen {
                     let output = self.output(*self.outputs.get(id)?)?;
-                    self.access(find(&output.origin, &output.contract)?, Role::Input);
+                    self.add_access(find(&output.origin, &output.contract)?, Role::Input);
                     if let Contract::Position(position) = output.contract {
                         positions.push(position);
                     }
                 }
-                of_command = commands::creates(command, &positions).unwrap_or_default();
-                &of_command
+                command_outputs = commands::created_outputs(command, &positions).unwrap_or_default();
+                &command_outputs
             }
             (Intent::Command(_), RecordedOutcome::Rejected(_)) => return Some(()),
         };
-        for (origin, contract) in commands::originated(entry.id(), created) {
-            self.access(find(&origin, contract)?, Role::Created);
+        for (origin, contract) in commands::with_origins(entry.id(), created) {
+            self.add_access(find(&origin, contract)?, Role::Created);
         }
         Some(())
     }
@@ -157,24 +161,24 @@ impl<'a> BatchIndex<'a> {
         let body = &entry.received.transaction().body;
         let terms = rules::open_terms(&body.intent).into_iter().filter(|_| terms_settle_once);
         let terms = terms.map(|(key, settles)| (key, if settles { Role::Settled } else { Role::Proposed }));
-        for (key, role) in terms.chain(notes::by_id(body).into_keys().map(|id| (id.index_key(), Role::Note))) {
+        for (key, role) in terms.chain(notes::indexes_by_id(body).into_keys().map(|id| (id.index_key(), Role::Note))) {
             let object = *self.keys.entry(key).or_insert_with(|| {
                 self.objects.push(IndexedObject { name: ObjectName::Key(key), mentions: None });
                 self.objects.len() - 1
             });
-            self.access(object, role);
+            self.add_access(object, role);
         }
     }
 
     /// Adds an access to the last transaction.
-    fn access(&mut self, object: usize, role: Role) {
+    fn add_access(&mut self, object: usize, role: Role) {
         let transaction = self.transactions.len() - 1;
         let index = self.transactions[transaction].mentions.len();
         self.transactions[transaction].mentions.end += 1;
-        self.mention(object, MentionKind::Access { transaction, index, role });
+        self.add_mention(object, MentionKind::Access { transaction, index, role });
     }
 
-    fn mention(&mut self, object: usize, kind: MentionKind<'a>) {
+    fn add_mention(&mut self, object: usize, kind: MentionKind<'a>) {
         let new = self.mentions.len();
         self.mentions.push(Mention { object, kind, next: 0 });
         match &mut self.objects[object].mentions {
@@ -214,7 +218,7 @@ impl<'a> BatchIndex<'a> {
     }
 
     /// The transactions that name an object, in log order.
-    pub(crate) fn users(&self, object: usize) -> impl Iterator<Item = (usize, Role)> {
+    pub(crate) fn accessors(&self, object: usize) -> impl Iterator<Item = (usize, Role)> {
         self.history(object).filter_map(|mention| match mention {
             MentionKind::Access { transaction, role, .. } => Some((transaction, role)),
             MentionKind::Listed(_) => None,
@@ -227,19 +231,22 @@ impl<'a> BatchIndex<'a> {
         let mut sets = DisjointSets::new(self.units.len());
         let unit = |(transaction, _): (usize, Role)| self.transactions[transaction].unit;
         for object in 0..self.objects.len() {
-            if let Some(writer) = self.users(object).find(|(_, role)| role.writes()).map(unit) {
-                self.users(object).map(unit).filter(|user| *user != writer).for_each(|user| sets.join(writer, user));
+            if let Some(writer) = self.accessors(object).find(|(_, role)| role.writes()).map(unit) {
+                self.accessors(object)
+                    .map(unit)
+                    .filter(|user| *user != writer)
+                    .for_each(|user| sets.join(writer, user));
             }
         }
-        let mut changers = BTreeMap::new();
+        let mut policy_writers = BTreeMap::new();
         for IndexedTransaction { entry, unit, .. } in &self.transactions {
             if let Some(signed) = entry.received.policy_change() {
-                sets.join(*changers.entry(signed.change.party).or_insert(*unit), *unit);
+                sets.join(*policy_writers.entry(signed.change.party).or_insert(*unit), *unit);
             }
         }
-        for IndexedTransaction { entry, unit, .. } in self.transactions.iter().filter(|_| !changers.is_empty()) {
+        for IndexedTransaction { entry, unit, .. } in self.transactions.iter().filter(|_| !policy_writers.is_empty()) {
             let signers = &entry.received.transaction().body.signers;
-            signers.iter().filter_map(|party| changers.get(party)).for_each(|changer| sets.join(*changer, *unit));
+            signers.iter().filter_map(|party| policy_writers.get(party)).for_each(|changer| sets.join(*changer, *unit));
         }
         sets.into_numbers()
     }

@@ -67,7 +67,7 @@ impl Pattern {
     }
 
     /// The number of transactions that the pattern relates.
-    pub(crate) fn transactions(&self) -> usize {
+    pub(crate) fn transaction_count(&self) -> usize {
         match self {
             Self::History(pattern) => pattern.events.iter().filter_map(|event| event.access()).count(),
             Self::Group(pattern) => pattern.members.len(),
@@ -127,7 +127,7 @@ pub struct TransactionPattern {
     /// The transaction's claimed result.
     pub claim: ClaimedExecution,
     /// The role of the object that the transaction's rejection cites, if any.
-    pub cited: Option<Role>,
+    pub cited_role: Option<Role>,
 }
 
 /// The claimed result of executing one transaction, regardless of later members of its group.
@@ -193,15 +193,15 @@ pub enum Expiry {
 pub struct OrderPattern {
     /// Whether the first free log position is greater than the transaction's position, which means that the position is
     /// already taken.
-    pub next_is_above: bool,
+    pub next_exceeds_position: bool,
     /// Whether the invocation stamp (the number of transactions applied when this one arrived) is greater than the
     /// transaction's log position.
-    pub stamp_is_above: bool,
+    pub stamp_exceeds_position: bool,
     /// Whether the response stamp is greater than the transaction's log position; `None` if the stamp is unknown.
-    pub response_is_above: Option<bool>,
+    pub response_exceeds_position: Option<bool>,
     /// For a transaction with a signed head: whether the head's size is greater than the transaction's log position,
     /// and the claimed result, which shows whether the ledger accepted the head.
-    pub head_is_above: Option<(bool, ClaimedExecution)>,
+    pub head_exceeds_position: Option<(bool, ClaimedExecution)>,
 }
 
 /// The amounts of one asset in one transaction.

@@ -55,7 +55,7 @@ pub struct SolverReport {
     /// Counters and timings for the solver's work.
     pub statistics: ProofStatistics,
     /// The result and duration of each solver query, in order.
-    pub answers: Vec<TimedQuery>,
+    pub queries: Vec<TimedQuery>,
     /// The batch's transactions for which the solver was called, because of a cache miss or an audit.
     pub solved_entries: BTreeSet<usize>,
 }
@@ -72,7 +72,7 @@ pub struct TimedQuery {
     /// Whether the pattern was proved.
     pub proved: bool,
     /// The time taken to build and solve the formula, including retries.
-    pub took: Duration,
+    pub duration: Duration,
 }
 
 /// The findings of both the linear checker and the solver.
@@ -81,15 +81,15 @@ pub struct ProofReport {
     /// The combined verdict, which is "proved" only if both the replay and the solver accept the batch.
     pub verdict: Verdict,
     /// The linear checker's verdict.
-    pub by_replay: Verdict,
+    pub replay_verdict: Verdict,
     /// The solver's verdict.
-    pub by_solver: Verdict,
+    pub solver_verdict: Verdict,
     /// Digests of the patterns that were used.
     pub patterns: BTreeSet<Hash>,
     /// Counters and timings for the proof.
     pub statistics: ProofStatistics,
     /// The result and duration of each solver query, in order.
-    pub answers: Vec<TimedQuery>,
+    pub queries: Vec<TimedQuery>,
 }
 
 /// A prover for the calling thread, with its solver and its pattern cache.
@@ -103,13 +103,13 @@ pub struct Prover {
 }
 
 /// Combines the replay's and the solver's verdicts into the final verdict.
-pub(crate) fn combine(by_replay: &Verdict, by_solver: &Verdict) -> Verdict {
-    match (by_replay, by_solver) {
+pub(crate) fn combine_verdicts(replay_verdict: &Verdict, solver_verdict: &Verdict) -> Verdict {
+    match (replay_verdict, solver_verdict) {
         (Verdict::Proved, Verdict::Refuted(objection)) => Verdict::Inconclusive(format!(
             "the replay accepts the batch but the solver objects, which points to a fault in the prover. Objection: {objection}"
         )),
-        (Verdict::Proved, _) => by_solver.clone(),
-        _ => by_replay.clone(),
+        (Verdict::Proved, _) => solver_verdict.clone(),
+        _ => replay_verdict.clone(),
     }
 }
 
@@ -138,32 +138,32 @@ impl Prover {
     }
 
     /// Checks a batch that consists of a single chunk; see [`Self::check_batch`].
-    pub fn judge(&mut self, chunk: &Chunk, replay: &mut Replay) -> ProofReport {
-        self.judge_batch(&[chunk], replay)
+    pub fn check_chunk(&mut self, chunk: &Chunk, replay: &mut Replay) -> ProofReport {
+        self.check_batch(&[chunk], replay)
     }
 
     /// Checks the chunks of a batch with both the replay and the solver. The replay advances past the chunks that it
     /// accepts.
-    pub fn judge_batch(&mut self, chunks: &[&Chunk], replay: &mut Replay) -> ProofReport {
+    pub fn check_batch(&mut self, chunks: &[&Chunk], replay: &mut Replay) -> ProofReport {
         let started = Instant::now();
-        let by_replay =
+        let replay_verdict =
             chunks.iter().find_map(|chunk| replay.accept(chunk).err()).map_or(Verdict::Proved, Verdict::from);
-        let solver = self.solve_batch(chunks, by_replay.is_proved());
-        let verdict = combine(&by_replay, &solver.verdict);
+        let solver = self.solve_batch(chunks, replay_verdict.is_proved());
+        let verdict = combine_verdicts(&replay_verdict, &solver.verdict);
         let statistics = ProofStatistics { total_us: micros(started.elapsed()), ..solver.statistics };
-        let SolverReport { verdict: by_solver, patterns, answers, .. } = solver;
-        ProofReport { verdict, by_replay, by_solver, patterns, statistics, answers }
+        let SolverReport { verdict: solver_verdict, patterns, queries, .. } = solver;
+        ProofReport { verdict, replay_verdict, solver_verdict, patterns, statistics, queries }
     }
 
     /// Like [`Self::solve_batch`], for a batch of one chunk.
-    pub fn judge_by_solver(&mut self, chunk: &Chunk, replay_accepts: bool) -> SolverReport {
+    pub fn solve_chunk(&mut self, chunk: &Chunk, replay_accepts: bool) -> SolverReport {
         self.solve_batch(&[chunk], replay_accepts)
     }
 
     /// Checks the chunks of a batch with the solver only. If the replay has accepted them, stateless validation is not
     /// repeated.
     pub fn solve_batch(&mut self, chunks: &[&Chunk], replay_accepts: bool) -> SolverReport {
-        self.solve_decomposed(chunks, &Decomposition::of(chunks, replay_accepts, self.audit_every))
+        self.solve_decomposed(chunks, &Decomposition::from_chunks(chunks, replay_accepts, self.audit_every))
     }
 
     /// Like [`Self::solve_batch`], for a batch that is already decomposed.
@@ -173,7 +173,7 @@ impl Prover {
             verdict: Verdict::Proved,
             patterns: BTreeSet::new(),
             statistics: ProofStatistics::default(),
-            answers: Vec::new(),
+            queries: Vec::new(),
             solved_entries: BTreeSet::new(),
         };
         if let Err(finding) = self.prove(chunks, decomposition, &mut report) {
@@ -181,15 +181,15 @@ impl Prover {
         }
         let after = self.solver.statistics();
         report.statistics = ProofStatistics {
-            transactions: chunks.iter().map(|chunk| count(chunk.entries.len())).sum(),
-            chunks: count(chunks.len()),
-            components: count(decomposition.components),
-            windows: decomposition.patterns.iter().map(|used| count(used.uses.len())).sum(),
+            transactions: chunks.iter().map(|chunk| to_u64(chunk.entries.len())).sum(),
+            chunks: to_u64(chunks.len()),
+            components: to_u64(decomposition.components),
+            windows: decomposition.patterns.iter().map(|used| to_u64(used.uses.len())).sum(),
             solver_checks: after.checks - before.checks,
             solver_unknown: after.unknown - before.unknown,
             undecided: u64::from(matches!(report.verdict, Verdict::Inconclusive(_))),
             solver_us: micros(after.time.saturating_sub(before.time)),
-            total_us: micros(started.elapsed() + decomposition.took),
+            total_us: micros(started.elapsed() + decomposition.duration),
             ..report.statistics
         };
         report
@@ -219,19 +219,19 @@ impl Prover {
         used: &UsedPattern,
         report: &mut SolverReport,
     ) -> Result<(), Finding> {
-        let UsedPattern { pattern, first, uses } = used;
+        let UsedPattern { pattern, first_instance: first, uses } = used;
         for (done, entry) in uses.iter().enumerate() {
             if let Some(digest) = self.cache.find(pattern) {
-                report.statistics.pattern_hits += count(uses.len() - done);
+                report.statistics.pattern_hits += to_u64(uses.len() - done);
                 report.patterns.insert(digest);
                 break;
             }
             report.statistics.pattern_misses += 1;
             report.solved_entries.insert(*entry);
             let (started, digest) = (Instant::now(), pattern.digest());
-            let answer = self.solver.decide(&encode(pattern));
-            report.answers.push(TimedQuery::of(digest, pattern, answer == SolverResult::Proved, started));
-            match answer {
+            let result = self.solver.decide(&encode(pattern));
+            report.queries.push(TimedQuery::new(digest, pattern, result == SolverResult::Proved, started));
+            match result {
                 SolverResult::Proved => report.patterns.insert(digest),
                 SolverResult::Unknown(reason) => return Err(undecided(chunks, first, &reason)),
                 SolverResult::Refuted(_) => {
@@ -257,8 +257,8 @@ impl Prover {
         let (started, mut digest) = (Instant::now(), None);
         instance.pattern.for_each_canonical(|pattern| digest = digest.or_else(|| Some(pattern.digest())));
         let proved = self.prove_instance(chunks, instance);
-        let answer = digest.map(|digest| TimedQuery::of(digest, &instance.pattern, proved.is_ok(), started));
-        report.answers.extend(answer.map(|answer| TimedQuery { audit: true, ..answer }));
+        let result = digest.map(|digest| TimedQuery::new(digest, &instance.pattern, proved.is_ok(), started));
+        report.queries.extend(result.map(|result| TimedQuery { audit: true, ..result }));
         proved
     }
 
@@ -268,7 +268,7 @@ impl Prover {
             SolverResult::Proved => Ok(()),
             SolverResult::Unknown(reason) => Err(undecided(chunks, instance, &reason)),
             SolverResult::Refuted(labels) => match labels.first() {
-                Some(label) => Err(explain(&BatchIndex::of(chunks)?, instance, *label).into()),
+                Some(label) => Err(explain(&BatchIndex::from_chunks(chunks)?, instance, *label).into()),
                 None => Err(undecided(chunks, instance, "its counterexample violates no rule")),
             },
         }
@@ -289,7 +289,7 @@ impl Prover {
         let mut statistics = ProofStatistics::default();
         let (mut verdict, mut patterns, mut reports) = (Verdict::Proved, BTreeSet::new(), Vec::new());
         for batch in batches(chunks) {
-            let report = self.judge_batch(&batch, replay);
+            let report = self.check_batch(&batch, replay);
             statistics.add(&report.statistics);
             patterns.extend(&report.patterns);
             verdict = report.verdict.clone();
@@ -312,8 +312,14 @@ pub fn batches(chunks: &[Chunk]) -> impl Iterator<Item = Vec<&Chunk>> {
 }
 
 impl TimedQuery {
-    fn of(digest: Hash, pattern: &Pattern, proved: bool, started: Instant) -> Self {
-        Self { pattern: digest, transactions: pattern.transactions(), audit: false, proved, took: started.elapsed() }
+    fn new(digest: Hash, pattern: &Pattern, proved: bool, started: Instant) -> Self {
+        Self {
+            pattern: digest,
+            transactions: pattern.transaction_count(),
+            audit: false,
+            proved,
+            duration: started.elapsed(),
+        }
     }
 }
 
@@ -328,7 +334,7 @@ fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
-fn count(length: usize) -> u64 {
+fn to_u64(length: usize) -> u64 {
     u64::try_from(length).unwrap_or(u64::MAX)
 }
 
@@ -339,13 +345,13 @@ mod tests {
     use testing::sample_history::{SampleHistory, forgeries};
 
     /// Returns forged chunks, and a prover whose cache wrongly contains their patterns as proved.
-    fn tampered(audit_every: u64) -> (Vec<Chunk>, Prover) {
-        let scene = SampleHistory::new();
-        let lie = forgeries().into_iter().find(|lie| lie.name == "both spenders of one output committed");
-        let chunks = lie.map(|lie| (lie.tell)(&scene)).unwrap_or_default();
+    fn prover_with_tampered_cache(audit_every: u64) -> (Vec<Chunk>, Prover) {
+        let history = SampleHistory::new();
+        let forgery = forgeries().into_iter().find(|forgery| forgery.name == "both spenders of one output committed");
+        let chunks = forgery.map(|forgery| (forgery.forge)(&history)).unwrap_or_default();
         let mut prover = Prover::new(ProverSettings { audit_every, ..ProverSettings::default() });
         for chunk in &chunks {
-            for used in Decomposition::of(&[chunk], false, 0).patterns {
+            for used in Decomposition::from_chunks(&[chunk], false, 0).patterns {
                 prover.cache.insert(&used.pattern, used.pattern.digest());
             }
         }
@@ -354,17 +360,18 @@ mod tests {
 
     #[test]
     fn only_the_replay_can_refute_and_its_refutation_always_stands() {
-        let refuted =
-            |words| Verdict::Refuted(Box::new(checker::Counterexample::new(checker::Invariant::Outcome, words)));
+        let refuted = |description| {
+            Verdict::Refuted(Box::new(checker::Counterexample::new(checker::Invariant::Outcome, description)))
+        };
         let undecided = Verdict::Inconclusive("resource limit".to_owned());
-        for by_solver in [Verdict::Proved, refuted("by the solver"), undecided.clone()] {
-            assert_eq!(combine(&refuted("by the replay"), &by_solver), refuted("by the replay"));
-            assert_eq!(combine(&undecided, &by_solver), undecided);
+        for solver_verdict in [Verdict::Proved, refuted("by the solver"), undecided.clone()] {
+            assert_eq!(combine_verdicts(&refuted("by the replay"), &solver_verdict), refuted("by the replay"));
+            assert_eq!(combine_verdicts(&undecided, &solver_verdict), undecided);
         }
-        assert_eq!(combine(&Verdict::Proved, &undecided), undecided);
-        let objection = combine(&Verdict::Proved, &refuted("by the solver"));
+        assert_eq!(combine_verdicts(&Verdict::Proved, &undecided), undecided);
+        let objection = combine_verdicts(&Verdict::Proved, &refuted("by the solver"));
         assert!(
-            matches!(&objection, Verdict::Inconclusive(words) if words.contains("fault in the prover")),
+            matches!(&objection, Verdict::Inconclusive(description) if description.contains("fault in the prover")),
             "{objection}"
         );
     }
@@ -372,26 +379,27 @@ mod tests {
     #[test]
     fn nothing_is_proved_without_the_lemmas() {
         let mut prover = Prover { lemmas: Err("unproved".to_owned()), ..Prover::new(ProverSettings::default()) };
-        let report = prover.judge(&SampleHistory::new().honest()[0], &mut fixture::genesis());
+        let report = prover.check_chunk(&SampleHistory::new().honest_chunks()[0], &mut fixture::genesis());
         assert_eq!(report.verdict, Verdict::Inconclusive("unproved".to_owned()));
     }
 
     #[test]
     fn an_audit_finds_a_false_lemma_and_clears_the_cache() {
-        let (chunks, mut prover) = tampered(1);
-        let found = chunks.iter().map(|chunk| prover.judge_by_solver(chunk, false).verdict);
+        let (chunks, mut prover) = prover_with_tampered_cache(1);
+        let found = chunks.iter().map(|chunk| prover.solve_chunk(chunk, false).verdict);
         let found = found.into_iter().find(|verdict| !verdict.is_proved());
         assert!(matches!(found, Some(Verdict::Refuted(_))), "{found:?}");
         assert!(prover.cache.is_empty(), "a failed audit clears the cache");
     }
 
     #[test]
-    fn a_tampered_cache_alone_proves_nothing_because_the_replay_judges_too() {
-        let (chunks, mut prover) = tampered(0);
-        let believed = chunks.iter().all(|chunk| prover.judge_by_solver(chunk, false).verdict.is_proved());
-        assert!(believed, "without audits the cache is believed");
+    fn the_replay_refutes_a_forgery_that_a_tampered_cache_accepts() {
+        let (chunks, mut prover) = prover_with_tampered_cache(0);
+        let all_proved = chunks.iter().all(|chunk| prover.solve_chunk(chunk, false).verdict.is_proved());
+        assert!(all_proved, "without audits the cache is believed");
         let mut replay = fixture::genesis();
-        let verdicts: Vec<Verdict> = chunks.iter().map(|chunk| prover.judge(chunk, &mut replay).verdict).collect();
+        let verdicts: Vec<Verdict> =
+            chunks.iter().map(|chunk| prover.check_chunk(chunk, &mut replay).verdict).collect();
         assert!(verdicts.iter().any(|verdict| matches!(verdict, Verdict::Refuted(_))), "{verdicts:?}");
     }
 }

@@ -12,7 +12,7 @@
 
 use z3::ast::{Bool, Int};
 
-use crate::formula::{all, any, choose, implies, number, truth};
+use crate::formula::{all, any, bool_literal, if_then_else, implies, number};
 use crate::pattern::Role;
 
 /// The result code of a transaction that passes every check, and of a check that passes.
@@ -52,10 +52,11 @@ const CHECK_STAGES: [&[u16]; 11] = [
 /// The stage at which a transaction with this result stops, or 0 if no execution has that result.
 pub(crate) fn stage_of(code: &Int) -> Int {
     let literal = code.as_i64();
-    let is = |other: &u16| literal.map_or_else(|| code.eq(number(*other)), |code| truth(code == i64::from(*other)));
-    (1_u8..)
-        .zip(CHECK_STAGES)
-        .fold(number(0), |rest, (stage, codes)| choose(&any(codes.iter().map(is)), &number(stage), &rest))
+    let is_code =
+        |other: &u16| literal.map_or_else(|| code.eq(number(*other)), |code| bool_literal(code == i64::from(*other)));
+    (1_u8..).zip(CHECK_STAGES).fold(number(0), |rest, (stage, codes)| {
+        if_then_else(&any(codes.iter().map(is_code)), &number(stage), &rest)
+    })
 }
 
 pub(crate) fn passes(code: &Int) -> Bool {
@@ -89,8 +90,8 @@ pub(crate) struct RuleCheck {
 impl RuleCheck {
     /// A check that reads no object.
     pub(crate) fn stateless(code: u16, index: Int, fails: &Bool) -> Self {
-        let (stage, code) = (stage_of(&number(code)), choose(fails, &number(code), &number(SUCCESS)));
-        Self { exists: truth(true), stage, index, code, state: number(0) }
+        let (stage, code) = (stage_of(&number(code)), if_then_else(fails, &number(code), &number(SUCCESS)));
+        Self { exists: bool_literal(true), stage, index, code, state: number(0) }
     }
 }
 
@@ -155,21 +156,22 @@ pub(crate) struct ObjectUse {
 impl ObjectUse {
     /// Builds the use from `has_role`, which gives the condition for each role. If no condition holds, the transaction
     /// does not access the object.
-    pub(crate) fn of(is: &dyn Fn(Role) -> Bool) -> Self {
+    pub(crate) fn from_roles(has_role: &dyn Fn(Role) -> Bool) -> Self {
         let readers = [
-            (is(Role::Input), INPUT_UNKNOWN, INPUT_SPENT),
-            (is(Role::Reference), REFERENCE_UNKNOWN, REFERENCE_SPENT),
-            (any([Role::Proposed, Role::Settled].map(is)), TERMS_SETTLED, TERMS_SETTLED),
-            (is(Role::Note), NOTE_REPEATED, NOTE_REPEATED),
+            (has_role(Role::Input), INPUT_UNKNOWN, INPUT_SPENT),
+            (has_role(Role::Reference), REFERENCE_UNKNOWN, REFERENCE_SPENT),
+            (any([Role::Proposed, Role::Settled].map(has_role)), TERMS_SETTLED, TERMS_SETTLED),
+            (has_role(Role::Note), NOTE_REPEATED, NOTE_REPEATED),
         ];
         let by_role = |value: &dyn Fn(u16, u16) -> Int| {
             let possible = readers.iter().filter(|(applies, ..)| applies.as_bool() != Some(false));
-            possible.fold(number(0), |rest, (applies, absent, spent)| choose(applies, &value(*absent, *spent), &rest))
+            possible
+                .fold(number(0), |rest, (applies, absent, spent)| if_then_else(applies, &value(*absent, *spent), &rest))
         };
         Self {
             reads: any(readers.iter().map(|(applies, ..)| applies.clone())),
-            spends: any([Role::Input, Role::Settled, Role::Note].map(is)),
-            creates: is(Role::Created),
+            spends: any([Role::Input, Role::Settled, Role::Note].map(has_role)),
+            creates: has_role(Role::Created),
             stage: by_role(&|_, spent| stage_of(&number(spent))),
             code_if_absent: by_role(&|absent, _| number(absent)),
             code_if_spent: by_role(&|_, spent| number(spent)),
@@ -177,12 +179,12 @@ impl ObjectUse {
     }
 
     pub(crate) fn in_role(role: Role) -> Self {
-        Self::of(&|other| truth(other == role))
+        Self::from_roles(&|other| bool_literal(other == role))
     }
 
     pub(crate) fn check(&self, index: Int, state: &Int) -> RuleCheck {
-        let rejection = choose(&is_spent(state), &self.code_if_spent, &self.code_if_absent);
-        let code = choose(&is_unspent(state), &number(SUCCESS), &rejection);
+        let rejection = if_then_else(&is_spent(state), &self.code_if_spent, &self.code_if_absent);
+        let code = if_then_else(&is_unspent(state), &number(SUCCESS), &rejection);
         RuleCheck { exists: self.reads.clone(), stage: self.stage.clone(), index, code, state: state.clone() }
     }
 
@@ -193,8 +195,8 @@ impl ObjectUse {
 
     /// The object's state after the transaction `writer`.
     pub(crate) fn apply(&self, state: &Int, passes: &Bool, writer: &Int) -> Int {
-        let unless_created = choose(&all([passes.clone(), self.spends.clone()]), &writer.unary_minus(), state);
-        choose(&all([passes.clone(), self.creates.clone()]), writer, &unless_created)
+        let unless_created = if_then_else(&all([passes.clone(), self.spends.clone()]), &writer.unary_minus(), state);
+        if_then_else(&all([passes.clone(), self.creates.clone()]), writer, &unless_created)
     }
 }
 
@@ -221,7 +223,7 @@ impl GroupRun {
 
     /// An object's state after a member in serial execution. The member that fails restores the state from before the group.
     pub(crate) fn state_after(&self, code: &Int, applied: &Int, before_group: &Int) -> Int {
-        choose(&self.fails_at(code), before_group, applied)
+        if_then_else(&self.fails_at(code), before_group, applied)
     }
 }
 
@@ -238,17 +240,17 @@ pub(crate) struct DerivedState {
 impl DerivedState {
     /// The state that an access sees. It `continues` if it is executed, and the previous access belongs to the same group.
     pub(crate) fn visible(&self, continues: &Bool) -> Int {
-        choose(continues, &self.tentative, &self.committed)
+        if_then_else(continues, &self.tentative, &self.committed)
     }
 
     pub(crate) fn after(&self, applied: Int, commits: &Bool) -> Self {
-        Self { committed: choose(commits, &applied, &self.committed), tentative: applied }
+        Self { committed: if_then_else(commits, &applied, &self.committed), tentative: applied }
     }
 }
 
 /// An output's contribution to the unspent total of its asset.
 pub(crate) fn unspent_amount(state: &Int, amount: &Int) -> Int {
-    choose(&is_unspent(state), amount, &number(0))
+    if_then_else(&is_unspent(state), amount, &number(0))
 }
 
 pub(crate) fn is_conserved(inputs: &Int, supply_change: &Int, outputs: &Int) -> Bool {

@@ -26,14 +26,14 @@ impl ProofScope {
     ///
     /// # Errors
     /// If the evidence does not list every output that its transactions name.
-    pub fn of(chunks: &[&Chunk]) -> Result<Self, Finding> {
-        let index = BatchIndex::of(chunks)?;
+    pub fn from_chunks(chunks: &[&Chunk]) -> Result<Self, Finding> {
+        let index = BatchIndex::from_chunks(chunks)?;
         let outputs = || (0..index.objects.len()).filter(|object| index.output(*object).is_some());
         let body = |transaction: usize| &index.transactions[transaction].entry.received.transaction().body;
         Ok(Self {
             outputs: outputs().count(),
             commands: index.transactions.iter().filter(|it| is_command(it.entry)).count(),
-            shared_outputs: outputs().filter(|output| index.users(*output).count() > 1).count(),
+            shared_outputs: outputs().filter(|output| index.accessors(*output).count() > 1).count(),
             terms_and_notes: index.objects.len() - outputs().count(),
             groups: index.units.iter().filter(|unit| body(unit.start).atomic.is_some()).count(),
             signed_heads: (0..index.transactions.len()).filter(|it| body(*it).seen_head.is_some()).count(),

@@ -104,7 +104,7 @@ impl ObligationSolver {
     }
 
     /// Decides whether the hypotheses of a formula can hold at all. If not, a proof would be vacuous.
-    pub fn can_hold(&mut self, formula: &Formula) -> Option<bool> {
+    pub fn is_satisfiable(&mut self, formula: &Formula) -> Option<bool> {
         match self.query(formula, &Bool::from_bool(true)) {
             SolverResult::Refuted(_) => Some(true),
             SolverResult::Proved => Some(false),
@@ -116,10 +116,10 @@ impl ObligationSolver {
     fn query(&mut self, formula: &Formula, goal: &Bool) -> SolverResult {
         let started = Instant::now();
         let (mut settings, mut attempt) = (self.settings, 0);
-        let answer = loop {
+        let result = loop {
             let attempt_started = Instant::now();
-            let answer = self.check(formula, goal);
-            let is_unknown = matches!(answer, SolverResult::Unknown(_));
+            let result = self.check(formula, goal);
+            let is_unknown = matches!(result, SolverResult::Unknown(_));
             // Z3 may give the same reason for both limits, so the clock tells them apart
             if is_unknown && attempt_started.elapsed() >= settings.watchdog / 2 {
                 tracing::warn!(after = ?settings.watchdog, "a solver query is slow and will be retried; check the prover's CPU limit");
@@ -129,7 +129,7 @@ impl ObligationSolver {
                 self.statistics.checks += 1;
                 self.statistics.unknown += u64::from(is_unknown);
                 if !is_unknown || attempt == settings.retries {
-                    break answer;
+                    break result;
                 }
                 attempt += 1;
             }
@@ -140,7 +140,7 @@ impl ObligationSolver {
             self.replace(self.settings.solver(0));
         }
         self.statistics.time += started.elapsed();
-        answer
+        result
     }
 
     fn replace(&mut self, solver: Solver) {
@@ -152,7 +152,7 @@ impl ObligationSolver {
         self.solver.push();
         formula.assertions.iter().for_each(|assertion| self.solver.assert(assertion));
         self.solver.assert(goal);
-        let answer = match self.solver.check() {
+        let result = match self.solver.check() {
             SatResult::Unsat => SolverResult::Proved,
             SatResult::Sat => self.refutation(formula),
             SatResult::Unknown => {
@@ -160,7 +160,7 @@ impl ObligationSolver {
             }
         };
         self.solver.pop(1);
-        answer
+        result
     }
 
     fn refutation(&self, formula: &Formula) -> SolverResult {

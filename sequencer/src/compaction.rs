@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use seams::Compute;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -40,10 +40,10 @@ pub(crate) struct Compaction {
 impl Compaction {
     /// Runs until the node stops.
     pub(crate) async fn run(self) {
-        let mut live_bytes = self.log.watch_live_bytes();
+        let mut retained_bytes = self.log.watch_retained_bytes();
         let bytes_max = self.options.log_bytes_max;
-        while live_bytes.wait_for(|bytes| *bytes > bytes_max).await.is_ok() {
-            let excess = live_bytes.borrow_and_update().saturating_sub(bytes_max);
+        while retained_bytes.wait_for(|bytes| *bytes > bytes_max).await.is_ok() {
+            let excess = retained_bytes.borrow_and_update().saturating_sub(bytes_max);
             if self.compact(excess).await.is_none() {
                 return;
             }
@@ -67,7 +67,7 @@ impl Compaction {
             }
             purge_limit
         };
-        let durable = || self.machine.durable_index().max(is_planted(Flaw::PurgeBeforeFlush).then_some(position));
+        let durable = || self.machine.durable_index().max(is_injected(Flaw::PurgeBeforeFlush).then_some(position));
         if self.status.borrow().snapshot < Some(position) || durable() < Some(position) {
             self.snapshot_through(position).await?;
         }
@@ -85,9 +85,9 @@ impl Compaction {
         loop {
             // the request has no effect while a snapshot is being made, which may be an older one
             self.raft.trigger().snapshot().await.ok()?;
-            let made = status.wait_for(|status| status.snapshot >= Some(index));
-            if let Ok(made) = timeout(RETRY_INTERVAL, made).await {
-                return made.ok().map(drop);
+            let completed = status.wait_for(|status| status.snapshot >= Some(index));
+            if let Ok(completed) = timeout(RETRY_INTERVAL, completed).await {
+                return completed.ok().map(drop);
             }
             if Instant::now() >= warning_due {
                 warning_due += WARNING_INTERVAL;

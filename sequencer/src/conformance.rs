@@ -47,7 +47,7 @@ impl Machine for PositionMachine {
                 }
             };
             let row = Applied { last: entry.id, membership }.encode();
-            self.0.write(WriteOptions { bytes_about: 0, pause: &drop }, &|changes| {
+            self.0.write(WriteOptions { estimated_bytes: 0, pause: &drop }, &|changes| {
                 changes.put(Table::Meta, b"applied", &row)
             })?;
         }
@@ -142,6 +142,6 @@ impl StoreBuilder<TypeConfig, GaplessLog, StateMachine, TempDir> for FreshStores
 }
 
 #[tokio::test]
-async fn our_stores_pass_the_suite_of_openraft() {
+async fn the_stores_satisfy_the_openraft_storage_test_suite() {
     Suite::test_all(FreshStores).await.unwrap();
 }

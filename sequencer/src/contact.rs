@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use seams::CallError;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -30,18 +30,20 @@ struct ContactState {
 /// The latest response of a follower, however late it was.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct FollowerResponse {
-    pub(crate) received: Instant,
+    pub(crate) received_at: Instant,
     pub(crate) latency: Duration,
 }
 
 impl FollowerContact {
-    pub(crate) fn record_response(&self, node: NodeId, sent: Instant) {
-        self.state().responses.insert(node, FollowerResponse { received: Instant::now(), latency: sent.elapsed() });
+    pub(crate) fn record_response(&self, node: NodeId, sent_at: Instant) {
+        self.state()
+            .responses
+            .insert(node, FollowerResponse { received_at: Instant::now(), latency: sent_at.elapsed() });
     }
 
     /// Records that a follower is receiving entries, which shows that it hears this leader.
     pub(crate) fn record_progress(&self, node: NodeId) {
-        self.state().responses.entry(node).and_modify(|response| response.received = Instant::now());
+        self.state().responses.entry(node).and_modify(|response| response.received_at = Instant::now());
     }
 
     pub(crate) fn response(&self, node: NodeId) -> Option<FollowerResponse> {
@@ -57,7 +59,7 @@ impl FollowerContact {
     }
 
     /// Fails if the leader with this vote must not send, because it has resigned or is pausing to allow an election.
-    pub(crate) fn permit(&self, vote: Vote) -> Result<(), CallError> {
+    pub(crate) fn check_may_send(&self, vote: Vote) -> Result<(), CallError> {
         let state = self.state();
         if [state.quiet_term, state.resigned_term].contains(&Some(vote.leader_id.term)) {
             return Err(CallError::Unreachable("this leader has stopped sending, to allow an election".to_owned()));
@@ -75,24 +77,25 @@ pub(crate) struct Heartbeats {
     pub(crate) raft: Raft,
     pub(crate) status: watch::Receiver<Status>,
     pub(crate) contact: Arc<FollowerContact>,
-    pub(crate) pace: Arc<ElectionBackoff>,
+    pub(crate) election_backoff: Arc<ElectionBackoff>,
     pub(crate) options: Arc<SequencerOptions>,
 }
 
 impl Heartbeats {
     /// Triggers heartbeats whenever this node leads. Returns when openraft stops.
     pub(crate) async fn run(self, mut leadership: watch::Receiver<Leadership>) {
-        let (mut known, mut unanswered) = ((0, None), Duration::ZERO);
+        let (mut known, mut without_majority) = ((0, None), Duration::ZERO);
         while leadership.wait_for(|now| now.leader == Some(self.options.id)).await.is_ok() {
             let latest @ (term, _) = self.majority_response();
             let is_unchanged = std::mem::replace(&mut known, latest) == latest;
-            unanswered = if is_unchanged { unanswered + self.options.heartbeat } else { Duration::ZERO };
+            without_majority = if is_unchanged { without_majority + self.options.heartbeat } else { Duration::ZERO };
             // followers do not respond while they store their vote for a new leader
-            let patience = self.options.election_timeout_min + self.pace.backoff();
-            let period = (self.options.quiet_period() + self.pace.backoff()).as_millis();
-            let is_quiet =
-                unanswered.checked_sub(patience).is_some_and(|over| (over.as_millis() / period).is_multiple_of(2));
-            self.contact.state().quiet_term = (is_quiet && !is_planted(Flaw::DeafLeaderKeepsLeading)).then_some(term);
+            let silence_max = self.options.election_timeout_min + self.election_backoff.backoff();
+            let period = (self.options.quiet_period() + self.election_backoff.backoff()).as_millis();
+            let is_quiet = without_majority
+                .checked_sub(silence_max)
+                .is_some_and(|over| (over.as_millis() / period).is_multiple_of(2));
+            self.contact.state().quiet_term = (is_quiet && !is_injected(Flaw::DeafLeaderKeepsLeading)).then_some(term);
             if self.raft.trigger().heartbeat().await.is_err() {
                 return;
             }
@@ -104,7 +107,7 @@ impl Heartbeats {
     fn majority_response(&self) -> (u64, Option<Instant>) {
         let status = self.status.borrow();
         let received = |id: &NodeId| {
-            if *id == status.id { Some(Instant::now()) } else { self.contact.response(*id).map(|it| it.received) }
+            if *id == status.id { Some(Instant::now()) } else { self.contact.response(*id).map(|it| it.received_at) }
         };
         let mut times: Vec<_> = status.members.voters.keys().map(received).collect();
         times.sort_unstable();

@@ -26,7 +26,7 @@ use crate::log_store::{self, LogStore};
 use crate::machine::{Applied, CommittedEntry, EntryId, Machine, MachineFault};
 use crate::options::SequencerOptions;
 use crate::sequencer::{Sequencer, SequencerDependencies};
-use crate::state_machine::{SnapshotData, StateMachine, meta};
+use crate::state_machine::{SnapshotData, StateMachine, snapshot_meta};
 
 /// A disk whose syncs complete only when the test allows it.
 #[derive(Debug)]
@@ -73,7 +73,7 @@ impl LogEngine for StalledLog {
 /// A machine that has applied ten entries, and counts how often its state is replaced.
 #[derive(Debug, Default)]
 struct MachineAtIndexTen {
-    restored: AtomicUsize,
+    restore_count: AtomicUsize,
 }
 
 fn applied(index: u64) -> Applied {
@@ -106,7 +106,7 @@ impl Machine for MachineAtIndexTen {
     }
 
     fn finish_restore(&self, _sink: Box<dyn SnapshotSink>) -> Result<Applied, MachineFault> {
-        self.restored.fetch_add(1, Ordering::Relaxed);
+        self.restore_count.fetch_add(1, Ordering::Relaxed);
         Ok(applied(20))
     }
 }
@@ -141,12 +141,12 @@ impl SnapshotSink for DiscardingSink {
     }
 }
 
-fn stalled(committed: Option<LogId>) -> Arc<StalledLog> {
+fn stalled_log(committed: Option<LogId>) -> Arc<StalledLog> {
     Arc::new(StalledLog { released: watch::Sender::new(false), batches: Mutex::default(), committed })
 }
 
 fn open(machine: &Arc<MachineAtIndexTen>) -> (Arc<StalledLog>, LogStore, StateMachine) {
-    let engine = stalled(None);
+    let engine = stalled_log(None);
     let (options, fatal) = (SequencerOptions::new(1), FatalFaultLatch::new());
     let machine: Arc<dyn Machine> = machine.clone();
     let log: Arc<dyn LogEngine> = engine.clone();
@@ -172,35 +172,35 @@ async fn waits_for_the_disk<T>(engine: &StalledLog, call: impl Future<Output = s
     true
 }
 
-async fn a_vote_waits() -> bool {
+async fn vote_waits_for_sync() -> bool {
     let (engine, mut store, _machine) = open(&Arc::default());
     waits_for_the_disk(&engine, store.save_vote(&Vote::new(3, 1))).await
 }
 
-async fn a_truncation_waits() -> bool {
+async fn truncation_waits_for_sync() -> bool {
     let (engine, mut store, _machine) = open(&Arc::default());
     waits_for_the_disk(&engine, store.truncate_after(None)).await
 }
 
 /// Whether a snapshot at this index replaces the state at index 10.
-async fn replaces_the_state_at_ten(index: u64) -> bool {
+async fn snapshot_replaces_state(index: u64) -> bool {
     let machine: Arc<MachineAtIndexTen> = Arc::default();
     let (_engine, _store, mut state) = open(&machine);
     let snapshot = SnapshotData::Received(Box::new(DiscardingSink));
     // the restored state is always at 20; a different announced index is refused, but only after the replacement
-    let installed = state.install_snapshot(&meta(&applied(index)).unwrap(), snapshot).await;
+    let installed = state.install_snapshot(&snapshot_meta(&applied(index)).unwrap(), snapshot).await;
     assert!(installed.is_ok() || index < 20, "{installed:?}");
-    machine.restored.load(Ordering::Relaxed) > 0
+    machine.restore_count.load(Ordering::Relaxed) > 0
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_vote_is_not_given_before_it_is_durable() {
-    assert!(a_vote_waits().await);
+    assert!(vote_waits_for_sync().await);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_truncation_returns_only_once_it_is_durable() {
-    assert!(a_truncation_waits().await);
+    assert!(truncation_waits_for_sync().await);
 }
 
 #[tokio::test(start_paused = true)]
@@ -224,7 +224,7 @@ async fn purged_entries_are_an_error_for_replication_and_for_the_machine() {
 
 #[tokio::test(start_paused = true)]
 async fn a_snapshot_that_is_not_needed_is_acknowledged_after_the_log_is_synced() {
-    let engine = stalled(None);
+    let engine = stalled_log(None);
     engine.released.send_replace(true);
     let dependencies = SequencerDependencies {
         transport: Arc::new(NoNetwork),
@@ -237,8 +237,8 @@ async fn a_snapshot_that_is_not_needed_is_acknowledged_after_the_log_is_synced()
     engine.batches.lock().unwrap().clear();
     let manifest = empty_snapshot(8).encode().into();
     let offer = encoding::encode_transfer(&TransferRequest::Begin { vote: Vote::new_committed(2, 2), manifest });
-    let answer = async { sequencer.handle(Method::RaftSnapshotChunk, offer).await.map_err(std::io::Error::other) };
-    assert!(waits_for_the_disk(&engine, answer).await);
+    let response = async { sequencer.handle(Method::RaftSnapshotChunk, offer).await.map_err(std::io::Error::other) };
+    assert!(waits_for_the_disk(&engine, response).await);
 }
 
 #[derive(Debug)]
@@ -257,16 +257,16 @@ impl Transport for NoNetwork {
 #[tokio::test(start_paused = true)]
 async fn an_old_snapshot_does_not_replace_a_newer_state() {
     for old in [5, 10] {
-        assert!(!replaces_the_state_at_ten(old).await, "a snapshot at {old} replaced the state at 10");
+        assert!(!snapshot_replaces_state(old).await, "a snapshot at {old} replaced the state at 10");
     }
-    assert!(replaces_the_state_at_ten(20).await, "a newer one does replace it");
+    assert!(snapshot_replaces_state(20).await, "a newer one does replace it");
 }
 
 #[tokio::test]
-async fn a_log_that_lacks_committed_entries_is_refused() {
+async fn a_log_with_missing_committed_entries_is_refused() {
     let machine: Arc<dyn Machine> = Arc::<MachineAtIndexTen>::default();
     let (options, fatal) = (SequencerOptions::new(1), FatalFaultLatch::new());
-    let opened = log_store::open(&options, stalled(Some(id(3))), Arc::new(Inline), machine, fatal);
+    let opened = log_store::open(&options, stalled_log(Some(id(3))), Arc::new(Inline), machine, fatal);
     let refused = opened.err().unwrap();
     assert!(matches!(refused, StartFault::CommittedMissing { committed: 3, end: 0 }), "{refused}");
 }
@@ -274,21 +274,21 @@ async fn a_log_that_lacks_committed_entries_is_refused() {
 /// Checks that the durability tests detect the injected bugs.
 #[cfg(feature = "planted")]
 #[tokio::test(start_paused = true)]
-async fn planted_bugs_are_found_here() {
-    let found = |flaw: flaws::Flaw, invariant| {
-        println!("| `{flaw}` | {} | `sequencer/src/durability.rs` | {invariant} | case 1 |", flaw.sentence());
+async fn injected_bugs_are_detected() {
+    let report_detection = |bug: flaws::Flaw, invariant| {
+        println!("| `{bug}` | {} | `sequencer/src/durability.rs` | {invariant} | case 1 |", bug.sentence());
     };
     flaws::plant(Some(flaws::Flaw::VoteBeforeSync));
-    assert!(!a_vote_waits().await);
-    found(flaws::Flaw::VoteBeforeSync, "a vote is durable before it is given");
+    assert!(!vote_waits_for_sync().await);
+    report_detection(flaws::Flaw::VoteBeforeSync, "a vote is durable before it is given");
     flaws::plant(Some(flaws::Flaw::TruncationBeforeSync));
-    assert!(!a_truncation_waits().await);
-    found(flaws::Flaw::TruncationBeforeSync, "what is contradicted is durably gone first");
+    assert!(!truncation_waits_for_sync().await);
+    report_detection(flaws::Flaw::TruncationBeforeSync, "what is contradicted is durably gone first");
     flaws::plant(Some(flaws::Flaw::OldSnapshotInstalled));
-    assert!(replaces_the_state_at_ten(5).await);
-    found(flaws::Flaw::OldSnapshotInstalled, "invariant 6");
+    assert!(snapshot_replaces_state(5).await);
+    report_detection(flaws::Flaw::OldSnapshotInstalled, "invariant 6");
     flaws::plant(None);
-    assert!(a_vote_waits().await && a_truncation_waits().await && !replaces_the_state_at_ten(5).await);
+    assert!(vote_waits_for_sync().await && truncation_waits_for_sync().await && !snapshot_replaces_state(5).await);
 }
 
 #[tokio::test(start_paused = true)]
@@ -298,7 +298,7 @@ async fn large_payloads_are_not_prefetched_and_are_restored_for_the_machine() {
 
     let (options, machine) = (SequencerOptions::new(1), Arc::new(MachineAtIndexTen::default()));
     let (mut store, log) =
-        log_store::open(&options, stalled(None), Arc::new(Inline), machine, FatalFaultLatch::new()).unwrap();
+        log_store::open(&options, stalled_log(None), Arc::new(Inline), machine, FatalFaultLatch::new()).unwrap();
     let entry = |index, bytes| crate::config::RaftEntry {
         log_id: id(index),
         payload: openraft::EntryPayload::Normal(crate::config::Payload(vec![7; bytes].into())),
@@ -307,7 +307,7 @@ async fn large_payloads_are_not_prefetched_and_are_restored_for_the_machine() {
     store.append(entries.clone(), openraft::storage::IOFlushed::noop()).await.unwrap();
     let prefetched: Vec<_> = store.get_log_reader().await.entries_stream(0..3).await.try_collect().await.unwrap();
     assert_eq!(prefetched, [entry(0, 100), entry(1, 0), entry(2, 0)]);
-    for (prefetched, whole) in prefetched.into_iter().zip(entries) {
-        assert_eq!(log.with_payload(prefetched).await.unwrap(), whole);
+    for (prefetched, original) in prefetched.into_iter().zip(entries) {
+        assert_eq!(log.with_payload(prefetched).await.unwrap(), original);
     }
 }

@@ -10,7 +10,7 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use tokio::time::Instant;
 
 use crate::SequencerOptions;
@@ -38,10 +38,10 @@ struct BackoffState {
     /// When the last vote was stored, and the wait that follows it.
     backoff: Option<(Instant, Duration)>,
     /// When a part of a large entry last arrived.
-    received: Option<Instant>,
+    last_received_at: Option<Instant>,
     is_last_resort: bool,
     /// The first and the latest of an unbroken series of granted pre-votes.
-    grants: Option<(Instant, Instant)>,
+    pre_vote_grants: Option<(Instant, Instant)>,
 }
 
 impl ElectionBackoff {
@@ -63,8 +63,8 @@ impl ElectionBackoff {
         let doubled = self.vote_time * (1 << BACKOFF_DOUBLINGS_MAX.min(state.attempts.saturating_sub(1)));
         // The other disks are probably as slow as this one. The upper limit discounts a single long stall.
         let wait = (sync * 3).clamp(doubled.saturating_sub(self.vote_time), doubled * 8);
-        state.backoff = (!is_planted(Flaw::ElectionsWithoutBackoff)).then(|| (Instant::now(), wait));
-        state.grants = None;
+        state.backoff = (!is_injected(Flaw::ElectionsWithoutBackoff)).then(|| (Instant::now(), wait));
+        state.pre_vote_grants = None;
     }
 
     /// Records the commit of an entry from this term.
@@ -82,12 +82,12 @@ impl ElectionBackoff {
 
     /// Records that a part of a large entry has arrived.
     pub(crate) fn record_arrival(&self) {
-        self.state().received = Some(Instant::now());
+        self.state().last_received_at = Some(Instant::now());
     }
 
     /// Whether a large entry is arriving, which shows that the leader is running.
     pub(crate) fn is_receiving(&self) -> bool {
-        self.state().received.is_some_and(|at| at.elapsed() < self.receiving_time)
+        self.state().last_received_at.is_some_and(|at| at.elapsed() < self.receiving_time)
     }
 
     pub(crate) fn set_last_resort(&self, is_last_resort: bool) {
@@ -101,8 +101,9 @@ impl ElectionBackoff {
         if is_receiving || state.backoff.is_some_and(|(stored, wait)| requested < stored + wait) {
             return false;
         }
-        let first = state.grants.filter(|(_, latest)| now < *latest + self.head_start).map_or(now, |(first, _)| first);
-        state.grants = Some((first, now));
+        let first =
+            state.pre_vote_grants.filter(|(_, latest)| now < *latest + self.head_start).map_or(now, |(first, _)| first);
+        state.pre_vote_grants = Some((first, now));
         !state.is_last_resort || now >= first + self.head_start
     }
 
@@ -122,33 +123,33 @@ mod tests {
             (200, [600, 600, 750, 1_750, 600]),
             (30_000, [2_000, 4_000, 8_000, 16_000, 2_000]),
         ] {
-            let pace = ElectionBackoff::new(&SequencerOptions::new(1));
+            let election_backoff = ElectionBackoff::new(&SequencerOptions::new(1));
             let waits = [(0, 1), (0, 2), (1, 3), (1, 4), (4, 5)].map(|(committed_term, term)| {
-                pace.record_commit(committed_term);
-                pace.record_vote(term, Duration::from_millis(sync_ms));
-                pace.backoff().as_millis()
+                election_backoff.record_commit(committed_term);
+                election_backoff.record_vote(term, Duration::from_millis(sync_ms));
+                election_backoff.backoff().as_millis()
             });
             assert_eq!(waits, expected);
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_arriving_entry_delays_elections_only_while_it_moves() {
+    async fn an_incoming_entry_delays_elections_only_while_data_arrives() {
         let options = SequencerOptions::new(1);
-        let pace = ElectionBackoff::new(&options);
-        pace.record_arrival();
-        assert!(pace.is_receiving() && !pace.accepts_grant(Instant::now()));
+        let election_backoff = ElectionBackoff::new(&options);
+        election_backoff.record_arrival();
+        assert!(election_backoff.is_receiving() && !election_backoff.accepts_grant(Instant::now()));
         tokio::time::advance(options.quiet_period()).await;
-        assert!(!pace.is_receiving() && pace.accepts_grant(Instant::now()));
+        assert!(!election_backoff.is_receiving() && election_backoff.accepts_grant(Instant::now()));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_last_resort_candidate_waits_anew_in_each_outage() {
-        let (pace, mut accepted) = (ElectionBackoff::new(&SequencerOptions::new(1)), Vec::new());
-        pace.set_last_resort(true);
+        let (election_backoff, mut accepted) = (ElectionBackoff::new(&SequencerOptions::new(1)), Vec::new());
+        election_backoff.set_last_resort(true);
         for seconds in [0, 2, 2, 60, 2, 2] {
             tokio::time::advance(Duration::from_secs(seconds)).await;
-            accepted.push(pace.accepts_grant(Instant::now()));
+            accepted.push(election_backoff.accepts_grant(Instant::now()));
         }
         assert_eq!(accepted, [false, false, true, false, false, true]);
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use openraft::EntryPayload;
 use openraft::raft::{
     AppendEntriesRequest, AppendError, AppendResult, TransferLeaderError, TransferLeaderRequest,
@@ -133,7 +133,7 @@ impl From<&Membership> for MembershipForm {
     fn from(membership: &Membership) -> Self {
         let nodes = membership.nodes().map(|(id, member)| (*id, member.address.as_str().to_owned()));
         let mut configs = membership.get_joint_config().clone();
-        if is_planted(Flaw::MembersInOneStep) {
+        if is_injected(Flaw::MembersInOneStep) {
             configs.drain(..configs.len().saturating_sub(1));
         }
         MembershipForm { configs, nodes: nodes.collect() }
@@ -247,7 +247,7 @@ pub(crate) fn entry_bytes(entry: &RaftEntry) -> usize {
 /// including this entry. The size of any range is therefore known without reading its entries.
 #[derive(Debug, Clone)]
 pub(crate) struct Record {
-    pub(crate) written: u64,
+    pub(crate) written_bytes: u64,
     pub(crate) entry: RaftEntry,
 }
 
@@ -272,7 +272,7 @@ pub(crate) fn decode_record(mut bytes: Bytes) -> Result<Record, Malformed> {
     }
     let written = read_front(&mut bytes).ok_or(malformed)?;
     let entry = read_entry(bytes).ok_or(malformed)?;
-    Ok(Record { written, entry })
+    Ok(Record { written_bytes: written, entry })
 }
 
 // ---- append ----
@@ -540,7 +540,7 @@ impl EncodedForm for ReadIndexResponse {
             ReadIndexResponse::NotLeader(leader) => {
                 ReadIndexForm::NotLeader(leader.as_ref().map(|leader| (leader.id, leader.address.as_str().to_owned())))
             }
-            ReadIndexResponse::NoMajority(why) => ReadIndexForm::NoMajority(why.clone()),
+            ReadIndexResponse::NoMajority(reason) => ReadIndexForm::NoMajority(reason.clone()),
         }
     }
     fn from_form(form: ReadIndexForm) -> Option<Self> {
@@ -549,7 +549,7 @@ impl EncodedForm for ReadIndexResponse {
             ReadIndexForm::NotLeader(leader) => {
                 ReadIndexResponse::NotLeader(leader.map(|(id, address)| Leader { id, address: Address::new(address) }))
             }
-            ReadIndexForm::NoMajority(why) => ReadIndexResponse::NoMajority(why),
+            ReadIndexForm::NoMajority(reason) => ReadIndexResponse::NoMajority(reason),
         })
     }
 }
@@ -683,4 +683,4 @@ mod any_bytes;
 #[cfg(test)]
 mod golden;
 
-pub use any_bytes::any_bytes;
+pub use any_bytes::fuzz_decoders;

@@ -85,7 +85,7 @@ pub enum InitializeFault {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeFault {
     /// This node does not lead. The entry was not appended.
-    #[error("not the leader; the leader is {}", describe(.leader))]
+    #[error("not the leader; the leader is {}", describe_leader(.leader))]
     NotLeader {
         /// The leader, if known. If `None`, there may be an election: retry soon.
         leader: Option<Leader>,
@@ -124,7 +124,7 @@ impl ProposeFault {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReadFault {
     /// This node does not lead, and could not reach the leader.
-    #[error("not the leader; the leader is {}", describe(.leader))]
+    #[error("not the leader; the leader is {}", describe_leader(.leader))]
     NotLeader {
         /// The leader, if known.
         leader: Option<Leader>,
@@ -147,7 +147,7 @@ pub enum ReadFault {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MemberFault {
     /// Only the leader can change members.
-    #[error("not the leader; the leader is {}", describe(.leader))]
+    #[error("not the leader; the leader is {}", describe_leader(.leader))]
     NotLeader {
         /// The leader, if known.
         leader: Option<Leader>,
@@ -163,7 +163,7 @@ pub enum MemberFault {
     Unknown(String),
 }
 
-fn describe(leader: &Option<Leader>) -> String {
+fn describe_leader(leader: &Option<Leader>) -> String {
     leader.as_ref().map_or_else(|| "unknown".to_owned(), |leader| format!("{} at {}", leader.id, leader.address))
 }
 

@@ -46,7 +46,7 @@ mod transfers;
 mod durability;
 
 pub use alignment::align_log;
-pub use encoding::{any_bytes, sender};
+pub use encoding::{fuzz_decoders, sender};
 pub use fault::{FatalFault, InitializeFault, MemberFault, ProposeFault, ReadFault, StartFault};
 pub use log_store::LogExtent;
 pub use machine::{Applied, CommittedEntry, EntryId, EntryKind, Machine, MachineFault};

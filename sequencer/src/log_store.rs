@@ -53,9 +53,9 @@ pub(crate) struct LogStoreInner {
     log_bytes_max: u64,
     state: Mutex<LogStoreState>,
     /// Bytes of entries in the log. Compaction watches this.
-    live_bytes: watch::Sender<u64>,
+    retained_bytes: watch::Sender<u64>,
     /// The election back-off, which is updated whenever a vote or a commit is stored.
-    pub(crate) election_pace: Arc<ElectionBackoff>,
+    pub(crate) election_backoff: Arc<ElectionBackoff>,
 }
 
 #[derive(Debug, Clone)]
@@ -68,26 +68,26 @@ struct LogStoreState {
     /// The last entry present, or the last purged one.
     last: Option<LogId>,
     /// Total bytes ever written to the log, up to and including `last`.
-    written: u64,
+    written_bytes: u64,
     /// Total bytes ever written to the log, up to and including `purged`.
-    written_purged: u64,
+    purged_bytes: u64,
     /// Total bytes ever written to the log, up to and including an entry that is known to be committed.
-    written_committed: u64,
+    committed_bytes: u64,
     /// Every entry before this index is durable.
     durable_end: u64,
     /// Counts truncations and purges, so that a reader can detect one.
-    removals: u64,
+    removal_count: u64,
     cache: Cache,
     sync_times: SyncTimes,
 }
 
 impl LogStoreState {
     fn end(&self) -> u64 {
-        after(self.last)
+        index_after(self.last)
     }
 
     fn begin(&self) -> u64 {
-        after(self.purged)
+        index_after(self.purged)
     }
 
     /// Called after every change of the cache.
@@ -97,7 +97,7 @@ impl LogStoreState {
     }
 }
 
-fn after(id: Option<LogId>) -> u64 {
+fn index_after(id: Option<LogId>) -> u64 {
     id.map_or(0, |id| id.index.saturating_add(1))
 }
 
@@ -115,17 +115,17 @@ impl LogStoreInner {
     }
 
     pub(crate) fn sync_time(&self) -> Option<Duration> {
-        self.state().sync_times.sustained()
+        self.state().sync_times.sustained_sync_time()
     }
 
     /// The bytes of the entries that are not committed. It is an estimate, because it must not wait for the disk.
     pub(crate) fn uncommitted_bytes(&self) -> u64 {
         let state = self.state();
-        state.written.saturating_sub(state.written_committed.max(state.written_purged))
+        state.written_bytes.saturating_sub(state.committed_bytes.max(state.purged_bytes))
     }
 
     /// Waits until everything that was written to the log so far is durable.
-    pub(crate) async fn synced(&self) -> Result<(), StorageFault> {
+    pub(crate) async fn wait_until_synced(&self) -> Result<(), StorageFault> {
         self.engine.append(LogBatch::new()).await
     }
 
@@ -143,16 +143,17 @@ impl LogStoreInner {
     }
 
     /// Watches the bytes of entries in the log. Watchers are woken only above the limit.
-    pub(crate) fn watch_live_bytes(&self) -> watch::Receiver<u64> {
-        self.live_bytes.subscribe()
+    pub(crate) fn watch_retained_bytes(&self) -> watch::Receiver<u64> {
+        self.retained_bytes.subscribe()
     }
 
-    fn publish_live_bytes(&self) {
-        let live = {
+    fn publish_retained_bytes(&self) {
+        let retained = {
             let state = self.state();
-            state.written.saturating_sub(state.written_purged)
+            state.written_bytes.saturating_sub(state.purged_bytes)
         };
-        self.live_bytes.send_if_modified(|bytes| std::mem::replace(bytes, live) != live && live > self.log_bytes_max);
+        self.retained_bytes
+            .send_if_modified(|bytes| std::mem::replace(bytes, retained) != retained && retained > self.log_bytes_max);
     }
 }
 
@@ -173,12 +174,12 @@ pub(crate) fn open(
         cache_bytes_max: options.cache_bytes_max,
         log_bytes_max: options.log_bytes_max,
         state: Mutex::new(state),
-        live_bytes: watch::Sender::new(0),
-        election_pace: Arc::new(ElectionBackoff::new(options)),
+        retained_bytes: watch::Sender::new(0),
+        election_backoff: Arc::new(ElectionBackoff::new(options)),
     });
-    shared.publish_live_bytes();
+    shared.publish_retained_bytes();
     let (pending, queue) = mpsc::channel(PENDING_WRITES_MAX);
-    drop(seams::tasks::spawn(writer::report(Arc::clone(&shared), queue, fatal)));
+    drop(seams::tasks::spawn(writer::report_durable_writes(Arc::clone(&shared), queue, fatal)));
     Ok((LogStore { shared: Arc::clone(&shared), pending }, shared))
 }
 
@@ -206,26 +207,26 @@ impl LogExtent {
         Ok(Self {
             begin: state.begin(),
             end: state.end(),
-            committed_end: after(state.committed),
+            committed_end: index_after(state.committed),
             vote: vote.unwrap_or_default(),
         })
     }
 }
 
 fn load(engine: &dyn LogEngine) -> Result<LogStoreState, StartFault> {
-    let purged: Option<LogId> = meta(engine, MetaKey::Purged)?;
-    let begin = after(purged);
+    let purged: Option<LogId> = read_meta(engine, MetaKey::Purged)?;
+    let begin = index_after(purged);
     let mut state = LogStoreState {
-        vote: meta(engine, MetaKey::Vote)?,
-        committed: meta(engine, MetaKey::Committed)?,
+        vote: read_meta(engine, MetaKey::Vote)?,
+        committed: read_meta(engine, MetaKey::Committed)?,
         committed_dirty: false,
         purged,
         last: purged,
-        written: 0,
-        written_purged: 0,
-        written_committed: 0,
+        written_bytes: 0,
+        purged_bytes: 0,
+        committed_bytes: 0,
         durable_end: begin,
-        removals: 0,
+        removal_count: 0,
         cache: Cache::default(),
         sync_times: SyncTimes::default(),
     };
@@ -233,35 +234,35 @@ fn load(engine: &dyn LogEngine) -> Result<LogStoreState, StartFault> {
         if first != begin {
             return Err(StartFault::Hole { first, purged: purged.map(|id| id.index) });
         }
-        let (first, first_bytes) = record(engine, first)?;
-        let (last, _) = record(engine, last)?;
+        let (first, first_bytes) = read_record(engine, first)?;
+        let (last, _) = read_record(engine, last)?;
         state.last = Some(last.entry.log_id);
-        state.written = last.written;
-        state.written_committed = last.written;
-        state.written_purged = first.written.saturating_sub(first_bytes);
-        state.durable_end = after(state.last);
+        state.written_bytes = last.written_bytes;
+        state.committed_bytes = last.written_bytes;
+        state.purged_bytes = first.written_bytes.saturating_sub(first_bytes);
+        state.durable_end = index_after(state.last);
     }
-    if let Some(committed) = state.committed.filter(|committed| after(Some(*committed)) > state.end()) {
+    if let Some(committed) = state.committed.filter(|committed| index_after(Some(*committed)) > state.end()) {
         return Err(StartFault::CommittedMissing { committed: committed.index, end: state.end() });
     }
-    state.cache.restart(state.end());
+    state.cache.reset(state.end());
     Ok(state)
 }
 
-fn meta<T: EncodedForm>(engine: &dyn LogEngine, key: MetaKey) -> Result<Option<T>, StartFault> {
+fn read_meta<T: EncodedForm>(engine: &dyn LogEngine, key: MetaKey) -> Result<Option<T>, StartFault> {
     let Some(bytes) = engine.meta(key)? else { return Ok(None) };
-    encoding::decode(&bytes).map(Some).map_err(|Malformed(what)| StartFault::Encoding(what))
+    encoding::decode(&bytes).map(Some).map_err(|Malformed(subject)| StartFault::Encoding(subject))
 }
 
 /// Reads the log record at `index`, and returns it with its length in bytes.
-pub(crate) fn record(engine: &dyn LogEngine, index: u64) -> Result<(encoding::Record, u64), StartFault> {
+pub(crate) fn read_record(engine: &dyn LogEngine, index: u64) -> Result<(encoding::Record, u64), StartFault> {
     let found = engine.read(index..index.saturating_add(1), 1)?.pop();
     let (_, bytes) = found.ok_or(StartFault::Hole { first: index, purged: None })?;
     let length = u64::try_from(bytes.len()).expect("a record is shorter than 2^64 bytes");
-    let record = encoding::decode_record(bytes).map_err(|Malformed(what)| StartFault::Encoding(what))?;
+    let record = encoding::decode_record(bytes).map_err(|Malformed(subject)| StartFault::Encoding(subject))?;
     Ok((record, length))
 }
 
-fn stopped() -> io::Error {
+fn stopped_error() -> io::Error {
     io::Error::other("the log has stopped after a fault")
 }

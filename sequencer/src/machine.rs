@@ -109,9 +109,9 @@ pub trait Machine: Send + Sync + Debug + 'static {
 
 /// A state machine failure, which stops the node.
 #[derive(Debug, Clone, thiserror::Error)]
-#[error("{what}")]
+#[error("{message}")]
 pub struct MachineFault {
-    what: String,
+    message: String,
     is_corruption: bool,
     #[source]
     source: Option<Arc<dyn Error + Send + Sync>>,
@@ -119,13 +119,13 @@ pub struct MachineFault {
 
 impl MachineFault {
     /// A fault whose message tells the operator what to do.
-    pub fn new(what: impl Into<String>) -> Self {
-        MachineFault { what: what.into(), is_corruption: false, source: None }
+    pub fn new(message: impl Into<String>) -> Self {
+        MachineFault { message: message.into(), is_corruption: false, source: None }
     }
 
     /// A fault with the message of its cause. `is_corruption` says whether the machine's stored state is corrupt.
     pub fn caused_by(is_corruption: bool, source: impl Error + Send + Sync + 'static) -> Self {
-        MachineFault { what: source.to_string(), is_corruption, source: Some(Arc::new(source)) }
+        MachineFault { message: source.to_string(), is_corruption, source: Some(Arc::new(source)) }
     }
 
     /// Whether the machine's stored state is corrupt.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, PreconditionFailed, RaftError};
 use openraft::vote::RaftLeaderId as _;
@@ -42,7 +42,7 @@ impl Sequencer {
             Some(known) => return Err(MemberFault::Refused(format!("node {id} is a member at {known}"))),
             None => {}
         }
-        self.change(ChangeMembers::AddNodes(BTreeMap::from([(id, RaftNode { address })])), since).await
+        self.change_membership(ChangeMembers::AddNodes(BTreeMap::from([(id, RaftNode { address })])), since).await
     }
 
     /// Records a member's new address. The caller must have verified that the member is there.
@@ -53,7 +53,10 @@ impl Sequencer {
         match status.members.address(id) {
             None => Err(MemberFault::Refused(format!("node {id} is not a member"))),
             Some(known) if *known == address => Ok(()),
-            Some(_) => self.change(ChangeMembers::SetNodes(BTreeMap::from([(id, RaftNode { address })])), None).await,
+            Some(_) => {
+                self.change_membership(ChangeMembers::SetNodes(BTreeMap::from([(id, RaftNode { address })])), None)
+                    .await
+            }
         }
     }
 
@@ -77,12 +80,14 @@ impl Sequencer {
             return Err(MemberFault::Refused(format!("node {id} is not a member: add it as a learner first")));
         }
         self.require_caught_up(&status, id)?;
-        if is_planted(Flaw::MembersInOneStep) && !status.members.voters.contains_key(&id) {
+        if is_injected(Flaw::MembersInOneStep) && !status.members.voters.contains_key(&id) {
             let replaced = status.members.voters.keys().find(|voter| **voter != self.id());
             let remaining = status.members.voters.keys().filter(|voter| Some(*voter) != replaced);
-            return self.change(ChangeMembers::ReplaceAllVoters(remaining.copied().chain([id]).collect()), since).await;
+            return self
+                .change_membership(ChangeMembers::ReplaceAllVoters(remaining.copied().chain([id]).collect()), since)
+                .await;
         }
-        self.change(ChangeMembers::AddVoterIds(BTreeSet::from([id])), since).await
+        self.change_membership(ChangeMembers::AddVoterIds(BTreeSet::from([id])), since).await
     }
 
     /// Removes a voter or a learner. A leader cannot remove itself; it has to transfer leadership first.
@@ -103,18 +108,18 @@ impl Sequencer {
         }
         let members = &status.members;
         if members.learners.contains_key(&id) {
-            return self.change(ChangeMembers::RemoveNodes(BTreeSet::from([id])), since).await;
+            return self.change_membership(ChangeMembers::RemoveNodes(BTreeSet::from([id])), since).await;
         }
         if !members.voters.contains_key(&id) {
             return self.confirm_leadership().await;
         }
         let remaining: BTreeSet<NodeId> = members.voters.keys().copied().filter(|voter| *voter != id).collect();
-        let answering = self.await_majority(&remaining).await;
-        if answering * 2 <= remaining.len() {
-            let why = format!("only {answering} of the {} remaining voters are reachable", remaining.len());
-            return Err(MemberFault::Refused(why));
+        let responding = self.await_majority(&remaining).await;
+        if responding * 2 <= remaining.len() {
+            let reason = format!("only {responding} of the {} remaining voters are reachable", remaining.len());
+            return Err(MemberFault::Refused(reason));
         }
-        self.change(ChangeMembers::RemoveVoters(BTreeSet::from([id])), since).await
+        self.change_membership(ChangeMembers::RemoveVoters(BTreeSet::from([id])), since).await
     }
 
     /// Transfers leadership to a voter, and waits until another node leads. Returns the new leader, which may be a
@@ -125,7 +130,7 @@ impl Sequencer {
     #[compiled_once]
     pub async fn transfer_leader(&self, to: NodeId, timeout: Duration) -> Result<NodeId, MemberFault> {
         let _one_at_a_time = self.member_changes().lock().await;
-        let status = self.leading()?;
+        let status = self.require_leader()?;
         if to == self.id() {
             return Ok(to);
         }
@@ -135,7 +140,7 @@ impl Sequencer {
         self.require_caught_up(&status, to)?;
         let deadline = Instant::now() + timeout;
         self.publish_transfer(to);
-        self.raft().trigger().transfer_leader(to).await.map_err(unknown)?;
+        self.raft().trigger().transfer_leader(to).await.map_err(unknown_outcome)?;
         let mut watch = self.watch();
         let changed = watch.wait_for(|now| now.leader.as_ref().is_some_and(|leader| leader.id != status.id));
         let successor = match timeout_at(deadline, changed).await {
@@ -150,7 +155,7 @@ impl Sequencer {
         )))
     }
 
-    fn leading(&self) -> Result<Status, MemberFault> {
+    fn require_leader(&self) -> Result<Status, MemberFault> {
         let status = self.status();
         if status.role != RaftRole::Leader {
             return Err(MemberFault::NotLeader { leader: status.leader });
@@ -167,17 +172,17 @@ impl Sequencer {
         let committed_members = watch.wait_for(|now| now.role != RaftRole::Leader || is_ready(now));
         // the status decides, whether the wait succeeded or timed out
         drop(timeout(self.options().election_timeout_max, committed_members).await);
-        let status = self.leading()?;
+        let status = self.require_leader()?;
         if status.members.committed { Ok(status) } else { Err(MemberFault::InProgress) }
     }
 
     /// Confirms with a majority that this node still leads. Needed before reporting success when there is nothing to
     /// change.
     async fn confirm_leadership(&self) -> Result<(), MemberFault> {
-        match self.own_read_index(self.options().election_timeout_max).await {
+        match self.local_read_index(self.options().election_timeout_max).await {
             Ok(ReadIndexResponse::Index(_)) => Ok(()),
             Ok(ReadIndexResponse::NotLeader(leader)) => Err(MemberFault::NotLeader { leader }),
-            Ok(ReadIndexResponse::NoMajority(why)) => Err(MemberFault::Unknown(why)),
+            Ok(ReadIndexResponse::NoMajority(reason)) => Err(MemberFault::Unknown(reason)),
             Err(fault) => Err(MemberFault::Unknown(fault.to_string())),
         }
     }
@@ -200,8 +205,8 @@ impl Sequencer {
         let lag = status.last_log.unwrap_or(0).saturating_sub(matched);
         let lag_max = self.options().promote_lag_entries_max;
         if lag > lag_max {
-            let why = format!("node {id} lags by {lag} entries; the limit is {lag_max}");
-            return Err(MemberFault::Refused(why));
+            let reason = format!("node {id} lags by {lag} entries; the limit is {lag_max}");
+            return Err(MemberFault::Refused(reason));
         }
         Ok(())
     }
@@ -212,44 +217,44 @@ impl Sequencer {
         let deadline = Instant::now() + self.options().election_timeout_max;
         loop {
             let silence_max = self.options().election_timeout_max;
-            let answering = voters.iter().filter(|voter| self.answers(**voter, silence_max)).count();
-            if answering * 2 > voters.len() || Instant::now() >= deadline {
-                return answering;
+            let responding = voters.iter().filter(|voter| self.has_responded_within(**voter, silence_max)).count();
+            if responding * 2 > voters.len() || Instant::now() >= deadline {
+                return responding;
             }
             sleep(self.options().heartbeat).await;
         }
     }
 
     /// Whether a voter has responded to this leader within `time`.
-    pub(crate) fn answers(&self, id: NodeId, time: Duration) -> bool {
-        if id == self.id() || self.contact().response(id).is_some_and(|it| it.received.elapsed() <= time) {
+    pub(crate) fn has_responded_within(&self, id: NodeId, time: Duration) -> bool {
+        if id == self.id() || self.contact().response(id).is_some_and(|it| it.received_at.elapsed() <= time) {
             return true;
         }
         let metrics = self.raft().metrics();
         let metrics = metrics.borrow_watched();
-        last_answer(&metrics, id).is_some_and(|ago| ago <= time)
+        time_since_last_response(&metrics, id).is_some_and(|ago| ago <= time)
     }
 
-    async fn change(&self, change: MembershipChange, since: Option<EntryId>) -> Result<(), MemberFault> {
+    async fn change_membership(&self, change: MembershipChange, since: Option<EntryId>) -> Result<(), MemberFault> {
         let same_leader =
             since.map(|id| Precondition::CommittedLeaderId { committed_leader_id: LeaderId::new(id.term, id.node) });
         self.raft().change_membership_if(change, false, same_leader).await.map(drop).map_err(member_fault)
     }
 }
 
-fn last_answer(metrics: &RaftMetrics, id: NodeId) -> Option<Duration> {
+fn time_since_last_response(metrics: &RaftMetrics, id: NodeId) -> Option<Duration> {
     use openraft::Instant;
-    let answered = metrics.heartbeat.as_ref()?.get(&id).copied().flatten()?;
-    Some(answered.elapsed())
+    let responded_at = metrics.heartbeat.as_ref()?.get(&id).copied().flatten()?;
+    Some(responded_at.elapsed())
 }
 
-fn unknown(error: impl ToString) -> MemberFault {
+fn unknown_outcome(error: impl ToString) -> MemberFault {
     MemberFault::Unknown(error.to_string())
 }
 
 fn member_fault(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> MemberFault {
     let error = match error {
-        RaftError::Fatal(fatal) => return unknown(fatal),
+        RaftError::Fatal(fatal) => return unknown_outcome(fatal),
         RaftError::APIError(error) => error,
     };
     match error {
@@ -262,6 +267,6 @@ fn member_fault(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> M
             MemberFault::NotLeader { leader: None }
         }
         ClientWriteError::PreconditionFailed(error) => MemberFault::Refused(error.to_string()),
-        ClientWriteError::LogEntryDiscarded(_) => unknown("this node lost leadership"),
+        ClientWriteError::LogEntryDiscarded(_) => unknown_outcome("this node lost leadership"),
     }
 }

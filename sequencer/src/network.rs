@@ -36,7 +36,7 @@ pub(crate) struct PeerFactory {
     pub(crate) transfers: Transfers,
     pub(crate) waiters: Arc<CommitWaiters>,
     pub(crate) contact: Arc<FollowerContact>,
-    pub(crate) pace: Arc<ElectionBackoff>,
+    pub(crate) election_backoff: Arc<ElectionBackoff>,
 }
 
 impl PeerFactory {
@@ -53,7 +53,7 @@ impl PeerFactory {
             reachability: Reachability::default(),
             probes: 0,
             contact: Arc::clone(&self.contact),
-            pace: Arc::clone(&self.pace),
+            election_backoff: Arc::clone(&self.election_backoff),
             append_timeout: AppendTimeout::new(self.options.append_timeout),
         }
     }
@@ -80,6 +80,6 @@ fn rpc_error(error: &CallError) -> RPCError<TypeConfig> {
     }
 }
 
-fn unreadable(error: &crate::encoding::Malformed) -> RPCError<TypeConfig> {
+fn decode_error(error: &crate::encoding::Malformed) -> RPCError<TypeConfig> {
     RPCError::Unreachable(Unreachable::new(error))
 }

@@ -43,7 +43,7 @@ impl StateOffer {
 
     /// Whether a message of [`seams::Method::RaftSnapshotChunk`] belongs to a transfer that has begun.
     #[must_use]
-    pub fn is_under_way(body: &Bytes) -> bool {
+    pub fn continues_transfer(body: &Bytes) -> bool {
         matches!(
             encoding::decode_transfer(body.clone()),
             Ok(TransferRequest::Piece { .. } | TransferRequest::Finish { .. })
@@ -53,14 +53,14 @@ impl StateOffer {
     /// Interprets an append as a state offer, which applies only to a node without a log. Also returns whether the
     /// append has entries.
     #[must_use]
-    pub fn of_append(body: &Bytes) -> Option<(Self, bool)> {
+    pub fn from_append(body: &Bytes) -> Option<(Self, bool)> {
         let request = encoding::decode_append(body.clone()).ok()?;
         Some((Self { vote: request.vote, index: 0, members: Members::default() }, !request.entries.is_empty()))
     }
 
     /// Returns the offer in a [`seams::Method::RaftSnapshotChunk`] message, if that message begins a transfer.
     #[must_use]
-    pub fn of_snapshot(body: &Bytes) -> Option<Self> {
+    pub fn from_snapshot(body: &Bytes) -> Option<Self> {
         let Ok(TransferRequest::Begin { vote, manifest }) = encoding::decode_transfer(body.clone()) else {
             return None;
         };
@@ -72,9 +72,10 @@ impl StateOffer {
 impl Sequencer {
     /// Whether this node still needs the offered state. Once false, the result stays false.
     #[must_use]
-    pub fn needs(&self, offer: &StateOffer) -> bool {
-        let own = self.raft().metrics().borrow_watched().vote;
-        offer.vote.partial_cmp(&own).is_some_and(Ordering::is_ge) && *self.watch_applied().borrow() < Some(offer.index)
+    pub fn needs_offer(&self, offer: &StateOffer) -> bool {
+        let current_vote = self.raft().metrics().borrow_watched().vote;
+        offer.vote.partial_cmp(&current_vote).is_some_and(Ordering::is_ge)
+            && *self.watch_applied().borrow() < Some(offer.index)
     }
 
     /// Installs a committed state at `position` in the state machine, instead of the offered state.
@@ -89,11 +90,12 @@ impl Sequencer {
         let vote = if metrics.vote.committed && metrics.vote > offer.vote { metrics.vote } else { offer.vote };
         let (last, committed) = (position.last, self.status().committed);
         // check the preconditions that openraft would assert
-        let is_led = vote.committed && (last.term, last.node) <= (vote.leader_id.term, vote.leader_id.node_id);
-        if !is_led || committed.is_some_and(|committed| last.index <= committed.index) {
+        let is_covered_by_vote =
+            vote.committed && (last.term, last.node) <= (vote.leader_id.term, vote.leader_id.node_id);
+        if !is_covered_by_vote || committed.is_some_and(|committed| last.index <= committed.index) {
             return Err(format!("entry {last} does not continue this node's log under its leader"));
         }
-        let meta = state_machine::meta(position).ok_or("its membership cannot be read")?;
+        let meta = state_machine::snapshot_meta(position).ok_or("its membership cannot be read")?;
         let snapshot = RaftSnapshot { meta, snapshot: SnapshotData::Received(sink) };
         self.raft().install_full_snapshot(vote, snapshot).await.map_err(|_stopped| self.stop_reason())?;
         let is_installed = *self.watch_applied().borrow() >= Some(last.index);
@@ -107,7 +109,7 @@ impl Sequencer {
     #[compiled_once]
     pub async fn offered_snapshot(&self) -> Result<Arc<dyn SnapshotSource>, String> {
         let machine = self.state_machine().clone();
-        let offered = seams::tasks::spawn(async move { machine.offered().await }).await;
+        let offered = seams::tasks::spawn(async move { machine.snapshot_to_offer().await }).await;
         offered.ok().and_then(Result::ok).ok_or_else(|| self.stop_reason())
     }
 }

@@ -37,7 +37,7 @@ impl Sequencer {
 
     /// While this is set, the node starts an election only if no other node has won for several election timeouts.
     pub fn set_last_resort(&self, is_last_resort: bool) {
-        self.log().election_pace.set_last_resort(is_last_resort);
+        self.log().election_backoff.set_last_resort(is_last_resort);
     }
 
     /// Ends this node's leadership in `term`, and asks a voter to campaign at once. Unlike [`Self::transfer_leader`], it does not

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use openraft::LinearizerOption;
 use openraft::ReadPolicy;
 use openraft::errors::{LinearizableReadError, RaftError};
@@ -22,26 +22,26 @@ impl Sequencer {
     /// [`ReadFault`]. A retry is safe.
     #[compiled_once]
     pub async fn read_index(&self, timeout: Duration) -> Result<u64, ReadFault> {
-        if is_planted(Flaw::ReadWithoutMajority) {
+        if is_injected(Flaw::ReadWithoutMajority) {
             return Ok(self.status().applied.map_or(0, |applied| applied.index));
         }
         let deadline = Instant::now() + timeout;
-        let ask = async {
+        let lookup = async {
             loop {
-                let leader = match self.own_read_index(timeout).await? {
+                let leader = match self.local_read_index(timeout).await? {
                     ReadIndexResponse::Index(index) => return Ok(index),
-                    ReadIndexResponse::NoMajority(why) => return Err(ReadFault::NoMajority(why)),
+                    ReadIndexResponse::NoMajority(reason) => return Err(ReadFault::NoMajority(reason)),
                     ReadIndexResponse::NotLeader(Some(leader)) if leader.id != self.id() => leader,
                     ReadIndexResponse::NotLeader(_) => return Err(ReadFault::NotLeader { leader: None }),
                 };
                 // a frozen leader never responds, and cancelling the request loses nothing
                 tokio::select! {
-                    () = self.successor_of(&leader) => {}
-                    index = self.ask_leader(&leader, timeout) => return index,
+                    () = self.wait_for_new_leader(&leader) => {}
+                    index = self.read_index_from_leader(&leader, timeout) => return index,
                 }
             }
         };
-        timeout_at(deadline, ask).await.unwrap_or(Err(ReadFault::Timeout))
+        timeout_at(deadline, lookup).await.unwrap_or(Err(ReadFault::Timeout))
     }
 
     /// Waits until this node's machine has applied the entry with this index.
@@ -59,7 +59,7 @@ impl Sequencer {
     }
 
     /// Returns when the status changes and names another leader.
-    async fn successor_of(&self, leader: &Leader) {
+    async fn wait_for_new_leader(&self, leader: &Leader) {
         let mut status = self.watch();
         status.mark_unchanged();
         while status.changed().await.is_ok() {
@@ -70,13 +70,13 @@ impl Sequencer {
         std::future::pending().await
     }
 
-    async fn ask_leader(&self, leader: &Leader, timeout: Duration) -> Result<u64, ReadFault> {
+    async fn read_index_from_leader(&self, leader: &Leader, timeout: Duration) -> Result<u64, ReadFault> {
         let body = encoding::encode(&timeout);
-        let answer = self.transport().call_node(leader.id, &leader.address, Method::ReadIndex, body, timeout).await?;
-        let answer = encoding::decode(&answer).map_err(|error| CallError::Lost(error.to_string()))?;
-        match answer {
+        let response = self.transport().call_node(leader.id, &leader.address, Method::ReadIndex, body, timeout).await?;
+        let response = encoding::decode(&response).map_err(|error| CallError::Lost(error.to_string()))?;
+        match response {
             ReadIndexResponse::Index(index) => Ok(index),
-            ReadIndexResponse::NoMajority(why) => Err(ReadFault::NoMajority(why)),
+            ReadIndexResponse::NoMajority(reason) => Err(ReadFault::NoMajority(reason)),
             ReadIndexResponse::NotLeader(leader) => Err(ReadFault::NotLeader { leader }),
         }
     }
@@ -85,7 +85,7 @@ impl Sequencer {
     ///
     /// # Errors
     /// [`ReadFault::Stopped`].
-    pub(crate) async fn own_read_index(&self, timeout: Duration) -> Result<ReadIndexResponse, ReadFault> {
+    pub(crate) async fn local_read_index(&self, timeout: Duration) -> Result<ReadIndexResponse, ReadFault> {
         let option = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(timeout);
         match self.raft().get_read_linearizer(option).await {
             Ok(linearizer) => Ok(ReadIndexResponse::Index(linearizer.read_log_id().index())),

@@ -81,7 +81,7 @@ struct SequencerInner {
     raft: Raft,
     state_machine: StateMachine,
     log: Arc<log_store::LogStoreInner>,
-    receiver: SnapshotReceiver,
+    snapshot_receiver: SnapshotReceiver,
     status: watch::Receiver<Status>,
     leadership: watch::Receiver<Leadership>,
     transfer_target: watch::Sender<Option<NodeId>>,
@@ -128,7 +128,7 @@ impl Sequencer {
         let (waiters, contact) = (Arc::default(), Arc::default());
         let network = PeerFactory {
             contact: Arc::clone(&contact),
-            pace: Arc::clone(&log.election_pace),
+            election_backoff: Arc::clone(&log.election_backoff),
             waiters: Arc::clone(&waiters),
             transport: Arc::clone(&transport),
             options: Arc::clone(&options),
@@ -136,7 +136,7 @@ impl Sequencer {
             transfers: transfers.clone(),
         };
         let raft = Raft::new(options.id, config, network, store, state_machine.clone());
-        let raft = seeded(next_u64(&*entropy), raft).await.map_err(|error| {
+        let raft = with_rng_seed(next_u64(&*entropy), raft).await.map_err(|error| {
             StartFault::Recovery(fatal.first().unwrap_or_else(|| FatalFault::Raft(error.to_string())))
         })?;
 
@@ -145,7 +145,7 @@ impl Sequencer {
             raft: raft.clone(),
             status: status.clone(),
             contact: Arc::clone(&contact),
-            pace: Arc::clone(&log.election_pace),
+            election_backoff: Arc::clone(&log.election_backoff),
             options: Arc::clone(&options),
         };
         drop(seams::tasks::spawn(heartbeats.run(leadership.clone())));
@@ -161,7 +161,7 @@ impl Sequencer {
         drop(seams::tasks::spawn(compaction.run()));
         Ok(Sequencer(OpaqueArc::new(SequencerInner {
             transport,
-            receiver: SnapshotReceiver::new(raft.clone(), state_machine.clone(), &options),
+            snapshot_receiver: SnapshotReceiver::new(raft.clone(), state_machine.clone(), &options),
             raft,
             state_machine,
             log,
@@ -232,8 +232,8 @@ impl Sequencer {
 
     /// Tells the leader that a follower waits to apply an entry. For a while, followers then learn of each commit at once, instead
     /// of with the next entries.
-    pub fn follower_waits(&self) {
-        self.0.waiters.add_follower();
+    pub fn record_waiting_follower(&self) {
+        self.0.waiters.record_waiting_follower();
     }
 
     fn acquire_permits(&self, bytes: usize) -> Result<tokio::sync::SemaphorePermit<'_>, ProposeFault> {
@@ -258,7 +258,7 @@ impl Sequencer {
         let count = |length: usize| u64::try_from(length).unwrap_or(u64::MAX);
         let taken = self.0.options.proposal_bytes_max.saturating_sub(self.0.proposal_permits.available_permits());
         SequencerMetrics {
-            log_bytes: *self.0.log.watch_live_bytes().borrow(),
+            log_bytes: *self.0.log.watch_retained_bytes().borrow(),
             proposed_bytes: count(taken),
             snapshots: self.0.state_machine.snapshot_times().distribution(),
         }
@@ -323,13 +323,13 @@ impl Sequencer {
     /// Returns the state of the snapshot transfer to a member. The transfer counts as stalled after `stall_timeout`
     /// without progress.
     #[must_use]
-    pub fn snapshot_progress(&self, member: NodeId, patience: Duration) -> SnapshotProgress {
-        self.0.transfers.progress(member, patience)
+    pub fn snapshot_progress(&self, member: NodeId, stall_timeout: Duration) -> SnapshotProgress {
+        self.0.transfers.progress(member, stall_timeout)
     }
 
     /// Syncs the committed position to disk, so that after a restart this node reapplies its applied entries without
     /// waiting for a leader. A disk fault stops the node.
-    pub async fn remember_applied(&self) {
+    pub async fn sync_committed_position(&self) {
         if let Err(fault) = self.0.log.write_committed().await {
             self.0.fatal.raise(FatalFault::Log(fault));
         }
@@ -340,8 +340,11 @@ impl Sequencer {
     ///
     /// # Errors
     /// The reason why the node has stopped.
-    pub async fn undisturbed<T: Send + 'static>(&self, call: impl FnOnce() -> T + Send + 'static) -> Result<T, String> {
-        self.0.state_machine.undisturbed(call).await.map_err(|_ended| self.stop_reason())
+    pub async fn with_snapshot_lock<T: Send + 'static>(
+        &self,
+        call: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, String> {
+        self.0.state_machine.run_with_snapshot_lock(call).await.map_err(|_ended| self.stop_reason())
     }
 
     /// Largest message that this node sends to another, in bytes. The transport must allow it.
@@ -362,32 +365,32 @@ impl Sequencer {
     /// leader, and the leader needs responses from a majority. Without this check, a node that is cut off, or that was
     /// removed while offline, would keep reporting its last leader.
     #[must_use]
-    pub fn is_led(&self) -> bool {
+    pub fn has_active_leader(&self) -> bool {
         let silence_max = self.0.options.election_timeout_max * LEADER_LOST_AFTER_TIMEOUTS;
         let status = self.0.status.borrow();
         match &status.leader {
             None => false,
-            Some(leader) if leader.id != status.id => self.has_heard_leader_within(silence_max),
+            Some(leader) if leader.id != status.id => self.has_leader_contact_within(silence_max),
             Some(_) => {
                 let voters = &status.members.voters;
-                let answering = voters.keys().filter(|voter| self.answers(**voter, silence_max)).count();
-                answering * 2 > voters.len()
+                let responding = voters.keys().filter(|voter| self.has_responded_within(**voter, silence_max)).count();
+                responding * 2 > voters.len()
             }
         }
     }
 
     /// Whether a message from a leader has arrived within this time.
     #[must_use]
-    pub fn has_heard_leader_within(&self, time: Duration) -> bool {
+    pub fn has_leader_contact_within(&self, time: Duration) -> bool {
         let contact = self.0.raft.metrics().borrow_watched().last_leader_contact;
         contact.is_some_and(|at| openraft::Instant::elapsed(&*at) <= time)
     }
 
     /// Whether this node leads, and `member` has not responded for an election timeout.
     #[must_use]
-    pub fn is_silent(&self, member: NodeId) -> bool {
+    pub fn is_unresponsive(&self, member: NodeId) -> bool {
         let leads = self.0.status.borrow().role == RaftRole::Leader;
-        leads && !self.answers(member, self.0.options.election_timeout_max)
+        leads && !self.has_responded_within(member, self.0.options.election_timeout_max)
     }
 
     pub(crate) fn contact(&self) -> &FollowerContact {
@@ -428,14 +431,14 @@ impl Sequencer {
         let raft = &self.0.raft;
         match method {
             Method::RaftAppend => serve::append(raft, body).await,
-            Method::RaftVote => serve::vote(raft, &self.0.log.election_pace, body).await,
+            Method::RaftVote => serve::vote(raft, &self.0.log.election_backoff, body).await,
             Method::RaftTransferLeader => serve::transfer_leader(self, body).await,
-            Method::RaftSnapshotChunk => self.0.receiver.step(body).await,
+            Method::RaftSnapshotChunk => self.0.snapshot_receiver.handle_request(body).await,
             Method::ReadIndex => {
-                self.follower_waits();
+                self.record_waiting_follower();
                 let timeout = encoding::decode::<Duration>(&body).map_err(|error| refused(UNREADABLE, error))?;
-                let answer = self.own_read_index(timeout).await.map_err(|fault| refused(STOPPED, fault))?;
-                Ok(encoding::encode(&answer))
+                let response = self.local_read_index(timeout).await.map_err(|fault| refused(STOPPED, fault))?;
+                Ok(encoding::encode(&response))
             }
             Method::Forward | Method::ExchangeHead | Method::Status | Method::Validate | Method::AnnounceValidator => {
                 Err(refused(NOT_SERVED, format!("the sequencer does not support {method:?}")))
@@ -457,15 +460,15 @@ impl Service for Sequencer {
             return;
         }
         let seed = self.0.seed.fetch_add(1, Ordering::Relaxed);
-        drop(seams::tasks::spawn(seeded(
+        drop(seams::tasks::spawn(with_rng_seed(
             seed,
-            serve::stream(self.0.raft.clone(), Arc::clone(&self.0.log.election_pace), duplex),
+            serve::stream(self.0.raft.clone(), Arc::clone(&self.0.log.election_backoff), duplex),
         )));
     }
 }
 
 /// Runs a future that spawns openraft's tasks. These inherit the seed for their randomness.
-fn seeded<F: Future>(seed: u64, future: F) -> impl Future<Output = F::Output> {
+fn with_rng_seed<F: Future>(seed: u64, future: F) -> impl Future<Output = F::Output> {
     DeterministicRng::<SeamsRuntime>::scope(seed, future)
 }
 
@@ -481,9 +484,9 @@ fn watch_status(raft: &Raft, fatal: FatalFaultLatch) -> (watch::Receiver<Status>
             let open = metrics.changed().await.is_ok();
             let (status, end) = {
                 let metrics = metrics.borrow_watched();
-                (reader.read(&metrics), end(&metrics))
+                (reader.read(&metrics), exit_reason(&metrics))
             };
-            log_for_operators(&mut reported, &status);
+            log_status_changes(&mut reported, &status);
             let now = status.leadership();
             sender.send_if_modified(|known| {
                 let changed = *known != status;
@@ -493,7 +496,7 @@ fn watch_status(raft: &Raft, fatal: FatalFaultLatch) -> (watch::Receiver<Status>
             leaders.send_if_modified(|known| std::mem::replace(known, now) != now);
             match end {
                 Some(RaftExit::Shutdown) => return,
-                Some(RaftExit::Fault(why)) => return fatal.raise(FatalFault::Raft(why)),
+                Some(RaftExit::Fault(reason)) => return fatal.raise(FatalFault::Raft(reason)),
                 None if open => {}
                 None => return fatal.raise(FatalFault::Raft("openraft ended unexpectedly".to_owned())),
             }
@@ -503,7 +506,7 @@ fn watch_status(raft: &Raft, fatal: FatalFaultLatch) -> (watch::Receiver<Status>
 }
 
 /// Logs the leader and the members whenever they change.
-fn log_for_operators(reported: &mut Status, status: &Status) {
+fn log_status_changes(reported: &mut Status, status: &Status) {
     if reported.leader != status.leader {
         reported.leader.clone_from(&status.leader);
         match &status.leader {
@@ -524,7 +527,7 @@ enum RaftExit {
     Fault(String),
 }
 
-fn end(metrics: &RaftMetrics) -> Option<RaftExit> {
+fn exit_reason(metrics: &RaftMetrics) -> Option<RaftExit> {
     match &metrics.running_state {
         Ok(()) => None,
         Err(Fatal::Stopped) => Some(RaftExit::Shutdown),

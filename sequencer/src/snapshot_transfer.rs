@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use futures::StreamExt;
 use futures::stream::FuturesOrdered;
 use openraft::errors::{NetworkError, StreamingError, Unreachable};
@@ -50,7 +50,7 @@ pub(crate) async fn send(
     snapshot: RaftSnapshot,
 ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
     let SnapshotData::Stored(source) = snapshot.snapshot else {
-        return Err(failed(&CallError::Lost("only a stored snapshot can be sent".to_owned())));
+        return Err(streaming_error(&CallError::Lost("only a stored snapshot can be sent".to_owned())));
     };
     let index = snapshot.meta.last_log_id.map_or(0, |id| id.index);
     let bytes = source.manifest().files().iter().map(storage::FileEntry::length).sum();
@@ -59,20 +59,20 @@ pub(crate) async fn send(
         match send_pieces(peer, vote, &source).await {
             Ok(vote) => return Ok(SnapshotResponse::new(vote)),
             Err(CallError::Refused { code: DEFERRED, .. }) => {
-                peer.transfers.advance(peer.id, false);
+                peer.transfers.record_progress(peer.id, false);
                 tokio::time::sleep(DEFERRED_PAUSE).await;
             }
             Err(error @ CallError::Refused { code: CORRUPT, .. }) => {
                 tracing::warn!(node = peer.id, %error, "a peer rejected this node's snapshot; taking a new one");
                 source.discard();
-                return Err(failed(&error));
+                return Err(streaming_error(&error));
             }
-            Err(error) => return Err(failed(&error)),
+            Err(error) => return Err(streaming_error(&error)),
         }
     }
 }
 
-fn failed(error: &CallError) -> StreamingError<TypeConfig> {
+fn streaming_error(error: &CallError) -> StreamingError<TypeConfig> {
     match error {
         CallError::Unreachable(_) | CallError::Refused { .. } => StreamingError::Unreachable(Unreachable::new(error)),
         CallError::Lost(_) | CallError::Timeout => StreamingError::Network(NetworkError::new(error)),
@@ -81,23 +81,23 @@ fn failed(error: &CallError) -> StreamingError<TypeConfig> {
 
 async fn send_pieces(peer: &PeerConnection, vote: Vote, source: &Arc<dyn SnapshotSource>) -> Result<Vote, CallError> {
     let manifest = source.manifest();
-    let transfer = *manifest.digest().as_bytes();
-    let mut answer = ask(peer, &TransferRequest::Begin { vote, manifest: manifest.encode().into() }).await?;
-    let (mut is_pipelined, began) = (true, Instant::now());
+    let transfer_id = *manifest.digest().as_bytes();
+    let mut response = send_request(peer, &TransferRequest::Begin { vote, manifest: manifest.encode().into() }).await?;
+    let (mut is_pipelined, started_at) = (true, Instant::now());
     loop {
-        answer = match answer {
+        response = match response {
             TransferResponse::Done { vote } => return Ok(vote),
             TransferResponse::ResumeAt { file, .. } if file_at(manifest, file).is_none() => {
                 tracing::info!(
                     node = peer.id,
-                    seconds = began.elapsed().as_secs_f64(),
+                    seconds = started_at.elapsed().as_secs_f64(),
                     "sent a snapshot; the peer is installing it"
                 );
-                peer.transfers.advance(peer.id, true);
-                ask(peer, &TransferRequest::Finish { transfer, vote }).await?
+                peer.transfers.record_progress(peer.id, true);
+                send_request(peer, &TransferRequest::Finish { transfer: transfer_id, vote }).await?
             }
             TransferResponse::ResumeAt { file, offset } => {
-                send_from(peer, source, (file, offset), is_pipelined).await?
+                send_pieces_from(peer, source, (file, offset), is_pipelined).await?
             }
         };
         // a receiver that stops early runs an older release, which discards pieces that arrive out of order
@@ -107,41 +107,42 @@ async fn send_pieces(peer: &PeerConnection, vote: Vote, source: &Arc<dyn Snapsho
 
 /// Sends snapshot pieces, starting at `next`, until the receiver has all of them or skips one. Returns the receiver's
 /// last response.
-async fn send_from(
+async fn send_pieces_from(
     peer: &PeerConnection,
     source: &Arc<dyn SnapshotSource>,
     mut next: (u32, u64),
     is_pipelined: bool,
 ) -> Result<TransferResponse, CallError> {
     let (manifest, options) = (source.manifest(), &peer.options);
-    let transfer = *manifest.digest().as_bytes();
+    let transfer_id = *manifest.digest().as_bytes();
     let mut window = TransferWindow::new(options.snapshot_piece_bytes, options.snapshot_piece_timeout);
-    let mut sent = FuturesOrdered::new();
+    let mut in_flight = FuturesOrdered::new();
     loop {
         while let Some(entry) =
-            file_at(manifest, next.0).filter(|_| sent.is_empty() || (is_pipelined && window.has_room()))
+            file_at(manifest, next.0).filter(|_| in_flight.is_empty() || (is_pipelined && window.has_room()))
         {
-            let ((file, offset), began) = (next, Instant::now());
-            let rest = usize::try_from(entry.length().saturating_sub(offset)).unwrap_or(usize::MAX);
-            let length = rest.min(options.snapshot_piece_bytes);
+            let ((file, offset), started_at) = (next, Instant::now());
+            let remaining_bytes = usize::try_from(entry.length().saturating_sub(offset)).unwrap_or(usize::MAX);
+            let length = remaining_bytes.min(options.snapshot_piece_bytes);
             let end = offset + u64::try_from(length).expect("a piece is shorter than 2^64 bytes");
-            next = if length == rest { (file + 1, 0) } else { (file, end) };
-            window.sent(length);
-            sent.push_back(async move {
-                let bytes = piece(peer, source, entry.name(), offset).await?;
-                let answer = ask(peer, &TransferRequest::Piece { transfer, file, offset, bytes }).await?;
-                Ok::<_, CallError>((answer, next, length, began.elapsed()))
+            next = if length == remaining_bytes { (file + 1, 0) } else { (file, end) };
+            window.record_sent(length);
+            in_flight.push_back(async move {
+                let bytes = read_piece(peer, source, entry.name(), offset).await?;
+                let response =
+                    send_request(peer, &TransferRequest::Piece { transfer: transfer_id, file, offset, bytes }).await?;
+                Ok::<_, CallError>((response, next, length, started_at.elapsed()))
             });
         }
-        let Some(answered) = sent.next().await else {
+        let Some(completed) = in_flight.next().await else {
             return Ok(TransferResponse::ResumeAt { file: next.0, offset: next.1 });
         };
-        let (answer, expected, length, latency) = answered?;
-        if !matches!(answer, TransferResponse::ResumeAt { file, offset } if (file, offset) >= expected) {
-            return Ok(answer);
+        let (response, expected, length, latency) = completed?;
+        if !matches!(response, TransferResponse::ResumeAt { file, offset } if (file, offset) >= expected) {
+            return Ok(response);
         }
-        window.answered(length, latency);
-        peer.transfers.advance(peer.id, false);
+        window.record_response(length, latency);
+        peer.transfers.record_progress(peer.id, false);
     }
 }
 
@@ -149,7 +150,7 @@ fn file_at(manifest: &Manifest, file: u32) -> Option<&storage::FileEntry> {
     manifest.files().get(usize::try_from(file).ok()?)
 }
 
-async fn piece(
+async fn read_piece(
     peer: &PeerConnection,
     source: &Arc<dyn SnapshotSource>,
     name: &str,
@@ -161,13 +162,13 @@ async fn piece(
     read.map_err(|fault| CallError::Unreachable(format!("this node's snapshot cannot be read: {fault}")))
 }
 
-async fn ask(peer: &PeerConnection, request: &TransferRequest) -> Result<TransferResponse, CallError> {
+async fn send_request(peer: &PeerConnection, request: &TransferRequest) -> Result<TransferResponse, CallError> {
     let timeout = match request {
         TransferRequest::Begin { .. } | TransferRequest::Finish { .. } => peer.options.snapshot_install_timeout,
         TransferRequest::Piece { .. } => peer.options.snapshot_piece_timeout,
     };
-    let answer = peer.call(Method::RaftSnapshotChunk, encoding::encode_transfer(request), timeout).await?;
-    encoding::decode(&answer).map_err(|error| CallError::Lost(error.to_string()))
+    let response = peer.call(Method::RaftSnapshotChunk, encoding::encode_transfer(request), timeout).await?;
+    encoding::decode(&response).map_err(|error| CallError::Lost(error.to_string()))
 }
 
 // ---- receiver ----
@@ -180,15 +181,15 @@ pub(crate) struct SnapshotReceiver {
     /// The running transfer. Locked during each step, including the installation.
     incoming: Arc<Mutex<Option<IncomingTransfer>>>,
     /// Wakes waiting pieces each time a transfer request has been handled.
-    advanced: Arc<Notify>,
+    step_finished: Arc<Notify>,
     /// Limits how many out-of-order pieces may wait for earlier pieces: one window for the current attempt and one for
     /// an abandoned attempt.
-    early_pieces: Arc<Semaphore>,
+    early_piece_permits: Arc<Semaphore>,
     piece_timeout: Duration,
 }
 
 struct IncomingTransfer {
-    transfer: [u8; 32],
+    transfer_id: [u8; 32],
     vote: Vote,
     manifest: Manifest,
     applied: Applied,
@@ -198,7 +199,7 @@ struct IncomingTransfer {
 }
 
 impl IncomingTransfer {
-    fn at(&self) -> TransferResponse {
+    fn position_response(&self) -> TransferResponse {
         TransferResponse::ResumeAt { file: self.file, offset: self.offset }
     }
 }
@@ -209,35 +210,35 @@ impl SnapshotReceiver {
             raft,
             state_machine,
             incoming: Arc::default(),
-            advanced: Arc::default(),
-            early_pieces: Arc::new(Semaphore::new(2 * PIECES_MAX)),
+            step_finished: Arc::default(),
+            early_piece_permits: Arc::new(Semaphore::new(2 * PIECES_MAX)),
             piece_timeout: options.snapshot_piece_timeout,
         }
     }
 
     /// Handles one snapshot transfer request. The work runs in its own task, so a caller that disconnects does not
     /// interrupt it.
-    pub(crate) async fn step(&self, body: Bytes) -> Result<Bytes, CallError> {
+    pub(crate) async fn handle_request(&self, body: Bytes) -> Result<Bytes, CallError> {
         let request = encoding::decode_transfer(body).map_err(|error| refused(UNREADABLE, error))?;
         let receiver = self.clone();
         let step = seams::tasks::spawn(async move {
-            let answer = match request {
+            let response = match request {
                 TransferRequest::Begin { vote, manifest } => receiver.begin(vote, &manifest).await,
-                TransferRequest::Piece { transfer, file, offset, bytes } => {
-                    receiver.piece(transfer, file, offset, bytes).await
+                TransferRequest::Piece { transfer: transfer_id, file, offset, bytes } => {
+                    receiver.write_piece(transfer_id, file, offset, bytes).await
                 }
-                TransferRequest::Finish { transfer, vote } => receiver.finish(transfer, vote).await,
+                TransferRequest::Finish { transfer: transfer_id, vote } => receiver.finish(transfer_id, vote).await,
             };
-            receiver.advanced.notify_waiters();
-            answer
+            receiver.step_finished.notify_waiters();
+            response
         });
-        let answer = step.await.map_err(|error| refused(STOPPED, error))??;
+        let response = step.await.map_err(|error| refused(STOPPED, error))??;
         // sync the log first: the leader counts the snapshot's entries as stored on this node, even if the snapshot was
         // skipped because the log already has them
-        if matches!(answer, TransferResponse::Done { .. }) {
-            self.state_machine.log_synced().await.map_err(|fault| refused(STORAGE_FAILED, fault))?;
+        if matches!(response, TransferResponse::Done { .. }) {
+            self.state_machine.wait_log_synced().await.map_err(|fault| refused(STORAGE_FAILED, fault))?;
         }
-        Ok(encoding::encode(&answer))
+        Ok(encoding::encode(&response))
     }
 
     fn own_vote(&self) -> Vote {
@@ -248,18 +249,18 @@ impl SnapshotReceiver {
     async fn begin(&self, vote: Vote, manifest: &Bytes) -> Result<TransferResponse, CallError> {
         let manifest = Manifest::decode(manifest).ok_or_else(|| refused(UNREADABLE, "the manifest"))?;
         let applied = Applied::decode(manifest.label()).ok_or_else(|| refused(UNREADABLE, "the position"))?;
-        let transfer = *manifest.digest().as_bytes();
+        let transfer_id = *manifest.digest().as_bytes();
         let mut incoming = self.incoming.lock().await;
-        let own = self.own_vote();
-        let present = *self.state_machine.watch_applied().borrow();
-        let outvoted = vote.partial_cmp(&own).is_none_or(std::cmp::Ordering::is_lt);
-        if outvoted || present >= Some(applied.last.index) {
-            return Ok(TransferResponse::Done { vote: own });
+        let own_vote = self.own_vote();
+        let applied_index = *self.state_machine.watch_applied().borrow();
+        let outvoted = vote.partial_cmp(&own_vote).is_none_or(std::cmp::Ordering::is_lt);
+        if outvoted || applied_index >= Some(applied.last.index) {
+            return Ok(TransferResponse::Done { vote: own_vote });
         }
         match &mut *incoming {
-            Some(known) if known.transfer == transfer => {
-                known.vote = vote;
-                return Ok(known.at());
+            Some(current) if current.transfer_id == transfer_id => {
+                current.vote = vote;
+                return Ok(current.position_response());
             }
             Some(other) if other.vote > vote => return Ok(TransferResponse::Done { vote: other.vote }),
             Some(_) | None => {}
@@ -268,40 +269,45 @@ impl SnapshotReceiver {
         let copy = manifest.clone();
         let begun = self.state_machine.call_or_stop(move |machine| machine.begin_restore(copy)).await;
         let sink = begun.map_err(|fault| refused(STORAGE_FAILED, fault))?;
-        let begun = IncomingTransfer { transfer, vote, manifest, applied, sink, file: 0, offset: 0 };
-        Ok(incoming.insert(begun).at())
+        let begun = IncomingTransfer { transfer_id, vote, manifest, applied, sink, file: 0, offset: 0 };
+        Ok(incoming.insert(begun).position_response())
     }
 
     /// Locks the transfer once the pieces before this position are written, or are not expected any more.
-    async fn lock_at(&self, transfer: [u8; 32], position: (u32, u64)) -> MutexGuard<'_, Option<IncomingTransfer>> {
-        let (deadline, permit) = (Instant::now() + self.piece_timeout, self.early_pieces.try_acquire());
+    async fn lock_at_position(
+        &self,
+        transfer_id: [u8; 32],
+        position: (u32, u64),
+    ) -> MutexGuard<'_, Option<IncomingTransfer>> {
+        let (deadline, permit) = (Instant::now() + self.piece_timeout, self.early_piece_permits.try_acquire());
         loop {
-            let (advanced, slot) = (self.advanced.notified(), self.incoming.lock().await);
-            let is_early = slot.as_ref().is_some_and(|it| it.transfer == transfer && (it.file, it.offset) < position);
+            let (step_finished, slot) = (self.step_finished.notified(), self.incoming.lock().await);
+            let is_early =
+                slot.as_ref().is_some_and(|it| it.transfer_id == transfer_id && (it.file, it.offset) < position);
             if !is_early || permit.is_err() || Instant::now() >= deadline {
                 return slot;
             }
             drop(slot);
-            drop(timeout_at(deadline, advanced).await);
+            drop(timeout_at(deadline, step_finished).await);
         }
     }
 
-    async fn piece(
+    async fn write_piece(
         &self,
-        transfer: [u8; 32],
+        transfer_id: [u8; 32],
         file: u32,
         offset: u64,
         bytes: Bytes,
     ) -> Result<TransferResponse, CallError> {
-        let mut slot = self.lock_at(transfer, (file, offset)).await;
-        let known = slot.take_if(|known| known.transfer == transfer);
-        let Some(mut incoming) = known else { return Err(refused(UNKNOWN_TRANSFER, "unknown transfer")) };
+        let mut slot = self.lock_at_position(transfer_id, (file, offset)).await;
+        let current = slot.take_if(|current| current.transfer_id == transfer_id);
+        let Some(mut incoming) = current else { return Err(refused(UNKNOWN_TRANSFER, "unknown transfer")) };
         if (file, offset) != (incoming.file, incoming.offset) {
-            return Ok(slot.insert(incoming).at());
+            return Ok(slot.insert(incoming).position_response());
         }
-        let number = usize::try_from(file).map_err(|_too_large| refused(UNREADABLE, "the file's number"))?;
-        let Some(entry) = incoming.manifest.files().get(number).cloned() else {
-            return Ok(slot.insert(incoming).at());
+        let file_index = usize::try_from(file).map_err(|_too_large| refused(UNREADABLE, "the file's number"))?;
+        let Some(entry) = incoming.manifest.files().get(file_index).cloned() else {
+            return Ok(slot.insert(incoming).position_response());
         };
         let length = u64::try_from(bytes.len()).expect("a piece is shorter than 2^64 bytes");
         let end = offset.saturating_add(length);
@@ -314,34 +320,35 @@ impl SnapshotReceiver {
             (incoming, written)
         });
         let (mut incoming, written) = written.await;
-        written.map_err(|fault| self.not_stored(&fault))?;
+        written.map_err(|fault| self.handle_storage_fault(&fault))?;
         (incoming.file, incoming.offset) = if end == entry.length() { (file + 1, 0) } else { (file, end) };
-        Ok(slot.insert(incoming).at())
+        Ok(slot.insert(incoming).position_response())
     }
 
-    async fn finish(&self, transfer: [u8; 32], vote: Vote) -> Result<TransferResponse, CallError> {
+    async fn finish(&self, transfer_id: [u8; 32], vote: Vote) -> Result<TransferResponse, CallError> {
         let mut slot = self.incoming.lock().await;
-        let known = slot.take_if(|known| known.transfer == transfer);
-        let Some(incoming) = known else { return Err(refused(UNKNOWN_TRANSFER, "unknown transfer")) };
+        let current = slot.take_if(|current| current.transfer_id == transfer_id);
+        let Some(incoming) = current else { return Err(refused(UNKNOWN_TRANSFER, "unknown transfer")) };
         if usize::try_from(incoming.file) != Ok(incoming.manifest.files().len()) {
-            return Ok(slot.insert(incoming).at());
+            return Ok(slot.insert(incoming).position_response());
         }
-        let meta = state_machine::meta(&incoming.applied).ok_or_else(|| refused(UNREADABLE, "the membership"))?;
+        let meta =
+            state_machine::snapshot_meta(&incoming.applied).ok_or_else(|| refused(UNREADABLE, "the membership"))?;
         let mut sink = incoming.sink;
-        if !is_planted(Flaw::SnapshotReceivedUnverified) {
+        if !is_injected(Flaw::SnapshotReceivedUnverified) {
             let verify = move || Priority::Background.run(|| sink.prepare()).map(|()| sink);
             let verified = seams::offload(self.state_machine.compute(), verify).await;
-            sink = verified.map_err(|fault| self.not_stored(&fault))?;
+            sink = verified.map_err(|fault| self.handle_storage_fault(&fault))?;
         }
         let snapshot = RaftSnapshot { meta, snapshot: SnapshotData::Received(sink) };
         let installed = self.raft.install_full_snapshot(vote, snapshot).await;
-        let answer = installed.map_err(|fatal| refused(STOPPED, fatal))?;
-        Ok(TransferResponse::Done { vote: answer.vote })
+        let response = installed.map_err(|fatal| refused(STOPPED, fatal))?;
+        Ok(TransferResponse::Done { vote: response.vote })
     }
 
     /// Converts a storage fault into a refusal for the sender. Stops the node if its disk has failed, because nothing
     /// else writes to the disk until the snapshot is installed.
-    fn not_stored(&self, fault: &StorageFault) -> CallError {
+    fn handle_storage_fault(&self, fault: &StorageFault) -> CallError {
         if matches!(fault, StorageFault::SnapshotMismatch { .. }) {
             tracing::warn!(%fault, "rejected a corrupt snapshot; waiting for another one");
             return refused(CORRUPT, fault);

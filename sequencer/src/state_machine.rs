@@ -8,7 +8,7 @@
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use futures::{Stream, StreamExt};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, type_config::alias};
@@ -47,13 +47,13 @@ struct StateMachineInner {
     apply_bytes_max: usize,
     apply_entries_max: usize,
     piece_bytes: usize,
-    newest: Mutex<Option<Arc<dyn SnapshotSource>>>,
+    newest_snapshot: Mutex<Option<Arc<dyn SnapshotSource>>>,
     /// Locked while a snapshot is made or installed, so that these never overlap.
-    whole_state: tokio::sync::Mutex<()>,
+    snapshot_lock: tokio::sync::Mutex<()>,
     applied: watch::Sender<Option<u64>>,
-    snapshots: Durations,
+    snapshot_times: Durations,
     /// The index of the last snapshot that was installed.
-    installed: Mutex<Option<u64>>,
+    installed_index: Mutex<Option<u64>>,
 }
 
 impl StateMachine {
@@ -72,20 +72,20 @@ impl StateMachine {
             apply_bytes_max: options.apply_bytes_max,
             apply_entries_max: options.apply_entries_max,
             piece_bytes: options.snapshot_piece_bytes,
-            newest: Mutex::new(None),
-            installed: Mutex::new(None),
-            whole_state: tokio::sync::Mutex::new(()),
+            newest_snapshot: Mutex::new(None),
+            installed_index: Mutex::new(None),
+            snapshot_lock: tokio::sync::Mutex::new(()),
             applied: watch::Sender::new(None),
-            snapshots: Durations::default(),
+            snapshot_times: Durations::default(),
         }))
     }
 
     /// Loads the newest stored snapshot and the machine's position.
     pub(crate) async fn open(&self) -> Result<(), MachineFault> {
-        let newest = self.machine(|machine| machine.newest_snapshot()).await?;
-        let applied = self.machine(|machine| machine.applied()).await?;
+        let newest = self.call_machine(|machine| machine.newest_snapshot()).await?;
+        let applied = self.call_machine(|machine| machine.applied()).await?;
         self.0.applied.send_replace(applied.map(|applied| applied.last.index));
-        *self.0.newest.lock().unwrap_or_else(PoisonError::into_inner) = newest;
+        *self.0.newest_snapshot.lock().unwrap_or_else(PoisonError::into_inner) = newest;
         Ok(())
     }
 
@@ -96,11 +96,11 @@ impl StateMachine {
 
     /// Time taken to make each snapshot.
     pub(crate) fn snapshot_times(&self) -> &Durations {
-        &self.0.snapshots
+        &self.0.snapshot_times
     }
 
     /// Runs `call` against the state machine on the compute pool, off the async runtime.
-    pub(crate) async fn machine<T: Send + 'static>(
+    pub(crate) async fn call_machine<T: Send + 'static>(
         &self,
         call: impl FnOnce(&dyn Machine) -> Result<T, MachineFault> + Send + 'static,
     ) -> Result<T, MachineFault> {
@@ -110,8 +110,8 @@ impl StateMachine {
 
     /// Waits until the log is durable up to the machine's position. A follower applies entries that a majority has synced,
     /// possibly before it has synced them itself. A fault stops the node.
-    pub(crate) async fn log_synced(&self) -> Result<(), StorageFault> {
-        self.0.log.synced().await.inspect_err(|fault| self.0.fatal.raise(FatalFault::Log(fault.clone())))
+    pub(crate) async fn wait_log_synced(&self) -> Result<(), StorageFault> {
+        self.0.log.wait_until_synced().await.inspect_err(|fault| self.0.fatal.raise(FatalFault::Log(fault.clone())))
     }
 
     /// The last entry that this node knows to be committed.
@@ -128,7 +128,7 @@ impl StateMachine {
         &self,
         call: impl FnOnce(&dyn Machine) -> Result<T, MachineFault> + Send + 'static,
     ) -> io::Result<T> {
-        self.machine(call).await.map_err(|fault| self.stop(fault))
+        self.call_machine(call).await.map_err(|fault| self.stop(fault))
     }
 
     /// Runs `call` off the async runtime while no snapshot is being taken or installed. Once started, the call runs to
@@ -136,16 +136,16 @@ impl StateMachine {
     ///
     /// # Errors
     /// The node's tasks were cancelled before the call completed.
-    pub(crate) async fn undisturbed<T: Send + 'static>(
+    pub(crate) async fn run_with_snapshot_lock<T: Send + 'static>(
         &self,
         call: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, String> {
         let this = self.clone();
-        let called = seams::tasks::spawn(async move {
-            let _whole_state = this.0.whole_state.lock().await;
+        let task = seams::tasks::spawn(async move {
+            let _snapshot_guard = this.0.snapshot_lock.lock().await;
             seams::offload(&*this.0.compute, call).await
         });
-        called.await.map_err(|ended| ended.to_string())
+        task.await.map_err(|error| error.to_string())
     }
 
     /// Stops the node.
@@ -154,12 +154,12 @@ impl StateMachine {
         io::Error::other(fault)
     }
 
-    fn fatal(&self, why: &str) -> io::Error {
-        self.stop(MachineFault::new(why))
+    fn stop_with_reason(&self, reason: &str) -> io::Error {
+        self.stop(MachineFault::new(reason))
     }
 
-    fn newest(&self) -> Option<Arc<dyn SnapshotSource>> {
-        self.0.newest.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    fn newest_snapshot(&self) -> Option<Arc<dyn SnapshotSource>> {
+        self.0.newest_snapshot.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     async fn apply_batch(&self, batch: ApplyBatch) -> io::Result<()> {
@@ -167,18 +167,18 @@ impl StateMachine {
         let entries = batch.entries;
         let count = entries.len();
         assert!(count <= self.0.apply_entries_max, "the machine gets a bounded number of entries at once");
-        let at_once = if let [entry] = entries.as_slice() { self.0.machine.try_apply(entry) } else { Ok(None) };
-        let answers = match at_once.map_err(|fault| self.stop(fault))? {
-            Some(answer) => vec![answer],
+        let inline_result = if let [entry] = entries.as_slice() { self.0.machine.try_apply(entry) } else { Ok(None) };
+        let responses = match inline_result.map_err(|fault| self.stop(fault))? {
+            Some(response) => vec![response],
             None => self.call_or_stop(move |machine| machine.apply(entries)).await?,
         };
-        if answers.len() != count {
-            return Err(self.fatal(&format!("{} responses to {count} entries", answers.len())));
+        if responses.len() != count {
+            return Err(self.stop_with_reason(&format!("{} responses to {count} entries", responses.len())));
         }
         self.0.applied.send_replace(Some(last));
-        for (answer, responder) in answers.into_iter().zip(batch.responders) {
+        for (response, responder) in responses.into_iter().zip(batch.responders) {
             if let Some(responder) = responder {
-                responder.send(Response(answer));
+                responder.send(Response(response));
             }
         }
         Ok(())
@@ -186,32 +186,32 @@ impl StateMachine {
 
     /// Takes a snapshot of the current state and records it as the newest snapshot, unless a newer one exists by then.
     async fn make_snapshot(&self) -> io::Result<Arc<dyn SnapshotSource>> {
-        let _whole_state = self.0.whole_state.lock().await;
+        let _snapshot_guard = self.0.snapshot_lock.lock().await;
         let machine = Arc::clone(&self.0.machine);
-        let began = Instant::now();
-        let made = seams::offload(&*self.0.compute, move || machine.snapshot()).await;
-        let made = made.map_err(|fault| self.stop(fault))?;
-        self.0.snapshots.record(began.elapsed());
-        let position = self.position(&*made)?.last.index;
+        let started_at = Instant::now();
+        let snapshot = seams::offload(&*self.0.compute, move || machine.snapshot()).await;
+        let snapshot = snapshot.map_err(|fault| self.stop(fault))?;
+        self.0.snapshot_times.record(started_at.elapsed());
+        let position = self.snapshot_position(&*snapshot)?.last.index;
         assert!(self.0.machine.durable_index() >= Some(position), "the machine can restart from its snapshot");
-        let newest = self.newest();
+        let newest = self.newest_snapshot();
         let newer = match &newest {
-            Some(newest) => newest.is_discarded() || self.position(&**newest)?.last.index < position,
+            Some(newest) => newest.is_discarded() || self.snapshot_position(&**newest)?.last.index < position,
             None => true,
         };
         if newer {
-            *self.0.newest.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(&made));
+            *self.0.newest_snapshot.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(&snapshot));
         }
-        Ok(made)
+        Ok(snapshot)
     }
 
     /// Returns the newest snapshot, first taking a new one if needed to cover all purged log entries. Returns `None` if
     /// there is no snapshot and nothing was purged.
     async fn usable_snapshot(&self) -> io::Result<Option<Arc<dyn SnapshotSource>>> {
-        let installed = *self.0.installed.lock().unwrap_or_else(PoisonError::into_inner);
-        let needed = self.0.log.purged().map(|id| id.index).max(installed);
-        let usable = match self.newest() {
-            Some(newest) => !newest.is_discarded() && Some(self.position(&*newest)?.last.index) >= needed,
+        let installed_index = *self.0.installed_index.lock().unwrap_or_else(PoisonError::into_inner);
+        let needed = self.0.log.purged().map(|id| id.index).max(installed_index);
+        let usable = match self.newest_snapshot() {
+            Some(newest) => !newest.is_discarded() && Some(self.snapshot_position(&*newest)?.last.index) >= needed,
             None => needed.is_none(),
         };
         if !usable {
@@ -219,29 +219,31 @@ impl StateMachine {
             // log
             self.make_snapshot().await?;
         }
-        Ok(self.newest())
+        Ok(self.newest_snapshot())
     }
 
     /// Returns the newest usable snapshot, or takes one if none exists. At least one entry must have been applied.
-    pub(crate) async fn offered(&self) -> io::Result<Arc<dyn SnapshotSource>> {
+    pub(crate) async fn snapshot_to_offer(&self) -> io::Result<Arc<dyn SnapshotSource>> {
         match self.usable_snapshot().await? {
             Some(newest) => Ok(newest),
             None => self.make_snapshot().await,
         }
     }
 
-    fn position(&self, source: &dyn SnapshotSource) -> io::Result<Applied> {
-        Applied::decode(source.manifest().label()).ok_or_else(|| self.fatal("a snapshot without its position"))
+    fn snapshot_position(&self, source: &dyn SnapshotSource) -> io::Result<Applied> {
+        Applied::decode(source.manifest().label())
+            .ok_or_else(|| self.stop_with_reason("a snapshot without its position"))
     }
 
-    fn describe(&self, source: Arc<dyn SnapshotSource>) -> io::Result<RaftSnapshot> {
-        let applied = self.position(&*source)?;
-        let meta = meta(&applied).ok_or_else(|| self.fatal("a snapshot with an unreadable membership"))?;
+    fn raft_snapshot(&self, source: Arc<dyn SnapshotSource>) -> io::Result<RaftSnapshot> {
+        let applied = self.snapshot_position(&*source)?;
+        let meta =
+            snapshot_meta(&applied).ok_or_else(|| self.stop_with_reason("a snapshot with an unreadable membership"))?;
         Ok(RaftSnapshot { meta, snapshot: SnapshotData::Stored(source) })
     }
 
     /// Restores one of this node's own snapshots, after a restart that lost changes the store had not synced.
-    async fn copy(&self, source: Arc<dyn SnapshotSource>) -> io::Result<Box<dyn SnapshotSink>> {
+    async fn restore_local_snapshot(&self, source: Arc<dyn SnapshotSource>) -> io::Result<Box<dyn SnapshotSink>> {
         let piece_bytes = self.0.piece_bytes;
         self.call_or_stop(move |machine| {
             let mut sink = machine.begin_restore(source.manifest().clone())?;
@@ -253,7 +255,7 @@ impl StateMachine {
 }
 
 /// openraft's metadata of a snapshot with this position. `None` if the membership cannot be decoded.
-pub(crate) fn meta(applied: &Applied) -> Option<SnapshotMeta> {
+pub(crate) fn snapshot_meta(applied: &Applied) -> Option<SnapshotMeta> {
     Some(SnapshotMeta { last_log_id: Some(applied.last.into()), last_membership: applied.stored_membership()? })
 }
 
@@ -293,7 +295,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let Some(applied) = self.call_or_stop(|machine| machine.applied()).await? else {
             return Ok((None, StoredMembership::default()));
         };
-        let membership = applied.stored_membership().ok_or_else(|| self.fatal("an unreadable membership"))?;
+        let membership =
+            applied.stored_membership().ok_or_else(|| self.stop_with_reason("an unreadable membership"))?;
         Ok((Some(applied.last.into()), membership))
     }
 
@@ -320,8 +323,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
     /// Declines to build a snapshot before the first entry is applied, unless `force` is set.
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Self> {
-        let nothing = self.0.applied.borrow().is_none();
-        (force || !nothing).then(|| self.clone())
+        let nothing_applied = self.0.applied.borrow().is_none();
+        (force || !nothing_applied).then(|| self.clone())
     }
 
     async fn get_snapshot_builder(&mut self) -> Self {
@@ -329,31 +332,33 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotData) -> io::Result<()> {
-        let _whole_state = self.0.whole_state.lock().await;
-        let present = self.call_or_stop(|machine| machine.applied()).await?.map(|applied| applied.last.index);
-        if present >= meta.last_log_id.map(|id| id.index) && !is_planted(Flaw::OldSnapshotInstalled) {
-            tracing::info!(?present, %meta, "snapshot skipped: this node's state is at least as new");
+        let _snapshot_guard = self.0.snapshot_lock.lock().await;
+        let applied_index = self.call_or_stop(|machine| machine.applied()).await?.map(|applied| applied.last.index);
+        if applied_index >= meta.last_log_id.map(|id| id.index) && !is_injected(Flaw::OldSnapshotInstalled) {
+            tracing::info!(present = ?applied_index, %meta, "snapshot skipped: this node's state is at least as new");
             return Ok(());
         }
         let sink = match snapshot {
             SnapshotData::Received(sink) => sink,
-            SnapshotData::Stored(source) => self.copy(source).await?,
+            SnapshotData::Stored(source) => self.restore_local_snapshot(source).await?,
         };
         let restored = self.call_or_stop(move |machine| machine.finish_restore(sink)).await?;
-        if self::meta(&restored).as_ref() != Some(meta) {
-            return Err(self.fatal(&format!("restored the state at {}, but was promised {meta}", restored.last)));
+        if self::snapshot_meta(&restored).as_ref() != Some(meta) {
+            return Err(
+                self.stop_with_reason(&format!("restored the state at {}, but was promised {meta}", restored.last))
+            );
         }
         assert!(
-            present < Some(restored.last.index) || is_planted(Flaw::OldSnapshotInstalled),
+            applied_index < Some(restored.last.index) || is_injected(Flaw::OldSnapshotInstalled),
             "a snapshot never takes the state backwards"
         );
-        *self.0.installed.lock().unwrap_or_else(PoisonError::into_inner) = Some(restored.last.index);
+        *self.0.installed_index.lock().unwrap_or_else(PoisonError::into_inner) = Some(restored.last.index);
         self.0.applied.send_replace(Some(restored.last.index));
         Ok(())
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<RaftSnapshot>> {
-        self.usable_snapshot().await?.map(|newest| self.describe(newest)).transpose()
+        self.usable_snapshot().await?.map(|newest| self.raft_snapshot(newest)).transpose()
     }
 }
 
@@ -361,15 +366,15 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
     type SnapshotData = SnapshotData;
 
     async fn build_snapshot(&mut self) -> io::Result<RaftSnapshot> {
-        if is_planted(Flaw::PurgeBeforeFlush)
-            && let Some(older) = self.newest()
+        if is_injected(Flaw::PurgeBeforeFlush)
+            && let Some(older) = self.newest_snapshot()
             && let Some(applied) = self.call_or_stop(|machine| machine.applied()).await?
-            && let Some(meta) = meta(&applied)
+            && let Some(meta) = snapshot_meta(&applied)
         {
             return Ok(RaftSnapshot { meta, snapshot: SnapshotData::Stored(older) });
         }
-        let made = self.make_snapshot().await?;
-        self.describe(made)
+        let snapshot = self.make_snapshot().await?;
+        self.raft_snapshot(snapshot)
     }
 }
 

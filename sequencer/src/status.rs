@@ -101,18 +101,20 @@ impl Status {
 #[derive(Debug, Default)]
 pub(crate) struct StatusReader {
     /// The cached members, with the id of the log entry that set them.
-    known: Option<(Option<EntryId>, Arc<Members>)>,
+    cached_members: Option<(Option<EntryId>, Arc<Members>)>,
 }
 
 impl StatusReader {
     fn members(&mut self, metrics: &RaftMetrics) -> Arc<Members> {
-        let since = metrics.membership_config.log_id().map(EntryId::from);
-        let committed = since.map(|id| id.index) <= metrics.local_committed.map(|id| id.index);
-        match &self.known {
-            Some((known, members)) if *known == since && members.committed == committed => Arc::clone(members),
+        let membership_entry = metrics.membership_config.log_id().map(EntryId::from);
+        let committed = membership_entry.map(|id| id.index) <= metrics.local_committed.map(|id| id.index);
+        match &self.cached_members {
+            Some((cached_entry, members)) if *cached_entry == membership_entry && members.committed == committed => {
+                Arc::clone(members)
+            }
             _ => {
                 let members = Arc::new(Members { committed, ..members(&metrics.membership_config) });
-                self.known = Some((since, Arc::clone(&members)));
+                self.cached_members = Some((membership_entry, Arc::clone(&members)));
                 members
             }
         }

@@ -42,29 +42,30 @@ pub enum SuccessionFault {
 /// [`SuccessionFault`]. Nothing was written, except possibly after a fault of the disk.
 pub async fn bootstrap_after(
     log: &dyn LogEngine,
-    reached: &Applied,
+    restored: &Applied,
     id: NodeId,
     address: Address,
 ) -> Result<Applied, SuccessionFault> {
-    let known = known_nodes(reached)?;
-    if known.contains(&id) {
+    let used_ids = used_node_ids(restored)?;
+    if used_ids.contains(&id) {
         return Err(SuccessionFault::NumberUsed(id));
     }
-    let fresh = log.bounds()?.is_none() && log.meta(MetaKey::Vote)?.is_none() && log.meta(MetaKey::Purged)?.is_none();
-    if !fresh {
+    let is_log_empty =
+        log.bounds()?.is_none() && log.meta(MetaKey::Vote)?.is_none() && log.meta(MetaKey::Purged)?.is_none();
+    if !is_log_empty {
         return Err(SuccessionFault::LogInUse);
     }
     let last =
-        EntryId { term: reached.last.term.saturating_add(1), node: id, index: reached.last.index.saturating_add(1) };
-    let at = LogId::from(last);
+        EntryId { term: restored.last.term.saturating_add(1), node: id, index: restored.last.index.saturating_add(1) };
+    let log_id = LogId::from(last);
     // the vote that the leader of that term would have stored
     let vote = Vote { leader_id: LeaderId::new(last.term, id), committed: true };
     let batch = LogBatch::new()
         .purge_through(last.index)
-        .put_meta(MetaKey::Purged, encoding::encode(&at))
+        .put_meta(MetaKey::Purged, encoding::encode(&log_id))
         .put_meta(MetaKey::Vote, encoding::encode(&vote));
     let membership = sole_voter(id, address).ok_or(SuccessionFault::Unreadable)?;
-    let membership = encoding::encode(&StoredMembership::new(Some(at), membership));
+    let membership = encoding::encode(&StoredMembership::new(Some(log_id), membership));
     log.append(batch).await?;
     Ok(Applied { last, membership })
 }
@@ -74,12 +75,12 @@ fn sole_voter(id: NodeId, address: Address) -> Option<Membership> {
 }
 
 /// Returns the node ids that the restored state shows to be used: its members and the leader of its last entry.
-fn known_nodes(reached: &Applied) -> Result<BTreeSet<NodeId>, SuccessionFault> {
-    let mut known = BTreeSet::from([reached.last.node]);
-    if !reached.membership.is_empty() {
+fn used_node_ids(restored: &Applied) -> Result<BTreeSet<NodeId>, SuccessionFault> {
+    let mut used_ids = BTreeSet::from([restored.last.node]);
+    if !restored.membership.is_empty() {
         let stored: StoredMembership =
-            encoding::decode(&reached.membership).map_err(|_malformed| SuccessionFault::Unreadable)?;
-        known.extend(stored.membership().nodes().map(|(id, _)| *id));
+            encoding::decode(&restored.membership).map_err(|_malformed| SuccessionFault::Unreadable)?;
+        used_ids.extend(stored.membership().nodes().map(|(id, _)| *id));
     }
-    Ok(known)
+    Ok(used_ids)
 }

@@ -19,50 +19,58 @@ pub struct TransferWindow {
     piece_bytes: usize,
     timeout: Duration,
     bytes_max: usize,
-    bytes: usize,
-    pieces: usize,
+    bytes_in_flight: usize,
+    pieces_in_flight: usize,
     /// The shortest latency of a piece that was at least half full.
-    fastest: Duration,
+    latency_min: Duration,
 }
 
 impl TransferWindow {
     /// Creates a window for pieces of about `piece_bytes`, each of which times out after `timeout`.
     #[must_use]
     pub const fn new(piece_bytes: usize, timeout: Duration) -> Self {
-        Self { piece_bytes, timeout, bytes_max: piece_bytes, bytes: 0, pieces: 0, fastest: timeout }
+        Self {
+            piece_bytes,
+            timeout,
+            bytes_max: piece_bytes,
+            bytes_in_flight: 0,
+            pieces_in_flight: 0,
+            latency_min: timeout,
+        }
     }
 
     /// Whether another piece may be sent.
     #[must_use]
     pub const fn has_room(&self) -> bool {
-        self.bytes < self.bytes_max && self.pieces < PIECES_MAX
+        self.bytes_in_flight < self.bytes_max && self.pieces_in_flight < PIECES_MAX
     }
 
     /// Records that a piece was sent.
-    pub const fn sent(&mut self, bytes: usize) {
-        (self.bytes, self.pieces) = (self.bytes + bytes, self.pieces + 1);
+    pub const fn record_sent(&mut self, bytes: usize) {
+        (self.bytes_in_flight, self.pieces_in_flight) = (self.bytes_in_flight + bytes, self.pieces_in_flight + 1);
     }
 
     /// Records the response to a piece, and resizes the window according to its latency.
-    pub fn answered(&mut self, bytes: usize, latency: Duration) {
-        (self.bytes, self.pieces) = (self.bytes - bytes, self.pieces - 1);
+    pub fn record_response(&mut self, bytes: usize, latency: Duration) {
+        (self.bytes_in_flight, self.pieces_in_flight) = (self.bytes_in_flight - bytes, self.pieces_in_flight - 1);
         if bytes >= self.piece_bytes / 2 {
             // the only piece in flight had no queueing delay, so its latency resets the baseline in case the route has
             // become slower
-            self.fastest = if self.bytes_max == self.piece_bytes && self.pieces == 0 {
+            self.latency_min = if self.bytes_max == self.piece_bytes && self.pieces_in_flight == 0 {
                 latency
             } else {
-                latency.min(self.fastest)
+                latency.min(self.latency_min)
             };
         }
-        let wanted = if latency >= self.timeout / 4 {
+        let target_bytes = if latency >= self.timeout / 4 {
             self.bytes_max / 2
-        } else if latency > self.fastest + self.fastest.max(QUEUEING_DELAY_MAX) {
+        } else if latency > self.latency_min + self.latency_min.max(QUEUEING_DELAY_MAX) {
             self.bytes_max.saturating_sub(bytes / 2)
         } else {
             self.bytes_max + bytes
         };
-        self.bytes_max = wanted.min(self.piece_bytes.saturating_mul(PIECES_MAX).min(BYTES_MAX)).max(self.piece_bytes);
+        self.bytes_max =
+            target_bytes.min(self.piece_bytes.saturating_mul(PIECES_MAX).min(BYTES_MAX)).max(self.piece_bytes);
     }
 }
 
@@ -74,8 +82,8 @@ mod tests {
     fn the_window_doubles_on_a_fast_link_and_closes_on_a_slow_one() {
         let mut window = TransferWindow::new(100, Duration::from_secs(10));
         let round = |seconds| {
-            let pieces = std::iter::from_fn(|| window.has_room().then(|| window.sent(100))).count();
-            (0..pieces).for_each(|_| window.answered(100, Duration::from_secs(seconds)));
+            let pieces = std::iter::from_fn(|| window.has_room().then(|| window.record_sent(100))).count();
+            (0..pieces).for_each(|_| window.record_response(100, Duration::from_secs(seconds)));
             pieces
         };
         assert_eq!([1, 1, 1, 1, 1, 3, 3, 1, 1].map(round), [1, 2, 4, 8, 16, 32, 1, 1, 2]);
@@ -83,19 +91,19 @@ mod tests {
 
     /// Sends 1,000 pieces through a bottleneck that takes `service_ms` for each. Returns the largest window, and the share of the
     /// time in which the bottleneck was busy, in percent.
-    fn transfer(round_trip_ms: u64, service_ms: u64) -> (usize, u64) {
+    fn simulate_transfer(round_trip_ms: u64, service_ms: u64) -> (usize, u64) {
         let mut window = TransferWindow::new(100, Duration::from_secs(10));
         let (mut in_flight, mut now, mut free_at, mut largest) = (std::collections::VecDeque::new(), 0, 0, 0);
         for _ in 0..1_000 {
             while window.has_room() {
-                window.sent(100);
+                window.record_sent(100);
                 free_at = free_at.max(now) + service_ms;
                 in_flight.push_back((now, free_at + round_trip_ms));
             }
             largest = largest.max(in_flight.len());
-            let (sent_at, answered_at) = in_flight.pop_front().expect("the window holds at least one piece");
-            now = answered_at;
-            window.answered(100, Duration::from_millis(now - sent_at));
+            let (sent_at, responded_at) = in_flight.pop_front().expect("the window holds at least one piece");
+            now = responded_at;
+            window.record_response(100, Duration::from_millis(now - sent_at));
         }
         (largest, 100_000 * service_ms / now)
     }
@@ -103,7 +111,7 @@ mod tests {
     #[test]
     fn the_window_fills_the_bottleneck_without_a_long_queue() {
         for (round_trip_ms, service_ms, pieces_max) in [(1, 5, 8), (70, 5, 32), (70, 100, 8), (250, 20, 32)] {
-            let (pieces, busy_percent) = transfer(round_trip_ms, service_ms);
+            let (pieces, busy_percent) = simulate_transfer(round_trip_ms, service_ms);
             assert!(
                 pieces <= pieces_max && busy_percent >= 90,
                 "{round_trip_ms} ms: {pieces} pieces, {busy_percent} %"

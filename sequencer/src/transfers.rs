@@ -26,9 +26,9 @@ struct Transfer {
     index: u64,
     bytes: u64,
     /// When the transfer ended, successfully or not. `None` while it is running.
-    ended: Option<Instant>,
+    ended_at: Option<Instant>,
     /// When the receiver last accepted a piece, or reported that it is fetching the state elsewhere.
-    advanced: Option<Instant>,
+    last_progress_at: Option<Instant>,
     /// Whether the receiver has all pieces.
     is_installing: bool,
 }
@@ -55,7 +55,7 @@ pub(crate) struct TransferGuard {
 impl Drop for TransferGuard {
     fn drop(&mut self) {
         if let Some(transfer) = self.transfers.lock().get_mut(&self.to) {
-            transfer.ended = Some(Instant::now());
+            transfer.ended_at = Some(Instant::now());
         }
     }
 }
@@ -63,23 +63,23 @@ impl Drop for TransferGuard {
 impl Transfers {
     /// Registers the transfer to node `to` of a snapshot of size `bytes` whose last entry is `index`.
     pub(crate) fn begin(&self, to: NodeId, index: u64, bytes: u64) -> TransferGuard {
-        self.lock().insert(to, Transfer { index, bytes, ended: None, advanced: None, is_installing: false });
+        self.lock().insert(to, Transfer { index, bytes, ended_at: None, last_progress_at: None, is_installing: false });
         TransferGuard { transfers: self.clone(), to }
     }
 
     /// Records that the receiver has made progress.
-    pub(crate) fn advance(&self, to: NodeId, is_installing: bool) {
+    pub(crate) fn record_progress(&self, to: NodeId, is_installing: bool) {
         if let Some(transfer) = self.lock().get_mut(&to) {
-            (transfer.advanced, transfer.is_installing) = (Some(Instant::now()), is_installing);
+            (transfer.last_progress_at, transfer.is_installing) = (Some(Instant::now()), is_installing);
         }
     }
 
     /// Returns the progress of the transfer to node `to`. A transfer counts as stalled after `stall_timeout` without
     /// progress, except during the installation, which has its own timeout.
-    pub(crate) fn progress(&self, to: NodeId, patience: Duration) -> SnapshotProgress {
-        match self.lock().get(&to).filter(|transfer| transfer.ended.is_none()) {
+    pub(crate) fn progress(&self, to: NodeId, stall_timeout: Duration) -> SnapshotProgress {
+        match self.lock().get(&to).filter(|transfer| transfer.ended_at.is_none()) {
             None => SnapshotProgress::NotNeeded,
-            Some(it) if it.is_installing || it.advanced.is_some_and(|at| at.elapsed() < patience) => {
+            Some(it) if it.is_installing || it.last_progress_at.is_some_and(|at| at.elapsed() < stall_timeout) => {
                 SnapshotProgress::Advancing
             }
             Some(_) => SnapshotProgress::Stalled,
@@ -93,9 +93,9 @@ impl Transfers {
         let mut transfers = self.lock();
         transfers.retain(|to, transfer| {
             let Some(matched) = replicated.get(to) else { return false };
-            let Some(ended) = transfer.ended else { return true };
+            let Some(ended_at) = transfer.ended_at else { return true };
             transfer.index = transfer.index.max(matched.unwrap_or_default());
-            transfer.index < through && ended.elapsed() < GRACE_PERIOD
+            transfer.index < through && ended_at.elapsed() < GRACE_PERIOD
         });
         let worthwhile = transfers.values().filter(|transfer| transfer.bytes >= excess);
         worthwhile.map(|transfer| transfer.index).min().unwrap_or(through).min(through)
@@ -112,23 +112,31 @@ mod tests {
 
     const RECEIVER: u64 = 7;
 
-    fn matched(index: u64) -> BTreeMap<NodeId, Option<u64>> {
+    fn replicated_through(index: u64) -> BTreeMap<NodeId, Option<u64>> {
         BTreeMap::from([(RECEIVER, Some(index)), (8, Some(1_000))])
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_log_after_a_snapshot_is_kept_until_its_receiver_has_caught_up() {
+    async fn the_log_after_a_snapshot_is_retained_until_its_receiver_has_caught_up() {
         let transfers = Transfers::default();
-        assert_eq!(transfers.purge_limit(500, &matched(0), 0), 500, "no transfer is running");
+        assert_eq!(transfers.purge_limit(500, &replicated_through(0), 0), 500, "no transfer is running");
         let transfer = transfers.begin(RECEIVER, 100, 1_000);
-        assert_eq!(transfers.purge_limit(500, &matched(0), 0), 100);
-        assert_eq!(transfers.purge_limit(90, &matched(0), 0), 90, "it would not have been purged further anyway");
-        drop(transfer);
-        assert_eq!(transfers.purge_limit(500, &matched(0), 0), 100, "it has the snapshot, and nothing after it");
-        assert_eq!(transfers.purge_limit(500, &matched(300), 0), 300);
-        assert_eq!(transfers.purge_limit(600, &matched(600), 0), 600);
+        assert_eq!(transfers.purge_limit(500, &replicated_through(0), 0), 100);
         assert_eq!(
-            transfers.purge_limit(900, &matched(600), 0),
+            transfers.purge_limit(90, &replicated_through(0), 0),
+            90,
+            "it would not have been purged further anyway"
+        );
+        drop(transfer);
+        assert_eq!(
+            transfers.purge_limit(500, &replicated_through(0), 0),
+            100,
+            "it has the snapshot, and nothing after it"
+        );
+        assert_eq!(transfers.purge_limit(500, &replicated_through(300), 0), 300);
+        assert_eq!(transfers.purge_limit(600, &replicated_through(600), 0), 600);
+        assert_eq!(
+            transfers.purge_limit(900, &replicated_through(600), 0),
             900,
             "it had caught up: from then on it is like the others"
         );
@@ -138,13 +146,17 @@ mod tests {
     async fn no_transfer_blocks_purging_for_ever() {
         let transfers = Transfers::default();
         let transfer = transfers.begin(RECEIVER, 100, 1_000);
-        assert_eq!(transfers.purge_limit(500, &matched(0), 1_000), 100);
-        assert_eq!(transfers.purge_limit(500, &matched(0), 1_001), 500, "a new snapshot is smaller than what is held");
+        assert_eq!(transfers.purge_limit(500, &replicated_through(0), 1_000), 100);
+        assert_eq!(
+            transfers.purge_limit(500, &replicated_through(0), 1_001),
+            500,
+            "a new snapshot is smaller than what is held"
+        );
         drop(transfer);
         tokio::time::sleep(GRACE_PERIOD / 2).await;
-        assert_eq!(transfers.purge_limit(500, &matched(0), 0), 100);
+        assert_eq!(transfers.purge_limit(500, &replicated_through(0), 0), 100);
         tokio::time::sleep(GRACE_PERIOD).await;
-        assert_eq!(transfers.purge_limit(500, &matched(0), 0), 500, "the receiver has gone away");
+        assert_eq!(transfers.purge_limit(500, &replicated_through(0), 0), 500, "the receiver has gone away");
 
         let _transfer = transfers.begin(RECEIVER, 100, 1_000);
         assert_eq!(

@@ -22,7 +22,7 @@ pub const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(2);
 /// Each node's latest response to a validator's announcements. Clones share the same state.
 #[derive(Debug, Clone)]
 pub struct AnnounceStatus {
-    answers: Arc<Mutex<BTreeMap<Address, AnnounceResult>>>,
+    responses: Arc<Mutex<BTreeMap<Address, AnnounceResult>>>,
 }
 
 /// Success if the node uses the validator, otherwise the reason why not.
@@ -32,18 +32,18 @@ impl AnnounceStatus {
     /// Creates a status in which none of `nodes` has responded yet. `nodes` is empty if the validator does not announce
     /// itself because the nodes are configured with its address.
     #[must_use]
-    pub fn among(nodes: &[Address]) -> Self {
-        let silent = |node: &Address| (node.clone(), Err("has not responded yet".to_owned()));
-        Self { answers: Arc::new(Mutex::new(nodes.iter().map(silent).collect())) }
+    pub fn for_nodes(nodes: &[Address]) -> Self {
+        let no_response = |node: &Address| (node.clone(), Err("has not responded yet".to_owned()));
+        Self { responses: Arc::new(Mutex::new(nodes.iter().map(no_response).collect())) }
     }
 
-    fn answers(&self) -> MutexGuard<'_, BTreeMap<Address, AnnounceResult>> {
-        self.answers.lock().unwrap_or_else(PoisonError::into_inner)
+    fn responses(&self) -> MutexGuard<'_, BTreeMap<Address, AnnounceResult>> {
+        self.responses.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Stores a node's response. Returns whether it differs from that node's previous response.
-    fn record(&self, node: &Address, answer: &AnnounceResult) -> bool {
-        self.answers().insert(node.clone(), answer.clone()).as_ref() != Some(answer)
+    fn record(&self, node: &Address, response: &AnnounceResult) -> bool {
+        self.responses().insert(node.clone(), response.clone()).as_ref() != Some(response)
     }
 
     /// Checks that at least one node uses the validator.
@@ -51,12 +51,13 @@ impl AnnounceStatus {
     /// # Errors
     /// No node uses the validator. The error gives the reason, as a message for the operator.
     pub fn check_in_use(&self) -> Result<(), String> {
-        let answers = self.answers();
-        if answers.values().any(Result::is_ok) {
+        let responses = self.responses();
+        if responses.values().any(Result::is_ok) {
             return Ok(());
         }
-        let why = answers.iter().find_map(|(node, answer)| Some(format!("{node}: {}", answer.as_ref().err()?)));
-        why.map_or(Ok(()), Err)
+        let reason =
+            responses.iter().find_map(|(node, response)| Some(format!("{node}: {}", response.as_ref().err()?)));
+        reason.map_or(Ok(()), Err)
     }
 }
 
@@ -92,15 +93,15 @@ impl Announcer {
             let announcement =
                 Announcement::new(&self.identity, &self.address, self.clock.unix_millis(), &self.key).encode();
             let call = self.transport.call(node, Method::AnnounceValidator, announcement, ANNOUNCE_INTERVAL);
-            let called = call.await;
-            let reached = called.is_ok();
-            let answer = called.map_err(|error| error.to_string()).and_then(|answer| self.read_reply(&answer));
-            if self.announce_status.record(node, &answer) {
-                match &answer {
+            let result = call.await;
+            let reached = result.is_ok();
+            let response = result.map_err(|error| error.to_string()).and_then(|response| self.read_reply(&response));
+            if self.announce_status.record(node, &response) {
+                match &response {
                     Ok(()) => tracing::info!(%node, "a node accepted this validator"),
-                    Err(why) if reached => tracing::warn!(%node, why, "a node refused this validator"),
-                    Err(why) => {
-                        tracing::info!(%node, why, "cannot announce this validator to an unreachable node")
+                    Err(reason) if reached => tracing::warn!(%node, why = reason, "a node refused this validator"),
+                    Err(reason) => {
+                        tracing::info!(%node, why = reason, "cannot announce this validator to an unreachable node")
                     }
                 }
             }
@@ -108,10 +109,10 @@ impl Announcer {
         }
     }
 
-    fn read_reply(&self, answer: &[u8]) -> AnnounceResult {
-        let reply = AnnounceReply::decode(answer).map_err(|fault| fault.to_string())?;
+    fn read_reply(&self, response: &[u8]) -> AnnounceResult {
+        let reply = AnnounceReply::decode(response).map_err(|fault| fault.to_string())?;
         let key = self.key.party();
         let unknown = || format!("key {key} is not configured: run seriatim admin add-validator {key}");
-        reply.counts.then_some(()).ok_or_else(unknown)
+        reply.is_in_validator_set.then_some(()).ok_or_else(unknown)
     }
 }

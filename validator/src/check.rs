@@ -5,7 +5,7 @@
 
 use std::sync::OnceLock;
 
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use ledger::bundle::{BundleLayout, Submission};
 use ledger::certificate::{Attested, Certificate, VerdictBitmap};
 use ledger::check::{LedgerIdentity, check_submissions};
@@ -103,13 +103,13 @@ pub fn validate_in_slices(
     slice_transactions: usize,
 ) -> BundleVerdicts {
     let slices = split_into_slices(layout.submissions(), slice_transactions);
-    let found: Vec<OnceLock<Vec<Result<(), Rejection>>>> = slices.iter().map(|_| OnceLock::new()).collect();
+    let slice_verdicts: Vec<OnceLock<Vec<Result<(), Rejection>>>> = slices.iter().map(|_| OnceLock::new()).collect();
     parallel.for_each(slices.len(), &|position| {
-        found[position].get_or_init(|| check_slice(bytes, layout, slices[position], identity, limits));
+        slice_verdicts[position].get_or_init(|| check_slice(bytes, layout, slices[position], identity, limits));
     });
     let mut verdicts: Vec<_> =
-        found.into_iter().flat_map(|slice| slice.into_inner().expect("for_each runs every job")).collect();
-    if is_planted(Flaw::VerdictsShifted) {
+        slice_verdicts.into_iter().flat_map(|slice| slice.into_inner().expect("for_each runs every job")).collect();
+    if is_injected(Flaw::VerdictsShifted) {
         verdicts.insert(0, Ok(()));
         verdicts.pop();
     }
@@ -163,14 +163,14 @@ fn check_slice(
 ) -> Vec<Result<(), Rejection>> {
     let decoded: Vec<DecodedSubmission> =
         submissions.iter().map(|submission| decode(bytes, layout, submission)).collect();
-    let whole: Vec<&[ReceivedTransaction]> = decoded
+    let complete: Vec<&[ReceivedTransaction]> = decoded
         .iter()
         .filter_map(|submission| match submission {
             DecodedSubmission::Complete(members) => Some(members.as_slice()),
             DecodedSubmission::Malformed(_) => None,
         })
         .collect();
-    let mut checked = check_submissions(&whole, identity, limits).into_iter();
+    let mut checked = check_submissions(&complete, identity, limits).into_iter();
     let mut verdicts = Vec::new();
     for submission in &decoded {
         match submission {
@@ -178,7 +178,7 @@ fn check_slice(
                 let members = checked.next().expect("the check returns verdicts for every submission");
                 verdicts.extend(members.into_iter().map(|verdict| verdict.map(|_| ())));
             }
-            DecodedSubmission::Malformed(decodes) => verdicts.extend(broken_verdicts(decodes)),
+            DecodedSubmission::Malformed(decodable) => verdicts.extend(malformed_submission_verdicts(decodable)),
         }
     }
     verdicts
@@ -186,12 +186,12 @@ fn check_slice(
 
 /// Returns the verdicts for a submission with an undecodable member: that member is rejected as malformed, and the rest
 /// of its atomic group is rejected with it.
-fn broken_verdicts(decodes: &[bool]) -> impl Iterator<Item = Result<(), Rejection>> {
-    let first = decodes.iter().position(|decodes| !decodes).and_then(|member| u16::try_from(member).ok());
+fn malformed_submission_verdicts(decodable: &[bool]) -> impl Iterator<Item = Result<(), Rejection>> {
+    let first = decodable.iter().position(|decodable| !decodable).and_then(|member| u16::try_from(member).ok());
     let member = first.expect("a broken submission has a broken member, and its members count in 16 bits");
     let malformed = Rejection::Malformed {};
     let rejected_with_group = Rejection::GroupMemberRejected { member, code: malformed.code() };
-    decodes.iter().map(move |decodes| Err(if *decodes { rejected_with_group.clone() } else { malformed.clone() }))
+    decodable.iter().map(move |decodable| Err(if *decodable { rejected_with_group.clone() } else { malformed.clone() }))
 }
 
 #[cfg(test)]
@@ -199,7 +199,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slices_grow_with_the_bundle_up_to_the_best_batches() {
+    fn the_slice_size_depends_on_the_bundle_size() {
         let rows = [(0, 1), (1, 1), (128, 128), (255, 255), (256, 128), (400, 200), (1_024, 128), (4_096, 256)];
         for (transactions, slice) in rows {
             assert_eq!(slice_transactions(transactions), slice, "{transactions} transactions");

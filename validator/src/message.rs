@@ -129,7 +129,7 @@ impl ValidateReply {
     /// Encodes the message.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        versioned(self)
+        encode_with_version(self)
     }
 
     /// Decodes a reply.
@@ -147,8 +147,8 @@ impl ValidateReply {
         let mut passed = vec![true; self.certificate.attested.verdicts.len()];
         let mut next = 0;
         for (index, _) in &self.rejections {
-            let Some(place) = passed.get_mut(position(*index)).filter(|_| *index >= next) else { return false };
-            *place = false;
+            let Some(verdict) = passed.get_mut(index_to_usize(*index)).filter(|_| *index >= next) else { return false };
+            *verdict = false;
             next = index.saturating_add(1);
         }
         VerdictBitmap::of(&passed) == self.certificate.attested.verdicts
@@ -158,7 +158,7 @@ impl ValidateReply {
     /// bundle.
     #[must_use]
     pub fn into_parts(self) -> (Certificate, Vec<(usize, Rejection)>) {
-        let rejections = self.rejections.into_iter().map(|(index, reason)| (position(index), reason)).collect();
+        let rejections = self.rejections.into_iter().map(|(index, reason)| (index_to_usize(index), reason)).collect();
         (self.certificate, rejections)
     }
 }
@@ -178,14 +178,14 @@ pub struct Announcement {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct AnnounceReply {
     /// Whether the validator's key is in the active validator set, as far as the node knows.
-    pub counts: bool,
+    pub is_in_validator_set: bool,
 }
 
 impl AnnounceReply {
     /// Encodes the message.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        versioned(self)
+        encode_with_version(self)
     }
 
     /// Decodes the message.
@@ -242,7 +242,7 @@ impl Announcement {
     /// Encodes the message.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        versioned(self)
+        encode_with_version(self)
     }
 
     /// Decodes an announcement for this ledger and verifies its signature.
@@ -287,7 +287,7 @@ impl Announcement {
     }
 }
 
-fn versioned<T: BorshSerialize>(value: &T) -> Bytes {
+fn encode_with_version<T: BorshSerialize>(value: &T) -> Bytes {
     let mut bytes = vec![VERSION];
     bytes.extend_from_slice(&canonical_bytes(value));
     bytes.into()
@@ -305,6 +305,6 @@ fn strip_version(body: &[u8]) -> Result<&[u8], MessageFault> {
     }
 }
 
-fn position(index: u32) -> usize {
+fn index_to_usize(index: u32) -> usize {
     usize::try_from(index).unwrap_or(usize::MAX)
 }

@@ -28,10 +28,10 @@ impl PolicyWork {
     /// Estimates the extra validation work for these encoded transactions. A quick filter avoids decoding most ordinary
     /// transactions.
     #[must_use]
-    pub fn of<B: AsRef<[u8]>>(transactions: &[B]) -> Self {
+    pub fn estimate<B: AsRef<[u8]>>(transactions: &[B]) -> Self {
         let candidates = transactions.iter().map(AsRef::as_ref).filter(|bytes| may_have_extension(bytes));
         let decoded = candidates.filter_map(|bytes| ReceivedTransaction::decode(bytes).ok());
-        decoded.filter(ReceivedTransaction::uses_policies).map(|received| Self::of_extended(&received)).sum()
+        decoded.filter(ReceivedTransaction::uses_policies).map(|received| Self::estimate_extended(&received)).sum()
     }
 
     /// Whether any transaction has format 2, which validators before protocol 11 cannot decode.
@@ -46,7 +46,7 @@ impl PolicyWork {
         self.0
     }
 
-    fn of_extended(received: &ReceivedTransaction) -> Self {
+    fn estimate_extended(received: &ReceivedTransaction) -> Self {
         let new_policy = received.policy_change().and_then(|signed| signed.change.action.policy());
         let keys = received.claims().map(|(_, claim)| claim.key).chain(new_policy.into_iter().flat_map(|it| it.keys()));
         let weight = |key| if matches!(key, PublicKey::Ed25519(_)) { ED25519_WEIGHT_BYTES } else { P256_WEIGHT_BYTES };

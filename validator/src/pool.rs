@@ -49,7 +49,7 @@ use crate::check::{BundleVerdicts, SMALL_BUNDLE_BYTES, validate_bundle};
 use crate::message::{AnnounceReply, Announcement, AnnouncementFault, REFUSED_ANNOUNCEMENT, REFUSED_MALFORMED};
 use crate::policy_work::PolicyWork;
 use call::{CallFault, EncodedRequest, VerifiedReply};
-use roster::{Instance, Probe, Roster, answered_by_another};
+use roster::{Instance, Probe, Roster, other_validator_reason};
 use round::CertificationRound;
 
 /// Validators are sent a bundle at least this often, even if every bundle is small enough to check locally, so that a
@@ -142,7 +142,7 @@ pub enum PoolFault {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PoolCapacity {
     /// The number of bundles that all usable validators can check concurrently.
-    pub at_once: usize,
+    pub concurrent: usize,
     /// The number of bundles that can be checked by the validators with no request from this pool in flight.
     pub idle: usize,
 }
@@ -183,7 +183,7 @@ pub struct PoolMetrics {
     /// Bundles about which validators disagreed.
     pub disagreements: u64,
     /// Invalid certificates and replies, each of which caused its validator to be marked as faulty.
-    pub convictions: u64,
+    pub faulty_replies: u64,
 }
 
 /// The state of a validator in this pool.
@@ -243,7 +243,7 @@ struct PoolInner {
     entropy: Arc<dyn Entropy>,
     roster: Mutex<Roster>,
     /// Notifies waiting rounds that a validator has become usable or has free capacity.
-    changed: Notify,
+    roster_changed: Notify,
     /// When the last round began, and under which epoch.
     last_round: Mutex<Option<(Instant, u64)>>,
 }
@@ -268,7 +268,7 @@ impl ValidatorPool {
         entropy: Arc<dyn Entropy>,
     ) -> Self {
         let roster = Mutex::new(Roster::new(&options, local_key.party(), Instant::now()));
-        let changed = Notify::new();
+        let roster_changed = Notify::new();
         let inner = Arc::new(PoolInner {
             options,
             transport,
@@ -277,7 +277,7 @@ impl ValidatorPool {
             local_key,
             entropy,
             roster,
-            changed,
+            roster_changed,
             last_round: Mutex::default(),
         });
         // the task exits by itself when the pool is dropped
@@ -300,9 +300,9 @@ impl ValidatorPool {
         work: PolicyWork,
         set: &ValidatorSet,
     ) -> Result<CertifiedBundle, PoolFault> {
-        self.observe(set);
-        let weight = size(&bundle).saturating_add(work.bytes());
-        let result = if self.inner.is_local(weight, set) {
+        self.update_validator_set(set);
+        let weight = bundle_size(&bundle).saturating_add(work.bytes());
+        let result = if self.inner.should_validate_locally(weight, set) {
             Ok(self.certify_locally(bundle, layout, weight, set.epoch).await)
         } else {
             CertificationRound::new(Arc::clone(&self.inner), bundle, layout, set.clone(), work.uses_policies())
@@ -356,21 +356,21 @@ impl ValidatorPool {
         let idle = roster.due_idle_checks(set, supply, now);
         drop(roster);
         for instance in idle {
-            drop(tasks::spawn(measure(Arc::clone(&self.inner), instance)));
+            drop(tasks::spawn(measure_round_trip(Arc::clone(&self.inner), instance)));
         }
         supply
     }
 
     /// The addresses of the validators that are known not to support signing policies.
     #[must_use]
-    pub fn outdated(&self, set: &ValidatorSet) -> Vec<Address> {
-        self.inner.roster().outdated(set)
+    pub fn outdated_addresses(&self, set: &ValidatorSet) -> Vec<Address> {
+        self.inner.roster().outdated_addresses(set)
     }
 
     /// Whether ordinary bundles can be certified, but too few validators support signing policies.
     #[must_use]
-    pub fn lacks_policy_support(&self, set: &ValidatorSet) -> bool {
-        self.inner.roster().needs_outdated(set)
+    pub fn is_missing_policy_support(&self, set: &ValidatorSet) -> bool {
+        self.inner.roster().needs_outdated_instances(set)
     }
 
     /// Sets the standbys: the keys and addresses of other nodes, which get bundles only while too few validators are usable.
@@ -380,8 +380,8 @@ impl ValidatorPool {
     }
 
     /// Updates the active validator set, which status and probes use. [`Self::certify`] does this too.
-    pub fn observe(&self, set: &ValidatorSet) {
-        self.inner.roster().observe(set);
+    pub fn update_validator_set(&self, set: &ValidatorSet) {
+        self.inner.roster().update_validator_set(set);
     }
 
     /// Processes an announcement that arrived as [`seams::Method::AnnounceValidator`], and returns the reply.
@@ -390,8 +390,8 @@ impl ValidatorPool {
     /// The announcement is invalid, or the pool's limits do not allow it.
     pub fn handle_announcement(&self, body: &[u8]) -> Result<AnnounceReply, AnnouncementFault> {
         let announcement = Announcement::decode(body, &self.inner.identity)?;
-        let reply = self.inner.roster().announced(&self.inner.options, &announcement, Instant::now())?;
-        self.inner.changed.notify_waiters();
+        let reply = self.inner.roster().record_announcement(&self.inner.options, &announcement, Instant::now())?;
+        self.inner.roster_changed.notify_waiters();
         Ok(reply)
     }
 
@@ -399,7 +399,7 @@ impl ValidatorPool {
     #[must_use]
     pub fn pardon(&self, validator: &Party) -> bool {
         let pardoned = self.inner.roster().pardon(validator);
-        self.inner.changed.notify_waiters();
+        self.inner.roster_changed.notify_waiters();
         pardoned
     }
 
@@ -424,13 +424,13 @@ impl PoolInner {
 
     /// Returns whether this node should validate the bundle itself instead of calling validators. If not, records the
     /// start of a certification round.
-    fn is_local(&self, weight: usize, set: &ValidatorSet) -> bool {
+    fn should_validate_locally(&self, weight: usize, set: &ValidatorSet) -> bool {
         let mut last_round = self.last_round.lock().unwrap_or_else(PoisonError::into_inner);
         let is_local = weight <= self.options.local_bytes_max
             && set.required <= 1
             && set.keys.contains(&self.local_key.party())
-            && last_round.is_some_and(|(began, epoch)| {
-                epoch == set.epoch && (began.elapsed() < ROUND_INTERVAL_MAX || self.roster().are_all_distant(set))
+            && last_round.is_some_and(|(started_at, epoch)| {
+                epoch == set.epoch && (started_at.elapsed() < ROUND_INTERVAL_MAX || self.roster().are_all_distant(set))
             });
         if !is_local {
             *last_round = Some((Instant::now(), set.epoch));
@@ -444,33 +444,33 @@ impl PoolInner {
         validate_bundle(&bundle, layout, &self.identity, limits, compute)
     }
 
-    fn draw(&self) -> u64 {
+    fn random_u64(&self) -> u64 {
         next_u64(&*self.entropy)
     }
 
     /// Records the result of a call in the roster, even if no round waits for it any more.
-    fn record_call(&self, instance: &Instance, latency: Duration, answer: &Result<VerifiedReply, CallFault>) {
-        let (now, draw) = (Instant::now(), self.draw());
+    fn record_call(&self, instance: &Instance, latency: Duration, result: &Result<VerifiedReply, CallFault>) {
+        let (now, random) = (Instant::now(), self.random_u64());
         let mut roster = self.roster();
-        match answer {
-            Ok(_) => roster.served(instance, latency),
+        match result {
+            Ok(_) => roster.record_success(instance, latency),
             Err(CallFault::Busy(retry_after)) => {
-                roster.refused(&self.options, instance, now, *retry_after, draw);
+                roster.record_refusal(&self.options, instance, now, *retry_after, random);
             }
-            Err(CallFault::Failed(reason)) => roster.failed(&self.options, instance, now, reason, draw),
+            Err(CallFault::Failed(reason)) => roster.record_failure(&self.options, instance, now, reason, random),
             Err(CallFault::Outdated) => roster.mark_outdated(instance, now),
             Err(CallFault::OtherValidator(other)) => {
-                roster.failed(&self.options, instance, now, &answered_by_another(other), draw);
+                roster.record_failure(&self.options, instance, now, &other_validator_reason(other), random);
             }
             Err(CallFault::InvalidReply(reason)) => roster.mark_faulty(&instance.validator, reason),
         }
         drop(roster);
-        self.changed.notify_waiters();
+        self.roster_changed.notify_waiters();
     }
 }
 
 /// The size of a bundle in bytes: packed or unpacked, whichever is more.
-fn size(bundle: &[u8]) -> usize {
+fn bundle_size(bundle: &[u8]) -> usize {
     bundle.len().max(bundle::unpacked_bytes(bundle))
 }
 
@@ -505,7 +505,7 @@ async fn maintain(pool: Weak<PoolInner>) {
         }
         let instances = inner.roster().due_measurements(Instant::now());
         for instance in instances {
-            drop(tasks::spawn(measure(Arc::clone(&inner), instance)));
+            drop(tasks::spawn(measure_round_trip(Arc::clone(&inner), instance)));
         }
         let outdated = inner.roster().due_upgrade_checks(Instant::now());
         for instance in outdated {
@@ -516,13 +516,13 @@ async fn maintain(pool: Weak<PoolInner>) {
 
 /// Measures an instance's round-trip time with an empty bundle. This also detects the failure of an idle or distant
 /// instance, which gets no other bundles.
-async fn measure(inner: Arc<PoolInner>, instance: Instance) {
-    let (epoch, began) = (inner.roster().epoch(), Instant::now());
+async fn measure_round_trip(inner: Arc<PoolInner>, instance: Instance) {
+    let (epoch, started_at) = (inner.roster().epoch(), Instant::now());
     let request = Arc::new(EncodedRequest::probe(epoch, &inner.options.limits, false));
     match call::send(&inner, &instance.address, &request, Some(instance.validator)).await {
-        Ok(_) => inner.roster().measured(&instance, began.elapsed()),
+        Ok(_) => inner.roster().record_round_trip(&instance, started_at.elapsed()),
         Err(CallFault::Busy(_)) => {}
-        failed => inner.record_call(&instance, began.elapsed(), &failed),
+        failed => inner.record_call(&instance, started_at.elapsed(), &failed),
     }
 }
 
@@ -532,7 +532,7 @@ async fn check_upgrade(inner: Arc<PoolInner>, instance: Instance) {
     let request = Arc::new(EncodedRequest::probe(epoch, &inner.options.limits, true));
     if call::send(&inner, &instance.address, &request, Some(instance.validator)).await.is_ok() {
         inner.roster().mark_upgraded(&instance);
-        inner.changed.notify_waiters();
+        inner.roster_changed.notify_waiters();
     }
 }
 
@@ -540,19 +540,19 @@ async fn check_upgrade(inner: Arc<PoolInner>, instance: Instance) {
 async fn run_probe(inner: Arc<PoolInner>, probe: Probe) {
     let epoch = inner.roster().epoch();
     let request = Arc::new(EncodedRequest::probe(epoch, &inner.options.limits, false));
-    let answer = call::send(&inner, &probe.address, &request, probe.validator).await;
-    let (now, draw) = (Instant::now(), inner.draw());
+    let result = call::send(&inner, &probe.address, &request, probe.validator).await;
+    let (now, random) = (Instant::now(), inner.random_u64());
     let mut roster = inner.roster();
     match probe.validator {
         Some(validator) => {
             let instance = Instance { validator, address: probe.address };
-            roster.probed(&inner.options, &instance, now, answer.map(|_| ()), draw);
+            roster.record_probe(&inner.options, &instance, now, result.map(|_| ()), random);
         }
         None => {
-            let found = answer.ok().map(|verified| verified.certificate.validator);
-            roster.located(&inner.options, &probe.address, now, found, draw);
+            let found = result.ok().map(|verified| verified.certificate.validator);
+            roster.record_address_probe(&inner.options, &probe.address, now, found, random);
         }
     }
     drop(roster);
-    inner.changed.notify_waiters();
+    inner.roster_changed.notify_waiters();
 }

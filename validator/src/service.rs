@@ -105,7 +105,7 @@ impl ValidatorService {
     #[must_use]
     pub fn metrics(&self) -> ValidatorServiceMetrics {
         let permits_taken = self.shared.options.concurrent_max.saturating_sub(self.shared.permits.available_permits());
-        ValidatorServiceMetrics { busy: count(permits_taken), ..*self.shared.metrics() }
+        ValidatorServiceMetrics { busy: saturating_u64(permits_taken), ..*self.shared.metrics() }
     }
 
     /// Time taken to check each bundle.
@@ -142,46 +142,48 @@ impl ValidatorService {
                 retry_after: None,
             });
         }
-        let request = ValidateRequest::decode(&body).map_err(|fault| shared.malformed(&fault.to_string()))?;
+        let request = ValidateRequest::decode(&body).map_err(|fault| shared.refuse_malformed(&fault.to_string()))?;
         // under a policy, a few kilobytes can hold dozens of P-256 signatures
         let is_small =
             !request.uses_policies && body.len().max(bundle::unpacked_bytes(&request.bundle)) <= SMALL_BUNDLE_BYTES;
         // the job holds the permit, because it runs to its end even if the caller stops waiting
         let check = move || {
             let compute = if is_small { &Inline } else { &*job.compute };
-            Stage::Validation.measure(|| job.answer(&request, compute)).map(|(answer, count)| (answer, count, permit))
+            Stage::Validation
+                .measure(|| job.process_request(&request, compute))
+                .map(|(response, count)| (response, count, permit))
         };
-        let (answer, transactions, permit) = if is_small { check() } else { offload(&*shared.compute, check).await }?;
+        let (response, transactions, permit) = if is_small { check() } else { offload(&*shared.compute, check).await }?;
         span.set("seriatim.transactions", || i64::from(transactions));
-        shared.delay_answer(transactions).await;
+        shared.delay_response(transactions).await;
         drop(permit);
-        Ok(answer)
+        Ok(response)
     }
 }
 
 impl ServiceInner {
-    async fn delay_answer(&self, transactions: u32) {
+    async fn delay_response(&self, transactions: u32) {
         let wait = self.options.wait_per_transaction;
         if !wait.is_zero() {
-            let _one_after_another = self.delay_lock.lock().await;
+            let _delay_guard = self.delay_lock.lock().await;
             sleep(wait * transactions).await;
         }
     }
 
     /// Validates the request's bundle. Returns the encoded response and the number of transactions in the bundle.
-    fn answer(&self, request: &ValidateRequest, compute: &dyn Compute) -> Result<(Bytes, u32), CallError> {
-        let unreadable = |fault: BundleFault| self.malformed(&format!("the bundle cannot be read: {fault}"));
+    fn process_request(&self, request: &ValidateRequest, compute: &dyn Compute) -> Result<(Bytes, u32), CallError> {
+        let unreadable = |fault: BundleFault| self.refuse_malformed(&format!("the bundle cannot be read: {fault}"));
         let bundle = bundle::unpack(&request.bundle, &self.limits).map_err(unreadable)?;
         let layout = BundleLayout::read(&bundle, &self.limits).map_err(unreadable)?;
-        let began = Instant::now();
+        let started_at = Instant::now();
         let verdicts = validate_bundle(&bundle, &layout, &self.identity, &self.limits, compute);
-        self.check_times.record(began.elapsed());
+        self.check_times.record(started_at.elapsed());
         let reply = self.reply(&layout, &verdicts, request.epoch);
         let transactions = layout.members().len();
         let mut metrics = self.metrics();
         metrics.bundles += 1;
-        metrics.transactions += count(transactions);
-        metrics.rejected += count(reply.rejections.len());
+        metrics.transactions += saturating_u64(transactions);
+        metrics.rejected += saturating_u64(reply.rejections.len());
         Ok((reply.encode(), u32::try_from(transactions).expect("the limits keep bundles small")))
     }
 
@@ -193,7 +195,7 @@ impl ServiceInner {
         }
     }
 
-    fn malformed(&self, message: &str) -> CallError {
+    fn refuse_malformed(&self, message: &str) -> CallError {
         self.metrics().malformed += 1;
         CallError::Refused { code: REFUSED_MALFORMED, message: message.to_owned(), retry_after: None }
     }
@@ -222,6 +224,6 @@ impl Service for ValidatorService {
     }
 }
 
-fn count(length: usize) -> u64 {
+fn saturating_u64(length: usize) -> u64 {
     u64::try_from(length).unwrap_or(u64::MAX)
 }

@@ -19,12 +19,12 @@ const PROOF_TIMEOUT: Duration = Duration::from_secs(120);
 pub async fn check(node: &Client, name: &str, provers: &[Party], start: Option<Replay>) -> CheckResults {
     let mut findings = CheckResults::default();
     if let Err(fault) = audit(node, name, provers, start, &mut findings).await {
-        let what = format!("{name}: {fault:#}");
+        let message = format!("{name}: {fault:#}");
         match fault.downcast_ref() {
             Some(AuditFault::Record { .. } | AuditFault::Refuted { .. }) => {
-                findings.violation(Property::Attestations, what)
+                findings.record_violation(Property::Attestations, message)
             }
-            Some(AuditFault::Problem(_)) | None => findings.undecided(Property::Attestations, what),
+            Some(AuditFault::Problem(_)) | None => findings.record_undecided(Property::Attestations, message),
         }
     }
     findings
@@ -35,7 +35,7 @@ pub async fn check(node: &Client, name: &str, provers: &[Party], start: Option<R
 pub async fn check_heads(node: &Client, name: &str, heads: &[Head]) -> CheckResults {
     let mut findings = CheckResults::default();
     if let Err(fault) = compare_with_heads(node, heads, &mut findings).await {
-        findings.undecided(Property::Attestations, format!("{name}: {fault:#}"));
+        findings.record_undecided(Property::Attestations, format!("{name}: {fault:#}"));
     }
     findings
 }
@@ -43,7 +43,8 @@ pub async fn check_heads(node: &Client, name: &str, heads: &[Head]) -> CheckResu
 async fn compare_with_heads(node: &Client, heads: &[Head], findings: &mut CheckResults) -> anyhow::Result<()> {
     let status = node.proof_status(Consistency::Linearizable).await?;
     for (batch, alarm) in status.provers.into_iter().filter_map(|prover| prover.alarm) {
-        findings.violation(Property::Attestations, format!("a prover raised an alarm at batch {batch}: {alarm}"));
+        findings
+            .record_violation(Property::Attestations, format!("a prover raised an alarm at batch {batch}: {alarm}"));
     }
     let (attested, last) = (status.attested_batch, heads.last().map_or(0, |head| head.batch));
     anyhow::ensure!(
@@ -54,25 +55,28 @@ async fn compare_with_heads(node: &Client, heads: &[Head], findings: &mut CheckR
     let mut next = 0;
     while let Some(&Head { batch, .. }) = head_of(next) {
         next = batch + 1;
-        let found = match node.attestations_of(batch).await {
+        let attestations = match node.attestations_of(batch).await {
             Err(Problem { earliest_batch: Some(earliest), .. }) => {
                 next = next.max(earliest);
                 continue;
             }
-            found => found?,
+            attestations => attestations?,
         };
-        anyhow::ensure!(!found.is_empty(), "batch {batch} has no attestation");
-        for Numbered { number, attestation } in found {
+        anyhow::ensure!(!attestations.is_empty(), "batch {batch} has no attestation");
+        for Numbered { number, attestation } in attestations {
             findings.count_checks(Property::Attestations, 1);
             let Findings { statement, verdict, .. } = &attestation.findings;
             let end = head_of(statement.last_batch).filter(|head| head.batch == statement.last_batch);
             next = next.max(statement.last_batch.saturating_add(1));
             if let Err(fault) = attestation.verify_signature(&[attestation.prover]) {
-                findings.violation(Property::Attestations, format!("attestation {number} is invalid: {fault}"));
+                findings.record_violation(Property::Attestations, format!("attestation {number} is invalid: {fault}"));
             } else if !verdict.is_proved() {
-                findings.undecided(Property::Attestations, format!("attestation {number} has the verdict {verdict}"));
+                findings.record_undecided(
+                    Property::Attestations,
+                    format!("attestation {number} has the verdict {verdict}"),
+                );
             } else if let Some(end) = end.filter(|end| !statement.after.agrees_with(end)) {
-                findings.violation(
+                findings.record_violation(
                     Property::Attestations,
                     format!("attestation {number} does not match the head of batch {}", end.batch),
                 );
@@ -83,7 +87,7 @@ async fn compare_with_heads(node: &Client, heads: &[Head], findings: &mut CheckR
 }
 
 /// Checks that an audit detects the false attestations of a Byzantine prover, even when it trusts only that prover.
-pub async fn check_liar(node: &Client, name: &str, prover: Party) -> CheckResults {
+pub async fn check_byzantine_prover(node: &Client, name: &str, prover: Party) -> CheckResults {
     let mut findings = CheckResults::default();
     let audited = async {
         let (audit, _) = node.audit(&audit_options(node, &[prover], 1, None).await?, None, |_, _| {}).await?;
@@ -93,11 +97,11 @@ pub async fn check_liar(node: &Client, name: &str, prover: Party) -> CheckResult
         Ok(audit) => {
             findings.count_checks(Property::Attestations, usize::try_from(audit.attestations).unwrap_or_default());
             if !audit.problems.iter().any(|problem| problem.contains("does not hold")) {
-                let what = format!("{name}: the audit did not detect {} false attestations", audit.attestations);
-                findings.violation(Property::Attestations, what);
+                let message = format!("{name}: the audit did not detect {} false attestations", audit.attestations);
+                findings.record_violation(Property::Attestations, message);
             }
         }
-        Err(fault) => findings.violation(Property::Attestations, format!("{name}: {fault:#}")),
+        Err(fault) => findings.record_violation(Property::Attestations, format!("{name}: {fault:#}")),
     }
     findings
 }
@@ -126,7 +130,7 @@ async fn audit(
     start: Option<Replay>,
     findings: &mut CheckResults,
 ) -> anyhow::Result<()> {
-    let (newest, is_late) = await_proofs(node, findings).await?;
+    let (newest, timed_out) = await_proofs(node, findings).await?;
     // batches after `newest` have had no time to be proved
     let last = newest.min(node.head(Consistency::Linearizable).await?.head.batch);
     let first = start.as_ref().map_or(0, |replay| replay.frontier().batch) + 1;
@@ -140,11 +144,11 @@ async fn audit(
         problems.push("no head signed by the node covers the end of the replay".to_owned());
     }
     if audit.missing_batches > 0 {
-        let what = format!("{} batches are not attested", audit.missing_batches);
-        if is_late {
-            findings.undecided(Property::Attestations, format!("{name}: {what}"));
+        let message = format!("{} batches are not attested", audit.missing_batches);
+        if timed_out {
+            findings.record_undecided(Property::Attestations, format!("{name}: {message}"));
         } else {
-            problems.push(what);
+            problems.push(message);
         }
     }
     if audit.refuted > 0 || audit.inconclusive > 0 {
@@ -154,7 +158,7 @@ async fn audit(
         ));
     }
     for problem in problems {
-        findings.violation(Property::Attestations, format!("{name}: {problem}"));
+        findings.record_violation(Property::Attestations, format!("{name}: {problem}"));
     }
     Ok(())
 }
@@ -169,9 +173,9 @@ async fn await_proofs(node: &Client, findings: &mut CheckResults) -> anyhow::Res
             return Ok((newest, false));
         }
         if Instant::now() > deadline {
-            let what =
+            let message =
                 format!("after {PROOF_TIMEOUT:?}, only {} of {newest} batches are attested", status.attested_batch);
-            findings.violation(Property::Recovery, what);
+            findings.record_violation(Property::Recovery, message);
             return Ok((newest, true));
         }
         sleep(Duration::from_millis(200)).await;

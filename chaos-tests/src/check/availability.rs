@@ -32,7 +32,7 @@ pub enum ClientRoute {
 impl ClientRoute {
     /// The longest time that a client may go without a commit.
     #[must_use]
-    pub fn bound(self, rtt: Duration) -> Duration {
+    pub fn stall_limit(self, rtt: Duration) -> Duration {
         let bound = match self {
             // Allows for several elections, plus one timed-out attempt at each node of the minority.
             Self::Direct => Duration::from_secs(10),
@@ -55,15 +55,15 @@ pub(super) fn connected_majority<N: Copy>(
     healthy: &[N],
     reaches: &impl Fn(N, N) -> bool,
 ) -> Option<Vec<N>> {
-    clique(voters / 2 + 1, healthy, reaches)
+    find_clique(voters / 2 + 1, healthy, reaches)
 }
 
-fn clique<N: Copy>(size: usize, nodes: &[N], reaches: &impl Fn(N, N) -> bool) -> Option<Vec<N>> {
+fn find_clique<N: Copy>(size: usize, nodes: &[N], reaches: &impl Fn(N, N) -> bool) -> Option<Vec<N>> {
     let Some((&first, rest)) = nodes.split_first().filter(|_| size > 0) else { return (size == 0).then(Vec::new) };
     let peers: Vec<N> = rest.iter().copied().filter(|&peer| reaches(first, peer) && reaches(peer, first)).collect();
-    clique(size - 1, &peers, reaches)
+    find_clique(size - 1, &peers, reaches)
         .map(|others| [vec![first], others].concat())
-        .or_else(|| clique(size, rest, reaches))
+        .or_else(|| find_clique(size, rest, reaches))
 }
 
 /// A period in which a fault was present and the cluster had to commit.
@@ -84,7 +84,7 @@ pub struct AvailabilityWindow {
 /// Tracks the commits of clients that submit continuously. Clones monitor the same set of clients.
 #[derive(Debug, Clone)]
 pub struct AvailabilityMonitor {
-    run_began: Instant,
+    run_started_at: Instant,
     rtt: Duration,
     allowance: Duration,
     clients: Arc<Mutex<Vec<MonitoredClient>>>,
@@ -100,23 +100,23 @@ pub struct MonitoredClient {
 
 impl MonitoredClient {
     /// Records the commit of a transaction that was first submitted at this time.
-    pub fn record_commit(&self, submitted: Instant) {
+    pub fn record_commit(&self, submitted_at: Instant) {
         let mut newest = lock(&self.newest_committed);
-        *newest = newest.max(Some(submitted));
+        *newest = newest.max(Some(submitted_at));
     }
 }
 
 impl AvailabilityMonitor {
     /// A monitor without clients, for a network whose longest round trip is `rtt`.
     #[must_use]
-    pub fn new(run_began: Instant, rtt: Duration) -> Self {
-        Self { run_began, rtt, allowance: Duration::ZERO, clients: Arc::default() }
+    pub fn new(run_started_at: Instant, rtt: Duration) -> Self {
+        Self { run_started_at, rtt, allowance: Duration::ZERO, clients: Arc::default() }
     }
 
     /// Returns a monitor of the same clients whose stall limits are extended by `allowance`, to account for slow disks
     /// and links.
     #[must_use]
-    pub fn allowing(&self, allowance: Duration) -> Self {
+    pub fn with_allowance(&self, allowance: Duration) -> Self {
         Self { allowance, ..self.clone() }
     }
 
@@ -139,27 +139,30 @@ impl AvailabilityMonitor {
         duration_min: Duration,
         findings: &mut CheckResults,
     ) -> AvailabilityWindow {
-        let began = Instant::now();
-        let mut clients: Vec<_> = lock(&self.clients).iter().map(|client| ClientProgress::new(client, began)).collect();
+        let started_at = Instant::now();
+        let mut clients: Vec<_> =
+            lock(&self.clients).iter().map(|client| ClientProgress::new(client, started_at)).collect();
         assert!(!clients.is_empty(), "the availability check needs clients");
         findings.count_checks(Property::Availability, 1);
-        let begin = began.duration_since(self.run_began).as_secs_f64();
-        while clients.iter().any(|progress| progress.newest_committed <= began + duration_min) {
+        let begin = started_at.duration_since(self.run_started_at).as_secs_f64();
+        while clients.iter().any(|progress| progress.newest_committed <= started_at + duration_min) {
             let polled = Instant::now();
             sleep(POLL_INTERVAL).await;
             let elapsed = polled.elapsed().min(POLL_TIME_MAX);
             clients.iter_mut().for_each(|progress| progress.advance(elapsed));
             if let Some(stall) = self.describe_stall(&clients) {
-                let what = format!("{stall} although a healthy majority was connected. Fault at {begin:.1} s: {fault}");
-                findings.violation(Property::Availability, what);
+                let message =
+                    format!("{stall} although a healthy majority was connected. Fault at {begin:.1} s: {fault}");
+                findings.record_violation(Property::Availability, message);
                 break;
             }
         }
-        let longest = |route| on_route(&clients, route).map(|it| it.stall_max).max().unwrap_or_default().as_secs_f64();
+        let longest =
+            |route| clients_on_route(&clients, route).map(|it| it.stall_max).max().unwrap_or_default().as_secs_f64();
         AvailabilityWindow {
             fault: fault.to_owned(),
             begin,
-            end: self.run_began.elapsed().as_secs_f64(),
+            end: self.run_started_at.elapsed().as_secs_f64(),
             direct_stall: longest(ClientRoute::Direct),
             balanced_stall: longest(ClientRoute::LoadBalanced),
         }
@@ -169,8 +172,8 @@ impl AvailabilityMonitor {
         let routes =
             [(ClientRoute::Direct, "direct clients"), (ClientRoute::LoadBalanced, "clients of the load balancer")];
         routes.into_iter().find_map(|(route, name)| {
-            let (bound, all) = (route.bound(self.rtt) + self.allowance, on_route(clients, route).count());
-            let stalled = on_route(clients, route).filter(|progress| progress.stall > bound).count();
+            let (bound, all) = (route.stall_limit(self.rtt) + self.allowance, clients_on_route(clients, route).count());
+            let stalled = clients_on_route(clients, route).filter(|progress| progress.stall > bound).count();
             (stalled > 0).then(|| format!("{stalled} of {all} {name} committed nothing for {} s", bound.as_secs()))
         })
     }
@@ -187,8 +190,8 @@ struct ClientProgress {
 }
 
 impl ClientProgress {
-    fn new(client: &MonitoredClient, began: Instant) -> Self {
-        Self { client: client.clone(), newest_committed: began, stall: Duration::ZERO, stall_max: Duration::ZERO }
+    fn new(client: &MonitoredClient, started_at: Instant) -> Self {
+        Self { client: client.clone(), newest_committed: started_at, stall: Duration::ZERO, stall_max: Duration::ZERO }
     }
 
     fn advance(&mut self, elapsed: Duration) {
@@ -200,6 +203,6 @@ impl ClientProgress {
     }
 }
 
-fn on_route(clients: &[ClientProgress], route: ClientRoute) -> impl Iterator<Item = &ClientProgress> {
+fn clients_on_route(clients: &[ClientProgress], route: ClientRoute) -> impl Iterator<Item = &ClientProgress> {
     clients.iter().filter(move |progress| progress.client.route == route)
 }

@@ -15,25 +15,25 @@ const COMMITS_MIN: usize = 50;
 /// The commits that clients have seen since the workloads began. Times count from the start of the run.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct CommitActivity {
-    began: Duration,
+    started_at: Duration,
     last_commit: Duration,
     /// The total time outside of outages.
-    active: Duration,
+    active_time: Duration,
     commits: usize,
 }
 
 impl CommitActivity {
     /// Starts tracking commits for workloads that begin at `started_at`.
     #[must_use]
-    pub fn since(began: Duration) -> Self {
-        Self { began, last_commit: began, ..Self::default() }
+    pub fn starting_at(started_at: Duration) -> Self {
+        Self { started_at, last_commit: started_at, ..Self::default() }
     }
 
     /// Records that a client has learned of a commit.
     pub fn record_commit(&mut self, now: Duration) {
         let pause = now.saturating_sub(self.last_commit);
         if pause <= PAUSE_MAX {
-            self.active += pause;
+            self.active_time += pause;
         }
         self.last_commit = now;
         self.commits += 1;
@@ -42,7 +42,8 @@ impl CommitActivity {
     /// Returns whether there were enough commits and enough outage-free time up to `end`.
     #[must_use]
     pub fn is_sufficient(&self, end: Duration) -> bool {
-        self.commits >= COMMITS_MIN && self.active * 100 >= end.saturating_sub(self.began) * ACTIVE_PERCENT_MIN
+        self.commits >= COMMITS_MIN
+            && self.active_time * 100 >= end.saturating_sub(self.started_at) * ACTIVE_PERCENT_MIN
     }
 
     /// Checks coverage for workloads that stop at `end`. Too little activity is reported as undecided, not as a
@@ -52,14 +53,14 @@ impl CommitActivity {
         let mut findings = CheckResults::default();
         findings.count_checks(Property::Coverage, self.commits);
         if !self.is_sufficient(end) {
-            let why = format!(
+            let reason = format!(
                 "the cluster was committing for {:.1} s of {:.1} s, with {} commits. A verdict needs {ACTIVE_PERCENT_MIN}% \
                  of the time and {COMMITS_MIN} commits. Leave more time between faults, or raise --duration",
-                self.active.as_secs_f64(),
-                end.saturating_sub(self.began).as_secs_f64(),
+                self.active_time.as_secs_f64(),
+                end.saturating_sub(self.started_at).as_secs_f64(),
                 self.commits
             );
-            findings.undecided(Property::Coverage, why);
+            findings.record_undecided(Property::Coverage, reason);
         }
         findings
     }

@@ -26,7 +26,7 @@ pub struct GovernanceModel {
 impl GovernanceModel {
     /// The model of a ledger that has these signed settings at this head.
     #[must_use]
-    pub fn at(head: Head, settings: GovernedSettings) -> Self {
+    pub fn starting_at(head: Head, settings: GovernedSettings) -> Self {
         Self { head: Some(head), settings: BTreeMap::from([(head.epoch, settings)]), ..Self::default() }
     }
 
@@ -48,8 +48,8 @@ impl GovernanceModel {
     ) -> Result<(), String> {
         let before = self.head.replace(*head);
         if let Some((signed, before)) = change.and_then(SignedChange::of).zip(before) {
-            self.check_signed(&signed, &before, incarnation)
-                .map_err(|why| format!("a change took effect that {why}"))?;
+            self.check_signed_change(&signed, &before, incarnation)
+                .map_err(|reason| format!("a change took effect that {reason}"))?;
             self.settings.insert(head.epoch, signed.change.after.clone());
             self.changes.insert(before.epoch, signed.change);
             return Ok(());
@@ -65,18 +65,18 @@ impl GovernanceModel {
         }
     }
 
-    fn check_signed(&self, signed: &SignedChange, before: &Head, incarnation: [u8; 16]) -> Result<(), String> {
+    fn check_signed_change(&self, signed: &SignedChange, before: &Head, incarnation: [u8; 16]) -> Result<(), String> {
         let change = &signed.change;
         let active = self.settings.values().next_back();
         let message = change.message();
         // the first governors appoint themselves
         for governors in active.into_iter().chain([&change.after]).map(|settings| &settings.governors) {
-            let holds = |(&signer, &signature): (&_, &_)| {
+            let is_valid = |(&signer, &signature): (&_, &_)| {
                 governors.keys.contains(&signer) && SignatureClaim { signer, message, signature }.holds()
             };
-            let found = signed.signatures.iter().filter(|signature| holds(*signature)).count();
-            if found < usize::from(governors.required.max(1)) {
-                return Err(format!("{found} of the {} required governors have signed", governors.required));
+            let valid_count = signed.signatures.iter().filter(|signature| is_valid(*signature)).count();
+            if valid_count < usize::from(governors.required.max(1)) {
+                return Err(format!("{valid_count} of the {} required governors have signed", governors.required));
             }
         }
         let is_restore = active.is_some_and(|active| active.incarnation != incarnation);
@@ -97,15 +97,15 @@ impl GovernanceModel {
 
     /// Returns whether the epoch for which `change` was signed has ended without that change taking effect.
     #[must_use]
-    pub fn has_passed_over(&self, change: &GovernedChange) -> bool {
-        self.reaches(change.epoch + 1) && self.changes.get(&change.epoch) != Some(change)
+    pub fn is_superseded(&self, change: &GovernedChange) -> bool {
+        self.has_reached_epoch(change.epoch + 1) && self.changes.get(&change.epoch) != Some(change)
     }
 
-    fn reaches(&self, epoch: u64) -> bool {
+    fn has_reached_epoch(&self, epoch: u64) -> bool {
         self.head.is_some_and(|head| head.epoch >= epoch)
     }
 
-    fn signed_in(&self, epoch: u64) -> Option<&GovernedSettings> {
+    fn settings_in_epoch(&self, epoch: u64) -> Option<&GovernedSettings> {
         self.settings.range(..=epoch).next_back().map(|(_, settings)| settings)
     }
 
@@ -116,13 +116,13 @@ impl GovernanceModel {
     /// Returns a description of the mismatch.
     pub fn check_settings(&self, active: &Configuration, stored: Option<&GovernedSettings>) -> Result<(), String> {
         let Configuration { validators, provers, keep_history_ms, protocol, .. } = active;
-        let signed = self.signed_in(validators.epoch);
+        let signed = self.settings_in_epoch(validators.epoch);
         let is_active = |signed: &GovernedSettings| {
             (validators.required, &validators.keys) == (signed.validators.required, &signed.validators.keys)
                 && (provers.required, &provers.keys) == (signed.provers.required, &signed.provers.keys)
                 && (*keep_history_ms, *protocol) == (signed.keep_history_ms, signed.protocol)
         };
-        if self.reaches(validators.epoch) && (stored != signed || !signed.is_none_or(is_active)) {
+        if self.has_reached_epoch(validators.epoch) && (stored != signed || !signed.is_none_or(is_active)) {
             return Err(format!(
                 "has active settings {active:?} and stored settings {stored:?}, but the governors signed {signed:?}"
             ));
@@ -137,7 +137,9 @@ impl GovernanceModel {
     /// # Errors
     /// Returns a message that identifies the wrongly admitted or removed node.
     pub fn check_members(&mut self, epoch: u64, index: u64, members: &Members) -> Result<(), String> {
-        let Some(signed) = self.signed_in(epoch).filter(|_| self.reaches(epoch)) else { return Ok(()) };
+        let Some(signed) = self.settings_in_epoch(epoch).filter(|_| self.has_reached_epoch(epoch)) else {
+            return Ok(());
+        };
         let was_signed = |node: &NodeId| self.settings.range(..=epoch).any(|(_, it)| it.voters.contains_key(node));
         if let Some(node) = members.voters.keys().chain(members.learners.keys()).find(|node| !was_signed(node)) {
             return Err(format!("admitted node {node} against the governors' signed membership"));

@@ -11,9 +11,9 @@ use std::time::Duration;
 #[derive(Debug, Clone)]
 pub struct CallInterval<C> {
     /// When the client sent the request.
-    pub invoked: Duration,
+    pub invoked_at: Duration,
     /// When the response arrived. With `None`, the call may take effect at any time after its invocation, or never.
-    pub answered: Option<Duration>,
+    pub responded_at: Option<Duration>,
     /// The request and its response.
     pub call: C,
 }
@@ -26,7 +26,7 @@ pub trait SequentialSpec {
     type Call;
 
     /// The initial state.
-    fn initial(&self) -> Self::State;
+    fn initial_state(&self) -> Self::State;
 
     /// Returns the state after the call, or `None` if the call's response is impossible in `state`.
     fn step(&self, state: &Self::State, call: &Self::Call) -> Option<Self::State>;
@@ -40,9 +40,9 @@ pub enum SearchResult {
     /// No order of the calls is consistent with all responses.
     NotLinearizable {
         /// The longest valid sequence of calls that the search found.
-        longest: Vec<usize>,
+        longest_prefix: Vec<usize>,
         /// The calls that were tried after `longest_prefix`, none of which can follow it.
-        stuck: Vec<usize>,
+        blocked_calls: Vec<usize>,
     },
     /// The search reached its limit of steps.
     Undecided,
@@ -71,31 +71,31 @@ impl LinearizedSet {
 /// A call on the current path, with the state before it for backtracking.
 struct SearchFrame<S> {
     call: usize,
-    before: S,
+    state_before: S,
 }
 
 /// Searches for an order of the calls that is consistent with all responses and respects real time. Gives up after
 /// `steps_max` steps.
 pub fn search<O: SequentialSpec>(object: &O, history: &[CallInterval<O::Call>], steps_max: u64) -> SearchResult {
     let mut by_time: Vec<usize> = (0..history.len()).collect();
-    by_time.sort_by_key(|call| history.get(*call).map(|interval| interval.invoked));
-    let wanted = history.iter().filter(|interval| interval.answered.is_some()).count();
+    by_time.sort_by_key(|call| history.get(*call).map(|interval| interval.invoked_at));
+    let completed_count = history.iter().filter(|interval| interval.responded_at.is_some()).count();
     let mut linearized = LinearizedSet::empty(history.len());
-    let mut state = object.initial();
+    let mut state = object.initial_state();
     let mut path: Vec<SearchFrame<O::State>> = Vec::new();
-    let mut answered = 0;
+    let mut linearized_count = 0;
     let mut visited: BTreeSet<(LinearizedSet, O::State)> = BTreeSet::new();
-    let mut longest: (Vec<usize>, Vec<usize>) = Default::default();
-    let mut from = 0;
+    let mut longest_prefix: (Vec<usize>, Vec<usize>) = Default::default();
+    let mut next_candidate = 0;
     let mut steps = 0_u64;
-    while answered < wanted {
+    while linearized_count < completed_count {
         steps += 1;
         if steps > steps_max {
             return SearchResult::Undecided;
         }
-        let open = candidates(history, &by_time, &linearized);
+        let eligible = candidates(history, &by_time, &linearized);
         let mut next = None;
-        for (position, call) in open.iter().enumerate().skip(from) {
+        for (position, call) in eligible.iter().enumerate().skip(next_candidate) {
             let Some(after) = history.get(*call).and_then(|interval| object.step(&state, &interval.call)) else {
                 continue;
             };
@@ -107,44 +107,45 @@ pub fn search<O: SequentialSpec>(object: &O, history: &[CallInterval<O::Call>], 
             linearized.flip(*call);
         }
         if let Some((_, call, after)) = next {
-            answered += usize::from(history.get(call).is_some_and(|interval| interval.answered.is_some()));
-            path.push(SearchFrame { call, before: std::mem::replace(&mut state, after) });
-            from = 0;
+            linearized_count += usize::from(history.get(call).is_some_and(|interval| interval.responded_at.is_some()));
+            path.push(SearchFrame { call, state_before: std::mem::replace(&mut state, after) });
+            next_candidate = 0;
             continue;
         }
-        if path.len() >= longest.0.len() {
-            longest = (path.iter().map(|step| step.call).collect(), open);
+        if path.len() >= longest_prefix.0.len() {
+            longest_prefix = (path.iter().map(|step| step.call).collect(), eligible);
         }
-        let Some(SearchFrame { call, before }) = path.pop() else {
-            return SearchResult::NotLinearizable { longest: longest.0, stuck: longest.1 };
+        let Some(SearchFrame { call, state_before }) = path.pop() else {
+            return SearchResult::NotLinearizable { longest_prefix: longest_prefix.0, blocked_calls: longest_prefix.1 };
         };
-        state = before;
+        state = state_before;
         linearized.flip(call);
-        answered -= usize::from(history.get(call).is_some_and(|interval| interval.answered.is_some()));
+        linearized_count -= usize::from(history.get(call).is_some_and(|interval| interval.responded_at.is_some()));
         // continue with the next candidate after the call that failed
-        from = candidates(history, &by_time, &linearized).iter().position(|other| *other == call).unwrap_or(0) + 1;
+        next_candidate =
+            candidates(history, &by_time, &linearized).iter().position(|other| *other == call).unwrap_or(0) + 1;
     }
     SearchResult::Linearizable(path.into_iter().map(|step| step.call).collect())
 }
 
 /// Returns the calls that may be linearized next: those invoked before the earliest response among the remaining calls.
 fn candidates<C>(history: &[CallInterval<C>], by_time: &[usize], linearized: &LinearizedSet) -> Vec<usize> {
-    let mut first_answer: Option<Duration> = None;
-    let mut open = Vec::new();
+    let mut first_response: Option<Duration> = None;
+    let mut eligible = Vec::new();
     for call in by_time.iter().copied().filter(|call| !linearized.contains(*call)) {
         let Some(interval) = history.get(call) else { continue };
-        if first_answer.is_some_and(|first| interval.invoked > first) {
+        if first_response.is_some_and(|first| interval.invoked_at > first) {
             break;
         }
-        if let Some(answered) = interval.answered {
-            first_answer = Some(first_answer.map_or(answered, |first| first.min(answered)));
+        if let Some(responded_at) = interval.responded_at {
+            first_response = Some(first_response.map_or(responded_at, |first| first.min(responded_at)));
         }
-        open.push(call);
+        eligible.push(call);
     }
     // the loop may have added calls before it found a response that precedes their invocation
-    open.retain(|call| {
-        let invoked = history.get(*call).map(|interval| interval.invoked);
-        first_answer.is_none_or(|first| invoked.is_some_and(|invoked| invoked <= first))
+    eligible.retain(|call| {
+        let invoked_at = history.get(*call).map(|interval| interval.invoked_at);
+        first_response.is_none_or(|first| invoked_at.is_some_and(|invoked_at| invoked_at <= first))
     });
-    open
+    eligible
 }

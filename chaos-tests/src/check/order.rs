@@ -32,17 +32,17 @@ pub fn check_with_model(
     findings: &mut CheckResults,
 ) -> Option<LogReplay> {
     let model = replay(start, batches, operations, limits, findings)?;
-    acknowledgements(&model, operations, findings);
-    authority(&model, operations, findings);
-    real_time(&model, operations, findings);
+    check_acknowledgements(&model, operations, findings);
+    check_authority(&model, operations, findings);
+    check_real_time(&model, operations, findings);
     Some(model)
 }
 
 /// Returns the outcomes that were acknowledged to clients, by transaction id.
 #[must_use]
-pub fn acknowledged(operations: &[Operation]) -> BTreeMap<TransactionId, &OutcomeRecord> {
+pub fn acknowledged_outcomes(operations: &[Operation]) -> BTreeMap<TransactionId, &OutcomeRecord> {
     let reported = operations.iter().flat_map(|operation| match &operation.call {
-        ClientCall::Submission { answers, .. } => answers.as_slice(),
+        ClientCall::Submission { responses, .. } => responses.as_slice(),
         ClientCall::Read { .. } => &[],
     });
     reported.flatten().filter_map(ReportedOutcome::record).map(|record| (record.transaction, record)).collect()
@@ -61,7 +61,7 @@ fn replay(
 ) -> Option<LogReplay> {
     let mut reads: ReadsByBatch<'_> = BTreeMap::new();
     for operation in operations {
-        if let ClientCall::Read { found: Some(found), .. } = &operation.call {
+        if let ClientCall::Read { result: Some(found), .. } = &operation.call {
             reads.entry(found.head.batch).or_default().push((operation, found));
         }
     }
@@ -71,17 +71,18 @@ fn replay(
     check_reads(&model, reads.remove(&start), findings);
     for batch in batches {
         if let Err(violation) = model.apply(batch, limits) {
-            findings.violation(violation.property, format!("batch {}: {}", batch.head.batch, violation.what));
+            findings
+                .record_violation(violation.property, format!("batch {}: {}", batch.head.batch, violation.description));
             return None;
         }
         check_reads(&model, reads.remove(&batch.head.batch), findings);
     }
     if let Err(violation) = model.check_totals() {
-        findings.violation(violation.property, violation.what);
+        findings.record_violation(violation.property, violation.description);
     }
     for (batch, reads) in reads {
-        let what = format!("{} reads reflect batch {batch}, which is not in the log", reads.len());
-        findings.violation(Property::Reads, what);
+        let message = format!("{} reads reflect batch {batch}, which is not in the log", reads.len());
+        findings.record_violation(Property::Reads, message);
     }
     let records = model.size();
     for property in [
@@ -94,58 +95,65 @@ fn replay(
     ] {
         findings.count_checks(property, records);
     }
-    findings.count_checks(Property::Atomicity, model.groups());
+    findings.count_checks(Property::Atomicity, model.group_count());
     Some(model)
 }
 
 /// Compares the reads that reflect the model's current head with the model's state.
 fn check_reads(model: &LogReplay, reads: Option<Vec<(&Operation, &ReadResult)>>, findings: &mut CheckResults) {
-    for (operation, found) in reads.into_iter().flatten() {
+    for (operation, result) in reads.into_iter().flatten() {
         let ClientCall::Read { party, level, .. } = &operation.call else { continue };
         findings.count_checks(Property::Reads, 1);
-        let held = model.held_by(party);
-        let right = if found.complete { *held == found.outputs } else { found.outputs.is_subset(held) };
-        let head = model.head().is_none_or(|head| *head == found.head);
-        if !right || !head {
-            let what = format!(
+        let expected_outputs = model.held_by(party);
+        let outputs_match = if result.complete {
+            *expected_outputs == result.outputs
+        } else {
+            result.outputs.is_subset(expected_outputs)
+        };
+        let head = model.head().is_none_or(|head| *head == result.head);
+        if !outputs_match || !head {
+            let message = format!(
                 "a read of {party:?} returned {:?} at {:?}, a state that never existed",
-                found.outputs, found.head
+                result.outputs, result.head
             );
-            findings.violation(Property::Reads, what);
+            findings.record_violation(Property::Reads, message);
         }
-        if let ConsistencyLevel::AtLeast(wanted) = level
-            && found.head.size < *wanted
+        if let ConsistencyLevel::AtLeast(size_min) = level
+            && result.head.size < *size_min
         {
-            let what =
-                format!("a read had to reflect at least {wanted} transactions, but reflects {}", found.head.size);
-            findings.violation(Property::Reads, what);
+            let message =
+                format!("a read had to reflect at least {size_min} transactions, but reflects {}", result.head.size);
+            findings.record_violation(Property::Reads, message);
         }
     }
 }
 
-fn acknowledgements(model: &LogReplay, operations: &[Operation], findings: &mut CheckResults) {
-    let known = acknowledged(operations);
+fn check_acknowledgements(model: &LogReplay, operations: &[Operation], findings: &mut CheckResults) {
+    let known = acknowledged_outcomes(operations);
     findings.count_checks(Property::Acknowledgements, known.len());
     for (id, record) in known {
-        let Some(found) = model.record(&id) else {
-            findings.violation(Property::Acknowledgements, format!("{id} was acknowledged and is lost: {record:?}"));
+        let Some(logged) = model.record(&id) else {
+            findings
+                .record_violation(Property::Acknowledgements, format!("{id} was acknowledged and is lost: {record:?}"));
             continue;
         };
         let reported = ReportedOutcome::Sequenced(record.clone());
-        contradiction(&reported, found).into_iter().for_each(|(property, what)| findings.violation(property, what));
+        find_contradiction(&reported, logged)
+            .into_iter()
+            .for_each(|(property, message)| findings.record_violation(property, message));
     }
 }
 
 /// Compares the outcome reported to a client with the outcome in the log. Returns the violated property and a message
 /// if they conflict.
 #[must_use]
-pub fn contradiction(reported: &ReportedOutcome, found: &OutcomeRecord) -> Option<(Property, String)> {
-    let id = found.transaction;
+pub fn find_contradiction(reported: &ReportedOutcome, logged: &OutcomeRecord) -> Option<(Property, String)> {
+    let id = logged.transaction;
     match reported {
-        ReportedOutcome::Sequenced(record) if record == found => None,
+        ReportedOutcome::Sequenced(record) if record == logged => None,
         ReportedOutcome::Sequenced(record) => Some((
             Property::Acknowledgements,
-            format!("{id} was acknowledged as {record:?}, but the log has {found:?}"),
+            format!("{id} was acknowledged as {record:?}, but the log has {logged:?}"),
         )),
         ReportedOutcome::Refused(_) | ReportedOutcome::NotAccepted => {
             Some((Property::Authority, format!("{id} was refused, but is in the log")))
@@ -154,31 +162,31 @@ pub fn contradiction(reported: &ReportedOutcome, found: &OutcomeRecord) -> Optio
 }
 
 /// Checks that no refused transaction is in the log, and that every transaction in the log was submitted by a client.
-fn authority(model: &LogReplay, operations: &[Operation], findings: &mut CheckResults) {
+fn check_authority(model: &LogReplay, operations: &[Operation], findings: &mut CheckResults) {
     let mut submitted = 0;
     for operation in operations {
-        let ClientCall::Submission { ids, answers, .. } = &operation.call else { continue };
-        for (id, answer) in ids.iter().zip(answers) {
-            let Some(found) = model.record(id) else { continue };
+        let ClientCall::Submission { ids, responses, .. } = &operation.call else { continue };
+        for (id, response) in ids.iter().zip(responses) {
+            let Some(logged) = model.record(id) else { continue };
             submitted += 1;
             // acknowledged outcomes are compared in `check_acknowledgements`
-            let refused = answer.iter().filter(|reported| reported.record().is_none());
+            let refused = response.iter().filter(|reported| reported.record().is_none());
             refused
-                .filter_map(|reported| contradiction(reported, found))
-                .for_each(|(property, what)| findings.violation(property, what));
+                .filter_map(|reported| find_contradiction(reported, logged))
+                .for_each(|(property, message)| findings.record_violation(property, message));
         }
     }
     findings.count_checks(Property::Authority, model.size());
     if submitted < model.size() {
-        let what = format!("the log contains {} transactions that no client submitted", model.size() - submitted);
-        findings.violation(Property::Authority, what);
+        let message = format!("the log contains {} transactions that no client submitted", model.size() - submitted);
+        findings.record_violation(Property::Authority, message);
     }
 }
 
 /// A client operation with its log position.
 struct OrderedOperation<'a> {
     /// The number of transactions in the log up to and including this operation.
-    place: Sequence,
+    position: Sequence,
     is_read: bool,
     operation: &'a Operation,
 }
@@ -186,37 +194,39 @@ struct OrderedOperation<'a> {
 /// Checks that the log order respects real time (invariant 8). At the same position, a transaction precedes the reads
 /// that reflect it, and those reads are mutually unordered. An operation without a response may have taken effect at
 /// any time after its invocation. Local reads may be stale, but never from the future.
-fn real_time(model: &LogReplay, operations: &[Operation], findings: &mut CheckResults) {
+fn check_real_time(model: &LogReplay, operations: &[Operation], findings: &mut CheckResults) {
     let mut ordered: Vec<OrderedOperation<'_>> = Vec::new();
     for operation in operations {
         match &operation.call {
             ClientCall::Submission { ids, .. } => {
-                let places = ids.iter().filter_map(|id| model.record(id)).map(|record| record.sequence.plus(1));
-                ordered.extend(places.map(|place| OrderedOperation { place, is_read: false, operation }));
+                let positions = ids.iter().filter_map(|id| model.record(id)).map(|record| record.sequence.plus(1));
+                ordered.extend(positions.map(|position| OrderedOperation { position, is_read: false, operation }));
             }
-            ClientCall::Read { found, .. } => {
-                let place = found.as_ref().map(|found| found.head.size);
-                ordered.extend(place.map(|place| OrderedOperation { place, is_read: true, operation }));
+            ClientCall::Read { result: found, .. } => {
+                let position = found.as_ref().map(|found| found.head.size);
+                ordered.extend(position.map(|position| OrderedOperation { position, is_read: true, operation }));
             }
         }
     }
     findings.count_checks(Property::RealTime, ordered.len());
-    ordered.sort_by_key(|ordered| (ordered.place, ordered.is_read));
+    ordered.sort_by_key(|ordered| (ordered.position, ordered.is_read));
     let mut latest = Duration::ZERO;
-    for group in ordered.chunk_by(|left, right| left.place == right.place && left.is_read == right.is_read) {
-        for OrderedOperation { place, is_read, operation } in group {
-            let Some(answered) = operation.answered.filter(|answered| *answered < latest) else { continue };
-            let what = if *is_read { "a read" } else { "a transaction" };
-            findings.violation(
+    for group in ordered.chunk_by(|left, right| left.position == right.position && left.is_read == right.is_read) {
+        for OrderedOperation { position, is_read, operation } in group {
+            let Some(responded_at) = operation.responded_at.filter(|responded_at| *responded_at < latest) else {
+                continue;
+            };
+            let kind = if *is_read { "a read" } else { "a transaction" };
+            findings.record_violation(
                 Property::RealTime,
                 format!(
-                    "{what} at log position {place} completed at {answered:?}, but is ordered after an operation \
+                    "{kind} at log position {position} completed at {responded_at:?}, but is ordered after an operation \
                      that was invoked later, at {latest:?}"
                 ),
             );
         }
         let fresh = group.iter().filter(|ordered| must_be_fresh(ordered.operation));
-        latest = fresh.map(|ordered| ordered.operation.invoked).fold(latest, Duration::max);
+        latest = fresh.map(|ordered| ordered.operation.invoked_at).fold(latest, Duration::max);
     }
 }
 

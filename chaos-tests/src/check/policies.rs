@@ -42,9 +42,9 @@ pub(crate) fn check(batches: &[OrderedBatch], history: &PolicyHistory, findings:
             history.reads.iter().for_each(|read| log.check_read(read, findings));
             log.check_settlements(history, findings);
         }
-        Err(what) => findings.violation(Property::Policies, what),
+        Err(message) => findings.record_violation(Property::Policies, message),
     }
-    log.operations(history, findings)
+    log.to_operations(history, findings)
 }
 
 /// The policy workload's transactions in the log, with the policy model replayed over them.
@@ -63,7 +63,8 @@ impl PolicyLog<'_> {
         // The ledger evaluated the request either at the log position that the client already knew, or after a policy
         // change that was concurrent with the request.
         let changes = signers.iter().flat_map(|party| self.model.changes(party)).map(|change| change.sequence);
-        let overlaps = |at: &Sequence| *at >= attempt.known_size && self.first_sent.get(at) <= Some(&attempt.answered);
+        let overlaps =
+            |at: &Sequence| *at >= attempt.known_size && self.first_sent.get(at) <= Some(&attempt.responded_at);
         let positions = changes.filter(overlaps).map(|at| at.plus(1)).chain([attempt.known_size]);
         let is_signed = members().all(has_valid_signatures);
         let authorised: BTreeSet<bool> = positions
@@ -77,25 +78,29 @@ impl PolicyLog<'_> {
                 Decision::Sequenced { record, .. } => {
                     let is_private = self.private_after.is_some_and(|head| record.sequence >= head.size);
                     if is_private && logged != Some(member) && !authorised.contains(&true) {
-                        findings
-                            .violation(Property::Privacy, format!("an unauthorised copy of {id} revealed its outcome"));
+                        findings.record_violation(
+                            Property::Privacy,
+                            format!("an unauthorised copy of {id} revealed its outcome"),
+                        );
                     }
                     false
                 }
                 Decision::Rejected(reason) => {
                     // Rejecting a logged transaction is allowed if its only signer signed it again under a newer
                     // policy, because that signer knows of the second submission.
-                    let is_signed_again = |logged| signers.len() == 1 && policy_of(logged) > policy_of(member);
+                    let is_signed_again =
+                        |logged| signers.len() == 1 && first_signer_policy(logged) > first_signer_policy(member);
                     if is_signed && logged.is_some_and(|logged| !is_signed_again(logged)) {
-                        let what = format!("{id} got a definite rejection, but is in the log. The rejection: {reason}");
-                        findings.violation(Property::CorrectResponses, what);
+                        let message =
+                            format!("{id} got a definite rejection, but is in the log. The rejection: {reason}");
+                        findings.record_violation(Property::CorrectResponses, message);
                     }
                     true
                 }
                 Decision::Unknown(problem) => problem.kind == ProblemKind::Forbidden,
             };
             if is_refused && member.policy_change().is_none() && !authorised.contains(&false) {
-                findings.violation(
+                findings.record_violation(
                     Property::CorrectResponses,
                     format!("{id} was authorised, but was refused: {decision:?}"),
                 );
@@ -105,7 +110,7 @@ impl PolicyLog<'_> {
 
     fn check_read(&self, read: &PolicyRead, findings: &mut CheckResults) {
         let model = &self.model;
-        let is_true = match read {
+        let matches_model = match read {
             PolicyRead::State { party, state, head, clock_ms, size_min } => {
                 (state.as_ref(), *clock_ms) == (model.state_at(party, head.size), model.clock_ms(head.batch))
                     && head.size >= *size_min
@@ -126,8 +131,8 @@ impl PolicyLog<'_> {
             }
         };
         findings.count_checks(Property::Reads, 1);
-        if !is_true {
-            findings.violation(Property::Reads, format!("a policy read differs from the model: {read:?}"));
+        if !matches_model {
+            findings.record_violation(Property::Reads, format!("a policy read differs from the model: {read:?}"));
         }
     }
 
@@ -146,7 +151,7 @@ impl PolicyLog<'_> {
             Some((id, _)) if id == state.id => "a key without read access",
             Some(_) | None => "a revoked credential",
         };
-        findings.violation(Property::Privacy, format!("{call} served {kind} at batch {}", head.batch));
+        findings.record_violation(Property::Privacy, format!("{call} served {kind} at batch {}", head.batch));
     }
 
     /// Checks that each requested reference settled at most once, as the SDK reported. All payments and swaps come from
@@ -159,38 +164,50 @@ impl PolicyLog<'_> {
             findings.count_checks(Property::AtMostOnce, 1);
             let requested = reference.filter(|reference| history.settlements.contains_key(reference));
             if requested.is_none_or(|reference| settled.insert(reference, id).is_some()) {
-                findings
-                    .violation(Property::AtMostOnce, format!("{id} moves funds without a new, requested reference"));
+                findings.record_violation(
+                    Property::AtMostOnce,
+                    format!("{id} moves funds without a new, requested reference"),
+                );
             }
         }
         for (reference, reported) in &history.settlements {
             if let Some(id) = reported.filter(|id| settled.get(reference) != Some(id)) {
-                let what = format!("the SDK reported that {id} settled {reference}, but it did not");
-                findings.violation(Property::CorrectResponses, what);
+                let message = format!("the SDK reported that {id} settled {reference}, but it did not");
+                findings.record_violation(Property::CorrectResponses, message);
             }
         }
         for error in &history.failed_payments {
-            findings
-                .violation(Property::CorrectResponses, format!("a funded payment with current keys failed: {error}"));
+            findings.record_violation(
+                Property::CorrectResponses,
+                format!("a funded payment with current keys failed: {error}"),
+            );
         }
     }
 
-    fn operations(&self, history: &PolicyHistory, findings: &mut CheckResults) -> Vec<Operation> {
+    fn to_operations(&self, history: &PolicyHistory, findings: &mut CheckResults) -> Vec<Operation> {
         let mut operations = Vec::new();
         for (id, sent) in &history.transactions {
             let logged = self.transactions.get(id).map(|(received, _)| Bytes::from(canonical_bytes(*received)));
-            if logged.as_ref().is_some_and(|bytes| !sent.copies.contains(bytes)) {
-                findings
-                    .violation(Property::Authority, format!("{id} is in the log with signatures that no client sent"));
+            if logged.as_ref().is_some_and(|bytes| !sent.signed_variants.contains(bytes)) {
+                findings.record_violation(
+                    Property::Authority,
+                    format!("{id} is in the log with signatures that no client sent"),
+                );
             }
             if sent.outcomes.len() > 1 {
-                findings.violation(Property::Acknowledgements, format!("{id} has the outcomes {:?}", sent.outcomes));
+                findings
+                    .record_violation(Property::Acknowledgements, format!("{id} has the outcomes {:?}", sent.outcomes));
             }
-            let (answered, record) = sent.outcomes.first().cloned().unzip();
-            if let Some(bytes) = logged.or_else(|| answered.and(sent.copies.first().cloned())) {
-                let answers = vec![record.map(ReportedOutcome::Sequenced)];
-                let call = ClientCall::Submission { members: vec![bytes], ids: vec![*id], answers };
-                operations.push(Operation { client: WORKLOAD_CLIENT_ID, invoked: sent.first_sent, answered, call });
+            let (responded_at, record) = sent.outcomes.first().cloned().unzip();
+            if let Some(bytes) = logged.or_else(|| responded_at.and(sent.signed_variants.first().cloned())) {
+                let responses = vec![record.map(ReportedOutcome::Sequenced)];
+                let call = ClientCall::Submission { members: vec![bytes], ids: vec![*id], responses };
+                operations.push(Operation {
+                    client: WORKLOAD_CLIENT_ID,
+                    invoked_at: sent.first_sent,
+                    responded_at,
+                    call,
+                });
             }
         }
         operations
@@ -198,7 +215,7 @@ impl PolicyLog<'_> {
 }
 
 /// The policy under which the first signer has signed.
-fn policy_of(received: &ReceivedTransaction) -> Option<PolicyId> {
+fn first_signer_policy(received: &ReceivedTransaction) -> Option<PolicyId> {
     match *received.authorizations().next()? {
         Authorization::Policy { id, .. } => Some(id),
         Authorization::FoundingKey(_) => None,

@@ -39,24 +39,29 @@ pub struct RequiredProgress {
 impl RequiredProgress {
     /// The requirements for a cluster that has this leader when the impairments begin, and submissions of up to this size.
     #[must_use]
-    pub fn under(impairments: &Impairments, voters: &[NodeId], leader: NodeId, submission_bytes: usize) -> Self {
+    pub fn from_impairments(
+        impairments: &Impairments,
+        voters: &[NodeId],
+        leader: NodeId,
+        submission_bytes: usize,
+    ) -> Self {
         let majority = |node: &dyn Fn(NodeId) -> bool, flow: fn(FlowProperties) -> bool| {
             let mut nodes: Vec<NodeId> = voters.iter().copied().filter(|id| node(*id)).collect();
             nodes.sort_by_key(|id| *id != leader);
             connected_majority(voters.len(), &nodes, &|from, to| impairments.flows(from, to).all(flow))
         };
-        let is_fast = |id| is_working_node(impairments.node(id)) && impairments.node(id).sync.is_zero();
+        let is_fast = |id| is_working_node(impairments.node(id)) && impairments.node(id).sync_time.is_zero();
         let healthy = majority(&is_fast, |flow| flow == FlowProperties::default());
         let working =
             healthy.clone().or_else(|| majority(&|id| is_working_node(impairments.node(id)), is_working_flow));
 
         let members = || working.iter().flatten().copied();
-        let sync = members().map(|id| impairments.node(id).sync).max().unwrap_or_default();
+        let sync = members().map(|id| impairments.node(id).sync_time).max().unwrap_or_default();
         let flows = members().flat_map(|from| members().flat_map(move |to| impairments.flows(from, to)));
         let transfer = flows.map(|flow| flow.transmission_time(submission_bytes)).max().unwrap_or_default();
 
         let is_awaited = |flow: &FlowProperties| {
-            flow.passes(submission_bytes) && flow.bytes_per_second >= Some(AWAITED_BYTES_PER_SECOND_MIN)
+            flow.can_deliver(submission_bytes) && flow.bytes_per_second >= Some(AWAITED_BYTES_PER_SECOND_MIN)
         };
         let awaited = impairments.rules.iter().map(|rule| rule.properties).filter(is_awaited);
         let awaited = awaited.map(|flow| flow.transmission_time(submission_bytes)).max().unwrap_or_default();
@@ -77,7 +82,7 @@ impl RequiredProgress {
         let Some(max) = self.elections_max else { return };
         findings.count_checks(Property::Availability, 1);
         if elections > max {
-            findings.violation(
+            findings.record_violation(
                 Property::Availability,
                 format!("{elections} elections, but at most {max} are needed. Fault: {fault}"),
             );
@@ -86,11 +91,11 @@ impl RequiredProgress {
 }
 
 fn is_working_node(node: NodeProperties) -> bool {
-    !node.is_down && node.sync <= SYNC_TIME_MAX && node.pause <= PAUSE_MAX
+    !node.is_down && node.sync_time <= SYNC_TIME_MAX && node.pause <= PAUSE_MAX
 }
 
 fn is_working_flow(flow: FlowProperties) -> bool {
-    flow.passes(usize::MAX)
+    flow.can_deliver(usize::MAX)
         && flow.bytes_per_second.is_none_or(|rate| rate >= BYTES_PER_SECOND_MIN)
         && flow.delay <= LINK_DELAY_MAX
         && flow.loss_per_mille <= LOSS_PER_MILLE_MAX

@@ -36,11 +36,13 @@ pub fn check_evidence(state: &LedgerState, batches: &[Arc<BatchRecord>]) -> Resu
     let mut released_at = LogTime::ZERO;
     for batch in batches {
         bounds.end_batch(batch.head, batch.change.as_ref());
-        if is_proved(batch.head.batch) || batch.change.iter().flat_map(plain_changes).any(|it| changes_wait(&it)) {
+        if is_proved(batch.head.batch)
+            || batch.change.iter().flat_map(plain_changes).any(|it| affects_pruning_wait(&it))
+        {
             released_at = batch.head.log_time;
         }
     }
-    let (first, _) = bounds.first_within(bounds.history_ms, released_at);
+    let (first, _) = bounds.first_within_period(bounds.history_ms, released_at);
     batches.iter().filter(|batch| batch.head.batch >= first).try_for_each(|batch| {
         let number = batch.head.batch;
         match state.evidence(number) {
@@ -52,7 +54,7 @@ pub fn check_evidence(state: &LedgerState, batches: &[Arc<BatchRecord>]) -> Resu
 }
 
 /// Returns whether the change affects which provers, if any, pruning waits for.
-fn changes_wait(change: &ConfigurationChange) -> bool {
+fn affects_pruning_wait(change: &ConfigurationChange) -> bool {
     use ConfigurationChange::{AddProvers, RaiseProtocol, RemoveProvers, RequireProvers};
     match Setting::of(change) {
         Some(setting) => matches!(setting, Setting::PruneUnattested(_)),
@@ -75,31 +77,31 @@ impl PruningBounds {
     pub(super) fn new(start: Head, settings: &GovernedSettings) -> Self {
         let references_ms = if settings.protocol < Protocol::REFERENCES { 0 } else { u64::MAX };
         let mut bounds = Self { heads: vec![start], history_ms: u64::MAX, references_ms };
-        bounds.shorten(settings.keep_history_ms, settings.keep_references_ms);
+        bounds.shorten_retention(settings.keep_history_ms, settings.keep_references_ms);
         bounds
     }
 
     pub(super) fn end_batch(&mut self, head: Head, change: Option<&ConfigurationChange>) {
         self.heads.push(head);
         if let Some(signed) = change.and_then(SignedChange::of) {
-            self.shorten(signed.change.after.keep_history_ms, signed.change.after.keep_references_ms);
+            self.shorten_retention(signed.change.after.keep_history_ms, signed.change.after.keep_references_ms);
         } else if let Some(Setting::KeepReferences(keep_ms)) = change.and_then(Setting::of) {
-            self.shorten(None, keep_ms);
+            self.shorten_retention(None, keep_ms);
         } else if let Some(ConfigurationChange::KeepHistory(keep_ms)) = change {
-            self.shorten(*keep_ms, None);
+            self.shorten_retention(*keep_ms, None);
         }
     }
 
     /// Returns the pruning points, within the permitted bounds, that best match the outcomes of one transaction or
     /// atomic group.
-    pub(super) fn explaining<'a>(
+    pub(super) fn infer_retention<'a>(
         &self,
         records: impl Iterator<Item = &'a OutcomeRecord>,
         now: LogTime,
         model: &Model,
     ) -> RetentionBounds {
-        let (heads_from, outputs_from) = self.first_within(self.history_ms, now);
-        let (_, references_from) = self.first_within(self.history_ms.max(self.references_ms), now);
+        let (heads_from, outputs_from) = self.first_within_period(self.history_ms, now);
+        let (_, references_from) = self.first_within_period(self.history_ms.max(self.references_ms), now);
         let mut retained = RetentionBounds { references_from, ..RetentionBounds::default() };
         for record in records {
             let RecordedOutcome::Rejected(reason) = &record.outcome else { continue };
@@ -116,13 +118,13 @@ impl PruningBounds {
         retained
     }
 
-    fn shorten(&mut self, history_ms: Option<u64>, references_ms: Option<u64>) {
+    fn shorten_retention(&mut self, history_ms: Option<u64>, references_ms: Option<u64>) {
         self.history_ms = self.history_ms.min(history_ms.unwrap_or(u64::MAX));
         self.references_ms = self.references_ms.min(references_ms.unwrap_or(u64::MAX));
     }
 
     /// Returns the first batch number and log position that are less than `period_ms` old at `now`.
-    fn first_within(&self, period_ms: u64, now: LogTime) -> (u64, Sequence) {
+    fn first_within_period(&self, period_ms: u64, now: LogTime) -> (u64, Sequence) {
         let older = self
             .heads
             .partition_point(|head| head.log_time.unix_millis().saturating_add(period_ms) <= now.unix_millis());

@@ -33,7 +33,7 @@ pub enum RegisterCall {
         /// The register's new value.
         to: OutputId,
         /// Whether the replacement took effect; `None` if that is unknown.
-        happened: Option<bool>,
+        succeeded: Option<bool>,
     },
     /// A read that returned this value.
     Read(Option<OutputId>),
@@ -47,7 +47,7 @@ impl SequentialSpec for Register {
     type State = Option<OutputId>;
     type Call = RegisterCall;
 
-    fn initial(&self) -> Self::State {
+    fn initial_state(&self) -> Self::State {
         None
     }
 
@@ -55,9 +55,9 @@ impl SequentialSpec for Register {
         match call {
             RegisterCall::Create { to } => state.is_none().then_some(Some(*to)),
             RegisterCall::Read(found) => (found == state).then_some(*state),
-            RegisterCall::Replace { from, to, happened } => {
+            RegisterCall::Replace { from, to, succeeded } => {
                 let is_current = *state == Some(*from);
-                match happened {
+                match succeeded {
                     Some(true) => is_current.then_some(Some(*to)),
                     Some(false) => (!is_current).then_some(*state),
                     None => Some(if is_current { Some(*to) } else { *state }),
@@ -76,8 +76,8 @@ pub fn histories(
     let mut histories: BTreeMap<Party, Vec<CallInterval<RegisterCall>>> = BTreeMap::new();
     for operation in operations {
         if let Some((party, call)) = register_call(operation, parties) {
-            let Operation { invoked, answered, .. } = *operation;
-            histories.entry(party).or_default().push(CallInterval { invoked, answered, call });
+            let Operation { invoked_at, responded_at, .. } = *operation;
+            histories.entry(party).or_default().push(CallInterval { invoked_at, responded_at, call });
         }
     }
     histories
@@ -86,11 +86,11 @@ pub fn histories(
 /// Converts an operation to a call on the register of one of `parties`, if it is such a call.
 pub(super) fn register_call(operation: &Operation, parties: &BTreeSet<Party>) -> Option<(Party, RegisterCall)> {
     match &operation.call {
-        ClientCall::Submission { members, answers, .. } => match (members.as_slice(), answers.as_slice()) {
-            ([bytes], [answer]) => write(bytes, answer.as_ref(), parties),
+        ClientCall::Submission { members, responses, .. } => match (members.as_slice(), responses.as_slice()) {
+            ([bytes], [response]) => register_write(bytes, response.as_ref(), parties),
             _ => None,
         },
-        ClientCall::Read { party, level: ConsistencyLevel::Linearizable, found: Some(found) }
+        ClientCall::Read { party, level: ConsistencyLevel::Linearizable, result: Some(found) }
             if parties.contains(party) =>
         {
             Some((*party, RegisterCall::Read(found.outputs.first().copied())))
@@ -101,9 +101,13 @@ pub(super) fn register_call(operation: &Operation, parties: &BTreeSet<Party>) ->
 
 /// Converts a transaction to a register write. Returns `None` if it is not a register write, or if it failed for a
 /// reason other than the register's value and so reveals nothing about the register.
-fn write(bytes: &[u8], answer: Option<&ReportedOutcome>, parties: &BTreeSet<Party>) -> Option<(Party, RegisterCall)> {
+fn register_write(
+    bytes: &[u8],
+    response: Option<&ReportedOutcome>,
+    parties: &BTreeSet<Party>,
+) -> Option<(Party, RegisterCall)> {
     let transaction = ReceivedTransaction::decode(bytes).ok()?.into_transaction();
-    let happened = match answer {
+    let succeeded = match response {
         None => None,
         Some(ReportedOutcome::NotAccepted | ReportedOutcome::Refused(_)) => return None,
         Some(ReportedOutcome::Sequenced(record)) => match &record.outcome {
@@ -112,27 +116,27 @@ fn write(bytes: &[u8], answer: Option<&ReportedOutcome>, parties: &BTreeSet<Part
             RecordedOutcome::Rejected(_) => return None,
         },
     };
-    let (party, from, to) = replaced(&transaction)?;
+    let (party, from, to) = replaced_position(&transaction)?;
     if !parties.contains(&party) {
         return None;
     }
     let call = match from {
-        Some(from) => RegisterCall::Replace { from, to, happened },
+        Some(from) => RegisterCall::Replace { from, to, succeeded },
         // an unknown outcome is allowed: the call then has no response, and may take effect at any time or never
-        None if happened != Some(false) => RegisterCall::Create { to },
+        None if succeeded != Some(false) => RegisterCall::Create { to },
         None => return None,
     };
     Some((party, call))
 }
 
 /// Returns the register's owner, the replaced output (`None` when the register is created) and the new output.
-fn replaced(transaction: &Transaction) -> Option<(Party, Option<OutputId>, OutputId)> {
+fn replaced_position(transaction: &Transaction) -> Option<(Party, Option<OutputId>, OutputId)> {
     let Intent::Movements(movements) = &transaction.body.intent else { return None };
-    let [contract @ Contract::Position(made)] = movements.outputs.as_slice() else { return None };
+    let [contract @ Contract::Position(created)] = movements.outputs.as_slice() else { return None };
     let to = Origin { transaction: transaction.id(), index: 0 }.output_id(contract);
     match movements.inputs.as_slice() {
-        [] => Some((made.owner, None, to)),
-        [input] if input.contract.holder() == made.owner => Some((made.owner, Some(input.output_id()), to)),
+        [] => Some((created.owner, None, to)),
+        [input] if input.contract.holder() == created.owner => Some((created.owner, Some(input.output_id()), to)),
         _ => None,
     }
 }
@@ -145,34 +149,35 @@ pub fn check(operations: &[Operation], parties: &BTreeSet<Party>) -> CheckResult
         findings.count_checks(Property::Registers, history.len());
         match search(&Register, &history, SEARCH_STEPS_MAX) {
             SearchResult::Linearizable(_) => {}
-            SearchResult::NotLinearizable { longest, stuck } => {
-                let at: Vec<_> = stuck.iter().filter_map(|call| history.get(*call)).take(4).map(described).collect();
-                let what = format!(
+            SearchResult::NotLinearizable { longest_prefix: longest, blocked_calls: stuck } => {
+                let at: Vec<_> =
+                    stuck.iter().filter_map(|call| history.get(*call)).take(4).map(describe_call).collect();
+                let message = format!(
                     "the {} calls on {party:?} are not linearizable; after {} of them, none of these calls can \
                      come next: {}",
                     history.len(),
                     longest.len(),
                     at.join("; ")
                 );
-                findings.violation(Property::Registers, what);
+                findings.record_violation(Property::Registers, message);
             }
             SearchResult::Undecided => {
-                let what =
+                let message =
                     format!("the {} calls on {party:?} overlap too much to decide linearizability", history.len());
-                findings.undecided(Property::Registers, what);
+                findings.record_undecided(Property::Registers, message);
             }
         }
     }
     findings
 }
 
-fn described(interval: &CallInterval<RegisterCall>) -> String {
+fn describe_call(interval: &CallInterval<RegisterCall>) -> String {
     let call = match &interval.call {
         RegisterCall::Create { to } => format!("the creation of {to}"),
-        RegisterCall::Replace { from, happened: Some(false), .. } => format!("the rejected spend of {from}"),
+        RegisterCall::Replace { from, succeeded: Some(false), .. } => format!("the rejected spend of {from}"),
         RegisterCall::Replace { from, to, .. } => format!("the replacement of {from} by {to}"),
         RegisterCall::Read(Some(found)) => format!("the read of {found}"),
         RegisterCall::Read(None) => "the empty read".to_owned(),
     };
-    format!("{call} at {:.3} s", interval.invoked.as_secs_f64())
+    format!("{call} at {:.3} s", interval.invoked_at.as_secs_f64())
 }

@@ -22,8 +22,8 @@ use crate::history::export::{JepsenProcesses, JepsenType};
 /// A call on a register, with its values as numbers.
 struct NumberedCall {
     client: u64,
-    invoked: Duration,
-    answered: Option<Duration>,
+    invoked_at: Duration,
+    responded_at: Option<Duration>,
     completion: JepsenType,
     function: &'static str,
     /// The `:value` of the invocation event, in EDN. `response` holds that of the completion event.
@@ -42,16 +42,16 @@ impl ValueNumbers {
         *known.entry(*value).or_insert(next)
     }
 
-    fn name(&mut self, operation: &Operation, party: &Party, call: &RegisterCall) -> NumberedCall {
-        let Operation { client, invoked, answered, .. } = *operation;
+    fn number_call(&mut self, operation: &Operation, party: &Party, call: &RegisterCall) -> NumberedCall {
+        let Operation { client, invoked_at, responded_at, .. } = *operation;
         let (function, completion, request, response) = match call {
             RegisterCall::Create { to } => {
                 let value = self.number(party, to).to_string();
                 ("write", JepsenType::Ok, value.clone(), value)
             }
-            RegisterCall::Replace { from, to, happened } => {
+            RegisterCall::Replace { from, to, succeeded } => {
                 let value = format!("[{} {}]", self.number(party, from), self.number(party, to));
-                let completion = if *happened == Some(false) { JepsenType::Fail } else { JepsenType::Ok };
+                let completion = if *succeeded == Some(false) { JepsenType::Fail } else { JepsenType::Ok };
                 ("cas", completion, value.clone(), value)
             }
             RegisterCall::Read(found) => {
@@ -59,10 +59,18 @@ impl ValueNumbers {
                 ("read", JepsenType::Ok, "nil".to_owned(), found.to_string())
             }
         };
-        let completion = if answered.is_some() { completion } else { JepsenType::Info };
+        let completion = if responded_at.is_some() { completion } else { JepsenType::Info };
         let response = if completion == JepsenType::Info { request.clone() } else { response };
-        let of = |value: String| format!("[\"{party}\" {value}]");
-        NumberedCall { client, invoked, answered, completion, function, request: of(request), response: of(response) }
+        let with_key = |value: String| format!("[\"{party}\" {value}]");
+        NumberedCall {
+            client,
+            invoked_at,
+            responded_at,
+            completion,
+            function,
+            request: with_key(request),
+            response: with_key(response),
+        }
     }
 }
 
@@ -72,13 +80,14 @@ pub fn to_registers_edn(operations: &[Operation], parties: &BTreeSet<Party>) -> 
     let mut values = ValueNumbers::default();
     let found = operations.iter().filter_map(|operation| Some((operation, register_call(operation, parties)?)));
     let calls: Vec<NumberedCall> =
-        found.map(|(operation, (party, call))| values.name(operation, &party, &call)).collect();
-    let end = calls.iter().flat_map(|call| call.answered.into_iter().chain([call.invoked])).max().unwrap_or_default();
-    let ends = |call: &NumberedCall| (call.answered.unwrap_or(end), call.completion);
+        found.map(|(operation, (party, call))| values.number_call(operation, &party, &call)).collect();
+    let end =
+        calls.iter().flat_map(|call| call.responded_at.into_iter().chain([call.invoked_at])).max().unwrap_or_default();
+    let completion_of = |call: &NumberedCall| (call.responded_at.unwrap_or(end), call.completion);
     let mut events: Vec<(Duration, JepsenType, usize, &NumberedCall)> = Vec::with_capacity(2 * calls.len());
     for (number, call) in calls.iter().enumerate() {
-        let (ended, completion) = ends(call);
-        events.push((call.invoked, JepsenType::Invoke, number, call));
+        let (ended, completion) = completion_of(call);
+        events.push((call.invoked_at, JepsenType::Invoke, number, call));
         events.push((ended, completion, number, call));
     }
     // at equal times the invocation sorts first, so that these calls count as concurrent
@@ -86,7 +95,7 @@ pub fn to_registers_edn(operations: &[Operation], parties: &BTreeSet<Party>) -> 
     let mut processes = JepsenProcesses::default();
     let mut text = String::new();
     for (index, (time, kind, number, call)) in events.into_iter().enumerate() {
-        let process = processes.of(kind, number, call.client);
+        let process = processes.assign(kind, number, call.client);
         let value = if kind == JepsenType::Invoke { &call.request } else { &call.response };
         let (kind, function, nanos) = (kind.name(), call.function, time.as_nanos());
         writeln!(

@@ -26,17 +26,17 @@ pub struct LogReplay {
     model: Model,
     policies: PolicyModel,
     /// The unspent outputs of each holder.
-    held: BTreeMap<Party, BTreeSet<OutputId>>,
+    unspent_by_holder: BTreeMap<Party, BTreeSet<OutputId>>,
     /// The perfect subtrees of the log's Merkle tree from left to right, as (leaf count, root).
-    peaks: Vec<(u64, Hash)>,
+    merkle_peaks: Vec<(u64, Hash)>,
     unspent: UnspentDigest,
     /// Issued minus redeemed quantity of each asset.
     supply: AssetTotals,
-    sums: AssetTotals,
-    groups: usize,
+    unspent_totals: AssetTotals,
+    group_count: usize,
     head: Option<Head>,
     /// Bounds on what the ledger may have pruned. Set only if the replay sees just a part of the log.
-    partial: Option<PruningBounds>,
+    pruning_bounds: Option<PruningBounds>,
 }
 
 type RecordedTransaction<'a> = (&'a ReceivedTransaction, &'a OutcomeRecord);
@@ -46,14 +46,14 @@ impl Default for LogReplay {
         Self {
             model: Model::new(Protocol::default()),
             policies: PolicyModel::default(),
-            held: BTreeMap::new(),
-            peaks: Vec::new(),
+            unspent_by_holder: BTreeMap::new(),
+            merkle_peaks: Vec::new(),
             unspent: UnspentDigest::default(),
             supply: AssetTotals::default(),
-            sums: AssetTotals::default(),
-            groups: 0,
+            unspent_totals: AssetTotals::default(),
+            group_count: 0,
             head: None,
-            partial: None,
+            pruning_bounds: None,
         }
     }
 }
@@ -62,11 +62,11 @@ impl LogReplay {
     /// A partial replay, which starts after this head. Its batches may omit unrelated transactions, so it recomputes neither
     /// Merkle roots nor UTXO digests.
     #[must_use]
-    pub fn after(head: Head, settings: &GovernedSettings) -> Self {
+    pub fn starting_after(head: Head, settings: &GovernedSettings) -> Self {
         Self {
-            model: Model::after(&head, settings.protocol, settings.keep_history_ms),
+            model: Model::starting_after(&head, settings.protocol, settings.keep_history_ms),
             head: Some(head),
-            partial: Some(PruningBounds::new(head, settings)),
+            pruning_bounds: Some(PruningBounds::new(head, settings)),
             ..Self::default()
         }
     }
@@ -97,20 +97,20 @@ impl LogReplay {
 
     /// Returns the number of replayed atomic groups.
     #[must_use]
-    pub const fn groups(&self) -> usize {
-        self.groups
+    pub const fn group_count(&self) -> usize {
+        self.group_count
     }
 
     /// Returns the party's unspent outputs.
     #[must_use]
     pub fn held_by(&self, party: &Party) -> &BTreeSet<OutputId> {
         static EMPTY: BTreeSet<OutputId> = BTreeSet::new();
-        self.held.get(party).unwrap_or(&EMPTY)
+        self.unspent_by_holder.get(party).unwrap_or(&EMPTY)
     }
 
     /// Every party that ever held an output.
     pub fn holders(&self) -> impl Iterator<Item = &Party> {
-        self.held.keys()
+        self.unspent_by_holder.keys()
     }
 
     /// Replays a batch and compares the outcomes and the head with the expected ones.
@@ -121,25 +121,25 @@ impl LogReplay {
         let before = self.head;
         let log_time = batch.head.log_time;
         if before.is_some_and(|before| before.log_time > log_time || before.batch + 1 != batch.head.batch) {
-            let what = format!("the head {:?} does not follow {before:?}", batch.head);
-            return Err(PropertyViolation::new(Property::AppendOnly, what));
+            let message = format!("the head {:?} does not follow {before:?}", batch.head);
+            return Err(PropertyViolation::new(Property::AppendOnly, message));
         }
         if batch.transactions.len() != batch.records.len() {
-            let what = format!("{} outcomes for {} transactions", batch.records.len(), batch.transactions.len());
-            return Err(PropertyViolation::new(Property::Outcomes, what));
+            let message = format!("{} outcomes for {} transactions", batch.records.len(), batch.transactions.len());
+            return Err(PropertyViolation::new(Property::Outcomes, message));
         }
-        self.policies.apply(batch).map_err(|what| PropertyViolation::new(Property::Policies, what))?;
+        self.policies.apply(batch).map_err(|message| PropertyViolation::new(Property::Policies, message))?;
         let members: Vec<RecordedTransaction<'_>> = batch.transactions.iter().zip(&batch.records).collect();
         let group = |member: &RecordedTransaction<'_>| member.0.transaction().body.atomic;
-        for unit in members.chunk_by(|left, right| group(left).is_some() && group(left) == group(right)) {
-            if let (Some(bounds), Some((_, first))) = (&self.partial, unit.first()) {
-                let records = unit.iter().map(|(_, record)| *record);
-                self.model.assumed_retention = Some(bounds.explaining(records, log_time, &self.model));
+        for submission in members.chunk_by(|left, right| group(left).is_some() && group(left) == group(right)) {
+            if let (Some(bounds), Some((_, first))) = (&self.pruning_bounds, submission.first()) {
+                let records = submission.iter().map(|(_, record)| *record);
+                self.model.assumed_retention = Some(bounds.infer_retention(records, log_time, &self.model));
                 self.model.skip_to(first.sequence);
             }
-            self.apply_unit(unit, log_time, limits)?;
+            self.apply_submission(submission, log_time, limits)?;
         }
-        if let Some(bounds) = &mut self.partial {
+        if let Some(bounds) = &mut self.pruning_bounds {
             bounds.end_batch(batch.head, batch.change.as_ref());
             self.model.skip_to(batch.head.size);
         }
@@ -150,69 +150,72 @@ impl LogReplay {
     }
 
     /// Applies a single transaction or a whole atomic group.
-    fn apply_unit(
+    fn apply_submission(
         &mut self,
-        unit: &[RecordedTransaction<'_>],
+        submission: &[RecordedTransaction<'_>],
         time: LogTime,
         limits: &Limits,
     ) -> Result<(), PropertyViolation> {
         let latest = self.model.valid_until_max(time, limits);
-        if let Some((transaction, _)) = unit.iter().find(|(it, _)| it.transaction().body.valid_until > latest) {
-            let what =
+        if let Some((transaction, _)) = submission.iter().find(|(it, _)| it.transaction().body.valid_until > latest) {
+            let message =
                 format!("{} is in the log, but may still be valid after its outcome is pruned", transaction.id());
-            return Err(PropertyViolation::new(Property::OneOutcome, what));
+            return Err(PropertyViolation::new(Property::OneOutcome, message));
         }
-        self.groups += usize::from(unit.len() > 1);
-        let transactions: Vec<&Transaction> = unit.iter().map(|(received, _)| received.transaction()).collect();
-        let rejections: Option<Vec<_>> = unit
+        self.group_count += usize::from(submission.len() > 1);
+        let transactions: Vec<&Transaction> = submission.iter().map(|(received, _)| received.transaction()).collect();
+        let rejections: Option<Vec<_>> = submission
             .iter()
-            .map(|(_, record)| partial_group_rejection(unit, record).map(RecordedOutcome::Rejected))
+            .map(|(_, record)| partial_group_rejection(submission, record).map(RecordedOutcome::Rejected))
             .collect();
         let (expected, changes) = rejections
             .map_or_else(|| self.model.execute(&transactions, time, limits), |outcomes| (outcomes, Vec::new()));
         for (transaction, change) in transactions.iter().zip(&changes) {
             check_quantities(transaction, change)?;
             if expected.iter().all(RecordedOutcome::is_committed) {
-                self.account(transaction, change);
+                self.update_totals(transaction, change);
             }
         }
-        for ((transaction, record), outcome) in unit.iter().zip(expected) {
-            self.compare(transaction, record, outcome, time, unit.len() > 1)?;
+        for ((transaction, record), outcome) in submission.iter().zip(expected) {
+            self.check_record(transaction, record, outcome, time, submission.len() > 1)?;
         }
         Ok(())
     }
 
     /// Adds a committed transaction to the digest, the holdings and the sums.
-    fn account(&mut self, transaction: &Transaction, change: &StateChange) {
+    fn update_totals(&mut self, transaction: &Transaction, change: &StateChange) {
         for (output, ModelOutput { contract, .. }) in &change.consumed {
-            self.sums.subtract(contract.value());
+            self.unspent_totals.subtract(contract.value());
             self.unspent.remove(output);
-            self.held.entry(contract.holder()).or_default().remove(output);
+            self.unspent_by_holder.entry(contract.holder()).or_default().remove(output);
         }
         for (output, contract) in &change.created {
-            self.sums.add(contract.value());
+            self.unspent_totals.add(contract.value());
             self.unspent.insert(output);
-            self.held.entry(contract.holder()).or_default().insert(*output);
+            self.unspent_by_holder.entry(contract.holder()).or_default().insert(*output);
         }
         if let Intent::Movements(movements) = &transaction.body.intent {
             self.supply.add(movements.supply.iter().map(|issued| (issued.asset, issued.quantity)));
         }
     }
 
-    fn compare(
+    fn check_record(
         &mut self,
         received: &ReceivedTransaction,
         record: &OutcomeRecord,
         outcome: RecordedOutcome,
         time: LogTime,
-        grouped: bool,
+        is_in_group: bool,
     ) -> Result<(), PropertyViolation> {
         let (id, valid_until) = (received.id(), received.transaction().body.valid_until);
         let is_repeated = self.model.records.contains_key(&id);
-        let expected = self.model.record(id, valid_until, record.stamp.min(self.model.sequence()), time, outcome);
+        let expected = self.model.record(id, valid_until, record.stamp.min(self.model.next_position()), time, outcome);
         if *record != expected {
-            let what = format!("{id} should have the outcome {expected:?}, but has {record:?}");
-            return Err(PropertyViolation::new(violated_property(&record.outcome, &expected.outcome, grouped), what));
+            let message = format!("{id} should have the outcome {expected:?}, but has {record:?}");
+            return Err(PropertyViolation::new(
+                violated_property(&record.outcome, &expected.outcome, is_in_group),
+                message,
+            ));
         }
         if record.outcome.is_committed() && !has_valid_signatures(received) {
             return Err(PropertyViolation::new(
@@ -223,36 +226,36 @@ impl LogReplay {
         if is_repeated {
             return Err(PropertyViolation::new(Property::OneOutcome, format!("{id} has two outcomes")));
         }
-        self.append(record.leaf());
+        self.append_leaf(record.leaf());
         Ok(())
     }
 
     /// Adds a leaf to the log, and merges neighbouring subtrees of equal size.
-    fn append(&mut self, leaf: Hash) {
-        self.peaks.push((1, leaf));
-        while let [.., (left, left_root), (right, right_root)] = self.peaks.as_slice()
+    fn append_leaf(&mut self, leaf: Hash) {
+        self.merkle_peaks.push((1, leaf));
+        while let [.., (left, left_root), (right, right_root)] = self.merkle_peaks.as_slice()
             && left == right
         {
             let joined = (left + right, node_hash(left_root, right_root));
-            self.peaks.truncate(self.peaks.len() - 2);
-            self.peaks.push(joined);
+            self.merkle_peaks.truncate(self.merkle_peaks.len() - 2);
+            self.merkle_peaks.push(joined);
         }
     }
 
     fn check_head(&self, head: &Head) -> Result<(), PropertyViolation> {
-        let roots = self.peaks.iter().rev().map(|(_, root)| *root);
+        let roots = self.merkle_peaks.iter().rev().map(|(_, root)| *root);
         let root = roots.reduce(|right, left| node_hash(&left, &right)).unwrap_or_else(empty_root);
-        let size = self.model.sequence();
-        if head.size != size || (self.partial.is_none() && head.log_root != root) {
-            let what = format!(
+        let size = self.model.next_position();
+        if head.size != size || (self.pruning_bounds.is_none() && head.log_root != root) {
+            let message = format!(
                 "the head has {} leaves with root {}, expected {size} with root {root}",
                 head.size, head.log_root
             );
-            return Err(PropertyViolation::new(Property::AppendOnly, what));
+            return Err(PropertyViolation::new(Property::AppendOnly, message));
         }
-        if self.partial.is_none() && head.unspent != self.unspent {
-            let what = format!("the head's digest of unspent outputs is {}, not {}", head.unspent, self.unspent);
-            return Err(PropertyViolation::new(Property::Outcomes, what));
+        if self.pruning_bounds.is_none() && head.unspent != self.unspent {
+            let message = format!("the head's digest of unspent outputs is {}, not {}", head.unspent, self.unspent);
+            return Err(PropertyViolation::new(Property::Outcomes, message));
         }
         Ok(())
     }
@@ -261,16 +264,18 @@ impl LogReplay {
     /// incrementally maintained values.
     pub fn check_totals(&self) -> Result<(), PropertyViolation> {
         let mut unspent = UnspentDigest::default();
-        let mut sums = AssetTotals::default();
-        for (id, ModelOutput { contract, .. }) in &self.model.live {
+        let mut unspent_totals = AssetTotals::default();
+        for (id, ModelOutput { contract, .. }) in &self.model.unspent {
             unspent.insert(id);
-            sums.add(contract.value());
+            unspent_totals.add(contract.value());
         }
-        if sums.non_zero().ne(self.supply.non_zero()) || sums.non_zero().ne(self.sums.non_zero()) {
-            let what = format!("the unspent outputs total [{sums}], but [{}] were issued", self.supply);
-            return Err(PropertyViolation::new(Property::Conservation, what));
+        if unspent_totals.non_zero().ne(self.supply.non_zero())
+            || unspent_totals.non_zero().ne(self.unspent_totals.non_zero())
+        {
+            let message = format!("the unspent outputs total [{unspent_totals}], but [{}] were issued", self.supply);
+            return Err(PropertyViolation::new(Property::Conservation, message));
         }
-        if self.partial.is_none() && self.head.is_some_and(|head| head.unspent != unspent) {
+        if self.pruning_bounds.is_none() && self.head.is_some_and(|head| head.unspent != unspent) {
             return Err(PropertyViolation::new(
                 Property::Outcomes,
                 "the unspent outputs do not match the last head's digest",
@@ -309,19 +314,19 @@ impl fmt::Display for AssetTotals {
 }
 
 /// Returns the property that is violated when a transaction's outcome is `actual` instead of `expected`.
-fn violated_property(found: &RecordedOutcome, expected: &RecordedOutcome, grouped: bool) -> Property {
+fn violated_property(actual: &RecordedOutcome, expected: &RecordedOutcome, is_in_group: bool) -> Property {
     let RecordedOutcome::Rejected(reason) = expected else {
-        return if grouped && !found.is_committed() { Property::Atomicity } else { Property::Outcomes };
+        return if is_in_group && !actual.is_committed() { Property::Atomicity } else { Property::Outcomes };
     };
-    if !found.is_committed() {
+    if !actual.is_committed() {
         return Property::Outcomes;
     }
-    let is = |reasons: &[&str]| reasons.contains(&reason.name());
-    if is(&["InputSpent", "ReferenceSpent"]) {
+    let is_one_of = |reasons: &[&str]| reasons.contains(&reason.name());
+    if is_one_of(&["InputSpent", "ReferenceSpent"]) {
         Property::SingleSpend
-    } else if is(&["InputUnknown", "ReferenceUnknown"]) {
+    } else if is_one_of(&["InputUnknown", "ReferenceUnknown"]) {
         Property::KnownInputs
-    } else if is(&["GroupMemberRejected", "GroupMemberSequenced"]) {
+    } else if is_one_of(&["GroupMemberRejected", "GroupMemberSequenced"]) {
         Property::Atomicity
     } else {
         Property::Outcomes
@@ -330,9 +335,9 @@ fn violated_property(found: &RecordedOutcome, expected: &RecordedOutcome, groupe
 
 /// Returns the expected rejection for an atomic group that is incomplete because another member was sequenced earlier.
 /// The index of that member is taken from `record`.
-fn partial_group_rejection(unit: &[RecordedTransaction<'_>], record: &OutcomeRecord) -> Option<Rejection> {
-    let group = unit.first()?.0.transaction().body.atomic?;
-    let ids: Vec<TransactionId> = unit.iter().map(|(transaction, _)| transaction.id()).collect();
+fn partial_group_rejection(submission: &[RecordedTransaction<'_>], record: &OutcomeRecord) -> Option<Rejection> {
+    let group = submission.first()?.0.transaction().body.atomic?;
+    let ids: Vec<TransactionId> = submission.iter().map(|(transaction, _)| transaction.id()).collect();
     if AtomicGroupId::of(&ids) == group {
         return None;
     }
@@ -363,13 +368,13 @@ fn check_quantities(transaction: &Transaction, change: &StateChange) -> Result<(
         if let Some((asset, quantity)) =
             contract.value().filter(|(asset, quantity)| !quantity.is_positive() && !is_granted(*asset))
         {
-            let what = format!("{} creates a position of {quantity} of {asset}", transaction.id());
-            return Err(PropertyViolation::new(Property::NonNegativity, what));
+            let message = format!("{} creates a position of {quantity} of {asset}", transaction.id());
+            return Err(PropertyViolation::new(Property::NonNegativity, message));
         }
         balance.add(contract.value());
     }
     balance.subtract(supply.iter().map(|issued| (issued.asset, issued.quantity)));
     let Some((asset, sum)) = balance.non_zero().next() else { return Ok(()) };
-    let what = format!("{} creates {sum} of {asset} from nothing", transaction.id());
-    Err(PropertyViolation::new(Property::Conservation, what))
+    let message = format!("{} creates {sum} of {asset} from nothing", transaction.id());
+    Err(PropertyViolation::new(Property::Conservation, message))
 }

@@ -37,9 +37,9 @@ pub fn check_coverage(log: &SettlementLog) -> CheckResults {
     let settled = log.events.iter().filter(|event| event.settlement.state == SdkState::Settled).count();
     findings.count_checks(Property::Coverage, settled);
     if settled < SETTLEMENTS_MIN {
-        let why =
+        let reason =
             format!("the drivers made {settled} settlements, and a verdict needs {SETTLEMENTS_MIN}. Raise --duration");
-        findings.undecided(Property::Coverage, why);
+        findings.record_undecided(Property::Coverage, reason);
     }
     findings
 }

@@ -56,10 +56,11 @@ struct JepsenEvent<'a> {
 /// `info`, after all other events.
 fn events(operations: &[Operation]) -> Vec<JepsenEvent<'_>> {
     let mut events = Vec::with_capacity(operations.len() * 2);
-    let end = operations.iter().flat_map(|operation| operation.answered.into_iter().chain([operation.invoked])).max();
+    let end =
+        operations.iter().flat_map(|operation| operation.responded_at.into_iter().chain([operation.invoked_at])).max();
     for (call, operation) in operations.iter().enumerate() {
-        events.push(JepsenEvent { time: operation.invoked, kind: JepsenType::Invoke, call, operation });
-        let time = operation.answered.or(end).unwrap_or_default();
+        events.push(JepsenEvent { time: operation.invoked_at, kind: JepsenType::Invoke, call, operation });
+        let time = operation.responded_at.or(end).unwrap_or_default();
         events.push(JepsenEvent { time, kind: completion(operation), call, operation });
     }
     events.sort_by_key(|event| (event.time, event.kind, event.call));
@@ -67,15 +68,15 @@ fn events(operations: &[Operation]) -> Vec<JepsenEvent<'_>> {
 }
 
 fn completion(operation: &Operation) -> JepsenType {
-    if operation.answered.is_none() {
+    if operation.responded_at.is_none() {
         return JepsenType::Info;
     }
     match &operation.call {
-        ClientCall::Read { found: Some(_), .. } => JepsenType::Ok,
-        ClientCall::Read { found: None, .. } => JepsenType::Fail,
-        ClientCall::Submission { answers, .. } => {
-            let happened = |reported: &ReportedOutcome| matches!(reported, ReportedOutcome::Sequenced(record) if record.outcome.is_committed());
-            if answers.iter().flatten().any(happened) { JepsenType::Ok } else { JepsenType::Fail }
+        ClientCall::Read { result: Some(_), .. } => JepsenType::Ok,
+        ClientCall::Read { result: None, .. } => JepsenType::Fail,
+        ClientCall::Submission { responses, .. } => {
+            let is_committed = |reported: &ReportedOutcome| matches!(reported, ReportedOutcome::Sequenced(record) if record.outcome.is_committed());
+            if responses.iter().flatten().any(is_committed) { JepsenType::Ok } else { JepsenType::Fail }
         }
     }
 }
@@ -84,33 +85,33 @@ fn completion(operation: &Operation) -> JepsenType {
 #[derive(Default)]
 pub(crate) struct JepsenProcesses {
     /// The process that made each open call, by the index of the call.
-    of_call: BTreeMap<usize, u64>,
-    free: BTreeMap<u64, Vec<u64>>,
+    by_open_call: BTreeMap<usize, u64>,
+    idle_by_client: BTreeMap<u64, Vec<u64>>,
     next: u64,
 }
 
 impl JepsenProcesses {
     /// Returns the Jepsen process number for an event of the given kind, call index and client. Must be called for
     /// every event, in order.
-    pub(crate) fn of(&mut self, kind: JepsenType, call: usize, client: u64) -> u64 {
+    pub(crate) fn assign(&mut self, kind: JepsenType, call: usize, client: u64) -> u64 {
         if kind == JepsenType::Invoke {
             // a client may have several calls open at once; each of them needs a process of its own
-            let process = self.free.entry(client).or_default().pop().unwrap_or_else(|| {
+            let process = self.idle_by_client.entry(client).or_default().pop().unwrap_or_else(|| {
                 self.next += 1;
                 self.next - 1
             });
-            self.of_call.insert(call, process);
+            self.by_open_call.insert(call, process);
             return process;
         }
-        let process = self.of_call.remove(&call).unwrap_or(u64::MAX);
+        let process = self.by_open_call.remove(&call).unwrap_or(u64::MAX);
         if kind != JepsenType::Info {
-            self.free.entry(client).or_default().push(process);
+            self.idle_by_client.entry(client).or_default().push(process);
         }
         process
     }
 }
 
-fn function(operation: &Operation) -> &'static str {
+fn function_name(operation: &Operation) -> &'static str {
     match operation.call {
         ClientCall::Submission { .. } => "submit",
         ClientCall::Read { .. } => "read",
@@ -118,35 +119,35 @@ fn function(operation: &Operation) -> &'static str {
 }
 
 /// Returns a one-word label for a transaction's reported outcome, and its log position if it has one.
-fn outcome(reported: Option<&ReportedOutcome>) -> (String, Option<u64>) {
+fn outcome_label(reported: Option<&ReportedOutcome>) -> (String, Option<u64>) {
     match reported {
         None => ("unknown".to_owned(), None),
         Some(ReportedOutcome::NotAccepted) => ("not-taken".to_owned(), None),
         Some(ReportedOutcome::Refused(reason)) => (format!("refused-{}", reason.code()), None),
         Some(ReportedOutcome::Sequenced(record)) => {
-            let place = Some(record.sequence.get());
+            let position = Some(record.sequence.get());
             match &record.outcome {
-                RecordedOutcome::Committed { .. } => ("committed".to_owned(), place),
-                RecordedOutcome::Rejected(reason) => (format!("rejected-{}", reason.code()), place),
+                RecordedOutcome::Committed { .. } => ("committed".to_owned(), position),
+                RecordedOutcome::Rejected(reason) => (format!("rejected-{}", reason.code()), position),
             }
         }
     }
 }
 
-fn value(event: &JepsenEvent<'_>) -> Value {
+fn event_value(event: &JepsenEvent<'_>) -> Value {
     let reported = event.kind != JepsenType::Invoke;
     match &event.operation.call {
-        ClientCall::Submission { ids, answers, .. } => {
-            let member = |(id, answer): (&ledger::TransactionId, &Option<ReportedOutcome>)| {
+        ClientCall::Submission { ids, responses, .. } => {
+            let member = |(id, response): (&ledger::TransactionId, &Option<ReportedOutcome>)| {
                 if !reported {
                     return json!({ "transaction": id.to_string() });
                 }
-                let (outcome, place) = outcome(answer.as_ref());
-                json!({ "transaction": id.to_string(), "outcome": outcome, "place": place })
+                let (outcome, position) = outcome_label(response.as_ref());
+                json!({ "transaction": id.to_string(), "outcome": outcome, "place": position })
             };
-            ids.iter().zip(answers).map(member).collect()
+            ids.iter().zip(responses).map(member).collect()
         }
-        ClientCall::Read { party, found, level } => {
+        ClientCall::Read { party, result: found, level } => {
             let mut value = json!({ "party": party.to_string(), "level": format!("{level:?}") });
             if let Some(found) = found.as_ref().filter(|_| reported) {
                 value["batch"] = found.head.batch.into();
@@ -159,12 +160,12 @@ fn value(event: &JepsenEvent<'_>) -> Value {
     }
 }
 
-fn lines(operations: &[Operation], line: impl Fn(usize, &JepsenEvent<'_>, u64, &Value) -> String) -> String {
+fn format_lines(operations: &[Operation], line: impl Fn(usize, &JepsenEvent<'_>, u64, &Value) -> String) -> String {
     let mut processes = JepsenProcesses::default();
     let mut text = String::new();
     for (index, event) in events(operations).iter().enumerate() {
-        let process = processes.of(event.kind, event.call, event.operation.client);
-        text.push_str(&line(index, event, process, &value(event)));
+        let process = processes.assign(event.kind, event.call, event.operation.client);
+        text.push_str(&line(index, event, process, &event_value(event)));
         text.push('\n');
     }
     text
@@ -173,9 +174,9 @@ fn lines(operations: &[Operation], line: impl Fn(usize, &JepsenEvent<'_>, u64, &
 /// The history as one JSON object per line: index, type, process, time in nanoseconds, function, value.
 #[must_use]
 pub fn to_json_lines(operations: &[Operation]) -> String {
-    lines(operations, |index, event, process, value| {
+    format_lines(operations, |index, event, process, value| {
         let nanos = u64::try_from(event.time.as_nanos()).unwrap_or(u64::MAX);
-        let (kind, function) = (event.kind.name(), function(event.operation));
+        let (kind, function) = (event.kind.name(), function_name(event.operation));
         json!({ "index": index, "type": kind, "process": process, "time": nanos, "f": function, "value": value })
             .to_string()
     })
@@ -184,8 +185,8 @@ pub fn to_json_lines(operations: &[Operation]) -> String {
 /// The history in EDN, as Jepsen stores it: one map per line.
 #[must_use]
 pub fn to_edn(operations: &[Operation]) -> String {
-    lines(operations, |index, event, process, value| {
-        let (kind, function, nanos) = (event.kind.name(), function(event.operation), event.time.as_nanos());
+    format_lines(operations, |index, event, process, value| {
+        let (kind, function, nanos) = (event.kind.name(), function_name(event.operation), event.time.as_nanos());
         let mut text =
             format!("{{:index {index}, :type :{kind}, :process {process}, :time {nanos}, :f :{function}, :value ");
         write_edn(&mut text, value);

@@ -29,7 +29,7 @@ pub(crate) struct PolicyHistory {
 #[derive(Debug, Default)]
 pub(crate) struct SentTransaction {
     pub(crate) first_sent: Duration,
-    pub(crate) copies: BTreeSet<Bytes>,
+    pub(crate) signed_variants: BTreeSet<Bytes>,
     /// Each different outcome that was reported, and when it was first reported.
     pub(crate) outcomes: Vec<(Duration, OutcomeRecord)>,
 }
@@ -40,7 +40,7 @@ pub(crate) struct SubmissionAttempt {
     pub(crate) members: Vec<(ReceivedTransaction, Decision)>,
     /// The largest log size that a client had seen before the request.
     pub(crate) known_size: Sequence,
-    pub(crate) answered: Duration,
+    pub(crate) responded_at: Duration,
 }
 
 /// A successful read.

@@ -199,19 +199,19 @@ impl SdkRequest {
     }
 
     /// The transfer that the caller pays.
-    pub(crate) fn delivery(&self) -> Option<&SdkTransfer> {
+    pub(crate) fn outgoing_transfer(&self) -> Option<&SdkTransfer> {
         self.transfers.iter().find(|transfer| transfer.payer == self.party)
     }
 
     /// The receiver of the payment, or the other party to the trade.
     pub(crate) fn counterparty(&self) -> Option<&str> {
-        self.delivery().map(|transfer| transfer.receiver.as_str())
+        self.outgoing_transfer().map(|transfer| transfer.receiver.as_str())
     }
 
     /// The request in the driver protocol.
     pub(crate) fn to_json(&self) -> Value {
         let amount = |SdkTransfer { amount, .. }: &SdkTransfer| json!({ "asset": amount.asset, "minor_units": amount.minor_units.to_string() });
-        let deliver = self.delivery().map(amount);
+        let deliver = self.outgoing_transfer().map(amount);
         let content = match self.transfers.iter().find(|transfer| transfer.payer != self.party).map(amount) {
             _ if matches!(self.method, SdkMethod::Withdraw | SdkMethod::Wait) => Value::Null,
             _ if self.method == SdkMethod::Reject => json!({ "counterparty": self.counterparty() }),

@@ -22,9 +22,9 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Backend {
     /// The address to which connections are forwarded.
-    pub(super) traffic: SocketAddr,
+    pub(super) traffic_address: SocketAddr,
     /// The address of the readiness probe.
-    pub(super) http: SocketAddr,
+    pub(super) http_address: SocketAddr,
 }
 
 /// A running load balancer. Dropping it stops it.
@@ -37,7 +37,7 @@ pub(super) struct LoadBalancer {
 
 #[derive(Debug, Default)]
 struct BalancerState {
-    ready: BTreeSet<SocketAddr>,
+    ready_backends: BTreeSet<SocketAddr>,
     connections: JoinSet<io::Result<()>>,
 }
 
@@ -57,11 +57,13 @@ impl LoadBalancer {
 }
 
 async fn accept(listener: TcpListener, state: Arc<Mutex<BalancerState>>) {
-    for turn in 0_usize.. {
+    for connection_index in 0_usize.. {
         let Ok((client, _)) = listener.accept().await else { continue };
         let mut state = lock(&state);
         // Without a ready node, the connection is closed.
-        if let Some(node) = state.ready.iter().nth(turn % state.ready.len().max(1)).copied() {
+        if let Some(node) =
+            state.ready_backends.iter().nth(connection_index % state.ready_backends.len().max(1)).copied()
+        {
             state.connections.spawn(forward(client, node));
         }
     }
@@ -76,18 +78,18 @@ async fn forward(mut client: TcpStream, node: SocketAddr) -> io::Result<()> {
 
 async fn probe(backend: Backend, state: Arc<Mutex<BalancerState>>) {
     loop {
-        if matches!(timeout(PROBE_TIMEOUT, is_ready(backend.http)).await, Ok(Ok(true))) {
-            lock(&state).ready.insert(backend.traffic);
+        if matches!(timeout(PROBE_TIMEOUT, is_ready(backend.http_address)).await, Ok(Ok(true))) {
+            lock(&state).ready_backends.insert(backend.traffic_address);
         } else {
-            lock(&state).ready.remove(&backend.traffic);
+            lock(&state).ready_backends.remove(&backend.traffic_address);
         }
         sleep(PROBE_INTERVAL).await;
     }
 }
 
-async fn is_ready(http: SocketAddr) -> io::Result<bool> {
-    let mut stream = TcpStream::connect(http).await?;
-    let request = format!("GET /health/ready HTTP/1.1\r\nHost: {http}\r\nConnection: close\r\n\r\n");
+async fn is_ready(http_address: SocketAddr) -> io::Result<bool> {
+    let mut stream = TcpStream::connect(http_address).await?;
+    let request = format!("GET /health/ready HTTP/1.1\r\nHost: {http_address}\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;
     let mut response = Vec::new();
     stream.read_to_end(&mut response).await?;

@@ -23,7 +23,7 @@ use crate::check::{CheckResults, Property};
 use crate::history::{ClientCall, ConsistencyLevel, Journal, OperationId, ReadResult, ReportedOutcome};
 use crate::recording::SubmissionJournal;
 use crate::rng::{SeededRng, lock};
-use crate::workload::{TradeKind, WorkloadMarket, decoded, signed};
+use crate::workload::{TradeKind, WorkloadMarket, decode_transactions, to_signed_transactions};
 
 /// Deadline of a client's call.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(8);
@@ -67,7 +67,7 @@ pub enum ClientWorkload {
 }
 
 impl ClientWorkload {
-    const fn kinds(self) -> &'static [TradeKind] {
+    const fn trade_kinds(self) -> &'static [TradeKind] {
         match self {
             Self::Bank => &[TradeKind::Transfer, TradeKind::Transfer, TradeKind::Transfer, TradeKind::DoubleSpend],
             Self::Settlements => &[TradeKind::Propose, TradeKind::Settle, TradeKind::ReturnAllocation],
@@ -86,91 +86,95 @@ impl ClientWorkload {
 /// State that all clients share.
 #[derive(Debug)]
 pub(super) struct ClientContext {
-    began: Instant,
+    started_at: Instant,
     pub(super) market: WorkloadMarket,
-    pub(super) dice: SeededRng,
-    kinds: Vec<TradeKind>,
+    pub(super) rng: SeededRng,
+    trade_kinds: Vec<TradeKind>,
     /// The limit on the average number of calls per second, if any.
     rate_max: Option<u32>,
     journal: Mutex<Journal>,
     /// The transactions in the journal.
     submitted: Mutex<BTreeSet<TransactionId>>,
-    ignores_answers: AtomicBool,
+    ignores_responses: AtomicBool,
     /// Whether the background submissions of strategies are blocked.
-    is_closed: Mutex<bool>,
+    blocks_submissions: Mutex<bool>,
     /// Submissions that their client abandoned before the response arrived.
     abandoned: Mutex<Vec<(OperationId, Vec<SignedTransaction>)>>,
     /// The strategies' submissions, keyed by the id of their first transaction, so that a retry maps to the same
     /// journal entry.
-    by_strategies: Mutex<BTreeMap<TransactionId, OperationId>>,
+    strategy_submissions: Mutex<BTreeMap<TransactionId, OperationId>>,
     findings: Mutex<CheckResults>,
     newest_committed: Mutex<Duration>,
     activity: Mutex<CommitActivity>,
-    stop: AtomicBool,
+    stop_requested: AtomicBool,
 }
 
 impl SubmissionJournal for ClientContext {
     /// Records a submission by a strategy.
-    fn sent(&self, members: &[Bytes]) {
-        let members = decoded(members);
+    fn record_sent(&self, members: &[Bytes]) {
+        let members = decode_transactions(members);
         if let Some(first) = members.first() {
-            lock(&self.by_strategies).entry(first.id()).or_insert_with(|| self.begin(STRATEGIES_CLIENT_ID, &members));
+            lock(&self.strategy_submissions)
+                .entry(first.id())
+                .or_insert_with(|| self.record_submission(STRATEGIES_CLIENT_ID, &members));
         }
     }
 
     fn admit(&self, members: &[Bytes]) -> bool {
-        let is_closed = lock(&self.is_closed);
-        if !*is_closed {
-            self.sent(members);
+        let blocks_submissions = lock(&self.blocks_submissions);
+        if !*blocks_submissions {
+            self.record_sent(members);
         }
-        !*is_closed
+        !*blocks_submissions
     }
 
     /// Records a node's response to a strategy's submission.
-    fn answered(&self, answers: &[Answer]) {
-        let first = answers.first().map(|answer| answer.transaction);
-        let Some(ticket) = first.and_then(|first| lock(&self.by_strategies).get(&first).copied()) else { return };
-        let reported: Vec<Option<ReportedOutcome>> = answers
+    fn record_response(&self, responses: &[Answer]) {
+        let first = responses.first().map(|response| response.transaction);
+        let Some(operation_id) = first.and_then(|first| lock(&self.strategy_submissions).get(&first).copied()) else {
+            return;
+        };
+        let reported: Vec<Option<ReportedOutcome>> = responses
             .iter()
-            .map(|answer| match &answer.decision {
+            .map(|response| match &response.decision {
                 Decision::Sequenced { record, .. } => Some(ReportedOutcome::Sequenced(record.clone())),
                 Decision::Rejected(rejection) => Some(ReportedOutcome::Refused(rejection.clone())),
                 Decision::Unknown(_) => None,
             })
             .collect();
-        self.learn_reported(ticket, &reported);
+        self.record_reported_outcomes(operation_id, &reported);
     }
 }
 
 impl ClientContext {
     pub(super) fn new(
-        began: Instant,
+        started_at: Instant,
         market: &WorkloadMarket,
-        dice: &SeededRng,
+        rng: &SeededRng,
         workloads: &[ClientWorkload],
         rate_max: Option<u32>,
     ) -> Arc<Self> {
         Arc::new(Self {
-            began,
+            started_at,
             rate_max,
             market: market.clone(),
-            dice: dice.branch(),
-            kinds: workloads.iter().flat_map(|workload| workload.kinds()).copied().collect(),
+            rng: rng.fork(),
+            trade_kinds: workloads.iter().flat_map(|workload| workload.trade_kinds()).copied().collect(),
             journal: Mutex::default(),
             submitted: Mutex::default(),
-            is_closed: Mutex::default(),
-            ignores_answers: AtomicBool::new(false),
+            blocks_submissions: Mutex::default(),
+            ignores_responses: AtomicBool::new(false),
             abandoned: Mutex::default(),
-            by_strategies: Mutex::default(),
+            strategy_submissions: Mutex::default(),
             findings: Mutex::default(),
             newest_committed: Mutex::default(),
             activity: Mutex::default(),
-            stop: AtomicBool::new(false),
+            stop_requested: AtomicBool::new(false),
         })
     }
 
     pub(super) fn now(&self) -> Duration {
-        self.began.elapsed()
+        self.started_at.elapsed()
     }
 
     /// Returns the submission time of the most recent transaction that a client knows to be committed.
@@ -181,7 +185,7 @@ impl ClientContext {
     /// Starts to count commits for the coverage check. Returns the current time.
     pub(super) fn begin_load(&self) -> Duration {
         let now = self.now();
-        *lock(&self.activity) = CommitActivity::since(now);
+        *lock(&self.activity) = CommitActivity::starting_at(now);
         now
     }
 
@@ -191,28 +195,28 @@ impl ClientContext {
     }
 
     pub(super) fn stop(&self) {
-        self.stop.store(true, Ordering::Relaxed);
+        self.stop_requested.store(true, Ordering::Relaxed);
     }
 
     pub(super) fn is_stopped(&self) -> bool {
-        self.stop.load(Ordering::Relaxed)
+        self.stop_requested.load(Ordering::Relaxed)
     }
 
     pub(super) fn key_seed(&self) -> [u8; 32] {
-        self.dice.key_seed()
+        self.rng.key_seed()
     }
 
-    pub(super) fn between(&self, range: RangeInclusive<u64>) -> u64 {
-        self.dice.between(range)
+    pub(super) fn random_between(&self, range: RangeInclusive<u64>) -> u64 {
+        self.rng.between(range)
     }
 
-    pub(super) fn pause(&self, range: &RangeInclusive<Duration>) -> Duration {
-        self.dice.pause(range)
+    pub(super) fn random_duration(&self, range: &RangeInclusive<Duration>) -> Duration {
+        self.rng.duration_between(range)
     }
 
     /// Takes the journal at the end of a run. It can be too large to copy.
     pub(super) fn take_journal(&self) -> Journal {
-        self.ignore_answers();
+        self.ignore_responses();
         std::mem::take(&mut lock(&self.journal))
     }
 
@@ -221,11 +225,12 @@ impl ClientContext {
     pub(super) fn exceeds_rate(&self) -> bool {
         const STEP_MS: u128 = 250;
         let allowed = |rate: u32| self.now().as_millis().next_multiple_of(STEP_MS) * u128::from(rate) / 1_000;
-        self.rate_max.is_some_and(|rate| usize::try_from(allowed(rate)).is_ok_and(|allowed| self.calls() >= allowed))
+        self.rate_max
+            .is_some_and(|rate| usize::try_from(allowed(rate)).is_ok_and(|allowed| self.call_count() >= allowed))
     }
 
     /// Returns the number of calls started so far.
-    pub(super) fn calls(&self) -> usize {
+    pub(super) fn call_count(&self) -> usize {
         lock(&self.journal).operations().len()
     }
 
@@ -240,20 +245,20 @@ impl ClientContext {
 
     /// Stops recording responses, while still recording submissions. Strategies keep submitting in the background, and
     /// a response that arrives after the final read of the log would look like a lost transaction.
-    pub(super) fn ignore_answers(&self) {
+    pub(super) fn ignore_responses(&self) {
         let _journal = lock(&self.journal);
-        self.ignores_answers.store(true, Ordering::Relaxed);
+        self.ignores_responses.store(true, Ordering::Relaxed);
     }
 
     /// Submits one transaction outside of any workload, and records it.
     pub(super) async fn submit(&self, client: &Client, transaction: Transaction) -> anyhow::Result<OutcomeRecord> {
         let members = [transaction];
-        let signed = signed(&members);
-        let ticket = self.begin(0, &signed);
+        let signed = to_signed_transactions(&members);
+        let operation_id = self.record_submission(0, &signed);
         let outcome = client.submit_group(&signed).await.pop().context("a submission has no outcome")?;
-        let answers = [ReportedOutcome::of_outcome(&outcome, false)];
-        self.learn_reported(ticket, &answers);
-        self.market.learn(&members, &answers);
+        let responses = [ReportedOutcome::from_outcome(&outcome, false)];
+        self.record_reported_outcomes(operation_id, &responses);
+        self.market.record_outcomes(&members, &responses);
         match outcome {
             Outcome::Committed { record, .. } | Outcome::Rejected { record: Some(record), .. } => Ok(record),
             Outcome::Rejected { rejection, record: None } => anyhow::bail!("a transaction was rejected: {rejection}"),
@@ -261,55 +266,55 @@ impl ClientContext {
         }
     }
 
-    pub(super) fn violation(&self, property: Property, what: impl Into<String>) {
-        lock(&self.findings).violation(property, what);
+    pub(super) fn record_violation(&self, property: Property, message: impl Into<String>) {
+        lock(&self.findings).record_violation(property, message);
     }
 
-    fn begin(&self, client: u64, members: &[SignedTransaction]) -> OperationId {
+    fn record_submission(&self, client: u64, members: &[SignedTransaction]) -> OperationId {
         let ids: Vec<TransactionId> = members.iter().map(SignedTransaction::id).collect();
         lock(&self.submitted).extend(&ids);
         let bytes: Vec<Bytes> = members.iter().map(|member| member.bytes().clone()).collect();
-        let call = ClientCall::Submission { answers: vec![None; bytes.len()], members: bytes, ids };
+        let call = ClientCall::Submission { responses: vec![None; bytes.len()], members: bytes, ids };
         lock(&self.journal).invoke(client, self.now(), call)
     }
 
     /// Records a submission's outcomes in the journal. Returns `true` if every outcome is now known.
-    fn learn(&self, ticket: OperationId, outcomes: &[Outcome], was_abandoned: bool) -> bool {
+    fn record_outcomes(&self, operation_id: OperationId, outcomes: &[Outcome], was_abandoned: bool) -> bool {
         let reported: Vec<Option<ReportedOutcome>> =
-            outcomes.iter().map(|outcome| ReportedOutcome::of_outcome(outcome, was_abandoned)).collect();
-        self.learn_reported(ticket, &reported)
+            outcomes.iter().map(|outcome| ReportedOutcome::from_outcome(outcome, was_abandoned)).collect();
+        self.record_reported_outcomes(operation_id, &reported)
     }
 
-    fn learn_reported(&self, ticket: OperationId, reported: &[Option<ReportedOutcome>]) -> bool {
+    fn record_reported_outcomes(&self, operation_id: OperationId, reported: &[Option<ReportedOutcome>]) -> bool {
         let mut journal = lock(&self.journal);
-        if self.ignores_answers.load(Ordering::Relaxed) {
+        if self.ignores_responses.load(Ordering::Relaxed) {
             return false;
         }
         let mut records = reported.iter().flatten().filter_map(ReportedOutcome::record);
         if records.any(|record| record.outcome.is_committed())
-            && let Some(operation) = journal.operation(ticket)
+            && let Some(operation) = journal.operation(operation_id)
         {
             let mut newest = lock(&self.newest_committed);
-            *newest = operation.invoked.max(*newest);
-            if operation.answered.is_none() {
+            *newest = operation.invoked_at.max(*newest);
+            if operation.responded_at.is_none() {
                 lock(&self.activity).record_commit(self.now());
             }
         }
-        let learned = journal.learn(ticket, self.now(), reported);
+        let result = journal.record_outcomes(operation_id, self.now(), reported);
         drop(journal);
-        learned.unwrap_or_else(|contradiction| {
-            self.violation(Property::Acknowledgements, contradiction.to_string());
+        result.unwrap_or_else(|contradiction| {
+            self.record_violation(Property::Acknowledgements, contradiction.to_string());
             false
         })
     }
 
-    fn abandon(&self, ticket: OperationId, members: Vec<SignedTransaction>) {
-        lock(&self.abandoned).push((ticket, members));
+    fn abandon(&self, operation_id: OperationId, members: Vec<SignedTransaction>) {
+        lock(&self.abandoned).push((operation_id, members));
     }
 
     /// Creates the market's registers and its hot position, before any other call.
     pub(super) async fn prepare(&self, client: &Client) -> anyhow::Result<()> {
-        for transaction in self.market.preparations() {
+        for transaction in self.market.setup_transactions() {
             self.submit(client, transaction).await.context("the workloads cannot start")?;
         }
         Ok(())
@@ -319,31 +324,31 @@ impl ClientContext {
     /// submissions if the ledger `is_pruned`, because it may no longer know their outcomes.
     pub(super) async fn resolve_unknown(self: &Arc<Self>, client: &Client, is_pruned: bool) {
         // block further submissions, because their outcomes would never be resolved
-        *lock(&self.is_closed) = true;
+        *lock(&self.blocks_submissions) = true;
         let has_expired = |bytes: &Bytes| {
             ReceivedTransaction::decode(bytes)
                 .is_ok_and(|received| received.transaction().body.valid_until <= client.now())
         };
         let deadline = Instant::now() + RESOLVE_TIMEOUT;
         loop {
-            let mut unknown = lock(&self.journal).unknown();
+            let mut unknown = lock(&self.journal).unresolved_submissions();
             unknown.retain(|(_, members)| !(is_pruned && members.iter().any(has_expired)));
             if unknown.is_empty() {
                 return;
             }
             if Instant::now() > deadline {
-                let what = format!(
+                let message = format!(
                     "{} submissions still have no outcome {RESOLVE_TIMEOUT:?} after the last fault",
                     unknown.len()
                 );
-                return self.violation(Property::Recovery, what);
+                return self.record_violation(Property::Recovery, message);
             }
             for batch in unknown.chunks(64) {
-                let asked = batch.iter().map(|(ticket, members)| async move {
-                    let members = decoded(members);
-                    self.learn(*ticket, &client.submit_group(&members).await, true)
+                let retries = batch.iter().map(|(operation_id, members)| async move {
+                    let members = decode_transactions(members);
+                    self.record_outcomes(*operation_id, &client.submit_group(&members).await, true)
                 });
-                futures::future::join_all(asked).await;
+                futures::future::join_all(retries).await;
             }
             // Avoid a busy loop, because a node may refuse requests immediately.
             sleep(PROBE_INTERVAL).await;
@@ -357,57 +362,57 @@ pub(super) fn connect(access: &Access) -> anyhow::Result<Client> {
 }
 
 /// Runs one closed-loop client, which waits for each response, until the run stops.
-pub(super) async fn trade(context: Arc<ClientContext>, number: u64, client: Client) {
+pub(super) async fn run_client(context: Arc<ClientContext>, client_id: u64, client: Client) {
     let think_time = Duration::from_millis(0)..=Duration::from_millis(12);
     while !context.is_stopped() {
-        sleep(context.dice.pause(&think_time)).await;
+        sleep(context.rng.duration_between(&think_time)).await;
         if context.exceeds_rate() {
             continue;
         }
-        match context.dice.between(0..=99) {
-            0..=11 => read(&context, number, &client).await,
+        match context.rng.between(0..=99) {
+            0..=11 => read(&context, client_id, &client).await,
             12..=14 => resubmit(&context, &client).await,
             _ => {
-                for members in context.market.draw_of(&context.kinds) {
-                    submit(&context, number, &client, members).await;
+                for members in context.market.draw_from(&context.trade_kinds) {
+                    submit(&context, client_id, &client, members).await;
                 }
             }
         }
     }
 }
 
-async fn submit(context: &ClientContext, number: u64, client: &Client, members: Vec<Transaction>) {
-    let signed = signed(&members);
-    let ticket = context.begin(number, &signed);
+async fn submit(context: &ClientContext, client_id: u64, client: &Client, members: Vec<Transaction>) {
+    let signed = to_signed_transactions(&members);
+    let operation_id = context.record_submission(client_id, &signed);
     // 3% of submissions get a short time limit, so that the client may abandon them before the response arrives
     let time_limit =
-        if context.dice.chance(30) { Duration::from_millis(context.dice.between(0..=40)) } else { CALL_TIMEOUT * 4 };
+        if context.rng.chance(30) { Duration::from_millis(context.rng.between(0..=40)) } else { CALL_TIMEOUT * 4 };
     let Ok(outcomes) = timeout(time_limit, client.submit_group(&signed)).await else {
-        return context.abandon(ticket, signed);
+        return context.abandon(operation_id, signed);
     };
-    let answers: Vec<Option<ReportedOutcome>> =
-        outcomes.iter().map(|outcome| ReportedOutcome::of_outcome(outcome, false)).collect();
-    if !context.learn(ticket, &outcomes, false) {
-        context.abandon(ticket, signed);
+    let responses: Vec<Option<ReportedOutcome>> =
+        outcomes.iter().map(|outcome| ReportedOutcome::from_outcome(outcome, false)).collect();
+    if !context.record_outcomes(operation_id, &outcomes, false) {
+        context.abandon(operation_id, signed);
     }
-    context.market.learn(&members, &answers);
+    context.market.record_outcomes(&members, &responses);
 }
 
 /// Retries an abandoned submission with the same bytes, from another client.
 async fn resubmit(context: &ClientContext, client: &Client) {
-    let given_up = {
+    let next_abandoned = {
         let mut abandoned = lock(&context.abandoned);
         if abandoned.is_empty() { None } else { Some(abandoned.swap_remove(0)) }
     };
-    let Some((ticket, members)) = given_up else { return };
-    if !context.learn(ticket, &client.submit_group(&members).await, true) {
-        context.abandon(ticket, members);
+    let Some((operation_id, members)) = next_abandoned else { return };
+    if !context.record_outcomes(operation_id, &client.submit_group(&members).await, true) {
+        context.abandon(operation_id, members);
     }
 }
 
-async fn read(context: &ClientContext, number: u64, client: &Client) {
-    let party = context.market.some_holder();
-    let (level, consistency) = match context.dice.between(0..=9) {
+async fn read(context: &ClientContext, client_id: u64, client: &Client) {
+    let party = context.market.random_holder();
+    let (level, consistency) = match context.rng.between(0..=9) {
         0 => (ConsistencyLevel::Local, Consistency::Local),
         1 => {
             let size = context.market.seen_size();
@@ -415,20 +420,25 @@ async fn read(context: &ClientContext, number: u64, client: &Client) {
         }
         _ => (ConsistencyLevel::Linearizable, Consistency::Linearizable),
     };
-    let ticket = lock(&context.journal).invoke(number, context.now(), ClientCall::Read { party, level, found: None });
-    let Ok(held) = client.holdings(&party, None, READ_PAGE_SIZE, consistency).await else { return };
-    context.market.see(&held.head);
-    let outputs = held.outputs.iter().map(|output| output.id).collect();
-    let found = ReadResult { head: held.head, outputs, complete: held.next.is_none() };
+    let operation_id =
+        lock(&context.journal).invoke(client_id, context.now(), ClientCall::Read { party, level, result: None });
+    let Ok(holdings) = client.holdings(&party, None, READ_PAGE_SIZE, consistency).await else { return };
+    context.market.observe_head(&holdings.head);
+    let outputs = holdings.outputs.iter().map(|output| output.id).collect();
+    let found = ReadResult { head: holdings.head, outputs, complete: holdings.next.is_none() };
     let mut journal = lock(&context.journal);
-    if !context.ignores_answers.load(Ordering::Relaxed) {
-        journal.read(ticket, context.now(), found);
+    if !context.ignores_responses.load(Ordering::Relaxed) {
+        journal.record_read(operation_id, context.now(), found);
     }
 }
 
 /// Submits transactions continuously without waiting for responses. The first commit after a fault shows when the
 /// cluster recovered.
-pub(super) async fn probe(context: Arc<ClientContext>, number: u64, clients: Vec<(Client, Option<MonitoredClient>)>) {
+pub(super) async fn send_probes(
+    context: Arc<ClientContext>,
+    client_id: u64,
+    clients: Vec<(Client, Option<MonitoredClient>)>,
+) {
     let permits = Arc::new(Semaphore::new(PROBES_IN_FLIGHT_MAX));
     for (client, monitored) in clients.iter().cycle() {
         if context.is_stopped() {
@@ -438,11 +448,11 @@ pub(super) async fn probe(context: Arc<ClientContext>, number: u64, clients: Vec
         let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else { continue };
         let (context, client, monitored) = (Arc::clone(&context), client.clone(), monitored.clone());
         drop(tokio::spawn(async move {
-            let members = signed(&[context.market.issue()]);
-            let ticket = context.begin(number, &members);
+            let members = to_signed_transactions(&[context.market.issue()]);
+            let operation_id = context.record_submission(client_id, &members);
             let submitted = Instant::now();
             let outcomes = client.submit_group(&members).await;
-            context.learn(ticket, &outcomes, false);
+            context.record_outcomes(operation_id, &outcomes, false);
             if let (Some(monitored), [Outcome::Committed { .. }]) = (monitored, &outcomes[..]) {
                 monitored.record_commit(submitted);
             }
@@ -466,7 +476,7 @@ pub(super) async fn track_heads(context: Arc<ClientContext>, client: Client) {
         match tracked.advance(&client).await {
             Ok(_) => lock(&context.findings).count_checks(Property::AppendOnly, 1),
             Err(fault @ (HeadFault::Forked(_) | HeadFault::Unconnected { .. })) => {
-                context.violation(Property::AppendOnly, fault.to_string());
+                context.record_violation(Property::AppendOnly, fault.to_string());
                 // Start again, so that one fork is reported once.
                 tracker = None;
             }

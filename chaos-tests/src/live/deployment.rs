@@ -30,7 +30,7 @@ use super::clients::{CALL_TIMEOUT, ClientContext, ClientWorkload};
 use super::read_back::{self, ReportedBatch, ReportedLog};
 use super::watch::StatusWatcher;
 use super::workloads::{RunningWorkloads, write_histories};
-use super::{LiveFault, ProgressLog, name};
+use super::{LiveFault, ProgressLog, cli_name};
 use crate::check::{CheckResults, Property, attestations, registers};
 use crate::history::Journal;
 use crate::report::{LiveReport, RunSettings};
@@ -80,7 +80,7 @@ pub async fn check_deployment(
     progress: ProgressLog<'_>,
 ) -> Result<LiveReport, LiveFault> {
     let start = preflight::inspect(options, progress).await?;
-    for node in &start.unlisted {
+    for node in &start.unlisted_nodes {
         progress(&format!("warning: node {node} is not among the endpoints, so its log will not be checked"));
     }
     Ok(Box::pin(DeploymentCheck::new(options, start, progress).run(stop)).await?)
@@ -92,70 +92,89 @@ struct DeploymentCheck<'a> {
     start: InitialClusterState,
     context: Arc<ClientContext>,
     followers: Vec<Arc<LogFollower>>,
-    following: JoinSet<()>,
+    follower_tasks: JoinSet<()>,
     findings: CheckResults,
-    skipped: Vec<String>,
+    skipped_checks: Vec<String>,
 }
 
 impl<'a> DeploymentCheck<'a> {
     fn new(options: &'a DeploymentOptions, start: InitialClusterState, progress: ProgressLog<'a>) -> Self {
         // The keys come from this seed, and must differ from those of every earlier check.
-        let dice = SeededRng::new(next_u64(&OsEntropy));
-        let market =
-            WorkloadMarket::new(&dice, Arc::new(SystemClock), start.identity).joining(&start.head, &start.settings);
-        let context = ClientContext::new(Instant::now(), &market, &dice, &options.workloads, Some(options.rate));
+        let rng = SeededRng::new(next_u64(&OsEntropy));
+        let market = WorkloadMarket::new(&rng, Arc::new(SystemClock), start.identity)
+            .for_running_ledger(&start.head, &start.settings);
+        let context = ClientContext::new(Instant::now(), &market, &rng, &options.workloads, Some(options.rate));
         let first_batch = if start.head.size.get() == 0 { 1 } else { start.head.batch };
         let follower = |address: &String| Arc::new(LogFollower::new(&context, &options.access, address, first_batch));
         let followers: Vec<_> = options.access.addresses.iter().map(follower).collect();
-        let following = followers.iter().cloned().map(LogFollower::run).collect();
-        let mut skipped = vec![
+        let follower_tasks = followers.iter().cloned().map(LogFollower::run).collect();
+        let mut skipped_checks = vec![
             "identity, soundness, availability, governors and privacy: these checks need control of the cluster's processes"
                 .to_owned(),
         ];
-        skipped
-            .extend(start.unlisted.iter().map(|node| format!("the log of node {node}: it is not among the endpoints")));
+        skipped_checks.extend(
+            start.unlisted_nodes.iter().map(|node| format!("the log of node {node}: it is not among the endpoints")),
+        );
         if options.workloads.contains(&ClientWorkload::Strategies) && !market.has_references {
-            skipped.push(format!("swaps in one transaction: protocol {} has no references", start.settings.protocol));
+            skipped_checks
+                .push(format!("swaps in one transaction: protocol {} has no references", start.settings.protocol));
         }
         if start.settings.is_private {
-            skipped.push("commands with several signers: a private ledger refuses them".to_owned());
+            skipped_checks.push("commands with several signers: a private ledger refuses them".to_owned());
         }
-        Self { options, progress, start, context, followers, following, findings: CheckResults::default(), skipped }
+        Self {
+            options,
+            progress,
+            start,
+            context,
+            followers,
+            follower_tasks,
+            findings: CheckResults::default(),
+            skipped_checks,
+        }
     }
 
     async fn run(mut self, stop: impl Future<Output = ()>) -> anyhow::Result<LiveReport> {
         let DeploymentOptions { access, clients, workloads, directory, .. } = self.options;
         let watcher = StatusWatcher::start(&self.context, access.addresses.iter().cloned().zip(access.each()));
         self.check_visibility().await.context("the cluster is unavailable. Check it with `seriatim admin status`")?;
-        let (mut loaded, mut finished) = (Duration::ZERO..Duration::ZERO, None);
+        let (mut load_period, mut finished) = (Duration::ZERO..Duration::ZERO, None);
         let mut coverage = CheckResults::default();
         if self.context.findings().is_violated() {
-            self.skipped.push("the workloads: the endpoints had diverged before the start".to_owned());
+            self.skipped_checks.push("the workloads: the endpoints had diverged before the start".to_owned());
         } else {
             let running = RunningWorkloads::start(&self.context, access, *clients, workloads, None).await?;
-            loaded.start = self.context.begin_load();
+            load_period.start = self.context.begin_load();
             tokio::select! {
                 () = self.show_progress() => {}
                 // Cancelling the other branch loses nothing: it only waits and prints.
                 () = stop => {}
             }
-            loaded.end = self.context.now();
-            coverage = self.context.activity().check(loaded.end);
+            load_period.end = self.context.now();
+            coverage = self.context.activity().check(load_period.end);
             finished = self.finish(running).await?;
         }
-        self.context.ignore_answers();
-        let complete = self.catch_up().await;
+        self.context.ignore_responses();
+        let fully_read = self.catch_up().await;
         let tracks = watcher.stop();
         self.findings.extend(self.context.findings());
         self.findings.mark_undecided(Property::Recovery);
         let journal = self.context.take_journal();
         write_histories(directory, &journal, &self.context.market)?;
-        let log = self.check_logs(&complete, &journal, finished.as_ref()).await?;
+        let log = self.check_logs(&fully_read, &journal, finished.as_ref()).await?;
         self.findings.extend(registers::check(journal.operations(), &self.context.market.registers()));
         self.findings.mark_undecided(Property::Recovery);
         self.findings.extend(coverage);
-        let batches = logs::after(&log, &self.start.head).len();
-        Ok(LiveReport::new(self.settings(), &journal, Vec::new(), tracks, &loaded, &self.findings, batches))
+        let batches = logs::batches_after(&log, &self.start.head).len();
+        Ok(LiveReport::new(
+            self.settings(),
+            &journal,
+            Vec::new(),
+            tracks,
+            &load_period,
+            &self.findings,
+            batches,
+        ))
     }
 
     async fn check_visibility(&self) -> anyhow::Result<()> {
@@ -164,17 +183,17 @@ impl<'a> DeploymentCheck<'a> {
 
     /// Prints progress until the duration has passed.
     async fn show_progress(&self) {
-        let (began, duration) = (Instant::now(), self.options.duration);
+        let (started_at, duration) = (Instant::now(), self.options.duration);
         (self.progress)(&format!("the workloads are running for {} s: inject faults now", duration.as_secs()));
-        while began.elapsed() < duration {
-            sleep_until(began + duration.min(began.elapsed() + PROGRESS_INTERVAL)).await;
+        while started_at.elapsed() < duration {
+            sleep_until(started_at + duration.min(started_at.elapsed() + PROGRESS_INTERVAL)).await;
             let stalled = self.context.now().saturating_sub(self.context.newest_committed()).as_secs();
             let state = if stalled < 2 { String::new() } else { format!(", no commit for {stalled} s") };
             (self.progress)(&format!(
                 "{} of {} s: {} calls{state}",
-                began.elapsed().as_secs(),
+                started_at.elapsed().as_secs(),
                 duration.as_secs(),
-                self.context.calls()
+                self.context.call_count()
             ));
         }
     }
@@ -185,8 +204,8 @@ impl<'a> DeploymentCheck<'a> {
         self.context.stop();
         self.findings.count_checks(Property::Recovery, self.followers.len());
         if let Err(fault) = self.check_visibility().await {
-            let why = format!("{fault:#}. End the faults before the workloads end, or raise --wait");
-            self.findings.undecided(Property::Recovery, why);
+            let reason = format!("{fault:#}. End the faults before the workloads end, or raise --wait");
+            self.findings.record_undecided(Property::Recovery, reason);
             return Ok(None);
         }
         // Strategies do not recover from a rollback, so waiting for them would only delay the verdict.
@@ -195,8 +214,8 @@ impl<'a> DeploymentCheck<'a> {
         }
         let (limit, is_pruned) =
             (self.options.wait.max(STEP_TIMEOUT_MIN), self.start.settings.keep_history_ms.is_some());
-        let Ok(ended) = timeout(limit, workloads.finish(is_pruned, &mut self.findings)).await else {
-            self.findings.undecided(
+        let Ok(result) = timeout(limit, workloads.finish(is_pruned, &mut self.findings)).await else {
+            self.findings.record_undecided(
                 Property::Recovery,
                 format!(
                     "the clients did not finish within {limit:?}. If faults were still active, raise --wait above that"
@@ -204,7 +223,7 @@ impl<'a> DeploymentCheck<'a> {
             );
             return Ok(None);
         };
-        ended.map(|()| Some(workloads))
+        result.map(|()| Some(workloads))
     }
 
     /// Waits for the log followers to catch up, then stops them. Returns the addresses of the nodes whose logs were
@@ -218,38 +237,38 @@ impl<'a> DeploymentCheck<'a> {
             self.followers.iter().map(|follower| retry(wait, self.progress, move || follower.catch_up(limit))),
         )
         .await;
-        self.following.shutdown().await;
-        let mut complete = Vec::new();
+        self.follower_tasks.shutdown().await;
+        let mut fully_read = Vec::new();
         for (address, result) in self.options.access.addresses.iter().zip(results) {
             match result {
-                Ok(()) => complete.push(address.clone()),
-                Err(fault) => self.findings.undecided(
+                Ok(()) => fully_read.push(address.clone()),
+                Err(fault) => self.findings.record_undecided(
                     Property::EqualReplicas,
                     format!("the log of {address} cannot be read to its end: {fault:#}"),
                 ),
             }
         }
-        complete
+        fully_read
     }
 
     /// Runs the checks that need the log, and returns the log. `fully_read` lists the nodes whose logs were read
     /// completely.
     async fn check_logs(
         &mut self,
-        complete: &[String],
+        fully_read: &[String],
         journal: &Journal,
         workloads: Option<&RunningWorkloads>,
     ) -> anyhow::Result<ReportedLog> {
         (self.progress)("checking the history");
         let copied: Vec<_> =
-            self.followers.iter().map(|follower| (follower.address.clone(), follower.take())).collect();
+            self.followers.iter().map(|follower| (follower.address.clone(), follower.take_log())).collect();
         let interference = copied.iter().find_map(|(_, copy)| copy.interference);
         let mut copies: Vec<_> = copied.into_iter().map(|(address, copy)| (address, copy.batches)).collect();
-        let log = read_back::compare(&copies, &mut self.findings);
+        let log = read_back::compare_logs(&copies, &mut self.findings);
         read_back::check_log_time(&log, &mut self.findings);
-        let obstacle = if self.findings.is_violated() {
+        let skip_reason = if self.findings.is_violated() {
             "a violation was found first".to_owned()
-        } else if complete.is_empty() {
+        } else if fully_read.is_empty() {
             "no node's log could be read to its end".to_owned()
         } else if let Some(gap) = logs::first_gap(&log, &self.start.head) {
             format!("batch {gap} was pruned before it could be read. Set a retention period longer than any outage")
@@ -258,23 +277,25 @@ impl<'a> DeploymentCheck<'a> {
         } else {
             drop(copies);
             // Check receipts and attestations first, because the ledger may soon prune the data that these checks read.
-            self.check_receipts(complete, &log).await?;
+            self.check_receipts(fully_read, &log).await?;
             self.check_attestations(&log).await?;
             logs::replay(&log, &self.start, journal, &mut self.findings);
             let resolved = logs::resolve_unknown(&log, journal, self.context.now(), &mut self.findings);
             match workloads {
                 Some(workloads) => workloads.check(&resolved, &mut self.findings),
-                None => self.skipped.push("the results of the SDK's strategies: the clients did not finish".to_owned()),
+                None => self
+                    .skipped_checks
+                    .push("the results of the SDK's strategies: the clients did not finish".to_owned()),
             }
-            if !logs::is_whole(&log) {
-                self.skipped.push("Merkle roots, UTXO digests and other clients' transactions: the model replays only the transactions of this run".to_owned());
+            if !logs::is_complete_log(&log) {
+                self.skipped_checks.push("Merkle roots, UTXO digests and other clients' transactions: the model replays only the transactions of this run".to_owned());
             }
             return Ok(log);
         };
-        copies.retain(|(address, _)| complete.contains(address));
-        logs::find_lost(&copies, &self.start.head, journal, &mut self.findings);
-        self.findings.undecided(Property::Outcomes, format!("the log was not replayed: {obstacle}"));
-        self.skipped.push(
+        copies.retain(|(address, _)| fully_read.contains(address));
+        logs::report_lost_transactions(&copies, &self.start.head, journal, &mut self.findings);
+        self.findings.record_undecided(Property::Outcomes, format!("the log was not replayed: {skip_reason}"));
+        self.skipped_checks.push(
             "invariants 1 to 4, 7 to 9 and 11, reads, receipts and the SDK's strategies: the log was not replayed"
                 .to_owned(),
         );
@@ -291,10 +312,10 @@ impl<'a> DeploymentCheck<'a> {
                 .map_or(0, |keep_ms| SystemClock.unix_millis().saturating_sub(keep_ms / 2));
             let recent = &log[log.partition_point(|(head, ..)| head.log_time.unix_millis() < oldest_ms)..];
             if recent.iter().all(|(_, records, _)| records.is_empty()) {
-                self.skipped
+                self.skipped_checks
                     .push(format!("the receipts of {address}: the transactions of this run are about to be pruned"));
             }
-            read_back::receipts(&connect(&self.options.access.only(address))?, recent, &mut self.findings).await;
+            read_back::verify_receipts(&connect(&self.options.access.only(address))?, recent, &mut self.findings).await;
         }
         Ok(())
     }
@@ -302,7 +323,7 @@ impl<'a> DeploymentCheck<'a> {
     async fn check_attestations(&mut self, log: &[ReportedBatch]) -> anyhow::Result<()> {
         let provers: Vec<Party> = self.start.settings.provers.keys.iter().copied().collect();
         if provers.is_empty() {
-            self.skipped.push("invariant 11: the cluster has no prover".to_owned());
+            self.skipped_checks.push("invariant 11: the cluster has no prover".to_owned());
             return Ok(());
         }
         (self.progress)("checking the provers' attestations");
@@ -316,12 +337,16 @@ impl<'a> DeploymentCheck<'a> {
         .await
         .is_ok();
         let is_reconfigured = log.last().is_some_and(|(head, ..)| head.epoch != self.start.head.epoch);
-        if has_caught_up && logs::is_whole(log) && self.start.settings.keep_history_ms.is_none() && !is_reconfigured {
+        if has_caught_up
+            && logs::is_complete_log(log)
+            && self.start.settings.keep_history_ms.is_none()
+            && !is_reconfigured
+        {
             self.findings.extend(attestations::check(&client, name, &provers, None).await);
         } else {
-            let heads: Vec<Head> = logs::after(log, &self.start.head).iter().map(|(head, ..)| *head).collect();
+            let heads: Vec<Head> = logs::batches_after(log, &self.start.head).iter().map(|(head, ..)| *head).collect();
             self.findings.extend(attestations::check_heads(&client, name, &heads).await);
-            self.skipped.push("replay of prover evidence: attestations were only compared with signed heads. Run `seriatim verify ledger` for a full replay".to_owned());
+            self.skipped_checks.push("replay of prover evidence: attestations were only compared with signed heads. Run `seriatim verify ledger` for a full replay".to_owned());
         }
         Ok(())
     }
@@ -335,9 +360,9 @@ impl<'a> DeploymentCheck<'a> {
             validators: self.start.settings.validators.keys.len(),
             prover: !self.start.settings.provers.keys.is_empty(),
             clients: self.options.clients,
-            workloads: self.options.workloads.iter().map(name).collect(),
+            workloads: self.options.workloads.iter().map(cli_name).collect(),
             network: if self.options.access.tls.is_some() { "external, with TLS" } else { "external" }.to_owned(),
-            skipped: self.skipped.clone(),
+            skipped: self.skipped_checks.clone(),
         }
     }
 }
@@ -353,7 +378,7 @@ async fn retry<T, F: Future<Output = anyhow::Result<T>>>(
     progress: ProgressLog<'_>,
     attempt: impl Fn() -> F,
 ) -> anyhow::Result<T> {
-    let (began, mut next_message) = (Instant::now(), Duration::ZERO);
+    let (started_at, mut next_message) = (Instant::now(), Duration::ZERO);
     loop {
         let fault = match attempt().await {
             Ok(result) => return Ok(result),
@@ -363,15 +388,15 @@ async fn retry<T, F: Future<Output = anyhow::Result<T>>>(
             || fault.downcast_ref::<Problem>().is_some_and(|problem| {
                 problem.retry() == Retry::Never || problem.kind == ProblemKind::CertificateRefused
             });
-        if is_permanent || began.elapsed() >= wait {
+        if is_permanent || started_at.elapsed() >= wait {
             return Err(fault);
         }
-        if began.elapsed() >= next_message {
+        if started_at.elapsed() >= next_message {
             progress(&format!(
                 "waiting for up to {} s more: {fault:#}",
-                wait.saturating_sub(began.elapsed()).as_secs()
+                wait.saturating_sub(started_at.elapsed()).as_secs()
             ));
-            next_message = began.elapsed() + PROGRESS_INTERVAL;
+            next_message = started_at.elapsed() + PROGRESS_INTERVAL;
         }
         sleep(RETRY_INTERVAL).await;
     }

@@ -34,7 +34,7 @@ pub(super) struct LiveDisk {
     image: Option<PathBuf>,
 }
 
-fn run(program: &str, arguments: &[&OsStr]) -> io::Result<()> {
+fn run_command(program: &str, arguments: &[&OsStr]) -> io::Result<()> {
     let output = Command::new(program).args(arguments).output()?;
     if output.status.success() {
         return Ok(());
@@ -43,7 +43,7 @@ fn run(program: &str, arguments: &[&OsStr]) -> io::Result<()> {
 }
 
 /// The mount points of the disks of all runs on this machine, each with the process id of its runner.
-pub(super) fn mounted() -> Vec<(PathBuf, u32)> {
+pub(super) fn mounted_disks() -> Vec<(PathBuf, u32)> {
     let mounts = procfs::process::Process::myself().and_then(|process| process.mountinfo());
     let runner = |source: &str| {
         let device = Path::new(source).file_name()?.to_str()?;
@@ -56,14 +56,14 @@ pub(super) fn mounted() -> Vec<(PathBuf, u32)> {
 
 /// Unmounts the file systems left behind by runners that exited without cleaning up, and returns their mount points.
 /// Thaws them first, because a frozen file system blocks even killed processes.
-pub(super) fn reclaim() -> Vec<PathBuf> {
+pub(super) fn unmount_orphaned() -> Vec<PathBuf> {
     let mut unmounted = Vec::new();
-    for (root, runner) in mounted() {
+    for (root, runner) in mounted_disks() {
         if !Path::new("/proc").join(runner.to_string()).exists() {
             let disk = LiveDisk { root, image: Some(PathBuf::new()) };
-            disk.release();
+            disk.thaw_if_frozen();
             // The run's processes may still be exiting, with open files.
-            match run("umount", &["--lazy".as_ref(), disk.root.as_os_str()]) {
+            match run_command("umount", &["--lazy".as_ref(), disk.root.as_os_str()]) {
                 Ok(()) => unmounted.push(disk.root),
                 Err(error) => tracing::warn!(%error, "a file system left by an aborted run could not be unmounted"),
             }
@@ -73,16 +73,16 @@ pub(super) fn reclaim() -> Vec<PathBuf> {
 }
 
 /// Returns the reason why this machine cannot inject disk faults, or `None` if it can.
-pub(super) fn missing() -> Option<String> {
+pub(super) fn unsupported_reason() -> Option<String> {
     let probe = std::env::temp_dir().join(format!("seriatim-chaos-probe-{}", std::process::id()));
-    let made = LiveDisk::with_file_system(&probe.join("disk")).and_then(|disk| {
+    let result = LiveDisk::with_file_system(&probe.join("disk")).and_then(|disk| {
         let cut = disk.cut_power();
-        disk.detach().and(cut)
+        disk.unmount().and(cut)
     });
     if let Err(error) = fs::remove_dir_all(&probe) {
         tracing::debug!(%error, "the probe directory could not be removed");
     }
-    made.err().map(|error| error.to_string())
+    result.err().map(|error| error.to_string())
 }
 
 impl LiveDisk {
@@ -99,29 +99,31 @@ impl LiveDisk {
         File::create(&image)?.set_len(IMAGE_BYTES)?;
         // the nodes run as root, so reserve no blocks for root; otherwise they could still write to a full disk
         let options = ["-q", "-F", "-m", "0"].map(OsStr::new);
-        run("mkfs.ext4", &[&options[..], &[image.as_os_str()]].concat())?;
+        run_command("mkfs.ext4", &[&options[..], &[image.as_os_str()]].concat())?;
         let disk = Self { root: root.to_owned(), image: Some(image) };
-        disk.attach()?;
+        disk.mount()?;
         Ok(disk)
     }
 
-    fn attach(&self) -> io::Result<()> {
+    fn mount(&self) -> io::Result<()> {
         match &self.image {
-            Some(image) => run("mount", &["-o".as_ref(), "loop".as_ref(), image.as_os_str(), self.root.as_os_str()]),
+            Some(image) => {
+                run_command("mount", &["-o".as_ref(), "loop".as_ref(), image.as_os_str(), self.root.as_os_str()])
+            }
             None => Ok(()),
         }
     }
 
     /// Unmounts the file system, which no process may use any more.
-    pub(super) fn detach(&self) -> io::Result<()> {
+    pub(super) fn unmount(&self) -> io::Result<()> {
         if self.image.is_none() {
             return Ok(());
         }
-        run("umount", &[self.root.as_os_str()])
+        run_command("umount", &[self.root.as_os_str()])
     }
 
     /// Thaws the file system if it is frozen. While it is frozen, even a killed process cannot exit.
-    pub(super) fn release(&self) {
+    pub(super) fn thaw_if_frozen(&self) {
         if self.image.is_some()
             && let Err(error) = self.thaw()
         {
@@ -130,28 +132,28 @@ impl LiveDisk {
     }
 
     /// The node's data directory.
-    pub(super) fn data(&self) -> PathBuf {
+    pub(super) fn data_directory(&self) -> PathBuf {
         self.root.join("data")
     }
 
     /// Cuts the power: every later call fails, and data that was not synced is lost.
     pub(super) fn cut_power(&self) -> io::Result<()> {
-        run("python3", &["-c".as_ref(), POWER_CUT_SCRIPT.as_ref(), self.root.as_os_str()])
+        run_command("python3", &["-c".as_ref(), POWER_CUT_SCRIPT.as_ref(), self.root.as_os_str()])
     }
 
     /// Restores the power after a cut. No process may use the disk.
     pub(super) fn restore_power(&self) -> io::Result<()> {
-        self.detach()?;
-        self.attach()
+        self.unmount()?;
+        self.mount()
     }
 
-    fn filler(&self) -> PathBuf {
+    fn filler_path(&self) -> PathBuf {
         self.root.join("filler")
     }
 
     /// Fills the disk. A repeated call takes the space that has become free since.
     pub(super) fn fill(&self) -> io::Result<()> {
-        let file = File::options().append(true).create(true).open(self.filler())?;
+        let file = File::options().append(true).create(true).open(self.filler_path())?;
         let free = statvfs(&self.root)?;
         let mut bytes = (free.f_bavail * free.f_frsize).max(BLOCK_BYTES);
         while bytes >= BLOCK_BYTES {
@@ -165,23 +167,23 @@ impl LiveDisk {
     }
 
     /// Frees the space that [`Self::fill`] occupied.
-    pub(super) fn free(&self) -> io::Result<()> {
-        fs::remove_file(self.filler())
+    pub(super) fn remove_filler(&self) -> io::Result<()> {
+        fs::remove_file(self.filler_path())
     }
 
     /// Blocks every write and sync until [`Self::thaw`].
     pub(super) fn freeze(&self) -> io::Result<()> {
-        run("fsfreeze", &["-f".as_ref(), self.root.as_os_str()])
+        run_command("fsfreeze", &["-f".as_ref(), self.root.as_os_str()])
     }
 
     /// Unblocks the writes and syncs that [`Self::freeze`] blocked.
     pub(super) fn thaw(&self) -> io::Result<()> {
-        run("fsfreeze", &["-u".as_ref(), self.root.as_os_str()])
+        run_command("fsfreeze", &["-u".as_ref(), self.root.as_os_str()])
     }
 
     /// Deletes the node's data.
     pub(super) fn wipe(&self) -> io::Result<()> {
-        match fs::remove_dir_all(self.data()) {
+        match fs::remove_dir_all(self.data_directory()) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             Err(_) | Ok(()) => Ok(()),
         }
@@ -190,38 +192,39 @@ impl LiveDisk {
     /// Flips a random bit in either the log or the tables, with equal probability. Chooses only non-zero bytes, because
     /// preallocated space is zero. Returns the location, or `None` if there is no such byte. No process may be using
     /// the disk.
-    pub(super) fn flip_bit(&self, dice: &SeededRng) -> io::Result<Option<FlippedBit>> {
-        let root = self.data();
-        let filled = files(&root)?.into_iter().filter(|file| fs::metadata(file).is_ok_and(|found| found.len() > 0));
-        let (in_log, elsewhere): (Vec<PathBuf>, Vec<PathBuf>) =
+    pub(super) fn flip_bit(&self, rng: &SeededRng) -> io::Result<Option<FlippedBit>> {
+        let root = self.data_directory();
+        let filled =
+            ledger_files(&root)?.into_iter().filter(|file| fs::metadata(file).is_ok_and(|found| found.len() > 0));
+        let (log_files, other_files): (Vec<PathBuf>, Vec<PathBuf>) =
             filled.partition(|file| file.starts_with(root.join(LOG_DIRECTORY)) && !file.ends_with("INTEGRITY"));
-        let of_log = dice.chance(500);
-        let Some(file) = dice.pick(if of_log { &in_log } else { &elsewhere }) else { return Ok(None) };
+        let is_in_log = rng.chance(500);
+        let Some(file) = rng.pick(if is_in_log { &log_files } else { &other_files }) else { return Ok(None) };
         let mut content = fs::read(file)?;
         let length = content.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
-        let drawn = usize::try_from(dice.number()).unwrap_or_default() % length.max(1);
-        let mut written = content.iter_mut().enumerate().skip(drawn).filter(|(_, byte)| **byte != 0);
-        let Some((place, byte)) = written.next() else { return Ok(None) };
-        *byte ^= 1 << dice.between(0..=7);
+        let start = usize::try_from(rng.next_u64()).unwrap_or_default() % length.max(1);
+        let mut written = content.iter_mut().enumerate().skip(start).filter(|(_, byte)| **byte != 0);
+        let Some((offset, byte)) = written.next() else { return Ok(None) };
+        *byte ^= 1 << rng.between(0..=7);
         fs::write(file, content)?;
         let name = file.strip_prefix(&root).unwrap_or(file).display();
-        Ok(Some(FlippedBit { what: format!("{name} at byte {place}"), of_log }))
+        Ok(Some(FlippedBit { location: format!("{name} at byte {offset}"), is_in_log }))
     }
 
     /// Flips a bit in one of the running node's current SST files. Returns the location, or `None` if there is no such
     /// file.
-    pub(super) fn flip_table_bit(&self, dice: &SeededRng) -> io::Result<Option<String>> {
+    pub(super) fn flip_table_bit(&self, rng: &SeededRng) -> io::Result<Option<String>> {
         let flip = || {
-            let ledger = self.data().join("ledger");
-            let mut tables = files(&ledger.join(fs::read_to_string(ledger.join("CURRENT_LEDGER"))?.trim()))?;
+            let ledger = self.data_directory().join("ledger");
+            let mut tables = ledger_files(&ledger.join(fs::read_to_string(ledger.join("CURRENT_LEDGER"))?.trim()))?;
             tables.retain(|file| file.extension().is_some_and(|extension| extension == "sst"));
-            let Some(path) = dice.pick(&tables) else { return Ok(None) };
+            let Some(path) = rng.pick(&tables) else { return Ok(None) };
             let file = File::options().read(true).write(true).open(path)?;
-            let (place, mut byte) = (dice.number() % file.metadata()?.len().max(1), [0]);
-            file.read_exact_at(&mut byte, place)?;
-            file.write_all_at(&[byte[0] ^ 1 << dice.between(0..=7)], place)?;
+            let (offset, mut byte) = (rng.next_u64() % file.metadata()?.len().max(1), [0]);
+            file.read_exact_at(&mut byte, offset)?;
+            file.write_all_at(&[byte[0] ^ 1 << rng.between(0..=7)], offset)?;
             file.sync_data()?;
-            Ok(path.file_name().map(|name| format!("byte {place} of {}", name.display())))
+            Ok(path.file_name().map(|name| format!("byte {offset} of {}", name.display())))
         };
         // RocksDB creates and deletes files concurrently
         flip().or_else(|error: io::Error| {
@@ -238,19 +241,19 @@ impl LiveDisk {
 #[derive(Debug)]
 pub(super) struct FlippedBit {
     /// The file and the offset, for messages.
-    pub(super) what: String,
+    pub(super) location: String,
     /// Whether the bit is in the log, which a node reads completely at startup.
-    pub(super) of_log: bool,
+    pub(super) is_in_log: bool,
 }
 
 /// The ledger's files below a data directory, without locks, keys and RocksDB's text log.
-fn files(directory: &Path) -> io::Result<Vec<PathBuf>> {
+fn ledger_files(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(directory)? {
         let path = entry?.path();
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
         if path.is_dir() {
-            found.extend(files(&path)?);
+            found.extend(ledger_files(&path)?);
         } else if name != "LOCK" && !name.ends_with(".key") && !name.starts_with("LOG") {
             found.push(path);
         }

@@ -62,8 +62,7 @@ impl LiveDrivers {
             context: Arc::clone(context),
             faults: Arc::default(),
         };
-        let opening =
-            SdkApplications::open(Box::new(environment.clone()), Arc::new(SystemClock), context.dice.branch());
+        let opening = SdkApplications::open(Box::new(environment.clone()), Arc::new(SystemClock), context.rng.fork());
         let applications = Box::pin(opening).await.with_context(|| {
             format!("the driver `{command}` did not start: check --driver and {}", environment.log.display())
         })?;
@@ -109,7 +108,7 @@ impl DriverHistory {
             }
             Err(fault) => {
                 for property in Property::DESK_PROPERTIES.into_iter().chain([Property::Outcomes]) {
-                    findings.undecided(property, format!("the drivers' transactions cannot be read: {fault:#}"));
+                    findings.record_undecided(property, format!("the drivers' transactions cannot be read: {fault:#}"));
                 }
                 None
             }
@@ -135,11 +134,11 @@ impl DriverHistory {
                 // Drivers never change a policy, and a change has no signers.
                 if is_own && received.policy_change().is_none() && !context.has_submitted(&id) {
                     let members = vec![canonical_bytes(&received).into()];
-                    let call = ClientCall::Submission { members, ids: vec![id], answers: vec![None] };
+                    let call = ClientCall::Submission { members, ids: vec![id], responses: vec![None] };
                     submissions.push(Operation {
                         client: DRIVERS_CLIENT_ID,
-                        invoked: Duration::ZERO,
-                        answered: None,
+                        invoked_at: Duration::ZERO,
+                        responded_at: None,
                         call,
                     });
                 }

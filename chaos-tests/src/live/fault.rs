@@ -93,7 +93,7 @@ pub enum Fault {
 
 impl Fault {
     /// Returns how many times this fault is injected in each round of all fault kinds.
-    pub(super) const fn times(self) -> usize {
+    pub(super) const fn injections_per_round(self) -> usize {
         // acknowledged outcomes must survive a power cut at any point in time, so inject power cuts more often
         if matches!(self, Self::PowerCut | Self::PowerCutAll) { 4 } else { 1 }
     }

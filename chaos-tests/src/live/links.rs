@@ -53,7 +53,7 @@ pub(super) enum FirewallAction {
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 struct LinksState {
     /// The directions in which the proxies forward nothing.
-    cut: BTreeSet<(LinkEnd, LinkEnd)>,
+    cut_by_proxy: BTreeSet<(LinkEnd, LinkEnd)>,
     /// The directions in which the kernel drops packets.
     cut_by_kernel: BTreeSet<(LinkEnd, LinkEnd)>,
     /// The firewall rules, keyed by the connection's (opener, acceptor).
@@ -74,8 +74,8 @@ impl LinksState {
         let (LinkEnd::Node(opener), LinkEnd::Node(acceptor)) = connection else { return FlowProperties::default() };
         let direction = if from == connection.0 { FlowDirection::Requests } else { FlowDirection::Responses };
         self.impairments.flow(Flow {
-            opener: node_number(opener),
-            acceptor: node_number(acceptor),
+            opener: slot_number(opener),
+            acceptor: slot_number(acceptor),
             class: TrafficClass::Control,
             direction,
         })
@@ -83,8 +83,8 @@ impl LinksState {
 }
 
 /// Returns the one-based number that identifies a node slot in reports.
-pub(super) fn node_number(position: usize) -> u64 {
-    u64::try_from(position + 1).unwrap_or(u64::MAX)
+pub(super) fn slot_number(slot: usize) -> u64 {
+    u64::try_from(slot + 1).unwrap_or(u64::MAX)
 }
 
 /// The state of all links. Clones share it.
@@ -94,7 +94,7 @@ pub(super) struct Links {
     network: Arc<LiveNetwork>,
     name_servers: Option<NameServers>,
     sites: Arc<SiteLinks>,
-    dice: SeededRng,
+    rng: SeededRng,
 }
 
 impl Links {
@@ -102,7 +102,7 @@ impl Links {
         network: LiveNetwork,
         name_servers: Option<NameServers>,
         topology: Topology,
-        dice: &SeededRng,
+        rng: &SeededRng,
     ) -> Self {
         let state = Arc::new(watch::Sender::new(LinksState::default()));
         Self {
@@ -110,7 +110,7 @@ impl Links {
             network: Arc::new(network),
             name_servers,
             sites: Arc::new(SiteLinks::new(topology)),
-            dice: dice.branch(),
+            rng: rng.fork(),
         }
     }
 
@@ -120,7 +120,7 @@ impl Links {
 
     fn site_of(&self, end: LinkEnd) -> usize {
         match end {
-            LinkEnd::Node(position) | LinkEnd::Validator(position) => self.topology().site_of(position),
+            LinkEnd::Node(slot) | LinkEnd::Validator(slot) => self.topology().site_of(slot),
             LinkEnd::Clients | LinkEnd::Prover => 0,
         }
     }
@@ -136,7 +136,7 @@ impl Links {
         for (from, to) in directions {
             let by_kernel = by_kernel && self.network.cut(*from, *to)?;
             self.state.send_modify(|state| {
-                let cuts = if by_kernel { &mut state.cut_by_kernel } else { &mut state.cut };
+                let cuts = if by_kernel { &mut state.cut_by_kernel } else { &mut state.cut_by_proxy };
                 cuts.insert((*from, *to));
             });
         }
@@ -161,8 +161,9 @@ impl Links {
     /// Whether no fault affects this direction of a link.
     pub(super) fn is_healthy(&self, from: LinkEnd, to: LinkEnd) -> bool {
         let (state, link) = (self.state.borrow(), (from, to));
-        let is_cut =
-            state.cut.contains(&link) || state.cut_by_kernel.contains(&link) || state.blocked.contains_key(&link);
+        let is_cut = state.cut_by_proxy.contains(&link)
+            || state.cut_by_kernel.contains(&link)
+            || state.blocked.contains_key(&link);
         let is_detached = state.detached.contains(&from) || state.detached.contains(&to);
         !is_cut && !is_detached && state.conditions == LinkConditions::default()
     }
@@ -190,42 +191,49 @@ impl Links {
     }
 
     /// Breaks every open connection.
-    pub(super) fn reset(&self) {
+    pub(super) fn reset_connections(&self) {
         self.state.send_modify(|state| state.resets += 1);
     }
 
     /// Starts a proxy in front of a process, and returns the proxy's address. The proxy runs until the runtime shuts
     /// down.
-    pub(super) async fn proxy(&self, place: LinkEnd, site: &ProcessAddresses) -> io::Result<SocketAddr> {
+    pub(super) async fn start_proxy(&self, link_end: LinkEnd, site: &ProcessAddresses) -> io::Result<SocketAddr> {
         let (listener, target) = (TcpListener::bind(site.proxy_address).await?, site.grpc);
         let address = listener.local_addr()?;
         let links = self.clone();
         drop(tokio::spawn(async move {
             loop {
-                let Ok((near, peer)) = listener.accept().await else { continue };
-                drop(tokio::spawn(links.clone().relay(near, peer, address, place, target)));
+                let Ok((inbound, peer)) = listener.accept().await else { continue };
+                drop(tokio::spawn(links.clone().relay(inbound, peer, address, link_end, target)));
             }
         }));
         Ok(address)
     }
 
-    async fn relay(self, near: TcpStream, peer: SocketAddr, here: SocketAddr, place: LinkEnd, target: SocketAddr) {
+    async fn relay(
+        self,
+        inbound: TcpStream,
+        peer: SocketAddr,
+        local_address: SocketAddr,
+        link_end: LinkEnd,
+        target: SocketAddr,
+    ) {
         let links = self.clone();
-        let found = tokio::task::spawn_blocking(move || links.network.owner(peer, here)).await;
+        let found = tokio::task::spawn_blocking(move || links.network.identify_peer(peer, local_address)).await;
         let from = found.unwrap_or(LinkEnd::Clients);
         // if no process is listening, close the connection as if it had been refused
-        let Some(far) = self.connect(from, target).await else { return };
-        if let Err(error) = near.set_nodelay(true).and(far.set_nodelay(true)) {
+        let Some(outbound) = self.connect(from, target).await else { return };
+        if let Err(error) = inbound.set_nodelay(true).and(outbound.set_nodelay(true)) {
             tracing::debug!(%error, "cannot set TCP_NODELAY; small messages may be delayed");
         }
-        let (near_in, near_out) = near.into_split();
-        let (far_in, far_out) = far.into_split();
+        let (inbound_reader, inbound_writer) = inbound.into_split();
+        let (outbound_reader, outbound_writer) = outbound.into_split();
         let mut state = self.state.subscribe();
         let resets = state.borrow_and_update().resets;
-        let connection = (from, place);
+        let connection = (from, link_end);
         let is_rejected = |state: &LinksState| state.blocked.get(&connection) == Some(&FirewallAction::Reject);
-        let requests = self.pump(connection, from, place, near_in, far_out);
-        let responses = self.pump(connection, place, from, far_in, near_out);
+        let requests = self.forward_stream(connection, from, link_end, inbound_reader, outbound_writer);
+        let responses = self.forward_stream(connection, link_end, from, outbound_reader, inbound_writer);
         tokio::select! {
             () = async { tokio::join!(requests, responses); } => {}
             // dropping the socket halves resets both connections
@@ -239,7 +247,7 @@ impl Links {
         loop {
             let attempt = async {
                 let socket = TcpSocket::new_v4()?;
-                if let Some(source) = self.network.source(from) {
+                if let Some(source) = self.network.source_address(from) {
                     socket.bind(SocketAddr::new(source, 0))?;
                 }
                 socket.connect(target).await
@@ -259,7 +267,7 @@ impl Links {
 
     /// Forwards one direction of a connection, up to and including the end of the stream. `connection` is the pair
     /// (opener, acceptor).
-    async fn pump(
+    async fn forward_stream(
         &self,
         connection: (LinkEnd, LinkEnd),
         from: LinkEnd,
@@ -270,13 +278,14 @@ impl Links {
         let (in_flight, mut arriving) = mpsc::channel::<(Instant, Bytes)>(CHUNKS_IN_FLIGHT_MAX);
         let reading = self.read_chunks(connection, from, to, input, in_flight);
         let mut state = self.state.subscribe();
-        let is_open = |state: &LinksState| !state.cut.contains(&(from, to)) && !state.blocked.contains_key(&connection);
+        let is_open =
+            |state: &LinksState| !state.cut_by_proxy.contains(&(from, to)) && !state.blocked.contains_key(&connection);
         let arriving = async {
             while let Some((arrival, chunk)) = arriving.recv().await {
                 sleep_until(arrival).await;
                 // a chunk above the size limit holds up its connection, as a packet above the path's MTU does
                 let passes =
-                    |state: &LinksState| is_open(state) && state.properties(connection, from).passes(chunk.len());
+                    |state: &LinksState| is_open(state) && state.properties(connection, from).can_deliver(chunk.len());
                 let is_intact = state.wait_for(passes).await.is_ok();
                 if !is_intact || output.write_all(&chunk).await.is_err() {
                     return;
@@ -303,7 +312,7 @@ impl Links {
         in_flight: mpsc::Sender<(Instant, Bytes)>,
     ) {
         let mut buffer = vec![0; CHUNK_BYTES];
-        let mut last = Instant::now();
+        let mut last_arrival = Instant::now();
         let properties = || self.state.borrow().properties(connection, from);
         // a slow link delivers its data gradually
         let chunk_bytes = || match properties() {
@@ -315,13 +324,14 @@ impl Links {
                 sleep(properties().transmission_time(count)).await;
             }
             let LinkConditions { delay_ms, jitter_ms, loss_per_mille } = self.state.borrow().conditions;
-            let retransmission = if self.dice.chance(loss_per_mille) { RETRANSMISSION_DELAY } else { Duration::ZERO };
-            let delay = Duration::from_millis(delay_ms + self.dice.between(0..=jitter_ms))
+            let retransmission = if self.rng.chance(loss_per_mille) { RETRANSMISSION_DELAY } else { Duration::ZERO };
+            let delay = Duration::from_millis(delay_ms + self.rng.between(0..=jitter_ms))
                 + retransmission
-                + properties().draw_delay(&self.dice);
-            last = last.max(self.sites.transmit(self.site_of(from), self.site_of(to), count).await + delay);
+                + properties().draw_delay(&self.rng);
+            last_arrival =
+                last_arrival.max(self.sites.transmit(self.site_of(from), self.site_of(to), count).await + delay);
             let chunk = Bytes::copy_from_slice(buffer.get(..count).unwrap_or_default());
-            if in_flight.send((last, chunk)).await.is_err() {
+            if in_flight.send((last_arrival, chunk)).await.is_err() {
                 return;
             }
         }

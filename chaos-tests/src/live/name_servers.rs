@@ -33,7 +33,7 @@ shift; exec "$@""#;
 /// A shared handle to the DNS servers of a run. The servers run until the runtime shuts down.
 #[derive(Debug, Clone)]
 pub(super) struct NameServers {
-    configuration: String,
+    config_directory: String,
     state: Arc<Mutex<NameServerState>>,
 }
 
@@ -41,7 +41,7 @@ pub(super) struct NameServers {
 struct NameServerState {
     records: BTreeMap<String, Ipv4Addr>,
     /// The number of servers, counted from the first, that ignore queries.
-    silent: usize,
+    silent_count: usize,
 }
 
 impl NameServers {
@@ -51,11 +51,11 @@ impl NameServers {
         std::fs::create_dir_all(&directory)?;
         std::fs::write(directory.join("resolv.conf"), NAME_SERVERS.map(|it| format!("nameserver {it}\n")).concat())?;
         std::fs::write(directory.join("nsswitch.conf"), "hosts: files dns\n")?;
-        let servers = Self { configuration: directory.display().to_string(), state: Arc::default() };
+        let servers = Self { config_directory: directory.display().to_string(), state: Arc::default() };
         for (index, address) in NAME_SERVERS.into_iter().enumerate() {
             drop(tokio::spawn(servers.clone().serve(index, UdpSocket::bind((address, DNS_PORT)).await?)));
         }
-        let (host, wrapper) = ("ns.chaos.test", servers.wrapper(None));
+        let (host, wrapper) = ("ns.chaos.test", servers.command_prefix(None));
         lock(&servers.state).records.insert(host.to_owned(), NAME_SERVERS[0]);
         let look_up = move || Command::new(&wrapper[0]).args(&wrapper[1..]).args(["getent", "hosts", host]).output();
         let output = spawn_blocking(look_up).await?.context("running unshare")?;
@@ -74,18 +74,19 @@ impl NameServers {
 
     /// Makes the first `count` servers ignore queries, and the others respond.
     pub(super) fn set_silent(&self, count: usize) {
-        lock(&self.state).silent = count;
+        lock(&self.state).silent_count = count;
     }
 
     /// The command prefix that makes a process use these servers.
     ///
     /// A mount namespace keeps its file systems alive, so they could not be mounted afresh after a power cut. The command
     /// therefore detaches the disks of all nodes, except for the disk that holds the process's own data directory.
-    pub(super) fn wrapper(&self, data: Option<&Path>) -> Vec<String> {
-        let own = data.and_then(|data| data.parent()?.canonicalize().ok());
-        let others = disk::mounted().into_iter().map(|(root, _)| root).filter(|root| Some(root) != own.as_ref());
+    pub(super) fn command_prefix(&self, data: Option<&Path>) -> Vec<String> {
+        let own_disk = data.and_then(|data| data.parent()?.canonicalize().ok());
+        let others =
+            disk::mounted_disks().into_iter().map(|(root, _)| root).filter(|root| Some(root) != own_disk.as_ref());
         let command =
-            ["unshare", "--mount", "--propagation=private", "sh", "-c", RESOLVER_SETUP_SCRIPT, &self.configuration];
+            ["unshare", "--mount", "--propagation=private", "sh", "-c", RESOLVER_SETUP_SCRIPT, &self.config_directory];
         let others = others.map(|root| root.display().to_string());
         command.into_iter().map(str::to_owned).chain(others).chain(["--".to_owned()]).collect()
     }
@@ -94,7 +95,7 @@ impl NameServers {
         let mut query = [0; MESSAGE_BYTES_MAX];
         loop {
             let Ok((length, client)) = socket.recv_from(&mut query).await else { continue };
-            if index < lock(&self.state).silent {
+            if index < lock(&self.state).silent_count {
                 continue;
             }
             let Some(response) = respond(&query[..length], &lock(&self.state).records) else { continue };
@@ -114,12 +115,12 @@ fn respond(query: &[u8], records: &BTreeMap<String, Ipv4Addr>) -> Option<Vec<u8>
     }
     let question = query.get(HEADER_BYTES..=offset + TYPE_A_CLASS_IN.len())?;
     let record = records.get(&labels.join("."));
-    let answer = record.filter(|_| question.ends_with(&TYPE_A_CLASS_IN));
+    let resolved = record.filter(|_| question.ends_with(&TYPE_A_CLASS_IN));
     // An authoritative response, with recursion desired and available.
     let flags = [0x85, 0x80 | if record.is_some() { 0 } else { NAME_ERROR }];
-    let section_counts = [0, 1, 0, u8::from(answer.is_some()), 0, 0, 0, 0];
+    let section_counts = [0, 1, 0, u8::from(resolved.is_some()), 0, 0, 0, 0];
     let mut response = [query.get(..2)?, &flags, &section_counts, question].concat();
-    if let Some(address) = answer {
+    if let Some(address) = resolved {
         let (time_to_live, data_length) = (0_u32.to_be_bytes(), 4_u16.to_be_bytes());
         // A record starts with the same name, type and class as its question.
         response.extend([question, &time_to_live, &data_length, &address.octets()].concat());

@@ -18,17 +18,17 @@ use anyhow::Context as _;
 use tokio::time::{Instant, sleep};
 
 use super::balancer::LoadBalancer;
+use super::cli_name;
 use super::clients::ClientContext;
 use super::cluster::LiveCluster;
 use super::fault::Fault;
 use super::links::{LinkConditions, Links};
-use super::name;
 use crate::check::availability::{AvailabilityMonitor, AvailabilityWindow};
 use crate::check::{CheckResults, Property};
 use crate::report::FaultSpan;
 use crate::rng::{SeededRng, lock};
 
-pub(super) use disks::syncs_can_fail;
+pub(super) use disks::can_inject_sync_failures;
 
 /// How long a restarted node may take to become ready, apart from the time to receive the ledger.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -45,17 +45,17 @@ pub(super) struct LiveNemesis<'a> {
     pub(super) cluster: &'a mut LiveCluster,
     pub(super) links: Links,
     pub(super) context: Arc<ClientContext>,
-    pub(super) dice: SeededRng,
-    pub(super) spans: Arc<Mutex<Vec<FaultSpan>>>,
+    pub(super) rng: SeededRng,
+    pub(super) fault_spans: Arc<Mutex<Vec<FaultSpan>>>,
     pub(super) findings: CheckResults,
     /// The network fault that is active concurrently with another fault, as (span index, kind, description).
-    pub(super) overlapping: Option<(usize, Fault, String)>,
+    pub(super) overlapping_fault: Option<(usize, Fault, String)>,
     pub(super) balancer: &'a LoadBalancer,
     pub(super) monitor: AvailabilityMonitor,
     /// The windows in which availability was checked, each with its verdict.
-    pub(super) windows: Mutex<Vec<(AvailabilityWindow, CheckResults)>>,
+    pub(super) availability_windows: Mutex<Vec<(AvailabilityWindow, CheckResults)>>,
     /// The members that had not recovered from earlier faults when the current one began.
-    pub(super) lagging: Vec<usize>,
+    pub(super) lagging_members: Vec<usize>,
     /// Called with a progress message for each fault.
     pub(super) progress: &'a (dyn Fn(&str) + Sync),
 }
@@ -64,106 +64,106 @@ impl LiveNemesis<'_> {
     /// Injects at least one fault, and continues while `keep_going` returns `true`. Each round injects every kind, in
     /// random order.
     pub(super) async fn run(&mut self, kinds: &[Fault], keep_going: impl Fn(&ClientContext) -> bool) {
-        let mut left: Vec<Fault> = Vec::new();
-        while !kinds.is_empty() && (lock(&self.spans).is_empty() || keep_going(&self.context)) {
+        let mut remaining: Vec<Fault> = Vec::new();
+        while !kinds.is_empty() && (lock(&self.fault_spans).is_empty() || keep_going(&self.context)) {
             self.await_catch_up().await;
             self.balancer.rebalance();
-            sleep(self.dice.pause(&(Duration::from_millis(400)..=Duration::from_millis(1_200)))).await;
-            if left.is_empty() {
-                left = kinds.iter().flat_map(|kind| repeat_n(*kind, kind.times())).collect();
+            sleep(self.rng.duration_between(&(Duration::from_millis(400)..=Duration::from_millis(1_200)))).await;
+            if remaining.is_empty() {
+                remaining = kinds.iter().flat_map(|kind| repeat_n(*kind, kind.injections_per_round())).collect();
             }
-            let drawn = self.dice.number() % u64::try_from(left.len()).unwrap_or(1);
-            let kind = left.swap_remove(usize::try_from(drawn).unwrap_or_default());
-            self.start_overlapping(kind, kinds).await;
-            let number = self.open(kind);
-            let caused = Box::pin(self.inject(kind)).await;
+            let index = self.rng.next_u64() % u64::try_from(remaining.len()).unwrap_or(1);
+            let kind = remaining.swap_remove(usize::try_from(index).unwrap_or_default());
+            self.maybe_start_overlapping_fault(kind, kinds).await;
+            let span_index = self.open_span(kind);
+            let result = Box::pin(self.inject(kind)).await;
             let healed = self.heal_network();
-            self.close(number, caused.and_then(|detail| healed.map(|()| detail)), kind);
-            self.check_no_process_ended();
+            self.close_span(span_index, result.and_then(|detail| healed.map(|()| detail)), kind);
+            self.check_no_unexpected_exits();
             self.await_progress(kind).await;
             self.await_activity().await;
         }
     }
 
-    fn open(&self, kind: Fault) -> usize {
+    fn open_span(&self, kind: Fault) -> usize {
         let begin = self.context.now().as_secs_f64();
-        let mut spans = lock(&self.spans);
-        spans.push(FaultSpan { name: name(&kind), detail: String::new(), begin, end: begin });
+        let mut spans = lock(&self.fault_spans);
+        spans.push(FaultSpan { name: cli_name(&kind), detail: String::new(), begin, end: begin });
         spans.len() - 1
     }
 
     /// Resets the current fault's start time to now, to exclude the time spent finding its target.
-    fn restart_span(&self) {
-        if let Some(span) = lock(&self.spans).last_mut() {
+    fn reset_span_start(&self) {
+        if let Some(span) = lock(&self.fault_spans).last_mut() {
             span.begin = self.context.now().as_secs_f64();
         }
     }
 
-    fn close(&mut self, number: usize, caused: anyhow::Result<String>, kind: Fault) {
-        let detail = caused.unwrap_or_else(|error| {
-            let what = format!("{} could not be undone: {error:#}", name(&kind));
-            self.findings.violation(Property::Recovery, what.clone());
-            what
+    fn close_span(&mut self, span_index: usize, result: anyhow::Result<String>, kind: Fault) {
+        let detail = result.unwrap_or_else(|error| {
+            let message = format!("{} could not be undone: {error:#}", cli_name(&kind));
+            self.findings.record_violation(Property::Recovery, message.clone());
+            message
         });
         let end = self.context.now().as_secs_f64();
-        if let Some(span) = lock(&self.spans).get_mut(number) {
+        if let Some(span) = lock(&self.fault_spans).get_mut(span_index) {
             (self.progress)(&format!("{:>7.1} s  {:<20} {detail}", span.begin, span.name));
             (span.detail, span.end) = (detail, end);
         }
     }
 
     /// Sometimes disturbs the network before another fault, with one of the requested kinds.
-    async fn start_overlapping(&mut self, kind: Fault, kinds: &[Fault]) {
+    async fn maybe_start_overlapping_fault(&mut self, kind: Fault, kinds: &[Fault]) {
         // exclude `LoseAddress`: a process that restarts without its address cannot listen, and correctly exits
         let network_faults = |kind: &Fault| kind.disturbs_network() && *kind != Fault::LoseAddress;
         let network_faults: Vec<Fault> = kinds.iter().copied().filter(network_faults).collect();
-        let (overlapping, is_drawn) = (self.dice.pick(&network_faults).copied(), self.dice.chance(OVERLAP_PER_MILLE));
+        let (overlapping, is_drawn) = (self.rng.pick(&network_faults).copied(), self.rng.chance(OVERLAP_PER_MILLE));
         let Some(overlapping) = overlapping.filter(|_| is_drawn && kind.may_overlap()) else { return };
-        let number = self.open(overlapping);
-        match Box::pin(self.cause(overlapping)).await {
-            Ok(detail) => self.overlapping = Some((number, overlapping, detail)),
-            Err(error) => self.close(number, Err(error), overlapping),
+        let span_index = self.open_span(overlapping);
+        match Box::pin(self.apply_fault(overlapping)).await {
+            Ok(detail) => self.overlapping_fault = Some((span_index, overlapping, detail)),
+            Err(error) => self.close_span(span_index, Err(error), overlapping),
         }
     }
 
     /// Undoes all network faults, and closes the span of the overlapping fault, if any.
     fn heal_network(&mut self) -> anyhow::Result<()> {
         let healed = self.links.heal().context("healing the network");
-        if let Some((number, overlapping, detail)) = self.overlapping.take() {
-            self.close(number, Ok(format!("{detail}, concurrently with other faults")), overlapping);
+        if let Some((span_index, overlapping, detail)) = self.overlapping_fault.take() {
+            self.close_span(span_index, Ok(format!("{detail}, concurrently with other faults")), overlapping);
         }
         healed
     }
 
     /// Checks that no process exited except because of an injected fault.
-    fn check_no_process_ended(&mut self) {
-        self.findings.count_checks(Property::NoUnexpectedExits, self.cluster.processes());
-        for what in self.cluster.unexplained() {
-            self.findings.violation(Property::NoUnexpectedExits, what);
+    fn check_no_unexpected_exits(&mut self) {
+        self.findings.count_checks(Property::NoUnexpectedExits, self.cluster.process_count());
+        for message in self.cluster.restart_unexpected_exits() {
+            self.findings.record_violation(Property::NoUnexpectedExits, message);
         }
     }
 
     /// Waits until a transaction submitted after this call commits. Late responses to earlier submissions do not show
     /// that the cluster has recovered.
     async fn await_progress(&mut self, kind: Fault) {
-        let begun = self.context.now();
+        let started_at = self.context.now();
         let deadline = Instant::now() + PROGRESS_TIMEOUT;
         self.findings.count_checks(Property::Recovery, 1);
-        while self.context.newest_committed() <= begun {
+        while self.context.newest_committed() <= started_at {
             if Instant::now() > deadline {
-                let what = format!("no transaction committed within {PROGRESS_TIMEOUT:?} after {}", name(&kind));
-                return self.findings.violation(Property::Recovery, what);
+                let message = format!("no transaction committed within {PROGRESS_TIMEOUT:?} after {}", cli_name(&kind));
+                return self.findings.record_violation(Property::Recovery, message);
             }
             sleep(Duration::from_millis(20)).await;
         }
     }
 
     fn fault_duration(&self) -> Duration {
-        self.dice.pause(&(Duration::from_millis(800)..=Duration::from_millis(3_500)))
+        self.rng.duration_between(&(Duration::from_millis(800)..=Duration::from_millis(3_500)))
     }
 
     fn downtime(&self) -> Duration {
-        self.dice.pause(&(Duration::from_millis(100)..=Duration::from_millis(2_500)))
+        self.rng.duration_between(&(Duration::from_millis(100)..=Duration::from_millis(2_500)))
     }
 
     async fn leader(&self) -> anyhow::Result<usize> {
@@ -178,43 +178,43 @@ impl LiveNemesis<'_> {
     }
 
     /// A random member that is not the leader.
-    async fn follower(&self) -> anyhow::Result<usize> {
+    async fn random_follower(&self) -> anyhow::Result<usize> {
         let leader = self.leader().await?;
-        let others: Vec<usize> = self.cluster.members().into_iter().filter(|position| *position != leader).collect();
-        self.dice.pick(&others).copied().context("there is only one Raft member")
+        let others: Vec<usize> = self.cluster.member_slots().into_iter().filter(|slot| *slot != leader).collect();
+        self.rng.pick(&others).copied().context("there is only one Raft member")
     }
 
-    fn some_member(&self) -> anyhow::Result<usize> {
-        self.dice.pick(&self.cluster.members()).copied().context("there is no Raft member")
+    fn random_member(&self) -> anyhow::Result<usize> {
+        self.rng.pick(&self.cluster.member_slots()).copied().context("there is no Raft member")
     }
 
-    async fn leader_or_some_member(&self) -> anyhow::Result<usize> {
-        if self.dice.chance(500) { self.leader().await } else { self.some_member() }
+    async fn leader_or_random_member(&self) -> anyhow::Result<usize> {
+        if self.rng.chance(500) { self.leader().await } else { self.random_member() }
     }
 
     /// Injects a fault and, if it is a network fault, keeps it active for a random duration. Returns a description.
     async fn inject(&mut self, kind: Fault) -> anyhow::Result<String> {
-        let detail = self.cause(kind).await?;
+        let detail = self.apply_fault(kind).await?;
         if !kind.disturbs_network() {
             return Ok(detail);
         }
-        let fault_duration = self.hold(&[], self.fault_duration()).await;
+        let fault_duration = self.hold_fault(&[], self.fault_duration()).await;
         Ok(format!("{detail}, for {fault_duration:?}"))
     }
 
     /// Applies a fault and returns its description. Also undoes the fault, unless healing the network will undo it.
-    async fn cause(&mut self, kind: Fault) -> anyhow::Result<String> {
+    async fn apply_fault(&mut self, kind: Fault) -> anyhow::Result<String> {
         match kind {
             Fault::KillLeader => {
                 let leader = self.leader().await?;
-                self.restart_span();
+                self.reset_span_start();
                 self.kill_and_restart(&[leader]).await
             }
             Fault::KillFollower => {
-                let follower = self.follower().await?;
+                let follower = self.random_follower().await?;
                 self.kill_and_restart(&[follower]).await
             }
-            Fault::KillAll => self.kill_and_restart(&self.cluster.members()).await,
+            Fault::KillAll => self.kill_and_restart(&self.cluster.member_slots()).await,
             Fault::KillValidators => self.kill_validators().await,
             Fault::KillProver => self.kill_prover().await,
             Fault::FreezeLeader => {
@@ -222,49 +222,51 @@ impl LiveNemesis<'_> {
                 self.freeze(leader).await
             }
             Fault::FreezeFollower => {
-                let follower = self.follower().await?;
+                let follower = self.random_follower().await?;
                 self.freeze(follower).await
             }
             Fault::RollingRestart => self.rolling_restart().await,
             Fault::PartitionFollowers => self.partition(false).await,
             Fault::PartitionLeader => self.partition(true).await,
-            Fault::OneWay => self.one_way().await,
+            Fault::OneWay => self.cut_one_way().await,
             Fault::BlockConnections => self.block_connections().await,
             Fault::SilentNameServer => self.silence_name_servers(),
             Fault::KillLeaderAndDns => self.kill_leader_and_name_server().await,
-            Fault::Bridge => self.bridge().await,
+            Fault::Bridge => self.partition_with_bridge().await,
             Fault::DeafLeader => self.isolate_leader(false).await,
             Fault::IsolateLeader => self.isolate_leader(true).await,
             Fault::PullCable => self.pull_cable().await,
             Fault::LoseAddress => self.lose_address(),
-            Fault::SlowLinks => Ok(self.conditions(self.slow())),
-            Fault::LossyLinks => Ok(self.conditions(LinkConditions { delay_ms: 0, jitter_ms: 2, loss_per_mille: 100 })),
+            Fault::SlowLinks => Ok(self.apply_conditions(self.random_slow_conditions())),
+            Fault::LossyLinks => {
+                Ok(self.apply_conditions(LinkConditions { delay_ms: 0, jitter_ms: 2, loss_per_mille: 100 }))
+            }
             Fault::ResetLinks => self.reset_links().await,
-            Fault::ClockSkew => self.clock_skew().await,
+            Fault::ClockSkew => self.skew_clock().await,
             Fault::PowerCut => {
-                let target = self.some_member()?;
+                let target = self.random_member()?;
                 self.cut_power(&[target]).await
             }
-            Fault::PowerCutAll => self.cut_power(&self.cluster.members()).await,
-            Fault::FullDisk => self.full_disk().await,
+            Fault::PowerCutAll => self.cut_power(&self.cluster.member_slots()).await,
+            Fault::FullDisk => self.fill_disk().await,
             Fault::StallDisk => self.stall_disk().await,
             Fault::SlowDisk => self.slow_disk().await,
-            Fault::Impairments => self.impair().await,
+            Fault::Impairments => self.inject_impairments().await,
             Fault::FailDisk => self.fail_disk().await,
             Fault::FailSyncs => self.fail_syncs().await,
             Fault::FlipBit => self.flip_bit().await,
             Fault::CorruptTables => self.corrupt_tables().await,
             Fault::WipeAndRejoin => {
-                let target = self.some_member()?;
+                let target = self.random_member()?;
                 self.cluster.nodes[target].process.kill().await;
-                self.hold(&[target], Duration::ZERO).await;
-                self.replace(target).await
+                self.hold_fault(&[target], Duration::ZERO).await;
+                self.replace_member(target).await
             }
             Fault::ChangeMembers => self.change_members().await,
-            Fault::Snapshot => self.snapshot().await,
+            Fault::Snapshot => self.snapshot_with_follower_offline().await,
             Fault::TransferLeader => self.transfer_leader().await,
             Fault::SwapAddresses => self.swap_addresses().await,
-            Fault::EmptyLog => self.empty_log().await,
+            Fault::EmptyLog => self.start_with_empty_log().await,
             Fault::RollBackDisk => self.roll_back_disk().await,
             Fault::CloneDisk => self.clone_disk().await,
             Fault::StartRemovedNode => self.start_removed_node().await,
@@ -272,7 +274,7 @@ impl LiveNemesis<'_> {
     }
 }
 
-fn names(positions: &[usize]) -> String {
-    let names: Vec<String> = positions.iter().map(|position| format!("n{}", position + 1)).collect();
+fn node_names(slots: &[usize]) -> String {
+    let names: Vec<String> = slots.iter().map(|slot| format!("n{}", slot + 1)).collect();
     names.join(", ")
 }

@@ -18,7 +18,7 @@ use loopback::Loopback;
 pub(super) use namespaces::NAME_SERVERS;
 use namespaces::Namespaces;
 
-use super::name;
+use super::cli_name;
 
 /// One end of a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,8 +37,8 @@ impl fmt::Display for LinkEnd {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Clients => out.write_str("clients"),
-            Self::Node(position) => write!(out, "n{}", position + 1),
-            Self::Validator(position) => write!(out, "v{}", position + 1),
+            Self::Node(slot) => write!(out, "n{}", slot + 1),
+            Self::Validator(slot) => write!(out, "v{}", slot + 1),
             Self::Prover => out.write_str("prover"),
         }
     }
@@ -74,7 +74,7 @@ pub(super) enum LiveNetwork {
 
 impl LiveNetwork {
     /// Creates the chosen network. If that is loopback, also returns the reason why namespaces are not used.
-    pub(super) fn choose(choice: NetworkChoice) -> io::Result<(Self, Option<String>)> {
+    pub(super) fn create(choice: NetworkChoice) -> io::Result<(Self, Option<String>)> {
         let loopback = || Self::Loopback(Loopback::default());
         match choice {
             NetworkChoice::Loopback => Ok((loopback(), Some("--network loopback".to_owned()))),
@@ -89,8 +89,8 @@ impl LiveNetwork {
     /// The network's name in reports.
     pub(super) fn name(&self) -> String {
         match self {
-            Self::Loopback(_) => name(&NetworkChoice::Loopback),
-            Self::Namespaces(_) => name(&NetworkChoice::Namespaces),
+            Self::Loopback(_) => cli_name(&NetworkChoice::Loopback),
+            Self::Namespaces(_) => cli_name(&NetworkChoice::Namespaces),
         }
     }
 
@@ -103,44 +103,44 @@ impl LiveNetwork {
     }
 
     /// Creates the addresses for a process.
-    pub(super) fn site(&self, place: LinkEnd) -> io::Result<ProcessAddresses> {
+    pub(super) fn allocate_addresses(&self, link_end: LinkEnd) -> io::Result<ProcessAddresses> {
         match self {
-            Self::Loopback(_) => loopback::site(),
-            Self::Namespaces(namespaces) => namespaces.site(place),
+            Self::Loopback(_) => loopback::allocate_addresses(),
+            Self::Namespaces(namespaces) => namespaces.allocate_addresses(link_end),
         }
     }
 
     /// Returns the command that starts `executable` in the network of `link_end`. No wrapper process remains, so the
     /// child's pid is that of the executable.
-    pub(super) fn command(&self, place: LinkEnd, program: &Path) -> Vec<OsString> {
+    pub(super) fn command(&self, link_end: LinkEnd, executable: &Path) -> Vec<OsString> {
         match self {
-            Self::Loopback(_) => vec![program.into()],
-            Self::Namespaces(namespaces) => namespaces.command(place, program),
+            Self::Loopback(_) => vec![executable.into()],
+            Self::Namespaces(namespaces) => namespaces.command(link_end, executable),
         }
     }
 
     /// Records the id of the process that runs at `link_end`.
-    pub(super) fn register_process(&self, pid: u32, place: LinkEnd) {
+    pub(super) fn register_process(&self, pid: u32, link_end: LinkEnd) {
         match self {
-            Self::Loopback(loopback) => loopback.register_process(pid, place),
+            Self::Loopback(loopback) => loopback.register_process(pid, link_end),
             Self::Namespaces(_) => {}
         }
     }
 
     /// Identifies the process that opened a connection to a proxy.
-    pub(super) fn owner(&self, peer: SocketAddr, here: SocketAddr) -> LinkEnd {
+    pub(super) fn identify_peer(&self, peer: SocketAddr, local_address: SocketAddr) -> LinkEnd {
         match self {
-            Self::Loopback(loopback) => loopback.owner(peer, here),
-            Self::Namespaces(namespaces) => namespaces.owner(peer.ip()),
+            Self::Loopback(loopback) => loopback.identify_peer(peer, local_address),
+            Self::Namespaces(namespaces) => namespaces.identify_peer(peer.ip()),
         }
     }
 
     /// Returns the source address for connections that a proxy forwards on behalf of `link_end`, or `None` if any
     /// address will do.
-    pub(super) fn source(&self, place: LinkEnd) -> Option<IpAddr> {
+    pub(super) fn source_address(&self, link_end: LinkEnd) -> Option<IpAddr> {
         match self {
             Self::Loopback(_) => None,
-            Self::Namespaces(_) => Some(namespaces::proxy_address(place).into()),
+            Self::Namespaces(_) => Some(namespaces::proxy_address(link_end).into()),
         }
     }
 
@@ -158,18 +158,18 @@ impl LiveNetwork {
     }
 
     /// Simulates unplugging a process's network cable.
-    pub(super) fn unplug(&self, place: LinkEnd) -> io::Result<()> {
+    pub(super) fn unplug(&self, link_end: LinkEnd) -> io::Result<()> {
         match self {
             Self::Loopback(_) => Err(io::ErrorKind::Unsupported.into()),
-            Self::Namespaces(namespaces) => namespaces.unplug(place),
+            Self::Namespaces(namespaces) => namespaces.unplug(link_end),
         }
     }
 
     /// Removes a process's network address.
-    pub(super) fn take_address(&self, place: LinkEnd) -> io::Result<()> {
+    pub(super) fn remove_address(&self, link_end: LinkEnd) -> io::Result<()> {
         match self {
             Self::Loopback(_) => Err(io::ErrorKind::Unsupported.into()),
-            Self::Namespaces(namespaces) => namespaces.take_address(place),
+            Self::Namespaces(namespaces) => namespaces.remove_address(link_end),
         }
     }
 

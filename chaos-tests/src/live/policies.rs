@@ -15,13 +15,13 @@ use crate::history::{Operation, to_json_lines};
 use crate::rng::SeededRng;
 use crate::workload::policies::{PolicyEnvironment, PolicyWorkload};
 
-pub(super) async fn start(access: &Access, dice: SeededRng, began: Instant) -> anyhow::Result<PolicyWorkload> {
+pub(super) async fn start(access: &Access, rng: SeededRng, started_at: Instant) -> anyhow::Result<PolicyWorkload> {
     let nodes = access.addresses.iter().map(|address| node_at(address, None)).collect::<Result<_, _>>()?;
     let environment = PolicyEnvironment {
         ledger: Ledger::builder(CLUSTER_NAME),
         nodes,
-        dice,
-        began,
+        rng,
+        started_at,
         has_p256: true,
         is_private: false,
     };

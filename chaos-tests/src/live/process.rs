@@ -21,23 +21,23 @@ pub(super) struct SupervisedProcess {
     log: PathBuf,
     child: Option<ChildProcess>,
     /// Descriptions of the exits that no injected fault explains.
-    unexplained: Vec<String>,
+    unexpected_exits: Vec<String>,
 }
 
 impl SupervisedProcess {
     /// A process that is not started yet. Its output is appended to `log`.
     pub(super) fn new(command: Vec<OsString>, log: PathBuf) -> Self {
-        Self { command, log, child: None, unexplained: Vec::new() }
+        Self { command, log, child: None, unexpected_exits: Vec::new() }
     }
 
     /// Starts the process. The process watches for the end of its standard input, so it exits when the runner does.
     /// `wrapper` is either empty or a command, such as `nice`, that executes the binary.
     pub(super) fn start(&mut self, wrapper: &[String], arguments: &[String]) -> io::Result<()> {
-        let (program, before) = self.command.split_last().ok_or(io::ErrorKind::InvalidInput)?;
-        let mut words =
-            before.iter().map(OsString::as_os_str).chain(wrapper.iter().map(OsStr::new)).chain([&**program]);
-        let mut command = Command::new(words.next().unwrap_or(program));
-        self.child = Some(ChildProcess::logged(command.args(words).args(arguments), &self.log)?);
+        let (binary, launcher) = self.command.split_last().ok_or(io::ErrorKind::InvalidInput)?;
+        let mut command_line =
+            launcher.iter().map(OsString::as_os_str).chain(wrapper.iter().map(OsStr::new)).chain([&**binary]);
+        let mut command = Command::new(command_line.next().unwrap_or(binary));
+        self.child = Some(ChildProcess::logged(command.args(command_line).args(arguments), &self.log)?);
         Ok(())
     }
 
@@ -53,8 +53,8 @@ impl SupervisedProcess {
 
     /// Kills the process with SIGKILL. Records an unexpected exit if the process had already exited.
     pub(super) async fn kill(&mut self) {
-        if let Some(status) = self.ended() {
-            self.unexplained.push(format!("had exited ({status}) before it was killed"));
+        if let Some(status) = self.take_exit_status() {
+            self.unexpected_exits.push(format!("had exited ({status}) before it was killed"));
         }
         self.kill_if_running().await;
     }
@@ -85,30 +85,30 @@ impl SupervisedProcess {
         if let Ok(status) = &stopped
             && !status.success()
         {
-            self.unexplained.push(format!("did not shut down cleanly ({status})"));
+            self.unexpected_exits.push(format!("did not shut down cleanly ({status})"));
         }
         stopped.is_ok()
     }
 
     /// Returns descriptions of the unexpected exits since the last call, and marks an exited process as not running.
-    pub(super) fn unexplained(&mut self) -> Vec<String> {
-        if let Some(status) = self.ended() {
-            self.unexplained.push(format!("exited unexpectedly ({status})"));
+    pub(super) fn take_unexpected_exits(&mut self) -> Vec<String> {
+        if let Some(status) = self.take_exit_status() {
+            self.unexpected_exits.push(format!("exited unexpectedly ({status})"));
         }
-        let words = self.log_tail();
-        self.unexplained.drain(..).map(|what| format!("{what}: {words}")).collect()
+        let log_tail = self.log_tail();
+        self.unexpected_exits.drain(..).map(|description| format!("{description}: {log_tail}")).collect()
     }
 
     /// Returns the exit status if the process has exited by itself, and marks it as not running.
-    pub(super) fn ended(&mut self) -> Option<ExitStatus> {
+    pub(super) fn take_exit_status(&mut self) -> Option<ExitStatus> {
         let status = self.child.as_mut()?.exit_status()?;
         self.child = None;
         Some(status)
     }
 
     /// Returns whether the last lines of the process's log contain `text`.
-    pub(super) fn log_contains(&self, words: &str) -> bool {
-        last_lines(&self.log, 12).iter().any(|line| line.contains(words))
+    pub(super) fn log_contains(&self, text: &str) -> bool {
+        last_lines(&self.log, 12).iter().any(|line| line.contains(text))
     }
 
     /// Returns the last three lines of the process's log, for error messages.

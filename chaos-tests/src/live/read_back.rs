@@ -31,7 +31,7 @@ pub(super) type ReportedBatch = (Head, Vec<OutcomeRecord>, Option<ConfigurationC
 pub(super) type ReportedLog = Vec<ReportedBatch>;
 
 /// Waits until all nodes have the same head.
-pub(super) async fn converged(nodes: &[Client]) -> anyhow::Result<Head> {
+pub(super) async fn await_convergence(nodes: &[Client]) -> anyhow::Result<Head> {
     let deadline = Instant::now() + CONVERGENCE_TIMEOUT;
     loop {
         let mut heads = Vec::new();
@@ -60,7 +60,7 @@ pub(super) async fn converged(nodes: &[Client]) -> anyhow::Result<Head> {
 }
 
 /// Reads a node's log up to the head `target`.
-pub(super) async fn read_order(node: &Client, target: &Head) -> anyhow::Result<ReportedLog> {
+pub(super) async fn read_log(node: &Client, target: &Head) -> anyhow::Result<ReportedLog> {
     let mut reported: ReportedLog = Vec::new();
     while reported.len() < usize::try_from(target.batch)? {
         let from_batch = u64::try_from(reported.len())? + 1;
@@ -76,7 +76,8 @@ pub(super) async fn read_order(node: &Client, target: &Head) -> anyhow::Result<R
             if update.head.batch != expected {
                 bail!("received batch {}, expected batch {expected}", update.head.batch);
             }
-            let change = if update.records.is_empty() { change(node, expected).await? } else { None };
+            let change =
+                if update.records.is_empty() { fetch_configuration_change(node, expected).await? } else { None };
             reported.push((update.head, update.records, change));
         }
     }
@@ -85,7 +86,10 @@ pub(super) async fn read_order(node: &Client, target: &Head) -> anyhow::Result<R
 
 /// Fetches the configuration change of a batch without transactions. It is read from the evidence stream, because
 /// updates omit it.
-pub(super) async fn change(node: &Client, batch: u64) -> anyhow::Result<Option<ConfigurationChange>> {
+pub(super) async fn fetch_configuration_change(
+    node: &Client,
+    batch: u64,
+) -> anyhow::Result<Option<ConfigurationChange>> {
     let mut evidence = node.evidence(batch).await?;
     let record = timeout(STREAM_TIMEOUT, evidence.next()).await.context("the evidence stream timed out")?;
     Ok(record.context("the evidence stream ended")??.change)
@@ -110,8 +114,8 @@ pub(super) fn with_transactions(
             let Some(transaction) =
                 submitted.get(&record.transaction).and_then(|bytes| ReceivedTransaction::decode(bytes).ok())
             else {
-                let what = format!("{} is in the log, but no client submitted it", record.transaction);
-                findings.violation(Property::Authority, what);
+                let message = format!("{} is in the log, but no client submitted it", record.transaction);
+                findings.record_violation(Property::Authority, message);
                 return None;
             };
             transactions.push(transaction);
@@ -122,9 +126,9 @@ pub(super) fn with_transactions(
 }
 
 /// Checks that the nodes agree on every batch that several of them reported. Returns the union of their batches.
-pub(super) fn compare(copies: &[(String, ReportedLog)], findings: &mut CheckResults) -> ReportedLog {
+pub(super) fn compare_logs(node_logs: &[(String, ReportedLog)], findings: &mut CheckResults) -> ReportedLog {
     let mut union = BTreeMap::new();
-    for (name, reported) in copies {
+    for (name, reported) in node_logs {
         for batch @ (head, records, _) in reported {
             let (first, expected @ (expected_head, expected_records, _)) =
                 *union.entry(head.batch).or_insert((name, batch));
@@ -132,15 +136,15 @@ pub(super) fn compare(copies: &[(String, ReportedLog)], findings: &mut CheckResu
                 findings.count_checks(Property::EqualReplicas, 1);
             }
             if batch != expected {
-                let what = format!(
+                let message = format!(
                     "batch {} differs: {first} has the head {} and {}, but {name} has the head {} and {}",
                     head.batch,
                     expected_head.hash(),
-                    named(expected_records),
+                    describe_transactions(expected_records),
                     head.hash(),
-                    named(records)
+                    describe_transactions(records)
                 );
-                findings.violation(Property::EqualReplicas, what);
+                findings.record_violation(Property::EqualReplicas, message);
                 break;
             }
         }
@@ -149,7 +153,7 @@ pub(super) fn compare(copies: &[(String, ReportedLog)], findings: &mut CheckResu
 }
 
 /// Lists the first few transaction ids of `records`, for a violation message.
-pub(super) fn named(records: &[OutcomeRecord]) -> String {
+pub(super) fn describe_transactions(records: &[OutcomeRecord]) -> String {
     let ids: Vec<String> =
         records.iter().take(LISTED_TRANSACTIONS_MAX).map(|record| record.transaction.to_string()).collect();
     match records.len() {
@@ -166,20 +170,21 @@ pub(super) fn check_log_time(reported: &[ReportedBatch], findings: &mut CheckRes
     findings.count_checks(Property::LogTime, reported.len());
     let latest = SystemClock.unix_millis().saturating_add(CLOCK_SKEW_MS_MAX);
     if let Some((head, ..)) = reported.iter().find(|(head, ..)| head.log_time.unix_millis() > latest) {
-        let what = format!(
+        let message = format!(
             "batch {} has the log time {}, which is in the future (later than {latest})",
             head.batch, head.log_time
         );
-        findings.violation(Property::LogTime, what);
+        findings.record_violation(Property::LogTime, message);
     }
 }
 
 /// Verifies the receipts of some transactions with the nodes' keys.
-pub(super) async fn receipts(node: &Client, reported: &[ReportedBatch], findings: &mut CheckResults) {
+pub(super) async fn verify_receipts(node: &Client, reported: &[ReportedBatch], findings: &mut CheckResults) {
     let cluster = match node.fetch_cluster().await {
         Ok(cluster) => cluster,
         Err(problem) => {
-            return findings.undecided(Property::AppendOnly, format!("the nodes' keys cannot be read: {problem}"));
+            return findings
+                .record_undecided(Property::AppendOnly, format!("the nodes' keys cannot be read: {problem}"));
         }
     };
     let keys: Vec<Party> = cluster.members.iter().filter_map(|member| member.key).collect();
@@ -192,15 +197,15 @@ pub(super) async fn receipts(node: &Client, reported: &[ReportedBatch], findings
             }
             Ok(receipt) => Err(format!("it contains a different outcome, {:?}", receipt.record)),
             Err(problem) => {
-                return findings.undecided(
+                return findings.record_undecided(
                     Property::AppendOnly,
                     format!("the receipt of {} cannot be read: {problem}", record.transaction),
                 );
             }
         };
         if let Err(fault) = proved {
-            let what = format!("the receipt of {} is invalid: {fault}", record.transaction);
-            findings.violation(Property::AppendOnly, what);
+            let message = format!("the receipt of {} is invalid: {fault}", record.transaction);
+            findings.record_violation(Property::AppendOnly, message);
         }
     }
 }

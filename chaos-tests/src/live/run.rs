@@ -25,7 +25,7 @@ use super::nemesis::{self, LiveNemesis};
 use super::network::{LiveNetwork, NetworkChoice};
 use super::watch::StatusWatcher;
 use super::workloads::{RunningWorkloads, write_histories};
-use super::{disk, name, policies, read_back};
+use super::{cli_name, disk, policies, read_back};
 use crate::check::availability::AvailabilityMonitor;
 use crate::check::{CheckResults, Property, attestations, order, registers};
 use crate::history::Operation;
@@ -42,14 +42,14 @@ const DURATION_FACTOR_MAX: u32 = 4;
 #[derive(Debug, Clone)]
 pub struct LiveOptions {
     /// The `seriatim` binary.
-    pub program: PathBuf,
+    pub binary: PathBuf,
     /// Determines the sequence of faults. Their targets and the clients' calls also depend on the processes' timing.
     pub seed: u64,
     /// How long faults are injected.
     pub duration: Duration,
     /// The minimum number of client calls. Fault injection continues until it is reached, for at most four times
     /// `duration`.
-    pub operations: usize,
+    pub operations_min: usize,
     /// Number of voting nodes.
     pub nodes: usize,
     /// Number of validators.
@@ -58,7 +58,7 @@ pub struct LiveOptions {
     pub prover: bool,
     /// Whether nodes use the default log size limit. Otherwise, the limit is so small that a node that was down needs a
     /// snapshot.
-    pub usual_log: bool,
+    pub default_log_size: bool,
     /// The number of concurrent clients. Each waits for a response before its next call.
     pub clients: usize,
     /// The clients' workloads.
@@ -90,21 +90,21 @@ pub struct LiveFault(#[from] anyhow::Error);
 /// # Errors
 /// If the cluster cannot be run at all. Violations are in the report instead.
 pub fn run(options: &LiveOptions, progress: ProgressLog<'_>) -> Result<LiveReport, LiveFault> {
-    let ran = thread::scope(|scope| scope.spawn(|| on_network(options, progress)).join());
-    Ok(ran.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?)
+    let result = thread::scope(|scope| scope.spawn(|| run_in_network(options, progress)).join());
+    Ok(result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?)
 }
 
 /// Creates the run's network and runs the cluster in it. Must be called on a dedicated thread, because that thread and
 /// every thread that it spawns move to the new network namespace.
-fn on_network(options: &LiveOptions, progress: ProgressLog<'_>) -> anyhow::Result<LiveReport> {
-    let (network, why_not) = LiveNetwork::choose(options.network).context("creating network namespaces")?;
+fn run_in_network(options: &LiveOptions, progress: ProgressLog<'_>) -> anyhow::Result<LiveReport> {
+    let (network, loopback_reason) = LiveNetwork::create(options.network).context("creating network namespaces")?;
     network.enter().context("entering the network")?;
-    match &why_not {
-        Some(why) => progress(&format!("network: loopback, every process behind a proxy ({why})")),
+    match &loopback_reason {
+        Some(reason) => progress(&format!("network: loopback, every process behind a proxy ({reason})")),
         None => progress("network: a namespace and a proxy for every process"),
     }
     let runtime = runtime::Builder::new_multi_thread().enable_all().build().context("starting the runtime")?;
-    runtime.block_on(Box::pin(run_cluster(options, network, why_not.as_deref(), progress)))
+    runtime.block_on(Box::pin(run_cluster(options, network, loopback_reason.as_deref(), progress)))
 }
 
 async fn run_cluster(
@@ -113,34 +113,35 @@ async fn run_cluster(
     no_namespaces: Option<&str>,
     progress: ProgressLog<'_>,
 ) -> anyhow::Result<LiveReport> {
-    let dice = SeededRng::new(options.seed);
+    let rng = SeededRng::new(options.seed);
     // clients draw random numbers in an unpredictable order, so the faults need a separate generator
-    let fault_dice = dice.branch();
+    let fault_rng = rng.fork();
     let network_name = network.name();
     let name_servers = match no_namespaces {
-        Some(why) => Err(why.to_owned()),
+        Some(reason) => Err(reason.to_owned()),
         None => NameServers::start(&options.directory).await.map_err(|error| format!("{error:#}")),
     };
-    let links = Links::new(network, name_servers.clone().ok(), options.topology.clone(), &dice);
-    for root in disk::reclaim() {
+    let links = Links::new(network, name_servers.clone().ok(), options.topology.clone(), &rng);
+    for root in disk::unmount_orphaned() {
         progress(&format!("unmounted a file system left by an aborted run: {}", root.display()));
     }
-    let disks_missing = disk::missing();
+    let disks_missing = disk::unsupported_reason();
     let mut skipped = Vec::new();
-    let faults = usable(options, disks_missing.as_deref(), no_namespaces, name_servers.err().as_deref(), &mut skipped);
+    let faults =
+        supported_faults(options, disks_missing.as_deref(), no_namespaces, name_servers.err().as_deref(), &mut skipped);
     skipped.iter().for_each(|line| progress(&format!("skipped: {line}")));
     let plan = ClusterPlan {
-        program: &options.program,
+        binary: &options.binary,
         directory: &options.directory,
         nodes: options.nodes,
         validators: options.validators,
         prover: options.prover,
-        usual_log: options.usual_log,
-        disks_fail: disks_missing.is_none(),
+        default_log_size: options.default_log_size,
+        with_disk_faults: disks_missing.is_none(),
     };
     progress(&format!("starting {} nodes and {} validators", options.nodes, options.validators));
     // the first poll installs the handlers, so that a signal during the start leaves nothing mounted
-    let mut interruption = std::pin::pin!(interrupted());
+    let mut interruption = std::pin::pin!(await_interrupt());
     anyhow::ensure!(futures::poll!(&mut interruption).is_pending(), "interrupted");
     let mut cluster = LiveCluster::start(&plan, &links).await?;
     let setting = RunSettings {
@@ -151,21 +152,21 @@ async fn run_cluster(
         validators: options.validators,
         prover: options.prover,
         clients: options.clients,
-        workloads: options.workloads.iter().map(name).collect(),
+        workloads: options.workloads.iter().map(cli_name).collect(),
         network: network_name,
         skipped,
     };
-    let ended = tokio::select! {
-        ended = Box::pin(under_faults(options, &faults, (&dice, fault_dice), &links, &mut cluster, setting, progress)) => ended,
+    let result = tokio::select! {
+        result = Box::pin(run_under_faults(options, &faults, (&rng, fault_rng), &links, &mut cluster, setting, progress)) => result,
         // an interrupted run has no result, but its file systems are still unmounted
         () = interruption => Err(anyhow::anyhow!("interrupted")),
     };
-    cluster.end().await;
-    ended
+    cluster.shut_down().await;
+    result
 }
 
 /// Waits for SIGINT or SIGTERM.
-async fn interrupted() {
+async fn await_interrupt() {
     let terminated = async {
         match signal(SignalKind::terminate()) {
             Ok(mut signals) => drop(signals.recv().await),
@@ -180,25 +181,26 @@ async fn interrupted() {
 }
 
 /// The requested faults that this machine permits. Adds the reasons for all others to `skipped`.
-fn usable(
+fn supported_faults(
     options: &LiveOptions,
     no_disks: Option<&str>,
     no_namespaces: Option<&str>,
     no_name_servers: Option<&str>,
     skipped: &mut Vec<String>,
 ) -> Vec<Fault> {
-    let syncs_fail = nemesis::syncs_can_fail();
+    let syncs_fail = nemesis::can_inject_sync_failures();
     let permitted = |fault: &Fault| {
-        if let Some(why) = no_namespaces.filter(|_| fault.needs_namespaces()) {
-            skipped.push(format!("{}: it needs network namespaces ({why})", name(fault)));
+        if let Some(reason) = no_namespaces.filter(|_| fault.needs_namespaces()) {
+            skipped.push(format!("{}: it needs network namespaces ({reason})", cli_name(fault)));
             return false;
         }
-        if let Some(why) = no_name_servers.filter(|_| fault.needs_name_servers()) {
-            skipped.push(format!("{}: it needs name servers in network and mount namespaces ({why})", name(fault)));
+        if let Some(reason) = no_name_servers.filter(|_| fault.needs_name_servers()) {
+            skipped
+                .push(format!("{}: it needs name servers in network and mount namespaces ({reason})", cli_name(fault)));
             return false;
         }
-        if let Some(why) = no_disks.filter(|_| fault.needs_disk()) {
-            skipped.push(format!("{}: it needs a separate file system per node ({why})", name(fault)));
+        if let Some(reason) = no_disks.filter(|_| fault.needs_disk()) {
+            skipped.push(format!("{}: it needs a separate file system per node ({reason})", cli_name(fault)));
             return false;
         }
         let missing = [
@@ -206,8 +208,8 @@ fn usable(
             (Fault::KillProver, !options.prover, "there is no prover"),
             (Fault::FailSyncs, !syncs_fail, "it needs strace, and permission to trace"),
         ];
-        if let Some((_, _, why)) = missing.iter().find(|(kind, missing, _)| kind == fault && *missing) {
-            skipped.push(format!("{}: {why}", name(fault)));
+        if let Some((_, _, reason)) = missing.iter().find(|(kind, missing, _)| kind == fault && *missing) {
+            skipped.push(format!("{}: {reason}", cli_name(fault)));
             return false;
         }
         true
@@ -215,10 +217,10 @@ fn usable(
     options.faults.iter().copied().filter(permitted).collect()
 }
 
-async fn under_faults(
+async fn run_under_faults(
     options: &LiveOptions,
     faults: &[Fault],
-    (dice, fault_dice): (&SeededRng, SeededRng),
+    (rng, fault_rng): (&SeededRng, SeededRng),
     links: &Links,
     cluster: &mut LiveCluster,
     mut setting: RunSettings,
@@ -226,11 +228,11 @@ async fn under_faults(
 ) -> anyhow::Result<LiveReport> {
     let access = Access::plain(cluster.endpoints());
     let identity = clients::connect(&access)?.cluster().await?.identity;
-    let market = WorkloadMarket::new(dice, Arc::new(SystemClock), identity);
-    let began = Instant::now();
-    let context = ClientContext::new(began, &market, dice, &options.workloads, None);
+    let market = WorkloadMarket::new(rng, Arc::new(SystemClock), identity);
+    let started_at = Instant::now();
+    let context = ClientContext::new(started_at, &market, rng, &options.workloads, None);
     let rtt = Duration::from_millis(options.topology.rtt_max_ms().unwrap_or_default().try_into()?);
-    let monitor = AvailabilityMonitor::new(began, rtt);
+    let monitor = AvailabilityMonitor::new(started_at, rtt);
     let balancer = LoadBalancer::start(cluster.backends()).await.context("starting the load balancer")?;
     let drivers = match &options.driver {
         Some(command) => {
@@ -240,18 +242,22 @@ async fn under_faults(
         None => None,
     };
     let mut rotations = match options.workloads.contains(&ClientWorkload::Policies) {
-        true => Some(policies::start(&access, dice.branch(), began).await?),
+        true => Some(policies::start(&access, rng.fork(), started_at).await?),
         false => None,
     };
     let books =
         options.workloads.contains(&ClientWorkload::Books).then(|| start_books(&context, &access)).transpose()?;
     let mut workloads =
         RunningWorkloads::start(&context, &access, options.clients, &options.workloads, Some(&monitor)).await?;
-    workloads.start_balanced(&Access::plain([balancer.address.to_string()]), cluster.nodes.len(), &monitor)?;
+    workloads.start_load_balanced_clients(
+        &Access::plain([balancer.address.to_string()]),
+        cluster.nodes.len(),
+        &monitor,
+    )?;
     let nodes = (1..)
         .zip(cluster.addresses())
         .map(|(number, address)| (format!("n{number}"), Access::plain([address.to_string()])));
-    let loaded_from = context.begin_load();
+    let load_start = context.begin_load();
     let watcher = StatusWatcher::start(&context, nodes);
     progress(&format!(
         "{} clients running; choosing from {} fault types for {:?}",
@@ -265,29 +271,29 @@ async fn under_faults(
         cluster,
         links: links.clone(),
         context: Arc::clone(&context),
-        dice: fault_dice,
-        spans: Arc::clone(&spans),
+        rng: fault_rng,
+        fault_spans: Arc::clone(&spans),
         findings: CheckResults::default(),
-        overlapping: None,
+        overlapping_fault: None,
         balancer: &balancer,
         monitor,
-        windows: Mutex::default(),
-        lagging: Vec::new(),
+        availability_windows: Mutex::default(),
+        lagging_members: Vec::new(),
         progress,
     };
-    let until = began + options.duration;
-    let longest = began + options.duration * DURATION_FACTOR_MAX;
+    let until = started_at + options.duration;
+    let latest_end = started_at + options.duration * DURATION_FACTOR_MAX;
     nemesis
         .run(faults, |context| {
-            Instant::now() < until || (context.calls() < options.operations && Instant::now() < longest)
+            Instant::now() < until || (context.call_count() < options.operations_min && Instant::now() < latest_end)
         })
         .await;
     tokio::time::sleep_until(until).await;
     let (mut findings, availability_windows) = nemesis.finish();
     findings.extend(context.activity().check(context.now()));
     if faults.is_empty() {
-        let why = "every requested fault was skipped. Provide what the faults need, or choose others with --faults";
-        findings.undecided(Property::Coverage, why);
+        let reason = "every requested fault was skipped. Provide what the faults need, or choose others with --faults";
+        findings.record_undecided(Property::Coverage, reason);
     }
     if availability_windows.is_empty() {
         setting.skipped.push("availability: no lasting fault left a healthy majority connected".to_owned());
@@ -295,10 +301,10 @@ async fn under_faults(
 
     progress("fault injection has ended: waiting until every outcome is known");
     links.heal().context("healing the network")?;
-    let loaded = loaded_from..context.now();
+    let load_period = load_start..context.now();
     if let Some(books) = books {
         for cause in books.finish(&mut findings).await {
-            findings.violation(
+            findings.record_violation(
                 Property::Delivery,
                 format!("a cursor was refused as {cause:?}, although all history is retained"),
             );
@@ -307,7 +313,7 @@ async fn under_faults(
     workloads.finish(false, &mut findings).await?;
     if let Some(rotations) = &mut rotations {
         rotations.finish(&mut findings).await;
-        rotations.tallies().iter().for_each(|(what, count)| progress(&format!("policies: {what} ({count})")));
+        rotations.tallies().iter().for_each(|(event, count)| progress(&format!("policies: {event} ({count})")));
     }
     let drivers = match drivers {
         Some(drivers) => Some(drivers.finish(&options.directory, &mut findings).await?),
@@ -316,15 +322,15 @@ async fn under_faults(
     let tracks = watcher.stop();
     findings.extend(context.findings());
     progress("reading every node's log");
-    let copies = read_copies(cluster, &mut findings).await.unwrap_or_else(|error| {
-        findings.violation(Property::Recovery, format!("{error:#}"));
+    let node_logs = read_node_logs(cluster, &mut findings).await.unwrap_or_else(|error| {
+        findings.record_violation(Property::Recovery, format!("{error:#}"));
         Vec::new()
     });
     let journal = context.take_journal();
     write_histories(&options.directory, &journal, &market)?;
     workloads.check(&journal, &mut findings);
     progress("checking");
-    let batches = copies.first().map(|(_, reported)| reported.len());
+    let batches = node_logs.first().map(|(_, reported)| reported.len());
     let mut operations = match &drivers {
         Some(drivers) => {
             let submissions = drivers.check(&clients::connect(&access)?, batches, &context, &mut findings).await;
@@ -337,24 +343,25 @@ async fn under_faults(
         {
             Ok(submissions) => operations.iter_mut().for_each(|all| all.to_mut().extend_from_slice(&submissions)),
             Err(fault) => {
-                findings.undecided(Property::Policies, format!("the log cannot be checked: {fault:#}"));
+                findings.record_undecided(Property::Policies, format!("the log cannot be checked: {fault:#}"));
                 operations = None;
             }
         }
     }
-    read_back::compare(&copies, &mut findings);
-    if let Some(((_, reported), operations)) = copies.first().zip(operations) {
-        check_order(reported, &operations, &market, &mut findings);
+    read_back::compare_logs(&node_logs, &mut findings);
+    if let Some(((_, reported), operations)) = node_logs.first().zip(operations) {
+        check_log(reported, &operations, &market, &mut findings);
     }
-    if let Some(prover) = cluster.prover() {
+    if let Some(prover) = cluster.prover_key() {
         progress("replaying the attested batches");
-        for position in cluster.members() {
-            let name = format!("n{}", position + 1);
-            findings.extend(attestations::check(&cluster.direct(position)?, &name, &[prover], None).await);
+        for slot in cluster.member_slots() {
+            let name = format!("n{}", slot + 1);
+            findings.extend(attestations::check(&cluster.direct_client(slot)?, &name, &[prover], None).await);
         }
     }
     let spans = lock(&spans).clone();
-    let report = LiveReport::new(setting, &journal, spans, tracks, &loaded, &findings, batches.unwrap_or_default());
+    let report =
+        LiveReport::new(setting, &journal, spans, tracks, &load_period, &findings, batches.unwrap_or_default());
     Ok(LiveReport { availability_windows, drivers: drivers.map(|history| history.report), ..report })
 }
 
@@ -365,13 +372,13 @@ fn start_books(context: &Arc<ClientContext>, access: &Access) -> anyhow::Result<
         .iter()
         .map(|address| client::node_at(address, None).map(recorded))
         .collect::<Result<_, _>>()?;
-    Ok(Bookkeeping::start(super::cluster::CLUSTER_NAME, context.dice.branch(), move |client| {
+    Ok(Bookkeeping::start(super::cluster::CLUSTER_NAME, context.rng.fork(), move |client| {
         nodes.iter().fold(client, |client, node| client.node(node.clone()))
     }))
 }
 
 /// Checks a node's log against the clients' calls.
-fn check_order(
+fn check_log(
     reported: &[read_back::ReportedBatch],
     operations: &[Operation],
     market: &WorkloadMarket,
@@ -384,20 +391,20 @@ fn check_order(
     findings.extend(registers::check(operations, &market.registers()));
 }
 
-async fn read_copies(
+async fn read_node_logs(
     cluster: &LiveCluster,
     findings: &mut CheckResults,
 ) -> anyhow::Result<Vec<(String, read_back::ReportedLog)>> {
-    let members = cluster.members();
-    let nodes: Vec<Client> = members.iter().map(|position| cluster.direct(*position)).collect::<Result<_, _>>()?;
-    let head = read_back::converged(&nodes).await?;
-    let mut copies = Vec::new();
-    for (position, node) in members.iter().zip(&nodes) {
-        let name = format!("n{}", position + 1);
-        let reported = read_back::read_order(node, &head).await;
+    let members = cluster.member_slots();
+    let nodes: Vec<Client> = members.iter().map(|slot| cluster.direct_client(*slot)).collect::<Result<_, _>>()?;
+    let head = read_back::await_convergence(&nodes).await?;
+    let mut node_logs = Vec::new();
+    for (slot, node) in members.iter().zip(&nodes) {
+        let name = format!("n{}", slot + 1);
+        let reported = read_back::read_log(node, &head).await;
         let reported = reported.with_context(|| format!("the history of {name} cannot be read"))?;
-        read_back::receipts(node, &reported, findings).await;
-        copies.push((name, reported));
+        read_back::verify_receipts(node, &reported, findings).await;
+        node_logs.push((name, reported));
     }
-    Ok(copies)
+    Ok(node_logs)
 }

@@ -71,7 +71,7 @@ impl StrategyTraders {
         client: ClientBuilder,
         nodes: impl IntoIterator<Item = Arc<dyn LedgerApi>>,
     ) -> anyhow::Result<Arc<Self>> {
-        let client = recorded(context, client, nodes)?;
+        let client = recording_client(context, client, nodes)?;
         let key = || Key::from_seed(context.key_seed());
         let (issuer, buyer) = (key(), key());
         let [stock, cash] = ["STOCK", "CASH"].map(|symbol| (issuer.party(), symbol));
@@ -119,12 +119,12 @@ impl StrategyTraders {
         let traders = self.sellers.iter().flat_map(|seller| (0..TRADERS_PER_STRATEGY).map(move |_| seller));
         let trade = async |seller: &LiveSeller| {
             while !context.is_stopped() {
-                sleep(context.pause(&THINK_TIME)).await;
+                sleep(context.random_duration(&THINK_TIME)).await;
                 if context.exceeds_rate() {
                     continue;
                 }
                 // `sell` has already recorded any failure
-                drop(self.sell(seller, i128::from(context.between(1..=1_000))).await);
+                drop(self.sell(seller, i128::from(context.random_between(1..=1_000))).await);
             }
         };
         join_all(traders.map(trade)).await;
@@ -156,7 +156,7 @@ impl StrategyTraders {
 
     /// Checks that every strategy settles again after the faults. Returns the log size at that point, before
     /// submissions with unknown outcomes are retried.
-    pub(super) async fn recover(&self, findings: &mut CheckResults) -> anyhow::Result<Sequence> {
+    pub(super) async fn check_recovery(&self, findings: &mut CheckResults) -> anyhow::Result<Sequence> {
         let sales = self
             .sellers
             .iter()
@@ -168,7 +168,7 @@ impl StrategyTraders {
                 Ok(Err(fault)) => fault.to_string(),
                 Err(_) => format!("no result within {RECOVERY_TIMEOUT:?}"),
             };
-            findings.violation(
+            findings.record_violation(
                 Property::Recovery,
                 format!("the strategy {name} does not settle after the faults: {fault}"),
             );
@@ -177,8 +177,13 @@ impl StrategyTraders {
     }
 
     /// Compares the results reported to the traders with the journal.
-    pub(super) fn check(&self, operations: &[Operation], ordered: Sequence, findings: &mut CheckResults) {
-        lock(&self.results).check(operations, ordered, findings);
+    pub(super) fn check(
+        &self,
+        operations: &[Operation],
+        log_size_before_retries: Sequence,
+        findings: &mut CheckResults,
+    ) {
+        lock(&self.results).check(operations, log_size_before_retries, findings);
     }
 }
 
@@ -186,26 +191,26 @@ impl TraderResults {
     /// Compares the results with the journal, whose outcomes another check verifies against the log. Transactions at or
     /// after `log_size_before_retries` may have been retried after the run, so they do not contradict a failed
     /// settlement.
-    fn check(&self, operations: &[Operation], ordered: Sequence, findings: &mut CheckResults) {
-        let known = order::acknowledged(operations);
-        let place_of = |id: &TransactionId| {
+    fn check(&self, operations: &[Operation], log_size_before_retries: Sequence, findings: &mut CheckResults) {
+        let known = order::acknowledged_outcomes(operations);
+        let commit_position = |id: &TransactionId| {
             known.get(id).filter(|record| record.outcome.is_committed()).map(|record| record.sequence)
         };
         findings.count_checks(Property::Acknowledgements, self.settled.len() + self.not_settled.len());
         for (terms, transaction) in &self.settled {
-            if place_of(transaction).is_none() {
-                let what = format!("the SDK reported that {transaction} settled {terms}, but it did not");
-                findings.violation(Property::Acknowledgements, what);
+            if commit_position(transaction).is_none() {
+                let message = format!("the SDK reported that {transaction} settled {terms}, but it did not");
+                findings.record_violation(Property::Acknowledgements, message);
             }
         }
         for operation in operations {
             let ClientCall::Submission { members, .. } = &operation.call else { continue };
-            for (id, terms) in members.iter().flat_map(|bytes| settled_by(bytes)) {
+            for (id, terms) in members.iter().flat_map(|bytes| settled_terms(bytes)) {
                 if let Some(reason) = self.not_settled.get(&terms)
-                    && place_of(&id).is_some_and(|place| place < ordered)
+                    && commit_position(&id).is_some_and(|position| position < log_size_before_retries)
                 {
-                    let what = format!("the SDK reported {terms} as not settled ({reason}), but {id} settled them");
-                    findings.violation(Property::Acknowledgements, what);
+                    let message = format!("the SDK reported {terms} as not settled ({reason}), but {id} settled them");
+                    findings.record_violation(Property::Acknowledgements, message);
                 }
             }
         }
@@ -213,7 +218,7 @@ impl TraderResults {
 }
 
 /// Creates a client whose submissions to `nodes` are recorded in the journal.
-pub(super) fn recorded(
+pub(super) fn recording_client(
     context: &Arc<ClientContext>,
     client: ClientBuilder,
     nodes: impl IntoIterator<Item = Arc<dyn LedgerApi>>,
@@ -230,10 +235,10 @@ pub(super) fn recorded(
 pub(super) fn check_swaps(
     swaps: &SwapTraders,
     operations: &[Operation],
-    ordered: Sequence,
+    log_size_before_retries: Sequence,
     findings: &mut CheckResults,
 ) {
-    let (known, mut committed) = (order::acknowledged(operations), BTreeMap::new());
+    let (known, mut committed) = (order::acknowledged_outcomes(operations), BTreeMap::new());
     for operation in operations {
         let ClientCall::Submission { members, ids, .. } = &operation.call else { continue };
         for (bytes, record) in members.iter().zip(ids).filter_map(|(bytes, id)| Some((bytes, known.get(id)?))) {
@@ -244,11 +249,11 @@ pub(super) fn check_swaps(
             }
         }
     }
-    swaps.check(&Vec::from_iter(committed), ordered, findings);
+    swaps.check(&Vec::from_iter(committed), log_size_before_retries, findings);
 }
 
 /// The terms that a transaction settles, with the transaction's identifier.
-fn settled_by(bytes: &[u8]) -> Vec<(TransactionId, TermsId)> {
+fn settled_terms(bytes: &[u8]) -> Vec<(TransactionId, TermsId)> {
     let Ok(received) = ledger::transaction::ReceivedTransaction::decode(bytes) else { return Vec::new() };
     let id = received.id();
     match &received.into_transaction().body.intent {
@@ -275,9 +280,9 @@ mod tests {
     #[tokio::test]
     async fn the_results_of_traders_are_compared_with_the_journal() {
         let ledger = LocalLedger::new("floor");
-        let dice = SeededRng::new(1);
-        let market = WorkloadMarket::new(&dice, ledger.clock(), ledger.client().cluster().await.unwrap().identity);
-        let context = ClientContext::new(Instant::now(), &market, &dice, &[], None);
+        let rng = SeededRng::new(1);
+        let market = WorkloadMarket::new(&rng, ledger.clock(), ledger.client().cluster().await.unwrap().identity);
+        let context = ClientContext::new(Instant::now(), &market, &rng, &[], None);
         let node: Arc<dyn LedgerApi> = ledger.node();
         let traders = StrategyTraders::open(&context, ledger.client_builder(), [node]).await.unwrap();
         let trading = tokio::spawn(Arc::clone(&traders).trade(Arc::clone(&context)));
@@ -287,16 +292,16 @@ mod tests {
         context.stop();
         trading.await.unwrap();
         let mut findings = CheckResults::default();
-        let ordered = traders.recover(&mut findings).await.unwrap();
+        let log_size_before_retries = traders.check_recovery(&mut findings).await.unwrap();
         let journal = context.take_journal();
-        traders.check(journal.operations(), ordered, &mut findings);
+        traders.check(journal.operations(), log_size_before_retries, &mut findings);
         assert!(findings.violations().is_empty(), "{:?}", findings.violations());
 
         let mut results = lock(&traders.results);
         let terms = *results.settled.keys().next().unwrap();
         results.not_settled.insert(terms, "so it was said".to_owned());
         results.settled.insert(terms, TransactionId::from_bytes([7; 32]));
-        results.check(journal.operations(), ordered, &mut findings);
+        results.check(journal.operations(), log_size_before_retries, &mut findings);
         assert_eq!(findings.violations().len(), 2, "both are wrong: {:?}", findings.violations());
     }
 }

@@ -33,7 +33,7 @@ impl StatusWatcher {
         let mut watcher = Self { tracks: Vec::new(), tasks: JoinSet::new() };
         for (name, access) in nodes {
             let track = Arc::new(Mutex::new(NodeTimeline::new(name)));
-            let poller = StatusPoller { access, channel: None, is_operator: true };
+            let poller = StatusPoller { access, channel: None, has_admin_access: true };
             watcher.tasks.spawn(poller.run(Arc::clone(context), Arc::clone(&track)));
             watcher.tracks.push(track);
         }
@@ -49,7 +49,7 @@ struct StatusPoller {
     access: Access,
     channel: Option<Channel>,
     /// False once the node has refused the admin API. The client API shows the leader, but not the term or the health.
-    is_operator: bool,
+    has_admin_access: bool,
 }
 
 impl StatusPoller {
@@ -78,11 +78,11 @@ impl StatusPoller {
                 self.access.channel(self.access.addresses.first()?, POLL_TIMEOUT, |endpoint| endpoint).await.ok();
         }
         let channel = self.channel.clone()?;
-        if self.is_operator {
+        if self.has_admin_access {
             let mut admin = AdminClient::new(channel.clone());
             match timeout(POLL_TIMEOUT, admin.get_status(wire::GetStatusRequest {})).await.ok()? {
                 Err(refusal) if matches!(refusal.code(), Code::PermissionDenied | Code::Unauthenticated) => {
-                    self.is_operator = false
+                    self.has_admin_access = false
                 }
                 status => {
                     let wire::NodeStatus { node, role, health, term, leader, applied_index, .. } =

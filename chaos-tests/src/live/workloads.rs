@@ -28,7 +28,7 @@ pub(super) struct RunningWorkloads {
     swaps: Option<Arc<SwapTraders>>,
     tasks: JoinSet<()>,
     /// The size of the log before the submissions with unknown outcomes were sent again.
-    ordered: Sequence,
+    log_size_before_retries: Sequence,
 }
 
 impl RunningWorkloads {
@@ -49,22 +49,22 @@ impl RunningWorkloads {
                 .iter()
                 .map(|address| node_at(address, access.tls.as_ref()))
                 .collect::<Result<_, _>>()?;
-            let swapping = strategies::recorded(context, Client::builder(), nodes.clone())?;
+            let swap_client = strategies::recording_client(context, Client::builder(), nodes.clone())?;
             traders =
                 Some(StrategyTraders::open(context, Client::builder(), nodes).await.context("opening the strategies")?);
             if context.market.has_references {
                 swaps = Some(
-                    Box::pin(SwapTraders::open(swapping, context.dice.branch())).await.context("opening the swaps")?,
+                    Box::pin(SwapTraders::open(swap_client, context.rng.fork())).await.context("opening the swaps")?,
                 );
             }
         }
         let mut tasks = JoinSet::new();
         for number in (1_u64..).take(client_count) {
-            tasks.spawn(clients::trade(Arc::clone(context), number, clients::connect(access)?));
+            tasks.spawn(clients::run_client(Arc::clone(context), number, clients::connect(access)?));
         }
         let connect = |_| Ok((clients::connect(access)?, monitor.map(|it| it.add_client(ClientRoute::Direct))));
-        let probing = access.addresses.iter().map(connect).collect::<anyhow::Result<_>>()?;
-        tasks.spawn(clients::probe(Arc::clone(context), PROBE_CLIENT_ID, probing));
+        let probe_clients = access.addresses.iter().map(connect).collect::<anyhow::Result<_>>()?;
+        tasks.spawn(clients::send_probes(Arc::clone(context), PROBE_CLIENT_ID, probe_clients));
         tasks.spawn(clients::track_heads(Arc::clone(context), clients::connect(access)?));
         if let Some(traders) = &traders {
             tasks.spawn(Arc::clone(traders).trade(Arc::clone(context)));
@@ -73,36 +73,45 @@ impl RunningWorkloads {
             let context = Arc::clone(context);
             tasks.spawn(Arc::clone(swaps).trade(move || !context.is_stopped()));
         }
-        Ok(Self { context: Arc::clone(context), client, traders, swaps, tasks, ordered: Sequence::default() })
+        Ok(Self {
+            context: Arc::clone(context),
+            client,
+            traders,
+            swaps,
+            tasks,
+            log_size_before_retries: Sequence::default(),
+        })
     }
 
     /// Starts this many monitored clients whose only endpoint is the load balancer.
-    pub(super) fn start_balanced(
+    pub(super) fn start_load_balanced_clients(
         &mut self,
         balancer: &Access,
         count: usize,
         monitor: &AvailabilityMonitor,
     ) -> anyhow::Result<()> {
         let connect = |_| Ok((clients::connect(balancer)?, Some(monitor.add_client(ClientRoute::LoadBalanced))));
-        let probing = (0..count).map(connect).collect::<anyhow::Result<_>>()?;
-        self.tasks.spawn(clients::probe(Arc::clone(&self.context), LOAD_BALANCED_CLIENT_ID, probing));
+        let probe_clients = (0..count).map(connect).collect::<anyhow::Result<_>>()?;
+        self.tasks.spawn(clients::send_probes(Arc::clone(&self.context), LOAD_BALANCED_CLIENT_ID, probe_clients));
         Ok(())
     }
 
     /// Stops the clients, checks that every strategy still settles, and resolves unknown outcomes.
     pub(super) async fn finish(&mut self, is_pruned: bool, findings: &mut CheckResults) -> anyhow::Result<()> {
         self.context.stop();
-        while let Some(ended) = self.tasks.join_next().await {
-            ended.context("a client panicked")?;
+        while let Some(result) = self.tasks.join_next().await {
+            result.context("a client panicked")?;
         }
         if let Some(swaps) = &self.swaps {
-            Box::pin(swaps.recover(findings)).await;
+            Box::pin(swaps.check_recovery(findings)).await;
         }
         if let Some(traders) = &self.traders {
-            match traders.recover(findings).await {
-                Ok(ordered) => self.ordered = ordered,
-                Err(fault) => findings
-                    .violation(Property::Recovery, format!("the ledger cannot be read after the faults: {fault:#}")),
+            match traders.check_recovery(findings).await {
+                Ok(log_size_before_retries) => self.log_size_before_retries = log_size_before_retries,
+                Err(fault) => findings.record_violation(
+                    Property::Recovery,
+                    format!("the ledger cannot be read after the faults: {fault:#}"),
+                ),
             }
         }
         self.context.resolve_unknown(&self.client, is_pruned).await;
@@ -112,10 +121,10 @@ impl RunningWorkloads {
     /// Compares the results that the strategies returned with the journal. Call it only after [`Self::finish`].
     pub(super) fn check(&self, journal: &Journal, findings: &mut CheckResults) {
         if let Some(traders) = &self.traders {
-            traders.check(journal.operations(), self.ordered, findings);
+            traders.check(journal.operations(), self.log_size_before_retries, findings);
         }
         if let Some(swaps) = &self.swaps {
-            strategies::check_swaps(swaps, journal.operations(), self.ordered, findings);
+            strategies::check_swaps(swaps, journal.operations(), self.log_size_before_retries, findings);
         }
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ClientOutcome, NodeStatusSample, NodeTimeline, answers};
+use super::{ClientOutcome, NodeStatusSample, NodeTimeline, client_outcomes};
 use crate::check::coverage::PAUSE_MAX;
 use crate::history::Operation;
 
@@ -49,18 +49,19 @@ impl fmt::Display for LeaderChange {
 }
 
 /// Returns the outages of individual nodes, and the cluster-wide outages during `load_period`.
-pub(super) fn outages(operations: &[Operation], tracks: &[NodeTimeline], loaded: &Range<Duration>) -> Vec<Outage> {
-    let committed = operations.iter().filter(|operation| answers(operation).any(|it| it == ClientOutcome::Committed));
-    let commits = committed.filter_map(|operation| operation.answered);
-    let mut times: Vec<Duration> = commits.clone().filter(|at| loaded.contains(at)).collect();
-    times.extend([loaded.start, loaded.end]);
+pub(super) fn outages(operations: &[Operation], tracks: &[NodeTimeline], load_period: &Range<Duration>) -> Vec<Outage> {
+    let committed =
+        operations.iter().filter(|operation| client_outcomes(operation).any(|it| it == ClientOutcome::Committed));
+    let commits = committed.filter_map(|operation| operation.responded_at);
+    let mut times: Vec<Duration> = commits.clone().filter(|at| load_period.contains(at)).collect();
+    times.extend([load_period.start, load_period.end]);
     times.sort_unstable();
     let pauses = times.iter().zip(&times[1..]).filter(|(begin, end)| end.saturating_sub(**begin) > PAUSE_MAX);
     let mut outages: Vec<_> =
         pauses.map(|(begin, end)| Outage { node: None, begin: begin.as_secs_f64(), end: end.as_secs_f64() }).collect();
     // An outage that outlasts the load continues until the next commit, or to the end of the run.
-    if let Some(last) = outages.last_mut().filter(|last| last.end >= loaded.end.as_secs_f64()) {
-        let next = commits.filter(|at| *at >= loaded.end).min().map(|at| at.as_secs_f64());
+    if let Some(last) = outages.last_mut().filter(|last| last.end >= load_period.end.as_secs_f64()) {
+        let next = commits.filter(|at| *at >= load_period.end).min().map(|at| at.as_secs_f64());
         last.end = next.or_else(|| Some(tracks.first()?.points.last()?.at)).unwrap_or(last.end);
     }
     let is_down = |point: &&NodeStatusSample| point.state == NodeStatusSample::DOWN;
@@ -118,7 +119,7 @@ mod tests {
         let tracks = [track("a", "1---12"), track("b", "110222"), track("c", "110222"), track("spare", "------")];
         assert_eq!(leader_changes(&tracks), [LeaderChange { at: 3.0, from: 1, to: 2 }]);
         let found = outages(&[], &tracks, &(Duration::from_secs(2)..Duration::from_secs(3)));
-        let of_node = Outage { node: Some("a".to_owned()), begin: 1.0, end: 4.0 };
-        assert_eq!(found, [of_node, Outage { node: None, begin: 2.0, end: 5.0 }]);
+        let node_outage = Outage { node: Some("a".to_owned()), begin: 1.0, end: 4.0 };
+        assert_eq!(found, [node_outage, Outage { node: None, begin: 2.0, end: 5.0 }]);
     }
 }

@@ -84,7 +84,14 @@ impl Svg {
     }
 
     /// Adds a line chart with its own vertical scale, drawn over the background bands.
-    pub(super) fn lines(&mut self, name: &str, unit: &str, height: f64, scale: AxisScale, lines: &[TimeSeries]) {
+    pub(super) fn add_line_chart(
+        &mut self,
+        name: &str,
+        unit: &str,
+        height: f64,
+        scale: AxisScale,
+        lines: &[TimeSeries],
+    ) {
         let (top, bottom) = (self.bottom + ROW_GAP, self.bottom + ROW_GAP + height);
         for (begin, end, color) in self.bands.iter().map(|band| (band.begin, band.end, band.color)).collect::<Vec<_>>()
         {
@@ -96,13 +103,13 @@ impl Svg {
             ));
         }
         let values = lines.iter().flat_map(|line| line.points.iter().map(|(_, value)| *value));
-        let greatest = nice(values.fold(1.0, f64::max), scale);
+        let axis_max = round_up_axis_max(values.fold(1.0, f64::max), scale);
         let height_of = |value: f64| match scale {
-            AxisScale::Linear => value / greatest,
-            AxisScale::Logarithmic => value.max(1.0).log10() / greatest.log10().max(0.3),
+            AxisScale::Linear => value / axis_max,
+            AxisScale::Logarithmic => value.max(1.0).log10() / axis_max.log10().max(0.3),
         };
         let y = |value: f64| bottom - height * height_of(value).clamp(0.0, 1.0);
-        for mark in marks(greatest, scale) {
+        for mark in gridline_values(axis_max, scale) {
             let (at, right) = (y(mark), WIDTH - RIGHT_MARGIN);
             self.push(format_args!(
                 "<line x1=\"{LEFT_MARGIN}\" x2=\"{right}\" y1=\"{at:.1}\" y2=\"{at:.1}\" class=\"grid\"/>"
@@ -132,7 +139,7 @@ impl Svg {
     }
 
     /// Adds a labelled row of bars, with a tick mark at each time in `ticks`.
-    pub(super) fn lane(&mut self, name: &str, bars: &[Bar], ticks: &[f64]) {
+    pub(super) fn add_lane(&mut self, name: &str, bars: &[Bar], ticks: &[f64]) {
         let top = self.bottom + 3.0;
         self.label(LEFT_MARGIN - 8.0, top + LANE_HEIGHT - 4.0, "end", name);
         let (left, width) = (LEFT_MARGIN, WIDTH - LEFT_MARGIN - RIGHT_MARGIN);
@@ -152,7 +159,7 @@ impl Svg {
     }
 
     /// Adds a heading above a group of lanes.
-    pub(super) fn heading(&mut self, text: &str) {
+    pub(super) fn add_heading(&mut self, text: &str) {
         self.bottom += ROW_GAP + 12.0;
         let y = self.bottom;
         self.push(format_args!("<text x=\"4\" y=\"{y:.1}\" class=\"heading\">{}</text>", escape(text)));
@@ -185,7 +192,7 @@ impl Svg {
 }
 
 /// Rounds `value` up to a round number that suits the top of an axis.
-fn nice(value: f64, scale: AxisScale) -> f64 {
+fn round_up_axis_max(value: f64, scale: AxisScale) -> f64 {
     let power = 10_f64.powf(value.log10().floor());
     match scale {
         AxisScale::Logarithmic => 10_f64.powf(value.log10().ceil()).max(10.0),
@@ -197,12 +204,12 @@ fn nice(value: f64, scale: AxisScale) -> f64 {
     }
 }
 
-fn marks(greatest: f64, scale: AxisScale) -> Vec<f64> {
+fn gridline_values(axis_max: f64, scale: AxisScale) -> Vec<f64> {
     match scale {
-        AxisScale::Linear => [0.0, 0.5, 1.0].map(|part| part * greatest).to_vec(),
+        AxisScale::Linear => [0.0, 0.5, 1.0].map(|part| part * axis_max).to_vec(),
         AxisScale::Logarithmic => {
             let mut marks = vec![1.0];
-            while marks.last().is_some_and(|mark| *mark < greatest) {
+            while marks.last().is_some_and(|mark| *mark < axis_max) {
                 marks.push(marks.last().copied().unwrap_or(1.0) * 10.0);
             }
             marks

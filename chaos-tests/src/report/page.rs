@@ -56,17 +56,17 @@ const NODE_STATE_COLORS: [(&str, &str); 8] = [
 ];
 
 fn fault_color(name: &str) -> &'static str {
-    let fits = |(_, _, words): &&(&str, &str, &[&str])| words.iter().any(|word| name.starts_with(word));
+    let fits = |(_, _, prefixes): &&(&str, &str, &[&str])| prefixes.iter().any(|prefix| name.starts_with(prefix));
     FAULT_FAMILIES.iter().find(fits).map_or("#57606a", |(_, color, _)| color)
 }
 
 fn state_color(state: &str) -> &'static str {
-    NODE_STATE_COLORS.iter().find(|(word, _)| state.starts_with(word)).map_or("#8b949e", |(_, color)| color)
+    NODE_STATE_COLORS.iter().find(|(prefix, _)| state.starts_with(prefix)).map_or("#8b949e", |(_, color)| color)
 }
 
 /// Renders the report as an HTML document.
 #[must_use]
-pub fn page(report: &LiveReport) -> String {
+pub fn render_html(report: &LiveReport) -> String {
     let setting = &report.setting;
     let (title, validators) = match &setting.cluster {
         Some(cluster) => (format!("Chaos check of the cluster {cluster}"), String::new()),
@@ -90,21 +90,21 @@ pub fn page(report: &LiveReport) -> String {
         }
     );
     body.push_str(&verdict_line(report));
-    body.push_str(&figures(report));
+    body.push_str(&totals_section(report));
     body.push_str(&legend(report));
-    body.push_str(&drawing(report));
-    body.push_str(&verdicts(&report.verdicts));
+    body.push_str(&timeline_svg(report));
+    body.push_str(&verdicts_table(&report.verdicts));
     body.push_str(&format!("<h2>Command</h2>\n<p><code>{}</code></p>\n", escape(&setting.command)));
-    body.push_str(&observations(report));
-    body.push_str(&availability(report));
+    body.push_str(&observations_section(report));
+    body.push_str(&availability_section(report));
     if !report.faults.is_empty() {
-        body.push_str(&format!("<h2>Faults</h2>\n{}", faults(&report.faults)));
+        body.push_str(&format!("<h2>Faults</h2>\n{}", faults_table(&report.faults)));
     }
     if let Some(drivers) = &report.drivers {
         let (command, summary) = (escape(&drivers.command), escape(&drivers.summary()));
         body.push_str(&format!(
             "<h2>Drivers</h2>\n<p><code>{command}</code>: {summary}</p>\n{}",
-            faults(&drivers.faults)
+            faults_table(&drivers.faults)
         ));
     }
     if !setting.skipped.is_empty() {
@@ -125,15 +125,16 @@ fn verdict_line(report: &LiveReport) -> String {
     format!("<p class=\"{class}\">{}</p>\n", report.conclusion())
 }
 
-fn observations(report: &LiveReport) -> String {
-    let row =
-        |(at, what): &(f64, String)| format!("<tr><td class=\"number\">{at:.1} s</td><td>{}</td></tr>\n", escape(what));
+fn observations_section(report: &LiveReport) -> String {
+    let row = |(at, description): &(f64, String)| {
+        format!("<tr><td class=\"number\">{at:.1} s</td><td>{}</td></tr>\n", escape(description))
+    };
     let rows: String = report.observations().iter().map(row).collect();
     let list = if rows.is_empty() { "<p>None were observed.</p>".to_owned() } else { format!("<table>{rows}</table>") };
     format!("<h2>Outages and leader changes</h2>\n{list}\n")
 }
 
-fn availability(report: &LiveReport) -> String {
+fn availability_section(report: &LiveReport) -> String {
     let Some(summary) = report.availability_summary() else { return String::new() };
     let mut text = format!(
         "<h2>Availability during faults</h2>\n<p>{summary}</p>\n<table><tr><th>Fault</th><th>Start</th><th>Duration</th>\
@@ -147,7 +148,7 @@ fn availability(report: &LiveReport) -> String {
     text + "</table>\n"
 }
 
-fn figures(report: &LiveReport) -> String {
+fn totals_section(report: &LiveReport) -> String {
     let totals = &report.totals;
     let mut figures = vec![
         ("client calls", totals.operations.to_string()),
@@ -179,7 +180,7 @@ fn legend(report: &LiveReport) -> String {
     format!("{faults}<div class=\"legend\">Nodes: {states} <span>| a new term</span></div>\n")
 }
 
-fn drawing(report: &LiveReport) -> String {
+fn timeline_svg(report: &LiveReport) -> String {
     let bar = |fault: &FaultSpan| Bar {
         begin: fault.begin,
         end: fault.end,
@@ -188,9 +189,9 @@ fn drawing(report: &LiveReport) -> String {
     };
     let mut drawing = Svg::new(report.seconds, report.faults.iter().map(bar).collect());
     // a time slice without responses has no latency
-    let answered = |slice: &&super::TimeSlice| slice.max_ms > 0.0;
+    let has_responses = |slice: &&super::TimeSlice| slice.max_ms > 0.0;
     let line = |value: fn(&super::TimeSlice) -> f64, color, filled| TimeSeries {
-        points: report.slices.iter().filter(answered).map(|slice| (slice.at, value(slice))).collect(),
+        points: report.slices.iter().filter(has_responses).map(|slice| (slice.at, value(slice))).collect(),
         color,
         filled,
     };
@@ -200,23 +201,23 @@ fn drawing(report: &LiveReport) -> String {
         color: "#1a7f37",
         filled: true,
     };
-    drawing.lines("Committed", "per second", 130.0, AxisScale::Linear, &[committed]);
+    drawing.add_line_chart("Committed", "per second", 130.0, AxisScale::Linear, &[committed]);
     let latencies = [line(|slice| slice.max_ms, "#d08c00", false), line(|slice| slice.p50_ms, "#2463b0", false)];
-    drawing.lines("Latency", "ms: median, max", 110.0, AxisScale::Logarithmic, &latencies);
-    drawing.heading("Nodes");
+    drawing.add_line_chart("Latency", "ms: median, max", 110.0, AxisScale::Logarithmic, &latencies);
+    drawing.add_heading("Nodes");
     for track in &report.tracks {
-        let (bars, terms) = states(track, report.seconds);
+        let (bars, terms) = state_bars(track, report.seconds);
         // An endpoint's address can be too long for the margin.
         let id = track.points.iter().rfind(|point| point.node > 0).filter(|_| report.setting.cluster.is_some());
-        drawing.lane(&id.map_or_else(|| track.name.clone(), |point| format!("node {}", point.node)), &bars, &terms);
+        drawing.add_lane(&id.map_or_else(|| track.name.clone(), |point| format!("node {}", point.node)), &bars, &terms);
     }
     let stalls = report.outages.iter().filter(|outage| outage.node.is_none());
     let stalls: Vec<Bar> = stalls
         .map(|stall| Bar { begin: stall.begin, end: stall.end, color: "#c1121f", tooltip: stall.to_string() })
         .collect();
-    drawing.lane("no commits", &stalls, &[]);
+    drawing.add_lane("no commits", &stalls, &[]);
     if !report.faults.is_empty() {
-        drawing.heading("Faults");
+        drawing.add_heading("Faults");
     }
     let mut kinds: Vec<&str> = report.faults.iter().map(|fault| fault.name.as_str()).collect();
     kinds.sort_unstable();
@@ -224,13 +225,13 @@ fn drawing(report: &LiveReport) -> String {
     kinds.sort_by_key(|kind| FAULT_FAMILIES.iter().position(|(_, color, _)| *color == fault_color(kind)));
     for kind in kinds {
         let bars: Vec<Bar> = report.faults.iter().filter(|fault| fault.name == kind).map(bar).collect();
-        drawing.lane(kind, &bars, &[]);
+        drawing.add_lane(kind, &bars, &[]);
     }
     drawing.finish()
 }
 
 /// A node's states as bars, and the times at which its term increased.
-fn states(track: &NodeTimeline, seconds: f64) -> (Vec<Bar>, Vec<f64>) {
+fn state_bars(track: &NodeTimeline, seconds: f64) -> (Vec<Bar>, Vec<f64>) {
     let same = |left: &NodeStatusSample, right: &NodeStatusSample| {
         left.state == right.state && left.node == right.node && left.term == right.term
     };
@@ -257,7 +258,7 @@ fn states(track: &NodeTimeline, seconds: f64) -> (Vec<Bar>, Vec<f64>) {
     (bars, terms.collect())
 }
 
-fn verdicts(verdicts: &[CheckVerdict]) -> String {
+fn verdicts_table(verdicts: &[CheckVerdict]) -> String {
     let mut text =
         "<h2>Verdicts</h2>\n<table><tr><th></th><th>Property</th><th>Checked</th><th>Result</th></tr>\n".to_owned();
     for verdict in verdicts {
@@ -274,7 +275,7 @@ fn verdicts(verdicts: &[CheckVerdict]) -> String {
     text + "</table>\n"
 }
 
-fn faults(faults: &[FaultSpan]) -> String {
+fn faults_table(faults: &[FaultSpan]) -> String {
     let mut text = "<table><tr><th>Start</th><th>Duration</th><th>Fault</th><th></th></tr>\n".to_owned();
     for fault in faults {
         text.push_str(&format!(

@@ -35,7 +35,7 @@ pub type RecordTamper = fn(Bytes) -> Bytes;
 pub struct SimNodeApi {
     network: SimNetwork,
     cluster: SimCluster,
-    here: Address,
+    client_address: Address,
     node: NodeId,
     /// Falsifies batch records, to simulate an attacker between the client and the node.
     tamper: Option<RecordTamper>,
@@ -45,16 +45,23 @@ pub struct SimNodeApi {
 
 impl fmt::Debug for SimNodeApi {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "Access({} -> {})", self.here, self.node)
+        write!(out, "Access({} -> {})", self.client_address, self.node)
     }
 }
 
 impl SimNodeApi {
     /// Creates a connection from `client_address` to a node, with an auditor certificate that may read everything.
     #[must_use]
-    pub fn new(network: &SimNetwork, cluster: &SimCluster, here: &Address, node: NodeId) -> Self {
+    pub fn new(network: &SimNetwork, cluster: &SimCluster, client_address: &Address, node: NodeId) -> Self {
         let (network, cluster) = (network.clone(), cluster.clone());
-        Self { network, cluster, here: here.clone(), node, tamper: None, peer: Peer::Known(Role::Auditor) }
+        Self {
+            network,
+            cluster,
+            client_address: client_address.clone(),
+            node,
+            tamper: None,
+            peer: Peer::Known(Role::Auditor),
+        }
     }
 
     /// Removes the client's certificate, so that it needs read credentials on a private ledger.
@@ -71,14 +78,14 @@ impl SimNodeApi {
 
     /// Adds an attacker that falsifies the batch records on this connection.
     #[must_use]
-    pub fn tampered(self, tamper: RecordTamper) -> Self {
+    pub fn with_tampering(self, tamper: RecordTamper) -> Self {
         Self { tamper: Some(tamper), ..self }
     }
 
     /// Carries a request over the simulated network, and returns the node's task group and API.
     async fn send_request(&self, request: &impl Message) -> Result<(TaskGroup, Api), Problem> {
-        let there = &self.cluster.address(self.node);
-        if !self.network.hop(&self.here, there, None, &request.encode_to_vec()).await {
+        let node_address = &self.cluster.address(self.node);
+        if !self.network.transmit(&self.client_address, node_address, None, &request.encode_to_vec()).await {
             // a lost request gets no response, so wait until the caller times out
             std::future::pending::<()>().await;
         }
@@ -87,8 +94,8 @@ impl SimNodeApi {
     }
 
     /// Carries a response back over the simulated network. Never completes if the response is lost.
-    async fn send_response(&self, answer: &[u8]) {
-        if !self.network.hop(&self.cluster.address(self.node), &self.here, None, answer).await {
+    async fn send_response(&self, response: &[u8]) {
+        if !self.network.transmit(&self.cluster.address(self.node), &self.client_address, None, response).await {
             std::future::pending::<()>().await;
         }
     }
@@ -100,14 +107,14 @@ impl SimNodeApi {
         F: Future<Output = Result<Response<A>, Status>> + Send + 'static,
     {
         let (group, api) = self.send_request(&request).await?;
-        let served = group.spawn(serve(api, self.request(request))).await.map_err(|_ended| broken())?;
-        let answer = served.map(Response::into_inner);
-        self.send_response(&answer.as_ref().map(Message::encode_to_vec).unwrap_or_default()).await;
-        answer.map_err(|status| Problem::from(&status))
+        let served = group.spawn(serve(api, self.request(request))).await.map_err(|_ended| connection_broken())?;
+        let response = served.map(Response::into_inner);
+        self.send_response(&response.as_ref().map(Message::encode_to_vec).unwrap_or_default()).await;
+        response.map_err(|status| Problem::from(&status))
     }
 
     /// Opens a stream of responses, which arrive in order until the connection breaks.
-    pub(super) async fn open<Q, A, S, F>(
+    pub(super) async fn open_stream<Q, A, S, F>(
         self,
         request: Q,
         serve: impl FnOnce(Api, Request<Q>) -> F,
@@ -119,7 +126,7 @@ impl SimNodeApi {
         F: Future<Output = Result<Response<S>, Status>> + Send + 'static,
     {
         let (group, api) = self.send_request(&request).await?;
-        let served = group.spawn(serve(api, self.request(request))).await.map_err(|_ended| broken())?;
+        let served = group.spawn(serve(api, self.request(request))).await.map_err(|_ended| connection_broken())?;
         let responses = served.map_err(|status| Problem::from(&status))?.into_inner().boxed();
         self.send_response(&[]).await;
         let (sender, arrived) = mpsc::channel(STREAM_BUFFER_CAPACITY);
@@ -132,12 +139,13 @@ impl SimNodeApi {
         self,
         sent: mpsc::Receiver<wire::SubmitRequest>,
     ) -> impl stream::Stream<Item = Result<wire::SubmitRequest, Problem>> {
-        let there = self.cluster.address(self.node);
+        let node_address = self.cluster.address(self.node);
         ReceiverStream::new(sent).then(move |request| {
-            let (network, here, there) = (self.network.clone(), self.here.clone(), there.clone());
+            let (network, client_address, node_address) =
+                (self.network.clone(), self.client_address.clone(), node_address.clone());
             async move {
-                let arrived = network.hop(&here, &there, None, &request.encode_to_vec()).await;
-                arrived.then_some(request).ok_or_else(broken)
+                let arrived = network.transmit(&client_address, &node_address, None, &request.encode_to_vec()).await;
+                arrived.then_some(request).ok_or_else(connection_broken)
             }
         })
     }
@@ -148,25 +156,32 @@ impl SimNodeApi {
         mut responses: impl stream::Stream<Item = Result<A, Status>> + Unpin,
         arrived: mpsc::Sender<Result<A, Problem>>,
     ) {
-        let there = &self.cluster.address(self.node);
+        let node_address = &self.cluster.address(self.node);
         while let Some(message) = responses.next().await {
             let relayed = match message {
                 // TCP resends lost packets, so a lost message means that the connection broke
-                Ok(message) if self.network.hop(there, &self.here, None, &message.encode_to_vec()).await => Ok(message),
-                Ok(_lost) => Err(broken()),
+                Ok(message)
+                    if self
+                        .network
+                        .transmit(node_address, &self.client_address, None, &message.encode_to_vec())
+                        .await =>
+                {
+                    Ok(message)
+                }
+                Ok(_lost) => Err(connection_broken()),
                 Err(status) => Err(Problem::from(&status)),
             };
-            let ended = relayed.is_err();
-            if arrived.send(relayed).await.is_err() || ended {
+            let has_failed = relayed.is_err();
+            if arrived.send(relayed).await.is_err() || has_failed {
                 return;
             }
         }
-        drop(arrived.send(Err(broken())).await);
+        drop(arrived.send(Err(connection_broken())).await);
     }
 }
 
 /// Returns the error for a broken connection. The request may still have reached the node.
-fn broken() -> Problem {
+fn connection_broken() -> Problem {
     Problem::from(&Status::unavailable("the connection broke"))
 }
 
@@ -215,7 +230,7 @@ impl LedgerApi for SimNodeApi {
         let (access, tamper) = (self.clone(), self.tamper);
         async move {
             let serve = |api: Api, request| async move { grpc::proofs_service(&api).watch_evidence(request).await };
-            let responses = access.open(request, serve).await?;
+            let responses = access.open_stream(request, serve).await?;
             let tampered = move |mut evidence: wire::BatchEvidence| {
                 evidence.record =
                     tamper.map_or_else(|| evidence.record.clone(), |tamper| tamper(evidence.record.clone()));
@@ -228,12 +243,12 @@ impl LedgerApi for SimNodeApi {
 
     fn watch_updates(&self, request: wire::WatchUpdatesRequest) -> BoxFuture<'static, Result<UpdateStream, Problem>> {
         let serve = |api: Api, request| async move { grpc::ledger_service(&api).watch_updates(request).await };
-        self.clone().open(request, serve).boxed()
+        self.clone().open_stream(request, serve).boxed()
     }
 
     fn watch_events(&self, request: wire::WatchEventsRequest) -> BoxFuture<'static, Result<EventStream, Problem>> {
         let serve = |api: Api, request| async move { grpc::ledger_service(&api).watch_events(request).await };
-        self.clone().open(request, serve).boxed()
+        self.clone().open_stream(request, serve).boxed()
     }
 
     fn watch_changes(
@@ -241,7 +256,7 @@ impl LedgerApi for SimNodeApi {
         request: wire::WatchEventsRequest,
     ) -> BoxFuture<'static, Result<client::ChangeStream, Problem>> {
         let serve = |api: Api, request| async move { grpc::ledger_service(&api).watch_changes(request).await };
-        self.clone().open(request, serve).boxed()
+        self.clone().open_stream(request, serve).boxed()
     }
 
     fn submit_batches(&self) -> BoxFuture<'static, Result<BatchStream, Problem>> {
@@ -256,15 +271,15 @@ impl LedgerApi for SimNodeApi {
             let api = Arc::new(api);
             let running = Arc::downgrade(&api);
             drop(group.spawn(async move { api.pipeline(None, requests, results, Default::default()).await }));
-            let answer = move |group: Vec<SubmissionResult>| {
-                let headless = || wire::SubmitResponse {
+            let response = move |group: Vec<SubmissionResult>| {
+                let without_head = || wire::SubmitResponse {
                     results: group.iter().map(wire::SubmissionResult::from).collect(),
                     ..Default::default()
                 };
-                Ok(running.upgrade().map_or_else(headless, |api| api.submit_response(&group)))
+                Ok(running.upgrade().map_or_else(without_head, |api| api.submit_response(&group)))
             };
             let (sender, arrived) = mpsc::channel(STREAM_BUFFER_CAPACITY);
-            drop(tokio::spawn(access.relay_responses(ReceiverStream::new(responses).map(answer), sender)));
+            drop(tokio::spawn(access.relay_responses(ReceiverStream::new(responses).map(response), sender)));
             Ok(BatchStream { outgoing, incoming: ReceiverStream::new(arrived).boxed() })
         }
         .boxed()

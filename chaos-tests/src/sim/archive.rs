@@ -34,11 +34,11 @@ use crate::sim::world::{Simulation, TraceEvent};
 const BACKUP_PLAN: BackupPlan = BackupPlan {
     snapshot_interval: Duration::from_secs(25),
     log_interval: Duration::from_secs(1),
-    keep: None,
-    keep_log: Some(LogRetention::Forever),
+    retention: None,
+    log_retention: Some(LogRetention::Forever),
 };
 
-fn address() -> Address {
+fn backup_address() -> Address {
     Address::new("backup:7700")
 }
 
@@ -60,13 +60,13 @@ impl SimArchive {
     #[expect(clippy::missing_panics_doc, reason = "the storage has no faults yet")]
     pub async fn new(world: &Simulation, network: &SimNetwork, cluster: &SimCluster) -> Self {
         let objects = Arc::new(InMemory::new());
-        let store = SimStore::new(world.branch(), Arc::clone(&objects));
-        let direct = Repository::in_store(objects).await.expect("memory does not fail");
+        let store = SimStore::new(world.fork(), Arc::clone(&objects));
+        let direct = Repository::open_in_store(objects).await.expect("memory does not fail");
         Self {
             world: world.clone(),
             network: network.clone(),
             cluster: cluster.clone(),
-            repository: Repository::in_store(Arc::new(store.clone())).await.expect("the storage is healthy"),
+            repository: Repository::open_in_store(Arc::new(store.clone())).await.expect("the storage is healthy"),
             store,
             reader: Arc::new(ArchiveReader::new(direct)),
             is_running: watch::Sender::new(false),
@@ -87,12 +87,12 @@ impl SimArchive {
     /// Changes how the storage treats requests.
     pub fn set_storage(&self, condition: StoreCondition) {
         self.world.record(&TraceEvent::Note(&format!("the archive's storage is {condition:?}")));
-        self.store.set(condition);
+        self.store.set_condition(condition);
     }
 
     /// Runs the backup process on the current task until `work` completes. A backup job cannot be spawned as a separate
     /// task.
-    pub async fn host_during<T>(&self, work: LocalBoxFuture<'_, T>) -> T {
+    pub async fn run_backup_during<T>(&self, work: LocalBoxFuture<'_, T>) -> T {
         tokio::select! {
             biased;
             result = work => result,
@@ -105,14 +105,14 @@ impl SimArchive {
             let mut is_running = self.is_running.subscribe();
             loop {
                 drop(is_running.wait_for(|is_running| *is_running).await);
-                self.world.record(&TraceEvent::Started(&address()));
-                let nodes = self.cluster.machines().into_iter().map(|id| SimBackupNode::new(self, id)).collect();
+                self.world.record(&TraceEvent::Started(&backup_address()));
+                let nodes = self.cluster.all_nodes().into_iter().map(|id| SimBackupNode::new(self, id)).collect();
                 let job = BackupJob::new(self.repository(), nodes, Arc::new(NodeClock::exact(&self.world)), BACKUP_PLAN);
                 tokio::select! {
                     biased;
-                    _killed = is_running.changed() => self.world.record(&TraceEvent::Crashed(&address())),
-                    ended = Box::pin(job.run()) => {
-                        self.world.violation(Property::NoUnexpectedExits, format!("the backup process exited: {ended:?}"));
+                    _killed = is_running.changed() => self.world.record(&TraceEvent::Crashed(&backup_address())),
+                    result = Box::pin(job.run()) => {
+                        self.world.violation(Property::NoUnexpectedExits, format!("the backup process exited: {result:?}"));
                         self.set_running(false);
                     }
                 }

@@ -13,7 +13,7 @@ use crate::sim::fault::SimFault;
 /// the bug must be detected (a violated property, or a product check that stops a node with the given message). It may
 /// restrict runs to one fault kind, if others would hide the bug. The last value is the number of seeds within which
 /// the bug must be detected.
-macro_rules! flaws {
+macro_rules! define_bugs {
     ($($(#[doc = $doc:literal])+ $name:ident, affects $strikes:expr, found by $($property:ident)|+ $(or stopped by $words:literal)? $(under $kind:ident)?, within $seeds:literal;)+) => {
         /// A bug that can be injected into the simulated environment.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,7 +71,7 @@ enum AffectedNodes {
     Node(NodeId),
 }
 
-flaws! {
+define_bugs! {
     /// The log store reports a batch as durable long before it is synced.
     AcknowledgeBeforeSync, affects AffectedNodes::AllNodes, found by Acknowledgements | EqualReplicas, within 20;
     /// The log store reports a vote as durable long before it is synced.

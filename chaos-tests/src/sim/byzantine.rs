@@ -25,10 +25,10 @@ pub enum ByzantineValidator {
 }
 
 impl ByzantineValidator {
-    pub(super) fn of(bug: PlantedBug) -> Option<Self> {
+    pub(super) fn from_bug(bug: PlantedBug) -> Option<Self> {
         let behaviours =
             [(PlantedBug::ValidatorApprovesAll, Self::ApproveAll), (PlantedBug::ShiftedVerdicts, Self::ShiftVerdicts)];
-        behaviours.into_iter().find(|(with, _)| *with == bug).map(|(_, lie)| lie)
+        behaviours.into_iter().find(|(candidate, _)| *candidate == bug).map(|(_, behaviour)| behaviour)
     }
 
     fn falsify(self, verdicts: &[bool]) -> Vec<bool> {
@@ -44,14 +44,15 @@ impl ByzantineValidator {
 pub(super) struct ByzantineValidatorService {
     pub(super) service: ValidatorService,
     pub(super) key: SigningKey,
-    pub(super) lie: ByzantineValidator,
+    pub(super) behaviour: ByzantineValidator,
 }
 
 impl ByzantineValidatorService {
     fn falsify(&self, reply: ValidateReply) -> ValidateReply {
-        let found = reply.certificate.attested.verdicts;
-        let verdicts: Vec<bool> = (0..found.len()).map(|index| found.passed(index).unwrap_or(false)).collect();
-        let falsified = self.lie.falsify(&verdicts);
+        let true_verdicts = reply.certificate.attested.verdicts;
+        let verdicts: Vec<bool> =
+            (0..true_verdicts.len()).map(|index| true_verdicts.passed(index).unwrap_or(false)).collect();
+        let falsified = self.behaviour.falsify(&verdicts);
         let refused = (0_u32..).zip(&falsified).filter(|(_, passed)| !**passed);
         let rejections = refused.map(|(index, _)| (index, Rejection::Malformed {})).collect();
         let attested = Attested { verdicts: VerdictBitmap::of(&falsified), ..reply.certificate.attested };
@@ -63,10 +64,10 @@ impl Service for ByzantineValidatorService {
     fn handle(&self, method: Method, body: Bytes) -> BoxFuture<'static, Result<Bytes, CallError>> {
         let validator = self.clone();
         Box::pin(async move {
-            let answer = validator.service.handle(method, body).await?;
-            match ValidateReply::decode(&answer) {
+            let response = validator.service.handle(method, body).await?;
+            match ValidateReply::decode(&response) {
                 Ok(reply) => Ok(validator.falsify(reply).encode()),
-                Err(_) => Ok(answer),
+                Err(_) => Ok(response),
             }
         })
     }
@@ -83,9 +84,9 @@ const FORGERY_INTERVAL: Duration = Duration::from_millis(250);
 /// with its own key as part of its own chain, so that the ledger has to accept it.
 pub(super) struct ByzantineProver {
     pub(super) client: Client,
-    pub(super) dice: SeededRng,
+    pub(super) rng: SeededRng,
     /// The honest prover whose attestations are copied and falsified.
-    pub(super) honest: Option<Party>,
+    pub(super) honest_prover: Option<Party>,
     pub(super) key: SigningKey,
 }
 
@@ -96,29 +97,31 @@ impl ByzantineProver {
         loop {
             sleep(FORGERY_INTERVAL).await;
             // a failed attempt is repeated in the next round
-            drop(self.lie().await);
+            drop(self.submit_forgery().await);
         }
     }
 
-    async fn lie(&self) -> Result<(), Problem> {
+    async fn submit_forgery(&self) -> Result<(), Problem> {
         let attestations = self.client.attestations(1).await?;
-        let of = |prover: Party| {
+        let attestations_by = |prover: Party| {
             attestations.iter().filter(move |Numbered { attestation, .. }| attestation.prover == prover)
         };
-        let last = of(self.key.party()).next_back().map(|Numbered { attestation, .. }| attestation);
+        let last = attestations_by(self.key.party()).next_back().map(|Numbered { attestation, .. }| attestation);
         let is_next = |first_batch: u64| {
             last.is_none_or(|last| Some(first_batch) == last.findings.statement.last_batch.checked_add(1))
         };
-        let truths = self.honest.into_iter().flat_map(of);
-        let truth = truths.map(|truth| &truth.attestation.findings).find(|truth| is_next(truth.statement.first_batch));
-        let Some(mut findings) = truth.cloned() else { return Ok(()) };
+        let honest_attestations = self.honest_prover.into_iter().flat_map(attestations_by);
+        let original = honest_attestations
+            .map(|original| &original.attestation.findings)
+            .find(|original| is_next(original.statement.first_batch));
+        let Some(mut findings) = original.cloned() else { return Ok(()) };
         // the first attestation of a chain has no predecessor, and neither has the copied one
         if let Some(last) = last {
             findings.predecessor = last.hash();
         }
         let mut false_hash = [0; 32];
-        self.dice.fill(&mut false_hash);
-        if self.dice.chance(500) {
+        self.rng.fill(&mut false_hash);
+        if self.rng.chance(500) {
             findings.statement.after.log_root = Hash::from_bytes(false_hash);
         } else if let Some(evidence) = findings.statement.evidence.last_mut() {
             *evidence = Hash::from_bytes(false_hash);

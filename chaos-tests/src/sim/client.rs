@@ -24,10 +24,10 @@ use crate::sim::bugs::PlantedBug;
 use crate::sim::clock::NodeClock;
 use crate::sim::cluster::SimCluster;
 use crate::sim::network::SimNetwork;
-use crate::sim::recorder::{Recorder, reported};
+use crate::sim::recorder::{Recorder, reported_outcome};
 use crate::sim::unknown_peer::Intruder;
 use crate::sim::world::Simulation;
-use crate::workload::{TradeKind, WorkloadMarket, decoded};
+use crate::workload::{TradeKind, WorkloadMarket, decode_transactions};
 
 /// Number of attempts at one submission before a client gives up on it.
 const ATTEMPTS_MAX: usize = 5;
@@ -54,7 +54,7 @@ enum Library {
 /// A simulated client. Clones act as the same client.
 #[derive(Debug, Clone)]
 pub struct SimClient {
-    number: u64,
+    client_id: u64,
     address: Address,
     world: Simulation,
     network: SimNetwork,
@@ -70,7 +70,7 @@ impl SimClient {
     /// Creates a client that trades on `market`.
     #[must_use]
     pub fn new(
-        number: u64,
+        client_id: u64,
         world: &Simulation,
         network: &SimNetwork,
         cluster: &SimCluster,
@@ -78,10 +78,10 @@ impl SimClient {
         market: &WorkloadMarket,
         bug: Option<PlantedBug>,
     ) -> Self {
-        let address = Address::new(format!("client-{number}:1"));
-        let library = world.chance(LIBRARY_PER_MILLE).then(|| library(world, network, cluster, &address));
+        let address = Address::new(format!("client-{client_id}:1"));
+        let library = world.chance(LIBRARY_PER_MILLE).then(|| connect_library(world, network, cluster, &address));
         Self {
-            number,
+            client_id,
             address,
             library,
             world: world.clone(),
@@ -103,11 +103,11 @@ impl SimClient {
     pub async fn run(self, until: Duration) {
         let think_time = Duration::from_millis(1)..=Duration::from_millis(40);
         while self.world.now() < until {
-            sleep(self.world.pause(&think_time)).await;
+            sleep(self.world.duration_between(&think_time)).await;
             if self.world.chance(150) {
                 self.read().await;
             } else if self.world.chance(10) {
-                self.intrude().await;
+                self.submit_forgery().await;
             } else {
                 // Concurrent submissions share bundles, and spend each other's outputs within a bundle.
                 let burst = if self.world.chance(200) { self.world.between(2..=6) } else { 1 };
@@ -118,44 +118,44 @@ impl SimClient {
     }
 
     /// Sends a transaction with a forged signature directly to the sequencer, bypassing the gateways.
-    async fn intrude(&self) {
+    async fn submit_forgery(&self) {
         let (world, network, cluster) = (self.world.clone(), self.network.clone(), self.cluster.clone());
         let intruder = Intruder { world, network, cluster, address: self.address.clone() };
-        for transaction in self.market.draw_of(&[TradeKind::Forgery]).into_iter().flatten() {
-            intruder.smuggle(self.some_node(), &transaction).await;
+        for transaction in self.market.draw_from(&[TradeKind::Forgery]).into_iter().flatten() {
+            intruder.send_with_forged_certificates(self.random_node(), &transaction).await;
         }
     }
 
     async fn submit(&self, members: Vec<Transaction>) {
         let ids = members.iter().map(Transaction::id).collect();
         let bytes: Vec<Bytes> = members.iter().map(|member| Bytes::from(member.encode())).collect();
-        let answers = vec![None; members.len()];
-        let call = ClientCall::Submission { members: bytes.clone(), ids, answers };
-        let ticket = self.history.invoke(self.number, call);
+        let outcomes = vec![None; members.len()];
+        let call = ClientCall::Submission { members: bytes.clone(), ids, responses: outcomes };
+        let ticket = self.history.invoke(self.client_id, call);
         match &self.library {
-            Some(library) => self.submit_through(library, ticket, &bytes).await,
+            Some(library) => self.submit_through_library(library, ticket, &bytes).await,
             None => self.submit_with_retries(ticket, &bytes).await,
         }
-        if let Some(ClientCall::Submission { answers, .. }) = self.history.call(ticket) {
-            self.market.learn(&members, &answers);
+        if let Some(ClientCall::Submission { responses: outcomes, .. }) = self.history.call(ticket) {
+            self.market.record_outcomes(&members, &outcomes);
         }
     }
 
     async fn submit_with_retries(&self, ticket: OperationId, members: &[Bytes]) {
         for _ in 0..ATTEMPTS_MAX {
-            let node = self.some_node();
-            let time_limit = self.world.pause(&(Duration::from_millis(100)..=ATTEMPT_TIMEOUT));
-            if self.attempt(node, ticket, members, time_limit).await {
+            let node = self.random_node();
+            let time_limit = self.world.duration_between(&(Duration::from_millis(100)..=ATTEMPT_TIMEOUT));
+            if self.submit_once(node, ticket, members, time_limit).await {
                 return;
             }
-            sleep(self.world.pause(&(Duration::from_millis(1)..=Duration::from_millis(80)))).await;
+            sleep(self.world.duration_between(&(Duration::from_millis(1)..=Duration::from_millis(80)))).await;
         }
     }
 
     /// Submits through the library, which retries; gives up after a random time.
-    async fn submit_through(&self, library: &Library, ticket: OperationId, members: &[Bytes]) {
-        let time_limit = self.world.pause(&(Duration::from_millis(100)..=2 * LIBRARY_DEADLINE));
-        let members = decoded(members);
+    async fn submit_through_library(&self, library: &Library, ticket: OperationId, members: &[Bytes]) {
+        let time_limit = self.world.duration_between(&(Duration::from_millis(100)..=2 * LIBRARY_DEADLINE));
+        let members = decode_transactions(members);
         let submitted = async {
             match library {
                 Library::Calls(client) => client.submit_group(&members).await,
@@ -163,38 +163,43 @@ impl SimClient {
             }
         };
         if let Ok(outcomes) = timeout(time_limit, submitted).await {
-            let learned: Vec<_> = outcomes.iter().map(|outcome| ReportedOutcome::of_outcome(outcome, false)).collect();
-            self.history.learn(self.number, ticket, &learned);
+            let reported_outcomes: Vec<_> =
+                outcomes.iter().map(|outcome| ReportedOutcome::from_outcome(outcome, false)).collect();
+            self.history.record_outcomes(self.client_id, ticket, &reported_outcomes);
         }
     }
 
-    fn some_node(&self) -> NodeId {
+    fn random_node(&self) -> NodeId {
         self.world.pick(&self.cluster.nodes()).copied().unwrap_or(1)
     }
 
     /// Sends a submission to `node` once. Returns whether the outcomes of all its transactions are now known.
-    async fn attempt(&self, node: NodeId, ticket: OperationId, members: &[Bytes], time_limit: Duration) -> bool {
-        let asked = members.to_vec();
+    async fn submit_once(&self, node: NodeId, ticket: OperationId, members: &[Bytes], time_limit: Duration) -> bool {
+        let request = members.to_vec();
         // The node's deadline is slightly shorter than the client's, so that the node sometimes responds with
         // "unknown".
         let deadline = Instant::now() + time_limit * 9 / 10;
         let lane = if self.world.chance(50) { Lane::Light } else { Lane::Bulk };
         let submission = |replica: Replica| async move {
-            replica.gateway().submit(lane, asked, deadline, Default::default(), None).ok()?.await.ok()
+            replica.gateway().submit(lane, request, deadline, Default::default(), None).ok()?.await.ok()
         };
-        let answers: Option<Option<Vec<Decision>>> = self.ask(node, members, time_limit, submission).await;
-        let Some(mut answers) = answers.flatten() else { return false };
+        let decisions: Option<Option<Vec<Decision>>> = self.call_node(node, members, time_limit, submission).await;
+        let Some(mut decisions) = decisions.flatten() else { return false };
         if self.bug == Some(PlantedBug::GarbleAnswer) && self.world.chance(5) {
-            answers.iter_mut().for_each(garble);
+            decisions.iter_mut().for_each(invert_outcome);
         }
         if self.bug == Some(PlantedBug::RefuseWhatHappened) && self.world.chance(5) {
-            answers.fill(Decision::Rejected(Rejection::Malformed {}));
+            decisions.fill(Decision::Rejected(Rejection::Malformed {}));
         }
-        self.history.learn(self.number, ticket, &answers.iter().map(reported).collect::<Vec<_>>())
+        self.history.record_outcomes(
+            self.client_id,
+            ticket,
+            &decisions.iter().map(reported_outcome).collect::<Vec<_>>(),
+        )
     }
 
     /// Calls a node over the simulated network. Returns `None` if no response arrives.
-    async fn ask<T, F>(
+    async fn call_node<T, F>(
         &self,
         node: NodeId,
         request: &[Bytes],
@@ -205,28 +210,28 @@ impl SimClient {
         T: Send + 'static,
         F: Future<Output = T> + Send + 'static,
     {
-        let there = &self.cluster.address(node);
+        let node_address = &self.cluster.address(node);
         let request = request.concat();
-        let asked = async {
-            if !self.network.hop(&self.address, there, None, &request).await {
+        let exchange = async {
+            if !self.network.transmit(&self.address, node_address, None, &request).await {
                 return None;
             }
             let (group, replica) = self.cluster.replica(node)?;
-            let served = group.spawn(serve(replica)).await.ok()?;
-            self.network.hop(there, &self.address, None, &[]).await.then_some(served)
+            let response = group.spawn(serve(replica)).await.ok()?;
+            self.network.transmit(node_address, &self.address, None, &[]).await.then_some(response)
         };
-        timeout(time_limit, asked).await.ok().flatten()
+        timeout(time_limit, exchange).await.ok().flatten()
     }
 
     /// Reads some party's holdings, usually with linearizable consistency.
     async fn read(&self) {
-        let party = self.market.some_holder();
+        let party = self.market.random_holder();
         let level = match self.world.between(0..=9) {
             0 => ConsistencyLevel::Local,
             1 => ConsistencyLevel::AtLeast(self.market.seen_size()),
             _ => ConsistencyLevel::Linearizable,
         };
-        let ticket = self.history.invoke(self.number, ClientCall::Read { party, level, found: None });
+        let ticket = self.history.invoke(self.client_id, ClientCall::Read { party, level, result: None });
         let consistency = match level {
             ConsistencyLevel::Local => Freshness::Local,
             ConsistencyLevel::AtLeast(_) if self.bug == Some(PlantedBug::ReadTooEarly) => Freshness::Local,
@@ -234,41 +239,42 @@ impl SimClient {
             ConsistencyLevel::Linearizable if self.bug == Some(PlantedBug::ReadLocally) => Freshness::Local,
             ConsistencyLevel::Linearizable => Freshness::Linearizable,
         };
-        let read = move |replica| holdings(replica, party, consistency);
-        let served = self.ask(self.some_node(), &[], ATTEMPT_TIMEOUT, read).await;
-        if let Some((head, mut outputs)) = served.flatten() {
+        let read = move |replica| read_holdings(replica, party, consistency);
+        let response = self.call_node(self.random_node(), &[], ATTEMPT_TIMEOUT, read).await;
+        if let Some((head, mut outputs)) = response.flatten() {
             if self.bug == Some(PlantedBug::ReadMissesOutput) && self.world.chance(100) {
                 outputs.pop_first();
             }
-            self.market.see(&head);
-            self.history.read(self.number, ticket, ReadResult { head, outputs, complete: true });
+            self.market.observe_head(&head);
+            self.history.record_read(self.client_id, ticket, ReadResult { head, outputs, complete: true });
         }
     }
 
     /// Creates the market's registers and its hot position, before any other call.
-    pub async fn prepare(&self, deadline: Instant) {
-        for transaction in self.market.preparations() {
+    pub async fn prepare_market(&self, deadline: Instant) {
+        for transaction in self.market.setup_transactions() {
             let bytes = vec![Bytes::from(transaction.encode())];
-            let (ids, answers) = (vec![transaction.id()], vec![None]);
-            let call = ClientCall::Submission { members: bytes.clone(), ids, answers };
-            let ticket = self.history.invoke(self.number, call);
-            while !self.attempt(self.some_node(), ticket, &bytes, ATTEMPT_TIMEOUT).await {
+            let (ids, outcomes) = (vec![transaction.id()], vec![None]);
+            let call = ClientCall::Submission { members: bytes.clone(), ids, responses: outcomes };
+            let ticket = self.history.invoke(self.client_id, call);
+            while !self.submit_once(self.random_node(), ticket, &bytes, ATTEMPT_TIMEOUT).await {
                 if Instant::now() > deadline {
                     return self.world.violation(Property::Recovery, "the ledger takes no work before the first fault");
                 }
             }
-            if let Some(ClientCall::Submission { answers, .. }) = self.history.call(ticket) {
-                self.market.learn(&[transaction], &answers);
+            if let Some(ClientCall::Submission { responses: outcomes, .. }) = self.history.call(ticket) {
+                self.market.record_outcomes(&[transaction], &outcomes);
             }
         }
     }
 
     /// Retries every submission with an unknown outcome, with the same bytes.
     pub async fn resolve_unknown(&self, deadline: Instant) {
-        for (ticket, members) in self.cluster.unresolved(&self.history) {
-            let is_unresolved = || self.cluster.unresolved(&self.history).iter().any(|(other, _)| *other == ticket);
+        for (ticket, members) in self.cluster.unresolved_submissions(&self.history) {
+            let is_unresolved =
+                || self.cluster.unresolved_submissions(&self.history).iter().any(|(other, _)| *other == ticket);
             while Instant::now() < deadline
-                && !self.attempt(self.some_node(), ticket, &members, ATTEMPT_TIMEOUT).await
+                && !self.submit_once(self.random_node(), ticket, &members, ATTEMPT_TIMEOUT).await
                 && is_unresolved()
             {
                 sleep(Duration::from_millis(50)).await;
@@ -279,17 +285,17 @@ impl SimClient {
     /// Submits a new transaction at every running node, and expects an outcome. If log time is ahead of the client's
     /// clock, the transaction may already be too old to have an outcome. In that case the client submits a newer
     /// transaction.
-    pub async fn ask_every_node(&self, deadline: Instant) {
+    pub async fn submit_to_every_node(&self, deadline: Instant) {
         for (node, _) in self.cluster.replicas() {
             self.world.count_checks(Property::Recovery, 1);
             let (mut ticket, mut bytes) = self.invoke_issue();
-            while !self.attempt(node, ticket, &bytes, ATTEMPT_TIMEOUT).await {
+            while !self.submit_once(node, ticket, &bytes, ATTEMPT_TIMEOUT).await {
                 if Instant::now() > deadline {
                     return self
                         .world
                         .violation(Property::Recovery, format!("node {node} takes no work after the last fault"));
                 }
-                if self.cluster.is_forgotten(&bytes) {
+                if self.cluster.is_pruned(&bytes) {
                     (ticket, bytes) = self.invoke_issue();
                 }
             }
@@ -302,8 +308,8 @@ impl SimClient {
 
     fn invoke_submission(&self, issue: &ledger::transaction::Transaction) -> (OperationId, Vec<Bytes>) {
         let members = vec![Bytes::from(issue.encode())];
-        let call = ClientCall::Submission { members: members.clone(), ids: vec![issue.id()], answers: vec![None] };
-        (self.history.invoke(self.number, call), members)
+        let call = ClientCall::Submission { members: members.clone(), ids: vec![issue.id()], responses: vec![None] };
+        (self.history.invoke(self.client_id, call), members)
     }
 }
 
@@ -311,17 +317,22 @@ pub(super) fn sdk_client(
     world: &Simulation,
     network: &SimNetwork,
     cluster: &SimCluster,
-    here: &Address,
+    client_address: &Address,
     deadline: Duration,
 ) -> client::Client {
-    let node = |id: NodeId| -> Arc<dyn LedgerApi> { Arc::new(SimNodeApi::new(network, cluster, here, id)) };
+    let node = |id: NodeId| -> Arc<dyn LedgerApi> { Arc::new(SimNodeApi::new(network, cluster, client_address, id)) };
     let library = client::Client::builder().deadline(deadline).clock(Arc::new(NodeClock::exact(world)));
-    let library = cluster.machines().into_iter().fold(library, |library, id| library.node(node(id)));
-    library.entropy(Arc::new(world.branch())).connect().expect("a cluster has nodes")
+    let library = cluster.all_nodes().into_iter().fold(library, |library, id| library.node(node(id)));
+    library.entropy(Arc::new(world.fork())).connect().expect("a cluster has nodes")
 }
 
-fn library(world: &Simulation, network: &SimNetwork, cluster: &SimCluster, here: &Address) -> Library {
-    let client = sdk_client(world, network, cluster, here, LIBRARY_DEADLINE);
+fn connect_library(
+    world: &Simulation,
+    network: &SimNetwork,
+    cluster: &SimCluster,
+    client_address: &Address,
+) -> Library {
+    let client = sdk_client(world, network, cluster, client_address, LIBRARY_DEADLINE);
     if world.chance(STREAMS_PER_MILLE) {
         Library::Stream(Submitter::start(&client, SubmitterOptions::default()))
     } else {
@@ -329,15 +340,15 @@ fn library(world: &Simulation, network: &SimNetwork, cluster: &SimCluster, here:
     }
 }
 
-async fn holdings(replica: Replica, party: Party, consistency: Freshness) -> Option<(Head, BTreeSet<OutputId>)> {
+async fn read_holdings(replica: Replica, party: Party, consistency: Freshness) -> Option<(Head, BTreeSet<OutputId>)> {
     replica.await_freshness(consistency, ATTEMPT_TIMEOUT).await.ok()?;
-    let held = replica.state().holdings(&party, None, HOLDINGS_MAX).ok()?;
-    Some((held.head, held.outputs.iter().map(|output| output.id).collect()))
+    let holdings = replica.state().holdings(&party, None, HOLDINGS_MAX).ok()?;
+    Some((holdings.head, holdings.outputs.iter().map(|output| output.id).collect()))
 }
 
 /// Turns a committed outcome into a rejection, and a rejection into a commit.
-fn garble(answer: &mut Decision) {
-    if let Decision::Sequenced { record, .. } = answer {
+fn invert_outcome(decision: &mut Decision) {
+    if let Decision::Sequenced { record, .. } = decision {
         record.outcome = match record.outcome {
             RecordedOutcome::Committed { .. } => RecordedOutcome::Rejected(Rejection::Malformed {}),
             RecordedOutcome::Rejected(_) => RecordedOutcome::Committed { chosen: Vec::new() },

@@ -26,11 +26,11 @@ impl NodeClock {
     #[must_use]
     pub fn new(world: &Simulation, skew: Duration) -> Self {
         let skew = u64::try_from(skew.as_millis()).unwrap_or_default();
-        let signed = |range: u64| {
+        let random_signed = |range: u64| {
             let drawn = i64::try_from(world.between(0..=range.saturating_mul(2))).unwrap_or_default();
             drawn.saturating_sub(i64::try_from(range).unwrap_or_default())
         };
-        let (offset, drift) = (signed(skew), signed(10));
+        let (offset, drift) = (random_signed(skew), random_signed(10));
         Self { world: world.clone(), drift_per_mille: drift, offset_millis: AtomicI64::new(offset), unix_millis_min: 0 }
     }
 
@@ -57,8 +57,8 @@ impl Clock for NodeClock {
         let elapsed = i64::try_from(self.world.now().as_millis()).unwrap_or(i64::MAX);
         let drifted = elapsed.saturating_add(elapsed.min(DRIFT_PERIOD_MS).saturating_mul(self.drift_per_mille) / 1000);
         let start =
-            EPOCH_MILLIS.saturating_sub(i64::try_from(self.world.calendar_back().as_millis()).unwrap_or_default());
-        let shown = start.saturating_add(drifted).saturating_add(self.offset_millis.load(Ordering::Relaxed));
-        u64::try_from(shown).unwrap_or_default().max(self.unix_millis_min)
+            EPOCH_MILLIS.saturating_sub(i64::try_from(self.world.calendar_setback().as_millis()).unwrap_or_default());
+        let reading = start.saturating_add(drifted).saturating_add(self.offset_millis.load(Ordering::Relaxed));
+        u64::try_from(reading).unwrap_or_default().max(self.unix_millis_min)
     }
 }

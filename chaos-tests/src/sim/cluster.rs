@@ -38,7 +38,7 @@ use crate::sim::observations::Observations;
 use crate::sim::recorder::Recorder;
 use crate::sim::stolen_keys::StolenKey;
 use crate::sim::world::Simulation;
-use crate::workload::decoded;
+use crate::workload::decode_transactions;
 
 /// Number of spare nodes, which can replace others.
 const SPARE_NODES: u64 = 3;
@@ -97,13 +97,13 @@ pub struct ClusterOptions {
     /// The initial protocol version.
     pub protocol: Protocol,
     /// The Byzantine behaviour of the first validator, or `None` if it is honest.
-    pub lie: Option<ByzantineValidator>,
+    pub byzantine_validator: Option<ByzantineValidator>,
     /// How many certificates a bundle needs.
-    pub certificates: u16,
+    pub certificates_required: u16,
     /// When governors are appointed, if ever.
-    pub appointment: Option<AppointmentTime>,
+    pub governor_appointment: Option<AppointmentTime>,
     /// The keys that an attacker has stolen.
-    pub stolen: Vec<StolenKey>,
+    pub stolen_keys: Vec<StolenKey>,
     /// A bug injected into the simulated environment, to test that the checks detect it.
     pub bug: Option<PlantedBug>,
 }
@@ -121,15 +121,15 @@ struct SimClusterInner {
     observations: Observations,
     nodes: BTreeMap<NodeId, NodeHost>,
     validators: Vec<ValidatorMachine>,
-    stopped: Mutex<BTreeMap<NodeId, String>>,
-    strays: ForeignNodes,
+    stopped_nodes: Mutex<BTreeMap<NodeId, String>>,
+    foreign_nodes: ForeignNodes,
     /// The nodes that are currently in service.
-    serving: Mutex<BTreeSet<NodeId>>,
-    spare: Mutex<Vec<NodeId>>,
+    in_service: Mutex<BTreeSet<NodeId>>,
+    spare_nodes: Mutex<Vec<NodeId>>,
     /// Set while a node is being replaced. Only one replacement runs at a time.
-    replacing: AtomicBool,
+    is_replacing: AtomicBool,
     /// The node whose removal was requested most recently.
-    leaving: Mutex<Option<NodeId>>,
+    leaving_node: Mutex<Option<NodeId>>,
     governors: Option<Governors>,
     /// Set once a leader has sequenced a membership change that the governors have not signed.
     has_unsigned_members: AtomicBool,
@@ -151,7 +151,7 @@ struct NodeHost {
 struct SimNodeProcess {
     /// The number of starts so far, which distinguishes the exit of an earlier process from that of the current
     /// process.
-    life: u64,
+    start_count: u64,
     group: Option<TaskGroup>,
     replica: Option<Replica>,
     api: Option<Api>,
@@ -183,14 +183,14 @@ impl SimCluster {
     pub fn new(world: &Simulation, network: &SimNetwork, observations: &Observations, options: ClusterOptions) -> Self {
         let clock = || Arc::new(NodeClock::new(world, options.clock_skew));
         let machine = |id: NodeId| NodeHost {
-            address: Mutex::new(first_address(id)),
+            address: Mutex::new(initial_address(id)),
             key: SigningKey::from_seed(world.key_seed()),
             disk: SimDisk::new(world, &format!("node-{id}"), options.bug.filter(|bug| bug.affects(id))),
             clock: clock(),
             process: Mutex::default(),
         };
-        let validator = |number: u64| ValidatorMachine {
-            address: Address::new(format!("validator-{number}:7000")),
+        let validator = |index: u64| ValidatorMachine {
+            address: Address::new(format!("validator-{index}:7000")),
             key: SigningKey::from_seed(world.key_seed()),
             clock: clock(),
             delay: ResponseDelay::new(world),
@@ -201,17 +201,17 @@ impl SimCluster {
             network: network.clone(),
             identity: LedgerIdentity { cluster: ClusterId::of_name(CLUSTER_NAME), group: 0 },
             nodes: (1..=options.nodes + SPARE_NODES).map(|id| (id, machine(id))).collect(),
-            serving: Mutex::new((1..=options.nodes).collect()),
-            spare: Mutex::new((options.nodes + 1..=options.nodes + SPARE_NODES).rev().collect()),
-            replacing: AtomicBool::new(false),
-            leaving: Mutex::default(),
-            governors: options.appointment.map(|_| Governors::new(world.branch())),
+            in_service: Mutex::new((1..=options.nodes).collect()),
+            spare_nodes: Mutex::new((options.nodes + 1..=options.nodes + SPARE_NODES).rev().collect()),
+            is_replacing: AtomicBool::new(false),
+            leaving_node: Mutex::default(),
+            governors: options.governor_appointment.map(|_| Governors::new(world.fork())),
             has_unsigned_members: AtomicBool::new(false),
             status_delay: Mutex::default(),
             validators: (1..=options.validators).map(validator).collect(),
             observations: observations.clone(),
-            stopped: Mutex::default(),
-            strays: ForeignNodes::new(world, network),
+            stopped_nodes: Mutex::default(),
+            foreign_nodes: ForeignNodes::new(world, network),
             options,
         }))
     }
@@ -225,18 +225,18 @@ impl SimCluster {
     /// Returns the ids of the nodes in service.
     #[must_use]
     pub fn nodes(&self) -> Vec<NodeId> {
-        lock(&self.0.serving).iter().copied().collect()
+        lock(&self.0.in_service).iter().copied().collect()
     }
 
     /// Returns the ids of all nodes, whether or not they are in service.
     #[must_use]
-    pub fn machines(&self) -> Vec<NodeId> {
+    pub fn all_nodes(&self) -> Vec<NodeId> {
         self.0.nodes.keys().copied().collect()
     }
 
     /// The public keys with which nodes sign heads.
     #[must_use]
-    pub fn keys(&self) -> Vec<Party> {
+    pub fn node_public_keys(&self) -> Vec<Party> {
         self.0.nodes.values().map(|machine| machine.key.party()).collect()
     }
 
@@ -251,8 +251,8 @@ impl SimCluster {
     }
 
     /// Returns the keys that the attacker has stolen.
-    pub(super) fn stolen(&self) -> &[StolenKey] {
-        &self.0.options.stolen
+    pub(super) fn stolen_keys(&self) -> &[StolenKey] {
+        &self.0.options.stolen_keys
     }
 
     /// Returns the record of the batches that the replicas have applied.
@@ -272,19 +272,19 @@ impl SimCluster {
 
     /// Returns every address that a node can have, including the spare addresses.
     pub(super) fn node_addresses(&self) -> Vec<Address> {
-        (1..=self.0.options.nodes + SPARE_NODES + SPARE_ADDRESSES).map(first_address).collect()
+        (1..=self.0.options.nodes + SPARE_NODES + SPARE_ADDRESSES).map(initial_address).collect()
     }
 
     /// Assigns a stopped node a new address for its next start.
     pub(super) fn relocate(&self, id: NodeId, address: Address) {
-        assert!(self.group(id).is_none(), "a process keeps its address");
+        assert!(self.task_group(id).is_none(), "a process keeps its address");
         *lock(&self.machine(id).address) = address;
     }
 
     /// The nodes that were replaced.
-    pub(super) fn removed(&self) -> Vec<NodeId> {
-        let (serving, spare) = (self.nodes(), lock(&self.0.spare).clone());
-        self.machines().into_iter().filter(|id| !serving.contains(id) && !spare.contains(id)).collect()
+    pub(super) fn removed_nodes(&self) -> Vec<NodeId> {
+        let (in_service, spare_nodes) = (self.nodes(), lock(&self.0.spare_nodes).clone());
+        self.all_nodes().into_iter().filter(|id| !in_service.contains(id) && !spare_nodes.contains(id)).collect()
     }
 
     /// The running replica of the node in service at an address.
@@ -295,13 +295,13 @@ impl SimCluster {
 
     /// Returns the number of times that a node has started.
     #[must_use]
-    pub fn life(&self, id: NodeId) -> u64 {
-        self.machine(id).process().life
+    pub fn start_count(&self, id: NodeId) -> u64 {
+        self.machine(id).process().start_count
     }
 
     /// The processes on the network that are not this cluster's nodes.
-    pub(super) fn strays(&self) -> &ForeignNodes {
-        &self.0.strays
+    pub(super) fn foreign_nodes(&self) -> &ForeignNodes {
+        &self.0.foreign_nodes
     }
 
     /// The addresses of all nodes and validators.
@@ -359,7 +359,7 @@ impl SimCluster {
     }
 
     /// Whether pruning may leave a prover behind, because it is a spare or the ledger began before protocol 10.
-    pub(super) fn may_strand_provers(&self) -> bool {
+    pub(super) fn may_prune_ahead_of_provers(&self) -> bool {
         self.0.options.protocol < Protocol::PRUNING_WAITS || self.provers().len() > 1
     }
 
@@ -372,73 +372,73 @@ impl SimCluster {
 
     /// Whether the ledger prunes its history.
     #[must_use]
-    pub fn forgets(&self) -> bool {
+    pub fn prunes_history(&self) -> bool {
         self.0.options.keep_history_ms.is_some()
     }
 
     /// Returns the submissions whose outcome is unknown but can still be resolved. This excludes submissions that
     /// expired before the start of the retained history.
     #[must_use]
-    pub fn unresolved(&self, history: &Recorder) -> Vec<(OperationId, Vec<Bytes>)> {
-        let unknown = history.unknown();
-        let forgotten = if unknown.is_empty() { LogTime::ZERO } else { self.forgotten_until() };
-        unknown.into_iter().filter(|(_, members)| !expired_by(members, forgotten)).collect()
+    pub fn unresolved_submissions(&self, history: &Recorder) -> Vec<(OperationId, Vec<Bytes>)> {
+        let unknown = history.unresolved_submissions();
+        let pruned_until = if unknown.is_empty() { LogTime::ZERO } else { self.pruned_until() };
+        unknown.into_iter().filter(|(_, members)| !expired_by(members, pruned_until)).collect()
     }
 
     /// Whether a submission expired before the start of the retained history.
     #[must_use]
-    pub fn is_forgotten(&self, members: &[Bytes]) -> bool {
-        expired_by(members, self.forgotten_until())
+    pub fn is_pruned(&self, members: &[Bytes]) -> bool {
+        expired_by(members, self.pruned_until())
     }
 
-    fn forgotten_until(&self) -> LogTime {
-        let until = self.replicas().iter().map(|(_, replica)| replica.state().forgotten_until()).max();
+    fn pruned_until(&self) -> LogTime {
+        let until = self.replicas().iter().map(|(_, replica)| replica.state().pruned_until()).max();
         until.unwrap_or(LogTime::ZERO)
     }
 
     /// Returns the nodes that consider themselves the leader. There can be several.
     #[must_use]
     pub fn leaders(&self) -> Vec<NodeId> {
-        let leads = |replica: &Replica| replica.sequencer().status().role == RaftRole::Leader;
-        self.replicas().into_iter().filter(|(_, replica)| leads(replica)).map(|(id, _)| id).collect()
+        let is_leader = |replica: &Replica| replica.sequencer().status().role == RaftRole::Leader;
+        self.replicas().into_iter().filter(|(_, replica)| is_leader(replica)).map(|(id, _)| id).collect()
     }
 
     /// Nodes that stopped on their own and stay down, with the reasons.
     #[must_use]
-    pub fn stopped(&self) -> BTreeMap<NodeId, String> {
-        lock(&self.0.stopped).clone()
+    pub fn stopped_nodes(&self) -> BTreeMap<NodeId, String> {
+        lock(&self.0.stopped_nodes).clone()
     }
 
-    fn group(&self, id: NodeId) -> Option<TaskGroup> {
+    fn task_group(&self, id: NodeId) -> Option<TaskGroup> {
         self.machine(id).process().group.clone()
     }
 
     /// Starts every node and validator that is not running, except nodes that stopped on their own.
     pub async fn start_all(&self) {
-        let stopped = self.stopped();
-        for id in self.nodes().into_iter().filter(|id| !stopped.contains_key(id)) {
+        let stopped_nodes = self.stopped_nodes();
+        for id in self.nodes().into_iter().filter(|id| !stopped_nodes.contains_key(id)) {
             self.start(id).await;
         }
-        (0..self.validators()).for_each(|number| self.start_validator(number));
+        (0..self.validator_count()).for_each(|index| self.start_validator(index));
     }
 
     /// Stops every node and validator permanently.
-    pub fn end(&self) {
-        self.0.strays.end_all();
+    pub fn shut_down(&self) {
+        self.0.foreign_nodes.stop_all();
         for id in self.nodes() {
             self.crash(id);
         }
-        lock(&self.0.serving).clear();
-        for number in 0..self.validators() {
-            self.crash_validator(number);
+        lock(&self.0.in_service).clear();
+        for index in 0..self.validator_count() {
+            self.crash_validator(index);
         }
     }
 }
 
-fn first_address(id: NodeId) -> Address {
+fn initial_address(id: NodeId) -> Address {
     Address::new(format!("node-{id}:7000"))
 }
 
 fn expired_by(members: &[Bytes], time: LogTime) -> bool {
-    decoded(members).iter().any(|member| member.valid_until() <= time)
+    decode_transactions(members).iter().any(|member| member.valid_until() <= time)
 }

@@ -32,7 +32,7 @@ impl ResponseDelay {
     async fn wait(&self) {
         let delay = lock(&self.delay).clone();
         if !delay.end().is_zero() {
-            sleep(self.world.pause(&delay)).await;
+            sleep(self.world.duration_between(&delay)).await;
         }
     }
 }

@@ -65,17 +65,17 @@ pub struct DiskConditions {
 
 #[derive(Debug, Clone)]
 struct DiskConditionsState {
-    sync: RangeInclusive<Duration>,
+    sync_latency: RangeInclusive<Duration>,
     /// Number of writes and syncs until the disk fails; `None` if it is not to fail.
-    fails_after: Option<u64>,
+    operations_until_failure: Option<u64>,
     /// The part whose next sync fails.
-    sync_fails: Option<DiskPart>,
+    failing_sync: Option<DiskPart>,
     /// Set while no write fits. Survives restarts.
     full: Option<DiskFull>,
     /// Whether a write or sync has failed since the node started: every later write fails too.
     poisoned: bool,
     /// Set if the log is corrupt. Survives restarts.
-    damage: Option<LogCorruption>,
+    log_corruption: Option<LogCorruption>,
 }
 
 /// The disk is full.
@@ -94,14 +94,14 @@ struct LogCorruption {
 
 impl DiskConditions {
     fn new(world: &Simulation) -> Self {
-        let sync = Duration::from_millis(1)..=Duration::from_millis(3);
+        let sync_latency = Duration::from_millis(1)..=Duration::from_millis(3);
         let conditions = DiskConditionsState {
-            sync,
-            fails_after: None,
-            sync_fails: None,
+            sync_latency,
+            operations_until_failure: None,
+            failing_sync: None,
             full: None,
             poisoned: false,
-            damage: None,
+            log_corruption: None,
         };
         Self { world: world.clone(), conditions: Arc::new(Mutex::new(conditions)) }
     }
@@ -111,29 +111,29 @@ impl DiskConditions {
     }
 
     /// Sets how long syncs of the log take from now on; returns false if that changes nothing.
-    pub fn set_sync(&self, sync: RangeInclusive<Duration>) -> bool {
-        std::mem::replace(&mut self.state().sync, sync.clone()) != sync
+    pub fn set_sync_latency(&self, sync_latency: RangeInclusive<Duration>) -> bool {
+        std::mem::replace(&mut self.state().sync_latency, sync_latency.clone()) != sync_latency
     }
 
     /// Makes the disk fail after `operations` more writes, until its node restarts. Has no effect on a disk that has
     /// already failed.
     pub fn fail_after(&self, operations: u64) {
         let mut conditions = self.state();
-        if conditions.fails_after != Some(0) {
-            conditions.fails_after = Some(operations);
+        if conditions.operations_until_failure != Some(0) {
+            conditions.operations_until_failure = Some(operations);
         }
     }
 
     /// Makes the next sync of this part fail: some of the writes become durable, and the node cannot know which.
     pub fn fail_sync(&self, part: DiskPart) {
-        self.state().sync_fails = Some(part);
+        self.state().failing_sync = Some(part);
     }
 
     /// Cancels the failures that are scheduled and have not happened yet.
     pub fn cancel_pending_failures(&self) {
         let mut conditions = self.state();
-        conditions.fails_after.take_if(|operations| *operations > 0);
-        conditions.sync_fails = None;
+        conditions.operations_until_failure.take_if(|operations| *operations > 0);
+        conditions.failing_sync = None;
     }
 
     /// Makes the disk full, or frees its space again.
@@ -149,25 +149,25 @@ impl DiskConditions {
 
     /// Whether the disk has failed completely: reads fail too.
     fn is_dead(&self) -> bool {
-        self.state().fails_after == Some(0)
+        self.state().operations_until_failure == Some(0)
     }
 
-    fn repair(&self) {
+    fn clear_transient_faults(&self) {
         let mut conditions = self.state();
-        (conditions.fails_after, conditions.sync_fails, conditions.poisoned) = (None, None, false);
+        (conditions.operations_until_failure, conditions.failing_sync, conditions.poisoned) = (None, None, false);
     }
 
-    fn sync(&self) -> RangeInclusive<Duration> {
-        self.state().sync.clone()
+    fn sync_latency(&self) -> RangeInclusive<Duration> {
+        self.state().sync_latency.clone()
     }
 
     /// Called before a log entry is read. In a corrupt log, every eighth entry is unreadable.
-    fn read_entry(&self, disk: &str, index: u64) -> Result<(), StorageFault> {
+    fn check_read(&self, disk: &str, index: u64) -> Result<(), StorageFault> {
         let mut conditions = self.state();
-        let Some(damage) = conditions.damage.as_mut().filter(|_| index % 8 == 3) else {
+        let Some(log_corruption) = conditions.log_corruption.as_mut().filter(|_| index % 8 == 3) else {
             return Ok(());
         };
-        let was_hit = std::mem::replace(&mut damage.was_hit, true);
+        let was_hit = std::mem::replace(&mut log_corruption.was_hit, true);
         drop(conditions);
         if !was_hit {
             self.world.count_fault(&format!("damage to {disk}"));
@@ -178,9 +178,9 @@ impl DiskConditions {
     /// Counts a write, and fails if the disk has failed or is full.
     fn check_write(&self, disk: &str) -> Result<(), StorageFault> {
         let mut conditions = self.state();
-        let before = conditions.fails_after;
-        conditions.fails_after = before.map(|left| left.saturating_sub(1));
-        if conditions.fails_after == Some(0) || conditions.poisoned {
+        let before = conditions.operations_until_failure;
+        conditions.operations_until_failure = before.map(|left| left.saturating_sub(1));
+        if conditions.operations_until_failure == Some(0) || conditions.poisoned {
             drop(conditions);
             if before == Some(1) {
                 self.world.count_fault(&format!("failure of {disk}"));
@@ -194,23 +194,23 @@ impl DiskConditions {
         if !was_hit {
             self.world.count_fault(&format!("no room on {disk}"));
         }
-        Err(refused(disk, io::ErrorKind::StorageFull))
+        Err(write_error(disk, io::ErrorKind::StorageFull))
     }
 
     /// Returns an error if a sync failure is scheduled for `part`.
     fn check_sync(&self, disk: &str, part: DiskPart) -> Result<(), StorageFault> {
         let mut conditions = self.state();
-        if conditions.sync_fails != Some(part) {
+        if conditions.failing_sync != Some(part) {
             return Ok(());
         }
-        (conditions.sync_fails, conditions.poisoned) = (None, true);
+        (conditions.failing_sync, conditions.poisoned) = (None, true);
         drop(conditions);
         self.world.count_fault(&format!("a failed sync of {disk}"));
-        Err(refused(disk, io::ErrorKind::Other))
+        Err(write_error(disk, io::ErrorKind::Other))
     }
 }
 
-fn refused(disk: &str, kind: io::ErrorKind) -> StorageFault {
+fn write_error(disk: &str, kind: io::ErrorKind) -> StorageFault {
     StorageFault::from_io(io::Error::from(kind), "writing", &PathBuf::from(disk))
 }
 
@@ -233,20 +233,20 @@ impl SimDisk {
     /// Clears transient faults and returns the storage engines for a new node process.
     #[must_use]
     pub fn open(&self) -> (Arc<dyn LogEngine>, Arc<dyn KvStore>) {
-        self.conditions().repair();
+        self.conditions().clear_transient_faults();
         (self.log.open(), self.kv.open_store())
     }
 
     /// Like [`Self::open`], but leaves it to the node to open or repair its tables.
     #[must_use]
     pub fn mount(&self) -> (Arc<dyn LogEngine>, Arc<dyn KvVolume>) {
-        self.conditions().repair();
+        self.conditions().clear_transient_faults();
         (self.log.open(), Arc::new(self.kv.clone()))
     }
 
     /// Corrupts the log permanently, so that some reads fail.
     pub fn corrupt_log(&self) {
-        self.conditions().state().damage = Some(LogCorruption { was_hit: false });
+        self.conditions().state().log_corruption = Some(LogCorruption { was_hit: false });
     }
 
     /// Corrupts a file of the tables or of their snapshots.
@@ -257,7 +257,7 @@ impl SimDisk {
     /// How often [`Self::corrupt_tables`] was called.
     #[must_use]
     pub fn table_corruptions(&self) -> u32 {
-        self.kv.corruptions()
+        self.kv.corruption_count()
     }
 
     /// Whether the log or the current tables are corrupt.
@@ -269,13 +269,13 @@ impl SimDisk {
     /// Whether the log is corrupt.
     #[must_use]
     pub fn has_corrupt_log(&self) -> bool {
-        self.conditions().state().damage.is_some()
+        self.conditions().state().log_corruption.is_some()
     }
 
     /// Whether a read has already hit corruption in the log.
     #[must_use]
     pub fn has_hit_corrupt_log(&self) -> bool {
-        self.conditions().state().damage.is_some_and(|damage| damage.was_hit)
+        self.conditions().state().log_corruption.is_some_and(|log_corruption| log_corruption.was_hit)
     }
 
     /// Erases the disk. Its node must not be running.
@@ -307,13 +307,13 @@ impl SimDisk {
     /// The index after the last durable log entry.
     #[must_use]
     pub fn log_end(&self) -> u64 {
-        self.log.end()
+        self.log.end_index()
     }
 
     /// Whether the disk has an unsynced write of the kind that `crash_point` selects.
     #[must_use]
-    pub fn has_unsynced(&self, moment: CrashPoint) -> bool {
-        match moment {
+    pub fn has_unsynced(&self, crash_point: CrashPoint) -> bool {
+        match crash_point {
             CrashPoint::AnyWrite => self.log.has_unsynced(|_| true) || self.kv.has_unsynced(),
             CrashPoint::Vote => self.log.has_unsynced(|op| matches!(op, LogOp::PutMeta { key: MetaKey::Vote, .. })),
             CrashPoint::TruncateOrPurge => {
@@ -326,13 +326,13 @@ impl SimDisk {
     pub fn cut_power(&self) {
         let log = self.log.cut_power();
         let kv = self.kv.cut_power();
-        let (kept, lost) = (log.0 + kv.0, log.1 + kv.1);
-        self.world.record(&TraceEvent::PowerLost { disk: &self.name, kept, lost });
+        let (survived, lost) = (log.0 + kv.0, log.1 + kv.1);
+        self.world.record(&TraceEvent::PowerLost { disk: &self.name, survived, lost });
     }
 }
 
 /// Draws how many of the unsynced writes survive.
-fn survivors(world: &Simulation, written: usize) -> usize {
-    let written = u64::try_from(written).expect("counts fit in 64 bits");
-    usize::try_from(world.between(0..=written)).expect("the result is at most the number of writes")
+fn surviving_write_count(world: &Simulation, unsynced_count: usize) -> usize {
+    let unsynced_count = u64::try_from(unsynced_count).expect("counts fit in 64 bits");
+    usize::try_from(world.between(0..=unsynced_count)).expect("the result is at most the number of writes")
 }

@@ -38,7 +38,7 @@ const LONG_PAUSE: RangeInclusive<Duration> = Duration::from_secs(3)..=Duration::
 /// The edge conditions that were drawn for one seed.
 #[derive(Debug)]
 pub(super) struct EdgeConditions {
-    dice: SeededRng,
+    rng: SeededRng,
     client: Option<EdgeClient>,
     may_slow_provers: bool,
 }
@@ -51,14 +51,14 @@ impl EdgeConditions {
         cluster: &SimCluster,
         history: &Recorder,
     ) -> Self {
-        let dice = SeededRng::new(options.seed ^ RNG_STREAM);
-        let has_client = dice.chance(CLIENT_PER_MILLE) && (!cluster.provers().is_empty() || cluster.forgets());
+        let rng = SeededRng::new(options.seed ^ RNG_STREAM);
+        let has_client = rng.chance(CLIENT_PER_MILLE) && (!cluster.provers().is_empty() || cluster.prunes_history());
         let client = has_client.then(|| {
             let client = recorded_client(world, network, cluster, history, (CLIENT_ID, &address()));
-            let client = client.entropy(Arc::new(dice.branch())).connect().expect("a cluster has nodes");
-            EdgeClient::new(client, dice.branch())
+            let client = client.entropy(Arc::new(rng.fork())).connect().expect("a cluster has nodes");
+            EdgeClient::new(client, rng.fork())
         });
-        Self { dice, client, may_slow_provers: options.faults }
+        Self { rng, client, may_slow_provers: options.faults }
     }
 
     /// The client's address, if there is a client.
@@ -68,21 +68,21 @@ impl EdgeConditions {
 
     /// Starts the tasks, which end at this virtual time.
     pub(super) fn start(self, world: &Simulation, provers: &Provers, until: Duration) -> Vec<JoinHandle<()>> {
-        let Self { dice, client, may_slow_provers } = self;
-        let length = until.saturating_sub(world.now());
+        let Self { rng, client, may_slow_provers } = self;
+        let duration = until.saturating_sub(world.now());
         let mut tasks = Vec::new();
         if let Some(client) = client {
-            let submitting = Box::pin(submit_cases(world.clone(), client, dice.branch()));
+            let submitting = Box::pin(submit_cases(world.clone(), client, rng.fork()));
             tasks.push(tokio::spawn(async move {
-                let _elapsed = timeout(length, submitting).await;
+                let _elapsed = timeout(duration, submitting).await;
             }));
         }
-        for number in (0..provers.count()).filter(|_| may_slow_provers && dice.chance(SLOW_PROVER_PER_MILLE)) {
+        for index in (0..provers.count()).filter(|_| may_slow_provers && rng.chance(SLOW_PROVER_PER_MILLE)) {
             world.tally("a prover is slow");
-            let (provers, dice) = (provers.clone(), dice.branch());
+            let (provers, rng) = (provers.clone(), rng.fork());
             tasks.push(tokio::spawn(async move {
-                let _elapsed = timeout(length, slow_down(&provers, number, &dice)).await;
-                provers.resume(number);
+                let _elapsed = timeout(duration, slow_down(&provers, index, &rng)).await;
+                provers.resume(index);
             }));
         }
         tasks
@@ -93,24 +93,26 @@ fn address() -> Address {
     Address::new("edge-cases:1")
 }
 
-async fn submit_cases(world: Simulation, mut client: EdgeClient, dice: SeededRng) {
-    while let Some(&case) = dice.pick(&EdgeCase::ALL) {
+async fn submit_cases(world: Simulation, mut client: EdgeClient, rng: SeededRng) {
+    while let Some(&case) = rng.pick(&EdgeCase::ALL) {
         match Box::pin(client.run(case)).await {
             Ok(()) => world.tally(case.label()),
             Err(EdgeCaseFault::Interrupted) => {}
-            Err(EdgeCaseFault::Violated(found)) => world.violation(found.property, format!("{case:?}: {}", found.what)),
+            Err(EdgeCaseFault::Violated(violation)) => {
+                world.violation(violation.property, format!("{case:?}: {}", violation.description))
+            }
         }
-        sleep(dice.pause(&THINK_TIME)).await;
+        sleep(rng.duration_between(&THINK_TIME)).await;
     }
 }
 
 /// Throttles a prover, with an occasional long pause.
-async fn slow_down(provers: &Provers, number: usize, dice: &SeededRng) {
+async fn slow_down(provers: &Provers, index: usize, rng: &SeededRng) {
     loop {
-        sleep(dice.pause(&TIME_SLICE)).await;
-        if provers.suspend(number) {
-            sleep(dice.pause(if dice.chance(100) { &LONG_PAUSE } else { &THROTTLING_PAUSE })).await;
-            provers.resume(number);
+        sleep(rng.duration_between(&TIME_SLICE)).await;
+        if provers.suspend(index) {
+            sleep(rng.duration_between(if rng.chance(100) { &LONG_PAUSE } else { &THROTTLING_PAUSE })).await;
+            provers.resume(index);
         }
     }
 }

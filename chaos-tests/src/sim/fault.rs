@@ -114,7 +114,7 @@ impl SimFault {
     /// Whether the settlement day simulation supports this fault. Its model assumes no lost instructions, no restores
     /// and a fixed retention period.
     #[must_use]
-    pub const fn suits_a_day(self) -> bool {
+    pub const fn applies_to_settlement_day(self) -> bool {
         !matches!(
             self,
             Self::LoseDeskDisk | Self::RollBackDeskDisk | Self::Restore | Self::RaiseProtocol | Self::ChangeHistory
@@ -144,7 +144,7 @@ impl SimFault {
     }
 
     /// Whether this fault needs neither desks nor an archive.
-    pub(super) const fn suits_any_cluster(self) -> bool {
+    pub(super) const fn applies_to_any_cluster(self) -> bool {
         !self.affects_desks() && !self.needs_archive()
     }
 

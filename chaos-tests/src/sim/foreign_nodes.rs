@@ -23,7 +23,7 @@ pub(super) struct ForeignNodeOptions {
     pub(super) disk: SimDisk,
     /// Whether the node can reach only the members that can detect it. Among other members, a stale disk really does
     /// lose commits.
-    pub(super) is_confined: bool,
+    pub(super) is_restricted: bool,
 }
 
 /// A foreign node that has started.
@@ -32,7 +32,7 @@ pub(super) struct ForeignNode {
     pub(super) group: TaskGroup,
     pub(super) replica: Replica,
     address: Address,
-    number: u64,
+    start_number: u64,
 }
 
 /// The foreign nodes of a simulation.
@@ -45,7 +45,7 @@ pub(super) struct ForeignNodes {
 
 #[derive(Debug, Default)]
 struct ForeignNodesState {
-    started: u64,
+    start_count: u64,
     running: BTreeMap<Address, (u64, TaskGroup, SimDisk)>,
 }
 
@@ -57,47 +57,49 @@ impl ForeignNodes {
     /// Starts a foreign node, replacing any other foreign node at its address. No member may be running there. Returns
     /// `None` if the node was stopped while it was starting.
     pub(super) async fn start(&self, options: ForeignNodeOptions) -> Option<Result<ForeignNode, ReplicaFault>> {
-        let ForeignNodeOptions { identity, replica, disk, is_confined } = options;
+        let ForeignNodeOptions { identity, replica, disk, is_restricted } = options;
         let (address, group) = (replica.peers.address.clone(), TaskGroup::new());
-        self.end_at(&address);
-        let number = {
+        self.stop_at(&address);
+        let start_number = {
             let mut state = lock(&self.state);
-            state.started += 1;
-            let number = state.started;
-            state.running.insert(address.clone(), (number, group.clone(), disk.clone()));
-            number
+            state.start_count += 1;
+            let start_number = state.start_count;
+            state.running.insert(address.clone(), (start_number, group.clone(), disk.clone()));
+            start_number
         };
         self.world.record(&TraceEvent::Note(&format!("a stray node {} starts at {address}", identity.node)));
-        if let Some(witnesses) = identity.witnesses.clone().filter(|_| is_confined) {
-            self.network.confine(address.clone(), witnesses);
+        if let Some(informed_members) = identity.informed_members.clone().filter(|_| is_restricted) {
+            self.network.restrict(address.clone(), informed_members);
         }
         let ((log, volume), clock) = (disk.mount(), Arc::new(NodeClock::exact(&self.world)));
         let integrity = Integrity::load(identity.node, volume, clock.clone()).ok()?;
         let dependencies = ReplicaDependencies {
             link_activity: Default::default(),
-            transport: self.network.endpoint_of(identity.clone(), address.clone()),
+            transport: self.network.node_endpoint(identity.clone(), address.clone()),
             compute: Arc::new(Inline),
             clock,
-            entropy: Arc::new(self.world.branch()),
+            entropy: Arc::new(self.world.fork()),
             log,
             integrity,
         };
         let started = group.spawn(Replica::start(replica, dependencies)).await.ok()?;
-        self.runs_at(&address, number).then_some(())?;
+        self.is_running_at(&address, start_number).then_some(())?;
         match &started {
-            Ok(replica) => self.network.join_as(identity, address.clone(), group.clone(), Arc::new(replica.clone())),
-            Err(_) => self.end_at(&address),
+            Ok(replica) => {
+                self.network.join_as_node(identity, address.clone(), group.clone(), Arc::new(replica.clone()))
+            }
+            Err(_) => self.stop_at(&address),
         }
-        Some(started.map(|replica| ForeignNode { group, replica, address, number }))
+        Some(started.map(|replica| ForeignNode { group, replica, address, start_number }))
     }
 
     /// Whether a foreign node is still running.
-    pub(super) fn runs(&self, stray: &ForeignNode) -> bool {
-        self.runs_at(&stray.address, stray.number)
+    pub(super) fn is_running(&self, foreign_node: &ForeignNode) -> bool {
+        self.is_running_at(&foreign_node.address, foreign_node.start_number)
     }
 
-    fn runs_at(&self, address: &Address, number: u64) -> bool {
-        lock(&self.state).running.get(address).is_some_and(|(running, ..)| *running == number)
+    fn is_running_at(&self, address: &Address, start_number: u64) -> bool {
+        lock(&self.state).running.get(address).is_some_and(|(running, ..)| *running == start_number)
     }
 
     /// Whether no foreign node is running.
@@ -106,21 +108,21 @@ impl ForeignNodes {
     }
 
     /// Whether a foreign node is running at `address`.
-    pub(super) fn has(&self, address: &Address) -> bool {
+    pub(super) fn has_node_at(&self, address: &Address) -> bool {
         lock(&self.state).running.contains_key(address)
     }
 
     /// Cuts the power of a foreign node. Returns whether it was running.
-    pub(super) fn end(&self, stray: &ForeignNode) -> bool {
-        let runs = self.runs(stray);
-        if runs {
-            self.end_at(&stray.address);
+    pub(super) fn stop(&self, foreign_node: &ForeignNode) -> bool {
+        let is_running = self.is_running(foreign_node);
+        if is_running {
+            self.stop_at(&foreign_node.address);
         }
-        runs
+        is_running
     }
 
     /// Cuts the power of the foreign node at `address`, if there is one.
-    pub(super) fn end_at(&self, address: &Address) {
+    pub(super) fn stop_at(&self, address: &Address) {
         let Some((_, group, disk)) = lock(&self.state).running.remove(address) else { return };
         self.world.record(&TraceEvent::Note(&format!("the stray at {address} ends")));
         group.abort_all();
@@ -128,8 +130,8 @@ impl ForeignNodes {
         disk.cut_power();
     }
 
-    pub(super) fn end_all(&self) {
+    pub(super) fn stop_all(&self) {
         let addresses: Vec<Address> = lock(&self.state).running.keys().cloned().collect();
-        addresses.iter().for_each(|address| self.end_at(address));
+        addresses.iter().for_each(|address| self.stop_at(address));
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use clap::ValueEnum as _;
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use ledger::Party;
 use ledger::governance::{GovernanceStatus, GovernedChange, Quorum, SignedChange};
 use ledger::protocol::Protocol;
@@ -40,33 +40,37 @@ pub enum AppointmentTime {
 
 /// Adds governors and an attacker to some clusters. It uses a separate random stream, and does not pick seeds that have
 /// an injected bug or a given list of faults, so that those runs are unaffected.
-pub(super) fn draw(options: &SimulationOptions, mut cluster: ClusterOptions) -> ClusterOptions {
-    let dice = SeededRng::new(options.seed ^ RNG_MASK);
-    let is_planted = options.bug.is_some() || Flaw::ALL.iter().copied().any(is_planted);
-    let is_free =
-        options.faults && options.kinds.is_empty() && options.stolen.is_empty() && !is_planted && !options.private;
-    let is_drawn = dice.chance(GOVERNED_PER_MILLE) && is_free && cluster.protocol >= Protocol::GOVERNORS;
+pub(super) fn draw_governance(options: &SimulationOptions, mut cluster: ClusterOptions) -> ClusterOptions {
+    let rng = SeededRng::new(options.seed ^ RNG_MASK);
+    let has_injected_bug = options.bug.is_some() || Flaw::ALL.iter().copied().any(is_injected);
+    let is_eligible = options.faults
+        && options.fault_kinds.is_empty()
+        && options.stolen_keys.is_empty()
+        && !has_injected_bug
+        && !options.private;
+    let is_drawn = rng.chance(GOVERNED_PER_MILLE) && is_eligible && cluster.protocol >= Protocol::GOVERNORS;
     let is_governed = options.governors || is_drawn;
-    if !is_governed && options.stolen.is_empty() {
+    if !is_governed && options.stolen_keys.is_empty() {
         return cluster;
     }
-    let drawn = dice.pick(StolenKey::value_variants()).copied().filter(|_| dice.chance(850));
-    cluster.stolen = if options.stolen.is_empty() { drawn.into_iter().collect() } else { options.stolen.clone() };
-    let has = |key| cluster.stolen.contains(&key);
-    let is_later = dice.chance(400) && options.faults;
-    cluster.appointment =
+    let drawn = rng.pick(StolenKey::value_variants()).copied().filter(|_| rng.chance(850));
+    cluster.stolen_keys =
+        if options.stolen_keys.is_empty() { drawn.into_iter().collect() } else { options.stolen_keys.clone() };
+    let is_stolen = |key| cluster.stolen_keys.contains(&key);
+    let is_later = rng.chance(400) && options.faults;
+    cluster.governor_appointment =
         is_governed.then_some(if is_later { AppointmentTime::Later } else { AppointmentTime::AtStart });
     cluster.protocol = Protocol::NEWEST;
     cluster.validators = cluster.validators.max(2);
     // A stolen validator key is enough to steal funds only if one certificate is required.
-    cluster.certificates = if is_governed || !has(StolenKey::Validator) { 2 } else { 1 };
-    cluster.lie = has(StolenKey::Validator).then_some(ByzantineValidator::ApproveAll);
+    cluster.certificates_required = if is_governed || !is_stolen(StolenKey::Validator) { 2 } else { 1 };
+    cluster.byzantine_validator = is_stolen(StolenKey::Validator).then_some(ByzantineValidator::ApproveAll);
     cluster.provers.retain(|prover| prover.behaviour != ProverBehaviour::Byzantine);
-    let prover = |behaviour| ProverKey { key: SigningKey::from_seed(dice.key_seed()), behaviour };
-    if cluster.provers.is_empty() && (has(StolenKey::Prover) || !options.stolen.is_empty()) {
+    let prover = |behaviour| ProverKey { key: SigningKey::from_seed(rng.key_seed()), behaviour };
+    if cluster.provers.is_empty() && (is_stolen(StolenKey::Prover) || !options.stolen_keys.is_empty()) {
         cluster.provers.push(prover(ProverBehaviour::Honest));
     }
-    if has(StolenKey::Prover) {
+    if is_stolen(StolenKey::Prover) {
         cluster.provers.push(prover(ProverBehaviour::Byzantine));
         // Detecting a Byzantine prover requires a replay from the first batch.
         cluster.keep_history_ms = None;
@@ -75,32 +79,32 @@ pub(super) fn draw(options: &SimulationOptions, mut cluster: ClusterOptions) -> 
 }
 
 /// Prepares an empty change against the ledger's current governed settings.
-pub(super) fn prepare(status: &GovernanceStatus) -> GovernedChange {
+pub(super) fn prepare_change(status: &GovernanceStatus) -> GovernedChange {
     GovernedChange::prepare(status, status.head.log_time)
 }
 
 /// The keys of all potential governors. Clones share the record of signed changes.
 #[derive(Debug, Clone)]
 pub(super) struct Governors {
-    pub(super) dice: SeededRng,
+    pub(super) rng: SeededRng,
     /// The candidates' signing keys, starting with the initial governors.
     pub(super) keys: Vec<SigningKey>,
     /// The public key of a prover that never runs.
-    pub(super) absent_prover: Party,
-    pub(super) absent_node: Party,
+    pub(super) absent_prover_key: Party,
+    pub(super) absent_node_key: Party,
     /// Every change that the governors have signed. Signed changes are public.
-    signed: Arc<Mutex<Vec<SignedChange>>>,
+    signed_changes: Arc<Mutex<Vec<SignedChange>>>,
 }
 
 impl Governors {
-    pub(super) fn new(dice: SeededRng) -> Self {
-        let key = || SigningKey::from_seed(dice.key_seed());
-        let (keys, absent_prover, absent_node) =
+    pub(super) fn new(rng: SeededRng) -> Self {
+        let key = || SigningKey::from_seed(rng.key_seed());
+        let (keys, absent_prover_key, absent_node_key) =
             ((0..GOVERNOR_CANDIDATES).map(|_| key()).collect(), key().party(), key().party());
-        Self { dice, keys, absent_prover, absent_node, signed: Arc::default() }
+        Self { rng, keys, absent_prover_key, absent_node_key, signed_changes: Arc::default() }
     }
 
-    pub(super) fn first(&self) -> Quorum {
+    pub(super) fn initial_quorum(&self) -> Quorum {
         Quorum::new(SIGNATURES_REQUIRED, self.keys.iter().take(APPOINTED_GOVERNORS).map(SigningKey::party))
     }
 
@@ -108,21 +112,21 @@ impl Governors {
     pub(super) fn sign(&self, change: GovernedChange) -> SignedChange {
         let quorums = [change.before.governors.clone(), change.after.governors.clone()];
         let mut signed = change.unsigned();
-        let first = usize::try_from(self.dice.between(0..=99)).unwrap_or_default();
+        let first = usize::try_from(self.rng.between(0..=99)).unwrap_or_default();
         for quorum in quorums {
-            let in_turn = self.keys.iter().cycle().skip(first).take(GOVERNOR_CANDIDATES);
-            for key in in_turn.filter(|key| quorum.keys.contains(&key.party())).take(quorum.required.into()) {
+            let rotated_keys = self.keys.iter().cycle().skip(first).take(GOVERNOR_CANDIDATES);
+            for key in rotated_keys.filter(|key| quorum.keys.contains(&key.party())).take(quorum.required.into()) {
                 signed.sign(key);
             }
         }
-        lock(&self.signed).push(signed.clone());
+        lock(&self.signed_changes).push(signed.clone());
         signed
     }
 
     /// Picks a random change that the governors have signed, preferring recent changes.
-    pub(super) fn some_signed(&self) -> Option<SignedChange> {
-        let signed = lock(&self.signed);
-        let older = if self.dice.chance(600) { signed.len().saturating_sub(3) } else { 0 };
-        self.dice.pick(signed.get(older..)?).cloned()
+    pub(super) fn random_signed_change(&self) -> Option<SignedChange> {
+        let signed = lock(&self.signed_changes);
+        let older = if self.rng.chance(600) { signed.len().saturating_sub(3) } else { 0 };
+        self.rng.pick(signed.get(older..)?).cloned()
     }
 }

@@ -46,7 +46,7 @@ pub struct NetworkConditions {
 impl NetworkConditions {
     /// Normal conditions within one data centre.
     #[must_use]
-    pub fn calm() -> Self {
+    pub fn healthy() -> Self {
         let latency = Duration::from_millis(1)..=Duration::from_millis(3);
         Self { latency, loss_per_mille: 0, duplication_per_mille: 0, breakage_per_mille: 0 }
     }
@@ -61,17 +61,17 @@ struct SimNetworkInner {
     world: Simulation,
     state: Mutex<SimNetworkState>,
     /// Incremented whenever the links are restored, to wake the tasks that are waiting for a link.
-    changes: watch::Sender<u64>,
+    heal_count: watch::Sender<u64>,
 }
 
 #[derive(Debug)]
 struct SimNetworkState {
     listeners: BTreeMap<Address, SimListener>,
-    cuts: BTreeSet<(Address, Address)>,
+    cut_links: BTreeSet<(Address, Address)>,
     /// Pairs in which the first address cannot open or use connections to the second.
-    blocked: BTreeSet<(Address, Address)>,
+    blocked_connections: BTreeSet<(Address, Address)>,
     /// Addresses that can exchange messages only with the given members, even after the network heals.
-    confined: BTreeMap<Address, InformedMembers>,
+    restricted: BTreeMap<Address, InformedMembers>,
     conditions: NetworkConditions,
     /// Set once the faults have ended. Cutting a link after that is a bug in the simulator.
     is_repaired: bool,
@@ -80,7 +80,7 @@ struct SimNetworkState {
     /// Permanent latency and bandwidth, which add to the conditions.
     links: SiteLinks,
     /// The addresses that are assigned to the sites in round-robin order. All other addresses are at the first site.
-    placed: Vec<Address>,
+    site_addresses: Vec<Address>,
     shaping: shaping::TrafficShaping,
     link_activities: BTreeMap<u64, LinkActivity>,
 }
@@ -105,22 +105,22 @@ impl SimNetwork {
     pub fn new(world: &Simulation) -> Self {
         let state = SimNetworkState {
             listeners: BTreeMap::new(),
-            cuts: BTreeSet::new(),
-            blocked: BTreeSet::new(),
-            confined: BTreeMap::new(),
-            conditions: NetworkConditions::calm(),
+            cut_links: BTreeSet::new(),
+            blocked_connections: BTreeSet::new(),
+            restricted: BTreeMap::new(),
+            conditions: NetworkConditions::healthy(),
             is_repaired: false,
             streams: BTreeMap::new(),
             streams_opened: 0,
             links: SiteLinks::default(),
-            placed: Vec::new(),
+            site_addresses: Vec::new(),
             shaping: shaping::TrafficShaping::default(),
             link_activities: BTreeMap::new(),
         };
         Self(Arc::new(SimNetworkInner {
             world: world.clone(),
             state: Mutex::new(state),
-            changes: watch::Sender::new(0),
+            heal_count: watch::Sender::new(0),
         }))
     }
 
@@ -134,32 +134,40 @@ impl SimNetwork {
     }
 
     /// Lets a node listen at an address.
-    pub(super) fn join_as(&self, node: NodeIdentity, address: Address, group: TaskGroup, service: Arc<dyn Service>) {
+    pub(super) fn join_as_node(
+        &self,
+        node: NodeIdentity,
+        address: Address,
+        group: TaskGroup,
+        service: Arc<dyn Service>,
+    ) {
         self.state().listeners.insert(address, SimListener { group, service, node: Some(node) });
     }
 
     /// The transport of a node at this address.
-    pub(super) fn endpoint_of(&self, node: NodeIdentity, from: Address) -> Arc<dyn Transport> {
+    pub(super) fn node_endpoint(&self, node: NodeIdentity, from: Address) -> Arc<dyn Transport> {
         Arc::new(Endpoint { network: self.clone(), from, node: Some(node) })
     }
 
     /// Restricts an address to exchanging messages with `informed_members`, until its process leaves the network.
-    pub(super) fn confine(&self, address: Address, witnesses: InformedMembers) {
-        self.state().confined.insert(address, witnesses);
+    pub(super) fn restrict(&self, address: Address, informed_members: InformedMembers) {
+        self.state().restricted.insert(address, informed_members);
     }
 
     /// Whether the network has normal conditions and no cut or blocked links.
-    pub(super) fn is_calm(&self) -> bool {
+    pub(super) fn is_healthy(&self) -> bool {
         let state = self.state();
-        state.cuts.is_empty() && state.blocked.is_empty() && state.conditions == NetworkConditions::calm()
+        state.cut_links.is_empty()
+            && state.blocked_connections.is_empty()
+            && state.conditions == NetworkConditions::healthy()
     }
 
     /// Removes a process: its streams break.
     pub fn leave(&self, address: &Address) {
         let mut state = self.state();
         state.listeners.remove(address);
-        state.confined.remove(address);
-        state.streams.values().filter(|stream| stream.is_of(address)).for_each(stream::SimStream::sever);
+        state.restricted.remove(address);
+        state.streams.values().filter(|stream| stream.has_endpoint(address)).for_each(stream::SimStream::sever);
     }
 
     /// The transport of the process at this address.
@@ -171,15 +179,16 @@ impl SimNetwork {
     /// Spreads these addresses over the sites of a topology.
     pub fn place_at_sites(&self, topology: Topology, addresses: Vec<Address>) {
         let mut state = self.state();
-        (state.links, state.placed) = (SiteLinks::new(topology), addresses);
+        (state.links, state.site_addresses) = (SiteLinks::new(topology), addresses);
     }
 
     /// Returns the time at which `bytes` that are sent now have crossed the link between the sites of two addresses.
     fn site_arrival(&self, from: &Address, to: &Address, bytes: usize) -> Instant {
         let state = self.state();
-        let site =
-            |address| state.links.topology().site_of(state.placed.iter().position(|it| it == address).unwrap_or(0));
-        state.links.arrival(site(from), site(to), bytes)
+        let site = |address| {
+            state.links.topology().site_of(state.site_addresses.iter().position(|it| it == address).unwrap_or(0))
+        };
+        state.links.enqueue(site(from), site(to), bytes)
     }
 
     /// Changes the conditions; returns false if that changes nothing.
@@ -192,32 +201,32 @@ impl SimNetwork {
     /// already.
     pub fn cut(&self, from: &Address, to: &Address) -> bool {
         self.check_faults_allowed(from, to);
-        self.state().cuts.insert((from.clone(), to.clone()))
+        self.state().cut_links.insert((from.clone(), to.clone()))
     }
 
     /// Drops all traffic on the connections that `from` opens to `to`, including established ones, as a one-way firewall rule
     /// does. The connections that `to` opens keep working in both directions. Returns false if they were already blocked.
     pub fn block_connections(&self, from: &Address, to: &Address) -> bool {
         self.check_faults_allowed(from, to);
-        self.state().blocked.insert((from.clone(), to.clone()))
+        self.state().blocked_connections.insert((from.clone(), to.clone()))
     }
 
     /// Whether the connections that `from` opens to `to` are blocked.
     pub(super) fn is_blocked(&self, from: &Address, to: &Address) -> bool {
-        self.state().blocked.contains(&(from.clone(), to.clone()))
+        self.state().blocked_connections.contains(&(from.clone(), to.clone()))
     }
 
     fn check_faults_allowed(&self, from: &Address, to: &Address) {
         if self.state().is_repaired {
-            let what = format!("the simulation itself cuts {from} -> {to} when faults are over");
-            self.0.world.violation(Property::NoUnexpectedExits, what);
+            let message = format!("the simulation itself cuts {from} -> {to} when faults are over");
+            self.0.world.violation(Property::NoUnexpectedExits, message);
         }
     }
 
     /// Restores every link and normal conditions. A later cut is an error, unless faults are allowed again.
     pub fn repair(&self) {
         self.heal();
-        self.set_conditions(NetworkConditions::calm());
+        self.set_conditions(NetworkConditions::healthy());
         self.state().is_repaired = true;
     }
 
@@ -233,18 +242,21 @@ impl SimNetwork {
 
     /// Restores every link.
     pub fn heal(&self) {
-        self.state().cuts.clear();
-        self.state().blocked.clear();
+        self.state().cut_links.clear();
+        self.state().blocked_connections.clear();
         self.state().shaping = shaping::TrafficShaping::default();
-        self.0.changes.send_modify(|changes| *changes += 1);
+        self.0.heal_count.send_modify(|heal_count| *heal_count += 1);
     }
 
     fn is_cut(&self, from: &Address, to: &Address) -> bool {
         let state = self.state();
-        let is_cut = state.cuts.contains(&(from.clone(), to.clone()));
-        let confined = [(from, to), (to, from)].map(|(one, other)| (state.confined.get(one).cloned(), other));
+        let is_cut = state.cut_links.contains(&(from.clone(), to.clone()));
+        let restricted = [(from, to), (to, from)].map(|(one, other)| (state.restricted.get(one).cloned(), other));
         drop(state);
-        is_cut || confined.iter().any(|(witnesses, other)| witnesses.as_ref().is_some_and(|it| !it.include(other)))
+        is_cut
+            || restricted
+                .iter()
+                .any(|(informed_members, other)| informed_members.as_ref().is_some_and(|it| !it.contains(other)))
     }
 
     fn conditions(&self) -> NetworkConditions {
@@ -256,12 +268,12 @@ impl SimNetwork {
     }
 
     /// Sends one message; returns true if it arrives.
-    pub async fn hop(&self, from: &Address, to: &Address, method: Option<Method>, body: &[u8]) -> bool {
+    pub async fn transmit(&self, from: &Address, to: &Address, method: Option<Method>, body: &[u8]) -> bool {
         let world = &self.0.world;
         world.record(&TraceEvent::Sent { from, to, method, body });
         let conditions = self.conditions();
         let lost = world.chance(conditions.loss_per_mille);
-        sleep_until(self.site_arrival(from, to, body.len()) + world.pause(&conditions.latency)).await;
+        sleep_until(self.site_arrival(from, to, body.len()) + world.duration_between(&conditions.latency)).await;
         if lost || self.is_cut(from, to) {
             world.record(&TraceEvent::Dropped { from, to, method });
             return false;
@@ -272,34 +284,37 @@ impl SimNetwork {
 
     /// Delivers a request and returns the response, or `None` if the request is lost.
     async fn deliver(&self, call: &SimCall) -> Option<Result<Bytes, CallError>> {
-        if self.is_blocked(&call.from, &call.to) || !self.hop(&call.from, &call.to, Some(call.method), &call.body).await
+        if self.is_blocked(&call.from, &call.to)
+            || !self.transmit(&call.from, &call.to, Some(call.method), &call.body).await
         {
             return None;
         }
         let Some(listener) = self.listener(&call.to) else {
             return Some(Err(CallError::Unreachable("nobody listens there".to_owned())));
         };
-        let forbidden = identity::forbidden(call, listener.node.as_ref());
+        let violation = identity::describe_if_forbidden(call, listener.node.as_ref());
         let handled = listener.group.spawn(listener.service.handle(call.method, call.body.clone())).await;
-        if let Some(what) = forbidden {
+        if let Some(message) = violation {
             self.0.world.count_checks(Property::Identity, 1);
-            if handled.as_ref().is_ok_and(|answer| answer.clone().is_ok_and(|it| !node::peers::unsealed(it).is_empty()))
+            if handled
+                .as_ref()
+                .is_ok_and(|response| response.clone().is_ok_and(|it| !node::peers::strip_envelope(it).is_empty()))
             {
-                self.0.world.violation(Property::Identity, what);
+                self.0.world.violation(Property::Identity, message);
             }
         }
         Some(handled.unwrap_or_else(|_ended| Err(CallError::Lost("the process ended".to_owned()))))
     }
 
-    async fn relay(self, call: SimCall, answer: oneshot::Sender<Result<Bytes, CallError>>) {
-        let shaped = |direction| self.shaped([&call.from, &call.to], call.class, direction);
+    async fn relay(self, call: SimCall, response_sender: oneshot::Sender<Result<Bytes, CallError>>) {
+        let shaped = |direction| self.shaped_flow([&call.from, &call.to], call.class, direction);
         let on_progress = || {
             if call.class != TrafficClass::Control {
                 call.progress.record();
             }
-            !answer.is_closed()
+            !response_sender.is_closed()
         };
-        if !shaped(FlowDirection::Requests).carry(call.body.len(), on_progress).await {
+        if !shaped(FlowDirection::Requests).send_message(call.body.len(), on_progress).await {
             return;
         }
         if self.0.world.chance(self.conditions().duplication_per_mille) {
@@ -309,11 +324,11 @@ impl SimNetwork {
         let Some(result) = self.deliver(&call).await else { return };
         let body = result.as_ref().map(Bytes::as_ref).unwrap_or_default();
         if !self.is_blocked(&call.from, &call.to)
-            && shaped(FlowDirection::Responses).carry(body.len(), on_progress).await
-            && self.hop(&call.to, &call.from, Some(call.method), body).await
+            && shaped(FlowDirection::Responses).send_message(body.len(), on_progress).await
+            && self.transmit(&call.to, &call.from, Some(call.method), body).await
         {
             // the caller may have given up
-            drop(answer.send(result));
+            drop(response_sender.send(result));
         }
     }
 }
@@ -327,7 +342,7 @@ struct SimCall {
     class: TrafficClass,
     progress: TransferProgress,
     /// The identity of the calling node, and the id of the node that it intends to call.
-    nodes: Option<(NodeIdentity, u64)>,
+    caller_and_target: Option<(NodeIdentity, u64)>,
 }
 
 #[derive(Debug)]
@@ -340,14 +355,14 @@ struct Endpoint {
 impl Endpoint {
     fn send(
         &self,
-        number: Option<u64>,
+        target_node: Option<u64>,
         to: &Address,
         method: Method,
         body: Bytes,
         time_limit: Duration,
     ) -> BoxFuture<'static, Result<Bytes, CallError>> {
         let network = self.network.clone();
-        let (class, progress) = (TrafficClass::of_call(method, &body), TransferProgress::default());
+        let (class, progress) = (TrafficClass::for_call(method, &body), TransferProgress::default());
         let call = SimCall {
             from: self.from.clone(),
             to: to.clone(),
@@ -355,19 +370,19 @@ impl Endpoint {
             body,
             class,
             progress: progress.clone(),
-            nodes: self.node.clone().zip(number),
+            caller_and_target: self.node.clone().zip(target_node),
         };
         Box::pin(async move {
-            let (answer, arrived) = oneshot::channel();
-            drop(tokio::spawn(network.relay(call, answer)));
-            let arrived = async {
-                match arrived.await {
-                    Ok(answer) => answer,
+            let (response, received) = oneshot::channel();
+            drop(tokio::spawn(network.relay(call, response)));
+            let received = async {
+                match received.await {
+                    Ok(response) => response,
                     // The caller cannot detect a lost message, so it waits for the timeout.
                     Err(_) => std::future::pending().await,
                 }
             };
-            progress.wait(Instant::now(), time_limit, arrived).await?
+            progress.wait(Instant::now(), time_limit, received).await?
         })
     }
 }
@@ -398,7 +413,7 @@ impl Transport for Endpoint {
         let (network, from, to) = (self.network.clone(), self.from.clone(), to.clone());
         Box::pin(async move {
             let reached = !network.is_blocked(&from, &to)
-                && network.hop(&from, &to, Some(method), &[]).await
+                && network.transmit(&from, &to, Some(method), &[]).await
                 && !network.is_cut(&to, &from);
             if !reached {
                 sleep(CONNECT_TIMEOUT).await;

@@ -29,7 +29,7 @@ pub struct Observations {
     batches: Arc<Mutex<ObservedBatches>>,
     replay: Arc<Mutex<ReplayProgress>>,
     /// Nodes whose state an attacker has forged.
-    ignored: Arc<Mutex<BTreeSet<NodeId>>>,
+    ignored_nodes: Arc<Mutex<BTreeSet<NodeId>>>,
 }
 
 /// The progress of replaying the log, up to the first missing batch. A model becomes `None` after a batch that
@@ -38,26 +38,29 @@ pub struct Observations {
 struct ReplayProgress {
     model: Option<LogReplay>,
     governance: Option<GovernanceModel>,
-    next: u64,
+    next_batch: u64,
 }
 
 impl Observations {
     /// Creates an empty set of observations.
     #[must_use]
     pub fn new(world: &Simulation, history: &Recorder) -> Self {
-        let replay =
-            ReplayProgress { model: Some(LogReplay::default()), governance: Some(GovernanceModel::default()), next: 1 };
+        let replay = ReplayProgress {
+            model: Some(LogReplay::default()),
+            governance: Some(GovernanceModel::default()),
+            next_batch: 1,
+        };
         Self {
             world: world.clone(),
             history: history.clone(),
             batches: Arc::default(),
             replay: Arc::new(Mutex::new(replay)),
-            ignored: Arc::default(),
+            ignored_nodes: Arc::default(),
         }
     }
 
     /// The observations of a cluster that is restored from a backup of this batch.
-    pub(super) fn until(&self, batch: u64) -> Self {
+    pub(super) fn truncated_after(&self, batch: u64) -> Self {
         let restored = Self::new(&self.world, &self.history);
         *lock(&restored.batches) =
             lock(&self.batches).range(..=batch).map(|(number, seen)| (*number, seen.clone())).collect();
@@ -68,13 +71,13 @@ impl Observations {
     pub async fn follow(self, id: NodeId, replica: Replica) {
         let mut heads = replica.watch_heads();
         let mut seen = 0;
-        while !lock(&self.ignored).contains(&id) {
+        while !lock(&self.ignored_nodes).contains(&id) {
             let newest = heads.borrow_and_update().batch;
             let incarnation = replica.state().registry().map(|it| *it.incarnation.as_bytes()).unwrap_or_default();
             for number in seen + 1..=newest {
                 match replica.state().batch(number) {
                     // after one difference, all later batches differ too
-                    Ok(Some(batch)) if !self.see(id, &batch, incarnation) => return,
+                    Ok(Some(batch)) if !self.record_batch(id, &batch, incarnation) => return,
                     Ok(Some(_)) => {}
                     // Another replica recorded the batch before it was pruned.
                     Err(StateFault::Pruned { .. }) => {}
@@ -86,7 +89,7 @@ impl Observations {
                 }
             }
             seen = seen.max(newest);
-            self.check_governed(id, &replica);
+            self.check_governed_settings(id, &replica);
             if heads.changed().await.is_err() {
                 return;
             }
@@ -95,11 +98,11 @@ impl Observations {
 
     /// Stops recording the batches of a node that is no longer honest.
     pub(super) fn ignore(&self, id: NodeId) {
-        lock(&self.ignored).insert(id);
+        lock(&self.ignored_nodes).insert(id);
     }
 
     /// Compares the settings and the members that a replica has applied with those that the governors have signed.
-    pub(super) fn check_governed(&self, id: NodeId, replica: &Replica) {
+    pub(super) fn check_governed_settings(&self, id: NodeId, replica: &Replica) {
         let mut replay = lock(&self.replay);
         let state = replica.state();
         let signed = state.governed_settings();
@@ -112,25 +115,25 @@ impl Observations {
         let checked = model
             .check_settings(&configuration, signed.as_ref())
             .and_then(|()| model.check_members(configuration.validators.epoch, applied.last.index, &members));
-        if let Err(what) = checked {
-            self.world.violation(Property::Governors, format!("node {id} {what}"));
+        if let Err(message) = checked {
+            self.world.violation(Property::Governors, format!("node {id} {message}"));
             replay.governance = None;
         }
     }
 
     /// Whether the epoch of `change` has ended without the change taking effect.
-    pub(super) fn has_passed_over(&self, change: &GovernedChange) -> bool {
-        lock(&self.replay).governance.as_ref().is_some_and(|model| model.has_passed_over(change))
+    pub(super) fn was_change_skipped(&self, change: &GovernedChange) -> bool {
+        lock(&self.replay).governance.as_ref().is_some_and(|model| model.is_superseded(change))
     }
 
     /// Records a batch. Returns false if another replica had a different head there.
-    fn see(&self, id: NodeId, batch: &Arc<BatchRecord>, incarnation: [u8; 16]) -> bool {
+    fn record_batch(&self, id: NodeId, batch: &Arc<BatchRecord>, incarnation: [u8; 16]) -> bool {
         let (number, head) = (batch.head.batch, batch.head.hash());
         self.world.record(&TraceEvent::Applied { node: id, batch: number, head });
-        let (expected, witness) = {
+        let (expected, first_node) = {
             let mut batches = lock(&self.batches);
-            let (first, witness) = batches.entry(number).or_insert_with(|| (Arc::clone(batch), id));
-            (first.head, *witness)
+            let (first, first_node) = batches.entry(number).or_insert_with(|| (Arc::clone(batch), id));
+            (first.head, *first_node)
         };
         self.world.count_checks(Property::EqualReplicas, 1);
         self.replay(incarnation);
@@ -138,7 +141,7 @@ impl Observations {
             let expected = expected.hash();
             self.world.violation(
                 Property::EqualReplicas,
-                format!("node {id} has head {head} at batch {number}, and node {witness} had {expected}"),
+                format!("node {id} has head {head} at batch {number}, and node {first_node} had {expected}"),
             );
         }
         expected == batch.head
@@ -147,22 +150,22 @@ impl Observations {
     /// Replays the batches that have become available.
     fn replay(&self, incarnation: [u8; 16]) {
         let mut replay = lock(&self.replay);
-        let ReplayProgress { model, governance, next } = &mut *replay;
-        while let (Some(replayed), Some(batch)) = (model.as_mut(), self.batch(*next)) {
-            if let Some(Err(what)) =
+        let ReplayProgress { model, governance, next_batch } = &mut *replay;
+        while let (Some(replayed), Some(batch)) = (model.as_mut(), self.batch(*next_batch)) {
+            if let Some(Err(message)) =
                 governance.as_mut().map(|it| it.apply(&batch.head, batch.change.as_ref(), incarnation))
             {
-                self.world.violation(Property::Governors, format!("batch {next}: {what}"));
+                self.world.violation(Property::Governors, format!("batch {next_batch}: {message}"));
                 *governance = None;
             }
-            let judged = OrderedBatch::decode(&batch)
+            let decoded = OrderedBatch::decode(&batch)
                 .map_err(|fault| PropertyViolation::new(Property::Outcomes, fault.to_string()));
-            if let Err(violation) = judged.and_then(|batch| replayed.apply(&batch, &Limits::V1)) {
-                self.world.violation(violation.property, format!("batch {next}: {}", violation.what));
+            if let Err(violation) = decoded.and_then(|batch| replayed.apply(&batch, &Limits::V1)) {
+                self.world.violation(violation.property, format!("batch {next_batch}: {}", violation.description));
                 *model = None;
             }
-            batch.records.iter().for_each(|record| self.history.ordered(record));
-            *next += 1;
+            batch.records.iter().for_each(|record| self.history.record_sequenced(record));
+            *next_batch += 1;
         }
     }
 
@@ -174,7 +177,7 @@ impl Observations {
 
     /// The number of the newest batch seen, 0 if there is none.
     #[must_use]
-    pub fn newest(&self) -> u64 {
+    pub fn newest_batch(&self) -> u64 {
         lock(&self.batches).last_key_value().map_or(0, |(batch, _)| *batch)
     }
 
@@ -186,10 +189,12 @@ impl Observations {
         let mut faults = Vec::new();
         for (number, (batch, id)) in seen.iter() {
             let head = batch.head.hash();
-            let place = usize::try_from(number.saturating_sub(1)).unwrap_or(usize::MAX);
-            let kept = batches.get(place).map(|batch| batch.head.hash());
-            if kept != Some(head) {
-                faults.push(format!("node {id} applied batch {number} with head {head}; in the end it is {kept:?}"));
+            let index = usize::try_from(number.saturating_sub(1)).unwrap_or(usize::MAX);
+            let final_head = batches.get(index).map(|batch| batch.head.hash());
+            if final_head != Some(head) {
+                faults.push(format!(
+                    "node {id} applied batch {number} with head {head}; in the end it is {final_head:?}"
+                ));
             }
         }
         faults

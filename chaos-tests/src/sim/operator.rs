@@ -35,19 +35,19 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug, Clone)]
 pub(super) struct Operator {
     world: Simulation,
-    dice: SeededRng,
+    rng: SeededRng,
     network: SimNetwork,
     cluster: SimCluster,
 }
 
 impl Operator {
-    pub(super) fn new(world: &Simulation, dice: SeededRng, network: &SimNetwork, cluster: &SimCluster) -> Self {
-        Self { world: world.clone(), dice, network: network.clone(), cluster: cluster.clone() }
+    pub(super) fn new(world: &Simulation, rng: SeededRng, network: &SimNetwork, cluster: &SimCluster) -> Self {
+        Self { world: world.clone(), rng, network: network.clone(), cluster: cluster.clone() }
     }
 
     /// Restarts a node at a free address, which its peers may still associate with another node.
     pub(super) async fn move_node(self) -> Option<()> {
-        let (id, address) = (self.some_node()?, self.free_address()?);
+        let (id, address) = (self.random_node()?, self.free_address()?);
         self.cluster.crash(id);
         self.cluster.relocate(id, address);
         self.world.count_fault(&format!("a move of node {id}"));
@@ -55,7 +55,7 @@ impl Operator {
     }
 
     pub(super) async fn swap_addresses(self) -> Option<()> {
-        let (one, other) = (self.some_node()?, self.some_node()?);
+        let (one, other) = (self.random_node()?, self.random_node()?);
         (one != other).then_some(())?;
         let addresses = [other, one].map(|id| self.cluster.address(id));
         for (id, address) in [one, other].into_iter().zip(addresses) {
@@ -68,20 +68,21 @@ impl Operator {
     }
 
     pub(super) async fn start_removed_node(self) -> Option<()> {
-        let id = *self.dice.pick(&self.cluster.removed())?;
-        let stray = self.cluster.strays().start(self.removed_node(id)?).await?.ok()?;
+        let id = *self.rng.pick(&self.cluster.removed_nodes())?;
+        let foreign_node = self.cluster.foreign_nodes().start(self.removed_node_options(id)?).await?.ok()?;
         self.world.count_fault(&format!("a start of the removed node {id}"));
-        self.let_run(&stray).await;
+        self.run_foreign_node(&foreign_node).await;
         Some(())
     }
 
-    pub(super) async fn change_history(self) -> Option<()> {
-        let times = [Some(KEEP_HISTORY_MS_MIN), Some(KEEP_HISTORY_MS_MIN + 1_000), Some(3 * KEEP_HISTORY_MS_MIN), None];
-        let keep_ms = *self.dice.pick(&times)?;
+    pub(super) async fn change_retention(self) -> Option<()> {
+        let retention_periods =
+            [Some(KEEP_HISTORY_MS_MIN), Some(KEEP_HISTORY_MS_MIN + 1_000), Some(3 * KEEP_HISTORY_MS_MIN), None];
+        let keep_ms = *self.rng.pick(&retention_periods)?;
         if self.cluster.has_governors() {
-            self.cluster.govern(move |settings| settings.keep_history_ms = keep_ms).await?;
+            self.cluster.edit_governed_settings(move |settings| settings.keep_history_ms = keep_ms).await?;
         } else {
-            let (group, replica) = self.cluster.replica(self.some_node()?)?;
+            let (group, replica) = self.cluster.replica(self.random_node()?)?;
             let (change, deadline) = (ConfigurationChange::KeepHistory(keep_ms), Instant::now() + COMMAND_TIMEOUT);
             group.spawn(async move { replica.configure(change, deadline).await }).await.ok()?.ok()?;
         }
@@ -91,25 +92,27 @@ impl Operator {
 
     /// Returns the options for starting a removed node on its old disk, at a free address. The node can reach all
     /// members, so Raft's own rules must protect those that do not yet know of its removal.
-    fn removed_node(&self, id: NodeId) -> Option<ForeignNodeOptions> {
-        let witnesses = self.witnesses(move |member| has_removed(member, id));
+    fn removed_node_options(&self, id: NodeId) -> Option<ForeignNodeOptions> {
+        let informed_members = self.informed_members(move |member| has_applied_removal(member, id));
         let mut replica = self.options_at(id, self.cluster.address(id));
         let is_taken = self.cluster.nodes().iter().any(|other| self.cluster.address(*other) == replica.peers.address);
         if is_taken {
             replica.peers.address = self.free_address()?;
         }
         (!self.cluster.disk(id).is_corrupt()).then_some(ForeignNodeOptions {
-            identity: NodeIdentity { witnesses: Some(witnesses), ..NodeIdentity::member(id) },
+            identity: NodeIdentity { informed_members: Some(informed_members), ..NodeIdentity::member(id) },
             replica,
             disk: self.cluster.disk(id).copy(&format!("removed-{id}")),
-            is_confined: false,
+            is_restricted: false,
         })
     }
 
     /// Returns the running members whose replica satisfies `has_evidence`.
-    fn witnesses(&self, knows: impl Fn(&Replica) -> bool + Send + Sync + 'static) -> InformedMembers {
+    fn informed_members(&self, has_evidence: impl Fn(&Replica) -> bool + Send + Sync + 'static) -> InformedMembers {
         let cluster = self.cluster.clone();
-        InformedMembers(Arc::new(move |address| cluster.replica_at(address).is_some_and(|member| knows(&member))))
+        InformedMembers(Arc::new(move |address| {
+            cluster.replica_at(address).is_some_and(|member| has_evidence(&member))
+        }))
     }
 
     fn options_at(&self, id: NodeId, address: Address) -> ReplicaOptions {
@@ -119,39 +122,39 @@ impl Operator {
     }
 
     /// Runs a foreign node for a random time. Returns its exit reason if it stops by itself before then.
-    async fn let_run(&self, stray: &ForeignNode) -> Option<String> {
-        let replica = stray.replica.clone();
-        let failed = stray.group.spawn(async move { replica.failed().await.to_string() });
-        let reason = timeout(Duration::from_millis(self.dice.between(FOREIGN_NODE_RUN_MILLIS)), failed).await;
-        self.cluster.strays().end(stray);
+    async fn run_foreign_node(&self, foreign_node: &ForeignNode) -> Option<String> {
+        let replica = foreign_node.replica.clone();
+        let failed = foreign_node.group.spawn(async move { replica.wait_for_failure().await.to_string() });
+        let reason = timeout(Duration::from_millis(self.rng.between(FOREIGN_NODE_RUN_MILLIS)), failed).await;
+        self.cluster.foreign_nodes().stop(foreign_node);
         reason.ok()?.ok()
     }
 
     /// Starts a node after a pause. Once begun, the start continues even if the operator's task is aborted.
     async fn restart(&self, id: NodeId, millis: RangeInclusive<u64>) -> Option<()> {
-        sleep(Duration::from_millis(self.dice.between(millis))).await;
+        sleep(Duration::from_millis(self.rng.between(millis))).await;
         let cluster = self.cluster.clone();
         tokio::spawn(async move { cluster.start(id).await }).await.ok()
     }
 
     /// Picks a random node in service. Returns `None` if that node has stopped permanently.
-    fn some_node(&self) -> Option<NodeId> {
-        self.dice.pick(&self.cluster.nodes()).copied().filter(|id| !self.cluster.stopped().contains_key(id))
+    fn random_node(&self) -> Option<NodeId> {
+        self.rng.pick(&self.cluster.nodes()).copied().filter(|id| !self.cluster.stopped_nodes().contains_key(id))
     }
 
     /// Picks an address that no foreign node, node in service or spare uses.
     fn free_address(&self) -> Option<Address> {
-        let removed = self.cluster.removed();
-        let machines = self.cluster.machines().into_iter().filter(|id| !removed.contains(id));
+        let removed = self.cluster.removed_nodes();
+        let machines = self.cluster.all_nodes().into_iter().filter(|id| !removed.contains(id));
         let taken: Vec<Address> = machines.map(|id| self.cluster.address(id)).collect();
         let mut free = self.cluster.node_addresses();
-        free.retain(|address| !taken.contains(address) && !self.cluster.strays().has(address));
-        self.dice.pick(&free).cloned()
+        free.retain(|address| !taken.contains(address) && !self.cluster.foreign_nodes().has_node_at(address));
+        self.rng.pick(&free).cloned()
     }
 }
 
 /// Whether a member has applied a node's registration and its removal.
-fn has_removed(member: &Replica, id: NodeId) -> bool {
+fn has_applied_removal(member: &Replica, id: NodeId) -> bool {
     let members = member.state().position().and_then(|position| Applied::decode(&position)?.members());
     member.state().configuration().nodes.contains_key(&id) && members.is_some_and(|it| it.address(id).is_none())
 }

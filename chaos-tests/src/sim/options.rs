@@ -20,9 +20,9 @@ pub struct SimulationOptions {
     pub desks: bool,
     /// Whether to simulate a settlement day, in which desks queue instructions across midnight. Takes precedence over
     /// `desks`.
-    pub day: bool,
+    pub settlement_day: bool,
     /// Whether an application mirrors accounts from their events, while the SDK, the wallet and a desk write.
-    pub books: bool,
+    pub bookkeeping: bool,
     /// Whether the ledger prunes into an archive, while provers lose their keys and disks. It excludes the other workloads.
     pub archive: bool,
     /// Whether generated link and disk faults follow the random faults, instead of the listed sustained ones.
@@ -40,17 +40,17 @@ pub struct SimulationOptions {
     pub governors: bool,
     /// The keys that an attacker has stolen. If empty, the seed chooses at most one, and only on a ledger with
     /// governors.
-    pub stolen: Vec<StolenKey>,
+    pub stolen_keys: Vec<StolenKey>,
     /// Whether faults are injected.
     pub faults: bool,
     /// The kinds of faults to draw from; if empty, the seed chooses them.
-    pub kinds: Vec<SimFault>,
+    pub fault_kinds: Vec<SimFault>,
     /// The schedule numbers of the faults to skip. Skipping a fault does not change the other faults.
-    pub left_out: BTreeSet<usize>,
+    pub skipped_faults: BTreeSet<usize>,
     /// A bug injected into the simulated environment, to test that the checks detect it.
     pub bug: Option<PlantedBug>,
     /// Whether every event is printed to standard error.
-    pub trace_printed: bool,
+    pub prints_trace: bool,
 }
 
 impl SimulationOptions {
@@ -61,8 +61,8 @@ impl SimulationOptions {
             seed,
             steps: DEFAULT_STEPS,
             desks: false,
-            day: false,
-            books: false,
+            settlement_day: false,
+            bookkeeping: false,
             archive: false,
             impairments: false,
             swaps: false,
@@ -70,12 +70,12 @@ impl SimulationOptions {
             policies: false,
             private: false,
             governors: false,
-            stolen: Vec::new(),
+            stolen_keys: Vec::new(),
             faults: true,
-            kinds: Vec::new(),
-            left_out: BTreeSet::new(),
+            fault_kinds: Vec::new(),
+            skipped_faults: BTreeSet::new(),
             bug: None,
-            trace_printed: false,
+            prints_trace: false,
         }
     }
 
@@ -83,9 +83,9 @@ impl SimulationOptions {
     #[must_use]
     pub fn command(&self) -> String {
         let mut command = format!("seriatim chaos sim --seed {} --steps {}", self.seed, self.steps);
-        if self.books {
+        if self.bookkeeping {
             command.push_str(" --books");
-        } else if self.day {
+        } else if self.settlement_day {
             command.push_str(" --day");
         } else if self.desks {
             command.push_str(" --desks");
@@ -111,18 +111,18 @@ impl SimulationOptions {
         if self.governors {
             command.push_str(" --governors");
         }
-        if !self.stolen.is_empty() {
-            command.push_str(&format!(" --steal {}", StolenKey::list(&self.stolen)));
+        if !self.stolen_keys.is_empty() {
+            command.push_str(&format!(" --steal {}", StolenKey::format_list(&self.stolen_keys)));
         }
         if !self.faults {
             command.push_str(" --calm");
         }
-        if !self.kinds.is_empty() {
-            let names: Vec<String> = self.kinds.iter().map(|kind| format!("{kind:?}")).collect();
+        if !self.fault_kinds.is_empty() {
+            let names: Vec<String> = self.fault_kinds.iter().map(|kind| format!("{kind:?}")).collect();
             command.push_str(&format!(" --faults {}", names.join(",")));
         }
-        if !self.left_out.is_empty() {
-            let numbers: Vec<String> = self.left_out.iter().map(ToString::to_string).collect();
+        if !self.skipped_faults.is_empty() {
+            let numbers: Vec<String> = self.skipped_faults.iter().map(ToString::to_string).collect();
             command.push_str(&format!(" --leave-out {}", numbers.join(",")));
         }
         command

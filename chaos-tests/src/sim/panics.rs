@@ -10,15 +10,15 @@ thread_local! {
 }
 
 /// Starts to collect the panics of this thread.
-pub(crate) fn collect() {
+pub(crate) fn start_collecting() {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
-        let before = panic::take_hook();
+        let previous_hook = panic::take_hook();
         panic::set_hook(Box::new(move |panic| {
             let collected =
                 PANICS.with_borrow_mut(|panics| panics.as_mut().map(|panics| panics.push(panic.to_string())).is_some());
             if !collected {
-                before(panic);
+                previous_hook(panic);
             }
         }));
     });

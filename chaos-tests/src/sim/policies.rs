@@ -41,7 +41,7 @@ pub async fn run_script(world: &Simulation, network: &SimNetwork, cluster: &SimC
     let connection = Box::pin(PolicyConnection::open(environment(world, network, cluster, true))).await;
     let connection = connection.expect("the cluster is healthy");
     let violation = async {
-        while world.violated().is_none() {
+        while world.first_violation_at().is_none() {
             sleep(Duration::from_millis(100)).await;
         }
     };
@@ -58,7 +58,7 @@ async fn script(connection: &Arc<PolicyConnection>, cluster: &SimCluster) {
     dormant.rotate().await;
     let mut owner = Owner::new(connection);
     for step in OwnerStep::ALL {
-        Box::pin(owner.take(step)).await;
+        Box::pin(owner.run_step(step)).await;
     }
 
     // Forces flushes, so that the restarted nodes replay nothing that involves a policy.
@@ -110,7 +110,8 @@ pub(super) async fn finish(world: &Simulation, cluster: &SimCluster, workload: &
 /// Compares the policy history with the log. Returns its operations for the total order check.
 pub(super) fn check(world: &Simulation, cluster: &SimCluster, history: &PolicyHistory) -> Vec<Operation> {
     let observations = cluster.observations();
-    let batches = (1..=observations.newest()).map(|number| OrderedBatch::decode(&*observations.batch(number)?).ok());
+    let batches =
+        (1..=observations.newest_batch()).map(|number| OrderedBatch::decode(&*observations.batch(number)?).ok());
     let Some(batches) = batches.collect::<Option<Vec<_>>>() else {
         world.mark_undecided("a batch was pruned before it could be checked".to_owned());
         return Vec::new();
@@ -122,8 +123,8 @@ pub(super) fn check(world: &Simulation, cluster: &SimCluster, history: &PolicyHi
 }
 
 fn add_tallies(world: &Simulation, tallies: &BTreeMap<&'static str, u64>) {
-    for (what, count) in tallies {
-        (0..*count).for_each(|_| world.tally(what));
+    for (label, count) in tallies {
+        (0..*count).for_each(|_| world.tally(label));
     }
 }
 
@@ -132,14 +133,14 @@ fn environment(world: &Simulation, network: &SimNetwork, cluster: &SimCluster, i
         Arc::new(SimNodeApi::new(network, cluster, &address(), id).without_certificate())
     };
     let ledger = Ledger::builder(CLUSTER_NAME).client(|client| {
-        let client = client.clock(Arc::new(NodeClock::exact(world))).entropy(Arc::new(world.branch()));
-        if cluster.forgets() { client.validity(PRUNING_VALIDITY) } else { client }
+        let client = client.clock(Arc::new(NodeClock::exact(world))).entropy(Arc::new(world.fork()));
+        if cluster.prunes_history() { client.validity(PRUNING_VALIDITY) } else { client }
     });
     PolicyEnvironment {
         ledger,
-        nodes: cluster.machines().into_iter().map(node).collect(),
-        dice: world.branch(),
-        began: Instant::now() - world.now(),
+        nodes: cluster.all_nodes().into_iter().map(node).collect(),
+        rng: world.fork(),
+        started_at: Instant::now() - world.now(),
         has_p256: false,
         is_private,
     }

@@ -45,8 +45,12 @@ pub(super) async fn make_private(cluster: SimCluster, pause: Duration) {
     let deadline = Instant::now() + CHANGE_TIMEOUT;
     while !cluster.replicas().iter().any(|(_, replica)| replica.state().is_private()) && Instant::now() < deadline {
         if let Some((group, replica)) = cluster.leaders().first().and_then(|leader| cluster.replica(*leader)) {
-            let attempt = Instant::now() + CALL_TIMEOUT;
-            drop(group.spawn(async move { replica.configure(Setting::MakePrivate.change(), attempt).await }).await);
+            let attempt_deadline = Instant::now() + CALL_TIMEOUT;
+            drop(
+                group
+                    .spawn(async move { replica.configure(Setting::MakePrivate.change(), attempt_deadline).await })
+                    .await,
+            );
         }
         sleep(Duration::from_millis(50)).await;
     }
@@ -54,7 +58,7 @@ pub(super) async fn make_private(cluster: SimCluster, pause: Duration) {
 
 /// Returns the batches starting with the batch that made the ledger private.
 fn private_batches(observations: &Observations) -> Vec<Arc<BatchRecord>> {
-    let batches = (1..=observations.newest()).filter_map(|number| observations.batch(number));
+    let batches = (1..=observations.newest_batch()).filter_map(|number| observations.batch(number));
     batches.skip_while(|batch| batch.change != Some(Setting::MakePrivate.change())).collect()
 }
 
@@ -66,8 +70,8 @@ pub(super) fn check_counterparties(world: &Simulation, observations: &Observatio
             let parties: BTreeSet<BTreeSet<Party>> = events.map(|event| event.parties().collect()).collect();
             world.count_checks(Property::Privacy, 1);
             if parties.len() > 1 {
-                let what = format!("transaction {} has settlements with different counterparties", record.sequence);
-                world.violation(Property::Privacy, what);
+                let message = format!("transaction {} has settlements with different counterparties", record.sequence);
+                world.violation(Property::Privacy, message);
             }
         }
     }
@@ -80,13 +84,13 @@ pub(super) fn check_balances_hidden(world: &Simulation, observations: &Observati
             let (transaction, events) = (received.transaction(), record.events(&received));
             let ledger::Intent::Movements(movements) = &transaction.body.intent else { continue };
             for input in movements.inputs.iter().filter(|_| !events.is_empty() && transaction.body.signers.len() == 1) {
-                let ledger::Contract::Position(held) = &input.contract else { continue };
+                let ledger::Contract::Position(position) = &input.contract else { continue };
                 let legs = events
                     .iter()
                     .flat_map(|event| &event.legs)
-                    .filter(|leg| (leg.payer, leg.asset) == (held.owner, held.asset));
-                if parties.contains(&held.owner)
-                    && held.quantity.minor_units() > legs.map(|leg| leg.quantity.minor_units()).sum()
+                    .filter(|leg| (leg.payer, leg.asset) == (position.owner, position.asset));
+                if parties.contains(&position.owner)
+                    && position.quantity.minor_units() > legs.map(|leg| leg.quantity.minor_units()).sum()
                 {
                     world.violation(
                         Property::Privacy,
@@ -106,9 +110,9 @@ pub(super) struct Outsider {
     network: SimNetwork,
     cluster: SimCluster,
     observations: Observations,
-    dice: Arc<SeededRng>,
+    rng: Arc<SeededRng>,
     key: SigningKey,
-    answers: Arc<Mutex<Vec<NamedResponse>>>,
+    responses: Arc<Mutex<Vec<NamedResponse>>>,
 }
 
 /// The name of an RPC method, and one encoded response message.
@@ -127,26 +131,26 @@ impl Outsider {
             network: network.clone(),
             cluster: cluster.clone(),
             observations: observations.clone(),
-            dice: Arc::new(world.branch()),
+            rng: Arc::new(world.fork()),
             key: SigningKey::from_seed(world.key_seed()),
-            answers: Arc::default(),
+            responses: Arc::default(),
         }
     }
 
     /// Sends random queries until the virtual time `until`.
     pub(super) async fn run(self, until: Duration) {
         while self.world.now() < until {
-            sleep(Duration::from_millis(self.dice.between(20..=200))).await;
-            self.ask_about_some_event();
+            sleep(Duration::from_millis(self.rng.between(20..=200))).await;
+            self.query_random_event();
         }
         sleep(STREAM_TIME).await;
     }
 
-    fn ask_about_some_event(&self) -> Option<()> {
-        let newest = self.observations.newest();
-        let batch = self.observations.batch(self.dice.between(newest.saturating_sub(10)..=newest))?;
+    fn query_random_event(&self) -> Option<()> {
+        let newest = self.observations.newest_batch();
+        let batch = self.observations.batch(self.rng.between(newest.saturating_sub(10)..=newest))?;
         let events: Vec<SettlementEvent> = batch.update(&Limits::V1).ok()?.events;
-        let event = self.dice.pick(&events)?;
+        let event = self.rng.pick(&events)?;
         let (victim, reference) = match event.references.first() {
             Some((party, reference)) => (*party, reference.to_string()),
             None => (event.parties().next()?, "none".to_owned()),
@@ -154,62 +158,76 @@ impl Outsider {
         let bytes = |id: &[u8; 32]| Bytes::copy_from_slice(id);
         let (transaction, party) = (bytes(event.transaction.as_bytes()), bytes(victim.as_bytes()));
         let terms = event.terms.map(|terms| bytes(terms.as_bytes())).unwrap_or_default();
-        let (passes, from_batch) = (self.passes(victim)?, batch.head.batch);
-        let parties = if self.dice.chance(700) { Vec::new() } else { vec![party.clone()] };
-        let node = *self.dice.pick(&self.cluster.nodes())?;
+        let (credentials, from_batch) = (self.draw_credentials(victim)?, batch.head.batch);
+        let parties = if self.rng.chance(700) { Vec::new() } else { vec![party.clone()] };
+        let node = *self.rng.pick(&self.cluster.nodes())?;
         let node =
             SimNodeApi::new(&self.network, &self.cluster, &Address::new("outsider:1"), node).without_certificate();
         let by_reference = wire::FindReferenceRequest {
             party: party.clone(),
             reference,
-            passes: passes.clone(),
+            passes: credentials.clone(),
             ..Default::default()
         };
-        match self.dice.between(0..=10) {
+        match self.rng.between(0..=10) {
             0 => {
-                let request = wire::GetTransactionRequest { transaction, consistency: None, with_body: true, passes };
-                self.keep("GetTransaction", node.get_transaction(request));
+                let request = wire::GetTransactionRequest {
+                    transaction,
+                    consistency: None,
+                    with_body: true,
+                    passes: credentials,
+                };
+                self.record_response("GetTransaction", node.get_transaction(request));
             }
-            1 => self.keep("GetReceipt", node.get_receipt(wire::GetReceiptRequest { transaction, passes })),
+            1 => self.record_response(
+                "GetReceipt",
+                node.get_receipt(wire::GetReceiptRequest { transaction, passes: credentials }),
+            ),
             2 => {
-                let request = wire::ListHoldingsRequest { owner: party, passes, ..Default::default() };
-                self.keep("ListHoldings", node.list_holdings(request));
+                let request = wire::ListHoldingsRequest { owner: party, passes: credentials, ..Default::default() };
+                self.record_response("ListHoldings", node.list_holdings(request));
             }
             3 => {
-                let request = wire::ListProposalsRequest { party, passes, ..Default::default() };
-                self.keep("ListProposals", node.list_proposals(request));
+                let request = wire::ListProposalsRequest { party, passes: credentials, ..Default::default() };
+                self.record_response("ListProposals", node.list_proposals(request));
             }
             4 => {
-                let request = wire::ListProposalsRequest { terms, passes, ..Default::default() };
-                self.keep("ListProposals by terms", node.list_proposals(request));
+                let request = wire::ListProposalsRequest { terms, passes: credentials, ..Default::default() };
+                self.record_response("ListProposals by terms", node.list_proposals(request));
             }
-            5 => self.keep("FindReference", node.find_reference(by_reference)),
-            6 => self.keep("GetReference", node.get_reference(by_reference)),
-            7 => self.keep(
+            5 => self.record_response("FindReference", node.find_reference(by_reference)),
+            6 => self.record_response("GetReference", node.get_reference(by_reference)),
+            7 => self.record_response(
                 "GetReference by terms",
                 node.get_reference(wire::FindReferenceRequest { terms, ..by_reference }),
             ),
             8 => {
-                let request =
-                    wire::WatchUpdatesRequest { from_batch, parties, with_records: true, with_progress: true, passes };
-                self.follow("WatchUpdates", node.watch_updates(request));
+                let request = wire::WatchUpdatesRequest {
+                    from_batch,
+                    parties,
+                    with_records: true,
+                    with_progress: true,
+                    passes: credentials,
+                };
+                self.record_stream("WatchUpdates", node.watch_updates(request));
             }
             9 => {
-                let request = wire::WatchEventsRequest { from_batch, parties, with_unattributed: true, passes };
-                self.follow("WatchEvents", node.watch_events(request));
+                let request =
+                    wire::WatchEventsRequest { from_batch, parties, with_unattributed: true, passes: credentials };
+                self.record_stream("WatchEvents", node.watch_events(request));
             }
-            _ => self.follow("WatchEvidence", node.watch_evidence(wire::WatchEvidenceRequest { from_batch })),
+            _ => self.record_stream("WatchEvidence", node.watch_evidence(wire::WatchEvidenceRequest { from_batch })),
         }
         Some(())
     }
 
     /// Draws the read credentials for a request: none, the outsider's own, or its own plus one that it has forged for
     /// `victim`.
-    fn passes(&self, victim: Party) -> Option<Vec<Bytes>> {
+    fn draw_credentials(&self, victim: Party) -> Option<Vec<Bytes>> {
         let registry = self.cluster.replicas().first()?.1.state().registry()?;
         let valid_until =
             LogTime::from_unix_millis(NodeClock::exact(&self.world).unix_millis() + CREDENTIAL_VALIDITY_MS);
-        let pass = |party| {
+        let credential = |party| {
             let unsigned = UnsignedPass::new(
                 self.cluster.identity().cluster,
                 *registry.incarnation.as_bytes(),
@@ -218,28 +236,32 @@ impl Outsider {
             );
             Bytes::from(canonical_bytes(&unsigned.sign(&self.key)))
         };
-        Some(match self.dice.between(0..=4) {
+        Some(match self.rng.between(0..=4) {
             0 => Vec::new(),
-            1 => vec![pass(self.key.party()), pass(victim)],
-            _ => vec![pass(self.key.party())],
+            1 => vec![credential(self.key.party()), credential(victim)],
+            _ => vec![credential(self.key.party())],
         })
     }
 
-    fn keep<T: Message + 'static>(&self, name: &'static str, call: Call<T>) {
-        let answers = Arc::clone(&self.answers);
+    fn record_response<T: Message + 'static>(&self, name: &'static str, call: Call<T>) {
+        let responses = Arc::clone(&self.responses);
         drop(tokio::spawn(timeout(CALL_TIMEOUT, async move {
-            if let Ok(answer) = call.await {
-                lock(&answers).push((name, answer.encode_to_vec()));
+            if let Ok(response) = call.await {
+                lock(&responses).push((name, response.encode_to_vec()));
             }
         })));
     }
 
-    fn follow<T: Message + 'static>(&self, name: &'static str, call: Call<BoxStream<'static, Result<T, Problem>>>) {
-        let answers = Arc::clone(&self.answers);
+    fn record_stream<T: Message + 'static>(
+        &self,
+        name: &'static str,
+        call: Call<BoxStream<'static, Result<T, Problem>>>,
+    ) {
+        let responses = Arc::clone(&self.responses);
         drop(tokio::spawn(timeout(STREAM_TIME, async move {
             let Ok(mut messages) = call.await else { return };
             while let Some(Ok(message)) = messages.next().await {
-                lock(&answers).push((name, message.encode_to_vec()));
+                lock(&responses).push((name, message.encode_to_vec()));
             }
         })));
     }
@@ -249,9 +271,9 @@ impl Outsider {
         let batches = private_batches(&self.observations);
         let records = batches.iter().flat_map(|batch| &batch.records);
         let private: BTreeSet<&[u8]> = records.map(|record| record.transaction.as_bytes().as_slice()).collect();
-        let answers = lock(&self.answers);
-        self.world.count_checks(Property::Privacy, if private.is_empty() { 0 } else { answers.len() });
-        let leaking = answers.iter().filter(|(_, answer)| answer.windows(32).any(|id| private.contains(id)));
+        let responses = lock(&self.responses);
+        self.world.count_checks(Property::Privacy, if private.is_empty() { 0 } else { responses.len() });
+        let leaking = responses.iter().filter(|(_, response)| response.windows(32).any(|id| private.contains(id)));
         for name in leaking.map(|(name, _)| name).collect::<BTreeSet<_>>() {
             self.world.violation(Property::Privacy, format!("{name} shows an outsider a private transaction"));
         }

@@ -83,11 +83,11 @@ impl Provers {
     #[must_use]
     pub fn new(world: &Simulation, network: &SimNetwork, cluster: &SimCluster) -> Self {
         let directories = tempfile::tempdir().expect("a simulation with provers needs a directory");
-        let machine = |(number, prover): (usize, &ProverKey)| ProverHost {
-            address: Address::new(format!("prover-{}:7600", number + 1)),
+        let machine = |(index, prover): (usize, &ProverKey)| ProverHost {
+            address: Address::new(format!("prover-{}:7600", index + 1)),
             behaviour: prover.behaviour,
             clock: Arc::new(NodeClock::new(world, Duration::from_secs(1))),
-            setup: Mutex::new(ProverSetup::new(cluster, prover, directories.path().join(number.to_string()))),
+            setup: Mutex::new(ProverSetup::new(cluster, prover, directories.path().join(index.to_string()))),
             running: Mutex::default(),
         };
         let machines = cluster.provers().iter().enumerate().map(machine).collect();
@@ -109,42 +109,42 @@ impl Provers {
 
     /// A running prover's metrics.
     #[must_use]
-    pub fn metrics(&self, number: usize) -> Option<AttesterMetrics> {
-        self.0.machines.get(number)?.metrics()
+    pub fn metrics(&self, index: usize) -> Option<AttesterMetrics> {
+        self.0.machines.get(index)?.metrics()
     }
 
     /// Starts a prover unless it already runs.
-    pub async fn start(&self, number: usize) {
+    pub async fn start(&self, index: usize) {
         let ProversInner { world, network, cluster, machines, .. } = &*self.0;
-        let Some(machine) = machines.get(number).filter(|machine| lock(&machine.running).is_none()) else { return };
+        let Some(machine) = machines.get(index).filter(|machine| lock(&machine.running).is_none()) else { return };
         world.record(&TraceEvent::Started(&machine.address));
         if machine.behaviour == ProverBehaviour::Byzantine {
             let group = TaskGroup::new();
-            drop(group.spawn(self.liar(machine).run()));
+            drop(group.spawn(self.byzantine_prover(machine).run()));
             *lock(&machine.running) = Some(SimProverProcess { group, attester: None });
             return;
         }
         let node = |id: NodeId| -> (String, Arc<dyn LedgerApi>) {
-            let access = SimNodeApi::new(network, cluster, &machine.address, id);
-            let access = match machine.behaviour {
-                ProverBehaviour::Deceived => access.tampered(deceive),
-                ProverBehaviour::Honest if self.spoils_evidence(id) => access.tampered(spoil_signature),
-                ProverBehaviour::Honest | ProverBehaviour::Byzantine => access,
+            let node_api = SimNodeApi::new(network, cluster, &machine.address, id);
+            let node_api = match machine.behaviour {
+                ProverBehaviour::Deceived => node_api.with_tampering(falsify_first_outcome),
+                ProverBehaviour::Honest if self.corrupts_evidence(id) => node_api.with_tampering(corrupt_signature),
+                ProverBehaviour::Honest | ProverBehaviour::Byzantine => node_api,
             };
-            let name = if self.spoils_evidence(id) {
+            let name = if self.corrupts_evidence(id) {
                 COMPROMISED_NODE_NAME.to_owned()
             } else {
                 cluster.address(id).to_string()
             };
-            (name, Arc::new(access))
+            (name, Arc::new(node_api))
         };
         let setup = lock(&machine.setup).clone();
         let dependencies = AttesterDependencies {
             // This includes the spare nodes, which may replace other nodes.
-            nodes: cluster.machines().into_iter().map(node).collect(),
+            nodes: cluster.all_nodes().into_iter().map(node).collect(),
             clock: machine.clock.clone(),
-            entropy: Arc::new(world.branch()),
-            judged_at_once: true,
+            entropy: Arc::new(world.fork()),
+            checks_synchronously: true,
             peers: if setup.has_peers { self.peers_of(machine) } else { Vec::new() },
             archive: setup.archive_reader(),
         };
@@ -157,8 +157,8 @@ impl Provers {
     }
 
     /// Kills a prover immediately. Returns false if it was not running.
-    pub fn crash(&self, number: usize) -> bool {
-        let Some(machine) = self.0.machines.get(number) else { return false };
+    pub fn crash(&self, index: usize) -> bool {
+        let Some(machine) = self.0.machines.get(index) else { return false };
         let Some(SimProverProcess { group, .. }) = lock(&machine.running).take() else { return false };
         self.0.world.record(&TraceEvent::Crashed(&machine.address));
         group.abort_all();
@@ -166,51 +166,56 @@ impl Provers {
     }
 
     /// Suspends a prover until [`Self::resume`]. Returns false if it is not running or already suspended.
-    pub fn suspend(&self, number: usize) -> bool {
-        self.group(number).is_some_and(|group| group.stand_still())
+    pub fn suspend(&self, index: usize) -> bool {
+        self.task_group(index).is_some_and(|group| group.stand_still())
     }
 
     /// Resumes a suspended prover.
-    pub fn resume(&self, number: usize) {
+    pub fn resume(&self, index: usize) {
         if self.0.cluster.bug() == Some(PlantedBug::ProverHangsAfterPause) {
             return;
         }
-        self.group(number).into_iter().for_each(|group| group.go_on());
+        self.task_group(index).into_iter().for_each(|group| group.go_on());
     }
 
-    fn group(&self, number: usize) -> Option<TaskGroup> {
-        let running = lock(&self.0.machines.get(number)?.running);
+    fn task_group(&self, index: usize) -> Option<TaskGroup> {
+        let running = lock(&self.0.machines.get(index)?.running);
         running.as_ref().map(|process| process.group.clone())
     }
 
     /// Starts every prover that is not running.
     pub async fn start_all(&self) {
-        for number in 0..self.count() {
-            self.start(number).await;
+        for index in 0..self.count() {
+            self.start(index).await;
         }
     }
 
     /// Stops every prover.
-    pub fn end(&self) {
-        for number in 0..self.count() {
-            self.crash(number);
+    pub fn stop_all(&self) {
+        for index in 0..self.count() {
+            self.crash(index);
         }
     }
 
     /// Whether an attacker controls the node and makes it serve evidence with invalid signatures.
-    fn spoils_evidence(&self, id: NodeId) -> bool {
-        id == STOLEN_NODE && self.0.cluster.stolen().contains(&StolenKey::Node)
+    fn corrupts_evidence(&self, id: NodeId) -> bool {
+        id == STOLEN_NODE && self.0.cluster.stolen_keys().contains(&StolenKey::Node)
     }
 
-    fn liar(&self, machine: &ProverHost) -> ByzantineProver {
+    fn byzantine_prover(&self, machine: &ProverHost) -> ByzantineProver {
         let ProversInner { world, network, cluster, machines, .. } = &*self.0;
         let honest = machines.iter().find(|other| other.behaviour == ProverBehaviour::Honest).map(ProverHost::party);
         let node =
             |id: NodeId| -> Arc<dyn LedgerApi> { Arc::new(SimNodeApi::new(network, cluster, &machine.address, id)) };
         let client = client::Client::builder().deadline(BYZANTINE_CALL_DEADLINE).clock(machine.clock.clone());
-        let client = cluster.machines().into_iter().fold(client, |client, id| client.node(node(id)));
-        let client = client.entropy(Arc::new(world.branch())).connect().expect("a cluster has nodes");
-        ByzantineProver { client, dice: world.branch(), honest, key: lock(&machine.setup).options.key.clone() }
+        let client = cluster.all_nodes().into_iter().fold(client, |client, id| client.node(node(id)));
+        let client = client.entropy(Arc::new(world.fork())).connect().expect("a cluster has nodes");
+        ByzantineProver {
+            client,
+            rng: world.fork(),
+            honest_prover: honest,
+            key: lock(&machine.setup).options.key.clone(),
+        }
     }
 
     /// Runs the prover checks at the end of a simulation. Each honest prover must have attested every batch, with the
@@ -223,16 +228,19 @@ impl Provers {
         let ProversInner { world, network, cluster, machines, .. } = &*self.0;
         let Some(&node) = cluster.nodes().first() else { return };
         let auditor = |machine: &ProverHost| {
-            let access = Arc::new(SimNodeApi::new(network, cluster, &Address::new("auditor:1".to_owned()), node));
-            let client = client::Client::builder().node(access).clock(machine.clock.clone());
-            client.entropy(Arc::new(world.branch())).connect().expect("a node is given")
+            let node_api = Arc::new(SimNodeApi::new(network, cluster, &Address::new("auditor:1".to_owned()), node));
+            let client = client::Client::builder().node(node_api).clock(machine.clock.clone());
+            client.entropy(Arc::new(world.fork())).connect().expect("a node is given")
         };
         for machine in machines.iter().filter(|machine| machine.behaviour == ProverBehaviour::Honest) {
             let client = auditor(machine);
-            if cluster.forgets() && self.missed_too_much(machine).await && cluster.may_strand_provers() {
+            if cluster.prunes_history()
+                && self.has_missed_pruned_batches(machine).await
+                && cluster.may_prune_ahead_of_provers()
+            {
                 continue;
             }
-            let start = if cluster.forgets() { self.newest_copy(machine) } else { None };
+            let start = if cluster.prunes_history() { self.replay_from_newest_checkpoint(machine) } else { None };
             // after an alarm, the audit would only wait for attestations that never come
             if self.alarm_of(machine).is_none() {
                 world.add_findings(
@@ -240,19 +248,21 @@ impl Provers {
                 );
             }
             if let Some(alarm) = self.alarm_of(machine) {
-                let what = format!("{} raises an alarm over batch {}: {}", machine.address, alarm.batch, alarm.words);
-                world.violation(Property::Attestations, what);
+                let message =
+                    format!("{} raises an alarm over batch {}: {}", machine.address, alarm.batch, alarm.description);
+                world.violation(Property::Attestations, message);
             }
-            let Some(mut figures) = machine.metrics() else { continue };
-            if figures.faulty_nodes.remove(COMPROMISED_NODE_NAME).is_some() {
+            let Some(mut metrics) = machine.metrics() else { continue };
+            if metrics.faulty_nodes.remove(COMPROMISED_NODE_NAME).is_some() {
                 world.tally("a prover names the node that spoils signatures");
             }
-            if let Some(stuck) = figures.stuck {
+            if let Some(stuck) = metrics.stuck_reason {
                 world.violation(Property::Attestations, format!("{} does not go on: {stuck}", machine.address));
             }
-            if !figures.faulty_nodes.is_empty() {
-                let what = format!("{} blames nodes that told the truth: {:?}", machine.address, figures.faulty_nodes);
-                world.violation(Property::Attestations, what);
+            if !metrics.faulty_nodes.is_empty() {
+                let message =
+                    format!("{} blames nodes that told the truth: {:?}", machine.address, metrics.faulty_nodes);
+                world.violation(Property::Attestations, message);
             }
         }
         for machine in machines.iter().filter(|machine| machine.behaviour != ProverBehaviour::Honest) {
@@ -260,21 +270,23 @@ impl Provers {
         }
         for machine in machines.iter().filter(|machine| machine.behaviour == ProverBehaviour::Byzantine) {
             world.add_findings(
-                attestations::check_liar(&auditor(machine), &format!("node {node}"), machine.party()).await,
+                attestations::check_byzantine_prover(&auditor(machine), &format!("node {node}"), machine.party()).await,
             );
         }
-        self.compare().await;
+        self.check_replicas_agree().await;
     }
 
     /// Whether a prover was offline for longer than the history retention period. Such a prover stops, and needs
     /// another prover's checkpoint.
-    async fn missed_too_much(&self, machine: &ProverHost) -> bool {
+    async fn has_missed_pruned_batches(&self, machine: &ProverHost) -> bool {
         let heads = self.0.cluster.replicas().into_iter().map(|(_, replica)| replica.state().head().batch);
         let (newest, deadline) = (heads.max().unwrap_or_default(), Instant::now() + PRUNED_NOTICE_TIMEOUT);
         while Instant::now() < deadline {
             match machine.metrics() {
-                Some(AttesterMetrics { stuck: Some(stuck), .. }) => return stuck.contains("PositionUnavailable"),
-                Some(figures) if figures.attested_batch >= newest => return false,
+                Some(AttesterMetrics { stuck_reason: Some(stuck), .. }) => {
+                    return stuck.contains("PositionUnavailable");
+                }
+                Some(metrics) if metrics.attested_batch >= newest => return false,
                 Some(_) | None => sleep(ATTESTATION_INTERVAL).await,
             }
         }
@@ -283,11 +295,14 @@ impl Provers {
 
     /// Returns a replay that resumes from the prover's newest checkpoint. An audit starts there if the first batches
     /// are pruned.
-    fn newest_copy(&self, machine: &ProverHost) -> Option<Replay> {
-        let file = lock(&machine.running).as_ref()?.attester.as_ref()?.newest_copy();
+    fn replay_from_newest_checkpoint(&self, machine: &ProverHost) -> Option<Replay> {
+        let file = lock(&machine.running).as_ref()?.attester.as_ref()?.newest_checkpoint();
         let mut bytes = Vec::new();
         file.ok()??.read_to_end(&mut bytes).ok()?;
-        ReplayCheckpoint::from_bytes(&bytes).ok()?.replay(self.0.cluster.identity().cluster, self.0.world.number()).ok()
+        ReplayCheckpoint::from_bytes(&bytes)
+            .ok()?
+            .restore(self.0.cluster.identity().cluster, self.0.world.next_u64())
+            .ok()
     }
 
     /// The alarm about a prover, if any replica knows one.
@@ -308,15 +323,15 @@ impl Provers {
         self.0.world.count_checks(Property::Attestations, 1);
         while !self.0.cluster.replicas().iter().all(|(_, replica)| alarmed(&replica.state().proof_status())) {
             if Instant::now() > deadline {
-                let what = format!("{}: {:?}, and there is no alarm", machine.address, machine.behaviour);
-                return self.0.world.violation(Property::Attestations, what);
+                let message = format!("{}: {:?}, and there is no alarm", machine.address, machine.behaviour);
+                return self.0.world.violation(Property::Attestations, message);
             }
             sleep(Duration::from_millis(50)).await;
         }
     }
 
     /// Waits until every replica has the same attestations, in the same order, and the same alarms.
-    pub(super) async fn compare(&self) {
+    pub(super) async fn check_replicas_agree(&self) {
         let deadline = Instant::now() + REPLICATION_TIMEOUT;
         loop {
             let statuses: Vec<ProofProgress> =
@@ -325,8 +340,8 @@ impl Provers {
                 return self.0.world.count_checks(Property::EqualReplicas, statuses.len());
             }
             if Instant::now() > deadline {
-                let what = format!("replicas know different things of the provers: {statuses:?}");
-                return self.0.world.violation(Property::EqualReplicas, what);
+                let message = format!("replicas know different things of the provers: {statuses:?}");
+                return self.0.world.violation(Property::EqualReplicas, message);
             }
             sleep(Duration::from_millis(50)).await;
         }
@@ -344,19 +359,19 @@ impl ProverHost {
 }
 
 /// Falsifies the records that a deceived prover receives: the first transaction of each batch gets another outcome.
-fn deceive(record: Bytes) -> Bytes {
+fn falsify_first_outcome(record: Bytes) -> Bytes {
     let Ok(mut batch) = from_slice::<BatchRecord>(&record) else { return record };
     let log_time = batch.head.log_time;
-    if let Some(line) = batch.records.first_mut() {
-        line.outcome = RecordedOutcome::Rejected(Rejection::Expired { log_time });
+    if let Some(first_record) = batch.records.first_mut() {
+        first_record.outcome = RecordedOutcome::Rejected(Rejection::Expired { log_time });
     }
     batch.encode().into()
 }
 
 /// Flips a bit in a signature of the batch's first transaction. Heads do not cover signatures, so they do not reveal
 /// the change.
-fn spoil_signature(record: Bytes) -> Bytes {
-    let spoiled = || {
+fn corrupt_signature(record: Bytes) -> Bytes {
+    let corrupted = || {
         let batch = from_slice::<BatchRecord>(&record).ok()?;
         let (_, claim) = batch.transactions(&Limits::V1).ok()?.first()?.claims().next()?;
         let signature = claim.signature.as_bytes();
@@ -364,5 +379,5 @@ fn spoil_signature(record: Bytes) -> Bytes {
         *bytes.get_mut(record.windows(signature.len()).position(|window| window == signature)?)? ^= 1;
         Some(Bytes::from(bytes))
     };
-    spoiled().unwrap_or(record)
+    corrupted().unwrap_or(record)
 }

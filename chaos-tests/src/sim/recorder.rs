@@ -10,7 +10,7 @@ use ledger::{OutcomeRecord, Sequence, TransactionId};
 use proto::convert::Decision;
 
 use crate::check::Property;
-use crate::check::order::contradiction;
+use crate::check::order::find_contradiction;
 use crate::history::{ClientCall, ConsistencyLevel, Journal, Operation, OperationId, ReadResult, ReportedOutcome};
 use crate::rng::lock;
 use crate::sim::world::{Simulation, TraceEvent};
@@ -20,25 +20,25 @@ use crate::sim::world::{Simulation, TraceEvent};
 pub struct Recorder {
     world: Simulation,
     journal: Arc<Mutex<Journal>>,
-    known: Arc<Mutex<RecorderState>>,
+    state: Arc<Mutex<RecorderState>>,
 }
 
 /// The results recorded while the simulation runs, for the immediate checks.
 #[derive(Debug, Default)]
 struct RecorderState {
     /// A lower bound on the length of the log, based on the responses that clients have received.
-    size: Sequence,
+    log_size: Sequence,
     /// The value of `log_size` when each call began.
-    when_invoked: Vec<Sequence>,
+    log_size_at_invocation: Vec<Sequence>,
     /// The outcomes that were reported to clients.
-    reported: BTreeMap<TransactionId, ReportedOutcome>,
+    reported_outcomes: BTreeMap<TransactionId, ReportedOutcome>,
     /// The outcomes that are recorded in the log.
-    ordered: BTreeMap<TransactionId, OutcomeRecord>,
+    sequenced_outcomes: BTreeMap<TransactionId, OutcomeRecord>,
 }
 
 /// Converts a gateway's decision to the outcome that the history records. Returns `None` if the outcome is unknown.
-pub(super) fn reported(answer: &Decision) -> Option<ReportedOutcome> {
-    match answer {
+pub(super) fn reported_outcome(decision: &Decision) -> Option<ReportedOutcome> {
+    match decision {
         Decision::Sequenced { record, .. } => Some(ReportedOutcome::Sequenced(record.clone())),
         Decision::Rejected(reason) => Some(ReportedOutcome::Refused(reason.clone())),
         Decision::Unknown(_) => None,
@@ -49,12 +49,12 @@ impl Recorder {
     /// A history that records into this journal.
     #[must_use]
     pub fn new(world: &Simulation, journal: &Arc<Mutex<Journal>>) -> Self {
-        Self { world: world.clone(), journal: Arc::clone(journal), known: Arc::default() }
+        Self { world: world.clone(), journal: Arc::clone(journal), state: Arc::default() }
     }
 
     /// All calls so far.
     #[must_use]
-    pub fn all(&self) -> Vec<Operation> {
+    pub fn operations(&self) -> Vec<Operation> {
         lock(&self.journal).operations().to_vec()
     }
 
@@ -71,75 +71,80 @@ impl Recorder {
             ClientCall::Read { party, level, .. } => format!("{level:?} read of {party:?}"),
         };
         self.world.record(&TraceEvent::Invoked { client, operation: &operation });
-        let mut known = lock(&self.known);
-        let size = known.size;
-        known.when_invoked.push(size);
+        let mut state = lock(&self.state);
+        let size = state.log_size;
+        state.log_size_at_invocation.push(size);
         lock(&self.journal).invoke(client, self.world.now(), call)
     }
 
     /// Records the final log position and outcome of a transaction.
-    pub(super) fn ordered(&self, record: &OutcomeRecord) {
-        let mut known = lock(&self.known);
-        let violation = known.reported.get(&record.transaction).and_then(|reported| contradiction(reported, record));
-        known.ordered.insert(record.transaction, record.clone());
-        drop(known);
+    pub(super) fn record_sequenced(&self, record: &OutcomeRecord) {
+        let mut state = lock(&self.state);
+        let violation =
+            state.reported_outcomes.get(&record.transaction).and_then(|reported| find_contradiction(reported, record));
+        state.sequenced_outcomes.insert(record.transaction, record.clone());
+        drop(state);
         self.report(violation);
     }
 
     fn report(&self, violation: Option<(Property, String)>) {
-        if let Some((property, what)) = violation {
-            self.world.violation(property, what);
+        if let Some((property, message)) = violation {
+            self.world.violation(property, message);
         }
     }
 
     /// Checks that a response is not older than what any client knew when the call began. `size` is the log length that
     /// the response reflects.
     fn check_real_time(&self, ticket: OperationId, size: Sequence) {
-        let mut known = lock(&self.known);
-        let begun = known.when_invoked.get(ticket.number()).copied().unwrap_or_default();
-        known.size = known.size.max(size);
-        drop(known);
-        let late = size < begun;
-        self.report(late.then(|| {
-            (Property::RealTime, format!("a call returned place {size}, and {begun} were there when it began"))
+        let mut state = lock(&self.state);
+        let size_at_invocation = state.log_size_at_invocation.get(ticket.index()).copied().unwrap_or_default();
+        state.log_size = state.log_size.max(size);
+        drop(state);
+        let is_stale = size < size_at_invocation;
+        self.report(is_stale.then(|| {
+            (
+                Property::RealTime,
+                format!("a call returned place {size}, and {size_at_invocation} were there when it began"),
+            )
         }));
     }
 
-    fn check_answer(&self, ticket: OperationId, reported: &ReportedOutcome) {
+    fn check_outcome(&self, ticket: OperationId, reported: &ReportedOutcome) {
         let Some(record) = reported.record() else { return };
         self.check_real_time(ticket, record.sequence.plus(1));
-        let mut known = lock(&self.known);
-        let violation = known.ordered.get(&record.transaction).and_then(|ordered| contradiction(reported, ordered));
-        known.reported.insert(record.transaction, reported.clone());
-        drop(known);
+        let mut state = lock(&self.state);
+        let violation =
+            state.sequenced_outcomes.get(&record.transaction).and_then(|ordered| find_contradiction(reported, ordered));
+        state.reported_outcomes.insert(record.transaction, reported.clone());
+        drop(state);
         self.report(violation);
     }
 
     /// Records the outcomes of some or all transactions of a submission. Returns true once all outcomes are known.
-    pub fn learn(&self, client: u64, ticket: OperationId, learned: &[Option<ReportedOutcome>]) -> bool {
-        self.world.record(&TraceEvent::Responded { client, answer: &format!("{learned:?}") });
-        learned.iter().flatten().for_each(|reported| self.check_answer(ticket, reported));
-        let known = lock(&self.journal).learn(ticket, self.world.now(), learned);
-        known.unwrap_or_else(|contradiction| {
+    pub fn record_outcomes(&self, client: u64, ticket: OperationId, outcomes: &[Option<ReportedOutcome>]) -> bool {
+        self.world.record(&TraceEvent::Responded { client, response: &format!("{outcomes:?}") });
+        outcomes.iter().flatten().for_each(|reported| self.check_outcome(ticket, reported));
+        let is_complete = lock(&self.journal).record_outcomes(ticket, self.world.now(), outcomes);
+        is_complete.unwrap_or_else(|contradiction| {
             self.world.violation(Property::Acknowledgements, contradiction.to_string());
             false
         })
     }
 
     /// Records the result of a read.
-    pub fn read(&self, client: u64, ticket: OperationId, found: ReadResult) {
-        let (head, count) = (&found.head, found.outputs.len());
-        let answer = format!("{count} outputs at batch {} {:?}", head.batch, head.hash());
-        self.world.record(&TraceEvent::Responded { client, answer: &answer });
+    pub fn record_read(&self, client: u64, ticket: OperationId, result: ReadResult) {
+        let (head, count) = (&result.head, result.outputs.len());
+        let response = format!("{count} outputs at batch {} {:?}", head.batch, head.hash());
+        self.world.record(&TraceEvent::Responded { client, response: &response });
         if let Some(ClientCall::Read { level: ConsistencyLevel::Linearizable, .. }) = self.call(ticket) {
-            self.check_real_time(ticket, found.head.size);
+            self.check_real_time(ticket, result.head.size);
         }
-        lock(&self.journal).read(ticket, self.world.now(), found);
+        lock(&self.journal).record_read(ticket, self.world.now(), result);
     }
 
     /// Returns the submissions in which at least one transaction still has an unknown outcome.
     #[must_use]
-    pub fn unknown(&self) -> Vec<(OperationId, Vec<Bytes>)> {
-        lock(&self.journal).unknown()
+    pub fn unresolved_submissions(&self) -> Vec<(OperationId, Vec<Bytes>)> {
+        lock(&self.journal).unresolved_submissions()
     }
 }

@@ -40,23 +40,23 @@ pub(super) async fn check(
     let Some((first, replica)) = replicas.first() else {
         return world.violation(Property::Recovery, "no replica runs in the end");
     };
-    let batches = match every_batch(replica, observations) {
+    let batches = match all_batches(replica, observations) {
         Ok(batches) => batches,
         Err(fault @ HistoryGap::PrunedBeforeObserved(_)) => return world.mark_undecided(fault.to_string()),
         Err(fault @ HistoryGap::Lost(_)) => {
-            let what = format!("the history of node {first} cannot be read: {fault}");
-            return world.violation(Property::Acknowledgements, what);
+            let message = format!("the history of node {first} cannot be read: {fault}");
+            return world.violation(Property::Acknowledgements, message);
         }
     };
     for fault in observations.differences(&batches) {
         world.violation(Property::Acknowledgements, fault);
     }
     for (id, other) in replicas.iter().skip(1) {
-        compare(world, observations, (*id, other), (*first, replica, &batches));
+        compare_history(world, observations, (*id, other), (*first, replica, &batches));
     }
     for (id, replica) in &replicas {
-        if let Err(what) = pruning::check_evidence(replica.state(), &batches) {
-            world.violation(Property::Attestations, format!("node {id}: {what}"));
+        if let Err(message) = pruning::check_evidence(replica.state(), &batches) {
+            world.violation(Property::Attestations, format!("node {id}: {message}"));
         }
     }
     let ordered: Result<Vec<OrderedBatch>, _> = batches.iter().map(|batch| OrderedBatch::decode(batch)).collect();
@@ -90,7 +90,7 @@ enum HistoryGap {
 }
 
 /// The complete history of a replica; batches that it has pruned come from the observations.
-fn every_batch(replica: &Replica, observations: &Observations) -> Result<Vec<Arc<BatchRecord>>, HistoryGap> {
+fn all_batches(replica: &Replica, observations: &Observations) -> Result<Vec<Arc<BatchRecord>>, HistoryGap> {
     let state = replica.state();
     let read = |number| match state.batch(number) {
         Ok(Some(batch)) => Ok(batch),
@@ -102,25 +102,25 @@ fn every_batch(replica: &Replica, observations: &Observations) -> Result<Vec<Arc
 }
 
 /// The part of the history that the replica has not pruned.
-fn kept<'a>(replica: &Replica, batches: &'a [Arc<BatchRecord>]) -> &'a [Arc<BatchRecord>] {
-    let forgotten = usize::try_from(replica.state().earliest_batch().saturating_sub(1)).unwrap_or(usize::MAX);
-    batches.get(forgotten..).unwrap_or_default()
+fn retained_batches<'a>(replica: &Replica, batches: &'a [Arc<BatchRecord>]) -> &'a [Arc<BatchRecord>] {
+    let pruned_count = usize::try_from(replica.state().earliest_batch().saturating_sub(1)).unwrap_or(usize::MAX);
+    batches.get(pruned_count..).unwrap_or_default()
 }
 
 /// Invariant 5: every replica has the same history, and has pruned it up to the same batch.
-fn compare(
+fn compare_history(
     world: &Simulation,
     observations: &Observations,
     (id, replica): (NodeId, &Replica),
-    (first, witness, batches): (NodeId, &Replica, &[Arc<BatchRecord>]),
+    (first, first_replica, batches): (NodeId, &Replica, &[Arc<BatchRecord>]),
 ) {
-    let (begins, expected) = (replica.state().earliest_batch(), witness.state().earliest_batch());
-    if begins != expected {
-        let what =
-            format!("the history of node {id} begins with batch {begins}, and that of node {first} with {expected}");
-        world.violation(Property::EqualReplicas, what);
+    let (earliest, expected) = (replica.state().earliest_batch(), first_replica.state().earliest_batch());
+    if earliest != expected {
+        let message =
+            format!("the history of node {id} begins with batch {earliest}, and that of node {first} with {expected}");
+        world.violation(Property::EqualReplicas, message);
     }
-    match every_batch(replica, observations) {
+    match all_batches(replica, observations) {
         Err(fault) => {
             world.violation(Property::Acknowledgements, format!("the history of node {id} cannot be read: {fault}"))
         }
@@ -144,8 +144,8 @@ fn compare_tables(world: &Simulation, id: NodeId, replica: &Replica, model: &Log
         let reported =
             reported.map(|holdings| holdings.outputs.iter().map(|output| output.id).collect::<BTreeSet<_>>());
         if reported.as_ref() != Ok(held) {
-            let what = format!("node {id} says that {holder} holds {reported:?}, and it holds {held:?}");
-            world.violation(Property::EqualReplicas, what);
+            let message = format!("node {id} says that {holder} holds {reported:?}, and it holds {held:?}");
+            world.violation(Property::EqualReplicas, message);
         }
     }
     for party in model.policies().parties() {
@@ -154,23 +154,23 @@ fn compare_tables(world: &Simulation, id: NodeId, replica: &Replica, model: &Log
         let changes = replica.state().policy_changes(party, 0, expected.len() + 1).unwrap_or_default();
         let state = replica.state().policies(&[*party]).ok().and_then(|(mut states, ..)| states.pop()?);
         if changes != expected || state.as_deref() != expected.last().map(|change| &change.state) {
-            let what = format!("the policy or the policy changes of {party} on node {id} differ from the model");
-            world.violation(Property::EqualReplicas, what);
+            let message = format!("the policy or the policy changes of {party} on node {id} differ from the model");
+            world.violation(Property::EqualReplicas, message);
         }
     }
     let earliest = replica.state().earliest_batch();
     let records = batches.iter().flat_map(|batch| batch.records.iter().map(|record| (batch.head.batch, record)));
     let records: Vec<(u64, &OutcomeRecord)> = records.collect();
     for (batch, record) in records.iter().rev().step_by(records.len().div_ceil(OUTCOME_LOOKUPS).max(1)) {
-        let remembered = (*batch >= earliest).then_some(*record);
+        let retained = (*batch >= earliest).then_some(*record);
         world.count_checks(Property::EqualReplicas, 1);
         let reported = replica.state().transaction(&record.transaction).map_err(|fault| fault.to_string());
         let reported = reported.map(|found| found.and_then(|(batch, position)| batch.records.get(position).cloned()));
-        if !matches!(&reported, Ok(reported) if reported.as_ref() == remembered) {
+        if !matches!(&reported, Ok(reported) if reported.as_ref() == retained) {
             let name = record.transaction;
-            let what =
-                format!("node {id} says that {name} became {reported:?}, and what it remembers is {remembered:?}");
-            world.violation(Property::EqualReplicas, what);
+            let message =
+                format!("node {id} says that {name} became {reported:?}, and what it remembers is {retained:?}");
+            world.violation(Property::EqualReplicas, message);
         }
     }
 }
@@ -180,11 +180,11 @@ fn check_log_time(world: &Simulation, batches: &[Arc<BatchRecord>]) {
     world.count_checks(Property::LogTime, batches.len());
     let latest = NodeClock::exact(world).unix_millis().saturating_add(CLOCK_SKEW_MS_MAX);
     if let Some(batch) = batches.iter().find(|batch| batch.head.log_time.unix_millis() > latest) {
-        let what = format!(
+        let message = format!(
             "batch {} has the log time {}, which is in the future (later than {latest})",
             batch.head.batch, batch.head.log_time
         );
-        world.violation(Property::LogTime, what);
+        world.violation(Property::LogTime, message);
     }
 }
 
@@ -197,9 +197,9 @@ fn sample<T>(items: &[T]) -> impl Iterator<Item = &T> {
 /// Invariant 10: heads are append-only.
 fn prove_consistency(world: &Simulation, id: NodeId, replica: &Replica, batches: &[Arc<BatchRecord>]) {
     let Some(newest) = batches.last().map(|batch| batch.head) else { return };
-    for old in sample(kept(replica, batches)).map(|batch| batch.head) {
+    for old in sample(retained_batches(replica, batches)).map(|batch| batch.head) {
         world.count_checks(Property::AppendOnly, 1);
-        let proved = match replica.state().consistency(old.size, newest.size) {
+        let proved = match replica.state().consistency_proof(old.size, newest.size) {
             Err(fault) => Err(fault.to_string()),
             Ok(proof) => {
                 verify_consistency(old.size.get(), &old.log_root, newest.size.get(), &newest.log_root, &proof.proof)
@@ -217,12 +217,13 @@ fn prove_consistency(world: &Simulation, id: NodeId, replica: &Replica, batches:
 /// Checks that replicas issue receipts for their history, signed by at least one node.
 async fn verify_receipts(world: &Simulation, cluster: &SimCluster, id: NodeId, batches: &[Arc<BatchRecord>]) {
     let Some((group, replica)) = cluster.replica(id) else { return };
-    let keys = cluster.keys();
-    let records: Vec<&OutcomeRecord> = kept(&replica, batches).iter().flat_map(|batch| &batch.records).collect();
+    let keys = cluster.node_public_keys();
+    let records: Vec<&OutcomeRecord> =
+        retained_batches(&replica, batches).iter().flat_map(|batch| &batch.records).collect();
     for record in sample(&records) {
         world.count_checks(Property::AppendOnly, 1);
-        let (asked, transaction) = (replica.clone(), record.transaction);
-        let receipt = group.spawn(async move { asked.receipt(transaction, RECEIPT_TIMEOUT).await }).await;
+        let (issuer, transaction) = (replica.clone(), record.transaction);
+        let receipt = group.spawn(async move { issuer.receipt(transaction, RECEIPT_TIMEOUT).await }).await;
         let proved = match receipt {
             Ok(Ok(Some(receipt))) if receipt.record == **record => {
                 receipt.verify(&cluster.identity().cluster, &keys, 1).map_err(|fault| fault.to_string())

@@ -67,7 +67,7 @@ pub struct SeedReport {
     /// Number of events in the trace.
     pub events: u64,
     /// Virtual time that passed.
-    pub simulated: Duration,
+    pub simulated_time: Duration,
     /// Number of faults that had an effect.
     pub faults: u64,
     /// Number of calls by clients.
@@ -77,17 +77,17 @@ pub struct SeedReport {
     /// Number of batches at the end.
     pub batches: u64,
     /// Number of replicas that have purged the beginning of their log after a snapshot.
-    pub compacted: usize,
+    pub compacted_logs: usize,
     /// Nodes that stopped on their own, with the reasons.
-    pub stopped: BTreeMap<NodeId, String>,
+    pub stopped_nodes: BTreeMap<NodeId, String>,
     /// The faults, in order.
     pub schedule: Vec<ScheduledFault>,
     /// Virtual time of the first violation.
-    pub violated: Option<Duration>,
+    pub first_violation_at: Option<Duration>,
     /// The results of the checks.
     pub findings: CheckResults,
     /// The reason why the complete log could not be checked, if it could not.
-    pub unjudged: Option<String>,
+    pub undecided_reason: Option<String>,
     /// How often each notable event occurred, such as a successful action by the governors or the attacker.
     pub tallies: BTreeMap<&'static str, u64>,
 }
@@ -105,32 +105,32 @@ impl SeedReport {
     fn aborted(options: &SimulationOptions, artifacts: &RunArtifacts) -> Self {
         let world = artifacts.world.get_or_init(|| Simulation::new(options.seed, false));
         world.violation(Property::NoUnexpectedExits, "the simulation did not finish");
-        Self::of(options, artifacts)
+        Self::from_artifacts(options, artifacts)
     }
 
     /// Builds a report from the simulation state and the clients' history. The fields that describe replicas are left
     /// empty.
-    pub(super) fn of(options: &SimulationOptions, artifacts: &RunArtifacts) -> Self {
+    pub(super) fn from_artifacts(options: &SimulationOptions, artifacts: &RunArtifacts) -> Self {
         let world = artifacts.world.get_or_init(|| Simulation::new(options.seed, false));
-        let operations = Recorder::new(world, &artifacts.journal).all();
-        let (trace_hash, events) = world.trace();
+        let operations = Recorder::new(world, &artifacts.journal).operations();
+        let (trace_hash, events) = world.trace_digest();
         Self {
             seed: options.seed,
             steps: options.steps,
             command: options.command(),
             trace_hash,
             events,
-            simulated: world.now(),
-            faults: world.faults(),
-            acknowledged: order::acknowledged(&operations).len(),
+            simulated_time: world.now(),
+            faults: world.fault_count(),
+            acknowledged: order::acknowledged_outcomes(&operations).len(),
             operations: operations.len(),
             batches: 0,
-            compacted: 0,
-            stopped: BTreeMap::new(),
+            compacted_logs: 0,
+            stopped_nodes: BTreeMap::new(),
             schedule: std::mem::take(&mut *lock(&artifacts.schedule)),
-            violated: world.violated(),
+            first_violation_at: world.first_violation_at(),
             findings: world.findings(),
-            unjudged: world.unjudged(),
+            undecided_reason: world.undecided_reason(),
             tallies: world.tallies(),
         }
     }
@@ -152,20 +152,20 @@ impl SeedReport {
             "steps": self.steps,
             "trace_hash": self.trace_hash,
             "events": self.events,
-            "simulated_seconds": self.simulated.as_secs_f64(),
+            "simulated_seconds": self.simulated_time.as_secs_f64(),
             "faults": self.faults,
             "operations": self.operations,
             "acknowledged": self.acknowledged,
             "batches": self.batches,
             "checked": checked,
             "tallies": self.tallies,
-            "verdict": match (violations.is_empty(), &self.unjudged) {
+            "verdict": match (violations.is_empty(), &self.undecided_reason) {
                 (true, None) => "sound",
                 (true, Some(_)) => "undecided",
                 (false, _) => "violated",
             },
             "violations": violations,
-            "unjudged": self.unjudged,
+            "unjudged": self.undecided_reason,
             "replay": format!("{} --trace", self.command),
         })
         .to_string()
@@ -173,15 +173,15 @@ impl SeedReport {
 
     /// Number of steps until the first violation, and of faults until then.
     #[must_use]
-    pub fn found_after(&self) -> Option<(u128, usize)> {
-        let violated = self.violated?;
-        let faults = self.schedule.iter().filter(|fault| fault.at <= violated).count();
-        Some((violated.as_millis().div_ceil(STEP_DURATION.as_millis()), faults))
+    pub fn steps_and_faults_to_violation(&self) -> Option<(u128, usize)> {
+        let first_violation_at = self.first_violation_at?;
+        let faults = self.schedule.iter().filter(|fault| fault.started_at <= first_violation_at).count();
+        Some((first_violation_at.as_millis().div_ceil(STEP_DURATION.as_millis()), faults))
     }
 
     /// Whether no check found a violation.
     #[must_use]
-    pub fn is_sound(&self) -> bool {
+    pub fn has_passed(&self) -> bool {
         self.violations().is_empty()
     }
 }
@@ -219,59 +219,61 @@ pub fn seeded_runtime(seed: u64) -> Runtime {
 #[must_use]
 pub fn simulate_with_history(options: &SimulationOptions) -> (SeedReport, Vec<Operation>) {
     let runtime = seeded_runtime(options.seed);
-    crate::sim::panics::collect();
+    crate::sim::panics::start_collecting();
     let artifacts = RunArtifacts::default();
-    let whole = || match options.desks {
+    let run_workload = || match options.desks {
         _ if options.archive => runtime.block_on(Box::pin(archive::run(options.clone(), &artifacts))),
-        _ if options.books => runtime.block_on(Box::pin(desks::bookkeeping::run(options.clone(), &artifacts))),
-        _ if options.day => runtime.block_on(Box::pin(desks::day::run(options.clone(), &artifacts))),
+        _ if options.bookkeeping => runtime.block_on(Box::pin(desks::bookkeeping::run(options.clone(), &artifacts))),
+        _ if options.settlement_day => runtime.block_on(Box::pin(desks::day::run(options.clone(), &artifacts))),
         true => runtime.block_on(Box::pin(desks::run(options.clone(), &artifacts))),
         false => runtime.block_on(run(options.clone(), &artifacts)),
     };
-    let ended = verifying_once(|| catch_unwind(AssertUnwindSafe(whole)));
+    let result = verifying_once(|| catch_unwind(AssertUnwindSafe(run_workload)));
     // the panic was not in a task of the cluster: a check met a replica that had panicked, or the simulation has a bug
     let mut report =
-        ended.unwrap_or_else(|_reported_below| runtime.block_on(async { SeedReport::aborted(options, &artifacts) }));
+        result.unwrap_or_else(|_reported_below| runtime.block_on(async { SeedReport::aborted(options, &artifacts) }));
     drop(runtime);
     for panic in crate::sim::panics::take() {
-        report.findings.violation(Property::NoUnexpectedExits, format!("panic: {panic}"));
+        report.findings.record_violation(Property::NoUnexpectedExits, format!("panic: {panic}"));
     }
     let journal = std::mem::take(&mut *lock(&artifacts.journal));
     (report, journal.into_operations())
 }
 
 async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport {
-    let world = artifacts.world.get_or_init(|| Simulation::new(options.seed, options.trace_printed)).clone();
+    let world = artifacts.world.get_or_init(|| Simulation::new(options.seed, options.prints_trace)).clone();
     let network = SimNetwork::new(&world);
     let history = Recorder::new(&world, &artifacts.journal);
     let observations = Observations::new(&world, &history);
-    let (mut drawn, links) =
-        (governors::draw(&options, draw_cluster(&world, &options)), RandomSiteLinks::draw(&options));
-    drawn.rtt_max = (links.is_some() || options.impairments).then_some(sites::RTT_MAX);
+    let (mut cluster_options, links) = (
+        governors::draw_governance(&options, draw_cluster(&world, &options)),
+        RandomSiteLinks::draw(&options),
+    );
+    cluster_options.rtt_max = (links.is_some() || options.impairments).then_some(sites::RTT_MAX);
     if options.impairments {
         // The bounds allow for one transfer of a wide transaction, but not for a snapshot after each, or for its expiry.
-        (drawn.log_bytes_max, drawn.keep_history_ms) = (4 << 20, None);
+        (cluster_options.log_bytes_max, cluster_options.keep_history_ms) = (4 << 20, None);
     }
-    let protocol = drawn.protocol;
-    let cluster = SimCluster::new(&world, &network, &observations, drawn);
+    let protocol = cluster_options.protocol;
+    let cluster = SimCluster::new(&world, &network, &observations, cluster_options);
     cluster.bootstrap().await;
     let is_private_later = options.private && options.faults && world.chance(PRIVATE_LATER_PER_MILLE);
     if options.private && !is_private_later {
         privacy::make_private(cluster.clone(), Duration::ZERO).await;
     }
-    cluster.appoint_at_start().await;
+    cluster.appoint_governors_at_start().await;
     let provers = Provers::new(&world, &network, &cluster);
     provers.start_all().await;
     let market =
         WorkloadMarket::new(&world, Arc::new(NodeClock::exact(&world)), cluster.identity()).for_protocol(protocol);
-    let market = if cluster.forgets() { market.with_validity(PRUNING_VALIDITY) } else { market };
+    let market = if cluster.prunes_history() { market.with_validity(PRUNING_VALIDITY) } else { market };
     let market = if options.private { market.for_private_ledger() } else { market };
     let client = |number: u64| SimClient::new(number, &world, &network, &cluster, &history, &market, options.bug);
     let clients: Vec<SimClient> = (1..=world.between(CLIENT_COUNTS)).map(client).collect();
     let mut addresses: Vec<Address> = clients.iter().map(|client| client.address().clone()).collect();
     addresses.extend(provers.addresses());
     for client in clients.iter().take(1) {
-        client.prepare(Instant::now() + RECOVERY_TIMEOUT).await;
+        client.prepare_market(Instant::now() + RECOVERY_TIMEOUT).await;
     }
     let has_swaps = options.swaps || (options.private && !options.sdk && !options.policies);
     let traders = if has_swaps { swaps::open(&world, &network, &cluster, &history).await } else { None };
@@ -289,7 +291,7 @@ async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport
         network.place_at_sites(links.topology(), [cluster.addresses(), addresses.clone()].concat());
     }
     let term = || cluster.replicas().iter().map(|(_, replica)| replica.sequencer().status().term).max();
-    let calm_term = (!options.faults && cluster.governors().is_none()).then(term);
+    let fault_free_term = (!options.faults && cluster.governors().is_none()).then(term);
     let until = world.now() + STEP_DURATION * options.steps;
     let schedule = &artifacts.schedule;
     let mut tasks: Vec<_> = clients.iter().map(|client| tokio::spawn(client.clone().run(until))).collect();
@@ -304,24 +306,25 @@ async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport
     let nemesis =
         options.faults.then(|| SimNemesis::new(&world, &network, &cluster, &provers, &addresses, &options, schedule));
     tasks.extend(nemesis.clone().map(|nemesis| tokio::spawn(nemesis.run(until))));
-    let governing = cluster.governors().map(|_| Operator::new(&world, world.branch(), &network, &cluster));
+    let governing = cluster.governors().map(|_| Operator::new(&world, world.fork(), &network, &cluster));
     tasks.extend(governing.clone().map(|operator| tokio::spawn(operator.govern_until(until))));
-    let thief = Attacker::new(&world, &network, &cluster, &market);
-    tasks.extend(thief.clone().map(|thief| tokio::spawn(thief.run(until))));
+    let attacker = Attacker::new(&world, &network, &cluster, &market);
+    tasks.extend(attacker.clone().map(|attacker| tokio::spawn(attacker.run(until))));
     for task in tasks {
         if task.await.is_err() {
             world.violation(Property::NoUnexpectedExits, "the simulator itself panicked");
         }
     }
-    if calm_term.is_some_and(|before| before != term()) {
+    if fault_free_term.is_some_and(|before| before != term()) {
         world.violation(Property::Recovery, format!("a cluster without faults held an election; its links: {links:?}"));
     }
     if let Some(operator) = governing {
-        operator.settle_voters().await;
+        operator.check_final_voters().await;
     }
     // A node that missed the governors' appointment cannot know which nodes may now co-sign a state.
-    let operator =
-        cluster.governors().map(|_| tokio::spawn(cluster.clone().look_after_states(OPERATOR_CHECK_INTERVAL)));
+    let operator = cluster
+        .governors()
+        .map(|_| tokio::spawn(cluster.clone().accept_offered_states_periodically(OPERATOR_CHECK_INTERVAL)));
     if let Some(applications) = applications {
         sdk::finish(&world, &cluster, applications).await;
     }
@@ -332,40 +335,45 @@ async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport
         Some(traders) => Some((swaps::recover(&world, &cluster, &traders).await, traders)),
         None => None,
     };
-    recover(&world, &cluster, &clients, &history).await;
+    check_recovery(&world, &cluster, &clients, &history).await;
     if let Some((nemesis, client)) = nemesis.zip(clients.first()) {
         // After a violation, the cluster may not be healthy to begin with.
-        for plan in WindowPlan::draw(&options).into_iter().take_while(|_| world.violated().is_none()) {
-            nemesis.sustain(plan, until, client, &market).await;
-            recover(&world, &cluster, &clients, &history).await;
+        for plan in WindowPlan::draw(&options).into_iter().take_while(|_| world.first_violation_at().is_none()) {
+            nemesis.run_sustained_faults(plan, until, client, &market).await;
+            check_recovery(&world, &cluster, &clients, &history).await;
         }
-        if options.impairments && world.violated().is_none() {
+        if options.impairments && world.first_violation_at().is_none() {
             nemesis.impair(options.seed, until, client, &market).await;
-            recover(&world, &cluster, &clients, &history).await;
+            check_recovery(&world, &cluster, &clients, &history).await;
         }
     }
     operator.inspect(tokio::task::JoinHandle::abort);
     provers.check().await;
-    provers.end();
-    let mut operations = history.all();
+    provers.stop_all();
+    let mut operations = history.operations();
     if let Some(rotations) = rotations {
         operations.extend(policies::check(&world, &cluster, &rotations.into_history()));
     }
     replicas::check(&world, &cluster, &observations, &operations).await;
-    if let Some((ordered, traders)) = swapped {
-        swaps::check(&world, &observations, &traders, ordered);
+    if let Some((log_size, traders)) = swapped {
+        swaps::check(&world, &observations, &traders, log_size);
     }
     outsider.iter().for_each(Outsider::check);
     world.add_findings(registers::check(&operations, &market.registers()));
-    let compacted = compacted(&cluster);
-    Operator::new(&world, world.branch(), &network, &cluster).inspect().await;
-    if let Some(thief) = thief {
-        thief.last_attempts().await;
+    let compacted_logs = count_compacted_logs(&cluster);
+    Operator::new(&world, world.fork(), &network, &cluster).run_final_checks().await;
+    if let Some(attacker) = attacker {
+        attacker.run_final_attempts().await;
     }
-    let stopped = cluster.stopped();
-    cluster.end();
+    let stopped_nodes = cluster.stopped_nodes();
+    cluster.shut_down();
     sleep(Duration::from_millis(1)).await;
-    SeedReport { batches: observations.newest(), compacted, stopped, ..SeedReport::of(&options, artifacts) }
+    SeedReport {
+        batches: observations.newest_batch(),
+        compacted_logs,
+        stopped_nodes,
+        ..SeedReport::from_artifacts(&options, artifacts)
+    }
 }
 
 /// Share of ledgers that prune their history with the minimum retention period, in thousandths. It is drawn from a
@@ -384,32 +392,33 @@ const PROVER_PER_MILLE: u32 = 300;
 
 pub(super) fn draw_cluster(world: &Simulation, options: &SimulationOptions) -> ClusterOptions {
     let validators = world.between(0..=3);
-    let lie = [ByzantineValidator::ApproveAll, ByzantineValidator::ShiftVerdicts]
+    let byzantine_validator = [ByzantineValidator::ApproveAll, ByzantineValidator::ShiftVerdicts]
         .get(usize::from(world.chance(500)))
         .copied();
-    let lie = lie.filter(|_| world.chance(300) && validators > 1);
-    let separate_dice = SeededRng::new(!options.seed);
-    let forgets = separate_dice.chance(PRUNING_PER_MILLE) || options.kinds.contains(&SimFault::ChangeHistory);
+    let byzantine_validator = byzantine_validator.filter(|_| world.chance(300) && validators > 1);
+    let separate_rng = SeededRng::new(!options.seed);
+    let prunes_history =
+        separate_rng.chance(PRUNING_PER_MILLE) || options.fault_kinds.contains(&SimFault::ChangeHistory);
     let mut provers = Vec::new();
-    let may_be_proved = options.kinds.is_empty() || options.kinds.iter().any(|kind| kind.affects_provers());
+    let may_be_proved = options.fault_kinds.is_empty() || options.fault_kinds.iter().any(|kind| kind.affects_provers());
     if may_be_proved && world.chance(PROVER_PER_MILLE) {
         // Detecting a Byzantine prover requires a replay from the first batch, which a pruned history no longer has.
         let others = [ProverBehaviour::Deceived, ProverBehaviour::Byzantine].into_iter();
-        let others = others.filter(|_| world.chance(300) && !forgets);
+        let others = others.filter(|_| world.chance(300) && !prunes_history);
         for behaviour in [ProverBehaviour::Honest].into_iter().chain(others) {
             provers.push(ProverKey { key: SigningKey::from_seed(world.key_seed()), behaviour });
         }
     }
     ClusterOptions {
-        keep_history_ms: forgets.then_some(KEEP_HISTORY_MS_MIN),
-        protocol: if separate_dice.chance(700) || options.swaps || options.sdk || options.private || options.policies {
+        keep_history_ms: prunes_history.then_some(KEEP_HISTORY_MS_MIN),
+        protocol: if separate_rng.chance(700) || options.swaps || options.sdk || options.private || options.policies {
             Protocol::NEWEST
         } else {
             Protocol::FIRST
         },
         // The grace period is sometimes zero, because safety must not depend on it and it would mask a double vote by a
         // voter that has just crashed.
-        first_election_grace: Duration::from_millis(if separate_dice.chance(500) && options.kinds.is_empty() {
+        first_election_grace: Duration::from_millis(if separate_rng.chance(500) && options.fault_kinds.is_empty() {
             1_000
         } else {
             0
@@ -428,22 +437,27 @@ pub(super) fn draw_cluster(world: &Simulation, options: &SimulationOptions) -> C
         preferred_leaders: Vec::new(),
         bundles_in_flight_max: if world.chance(500) { 1 } else { 4 },
         provers,
-        lie,
-        certificates: if lie.is_some() { 2 } else { 1 },
-        appointment: None,
-        stolen: Vec::new(),
+        byzantine_validator,
+        certificates_required: if byzantine_validator.is_some() { 2 } else { 1 },
+        governor_appointment: None,
+        stolen_keys: Vec::new(),
         bug: options.bug,
     }
 }
 
 /// Checks recovery after the last fault: every outcome becomes known, every node accepts work, and all replicas agree.
-pub(super) async fn recover(world: &Simulation, cluster: &SimCluster, clients: &[SimClient], history: &Recorder) {
+pub(super) async fn check_recovery(
+    world: &Simulation,
+    cluster: &SimCluster,
+    clients: &[SimClient],
+    history: &Recorder,
+) {
     let deadline = Instant::now() + RECOVERY_TIMEOUT;
-    world.count_checks(Property::Recovery, cluster.unresolved(history).len());
+    world.count_checks(Property::Recovery, cluster.unresolved_submissions(history).len());
     for client in clients.iter().take(1) {
         client.resolve_unknown(deadline).await;
     }
-    let unknown = cluster.unresolved(history).len();
+    let unknown = cluster.unresolved_submissions(history).len();
     if unknown > 0 {
         world.violation(
             Property::Recovery,
@@ -453,7 +467,7 @@ pub(super) async fn recover(world: &Simulation, cluster: &SimCluster, clients: &
     if let Some(client) = clients.first() {
         check_log_time_advances(world, cluster, client, deadline).await;
     }
-    let running = cluster.nodes().len() - cluster.stopped().len();
+    let running = cluster.nodes().len() - cluster.stopped_nodes().len();
     loop {
         let heads: Vec<_> = cluster.replicas().into_iter().map(|(_, replica)| replica.state().head()).collect();
         let agreed = heads.windows(2).all(|pair| matches!(pair, [left, right] if left == right));
@@ -476,26 +490,26 @@ pub(super) async fn recover(world: &Simulation, cluster: &SimCluster, clients: &
 async fn check_log_time_advances(world: &Simulation, cluster: &SimCluster, client: &SimClient, deadline: Instant) {
     world.count_checks(Property::LogTime, 1);
     loop {
-        let right = NodeClock::exact(world).unix_millis();
+        let true_time = NodeClock::exact(world).unix_millis();
         let clocks = cluster.replicas().into_iter().map(|(id, _)| cluster.clock(id).unix_millis());
-        let earliest = clocks.filter(|clock| clock.abs_diff(right) <= CLOCK_SKEW_MS_MAX).min().unwrap_or_default();
-        client.ask_every_node(deadline).await;
+        let earliest = clocks.filter(|clock| clock.abs_diff(true_time) <= CLOCK_SKEW_MS_MAX).min().unwrap_or_default();
+        client.submit_to_every_node(deadline).await;
         let heads = cluster.replicas().into_iter().map(|(_, replica)| replica.state().head().log_time.unix_millis());
-        let stamped = heads.max().unwrap_or_default();
-        if stamped.saturating_add(LOG_TIME_LAG_MS_MAX) >= earliest {
+        let log_time = heads.max().unwrap_or_default();
+        if log_time.saturating_add(LOG_TIME_LAG_MS_MAX) >= earliest {
             return;
         }
         if Instant::now() > deadline {
-            let what = format!(
-                "a new transaction has the log time {stamped}, but every clock had reached {earliest} when it \
+            let message = format!(
+                "a new transaction has the log time {log_time}, but every clock had reached {earliest} when it \
                      was submitted"
             );
-            return world.violation(Property::LogTime, what);
+            return world.violation(Property::LogTime, message);
         }
     }
 }
 
-pub(super) fn compacted(cluster: &SimCluster) -> usize {
+pub(super) fn count_compacted_logs(cluster: &SimCluster) -> usize {
     let purged = cluster.replicas().into_iter().map(|(_, replica)| replica.sequencer().status().purged);
     purged.filter(Option::is_some).count()
 }
@@ -507,28 +521,28 @@ impl fmt::Display for SeedReport {
             seed,
             trace_hash,
             events,
-            simulated,
+            simulated_time,
             faults,
             operations,
             acknowledged,
             batches,
-            compacted,
+            compacted_logs,
             ..
         } = self;
         write!(
             out,
             "seed {seed}: trace {} of {events} events, {:.1} s simulated, {faults} faults, {operations} operations, \
-             {acknowledged} transactions acknowledged, {batches} batches, {compacted} logs compacted",
+             {acknowledged} transactions acknowledged, {batches} batches, {compacted_logs} logs compacted",
             trace_hash.get(..16).unwrap_or(trace_hash),
-            simulated.as_secs_f64()
+            simulated_time.as_secs_f64()
         )?;
         for violation in self.violations() {
             write!(out, "\n  {violation}")?;
         }
-        if let Some(why) = &self.unjudged {
-            write!(out, "\n  not fully checked: {why}")?;
+        if let Some(reason) = &self.undecided_reason {
+            write!(out, "\n  not fully checked: {reason}")?;
         }
-        if !self.is_sound() {
+        if !self.has_passed() {
             write!(out, "\n  replay: {} --trace", self.command)?;
         }
         Ok(())

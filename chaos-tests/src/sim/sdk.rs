@@ -53,7 +53,7 @@ pub(super) async fn start(
     let journal = journal(CLIENT_ID, history);
     let environment =
         SimEnvironment { world: world.clone(), network: network.clone(), cluster: cluster.clone(), journal };
-    let opening = SdkApplications::open(Box::new(environment), Arc::new(NodeClock::exact(world)), world.branch());
+    let opening = SdkApplications::open(Box::new(environment), Arc::new(NodeClock::exact(world)), world.fork());
     let report =
         |fault: &anyhow::Error| world.violation(Property::Recovery, format!("before the first fault: {fault:#}"));
     let applications = Box::pin(opening).await.inspect_err(report).ok()?;
@@ -72,7 +72,7 @@ pub(super) async fn finish(world: &Simulation, cluster: &SimCluster, application
     let earliest = cluster.replicas().iter().map(|(_, replica)| replica.state().earliest_batch()).max();
     let mut log =
         SettlementLog { pruned_through: earliest.unwrap_or_default().saturating_sub(1), ..SettlementLog::default() };
-    for number in 1..=cluster.observations().newest() {
+    for number in 1..=cluster.observations().newest_batch() {
         let Some(batch) = cluster.observations().batch(number) else {
             return world.mark_undecided(format!("batch {number} was pruned before it could be checked"));
         };
@@ -97,15 +97,15 @@ struct SimEnvironment {
 
 impl SimEnvironment {
     fn configure(&self, mut client: ClientBuilder, host: usize) -> ClientBuilder {
-        for id in self.cluster.machines() {
+        for id in self.cluster.all_nodes() {
             let node =
                 Arc::new(SimNodeApi::new(&self.network, &self.cluster, &address(host), id).without_certificate());
             client = client.node(Arc::new(RecordingNode { node, journal: Arc::clone(&self.journal) }));
         }
-        if self.cluster.forgets() {
+        if self.cluster.prunes_history() {
             client = client.validity(PRUNING_VALIDITY);
         }
-        client.clock(Arc::new(NodeClock::new(&self.world, CLOCK_SKEW_MAX))).entropy(Arc::new(self.world.branch()))
+        client.clock(Arc::new(NodeClock::new(&self.world, CLOCK_SKEW_MAX))).entropy(Arc::new(self.world.fork()))
     }
 }
 
@@ -159,7 +159,7 @@ impl RunningDriver for SimDriver {
             driver.get_or_init(|| Driver::connected(ledger));
             Ok(Value::Null)
         });
-        call.map(|ended| ended.map_err(|_aborted| NoResponse::Exited)).boxed()
+        call.map(|joined| joined.map_err(|_aborted| NoResponse::Exited)).boxed()
     }
 
     fn signal(&self, signal: Signal) {

@@ -17,7 +17,7 @@ const RUNS_MAX: usize = 120;
 #[derive(Debug)]
 pub struct ShrunkSchedule {
     /// The schedule numbers of the skipped faults.
-    pub left_out: BTreeSet<usize>,
+    pub skipped_faults: BTreeSet<usize>,
     /// The report of the run without the skipped faults.
     pub report: SeedReport,
     /// Number of faults in the original schedule.
@@ -32,28 +32,34 @@ pub fn shrink(options: &SimulationOptions) -> ShrunkSchedule {
     let first = simulate(options);
     let faults_before = first.schedule.len();
     let Some(property) = first.violations().first().map(|violation| violation.property) else {
-        return ShrunkSchedule { left_out: options.left_out.clone(), report: first, faults_before, runs: 1 };
+        return ShrunkSchedule {
+            skipped_faults: options.skipped_faults.clone(),
+            report: first,
+            faults_before,
+            runs: 1,
+        };
     };
-    let mut best = ShrunkSchedule { left_out: options.left_out.clone(), report: first, faults_before, runs: 1 };
-    let mut group = best.report.schedule.len().div_ceil(2).max(1);
+    let mut best =
+        ShrunkSchedule { skipped_faults: options.skipped_faults.clone(), report: first, faults_before, runs: 1 };
+    let mut group_size = best.report.schedule.len().div_ceil(2).max(1);
     loop {
         let mut progress = false;
         let numbers: Vec<usize> = best.report.schedule.iter().map(|fault| fault.number).collect();
-        for chunk in numbers.chunks(group) {
+        for chunk in numbers.chunks(group_size) {
             if best.runs >= RUNS_MAX {
                 return best;
             }
-            let left_out: BTreeSet<usize> = best.left_out.iter().chain(chunk).copied().collect();
-            let report = simulate(&SimulationOptions { left_out: left_out.clone(), ..options.clone() });
+            let skipped_faults: BTreeSet<usize> = best.skipped_faults.iter().chain(chunk).copied().collect();
+            let report = simulate(&SimulationOptions { skipped_faults: skipped_faults.clone(), ..options.clone() });
             best.runs += 1;
             if violates(&report, property) {
-                (best.left_out, best.report, progress) = (left_out, report, true);
+                (best.skipped_faults, best.report, progress) = (skipped_faults, report, true);
             }
         }
-        if group == 1 && !progress {
+        if group_size == 1 && !progress {
             return best;
         }
-        group = group.div_ceil(2).max(1);
+        group_size = group_size.div_ceil(2).max(1);
     }
 }
 
@@ -63,16 +69,16 @@ fn violates(report: &SeedReport, property: Property) -> bool {
 
 impl fmt::Display for ShrunkSchedule {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let left = &self.report.schedule;
+        let remaining = &self.report.schedule;
         write!(
             out,
             "{} of {} faults are enough to reproduce the failure ({} runs):",
-            left.len(),
+            remaining.len(),
             self.faults_before,
             self.runs
         )?;
-        for fault in left {
-            write!(out, "\n  {:>8.3} s  {:>3}  {:?}", fault.at.as_secs_f64(), fault.number, fault.kind)?;
+        for fault in remaining {
+            write!(out, "\n  {:>8.3} s  {:>3}  {:?}", fault.started_at.as_secs_f64(), fault.number, fault.kind)?;
         }
         for violation in self.report.violations() {
             write!(out, "\n  {violation}")?;

@@ -23,21 +23,21 @@ pub struct RandomSiteLinks {
 impl RandomSiteLinks {
     /// Draws the links between sites for `seed`.
     #[must_use]
-    pub fn of_seed(seed: u64) -> Self {
-        let dice = SeededRng::new(seed);
+    pub fn from_seed(seed: u64) -> Self {
+        let rng = SeededRng::new(seed);
         Self {
-            rtt_ms: [(); 3].map(|()| dice.between(12..=95)),
-            megabytes_per_second: [(); 3].map(|()| dice.between(1..=100)),
+            rtt_ms: [(); 3].map(|()| rng.between(12..=95)),
+            megabytes_per_second: [(); 3].map(|()| rng.between(1..=100)),
         }
     }
 
     /// The links of a simulation, if it runs across sites. A search for given kinds of faults stays on the faster local network.
     /// Impairments bring their own delays.
     pub(super) fn draw(options: &SimulationOptions) -> Option<Self> {
-        let is_distant = options.kinds.is_empty()
+        let is_multi_site = options.fault_kinds.is_empty()
             && !options.impairments
             && SeededRng::new(options.seed.reverse_bits()).chance(SITES_PER_MILLE);
-        is_distant.then(|| Self::of_seed(options.seed))
+        is_multi_site.then(|| Self::from_seed(options.seed))
     }
 
     /// Converts the links to a network topology.

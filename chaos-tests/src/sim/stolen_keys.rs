@@ -54,12 +54,12 @@ pub enum StolenKey {
 
 impl StolenKey {
     /// Formats `keys` as the value of `--steal`.
-    pub(super) fn list(keys: &[Self]) -> String {
+    pub(super) fn format_list(keys: &[Self]) -> String {
         keys.iter().map(|key| format!("{key:?}").to_lowercase()).collect::<Vec<_>>().join(",")
     }
 
     /// Whether the stolen certificate grants access to the administration API.
-    pub(super) const fn administers(self) -> bool {
+    pub(super) const fn can_administer(self) -> bool {
         matches!(self, Self::Node | Self::Operator)
     }
 }
@@ -68,13 +68,13 @@ impl StolenKey {
 #[derive(Debug, Clone)]
 pub(super) struct Attacker {
     world: Simulation,
-    dice: SeededRng,
+    rng: SeededRng,
     network: SimNetwork,
     cluster: SimCluster,
     market: WorkloadMarket,
     address: Address,
     /// A key that the attacker generated itself.
-    own: SigningKey,
+    own_key: SigningKey,
     /// The attacker's own key, followed by the stolen keys.
     keys: Vec<SigningKey>,
 }
@@ -87,35 +87,35 @@ impl Attacker {
         cluster: &SimCluster,
         market: &WorkloadMarket,
     ) -> Option<Self> {
-        cluster.stolen().first()?;
-        let dice = world.branch();
-        let own = SigningKey::from_seed(dice.key_seed());
-        let count = |kind| cluster.stolen().iter().filter(|key| **key == kind).count();
-        let nodes = cluster.machines().into_iter().map(|id| cluster.node_key(id).clone());
+        cluster.stolen_keys().first()?;
+        let rng = world.fork();
+        let own_key = SigningKey::from_seed(rng.key_seed());
+        let count = |kind| cluster.stolen_keys().iter().filter(|key| **key == kind).count();
+        let nodes = cluster.all_nodes().into_iter().map(|id| cluster.node_key(id).clone());
         let provers = cluster.provers().iter().rev().map(|prover| prover.key.clone());
         let governors = cluster.governors().into_iter().flat_map(|governors| governors.keys.clone());
-        let keys = std::iter::once(own.clone())
+        let keys = std::iter::once(own_key.clone())
             .chain(nodes.take(count(StolenKey::Node)))
             .chain(cluster.validator_keys().into_iter().take(count(StolenKey::Validator)))
             .chain(provers.take(count(StolenKey::Prover)))
             .chain(governors.take(count(StolenKey::Governor)))
             .collect();
         let (world, network, cluster, market) = (world.clone(), network.clone(), cluster.clone(), market.clone());
-        Some(Self { world, dice, network, cluster, market, address: Address::new("thief:7000"), own, keys })
+        Some(Self { world, rng, network, cluster, market, address: Address::new("thief:7000"), own_key, keys })
     }
 
     /// Makes random attempts until the virtual time `until`. If governors are to be appointed, the attempts start after
     /// the appointment.
     pub(super) async fn run(self, until: Duration) {
         while self.world.now() < until {
-            sleep(Duration::from_millis(self.dice.between(PAUSE_MILLIS))).await;
+            sleep(Duration::from_millis(self.rng.between(PAUSE_MILLIS))).await;
             if self.cluster.governors().is_some() && !self.cluster.has_governors() {
                 continue;
             }
-            let attempt = match self.dice.between(0..=7) {
-                0 if self.has(StolenKey::Node) => self.order_unsigned_change().boxed(),
-                1 if self.administers() => self.administer().boxed(),
-                2 if self.administers() && self.cluster.has_governors() => self.change_members().boxed(),
+            let attempt = match self.rng.between(0..=7) {
+                0 if self.has_stolen(StolenKey::Node) => self.sequence_unsigned_change().boxed(),
+                1 if self.can_administer() => self.request_unsigned_change().boxed(),
+                2 if self.can_administer() && self.cluster.has_governors() => self.change_members().boxed(),
                 3 | 4 if self.cluster.has_governors() => self.forge_change().boxed(),
                 5 if self.cluster.has_governors() => self.replay_change().boxed(),
                 _ => self.forge_bundle().boxed(),
@@ -125,16 +125,16 @@ impl Attacker {
     }
 
     /// Makes the attempts that may stop the cluster. They run last, after the idle ledger has been checked.
-    pub(super) async fn last_attempts(self) {
-        if !self.administers() || !self.cluster.has_governors() || !self.world.findings().violations().is_empty() {
+    pub(super) async fn run_final_attempts(self) {
+        if !self.can_administer() || !self.cluster.has_governors() || !self.world.findings().violations().is_empty() {
             return;
         }
         let attempts = async {
-            self.overtake_withdrawal().boxed().await;
-            self.has(StolenKey::Node).then_some(())?;
-            let leader = self.lead().await?;
-            if self.dice.chance(500) {
-                self.order_unsigned_members(leader).boxed().await
+            self.promote_during_withdrawal().boxed().await;
+            self.has_stolen(StolenKey::Node).then_some(())?;
+            let leader = self.take_leadership().await?;
+            if self.rng.chance(500) {
+                self.sequence_unsigned_membership(leader).boxed().await
             } else {
                 self.send_forged_snapshot(leader).boxed().await
             }
@@ -144,17 +144,17 @@ impl Attacker {
         }
     }
 
-    fn has(&self, key: StolenKey) -> bool {
-        self.cluster.stolen().contains(&key)
+    fn has_stolen(&self, key: StolenKey) -> bool {
+        self.cluster.stolen_keys().contains(&key)
     }
 
-    fn administers(&self) -> bool {
-        self.cluster.stolen().iter().any(|key| key.administers())
+    fn can_administer(&self) -> bool {
+        self.cluster.stolen_keys().iter().any(|key| key.can_administer())
     }
 
     /// Picks a random node that considers itself the leader.
-    fn some_leader(&self) -> Option<Replica> {
-        self.cluster.replica(*self.dice.pick(&self.cluster.leaders())?).map(|(_, replica)| replica)
+    fn random_leader(&self) -> Option<Replica> {
+        self.cluster.replica(*self.rng.pick(&self.cluster.leaders())?).map(|(_, replica)| replica)
     }
 
     /// Forwards a request to `leader` as a node would. Returns `Some` if the request is in the log.

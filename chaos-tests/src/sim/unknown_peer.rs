@@ -31,15 +31,15 @@ pub(super) struct Intruder {
 
 impl Intruder {
     /// Sends the transaction to a node, with certificates in the names of all validators, signed with a key of its own.
-    pub(super) async fn smuggle(&self, node: NodeId, transaction: &Transaction) {
+    pub(super) async fn send_with_forged_certificates(&self, node: NodeId, transaction: &Transaction) {
         let Some((_, replica)) = self.cluster.replica(node) else { return };
         let (configuration, stamp) = (replica.state().configuration(), replica.state().head().size);
         drop(replica);
-        let Some((bundle, digest)) = bundle_of(transaction, stamp) else { return };
+        let Some((bundle, digest)) = single_transaction_bundle(transaction, stamp) else { return };
         let key = SigningKey::from_seed(self.world.key_seed());
-        let forged = passed(digest, configuration.validators.epoch).certify(&key);
-        let in_the_name_of = |validator| ledger::certificate::Certificate { validator, ..forged.clone() };
-        let certificates = configuration.validators.keys.into_iter().map(in_the_name_of).collect();
+        let forged = passing_statement(digest, configuration.validators.epoch).certify(&key);
+        let impersonate = |validator| ledger::certificate::Certificate { validator, ..forged.clone() };
+        let certificates = configuration.validators.keys.into_iter().map(impersonate).collect();
         // The response is ignored, because the checks detect whether the transaction took effect.
         self.forward(node, &ForwardRequest::Bundle(CertifiedBundle { bundle, certificates })).await;
     }
@@ -48,18 +48,18 @@ impl Intruder {
     /// the log.
     pub(super) async fn forward(&self, node: NodeId, request: &ForwardRequest) -> bool {
         // The attacker reuses an intercepted member's envelope for its own message.
-        let overheard = self.cluster.replicas().into_iter().find(|(id, _)| *id != node);
-        let envelope = overheard.map(|(_, member)| member.peers().seal(node, &[])).unwrap_or_default();
+        let intercepted_member = self.cluster.replicas().into_iter().find(|(id, _)| *id != node);
+        let envelope = intercepted_member.map(|(_, member)| member.peers().seal(node, &[])).unwrap_or_default();
         let request = [envelope, request.encode()].concat().into();
         let transport = self.network.endpoint(self.address.clone());
-        let answer = transport.call(&self.cluster.address(node), Method::Forward, request, CALL_TIMEOUT).await;
-        let answer = answer.map(node::peers::unsealed).unwrap_or_default();
-        matches!(answer.get(1..).map(borsh::from_slice), Some(Ok(ForwardResponse::Ordered(_))))
+        let response = transport.call(&self.cluster.address(node), Method::Forward, request, CALL_TIMEOUT).await;
+        let response = response.map(node::peers::strip_envelope).unwrap_or_default();
+        matches!(response.get(1..).map(borsh::from_slice), Some(Ok(ForwardResponse::Ordered(_))))
     }
 }
 
 /// A bundle of one transaction, and its digest.
-pub(super) fn bundle_of(transaction: &Transaction, stamp: Sequence) -> Option<(Vec<u8>, BundleDigest)> {
+pub(super) fn single_transaction_bundle(transaction: &Transaction, stamp: Sequence) -> Option<(Vec<u8>, BundleDigest)> {
     let mut bundle = BundleBuilder::new();
     bundle.push(stamp, &[Bytes::from(transaction.encode())]);
     let bundle = bundle.finish();
@@ -68,6 +68,6 @@ pub(super) fn bundle_of(transaction: &Transaction, stamp: Sequence) -> Option<(V
 }
 
 /// Returns the statement that a bundle's only transaction passed stateless validation.
-pub(super) fn passed(bundle: BundleDigest, epoch: u64) -> Attested {
+pub(super) fn passing_statement(bundle: BundleDigest, epoch: u64) -> Attested {
     Attested { bundle, verdicts: VerdictBitmap::of(&[true]), epoch }
 }

@@ -19,7 +19,7 @@ impl Compute for SimWorkers {
     }
 
     fn speculate(&self, job: Box<dyn FnOnce() + Send>) {
-        let delay = self.0.pause(&(Duration::ZERO..=DELAY_MAX));
+        let delay = self.0.duration_between(&(Duration::ZERO..=DELAY_MAX));
         drop(seams::tasks::spawn(async move {
             tokio::time::sleep(delay).await;
             job();
@@ -28,7 +28,7 @@ impl Compute for SimWorkers {
 
     fn for_each(&self, count: usize, job: &(dyn Fn(usize) + Sync)) {
         let mut order: Vec<usize> = (0..count).collect();
-        order.sort_by_cached_key(|_| self.0.number());
+        order.sort_by_cached_key(|_| self.0.next_u64());
         order.into_iter().for_each(job);
     }
 }

@@ -61,7 +61,7 @@ pub enum TraceEvent<'a> {
         /// The name of the disk.
         disk: &'a str,
         /// Number of unsynced log batches and table writes that survived.
-        kept: usize,
+        survived: usize,
         /// Number of unsynced log batches and table writes that were lost.
         lost: usize,
     },
@@ -90,7 +90,7 @@ pub enum TraceEvent<'a> {
         /// The id of the client that received the response.
         client: u64,
         /// A description of the response.
-        answer: &'a str,
+        response: &'a str,
     },
     /// The nemesis starts a fault of its schedule. [`Simulation::count_fault`] records whether it has any effect.
     Fault(&'a str),
@@ -107,14 +107,16 @@ impl fmt::Display for TraceEvent<'_> {
             TraceEvent::Delivered { from, to, method } => write!(out, "{from} => {to} {}", MethodName(*method)),
             TraceEvent::Dropped { from, to, method } => write!(out, "{from} -x {to} {}", MethodName(*method)),
             TraceEvent::Synced { disk, batches } => write!(out, "{disk} synced {batches}"),
-            TraceEvent::PowerLost { disk, kept, lost } => write!(out, "{disk} lost power: {kept} kept, {lost} lost"),
-            TraceEvent::Started(who) => write!(out, "{who} started"),
-            TraceEvent::Crashed(who) => write!(out, "{who} crashed"),
+            TraceEvent::PowerLost { disk, survived, lost } => {
+                write!(out, "{disk} lost power: {survived} kept, {lost} lost")
+            }
+            TraceEvent::Started(address) => write!(out, "{address} started"),
+            TraceEvent::Crashed(address) => write!(out, "{address} crashed"),
             TraceEvent::Applied { node, batch, head } => write!(out, "node {node} applied batch {batch} {head:?}"),
             TraceEvent::Invoked { client, operation } => write!(out, "client {client} invokes {operation}"),
-            TraceEvent::Responded { client, answer } => write!(out, "client {client} learns {answer}"),
-            TraceEvent::Fault(what) => write!(out, "fault: {what}"),
-            TraceEvent::Note(what) => write!(out, "note: {what}"),
+            TraceEvent::Responded { client, response } => write!(out, "client {client} learns {response}"),
+            TraceEvent::Fault(message) => write!(out, "fault: {message}"),
+            TraceEvent::Note(message) => write!(out, "note: {message}"),
         }
     }
 }
@@ -136,15 +138,15 @@ pub struct Simulation(Arc<SimulationInner>);
 
 #[derive(Debug)]
 struct SimulationInner {
-    began: Instant,
+    started_at: Instant,
     /// The duration by which all wall clocks are set back from the default start time.
-    calendar_back: OnceLock<Duration>,
-    dice: SeededRng,
+    calendar_setback: OnceLock<Duration>,
+    rng: SeededRng,
     trace: Mutex<EventTrace>,
     findings: Mutex<CheckResults>,
     /// Virtual time of the first violation.
-    violated: OnceLock<Duration>,
-    unjudged: OnceLock<String>,
+    first_violation_at: OnceLock<Duration>,
+    undecided_reason: OnceLock<String>,
     tallies: Mutex<BTreeMap<&'static str, u64>>,
 }
 
@@ -155,25 +157,31 @@ const HASH_CHUNK_BYTES: usize = 64 * 1024;
 struct EventTrace {
     hasher: blake3::Hasher,
     /// Events that are not hashed yet.
-    text: String,
+    unhashed_text: String,
     events: u64,
-    faults: u64,
-    printed: bool,
+    fault_count: u64,
+    prints_events: bool,
 }
 
 impl Simulation {
     /// Creates the simulation state for `seed`. Must be called on the simulation's runtime, whose clock is paused.
     #[must_use]
-    pub fn new(seed: u64, printed: bool) -> Self {
-        let trace = EventTrace { hasher: blake3::Hasher::new(), text: String::new(), events: 0, faults: 0, printed };
+    pub fn new(seed: u64, prints_events: bool) -> Self {
+        let trace = EventTrace {
+            hasher: blake3::Hasher::new(),
+            unhashed_text: String::new(),
+            events: 0,
+            fault_count: 0,
+            prints_events,
+        };
         Self(Arc::new(SimulationInner {
-            began: Instant::now(),
-            calendar_back: OnceLock::new(),
-            dice: SeededRng::new(seed),
+            started_at: Instant::now(),
+            calendar_setback: OnceLock::new(),
+            rng: SeededRng::new(seed),
             trace: Mutex::new(trace),
             findings: Mutex::default(),
-            violated: OnceLock::new(),
-            unjudged: OnceLock::new(),
+            first_violation_at: OnceLock::new(),
+            undecided_reason: OnceLock::new(),
             tallies: Mutex::default(),
         }))
     }
@@ -181,47 +189,47 @@ impl Simulation {
     /// Returns the virtual time since the start of the simulation.
     #[must_use]
     pub fn now(&self) -> Duration {
-        self.0.began.elapsed()
+        self.0.started_at.elapsed()
     }
 
     /// Sets all wall clocks back by `offset`. Call this once, before any clock is read.
-    pub(super) fn set_calendar_back(&self, by: Duration) {
-        assert!(self.0.calendar_back.set(by).is_ok(), "the calendar is set once");
+    pub(super) fn set_calendar_setback(&self, offset: Duration) {
+        assert!(self.0.calendar_setback.set(offset).is_ok(), "the calendar is set once");
     }
 
-    pub(super) fn calendar_back(&self) -> Duration {
-        self.0.calendar_back.get().copied().unwrap_or_default()
+    pub(super) fn calendar_setback(&self) -> Duration {
+        self.0.calendar_setback.get().copied().unwrap_or_default()
     }
 
     /// Adds an event to the trace.
     pub fn record(&self, event: &TraceEvent<'_>) {
         let now = self.now().as_micros();
         let mut trace = lock(&self.0.trace);
-        let EventTrace { hasher, text, events, printed, .. } = &mut *trace;
-        let from = text.len();
-        writeln!(text, "{now:>10} {event}").expect("writing to a string cannot fail");
+        let EventTrace { hasher, unhashed_text, events, prints_events, .. } = &mut *trace;
+        let from = unhashed_text.len();
+        writeln!(unhashed_text, "{now:>10} {event}").expect("writing to a string cannot fail");
         *events += 1;
-        if *printed {
-            eprint!("{}", text.get(from..).unwrap_or_default());
+        if *prints_events {
+            eprint!("{}", unhashed_text.get(from..).unwrap_or_default());
         }
-        if text.len() >= HASH_CHUNK_BYTES {
-            hasher.update(text.as_bytes());
-            text.clear();
+        if unhashed_text.len() >= HASH_CHUNK_BYTES {
+            hasher.update(unhashed_text.as_bytes());
+            unhashed_text.clear();
         }
     }
 
     /// Counts a fault that had an effect, such as a crashed process, a cut link or a failed write. Faults without
     /// effect do not count.
-    pub fn count_fault(&self, what: &str) {
-        self.record(&TraceEvent::Note(&format!("{what} strikes")));
-        lock(&self.0.trace).faults += 1;
+    pub fn count_fault(&self, description: &str) {
+        self.record(&TraceEvent::Note(&format!("{description} strikes")));
+        lock(&self.0.trace).fault_count += 1;
     }
 
     /// Counts a notable event, such as an action by the governors or the attacker, so that tests can confirm that a run
     /// exercised it.
-    pub fn tally(&self, what: &'static str) {
-        self.record(&TraceEvent::Note(what));
-        *lock(&self.0.tallies).entry(what).or_default() += 1;
+    pub fn tally(&self, label: &'static str) {
+        self.record(&TraceEvent::Note(label));
+        *lock(&self.0.tallies).entry(label).or_default() += 1;
     }
 
     /// Returns the event counts that [`Self::tally`] has recorded so far.
@@ -236,10 +244,10 @@ impl Simulation {
     }
 
     /// Records a violation by the simulated system.
-    pub fn violation(&self, property: Property, what: impl Into<String>) {
-        let violation = PropertyViolation::new(property, what);
+    pub fn violation(&self, property: Property, message: impl Into<String>) {
+        let violation = PropertyViolation::new(property, message);
         self.report_violation(&violation);
-        lock(&self.0.findings).violation(violation.property, violation.what);
+        lock(&self.0.findings).record_violation(violation.property, violation.description);
     }
 
     /// Adds the findings of a check.
@@ -249,26 +257,26 @@ impl Simulation {
     }
 
     fn report_violation(&self, violation: &PropertyViolation) {
-        self.0.violated.get_or_init(|| self.now());
+        self.0.first_violation_at.get_or_init(|| self.now());
         self.record(&TraceEvent::Note(&format!("VIOLATION {violation}")));
     }
 
     /// Virtual time of the first violation, if there is one.
     #[must_use]
-    pub fn violated(&self) -> Option<Duration> {
-        self.0.violated.get().copied()
+    pub fn first_violation_at(&self) -> Option<Duration> {
+        self.0.first_violation_at.get().copied()
     }
 
     /// Records the reason why the complete log cannot be checked.
-    pub fn mark_undecided(&self, why: String) {
-        self.record(&TraceEvent::Note(&format!("not judged: {why}")));
-        self.0.unjudged.get_or_init(|| why);
+    pub fn mark_undecided(&self, reason: String) {
+        self.record(&TraceEvent::Note(&format!("not judged: {reason}")));
+        self.0.undecided_reason.get_or_init(|| reason);
     }
 
     /// Returns the reason why the complete log could not be checked, if it could not.
     #[must_use]
-    pub fn unjudged(&self) -> Option<String> {
-        self.0.unjudged.get().cloned()
+    pub fn undecided_reason(&self) -> Option<String> {
+        self.0.undecided_reason.get().cloned()
     }
 
     /// The findings so far.
@@ -279,16 +287,16 @@ impl Simulation {
 
     /// A hash over all events so far, and their number.
     #[must_use]
-    pub fn trace(&self) -> (String, u64) {
+    pub fn trace_digest(&self) -> (String, u64) {
         let trace = lock(&self.0.trace);
-        let hash = trace.hasher.clone().update(trace.text.as_bytes()).finalize();
+        let hash = trace.hasher.clone().update(trace.unhashed_text.as_bytes()).finalize();
         (hash.to_hex().to_string(), trace.events)
     }
 
     /// Number of faults so far that had an effect.
     #[must_use]
-    pub fn faults(&self) -> u64 {
-        lock(&self.0.trace).faults
+    pub fn fault_count(&self) -> u64 {
+        lock(&self.0.trace).fault_count
     }
 }
 
@@ -296,6 +304,6 @@ impl Deref for Simulation {
     type Target = SeededRng;
 
     fn deref(&self) -> &SeededRng {
-        &self.0.dice
+        &self.0.rng
     }
 }

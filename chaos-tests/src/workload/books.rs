@@ -38,9 +38,9 @@ pub(crate) struct Bookkeeping {
 
 /// The workload state that survives reconnections.
 struct Firm {
-    ledger: &'static str,
+    ledger_name: &'static str,
     configure: ConfigureClient,
-    dice: SeededRng,
+    rng: SeededRng,
     /// The keys of the three parties. The first party issues the asset.
     keys: [Key; 3],
     is_stopping: AtomicBool,
@@ -64,13 +64,20 @@ impl Bookkeeping {
     /// Starts the workload. `configure` must add the nodes to a client builder.
     pub(crate) fn start(
         ledger: &'static str,
-        dice: SeededRng,
+        rng: SeededRng,
         configure: impl Fn(ClientBuilder) -> ClientBuilder + Send + Sync + 'static,
     ) -> Self {
-        let keys = [(); 3].map(|()| Key::from_seed(dice.key_seed()));
+        let keys = [(); 3].map(|()| Key::from_seed(rng.key_seed()));
         let (is_stopping, mirror, last_error) = Default::default();
-        let firm =
-            Arc::new(Firm { ledger, configure: Box::new(configure), dice, keys, is_stopping, mirror, last_error });
+        let firm = Arc::new(Firm {
+            ledger_name: ledger,
+            configure: Box::new(configure),
+            rng,
+            keys,
+            is_stopping,
+            mirror,
+            last_error,
+        });
         Self { task: tokio::spawn(Arc::clone(&firm).run()), firm }
     }
 
@@ -82,14 +89,14 @@ impl Bookkeeping {
         findings.count_checks(Property::Recovery, 1);
         if !matches!(timeout(RECOVERY_TIMEOUT, &mut self.task).await, Ok(Ok(()))) {
             let cause = lock(&self.firm.last_error);
-            findings.violation(
+            findings.record_violation(
                 Property::Recovery,
                 format!("the books are not complete {RECOVERY_TIMEOUT:?} after the last fault: {cause}"),
             );
         }
         let mirror = std::mem::take(&mut *lock(&self.firm.mirror));
         findings.extend(mirror.findings);
-        mirror.restarts
+        mirror.reset_causes
     }
 }
 
@@ -115,15 +122,16 @@ impl Firm {
     }
 
     async fn connect_and_work(self: &Arc<Self>) -> anyhow::Result<()> {
-        let ledger = Ledger::builder(self.ledger).timeout(CALL_TIMEOUT).client(&self.configure).connect().await?;
-        let accounts = try_join_all(self.keys.clone().map(|key| ledger.account(key))).await?;
+        let ledger_name =
+            Ledger::builder(self.ledger_name).timeout(CALL_TIMEOUT).client(&self.configure).connect().await?;
+        let accounts = try_join_all(self.keys.clone().map(|key| ledger_name.account(key))).await?;
         let asset = accounts[0].define_asset("BOOKS", "Books", 0).await?;
-        let session = Session { firm: Arc::clone(self), ledger, accounts, asset };
+        let session = Session { firm: Arc::clone(self), ledger: ledger_name, accounts, asset };
         let (writers, has_written) = (Writers::open(&session).await?, AtomicBool::new(false));
         let writing = async {
             join_all((0..WRITER_COUNT).map(|_| async {
                 while let Some(kind) =
-                    self.dice.pick(&WriteKind::ALL).filter(|_| !self.is_stopping.load(Ordering::Relaxed))
+                    self.rng.pick(&WriteKind::ALL).filter(|_| !self.is_stopping.load(Ordering::Relaxed))
                 {
                     self.pause_after(writers.write(*kind).await).await;
                 }
@@ -146,7 +154,7 @@ impl Firm {
                     result => self.pause_after(result.map_err(Into::into)).await,
                 }
                 // sometimes the reader falls behind the shortest retention period
-                if self.dice.chance(15) && !self.is_stopping.load(Ordering::Relaxed) {
+                if self.rng.chance(15) && !self.is_stopping.load(Ordering::Relaxed) {
                     sleep(Duration::from_secs(15)).await;
                 }
             }
@@ -159,6 +167,6 @@ impl Firm {
         if let Err(error) = result {
             *lock(&self.last_error) = format!("{error:#}");
         }
-        sleep(self.dice.pause(&THINK_TIME)).await;
+        sleep(self.rng.duration_between(&THINK_TIME)).await;
     }
 }

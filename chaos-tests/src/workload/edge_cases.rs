@@ -41,12 +41,12 @@ pub(crate) enum EdgeCaseFault {
 #[derive(Debug)]
 pub(crate) struct EdgeClient {
     client: Client,
-    dice: SeededRng,
+    rng: SeededRng,
     at_limit_per_mille: u32,
     /// The keys of the current case's parties. The first party issues the assets.
     keys: [Key; 2],
     /// The log size that covers every outcome received.
-    acknowledged: Sequence,
+    acknowledged_size: Sequence,
 }
 
 type StepResult<T = ()> = Result<T, EdgeCaseFault>;
@@ -69,18 +69,18 @@ impl EdgeCase {
 
 impl EdgeClient {
     /// Creates an edge-case client. `client` must have `sign_observed_head` enabled.
-    pub(crate) fn new(client: Client, dice: SeededRng) -> Self {
+    pub(crate) fn new(client: Client, rng: SeededRng) -> Self {
         Self {
             client,
-            keys: new_keys(&dice),
-            dice,
+            keys: new_keys(&rng),
+            rng,
             at_limit_per_mille: AT_LIMIT_PER_MILLE,
-            acknowledged: Sequence::default(),
+            acknowledged_size: Sequence::default(),
         }
     }
 
     pub(crate) async fn run(&mut self, case: EdgeCase) -> StepResult {
-        self.keys = new_keys(&self.dice);
+        self.keys = new_keys(&self.rng);
         let [alice, bob] = self.keys.each_ref().map(Key::party);
         match case {
             EdgeCase::HugeCommand => self.huge_command(alice, bob).await,
@@ -93,7 +93,7 @@ impl EdgeClient {
     }
 
     async fn huge_command(&mut self, from: Party, to: Party) -> StepResult {
-        let (asset, held) = (self.asset(0), self.huge());
+        let (asset, held) = (self.asset(0), self.huge_quantity());
         for _ in 0..2 {
             self.commit(|it| it.issue(asset, from, held)).await?;
         }
@@ -107,9 +107,9 @@ impl EdgeClient {
     }
 
     async fn huge_swap(&mut self, alice: Party, bob: Party) -> StepResult {
-        let cash = Leg { payer: alice, receiver: bob, asset: self.asset(0), quantity: self.huge() };
-        let bonds = Leg { payer: bob, receiver: alice, asset: self.asset(1), quantity: self.huge() };
-        let terms = Terms { legs: vec![cash, bonds], nonce: self.dice.number() };
+        let cash = Leg { payer: alice, receiver: bob, asset: self.asset(0), quantity: self.huge_quantity() };
+        let bonds = Leg { payer: bob, receiver: alice, asset: self.asset(1), quantity: self.huge_quantity() };
+        let terms = Terms { legs: vec![cash, bonds], nonce: self.rng.next_u64() };
         let expires_at = self.client.now().plus_millis(ALLOCATION_VALIDITY.as_secs() * 1_000);
         let issued =
             self.commit(|it| it.issue(cash.asset, alice, QUANTITY_MAX).issue(bonds.asset, bob, QUANTITY_MAX)).await?;
@@ -131,11 +131,12 @@ impl EdgeClient {
 
     async fn many_positions(&mut self, from: Party, to: Party) -> StepResult {
         let Limits { outputs_max, inputs_max, command_inputs_max, .. } = Limits::V1;
-        let (asset, count) = (self.asset(0), self.size(outputs_max));
-        let each = i128::MAX / units(count);
-        let issued = self.commit(|it| (0..count).fold(it, |it, _| it.issue(asset, from, Quantity::new(each)))).await?;
+        let (asset, count) = (self.asset(0), self.draw_size(outputs_max));
+        let units_each = i128::MAX / units(count);
+        let issued =
+            self.commit(|it| (0..count).fold(it, |it, _| it.issue(asset, from, Quantity::new(units_each)))).await?;
         let (spent, rest) = issued.split_at(inputs_max.min(count / 2));
-        let sum_of = |positions: usize| Quantity::new(each * units(positions));
+        let sum_of = |positions: usize| Quantity::new(units_each * units(positions));
         self.commit(|it| it.spend_all(spent).transfer(from, to, asset, sum_of(spent.len()))).await?;
         let quantity = sum_of(rest.len().min(command_inputs_max));
         self.commit_command(Command::Transfer { asset, from, to, quantity }).await
@@ -143,8 +144,8 @@ impl EdgeClient {
 
     async fn many_assets(&mut self, payer: Party, receiver: Party) -> StepResult {
         let Limits { supply_max, references_max, legs_max, .. } = Limits::V1;
-        let leg = |number| Leg { payer, receiver, asset: self.asset(number), quantity: self.huge() };
-        let legs: Vec<Leg> = (0..self.size(supply_max.min(references_max).min(legs_max))).map(leg).collect();
+        let leg = |number| Leg { payer, receiver, asset: self.asset(number), quantity: self.huge_quantity() };
+        let legs: Vec<Leg> = (0..self.draw_size(supply_max.min(references_max).min(legs_max))).map(leg).collect();
         let created = self
             .commit(|it| {
                 legs.iter().fold(it, |it, leg| it.grant(leg.asset, payer).issue(leg.asset, payer, QUANTITY_MAX))
@@ -160,13 +161,19 @@ impl EdgeClient {
     /// before it.
     async fn mixed_group(&mut self, from: Party, to: Party) -> StepResult {
         let (asset, mut members) = (self.asset(0), Vec::new());
-        for number in 0..self.size(Limits::V1.group_members_max) {
+        for number in 0..self.draw_size(Limits::V1.group_members_max) {
             members.push(match number % 3 {
                 2 => self.prepare_command(Command::Transfer { asset, from, to, quantity: QUANTITY_MAX }).await?,
-                _ => self.client.begin().await?.issue(asset, from, self.huge()).prepare().map_err(invalid)?,
+                _ => self
+                    .client
+                    .begin()
+                    .await?
+                    .issue(asset, from, self.huge_quantity())
+                    .prepare()
+                    .map_err(unexpected_failure)?,
             });
         }
-        self.submit(client::group(members, &Limits::V1).map_err(invalid)?).await
+        self.submit(client::group(members, &Limits::V1).map_err(unexpected_failure)?).await
     }
 
     fn asset(&self, number: usize) -> AssetType {
@@ -174,13 +181,13 @@ impl EdgeClient {
         AssetType { issuer: self.keys[0].party(), symbol }
     }
 
-    fn huge(&self) -> Quantity {
-        self.dice.pick(&HUGE_AMOUNTS).copied().map_or(QUANTITY_MAX, Quantity::new)
+    fn huge_quantity(&self) -> Quantity {
+        self.rng.pick(&HUGE_AMOUNTS).copied().map_or(QUANTITY_MAX, Quantity::new)
     }
 
-    fn size(&self, limit: usize) -> usize {
-        let small = self.dice.pick(&[3, 4, 5, 9]).copied();
-        small.filter(|_| !self.dice.chance(self.at_limit_per_mille)).unwrap_or(limit)
+    fn draw_size(&self, limit: usize) -> usize {
+        let small = self.rng.pick(&[3, 4, 5, 9]).copied();
+        small.filter(|_| !self.rng.chance(self.at_limit_per_mille)).unwrap_or(limit)
     }
 
     /// Commits one transaction, and returns its outputs.
@@ -189,7 +196,7 @@ impl EdgeClient {
         build: impl FnOnce(&mut TransactionBuilder) -> &mut TransactionBuilder,
     ) -> StepResult<Vec<LiveOutput>> {
         let mut transaction = self.client.begin().await?;
-        let prepared = build(&mut transaction).prepare().map_err(invalid)?;
+        let prepared = build(&mut transaction).prepare().map_err(unexpected_failure)?;
         let outputs = prepared.outputs();
         self.submit(vec![prepared]).await.map(|()| outputs)
     }
@@ -202,7 +209,7 @@ impl EdgeClient {
     async fn prepare_command(&self, command: Command) -> StepResult<Prepared> {
         match self.client.prepare_command(command, None).await {
             Err(client::AccountFault::Problem(problem)) => Err(problem.into()),
-            prepared => prepared.map_err(invalid),
+            prepared => prepared.map_err(unexpected_failure),
         }
     }
 
@@ -212,12 +219,12 @@ impl EdgeClient {
             self.check_head(&member)?;
             let signers = member.required_signers().to_vec();
             let mut keys = self.keys.iter().filter(|key| signers.contains(&key.party()));
-            signed.push(keys.try_fold(member, Prepared::sign).and_then(Prepared::finish).map_err(invalid)?);
+            signed.push(keys.try_fold(member, Prepared::sign).and_then(Prepared::finish).map_err(unexpected_failure)?);
         }
         let outcomes = self.client.submit_group(&signed).await;
         for outcome in &outcomes {
             if let Outcome::Committed { record, .. } | Outcome::Rejected { record: Some(record), .. } = outcome {
-                self.acknowledged = self.acknowledged.max(record.sequence.plus(1));
+                self.acknowledged_size = self.acknowledged_size.max(record.sequence.plus(1));
             }
             // a delay can cause these rejections, and the replay checks whether it did
             if let Some(rejection) = outcome.rejection()
@@ -226,7 +233,7 @@ impl EdgeClient {
                     Rejection::Expired { .. } | Rejection::HeadUnknown { .. } | Rejection::GroupMemberRejected { .. }
                 )
             {
-                return Err(invalid(rejection));
+                return Err(unexpected_failure(rejection));
             }
         }
         if outcomes.iter().all(Outcome::is_committed) { Ok(()) } else { Err(EdgeCaseFault::Interrupted) }
@@ -234,11 +241,12 @@ impl EdgeClient {
 
     fn check_head(&self, member: &Prepared) -> StepResult {
         let size = member.body().seen_head.map(|head| head.size);
-        if member.required_signers().len() != 1 || size >= Some(self.acknowledged) {
+        if member.required_signers().len() != 1 || size >= Some(self.acknowledged_size) {
             return Ok(());
         }
-        let what = format!("the SDK signed a head of size {size:?} after outcomes up to size {}", self.acknowledged);
-        Err(EdgeCaseFault::Violated(PropertyViolation::new(Property::RealTime, what)))
+        let message =
+            format!("the SDK signed a head of size {size:?} after outcomes up to size {}", self.acknowledged_size);
+        Err(EdgeCaseFault::Violated(PropertyViolation::new(Property::RealTime, message)))
     }
 }
 
@@ -251,15 +259,15 @@ impl From<Problem> for EdgeCaseFault {
     }
 }
 
-fn new_keys(dice: &SeededRng) -> [Key; 2] {
-    [(); 2].map(|()| Key::from_seed(dice.key_seed()))
+fn new_keys(rng: &SeededRng) -> [Key; 2] {
+    [(); 2].map(|()| Key::from_seed(rng.key_seed()))
 }
 
 fn units(count: usize) -> i128 {
     i128::try_from(count).expect("a count fits in 128 bits")
 }
 
-fn invalid(reason: impl std::fmt::Display) -> EdgeCaseFault {
+fn unexpected_failure(reason: impl std::fmt::Display) -> EdgeCaseFault {
     EdgeCaseFault::Violated(PropertyViolation::new(Property::Outcomes, format!("a valid transaction failed: {reason}")))
 }
 

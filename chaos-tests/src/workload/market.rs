@@ -38,20 +38,20 @@ const HOT_QUANTITY: i128 = 1_000_000_000;
 /// The parties, assets and known outputs from which clients build transactions. Clones share the state.
 #[derive(Debug, Clone)]
 pub struct WorkloadMarket {
-    pub(super) dice: SeededRng,
+    pub(super) rng: SeededRng,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) identity: LedgerIdentity,
     /// How long most transactions stay valid.
     pub(super) validity: Duration,
     /// The smallest log size of a head that transactions may refer to.
-    start: Sequence,
+    head_size_min: Sequence,
     pub(crate) has_references: bool,
     pub(crate) has_joint_commands: bool,
     pub(super) keys: Arc<Vec<SigningKey>>,
     pub(super) assets: Arc<Vec<AssetType>>,
     registers: Arc<Vec<SigningKey>>,
-    hot: SigningKey,
-    known: Arc<Mutex<MarketState>>,
+    hot_key: SigningKey,
+    state: Arc<Mutex<MarketState>>,
 }
 
 #[derive(Debug, Default)]
@@ -59,11 +59,11 @@ struct MarketState {
     positions: Vec<(Origin, Position)>,
     proposals: Vec<FundedTerms>,
     /// The last known position of each register and of the hot party.
-    contended: BTreeMap<Party, (Origin, Position)>,
+    contended_positions: BTreeMap<Party, (Origin, Position)>,
     /// The first output of each transaction that competes for a contended position. A losing client learns only the
     /// winner's transaction id, and looks up the new position here.
-    competing: BTreeMap<TransactionId, Position>,
-    seen: Option<SeenHead>,
+    competing_outputs: BTreeMap<TransactionId, Position>,
+    last_seen_head: Option<SeenHead>,
     nonce: u64,
     /// The terms of the most recent settle command, saved so that they can be submitted again.
     last_terms: Option<Terms>,
@@ -83,23 +83,23 @@ impl WorkloadMarket {
     /// # Panics
     /// Never: the symbols are well formed.
     #[must_use]
-    pub fn new(dice: &SeededRng, clock: Arc<dyn Clock>, identity: LedgerIdentity) -> Self {
-        let keys: Vec<SigningKey> = (0..PARTY_COUNT).map(|_| SigningKey::from_seed(dice.key_seed())).collect();
+    pub fn new(rng: &SeededRng, clock: Arc<dyn Clock>, identity: LedgerIdentity) -> Self {
+        let keys: Vec<SigningKey> = (0..PARTY_COUNT).map(|_| SigningKey::from_seed(rng.key_seed())).collect();
         let symbol = "COIN".parse().expect("four letters are a symbol");
         let assets = keys.iter().take(ASSET_COUNT).map(|key| AssetType { issuer: key.party(), symbol }).collect();
         Self {
-            dice: dice.clone(),
+            rng: rng.clone(),
             clock,
             identity,
             validity: VALIDITY,
-            start: Sequence::default(),
+            head_size_min: Sequence::default(),
             has_references: true,
             has_joint_commands: true,
             keys: Arc::new(keys),
             assets: Arc::new(assets),
-            registers: Arc::new((0..REGISTER_COUNT).map(|_| SigningKey::from_seed(dice.key_seed())).collect()),
-            hot: SigningKey::from_seed(dice.key_seed()),
-            known: Arc::default(),
+            registers: Arc::new((0..REGISTER_COUNT).map(|_| SigningKey::from_seed(rng.key_seed())).collect()),
+            hot_key: SigningKey::from_seed(rng.key_seed()),
+            state: Arc::default(),
         }
     }
 
@@ -128,21 +128,21 @@ impl WorkloadMarket {
 
     /// Adapts the market to a running ledger with `settings`, whose log before `start` is unknown to the checks.
     #[must_use]
-    pub fn joining(self, start: &Head, settings: &GovernedSettings) -> Self {
+    pub fn for_running_ledger(self, start: &Head, settings: &GovernedSettings) -> Self {
         // A transaction must not outlive the retention period. Using half of the period leaves room for clock
         // differences.
         let validity =
             settings.keep_history_ms.map_or(VALIDITY, |keep_ms| VALIDITY.min(Duration::from_millis(keep_ms / 2)));
         Self {
-            start: start.size,
+            head_size_min: start.size,
             validity,
             has_joint_commands: !settings.is_private,
             ..self.for_protocol(settings.protocol)
         }
     }
 
-    fn known(&self) -> MutexGuard<'_, MarketState> {
-        lock(&self.known)
+    fn state(&self) -> MutexGuard<'_, MarketState> {
+        lock(&self.state)
     }
 
     /// Picks a random trading party.
@@ -150,21 +150,21 @@ impl WorkloadMarket {
     /// # Panics
     /// Never: there is at least one party.
     #[must_use]
-    pub fn some_party(&self) -> Party {
-        self.dice.pick(&self.keys).expect("there are parties").party()
+    pub fn random_party(&self) -> Party {
+        self.rng.pick(&self.keys).expect("there are parties").party()
     }
 
-    pub(super) fn some_other(&self, than: Party) -> Party {
+    pub(super) fn random_party_except(&self, excluded: Party) -> Party {
         loop {
-            let party = self.some_party();
-            if party != than {
+            let party = self.random_party();
+            if party != excluded {
                 return party;
             }
         }
     }
 
-    pub(super) fn some_asset(&self) -> AssetType {
-        *self.dice.pick(&self.assets).expect("there are assets")
+    pub(super) fn random_asset(&self) -> AssetType {
+        *self.rng.pick(&self.assets).expect("there are assets")
     }
 
     /// Returns the parties whose single position serves as a register for the linearizability check.
@@ -175,156 +175,156 @@ impl WorkloadMarket {
 
     /// A party whose holdings are worth reading: a trading party or a register.
     #[must_use]
-    pub fn some_holder(&self) -> Party {
-        let register = self.dice.pick(&self.registers).map(SigningKey::party);
-        if self.dice.chance(400) { register.unwrap_or_else(|| self.some_party()) } else { self.some_party() }
+    pub fn random_holder(&self) -> Party {
+        let register = self.rng.pick(&self.registers).map(SigningKey::party);
+        if self.rng.chance(400) { register.unwrap_or_else(|| self.random_party()) } else { self.random_party() }
     }
 
     /// The transactions that create the registers and the hot position. Commit them before anything else.
     #[must_use]
-    pub fn preparations(&self) -> Vec<Transaction> {
+    pub fn setup_transactions(&self) -> Vec<Transaction> {
         let registers = self.registers.iter().map(|key| self.issue_to(key.party(), Quantity::new(1)));
-        registers.chain([self.issue_to(self.hot.party(), Quantity::new(HOT_QUANTITY))]).collect()
+        registers.chain([self.issue_to(self.hot_key.party(), Quantity::new(HOT_QUANTITY))]).collect()
     }
 
     /// The last known position of a random register.
-    pub(super) fn some_register(&self) -> Option<(Origin, Position)> {
-        let party = self.dice.pick(&self.registers)?.party();
-        self.known().contended.get(&party).copied()
+    pub(super) fn random_register(&self) -> Option<(Origin, Position)> {
+        let party = self.rng.pick(&self.registers)?.party();
+        self.state().contended_positions.get(&party).copied()
     }
 
     /// The last known hot position.
     pub(super) fn hot_position(&self) -> Option<(Origin, Position)> {
-        self.known().contended.get(&self.hot.party()).copied()
+        self.state().contended_positions.get(&self.hot_key.party()).copied()
     }
 
     /// Records a transaction that competes for a contended position, and the position that it would create.
-    pub(super) fn compete(&self, id: TransactionId, made: Position) {
-        self.known().competing.insert(id, made);
+    pub(super) fn record_competitor(&self, id: TransactionId, created: Position) {
+        self.state().competing_outputs.insert(id, created);
     }
 
     /// How many transactions the last seen head covers.
     #[must_use]
     pub fn seen_size(&self) -> Sequence {
-        self.seen().map(|seen| seen.size).unwrap_or_default()
+        self.last_seen_head().map(|seen| seen.size).unwrap_or_default()
     }
 
     pub(crate) fn key_of(&self, party: &Party) -> Option<&SigningKey> {
-        let all = self.keys.iter().chain(self.registers.iter()).chain([&self.hot]);
+        let all = self.keys.iter().chain(self.registers.iter()).chain([&self.hot_key]);
         all.into_iter().find(|key| key.party() == *party)
     }
 
     /// Picks a known position, which may already be spent. In 3 of 10 cases it stays in the list, so that another
     /// client also tries to spend it.
-    pub(super) fn some_position(&self) -> Option<(Origin, Position)> {
-        let mut known = self.known();
-        let found = *self.dice.pick(&known.positions)?;
-        if self.dice.chance(700) {
-            known.positions.retain(|other| other.0 != found.0);
+    pub(super) fn random_position(&self) -> Option<(Origin, Position)> {
+        let mut state = self.state();
+        let found = *self.rng.pick(&state.positions)?;
+        if self.rng.chance(700) {
+            state.positions.retain(|other| other.0 != found.0);
         }
         Some(found)
     }
 
     /// The newest known position of this owner and asset.
     pub(super) fn position_of(&self, owner: &Party, asset: &AssetType) -> Option<(Origin, Position)> {
-        let known = self.known();
-        let mut fitting = known.positions.iter().rev();
-        fitting.find(|(_, position)| position.owner == *owner && position.asset == *asset).copied()
+        let state = self.state();
+        let mut newest_first = state.positions.iter().rev();
+        newest_first.find(|(_, position)| position.owner == *owner && position.asset == *asset).copied()
     }
 
     /// Picks a known proposal, which may no longer be open.
-    pub(super) fn some_proposal(&self) -> Option<FundedTerms> {
-        let mut known = self.known();
-        let found = self.dice.pick(&known.proposals)?.clone();
-        if self.dice.chance(700) {
-            known.proposals.retain(|other| other.origin != found.origin);
+    pub(super) fn random_proposal(&self) -> Option<FundedTerms> {
+        let mut state = self.state();
+        let found = self.rng.pick(&state.proposals)?.clone();
+        if self.rng.chance(700) {
+            state.proposals.retain(|other| other.origin != found.origin);
         }
         Some(found)
     }
 
     pub(super) fn next_nonce(&self) -> u64 {
-        let mut known = self.known();
-        known.nonce += 1;
-        known.nonce
+        let mut state = self.state();
+        state.nonce += 1;
+        state.nonce
     }
 
     /// Returns `terms`, or sometimes the previous terms, which may have settled already.
     pub(super) fn maybe_repeat(&self, terms: Terms) -> Terms {
-        let mut known = self.known();
-        match known.last_terms.take().filter(|_| terms.nonce.is_multiple_of(3)) {
+        let mut state = self.state();
+        match state.last_terms.take().filter(|_| terms.nonce.is_multiple_of(3)) {
             Some(last) => last,
-            None => known.last_terms.insert(terms).clone(),
+            None => state.last_terms.insert(terms).clone(),
         }
     }
 
-    pub(super) fn seen(&self) -> Option<SeenHead> {
-        self.known().seen
+    pub(super) fn last_seen_head(&self) -> Option<SeenHead> {
+        self.state().last_seen_head
     }
 
     /// Records a head that a client has observed.
-    pub fn see(&self, head: &Head) {
-        if head.size >= self.start {
-            self.known().seen = Some(SeenHead { size: head.size, log_root: head.log_root });
+    pub fn observe_head(&self, head: &Head) {
+        if head.size >= self.head_size_min {
+            self.state().last_seen_head = Some(SeenHead { size: head.size, log_root: head.log_root });
         }
     }
 
     /// Records the outputs of committed transactions.
-    pub fn learn(&self, members: &[Transaction], answers: &[Option<ReportedOutcome>]) {
-        for (member, answer) in members.iter().zip(answers) {
-            if let Some(ReportedOutcome::Sequenced(record)) = answer {
-                self.learn_contended(member, &record.outcome);
+    pub fn record_outcomes(&self, members: &[Transaction], outcomes: &[Option<ReportedOutcome>]) {
+        for (member, reported) in members.iter().zip(outcomes) {
+            if let Some(ReportedOutcome::Sequenced(record)) = reported {
+                self.update_contended(member, &record.outcome);
             }
-            if let Some(ReportedOutcome::Sequenced(record)) = answer
+            if let Some(ReportedOutcome::Sequenced(record)) = reported
                 && let (RecordedOutcome::Committed { .. }, Intent::Movements(movements)) =
                     (&record.outcome, &member.body.intent)
             {
                 let proposed = movements.terms.iter().find(|entry| entry.action == TermsAction::Propose);
                 for (index, contract) in (0_u16..).zip(&movements.outputs) {
                     let origin = Origin { transaction: record.transaction, index };
-                    self.remember(origin, contract, proposed.map(|entry| &entry.terms));
+                    self.record_output(origin, contract, proposed.map(|entry| &entry.terms));
                 }
             }
         }
     }
 
     /// Updates the last known contended position, from the winner itself or from a loser that names it.
-    fn learn_contended(&self, member: &Transaction, outcome: &RecordedOutcome) {
-        let mut known = self.known();
-        let (winner, made) = match outcome {
+    fn update_contended(&self, member: &Transaction, outcome: &RecordedOutcome) {
+        let mut state = self.state();
+        let (winner, created) = match outcome {
             RecordedOutcome::Committed { .. } => (member.id(), first_position(member)),
             RecordedOutcome::Rejected(Rejection::InputSpent { winner, .. }) => {
-                (*winner, known.competing.get(winner).copied())
+                (*winner, state.competing_outputs.get(winner).copied())
             }
             RecordedOutcome::Rejected(_) => return,
         };
-        let Some(made) = made.filter(|made| self.is_contended(&made.owner)) else { return };
-        let current = known.contended.get(&made.owner).map(|(origin, _)| *origin);
+        let Some(created) = created.filter(|created| self.is_contended(&created.owner)) else { return };
+        let current = state.contended_positions.get(&created.owner).map(|(origin, _)| *origin);
         // a current position that this transaction did not try to spend is newer than the result of this race
-        let competed = match &member.body.intent {
+        let spent_origin = match &member.body.intent {
             Intent::Movements(movements) => movements.inputs.first().map(|input| input.origin),
             Intent::Command(_) => None,
         };
-        if current == competed {
-            known.contended.insert(made.owner, (Origin { transaction: winner, index: 0 }, made));
+        if current == spent_origin {
+            state.contended_positions.insert(created.owner, (Origin { transaction: winner, index: 0 }, created));
         }
     }
 
     fn is_contended(&self, party: &Party) -> bool {
-        self.hot.party() == *party || self.registers.iter().any(|key| key.party() == *party)
+        self.hot_key.party() == *party || self.registers.iter().any(|key| key.party() == *party)
     }
 
-    fn remember(&self, origin: Origin, contract: &Contract, terms: Option<&Terms>) {
-        let mut known = self.known();
+    fn record_output(&self, origin: Origin, contract: &Contract, terms: Option<&Terms>) {
+        let mut state = self.state();
         match (contract, terms) {
             (Contract::Position(position), _) if self.is_contended(&position.owner) => {}
-            (Contract::Position(position), _) => known.positions.push((origin, *position)),
+            (Contract::Position(position), _) => state.positions.push((origin, *position)),
             (Contract::Allocation(allocation), Some(terms)) => {
-                known.proposals.push(FundedTerms { terms: terms.clone(), origin, allocation: *allocation });
+                state.proposals.push(FundedTerms { terms: terms.clone(), origin, allocation: *allocation });
             }
             (Contract::Allocation(_), None) | (Contract::Grant(_), _) => {}
         }
-        if known.positions.len() > POSITIONS_MAX {
-            known.positions.remove(0);
+        if state.positions.len() > POSITIONS_MAX {
+            state.positions.remove(0);
         }
     }
 }

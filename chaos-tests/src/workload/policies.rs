@@ -67,23 +67,25 @@ impl PolicyWorkload {
         self.connection.is_stopping.store(true, Ordering::Relaxed);
         findings.count_checks(Property::Recovery, self.tasks.len());
         let joined = async {
-            while let Some(ended) = self.tasks.join_next().await {
-                if let Err(panic) = ended {
-                    findings
-                        .violation(Property::NoUnexpectedExits, format!("a client that rotates keys failed: {panic}"));
+            while let Some(result) = self.tasks.join_next().await {
+                if let Err(panic) = result {
+                    findings.record_violation(
+                        Property::NoUnexpectedExits,
+                        format!("a client that rotates keys failed: {panic}"),
+                    );
                 }
             }
         };
         if timeout(RECOVERY_TIMEOUT, joined).await.is_err() {
-            let what = format!(
+            let message = format!(
                 "requests with valid keys still fail {RECOVERY_TIMEOUT:?} after the last fault: {}",
                 self.connection.describe_retries()
             );
-            findings.violation(Property::Recovery, what);
+            findings.record_violation(Property::Recovery, message);
         }
         self.tasks.shutdown().await;
         self.connection.ledger.close().await;
-        self.connection.journal.ignore_answers();
+        self.connection.journal.ignore_responses();
     }
 
     /// How often each kind of step has completed.
@@ -99,25 +101,25 @@ impl PolicyWorkload {
 
 /// Takes random steps, and ends with a recovery. After each step, a new party takes over with the given probability.
 async fn keep_rotating(connection: Arc<PolicyConnection>, mut owner: Owner, replaced_per_mille: u32) {
-    while let Some(&step) = connection.dice.pick(&OwnerStep::ALL).filter(|_| connection.is_running()) {
-        sleep(connection.dice.pause(&THINK_TIME)).await;
-        Box::pin(owner.take(step)).await;
-        if connection.dice.chance(replaced_per_mille) {
+    while let Some(&step) = connection.rng.pick(&OwnerStep::ALL).filter(|_| connection.is_running()) {
+        sleep(connection.rng.duration_between(&THINK_TIME)).await;
+        Box::pin(owner.run_step(step)).await;
+        if connection.rng.chance(replaced_per_mille) {
             owner = Owner::new(&connection);
         }
     }
-    Box::pin(owner.take(OwnerStep::Recover)).await;
+    Box::pin(owner.run_step(OwnerStep::Recover)).await;
 }
 
 /// Repeatedly sends requests with previously used keys. Prefers the newest keys, so that the requests race with their
 /// rotation.
 async fn keep_trying_old_keys(connection: Arc<PolicyConnection>) {
     while connection.is_running() {
-        sleep(connection.dice.pause(&THINK_TIME) / 2).await;
+        sleep(connection.rng.duration_between(&THINK_TIME) / 2).await;
         let keys = {
             let used = lock(&connection.used_keys);
-            let skipped = if connection.dice.chance(600) { used.len().saturating_sub(4) } else { 0 };
-            connection.dice.pick(&used[skipped..]).cloned()
+            let skipped = if connection.rng.chance(600) { used.len().saturating_sub(4) } else { 0 };
+            connection.rng.pick(&used[skipped..]).cloned()
         };
         if let Some(keys) = keys {
             connection.try_keys(&keys).await;

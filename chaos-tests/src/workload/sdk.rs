@@ -53,15 +53,15 @@ impl SdkApplications {
     pub(crate) async fn open(
         environment: Box<dyn DriverEnvironment>,
         clock: Arc<dyn Clock>,
-        dice: SeededRng,
+        rng: SeededRng,
     ) -> anyhow::Result<Self> {
-        let seeds = [(); 4].map(|()| dice.key_seed());
+        let seeds = [(); 4].map(|()| rng.key_seed());
         let parties = seeds.map(|seed| Key::from_seed(seed).party());
         let [issuer, first, second, merchant] = parties.map(|party| party.to_string());
         let accounts = [&issuer, &first, &second].into_iter().cloned().zip(seeds.map(hex::encode));
-        let pool = Arc::new(ClientPool::new(environment, dice.branch(), accounts.collect()));
+        let pool = Arc::new(ClientPool::new(environment, rng.fork(), accounts.collect()));
         let (traders, references) = ([first, second], AtomicU64::new(1));
-        let scenarios = Arc::new(Scenarios { pool, dice, clock, issuer, traders, merchant, references });
+        let scenarios = Arc::new(Scenarios { pool, rng, clock, issuer, traders, merchant, next_reference: references });
         let applications = Self { parties, scenarios, is_stopping: Arc::default() };
         let prepared = timeout(START_TIMEOUT, applications.prepare()).await;
         prepared.with_context(|| format!("the drivers did not issue the initial funds within {START_TIMEOUT:?}"))??;
@@ -93,11 +93,11 @@ impl SdkApplications {
                 have_faults_ended.store(true, Ordering::Relaxed);
             };
             let working = async {
-                join_all((0..WORKERS).map(|_| work(&scenarios, [&is_stopping, &have_faults_ended]))).await;
+                join_all((0..WORKERS).map(|_| run_scenarios(&scenarios, [&is_stopping, &have_faults_ended]))).await;
                 has_work_ended.store(true, Ordering::Relaxed);
             };
             let reading =
-                join_all(scenarios.traders.each_ref().map(|party| follow(&scenarios, party, &has_work_ended)));
+                join_all(scenarios.traders.each_ref().map(|party| follow_events(&scenarios, party, &has_work_ended)));
             join(injecting, join(working, reading)).await;
         }));
     }
@@ -106,18 +106,18 @@ impl SdkApplications {
     pub(crate) async fn finish(self, findings: &mut CheckResults) -> Vec<SdkCall> {
         self.is_stopping.store(true, Ordering::Relaxed);
         let (pool, deadline) = (&self.scenarios.pool, Instant::now() + RECOVERY_TIMEOUT);
-        while pool.tasks.running() > 0 && pool.crash.get().is_none() && Instant::now() < deadline {
+        while pool.tasks.running() > 0 && pool.unexpected_failure.get().is_none() && Instant::now() < deadline {
             sleep(RETRY_PAUSE).await;
         }
         findings.count_checks(Property::Recovery, WORKERS + self.scenarios.traders.len());
-        if let Some(crash) = pool.crash.get() {
-            findings.violation(Property::NoUnexpectedExits, format!("an application failed: {crash}"));
+        if let Some(crash) = pool.unexpected_failure.get() {
+            findings.record_violation(Property::NoUnexpectedExits, format!("an application failed: {crash}"));
         } else if pool.tasks.running() > 0 {
-            let what = format!(
+            let message = format!(
                 "applications still lack a definite result or an event {RECOVERY_TIMEOUT:?} after the last fault: {}",
                 pool.describe_activity()
             );
-            findings.violation(Property::Recovery, what);
+            findings.record_violation(Property::Recovery, message);
         }
         pool.shut_down();
         lock(&pool.calls).clone()
@@ -132,27 +132,27 @@ impl Drop for SdkApplications {
 
 /// Injects each fault once, and then random faults.
 async fn inject(scenarios: &Scenarios, faults: &[ClientFault], is_stopping: &AtomicBool) {
-    let (dice, mut first_round) = (scenarios.dice.branch(), faults.iter());
-    let draw = || dice.pick(faults).filter(|_| !is_stopping.load(Ordering::Relaxed));
+    let (rng, mut first_round) = (scenarios.rng.fork(), faults.iter());
+    let draw = || rng.pick(faults).filter(|_| !is_stopping.load(Ordering::Relaxed));
     while let Some(fault) = first_round.next().or_else(draw) {
-        if let Err(error) = fault.inject(&scenarios.pool, &dice).await {
-            scenarios.pool.crash.get_or_init(|| format!("a process did not start: {error:#}"));
+        if let Err(error) = fault.inject(&scenarios.pool, &rng).await {
+            scenarios.pool.unexpected_failure.get_or_init(|| format!("a process did not start: {error:#}"));
             return;
         }
     }
 }
 
 /// Runs one scenario after another until both flags are set.
-async fn work(scenarios: &Scenarios, until: [&AtomicBool; 2]) {
-    let is_over = || until.iter().all(|flag| flag.load(Ordering::Relaxed));
+async fn run_scenarios(scenarios: &Scenarios, stop_flags: [&AtomicBool; 2]) {
+    let is_over = || stop_flags.iter().all(|flag| flag.load(Ordering::Relaxed));
     for _ in (0..).take_while(|done| *done < SCENARIOS_MIN || !is_over()) {
         Box::pin(scenarios.run_one()).await;
-        sleep(scenarios.dice.pause(&THINK_TIME)).await;
+        sleep(scenarios.rng.duration_between(&THINK_TIME)).await;
     }
 }
 
 /// Reads all of a party's events. Each read resumes from the stored cursor, in any process.
-async fn follow(scenarios: &Scenarios, party: &str, has_work_ended: &AtomicBool) {
+async fn follow_events(scenarios: &Scenarios, party: &str, has_work_ended: &AtomicBool) {
     let mut cursor = None;
     while !has_work_ended.load(Ordering::Relaxed) {
         scenarios.read_events(party, &mut cursor).await;

@@ -48,31 +48,31 @@ struct SwapTrader {
 #[derive(Debug)]
 pub(crate) struct SwapTraders {
     client: Client,
-    dice: SeededRng,
+    rng: SeededRng,
     traders: Vec<SwapTrader>,
     /// The groups that swap jointly: each party with the next party, and each party with the next two.
-    circles: Vec<(Vec<Party>, JointSwaps)>,
-    cheat: CheatingCounterparty,
+    joint_groups: Vec<(Vec<Party>, JointSwaps)>,
+    cheater: CheatingCounterparty,
     assets: [AssetType; 2],
     books: Mutex<SwapBooks>,
 }
 
 impl SwapTraders {
     /// Issues the initial positions, and opens the strategies.
-    pub(crate) async fn open(client: Client, dice: SeededRng) -> anyhow::Result<Arc<Self>> {
-        let key = || Key::from_seed(dice.key_seed());
-        let (issuer, cheat, keys) = (key(), key(), STRATEGIES.map(|_| key()));
+    pub(crate) async fn open(client: Client, rng: SeededRng) -> anyhow::Result<Arc<Self>> {
+        let key = || Key::from_seed(rng.key_seed());
+        let (issuer, cheater, keys) = (key(), key(), STRATEGIES.map(|_| key()));
         let asset = |symbol: &str| anyhow::Ok(AssetType { issuer: issuer.party(), symbol: symbol.parse()? });
         let assets = [asset("STOCK")?, asset("CASH")?];
         let mut funding = client.begin().await?;
         for asset in assets {
-            funding.grant(asset, cheat.party());
+            funding.grant(asset, cheater.party());
             for key in &keys {
                 funding.issue(asset, key.party(), Quantity::new(INITIAL_HOLDING)).grant(asset, key.party());
             }
         }
         let funding = funding.prepare()?;
-        let cheat = CheatingCounterparty::new(cheat, &funding.outputs());
+        let cheater = CheatingCounterparty::new(cheater, &funding.outputs());
         let outcome = client.submit(&funding.sign(&issuer)?.finish()?).await;
         anyhow::ensure!(outcome.is_committed(), "funding the swap traders failed: {outcome:?}");
         let options = StrategyOptions { patience: STRATEGY_TIMEOUT, ..StrategyOptions::default() };
@@ -81,49 +81,49 @@ impl SwapTraders {
             let strategy = open(&client, key, &name.parse().context("a strategy")?, &options).await?;
             traders.push(SwapTrader { name, swapper: strategy.swapper()?, strategy });
         }
-        let mut circles = Vec::new();
+        let mut joint_groups = Vec::new();
         for (first, size) in (0..traders.len()).flat_map(|first| [(first, 2), (first, 3)]) {
-            let circle = traders.iter().cycle().skip(first).take(size).map(|trader| trader.swapper.clone());
-            circles.push((circle.clone().map(|swapper| swapper.party()).collect(), JointSwaps::open(circle)?));
+            let group = traders.iter().cycle().skip(first).take(size).map(|trader| trader.swapper.clone());
+            joint_groups.push((group.clone().map(|swapper| swapper.party()).collect(), JointSwaps::open(group)?));
         }
-        let books = Mutex::new(SwapBooks::of(traders.iter().map(|trader| trader.swapper.party())));
-        Ok(Arc::new(Self { client, dice, traders, circles, cheat, assets, books }))
+        let books = Mutex::new(SwapBooks::new(traders.iter().map(|trader| trader.swapper.party())));
+        Ok(Arc::new(Self { client, rng, traders, joint_groups, cheater, assets, books }))
     }
 
     /// Runs random swaps while `is_running` returns true.
-    pub(crate) async fn trade(self: Arc<Self>, goes_on: impl Fn() -> bool) {
-        join_all((0..CONCURRENT_SWAPS).map(|_| self.keep_trading(&goes_on))).await;
+    pub(crate) async fn trade(self: Arc<Self>, is_running: impl Fn() -> bool) {
+        join_all((0..CONCURRENT_SWAPS).map(|_| self.keep_trading(&is_running))).await;
     }
 
-    async fn keep_trading(&self, goes_on: &impl Fn() -> bool) {
-        while goes_on() {
-            sleep(self.dice.pause(&THINK_TIME)).await;
-            let (Some(first), Some(second)) = (self.dice.pick(&self.traders), self.dice.pick(&self.traders)) else {
+    async fn keep_trading(&self, is_running: &impl Fn() -> bool) {
+        while is_running() {
+            sleep(self.rng.duration_between(&THINK_TIME)).await;
+            let (Some(first), Some(second)) = (self.rng.pick(&self.traders), self.rng.pick(&self.traders)) else {
                 return;
             };
             if first.name == second.name {
-                self.offer_to_cheat(&first.swapper).await;
-            } else if self.dice.chance(400) {
+                self.offer_to_cheater(&first.swapper).await;
+            } else if self.rng.chance(400) {
                 self.swap_jointly().await;
             } else {
-                let terms = self.agree(&[first.swapper.party(), second.swapper.party()]);
-                for _ in 0..if self.dice.chance(150) { 2 } else { 1 } {
-                    self.swap(&first.swapper, &second.swapper, &terms, self.dice.chance(60)).await;
+                let terms = self.agree_terms(&[first.swapper.party(), second.swapper.party()]);
+                for _ in 0..if self.rng.chance(150) { 2 } else { 1 } {
+                    self.swap(&first.swapper, &second.swapper, &terms, self.rng.chance(60)).await;
                 }
             }
         }
     }
 
     /// Terms in which each party pays the next one.
-    fn agree(&self, parties: &[Party]) -> Terms {
-        let assets = self.assets.iter().cycle().skip(usize::from(self.dice.chance(500)));
+    fn agree_terms(&self, parties: &[Party]) -> Terms {
+        let assets = self.assets.iter().cycle().skip(usize::from(self.rng.chance(500)));
         let payments = parties.iter().zip(parties.iter().cycle().skip(1)).zip(assets);
         let leg = |((payer, receiver), asset): ((&Party, &Party), &AssetType)| {
-            let quantity = Quantity::new(i128::from(self.dice.between(1..=1_000)));
+            let quantity = Quantity::new(i128::from(self.rng.between(1..=1_000)));
             Leg { payer: *payer, receiver: *receiver, asset: *asset, quantity }
         };
-        let terms = Terms { legs: payments.map(leg).collect(), nonce: self.dice.number() };
-        lock(&self.books).agree(&terms);
+        let terms = Terms { legs: payments.map(leg).collect(), nonce: self.rng.next_u64() };
+        lock(&self.books).record_agreement(&terms);
         terms
     }
 
@@ -132,7 +132,7 @@ impl SwapTraders {
         let number = if terms.nonce.is_multiple_of(16) { terms.nonce % 3 } else { terms.nonce };
         let reference: SettlementReference =
             format!("S-{number}").parse().expect("a letter and digits are a reference");
-        lock(&self.books).give(terms, party, reference.clone());
+        lock(&self.books).record_reference(terms, party, reference.clone());
         reference
     }
 
@@ -142,64 +142,66 @@ impl SwapTraders {
 
     /// Runs one swap over a channel. With `abandons`, the offering party never submits. Returns whether the SDK
     /// reported a settlement to both parties.
-    async fn swap(&self, offering: &Swapper, accepting: &Swapper, terms: &Terms, vanishes: bool) -> bool {
+    async fn swap(&self, offering: &Swapper, accepting: &Swapper, terms: &Terms, abandons: bool) -> bool {
         let Ok(open) = offering.offer(terms.clone(), &self.options(terms, offering)).await else { return false };
         let offer = SwapOffer::decode(&open.offer().encode()).expect("it was just encoded");
-        sleep(self.dice.pause(&CHANNEL_DELAY)).await;
+        sleep(self.rng.duration_between(&CHANNEL_DELAY)).await;
         let Ok((acceptance, accepted)) = accepting.accept(&offer, terms, &self.options(terms, accepting)).await else {
             return false;
         };
         let acceptance = SwapAcceptance::decode(&acceptance.encode()).expect("it was just encoded");
         let submitted = async {
-            sleep(self.dice.pause(&CHANNEL_DELAY)).await;
-            Some((!vanishes).then_some(open)?.settle(&acceptance).ok()?.await)
+            sleep(self.rng.duration_between(&CHANNEL_DELAY)).await;
+            Some((!abandons).then_some(open)?.settle(&acceptance).ok()?.await)
         };
         let (accepted, submitted) = join(accepted, submitted).await;
         let mut books = lock(&self.books);
         for result in submitted.iter().chain([&accepted]) {
-            books.tell(terms, Some(acceptance.transaction()), result.as_ref());
+            books.record_result(terms, Some(acceptance.transaction()), result.as_ref());
         }
         accepted.is_ok() && submitted.is_some_and(|result| result.is_ok())
     }
 
-    async fn offer_to_cheat(&self, offering: &Swapper) {
-        let terms = self.agree(&[offering.party(), self.cheat.party()]);
+    async fn offer_to_cheater(&self, offering: &Swapper) {
+        let terms = self.agree_terms(&[offering.party(), self.cheater.party()]);
         let Ok(open) = offering.offer(terms.clone(), &self.options(&terms, offering)).await else { return };
         let Ok(context) = self.client.context().await else { return };
-        let Some(acceptance) = self.cheat.answer(&context, open.offer(), &self.dice) else { return };
+        let Some(acceptance) = self.cheater.respond(&context, open.offer(), &self.rng) else { return };
         if let Ok(submitted) = open.settle(&acceptance) {
             let result = submitted.await;
-            lock(&self.books).tell(&terms, Some(acceptance.transaction()), result.as_ref());
+            lock(&self.books).record_result(&terms, Some(acceptance.transaction()), result.as_ref());
         }
     }
 
     /// Submits a burst of joint swaps within one group of parties, in both directions.
     async fn swap_jointly(&self) {
-        let Some((parties, swaps)) = self.dice.pick(&self.circles) else { return };
+        let Some((parties, swaps)) = self.rng.pick(&self.joint_groups) else { return };
         let mut parties = parties.clone();
         let mut pending = Vec::new();
-        for _ in 0..self.dice.between(1..=8) {
+        for _ in 0..self.rng.between(1..=8) {
             parties.reverse();
-            let terms = self.agree(&parties);
+            let terms = self.agree_terms(&parties);
             let references = parties.iter().map(|party| (*party, self.reference(&terms, *party))).collect();
             pending.push((swaps.settle(terms.clone(), references), terms));
         }
         for (settlement, terms) in pending {
             let result = settlement.await.map_err(|fault| fault.reason);
-            lock(&self.books).tell(&terms, None, result.as_ref());
+            lock(&self.books).record_result(&terms, None, result.as_ref());
         }
     }
 
     /// Checks after the faults that every party swaps again, and that every claim ends.
-    pub(crate) async fn recover(&self, findings: &mut CheckResults) {
+    pub(crate) async fn check_recovery(&self, findings: &mut CheckResults) {
         let deadline = Instant::now() + RECOVERY_TIMEOUT;
         findings.count_checks(Property::Recovery, 2 * self.traders.len());
         for (trader, next) in self.traders.iter().zip(self.traders.iter().cycle().skip(1)) {
             let parties = [trader.swapper.party(), next.swapper.party()];
-            while !self.swap(&trader.swapper, &next.swapper, &self.agree(&parties), false).await {
+            while !self.swap(&trader.swapper, &next.swapper, &self.agree_terms(&parties), false).await {
                 if Instant::now() > deadline {
-                    return findings
-                        .violation(Property::Recovery, format!("{} does not swap after the faults", trader.name));
+                    return findings.record_violation(
+                        Property::Recovery,
+                        format!("{} does not swap after the faults", trader.name),
+                    );
                 }
                 sleep(Duration::from_millis(200)).await;
             }
@@ -207,7 +209,8 @@ impl SwapTraders {
         for SwapTrader { name, strategy, .. } in &self.traders {
             while strategy.stocks().values().any(|stock| stock.claimed_positions > 0) {
                 if Instant::now() > deadline {
-                    return findings.violation(Property::Recovery, format!("a claim of {name} is never released"));
+                    return findings
+                        .record_violation(Property::Recovery, format!("a claim of {name} is never released"));
                 }
                 sleep(Duration::from_millis(200)).await;
             }
@@ -216,7 +219,7 @@ impl SwapTraders {
 
     /// Compares the traders' records with the committed transactions. Transactions at or after log position `log_size`
     /// may have been resubmitted after the run, so they do not contradict a reported failure.
-    pub(crate) fn check(&self, committed: &[(Sequence, Body)], ordered: Sequence, findings: &mut CheckResults) {
-        lock(&self.books).check(committed, ordered, findings);
+    pub(crate) fn check(&self, committed: &[(Sequence, Body)], log_size: Sequence, findings: &mut CheckResults) {
+        lock(&self.books).check(committed, log_size, findings);
     }
 }

@@ -85,17 +85,17 @@ impl WorkloadMarket {
     /// Draws a client's next submission, or several submissions that race each other.
     #[must_use]
     pub fn draw(&self) -> Vec<Vec<Transaction>> {
-        self.draw_of(&TRADE_MIX)
+        self.draw_from(&TRADE_MIX)
     }
 
     /// Like [`Self::draw`], from these kinds only. A kind that is listed twice is drawn twice as often.
     #[must_use]
-    pub fn draw_of(&self, kinds: &[TradeKind]) -> Vec<Vec<Transaction>> {
+    pub fn draw_from(&self, kinds: &[TradeKind]) -> Vec<Vec<Transaction>> {
         let single = |body: Option<Body>| body.map(|body| vec![vec![self.sign(body)]]);
-        let drawn = match self.dice.pick(kinds).copied().unwrap_or(TradeKind::Issue) {
+        let drawn = match self.rng.pick(kinds).copied().unwrap_or(TradeKind::Issue) {
             TradeKind::Issue => None,
             TradeKind::Register => self.replace_register().map(|write| vec![vec![write]]),
-            TradeKind::Hot => self.settle_hot().map(|settlement| vec![vec![settlement]]),
+            TradeKind::Hot => self.pay_from_hot_position().map(|settlement| vec![vec![settlement]]),
             TradeKind::Transfer => single(self.transfer()),
             TradeKind::DoubleSpend => self.double_spend(),
             TradeKind::Propose => single(self.propose()),
@@ -103,34 +103,34 @@ impl WorkloadMarket {
             TradeKind::ReturnAllocation => single(self.return_allocation()),
             TradeKind::Group => self.group(),
             TradeKind::Command => single(Some(self.command())),
-            TradeKind::Forgery => self.transfer().map(|transfer| vec![vec![self.sign_falsely(transfer)]]),
+            TradeKind::Forgery => self.transfer().map(|transfer| vec![vec![self.with_invalid_signatures(transfer)]]),
         };
         drawn.unwrap_or_else(|| vec![vec![self.issue()]])
     }
 
     /// Issues some asset to some party.
     pub fn issue(&self) -> Transaction {
-        self.issue_to(self.some_party(), Quantity::new(i128::from(self.dice.between(100..=10_000))))
+        self.issue_to(self.random_party(), Quantity::new(i128::from(self.rng.between(100..=10_000))))
     }
 
     /// Issues one unit to each of this many new parties. Their keys make the transaction large even when it is packed.
     #[must_use]
     pub fn wide_issue(&self, receivers: u16) -> Transaction {
-        let asset = self.some_asset();
+        let asset = self.random_asset();
         let position =
-            |_| Position { asset, owner: Party::from_bytes(self.dice.key_seed()), quantity: Quantity::new(1) };
+            |_| Position { asset, owner: Party::from_bytes(self.rng.key_seed()), quantity: Quantity::new(1) };
         let movements = Movements {
             outputs: (0..receivers).map(position).map(Contract::Position).collect(),
             supply: vec![SupplyChange { asset, quantity: Quantity::new(i128::from(receivers)) }],
             ..Movements::default()
         };
         let body = self.body(vec![asset.issuer], Intent::Movements(movements));
-        self.sign(Body { valid_until: self.time_in(Duration::from_secs(300)), ..body })
+        self.sign(Body { valid_until: self.time_from_now(Duration::from_secs(300)), ..body })
     }
 
     /// Issues some asset to this party.
     pub(super) fn issue_to(&self, owner: Party, quantity: Quantity) -> Transaction {
-        let asset = self.some_asset();
+        let asset = self.random_asset();
         let position = Position { asset, owner, quantity };
         self.sign(self.body(
             vec![asset.issuer],
@@ -144,68 +144,71 @@ impl WorkloadMarket {
 
     /// Replaces a register's position by a new one. Of all transactions that spend the same position, at most one wins.
     fn replace_register(&self) -> Option<Transaction> {
-        let (origin, position) = self.some_register()?;
+        let (origin, position) = self.random_register()?;
         let outputs = vec![Contract::Position(position)];
         let movements = Movements { inputs: vec![spend(origin, position)], outputs, ..Movements::default() };
         let transaction = self.sign(self.body(vec![position.owner], Intent::Movements(movements)));
-        self.compete(transaction.id(), position);
+        self.record_competitor(transaction.id(), position);
         Some(transaction)
     }
 
     /// Pays one unit out of the hot position, and returns the rest to its owner.
-    fn settle_hot(&self) -> Option<Transaction> {
+    fn pay_from_hot_position(&self) -> Option<Transaction> {
         let (origin, position) = self.hot_position()?;
         let one = Quantity::new(1);
         let rest = Position { quantity: position.quantity.checked_sub(one)?, ..position };
-        let paid = Position { owner: self.some_party(), quantity: one, ..position };
+        let paid = Position { owner: self.random_party(), quantity: one, ..position };
         let outputs = vec![Contract::Position(rest), Contract::Position(paid)];
         let movements = Movements { inputs: vec![spend(origin, position)], outputs, ..Movements::default() };
         let transaction = self.sign(self.body(vec![position.owner], Intent::Movements(movements)));
-        self.compete(transaction.id(), rest);
+        self.record_competitor(transaction.id(), rest);
         Some(transaction)
     }
 
     fn transfer(&self) -> Option<Body> {
-        let (origin, position) = self.some_position()?;
-        Some(self.referenced(self.pay(origin, position, self.some_other(position.owner)), ReferenceTarget::Payment(0)))
+        let (origin, position) = self.random_position()?;
+        Some(self.with_optional_reference(
+            self.pay(origin, position, self.random_party_except(position.owner)),
+            ReferenceTarget::Payment(0),
+        ))
     }
 
     /// Pays a part of a position to this party, and returns the rest to its owner.
     fn pay(&self, origin: Origin, position: Position, to: Party) -> Body {
-        let paid = self.part_of(position.quantity);
+        let paid = self.random_part_of(position.quantity);
         let mut outputs = vec![Contract::Position(Position { owner: to, quantity: paid, ..position })];
-        outputs.extend(change(&position, paid));
+        outputs.extend(change_output(&position, paid));
         let movements = Movements { inputs: vec![spend(origin, position)], outputs, ..Movements::default() };
         self.body(vec![position.owner], Intent::Movements(movements))
     }
 
-    fn part_of(&self, quantity: Quantity) -> Quantity {
-        let whole = u64::try_from(quantity.minor_units()).unwrap_or(1).max(1);
-        Quantity::new(i128::from(self.dice.between(1..=whole)))
+    fn random_part_of(&self, quantity: Quantity) -> Quantity {
+        let total = u64::try_from(quantity.minor_units()).unwrap_or(1).max(1);
+        Quantity::new(i128::from(self.rng.between(1..=total)))
     }
 
     /// Two payments that spend the same position: at most one can commit.
     fn double_spend(&self) -> Option<Vec<Vec<Transaction>>> {
-        let (origin, position) = self.some_position()?;
-        let pay = || self.sign(self.pay(origin, position, self.some_other(position.owner)));
+        let (origin, position) = self.random_position()?;
+        let pay = || self.sign(self.pay(origin, position, self.random_party_except(position.owner)));
         Some(vec![vec![pay()], vec![pay()]])
     }
 
     /// Locks a position to terms under which another party shall pay another asset.
     fn propose(&self) -> Option<Body> {
-        let (origin, position) = self.some_position()?;
+        let (origin, position) = self.random_position()?;
         let payer = position.owner;
-        let counterparty = self.some_other(payer);
-        let asset = self.some_asset();
-        let quantity = self.part_of(position.quantity);
-        let wanted = Quantity::new(i128::from(self.dice.between(1..=50)));
+        let counterparty = self.random_party_except(payer);
+        let asset = self.random_asset();
+        let quantity = self.random_part_of(position.quantity);
+        let price = Quantity::new(i128::from(self.rng.between(1..=50)));
         let legs = vec![
             Leg { payer, receiver: counterparty, asset: position.asset, quantity },
-            Leg { payer: counterparty, receiver: payer, asset, quantity: wanted },
+            Leg { payer: counterparty, receiver: payer, asset, quantity: price },
         ];
         let terms = Terms { legs, nonce: self.next_nonce() };
         let lifetimes = [Duration::from_secs(2), Duration::from_secs(10), VALIDITY];
-        let lifetime = self.dice.pick(&lifetimes).copied().unwrap_or(VALIDITY);
+        let lifetime = self.rng.pick(&lifetimes).copied().unwrap_or(VALIDITY);
         let allocation = Allocation {
             terms: terms.id(),
             leg: 0,
@@ -213,33 +216,38 @@ impl WorkloadMarket {
             quantity,
             payer,
             return_to: payer,
-            expires_at: self.time_in(lifetime),
+            expires_at: self.time_from_now(lifetime),
         };
         let mut outputs = vec![Contract::Allocation(allocation)];
-        outputs.extend(change(&position, quantity));
+        outputs.extend(change_output(&position, quantity));
         let movements = Movements {
             inputs: vec![spend(origin, position)],
             outputs,
             terms: vec![TermsEntry { action: TermsAction::Propose, terms }],
             ..Movements::default()
         };
-        Some(self.referenced(self.body(vec![payer], Intent::Movements(movements)), ReferenceTarget::Terms(0)))
+        Some(
+            self.with_optional_reference(
+                self.body(vec![payer], Intent::Movements(movements)),
+                ReferenceTarget::Terms(0),
+            ),
+        )
     }
 
     /// Accepts a proposal and settles it: the payer of the second leg signs and spends a position.
     fn settle(&self) -> Option<Body> {
-        let FundedTerms { terms, origin, allocation } = self.some_proposal()?;
-        let (given, wanted) = (terms.legs.first()?, terms.legs.get(1)?);
-        let (funds, position) = self.position_of(&wanted.payer, &wanted.asset)?;
-        if position.quantity < wanted.quantity {
+        let FundedTerms { terms, origin, allocation } = self.random_proposal()?;
+        let (first_leg, second_leg) = (terms.legs.first()?, terms.legs.get(1)?);
+        let (funds, position) = self.position_of(&second_leg.payer, &second_leg.asset)?;
+        if position.quantity < second_leg.quantity {
             return None;
         }
         let pay =
             |leg: &Leg| Contract::Position(Position { asset: leg.asset, owner: leg.receiver, quantity: leg.quantity });
-        let mut outputs = vec![pay(given), pay(wanted)];
-        outputs.extend(change(&position, wanted.quantity));
+        let mut outputs = vec![pay(first_leg), pay(second_leg)];
+        outputs.extend(change_output(&position, second_leg.quantity));
         let locked = Input { origin, contract: Contract::Allocation(allocation), unlock: Unlock::Settle };
-        let signers = vec![wanted.payer];
+        let signers = vec![second_leg.payer];
         let movements = Movements {
             inputs: vec![locked, spend(funds, position)],
             outputs,
@@ -251,9 +259,9 @@ impl WorkloadMarket {
 
     /// Returns an allocation: withdrawn by its payer, rejected by its counterparty, or expired.
     fn return_allocation(&self) -> Option<Body> {
-        let FundedTerms { terms, origin, allocation } = self.some_proposal()?;
+        let FundedTerms { terms, origin, allocation } = self.random_proposal()?;
         let counterparty = terms.legs.first()?.receiver;
-        let (unlock, signers) = match self.dice.between(0..=2) {
+        let (unlock, signers) = match self.rng.between(0..=2) {
             0 => (Unlock::Withdraw, vec![allocation.payer]),
             1 => (Unlock::Reject, vec![counterparty]),
             _ => (Unlock::Expire, Vec::new()),
@@ -272,7 +280,7 @@ impl WorkloadMarket {
     /// Two transfers in an atomic group; in half of the cases the second spends an output of the first.
     fn group(&self) -> Option<Vec<Vec<Transaction>>> {
         let first = self.transfer()?;
-        let second = if self.dice.chance(500) { self.spend_pending(&first)? } else { self.transfer()? };
+        let second = if self.rng.chance(500) { self.spend_pending(&first)? } else { self.transfer()? };
         let mut bodies = vec![first, second];
         let group = AtomicGroupId::of(&bodies.iter().map(Body::id).collect::<Vec<_>>());
         bodies.iter_mut().for_each(|body| body.atomic = Some(group));
@@ -284,15 +292,15 @@ impl WorkloadMarket {
         let Intent::Movements(movements) = &transfer.intent else { return None };
         let Contract::Position(received) = *movements.outputs.first()? else { return None };
         let origin = Origin { transaction: transfer.id(), index: 0 };
-        Some(self.pay(origin, received, self.some_other(received.owner)))
+        Some(self.pay(origin, received, self.random_party_except(received.owner)))
     }
 
     fn command(&self) -> Body {
-        let from = self.some_party();
-        let to = self.some_other(from);
-        let (asset, other) = (self.some_asset(), self.some_asset());
-        let quantity = |max: u64| Quantity::new(i128::from(self.dice.between(1..=max)));
-        if self.dice.chance(700) || !self.has_joint_commands {
+        let from = self.random_party();
+        let to = self.random_party_except(from);
+        let (asset, other) = (self.random_asset(), self.random_asset());
+        let quantity = |max: u64| Quantity::new(i128::from(self.rng.between(1..=max)));
+        if self.rng.chance(700) || !self.has_joint_commands {
             let command = Command::Transfer { asset, from, to, quantity: quantity(500) };
             return self.body(vec![from], Intent::Command(command));
         }
@@ -305,21 +313,21 @@ impl WorkloadMarket {
 
     fn body(&self, mut signers: Vec<Party>, intent: Intent) -> Body {
         signers.sort_unstable();
-        let short = self.dice.chance(50);
+        let short = self.rng.chance(50);
         Body {
             cluster: self.identity.cluster,
             group: self.identity.group,
-            valid_until: self.time_in(if short { SHORT_VALIDITY } else { self.validity }),
+            valid_until: self.time_from_now(if short { SHORT_VALIDITY } else { self.validity }),
             nonce: self.next_nonce(),
             notes: Vec::new(),
             atomic: None,
-            seen_head: if self.dice.chance(200) { self.seen() } else { None },
+            seen_head: if self.rng.chance(200) { self.last_seen_head() } else { None },
             signers,
             intent,
         }
     }
 
-    fn referenced(&self, mut body: Body, target: ReferenceTarget) -> Body {
+    fn with_optional_reference(&self, mut body: Body, target: ReferenceTarget) -> Body {
         let is_due = self.has_references && body.nonce.is_multiple_of(REFERENCED_EVERY);
         if let Some(&party) = body.signers.first().filter(|_| is_due) {
             let reference = format!("R-{}", body.nonce % REFERENCES_PER_PARTY)
@@ -331,7 +339,7 @@ impl WorkloadMarket {
     }
 
     /// Returns the time that is `time` from now, by the client's clock, which is correct.
-    fn time_in(&self, time: Duration) -> LogTime {
+    fn time_from_now(&self, time: Duration) -> LogTime {
         let millis = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         LogTime::from_unix_millis(self.clock.unix_millis().saturating_add(millis))
     }
@@ -342,7 +350,7 @@ impl WorkloadMarket {
         Transaction { body, signatures }
     }
 
-    fn sign_falsely(&self, body: Body) -> Transaction {
+    fn with_invalid_signatures(&self, body: Body) -> Transaction {
         let mut transaction = self.sign(body);
         transaction.signatures.fill(Signature::from_bytes([7; 64]));
         transaction
@@ -353,7 +361,7 @@ fn spend(origin: Origin, position: Position) -> Input {
     Input { origin, contract: Contract::Position(position), unlock: Unlock::Owner }
 }
 
-fn change(position: &Position, paid: Quantity) -> Option<Contract> {
+fn change_output(position: &Position, paid: Quantity) -> Option<Contract> {
     let rest = position.quantity.checked_sub(paid).filter(|rest| rest.is_positive())?;
     Some(Contract::Position(Position { quantity: rest, ..*position }))
 }

@@ -3,26 +3,26 @@
 use chaos_tests::check::Property;
 use chaos_tests::{SimulationOptions, simulate};
 
-use crate::simulation::{seeds, simulate_many};
+use crate::simulation::{seed_count, simulate_many};
 
 fn with_archive(seed: u64) -> SimulationOptions {
     SimulationOptions { archive: true, ..SimulationOptions::new(seed) }
 }
 
 #[test]
-fn the_record_stays_whole_and_a_seed_has_one_trace() {
+fn the_archive_stays_complete_and_a_seed_is_reproducible() {
     let report = simulate(&with_archive(1));
-    assert!(report.is_sound(), "{report}");
+    assert!(report.has_passed(), "{report}");
     for property in [Property::GaplessProofs, Property::CompleteHistory, Property::Attestations] {
-        assert!(report.findings.checked(property) > 0, "{}: {report}", property.label());
+        assert!(report.findings.check_count(property) > 0, "{}: {report}", property.label());
     }
     assert_eq!(report.trace_hash, simulate(&with_archive(1)).trace_hash);
 }
 
 #[test]
 #[ignore = "long"]
-fn the_record_stays_whole_through_every_kind_of_recovery() {
-    let reports = simulate_many(seeds().div_ceil(4), &with_archive(1));
+fn the_archive_stays_complete_through_every_kind_of_recovery() {
+    let reports = simulate_many(seed_count().div_ceil(4), &with_archive(1));
     for tally in [
         "a key succeeds another",
         "a key starts without a predecessor",

@@ -23,20 +23,20 @@ type CommitSchedule = fn(u32) -> Option<u32>;
 /// Returns whether the availability check passes for a fault of at least three seconds, with one client that follows
 /// `commits` and another that always commits.
 async fn is_available(route: ClientRoute, commits: CommitSchedule) -> bool {
-    let (began, mut tasks) = (Instant::now(), JoinSet::new());
-    let monitor = AvailabilityMonitor::new(began, Duration::ZERO);
+    let (started_at, mut tasks) = (Instant::now(), JoinSet::new());
+    let monitor = AvailabilityMonitor::new(started_at, Duration::ZERO);
     for commits in [commits, Some] {
         let client = monitor.add_client(route);
         tasks.spawn(async move {
             for second in 1..100 {
                 sleep(SECOND).await;
-                commits(second).into_iter().for_each(|submitted| client.record_commit(began + SECOND * submitted));
+                commits(second).into_iter().for_each(|submitted| client.record_commit(started_at + SECOND * submitted));
             }
         });
     }
     let mut findings = CheckResults::default();
     monitor.observe("a fault", SECOND * 3, &mut findings).await;
-    assert_eq!(findings.checked(Property::Availability), 1);
+    assert_eq!(findings.check_count(Property::Availability), 1);
     !findings.is_violated()
 }
 
@@ -76,7 +76,7 @@ fn a_majority_must_be_healthy_and_fully_connected() {
 #[test]
 fn a_run_with_little_activity_is_undecided() {
     let passes = |duration_ms: u64, is_committing: fn(&u64) -> bool| {
-        let mut activity = CommitActivity::since(Duration::ZERO);
+        let mut activity = CommitActivity::starting_at(Duration::ZERO);
         (0..duration_ms)
             .step_by(10)
             .filter(is_committing)
@@ -97,18 +97,19 @@ fn a_run_with_little_activity_is_undecided() {
 #[test]
 fn clusters_commit_during_sustained_faults() {
     for kind in [SimFault::IsolateLeader, SimFault::BlockConnections, SimFault::ChangeDiskSpeed] {
-        let reports = simulate_many(2, &SimulationOptions { kinds: vec![kind], steps: 2, ..SimulationOptions::new(1) });
-        assert!(reports.iter().any(|report| report.findings.checked(Property::Availability) > 0), "{kind:?}");
+        let reports =
+            simulate_many(2, &SimulationOptions { fault_kinds: vec![kind], steps: 2, ..SimulationOptions::new(1) });
+        assert!(reports.iter().any(|report| report.findings.check_count(Property::Availability) > 0), "{kind:?}");
     }
 }
 
-pub(crate) fn impaired(seed: u64) -> SimulationOptions {
+pub(crate) fn with_impairments(seed: u64) -> SimulationOptions {
     SimulationOptions { impairments: true, steps: 1, ..SimulationOptions::new(seed) }
 }
 
 #[test]
 fn clusters_commit_during_generated_impairments() {
-    let reports = simulate_many(4, &impaired(1));
+    let reports = simulate_many(4, &with_impairments(1));
     assert!(reports.iter().any(|report| report.tallies.contains_key("impairments with a working majority")));
 }
 
@@ -123,7 +124,7 @@ fn the_required_progress_follows_from_the_properties() {
         let [sync, pause] = [sync_ms, pause_ms].map(Duration::from_millis);
         Impairments {
             rules: Vec::new(),
-            nodes: all.map(|id| (id, NodeProperties { is_down: false, sync, pause })).into(),
+            nodes: all.map(|id| (id, NodeProperties { is_down: false, sync_time: sync, pause })).into(),
         }
     };
     for (impairments, majority, allowance, elections_max) in [
@@ -142,6 +143,6 @@ fn the_required_progress_follows_from_the_properties() {
             allowance: SECOND * allowance,
             elections_max,
         };
-        assert_eq!(RequiredProgress::under(&impairments, &all, 1, 64_000), expected, "{impairments}");
+        assert_eq!(RequiredProgress::from_impairments(&impairments, &all, 1, 64_000), expected, "{impairments}");
     }
 }

@@ -10,18 +10,18 @@ use chaos_tests::check::{Property, PropertyViolation};
 pub(crate) struct BugSearch {
     pub(crate) name: String,
     /// A description of the bug.
-    pub(crate) sentence: &'static str,
+    pub(crate) description: &'static str,
     /// The test layer that must detect the bug.
     pub(crate) layer: &'static str,
     /// The properties of which at least one must be violated. Other violations do not count as a detection.
-    pub(crate) found_by: &'static [Property],
+    pub(crate) expected_properties: &'static [Property],
     /// Text that the violation message must contain, or empty if the property alone is specific enough.
-    pub(crate) words: &'static str,
+    pub(crate) expected_message: &'static str,
     /// Messages of production checks that stop a node because of this bug, which also counts as a detection. A panic,
     /// or a stop for any other reason, does not count.
-    pub(crate) stopped_by: &'static [&'static str],
+    pub(crate) expected_stop_messages: &'static [&'static str],
     /// The number of seeds within which the bug must be detected.
-    pub(crate) seeds: u64,
+    pub(crate) seeds_max: u64,
     /// Runs a seed with the bug.
     pub(crate) simulate: Box<dyn Fn(u64) -> SeedReport + Sync>,
 }
@@ -37,19 +37,26 @@ impl BugSearch {
     /// Whether this violation is the intended one.
     fn is_intended(&self, report: &SeedReport, violation: &PropertyViolation) -> bool {
         if violation.property != Property::NoUnexpectedExits {
-            return self.found_by.contains(&violation.property) && violation.what.contains(self.words);
+            return self.expected_properties.contains(&violation.property)
+                && violation.description.contains(self.expected_message);
         }
-        let checked = |reason: &String| self.stopped_by.iter().any(|words| reason.contains(words));
-        report.stopped.values().filter(|reason| checked(reason)).any(|reason| violation.what.ends_with(reason))
+        let is_expected_stop = |reason: &String| {
+            self.expected_stop_messages.iter().any(|expected_message| reason.contains(expected_message))
+        };
+        report
+            .stopped_nodes
+            .values()
+            .filter(|reason| is_expected_stop(reason))
+            .any(|reason| violation.description.ends_with(reason))
     }
 
     /// The first seed that finds the bug.
     pub(crate) fn find(&self) -> Option<Detection> {
         assert!(
-            !self.found_by.contains(&Property::NoUnexpectedExits),
+            !self.expected_properties.contains(&Property::NoUnexpectedExits),
             "a node may stop for unrelated reasons, so name the check that must stop it"
         );
-        (1..=self.seeds).find_map(|seed| {
+        (1..=self.seeds_max).find_map(|seed| {
             let report = (self.simulate)(seed);
             let violation = report.violations().iter().find(|violation| self.is_intended(&report, violation)).cloned();
             violation.map(|violation| Detection { seed, violation, report })
@@ -57,20 +64,21 @@ impl BugSearch {
     }
 
     /// A table row: the bug, the layer that had to find it, and the violation.
-    fn line(&self, found: Option<&Detection>) -> String {
-        let BugSearch { name, sentence, layer, seeds, .. } = self;
+    fn table_row(&self, found: Option<&Detection>) -> String {
+        let BugSearch { name, description, layer, seeds_max, .. } = self;
         let Some(Detection { seed, violation, report }) = found else {
-            return format!("| `{name}` | {sentence} | {layer}: NOT FOUND within {seeds} |");
+            return format!("| `{name}` | {description} | {layer}: NOT FOUND within {seeds_max} |");
         };
         let is_stop = violation.property == Property::NoUnexpectedExits;
         // without the check, the replica would have continued with a different state
-        let threatened = self.found_by.first().unwrap_or(&Property::EqualReplicas);
-        let by = if is_stop { threatened } else { &violation.property }.label();
-        let how = if is_stop { ", by a check that stops the node" } else { "" };
-        let what: String = violation.what.chars().take(160).collect();
-        let after = report.found_after().map(|(steps, faults)| format!("{steps} steps, {faults} faults"));
+        let threatened = self.expected_properties.first().unwrap_or(&Property::EqualReplicas);
+        let property_label = if is_stop { threatened } else { &violation.property }.label();
+        let suffix = if is_stop { ", by a check that stops the node" } else { "" };
+        let message: String = violation.description.chars().take(160).collect();
+        let after =
+            report.steps_and_faults_to_violation().map(|(steps, faults)| format!("{steps} steps, {faults} faults"));
         format!(
-            "| `{name}` | {sentence} | {layer} | {by}{how} | seed {seed}, {} | {what}",
+            "| `{name}` | {description} | {layer} | {property_label}{suffix} | seed {seed}, {} | {message}",
             after.unwrap_or_default()
         )
     }
@@ -83,11 +91,11 @@ impl BugSearch {
 pub(crate) fn find_bugs(searches: &[BugSearch]) {
     assert!(!searches.is_empty(), "no bug has such a name");
     let next = AtomicUsize::new(0);
-    let one_after_another = || {
+    let run_searches = || {
         let mut missed = Vec::new();
         while let Some(search) = searches.get(next.fetch_add(1, Ordering::Relaxed)) {
             let found = search.find();
-            let line = search.line(found.as_ref());
+            let line = search.table_row(found.as_ref());
             println!("{line}");
             if found.is_none() {
                 missed.push(line);
@@ -97,7 +105,7 @@ pub(crate) fn find_bugs(searches: &[BugSearch]) {
     };
     let cores = thread::available_parallelism().map_or(1, usize::from);
     let missed: Vec<String> = thread::scope(|scope| {
-        let threads: Vec<_> = (0..cores).map(|_| scope.spawn(one_after_another)).collect();
+        let threads: Vec<_> = (0..cores).map(|_| scope.spawn(run_searches)).collect();
         threads.into_iter().flat_map(|thread| thread.join().expect("the search does not panic")).collect()
     });
     assert!(missed.is_empty(), "not found:\n{}", missed.join("\n"));

@@ -2,21 +2,21 @@
 
 use chaos_tests::{SeedReport, SimulationOptions, simulate};
 
-use crate::simulation::{seeds, simulate_many};
+use crate::simulation::{seed_count, simulate_many};
 
-pub(crate) fn day(seed: u64) -> SimulationOptions {
-    SimulationOptions { day: true, ..SimulationOptions::new(seed) }
+pub(crate) fn with_settlement_day(seed: u64) -> SimulationOptions {
+    SimulationOptions { settlement_day: true, ..SimulationOptions::new(seed) }
 }
 
-fn tally(reports: &[SeedReport], what: &str) -> u64 {
-    reports.iter().filter_map(|report| report.tallies.get(what)).sum()
+fn tally(reports: &[SeedReport], label: &str) -> u64 {
+    reports.iter().filter_map(|report| report.tallies.get(label)).sum()
 }
 
 #[test]
 #[ignore = "long"]
-fn kept_instructions_settle_once_as_written_and_in_their_time_through_crashes() {
-    let reports = simulate_many(seeds().div_ceil(4), &day(1));
-    for (what, floor) in [
+fn queued_instructions_settle_once_as_written_and_on_time_through_crashes() {
+    let reports = simulate_many(seed_count().div_ceil(4), &with_settlement_day(1));
+    for (label, minimum) in [
         ("an instruction settles", 100),
         ("an instruction settles after it has lacked funds", 30),
         ("an instruction settles after its approval", 3),
@@ -41,20 +41,21 @@ fn kept_instructions_settle_once_as_written_and_in_their_time_through_crashes() 
         ("a marker binds after earlier ones were pruned", 1),
         ("a settlement despite a stop is reported", 1),
     ] {
-        assert!(tally(&reports, what) >= floor, "{what}: {} times", tally(&reports, what));
+        assert!(tally(&reports, label) >= minimum, "{label}: {} times", tally(&reports, label));
     }
     assert!(reports.iter().map(|report| report.faults).sum::<u64>() >= 50);
 }
 
 #[test]
 #[ignore = "long"]
-fn a_day_keeps_its_promises_on_a_private_ledger() {
-    let reports = simulate_many(seeds().div_ceil(12), &SimulationOptions { private: true, ..day(101) });
+fn a_settlement_day_passes_on_a_private_ledger() {
+    let reports =
+        simulate_many(seed_count().div_ceil(12), &SimulationOptions { private: true, ..with_settlement_day(101) });
     assert!(tally(&reports, "a trade settles between two desks") > 0);
 }
 
 #[test]
 #[ignore = "long"]
-fn a_seed_of_a_day_has_one_trace() {
-    assert_eq!(simulate(&day(1)).trace_hash, simulate(&day(1)).trace_hash);
+fn a_settlement_day_seed_is_reproducible() {
+    assert_eq!(simulate(&with_settlement_day(1)).trace_hash, simulate(&with_settlement_day(1)).trace_hash);
 }

@@ -3,7 +3,7 @@
 use chaos_tests::check::Property;
 use chaos_tests::{SimulationOptions, simulate};
 
-use crate::simulation::{seeds, simulate_many};
+use crate::simulation::{seed_count, simulate_many};
 
 pub(crate) fn with_desks(seed: u64) -> SimulationOptions {
     SimulationOptions { desks: true, ..SimulationOptions::new(seed) }
@@ -13,24 +13,24 @@ pub(crate) fn with_desks(seed: u64) -> SimulationOptions {
 #[ignore = "long"]
 fn desks_without_faults_settle_most_orders() {
     let report = simulate(&SimulationOptions { faults: false, ..with_desks(1) });
-    assert!(report.is_sound(), "{report}");
+    assert!(report.has_passed(), "{report}");
     assert!(report.acknowledged > 40, "{report}");
 }
 
 #[test]
 #[ignore = "long"]
 fn money_moves_once_and_as_written_through_crashes_pruning_and_restores() {
-    let reports = simulate_many(seeds(), &with_desks(1));
+    let reports = simulate_many(seed_count(), &with_desks(1));
     for property in Property::DESK_PROPERTIES {
-        assert!(reports.iter().all(|report| report.findings.checked(property) > 0), "{}", property.label());
+        assert!(reports.iter().all(|report| report.findings.check_count(property) > 0), "{}", property.label());
     }
     let faults: u64 = reports.iter().map(|report| report.faults).sum();
-    assert!(faults >= 8 * seeds(), "{faults} faults in {} seeds", seeds());
+    assert!(faults >= 8 * seed_count(), "{faults} faults in {} seeds", seed_count());
 }
 
 #[test]
 #[ignore = "long"]
-fn a_seed_with_desks_has_one_trace() {
+fn a_seed_with_desks_is_reproducible() {
     for seed in 1..=3 {
         assert_eq!(simulate(&with_desks(seed)).trace_hash, simulate(&with_desks(seed)).trace_hash, "seed {seed}");
     }

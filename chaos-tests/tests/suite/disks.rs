@@ -33,7 +33,7 @@ async fn the_simulated_store_conforms() {
 #[tokio::test(start_paused = true)]
 async fn a_power_cut_keeps_synced_writes_and_a_prefix_of_the_others() {
     let world = Simulation::new(1, false);
-    let mut kept = Vec::new();
+    let mut survived = Vec::new();
     for _ in 0..50 {
         let disk = SimDisk::new(&world, "disk", None);
         let (log, kv) = disk.open();
@@ -42,19 +42,19 @@ async fn a_power_cut_keeps_synced_writes_and_a_prefix_of_the_others() {
         kv.write(WriteOptions::default(), &|changes| changes.put(Table::Live, b"unsynced", b"row")).unwrap();
         assert!(disk.has_unsynced(CrashPoint::AnyWrite));
         disk.cut_power();
-        for answer in waiting {
-            assert!(matches!(answer.await, Err(StorageFault::Stopped)));
+        for result in waiting {
+            assert!(matches!(result.await, Err(StorageFault::Stopped)));
         }
         assert!(matches!(kv.get(Table::Live, b"unsynced"), Err(StorageFault::Stopped)));
         let (log, kv) = disk.open();
         let (first, last) = log.bounds().unwrap().unwrap();
         assert_eq!((first, log.meta(MetaKey::Vote).unwrap()), (1, Some(Bytes::from_static(b"me"))));
-        kept.push((last, kv.get(Table::Live, b"unsynced").unwrap().is_some()));
+        survived.push((last, kv.get(Table::Live, b"unsynced").unwrap().is_some()));
     }
     for last in 1..=5 {
-        assert!(kept.iter().any(|kept| kept.0 == last), "{kept:?}");
+        assert!(survived.iter().any(|survived| survived.0 == last), "{survived:?}");
     }
-    assert!(kept.iter().any(|kept| kept.1) && kept.iter().any(|kept| !kept.1));
+    assert!(survived.iter().any(|survived| survived.1) && survived.iter().any(|survived| !survived.1));
 }
 
 #[tokio::test(start_paused = true)]
@@ -82,19 +82,19 @@ async fn a_disk_failure_counts_once_when_an_operation_hits_it() {
     disk.conditions().fail_sync(DiskPart::Tables);
     log.append(LogBatch::new().put(1, "one")).await.unwrap();
     kv.write(WriteOptions::default(), &row).unwrap();
-    assert_eq!(world.faults(), 0, "nothing of the tables was synced");
+    assert_eq!(world.fault_count(), 0, "nothing of the tables was synced");
     assert!(kv.sync().is_err() && kv.sync().is_err() && kv.write(WriteOptions::default(), &row).is_err());
-    assert_eq!(world.faults(), 1);
+    assert_eq!(world.fault_count(), 1);
     let (_, kv) = disk.open();
     disk.conditions().set_full(true);
     disk.conditions().set_full(false);
     kv.write(WriteOptions::default(), &row).unwrap();
-    assert_eq!(world.faults(), 1, "nobody noticed that it was full");
+    assert_eq!(world.fault_count(), 1, "nobody noticed that it was full");
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_reads_of_damaged_data_report_corruption() {
-    let damaged = |answer: Result<(), StorageFault>| matches!(answer, Err(StorageFault::Corruption { .. }));
+async fn only_reads_of_corrupt_data_report_corruption() {
+    let is_corrupt = |result: Result<(), StorageFault>| matches!(result, Err(StorageFault::Corruption { .. }));
     for part in [DiskPart::Log, DiskPart::Tables] {
         let disk = SimDisk::new(&Simulation::new(1, false), "disk", None);
         let (log, kv) = disk.open();
@@ -107,19 +107,20 @@ async fn only_reads_of_damaged_data_report_corruption() {
         .unwrap();
         match part {
             DiskPart::Log => disk.corrupt_log(),
-            DiskPart::Tables => {
-                disk.corrupt_tables(CorruptFile::New, Corruption::Rows { table: "live".to_owned(), groups: 1 << 3 })
-            }
+            DiskPart::Tables => disk.corrupt_tables(
+                CorruptFile::New,
+                Corruption::Rows { table: "live".to_owned(), row_group_mask: 1 << 3 },
+            ),
         }
         let in_log = part == DiskPart::Log;
         assert!(log.read(1..3, 99).is_ok() && log.read(4..9, 99).is_ok());
-        assert_eq!(damaged(log.read(1..9, 99).map(drop)), in_log);
+        assert_eq!(is_corrupt(log.read(1..9, 99).map(drop)), in_log);
         assert!(kv.get(Table::Live, &[1]).is_ok() && kv.scan(Table::Live, &[], &[], 1).is_ok());
-        assert_eq!(damaged(kv.get(Table::Live, &[3]).map(drop)), !in_log);
-        assert_eq!(damaged(kv.scan(Table::Live, &[], &[], 2).map(drop)), !in_log);
+        assert_eq!(is_corrupt(kv.get(Table::Live, &[3]).map(drop)), !in_log);
+        assert_eq!(is_corrupt(kv.scan(Table::Live, &[], &[], 2).map(drop)), !in_log);
         disk.cut_power();
         let (log, kv) = disk.open();
-        assert_eq!(damaged(log.read(1..9, 99).map(drop)), in_log, "the corruption survives a restart");
+        assert_eq!(is_corrupt(log.read(1..9, 99).map(drop)), in_log, "the corruption survives a restart");
         assert!(kv.sync().is_ok());
     }
 }

@@ -18,9 +18,9 @@ fn every_edge_case_is_attested_and_slow_provers_catch_up_in_full() {
     let mut attested = BTreeSet::new();
     for seed in 1..=100 {
         let kinds = vec![SimFault::CrashProver];
-        let report = simulate(&SimulationOptions { kinds, steps: 8, ..SimulationOptions::new(seed) });
-        assert!(report.is_sound(), "{report}");
-        if report.findings.checked(Property::Attestations) > 0 {
+        let report = simulate(&SimulationOptions { fault_kinds: kinds, steps: 8, ..SimulationOptions::new(seed) });
+        assert!(report.has_passed(), "{report}");
+        if report.findings.check_count(Property::Attestations) > 0 {
             let tallies = report.tallies.into_keys();
             attested.extend(tallies.filter(|name| name.starts_with("edge case") || *name == "a prover is slow"));
         }
@@ -33,5 +33,8 @@ fn every_edge_case_is_attested_and_slow_provers_catch_up_in_full() {
 
 #[test]
 fn a_prover_that_never_catches_up_fails_the_liveness_check() {
-    find_bugs(&[BugSearch { words: "batches are attested", ..search_for(PlantedBug::ProverHangsAfterPause) }]);
+    find_bugs(&[BugSearch {
+        expected_message: "batches are attested",
+        ..search_for(PlantedBug::ProverHangsAfterPause)
+    }]);
 }

@@ -5,25 +5,25 @@ use crate::bug_search::{BugSearch, Detection, find_bugs};
 use chaos_tests::{PlantedBug, SeedReport, SimulationOptions, simulate};
 
 fn options(bug: PlantedBug, seed: u64) -> SimulationOptions {
-    SimulationOptions { bug: Some(bug), kinds: bug.kinds().to_vec(), ..SimulationOptions::new(seed) }
+    SimulationOptions { bug: Some(bug), fault_kinds: bug.kinds().to_vec(), ..SimulationOptions::new(seed) }
 }
 
 pub(crate) fn search_for(bug: PlantedBug) -> BugSearch {
     BugSearch {
         name: format!("{bug:?}"),
-        sentence: bug.sentence(),
+        description: bug.sentence(),
         layer: "simulation",
-        found_by: bug.found_by(),
-        words: "",
-        stopped_by: bug.stopped_by(),
-        seeds: bug.seeds(),
+        expected_properties: bug.found_by(),
+        expected_message: "",
+        expected_stop_messages: bug.stopped_by(),
+        seeds_max: bug.seeds(),
         simulate: Box::new(move |seed| simulate(&options(bug, seed))),
     }
 }
 
 #[test]
 #[ignore = "long; nightly"]
-fn every_planted_bug_is_found_by_the_check_meant_for_it() {
+fn every_environment_bug_is_found_by_its_intended_check() {
     find_bugs(&PlantedBug::ALL.iter().copied().map(search_for).collect::<Vec<_>>());
     assert!(PlantedBug::ALL.len() >= 20);
 }
@@ -32,8 +32,8 @@ fn every_planted_bug_is_found_by_the_check_meant_for_it() {
 #[ignore = "long"]
 fn a_replica_that_loses_an_output_is_stopped_by_the_comparison_of_heads() {
     let stopped = |report: &SeedReport| {
-        report.stopped.get(&1).is_some_and(|reason| reason.contains("The majority prevails"))
-            && report.stopped.len() == 1
+        report.stopped_nodes.get(&1).is_some_and(|reason| reason.contains("The majority prevails"))
+            && report.stopped_nodes.len() == 1
     };
     let found = (1..=40).find(|seed| stopped(&(search_for(PlantedBug::LoseLiveOutput).simulate)(*seed)));
     assert!(found.is_some());
@@ -53,9 +53,9 @@ fn a_failing_seed_shrinks_to_fewer_faults() {
         "{shrunk}"
     );
     assert!(shrunk.report.schedule.len() < report.schedule.len(), "{shrunk}");
-    let again = simulate(&SimulationOptions { left_out: shrunk.left_out.clone(), ..options });
-    assert_eq!(again.trace_hash, shrunk.report.trace_hash, "a schedule with faults left out is one execution too");
-    let numbers: Vec<String> = shrunk.left_out.iter().map(ToString::to_string).collect();
+    let rerun = simulate(&SimulationOptions { skipped_faults: shrunk.skipped_faults.clone(), ..options });
+    assert_eq!(rerun.trace_hash, shrunk.report.trace_hash, "a schedule with faults left out is one execution too");
+    let numbers: Vec<String> = shrunk.skipped_faults.iter().map(ToString::to_string).collect();
     let replay = format!("seriatim chaos sim --seed {seed} --steps 32 --leave-out {} --trace", numbers.join(","));
     assert!(shrunk.to_string().ends_with(&replay), "{shrunk}");
     println!("{shrunk}");

@@ -18,24 +18,24 @@ const MARKER_RETENTION_MS: Option<u64> = Some(77 * 86_400_000);
 async fn commit_survives(seed: u64, first_election_grace: Duration) -> bool {
     let ThreeNodes { cluster, .. } = ThreeNodes::bootstrap(seed, first_election_grace).await;
     sleep(SECOND).await;
-    let witness = cluster.leaders().pop().unwrap();
-    let [away, rolled_back] = [1, 2].map(|step| (witness - 1 + step) % 3 + 1);
-    cluster.crash(away);
+    let first_leader = cluster.leaders().pop().unwrap();
+    let [offline, rolled_back] = [1, 2].map(|step| (first_leader - 1 + step) % 3 + 1);
+    cluster.crash(offline);
     let copy = cluster.disk(rolled_back).copy("copy");
-    commit(&cluster, witness).await;
-    for id in [witness, rolled_back] {
+    commit(&cluster, first_leader).await;
+    for id in [first_leader, rolled_back] {
         cluster.crash(id);
     }
     cluster.disk(rolled_back).fill_from(&copy);
-    cluster.start(away).await;
+    cluster.start(offline).await;
     cluster.start(rolled_back).await;
     // long enough for an election
     sleep(SECOND * 9 / 10).await;
-    cluster.start(witness).await;
+    cluster.start(first_leader).await;
     sleep(SECOND * 10).await;
     let (_, leader) = cluster.replica(cluster.leaders().pop().unwrap()).unwrap();
     let survives = leader.state().configuration().keep_history_ms == MARKER_RETENTION_MS;
-    cluster.end();
+    cluster.shut_down();
     survives
 }
 

@@ -12,28 +12,34 @@ use ledger::signature::SigningKey;
 use seams::Address;
 use tokio::time::Instant;
 
-use crate::simulation::{seeds, simulate_many};
+use crate::simulation::{seed_count, simulate_many};
 use crate::three_nodes::ThreeNodes;
 
 /// Returns the options of a short run without faults, in which only the attacker and the governors disturb the clients.
-pub(crate) fn calm(seed: u64, governors: bool, stolen: &[StolenKey]) -> SimulationOptions {
-    SimulationOptions { governors, stolen: stolen.to_vec(), faults: false, steps: 8, ..SimulationOptions::new(seed) }
+pub(crate) fn without_faults(seed: u64, governors: bool, stolen_keys: &[StolenKey]) -> SimulationOptions {
+    SimulationOptions {
+        governors,
+        stolen_keys: stolen_keys.to_vec(),
+        faults: false,
+        steps: 8,
+        ..SimulationOptions::new(seed)
+    }
 }
 
-fn was_done(reports: &[SeedReport], what: &str) -> bool {
-    reports.iter().any(|report| report.tallies.contains_key(what))
+fn has_tally(reports: &[SeedReport], label: &str) -> bool {
+    reports.iter().any(|report| report.tallies.contains_key(label))
 }
 
-fn assert_done(reports: &[SeedReport], wanted: &[&str]) {
+fn assert_tallies(reports: &[SeedReport], expected_tallies: &[&str]) {
     let tallies: Vec<_> = reports.iter().map(|report| &report.tallies).collect();
-    for what in wanted {
-        assert!(was_done(reports, what), "never: {what}, in {tallies:#?}");
+    for label in expected_tallies {
+        assert!(has_tally(reports, label), "never: {label}, in {tallies:#?}");
     }
 }
 
 /// Asserts that one stolen key achieves nothing. Runs at least `count` fault-free seeds, until the usual tallies and
 /// `expected_tallies` have all occurred, and then one seed with faults.
-fn assert_nothing_is_stolen(key: StolenKey, count: u64, wanted: &[&str]) {
+fn assert_nothing_is_stolen(key: StolenKey, count: u64, expected_tallies: &[&str]) {
     let usual = [
         "a forged transaction is in the log",
         "a forged change is delivered",
@@ -41,41 +47,41 @@ fn assert_nothing_is_stolen(key: StolenKey, count: u64, wanted: &[&str]) {
         "a restored ledger is used before its approval",
         "a restored ledger serves",
     ];
-    let wanted = [wanted, &usual].concat();
-    let mut reports = simulate_many(count, &calm(1, true, &[key]));
+    let expected_tallies = [expected_tallies, &usual].concat();
+    let mut reports = simulate_many(count, &without_faults(1, true, &[key]));
     // Any change in timing changes the actions of a seed, so try further seeds if necessary.
     for seed in count + 1..count + 10 {
-        if wanted.iter().all(|what| was_done(&reports, what)) {
+        if expected_tallies.iter().all(|label| has_tally(&reports, label)) {
             break;
         }
-        let report = simulate(&calm(seed, true, &[key]));
-        assert!(report.is_sound(), "{report}");
+        let report = simulate(&without_faults(seed, true, &[key]));
+        assert!(report.has_passed(), "{report}");
         reports.push(report);
     }
-    assert_done(&reports, &wanted);
-    let report = simulate(&SimulationOptions { faults: true, steps: 16, ..calm(10 + count, true, &[key]) });
-    assert!(report.is_sound(), "{report}");
+    assert_tallies(&reports, &expected_tallies);
+    let report = simulate(&SimulationOptions { faults: true, steps: 16, ..without_faults(10 + count, true, &[key]) });
+    assert!(report.has_passed(), "{report}");
 }
 
 #[test]
 #[ignore = "long"]
 fn ledgers_with_governors_keep_every_invariant_through_faults() {
-    let reports = simulate_many(seeds() / 6, &SimulationOptions { governors: true, ..SimulationOptions::new(1) });
-    assert!(reports.iter().all(|report| report.findings.checked(Property::Governors) > 0));
-    assert_done(&reports, &["a signed change takes effect", "a governor is replaced", "a node is replaced"]);
+    let reports = simulate_many(seed_count() / 6, &SimulationOptions { governors: true, ..SimulationOptions::new(1) });
+    assert!(reports.iter().all(|report| report.findings.check_count(Property::Governors) > 0));
+    assert_tallies(&reports, &["a signed change takes effect", "a governor is replaced", "a node is replaced"]);
 }
 
 #[test]
 #[ignore = "long"]
 fn governors_replace_nodes_and_approve_restores_while_leaders_change() {
     let kinds = vec![SimFault::ReplaceNode, SimFault::RestoreBeside, SimFault::ChangeHistory, SimFault::TransferLeader];
-    let options = SimulationOptions { governors: true, kinds, steps: 16, ..SimulationOptions::new(1) };
-    assert_done(&simulate_many(seeds() / 16, &options), &["a node is replaced", "a restored ledger serves"]);
+    let options = SimulationOptions { governors: true, fault_kinds: kinds, steps: 16, ..SimulationOptions::new(1) };
+    assert_tallies(&simulate_many(seed_count() / 16, &options), &["a node is replaced", "a restored ledger serves"]);
 }
 
 #[test]
 #[ignore = "long"]
-fn a_stolen_node_steals_nothing() {
+fn a_stolen_node_key_cannot_steal_funds() {
     assert_nothing_is_stolen(
         Node,
         4,
@@ -90,7 +96,7 @@ fn a_stolen_node_steals_nothing() {
 
 #[test]
 #[ignore = "long"]
-fn a_stolen_operator_steals_nothing_and_stops_no_replica() {
+fn a_stolen_operator_certificate_cannot_steal_funds_or_stop_a_replica() {
     assert_nothing_is_stolen(
         Operator,
         2,
@@ -105,20 +111,28 @@ fn a_stolen_operator_steals_nothing_and_stops_no_replica() {
 
 #[test]
 #[ignore = "long"]
-fn a_stolen_validator_prover_or_governor_steals_nothing() {
+fn a_stolen_validator_prover_or_governor_key_cannot_steal_funds() {
     for key in [Validator, Prover, Governor] {
         assert_nothing_is_stolen(key, 1, &[]);
     }
 }
 
 /// Asserts that the model detects a forged transaction, and that a prover's alarm names that transaction.
-fn assert_theft_is_refuted(governors: bool, stolen: &[StolenKey]) {
+fn assert_theft_is_refuted(governors: bool, stolen_keys: &[StolenKey]) {
     // The governors may replace a stolen key before the attacker has used it.
-    for report in (2..=6).map(|seed| simulate(&calm(seed, governors, stolen))).filter(|report| !report.is_sound()) {
-        let of = |property| report.violations().iter().filter(move |it| it.property == property).map(|it| &it.what);
-        let forged = of(Property::Authority).find_map(|what| what.strip_suffix(" took effect with invalid signatures"));
-        let Some((batch, name)) = forged.and_then(|what| what.rsplit_once(": ")) else { panic!("no theft: {report}") };
-        let alarm = of(Property::Attestations).find_map(|what| Some(what.split_once("raises an alarm over ")?.1));
+    for report in (2..=6)
+        .map(|seed| simulate(&without_faults(seed, governors, stolen_keys)))
+        .filter(|report| !report.has_passed())
+    {
+        let messages_for =
+            |property| report.violations().iter().filter(move |it| it.property == property).map(|it| &it.description);
+        let forged = messages_for(Property::Authority)
+            .find_map(|message| message.strip_suffix(" took effect with invalid signatures"));
+        let Some((batch, name)) = forged.and_then(|message| message.rsplit_once(": ")) else {
+            panic!("no theft: {report}")
+        };
+        let alarm = messages_for(Property::Attestations)
+            .find_map(|message| Some(message.split_once("raises an alarm over ")?.1));
         let Some(alarm) = alarm else { panic!("no alarm: {report}") };
         if alarm.contains(name) {
             return;
@@ -127,7 +141,7 @@ fn assert_theft_is_refuted(governors: bool, stolen: &[StolenKey]) {
         let number = |text: &str| text.trim_start_matches("batch ").split(':').next()?.parse::<u64>().ok();
         assert!(number(alarm).is_some() && number(alarm) <= number(batch) && alarm.contains("is false"), "{report}");
     }
-    panic!("no theft with {stolen:?} is refuted by its name");
+    panic!("no theft with {stolen_keys:?} is refuted by its name");
 }
 
 #[test]
@@ -149,7 +163,7 @@ fn two_keys_steal_in_spite_of_governors_and_are_refuted() {
 /// sequences the appointment.
 #[test]
 #[ignore = "long"]
-fn the_leader_appoints_no_governors_over_members_that_they_do_not_name() {
+fn the_leader_refuses_a_governor_appointment_that_omits_a_member() {
     seeded_runtime(1).block_on(async {
         let ThreeNodes { cluster, .. } = ThreeNodes::bootstrap(1, Duration::ZERO).await;
         let (_, leader) = cluster.replica(cluster.leaders()[0]).unwrap();
@@ -167,7 +181,7 @@ fn the_leader_appoints_no_governors_over_members_that_they_do_not_name() {
         leader.sequencer().remove(9).await.unwrap();
         appoint().await.unwrap();
         assert_eq!(leader.state().governed_settings(), Some(signed.change.after));
-        cluster.end();
+        cluster.shut_down();
     });
 }
 
@@ -176,6 +190,6 @@ fn the_leader_appoints_no_governors_over_members_that_they_do_not_name() {
 #[ignore = "long"]
 fn nodes_are_replaced_under_governors_while_disks_fail() {
     let kinds = vec![SimFault::CorruptDisk, SimFault::FailDisk, SimFault::FailTableSync, SimFault::ReplaceNode];
-    let options = SimulationOptions { governors: true, kinds, steps: 12, ..SimulationOptions::new(1) };
-    assert_done(&simulate_many(seeds() / 8, &options), &["a node is replaced"]);
+    let options = SimulationOptions { governors: true, fault_kinds: kinds, steps: 12, ..SimulationOptions::new(1) };
+    assert_tallies(&simulate_many(seed_count() / 8, &options), &["a node is replaced"]);
 }

@@ -13,43 +13,50 @@ use flaws::Flaw;
 /// The environment variable that restricts the test to a comma-separated list of bug names.
 const BUG_FILTER_VARIABLE: &str = "SERIATIM_SIM_BUG";
 
-fn is_wanted(search: &BugSearch) -> bool {
+fn is_selected(search: &BugSearch) -> bool {
     env::var(BUG_FILTER_VARIABLE).ok().is_none_or(|only| only.split(',').any(|name| name == search.name))
 }
 
 /// The check that has to find a bug.
 struct ExpectedDetection {
-    found_by: &'static [Property],
+    expected_properties: &'static [Property],
     /// Messages of production checks that stop a node because of the bug.
-    stopped_by: &'static [&'static str],
+    expected_stop_messages: &'static [&'static str],
     /// The number of seeds within which the bug must be detected.
-    seeds: u64,
+    seeds_max: u64,
     /// The fault kinds with which to run the bug. If empty, each seed draws its own.
     kinds: &'static [SimFault],
     desks: bool,
 }
 
-const fn by(found_by: &'static [Property], seeds: u64) -> Option<ExpectedDetection> {
-    Some(ExpectedDetection { found_by, stopped_by: &[], seeds, kinds: &[], desks: false })
+const fn detected_by(expected_properties: &'static [Property], seeds_max: u64) -> Option<ExpectedDetection> {
+    Some(ExpectedDetection { expected_properties, expected_stop_messages: &[], seeds_max, kinds: &[], desks: false })
 }
 
 /// Expects detection with only `kinds` enabled, for a bug that needs several such faults and rarely appears among
 /// others.
-const fn by_kinds(kinds: &'static [SimFault], found_by: &'static [Property], seeds: u64) -> Option<ExpectedDetection> {
-    Some(ExpectedDetection { found_by, stopped_by: &[], seeds, kinds, desks: false })
+const fn detected_with_faults(
+    kinds: &'static [SimFault],
+    expected_properties: &'static [Property],
+    seeds_max: u64,
+) -> Option<ExpectedDetection> {
+    Some(ExpectedDetection { expected_properties, expected_stop_messages: &[], seeds_max, kinds, desks: false })
 }
 
 /// Expects detection by the simulation with desks.
-const fn by_desks(kinds: &'static [SimFault], found_by: &'static [Property]) -> Option<ExpectedDetection> {
-    Some(ExpectedDetection { found_by, stopped_by: &[], seeds: 200, kinds, desks: true })
+const fn detected_with_desks(
+    kinds: &'static [SimFault],
+    expected_properties: &'static [Property],
+) -> Option<ExpectedDetection> {
+    Some(ExpectedDetection { expected_properties, expected_stop_messages: &[], seeds_max: 200, kinds, desks: true })
 }
 
-const fn by_check(
-    found_by: &'static [Property],
-    stopped_by: &'static [&'static str],
-    seeds: u64,
+const fn detected_by_node_check(
+    expected_properties: &'static [Property],
+    expected_stop_messages: &'static [&'static str],
+    seeds_max: u64,
 ) -> Option<ExpectedDetection> {
-    Some(ExpectedDetection { found_by, stopped_by, seeds, kinds: &[], desks: false })
+    Some(ExpectedDetection { expected_properties, expected_stop_messages, seeds_max, kinds: &[], desks: false })
 }
 
 /// Returns the check that must detect a bug in a simulation, or `None` if another test layer detects it
@@ -57,56 +64,60 @@ const fn by_check(
 /// - A lost truncation does harm only if a crash hits a window of milliseconds.
 /// - openraft itself ignores an old snapshot, so `sequencer/src/durability.rs` finds that bug without openraft.
 /// - Simulated validators of an earlier set are honest, and nothing forges a prover's chain.
-const fn expected_detection(flaw: Flaw) -> Option<ExpectedDetection> {
-    match flaw {
-        Flaw::AppendBeforeSync => by(&[EqualReplicas, Acknowledgements], 60),
-        Flaw::SyncErrorSwallowed => by(&[EqualReplicas, Acknowledgements], 100),
-        Flaw::PurgeBeforeFlush => by(&[EqualReplicas, Acknowledgements, AppendOnly], 60),
-        Flaw::FlushInTwoSteps => by_check(&[], &["do not add up to the head"], 60),
-        Flaw::ReadWithoutMajority => by(&[RealTime], 20),
-        Flaw::ReadWithoutWaiting => by(&[Reads], 60),
-        Flaw::NoDeduplication => by(&[OneOutcome], 20),
-        Flaw::KeyFilterStartsEmpty => by(&[OneOutcome, Outcomes, EqualReplicas, Reads, Acknowledgements], 40),
-        Flaw::StaleFilterLoaded => by(&[OneOutcome, Outcomes, EqualReplicas, Reads, Acknowledgements], 200),
-        Flaw::StaleInputs => by(&[SingleSpend, Outcomes], 40),
-        Flaw::ConflictsUnlinked => by(&[SingleSpend, Outcomes], 40),
-        Flaw::AllocationStays => by(&[SingleSpend, Outcomes], 20),
-        Flaw::TermsSettleAgain | Flaw::ReferenceUsedAgain => by(&[Outcomes], 40),
-        Flaw::HalfAGroup => by(&[Atomicity, Outcomes], 20),
-        Flaw::LogTimeRunsBack => by(&[AppendOnly], 40),
-        Flaw::LogTimeStandsStill => by(&[LogTime], 20),
-        Flaw::OneClockBelieved => by_kinds(&[SimFault::JumpClock], &[LogTime], 40),
-        Flaw::ExpiryByLocalClock => by(&[EqualReplicas], 20),
-        Flaw::OutcomesByChance => by(&[EqualReplicas], 20),
-        Flaw::CertificateUnchecked => by(&[Authority], 20),
-        Flaw::SignatureUnchecked => by(&[Authority], 20),
-        Flaw::VerdictsShifted => by(&[Authority], 20),
-        Flaw::UnknownIsRefused => by(&[Authority, Acknowledgements], 40),
-        Flaw::StatePastLog => by(&[EqualReplicas], 100),
-        Flaw::VoteBeforeSync => by_kinds(&[SimFault::SplitVote], &[EqualReplicas, Acknowledgements], 400),
-        Flaw::DeafLeaderKeepsLeading => by_kinds(&[SimFault::IsolateLeader], &[Availability], 20),
-        Flaw::AddresseeUnchecked => by_kinds(&[SimFault::SwapAddresses], &[Identity], 10),
-        Flaw::ClusterUnchecked => by_kinds(&[SimFault::SecondLedger], &[Identity], 10),
-        Flaw::IncarnationKept => by_kinds(&[SimFault::RestoreBeside], &[Identity], 10),
-        Flaw::RemovedUnchecked => by_kinds(&[SimFault::ReplaceNode, SimFault::StartRemovedNode], &[Identity], 10),
-        Flaw::EmptyNodeVotes => by_kinds(&[SimFault::StartEmptyNode], &[Identity], 20),
+const fn expected_detection(bug: Flaw) -> Option<ExpectedDetection> {
+    match bug {
+        Flaw::AppendBeforeSync => detected_by(&[EqualReplicas, Acknowledgements], 60),
+        Flaw::SyncErrorSwallowed => detected_by(&[EqualReplicas, Acknowledgements], 100),
+        Flaw::PurgeBeforeFlush => detected_by(&[EqualReplicas, Acknowledgements, AppendOnly], 60),
+        Flaw::FlushInTwoSteps => detected_by_node_check(&[], &["do not add up to the head"], 60),
+        Flaw::ReadWithoutMajority => detected_by(&[RealTime], 20),
+        Flaw::ReadWithoutWaiting => detected_by(&[Reads], 60),
+        Flaw::NoDeduplication => detected_by(&[OneOutcome], 20),
+        Flaw::KeyFilterStartsEmpty => detected_by(&[OneOutcome, Outcomes, EqualReplicas, Reads, Acknowledgements], 40),
+        Flaw::StaleFilterLoaded => detected_by(&[OneOutcome, Outcomes, EqualReplicas, Reads, Acknowledgements], 200),
+        Flaw::StaleInputs => detected_by(&[SingleSpend, Outcomes], 40),
+        Flaw::ConflictsUnlinked => detected_by(&[SingleSpend, Outcomes], 40),
+        Flaw::AllocationStays => detected_by(&[SingleSpend, Outcomes], 20),
+        Flaw::TermsSettleAgain | Flaw::ReferenceUsedAgain => detected_by(&[Outcomes], 40),
+        Flaw::HalfAGroup => detected_by(&[Atomicity, Outcomes], 20),
+        Flaw::LogTimeRunsBack => detected_by(&[AppendOnly], 40),
+        Flaw::LogTimeStandsStill => detected_by(&[LogTime], 20),
+        Flaw::OneClockBelieved => detected_with_faults(&[SimFault::JumpClock], &[LogTime], 40),
+        Flaw::ExpiryByLocalClock => detected_by(&[EqualReplicas], 20),
+        Flaw::OutcomesByChance => detected_by(&[EqualReplicas], 20),
+        Flaw::CertificateUnchecked => detected_by(&[Authority], 20),
+        Flaw::SignatureUnchecked => detected_by(&[Authority], 20),
+        Flaw::VerdictsShifted => detected_by(&[Authority], 20),
+        Flaw::UnknownIsRefused => detected_by(&[Authority, Acknowledgements], 40),
+        Flaw::StatePastLog => detected_by(&[EqualReplicas], 100),
+        Flaw::VoteBeforeSync => detected_with_faults(&[SimFault::SplitVote], &[EqualReplicas, Acknowledgements], 400),
+        Flaw::DeafLeaderKeepsLeading => detected_with_faults(&[SimFault::IsolateLeader], &[Availability], 20),
+        Flaw::AddresseeUnchecked => detected_with_faults(&[SimFault::SwapAddresses], &[Identity], 10),
+        Flaw::ClusterUnchecked => detected_with_faults(&[SimFault::SecondLedger], &[Identity], 10),
+        Flaw::IncarnationKept => detected_with_faults(&[SimFault::RestoreBeside], &[Identity], 10),
+        Flaw::RemovedUnchecked => {
+            detected_with_faults(&[SimFault::ReplaceNode, SimFault::StartRemovedNode], &[Identity], 10)
+        }
+        Flaw::EmptyNodeVotes => detected_with_faults(&[SimFault::StartEmptyNode], &[Identity], 20),
         Flaw::StartsUnchecked | Flaw::AcknowledgedUnchecked | Flaw::ExclusionForgotten => {
-            by_kinds(&[SimFault::RollBackDisk], &[Identity], 10)
+            detected_with_faults(&[SimFault::RollBackDisk], &[Identity], 10)
         }
-        Flaw::SecondCopyUnchecked => by_kinds(&[SimFault::CloneDisk], &[Identity], 10),
-        Flaw::HeadsComparedAtOneBatch => by(&[EqualReplicas], 60),
-        Flaw::ReferenceForgottenWithHistory => by_desks(&[SimFault::LoseDeskDisk], &[AtMostOnce]),
-        Flaw::SpellingsDiffer | Flaw::SwapHasOneReference => by_desks(&[], &[AtMostOnce]),
-        Flaw::DecimalsRescale | Flaw::ItemsOvertake => by_desks(&[], &[AsInstructed]),
+        Flaw::SecondCopyUnchecked => detected_with_faults(&[SimFault::CloneDisk], &[Identity], 10),
+        Flaw::HeadsComparedAtOneBatch => detected_by(&[EqualReplicas], 60),
+        Flaw::ReferenceForgottenWithHistory => detected_with_desks(&[SimFault::LoseDeskDisk], &[AtMostOnce]),
+        Flaw::SpellingsDiffer | Flaw::SwapHasOneReference => detected_with_desks(&[], &[AtMostOnce]),
+        Flaw::DecimalsRescale | Flaw::ItemsOvertake => detected_with_desks(&[], &[AsInstructed]),
         Flaw::DryRunSettles | Flaw::HoldLeavesProposal | Flaw::JournalTakenAsCurrent => {
-            by_desks(&[], &[CorrectResponses])
+            detected_with_desks(&[], &[CorrectResponses])
         }
-        Flaw::UnknownHasNoEffect => by_desks(&[SimFault::StallDesk, SimFault::ChangeWeather], &[CorrectResponses]),
-        Flaw::RestoreUnnoticed => by_desks(&[SimFault::Restore], &[CorrectResponses]),
-        Flaw::PositionOfAnyHistory => by_desks(&[SimFault::Restore], &[Delivery]),
-        Flaw::GapUntold | Flaw::OldProposalsUnlisted => by_desks(&[SimFault::PauseDesk], &[Delivery]),
-        Flaw::LockedFundsUncounted => by_desks(&[], &[Balances]),
-        Flaw::ConfinementIgnored => by_desks(&[], &[Property::Privacy]),
+        Flaw::UnknownHasNoEffect => {
+            detected_with_desks(&[SimFault::StallDesk, SimFault::ChangeWeather], &[CorrectResponses])
+        }
+        Flaw::RestoreUnnoticed => detected_with_desks(&[SimFault::Restore], &[CorrectResponses]),
+        Flaw::PositionOfAnyHistory => detected_with_desks(&[SimFault::Restore], &[Delivery]),
+        Flaw::GapUntold | Flaw::OldProposalsUnlisted => detected_with_desks(&[SimFault::PauseDesk], &[Delivery]),
+        Flaw::LockedFundsUncounted => detected_with_desks(&[], &[Balances]),
+        Flaw::ConfinementIgnored => detected_with_desks(&[], &[Property::Privacy]),
         // Simulations of private ledgers detect these bugs. See `PRIVACY_BUGS`.
         Flaw::PassUnverified
         | Flaw::OthersTermsShown
@@ -267,10 +278,19 @@ const SWAP_BUGS: [(Flaw, &[Property], &str); 2] = [
     (Flaw::AcceptanceGivenUp, &[CorrectResponses], "that a swap failed"),
 ];
 
-fn swapped((flaw, found_by, words): (Flaw, &'static [Property], &'static str)) -> BugSearch {
-    let simulate = with_flaw(flaw, crate::swaps::with_swaps);
-    let (name, sentence) = (flaw.to_string(), flaw.sentence());
-    BugSearch { name, sentence, layer: "swaps", found_by, words, stopped_by: &[], seeds: 20, simulate }
+fn swap_search((bug, expected_properties, expected_message): (Flaw, &'static [Property], &'static str)) -> BugSearch {
+    let simulate = with_injected_bug(bug, crate::swaps::with_swaps);
+    let (name, description) = (bug.to_string(), bug.sentence());
+    BugSearch {
+        name,
+        description,
+        layer: "swaps",
+        expected_properties,
+        expected_message,
+        expected_stop_messages: &[],
+        seeds_max: 20,
+        simulate,
+    }
 }
 
 /// Bugs that the bookkeeping workload must detect, each with the expected properties and message.
@@ -279,8 +299,8 @@ const BOOKKEEPING_BUGS: [(Flaw, &[Property], &str); 2] = [
     (Flaw::BalanceCursorReadFirst, &[Property::Balances], "but its balance is"),
 ];
 
-fn books(bug: (Flaw, &'static [Property], &'static str)) -> BugSearch {
-    BugSearch { layer: "books", simulate: with_flaw(bug.0, crate::sdk::with_books), ..sdk(bug) }
+fn bookkeeping_search(bug: (Flaw, &'static [Property], &'static str)) -> BugSearch {
+    BugSearch { layer: "books", simulate: with_injected_bug(bug.0, crate::sdk::with_books), ..sdk_search(bug) }
 }
 
 /// Bugs that applications on the settlement API must detect, each with the expected properties and message.
@@ -293,10 +313,19 @@ const SDK_BUGS: [(Flaw, &[Property], &str); 6] = [
     (Flaw::PaymentWithoutReference, &[AtMostOnce], "without a reference"),
 ];
 
-fn sdk((flaw, found_by, words): (Flaw, &'static [Property], &'static str)) -> BugSearch {
-    let simulate = with_flaw(flaw, crate::sdk::with_sdk);
-    let (name, sentence) = (flaw.to_string(), flaw.sentence());
-    BugSearch { name, sentence, layer: "applications", found_by, words, stopped_by: &[], seeds: 40, simulate }
+fn sdk_search((bug, expected_properties, expected_message): (Flaw, &'static [Property], &'static str)) -> BugSearch {
+    let simulate = with_injected_bug(bug, crate::sdk::with_sdk);
+    let (name, description) = (bug.to_string(), bug.sentence());
+    BugSearch {
+        name,
+        description,
+        layer: "applications",
+        expected_properties,
+        expected_message,
+        expected_stop_messages: &[],
+        seeds_max: 40,
+        simulate,
+    }
 }
 
 /// Bugs that appear on private ledgers, each with the expected message and whether the simulation needs desks.
@@ -308,10 +337,20 @@ const PRIVACY_BUGS: [(Flaw, &str, bool); 5] = [
     (Flaw::BalanceShown, "more than it pays", true),
 ];
 
-fn private((flaw, words, desks): (Flaw, &'static str, bool)) -> BugSearch {
-    let simulate = with_flaw(flaw, move |seed| SimulationOptions { desks, ..crate::privacy::private(seed) });
-    let (name, sentence, found_by) = (flaw.to_string(), flaw.sentence(), &[Property::Privacy]);
-    BugSearch { name, sentence, layer: "private ledgers", found_by, words, stopped_by: &[], seeds: 100, simulate }
+fn privacy_search((bug, expected_message, desks): (Flaw, &'static str, bool)) -> BugSearch {
+    let simulate =
+        with_injected_bug(bug, move |seed| SimulationOptions { desks, ..crate::privacy::with_private_ledger(seed) });
+    let (name, description, expected_properties) = (bug.to_string(), bug.sentence(), &[Property::Privacy]);
+    BugSearch {
+        name,
+        description,
+        layer: "private ledgers",
+        expected_properties,
+        expected_message,
+        expected_stop_messages: &[],
+        seeds_max: 100,
+        simulate,
+    }
 }
 
 /// Bugs that the settlement day simulation must detect, each with the expected properties and message.
@@ -343,54 +382,100 @@ const SETTLEMENT_DAY_BUGS: [(Flaw, &[Property], &str); 25] = [
     (Flaw::StatementLacksMovements, &[Balances], "does not add up"),
 ];
 
-fn kept((flaw, found_by, words): (Flaw, &'static [Property], &'static str)) -> BugSearch {
-    let simulate = with_flaw(flaw, crate::day::day);
-    let (name, sentence) = (flaw.to_string(), flaw.sentence());
-    BugSearch { name, sentence, layer: "settlement days", found_by, words, stopped_by: &[], seeds: 100, simulate }
+fn settlement_day_search(
+    (bug, expected_properties, expected_message): (Flaw, &'static [Property], &'static str),
+) -> BugSearch {
+    let simulate = with_injected_bug(bug, crate::day::with_settlement_day);
+    let (name, description) = (bug.to_string(), bug.sentence());
+    BugSearch {
+        name,
+        description,
+        layer: "settlement days",
+        expected_properties,
+        expected_message,
+        expected_stop_messages: &[],
+        seeds_max: 100,
+        simulate,
+    }
 }
 
-fn stolen((flaw, key, found_by, words): (Flaw, StolenKey, &'static [Property], &'static str)) -> BugSearch {
-    let simulate = with_flaw(flaw, move |seed| crate::governors::calm(seed, true, &[key]));
-    let (name, sentence) = (flaw.to_string(), flaw.sentence());
-    BugSearch { name, sentence, layer: "thief", found_by, words, stopped_by: &[], seeds: 20, simulate }
+fn governance_search(
+    (bug, key, expected_properties, expected_message): (Flaw, StolenKey, &'static [Property], &'static str),
+) -> BugSearch {
+    let simulate = with_injected_bug(bug, move |seed| crate::governors::without_faults(seed, true, &[key]));
+    let (name, description) = (bug.to_string(), bug.sentence());
+    BugSearch {
+        name,
+        description,
+        layer: "thief",
+        expected_properties,
+        expected_message,
+        expected_stop_messages: &[],
+        seeds_max: 20,
+        simulate,
+    }
 }
 
 #[test]
-fn every_bug_of_governance_is_found_by_a_thief_with_one_key() {
-    let searches: Vec<BugSearch> = GOVERNANCE_BUGS.map(stolen).into_iter().filter(is_wanted).collect();
+fn every_governance_bug_is_found_by_an_attacker_with_one_key() {
+    let searches: Vec<BugSearch> = GOVERNANCE_BUGS.map(governance_search).into_iter().filter(is_selected).collect();
     if !searches.is_empty() {
         find_bugs(&searches);
     }
 }
 
-fn with_flaw(
-    flaw: Flaw,
+fn with_injected_bug(
+    bug: Flaw,
     options: impl Fn(u64) -> SimulationOptions + Sync + 'static,
 ) -> Box<dyn Fn(u64) -> SeedReport + Sync> {
     Box::new(move |seed| {
-        flaws::plant(Some(flaw));
+        flaws::plant(Some(bug));
         let report = simulate(&options(seed));
         flaws::plant(None);
         report
     })
 }
 
-fn simulate_with(flaw: Flaw, kinds: &'static [SimFault], desks: bool) -> Box<dyn Fn(u64) -> SeedReport + Sync> {
-    with_flaw(flaw, move |seed| SimulationOptions { kinds: kinds.to_vec(), desks, ..SimulationOptions::new(seed) })
+fn simulate_with(bug: Flaw, kinds: &'static [SimFault], desks: bool) -> Box<dyn Fn(u64) -> SeedReport + Sync> {
+    with_injected_bug(bug, move |seed| SimulationOptions {
+        fault_kinds: kinds.to_vec(),
+        desks,
+        ..SimulationOptions::new(seed)
+    })
 }
 
-fn simulated(flaw: Flaw) -> Option<BugSearch> {
-    let ExpectedDetection { found_by, stopped_by, seeds, kinds, desks } = expected_detection(flaw)?;
-    let simulate = simulate_with(flaw, kinds, desks);
-    let (name, sentence, layer, words) =
-        (flaw.to_string(), flaw.sentence(), if desks { "desks" } else { "simulation" }, "");
-    Some(BugSearch { name, sentence, layer, found_by, words, stopped_by, seeds, simulate })
+fn simulation_search(bug: Flaw) -> Option<BugSearch> {
+    let ExpectedDetection { expected_properties, expected_stop_messages, seeds_max, kinds, desks } =
+        expected_detection(bug)?;
+    let simulate = simulate_with(bug, kinds, desks);
+    let (name, description, layer, expected_message) =
+        (bug.to_string(), bug.sentence(), if desks { "desks" } else { "simulation" }, "");
+    Some(BugSearch {
+        name,
+        description,
+        layer,
+        expected_properties,
+        expected_message,
+        expected_stop_messages,
+        seeds_max,
+        simulate,
+    })
 }
 
-fn proved((flaw, seeds): (Flaw, u64)) -> BugSearch {
-    let (name, sentence, layer, words) = (flaw.to_string(), flaw.sentence(), "prover", "raises an alarm over batch");
-    let (found_by, stopped_by): (&[Property], &[&str]) = (&[Attestations], &[]);
-    BugSearch { name, sentence, layer, found_by, words, stopped_by, seeds, simulate: simulate_with(flaw, &[], false) }
+fn prover_search((bug, seeds_max): (Flaw, u64)) -> BugSearch {
+    let (name, description, layer, expected_message) =
+        (bug.to_string(), bug.sentence(), "prover", "raises an alarm over batch");
+    let (expected_properties, expected_stop_messages): (&[Property], &[&str]) = (&[Attestations], &[]);
+    BugSearch {
+        name,
+        description,
+        layer,
+        expected_properties,
+        expected_message,
+        expected_stop_messages,
+        seeds_max,
+        simulate: simulate_with(bug, &[], false),
+    }
 }
 
 #[test]
@@ -398,15 +483,15 @@ fn every_bug_of_production_code_is_found_by_the_check_meant_for_it() {
     let searches = Flaw::ALL
         .iter()
         .copied()
-        .filter_map(simulated)
-        .chain(PROVER_DETECTED_BUGS.map(proved))
-        .chain(SWAP_BUGS.map(swapped))
-        .chain(SDK_BUGS.map(sdk))
-        .chain(BOOKKEEPING_BUGS.map(books))
-        .chain(PRIVACY_BUGS.map(private))
-        .chain(SETTLEMENT_DAY_BUGS.map(kept));
-    let searches: Vec<BugSearch> = searches.filter(is_wanted).collect();
-    if !searches.is_empty() || !GOVERNANCE_BUGS.map(stolen).iter().any(is_wanted) {
+        .filter_map(simulation_search)
+        .chain(PROVER_DETECTED_BUGS.map(prover_search))
+        .chain(SWAP_BUGS.map(swap_search))
+        .chain(SDK_BUGS.map(sdk_search))
+        .chain(BOOKKEEPING_BUGS.map(bookkeeping_search))
+        .chain(PRIVACY_BUGS.map(privacy_search))
+        .chain(SETTLEMENT_DAY_BUGS.map(settlement_day_search));
+    let searches: Vec<BugSearch> = searches.filter(is_selected).collect();
+    if !searches.is_empty() || !GOVERNANCE_BUGS.map(governance_search).iter().any(is_selected) {
         find_bugs(&searches);
     }
 }
@@ -414,22 +499,22 @@ fn every_bug_of_production_code_is_found_by_the_check_meant_for_it() {
 /// Randomly generated impairments must expose both a stall and a needless election, without a scripted scenario.
 #[test]
 fn generated_impairments_find_bugs_in_the_rules_about_progress() {
-    let search = |(flaw, words): (Flaw, &'static str)| {
-        let simulate = with_flaw(flaw, crate::availability::impaired);
-        let (name, sentence) = (flaw.to_string(), flaw.sentence());
+    let search = |(bug, expected_message): (Flaw, &'static str)| {
+        let simulate = with_injected_bug(bug, crate::availability::with_impairments);
+        let (name, description) = (bug.to_string(), bug.sentence());
         BugSearch {
             name,
-            sentence,
+            description,
             layer: "impairments",
-            found_by: &[Availability],
-            words,
-            stopped_by: &[],
-            seeds: 1_000,
+            expected_properties: &[Availability],
+            expected_message,
+            expected_stop_messages: &[],
+            seeds_max: 1_000,
             simulate,
         }
     };
     let bugs = [(Flaw::StalledLeaderStays, "committed"), (Flaw::PauseSilencesLeader, "elections")];
-    let searches: Vec<_> = bugs.map(search).into_iter().filter(is_wanted).collect();
+    let searches: Vec<_> = bugs.map(search).into_iter().filter(is_selected).collect();
     if !searches.is_empty() {
         find_bugs(&searches);
     }

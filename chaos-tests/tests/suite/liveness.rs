@@ -13,7 +13,7 @@ use crate::three_nodes::ThreeNodes;
 
 /// If nothing reaches the leader any more, but its own messages still reach the others, another node has to take over.
 #[test]
-fn a_leader_that_hears_nobody_does_not_hold_up_the_others() {
+fn a_leader_that_receives_no_messages_is_replaced() {
     for seed in 1..=25 {
         seeded_runtime(seed).block_on(cut_inbound_links_of_leader(seed));
     }
@@ -23,15 +23,21 @@ async fn cut_inbound_links_of_leader(seed: u64) {
     let ThreeNodes { world, network, history, cluster } = ThreeNodes::bootstrap(seed, Duration::from_secs(1)).await;
     let market = WorkloadMarket::new(&world, Arc::new(NodeClock::exact(&world)), cluster.identity());
     let client = SimClient::new(1, &world, &network, &cluster, &history, &market, None);
-    client.prepare(Instant::now() + Duration::from_secs(30)).await;
-    let deaf = cluster.leaders().into_iter().next().expect("there is a leader");
+    client.prepare_market(Instant::now() + Duration::from_secs(30)).await;
+    let unreachable_leader = cluster.leaders().into_iter().next().expect("there is a leader");
     for other in cluster.addresses().iter().chain([client.address()]) {
-        network.cut(other, &cluster.address(deaf));
+        network.cut(other, &cluster.address(unreachable_leader));
     }
     sleep(Duration::from_secs(3)).await;
-    assert!(cluster.leaders().iter().any(|leader| *leader != deaf), "seed {seed}: no prompt election");
-    client.prepare(Instant::now() + Duration::from_secs(60)).await;
+    assert!(
+        cluster.leaders().iter().any(|leader| *leader != unreachable_leader),
+        "seed {seed}: no prompt election"
+    );
+    client.prepare_market(Instant::now() + Duration::from_secs(60)).await;
     assert_eq!(world.findings().violations(), [], "seed {seed}");
-    assert!(cluster.leaders().iter().any(|leader| *leader != deaf), "seed {seed}: another node leads");
-    cluster.end();
+    assert!(
+        cluster.leaders().iter().any(|leader| *leader != unreachable_leader),
+        "seed {seed}: another node leads"
+    );
+    cluster.shut_down();
 }

@@ -50,7 +50,7 @@ macro_rules! scenarios {
 
         #[cfg(feature = "planted")]
         #[test]
-        fn planted_bugs_are_found_here() {
+        fn injected_bugs_are_detected() {
             let mut missed = Vec::new();
             $($(
                 flaws::plant(Some(flaws::Flaw::$flaw));
@@ -67,36 +67,38 @@ macro_rules! scenarios {
 use scenarios;
 
 fn run(scenario: impl AsyncFn(u64) -> Verdict) -> Verdict {
-    SEEDS.into_iter().try_for_each(|seed| run_seed(seed, &scenario).map_err(|what| format!("seed {seed}: {what}")))
+    SEEDS.into_iter().try_for_each(|seed| {
+        run_seed(seed, &scenario).map_err(|failure_message| format!("seed {seed}: {failure_message}"))
+    })
 }
 
 fn run_seed<T>(seed: u64, scenario: impl AsyncFn(u64) -> T) -> T {
     seeded_runtime(seed).block_on(scenario(seed))
 }
 
-fn require(holds: bool, otherwise: &str) -> Verdict {
-    if holds { Ok(()) } else { Err(otherwise.to_owned()) }
+fn require(condition: bool, failure_message: &str) -> Verdict {
+    if condition { Ok(()) } else { Err(failure_message.to_owned()) }
 }
 
 struct Scenario {
-    parts: ThreeNodes,
+    fixture: ThreeNodes,
     cluster: SimCluster,
     /// The first leader, and two of its followers.
-    roles: [NodeId; 3],
+    leader_and_followers: [NodeId; 3],
 }
 
 impl Scenario {
     async fn begin(seed: u64, adjust: impl FnOnce(&mut ClusterOptions)) -> Self {
-        let parts = ThreeNodes::bootstrap_with(seed, adjust).await;
-        let cluster = parts.cluster.clone();
-        cluster.appoint_at_start().await;
+        let fixture = ThreeNodes::bootstrap_with(seed, adjust).await;
+        let cluster = fixture.cluster.clone();
+        cluster.appoint_governors_at_start().await;
         sleep(SECOND).await;
         let leader = cluster.leaders().pop().unwrap();
-        Self { parts, cluster, roles: [leader, leader % 3 + 1, (leader + 1) % 3 + 1] }
+        Self { fixture, cluster, leader_and_followers: [leader, leader % 3 + 1, (leader + 1) % 3 + 1] }
     }
 
     /// A cluster whose nodes have purged their logs, so that none can rebuild its tables alone.
-    async fn purged(seed: u64, adjust: impl FnOnce(&mut ClusterOptions)) -> Self {
+    async fn with_purged_logs(seed: u64, adjust: impl FnOnce(&mut ClusterOptions)) -> Self {
         let small_log = |options: &mut ClusterOptions| {
             options.log_bytes_max = 4_096;
             adjust(options);
@@ -111,7 +113,7 @@ impl Scenario {
     }
 
     /// Runs a call as a task of a node.
-    async fn on<F: Future<Output: Send> + Send + 'static>(
+    async fn run_on<F: Future<Output: Send> + Send + 'static>(
         &self,
         id: NodeId,
         call: impl FnOnce(Replica) -> F,
@@ -124,7 +126,8 @@ impl Scenario {
     async fn propose(&self, leader: NodeId, time_limit: Duration) -> bool {
         let payload = LogPayload::Configure(ConfigurationChange::AddValidators(Vec::new()));
         let entry = LogEntry { log_time: ledger::LogTime::ZERO, payload }.encode().into();
-        self.on(leader, async move |it| it.sequencer().propose(entry, Instant::now() + time_limit).await.is_ok()).await
+        self.run_on(leader, async move |it| it.sequencer().propose(entry, Instant::now() + time_limit).await.is_ok())
+            .await
     }
 
     /// Makes the running nodes purge every entry so far.
@@ -137,18 +140,18 @@ impl Scenario {
         sleep(SECOND * 2).await;
     }
 
-    async fn commit_marker(&self, through: NodeId) -> Verdict {
+    async fn commit_marker(&self, node: NodeId) -> Verdict {
         let (change, deadline) = (ConfigurationChange::KeepHistory(MARKER_RETENTION_MS), Instant::now() + SECOND * 10);
-        let committed = self.on(through, async move |it| it.configure(change, deadline).await).await;
+        let committed = self.run_on(node, async move |it| it.configure(change, deadline).await).await;
         committed.map_err(|fault| format!("nothing commits: {fault}"))
     }
 
     /// Waits until all of `nodes` run on intact tables and have applied the marker setting.
-    async fn converges(&self, nodes: &[NodeId]) -> Verdict {
+    async fn await_convergence(&self, nodes: &[NodeId]) -> Verdict {
         self.eventually("a node is not repaired", || nodes.iter().all(|id| self.cluster.is_intact(*id))).await?;
         let has_marker = |it: Replica| it.state().configuration().keep_history_ms == MARKER_RETENTION_MS;
-        let all_have_it = || nodes.iter().all(|id| self.cluster.replica(*id).is_some_and(|(_, it)| has_marker(it)));
-        self.eventually("a commit is lost", all_have_it).await
+        let all_have_marker = || nodes.iter().all(|id| self.cluster.replica(*id).is_some_and(|(_, it)| has_marker(it)));
+        self.eventually("a commit is lost", all_have_marker).await
     }
 
     fn corrupt(&self, id: NodeId, corruption: Corruption) {
@@ -171,7 +174,7 @@ impl Scenario {
     }
 
     fn cut(&self, from: NodeId, to: NodeId) {
-        self.parts.network.cut(&self.cluster.address(from), &self.cluster.address(to));
+        self.fixture.network.cut(&self.cluster.address(from), &self.cluster.address(to));
     }
 
     fn isolate(&self, id: NodeId) {
@@ -182,31 +185,31 @@ impl Scenario {
     }
 
     /// Fails with the first violation that the simulator's own checks have found.
-    fn no_violation(&self) -> Verdict {
-        self.parts.world.findings().violations().first().map_or(Ok(()), |violation| Err(violation.to_string()))
+    fn check_no_violation(&self) -> Verdict {
+        self.fixture.world.findings().violations().first().map_or(Ok(()), |violation| Err(violation.to_string()))
     }
 
-    async fn eventually(&self, otherwise: &str, holds: impl Fn() -> bool) -> Verdict {
-        let is_met = within(SECOND * 60, holds).await;
-        self.no_violation().and(require(is_met, otherwise))
+    async fn eventually(&self, failure_message: &str, condition: impl Fn() -> bool) -> Verdict {
+        let is_met = becomes_true_within(SECOND * 60, condition).await;
+        self.check_no_violation().and(require(is_met, failure_message))
     }
 
     /// Fails with `failure_message` if `condition` becomes true within 15 seconds.
-    async fn never(&self, what: &str, happens: impl Fn() -> bool) -> Verdict {
-        let has_happened = within(SECOND * 15, happens).await;
-        self.no_violation().and(require(!has_happened, what))
+    async fn never(&self, failure_message: &str, condition: impl Fn() -> bool) -> Verdict {
+        let has_happened = becomes_true_within(SECOND * 15, condition).await;
+        self.check_no_violation().and(require(!has_happened, failure_message))
     }
 }
 
 impl Drop for Scenario {
     fn drop(&mut self) {
-        self.cluster.end();
+        self.cluster.shut_down();
     }
 }
 
-async fn within(time_limit: Duration, holds: impl Fn() -> bool) -> bool {
+async fn becomes_true_within(time_limit: Duration, condition: impl Fn() -> bool) -> bool {
     let waiting = async {
-        while !holds() {
+        while !condition() {
             sleep(TICK).await;
         }
     };

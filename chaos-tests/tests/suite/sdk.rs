@@ -3,19 +3,19 @@
 use chaos_tests::check::Property;
 use chaos_tests::{SimulationOptions, simulate};
 
-use crate::simulation::{seeds, simulate_many};
+use crate::simulation::{seed_count, simulate_many};
 
 pub(crate) fn with_sdk(seed: u64) -> SimulationOptions {
     SimulationOptions { sdk: true, ..SimulationOptions::new(seed) }
 }
 
 #[test]
-fn applications_settle_once_and_a_seed_has_one_trace() {
+fn applications_settle_once_and_a_seed_is_reproducible() {
     let options = SimulationOptions { steps: 8, ..with_sdk(2) };
     let report = simulate(&options);
-    assert!(report.is_sound(), "{report}");
+    assert!(report.has_passed(), "{report}");
     for property in Property::DESK_PROPERTIES {
-        assert!(report.findings.checked(property) > 0, "{}: {report}", property.label());
+        assert!(report.findings.check_count(property) > 0, "{}: {report}", property.label());
     }
     for fault in ["kill-client", "freeze-client", "duplicate-client"] {
         assert!(report.tallies.contains_key(fault), "{fault}: {:?}", report.tallies);
@@ -26,7 +26,7 @@ fn applications_settle_once_and_a_seed_has_one_trace() {
 #[test]
 #[ignore = "long"]
 fn applications_settle_once_on_public_and_private_ledgers_in_full() {
-    let run = |private| simulate_many(seeds().div_ceil(24), &SimulationOptions { private, ..with_sdk(1) });
+    let run = |private| simulate_many(seed_count().div_ceil(24), &SimulationOptions { private, ..with_sdk(1) });
     let reports = [false, true].map(run).concat();
     for result in [
         "a call is a repeat",
@@ -37,19 +37,19 @@ fn applications_settle_once_on_public_and_private_ledgers_in_full() {
     ] {
         assert!(reports.iter().any(|report| report.tallies.contains_key(result)), "in no seed {result}");
     }
-    assert!(reports.iter().any(|report| report.findings.checked(Property::Privacy) > 0));
+    assert!(reports.iter().any(|report| report.findings.check_count(Property::Privacy) > 0));
 }
 
 pub(crate) fn with_books(seed: u64) -> SimulationOptions {
-    SimulationOptions { books: true, ..SimulationOptions::new(seed) }
+    SimulationOptions { bookkeeping: true, ..SimulationOptions::new(seed) }
 }
 
 #[test]
-fn books_reconcile_and_a_seed_has_one_trace() {
+fn books_reconcile_and_a_seed_is_reproducible() {
     let options = SimulationOptions { steps: 6, ..with_books(1) };
     let report = simulate(&options);
     assert!(
-        report.is_sound() && Property::DESK_PROPERTIES.into_iter().all(|it| report.findings.checked(it) > 0),
+        report.has_passed() && Property::DESK_PROPERTIES.into_iter().all(|it| report.findings.check_count(it) > 0),
         "{report}"
     );
     assert_eq!(report.trace_hash, simulate(&options).trace_hash);
@@ -58,7 +58,7 @@ fn books_reconcile_and_a_seed_has_one_trace() {
 #[test]
 #[ignore = "long"]
 fn books_reconcile_through_pruning_and_restores() {
-    let run = |private| simulate_many(seeds().div_ceil(8), &SimulationOptions { private, ..with_books(1) });
+    let run = |private| simulate_many(seed_count().div_ceil(8), &SimulationOptions { private, ..with_books(1) });
     let reports = [false, true].map(run).concat();
     for cause in ["events are pruned", "a cursor is from before a restore"] {
         assert!(reports.iter().any(|report| report.tallies.contains_key(cause)), "in no seed {cause}");

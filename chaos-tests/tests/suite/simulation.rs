@@ -37,7 +37,7 @@ struct CoverageMinimums {
 }
 
 /// Number of seeds in this run.
-pub(crate) fn seeds() -> u64 {
+pub(crate) fn seed_count() -> u64 {
     env::var(SEEDS_VARIABLE).ok().and_then(|count| count.parse().ok()).unwrap_or(DEFAULT_SEED_COUNT)
 }
 
@@ -56,7 +56,7 @@ pub(crate) fn simulate_many(count: u64, options: &SimulationOptions) -> Vec<Seed
                 return reports;
             }
             let report = simulate(&SimulationOptions { seed, ..options.clone() });
-            if !report.is_sound() {
+            if !report.has_passed() {
                 eprintln!("{report}");
             }
             reports.push(report);
@@ -66,11 +66,14 @@ pub(crate) fn simulate_many(count: u64, options: &SimulationOptions) -> Vec<Seed
         let threads: Vec<_> = (0..cores).map(|_| scope.spawn(run)).collect();
         threads.into_iter().flat_map(|thread| thread.join().unwrap()).collect()
     });
-    let failed: Vec<String> = reports.iter().filter(|report| !report.is_sound()).map(SeedReport::to_string).collect();
+    let failed: Vec<String> = reports.iter().filter(|report| !report.has_passed()).map(SeedReport::to_string).collect();
     assert!(failed.is_empty(), "{} of {} seeds failed:\n{}", failed.len(), reports.len(), failed.join("\n"));
-    let unjudged: Vec<u64> =
-        reports.iter().filter(|report| report.unjudged.is_some()).map(|report| report.seed).collect();
-    assert!(unjudged.len() <= 1 + reports.len() / 100, "the complete log was not checked for seeds {unjudged:?}");
+    let undecided: Vec<u64> =
+        reports.iter().filter(|report| report.undecided_reason.is_some()).map(|report| report.seed).collect();
+    assert!(
+        undecided.len() <= 1 + reports.len() / 100,
+        "the complete log was not checked for seeds {undecided:?}"
+    );
     reports
 }
 
@@ -78,27 +81,27 @@ pub(crate) fn simulate_many(count: u64, options: &SimulationOptions) -> Vec<Seed
 #[ignore = "long"]
 fn a_cluster_without_faults_keeps_every_invariant() {
     let report = simulate(&SimulationOptions { faults: false, ..SimulationOptions::new(1) });
-    assert!(report.is_sound(), "{report}");
+    assert!(report.has_passed(), "{report}");
     assert!(report.acknowledged > 500, "{report}");
 }
 
 #[test]
 #[ignore = "long"]
 fn clusters_keep_every_invariant_through_crashes_and_partitions() {
-    let began = Instant::now();
-    let reports = simulate_many(seeds(), &SimulationOptions::new(1));
+    let started_at = Instant::now();
+    let reports = simulate_many(seed_count(), &SimulationOptions::new(1));
     let count = u64::try_from(reports.len()).unwrap();
-    let sum = |of: fn(&SeedReport) -> u64| reports.iter().map(of).sum::<u64>();
+    let sum = |metric: fn(&SeedReport) -> u64| reports.iter().map(metric).sum::<u64>();
     let (faults, batches) = (sum(|report| report.faults), sum(|report| report.batches));
     let operations: usize = reports.iter().map(|report| report.operations).sum();
-    let simulated: Duration = reports.iter().map(|report| report.simulated).sum();
+    let simulated: Duration = reports.iter().map(|report| report.simulated_time).sum();
     println!(
         "{count} seeds in {:.0} s: {:.1} hours simulated, {faults} faults, {operations} operations, {batches} batches, no \
          violation",
-        began.elapsed().as_secs_f64(),
+        started_at.elapsed().as_secs_f64(),
         simulated.as_secs_f64() / 3_600.0
     );
-    let windows = sum(|report| report.findings.checked(Property::Availability));
+    let windows = sum(|report| report.findings.check_count(Property::Availability));
     assert!(windows >= count / 5, "availability was checked in {windows} windows of {count} seeds");
     if count >= SEEDS_FOR_MINIMUMS {
         let enough = |done: u64, minimum: u64| done * MINIMUMS.seeds >= minimum * count;
@@ -120,8 +123,8 @@ fn clusters_keep_every_invariant_through_crashes_and_partitions() {
 fn clusters_keep_every_invariant_through_one_kind_of_fault_alone() {
     for (kind, in_ci) in SINGLE_FAULT_RUNS {
         simulate_many(
-            if seeds() >= MINIMUMS.seeds { in_ci } else { SINGLE_FAULT_SEEDS_SHORT },
-            &SimulationOptions { kinds: vec![kind], ..SimulationOptions::new(1) },
+            if seed_count() >= MINIMUMS.seeds { in_ci } else { SINGLE_FAULT_SEEDS_SHORT },
+            &SimulationOptions { fault_kinds: vec![kind], ..SimulationOptions::new(1) },
         );
     }
 }
@@ -132,9 +135,10 @@ fn clusters_keep_every_invariant_through_one_kind_of_fault_alone() {
 #[ignore = "long"]
 fn a_delayed_fault_does_not_fire_after_faults_have_ended() {
     for seed in 1..=40 {
-        let options = SimulationOptions { kinds: vec![SimFault::SplitVote], steps: 6, ..SimulationOptions::new(seed) };
+        let options =
+            SimulationOptions { fault_kinds: vec![SimFault::SplitVote], steps: 6, ..SimulationOptions::new(seed) };
         let report = simulate(&options);
-        assert!(report.is_sound(), "{report}");
+        assert!(report.has_passed(), "{report}");
     }
 }
 
@@ -142,9 +146,9 @@ fn a_delayed_fault_does_not_fire_after_faults_have_ended() {
 /// given.
 #[test]
 #[ignore = "long"]
-fn seeds_that_failed_once_stay_sound() {
-    let kept = include_str!("../kept_seeds.txt");
-    for line in kept.lines().filter(|line| !line.starts_with('#')) {
+fn regression_seeds_pass() {
+    let regression_seeds = include_str!("../kept_seeds.txt");
+    for line in regression_seeds.lines().filter(|line| !line.starts_with('#')) {
         let (modes, numbers) = line.split_at(line.find(|it: char| it.is_ascii_digit()).unwrap());
         let [desks, day, swaps, sdk, policies, governors, private] =
             ["desks", "day", "swaps", "sdk", "policies", "governors", "private"].map(|mode| modes.contains(mode));
@@ -157,8 +161,8 @@ fn seeds_that_failed_once_stay_sound() {
         let report = simulate(&SimulationOptions {
             steps,
             desks,
-            day,
-            books: modes.contains("books"),
+            settlement_day: day,
+            bookkeeping: modes.contains("books"),
             archive: modes.contains("archive"),
             impairments: modes.contains("impairments"),
             swaps,
@@ -166,10 +170,10 @@ fn seeds_that_failed_once_stay_sound() {
             policies,
             governors,
             private,
-            kinds,
+            fault_kinds: kinds,
             ..SimulationOptions::new(seed)
         });
-        assert!(report.is_sound(), "{report}");
+        assert!(report.has_passed(), "{report}");
     }
 }
 
@@ -180,11 +184,11 @@ fn every_property_has_a_count_of_checks() {
     // Seed 1 is skipped, because its network is too unreliable for any read to get a response.
     let reports = (2..=6).map(|seed| simulate(&SimulationOptions::new(seed)));
     // An undecided run has skipped some checks.
-    let reports: Vec<SeedReport> = reports.filter(|report| report.unjudged.is_none()).collect();
+    let reports: Vec<SeedReport> = reports.filter(|report| report.undecided_reason.is_none()).collect();
     assert!(reports.len() >= 4, "only {} of five runs were judged", reports.len());
     for property in Property::ALL.into_iter().filter(|property| *property != Property::Attestations) {
         for report in &reports {
-            assert!(report.findings.checked(property) > 0, "{}: {report}", property.label());
+            assert!(report.findings.check_count(property) > 0, "{}: {report}", property.label());
         }
     }
 }
@@ -192,7 +196,7 @@ fn every_property_has_a_count_of_checks() {
 /// In this seed, a second ledger of the same name is forming, and one of its nodes asks a member for its status.
 #[test]
 #[ignore = "long"]
-fn a_stranger_without_an_incarnation_is_not_taken_for_an_empty_node() {
+fn an_unknown_peer_without_an_incarnation_is_not_mistaken_for_an_empty_node() {
     let report = simulate(&SimulationOptions::new(201_959));
     assert_eq!(report.findings.violations(), [], "{report}");
 }
@@ -207,7 +211,7 @@ fn compared_seeds() -> Vec<u64> {
 fn traces(seeds: &[u64]) -> Vec<String> {
     let trace = |seed: &u64| {
         let report = simulate(&SimulationOptions::new(*seed));
-        let proved = report.findings.checked(Property::Attestations) > 0;
+        let proved = report.findings.check_count(Property::Attestations) > 0;
         format!("seed={seed} trace={} proved={proved}", report.trace_hash)
     };
     seeds.iter().map(trace).collect()
@@ -230,13 +234,14 @@ fn a_seed_has_one_trace_in_every_run_and_every_process() {
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
-    let here = traces(&seeds);
+    let parent_traces = traces(&seeds);
     let output = String::from_utf8(child.wait_with_output().unwrap().stdout).unwrap();
     // the test runner's own output precedes the first hash on its line
-    let there: Vec<&str> = output.lines().filter_map(|line| line.find("seed=").and_then(|at| line.get(at..))).collect();
-    assert_eq!(here, there, "another process has other traces");
-    let with_prover = here.iter().position(|line| line.ends_with("proved=true")).unwrap();
-    for again in [0, with_prover] {
-        assert_eq!(traces(&seeds[again..=again]), here[again..=again], "two traces in one process");
+    let child_traces: Vec<&str> =
+        output.lines().filter_map(|line| line.find("seed=").and_then(|at| line.get(at..))).collect();
+    assert_eq!(parent_traces, child_traces, "another process has other traces");
+    let with_prover = parent_traces.iter().position(|line| line.ends_with("proved=true")).unwrap();
+    for index in [0, with_prover] {
+        assert_eq!(traces(&seeds[index..=index]), parent_traces[index..=index], "two traces in one process");
     }
 }

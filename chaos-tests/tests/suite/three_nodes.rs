@@ -41,10 +41,10 @@ impl ThreeNodes {
             provers: Vec::new(),
             keep_history_ms: None,
             protocol: Protocol::NEWEST,
-            lie: None,
-            certificates: 1,
-            appointment: None,
-            stolen: Vec::new(),
+            byzantine_validator: None,
+            certificates_required: 1,
+            governor_appointment: None,
+            stolen_keys: Vec::new(),
             bug: None,
         };
         adjust(&mut options);

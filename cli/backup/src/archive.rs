@@ -35,7 +35,7 @@ impl ArchiveReader {
     }
 
     /// Creates a reader that ignores index entries for objects that are not in the listing `log`.
-    pub(crate) fn limited_to(repository: Repository, log: Vec<(u64, u64)>) -> Self {
+    pub(crate) fn with_listing(repository: Repository, log: Vec<(u64, u64)>) -> Self {
         Self { catalog: Mutex::new(Catalog::new(repository.clone(), Some(log))), repository }
     }
 
@@ -44,14 +44,14 @@ impl ArchiveReader {
     async fn read<T>(&self, read: impl Fn(&mut Catalog) -> StorageFuture<'_, T>) -> Result<T, Problem> {
         let mut catalog = self.catalog.lock().await;
         if catalog.is_empty() {
-            catalog.refresh().await.map_err(problem)?;
+            catalog.refresh().await.map_err(to_problem)?;
         }
         match read(&mut catalog).await {
             Err(RepositoryFault::ObjectCorrupt(_)) => {}
-            result => return result.map_err(problem),
+            result => return result.map_err(to_problem),
         }
-        catalog.refresh().await.map_err(problem)?;
-        read(&mut catalog).await.map_err(problem)
+        catalog.refresh().await.map_err(to_problem)?;
+        read(&mut catalog).await.map_err(to_problem)
     }
 
     pub(crate) async fn stored_attestations(&self, first: u64, last: u64) -> Result<Vec<Numbered>, Problem> {
@@ -72,15 +72,15 @@ impl LogArchive for ArchiveReader {
         self.read(move |catalog| catalog.attestations(first, last).boxed()).boxed()
     }
 
-    fn subtrees(&self, wanted: BTreeSet<Subtree>) -> ArchiveRead<'_, SubtreeHashes> {
-        self.read(move |catalog| catalog.subtrees(wanted.clone()).boxed()).boxed()
+    fn subtrees(&self, requested: BTreeSet<Subtree>) -> ArchiveRead<'_, SubtreeHashes> {
+        self.read(move |catalog| catalog.subtrees(requested.clone()).boxed()).boxed()
     }
 }
 
-fn problem(fault: RepositoryFault) -> Problem {
+fn to_problem(fault: RepositoryFault) -> Problem {
     let RepositoryFault::ObjectCorrupt(name) = &fault else {
         return Problem::new(ProblemKind::StorageFailed, fault.to_string());
     };
-    let why = format!("{name} in the archive has expired, is missing or is corrupt. See docs/runbooks/archive.md");
-    Problem::new(ProblemKind::StorageFailed, why)
+    let message = format!("{name} in the archive has expired, is missing or is corrupt. See docs/runbooks/archive.md");
+    Problem::new(ProblemKind::StorageFailed, message)
 }

@@ -14,7 +14,7 @@ use seams::scratch::ScratchDirectory;
 use state::{ATTESTATIONS_MAX, LedgerState};
 
 use crate::log::{LogObject, batches_of};
-use crate::retention::millis;
+use crate::retention::saturating_millis;
 use crate::{
     ArchiveReader, BackupPlan, LogRetention, RecoveryTarget, Repository, RepositoryFault, SnapshotName, recover,
 };
@@ -42,16 +42,16 @@ impl Repository {
         newest: u64,
         now_ms: u64,
     ) -> Result<BatchSet, RepositoryFault> {
-        let first = match (plan.keep_log, plan.keep, log.first()) {
+        let first = match (plan.log_retention, plan.retention, log.first()) {
             (None, Some(_), _) => return Ok(BatchSet::default()),
-            (Some(LogRetention::Period(keep)), _, Some(oldest))
-                if self.ends_by(*oldest, now_ms.saturating_sub(millis(keep))).await? =>
+            (Some(LogRetention::Period(retention)), _, Some(oldest))
+                if self.ends_at_or_before(*oldest, now_ms.saturating_sub(saturating_millis(retention))).await? =>
             {
                 oldest.0
             }
             _ => 1,
         };
-        Ok(BatchSet::from(first..=newest).without(&batches_of(log)))
+        Ok(BatchSet::from(first..=newest).difference(&batches_of(log)))
     }
 
     /// Returns the snapshots that may contain missing batches, each paired with the batches that it may contain.
@@ -60,18 +60,18 @@ impl Repository {
         source: &Self,
         missing: &BatchSet,
     ) -> Result<Vec<(SnapshotName, BatchSet)>, RepositoryFault> {
-        let (searched, mut found, mut first_possible) =
-            (self.numbered(SEARCHED_MARKERS_DIRECTORY).await?, Vec::new(), 1);
+        let (searched, mut candidates, mut first_possible) =
+            (self.list_numbered(SEARCHED_MARKERS_DIRECTORY).await?, Vec::new(), 1);
         for snapshot in source.readable_snapshots().await? {
             // A later snapshot's history never starts earlier, so only the first snapshot after a batch needs to be
             // searched for that batch.
             let earlier = searched.iter().filter(|(batch, _)| (1..=snapshot.batch).contains(batch));
-            first_possible = earlier.map(|(_, begins)| *begins).fold(first_possible, u64::max);
-            let wanted = missing.intersection(&(first_possible..=snapshot.batch).into());
-            found.extend((!wanted.is_empty()).then_some((snapshot, wanted)));
+            first_possible = earlier.map(|(_, first_batch)| *first_batch).fold(first_possible, u64::max);
+            let needed = missing.intersection(&(first_possible..=snapshot.batch).into());
+            candidates.extend((!needed.is_empty()).then_some((snapshot, needed)));
             first_possible = snapshot.batch + 1;
         }
-        Ok(found)
+        Ok(candidates)
     }
 
     /// Copies the missing batches that the snapshots up to batch `last` contain. Each such snapshot is unpacked in the directory for temporary files.
@@ -82,15 +82,15 @@ impl Repository {
         missing: &mut BatchSet,
     ) -> Result<(), RepositoryFault> {
         let mut result = Ok(());
-        for (snapshot, wanted) in
+        for (snapshot, needed) in
             self.unsearched_snapshots(source, missing).await?.into_iter().take_while(|(it, _)| it.batch <= last)
         {
-            tracing::info!(snapshot = snapshot.batch, %wanted, "searching a snapshot for batches that the log lacks");
+            tracing::info!(snapshot = snapshot.batch, wanted = %needed, "searching a snapshot for batches that the log lacks");
             // a corrupt snapshot must not keep the others from being searched
             result = result.and(
-                self.copy_from_snapshot(source, snapshot, &wanted)
+                self.copy_from_snapshot(source, snapshot, &needed)
                     .await
-                    .map(|copied| *missing = missing.without(&copied)),
+                    .map(|copied| *missing = missing.difference(&copied)),
             );
         }
         result
@@ -100,27 +100,30 @@ impl Repository {
         &self,
         source: &Self,
         snapshot: SnapshotName,
-        wanted: &BatchSet,
+        needed: &BatchSet,
     ) -> Result<BatchSet, RepositoryFault> {
         let (backup, pin) =
             recover(source.clone(), Some(RecoveryTarget::Batch(snapshot.batch)), Some(snapshot.batch)).await?;
         // Release the pin now, because retention never deletes an unsearched snapshot. After a failure, the pin would
         // also retain every later snapshot.
         pin.release().await;
-        let scratch = ScratchDirectory::below(&std::env::temp_dir()).map_err(unreadable)?;
+        let scratch = ScratchDirectory::below(&std::env::temp_dir()).map_err(snapshot_search_problem)?;
         let directory = scratch.path().join("snapshot");
-        std::fs::create_dir(&directory).map_err(unreadable)?;
-        let state =
-            Arc::new(tokio::task::spawn_blocking(move || backup.open_state(&directory)).await.map_err(unreadable)??);
-        let found = wanted.intersection(&(state.earliest_evidence_batch()..=snapshot.batch).into());
-        for batches in found.ranges() {
+        std::fs::create_dir(&directory).map_err(snapshot_search_problem)?;
+        let state = Arc::new(
+            tokio::task::spawn_blocking(move || backup.open_state(&directory))
+                .await
+                .map_err(snapshot_search_problem)??,
+        );
+        let available = needed.intersection(&(state.earliest_evidence_batch()..=snapshot.batch).into());
+        for batches in available.ranges() {
             let source = Arc::clone(&state);
-            let record = move |batch| source.evidence(batch).map_err(unreadable).transpose();
+            let record = move |batch| source.evidence(batch).map_err(snapshot_search_problem).transpose();
             let records = stream::iter(batches.clone().map_while(record)).map(|it| it.map(Arc::unwrap_or_clone));
-            self.fill_gap(batches, records.boxed(), async |from| attestations(&state, from)).await?;
+            self.fill_gap(batches, records.boxed(), async |from| read_attestation_page(&state, from)).await?;
         }
-        self.mark(SEARCHED_MARKERS_DIRECTORY, (snapshot.batch, state.earliest_evidence_batch())).await?;
-        Ok(found)
+        self.put_marker(SEARCHED_MARKERS_DIRECTORY, (snapshot.batch, state.earliest_evidence_batch())).await?;
+        Ok(available)
     }
 
     /// Copies the missing batches from the previous repository, and records the restore that ended it. Once the log is complete,
@@ -133,15 +136,15 @@ impl Repository {
     ) -> Result<(), RepositoryFault> {
         let [a, b, c, d, e, f, g, h, ..] = *blake3::hash(previous.location.as_bytes()).as_bytes();
         let marker = (0, u64::from_le_bytes([a, b, c, d, e, f, g, h]));
-        if self.numbered(SEARCHED_MARKERS_DIRECTORY).await?.contains(&marker) {
+        if self.list_numbered(SEARCHED_MARKERS_DIRECTORY).await?.contains(&marker) {
             return Ok(());
         }
         self.copy_previous(previous, cluster, missing).await.map_err(|fault| {
-            let why = if let RepositoryFault::Node(problem) = fault { problem.message } else { fault.to_string() };
-            let why = why.replace("--key-file", "--previous-key-file");
-            RepositoryFault::NotContinued(format!("{} cannot be continued: {why}", previous.location))
+            let message = if let RepositoryFault::Node(problem) = fault { problem.message } else { fault.to_string() };
+            let message = message.replace("--key-file", "--previous-key-file");
+            RepositoryFault::NotContinued(format!("{} cannot be continued: {message}", previous.location))
         })?;
-        if missing.is_empty() { self.mark(SEARCHED_MARKERS_DIRECTORY, marker).await } else { Ok(()) }
+        if missing.is_empty() { self.put_marker(SEARCHED_MARKERS_DIRECTORY, marker).await } else { Ok(()) }
     }
 
     async fn copy_previous(
@@ -153,34 +156,38 @@ impl Repository {
         let repository = Repository::open(&previous.location, previous.key_file.as_deref()).await?;
         // List the log directly, because the previous repository's index is no longer maintained and may refer to
         // deleted objects.
-        let log = repository.log().await?;
-        let (batches, source) = (batches_of(&log), ArchiveReader::limited_to(repository.clone(), log));
+        let log = repository.list_log().await?;
+        let (batches, source) = (batches_of(&log), ArchiveReader::with_listing(repository.clone(), log));
         let contents = ArchiveContents { batches, ..source.contents().await? }.in_history_of(cluster);
         let last_shared = self.require_shared_batch(&source, &contents.batches).await?;
         for restore in &contents.restores {
             self.add_restore(restore).await?;
         }
-        let wanted = missing.intersection(&contents.batches).intersection(&(1..=last_shared).into());
-        for batches in wanted.ranges() {
+        let needed = missing.intersection(&contents.batches).intersection(&(1..=last_shared).into());
+        for batches in needed.ranges() {
             self.copy_from_archive(&source, batches).await?;
         }
-        *missing = missing.without(&wanted);
-        tracing::info!(from = previous.location, copied = %wanted, "the previous repository has been copied");
+        *missing = missing.difference(&needed);
+        tracing::info!(from = previous.location, copied = %needed, "the previous repository has been copied");
         self.backfill_from_snapshots(&repository, last_shared, missing).await
     }
 
     /// Returns the last batch that both repositories have, if its head is the same. A head commits to all earlier outcomes.
-    async fn require_shared_batch(&self, source: &ArchiveReader, offered: &BatchSet) -> Result<u64, RepositoryFault> {
-        let own = ArchiveReader::new(self.clone());
+    async fn require_shared_batch(
+        &self,
+        source: &ArchiveReader,
+        source_batches: &BatchSet,
+    ) -> Result<u64, RepositoryFault> {
+        let current = ArchiveReader::new(self.clone());
         let head =
             async |archive: &ArchiveReader, batch| archive.batches(batch).await.map(|it| it.first().map(|it| it.head));
-        let why = match own.contents().await?.batches.intersection(offered).last() {
-            Some(batch) if head(&own, batch).await? == head(source, batch).await? => return Ok(batch),
+        let message = match current.contents().await?.batches.intersection(source_batches).last() {
+            Some(batch) if head(&current, batch).await? == head(source, batch).await? => return Ok(batch),
             Some(batch) => format!("its batch {batch} differs from this ledger's"),
             None => "it has no batch in common with this repository".to_owned(),
         };
         Err(RepositoryFault::NotContinued(format!(
-            "{why}. Set --continue-from to the repository that the ledger was restored from"
+            "{message}. Set --continue-from to the repository that the ledger was restored from"
         )))
     }
 
@@ -193,13 +200,15 @@ impl Repository {
         while first <= end {
             let mut object = LogObject { batches: source.batches(first).await?, ..LogObject::default() };
             object.batches.retain(|record| record.head.batch <= end);
-            let gone =
+            let batch_missing =
                 || RepositoryFault::NotContinued(format!("batch {first} has disappeared from the previous repository"));
-            let last = object.batches.last().ok_or_else(gone)?.head.batch;
+            let last = object.batches.last().ok_or_else(batch_missing)?.head.batch;
             // The batches before the range may come from a snapshot that predates their attestations.
-            let mut late = source.stored_attestations(first, last).await?;
-            late.retain(|it| it.attestation.findings.statement.last_batch < *batches.start());
-            for Numbered { number, attestation } in late.into_iter().chain(source.attestations(first, last).await?) {
+            let mut late_attestations = source.stored_attestations(first, last).await?;
+            late_attestations.retain(|it| it.attestation.findings.statement.last_batch < *batches.start());
+            for Numbered { number, attestation } in
+                late_attestations.into_iter().chain(source.attestations(first, last).await?)
+            {
                 if attestation.findings.statement.last_batch <= last {
                     object.attestations.push(canonical_bytes(&attestation));
                     object.last_attestation = number;
@@ -212,15 +221,17 @@ impl Repository {
     }
 }
 
-fn attestations(state: &LedgerState, from: u64) -> Result<Vec<Numbered>, Problem> {
-    let page = state.attestations(from, ATTESTATIONS_MAX).map_err(unreadable)?.into_iter();
-    page.map(|(number, bytes)| Ok(Numbered { number, attestation: borsh::from_slice(&bytes).map_err(unreadable)? }))
-        .collect()
+fn read_attestation_page(state: &LedgerState, from: u64) -> Result<Vec<Numbered>, Problem> {
+    let page = state.attestations(from, ATTESTATIONS_MAX).map_err(snapshot_search_problem)?.into_iter();
+    page.map(|(number, bytes)| {
+        Ok(Numbered { number, attestation: borsh::from_slice(&bytes).map_err(snapshot_search_problem)? })
+    })
+    .collect()
 }
 
-fn unreadable(fault: impl std::fmt::Display) -> Problem {
-    let why = format!(
+fn snapshot_search_problem(fault: impl std::fmt::Display) -> Problem {
+    let message = format!(
         "a snapshot cannot be searched for missing batches: {fault}. Set TMPDIR to a directory with room for it"
     );
-    Problem::new(ProblemKind::StorageFailed, why)
+    Problem::new(ProblemKind::StorageFailed, message)
 }

@@ -72,18 +72,18 @@ pub enum RepositoryFault {
 }
 
 impl RepositoryFault {
-    pub(crate) const fn is_of_storage(&self) -> bool {
+    pub(crate) const fn is_storage_failure(&self) -> bool {
         matches!(self, Self::StoreFailed(_) | Self::StoreUnavailable(_))
     }
 
     /// Whether the storage has run out of space or quota.
     #[must_use]
     pub fn is_full(&self) -> bool {
-        matches!(self, Self::StoreFailed(text) if means_full(text))
+        matches!(self, Self::StoreFailed(text) if indicates_full_storage(text))
     }
 
     /// Logs a warning and returns `None` if `read` failed because an object is corrupt. Other errors are propagated.
-    pub(crate) fn unless_damaged<T>(read: Result<T, Self>) -> Result<Option<T>, Self> {
+    pub(crate) fn skip_if_corrupt<T>(read: Result<T, Self>) -> Result<Option<T>, Self> {
         if let Err(Self::ObjectCorrupt(object)) = &read {
             tracing::warn!(object, "skipping a corrupt object in the repository");
             return Ok(None);
@@ -99,7 +99,11 @@ impl From<object_store::Error> for RepositoryFault {
         let root_cause = std::iter::successors(fault.source(), |&cause| cause.source()).last();
         let (text, cause) = (fault.to_string(), root_cause.map(ToString::to_string).unwrap_or_default());
         let text = if text.contains(&cause) { text } else { format!("{text}: {cause}") };
-        if is_transient(&fault) && !means_full(&text) { Self::StoreUnavailable(text) } else { Self::StoreFailed(text) }
+        if is_transient(&fault) && !indicates_full_storage(&text) {
+            Self::StoreUnavailable(text)
+        } else {
+            Self::StoreFailed(text)
+        }
     }
 }
 
@@ -127,10 +131,10 @@ impl From<RepositoryFault> for BackupFault {
 
 /// Returns whether an error message reports that the storage is full. Object stores use various status codes for this,
 /// so only the text is reliable.
-fn means_full(error: &str) -> bool {
-    let signs =
+fn indicates_full_storage(error: &str) -> bool {
+    let patterns =
         ["QuotaExceeded", "StorageFull", "Insufficient Storage", "No space left on device", "Disk quota exceeded"];
-    signs.iter().any(|sign| error.contains(sign))
+    patterns.iter().any(|pattern| error.contains(pattern))
 }
 
 /// Returns whether a retry may succeed. Denied access and full storage are permanent errors, and are reported

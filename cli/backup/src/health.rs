@@ -17,19 +17,23 @@ impl BackupMetrics {
             (!time.is_zero() && age > interval.saturating_mul(2).saturating_add(OVERDUE_MARGIN))
                 .then(|| format!("the last {part} began {} s ago. See the process's log for the cause", age.as_secs()))
         };
-        report.not_ready("no_backup", self.log_time.is_zero().then(|| "no backup is complete yet".to_owned()));
+        report.add_not_ready("no_backup", self.log_time.is_zero().then(|| "no backup is complete yet".to_owned()));
         let rejected = "the repository's storage failed. Check its free space and the credentials; the process's log has the error";
         let has_failed = self.log_storage_failed || self.snapshot_storage_failed;
-        report.not_ready("repository_failed", has_failed.then(|| rejected.to_owned()));
-        report.not_ready("backup_overdue", overdue("successful copy of new batches", self.log_time, self.log_interval));
+        report.add_not_ready("repository_failed", has_failed.then(|| rejected.to_owned()));
+        report.add_not_ready(
+            "backup_overdue",
+            overdue("successful copy of new batches", self.log_time, self.log_interval),
+        );
         let missing = self.missing_batches;
         let incomplete = || {
             format!(
                 "the log lacks {missing} batches, which `seriatim backups list` shows. See docs/runbooks/archive.md"
             )
         };
-        report.warning("archive_gap", (missing > 0).then(incomplete));
-        report.warning("snapshot_overdue", overdue("complete snapshot", self.snapshot_time, self.snapshot_interval));
+        report.add_warning("archive_gap", (missing > 0).then(incomplete));
+        report
+            .add_warning("snapshot_overdue", overdue("complete snapshot", self.snapshot_time, self.snapshot_interval));
     }
 }
 
@@ -56,7 +60,7 @@ mod tests {
         ] {
             let mut report = HealthReport::default();
             metrics.check_health(&mut report, seconds(now));
-            assert_eq!(report.active().map(|condition| condition.name).collect::<Vec<_>>(), expected);
+            assert_eq!(report.active_conditions().map(|condition| condition.name).collect::<Vec<_>>(), expected);
         }
     }
 }

@@ -17,7 +17,7 @@ use ledger::merkle::MerkleFrontier;
 use ledger::{Limits, SettlementReference, TermsId, TransactionId};
 
 use crate::log::LogObject;
-use crate::repository::numbers;
+use crate::repository::parse_name_numbers;
 use crate::{Repository, RepositoryFault};
 
 /// The directory of the index's run manifests. The path includes the format version.
@@ -38,7 +38,7 @@ pub enum SearchKey {
 
 impl SearchKey {
     /// The keys of a batch, each with the position of its transaction.
-    pub(crate) fn of_batch(record: &BatchRecord) -> Result<Vec<(Self, usize)>, BatchFault> {
+    pub(crate) fn keys_in_batch(record: &BatchRecord) -> Result<Vec<(Self, usize)>, BatchFault> {
         let mut keys = Vec::new();
         for (position, (outcome, transaction)) in
             record.records.iter().zip(record.transactions(&Limits::V1)?).enumerate()
@@ -68,33 +68,33 @@ impl SearchKey {
 #[derive(Debug, Clone, BorshSerialize, BorshDeserialize)]
 pub(crate) struct IndexEntry {
     /// The object's first and last batch.
-    pub(crate) object: (u64, u64),
+    pub(crate) batch_range: (u64, u64),
     /// The size of the Merkle log before the object.
     pub(crate) size_before: u64,
     /// The size of the Merkle log after the object.
     pub(crate) size_after: u64,
     pub(crate) bytes: u64,
     /// The batches that the object's attestations cover.
-    pub(crate) attested: BatchSet,
+    pub(crate) attested_batches: BatchSet,
     pub(crate) last_attestation: u64,
     /// The id of the [`Frontiers`] object that stores the Merkle frontier preceding this log object, if that frontier
     /// is known.
-    pub(crate) tree: Option<u64>,
+    pub(crate) frontiers_id: Option<u64>,
 }
 
 impl IndexEntry {
-    pub(crate) fn of(range: (u64, u64), object: &LogObject) -> Self {
+    pub(crate) fn from_object(range: (u64, u64), object: &LogObject) -> Self {
         let count = |length: usize| u64::try_from(length).unwrap_or(u64::MAX);
         let size_after = object.batches.last().map_or(0, |record| record.head.size.get());
-        let statements = object.numbered().map(|found| found.attestation.findings.statement);
+        let statements = object.numbered_attestations().map(|found| found.attestation.findings.statement);
         Self {
-            object: range,
+            batch_range: range,
             size_before: size_after.saturating_sub(count(object.batches.iter().map(|it| it.records.len()).sum())),
             size_after,
             bytes: count(borsh::object_length(object).unwrap_or_default()),
-            attested: statements.map(|statement| statement.first_batch..=statement.last_batch).collect(),
+            attested_batches: statements.map(|statement| statement.first_batch..=statement.last_batch).collect(),
             last_attestation: object.last_attestation,
-            tree: None,
+            frontiers_id: None,
         }
     }
 }
@@ -115,7 +115,7 @@ pub(crate) struct IndexRun {
     pub(crate) attested_from: u64,
     /// The number of times that the run's entries have been merged.
     level: u64,
-    keys: u64,
+    key_count: u64,
 }
 
 /// The average number of keys in a page, of 12 bytes each. Tests use small pages.
@@ -123,26 +123,26 @@ const KEYS_PER_PAGE: u64 = if cfg!(test) { 16 } else { 32_768 };
 
 impl IndexRun {
     pub(crate) fn path(&self) -> String {
-        let Self { first, last, size_after, attested_from, level, keys } = self;
+        let Self { first, last, size_after, attested_from, level, key_count: keys } = self;
         format!("{RUNS_DIRECTORY}/{first:020}-{last}-{size_after}-{attested_from}-{level}-{keys}")
     }
 
-    const fn pages(&self) -> u64 {
-        self.keys.div_ceil(KEYS_PER_PAGE)
+    const fn page_count(&self) -> u64 {
+        self.key_count.div_ceil(KEYS_PER_PAGE)
     }
 
     /// Returns the number of the page on which `hash` belongs, or `None` if the run has no keys.
     pub(crate) fn page_of(&self, hash: u64) -> Option<u64> {
-        u64::try_from((u128::from(hash) * u128::from(self.pages())) >> 64).ok().filter(|_| self.keys > 0)
+        u64::try_from((u128::from(hash) * u128::from(self.page_count())) >> 64).ok().filter(|_| self.key_count > 0)
     }
 
     pub(crate) fn page_path(&self, page: u64) -> String {
-        format!("{KEY_PAGES_DIRECTORY}/{:020}-{}-{}-{page}", self.first, self.last, self.keys)
+        format!("{KEY_PAGES_DIRECTORY}/{:020}-{}-{}-{page}", self.first, self.last, self.key_count)
     }
 }
 
-pub(crate) fn tree_path(tree: u64) -> String {
-    format!("{FRONTIERS_DIRECTORY}/{tree:020}")
+pub(crate) fn frontiers_path(frontiers_id: u64) -> String {
+    format!("{FRONTIERS_DIRECTORY}/{frontiers_id:020}")
 }
 
 impl Repository {
@@ -154,9 +154,10 @@ impl Repository {
             size_after,
             attested_from,
             level,
-            keys,
+            key_count: keys,
         };
-        let mut runs: Vec<_> = self.list(RUNS_DIRECTORY).await?.iter().filter_map(numbers).map(run).collect();
+        let mut runs: Vec<_> =
+            self.list(RUNS_DIRECTORY).await?.iter().filter_map(parse_name_numbers).map(run).collect();
         runs.sort_unstable_by_key(|run| (run.first, Reverse(run.last)));
         let mut end = 0;
         Ok(runs.into_iter().partition(|run| {

@@ -5,18 +5,18 @@ use proto::wire;
 
 use crate::log::batches_of;
 use crate::repository::DESCRIPTION_FILE;
-use crate::retention::millis;
+use crate::retention::saturating_millis;
 use crate::{LogRetention, Repository, RepositoryFault};
 
 impl Repository {
     /// Reports which batches and which snapshot the repository has now.
     pub async fn inspect(&self) -> Result<wire::RepositoryReport, RepositoryFault> {
-        self.report_on(&self.log().await?).await
+        self.build_report(&self.list_log().await?).await
     }
 
-    pub(crate) async fn report_on(&self, log: &[(u64, u64)]) -> Result<wire::RepositoryReport, RepositoryFault> {
+    pub(crate) async fn build_report(&self, log: &[(u64, u64)]) -> Result<wire::RepositoryReport, RepositoryFault> {
         let (retention, snapshots) = (self.log_retention().await?, self.snapshots().await?);
-        let (is_stored, mut snapshot_batch) = (self.stored_files().await?, None);
+        let (is_stored, mut snapshot_batch) = (self.stored_file_predicate().await?, None);
         for snapshot in snapshots.iter().rev() {
             if self.intact_manifest(snapshot).await?.is_some_and(|it| it.snapshot().files().iter().all(&is_stored)) {
                 snapshot_batch = Some(snapshot.batch);
@@ -27,8 +27,12 @@ impl Repository {
             log: batch_ranges(&batches_of(log)),
             snapshot_batch,
             is_archive: retention.is_some(),
-            keep_log_ms: if let Some(LogRetention::Period(keep)) = retention { Some(millis(keep)) } else { None },
-            key_check: self.seal.close(DESCRIPTION_FILE, Vec::new()).into(),
+            keep_log_ms: if let Some(LogRetention::Period(period)) = retention {
+                Some(saturating_millis(period))
+            } else {
+                None
+            },
+            key_check: self.protection.protect(DESCRIPTION_FILE, Vec::new()).into(),
         })
     }
 }

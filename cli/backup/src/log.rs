@@ -14,7 +14,7 @@ use ledger::{Hash, Head, OutcomeRecord};
 use proto::{Problem, ProblemKind};
 use tokio::time::timeout;
 
-use crate::repository::numbers;
+use crate::repository::parse_name_numbers;
 use crate::source::{BackupNode, BatchRecordStream, NodeReport};
 use crate::store::with_retries;
 use crate::{Repository, RepositoryFault};
@@ -39,7 +39,7 @@ pub(crate) struct LogObject {
 impl LogObject {
     /// Returns the attestations with their sequence numbers. The numbers are inferred, and are exact only if the ledger
     /// had pruned no attestation in between.
-    pub(crate) fn numbered(&self) -> impl Iterator<Item = Numbered> {
+    pub(crate) fn numbered_attestations(&self) -> impl Iterator<Item = Numbered> {
         let first = self.last_attestation.saturating_sub(u64::try_from(self.attestations.len()).unwrap_or(0)) + 1;
         (first..)
             .zip(&self.attestations)
@@ -63,14 +63,14 @@ struct LogObjectBuilder<F> {
 impl<F: AsyncFn(u64) -> Result<Vec<Numbered>, Problem>> LogObjectBuilder<F> {
     /// Builds the next log object, starting at the first of `batches`. Also returns the head of the object's last
     /// batch.
-    async fn object(
+    async fn next_object(
         &mut self,
         batches: RangeInclusive<u64>,
         attestation_max: u64,
     ) -> Result<(LogObject, Head), RepositoryFault> {
         let (mut object, mut bytes, mut batch) = (LogObject::default(), 0, *batches.start());
         let head = loop {
-            let record = next(&mut self.records, batch).await?;
+            let record = next_record(&mut self.records, batch).await?;
             let head = record.head;
             bytes += borsh::object_length(&record).unwrap_or(OBJECT_TARGET_BYTES);
             object.batches.push(record);
@@ -117,16 +117,16 @@ pub(crate) struct LogEnd {
     pub(crate) last_attestation: u64,
     /// The last batch and last attestation of an object whose write failed. The object may have been stored and read
     /// anyway, so the retry must write the same content.
-    pub(crate) attempted: Option<(u64, u64)>,
+    pub(crate) failed_write: Option<(u64, u64)>,
 }
 
-pub(crate) fn name((first, last): (u64, u64)) -> String {
+pub(crate) fn log_object_path((first, last): (u64, u64)) -> String {
     format!("{LOG_DIRECTORY}/{first:020}-{last:020}")
 }
 
 /// Returns the contiguous log objects after `batch`, up to the first gap. Of two objects with the same first batch, the
 /// longer is used, because it replaces an object that was corrupt or whose write appeared to fail.
-pub(crate) fn continuation(log: &[(u64, u64)], mut batch: u64) -> Vec<(u64, u64)> {
+pub(crate) fn contiguous_objects_after(log: &[(u64, u64)], mut batch: u64) -> Vec<(u64, u64)> {
     let mut objects = Vec::new();
     for (first, last) in log.iter().copied() {
         if first <= batch + 1 && batch < last {
@@ -142,19 +142,20 @@ pub(crate) fn continuation(log: &[(u64, u64)], mut batch: u64) -> Vec<(u64, u64)
 pub(crate) async fn records_after(
     node: &impl BackupNode,
     report: &NodeReport,
-    known: &Head,
+    last_stored: &Head,
 ) -> Result<BatchRecordStream, RepositoryFault> {
     let forked = || {
-        let (address, batch) = (node.address(), known.batch);
+        let (address, batch) = (node.address(), last_stored.batch);
         RepositoryFault::Forked(format!(
             "the ledger at {address} does not contain batch {batch} as stored in this repository"
         ))
     };
-    if report.head.cluster != known.cluster || report.head.batch < known.batch {
+    if report.head.cluster != last_stored.cluster || report.head.batch < last_stored.batch {
         return Err(forked());
     }
-    let mut records = node.records(known.batch.max(1)).await.map_err(|problem| as_log_gap(problem, known.batch))?;
-    if known.batch > 0 && next(&mut records, known.batch).await?.head != *known {
+    let mut records =
+        node.records(last_stored.batch.max(1)).await.map_err(|problem| as_log_gap(problem, last_stored.batch))?;
+    if last_stored.batch > 0 && next_record(&mut records, last_stored.batch).await?.head != *last_stored {
         return Err(forked());
     }
     Ok(records)
@@ -164,7 +165,7 @@ fn as_log_gap(problem: Problem, batch: u64) -> RepositoryFault {
     if problem.kind == ProblemKind::PositionUnavailable { RepositoryFault::LogGap(batch) } else { problem.into() }
 }
 
-async fn next(records: &mut BatchRecordStream, batch: u64) -> Result<BatchRecord, RepositoryFault> {
+async fn next_record(records: &mut BatchRecordStream, batch: u64) -> Result<BatchRecord, RepositoryFault> {
     match timeout(BATCH_TIMEOUT, records.next()).await {
         Ok(Some(Ok(record))) if record.head.batch == batch => Ok(record),
         Ok(Some(Err(problem))) => Err(as_log_gap(problem, batch)),
@@ -176,26 +177,29 @@ async fn next(records: &mut BatchRecordStream, batch: u64) -> Result<BatchRecord
 
 impl Repository {
     /// Lists the log objects as pairs of first and last batch, in order.
-    pub(crate) async fn log(&self) -> Result<Vec<(u64, u64)>, RepositoryFault> {
-        self.numbered(LOG_DIRECTORY).await
+    pub(crate) async fn list_log(&self) -> Result<Vec<(u64, u64)>, RepositoryFault> {
+        self.list_numbered(LOG_DIRECTORY).await
     }
 
     pub(crate) async fn log_object(&self, range: (u64, u64)) -> Result<LogObject, RepositoryFault> {
-        self.decoded(&name(range)).await
+        self.get_decoded(&log_object_path(range)).await
     }
 
     pub(crate) async fn put_log_object(&self, range: (u64, u64), object: &LogObject) -> Result<(), RepositoryFault> {
-        self.put(&name(range), canonical_bytes(object)).await
+        self.put(&log_object_path(range), canonical_bytes(object)).await
     }
 
     /// The objects that begin within these batches, without listing the whole log.
-    pub(crate) async fn log_within(&self, batches: RangeInclusive<u64>) -> Result<Vec<(u64, u64)>, RepositoryFault> {
-        let (after, until) = (name((*batches.start(), 0)), name((*batches.end(), u64::MAX)));
+    pub(crate) async fn list_log_within(
+        &self,
+        batches: RangeInclusive<u64>,
+    ) -> Result<Vec<(u64, u64)>, RepositoryFault> {
+        let (after, until) = (log_object_path((*batches.start(), 0)), log_object_path((*batches.end(), u64::MAX)));
         // A local directory is not listed in sorted order, so the listing cannot stop early.
-        let until = self.folder.is_none().then_some(until.as_str());
+        let until = self.directory.is_none().then_some(until.as_str());
         let listed =
             with_retries(self.retry_timeout, || self.objects.partial_listing(LOG_DIRECTORY, &after, until)).await?;
-        let mut log: Vec<(u64, u64)> = listed.iter().filter_map(numbers::<2>).map(Into::into).collect();
+        let mut log: Vec<(u64, u64)> = listed.iter().filter_map(parse_name_numbers::<2>).map(Into::into).collect();
         log.retain(|(first, _)| batches.contains(first));
         log.sort_unstable();
         Ok(log)
@@ -203,18 +207,18 @@ impl Repository {
 
     /// Returns whether an object's last batch has a log time at or before `time_ms`. Returns `false` for a corrupt
     /// object, whose age is unknown.
-    pub(crate) async fn ends_by(&self, range: (u64, u64), time_ms: u64) -> Result<bool, RepositoryFault> {
-        Ok(self.end_of(&[range]).await?.is_some_and(|end| end.head.log_time.unix_millis() <= time_ms))
+    pub(crate) async fn ends_at_or_before(&self, range: (u64, u64), time_ms: u64) -> Result<bool, RepositoryFault> {
+        Ok(self.find_log_end(&[range]).await?.is_some_and(|end| end.head.log_time.unix_millis() <= time_ms))
     }
 
     /// Returns the log position after the last of `objects` that is not corrupt.
-    pub(crate) async fn end_of(&self, objects: &[(u64, u64)]) -> Result<Option<LogEnd>, RepositoryFault> {
+    pub(crate) async fn find_log_end(&self, objects: &[(u64, u64)]) -> Result<Option<LogEnd>, RepositoryFault> {
         for range in objects.iter().rev() {
-            if let Some(object) = RepositoryFault::unless_damaged(self.log_object(*range).await)? {
+            if let Some(object) = RepositoryFault::skip_if_corrupt(self.log_object(*range).await)? {
                 return Ok(object.batches.last().map(|last| LogEnd {
                     head: last.head,
                     last_attestation: object.last_attestation,
-                    attempted: None,
+                    failed_write: None,
                 }));
             }
         }
@@ -236,11 +240,11 @@ impl Repository {
         let mut feed =
             LogObjectBuilder { records, fetch_page, page: VecDeque::new(), last_attestation: end.last_attestation };
         while end.head.batch < newest {
-            let (last, attestation_max) = end.attempted.unwrap_or((newest, u64::MAX));
-            let (object, head) = feed.object(end.head.batch + 1..=last.min(newest), attestation_max).await?;
-            end.attempted = Some((head.batch, object.last_attestation));
+            let (last, attestation_max) = end.failed_write.unwrap_or((newest, u64::MAX));
+            let (object, head) = feed.next_object(end.head.batch + 1..=last.min(newest), attestation_max).await?;
+            end.failed_write = Some((head.batch, object.last_attestation));
             self.put_log_object((end.head.batch + 1, head.batch), &object).await?;
-            *end = LogEnd { head, last_attestation: object.last_attestation, attempted: None };
+            *end = LogEnd { head, last_attestation: object.last_attestation, failed_write: None };
         }
         Ok(())
     }
@@ -254,11 +258,11 @@ impl Repository {
         fetch_page: impl AsyncFn(u64) -> Result<Vec<Numbered>, Problem>,
     ) -> Result<(), RepositoryFault> {
         let (mut first, last) = batches.into_inner();
-        let before: Vec<_> = self.log().await?.into_iter().filter(|(_, end)| end + 1 == first).collect();
-        let last_attestation = self.end_of(&before).await?.map_or(0, |end| end.last_attestation);
+        let before: Vec<_> = self.list_log().await?.into_iter().filter(|(_, end)| end + 1 == first).collect();
+        let last_attestation = self.find_log_end(&before).await?.map_or(0, |end| end.last_attestation);
         let mut feed = LogObjectBuilder { records, fetch_page, page: VecDeque::new(), last_attestation };
         while first <= last {
-            let (mut object, head) = feed.object(first..=last, u64::MAX).await?;
+            let (mut object, head) = feed.next_object(first..=last, u64::MAX).await?;
             while head.batch == last
                 && let Some(Numbered { attestation, .. }) = feed.attestation_up_to(u64::MAX).await?
             {
@@ -275,20 +279,23 @@ impl Repository {
     /// Deletes the log objects that end before `batch` and, if `time_ms` is given, at or before that log time. In the
     /// latter case, the newest such object is retained to show that earlier batches have expired.
     pub(crate) async fn expire_log(&self, batch: u64, time_ms: Option<u64>) -> Result<(), RepositoryFault> {
-        let mut expired: Vec<_> = self.log().await?.into_iter().filter(|(_, last)| *last < batch).collect();
+        let mut expired: Vec<_> = self.list_log().await?.into_iter().filter(|(_, last)| *last < batch).collect();
         if let Some(time_ms) = time_ms {
             let (mut old, mut recent) = (0, expired.len());
             while old < recent {
                 let middle = old.midpoint(recent);
-                (old, recent) =
-                    if self.ends_by(expired[middle], time_ms).await? { (middle + 1, recent) } else { (old, middle) };
+                (old, recent) = if self.ends_at_or_before(expired[middle], time_ms).await? {
+                    (middle + 1, recent)
+                } else {
+                    (old, middle)
+                };
             }
             expired.truncate(old.saturating_sub(1));
             if !expired.is_empty() {
                 tracing::info!(expired = %batches_of(&expired), "deleting batches that are older than --keep-log");
             }
         }
-        self.delete(expired.into_iter().map(name).collect()).await
+        self.delete(expired.into_iter().map(log_object_path).collect()).await
     }
 }
 
@@ -299,8 +306,8 @@ mod tests {
     #[test]
     fn the_log_continues_over_overlaps_and_ends_at_a_gap() {
         let log = [(1, 3), (4, 6), (4, 9), (7, 8), (11, 12)];
-        assert_eq!(continuation(&log, 3), [(4, 9)]);
-        assert_eq!(continuation(&log, 9), []);
-        assert_eq!(continuation(&log, 10), [(11, 12)]);
+        assert_eq!(contiguous_objects_after(&log, 3), [(4, 9)]);
+        assert_eq!(contiguous_objects_after(&log, 9), []);
+        assert_eq!(contiguous_objects_after(&log, 10), [(11, 12)]);
     }
 }

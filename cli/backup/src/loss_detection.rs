@@ -59,7 +59,7 @@ impl RepositoryRecord<'_> {
         let path = std::path::absolute(location)?;
         Ok(Some(match self.state_dir {
             Some(directory) => (Inventory::in_directory(directory), path.components().as_path().display().to_string()),
-            None => Inventory::beside(&path),
+            None => Inventory::for_path(&path),
         }))
     }
 }

@@ -17,10 +17,10 @@ pub fn lost_changes(
     size: Sequence,
     runtime: &Handle,
 ) -> Result<LostChanges, BackupFault> {
-    let (mut changes, mut read, mut newest) = (Vec::new(), Vec::new(), batch);
-    for range in runtime.block_on(repository.log())?.into_iter().filter(|(_, last)| *last > batch) {
+    let (mut changes, mut read_ranges, mut newest) = (Vec::new(), Vec::new(), batch);
+    for range in runtime.block_on(repository.list_log())?.into_iter().filter(|(_, last)| *last > batch) {
         newest = newest.max(range.1);
-        let Some(object) = RepositoryFault::unless_damaged(runtime.block_on(repository.log_object(range)))? else {
+        let Some(object) = RepositoryFault::skip_if_corrupt(runtime.block_on(repository.log_object(range)))? else {
             continue;
         };
         for record in object.batches.iter().filter(|record| record.head.batch > batch) {
@@ -30,9 +30,10 @@ pub fn lost_changes(
                 changes.extend(received.policy_change().map(|signed| (outcome.sequence, signed.clone())));
             }
         }
-        read.push(range);
+        read_ranges.push(range);
     }
-    let end_from = |batch| crate::log::continuation(&read, batch).last().map_or(batch, |(_, last)| *last);
+    let end_from =
+        |batch| crate::log::contiguous_objects_after(&read_ranges, batch).last().map_or(batch, |(_, last)| *last);
     let mut reached = end_from(batch);
     // Changes are never pruned, so a snapshot fills every earlier gap in the log.
     if let Some(snapshot) = runtime.block_on(repository.snapshots())?.pop().filter(|it| it.batch > reached) {

@@ -6,7 +6,7 @@ use client::archive::ArchivedRestore;
 use ledger::SignedHead;
 use ledger::identifier::canonical_bytes;
 
-use crate::retention::millis;
+use crate::retention::saturating_millis;
 use crate::{Repository, RepositoryFault};
 
 const RETENTION_DIRECTORY: &str = "retention";
@@ -22,8 +22,8 @@ pub enum LogRetention {
     Period(Duration),
 }
 
-fn path(folder: &str, (major, minor): (u64, u64)) -> String {
-    format!("{folder}/{major:020}-{minor}")
+fn marker_path(directory: &str, (major, minor): (u64, u64)) -> String {
+    format!("{directory}/{major:020}-{minor}")
 }
 
 impl Repository {
@@ -33,10 +33,14 @@ impl Repository {
     /// # Errors
     /// If the storage fails, or the marker is corrupt.
     pub async fn log_retention(&self) -> Result<Option<LogRetention>, RepositoryFault> {
-        let period = |keep_ms| {
-            if keep_ms == 0 { LogRetention::Forever } else { LogRetention::Period(Duration::from_millis(keep_ms)) }
+        let period = |retention_ms| {
+            if retention_ms == 0 {
+                LogRetention::Forever
+            } else {
+                LogRetention::Period(Duration::from_millis(retention_ms))
+            }
         };
-        Ok(self.markers(RETENTION_DIRECTORY).await?.pop().map(|(_, keep_ms)| period(keep_ms)))
+        Ok(self.markers(RETENTION_DIRECTORY).await?.pop().map(|(_, retention_ms)| period(retention_ms)))
     }
 
     /// Records the log's retention, so that a later run without `--keep-log` does not delete the archive.
@@ -44,14 +48,14 @@ impl Repository {
     /// # Errors
     /// If the storage fails, or a marker is corrupt.
     pub async fn set_log_retention(&self, retention: LogRetention) -> Result<(), RepositoryFault> {
-        let keep_ms = if let LogRetention::Period(keep) = retention { millis(keep) } else { 0 };
+        let retention_ms = if let LogRetention::Period(period) = retention { saturating_millis(period) } else { 0 };
         match self.markers(RETENTION_DIRECTORY).await?.pop() {
-            Some((_, recorded)) if recorded == keep_ms => Ok(()),
+            Some((_, recorded)) if recorded == retention_ms => Ok(()),
             last => {
                 if last.is_some() {
                     tracing::warn!(?retention, "the retention of the archive's log has changed");
                 }
-                self.mark(RETENTION_DIRECTORY, (last.map_or(1, |(number, _)| number + 1), keep_ms)).await
+                self.put_marker(RETENTION_DIRECTORY, (last.map_or(1, |(number, _)| number + 1), retention_ms)).await
             }
         }
     }
@@ -68,14 +72,14 @@ impl Repository {
     }
 
     pub(crate) async fn add_restore(&self, restore: &ArchivedRestore) -> Result<(), RepositoryFault> {
-        self.mark(RESTORES_DIRECTORY, (restore.restored_batch, restore.previous_last_batch)).await
+        self.put_marker(RESTORES_DIRECTORY, (restore.restored_batch, restore.previous_last_batch)).await
     }
 
     pub(crate) async fn signed_head(&self) -> Result<Option<SignedHead>, RepositoryFault> {
         let mut missing = None;
         // the writer may replace the head between the two requests
-        while let Some(newest) = self.numbered(HEADS_DIRECTORY).await?.pop() {
-            match self.decoded(&path(HEADS_DIRECTORY, newest)).await {
+        while let Some(newest) = self.list_numbered(HEADS_DIRECTORY).await?.pop() {
+            match self.get_decoded(&marker_path(HEADS_DIRECTORY, newest)).await {
                 Err(RepositoryFault::ObjectCorrupt(_)) if missing.replace(newest) != Some(newest) => {}
                 read => return read.map(Some),
             }
@@ -89,7 +93,7 @@ impl Repository {
         signed: &SignedHead,
         previous: Option<ledger::Head>,
     ) -> Result<(), RepositoryFault> {
-        let name = |head: ledger::Head| path(HEADS_DIRECTORY, (head.batch, head.epoch));
+        let name = |head: ledger::Head| marker_path(HEADS_DIRECTORY, (head.batch, head.epoch));
         self.put(&name(signed.head), canonical_bytes(signed)).await?;
         let replaced = previous.filter(|previous| previous.epoch == signed.head.epoch).map(name);
         // Ignore errors, because the storage may forbid deletion.
@@ -98,16 +102,16 @@ impl Repository {
     }
 
     /// Stores a marker: an empty object whose name encodes `numbers`.
-    pub(crate) async fn mark(&self, folder: &str, numbers: (u64, u64)) -> Result<(), RepositoryFault> {
-        self.put(&path(folder, numbers), Vec::new()).await
+    pub(crate) async fn put_marker(&self, directory: &str, numbers: (u64, u64)) -> Result<(), RepositoryFault> {
+        self.put(&marker_path(directory, numbers), Vec::new()).await
     }
 
     /// Lists the markers in a directory. Each marker is also read, because only its stored checksum or authentication
     /// tag verifies its name.
-    async fn markers(&self, folder: &str) -> Result<Vec<(u64, u64)>, RepositoryFault> {
-        let markers = self.numbered(folder).await?;
+    async fn markers(&self, directory: &str) -> Result<Vec<(u64, u64)>, RepositoryFault> {
+        let markers = self.list_numbered(directory).await?;
         for marker in &markers {
-            self.get(&path(folder, *marker)).await?;
+            self.get(&marker_path(directory, *marker)).await?;
         }
         Ok(markers)
     }

@@ -17,7 +17,7 @@ pub struct BackupMetrics {
     /// The planned time between two copies of the log.
     pub log_interval: Duration,
     /// The last batch that can be restored.
-    pub batch: u64,
+    pub last_batch: u64,
     /// The incarnation of the cluster that produced `last_batch`. `None` before the first backup or protocol 6.
     pub incarnation: Option<[u8; 16]>,
     /// The total number of failed snapshot and log backup attempts.
@@ -42,7 +42,7 @@ impl Metrics for BackupMetrics {
             "Configured interval between backups",
             &parts(self.snapshot_interval, self.log_interval),
         )?;
-        writer.gauge("backup_batch", "Last batch that can be restored", self.batch)?;
+        writer.gauge("backup_batch", "Last batch that can be restored", self.last_batch)?;
         writer.gauge("backup_missing_batches", "Batches that are missing from the archive", self.missing_batches)?;
         writer.counter("backup_failures", "Failed backup attempts", self.failures)
     }

@@ -23,18 +23,18 @@ use self::clusters::{ModelCluster, ModelNode};
 use self::storage::{AccessRights, ModelStorage};
 use crate::guards::{DISABLED, Guard};
 use crate::readers::PIN_EXPIRY;
-use crate::recovery::plan;
-use crate::retention::grace;
+use crate::recovery::plan_recovery;
+use crate::retention::grace_period;
 use crate::writer::CLAIM_EXPIRY;
-use crate::{BackupJob, BackupPlan, RecoveryTarget, Repository, RepositoryFault, WriterClaim, restorable};
+use crate::{BackupJob, BackupPlan, RecoveryTarget, Repository, RepositoryFault, WriterClaim, restorable_ranges};
 
 const MINUTE: Duration = Duration::from_secs(60);
 const RETENTION: Duration = Duration::from_secs(3600);
 const PLAN: BackupPlan = BackupPlan {
     snapshot_interval: Duration::from_secs(15 * 60),
     log_interval: Duration::from_secs(2 * 60),
-    keep: Some(RETENTION),
-    keep_log: None,
+    retention: Some(RETENTION),
+    log_retention: None,
 };
 const DAY_MS: u64 = 86_400_000;
 const START_MS: u64 = 20_000 * DAY_MS;
@@ -54,7 +54,7 @@ enum ClockJumps {
 
 #[derive(Debug)]
 struct BackupSimulation {
-    random: u64,
+    rng_state: u64,
     started: Instant,
     jumps: ClockJumps,
     /// The clock's reading at the start of the simulation, shifted by all jumps so far.
@@ -66,7 +66,7 @@ struct BackupSimulation {
     endpoints: [Option<usize>; 2],
     restores_at_next_snapshot: bool,
     /// The naive model: every head that has ever been backed up, by batch number.
-    moments: BTreeMap<u64, Head>,
+    restore_points: BTreeMap<u64, Head>,
     violations: Vec<String>,
     counts: BTreeMap<&'static str, u64>,
 }
@@ -89,15 +89,15 @@ impl Clock for SharedSimulation {
 
 impl BackupSimulation {
     /// A number below `bound`, by SplitMix64.
-    fn draw(&mut self, bound: u64) -> u64 {
-        self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.random ^ (self.random >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    fn random_below(&mut self, bound: u64) -> u64 {
+        self.rng_state = self.rng_state.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mixed = (self.rng_state ^ (self.rng_state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         (mixed ^ (mixed >> 31)) % bound
     }
 
     fn choose<T: Copy>(&mut self, choices: &[T]) -> T {
-        choices[usize::try_from(self.draw(choices.len().try_into().unwrap())).unwrap()]
+        choices[usize::try_from(self.random_below(choices.len().try_into().unwrap())).unwrap()]
     }
 
     /// Returns the simulated time since the start, unaffected by clock jumps.
@@ -105,8 +105,8 @@ impl BackupSimulation {
         self.started.elapsed().as_millis().try_into().unwrap()
     }
 
-    fn count(&mut self, what: &'static str) {
-        *self.counts.entry(what).or_default() += 1;
+    fn count(&mut self, event_name: &'static str) {
+        *self.counts.entry(event_name).or_default() += 1;
     }
 
     fn require(&mut self, holds: bool, violation: impl FnOnce() -> String) {
@@ -116,17 +116,19 @@ impl BackupSimulation {
     }
 
     /// Returns the heads that must be restorable: those within the last `RETENTION` of true time, and the newest.
-    fn promised(&self) -> Vec<Head> {
+    fn required_restore_points(&self) -> Vec<Head> {
         let is_recent =
             |head: &Head| Duration::from_millis(self.elapsed_ms() - clusters::true_time_ms(head)) < RETENTION;
-        let newest = self.moments.values().last();
-        let is_promised = |head: &&Head| {
-            is_recent(head) || self.moments.get(&(head.batch + 1)).is_some_and(is_recent) || Some(*head) == newest
+        let newest = self.restore_points.values().last();
+        let is_required = |head: &&Head| {
+            is_recent(head)
+                || self.restore_points.get(&(head.batch + 1)).is_some_and(is_recent)
+                || Some(*head) == newest
         };
-        self.moments.values().filter(is_promised).copied().collect()
+        self.restore_points.values().filter(is_required).copied().collect()
     }
 
-    fn jump(&mut self) {
+    fn jump_clock(&mut self) {
         match self.jumps {
             ClockJumps::Local => {
                 let ahead = self.local_start_ms + JUMP_MS;
@@ -144,19 +146,19 @@ impl BackupSimulation {
 }
 
 /// One process of `seriatim backups run`.
-async fn write(shared: SharedSimulation, once: bool) {
+async fn run_writer(shared: SharedSimulation, runs_once: bool) {
     let process = storage::start_process(&shared, AccessRights::Writer);
     let started = Instant::now();
-    let claim = match WriterClaim::take(process.repository()).await {
+    let claim = match WriterClaim::acquire(process.repository()).await {
         Ok(claim) => claim,
         Err(RepositoryFault::SecondWriter(_)) => return shared.get().count("second writers refused"),
         Err(_) => return,
     };
     let was_in_time = started.elapsed() < 3 * CLAIM_EXPIRY || !process.has_no_recent_failure();
     shared.get().require(was_in_time, || "a successor was locked out".to_owned());
-    let nodes = (0..2).map(|endpoint| ModelNode::at(&shared, endpoint)).collect();
+    let nodes = (0..2).map(|endpoint| ModelNode::new(&shared, endpoint)).collect();
     let job = BackupJob::new(claim.repository(), nodes, Arc::new(shared.clone()), PLAN);
-    let fault = if once { job.once(&|_, _| {}).await.err() } else { job.run().await.err() };
+    let fault = if runs_once { job.run_once(&|_, _| {}).await.err() } else { job.run().await.err() };
     if matches!(fault, Some(RepositoryFault::Forked(_))) {
         shared.get().count("other clusters refused");
     } else if matches!(fault, Some(RepositoryFault::SecondWriter(_))) {
@@ -170,16 +172,17 @@ fn supervised_writer(shared: &SharedSimulation) -> JoinHandle<()> {
     let shared = shared.clone();
     spawn_local(async move {
         loop {
-            Box::pin(write(shared.clone(), false)).await;
+            Box::pin(run_writer(shared.clone(), false)).await;
             sleep(MINUTE).await;
         }
     })
 }
 
 /// Reads every object that a restore to `target` needs, with pauses that add up to `duration`.
-async fn restore(repository: Repository, moment: Head, duration: Duration) -> Result<(), String> {
+async fn restore(repository: Repository, target: Head, duration: Duration) -> Result<(), String> {
     let failed = |fault: RepositoryFault| fault.to_string();
-    let (recovery, pin) = plan(repository, Some(RecoveryTarget::Batch(moment.batch)), None).await.map_err(failed)?;
+    let (recovery, pin) =
+        plan_recovery(repository, Some(RecoveryTarget::Batch(target.batch)), None).await.map_err(failed)?;
     let (mut head, files) = (*recovery.manifest.head(), recovery.manifest.snapshot().files());
     for file in files {
         if !duration.is_zero() {
@@ -187,54 +190,56 @@ async fn restore(repository: Repository, moment: Head, duration: Duration) -> Re
         }
         assert_eq!(blake3::hash(&recovery.chunk(file, 0).await.map_err(failed)?), file.hash());
     }
-    for range in recovery.objects.iter().take_while(|(first, _)| *first <= moment.batch) {
+    for range in recovery.objects.iter().take_while(|(first, _)| *first <= target.batch) {
         for record in recovery.log_object(*range).await.map_err(failed)?.batches {
-            if record.head.batch == head.batch + 1 && head.batch < moment.batch {
+            if record.head.batch == head.batch + 1 && head.batch < target.batch {
                 head = record.head;
             }
         }
     }
     pin.release().await;
-    if head == moment { Ok(()) } else { Err(format!("it leads to another head, of batch {}", head.batch)) }
+    if head == target { Ok(()) } else { Err(format!("it leads to another head, of batch {}", head.batch)) }
 }
 
 /// Slowly restores the oldest head that must be restorable, which retention will delete next.
 async fn slow_restore(shared: SharedSimulation, rights: AccessRights, duration: Duration) {
-    let Some(moment) = shared.get().promised().first().copied() else { return };
+    let Some(target) = shared.get().required_restore_points().first().copied() else { return };
     let (process, started) = (storage::start_process(&shared, rights), Instant::now());
-    let restored = restore(process.repository(), moment, duration).await;
+    let restored = restore(process.repository(), target, duration).await;
     let mut simulation = shared.get();
-    let is_excused = rights == AccessRights::ReadOnly && started.elapsed() > grace(RETENTION);
-    simulation.require(restored.is_ok() || is_excused, || format!("a running restore failed: {restored:?}"));
-    if simulation.promised().first() != Some(&moment) {
+    let may_fail = rights == AccessRights::ReadOnly && started.elapsed() > grace_period(RETENTION);
+    simulation.require(restored.is_ok() || may_fail, || format!("a running restore failed: {restored:?}"));
+    if simulation.required_restore_points().first() != Some(&target) {
         simulation.count("restores that outlasted their moment");
     }
 }
 
 /// Checks that every head that must be restorable is listed. Also restores the oldest, the newest and a random head,
 /// without advancing simulated time.
-async fn check(shared: &SharedSimulation) {
-    let promised = shared.get().promised();
-    let (Some(oldest), Some(newest)) = (promised.first(), promised.last()) else { return };
-    let any = shared.get().choose(&promised);
+async fn check_restore_points(shared: &SharedSimulation) {
+    let required_restore_points = shared.get().required_restore_points();
+    let (Some(oldest), Some(newest)) = (required_restore_points.first(), required_restore_points.last()) else {
+        return;
+    };
+    let random_point = shared.get().choose(&required_restore_points);
     let process = storage::start_process(shared, AccessRights::Checker);
-    let listed = restorable(&process.repository()).await.unwrap();
+    let listed = restorable_ranges(&process.repository()).await.unwrap();
     let is_listed =
-        |moment: &&Head| listed.iter().any(|(first, last)| (first.batch..=last.batch).contains(&moment.batch));
-    let unlisted = promised.len() - promised.iter().filter(is_listed).count();
+        |target: &&Head| listed.iter().any(|(first, last)| (first.batch..=last.batch).contains(&target.batch));
+    let unlisted = required_restore_points.len() - required_restore_points.iter().filter(is_listed).count();
     shared
         .get()
         .require(unlisted == 0, || format!("one of the moments is lost, with {unlisted} missing from the list"));
-    for moment in [*oldest, any, *newest] {
-        let restored = restore(process.repository(), moment, Duration::ZERO).await;
-        shared.get().require(restored.is_ok(), || format!("batch {} is lost: {restored:?}", moment.batch));
+    for target in [*oldest, random_point, *newest] {
+        let restored = restore(process.repository(), target, Duration::ZERO).await;
+        shared.get().require(restored.is_ok(), || format!("batch {} is lost: {restored:?}", target.batch));
     }
 }
 
-fn cause_event(shared: &SharedSimulation, writer: &mut JoinHandle<()>, others: &mut Vec<JoinHandle<()>>) {
+fn inject_random_event(shared: &SharedSimulation, writer: &mut JoinHandle<()>, others: &mut Vec<JoinHandle<()>>) {
     let mut simulation = shared.get();
     let until = Instant::now() + MINUTE * simulation.choose(&[1, 2, 3]);
-    match simulation.draw(24) {
+    match simulation.random_below(24) {
         0 | 1 => simulation.storage.flaky_until = until,
         2 => simulation.storage.outage_until = until,
         3 | 4 => {
@@ -243,17 +248,17 @@ fn cause_event(shared: &SharedSimulation, writer: &mut JoinHandle<()>, others: &
         }
         event @ 5..=7 => {
             if event > 5 {
-                simulation.storage.cut_off_writer(until);
+                simulation.storage.disconnect_writer(until);
             }
-            others.push(spawn_local(Box::pin(write(shared.clone(), true))));
+            others.push(spawn_local(Box::pin(run_writer(shared.clone(), true))));
         }
         8 | 9 => others.push(spawn_local(slow_restore(shared.clone(), AccessRights::ReadOnly, 20 * MINUTE))),
         10 => {
             let duration = MINUTE * simulation.choose(&[10, 100]);
             others.push(spawn_local(slow_restore(shared.clone(), AccessRights::Reader, duration)));
         }
-        11..=13 if simulation.started.elapsed() > RETENTION => simulation.jump(),
-        14..=19 => simulation.operate(),
+        11..=13 if simulation.started.elapsed() > RETENTION => simulation.jump_clock(),
+        14..=19 => simulation.random_operator_action(),
         _ => simulation.endpoints = simulation.choose(&[[Some(0), Some(1)], [Some(1), Some(0)]]),
     }
 }
@@ -267,23 +272,24 @@ async fn check_recovery(shared: &SharedSimulation) {
             simulation.local_start_ms = START_MS;
         }
     }
-    sleep(PIN_EXPIRY.max(RETENTION) + grace(RETENTION) + 4 * PLAN.snapshot_interval).await;
-    check(shared).await;
+    sleep(PIN_EXPIRY.max(RETENTION) + grace_period(RETENTION) + 4 * PLAN.snapshot_interval).await;
+    check_restore_points(shared).await;
     let mut simulation = shared.get();
-    let age_ms = simulation.moments.values().last().map(|head| simulation.elapsed_ms() - clusters::true_time_ms(head));
+    let age_ms =
+        simulation.restore_points.values().last().map(|head| simulation.elapsed_ms() - clusters::true_time_ms(head));
     simulation.require(age_ms.is_some_and(|age_ms| age_ms < 600_000), || "backups have stopped".to_owned());
     let sizes = [("snapshots", 7), ("expired", 4), ("chunks", 24), ("log", 70), ("readers", 0), ("writers", 2)];
-    for (folder, most) in sizes {
-        let found = simulation.storage.names(folder).len();
+    for (directory, count_max) in sizes {
+        let object_count = simulation.storage.object_names(directory).len();
         // Batches with a future log time are retained until the local clock catches up.
-        let holds = found <= most || simulation.local_start_ms < simulation.ledger_start_ms;
-        simulation.require(holds, || format!("{found} objects stay in {folder}"));
+        let holds = object_count <= count_max || simulation.local_start_ms < simulation.ledger_start_ms;
+        simulation.require(holds, || format!("{object_count} objects stay in {directory}"));
     }
 }
 
 async fn simulate(seed: u64) -> SharedSimulation {
     let shared = SharedSimulation(Arc::new(Mutex::new(BackupSimulation {
-        random: seed,
+        rng_state: seed,
         started: Instant::now(),
         jumps: [ClockJumps::Local, ClockJumps::Ledger, ClockJumps::BothOnce][usize::try_from(seed % 3).unwrap()],
         local_start_ms: START_MS,
@@ -292,23 +298,23 @@ async fn simulate(seed: u64) -> SharedSimulation {
         clusters: vec![ModelCluster::new(0, seed % 4 == 3)],
         endpoints: [Some(0); 2],
         restores_at_next_snapshot: false,
-        moments: BTreeMap::new(),
+        restore_points: BTreeMap::new(),
         violations: Vec::new(),
         counts: BTreeMap::new(),
     })));
     let settling = shared.clone();
     spawn_local(async move {
         loop {
-            settling.get().settle();
+            settling.get().advance_clusters();
             sleep(MINUTE).await;
         }
     });
     let (mut writer, mut others) = (supervised_writer(&shared), Vec::new());
     for _ in 0..EVENTS_PER_RUN {
-        let pause = Duration::from_secs(120 + shared.get().draw(240));
+        let pause = Duration::from_secs(120 + shared.get().random_below(240));
         sleep(pause).await;
-        cause_event(&shared, &mut writer, &mut others);
-        check(&shared).await;
+        inject_random_event(&shared, &mut writer, &mut others);
+        check_restore_points(&shared).await;
         if !shared.get().violations.is_empty() {
             return shared;
         }
@@ -326,25 +332,25 @@ fn run(seed: u64) -> SharedSimulation {
 }
 
 #[test]
-fn every_moment_within_retention_can_be_restored() {
+fn every_point_in_time_within_retention_can_be_restored() {
     let number = |name| std::env::var(name).ok().map(|number| number.parse::<u64>().unwrap());
-    let one = number("SERIATIM_SEED");
+    let fixed_seed = number("SERIATIM_SEED");
     let mut counts = BTreeMap::<_, u64>::new();
-    for seed in one.map_or(0..number("SERIATIM_SEEDS").unwrap_or(12), |seed| seed..seed + 1) {
+    for seed in fixed_seed.map_or(0..number("SERIATIM_SEEDS").unwrap_or(12), |seed| seed..seed + 1) {
         let shared = run(seed);
         let simulation = shared.get();
         assert!(simulation.violations.is_empty(), "SERIATIM_SEED={seed}: {:#?}", simulation.violations);
-        for (what, count) in &simulation.counts {
-            *counts.entry(*what).or_default() += count;
+        for (event_name, count) in &simulation.counts {
+            *counts.entry(*event_name).or_default() += count;
         }
     }
     println!("{counts:#?}");
-    assert!(one.is_some() || counts.len() == 9, "something never happened: {counts:#?}");
+    assert!(fixed_seed.is_some() || counts.len() == 9, "something never happened: {counts:#?}");
 }
 
 #[test]
 #[ignore = "long"]
-fn planted_bugs_are_found_here() {
+fn injected_bugs_are_detected() {
     for (guard, violation) in [
         (Guard::SnapshotPins, "a running restore failed"),
         (Guard::GracePeriod, "a running restore failed"),

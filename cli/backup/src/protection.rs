@@ -13,7 +13,7 @@ pub(crate) enum ObjectProtection {
 }
 
 /// Derives an object's key and nonce. Each key encrypts only one object, so the nonce is constant.
-fn cipher(secret: &[u8; 32], salt: &[u8; 32]) -> (LessSafeKey, Nonce) {
+fn derive_cipher(secret: &[u8; 32], salt: &[u8; 32]) -> (LessSafeKey, Nonce) {
     let key = blake3::derive_key("seriatim backup object 1", &[*secret, *salt].concat());
     (
         LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &key).expect("the key has 256 bits")),
@@ -27,20 +27,20 @@ fn checksum(name: &str, content: &[u8]) -> [u8; 32] {
 
 impl ObjectProtection {
     /// The number of bytes that the protection adds to each object.
-    pub(crate) const fn overhead(&self) -> u64 {
+    pub(crate) const fn overhead_bytes(&self) -> u64 {
         match self {
             Self::Checksum => 32,
             Self::Encryption(_) => 48,
         }
     }
 
-    pub(crate) fn close(&self, name: &str, mut content: Vec<u8>) -> Vec<u8> {
+    pub(crate) fn protect(&self, name: &str, mut content: Vec<u8>) -> Vec<u8> {
         let mut trailer = [0; 32];
         match self {
             Self::Checksum => trailer = checksum(name, &content),
             Self::Encryption(secret) => {
                 OsEntropy.fill(&mut trailer);
-                let (key, nonce) = cipher(secret, &trailer);
+                let (key, nonce) = derive_cipher(secret, &trailer);
                 key.seal_in_place_append_tag(nonce, Aad::from(name), &mut content)
                     .expect("objects are far below 64 GiB");
             }
@@ -55,7 +55,7 @@ impl ObjectProtection {
         let length = match self {
             Self::Checksum => (checksum(name, body) == *trailer).then_some(body.len())?,
             Self::Encryption(secret) => {
-                let (key, nonce) = cipher(secret, trailer);
+                let (key, nonce) = derive_cipher(secret, trailer);
                 key.open_in_place(nonce, Aad::from(name), body).ok()?.len()
             }
         };
@@ -77,18 +77,23 @@ mod tests {
     #[test]
     fn an_object_opens_only_unchanged_under_its_name_and_key() {
         let content = b"a secret settlement".to_vec();
-        for (seal, readable) in [(ObjectProtection::Checksum, true), (ObjectProtection::Encryption([1; 32]), false)] {
-            let object = seal.close("a", content.clone());
-            assert_eq!(u64::try_from(object.len() - content.len()), Ok(seal.overhead()));
+        for (protection, readable) in
+            [(ObjectProtection::Checksum, true), (ObjectProtection::Encryption([1; 32]), false)]
+        {
+            let object = protection.protect("a", content.clone());
+            assert_eq!(u64::try_from(object.len() - content.len()), Ok(protection.overhead_bytes()));
             assert_eq!(object.starts_with(&content), readable);
-            assert_eq!(object == seal.close("a", content.clone()), readable, "no key is used twice");
-            assert_eq!(seal.open("a", object.clone()), Some(content.clone()));
-            assert_eq!(seal.open("b", object.clone()), None);
+            assert_eq!(object == protection.protect("a", content.clone()), readable, "no key is used twice");
+            assert_eq!(protection.open("a", object.clone()), Some(content.clone()));
+            assert_eq!(protection.open("b", object.clone()), None);
             assert_eq!(ObjectProtection::Encryption([2; 32]).open("a", object.clone()), None);
-            for place in 0..object.len() {
+            for index in 0..object.len() {
                 let mut changed = object.clone();
-                changed[place] ^= 1;
-                assert_eq!((seal.open("a", changed), seal.open("a", object[..place].to_vec())), (None, None));
+                changed[index] ^= 1;
+                assert_eq!(
+                    (protection.open("a", changed), protection.open("a", object[..index].to_vec())),
+                    (None, None)
+                );
             }
         }
     }

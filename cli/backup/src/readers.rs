@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::guards::Guard;
 use crate::renewal::RenewalTask;
-use crate::repository::numbers;
+use crate::repository::parse_name_numbers;
 use crate::snapshots::SnapshotName;
 use crate::store::CONTACT_TIMEOUT;
 use crate::{Repository, RepositoryFault};
@@ -30,7 +30,7 @@ pub struct SnapshotPin(Option<(Repository, String, RenewalTask)>);
 
 impl SnapshotPin {
     /// Pins `snapshot` and renews the pin in the background. Only logs a warning if the repository cannot be written.
-    pub(crate) async fn place(repository: &Repository, snapshot: &SnapshotName) -> Self {
+    pub(crate) async fn acquire(repository: &Repository, snapshot: &SnapshotName) -> Self {
         let repository = Repository { retry_timeout: CONTACT_TIMEOUT, ..repository.clone() };
         let name = format!("{}-{}", snapshot.path_in(PINS_DIRECTORY), next_u64(&OsEntropy));
         if let Err(fault) = repository.put(&name, Vec::new()).await {
@@ -68,7 +68,7 @@ impl SnapshotPin {
 impl Repository {
     /// Returns the pinned snapshots. Expired pins are deleted but still count in this call, so that their readers can
     /// renew them if the storage's clock has jumped.
-    pub(crate) async fn pinned(&self) -> Result<BTreeSet<SnapshotName>, RepositoryFault> {
+    pub(crate) async fn pinned_snapshots(&self) -> Result<BTreeSet<SnapshotName>, RepositoryFault> {
         let (pins, mut pinned, mut expired) = (self.list(PINS_DIRECTORY).await?, BTreeSet::new(), Vec::new());
         if pins.is_empty() || !Guard::SnapshotPins.is_enabled() {
             return Ok(pinned);
@@ -76,7 +76,7 @@ impl Repository {
         // Without a writer claim, for example on full storage, the storage's time is unknown and no pin expires.
         let now_ms = if self.claim.is_some() { Some(self.storage_time_ms().await?) } else { None };
         for pin in pins {
-            let Some([batch, taken_ms, _reader]) = numbers(&pin) else { continue };
+            let Some([batch, taken_ms, _reader]) = parse_name_numbers(&pin) else { continue };
             // Use the absolute difference, because a future timestamp comes from a clock that has since been corrected.
             if now_ms.is_some_and(|now_ms| {
                 Duration::from_millis(now_ms.abs_diff(pin.last_modified.timestamp_millis())) > PIN_EXPIRY

@@ -10,7 +10,7 @@ use state::LedgerState;
 use storage::FileEntry;
 use tokio::runtime::Handle;
 
-use crate::log::{LogObject, continuation};
+use crate::log::{LogObject, contiguous_objects_after};
 use crate::readers::SnapshotPin;
 use crate::snapshots::{SnapshotName, chunk_name};
 use crate::{Repository, RepositoryFault};
@@ -57,13 +57,13 @@ impl RecoveryTarget {
 }
 
 /// Returns the first and last head of each range within which every point in time can be restored.
-pub async fn restorable(repository: &Repository) -> Result<Vec<(Head, Head)>, RepositoryFault> {
-    let (log, mut ranges) = (repository.log().await?, Vec::<(Head, Head)>::new());
+pub async fn restorable_ranges(repository: &Repository) -> Result<Vec<(Head, Head)>, RepositoryFault> {
+    let (log, mut ranges) = (repository.list_log().await?, Vec::<(Head, Head)>::new());
     for snapshot in repository.snapshots().await? {
         if ranges.last().is_none_or(|(_, last)| last.batch < snapshot.batch)
             && let Some(manifest) = repository.intact_manifest(&snapshot).await?
         {
-            let end = repository.end_of(&continuation(&log, snapshot.batch)).await?;
+            let end = repository.find_log_end(&contiguous_objects_after(&log, snapshot.batch)).await?;
             ranges.push((*manifest.head(), end.map_or(*manifest.head(), |end| end.head)));
         }
     }
@@ -81,18 +81,18 @@ pub async fn recover(
     target: Option<RecoveryTarget>,
     from: Option<u64>,
 ) -> Result<(Backup, SnapshotPin), RepositoryFault> {
-    let (recovery, pin) = plan(repository, target, from).await?;
+    let (recovery, pin) = plan_recovery(repository, target, from).await?;
     // The scratch directory is optional, because a restore does not need it and may have no writable temporary
     // directory.
     let scratch = ScratchDirectory::below(&std::env::temp_dir()).ok();
     let path = scratch.as_ref().map_or_else(std::env::temp_dir, |scratch| scratch.path().join("verify"));
     let manifest = recovery.manifest.clone();
     let source = RecoverySource { recovery, target, runtime: Handle::current(), _scratch: scratch };
-    Ok((Backup::of_source(manifest, Arc::new(source), path), pin))
+    Ok((Backup::from_source(manifest, Arc::new(source), path), pin))
 }
 
 /// Selects the snapshot and log objects that [`recover`] reads, and pins the snapshot.
-pub(crate) async fn plan(
+pub(crate) async fn plan_recovery(
     repository: Repository,
     target: Option<RecoveryTarget>,
     from: Option<u64>,
@@ -103,29 +103,29 @@ pub(crate) async fn plan(
         if target.is_some_and(|target| target.compare(manifest.head()).is_gt()) {
             continue;
         }
-        let log = repository.log().await?;
-        let objects = continuation(&log, snapshot.batch);
+        let log = repository.list_log().await?;
+        let objects = contiguous_objects_after(&log, snapshot.batch);
         let reached = objects.last().map_or(snapshot.batch, |(_, last)| *last);
-        let falls_short = match target {
+        let is_uncovered = match target {
             None => log.iter().any(|(_, last)| *last > reached) || snapshots.iter().any(|later| later.batch > reached),
             Some(RecoveryTarget::Batch(batch)) => batch > reached,
             Some(RecoveryTarget::Time(millis)) => {
-                let end = repository.end_of(&objects).await?.map_or(*manifest.head(), |end| end.head);
+                let end = repository.find_log_end(&objects).await?.map_or(*manifest.head(), |end| end.head);
                 let was_idle = snapshots.iter().any(|later| later.batch == end.batch && later.taken_ms >= millis);
                 // If the last object is corrupt, the roll-forward reports that error instead.
                 end.batch == reached && end.log_time.unix_millis() < millis && !was_idle
             }
         };
-        if falls_short {
+        if is_uncovered {
             return Err(RepositoryFault::NotCovered(format!(
                 "the log ends, or has a gap, after batch {reached}: use --until {reached} to restore up to that batch"
             )));
         }
-        let pin = SnapshotPin::place(&repository, snapshot).await;
+        let pin = SnapshotPin::acquire(&repository, snapshot).await;
         let recovery = RecoveryPlan { repository, snapshot: *snapshot, manifest, objects };
         // Check again after pinning. Retention removes a manifest before it looks for pins, so either retention sees
         // this pin or this check sees the removal.
-        recovery.require_kept().await?;
+        recovery.require_snapshot_retained().await?;
         return Ok((recovery, pin));
     }
     Err(RepositoryFault::NotCovered(
@@ -144,22 +144,22 @@ pub(crate) struct RecoveryPlan {
 
 impl RecoveryPlan {
     pub(crate) async fn chunk(&self, file: &FileEntry, offset: u64) -> Result<Vec<u8>, RepositoryFault> {
-        self.explained(self.repository.get(&chunk_name(file, offset)).await).await
+        self.explain_missing_object(self.repository.get(&chunk_name(file, offset)).await).await
     }
 
     pub(crate) async fn log_object(&self, range: (u64, u64)) -> Result<LogObject, RepositoryFault> {
-        self.explained(self.repository.log_object(range).await).await
+        self.explain_missing_object(self.repository.log_object(range).await).await
     }
 
     /// Replaces a corruption error with a more accurate error if retention has deleted the snapshot.
-    async fn explained<T>(&self, read: Result<T, RepositoryFault>) -> Result<T, RepositoryFault> {
+    async fn explain_missing_object<T>(&self, read: Result<T, RepositoryFault>) -> Result<T, RepositoryFault> {
         if matches!(read, Err(RepositoryFault::ObjectCorrupt(_))) {
-            self.require_kept().await?;
+            self.require_snapshot_retained().await?;
         }
         read
     }
 
-    async fn require_kept(&self) -> Result<(), RepositoryFault> {
+    async fn require_snapshot_retained(&self) -> Result<(), RepositoryFault> {
         if self.repository.readable_snapshots().await?.contains(&self.snapshot) {
             return Ok(());
         }
@@ -180,7 +180,7 @@ struct RecoverySource {
 }
 
 impl BackupSource for RecoverySource {
-    fn piece(&self, file: &FileEntry, offset: u64) -> Result<Vec<u8>, BackupFault> {
+    fn read_piece(&self, file: &FileEntry, offset: u64) -> Result<Vec<u8>, BackupFault> {
         if offset >= file.length() {
             return Ok(Vec::new());
         }
@@ -192,7 +192,7 @@ impl BackupSource for RecoverySource {
     }
 
     fn roll_forward(&self, state: &LedgerState, progress: BackupProgress<'_>) -> Result<u64, BackupFault> {
-        let is_wanted = |record: &&ledger::batch::BatchRecord| {
+        let is_within_target = |record: &&ledger::batch::BatchRecord| {
             self.target.is_none_or(|target| target.compare(&record.head).is_le())
         };
         let (mut bytes, count) = (0, u64::try_from(self.recovery.objects.len()).unwrap_or(u64::MAX));
@@ -204,7 +204,7 @@ impl BackupSource for RecoverySource {
             }
             let object = self.runtime.block_on(self.recovery.log_object((first, last)))?;
             let new = object.batches.iter().filter(|record| record.head.batch > reached);
-            let records: Vec<_> = new.take_while(is_wanted).collect();
+            let records: Vec<_> = new.take_while(is_within_target).collect();
             signatures += verify_signatures(&records)?;
             let redo_attestations = || object.attestations.iter().try_for_each(|it| state.redo_attestation(it.clone()));
             for record in records {
@@ -228,19 +228,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_is_read_in_any_zone_and_never_without_one() {
-        for typed in [
+    fn a_target_time_accepts_any_time_zone_but_requires_one() {
+        for text in [
             "1970-01-02T00:00:00Z",
             "1970-01-02 01:00:00+01:00",
             " 1970-01-02 00:00:00.000 utc",
             "1970-01-02T00:00Z",
             "1970-01-02 01:00 +0100",
         ] {
-            assert_eq!(typed.parse(), Ok(RecoveryTarget::Time(86_400_000)), "{typed}");
+            assert_eq!(text.parse(), Ok(RecoveryTarget::Time(86_400_000)), "{text}");
         }
         assert_eq!("17".parse(), Ok(RecoveryTarget::Batch(17)));
-        for typed in ["1970-01-02 00:00:00", "1970-01-02", "yesterday", ""] {
-            assert!(typed.parse::<RecoveryTarget>().is_err(), "{typed}");
+        for text in ["1970-01-02 00:00:00", "1970-01-02", "yesterday", ""] {
+            assert!(text.parse::<RecoveryTarget>().is_err(), "{text}");
         }
     }
 }

@@ -7,8 +7,8 @@ use tokio::task::JoinHandle;
 pub(crate) struct RenewalTask(JoinHandle<()>);
 
 impl RenewalTask {
-    pub(crate) fn spawn(renewing: impl Future<Output = ()> + Send + 'static) -> Self {
-        Self(tokio::spawn(renewing))
+    pub(crate) fn spawn(renewal_loop: impl Future<Output = ()> + Send + 'static) -> Self {
+        Self(tokio::spawn(renewal_loop))
     }
 }
 

@@ -36,25 +36,25 @@ struct RepositoryDescription {
 #[derive(Debug, Clone)]
 pub struct Repository {
     pub(crate) objects: Arc<dyn ObjectStorage>,
-    pub(crate) seal: ObjectProtection,
+    pub(crate) protection: ObjectProtection,
     /// The directory of a local repository, or `None` for object storage.
-    pub(crate) folder: Option<PathBuf>,
+    pub(crate) directory: Option<PathBuf>,
     /// How long a request is retried.
     pub(crate) retry_timeout: Duration,
     /// The claim that is verified before every write or deletion. Only the writer's handle has a claim.
     pub(crate) claim: Option<ClaimName>,
 }
 
-fn seal(key_file: Option<&Path>) -> Result<ObjectProtection, RepositoryFault> {
+fn load_protection(key_file: Option<&Path>) -> Result<ObjectProtection, RepositoryFault> {
     let secret =
         key_file.map(tls::read_seed).transpose().map_err(|fault| RepositoryFault::WrongKey(fault.to_string()))?;
     Ok(secret.map_or(ObjectProtection::Checksum, ObjectProtection::Encryption))
 }
 
-async fn describe(objects: &dyn ObjectStorage, seal: &ObjectProtection) -> Result<(), RepositoryFault> {
+async fn write_description(objects: &dyn ObjectStorage, protection: &ObjectProtection) -> Result<(), RepositoryFault> {
     let (encrypted, key_check) = (
-        matches!(seal, ObjectProtection::Encryption(_)),
-        hex::encode(seal.close(DESCRIPTION_FILE, Vec::new())),
+        matches!(protection, ObjectProtection::Encryption(_)),
+        hex::encode(protection.protect(DESCRIPTION_FILE, Vec::new())),
     );
     let description = RepositoryDescription { format: FORMAT.to_owned(), encrypted, key_check };
     let description = Bytes::from(format!("{:#}\n", serde_json::json!(description)));
@@ -62,8 +62,8 @@ async fn describe(objects: &dyn ObjectStorage, seal: &ObjectProtection) -> Resul
 }
 
 impl Repository {
-    pub(crate) fn new(objects: Arc<dyn ObjectStorage>, seal: ObjectProtection) -> Self {
-        Self { objects, seal, folder: None, retry_timeout: READER_RETRY_TIMEOUT, claim: None }
+    pub(crate) fn new(objects: Arc<dyn ObjectStorage>, protection: ObjectProtection) -> Self {
+        Self { objects, protection, directory: None, retry_timeout: READER_RETRY_TIMEOUT, claim: None }
     }
 
     /// Limits how long each request is retried, for a reader that has other sources.
@@ -75,12 +75,12 @@ impl Repository {
     /// The directory of a local repository; `None` for object storage.
     #[must_use]
     pub fn directory(&self) -> Option<&Path> {
-        self.folder.as_deref()
+        self.directory.as_deref()
     }
 
     /// Whether `location` may hold a repository: it is in object storage, or it contains `repository.json`.
     #[must_use]
-    pub fn may_be_at(location: &str) -> bool {
+    pub fn may_exist_at(location: &str) -> bool {
         store::is_remote(location) || Path::new(location).join(DESCRIPTION_FILE).exists()
     }
 
@@ -102,22 +102,22 @@ impl Repository {
         settings: &StorageSettings,
     ) -> Result<Self, RepositoryFault> {
         let missing = || RepositoryFault::NoRepository(location.to_owned());
-        if !Self::may_be_at(location) {
+        if !Self::may_exist_at(location) {
             return Err(missing());
         }
-        let seal = seal(key_file)?;
-        let folder = (!store::is_remote(location)).then(|| location.into());
-        let repository = Self { folder, ..Self::new(Arc::new(store::at(location, settings)?), seal) };
-        let found =
+        let protection = load_protection(key_file)?;
+        let directory = (!store::is_remote(location)).then(|| location.into());
+        let repository = Self { directory, ..Self::new(Arc::new(store::open_store(location, settings)?), protection) };
+        let description =
             with_retries(CONTACT_TIMEOUT, || repository.objects.fetch(DESCRIPTION_FILE)).await?.ok_or_else(missing)?;
-        let found: RepositoryDescription = serde_json::from_slice(&found)
+        let description: RepositoryDescription = serde_json::from_slice(&description)
             .map_err(|_malformed| RepositoryFault::ObjectCorrupt(DESCRIPTION_FILE.to_owned()))?;
-        if found.format != FORMAT {
-            return Err(BackupFault::FormatUnknown { found: found.format }.into());
+        if description.format != FORMAT {
+            return Err(BackupFault::FormatUnknown { found: description.format }.into());
         }
-        let key_matches =
-            hex::decode(found.key_check).is_ok_and(|check| repository.seal.open(DESCRIPTION_FILE, check).is_some());
-        let why = match (found.encrypted, key_file) {
+        let key_matches = hex::decode(description.key_check)
+            .is_ok_and(|check| repository.protection.open(DESCRIPTION_FILE, check).is_some());
+        let reason = match (description.encrypted, key_file) {
             _ if key_matches => return Ok(repository),
             (true, None) => "the repository is encrypted: specify its key with --key-file",
             (true, Some(_)) => "the repository is encrypted with a different key from the one in --key-file",
@@ -126,7 +126,7 @@ impl Repository {
             }
             (false, None) => return Err(RepositoryFault::ObjectCorrupt(DESCRIPTION_FILE.to_owned())),
         };
-        Err(RepositoryFault::WrongKey(why.to_owned()))
+        Err(RepositoryFault::WrongKey(reason.to_owned()))
     }
 
     /// Opens a repository, or creates one if the location is empty.
@@ -138,13 +138,13 @@ impl Repository {
             Err(RepositoryFault::NoRepository(_)) => {}
             opened => return opened,
         }
-        let seal = seal(key_file)?;
+        let protection = load_protection(key_file)?;
         if !store::is_remote(location) {
             let created =
                 std::fs::create_dir_all(location).and_then(|()| seams::files::sync_directory_of(Path::new(location)));
             created.map_err(|fault| RepositoryFault::Location(format!("{location}: {fault}")))?;
         }
-        let store = store::at(location, &StorageSettings::from_environment())?;
+        let store = store::open_store(location, &StorageSettings::from_environment())?;
         // Expiry deletes objects that it does not recognise, so the location must hold nothing but the repository.
         let listing =
             with_retries(CONTACT_TIMEOUT, || async { Ok(store.list_with_delimiter(None).await?) }.boxed()).await?;
@@ -152,16 +152,16 @@ impl Repository {
         if let Some(found) = names.find(|name| name.as_ref() != "lost+found") {
             return Err(BackupFault::NotEmpty { directory: location.into(), found: found.to_string() }.into());
         }
-        describe(&store, &seal).await?;
+        write_description(&store, &protection).await?;
         tracing::warn!(location, "no repository found: created a new one");
         // Another process may have created the repository at the same time, with a different key.
         Self::open(location, key_file).await
     }
 
     /// Opens or creates an unencrypted repository in the given storage, such as a simulated one.
-    pub async fn in_store(store: Arc<dyn ObjectStore>) -> Result<Self, RepositoryFault> {
+    pub async fn open_in_store(store: Arc<dyn ObjectStore>) -> Result<Self, RepositoryFault> {
         if with_retries(CONTACT_TIMEOUT, || store.fetch(DESCRIPTION_FILE)).await?.is_none() {
-            describe(&store, &ObjectProtection::Checksum).await?;
+            write_description(&store, &ObjectProtection::Checksum).await?;
         }
         Ok(Self::new(Arc::new(store), ObjectProtection::Checksum))
     }
@@ -171,8 +171,8 @@ impl Repository {
     ///
     /// # Errors
     /// If the key file cannot be read.
-    pub fn key_opens(key_file: Option<&Path>, key_check: &[u8]) -> Result<bool, RepositoryFault> {
-        Ok(seal(key_file)?.open(DESCRIPTION_FILE, key_check.to_vec()).is_some())
+    pub fn is_matching_key(key_file: Option<&Path>, key_check: &[u8]) -> Result<bool, RepositoryFault> {
+        Ok(load_protection(key_file)?.open(DESCRIPTION_FILE, key_check.to_vec()).is_some())
     }
 
     pub(crate) async fn fetch(&self, name: &str) -> Result<Option<Vec<u8>>, RepositoryFault> {
@@ -190,16 +190,16 @@ impl Repository {
     pub(crate) async fn get(&self, name: &str) -> Result<Vec<u8>, RepositoryFault> {
         self.fetch(name)
             .await?
-            .and_then(|object| self.seal.open(name, object))
+            .and_then(|object| self.protection.open(name, object))
             .ok_or_else(|| RepositoryFault::ObjectCorrupt(name.to_owned()))
     }
 
-    pub(crate) async fn decoded<T: borsh::BorshDeserialize>(&self, name: &str) -> Result<T, RepositoryFault> {
+    pub(crate) async fn get_decoded<T: borsh::BorshDeserialize>(&self, name: &str) -> Result<T, RepositoryFault> {
         borsh::from_slice(&self.get(name).await?).map_err(|_malformed| RepositoryFault::ObjectCorrupt(name.to_owned()))
     }
 
     pub(crate) async fn put(&self, name: &str, content: Vec<u8>) -> Result<(), RepositoryFault> {
-        let object = Bytes::from(self.seal.close(name, content));
+        let object = Bytes::from(self.protection.protect(name, content));
         let attempt = || async {
             self.require_claim().await?;
             self.objects.store(name, object.clone()).await
@@ -207,15 +207,16 @@ impl Repository {
         with_retries(self.retry_timeout, || attempt().boxed()).await
     }
 
-    pub(crate) async fn list(&self, folder: &str) -> Result<Vec<ObjectMeta>, RepositoryFault> {
-        with_retries(self.retry_timeout, || self.objects.listing(folder)).await
+    pub(crate) async fn list(&self, directory: &str) -> Result<Vec<ObjectMeta>, RepositoryFault> {
+        with_retries(self.retry_timeout, || self.objects.listing(directory)).await
     }
 
     /// Lists the objects in `directory` whose names consist of two numbers, and returns the pairs in ascending order.
-    pub(crate) async fn numbered(&self, folder: &str) -> Result<Vec<(u64, u64)>, RepositoryFault> {
-        let mut found: Vec<_> = self.list(folder).await?.iter().filter_map(numbers::<2>).map(Into::into).collect();
-        found.sort_unstable();
-        Ok(found)
+    pub(crate) async fn list_numbered(&self, directory: &str) -> Result<Vec<(u64, u64)>, RepositoryFault> {
+        let mut pairs: Vec<_> =
+            self.list(directory).await?.iter().filter_map(parse_name_numbers::<2>).map(Into::into).collect();
+        pairs.sort_unstable();
+        Ok(pairs)
     }
 
     pub(crate) async fn delete(&self, names: Vec<String>) -> Result<(), RepositoryFault> {
@@ -231,7 +232,7 @@ impl Repository {
 }
 
 /// Parses an object's file name as exactly `N` numbers separated by hyphens.
-pub(crate) fn numbers<const N: usize>(object: &ObjectMeta) -> Option<[u64; N]> {
+pub(crate) fn parse_name_numbers<const N: usize>(object: &ObjectMeta) -> Option<[u64; N]> {
     let numbers = object.location.filename()?.split('-').map(|number| number.parse().ok());
     numbers.collect::<Option<Vec<u64>>>()?.try_into().ok()
 }

@@ -17,14 +17,14 @@ impl Repository {
         if self.list(RESERVE_DIRECTORY).await?.iter().any(|object| object.size >= bytes / 2) {
             return Ok(());
         }
-        self.put(&path(), vec![0; usize::try_from(bytes).unwrap_or_default()]).await
+        self.put(&reserve_path(), vec![0; usize::try_from(bytes).unwrap_or_default()]).await
     }
 
     pub(crate) async fn release_reserve(&self) -> Result<(), RepositoryFault> {
-        self.delete(vec![path()]).await
+        self.delete(vec![reserve_path()]).await
     }
 }
 
-fn path() -> String {
+fn reserve_path() -> String {
     format!("{RESERVE_DIRECTORY}/space")
 }

@@ -14,24 +14,25 @@ pub(crate) struct Connector {
 
 impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        let is_random = options.get_config_value(&ClientConfigKey::RandomizeAddresses).is_none_or(|it| it != "false");
+        let shuffles_addresses =
+            options.get_config_value(&ClientConfigKey::RandomizeAddresses).is_none_or(|it| it != "false");
         let options = self.authorities.iter().cloned().fold(options.clone(), ClientOptions::with_root_certificate);
-        ReqwestConnector::default().connect(&options.with_dns_resolver(Arc::new(Resolver { is_random })))
+        ReqwestConnector::default().connect(&options.with_dns_resolver(Arc::new(Resolver { shuffles_addresses })))
     }
 }
 
 #[derive(Debug)]
 struct Resolver {
     /// Whether to spread connections over the provider's addresses.
-    is_random: bool,
+    shuffles_addresses: bool,
 }
 
 impl DnsResolver for Resolver {
     fn resolve(&self, host: &str) -> DnsFuture {
-        let (host, is_random) = (host.to_owned(), self.is_random);
+        let (host, shuffles_addresses) = (host.to_owned(), self.shuffles_addresses);
         Box::pin(async move {
             let mut addresses = tls::resolve(&host).await?;
-            if is_random {
+            if shuffles_addresses {
                 addresses.sort_by_cached_key(|_| next_u64(&OsEntropy));
             }
             Ok(addresses)

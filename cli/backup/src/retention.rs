@@ -44,13 +44,13 @@ impl ClockReadings {
     }
 }
 
-pub(crate) fn millis(duration: Duration) -> u64 {
+pub(crate) fn saturating_millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// How long a snapshot can still be read after it has expired.
-pub(crate) fn grace(keep: Duration) -> Duration {
-    if keep < RETENTION_WITH_GRACE_MIN { Duration::ZERO } else { GRACE_PERIOD_MAX.min(keep / 2) }
+pub(crate) fn grace_period(retention: Duration) -> Duration {
+    if retention < RETENTION_WITH_GRACE_MIN { Duration::ZERO } else { GRACE_PERIOD_MAX.min(retention / 2) }
 }
 
 /// Whether the storage accepts new objects.
@@ -81,23 +81,24 @@ impl Timeline {
         pauses.sort_unstable();
         let (longest_ms, pause_end_ms) =
             pauses.pop().filter(|_| Guard::LongPauseExclusion.is_enabled()).unwrap_or_default();
-        let usual_ms = pauses.pop().map_or(0, |(length_ms, _)| length_ms).max(millis(interval).saturating_mul(2));
+        let usual_ms =
+            pauses.pop().map_or(0, |(length_ms, _)| length_ms).max(saturating_millis(interval).saturating_mul(2));
         Self { now_ms, pause_end_ms, pause_ms: if longest_ms > usual_ms { longest_ms } else { 0 } }
     }
 
     /// The latest time that is at least `age` ago.
-    fn before(&self, age: Duration) -> u64 {
-        let time_ms = self.now_ms.saturating_sub(millis(age));
+    fn cutoff_ms(&self, age: Duration) -> u64 {
+        let time_ms = self.now_ms.saturating_sub(saturating_millis(age));
         if time_ms < self.pause_end_ms { time_ms.saturating_sub(self.pause_ms) } else { time_ms }
     }
 }
 
 /// Returns when a snapshot was taken: the later of the time in its name and the time of its last batch. A time in the
 /// name that is in the future is ignored.
-fn time_ms(snapshot: &SnapshotName, manifest: Option<&BackupManifest>, clocks: ClockReadings) -> u64 {
-    let is_possible = snapshot.taken_ms <= clocks.local_ms.max(clocks.ledger_ms).saturating_add(CLOCK_SKEW_MAX_MS);
+fn snapshot_time_ms(snapshot: &SnapshotName, manifest: Option<&BackupManifest>, clocks: ClockReadings) -> u64 {
+    let is_plausible = snapshot.taken_ms <= clocks.local_ms.max(clocks.ledger_ms).saturating_add(CLOCK_SKEW_MAX_MS);
     let last_batch_ms = manifest.map_or(0, |manifest| manifest.head().log_time.unix_millis());
-    if is_possible { snapshot.taken_ms.max(last_batch_ms) } else { last_batch_ms }
+    if is_plausible { snapshot.taken_ms.max(last_batch_ms) } else { last_batch_ms }
 }
 
 impl Repository {
@@ -109,8 +110,8 @@ impl Repository {
         clocks: ClockReadings,
         space: StorageSpace,
     ) -> Result<usize, RepositoryFault> {
-        let pinned = self.pinned().await?;
-        let Some(keep) = plan.keep else { return Ok(0) };
+        let pinned = self.pinned_snapshots().await?;
+        let Some(retention) = plan.retention else { return Ok(0) };
         if clocks.local_ms.abs_diff(clocks.ledger_ms) > CLOCK_SKEW_MAX_MS {
             tracing::warn!(
                 ?clocks,
@@ -121,30 +122,31 @@ impl Repository {
         let mut snapshots = Vec::new();
         for snapshot in self.snapshots().await? {
             let manifest = self.intact_manifest(&snapshot).await?;
-            snapshots.push((snapshot, time_ms(&snapshot, manifest.as_ref(), clocks), manifest));
+            snapshots.push((snapshot, snapshot_time_ms(&snapshot, manifest.as_ref(), clocks), manifest));
         }
         let times =
             snapshots.iter().filter(|_| space == StorageSpace::Available).map(|(_, time_ms, _)| *time_ms).collect();
         let timeline = Timeline::new(clocks.earlier_ms(), times, plan.snapshot_interval);
         // Restoring the oldest retained point in time needs the last intact snapshot before that time.
-        let old = snapshots.iter().take_while(|(_, time_ms, _)| *time_ms <= timeline.before(keep)).count();
-        let unneeded = snapshots[..old].iter().rposition(|(.., manifest)| manifest.is_some()).unwrap_or_default();
+        let old_count =
+            snapshots.iter().take_while(|(_, time_ms, _)| *time_ms <= timeline.cutoff_ms(retention)).count();
+        let unneeded = snapshots[..old_count].iter().rposition(|(.., manifest)| manifest.is_some()).unwrap_or_default();
         // A snapshot may hold the only copy of batches that are missing from the archive.
-        let unsearched = match (plan.keep_log, space) {
+        let unsearched = match (plan.log_retention, space) {
             (Some(_), StorageSpace::Available) => {
                 self.unsearched_snapshots(
                     self,
-                    &self.missing_batches(plan, &self.log().await?, u64::MAX, clocks.local_ms).await?,
+                    &self.missing_batches(plan, &self.list_log().await?, u64::MAX, clocks.local_ms).await?,
                 )
                 .await?
             }
             _ => Vec::new(),
         };
-        let is_free = |snapshot: &SnapshotName| {
+        let is_deletable = |snapshot: &SnapshotName| {
             pinned.first().is_none_or(|oldest| snapshot < oldest)
                 && unsearched.iter().all(|(other, _)| other != snapshot)
         };
-        let expiring: Vec<_> = snapshots[..unneeded].iter().filter(|(snapshot, ..)| is_free(snapshot)).collect();
+        let expiring: Vec<_> = snapshots[..unneeded].iter().filter(|(snapshot, ..)| is_deletable(snapshot)).collect();
         if expiring.len() < unneeded {
             tracing::info!(
                 snapshots = unneeded - expiring.len(),
@@ -159,20 +161,20 @@ impl Repository {
             self.delete(vec![snapshot.path()]).await?;
         }
         let grace = if Guard::GracePeriod.is_enabled() && space == StorageSpace::Available {
-            grace(keep)
+            grace_period(retention)
         } else {
             Duration::ZERO
         };
-        for snapshot in self.snapshots_in(EXPIRED_DIRECTORY).await?.into_iter().filter(is_free) {
-            let expired = RepositoryFault::unless_damaged(self.expired_manifest(&snapshot).await)?;
-            if grace.is_zero() || expired.is_none_or(|(since_ms, _)| since_ms <= timeline.before(grace)) {
+        for snapshot in self.snapshots_in(EXPIRED_DIRECTORY).await?.into_iter().filter(is_deletable) {
+            let expired = RepositoryFault::skip_if_corrupt(self.expired_manifest(&snapshot).await)?;
+            if grace.is_zero() || expired.is_none_or(|(expired_at_ms, _)| expired_at_ms <= timeline.cutoff_ms(grace)) {
                 self.delete(vec![snapshot.path_in(EXPIRED_DIRECTORY)]).await?;
             }
         }
-        match (self.sweep().await?, plan.keep_log) {
+        match (self.delete_unused_chunks().await?, plan.log_retention) {
             (None, _) | (_, Some(LogRetention::Forever)) => {}
-            (Some(batch), Some(LogRetention::Period(keep))) => {
-                self.expire_log(batch, Some(timeline.before(keep))).await?
+            (Some(batch), Some(LogRetention::Period(retention))) => {
+                self.expire_log(batch, Some(timeline.cutoff_ms(retention))).await?
             }
             (Some(batch), None) => self.expire_log(batch, None).await?,
         }
@@ -181,9 +183,9 @@ impl Repository {
 
     /// Deletes the chunks that no manifest needs, and returns the batch before which no restore needs the log. No
     /// snapshot can be in progress, because the same task writes snapshots.
-    async fn sweep(&self) -> Result<Option<u64>, RepositoryFault> {
+    async fn delete_unused_chunks(&self) -> Result<Option<u64>, RepositoryFault> {
         let readable = self.readable_snapshots().await?;
-        if !self.pinned().await?.is_subset(&readable) {
+        if !self.pinned_snapshots().await?.is_subset(&readable) {
             tracing::info!("a reader pinned a snapshot during its deletion, so its files are retained for now");
             return Ok(None);
         }
@@ -192,7 +194,7 @@ impl Repository {
             manifests.push(self.manifest(&snapshot).await?);
         }
         for snapshot in self.snapshots_in(EXPIRED_DIRECTORY).await? {
-            let expired = RepositoryFault::unless_damaged(self.expired_manifest(&snapshot).await)?;
+            let expired = RepositoryFault::skip_if_corrupt(self.expired_manifest(&snapshot).await)?;
             manifests.extend(expired.map(|(_, manifest)| manifest));
         }
         let needed: BTreeSet<_> =
@@ -207,8 +209,8 @@ impl Repository {
     async fn expired_manifest(&self, snapshot: &SnapshotName) -> Result<(u64, BackupManifest), RepositoryFault> {
         let name = snapshot.path_in(EXPIRED_DIRECTORY);
         let content = self.get(&name).await?;
-        let (since_ms, manifest) = content.split_first_chunk().ok_or(RepositoryFault::ObjectCorrupt(name))?;
-        Ok((u64::from_le_bytes(*since_ms), BackupManifest::read(manifest)?))
+        let (expired_at_ms, manifest) = content.split_first_chunk().ok_or(RepositoryFault::ObjectCorrupt(name))?;
+        Ok((u64::from_le_bytes(*expired_at_ms), BackupManifest::read(manifest)?))
     }
 
     /// Lists all snapshots, including expired ones that are not deleted yet. Like [`Self::readable_manifest`], this
@@ -236,7 +238,7 @@ impl Repository {
                 }
             }
         }
-        RepositoryFault::unless_damaged(read)
+        RepositoryFault::skip_if_corrupt(read)
     }
 }
 
@@ -256,7 +258,7 @@ mod tests {
             (vec![100], 500, 0),
         ] {
             let timeline = Timeline::new(snapshots[snapshots.len() - 1], snapshots.clone(), Duration::from_millis(10));
-            assert_eq!(timeline.before(Duration::from_millis(age)), expected, "{snapshots:?}");
+            assert_eq!(timeline.cutoff_ms(Duration::from_millis(age)), expected, "{snapshots:?}");
         }
     }
 }

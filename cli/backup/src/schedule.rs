@@ -16,9 +16,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::guards::Guard;
 use crate::lineage::Lineage;
-use crate::log::{LogEnd, continuation};
+use crate::log::{LogEnd, contiguous_objects_after};
 use crate::retention::{ClockReadings, StorageSpace};
-use crate::snapshots::announcement;
+use crate::snapshots::read_snapshot_header;
 use crate::source::{BackupNode, NodeReport};
 use crate::store::WRITER_RETRY_TIMEOUT;
 use crate::{BackupMetrics, LogRetention, PreviousRepository, Repository, RepositoryFault};
@@ -43,10 +43,10 @@ pub struct BackupPlan {
     /// The interval at which new batches are copied to the repository.
     pub log_interval: Duration,
     /// How far back a restore can go. If `None`, nothing is deleted.
-    pub keep: Option<Duration>,
+    pub retention: Option<Duration>,
     /// A separate retention for the log, which makes the repository the ledger's archive. If `None`, the log expires
     /// with the snapshots.
-    pub keep_log: Option<LogRetention>,
+    pub log_retention: Option<LogRetention>,
 }
 
 /// The result of storing one snapshot in the repository.
@@ -90,9 +90,9 @@ pub struct BackupJob<N> {
 #[derive(Default)]
 struct LogCursor {
     end: Option<LogEnd>,
-    node: usize,
+    node_index: usize,
     /// The last signed head that was stored.
-    signed: Option<ledger::Head>,
+    signed_head: Option<ledger::Head>,
 }
 
 impl<N: BackupNode> BackupJob<N> {
@@ -119,13 +119,13 @@ impl<N: BackupNode> BackupJob<N> {
 
     /// Makes the job also copy the log of `previous`, the repository that this repository replaces.
     #[must_use]
-    pub fn continuing(self, previous: Option<PreviousRepository>) -> Self {
+    pub fn with_previous_repository(self, previous: Option<PreviousRepository>) -> Self {
         Self { previous, ..self }
     }
 
     /// Makes the job write under `claim`, which was acquired after the job was created.
     #[must_use]
-    pub fn under(self, claim: &crate::WriterClaim) -> Self {
+    pub fn with_claim(self, claim: &crate::WriterClaim) -> Self {
         Self { repository: claim.repository(), ..self }
     }
 
@@ -141,7 +141,8 @@ impl<N: BackupNode> BackupJob<N> {
     /// # Errors
     /// If the storage fails, or no node of the ledger can confirm the time.
     pub async fn free_space(&self) -> Result<(), RepositoryFault> {
-        let (_, ledger_ms) = self.with_node(0, async |node: &N| Ok(self.admit(node).await?.1.time_ms)).await?;
+        let (_, ledger_ms) =
+            self.with_any_node(0, async |node: &N| Ok(self.verify_node(node).await?.1.time_ms)).await?;
         let clocks = ClockReadings { local_ms: self.clock.unix_millis(), ledger_ms };
         let expired_snapshots = self.repository.expire(&self.plan, clocks, StorageSpace::Full).await?;
         self.has_released_reserve.store(true, Ordering::Relaxed);
@@ -162,21 +163,21 @@ impl<N: BackupNode> BackupJob<N> {
     ///
     /// # Errors
     /// If the storage fails, or no node of the ledger can be used.
-    pub async fn once(&self, progress: BackupProgress<'_>) -> Result<SnapshotSummary, RepositoryFault> {
-        let summary = self.snapshot(progress).await?;
+    pub async fn run_once(&self, progress: BackupProgress<'_>) -> Result<SnapshotSummary, RepositoryFault> {
+        let summary = self.take_snapshot(progress).await?;
         let mut cursor = LogCursor::default();
-        while_catching_up(async || self.copy_log(&mut cursor).await).await?;
-        match Box::pin(self.maintain(&mut None)).await {
+        retry_while_catching_up(async || self.copy_log(&mut cursor).await).await?;
+        match Box::pin(self.run_maintenance(&mut None)).await {
             // Without an archive or a previous repository, only a backup was requested, and the backup is complete.
-            Err(fault) if self.plan.keep_log.is_none() && self.previous.is_none() => {
+            Err(fault) if self.plan.log_retention.is_none() && self.previous.is_none() => {
                 tracing::warn!(%fault, "the log could not be completed or indexed. The next run tries again")
             }
             Err(fault) => return Err(fault),
             Ok(_) => {}
         }
-        if self.plan.keep_log.is_some() {
+        if self.plan.log_retention.is_some() {
             // Copying the log again confirms the backfilled batches to the ledger.
-            while_catching_up(async || self.copy_log(&mut cursor).await).await?;
+            retry_while_catching_up(async || self.copy_log(&mut cursor).await).await?;
         }
         Ok(summary)
     }
@@ -189,9 +190,9 @@ impl<N: BackupNode> BackupJob<N> {
     pub async fn run(&self) -> Result<Infallible, RepositoryFault> {
         tokio::select! {
             biased;
-            ended = self.snapshot_loop() => ended,
-            ended = self.log_loop() => ended,
-            ended = Box::pin(self.maintenance_loop()) => ended,
+            result = self.snapshot_loop() => result,
+            result = self.log_loop() => result,
+            result = Box::pin(self.maintenance_loop()) => result,
         }
     }
 
@@ -226,8 +227,8 @@ impl<N: BackupNode> BackupJob<N> {
             let _due_or_needed =
                 timeout(self.plan.snapshot_interval.saturating_sub(age), self.snapshot_due.notified()).await;
             let mut pause = RETRY_BACKOFF.0;
-            while let Err(fault) = self.snapshot(&|_, _| {}).await {
-                self.metrics.send_modify(|metrics| metrics.snapshot_storage_failed |= fault.is_of_storage());
+            while let Err(fault) = self.take_snapshot(&|_, _| {}).await {
+                self.metrics.send_modify(|metrics| metrics.snapshot_storage_failed |= fault.is_storage_failure());
                 self.count_failure("snapshot", fault)?;
                 sleep(pause).await;
                 pause = RETRY_BACKOFF.1.min(2 * pause);
@@ -241,10 +242,10 @@ impl<N: BackupNode> BackupJob<N> {
         loop {
             if let Err(fault) = self.copy_log(&mut cursor).await {
                 // a snapshot resumes the log after a gap, and frees full storage
-                if matches!(fault, RepositoryFault::LogGap(_)) || (fault.is_full() && self.plan.keep.is_some()) {
+                if matches!(fault, RepositoryFault::LogGap(_)) || (fault.is_full() && self.plan.retention.is_some()) {
                     self.snapshot_due.notify_waiters();
                 }
-                self.metrics.send_modify(|metrics| metrics.log_storage_failed |= fault.is_of_storage());
+                self.metrics.send_modify(|metrics| metrics.log_storage_failed |= fault.is_storage_failure());
                 self.count_failure("log", fault)?;
             }
             let _due_or_possible = timeout(self.plan.log_interval, self.log_due.notified()).await;
@@ -253,32 +254,32 @@ impl<N: BackupNode> BackupJob<N> {
 
     /// Calls `attempt` on each node, starting at index `first`, until a call succeeds. Returns that node's index and
     /// the result.
-    async fn with_node<T>(
+    async fn with_any_node<T>(
         &self,
         first: usize,
         mut attempt: impl AsyncFnMut(&N) -> Result<T, RepositoryFault>,
     ) -> Result<(usize, T), RepositoryFault> {
         let started = Instant::now();
         loop {
-            let (mut problems, mut others) = (Vec::new(), Vec::new());
+            let (mut problems, mut fork_reasons) = (Vec::new(), Vec::new());
             for (index, node) in self.nodes.iter().enumerate().cycle().skip(first).take(self.nodes.len()) {
                 match attempt(node).await {
-                    Ok(served) => {
-                        for why in others {
+                    Ok(response) => {
+                        for why in fork_reasons {
                             tracing::warn!(
                                 why,
                                 "skipping a node that belongs to another cluster: remove it from --endpoint"
                             );
                         }
-                        return Ok((index, served));
+                        return Ok((index, response));
                     }
-                    Err(RepositoryFault::Forked(why)) => others.push(why),
+                    Err(RepositoryFault::Forked(why)) => fork_reasons.push(why),
                     Err(RepositoryFault::Node(problem)) => problems.push(problem),
                     Err(fault) => return Err(fault),
                 }
             }
             if problems.is_empty() || started.elapsed() >= CONTACT_TIMEOUT {
-                return Err(self.no_node_fault(&problems, others));
+                return Err(self.no_node_fault(&problems, fork_reasons));
             }
             sleep(CONTACT_RETRY_DELAY).await;
         }
@@ -301,22 +302,22 @@ impl<N: BackupNode> BackupJob<N> {
 
     /// Checks that a node belongs to the repository's ledger. Nothing else is added to the repository while the
     /// returned guard is held.
-    async fn admit(&self, node: &N) -> Result<(MutexGuard<'_, Option<Lineage>>, NodeReport), RepositoryFault> {
+    async fn verify_node(&self, node: &N) -> Result<(MutexGuard<'_, Option<Lineage>>, NodeReport), RepositoryFault> {
         let mut guard = self.lineage.lock().await;
         let lineage = match &mut *guard {
             Some(lineage) => lineage,
             unknown => unknown.insert(self.repository.lineage().await?),
         };
         let report = node.report().await?;
-        lineage.admit(node, &report).await?;
+        lineage.verify_node(node, &report).await?;
         self.has_found_ledger.store(true, Ordering::Relaxed);
         Ok((guard, report))
     }
 
-    async fn snapshot(&self, progress: BackupProgress<'_>) -> Result<SnapshotSummary, RepositoryFault> {
+    async fn take_snapshot(&self, progress: BackupProgress<'_>) -> Result<SnapshotSummary, RepositoryFault> {
         let attempt = async || {
             let result = self.store_snapshot(progress).await;
-            let is_full = self.plan.keep.is_some() && result.as_ref().is_err_and(RepositoryFault::is_full);
+            let is_full = self.plan.retention.is_some() && result.as_ref().is_err_and(RepositoryFault::is_full);
             if is_full {
                 // This also removes the incomplete snapshot, so that the log can continue.
                 self.free_space().await?;
@@ -334,19 +335,21 @@ impl<N: BackupNode> BackupJob<N> {
         let (started, request) = (self.now(), self.repository.snapshot_request().await?);
         tracing::info!("taking a snapshot");
         let open = async |node: &N| {
-            let (_, report) = self.admit(node).await?;
+            let (_, report) = self.verify_node(node).await?;
             let clocks = ClockReadings { local_ms: self.clock.unix_millis(), ledger_ms: report.time_ms };
             let mut parts = node.snapshot(request.clone()).await?;
-            let begin = announcement(&mut parts).await?;
+            let begin = read_snapshot_header(&mut parts).await?;
             report.require_incarnation(&begin.incarnation)?;
             Ok((report, clocks.earlier_ms(), begin, parts))
         };
         let (index, (report, taken_ms, begin, parts)) =
-            while_catching_up(async || self.with_node(0, &open).await).await?;
+            retry_while_catching_up(async || self.with_any_node(0, &open).await).await?;
         let (manifest, new_bytes) = self.repository.add_files(begin, parts, taken_ms, progress).await?;
         // sending a snapshot under load can make its node lag
-        let clocks =
-            while_catching_up(async || self.complete(&self.nodes[index], &report, &manifest, taken_ms).await).await?;
+        let clocks = retry_while_catching_up(async || {
+            self.commit_snapshot(&self.nodes[index], &report, &manifest, taken_ms).await
+        })
+        .await?;
         self.metrics.send_modify(|metrics| (metrics.snapshot_time, metrics.snapshot_storage_failed) = (started, false));
         // An expiry failure does not fail the snapshot. Otherwise, storage that forbids deletion would cause endless
         // snapshots.
@@ -364,32 +367,32 @@ impl<N: BackupNode> BackupJob<N> {
 
     /// Checks the node again, then stores the snapshot's manifest. Hours may have passed since the first check, and the
     /// log may have come from another node.
-    async fn complete(
+    async fn commit_snapshot(
         &self,
         node: &N,
-        before: &NodeReport,
+        initial_report: &NodeReport,
         manifest: &BackupManifest,
         taken_ms: u64,
     ) -> Result<ClockReadings, RepositoryFault> {
         let checked = async {
             if !Guard::RecheckAfterSnapshot.is_enabled() {
-                return Ok((self.lineage.lock().await, before.clone()));
+                return Ok((self.lineage.lock().await, initial_report.clone()));
             }
-            let (guard, report) = self.admit(node).await?;
-            before.require_incarnation(&report.identity.incarnation)?;
-            Lineage::of(before, *manifest.head()).admit(node, &report).await?;
+            let (guard, report) = self.verify_node(node).await?;
+            initial_report.require_incarnation(&report.identity.incarnation)?;
+            Lineage::from_report(initial_report, *manifest.head()).verify_node(node, &report).await?;
             Ok((guard, report))
         };
         // Make the error retryable: the next attempt decides whether any node belongs to the repository's ledger.
         let (mut guard, report) = checked.await.map_err(|fault| {
-            let RepositoryFault::Forked(why) = fault else { return fault };
-            Problem::new(ProblemKind::DoubtfulAnswer, format!("discarded a snapshot: {why}")).into()
+            let RepositoryFault::Forked(reason) = fault else { return fault };
+            Problem::new(ProblemKind::DoubtfulAnswer, format!("discarded a snapshot: {reason}")).into()
         })?;
         let clocks = ClockReadings { local_ms: self.clock.unix_millis(), ledger_ms: report.time_ms };
         let mut lineage = guard.take().unwrap_or_default();
-        self.repository.record(&mut lineage, &report).await?;
+        self.repository.record_identity(&mut lineage, &report).await?;
         self.repository.add_manifest(manifest, taken_ms).await?;
-        *guard = Some(lineage.extended(*manifest.head()));
+        *guard = Some(lineage.with_head(*manifest.head()));
         Ok(clocks)
     }
 
@@ -398,29 +401,29 @@ impl<N: BackupNode> BackupJob<N> {
     async fn copy_log(&self, cursor: &mut LogCursor) -> Result<(), RepositoryFault> {
         let started = self.now();
         self.repository.require_present().await?;
-        let LogCursor { end, signed: last_signed, .. } = cursor;
+        let LogCursor { end, signed_head: last_signed, .. } = cursor;
         let copy = async |node: &N| {
             // Read the signed head before the report, so that the copied log includes the signed head's batch.
             let signed = node.signed_head().await?;
-            let (mut guard, report) = self.admit(node).await?;
+            let (mut guard, report) = self.verify_node(node).await?;
             if end.is_none() {
-                *end = self.log_end(node).await?;
+                *end = self.find_log_end(node).await?;
             }
             let Some(end) = end else { return Ok(()) };
             let mut lineage = guard.take().unwrap_or_default();
-            self.repository.record(&mut lineage, &report).await?;
+            self.repository.record_identity(&mut lineage, &report).await?;
             self.append_over_gaps(node, &report, end).await?;
-            *guard = Some(lineage.extended(end.head));
+            *guard = Some(lineage.with_head(end.head));
             drop(guard);
             if self.metrics.borrow().log_time.is_zero() {
                 // only now is it certain that this process belongs to the repository's ledger
-                if let Some(retention) = self.plan.keep_log {
+                if let Some(retention) = self.plan.log_retention {
                     self.repository.set_log_retention(retention).await?;
                 }
                 self.maintenance_due.notify_one();
             }
             self.metrics.send_modify(|metrics| {
-                (metrics.log_time, metrics.batch) = (started, end.head.batch);
+                (metrics.log_time, metrics.last_batch) = (started, end.head.batch);
                 metrics.incarnation = report.identity.incarnation.as_slice().try_into().ok();
                 metrics.log_storage_failed = false;
             });
@@ -429,9 +432,9 @@ impl<N: BackupNode> BackupJob<N> {
                 self.repository.add_signed_head(&signed, *last_signed).await?;
                 *last_signed = Some(signed.head);
             }
-            self.confirm(node, &report, end).await
+            self.confirm_archived_batches(node, &report, end).await
         };
-        (cursor.node, ()) = self.with_node(cursor.node, copy).await?;
+        (cursor.node_index, ()) = self.with_any_node(cursor.node_index, copy).await?;
         Ok(())
     }
 
@@ -446,7 +449,7 @@ impl<N: BackupNode> BackupJob<N> {
     async fn append_over_gaps(&self, node: &N, report: &NodeReport, end: &mut LogEnd) -> Result<(), RepositoryFault> {
         while let Err(fault) = self.append(node, report, end).await {
             let RepositoryFault::LogGap(batch) = fault else { return Err(fault) };
-            *end = self.snapshot_from(node, batch.max(end.head.batch + 1)).await?.ok_or(fault)?;
+            *end = self.log_end_after_snapshot(node, batch.max(end.head.batch + 1)).await?.ok_or(fault)?;
             tracing::warn!(
                 from = batch,
                 to = end.head.batch,
@@ -459,29 +462,29 @@ impl<N: BackupNode> BackupJob<N> {
 
     /// Finds where to resume copying: the end of the contiguous log that follows the newest snapshot that the log has
     /// reached. Batches after a gap are copied again.
-    async fn log_end(&self, node: &N) -> Result<Option<LogEnd>, RepositoryFault> {
-        let log = self.repository.log().await?;
+    async fn find_log_end(&self, node: &N) -> Result<Option<LogEnd>, RepositoryFault> {
+        let log = self.repository.list_log().await?;
         let highest = log.iter().map(|(_, last)| *last).max().unwrap_or_default();
         let snapshots = self.repository.snapshots().await?;
         let from = snapshots.iter().map(|snapshot| snapshot.batch).rfind(|batch| *batch <= highest).unwrap_or(highest);
         let objects: Vec<_> =
-            log.iter().copied().filter(|(_, last)| *last == from).chain(continuation(&log, from)).collect();
-        match self.repository.end_of(&objects).await? {
-            None => self.snapshot_from(node, from).await,
+            log.iter().copied().filter(|(_, last)| *last == from).chain(contiguous_objects_after(&log, from)).collect();
+        match self.repository.find_log_end(&objects).await? {
+            None => self.log_end_after_snapshot(node, from).await,
             end => Ok(end),
         }
     }
 
     /// Returns the point at which the log resumes after the first intact snapshot that contains `batch`.
-    async fn snapshot_from(&self, node: &N, batch: u64) -> Result<Option<LogEnd>, RepositoryFault> {
+    async fn log_end_after_snapshot(&self, node: &N, batch: u64) -> Result<Option<LogEnd>, RepositoryFault> {
         for snapshot in self.repository.snapshots().await?.iter().filter(|snapshot| snapshot.batch >= batch) {
             let Some(manifest) = self.repository.intact_manifest(snapshot).await? else { continue };
             let head = *manifest.head();
-            let near = node.attestation_near(head.batch).await?;
+            let nearest_attestation = node.attestation_near(head.batch).await?;
             return Ok(Some(LogEnd {
                 head,
-                last_attestation: near.saturating_sub(ATTESTATION_OVERLAP),
-                attempted: None,
+                last_attestation: nearest_attestation.saturating_sub(ATTESTATION_OVERLAP),
+                failed_write: None,
             }));
         }
         Ok(None)
@@ -496,7 +499,9 @@ const fn is_temporary(kind: ProblemKind) -> bool {
 
 /// Repeats a step while a node lags, has no quorum, or is busy. Endpoints at which nothing listens fail at once, unless the
 /// node restarts during the wait.
-async fn while_catching_up<T>(mut step: impl AsyncFnMut() -> Result<T, RepositoryFault>) -> Result<T, RepositoryFault> {
+async fn retry_while_catching_up<T>(
+    mut step: impl AsyncFnMut() -> Result<T, RepositoryFault>,
+) -> Result<T, RepositoryFault> {
     let mut deadline = None;
     loop {
         let problem = match step().await {
@@ -528,7 +533,7 @@ mod tests {
             (vec![Timeout, Forbidden], (false, 2)),
         ] {
             let mut attempts = 0;
-            let result = while_catching_up(async || {
+            let result = retry_while_catching_up(async || {
                 attempts += 1;
                 failures.get(attempts - 1).map_or(Ok(()), |kind| Err(Problem::new(*kind, "").into()))
             });

@@ -10,7 +10,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use service::settings::{unpadded, unquoted};
+use service::settings::{trim_padding, trim_quotes};
 
 use crate::RepositoryFault;
 pub(crate) use providers::Bucket;
@@ -36,18 +36,21 @@ impl StorageSettings {
     pub fn from_environment() -> Self {
         let variables =
             std::env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
-        Self::from_variables(variables.filter(|(name, _)| providers::is_read(unpadded(name))))
+        Self::from_variables(variables.filter(|(name, _)| providers::is_provider_variable(trim_padding(name))))
     }
 
     /// Builds settings from name and value pairs. An empty value counts as unset. Variables that no provider reads,
     /// such as `HTTPS_PROXY`, are stored unchanged.
     #[must_use]
     pub fn from_variables<N: AsRef<str>, V: AsRef<str>>(variables: impl IntoIterator<Item = (N, V)>) -> Self {
-        let tidied = variables.into_iter().map(|(name, value)| {
-            let (name, value) = (unpadded(name.as_ref()), value.as_ref());
-            (name.to_owned(), if providers::is_read(name) { unquoted(value) } else { value }.to_owned())
+        let normalised = variables.into_iter().map(|(name, value)| {
+            let (name, value) = (trim_padding(name.as_ref()), value.as_ref());
+            (
+                name.to_owned(),
+                if providers::is_provider_variable(name) { trim_quotes(value) } else { value }.to_owned(),
+            )
         });
-        Self(tidied.filter(|(_, value)| !value.is_empty()).collect())
+        Self(normalised.filter(|(_, value)| !value.is_empty()).collect())
     }
 
     /// Reads `NAME=VALUE` lines. Shells, Compose and systemd all read each resulting value literally between single quotes.
@@ -64,7 +67,9 @@ impl StorageSettings {
     /// If the file is unreadable, too large or malformed. The error names the file.
     pub fn read_file(path: &Path) -> Result<Self, StorageSettingsFault> {
         let variables = env_file::read(path).and_then(|text| env_file::parse(&text));
-        variables.map(Self::from_variables).map_err(|why| StorageSettingsFault(format!("{}: {why}", path.display())))
+        variables
+            .map(Self::from_variables)
+            .map_err(|reason| StorageSettingsFault(format!("{}: {reason}", path.display())))
     }
 
     /// The variables by name.
@@ -76,13 +81,13 @@ impl StorageSettings {
     /// The URL of the server that holds `location`, unless it is the provider's default.
     #[must_use]
     pub fn endpoint(&self, location: &str) -> Option<&str> {
-        Some(Bucket::at(location).ok()??.endpoint(self)?.1)
+        Some(Bucket::from_location(location).ok()??.endpoint(self)?.1)
     }
 
     /// Whether `location` is in object storage for which these settings hold no credentials.
     #[must_use]
     pub fn needs_host_identity(&self, location: &str) -> bool {
-        Bucket::at(location).ok().flatten().is_some_and(|bucket| !bucket.has_credentials(self))
+        Bucket::from_location(location).ok().flatten().is_some_and(|bucket| !bucket.has_credentials(self))
     }
 
     /// Validates the settings for a location without using the network. A file that they name is checked only if it exists
@@ -91,7 +96,7 @@ impl StorageSettings {
     /// # Errors
     /// If the backup process would refuse the location or the settings.
     pub fn check(&self, location: &str) -> Result<(), StorageSettingsFault> {
-        let bucket = Bucket::at(location).map_err(|fault| StorageSettingsFault(fault.to_string()))?;
+        let bucket = Bucket::from_location(location).map_err(|fault| StorageSettingsFault(fault.to_string()))?;
         bucket.map_or(Ok(()), |bucket| bucket.check(self))
     }
 
@@ -100,7 +105,7 @@ impl StorageSettings {
     }
 
     /// The first of `names` that is set, and its value.
-    fn first_of(&self, names: &[&'static str]) -> Option<(&'static str, &str)> {
+    fn first_set(&self, names: &[&'static str]) -> Option<(&'static str, &str)> {
         names.iter().find_map(|name| Some((*name, self.get(name)?)))
     }
 }

@@ -33,8 +33,8 @@ impl SnapshotName {
         self.path_in(SNAPSHOTS_DIRECTORY)
     }
 
-    pub(crate) fn path_in(&self, folder: &str) -> String {
-        format!("{folder}/{:020}-{}", self.batch, self.taken_ms)
+    pub(crate) fn path_in(&self, directory: &str) -> String {
+        format!("{directory}/{:020}-{}", self.batch, self.taken_ms)
     }
 }
 
@@ -46,8 +46,8 @@ pub(crate) fn chunk_names(file: &FileEntry) -> impl Iterator<Item = String> {
     (0..file.length()).step_by(CHUNK_BYTES).map(|offset| chunk_name(file, offset))
 }
 
-fn invalid_snapshot(what: &str) -> RepositoryFault {
-    Problem::new(ProblemKind::DoubtfulAnswer, format!("the node's snapshot {what}")).into()
+fn invalid_snapshot(defect: &str) -> RepositoryFault {
+    Problem::new(ProblemKind::DoubtfulAnswer, format!("the node's snapshot {defect}")).into()
 }
 
 impl Repository {
@@ -56,14 +56,13 @@ impl Repository {
         self.snapshots_in(SNAPSHOTS_DIRECTORY).await
     }
 
-    pub(crate) async fn snapshots_in(&self, folder: &str) -> Result<Vec<SnapshotName>, RepositoryFault> {
-        Ok(
-            self.numbered(folder)
-                .await?
-                .into_iter()
-                .map(|(batch, taken_ms)| SnapshotName { batch, taken_ms })
-                .collect(),
-        )
+    pub(crate) async fn snapshots_in(&self, directory: &str) -> Result<Vec<SnapshotName>, RepositoryFault> {
+        Ok(self
+            .list_numbered(directory)
+            .await?
+            .into_iter()
+            .map(|(batch, taken_ms)| SnapshotName { batch, taken_ms })
+            .collect())
     }
 
     pub(crate) async fn manifest(&self, snapshot: &SnapshotName) -> Result<BackupManifest, RepositoryFault> {
@@ -76,14 +75,15 @@ impl Repository {
     /// # Errors
     /// If the storage fails, or the format is unknown.
     pub async fn intact_manifest(&self, snapshot: &SnapshotName) -> Result<Option<BackupManifest>, RepositoryFault> {
-        RepositoryFault::unless_damaged(self.manifest(snapshot).await)
+        RepositoryFault::skip_if_corrupt(self.manifest(snapshot).await)
     }
 
     /// Returns a predicate that tests whether all chunks of a file are currently stored at their full length.
-    pub(crate) async fn stored_files(&self) -> Result<impl Fn(&FileEntry) -> bool, RepositoryFault> {
+    pub(crate) async fn stored_file_predicate(&self) -> Result<impl Fn(&FileEntry) -> bool, RepositoryFault> {
         let chunks = self.list(CHUNKS_DIRECTORY).await?.into_iter();
-        let lengths: BTreeMap<String, u64> =
-            chunks.map(|chunk| (chunk.location.into(), chunk.size.saturating_sub(self.seal.overhead()))).collect();
+        let lengths: BTreeMap<String, u64> = chunks
+            .map(|chunk| (chunk.location.into(), chunk.size.saturating_sub(self.protection.overhead_bytes())))
+            .collect();
         Ok(move |file: &FileEntry| {
             chunk_names(file).map(|name| lengths.get(&name)).sum::<Option<u64>>() == Some(file.length())
         })
@@ -91,7 +91,7 @@ impl Repository {
 
     /// Builds a snapshot request that excludes the fully stored files of the newest snapshot.
     pub(crate) async fn snapshot_request(&self) -> Result<wire::BackupRequest, RepositoryFault> {
-        let is_stored = self.stored_files().await?;
+        let is_stored = self.stored_file_predicate().await?;
         let mut known = Vec::new();
         if let Some(newest) = self.snapshots().await?.last()
             && let Some(newest) = self.intact_manifest(newest).await?
@@ -117,15 +117,15 @@ impl Repository {
         taken_ms: u64,
         progress: BackupProgress<'_>,
     ) -> Result<(BackupManifest, u64), RepositoryFault> {
-        let is_stored = self.stored_files().await?;
+        let is_stored = self.stored_file_predicate().await?;
         let taken_at = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(taken_ms));
-        let manifest = BackupManifest::announced(begin, taken_at.to_string())?;
-        let new: Vec<_> = (0..).zip(manifest.snapshot().files()).filter(|(_, file)| !is_stored(file)).collect();
-        let (mut done, total) = (0, new.iter().map(|(_, file)| file.length()).sum());
-        for (number, file) in new {
-            self.add_file(number, file, &mut parts).await?;
-            done += file.length();
-            progress(done, total);
+        let manifest = BackupManifest::from_begin_message(begin, taken_at.to_string())?;
+        let new_files: Vec<_> = (0..).zip(manifest.snapshot().files()).filter(|(_, file)| !is_stored(file)).collect();
+        let (mut stored_bytes, total) = (0, new_files.iter().map(|(_, file)| file.length()).sum());
+        for (file_index, file) in new_files {
+            self.add_file(file_index, file, &mut parts).await?;
+            stored_bytes += file.length();
+            progress(stored_bytes, total);
         }
         Ok((manifest, total))
     }
@@ -133,7 +133,7 @@ impl Repository {
     /// Completes a snapshot by storing its manifest, after checking that all its files are present.
     pub(crate) async fn add_manifest(&self, manifest: &BackupManifest, taken_ms: u64) -> Result<(), RepositoryFault> {
         // Another process may have deleted chunks in the meantime.
-        let is_stored = self.stored_files().await?;
+        let is_stored = self.stored_file_predicate().await?;
         if let Some(missing) = manifest.snapshot().files().iter().find(|file| !is_stored(file)) {
             return Err(RepositoryFault::StoreFailed(format!("{} disappeared after it was written", missing.name())));
         }
@@ -143,14 +143,19 @@ impl Repository {
 
     /// Stores one file as chunks. The last chunk is written only if the file's hash matches, so a file with all its
     /// chunks is known to be correct.
-    async fn add_file(&self, number: u32, file: &FileEntry, parts: &mut SnapshotStream) -> Result<(), RepositoryFault> {
+    async fn add_file(
+        &self,
+        file_index: u32,
+        file: &FileEntry,
+        parts: &mut SnapshotStream,
+    ) -> Result<(), RepositoryFault> {
         let (mut hasher, mut buffer) = (blake3::Hasher::new(), Vec::new());
         for name in chunk_names(file) {
             while buffer.len() < CHUNK_BYTES && hasher.count() < file.length() {
                 match next_part(parts).await? {
                     // Skip the pieces of files that are already stored.
-                    Part::Piece(piece) if piece.file < number => {}
-                    Part::Piece(piece) if (piece.file, piece.offset) == (number, hasher.count()) => {
+                    Part::Piece(piece) if piece.file < file_index => {}
+                    Part::Piece(piece) if (piece.file, piece.offset) == (file_index, hasher.count()) => {
                         hasher.update(&piece.bytes);
                         buffer.extend_from_slice(&piece.bytes);
                     }
@@ -172,15 +177,15 @@ impl Repository {
 }
 
 /// Reads the first message of a snapshot stream, which carries the manifest.
-pub(crate) async fn announcement(parts: &mut SnapshotStream) -> Result<wire::BackupBegin, RepositoryFault> {
+pub(crate) async fn read_snapshot_header(parts: &mut SnapshotStream) -> Result<wire::BackupBegin, RepositoryFault> {
     let Part::Begin(begin) = next_part(parts).await? else { return Err(invalid_snapshot("has no manifest")) };
     Ok(begin)
 }
 
 async fn next_part(parts: &mut SnapshotStream) -> Result<Part, Problem> {
-    let broken = |why: &str| {
-        Problem::new(ProblemKind::Unreachable, format!("the snapshot transfer from the node was interrupted: {why}"))
+    let interrupted = |reason: &str| {
+        Problem::new(ProblemKind::Unreachable, format!("the snapshot transfer from the node was interrupted: {reason}"))
     };
-    let part = parts.next().await.transpose().map_err(|status| broken(status.message()))?;
-    part.and_then(|part| part.part).ok_or_else(|| broken("the stream ended early"))
+    let part = parts.next().await.transpose().map_err(|status| interrupted(status.message()))?;
+    part.and_then(|part| part.part).ok_or_else(|| interrupted("the stream ended early"))
 }

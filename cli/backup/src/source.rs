@@ -42,12 +42,12 @@ pub struct NodeReport {
 impl NodeReport {
     /// Fails if the node's address now serves a different incarnation. The next report identifies that incarnation's
     /// ledger.
-    pub(crate) fn require_incarnation(&self, now: &[u8]) -> Result<(), Problem> {
-        if self.identity.incarnation == now || !Guard::IncarnationCheck.is_enabled() {
+    pub(crate) fn require_incarnation(&self, current_incarnation: &[u8]) -> Result<(), Problem> {
+        if self.identity.incarnation == current_incarnation || !Guard::IncarnationCheck.is_enabled() {
             return Ok(());
         }
-        let why = "the cluster at a node's address was upgraded or replaced during the backup: run the backup again";
-        Err(Problem::new(ProblemKind::DoubtfulAnswer, why))
+        let reason = "the cluster at a node's address was upgraded or replaced during the backup: run the backup again";
+        Err(Problem::new(ProblemKind::DoubtfulAnswer, reason))
     }
 }
 
@@ -70,7 +70,7 @@ pub trait BackupNode {
     /// Returns the node's current head if a majority of the voters sign it promptly.
     async fn signed_head(&self) -> Result<Option<SignedHead>, Problem>;
     /// Returns the root hashes of the requested Merkle subtrees that the node still retains.
-    async fn subtrees(&self, wanted: &BTreeSet<Subtree>) -> Result<SubtreeHashes, Problem>;
+    async fn subtrees(&self, requested: &BTreeSet<Subtree>) -> Result<SubtreeHashes, Problem>;
     /// Which batches are proved and archived.
     async fn coverage(&self) -> Result<Coverage, Problem>;
     /// Reports to the ledger which batches and attestations the archive has stored.

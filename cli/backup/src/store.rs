@@ -35,17 +35,17 @@ pub(crate) type StorageFuture<'a, T> = BoxFuture<'a, Result<T, RepositoryFault>>
 pub(crate) trait ObjectStorage: Debug + Send + Sync {
     fn fetch<'a>(&'a self, name: &'a str) -> StorageFuture<'a, Option<Vec<u8>>>;
     fn store<'a>(&'a self, name: &'a str, content: Bytes) -> StorageFuture<'a, ()>;
-    fn listing<'a>(&'a self, folder: &'a str) -> StorageFuture<'a, Vec<ObjectMeta>>;
+    fn listing<'a>(&'a self, directory: &'a str) -> StorageFuture<'a, Vec<ObjectMeta>>;
     fn remove<'a>(&'a self, names: &'a [String]) -> StorageFuture<'a, ()>;
     /// Lists at least the objects whose names are between `after` and `until`. `until` may be set only if listings are
     /// sorted.
     fn partial_listing<'a>(
         &'a self,
-        folder: &'a str,
+        directory: &'a str,
         _after: &'a str,
         _until: Option<&'a str>,
     ) -> StorageFuture<'a, Vec<ObjectMeta>> {
-        self.listing(folder)
+        self.listing(directory)
     }
 }
 
@@ -64,20 +64,20 @@ impl ObjectStorage for Arc<dyn ObjectStore> {
         async move { Ok(self.put(&name.into(), content.into()).await.map(drop)?) }.boxed()
     }
 
-    fn listing<'a>(&'a self, folder: &'a str) -> StorageFuture<'a, Vec<ObjectMeta>> {
-        async move { Ok(self.list(Some(&folder.into())).try_collect().await?) }.boxed()
+    fn listing<'a>(&'a self, directory: &'a str) -> StorageFuture<'a, Vec<ObjectMeta>> {
+        async move { Ok(self.list(Some(&directory.into())).try_collect().await?) }.boxed()
     }
 
     fn partial_listing<'a>(
         &'a self,
-        folder: &'a str,
+        directory: &'a str,
         after: &'a str,
         until: Option<&'a str>,
     ) -> StorageFuture<'a, Vec<ObjectMeta>> {
-        let is_wanted = move |object: &ObjectMeta| {
+        let is_in_range = move |object: &ObjectMeta| {
             std::future::ready(Ok(until.is_none_or(|until| object.location.as_ref() < until)))
         };
-        let objects = self.list_with_offset(Some(&folder.into()), &after.into()).try_take_while(is_wanted);
+        let objects = self.list_with_offset(Some(&directory.into()), &after.into()).try_take_while(is_in_range);
         async move { Ok(objects.try_collect().await?) }.boxed()
     }
 
@@ -109,7 +109,7 @@ pub(crate) async fn with_retries<'a, T>(
             {
                 tracing::warn!(fault, attempts, "a request to the repository's storage failed: retrying");
             }
-            answer => return answer,
+            response => return response,
         }
         sleep(pause).await;
         (attempts, pause) = (attempts + 1, RETRY_BACKOFF.1.min(2 * pause));
@@ -121,8 +121,8 @@ pub(crate) fn is_remote(location: &str) -> bool {
 }
 
 /// Opens the storage at `location`. A local directory must already exist.
-pub(crate) fn at(location: &str, settings: &StorageSettings) -> Result<Arc<dyn ObjectStore>, RepositoryFault> {
-    Ok(match Bucket::at(location)? {
+pub(crate) fn open_store(location: &str, settings: &StorageSettings) -> Result<Arc<dyn ObjectStore>, RepositoryFault> {
+    Ok(match Bucket::from_location(location)? {
         Some(bucket) => Arc::new(bucket.client(settings)?),
         None => Arc::new(LocalFileSystem::new_with_prefix(location)?.with_fsync(true)),
     })
@@ -146,7 +146,7 @@ mod tests {
 
     /// Reads an object from a mock S3 server that sends `responses` in order and then repeats the last. Also returns
     /// the number of requests.
-    async fn fetch_from(answers: Vec<&'static str>) -> (Result<Option<Vec<u8>>, RepositoryFault>, usize) {
+    async fn fetch_from_mock_server(responses: Vec<&'static str>) -> (Result<Option<Vec<u8>>, RepositoryFault>, usize) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let store = AmazonS3Builder::new()
             .with_endpoint(format!("http://{}", listener.local_addr().unwrap()))
@@ -158,13 +158,13 @@ mod tests {
         let (store, requests): (Arc<dyn ObjectStore>, _) = (Arc::new(store.build().unwrap()), AtomicUsize::new(0));
         let serve = async {
             // Connections stay open, so an incomplete response times out.
-            let mut open = Vec::new();
+            let mut connections = Vec::new();
             loop {
                 let mut lines = BufReader::new(listener.accept().await.unwrap().0).lines();
                 while lines.next_line().await.unwrap().is_some_and(|line| !line.is_empty()) {}
-                let answer = answers[requests.fetch_add(1, Ordering::Relaxed).min(answers.len() - 1)];
-                drop(lines.get_mut().write_all(answer.as_bytes()).await);
-                open.push(lines);
+                let response = responses[requests.fetch_add(1, Ordering::Relaxed).min(responses.len() - 1)];
+                drop(lines.get_mut().write_all(response.as_bytes()).await);
+                connections.push(lines);
             }
         };
         tokio::select! {
@@ -176,18 +176,24 @@ mod tests {
     #[tokio::test]
     async fn failures_and_timeouts_are_retried_but_refusals_are_not() {
         let busy = "HTTP/1.1 503 Slow Down\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
-        let (read, requests) =
-            fetch_from(vec!["", busy, &COMPLETE_RESPONSE[..COMPLETE_RESPONSE.len() - 2], COMPLETE_RESPONSE]).await;
+        let (read, requests) = fetch_from_mock_server(vec![
+            "",
+            busy,
+            &COMPLETE_RESPONSE[..COMPLETE_RESPONSE.len() - 2],
+            COMPLETE_RESPONSE,
+        ])
+        .await;
         assert!(read.unwrap().is_some_and(|read| read == b"whole") && requests >= 4);
         let (read, _) =
-            fetch_from(vec!["HTTP/1.1 403 Forbidden\r\nconnection: close\r\ncontent-length: 0\r\n\r\n"]).await;
+            fetch_from_mock_server(vec!["HTTP/1.1 403 Forbidden\r\nconnection: close\r\ncontent-length: 0\r\n\r\n"])
+                .await;
         assert!(matches!(read, Err(RepositoryFault::StoreFailed(_))), "{read:?}");
     }
 
     #[tokio::test]
-    async fn an_unwritable_folder_fails_at_once_and_deleting_a_missing_object_succeeds() {
-        let folder = tempfile::tempdir().unwrap();
-        let store = at(folder.path().to_str().unwrap(), &StorageSettings::default()).unwrap();
+    async fn an_unwritable_directory_fails_at_once_and_deleting_a_missing_object_succeeds() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = open_store(directory.path().to_str().unwrap(), &StorageSettings::default()).unwrap();
         store.store("file", Bytes::new()).await.unwrap();
         let refused = store.store("file/object", Bytes::new()).await;
         assert!(matches!(refused, Err(RepositoryFault::StoreFailed(_))), "{refused:?}");

@@ -21,7 +21,7 @@ use crate::lineage::IDENTITIES_DIRECTORY;
 use crate::log::LOG_DIRECTORY;
 use crate::readers::PINS_DIRECTORY;
 use crate::renewal::RenewalTask;
-use crate::repository::{ClaimName, DESCRIPTION_FILE, numbers};
+use crate::repository::{ClaimName, DESCRIPTION_FILE, parse_name_numbers};
 use crate::reserve::RESERVE_DIRECTORY;
 use crate::retention::EXPIRED_DIRECTORY;
 use crate::snapshots::{CHUNKS_DIRECTORY, SNAPSHOTS_DIRECTORY};
@@ -56,11 +56,11 @@ pub struct WriterClaim {
     _lock: Option<File>,
 }
 
-fn path((number, writer): ClaimName) -> String {
+fn claim_path((number, writer): ClaimName) -> String {
     format!("{WRITERS_DIRECTORY}/{number:020}-{writer}")
 }
 
-fn kernel_value(name: &str) -> Option<String> {
+fn read_kernel_parameter(name: &str) -> Option<String> {
     fs::read_to_string(Path::new("/proc/sys/kernel").join(name)).ok().map(|value| value.trim().to_owned())
 }
 
@@ -69,30 +69,30 @@ impl WriterClaim {
     ///
     /// # Errors
     /// If another writer is running, or the storage fails.
-    pub async fn take(repository: Repository) -> Result<Self, RepositoryFault> {
+    pub async fn acquire(repository: Repository) -> Result<Self, RepositoryFault> {
         let mut repository = Repository { retry_timeout: WRITER_RETRY_TIMEOUT, ..repository };
-        let lock = repository.lock_folder().await?;
-        let machine = kernel_value("hostname").unwrap_or_else(|| "an unknown machine".to_owned());
+        let lock = repository.lock_directory().await?;
+        let machine = read_kernel_parameter("hostname").unwrap_or_else(|| "an unknown machine".to_owned());
         let content = ClaimContent {
             process: format!("process {} on {machine}", std::process::id()),
-            locked_by: lock.as_ref().and_then(|_| kernel_value("random/boot_id")),
+            locked_by: lock.as_ref().and_then(|_| read_kernel_parameter("random/boot_id")),
             ..ClaimContent::default()
         };
         let name = (repository.wait_for_last_claim(&content).await?.saturating_add(1), next_u64(&OsEntropy));
         with_retries(repository.retry_timeout, || repository.store_claim(name, &content).boxed()).await?;
         repository.claim = Some(name);
         let renewal = RenewalTask::spawn(repository.clone().renew(name, content));
-        let earlier: Vec<_> =
-            repository.numbered(WRITERS_DIRECTORY).await?.into_iter().filter(|claim| *claim < name).collect();
-        if earlier.iter().any(|(number, _)| *number == name.0) {
+        let earlier_claims: Vec<_> =
+            repository.list_numbered(WRITERS_DIRECTORY).await?.into_iter().filter(|claim| *claim < name).collect();
+        if earlier_claims.iter().any(|(number, _)| *number == name.0) {
             // A competing writer that started at the same time may have a request in flight.
             sleep(CLAIM_EXPIRY).await;
         }
         repository.require_present().await?;
         // The storage may forbid deletion, and lower claims are harmless, so errors are ignored.
-        drop(repository.objects.remove(&earlier.into_iter().map(path).collect::<Vec<_>>()).await);
-        if let Some(folder) = &repository.folder {
-            remove_unfinished_uploads(folder);
+        drop(repository.objects.remove(&earlier_claims.into_iter().map(claim_path).collect::<Vec<_>>()).await);
+        if let Some(directory) = &repository.directory {
+            remove_unfinished_uploads(directory);
         }
         Ok(Self { repository, name, renewal, _lock: lock })
     }
@@ -113,11 +113,12 @@ impl WriterClaim {
 }
 
 /// Removes unfinished uploads, which are files named `OBJECT#NUMBER` that no listing shows.
-fn remove_unfinished_uploads(folder: &Path) {
+fn remove_unfinished_uploads(directory: &Path) {
     // The writer creates this directory, so that it has permission to list the pins of any user.
-    drop(fs::create_dir(folder.join(PINS_DIRECTORY)));
-    let of_archive = ["heads", "restores", "retention", "searched", "index/1/runs", "index/1/keys", "index/1/trees"];
-    for part in [
+    drop(fs::create_dir(directory.join(PINS_DIRECTORY)));
+    let archive_directories =
+        ["heads", "restores", "retention", "searched", "index/1/runs", "index/1/keys", "index/1/trees"];
+    for subdirectory in [
         "",
         SNAPSHOTS_DIRECTORY,
         EXPIRED_DIRECTORY,
@@ -129,12 +130,12 @@ fn remove_unfinished_uploads(folder: &Path) {
         RESERVE_DIRECTORY,
     ]
     .into_iter()
-    .chain(of_archive)
+    .chain(archive_directories)
     {
-        for entry in fs::read_dir(folder.join(part)).into_iter().flatten().flatten() {
+        for entry in fs::read_dir(directory.join(subdirectory)).into_iter().flatten().flatten() {
             let name = entry.file_name();
             let Some((object, number)) = name.to_str().and_then(|name| name.split_once('#')) else { continue };
-            if number.parse::<u64>().is_ok() && (!part.is_empty() || object == DESCRIPTION_FILE) {
+            if number.parse::<u64>().is_ok() && (!subdirectory.is_empty() || object == DESCRIPTION_FILE) {
                 let file = entry.path();
                 match fs::remove_file(&file) {
                     Ok(()) => tracing::info!(file = %file.display(), "removed an unfinished upload"),
@@ -150,59 +151,63 @@ fn remove_unfinished_uploads(folder: &Path) {
 impl Repository {
     /// Fails if this handle has a writer claim and another writer has taken over. Does not retry.
     pub(crate) async fn require_claim(&self) -> Result<(), RepositoryFault> {
-        let Some(own) = self.claim.filter(|_| Guard::WriterFencing.is_enabled()) else { return Ok(()) };
+        let Some(own_claim) = self.claim.filter(|_| Guard::WriterFencing.is_enabled()) else { return Ok(()) };
         let claims = self.objects.listing(WRITERS_DIRECTORY).await?;
-        match claims.iter().filter_map(numbers::<2>).map(ClaimName::from).max() {
-            Some(highest) if highest == own => Ok(()),
-            Some(highest) if highest > own => {
-                Err(RepositoryFault::SecondWriter(format!("{}, which has taken over", self.holder(highest).await)))
-            }
+        match claims.iter().filter_map(parse_name_numbers::<2>).map(ClaimName::from).max() {
+            Some(highest) if highest == own_claim => Ok(()),
+            Some(highest) if highest > own_claim => Err(RepositoryFault::SecondWriter(format!(
+                "{}, which has taken over",
+                self.claim_holder(highest).await
+            ))),
             // The next renewal stores the claim again, unless the whole repository has disappeared.
-            _ => Err(RepositoryFault::StoreUnavailable(format!("{} has disappeared", path(own)))),
+            _ => Err(RepositoryFault::StoreUnavailable(format!("{} has disappeared", claim_path(own_claim)))),
         }
     }
 
     /// Approximates the storage's clock by the modification time of this writer's claim, in milliseconds of Unix time.
     pub(crate) async fn storage_time_ms(&self) -> Result<i64, RepositoryFault> {
         let claims = self.list(WRITERS_DIRECTORY).await?;
-        let own = claims.iter().find(|claim| numbers::<2>(claim).map(ClaimName::from) == self.claim);
-        let gone = || RepositoryFault::StoreFailed("the writer's claim has disappeared".to_owned());
-        Ok(own.ok_or_else(gone)?.last_modified.timestamp_millis())
+        let own_claim = claims.iter().find(|claim| parse_name_numbers::<2>(claim).map(ClaimName::from) == self.claim);
+        let missing_claim = || RepositoryFault::StoreFailed("the writer's claim has disappeared".to_owned());
+        Ok(own_claim.ok_or_else(missing_claim)?.last_modified.timestamp_millis())
     }
 
     /// Locks the repository's directory. Returns `None` for object storage and for file systems without locks.
-    async fn lock_folder(&self) -> Result<Option<File>, RepositoryFault> {
-        let Some(folder) = self.folder.as_ref().and_then(|folder| File::open(folder).ok()) else { return Ok(None) };
+    async fn lock_directory(&self) -> Result<Option<File>, RepositoryFault> {
+        let Some(directory) = self.directory.as_ref().and_then(|directory| File::open(directory).ok()) else {
+            return Ok(None);
+        };
         // A process that was just killed may still hold the lock.
         for _ in 0..4 {
-            match folder.try_lock() {
-                Ok(()) => return Ok(Some(folder)),
+            match directory.try_lock() {
+                Ok(()) => return Ok(Some(directory)),
                 Err(TryLockError::Error(_)) => return Ok(None),
                 Err(TryLockError::WouldBlock) => sleep(POLL_INTERVAL).await,
             }
         }
-        let highest = self.numbered(WRITERS_DIRECTORY).await?.pop().unwrap_or_default();
-        Err(RepositoryFault::SecondWriter(self.holder(highest).await))
+        let highest = self.list_numbered(WRITERS_DIRECTORY).await?.pop().unwrap_or_default();
+        Err(RepositoryFault::SecondWriter(self.claim_holder(highest).await))
     }
 
-    async fn holder(&self, claim: ClaimName) -> String {
-        let named = self.claim_content(claim).await.map(|content| content.process).unwrap_or_default();
-        if named.is_empty() { "an unknown process".to_owned() } else { named }
+    async fn claim_holder(&self, claim: ClaimName) -> String {
+        let process = self.claim_content(claim).await.map(|content| content.process).unwrap_or_default();
+        if process.is_empty() { "an unknown process".to_owned() } else { process }
     }
 
     /// Reads a claim's content. A missing or corrupt claim is treated as empty.
     async fn claim_content(&self, claim: ClaimName) -> Result<ClaimContent, RepositoryFault> {
-        let content = self.fetch(&path(claim)).await?.and_then(|object| self.seal.open(&path(claim), object));
+        let content =
+            self.fetch(&claim_path(claim)).await?.and_then(|object| self.protection.open(&claim_path(claim), object));
         Ok(content.and_then(|content| serde_json::from_slice(&content).ok()).unwrap_or_default())
     }
 
     /// Waits until the highest claim is released or has expired, and returns its number.
-    async fn wait_for_last_claim(&self, own: &ClaimContent) -> Result<u64, RepositoryFault> {
+    async fn wait_for_last_claim(&self, own_claim: &ClaimContent) -> Result<u64, RepositoryFault> {
         let mut watched = None;
         loop {
-            let Some(highest) = self.numbered(WRITERS_DIRECTORY).await?.pop() else { return Ok(0) };
+            let Some(highest) = self.list_numbered(WRITERS_DIRECTORY).await?.pop() else { return Ok(0) };
             let content = self.claim_content(highest).await?;
-            let is_unlocked = own.locked_by.is_some() && own.locked_by == content.locked_by;
+            let is_unlocked = own_claim.locked_by.is_some() && own_claim.locked_by == content.locked_by;
             if content.released || is_unlocked || !Guard::WriterClaim.is_enabled() {
                 return Ok(highest.0);
             }
@@ -214,7 +219,7 @@ impl Repository {
                 ((highest, content.clone()), Instant::now())
             });
             if *seen != (highest, content) {
-                return Err(RepositoryFault::SecondWriter(self.holder(highest).await));
+                return Err(RepositoryFault::SecondWriter(self.claim_holder(highest).await));
             }
             if since.elapsed() >= CLAIM_EXPIRY {
                 return Ok(highest.0);
@@ -224,13 +229,13 @@ impl Repository {
     }
 
     async fn store_claim(&self, name: ClaimName, content: &ClaimContent) -> Result<(), RepositoryFault> {
-        let object = self.seal.close(&path(name), serde_json::json!(content).to_string().into_bytes());
-        self.objects.store(&path(name), object.into()).await
+        let object = self.protection.protect(&claim_path(name), serde_json::json!(content).to_string().into_bytes());
+        self.objects.store(&claim_path(name), object.into()).await
     }
 
     async fn renew_once(&self, name: ClaimName, content: &ClaimContent) -> Result<(), RepositoryFault> {
         // Avoid writing into the mount point of an unmounted disk.
-        if self.folder.is_some() && self.objects.fetch(DESCRIPTION_FILE).await?.is_none() {
+        if self.directory.is_some() && self.objects.fetch(DESCRIPTION_FILE).await?.is_none() {
             return Ok(());
         }
         self.store_claim(name, content).await

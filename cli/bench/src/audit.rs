@@ -44,23 +44,25 @@ pub async fn audit(
 ) {
     report.nodes = u64::try_from(nodes.len()).unwrap_or(u64::MAX);
     report.conserved = true;
-    let target = match converged(nodes).await {
+    let target = match wait_for_common_head(nodes).await {
         Ok(head) => {
             report.heads_agree = true;
             head
         }
-        Err(why) => {
+        Err(reason) => {
             report.heads_agree = false;
-            report.problems.push(why);
+            report.problems.push(reason);
             return;
         }
     };
-    for (number, node) in nodes.iter().enumerate() {
-        let before = target.size.get() * u64::try_from(number).unwrap_or(u64::MAX);
-        let read = |outcomes: u64| progress(before + outcomes, target.size.get() * report.nodes);
+    for (node_index, node) in nodes.iter().enumerate() {
+        let earlier_outcomes = target.size.get() * u64::try_from(node_index).unwrap_or(u64::MAX);
+        let read = |outcomes: u64| progress(earlier_outcomes + outcomes, target.size.get() * report.nodes);
         match read_history(node, &target, &read).await {
-            Ok(history) => check_history(number, &history, &target, expected, report),
-            Err(problem) => report.problems.push(format!("endpoint {number}: its history cannot be read: {problem}")),
+            Ok(history) => check_history(node_index, &history, &target, expected, report),
+            Err(problem) => {
+                report.problems.push(format!("endpoint {node_index}: its history cannot be read: {problem}"))
+            }
         }
     }
     report.receipts_verified = verify_receipts(nodes, expected.acknowledged, report).await;
@@ -68,8 +70,8 @@ pub async fn audit(
 
 /// Waits until all nodes report the same head. Only a linearizable read covers every acknowledged transaction, because
 /// a local read returns the last signed head.
-async fn converged(nodes: &[Client]) -> Result<Head, String> {
-    let begun = Instant::now();
+async fn wait_for_common_head(nodes: &[Client]) -> Result<Head, String> {
+    let started_at = Instant::now();
     loop {
         let mut heads = Vec::new();
         for node in nodes {
@@ -81,9 +83,10 @@ async fn converged(nodes: &[Client]) -> Result<Head, String> {
         if heads.len() == nodes.len() && heads.windows(2).all(|pair| pair[0] == pair[1]) {
             return heads.first().copied().ok_or_else(|| "there are no nodes".to_owned());
         }
-        if begun.elapsed() > CONVERGENCE_TIMEOUT {
-            let seen: Vec<String> = heads.iter().map(|head| format!("batch {} {}", head.batch, head.hash())).collect();
-            return Err(format!("the nodes did not converge on one head: {}", seen.join(", ")));
+        if started_at.elapsed() > CONVERGENCE_TIMEOUT {
+            let head_descriptions: Vec<String> =
+                heads.iter().map(|head| format!("batch {} {}", head.batch, head.hash())).collect();
+            return Err(format!("the nodes did not converge on one head: {}", head_descriptions.join(", ")));
         }
         sleep(Duration::from_millis(100)).await;
     }
@@ -92,9 +95,9 @@ async fn converged(nodes: &[Client]) -> Result<Head, String> {
 /// The ledger state that the audit recomputes from one node's history.
 struct RecomputedHistory {
     frontier: MerkleFrontier,
-    live: HashMap<OutputId, Contract>,
+    unspent_outputs: HashMap<OutputId, Contract>,
     committed: HashMap<TransactionId, bool>,
-    repeated: u64,
+    duplicate_transactions: u64,
 }
 
 async fn read_history(
@@ -104,24 +107,24 @@ async fn read_history(
 ) -> Result<RecomputedHistory, Problem> {
     let mut history = RecomputedHistory {
         frontier: MerkleFrontier::new(),
-        live: HashMap::new(),
+        unspent_outputs: HashMap::new(),
         committed: HashMap::new(),
-        repeated: 0,
+        duplicate_transactions: 0,
     };
-    let mut next = 1;
-    while next <= target.batch {
-        let watch = Watch { from_batch: next, parties: Vec::new(), with_records: true };
+    let mut next_batch = 1;
+    while next_batch <= target.batch {
+        let watch = Watch { from_batch: next_batch, parties: Vec::new(), with_records: true };
         let mut updates = node.updates(&watch).await?;
-        let begins = next;
-        while next <= target.batch {
+        let stream_start_batch = next_batch;
+        while next_batch <= target.batch {
             match timeout(STREAM_TIMEOUT, updates.next()).await {
                 Ok(Some(Ok(update))) => {
-                    next = update.head.batch + 1;
+                    next_batch = update.head.batch + 1;
                     history.add(update);
                     progress(history.frontier.size());
                 }
                 Ok(Some(Err(problem))) => return Err(problem),
-                Ok(None) if next > begins => break,
+                Ok(None) if next_batch > stream_start_batch => break,
                 Ok(None) | Err(_) => {
                     return Err(Problem::new(proto::ProblemKind::Timeout, "the update stream timed out"));
                 }
@@ -136,19 +139,19 @@ impl RecomputedHistory {
         for record in &update.records {
             self.frontier.append(record.leaf());
             if self.committed.insert(record.transaction, record.outcome.is_committed()).is_some() {
-                self.repeated += 1;
+                self.duplicate_transactions += 1;
             }
         }
-        self.live.extend(update.created.iter().map(|output| (output.id, output.contract)));
+        self.unspent_outputs.extend(update.created.iter().map(|output| (output.id, output.contract)));
         for consumed in &update.consumed {
-            self.live.remove(&consumed.output.id);
+            self.unspent_outputs.remove(&consumed.output.id);
         }
     }
 
-    fn unspent(&self) -> UnspentDigest {
+    fn unspent_digest(&self) -> UnspentDigest {
         let mut digest = UnspentDigest::default();
         #[expect(clippy::iter_over_hash_type, reason = "the digest is a sum: its order does not matter")]
-        for id in self.live.keys() {
+        for id in self.unspent_outputs.keys() {
             digest.insert(id);
         }
         digest
@@ -156,7 +159,7 @@ impl RecomputedHistory {
 
     fn totals(&self) -> BTreeMap<AssetType, Total> {
         let mut totals: BTreeMap<AssetType, Total> = BTreeMap::new();
-        for (asset, quantity) in self.live.values().filter_map(Contract::value) {
+        for (asset, quantity) in self.unspent_outputs.values().filter_map(Contract::value) {
             totals.entry(asset).or_default().add(quantity);
         }
         totals
@@ -164,37 +167,38 @@ impl RecomputedHistory {
 }
 
 /// How many allocations of these assets were neither settled nor returned.
-fn locked(history: &RecomputedHistory, supply: &[(AssetType, Quantity)]) -> usize {
-    let ours = |asset: &AssetType| supply.iter().any(|(issued, _)| issued == asset);
-    let locked = |contract: &&Contract| matches!(contract, Contract::Allocation(locked) if ours(&locked.asset));
-    history.live.values().filter(locked).count()
+fn count_locked_allocations(history: &RecomputedHistory, supply: &[(AssetType, Quantity)]) -> usize {
+    let is_workload_asset = |asset: &AssetType| supply.iter().any(|(issued, _)| issued == asset);
+    let locked =
+        |contract: &&Contract| matches!(contract, Contract::Allocation(locked) if is_workload_asset(&locked.asset));
+    history.unspent_outputs.values().filter(locked).count()
 }
 
 fn check_history(
-    number: usize,
+    node_index: usize,
     history: &RecomputedHistory,
     target: &Head,
     expected: &ExpectedState<'_>,
     report: &mut Report,
 ) {
-    let mut problem = |text: String| report.problems.push(format!("endpoint {number}: {text}"));
+    let mut problem = |text: String| report.problems.push(format!("endpoint {node_index}: {text}"));
     if Sequence::new(history.frontier.size()) != target.size || history.frontier.root() != target.log_root {
         problem("its outcomes do not match its log root".to_owned());
         report.heads_agree = false;
     }
-    if history.unspent() != target.unspent {
+    if history.unspent_digest() != target.unspent {
         problem("its unspent outputs do not match its digest".to_owned());
         report.heads_agree = false;
     }
-    if history.repeated > 0 {
-        problem(format!("{} transactions appear twice in the log", history.repeated));
+    if history.duplicate_transactions > 0 {
+        problem(format!("{} transactions appear twice in the log", history.duplicate_transactions));
     }
     let missing = expected.acknowledged.iter().filter(|id| history.committed.get(id) != Some(&true)).count();
     if missing > 0 {
         problem(format!("{missing} acknowledged transactions are not committed there"));
         report.lost += u64::try_from(missing).unwrap_or(u64::MAX);
     }
-    let locked = locked(history, expected.supply);
+    let locked = count_locked_allocations(history, expected.supply);
     if locked > 0 {
         problem(format!("{locked} allocations are still locked"));
         report.locked += u64::try_from(locked).unwrap_or(u64::MAX);
@@ -225,8 +229,8 @@ async fn verify_receipts(nodes: &[Client], acknowledged: &[TransactionId], repor
     let required = keys.len() / 2 + 1;
     let step = (acknowledged.len() / RECEIPT_SAMPLE_SIZE).max(1);
     let mut verified = 0;
-    for (turn, id) in acknowledged.iter().step_by(step).take(RECEIPT_SAMPLE_SIZE).enumerate() {
-        let Some(node) = nodes.get(turn % nodes.len()) else { continue };
+    for (index, id) in acknowledged.iter().step_by(step).take(RECEIPT_SAMPLE_SIZE).enumerate() {
+        let Some(node) = nodes.get(index % nodes.len()) else { continue };
         let receipt = match node.receipt(id).await {
             Ok(receipt) => receipt,
             Err(problem) => {

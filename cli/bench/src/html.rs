@@ -6,7 +6,7 @@ mod load;
 use std::fmt::Write as _;
 
 pub use chart::{Chart, ChartLine};
-pub use load::load_page;
+pub use load::render_load_report;
 
 const STYLE: &str = "\
 body { font: 15px/1.5 system-ui, sans-serif; color: #1f2328; background: #fff; max-width: 1120px; margin: 2rem auto; padding: 0 1.5rem; }
@@ -31,8 +31,9 @@ pub struct Page {
 impl Page {
     /// A page with a heading and a sentence below it.
     #[must_use]
-    pub fn new(title: &str, about: &str) -> Self {
-        let mut page = Self { body: format!("<h1>{}</h1>\n<p class=\"about\">{}</p>\n", escape(title), escape(about)) };
+    pub fn new(title: &str, subtitle: &str) -> Self {
+        let mut page =
+            Self { body: format!("<h1>{}</h1>\n<p class=\"about\">{}</p>\n", escape(title), escape(subtitle)) };
         if crate::IS_QUICK_BUILD {
             page.push(format_args!("<p class=\"about\">{}</p>\n", escape(crate::QUICK_BUILD_NOTE)));
         }
@@ -40,13 +41,13 @@ impl Page {
     }
 
     /// Adds the overall result, in green if `passed` and otherwise in red.
-    pub fn verdict(&mut self, good: bool, text: &str) {
-        let class = if good { "good" } else { "bad" };
+    pub fn add_verdict(&mut self, passed: bool, text: &str) {
+        let class = if passed { "good" } else { "bad" };
         self.push(format_args!("<p class=\"{class}\">{}</p>\n", escape(text)));
     }
 
     /// Adds a table with a name and its value in each row.
-    pub fn facts(&mut self, facts: &[(&str, String)]) {
+    pub fn add_summary_table(&mut self, facts: &[(&str, String)]) {
         self.body.push_str("<table>\n");
         for (name, value) in facts {
             self.push(format_args!("<tr><th>{}</th><td>{}</td></tr>\n", escape(name), escape(value)));
@@ -55,36 +56,36 @@ impl Page {
     }
 
     /// Adds a table of numbers with a heading.
-    pub fn rows(&mut self, heading: &str, names: &[&str], rows: &[Vec<String>]) {
-        self.table("rows", heading, names, rows);
+    pub fn add_numeric_table(&mut self, heading: &str, column_names: &[&str], rows: &[Vec<String>]) {
+        self.add_table("rows", heading, column_names, rows);
     }
 
     /// Adds a table of numbers whose second column contains left-aligned text.
-    pub fn named_rows(&mut self, heading: &str, names: &[&str], rows: &[Vec<String>]) {
-        self.table("rows named", heading, names, rows);
+    pub fn add_labelled_table(&mut self, heading: &str, column_names: &[&str], rows: &[Vec<String>]) {
+        self.add_table("rows named", heading, column_names, rows);
     }
 
-    fn table(&mut self, class: &str, heading: &str, names: &[&str], rows: &[Vec<String>]) {
+    fn add_table(&mut self, class: &str, heading: &str, column_names: &[&str], rows: &[Vec<String>]) {
         self.push(format_args!("<div class=\"wide\"><h2>{}</h2><table class=\"{class}\">\n", escape(heading)));
-        self.row("th", names);
+        self.add_row("th", column_names);
         for row in rows {
-            self.row("td", row);
+            self.add_row("td", row);
         }
         self.body.push_str("</table></div>\n");
     }
 
-    fn row(&mut self, cell: &str, values: &[impl AsRef<str>]) {
+    fn add_row(&mut self, cell: &str, values: &[impl AsRef<str>]) {
         let cells: String = values.iter().map(|value| format!("<{cell}>{}</{cell}>", escape(value.as_ref()))).collect();
         self.push(format_args!("<tr>{cells}</tr>\n"));
     }
 
     /// Adds charts side by side. Empty ones are left out.
-    pub fn charts(&mut self, charts: &[Chart]) {
+    pub fn add_charts(&mut self, charts: &[Chart]) {
         self.body.push_str("<div class=\"charts\">\n");
         for chart in charts.iter().filter(|chart| !chart.is_empty()) {
             self.push(format_args!("<section><h2>{}</h2><div class=\"legend\">", escape(&chart.title)));
             for (line, color) in chart.colored_lines() {
-                let color = chart::css(color);
+                let color = chart::css_color(color);
                 self.push(format_args!("<span><i style=\"border-color:{color}\"></i>{}</span>", escape(&line.name)));
             }
             self.push(format_args!("</div>\n{}</section>\n", chart.to_svg()));
@@ -120,9 +121,9 @@ mod tests {
     #[test]
     fn a_page_escapes_text_and_loads_nothing_from_elsewhere() {
         let mut page = Page::new("a <b>", "c & d");
-        page.facts(&[("name", "<script>".to_owned())]);
+        page.add_summary_table(&[("name", "<script>".to_owned())]);
         let line = chart::ChartLine::new("e > f", vec![(0.0, 1.0), (1.0, 20.0)]);
-        page.charts(&[Chart::new("nothing", "time, s", "rate, 1/s"), Chart::new("one", "x", "y").line(line)]);
+        page.add_charts(&[Chart::new("nothing", "time, s", "rate, 1/s"), Chart::new("one", "x", "y").line(line)]);
         let text = page.finish("t");
         assert!(text.contains("a &lt;b&gt;") && text.contains("&lt;script&gt;") && text.contains("e &gt; f"));
         assert!(!text.contains("<script") && !text.contains("src=") && !text.contains("href="));

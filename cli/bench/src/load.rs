@@ -38,7 +38,7 @@ pub struct LoadOptions {
     /// Whether the clients use [`client::ClientBuilder::sign_observed_head`].
     pub signs_observed_head: bool,
     /// The number of unspent outputs to create before the run.
-    pub live_outputs: u64,
+    pub unspent_outputs: u64,
     /// How many parties that do not trade get a signing policy before the run.
     pub idle_policies: u64,
     /// How long the load runs before the measurement starts. The warm-up is excluded from the results.
@@ -73,11 +73,11 @@ pub struct LoadSummary {
 /// Receives progress notifications during a benchmark run.
 pub trait LoadObserver: Sync {
     /// Reports that `created` of `total` items have been preloaded. `item_kind` names the items, such as "outputs".
-    fn preloaded(&self, what: &'static str, done: u64, of: u64);
+    fn on_preload_progress(&self, item_kind: &'static str, created: u64, total: u64);
     /// Reports that `pairs` pairs of parties are about to receive their initial assets.
-    fn endowing(&self, pairs: usize);
+    fn on_funding_started(&self, pairs: usize);
     /// Reports that preparation is complete and the load is starting.
-    fn begun(&self);
+    fn on_load_started(&self);
 }
 
 impl LoadOptions {
@@ -88,7 +88,7 @@ impl LoadOptions {
     pub async fn run(
         self,
         nodes: &Access,
-        watched: &[MonitoredProcess],
+        monitored: &[MonitoredProcess],
         meter: &Arc<Meter>,
         observer: &dyn LoadObserver,
         report: &mut Report,
@@ -96,57 +96,57 @@ impl LoadOptions {
         let connect = || nodes.client().sign_observed_head(self.signs_observed_head).connect();
         let connections: Vec<Client> = (0..self.connections.max(1)).map(|_| connect()).collect::<Result<_, _>>()?;
         // On an idle ledger, the first setup batch can prune the head that the remaining setup transactions would sign.
-        let preparing = if self.signs_observed_head { nodes.client().connect()? } else { connections[0].clone() };
-        let mut done = LoadSummary::default();
-        if self.live_outputs > 0 {
-            let progress = |issued| observer.preloaded("outputs", issued, self.live_outputs);
-            let mut preloaded = preload(&preparing, self.trade.run, self.live_outputs, &progress).await?;
-            done.acknowledged.append(&mut preloaded.acknowledged);
-            done.supply.push(preloaded.supply);
+        let setup_client = if self.signs_observed_head { nodes.client().connect()? } else { connections[0].clone() };
+        let mut summary = LoadSummary::default();
+        if self.unspent_outputs > 0 {
+            let progress = |issued| observer.on_preload_progress("outputs", issued, self.unspent_outputs);
+            let mut preloaded = preload(&setup_client, self.trade.run_id, self.unspent_outputs, &progress).await?;
+            summary.acknowledged.append(&mut preloaded.acknowledged);
+            summary.supply.push(preloaded.supply);
         }
         if self.idle_policies > 0 {
-            let keys = |number| PartyKeys::new(self.trade.run, &format!("idle {number}"), Some(Algorithm::Ed25519));
-            let progress = |set| observer.preloaded("policies", set, self.idle_policies);
-            set_policies(&preparing, (0..self.idle_policies).map(keys), &progress).await?;
+            let keys = |number| PartyKeys::new(self.trade.run_id, &format!("idle {number}"), Some(Algorithm::Ed25519));
+            let progress = |set| observer.on_preload_progress("policies", set, self.idle_policies);
+            set_policies(&setup_client, (0..self.idle_policies).map(keys), &progress).await?;
         }
-        observer.endowing(self.trade.pairs);
-        let market = Market::open(&preparing, self.trade).await?;
-        observer.begun();
+        observer.on_funding_started(self.trade.pairs);
+        let market = Market::open(&setup_client, self.trade).await?;
+        observer.on_load_started();
         let begin = Instant::now();
         let measured_from = begin + self.warm_up;
-        let length = self.warm_up + self.duration;
-        meter.measure(measured_from, self.duration);
-        let trading = tokio::spawn(trade(market, connections, Arc::clone(meter), self.arrivals, begin, length));
-        let metrics = processes::sample(watched, measured_from, self.duration).await;
-        let mut traded = trading.await?;
-        meter.fill(report, self.duration.as_secs_f64());
-        report.timeline = meter.seconds();
-        processes::fill(report, watched, metrics);
-        report.sustained = SustainedThroughput::of(report);
-        report.unknown = traded.unknown;
-        report.problems.append(&mut traded.problems);
-        done.acknowledged.append(&mut traded.acknowledged);
-        done.supply.append(&mut traded.supply);
-        Ok(done)
+        let duration = self.warm_up + self.duration;
+        meter.set_window(measured_from, self.duration);
+        let trading = tokio::spawn(run_trading(market, connections, Arc::clone(meter), self.arrivals, begin, duration));
+        let metrics = processes::sample(monitored, measured_from, self.duration).await;
+        let mut trading_summary = trading.await?;
+        meter.fill_report(report, self.duration.as_secs_f64());
+        report.timeline = meter.timeline();
+        processes::fill_report(report, monitored, metrics);
+        report.sustained = SustainedThroughput::from_report(report);
+        report.unknown = trading_summary.unknown_outcomes;
+        report.problems.append(&mut trading_summary.problems);
+        summary.acknowledged.append(&mut trading_summary.acknowledged);
+        summary.supply.append(&mut trading_summary.supply);
+        Ok(summary)
     }
 }
 
 /// Runs settlements from `begin` for `duration`, then waits for the settlements in flight.
-pub async fn trade(
+pub async fn run_trading(
     market: Market,
     connections: Vec<Client>,
     meter: Arc<Meter>,
     arrivals: Arrivals,
     begin: Instant,
-    length: Duration,
+    duration: Duration,
 ) -> crate::trade::TradingSummary {
     match arrivals {
-        Arrivals::OpenLoop(schedule) => market.trade_at(&connections, meter, schedule, begin, length).await,
+        Arrivals::OpenLoop(schedule) => market.run_open_loop(&connections, meter, schedule, begin, duration).await,
         Arrivals::ClosedLoop => {
             let stop = Arc::new(AtomicBool::new(false));
-            let trading = market.trade(&connections, meter, Arc::clone(&stop));
+            let trading = market.run_closed_loop(&connections, meter, Arc::clone(&stop));
             let stopping = async {
-                sleep_until(begin + length).await;
+                sleep_until(begin + duration).await;
                 stop.store(true, Ordering::Relaxed);
             };
             tokio::join!(trading, stopping).0

@@ -13,7 +13,7 @@ use std::time::Duration;
 use hdrhistogram::Histogram;
 use tokio::time::Instant;
 
-use crate::report::{Latency, OfferedLoad, Report, SecondMetrics, number};
+use crate::report::{Latency, OfferedLoad, Report, SecondMetrics, u64_to_f64};
 
 /// The longest latency that is recorded exactly, in microseconds: ten minutes.
 const LATENCY_MICROS_MAX: u64 = 600_000_000;
@@ -24,12 +24,12 @@ const SIGNIFICANT_DIGITS: (u8, u8) = (3, 2);
 #[derive(Debug)]
 pub struct Meter {
     /// The meter that aggregates all runs. It receives every count except the offered load.
-    whole: Option<Arc<Meter>>,
+    parent: Option<Arc<Meter>>,
     window: OnceLock<MeasuredInterval>,
-    created: Instant,
+    created_at: Instant,
     /// Committed settlements, whether inside the window or not.
     pub settlements: AtomicU64,
-    measured: Mutex<MeterState>,
+    state: Mutex<MeterState>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -40,8 +40,8 @@ struct MeasuredInterval {
 
 #[derive(Debug)]
 struct MeterState {
-    whole: Counts,
-    seconds: Vec<Counts>,
+    total: Counts,
+    per_second: Vec<Counts>,
     rejected: BTreeMap<String, u64>,
 }
 
@@ -59,14 +59,14 @@ struct Counts {
 
 impl Default for Meter {
     fn default() -> Self {
-        let measured =
-            MeterState { whole: Counts::new(SIGNIFICANT_DIGITS.0), seconds: Vec::new(), rejected: BTreeMap::new() };
+        let state =
+            MeterState { total: Counts::new(SIGNIFICANT_DIGITS.0), per_second: Vec::new(), rejected: BTreeMap::new() };
         Self {
-            whole: None,
+            parent: None,
             window: OnceLock::new(),
-            created: Instant::now(),
+            created_at: Instant::now(),
             settlements: AtomicU64::new(0),
-            measured: Mutex::new(measured),
+            state: Mutex::new(state),
         }
     }
 }
@@ -74,76 +74,76 @@ impl Default for Meter {
 impl Meter {
     /// Creates a meter for one run that also adds its counts, except the offered load, to `parent`.
     #[must_use]
-    pub fn part_of(whole: &Arc<Self>) -> Self {
-        Self { whole: Some(Arc::clone(whole)), ..Self::default() }
+    pub fn with_parent(parent: &Arc<Self>) -> Self {
+        Self { parent: Some(Arc::clone(parent)), ..Self::default() }
     }
 
     /// Restricts measurement to `length` from `begin`. Later calls have no effect. Without a window, a meter measures
     /// everything.
-    pub fn measure(&self, begin: Instant, length: Duration) {
+    pub fn set_window(&self, begin: Instant, length: Duration) {
         self.window.get_or_init(|| MeasuredInterval { begin, length });
     }
 
     /// Counts a committed transaction that was submitted at `started_at`.
-    pub fn transaction(&self, since: Instant) {
-        self.whole.iter().for_each(|whole| whole.transaction(since));
-        self.count(Instant::now(), |counts| counts.transactions += 1);
-        self.time(since, |counts| &mut counts.transaction_latency);
+    pub fn record_transaction(&self, started_at: Instant) {
+        self.parent.iter().for_each(|parent| parent.record_transaction(started_at));
+        self.update_counts(Instant::now(), |counts| counts.transactions += 1);
+        self.record_latency(started_at, |counts| &mut counts.transaction_latency);
     }
 
     /// Counts the settlements that one transaction committed. `started_at` is their actual or scheduled start.
-    pub fn settled(&self, count: u64, since: Instant) {
-        self.whole.iter().for_each(|whole| whole.settled(count, since));
+    pub fn record_settlements(&self, count: u64, started_at: Instant) {
+        self.parent.iter().for_each(|parent| parent.record_settlements(count, started_at));
         self.settlements.fetch_add(count, Ordering::Relaxed);
-        self.count(Instant::now(), |counts| counts.settlements += count);
-        self.time(since, |counts| &mut counts.settlement_latency);
+        self.update_counts(Instant::now(), |counts| counts.settlements += count);
+        self.record_latency(started_at, |counts| &mut counts.settlement_latency);
     }
 
     /// Counts a rejection.
-    pub fn reject(&self, rejection: &ledger::Rejection) {
-        self.whole.iter().for_each(|whole| whole.reject(rejection));
+    pub fn record_rejection(&self, rejection: &ledger::Rejection) {
+        self.parent.iter().for_each(|parent| parent.record_rejection(rejection));
         let name = format!("{} {}", rejection.code(), rejection.name());
         *self.lock().rejected.entry(name).or_default() += 1;
     }
 
     /// Counts a transaction that no node accepted.
-    pub fn refuse(&self) {
-        self.whole.iter().for_each(|whole| whole.refuse());
-        self.count(Instant::now(), |counts| counts.refused += 1);
+    pub fn record_refusal(&self) {
+        self.parent.iter().for_each(|parent| parent.record_refusal());
+        self.update_counts(Instant::now(), |counts| counts.refused += 1);
     }
 
     /// Counts settlements that were scheduled to start at `due`.
-    pub fn offer(&self, count: u64, due: Instant) {
-        self.count(due, |counts| counts.offered += count);
+    pub fn record_offered(&self, count: u64, due: Instant) {
+        self.update_counts(due, |counts| counts.offered += count);
     }
 
     /// Counts settlements that were scheduled for `due` but could not start.
-    pub fn push_back(&self, count: u64, due: Instant) {
-        self.count(due, |counts| counts.pushed_back += count);
+    pub fn record_pushed_back(&self, count: u64, due: Instant) {
+        self.update_counts(due, |counts| counts.pushed_back += count);
     }
 
     /// The latency of settlements so far.
     #[must_use]
     pub fn settlement_latency(&self) -> Latency {
-        percentiles(&self.lock().whole.settlement_latency)
+        percentiles(&self.lock().total.settlement_latency)
     }
 
     /// Returns the settlement latencies for each period of `period_seconds`, grouped by completion time.
     #[must_use]
-    pub fn settlement_latencies(&self, period: usize) -> Vec<Latency> {
+    pub fn settlement_latencies(&self, period_seconds: usize) -> Vec<Latency> {
         let merged = |seconds: &[Counts]| {
             let mut all = Counts::new(SIGNIFICANT_DIGITS.1).settlement_latency;
             seconds.iter().for_each(|second| all += &second.settlement_latency);
             percentiles(&all)
         };
-        self.lock().seconds.chunks(period.max(1)).map(merged).collect()
+        self.lock().per_second.chunks(period_seconds.max(1)).map(merged).collect()
     }
 
     /// Writes the measurements into `report`. `seconds` is the measured duration, from which rates are computed.
-    pub fn fill(&self, report: &mut Report, seconds: f64) {
-        let measured = self.lock();
-        let counts = &measured.whole;
-        let per_second = |count: u64| if seconds > 0.0 { number(count) / seconds } else { 0.0 };
+    pub fn fill_report(&self, report: &mut Report, seconds: f64) {
+        let state = self.lock();
+        let counts = &state.total;
+        let per_second = |count: u64| if seconds > 0.0 { u64_to_f64(count) / seconds } else { 0.0 };
         report.seconds = seconds;
         report.settlements_committed = counts.settlements;
         report.transactions_committed = counts.transactions;
@@ -151,7 +151,7 @@ impl Meter {
         report.transactions_per_second = per_second(counts.transactions);
         report.settlement_latency_ms = percentiles(&counts.settlement_latency);
         report.transaction_latency_ms = percentiles(&counts.transaction_latency);
-        report.rejected = measured.rejected.clone();
+        report.rejected = state.rejected.clone();
         report.refused = counts.refused;
         report.offered = (counts.offered > 0).then(|| OfferedLoad {
             settlements: counts.offered,
@@ -164,77 +164,77 @@ impl Meter {
     /// from this meter, which has seen all runs.
     #[must_use]
     pub fn summarize(&self, workload: &str, runs: Vec<Report>) -> Report {
-        let mut whole =
+        let mut summary =
             Report { workload: workload.to_owned(), heads_agree: true, conserved: true, ..Report::default() };
-        self.fill(&mut whole, runs.iter().map(|run| run.seconds).sum());
+        self.fill_report(&mut summary, runs.iter().map(|run| run.seconds).sum());
         for run in &runs {
-            whole.unknown += run.unknown;
-            whole.lost += run.lost;
-            whole.locked += run.locked;
-            whole.heads_agree &= run.heads_agree;
-            whole.conserved &= run.conserved;
-            whole.receipts_verified += run.receipts_verified;
-            whole.nodes = whole.nodes.max(run.nodes);
-            whole.validators = whole.validators.max(run.validators);
-            whole.audit_skipped |= run.audit_skipped;
-            whole.quick_build |= run.quick_build;
-            whole.faults.extend(run.faults.iter().cloned());
-            whole.problems.extend(run.problems.iter().map(|problem| format!("{}: {problem}", run.workload)));
+            summary.unknown += run.unknown;
+            summary.lost += run.lost;
+            summary.locked += run.locked;
+            summary.heads_agree &= run.heads_agree;
+            summary.conserved &= run.conserved;
+            summary.receipts_verified += run.receipts_verified;
+            summary.nodes = summary.nodes.max(run.nodes);
+            summary.validators = summary.validators.max(run.validators);
+            summary.audit_skipped |= run.audit_skipped;
+            summary.quick_build |= run.quick_build;
+            summary.faults.extend(run.faults.iter().cloned());
+            summary.problems.extend(run.problems.iter().map(|problem| format!("{}: {problem}", run.workload)));
         }
-        whole.runs = runs;
-        whole
+        summary.runs = runs;
+        summary
     }
 
     /// The metrics of each second.
     #[must_use]
-    pub fn seconds(&self) -> Vec<SecondMetrics> {
-        self.lock().seconds.iter().map(Counts::metrics).collect()
+    pub fn timeline(&self) -> Vec<SecondMetrics> {
+        self.lock().per_second.iter().map(Counts::metrics).collect()
     }
 
     /// Returns the index of the window's second that contains `at`, or `None` if `at` is outside the window.
     fn second(&self, at: Instant) -> Option<usize> {
         let window =
-            self.window.get().copied().unwrap_or(MeasuredInterval { begin: self.created, length: Duration::MAX });
+            self.window.get().copied().unwrap_or(MeasuredInterval { begin: self.created_at, length: Duration::MAX });
         let offset = at.checked_duration_since(window.begin)?;
         if offset < window.length { usize::try_from(offset.as_secs()).ok() } else { None }
     }
 
     /// Applies `add` to the run's totals and to the counts of the second that contains `at`, unless `at` is outside the
     /// window.
-    fn count(&self, at: Instant, add: impl Fn(&mut Counts)) {
+    fn update_counts(&self, at: Instant, add: impl Fn(&mut Counts)) {
         if let Some(second) = self.second(at) {
-            let mut measured = self.lock();
-            add(&mut measured.whole);
-            add(measured.second(second));
+            let mut state = self.lock();
+            add(&mut state.total);
+            add(state.second(second));
         }
     }
 
     /// Records the latency of an operation from `started_at` until now. The run's histogram includes operations that
     /// started inside the window. A per-second histogram includes operations that completed in that second.
-    fn time(&self, since: Instant, histogram: impl Fn(&mut Counts) -> &mut Histogram<u64>) {
+    fn record_latency(&self, started_at: Instant, histogram: impl Fn(&mut Counts) -> &mut Histogram<u64>) {
         let now = Instant::now();
-        let micros = now.saturating_duration_since(since).as_micros();
+        let micros = now.saturating_duration_since(started_at).as_micros();
         let latency = u64::try_from(micros).unwrap_or(LATENCY_MICROS_MAX).min(LATENCY_MICROS_MAX);
-        let mut measured = self.lock();
-        if self.second(since).is_some() {
-            histogram(&mut measured.whole).saturating_record(latency);
+        let mut state = self.lock();
+        if self.second(started_at).is_some() {
+            histogram(&mut state.total).saturating_record(latency);
         }
         if let Some(second) = self.second(now) {
-            histogram(measured.second(second)).saturating_record(latency);
+            histogram(state.second(second)).saturating_record(latency);
         }
     }
 
     fn lock(&self) -> MutexGuard<'_, MeterState> {
-        self.measured.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl MeterState {
     fn second(&mut self, index: usize) -> &mut Counts {
-        while self.seconds.len() <= index {
-            self.seconds.push(Counts::new(SIGNIFICANT_DIGITS.1));
+        while self.per_second.len() <= index {
+            self.per_second.push(Counts::new(SIGNIFICANT_DIGITS.1));
         }
-        &mut self.seconds[index]
+        &mut self.per_second[index]
     }
 }
 
@@ -267,13 +267,13 @@ impl Counts {
 }
 
 fn percentiles(histogram: &Histogram<u64>) -> Latency {
-    let at = |quantile: f64| millis(histogram.value_at_quantile(quantile));
-    let max = if histogram.is_empty() { 0.0 } else { millis(histogram.max()) };
+    let at = |quantile: f64| micros_to_millis(histogram.value_at_quantile(quantile));
+    let max = if histogram.is_empty() { 0.0 } else { micros_to_millis(histogram.max()) };
     Latency { p50: at(0.50), p95: at(0.95), p99: at(0.99), max }
 }
 
-fn millis(micros: u64) -> f64 {
-    number(micros) / 1_000.0
+fn micros_to_millis(micros: u64) -> f64 {
+    u64_to_f64(micros) / 1_000.0
 }
 
 #[cfg(test)]
@@ -283,48 +283,48 @@ mod tests {
     const WINDOW: Duration = Duration::from_secs(3);
 
     #[tokio::test(start_paused = true)]
-    async fn a_window_counts_completions_and_times_starts() {
+    async fn the_window_selects_counts_by_completion_and_latencies_by_start() {
         let meter = Meter::default();
         let begin = Instant::now() + Duration::from_secs(1);
-        meter.measure(begin, WINDOW);
+        meter.set_window(begin, WINDOW);
         let before = Instant::now();
         tokio::time::advance(Duration::from_millis(1_500)).await;
-        meter.settled(2, before); // Started before the window and completed inside it: counted, but no latency is recorded.
-        meter.settled(3, begin); // A latency of 500 ms.
+        meter.record_settlements(2, before); // Started before the window and completed inside it: counted, but no latency is recorded.
+        meter.record_settlements(3, begin); // A latency of 500 ms.
         tokio::time::advance(WINDOW).await;
-        meter.settled(4, begin); // Started inside the window and completed after it: a latency of 3.5 s is recorded, but no count.
-        meter.settled(5, Instant::now());
+        meter.record_settlements(4, begin); // Started inside the window and completed after it: a latency of 3.5 s is recorded, but no count.
+        meter.record_settlements(5, Instant::now());
         let mut report = Report::default();
-        meter.fill(&mut report, WINDOW.as_secs_f64());
+        meter.fill_report(&mut report, WINDOW.as_secs_f64());
         assert_eq!(report.settlements_committed, 5);
         let latency = report.settlement_latency_ms;
         assert!((499.0..501.0).contains(&latency.p50) && (3_498.0..3_504.0).contains(&latency.max), "{latency:?}");
-        let by_second: Vec<u64> = meter.seconds().iter().map(|second| second.settlements).collect();
+        let by_second: Vec<u64> = meter.timeline().iter().map(|second| second.settlements).collect();
         assert_eq!(by_second, [5]);
         assert_eq!(meter.settlements.load(Ordering::Relaxed), 14, "the progress counter includes all settlements");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn offers_count_by_when_they_were_due() {
+    async fn offered_load_is_counted_by_scheduled_start() {
         let meter = Meter::default();
         let begin = Instant::now();
-        meter.measure(begin, WINDOW);
+        meter.set_window(begin, WINDOW);
         for second in 0..5 {
-            meter.offer(10, begin + Duration::from_secs(second));
+            meter.record_offered(10, begin + Duration::from_secs(second));
         }
-        meter.push_back(10, begin + Duration::from_secs(2));
-        meter.push_back(10, begin + Duration::from_secs(4));
+        meter.record_pushed_back(10, begin + Duration::from_secs(2));
+        meter.record_pushed_back(10, begin + Duration::from_secs(4));
         let mut report = Report::default();
-        meter.fill(&mut report, WINDOW.as_secs_f64());
+        meter.fill_report(&mut report, WINDOW.as_secs_f64());
         let offered = report.offered.expect("something was offered");
         assert_eq!((offered.settlements, offered.pushed_back), (30, 10));
-        assert_eq!(meter.seconds().len(), 3);
+        assert_eq!(meter.timeline().len(), 3);
     }
 
     #[test]
     fn counts_convert_to_floats_exactly() {
         for count in [0, 1, u64::from(u32::MAX), 1 << 32, (1 << 53) - 1] {
-            assert_eq!(format!("{:.0}", number(count)), count.to_string());
+            assert_eq!(format!("{:.0}", u64_to_f64(count)), count.to_string());
         }
     }
 }

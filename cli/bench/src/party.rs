@@ -8,7 +8,7 @@ use ledger::{AssetType, Contract, Origin, OutcomeRecord, Party};
 
 /// Derives a party's key from the run id and the party's name.
 #[must_use]
-pub fn key_of(run: u64, name: &str) -> Key {
+pub fn derive_party_key(run: u64, name: &str) -> Key {
     let mut hasher = blake3::Hasher::new_derive_key("seriatim workload party");
     hasher.update(&run.to_le_bytes());
     hasher.update(name.as_bytes());
@@ -20,11 +20,11 @@ pub fn key_of(run: u64, name: &str) -> Key {
 /// # Panics
 /// If the transaction's bytes are not canonical.
 #[must_use]
-pub fn created(transaction: &SignedTransaction, record: &OutcomeRecord) -> Vec<LiveOutput> {
+pub fn created_outputs(transaction: &SignedTransaction, record: &OutcomeRecord) -> Vec<LiveOutput> {
     let received = ReceivedTransaction::decode(transaction.bytes()).expect("a signed transaction decodes");
     let effects = Effects::of(&received.id(), &received.transaction().body);
-    let named = effects.created.into_iter().enumerate();
-    named
+    let outputs = effects.created.into_iter().enumerate();
+    outputs
         .map(|(position, (id, contract))| {
             let index = u16::try_from(position).expect("the limits keep outputs below 2^16");
             LiveOutput {

@@ -23,7 +23,7 @@ impl<W> WorkerPool<W> {
     }
 
     /// Queues an arrival that is scheduled for `due`. Arrivals must be queued in chronological order.
-    pub fn arrive(&mut self, due: Instant) {
+    pub fn enqueue_arrival(&mut self, due: Instant) {
         self.waiting.push_back(due);
     }
 
@@ -41,7 +41,7 @@ impl<W> WorkerPool<W> {
     }
 
     /// Removes an arrival that has waited too long, and returns when it was due.
-    pub fn give_up(&mut self, now: Instant) -> Option<Instant> {
+    pub fn pop_timed_out(&mut self, now: Instant) -> Option<Instant> {
         let due = *self.waiting.front()?;
         if now.saturating_duration_since(due) <= self.wait_max {
             return None;
@@ -81,30 +81,30 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_arrival_starts_or_waits_or_is_given_up(workers in 1_usize..4, steps in prop::collection::vec(step(), 0..200)) {
+        fn every_arrival_starts_waits_or_times_out(workers in 1_usize..4, steps in prop::collection::vec(step(), 0..200)) {
             let wait_max = Duration::from_millis(1_000);
             let mut pool = WorkerPool::new(0..workers, wait_max);
             let mut now = Instant::now();
-            let (mut busy, mut arrived, mut started, mut given_up) = (VecDeque::new(), 0, 0, 0);
+            let (mut busy, mut arrived, mut started, mut timed_out) = (VecDeque::new(), 0, 0, 0);
             for step in steps {
                 match step {
                     PoolStep::Arrive => {
-                        pool.arrive(now);
+                        pool.enqueue_arrival(now);
                         arrived += 1;
                     }
                     PoolStep::Release => busy.pop_front().into_iter().for_each(|worker| pool.release(worker)),
                     PoolStep::AdvanceTime(millis) => now += Duration::from_millis(millis),
                 }
-                while let Some(due) = pool.give_up(now) {
+                while let Some(due) = pool.pop_timed_out(now) {
                     prop_assert!(now - due > wait_max);
-                    given_up += 1;
+                    timed_out += 1;
                 }
                 while let Some((worker, due)) = pool.start() {
                     prop_assert!(now - due <= wait_max);
                     busy.push_back(worker);
                     started += 1;
                 }
-                prop_assert_eq!(arrived, started + given_up + pool.waiting.len());
+                prop_assert_eq!(arrived, started + timed_out + pool.waiting.len());
                 prop_assert_eq!(workers, busy.len() + pool.idle.len());
                 prop_assert!(pool.waiting.is_empty() || pool.idle.is_empty());
             }

@@ -6,7 +6,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use ledger::{AssetType, Party, Quantity, TransactionId};
 
-use crate::party::key_of;
+use crate::party::derive_party_key;
 use crate::trade::TradeFault;
 
 /// The number of outputs per preload transaction. Each transaction is then about 100 KiB, so a 4 MiB bundle holds about
@@ -40,32 +40,33 @@ pub async fn preload(
     outputs: u64,
     progress: &(dyn Fn(u64) + Sync),
 ) -> Result<PreloadSummary, TradeFault> {
-    let issuer = key_of(run, "issuer of the preload");
+    let issuer = derive_party_key(run, "issuer of the preload");
     let asset = AssetType { issuer: issuer.party(), symbol: "LOAD".parse().expect("letters") };
-    let holders: Vec<Party> =
-        (0..HOLDER_COUNT.min(outputs)).map(|number| key_of(run, &format!("holder {number}")).party()).collect();
+    let holders: Vec<Party> = (0..HOLDER_COUNT.min(outputs))
+        .map(|number| derive_party_key(run, &format!("holder {number}")).party())
+        .collect();
     let submitter = Submitter::start(client, SubmitterOptions::default());
     let mut preloaded =
         PreloadSummary { acknowledged: Vec::new(), supply: (asset, Quantity::new(i128::from(outputs))) };
     let mut holder = holders.iter().cycle();
-    let (mut asked, mut done) = (0, 0);
-    let mut open = FuturesUnordered::new();
-    while done < outputs {
-        while asked < outputs && open.len() < IN_FLIGHT_MAX {
-            let count = OUTPUTS_PER_TRANSACTION.min(outputs - asked);
+    let (mut submitted_outputs, mut committed_outputs) = (0, 0);
+    let mut in_flight = FuturesUnordered::new();
+    while committed_outputs < outputs {
+        while submitted_outputs < outputs && in_flight.len() < IN_FLIGHT_MAX {
+            let count = OUTPUTS_PER_TRANSACTION.min(outputs - submitted_outputs);
             let mut builder = client.begin().await?;
             for owner in holder.by_ref().take(usize::try_from(count).unwrap_or(usize::MAX)) {
                 builder.issue(asset, *owner, Quantity::new(1));
             }
             let transaction = builder.prepare()?.sign(&issuer)?.finish()?;
-            asked += count;
-            open.push(issue(client, &submitter, transaction, count));
+            submitted_outputs += count;
+            in_flight.push(issue(client, &submitter, transaction, count));
         }
-        if let Some(issued) = open.next().await {
+        if let Some(issued) = in_flight.next().await {
             let (transaction, count) = issued?;
             preloaded.acknowledged.push(transaction);
-            done += count;
-            progress(done);
+            committed_outputs += count;
+            progress(committed_outputs);
         }
     }
     Ok(preloaded)

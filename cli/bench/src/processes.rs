@@ -8,7 +8,7 @@ use std::time::Duration;
 use rustix::param::{clock_ticks_per_second, page_size};
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
-use crate::report::{ProcessMetrics, ProcessSample, Report, Resources, number};
+use crate::report::{ProcessMetrics, ProcessSample, Report, Resources, u64_to_f64};
 
 /// Time between two samples.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -34,20 +34,20 @@ pub struct MonitoredProcess {
     /// The operating system's process id.
     pub pid: u32,
     /// The process's data directory, if it has one.
-    pub data: Option<PathBuf>,
+    pub data_directory: Option<PathBuf>,
 }
 
 impl MonitoredProcess {
     /// This process, which generates the load.
     #[must_use]
     pub fn load_generator() -> Self {
-        Self { name: LOAD_GENERATOR.to_owned(), role: LOAD_GENERATOR, pid: std::process::id(), data: None }
+        Self { name: LOAD_GENERATOR.to_owned(), role: LOAD_GENERATOR, pid: std::process::id(), data_directory: None }
     }
 }
 
 /// Samples the processes from `begin` for `duration`. A process that has exited gets no further samples.
-pub async fn sample(watched: &[MonitoredProcess], begin: Instant, length: Duration) -> Vec<ProcessMetrics> {
-    let mut metrics: Vec<ProcessMetrics> = watched
+pub async fn sample(monitored: &[MonitoredProcess], begin: Instant, duration: Duration) -> Vec<ProcessMetrics> {
+    let mut metrics: Vec<ProcessMetrics> = monitored
         .iter()
         .map(|process| ProcessMetrics {
             name: process.name.clone(),
@@ -55,18 +55,18 @@ pub async fn sample(watched: &[MonitoredProcess], begin: Instant, length: Durati
             samples: Vec::new(),
         })
         .collect();
-    let mut zero: Vec<Option<f64>> = vec![None; watched.len()];
+    let mut cpu_baseline: Vec<Option<f64>> = vec![None; monitored.len()];
     let mut ticks = interval_at(begin, SAMPLE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     loop {
         ticks.tick().await;
         let seconds = begin.elapsed().as_secs_f64();
-        for ((process, metrics), zero) in watched.iter().zip(&mut metrics).zip(&mut zero) {
+        for ((process, metrics), cpu_baseline) in monitored.iter().zip(&mut metrics).zip(&mut cpu_baseline) {
             let Some((cpu, rss_bytes)) = usage(process.pid) else { continue };
-            let cpu_seconds = cpu - *zero.get_or_insert(cpu);
+            let cpu_seconds = cpu - *cpu_baseline.get_or_insert(cpu);
             metrics.samples.push(ProcessSample { seconds, cpu_seconds, rss_bytes });
         }
-        if begin.elapsed() >= length {
+        if begin.elapsed() >= duration {
             return metrics;
         }
     }
@@ -81,11 +81,11 @@ pub fn usage(pid: u32) -> Option<(f64, u64)> {
     let field = |number: usize| fields.split_ascii_whitespace().nth(number - 3)?.parse::<u64>().ok();
     let (user, system, pages) = (field(14)?, field(15)?, field(24)?);
     let page_bytes = u64::try_from(page_size()).ok()?;
-    Some((number(user + system) / number(clock_ticks_per_second()), pages * page_bytes))
+    Some((u64_to_f64(user + system) / u64_to_f64(clock_ticks_per_second()), pages * page_bytes))
 }
 
 /// Adds the processes' resources to the report, in total and per committed transaction.
-pub fn fill(report: &mut Report, watched: &[MonitoredProcess], metrics: Vec<ProcessMetrics>) {
+pub fn fill_report(report: &mut Report, monitored: &[MonitoredProcess], metrics: Vec<ProcessMetrics>) {
     let mut resources = Resources::default();
     let mut by_role: BTreeMap<String, f64> = BTreeMap::new();
     for process in &metrics {
@@ -96,12 +96,12 @@ pub fn fill(report: &mut Report, watched: &[MonitoredProcess], metrics: Vec<Proc
         *by_role.entry(process.role.clone()).or_default() += cpu;
     }
     if report.transactions_committed > 0 {
-        let micros = |cpu: f64| cpu * 1_000_000.0 / number(report.transactions_committed);
+        let micros = |cpu: f64| cpu * 1_000_000.0 / u64_to_f64(report.transactions_committed);
         resources.cpu_micros_per_transaction = by_role.into_iter().map(|(role, cpu)| (role, micros(cpu))).collect();
     }
-    for process in watched {
-        if let Some(data) = &process.data {
-            resources.disk_bytes.insert(process.name.clone(), disk_bytes(data));
+    for process in monitored {
+        if let Some(data_directory) = &process.data_directory {
+            resources.disk_bytes.insert(process.name.clone(), disk_bytes(data_directory));
         }
     }
     report.resources = Some(resources);
@@ -112,14 +112,14 @@ pub fn fill(report: &mut Report, watched: &[MonitoredProcess], metrics: Vec<Proc
 /// A file with several names counts once.
 #[must_use]
 pub fn disk_bytes(directory: &Path) -> u64 {
-    unseen_bytes(directory, &mut BTreeSet::new())
+    deduplicated_disk_bytes(directory, &mut BTreeSet::new())
 }
 
-fn unseen_bytes(directory: &Path, seen: &mut BTreeSet<u64>) -> u64 {
+fn deduplicated_disk_bytes(directory: &Path, seen_inodes: &mut BTreeSet<u64>) -> u64 {
     let Ok(entries) = std::fs::read_dir(directory) else { return 0 };
     let sizes = entries.flatten().map(|entry| match entry.metadata() {
-        Ok(metadata) if metadata.is_dir() => unseen_bytes(&entry.path(), seen),
-        Ok(metadata) if seen.insert(metadata.ino()) => metadata.blocks() * BLOCK_BYTES,
+        Ok(metadata) if metadata.is_dir() => deduplicated_disk_bytes(&entry.path(), seen_inodes),
+        Ok(metadata) if seen_inodes.insert(metadata.ino()) => metadata.blocks() * BLOCK_BYTES,
         Ok(_) | Err(_) => 0,
     });
     sizes.sum()
@@ -131,12 +131,12 @@ mod tests {
 
     #[tokio::test]
     async fn only_running_processes_are_sampled() {
-        let gone = MonitoredProcess { name: "gone".to_owned(), role: NODE_ROLE, pid: u32::MAX, data: None };
-        let watched = [MonitoredProcess::load_generator(), gone];
-        let metrics = sample(&watched, Instant::now(), Duration::ZERO).await;
+        let exited = MonitoredProcess { name: "gone".to_owned(), role: NODE_ROLE, pid: u32::MAX, data_directory: None };
+        let monitored = [MonitoredProcess::load_generator(), exited];
+        let metrics = sample(&monitored, Instant::now(), Duration::ZERO).await;
         assert_eq!(metrics.iter().map(|process| process.samples.len()).collect::<Vec<_>>(), [1, 0]);
         let mut report = Report { transactions_committed: 4, ..Report::default() };
-        fill(&mut report, &watched, metrics);
+        fill_report(&mut report, &monitored, metrics);
         let resources = report.resources.expect("they were filled in");
         assert!(resources.rss_peak_bytes[LOAD_GENERATOR] > 0);
         assert_eq!(resources.cpu_seconds["gone"].to_bits(), 0.0_f64.to_bits());

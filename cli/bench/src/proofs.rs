@@ -12,7 +12,7 @@ use ledger::{LogTime, Party};
 use seams::{Clock, SystemClock};
 use tokio::time::{Instant, sleep};
 
-use crate::report::{Latency, ProofMetrics, Report, number};
+use crate::report::{Latency, ProofMetrics, Report, u64_to_f64};
 
 /// How long the provers may take to reach the last batch after the load has stopped.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
@@ -76,17 +76,17 @@ pub async fn audit_proofs(
         first_batch: start_batch + 1,
         last_batch: Some(status.attested_batch).filter(|batch| *batch > start_batch),
     };
-    let mut done = 0;
-    let seen = |_: &_, of: u64| {
-        done += 1;
-        progress(done, of);
+    let mut replayed_batches = 0;
+    let on_batch = |_: &_, total: u64| {
+        replayed_batches += 1;
+        progress(replayed_batches, total);
     };
-    let audited = match start {
+    let audit_result = match start {
         // `start` may be at the ledger's end already, which only a resumed audit accepts
-        Some(start) => client.resume_audit(&options, start, seen).await,
-        None => client.audit(&options, None, seen).await,
+        Some(start) => client.resume_audit(&options, start, on_batch).await,
+        None => client.audit(&options, None, on_batch).await,
     };
-    let audit = match audited {
+    let audit = match audit_result {
         Ok((audit, _)) => audit,
         Err(fault) => return problem(format!("the proofs could not be verified: {fault}")),
     };
@@ -98,9 +98,9 @@ pub async fn audit_proofs(
         problem(format!("{} attestations have the verdict refuted", audit.refuted));
     }
     let statistics = &audit.statistics;
-    let seconds = number(statistics.total_us) / 1e6;
-    let rate = if seconds > 0.0 { number(statistics.transactions) / seconds } else { 0.0 };
-    let [attestation_lag_ms, attestation_lag_batches] = lags(&arrivals.lock(), &audit.log_times);
+    let seconds = u64_to_f64(statistics.total_us) / 1e6;
+    let rate = if seconds > 0.0 { u64_to_f64(statistics.transactions) / seconds } else { 0.0 };
+    let [attestation_lag_ms, attestation_lag_batches] = attestation_lags(&arrivals.lock(), &audit.log_times);
     report.proofs = Some(ProofMetrics {
         attested_batches: audit.attested_batches,
         attested_transactions: audit.attested_transactions,
@@ -115,7 +115,7 @@ pub async fn audit_proofs(
 }
 
 async fn await_provers(client: &Client) -> Result<(), String> {
-    let begun = Instant::now();
+    let started_at = Instant::now();
     loop {
         let head = client.position(Consistency::Linearizable).await;
         let status = client.proof_status(Consistency::Linearizable).await;
@@ -123,13 +123,13 @@ async fn await_provers(client: &Client) -> Result<(), String> {
             if status.attested_batch >= head.batch {
                 return Ok(());
             }
-            if begun.elapsed() > CATCH_UP_TIMEOUT {
+            if started_at.elapsed() > CATCH_UP_TIMEOUT {
                 return Err(format!(
                     "the ledger has {} batches, but only {} are attested",
                     head.batch, status.attested_batch
                 ));
             }
-        } else if begun.elapsed() > CATCH_UP_TIMEOUT {
+        } else if started_at.elapsed() > CATCH_UP_TIMEOUT {
             return Err("the nodes do not report their proof status".to_owned());
         }
         sleep(Duration::from_millis(100)).await;
@@ -138,7 +138,7 @@ async fn await_provers(client: &Client) -> Result<(), String> {
 
 /// How long batches waited for their attestation, in milliseconds and in batches. A batch is attested when the first
 /// attestation arrives that covers it.
-fn lags(arrivals: &BTreeMap<u64, u64>, log_times: &BTreeMap<u64, LogTime>) -> [Latency; 2] {
+fn attestation_lags(arrivals: &BTreeMap<u64, u64>, log_times: &BTreeMap<u64, LogTime>) -> [Latency; 2] {
     let (mut millis, mut batches) = (Vec::new(), Vec::new());
     // log times never decrease, so at any time the ledger had all batches with earlier log times
     let times: Vec<(u64, u64)> = log_times.iter().map(|(batch, time)| (time.unix_millis(), *batch)).collect();
@@ -160,7 +160,8 @@ fn lags(arrivals: &BTreeMap<u64, u64>, log_times: &BTreeMap<u64, LogTime>) -> [L
 
 fn percentiles(mut values: Vec<u64>) -> Latency {
     values.sort_unstable();
-    let at = |percent: usize| values.get(values.len().saturating_sub(1) * percent / 100).map_or(0.0, |it| number(*it));
+    let at =
+        |percent: usize| values.get(values.len().saturating_sub(1) * percent / 100).map_or(0.0, |it| u64_to_f64(*it));
     Latency { p50: at(50), p95: at(95), p99: at(99), max: at(100) }
 }
 
@@ -171,13 +172,13 @@ mod tests {
     #[test]
     fn the_lag_of_a_batch_ends_with_the_first_attestation_that_covers_it() {
         let times = (1..=4).map(|batch| (batch, LogTime::from_unix_millis(batch * 100))).collect();
-        let [millis, batches] = lags(&[(2, 350), (4, 1_000)].into(), &times);
+        let [millis, batches] = attestation_lags(&[(2, 350), (4, 1_000)].into(), &times);
         // the batches waited 250, 150, 700 and 600 ms; the ledger was at batch 3, then at batch 4
         assert_eq!((millis.p50, millis.max), (250.0, 700.0));
         assert_eq!((batches.p50, batches.max), (1.0, 2.0));
         // here, the attestation that covers more arrives first
-        let [millis, batches] = lags(&[(2, 350), (4, 300)].into(), &times);
+        let [millis, batches] = attestation_lags(&[(2, 350), (4, 300)].into(), &times);
         assert_eq!((millis.p50, millis.max, batches.max), (0.0, 200.0, 2.0));
-        assert_eq!(lags(&BTreeMap::new(), &times), [Latency::default(); 2]);
+        assert_eq!(attestation_lags(&BTreeMap::new(), &times), [Latency::default(); 2]);
     }
 }

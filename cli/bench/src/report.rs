@@ -218,9 +218,10 @@ pub struct Report {
 impl Report {
     /// Whether the run passed: all outcomes are known, no problem was reported, and the audit passed or was skipped.
     #[must_use]
-    pub fn is_good(&self) -> bool {
-        let sound = self.audit_skipped || (self.lost == 0 && self.locked == 0 && self.heads_agree && self.conserved);
-        sound && self.unknown == 0 && self.problems.is_empty()
+    pub fn has_passed(&self) -> bool {
+        let audit_passed =
+            self.audit_skipped || (self.lost == 0 && self.locked == 0 && self.heads_agree && self.conserved);
+        audit_passed && self.unknown == 0 && self.problems.is_empty()
     }
 
     /// The report as JSON.
@@ -235,7 +236,7 @@ impl Report {
 
 /// A count as a floating-point number. Exact up to 2^53.
 #[must_use]
-pub fn number(count: u64) -> f64 {
+pub fn u64_to_f64(count: u64) -> f64 {
     // convert the upper and the lower 32 bits separately, so that no cast can truncate
     let [a, b, c, d, e, f, g, h] = count.to_be_bytes();
     f64::from(u32::from_be_bytes([a, b, c, d])) * 4_294_967_296.0 + f64::from(u32::from_be_bytes([e, f, g, h]))
@@ -243,14 +244,14 @@ pub fn number(count: u64) -> f64 {
 
 /// Converts a `usize` count to a floating-point number. Exact up to 2^53.
 #[must_use]
-pub fn count(things: usize) -> f64 {
-    number(u64::try_from(things).unwrap_or(u64::MAX))
+pub fn usize_to_f64(value: usize) -> f64 {
+    u64_to_f64(u64::try_from(value).unwrap_or(u64::MAX))
 }
 
 /// Clamps a number to the range from 0 to 10^15, and truncates it to an integer. The conversion uses `Duration`
 /// because, unlike a cast, that is checked.
 #[must_use]
-pub fn whole(number: f64) -> u64 {
+pub fn truncate_to_u64(number: f64) -> u64 {
     std::time::Duration::from_secs_f64(number.clamp(0.0, 1e15)).as_secs()
 }
 
@@ -259,18 +260,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_report_is_good_if_the_audit_passed_or_was_skipped() {
-        let sound = Report { heads_agree: true, conserved: true, ..Report::default() };
-        for (report, good) in [
-            (sound.clone(), true),
-            (Report { lost: 1, ..sound.clone() }, false),
-            (Report { locked: 1, ..sound.clone() }, false),
-            (Report { conserved: false, ..sound.clone() }, false),
+    fn a_report_passes_if_the_audit_passed_or_was_skipped() {
+        let passing = Report { heads_agree: true, conserved: true, ..Report::default() };
+        for (report, expected) in [
+            (passing.clone(), true),
+            (Report { lost: 1, ..passing.clone() }, false),
+            (Report { locked: 1, ..passing.clone() }, false),
+            (Report { conserved: false, ..passing.clone() }, false),
             (Report { audit_skipped: true, ..Report::default() }, true),
             (Report { audit_skipped: true, unknown: 1, ..Report::default() }, false),
-            (Report { problems: vec!["one".to_owned()], ..sound }, false),
+            (Report { problems: vec!["one".to_owned()], ..passing }, false),
         ] {
-            assert_eq!(report.is_good(), good, "{report:?}");
+            assert_eq!(report.has_passed(), expected, "{report:?}");
         }
     }
 }

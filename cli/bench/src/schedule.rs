@@ -23,7 +23,7 @@ impl Schedule {
 
     /// When this arrival is due, as time since the start.
     #[must_use]
-    pub fn due(&self, arrival: u64) -> Duration {
+    pub fn arrival_offset(&self, arrival: u64) -> Duration {
         let settlements = u128::from(arrival) * u128::from(self.settlements_per_arrival);
         let nanos = settlements * NANOS_PER_SECOND / u128::from(self.settlements_per_second);
         Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
@@ -53,12 +53,12 @@ mod tests {
     }
 
     #[test]
-    fn an_arrival_counts_from_the_moment_it_is_due() {
+    fn an_arrival_is_counted_once_its_scheduled_time_has_passed() {
         let schedule = Schedule::new(4_000, 2).expect("neither is zero");
-        assert_eq!(schedule.due(0), Duration::ZERO);
-        assert_eq!(schedule.due(2_000), Duration::from_secs(1));
+        assert_eq!(schedule.arrival_offset(0), Duration::ZERO);
+        assert_eq!(schedule.arrival_offset(2_000), Duration::from_secs(1));
         for arrival in 0..5_000 {
-            let due = schedule.due(arrival);
+            let due = schedule.arrival_offset(arrival);
             assert_eq!(schedule.arrivals_before(due), arrival);
             assert_eq!(schedule.arrivals_before(due + Duration::from_nanos(1)), arrival + 1);
         }

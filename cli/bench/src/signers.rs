@@ -7,7 +7,7 @@ use ledger::policy::{
 };
 use ledger::{ClusterId, Party, Signature};
 
-use crate::party::key_of;
+use crate::party::derive_party_key;
 use crate::trade::TradeFault;
 
 const SIGNATURE_THRESHOLD: u8 = 2;
@@ -48,7 +48,7 @@ impl OfficerKey {
 /// The keys of one party.
 #[derive(Debug, Clone)]
 pub(crate) struct PartyKeys {
-    founding: Key,
+    founding_key: Key,
     policy: Option<(PolicyId, Vec<OfficerKey>)>,
 }
 
@@ -56,24 +56,24 @@ impl PartyKeys {
     /// Derives a party's keys from the run id and the party's name. If `algorithm` is set, call [`set_policies`] before
     /// signing.
     pub(crate) fn new(run: u64, name: &str, algorithm: Option<Algorithm>) -> Self {
-        let founding = key_of(run, name);
+        let founding_key = derive_party_key(run, name);
         let policy = algorithm.map(|algorithm| {
-            let keys = (1..=3).map(|number| key_of(run, &format!("officer {number} of {name}")));
+            let keys = (1..=3).map(|number| derive_party_key(run, &format!("officer {number} of {name}")));
             let officers = Vec::from_iter(keys.map(|key| match algorithm {
                 Algorithm::Ed25519 => OfficerKey::Ed25519(key),
                 Algorithm::P256 => OfficerKey::P256(P256Key::from_seed(key.signing_key().seed())),
             }));
-            (PolicyId::of(&founding.party(), None, &policy_of(&officers)), officers)
+            (PolicyId::of(&founding_key.party(), None, &policy_of(&officers)), officers)
         });
-        Self { founding, policy }
+        Self { founding_key, policy }
     }
 
     pub(crate) fn party(&self) -> Party {
-        self.founding.party()
+        self.founding_key.party()
     }
 
     pub(crate) fn sign(&self, prepared: Prepared) -> Result<Prepared, SignatureFault> {
-        let Some((id, officers)) = &self.policy else { return prepared.sign(&self.founding) };
+        let Some((id, officers)) = &self.policy else { return prepared.sign(&self.founding_key) };
         let message = prepared.policy_message(&self.party(), id);
         // Skip verifying these signatures, which would cost the load generator as much CPU time as all validators use.
         let signatures = officers
@@ -85,12 +85,14 @@ impl PartyKeys {
     }
 
     /// The signed change that sets the party's policy, if it has one.
-    fn first_change(&self, cluster: ClusterId) -> Option<SignedPolicyChange> {
+    fn initial_policy_change(&self, cluster: ClusterId) -> Option<SignedPolicyChange> {
         let (_, officers) = self.policy.as_ref()?;
         let change = PolicyChange::new(cluster, self.party(), None, PolicyAction::Set(policy_of(officers)));
-        let (message, founding) = (change.message(), OfficerKey::Ed25519(self.founding.clone()));
+        let (message, founding_key) = (change.message(), OfficerKey::Ed25519(self.founding_key.clone()));
         let mut signed = SignedPolicyChange::from(change);
-        signed.signatures.extend(officers.iter().chain([&founding]).map(|key| (key.public_key(), key.sign(&message))));
+        signed
+            .signatures
+            .extend(officers.iter().chain([&founding_key]).map(|key| (key.public_key(), key.sign(&message))));
         Some(signed)
     }
 }
@@ -107,7 +109,7 @@ pub(crate) async fn set_policies(
     progress: &(dyn Fn(u64) + Sync),
 ) -> Result<(), TradeFault> {
     let cluster = client.cluster().await?.identity.cluster;
-    let changes = stream::iter(parties.filter_map(move |keys| keys.first_change(cluster)));
+    let changes = stream::iter(parties.filter_map(move |keys| keys.initial_policy_change(cluster)));
     let outcomes = changes.map(|signed| async move { client.change_policy(&signed).await });
     let mut outcomes = outcomes.buffer_unordered(IN_FLIGHT_MAX).zip(stream::iter(1..));
     while let Some((outcome, count)) = outcomes.next().await {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use crate::report::{Report, SecondMetrics, count, number};
+use crate::report::{Report, SecondMetrics, u64_to_f64, usize_to_f64};
 
 /// The length of each period for which stage times are reported, in seconds.
 pub const PERIOD_SECONDS: usize = 60;
@@ -45,37 +45,41 @@ pub struct StageMinute {
 #[must_use]
 pub fn parse(metrics: &str) -> Option<BTreeMap<String, StageTimes>> {
     let value = |name: &str| metrics.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<f64>().ok());
-    let (mut stages, mut rest) = (BTreeMap::new(), value("process_cpu_seconds_total")?);
+    let (mut stages, mut unattributed_cpu) = (BTreeMap::new(), value("process_cpu_seconds_total")?);
     for stage in seams::stages::Stage::ALL.iter().map(|stage| stage.name()) {
         let total = |kind: &str| value(&format!("seriatim_pipeline_{kind}_seconds_total{{stage=\"{stage}\"}}"));
         let times = StageTimes { cpu_seconds: total("cpu")?, wait_seconds: total("wait")? };
-        rest -= times.cpu_seconds;
+        unattributed_cpu -= times.cpu_seconds;
         stages.insert(stage.to_owned(), times);
     }
-    stages.insert(OTHER_STAGE.to_owned(), StageTimes { cpu_seconds: rest, wait_seconds: 0.0 });
+    stages.insert(OTHER_STAGE.to_owned(), StageTimes { cpu_seconds: unattributed_cpu, wait_seconds: 0.0 });
     Some(stages)
 }
 
 /// Computes the stage times and the bottleneck of each minute from samples taken at minute boundaries. `cores` is the
 /// machine's CPU count.
 #[must_use]
-pub fn minutes(report: &Report, samples: &[StageSample], cores: usize) -> Vec<StageMinute> {
+pub fn summarise_minutes(report: &Report, samples: &[StageSample], cores: usize) -> Vec<StageMinute> {
     let local_cpu_at = |second: usize| -> f64 {
-        let latest =
-            report.processes.iter().filter_map(|it| it.samples.iter().rfind(|it| it.seconds < count(second) + 0.5));
+        let latest = report
+            .processes
+            .iter()
+            .filter_map(|it| it.samples.iter().rfind(|it| it.seconds < usize_to_f64(second) + 0.5));
         latest.map(|sample| sample.cpu_seconds).sum()
     };
     let mut minutes = Vec::new();
-    for ((ends, timeline), first) in
+    for ((boundaries, timeline), first_second) in
         samples.windows(2).zip(report.timeline.chunks(PERIOD_SECONDS)).zip((0..).step_by(PERIOD_SECONDS))
     {
-        let (seconds, processes) = (count(timeline.len()), difference(&ends[0], &ends[1]));
-        let machine_load = (local_cpu_at(first + timeline.len()) - local_cpu_at(first)) / seconds / count(cores);
+        let (seconds, processes) = (usize_to_f64(timeline.len()), difference(&boundaries[0], &boundaries[1]));
+        let machine_load =
+            (local_cpu_at(first_second + timeline.len()) - local_cpu_at(first_second)) / seconds / usize_to_f64(cores);
         let transactions = timeline.iter().map(|second| second.transactions).sum();
         minutes.push(StageMinute {
             seconds,
             transactions,
-            bottleneck: pause(timeline).unwrap_or_default() + &bottleneck(&processes, seconds, machine_load),
+            bottleneck: describe_stall(timeline).unwrap_or_default()
+                + &describe_bottleneck(&processes, seconds, machine_load),
             processes,
         });
     }
@@ -83,7 +87,7 @@ pub fn minutes(report: &Report, samples: &[StageSample], cores: usize) -> Vec<St
 }
 
 fn difference(before: &StageSample, after: &StageSample) -> StageSample {
-    let mut found = StageSample::new();
+    let mut deltas = StageSample::new();
     for (process, stage, now) in flattened(after) {
         let Some(earlier) = before.get(process).and_then(|stages| stages.get(stage)) else { continue };
         // counters start again when a process restarts
@@ -92,10 +96,10 @@ fn difference(before: &StageSample, after: &StageSample) -> StageSample {
             wait_seconds: (now.wait_seconds - earlier.wait_seconds).max(0.0),
         };
         if times != StageTimes::default() {
-            found.entry(process.to_owned()).or_default().insert(stage.to_owned(), times);
+            deltas.entry(process.to_owned()).or_default().insert(stage.to_owned(), times);
         }
     }
-    found
+    deltas
 }
 
 fn flattened(sample: &StageSample) -> impl Iterator<Item = (&str, &str, StageTimes)> {
@@ -104,14 +108,14 @@ fn flattened(sample: &StageSample) -> impl Iterator<Item = (&str, &str, StageTim
 
 /// Describes the longest stall without commits, which the stage times cannot show. A stall of one second is ignored,
 /// because a low rate can cause it.
-fn pause(timeline: &[SecondMetrics]) -> Option<String> {
+fn describe_stall(timeline: &[SecondMetrics]) -> Option<String> {
     let is_closed_loop = timeline.iter().all(|second| second.offered == 0);
     let runs = timeline.split(|second| second.transactions > 0 || (second.offered == 0 && !is_closed_loop));
     let longest = runs.map(<[SecondMetrics]>::len).max().filter(|seconds| *seconds > 1)?;
     Some(format!("nothing committed for {longest} s (see the nodes' logs); otherwise "))
 }
 
-fn bottleneck(processes: &StageSample, seconds: f64, machine_load: f64) -> String {
+fn describe_bottleneck(processes: &StageSample, seconds: f64, machine_load: f64) -> String {
     let serial = flattened(processes).filter(|(_, stage, _)| SERIAL_STAGES.contains(stage));
     let busy =
         serial.map(|(process, stage, times)| (process, stage, (times.cpu_seconds + times.wait_seconds) / seconds));
@@ -132,10 +136,14 @@ impl StageMinute {
     /// The mean CPU time and wait time of the processes of a role, in microseconds per transaction, in the order of the pipeline.
     #[must_use]
     pub fn micros_per_transaction(&self, role: &str) -> Vec<(&'static str, [f64; 2])> {
-        let own: Vec<_> = self.processes.iter().filter(|(name, _)| name.starts_with(role)).map(|(_, it)| it).collect();
-        let scale = 1e6 / count(own.len()) / number(self.transactions.max(1));
+        let role_processes: Vec<_> =
+            self.processes.iter().filter(|(name, _)| name.starts_with(role)).map(|(_, it)| it).collect();
+        let scale = 1e6 / usize_to_f64(role_processes.len()) / u64_to_f64(self.transactions.max(1));
         let mean = |stage| {
-            let times = own.iter().filter_map(|stages| stages.get(stage)).map(|it| [it.cpu_seconds, it.wait_seconds]);
+            let times = role_processes
+                .iter()
+                .filter_map(|stages| stages.get(stage))
+                .map(|it| [it.cpu_seconds, it.wait_seconds]);
             Some((stage, times.reduce(|sum, next| [sum[0] + next[0], sum[1] + next[1]])?.map(|sum| sum * scale)))
         };
         seams::stages::Stage::ALL.iter().map(|stage| stage.name()).chain([OTHER_STAGE]).filter_map(mean).collect()
@@ -155,19 +163,23 @@ mod tests {
 
     #[test]
     fn only_seconds_with_pending_work_count_as_a_pause() {
-        let of = |seconds: [(u64, u64); 4]| {
-            pause(&seconds.map(|(offered, transactions)| SecondMetrics { transactions, offered, ..Default::default() }))
+        let stall_for = |seconds: [(u64, u64); 4]| {
+            describe_stall(&seconds.map(|(offered, transactions)| SecondMetrics {
+                transactions,
+                offered,
+                ..Default::default()
+            }))
         };
-        assert!(of([(5, 9), (5, 0), (5, 0), (5, 9)]).is_some_and(|text| text.contains("for 2 s")));
-        assert!(of([(0, 9), (0, 0), (0, 0), (0, 0)]).is_some_and(|text| text.contains("for 3 s")));
-        assert_eq!(of([(5, 2), (0, 0), (0, 0), (5, 0)]), None);
+        assert!(stall_for([(5, 9), (5, 0), (5, 0), (5, 9)]).is_some_and(|text| text.contains("for 2 s")));
+        assert!(stall_for([(0, 9), (0, 0), (0, 0), (0, 0)]).is_some_and(|text| text.contains("for 3 s")));
+        assert_eq!(stall_for([(5, 2), (0, 0), (0, 0), (5, 0)]), None);
     }
 
     #[test]
     fn each_minute_names_its_own_bottleneck() {
         let timeline = vec![SecondMetrics { transactions: 10_000, ..Default::default() }; 190];
         let samples = [sample(1.0, 1.0), sample(55.0, 7.0), sample(61.0, 64.0), sample(73.0, 65.0), StageSample::new()];
-        let minutes = minutes(&Report { timeline, ..Report::default() }, &samples, 2);
+        let minutes = summarise_minutes(&Report { timeline, ..Report::default() }, &samples, 2);
         assert_eq!(
             Vec::from_iter(minutes.iter().map(|minute| minute.bottleneck.as_str())),
             [
@@ -178,6 +190,6 @@ mod tests {
             ]
         );
         assert_eq!(format!("{:.0?}", minutes[0].micros_per_transaction("node")[2].1), "[90, 0]");
-        assert!(bottleneck(&minutes[0].processes, 60.0, 0.97).starts_with("this machine's CPUs (97 % busy)"));
+        assert!(describe_bottleneck(&minutes[0].processes, 60.0, 0.97).starts_with("this machine's CPUs (97 % busy)"));
     }
 }

@@ -8,7 +8,7 @@ use std::ops::Range;
 use serde::Serialize;
 
 use crate::processes::LOAD_GENERATOR;
-use crate::report::{ProcessSample, Report, SecondMetrics, count, number};
+use crate::report::{ProcessSample, Report, SecondMetrics, u64_to_f64, usize_to_f64};
 
 /// The length of the baseline period at the start of the run, in seconds.
 const BASELINE_PERIOD_SECONDS: usize = 60;
@@ -32,16 +32,16 @@ impl SustainedThroughput {
     /// Compares the start and the end of a run. Returns `None` if the run is shorter than four minutes, or if nothing
     /// settled in one of the two periods.
     #[must_use]
-    pub fn of(report: &Report) -> Option<Self> {
+    pub fn from_report(report: &Report) -> Option<Self> {
         let samples = &report.processes.iter().find(|process| process.role == LOAD_GENERATOR)?.samples;
         let seconds = report.timeline.len();
         let last_from = seconds.checked_sub(FINAL_PERIOD_SECONDS).filter(|from| *from >= BASELINE_PERIOD_SECONDS)?;
-        let first = PeriodThroughput::of(&report.timeline, samples, 0..BASELINE_PERIOD_SECONDS)?;
-        let last = PeriodThroughput::of(&report.timeline, samples, last_from..seconds)?;
+        let first = PeriodThroughput::from_timeline(&report.timeline, samples, 0..BASELINE_PERIOD_SECONDS)?;
+        let last = PeriodThroughput::from_timeline(&report.timeline, samples, last_from..seconds)?;
         let share =
             |it: &PeriodThroughput| (it.rate * it.cpu_per_transaction) / (first.rate * first.cpu_per_transaction);
         let minutes = (0..seconds / 60)
-            .map(|minute| PeriodThroughput::of(&report.timeline, samples, 60 * minute..60 * (minute + 1)));
+            .map(|minute| PeriodThroughput::from_timeline(&report.timeline, samples, 60 * minute..60 * (minute + 1)));
         Some(Self {
             first_settlements_per_second: first.rate,
             last_settlements_per_second: last.rate,
@@ -59,32 +59,33 @@ struct PeriodThroughput {
 }
 
 impl PeriodThroughput {
-    fn of(timeline: &[SecondMetrics], samples: &[ProcessSample], seconds: Range<usize>) -> Option<Self> {
+    fn from_timeline(timeline: &[SecondMetrics], samples: &[ProcessSample], seconds: Range<usize>) -> Option<Self> {
         // a sample is taken just after its second has begun
-        let cpu_at = |second: usize| Some(samples.iter().rfind(|it| it.seconds < count(second) + 0.5)?.cpu_seconds);
+        let cpu_at =
+            |second: usize| Some(samples.iter().rfind(|it| it.seconds < usize_to_f64(second) + 0.5)?.cpu_seconds);
         let cpu = cpu_at(seconds.end)? - cpu_at(seconds.start)?;
         let timeline = timeline.get(seconds)?;
         let transactions: u64 = timeline.iter().map(|second| second.transactions).sum();
-        let rate = number(timeline.iter().map(|second| second.settlements).sum()) / count(timeline.len());
-        (cpu > 0.0 && rate > 0.0).then(|| Self { rate, cpu_per_transaction: cpu / number(transactions) })
+        let rate = u64_to_f64(timeline.iter().map(|second| second.settlements).sum()) / usize_to_f64(timeline.len());
+        (cpu > 0.0 && rate > 0.0).then(|| Self { rate, cpu_per_transaction: cpu / u64_to_f64(transactions) })
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::{ProcessMetrics, whole};
+    use crate::report::{ProcessMetrics, truncate_to_u64};
 
     /// Builds a report whose first minute has 100 settlements per second, each costing the load generator 1 ms of CPU
     /// time.
-    fn run(seconds: usize, later_rate: u64, later_millis: f64) -> Report {
+    fn sample_report(seconds: usize, later_rate: u64, later_millis: f64) -> Report {
         let (mut report, mut cpu_seconds) = (Report::default(), 0.0);
         let mut samples = vec![ProcessSample { seconds: 0.01, cpu_seconds, rss_bytes: 0 }];
         for second in 1..=seconds {
             let (settlements, millis) = if second <= 60 { (100, 1.0) } else { (later_rate, later_millis) };
             report.timeline.push(SecondMetrics { settlements, transactions: 2 * settlements, ..Default::default() });
-            cpu_seconds += number(settlements) * millis / 1_000.0;
-            samples.push(ProcessSample { seconds: count(second) + 0.01, cpu_seconds, rss_bytes: 0 });
+            cpu_seconds += u64_to_f64(settlements) * millis / 1_000.0;
+            samples.push(ProcessSample { seconds: usize_to_f64(second) + 0.01, cpu_seconds, rss_bytes: 0 });
         }
         report.processes.push(ProcessMetrics { name: String::new(), role: LOAD_GENERATOR.to_owned(), samples });
         report
@@ -92,14 +93,17 @@ mod tests {
 
     #[test]
     fn a_slower_ledger_lowers_the_share_and_a_slower_machine_does_not() {
-        let percent = |report| SustainedThroughput::of(&report).map(|it| whole(it.corrected_share * 100.0 + 0.5));
-        assert_eq!(percent(run(240, 100, 1.0)), Some(100));
-        assert_eq!(percent(run(900, 50, 1.0)), Some(50));
+        let percent = |report| {
+            SustainedThroughput::from_report(&report).map(|it| truncate_to_u64(it.corrected_share * 100.0 + 0.5))
+        };
+        assert_eq!(percent(sample_report(240, 100, 1.0)), Some(100));
+        assert_eq!(percent(sample_report(900, 50, 1.0)), Some(50));
         assert_eq!(
-            SustainedThroughput::of(&run(900, 40, 2.0)).map(|it| whole(it.lowest_minute_share * 100.0 + 0.5)),
+            SustainedThroughput::from_report(&sample_report(900, 40, 2.0))
+                .map(|it| truncate_to_u64(it.lowest_minute_share * 100.0 + 0.5)),
             Some(80)
         );
-        assert_eq!(percent(run(900, 50, 2.0)), Some(100));
-        assert_eq!([percent(run(239, 100, 1.0)), percent(run(240, 0, 1.0))], [None, None]);
+        assert_eq!(percent(sample_report(900, 50, 2.0)), Some(100));
+        assert_eq!([percent(sample_report(239, 100, 1.0)), percent(sample_report(240, 0, 1.0))], [None, None]);
     }
 }

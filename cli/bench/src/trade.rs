@@ -20,7 +20,7 @@ use proto::Problem;
 use tokio::time::{Duration, Instant};
 
 use crate::meter::Meter;
-use crate::party::{created, key_of};
+use crate::party::{created_outputs, derive_party_key};
 use crate::schedule::Schedule;
 use crate::signers::{Algorithm, set_policies};
 
@@ -52,11 +52,11 @@ pub struct TradeOptions {
     /// Settlements per transaction.
     pub settlements_per_transaction: usize,
     /// Whether the same party takes part in every settlement.
-    pub hot: bool,
+    pub has_hot_party: bool,
     /// If set, every trading party has a 2-of-3 policy with keys of this algorithm.
-    pub policies: Option<Algorithm>,
+    pub policy_algorithm: Option<Algorithm>,
     /// The run id, from which the parties' keys are derived.
-    pub run: u64,
+    pub run_id: u64,
 }
 
 /// Why a workload cannot continue.
@@ -95,7 +95,7 @@ pub struct TradingSummary {
     /// The supply of each asset.
     pub supply: Vec<(AssetType, Quantity)>,
     /// The number of transactions whose outcome is still unknown.
-    pub unknown: u64,
+    pub unknown_outcomes: u64,
     /// The errors that stopped individual pairs.
     pub problems: Vec<String>,
     /// How long the run took.
@@ -105,7 +105,7 @@ pub struct TradingSummary {
 impl TradeFault {
     /// Converts a refusal of a settlement's second transaction into a general error. `Refused` would wrongly imply that
     /// nothing happened, although the proposal has committed.
-    fn halfway(self) -> Self {
+    fn after_committed_proposal(self) -> Self {
         match self {
             Self::Refused(problem) => Self::Problem(problem),
             other @ (Self::Problem(_) | Self::Build(_) | Self::Sign(_) | Self::NotCommitted(..)) => other,
@@ -122,7 +122,8 @@ impl Market {
     /// # Panics
     /// Does not panic, because the number of pairs always fits in an `i128`.
     pub async fn open(client: &Client, options: TradeOptions) -> Result<Self, TradeFault> {
-        let issuers = [key_of(options.run, "issuer of cash"), key_of(options.run, "issuer of bonds")];
+        let issuers =
+            [derive_party_key(options.run_id, "issuer of cash"), derive_party_key(options.run_id, "issuer of bonds")];
         let symbols = ["CASH", "BOND"];
         let assets = [0, 1].map(|side: usize| AssetType {
             issuer: issuers[side].party(),
@@ -130,7 +131,7 @@ impl Market {
         });
         let mut pairs: Vec<TradingPair> = (0..options.pairs).map(|pair| TradingPair::new(&options, pair)).collect();
         let mut acknowledged = Vec::new();
-        if options.policies.is_some() {
+        if options.policy_algorithm.is_some() {
             let parties: BTreeMap<_, _> =
                 pairs.iter().flat_map(|pair| &pair.sides).map(|side| (side.key.party(), side.key.clone())).collect();
             set_policies(client, parties.into_values(), &|_| ()).await?;
@@ -147,7 +148,7 @@ impl Market {
                     return Err(TradeFault::NotCommitted("an issuance", format!("{outcome:?}")));
                 };
                 acknowledged.push(transaction.id());
-                for (pair, output) in chunk.iter_mut().zip(created(&transaction, &record)) {
+                for (pair, output) in chunk.iter_mut().zip(created_outputs(&transaction, &record)) {
                     pair.sides[side].positions[side].push(output);
                 }
             }
@@ -167,9 +168,14 @@ impl Market {
     }
 
     /// Runs a closed loop, in which every pair settles repeatedly until `stop` is set.
-    pub async fn trade(self, connections: &[Client], meter: Arc<Meter>, stop: Arc<AtomicBool>) -> TradingSummary {
-        let begun = Instant::now();
-        let (trade_contexts, mut traded) = self.trade_contexts(connections, &meter);
+    pub async fn run_closed_loop(
+        self,
+        connections: &[Client],
+        meter: Arc<Meter>,
+        stop: Arc<AtomicBool>,
+    ) -> TradingSummary {
+        let started_at = Instant::now();
+        let (trade_contexts, mut summary) = self.trade_contexts(connections, &meter);
         let workers = self.pairs.into_iter().enumerate().map(|(number, mut pair)| {
             let (trade_context, stop) = (Arc::clone(&trade_contexts[number % trade_contexts.len()]), Arc::clone(&stop));
             tokio::spawn(async move {
@@ -184,34 +190,34 @@ impl Market {
         for worker in join_all(workers).await {
             match worker {
                 Ok((mut pair, fault)) => {
-                    traded.acknowledged.append(&mut pair.acknowledged);
-                    fault.into_iter().for_each(|fault| traded.note(&fault));
+                    summary.acknowledged.append(&mut pair.acknowledged);
+                    fault.into_iter().for_each(|fault| summary.record_problem(&fault));
                 }
-                Err(panic) => traded.note(&panic),
+                Err(panic) => summary.record_problem(&panic),
             }
         }
-        traded.finish(begun, &trade_contexts)
+        summary.finish(started_at, &trade_contexts)
     }
 
     /// Runs an open loop, which starts settlements according to `schedule`, from `begin` for `duration`. Each
     /// settlement uses an idle pair. A settlement counts as pushed back if no pair becomes idle in time or the nodes
     /// refuse it.
-    pub async fn trade_at(
+    pub async fn run_open_loop(
         self,
         connections: &[Client],
         meter: Arc<Meter>,
         schedule: Schedule,
         begin: Instant,
-        length: Duration,
+        duration: Duration,
     ) -> TradingSummary {
-        let (trade_contexts, mut traded) = self.trade_contexts(connections, &meter);
-        open_loop::run(self.pairs, &trade_contexts, schedule, begin, length, &mut traded).await;
-        traded.finish(begin, &trade_contexts)
+        let (trade_contexts, mut summary) = self.trade_contexts(connections, &meter);
+        open_loop::run(self.pairs, &trade_contexts, schedule, begin, duration, &mut summary).await;
+        summary.finish(begin, &trade_contexts)
     }
 
     /// Creates one context per connection, and an empty summary.
     fn trade_contexts(&self, connections: &[Client], meter: &Arc<Meter>) -> (Vec<Arc<TradeContext>>, TradingSummary) {
-        let unknown = Arc::new(AtomicU64::new(0));
+        let unknown_outcomes = Arc::new(AtomicU64::new(0));
         let trade_context = |client: &Client| {
             Arc::new(TradeContext {
                 client: client.clone(),
@@ -219,32 +225,33 @@ impl Market {
                 meter: Arc::clone(meter),
                 assets: [self.assets[0].0, self.assets[1].0],
                 steps: self.options.steps,
-                settlements: self.options.settlements_per_transaction,
-                unknown: Arc::clone(&unknown),
+                settlements_per_transaction: self.options.settlements_per_transaction,
+                unknown_outcomes: Arc::clone(&unknown_outcomes),
             })
         };
         let supply = self.assets.clone();
-        let traded = TradingSummary {
+        let summary = TradingSummary {
             acknowledged: Vec::new(),
             supply,
-            unknown: 0,
+            unknown_outcomes: 0,
             problems: Vec::new(),
             elapsed: Duration::ZERO,
         };
-        (connections.iter().map(trade_context).collect(), traded)
+        (connections.iter().map(trade_context).collect(), summary)
     }
 }
 
 impl TradingSummary {
-    fn note(&mut self, problem: &dyn std::fmt::Display) {
+    fn record_problem(&mut self, problem: &dyn std::fmt::Display) {
         if self.problems.len() < PROBLEMS_MAX {
             self.problems.push(problem.to_string());
         }
     }
 
-    fn finish(mut self, begun: Instant, trade_contexts: &[Arc<TradeContext>]) -> Self {
-        self.elapsed = begun.elapsed();
-        self.unknown = trade_contexts.first().map_or(0, |trade_context| trade_context.unknown.load(Ordering::Relaxed));
+    fn finish(mut self, started_at: Instant, trade_contexts: &[Arc<TradeContext>]) -> Self {
+        self.elapsed = started_at.elapsed();
+        self.unknown_outcomes =
+            trade_contexts.first().map_or(0, |trade_context| trade_context.unknown_outcomes.load(Ordering::Relaxed));
         self
     }
 }

@@ -16,21 +16,21 @@ pub const PRODUCT_BINARY_VARIABLE: &str = "SERIATIM_PROGRAM";
 /// Finds a binary in the current executable's directory or on the `PATH`.
 #[must_use]
 pub fn find(name: &str) -> Option<PathBuf> {
-    let own = env::current_exe().ok().and_then(|own| own.canonicalize().ok());
-    let beside = own.as_deref().and_then(Path::parent).map(Path::to_owned);
+    let executable = env::current_exe().ok().and_then(|executable| executable.canonicalize().ok());
+    let executable_directory = executable.as_deref().and_then(Path::parent).map(Path::to_owned);
     let on_path = env::var_os("PATH");
-    let on_path = on_path.iter().flat_map(|folders: &OsString| env::split_paths(folders));
-    beside.into_iter().chain(on_path).map(|folder| folder.join(name)).find(|file| file.is_file())
+    let on_path = on_path.iter().flat_map(|directories: &OsString| env::split_paths(directories));
+    executable_directory.into_iter().chain(on_path).map(|directory| directory.join(name)).find(|file| file.is_file())
 }
 
 /// Returns the path of the binary that runs the processes of a local cluster.
 ///
 /// # Errors
 /// If this process is the test harness and cannot find the `seriatim` binary.
-pub fn product() -> io::Result<PathBuf> {
-    let own = env::current_exe()?;
-    if own.file_name() != Some(OsStr::new(HARNESS_BINARY)) {
-        return Ok(own);
+pub fn product_path() -> io::Result<PathBuf> {
+    let executable = env::current_exe()?;
+    if executable.file_name() != Some(OsStr::new(HARNESS_BINARY)) {
+        return Ok(executable);
     }
     let configured = env::var_os(PRODUCT_BINARY_VARIABLE).map(PathBuf::from);
     let missing = || {

@@ -22,9 +22,9 @@ const VALIDITY: Duration = Duration::from_secs(365 * 86_400);
 const SUBDIRECTORY: &str = "tls";
 
 impl Certificates {
-    pub(crate) fn make(directory: &Path) -> Result<Self, LocalFault> {
+    pub(crate) fn create(directory: &Path) -> Result<Self, LocalFault> {
         let directory = directory.join(SUBDIRECTORY);
-        let authority = Authority::open_or_make(&directory)?;
+        let authority = Authority::open_or_create(&directory)?;
         let operator = authority.issue(Role::Operator, &[], VALIDITY, &directory, "operator")?;
         // This certificate is for the user's client applications.
         authority.issue(Role::Client, &[], VALIDITY, &directory, "client")?;
@@ -33,8 +33,8 @@ impl Certificates {
     }
 
     /// Issues a certificate for a process, and returns the TLS flags that the process needs to use it.
-    pub(crate) fn arguments(&self, role: Role, name: &str) -> Result<Vec<String>, LocalFault> {
-        let directory = self.authority.certificate();
+    pub(crate) fn issue_for_process(&self, role: Role, name: &str) -> Result<Vec<String>, LocalFault> {
+        let directory = self.authority.certificate_path();
         let directory = directory.parent().unwrap_or(Path::new("."));
         let issued = self.authority.issue(role, &[], VALIDITY, directory, name)?;
         Ok(tls_flags(&issued.files))
@@ -44,12 +44,13 @@ impl Certificates {
 /// The command line flags for certificate files.
 #[must_use]
 pub fn tls_flags(files: &Files) -> Vec<String> {
-    let own = files.own.as_ref();
+    let key_pair = files.own.as_ref();
     let flags = [
         ("--tls-ca", Some(&files.authority)),
-        ("--tls-certificate", own.map(|own| &own.certificate)),
-        ("--tls-key", own.map(|own| &own.key)),
+        ("--tls-certificate", key_pair.map(|key_pair| &key_pair.certificate)),
+        ("--tls-key", key_pair.map(|key_pair| &key_pair.key)),
     ];
-    let given = flags.into_iter().filter_map(|(flag, path)| Some([flag.to_owned(), path?.display().to_string()]));
-    given.flatten().collect()
+    let present_flags =
+        flags.into_iter().filter_map(|(flag, path)| Some([flag.to_owned(), path?.display().to_string()]));
+    present_flags.flatten().collect()
 }

@@ -19,12 +19,12 @@ use tokio::time::{Instant, sleep};
 
 use crate::binaries;
 use crate::certificates::{Certificates, tls_flags};
-use crate::fault::{LocalFault, io};
+use crate::fault::{LocalFault, io_fault};
 use crate::options::{ExtraArguments, LocalOptions};
 use crate::ports::ReservedPorts;
 use crate::process::{LocalProcess, spawn, stop_all};
 use crate::quota::CpuQuota;
-use crate::status::{NodeView, status_of};
+use crate::status::{NodeView, fetch_statuses};
 
 pub use desk::LocalDesk;
 
@@ -35,8 +35,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub struct LocalCluster {
     directory: PathBuf,
-    temporary: bool,
-    program: PathBuf,
+    is_temporary: bool,
+    binary: PathBuf,
     nodes: Vec<LocalProcess>,
     validators: Vec<LocalProcess>,
     provers: Vec<LocalProcess>,
@@ -71,7 +71,7 @@ impl LocalCluster {
     ///
     /// # Errors
     /// Fails in the same cases as [`Self::start`].
-    pub async fn start_across(options: &LocalOptions, topology: &Topology) -> Result<Self, LocalFault> {
+    pub async fn start_across_sites(options: &LocalOptions, topology: &Topology) -> Result<Self, LocalFault> {
         if !topology.is_emulated() {
             return Self::start(options).await;
         }
@@ -94,31 +94,31 @@ impl LocalCluster {
     }
 
     async fn launch(options: &LocalOptions, extra: &ExtraArguments, relay: Option<Relay>) -> Result<Self, LocalFault> {
-        let temporary = options.directory.is_none();
+        let is_temporary = options.directory.is_none();
         let directory = match &options.directory {
             Some(directory) => directory.clone(),
             None => std::env::temp_dir().join(format!("seriatim-{}", std::process::id())),
         };
-        std::fs::create_dir_all(&directory).map_err(io("creating the cluster's directory"))?;
-        let program = binaries::product().map_err(io("finding the binary to start"))?;
-        let mut cluster = Self::empty(directory, temporary, program);
+        std::fs::create_dir_all(&directory).map_err(io_fault("creating the cluster's directory"))?;
+        let binary = binaries::product_path().map_err(io_fault("finding the binary to start"))?;
+        let mut cluster = Self::empty(directory, is_temporary, binary);
         cluster.relay = relay;
         if options.tls {
-            cluster.certificates = Some(Certificates::make(&cluster.directory)?);
+            cluster.certificates = Some(Certificates::create(&cluster.directory)?);
         }
-        let keys = cluster.describe(options, extra)?;
+        let keys = cluster.configure_processes(options, extra)?;
         for position in 0..cluster.nodes.len() {
             cluster.spawn_node(position)?;
         }
         for (position, validator) in cluster.validators.iter_mut().enumerate() {
-            spawn_at_site(&cluster.program, validator, cluster.relay.as_ref(), position)?;
+            spawn_at_site(&cluster.binary, validator, cluster.relay.as_ref(), position)?;
         }
         cluster.wait_until_ready(&keys).await?;
         if !cluster.provers.is_empty() {
             cluster.admit_provers().await?;
         }
         for prover in &mut cluster.provers {
-            spawn(&cluster.program, prover)?;
+            spawn(&cluster.binary, prover)?;
         }
         for address in cluster.prover_endpoints() {
             cluster.wait_until_listening("prover start-up", &address).await?;
@@ -126,11 +126,11 @@ impl LocalCluster {
         Ok(cluster)
     }
 
-    const fn empty(directory: PathBuf, temporary: bool, program: PathBuf) -> Self {
+    const fn empty(directory: PathBuf, is_temporary: bool, binary: PathBuf) -> Self {
         Self {
             directory,
-            temporary,
-            program,
+            is_temporary,
+            binary,
             nodes: Vec::new(),
             validators: Vec::new(),
             provers: Vec::new(),
@@ -145,7 +145,7 @@ impl LocalCluster {
 
     fn spawn_node(&mut self, position: usize) -> Result<(), LocalFault> {
         match self.nodes.get_mut(position) {
-            Some(node) => spawn_at_site(&self.program, node, self.relay.as_ref(), position),
+            Some(node) => spawn_at_site(&self.binary, node, self.relay.as_ref(), position),
             None => Ok(()),
         }
     }
@@ -163,8 +163,8 @@ impl LocalCluster {
         let certificates = self.certificates.as_ref()?;
         let trust_only = Files { own: None, ..certificates.operator.files.clone() };
         Some((
-            seams::shell::words(&tls_flags(&certificates.operator.files)),
-            seams::shell::words(&tls_flags(&trust_only)),
+            seams::shell::quote_all(&tls_flags(&certificates.operator.files)),
+            seams::shell::quote_all(&tls_flags(&trust_only)),
         ))
     }
 
@@ -217,14 +217,14 @@ impl LocalCluster {
 
     /// The running processes, with the data directories of nodes and provers.
     #[must_use]
-    pub fn watched(&self) -> Vec<MonitoredProcess> {
-        let watched = |role: &'static str, process: &LocalProcess, data: Option<PathBuf>| {
+    pub fn monitored_processes(&self) -> Vec<MonitoredProcess> {
+        let monitored = |role: &'static str, process: &LocalProcess, data: Option<PathBuf>| {
             let pid = process.child.as_ref()?.id();
-            Some(MonitoredProcess { name: process.name.clone(), role, pid, data })
+            Some(MonitoredProcess { name: process.name.clone(), role, pid, data_directory: data })
         };
-        let nodes = self.nodes.iter().map(|node| watched(NODE_ROLE, node, Some(self.directory.join(&node.name))));
-        let validators = self.validators.iter().map(|validator| watched(VALIDATOR_ROLE, validator, None));
-        let provers = self.provers.iter().map(|it| watched(PROVER_ROLE, it, Some(self.directory.join(&it.name))));
+        let nodes = self.nodes.iter().map(|node| monitored(NODE_ROLE, node, Some(self.directory.join(&node.name))));
+        let validators = self.validators.iter().map(|validator| monitored(VALIDATOR_ROLE, validator, None));
+        let provers = self.provers.iter().map(|it| monitored(PROVER_ROLE, it, Some(self.directory.join(&it.name))));
         nodes.chain(validators).chain(provers).flatten().collect()
     }
 
@@ -233,7 +233,7 @@ impl LocalCluster {
     /// # Errors
     /// If this process may not create cgroups.
     pub fn limit_cpu(&mut self, percent: u16) -> Result<(), LocalFault> {
-        for process in self.watched() {
+        for process in self.monitored_processes() {
             self.quotas.push(CpuQuota::apply(process.pid, percent)?);
         }
         Ok(())
@@ -249,18 +249,18 @@ impl LocalCluster {
 
     /// The status of every node.
     pub async fn status(&self) -> Vec<NodeView> {
-        status_of(&self.access()).await
+        fetch_statuses(&self.access()).await
     }
 
     /// The leader's position in the list of nodes, if there is a leader.
     pub async fn leader(&self) -> Option<usize> {
         let views = self.status().await;
-        let leads = |view: &NodeView| view.status.as_ref().is_some_and(|status| status.role == "leader");
-        views.iter().position(leads)
+        let is_leader = |view: &NodeView| view.status.as_ref().is_some_and(|status| status.role == "leader");
+        views.iter().position(is_leader)
     }
 
     /// Kills a node with SIGKILL, as a crash would.
-    pub async fn kill(&mut self, position: usize) {
+    pub async fn kill_node(&mut self, position: usize) {
         if let Some(child) = self.nodes.get_mut(position).and_then(|node| node.child.take()) {
             child.kill().await;
         }
@@ -270,7 +270,7 @@ impl LocalCluster {
     ///
     /// # Errors
     /// If the process cannot be started.
-    pub fn restart(&mut self, position: usize) -> Result<(), LocalFault> {
+    pub fn restart_node(&mut self, position: usize) -> Result<(), LocalFault> {
         self.spawn_node(position)
     }
 
@@ -280,21 +280,21 @@ impl LocalCluster {
     ///
     /// # Errors
     /// If the data cannot be moved, or the process cannot be started.
-    pub fn replace(&mut self, position: usize, number: u64) -> Result<(), LocalFault> {
+    pub fn replace_node(&mut self, position: usize, node_id: u64) -> Result<(), LocalFault> {
         let others = self.nodes.iter().enumerate().filter(|(other, _)| *other != position);
         let members =
             others.map(|(other, node)| format!("{}={}", other + 1, node.address)).collect::<Vec<_>>().join(",");
         let Some(node) = self.nodes.get_mut(position) else { return Ok(()) };
-        let retired = self.directory.join(format!("replaced-by-{number}"));
-        std::fs::rename(self.directory.join(&node.name), retired).map_err(io("moving a node's data"))?;
+        let retired = self.directory.join(format!("replaced-by-{node_id}"));
+        std::fs::rename(self.directory.join(&node.name), retired).map_err(io_fault("moving a node's data"))?;
         node.arguments.retain(|argument| argument != "--initialize");
-        for (flag, value) in [("--id", number.to_string()), ("--members", members)] {
-            if let Some(given) = node.arguments.iter_mut().skip_while(|argument| *argument != flag).nth(1) {
-                *given = value;
+        for (flag, value) in [("--id", node_id.to_string()), ("--members", members)] {
+            if let Some(flag_value) = node.arguments.iter_mut().skip_while(|argument| *argument != flag).nth(1) {
+                *flag_value = value;
             }
         }
         node.arguments.extend(["--advertise".to_owned(), node.address.clone()]);
-        spawn_at_site(&self.program, node, self.relay.as_ref(), position)
+        spawn_at_site(&self.binary, node, self.relay.as_ref(), position)
     }
 
     /// Kills the provers with SIGKILL, and starts them again with their data.
@@ -306,7 +306,7 @@ impl LocalCluster {
             if let Some(child) = prover.child.take() {
                 child.kill().await;
             }
-            spawn(&self.program, prover)?;
+            spawn(&self.binary, prover)?;
         }
         Ok(())
     }
@@ -320,11 +320,11 @@ impl LocalCluster {
         // last attestations.
         stop_all(self.provers.iter_mut().chain(&mut self.desk)).await;
         stop_all(self.nodes.iter_mut().chain(&mut self.validators)).await;
-        self.remove_temporary().map_err(io("removing the temporary directory"))
+        self.remove_temporary().map_err(io_fault("removing the temporary directory"))
     }
 
     fn remove_temporary(&self) -> std::io::Result<()> {
-        if !self.temporary {
+        if !self.is_temporary {
             return Ok(());
         }
         match std::fs::remove_dir_all(&self.directory) {
@@ -335,12 +335,12 @@ impl LocalCluster {
 }
 
 fn spawn_at_site(
-    program: &Path,
+    binary: &Path,
     process: &mut LocalProcess,
     relay: Option<&Relay>,
     position: usize,
 ) -> Result<(), LocalFault> {
-    spawn(program, process)?;
+    spawn(binary, process)?;
     if let Some((relay, child)) = relay.zip(process.child.as_ref()) {
         relay.register(child.id(), position);
     }

@@ -6,15 +6,15 @@ use std::time::Duration;
 #[derive(Debug, thiserror::Error)]
 pub enum LocalFault {
     /// A file or process could not be created.
-    #[error("{what}: {source}")]
+    #[error("{operation}: {source}")]
     Io {
         /// The operation that failed.
-        what: &'static str,
+        operation: &'static str,
         /// The error from the operating system.
         source: std::io::Error,
     },
     /// A process exited unexpectedly.
-    #[error("{name} exited ({status}); last lines of its log {log}:\n{tail}")]
+    #[error("{name} exited ({status}); last lines of its log {log}:\n{log_tail}")]
     Exited {
         /// The name of the process.
         name: String,
@@ -23,7 +23,7 @@ pub enum LocalFault {
         /// The path of the process's log file.
         log: String,
         /// The last lines of the process's log.
-        tail: String,
+        log_tail: String,
     },
     /// An operation did not finish in time.
     #[error("{0} did not complete within {1:?}; see the logs in {2}")]
@@ -45,6 +45,6 @@ pub enum LocalFault {
     Tls(#[from] client::TlsFault),
 }
 
-pub(crate) fn io(what: &'static str) -> impl Fn(std::io::Error) -> LocalFault {
-    move |source| LocalFault::Io { what, source }
+pub(crate) fn io_fault(operation: &'static str) -> impl Fn(std::io::Error) -> LocalFault {
+    move |source| LocalFault::Io { operation, source }
 }

@@ -18,4 +18,4 @@ pub use cluster::{LocalCluster, LocalDesk};
 pub use fault::LocalFault;
 pub use options::{ExtraArguments, LocalOptions};
 pub use relay::{Relay, Topology};
-pub use status::{NodeView, healthy_validators, status_of};
+pub use status::{NodeView, fetch_statuses, healthy_validators};

@@ -17,7 +17,7 @@ pub struct LocalOptions {
     pub tls: bool,
     /// Whether to use the default ports of the Compose files if they are free. Commands then find the cluster without
     /// flags, and a restart uses the same addresses.
-    pub usual_ports: bool,
+    pub prefers_default_ports: bool,
     /// The directory for data and logs; `None` means a temporary one, which is removed at the end.
     pub directory: Option<PathBuf>,
 }

@@ -11,7 +11,7 @@ use std::ops::Range;
 
 use seams::{OsEntropy, next_u64};
 
-use crate::fault::{LocalFault, io};
+use crate::fault::{LocalFault, io_fault};
 use crate::options::LocalOptions;
 
 /// The range from which random ports are chosen. It is below the ephemeral port range, so that no outgoing connection
@@ -32,7 +32,7 @@ impl ReservedPorts {
     /// Reserves all of these ports, or none of them. Returns whether it succeeded.
     pub(crate) fn try_reserve(&mut self, ports: &[u16]) -> bool {
         let missing = ports.iter().copied().filter(|port| !self.0.contains_key(port));
-        let locks: std::io::Result<Vec<_>> = missing.map(|port| Ok((port, lock(port)?))).collect();
+        let locks: std::io::Result<Vec<_>> = missing.map(|port| Ok((port, lock_port(port)?))).collect();
         locks.map(|locks| self.0.extend(locks)).is_ok()
     }
 
@@ -41,33 +41,35 @@ impl ReservedPorts {
         for _ in 0..PORT_TRIES_MAX {
             let offset = next_u64(&OsEntropy) % u64::from(RANDOM_PORT_RANGE.end - RANDOM_PORT_RANGE.start);
             let port = RANDOM_PORT_RANGE.start + u16::try_from(offset).expect("within the range");
-            match lock(port) {
+            match lock_port(port) {
                 Ok(lock) => {
                     self.0.insert(port, lock);
                     return Ok(port);
                 }
                 Err(fault) if fault.kind() == ErrorKind::AddrInUse => {}
-                Err(fault) => return Err(io("looking for free ports")(fault)),
+                Err(fault) => return Err(io_fault("looking for free ports")(fault)),
             }
         }
-        Err(io("looking for free ports")(ErrorKind::AddrInUse.into()))
+        Err(io_fault("looking for free ports")(ErrorKind::AddrInUse.into()))
     }
 }
 
 /// The ports of the Compose files: 7401 and 7481 for the first node, 7501 and 7581 for the first validator, 7681 for the first
 /// prover.
-pub(crate) fn usual_ports(options: &LocalOptions) -> Option<Vec<u16>> {
-    let of_kind = |count: usize, first: &'static [u16]| {
+pub(crate) fn default_ports(options: &LocalOptions) -> Option<Vec<u16>> {
+    let ports_for_role = |count: usize, first: &'static [u16]| {
         (0..count).flat_map(move |index| first.iter().map(move |port| (index, *port)))
     };
-    let nodes = of_kind(options.nodes, &[7_401, 7_481]);
-    let processes = nodes.chain(of_kind(options.validators, &[7_501, 7_581])).chain(of_kind(options.provers, &[7_681]));
+    let nodes = ports_for_role(options.nodes, &[7_401, 7_481]);
+    let processes = nodes
+        .chain(ports_for_role(options.validators, &[7_501, 7_581]))
+        .chain(ports_for_role(options.provers, &[7_681]));
     processes.map(|(index, first)| u16::try_from(index).ok()?.checked_add(first)).collect()
 }
 
 /// Locks a port by binding its UDP counterpart, then checks that the TCP port is free. The lock comes first, because
 /// probing another cluster's TCP port could make that cluster's `bind` fail.
-fn lock(port: u16) -> std::io::Result<UdpSocket> {
+fn lock_port(port: u16) -> std::io::Result<UdpSocket> {
     let lock = UdpSocket::bind((Ipv4Addr::LOCALHOST, port))?;
     TcpListener::bind((Ipv4Addr::LOCALHOST, port))?;
     Ok(lock)

@@ -8,7 +8,7 @@ use std::time::Duration;
 use seams::process::ChildProcess;
 use tokio::time::timeout;
 
-use crate::fault::{LocalFault, io};
+use crate::fault::{LocalFault, io_fault};
 
 /// How long a process may take to stop when asked to.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -24,12 +24,12 @@ pub(crate) struct LocalProcess {
     pub(crate) child: Option<ChildProcess>,
 }
 
-pub(crate) fn spawn(program: &Path, process: &mut LocalProcess) -> Result<(), LocalFault> {
-    let mut command = Command::new(program);
+pub(crate) fn spawn(binary: &Path, process: &mut LocalProcess) -> Result<(), LocalFault> {
+    let mut command = Command::new(binary);
     // A separate process group keeps Ctrl-C from reaching the child, so that the launcher can stop its children in
     // order.
     command.args(&process.arguments).process_group(0);
-    process.child = Some(ChildProcess::logged(&mut command, &process.log).map_err(io("starting a process"))?);
+    process.child = Some(ChildProcess::logged(&mut command, &process.log).map_err(io_fault("starting a process"))?);
     Ok(())
 }
 

@@ -21,18 +21,18 @@ pub struct NodeView {
 }
 
 /// Fetches the status of each node. Node ids are assigned in address order, starting at 1.
-pub async fn status_of(nodes: &Access) -> Vec<NodeView> {
+pub async fn fetch_statuses(nodes: &Access) -> Vec<NodeView> {
     let requests = nodes.addresses.iter().zip(1_u64..).map(|(address, node)| async move {
-        let ask = async { connect_admin(nodes, address).await?.get_status(wire::GetStatusRequest {}).await.ok() };
-        let answer = timeout(Duration::from_secs(2), ask).await.ok().flatten();
-        NodeView { node, status: answer.map(tonic::Response::into_inner) }
+        let request = async { connect_admin(nodes, address).await?.get_status(wire::GetStatusRequest {}).await.ok() };
+        let response = timeout(Duration::from_secs(2), request).await.ok().flatten();
+        NodeView { node, status: response.map(tonic::Response::into_inner) }
     });
     futures::future::join_all(requests).await
 }
 
 /// The number of healthy validators, as seen by the node that finds the most.
 pub async fn healthy_validators(nodes: &Access) -> u64 {
-    let views = status_of(nodes).await;
+    let views = fetch_statuses(nodes).await;
     let sets = views.iter().filter_map(|view| view.status.as_ref()?.validators.as_ref());
     let healthy = sets.map(|set| set.known.iter().filter(|validator| validator.state == HEALTHY).count());
     healthy.max().and_then(|count| u64::try_from(count).ok()).unwrap_or_default()

@@ -26,13 +26,13 @@ use service::settings::MemberList;
 use tokio::time::{Instant, sleep};
 
 use super::backups;
-use super::endpoints::{AdminConnection, Endpoints, NamedEndpoints, failed};
+use super::endpoints::{AdminConnection, Endpoints, NamedEndpoints, command_error};
 use super::governor_key::{GovernorKey, GovernorKeys};
 use super::text::CommandOutput;
 use governors::{PrepareOptions, SettingsEdit};
 use status::{members, status};
 
-pub(super) use governors::{AppointmentStatus, appoint, certifiers, member_steps};
+pub(super) use governors::{AppointmentStatus, appoint, count_available_validators, membership_commands};
 pub(super) use status::status_json;
 
 /// Inspect and administer a cluster.
@@ -226,7 +226,7 @@ enum AdminCommand {
     /// This cannot be undone. Status and audits list the batches as unproved. See docs/runbooks/proof-gaps.md.
     AcknowledgeGap {
         /// The gap as `seriatim admin status` shows it, such as 38 or 38-41
-        #[arg(value_name = "FIRST-LAST", value_parser = batch_range)]
+        #[arg(value_name = "FIRST-LAST", value_parser = parse_batch_range)]
         batches: wire::BatchRange,
         #[command(flatten)]
         preparation: PrepareOptions,
@@ -261,7 +261,7 @@ enum AdminCommand {
     ///
     /// Governors are offline keys. Once appointed, they must sign every restore and every change to the voters,
     /// validators, provers, thresholds, retention periods, protocol version or governors. This cannot be undone.
-    #[command(mut_arg("prepare", required))]
+    #[command(mut_arg("prepare", make_required))]
     AppointGovernors {
         /// Public keys, each printed by `seriatim key --governor FILE`
         #[arg(value_name = "KEY", required_unless_present = "key_file", value_delimiter = ',')]
@@ -276,7 +276,7 @@ enum AdminCommand {
         preparation: PrepareOptions,
     },
     /// Prepare a change that replaces one governor's key
-    #[command(mut_arg("prepare", required))]
+    #[command(mut_arg("prepare", make_required))]
     ReplaceGovernor {
         /// Public key to remove
         #[arg(value_name = "OLD-KEY")]
@@ -288,7 +288,7 @@ enum AdminCommand {
         preparation: PrepareOptions,
     },
     /// Prepare a change that replaces a node. The new node must already be running
-    #[command(mut_arg("prepare", required))]
+    #[command(mut_arg("prepare", make_required))]
     ReplaceNode {
         /// Id of the node to remove
         #[arg(value_name = "OLD")]
@@ -306,7 +306,7 @@ enum AdminCommand {
         preparation: PrepareOptions,
     },
     /// Prepare a change that approves a restore and replaces the lost nodes with the restored node
-    #[command(mut_arg("prepare", required))]
+    #[command(mut_arg("prepare", make_required))]
     ApproveRestore {
         /// Also admit these new nodes, which must be running. Required if the ledger needs their validator certificates
         #[arg(long, value_name = "ID=HOST:PORT,…")]
@@ -315,7 +315,7 @@ enum AdminCommand {
         preparation: PrepareOptions,
     },
     /// Prepare an empty change that invalidates all other prepared changes, signed or not
-    #[command(mut_arg("prepare", required))]
+    #[command(mut_arg("prepare", make_required))]
     VoidChanges {
         #[command(flatten)]
         preparation: PrepareOptions,
@@ -334,7 +334,7 @@ enum AdminCommand {
     Submit(governors::SubmitArguments),
 }
 
-fn required(argument: clap::Arg) -> clap::Arg {
+fn make_required(argument: clap::Arg) -> clap::Arg {
     argument.required(true)
 }
 
@@ -349,7 +349,7 @@ enum PruningPolicy {
     Deny,
 }
 
-fn batch_range(text: &str) -> Result<wire::BatchRange, &'static str> {
+fn parse_batch_range(text: &str) -> Result<wire::BatchRange, &'static str> {
     let (first, last) = text.split_once(['-', '–']).unwrap_or((text, text));
     match (first.trim().parse(), last.trim().parse()) {
         (Ok(first), Ok(last)) if (1..=last).contains(&first) => Ok(wire::BatchRange { first, last }),
@@ -372,10 +372,11 @@ fn parse_retention(text: &str) -> Result<Retention, String> {
         return Ok(Retention(None));
     }
     // Require a unit, because a bare number might be meant as days, and pruned history cannot be recovered.
-    let time =
-        humantime::parse_duration(text.trim()).map_err(|fault| fault.to_string()).and_then(super::parsers::bounded);
+    let time = humantime::parse_duration(text.trim())
+        .map_err(|fault| fault.to_string())
+        .and_then(super::parsers::check_duration_limit);
     time.map(|time| Retention(Some(time)))
-        .map_err(|why| format!("{why}: expected a duration such as 36h or 30days, or `everything`"))
+        .map_err(|reason| format!("{reason}: expected a duration such as 36h or 30days, or `everything`"))
 }
 
 #[derive(Debug, Args)]
@@ -407,8 +408,8 @@ struct KeyList {
 impl KeyList {
     fn parties(&self) -> Result<Vec<Party>, Problem> {
         let unreadable = |fault: KeyFault| Problem::bad_request("key_file", fault.to_string());
-        let of_file = |file: &PathBuf| Key::load(file).map(|key| key.party()).map_err(unreadable);
-        self.keys.iter().copied().map(Ok).chain(self.key_file.iter().map(of_file)).collect()
+        let public_key_from_file = |file: &PathBuf| Key::load(file).map(|key| key.party()).map_err(unreadable);
+        self.keys.iter().copied().map(Ok).chain(self.key_file.iter().map(public_key_from_file)).collect()
     }
 }
 
@@ -529,23 +530,23 @@ pub(crate) async fn run(arguments: AdminArguments) -> anyhow::Result<ExitCode> {
         return Box::pin(watch::run(&endpoints.into(), as_json)).await;
     }
     let explains_terms = matches!(command, AdminCommand::Status { .. }) && !as_json && std::io::stdout().is_terminal();
-    let executed = if let AdminCommand::Scrub(arguments) = &command {
-        Box::pin(scrub::run(&endpoints.into(), arguments)).await.map_err(explained)
+    let result = if let AdminCommand::Scrub(arguments) = &command {
+        Box::pin(scrub::run(&endpoints.into(), arguments)).await.map_err(failure_with_remedy)
     } else if let AdminCommand::Reapply(arguments) = &command {
         Box::pin(reapply::run(&endpoints.into(), arguments)).await
     } else {
         execute(&endpoints.into(), command).await.map(|output| (output, ExitCode::SUCCESS))
     };
-    let (output, exit_code) = match executed {
-        Ok(executed) => executed,
-        Err(AdminFailure::Problem(problem)) => return Err(failed(&problem, as_json)),
+    let (output, exit_code) = match result {
+        Ok(result) => result,
+        Err(AdminFailure::Problem(problem)) => return Err(command_error(&problem, as_json)),
         Err(AdminFailure::WithRemedy(problem)) => {
             if as_json {
                 println!("{}", json::problem(&problem));
             }
             anyhow::bail!("{}", client::visible_text(&problem.message));
         }
-        Err(AdminFailure::Backup(fault)) => return Err(backups::failed(fault, as_json)),
+        Err(AdminFailure::Backup(fault)) => return Err(backups::backup_error(fault, as_json)),
     };
     if as_json {
         println!("{:#}", output.json);
@@ -568,7 +569,7 @@ enum AdminFailure {
 
 /// Suppresses the error catalogue's generic advice for refusals and bad requests, whose messages already include a
 /// remedy.
-fn explained(problem: Problem) -> AdminFailure {
+fn failure_with_remedy(problem: Problem) -> AdminFailure {
     if [ProblemKind::MembershipUnsafe, ProblemKind::BadRequest].contains(&problem.kind) {
         AdminFailure::WithRemedy(problem)
     } else {
@@ -592,20 +593,20 @@ impl From<Problem> for AdminFailure {
 
 async fn execute(endpoints: &Endpoints, command: AdminCommand) -> Result<CommandOutput, AdminFailure> {
     if let Some((PrepareOptions { prepare: Some(file), allow_stop }, edit)) = command.settings_edit()? {
-        return Box::pin(governors::prepare(endpoints, file, *allow_stop, edit)).await.map_err(explained);
+        return Box::pin(governors::prepare(endpoints, file, *allow_stop, edit)).await.map_err(failure_with_remedy);
     }
-    let done = match command {
+    let response = match command {
         AdminCommand::AppointGovernors { .. }
         | AdminCommand::ReplaceGovernor { .. }
         | AdminCommand::ReplaceNode { .. }
         | AdminCommand::ApproveRestore { .. }
         | AdminCommand::VoidChanges { .. } => unreachable!("these require --prepare"),
         AdminCommand::Scrub(_) | AdminCommand::Reapply(_) => unreachable!("`run` handles commands with exit codes"),
-        AdminCommand::UndoRemoval { data_dir } => return undo_removal(&data_dir).map_err(explained),
-        AdminCommand::ShowChange { file } => return governors::show(&file).map_err(explained),
-        AdminCommand::Sign(arguments) => return governors::sign(&arguments).map_err(explained),
+        AdminCommand::UndoRemoval { data_dir } => return undo_removal(&data_dir).map_err(failure_with_remedy),
+        AdminCommand::ShowChange { file } => return governors::show(&file).map_err(failure_with_remedy),
+        AdminCommand::Sign(arguments) => return governors::sign(&arguments).map_err(failure_with_remedy),
         AdminCommand::Submit(arguments) => {
-            return Box::pin(governors::submit(endpoints, &arguments)).await.map_err(explained);
+            return Box::pin(governors::submit(endpoints, &arguments)).await.map_err(failure_with_remedy);
         }
         AdminCommand::Status { .. } => return Ok(status(endpoints).await?),
         AdminCommand::Members => return Ok(members(endpoints).await?),
@@ -620,11 +621,11 @@ async fn execute(endpoints: &Endpoints, command: AdminCommand) -> Result<Command
                 ..wire::Member::default()
             };
             let request = wire::InitializeRequest { members: members.iter().map(member).collect() };
-            let ask = |mut admin: AdminConnection| {
+            let send = |mut admin: AdminConnection| {
                 let request = request.clone();
                 async move { admin.initialize(request).await }
             };
-            endpoints.ask(ask).await
+            endpoints.request(send).await
         }
         AdminCommand::AddLearner { node, address, .. } => add_learner(endpoints, node, &address).await,
         AdminCommand::Promote(MemberArguments { node, .. }) => promote(endpoints, node).await,
@@ -634,52 +635,54 @@ async fn execute(endpoints: &Endpoints, command: AdminCommand) -> Result<Command
             let added =
                 with_retries(patience, is_electing, async || add_learner(endpoints, node, &address).await).await?;
             eprintln!("{}", added.message);
-            with_retries(patience, may_catch_up, async || promote(endpoints, node).await).await
+            with_retries(patience, is_promotion_retryable, async || promote(endpoints, node).await).await
         }
         AdminCommand::Remove(MemberArguments { node, .. }) => {
             endpoints
-                .ask(|mut admin: AdminConnection| async move { admin.remove(wire::NodeRequest { node }).await })
+                .request(|mut admin: AdminConnection| async move { admin.remove(wire::NodeRequest { node }).await })
                 .await
         }
         AdminCommand::TransferLeader(NodeIdArgument { node }) => {
-            let ask =
+            let send =
                 |mut admin: AdminConnection| async move { admin.transfer_leader(wire::NodeRequest { node }).await };
-            endpoints.ask(ask).await
+            endpoints.request(send).await
         }
         AdminCommand::Resume { unblock } => {
-            let ask = |mut admin: AdminConnection| {
+            let send = |mut admin: AdminConnection| {
                 let unblock = unblock.iter().map(|party| Bytes::copy_from_slice(party.as_bytes())).collect();
                 async move { admin.resume(wire::ResumeRequest { unblock }).await }
             };
-            Ok(endpoints.ask(ask).await.map_err(explained)?)
+            Ok(endpoints.request(send).await.map_err(failure_with_remedy)?)
         }
         AdminCommand::Snapshot => {
             endpoints
-                .ask(|mut admin: AdminConnection| async move { admin.snapshot(wire::GetStatusRequest {}).await })
+                .request(|mut admin: AdminConnection| async move { admin.snapshot(wire::GetStatusRequest {}).await })
                 .await
         }
         AdminCommand::AddValidator(keys) => {
             let request = wire::ConfigureValidatorsRequest { add: keys.bytes()?, ..Default::default() };
-            with_retries(keys.patience, may_recover, async || configure_validators(endpoints, request.clone()).await)
+            with_retries(keys.patience, is_retryable, async || configure_validators(endpoints, request.clone()).await)
                 .await
         }
         AdminCommand::RemoveValidator(keys) => {
             let request = wire::ConfigureValidatorsRequest { remove: keys.bytes()?, ..Default::default() };
-            with_retries(keys.patience, may_recover, async || configure_validators(endpoints, request.clone()).await)
+            with_retries(keys.patience, is_retryable, async || configure_validators(endpoints, request.clone()).await)
                 .await
         }
         AdminCommand::RequireCertificates { count, .. } => {
-            governors::check_required_certificates(endpoints, count).await.map_err(explained)?;
+            governors::check_required_certificates(endpoints, count).await.map_err(failure_with_remedy)?;
             let required = u32::from(count);
             configure_validators(endpoints, wire::ConfigureValidatorsRequest { required, ..Default::default() }).await
         }
         AdminCommand::AddProver(keys) => {
             let request = wire::ConfigureProversRequest { add: keys.bytes()?, ..Default::default() };
-            with_retries(keys.patience, may_recover, async || configure_provers(endpoints, request.clone()).await).await
+            with_retries(keys.patience, is_retryable, async || configure_provers(endpoints, request.clone()).await)
+                .await
         }
         AdminCommand::RemoveProver(keys) => {
             let request = wire::ConfigureProversRequest { remove: keys.bytes()?, ..Default::default() };
-            with_retries(keys.patience, may_recover, async || configure_provers(endpoints, request.clone()).await).await
+            with_retries(keys.patience, is_retryable, async || configure_provers(endpoints, request.clone()).await)
+                .await
         }
         AdminCommand::RequireProvers { count, .. } => {
             let required = u32::from(count);
@@ -687,36 +690,36 @@ async fn execute(endpoints: &Endpoints, command: AdminCommand) -> Result<Command
         }
         AdminCommand::RaiseProtocol { .. } => {
             let request = wire::RaiseProtocolRequest {};
-            endpoints.ask(|mut admin: AdminConnection| async move { admin.raise_protocol(request).await }).await
+            endpoints.request(|mut admin: AdminConnection| async move { admin.raise_protocol(request).await }).await
         }
         AdminCommand::KeepHistory { time, .. } => {
             let keep_ms = time.millis();
-            let ask = |mut admin: AdminConnection| async move {
+            let send = |mut admin: AdminConnection| async move {
                 admin.keep_history(wire::KeepHistoryRequest { keep_ms }).await
             };
-            endpoints.ask(ask).await
+            endpoints.request(send).await
         }
         AdminCommand::PruneUnattested { policy, .. } => {
             let request = wire::PruneUnattestedRequest { is_allowed: policy == PruningPolicy::Allow };
-            endpoints.ask(|mut admin: AdminConnection| async move { admin.prune_unattested(request).await }).await
+            endpoints.request(|mut admin: AdminConnection| async move { admin.prune_unattested(request).await }).await
         }
         AdminCommand::PruneUnarchived { policy, .. } => {
             let request = wire::PruneUnarchivedRequest { is_allowed: policy == PruningPolicy::Allow };
-            endpoints.ask(|mut admin: AdminConnection| async move { admin.prune_unarchived(request).await }).await
+            endpoints.request(|mut admin: AdminConnection| async move { admin.prune_unarchived(request).await }).await
         }
         AdminCommand::AcknowledgeGap { batches, .. } => {
-            endpoints.ask(|mut admin: AdminConnection| async move { admin.acknowledge_gap(batches).await }).await
+            endpoints.request(|mut admin: AdminConnection| async move { admin.acknowledge_gap(batches).await }).await
         }
         AdminCommand::MakePrivate { confirm, .. } => {
             let request = wire::MakePrivateRequest { is_confirmed: confirm };
-            endpoints.ask(|mut admin: AdminConnection| async move { admin.make_private(request).await }).await
+            endpoints.request(|mut admin: AdminConnection| async move { admin.make_private(request).await }).await
         }
         AdminCommand::KeepReferences { time, allow_repeats, .. } => {
             let request = wire::KeepReferencesRequest { keep_ms: time.millis(), allow_repeats };
-            endpoints.ask(|mut admin: AdminConnection| async move { admin.keep_references(request).await }).await
+            endpoints.request(|mut admin: AdminConnection| async move { admin.keep_references(request).await }).await
         }
     };
-    let message = done?.message;
+    let message = response?.message;
     Ok(CommandOutput { json: json!({ "done": message }), text: message })
 }
 
@@ -733,15 +736,15 @@ fn undo_removal(data_dir: &Path) -> Result<CommandOutput, Problem> {
 async fn add_learner(endpoints: &Endpoints, node: u64, address: &str) -> Result<wire::AdminResponse, Problem> {
     let member = Some(wire::Member { node, address: address.to_owned(), ..wire::Member::default() });
     let request = wire::MemberRequest { member };
-    let ask = |mut admin: AdminConnection| {
+    let send = |mut admin: AdminConnection| {
         let request = request.clone();
         async move { admin.add_learner(request).await }
     };
-    endpoints.ask(ask).await
+    endpoints.request(send).await
 }
 
 async fn promote(endpoints: &Endpoints, node: u64) -> Result<wire::AdminResponse, Problem> {
-    endpoints.ask(|mut admin: AdminConnection| async move { admin.promote(wire::NodeRequest { node }).await }).await
+    endpoints.request(|mut admin: AdminConnection| async move { admin.promote(wire::NodeRequest { node }).await }).await
 }
 
 /// Retries transient problems until the timeout. Prints the reason for waiting whenever it changes.
@@ -751,16 +754,16 @@ async fn with_retries(
     attempt: impl AsyncFn() -> Result<wire::AdminResponse, Problem>,
 ) -> Result<wire::AdminResponse, Problem> {
     let deadline = Instant::now() + timeout;
-    let mut reported = String::new();
+    let mut last_reason = String::new();
     loop {
         let problem = match attempt().await {
             Err(problem) if is_transient(&problem) && Instant::now() < deadline => problem,
-            ended => return ended,
+            result => return result,
         };
-        let why = problem.to_string();
-        if why != reported {
-            eprintln!("waiting: {why}");
-            reported = why;
+        let reason = problem.to_string();
+        if reason != last_reason {
+            eprintln!("waiting: {reason}");
+            last_reason = reason;
         }
         sleep(RETRY_PAUSE).await;
     }
@@ -768,11 +771,11 @@ async fn with_retries(
 
 /// Whether a failed promotion is worth retrying, because the node is lagging or the leader is changing. Retrying is
 /// safe, because promoting a voter has no effect.
-fn may_catch_up(problem: &Problem) -> bool {
-    problem.kind == ProblemKind::MembershipUnsafe || may_recover(problem)
+fn is_promotion_retryable(problem: &Problem) -> bool {
+    problem.kind == ProblemKind::MembershipUnsafe || is_retryable(problem)
 }
 
-fn may_recover(problem: &Problem) -> bool {
+fn is_retryable(problem: &Problem) -> bool {
     problem.retry() != Retry::Never
 }
 
@@ -780,20 +783,20 @@ pub(super) async fn configure_validators(
     endpoints: &Endpoints,
     request: wire::ConfigureValidatorsRequest,
 ) -> Result<wire::AdminResponse, Problem> {
-    let ask = |mut admin: AdminConnection| {
+    let send = |mut admin: AdminConnection| {
         let request = request.clone();
         async move { admin.configure_validators(request).await }
     };
-    endpoints.ask(ask).await
+    endpoints.request(send).await
 }
 
 pub(super) async fn configure_provers(
     endpoints: &Endpoints,
     request: wire::ConfigureProversRequest,
 ) -> Result<wire::AdminResponse, Problem> {
-    let ask = |mut admin: AdminConnection| {
+    let send = |mut admin: AdminConnection| {
         let request = request.clone();
         async move { admin.configure_provers(request).await }
     };
-    endpoints.ask(ask).await
+    endpoints.request(send).await
 }

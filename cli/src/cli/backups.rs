@@ -12,7 +12,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use ::backup::{
     ArchiveReader, BackupJob, BackupMetrics, BackupPlan, LogRetention, PreviousRepository, RecoveryTarget, Repository,
-    RepositoryFault, RepositoryRecord, SnapshotPin, WriterClaim, recover, restorable,
+    RepositoryFault, RepositoryRecord, SnapshotPin, WriterClaim, recover, restorable_ranges,
 };
 use ::node::backup::{Backup, BackupFault, FILES_DIRECTORY, MANIFEST_FILE};
 use anyhow::anyhow;
@@ -31,7 +31,7 @@ use tls::Identity;
 use tokio::sync::watch;
 
 use super::endpoints::Endpoints;
-use super::text::{columns, size};
+use super::text::{format_columns, format_size};
 use super::{parsers, progress};
 use remote::RemoteNode;
 use reporting::Reporter;
@@ -81,17 +81,17 @@ pub(super) struct BackupsRunArguments {
     #[command(flatten)]
     place: RepositoryArguments,
     /// Interval between snapshots. A restore replays the batches that follow the snapshot
-    #[arg(long, env = "SERIATIM_BACKUP_EVERY", value_name = "TIME", default_value = "6h", value_parser = period)]
+    #[arg(long, env = "SERIATIM_BACKUP_EVERY", value_name = "TIME", default_value = "6h", value_parser = parse_period)]
     every: Duration,
     /// Interval at which new batches are copied. This is roughly the data loss in a disaster (the RPO)
-    #[arg(long, env = "SERIATIM_BACKUP_LOG_EVERY", value_name = "TIME", default_value = "10s", value_parser = period)]
+    #[arg(long, env = "SERIATIM_BACKUP_LOG_EVERY", value_name = "TIME", default_value = "10s", value_parser = parse_period)]
     log_every: Duration,
     /// Retention period: how far back a restore can go. Older backups are deleted [default: nothing is deleted]
-    #[arg(long, env = "SERIATIM_BACKUP_KEEP", value_name = "TIME", value_parser = retention)]
+    #[arg(long, env = "SERIATIM_BACKUP_KEEP", value_name = "TIME", value_parser = parse_retention)]
     keep: Option<Duration>,
     /// How long to keep the log of batches and attestations: `forever`, or a period. This makes the repository the ledger's
     /// archive, and is remembered by the repository [default: the log expires with the snapshots]
-    #[arg(long, env = "SERIATIM_BACKUP_KEEP_LOG", value_name = "TIME", value_parser = log_retention)]
+    #[arg(long, env = "SERIATIM_BACKUP_KEEP_LOG", value_name = "TIME", value_parser = parse_log_retention)]
     keep_log: Option<LogRetention>,
     /// Copy the earlier log from this repository: the one that the ledger was restored from, or one that is being replaced
     #[arg(long, env = "SERIATIM_BACKUP_CONTINUE_FROM", value_name = "REPOSITORY")]
@@ -122,7 +122,7 @@ pub(super) struct BackupsRunArguments {
 
 /// Parses a duration of at least one second. A unit is required, so that `--keep 30` is not read as seconds when days
 /// were meant.
-fn period(text: &str) -> Result<Duration, String> {
+fn parse_period(text: &str) -> Result<Duration, String> {
     let period = parsers::duration(text)?;
     if !text.contains(char::is_alphabetic) || period < Duration::from_secs(1) {
         return Err("expected at least one second, with a unit, such as 10s, 6h or 30days".to_owned());
@@ -130,18 +130,20 @@ fn period(text: &str) -> Result<Duration, String> {
     Ok(period)
 }
 
-pub(super) fn retention(text: &str) -> Result<Duration, String> {
+pub(super) fn parse_retention(text: &str) -> Result<Duration, String> {
     if text.trim().ends_with(['m', 'M']) {
         return Err("the unit is ambiguous: write min or months".to_owned());
     }
-    period(text)
+    parse_period(text)
 }
 
-pub(super) fn log_retention(text: &str) -> Result<LogRetention, String> {
+pub(super) fn parse_log_retention(text: &str) -> Result<LogRetention, String> {
     if ["forever", "for ever", "everything"].contains(&text.trim().to_ascii_lowercase().as_str()) {
         return Ok(LogRetention::Forever);
     }
-    retention(text).map(LogRetention::Period).map_err(|why| format!("{why}. To delete nothing, write `forever`"))
+    parse_retention(text)
+        .map(LogRetention::Period)
+        .map_err(|reason| format!("{reason}. To delete nothing, write `forever`"))
 }
 
 // Options for reading pruned history from the archive, in addition to the nodes.
@@ -164,10 +166,10 @@ impl ArchiveSource {
 }
 
 /// Reduces an archive error to its message, because the error catalogue's advice applies only to nodes.
-pub(super) fn archive_failed(fault: anyhow::Error) -> anyhow::Error {
-    let is_of_archive =
+pub(super) fn archive_error(fault: anyhow::Error) -> anyhow::Error {
+    let is_archive_problem =
         |it: &&Problem| matches!(it.kind, ProblemKind::StorageFailed | ProblemKind::PositionUnavailable);
-    match fault.downcast_ref::<Problem>().filter(is_of_archive) {
+    match fault.downcast_ref::<Problem>().filter(is_archive_problem) {
         Some(problem) => anyhow!(problem.message.clone()),
         None => fault,
     }
@@ -192,15 +194,15 @@ pub(super) struct RecoveryArguments {
 
 impl RecoveryArguments {
     /// Opens a plain backup, or opens and pins the selected snapshot of a repository.
-    pub(super) async fn open(&self, place: &Path) -> Result<(Backup, SnapshotPin), BackupFault> {
-        let location = place.to_string_lossy();
+    pub(super) async fn open(&self, path: &Path) -> Result<(Backup, SnapshotPin), BackupFault> {
+        let location = path.to_string_lossy();
         // Do not mistake an unrelated directory for an incomplete backup, because that error advises deleting the
         // directory.
-        let has_other_files = !place.join(MANIFEST_FILE).exists()
-            && !place.join(FILES_DIRECTORY).exists()
-            && place.read_dir().is_ok_and(|mut entries| entries.next().is_some());
-        if self.until.is_none() && self.snapshot.is_none() && !Repository::may_be_at(&location) && !has_other_files {
-            return Ok((Backup::open(place)?, SnapshotPin::default()));
+        let has_other_files = !path.join(MANIFEST_FILE).exists()
+            && !path.join(FILES_DIRECTORY).exists()
+            && path.read_dir().is_ok_and(|mut entries| entries.next().is_some());
+        if self.until.is_none() && self.snapshot.is_none() && !Repository::may_exist_at(&location) && !has_other_files {
+            return Ok((Backup::open(path)?, SnapshotPin::default()));
         }
         service::telemetry::init(LogFormat::Text);
         Ok(recover(Repository::open(&location, self.key_file.as_deref()).await?, self.until, self.snapshot).await?)
@@ -209,36 +211,36 @@ impl RecoveryArguments {
 
 pub(super) async fn run(command: BackupsCommand) -> anyhow::Result<ExitCode> {
     match command {
-        BackupsCommand::List(place) => {
-            super::signals::end_by_signals();
+        BackupsCommand::List(repository_arguments) => {
+            super::signals::exit_on_signals();
             service::telemetry::init(LogFormat::Text);
-            list(&place).await.map_err(|fault| failed(fault.into(), place.json))?;
+            list(&repository_arguments).await.map_err(|fault| backup_error(fault.into(), repository_arguments.json))?;
             Ok(ExitCode::SUCCESS)
         }
         BackupsCommand::Find(arguments) => {
-            super::signals::end_by_signals();
+            super::signals::exit_on_signals();
             service::telemetry::init(LogFormat::Text);
             Box::pin(arguments.run())
                 .await
-                .map_err(archive_failed)
+                .map_err(archive_error)
                 .inspect_err(|fault| super::trust::print_fault(fault, arguments.place.json))?;
             Ok(ExitCode::SUCCESS)
         }
         BackupsCommand::Run(arguments) => {
             let (once, claim) = (arguments.once, OnceLock::new());
             let backing_up = Box::pin(back_up(*arguments, &claim));
-            let ended = if once {
-                super::signals::until_stopped(backing_up).await
+            let result = if once {
+                super::signals::run_until_signal(backing_up).await
             } else {
                 tokio::select! {
-                    ended = backing_up => ended,
-                    () = super::signals::asked_to_stop(false) => Ok(ExitCode::SUCCESS),
+                    result = backing_up => result,
+                    () = super::signals::stop_requested(false) => Ok(ExitCode::SUCCESS),
                 }
             };
             if let Some(claim) = claim.into_inner() {
                 claim.release().await;
             }
-            ended
+            result
         }
     }
 }
@@ -247,7 +249,7 @@ pub(super) async fn run(command: BackupsCommand) -> anyhow::Result<ExitCode> {
 /// cancellation.
 async fn back_up(arguments: BackupsRunArguments, claim: &OnceLock<WriterClaim>) -> anyhow::Result<ExitCode> {
     let BackupsRunArguments {
-        place,
+        place: repository_arguments,
         every,
         log_every,
         keep,
@@ -261,15 +263,18 @@ async fn back_up(arguments: BackupsRunArguments, claim: &OnceLock<WriterClaim>) 
         log_format,
         endpoints,
     } = arguments;
-    let explained = |fault: RepositoryFault| failed(fault.into(), place.json);
-    service::telemetry::init(if place.json { LogFormat::Json } else { log_format });
+    let to_error = |fault: RepositoryFault| backup_error(fault.into(), repository_arguments.json);
+    service::telemetry::init(if repository_arguments.json { LogFormat::Json } else { log_format });
     let access = endpoints.access()?;
     let nodes: Vec<_> =
-        access.addresses.iter().map(|address| RemoteNode::at(&access, address)).collect::<Result<_, _>>()?;
+        access.addresses.iter().map(|address| RemoteNode::connect(&access, address)).collect::<Result<_, _>>()?;
     let record = RepositoryRecord { state_dir: state_dir.as_deref(), accept_lost: accept_lost.as_deref() };
-    let repository = record.open_or_create(&place.repository, place.key_file.as_deref()).await.map_err(explained)?;
-    let keep_log = keep_log.or(repository.log_retention().await.map_err(explained)?);
-    let key_file = previous_key_file.or(place.key_file.clone()).filter(|file| file != Path::new("none"));
+    let repository = record
+        .open_or_create(&repository_arguments.repository, repository_arguments.key_file.as_deref())
+        .await
+        .map_err(to_error)?;
+    let keep_log = keep_log.or(repository.log_retention().await.map_err(to_error)?);
+    let key_file = previous_key_file.or(repository_arguments.key_file.clone()).filter(|file| file != Path::new("none"));
     let previous =
         continue_from.filter(|location| !location.is_empty()).map(|location| PreviousRepository { location, key_file });
     anyhow::ensure!(
@@ -277,51 +282,51 @@ async fn back_up(arguments: BackupsRunArguments, claim: &OnceLock<WriterClaim>) 
         "the copied log would expire with the snapshots: use --continue-from together with --keep-log"
     );
     anyhow::ensure!(
-        previous.as_ref().is_none_or(
-            |previous| std::path::absolute(&previous.location).ok() != std::path::absolute(&place.repository).ok()
-        ),
+        previous.as_ref().is_none_or(|previous| std::path::absolute(&previous.location).ok()
+            != std::path::absolute(&repository_arguments.repository).ok()),
         "a repository cannot continue itself: back up into a new one, and name the old one with --continue-from"
     );
-    let plan = BackupPlan { snapshot_interval: every, log_interval: log_every, keep, keep_log };
+    let plan =
+        BackupPlan { snapshot_interval: every, log_interval: log_every, retention: keep, log_retention: keep_log };
     let job = BackupJob::new(repository.clone(), nodes, Arc::new(SystemClock), plan);
-    let mut taken = WriterClaim::take(repository.clone()).await;
+    let mut acquired = WriterClaim::acquire(repository.clone()).await;
     // Full storage may refuse even the claim. No other writer is running, because that is checked first.
-    if taken.as_ref().is_err_and(RepositoryFault::is_full) {
-        job.free_space().await.map_err(explained)?;
-        taken = WriterClaim::take(repository.clone()).await;
+    if acquired.as_ref().is_err_and(RepositoryFault::is_full) {
+        job.free_space().await.map_err(to_error)?;
+        acquired = WriterClaim::acquire(repository.clone()).await;
     }
-    let taken = taken.map_err(explained)?;
-    let job = job.under(claim.get_or_init(|| taken)).continuing(previous);
+    let acquired = acquired.map_err(to_error)?;
+    let job = job.with_claim(claim.get_or_init(|| acquired)).with_previous_repository(previous);
     if !once {
-        let (health, routes) = monitor(&repository, job.metrics(), access.tls.clone())?;
+        let (health, routes) = start_health_monitor(&repository, job.metrics(), access.tls.clone())?;
         let server = HttpServer::serve(http_listen, routes, None).await?;
-        tracing::info!(repository = place.repository, encrypted = place.key_file.is_some(), http = %server.address(), "backing up");
+        tracing::info!(repository = repository_arguments.repository, encrypted = repository_arguments.key_file.is_some(), http = %server.address(), "backing up");
         let reporter = Reporter { access, metrics: job.metrics(), contents: job.contents(), health: Some(health) };
         // Both futures run until the job fails, and both are safe to cancel.
         let Err(fault) = tokio::select! {
-            ended = job.run() => ended,
+            result = job.run() => result,
             never = reporter.run() => match never {},
         };
-        return Err(explained(fault));
+        return Err(to_error(fault));
     }
-    let summary = job.once(&progress::backup("Taking a backup")).await.map_err(explained)?;
+    let summary = job.run_once(&progress::backup("Taking a backup")).await.map_err(to_error)?;
     Reporter { access, metrics: job.metrics(), contents: job.contents(), health: None }.report().await;
-    if place.json {
+    if repository_arguments.json {
         println!("{:#}", json!(summary));
     } else {
         println!(
             "{} has a snapshot of batch {}: {}, of which {} are new",
-            place.repository,
+            repository_arguments.repository,
             summary.batch,
-            size(summary.bytes),
-            size(summary.new_bytes)
+            format_size(summary.bytes),
+            format_size(summary.new_bytes)
         );
     }
     Ok(ExitCode::SUCCESS)
 }
 
 /// Starts the health checks, and returns them with the routes for probes and metrics.
-fn monitor(
+fn start_health_monitor(
     repository: &Repository,
     metrics: watch::Receiver<BackupMetrics>,
     tls: Option<Identity>,
@@ -346,12 +351,12 @@ fn monitor(
 }
 
 /// Formats a head's log time in the form that `--until` accepts.
-pub(super) fn time_of(head: &Head) -> String {
+pub(super) fn format_log_time(head: &Head) -> String {
     humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(head.log_time.unix_millis())).to_string()
 }
 
-async fn list(place: &RepositoryArguments) -> Result<(), RepositoryFault> {
-    let repository = place.open().await?;
+async fn list(repository_arguments: &RepositoryArguments) -> Result<(), RepositoryFault> {
+    let repository = repository_arguments.open().await?;
     let (mut rows, mut snapshots) =
         (vec![["SNAPSHOT", "LEDGER", "NODE", "BATCH", "SIZE"].map(str::to_owned).to_vec()], Vec::new());
     for snapshot in repository.snapshots().await? {
@@ -362,19 +367,21 @@ async fn list(place: &RepositoryArguments) -> Result<(), RepositoryFault> {
             manifest.cluster().to_owned(),
             origin.node.to_string(),
             snapshot.batch.to_string(),
-            size(bytes),
+            format_size(bytes),
         ]);
         snapshots
             .push(json!({ "cluster": manifest.cluster(), "origin": origin, "batch": snapshot.batch, "bytes": bytes }));
     }
-    let ranges = restorable(&repository).await?;
+    let ranges = restorable_ranges(&repository).await?;
     let (contents, restores) = (repository.inspect().await?, repository.restores().await?);
     let log = proto::convert::batch_set(&contents.log);
-    let missing = BatchSet::from(1..=log.last().max(contents.snapshot_batch).unwrap_or(0)).without(&log);
-    if place.json {
-        let moment = |head: &Head| json!({ "batch": head.batch, "time": time_of(head) });
-        let ranges: Vec<_> =
-            ranges.iter().map(|(first, last)| json!({ "from": moment(first), "to": moment(last) })).collect();
+    let missing = BatchSet::from(1..=log.last().max(contents.snapshot_batch).unwrap_or(0)).difference(&log);
+    if repository_arguments.json {
+        let recovery_point = |head: &Head| json!({ "batch": head.batch, "time": format_log_time(head) });
+        let ranges: Vec<_> = ranges
+            .iter()
+            .map(|(first, last)| json!({ "from": recovery_point(first), "to": recovery_point(last) }))
+            .collect();
         let log = json!({
             "batches": batch_ranges(&log),
             "missing": batch_ranges(&missing),
@@ -386,9 +393,9 @@ async fn list(place: &RepositoryArguments) -> Result<(), RepositoryFault> {
     } else if snapshots.is_empty() {
         println!("the repository has no complete snapshot yet");
     } else {
-        println!("{}", columns(&rows).trim_end());
+        println!("{}", format_columns(&rows).trim_end());
         const DAY_MS: u64 = 86_400_000;
-        let kept = match (contents.is_archive, contents.keep_log_ms) {
+        let retention_text = match (contents.is_archive, contents.keep_log_ms) {
             (false, _) => "as long as the snapshots".to_owned(),
             (true, None) => "forever".to_owned(),
             (true, Some(keep_ms)) if keep_ms > DAY_MS && keep_ms % DAY_MS == 0 => {
@@ -396,8 +403,8 @@ async fn list(place: &RepositoryArguments) -> Result<(), RepositoryFault> {
             }
             (true, Some(keep_ms)) => format!("for {}", humantime::format_duration(Duration::from_millis(keep_ms))),
         };
-        let lacks = if missing.is_empty() { String::new() } else { format!("; it lacks {missing}") };
-        let line = format!("log: {log}, kept {kept}{lacks}");
+        let missing_text = if missing.is_empty() { String::new() } else { format!("; it lacks {missing}") };
+        let line = format!("log: {log}, kept {retention_text}{missing_text}");
         // Unless the repository is an archive, keep this line off standard output, because scripts may count the lines.
         if contents.is_archive {
             println!("{line}")
@@ -409,9 +416,9 @@ async fn list(place: &RepositoryArguments) -> Result<(), RepositoryFault> {
             println!(
                 "restorable: from batch {} ({}) to batch {} ({})",
                 first.batch,
-                time_of(first),
+                format_log_time(first),
                 last.batch,
-                time_of(last)
+                format_log_time(last)
             );
         }
     }
@@ -429,7 +436,7 @@ pub(super) fn restore_line(restore: &ArchivedRestore) -> String {
 }
 
 /// Converts a fault to the error of a command. With `--json`, also prints it as JSON to standard output.
-pub(crate) fn failed(fault: BackupFault, as_json: bool) -> anyhow::Error {
+pub(crate) fn backup_error(fault: BackupFault, as_json: bool) -> anyhow::Error {
     if as_json {
         println!("{:#}", json!({ "fault": fault.name(), "message": fault.to_string() }));
     }

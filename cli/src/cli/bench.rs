@@ -30,10 +30,10 @@ pub struct ReportArguments {
 
 impl ReportArguments {
     /// Writes the requested files.
-    pub fn write(&self, json: &str, page: impl FnOnce() -> String) -> anyhow::Result<()> {
-        let beside = || self.report.as_ref().map(|report| report.with_extension("html"));
-        if let Some(file) = self.html.clone().or_else(beside) {
-            output::page(&file, &page())?;
+    pub fn write(&self, json: &str, render_html: impl FnOnce() -> String) -> anyhow::Result<()> {
+        let default_html_path = || self.report.as_ref().map(|report| report.with_extension("html"));
+        if let Some(file) = self.html.clone().or_else(default_html_path) {
+            output::write_html(&file, &render_html())?;
         }
         if let Some(file) = &self.report {
             output::write(file, json)?;
@@ -88,6 +88,6 @@ pub(crate) async fn run(command: BenchCommand) -> anyhow::Result<ExitCode> {
         | BenchCommand::Endurance(_)
         | BenchCommand::Compare(_)
         | BenchCommand::Prove(_)
-        | BenchCommand::Micro(_) => harness::run_there(),
+        | BenchCommand::Micro(_) => harness::exec_harness(),
     }
 }

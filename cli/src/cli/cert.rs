@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, value_parser};
-use tls::{Authority, LOCAL_NAMES, Role, own_name};
+use tls::{Authority, LOCAL_NAMES, Role, default_subject};
 
 const DAY: Duration = Duration::from_secs(86_400);
 
@@ -73,8 +73,8 @@ pub(crate) struct IssueArguments {
 pub(crate) fn run(command: CertCommand) -> anyhow::Result<ExitCode> {
     match command {
         CertCommand::Authority(AuthorityArguments { directory }) => {
-            let authority = Authority::open_or_make(&directory)?;
-            println!("{}", authority.certificate().display());
+            let authority = Authority::open_or_create(&directory)?;
+            println!("{}", authority.certificate_path().display());
             eprintln!(
                 "the private key ca.key in the same directory can issue certificates for any role: do not store \
                  it on the cluster's machines"
@@ -92,8 +92,8 @@ fn issue(arguments: &IssueArguments) -> anyhow::Result<()> {
     let default_name = uri.trim_start_matches(Role::URI_PREFIX).replace('/', "-");
     let file_name = file.as_ref().unwrap_or(&default_name);
     let authority = Authority::open(authority)?;
-    let subject = subject.clone().unwrap_or_else(|| own_name(*role));
-    let mut issued = authority.issue_to(&subject, *role, name, DAY * *days, directory, file_name)?;
+    let subject = subject.clone().unwrap_or_else(|| default_subject(*role));
+    let mut issued = authority.issue_with_subject(&subject, *role, name, DAY * *days, directory, file_name)?;
     if out.is_some() {
         issued.files.authority = authority.copy_to(directory)?;
     }

@@ -30,9 +30,9 @@ impl CompletionsArguments {
 }
 
 pub(crate) fn run(arguments: &CompletionsArguments) -> anyhow::Result<ExitCode> {
-    if harness::is_here() {
+    if harness::is_installed() {
         // Delegate to the test harness, which also knows the options of its own commands.
-        return harness::run_there();
+        return harness::exec_harness();
     }
     arguments.print(command_tree());
     Ok(ExitCode::SUCCESS)

@@ -19,7 +19,7 @@ use client::{Access, Client};
 use launcher::{LocalCluster, LocalOptions, healthy_validators};
 use tokio::time::sleep;
 
-use super::{fresh_run, output, parsers, progress, view};
+use super::{output, parsers, progress, random_run_id, view};
 
 /// Run a cluster under load, kill its leader, and prove that nothing was lost
 ///
@@ -79,23 +79,23 @@ pub(crate) async fn run(arguments: DemoArguments) -> anyhow::Result<ExitCode> {
     if let Some(DemoCommand::Day(arguments)) = &arguments.other {
         return day::run(arguments).await;
     }
-    let mut stopping = std::pin::pin!(super::signals::asked_to_stop(false));
+    let mut stop_signal = std::pin::pin!(super::signals::stop_requested(false));
     let (cluster, trust, report) = tokio::select! {
         finished = Box::pin(demonstrate(&arguments)) => finished?,
         // Cancelling the demo stops and removes its cluster.
-        () = &mut stopping => return Ok(super::signals::interrupted()),
+        () = &mut stop_signal => return Ok(super::signals::report_interrupted()),
     };
-    output::report(&report, arguments.report.as_deref(), arguments.json)?;
+    output::emit_report(&report, arguments.report.as_deref(), arguments.json)?;
     if arguments.keep {
         super::dev::print_addresses(&cluster);
         super::dev::print_verification(&cluster, &trust, None);
-        stopping.await;
+        stop_signal.await;
     }
     cluster.stop().await?;
-    if !arguments.json && report.is_good() {
-        print_next();
+    if !arguments.json && report.has_passed() {
+        print_next_steps();
     }
-    Ok(if report.is_good() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if report.has_passed() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 async fn demonstrate(arguments: &DemoArguments) -> anyhow::Result<(LocalCluster, TrustFile, Report)> {
@@ -108,7 +108,7 @@ async fn demonstrate(arguments: &DemoArguments) -> anyhow::Result<(LocalCluster,
         validators: usize::from(arguments.validators),
         provers: usize::from(arguments.provers),
         name: "demo".to_owned(),
-        usual_ports: false,
+        prefers_default_ports: false,
         directory: None,
         tls: false,
     };
@@ -118,37 +118,37 @@ async fn demonstrate(arguments: &DemoArguments) -> anyhow::Result<(LocalCluster,
         pairs: arguments.pairs,
         steps: SettlementSteps::Two,
         settlements_per_transaction: arguments.settlements_per_tx,
-        hot: false,
-        policies: None,
-        run: fresh_run(),
+        has_hot_party: false,
+        policy_algorithm: None,
+        run_id: random_run_id(),
     };
     let client = trading_client(&cluster)?;
     let arrivals = AttestationTimes::default();
-    let timing = tokio::spawn(arrivals.clone().watch(cluster.client()?));
+    let attestation_watcher = tokio::spawn(arrivals.clone().watch(cluster.client()?));
     eprintln!("Issuing cash and bonds to {} parties", 2 * arguments.pairs);
     let market = Market::open(&client, trade).await?;
     let mut trust = super::dev::write_trust(&cluster).await?;
-    let length = Duration::from_secs(arguments.seconds);
-    let drawing = tokio::spawn(view::draw(cluster.access(), Arc::clone(&meter), Some(length)));
+    let duration = Duration::from_secs(arguments.seconds);
+    let drawing = tokio::spawn(view::draw(cluster.access(), Arc::clone(&meter), Some(duration)));
     let stop = Arc::new(AtomicBool::new(false));
-    let trading = trade_through_crash(&mut cluster, market, Arc::clone(&meter), length, &stop);
+    let trading = trade_through_crash(&mut cluster, market, Arc::clone(&meter), duration, &stop);
     let racing = async { Ok(races::run(&client, &stop).await) };
-    let ((mut traded, faults), races) = tokio::try_join!(trading, racing)?;
+    let ((mut summary, faults), races) = tokio::try_join!(trading, racing)?;
     drawing.abort();
     match races {
-        Ok(races) => races.add_to(&mut traded),
-        Err(fault) => traded.problems.push(format!("{fault:#}")),
+        Ok(races) => races.add_to(&mut summary),
+        Err(fault) => summary.problems.push(format!("{fault:#}")),
     }
 
     let mut report =
         Report { workload: "demo".to_owned(), faults, quick_build: bench::IS_QUICK_BUILD, ..Report::default() };
     report.validators = healthy_validators(&cluster.access()).await;
-    meter.fill(&mut report, traded.elapsed.as_secs_f64());
-    audit_end_state(&cluster, &traded, &mut report).await?;
+    meter.fill_report(&mut report, summary.elapsed.as_secs_f64());
+    audit_end_state(&cluster, &summary, &mut report).await?;
     if !cluster.prover_keys().is_empty() {
         audit_proofs(&client, cluster.prover_keys(), None, &arrivals, progress::proofs(), &mut report).await;
     }
-    timing.abort();
+    attestation_watcher.abort();
     match trust.update(&client, Acceptance::default()).await {
         Ok(update) => eprintln!(
             "No fork or rollback: the log still contains batch {}, which the trust file recorded before the crash",
@@ -160,18 +160,18 @@ async fn demonstrate(arguments: &DemoArguments) -> anyhow::Result<(LocalCluster,
 }
 
 /// Suggests commands to try next, with the binary's path as the user typed it.
-fn print_next() {
-    let program = std::env::args().next().unwrap_or_else(|| launcher::binaries::PRODUCT_BINARY.to_owned());
+fn print_next_steps() {
+    let binary = std::env::args().next().unwrap_or_else(|| launcher::binaries::PRODUCT_BINARY.to_owned());
     super::bench::warn_of_quick_build();
     println!("\nTry next:");
-    for (command, what) in [
+    for (command, description) in [
         ("dev", "run a local cluster for the quickstart"),
         ("demo day", "simulate a settlement day with matching and netting, and serve the web UI"),
         ("demo --keep", "repeat this demo and leave the cluster running"),
         ("bench load", "measure settlement throughput on this machine"),
         ("--help", "list all commands"),
     ] {
-        println!("  {program} {command:<12} {what}");
+        println!("  {binary} {command:<12} {description}");
     }
 }
 
@@ -180,41 +180,41 @@ async fn trade_through_crash(
     cluster: &mut LocalCluster,
     market: Market,
     meter: Arc<Meter>,
-    length: Duration,
+    duration: Duration,
     stop: &Arc<AtomicBool>,
 ) -> anyhow::Result<(TradingSummary, Vec<String>)> {
     let connections: Vec<Client> =
         (0..cluster.endpoints().len()).map(|_| trading_client(cluster)).collect::<Result<_, _>>()?;
     let trading = tokio::spawn({
         let stop = Arc::clone(stop);
-        async move { market.trade(&connections, meter, stop).await }
+        async move { market.run_closed_loop(&connections, meter, stop).await }
     });
     let mut faults = Vec::new();
-    sleep(length / 2).await;
+    sleep(duration / 2).await;
     let leader = cluster.leader().await;
     if let Some(leader) = leader {
-        cluster.kill(leader).await;
+        cluster.kill_node(leader).await;
         faults.push(format!("node {} (leader) killed with SIGKILL", leader + 1));
     }
-    sleep(length / 4).await;
+    sleep(duration / 4).await;
     if let Some(leader) = leader {
-        cluster.restart(leader)?;
+        cluster.restart_node(leader)?;
         faults.push(format!("node {} restarted", leader + 1));
     }
-    sleep(length / 4).await;
+    sleep(duration / 4).await;
     stop.store(true, Ordering::Relaxed);
     Ok((trading.await?, faults))
 }
 
 /// Adds the audit of the end state to the report.
-async fn audit_end_state(cluster: &LocalCluster, traded: &TradingSummary, report: &mut Report) -> anyhow::Result<()> {
-    report.unknown = traded.unknown;
-    report.problems.extend(traded.problems.iter().cloned());
+async fn audit_end_state(cluster: &LocalCluster, summary: &TradingSummary, report: &mut Report) -> anyhow::Result<()> {
+    report.unknown = summary.unknown_outcomes;
+    report.problems.extend(summary.problems.iter().cloned());
     if report.faults.len() < 2 && report.workload == "demo" {
         report.problems.push("no leader was found to kill".to_owned());
     }
-    let nodes = single_clients(&cluster.access())?;
-    let expected = ExpectedState { acknowledged: &traded.acknowledged, supply: &traded.supply };
+    let nodes = per_node_clients(&cluster.access())?;
+    let expected = ExpectedState { acknowledged: &summary.acknowledged, supply: &summary.supply };
     audit(&nodes, &expected, &progress::audit(), report).await;
     Ok(())
 }
@@ -223,7 +223,7 @@ async fn audit_end_state(cluster: &LocalCluster, traded: &TradingSummary, report
 ///
 /// # Errors
 /// If an address is invalid.
-pub fn single_clients(nodes: &Access) -> anyhow::Result<Vec<Client>> {
+pub fn per_node_clients(nodes: &Access) -> anyhow::Result<Vec<Client>> {
     Ok(nodes.each().map(|node| node.client().connect()).collect::<Result<_, _>>()?)
 }
 

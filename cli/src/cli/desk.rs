@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use service::health::ProcessHealth;
 use service::http::HttpServer;
-use service::identity;
+use service::load_tls_identity;
 use service::settings::{AddressList, ConfigFault, LogFormat, tls_files};
 use tls::{Files, Role};
 
@@ -150,26 +150,32 @@ impl TryFrom<DeskSettings> for DeskConfig {
 
     fn try_from(settings: DeskSettings) -> Result<Self, ConfigFault> {
         let data_dir = settings.data_dir.unwrap_or_else(|| DEFAULT_DATA_DIR.into());
-        let given = settings.endpoints.iter().flat_map(AddressList::as_slice).map(|node| node.as_str().to_owned());
-        let given: Vec<String> = given.collect();
-        let of_asset = |text: &str| {
+        let configured_endpoints =
+            settings.endpoints.iter().flat_map(AddressList::as_slice).map(|node| node.as_str().to_owned());
+        let configured_endpoints: Vec<String> = configured_endpoints.collect();
+        let parse_asset_strategy = |text: &str| {
             let syntax =
                 || ConfigFault::Settings(format!("--asset-strategies: expected ASSET=STRATEGY, found {text:?}"));
-            let (asset, named) = text.split_once('=').ok_or_else(syntax)?;
-            Ok((asset.trim().to_owned(), strategy(named)?))
+            let (asset, strategy_name) = text.split_once('=').ok_or_else(syntax)?;
+            Ok((asset.trim().to_owned(), parse_strategy(strategy_name)?))
         };
-        let by_asset =
-            list_items(service::settings::unquoted(settings.asset_strategies.as_deref().unwrap_or_default()))
-                .into_iter();
+        let by_asset = split_asset_strategies(service::settings::trim_quotes(
+            settings.asset_strategies.as_deref().unwrap_or_default(),
+        ))
+        .into_iter();
         let strategies = StrategyChoice {
-            usual: strategy(settings.strategy.as_deref().unwrap_or(DEFAULT_STRATEGY))?,
-            by_asset: by_asset.map(of_asset).collect::<Result<_, ConfigFault>>()?,
+            default_strategy: parse_strategy(settings.strategy.as_deref().unwrap_or(DEFAULT_STRATEGY))?,
+            by_asset: by_asset.map(parse_asset_strategy).collect::<Result<_, ConfigFault>>()?,
         };
         Ok(Self {
             cluster: settings.cluster,
             trust: settings.trust,
             accept_lost: settings.accept_lost,
-            endpoints: if given.is_empty() { LOCAL_NODES.map(str::to_owned).into() } else { given },
+            endpoints: if configured_endpoints.is_empty() {
+                LOCAL_NODES.map(str::to_owned).into()
+            } else {
+                configured_endpoints
+            },
             http_listen: settings.http_listen.unwrap_or((Ipv4Addr::LOCALHOST, DEFAULT_PORT).into()),
             tls: tls_files(settings.tls_ca, settings.tls_certificate, settings.tls_key)?,
             log_format: settings.log_format.unwrap_or_default(),
@@ -191,16 +197,16 @@ impl TryFrom<DeskSettings> for DeskConfig {
 }
 
 /// The items of `--asset-strategies`. A comma between `@` and `=` belongs to the issuer's name.
-fn list_items(list: &str) -> Vec<&str> {
+fn split_asset_strategies(list: &str) -> Vec<&str> {
     let mut is_in_name = false;
-    let ends_item = move |sign: char| {
-        is_in_name = sign == '@' || (is_in_name && sign != '=');
-        sign == ',' && !is_in_name
+    let ends_item = move |character: char| {
+        is_in_name = character == '@' || (is_in_name && character != '=');
+        character == ',' && !is_in_name
     };
     list.split(ends_item).filter(|item| !item.trim().is_empty()).collect()
 }
 
-fn strategy(text: &str) -> Result<StrategyConfig, ConfigFault> {
+fn parse_strategy(text: &str) -> Result<StrategyConfig, ConfigFault> {
     text.trim().parse().map_err(|fault| ConfigFault::Settings(format!("{fault}")))
 }
 
@@ -216,9 +222,9 @@ impl DeskArgs {
             None => {}
         }
         let Some(config) = self.role.config::<DeskConfig>()? else { return Ok(ExitCode::SUCCESS) };
-        role::observe("desk", config.log_format);
-        let stopping = super::signals::asked_to_stop(self.role.attached);
-        let tls = identity(config.tls.as_ref(), Role::Desk, config.http_listen)?;
+        role::init_telemetry("desk", config.log_format);
+        let stop_signal = super::signals::stop_requested(self.role.attached);
+        let tls = load_tls_identity(config.tls.as_ref(), Role::Desk, config.http_listen)?;
         let mut client = Access { addresses: config.endpoints, tls: tls.clone() }
             .client()
             .contact(CONTACT_TIMEOUT)
@@ -228,19 +234,19 @@ impl DeskArgs {
         }
         let trust = config.trust.map(TrustFile::open).transpose()?;
         if let Some(file) = &trust {
-            super::trust::check_name(file.trust(), config.cluster.as_deref().map(str::trim))?;
+            super::trust::check_ledger_name(file.trust(), config.cluster.as_deref().map(str::trim))?;
             client = client.ledger(file.trust().cluster());
         }
         let (token_file, data_dir) = (config.options.token_file.clone(), config.options.data_dir.clone());
         pkcs11::set_fallback_directory(data_dir.clone());
         let options = DeskOptions { new_journal: self.new_journal, ..config.options };
         let desk = Desk::open_unless_state_is_lost(client.connect()?, options, config.accept_lost.as_deref())?;
-        config.locations.note_in(&data_dir)?;
+        config.locations.record_in(&data_dir)?;
         if let Some(file) = trust {
-            desk.trust(file);
+            desk.set_trust_file(file);
         }
         if self.same_ledger {
-            desk.vouch_for_ledger();
+            desk.assume_same_ledger();
         }
         let process = ProcessHealth::new(tls.clone());
         process.watch_directory(&data_dir, &["access", "outbox"])?;
@@ -248,10 +254,10 @@ impl DeskArgs {
         drop(tokio::spawn(health.clone().log_changes()));
         let server = HttpServer::serve(config.http_listen, desk.router_with_health(health), tls.as_ref()).await?;
         let (http, scheme) = (server.address(), if tls.is_some() { "https" } else { "http" });
-        let announced = async {
+        let announce_ready = async {
             desk.until_started().await;
             if self.whole_journal {
-                desk.vouch_for_journal().await?;
+                desk.assume_journal_complete().await?;
             }
             tracing::info!(page = %format!("{scheme}://{http}/"), token = %token_file.display(), "serving");
             if self.role.ready_json {
@@ -263,16 +269,16 @@ impl DeskArgs {
         };
         // Run the desk in a separate task, so that requests in flight at shutdown still get their responses.
         let mut running = tokio::spawn(Arc::clone(&desk).run());
-        let ended = tokio::select! {
+        let result = tokio::select! {
             biased;
             fault = &mut running => Err(fault?.into()),
-            failed = announced => failed,
-            () = stopping => Ok(()),
+            failed = announce_ready => failed,
+            () = stop_signal => Ok(()),
         };
         desk.stop();
         server.stop().await;
-        ended?;
-        desk.keep_last_proofs().await;
+        result?;
+        desk.store_final_proofs().await;
         tracing::info!("stopped");
         Ok(ExitCode::SUCCESS)
     }
@@ -282,7 +288,7 @@ impl DeskArgs {
 mod tests {
     #[test]
     fn the_issuer_of_an_asset_with_a_strategy_may_have_a_comma() {
-        let items = super::list_items("USD@Brown, Smith & Co.=shards:16:50,BOND=serial,");
+        let items = super::split_asset_strategies("USD@Brown, Smith & Co.=shards:16:50,BOND=serial,");
         assert_eq!(items, ["USD@Brown, Smith & Co.=shards:16:50", "BOND=serial"]);
     }
 }

@@ -29,7 +29,7 @@ use super::endpoints::{LOCAL_NODES, WAIT_MESSAGE_DELAY};
 use super::http::{ServerTrust, get};
 use super::signals::EXIT_INTERRUPTED;
 use super::trust::TRUST_FILE;
-use super::{fresh_run, progress, view};
+use super::{progress, random_run_id, view};
 
 /// How long the desk or a prover may take to catch up with an existing ledger.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -105,7 +105,7 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
         validators: usize::from(arguments.validators),
         provers: usize::from(arguments.provers),
         name: arguments.cluster,
-        usual_ports: true,
+        prefers_default_ports: true,
         directory: arguments.data_dir,
         tls: arguments.tls || arguments.private,
     };
@@ -115,10 +115,10 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
         );
     }
     // Listen for signals before starting the cluster, because the user may interrupt the start-up too.
-    let mut stopping = tokio::spawn(super::signals::asked_to_stop(false));
+    let mut stop_signal = tokio::spawn(super::signals::stop_requested(false));
     let mut cluster = tokio::select! {
-        started = LocalCluster::start_across(&options, &arguments.topology) => started?,
-        _asked = &mut stopping => return Ok(ExitCode::from(EXIT_INTERRUPTED)),
+        started = LocalCluster::start_across_sites(&options, &arguments.topology) => started?,
+        _signal = &mut stop_signal => return Ok(ExitCode::from(EXIT_INTERRUPTED)),
     };
     // A ledger in a persistent data directory may already be private from an earlier run.
     let auditor = match arguments.private || (options.tls && cluster.client()?.is_private().await?) {
@@ -127,8 +127,8 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
     };
     if arguments.governors {
         tokio::select! {
-            governed = cluster.govern() => governed?,
-            _asked = &mut stopping => return Ok(ExitCode::from(EXIT_INTERRUPTED)),
+            governed = cluster.enable_governance() => governed?,
+            _signal = &mut stop_signal => return Ok(ExitCode::from(EXIT_INTERRUPTED)),
         }
     }
     let node_keys = node_keys(&cluster).await?;
@@ -140,17 +140,17 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
         desk.inspect_err(|fault| eprintln!("The web UI is unavailable because the desk did not start: {fault}")).ok();
     tokio::select! {
         () = wait_for_desk_and_provers(&cluster, desk.as_ref()) => {}
-        _asked = &mut stopping => return Ok(ExitCode::from(EXIT_INTERRUPTED)),
+        _signal = &mut stop_signal => return Ok(ExitCode::from(EXIT_INTERRUPTED)),
     }
     if arguments.example {
         tokio::select! {
-            added = example::add(&cluster, desk.as_ref(), &trust) => added.context("cannot create the example parties")?,
-            _asked = &mut stopping => return Ok(ExitCode::from(EXIT_INTERRUPTED)),
+            added = example::create_parties(&cluster, desk.as_ref(), &trust) => added.context("cannot create the example parties")?,
+            _signal = &mut stop_signal => return Ok(ExitCode::from(EXIT_INTERRUPTED)),
         }
     }
     let mut footer = String::new();
     if arguments.json {
-        let mut addresses = addresses(&cluster, &node_keys, &trust, desk.as_ref());
+        let mut addresses = addresses_json(&cluster, &node_keys, &trust, desk.as_ref());
         addresses["auditor_tls_flags"] = auditor.into();
         println!("{addresses}");
     } else {
@@ -163,14 +163,14 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
         if arguments.example {
             println!("alice has USD and bob has BOND. Their keys are saved in {}", example::KEY_DIRECTORY);
         }
-        let kills: Vec<_> =
+        let kill_commands: Vec<_> =
             cluster.node_process_ids().map(|(node, id)| format!("`kill -9 {id}` for node {node}")).collect();
-        println!("to see a failover, run `seriatim status --watch` and kill the leader: {}", kills.join(", "));
+        println!("to see a failover, run `seriatim status --watch` and kill the leader: {}", kill_commands.join(", "));
         println!("each node serves its API documentation at /docs/");
         print_endpoint_advice(&cluster);
         print_verification(&cluster, &trust, auditor);
         if let Some(desk) = &desk {
-            footer = format!("open {}\n", desk.page);
+            footer = format!("open {}\n", desk.web_ui_url);
         }
         // In a terminal, the web UI's URL is instead drawn as the last line, below the cluster view.
         if !(std::io::stdout().is_terminal() && std::io::stderr().is_terminal()) {
@@ -185,35 +185,35 @@ pub(crate) async fn run(arguments: DevArguments) -> anyhow::Result<ExitCode> {
             pairs: arguments.pairs,
             steps: SettlementSteps::Two,
             settlements_per_transaction: 1,
-            hot: false,
-            policies: None,
-            run: fresh_run(),
+            has_hot_party: false,
+            policy_algorithm: None,
+            run_id: random_run_id(),
         };
         let market = tokio::select! {
             market = Market::open(&client, trade) => market?,
-            _asked = &mut stopping => {
+            _signal = &mut stop_signal => {
                 eprintln!("Stopping");
                 cluster.stop().await?;
                 return Ok(ExitCode::SUCCESS);
             }
         };
         let (meter, stop) = (Arc::clone(&meter), Arc::clone(&stop));
-        Some(tokio::spawn(async move { market.trade(&[client], meter, stop).await }))
+        Some(tokio::spawn(async move { market.run_closed_loop(&[client], meter, stop).await }))
     } else {
         None
     };
-    let drawing = tokio::spawn(view::draw_above(footer, cluster.access(), meter, None));
-    stopping.await?;
+    let drawing = tokio::spawn(view::draw_with_footer(footer, cluster.access(), meter, None));
+    stop_signal.await?;
     drawing.abort();
     eprintln!("Stopping");
     stop.store(true, Ordering::Relaxed);
     if let Some(trading) = trading {
-        let traded = trading.await?;
-        traded.problems.iter().for_each(|problem| eprintln!("{problem}"));
+        let summary = trading.await?;
+        summary.problems.iter().for_each(|problem| eprintln!("{problem}"));
     }
-    let proved = verify_proofs(&cluster).await;
+    let verification = verify_proofs(&cluster).await;
     cluster.stop().await?;
-    proved?;
+    verification?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -223,7 +223,7 @@ async fn wait_for_desk_and_provers(cluster: &LocalCluster, desk: Option<&LocalDe
     let access = cluster.access();
     let trust = access.tls.as_ref().map_or(ServerTrust::Plaintext, ServerTrust::AnyClusterServer);
     let provers = cluster.prover_endpoints().into_iter().map(|address| ("prover", address));
-    for (role, address) in provers.chain(desk.map(|desk| ("desk", desk.http.clone()))) {
+    for (role, address) in provers.chain(desk.map(|desk| ("desk", desk.http_address.clone()))) {
         if let Err(fault) = wait_until_ready(trust, role, &address).await {
             eprintln!("WARNING: the {role} is not ready ({fault}). See its log in {}", cluster.directory().display());
         }
@@ -238,7 +238,7 @@ async fn wait_until_ready(trust: ServerTrust<'_>, role: &str, address: &str) -> 
         let reason = match response.context("it did not respond")? {
             Ok((status, _)) if status.is_success() => return Ok(()),
             Ok((_, reason)) => String::from_utf8_lossy(&reason).into_owned(),
-            Err(fault) if is_refused(address).await => return Err(fault.context("it has exited")),
+            Err(fault) if is_connection_refused(address).await => return Err(fault.context("it has exited")),
             Err(fault) => format!("{fault:#}"),
         };
         anyhow::ensure!(started.elapsed() + READY_POLL_INTERVAL < READY_TIMEOUT, reason);
@@ -250,7 +250,7 @@ async fn wait_until_ready(trust: ServerTrust<'_>, role: &str, address: &str) -> 
     }
 }
 
-async fn is_refused(address: &str) -> bool {
+async fn is_connection_refused(address: &str) -> bool {
     TcpStream::connect(address).await.is_err_and(|fault| fault.kind() == ErrorKind::ConnectionRefused)
 }
 
@@ -264,7 +264,7 @@ async fn verify_proofs(cluster: &LocalCluster) -> anyhow::Result<()> {
     let client = cluster.client()?;
     let read = tokio::time::timeout(MAJORITY_TIMEOUT, client.position(client::Consistency::Linearizable)).await;
     read.context("the proofs were not verified, because no majority of the nodes responds")??;
-    let start = replay_start(cluster, &client).await?;
+    let start = starting_checkpoint(cluster, &client).await?;
     if let Some(start) = &start {
         let first = start.frontier().batch + 1;
         eprintln!(
@@ -286,7 +286,7 @@ async fn verify_proofs(cluster: &LocalCluster) -> anyhow::Result<()> {
 
 /// Returns the newest prover checkpoint from which verification can start, or `None` if the ledger still has its first
 /// batch.
-async fn replay_start(cluster: &LocalCluster, client: &Client) -> anyhow::Result<Option<Replay>> {
+async fn starting_checkpoint(cluster: &LocalCluster, client: &Client) -> anyhow::Result<Option<Replay>> {
     let earliest = match client.evidence(1).await {
         Err(problem) if problem.kind == ProblemKind::PositionUnavailable => problem.earliest_batch.unwrap_or_default(),
         Ok(_) | Err(_) => return Ok(None),
@@ -298,12 +298,12 @@ async fn replay_start(cluster: &LocalCluster, client: &Client) -> anyhow::Result
     for address in cluster.prover_endpoints() {
         let (status, bytes) = get(trust, &address, "/v1/replay-copy").await?;
         if status.is_success() {
-            let replay = ReplayCheckpoint::from_bytes(&bytes)?.replay(identity.cluster, client.nonce())?;
+            let replay = ReplayCheckpoint::from_bytes(&bytes)?.restore(identity.cluster, client.nonce())?;
             newest = newest.filter(|newest| newest.frontier().batch >= replay.frontier().batch).or(Some(replay));
         }
     }
-    let kept = newest.filter(|newest| newest.frontier().batch + 1 >= earliest);
-    kept.map(Some).context(
+    let usable = newest.filter(|newest| newest.frontier().batch + 1 >= earliest);
+    usable.map(Some).context(
         "nothing was verified, because the ledger has pruned its first batches and no prover has a recent enough \
          checkpoint",
     )
@@ -339,7 +339,7 @@ pub(super) async fn write_trust(cluster: &LocalCluster) -> anyhow::Result<TrustF
 /// Prints the trust file's path and a sample `verify` command. On a private ledger, `auditor` holds the TLS flags of an
 /// auditor's certificate.
 pub(super) fn print_verification(cluster: &LocalCluster, file: &TrustFile, auditor: Option<String>) {
-    let path = shell::path(file.path());
+    let path = shell::quote_path(file.path());
     println!(
         "trust file with fingerprint {}. To use it with `verify`: export SERIATIM_TRUST={path}",
         file.trust().fingerprint()
@@ -371,8 +371,8 @@ pub(crate) fn print_addresses(cluster: &LocalCluster) {
         println!("governor {governor}   key file {}", file.display());
     }
     println!("data and logs in {}", cluster.directory().display());
-    let more = tls.as_ref().map(|(operator, _)| format!(" {operator}")).unwrap_or_default();
-    println!("try: seriatim admin status --endpoint {}{more}", cluster.endpoints().join(" --endpoint "));
+    let operator_flags = tls.as_ref().map(|(operator, _)| format!(" {operator}")).unwrap_or_default();
+    println!("try: seriatim admin status --endpoint {}{operator_flags}", cluster.endpoints().join(" --endpoint "));
     if let Some((_, trust_only)) = tls {
         println!(
             "TLS is enabled: clients need {trust_only}, and may present client.crt from the same directory. \
@@ -385,7 +385,7 @@ fn governor_key_files(cluster: &LocalCluster) -> Vec<PathBuf> {
     cluster.governor_key_files().into_iter().filter(|file| file.exists()).collect()
 }
 
-fn addresses(
+fn addresses_json(
     cluster: &LocalCluster,
     node_keys: &[Party],
     trust: &TrustFile,
@@ -402,8 +402,8 @@ fn addresses(
         "governor_key_files": governor_key_files(cluster),
         "trust_file": trust.path(),
         "fingerprint": trust.trust().fingerprint().to_string(),
-        "page": desk.map(|desk| &desk.page),
-        "desk": desk.map(|desk| &desk.http),
+        "page": desk.map(|desk| &desk.web_ui_url),
+        "desk": desk.map(|desk| &desk.http_address),
         "desk_token_file": desk.map(|desk| &desk.token_file),
         "directory": cluster.directory(),
         "tls_flags": cluster.tls_flags().map(|(operator, _)| operator),

@@ -21,7 +21,7 @@ use clap::Args;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use super::endpoints::{Endpoints, failed};
+use super::endpoints::{Endpoints, command_error};
 use super::init::DeploymentDirectory;
 use checks::{Evidence, Outcome};
 use repository::RepositoryReader;
@@ -73,21 +73,21 @@ pub(super) async fn run(arguments: DoctorArguments) -> anyhow::Result<ExitCode> 
         endpoints = directory.endpoints(endpoints);
     }
     let offline_key = offline.map(|path| if path.is_dir() { path.join("backup.key") } else { path });
-    examine_with_key(&endpoints, directory.as_ref(), offline_key, &accept, timeout, json).await
+    run_checks_with_key(&endpoints, directory.as_ref(), offline_key, &accept, timeout, json).await
 }
 
 /// Runs the checks until they pass or the time is up, and prints the checklist.
-pub(super) async fn examine(
+pub(super) async fn run_checks(
     endpoints: &Endpoints,
     directory: Option<&DeploymentDirectory>,
     accept: &[Check],
     timeout: Duration,
     as_json: bool,
 ) -> anyhow::Result<ExitCode> {
-    examine_with_key(endpoints, directory, None, accept, timeout, as_json).await
+    run_checks_with_key(endpoints, directory, None, accept, timeout, as_json).await
 }
 
-async fn examine_with_key(
+async fn run_checks_with_key(
     endpoints: &Endpoints,
     directory: Option<&DeploymentDirectory>,
     offline_key: Option<PathBuf>,
@@ -96,14 +96,14 @@ async fn examine_with_key(
     as_json: bool,
 ) -> anyhow::Result<ExitCode> {
     let mut accepted = accept.to_vec();
-    accepted.extend(directory.into_iter().flat_map(|directory| directory.deployment.accepted()));
+    accepted.extend(directory.into_iter().flat_map(|directory| directory.deployment.accepted_checks()));
     let mut certificates = directory.map(DeploymentDirectory::certificate_expiries).unwrap_or_default();
-    let own = endpoints.tls.identity()?.and_then(|identity| identity.expires());
-    certificates.extend(own.map(|expiry| ("this command".to_owned(), Some(expiry))));
+    let operator_expiry = endpoints.tls.identity()?.and_then(|identity| identity.expires());
+    certificates.extend(operator_expiry.map(|expiry| ("this command".to_owned(), Some(expiry))));
     let offline_key =
         offline_key.or_else(|| directory.map(DeploymentDirectory::offline_backup_key).filter(|file| file.exists()));
-    let mut reader = RepositoryReader::of(directory);
-    let (started, mut reported) = (Instant::now(), String::new());
+    let mut reader = RepositoryReader::new(directory);
+    let (started, mut last_reason) = (Instant::now(), String::new());
     let checklist = loop {
         // Read the cluster first, so that the repository listing includes every batch that the nodes report as stored.
         let state = ClusterState::read(endpoints).await;
@@ -118,19 +118,19 @@ async fn examine_with_key(
                 offline_key: offline_key.as_deref(),
                 now: SystemTime::now(),
             };
-            Checklist::of(&evidence, &accepted)
+            Checklist::evaluate(&evidence, &accepted)
         });
-        let why = match &checklist {
-            Ok(checklist) if checklist.remaining().is_empty() => String::new(),
-            Ok(checklist) => format!("these checks do not pass yet: {}", checklist.remaining().join(", ")),
+        let reason = match &checklist {
+            Ok(checklist) if checklist.failed_checks().is_empty() => String::new(),
+            Ok(checklist) => format!("these checks do not pass yet: {}", checklist.failed_checks().join(", ")),
             Err(problem) => problem.to_string(),
         };
-        if why.is_empty() || started.elapsed() >= timeout {
-            break checklist.map_err(|problem| failed(&problem, as_json))?;
+        if reason.is_empty() || started.elapsed() >= timeout {
+            break checklist.map_err(|problem| command_error(&problem, as_json))?;
         }
-        if why != reported {
-            eprintln!("waiting: {why}");
-            reported = why;
+        if reason != last_reason {
+            eprintln!("waiting: {reason}");
+            last_reason = reason;
         }
         sleep(RETRY_PAUSE).await;
     };
@@ -142,7 +142,7 @@ async fn examine_with_key(
             println!("\n{reminder}");
         }
     }
-    Ok(if checklist.remaining().is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if checklist.failed_checks().is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -165,8 +165,8 @@ impl Verdict {
 struct Checklist(Vec<(Check, Verdict, Outcome)>);
 
 impl Checklist {
-    fn of(evidence: &Evidence<'_>, accepted: &[Check]) -> Self {
-        let judge = |check: &Check| {
+    fn evaluate(evidence: &Evidence<'_>, accepted: &[Check]) -> Self {
+        let run_check = |check: &Check| {
             let outcome = check.run(evidence);
             let verdict = match (outcome.findings.is_empty(), accepted.iter().any(|it| check.is_accepted_by(*it))) {
                 (true, _) => Verdict::Passed,
@@ -175,17 +175,17 @@ impl Checklist {
             };
             (*check, verdict, outcome)
         };
-        Self(<Check as clap::ValueEnum>::value_variants().iter().map(judge).collect())
+        Self(<Check as clap::ValueEnum>::value_variants().iter().map(run_check).collect())
     }
 
     /// The names of the checks with findings that are not accepted.
-    fn remaining(&self) -> Vec<String> {
+    fn failed_checks(&self) -> Vec<String> {
         self.0.iter().filter(|(_, verdict, _)| *verdict == Verdict::Failed).map(|(check, ..)| check.name()).collect()
     }
 
     fn json(&self) -> serde_json::Value {
         let entry = |(check, verdict, outcome): &(Check, Verdict, Outcome)| json!({ "check": check, "verdict": verdict.name(), "summary": outcome.summary, "findings": outcome.findings });
-        json!({ "ready": self.remaining().is_empty(), "checks": self.0.iter().map(entry).collect::<Vec<_>>() })
+        json!({ "ready": self.failed_checks().is_empty(), "checks": self.0.iter().map(entry).collect::<Vec<_>>() })
     }
 
     fn text(&self) -> String {
@@ -199,7 +199,7 @@ impl Checklist {
             }
         }
         let has_accepted = self.0.iter().any(|(_, verdict, _)| *verdict == Verdict::Accepted);
-        lines.push(match self.remaining().as_slice() {
+        lines.push(match self.failed_checks().as_slice() {
             [] if has_accepted => "\nThe cluster is ready for production, with the accepted findings.".to_owned(),
             [] => "\nThe cluster is ready for production.".to_owned(),
             names => format!(

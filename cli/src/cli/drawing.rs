@@ -31,24 +31,24 @@ struct Coordinates {
 }
 
 /// Renders a dependency graph as SVG, with `name` in the title.
-pub fn svg(name: &str, graph: &Graph) -> String {
+pub fn render_svg(name: &str, graph: &Graph) -> String {
     let mut components: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
-    for (place, node) in graph.nodes.iter().enumerate() {
-        components.entry(node.component).or_default().push(place);
+    for (position, node) in graph.nodes.iter().enumerate() {
+        components.entry(node.component).or_default().push(position);
     }
-    let alone = components.values().filter(|members| members.len() == 1).count();
+    let isolated = components.values().filter(|members| members.len() == 1).count();
     let mut connected: Vec<&Vec<usize>> = components.values().filter(|members| members.len() > 1).collect();
     connected.sort_by_key(|members| std::cmp::Reverse(members.len()));
     let omitted = connected.len().saturating_sub(COMPONENTS_MAX);
     connected.truncate(COMPONENTS_MAX);
-    let mut places: BTreeMap<usize, Coordinates> = BTreeMap::new();
+    let mut positions: BTreeMap<usize, Coordinates> = BTreeMap::new();
     let (mut x, mut y, mut tallest, mut width) = (MARGIN, HEADER_HEIGHT, 0, LEGEND_WIDTH);
     for members in connected {
         let (columns, rows) = extent(graph, members);
         if x > MARGIN && x + columns * COLUMN_WIDTH > WRAP_WIDTH {
             (x, y, tallest) = (MARGIN, y + tallest * ROW_HEIGHT + ROW_HEIGHT / 2, 0);
         }
-        lay_out(graph, members, (x, y), &mut places);
+        lay_out(graph, members, (x, y), &mut positions);
         x += columns * COLUMN_WIDTH;
         tallest = tallest.max(rows);
         width = width.max(x);
@@ -60,18 +60,18 @@ pub fn svg(name: &str, graph: &Graph) -> String {
          font-family=\"system-ui, sans-serif\" font-size=\"11\" fill=\"{TEXT_COLOR}\">\n\
          <rect width=\"100%\" height=\"100%\" fill=\"#fff\"/>\n\
          <text x=\"{MARGIN}\" y=\"28\" font-size=\"16\" font-weight=\"600\">{name}: transactions {}, levels {}</text>\n\
-         <text x=\"{MARGIN}\" y=\"47\">{alone} transactions without conflicts are not drawn{}</text>\n",
+         <text x=\"{MARGIN}\" y=\"47\">{isolated} transactions without conflicts are not drawn{}</text>\n",
         graph.nodes.len(),
         graph.levels,
         if omitted > 0 { format!(", nor are {omitted} smaller components") } else { String::new() }
     );
-    legend(&mut text);
+    draw_legend(&mut text);
     for conflict in &graph.conflicts {
-        edge(&mut text, graph, conflict, &places);
+        draw_edge(&mut text, graph, conflict, &positions);
     }
-    for (number, place) in &places {
+    for (number, position) in &positions {
         if let Some(node) = graph.nodes.get(*number) {
-            transaction(&mut text, node, place, graph.critical_path.contains(number));
+            draw_transaction(&mut text, node, position, graph.critical_path.contains(number));
         }
     }
     text.push_str("</svg>");
@@ -81,33 +81,34 @@ pub fn svg(name: &str, graph: &Graph) -> String {
 /// The number of columns and rows that a component takes.
 fn extent(graph: &Graph, members: &[usize]) -> (usize, usize) {
     let mut rows: BTreeMap<usize, usize> = BTreeMap::new();
-    for node in members.iter().filter_map(|place| graph.nodes.get(*place)) {
+    for node in members.iter().filter_map(|index| graph.nodes.get(*index)) {
         *rows.entry(node.level).or_default() += 1;
     }
     let (first, last) = (rows.keys().next().copied().unwrap_or(0), rows.keys().last().copied().unwrap_or(0));
     (last - first + 1, rows.values().copied().max().unwrap_or(1))
 }
 
-fn lay_out(graph: &Graph, members: &[usize], (x, y): (usize, usize), places: &mut BTreeMap<usize, Coordinates>) {
-    let first = members.iter().filter_map(|place| graph.nodes.get(*place)).map(|node| node.level).min().unwrap_or(0);
+fn lay_out(graph: &Graph, members: &[usize], (x, y): (usize, usize), positions: &mut BTreeMap<usize, Coordinates>) {
+    let first =
+        members.iter().filter_map(|position| graph.nodes.get(*position)).map(|node| node.level).min().unwrap_or(0);
     let mut rows: BTreeMap<usize, usize> = BTreeMap::new();
     for number in members {
         let Some(node) = graph.nodes.get(*number) else { continue };
         let row = rows.entry(node.level).or_default();
-        let place = Coordinates {
+        let position = Coordinates {
             x: x + (node.level - first) * COLUMN_WIDTH + COLUMN_WIDTH / 2,
             y: y + *row * ROW_HEIGHT + ROW_HEIGHT / 2,
         };
         *row += 1;
-        places.insert(*number, place);
+        positions.insert(*number, position);
     }
 }
 
-fn legend(text: &mut String) {
+fn draw_legend(text: &mut String) {
     let entries = [
-        (MARGIN, style(ConflictKind::ReadAfterWrite), "read after write"),
-        (MARGIN + 135, style(ConflictKind::WriteAfterWrite), "write after write"),
-        (MARGIN + 270, style(ConflictKind::WriteAfterRead), "write after read"),
+        (MARGIN, edge_style(ConflictKind::ReadAfterWrite), "read after write"),
+        (MARGIN + 135, edge_style(ConflictKind::WriteAfterWrite), "write after write"),
+        (MARGIN + 270, edge_style(ConflictKind::WriteAfterRead), "write after read"),
     ];
     for (x, style, name) in entries {
         push(
@@ -130,7 +131,7 @@ fn legend(text: &mut String) {
     );
 }
 
-const fn style(kind: ConflictKind) -> &'static str {
+const fn edge_style(kind: ConflictKind) -> &'static str {
     match kind {
         ConflictKind::ReadAfterWrite => "stroke=\"#8c959f\" stroke-width=\"1.4\" fill=\"none\"",
         ConflictKind::WriteAfterWrite => {
@@ -142,27 +143,27 @@ const fn style(kind: ConflictKind) -> &'static str {
     }
 }
 
-fn edge(text: &mut String, graph: &Graph, conflict: &Conflict, places: &BTreeMap<usize, Coordinates>) {
-    let (Some(from), Some(to)) = (places.get(&conflict.earlier), places.get(&conflict.later)) else { return };
+fn draw_edge(text: &mut String, graph: &Graph, conflict: &Conflict, positions: &BTreeMap<usize, Coordinates>) {
+    let (Some(from), Some(to)) = (positions.get(&conflict.earlier), positions.get(&conflict.later)) else { return };
     let follows = |pair: &[usize]| pair == [conflict.earlier, conflict.later];
     let on_path = graph.critical_path.windows(2).any(follows);
     let (start, end) = (from.x + NODE_RADIUS, to.x.saturating_sub(NODE_RADIUS));
     let middle = usize::midpoint(start, end);
-    let d = format!("M{start} {}C{middle} {} {middle} {} {end} {}", from.y, from.y, to.y, to.y);
+    let path_data = format!("M{start} {}C{middle} {} {middle} {} {end} {}", from.y, from.y, to.y, to.y);
     if on_path {
         push(
             text,
             format_args!(
-                "<path d=\"{d}\" stroke=\"{CRITICAL_PATH_COLOR}\" stroke-width=\"4\" opacity=\"0.35\" fill=\"none\"/>\n"
+                "<path d=\"{path_data}\" stroke=\"{CRITICAL_PATH_COLOR}\" stroke-width=\"4\" opacity=\"0.35\" fill=\"none\"/>\n"
             ),
         );
     }
-    push(text, format_args!("<path d=\"{d}\" {}/>\n", style(conflict.kind)));
+    push(text, format_args!("<path d=\"{path_data}\" {}/>\n", edge_style(conflict.kind)));
 }
 
-fn transaction(text: &mut String, node: &GraphNode, place: &Coordinates, on_path: bool) {
-    let Coordinates { x, y } = place;
-    let (fill, stroke, ink) = match node.rejected {
+fn draw_transaction(text: &mut String, node: &GraphNode, position: &Coordinates, on_path: bool) {
+    let Coordinates { x, y } = position;
+    let (fill, stroke, text_color) = match node.rejected {
         Some(_) => ("#fff", REJECTED_COLOR, REJECTED_COLOR),
         None => (COMMITTED_COLOR, COMMITTED_COLOR, "#fff"),
     };
@@ -179,7 +180,7 @@ fn transaction(text: &mut String, node: &GraphNode, place: &Coordinates, on_path
         text,
         format_args!(
             "<g><title>{title}</title><circle cx=\"{x}\" cy=\"{y}\" r=\"{NODE_RADIUS}\" fill=\"{fill}\" stroke=\"{stroke}\" \
-             stroke-width=\"{width}\"/><text x=\"{x}\" y=\"{}\" text-anchor=\"middle\" font-size=\"8.5\" fill=\"{ink}\">{label}\
+             stroke-width=\"{width}\"/><text x=\"{x}\" y=\"{}\" text-anchor=\"middle\" font-size=\"8.5\" fill=\"{text_color}\">{label}\
              </text></g>\n",
             y + 3
         ),
@@ -195,8 +196,8 @@ fn transaction(text: &mut String, node: &GraphNode, place: &Coordinates, on_path
     }
 }
 
-fn push(text: &mut String, more: std::fmt::Arguments<'_>) {
-    text.write_fmt(more).expect("writing to memory cannot fail");
+fn push(text: &mut String, fragment: std::fmt::Arguments<'_>) {
+    text.write_fmt(fragment).expect("writing to memory cannot fail");
 }
 
 #[cfg(test)]
@@ -212,14 +213,14 @@ mod tests {
 
     /// Builds a sample graph with two chains that merge, two rejected double spends, a transaction that references a
     /// grant, a separate pair, and two transactions without conflicts.
-    fn contended() -> Graph {
+    fn contended_graph() -> Graph {
         let levels = [0, 1, 2, 0, 1, 3, 1, 1, 0, 0, 1, 0, 0];
         let components = [0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 1, 2, 3];
-        let node = |(place, (level, component)): (usize, (usize, usize))| GraphNode {
-            transaction: id(place),
-            sequence: Sequence::new(40_210 + u64::try_from(place).unwrap()),
-            rejected: [6, 7].contains(&place).then_some("InputSpent"),
-            lost_to: [6, 7].contains(&place).then(|| id(1)),
+        let node = |(index, (level, component)): (usize, (usize, usize))| GraphNode {
+            transaction: id(index),
+            sequence: Sequence::new(40_210 + u64::try_from(index).unwrap()),
+            rejected: [6, 7].contains(&index).then_some("InputSpent"),
+            lost_to: [6, 7].contains(&index).then(|| id(1)),
             level,
             component,
         };
@@ -251,7 +252,7 @@ mod tests {
 
     #[test]
     fn every_transaction_with_a_conflict_is_drawn_once() {
-        let text = svg("Batch 17", &contended());
+        let text = render_svg("Batch 17", &contended_graph());
         assert_eq!(text.matches("<title>").count(), 11);
         assert!(text.contains("2 transactions without conflicts"));
         assert_eq!(text.matches("InputSpent, lost to").count(), 2);
@@ -261,12 +262,12 @@ mod tests {
 
     #[test]
     fn a_large_batch_is_drawn_within_bounds() {
-        let mut graph = contended();
+        let mut graph = contended_graph();
         for number in 0..2_000 {
             let node = graph.nodes[9].clone();
             graph.nodes.push(GraphNode { component: 10 + number / 2, ..node });
         }
-        let text = svg("Batch 1", &graph);
+        let text = render_svg("Batch 1", &graph);
         assert!(text.contains("smaller components") && text.matches("<title>").count() <= 2 * COMPONENTS_MAX + 11);
     }
 }

@@ -51,26 +51,26 @@ pub(crate) type LedgerConnection = LedgerClient<InterceptedService<Channel, Ledg
 
 /// A connection to one of a node's services.
 pub(crate) trait ServiceConnection {
-    fn over(channel: Channel, addressing: LedgerInterceptor) -> Self;
+    fn from_channel(channel: Channel, interceptor: LedgerInterceptor) -> Self;
 }
 
 impl ServiceConnection for AdminConnection {
-    fn over(channel: Channel, addressing: LedgerInterceptor) -> Self {
-        AdminClient::with_interceptor(channel, addressing).max_decoding_message_size(MESSAGE_BYTES_MAX)
+    fn from_channel(channel: Channel, interceptor: LedgerInterceptor) -> Self {
+        AdminClient::with_interceptor(channel, interceptor).max_decoding_message_size(MESSAGE_BYTES_MAX)
     }
 }
 
 impl ServiceConnection for LedgerConnection {
-    fn over(channel: Channel, addressing: LedgerInterceptor) -> Self {
-        LedgerClient::with_interceptor(channel, addressing)
+    fn from_channel(channel: Channel, interceptor: LedgerInterceptor) -> Self {
+        LedgerClient::with_interceptor(channel, interceptor)
     }
 }
 
 /// Clients for two services that share one connection, so that both reach the same node even behind a TCP load
 /// balancer.
 impl<A: ServiceConnection, B: ServiceConnection> ServiceConnection for (A, B) {
-    fn over(channel: Channel, addressing: LedgerInterceptor) -> Self {
-        (A::over(channel.clone(), addressing), B::over(channel, addressing))
+    fn from_channel(channel: Channel, interceptor: LedgerInterceptor) -> Self {
+        (A::from_channel(channel.clone(), interceptor), B::from_channel(channel, interceptor))
     }
 }
 
@@ -100,7 +100,7 @@ pub(crate) struct NamedEndpoints {
 impl From<NamedEndpoints> for Endpoints {
     fn from(named: NamedEndpoints) -> Self {
         Self {
-            ledger: named.cluster.map(|name| ClusterId::of_name(service::settings::unpadded(&name))),
+            ledger: named.cluster.map(|name| ClusterId::of_name(service::settings::trim_padding(&name))),
             ..named.endpoints
         }
     }
@@ -154,14 +154,16 @@ impl TlsArgs {
     /// # Errors
     /// If a file is invalid, or a TLS option is used without another option that it requires.
     pub fn identity(&self) -> anyhow::Result<Option<TlsIdentity>> {
-        let own = match (&self.tls_certificate, &self.tls_key) {
+        let client_files = match (&self.tls_certificate, &self.tls_key) {
             (None, None) => None,
             (Some(certificate), Some(key)) => Some(TlsOwnFiles { certificate: certificate.clone(), key: key.clone() }),
             _ => anyhow::bail!("--tls-certificate and --tls-key must be used together"),
         };
         match &self.tls_ca {
-            Some(authority) => Ok(Some(TlsIdentity::calling(TlsFiles { authority: authority.clone(), own })?)),
-            None if own.is_some() => {
+            Some(authority) => {
+                Ok(Some(TlsIdentity::calling(TlsFiles { authority: authority.clone(), own: client_files })?))
+            }
+            None if client_files.is_some() => {
                 anyhow::bail!("--tls-certificate needs --tls-ca, the certificate of the CA to trust")
             }
             None => Ok(None),
@@ -174,7 +176,7 @@ impl TlsArgs {
     }
 
     /// Whether TLS is enabled, which is the case if `--tls-ca` is set.
-    pub(crate) const fn is_given(&self) -> bool {
+    pub(crate) const fn is_enabled(&self) -> bool {
         self.tls_ca.is_some()
     }
 
@@ -191,12 +193,18 @@ impl TlsArgs {
 impl Endpoints {
     /// Restricts the endpoints to a deployment's ledger, and uses the deployment's addresses and certificates unless
     /// the command line overrides them.
-    pub(crate) fn or_deployed(mut self, ledger: &str, addresses: Vec<String>, tls: Option<TlsFiles>) -> Self {
+    pub(crate) fn with_deployment_defaults(
+        mut self,
+        ledger: &str,
+        addresses: Vec<String>,
+        tls: Option<TlsFiles>,
+    ) -> Self {
         if self.explicit_addresses().is_none() {
             self.addresses = addresses;
         }
-        if let Some(TlsFiles { authority, own }) = tls.filter(|_| !self.tls.is_given()) {
-            let (tls_certificate, tls_key) = own.map(|own| (own.certificate, own.key)).unzip();
+        if let Some(TlsFiles { authority, own: client_files }) = tls.filter(|_| !self.tls.is_enabled()) {
+            let (tls_certificate, tls_key) =
+                client_files.map(|client_files| (client_files.certificate, client_files.key)).unzip();
             self.tls = TlsArgs { tls_ca: Some(authority), tls_certificate, tls_key };
         }
         Self { ledger: Some(ClusterId::of_name(ledger)), ..self }
@@ -207,7 +215,7 @@ impl Endpoints {
     }
 
     /// Returns a copy of the endpoints whose HTTP/2 window suits a reader that is limited to `bytes_per_second`.
-    pub(crate) fn paced(&self, bytes_per_second: Option<u64>) -> Self {
+    pub(crate) fn for_transfer_rate(&self, bytes_per_second: Option<u64>) -> Self {
         Self { is_slow: bytes_per_second.is_some_and(|rate| rate <= SLOW_BYTES_PER_SECOND), ..self.clone() }
     }
 
@@ -229,7 +237,7 @@ impl Endpoints {
 
     /// Sends a request to each of the ledger's nodes in order, until one succeeds or returns an error that no other
     /// node could avoid. Retries briefly if the nodes are starting or unreachable.
-    pub(crate) async fn ask<C: ServiceConnection, T, F>(&self, ask: impl Fn(C) -> F) -> Result<T, Problem>
+    pub(crate) async fn request<C: ServiceConnection, T, F>(&self, send: impl Fn(C) -> F) -> Result<T, Problem>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
@@ -237,13 +245,15 @@ impl Endpoints {
         let (started, mut has_reported) = (Instant::now(), false);
         loop {
             let mut problems = Vec::new();
-            for (address, addressing) in self.addresses.iter().zip(self.survey().await?) {
-                match async { ask_addressed(&access, address, addressing?, self.is_slow, &ask).await }.await {
+            for (address, interceptor) in self.addresses.iter().zip(self.identify_ledgers().await?) {
+                match async { request_with_interceptor(&access, address, interceptor?, self.is_slow, &send).await }
+                    .await
+                {
                     Err(problem) if problem.retry() == Retry::Elsewhere => problems.push(problem),
-                    answer => return answer,
+                    response => return response,
                 }
             }
-            let (time_limit, problem) = (startup_time_limit(&problems), most_informative(problems));
+            let (time_limit, problem) = (startup_time_limit(&problems), most_informative_problem(problems));
             if started.elapsed() >= time_limit {
                 return Err(problem);
             }
@@ -257,14 +267,14 @@ impl Endpoints {
 
     /// Identifies the ledger behind each address. Returns the interceptor to use for that address, or the reason why
     /// the address is unusable.
-    async fn survey(&self) -> Result<Vec<Result<LedgerInterceptor, Problem>>, Problem> {
+    async fn identify_ledgers(&self) -> Result<Vec<Result<LedgerInterceptor, Problem>>, Problem> {
         if self.addresses.len() < 2 && self.ledger.is_none() {
             return Ok(vec![Ok(LedgerInterceptor(None))]);
         }
         let client = self.client().and_then(|client| Ok(client.connect()?));
         let client = client.map_err(|fault| Problem::new(ProblemKind::Unreachable, fault.to_string()))?;
-        let found = self.surveyor.get_or_init(|| client).survey().await?;
-        Ok(found.into_iter().map(|ledger| ledger.map(Some).map(LedgerInterceptor)).collect())
+        let ledgers = self.surveyor.get_or_init(|| client).survey().await?;
+        Ok(ledgers.into_iter().map(|ledger| ledger.map(Some).map(LedgerInterceptor)).collect())
     }
 }
 
@@ -285,7 +295,7 @@ fn startup_time_limit(problems: &[Problem]) -> Duration {
 
 /// Picks the error to report: the last error from a reachable node, or else the combined reasons why the nodes were
 /// unreachable.
-fn most_informative(problems: Vec<Problem>) -> Problem {
+fn most_informative_problem(problems: Vec<Problem>) -> Problem {
     let (unreachable, mut reached): (Vec<_>, Vec<_>) =
         problems.into_iter().partition(|problem| problem.kind == ProblemKind::Unreachable);
     let reasons = unreachable.into_iter().map(|problem| problem.message).reduce(|all, next| format!("{all}; {next}"));
@@ -295,35 +305,35 @@ fn most_informative(problems: Vec<Problem>) -> Problem {
 }
 
 /// Sends a request to one node.
-pub(crate) async fn ask_one<C: ServiceConnection, T, F>(
+pub(crate) async fn request_node<C: ServiceConnection, T, F>(
     access: &Access,
     address: &str,
-    ask: impl Fn(C) -> F,
+    send: impl Fn(C) -> F,
 ) -> Result<T, Problem>
 where
     F: Future<Output = Result<Response<T>, Status>>,
 {
-    ask_addressed(access, address, LedgerInterceptor(None), false, ask).await
+    request_with_interceptor(access, address, LedgerInterceptor(None), false, send).await
 }
 
-async fn ask_addressed<C: ServiceConnection, T, F>(
+async fn request_with_interceptor<C: ServiceConnection, T, F>(
     access: &Access,
     address: &str,
-    addressing: LedgerInterceptor,
+    interceptor: LedgerInterceptor,
     is_slow: bool,
-    ask: impl Fn(C) -> F,
+    send: impl Fn(C) -> F,
 ) -> Result<T, Problem>
 where
     F: Future<Output = Result<Response<T>, Status>>,
 {
-    let client = connect(access, address, addressing, is_slow).await?;
-    match timeout(RESPONSE_TIMEOUT, ask(client)).await {
+    let client = connect(access, address, interceptor, is_slow).await?;
+    match timeout(RESPONSE_TIMEOUT, send(client)).await {
         // A status with a source comes from a connection failure, not from the node's response.
         Ok(Err(status)) if access.tls.is_none() && std::error::Error::source(&status).is_some() => {
             let problem = Problem::from(&status);
             Err(Problem { message: format!("{} (if {address} uses TLS, pass --tls-ca)", problem.message), ..problem })
         }
-        Ok(answer) => Ok(answer.map_err(|status| Problem::from(&status))?.into_inner()),
+        Ok(response) => Ok(response.map_err(|status| Problem::from(&status))?.into_inner()),
         Err(_elapsed) => Err(Problem::new(ProblemKind::Timeout, format!("{address} did not respond"))),
     }
 }
@@ -331,11 +341,11 @@ where
 async fn connect<C: ServiceConnection>(
     access: &Access,
     address: &str,
-    addressing: LedgerInterceptor,
+    interceptor: LedgerInterceptor,
     is_slow: bool,
 ) -> Result<C, Problem> {
     let configure = if is_slow { with_window::<SLOW_WINDOW_BYTES> } else { with_window::<WINDOW_BYTES> };
-    Ok(C::over(access.channel(address, CONNECT_TIMEOUT, configure).await?, addressing))
+    Ok(C::from_channel(access.channel(address, CONNECT_TIMEOUT, configure).await?, interceptor))
 }
 
 fn with_window<const BYTES: u32>(endpoint: Endpoint) -> Endpoint {
@@ -347,7 +357,7 @@ fn with_window<const BYTES: u32>(endpoint: Endpoint) -> Endpoint {
 }
 
 /// Converts a problem to the error of a command, with advice. With `--json`, also prints it as JSON to standard output.
-pub(crate) fn failed(problem: &Problem, as_json: bool) -> anyhow::Error {
+pub(crate) fn command_error(problem: &Problem, as_json: bool) -> anyhow::Error {
     if as_json {
         println!("{}", json::problem(problem));
     }
@@ -357,7 +367,7 @@ pub(crate) fn failed(problem: &Problem, as_json: bool) -> anyhow::Error {
 
 /// Reports an unknown outcome as an unreachable endpoint. This is for read-only requests, which have no outcome to be
 /// uncertain about.
-pub(crate) fn failed_read(problem: Problem) -> Problem {
+pub(crate) fn as_read_failure(problem: Problem) -> Problem {
     if problem.kind != ProblemKind::OutcomeUnknown {
         return problem;
     }

@@ -48,13 +48,13 @@ impl EvidenceFile {
         if self.0.fill_buf()?.is_empty() {
             return Ok(None);
         }
-        let cut_off = "the evidence file is truncated: it ends in the middle of a record";
+        let truncated = "the evidence file is truncated: it ends in the middle of a record";
         let mut length = [0; 4];
-        self.0.read_exact(&mut length).context(cut_off)?;
+        self.0.read_exact(&mut length).context(truncated)?;
         let length = u64::from(u32::from_le_bytes(length));
         let mut record = Vec::new();
-        if self.0.by_ref().take(length).read_to_end(&mut record).context(cut_off)? < usize::try_from(length)? {
-            bail!(cut_off);
+        if self.0.by_ref().take(length).read_to_end(&mut record).context(truncated)? < usize::try_from(length)? {
+            bail!(truncated);
         }
         Ok(Some(record))
     }
@@ -87,26 +87,26 @@ impl EvidenceWriter {
 /// Older replay state spills to the temporary directory.
 pub(crate) fn start_replay(file: Option<&Path>, cluster: ClusterId) -> anyhow::Result<Replay> {
     let Some(file) = file else {
-        let (archive, seed) = scratch()?;
+        let (archive, seed) = temporary_replay_storage()?;
         return Ok(Replay::genesis(cluster, 0, seed).with_archive(archive, RECENT_ROWS));
     };
-    let named = || format!("reading the checkpoint {}", file.display());
-    read_replay(File::open(file).with_context(named)?, cluster).with_context(named)
+    let context = || format!("reading the checkpoint {}", file.display());
+    read_checkpoint(File::open(file).with_context(context)?, cluster).with_context(context)
 }
 
 /// Reads a checkpoint.
-pub(crate) fn read_replay(checkpoint: impl Read, cluster: ClusterId) -> anyhow::Result<Replay> {
-    let (archive, seed) = scratch()?;
-    Ok(checkpoint::read(checkpoint, &*archive)?.replay(cluster, seed, archive, RECENT_ROWS)?)
+pub(crate) fn read_checkpoint(checkpoint: impl Read, cluster: ClusterId) -> anyhow::Result<Replay> {
+    let (archive, seed) = temporary_replay_storage()?;
+    Ok(checkpoint::read(checkpoint, &*archive)?.restore(cluster, seed, archive, RECENT_ROWS)?)
 }
 
 /// A new replay's disk storage and hash seed.
-fn scratch() -> std::io::Result<(std::sync::Arc<dyn checker::archive::Archive>, u64)> {
+fn temporary_replay_storage() -> std::io::Result<(std::sync::Arc<dyn checker::archive::Archive>, u64)> {
     Ok((state::open_archive(&std::env::temp_dir(), None)?, seams::next_u64(&seams::OsEntropy)))
 }
 
 /// Saves a checkpoint of a replay, from which a later verification can resume.
-pub(crate) fn save_replay(file: &Path, replay: &Replay) -> anyhow::Result<()> {
+pub(crate) fn save_checkpoint(file: &Path, replay: &Replay) -> anyhow::Result<()> {
     super::output::refuse_key_file(file)?;
     // Replace a regular file atomically, so that the old checkpoint survives a failure. Write directly to a pipe or a
     // symbolic link.
@@ -125,19 +125,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_that_was_cut_off_is_not_taken_for_a_shorter_one() {
+    fn a_truncated_evidence_file_is_detected() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("evidence");
-        let whole = [MAGIC.as_slice(), &3_u32.to_le_bytes(), b"abc"].concat();
+        let complete = [MAGIC.as_slice(), &3_u32.to_le_bytes(), b"abc"].concat();
         let records = |bytes: &[u8]| {
             std::fs::write(&path, bytes).unwrap();
             let mut file = EvidenceFile::open(&path).unwrap();
             std::iter::from_fn(|| file.next_bytes().transpose()).collect::<anyhow::Result<Vec<_>>>()
         };
-        assert_eq!(records(&whole).unwrap(), [b"abc"]);
+        assert_eq!(records(&complete).unwrap(), [b"abc"]);
         assert_eq!(records(MAGIC).unwrap(), [b""; 0]);
-        for length in MAGIC.len() + 1..whole.len() {
-            assert!(records(&whole[..length]).unwrap_err().to_string().contains("truncated"), "{length}");
+        for length in MAGIC.len() + 1..complete.len() {
+            assert!(records(&complete[..length]).unwrap_err().to_string().contains("truncated"), "{length}");
         }
     }
 }

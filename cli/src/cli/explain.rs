@@ -60,11 +60,11 @@ pub(crate) fn run(arguments: &ExplainArguments) -> anyhow::Result<ExitCode> {
     }
     let entries: Vec<CatalogueEntry> = match &arguments.code {
         None => catalogue().collect(),
-        Some(asked) => {
+        Some(query) => {
             let matches =
-                |entry: &CatalogueEntry| entry.code.to_string() == *asked || entry.name.eq_ignore_ascii_case(asked);
+                |entry: &CatalogueEntry| entry.code.to_string() == *query || entry.name.eq_ignore_ascii_case(query);
             let Some(entry) = catalogue().find(matches) else {
-                bail!("there is no error {asked}: `seriatim explain --all` lists all numbers and names");
+                bail!("there is no error {query}: `seriatim explain --all` lists all numbers and names");
             };
             vec![entry]
         }
@@ -82,7 +82,7 @@ pub(crate) fn run(arguments: &ExplainArguments) -> anyhow::Result<ExitCode> {
 }
 
 /// Returns the catalogue entry for a command's error, if the error has a numeric code.
-pub(crate) fn of_fault(fault: &anyhow::Error) -> Option<CatalogueEntry> {
+pub(crate) fn catalogue_entry_for(fault: &anyhow::Error) -> Option<CatalogueEntry> {
     let code = fault.chain().find_map(|cause| {
         let problem = cause.downcast_ref::<Problem>().map(|problem| problem.kind.code());
         let problem = problem.or_else(|| cause.downcast_ref::<AccountFault>().map(AccountFault::code));
@@ -94,7 +94,7 @@ pub(crate) fn of_fault(fault: &anyhow::Error) -> Option<CatalogueEntry> {
 }
 
 /// Formats an error followed by its causes, omitting causes that the message already contains.
-pub(crate) fn with_causes(error: &anyhow::Error) -> String {
+pub(crate) fn format_with_causes(error: &anyhow::Error) -> String {
     let messages = error.chain().map(ToString::to_string);
     messages
         .reduce(|text, cause| if text.contains(&cause) { text } else { format!("{text}: {cause}") })

@@ -19,7 +19,7 @@ const KEY_FORMAT_ADVICE: &str =
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct GovernorKey {
     pub(super) party: Party,
-    proof: Option<Signature>,
+    possession_proof: Option<Signature>,
 }
 
 /// Keys that are separated by commas, semicolons or white space.
@@ -27,13 +27,13 @@ pub(super) struct GovernorKey {
 pub(super) struct GovernorKeys(pub(super) Vec<GovernorKey>);
 
 impl GovernorKey {
-    pub(super) fn of(key: &Key) -> Self {
-        Self { party: key.party(), proof: Some(key.signing_key().sign(POSSESSION_MESSAGE)) }
+    pub(super) fn from_key(key: &Key) -> Self {
+        Self { party: key.party(), possession_proof: Some(key.signing_key().sign(POSSESSION_MESSAGE)) }
     }
 
     /// Returns the governor's public key, and prints a warning if it came without a proof of possession.
     pub(super) fn party_with_warning(&self) -> Party {
-        if self.proof.is_none() {
+        if self.possession_proof.is_none() {
             eprintln!(
                 "warning: nothing proves that a governor holds {}, so it may be mistyped, or be a key file's secret content. \
                  Use the output of `seriatim key --governor FILE`, or have that governor sign the appointment too",
@@ -55,7 +55,7 @@ impl FromStr for GovernorKey {
             let valid = signature.filter(|signature| PublicKey::from(party).verifies(POSSESSION_MESSAGE, signature));
             valid.ok_or_else(|| format!("the signature after {key} is mistyped or incomplete. {KEY_FORMAT_ADVICE}"))
         };
-        Ok(Self { party, proof: proof.map(verify).transpose()? })
+        Ok(Self { party, possession_proof: proof.map(verify).transpose()? })
     }
 }
 
@@ -74,7 +74,7 @@ impl FromStr for GovernorKeys {
 
 impl fmt::Display for GovernorKey {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.proof {
+        match self.possession_proof {
             Some(proof) => write!(formatter, "{}.{}", self.party.address(), hex::encode(proof.as_bytes())),
             None => write!(formatter, "{}", self.party),
         }
@@ -87,17 +87,19 @@ mod tests {
 
     #[test]
     fn every_typing_error_and_another_keys_proof_are_refused() {
-        let [key, other] = [1, 2].map(|seed| GovernorKey::of(&Key::from_seed([seed; 32])));
+        let [key, other] = [1, 2].map(|seed| GovernorKey::from_key(&Key::from_seed([seed; 32])));
         let text = key.to_string();
         assert_eq!(format!("{text}\r\n{other}; ").parse().map(|GovernorKeys(keys)| keys), Ok(vec![key, other]));
-        for (place, character) in text.char_indices() {
-            for typed in ["", if character == '8' { "3" } else { "8" }] {
+        for (index, character) in text.char_indices() {
+            for typo in ["", if character == '8' { "3" } else { "8" }] {
                 assert!(
-                    format!("{}{typed}{}", &text[..place], &text[place + 1..]).parse::<GovernorKey>().is_err(),
-                    "{place}"
+                    format!("{}{typo}{}", &text[..index], &text[index + 1..]).parse::<GovernorKey>().is_err(),
+                    "{index}"
                 );
             }
         }
-        assert!(GovernorKey { proof: other.proof, ..key }.to_string().parse::<GovernorKey>().is_err());
+        assert!(
+            GovernorKey { possession_proof: other.possession_proof, ..key }.to_string().parse::<GovernorKey>().is_err()
+        );
     }
 }

@@ -70,17 +70,17 @@ pub(crate) async fn run(arguments: HealthArguments) -> anyhow::Result<ExitCode> 
     let deadline = Instant::now() + arguments.within;
     loop {
         let address = match arguments.http {
-            Some(address) => reachable(address).to_string(),
+            Some(address) => local_connect_address(address).to_string(),
             None => default_address(trust).await.to_owned(),
         };
-        let asked = timeout(RESPONSE_TIMEOUT, get(trust, &address, path)).await;
-        let answer = asked.with_context(|| format!("{address} did not respond")).flatten();
-        let is_healthy = answer.as_ref().is_ok_and(|(status, _)| status.is_success());
+        let attempt = timeout(RESPONSE_TIMEOUT, get(trust, &address, path)).await;
+        let response = attempt.with_context(|| format!("{address} did not respond")).flatten();
+        let is_healthy = response.as_ref().is_ok_and(|(status, _)| status.is_success());
         if !is_healthy && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
             continue;
         }
-        let (_, message) = answer?;
+        let (_, message) = response?;
         println!("{}", String::from_utf8_lossy(&message));
         return Ok(if is_healthy { ExitCode::SUCCESS } else { ExitCode::FAILURE });
     }
@@ -89,9 +89,9 @@ pub(crate) async fn run(arguments: HealthArguments) -> anyhow::Result<ExitCode> 
 /// Returns the default node address, or else that of a `seriatim dev` node. The fallback requires a ledger named `dev`,
 /// so that another node on the machine cannot make a stopped node look healthy.
 async fn default_address(trust: ServerTrust<'_>) -> &'static str {
-    let usual = "127.0.0.1:7480";
+    let standard_address = "127.0.0.1:7480";
     let is_development = async |development| {
-        tokio::net::TcpStream::connect(usual).await.err()?;
+        tokio::net::TcpStream::connect(standard_address).await.err()?;
         let (_, body) = get(trust, development, "/v1/cluster").await.ok()?;
         Some(String::from_utf8_lossy(&body).contains(&ledger::ClusterId::of_name("dev").to_string()))
     };
@@ -100,12 +100,12 @@ async fn default_address(trust: ServerTrust<'_>) -> &'static str {
             return address;
         }
     }
-    usual
+    standard_address
 }
 
 /// The address at which this machine reaches a process that listens at `listen`.
-fn reachable(listen: SocketAddr) -> SocketAddr {
-    let own: IpAddr = if listen.is_ipv4() { Ipv4Addr::LOCALHOST.into() } else { Ipv6Addr::LOCALHOST.into() };
-    let host = if listen.ip().is_unspecified() { own } else { listen.ip() };
+fn local_connect_address(listen: SocketAddr) -> SocketAddr {
+    let loopback: IpAddr = if listen.is_ipv4() { Ipv4Addr::LOCALHOST.into() } else { Ipv6Addr::LOCALHOST.into() };
+    let host = if listen.ip().is_unspecified() { loopback } else { listen.ip() };
     SocketAddr::new(host, listen.port())
 }

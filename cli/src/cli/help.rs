@@ -46,13 +46,16 @@ const WALLET_GROUPS: CommandGroups = &[
 ];
 
 /// Adds command group headings to the top-level help, and to the help of `admin` and `wallet`.
-pub(crate) fn with_headings(program: Command) -> Command {
-    let program = program.mut_subcommand("admin", |admin| grouped(admin, ADMIN_GROUPS));
-    grouped(program.mut_subcommand("wallet", |wallet| grouped(wallet, WALLET_GROUPS)), ROOT_GROUPS)
+pub(crate) fn with_headings(root_command: Command) -> Command {
+    let root_command = root_command.mut_subcommand("admin", |admin| with_grouped_help(admin, ADMIN_GROUPS));
+    with_grouped_help(
+        root_command.mut_subcommand("wallet", |wallet| with_grouped_help(wallet, WALLET_GROUPS)),
+        ROOT_GROUPS,
+    )
 }
 
 /// Returns the visible subcommands that are not listed in any group.
-fn ungrouped(command: &Command, groups: CommandGroups) -> Vec<&str> {
+fn ungrouped_subcommands(command: &Command, groups: CommandGroups) -> Vec<&str> {
     let is_grouped = |name: &str| groups.iter().any(|(_, names)| names.split(' ').any(|listed| listed == name));
     let visible = command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set());
     visible.map(Command::get_name).filter(|name| !is_grouped(name)).collect()
@@ -62,14 +65,14 @@ fn ungrouped(command: &Command, groups: CommandGroups) -> Vec<&str> {
 /// command, so that the help is always complete.
 ///
 /// Scripts read the list as the indented lines after `Commands:`, so headings and separating lines are indented too.
-fn grouped(command: Command, groups: CommandGroups) -> Command {
+fn with_grouped_help(command: Command, groups: CommandGroups) -> Command {
     let header = *command.get_styles().get_header();
     let mut lists = Vec::new();
     for (index, (heading, names)) in groups.iter().enumerate() {
         let is_last = index + 1 == groups.len();
         let mut names: Vec<&str> = names.split(' ').collect();
         if is_last {
-            names.extend(ungrouped(&command, groups));
+            names.extend(ungrouped_subcommands(&command, groups));
         }
         let mut list = Command::new("group").help_template("{subcommands}").disable_help_subcommand(!is_last);
         for (order, subcommand) in names.into_iter().filter_map(|name| command.find_subcommand(name)).enumerate() {
@@ -89,17 +92,17 @@ fn grouped(command: Command, groups: CommandGroups) -> Command {
 
 /// Removes `help` from a command line that asks about a command of the test harness. The command then starts the harness,
 /// which receives the original command line and prints the help.
-pub(crate) fn delegated(program: fn() -> Command, arguments: Vec<OsString>) -> Vec<OsString> {
+pub(crate) fn delegate_harness_help(root_command: fn() -> Command, arguments: Vec<OsString>) -> Vec<OsString> {
     if !arguments.iter().any(|word| word == "help") {
         return arguments;
     }
-    let others: Vec<OsString> = arguments.iter().filter(|word| *word != "help").cloned().collect();
-    let program = program();
-    let mut command = &program;
-    for word in others.iter().skip(1) {
+    let without_help: Vec<OsString> = arguments.iter().filter(|word| *word != "help").cloned().collect();
+    let root_command = root_command();
+    let mut command = &root_command;
+    for word in without_help.iter().skip(1) {
         match command.find_subcommand(word) {
             // only the commands of the test harness have no --help of their own
-            Some(subcommand) if subcommand.is_disable_help_flag_set() => return others,
+            Some(subcommand) if subcommand.is_disable_help_flag_set() => return without_help,
             Some(subcommand) => command = subcommand,
             None => break,
         }
@@ -116,10 +119,10 @@ mod tests {
 
     #[test]
     fn every_command_is_under_exactly_one_heading() {
-        let program = command_tree();
-        let subcommand = |name: &str| program.find_subcommand(name).unwrap();
+        let root_command = command_tree();
+        let subcommand = |name: &str| root_command.find_subcommand(name).unwrap();
         for (command, groups) in
-            [(&program, ROOT_GROUPS), (subcommand("admin"), ADMIN_GROUPS), (subcommand("wallet"), WALLET_GROUPS)]
+            [(&root_command, ROOT_GROUPS), (subcommand("admin"), ADMIN_GROUPS), (subcommand("wallet"), WALLET_GROUPS)]
         {
             let mut listed: Vec<&str> = groups.iter().flat_map(|(_, names)| names.split_whitespace()).collect();
             let mut visible: Vec<&str> =
@@ -132,8 +135,8 @@ mod tests {
 
     #[test]
     fn a_command_without_a_heading_is_still_listed() {
-        let program = command_tree().subcommand(Command::new("novelty").about("A new command"));
-        let help = with_headings(program).render_help().to_string();
+        let root_command = command_tree().subcommand(Command::new("novelty").about("A new command"));
+        let help = with_headings(root_command).render_help().to_string();
         assert!(help.lines().any(|line| line.starts_with("  novelty ") && line.ends_with("A new command")), "{help}");
     }
 }

@@ -41,7 +41,7 @@ pub(super) async fn send(
     address: &str,
     request: Request<Full<Bytes>>,
 ) -> anyhow::Result<(StatusCode, Bytes)> {
-    let response = open(trust, address, request).await?;
+    let response = send_streaming(trust, address, request).await?;
     Ok((response.status(), read_body(response.into_body()).await?))
 }
 
@@ -52,32 +52,36 @@ pub(super) async fn read_body(body: Incoming) -> anyhow::Result<Bytes> {
 }
 
 /// Sends an HTTP request to `address`, and returns the response with a streaming body.
-pub(super) async fn open(
+pub(super) async fn send_streaming(
     trust: ServerTrust<'_>,
     address: &str,
     request: Request<Full<Bytes>>,
 ) -> anyhow::Result<Response<Incoming>> {
     let parts = address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
     let (host, port) = parts.with_context(|| format!("{address} is not an address (host:port)"))?;
-    let (identity, by_name) = match trust {
+    let (identity, checks_host_name) = match trust {
         ServerTrust::Plaintext => {
             let connected = tls::connect_plain(host, port).await;
-            return ask(connected.with_context(|| format!("no HTTP server responds at {address}"))?, address, request)
-                .await;
+            return send_over_stream(
+                connected.with_context(|| format!("no HTTP server responds at {address}"))?,
+                address,
+                request,
+            )
+            .await;
         }
         ServerTrust::AnyClusterServer(identity) | ServerTrust::Prover(identity) => (identity, false),
         ServerTrust::MatchingHostName(identity) => (identity, true),
     };
-    let connected = identity.connect_http(host, port, by_name).await;
+    let connected = identity.connect_http(host, port, checks_host_name).await;
     let stream = connected.with_context(|| format!("cannot establish a trusted TLS connection to {address}"))?;
     if matches!(trust, ServerTrust::Prover(_)) {
         let role = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).and_then(Role::of_certificate);
         ensure!(role == Some(Role::Prover), "the TLS certificate of {address} is not a prover's");
     }
-    ask(stream, address, request).await
+    send_over_stream(stream, address, request).await
 }
 
-async fn ask(
+async fn send_over_stream(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     address: &str,
     mut request: Request<Full<Bytes>>,

@@ -97,20 +97,21 @@ pub(super) async fn run(arguments: InitArguments) -> anyhow::Result<ExitCode> {
         return finish::run(DeploymentDirectory::open(&directory)?, endpoints, timeout, json).await;
     }
     let now = SystemTime::now();
-    let written = if rebuild && Deployment::read(&directory)?.is_none() {
-        let mut found = rebuild::from_offline(&directory, &options, now)?;
+    let summary = if rebuild && Deployment::read(&directory)?.is_none() {
+        let mut rebuilt = rebuild::from_offline(&directory, &options, now)?;
         let warnings = if cluster_lost {
             vec!["no node has the ledger: restore a backup first, as described under \"Restore\" in your platform's guide".to_owned()]
         } else {
-            rebuild::adopt_cluster(&mut found, endpoints).await?
+            rebuild::adopt_cluster(&mut rebuilt, endpoints).await?
         };
-        let mut written = write_over(&directory, Some((found.deployment.clone(), found.deployment)), &options, now)?;
-        written.warnings.extend(warnings);
-        written
+        let mut summary =
+            write_deployment(&directory, Some((rebuilt.deployment.clone(), rebuilt.deployment)), &options, now)?;
+        summary.warnings.extend(warnings);
+        summary
     } else {
         write(&directory, &options, now)?
     };
-    println!("{}", if json { format!("{:#}", written.json()) } else { written.text() });
+    println!("{}", if json { format!("{:#}", summary.json()) } else { summary.text() });
     Ok(ExitCode::SUCCESS)
 }
 
@@ -119,43 +120,43 @@ struct InitSummary {
     directory: DeploymentDirectory,
     is_new: bool,
     /// The names of the certificates that were issued.
-    issued: Vec<String>,
+    issued_certificates: Vec<String>,
     warnings: Vec<String>,
 }
 
 fn write(path: &Path, options: &DeploymentOptions, now: SystemTime) -> anyhow::Result<InitSummary> {
-    let earlier = edits::read(path)?;
+    let previous = edits::read(path)?;
     anyhow::ensure!(
-        earlier.is_some()
+        previous.is_some()
             || !path.join(deployment::OFFLINE_BACKUP_KEY).exists()
             || (path.join(deployment::BACKUP_KEY).exists() && !path.join(rebuild::REBUILD_MARKER_FILE).exists()),
         "{} has the offline files of an existing ledger. To recover that ledger's directory, pass --rebuild. For a new \
          ledger, specify a new or empty directory",
         path.display()
     );
-    write_over(path, earlier, options, now)
+    write_deployment(path, previous, options, now)
 }
 
 /// Writes all files of the deployment. `existing` holds the last applied deployment, and that deployment with the
 /// user's edits to `deployment.toml`.
-fn write_over(
+fn write_deployment(
     path: &Path,
-    found: Option<(Deployment, Deployment)>,
+    existing: Option<(Deployment, Deployment)>,
     options: &DeploymentOptions,
     now: SystemTime,
 ) -> anyhow::Result<InitSummary> {
-    let (is_new, (earlier, edited)) = (found.is_none(), found.unzip());
+    let (is_new, (previous, edited)) = (existing.is_none(), existing.unzip());
     let deployment = options.apply(edited, now)?;
-    let known = earlier.as_ref().map(Deployment::governor_keys).transpose()?.unwrap_or_default();
-    for key in deployment.governor_keys()?.iter().filter(|key| known.iter().all(|it| it.party != key.party)) {
+    let previous_keys = previous.as_ref().map(Deployment::governor_keys).transpose()?.unwrap_or_default();
+    for key in deployment.governor_keys()?.iter().filter(|key| previous_keys.iter().all(|it| it.party != key.party)) {
         key.party_with_warning();
     }
     let storage = DeploymentStorage::read(path, options.backup_env.as_deref(), &deployment)?;
     let mut directory = DeploymentDirectory::create(path, deployment, is_new)?;
 
-    secrets::ensure_keys(&directory, earlier.as_ref())?;
-    offline::check_backup_key(&mut directory, earlier.as_ref())?;
-    let issued = secrets::ensure_certificates(&directory, is_new, now)?;
+    secrets::ensure_keys(&directory, previous.as_ref())?;
+    offline::check_backup_key(&mut directory, previous.as_ref())?;
+    let issued_certificates = secrets::ensure_certificates(&directory, is_new, now)?;
     storage.save(&directory)?;
     // Save `deployment.toml` after the secrets, so that its presence shows that all secrets were created.
     directory.save()?;
@@ -169,9 +170,9 @@ fn write_over(
         Platform::Package => package::write(&directory, &storage)?,
     }
     let mut warnings = directory.deployment.warnings();
-    if earlier
+    if previous
         .as_ref()
-        .is_some_and(|earlier| earlier.is_formed && earlier.has_other_ledger_settings(&directory.deployment))
+        .is_some_and(|previous| previous.is_formed && previous.differs_in_ledger_settings(&directory.deployment))
     {
         warnings.push(
             "the running ledger has not changed. Until it has governors, --finish applies its settings. Afterwards, the \
@@ -180,8 +181,8 @@ fn write_over(
     }
     let mut warnings: Vec<String> = warnings.into_iter().map(str::to_owned).collect();
     warnings.extend(storage.warnings(&directory.deployment));
-    warnings.extend(offline::update(&directory, earlier.is_none())?);
-    Ok(InitSummary { directory, is_new, issued, warnings })
+    warnings.extend(offline::update(&directory, previous.is_none())?);
+    Ok(InitSummary { directory, is_new, issued_certificates, warnings })
 }
 
 impl InitSummary {
@@ -189,18 +190,18 @@ impl InitSummary {
     fn next_commands(&self) -> Vec<String> {
         let directory = &self.directory;
         let mut commands = match directory.deployment.platform {
-            Platform::Compose => compose::commands(directory),
-            Platform::Helm => helm::commands(directory),
-            Platform::Package => package::commands(directory),
+            Platform::Compose => compose::deploy_commands(directory),
+            Platform::Helm => helm::deploy_commands(directory),
+            Platform::Package => package::deploy_commands(directory),
         };
         if !directory.deployment.is_formed {
-            commands.push(format!("seriatim init {} --finish", directory.quoted("")));
+            commands.push(format!("seriatim init {} --finish", directory.quoted_path("")));
         }
         commands
     }
 
     /// Returns the rows of the retention table: the kind of data, its location, and its retention period.
-    fn retention(&self) -> Vec<(&'static str, &str, String)> {
+    fn retention_rows(&self) -> Vec<(&'static str, &str, String)> {
         let (directory, deployment) = (&self.directory, &self.directory.deployment);
         let history = match deployment.keep_history.as_str() {
             deployment::RETAIN_EVERYTHING => "forever".to_owned(),
@@ -209,14 +210,14 @@ impl InitSummary {
         };
         let mut rows = vec![("history and receipts", "nodes", history)];
         let Some(location) = deployment.backups.as_deref() else { return rows };
-        let set_in = |file: &str| {
-            let period = settings_file::value(directory, file, SNAPSHOT_RETENTION.0);
+        let period_from_file = |file: &str| {
+            let period = settings_file::read_value(directory, file, SNAPSHOT_RETENTION.0);
             format!("{} ({} in {file})", period.as_deref().unwrap_or("forever"), SNAPSHOT_RETENTION.0)
         };
         let snapshots = match deployment.platform {
-            Platform::Compose => set_in(compose::ENV_FILE),
+            Platform::Compose => period_from_file(compose::ENV_FILE),
             Platform::Helm => format!("{}, unless overrides.yaml sets backups.keep", SNAPSHOT_RETENTION.1),
-            Platform::Package => set_in(&format!("hosts/{}/backups.env", deployment.hosts[0])),
+            Platform::Package => period_from_file(&format!("hosts/{}/backups.env", deployment.hosts[0])),
         };
         let log = deployment.keep_log.as_deref().unwrap_or("as long as the snapshots");
         rows.extend([("batches and proofs", location, log.to_owned()), ("snapshots", location, snapshots)]);
@@ -224,21 +225,21 @@ impl InitSummary {
     }
 
     fn json(&self) -> serde_json::Value {
-        let retained = |(data, place, period)| json!({ "data": data, "place": place, "period": period });
+        let retained = |(data, location, period)| json!({ "data": data, "place": location, "period": period });
         json!({
             "ledger": self.directory.deployment.ledger,
             "directory": self.directory.path(""),
             "created": self.is_new,
-            "issued_certificates": self.issued,
+            "issued_certificates": self.issued_certificates,
             "take_offline": self.directory.offline_files(),
-            "retention": self.retention().into_iter().map(retained).collect::<Vec<_>>(),
+            "retention": self.retention_rows().into_iter().map(retained).collect::<Vec<_>>(),
             "warnings": self.warnings,
             "next": self.next_commands(),
         })
     }
 
     fn text(&self) -> String {
-        let Self { directory, is_new, issued, warnings } = self;
+        let Self { directory, is_new, issued_certificates, warnings } = self;
         let deployment = &directory.deployment;
         let verb = if *is_new { "Created" } else { "Updated" };
         let mut text =
@@ -247,13 +248,15 @@ impl InitSummary {
             text.push_str(&format!("\n  {name:<24}{value}"));
         }
         text.push_str("\n\nRetention:");
-        text.extend(self.retention().iter().map(|(data, place, period)| format!("\n  {data:<24}{place}: {period}")));
-        if !is_new && !issued.is_empty() {
-            text.push_str(&format!("\n\nIssued new TLS certificates for {}.", issued.join(", ")));
+        text.extend(
+            self.retention_rows().iter().map(|(data, location, period)| format!("\n  {data:<24}{location}: {period}")),
+        );
+        if !is_new && !issued_certificates.is_empty() {
+            text.push_str(&format!("\n\nIssued new TLS certificates for {}.", issued_certificates.join(", ")));
         }
         text.extend(warnings.iter().map(|warning| format!("\n\nWARNING: {warning}")));
         text.extend(directory.offline_reminder().map(|reminder| format!("\n\n{reminder}")));
-        let place = if deployment.platform == Platform::Compose { "deploy/compose" } else { "the repository root" };
-        format!("{text}\n\nNext, in {place}:\n  {}", self.next_commands().join("\n  "))
+        let location = if deployment.platform == Platform::Compose { "deploy/compose" } else { "the repository root" };
+        format!("{text}\n\nNext, in {location}:\n  {}", self.next_commands().join("\n  "))
     }
 }

@@ -74,7 +74,7 @@ pub(crate) async fn run(arguments: &KeyArguments) -> anyhow::Result<ExitCode> {
     let (text, json) = if arguments.governor {
         governor_key(arguments)?
     } else if is_party {
-        listed_keys(arguments)?
+        party_file_keys(arguments)?
     } else {
         single_key(arguments).await?
     };
@@ -90,15 +90,15 @@ fn governor_key(arguments: &KeyArguments) -> anyhow::Result<(String, Value)> {
         !path.to_str().is_some_and(pkcs11::Uri::has_scheme),
         "a governor's key cannot be in an HSM: name a key file"
     );
-    file_key(arguments, &KeySource::File(path.clone()))?;
-    let key = super::governor_key::GovernorKey::of(&Key::load(path)?);
+    open_file_key(arguments, &KeySource::File(path.clone()))?;
+    let key = super::governor_key::GovernorKey::from_key(&Key::load(path)?);
     Ok((
         key.to_string(),
         json!({ "source": path, "governor": key.to_string(), "party": key.party.to_string() }),
     ))
 }
 
-fn listed_keys(arguments: &KeyArguments) -> anyhow::Result<(String, Value)> {
+fn party_file_keys(arguments: &KeyArguments) -> anyhow::Result<(String, Value)> {
     ensure!(
         !arguments.policy && arguments.algorithm.is_none() && arguments.party_file.is_none(),
         "{} is a party file: name a key file or a PKCS#11 URI",
@@ -115,21 +115,21 @@ async fn single_key(arguments: &KeyArguments) -> anyhow::Result<(String, Value)>
     let path = &arguments.file;
     let source = path.to_str().map_or_else(|| Ok(KeySource::File(path.clone())), str::parse)?;
     let (key, mut party) = if let KeySource::Pkcs11(uri) = &source {
-        (token_key(arguments, &uri.parse()?)?, None)
+        (open_hsm_key(arguments, &uri.parse()?)?, None)
     } else {
-        let key = file_key(arguments, &source)?;
-        (key, founded_by(key).filter(|_| !is_policy_key(path)))
+        let key = open_file_key(arguments, &source)?;
+        (key, party_of_founding_key(key).filter(|_| !is_policy_key(path)))
     };
     let text = party.filter(|_| !arguments.policy && !arguments.show).map_or(key.to_string(), |id| id.to_string());
     if let Some(target) = &arguments.party_file {
         ensure!(!is_policy_key(path), "a policy key cannot found a party: use `seriatim wallet policy attach`");
-        party = Some(found_party(&source, target).await?);
+        party = Some(create_party_file(&source, target).await?);
     }
     let party = party.map(|party| party.to_string());
     Ok((text, json!({ "source": source.to_string(), "public_key": key.to_string(), "party": party })))
 }
 
-fn token_key(arguments: &KeyArguments, uri: &pkcs11::Uri) -> anyhow::Result<PublicKey> {
+fn open_hsm_key(arguments: &KeyArguments, uri: &pkcs11::Uri) -> anyhow::Result<PublicKey> {
     if arguments.retry_pin {
         pkcs11::permit_login(uri)?;
     }
@@ -146,7 +146,7 @@ fn token_key(arguments: &KeyArguments, uri: &pkcs11::Uri) -> anyhow::Result<Publ
     Ok(key?.public_key())
 }
 
-fn file_key(arguments: &KeyArguments, source: &KeySource) -> anyhow::Result<PublicKey> {
+fn open_file_key(arguments: &KeyArguments, source: &KeySource) -> anyhow::Result<PublicKey> {
     let path = &arguments.file;
     ensure!(
         arguments.algorithm != Some(Algorithm::P256),
@@ -168,22 +168,22 @@ fn file_key(arguments: &KeyArguments, source: &KeySource) -> anyhow::Result<Publ
     Ok(file.open(|| file.is_recorded())?.party().into())
 }
 
-async fn found_party(source: &KeySource, target: &Path) -> anyhow::Result<Party> {
+async fn create_party_file(source: &KeySource, target: &Path) -> anyhow::Result<Party> {
     let key = source.open()?;
-    let party = founded_by(key.public_key()).context(P256_FOUNDING_KEY_ERROR)?;
+    let party = party_of_founding_key(key.public_key()).context(P256_FOUNDING_KEY_ERROR)?;
     // Test that the key can sign. The ledger never checks possession of a founding key, so funds sent to an unusable
     // key would be lost.
     key.sign_message(pkcs11::TEST_MESSAGE).await?;
     if !PartyFile::load(target).is_ok_and(|existing| existing.party == party) {
         ensure!(!target.exists(), "{} exists and will not be overwritten: choose another file", target.display());
         let mut file = PartyFile::new(party);
-        file.list_key(source, source.is_in_hsm().then(|| key.public_key()));
+        file.add_key(source, source.is_in_hsm().then(|| key.public_key()));
         file.save(target)?;
     }
     eprintln!("{} is the party file of {}, and lists the key {source}", target.display(), party.address());
     Ok(party)
 }
 
-const fn founded_by(key: PublicKey) -> Option<Party> {
+const fn party_of_founding_key(key: PublicKey) -> Option<Party> {
     if let PublicKey::Ed25519(bytes) = key { Some(Party::from_bytes(bytes)) } else { None }
 }

@@ -1,24 +1,24 @@
 //! `seriatim explain --limits`.
 
-use ::node::limits::{Limit, LimitValue, of_requests, of_transactions};
+use ::node::limits::{Limit, LimitValue, request_limits, transaction_limits};
 use serde_json::{Value, json};
 
 const KIB: usize = 1_024;
 const MIB: usize = KIB * KIB;
 
-fn all() -> impl Iterator<Item = Limit> {
-    of_transactions().into_iter().chain(of_requests()).chain(of_workbooks())
+fn all_limits() -> impl Iterator<Item = Limit> {
+    transaction_limits().into_iter().chain(request_limits()).chain(workbook_limits())
 }
 
-fn of_workbooks() -> Vec<Limit> {
+fn workbook_limits() -> Vec<Limit> {
     let limits = desk_engine::workbook_limits().into_iter().map(|it| {
         let value = if it.name.contains("_bytes") { LimitValue::Bytes(it.value) } else { LimitValue::Count(it.value) };
-        Limit { name: it.name, meaning: it.meaning, value }
+        Limit { name: it.name, meaning: it.description, value }
     });
     limits.collect()
 }
 
-fn with_unit(value: LimitValue) -> String {
+fn format_with_unit(value: LimitValue) -> String {
     match value {
         LimitValue::Count(count) => count.to_string(),
         LimitValue::Bytes(bytes) if bytes % MIB == 0 => format!("{} MiB", bytes / MIB),
@@ -28,7 +28,7 @@ fn with_unit(value: LimitValue) -> String {
 }
 
 pub(super) fn text() -> String {
-    all().map(|limit| format!("{:>8}  {}\n", with_unit(limit.value), limit.meaning)).collect()
+    all_limits().map(|limit| format!("{:>8}  {}\n", format_with_unit(limit.value), limit.meaning)).collect()
 }
 
 pub(super) fn json() -> Value {
@@ -36,13 +36,13 @@ pub(super) fn json() -> Value {
         LimitValue::Count(number) | LimitValue::Bytes(number) => json!(number),
         LimitValue::Time(time) => json!(time.as_millis()),
     };
-    all().map(|limit| (limit.name, number(limit.value))).collect()
+    all_limits().map(|limit| (limit.name, number(limit.value))).collect()
 }
 
 /// Renders the limits as Markdown, for docs/reference/limits.md.
 pub(super) fn markdown() -> String {
     let table = |limits: Vec<Limit>| {
-        let rows = limits.iter().map(|limit| format!("| {} | {} |\n", limit.meaning, with_unit(limit.value)));
+        let rows = limits.iter().map(|limit| format!("| {} | {} |\n", limit.meaning, format_with_unit(limit.value)));
         format!("| Limit | Maximum |\n|---|---|\n{}", rows.collect::<String>())
     };
     format!(
@@ -61,8 +61,8 @@ pub(super) fn markdown() -> String {
          These limits apply to spreadsheets, in addition to the\n\
          [limits for all trade files](../desk/files.md#limits).\n\n\
          {}",
-        table(of_transactions()),
-        table(of_requests()),
-        table(of_workbooks())
+        table(transaction_limits()),
+        table(request_limits()),
+        table(workbook_limits())
     )
 }

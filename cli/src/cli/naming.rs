@@ -14,68 +14,74 @@ pub(crate) struct NameFormatter {
     book: AddressBook,
     descriptions: BTreeMap<AssetType, AssetDescription>,
     /// Whether a party without a name is written as its address, instead of its key.
-    has_addresses: bool,
+    uses_addresses: bool,
 }
 
 impl NameFormatter {
     /// Creates a formatter that shows each party by its address book name, or else by its address.
     pub(super) fn with_book(book: &AddressBook) -> Self {
-        Self { book: book.clone(), has_addresses: true, ..Self::default() }
+        Self { book: book.clone(), uses_addresses: true, ..Self::default() }
     }
 
-    pub(super) fn describing(self, descriptions: impl Iterator<Item = AssetDescription>) -> Self {
+    pub(super) fn with_descriptions(self, descriptions: impl Iterator<Item = AssetDescription>) -> Self {
         Self { descriptions: descriptions.map(|it| (it.asset, it)).collect(), ..self }
     }
 
-    pub(super) async fn of(
+    pub(super) async fn for_assets(
         client: &Client,
         book: &AddressBook,
         assets: impl IntoIterator<Item = AssetType>,
     ) -> Result<Self, Problem> {
         let descriptions = holdings::descriptions(client, assets.into_iter().collect()).await?;
-        Ok(Self { book: book.clone(), descriptions, has_addresses: false })
+        Ok(Self { book: book.clone(), descriptions, uses_addresses: false })
     }
 
     pub(super) fn description(&self, asset: &AssetType) -> Option<&AssetDescription> {
         self.descriptions.get(asset)
     }
 
-    pub(super) fn party(&self, party: &Party) -> String {
-        let unnamed = || if self.has_addresses { party.address() } else { party.to_string() };
-        self.book.name_of(party).map_or_else(unnamed, isolated)
+    pub(super) fn format_party(&self, party: &Party) -> String {
+        let unnamed = || if self.uses_addresses { party.address() } else { party.to_string() };
+        self.book.name_of(party).map_or_else(unnamed, isolate_right_to_left)
     }
 
-    pub(super) fn asset(&self, asset: &AssetType) -> String {
+    pub(super) fn format_asset(&self, asset: &AssetType) -> String {
         let named = self.book.asset_text(asset);
-        if named.contains('@') { format!("{}@{}", asset.symbol, self.party(&asset.issuer)) } else { named }
+        if named.contains('@') { format!("{}@{}", asset.symbol, self.format_party(&asset.issuer)) } else { named }
     }
 
-    pub(super) fn number(&self, asset: &AssetType, minor_units: &dyn Display) -> String {
+    pub(super) fn format_quantity(&self, asset: &AssetType, minor_units: &dyn Display) -> String {
         with_decimals(minor_units, self.description(asset).map_or(0, |known| known.decimals))
     }
 
     /// Formats a settlement event: its kind, then each leg and each reference on a separate line.
-    pub(crate) fn event(&self, event: &ledger::SettlementEvent) -> String {
-        let legs = event.legs.iter().map(|leg| format!("\n    {}", self.leg(leg)));
-        let references =
-            event.references.iter().map(|(party, reference)| format!("\n    {}", self.reference(party, reference)));
+    pub(crate) fn format_event(&self, event: &ledger::SettlementEvent) -> String {
+        let legs = event.legs.iter().map(|leg| format!("\n    {}", self.format_leg(leg)));
+        let references = event
+            .references
+            .iter()
+            .map(|(party, reference)| format!("\n    {}", self.format_reference(party, reference)));
         let terms = event.terms.map(|terms| format!(" terms {terms}")).unwrap_or_default();
         format!("{}{terms}{}", event.kind.name(), legs.chain(references).collect::<String>())
     }
 
-    pub(super) fn leg(&self, leg: &ledger::Leg) -> String {
-        let (payer, receiver) = (self.party(&leg.payer), self.party(&leg.receiver));
-        format!("{payer} pays {receiver} {} of {}", self.number(&leg.asset, &leg.quantity), self.asset(&leg.asset))
+    pub(super) fn format_leg(&self, leg: &ledger::Leg) -> String {
+        let (payer, receiver) = (self.format_party(&leg.payer), self.format_party(&leg.receiver));
+        format!(
+            "{payer} pays {receiver} {} of {}",
+            self.format_quantity(&leg.asset, &leg.quantity),
+            self.format_asset(&leg.asset)
+        )
     }
 
-    pub(super) fn reference(&self, party: &Party, reference: &ledger::SettlementReference) -> String {
-        format!("reference {} of {}", quoted_text(reference.as_str()), self.party(party))
+    pub(super) fn format_reference(&self, party: &Party, reference: &ledger::SettlementReference) -> String {
+        format!("reference {} of {}", quoted_text(reference.as_str()), self.format_party(party))
     }
 }
 
 /// Wraps a name in Hebrew or Arabic script in Unicode directional isolates, so that a following number is not displayed
 /// on the wrong side of the name.
-fn isolated(name: &str) -> String {
+fn isolate_right_to_left(name: &str) -> String {
     match name.contains(|letter| matches!(letter, '\u{590}'..='\u{8ff}')) {
         true => format!("\u{2068}{name}\u{2069}"),
         false => name.to_owned(),

@@ -46,7 +46,7 @@ impl NodeArgs {
     pub(super) async fn run(self) -> anyhow::Result<ExitCode> {
         match self.config()? {
             None => Ok(ExitCode::SUCCESS),
-            Some(config) if config.cost_model.is_some() => harness::run_there(),
+            Some(config) if config.cost_model.is_some() => harness::exec_harness(),
             Some(config) => self.serve(config, None).await,
         }
     }
@@ -68,36 +68,36 @@ impl NodeArgs {
         config: NodeConfig,
         delays: Option<Arc<dyn SubmissionDelays>>,
     ) -> anyhow::Result<ExitCode> {
-        role::observe("node", config.log_format);
-        let mut stopping = std::pin::pin!(super::signals::asked_to_stop(self.role.attached));
+        role::init_telemetry("node", config.log_format);
+        let mut stop_signal = std::pin::pin!(super::signals::stop_requested(self.role.attached));
         let starting = RunningNode::start_with_delays(config, delays);
         let mut node = tokio::select! {
             // Poll the start-up first, so that a wrong key or certificate is reported even if a stop signal is already
             // pending.
             biased;
             started = starting => started?,
-            () = &mut stopping => return Ok(ExitCode::SUCCESS),
+            () = &mut stop_signal => return Ok(ExitCode::SUCCESS),
         };
         role::print_ready(node.ready(), self.role.ready_json)?;
-        let why = loop {
-            let why = tokio::select! {
-                () = &mut stopping => return Ok(stop(node).await),
-                why = node.failed() => why,
+        let failure = loop {
+            let failure = tokio::select! {
+                () = &mut stop_signal => return Ok(stop(node).await),
+                failure = node.wait_for_failure() => failure,
             };
-            if !node.replica().integrity().restarts_for_repair(&why) {
-                break why;
+            if !node.replica().integrity().restarts_for_repair(&failure) {
+                break failure;
             }
             // a repair can be interrupted at any point
             node = tokio::select! {
                 repaired = node.restart_for_repair() => repaired.unwrap_or_else(|fault| exit_fatally(&format!("{fault:#}"))),
-                () = &mut stopping => return Ok(ExitCode::SUCCESS),
+                () = &mut stop_signal => return Ok(ExitCode::SUCCESS),
             };
         };
         if node.replica().is_removed() {
-            tracing::warn!("{why}");
+            tracing::warn!("{failure}");
             return Ok(stop(node).await);
         }
-        exit_fatally(&why.to_string())
+        exit_fatally(&failure.to_string())
     }
 }
 

@@ -10,7 +10,7 @@ use client::party_file::{is_party_file, is_policy_key};
 use indicatif::BinaryBytes;
 
 /// Prints a report, and writes it to a file if one is given.
-pub(crate) fn report(report: &Report, file: Option<&Path>, json: bool) -> anyhow::Result<()> {
+pub(crate) fn emit_report(report: &Report, file: Option<&Path>, json: bool) -> anyhow::Result<()> {
     if json {
         println!("{}", report.to_json());
     } else {
@@ -23,7 +23,7 @@ pub(crate) fn report(report: &Report, file: Option<&Path>, json: bool) -> anyhow
 }
 
 /// Prints one of several reports. With `json`, prints nothing, because the last report contains all of them.
-pub fn show(report: &Report, json: bool) {
+pub fn print_run(report: &Report, json: bool) {
     if !json {
         print(report);
     }
@@ -31,7 +31,7 @@ pub fn show(report: &Report, json: bool) {
 
 /// Prints a summary of several runs if JSON was requested, and writes it to `file` if given. The individual runs have
 /// already been printed as text.
-pub fn whole(report: &Report, file: Option<&Path>, json: bool) -> anyhow::Result<()> {
+pub fn emit_summary(report: &Report, file: Option<&Path>, json: bool) -> anyhow::Result<()> {
     if json {
         println!("{}", report.to_json());
     }
@@ -42,7 +42,7 @@ pub fn whole(report: &Report, file: Option<&Path>, json: bool) -> anyhow::Result
 }
 
 /// Writes an HTML page.
-pub fn page(file: &Path, html: &str) -> anyhow::Result<()> {
+pub fn write_html(file: &Path, html: &str) -> anyhow::Result<()> {
     write(file, html)?;
     eprintln!("Wrote {}", file.display());
     Ok(())
@@ -74,31 +74,31 @@ pub(crate) fn refuse_key_file(file: &Path) -> anyhow::Result<()> {
 fn print(report: &Report) {
     println!("\n{}", report.workload);
     if let Some(graph) = &report.graph {
-        line(
+        print_row(
             "block",
             format!(
                 "{} transactions, {} inputs, {} outputs ({} without value omitted)",
                 graph.transactions, graph.inputs, graph.outputs, graph.outputs_without_value
             ),
         );
-        line(
+        print_row(
             "graph",
             format!("{} in-block spends, depth {}, width {}", graph.in_block_spends, graph.depth, graph.width),
         );
-        line(
+        print_row(
             "as ledger transactions",
             format!("{}, and {} more to fund them", graph.ledger_transactions, graph.funding_transactions),
         );
     }
     if report.settlements_committed > 0 {
-        line(
+        print_row(
             "settlements",
             format!(
                 "{} in {:.1} s: {:.0}/s",
                 report.settlements_committed, report.seconds, report.settlements_per_second
             ),
         );
-        line("settlement latency", latency(&report.settlement_latency_ms));
+        print_row("settlement latency", format_latency(&report.settlement_latency_ms));
     }
     if let Some(SustainedThroughput {
         first_settlements_per_second: first,
@@ -108,36 +108,36 @@ fn print(report: &Report) {
     }) = report.sustained
     {
         let rates = format!("{last:.0}/s in the last three minutes, {first:.0}/s in the first");
-        line(
+        print_row(
             "sustained",
             format!("{rates}: {corrected_share:.2} of the initial rate, corrected for the machine's drift"),
         );
-        line("slowest minute", format!("{lowest_minute_share:.2} of the first, corrected"));
+        print_row("slowest minute", format!("{lowest_minute_share:.2} of the first, corrected"));
     }
-    line(
+    print_row(
         "transactions",
         format!(
             "{} in {:.1} s: {:.0}/s",
             report.transactions_committed, report.seconds, report.transactions_per_second
         ),
     );
-    line("transaction latency", latency(&report.transaction_latency_ms));
+    print_row("transaction latency", format_latency(&report.transaction_latency_ms));
     if let Some(offered) = &report.offered {
-        line("offered", format!("{:.0}/s, {} settlements", offered.settlements_per_second, offered.settlements));
-        line("pushed back", format!("{} settlements", offered.pushed_back));
+        print_row("offered", format!("{:.0}/s, {} settlements", offered.settlements_per_second, offered.settlements));
+        print_row("pushed back", format!("{} settlements", offered.pushed_back));
     }
     if let Some(resources) = &report.resources {
         print_resources(resources);
     }
     print_stages(report);
     for fault in &report.faults {
-        line("fault", fault.clone());
+        print_row("fault", fault.clone());
     }
     let rejected: Vec<String> = report.rejected.iter().map(|(reason, count)| format!("{reason}: {count}")).collect();
-    line("rejected", if rejected.is_empty() { "none".to_owned() } else { rejected.join(", ") });
-    line("unknown outcomes", report.unknown.to_string());
+    print_row("rejected", if rejected.is_empty() { "none".to_owned() } else { rejected.join(", ") });
+    print_row("unknown outcomes", report.unknown.to_string());
     if report.audit_skipped {
-        line("end state", "not audited".to_owned());
+        print_row("end state", "not audited".to_owned());
     } else {
         print_audit(report);
     }
@@ -145,9 +145,9 @@ fn print(report: &Report) {
         print_proofs(proofs);
     }
     for problem in &report.problems {
-        line("PROBLEM", problem.clone());
+        print_row("PROBLEM", problem.clone());
     }
-    let verdict = match (report.is_good(), report.audit_skipped) {
+    let verdict = match (report.has_passed(), report.audit_skipped) {
         (true, false) => "Everything holds.",
         (true, true) => "No problem was found. The end state was not audited.",
         (false, _) => "NOT GOOD: see above.",
@@ -157,65 +157,65 @@ fn print(report: &Report) {
 
 fn print_stages(report: &Report) {
     for (number, minute) in (1..).zip(&report.stages) {
-        line(&format!("bottleneck, minute {number}"), minute.bottleneck.clone());
+        print_row(&format!("bottleneck, minute {number}"), minute.bottleneck.clone());
         for role in ["node", "prover"] {
             let times = minute.micros_per_transaction(role);
             let stages: Vec<String> = times.iter().map(|(stage, [cpu, _])| format!("{stage} {cpu:.1}")).collect();
             if !stages.is_empty() {
-                line(&format!("  CPU µs/tx, mean {role}"), stages.join(", "));
+                print_row(&format!("  CPU µs/tx, mean {role}"), stages.join(", "));
             }
         }
     }
 }
 
 fn print_audit(report: &Report) {
-    line("acknowledged and lost", report.lost.to_string());
-    line(
+    print_row("acknowledged and lost", report.lost.to_string());
+    print_row(
         "heads agree",
-        format!("{} ({} nodes, recomputed from the history of each)", yes(report.heads_agree), report.nodes),
+        format!("{} ({} nodes, recomputed from the history of each)", yes_or_no(report.heads_agree), report.nodes),
     );
-    line("assets conserved", yes(report.conserved).to_owned());
-    line("receipts verified offline", report.receipts_verified.to_string());
+    print_row("assets conserved", yes_or_no(report.conserved).to_owned());
+    print_row("receipts verified offline", report.receipts_verified.to_string());
 }
 
 fn print_proofs(proofs: &ProofMetrics) {
-    line(
+    print_row(
         "attested and verified",
         format!("{} batches with {} transactions", proofs.attested_batches, proofs.attested_transactions),
     );
-    line("refuted, inconclusive", format!("{}, {}", proofs.refuted, proofs.inconclusive));
-    line("attestation lag", latency(&proofs.attestation_lag_ms));
+    print_row("refuted, inconclusive", format!("{}, {}", proofs.refuted, proofs.inconclusive));
+    print_row("attestation lag", format_latency(&proofs.attestation_lag_ms));
     let batches = &proofs.attestation_lag_batches;
-    line(
+    print_row(
         "  in batches",
         format!("p50 {:.0}   p95 {:.0}   p99 {:.0}   max {:.0}", batches.p50, batches.p95, batches.p99, batches.max),
     );
-    line("patterns known, new", format!("{}, {}", proofs.pattern_hits, proofs.pattern_misses));
-    line("proved per prover second", format!("{:.0} transactions", proofs.proved_transactions_per_second));
+    print_row("patterns known, new", format!("{}, {}", proofs.pattern_hits, proofs.pattern_misses));
+    print_row("proved per prover second", format!("{:.0} transactions", proofs.proved_transactions_per_second));
 }
 
 fn print_resources(resources: &Resources) {
     let role = |(role, micros): (&String, &f64)| format!("{role} {micros:.0} us");
     let cpu: Vec<String> = resources.cpu_micros_per_transaction.iter().map(role).collect();
-    line("cpu per transaction", cpu.join("   "));
+    print_row("cpu per transaction", cpu.join("   "));
     let size = |(name, bytes): (&String, &u64)| format!("{name} {}", BinaryBytes(*bytes));
     let memory: Vec<String> = resources.rss_peak_bytes.iter().map(size).collect();
-    line("memory, peak", memory.join("   "));
+    print_row("memory, peak", memory.join("   "));
     if !resources.disk_bytes.is_empty() {
         let disk: Vec<String> = resources.disk_bytes.iter().map(size).collect();
-        line("disk", disk.join("   "));
+        print_row("disk", disk.join("   "));
     }
 }
 
-fn line(name: &str, value: impl std::fmt::Display) {
+fn print_row(name: &str, value: impl std::fmt::Display) {
     println!("  {name:<26} {value}");
 }
 
-const fn yes(holds: bool) -> &'static str {
-    if holds { "yes" } else { "NO" }
+const fn yes_or_no(value: bool) -> &'static str {
+    if value { "yes" } else { "NO" }
 }
 
-fn latency(latency: &Latency) -> String {
+fn format_latency(latency: &Latency) -> String {
     format!(
         "p50 {:.2} ms   p95 {:.2} ms   p99 {:.2} ms   max {:.0} ms",
         latency.p50, latency.p95, latency.p99, latency.max

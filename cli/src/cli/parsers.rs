@@ -7,15 +7,15 @@ use std::time::Duration;
 pub fn duration(text: &str) -> Result<Duration, String> {
     let text = text.trim();
     if let Ok(seconds) = text.parse() {
-        return bounded(Duration::from_secs(seconds));
+        return check_duration_limit(Duration::from_secs(seconds));
     }
     humantime::parse_duration(text)
         .map_err(|fault| format!("{fault}: expected a duration such as 90s, 2min or 1h, of at most a million years"))
-        .and_then(bounded)
+        .and_then(check_duration_limit)
 }
 
 /// Refuses a duration of more than a million years, which could overflow a clock or a 64-bit count of milliseconds.
-pub(super) fn bounded(time: Duration) -> Result<Duration, String> {
+pub(super) fn check_duration_limit(time: Duration) -> Result<Duration, String> {
     const YEAR: Duration = Duration::from_secs(31_557_600);
     if time <= YEAR * 1_000_000 { Ok(time) } else { Err("the duration must be at most a million years".to_owned()) }
 }
@@ -27,8 +27,8 @@ pub(super) fn bounded(time: Duration) -> Result<Duration, String> {
 pub fn expiry(text: &str) -> Result<Duration, String> {
     let seconds = text.trim().parse().map(Duration::from_secs);
     seconds
-        .or_else(|_no_number| desk_engine::expiry_duration(text).map_err(|why| format!("the duration {why}")))
-        .and_then(bounded)
+        .or_else(|_no_number| desk_engine::expiry_duration(text).map_err(|reason| format!("the duration {reason}")))
+        .and_then(check_duration_limit)
 }
 
 /// Parses a duration in whole seconds that is within `range`.
@@ -47,7 +47,7 @@ pub fn seconds(range: RangeInclusive<u64>) -> impl Fn(&str) -> Result<u64, Strin
 pub fn address(text: &str) -> Result<String, String> {
     match text.trim() {
         "" => Err("an address is missing".to_owned()),
-        address if address.contains(|sign: char| sign.is_whitespace() || sign == ';') => {
+        address if address.contains(|character: char| character.is_whitespace() || character == ';') => {
             Err("addresses are separated by commas".to_owned())
         }
         // a URI may use the default port of its scheme
@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_read_with_and_without_a_unit() {
+    fn durations_are_parsed_with_and_without_a_unit() {
         for (text, expected) in [("10", 10), ("10s", 10), (" 2min ", 120), ("1h 30min", 5_400), ("0", 0)] {
             assert_eq!(seconds(0..=86_400)(text), Ok(expected), "{text}");
         }
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_has_a_port() {
+    fn an_address_needs_a_port_unless_it_is_a_uri() {
         for text in ["a:1", " 127.0.0.1:7400", "[::1]:7400", "https://a"] {
             assert_eq!(address(text).as_deref(), Ok(text.trim()), "{text}");
         }

@@ -8,12 +8,12 @@ use indicatif::{ProgressBar, ProgressStyle};
 ///
 /// # Panics
 /// Does not panic, because the template is valid.
-pub fn bar(what: &'static str, unit: &'static str) -> ProgressBar {
+pub fn bar(message: &'static str, unit: &'static str) -> ProgressBar {
     let template = format!("{{msg}}  {{wide_bar}}  {{human_pos}} of {{human_len}} {unit}, {{eta}} left");
     let style = ProgressStyle::with_template(&template).expect("the template is a constant");
-    let bar = ProgressBar::no_length().with_style(style).with_message(what);
+    let bar = ProgressBar::no_length().with_style(style).with_message(message);
     if bar.is_hidden() {
-        eprintln!("{what}");
+        eprintln!("{message}");
     }
     bar
 }
@@ -21,32 +21,32 @@ pub fn bar(what: &'static str, unit: &'static str) -> ProgressBar {
 /// Returns a progress callback for proof verification, which takes the replayed and the total number of batches.
 pub fn proofs() -> impl Fn(u64, u64) + Sync {
     let bar = bar("Replaying the evidence and verifying attestations", "batches");
-    let lines = AtomicU64::new(0);
-    move |done, of| {
-        bar.set_length(of);
-        bar.set_position(done);
+    let last_logged_interval = AtomicU64::new(0);
+    move |completed, total| {
+        bar.set_length(total);
+        bar.set_position(completed);
         // an audit can take hours, so a log file gets a line from time to time
-        let due = bar.elapsed().as_secs() / 10;
-        if bar.is_hidden() && lines.swap(due, Ordering::Relaxed) != due {
-            eprintln!("Replayed {done} of {of} batches");
+        let interval = bar.elapsed().as_secs() / 10;
+        if bar.is_hidden() && last_logged_interval.swap(interval, Ordering::Relaxed) != interval {
+            eprintln!("Replayed {completed} of {total} batches");
         }
     }
 }
 
 /// Returns a progress callback for a backup task, which takes the processed and the total number of bytes.
-pub fn backup(what: &'static str) -> impl Fn(u64, u64) + Send + Sync {
-    let bar = bar(what, "bytes");
-    move |done, of| {
-        bar.set_length(of);
-        bar.set_position(done);
+pub fn backup(message: &'static str) -> impl Fn(u64, u64) + Send + Sync {
+    let bar = bar(message, "bytes");
+    move |completed, total| {
+        bar.set_length(total);
+        bar.set_position(completed);
     }
 }
 
 /// Returns a progress callback for an audit, which takes the number of outcomes read and the total.
 pub fn audit() -> impl Fn(u64, u64) + Sync {
     let bar = bar("Auditing the final state against every node's history", "outcomes");
-    move |done, of| {
-        bar.set_length(of);
-        bar.set_position(done);
+    move |completed, total| {
+        bar.set_length(total);
+        bar.set_position(completed);
     }
 }

@@ -91,7 +91,7 @@ struct ProvedBatch {
     verdict: Verdict,
     statistics: ProofStatistics,
     patterns: usize,
-    answers: Vec<TimedQuery>,
+    solver_results: Vec<TimedQuery>,
     scope: ProofScope,
     lemmas: usize,
     chunks: Vec<Chunk>,
@@ -108,22 +108,22 @@ async fn show(arguments: ShowArguments) -> anyhow::Result<ExitCode> {
         Some(batch) => batch,
         None => latest_with_transactions(&client).await?,
     };
-    let (record, replay) = replayed_before(&client, start, batch).await?;
+    let (record, replay) = replay_until_batch(&client, start, batch).await?;
     let attestations = client.attestations_of(batch).await?;
-    let shown = prove(record, replay, attestations)?;
+    let proved_batch = prove(record, replay, attestations)?;
     if let Some(file) = &arguments.svg {
-        output::write(file, &drawing::svg(&format!("Batch {}", batch), &shown.graph))?;
+        output::write(file, &drawing::render_svg(&format!("Batch {}", batch), &proved_batch.graph))?;
         eprintln!("Wrote {}", file.display());
     }
     if let Some(directory) = &arguments.smt_lib {
-        write_smt_files(directory, &Vec::from_iter(&shown.chunks))?;
+        write_smt_files(directory, &Vec::from_iter(&proved_batch.chunks))?;
     }
     if arguments.json {
-        println!("{:#}", view(&shown));
+        println!("{:#}", to_json(&proved_batch));
     } else {
-        print(&shown);
+        print(&proved_batch);
     }
-    Ok(if shown.verdict.is_proved() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if proved_batch.verdict.is_proved() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// Searches for the first batch whose head has the ledger's current size.
@@ -152,7 +152,7 @@ async fn latest_with_transactions(client: &Client) -> anyhow::Result<u64> {
     Ok(last)
 }
 
-async fn replayed_before(client: &Client, mut replay: Replay, batch: u64) -> anyhow::Result<(BatchRecord, Replay)> {
+async fn replay_until_batch(client: &Client, mut replay: Replay, batch: u64) -> anyhow::Result<(BatchRecord, Replay)> {
     let newest = client.position(client::Consistency::Linearizable).await?.batch;
     let first = replay.frontier().batch + 1;
     anyhow::ensure!(
@@ -174,7 +174,7 @@ async fn replayed_before(client: &Client, mut replay: Replay, batch: u64) -> any
     let earlier = earlier?;
     let (record, discrepancies) = client.compared_next_batch(&replay).await?;
     progress(batch, batch);
-    earlier.iter().chain(&discrepancies).for_each(|lie| eprintln!("warning: {lie}"));
+    earlier.iter().chain(&discrepancies).for_each(|discrepancy| eprintln!("warning: {discrepancy}"));
     Ok((record, replay))
 }
 
@@ -198,16 +198,29 @@ fn write_smt_files(directory: &Path, chunks: &[&Chunk]) -> anyhow::Result<()> {
 }
 
 fn prove(record: BatchRecord, mut replay: Replay, attestations: Vec<Numbered>) -> anyhow::Result<ProvedBatch> {
-    let testimony = BatchClaims::of_record(&record)?;
-    let whole = collect::chunks_of(&testimony, &replay, usize::MAX);
-    let [whole] = whole.as_slice() else { bail!("the batch's transactions are not contiguous") };
-    let graph = Graph::of(whole).map_err(|finding| anyhow::anyhow!("the evidence does not form a graph: {finding}"))?;
+    let testimony = BatchClaims::from_record(&record)?;
+    let unsplit = collect::chunks_with_limit(&testimony, &replay, usize::MAX);
+    let [unsplit] = unsplit.as_slice() else { bail!("the batch's transactions are not contiguous") };
+    let graph = Graph::from_chunk(unsplit)
+        .map_err(|finding| anyhow::anyhow!("the evidence does not form a graph: {finding}"))?;
     let chunks: Vec<Chunk> = collect::chunks(&testimony, &replay);
-    let (scope, lemmas) = (ProofScope::of(&[whole])?, prover::lemmas::prove_once().map_err(anyhow::Error::msg)?);
-    let ProofReport { verdict, statistics, patterns, answers, .. } =
-        Prover::new(ProverSettings::default()).judge_batch(&Vec::from_iter(&chunks), &mut replay);
+    let (scope, lemmas) =
+        (ProofScope::from_chunks(&[unsplit])?, prover::lemmas::prove_once().map_err(anyhow::Error::msg)?);
+    let ProofReport { verdict, statistics, patterns, queries: solver_results, .. } =
+        Prover::new(ProverSettings::default()).check_batch(&Vec::from_iter(&chunks), &mut replay);
     let patterns = patterns.len();
-    Ok(ProvedBatch { record, graph, verdict, statistics, patterns, answers, scope, lemmas, chunks, attestations })
+    Ok(ProvedBatch {
+        record,
+        graph,
+        verdict,
+        statistics,
+        patterns,
+        solver_results,
+        scope,
+        lemmas,
+        chunks,
+        attestations,
+    })
 }
 
 /// Describes each property that Z3 has proved about the batch.
@@ -237,7 +250,11 @@ fn proved_statements(ProvedBatch { verdict, graph, scope, .. }: &ProvedBatch) ->
             format!("this assumes the outputs that each command selected or lacked (commands: {commands})"),
         ),
     ];
-    statements.into_iter().filter(|(count, _)| verdict.is_proved() && *count > 0).map(|(_, words)| words).collect()
+    statements
+        .into_iter()
+        .filter(|(count, _)| verdict.is_proved() && *count > 0)
+        .map(|(_, statement)| statement)
+        .collect()
 }
 
 /// The sizes of the connected components, with the number of components of each size.
@@ -253,9 +270,9 @@ fn component_sizes(graph: &Graph) -> BTreeMap<usize, usize> {
     sizes
 }
 
-fn view(shown: &ProvedBatch) -> Value {
-    let ProvedBatch { record, graph, verdict, statistics, patterns, answers, attestations, .. } = shown;
-    let sequence = |place: &usize| graph.nodes.get(*place).map(|node| node.sequence.get());
+fn to_json(proved_batch: &ProvedBatch) -> Value {
+    let ProvedBatch { record, graph, verdict, statistics, patterns, solver_results, attestations, .. } = proved_batch;
+    let sequence = |index: &usize| graph.nodes.get(*index).map(|node| node.sequence.get());
     json!({
         "batch": record.head.batch,
         "head": json::head(&record.head),
@@ -279,38 +296,38 @@ fn view(shown: &ProvedBatch) -> Value {
         "solver_checks": statistics.solver_checks,
         "solver_us": statistics.solver_us,
         "total_us": statistics.total_us,
-        "answers": answers.iter().map(answer).collect::<Vec<_>>(),
+        "answers": solver_results.iter().map(solver_result_json).collect::<Vec<_>>(),
         "encoder": ENCODER_VERSION,
-        "lemmas": shown.lemmas,
-        "proved": proved_statements(shown),
+        "lemmas": proved_batch.lemmas,
+        "proved": proved_statements(proved_batch),
         "verdict": verdict_name(verdict),
         "why": (!verdict.is_proved()).then(|| verdict.to_string()),
         "attestations": attestations.iter().map(|it| json::attestation(it.number, &it.attestation)).collect::<Vec<_>>(),
     })
 }
 
-fn answer(answer: &TimedQuery) -> Value {
+fn solver_result_json(result: &TimedQuery) -> Value {
     json!({
-        "pattern": answer.pattern.to_string(),
-        "transactions": answer.transactions,
-        "audit": answer.audit,
-        "proved": answer.proved,
-        "us": micros(answer),
+        "pattern": result.pattern.to_string(),
+        "transactions": result.transactions,
+        "audit": result.audit,
+        "proved": result.proved,
+        "us": micros(result),
     })
 }
 
-fn micros(answer: &TimedQuery) -> u64 {
-    u64::try_from(answer.took.as_micros()).unwrap_or(u64::MAX)
+fn micros(result: &TimedQuery) -> u64 {
+    u64::try_from(result.duration.as_micros()).unwrap_or(u64::MAX)
 }
 
 /// Formats the median and the maximum duration of the Z3 queries.
-fn answer_times(answers: &[TimedQuery]) -> Option<String> {
-    let mut sorted: Vec<&TimedQuery> = answers.iter().collect();
-    sorted.sort_by_key(|answer| answer.took);
+fn solver_time_summary(solver_results: &[TimedQuery]) -> Option<String> {
+    let mut sorted: Vec<&TimedQuery> = solver_results.iter().collect();
+    sorted.sort_by_key(|result| result.duration);
     let (middle, slowest) = (sorted.get(sorted.len() / 2)?, sorted.last()?);
     Some(format!(
         "{} by Z3, median {} us; the slowest took {} us, for pattern {} of {} transactions",
-        answers.len(),
+        solver_results.len(),
         micros(middle),
         micros(slowest),
         slowest.pattern,
@@ -318,8 +335,8 @@ fn answer_times(answers: &[TimedQuery]) -> Option<String> {
     ))
 }
 
-fn print(shown: &ProvedBatch) {
-    let ProvedBatch { record, graph, verdict, statistics, patterns, answers, attestations, .. } = shown;
+fn print(proved_batch: &ProvedBatch) {
+    let ProvedBatch { record, graph, verdict, statistics, patterns, solver_results, attestations, .. } = proved_batch;
     let line = |name: &str, value: String| println!("  {name:<22} {value}");
     println!("batch {}  {}", record.head.batch, verdict_name(verdict));
     let rejected: Vec<_> = graph.nodes.iter().filter(|node| node.rejected.is_some()).collect();
@@ -337,10 +354,10 @@ fn print(shown: &ProvedBatch) {
         ),
     );
     line("parallel", format!("{} levels, the largest has {} transactions", graph.levels, graph.width));
-    let path = graph.critical_path.iter().filter_map(|place| graph.nodes.get(*place)).take(PRINTED_TRANSACTIONS_MAX);
+    let path = graph.critical_path.iter().filter_map(|index| graph.nodes.get(*index)).take(PRINTED_TRANSACTIONS_MAX);
     let path: Vec<String> = path.map(|node| node.sequence.to_string()).collect();
-    let more = if graph.critical_path.len() > PRINTED_TRANSACTIONS_MAX { " ▸ …" } else { "" };
-    line("critical path", format!("{} long: {}{more}", graph.critical_path.len(), path.join(" ▸ ")));
+    let ellipsis = if graph.critical_path.len() > PRINTED_TRANSACTIONS_MAX { " ▸ …" } else { "" };
+    line("critical path", format!("{} long: {}{ellipsis}", graph.critical_path.len(), path.join(" ▸ ")));
     let sizes: Vec<String> = component_sizes(graph).iter().map(|(size, count)| format!("{count} of {size}")).collect();
     line("components", format!("{} (transactions: {})", graph.components, sizes.join(", ")));
     line(
@@ -357,7 +374,7 @@ fn print(shown: &ProvedBatch) {
             statistics.total_us, statistics.solver_us, statistics.solver_checks
         ),
     );
-    if let Some(times) = answer_times(answers) {
+    if let Some(times) = solver_time_summary(solver_results) {
         line("answers", times);
     }
     for node in rejected.iter().take(PRINTED_TRANSACTIONS_MAX) {
@@ -367,11 +384,11 @@ fn print(shown: &ProvedBatch) {
             format!("{} {} ({}{winner})", node.sequence, node.transaction, node.rejected.unwrap_or("")),
         );
     }
-    for (number, statement) in proved_statements(shown).into_iter().enumerate() {
+    for (number, statement) in proved_statements(proved_batch).into_iter().enumerate() {
         line(if number == 0 { "Z3 proved" } else { "" }, statement);
     }
     if verdict.is_proved() {
-        line("lemmas", format!("{} proved, for encoder version {ENCODER_VERSION}", shown.lemmas));
+        line("lemmas", format!("{} proved, for encoder version {ENCODER_VERSION}", proved_batch.lemmas));
         line(
             "replay checked",
             "every rule, including signatures, the state before the batch and the Merkle root".to_owned(),
@@ -400,10 +417,14 @@ fn print(shown: &ProvedBatch) {
 }
 
 fn describe(change: &ConfigurationChange) -> String {
-    let decoded = DecodedChange::claimed(change);
+    let decoded = DecodedChange::decode_with_newest_protocol(change);
     if let DecodedChange::Signed(signed) = &decoded {
         let signers: Vec<String> = signed.signatures.keys().map(ToString::to_string).collect();
-        return format!("{}; signed by {}", json::governance::effects(&signed.change).join("; "), signers.join(", "));
+        return format!(
+            "{}; signed by {}",
+            json::governance::describe_effects(&signed.change).join("; "),
+            signers.join(", ")
+        );
     }
     if let DecodedChange::Setting(Setting::KeepReferences(keep_ms)) = decoded {
         let period = keep_ms.map(|keep| humantime::format_duration(std::time::Duration::from_millis(keep)).to_string());

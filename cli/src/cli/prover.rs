@@ -20,7 +20,7 @@ use prover::attester::{Archiving, Attester, AttesterDependencies, AttesterOption
 use serde_json::json;
 use service::health::{HealthMonitor, ProcessHealth};
 use service::http::HttpServer;
-use service::identity;
+use service::load_tls_identity;
 use tls::Role;
 
 use super::role::{self, RoleArgs};
@@ -62,7 +62,7 @@ fn dependencies(
     peers: &[PeerProver],
     archive: Option<&ArchiveAccess>,
 ) -> anyhow::Result<AttesterDependencies> {
-    let mut dependencies = AttesterDependencies::of_nodes(nodes)?;
+    let mut dependencies = AttesterDependencies::for_nodes(nodes)?;
     for peer in peers {
         dependencies.peers.push(Arc::new(peer.clone()));
     }
@@ -75,18 +75,18 @@ fn dependencies(
 impl ProverArgs {
     pub(super) async fn run(self) -> anyhow::Result<ExitCode> {
         let Some(config) = self.role.config::<ProverConfig>()? else { return Ok(ExitCode::SUCCESS) };
-        role::observe("prover", config.log_format);
-        let stopping = super::signals::asked_to_stop(self.role.attached);
+        role::init_telemetry("prover", config.log_format);
+        let stop_signal = super::signals::stop_requested(self.role.attached);
         let key = key::prover_key(&config)?;
-        let tls = identity(config.tls.as_ref(), Role::Prover, config.http_listen)?;
+        let tls = load_tls_identity(config.tls.as_ref(), Role::Prover, config.http_listen)?;
         let addresses = config.nodes.as_slice().iter().map(|node| node.as_str().to_owned()).collect();
         let nodes = Access { addresses, tls: tls.clone() };
         let mut options =
             AttesterOptions::new(ClusterId::of_name(&config.cluster), key.clone(), config.data_dir.clone());
         options.interval = config.attest_interval;
-        options.copy = config.replay_copy;
+        options.initial_checkpoint = config.initial_checkpoint;
         options.archiving = Some(Archiving { open: state::open_archive, recent_rows: RECENT_ROWS });
-        options.succeeds = config.succeeds;
+        options.predecessor = config.previous_key;
         options.workers = config.workers;
         let peers: Vec<_> = config.peers.into_iter().map(|address| PeerProver { address, tls: tls.clone() }).collect();
         let dependencies = dependencies(&nodes, &peers, config.archive.as_ref())?;
@@ -97,9 +97,9 @@ impl ProverArgs {
             let prover = Arc::clone(&prover);
             move || ProverMetrics(prover.metrics())
         };
-        let copies = {
+        let checkpoints = {
             let prover = Arc::clone(&prover);
-            Arc::new(move |before| prover.copy_before(before))
+            Arc::new(move |before| prover.checkpoint_before(before))
         };
         let ledger = nodes.client().ledger(ClusterId::of_name(&config.cluster)).connect()?;
         let process = ProcessHealth::new(tls.clone());
@@ -109,8 +109,8 @@ impl ProverArgs {
             move |report| metrics().check_health(report)
         });
         let status = http::status_router(config.cluster.clone(), key.party(), metrics.clone());
-        let router = http::router(metrics, copies, ledger.clone(), health.clone(), status);
-        let front = HttpServer::serve(config.http_listen, router, tls.as_ref()).await?;
+        let router = http::router(metrics, checkpoints, ledger.clone(), health.clone(), status);
+        let http_server = HttpServer::serve(config.http_listen, router, tls.as_ref()).await?;
         let reporter = Reporter {
             cluster: config.cluster.clone(),
             key: key.party(),
@@ -121,7 +121,7 @@ impl ProverArgs {
             peers,
             archive: config.archive.map(LazyArchive::new),
         };
-        let (http, key) = (front.address(), key.party().to_string());
+        let (http, key) = (http_server.address(), key.party().to_string());
         tracing::info!(%http, %key, solver = prover::solver_version(), "proving");
         if self.role.ready_json {
             let ready = json!({ "role": "prover", "cluster": config.cluster, "http": http, "key": key, "pid": std::process::id() });
@@ -130,15 +130,15 @@ impl ProverArgs {
             out.flush()?;
         }
         tokio::select! {
-            () = stopping => {}
+            () = stop_signal => {}
             () = health.log_changes() => {}
             never = Box::pin(reporter.run()) => match never {},
         }
-        front.stop().await;
+        http_server.stop().await;
         // the HTTP server held the other references
         match Arc::try_unwrap(prover) {
             Ok(prover) => prover.stop().await,
-            Err(_served_still) => {
+            Err(_still_shared) => {
                 tracing::warn!("stopping without saving a checkpoint, because a metrics request is still in flight")
             }
         }

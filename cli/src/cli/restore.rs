@@ -9,7 +9,7 @@ use seams::Address;
 use seams::shell;
 use serde_json::json;
 
-use super::backups::{RecoveryArguments, failed, time_of};
+use super::backups::{RecoveryArguments, backup_error, format_log_time};
 use super::progress;
 
 const NO_HOLD_WARNING: &str = "if a party has changed its keys since the backup, its old key is valid again. In that case, do not \
@@ -60,16 +60,16 @@ pub(crate) struct RestoreArguments {
 pub(super) async fn run(arguments: RestoreArguments) -> anyhow::Result<ExitCode> {
     let RestoreArguments { directory, recovery, cluster, id, advertise, data_dir, hold, json: as_json } = arguments;
     let successor = Successor { node: id, address: Address::new(advertise), data_dir, hold };
-    let (backup, pin) = recovery.open(&directory).await.map_err(|fault| failed(fault, as_json))?;
+    let (backup, pin) = recovery.open(&directory).await.map_err(|fault| backup_error(fault, as_json))?;
     let restoring = tokio::task::spawn_blocking(move || {
-        let restoring = restore_as(backup, &cluster, &successor);
+        let restoring = restore_ledger(backup, &cluster, &successor);
         restoring.map(|(backup, restored)| (backup, restored, successor))
     });
-    let (backup, restored, successor) = restoring.await?.map_err(|fault| failed(fault, as_json))?;
+    let (backup, restored, successor) = restoring.await?.map_err(|fault| backup_error(fault, as_json))?;
     pin.release().await;
     let head = &restored.contents.head;
     let warnings = Vec::from_iter(
-        restored.lost.warning().into_iter().chain((!restored.is_held).then(|| NO_HOLD_WARNING.to_owned())),
+        restored.lost_changes.warning().into_iter().chain((!restored.is_held).then(|| NO_HOLD_WARNING.to_owned())),
     );
     if as_json {
         let view = json!({
@@ -78,35 +78,35 @@ pub(super) async fn run(arguments: RestoreArguments) -> anyhow::Result<ExitCode>
             "data_dir": successor.data_dir.display().to_string(),
             "cluster": backup.manifest().cluster(),
             "head": json::head(head),
-            "live_outputs": restored.contents.live_outputs,
-            "state": restored.contents.state.map(|state| state.to_string()),
+            "live_outputs": restored.contents.unspent_outputs,
+            "state": restored.contents.state_hash.map(|state| state.to_string()),
             "log_index": restored.index,
             "held": restored.is_held,
-            "lost_policy_changes": restored.lost.changes.len(),
+            "lost_policy_changes": restored.lost_changes.changes.len(),
             "warnings": warnings,
         });
         println!("{view:#}");
         return Ok(ExitCode::SUCCESS);
     }
-    eprintln!("The last batch has the timestamp {}", time_of(head));
+    eprintln!("The last batch has the timestamp {}", format_log_time(head));
     println!(
         "node {node} of ledger \"{cluster}\" is in {data}: {size} transactions, batch {batch}, head {hash}\n  \
          {live} unspent outputs, which match the head's digest\n\
          start only this node, with the same id, ledger name, address and directory:\n  \
          seriatim node --id {node} --cluster {} --data-dir {} --advertise {address} --listen \
          ADDRESS:PORT",
-        shell::word(backup.manifest().cluster()),
-        shell::path(&successor.data_dir),
+        shell::quote(backup.manifest().cluster()),
+        shell::quote_path(&successor.data_dir),
         node = successor.node,
         cluster = backup.manifest().cluster(),
         data = successor.data_dir.display(),
         size = head.size,
         batch = head.batch,
         hash = head.hash(),
-        live = restored.contents.live_outputs,
+        live = restored.contents.unspent_outputs,
         address = successor.address,
     );
-    if let Some(state) = restored.contents.state {
+    if let Some(state) = restored.contents.state_hash {
         println!(
             "the ledger has governors, and accepts no transactions until they have approved its state \
              {state}:\n  \
@@ -124,7 +124,7 @@ pub(super) async fn run(arguments: RestoreArguments) -> anyhow::Result<ExitCode>
              it runs, relay the lost changes and open it:\n  \
              seriatim admin reapply [--repository LOCATION] [PARTY-FILE…] --endpoint {address}\n  \
              seriatim admin resume --endpoint {address}",
-            restored.lost.changes.len(),
+            restored.lost_changes.changes.len(),
             address = successor.address,
         );
     }
@@ -132,7 +132,11 @@ pub(super) async fn run(arguments: RestoreArguments) -> anyhow::Result<ExitCode>
     Ok(ExitCode::SUCCESS)
 }
 
-fn restore_as(backup: Backup, cluster: &str, successor: &Successor) -> Result<(Backup, RestoreSummary), BackupFault> {
+fn restore_ledger(
+    backup: Backup,
+    cluster: &str,
+    successor: &Successor,
+) -> Result<(Backup, RestoreSummary), BackupFault> {
     backup.require_ledger(cluster)?;
     let progress = progress::backup("Restoring a backup");
     let restored = restore(&backup, successor, &progress)?;

@@ -47,7 +47,7 @@ impl<S: Args + Settings> RoleArgs<S> {
 }
 
 /// Initialises logging, tracing and pipeline stage timing for a server process.
-pub(super) fn observe(role: &str, log_format: LogFormat) {
+pub(super) fn init_telemetry(role: &str, log_format: LogFormat) {
     telemetry::init(log_format);
     telemetry::init_traces(role);
     seams::stages::enable();

@@ -20,21 +20,21 @@ const BACKUP_SHORTCUTS: [(&str, CommandPath); 5] = [
 ];
 
 /// Adds the shortcuts to the command tree, for help, error messages and completions.
-pub(super) fn added_to(program: Command) -> Command {
+pub(super) fn add_shortcuts(root_command: Command) -> Command {
     let mut backup = Command::new("backup")
         .about("Create, list, verify and restore backups")
         .subcommand_required(true)
         .arg_required_else_help(true);
     for (order, (name, target)) in BACKUP_SHORTCUTS.into_iter().enumerate() {
-        backup = backup.subcommand(copy_of(&program, target).name(name).display_order(order));
+        backup = backup.subcommand(clone_command(&root_command, target).name(name).display_order(order));
     }
-    let status = copy_of(&program, STATUS_TARGET);
-    program.subcommand(status).subcommand(backup)
+    let status = clone_command(&root_command, STATUS_TARGET);
+    root_command.subcommand(status).subcommand(backup)
 }
 
 /// Copies a command, with the options that it inherits from its parent.
-fn copy_of(program: &Command, path: CommandPath) -> Command {
-    let (mut command, mut inherited) = (program, Vec::new());
+fn clone_command(root_command: &Command, path: CommandPath) -> Command {
+    let (mut command, mut inherited) = (root_command, Vec::new());
     for (depth, name) in path.iter().enumerate() {
         if depth > 0 {
             inherited.extend(command.get_arguments().filter(|option| option.is_global_set()).cloned());
@@ -45,7 +45,7 @@ fn copy_of(program: &Command, path: CommandPath) -> Command {
 }
 
 /// Replaces a shortcut in a command line by its target.
-pub(crate) fn expanded(arguments: &[OsString]) -> Vec<OsString> {
+pub(crate) fn expand_shortcut(arguments: &[OsString]) -> Vec<OsString> {
     // --json is the only option that can precede a command's name
     let mut words = arguments.iter().enumerate().skip(1).filter(|(_, word)| *word != "--json");
     let shortcut = match (words.next(), words.next()) {
@@ -69,7 +69,7 @@ mod tests {
 
     #[test]
     fn only_the_name_of_a_command_is_expanded() {
-        for (given, expected) in [
+        for (input, expected) in [
             ("status", "admin status"),
             ("--json status --endpoint a:1", "--json admin status --endpoint a:1"),
             ("backup create status", "admin backup status"),
@@ -83,7 +83,7 @@ mod tests {
             ("key status", "key status"),
         ] {
             let words = |line: &str| format!("seriatim {line}").split(' ').map(OsString::from).collect::<Vec<_>>();
-            assert_eq!(expanded(&words(given)), words(expected), "{given}");
+            assert_eq!(expand_shortcut(&words(input)), words(expected), "{input}");
         }
     }
 }

@@ -9,7 +9,7 @@ pub(crate) const EXIT_INTERRUPTED: u8 = 130;
 
 /// Installs handlers that exit on SIGINT and SIGTERM if this process has PID 1, as in a container. Linux ignores
 /// unhandled signals for PID 1.
-pub fn end_by_signals() {
+pub fn exit_on_signals() {
     if std::process::id() != 1 {
         return;
     }
@@ -25,33 +25,33 @@ pub fn end_by_signals() {
 
 /// Runs a command until it finishes or is cancelled by SIGTERM or SIGINT. Cancellation removes any local cluster that
 /// the command started.
-pub async fn until_stopped(command: impl Future<Output = anyhow::Result<ExitCode>>) -> anyhow::Result<ExitCode> {
+pub async fn run_until_signal(command: impl Future<Output = anyhow::Result<ExitCode>>) -> anyhow::Result<ExitCode> {
     tokio::select! {
-        ended = command => ended,
-        () = asked_to_stop(false) => Ok(interrupted()),
+        result = command => result,
+        () = stop_requested(false) => Ok(report_interrupted()),
     }
 }
 
-pub(crate) fn interrupted() -> ExitCode {
+pub(crate) fn report_interrupted() -> ExitCode {
     eprintln!("Interrupted");
     ExitCode::from(EXIT_INTERRUPTED)
 }
 
 /// Waits for SIGTERM or SIGINT. With `attached`, the end of standard input counts as well. The handlers are installed
 /// by this call, not by the first poll, so that a command beside it in a `select!` cannot start without them.
-pub(crate) fn asked_to_stop(attached: bool) -> impl Future<Output = ()> {
+pub(crate) fn stop_requested(attached: bool) -> impl Future<Output = ()> {
     let input_closed = async move {
         if !attached {
             std::future::pending::<()>().await;
         }
-        let (ended, end) = tokio::sync::oneshot::channel();
+        let (closed_sender, closed_receiver) = tokio::sync::oneshot::channel();
         // a separate thread, so that a process that stops for another reason need not wait for its input
         std::thread::spawn(move || {
             // Discard the input, and treat a read error as end of file.
             drop(std::io::copy(&mut std::io::stdin().lock(), &mut std::io::sink()));
-            ended.send(()).unwrap_or_default();
+            closed_sender.send(()).unwrap_or_default();
         });
-        drop(end.await);
+        drop(closed_receiver.await);
     };
     let [terminated, interrupted] =
         [SignalKind::terminate(), SignalKind::interrupt()].map(signal).map(|signals| async {

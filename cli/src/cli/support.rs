@@ -82,19 +82,19 @@ pub(crate) struct SupportArguments {
 /// The files of the bundle by name, and the reasons for those that are missing.
 #[derive(Debug, Default)]
 struct SupportFiles {
-    found: BTreeMap<String, String>,
+    contents: BTreeMap<String, String>,
     missing: BTreeMap<String, String>,
 }
 
 impl SupportFiles {
     fn names(&self) -> Vec<&String> {
-        self.found.keys().collect()
+        self.contents.keys().collect()
     }
 
     fn add(&mut self, name: impl Into<String>, content: anyhow::Result<String>) {
         match content {
-            Ok(content) => drop(self.found.insert(name.into(), content)),
-            Err(why) => drop(self.missing.insert(name.into(), format!("{why:#}"))),
+            Ok(content) => drop(self.contents.insert(name.into(), content)),
+            Err(reason) => drop(self.missing.insert(name.into(), format!("{reason:#}"))),
         }
     }
 }
@@ -103,12 +103,12 @@ pub(crate) async fn run(arguments: SupportArguments) -> anyhow::Result<ExitCode>
     let identity = arguments.endpoints.tls.trust_only()?;
     let status = admin::status_json(&arguments.endpoints).await.map_err(|problem| anyhow!("{problem}"));
     let parts = gather(&arguments, status, identity.as_ref()).await;
-    let (out, files) = (arguments.out.display(), parts.found.len());
-    pack(&arguments.out, &parts.found).with_context(|| format!("{out} cannot be written"))?;
+    let (out, files) = (arguments.out.display(), parts.contents.len());
+    write_archive(&arguments.out, &parts.contents).with_context(|| format!("{out} cannot be written"))?;
     let message = if arguments.json {
         format!("{:#}", json!({ "file": arguments.out, "files": parts.names(), "missing": parts.missing }))
     } else {
-        let missing = parts.missing.iter().map(|(name, why)| format!("\n  missing: {name}: {why}"));
+        let missing = parts.missing.iter().map(|(name, reason)| format!("\n  missing: {name}: {reason}"));
         format!("{out}: {files} files{}", missing.collect::<String>())
     };
     if arguments.out == Path::new(STANDARD_OUTPUT) {
@@ -127,28 +127,32 @@ async fn gather(
 ) -> SupportFiles {
     let settings: Vec<anyhow::Result<String>> = arguments.config.iter().map(|file| read(file)).collect();
     let named = settings.iter().filter_map(|text| text.as_deref().ok()).flat_map(key_files);
-    let given = arguments.key_file.iter().map(PathBuf::as_path).chain(arguments.endpoints.tls.key_file());
-    let secrets = Secrets::of(given.map(Path::to_owned).chain(named).chain(own_key_files()));
+    let explicit_key_files = arguments.key_file.iter().map(PathBuf::as_path).chain(arguments.endpoints.tls.key_file());
+    let secrets =
+        Secrets::from_files(explicit_key_files.map(Path::to_owned).chain(named).chain(environment_key_files()));
 
     let mut parts = SupportFiles::default();
     let nodes = status.as_ref().map(http_addresses).unwrap_or_default();
     let by_name = identity.map_or(ServerTrust::Plaintext, ServerTrust::MatchingHostName);
     // validators and provers may run at any address, so only the role in their certificate is checked
     let by_role = identity.map_or(ServerTrust::Plaintext, ServerTrust::AnyClusterServer);
-    let asked = nodes.iter().map(|address| (address, by_name)).chain(arguments.http.iter().map(|it| (it, by_role)));
-    let fetched = asked.map(|(address, trust)| async move { (address, metrics(trust, address).await) });
+    let targets = nodes.iter().map(|address| (address, by_name)).chain(arguments.http.iter().map(|it| (it, by_role)));
+    let fetched = targets.map(|(address, trust)| async move { (address, fetch_metrics(trust, address).await) });
     for (address, text) in join_all(fetched).await {
         parts.add(format!("metrics/{}.txt", safe_file_name(address)), text.map(|text| secrets.redact(&text)));
     }
     parts.add("status.json", status.map(|status| secrets.redact(&format!("{status:#}"))));
     for (position, (file, text)) in arguments.config.iter().zip(settings).enumerate() {
-        parts.add(numbered("settings", position, file), text.map(|text| secrets.redact(&redact_settings(&text))));
+        parts.add(
+            numbered_file_name("settings", position, file),
+            text.map(|text| secrets.redact(&redact_settings(&text))),
+        );
     }
     for (position, file) in arguments.log.iter().enumerate() {
-        parts.add(numbered("logs", position, file), tail(file).map(|text| secrets.redact(&text)));
+        parts.add(numbered_file_name("logs", position, file), tail(file).map(|text| secrets.redact(&text)));
     }
     parts.add("environment.txt", Ok(secrets.redact(&redact_settings(&environment()))));
-    let about = about(&parts);
+    let about = bundle_metadata(&parts);
     parts.add("about.json", Ok(secrets.redact(&format!("{about:#}"))));
     parts
 }
@@ -186,24 +190,24 @@ fn http_addresses(status: &Value) -> Vec<String> {
     addresses
 }
 
-async fn metrics(trust: ServerTrust<'_>, address: &str) -> anyhow::Result<String> {
-    let asked = timeout_excluding_lookup(address, RESPONSE_TIMEOUT, get(trust, address, "/metrics"));
-    let (status, body) = asked.await.with_context(|| format!("{address} did not respond"))??;
+async fn fetch_metrics(trust: ServerTrust<'_>, address: &str) -> anyhow::Result<String> {
+    let request = timeout_excluding_lookup(address, RESPONSE_TIMEOUT, get(trust, address, "/metrics"));
+    let (status, body) = request.await.with_context(|| format!("{address} did not respond"))??;
     anyhow::ensure!(status.is_success(), "{address} returned {status}");
     Ok(String::from_utf8_lossy(&body).into_owned())
 }
 
 fn environment() -> String {
-    let ours = |name: &str| ENVIRONMENT_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
+    let is_included = |name: &str| ENVIRONMENT_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
     let variables = std::env::vars_os()
         .map(|(name, value)| (name.to_string_lossy().into_owned(), value.to_string_lossy().replace('\n', " ")));
     let mut lines: Vec<String> =
-        variables.filter(|(name, _)| ours(name)).map(|(name, value)| format!("{name}={value}\n")).collect();
+        variables.filter(|(name, _)| is_included(name)).map(|(name, value)| format!("{name}={value}\n")).collect();
     lines.sort();
     lines.concat()
 }
 
-fn about(parts: &SupportFiles) -> Value {
+fn bundle_metadata(parts: &SupportFiles) -> Value {
     let system = |file: &str| fs::read_to_string(file).map(|text| text.trim().to_owned()).ok();
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     json!({
@@ -218,9 +222,9 @@ fn about(parts: &SupportFiles) -> Value {
 }
 
 /// The name of a file in the bundle, numbered because several files may have the same name.
-fn numbered(folder: &str, position: usize, file: &Path) -> String {
+fn numbered_file_name(directory: &str, position: usize, file: &Path) -> String {
     let name = file.file_name().unwrap_or_default().to_string_lossy().into_owned();
-    format!("{folder}/{}-{}", position + 1, safe_file_name(&name))
+    format!("{directory}/{}-{}", position + 1, safe_file_name(&name))
 }
 
 fn safe_file_name(name: &str) -> String {
@@ -229,15 +233,15 @@ fn safe_file_name(name: &str) -> String {
 }
 
 /// Writes the bundle to a new file that only this user can read, or to standard output.
-fn pack(out: &Path, parts: &BTreeMap<String, String>) -> io::Result<()> {
+fn write_archive(out: &Path, parts: &BTreeMap<String, String>) -> io::Result<()> {
     if out == Path::new(STANDARD_OUTPUT) {
-        return pack_into(io::stdout().lock(), parts)?.flush();
+        return write_archive_to(io::stdout().lock(), parts)?.flush();
     }
     let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(out)?;
-    pack_into(file, parts)?.sync_all()
+    write_archive_to(file, parts)?.sync_all()
 }
 
-fn pack_into<W: Write>(out: W, parts: &BTreeMap<String, String>) -> io::Result<W> {
+fn write_archive_to<W: Write>(out: W, parts: &BTreeMap<String, String>) -> io::Result<W> {
     let mut archive = tar::Builder::new(GzEncoder::new(out, Compression::default()));
     for (name, content) in parts {
         let mut header = tar::Header::new_gnu();
@@ -256,18 +260,18 @@ fn key_files(settings: &str) -> Vec<PathBuf> {
         let named = settings.iter().filter(move |(name, _)| name.replace('-', "_").ends_with(ending));
         named.filter_map(|(_, value)| value.as_str().map(PathBuf::from)).collect::<Vec<_>>()
     };
-    let usual = paths("data_dir").into_iter().flat_map(|directory| usual_key_files(&directory));
-    paths("key_file").into_iter().chain(paths("tls_key")).chain(usual).collect()
+    let defaults = paths("data_dir").into_iter().flat_map(|directory| default_key_files(&directory));
+    paths("key_file").into_iter().chain(paths("tls_key")).chain(defaults).collect()
 }
 
 /// The key files that the environment names, and those at the default paths.
-fn own_key_files() -> Vec<PathBuf> {
+fn environment_key_files() -> Vec<PathBuf> {
     let variable = |name| std::env::var_os(name).map(PathBuf::from);
-    let usual = usual_key_files(&variable("SERIATIM_DATA_DIR").unwrap_or_else(|| PathBuf::from("data")));
-    ["SERIATIM_KEY_FILE", "SERIATIM_TLS_KEY", "SERIATIM_KEY"].into_iter().filter_map(variable).chain(usual).collect()
+    let defaults = default_key_files(&variable("SERIATIM_DATA_DIR").unwrap_or_else(|| PathBuf::from("data")));
+    ["SERIATIM_KEY_FILE", "SERIATIM_TLS_KEY", "SERIATIM_KEY"].into_iter().filter_map(variable).chain(defaults).collect()
 }
 
-fn usual_key_files(directory: &Path) -> Vec<PathBuf> {
+fn default_key_files(directory: &Path) -> Vec<PathBuf> {
     ["node.key", "validator.key", "prover.key"].map(|name| directory.join(name)).into()
 }
 
@@ -276,14 +280,14 @@ struct Secrets(Vec<String>);
 
 impl Secrets {
     /// Reads the secrets from key files, skipping files that are missing or unreadable.
-    fn of(files: impl Iterator<Item = PathBuf>) -> Self {
+    fn from_files(files: impl Iterator<Item = PathBuf>) -> Self {
         let content = files.filter_map(|file| seams::files::read_text(&file).ok());
         let lines = content.flat_map(|text| text.lines().map(|line| line.trim().to_owned()).collect::<Vec<_>>());
         // a shorter line is not a secret, and redacting it could hide half of the bundle
         let mut secrets: Vec<String> = lines.filter(|line| line.len() >= KEY_DIGITS / 2).collect();
-        let as_written: Vec<String> =
+        let case_variants: Vec<String> =
             secrets.iter().flat_map(|secret| [secret.to_ascii_lowercase(), secret.to_ascii_uppercase()]).collect();
-        secrets.extend(as_written);
+        secrets.extend(case_variants);
         secrets.sort();
         secrets.dedup();
         Self(secrets)
@@ -313,11 +317,11 @@ fn is_key(line: &str) -> bool {
 
 /// Redacts the values of settings with a secret name. Expects one setting per line.
 fn redact_settings(settings: &str) -> String {
-    let shown = |line: &str| match line.split_once('=') {
+    let redact_line = |line: &str| match line.split_once('=') {
         Some((name, _)) if is_secret_name(name.trim()) => format!("{name}= {REDACTED}\n"),
         Some(_) | None => format!("{line}\n"),
     };
-    settings.lines().map(shown).collect()
+    settings.lines().map(redact_line).collect()
 }
 
 fn is_secret_name(name: &str) -> bool {
@@ -357,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn key_files_are_those_that_settings_name_and_the_usual_ones() {
+    fn key_files_include_configured_and_default_paths() {
         let named = key_files("key-file = \"/k/own.key\"\ntls-key = \"/k/tls.key\"\ndata-dir = \"/d\"");
         for file in ["/k/own.key", "/k/tls.key", "/d/node.key", "/d/prover.key"] {
             assert!(named.contains(&PathBuf::from(file)), "{named:?}");

@@ -12,7 +12,7 @@ use ledger::identifier::canonical_bytes;
 use ledger::{Head, SignedHead};
 use serde_json::{Value, json};
 
-use super::backups::{ArchiveSource, time_of};
+use super::backups::{ArchiveSource, format_log_time};
 use super::endpoints::{Endpoints, NamedEndpoints};
 
 /// The default name of a trust file.
@@ -74,7 +74,7 @@ enum TrustCommand {
 
 pub(crate) async fn run(arguments: TrustCommandArguments) -> anyhow::Result<ExitCode> {
     let TrustCommandArguments { trust: path, json, command } = arguments;
-    let done = match command {
+    let result = match command {
         TrustCommand::Init { endpoints, fingerprint } => init(path, &endpoints.into(), fingerprint, json).await,
         TrustCommand::Show { fingerprint } => return show(path, fingerprint, json),
         TrustCommand::Update { endpoints, accept, accept_history, archive } => {
@@ -83,24 +83,28 @@ pub(crate) async fn run(arguments: TrustCommandArguments) -> anyhow::Result<Exit
             update(path, &endpoints, &archive, acceptance, json).await
         }
     };
-    done.map(|()| ExitCode::SUCCESS).inspect_err(|fault| print_fault(fault, json))
+    result.map(|()| ExitCode::SUCCESS).inspect_err(|fault| print_fault(fault, json))
 }
 
 /// Checks that `--cluster`, if it is given, names the ledger of the trust file.
-pub(super) fn check_name(trust: &Trust, named: Option<&str>) -> anyhow::Result<()> {
-    match named.filter(|named| *named != trust.name()) {
-        Some(named) => {
-            anyhow::bail!("the trust file is for ledger {}, not {}", quoted_text(trust.name()), quoted_text(named))
+pub(super) fn check_ledger_name(trust: &Trust, cluster_name: Option<&str>) -> anyhow::Result<()> {
+    match cluster_name.filter(|cluster_name| *cluster_name != trust.name()) {
+        Some(cluster_name) => {
+            anyhow::bail!(
+                "the trust file is for ledger {}, not {}",
+                quoted_text(trust.name()),
+                quoted_text(cluster_name)
+            )
         }
         None => Ok(()),
     }
 }
 
 /// Awaits `work`, and prints a notice that the command is waiting for the nodes if that takes long.
-pub(super) async fn awaiting_nodes<T>(work: impl Future<Output = T>) -> T {
+pub(super) async fn with_waiting_notice<T>(work: impl Future<Output = T>) -> T {
     let mut work = Box::pin(work);
-    if let Ok(done) = tokio::time::timeout(WAITING_NOTICE_DELAY, &mut work).await {
-        return done;
+    if let Ok(result) = tokio::time::timeout(WAITING_NOTICE_DELAY, &mut work).await {
+        return result;
     }
     eprintln!("Waiting for the nodes, and for a head that enough of them have signed");
     work.await
@@ -111,7 +115,7 @@ pub(super) fn print_fault(fault: &anyhow::Error, as_json: bool) {
     if !as_json {
         return;
     }
-    let mut view = json!({ "valid": false, "fault": super::explain::with_causes(fault) });
+    let mut view = json!({ "valid": false, "fault": super::explain::format_with_causes(fault) });
     if let Some(TrustFault::Unapproved { differences, found, .. }) = fault.downcast_ref() {
         (view["differences"], view["found_fingerprint"]) = (json!(differences), json!(found.to_string()));
     }
@@ -127,15 +131,15 @@ async fn init(
     expected: Option<Fingerprint>,
     as_json: bool,
 ) -> anyhow::Result<()> {
-    let trust = awaiting_nodes(Trust::fetch(&endpoints.client()?.connect()?, expected)).await?;
+    let trust = with_waiting_notice(Trust::fetch(&endpoints.client()?.connect()?, expected)).await?;
     let file = TrustFile::create(path, trust)?;
     if as_json {
-        let mut view = view(&file);
+        let mut view = trust_file_view(&file);
         view["fingerprint_checked"] = json!(expected.is_some());
         println!("{view:#}");
         return Ok(());
     }
-    println!("Wrote {}\n{}", visible_text(&file.path().to_string_lossy()), description(file.trust()));
+    println!("Wrote {}\n{}", visible_text(&file.path().to_string_lossy()), describe_trust(file.trust()));
     match expected {
         Some(expected) if expected == file.trust().fingerprint() => {
             println!("The fingerprint matches.")
@@ -165,11 +169,11 @@ fn show(path: PathBuf, expected: Option<Fingerprint>, as_json: bool) -> anyhow::
         ))
     });
     if as_json {
-        let mut view = view(&file);
+        let mut view = trust_file_view(&file);
         (view["valid"], view["fault"]) = (json!(fault.is_none()), json!(fault));
         println!("{view:#}");
     } else {
-        println!("{}", description(trust));
+        println!("{}", describe_trust(trust));
     }
     fault.map_or(Ok(ExitCode::SUCCESS), |fault| Err(anyhow::anyhow!(fault)))
 }
@@ -183,11 +187,11 @@ async fn update(
 ) -> anyhow::Result<()> {
     let mut file = TrustFile::open(path)?;
     let client = endpoints.client()?.ledger(file.trust().cluster()).connect()?.with_archive(archive.open().await?);
-    let before = file.trust().fingerprint();
-    let update = awaiting_nodes(file.update(&client, acceptance)).await?;
+    let previous_fingerprint = file.trust().fingerprint();
+    let update = with_waiting_notice(file.update(&client, acceptance)).await?;
     update.warnings.iter().for_each(|warning| eprintln!("warning: {}", visible_text(warning)));
     if as_json {
-        let mut view = view(&file);
+        let mut view = trust_file_view(&file);
         view["update"] = update_view(&update);
         println!("{view:#}");
         return Ok(());
@@ -197,7 +201,7 @@ async fn update(
     println!(
         "fingerprint: {}{}",
         trust.fingerprint(),
-        if before == trust.fingerprint() { ", as before" } else { ", which is new" }
+        if previous_fingerprint == trust.fingerprint() { ", as before" } else { ", which is new" }
     );
     if !file.is_saved() {
         println!("not saved: the trust file is read-only");
@@ -215,8 +219,8 @@ pub(super) fn update_lines(update: &TrustUpdate, trust: &Trust) -> Vec<String> {
                  {previous}"
             )
         }
-        Continuity::Restored(kept) => format!(
-            "RESTORED: the governors have signed a restore to batch {kept}. Later batches were lost, at least up \
+        Continuity::Restored(restored_batch) => format!(
+            "RESTORED: the governors have signed a restore to batch {restored_batch}. Later batches were lost, at least up \
              to the previously recorded batch {previous}. The ledger is at batch {newest}"
         ),
         Continuity::Pruned => format!(
@@ -233,16 +237,15 @@ pub(super) fn update_lines(update: &TrustUpdate, trust: &Trust) -> Vec<String> {
     if update.compared > 0 {
         lines.push(format!("compared: {} head(s) saved during offline verification match the ledger", update.compared));
     }
-    let seen = |head: &Head| {
-        format!("the head of batch {} ({}), recorded during offline verification", head.batch, time_of(head))
+    let describe_head = |head: &Head| {
+        format!("the head of batch {} ({}), recorded during offline verification", head.batch, format_log_time(head))
     };
+    lines.extend(update.lost.iter().map(|head| {
+        format!("LOST: the ledger does not contain {}. Check its transactions again", describe_head(head))
+    }));
     lines.extend(
-        update
-            .lost
-            .iter()
-            .map(|head| format!("LOST: the ledger does not contain {}. Check its transactions again", seen(head))),
+        update.pruned.iter().map(|head| format!("not compared: the ledger has pruned {}", describe_head(head))),
     );
-    lines.extend(update.pruned.iter().map(|head| format!("not compared: the ledger has pruned {}", seen(head))));
     lines.extend(update.differences.iter().map(|difference| format!("keys: {difference}")));
     lines
 }
@@ -266,38 +269,42 @@ pub(super) fn update_view(update: &TrustUpdate) -> Value {
     })
 }
 
-fn description(trust: &Trust) -> String {
-    let keys = |quorum: &Quorum, what: &str, none: &str| match quorum.keys.len() {
-        0 => none.to_owned(),
+fn describe_trust(trust: &Trust) -> String {
+    let keys = |quorum: &Quorum, duty: &str, empty_text: &str| match quorum.keys.len() {
+        0 => empty_text.to_owned(),
         count => {
             let lines = quorum.keys.iter().map(|key| format!("\n             {key}"));
-            format!("{} of {count} {what}{}", quorum.required, lines.collect::<String>())
+            format!("{} of {count} {duty}{}", quorum.required, lines.collect::<String>())
         }
     };
-    let (present, head) = (trust.keys(), &trust.newest().head);
+    let (current_keys, head) = (trust.keys(), &trust.newest().head);
     let mut rows = vec![
         ("ledger", quoted_text(trust.name())),
         ("fingerprint", trust.fingerprint().to_string()),
         (
             "governors",
-            keys(&present.governors, "must sign a key change", "none, so you must accept each key change yourself"),
+            keys(
+                &current_keys.governors,
+                "must sign a key change",
+                "none, so you must accept each key change yourself",
+            ),
         ),
-        ("nodes", keys(&present.nodes, "must sign a head", "none")),
-        ("provers", keys(&present.provers, "must prove a batch", "none")),
+        ("nodes", keys(&current_keys.nodes, "must sign a head", "none")),
+        ("provers", keys(&current_keys.provers, "must prove a batch", "none")),
         (
             "newest head",
             format!(
                 "batch {} of {}, after {} transactions, in epoch {}",
                 head.batch,
-                time_of(head),
+                format_log_time(head),
                 head.size,
                 head.epoch
             ),
         ),
     ];
     rows.extend(trust.retired().map(|(nodes, provers, epoch)| {
-        let (nodes, of, provers) = (nodes.required, nodes.keys.len(), provers.keys.len());
-        ("earlier", format!("up to epoch {epoch}: {nodes} of {of} nodes; provers: {provers}"))
+        let (nodes, node_count, provers) = (nodes.required, nodes.keys.len(), provers.keys.len());
+        ("earlier", format!("up to epoch {epoch}: {nodes} of {node_count} nodes; provers: {provers}"))
     }));
     if !trust.uncompared().is_empty() {
         rows.push((
@@ -310,21 +317,21 @@ fn description(trust: &Trust) -> String {
         ));
     }
     rows.extend(trust.past_conflicts().iter().map(|past| {
-        let (left, found) = (&past.known.head, past.found.head.batch);
+        let (replaced, found) = (&past.known.head, past.found.head.batch);
         (
             "left",
             format!(
                 "the history with batch {} ({}) was replaced by the history with batch {found}; both heads are \
                  retained",
-                left.batch,
-                time_of(left)
+                replaced.batch,
+                format_log_time(replaced)
             ),
         )
     }));
     rows.iter().map(|(name, text)| format!("{name:<12} {text}")).collect::<Vec<_>>().join("\n")
 }
 
-fn view(file: &TrustFile) -> Value {
+fn trust_file_view(file: &TrustFile) -> Value {
     let trust = file.trust();
     let quorum = |it: &Quorum| json!({ "required": it.required, "keys": it.keys.iter().map(ToString::to_string).collect::<Value>() });
     let retired =

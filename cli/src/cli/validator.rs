@@ -29,11 +29,11 @@ pub(super) struct ValidatorArgs {
 impl ValidatorArgs {
     pub(super) async fn run(self) -> anyhow::Result<ExitCode> {
         let Some(config) = self.role.config::<ValidatorConfig>()? else { return Ok(ExitCode::SUCCESS) };
-        role::observe("validator", config.log_format);
-        let stopping = super::signals::asked_to_stop(self.role.attached);
+        role::init_telemetry("validator", config.log_format);
+        let stop_signal = super::signals::stop_requested(self.role.attached);
         let validator = RunningValidator::start(config).await?;
         role::print_ready(validator.ready(), self.role.ready_json)?;
-        stopping.await;
+        stop_signal.await;
         validator.stop().await;
         tracing::info!("stopped");
         Ok(ExitCode::SUCCESS)

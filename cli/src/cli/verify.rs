@@ -32,19 +32,20 @@ pub(crate) async fn run(command: VerifyCommand) -> anyhow::Result<ExitCode> {
     match command {
         VerifyCommand::Receipt(arguments) => receipt::run(&arguments),
         VerifyCommand::Proof(arguments) => settlement::run(&arguments),
-        VerifyCommand::Attestation(arguments) => proofs::attestation(&arguments),
+        VerifyCommand::Attestation(arguments) => proofs::verify_attestation(&arguments),
         VerifyCommand::Ledger(arguments) => audit::run(arguments).await,
         VerifyCommand::Backup(arguments) => backup::run(arguments).await,
     }
 }
 
 /// Parses a file with an SDK reader, which also checks the file's human-readable fields.
-fn read<T>(file: &Path, what: &str, reader: fn(&[u8]) -> Result<T, InvalidFile>) -> anyhow::Result<T> {
-    reader(&content_of(file)?).with_context(|| format!("{} does not contain a valid {what}", file.display()))
+fn parse_file<T>(file: &Path, content_kind: &str, reader: fn(&[u8]) -> Result<T, InvalidFile>) -> anyhow::Result<T> {
+    reader(&read_file_or_stdin(file)?)
+        .with_context(|| format!("{} does not contain a valid {content_kind}", file.display()))
 }
 
 /// Reads a file, or standard input for `-`.
-fn content_of(file: &Path) -> anyhow::Result<Vec<u8>> {
+fn read_file_or_stdin(file: &Path) -> anyhow::Result<Vec<u8>> {
     let mut content = Vec::new();
     if file == Path::new("-") {
         std::io::stdin().read_to_end(&mut content).context("standard input")?;

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use ::bench::meter::Meter;
 use borsh::BorshDeserialize;
 use client::Access;
-use launcher::{NodeView, status_of};
+use launcher::{NodeView, fetch_statuses};
 use ledger::Head;
 use tokio::time::{Duration, Instant, MissedTickBehavior, interval};
 
@@ -16,32 +16,32 @@ use tokio::time::{Duration, Instant, MissedTickBehavior, interval};
 const FRAME_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Draws until the future is dropped. Draws nothing if standard error is not a terminal.
-pub async fn draw(nodes: Access, meter: Arc<Meter>, length: Option<Duration>) {
-    draw_above(String::new(), nodes, meter, length).await;
+pub async fn draw(nodes: Access, meter: Arc<Meter>, run_duration: Option<Duration>) {
+    draw_with_footer(String::new(), nodes, meter, run_duration).await;
 }
 
 /// Draws the cluster view like [`draw`], with the lines of `footer` below it.
-pub(super) async fn draw_above(footer: String, nodes: Access, meter: Arc<Meter>, length: Option<Duration>) {
+pub(super) async fn draw_with_footer(footer: String, nodes: Access, meter: Arc<Meter>, run_duration: Option<Duration>) {
     if !std::io::stderr().is_terminal() {
         return;
     }
     let started = Instant::now();
     let mut ticks = interval(FRAME_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut before = (Instant::now(), 0_u64, 0_u64);
-    let mut drawn = 0;
+    let mut previous = (Instant::now(), 0_u64, 0_u64);
+    let mut lines_drawn = 0;
     loop {
         ticks.tick().await;
-        let views = status_of(&nodes).await;
+        let views = fetch_statuses(&nodes).await;
         let size = views.iter().filter_map(head_of).map(|head| head.size.get()).max().unwrap_or_default();
         let settled = meter.settlements.load(Ordering::Relaxed);
-        let seconds = before.0.elapsed().as_secs_f64().max(0.001);
-        let rates = (rate(size, before.1, seconds), rate(settled, before.2, seconds));
-        before = (Instant::now(), size, settled);
-        let frame = frame(&views, size, rates, &meter, started.elapsed(), length) + &footer;
-        let up = if drawn > 0 { format!("\x1b[{drawn}A") } else { String::new() };
-        drawn = frame.lines().count();
-        let text: String = frame.lines().fold(up, |mut text, line| {
+        let seconds = previous.0.elapsed().as_secs_f64().max(0.001);
+        let rates = (rate(size, previous.1, seconds), rate(settled, previous.2, seconds));
+        previous = (Instant::now(), size, settled);
+        let frame = render_frame(&views, size, rates, &meter, started.elapsed(), run_duration) + &footer;
+        let cursor_up = if lines_drawn > 0 { format!("\x1b[{lines_drawn}A") } else { String::new() };
+        lines_drawn = frame.lines().count();
+        let text: String = frame.lines().fold(cursor_up, |mut text, line| {
             text.push_str("\x1b[2K");
             text.push_str(line);
             text.push('\n');
@@ -54,33 +54,36 @@ pub(super) async fn draw_above(footer: String, nodes: Access, meter: Arc<Meter>,
     }
 }
 
-fn rate(now: u64, before: u64, seconds: f64) -> f64 {
-    f64::from(u32::try_from(now.saturating_sub(before)).unwrap_or(u32::MAX)) / seconds
+fn rate(now: u64, previous: u64, seconds: f64) -> f64 {
+    f64::from(u32::try_from(now.saturating_sub(previous)).unwrap_or(u32::MAX)) / seconds
 }
 
 fn head_of(view: &NodeView) -> Option<Head> {
     Head::try_from_slice(&view.status.as_ref()?.head).ok()
 }
 
-fn frame(
+fn render_frame(
     views: &[NodeView],
     size: u64,
     (transactions, settlements): (f64, f64),
     meter: &Meter,
     elapsed: Duration,
-    length: Option<Duration>,
+    run_duration: Option<Duration>,
 ) -> String {
     let mut text = String::new();
-    let of = length.map(|length| format!(" of {} s", length.as_secs())).unwrap_or_default();
+    let duration_suffix =
+        run_duration.map(|run_duration| format!(" of {} s", run_duration.as_secs())).unwrap_or_default();
     let latency = meter.settlement_latency();
-    let busy = if meter.settlements.load(Ordering::Relaxed) > 0 {
+    let settlement_statistics = if meter.settlements.load(Ordering::Relaxed) > 0 {
         format!("   {settlements:.0} settlements/s   p50 {:.1} ms   p99 {:.1} ms", latency.p50, latency.p99)
     } else {
         String::new()
     };
     let seconds = elapsed.as_secs();
     let mut line = |line: String| writeln!(text, "{line}").expect("writing to memory cannot fail");
-    line(format!("{seconds:>4} s{of}   {size} transactions   {transactions:.0} transactions/s{busy}"));
+    line(format!(
+        "{seconds:>4} s{duration_suffix}   {size} transactions   {transactions:.0} transactions/s{settlement_statistics}"
+    ));
     line(format!(
         "  {:<5} {:<10} {:>5} {:>10} {:>9}  {:<18} health",
         "node", "role", "term", "applied", "batch", "head"

@@ -50,23 +50,23 @@ pub(crate) async fn run(arguments: WalletArguments) -> anyhow::Result<ExitCode> 
     if arguments.submits_transaction() {
         progress.report_on_signal(as_json).context("installing the signal handlers")?;
     }
-    let ended = Box::pin(dispatch(arguments, progress.clone())).await.map_err(unwrap_account_fault);
+    let result = Box::pin(dispatch(arguments, progress.clone())).await.map_err(unwrap_account_fault);
     progress.finish();
     // for a transaction, the outcome has been printed already
-    if let (true, Err(fault)) = (as_json, &ended) {
+    if let (true, Err(fault)) = (as_json, &result) {
         let detail = fault.chain().find_map(|cause| cause.downcast_ref::<Problem>()).map(json::problem);
         let detail = detail.unwrap_or_else(|| {
             let mut detail = match fault.downcast_ref::<desk_engine::FileFault>() {
-                Some(of_file) => json!(::desk::file_failure(of_file.clone()).0),
-                None => explain::of_fault(fault).as_ref().map_or_else(|| json!({}), json::catalogue_entry),
+                Some(file_fault) => json!(::desk::file_failure(file_fault.clone()).0),
+                None => explain::catalogue_entry_for(fault).as_ref().map_or_else(|| json!({}), json::catalogue_entry),
             };
-            detail["message"] = explain::with_causes(fault).into();
+            detail["message"] = explain::format_with_causes(fault).into();
             detail
         });
         let outcome = if fault.is::<UnknownChangeOutcome>() { "unknown" } else { "failed" };
         println!("{}", json!({ "outcome": outcome, "detail": detail }));
     }
-    ended
+    result
 }
 
 /// Unwraps the cause of an `AccountFault`, so that the cause's code can be looked up in the error catalogue.
@@ -80,7 +80,7 @@ fn unwrap_account_fault(fault: anyhow::Error) -> anyhow::Error {
 }
 
 async fn dispatch(arguments: WalletArguments, progress: WriteProgress) -> anyhow::Result<ExitCode> {
-    arguments.check_prepare()?;
+    arguments.check_prepare_flags()?;
     let WalletArguments {
         key,
         sign_with,
@@ -94,9 +94,12 @@ async fn dispatch(arguments: WalletArguments, progress: WriteProgress) -> anyhow
         command,
     } = arguments;
     let endpoints = Endpoints::from(endpoints);
-    let beside_key =
-        if keyring::uri_of(&key).is_some() { AddressBook::FILE.into() } else { key.with_file_name(AddressBook::FILE) };
-    let book_file = address_book.unwrap_or(beside_key);
+    let default_book_file = if keyring::pkcs11_source(&key).is_some() {
+        AddressBook::FILE.into()
+    } else {
+        key.with_file_name(AddressBook::FILE)
+    };
+    let book_file = address_book.unwrap_or(default_book_file);
     let needs_all_keys =
         matches!(command, WalletCommand::Rotate(_) | WalletCommand::Policy(_) | WalletCommand::Request(_));
     let (book, files) = (|| AddressBook::load(&book_file), || KeyFiles::find(&key, &sign_with, needs_all_keys));
@@ -115,7 +118,7 @@ async fn dispatch(arguments: WalletArguments, progress: WriteProgress) -> anyhow
     let session = async |party: Option<Party>| {
         let (book, (client, keys)) = (book()?, open(party, Consistency::Linearizable).await?);
         if party.is_none() && keys.stored_path().is_none() {
-            warn_of_namesake(&key, keys.party(), &book);
+            warn_of_name_conflict(&key, keys.party(), &book);
         }
         check_validity(&client, submit_within).await?;
         anyhow::Ok(WalletSession {
@@ -125,44 +128,48 @@ async fn dispatch(arguments: WalletArguments, progress: WriteProgress) -> anyhow
             book,
             book_file: book_file.clone(),
             json,
-            prepare: prepare.clone(),
+            request_file: prepare.clone(),
             progress: progress.clone(),
-            warning: std::sync::OnceLock::new(),
+            reference_warning: std::sync::OnceLock::new(),
             skips_prompts: yes,
             warns_of_minor_units: !minor_units,
             may_prompt: !(json || yes) && stdin().is_terminal() && stderr().is_terminal(),
         })
     };
     let reader = async || Box::pin(open_for_lookup(connect()?, files())).await;
-    let named = |name: Option<&str>| name.map(|name| anyhow::Ok(book()?.party(name)?)).transpose();
+    let resolve_party = |name: Option<&str>| name.map(|name| anyhow::Ok(book()?.party(name)?)).transpose();
     #[expect(clippy::wildcard_enum_match_arm, reason = "the session matches every command")]
     match command {
         WalletCommand::Keygen(format) => Ok(print_party(keygen(&key, &book_file)?.party(), format, json)),
         WalletCommand::Party(format) => Ok(print_party(files()?.party()?, format, json)),
-        WalletCommand::Name { name, party } => address_book::name(&book_file, name.as_deref(), party.as_deref(), json),
+        WalletCommand::Name { name, party } => {
+            address_book::add_or_list(&book_file, name.as_deref(), party.as_deref(), json)
+        }
         WalletCommand::Pass { valid_for } => {
             let (client, keys) = open(None, Consistency::Local).await?;
-            print_pass(&client, &keys, valid_for, json).await
+            print_read_credential(&client, &keys, valid_for, json).await
         }
-        WalletCommand::Find { reference, of } => {
-            let (of, (client, own)) = (named(of.as_deref())?, reader().await?);
-            lookups::find(&client, &book()?, &of.map_or(own, Ok)?, &reference, json).await
+        WalletCommand::Find { reference, of: owner } => {
+            let (owner, (client, wallet_party)) = (resolve_party(owner.as_deref())?, reader().await?);
+            lookups::find_by_reference(&client, &book()?, &owner.map_or(wallet_party, Ok)?, &reference, json).await
         }
-        WalletCommand::Terms { id } => lookups::terms(&reader().await?.0, &id, json).await,
-        WalletCommand::Transaction { id } => lookups::transaction(&reader().await?.0, &id).await,
+        WalletCommand::Terms { id } => lookups::print_terms_status(&reader().await?.0, &id, json).await,
+        WalletCommand::Transaction { id } => lookups::print_transaction(&reader().await?.0, &id).await,
         WalletCommand::Swap(SwapCommand::Outcome { acceptance }) => {
             Box::pin(swap::print_outcome(&reader().await?.0, &acceptance, json)).await
         }
-        WalletCommand::Proof { reference, of, terms, output } => {
-            let (of, (client, own)) = (named(of.as_deref())?, reader().await?);
+        WalletCommand::Proof { reference, of: owner, terms, output } => {
+            let (owner, (client, wallet_party)) = (resolve_party(owner.as_deref())?, reader().await?);
             let found = match reference {
-                Some(reference) => proof::of_reference(&client, &of.map_or(own, Ok)?, &reference).await,
-                None => proof::of_terms(&client, &terms.context("specify a reference or --terms")?).await,
+                Some(reference) => {
+                    proof::fetch_by_reference(&client, &owner.map_or(wallet_party, Ok)?, &reference).await
+                }
+                None => proof::fetch_by_terms(&client, &terms.context("specify a reference or --terms")?).await,
             };
             proof::write(&found?, &output, json)
         }
         WalletCommand::Receipt { id, output, with_transaction } => {
-            lookups::receipt(&reader().await?.0, &id, &output, with_transaction, json).await
+            lookups::write_receipt(&reader().await?.0, &id, &output, with_transaction, json).await
         }
         WalletCommand::Settle(arguments) => {
             let (client, keys) = open(None, Consistency::Linearizable).await?;
@@ -175,7 +182,7 @@ async fn dispatch(arguments: WalletArguments, progress: WriteProgress) -> anyhow
             policy::query(&connect()?, &book()?, files(), &query, json).await
         }
         WalletCommand::Policy(PolicyCommand::Change(edit)) => {
-            let mut session = session(named(edit.party())?).await?;
+            let mut session = session(resolve_party(edit.party())?).await?;
             Box::pin(session.edit_policy(edit)).await
         }
         WalletCommand::Policy(PolicyCommand::Reapply(arguments)) => {
@@ -221,23 +228,28 @@ async fn open_for_lookup(
     Ok((client, Ok(keys.party())))
 }
 
-async fn check_validity(client: &Client, wanted: Option<Duration>) -> anyhow::Result<()> {
-    let longest = Duration::from_millis(client.cluster().await?.limits.validity_ms_max / 2);
+async fn check_validity(client: &Client, requested: Option<Duration>) -> anyhow::Result<()> {
+    let validity_max = Duration::from_millis(client.cluster().await?.limits.validity_ms_max / 2);
     ensure!(
-        wanted.is_none_or(|wanted| !wanted.is_zero() && wanted <= longest),
+        requested.is_none_or(|requested| !requested.is_zero() && requested <= validity_max),
         "--submit-within must be above zero, and at most {} on this ledger",
-        humantime::format_duration(longest)
+        humantime::format_duration(validity_max)
     );
     Ok(())
 }
 
-async fn print_pass(client: &Client, keys: &Keyring, validity: Duration, as_json: bool) -> anyhow::Result<ExitCode> {
+async fn print_read_credential(
+    client: &Client,
+    keys: &Keyring,
+    validity: Duration,
+    as_json: bool,
+) -> anyhow::Result<ExitCode> {
     keys.require_reader()?;
-    let pass = keys.signer().sign_read_credential(client.prepare_pass(keys.party(), validity).await?).await?;
-    let (party, valid_until) = (keys.party().to_string(), desk_engine::time_text(pass.content.valid_until));
+    let credential = keys.signer().sign_read_credential(client.prepare_pass(keys.party(), validity).await?).await?;
+    let (party, valid_until) = (keys.party().to_string(), desk_engine::time_text(credential.content.valid_until));
     match as_json {
-        true => println!("{}", json!({ "pass": pass.to_string(), "party": party, "valid_until": valid_until })),
-        false => println!("{pass}"),
+        true => println!("{}", json!({ "pass": credential.to_string(), "party": party, "valid_until": valid_until })),
+        false => println!("{credential}"),
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -246,25 +258,26 @@ async fn print_pass(client: &Client, keys: &Keyring, validity: Duration, as_json
 /// party.
 fn keygen(file: &Path, book: &Path) -> anyhow::Result<Key> {
     ensure!(
-        keyring::uri_of(file).is_none(),
+        keyring::pkcs11_source(file).is_none(),
         "`keygen` writes a file: create a key in an HSM with `seriatim key`"
     );
     let created = Key::generate(&OsEntropy);
     let existed = file.symlink_metadata().is_ok();
-    if let Some((taken, _)) = (!existed).then(|| keyring::load_party_file(file)).transpose()?.flatten() {
-        anyhow::bail!("this name stands for the party in {}: choose another file with --key", taken.display());
+    if let Some((party_file, _)) = (!existed).then(|| keyring::load_party_file(file)).transpose()?.flatten() {
+        anyhow::bail!("this name stands for the party in {}: choose another file with --key", party_file.display());
     }
     created.save(file).with_context(|| match existed {
         true => "an existing key is never replaced, because its funds would be lost: choose another file with --key",
         false => "the key cannot be saved",
     })?;
-    warn_of_namesake(file, created.party(), &AddressBook::load(book).unwrap_or_default());
+    warn_of_name_conflict(file, created.party(), &AddressBook::load(book).unwrap_or_default());
     Ok(created)
 }
 
 /// Warns if the address book maps the key file's name to a different party.
-fn warn_of_namesake(file: &Path, party: Party, book: &AddressBook) {
-    let name = file.file_stem().and_then(|stem| desk_engine::KeyDirectory::name_of(&stem.to_string_lossy()).ok());
+fn warn_of_name_conflict(file: &Path, party: Party, book: &AddressBook) {
+    let name =
+        file.file_stem().and_then(|stem| desk_engine::KeyDirectory::party_name_from_stem(&stem.to_string_lossy()).ok());
     if let Some((name, other)) = name.and_then(|name| book.entry(&name)).filter(|(_, other)| *other != party) {
         let (file, other) = (file.display(), other.address());
         eprintln!("warning: the address book maps {name} to {other}, but the key in {file} belongs to another party");

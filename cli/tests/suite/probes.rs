@@ -23,14 +23,14 @@ pub(crate) fn wait_until_ready(child: &mut ChildProcess, http: &str) -> Result<(
 pub(crate) fn http_get(address: &str, path: &str) -> Option<Vec<u8>> {
     let exchange = |mut stream: TcpStream| {
         stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: here\r\n\r\n").as_bytes()).ok()?;
-        let mut answer = Vec::new();
-        (stream.read_to_end(&mut answer).ok()? > 0).then_some(answer)
+        let mut response = Vec::new();
+        (stream.read_to_end(&mut response).ok()? > 0).then_some(response)
     };
     // Retry once if the connection closes without a response. A repair replaces the node's server, which closes
     // connections whose request has not arrived yet.
     let connect = || TcpStream::connect(address).ok();
-    let mut answer = exchange(connect()?).or_else(|| exchange(connect()?))?;
-    let body = answer.windows(4).position(|four| four == b"\r\n\r\n")? + 4;
-    let is_ok = answer.split(|byte| *byte == b' ').nth(1) == Some(b"200");
-    is_ok.then(|| answer.split_off(body))
+    let mut response = exchange(connect()?).or_else(|| exchange(connect()?))?;
+    let body = response.windows(4).position(|four| four == b"\r\n\r\n")? + 4;
+    let is_ok = response.split(|byte| *byte == b' ').nth(1) == Some(b"200");
+    is_ok.then(|| response.split_off(body))
 }

@@ -50,7 +50,7 @@ fn the_demo_of_a_day_kills_the_desk_and_the_leader_and_its_books_add_up() {
 }
 
 #[test]
-fn one_hot_party_in_every_settlement_loses_no_race() {
+fn a_hot_party_in_every_settlement_causes_no_rejections() {
     let arguments =
         ["bench", "load", "--duration", "3s", "--in-flight", "16", "--hot", "--settlements-per-tx", "5", "--json"];
     let report = report(&seriatim(&arguments));
@@ -60,7 +60,7 @@ fn one_hot_party_in_every_settlement_loses_no_race() {
 }
 
 #[test]
-fn an_open_loop_offers_what_was_asked_for_and_accounts_for_all_of_it() {
+fn an_open_loop_offers_the_requested_rate_and_accounts_for_every_settlement() {
     let report = report(&seriatim(
         &[
             &["bench", "load", "--rate", "40", "--duration", "3", "--warm-up", "1", "--json"][..],
@@ -125,7 +125,7 @@ fn a_prover_runs_at_a_lower_priority_than_a_node() {
 }
 
 #[test]
-fn loads_that_make_no_sense_are_refused_with_advice() {
+fn invalid_load_options_are_refused_with_advice() {
     for (arguments, advice) in [
         (&["--rate", "0"][..], "0 is not in 1.."),
         (&["--rate", "5", "--in-flight", "4"], "cannot be used with"),

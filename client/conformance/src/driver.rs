@@ -125,8 +125,8 @@ impl Connection {
                 settlement_json(&account.hold(reference()?, request.parsed("to")?, amount().await?, expires_in).await?)
             }
             "capture" => {
-                let theirs = request.0["their_reference"].as_str();
-                settlement_json(&account.capture(reference()?, request.parsed("counterparty")?, theirs).await?)
+                let their_reference = request.0["their_reference"].as_str();
+                settlement_json(&account.capture(reference()?, request.parsed("counterparty")?, their_reference).await?)
             }
             "propose" => settlement_json(&account.propose(reference()?, &trade().await?).await?),
             "accept" => settlement_json(&account.accept(reference()?, &trade().await?).await?),
@@ -269,11 +269,11 @@ async fn connect(request: Fields<'_>) -> Result<Ledger, Failure> {
         builder = builder.timeout(timeout);
     }
     if let Some(authority) = request.get::<Option<PathBuf>>("ca")? {
-        let own = match request.get::<Option<PathBuf>>("cert")? {
+        let identity = match request.get::<Option<PathBuf>>("cert")? {
             Some(certificate) => Some(TlsOwnFiles { certificate, key: request.get("key")? }),
             None => None,
         };
-        builder = builder.tls(TlsFiles { authority, own });
+        builder = builder.tls(TlsFiles { authority, own: identity });
     }
     Ok(builder.connect().await?)
 }

@@ -12,7 +12,7 @@ use crate::connection::Connection;
 use crate::events::Events;
 use crate::failure::{Failure, Fallible};
 use crate::keys::KeySigner;
-use crate::policy::{PolicyStatus, change_from, encode_changes, public_key, recovery_fields};
+use crate::policy::{PolicyStatus, change_from_bytes, encode_changes, public_key, recovery_fields};
 use crate::runtime::ProcessBound;
 use crate::values::{AmountFields, Party, Settlement, amount_fields, parse_cursor};
 
@@ -120,7 +120,7 @@ impl Account {
         if let Some(millis) = not_after_ms {
             account = account.not_after(UNIX_EPOCH + Duration::from_millis(millis));
         }
-        Ok(Self(self.0.sibling(Arc::new(AccountHandle {
+        Ok(Self(self.0.bind_to_same_process(Arc::new(AccountHandle {
             connection: Arc::clone(&handle.connection),
             account,
             timeout,
@@ -293,7 +293,7 @@ impl Account {
     }
 
     fn sign_policy_change(&self, change: &[u8]) -> Fallible<Call> {
-        let (handle, mut change) = (self.handle()?, change_from(change)?);
+        let (handle, mut change) = (self.handle()?, change_from_bytes(change)?);
         Ok(Call::read(async move {
             handle.account.sign_policy_change(&mut change).await?;
             Ok(canonical_bytes(&change))

@@ -16,7 +16,7 @@ use crate::events::Events;
 use crate::failure::{Failure, Fallible};
 use crate::keys::KeySigner;
 use crate::lock;
-use crate::policy::{PolicyStatus, change_from, encode_changes, public_key};
+use crate::policy::{PolicyStatus, change_from_bytes, encode_changes, public_key};
 use crate::runtime::ProcessBound;
 use crate::signer::{ExternalSigner, Message, SigningQueue};
 use crate::values::{AssetFields, Key, Party, Settlement, asset_fields, parse_cursor};
@@ -50,7 +50,7 @@ pub(crate) struct Connection {
     ledger: settle::Ledger,
     /// Python's assets are plain values, so that they can be pickled. This maps their ids back to the SDK's assets.
     assets: Mutex<HashMap<String, settle::Asset>>,
-    signing: mpsc::UnboundedSender<Message>,
+    signing_requests: mpsc::UnboundedSender<Message>,
 }
 
 impl Connection {
@@ -81,8 +81,8 @@ impl Ledger {
     pub(crate) fn open(builder: LedgerBuilder, timeout_ms: u64) -> Call {
         Call::read(async move {
             let ledger = Box::pin(builder.timeout(Duration::from_millis(timeout_ms)).connect()).await?;
-            let (signing, queue) = SigningQueue::open();
-            let connection = Connection { ledger, assets: Mutex::default(), signing };
+            let (signing_requests, queue) = SigningQueue::open();
+            let connection = Connection { ledger, assets: Mutex::default(), signing_requests };
             Ok((Self(ProcessBound::new(Arc::new(connection))), queue))
         })
     }
@@ -107,12 +107,16 @@ impl Ledger {
     }
 
     fn external_account(&self, party: &Party, signer_party: &Party, signer_id: u64) -> Fallible<Call> {
-        let signer = ExternalSigner::new(signer_id, signer_party.0, self.0.get()?.signing.clone());
+        let signer = ExternalSigner::new(signer_id, signer_party.0, self.0.get()?.signing_requests.clone());
         self.open_account(party.0, Arc::new(signer))
     }
 
     fn external_key(&self, key: &str, signer_id: u64) -> Fallible<KeySigner> {
-        Ok(KeySigner(Arc::new(ExternalSigner::new(signer_id, public_key(key)?, self.0.get()?.signing.clone()))))
+        Ok(KeySigner(Arc::new(ExternalSigner::new(
+            signer_id,
+            public_key(key)?,
+            self.0.get()?.signing_requests.clone(),
+        ))))
     }
 
     fn account_with_keys(&self, party: &Party, keys: Vec<Bound<'_, KeySigner>>) -> Fallible<Call> {
@@ -147,7 +151,7 @@ impl Ledger {
     }
 
     fn change_policy(&self, change: &[u8]) -> Fallible<Call> {
-        let (connection, change) = (self.connection()?, change_from(change)?);
+        let (connection, change) = (self.connection()?, change_from_bytes(change)?);
         Ok(Call::write(async move { Ok(PolicyStatus(connection.ledger.change_policy(&change).await?)) }))
     }
 
@@ -217,7 +221,7 @@ impl Ledger {
         let connection = self.connection().ok()?;
         Some(Call::write(async move {
             connection.ledger.close().await;
-            connection.signing.close_channel();
+            connection.signing_requests.close_channel();
             Ok(())
         }))
     }

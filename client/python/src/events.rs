@@ -49,15 +49,15 @@ struct Buffer {
     cursor: Option<Cursor>,
     /// Whether the reader task should fetch events. False initially and after an error, until Python waits for an
     /// event.
-    is_wanted: bool,
+    should_read: bool,
     has_ended: bool,
     /// The final cursor, if the stream reached its end without being closed.
-    end: Option<Cursor>,
+    end_cursor: Option<Cursor>,
 }
 
 async fn read_ahead(mut events: settle::Events, buffer: watch::Sender<Buffer>) {
     let mut changes = buffer.subscribe();
-    while changes.wait_for(|buffer| buffer.is_wanted && buffer.items.len() < BUFFERED_MAX).await.is_ok() {
+    while changes.wait_for(|buffer| buffer.should_read && buffer.items.len() < BUFFERED_MAX).await.is_ok() {
         let next = timeout(IDLE_INTERVAL, AssertUnwindSafe(events.next()).catch_unwind()).await;
         let item = match next {
             Ok(Ok(Ok(None))) => break,
@@ -69,7 +69,7 @@ async fn read_ahead(mut events: settle::Events, buffer: watch::Sender<Buffer>) {
             if buffer.has_ended {
                 return false;
             }
-            buffer.is_wanted = item.as_ref().is_none_or(Result::is_ok);
+            buffer.should_read = item.as_ref().is_none_or(Result::is_ok);
             buffer.items.extend(item);
             if buffer.items.is_empty() {
                 buffer.cursor = events.cursor();
@@ -79,7 +79,7 @@ async fn read_ahead(mut events: settle::Events, buffer: watch::Sender<Buffer>) {
     }
     buffer.send_modify(|buffer| {
         if !std::mem::replace(&mut buffer.has_ended, true) {
-            buffer.end = events.cursor();
+            buffer.end_cursor = events.cursor();
         }
     });
 }
@@ -98,11 +98,11 @@ impl Events {
     /// Waits for the buffer to receive an event. The call returns false if the timeout elapsed or the stream has ended.
     fn fill(&self, timeout_ms: Option<u64>) -> Fallible<Call> {
         let buffer = &self.0.get()?.buffer;
-        buffer.send_modify(|buffer| buffer.is_wanted |= buffer.items.is_empty());
+        buffer.send_modify(|buffer| buffer.should_read |= buffer.items.is_empty());
         let (mut changes, limit) = (buffer.subscribe(), timeout_ms.map_or(Duration::MAX, Duration::from_millis));
         Ok(Call::read(async move {
             // if another consumer receives an error, this consumer must wake up to restart the reader
-            let ready = changes.wait_for(|buffer| buffer.has_ended || !buffer.items.is_empty() || !buffer.is_wanted);
+            let ready = changes.wait_for(|buffer| buffer.has_ended || !buffer.items.is_empty() || !buffer.should_read);
             let ready = timeout(limit, ready).await;
             Ok(matches!(ready, Ok(Ok(buffer)) if !buffer.has_ended || !buffer.items.is_empty()))
         }))
@@ -129,7 +129,12 @@ impl Events {
 
     fn cursor(&self) -> Fallible<Option<String>> {
         let buffer = self.0.get()?.buffer.borrow();
-        Ok(buffer.end.as_ref().filter(|_| buffer.items.is_empty()).or(buffer.cursor.as_ref()).map(Cursor::to_string))
+        Ok(buffer
+            .end_cursor
+            .as_ref()
+            .filter(|_| buffer.items.is_empty())
+            .or(buffer.cursor.as_ref())
+            .map(Cursor::to_string))
     }
 
     fn is_closed(&self) -> Fallible<bool> {
@@ -141,7 +146,7 @@ impl Events {
         let Ok(stream) = self.0.get() else { return };
         stream.reader.abort();
         stream.buffer.send_modify(|buffer| {
-            buffer.end.take_if(|_| !buffer.items.is_empty());
+            buffer.end_cursor.take_if(|_| !buffer.items.is_empty());
             buffer.items.clear();
             buffer.has_ended = true;
         });

@@ -9,7 +9,7 @@ use pyo3::prelude::*;
 
 use crate::call::Call;
 use crate::failure::{Failure, Fallible};
-use crate::policy::{change_from, encode_changes};
+use crate::policy::{change_from_bytes, encode_changes};
 use crate::values::Party;
 
 /// The keys, ledger id, marker secret and changes.
@@ -73,7 +73,7 @@ pub(crate) fn save_party_file(path: PathBuf, party: &Party, fields: PartyFileFie
     file.ledger = ledger.map(|id| id.parse()).transpose().map_err(Failure::invalid)?.or(file.ledger);
     file.marker_secret = marker_secret.or(file.marker_secret);
     if !changes.is_empty() {
-        file.changes = changes.iter().map(|change| change_from(change)).collect::<Fallible<_>>()?;
+        file.changes = changes.iter().map(|change| change_from_bytes(change)).collect::<Fallible<_>>()?;
     }
     Ok(file.save(&path)?)
 }

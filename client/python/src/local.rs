@@ -34,8 +34,8 @@ impl LocalLedger {
         // without an incarnation, clients cannot detect a restore
         ledger.set_incarnation([1; 16]);
         // applications compute `not_after` from the system's clock
-        let behind = SystemClock.unix_millis().saturating_sub(ledger.clock().unix_millis());
-        ledger.clock().advance(Duration::from_millis(behind));
+        let lag_ms = SystemClock.unix_millis().saturating_sub(ledger.clock().unix_millis());
+        ledger.clock().advance(Duration::from_millis(lag_ms));
         Self(ProcessBound::new(LocalState { name, node: ledger.node(), ledger }))
     }
 

@@ -39,7 +39,7 @@ pub(crate) fn recovery_fields(recovery: RecoveryStatus) -> RecoveryFields {
     )
 }
 
-fn policy_from((spend, admin, readers, recovery): PolicyFields) -> Fallible<Policy> {
+fn policy_from_fields((spend, admin, readers, recovery): PolicyFields) -> Fallible<Policy> {
     let keys = |keys: Vec<String>| keys.iter().map(|key| public_key(key)).collect::<Fallible<Vec<_>>>();
     let quorum = |(threshold, texts)| keys(texts).map(|keys| Quorum::new(threshold, keys));
     let policy = Policy::new(quorum(spend)?, quorum(admin)?).with_readers(keys(readers)?);
@@ -53,7 +53,7 @@ pub(crate) fn public_key(text: &str) -> Fallible<PublicKey> {
     text.parse().map_err(Failure::invalid)
 }
 
-pub(crate) fn change_from(bytes: &[u8]) -> Fallible<SignedPolicyChange> {
+pub(crate) fn change_from_bytes(bytes: &[u8]) -> Fallible<SignedPolicyChange> {
     borsh::from_slice(bytes).map_err(|_malformed| {
         Failure::invalid("this is not a policy change: pass the unchanged result of bytes(change)")
     })
@@ -71,8 +71,8 @@ pub(crate) fn parse_public_key(text: &str) -> Fallible<String> {
 /// Returns the change's signing request and its verified signatures.
 #[pyfunction]
 pub(crate) fn decode_change(bytes: &[u8]) -> Fallible<(Vec<u8>, Signatures)> {
-    let signed = change_from(bytes)?;
-    if let Some(claim) = signed.claims().find(|claim| !claim.holds()) {
+    let signed = change_from_bytes(bytes)?;
+    if let Some(claim) = signed.claims().find(|claim| !claim.is_valid()) {
         return Err(Failure::invalid(ChangeRefusal::FalseSignature(claim.key)));
     }
     let signatures = signed.claims().map(|claim| (claim.key.to_string(), *claim.signature.as_bytes())).collect();
@@ -81,7 +81,7 @@ pub(crate) fn decode_change(bytes: &[u8]) -> Fallible<(Vec<u8>, Signatures)> {
 
 #[pyfunction]
 pub(crate) fn add_signatures(change: &[u8], signatures: Signatures) -> Fallible<Vec<u8>> {
-    let mut signed = change_from(change)?;
+    let mut signed = change_from_bytes(change)?;
     for (key, signature) in signatures {
         let key = public_key(&key)?;
         signed.signatures.insert(key, key.normalize(Signature::from_bytes(signature)));
@@ -100,11 +100,11 @@ impl PolicyStatus {
     }
 
     fn set(&self, policy: PolicyFields) -> Fallible<Vec<u8>> {
-        Ok(canonical_bytes(&self.0.set(policy_from(policy)?).map_err(settle::Error::from)?))
+        Ok(canonical_bytes(&self.0.set(policy_from_fields(policy)?).map_err(settle::Error::from)?))
     }
 
     fn start_recovery(&self, policy: PolicyFields) -> Fallible<Vec<u8>> {
-        Ok(canonical_bytes(&self.0.start_recovery(policy_from(policy)?).map_err(settle::Error::from)?))
+        Ok(canonical_bytes(&self.0.start_recovery(policy_from_fields(policy)?).map_err(settle::Error::from)?))
     }
 
     fn veto(&self) -> Fallible<Vec<u8>> {
@@ -116,6 +116,6 @@ impl PolicyStatus {
     }
 
     fn check(&self, change: &[u8]) -> Fallible<()> {
-        Ok(self.0.check(&change_from(change)?).map_err(settle::Error::from)?)
+        Ok(self.0.check(&change_from_bytes(change)?).map_err(settle::Error::from)?)
     }
 }

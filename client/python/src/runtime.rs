@@ -31,18 +31,18 @@ struct ProcessRuntime {
     /// The number of forks in progress. Several Python threads can fork concurrently.
     forks: usize,
     /// One sender for each paused worker. Dropping a sender resumes its worker.
-    paused: Vec<mpsc::Sender<()>>,
+    paused_workers: Vec<mpsc::Sender<()>>,
 }
 
 pub(crate) fn current(_py: Python<'_>) -> PyResult<&'static Runtime> {
     let (mut current, process) = (lock(&CURRENT_RUNTIME), process::id());
-    if let Some(own) = current.as_ref().filter(|current| current.process == process) {
-        return Ok(own.runtime);
+    if let Some(state) = current.as_ref().filter(|current| current.process == process) {
+        return Ok(state.runtime);
     }
     let workers = thread::available_parallelism().map_or(1, usize::from).min(WORKERS_MAX);
     let runtime = Builder::new_multi_thread().worker_threads(workers).thread_name("seriatim").enable_all().build()?;
     let runtime = &*Box::leak(Box::new(runtime));
-    mem::forget(current.replace(ProcessRuntime { process, runtime, forks: 0, paused: Vec::new() }));
+    mem::forget(current.replace(ProcessRuntime { process, runtime, forks: 0, paused_workers: Vec::new() }));
     Ok(runtime)
 }
 
@@ -50,12 +50,12 @@ pub(crate) fn current(_py: Python<'_>) -> PyResult<&'static Runtime> {
 #[pyfunction]
 pub(crate) fn before_fork() {
     let mut current = lock(&CURRENT_RUNTIME);
-    let Some(own) = current.as_mut().filter(|current| current.process == process::id()) else { return };
-    own.forks += 1;
-    while own.paused.len() < own.runtime.metrics().num_workers() {
+    let Some(state) = current.as_mut().filter(|current| current.process == process::id()) else { return };
+    state.forks += 1;
+    while state.paused_workers.len() < state.runtime.metrics().num_workers() {
         let ((arrive, arrived), (resume, resumed)) = (mpsc::channel::<()>(), mpsc::channel());
-        own.paused.push(resume);
-        own.runtime.spawn(async move {
+        state.paused_workers.push(resume);
+        state.runtime.spawn(async move {
             drop(arrive);
             let _disconnected = resumed.recv_timeout(RESUME_TIMEOUT);
         });
@@ -66,10 +66,10 @@ pub(crate) fn before_fork() {
 #[pyfunction]
 pub(crate) fn after_fork_in_parent() {
     let mut current = lock(&CURRENT_RUNTIME);
-    let Some(own) = current.as_mut().filter(|current| current.process == process::id()) else { return };
-    own.forks = own.forks.saturating_sub(1);
-    if own.forks == 0 {
-        own.paused.clear();
+    let Some(state) = current.as_mut().filter(|current| current.process == process::id()) else { return };
+    state.forks = state.forks.saturating_sub(1);
+    if state.forks == 0 {
+        state.paused_workers.clear();
     }
 }
 
@@ -88,7 +88,7 @@ impl<T> ProcessBound<T> {
     }
 
     /// Binds another value to the same process and runtime.
-    pub(crate) fn sibling<U>(&self, value: U) -> ProcessBound<U> {
+    pub(crate) fn bind_to_same_process<U>(&self, value: U) -> ProcessBound<U> {
         ProcessBound { process: self.process, runtime: self.runtime.clone(), value: Some(value) }
     }
 

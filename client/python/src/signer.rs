@@ -70,10 +70,12 @@ impl Signer for ExternalSigner<Party> {
         .boxed()
     }
 
-    fn sign_pass(&self, pass: UnsignedPass) -> BoxFuture<'_, Result<Pass, Problem>> {
+    fn sign_pass(&self, credential: UnsignedPass) -> BoxFuture<'_, Result<Pass, Problem>> {
         async move {
-            let signature = self.request(Content::ReadCredential(None, pass)).await?;
-            Some(pass.with_signature(signature)).filter(|pass| pass.claim().holds()).ok_or_else(invalid_signature)
+            let signature = self.request(Content::ReadCredential(None, credential)).await?;
+            Some(credential.with_signature(signature))
+                .filter(|credential| credential.claim().holds())
+                .ok_or_else(invalid_signature)
         }
         .boxed()
     }
@@ -93,7 +95,8 @@ impl KeySigner for ExternalSigner<PublicKey> {
         content: SigningContent<'a>,
         message: [u8; 48],
     ) -> BoxFuture<'a, Result<Signature, Problem>> {
-        Content::of(content).map_or_else(|| self.sign_message(message), |content| self.request(content).boxed())
+        Content::from_signing_content(content)
+            .map_or_else(|| self.sign_message(message), |content| self.request(content).boxed())
     }
 }
 

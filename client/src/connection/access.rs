@@ -8,7 +8,7 @@ use tls::{Identity, timeout_excluding_lookup};
 use tonic::transport::{Channel, Endpoint};
 
 use crate::connection::client::{Client, ClientBuilder};
-use crate::connection::route::{Route, unconnected, unreachable};
+use crate::connection::route::{Route, connection_error, unreachable};
 
 /// The addresses of a ledger's nodes (`host:port` or URIs), and the TLS settings for connecting to them.
 #[derive(Debug, Clone, Default)]
@@ -58,13 +58,13 @@ impl Access {
         connect_timeout: Duration,
         settings: fn(Endpoint) -> Endpoint,
     ) -> Result<Channel, Problem> {
-        let route = Route::to(address, self.tls.as_ref())
+        let route = Route::parse(address, self.tls.as_ref())
             .map_err(|fault| Problem::new(ProblemKind::Unreachable, fault.to_string()))?;
-        let connect_timeout = crate::connection::retry::bounded(connect_timeout);
+        let connect_timeout = crate::connection::retry::clamp_wait(connect_timeout);
         let (dialler, endpoint) = (route.dialler(connect_timeout), settings(route.endpoint));
         match timeout_excluding_lookup(address, connect_timeout * 2, dialler.channel(&endpoint)).await {
             Ok(Ok(channel)) => Ok(channel),
-            Ok(Err(fault)) => Err(unconnected(address, &fault)),
+            Ok(Err(fault)) => Err(connection_error(address, &fault)),
             Err(_elapsed) => Err(unreachable(address, "the connection attempt timed out")),
         }
     }

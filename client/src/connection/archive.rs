@@ -29,7 +29,7 @@ pub trait LogArchive: Debug + Send + Sync {
     /// Returns the attestations that cover any batch from `first` to `last`.
     fn attestations(&self, first: u64, last: u64) -> ArchiveRead<'_, Vec<Numbered>>;
     /// Returns the root hash of each requested Merkle subtree that the archive can compute.
-    fn subtrees(&self, wanted: BTreeSet<Subtree>) -> ArchiveRead<'_, SubtreeHashes>;
+    fn subtrees(&self, requested: BTreeSet<Subtree>) -> ArchiveRead<'_, SubtreeHashes>;
 }
 
 /// A summary of an archive.
@@ -81,23 +81,23 @@ impl ArchiveContents {
 ///
 /// # Errors
 /// If a source fails, or with `PositionUnavailable` if neither has a needed subtree.
-pub async fn assemble(
+pub async fn assemble_proof(
     plan: Option<ProofPlan>,
     archive: &dyn LogArchive,
     nodes: Option<&Client>,
 ) -> Result<Vec<Hash>, Problem> {
     let unavailable = || {
-        let why = "the proof needs batches that are not in the archive. `seriatim backups list` shows which it has";
-        Problem::new(ProblemKind::PositionUnavailable, why)
+        let message = "the proof needs batches that are not in the archive. `seriatim backups list` shows which it has";
+        Problem::new(ProblemKind::PositionUnavailable, message)
     };
     let plan = plan.ok_or_else(unavailable)?;
-    let mut wanted = plan.subtrees();
+    let mut missing = plan.subtrees();
     let mut hashes = match nodes {
-        Some(nodes) => nodes.subtrees(&wanted).await?,
+        Some(nodes) => nodes.subtrees(&missing).await?,
         None => SubtreeHashes::new(),
     };
-    wanted.retain(|subtree| !hashes.contains_key(subtree));
-    hashes.extend(archive.subtrees(wanted).await?);
+    missing.retain(|subtree| !hashes.contains_key(subtree));
+    hashes.extend(archive.subtrees(missing).await?);
     plan.assemble(&hashes).ok_or_else(unavailable)
 }
 
@@ -110,7 +110,7 @@ pub async fn consistency(
     archive: &dyn LogArchive,
     nodes: Option<&Client>,
 ) -> Result<ConsistencyProof, Problem> {
-    let hashes = assemble(ProofPlan::consistency(old_size.get(), new_size.get()), archive, nodes).await?;
+    let hashes = assemble_proof(ProofPlan::consistency(old_size.get(), new_size.get()), archive, nodes).await?;
     let (hashes, &[old_root, new_root]) =
         hashes.split_last_chunk().ok_or_else(|| Problem::new(ProblemKind::Internal, "a proof has no roots"))?;
     Ok(ConsistencyProof { hashes: hashes.to_vec(), old_root, new_root })

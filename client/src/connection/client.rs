@@ -36,7 +36,7 @@ use tokio::time::Instant;
 use crate::connection::api::LedgerApi;
 use crate::connection::endpoint_table::{EndpointTable, SILENCE_TIMEOUT};
 use crate::connection::grpc::{GrpcNode, KEEP_ALIVE_INTERVAL};
-use crate::connection::retry::{RetryBudget, RetryPolicy, bounded};
+use crate::connection::retry::{RetryBudget, RetryPolicy, clamp_wait};
 use crate::connection::route::ConfigurationFault;
 use crate::transaction::build_fault::BuildFault;
 use crate::transaction::builder::TransactionBuilder;
@@ -56,7 +56,7 @@ pub use proofs::Numbered;
 use read_credentials::ReadCredentials;
 pub use reads::{ConsistencyProof, Watch};
 pub(crate) use repeats::OperationKeys;
-pub(crate) use submit::{definite, millis, only};
+pub(crate) use submit::{definite_decisions, single_outcome, timeout_millis};
 
 /// The default deadline of a call.
 const DEFAULT_DEADLINE: Duration = Duration::from_secs(30);
@@ -90,24 +90,24 @@ struct ClientInner {
     /// The indices in the endpoint table that this client uses: either all endpoints or a single one.
     endpoints: Range<usize>,
     /// The number of primary endpoints. The remaining endpoints are fallbacks.
-    given: usize,
+    primary_count: usize,
     /// The position of the endpoint in use, modulo the number of endpoints.
-    current: AtomicUsize,
+    current_endpoint: AtomicUsize,
     prefers_leader: bool,
-    search: Mutex<BackgroundSearch>,
+    endpoint_search: Mutex<BackgroundSearch>,
     policy: RetryPolicy,
-    budget: RetryBudget,
+    retry_budget: RetryBudget,
     deadline: Duration,
     validity: Duration,
     signer_timeout: Option<Duration>,
     cluster: Arc<ClusterCache>,
-    passes: Arc<ReadCredentials>,
+    credentials: Arc<ReadCredentials>,
     policies: Arc<PolicyCache>,
     /// Present if the client signs the heads that it observes.
     heads: Option<Arc<ObservedHeads>>,
     /// How long calls are retried if no node has ever responded.
-    contact: Duration,
-    was_answered: AtomicBool,
+    first_contact_timeout: Duration,
+    has_received_response: AtomicBool,
     clock: Arc<dyn Clock>,
     /// The latest log time seen in an outcome, in milliseconds.
     log_time: AtomicU64,
@@ -128,13 +128,13 @@ pub struct ClientBuilder {
     deadline: Duration,
     validity: Duration,
     signer_timeout: Option<Duration>,
-    contact: Duration,
+    first_contact_timeout: Duration,
     ping_interval: Duration,
     silence_timeout: Duration,
     prefers_leader: bool,
     signs_observed_head: bool,
     confirms_time: bool,
-    expected: Option<ClusterId>,
+    expected_ledger: Option<ClusterId>,
     clock: Arc<dyn Clock>,
     entropy: Arc<dyn Entropy>,
 }
@@ -198,7 +198,7 @@ impl ClientBuilder {
     /// first lookup of a host name does not count. Default: until the call's deadline.
     #[must_use]
     pub const fn contact(mut self, timeout: Duration) -> Self {
-        self.contact = timeout;
+        self.first_contact_timeout = timeout;
         self
     }
 
@@ -216,7 +216,7 @@ impl ClientBuilder {
     /// read credential, the default is [`RetryPolicy::attempt_max`], after which the signer is asked again.
     #[must_use]
     pub fn signer_timeout(mut self, timeout: Duration) -> Self {
-        self.signer_timeout = Some(bounded(timeout));
+        self.signer_timeout = Some(clamp_wait(timeout));
         self
     }
 
@@ -271,7 +271,7 @@ impl ClientBuilder {
     /// that its endpoints serve, and fails if they serve different ledgers.
     #[must_use]
     pub const fn ledger(mut self, expected: ClusterId) -> Self {
-        self.expected = Some(expected);
+        self.expected_ledger = Some(expected);
         self
     }
 
@@ -304,7 +304,7 @@ impl ClientBuilder {
         for wait in
             [&mut self.deadline, &mut self.ping_interval, &mut self.policy.attempt_max, &mut self.policy.pause_max]
         {
-            *wait = bounded(*wait);
+            *wait = clamp_wait(*wait);
         }
         let mut endpoints = self.nodes;
         for address in self.addresses {
@@ -320,7 +320,7 @@ impl ClientBuilder {
         }
         // spread clients that have the same list over its nodes
         let start = usize::try_from(next_u64(&*self.entropy) >> 32).unwrap_or_default() % endpoints.len();
-        let given = endpoints.len();
+        let primary_count = endpoints.len();
         for address in self.fallbacks {
             if let Ok(node) = GrpcNode::new(&address, self.tls.as_ref(), self.ping_interval, self.silence_timeout) {
                 endpoints.push(Arc::new(node));
@@ -328,20 +328,20 @@ impl ClientBuilder {
         }
         let shared = ClientInner {
             endpoints: 0..endpoints.len(),
-            given,
-            endpoint_table: Arc::new(EndpointTable::new(endpoints, self.expected, self.silence_timeout)),
-            current: AtomicUsize::new(start),
-            budget: RetryBudget::new(&self.policy),
+            primary_count,
+            endpoint_table: Arc::new(EndpointTable::new(endpoints, self.expected_ledger, self.silence_timeout)),
+            current_endpoint: AtomicUsize::new(start),
+            retry_budget: RetryBudget::new(&self.policy),
             prefers_leader: self.prefers_leader,
-            search: Mutex::default(),
+            endpoint_search: Mutex::default(),
             policy: self.policy,
             deadline: self.deadline,
             validity: self.validity,
             signer_timeout: self.signer_timeout,
-            contact: self.contact,
-            was_answered: AtomicBool::new(false),
+            first_contact_timeout: self.first_contact_timeout,
+            has_received_response: AtomicBool::new(false),
             cluster: Arc::default(),
-            passes: Arc::default(),
+            credentials: Arc::default(),
             policies: Arc::default(),
             heads: self.signs_observed_head.then(Arc::default),
             clock: self.clock,
@@ -367,13 +367,13 @@ impl Client {
             deadline: DEFAULT_DEADLINE,
             validity: DEFAULT_VALIDITY,
             signer_timeout: None,
-            contact: Duration::MAX,
+            first_contact_timeout: Duration::MAX,
             ping_interval: KEEP_ALIVE_INTERVAL,
             silence_timeout: SILENCE_TIMEOUT,
             prefers_leader: true,
             signs_observed_head: false,
             confirms_time: false,
-            expected: None,
+            expected_ledger: None,
             clock: Arc::new(SystemClock),
             entropy: Arc::new(OsEntropy),
         }
@@ -383,48 +383,48 @@ impl Client {
     /// same ledger as this client, and its calls and streams fail as soon as its node is found unresponsive.
     #[must_use]
     pub fn each(&self, deadline: Duration) -> Vec<Self> {
-        let alone = |endpoint: usize| self.derived(endpoint..endpoint + 1, deadline);
-        let client = |endpoint| Self { shared: Arc::new(alone(endpoint)), ..self.clone() };
+        let single_endpoint = |endpoint: usize| self.derive_inner(endpoint..endpoint + 1, deadline);
+        let client = |endpoint| Self { shared: Arc::new(single_endpoint(endpoint)), ..self.clone() };
         self.shared.endpoints.clone().map(client).collect()
     }
 
     /// A client with the same connections and policies. It holds no signers, so a signer can own it without a reference cycle.
     pub(crate) fn without_signers(&self) -> Self {
         let shared = ClientInner {
-            given: self.shared.given,
-            current: AtomicUsize::new(self.endpoint()),
-            was_answered: AtomicBool::new(self.shared.was_answered.load(Ordering::Relaxed)),
-            passes: Arc::default(),
-            ..self.derived(self.shared.endpoints.clone(), self.shared.deadline)
+            primary_count: self.shared.primary_count,
+            current_endpoint: AtomicUsize::new(self.endpoint()),
+            has_received_response: AtomicBool::new(self.shared.has_received_response.load(Ordering::Relaxed)),
+            credentials: Arc::default(),
+            ..self.derive_inner(self.shared.endpoints.clone(), self.shared.deadline)
         };
         Self { shared: Arc::new(shared), readers: None, archive: None }
     }
 
-    fn derived(&self, endpoints: Range<usize>, deadline: Duration) -> ClientInner {
-        let all = &*self.shared;
+    fn derive_inner(&self, endpoints: Range<usize>, deadline: Duration) -> ClientInner {
+        let parent = &*self.shared;
         ClientInner {
-            endpoint_table: Arc::clone(&all.endpoint_table),
+            endpoint_table: Arc::clone(&parent.endpoint_table),
             endpoints,
-            given: 1,
-            current: AtomicUsize::new(0),
+            primary_count: 1,
+            current_endpoint: AtomicUsize::new(0),
             prefers_leader: false,
-            search: Mutex::default(),
-            policy: all.policy,
-            budget: RetryBudget::new(&all.policy),
-            deadline: bounded(deadline),
-            validity: all.validity,
-            signer_timeout: all.signer_timeout,
+            endpoint_search: Mutex::default(),
+            policy: parent.policy,
+            retry_budget: RetryBudget::new(&parent.policy),
+            deadline: clamp_wait(deadline),
+            validity: parent.validity,
+            signer_timeout: parent.signer_timeout,
             cluster: Arc::default(),
-            passes: Arc::clone(&all.passes),
-            policies: Arc::clone(&all.policies),
-            heads: all.heads.clone(),
-            contact: all.contact,
-            was_answered: AtomicBool::new(false),
-            clock: Arc::clone(&all.clock),
+            credentials: Arc::clone(&parent.credentials),
+            policies: Arc::clone(&parent.policies),
+            heads: parent.heads.clone(),
+            first_contact_timeout: parent.first_contact_timeout,
+            has_received_response: AtomicBool::new(false),
+            clock: Arc::clone(&parent.clock),
             log_time: AtomicU64::new(0),
             clock_skew_ms: AtomicU64::new(0),
             confirms_time: false,
-            entropy: Arc::clone(&all.entropy),
+            entropy: Arc::clone(&parent.entropy),
         }
     }
 
@@ -433,10 +433,10 @@ impl Client {
     /// # Errors
     /// If the ledger is not known yet and no node responds before the client's deadline.
     pub async fn context(&self) -> Result<Context, Problem> {
-        self.cluster().await.map(|cluster| self.context_in(&cluster))
+        self.cluster().await.map(|cluster| self.context_for_cluster(&cluster))
     }
 
-    fn context_in(&self, cluster: &Cluster) -> Context {
+    fn context_for_cluster(&self, cluster: &Cluster) -> Context {
         let now = self.now();
         let validity = u64::try_from(self.shared.validity.as_millis()).unwrap_or(u64::MAX);
         // use at most half of the ledger's maximum, to leave a margin for clock skew
@@ -455,7 +455,7 @@ impl Client {
     /// If the client needs the ledger's identity or a head and no node responds in time, or the ledger has lost an observed head.
     pub async fn begin(&self) -> Result<TransactionBuilder, Problem> {
         let (context, head) = self.context_and_head().await?;
-        Ok(TransactionBuilder::observing(context, head))
+        Ok(TransactionBuilder::with_observed_head(context, head))
     }
 
     /// Prepares a command, optionally with a reference of one of its payers. Unlike [`Prepared::command_as`], this applies
@@ -469,14 +469,14 @@ impl Client {
         reference: Option<(Party, SettlementReference)>,
     ) -> Result<Prepared, AccountFault> {
         let (context, head) = self.context_and_head().await?;
-        Ok(Prepared::command_observing(&context, head, command, reference).map_err(BuildFault::from)?)
+        Ok(Prepared::command_with_observed_head(&context, head, command, reference).map_err(BuildFault::from)?)
     }
 
     pub(crate) async fn context_and_head(&self) -> Result<(Context, ObservedHead), Problem> {
         let cluster = self.cluster().await?;
         // waiting for a head must not use up the transaction's validity
         let head = self.head_to_sign(&cluster.limits).await?;
-        Ok((self.context_in(&cluster), ObservedHead(head)))
+        Ok((self.context_for_cluster(&cluster), ObservedHead(head)))
     }
 
     pub(crate) fn retry_policy(&self) -> &RetryPolicy {
@@ -534,7 +534,7 @@ impl Client {
     /// Returns the position of the endpoint in use. Pass the position to [`Self::fail_over_from`] if the endpoint
     /// fails.
     pub(crate) fn endpoint(&self) -> usize {
-        self.shared.current.load(Ordering::Relaxed)
+        self.shared.current_endpoint.load(Ordering::Relaxed)
     }
 
     /// Converts an endpoint position to an index in the endpoint table.
@@ -554,33 +554,33 @@ impl Client {
     }
 
     /// The number of endpoints.
-    pub(crate) fn endpoints(&self) -> u32 {
+    pub(crate) fn endpoint_count(&self) -> u32 {
         u32::try_from(self.shared.endpoints.len()).unwrap_or(u32::MAX)
     }
 
     /// Switches to the next endpoint, unless another call has done so already.
-    pub(crate) fn leave_endpoint(&self, position: usize) {
-        self.move_from(position, position.wrapping_add(1));
+    pub(crate) fn fail_over_from(&self, position: usize) {
+        self.switch_endpoint(position, position.wrapping_add(1));
     }
 
-    fn move_from(&self, position: usize, next: usize) {
+    fn switch_endpoint(&self, position: usize, next: usize) {
         let count = self.shared.endpoints.len();
-        let from_there = |current: usize| (current % count == position % count).then_some(next);
+        let if_unchanged = |current: usize| (current % count == position % count).then_some(next);
         // if this fails, another call has switched already
-        let _moved = self.shared.current.fetch_update(Ordering::Relaxed, Ordering::Relaxed, from_there);
+        let _moved = self.shared.current_endpoint.fetch_update(Ordering::Relaxed, Ordering::Relaxed, if_unchanged);
     }
 
     /// Returns the delay before retrying after attempt number `attempt` (from 1) failed with `problem`. Consumes one
     /// retry from the budget.
-    pub(crate) fn pause(&self, attempt: u32, problem: &Problem) -> Duration {
-        self.backoff(attempt, problem).max(self.shared.budget.take())
+    pub(crate) fn budgeted_backoff(&self, attempt: u32, problem: &Problem) -> Duration {
+        self.backoff(attempt, problem).max(self.shared.retry_budget.take())
     }
 
     /// Returns the delay before a retry without consuming the retry budget, for callers that limit their own retries.
     pub(crate) fn backoff(&self, attempt: u32, problem: &Problem) -> Duration {
-        let rounds = attempt.saturating_sub(1).checked_div(self.endpoints()).unwrap_or_default();
+        let rounds = attempt.saturating_sub(1).checked_div(self.endpoint_count()).unwrap_or_default();
         let pause = self.shared.policy.pause(rounds, &*self.shared.entropy);
-        pause.max(bounded(problem.retry_after.unwrap_or_default()))
+        pause.max(clamp_wait(problem.retry_after.unwrap_or_default()))
     }
 
     /// A pause with jitter that grows with the number of earlier rounds.
@@ -594,7 +594,7 @@ impl Client {
     }
 
     /// How long an attempt that starts now may take: at most half of the remaining time, so that another node can be tried.
-    pub(crate) fn attempt_time(&self, deadline: Instant) -> Duration {
+    pub(crate) fn attempt_time_limit(&self, deadline: Instant) -> Duration {
         let remaining = deadline.saturating_duration_since(Instant::now());
         (remaining / 2).max(ATTEMPT_TIMEOUT_MIN).min(remaining).min(self.shared.policy.attempt_max)
     }
@@ -607,7 +607,7 @@ impl Client {
 }
 
 /// Returns the error for a response that cannot be decoded.
-pub(crate) fn invalid_answer(fault: &ConversionFault) -> Problem {
+pub(crate) fn invalid_response(fault: &ConversionFault) -> Problem {
     Problem::new(ProblemKind::DoubtfulAnswer, fault.to_string())
 }
 
@@ -622,7 +622,7 @@ mod tests {
     use crate::{Account, Key};
 
     #[tokio::test]
-    async fn a_node_that_lies_about_the_time_does_not_stop_a_client() {
+    async fn a_node_that_reports_a_false_time_does_not_stop_a_client() {
         let local = LocalLedger::new("liar");
         let client = local.client();
         let rejection = Rejection::Expired { log_time: LogTime::from_unix_millis(u64::MAX) };

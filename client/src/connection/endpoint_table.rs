@@ -26,7 +26,7 @@ use tokio::time::Instant;
 use crate::connection::api::LedgerApi;
 
 pub(crate) use failure_detector::{AttemptFailure, SILENCE_TIMEOUT};
-pub(crate) use survey::mismatch_among;
+pub(crate) use survey::find_ledger_mismatch;
 
 /// The time after which a probe is abandoned, so that a new probe can start.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -44,7 +44,7 @@ type ProbeFuture = BoxFuture<'static, Result<Arc<wire::ClusterInfo>, Problem>>;
 pub(crate) struct EndpointTable {
     nodes: Vec<Arc<dyn LedgerApi>>,
     /// The ledger that the client is configured to use.
-    expected: Option<ClusterId>,
+    expected_ledger: Option<ClusterId>,
     /// How long a node may be silent before it is probed, and how long it then has to respond.
     silence_timeout: Duration,
     state: Mutex<EndpointTableState>,
@@ -61,14 +61,14 @@ struct EndpointTableState {
 
 #[derive(Debug, Default)]
 struct EndpointState {
-    inquiry: Option<WeakShared<ProbeFuture>>,
+    probe: Option<WeakShared<ProbeFuture>>,
     admitted: Option<AdmittedNode>,
-    heard_at: Option<Instant>,
+    last_response_at: Option<Instant>,
     round_trip: ShortestRoundTrip,
     /// When the node was found unresponsive, and which endpoint responded instead. Cleared when the node responds.
-    silent: Option<(Instant, usize)>,
+    unresponsive: Option<(Instant, usize)>,
     /// Whether a warning has been logged that this endpoint serves another ledger.
-    is_reported: bool,
+    is_mismatch_logged: bool,
 }
 
 /// The shortest probe round trip since the endpoint last failed. The minimum is used so that load is not mistaken for
@@ -91,17 +91,21 @@ impl ShortestRoundTrip {
 #[derive(Debug)]
 struct AdmittedNode {
     node: Arc<dyn LedgerApi>,
-    at: Instant,
+    admitted_at: Instant,
     /// Whether calls carry the expected incarnation, so that a node of another incarnation refuses them.
-    is_checked: bool,
+    checks_incarnation: bool,
 }
 
 impl EndpointTable {
-    pub(crate) fn new(nodes: Vec<Arc<dyn LedgerApi>>, expected: Option<ClusterId>, silence_timeout: Duration) -> Self {
+    pub(crate) fn new(
+        nodes: Vec<Arc<dyn LedgerApi>>,
+        expected_ledger: Option<ClusterId>,
+        silence_timeout: Duration,
+    ) -> Self {
         let endpoints = nodes.iter().map(|_| EndpointState::default()).collect();
         Self {
             nodes,
-            expected,
+            expected_ledger,
             silence_timeout,
             state: Mutex::new(EndpointTableState { ledger: None, endpoints, failovers: 0 }),
         }
@@ -113,13 +117,14 @@ impl EndpointTable {
     }
 
     /// Returns the endpoint's node if it can be called without being probed first.
-    pub(crate) fn admitted(&self, endpoint: usize) -> Option<Arc<dyn LedgerApi>> {
+    pub(crate) fn admitted_node(&self, endpoint: usize) -> Option<Arc<dyn LedgerApi>> {
         let state = self.state();
-        let EndpointState { admitted, heard_at, .. } = &state.endpoints[endpoint];
+        let EndpointState { admitted, last_response_at, .. } = &state.endpoints[endpoint];
         let is_recent = |admitted: &AdmittedNode| {
-            admitted.at.elapsed() < UNCHECKED_AGE_MAX && heard_at.is_some_and(|at| at.elapsed() < UNCHECKED_IDLE_MAX)
+            admitted.admitted_at.elapsed() < UNCHECKED_AGE_MAX
+                && last_response_at.is_some_and(|at| at.elapsed() < UNCHECKED_IDLE_MAX)
         };
-        admitted.as_ref().filter(|it| it.is_checked || is_recent(it)).map(|it| Arc::clone(&it.node))
+        admitted.as_ref().filter(|it| it.checks_incarnation || is_recent(it)).map(|it| Arc::clone(&it.node))
     }
 
     /// Verifies that the endpoint serves the ledger in use, and returns its node. The first call selects that ledger. A
@@ -127,7 +132,7 @@ impl EndpointTable {
     pub(crate) async fn admit(&self, endpoint: usize) -> Result<Arc<dyn LedgerApi>, AttemptFailure> {
         let has_ledger = self.state().ledger.is_some();
         let found = match has_ledger {
-            true => self.examine_unless_silent(endpoint).await?,
+            true => self.admit_unless_unresponsive(endpoint).await?,
             false => self.survey().await?.swap_remove(endpoint).map(|(_, node)| node),
         };
         match found {
@@ -135,15 +140,19 @@ impl EndpointTable {
             // call
             Err(problem) if problem.kind == ProblemKind::Unsupported => {
                 let node = &self.nodes[endpoint];
-                Ok(self.wanted().and_then(|wanted| node.addressed(wanted)).unwrap_or_else(|| Arc::clone(node)))
+                Ok(self
+                    .required_ledger()
+                    .and_then(|required_ledger| node.addressed(required_ledger))
+                    .unwrap_or_else(|| Arc::clone(node)))
             }
             found => Ok(found?),
         }
     }
 
     /// Checks that a node's cluster information matches the required ledger, if that ledger is known.
-    pub(crate) fn check(&self, about: &wire::ClusterInfo) -> Result<(), Problem> {
-        self.wanted().map_or(Ok(()), |wanted| Addressee::served_by(about)?.admit(&about.cluster_name, &wanted))
+    pub(crate) fn check_ledger(&self, info: &wire::ClusterInfo) -> Result<(), Problem> {
+        self.required_ledger()
+            .map_or(Ok(()), |required_ledger| Addressee::served_by(info)?.admit(&info.cluster_name, &required_ledger))
     }
 
     /// The ledger in use, once a node has been admitted.
@@ -152,22 +161,22 @@ impl EndpointTable {
     }
 
     /// Returns the ledger in use, or the configured ledger if none is in use yet.
-    fn wanted(&self) -> Option<Addressee> {
-        self.state().ledger.or(self.expected.map(|ledger| Addressee::new(ledger, None)))
+    fn required_ledger(&self) -> Option<Addressee> {
+        self.state().ledger.or(self.expected_ledger.map(|ledger| Addressee::new(ledger, None)))
     }
 
     /// Records that a node has responded to a call or sent a stream message.
-    pub(crate) fn record_answer(&self, endpoint: usize) {
+    pub(crate) fn record_response(&self, endpoint: usize) {
         let mut state = self.state();
         state.failovers = 0;
-        state.endpoints[endpoint].mark_heard();
+        state.endpoints[endpoint].mark_responsive();
     }
 
     /// Records that a call or a stream has failed. The next connection may lead to another node.
     pub(crate) fn record_failure(&self, endpoint: usize, problem: &Problem) {
         if problem.retry() == Retry::Elsewhere {
-            let known = &mut self.state().endpoints[endpoint];
-            (known.admitted, known.round_trip) = Default::default();
+            let endpoint_state = &mut self.state().endpoints[endpoint];
+            (endpoint_state.admitted, endpoint_state.round_trip) = Default::default();
         }
     }
 
@@ -176,39 +185,43 @@ impl EndpointTable {
     }
 
     /// Probes a node, and admits it if it serves the ledger in use.
-    async fn examine(&self, endpoint: usize) -> Result<Arc<dyn LedgerApi>, Problem> {
-        let about = self.inquire(endpoint).await?;
-        self.verify_ledger(endpoint, &about).map(|(_, node)| node)
+    async fn probe_and_admit(&self, endpoint: usize) -> Result<Arc<dyn LedgerApi>, Problem> {
+        let info = self.shared_probe(endpoint).await?;
+        self.verify_ledger(endpoint, &info).map(|(_, node)| node)
     }
 
-    fn inquire(&self, endpoint: usize) -> Shared<ProbeFuture> {
+    fn shared_probe(&self, endpoint: usize) -> Shared<ProbeFuture> {
         let mut state = self.state();
-        let EndpointState { inquiry: running, round_trip, .. } = &mut state.endpoints[endpoint];
-        if let Some(inquiry) = running.as_ref().and_then(WeakShared::upgrade).filter(|it| it.peek().is_none()) {
-            return inquiry;
+        let EndpointState { probe: running, round_trip, .. } = &mut state.endpoints[endpoint];
+        if let Some(probe) = running.as_ref().and_then(WeakShared::upgrade).filter(|it| it.peek().is_none()) {
+            return probe;
         }
-        let inquiry =
-            inquiry(Arc::clone(&self.nodes[endpoint]), self.name(endpoint), round_trip.clone()).boxed().shared();
-        *running = inquiry.downgrade();
-        inquiry
+        let probe =
+            send_probe(Arc::clone(&self.nodes[endpoint]), self.name(endpoint), round_trip.clone()).boxed().shared();
+        *running = probe.downgrade();
+        probe
     }
 
     /// Admits a node if its cluster information matches the ledger in use, and otherwise returns the mismatch.
     fn verify_ledger(
         &self,
         endpoint: usize,
-        about: &wire::ClusterInfo,
+        info: &wire::ClusterInfo,
     ) -> Result<(Addressee, Arc<dyn LedgerApi>), Problem> {
         let name = self.name(endpoint);
-        let named = |problem: Problem| Problem { message: format!("{name}: {}", problem.message), ..problem };
-        let served = Addressee::served_by(about).map_err(|problem| named(without_effect(problem)))?;
+        let with_endpoint_name =
+            |problem: Problem| Problem { message: format!("{name}: {}", problem.message), ..problem };
+        let served = Addressee::served_by(info).map_err(|problem| with_endpoint_name(without_effect(problem)))?;
         let mut state = self.state();
-        let wanted = state.ledger.unwrap_or(Addressee::new(self.expected.unwrap_or(served.ledger()), None));
-        let known = &mut state.endpoints[endpoint];
-        known.mark_heard();
-        if let Err(problem) = served.admit(&about.cluster_name, &wanted).map_err(named) {
-            known.admitted = None;
-            if LedgerMismatch::of(&problem).is_some() && !std::mem::replace(&mut known.is_reported, true) {
+        let required_ledger =
+            state.ledger.unwrap_or(Addressee::new(self.expected_ledger.unwrap_or(served.ledger()), None));
+        let endpoint_state = &mut state.endpoints[endpoint];
+        endpoint_state.mark_responsive();
+        if let Err(problem) = served.admit(&info.cluster_name, &required_ledger).map_err(with_endpoint_name) {
+            endpoint_state.admitted = None;
+            if LedgerMismatch::of(&problem).is_some()
+                && !std::mem::replace(&mut endpoint_state.is_mismatch_logged, true)
+            {
                 tracing::warn!(why = problem.message, "ignoring an endpoint");
             }
             return Err(problem);
@@ -216,14 +229,15 @@ impl EndpointTable {
         if state.ledger != Some(served) {
             // the ledger has gained its first incarnation, so the other endpoints must be verified again
             state.ledger = Some(served);
-            state.endpoints.iter_mut().for_each(|known| known.admitted = None);
+            state.endpoints.iter_mut().for_each(|endpoint_state| endpoint_state.admitted = None);
         }
         let addressed = self.nodes[endpoint].addressed(served);
-        let is_checked = addressed.is_some() && served.incarnation().is_some();
+        let checks_incarnation = addressed.is_some() && served.incarnation().is_some();
         let node = addressed.unwrap_or_else(|| Arc::clone(&self.nodes[endpoint]));
-        let known = &mut state.endpoints[endpoint];
-        known.admitted = Some(AdmittedNode { node: Arc::clone(&node), at: Instant::now(), is_checked });
-        known.is_reported = false;
+        let endpoint_state = &mut state.endpoints[endpoint];
+        endpoint_state.admitted =
+            Some(AdmittedNode { node: Arc::clone(&node), admitted_at: Instant::now(), checks_incarnation });
+        endpoint_state.is_mismatch_logged = false;
         Ok((served, node))
     }
 
@@ -233,8 +247,8 @@ impl EndpointTable {
     }
 
     /// Returns the error for an endpoint that did not respond to a probe and was therefore sent no call.
-    pub(crate) fn unanswered(&self, endpoint: usize) -> Problem {
-        unanswered(&self.name(endpoint))
+    pub(crate) fn no_response_error(&self, endpoint: usize) -> Problem {
+        no_response_error(&self.name(endpoint))
     }
 
     fn state(&self) -> MutexGuard<'_, EndpointTableState> {
@@ -243,24 +257,26 @@ impl EndpointTable {
 }
 
 impl EndpointState {
-    fn mark_heard(&mut self) {
-        (self.heard_at, self.silent) = (Some(Instant::now()), None);
+    fn mark_responsive(&mut self) {
+        (self.last_response_at, self.unresponsive) = (Some(Instant::now()), None);
     }
 }
 
-async fn inquiry(
+async fn send_probe(
     node: Arc<dyn LedgerApi>,
     name: String,
     round_trip: ShortestRoundTrip,
 ) -> Result<Arc<wire::ClusterInfo>, Problem> {
-    let began = Instant::now();
+    let started_at = Instant::now();
     match timeout_excluding_lookup(&name, PROBE_TIMEOUT, node.get_cluster(wire::GetClusterRequest {})).await {
-        Ok(answer) => answer.inspect(|_| round_trip.record(began.elapsed())).map(Arc::new).map_err(without_effect),
-        Err(_elapsed) => Err(unanswered(&name)),
+        Ok(response) => {
+            response.inspect(|_| round_trip.record(started_at.elapsed())).map(Arc::new).map_err(without_effect)
+        }
+        Err(_elapsed) => Err(no_response_error(&name)),
     }
 }
 
-fn unanswered(name: &str) -> Problem {
+fn no_response_error(name: &str) -> Problem {
     Problem::new(ProblemKind::Unreachable, with_lookup_problem(name, &format!("{name}: the node does not respond")))
 }
 

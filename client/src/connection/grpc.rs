@@ -24,7 +24,7 @@ use self::connection::{MonitoredConnection, OpenCall};
 use crate::connection::api::{
     AttestationStream, BatchStream, ChangeStream, EventStream, EvidenceStream, LedgerApi, UpdateStream,
 };
-use crate::connection::route::{ConfigurationFault, Route, unconnected};
+use crate::connection::route::{ConfigurationFault, Route, connection_error};
 
 /// The maximum size of a gRPC message. A bundle of submissions (4 MiB) fits, with room for larger limits later.
 const MESSAGE_BYTES_MAX: usize = 32 * 1024 * 1024;
@@ -59,7 +59,7 @@ impl GrpcNode {
         ping_interval: Duration,
         silence_timeout: Duration,
     ) -> Result<Self, ConfigurationFault> {
-        let mut route = Route::to(address, tls)?;
+        let mut route = Route::parse(address, tls)?;
         let authority = route.endpoint.uri().authority().map_or(address, Authority::as_str).into();
         route.endpoint = route
             .endpoint
@@ -98,7 +98,7 @@ fn problem(address: &str, status: &Status) -> Problem {
     let mut source = status.source();
     while let Some(error) = source {
         if error.is::<ConnectError>() {
-            return unconnected(address, error);
+            return connection_error(address, error);
         }
         source = error.source();
     }
@@ -109,7 +109,7 @@ fn problem(address: &str, status: &Status) -> Problem {
     Problem::from(status)
 }
 
-fn answer<T>(address: &str, result: Result<Response<T>, Status>) -> Result<T, Problem> {
+fn into_message<T>(address: &str, result: Result<Response<T>, Status>) -> Result<T, Problem> {
     result.map(Response::into_inner).map_err(|status| problem(address, &status))
 }
 
@@ -159,7 +159,7 @@ macro_rules! streaming {
             let mut call = self.connection.begin_call();
             let (address, request) = (Arc::clone(&self.address), self.request(request));
             async move {
-                let messages = answer(&address, call.response($service(&call).$name(request)).await)?;
+                let messages = into_message(&address, call.response($service(&call).$name(request)).await)?;
                 Ok(call
                     .messages(messages)
                     .map(move |message| message.map_err(|status| problem(&address, &status)))
@@ -239,7 +239,7 @@ impl LedgerApi for GrpcNode {
         let (outgoing, requests) = mpsc::channel(PIPELINE_MESSAGES);
         let requests = self.request(ReceiverStream::new(requests));
         async move {
-            let responses = answer(&address, call.response(stub(&call).submit_batches(requests)).await)?;
+            let responses = into_message(&address, call.response(stub(&call).submit_batches(requests)).await)?;
             let incoming = call
                 .messages(responses)
                 .map(move |message| message.map_err(|status| problem(&address, &status)))

@@ -18,8 +18,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::connection::client::{Client, Watch};
 
-pub(crate) use inputs::summable;
-pub use inputs::{Merge, cover, quantity_of};
+pub(crate) use inputs::skip_overflowing;
+pub use inputs::{Merge, quantity_of, select_inputs};
 
 /// Outputs per page: the most that a node returns, about 200 KiB.
 pub const PAGE_OUTPUTS: u32 = 1_000;
@@ -70,7 +70,7 @@ pub async fn accumulate<A: Accumulator>(client: &Client, owner: &Party) -> Resul
         };
         match catch_up(client, &[*owner], first, last.size, &mut apply).await {
             Err(pruned) if pruned.kind == ProblemKind::PositionUnavailable && Instant::now() < deadline => {
-                sleep(client.pause(1, &pruned)).await;
+                sleep(client.budgeted_backoff(1, &pruned)).await;
             }
             head => return Ok((outputs, head?)),
         }
@@ -153,11 +153,11 @@ pub(crate) async fn catch_up(
             }
         };
         failures += 1;
-        let pause = client.pause(failures, &problem);
+        let pause = client.budgeted_backoff(failures, &problem);
         if problem.retry() == Retry::Never || Instant::now() + pause >= deadline {
             return Err(problem);
         }
-        client.leave_endpoint(endpoint);
+        client.fail_over_from(endpoint);
         sleep(pause).await;
     }
     Ok(head)

@@ -58,10 +58,10 @@ pub struct PartyFile {
     /// The keys that were added or retired by discarded policy changes. The ledger no longer records that these keys
     /// are unsafe.
     #[doc(hidden)]
-    pub discarded: BTreeSet<PublicKey>,
+    pub discarded_keys: BTreeSet<PublicKey>,
     /// The last policy change that was started with this file. Cleared when the party's policy changes.
     #[doc(hidden)]
-    pub unfinished: Option<UnfinishedChange>,
+    pub unfinished_change: Option<UnfinishedChange>,
     /// The last policy version that the file's owner approved. Set only if `changes` also has later changes that were
     /// made elsewhere.
     approved_version: Option<u64>,
@@ -78,8 +78,8 @@ impl PartyFile {
             marker_secret: None,
             changes: Vec::new(),
             public_keys: Vec::new(),
-            discarded: BTreeSet::new(),
-            unfinished: None,
+            discarded_keys: BTreeSet::new(),
+            unfinished_change: None,
             approved_version: None,
         }
     }
@@ -160,7 +160,7 @@ impl PartyFile {
     /// If the file cannot be written, a URI is invalid, or the path holds anything other than this party's file.
     pub fn save(&self, path: &Path) -> Result<(), PartyFileFault> {
         let render = |old: &str| text::render(self, old, &directory_of(path)).map_err(io::Error::other);
-        let create = || policy_key::create(path, render("")?.as_bytes());
+        let create = || policy_key::create_private_file(path, render("")?.as_bytes());
         let edit = || files::edit(path, 0o600, |_| Ok(render(&files::read_text(path)?)?.into_bytes()));
         let saved = match (!path.exists()).then(create) {
             Some(Err(error)) if error.kind() == io::ErrorKind::AlreadyExists => edit(),
@@ -188,7 +188,7 @@ impl PartyFile {
     /// Adds a key to the file's list, and returns whether it is new. Pass the public key if the key should be opened
     /// only when it is needed.
     #[doc(hidden)]
-    pub fn list_key(&mut self, source: &KeySource, public: Option<PublicKey>) -> bool {
+    pub fn add_key(&mut self, source: &KeySource, public: Option<PublicKey>) -> bool {
         if self.public_key_of(source) != public {
             self.public_keys.retain(|(listed, _)| !listed.is_same(source));
             self.public_keys.extend(public.map(|public| (source.clone(), public)));
@@ -223,7 +223,7 @@ impl PartyFile {
         let mut sources = Vec::from_iter(&self.keys);
         sources.sort_by_key(|source| source.is_in_hsm());
         for source in sources {
-            match source.open_as(self.public_key_of(source)) {
+            match source.open_with_public_key(self.public_key_of(source)) {
                 Ok(key) => keys.push(key),
                 Err(fault) => faults.push(fault),
             }
@@ -302,7 +302,7 @@ fn directory_of(path: &Path) -> PathBuf {
 }
 
 /// Reads a regular file to determine its kind. A pipe is left unread, because it yields its content only once.
-fn peek(path: &Path) -> Option<String> {
+fn read_if_regular_file(path: &Path) -> Option<String> {
     const BYTES_MAX: u64 = 16 << 20;
     fs::metadata(path).ok().filter(|found| found.is_file() && found.len() <= BYTES_MAX)?;
     files::read_text(path).ok()

@@ -159,7 +159,7 @@ impl PolicyStatus {
             return Err(ChangeRefusal::OtherPolicy);
         }
         signed.change.action.policy().map_or(Ok(()), Policy::check)?;
-        if let Some(claim) = signed.claims().find(|claim| !claim.holds()) {
+        if let Some(claim) = signed.claims().find(|claim| !claim.is_valid()) {
             return Err(ChangeRefusal::FalseSignature(claim.key));
         }
         PolicyState::after(self.state(), signed, self.head.size, clock).map(drop)
@@ -172,7 +172,7 @@ impl PolicyStatus {
 
 /// Returns the error for a signer whose keys do not satisfy the party's policy: code 320 for a transaction, and 319 for
 /// a read.
-pub(crate) fn retired_keys(kind: ProblemKind, party: &Party, cause: impl std::fmt::Display) -> Problem {
+pub(crate) fn retired_keys_error(kind: ProblemKind, party: &Party, cause: impl std::fmt::Display) -> Problem {
     let message = format!(
         "the keys in use cannot act for {}, because {cause}. If the party has rotated its keys, use its party file or its \
          current keys, which `seriatim wallet policy show` lists",
@@ -182,6 +182,6 @@ pub(crate) fn retired_keys(kind: ProblemKind, party: &Party, cause: impl std::fm
 }
 
 /// Whether the error was created by [`retired_keys_error`].
-pub(crate) fn has_retired_keys(problem: &Problem) -> bool {
+pub(crate) fn is_retired_keys_error(problem: &Problem) -> bool {
     problem.resource.as_ref().is_some_and(|(kind, _)| kind == RETIRED_RESOURCE)
 }

@@ -23,8 +23,8 @@ impl Rebuilds {
     pub fn should_rebuild(&mut self, client: &Client, outcome: &Outcome) -> bool {
         client.learn_time(outcome);
         // the first expiry corrects the client's clock, so a second expiry has another cause
-        let was_late = self.count == 0 && matches!(outcome.rejection(), Some(Rejection::Expired { .. }));
-        let is_outdated = was_late || outcome.is_valid_for_too_long() || outcome.has_unknown_head();
+        let is_first_expiry = self.count == 0 && matches!(outcome.rejection(), Some(Rejection::Expired { .. }));
+        let is_outdated = is_first_expiry || outcome.is_valid_for_too_long() || outcome.has_unknown_head();
         self.count += u32::from(is_outdated);
         is_outdated && self.count <= REBUILDS_MAX
     }

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 const WAIT_MAX: Duration = Duration::from_secs(365 * 24 * 3_600);
 
 /// Limits a duration that an application has configured, so that `Duration::MAX` can be used for "no limit".
-pub(crate) fn bounded(duration: Duration) -> Duration {
+pub(crate) fn clamp_wait(duration: Duration) -> Duration {
     duration.min(WAIT_MAX)
 }
 
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_spent_budget_delays_and_refills() {
+    async fn an_exhausted_budget_delays_retries_and_then_refills() {
         let policy = RetryPolicy { retries_per_second: 10, retries_burst: 2, ..RetryPolicy::default() };
         let budget = RetryBudget::new(&policy);
         assert_eq!([budget.take(), budget.take()], [Duration::ZERO; 2]);

@@ -4,7 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use proto::{Problem, ProblemKind};
-use tls::{ConnectFault, Connector, Dialler, Identity, secured_fault, with_lookup_problem};
+use tls::{ConnectFault, Connector, Dialler, Identity, find_connect_fault, with_lookup_problem};
 use tonic::transport::Endpoint;
 
 /// An error in a client's configuration.
@@ -41,7 +41,7 @@ pub(crate) struct Route {
 
 impl Route {
     /// Parses an address. An address without a scheme uses TLS if an identity is given.
-    pub(crate) fn to(address: &str, tls: Option<&Identity>) -> Result<Self, ConfigurationFault> {
+    pub(crate) fn parse(address: &str, tls: Option<&Identity>) -> Result<Self, ConfigurationFault> {
         let uri = match (address.contains("://"), tls) {
             (true, _) => address.to_owned(),
             (false, Some(_)) => format!("https://{address}"),
@@ -61,21 +61,21 @@ impl Route {
     }
 }
 
-pub(crate) fn unreachable(address: &str, why: &str) -> Problem {
-    Problem::new(ProblemKind::Unreachable, format!("{address}: {why}"))
+pub(crate) fn unreachable(address: &str, reason: &str) -> Problem {
+    Problem::new(ProblemKind::Unreachable, format!("{address}: {reason}"))
 }
 
 /// Explains why there is no connection: a certificate that was not accepted, or the system's error.
-pub(crate) fn unconnected(address: &str, fault: &(dyn std::error::Error + 'static)) -> Problem {
-    if let Some(problem) = refusal(fault) {
+pub(crate) fn connection_error(address: &str, fault: &(dyn std::error::Error + 'static)) -> Problem {
+    if let Some(problem) = certificate_error(fault) {
         return Problem { message: format!("{address}: {}", problem.message), ..problem };
     }
     let mut causes = std::iter::successors(Some(fault), |fault| fault.source());
-    let failed = match secured_fault(fault) {
+    let io_error = match find_connect_fault(fault) {
         Some(ConnectFault::Network(error)) => Some(error),
         Some(_) | None => causes.find_map(|fault| fault.downcast_ref::<io::Error>()),
     };
-    match failed.map(io::Error::kind) {
+    match io_error.map(io::Error::kind) {
         Some(io::ErrorKind::ConnectionRefused) => {
             unreachable(address, &with_lookup_problem(address, "connection refused"))
         }
@@ -83,13 +83,13 @@ pub(crate) fn unconnected(address: &str, fault: &(dyn std::error::Error + 'stati
             unreachable(address, &with_lookup_problem(address, "no response from that address"))
         }
         // for example a name that cannot be resolved
-        Some(_) => unreachable(address, &failed.map(ToString::to_string).unwrap_or_default()),
+        Some(_) => unreachable(address, &io_error.map(ToString::to_string).unwrap_or_default()),
         None => unreachable(address, "no connection"),
     }
 }
 
 /// Returns the error for a connection that failed because a certificate was not accepted, or `None` for other failures.
-fn refusal(fault: &(dyn std::error::Error + 'static)) -> Option<Problem> {
-    let found = secured_fault(fault).filter(|fault| fault.is_refusal())?;
+fn certificate_error(fault: &(dyn std::error::Error + 'static)) -> Option<Problem> {
+    let found = find_connect_fault(fault).filter(|fault| fault.is_refusal())?;
     Some(Problem::new(ProblemKind::CertificateRefused, found.to_string()))
 }

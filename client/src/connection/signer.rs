@@ -28,7 +28,7 @@ pub trait Signer: Send + Sync + Debug + 'static {
     /// Signs a read credential, which lets the client read the party's data on a private ledger. A key service signs
     /// [`UnsignedPass::message`], and returns the result of [`UnsignedPass::with_signature`]. If you do not implement
     /// this method, supply credentials with [`crate::Client::add_pass`].
-    fn sign_pass(&self, _pass: UnsignedPass) -> BoxFuture<'_, Result<Pass, Problem>> {
+    fn sign_pass(&self, _credential: UnsignedPass) -> BoxFuture<'_, Result<Pass, Problem>> {
         ready(Err(Problem::new(ProblemKind::Unsupported, "this signer cannot sign read credentials"))).boxed()
     }
 
@@ -54,8 +54,8 @@ impl Signer for Key {
         ready(prepared.sign(self).map_err(|fault| Problem::new(ProblemKind::Forbidden, fault.to_string()))).boxed()
     }
 
-    fn sign_pass(&self, pass: UnsignedPass) -> BoxFuture<'_, Result<Pass, Problem>> {
-        ready(Ok(pass.sign(self.signing_key()))).boxed()
+    fn sign_pass(&self, credential: UnsignedPass) -> BoxFuture<'_, Result<Pass, Problem>> {
+        ready(Ok(credential.sign(self.signing_key()))).boxed()
     }
 
     fn key_signers(&self) -> Vec<Arc<dyn KeySigner>> {

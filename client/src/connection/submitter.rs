@@ -20,7 +20,7 @@ use proto::{Problem, ProblemKind};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 
-use crate::connection::client::{Client, only};
+use crate::connection::client::{Client, single_outcome};
 use crate::transaction::outcome::{Outcome, SignedSubmission};
 use crate::transaction::prepared::SignedTransaction;
 
@@ -70,7 +70,7 @@ impl Future for PendingOutcomes {
             // the pipeline's task was aborted; transactions that it had sent may still commit
             Err(_aborted) => {
                 let problem = Problem::new(ProblemKind::Cancelled, "the pipeline was stopped");
-                self.submission.unanswered(&problem, true)
+                self.submission.outcomes_after_failure(&problem, true)
             }
         })
     }
@@ -80,8 +80,8 @@ impl Submitter {
     /// Starts a pipeline for this client. Must be called on a runtime.
     #[must_use]
     pub fn start(client: &Client, options: SubmitterOptions) -> Self {
-        let (queue, flights) = mpsc::unbounded_channel();
-        seams::tasks::spawn(pipeline::run(client.clone(), options, flights));
+        let (queue, receiver) = mpsc::unbounded_channel();
+        seams::tasks::spawn(pipeline::run(client.clone(), options, receiver));
         Self {
             client: client.clone(),
             queue,
@@ -91,7 +91,7 @@ impl Submitter {
 
     /// Submits a transaction and waits for its outcome. Once the transaction is enqueued, dropping the future does not cancel it.
     pub async fn submit(&self, transaction: SignedTransaction) -> Outcome {
-        only(self.enqueue(&[transaction]).await.await)
+        single_outcome(self.enqueue(&[transaction]).await.await)
     }
 
     /// Submits independent transactions, and returns their outcomes in input order.
@@ -102,7 +102,7 @@ impl Submitter {
         }
         let mut outcomes = Vec::with_capacity(pending.len());
         for outcome in pending {
-            outcomes.push(only(outcome.await));
+            outcomes.push(single_outcome(outcome.await));
         }
         outcomes
     }
@@ -113,13 +113,13 @@ impl Submitter {
     /// # Panics
     /// Does not panic in practice, because the semaphore that limits open submissions is never closed.
     pub async fn enqueue(&self, members: &[SignedTransaction]) -> PendingOutcomes {
-        let submission = SignedSubmission::of(members);
+        let submission = SignedSubmission::from_transactions(members);
         let permit = Arc::clone(&self.permits).acquire_owned().await.expect("the window is never closed");
         let (reply, outcomes) = oneshot::channel();
         let deadline: Instant = self.client.deadline();
-        let flight = InFlightSubmission::new(submission.clone(), deadline, reply, permit);
+        let in_flight = InFlightSubmission::new(submission.clone(), deadline, reply, permit);
         // if the pipeline has stopped, dropping the submission wakes the receiver with an error
-        let _queued = self.queue.send(flight);
+        let _queued = self.queue.send(in_flight);
         PendingOutcomes { submission, outcomes }
     }
 

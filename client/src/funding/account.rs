@@ -16,13 +16,15 @@ use seams::compiled_once;
 use crate::connection::client::{Client, OperationKeys};
 use crate::connection::rebuild::REBUILDS_MAX;
 use crate::connection::signer::Signer;
-use crate::funding::legs::{allocations_to_settle, needs_of, open_legs, refundable_prefix, replace_allocations};
+use crate::funding::legs::{
+    allocations_to_settle, refundable_prefix, replace_allocations, required_funds, unfunded_legs,
+};
 use crate::funding::wallet::{Claim, Wallet, WalletOptions};
 use crate::transaction::build_fault::BuildFault;
-use crate::transaction::builder::{TransactionBuilder, chain};
+use crate::transaction::builder::{TransactionBuilder, chain_atomically};
 use crate::transaction::faults::AccountFault;
 use crate::transaction::key::Key;
-use crate::transaction::outcome::{Outcome, Unresolved, lost_input};
+use crate::transaction::outcome::{Outcome, Unresolved, spent_input};
 use crate::transaction::outputs::allocations_of;
 use crate::transaction::prepared::Prepared;
 
@@ -193,13 +195,13 @@ impl Account {
     #[compiled_once]
     pub async fn redeem(&self, symbol: Symbol, quantity: Quantity) -> Result<Outcome, AccountFault> {
         let (asset, party) = (self.asset(symbol), self.party());
-        self.run_once(RequiredInputs::Funds(&[(asset, quantity)], 0), None, &mut |transaction, inputs| {
+        self.run_idempotent(RequiredInputs::Funds(&[(asset, quantity)], 0), None, &mut |transaction, inputs| {
             if self.reference.is_none() {
                 return Ok(vec![transaction.spend_all(inputs).redeem(asset, party, quantity).prepare()?]);
             }
             let mut payment = transaction.clone();
             payment.spend_all(inputs).transfer(party, party, asset, quantity);
-            chain(self.prepare_with_reference(&mut payment)?, transaction.redeem(asset, party, quantity))
+            chain_atomically(self.prepare_with_reference(&mut payment)?, transaction.redeem(asset, party, quantity))
         })
         .await
     }
@@ -212,7 +214,7 @@ impl Account {
     /// be read. This call has then paid nothing.
     #[compiled_once]
     pub async fn transfer(&self, to: Party, asset: AssetType, quantity: Quantity) -> Result<Outcome, AccountFault> {
-        self.run_once(RequiredInputs::Funds(&[(asset, quantity)], 0), None, &mut |transaction, inputs| {
+        self.run_idempotent(RequiredInputs::Funds(&[(asset, quantity)], 0), None, &mut |transaction, inputs| {
             transaction.spend_all(inputs).transfer(self.party(), to, asset, quantity);
             Ok(vec![self.prepare_with_reference(transaction)?])
         })
@@ -226,7 +228,7 @@ impl Account {
     /// If the party has no free position of the asset, the signer fails, or the ledger cannot be read.
     #[compiled_once]
     pub async fn merge(&self, asset: AssetType) -> Result<Outcome, AccountFault> {
-        let chosen = self.mergeable(&asset, self.client.cluster().await?.limits.inputs_max);
+        let chosen = self.mergeable_positions(&asset, self.client.cluster().await?.limits.inputs_max);
         self.run(RequiredInputs::Outputs(&chosen), &mut |transaction, inputs| {
             Ok(vec![transaction.spend_all(inputs).prepare()?])
         })
@@ -262,15 +264,15 @@ impl Account {
         terms: &Terms,
         expires_at: LogTime,
     ) -> Result<(Outcome, Option<Proposal>), AccountFault> {
-        let own = |(leg, payer)| (payer == self.party()).then_some(leg);
-        let legs: Vec<u16> = open_legs(terms, &[]).into_iter().filter_map(own).collect();
+        let if_own_leg = |(leg, payer)| (payer == self.party()).then_some(leg);
+        let legs: Vec<u16> = unfunded_legs(terms, &[]).into_iter().filter_map(if_own_leg).collect();
         if legs.is_empty() {
             return Err(AccountFault::NothingToFund);
         }
-        let needs = needs_of(terms, &legs)?;
+        let needs = required_funds(terms, &legs)?;
         let mut body = None;
         let outcome = self
-            .run_once(RequiredInputs::Funds(&needs, 0), Some(terms), &mut |transaction, inputs| {
+            .run_idempotent(RequiredInputs::Funds(&needs, 0), Some(terms), &mut |transaction, inputs| {
                 transaction.spend_all(inputs);
                 for leg in &legs {
                     transaction.propose(terms, *leg, expires_at);
@@ -295,20 +297,20 @@ impl Account {
     pub async fn settle(&self, proposal: &Proposal) -> Result<Outcome, AccountFault> {
         let Proposal { terms, allocations } = proposal;
         let mut chosen = allocations_to_settle(allocations, &self.party(), self.client.now());
-        let open = open_legs(terms, &chosen);
+        let open = unfunded_legs(terms, &chosen);
         if let Some(&(leg, payer)) = open.iter().find(|(_, payer)| *payer != self.party()) {
-            return self.unless_repeated(Err(AccountFault::Unfunded { leg, payer }), Some(terms)).await;
+            return self.check_for_repeat(Err(AccountFault::Unfunded { leg, payer }), Some(terms)).await;
         }
         let open: Vec<u16> = open.into_iter().map(|(leg, _)| leg).collect();
-        let needs = needs_of(terms, &open)?;
+        let needs = required_funds(terms, &open)?;
         let mut replacements = if chosen.len() < allocations.len() { REBUILDS_MAX } else { 0 };
         loop {
             let outcome = self
-                .run_once(RequiredInputs::Funds(&needs, chosen.len()), Some(terms), &mut |transaction, inputs| {
+                .run_idempotent(RequiredInputs::Funds(&needs, chosen.len()), Some(terms), &mut |transaction, inputs| {
                     Ok(vec![self.prepare_with_reference(transaction.spend_all(inputs).settle(terms, &chosen))?])
                 })
                 .await?;
-            self.forget_consumed(&chosen, &outcome);
+            self.remove_consumed_allocations(&chosen, &outcome);
             let Some(rejection) = outcome.rejection().filter(|_| replacements > 0) else { return Ok(outcome) };
             if !replace_allocations(&self.client, terms, &mut chosen, rejection).await {
                 return Ok(outcome);
@@ -365,7 +367,7 @@ impl Account {
                     Ok(vec![transaction.prepare()?])
                 })
                 .await?;
-            self.forget_consumed(batch, &outcome);
+            self.remove_consumed_allocations(batch, &outcome);
             if rest.is_empty() || !outcome.is_committed() {
                 return Ok(outcome);
             }
@@ -373,13 +375,13 @@ impl Account {
         }
     }
 
-    fn forget_consumed(&self, allocations: &[LiveOutput], outcome: &Outcome) {
+    fn remove_consumed_allocations(&self, allocations: &[LiveOutput], outcome: &Outcome) {
         match outcome {
             Outcome::Committed { .. } => {
                 let ids: Vec<OutputId> = allocations.iter().map(|output| output.id).collect();
                 self.wallet.forget(&ids);
             }
-            Outcome::Rejected { rejection, .. } => self.wallet.forget(lost_input(rejection).as_slice()),
+            Outcome::Rejected { rejection, .. } => self.wallet.forget(spent_input(rejection).as_slice()),
             Outcome::Refused { .. } | Outcome::Unknown { .. } => {}
         }
     }

@@ -8,7 +8,7 @@ use proto::convert::Consistency;
 
 use crate::connection::client::Client;
 use crate::transaction::build_fault::BuildFault;
-use crate::transaction::outcome::lost_input;
+use crate::transaction::outcome::spent_input;
 
 /// The maximum number of allocations that one transaction refunds. Each takes up to 315 of the transaction's 262,144
 /// bytes.
@@ -20,14 +20,14 @@ const REFUNDS_MAX: usize = 768;
 /// expires last. If that one has expired and the leg is the party's own, it is omitted, so that the party pays directly.
 #[must_use]
 pub fn allocations_to_settle(allocations: &[LiveOutput], party: &Party, now: LogTime) -> Vec<LiveOutput> {
-    let mut chosen = one_per_leg(allocations);
+    let mut chosen = latest_allocation_per_leg(allocations);
     chosen.retain(|output| allocation(output).is_none_or(|locked| locked.payer != *party || locked.expires_at > now));
     chosen
 }
 
 /// Selects the allocation that expires last for each leg. Outputs that are not allocations are retained, so that
 /// building the transaction reports them.
-fn one_per_leg(allocations: &[LiveOutput]) -> Vec<LiveOutput> {
+fn latest_allocation_per_leg(allocations: &[LiveOutput]) -> Vec<LiveOutput> {
     if allocations.len() < 2 {
         return allocations.to_vec();
     }
@@ -51,13 +51,13 @@ pub(crate) async fn replace_allocations(
     chosen: &mut Vec<LiveOutput>,
     rejection: &Rejection,
 ) -> bool {
-    if !chosen.iter().any(|output| Some(output.id) == lost_input(rejection)) {
+    if !chosen.iter().any(|output| Some(output.id) == spent_input(rejection)) {
         return false;
     }
     let reader = client.reading_as(terms.parties());
     let Ok(Some(open)) = reader.proposal(&terms.id(), Consistency::Linearizable).await else { return false };
     let leg = |output: &LiveOutput| allocation(output).map(|locked| locked.leg);
-    let mut current = one_per_leg(&open.allocations);
+    let mut current = latest_allocation_per_leg(&open.allocations);
     current.retain(|output| chosen.iter().any(|earlier| leg(earlier) == leg(output)));
     let is_complete = current.len() == chosen.len();
     if is_complete {
@@ -88,14 +88,14 @@ const fn allocation(output: &LiveOutput) -> Option<&Allocation> {
 }
 
 /// The legs that these allocations do not fund: their positions in the terms, and their payers.
-pub(crate) fn open_legs(terms: &Terms, allocations: &[LiveOutput]) -> Vec<(u16, Party)> {
+pub(crate) fn unfunded_legs(terms: &Terms, allocations: &[LiveOutput]) -> Vec<(u16, Party)> {
     let funded = |leg: u16| allocations.iter().filter_map(allocation).any(|locked| locked.leg == leg);
     let legs = (0_u16..).zip(&terms.legs).filter(|(position, _)| !funded(*position));
     legs.map(|(position, leg)| (position, leg.payer)).collect()
 }
 
 /// The sum of these legs, by asset.
-pub(crate) fn needs_of(terms: &Terms, legs: &[u16]) -> Result<Vec<(AssetType, Quantity)>, BuildFault> {
+pub(crate) fn required_funds(terms: &Terms, legs: &[u16]) -> Result<Vec<(AssetType, Quantity)>, BuildFault> {
     let mut needs: BTreeMap<AssetType, Quantity> = BTreeMap::new();
     for leg in legs.iter().filter_map(|leg| terms.legs.get(usize::from(*leg))) {
         let sum = needs.entry(leg.asset).or_default();

@@ -51,7 +51,7 @@ use proto::Problem;
 use tokio::sync::Semaphore;
 
 use crate::connection::client::Client;
-use crate::connection::retry::bounded;
+use crate::connection::retry::clamp_wait;
 use crate::connection::submitter::{Submitter, SubmitterOptions};
 use crate::transaction::key::Key;
 
@@ -221,10 +221,10 @@ pub async fn open_for(
     config: &StrategyConfig,
     options: &StrategyOptions,
 ) -> Result<Arc<dyn Strategy>, OpenFault> {
-    open_refreshing(client, owner, config, options, RefreshMode::Always).await
+    open_with_refresh(client, owner, config, options, RefreshMode::Always).await
 }
 
-pub(crate) async fn open_refreshing(
+pub(crate) async fn open_with_refresh(
     client: &Client,
     owner: StrategyOwner,
     config: &StrategyConfig,
@@ -235,7 +235,7 @@ pub(crate) async fn open_refreshing(
     if let Some(outbox) = &options.outbox {
         // if no node responds, fail now rather than after each transaction's deadline
         client.cluster().await?;
-        for (transaction, outcome) in outbox.recover_earlier(client).await? {
+        for (transaction, outcome) in outbox.recover_once(client).await? {
             let (transaction, committed) = (transaction.id(), outcome.is_committed());
             tracing::info!(%transaction, committed, "outcome of a transaction that an earlier process submitted");
         }
@@ -248,45 +248,50 @@ pub(crate) async fn open_refreshing(
         outbox: options.outbox.clone(),
         metrics: SharedMetrics::default(),
     });
-    let merge_down_to = |keep: usize| Some(MergePolicy { at: keep.saturating_add(SURPLUS_POSITIONS_MAX), keep });
-    let one_by_one = EngineOptions {
+    let merge_down_to =
+        |keep: usize| Some(MergePolicy { threshold: keep.saturating_add(SURPLUS_POSITIONS_MAX), retain_largest: keep });
+    let serial = EngineOptions {
         batch_max: 1,
         linger: Duration::ZERO,
         open_max: 1,
-        by_asset: false,
+        queue_per_asset: false,
         merging: merge_down_to(1),
         retries_max: options.retries_max,
-        funds_timeout: bounded(options.patience),
-        refresh_every: bounded(options.refresh_every),
+        funds_timeout: clamp_wait(options.patience),
+        refresh_every: clamp_wait(options.refresh_every),
         refresh,
     };
     let batched = |batch: usize, linger: Duration| EngineOptions {
         batch_max: batch.max(1),
-        linger: bounded(linger),
-        ..one_by_one
+        linger: clamp_wait(linger),
+        ..serial
     };
-    let concurrent =
-        |batch, linger| EngineOptions { open_max: OPEN_TRANSACTIONS_MAX, by_asset: true, ..batched(batch, linger) };
+    let concurrent = |batch, linger| EngineOptions {
+        open_max: OPEN_TRANSACTIONS_MAX,
+        queue_per_asset: true,
+        ..batched(batch, linger)
+    };
     let (selector, engine) = match config {
         StrategyConfig::Command => {
             let co_signer = options.co_signer.clone().ok_or(OpenFault::NoCoSigner)?;
             return Ok(Arc::new(command::CommandStrategy::open(sender, co_signer, options).await?));
         }
         StrategyConfig::Split { plan, gather } => {
-            let planner = split::Planner { plan: plan.clone(), model: options.cost_model, gather: bounded(*gather) };
+            let planner =
+                split::Planner { plan: plan.clone(), model: options.cost_model, gather_time: clamp_wait(*gather) };
             return Ok(Arc::new(split::open(sender, planner, options).await?));
         }
         StrategyConfig::Naive => (
             Selector::IgnoreClaims,
             EngineOptions { retries_max: 0, merging: None, ..concurrent(1, Duration::ZERO) },
         ),
-        StrategyConfig::Serial => (Selector::AllPositions, one_by_one),
+        StrategyConfig::Serial => (Selector::AllPositions, serial),
         StrategyConfig::Batching { batch, linger } => (Selector::AllPositions, batched(*batch, *linger)),
         StrategyConfig::PerPosition { batch, linger } => {
-            (Selector::AllPositions, EngineOptions { by_asset: true, ..batched(*batch, *linger) })
+            (Selector::AllPositions, EngineOptions { queue_per_asset: true, ..batched(*batch, *linger) })
         }
         StrategyConfig::Bookkeeping { batch, linger, net_at } => {
-            let merging = Some(MergePolicy { at: *net_at, keep: 0 });
+            let merging = Some(MergePolicy { threshold: *net_at, retain_largest: 0 });
             (Selector::Bookkeeping, EngineOptions { merging, ..concurrent(*batch, *linger) })
         }
         StrategyConfig::Shards { target, batch, linger } => {

@@ -27,7 +27,7 @@ use tokio::time::timeout_at;
 use crate::connection::client::Client;
 use crate::transaction::faults::AccountFault;
 use crate::transaction::faults::Shortage;
-use crate::transaction::outcome::{Outcome, lost_input};
+use crate::transaction::outcome::{Outcome, spent_input};
 use crate::transaction::prepared::Prepared;
 
 use index::{Hold, Index};
@@ -50,7 +50,7 @@ pub struct WalletOptions {
 pub struct Wallet {
     shared: Arc<WalletInner>,
     // aborts the update task when the last clone is dropped
-    _follower: Arc<UpdateTask>,
+    _update_task: Arc<UpdateTask>,
 }
 
 #[derive(Debug)]
@@ -90,12 +90,12 @@ impl Wallet {
     pub async fn open(client: &Client, parties: &[Party], options: WalletOptions) -> Result<Self, Problem> {
         assert!(!parties.is_empty(), "a wallet needs at least one party");
         let snapshot = follow::take_snapshot(client, parties).await?;
-        let following = snapshot.first_head.batch.saturating_add(1);
+        let next_batch = snapshot.first_head.batch.saturating_add(1);
         let since = options.proposals_since.filter(|_| !snapshot.has_proposals);
-        let from = since.unwrap_or(following).clamp(1, following);
+        let from = since.unwrap_or(next_batch).clamp(1, next_batch);
         // while old updates are replayed, the index shows outputs that later ones consume, so report an older head
-        let unread = Head { batch: from.saturating_sub(1), size: Sequence::default(), ..snapshot.first_head };
-        let (head, _) = watch::channel(if from == following { snapshot.first_head } else { unread });
+        let replay_start = Head { batch: from.saturating_sub(1), size: Sequence::default(), ..snapshot.first_head };
+        let (head, _) = watch::channel(if from == next_batch { snapshot.first_head } else { replay_start });
         let shared = Arc::new(WalletInner {
             parties: parties.to_vec(),
             client: client.clone(),
@@ -103,8 +103,8 @@ impl Wallet {
             head,
             status: watch::Sender::new(Ok(())),
         });
-        let task = seams::tasks::spawn(follow::follow(client.clone(), Arc::clone(&shared), from));
-        let wallet = Self { shared, _follower: Arc::new(UpdateTask(task)) };
+        let task = seams::tasks::spawn(follow::follow_updates(client.clone(), Arc::clone(&shared), from));
+        let wallet = Self { shared, _update_task: Arc::new(UpdateTask(task)) };
         wallet.wait_until_batch(client, snapshot.last_head.batch).await?;
         Ok(wallet)
     }
@@ -223,14 +223,14 @@ impl Wallet {
 
     /// Adds a proposal that was received outside the ledger.
     pub fn learn(&self, proposal: &Proposal) {
-        self.shared.index().learn(proposal);
+        self.shared.index().insert_proposal(proposal);
     }
 
     /// Drops a proposal's allocations that a transaction has consumed, before the ledger's update arrives.
     pub fn forget(&self, allocations: &[OutputId]) {
         let mut index = self.shared.index();
         for id in allocations {
-            index.hold(*id, Hold::Spent);
+            index.set_hold(*id, Hold::Spent);
         }
     }
 
@@ -247,8 +247,8 @@ impl Wallet {
             return Err(Shortage::Locked { wanted: quantity, free, claimed, allocated });
         }
         index.release_expired(self.shared.client.now());
-        let chosen = index.select(owner, asset, quantity)?;
-        Ok(self.claimed(&mut index, chosen))
+        let chosen = index.select_inputs(owner, asset, quantity)?;
+        Ok(self.create_claim(&mut index, chosen))
     }
 
     /// Prepares a merge that `owner` must sign before it can pay `quantity`. Sign and submit it, [conclude](Claim::conclude) the
@@ -275,20 +275,20 @@ impl Wallet {
             return Ok(None);
         };
         merge.add_to(&mut transaction);
-        Ok(Some((transaction.into_prepared()?, self.claimed(&mut index, merge.inputs))))
+        Ok(Some((transaction.into_prepared()?, self.create_claim(&mut index, merge.inputs))))
     }
 
     /// Claims exactly these outputs, or none if any of them is not free.
     #[must_use]
     pub fn claim(&self, outputs: &[OutputId]) -> Option<Claim> {
         let mut index = self.shared.index();
-        let chosen: Option<Vec<LiveOutput>> = outputs.iter().map(|id| index.free(id)).collect();
-        chosen.map(|chosen| self.claimed(&mut index, chosen))
+        let chosen: Option<Vec<LiveOutput>> = outputs.iter().map(|id| index.free_output(id)).collect();
+        chosen.map(|chosen| self.create_claim(&mut index, chosen))
     }
 
-    fn claimed(&self, index: &mut Index, outputs: Vec<LiveOutput>) -> Claim {
+    fn create_claim(&self, index: &mut Index, outputs: Vec<LiveOutput>) -> Claim {
         for output in &outputs {
-            index.hold(output.id, Hold::Claimed);
+            index.set_hold(output.id, Hold::Claimed);
         }
         Claim { shared: Arc::clone(&self.shared), outputs }
     }
@@ -317,7 +317,7 @@ impl Claim {
         match outcome {
             Outcome::Committed { .. } => self.finish(|_| Some(Hold::Spent)),
             Outcome::Rejected { rejection, .. } => {
-                let lost = lost_input(rejection);
+                let lost = spent_input(rejection);
                 self.finish(|id| (Some(*id) == lost).then_some(Hold::Spent));
             }
             // nothing was consumed, so dropping the claim frees the outputs
@@ -335,7 +335,7 @@ impl Claim {
         let mut index = self.shared.index();
         for output in std::mem::take(&mut self.outputs) {
             match hold(&output.id) {
-                Some(hold) => index.hold(output.id, hold),
+                Some(hold) => index.set_hold(output.id, hold),
                 None => index.release(&output.id),
             }
         }

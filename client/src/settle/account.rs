@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, SystemTime};
 
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use ledger::reference_retention::ReferenceStatus;
 use ledger::{AssetType, LogTime, Party, SettlementReference};
 use proto::convert::Balances;
@@ -16,7 +16,7 @@ use super::lookups::SharedLookups;
 use super::reference_queue::ReferenceQueues;
 use super::signing::CheckedSigner;
 use super::swaps::OpenSwaps;
-use super::{Error, Ledger, lock, log_time};
+use super::{Error, Ledger, lock, to_log_time};
 use crate::funding::strategy::{self, AssetScope, OpenFault, RefreshMode, StrategyOptions, StrategyOwner, Swapper};
 use crate::{Client, Signer};
 
@@ -44,14 +44,14 @@ pub(super) struct AccountState {
     client: Client,
     /// The contention strategy that funds the account's writes, or `None` once the connection is closed.
     strategy: Mutex<Option<Arc<Swapper>>>,
-    pub(super) turns: ReferenceQueues,
+    pub(super) reference_queues: ReferenceQueues,
     pub(super) swaps: Mutex<OpenSwaps>,
     pub(super) opened_at: LogTime,
     /// The number of upcoming writes that look up their reference before submitting. It is raised when a write turns
     /// out to repeat an earlier write, because more repeats are then likely.
     pub(super) expected_repeats: AtomicU32,
-    pub(super) references: SharedLookups<(Party, SettlementReference), ReferenceStatus>,
-    pub(super) balances: SharedLookups<Option<AssetType>, Balances>,
+    pub(super) reference_lookups: SharedLookups<(Party, SettlementReference), ReferenceStatus>,
+    pub(super) balance_lookups: SharedLookups<Option<AssetType>, Balances>,
 }
 
 impl Account {
@@ -88,7 +88,7 @@ impl Account {
     /// ```
     #[must_use = "the limit applies only to the returned handle"]
     pub fn not_after(&self, time: SystemTime) -> Self {
-        Self { not_after: (!is_planted(Flaw::NotAfterIgnored)).then_some(log_time(time)), ..self.clone() }
+        Self { not_after: (!is_injected(Flaw::NotAfterIgnored)).then_some(to_log_time(time)), ..self.clone() }
     }
 
     /// Returns a handle with another timeout. A write that times out can still commit.
@@ -106,9 +106,9 @@ impl Account {
     pub(super) async fn open(ledger: &Ledger, party: Party, signer: Arc<dyn Signer>) -> Result<Self, Error> {
         let (client, timeout) = (ledger.client().reading_as([party]), ledger.0.timeout);
         let signer = Arc::new(CheckedSigner::new(signer, timeout));
-        let owner = StrategyOwner { signer: signer.shared(), assets: AssetScope::ALL };
+        let owner = StrategyOwner { signer: signer.as_dyn_signer(), assets: AssetScope::ALL };
         let options = StrategyOptions { submitter: Some(ledger.0.submitter.clone()), ..StrategyOptions::default() };
-        let strategy = match strategy::open_refreshing(
+        let strategy = match strategy::open_with_refresh(
             &client,
             owner,
             &ledger.0.strategy,
@@ -118,13 +118,13 @@ impl Account {
         .await
         {
             Ok(strategy) => {
-                Mutex::new(Some(Arc::new(strategy.swapper().map_err(Error::unsettled)?.with_limited_claims())))
+                Mutex::new(Some(Arc::new(strategy.swapper().map_err(Error::from_unsettled)?.with_limited_claims())))
             }
             Err(OpenFault::Problem(problem)) => return Err(problem.into()),
             Err(fault) => return Err(Error::invalid(fault)),
         };
         let opened_at = client.now();
-        let (file, turns, swaps, expected_repeats, references, balances) = Default::default();
+        let (file, reference_queues, swaps, expected_repeats, reference_lookups, balance_lookups) = Default::default();
         let state = AccountState {
             ledger: ledger.clone(),
             party,
@@ -132,12 +132,12 @@ impl Account {
             file,
             client,
             strategy,
-            turns,
+            reference_queues,
             swaps,
             opened_at,
             expected_repeats,
-            references,
-            balances,
+            reference_lookups,
+            balance_lookups,
         };
         Ok(Self { state: Arc::new(state), timeout, not_after: None })
     }
@@ -151,7 +151,7 @@ impl Account {
     }
 
     pub(super) fn strategy(&self) -> Result<Arc<Swapper>, Error> {
-        lock(&self.state.strategy).clone().ok_or_else(Error::closed)
+        lock(&self.state.strategy).clone().ok_or_else(Error::connection_closed)
     }
 }
 

@@ -84,7 +84,7 @@ impl Asset {
             )));
         }
         let quantity = decimal.parse::<DecimalAmount>().and_then(|amount| amount.quantity(self.decimals()));
-        quantity.map(|quantity| self.of(quantity)).map_err(|fault| self.invalid(fault))
+        quantity.map(|quantity| self.amount_from_quantity(quantity)).map_err(|fault| self.invalid_amount_error(fault))
     }
 
     /// An amount in the asset's smallest unit, such as cents.
@@ -98,18 +98,22 @@ impl Asset {
     /// # Errors
     /// If the number is not positive.
     pub fn minor_units(&self, units: i128) -> Result<Amount, Error> {
-        if units > 0 { Ok(self.of(Quantity::new(units))) } else { Err(self.invalid(AmountFault::NotPositive)) }
+        if units > 0 {
+            Ok(self.amount_from_quantity(Quantity::new(units)))
+        } else {
+            Err(self.invalid_amount_error(AmountFault::NotPositive))
+        }
     }
 
     pub(super) fn new(id: AssetType, description: Option<AssetDescription>) -> Self {
         Self(Arc::new((id, description)))
     }
 
-    pub(super) fn of(&self, quantity: Quantity) -> Amount {
+    pub(super) fn amount_from_quantity(&self, quantity: Quantity) -> Amount {
         Amount { asset: self.clone(), units: Units::Payable(quantity) }
     }
 
-    pub(super) fn sum(&self, sum: MinorUnits) -> Amount {
+    pub(super) fn amount_from_sum(&self, sum: MinorUnits) -> Amount {
         let units = sum
             .to_i128()
             .map_or_else(|| Units::Oversized(sum.to_string()), |units| Units::Payable(Quantity::new(units)));
@@ -118,26 +122,26 @@ impl Asset {
 
     /// Converts the failure of a payment in this asset to an [`Error`]. Insufficient funds are reported as decimal
     /// amounts.
-    pub(super) fn explain(&self, fault: Unsettled) -> Error {
-        let Unsettled::Shortage(shortage) = &fault else { return Error::unsettled(fault) };
-        let (name, wanted, free, claimed, remedy) = match *shortage {
-            Shortage::Insufficient { wanted, free, claimed } => {
-                ("Insufficient", wanted, free, claimed, "Fund the party")
+    pub(super) fn payment_error(&self, fault: Unsettled) -> Error {
+        let Unsettled::Shortage(shortage) = &fault else { return Error::from_unsettled(fault) };
+        let (name, required, free, claimed, remedy) = match *shortage {
+            Shortage::Insufficient { wanted: required, free, claimed } => {
+                ("Insufficient", required, free, claimed, "Fund the party")
             }
-            Shortage::Locked { wanted, free, claimed, .. } => {
-                ("Locked", wanted, free, claimed, "Open proposals lock the rest: withdraw one")
+            Shortage::Locked { wanted: required, free, claimed, .. } => {
+                ("Locked", required, free, claimed, "Open proposals lock the rest: withdraw one")
             }
-            Shortage::Fragmented { .. } => return Error::unsettled(fault),
+            Shortage::Fragmented { .. } => return Error::from_unsettled(fault),
         };
-        let Some(held) = free.checked_add(claimed).filter(|held| *held < wanted) else {
-            return Error::unsettled(fault);
+        let Some(available) = free.checked_add(claimed).filter(|available| *available < required) else {
+            return Error::from_unsettled(fault);
         };
-        let (wanted, held) = (self.of(wanted), self.of(held));
-        let message = format!("{wanted} needed, but only {held} available. {remedy} and repeat the call");
-        Error::coded(ErrorKind::Rejected, (shortage.code(), name), message)
+        let (required, available) = (self.amount_from_quantity(required), self.amount_from_quantity(available));
+        let message = format!("{required} needed, but only {available} available. {remedy} and repeat the call");
+        Error::with_code(ErrorKind::Rejected, (shortage.code(), name), message)
     }
 
-    fn invalid(&self, fault: AmountFault) -> Error {
+    fn invalid_amount_error(&self, fault: AmountFault) -> Error {
         Error::invalid(format_args!("invalid amount of {}: {fault}", self.id().symbol))
     }
 }
@@ -184,13 +188,13 @@ impl Amount {
 
     /// Returns a leg that pays this amount. Fails if the amount is not positive or is too large, which is possible for
     /// a balance.
-    pub(super) fn leg(&self, payer: Party, receiver: Party) -> Result<Leg, Error> {
+    pub(super) fn to_leg(&self, payer: Party, receiver: Party) -> Result<Leg, Error> {
         match self.units {
             Units::Payable(quantity) if quantity.is_positive() => {
                 Ok(Leg { payer, receiver, asset: self.asset.id(), quantity })
             }
-            Units::Payable(_) => Err(self.asset.invalid(AmountFault::NotPositive)),
-            Units::Oversized(_) => Err(self.asset.invalid(AmountFault::TooLarge)),
+            Units::Payable(_) => Err(self.asset.invalid_amount_error(AmountFault::NotPositive)),
+            Units::Oversized(_) => Err(self.asset.invalid_amount_error(AmountFault::TooLarge)),
         }
     }
 }

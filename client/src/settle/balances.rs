@@ -1,10 +1,10 @@
 //! Current and historical balances. Nodes sum the unspent outputs, and a historical balance is the current balance
 //! minus all later changes.
 
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use futures::future::try_join_all;
 use ledger::AssetType;
-use ledger::books::{AssetBalance, AssetBalances, add_to};
+use ledger::books::{AssetBalance, AssetBalances, add_to_balance};
 use proto::convert::Balances;
 use proto::wire::find_position_request::After;
 use seams::compiled_once;
@@ -34,12 +34,14 @@ impl Account {
     /// If the cluster is unavailable.
     #[compiled_once]
     pub async fn balance(&self, asset: &Asset) -> Result<Balance, Error> {
-        let early = if is_planted(Flaw::BalanceCursorReadFirst) { Some(self.ledger().cursor().await?) } else { None };
-        let Balances { head, mut assets } = self.ledger().read(self.timeout, || self.sums(Some(asset.id()))).await?;
+        let early_cursor =
+            if is_injected(Flaw::BalanceCursorReadFirst) { Some(self.ledger().cursor().await?) } else { None };
+        let Balances { head, mut assets } =
+            self.ledger().read(self.timeout, || self.fetch_balances(Some(asset.id()))).await?;
         Ok(Balance::new(
             asset,
             assets.remove(&asset.id()).unwrap_or_default(),
-            early.unwrap_or_else(|| self.ledger().cursor_at(&head)),
+            early_cursor.unwrap_or_else(|| self.ledger().cursor_at(&head)),
         ))
     }
 
@@ -59,8 +61,8 @@ impl Account {
     #[compiled_once]
     pub async fn balances(&self) -> Result<Vec<Balance>, Error> {
         let read = || async {
-            let Balances { head, assets } = self.sums(None).await?;
-            self.describe(&assets, &self.ledger().cursor_at(&head)).await
+            let Balances { head, assets } = self.fetch_balances(None).await?;
+            self.to_described_balances(&assets, &self.ledger().cursor_at(&head)).await
         };
         self.ledger().read(self.timeout, read).await
     }
@@ -84,28 +86,29 @@ impl Account {
         let (ledger, client) = (self.ledger(), self.client());
         let read = || async {
             ledger.check_cursor(cursor).await?;
-            let then = client.find_position(Some(After::Batch(cursor.batch()))).await?.log_time;
-            Ok((then, client.balances(self.party(), None, then).await?))
+            let cursor_time = client.find_position(Some(After::Batch(cursor.batch()))).await?.log_time;
+            Ok((cursor_time, client.balances(self.party(), None, cursor_time).await?))
         };
-        let (then, Balances { head, mut assets }) = ledger.read(self.timeout, read).await?;
+        let (cursor_time, Balances { head, mut assets }) = ledger.read(self.timeout, read).await?;
         let mut feed = ChangeFeed::new(ledger, vec![self.party()], self.timeout, Some(cursor.clone()));
         feed.until = Some(ledger.cursor_at(&head));
         while let Some(batches) = feed.next().await? {
             let changes = batches.iter().flat_map(|batch| &batch.events).flat_map(|event| &event.changes);
-            changes.for_each(|change| add_to(&mut assets, change.asset, -change.at(then)));
+            changes
+                .for_each(|change| add_to_balance(&mut assets, change.asset, -change.balance_change_at(cursor_time)));
         }
-        ledger.read(self.timeout, || self.describe(&assets, cursor)).await
+        ledger.read(self.timeout, || self.to_described_balances(&assets, cursor)).await
     }
 
-    async fn sums(&self, asset: Option<AssetType>) -> Result<Balances, Error> {
+    async fn fetch_balances(&self, asset: Option<AssetType>) -> Result<Balances, Error> {
         let (client, party) = (self.client().clone(), self.party());
-        let read = move |all: Vec<_>| async move {
-            Ok(try_join_all(all.into_iter().map(|asset| client.balances(party, asset, client.now()))).await?)
+        let read = move |assets: Vec<_>| async move {
+            Ok(try_join_all(assets.into_iter().map(|asset| client.balances(party, asset, client.now()))).await?)
         };
-        self.state.balances.get(asset, read).await
+        self.state.balance_lookups.get(asset, read).await
     }
 
-    async fn describe(&self, sums: &AssetBalances, cursor: &Cursor) -> Result<Vec<Balance>, Error> {
+    async fn to_described_balances(&self, sums: &AssetBalances, cursor: &Cursor) -> Result<Vec<Balance>, Error> {
         let assets = self.ledger().find_assets(sums.keys().copied().collect()).await?;
         Ok(assets.values().zip(sums.values()).map(|(asset, sum)| Balance::new(asset, *sum, cursor.clone())).collect())
     }
@@ -164,7 +167,12 @@ impl Balance {
     }
 
     fn new(asset: &Asset, sum: AssetBalance, cursor: Cursor) -> Self {
-        Self { available: asset.sum(sum.free), locked: asset.sum(sum.locked), total: asset.sum(sum.total()), cursor }
+        Self {
+            available: asset.amount_from_sum(sum.free),
+            locked: asset.amount_from_sum(sum.locked),
+            total: asset.amount_from_sum(sum.total()),
+            cursor,
+        }
     }
 }
 

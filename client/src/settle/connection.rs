@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::account::AccountState;
 use super::lookups::SharedLookups;
-use super::settlement::system_time;
+use super::settlement::to_system_time;
 use super::{Account, Asset, Error, ErrorKind, lock};
 use crate::funding::strategy::StrategyConfig;
 use crate::testkit::LocalLedger;
@@ -45,19 +45,19 @@ pub(super) struct Connection {
     pub(super) strategy: StrategyConfig,
     pub(super) timeout: Duration,
     /// A cache of assets. Only assets with a description are cached, because a description never changes.
-    assets: Mutex<BTreeMap<AssetType, Asset>>,
+    asset_cache: Mutex<BTreeMap<AssetType, Asset>>,
     asset_lookups: SharedLookups<AssetType, Asset>,
     accounts: Mutex<Vec<Weak<AccountState>>>,
     restore_check: Mutex<RestoreCheck>,
     pub(super) is_closed: watch::Sender<bool>,
     /// Tracks the writes in flight. Each write holds a receiver, so `close` can wait until all receivers are dropped.
-    pub(super) writes: watch::Sender<()>,
+    pub(super) writes_in_flight: watch::Sender<()>,
 }
 
 #[derive(Debug, Default)]
 struct RestoreCheck {
     is_running: bool,
-    finding: Option<Error>,
+    restore_error: Option<Error>,
 }
 
 /// The settings of a [`Ledger`].
@@ -187,12 +187,12 @@ impl LedgerBuilder {
             client,
             strategy,
             timeout,
-            assets: Mutex::default(),
+            asset_cache: Mutex::default(),
             asset_lookups: SharedLookups::default(),
             accounts: Mutex::default(),
             restore_check: Mutex::default(),
             is_closed: watch::Sender::new(false),
-            writes: watch::Sender::new(()),
+            writes_in_flight: watch::Sender::new(()),
         })))
     }
 }
@@ -231,8 +231,8 @@ impl Ledger {
     #[compiled_once]
     pub async fn in_memory() -> Result<Self, Error> {
         let local = LocalLedger::new("in-memory");
-        let behind = SystemClock.unix_millis().saturating_sub(local.clock().unix_millis());
-        local.clock().advance(Duration::from_millis(behind));
+        let lag_ms = SystemClock.unix_millis().saturating_sub(local.clock().unix_millis());
+        local.clock().advance(Duration::from_millis(lag_ms));
         Self::builder("in-memory").local(&local).connect().await
     }
 
@@ -306,7 +306,7 @@ impl Ledger {
     /// ```
     #[must_use]
     pub fn now(&self) -> SystemTime {
-        system_time(self.client().now())
+        to_system_time(self.client().now())
     }
 
     /// The underlying client, for the low-level API.
@@ -333,12 +333,12 @@ impl Ledger {
     #[compiled_once]
     pub async fn close(&self) {
         self.0.is_closed.send_replace(true);
-        let _finished = timeout(self.0.timeout, self.0.writes.closed()).await;
+        let _finished = timeout(self.0.timeout, self.0.writes_in_flight.closed()).await;
         lock(&self.0.accounts).drain(..).filter_map(|account| account.upgrade()).for_each(|account| account.stop());
     }
 
-    pub(super) fn expect_open(&self) -> Result<(), Error> {
-        if *self.0.is_closed.borrow() { Err(Error::closed()) } else { Ok(()) }
+    pub(super) fn ensure_open(&self) -> Result<(), Error> {
+        if *self.0.is_closed.borrow() { Err(Error::connection_closed()) } else { Ok(()) }
     }
 
     /// Returns an error if the latest background check found that the ledger was restored, and starts another check
@@ -350,18 +350,19 @@ impl Ledger {
             let ledger = self.clone();
             drop(seams::tasks::spawn(async move {
                 let failure = ledger.client().fetch_cluster().await.err().map(Error::from);
-                lock(&ledger.0.restore_check).finding = failure.filter(|error| error.kind() == ErrorKind::Restored);
+                lock(&ledger.0.restore_check).restore_error =
+                    failure.filter(|error| error.kind() == ErrorKind::Restored);
                 sleep(RESTORE_CHECK_INTERVAL).await;
                 lock(&ledger.0.restore_check).is_running = false;
             }));
         }
-        check.finding.clone()
+        check.restore_error.clone()
     }
 
     /// Returns whether log time has reached `time`. Log time does not advance on an idle ledger, so this method
     /// advances it if necessary.
     #[compiled_once]
-    pub(super) async fn has_passed(&self, time: LogTime) -> Result<bool, Error> {
+    pub(super) async fn has_log_time_reached(&self, time: LogTime) -> Result<bool, Error> {
         let client = self.client();
         let is_reached = || async {
             client.forgotten_references(Consistency::Linearizable).await.map(|status| status.head.log_time >= time)
@@ -371,33 +372,35 @@ impl Ledger {
     }
 
     /// Runs a read with retries, unless the connection is closed.
-    pub(super) async fn read<T, F>(&self, limit: Duration, attempt: impl Fn() -> F) -> Result<T, Error>
+    pub(super) async fn read<T, F>(&self, time_limit: Duration, attempt: impl Fn() -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Error>>,
     {
-        self.expect_open()?;
-        self.retry(limit, attempt).await
+        self.ensure_open()?;
+        self.retry(time_limit, attempt).await
     }
 
     /// Repeats a read after transient failures, within a time limit.
-    pub(super) async fn retry<T, F>(&self, limit: Duration, attempt: impl Fn() -> F) -> Result<T, Error>
+    pub(super) async fn retry<T, F>(&self, time_limit: Duration, attempt: impl Fn() -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Error>>,
     {
-        let (started, mut rounds) = (Instant::now(), 0);
+        let (started, mut retries) = (Instant::now(), 0);
         let attempts = async {
             loop {
                 match attempt().await {
-                    Err(error) if error.is_transient() && started.elapsed() + RETRY_TIME_LEFT_MIN < limit => {
-                        rounds += 1
+                    Err(error) if error.is_transient() && started.elapsed() + RETRY_TIME_LEFT_MIN < time_limit => {
+                        retries += 1
                     }
                     result => return result,
                 }
-                sleep(self.client().jittered_pause(rounds)).await;
+                sleep(self.client().jittered_pause(retries)).await;
             }
         };
-        let timed_out = |_elapsed| Err(Error::of(ErrorKind::Unavailable, ProblemKind::Timeout, no_result(limit)));
-        timeout(limit, attempts).await.unwrap_or_else(timed_out)
+        let timed_out = |_elapsed| {
+            Err(Error::from_problem_kind(ErrorKind::Unavailable, ProblemKind::Timeout, timeout_message(time_limit)))
+        };
+        timeout(time_limit, attempts).await.unwrap_or_else(timed_out)
     }
 
     pub(super) async fn find_asset(&self, id: AssetType) -> Result<Asset, Error> {
@@ -419,20 +422,20 @@ impl Ledger {
         let mut assets = self.take_cached(&mut ids);
         let mut descriptions = holdings::descriptions(self.client(), ids.clone()).await?;
         for id in ids {
-            self.cache(assets.entry(id).or_insert(Asset::new(id, descriptions.remove(&id))));
+            self.cache_asset(assets.entry(id).or_insert(Asset::new(id, descriptions.remove(&id))));
         }
         Ok(assets.into_values().collect())
     }
 
     fn take_cached(&self, ids: &mut BTreeSet<AssetType>) -> BTreeMap<AssetType, Asset> {
-        let cached = |id: &AssetType| Some((*id, lock(&self.0.assets).get(id)?.clone()));
+        let cached = |id: &AssetType| Some((*id, lock(&self.0.asset_cache).get(id)?.clone()));
         let assets: BTreeMap<_, _> = ids.iter().filter_map(cached).collect();
         ids.retain(|id| !assets.contains_key(id));
         assets
     }
 
-    fn cache(&self, asset: &Asset) {
-        let mut assets = lock(&self.0.assets);
+    fn cache_asset(&self, asset: &Asset) {
+        let mut assets = lock(&self.0.asset_cache);
         if assets.len() >= CACHED_ASSETS_MAX {
             assets.clear();
         }
@@ -442,8 +445,8 @@ impl Ledger {
     }
 }
 
-pub(super) fn no_result(limit: Duration) -> String {
+pub(super) fn timeout_message(time_limit: Duration) -> String {
     format!(
-        "no result within {limit:.1?}. Check the endpoints, the cluster, the signer, and whether open swaps reserve the funds"
+        "no result within {time_limit:.1?}. Check the endpoints, the cluster, the signer, and whether open swaps reserve the funds"
     )
 }

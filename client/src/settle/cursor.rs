@@ -13,7 +13,7 @@ use proto::convert::{Consistency, LogPosition};
 use proto::wire::find_position_request::After;
 use seams::compiled_once;
 
-use super::{Error, ErrorKind, Ledger, log_time};
+use super::{Error, ErrorKind, Ledger, to_log_time};
 use crate::connection::continuity::contains_log;
 
 /// The text prefix of a cursor without a party. It is followed by the hexadecimal Borsh encoding of a [`Position`] and
@@ -50,7 +50,7 @@ pub(super) struct Position {
     size: Sequence,
     log_root: Hash,
     /// The log position and event number of the last event read, or `None` if the batch has no further events.
-    pub(super) within: Option<(Sequence, u16)>,
+    pub(super) last_event: Option<(Sequence, u16)>,
     /// The last party for which the latest event was delivered, if that event also concerns further accounts of the
     /// stream.
     #[borsh(skip)]
@@ -62,19 +62,19 @@ impl Cursor {
         self.0.batch
     }
 
-    pub(super) fn rank(&self) -> SortKey {
+    pub(super) fn sort_key(&self) -> SortKey {
         (
             self.0.batch,
-            self.0.within.unwrap_or((Sequence::new(u64::MAX), u16::MAX)),
+            self.0.last_event.unwrap_or((Sequence::new(u64::MAX), u16::MAX)),
             self.0.party.unwrap_or([u8::MAX; _]),
         )
     }
 
     /// Returns the cursor just after `event` in the same batch. With a `party`, the event counts as read only for that
     /// party and those that sort before it. Otherwise it counts as read for all parties.
-    pub(super) fn after(&self, event: &SettlementEvent, party: Option<&Party>) -> Self {
+    pub(super) fn after_event(&self, event: &SettlementEvent, party: Option<&Party>) -> Self {
         let party = party.and_then(|party| party.as_bytes().first_chunk().copied());
-        Self(Position { within: Some((event.sequence, event.number)), party, ..self.0 })
+        Self(Position { last_event: Some((event.sequence, event.number)), party, ..self.0 })
     }
 }
 
@@ -107,7 +107,8 @@ impl Ledger {
     /// If the cluster is unavailable.
     #[compiled_once]
     pub async fn earliest_cursor(&self) -> Result<Cursor, Error> {
-        self.read(self.0.timeout, || async { Ok(self.cursor_of(self.client().find_position(None).await?)) }).await
+        self.read(self.0.timeout, || async { Ok(self.cursor_from_position(self.client().find_position(None).await?)) })
+            .await
     }
 
     /// The position after all settlements up to and including `time`, by the ledger's clock, which counts milliseconds.
@@ -123,10 +124,10 @@ impl Ledger {
     /// [`ErrorKind::Invalid`] if the time is in the future, or [`ErrorKind::Pruned`] if it precedes the retained history.
     #[compiled_once]
     pub async fn cursor_at_time(&self, time: SystemTime) -> Result<Cursor, Error> {
-        self.read(self.0.timeout, || self.find_time(log_time(time))).await
+        self.read(self.0.timeout, || self.find_cursor_at_time(to_log_time(time))).await
     }
 
-    async fn find_time(&self, time: LogTime) -> Result<Cursor, Error> {
+    async fn find_cursor_at_time(&self, time: LogTime) -> Result<Cursor, Error> {
         let find = || self.client().find_position(Some(After::TimeMs(time.unix_millis())));
         let (mut found, now) = (find().await?, self.client().now());
         if time > now.max(found.newest.log_time) {
@@ -136,17 +137,18 @@ impl Ledger {
         }
         // further settlements can receive this timestamp until log time has advanced beyond it
         if found.newest.log_time <= time && time < now {
-            if !self.has_passed(time.plus_millis(1)).await? {
+            if !self.has_log_time_reached(time.plus_millis(1)).await? {
                 let message =
                     "the ledger's clock has not passed that time: repeat the call later, or check this machine's clock";
-                return Err(Error::of(ErrorKind::Unavailable, ProblemKind::StaleRead, message).transient(true));
+                return Err(Error::from_problem_kind(ErrorKind::Unavailable, ProblemKind::StaleRead, message)
+                    .with_transient(true));
             }
             found = find().await?;
         }
-        Ok(self.cursor_of(found))
+        Ok(self.cursor_from_position(found))
     }
 
-    fn cursor_of(&self, LogPosition { batch, size, log_root, newest, .. }: LogPosition) -> Cursor {
+    fn cursor_from_position(&self, LogPosition { batch, size, log_root, newest, .. }: LogPosition) -> Cursor {
         self.cursor_at(&Head { batch, size, log_root, ..newest })
     }
 
@@ -163,7 +165,7 @@ impl Ledger {
     pub fn cursor_at(&self, head: &Head) -> Cursor {
         let incarnation = self.client().ledger_in_use().and_then(|ledger| ledger.incarnation());
         let Head { cluster, batch, size, log_root, .. } = *head;
-        Cursor(Position { cluster, incarnation, batch, size, log_root, within: None, party: None })
+        Cursor(Position { cluster, incarnation, batch, size, log_root, last_event: None, party: None })
     }
 
     /// Checks that the ledger still has the cursor's history, and returns the batch at which a low-level stream resumes.
@@ -192,14 +194,14 @@ impl Ledger {
             return Err(Error::invalid("the cursor belongs to another ledger: check the ledger's name"));
         }
         if stored.incarnation.is_some() && stored.incarnation != current.incarnation {
-            return Err(Error::restored("the cursor belongs to another incarnation"));
+            return Err(Error::ledger_restored("the cursor belongs to another incarnation"));
         }
         // if the disks of all nodes are rolled back, the incarnation stays the same
         let is_contained = contains_log(self.client(), &newest, stored.size, &stored.log_root).await?;
         if stored.batch > newest.batch || is_contained == Some(false) {
-            return Err(Error::restored("the log no longer contains the cursor's position"));
+            return Err(Error::ledger_restored("the log no longer contains the cursor's position"));
         }
-        Ok(stored.batch + u64::from(stored.within.is_none()))
+        Ok(stored.batch + u64::from(stored.last_event.is_none()))
     }
 }
 

@@ -9,9 +9,9 @@ use proto::{Problem, ProblemKind};
 use tls::KeyFault;
 
 use super::{Settlement, signing};
-use crate::connection::policy::has_retired_keys;
+use crate::connection::policy::is_retired_keys_error;
 use crate::funding::strategy::Unsettled;
-use crate::transaction::outcome::lost_input;
+use crate::transaction::outcome::spent_input;
 use crate::transaction::text::quoted_text;
 use crate::{Shortage, SwapFault};
 
@@ -151,50 +151,54 @@ impl Error {
     }
 
     /// Creates an error whose message starts with a documented error code and name.
-    pub(super) fn coded(kind: ErrorKind, (code, name): (u16, &str), message: impl Display) -> Self {
+    pub(super) fn with_code(kind: ErrorKind, (code, name): (u16, &str), message: impl Display) -> Self {
         Self::new(kind, code, format_args!("{code} {name}: {message}"))
     }
 
-    pub(super) fn of(kind: ErrorKind, problem: ProblemKind, message: impl Display) -> Self {
-        Self::coded(kind, (problem.code(), problem.name()), message)
+    pub(super) fn from_problem_kind(kind: ErrorKind, problem: ProblemKind, message: impl Display) -> Self {
+        Self::with_code(kind, (problem.code(), problem.name()), message)
     }
 
     pub(super) fn invalid(message: impl Display) -> Self {
-        Self::of(ErrorKind::Invalid, ProblemKind::BadRequest, message)
+        Self::from_problem_kind(ErrorKind::Invalid, ProblemKind::BadRequest, message)
     }
 
-    pub(super) fn unknown(cause: impl Display) -> Self {
+    pub(super) fn outcome_unknown(cause: impl Display) -> Self {
         let message =
             format!("the outcome is not known yet, so repeat the call with the same reference. Cause: {cause}");
-        Self::of(ErrorKind::OutcomeUnknown, ProblemKind::OutcomeUnknown, message)
+        Self::from_problem_kind(ErrorKind::OutcomeUnknown, ProblemKind::OutcomeUnknown, message)
     }
 
-    pub(super) fn closed() -> Self {
-        Self::of(ErrorKind::Unavailable, ProblemKind::ShuttingDown, "the connection is closed: connect again")
+    pub(super) fn connection_closed() -> Self {
+        Self::from_problem_kind(
+            ErrorKind::Unavailable,
+            ProblemKind::ShuttingDown,
+            "the connection is closed: connect again",
+        )
     }
 
-    pub(super) fn restored(cause: impl Display) -> Self {
+    pub(super) fn ledger_restored(cause: impl Display) -> Self {
         let message = format!(
             "the ledger was restored or recreated, so connect again and reconcile your records. Cause: {cause}"
         );
-        Self::of(ErrorKind::Restored, ProblemKind::DoubtfulAnswer, message)
+        Self::from_problem_kind(ErrorKind::Restored, ProblemKind::DoubtfulAnswer, message)
     }
 
-    pub(super) fn conflict(original: Settlement) -> Self {
+    pub(super) fn reference_conflict(original: Settlement) -> Self {
         let message = format!(
             "the reference is already used for another kind of write or for other content ({original}): use a new reference only if that is not the settlement you meant"
         );
-        let mut error = Self::coded(ErrorKind::ReferenceConflict, (419, "ReferenceTaken"), message);
+        let mut error = Self::with_code(ErrorKind::ReferenceConflict, (419, "ReferenceTaken"), message);
         error.0.original = Some(original);
         error
     }
 
-    pub(super) fn rejection(rejection: &Rejection) -> Self {
+    pub(super) fn from_rejection(rejection: &Rejection) -> Self {
         // the SDK verifies every signature before it submits, so only a policy can cause this rejection
         if matches!(rejection, Rejection::SignatureInvalid { .. }) {
             let message = "the party has rotated its keys or changed its signing policy, and this account does not sign under \
                  that policy: open it with `account_from_file`, or with `account_with_keys` and the current keys";
-            return Self::coded(ErrorKind::Rejected, SIGNATURE_INVALID, message);
+            return Self::with_code(ErrorKind::Rejected, SIGNATURE_INVALID, message);
         }
         // resolving an atomic group reports only its last transaction, so retry to learn the actual cause
         let is_outdated = matches!(
@@ -202,35 +206,36 @@ impl Error {
             Rejection::Expired { .. } | Rejection::HeadUnknown { .. } | Rejection::GroupMemberRejected { .. }
         );
         Self::new(ErrorKind::Rejected, rejection.code(), rejection)
-            .transient(is_outdated || lost_input(rejection).is_some())
+            .with_transient(is_outdated || spent_input(rejection).is_some())
     }
 
-    pub(super) fn unsettled(fault: impl Into<Unsettled>) -> Self {
+    pub(super) fn from_unsettled(fault: impl Into<Unsettled>) -> Self {
         let fault = fault.into();
-        let plain = |kind| Self::new(kind, fault.code(), &fault);
+        let error_of_kind = |kind| Self::new(kind, fault.code(), &fault);
         match &fault {
-            Unsettled::Rejected(rejection) => Self::rejection(rejection),
+            Unsettled::Rejected(rejection) => Self::from_rejection(rejection),
             Unsettled::Refused(problem) => problem.clone().into(),
-            Unsettled::Unknown { problem, .. } => Self::unknown(&problem.message),
-            Unsettled::Stopped => Self::unknown("the account was stopped"),
+            Unsettled::Unknown { problem, .. } => Self::outcome_unknown(&problem.message),
+            Unsettled::Stopped => Self::outcome_unknown("the account was stopped"),
             Unsettled::Shortage(Shortage::Locked { wanted, free, claimed, .. }) => {
                 // transactions in flight release their funds soon, but proposals may not
-                plain(ErrorKind::Rejected).transient(free.checked_add(*claimed).is_none_or(|sum| sum >= *wanted))
+                error_of_kind(ErrorKind::Rejected)
+                    .with_transient(free.checked_add(*claimed).is_none_or(|sum| sum >= *wanted))
             }
-            Unsettled::Shortage(Shortage::Fragmented { .. }) => plain(ErrorKind::Rejected).transient(true),
-            Unsettled::TooManyOpen => plain(ErrorKind::Unavailable).transient(true),
+            Unsettled::Shortage(Shortage::Fragmented { .. }) => error_of_kind(ErrorKind::Rejected).with_transient(true),
+            Unsettled::TooManyOpen => error_of_kind(ErrorKind::Unavailable).with_transient(true),
             Unsettled::Shortage(Shortage::Insufficient { .. })
             | Unsettled::Build(_)
             | Unsettled::Signature(_)
             | Unsettled::Unfunded { .. }
             | Unsettled::NothingToFund
-            | Unsettled::Unsupported(_) => plain(ErrorKind::Rejected),
+            | Unsettled::Unsupported(_) => error_of_kind(ErrorKind::Rejected),
         }
     }
 
-    pub(super) fn swap(fault: SwapFault) -> Self {
+    pub(super) fn from_swap_fault(fault: SwapFault) -> Self {
         if let SwapFault::Unsettled(fault) = fault {
-            return Self::unsettled(fault);
+            return Self::from_unsettled(fault);
         }
         let kind = if matches!(fault, SwapFault::Unreadable(_)) { ErrorKind::Invalid } else { ErrorKind::Rejected };
         Self::new(kind, fault.code(), fault)
@@ -238,8 +243,8 @@ impl Error {
 
     /// Converts `Unavailable` to `OutcomeUnknown`, for a write that could not check whether an earlier call has
     /// committed.
-    pub(super) fn unchecked(self) -> Self {
-        if self.kind() == ErrorKind::Unavailable { Self::unknown(self) } else { self }
+    pub(super) fn unknown_if_unavailable(self) -> Self {
+        if self.kind() == ErrorKind::Unavailable { Self::outcome_unknown(self) } else { self }
     }
 
     pub(super) fn with_reference(mut self, reference: &str) -> Self {
@@ -247,7 +252,7 @@ impl Error {
         self
     }
 
-    pub(super) fn transient(mut self, is_transient: bool) -> Self {
+    pub(super) fn with_transient(mut self, is_transient: bool) -> Self {
         self.0.is_transient = is_transient;
         self
     }
@@ -259,20 +264,21 @@ impl Error {
 
 impl From<Problem> for Error {
     fn from(problem: Problem) -> Self {
-        let plain = |kind| Self::new(kind, problem.kind.code(), &problem);
+        let error_of_kind = |kind| Self::new(kind, problem.kind.code(), &problem);
         match LedgerMismatch::of(&problem) {
-            Some(LedgerMismatch::OtherIncarnation) => Self::restored(&problem.message),
-            Some(_) => plain(ErrorKind::Unavailable),
-            None if has_retired_keys(&problem) && problem.kind == ProblemKind::Forbidden => {
-                Self::coded(ErrorKind::Rejected, SIGNATURE_INVALID, &problem.message)
+            Some(LedgerMismatch::OtherIncarnation) => Self::ledger_restored(&problem.message),
+            Some(_) => error_of_kind(ErrorKind::Unavailable),
+            None if is_retired_keys_error(&problem) && problem.kind == ProblemKind::Forbidden => {
+                Self::with_code(ErrorKind::Rejected, SIGNATURE_INVALID, &problem.message)
             }
-            None if signing::has_refused(&problem) => plain(ErrorKind::Rejected),
-            None if signing::has_failed(&problem) => plain(ErrorKind::Unavailable),
-            None if problem.kind == ProblemKind::PositionUnavailable => plain(ErrorKind::Pruned),
+            None if signing::is_signer_refusal(&problem) => error_of_kind(ErrorKind::Rejected),
+            None if signing::is_signer_failure(&problem) => error_of_kind(ErrorKind::Unavailable),
+            None if problem.kind == ProblemKind::PositionUnavailable => error_of_kind(ErrorKind::Pruned),
             None => {
                 let is_misconfigured =
                     matches!(problem.kind, ProblemKind::Unsupported | ProblemKind::CertificateRefused);
-                plain(ErrorKind::Unavailable).transient(problem.retry() != Retry::Never && !is_misconfigured)
+                error_of_kind(ErrorKind::Unavailable)
+                    .with_transient(problem.retry() != Retry::Never && !is_misconfigured)
             }
         }
     }

@@ -14,8 +14,8 @@ use proto::convert::{BatchChanges, Consistency};
 use seams::compiled_once;
 
 use super::feed::ChangeFeed;
-use super::reads::body_of;
-use super::settlement::{assets_of, inherit};
+use super::reads::fetch_body;
+use super::settlement::{assets_of, copy_proposal_details};
 use super::{Account, Amount, Asset, Cursor, Error, Kind, LOOKUPS_MAX, Ledger, Settlement};
 use crate::Client;
 
@@ -156,7 +156,7 @@ impl Events {
                 },
             }
         }
-        if self.has_end { Err(Error::closed()) } else { Ok(None) }
+        if self.has_end { Err(Error::connection_closed()) } else { Ok(None) }
     }
 
     /// The position after all events returned so far. It also advances while [`Self::next`] waits. If the party has few events,
@@ -266,32 +266,32 @@ impl fmt::Debug for Events {
 }
 
 async fn next_page(feed: &mut ChangeFeed) -> Result<Option<Page>, Error> {
-    let (ledger, before) = (feed.ledger.clone(), feed.cursor.clone());
+    let (ledger, previous_cursor) = (feed.ledger.clone(), feed.cursor.clone());
     let Some(batches) = feed.next().await? else { return Ok(None) };
     let describe = || async {
         let mut batches = batches.clone();
-        add_proposals(ledger.client(), &mut batches).await?;
+        add_proposal_details(ledger.client(), &mut batches).await?;
         let events = batches.iter().flat_map(|batch| &batch.events);
         let ids = events
             .flat_map(|it| assets_of(&it.event.legs).chain(it.changes.iter().map(|change| change.asset)))
             .collect();
         Ok((ledger.find_assets(ids).await?, batches))
     };
-    let (assets, batches) = ledger.retry(feed.timeout, describe).await.inspect_err(|_| feed.rewind(before))?;
+    let (assets, batches) = ledger.retry(feed.timeout, describe).await.inspect_err(|_| feed.rewind(previous_cursor))?;
     let mut page = Page::new();
     for batch in &batches {
-        let end = feed.end_of(&batch.head);
-        let mut events = events_of(batch, &end, &assets);
+        let end = feed.cursor_after(&batch.head);
+        let mut events = events_in_batch(batch, &end, &assets);
         let last = events.pop().map(|last| Event { cursor: end.clone(), ..last });
         page.extend(events.into_iter().map(|event| (event.cursor.clone(), Some(event))).chain([(end, last)]));
     }
     Ok(Some(page))
 }
 
-fn events_of(batch: &BatchChanges, end: &Cursor, assets: &BTreeMap<AssetType, Asset>) -> Vec<Event> {
+fn events_in_batch(batch: &BatchChanges, end: &Cursor, assets: &BTreeMap<AssetType, Asset>) -> Vec<Event> {
     let mut events = Vec::new();
     for ChangeEvent { event, source, parties, changes } in &batch.events {
-        let mut settlement = Settlement::of_event(event, &batch.head, assets);
+        let mut settlement = Settlement::from_event(event, &batch.head, assets);
         if *source == EventSource::Redemption {
             settlement.kind = Kind::Redemption;
         }
@@ -304,9 +304,9 @@ fn events_of(batch: &BatchChanges, end: &Cursor, assets: &BTreeMap<AssetType, As
             let changes = sums
                 .into_iter()
                 .filter(|(_, sum)| *sum != MinorUnits::ZERO)
-                .map(|(id, sum)| assets[&id].sum(sum))
+                .map(|(id, sum)| assets[&id].amount_from_sum(sum))
                 .collect();
-            let cursor = end.after(event, Some(party).filter(|_| parties.last() != Some(party)));
+            let cursor = end.after_event(event, Some(party).filter(|_| parties.last() != Some(party)));
             events.push(Event { party: *party, changes, settlement, cursor });
         }
     }
@@ -315,23 +315,25 @@ fn events_of(batch: &BatchChanges, end: &Cursor, assets: &BTreeMap<AssetType, As
 
 /// Adds a proposal's legs and references to each event that ends a proposal. They must be fetched, because the ending
 /// transaction does not repeat the proposer's reference.
-async fn add_proposals(client: &Client, batches: &mut [BatchChanges]) -> Result<(), Problem> {
-    let size = batches.last().map(|batch| batch.head.size).unwrap_or_default();
+async fn add_proposal_details(client: &Client, batches: &mut [BatchChanges]) -> Result<(), Problem> {
+    let log_size = batches.last().map(|batch| batch.head.size).unwrap_or_default();
     let is_incomplete = |event: &SettlementEvent| {
         let has_reference = |party| event.references.iter().any(|(owner, _)| *owner == party);
         let is_direct = event.kind == EventKind::Settled && event.legs.iter().all(|leg| has_reference(leg.payer));
         event.terms.is_some() && event.kind != EventKind::Proposed && !is_direct
     };
-    let ends: Vec<_> =
+    let closing_events: Vec<_> =
         batches.iter_mut().flat_map(|batch| &mut batch.events).filter(|it| is_incomplete(&it.event)).collect();
-    let mut origins: BTreeMap<_, _> =
-        ends.iter().map(|end| ((end.event.transaction, end.event.terms), (end.parties[0], BTreeSet::new()))).collect();
-    let ids = ends.iter().map(|end| (end.event.transaction, end.parties[0])).collect();
-    for (id, body) in bodies(client, ids, size).await? {
+    let mut origins: BTreeMap<_, _> = closing_events
+        .iter()
+        .map(|end| ((end.event.transaction, end.event.terms), (end.parties[0], BTreeSet::new())))
+        .collect();
+    let ids = closing_events.iter().map(|end| (end.event.transaction, end.parties[0])).collect();
+    for (id, body) in fetch_bodies(client, ids, log_size).await? {
         let Intent::Movements(movements) = body.intent else { continue };
         for input in movements.inputs {
-            if let Contract::Allocation(locked) = input.contract
-                && let Some((_, origins)) = origins.get_mut(&(id, Some(locked.terms)))
+            if let Contract::Allocation(allocation) = input.contract
+                && let Some((_, origins)) = origins.get_mut(&(id, Some(allocation.terms)))
             {
                 origins.insert(input.origin.transaction);
             }
@@ -339,14 +341,15 @@ async fn add_proposals(client: &Client, batches: &mut [BatchChanges]) -> Result<
     }
     let ids = origins.values().flat_map(|(reader, ids)| ids.iter().map(|id| (*id, *reader))).collect();
     let mut proposals = BTreeMap::new();
-    for (id, body) in bodies(client, ids, size).await? {
-        let events = SettlementEvent::of(id, size, &body).into_iter().filter(|event| event.kind == EventKind::Proposed);
+    for (id, body) in fetch_bodies(client, ids, log_size).await? {
+        let events =
+            SettlementEvent::of(id, log_size, &body).into_iter().filter(|event| event.kind == EventKind::Proposed);
         proposals.extend(events.map(|event| ((id, event.terms), event)));
     }
-    for ChangeEvent { event: end, .. } in ends {
+    for ChangeEvent { event: end, .. } in closing_events {
         for origin in &origins[&(end.transaction, end.terms)].1 {
             if let Some(proposed) = proposals.get(&(*origin, end.terms)).filter(|proposed| !proposed.legs.is_empty()) {
-                inherit(end, proposed);
+                copy_proposal_details(end, proposed);
             }
         }
     }
@@ -355,13 +358,15 @@ async fn add_proposals(client: &Client, batches: &mut [BatchChanges]) -> Result<
 
 /// Fetches the bodies of the given transactions, omitting pruned transactions. Each is read with the read credential of
 /// the party that it maps to.
-async fn bodies(
+async fn fetch_bodies(
     client: &Client,
     ids: BTreeMap<TransactionId, Party>,
-    size: Sequence,
+    log_size: Sequence,
 ) -> Result<Vec<(TransactionId, Body)>, Problem> {
     let fetch = |(id, reader)| async move {
-        body_of(&client.reading_as([reader]), id, Consistency::AtLeast(size)).await.map(|body| Some(id).zip(body))
+        fetch_body(&client.reading_as([reader]), id, Consistency::AtLeast(log_size))
+            .await
+            .map(|body| Some(id).zip(body))
     };
     let found: Vec<_> = stream::iter(ids).map(fetch).buffered(LOOKUPS_MAX).try_collect().await?;
     Ok(found.into_iter().flatten().collect())

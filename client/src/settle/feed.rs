@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use ledger::{Head, Party};
@@ -25,25 +25,26 @@ pub(super) struct ChangeFeed {
     /// The position after the last batch returned.
     pub(super) cursor: Option<Cursor>,
     /// The open subscription, which continues at `cursor`. `None` if the feed must subscribe before the next read.
-    batches: Option<BatchChunkStream>,
+    subscription: Option<BatchChunkStream>,
 }
 
 impl ChangeFeed {
     pub(super) fn new(ledger: &Ledger, parties: Vec<Party>, timeout: Duration, after: Option<Cursor>) -> Self {
-        Self { ledger: ledger.clone(), parties, timeout, until: None, cursor: after, batches: None }
+        Self { ledger: ledger.clone(), parties, timeout, until: None, cursor: after, subscription: None }
     }
 
     /// The next batches, or `None` at the end.
     pub(super) async fn next(&mut self) -> Result<Option<Vec<BatchChanges>>, Error> {
         let Some(until) = self.until.clone() else { return self.receive().await.map(Some) };
         let (ledger, limit) = (&self.ledger, self.timeout);
-        let is_complete = self.cursor.as_ref().map_or(until.batch() == 0, |cursor| cursor.rank() >= until.rank());
-        if self.batches.is_none() {
+        let is_complete =
+            self.cursor.as_ref().map_or(until.batch() == 0, |cursor| cursor.sort_key() >= until.sort_key());
+        if self.subscription.is_none() {
             // sort keys are comparable only within one ledger history
             ledger.retry(limit, || ledger.check_cursor(&until)).await?;
             if let (Some(cursor), true) = (&self.cursor, is_complete) {
                 ledger.retry(limit, || ledger.check_cursor(cursor)).await?;
-                if cursor.rank() > until.rank() {
+                if cursor.sort_key() > until.sort_key() {
                     return Err(Error::invalid("the stream's end precedes its start: check the order of the cursors"));
                 }
             }
@@ -51,38 +52,41 @@ impl ChangeFeed {
         if is_complete {
             return Ok(None);
         }
-        let silent = |_elapsed| {
+        let timed_out = |_elapsed| {
             let message =
                 format!("no node has sent the remaining events within {limit:.1?}: check the cluster, and call again");
-            Error::of(ErrorKind::Unavailable, ProblemKind::Timeout, message)
+            Error::from_problem_kind(ErrorKind::Unavailable, ProblemKind::Timeout, message)
         };
-        timeout(limit, self.receive()).await.map_err(silent)?.map(Some)
+        timeout(limit, self.receive()).await.map_err(timed_out)?.map(Some)
     }
 
     /// Resets the feed to an earlier cursor, and drops its subscription.
     pub(super) fn rewind(&mut self, cursor: Option<Cursor>) {
-        (self.cursor, self.batches) = (cursor, None);
+        (self.cursor, self.subscription) = (cursor, None);
     }
 
     /// The position after a batch, or the feed's end if that comes first.
-    pub(super) fn end_of(&self, head: &Head) -> Cursor {
+    pub(super) fn cursor_after(&self, head: &Head) -> Cursor {
         let end = self.ledger.cursor_at(head);
-        self.until.clone().filter(|until| until.rank() < end.rank()).unwrap_or(end)
+        self.until.clone().filter(|until| until.sort_key() < end.sort_key()).unwrap_or(end)
     }
 
     async fn receive(&mut self) -> Result<Vec<BatchChanges>, Error> {
         loop {
             let (ledger, parties, after) = (&self.ledger, &self.parties, self.cursor.as_ref());
-            let mut stream = match self.batches.take() {
+            let mut stream = match self.subscription.take() {
                 Some(stream) => stream,
                 None => ledger.retry(self.timeout, || subscribe(ledger, parties, after)).await?,
             };
             let mut batches = Vec::new();
             let received = stream.next().await.unwrap_or_default();
-            let failure =
-                received.into_iter().try_for_each(|batch| batch.map(|batch| batches.push(self.trim(batch)))).err();
+            let failure = received
+                .into_iter()
+                .try_for_each(|batch| batch.map(|batch| batches.push(self.trim_to_range(batch))))
+                .err();
             if let Some(last) = batches.last() {
-                (self.cursor, self.batches) = (Some(self.end_of(&last.head)), failure.is_none().then_some(stream));
+                (self.cursor, self.subscription) =
+                    (Some(self.cursor_after(&last.head)), failure.is_none().then_some(stream));
                 return Ok(batches);
             }
             if let Some(error) = failure.map(Error::from).filter(|error| !error.is_transient()) {
@@ -93,16 +97,16 @@ impl ChangeFeed {
     }
 
     /// Removes the batch's events that are at or before `cursor`, or after `until`.
-    fn trim(&self, mut batch: BatchChanges) -> BatchChanges {
+    fn trim_to_range(&self, mut batch: BatchChanges) -> BatchChanges {
         let (end, after, until) = (
             self.ledger.cursor_at(&batch.head),
-            self.cursor.as_ref().map(Cursor::rank),
-            self.end_of(&batch.head).rank(),
+            self.cursor.as_ref().map(Cursor::sort_key),
+            self.cursor_after(&batch.head).sort_key(),
         );
         batch.events.retain_mut(|it| {
             it.parties.retain(|party| {
-                let rank = end.after(&it.event, Some(party)).rank();
-                after < Some(rank) && rank <= until
+                let sort_key = end.after_event(&it.event, Some(party)).sort_key();
+                after < Some(sort_key) && sort_key <= until
             });
             it.changes.retain(|change| it.parties.contains(&change.party));
             !it.parties.is_empty()
@@ -114,7 +118,7 @@ impl ChangeFeed {
 async fn subscribe(ledger: &Ledger, parties: &[Party], after: Option<&Cursor>) -> Result<BatchChunkStream, Error> {
     let from_batch = match after {
         Some(cursor) => {
-            let skips = is_planted(Flaw::CursorSkipsRestOfBatch) && cursor.0.within.is_some();
+            let skips = is_injected(Flaw::CursorSkipsRestOfBatch) && cursor.0.last_event.is_some();
             ledger.check_cursor(cursor).await? + u64::from(skips)
         }
         None => 1,

@@ -7,7 +7,7 @@ use ledger::{Contract, EventKind, Leg, Party};
 use proto::convert::Proposal;
 use seams::compiled_once;
 
-use super::proposals::{Propose, unless_expired};
+use super::proposals::{Propose, map_allocation_expired};
 use super::write::{Call, Write, parse_reference};
 use super::{Account, Amount, Error, ErrorKind, Settlement, Transfer};
 use crate::{ReferenceForms, allocations_to_settle};
@@ -40,7 +40,7 @@ impl Account {
         if expires_in.as_millis() == 0 {
             return Err(Error::invalid("the hold would expire at once: increase `expires_in`"));
         }
-        let legs = vec![amount.leg(self.party(), to)?, marker_leg(to)];
+        let legs = vec![amount.to_leg(self.party(), to)?, marker_leg(to)];
         self.write(reference, Propose { legs, amounts: vec![amount], expires_in }).await
     }
 
@@ -67,19 +67,19 @@ impl Account {
         if from == self.party() {
             return Err(Error::invalid("a party cannot capture its own hold: to release it, call `withdraw`"));
         }
-        let theirs = parse_reference(their_reference.unwrap_or(reference))?;
-        self.write(reference, Capture { payer: from, receiver: self.party(), theirs }).await
+        let payer_reference = parse_reference(their_reference.unwrap_or(reference))?;
+        self.write(reference, Capture { payer: from, receiver: self.party(), payer_reference }).await
     }
 }
 
 struct Capture {
     payer: Party,
     receiver: Party,
-    theirs: ReferenceForms,
+    payer_reference: ReferenceForms,
 }
 
 impl Capture {
-    fn payment(&self, legs: &[Leg]) -> Option<Leg> {
+    fn find_payment_leg(&self, legs: &[Leg]) -> Option<Leg> {
         held_payment(legs).copied().filter(|leg| (leg.payer, leg.receiver) == (self.payer, self.receiver))
     }
 }
@@ -89,15 +89,16 @@ impl Write for Capture {
 
     async fn attempt(&self, call: &Call) -> Result<Settlement, Error> {
         let (account, reference) = (&call.account, call.reference()?);
-        let Proposal { terms, mut allocations } = account.funded_proposal(self.payer, &self.theirs, None).await?;
-        let Some(payment) = self.payment(&terms.legs) else {
+        let Proposal { terms, mut allocations } =
+            account.funded_proposal(self.payer, &self.payer_reference, None).await?;
+        let Some(payment) = self.find_payment_leg(&terms.legs) else {
             let message = "the proposal is not a hold for this party: accept it as a trade, or reject it";
-            return Err(Error::coded(ErrorKind::Rejected, (432, "TradeMismatch"), message));
+            return Err(Error::with_code(ErrorKind::Rejected, (432, "TradeMismatch"), message));
         };
         allocations.retain(|output| matches!(output.contract, Contract::Allocation(locked) if locked.leg == 0));
         let funds = allocations_to_settle(&allocations, &self.receiver, account.client().now());
         let transfer = Transfer::new(&payment, &account.ledger().find_asset(payment.asset).await?);
-        let sent = call.send(|transaction| {
+        let submission = call.build_and_submit(|transaction| {
             transaction
                 .settle(&terms, &funds)
                 .reference(self.receiver, reference)
@@ -105,13 +106,13 @@ impl Write for Capture {
         });
         Ok(Settlement {
             terms: Some(terms.id()),
-            ..call.settlement(sent.await.map_err(unless_expired)?, vec![transfer])
+            ..call.settlement(submission.await.map_err(map_allocation_expired)?, vec![transfer])
         })
     }
 
-    async fn find(&self, call: &Call) -> Result<Option<Settlement>, Error> {
-        call.acceptance(self.payer, &self.theirs, |event| {
-            event.kind == EventKind::Settled && self.payment(&event.legs).is_some()
+    async fn find_existing(&self, call: &Call) -> Result<Option<Settlement>, Error> {
+        call.original_acceptance(self.payer, &self.payer_reference, |event| {
+            event.kind == EventKind::Settled && self.find_payment_leg(&event.legs).is_some()
         })
         .await
     }

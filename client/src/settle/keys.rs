@@ -12,10 +12,10 @@ use proto::convert::Consistency;
 use seams::compiled_once;
 use tokio::time::{sleep, timeout};
 
-use super::connection::no_result;
+use super::connection::timeout_message;
 use super::{Account, Error, ErrorKind, Ledger, Settlement};
 use crate::connection::party_file::{KeySource, PartyFile, PartyFileFault, UnfinishedChange};
-use crate::connection::policy::retired_keys;
+use crate::connection::policy::retired_keys_error;
 use crate::{ChangeOutcome, Key, KeySigner, PolicySigner, PolicyStatus, RecoveryStatus, Signer, sign_policy_change};
 
 /// How often [`Account::wait_for_recovery`] polls the policy. The interval equals the shortest allowed recovery delay.
@@ -50,9 +50,11 @@ impl Ledger {
     /// Code 126 if the policy names none of the keys, or any error of [`Self::account`].
     #[compiled_once]
     pub async fn account_with_keys(&self, party: Party, keys: Vec<Arc<dyn KeySigner>>) -> Result<Account, Error> {
-        let current = policy_of(&self.policy(party).await?).keys();
+        let current = effective_policy(&self.policy(party).await?).keys();
         if !keys.iter().any(|key| current.contains(&key.public_key())) {
-            return Err(retired_keys(ProblemKind::Forbidden, &party, "none of them is among its current keys").into());
+            return Err(
+                retired_keys_error(ProblemKind::Forbidden, &party, "none of them is among its current keys").into()
+            );
         }
         self.account(PolicySigner::new(self.client(), party, keys)).await
     }
@@ -73,14 +75,14 @@ impl Ledger {
     /// [`ErrorKind::Invalid`] if a file is unusable, and [`ErrorKind::Restored`] if the ledger has lost a change that the party
     /// file records. Otherwise as [`Self::account_with_keys`].
     pub async fn account_from_file(&self, path: impl AsRef<Path>) -> Result<Account, Error> {
-        self.open_file(std::path::absolute(path).map_err(Error::invalid)?).await
+        self.open_account_file(std::path::absolute(path).map_err(Error::invalid)?).await
     }
 
     #[compiled_once]
-    async fn open_file(&self, path: PathBuf) -> Result<Account, Error> {
+    async fn open_account_file(&self, path: PathBuf) -> Result<Account, Error> {
         let account = match PartyFile::locate(&path)? {
-            Some(found) => {
-                let signer = PartyFile::load(&found)?.signer(self.client()).await?;
+            Some(party_file_path) => {
+                let signer = PartyFile::load(&party_file_path)?.signer(self.client()).await?;
                 self.account_with_keys(signer.party(), signer.key_signers()).await?
             }
             None => {
@@ -127,9 +129,9 @@ impl Ledger {
     /// keys and repeat the call.
     #[compiled_once]
     pub async fn change_policy(&self, change: &SignedPolicyChange) -> Result<PolicyStatus, Error> {
-        self.expect_open()?;
+        self.ensure_open()?;
         let outcome = timeout(self.0.timeout, self.client().change_policy(change)).await;
-        applied(outcome.map_err(|_elapsed| unknown_change(no_result(self.0.timeout)))?)
+        change_result(outcome.map_err(|_elapsed| change_outcome_unknown(timeout_message(self.0.timeout)))?)
     }
 
     /// Waits for the delay of a party's pending recovery, and completes the recovery. This needs no keys, and also works on an
@@ -158,7 +160,7 @@ impl Ledger {
                 .filter(|last| last.signatures.is_empty())
                 .ok_or(refusal)?,
         };
-        applied(self.client().change_policy_when_due(&change).await)
+        change_result(self.client().change_policy_when_due(&change).await)
     }
 }
 
@@ -210,26 +212,26 @@ impl Account {
     pub async fn rotate_key_in_file(&self, old: PublicKey, new: KeySource) -> Result<Rotation, Error> {
         let no_file = || Error::invalid("the account was not opened from a file: use `rotate_key`");
         let (path, source) = (self.state.file.get().ok_or_else(no_file)?, new.clone());
-        let own = path.clone();
-        let (key, file) = blocking(move || Ok((source.open()?, PartyFile::open(&own)?))).await?;
-        let public = key.public_key();
+        let owned_path = path.clone();
+        let (key, file) = run_blocking(move || Ok((source.open()?, PartyFile::open(&owned_path)?))).await?;
+        let public_key = key.public_key();
         file.check(self.client()).await?;
-        if file.discarded.contains(&public) {
-            return Err(retired(public));
+        if file.discarded_keys.contains(&public_key) {
+            return Err(retired_key_error(public_key));
         }
         let (change, marker_secret) = self.prepare_rotation(old, &key).await?;
         let cluster = self.client().cluster().await?.identity.cluster;
         let incarnation = self.client().ledger_in_use().and_then(|ledger| ledger.incarnation());
         let unfinished = change.as_ref().map(|signed| UnfinishedChange { incarnation, change: signed.change.clone() });
-        edit_file(path.clone(), move |file| {
+        edit_party_file(path.clone(), move |file| {
             (file.ledger, file.marker_secret) = (Some(cluster), file.marker_secret.or(marker_secret));
-            file.list_key(&new, new.is_in_hsm().then_some(public));
-            file.unfinished = unfinished.or(file.unfinished.take());
+            file.add_key(&new, new.is_in_hsm().then_some(public_key));
+            file.unfinished_change = unfinished.or(file.unfinished_change.take());
         })
         .await?;
         let rotation = self.finish_rotation(change, marker_secret, key).await?;
         let changes = rotation.changes.clone();
-        edit_file(path.clone(), move |file| file.record(&changes)).await.map_err(unknown_change)?;
+        edit_party_file(path.clone(), move |file| file.record(&changes)).await.map_err(change_outcome_unknown)?;
         Ok(rotation)
     }
 
@@ -253,20 +255,21 @@ impl Account {
         if (change.change.party, change.change.cluster) != (status.party, status.head.cluster) {
             return Err(Error::invalid("the change is for another party or ledger: sign it with that party's account"));
         }
-        let mut named = policy_of(&status).keys();
-        named.extend(change.change.action.policy().map(Policy::keys).unwrap_or_default());
+        let mut policy_keys = effective_policy(&status).keys();
+        policy_keys.extend(change.change.action.policy().map(Policy::keys).unwrap_or_default());
         let mut keys = self.state.signer.key_signers();
-        keys.retain(|key| named.contains(&key.public_key()));
+        keys.retain(|key| policy_keys.contains(&key.public_key()));
         let advice =
             "the account has no key that can sign this change: open it with `account_with_keys` and current keys";
         let mut result = if keys.is_empty() { Err(Error::invalid(advice)) } else { Ok(()) };
         // skip keys whose signatures cannot count towards the change, because signing may require an HSM login
-        let (current, new) = (policy_of(&status), change.change.action.policy().cloned());
-        let recovers = |key: &PublicKey| current.recovery.as_ref().is_some_and(|it| it.quorum.keys.contains(key));
-        let administers = |key: &PublicKey| new.iter().chain([&current]).any(|it| it.admin.keys.contains(key));
+        let (current, new) = (effective_policy(&status), change.change.action.policy().cloned());
+        let is_recovery_key =
+            |key: &PublicKey| current.recovery.as_ref().is_some_and(|it| it.quorum.keys.contains(key));
+        let is_admin_key = |key: &PublicKey| new.iter().chain([&current]).any(|it| it.admin.keys.contains(key));
         keys.retain(|key| {
             let key = key.public_key();
-            administers(&key) || recovers(&key) || !current.keys().contains(&key)
+            is_admin_key(&key) || is_recovery_key(&key) || !current.keys().contains(&key)
         });
         for key in keys {
             if !matches!(status.check(change), Ok(()) | Err(ChangeRefusal::TooEarly { .. })) {
@@ -317,7 +320,7 @@ impl Account {
             if self.client().policy_changes(&self.party()).await?.last().is_some_and(|last| last.signatures.is_empty())
             {
                 let message = "the recovery has already completed: read the policy to see who controls the party";
-                return Err(Error::of(ErrorKind::Rejected, ProblemKind::Forbidden, message));
+                return Err(Error::from_problem_kind(ErrorKind::Rejected, ProblemKind::Forbidden, message));
             }
             return Ok(status);
         };
@@ -339,11 +342,11 @@ impl Account {
     /// If the cluster is unavailable.
     #[compiled_once]
     pub async fn funded_proposals(&self) -> Result<Vec<Settlement>, Error> {
-        self.ledger().read(self.timeout, || self.list_funded()).await
+        self.ledger().read(self.timeout, || self.list_funded_proposals()).await
     }
 
     async fn sign_with_key(&self, change: &mut SignedPolicyChange, key: &dyn KeySigner) -> Result<(), Error> {
-        Ok(self.state.signer.call(sign_policy_change(change, key)).await?)
+        Ok(self.state.signer.run_with_timeout(sign_policy_change(change, key)).await?)
     }
 
     /// Returns the signed policy change that replaces `old` with `new`, or `None` if the rotation has already
@@ -354,19 +357,21 @@ impl Account {
         new: &Arc<dyn KeySigner>,
     ) -> Result<(Option<SignedPolicyChange>, Option<[u8; 32]>), Error> {
         let status = self.ledger().policy(self.party()).await?;
-        let (policy, public) = (policy_of(&status), new.public_key());
-        let change = match [old, public].map(|key| policy.keys().contains(&key)) {
-            [true, false] if status.revision() > 0 && self.has_had_key(public).await? => return Err(retired(public)),
+        let (policy, public_key) = (effective_policy(&status), new.public_key());
+        let change = match [old, public_key].map(|key| policy.keys().contains(&key)) {
+            [true, false] if status.revision() > 0 && self.has_ever_used_key(public_key).await? => {
+                return Err(retired_key_error(public_key));
+            }
             [true, false] => {
-                let mut change = status.set(policy.replacing(&old, public))?;
+                let mut change = status.set(policy.replacing(&old, public_key))?;
                 self.sign_with_key(&mut change, &**new).await?;
                 self.sign_policy_change(&mut change).await?;
                 status.check(&change)?;
                 Some(change)
             }
-            [false, true] if self.has_had_key(old).await? => None,
+            [false, true] if self.has_ever_used_key(old).await? => None,
             [true, true] => {
-                return Err(Error::invalid(format_args!("the party already uses {public}: create a new key")));
+                return Err(Error::invalid(format_args!("the party already uses {public_key}: create a new key")));
             }
             [false, _] => return Err(Error::invalid(format_args!("the party does not use {old}: read its policy"))),
         };
@@ -382,7 +387,7 @@ impl Account {
     }
 
     /// Returns whether `key` is the founding key or appears in any past or current policy of the party.
-    async fn has_had_key(&self, key: PublicKey) -> Result<bool, Error> {
+    async fn has_ever_used_key(&self, key: PublicKey) -> Result<bool, Error> {
         let records = self.client().policy_records(&self.party()).await?;
         Ok(key == self.party().into() || records.iter().any(|record| record.state.policy.keys().contains(&key)))
     }
@@ -397,42 +402,42 @@ impl Account {
         self.state.signer.add_key(self.client(), new);
         let status = match change {
             Some(change) => self.ledger().change_policy(&change).await?,
-            None => self.ledger().policy(self.party()).await.map_err(unknown_change)?,
+            None => self.ledger().policy(self.party()).await.map_err(change_outcome_unknown)?,
         };
-        let changes = self.client().policy_changes(&self.party()).await.map_err(unknown_change)?;
+        let changes = self.client().policy_changes(&self.party()).await.map_err(change_outcome_unknown)?;
         Ok(Rotation { status, changes, marker_secret })
     }
 }
 
 /// Returns the party's signing policy or, if it has none, the equivalent policy with only the founding key.
-fn policy_of(status: &PolicyStatus) -> Policy {
+fn effective_policy(status: &PolicyStatus) -> Policy {
     status.policy().cloned().unwrap_or_else(|| Policy::single(status.party.into()))
 }
 
-fn retired(key: PublicKey) -> Error {
+fn retired_key_error(key: PublicKey) -> Error {
     Error::invalid(format_args!("{key} is a retired key of this party, and may have been stolen: create a new key"))
 }
 
-fn applied(outcome: ChangeOutcome) -> Result<PolicyStatus, Error> {
+fn change_result(outcome: ChangeOutcome) -> Result<PolicyStatus, Error> {
     match outcome {
         ChangeOutcome::Applied(status) => Ok(status),
         ChangeOutcome::Refused(refusal) => Err(refusal.into()),
         ChangeOutcome::Unknown(problem) => {
             let error = Error::from(problem);
-            Err(if error.kind() == ErrorKind::Restored { error } else { unknown_change(error) })
+            Err(if error.kind() == ErrorKind::Restored { error } else { change_outcome_unknown(error) })
         }
     }
 }
 
-fn unknown_change(cause: impl fmt::Display) -> Error {
+fn change_outcome_unknown(cause: impl fmt::Display) -> Error {
     let message =
         format!("the policy may have changed, so keep the old and the new keys, and repeat the call. Cause: {cause}");
-    Error::of(ErrorKind::OutcomeUnknown, ProblemKind::OutcomeUnknown, message)
+    Error::from_problem_kind(ErrorKind::OutcomeUnknown, ProblemKind::OutcomeUnknown, message)
 }
 
 /// Locks, edits and saves the party file for `path`, creating the file if necessary.
-async fn edit_file(path: PathBuf, edit: impl FnOnce(&mut PartyFile) + Send + 'static) -> Result<(), Error> {
-    blocking(move || {
+async fn edit_party_file(path: PathBuf, edit: impl FnOnce(&mut PartyFile) + Send + 'static) -> Result<(), Error> {
+    run_blocking(move || {
         let target = PartyFile::locate(&path)?.unwrap_or_else(|| PartyFile::beside(&path));
         let _lock = PartyFile::lock(&target).map_err(|source| PartyFileFault::File { path: target.clone(), source })?;
         let mut file = PartyFile::open(&path)?;
@@ -442,10 +447,10 @@ async fn edit_file(path: PathBuf, edit: impl FnOnce(&mut PartyFile) + Send + 'st
     .await
 }
 
-async fn blocking<T: Send + 'static>(
+async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, PartyFileFault> + Send + 'static,
 ) -> Result<T, Error> {
-    Ok(tokio::task::spawn_blocking(work).await.map_err(|_stopped| Error::closed())??)
+    Ok(tokio::task::spawn_blocking(work).await.map_err(|_stopped| Error::connection_closed())??)
 }
 
 impl From<ChangeRefusal> for Error {
@@ -453,7 +458,7 @@ impl From<ChangeRefusal> for Error {
         if matches!(refusal, ChangeRefusal::Invalid(_)) {
             return Self::invalid(refusal);
         }
-        Self::of(ErrorKind::Rejected, ProblemKind::Forbidden, refusal)
+        Self::from_problem_kind(ErrorKind::Rejected, ProblemKind::Forbidden, refusal)
     }
 }
 
@@ -462,7 +467,7 @@ impl From<PartyFileFault> for Error {
         if let PartyFileFault::Hsm(problem) | PartyFileFault::Ledger(problem) = fault {
             problem.into()
         } else if matches!(fault, PartyFileFault::RolledBack { .. }) {
-            Self::restored(fault)
+            Self::ledger_restored(fault)
         } else {
             Self::invalid(fault)
         }

@@ -21,12 +21,12 @@ pub(super) struct SharedLookups<K, V>(Arc<LookupQueue<K, V>>);
 #[derive(Debug)]
 struct LookupQueue<K, V> {
     in_flight: Semaphore,
-    next: Mutex<Option<UnsentRead<K, V>>>,
+    unsent_read: Mutex<Option<UnsentRead<K, V>>>,
 }
 
 impl<K, V> Default for SharedLookups<K, V> {
     fn default() -> Self {
-        Self(Arc::new(LookupQueue { in_flight: Semaphore::new(IN_FLIGHT_MAX), next: Mutex::default() }))
+        Self(Arc::new(LookupQueue { in_flight: Semaphore::new(IN_FLIGHT_MAX), unsent_read: Mutex::default() }))
     }
 }
 
@@ -49,28 +49,30 @@ impl<K: Ord + Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static> S
     where
         F: Future<Output = Result<Vec<V>, Error>> + Send + 'static,
     {
-        let mut next = lock(&self.0.next);
+        let mut unsent_read = lock(&self.0.unsent_read);
         // the runtime of an earlier call may have stopped before its read was sent
-        next.take_if(|(_, results)| results.peek().is_some());
-        let (wanted, results) = next.get_or_insert_with(|| {
+        unsent_read.take_if(|(_, results)| results.peek().is_some());
+        let (requested_keys, results) = unsent_read.get_or_insert_with(|| {
             let queue = Arc::clone(&self.0);
             // spawn the read, so that no call depends on another call being polled
             let task = seams::tasks::spawn(async move {
                 let _permit = queue.in_flight.acquire().await;
                 // yield, so that other calls that are ready to run can join this read
                 tokio::task::yield_now().await;
-                let keys: Vec<K> = lock(&queue.next).take().into_iter().flat_map(|(keys, _)| keys).collect();
+                let keys: Vec<K> = lock(&queue.unsent_read).take().into_iter().flat_map(|(keys, _)| keys).collect();
                 let values = read(keys.clone()).await?;
                 Ok(Arc::new(keys.into_iter().zip(values).collect()))
             });
             (
                 BTreeSet::new(),
-                task.map(|result| result.unwrap_or_else(|_stopped| Err(Error::closed().transient(true))))
-                    .boxed()
-                    .shared(),
+                task.map(|result| {
+                    result.unwrap_or_else(|_stopped| Err(Error::connection_closed().with_transient(true)))
+                })
+                .boxed()
+                .shared(),
             )
         });
-        wanted.extend(keys);
+        requested_keys.extend(keys);
         results.clone()
     }
 }

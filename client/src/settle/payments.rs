@@ -10,7 +10,7 @@ use seams::compiled_once;
 use super::write::{Call, CommittedTransaction, Write};
 use super::{Account, Amount, Asset, Error, ErrorKind, Kind, Settlement, Transfer};
 use crate::connection::idempotency::has_content;
-use crate::funding::legs::needs_of;
+use crate::funding::legs::required_funds;
 use crate::funding::strategy::Request;
 use crate::quoted_text;
 use crate::transaction::faults::{Shortage, Unsettled};
@@ -29,19 +29,19 @@ impl Account {
     /// Code 400 if the funds are insufficient, or 401 if open proposals lock them. Funds that arrive during the call may not count.
     #[compiled_once]
     pub async fn pay(&self, reference: &str, to: Party, amount: Amount) -> Result<Settlement, Error> {
-        let payment = Payment { kind: EventKind::Paid, leg: amount.leg(self.party(), to)?, amount };
-        let (call, named) = (self.call(reference)?, |error: Error| error.with_reference(reference));
-        let (mut turn, mut failure) = (call.take_turn(), None);
+        let payment = Payment { kind: EventKind::Paid, leg: amount.to_leg(self.party(), to)?, amount };
+        let (call, add_reference) = (self.new_call(reference)?, |error: Error| error.with_reference(reference));
+        let (mut slot, mut failure) = (call.join_queue(), None);
         // Spawning a task per payment would cost as much CPU time as the strategy itself. The strategy completes an
         // attempt even if the caller stops polling, so a task is spawned only after a failure.
-        if !call.must_read_first().map_err(named)? && !turn.0.must_wait() {
-            let pending = call.enqueue(payment.request(), Some(Box::new(turn))).map_err(named)?;
-            match self.wait_for(pending, call.deadline).await.map_err(named)? {
+        if !call.must_look_up_first().map_err(add_reference)? && !slot.0.must_wait() {
+            let pending = call.enqueue(payment.request(), Some(Box::new(slot))).map_err(add_reference)?;
+            match self.wait_for(pending, call.deadline).await.map_err(add_reference)? {
                 Ok(settled) => return Ok(payment.settlement(&call, settled.into())),
-                Err(fault) => (turn, failure) = (call.take_turn(), Some(payment.amount.asset().explain(fault))),
+                Err(fault) => (slot, failure) = (call.join_queue(), Some(payment.amount.asset().payment_error(fault))),
             }
         }
-        Box::pin(call.spawn(payment, turn, failure)).await.map_err(named)
+        Box::pin(call.spawn(payment, slot, failure)).await.map_err(add_reference)
     }
 
     /// Makes up to 64 payments atomically, in any assets. A repeated call may list the payments in any order. Each
@@ -70,7 +70,7 @@ impl Account {
         if let [(to, amount)] = payments {
             return self.pay(reference, *to, amount.clone()).await;
         }
-        let legs = payments.iter().map(|(to, amount)| amount.leg(self.party(), *to)).collect::<Result<_, _>>()?;
+        let legs = payments.iter().map(|(to, amount)| amount.to_leg(self.party(), *to)).collect::<Result<_, _>>()?;
         let assets = payments.iter().map(|(_, amount)| (amount.asset().id(), amount.asset().clone())).collect();
         self.write(reference, Payments { legs, assets }).await
     }
@@ -87,7 +87,7 @@ impl Account {
     /// [`ErrorKind::Invalid`] if the asset has another issuer.
     #[compiled_once]
     pub async fn issue(&self, reference: &str, to: Party, amount: Amount) -> Result<Settlement, Error> {
-        let leg = amount.leg(self.party(), to)?;
+        let leg = amount.to_leg(self.party(), to)?;
         if leg.asset.issuer != self.party() {
             return Err(Error::invalid(format_args!(
                 "only its issuer can issue {}: use the issuer's account",
@@ -132,7 +132,7 @@ impl Payment {
     }
 
     fn settlement(&self, call: &Call, committed: CommittedTransaction) -> Settlement {
-        call.settlement(committed, vec![Transfer::new(&self.leg, self.amount.asset())]).caused_by(self.kind)
+        call.settlement(committed, vec![Transfer::new(&self.leg, self.amount.asset())]).with_event_kind(self.kind)
     }
 }
 
@@ -143,19 +143,22 @@ impl Write for Payment {
         let (leg, asset) = (&self.leg, self.amount.asset());
         let committed = if self.kind == EventKind::Issued {
             let reference = call.reference()?;
-            Box::pin(call.send(|transaction| {
+            Box::pin(call.build_and_submit(|transaction| {
                 transaction.issue(leg.asset, leg.receiver, leg.quantity).reference(leg.payer, reference);
             }))
             .await?
         } else {
-            call.fund(self.request(), asset).await?
+            call.fund_and_submit(self.request(), asset).await?
         };
         Ok(self.settlement(call, committed))
     }
 
-    async fn find(&self, call: &Call) -> Result<Option<Settlement>, Error> {
-        match call.original(call.status().await?, |event| has_content(event, self.kind, &[self.leg])).await? {
-            Some(other) if other.kind == Kind::Redemption => Err(Error::conflict(other)),
+    async fn find_existing(&self, call: &Call) -> Result<Option<Settlement>, Error> {
+        match call
+            .original_settlement(call.reference_status().await?, |event| has_content(event, self.kind, &[self.leg]))
+            .await?
+        {
+            Some(other) if other.kind == Kind::Redemption => Err(Error::reference_conflict(other)),
             found => Ok(found),
         }
     }
@@ -170,15 +173,18 @@ struct Payments {
 impl Payments {
     /// Converts a failure to an [`Error`]. A `Shortage` does not name its asset, so the asset is inferred from the
     /// required amount if that is unambiguous.
-    fn explain(&self, terms: &Terms, fault: Unsettled) -> Error {
-        if let Unsettled::Shortage(Shortage::Insufficient { wanted, .. } | Shortage::Locked { wanted, .. }) = fault {
-            let mut needs = needs_of(terms, &Vec::from_iter((0..).take(self.legs.len()))).unwrap_or_default();
-            needs.retain(|(_, needed)| *needed == wanted);
+    fn payment_error(&self, terms: &Terms, fault: Unsettled) -> Error {
+        if let Unsettled::Shortage(
+            Shortage::Insufficient { wanted: required, .. } | Shortage::Locked { wanted: required, .. },
+        ) = fault
+        {
+            let mut needs = required_funds(terms, &Vec::from_iter((0..).take(self.legs.len()))).unwrap_or_default();
+            needs.retain(|(_, needed)| *needed == required);
             if let [(asset, _)] = needs[..] {
-                return self.assets[&asset].explain(fault);
+                return self.assets[&asset].payment_error(fault);
             }
         }
-        Error::unsettled(fault)
+        Error::from_unsettled(fault)
     }
 }
 
@@ -186,17 +192,20 @@ impl Write for Payments {
     type Output = Settlement;
 
     async fn attempt(&self, call: &Call) -> Result<Settlement, Error> {
-        let terms = Terms::referenced(self.legs.clone(), &call.account.party(), call.forms.plain());
+        let terms = Terms::referenced(self.legs.clone(), &call.account.party(), call.reference_forms.plain());
         let request = Request::Settle(Proposal { terms: terms.clone(), allocations: Vec::new() });
-        let settled = call.enqueue(request, None)?.await.map_err(|fault| self.explain(&terms, fault))?;
+        let settled = call.enqueue(request, None)?.await.map_err(|fault| self.payment_error(&terms, fault))?;
         Ok(Settlement {
             terms: Some(terms.id()),
-            ..call.settlement(settled.into(), Transfer::all(&self.legs, &self.assets))
+            ..call.settlement(settled.into(), Transfer::from_legs(&self.legs, &self.assets))
         })
     }
 
-    async fn find(&self, call: &Call) -> Result<Option<Settlement>, Error> {
-        call.original(call.status().await?, |event| has_content(event, EventKind::Settled, &self.legs)).await
+    async fn find_existing(&self, call: &Call) -> Result<Option<Settlement>, Error> {
+        call.original_settlement(call.reference_status().await?, |event| {
+            has_content(event, EventKind::Settled, &self.legs)
+        })
+        .await
     }
 }
 
@@ -205,16 +214,16 @@ impl Write for AssetDescription {
 
     // once references are pruned, the ledger commits a second description but ignores it, so check for the first
     // beforehand
-    fn reads_first(&self, _call: &Call, _is_known: bool) -> bool {
+    fn needs_lookup_first(&self, _call: &Call, _is_recent_reference: bool) -> bool {
         true
     }
 
     async fn attempt(&self, call: &Call) -> Result<Asset, Error> {
-        call.send(|transaction| _ = transaction.describe(self.clone())).await?;
+        call.build_and_submit(|transaction| _ = transaction.describe(self.clone())).await?;
         Ok(Asset::new(self.asset, Some(self.clone())))
     }
 
-    async fn find(&self, call: &Call) -> Result<Option<Asset>, Error> {
+    async fn find_existing(&self, call: &Call) -> Result<Option<Asset>, Error> {
         let asset = call.account.ledger().find_asset(self.asset).await?;
         let Some((name, decimals)) = asset.name().zip(asset.decimals()) else { return Ok(None) };
         if (name, decimals) == (self.name.as_str(), self.decimals) {
@@ -224,6 +233,6 @@ impl Write for AssetDescription {
             "the asset is already defined as {} with {decimals} decimals: use another symbol",
             quoted_text(name)
         );
-        Err(Error::coded(ErrorKind::ReferenceConflict, (421, "NameTaken"), message))
+        Err(Error::with_code(ErrorKind::ReferenceConflict, (421, "NameTaken"), message))
     }
 }

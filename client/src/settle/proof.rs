@@ -37,11 +37,11 @@ use crate::verification::verdict::{self, KeySource, ProofVerdict};
 pub fn verify_proof(proof: &[u8], trusted: &mut dyn KeySource) -> Result<Settlement, Error> {
     let file = verdict::verify_proof(proof, trusted)
         .map_err(|fault| Error::invalid(format_args!("the proof is not valid: {fault}")))?;
-    let about = file.about();
-    let [proved] = about[..] else {
+    let settlements = file.about();
+    let [proved] = settlements[..] else {
         return Err(Error::invalid(format_args!(
             "the proof is about {} settlements: ask for the proof of one reference",
-            about.len()
+            settlements.len()
         )));
     };
     if proved.state != ProofVerdict::Settled {
@@ -63,7 +63,7 @@ pub fn verify_proof(proof: &[u8], trusted: &mut dyn KeySource) -> Result<Settlem
             proved.transaction,
             without_marker(&proved.legs).iter().map(transfer).collect(),
         )
-        .caused_by(proved.event)
+        .with_event_kind(proved.event)
     })
 }
 
@@ -98,15 +98,15 @@ impl Account {
     /// Code 306 if the settlement does not involve this party, or any error of [`Self::proof`].
     #[compiled_once]
     pub async fn proof_from(&self, reference: &str, payer: Party) -> Result<String, Error> {
-        let unused = || {
-            Error::of(
+        let unused_reference_error = || {
+            Error::from_problem_kind(
                 ErrorKind::Invalid,
                 ProblemKind::NotFound,
                 "no settlement of this party has the reference: check the reference and its owner. A receiver must name the payer",
             )
         };
         if payer != self.party() && self.lookup_from(reference, payer).await?.is_none() {
-            return Err(unused().with_reference(reference));
+            return Err(unused_reference_error().with_reference(reference));
         }
         let forms: Vec<_> = parse_reference(reference)?.all().cloned().collect();
         let read = || async {
@@ -116,12 +116,16 @@ impl Account {
                     Ok(None) => {}
                     Err(problem) if problem.kind == ProblemKind::NotFound => {
                         let message = "the transaction was pruned: fetch proofs within the ledger's retention period";
-                        return Err(Error::of(ErrorKind::Pruned, ProblemKind::PositionUnavailable, message));
+                        return Err(Error::from_problem_kind(
+                            ErrorKind::Pruned,
+                            ProblemKind::PositionUnavailable,
+                            message,
+                        ));
                     }
                     Err(problem) => return Err(problem.into()),
                 }
             }
-            Err(unused())
+            Err(unused_reference_error())
         };
         self.ledger().read(self.timeout, read).await.map_err(|error| error.with_reference(reference))
     }
@@ -145,18 +149,18 @@ impl Ledger {
     /// Code 318 if the ledger has no provers, 321 if a prover has refuted the batch, or 303 after the timeout.
     #[compiled_once]
     pub async fn wait_for_attestation(&self, settlement: &Settlement) -> Result<(), Error> {
-        let (limit, mut pause) = (self.0.timeout, poll_intervals());
+        let (limit, mut next_pause) = (self.0.timeout, poll_intervals());
         let locate = || async {
             Ok(self.client().transaction(&settlement.transaction, Consistency::Linearizable, false).await?)
         };
         let Some((_, batch)) = self.read(limit, locate).await?.sequenced else {
             let message =
                 "the ledger does not have the transaction: it was pruned, or lost in a restore. Look up the reference";
-            return Err(Error::of(ErrorKind::Pruned, ProblemKind::PositionUnavailable, message));
+            return Err(Error::from_problem_kind(ErrorKind::Pruned, ProblemKind::PositionUnavailable, message));
         };
         let polling = async {
             while !self.read(limit, || self.is_attested(batch)).await? {
-                sleep(pause()).await;
+                sleep(next_pause()).await;
             }
             Ok(())
         };
@@ -164,7 +168,7 @@ impl Ledger {
             let message = format!(
                 "batch {batch} was not attested within {limit:?}: repeat the call, or check `seriatim proof status`"
             );
-            Err(Error::of(ErrorKind::Unavailable, ProblemKind::Timeout, message))
+            Err(Error::from_problem_kind(ErrorKind::Unavailable, ProblemKind::Timeout, message))
         })
     }
 
@@ -174,21 +178,21 @@ impl Ledger {
             Err(problem) if problem.kind != ProblemKind::Unsupported => return Err(problem.into()),
             Ok(_) | Err(_) => {
                 let message = "the ledger has no provers: ask the operator to add one";
-                return Err(Error::of(ErrorKind::Unavailable, ProblemKind::Unsupported, message));
+                return Err(Error::from_problem_kind(ErrorKind::Unavailable, ProblemKind::Unsupported, message));
             }
         };
-        let found = match self.client().attestations_of(batch).await {
+        let attestations = match self.client().attestations_of(batch).await {
             Err(problem) if problem.kind == ProblemKind::NotFound => return Ok(false),
-            found => found?,
+            attestations => attestations?,
         };
         let mut provers = BTreeSet::new();
-        for attestation in found.into_iter().map(|numbered| numbered.attestation) {
+        for attestation in attestations.into_iter().map(|numbered| numbered.attestation) {
             match attestation.findings.verdict {
                 Verdict::Proved => _ = provers.insert(attestation.prover),
                 Verdict::Refuted(_) if status.prover(&attestation.prover).is_some() => {
                     let message =
                         format!("prover {} has refuted batch {batch}: alert the operator", attestation.prover);
-                    return Err(Error::of(ErrorKind::Unavailable, ProblemKind::DoubtfulAnswer, message));
+                    return Err(Error::from_problem_kind(ErrorKind::Unavailable, ProblemKind::DoubtfulAnswer, message));
                 }
                 Verdict::Refuted(_) | Verdict::Inconclusive(_) => {}
             }

@@ -10,7 +10,7 @@ use seams::compiled_once;
 
 use super::trade::TradeSide;
 use super::write::{Call, Write};
-use super::{Account, Amount, Error, ErrorKind, Settlement, State, Trade, Transfer, millis};
+use super::{Account, Amount, Error, ErrorKind, Settlement, State, Trade, Transfer, to_millis};
 use crate::connection::idempotency::{has_content, same_legs};
 use crate::funding::legs::refundable_prefix;
 use crate::funding::strategy::Request;
@@ -92,8 +92,8 @@ impl Account {
     }
 
     /// Resolves a proposer's reference to a terms id. If the reference is unused, it is parsed as a terms id instead.
-    async fn terms_named(&self, proposer: Party, name: &ReferenceForms) -> Result<Option<TermsId>, Error> {
-        Ok(match self.status(proposer, name).await?.found {
+    async fn resolve_terms_id(&self, proposer: Party, name: &ReferenceForms) -> Result<Option<TermsId>, Error> {
+        Ok(match self.reference_status(proposer, name).await?.found {
             Some((event, _)) => event.terms.filter(|_| event.parties().any(|party| party == self.party())),
             None => name.plain().as_str().parse().ok(),
         })
@@ -105,47 +105,48 @@ impl Account {
         &self,
         proposer: Party,
         name: &ReferenceForms,
-        expected: Option<TermsId>,
+        expected_terms: Option<TermsId>,
     ) -> Result<Proposal, Error> {
-        let missing = || {
+        let not_proposed_error = || {
             let (proposer, name) = (proposer.address(), quoted_text(name.plain().as_str()));
             let message = format!(
                 "{proposer} has no proposal {name} that involves this party: check the reference, or repeat the call later"
             );
-            Error::coded(ErrorKind::Rejected, (420, "NotProposed"), message)
+            Error::with_code(ErrorKind::Rejected, (420, "NotProposed"), message)
         };
         let read = |terms| async move { self.client().proposal(&terms, Consistency::Linearizable).await };
-        let (terms, early) = join(self.terms_named(proposer, name), OptionFuture::from(expected.map(read))).await;
-        let terms = terms?.ok_or_else(missing)?;
-        let open = match early {
-            Some(Ok(Some(open))) if expected == Some(terms) => Some(open),
+        let (terms, prefetched) =
+            join(self.resolve_terms_id(proposer, name), OptionFuture::from(expected_terms.map(read))).await;
+        let terms = terms?.ok_or_else(not_proposed_error)?;
+        let open = match prefetched {
+            Some(Ok(Some(open))) if expected_terms == Some(terms) => Some(open),
             _ => read(terms).await?,
         };
         if let Some(open) = open {
             return (open.terms.names(&self.party()) && open.terms.names(&proposer))
                 .then_some(open)
-                .ok_or_else(missing);
+                .ok_or_else(not_proposed_error);
         }
         Err(match self.client().terms_status(&terms, Consistency::Linearizable).await? {
-            TermsStatus::Settled(winner) => Error::rejection(&Rejection::TermsSettled { terms, winner }),
-            TermsStatus::Open => missing().transient(true),
-            TermsStatus::Unknown if name.plain().as_str().parse::<TermsId>().is_ok() => missing(),
-            TermsStatus::Unknown => ended("has ended"),
-            TermsStatus::Expired(_) => ended("has expired"),
-            TermsStatus::Withdrawn(_) => ended("was withdrawn"),
-            TermsStatus::Rejected(_) => ended("was rejected"),
+            TermsStatus::Settled(winner) => Error::from_rejection(&Rejection::TermsSettled { terms, winner }),
+            TermsStatus::Open => not_proposed_error().with_transient(true),
+            TermsStatus::Unknown if name.plain().as_str().parse::<TermsId>().is_ok() => not_proposed_error(),
+            TermsStatus::Unknown => proposal_ended_error("has ended"),
+            TermsStatus::Expired(_) => proposal_ended_error("has expired"),
+            TermsStatus::Withdrawn(_) => proposal_ended_error("was withdrawn"),
+            TermsStatus::Rejected(_) => proposal_ended_error("was rejected"),
         })
     }
 }
 
-fn ended(how: &str) -> Error {
-    let message = format!("the proposal {how}: ask the counterparty to propose again with a new reference");
-    Error::coded(ErrorKind::Rejected, (422, "ProposalEnded"), message)
+fn proposal_ended_error(reason: &str) -> Error {
+    let message = format!("the proposal {reason}: ask the counterparty to propose again with a new reference");
+    Error::with_code(ErrorKind::Rejected, (422, "ProposalEnded"), message)
 }
 
 /// Maps rejection 204, `AllocationExpired`, to error 422, `ProposalEnded`. Other errors are unchanged.
-pub(super) fn unless_expired(error: Error) -> Error {
-    if error.code() == 204 { ended("has expired") } else { error }
+pub(super) fn map_allocation_expired(error: Error) -> Error {
+    if error.code() == 204 { proposal_ended_error("has expired") } else { error }
 }
 
 /// The write that creates a proposal or hold. It allocates funds to the first leg, which the caller pays.
@@ -160,9 +161,9 @@ impl Write for Propose {
     type Output = Settlement;
 
     async fn attempt(&self, call: &Call) -> Result<Settlement, Error> {
-        let terms = Terms::referenced(self.legs.clone(), &call.account.party(), call.forms.plain());
-        let (id, expires_at) = (terms.id(), call.account.client().now().plus_millis(millis(self.expires_in)));
-        let committed = call.fund(Request::Propose { terms, expires_at }, self.amounts[0].asset()).await?;
+        let terms = Terms::referenced(self.legs.clone(), &call.account.party(), call.reference_forms.plain());
+        let (id, expires_at) = (terms.id(), call.account.client().now().plus_millis(to_millis(self.expires_in)));
+        let committed = call.fund_and_submit(Request::Propose { terms, expires_at }, self.amounts[0].asset()).await?;
         let transfers =
             self.legs.iter().zip(&self.amounts).map(|(leg, amount)| Transfer::new(leg, amount.asset())).collect();
         Ok(Settlement {
@@ -173,9 +174,9 @@ impl Write for Propose {
         })
     }
 
-    async fn find(&self, call: &Call) -> Result<Option<Settlement>, Error> {
+    async fn find_existing(&self, call: &Call) -> Result<Option<Settlement>, Error> {
         // a desk may have settled the same trade without a proposal
-        call.original(call.status().await?, |event| same_legs(&event.legs, &self.legs)).await
+        call.original_settlement(call.reference_status().await?, |event| same_legs(&event.legs, &self.legs)).await
     }
 }
 
@@ -185,53 +186,60 @@ impl Write for Accept {
     type Output = Settlement;
 
     async fn attempt(&self, call: &Call) -> Result<Settlement, Error> {
-        let (account, TradeSide { trade, legs, theirs }) = (&call.account, &self.0);
-        let expected = Terms::referenced(vec![legs[1], legs[0]], &trade.counterparty, theirs.plain());
-        let proposal = account.funded_proposal(trade.counterparty, theirs, Some(expected.id())).await?;
+        let (account, TradeSide { trade, legs, counterparty_reference: proposer_reference }) = (&call.account, &self.0);
+        let expected_terms = Terms::referenced(vec![legs[1], legs[0]], &trade.counterparty, proposer_reference.plain());
+        let proposal =
+            account.funded_proposal(trade.counterparty, proposer_reference, Some(expected_terms.id())).await?;
         let terms = proposal.terms.clone();
         if !same_legs(&terms.legs, legs) {
             let assets = account.ledger().find_assets(terms.legs.iter().map(|leg| leg.asset).collect()).await?;
             let describe =
                 |transfer: &Transfer| format!("{:?} to {}", transfer.amount(), transfer.receiver().address());
-            let proposed: Vec<_> = Transfer::all(&terms.legs, &assets).iter().map(describe).collect();
+            let proposed: Vec<_> = Transfer::from_legs(&terms.legs, &assets).iter().map(describe).collect();
             let message = format!(
                 "the counterparty proposed {}: correct the trade, or reject the proposal",
                 proposed.join(" and ")
             );
-            return Err(Error::coded(ErrorKind::Rejected, (432, "TradeMismatch"), message));
+            return Err(Error::with_code(ErrorKind::Rejected, (432, "TradeMismatch"), message));
         }
-        let committed = call.fund(Request::Settle(proposal), trade.deliver.asset()).await.map_err(unless_expired)?;
+        let committed = call
+            .fund_and_submit(Request::Settle(proposal), trade.deliver.asset())
+            .await
+            .map_err(map_allocation_expired)?;
         Ok(self.0.settlement(call, committed, &terms))
     }
 
-    async fn find(&self, call: &Call) -> Result<Option<Settlement>, Error> {
-        let TradeSide { trade, legs, theirs } = &self.0;
-        call.acceptance(trade.counterparty, theirs, |event| has_content(event, EventKind::Settled, legs)).await
+    async fn find_existing(&self, call: &Call) -> Result<Option<Settlement>, Error> {
+        let TradeSide { trade, legs, counterparty_reference: proposer_reference } = &self.0;
+        call.original_acceptance(trade.counterparty, proposer_reference, |event| {
+            has_content(event, EventKind::Settled, legs)
+        })
+        .await
     }
 }
 
 impl Call {
     /// Returns the original settlement of a repeated acceptance, like [`Self::original_settlement`], and also checks
     /// that it settled the proposal that `proposer_reference` identifies.
-    pub(super) async fn acceptance(
+    pub(super) async fn original_acceptance(
         &self,
         proposer: Party,
-        theirs: &ReferenceForms,
-        is_same: impl FnOnce(&SettlementEvent) -> bool,
+        proposer_reference: &ReferenceForms,
+        is_same_write: impl FnOnce(&SettlementEvent) -> bool,
     ) -> Result<Option<Settlement>, Error> {
-        let status = self.status().await?;
+        let status = self.reference_status().await?;
         if status.found.is_none() {
             return Ok(None);
         }
         // Compare the terms too, because two proposals can have equal amounts. The proposer's reference is older than
         // the caller's, so it may already be pruned.
-        let named = self.account.terms_named(proposer, theirs).await?;
-        let is_named = |event: &SettlementEvent| match named {
-            _ if event.terms == theirs.plain().as_str().parse().ok() => true,
+        let resolved_terms = self.account.resolve_terms_id(proposer, proposer_reference).await?;
+        let is_same_proposal = |event: &SettlementEvent| match resolved_terms {
+            _ if event.terms == proposer_reference.plain().as_str().parse().ok() => true,
             Some(terms) => event.terms == Some(terms),
-            None => event.nonce == Terms::referenced(Vec::new(), &proposer, theirs.plain()).nonce,
+            None => event.nonce == Terms::referenced(Vec::new(), &proposer, proposer_reference.plain()).nonce,
         };
-        self.original(status, |event| is_same(event) && is_named(event)).await
+        self.original_settlement(status, |event| is_same_write(event) && is_same_proposal(event)).await
     }
 }
 
@@ -243,48 +251,52 @@ struct Cancel {
 impl Write for Cancel {
     type Output = Settlement;
 
-    fn reads_first(&self, _call: &Call, _is_known: bool) -> bool {
+    fn needs_lookup_first(&self, _call: &Call, _is_recent_reference: bool) -> bool {
         true
     }
 
     async fn attempt(&self, call: &Call) -> Result<Settlement, Error> {
         let (account, party) = (&call.account, call.account.party());
-        let Proposal { terms, allocations } = account.funded_proposal(self.proposer, &call.forms, None).await?;
+        let Proposal { terms, allocations } =
+            account.funded_proposal(self.proposer, &call.reference_forms, None).await?;
         let is_own =
             |output: &LiveOutput| matches!(output.contract, Contract::Allocation(locked) if locked.payer == party);
         // any party can allocate further funds to the terms, and only a rejection refunds other parties' allocations
         let withdraws = self.proposer == party && allocations.iter().all(is_own);
-        let mut rest = allocations.as_slice();
-        while !rest.is_empty() {
-            let chunk = refundable_prefix(rest);
-            let sent = call.send(|transaction| match withdraws {
+        let mut remaining = allocations.as_slice();
+        while !remaining.is_empty() {
+            let chunk = refundable_prefix(remaining);
+            let submission = call.build_and_submit(|transaction| match withdraws {
                 true => chunk.iter().for_each(|allocation| _ = transaction.withdraw(allocation)),
                 false => _ = transaction.reject(&terms, chunk, party),
             });
-            sent.await.map_err(|error| if rest.len() < allocations.len() { error.transient(true) } else { error })?;
-            rest = &rest[chunk.len()..];
+            submission.await.map_err(|error| {
+                if remaining.len() < allocations.len() { error.with_transient(true) } else { error }
+            })?;
+            remaining = &remaining[chunk.len()..];
         }
-        let ended = self.find(call).await.map_err(Error::unchecked)?;
-        let ended = ended.ok_or_else(|| Error::unknown("further funds were locked to the proposal").transient(true))?;
-        Ok(Settlement { is_repeat: false, ..ended })
+        let settlement = self.find_existing(call).await.map_err(Error::unknown_if_unavailable)?;
+        let settlement = settlement
+            .ok_or_else(|| Error::outcome_unknown("further funds were locked to the proposal").with_transient(true))?;
+        Ok(Settlement { is_repeat: false, ..settlement })
     }
 
-    async fn find(&self, call: &Call) -> Result<Option<Settlement>, Error> {
+    async fn find_existing(&self, call: &Call) -> Result<Option<Settlement>, Error> {
         let (account, client) = (&call.account, call.account.client());
-        let status = account.status(self.proposer, &call.forms).await?;
-        let found = match (&status.found, call.forms.plain().as_str().parse()) {
+        let status = account.reference_status(self.proposer, &call.reference_forms).await?;
+        let found = match (&status.found, call.reference_forms.plain().as_str().parse()) {
             (Some((event, _)), _) if !event.parties().any(|party| party == account.party()) => None,
             (None, Ok(terms)) => {
-                account.end_of(terms, client.terms_status(&terms, Consistency::Linearizable).await?).await?
+                account.final_state_of(terms, client.terms_status(&terms, Consistency::Linearizable).await?).await?
             }
-            (Some(_), _) | (None, Err(_)) => account.settlement_of(status).await?,
+            (Some(_), _) | (None, Err(_)) => account.settlement_from_status(status).await?,
         };
         match found {
             Some(Settlement { state: State::Settled, terms: Some(terms), transaction: winner, .. }) => {
-                Err(Error::rejection(&Rejection::TermsSettled { terms, winner }))
+                Err(Error::from_rejection(&Rejection::TermsSettled { terms, winner }))
             }
             Some(Settlement { state: State::Proposed | State::Settled, .. }) | None => Ok(None),
-            Some(ended) => Ok(Some(Settlement { is_repeat: true, ..ended })),
+            Some(settlement) => Ok(Some(Settlement { is_repeat: true, ..settlement })),
         }
     }
 }

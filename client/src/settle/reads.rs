@@ -13,7 +13,7 @@ use proto::{Problem, ProblemKind};
 use seams::compiled_once;
 use tokio::time::{sleep, timeout};
 
-use super::settlement::{assets_of, inherit};
+use super::settlement::{assets_of, copy_proposal_details};
 use super::write::parse_reference;
 use super::{Account, Error, LOOKUPS_MAX, Settlement, State, Transfer, lock};
 use crate::{Client, ReferenceForms, idempotency};
@@ -43,7 +43,7 @@ impl Account {
     #[compiled_once]
     pub async fn lookup(&self, reference: &str) -> Result<Option<Settlement>, Error> {
         let forms = parse_reference(reference)?;
-        self.ledger().read(self.timeout, || self.find(&forms)).await
+        self.ledger().read(self.timeout, || self.find_settlement(&forms)).await
     }
 
     /// Looks up a settlement like [`Self::lookup`], but by the reference of the counterparty `payer`. Returns `None`
@@ -62,7 +62,7 @@ impl Account {
     #[compiled_once]
     pub async fn lookup_from(&self, reference: &str, payer: Party) -> Result<Option<Settlement>, Error> {
         let forms = parse_reference(reference)?;
-        let read = || async { self.settlement_of(self.status(payer, &forms).await?).await };
+        let read = || async { self.settlement_from_status(self.reference_status(payer, &forms).await?).await };
         Ok(self.ledger().read(self.timeout, read).await?.filter(|found| found.involves(self.party())))
     }
 
@@ -82,22 +82,25 @@ impl Account {
     /// [`Self::not_after`]. [`super::ErrorKind::OutcomeUnknown`] after the timeout.
     #[compiled_once]
     pub async fn wait(&self, reference: &str) -> Result<Settlement, Error> {
-        let (forms, mut pause) = (parse_reference(reference)?, poll_intervals());
+        let (forms, mut next_pause) = (parse_reference(reference)?, poll_intervals());
         let polling = async {
             loop {
-                if let Some(ended) = self.ledger().read(self.timeout, || self.find_ended(&forms)).await? {
+                if let Some(ended) = self.ledger().read(self.timeout, || self.find_final_settlement(&forms)).await? {
                     return Ok(ended);
                 }
-                sleep(pause()).await;
+                sleep(next_pause()).await;
             }
         };
-        let pending = |_elapsed| {
-            Err(Error::unknown(format_args!("no settlement with this reference finished within {:?}", self.timeout)))
+        let timed_out = |_elapsed| {
+            Err(Error::outcome_unknown(format_args!(
+                "no settlement with this reference finished within {:?}",
+                self.timeout
+            )))
         };
         timeout(self.timeout, polling)
             .await
-            .unwrap_or_else(pending)
-            .map_err(|error| error.unchecked().with_reference(reference))
+            .unwrap_or_else(timed_out)
+            .map_err(|error| error.unknown_if_unavailable().with_reference(reference))
     }
 
     /// The unexpired proposals from and to this party.
@@ -116,31 +119,35 @@ impl Account {
         self.ledger().read(self.timeout, || self.list_proposals()).await
     }
 
-    async fn find(&self, forms: &ReferenceForms) -> Result<Option<Settlement>, Error> {
-        self.settlement_of(self.status(self.party(), forms).await?).await
+    async fn find_settlement(&self, forms: &ReferenceForms) -> Result<Option<Settlement>, Error> {
+        self.settlement_from_status(self.reference_status(self.party(), forms).await?).await
     }
 
     #[compiled_once]
-    pub(super) async fn status(&self, party: Party, forms: &ReferenceForms) -> Result<ReferenceStatus, Error> {
+    pub(super) async fn reference_status(
+        &self,
+        party: Party,
+        forms: &ReferenceForms,
+    ) -> Result<ReferenceStatus, Error> {
         idempotency::find_with(forms, |form| {
             let client = self.client().clone();
             self.state
-                .references
+                .reference_lookups
                 .get((party, form.clone()), |all| async move { Ok(client.reference_statuses(&all).await?) })
         })
         .await
     }
 
-    async fn find_ended(&self, forms: &ReferenceForms) -> Result<Option<Settlement>, Error> {
+    async fn find_final_settlement(&self, forms: &ReferenceForms) -> Result<Option<Settlement>, Error> {
         // check for failure and expiry before the lookup, so that the lookup sees any settlement that committed before
         // them
         let failure = lock(&self.state.swaps).failure(forms.plain());
-        let passed = self.passed_limit().await?;
-        match (self.find(forms).await?, passed, failure) {
-            (None, Some(time), _) => Err(self.overdue(time).await),
+        let elapsed_not_after = self.elapsed_not_after().await?;
+        match (self.find_settlement(forms).await?, elapsed_not_after, failure) {
+            (None, Some(time), _) => Err(self.not_after_error(time).await),
             (None, None, Some(failure)) => Err(failure),
             (Some(other), ..) if lock(&self.state.swaps).conflicts_with(forms.plain(), &other) => {
-                Err(Error::conflict(other))
+                Err(Error::reference_conflict(other))
             }
             (found, ..) => Ok(found.filter(|found| found.state != State::Proposed)),
         }
@@ -148,29 +155,29 @@ impl Account {
 
     /// The current state of a reference's settlement.
     #[compiled_once]
-    pub(super) async fn settlement_of(&self, status: ReferenceStatus) -> Result<Option<Settlement>, Error> {
+    pub(super) async fn settlement_from_status(&self, status: ReferenceStatus) -> Result<Option<Settlement>, Error> {
         let Some((first, head)) = status.found else { return Ok(None) };
         let assets = self.ledger().find_assets(assets_of(&first.legs).collect()).await?;
         if let Some((mut end, head)) = status.ended {
-            inherit(&mut end, &first);
-            return Ok(Some(Settlement::of_event(&end, &head, &assets)));
+            copy_proposal_details(&mut end, &first);
+            return Ok(Some(Settlement::from_event(&end, &head, &assets)));
         }
-        let mut found = Settlement::of_event(&first, &head, &assets);
+        let mut found = Settlement::from_event(&first, &head, &assets);
         if found.may_be_redemption() {
-            found.kind = self.kind_of_own_payment(found.transaction).await?;
+            found.kind = self.classify_self_payment(found.transaction).await?;
         }
         let Some((terms, expires_at)) = found.terms.zip(found.expires_at) else { return Ok(Some(found)) };
-        let has_passed = self.ledger().has_passed(expires_at).await?;
+        let has_expired = self.ledger().has_log_time_reached(expires_at).await?;
         let mut current = self.client().query_terms(&terms, Consistency::Linearizable).await?;
-        current.proposals.retain_mut(|open| {
-            retain_proposed(open, &first);
-            !open.allocations.is_empty()
+        current.proposals.retain_mut(|proposal| {
+            retain_proposer_allocations(proposal, &first);
+            !proposal.allocations.is_empty()
         });
-        let now = if has_passed { expires_at.max(current.head.log_time) } else { current.head.log_time };
-        if let Some(end) = self.end_of(terms, current.terms_status(now)).await? {
+        let now = if has_expired { expires_at.max(current.head.log_time) } else { current.head.log_time };
+        if let Some(end) = self.final_state_of(terms, current.terms_status(now)).await? {
             (found.state, found.transaction, found.batch, found.time) =
                 (end.state, end.transaction, end.batch, end.time);
-        } else if current.proposals.first().and_then(expiry).unwrap_or(expires_at) <= now {
+        } else if current.proposals.first().and_then(latest_expiry).unwrap_or(expires_at) <= now {
             // an expiry has no transaction until the funds are returned
             found.state = State::Expired;
         }
@@ -179,7 +186,11 @@ impl Account {
 
     /// Returns the final state of terms that a transaction has settled or refunded, or `None` if there is no such
     /// transaction. The result has no transfers.
-    pub(super) async fn end_of(&self, terms: TermsId, status: TermsStatus) -> Result<Option<Settlement>, Error> {
+    pub(super) async fn final_state_of(
+        &self,
+        terms: TermsId,
+        status: TermsStatus,
+    ) -> Result<Option<Settlement>, Error> {
         let (state, transaction) = match status {
             TermsStatus::Settled(transaction) => (State::Settled, transaction),
             TermsStatus::Rejected(transaction) => (State::Rejected, transaction),
@@ -197,54 +208,62 @@ impl Account {
         }))
     }
 
-    pub(super) async fn list_funded(&self) -> Result<Vec<Settlement>, Error> {
+    pub(super) async fn list_funded_proposals(&self) -> Result<Vec<Settlement>, Error> {
         let funded = self.client().proposals_funded_by(&self.party()).await?;
-        let ids = funded.iter().flat_map(|open| assets_of(&open.terms.legs)).collect();
+        let ids = funded.iter().flat_map(|proposal| assets_of(&proposal.terms.legs)).collect();
         let assets = self.ledger().find_assets(ids).await?;
         let described: BTreeMap<_, _> = self.list_proposals().await?.into_iter().map(|it| (it.terms, it)).collect();
-        let describe = |open: Proposal| {
-            let (terms, transfers) = (Some(open.terms.id()), Transfer::all(&open.terms.legs, &assets));
-            let plain = Settlement::new(State::Proposed, open.allocations[0].origin.transaction, transfers);
-            Settlement { terms, expires_at: expiry(&open), ..described.get(&terms).cloned().unwrap_or(plain) }
+        let describe = |proposal: Proposal| {
+            let (terms, transfers) = (Some(proposal.terms.id()), Transfer::from_legs(&proposal.terms.legs, &assets));
+            let plain = Settlement::new(State::Proposed, proposal.allocations[0].origin.transaction, transfers);
+            Settlement {
+                terms,
+                expires_at: latest_expiry(&proposal),
+                ..described.get(&terms).cloned().unwrap_or(plain)
+            }
         };
         Ok(funded.into_iter().map(describe).collect())
     }
 
     async fn list_proposals(&self) -> Result<Vec<Settlement>, Error> {
-        let (client, mut all, mut after) = (self.client(), Vec::new(), None);
+        let (client, mut settlements, mut after) = (self.client(), Vec::new(), None);
         loop {
             let mut page = client.proposals(&self.party(), after.as_ref(), Consistency::Linearizable).await?;
             let now = client.now().max(page.head.log_time);
-            page.proposals.retain(|open| expiry(open) > Some(now));
-            let ids = page.proposals.iter().flat_map(|open| assets_of(&open.terms.legs)).collect();
+            page.proposals.retain(|proposal| latest_expiry(proposal) > Some(now));
+            let ids = page.proposals.iter().flat_map(|proposal| assets_of(&proposal.terms.legs)).collect();
             let (assets, consistency) = (&self.ledger().find_assets(ids).await?, Consistency::AtLeast(page.head.size));
-            let describe = |mut open: Proposal| async move {
-                let terms = open.terms.id();
+            let describe = |mut proposal: Proposal| async move {
+                let terms = proposal.terms.id();
                 // skip settled terms, which are still listed if a leg was funded twice
                 if client.query_terms(&terms, consistency).await?.settled_by.is_some() {
                     return Ok(None);
                 }
                 let found = match client.referenced_proposal(&terms, consistency).await? {
                     Some((event, head)) => {
-                        retain_proposed(&mut open, &event);
-                        (expiry(&open) > Some(now)).then(|| Settlement::of_event(&event, &head, assets))
+                        retain_proposer_allocations(&mut proposal, &event);
+                        (latest_expiry(&proposal) > Some(now)).then(|| Settlement::from_event(&event, &head, assets))
                     }
-                    None => open.allocations.first().map(|first| {
+                    None => proposal.allocations.first().map(|first| {
                         Settlement::new(
                             State::Proposed,
                             first.origin.transaction,
-                            Transfer::all(&open.terms.legs, assets),
+                            Transfer::from_legs(&proposal.terms.legs, assets),
                         )
                     }),
                 };
-                Ok::<_, Error>(found.map(|found| Settlement { terms: Some(terms), expires_at: expiry(&open), ..found }))
+                Ok::<_, Error>(found.map(|found| Settlement {
+                    terms: Some(terms),
+                    expires_at: latest_expiry(&proposal),
+                    ..found
+                }))
             };
             let described: Vec<_> =
                 stream::iter(page.proposals).map(describe).buffered(LOOKUPS_MAX).try_collect().await?;
-            all.extend(described.into_iter().flatten());
+            settlements.extend(described.into_iter().flatten());
             after = page.next;
             if after.is_none() {
-                return Ok(all);
+                return Ok(settlements);
             }
         }
     }
@@ -252,14 +271,15 @@ impl Account {
 
 /// Keeps the allocations for the legs that the proposer funded. A counterparty can lock its own leg at any time, which must
 /// neither extend nor revive the proposal.
-fn retain_proposed(open: &mut Proposal, proposed: &SettlementEvent) {
+fn retain_proposer_allocations(proposal: &mut Proposal, proposed: &SettlementEvent) {
     let is_proposed = |leg| proposed.allocations.iter().any(|(_, locked)| locked.leg == leg);
-    open.allocations
+    proposal
+        .allocations
         .retain(|output| matches!(output.contract, Contract::Allocation(locked) if is_proposed(locked.leg)));
 }
 
 /// When the last of a proposal's allocations expires.
-fn expiry(proposal: &Proposal) -> Option<LogTime> {
+fn latest_expiry(proposal: &Proposal) -> Option<LogTime> {
     let expiry = |output: &LiveOutput| match output.contract {
         Contract::Allocation(locked) => Some(locked.expires_at),
         Contract::Position(_) | Contract::Grant(_) => None,
@@ -268,7 +288,7 @@ fn expiry(proposal: &Proposal) -> Option<LogTime> {
 }
 
 /// Fetches a transaction's body. Returns `None` if the body was pruned.
-pub(super) async fn body_of(
+pub(super) async fn fetch_body(
     client: &Client,
     id: TransactionId,
     consistency: Consistency,

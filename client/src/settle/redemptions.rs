@@ -5,11 +5,11 @@ use ledger::{EventKind, Leg, TransactionId};
 use proto::convert::Consistency;
 use seams::compiled_once;
 
-use super::reads::body_of;
+use super::reads::fetch_body;
 use super::write::{Call, Write};
 use super::{Account, Amount, Asset, Error, Kind, Settlement, Transfer};
 use crate::connection::idempotency::has_content;
-use crate::transaction::builder::chain;
+use crate::transaction::builder::chain_atomically;
 
 impl Account {
     /// Destroys units of this party's own asset out of its balance. To redeem a holder's funds, have the holder pay them first.
@@ -25,7 +25,7 @@ impl Account {
     /// [`super::ErrorKind::Invalid`] if the asset has another issuer. Otherwise as [`Self::pay`].
     #[compiled_once]
     pub async fn redeem(&self, reference: &str, amount: Amount) -> Result<Settlement, Error> {
-        let leg = amount.leg(self.party(), self.party())?;
+        let leg = amount.to_leg(self.party(), self.party())?;
         if leg.asset.issuer != self.party() {
             return Err(Error::invalid(format_args!(
                 "only its issuer can redeem {}: pay the amount to the issuer",
@@ -37,8 +37,8 @@ impl Account {
 
     /// Determines whether an issuer's payment to itself is a redemption. Only the transaction body shows this, so a
     /// pruned transaction yields [`Kind::Other`].
-    pub(super) async fn kind_of_own_payment(&self, transaction: TransactionId) -> Result<Kind, Error> {
-        Ok(match body_of(self.client(), transaction, Consistency::Linearizable).await? {
+    pub(super) async fn classify_self_payment(&self, transaction: TransactionId) -> Result<Kind, Error> {
+        Ok(match fetch_body(self.client(), transaction, Consistency::Linearizable).await? {
             Some(body) if body.atomic.is_some() => Kind::Redemption,
             Some(_) => Kind::Payment,
             None => Kind::Other,
@@ -56,24 +56,30 @@ impl Write for Redemption {
 
     async fn attempt(&self, call: &Call) -> Result<Settlement, Error> {
         let (Leg { payer: issuer, asset, quantity, .. }, strategy) = (self.leg, call.account.strategy()?);
-        let loan = strategy.borrow_for(self.leg).await.map_err(|fault| self.asset.explain(fault))?;
+        let reservation =
+            strategy.reserve_for_payment(self.leg).await.map_err(|fault| self.asset.payment_error(fault))?;
         let mut redemption = call.begin().await?;
         let mut payment = redemption.clone();
-        loan.add_to(payment.transfer(issuer, issuer, asset, quantity).reference(issuer, call.reference()?));
+        reservation.add_to(payment.transfer(issuer, issuer, asset, quantity).reference(issuer, call.reference()?));
         let group = payment
             .into_prepared()
-            .and_then(|payment| chain(payment, redemption.redeem(asset, issuer, quantity)))
-            .map_err(Error::unsettled)?;
+            .and_then(|payment| chain_atomically(payment, redemption.redeem(asset, issuer, quantity)))
+            .map_err(Error::from_unsettled)?;
         let payment = group[0].body().clone();
         let outcome = call.submit(group).await?;
-        loan.conclude_chain(&strategy, &payment, outcome.clone()).await;
-        let settlement = call.settlement(call.committed(outcome)?, vec![Transfer::new(&self.leg, &self.asset)]);
+        reservation.conclude_chain(&strategy, &payment, outcome.clone()).await;
+        let settlement = call.settlement(call.require_committed(outcome)?, vec![Transfer::new(&self.leg, &self.asset)]);
         Ok(Settlement { kind: Kind::Redemption, transaction: payment.id(), ..settlement })
     }
 
-    async fn find(&self, call: &Call) -> Result<Option<Settlement>, Error> {
-        match call.original(call.status().await?, |event| has_content(event, EventKind::Paid, &[self.leg])).await? {
-            Some(other) if other.kind == Kind::Payment => Err(Error::conflict(other)),
+    async fn find_existing(&self, call: &Call) -> Result<Option<Settlement>, Error> {
+        match call
+            .original_settlement(call.reference_status().await?, |event| {
+                has_content(event, EventKind::Paid, &[self.leg])
+            })
+            .await?
+        {
+            Some(other) if other.kind == Kind::Payment => Err(Error::reference_conflict(other)),
             found => Ok(found),
         }
     }

@@ -24,63 +24,63 @@ pub(super) struct ReferenceQueues(Arc<Mutex<QueueState>>);
 struct QueueState {
     /// The waiting writes of each reference that has a write in flight.
     queues: HashMap<u64, WaitingWrites, FixedState>,
-    recent: HashSet<u64, FixedState>,
-    older: HashSet<u64, FixedState>,
+    recent_references: HashSet<u64, FixedState>,
+    older_references: HashSet<u64, FixedState>,
 }
 
 type WaitingWrites = VecDeque<oneshot::Sender<()>>;
 
 /// A write's slot in the queue of its reference. Dropping the slot lets the next write start.
 pub(super) struct QueueSlot {
-    turns: ReferenceQueues,
+    reference_queues: ReferenceQueues,
     key: u64,
     /// Whether the account has recently been called with the reference.
-    pub(super) is_known: bool,
-    start: Option<oneshot::Receiver<()>>,
+    pub(super) is_recent_reference: bool,
+    start_signal: Option<oneshot::Receiver<()>>,
 }
 
 impl ReferenceQueues {
     pub(super) fn join(&self, reference: &SettlementReference) -> QueueSlot {
         let key = FixedState::default().hash_one(reference);
-        let QueueState { queues, recent, older } = &mut *lock(&self.0);
-        if recent.len() >= RECENT_REFERENCES_MIN {
-            std::mem::swap(recent, older);
-            recent.clear();
+        let QueueState { queues, recent_references, older_references } = &mut *lock(&self.0);
+        if recent_references.len() >= RECENT_REFERENCES_MIN {
+            std::mem::swap(recent_references, older_references);
+            recent_references.clear();
         }
-        let is_known = !recent.insert(key) || older.contains(&key);
-        let start = match queues.entry(key) {
-            Entry::Vacant(free) => {
-                free.insert(VecDeque::new());
+        let is_recent_reference = !recent_references.insert(key) || older_references.contains(&key);
+        let start_signal = match queues.entry(key) {
+            Entry::Vacant(vacant) => {
+                vacant.insert(VecDeque::new());
                 None
             }
             Entry::Occupied(mut waiting) => {
-                let (sender, start) = oneshot::channel();
+                let (sender, start_signal) = oneshot::channel();
                 waiting.get_mut().push_back(sender);
-                Some(start)
+                Some(start_signal)
             }
         };
-        QueueSlot { turns: self.clone(), key, is_known, start }
+        QueueSlot { reference_queues: self.clone(), key, is_recent_reference, start_signal }
     }
 }
 
 impl QueueSlot {
     pub(super) const fn must_wait(&self) -> bool {
-        self.start.is_some()
+        self.start_signal.is_some()
     }
 
     pub(super) async fn wait(&mut self) {
-        if let Some(start) = &mut self.start {
-            let _started = start.await;
-            self.start = None;
+        if let Some(start_signal) = &mut self.start_signal {
+            let _started = start_signal.await;
+            self.start_signal = None;
         }
     }
 }
 
 impl Drop for QueueSlot {
     fn drop(&mut self) {
-        let queues = &mut lock(&self.turns.0).queues;
+        let queues = &mut lock(&self.reference_queues.0).queues;
         // hold the lock, so that the start signal cannot arrive between this check and dropping the receiver
-        if self.start.take().is_some_and(|mut start| start.try_recv().is_err()) {
+        if self.start_signal.take().is_some_and(|mut start_signal| start_signal.try_recv().is_err()) {
             return;
         }
         if let Entry::Occupied(mut waiting) = queues.entry(self.key)
@@ -99,16 +99,16 @@ mod tests {
 
     #[test]
     fn a_write_that_stops_waiting_neither_blocks_nor_releases_later_writes() {
-        let turns = ReferenceQueues::default();
-        let [first, gives_up, unaware, mut last, other] =
-            ["A", "A", "A", "A", "B"].map(|text| turns.join(&text.parse().expect("a letter")));
+        let reference_queues = ReferenceQueues::default();
+        let [first, cancelled, never_polled, mut last, other] =
+            ["A", "A", "A", "A", "B"].map(|text| reference_queues.join(&text.parse().expect("a letter")));
         assert!(!first.must_wait() && !other.must_wait());
-        for earlier in [gives_up, first, unaware] {
+        for earlier in [cancelled, first, never_polled] {
             assert_eq!(last.wait().now_or_never(), None);
             drop(earlier);
         }
         assert_eq!(last.wait().now_or_never(), Some(()));
         drop((last, other));
-        assert!(lock(&turns.0).queues.is_empty());
+        assert!(lock(&reference_queues.0).queues.is_empty());
     }
 }

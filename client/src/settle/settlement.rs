@@ -93,7 +93,7 @@ impl Settlement {
     /// ```
     #[must_use]
     pub fn time(&self) -> Option<SystemTime> {
-        self.time.map(system_time)
+        self.time.map(to_system_time)
     }
 
     /// The state when the settlement was read.
@@ -194,7 +194,7 @@ impl Settlement {
     /// ```
     #[must_use]
     pub fn expires_at(&self) -> Option<SystemTime> {
-        self.expires_at.filter(|_| self.state == State::Proposed).map(system_time)
+        self.expires_at.filter(|_| self.state == State::Proposed).map(to_system_time)
     }
 
     /// Whether the write found that an earlier call had already made this settlement. Use this only for diagnostics:
@@ -234,22 +234,23 @@ impl Settlement {
 
     /// Sets the kind to [`Kind::Issue`] if the event is an issue. The transfers alone do not distinguish an issue from
     /// a payment.
-    pub(super) fn caused_by(self, event: EventKind) -> Self {
+    pub(super) fn with_event_kind(self, event: EventKind) -> Self {
         if event == EventKind::Issued { Self { kind: Kind::Issue, ..self } } else { self }
     }
 
     /// Returns whether this is an issuer's payment to itself, which is how a redemption with a reference appears on the
     /// ledger.
     pub(super) fn may_be_redemption(&self) -> bool {
-        let is_own = |it: &Transfer| it.payer == it.receiver && it.payer == it.amount.asset().id().issuer;
-        self.kind == Kind::Payment && self.transfers.iter().all(is_own)
+        let is_issuer_self_payment =
+            |it: &Transfer| it.payer == it.receiver && it.payer == it.amount.asset().id().issuer;
+        self.kind == Kind::Payment && self.transfers.iter().all(is_issuer_self_payment)
     }
 
     pub(super) fn involves(&self, party: Party) -> bool {
         self.transfers.iter().any(|it| it.payer == party || it.receiver == party)
     }
 
-    pub(super) fn of_event(event: &SettlementEvent, head: &Head, assets: &BTreeMap<AssetType, Asset>) -> Self {
+    pub(super) fn from_event(event: &SettlementEvent, head: &Head, assets: &BTreeMap<AssetType, Asset>) -> Self {
         let netted = as_netted_payment(event);
         let event = netted.as_ref().unwrap_or(event);
         let state = match event.kind {
@@ -265,20 +266,20 @@ impl Settlement {
             terms: event.terms.filter(|_| netted.is_none()),
             references: event.references.clone(),
             expires_at: event.allocations.iter().map(|(_, locked)| locked.expires_at).min(),
-            ..Self::new(state, event.transaction, Transfer::all(&event.legs, assets)).caused_by(event.kind)
+            ..Self::new(state, event.transaction, Transfer::from_legs(&event.legs, assets)).with_event_kind(event.kind)
         }
     }
 }
 
 /// Adds a proposal's legs and references to the event that ended the proposal.
-pub(super) fn inherit(end: &mut SettlementEvent, proposed: &SettlementEvent) {
-    end.legs.clone_from(&proposed.legs);
-    end.nonce = proposed.nonce;
-    end.references.retain(|reference| !proposed.references.contains(reference));
-    end.references.splice(..0, proposed.references.iter().cloned());
+pub(super) fn copy_proposal_details(closing_event: &mut SettlementEvent, proposed: &SettlementEvent) {
+    closing_event.legs.clone_from(&proposed.legs);
+    closing_event.nonce = proposed.nonce;
+    closing_event.references.retain(|reference| !proposed.references.contains(reference));
+    closing_event.references.splice(..0, proposed.references.iter().cloned());
 }
 
-pub(super) fn system_time(time: LogTime) -> SystemTime {
+pub(super) fn to_system_time(time: LogTime) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_millis(time.unix_millis())
 }
 
@@ -368,10 +369,10 @@ impl Transfer {
     }
 
     pub(super) fn new(leg: &Leg, asset: &Asset) -> Self {
-        Self { payer: leg.payer, receiver: leg.receiver, amount: asset.of(leg.quantity) }
+        Self { payer: leg.payer, receiver: leg.receiver, amount: asset.amount_from_quantity(leg.quantity) }
     }
 
-    pub(super) fn all(legs: &[Leg], assets: &BTreeMap<AssetType, Asset>) -> Vec<Self> {
+    pub(super) fn from_legs(legs: &[Leg], assets: &BTreeMap<AssetType, Asset>) -> Vec<Self> {
         let asset = |id| assets.get(&id).cloned().unwrap_or_else(|| Asset::new(id, None));
         without_marker(legs).iter().map(|leg| Self::new(leg, &asset(leg.asset))).collect()
     }

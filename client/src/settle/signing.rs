@@ -12,7 +12,7 @@ use proto::{Problem, ProblemKind};
 use tokio::time::timeout;
 
 use super::lock;
-use crate::connection::policy::has_retired_keys;
+use crate::connection::policy::is_retired_keys_error;
 use crate::{Client, KeySigner, PolicySigner, Prepared, Signer};
 
 const FAILURE_RESOURCE: &str = "signer";
@@ -31,7 +31,7 @@ pub fn signer_refusal(reason: impl std::fmt::Display) -> Problem {
     Problem { resource: Some((REFUSAL_RESOURCE.to_owned(), String::new())), ..problem }
 }
 
-pub(super) fn has_refused(problem: &Problem) -> bool {
+pub(super) fn is_signer_refusal(problem: &Problem) -> bool {
     problem.resource.as_ref().is_some_and(|(kind, _)| kind == REFUSAL_RESOURCE)
 }
 
@@ -45,7 +45,7 @@ pub(super) struct CheckedSigner {
 
 /// Returns whether `problem` reports a failure of the signer. Such failures are not retried, to avoid sending the
 /// signer repeated requests.
-pub(super) fn has_failed(problem: &Problem) -> bool {
+pub(super) fn is_signer_failure(problem: &Problem) -> bool {
     problem.resource.as_ref().is_some_and(|(kind, _)| kind == FAILURE_RESOURCE)
 }
 
@@ -54,7 +54,7 @@ impl CheckedSigner {
         Self { party: signer.party(), signer: Mutex::new(signer), timeout }
     }
 
-    pub(super) fn shared(self: &Arc<Self>) -> Arc<dyn Signer> {
+    pub(super) fn as_dyn_signer(self: &Arc<Self>) -> Arc<dyn Signer> {
         Arc::<Self>::clone(self)
     }
 
@@ -63,21 +63,27 @@ impl CheckedSigner {
         let mut signer = lock(&self.signer);
         *signer = Arc::new(PolicySigner::new(client, self.party, [vec![key], signer.key_signers()].concat()));
         drop(signer);
-        client.read_for(self.shared());
+        client.read_for(self.as_dyn_signer());
     }
 
-    fn current(&self) -> Arc<dyn Signer> {
+    fn current_signer(&self) -> Arc<dyn Signer> {
         Arc::clone(&lock(&self.signer))
     }
 
-    pub(super) async fn call<T>(&self, signing: impl Future<Output = Result<T, Problem>>) -> Result<T, Problem> {
+    pub(super) async fn run_with_timeout<T>(
+        &self,
+        signing: impl Future<Output = Result<T, Problem>>,
+    ) -> Result<T, Problem> {
         // a panic in the application's signer must not stop the account's strategy
         let panicked = |_payload| Err(Problem::new(ProblemKind::Forbidden, "it panicked"));
         let signing = AssertUnwindSafe(signing).catch_unwind().map(|result| result.unwrap_or_else(panicked));
-        let silent =
+        let timed_out =
             |_elapsed| Err(Problem::new(ProblemKind::Unreachable, format!("no response within {:?}", self.timeout)));
-        timeout(self.timeout, signing).await.unwrap_or_else(silent).map_err(|problem| {
-            if has_retired_keys(&problem) || has_refused(&problem) || crate::LedgerMismatch::of(&problem).is_some() {
+        timeout(self.timeout, signing).await.unwrap_or_else(timed_out).map_err(|problem| {
+            if is_retired_keys_error(&problem)
+                || is_signer_refusal(&problem)
+                || crate::LedgerMismatch::of(&problem).is_some()
+            {
                 return problem;
             }
             Problem {
@@ -94,18 +100,18 @@ impl Signer for CheckedSigner {
     }
 
     fn add_signature(&self, prepared: Prepared) -> BoxFuture<'_, Result<Prepared, Problem>> {
-        self.call(async move { self.current().add_signature(prepared).await }).boxed()
+        self.run_with_timeout(async move { self.current_signer().add_signature(prepared).await }).boxed()
     }
 
-    fn sign_pass(&self, pass: UnsignedPass) -> BoxFuture<'_, Result<Pass, Problem>> {
-        self.call(async move { self.current().sign_pass(pass).await }).boxed()
+    fn sign_pass(&self, credential: UnsignedPass) -> BoxFuture<'_, Result<Pass, Problem>> {
+        self.run_with_timeout(async move { self.current_signer().sign_pass(credential).await }).boxed()
     }
 
     fn sign_read_credential(&self, content: UnsignedPass) -> BoxFuture<'_, Result<ReadCredential, Problem>> {
-        self.call(async move { self.current().sign_read_credential(content).await }).boxed()
+        self.run_with_timeout(async move { self.current_signer().sign_read_credential(content).await }).boxed()
     }
 
     fn key_signers(&self) -> Vec<Arc<dyn KeySigner>> {
-        self.current().key_signers()
+        self.current_signer().key_signers()
     }
 }

@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 use super::trade::TradeSide;
 use super::write::{Call, CommittedTransaction, Write};
-use super::{Account, Error, ErrorKind, Settlement, Trade, lock, millis};
+use super::{Account, Error, ErrorKind, Settlement, Trade, lock, to_millis};
 use crate::connection::idempotency::{has_content, same_legs};
 use crate::funding::strategy::{OpenOffer, SwapOptions, Swapper};
 use crate::{SwapAcceptance, SwapFault, SwapOffer, look_alike};
@@ -98,7 +98,7 @@ impl Account {
     /// [`Trade::expires_in`] or [`Self::not_after`]. Otherwise as [`Self::pay`].
     #[compiled_once]
     pub async fn countersign(&self, reference: &str, trade: &Trade, offer: &[u8]) -> Result<SwapStep, Error> {
-        let offer = SwapOffer::decode(offer).map_err(Error::swap)?;
+        let offer = SwapOffer::decode(offer).map_err(Error::from_swap_fault)?;
         self.write(reference, Countersign(trade.side_of(self.party(), reference)?, offer)).await
     }
 
@@ -121,13 +121,13 @@ impl Account {
     /// has rotated its keys since it signed: repeat the call with its new acceptance, or after the offer has expired.
     #[compiled_once]
     pub async fn complete(&self, reference: &str, trade: &Trade, acceptance: &[u8]) -> Result<Settlement, Error> {
-        let acceptance = SwapAcceptance::decode(acceptance).map_err(Error::swap)?;
+        let acceptance = SwapAcceptance::decode(acceptance).map_err(Error::from_swap_fault)?;
         self.write(reference, Complete(trade.side_of(self.party(), reference)?, acceptance)).await
     }
 }
 
 impl TradeSide {
-    fn swapper(&self, call: &Call) -> Result<(Arc<Swapper>, SwapOptions), Error> {
+    fn swapper_and_options(&self, call: &Call) -> Result<(Arc<Swapper>, SwapOptions), Error> {
         let mut options = SwapOptions::default().with_reference(call.reference()?);
         options.validity = self.trade.expires_in.unwrap_or(options.validity);
         options.not_after = call.account.not_after;
@@ -135,47 +135,49 @@ impl TradeSide {
         Ok((call.account.strategy()?, options))
     }
 
-    fn explain(&self, fault: SwapFault) -> Error {
+    fn swap_error(&self, fault: SwapFault) -> Error {
         if let SwapFault::Unsettled(fault) = fault {
-            self.trade.deliver.asset().explain(fault)
+            self.trade.deliver.asset().payment_error(fault)
         } else {
-            Error::swap(fault)
+            Error::from_swap_fault(fault)
         }
     }
 
     /// The swap that the caller offered, if it has settled.
-    async fn find_offered(&self, call: &Call) -> Result<Option<Settlement>, Error> {
-        let status = call.status().await?;
+    async fn find_settled_offer(&self, call: &Call) -> Result<Option<Settlement>, Error> {
+        let status = call.reference_status().await?;
         if status.found.is_some() {
-            lock(&call.account.state.swaps).offers.remove(call.forms.plain());
+            lock(&call.account.state.swaps).offers.remove(call.reference_forms.plain());
         }
         // the same trade may have settled through a proposal
         let was_accepted = status.ended.as_ref().is_some_and(|(end, _)| end.kind == EventKind::Settled);
         let kind = if was_accepted { EventKind::Proposed } else { EventKind::Settled };
-        call.original(status, |event| has_content(event, kind, &self.legs)).await
+        call.original_settlement(status, |event| has_content(event, kind, &self.legs)).await
     }
 }
 
 /// Converts a retryable rejection to error 442, `OfferExpired`. A swap has inputs from both parties, so it cannot be
 /// rebuilt without a new offer and acceptance.
-fn needs_new_offer(error: Error) -> Error {
+fn map_to_offer_expired(error: Error) -> Error {
     if error.kind() != ErrorKind::Rejected || !error.is_transient() {
         return error;
     }
     let message = format!(
         "the offer is no longer valid, so the offering party must call `offer` again with the same reference. Cause: {error}"
     );
-    Error::coded(ErrorKind::Rejected, (442, "OfferExpired"), message)
+    Error::with_code(ErrorKind::Rejected, (442, "OfferExpired"), message)
 }
 
-fn other_swap_is_open() -> Error {
+fn open_swap_conflict() -> Error {
     let message = "the reference belongs to an open swap with different terms: use a new reference";
-    Error::coded(ErrorKind::ReferenceConflict, (419, "ReferenceTaken"), message)
+    Error::with_code(ErrorKind::ReferenceConflict, (419, "ReferenceTaken"), message)
 }
 
 fn check_validity(limit: Option<LogTime>, valid_until: LogTime) -> Result<(), Error> {
     match limit {
-        Some(latest) if valid_until > latest => Err(Error::swap(SwapFault::ValidTooLong { valid_until, latest })),
+        Some(latest) if valid_until > latest => {
+            Err(Error::from_swap_fault(SwapFault::ValidTooLong { valid_until, latest }))
+        }
         Some(_) | None => Ok(()),
     }
 }
@@ -185,7 +187,7 @@ struct Offer(TradeSide);
 impl Write for Offer {
     type Output = SwapStep;
 
-    fn reads_first(&self, _call: &Call, _is_known: bool) -> bool {
+    fn needs_lookup_first(&self, _call: &Call, _is_recent_reference: bool) -> bool {
         true
     }
 
@@ -193,22 +195,22 @@ impl Write for Offer {
         let (swaps, terms) = (&call.account.state.swaps, self.0.terms(call));
         {
             let (offers, now) = (&mut lock(swaps).offers, call.account.client().now());
-            offers.retain(|_, open| open.offer().valid_until() > now);
-            if let Some(offer) = offers.get(call.forms.plain()).map(OpenOffer::offer) {
+            offers.retain(|_, open_offer| open_offer.offer().valid_until() > now);
+            if let Some(offer) = offers.get(call.reference_forms.plain()).map(OpenOffer::offer) {
                 return (*offer.terms() == terms)
                     .then(|| SwapStep::Send(offer.encode()))
-                    .ok_or_else(other_swap_is_open);
+                    .ok_or_else(open_swap_conflict);
             }
         }
-        let (swapper, options) = self.0.swapper(call)?;
-        let open = swapper.offer(terms, &options).await.map_err(|fault| self.0.explain(fault))?;
-        let message = open.offer().encode();
-        lock(swaps).offers.insert(call.forms.plain().clone(), open);
+        let (swapper, options) = self.0.swapper_and_options(call)?;
+        let open_offer = swapper.offer(terms, &options).await.map_err(|fault| self.0.swap_error(fault))?;
+        let message = open_offer.offer().encode();
+        lock(swaps).offers.insert(call.reference_forms.plain().clone(), open_offer);
         Ok(SwapStep::Send(message))
     }
 
-    async fn find(&self, call: &Call) -> Result<Option<SwapStep>, Error> {
-        Ok(self.0.find_offered(call).await?.map(SwapStep::Settled))
+    async fn find_existing(&self, call: &Call) -> Result<Option<SwapStep>, Error> {
+        Ok(self.0.find_settled_offer(call).await?.map(SwapStep::Settled))
     }
 }
 
@@ -220,31 +222,33 @@ impl Write for Countersign {
     /// A lookup is needed only if the call may repeat an earlier call of this account, possibly from before a restart.
     /// Otherwise the counterparty has just checked that the swap is unsettled, and the ledger rejects a used reference
     /// anyway.
-    fn reads_first(&self, call: &Call, is_known: bool) -> bool {
+    fn needs_lookup_first(&self, call: &Call, is_recent_reference: bool) -> bool {
         let validity = self.0.trade.expires_in.unwrap_or(SwapOptions::default().validity);
-        is_known || self.1.valid_until() <= call.account.state.opened_at.plus_millis(millis(validity))
+        is_recent_reference || self.1.valid_until() <= call.account.state.opened_at.plus_millis(to_millis(validity))
     }
 
     async fn attempt(&self, call: &Call) -> Result<SwapStep, Error> {
         let (Self(side, offer), state, reference) = (self, &call.account.state, call.reference()?);
-        self.check().map_err(Error::swap)?;
+        self.check_offer_matches().map_err(Error::from_swap_fault)?;
         check_validity(call.account.not_after, offer.valid_until())?;
-        let mut repeated = None;
+        let mut previous_acceptance = None;
         for earlier in lock(&state.swaps).countersigned.get(&reference).into_iter().flat_map(BTreeMap::values) {
             match earlier.failure {
-                None if earlier.offer == *offer => repeated = Some(earlier.acceptance.clone()),
-                None if !same_legs(&earlier.offer.terms().legs, &side.legs) => return Err(other_swap_is_open()),
+                None if earlier.offer == *offer => previous_acceptance = Some(earlier.acceptance.clone()),
+                None if !same_legs(&earlier.offer.terms().legs, &side.legs) => return Err(open_swap_conflict()),
                 None | Some(_) => {}
             }
         }
-        if let Some(earlier) = repeated {
+        if let Some(earlier) = previous_acceptance {
             let renewed = call.account.client().renew_acceptance(&earlier, &*state.signer).await;
             // the earlier acceptance may still be valid
-            return Ok(SwapStep::Send(renewed.map_err(|fault| Error::swap(fault).unchecked())?.encode()));
+            return Ok(SwapStep::Send(
+                renewed.map_err(|fault| Error::from_swap_fault(fault).unknown_if_unavailable())?.encode(),
+            ));
         }
-        let (swapper, options) = side.swapper(call)?;
+        let (swapper, options) = side.swapper_and_options(call)?;
         let (acceptance, outcome) =
-            swapper.accept(offer, offer.terms(), &options).await.map_err(|fault| side.explain(fault))?;
+            swapper.accept(offer, offer.terms(), &options).await.map_err(|fault| side.swap_error(fault))?;
         let transaction = acceptance.transaction();
         let signed = CountersignedSwap {
             offer: offer.clone(),
@@ -255,7 +259,7 @@ impl Write for Countersign {
         lock(&state.swaps).countersigned.entry(reference.clone()).or_default().insert(transaction, signed);
 
         let state = Arc::downgrade(state);
-        let record = move |failure: Option<Error>| {
+        let record_outcome = move |failure: Option<Error>| {
             let state = state.upgrade()?;
             let all = &mut lock(&state.swaps).countersigned;
             let signed = all.get_mut(&reference)?;
@@ -268,17 +272,17 @@ impl Write for Countersign {
         };
         drop(seams::tasks::spawn(async move {
             if let Err(fault) = outcome.await {
-                record(Some(needs_new_offer(Error::unsettled(fault))));
+                record_outcome(Some(map_to_offer_expired(Error::from_unsettled(fault))));
                 sleep(FAILURE_RETENTION).await;
             }
-            record(None);
+            record_outcome(None);
         }));
         Ok(SwapStep::Send(acceptance.encode()))
     }
 
-    async fn find(&self, call: &Call) -> Result<Option<SwapStep>, Error> {
+    async fn find_existing(&self, call: &Call) -> Result<Option<SwapStep>, Error> {
         let terms = Some(self.1.terms().id());
-        let found = call.original(call.status().await?, |event| {
+        let found = call.original_settlement(call.reference_status().await?, |event| {
             event.terms == terms && has_content(event, EventKind::Settled, &self.0.legs)
         });
         Ok(found.await?.map(SwapStep::Settled))
@@ -286,16 +290,17 @@ impl Write for Countersign {
 }
 
 impl Countersign {
-    fn check(&self) -> Result<(), SwapFault> {
-        let Self(TradeSide { trade, legs, theirs }, offer) = self;
+    fn check_offer_matches(&self) -> Result<(), SwapFault> {
+        let Self(TradeSide { trade, legs, counterparty_reference }, offer) = self;
         crate::transaction::swap::require(
             same_legs(&offer.terms().legs, legs),
             "the offer's parties or amounts differ from the trade",
         )?;
-        let is_named = offer.references().iter().any(|given| look_alike(given.as_str(), theirs.plain().as_str()));
+        let has_expected_reference =
+            offer.references().iter().any(|given| look_alike(given.as_str(), counterparty_reference.plain().as_str()));
         let is_anonymous = offer.references().is_empty() && trade.their_reference.is_none();
         crate::transaction::swap::require(
-            is_named || is_anonymous,
+            has_expected_reference || is_anonymous,
             "the offer has another reference: if that is expected, set `their_reference`",
         )
     }
@@ -304,13 +309,17 @@ impl Countersign {
 struct Complete(TradeSide, SwapAcceptance);
 
 impl Complete {
-    async fn check_keys(&self, call: &Call) -> Result<(), Error> {
+    async fn check_counterparty_keys(&self, call: &Call) -> Result<(), Error> {
         let Self(side, acceptance) = self;
-        let checked = call.account.client().check_current(&side.trade.counterparty, acceptance.authorization()).await?;
+        let checked = call
+            .account
+            .client()
+            .check_against_current_policy(&side.trade.counterparty, acceptance.authorization())
+            .await?;
         checked.map_err(|fault| {
-            let error = Error::swap(SwapFault::unauthorised(&fault));
+            let error = Error::from_swap_fault(SwapFault::unauthorised(&fault));
             // an earlier call may have sent this party's signature, which the counterparty can still use
-            if fault == AuthorizationFault::Retired { Error::unknown(error) } else { error }
+            if fault == AuthorizationFault::Retired { Error::outcome_unknown(error) } else { error }
         })
     }
 }
@@ -321,9 +330,9 @@ impl Write for Complete {
     /// Requires a lookup unless the offer is still open, which means that this process has not submitted it. The ledger
     /// responds to a resubmitted transaction with its original outcome, so submitting would not reveal that the call is
     /// a repeat.
-    fn reads_first(&self, call: &Call, _is_known: bool) -> bool {
-        let is_accepted = |open: &OpenOffer| open.offer().valid_until() == self.1.body().valid_until;
-        !lock(&call.account.state.swaps).offers.get(call.forms.plain()).is_some_and(is_accepted)
+    fn needs_lookup_first(&self, call: &Call, _is_recent_reference: bool) -> bool {
+        let is_accepted = |open_offer: &OpenOffer| open_offer.offer().valid_until() == self.1.body().valid_until;
+        !lock(&call.account.state.swaps).offers.get(call.reference_forms.plain()).is_some_and(is_accepted)
     }
 
     async fn attempt(&self, call: &Call) -> Result<Settlement, Error> {
@@ -332,30 +341,32 @@ impl Write for Complete {
         check_validity(call.account.not_after, acceptance.body().valid_until)?;
         // Once history is pruned, nodes cannot report the outcome of an expired transaction. The reference still shows it.
         let valid_until = acceptance.body().valid_until;
-        if account.ledger().has_passed(valid_until).await? {
-            return Err(needs_new_offer(Error::swap(SwapFault::Expired { valid_until }).transient(true)));
+        if account.ledger().has_log_time_reached(valid_until).await? {
+            return Err(map_to_offer_expired(
+                Error::from_swap_fault(SwapFault::Expired { valid_until }).with_transient(true),
+            ));
         }
-        self.check_keys(call).await?;
-        let open = {
+        self.check_counterparty_keys(call).await?;
+        let open_offer = {
             let offers = &mut lock(&account.state.swaps).offers;
             let offer = offers.get(&reference).map(OpenOffer::offer);
             let is_accepted =
                 offer.is_some_and(|offer| *offer.terms() == terms && offer.verify(&context, acceptance).is_ok());
             is_accepted.then(|| offers.remove(&reference)).flatten()
         };
-        let committed = match open {
-            Some(open) => {
-                let settled = open.settle(acceptance).map_err(Error::swap)?.await;
-                settled.map(CommittedTransaction::from).map_err(Error::unsettled)
+        let committed = match open_offer {
+            Some(open_offer) => {
+                let settled = open_offer.settle(acceptance).map_err(Error::from_swap_fault)?.await;
+                settled.map(CommittedTransaction::from).map_err(Error::from_unsettled)
             }
             None => {
-                let latest = side.swapper(call)?.1.latest_expiry(account.client().now());
+                let latest = side.swapper_and_options(call)?.1.latest_expiry(account.client().now());
                 check_validity(Some(latest), acceptance.body().valid_until)?;
                 let prepared = acceptance.verify_without_offer(&context, &terms, account.party(), &reference);
-                call.sign_and_submit(prepared.map_err(Error::swap)?).await
+                call.sign_and_submit(prepared.map_err(Error::from_swap_fault)?).await
             }
         };
-        let committed = committed.map_err(needs_new_offer)?;
+        let committed = committed.map_err(map_to_offer_expired)?;
         lock(&account.state.swaps).offers.remove(&reference);
         let references = acceptance.body().notes.iter().filter_map(|note| match note {
             Note::Reference { party, reference, .. } => Some((*party, reference.clone())),
@@ -364,7 +375,7 @@ impl Write for Complete {
         Ok(Settlement { references: references.collect(), ..side.settlement(call, committed, &terms) })
     }
 
-    async fn find(&self, call: &Call) -> Result<Option<Settlement>, Error> {
-        self.0.find_offered(call).await
+    async fn find_existing(&self, call: &Call) -> Result<Option<Settlement>, Error> {
+        self.0.find_settled_offer(call).await
     }
 }

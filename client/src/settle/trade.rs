@@ -65,9 +65,9 @@ impl Trade {
         if self.expires_in.is_some_and(|time| time.as_millis() == 0) {
             return Err(Error::invalid("the trade would expire at once: increase `expires_in`"));
         }
-        let legs = vec![self.deliver.leg(party, self.counterparty)?, self.receive.leg(self.counterparty, party)?];
-        let theirs = parse_reference(self.their_reference.as_deref().unwrap_or(reference))?;
-        Ok(TradeSide { trade: self.clone(), legs, theirs })
+        let legs = vec![self.deliver.to_leg(party, self.counterparty)?, self.receive.to_leg(self.counterparty, party)?];
+        let counterparty_reference = parse_reference(self.their_reference.as_deref().unwrap_or(reference))?;
+        Ok(TradeSide { trade: self.clone(), legs, counterparty_reference })
     }
 }
 
@@ -77,13 +77,13 @@ pub(super) struct TradeSide {
     /// The caller's leg, then the counterparty's.
     pub(super) legs: Vec<Leg>,
     /// The counterparty's reference.
-    pub(super) theirs: ReferenceForms,
+    pub(super) counterparty_reference: ReferenceForms,
 }
 
 impl TradeSide {
     /// The terms that the caller proposes or offers. Desks and wallets derive the same terms from the reference.
     pub(super) fn terms(&self, call: &Call) -> Terms {
-        Terms::referenced(self.legs.clone(), &call.account.party(), call.forms.plain())
+        Terms::referenced(self.legs.clone(), &call.account.party(), call.reference_forms.plain())
     }
 
     pub(super) fn settlement(&self, call: &Call, committed: CommittedTransaction, terms: &Terms) -> Settlement {

@@ -12,7 +12,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use ledger::reference_retention::ReferenceStatus;
 use ledger::{LogTime, SettlementEvent, SettlementReference, TransactionId};
 use proto::ProblemKind;
@@ -21,7 +21,7 @@ use seams::compiled_once;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::connection::{RESTORE_CHECK_INTERVAL, RETRY_TIME_LEFT_MIN, no_result};
+use super::connection::{RESTORE_CHECK_INTERVAL, RETRY_TIME_LEFT_MIN, timeout_message};
 use super::reference_queue::QueueSlot;
 use super::{Account, Asset, Error, ErrorKind, Settlement, State, Transfer};
 use crate::funding::strategy::{self, Request, RequestGuard};
@@ -56,20 +56,20 @@ pub(super) trait Write: Send + Sync + 'static {
 
     /// Returns whether to look up the write before the first attempt, because the attempt might not reveal that the
     /// call is a repeat. The flag says whether the account has recently been called with the same reference.
-    fn reads_first(&self, _call: &Call, _is_known: bool) -> bool {
+    fn needs_lookup_first(&self, _call: &Call, _is_recent_reference: bool) -> bool {
         false
     }
 
     fn attempt(&self, call: &Call) -> impl Future<Output = Result<Self::Output, Error>> + Send;
 
     /// Looks up the write on the ledger, and returns its result if it has already been made.
-    fn find(&self, call: &Call) -> impl Future<Output = Result<Option<Self::Output>, Error>> + Send;
+    fn find_existing(&self, call: &Call) -> impl Future<Output = Result<Option<Self::Output>, Error>> + Send;
 }
 
 /// The context of one write call: its account, reference and deadline.
 pub(super) struct Call {
     pub(super) account: Account,
-    pub(super) forms: ReferenceForms,
+    pub(super) reference_forms: ReferenceForms,
     pub(super) deadline: Instant,
 }
 
@@ -80,14 +80,18 @@ pub(super) fn parse_reference(text: &str) -> Result<ReferenceForms, Error> {
 impl Account {
     /// Runs a write in its own task, and waits for it until the timeout.
     pub(super) async fn write<W: Write>(&self, reference: &str, write: W) -> Result<W::Output, Error> {
-        let call = self.call(reference)?;
-        let turn = call.take_turn();
-        call.spawn(write, turn, None).await.map_err(|error| error.with_reference(reference))
+        let call = self.new_call(reference)?;
+        let slot = call.join_queue();
+        call.spawn(write, slot, None).await.map_err(|error| error.with_reference(reference))
     }
 
-    pub(super) fn call(&self, reference: &str) -> Result<Call, Error> {
-        self.ledger().expect_open().map_err(|error| error.with_reference(reference))?;
-        Ok(Call { account: self.clone(), forms: parse_reference(reference)?, deadline: Instant::now() + self.timeout })
+    pub(super) fn new_call(&self, reference: &str) -> Result<Call, Error> {
+        self.ledger().ensure_open().map_err(|error| error.with_reference(reference))?;
+        Ok(Call {
+            account: self.clone(),
+            reference_forms: parse_reference(reference)?,
+            deadline: Instant::now() + self.timeout,
+        })
     }
 
     /// Waits for background work. Fails at the deadline, or as soon as a restore of the ledger is detected.
@@ -97,7 +101,9 @@ impl Account {
                 Ok(result) => break Ok(result),
                 Err(_elapsed) => match self.ledger().detect_restore() {
                     Some(restored) => break Err(restored),
-                    None if Instant::now() >= deadline => break Err(Error::unknown(no_result(self.timeout))),
+                    None if Instant::now() >= deadline => {
+                        break Err(Error::outcome_unknown(timeout_message(self.timeout)));
+                    }
                     None => {}
                 },
             }
@@ -105,14 +111,14 @@ impl Account {
     }
 
     /// This handle's `not_after`, if the ledger's clock has reached it.
-    pub(super) async fn passed_limit(&self) -> Result<Option<LogTime>, Error> {
+    pub(super) async fn elapsed_not_after(&self) -> Result<Option<LogTime>, Error> {
         let Some(time) = self.not_after else { return Ok(None) };
-        Ok(self.ledger().has_passed(time).await?.then_some(time))
+        Ok(self.ledger().has_log_time_reached(time).await?.then_some(time))
     }
 
     /// Returns the error for a write that is still not on the ledger after its `not_after` time.
     #[compiled_once]
-    pub(super) async fn overdue(&self, not_after: LogTime) -> Error {
+    pub(super) async fn not_after_error(&self, not_after: LogTime) -> Error {
         match self.client().forgotten_references(Consistency::Linearizable).await.map(|status| status.forgotten) {
             Ok(Some(pruned)) if pruned.until.plus_millis(NOT_AFTER_LEAD_MS_MAX) >= not_after => {
                 let message = format!(
@@ -120,11 +126,11 @@ impl Account {
                      have committed: check your records",
                     pruned.until
                 );
-                Error::of(ErrorKind::Pruned, ProblemKind::PositionUnavailable, message)
+                Error::from_problem_kind(ErrorKind::Pruned, ProblemKind::PositionUnavailable, message)
             }
             Ok(_) => {
                 let message = "`not_after` has passed, so no call with this limit can commit any more";
-                Error::coded(ErrorKind::Rejected, (200, "Expired"), message)
+                Error::with_code(ErrorKind::Rejected, (200, "Expired"), message)
             }
             Err(problem) => problem.into(),
         }
@@ -134,22 +140,23 @@ impl Account {
 impl Call {
     /// Joins the queue of writes with this reference. The returned watch receiver makes [`super::Ledger::close`] wait
     /// for the write.
-    pub(super) fn take_turn(&self) -> (QueueSlot, watch::Receiver<()>) {
-        (self.account.state.turns.join(self.forms.plain()), self.account.ledger().0.writes.subscribe())
+    pub(super) fn join_queue(&self) -> (QueueSlot, watch::Receiver<()>) {
+        (
+            self.account.state.reference_queues.join(self.reference_forms.plain()),
+            self.account.ledger().0.writes_in_flight.subscribe(),
+        )
     }
 
     /// Whether the call must read the ledger before its first attempt.
-    pub(super) fn must_read_first(&self) -> Result<bool, Error> {
+    pub(super) fn must_look_up_first(&self) -> Result<bool, Error> {
         let limit = self.account.not_after.map(|not_after| (not_after, self.account.client().now()));
         if limit.is_some_and(|(not_after, now)| not_after > now.plus_millis(NOT_AFTER_LEAD_MS_MAX)) {
             return Err(Error::invalid("`not_after` is more than 30 days ahead: choose an earlier time"));
         }
         let expects_repeat = self.account.state.expected_repeats.load(Ordering::Relaxed) > 0;
-        Ok(
-            expects_repeat
-                || !self.forms.earlier().is_empty()
-                || limit.is_some_and(|(not_after, now)| now >= not_after),
-        )
+        Ok(expects_repeat
+            || !self.reference_forms.earlier().is_empty()
+            || limit.is_some_and(|(not_after, now)| now >= not_after))
     }
 
     /// Runs the write's retry loop in a new task, and waits for the result. `failure` is the error of an attempt that
@@ -157,92 +164,97 @@ impl Call {
     pub(super) async fn spawn<W: Write>(
         self,
         write: W,
-        (mut turn, in_flight): (QueueSlot, watch::Receiver<()>),
+        (mut slot, in_flight): (QueueSlot, watch::Receiver<()>),
         failure: Option<Error>,
     ) -> Result<W::Output, Error> {
         let (account, deadline) = (self.account.clone(), self.deadline);
         let task = seams::tasks::spawn(async move {
             let _in_flight = in_flight;
-            if timeout_at(deadline, turn.wait()).await.is_err() {
-                return Err(Error::unknown("an earlier call with this reference is still in flight"));
+            if timeout_at(deadline, slot.wait()).await.is_err() {
+                return Err(Error::outcome_unknown("an earlier call with this reference is still in flight"));
             }
-            let reads_first = failure.is_none() && (self.must_read_first()? || write.reads_first(&self, turn.is_known));
-            self.run(&write, reads_first, failure).await
+            let needs_lookup_first = failure.is_none()
+                && (self.must_look_up_first()? || write.needs_lookup_first(&self, slot.is_recent_reference));
+            self.run(&write, needs_lookup_first, failure).await
         });
-        account.wait_for(task, deadline).await?.unwrap_or_else(|stopped| Err(Error::unknown(stopped)))
+        account.wait_for(task, deadline).await?.unwrap_or_else(|stopped| Err(Error::outcome_unknown(stopped)))
     }
 
     async fn run<W: Write>(
         &self,
         write: &W,
-        reads_first: bool,
+        needs_lookup_first: bool,
         mut first_failure: Option<Error>,
     ) -> Result<W::Output, Error> {
-        if reads_first && let Some(done) = Box::pin(self.check(write)).await? {
-            return Ok(done);
+        if needs_lookup_first && let Some(output) = Box::pin(self.check_existing(write)).await? {
+            return Ok(output);
         }
-        let mut rounds = 0;
+        let mut retries = 0;
         loop {
             let failure = match first_failure.take() {
                 Some(failure) => failure,
                 None => match write.attempt(self).await {
-                    Ok(done) => return Ok(done),
+                    Ok(output) => return Ok(output),
                     Err(failure) => failure,
                 },
             };
-            if !is_planted(Flaw::RepeatNotLookedUp)
-                && let Some(done) = Box::pin(self.check(write)).await?
+            if !is_injected(Flaw::RepeatNotLookedUp)
+                && let Some(output) = Box::pin(self.check_existing(write)).await?
             {
-                return Ok(done);
+                return Ok(output);
             }
             if !failure.is_transient() {
                 return Err(failure);
             }
-            sleep(self.account.client().jittered_pause(rounds)).await;
-            rounds += 1;
-            let needed = if failure.kind() == ErrorKind::Unavailable { RETRY_TIME_LEFT_MIN } else { Duration::ZERO };
-            if Instant::now() + needed >= self.deadline {
-                return Err(Error::unknown(failure));
+            sleep(self.account.client().jittered_pause(retries)).await;
+            retries += 1;
+            let time_needed =
+                if failure.kind() == ErrorKind::Unavailable { RETRY_TIME_LEFT_MIN } else { Duration::ZERO };
+            if Instant::now() + time_needed >= self.deadline {
+                return Err(Error::outcome_unknown(failure));
             }
         }
     }
 
     /// Looks up whether the write is already on the ledger, with retries. Fails if the write can never commit.
-    async fn check<W: Write>(&self, write: &W) -> Result<Option<W::Output>, Error> {
+    async fn check_existing<W: Write>(&self, write: &W) -> Result<Option<W::Output>, Error> {
         let account = &self.account;
         let read = || async {
-            let passed = account.passed_limit().await?;
-            match (write.find(self).await?, passed) {
-                (None, Some(time)) => Err(account.overdue(time).await),
+            let elapsed_not_after = account.elapsed_not_after().await?;
+            match (write.find_existing(self).await?, elapsed_not_after) {
+                (None, Some(time)) => Err(account.not_after_error(time).await),
                 (found, _) => Ok(found),
             }
         };
-        let left = self.deadline.saturating_duration_since(Instant::now());
-        account.ledger().retry(left, read).await.map_err(Error::unchecked)
+        let remaining = self.deadline.saturating_duration_since(Instant::now());
+        account.ledger().retry(remaining, read).await.map_err(Error::unknown_if_unavailable)
     }
 
     /// The reference for a new transaction.
     pub(super) fn reference(&self) -> Result<SettlementReference, Error> {
-        self.forms.for_new().cloned().map_err(|fault| Error::invalid(format_args!("the reference {fault}")))
+        self.reference_forms.for_new().cloned().map_err(|fault| Error::invalid(format_args!("the reference {fault}")))
     }
 
-    pub(super) async fn status(&self) -> Result<ReferenceStatus, Error> {
-        let status = self.account.status(self.account.party(), &self.forms).await?;
-        let update = |left: u32| if status.found.is_some() { Some(EXPECTED_REPEATS) } else { left.checked_sub(1) };
+    pub(super) async fn reference_status(&self) -> Result<ReferenceStatus, Error> {
+        let status = self.account.reference_status(self.account.party(), &self.reference_forms).await?;
+        let update =
+            |remaining: u32| if status.found.is_some() { Some(EXPECTED_REPEATS) } else { remaining.checked_sub(1) };
         let _unchanged = self.account.state.expected_repeats.fetch_update(Ordering::Relaxed, Ordering::Relaxed, update);
         Ok(status)
     }
 
     /// Returns the settlement that already has the reference, marked as a repeat. Fails with a reference conflict if
     /// `is_same_write` is false for its event.
-    pub(super) async fn original(
+    pub(super) async fn original_settlement(
         &self,
         status: ReferenceStatus,
-        is_same: impl FnOnce(&SettlementEvent) -> bool,
+        is_same_write: impl FnOnce(&SettlementEvent) -> bool,
     ) -> Result<Option<Settlement>, Error> {
-        let is_same = status.found.as_ref().is_some_and(|(event, _)| is_same(event));
-        match self.account.settlement_of(status).await? {
-            Some(other) if !is_same && !is_planted(Flaw::RepeatContentUnchecked) => Err(Error::conflict(other)),
+        let is_same_write = status.found.as_ref().is_some_and(|(event, _)| is_same_write(event));
+        match self.account.settlement_from_status(status).await? {
+            Some(other) if !is_same_write && !is_injected(Flaw::RepeatContentUnchecked) => {
+                Err(Error::reference_conflict(other))
+            }
             found => Ok(found.map(|original| Settlement { is_repeat: true, ..original })),
         }
     }
@@ -253,29 +265,29 @@ impl Call {
         CommittedTransaction { transaction, batch, time }: CommittedTransaction,
         transfers: Vec<Transfer>,
     ) -> Settlement {
-        let references = vec![(self.account.party(), self.forms.plain().clone())];
+        let references = vec![(self.account.party(), self.reference_forms.plain().clone())];
         Settlement { batch: Some(batch), time, references, ..Settlement::new(State::Settled, transaction, transfers) }
     }
 
     /// Funds and submits a request that pays `asset`, using the account's contention strategy.
-    pub(super) async fn fund(&self, request: Request, asset: &Asset) -> Result<CommittedTransaction, Error> {
-        self.enqueue(request, None)?.await.map(CommittedTransaction::from).map_err(|fault| asset.explain(fault))
+    pub(super) async fn fund_and_submit(&self, request: Request, asset: &Asset) -> Result<CommittedTransaction, Error> {
+        self.enqueue(request, None)?.await.map(CommittedTransaction::from).map_err(|fault| asset.payment_error(fault))
     }
 
     pub(super) fn enqueue(&self, request: Request, guard: Option<RequestGuard>) -> Result<strategy::Settlement, Error> {
-        let is_omitted = is_planted(Flaw::PaymentWithoutReference) && request.terms().legs.len() == 1;
+        let is_omitted = is_injected(Flaw::PaymentWithoutReference) && request.terms().legs.len() == 1;
         let reference = Some(self.reference()?).filter(|_| !is_omitted);
         Ok(self.account.strategy()?.settle_until(request, reference, self.account.not_after, guard))
     }
 
     /// Builds and submits a transaction that spends none of the party's positions.
-    pub(super) async fn send(
+    pub(super) async fn build_and_submit(
         &self,
         build: impl FnOnce(&mut TransactionBuilder),
     ) -> Result<CommittedTransaction, Error> {
         let mut transaction = self.begin().await?;
         build(&mut transaction);
-        self.sign_and_submit(transaction.into_prepared().map_err(Error::unsettled)?).await
+        self.sign_and_submit(transaction.into_prepared().map_err(Error::from_unsettled)?).await
     }
 
     pub(super) async fn begin(&self) -> Result<TransactionBuilder, Error> {
@@ -285,39 +297,40 @@ impl Call {
     }
 
     pub(super) async fn sign_and_submit(&self, prepared: Prepared) -> Result<CommittedTransaction, Error> {
-        self.committed(self.submit(vec![prepared]).await?)
+        self.require_committed(self.submit(vec![prepared]).await?)
     }
 
     /// Signs and submits a transaction or an atomic group, and resolves its outcome until the deadline. After an error, nothing was sent.
     #[compiled_once]
     pub(super) async fn submit(&self, members: Vec<Prepared>) -> Result<Outcome, Error> {
-        let (client, signers, mut signed) = (self.account.client(), &[self.account.state.signer.shared()], Vec::new());
+        let (client, signers, mut signed) =
+            (self.account.client(), &[self.account.state.signer.as_dyn_signer()], Vec::new());
         for member in members {
-            signed.push(client.sign_with(&*signers[0], member).await?.finish().map_err(Error::unsettled)?);
+            signed.push(client.sign_with(&*signers[0], member).await?.finish().map_err(Error::from_unsettled)?);
         }
-        let mut outcome = Outcome::of_group(self.account.ledger().0.submitter.enqueue(&signed).await.await);
-        outcome = client.reauthorize_group(SignedSubmission::of(&signed), signers, outcome).await;
+        let mut outcome = Outcome::from_group(self.account.ledger().0.submitter.enqueue(&signed).await.await);
+        outcome = client.reauthorize_group(SignedSubmission::from_transactions(&signed), signers, outcome).await;
         while let Outcome::Unknown { token, .. } = &outcome
             && !outcome.is_unauthorised()
             && Instant::now() < self.deadline
         {
             sleep(client.jittered_pause(3)).await;
-            outcome = client.resolve_own(token, signers).await;
+            outcome = client.resolve_and_reauthorize(token, signers).await;
         }
         Ok(outcome)
     }
 
-    pub(super) fn committed(&self, outcome: Outcome) -> Result<CommittedTransaction, Error> {
+    pub(super) fn require_committed(&self, outcome: Outcome) -> Result<CommittedTransaction, Error> {
         // a fresh rebuild counter is enough, because the call's deadline limits the attempts
         let is_outdated = Rebuilds::default().should_rebuild(self.account.client(), &outcome);
         match outcome {
             Outcome::Committed { record, batch } => {
                 Ok(CommittedTransaction { transaction: record.transaction, batch, time: Some(record.log_time) })
             }
-            Outcome::Rejected { rejection, .. } => Err(Error::rejection(&rejection)),
-            Outcome::Refused { problem } if is_outdated => Err(Error::from(problem).transient(true)),
+            Outcome::Rejected { rejection, .. } => Err(Error::from_rejection(&rejection)),
+            Outcome::Refused { problem } if is_outdated => Err(Error::from(problem).with_transient(true)),
             Outcome::Refused { problem } => Err(problem.into()),
-            Outcome::Unknown { problem, .. } => Err(Error::unknown(problem.message)),
+            Outcome::Unknown { problem, .. } => Err(Error::outcome_unknown(problem.message)),
         }
     }
 }

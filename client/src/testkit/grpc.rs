@@ -45,7 +45,7 @@ impl<N: LedgerApi> NodeService<N> {
     }
 }
 
-fn messages<T: 'static>(stream: BoxStream<'static, Result<T, Problem>>) -> ResponseStream<T> {
+fn to_response_stream<T: 'static>(stream: BoxStream<'static, Result<T, Problem>>) -> ResponseStream<T> {
     stream.map_err(Status::from).boxed()
 }
 
@@ -94,13 +94,13 @@ impl<N: LedgerApi> Ledger for NodeService<N> {
         get_overview(GetClusterRequest) -> wire::NodeOverview;
         find_position(FindPositionRequest) -> wire::LogPosition;
         get_references(GetReferencesRequest) -> wire::ReferenceStatuses;
-        watch_changes(WatchEventsRequest) -> Self::WatchChangesStream, messages;
+        watch_changes(WatchEventsRequest) -> Self::WatchChangesStream, to_response_stream;
         get_signed_description(GetAssetRequest) -> wire::GetSignedDescriptionResponse;
         get_policies(GetPoliciesRequest) -> wire::GetPoliciesResponse;
         list_policy_changes(ListPolicyChangesRequest) -> wire::ListPolicyChangesResponse;
         get_policy_statement(GetPolicyStatementRequest) -> wire::GetPolicyStatementResponse;
-        watch_events(WatchEventsRequest) -> Self::WatchEventsStream, messages;
-        watch_updates(WatchUpdatesRequest) -> Self::WatchUpdatesStream, messages;
+        watch_events(WatchEventsRequest) -> Self::WatchEventsStream, to_response_stream;
+        watch_updates(WatchUpdatesRequest) -> Self::WatchUpdatesStream, to_response_stream;
     }
 
     async fn submit_stream(
@@ -124,7 +124,7 @@ impl<N: LedgerApi> Ledger for NodeService<N> {
                 }
             }
         });
-        Ok(Response::new(messages(incoming)))
+        Ok(Response::new(to_response_stream(incoming)))
     }
 }
 
@@ -140,7 +140,7 @@ impl<N: LedgerApi> Proofs for NodeService<N> {
         get_coverage(GetProofStatusRequest) -> wire::Coverage;
         get_subtrees(GetSubtreesRequest) -> wire::GetSubtreesResponse;
         report_prover(ProverReport) -> wire::AdminResponse;
-        watch_evidence(WatchEvidenceRequest) -> Self::WatchEvidenceStream, messages;
-        watch_attestations(WatchAttestationsRequest) -> Self::WatchAttestationsStream, messages;
+        watch_evidence(WatchEvidenceRequest) -> Self::WatchEvidenceStream, to_response_stream;
+        watch_attestations(WatchAttestationsRequest) -> Self::WatchAttestationsStream, to_response_stream;
     }
 }

@@ -16,7 +16,7 @@ use ledger::transaction::SeenHead;
 use ledger::{Head, LogTime, Party, Receipt, Sequence, SignedHead, TermsId};
 use proto::addressee::Addressee;
 use proto::convert::{self, BatchEvents, Consistency, Holdings, Proposals, SubmissionResult, TransactionStatus};
-use proto::privacy::{CredentialRefusal, party_is_blocked};
+use proto::privacy::{CredentialRefusal, blocked_party_problem};
 use proto::{Problem, ProblemKind, wire};
 use seams::Clock;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -53,58 +53,60 @@ pub enum Mishap {
 /// A separate connection to a local ledger.
 #[derive(Debug)]
 pub struct LocalNode {
-    core: Arc<LocalLedgerInner>,
+    inner: Arc<LocalLedgerInner>,
     submissions: Arc<SubmissionExecutor>,
     /// Whether the node is running. Streams end when it stops.
-    up: watch::Sender<bool>,
+    is_running: watch::Sender<bool>,
     /// The ledger and incarnation that the client expects. Calls are refused if the node serves a different one.
     addressee: Option<Addressee>,
 }
 
 impl LocalNode {
-    pub(super) fn new(core: Arc<LocalLedgerInner>) -> Self {
+    pub(super) fn new(inner: Arc<LocalLedgerInner>) -> Self {
         let submissions = SubmissionExecutor {
-            core: Arc::clone(&core),
-            mishaps: Mutex::default(),
-            held: watch::Sender::new(None),
+            inner: Arc::clone(&inner),
+            planned_faults: Mutex::default(),
+            held_submissions: watch::Sender::new(None),
             pipeline_messages: AtomicUsize::new(0),
         };
-        Self { core, submissions: Arc::new(submissions), up: watch::Sender::new(true), addressee: None }
+        Self { inner, submissions: Arc::new(submissions), is_running: watch::Sender::new(true), addressee: None }
     }
 
     /// Schedules faults for the next submissions, one fault per submission.
-    pub fn plan(&self, mishaps: impl IntoIterator<Item = Mishap>) {
-        self.submissions.mishaps.lock().unwrap_or_else(PoisonError::into_inner).extend(mishaps);
+    pub fn plan(&self, planned_faults: impl IntoIterator<Item = Mishap>) {
+        self.submissions.planned_faults.lock().unwrap_or_else(PoisonError::into_inner).extend(planned_faults);
     }
 
     /// Cancels the planned failures that have not happened yet.
     pub fn forget_plans(&self) {
-        self.submissions.mishaps.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        self.submissions.planned_faults.lock().unwrap_or_else(PoisonError::into_inner).clear();
     }
 
     /// How many planned failures have not happened yet.
     #[must_use]
     #[doc(hidden)]
     pub fn planned_failures(&self) -> usize {
-        self.submissions.mishaps.lock().unwrap_or_else(PoisonError::into_inner).len()
+        self.submissions.planned_faults.lock().unwrap_or_else(PoisonError::into_inner).len()
     }
 
     /// Delays all submissions until [`Self::release_submissions`]. Reads are still served.
     pub fn hold_submissions(&self) {
-        self.submissions.held.send_modify(|held| *held = Some(held.take().unwrap_or_default()));
+        self.submissions.held_submissions.send_modify(|held| *held = Some(held.take().unwrap_or_default()));
     }
 
     /// Waits until at least `count` submissions are held. Submissions that queue behind a held submission in the same
     /// pipeline do not count.
     pub async fn wait_until_held(&self, count: usize) {
-        let mut held = self.submissions.held.subscribe();
+        let mut held = self.submissions.held_submissions.subscribe();
         // cannot fail, because the node owns the sender
         drop(held.wait_for(|held| held.as_ref().map_or(0, Vec::len) >= count).await);
     }
 
     /// Executes the held submissions in their order of arrival, even if their clients have given up or the node has stopped.
     pub fn release_submissions(&self) {
-        for HeldSubmission { submission, result } in self.submissions.held.send_replace(None).into_iter().flatten() {
+        for HeldSubmission { submission, result } in
+            self.submissions.held_submissions.send_replace(None).into_iter().flatten()
+        {
             drop(result.send(self.submissions.sequence(&submission)));
         }
     }
@@ -118,37 +120,37 @@ impl LocalNode {
 
     /// Stops the node: calls fail as unreachable, and streams break.
     pub fn stop(&self) {
-        self.up.send_replace(false);
+        self.is_running.send_replace(false);
     }
 
     /// Starts the node again.
     pub fn start(&self) {
-        self.up.send_replace(true);
+        self.is_running.send_replace(true);
     }
 
     /// Responds to a call by running `handler` on the ledger, or fails if the node is unavailable.
-    fn answer<T: Send + 'static>(
+    fn respond<T: Send + 'static>(
         &self,
-        answer: impl FnOnce(&LocalLedgerInner) -> Result<T, Problem>,
+        handler: impl FnOnce(&LocalLedgerInner) -> Result<T, Problem>,
     ) -> BoxFuture<'static, Result<T, Problem>> {
-        let result = self.expect_up().and_then(|()| answer(&self.core));
+        let result = self.ensure_available().and_then(|()| handler(&self.inner));
         async move { result }.boxed()
     }
 
-    fn expect_up(&self) -> Result<(), Problem> {
-        if !*self.up.borrow() {
+    fn ensure_available(&self) -> Result<(), Problem> {
+        if !*self.is_running.borrow() {
             return Err(Problem::new(ProblemKind::Unreachable, "the node is down"));
         }
-        let served = Addressee::new(self.core.identity.cluster, self.core.state().incarnation);
-        self.addressee.map_or(Ok(()), |wanted| served.admit(&self.core.name, &wanted))
+        let served = Addressee::new(self.inner.identity.cluster, self.inner.state().incarnation);
+        self.addressee.map_or(Ok(()), |expected| served.admit(&self.inner.name, &expected))
     }
 
     /// Completes when the node is stopped or dropped, or the ledger is restored.
     fn disconnected(&self) -> impl Future<Output = ()> + Send + use<> {
-        let (mut running, mut restored) = (self.up.subscribe(), self.core.restored.subscribe());
+        let (mut running, mut restored) = (self.is_running.subscribe(), self.inner.restore_signal.subscribe());
         async move {
             tokio::select! {
-                _stopped = running.wait_for(|up| !*up) => {}
+                _stopped = running.wait_for(|is_running| !*is_running) => {}
                 _restored = restored.changed() => {}
             }
         }
@@ -158,10 +160,10 @@ impl LocalNode {
 /// Executes a node's submissions, and injects the planned faults.
 #[derive(Debug)]
 struct SubmissionExecutor {
-    core: Arc<LocalLedgerInner>,
-    mishaps: Mutex<VecDeque<Mishap>>,
+    inner: Arc<LocalLedgerInner>,
+    planned_faults: Mutex<VecDeque<Mishap>>,
     /// The submissions that are held back, or `None` while submissions are executed immediately.
-    held: watch::Sender<Option<Vec<HeldSubmission>>>,
+    held_submissions: watch::Sender<Option<Vec<HeldSubmission>>>,
     pipeline_messages: AtomicUsize,
 }
 
@@ -178,8 +180,9 @@ fn connection_reset() -> Problem {
 impl SubmissionExecutor {
     /// Waits for the cost model's delay, if there is one, and then executes all submissions in the request.
     async fn execute(&self, request: wire::SubmitRequest) -> Result<wire::SubmitResponse, Problem> {
-        let due = request.submissions.iter().map(|submission| self.core.due(&submission.transactions)).max();
-        if self.core.work.is_some() {
+        let due =
+            request.submissions.iter().map(|submission| self.inner.outcomes_due_at(&submission.transactions)).max();
+        if self.inner.work_clock.is_some() {
             sleep_until(due.unwrap_or_else(Instant::now)).await;
         }
         self.execute_now(request).await
@@ -187,36 +190,36 @@ impl SubmissionExecutor {
 
     /// Serves a pipeline until it closes or fails. Without a cost model, requests are executed sequentially. With a
     /// cost model, each submission is executed independently after its simulated delay.
-    async fn serve(
+    async fn serve_pipeline(
         &self,
         requests: &mut mpsc::Receiver<wire::SubmitRequest>,
         results: &mpsc::Sender<Result<wire::SubmitResponse, Problem>>,
     ) {
         let mut executing = FuturesUnordered::new();
-        let mut open = true;
+        let mut is_open = true;
         let count = |_: &wire::SubmitRequest| {
             self.pipeline_messages.fetch_add(1, Ordering::Relaxed);
         };
-        while open || !executing.is_empty() {
+        while is_open || !executing.is_empty() {
             let response = tokio::select! {
-                request = requests.recv(), if open => match request.inspect(count) {
+                request = requests.recv(), if is_open => match request.inspect(count) {
                     None => {
-                        open = false;
+                        is_open = false;
                         continue;
                     }
-                    Some(request) if self.core.work.is_none() => self.execute_now(request).await,
+                    Some(request) if self.inner.work_clock.is_none() => self.execute_now(request).await,
                     Some(request) => {
                         for submission in request.submissions {
-                            let one = wire::SubmitRequest { submissions: vec![submission], timeout_ms: request.timeout_ms };
-                            executing.push(self.execute(one));
+                            let single_request = wire::SubmitRequest { submissions: vec![submission], timeout_ms: request.timeout_ms };
+                            executing.push(self.execute(single_request));
                         }
                         continue;
                     }
                 },
                 Some(response) = executing.next() => response,
             };
-            let broken = response.is_err();
-            if results.send(response).await.is_err() || broken {
+            let has_failed = response.is_err();
+            if results.send(response).await.is_err() || has_failed {
                 return;
             }
         }
@@ -225,8 +228,8 @@ impl SubmissionExecutor {
     async fn execute_now(&self, request: wire::SubmitRequest) -> Result<wire::SubmitResponse, Problem> {
         let mut results = Vec::new();
         for submission in request.submissions {
-            let mishap = self.mishaps.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
-            let answers = match mishap {
+            let fault = self.planned_faults.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
+            let decisions = match fault {
                 None => self.sequence_when_released(&submission).await,
                 Some(Mishap::Refuse(problem)) => Err(problem),
                 Some(Mishap::LoseAnswer) => {
@@ -236,15 +239,15 @@ impl SubmissionExecutor {
                 Some(Mishap::LoseRequest) => return Err(connection_reset()),
                 Some(Mishap::Hang) => pending().await,
             };
-            results.push((&SubmissionResult { tag: submission.tag, answers }).into());
+            results.push((&SubmissionResult { tag: submission.tag, answers: decisions }).into());
         }
-        let Head { size, log_root, .. } = self.core.state().head();
+        let Head { size, log_root, .. } = self.inner.state().head();
         Ok(wire::SubmitResponse { results, seen_head: canonical_bytes(&SeenHead { size, log_root }).into() })
     }
 
     async fn sequence_when_released(&self, submission: &wire::Submission) -> Result<Vec<convert::Answer>, Problem> {
         let (result, released) = oneshot::channel();
-        let is_held = self.held.send_if_modified(|held| {
+        let is_held = self.held_submissions.send_if_modified(|held| {
             let Some(held) = held else { return false };
             held.push(HeldSubmission { submission: submission.clone(), result });
             true
@@ -253,20 +256,20 @@ impl SubmissionExecutor {
     }
 
     fn sequence(&self, submission: &wire::Submission) -> Result<Vec<convert::Answer>, Problem> {
-        let members = convert::members(submission, ledger::Limits::V1.group_members_max)?;
-        let now = LogTime::from_unix_millis(self.core.clock.unix_millis());
-        let mut state = self.core.state();
-        let answers = state.submit(members, now);
+        let members = convert::submission_members(submission, ledger::Limits::V1.group_members_max)?;
+        let now = LogTime::from_unix_millis(self.inner.clock.unix_millis());
+        let mut state = self.inner.state();
+        let decisions = state.submit(members, now);
         // publish under the state lock, so that concurrent submissions cannot decrease the batch number
-        self.core.applied.send_replace(state.head().batch);
-        Ok(answers)
+        self.inner.applied_batch.send_replace(state.head().batch);
+        Ok(decisions)
     }
 }
 
 impl LocalLedgerInner {
     /// Checks that the state satisfies the requested consistency. There are no replicas, so a read is stale only if it
     /// requires a log size that has not been reached.
-    fn expect_fresh(&self, wire: Option<&wire::Consistency>) -> Result<(), Problem> {
+    fn check_consistency(&self, wire: Option<&wire::Consistency>) -> Result<(), Problem> {
         match Consistency::of(wire)? {
             Consistency::AtLeast(size) if size > self.state().head().size => {
                 Err(Problem::new(ProblemKind::StaleRead, format!("fewer than {size} transactions")))
@@ -275,33 +278,33 @@ impl LocalLedgerInner {
         }
     }
 
-    fn sign(&self, head: Head) -> SignedHead {
+    fn sign_head(&self, head: Head) -> SignedHead {
         SignedHead { head, signatures: vec![head.sign(&self.node_key)] }
     }
 }
 
 impl LedgerApi for LocalNode {
     fn addressed(&self, ledger: Addressee) -> Option<Arc<dyn LedgerApi>> {
-        let (core, submissions) = (Arc::clone(&self.core), Arc::clone(&self.submissions));
-        Some(Arc::new(Self { core, submissions, up: self.up.clone(), addressee: Some(ledger) }))
+        let (inner, submissions) = (Arc::clone(&self.inner), Arc::clone(&self.submissions));
+        Some(Arc::new(Self { inner, submissions, is_running: self.is_running.clone(), addressee: Some(ledger) }))
     }
 
     fn submit(&self, request: wire::SubmitRequest) -> BoxFuture<'static, Result<wire::SubmitResponse, Problem>> {
-        let up = self.expect_up();
+        let availability = self.ensure_available();
         let submissions = Arc::clone(&self.submissions);
         async move {
-            up?;
+            availability?;
             submissions.execute(request).await
         }
         .boxed()
     }
 
     fn submit_batches(&self) -> BoxFuture<'static, Result<BatchStream, Problem>> {
-        let up = self.expect_up();
+        let availability = self.ensure_available();
         let submissions = Arc::clone(&self.submissions);
         let disconnected = self.disconnected();
         async move {
-            up?;
+            availability?;
             let (outgoing, mut requests) = mpsc::channel(PIPELINE_MESSAGES_MAX);
             let (results, incoming) = mpsc::channel(PIPELINE_MESSAGES_MAX);
             seams::tasks::spawn(async move {
@@ -309,7 +312,7 @@ impl LedgerApi for LocalNode {
                 tokio::select! {
                     biased;
                     () = disconnected => drop(results.send(Err(connection_reset())).await),
-                    () = submissions.serve(&mut requests, &results) => {}
+                    () = submissions.serve_pipeline(&mut requests, &results) => {}
                 }
             });
             Ok(BatchStream { outgoing, incoming: ReceiverStream::new(incoming).boxed() })
@@ -321,17 +324,15 @@ impl LedgerApi for LocalNode {
         &self,
         request: wire::GetTransactionRequest,
     ) -> BoxFuture<'static, Result<wire::TransactionStatus, Problem>> {
-        self.answer(|core| {
-            core.expect_fresh(request.consistency.as_ref())?;
-            check_credentials(core, &request.passes)?;
+        self.respond(|inner| {
+            inner.check_consistency(request.consistency.as_ref())?;
+            check_credentials(inner, &request.passes)?;
             let transaction = convert::identifier("transaction", &request.transaction)?;
-            let state = core.state();
+            let state = inner.state();
             let sequenced = state.record(&transaction);
             let body = state.body(&transaction).filter(|_| request.with_body && sequenced.is_some());
-            Ok(
-                (&TransactionStatus { sequenced, body, head: state.head(), forgotten_until: state.forgotten_until() })
-                    .into(),
-            )
+            Ok((&TransactionStatus { sequenced, body, head: state.head(), forgotten_until: state.pruned_until() })
+                .into())
         })
     }
 
@@ -339,12 +340,12 @@ impl LedgerApi for LocalNode {
         &self,
         request: wire::GetReceiptRequest,
     ) -> BoxFuture<'static, Result<wire::GetReceiptResponse, Problem>> {
-        self.answer(|core| {
+        self.respond(|inner| {
             let transaction: ledger::TransactionId = convert::identifier("transaction", &request.transaction)?;
-            let state = core.state();
-            let head = core.sign(state.head());
+            let state = inner.state();
+            let head = inner.sign_head(state.head());
             let found = state.record(&transaction).and_then(|(record, _)| {
-                let inclusion = state.inclusion(record.sequence)?;
+                let inclusion = state.inclusion_proof(record.sequence)?;
                 Some(Receipt { record, inclusion, head })
             });
             let receipt = found.ok_or_else(|| Problem::not_found("transaction", transaction.to_string()))?;
@@ -353,9 +354,9 @@ impl LedgerApi for LocalNode {
     }
 
     fn get_head(&self, request: wire::GetHeadRequest) -> BoxFuture<'static, Result<wire::GetHeadResponse, Problem>> {
-        self.answer(|core| {
-            core.expect_fresh(request.consistency.as_ref())?;
-            Ok(wire::GetHeadResponse { signed_head: canonical_bytes(&core.sign(core.state().head())).into() })
+        self.respond(|inner| {
+            inner.check_consistency(request.consistency.as_ref())?;
+            Ok(wire::GetHeadResponse { signed_head: canonical_bytes(&inner.sign_head(inner.state().head())).into() })
         })
     }
 
@@ -363,14 +364,14 @@ impl LedgerApi for LocalNode {
         &self,
         request: wire::GetConsistencyRequest,
     ) -> BoxFuture<'static, Result<wire::GetConsistencyResponse, Problem>> {
-        self.answer(|core| {
-            let state = core.state();
+        self.respond(|inner| {
+            let state = inner.state();
             let (old_size, new_size) = (request.old_size, request.new_size);
-            if (1..state.proved_from.get()).contains(&old_size) {
+            if (1..state.provable_size_min.get()).contains(&old_size) {
                 return Err(Problem::position_unavailable(state.earliest_batch()));
             }
             let unknown = || Problem::bad_request("new_size", "beyond the log, or before old_size");
-            let proof = state.consistency(old_size, new_size).ok_or_else(unknown)?;
+            let proof = state.consistency_proof(old_size, new_size).ok_or_else(unknown)?;
             let root = |size| state.root_at(size).map(|root| Bytes::copy_from_slice(root.as_bytes()));
             Ok(wire::GetConsistencyResponse {
                 proof: proof.iter().map(|hash| Bytes::copy_from_slice(hash.as_bytes())).collect(),
@@ -384,18 +385,18 @@ impl LedgerApi for LocalNode {
         &self,
         request: wire::ListHoldingsRequest,
     ) -> BoxFuture<'static, Result<wire::ListHoldingsResponse, Problem>> {
-        self.answer(|core| {
-            core.expect_fresh(request.consistency.as_ref())?;
-            check_credentials(core, &request.passes)?;
+        self.respond(|inner| {
+            inner.check_consistency(request.consistency.as_ref())?;
+            check_credentials(inner, &request.passes)?;
             let owner = convert::identifier("owner", &request.owner)?;
             let after = match request.after.as_ref() {
                 [] => None,
                 bytes => Some(convert::identifier("after", bytes)?),
             };
             let limit = page_size(request.limit, PAGE_OUTPUTS_MAX);
-            let state = core.state();
-            let (outputs, more) = state.holdings(&owner, after, limit);
-            let last = outputs.last().filter(|_| more);
+            let state = inner.state();
+            let (outputs, has_more) = state.holdings(&owner, after, limit);
+            let last = outputs.last().filter(|_| has_more);
             let next = last.map(|output| Bytes::copy_from_slice(output.id.as_bytes()));
             Ok((&Holdings { outputs, head: state.head(), next }).into())
         })
@@ -405,11 +406,11 @@ impl LedgerApi for LocalNode {
         &self,
         request: wire::ListProposalsRequest,
     ) -> BoxFuture<'static, Result<wire::ListProposalsResponse, Problem>> {
-        self.answer(|core| {
-            core.expect_fresh(request.consistency.as_ref())?;
-            let state = core.state();
+        self.respond(|inner| {
+            inner.check_consistency(request.consistency.as_ref())?;
+            let state = inner.state();
             let (mut settled_by, mut refund) = (None, None);
-            let (proposals, more) = if request.terms.is_empty() {
+            let (proposals, has_more) = if request.terms.is_empty() {
                 let party = convert::identifier("party", &request.party)?;
                 let after = match request.after.as_ref() {
                     [] => None,
@@ -418,12 +419,12 @@ impl LedgerApi for LocalNode {
                 let limit = page_size(request.limit, PAGE_PROPOSALS_MAX);
                 state.proposals(after, limit, |terms| terms.names(&party))
             } else {
-                let name: TermsId = convert::identifier("terms", &request.terms)?;
-                settled_by = state.settled.get(&name).copied();
-                refund = state.refunds.get(&name).copied();
-                state.proposals(None, 1, |terms| terms.id() == name)
+                let terms_id: TermsId = convert::identifier("terms", &request.terms)?;
+                settled_by = state.settled_terms.get(&terms_id).copied();
+                refund = state.refunds.get(&terms_id).copied();
+                state.proposals(None, 1, |terms| terms.id() == terms_id)
             };
-            let next = proposals.last().filter(|_| more).map(|last| last.terms.id());
+            let next = proposals.last().filter(|_| has_more).map(|last| last.terms.id());
             Ok((&Proposals { proposals, head: state.head(), next, settled_by, refund }).into())
         })
     }
@@ -435,7 +436,7 @@ impl LedgerApi for LocalNode {
             let is_empty = update.created.is_empty() && update.consumed.is_empty() && update.proposals.is_empty();
             (parties.is_empty() || !is_empty || (with_progress && is_newest)).then(|| (&update).into())
         };
-        ready(watch(self, from_batch, &parties, render)).boxed()
+        ready(watch_batches(self, from_batch, &parties, render)).boxed()
     }
 
     fn watch_events(&self, request: wire::WatchEventsRequest) -> BoxFuture<'static, Result<EventStream, Problem>> {
@@ -443,8 +444,8 @@ impl LedgerApi for LocalNode {
             let events = state.events(batch, parties, request.with_unattributed)?;
             (!events.events.is_empty() || is_newest).then(|| (&events).into())
         };
-        let checked = check_credentials(&self.core, &request.passes);
-        ready(checked.and_then(|()| watch(self, request.from_batch, &request.parties, render))).boxed()
+        let checked = check_credentials(&self.inner, &request.passes);
+        ready(checked.and_then(|()| watch_batches(self, request.from_batch, &request.parties, render))).boxed()
     }
 
     fn watch_changes(&self, request: wire::WatchEventsRequest) -> BoxFuture<'static, Result<ChangeStream, Problem>> {
@@ -452,14 +453,14 @@ impl LedgerApi for LocalNode {
             let changes = state.changes(batch, parties, request.with_unattributed)?;
             (!changes.events.is_empty() || is_newest).then(|| (&changes).into())
         };
-        let checked = check_credentials(&self.core, &request.passes);
-        ready(checked.and_then(|()| watch(self, request.from_batch, &request.parties, render))).boxed()
+        let checked = check_credentials(&self.inner, &request.passes);
+        ready(checked.and_then(|()| watch_batches(self, request.from_batch, &request.parties, render))).boxed()
     }
 
     fn get_balances(&self, request: wire::GetBalancesRequest) -> BoxFuture<'static, Result<wire::Balances, Problem>> {
-        self.answer(|core| {
-            check_credentials(core, &request.passes)?;
-            let (owner, state) = (convert::identifier("owner", &request.owner)?, core.state());
+        self.respond(|inner| {
+            check_credentials(inner, &request.passes)?;
+            let (owner, state) = (convert::identifier("owner", &request.owner)?, inner.state());
             let asset = request.asset.as_ref().map(|asset| convert::asset(Some(asset))).transpose()?;
             let assets = sum_outputs(
                 &state.holdings(&owner, None, usize::MAX).0,
@@ -474,16 +475,16 @@ impl LedgerApi for LocalNode {
         &self,
         request: wire::FindPositionRequest,
     ) -> BoxFuture<'static, Result<wire::LogPosition, Problem>> {
-        self.answer(|core| core.state().position(request).map(Into::into))
+        self.respond(|inner| inner.state().position(request).map(Into::into))
     }
 
     fn get_references(
         &self,
         request: wire::GetReferencesRequest,
     ) -> BoxFuture<'static, Result<wire::ReferenceStatuses, Problem>> {
-        self.answer(|core| {
+        self.respond(|inner| {
             let status = |named| {
-                convert::reference(named).map(|(party, it)| (&core.state().reference_status(&party, &it)).into())
+                convert::reference(named).map(|(party, it)| (&inner.state().reference_status(&party, &it)).into())
             };
             Ok(wire::ReferenceStatuses { statuses: request.references.iter().map(status).collect::<Result<_, _>>()? })
         })
@@ -493,11 +494,11 @@ impl LedgerApi for LocalNode {
         &self,
         request: wire::FindReferenceRequest,
     ) -> BoxFuture<'static, Result<wire::FindReferenceResponse, Problem>> {
-        self.answer(|core| {
-            core.expect_fresh(request.consistency.as_ref())?;
+        self.respond(|inner| {
+            inner.check_consistency(request.consistency.as_ref())?;
             let party = convert::identifier("party", &request.party)?;
-            let reference = convert::parsed("reference", &request.reference)?;
-            let found = core.state().reference_status(&party, &reference).found;
+            let reference = convert::parse_field("reference", &request.reference)?;
+            let found = inner.state().reference_status(&party, &reference).found;
             let found = found.map(|(event, head)| (&BatchEvents { head, events: vec![event] }).into());
             Ok(wire::FindReferenceResponse { found })
         })
@@ -507,25 +508,25 @@ impl LedgerApi for LocalNode {
         &self,
         request: wire::FindReferenceRequest,
     ) -> BoxFuture<'static, Result<wire::ReferenceStatus, Problem>> {
-        self.answer(|core| {
-            core.expect_fresh(request.consistency.as_ref())?;
-            let state = core.state();
+        self.respond(|inner| {
+            inner.check_consistency(request.consistency.as_ref())?;
+            let state = inner.state();
             let status = if !request.terms.is_empty() {
                 state.proposal_reference(convert::identifier("terms", &request.terms)?)
             } else if request.party.is_empty() && request.reference.is_empty() {
                 state.absent_reference()
             } else {
                 let party = convert::identifier("party", &request.party)?;
-                state.reference_status(&party, &convert::parsed("reference", &request.reference)?)
+                state.reference_status(&party, &convert::parse_field("reference", &request.reference)?)
             };
             Ok((&status).into())
         })
     }
 
     fn get_asset(&self, request: wire::GetAssetRequest) -> BoxFuture<'static, Result<wire::GetAssetResponse, Problem>> {
-        self.answer(|core| {
-            core.expect_fresh(request.consistency.as_ref())?;
-            Ok(core.state().asset_status(&convert::asset(request.asset.as_ref())?).description.into())
+        self.respond(|inner| {
+            inner.check_consistency(request.consistency.as_ref())?;
+            Ok(inner.state().asset_status(&convert::asset(request.asset.as_ref())?).description.into())
         })
     }
 
@@ -533,9 +534,9 @@ impl LedgerApi for LocalNode {
         &self,
         request: wire::GetAssetRequest,
     ) -> BoxFuture<'static, Result<wire::AssetStatus, Problem>> {
-        self.answer(|core| {
-            core.expect_fresh(request.consistency.as_ref())?;
-            Ok(core.state().asset_status(&convert::asset(request.asset.as_ref())?).into())
+        self.respond(|inner| {
+            inner.check_consistency(request.consistency.as_ref())?;
+            Ok(inner.state().asset_status(&convert::asset(request.asset.as_ref())?).into())
         })
     }
 
@@ -543,11 +544,11 @@ impl LedgerApi for LocalNode {
         &self,
         request: wire::GetAssetRequest,
     ) -> BoxFuture<'static, Result<wire::GetSignedDescriptionResponse, Problem>> {
-        self.answer(|core| {
-            let status = core.state().asset_status(&convert::asset(request.asset.as_ref())?);
-            let signed = status.described_at.zip(status.description).map(|(place, found)| {
-                let first = FirstDescription::new(core.identity.cluster, core.identity.group, place, found);
-                let signatures = vec![first.sign(&core.node_key)];
+        self.respond(|inner| {
+            let status = inner.state().asset_status(&convert::asset(request.asset.as_ref())?);
+            let signed = status.described_at.zip(status.description).map(|(log_position, found)| {
+                let first = FirstDescription::new(inner.identity.cluster, inner.identity.group, log_position, found);
+                let signatures = vec![first.sign(&inner.node_key)];
                 canonical_bytes(&SignedDescription::new(first, signatures))
             });
             Ok(wire::GetSignedDescriptionResponse { description: signed.unwrap_or_default().into() })
@@ -558,9 +559,9 @@ impl LedgerApi for LocalNode {
         &self,
         request: wire::GetPoliciesRequest,
     ) -> BoxFuture<'static, Result<wire::GetPoliciesResponse, Problem>> {
-        self.answer(|core| {
-            core.expect_fresh(request.consistency.as_ref())?;
-            let (parties, state) = (convert::parties("parties", &request.parties)?, core.state());
+        self.respond(|inner| {
+            inner.check_consistency(request.consistency.as_ref())?;
+            let (parties, state) = (convert::parties("parties", &request.parties)?, inner.state());
             let encoded =
                 |party| state.policies.states.get(party).map(|it| canonical_bytes(&**it)).unwrap_or_default().into();
             Ok(wire::GetPoliciesResponse {
@@ -575,9 +576,9 @@ impl LedgerApi for LocalNode {
         &self,
         request: wire::ListPolicyChangesRequest,
     ) -> BoxFuture<'static, Result<wire::ListPolicyChangesResponse, Problem>> {
-        self.answer(|core| {
-            core.expect_fresh(request.consistency.as_ref())?;
-            let (party, state) = (convert::identifier("party", &request.party)?, core.state());
+        self.respond(|inner| {
+            inner.check_consistency(request.consistency.as_ref())?;
+            let (party, state) = (convert::identifier("party", &request.party)?, inner.state());
             let mut later = state.policy_records(party).filter(|record| record.state.revision > request.after_revision);
             let records = later.by_ref().take(PAGE_CHANGES_MAX).map(|record| canonical_bytes(record).into()).collect();
             Ok(wire::ListPolicyChangesResponse { records, more: later.next().is_some() })
@@ -588,13 +589,13 @@ impl LedgerApi for LocalNode {
         &self,
         request: wire::GetPolicyStatementRequest,
     ) -> BoxFuture<'static, Result<wire::GetPolicyStatementResponse, Problem>> {
-        self.answer(|core| {
+        self.respond(|inner| {
             let (party, sequence) = (convert::identifier("party", &request.party)?, Sequence::new(request.sequence));
-            if sequence >= core.state().head().size {
+            if sequence >= inner.state().head().size {
                 return Err(Problem::bad_request("sequence", "beyond the log"));
             }
-            let signed = core.state().policy_statement(party, sequence).map(|statement| {
-                let signatures = vec![statement.sign(&core.node_key)];
+            let signed = inner.state().policy_statement(party, sequence).map(|statement| {
+                let signatures = vec![statement.sign(&inner.node_key)];
                 canonical_bytes(&SignedPolicyStatement::new(statement, signatures))
             });
             Ok(wire::GetPolicyStatementResponse { statement: signed.unwrap_or_default().into() })
@@ -602,8 +603,8 @@ impl LedgerApi for LocalNode {
     }
 
     fn get_cluster(&self, _request: wire::GetClusterRequest) -> BoxFuture<'static, Result<wire::ClusterInfo, Problem>> {
-        self.answer(|core| {
-            let key = core.node_key.party();
+        self.respond(|inner| {
+            let key = inner.node_key.party();
             let member = convert::Member {
                 node: 1,
                 address: "in-process:0".to_owned(),
@@ -611,39 +612,39 @@ impl LedgerApi for LocalNode {
                 key: Some(key),
                 http_address: None,
             };
-            let limits = ledger::Limits { validity_ms_max: core.state().validity_ms_max, ..ledger::Limits::V1 };
+            let limits = ledger::Limits { validity_ms_max: inner.state().validity_ms_max, ..ledger::Limits::V1 };
             Ok(wire::ClusterInfo {
                 is_private: false,
-                cluster: Bytes::copy_from_slice(core.identity.cluster.as_bytes()),
-                cluster_name: core.name.clone(),
-                group: u32::from(core.identity.group),
+                cluster: Bytes::copy_from_slice(inner.identity.cluster.as_bytes()),
+                cluster_name: inner.name.clone(),
+                group: u32::from(inner.identity.group),
                 protocol_version: u32::from(ledger::protocol::Protocol::NEWEST.number()),
                 node: 1,
                 leader: 1,
                 members: vec![(&member).into()],
                 limits: Some(convert::limits_to_wire(&limits)),
-                log_time_ms: core.clock.unix_millis(),
-                incarnation: core.state().incarnation.iter().flatten().copied().collect(),
+                log_time_ms: inner.clock.unix_millis(),
+                incarnation: inner.state().incarnation.iter().flatten().copied().collect(),
                 ..wire::ClusterInfo::default()
             })
         })
     }
 }
 
-fn check_credentials(core: &LocalLedgerInner, passes: &[Bytes]) -> Result<(), Problem> {
-    let Some(blocked) = core.blocked_readers.borrow().clone() else { return Ok(()) };
-    if passes.is_empty() {
-        return Err(CredentialRefusal::Needed.problem("the ledger is private"));
+fn check_credentials(inner: &LocalLedgerInner, credentials: &[Bytes]) -> Result<(), Problem> {
+    let Some(blocked) = inner.blocked_readers.borrow().clone() else { return Ok(()) };
+    if credentials.is_empty() {
+        return Err(CredentialRefusal::Needed.into_problem("the ledger is private"));
     }
-    for bytes in passes {
-        let credential =
-            ReadCredential::decode(bytes).map_err(|fault| CredentialRefusal::Invalid.problem(fault.to_string()))?;
+    for bytes in credentials {
+        let credential = ReadCredential::decode(bytes)
+            .map_err(|fault| CredentialRefusal::Invalid.into_problem(fault.to_string()))?;
         let party = credential.content.party;
         if blocked.contains(&party) {
-            return Err(party_is_blocked(&party));
+            return Err(blocked_party_problem(&party));
         }
-        if !credential.is_current(core.state().policies.states.get(&party).map(|state| &**state)) {
-            return Err(CredentialRefusal::Invalid.problem("the read credential is revoked"));
+        if !credential.is_current(inner.state().policies.states.get(&party).map(|state| &**state)) {
+            return Err(CredentialRefusal::Invalid.into_problem("the read credential is revoked"));
         }
     }
     Ok(())
@@ -656,16 +657,16 @@ fn page_size(limit: u32, size_max: usize) -> usize {
 
 /// Streams one message per batch, starting at `from_batch`, until the node stops. `render` receives the state, the
 /// parties, the batch number and whether the batch is the newest, and returns `None` to skip the batch.
-fn watch<T: Send + 'static>(
+fn watch_batches<T: Send + 'static>(
     node: &LocalNode,
     from_batch: u64,
     parties: &[Bytes],
     render: impl Fn(&LocalLedgerState, &[Party], u64, bool) -> Option<T> + Send + Sync + 'static,
 ) -> Result<BoxStream<'static, Result<T, Problem>>, Problem> {
     let disconnected = node.disconnected();
-    node.expect_up()?;
+    node.ensure_available()?;
     let parties = convert::parties("parties", parties)?;
-    let state = node.core.state();
+    let state = node.inner.state();
     let next = if from_batch == 0 { state.head().batch.saturating_add(1) } else { from_batch };
     if next < state.earliest_batch() {
         return Err(Problem::position_unavailable(state.earliest_batch()));
@@ -675,13 +676,13 @@ fn watch<T: Send + 'static>(
         return Err(Problem { message, ..Problem::position_unavailable(state.earliest_batch()) });
     }
     drop(state);
-    let batches = stream::unfold((next, node.core.applied.subscribe()), |(next, mut applied)| async move {
+    let batches = stream::unfold((next, node.inner.applied_batch.subscribe()), |(next, mut applied)| async move {
         let newest = *applied.wait_for(|batch| *batch >= next).await.ok()?;
         Some(((next, next == newest), (next.saturating_add(1), applied)))
     });
-    let core = Arc::clone(&node.core);
+    let inner = Arc::clone(&node.inner);
     let messages = batches.filter_map(move |(batch, is_newest)| {
-        let state = core.state();
+        let state = inner.state();
         if batch < state.earliest_batch() {
             return ready(Some(Err(Problem::position_unavailable(state.earliest_batch()))));
         }

@@ -14,11 +14,11 @@ impl LocalLedgerState {
 
     pub(super) fn reference_status(&self, party: &Party, reference: &SettlementReference) -> ReferenceStatus {
         let mut status = self.absent_reference();
-        if let Some(transaction) = self.settled.get(&NoteId::of_reference(party, reference).index_key()) {
+        if let Some(transaction) = self.settled_terms.get(&NoteId::of_reference(party, reference).index_key()) {
             status.found = self.retained_event(transaction, |event| event.has_reference(party, reference));
         }
         let proposal = status.found.as_ref().filter(|(event, _)| event.kind == EventKind::Proposed);
-        status.ended = proposal.and_then(|(event, _)| self.end_of(event.terms?));
+        status.ended = proposal.and_then(|(event, _)| self.closing_event(event.terms?));
         status
     }
 
@@ -36,8 +36,8 @@ impl LocalLedgerState {
 
     /// Returns the event that settled or refunded a proposal, or `None` if the proposal is still open or the event was
     /// pruned.
-    fn end_of(&self, terms: TermsId) -> Option<(SettlementEvent, Head)> {
-        if let Some(transaction) = self.settled.get(&terms) {
+    fn closing_event(&self, terms: TermsId) -> Option<(SettlementEvent, Head)> {
+        if let Some(transaction) = self.settled_terms.get(&terms) {
             return self.retained_event(transaction, |it| it.kind == EventKind::Settled && it.terms == Some(terms));
         }
         let refund = self.refunds.get(&terms).filter(|_| self.open_proposal(terms).is_none())?;
@@ -51,9 +51,9 @@ impl LocalLedgerState {
     fn retained_event(
         &self,
         transaction: &TransactionId,
-        wanted: impl Fn(&SettlementEvent) -> bool,
+        predicate: impl Fn(&SettlementEvent) -> bool,
     ) -> Option<(SettlementEvent, Head)> {
         let retained = self.retained_events.get(transaction)?;
-        Some((retained.events.iter().rfind(|event| wanted(event))?.clone(), retained.head))
+        Some((retained.events.iter().rfind(|event| predicate(event))?.clone(), retained.head))
     }
 }

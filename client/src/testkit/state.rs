@@ -8,7 +8,7 @@ use ledger::apply::{
     AdmittedBundle, BatchContext, BatchEffects, DecodedBundle, MemberResult, PolicyRefusal, PolicyTable,
     apply_with_policies,
 };
-use ledger::books::changes_of;
+use ledger::books::derive_change_events;
 use ledger::bundle::BundleBuilder;
 use ledger::certificate::{Attested, ValidatorSet, VerdictBitmap};
 use ledger::check::{LedgerIdentity, check_submissions};
@@ -40,12 +40,12 @@ use crate::transaction::outputs::allocations_of;
 #[derive(Debug, Clone)]
 pub(super) struct LocalLedgerState {
     identity: LedgerIdentity,
-    validator: SigningKey,
-    live: BTreeMap<OutputId, LiveOutput>,
+    validator_key: SigningKey,
+    unspent: BTreeMap<OutputId, LiveOutput>,
     spent: BTreeMap<OutputId, TransactionId>,
     records: Vec<OutcomeRecord>,
     /// The transaction that settled each of the terms.
-    pub(super) settled: BTreeMap<TermsId, TransactionId>,
+    pub(super) settled_terms: BTreeMap<TermsId, TransactionId>,
     pub(super) refunds: BTreeMap<TermsId, Refund>,
     /// The first description of each asset, with its log position.
     descriptions: BTreeMap<AssetType, (Sequence, AssetDescription)>,
@@ -53,9 +53,9 @@ pub(super) struct LocalLedgerState {
     first_uses: BTreeMap<AssetType, Sequence>,
     pub(super) validity_ms_max: u64,
     /// Each transaction's log position, and the batch that contains it.
-    places: BTreeMap<TransactionId, (Sequence, u64)>,
+    log_positions: BTreeMap<TransactionId, (Sequence, u64)>,
     bodies: BTreeMap<TransactionId, Bytes>,
-    roots: BTreeMap<Sequence, Hash>,
+    log_roots: BTreeMap<Sequence, Hash>,
     commitments: Commitments,
     /// All terms that were ever proposed.
     terms: BTreeMap<TermsId, Terms>,
@@ -63,9 +63,9 @@ pub(super) struct LocalLedgerState {
     updates: BTreeMap<u64, StoredUpdate>,
     pruned_before: u64,
     /// The smallest non-zero log size from which consistency proofs are still available after pruning.
-    pub(super) proved_from: Sequence,
+    pub(super) provable_size_min: Sequence,
     pub(super) incarnation: Option<[u8; 16]>,
-    forgotten_until: LogTime,
+    pruned_until: LogTime,
     /// The events of each transaction that has any. They are pruned with the references, not with the batches.
     pub(super) retained_events: BTreeMap<TransactionId, BatchEvents>,
     pub(super) pruned_references: Option<ForgottenReferences>,
@@ -79,7 +79,7 @@ struct StoredUpdate {
     update: Update,
     /// For each consumed allocation, the parties to its terms. Their updates include the allocation although they may
     /// not hold it.
-    revealed: BTreeMap<OutputId, BTreeSet<Party>>,
+    allocation_parties: BTreeMap<OutputId, BTreeSet<Party>>,
 }
 
 /// The complete tiles of the log's Merkle tree.
@@ -100,26 +100,26 @@ impl LocalLedgerState {
         let commitments = Commitments::genesis(identity.cluster, identity.group);
         Self {
             identity,
-            validator: SigningKey::from_seed([0xCD; 32]),
-            live: BTreeMap::new(),
+            validator_key: SigningKey::from_seed([0xCD; 32]),
+            unspent: BTreeMap::new(),
             spent: BTreeMap::new(),
             records: Vec::new(),
-            settled: BTreeMap::new(),
+            settled_terms: BTreeMap::new(),
             refunds: BTreeMap::new(),
             descriptions: BTreeMap::new(),
             first_uses: BTreeMap::new(),
             validity_ms_max: Limits::V1.validity_ms_max,
-            places: BTreeMap::new(),
+            log_positions: BTreeMap::new(),
             bodies: BTreeMap::new(),
-            roots: BTreeMap::from([(Sequence::default(), commitments.head().log_root)]),
+            log_roots: BTreeMap::from([(Sequence::default(), commitments.head().log_root)]),
             commitments,
             terms: BTreeMap::new(),
             tiles: Tiles::default(),
             updates: BTreeMap::new(),
             pruned_before: 1,
-            proved_from: Sequence::default(),
+            provable_size_min: Sequence::default(),
             incarnation: None,
-            forgotten_until: LogTime::ZERO,
+            pruned_until: LogTime::ZERO,
             retained_events: BTreeMap::new(),
             pruned_references: None,
             policies: PolicyTable::default(),
@@ -132,8 +132,8 @@ impl LocalLedgerState {
     }
 
     pub(super) fn record(&self, transaction: &TransactionId) -> Option<(OutcomeRecord, u64)> {
-        let (place, batch) = self.places.get(transaction)?;
-        let record = self.records.get(usize::try_from(place.get()).ok()?)?;
+        let (log_position, batch) = self.log_positions.get(transaction)?;
+        let record = self.records.get(usize::try_from(log_position.get()).ok()?)?;
         Some((record.clone(), *batch))
     }
 
@@ -141,12 +141,12 @@ impl LocalLedgerState {
         self.bodies.get(transaction).cloned()
     }
 
-    pub(super) fn inclusion(&self, place: Sequence) -> Option<Vec<Hash>> {
+    pub(super) fn inclusion_proof(&self, log_position: Sequence) -> Option<Vec<Hash>> {
         let log = self.log();
-        log.inclusion_proof(&self.tiles, place.get(), log.size()).ok()
+        log.inclusion_proof(&self.tiles, log_position.get(), log.size()).ok()
     }
 
-    pub(super) fn consistency(&self, old_size: u64, new_size: u64) -> Option<Vec<Hash>> {
+    pub(super) fn consistency_proof(&self, old_size: u64, new_size: u64) -> Option<Vec<Hash>> {
         self.log().consistency_proof(&self.tiles, old_size, new_size).ok()
     }
 
@@ -160,8 +160,8 @@ impl LocalLedgerState {
 
     /// The owner's outputs after `after`, ascending by identifier, and whether there are more.
     pub(super) fn holdings(&self, owner: &Party, after: Option<OutputId>, limit: usize) -> (Vec<LiveOutput>, bool) {
-        let follows = |output: &&LiveOutput| after.is_none_or(|after| output.id > after);
-        let mut owned = self.live.values().filter(|output| output.contract.holder() == *owner).filter(follows);
+        let is_on_page = |output: &&LiveOutput| after.is_none_or(|after| output.id > after);
+        let mut owned = self.unspent.values().filter(|output| output.contract.holder() == *owner).filter(is_on_page);
         let page: Vec<LiveOutput> = owned.by_ref().take(limit).copied().collect();
         (page, owned.next().is_some())
     }
@@ -171,37 +171,38 @@ impl LocalLedgerState {
         &self,
         after: Option<TermsId>,
         limit: usize,
-        wanted: impl Fn(&Terms) -> bool,
+        predicate: impl Fn(&Terms) -> bool,
     ) -> (Vec<Proposal>, bool) {
-        let follows = |(name, terms): &(&TermsId, &Terms)| after.is_none_or(|after| **name > after) && wanted(terms);
-        let locked_to = |name: &TermsId| {
-            let of = |output: &&LiveOutput| matches!(&output.contract, Contract::Allocation(locked) if locked.terms == *name);
-            self.live.values().filter(of).copied().collect::<Vec<_>>()
+        let is_on_page =
+            |(terms_id, terms): &(&TermsId, &Terms)| after.is_none_or(|after| **terms_id > after) && predicate(terms);
+        let locked_to = |terms_id: &TermsId| {
+            let is_locked_to_terms = |output: &&LiveOutput| matches!(&output.contract, Contract::Allocation(allocation) if allocation.terms == *terms_id);
+            self.unspent.values().filter(is_locked_to_terms).copied().collect::<Vec<_>>()
         };
         let open = self
             .terms
             .iter()
-            .filter(follows)
-            .map(|(name, terms)| Proposal { terms: terms.clone(), allocations: locked_to(name) });
+            .filter(is_on_page)
+            .map(|(terms_id, terms)| Proposal { terms: terms.clone(), allocations: locked_to(terms_id) });
         let mut open = open.filter(|proposal| !proposal.allocations.is_empty());
         let page = open.by_ref().take(limit).collect();
         (page, open.next().is_some())
     }
 
-    pub(super) const fn forgotten_until(&self) -> LogTime {
-        self.forgotten_until
+    pub(super) const fn pruned_until(&self) -> LogTime {
+        self.pruned_until
     }
 
     /// Simulates the pruning of one transaction that had expired by `expired_by`.
-    pub(super) fn forget(&mut self, transaction: &TransactionId, expired_by: LogTime) {
-        self.places.remove(transaction);
-        self.forgotten_until = self.forgotten_until.max(expired_by);
+    pub(super) fn prune_transaction(&mut self, transaction: &TransactionId, expired_by: LogTime) {
+        self.log_positions.remove(transaction);
+        self.pruned_until = self.pruned_until.max(expired_by);
         self.retained_events.remove(transaction);
         self.report_pruned_references();
     }
 
     fn report_pruned_references(&mut self) {
-        let pruned = ForgottenReferences::new(self.head().batch, self.forgotten_until);
+        let pruned = ForgottenReferences::new(self.head().batch, self.pruned_until);
         self.pruned_references = (pruned.until > LogTime::ZERO).then_some(pruned);
     }
 
@@ -213,19 +214,20 @@ impl LocalLedgerState {
     pub(super) fn prune_batches(&mut self) {
         let newest = self.head().batch;
         self.prune_before(newest);
-        self.forgotten_until = self.forgotten_until.max(self.head().log_time);
-        self.places.retain(|_, (_, batch)| *batch >= newest);
-        self.proved_from = self.places.values().map(|(place, _)| *place).min().unwrap_or(self.head().size);
+        self.pruned_until = self.pruned_until.max(self.head().log_time);
+        self.log_positions.retain(|_, (_, batch)| *batch >= newest);
+        self.provable_size_min =
+            self.log_positions.values().map(|(log_position, _)| *log_position).min().unwrap_or(self.head().size);
         let newest_size = self.head().size;
-        self.roots.retain(|size, _| [Sequence::default(), newest_size].contains(size));
+        self.log_roots.retain(|size, _| [Sequence::default(), newest_size].contains(size));
     }
 
     pub(super) fn prune_history(&mut self) {
         self.prune_batches();
         self.report_pruned_references();
-        self.retained_events.retain(|transaction, _| self.places.contains_key(transaction));
-        self.settled.retain(|_, by| self.places.contains_key(by));
-        self.refunds.retain(|_, refund| self.places.contains_key(&refund.transaction));
+        self.retained_events.retain(|transaction, _| self.log_positions.contains_key(transaction));
+        self.settled_terms.retain(|_, by| self.log_positions.contains_key(by));
+        self.refunds.retain(|_, refund| self.log_positions.contains_key(&refund.transaction));
     }
 
     pub(super) fn earliest_batch(&self) -> u64 {
@@ -241,11 +243,11 @@ impl LocalLedgerState {
         }
         if !parties.is_empty() {
             let watched = |output: &LiveOutput| parties.contains(&output.contract.holder());
-            let revealed = |id: &OutputId| {
-                stored.revealed.get(id).is_some_and(|named| named.iter().any(|party| parties.contains(party)))
+            let is_visible = |id: &OutputId| {
+                stored.allocation_parties.get(id).is_some_and(|named| named.iter().any(|party| parties.contains(party)))
             };
             update.created.retain(watched);
-            update.consumed.retain(|consumed| watched(&consumed.output) || revealed(&consumed.output.id));
+            update.consumed.retain(|consumed| watched(&consumed.output) || is_visible(&consumed.output.id));
             update.proposals.retain(|proposal| parties.iter().any(|party| proposal.terms.names(party)));
         }
         Some(update)
@@ -255,25 +257,29 @@ impl LocalLedgerState {
     /// not exist yet.
     pub(super) fn events(&self, batch: u64, parties: &[Party], with_unattributed: bool) -> Option<BatchEvents> {
         let BatchChanges { head, events } = self.changes(batch, parties, with_unattributed)?;
-        let stated = events.into_iter().map(|it| it.event).filter(|it| it.terms.is_some() || !it.references.is_empty());
-        Some(BatchEvents { head, events: stated.collect() })
+        let explicit_events =
+            events.into_iter().map(|it| it.event).filter(|it| it.terms.is_some() || !it.references.is_empty());
+        Some(BatchEvents { head, events: explicit_events.collect() })
     }
 
     pub(super) fn changes(&self, batch: u64, parties: &[Party], with_unattributed: bool) -> Option<BatchChanges> {
         let Update { head, records, created, consumed, .. } = &self.updates.get(&batch)?.update;
-        let stated: Vec<_> = records.iter().flat_map(|record| self.events_of(record)).collect();
+        let explicit_events: Vec<_> = records.iter().flat_map(|record| self.events_of(record)).collect();
         // a refund does not contain its terms, so a node finds the counterparties only until the proposal's batch is pruned
-        let terms_of = |(origin, locked): &(Origin, Allocation)| {
-            let is_retained = self.places.get(&origin.transaction).is_some_and(|(_, at)| *at >= self.pruned_before);
-            self.terms.get(&locked.terms).filter(|_| is_retained)
+        let terms_of = |(origin, allocation): &(Origin, Allocation)| {
+            let is_retained =
+                self.log_positions.get(&origin.transaction).is_some_and(|(_, at)| *at >= self.pruned_before);
+            self.terms.get(&allocation.terms).filter(|_| is_retained)
         };
         let (is_watched, mut events) = (|party: &Party| parties.is_empty() || parties.contains(party), Vec::new());
-        for mut it in changes_of(records, created, consumed.iter().map(|it| (it.output, it.spender)), &stated) {
+        for mut it in
+            derive_change_events(records, created, consumed.iter().map(|it| (it.output, it.spender)), &explicit_events)
+        {
             let refunded: Vec<_> =
                 it.event.allocations.iter().filter(|_| it.event.legs.is_empty()).map(terms_of).collect();
             it.add_parties(refunded.iter().flatten().flat_map(|terms| terms.parties()));
             if it.parties.iter().any(is_watched) || (with_unattributed && refunded.contains(&None)) {
-                events.push(it.only_for(is_watched));
+                events.push(it.filter_parties(is_watched));
             }
         }
         Some(BatchChanges { head: *head, events })
@@ -299,12 +305,12 @@ impl LocalLedgerState {
         for bytes in members {
             match ReceivedTransaction::decode(bytes) {
                 Ok(member) => received.push(member),
-                Err(_malformed) => return refusals(members, |_| Rejection::Malformed {}),
+                Err(_malformed) => return reject_all(members, |_| Rejection::Malformed {}),
             }
         }
         let verdicts = check_submissions(&[&received], &self.identity, &Limits::V1).pop().unwrap_or_default();
-        let passed = verdicts.iter().all(Result::is_ok);
-        if !passed {
+        let all_valid = verdicts.iter().all(Result::is_ok);
+        if !all_valid {
             let refused = |(member, verdict): (&ReceivedTransaction, &Result<_, Rejection>)| Answer {
                 transaction: member.id(),
                 decision: Decision::Rejected(verdict.as_ref().err().cloned().unwrap_or(Rejection::GroupIncomplete {})),
@@ -384,47 +390,48 @@ impl LocalLedgerState {
 
     pub(super) fn asset_status(&self, asset: &AssetType) -> AssetStatus {
         let description = self.descriptions.get(asset).cloned();
-        let is_before = |first: &Sequence| description.as_ref().is_none_or(|(place, _)| first <= place);
+        let is_before = |first: &Sequence| description.as_ref().is_none_or(|(log_position, _)| first <= log_position);
         let used_undescribed = self.first_uses.get(asset).is_some_and(is_before);
         AssetStatus::new(description, Some(used_undescribed))
     }
 
     fn validators(&self) -> ValidatorSet {
-        ValidatorSet { epoch: 0, required: 1, keys: [self.validator.party()].into() }
+        ValidatorSet { epoch: 0, required: 1, keys: [self.validator_key.party()].into() }
     }
 
     fn certify(&self, bundle: Vec<u8>, members: usize) -> CertifiedBundle {
         let verdicts = VerdictBitmap::of(&vec![true; members]);
         let attested = Attested { bundle: BundleDigest::of(&bundle), verdicts, epoch: 0 };
-        CertifiedBundle { bundle, certificates: vec![attested.certify(&self.validator)] }
+        CertifiedBundle { bundle, certificates: vec![attested.certify(&self.validator_key)] }
     }
 
     fn commit(&mut self, effects: BatchEffects, log_time: LogTime) {
         self.tiles.0.extend(self.commitments.advance(&effects, log_time, 0));
         let head = self.head();
-        self.roots.insert(head.size, head.log_root);
+        self.log_roots.insert(head.size, head.log_root);
         for consumed in &effects.consumed {
-            self.live.remove(&consumed.output.id);
+            self.unspent.remove(&consumed.output.id);
             if let Some(spender) = effects.records.iter().find(|record| record.sequence == consumed.spender) {
                 self.spent.insert(consumed.output.id, spender.transaction);
             }
         }
-        self.live.extend(effects.created.iter().map(|output| (output.id, *output)));
+        self.unspent.extend(effects.created.iter().map(|output| (output.id, *output)));
         for record in &effects.records {
-            self.places.insert(record.transaction, (record.sequence, head.batch));
+            self.log_positions.insert(record.transaction, (record.sequence, head.batch));
             let events = self.events_of(record);
             if !events.is_empty() {
                 self.retained_events.insert(record.transaction, BatchEvents { head, events });
             }
         }
         self.records.extend(effects.records.iter().cloned());
-        for (terms, place) in &effects.settled {
-            let settled_by = usize::try_from(place.get()).ok().and_then(|place| self.records.get(place));
-            self.settled.extend(settled_by.map(|record| (*terms, record.transaction)));
+        for (terms, log_position) in &effects.settled {
+            let settled_by =
+                usize::try_from(log_position.get()).ok().and_then(|log_position| self.records.get(log_position));
+            self.settled_terms.extend(settled_by.map(|record| (*terms, record.transaction)));
         }
         self.refunds.extend(effects.refunds.iter().copied());
-        for (description, place) in &effects.descriptions {
-            self.descriptions.entry(description.asset).or_insert_with(|| (*place, description.clone()));
+        for (description, log_position) in &effects.descriptions {
+            self.descriptions.entry(description.asset).or_insert_with(|| (*log_position, description.clone()));
         }
         for output in effects.consumed.iter().map(|consumed| &consumed.output).chain(&effects.created) {
             let first = self.first_uses.entry(output.contract.asset()).or_insert(output.place.sequence);
@@ -436,13 +443,15 @@ impl LocalLedgerState {
 
     fn store_update(&mut self, head: Head, effects: BatchEffects) -> StoredUpdate {
         let committed = effects.records.iter().filter(|record| record.outcome.is_committed());
-        let proposals: Vec<Proposal> = committed.flat_map(|record| self.proposed_by(record)).collect();
+        let proposals: Vec<Proposal> = committed.flat_map(|record| self.proposals_in(record)).collect();
         self.terms.extend(proposals.iter().map(|proposal| (proposal.terms.id(), proposal.terms.clone())));
         let named = |consumed: &ledger::apply::ConsumedOutput| match &consumed.output.contract {
-            Contract::Allocation(locked) => Some((consumed.output.id, self.terms.get(&locked.terms)?.parties())),
+            Contract::Allocation(allocation) => {
+                Some((consumed.output.id, self.terms.get(&allocation.terms)?.parties()))
+            }
             Contract::Position(_) | Contract::Grant(_) => None,
         };
-        let revealed = effects.consumed.iter().filter_map(named).collect();
+        let allocation_parties = effects.consumed.iter().filter_map(named).collect();
         let consumed =
             |consumed: &ledger::apply::ConsumedOutput| Consumed { output: consumed.output, spender: consumed.spender };
         let update = Update {
@@ -452,10 +461,10 @@ impl LocalLedgerState {
             records: effects.records,
             proposals,
         };
-        StoredUpdate { update, revealed }
+        StoredUpdate { update, allocation_parties }
     }
 
-    fn proposed_by(&self, record: &OutcomeRecord) -> Vec<Proposal> {
+    fn proposals_in(&self, record: &OutcomeRecord) -> Vec<Proposal> {
         let bytes = self.bodies.get(&record.transaction);
         let Some(received) = bytes.and_then(|bytes| ReceivedTransaction::decode(bytes).ok()) else { return Vec::new() };
         let body = &received.transaction().body;
@@ -467,18 +476,18 @@ impl LocalLedgerState {
     }
 }
 
-fn refusals(members: &[Bytes], rejection: impl Fn(usize) -> Rejection) -> Vec<Answer> {
-    let answer = |(position, bytes): (usize, &Bytes)| Answer {
+fn reject_all(members: &[Bytes], rejection: impl Fn(usize) -> Rejection) -> Vec<Answer> {
+    let to_result = |(position, bytes): (usize, &Bytes)| Answer {
         transaction: ReceivedTransaction::decode(bytes)
             .map_or(TransactionId::from_bytes([0; 32]), |member| member.id()),
         decision: Decision::Rejected(rejection(position)),
     };
-    members.iter().enumerate().map(answer).collect()
+    members.iter().enumerate().map(to_result).collect()
 }
 
 impl LedgerView for LocalLedgerState {
     fn live(&self, id: &OutputId) -> Result<Option<Place>, ViewFault> {
-        Ok(self.live.get(id).map(|output| output.place))
+        Ok(self.unspent.get(id).map(|output| output.place))
     }
 
     fn spender(&self, id: &OutputId, _origin: &Origin) -> Result<Option<TransactionId>, ViewFault> {
@@ -490,18 +499,20 @@ impl LedgerView for LocalLedgerState {
     }
 
     fn first_settled(&self, terms: &[(TermsId, Sequence)]) -> Result<Option<(TermsId, TransactionId)>, ViewFault> {
-        Ok(terms.iter().filter_map(|(terms, _)| Some((*terms, *self.settled.get(terms)?))).min())
+        Ok(terms.iter().filter_map(|(terms, _)| Some((*terms, *self.settled_terms.get(terms)?))).min())
     }
 
     fn log_root_at(&self, size: Sequence) -> Result<Option<Hash>, ViewFault> {
-        Ok(self.roots.get(&size).copied())
+        Ok(self.log_roots.get(&size).copied())
     }
 
     fn positions(&self, owner: &Party, asset: &AssetType, limit: usize) -> Result<Vec<LiveOutput>, ViewFault> {
-        let wanted = |output: &&LiveOutput| match &output.contract {
-            Contract::Position(held) => held.owner == *owner && held.asset == *asset && held.quantity.is_positive(),
+        let predicate = |output: &&LiveOutput| match &output.contract {
+            Contract::Position(position) => {
+                position.owner == *owner && position.asset == *asset && position.quantity.is_positive()
+            }
             Contract::Grant(_) | Contract::Allocation(_) => false,
         };
-        Ok(self.live.values().filter(wanted).take(limit).copied().collect())
+        Ok(self.unspent.values().filter(predicate).take(limit).copied().collect())
     }
 }

@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 
 use ledger::{AssetType, Party, Symbol};
 
-use crate::transaction::text::{doubtful_character, quoted_text};
+use crate::transaction::text::{find_disallowed_character, quoted_text};
 use file::BookSource;
 
 /// Names of parties and assets. A party may have several names.
@@ -30,14 +30,14 @@ pub struct AddressBook {
     /// Each name and its party, indexed by the name's comparison key.
     parties: BTreeMap<String, (String, Party)>,
     /// The display name of each party, which is the first name that it was given.
-    names: BTreeMap<Party, String>,
+    display_names: BTreeMap<Party, String>,
     issuers: BTreeMap<Symbol, Party>,
     source: BookSource,
 }
 
 impl PartialEq for AddressBook {
     fn eq(&self, other: &Self) -> bool {
-        (&self.parties, &self.names, &self.issuers) == (&other.parties, &other.names, &other.issuers)
+        (&self.parties, &self.display_names, &self.issuers) == (&other.parties, &other.display_names, &other.issuers)
     }
 }
 
@@ -47,7 +47,7 @@ impl Eq for AddressBook {}
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NameFault {
     /// The text is not a valid name.
-    #[error("{} is not a valid name: {}", quoted_text(.0), name_rule(.0))]
+    #[error("{} is not a valid name: {}", quoted_text(.0), explain_invalid_name(.0))]
     Syntax(String),
     /// The book has no such name.
     #[error(
@@ -97,7 +97,7 @@ impl AddressBook {
     pub fn extended_by(self, path: &Path) -> Result<Self, AddressBookFault> {
         let fault = |reason: String| AddressBookFault { path: path.to_owned(), reason };
         let text = match seams::files::read_text(path) {
-            Err(absent) if absent.kind() == io::ErrorKind::NotFound => String::new(),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
             text => text.map_err(|other| fault(other.to_string()))?,
         };
         let mut book = self.parse(&text).map_err(fault)?;
@@ -117,7 +117,7 @@ impl AddressBook {
             let converted = |_not_utf8| seams::files::read_text(path).map(|text| format!("\u{feff}{text}"));
             let text = String::from_utf8(old.to_vec()).or_else(converted);
             let text = if is_source { text? } else { text.unwrap_or_default() };
-            self.written_into(&text, is_source).map(String::into_bytes).map_err(io::Error::other)
+            self.merge_into(&text, is_source).map(String::into_bytes).map_err(io::Error::other)
         };
         seams::files::edit(path, 0o666, edit)
             .map_err(|fault| AddressBookFault { path: path.to_owned(), reason: fault.to_string() })
@@ -129,7 +129,7 @@ impl AddressBook {
     /// # Errors
     /// If the text is not a valid name.
     pub fn valid_name(text: &str) -> Result<String, NameFault> {
-        name::kept(text).ok_or_else(|| NameFault::Syntax(text.chars().take(160).collect()))
+        name::normalise(text).ok_or_else(|| NameFault::Syntax(text.chars().take(160).collect()))
     }
 
     /// Returns the comparison key of a name. All spellings of a name have the same key, except for the two forms of a
@@ -138,14 +138,14 @@ impl AddressBook {
     /// # Errors
     /// If the text is not a valid name.
     pub fn name_key(text: &str) -> Result<String, NameFault> {
-        Self::valid_name(text).map(|name| name::key(&name))
+        Self::valid_name(text).map(|name| name::comparison_key(&name))
     }
 
     /// Returns whether two strings are valid spellings of the same name.
     #[must_use]
-    pub fn is_same_name(one: &str, other: &str) -> bool {
-        let (Ok(one), Ok(other)) = (Self::name_key(one), Self::name_key(other)) else { return false };
-        one == other || name::other_bic(&one) == Some(other)
+    pub fn is_same_name(first: &str, second: &str) -> bool {
+        let (Ok(first), Ok(second)) = (Self::name_key(first), Self::name_key(second)) else { return false };
+        first == second || name::alternative_bic(&first) == Some(second)
     }
 
     /// Adds a name for a party. An existing name is never reassigned, because that would redirect payments.
@@ -161,11 +161,11 @@ impl AddressBook {
     }
 
     fn insert(&mut self, name: String, party: Party) -> Result<(), NameFault> {
-        let (name, known) = self.parties.entry(name::key(&name)).or_insert((name, party));
+        let (name, known) = self.parties.entry(name::comparison_key(&name)).or_insert((name, party));
         if *known != party {
             return Err(NameFault::Taken(name.clone(), known.address()));
         }
-        self.names.entry(party).or_insert_with(|| name.clone());
+        self.display_names.entry(party).or_insert_with(|| name.clone());
         Ok(())
     }
 
@@ -173,7 +173,7 @@ impl AddressBook {
     #[must_use]
     pub fn entry(&self, name: &str) -> Option<(&str, Party)> {
         let key = Self::name_key(name).ok()?;
-        let found = self.parties.get(&key).or_else(|| self.parties.get(&name::other_bic(&key)?));
+        let found = self.parties.get(&key).or_else(|| self.parties.get(&name::alternative_bic(&key)?));
         found.map(|(name, party)| (name.as_str(), *party))
     }
 
@@ -198,16 +198,18 @@ impl AddressBook {
             return Ok(party);
         }
         match Self::valid_name(text) {
-            Ok(name) => Err(self.unknown(name)),
-            Err(no_name) => text.parse().map_err(|fault| if text.is_ascii() { mistyped(fault) } else { no_name }),
+            Ok(name) => Err(self.unknown_name_fault(name)),
+            Err(invalid_name) => {
+                text.parse().map_err(|fault| if text.is_ascii() { mistyped_fault(fault) } else { invalid_name })
+            }
         }
     }
 
     /// Returns the error for an unknown name. The error suggests a known name that differs only in leading zeros,
     /// accents or punctuation, but that name is never substituted.
-    fn unknown(&self, name: String) -> NameFault {
-        let key = name::key(&name);
-        let similar = self.parties.iter().find(|(known, _)| name::outline(known).eq(name::outline(&key)));
+    fn unknown_name_fault(&self, name: String) -> NameFault {
+        let key = name::comparison_key(&name);
+        let similar = self.parties.iter().find(|(known, _)| name::fuzzy_key(known).eq(name::fuzzy_key(&key)));
         let Some((known_key, (known, _))) = similar else { return NameFault::Unknown(name) };
         let advice = match known_key.starts_with('0') && known_key.len() > key.len() {
             true => "a spreadsheet may have dropped the leading zero. Format the column as text",
@@ -226,7 +228,7 @@ impl AddressBook {
     /// If the symbol is mistyped, or the issuer is not known.
     pub fn asset(&self, text: &str) -> Result<AssetType, NameFault> {
         let (symbol, issuer) = text.split_once('@').map_or((text, None), |(symbol, issuer)| (symbol, Some(issuer)));
-        let symbol: Symbol = symbol.trim().parse().map_err(mistyped)?;
+        let symbol: Symbol = symbol.trim().parse().map_err(mistyped_fault)?;
         let issuer = match issuer {
             Some(issuer) => self.party(issuer)?,
             None => *self.issuers.get(&symbol).ok_or(NameFault::NoIssuer(symbol))?,
@@ -237,7 +239,7 @@ impl AddressBook {
     /// The party's name, if it has one.
     #[must_use]
     pub fn name_of(&self, party: &Party) -> Option<&str> {
-        self.names.get(party).map(String::as_str)
+        self.display_names.get(party).map(String::as_str)
     }
 
     /// The party's name, or else its address.
@@ -266,14 +268,14 @@ impl AddressBook {
     }
 }
 
-fn name_rule(text: &str) -> String {
+fn explain_invalid_name(text: &str) -> String {
     let rule = "use up to 140 bytes of letters, digits, spaces and & . , / ' \" - _ ( ) + : ! * #, begin with a letter or a \
          digit, and avoid anything that resembles an address (party1…) or a key";
-    doubtful_character(text.trim())
+    find_disallowed_character(text.trim())
         .map_or_else(|| rule.to_owned(), |character| format!("it contains the character {character}"))
 }
 
-fn mistyped(fault: impl std::fmt::Display) -> NameFault {
+fn mistyped_fault(fault: impl std::fmt::Display) -> NameFault {
     NameFault::Mistyped(fault.to_string())
 }
 
@@ -285,7 +287,7 @@ mod tests {
     use crate::Key;
 
     #[test]
-    fn names_are_kept_and_never_change_their_meaning() {
+    fn names_are_saved_and_cannot_be_reassigned() {
         let [bank, other] = [1, 2].map(|seed| Key::from_seed([seed; 32]).party());
         let mut book = AddressBook::default();
         book.name_party("Bank.ch", bank).unwrap();
@@ -298,8 +300,8 @@ mod tests {
         assert_eq!([usd, forged].map(|asset| book.asset(&book.asset_text(&asset)).unwrap()), [usd, forged]);
         assert_eq!(book.party(&other.to_string()), Ok(other));
         assert!(matches!(book.party("bnak"), Err(NameFault::Unknown(_))));
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join(AddressBook::FILE);
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join(AddressBook::FILE);
         assert_eq!(AddressBook::load(&path).unwrap(), AddressBook::default());
         book.save(&path).unwrap();
         assert_eq!(AddressBook::load(&path).unwrap(), book);

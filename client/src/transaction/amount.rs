@@ -8,7 +8,7 @@ use ledger::Quantity;
 /// A positive decimal number that has not yet been converted to the minor units of an asset.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DecimalAmount {
-    whole: String,
+    integer_part: String,
     /// The digits after the point, if there is one.
     fraction: Option<String>,
 }
@@ -41,20 +41,21 @@ impl FromStr for DecimalAmount {
 
     /// Digits may be grouped, as in `1_000`, `1'000` or `1 000`.
     fn from_str(text: &str) -> Result<Self, AmountFault> {
-        let text: String = text.trim().chars().filter(|sign| !matches!(sign, '_' | '\'' | ' ')).collect();
+        let text: String = text.trim().chars().filter(|character| !matches!(character, '_' | '\'' | ' ')).collect();
         if text.contains(',') {
             return Err(AmountFault::Comma);
         }
         let unsigned = text.strip_prefix(['+', '-']).unwrap_or(&text);
-        let (whole, fraction) = unsigned.split_once('.').map_or((unsigned, None), |(whole, rest)| (whole, Some(rest)));
+        let (integer_part, fraction) =
+            unsigned.split_once('.').map_or((unsigned, None), |(integer_part, rest)| (integer_part, Some(rest)));
         let is_number = |digits: &str| !digits.is_empty() && digits.bytes().all(|digit| digit.is_ascii_digit());
-        if !is_number(whole) || !fraction.is_none_or(is_number) {
+        if !is_number(integer_part) || !fraction.is_none_or(is_number) {
             return Err(AmountFault::Syntax);
         }
         if text.starts_with('-') || unsigned.bytes().all(|digit| matches!(digit, b'0' | b'.')) {
             return Err(AmountFault::NotPositive);
         }
-        Ok(Self { whole: whole.to_owned(), fraction: fraction.map(str::to_owned) })
+        Ok(Self { integer_part: integer_part.to_owned(), fraction: fraction.map(str::to_owned) })
     }
 }
 
@@ -80,7 +81,7 @@ impl DecimalAmount {
         if fraction.len() > width {
             return Err(AmountFault::TooPrecise(decimals));
         }
-        let digits = format!("{}{fraction:0<width$}", self.whole);
+        let digits = format!("{}{fraction:0<width$}", self.integer_part);
         digits.parse().map(Quantity::new).map_err(|_overflow| AmountFault::TooLarge)
     }
 }
@@ -94,8 +95,8 @@ pub fn with_decimals(minor_units: &dyn fmt::Display, decimals: u8) -> String {
     }
     let (sign, digits) = text.split_at(usize::from(text.starts_with(['-', '+'])));
     let digits = format!("{digits:0>width$}", width = usize::from(decimals) + 1);
-    let (whole, fraction) = digits.split_at(digits.len() - usize::from(decimals));
-    format!("{sign}{whole}.{fraction}")
+    let (integer_part, fraction) = digits.split_at(digits.len() - usize::from(decimals));
+    format!("{sign}{integer_part}.{fraction}")
 }
 
 #[cfg(test)]
@@ -104,7 +105,7 @@ mod tests {
 
     use super::*;
 
-    fn read(text: &str, decimals: Option<u8>) -> Result<i128, AmountFault> {
+    fn parse_minor_units(text: &str, decimals: Option<u8>) -> Result<i128, AmountFault> {
         Ok(text.parse::<DecimalAmount>()?.quantity(decimals)?.minor_units())
     }
 
@@ -130,7 +131,7 @@ mod tests {
             ("1.000.000", Some(2), Err(AmountFault::Syntax)),
             ("", None, Err(AmountFault::Syntax)),
         ] {
-            assert_eq!(read(text, decimals), expected, "{text}");
+            assert_eq!(parse_minor_units(text, decimals), expected, "{text}");
         }
         assert_eq!(with_decimals(&-5, 2), "-0.05");
         assert_eq!(with_decimals(&0, 2), "0.00");
@@ -139,10 +140,10 @@ mod tests {
     #[test]
     fn an_amount_round_trips_through_its_text() {
         let amounts = (prop_oneof![1..1_000_i128, 1..=i128::MAX], 0..=38_u8);
-        let read_again = proptest::test_runner::TestRunner::deterministic().run(&amounts, |(units, decimals)| {
-            prop_assert_eq!(read(&with_decimals(&units, decimals), Some(decimals)), Ok(units));
+        let result = proptest::test_runner::TestRunner::deterministic().run(&amounts, |(units, decimals)| {
+            prop_assert_eq!(parse_minor_units(&with_decimals(&units, decimals), Some(decimals)), Ok(units));
             Ok(())
         });
-        assert_eq!(read_again, Ok(()));
+        assert_eq!(result, Ok(()));
     }
 }

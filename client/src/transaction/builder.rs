@@ -28,37 +28,37 @@ pub struct TransactionBuilder {
     pub(crate) observed_head: ObservedHead,
     movements: Movements,
     /// Indices into `movements.terms`, keyed by the nonce of the terms.
-    revealed: BTreeMap<u64, Vec<usize>>,
+    terms_by_nonce: BTreeMap<u64, Vec<usize>>,
     supply: BTreeMap<AssetType, Quantity>,
     /// Each party's running balance per asset: its inputs and receipts minus its payments.
     balances: BTreeMap<(Party, AssetType), Quantity>,
     signers: BTreeSet<Party>,
     notes: Vec<Note>,
     /// The most recently added payment or terms, to which the next reference is attached.
-    latest: Option<ReferenceTarget>,
-    fault: Option<BuildFault>,
+    reference_target: Option<ReferenceTarget>,
+    first_fault: Option<BuildFault>,
 }
 
 impl TransactionBuilder {
     /// Starts an empty transaction.
     #[must_use]
     pub fn new(context: Context) -> Self {
-        Self::observing(context, ObservedHead::default())
+        Self::with_observed_head(context, ObservedHead::default())
     }
 
-    pub(crate) fn observing(context: Context, observed_head: ObservedHead) -> Self {
+    pub(crate) fn with_observed_head(context: Context, observed_head: ObservedHead) -> Self {
         Self {
             context,
             seen_head: None,
             observed_head,
             movements: Movements::default(),
-            revealed: BTreeMap::new(),
+            terms_by_nonce: BTreeMap::new(),
             supply: BTreeMap::new(),
             balances: BTreeMap::new(),
             signers: BTreeSet::new(),
             notes: Vec::new(),
-            latest: None,
-            fault: None,
+            reference_target: None,
+            first_fault: None,
         }
     }
 
@@ -92,10 +92,10 @@ impl TransactionBuilder {
     pub fn spend(&mut self, position: &LiveOutput) -> &mut Self {
         match &position.contract {
             Contract::Position(held) => {
-                self.consume(position, Unlock::Owner).signer(held.owner);
-                self.move_balance(held.owner, held.asset, Some(held.quantity))
+                self.add_input(position, Unlock::Owner).signer(held.owner);
+                self.adjust_balance(held.owner, held.asset, Some(held.quantity))
             }
-            Contract::Grant(_) | Contract::Allocation(_) => self.wrong_kind(position, "a position"),
+            Contract::Grant(_) | Contract::Allocation(_) => self.fail_wrong_kind(position, "a position"),
         }
     }
 
@@ -110,7 +110,7 @@ impl TransactionBuilder {
     /// Adds a payment that is funded by the inputs of `from`. A payment to oneself splits positions. Spending several
     /// positions without any payment merges them.
     pub fn transfer(&mut self, from: Party, to: Party, asset: AssetType, quantity: Quantity) -> &mut Self {
-        self.require_positive(Part::Output, quantity).debit(from, asset, quantity).payment(to, asset, quantity)
+        self.require_positive(Part::Output, quantity).debit(from, asset, quantity).add_payment(to, asset, quantity)
     }
 
     /// Splits a position: one new position per quantity, and the rest as change.
@@ -125,12 +125,14 @@ impl TransactionBuilder {
 
     /// Creates new supply, signed by the asset's issuer.
     pub fn issue(&mut self, asset: AssetType, to: Party, quantity: Quantity) -> &mut Self {
-        self.require_positive(Part::Supply, quantity).change_supply(asset, Some(quantity)).payment(to, asset, quantity)
+        self.require_positive(Part::Supply, quantity)
+            .change_supply(asset, Some(quantity))
+            .add_payment(to, asset, quantity)
     }
 
     /// Issues the new supply that funds a leg whose payer is the asset's issuer.
     pub(crate) fn issue_for(&mut self, leg: &Leg) -> &mut Self {
-        self.change_supply(leg.asset, Some(leg.quantity)).move_balance(leg.payer, leg.asset, Some(leg.quantity))
+        self.change_supply(leg.asset, Some(leg.quantity)).adjust_balance(leg.payer, leg.asset, Some(leg.quantity))
     }
 
     /// Destroys supply out of the inputs of `owner`. The asset's issuer must also sign.
@@ -149,8 +151,8 @@ impl TransactionBuilder {
     /// Revokes a grant. The asset's issuer has to sign.
     pub fn revoke(&mut self, grant: &LiveOutput) -> &mut Self {
         match &grant.contract {
-            Contract::Grant(granted) => self.consume(grant, Unlock::Owner).signer(granted.asset.issuer),
-            Contract::Position(_) | Contract::Allocation(_) => self.wrong_kind(grant, "a grant"),
+            Contract::Grant(granted) => self.add_input(grant, Unlock::Owner).signer(granted.asset.issuer),
+            Contract::Position(_) | Contract::Allocation(_) => self.fail_wrong_kind(grant, "a grant"),
         }
     }
 
@@ -162,7 +164,7 @@ impl TransactionBuilder {
                 self.movements.references.push(Reference { origin: grant.origin, contract: grant.contract });
                 self.signer(granted.owner)
             }
-            Contract::Position(_) | Contract::Allocation(_) => self.wrong_kind(grant, "a grant"),
+            Contract::Position(_) | Contract::Allocation(_) => self.fail_wrong_kind(grant, "a grant"),
         }
     }
 
@@ -173,7 +175,7 @@ impl TransactionBuilder {
         let Some(funded) = terms.legs.get(usize::from(leg)).copied() else {
             return self.fail(BuildFault::NoSuchLeg { terms: id, leg });
         };
-        self.debit(funded.payer, funded.asset, funded.quantity).reveal(terms, TermsAction::Propose);
+        self.debit(funded.payer, funded.asset, funded.quantity).add_terms(terms, TermsAction::Propose);
         self.movements.outputs.push(Contract::Allocation(Allocation {
             terms: id,
             leg,
@@ -192,22 +194,22 @@ impl TransactionBuilder {
     ///
     /// Pass at most one allocation per leg. Terms that were proposed repeatedly have several.
     pub fn settle(&mut self, terms: &Terms, allocations: &[LiveOutput]) -> &mut Self {
-        self.reveal(terms, TermsAction::Settle);
+        self.add_terms(terms, TermsAction::Settle);
         let mut funded = BTreeSet::new();
         for output in allocations {
             match &output.contract {
                 Contract::Allocation(locked) => {
                     funded.insert(usize::from(locked.leg));
-                    self.consume(output, Unlock::Settle);
+                    self.add_input(output, Unlock::Settle);
                 }
-                Contract::Position(_) | Contract::Grant(_) => return self.wrong_kind(output, "an allocation"),
+                Contract::Position(_) | Contract::Grant(_) => return self.fail_wrong_kind(output, "an allocation"),
             }
         }
-        for (position, leg) in terms.legs.iter().enumerate() {
-            if !funded.contains(&position) {
+        for (index, leg) in terms.legs.iter().enumerate() {
+            if !funded.contains(&index) {
                 self.debit(leg.payer, leg.asset, leg.quantity);
             }
-            self.move_balance(leg.receiver, leg.asset, Some(leg.quantity));
+            self.adjust_balance(leg.receiver, leg.asset, Some(leg.quantity));
         }
         self
     }
@@ -222,7 +224,7 @@ impl TransactionBuilder {
 
     /// Rejects terms and refunds their allocations. `party` must be a party to the terms, and must sign.
     pub fn reject(&mut self, terms: &Terms, allocations: &[LiveOutput], party: Party) -> &mut Self {
-        self.reveal(terms, TermsAction::Reject).signer(party);
+        self.add_terms(terms, TermsAction::Reject).signer(party);
         for allocation in allocations {
             self.refund(allocation, Unlock::Reject);
         }
@@ -237,7 +239,7 @@ impl TransactionBuilder {
     /// Attaches a reference of `party` to the most recently added payment, issue or terms. The party must sign. The
     /// transaction is rejected if the party has used the reference before.
     pub fn reference(&mut self, party: Party, reference: SettlementReference) -> &mut Self {
-        let Some(target) = self.latest else {
+        let Some(target) = self.reference_target else {
             return self.fail(Rejection::NoteInvalid { note: to_u16(self.notes.len()) }.into());
         };
         self.notes.push(Note::Reference { party, reference, target });
@@ -260,12 +262,12 @@ impl TransactionBuilder {
 
     /// As [`Self::prepare`], but consumes the builder instead of copying it.
     pub(crate) fn into_prepared(mut self) -> Result<Prepared, BuildFault> {
-        if let Some(fault) = self.fault.take() {
+        if let Some(fault) = self.first_fault.take() {
             return Err(fault);
         }
         let mut change = Vec::with_capacity(self.balances.len());
         for ((party, asset), balance) in &self.balances {
-            if balance.is_negative() && !self.is_granted(party, asset) {
+            if balance.is_negative() && !self.has_grant(party, asset) {
                 let missing = negated(*balance).ok_or(BuildFault::Overflow(*asset))?;
                 return Err(BuildFault::Short { party: *party, asset: *asset, missing });
             }
@@ -283,14 +285,14 @@ impl TransactionBuilder {
         Prepared::check(body, &self.context.identity, &self.context.limits).map_err(BuildFault::from)
     }
 
-    fn is_granted(&self, party: &Party, asset: &AssetType) -> bool {
+    fn has_grant(&self, party: &Party, asset: &AssetType) -> bool {
         self.movements.references.iter().any(|reference| match &reference.contract {
             Contract::Grant(grant) => grant.owner == *party && grant.asset == *asset,
             Contract::Position(_) | Contract::Allocation(_) => false,
         })
     }
 
-    fn consume(&mut self, output: &LiveOutput, unlock: Unlock) -> &mut Self {
+    fn add_input(&mut self, output: &LiveOutput, unlock: Unlock) -> &mut Self {
         self.movements.inputs.push(Input { origin: output.origin, contract: output.contract, unlock });
         self
     }
@@ -298,18 +300,18 @@ impl TransactionBuilder {
     fn refund(&mut self, allocation: &LiveOutput, unlock: Unlock) -> &mut Self {
         match &allocation.contract {
             Contract::Allocation(locked) => {
-                self.consume(allocation, unlock).pay(locked.return_to, locked.asset, locked.quantity)
+                self.add_input(allocation, unlock).add_position_output(locked.return_to, locked.asset, locked.quantity)
             }
-            Contract::Position(_) | Contract::Grant(_) => self.wrong_kind(allocation, "an allocation"),
+            Contract::Position(_) | Contract::Grant(_) => self.fail_wrong_kind(allocation, "an allocation"),
         }
     }
 
-    fn payment(&mut self, to: Party, asset: AssetType, quantity: Quantity) -> &mut Self {
-        self.latest = Some(ReferenceTarget::Payment(to_u16(self.movements.outputs.len())));
-        self.pay(to, asset, quantity)
+    fn add_payment(&mut self, to: Party, asset: AssetType, quantity: Quantity) -> &mut Self {
+        self.reference_target = Some(ReferenceTarget::Payment(to_u16(self.movements.outputs.len())));
+        self.add_position_output(to, asset, quantity)
     }
 
-    fn pay(&mut self, to: Party, asset: AssetType, quantity: Quantity) -> &mut Self {
+    fn add_position_output(&mut self, to: Party, asset: AssetType, quantity: Quantity) -> &mut Self {
         self.movements.outputs.push(Contract::Position(Position { asset, owner: to, quantity }));
         self
     }
@@ -319,17 +321,17 @@ impl TransactionBuilder {
         if quantity.is_positive() {
             return self;
         }
-        let before = if part == Part::Output { self.movements.outputs.len() } else { self.supply.len() };
-        self.fail(Rejection::QuantityOutOfRange { part, index: to_u16(before) }.into())
+        let next_index = if part == Part::Output { self.movements.outputs.len() } else { self.supply.len() };
+        self.fail(Rejection::QuantityOutOfRange { part, index: to_u16(next_index) }.into())
     }
 
     /// Debits the running balance of `from`. The payer must sign even if it pays only with funds received in the same
     /// transaction.
     fn debit(&mut self, from: Party, asset: AssetType, quantity: Quantity) -> &mut Self {
-        self.signer(from).move_balance(from, asset, negated(quantity))
+        self.signer(from).adjust_balance(from, asset, negated(quantity))
     }
 
-    fn move_balance(&mut self, party: Party, asset: AssetType, quantity: Option<Quantity>) -> &mut Self {
+    fn adjust_balance(&mut self, party: Party, asset: AssetType, quantity: Option<Quantity>) -> &mut Self {
         let balance = self.balances.entry((party, asset)).or_default();
         match quantity.and_then(|quantity| balance.checked_add(quantity)) {
             Some(sum) => *balance = sum,
@@ -349,40 +351,40 @@ impl TransactionBuilder {
 
     /// Adds terms and their action to the transaction, unless they are already present, as when several legs are
     /// proposed together.
-    fn reveal(&mut self, terms: &Terms, action: TermsAction) -> &mut Self {
-        let revealed = &mut self.movements.terms;
-        let indices = self.revealed.entry(terms.nonce).or_default();
+    fn add_terms(&mut self, terms: &Terms, action: TermsAction) -> &mut Self {
+        let entries = &mut self.movements.terms;
+        let indices = self.terms_by_nonce.entry(terms.nonce).or_default();
         let is_same =
-            |index: &usize| revealed.get(*index).is_some_and(|entry| entry.action == action && entry.terms == *terms);
-        let index = indices.iter().copied().find(is_same).unwrap_or(revealed.len());
-        if index == revealed.len() {
+            |index: &usize| entries.get(*index).is_some_and(|entry| entry.action == action && entry.terms == *terms);
+        let index = indices.iter().copied().find(is_same).unwrap_or(entries.len());
+        if index == entries.len() {
             indices.push(index);
-            revealed.push(TermsEntry { action, terms: terms.clone() });
+            entries.push(TermsEntry { action, terms: terms.clone() });
         }
-        self.latest = Some(ReferenceTarget::Terms(to_u16(index)));
+        self.reference_target = Some(ReferenceTarget::Terms(to_u16(index)));
         self
     }
 
-    fn wrong_kind(&mut self, output: &LiveOutput, expected: &'static str) -> &mut Self {
+    fn fail_wrong_kind(&mut self, output: &LiveOutput, expected: &'static str) -> &mut Self {
         self.fail(BuildFault::WrongKind { output: output.id, expected })
     }
 
     fn fail(&mut self, fault: BuildFault) -> &mut Self {
-        self.fault.get_or_insert(fault);
+        self.first_fault.get_or_insert(fault);
         self
     }
 }
 
 /// An atomic group in which `second` spends the first output of `first`.
-pub(crate) fn chain(first: Prepared, second: &mut TransactionBuilder) -> Result<Vec<Prepared>, BuildFault> {
+pub(crate) fn chain_atomically(first: Prepared, second: &mut TransactionBuilder) -> Result<Vec<Prepared>, BuildFault> {
     second.spend_all(first.outputs().first());
     group(vec![first, second.prepare()?], &second.context().limits)
 }
 
 /// Converts an index to `u16`, saturating on overflow. A transaction with such a large index fails the limit checks
 /// anyway.
-fn to_u16(position: usize) -> u16 {
-    u16::try_from(position).unwrap_or(u16::MAX)
+fn to_u16(index: usize) -> u16 {
+    u16::try_from(index).unwrap_or(u16::MAX)
 }
 
 fn negated(quantity: Quantity) -> Option<Quantity> {

@@ -11,14 +11,14 @@ use tls::{KeyFault, write_seed};
 /// A private key. It signs for one party.
 #[derive(Debug, Clone)]
 pub struct Key {
-    signing: SigningKey,
+    signing_key: SigningKey,
 }
 
 impl Key {
     /// Derives the key from a 32-byte seed.
     #[must_use]
     pub fn from_seed(seed: [u8; 32]) -> Self {
-        Self { signing: SigningKey::from_seed(seed) }
+        Self { signing_key: SigningKey::from_seed(seed) }
     }
 
     /// Makes a new random key.
@@ -34,25 +34,25 @@ impl Key {
     /// # Errors
     /// If the file exists or cannot be written.
     pub fn save(&self, path: &Path) -> Result<(), KeyFault> {
-        write_seed(path, &self.signing.seed())
+        write_seed(path, &self.signing_key.seed())
     }
 
     /// The party that the key signs for.
     #[must_use]
     pub fn party(&self) -> Party {
-        self.signing.party()
+        self.signing_key.party()
     }
 
     /// Signs a transaction.
     #[must_use]
     pub fn sign(&self, body: &Body) -> Signature {
-        self.signing.sign_transaction(body)
+        self.signing_key.sign_transaction(body)
     }
 
     /// The underlying [`SigningKey`] of the ledger crate.
     #[must_use]
     pub const fn signing_key(&self) -> &SigningKey {
-        &self.signing
+        &self.signing_key
     }
 }
 
@@ -67,8 +67,8 @@ mod tests {
 
     #[test]
     fn a_saved_key_is_loaded_again_and_never_replaced() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("alice.key");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("alice.key");
         let key = Key::generate(&seams::OsEntropy);
         key.save(&path).unwrap();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
@@ -78,8 +78,8 @@ mod tests {
 
     #[test]
     fn a_key_that_others_can_read_is_refused() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("alice.key");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("alice.key");
         Key::from_seed([1; 32]).save(&path).unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
         assert!(matches!(Key::load(&path), Err(KeyFault::Exposed { mode: 0o644, .. })));

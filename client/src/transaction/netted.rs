@@ -45,7 +45,7 @@ impl NettedTrade {
 /// Returns `None` for any other event.
 #[must_use]
 pub fn as_netted_payment(event: &SettlementEvent) -> Option<SettlementEvent> {
-    let (EventKind::Settled, [first, second], [(giver, reference), ..]) =
+    let (EventKind::Settled, [first, second], [(reference_owner, reference), ..]) =
         (event.kind, event.legs.as_slice(), event.references.as_slice())
     else {
         return None;
@@ -54,7 +54,7 @@ pub fn as_netted_payment(event: &SettlementEvent) -> Option<SettlementEvent> {
         true => first.quantity.checked_add(second.quantity),
         false => first.quantity.checked_sub(second.quantity),
     };
-    let leg = Leg { quantity: quantity.filter(|sum| sum.is_positive() && *giver == first.payer)?, ..*first };
+    let leg = Leg { quantity: quantity.filter(|sum| sum.is_positive() && *reference_owner == first.payer)?, ..*first };
     let terms = payment_terms(leg, reference);
     (terms.legs == event.legs && terms.nonce == event.nonce).then(|| SettlementEvent {
         kind: EventKind::Paid,
@@ -78,7 +78,7 @@ fn payment_terms(leg: Leg, reference: &SettlementReference) -> Terms {
 
 /// Returns the party's marker: a grant to itself for an asset that is never issued. The ledger rejects a transaction
 /// without inputs and outputs, so when all legs cancel out, a party creates this grant, or revokes it if it exists.
-pub(crate) fn marker_of(party: Party) -> Grant {
+pub(crate) fn netting_marker(party: Party) -> Grant {
     let symbol = MARKER_SYMBOL.parse().expect("the constant is a symbol");
     Grant { asset: AssetType { issuer: party, symbol }, owner: party }
 }

@@ -64,9 +64,10 @@ impl Outcome {
 
     /// Reduces the outcomes of an atomic group to one: that of the transaction that caused a rejection, or else that of
     /// the last transaction.
-    pub(crate) fn of_group(outcomes: Vec<Self>) -> Self {
-        let is_own = |outcome: &Self| !matches!(outcome.rejection(), Some(Rejection::GroupMemberRejected { .. }));
-        outcomes.into_iter().max_by_key(is_own).expect("a submission has as many outcomes as members")
+    pub(crate) fn from_group(outcomes: Vec<Self>) -> Self {
+        let is_root_cause =
+            |outcome: &Self| !matches!(outcome.rejection(), Some(Rejection::GroupMemberRejected { .. }));
+        outcomes.into_iter().max_by_key(is_root_cause).expect("a submission has as many outcomes as members")
     }
 
     /// Whether the transaction got no log position because of its signatures.
@@ -89,11 +90,11 @@ impl Outcome {
 
     /// Returns the token if the transaction is waiting to be signed again. Its outcome stays unknown until a signer
     /// signs with its current keys or the transaction expires.
-    pub(crate) fn awaited_signature(&self) -> Option<&Unresolved> {
+    pub(crate) fn token_awaiting_signature(&self) -> Option<&Unresolved> {
         if let Self::Unknown { token, .. } = self { self.is_unauthorised().then_some(token) } else { None }
     }
 
-    pub(crate) fn of_decision(decision: Decision, token: impl FnOnce() -> Unresolved) -> Self {
+    pub(crate) fn from_decision(decision: Decision, token: impl FnOnce() -> Unresolved) -> Self {
         match decision {
             Decision::Sequenced { record, batch } => match &record.outcome {
                 ledger::RecordedOutcome::Committed { .. } => Self::Committed { record, batch },
@@ -150,7 +151,7 @@ impl Outcome {
 
 /// Returns the already spent input that caused a rejection, if any. `InputUnknown` also counts, because the ledger
 /// reports outputs that were spent in pruned history as unknown.
-pub(crate) const fn lost_input(rejection: &Rejection) -> Option<OutputId> {
+pub(crate) const fn spent_input(rejection: &Rejection) -> Option<OutputId> {
     if let Rejection::InputSpent { output, .. } | Rejection::InputUnknown { output, .. } = rejection {
         Some(*output)
     } else {
@@ -171,7 +172,7 @@ pub struct Unresolved {
 }
 
 impl Unresolved {
-    pub(crate) fn of(submission: &SignedSubmission, member: usize) -> Self {
+    pub(crate) fn from_submission(submission: &SignedSubmission, member: usize) -> Self {
         Self {
             members: submission.members.iter().map(|bytes| bytes.to_vec()).collect(),
             ids: submission.ids.clone(),
@@ -181,8 +182,8 @@ impl Unresolved {
     }
 
     /// The token of a transaction that was submitted by itself.
-    pub(crate) fn of_one(transaction: &SignedTransaction) -> Self {
-        Self::of(&SignedSubmission::of(std::slice::from_ref(transaction)), 0)
+    pub(crate) fn from_transaction(transaction: &SignedTransaction) -> Self {
+        Self::from_submission(&SignedSubmission::from_transactions(std::slice::from_ref(transaction)), 0)
     }
 
     pub(crate) fn submission(&self) -> SignedSubmission {
@@ -195,25 +196,25 @@ impl Unresolved {
 
     /// Returns whether the transaction is an accepted swap that still has the all-zero placeholder for the other
     /// party's signature.
-    pub(crate) fn lacks_a_signature(&self) -> bool {
+    pub(crate) fn is_missing_a_signature(&self) -> bool {
         let [only] = self.members.as_slice() else { return false };
         ReceivedTransaction::decode(only).is_ok_and(|received| received.authorizations().any(|it| *it == UNSIGNED))
     }
 
     /// Whether every signature was made by the key that it names. That key may have been retired.
     pub(crate) fn has_valid_signatures(&self) -> bool {
-        let is_valid = |received: ReceivedTransaction| received.claims().all(|(_, claim)| claim.holds());
+        let is_valid = |received: ReceivedTransaction| received.claims().all(|(_, claim)| claim.is_valid());
         self.members.iter().all(|bytes| ReceivedTransaction::decode(bytes).is_ok_and(is_valid))
     }
 
     /// The parties that sign, or the party whose policy changes.
     pub(crate) fn signers(&self) -> Vec<ledger::Party> {
-        let received = self.members.get(self.position()).and_then(|bytes| ReceivedTransaction::decode(bytes).ok());
+        let received = self.members.get(self.member_index()).and_then(|bytes| ReceivedTransaction::decode(bytes).ok());
         let Some(received) = received else { return Vec::new() };
         received.policy_change().map_or_else(|| received.transaction().body.signers.clone(), |it| vec![it.change.party])
     }
 
-    pub(crate) fn position(&self) -> usize {
+    pub(crate) fn member_index(&self) -> usize {
         usize::try_from(self.member).unwrap_or(usize::MAX)
     }
 
@@ -224,7 +225,7 @@ impl Unresolved {
     /// transaction.
     #[must_use]
     pub fn transaction(&self) -> TransactionId {
-        *self.ids.get(self.position()).expect("the constructor and the decoder ensure that the index is in range")
+        *self.ids.get(self.member_index()).expect("the constructor and the decoder ensure that the index is in range")
     }
 
     /// The transaction's expiry. It cannot commit at or after this log time.
@@ -245,7 +246,7 @@ impl Unresolved {
     /// If the bytes are not a valid encoded token.
     pub fn decode(bytes: &[u8]) -> std::io::Result<Self> {
         let token = Self::try_from_slice(bytes)?;
-        if token.position() >= token.ids.len() || token.ids.len() != token.members.len() {
+        if token.member_index() >= token.ids.len() || token.ids.len() != token.members.len() {
             return Err(std::io::Error::new(std::io::ErrorKind::InvalidData, "not an unresolved transaction"));
         }
         Ok(token)
@@ -268,7 +269,7 @@ pub(crate) struct SignedSubmission {
 }
 
 impl SignedSubmission {
-    pub(crate) fn of(members: &[SignedTransaction]) -> Self {
+    pub(crate) fn from_transactions(members: &[SignedTransaction]) -> Self {
         Self {
             members: members.iter().map(|member| member.bytes().clone()).collect(),
             ids: members.iter().map(SignedTransaction::id).collect(),
@@ -276,8 +277,8 @@ impl SignedSubmission {
         }
     }
 
-    pub(crate) fn last_member(&self) -> Unresolved {
-        Unresolved::of(self, self.members.len() - 1)
+    pub(crate) fn last_member_token(&self) -> Unresolved {
+        Unresolved::from_submission(self, self.members.len() - 1)
     }
 
     pub(crate) fn bytes_len(&self) -> usize {
@@ -285,17 +286,17 @@ impl SignedSubmission {
     }
 
     /// Returns one outcome per transaction, by calling `outcome` with each transaction's index.
-    pub(crate) fn all(&self, outcome: impl Fn(usize) -> Outcome) -> Vec<Outcome> {
+    pub(crate) fn map_outcomes(&self, outcome: impl Fn(usize) -> Outcome) -> Vec<Outcome> {
         (0..self.members.len()).map(outcome).collect()
     }
 
     /// The outcomes after the last attempt failed with `problem`: unknown if any attempt may have been executed, and refused
     /// otherwise.
-    pub(crate) fn unanswered(&self, problem: &Problem, may_have_happened: bool) -> Vec<Outcome> {
-        self.all(|member| {
+    pub(crate) fn outcomes_after_failure(&self, problem: &Problem, may_have_executed: bool) -> Vec<Outcome> {
+        self.map_outcomes(|member| {
             let problem = problem.clone();
-            if may_have_happened {
-                Outcome::unknown(Unresolved::of(self, member), problem)
+            if may_have_executed {
+                Outcome::unknown(Unresolved::from_submission(self, member), problem)
             } else {
                 Outcome::Refused { problem }
             }

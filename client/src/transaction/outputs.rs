@@ -1,6 +1,6 @@
 //! The outputs that a transaction created, derived from its body and its outcome record without asking a node.
 
-use ledger::books::{AssetBalance, AssetBalances, add_to};
+use ledger::books::{AssetBalance, AssetBalances, add_to_balance};
 use ledger::transaction::Origin;
 use ledger::view::{LiveOutput, Place};
 use ledger::{AssetType, Body, Contract, Intent, LogTime, OutcomeRecord, TermsId};
@@ -15,7 +15,11 @@ pub fn outputs_of(record: &OutcomeRecord, body: &Body) -> Vec<LiveOutput> {
 /// The outputs of [`outputs_of`] that are allocations to these terms.
 #[must_use]
 pub fn allocations_of(terms: &TermsId, record: &OutcomeRecord, body: &Body) -> Vec<LiveOutput> {
-    filtered_outputs_of(record, body, |created| matches!(created, Contract::Allocation(held) if held.terms == *terms))
+    filtered_outputs_of(
+        record,
+        body,
+        |created| matches!(created, Contract::Allocation(allocation) if allocation.terms == *terms),
+    )
 }
 
 /// Returns the outputs of [`outputs_of`] that match `predicate`. Ids are computed only for these outputs, because each
@@ -23,22 +27,22 @@ pub fn allocations_of(terms: &TermsId, record: &OutcomeRecord, body: &Body) -> V
 pub(crate) fn filtered_outputs_of(
     record: &OutcomeRecord,
     body: &Body,
-    wanted: impl Fn(&Contract) -> bool,
+    predicate: impl Fn(&Contract) -> bool,
 ) -> Vec<LiveOutput> {
     let Intent::Movements(movements) = &body.intent else { return Vec::new() };
     let output = |(index, contract): (u16, &Contract)| {
         let origin = Origin { transaction: record.transaction, index };
-        let place = Place { sequence: record.sequence, index };
-        LiveOutput { id: origin.output_id(contract), origin, place, contract: *contract }
+        let log_position = Place { sequence: record.sequence, index };
+        LiveOutput { id: origin.output_id(contract), origin, place: log_position, contract: *contract }
     };
-    (0_u16..).zip(&movements.outputs).filter(|(_, contract)| wanted(contract)).map(output).collect()
+    (0_u16..).zip(&movements.outputs).filter(|(_, contract)| predicate(contract)).map(output).collect()
 }
 
 /// Sums outputs by asset, optionally for one asset only. Allocations that have expired by `now` count as free.
 pub(crate) fn sum_outputs(outputs: &[LiveOutput], asset: Option<AssetType>, now: LogTime) -> AssetBalances {
     let mut sums = AssetBalances::new();
     for output in outputs.iter().filter(|output| asset.is_none_or(|asset| asset == output.contract.asset())) {
-        add_to(&mut sums, output.contract.asset(), AssetBalance::of(&output.contract, now));
+        add_to_balance(&mut sums, output.contract.asset(), AssetBalance::from_contract(&output.contract, now));
     }
     sums
 }

@@ -35,7 +35,7 @@ pub struct Prepared {
     body: Body,
     id: TransactionId,
     /// The transaction's canonical bytes, with all-zero placeholders for the signatures at the end.
-    unsigned: Vec<u8>,
+    unsigned_bytes: Vec<u8>,
     signatures: BTreeMap<Party, Authorization>,
     size_bytes: usize,
     size_bytes_max: usize,
@@ -71,15 +71,15 @@ impl Prepared {
     /// Runs stateless validation on `body`, except for the signature checks.
     pub(crate) fn check(body: Body, identity: &LedgerIdentity, limits: &Limits) -> Result<Self, Rejection> {
         let signatures = vec![Signature::from_bytes([0; SIGNATURE_BYTES]); body.signers.len()];
-        let (received, unsigned) = ReceivedTransaction::encode(Transaction { body, signatures });
+        let (received, unsigned_bytes) = ReceivedTransaction::encode(Transaction { body, signatures });
         check::check_structure(&received, identity, limits)?;
-        let (id, size_bytes, size_bytes_max) = (received.id(), unsigned.len(), limits.transaction_bytes_max);
+        let (id, size_bytes, size_bytes_max) = (received.id(), unsigned_bytes.len(), limits.transaction_bytes_max);
         let body = received.into_transaction().body;
-        Ok(Self { body, id, unsigned, signatures: BTreeMap::new(), size_bytes, size_bytes_max })
+        Ok(Self { body, id, unsigned_bytes, signatures: BTreeMap::new(), size_bytes, size_bytes_max })
     }
 
     /// Reads a signed transaction, so that a party can replace its signatures. `None` if it is invalid or changes a policy.
-    pub(crate) fn of_signed(bytes: &[u8], limits: &Limits) -> Option<Self> {
+    pub(crate) fn from_signed(bytes: &[u8], limits: &Limits) -> Option<Self> {
         let received = ReceivedTransaction::decode(bytes).ok().filter(|it| it.policy_change().is_none())?;
         let body = &received.transaction().body;
         let identity = LedgerIdentity { cluster: body.cluster, group: body.group };
@@ -107,10 +107,10 @@ impl Prepared {
         command: Command,
         reference: Option<(Party, SettlementReference)>,
     ) -> Result<Self, Rejection> {
-        Self::command_observing(context, ObservedHead::default(), command, reference)
+        Self::command_with_observed_head(context, ObservedHead::default(), command, reference)
     }
 
-    pub(crate) fn command_observing(
+    pub(crate) fn command_with_observed_head(
         context: &Context,
         head: ObservedHead,
         command: Command,
@@ -190,8 +190,8 @@ impl Prepared {
     /// If the key's party is not a signer.
     pub fn sign(self, key: &Key) -> Result<Self, SignatureFault> {
         let party = key.party();
-        self.expect_signer(&party)?;
-        let signature = key.signing_key().sign(&self.message());
+        self.require_signer(&party)?;
+        let signature = key.signing_key().sign(&self.signing_message());
         Ok(self.with_verified(party, Authorization::FoundingKey(signature)))
     }
 
@@ -222,7 +222,7 @@ impl Prepared {
         key: PublicKey,
         signature: Signature,
     ) -> Result<Self, SignatureFault> {
-        self.expect_signer(&party)?;
+        self.require_signer(&party)?;
         let signature = key.normalize(signature);
         if !key.verifies(&self.policy_message(&party, &policy), &signature) {
             return Err(SignatureFault::False(party));
@@ -241,9 +241,9 @@ impl Prepared {
     /// If the party is not a signer, or its signatures are absent or not valid for this transaction.
     #[doc(hidden)]
     pub fn add_authorization(self, party: Party, authorization: Authorization) -> Result<Self, SignatureFault> {
-        self.expect_signer(&party)?;
+        self.require_signer(&party)?;
         let claims = authorization.claims(&self.id, self.body.atomic.as_ref(), &party);
-        if claims.is_empty() || !claims.iter().all(KeyClaim::holds) {
+        if claims.is_empty() || !claims.iter().all(KeyClaim::is_valid) {
             return Err(SignatureFault::False(party));
         }
         Ok(self.with_verified(party, authorization))
@@ -261,7 +261,7 @@ impl Prepared {
     #[must_use]
     pub fn with_verified(mut self, party: Party, authorization: Authorization) -> Self {
         self.signatures.insert(party, authorization);
-        self.size_bytes = self.unsigned.len();
+        self.size_bytes = self.unsigned_bytes.len();
         if self.uses_policies() {
             let extra: usize = self.authorizations().map(|it| canonical_bytes(it).len() - SIGNATURE_BYTES).sum();
             self.size_bytes += EXTENSION_HEADER_BYTES + extra;
@@ -293,13 +293,13 @@ impl Prepared {
         Ok(())
     }
 
-    pub(crate) fn message(&self) -> [u8; 48] {
+    pub(crate) fn signing_message(&self) -> [u8; 48] {
         transaction_message(&self.id, self.body.atomic.as_ref())
     }
 
-    pub(crate) fn expect_signer(&self, party: &Party) -> Result<(), SignatureFault> {
-        let named = self.body.signers.binary_search(party).is_ok();
-        if named { Ok(()) } else { Err(SignatureFault::NotASigner(*party)) }
+    pub(crate) fn require_signer(&self, party: &Party) -> Result<(), SignatureFault> {
+        let is_signer = self.body.signers.binary_search(party).is_ok();
+        if is_signer { Ok(()) } else { Err(SignatureFault::NotASigner(*party)) }
     }
 
     /// The transaction with all its signatures.
@@ -327,7 +327,7 @@ impl Prepared {
             let body = received.into_transaction().body;
             return (SignedTransaction { id: self.id, valid_until: body.valid_until, bytes: bytes.into() }, body);
         }
-        let mut bytes = self.unsigned;
+        let mut bytes = self.unsigned_bytes;
         let signatures_at = bytes.len().saturating_sub(self.body.signers.len() * SIGNATURE_BYTES);
         let slots = bytes.get_mut(signatures_at..).unwrap_or_default().chunks_exact_mut(SIGNATURE_BYTES);
         for (slot, signer) in slots.zip(&self.body.signers) {
@@ -351,12 +351,12 @@ pub fn group(members: Vec<Prepared>, limits: &Limits) -> Result<Vec<Prepared>, B
         return Err(BuildFault::GroupSize { members: members.len(), members_max: limits.group_members_max });
     }
     let ids: Vec<TransactionId> = members.iter().map(Prepared::id).collect();
-    let twice = |position: &usize| ids.iter().take(*position).any(|id| ids.get(*position) == Some(id));
-    if let Some(member) = (0..ids.len()).find(twice) {
+    let is_duplicate = |index: &usize| ids.iter().take(*index).any(|id| ids.get(*index) == Some(id));
+    if let Some(member) = (0..ids.len()).find(is_duplicate) {
         return Err(BuildFault::MemberTwice { member });
     }
-    if let Some(position) = members.iter().position(|member| member.body.atomic.is_some()) {
-        return Err(BuildFault::GroupedTwice { member: position });
+    if let Some(index) = members.iter().position(|member| member.body.atomic.is_some()) {
+        return Err(BuildFault::GroupedTwice { member: index });
     }
     let group = AtomicGroupId::of(&ids);
     let bind = |member: Prepared| {
@@ -371,13 +371,13 @@ pub fn group(members: Vec<Prepared>, limits: &Limits) -> Result<Vec<Prepared>, B
 /// Returns the outputs that a transaction creates if it commits. Their log position is not known yet, and is set to 0.
 #[must_use]
 pub fn expected_outputs(id: &TransactionId, body: &Body) -> Vec<LiveOutput> {
-    let live = |(index, (output, contract))| LiveOutput {
+    let to_output = |(index, (output, contract))| LiveOutput {
         id: output,
         origin: Origin { transaction: *id, index },
         place: Place { sequence: Sequence::default(), index },
         contract,
     };
-    (0_u16..).zip(Effects::of(id, body).created).map(live).collect()
+    (0_u16..).zip(Effects::of(id, body).created).map(to_output).collect()
 }
 
 /// A transaction that is ready to be submitted. Resubmitting is safe, because the same bytes commit at most once.
@@ -389,7 +389,7 @@ pub struct SignedTransaction {
 }
 
 impl SignedTransaction {
-    pub(crate) fn of_encoded((received, bytes): (ReceivedTransaction, Vec<u8>)) -> Self {
+    pub(crate) fn from_encoded((received, bytes): (ReceivedTransaction, Vec<u8>)) -> Self {
         Self { id: received.id(), valid_until: received.transaction().body.valid_until, bytes: bytes.into() }
     }
 
@@ -424,7 +424,7 @@ impl SignedTransaction {
     /// The token for [`crate::Client::resolve`], for a transaction that is submitted by itself and not in an atomic group.
     #[must_use]
     pub fn unresolved(&self) -> Unresolved {
-        Unresolved::of_one(self)
+        Unresolved::from_transaction(self)
     }
 
     /// The references that the transaction uses, each with its party. After a crash, they identify the requests in a recovered

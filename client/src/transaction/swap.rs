@@ -58,7 +58,7 @@ impl SwapShare {
         Self { party, funds, pieces: Vec::new(), references }
     }
 
-    pub(crate) fn with_pieces(self, pieces: Vec<(AssetType, Quantity)>) -> Self {
+    pub(crate) fn with_change_positions(self, pieces: Vec<(AssetType, Quantity)>) -> Self {
         Self { pieces, ..self }
     }
 
@@ -70,8 +70,13 @@ impl SwapShare {
             transaction.reference(self.party, reference.clone());
         }
         for (origin, contract) in &self.funds {
-            let place = Place { sequence: Sequence::default(), index: origin.index };
-            let output = LiveOutput { id: origin.output_id(contract), origin: *origin, place, contract: *contract };
+            let log_position = Place { sequence: Sequence::default(), index: origin.index };
+            let output = LiveOutput {
+                id: origin.output_id(contract),
+                origin: *origin,
+                place: log_position,
+                contract: *contract,
+            };
             match contract {
                 Contract::Grant(_) => transaction.under_grant(&output),
                 Contract::Position(_) | Contract::Allocation(_) => transaction.spend(&output),
@@ -144,7 +149,7 @@ impl SwapOffer {
             return Err(SwapFault::NotAsAgreed("the offer is for another ledger"));
         }
         check_terms(&self.terms, &context.limits).map_err(BuildFault::from)?;
-        let other = other_party(&self.terms, &self.party())?;
+        let counterparty = other_party(&self.terms, &self.party())?;
         let is_own =
             |contract: &Contract| !matches!(contract, Contract::Allocation(_)) && contract.holder() == self.party();
         if !self.share.funds.iter().all(|(_, contract)| is_own(contract)) {
@@ -152,7 +157,7 @@ impl SwapOffer {
                 "the offer contributes an output that is not a position or grant of the offering party",
             ));
         }
-        Ok(other)
+        Ok(counterparty)
     }
 
     /// Builds and checks the transaction with both shares, ready for the accepting party to sign. `agreed` holds the
@@ -163,7 +168,7 @@ impl SwapOffer {
     /// If the offer has different terms or is addressed to another party, or the transaction would do anything other
     /// than settle the terms.
     pub fn complete(&self, context: &Context, agreed: &Terms, share: &SwapShare) -> Result<Prepared, SwapFault> {
-        self.check_for(context, agreed, &share.party)?;
+        self.check_acceptable(context, agreed, &share.party)?;
         let mut transaction = TransactionBuilder::new(Context { valid_until: self.valid_until, ..*context });
         transaction.settle(agreed, &[]);
         let shares = [&self.share, share];
@@ -178,7 +183,7 @@ impl SwapOffer {
         Ok(prepared)
     }
 
-    pub(crate) fn check_for(&self, context: &Context, agreed: &Terms, party: &Party) -> Result<(), SwapFault> {
+    pub(crate) fn check_acceptable(&self, context: &Context, agreed: &Terms, party: &Party) -> Result<(), SwapFault> {
         if self.check(context)? != *party {
             return Err(SwapFault::NotAsAgreed("the offer is not addressed to this party"));
         }
@@ -196,10 +201,10 @@ impl SwapOffer {
     /// If the transaction does anything other than settle the offer's terms from the offered funds, or the
     /// counterparty's signature is invalid.
     pub fn verify(&self, context: &Context, acceptance: &SwapAcceptance) -> Result<Prepared, SwapFault> {
-        let other = self.check(context)?;
+        let counterparty = self.check(context)?;
         check::before_signing(&acceptance.body, self, &self.share)?;
         let prepared = Prepared::check(acceptance.body.clone(), &context.identity, &context.limits);
-        Ok(prepared.map_err(BuildFault::from)?.add_authorization(other, acceptance.authorization.clone())?)
+        Ok(prepared.map_err(BuildFault::from)?.add_authorization(counterparty, acceptance.authorization.clone())?)
     }
 }
 
@@ -273,7 +278,7 @@ impl SwapAcceptance {
 pub(crate) fn other_party(terms: &Terms, party: &Party) -> Result<Party, SwapFault> {
     let mut others = terms.parties();
     match (others.remove(party), others.pop_first()) {
-        (true, Some(other)) if others.is_empty() => Ok(other),
+        (true, Some(counterparty)) if others.is_empty() => Ok(counterparty),
         _ => Err(SwapFault::NotAsAgreed("the terms are not between this party and exactly one other")),
     }
 }

@@ -20,22 +20,24 @@ use std::borrow::Cow;
 use unicode_normalization::UnicodeNormalization;
 use unicode_normalization::char::decompose_compatible;
 
-use characters::{is_blank, is_invisible, is_unreadable, is_variant, joiner_shows, typed_sign};
+use characters::{
+    is_blank, is_invisible, is_typographic_variant, is_unprintable, is_visible_joiner, keyboard_equivalent,
+};
 pub use reference::{ReferenceFault, ReferenceForms};
 
 /// Returns the normalised (plain) form of `text`, which is the same for all strings that look alike.
 #[must_use]
 pub fn plain_text(text: &str) -> Cow<'_, str> {
-    match tidy_text(text) {
+    match normalise_typography(text) {
         tidy if tidy.is_ascii() => tidy,
-        tidy => letters::unified(&tidy).into(),
+        tidy => letters::unify_homoglyphs(&tidy).into(),
     }
 }
 
 /// Returns whether two strings are visually indistinguishable, meaning that their normalised forms are equal.
 #[must_use]
-pub fn look_alike(one: &str, other: &str) -> bool {
-    one == other || plain_text(one) == plain_text(other)
+pub fn look_alike(first: &str, second: &str) -> bool {
+    first == second || plain_text(first) == plain_text(second)
 }
 
 /// Escapes `text` for display. Invisible characters and text direction controls are written as code points, such as
@@ -45,17 +47,17 @@ pub fn visible_text(text: &str) -> Cow<'_, str> {
     if text.bytes().all(|byte| matches!(byte, b' '..=b'~')) {
         return text.into();
     }
-    let mut shown = String::with_capacity(text.len());
-    for (at, character) in text.char_indices() {
-        let (before, rest) = text.split_at(at);
-        let is_hidden = is_invisible(character) && !joiner_shows(before, character, rest.chars().nth(1));
-        if is_hidden || is_unreadable(character) || (is_blank(character) && character != ' ') {
-            shown.push_str(&format!("<{}>", code_point(character)));
+    let mut escaped = String::with_capacity(text.len());
+    for (index, character) in text.char_indices() {
+        let (before, rest) = text.split_at(index);
+        let is_hidden = is_invisible(character) && !is_visible_joiner(before, character, rest.chars().nth(1));
+        if is_hidden || is_unprintable(character) || (is_blank(character) && character != ' ') {
+            escaped.push_str(&format!("<{}>", code_point(character)));
         } else {
-            shown.push(character);
+            escaped.push(character);
         }
     }
-    shown.into()
+    escaped.into()
 }
 
 /// Returns [`visible_text`] in double quotes, with embedded quotes and backslashes escaped.
@@ -66,48 +68,48 @@ pub fn quoted_text(text: &str) -> String {
 
 /// Normalises whitespace, invisible characters, punctuation, character widths and accents to what a keyboard would
 /// produce. Letters stay in their original scripts.
-pub(crate) fn tidy_text(text: &str) -> Cow<'_, str> {
+pub(crate) fn normalise_typography(text: &str) -> Cow<'_, str> {
     if text.bytes().all(|byte| matches!(byte, b' '..=b'~')) && !text.contains("  ") {
         return text.trim().into();
     }
     let mut expanded = Vec::with_capacity(text.len());
     for character in text.chars().filter(|it| !is_invisible(*it) || characters::is_joiner(*it)) {
-        match is_variant(character) {
+        match is_typographic_variant(character) {
             true => decompose_compatible(character, |part| expanded.push(part)),
             false => expanded.push(character),
         }
     }
     let mut expanded: Vec<char> = expanded.into_iter().nfd().collect();
-    expanded.dedup_by(|one, other| one == other && characters::is_joiner(*one));
+    expanded.dedup_by(|first, second| first == second && characters::is_joiner(*first));
     let mut tidy = String::with_capacity(text.len());
-    for (at, character) in expanded.iter().copied().enumerate() {
+    for (index, character) in expanded.iter().copied().enumerate() {
         if is_blank(character) {
             tidy.extend((!tidy.is_empty() && !tidy.ends_with(' ')).then_some(' '));
         } else if character == '\u{307}' && tidy.ends_with('i') {
             // drop the redundant combining dot that lower-casing `İ` adds after the `i`
-        } else if !is_invisible(character) || joiner_shows(&tidy, character, expanded.get(at + 1).copied()) {
-            tidy.push(typed_sign(character, tidy.chars().next_back()));
+        } else if !is_invisible(character) || is_visible_joiner(&tidy, character, expanded.get(index + 1).copied()) {
+            tidy.push(keyboard_equivalent(character, tidy.chars().next_back()));
         }
     }
     let mut tidy: Vec<char> = tidy.trim_end().nfd().collect();
     // remove duplicate accents, which are rendered on top of each other
-    tidy.dedup_by(|one, other| one == other && matches!(*one, '\u{300}'..='\u{36f}'));
+    tidy.dedup_by(|first, second| first == second && matches!(*first, '\u{300}'..='\u{36f}'));
     tidy.into_iter().nfc().collect::<String>().into()
 }
 
 /// Describes the first character that makes `text` unacceptable, with the reason. Such a character is unprintable,
 /// overrides the text direction, results from an encoding error, or imitates a Latin letter or digit.
-pub(crate) fn doubtful_character(text: &str) -> Option<String> {
-    let doubt = |character: char| match character {
+pub(crate) fn find_disallowed_character(text: &str) -> Option<String> {
+    let refusal_reason = |character: char| match character {
         '\u{202d}' | '\u{202e}' => Some("which overrides the text direction"),
         '\u{fffd}' => Some("which replaces a character that was lost in an encoding conversion"),
-        _ if is_unreadable(character) && !is_invisible(character) => Some("which is not a printable character"),
+        _ if is_unprintable(character) && !is_invisible(character) => Some("which is not a printable character"),
         _ => None,
     };
-    let found = text.chars().find_map(|character| Some((character, doubt(character)?)));
+    let found = text.chars().find_map(|character| Some((character, refusal_reason(character)?)));
     let imitation =
-        || Some((letters::imitation(&plain_text(text))?, "which only looks like a Latin letter or a digit"));
-    found.or_else(imitation).map(|(character, why)| format!("{}, {why}", code_point(character)))
+        || Some((letters::find_latin_imitation(&plain_text(text))?, "which only looks like a Latin letter or a digit"));
+    found.or_else(imitation).map(|(character, reason)| format!("{}, {reason}", code_point(character)))
 }
 
 fn code_point(character: char) -> String {

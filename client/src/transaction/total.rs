@@ -52,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sum_returns_from_beyond_128_bits() {
+    fn a_sum_that_exceeded_128_bits_is_exact_after_subtraction() {
         for units in [i128::MAX, i128::MIN, i128::MIN + 1, -1, BASE - 1] {
             let (mut total, quantity) = (Total::default(), Quantity::new(units));
             total.add(quantity);

@@ -12,7 +12,7 @@ use std::fmt;
 
 use checker::attestation::ProofStatistics;
 use checker::collect::{Collected, TestimonyFault};
-use checker::signatures::{PrecheckedBatch, screen};
+use checker::signatures::{PrecheckedBatch, precheck};
 use checker::{Attestation, Chunk, Finding, Frontier, Replay};
 use ledger::batch::BatchRecord;
 use ledger::change::DecodedChange;
@@ -178,7 +178,7 @@ impl DismissedProvers {
     pub fn take(&mut self, record: &BatchRecord) {
         let changes = record.change.iter().flat_map(ledger::governance::plain_changes);
         for change in changes {
-            let DecodedChange::Plain(change) = DecodedChange::claimed(&change) else { continue };
+            let DecodedChange::Plain(change) = DecodedChange::decode_with_newest_protocol(&change) else { continue };
             if let ConfigurationChange::RemoveProvers(keys) = change {
                 self.0.extend(keys.iter().map(|key| (*key, record.head.batch)));
             }
@@ -195,8 +195,8 @@ impl DismissedProvers {
     pub fn permit(&self, attestation: &Attestation) -> Result<(), String> {
         let last = attestation.findings.statement.last_batch;
         match self.0.get(&attestation.prover) {
-            Some(dismissed) if last >= *dismissed => {
-                Err(format!("its prover was removed in batch {dismissed}, but it covers batch {last}"))
+            Some(removed_at) if last >= *removed_at => {
+                Err(format!("its prover was removed in batch {removed_at}, but it covers batch {last}"))
             }
             Some(_) | None => Ok(()),
         }
@@ -222,7 +222,7 @@ pub struct Replayed {
 /// If the record is not the result of a serial execution, or has an invalid signature.
 #[expect(clippy::missing_panics_doc, reason = "one record has one result")]
 pub fn replay_batch(record: &BatchRecord, replay: &mut Replay) -> Result<Replayed, AuditFault> {
-    replay_screened(record, screen([record]).pop().expect("one record has one result"), replay, RollbackMode::Never)
+    replay_screened(record, precheck([record]).pop().expect("one record has one result"), replay, RollbackMode::Never)
         .map(|(replayed, _)| replayed)
 }
 
@@ -241,18 +241,19 @@ fn replay_screened(
     record: &BatchRecord,
     screened: Result<PrecheckedBatch, TestimonyFault>,
     replay: &mut Replay,
-    undo: RollbackMode,
+    rollback: RollbackMode,
 ) -> Result<(Replayed, u64), AuditFault> {
     let batch = record.head.batch;
     let screened = screened.map_err(|source| AuditFault::Record { batch, source })?;
-    if let Err(found) = screened.verified() {
+    if let Err(found) = screened.verified_count() {
         return Err(AuditFault::Refuted { batch, finding: Box::new(found.clone().into()) });
     }
     let before = *replay.frontier();
     let is_split = record.records.len() > checker::collect::CHUNK_TRANSACTIONS_MAX;
-    let whole = (undo == RollbackMode::OnFault && is_split).then(|| screened.clone().whole(replay));
-    let chunks = screened.collected(replay);
-    for chunk in whole.as_ref().unwrap_or(&chunks) {
+    let single_chunk =
+        (rollback == RollbackMode::OnFault && is_split).then(|| screened.clone().into_single_chunk(replay));
+    let chunks = screened.into_chunks(replay);
+    for chunk in single_chunk.as_ref().unwrap_or(&chunks) {
         replay.accept_collected(chunk).map_err(|finding| match replay.archive_fault() {
             Some(fault) => Problem::new(ProblemKind::StorageFailed, fault).into(),
             None => AuditFault::Refuted { batch, finding: Box::new(finding) },
@@ -260,7 +261,12 @@ fn replay_screened(
     }
     let transactions = u64::try_from(record.records.len()).unwrap_or(u64::MAX);
     let client_ordered = chunks.iter().flat_map(|chunk| &chunk.chunk().entries).filter(|entry| {
-        entry.received.transaction().body.seen_head.is_some_and(|seen| entry.observed_root == Some(seen.log_root))
+        entry
+            .received
+            .transaction()
+            .body
+            .seen_head
+            .is_some_and(|seen_head| entry.observed_root == Some(seen_head.log_root))
     });
     let replayed = Replayed {
         evidence: Chunk::digest(chunks.iter().map(Collected::chunk)),
@@ -283,8 +289,8 @@ pub fn compare(attestation: &Attestation, replayed: &BTreeMap<u64, Replayed>) ->
     }
     let first_replayed = replayed.first_key_value().map_or(1, |(batch, _)| *batch);
     for batch in statement.first_batch.max(first_replayed)..=statement.last_batch {
-        let Some(here) = replayed.get(&batch) else { return Err(format!("batch {batch} was not replayed")) };
-        if statement.evidence_of(batch) != Some(here.evidence) {
+        let Some(replayed_batch) = replayed.get(&batch) else { return Err(format!("batch {batch} was not replayed")) };
+        if statement.evidence_of(batch) != Some(replayed_batch.evidence) {
             return Err(format!("it covers different evidence for batch {batch}"));
         }
     }
@@ -318,9 +324,9 @@ impl Client {
         &self,
         options: &AuditOptions,
         start: Option<Replay>,
-        seen: impl FnMut(&BatchRecord, u64),
+        on_batch: impl FnMut(&BatchRecord, u64),
     ) -> Result<(Audit, Replay), AuditFault> {
-        let report = self.audit_report(options, start.map_or(AuditStart::Genesis, AuditStart::Copy), seen).await?;
+        let report = self.audit_report(options, start.map_or(AuditStart::Genesis, AuditStart::Copy), on_batch).await?;
         Ok((report.audit, report.replay))
     }
 
@@ -334,9 +340,9 @@ impl Client {
         &self,
         options: &AuditOptions,
         start: Replay,
-        seen: impl FnMut(&BatchRecord, u64),
+        on_batch: impl FnMut(&BatchRecord, u64),
     ) -> Result<(Audit, Replay), AuditFault> {
-        let report = self.audit_report(options, AuditStart::Resume(start), seen).await?;
+        let report = self.audit_report(options, AuditStart::Resume(start), on_batch).await?;
         Ok((report.audit, report.replay))
     }
 
@@ -349,19 +355,19 @@ impl Client {
         &self,
         options: &AuditOptions,
         start: AuditStart,
-        seen: impl FnMut(&BatchRecord, u64),
+        on_batch: impl FnMut(&BatchRecord, u64),
     ) -> Result<AuditReport, AuditFault> {
-        self.audit_trusting(None, options, start, seen).await
+        self.audit_with_trust(None, options, start, on_batch).await
     }
 
     /// Runs an audit. If `trust` is given, its newest head marks the end of the ledger, and it determines which provers
     /// are trusted in each epoch.
-    pub(crate) async fn audit_trusting(
+    pub(crate) async fn audit_with_trust(
         &self,
         trust: Option<&Trust>,
         options: &AuditOptions,
         start: AuditStart,
-        mut seen: impl FnMut(&BatchRecord, u64),
+        mut on_batch: impl FnMut(&BatchRecord, u64),
     ) -> Result<AuditReport, AuditFault> {
         let head = self.audited_head(trust, options).await?;
         // the number of the first attestation that a resumed audit reads
@@ -383,38 +389,39 @@ impl Client {
         }
         let mut changes = Vec::new();
         let mut replayed: BTreeMap<u64, Replayed> = BTreeMap::new();
-        let mut dismissed = DismissedProvers::default();
-        let mut accepted = |record: &BatchRecord, here: Replayed| {
-            seen(record, last_batch);
-            dismissed.take(record);
+        let mut removed_provers = DismissedProvers::default();
+        let mut on_accepted = |record: &BatchRecord, replayed_batch: Replayed| {
+            on_batch(record, last_batch);
+            removed_provers.take(record);
             changes.extend(record.change.is_some().then(|| record.clone()));
-            replayed.insert(record.head.batch, here);
+            replayed.insert(record.head.batch, replayed_batch);
         };
         let mut reader = EvidenceReader::new(self, options.nodes.keys.len());
-        reader.replay_up_to(last_batch, &mut replay, &mut accepted).await?;
+        reader.replay_up_to(last_batch, &mut replay, &mut on_accepted).await?;
         let mut problems = Vec::new();
         let head = self.covering_head(options, trust.map(Trust::newest), replay.frontier(), &mut problems).await?;
         let range = (resumed_at.unwrap_or(1), last_batch);
         let history = ReplayedHistory {
             batches: &replayed,
-            dismissed: &dismissed,
+            removed_provers: &removed_provers,
             trust,
-            ends_early: last_batch < newest,
+            has_later_batches: last_batch < newest,
             current_provers: None,
             segment_end: None,
         };
-        let AttestedRange { mut audit, with_signatures, superseded, unresolved, unattested } =
+        let AttestedRange { mut audit, batches_with_signatures: with_signatures, superseded, unresolved, unattested } =
             self.audit_attestations(options, range, history, &mut reader).await?;
         problems.append(&mut audit.problems);
         let audit = Audit {
             batches: u64::try_from(replayed.len()).unwrap_or(u64::MAX),
-            transactions: replayed.values().map(|here| here.transactions).sum(),
+            transactions: replayed.values().map(|replayed_batch| replayed_batch.transactions).sum(),
             signed: head.is_some(),
-            log_times: replayed.iter().map(|(batch, here)| (*batch, here.after.log_time)).collect(),
+            log_times: replayed.iter().map(|(batch, replayed_batch)| (*batch, replayed_batch.after.log_time)).collect(),
             problems,
             ..audit
         };
-        let EvidenceReader { signatures, false_responses, client_ordered_transactions, .. } = reader;
+        let EvidenceReader { verified_signatures: signatures, false_responses, client_ordered_transactions, .. } =
+            reader;
         Ok(AuditReport {
             audit,
             replay,
@@ -440,8 +447,8 @@ impl Client {
     /// Determines the ledger's latest head. Uses the median of the nodes' responses, so that no single node can shorten
     /// or stall the audit, unless trusted nodes signed a later head.
     async fn newest_head(&self, options: &AuditOptions) -> Result<Head, Problem> {
-        let first = self.at_any_node(|| self.head(Consistency::Linearizable), |_| true).await?;
-        let mut heads = self.heads_of_others(self.endpoint_in_use()).await;
+        let first = self.try_each_node(|| self.head(Consistency::Linearizable), |_| true).await?;
+        let mut heads = self.heads_of_other_nodes(self.endpoint_in_use()).await;
         heads.push(first.clone());
         heads.retain(|signed| signed.head.cluster == options.nodes.cluster);
         let votes = |signed: &&SignedHead| heads.iter().filter(|other| other.head.group == signed.head.group).count();
@@ -459,20 +466,24 @@ impl Client {
     }
 
     /// Sends a request to each node in turn until a response is acceptable. Returns the first response if none is.
-    async fn at_any_node<T, F>(&self, ask: impl Fn() -> F, is_good: impl Fn(&T) -> bool) -> Result<T, Problem>
+    async fn try_each_node<T, F>(
+        &self,
+        request: impl Fn() -> F,
+        is_acceptable: impl Fn(&T) -> bool,
+    ) -> Result<T, Problem>
     where
         F: Future<Output = Result<T, Problem>>,
     {
-        let first = ask().await;
+        let first = request().await;
         // a call that fails with `Retry::Elsewhere` has already tried the other nodes
         let is_final = |problem: &Problem| problem.retry() == Retry::Elsewhere;
-        if first.as_ref().map_or_else(is_final, &is_good) {
+        if first.as_ref().map_or_else(is_final, &is_acceptable) {
             return first;
         }
-        for _ in 1..self.endpoints() {
-            self.leave_endpoint(self.endpoint());
-            match ask().await {
-                Ok(answer) if is_good(&answer) => return Ok(answer),
+        for _ in 1..self.endpoint_count() {
+            self.fail_over_from(self.endpoint());
+            match request().await {
+                Ok(response) if is_acceptable(&response) => return Ok(response),
                 Err(problem) if is_final(&problem) => break,
                 Ok(_) | Err(_) => {}
             }
@@ -485,19 +496,19 @@ impl Client {
     async fn covering_head(
         &self,
         options: &AuditOptions,
-        known: Option<&SignedHead>,
+        known_head: Option<&SignedHead>,
         end: &Frontier,
         problems: &mut Vec<String>,
     ) -> Result<Option<SignedHead>, Problem> {
         // signatures are collected shortly after a head is created, so this head may not have enough yet
-        let signed = match known {
-            Some(known) => known.clone(),
-            None => self.at_any_node(|| self.head(Consistency::Local), |_| true).await?,
+        let signed = match known_head {
+            Some(known_head) => known_head.clone(),
+            None => self.try_each_node(|| self.head(Consistency::Local), |_| true).await?,
         };
         let signed = if signed.head.batch >= end.batch && options.nodes.signed(&signed) {
             signed
         } else {
-            self.signed_head(options, end.batch).await?
+            self.poll_signed_head(options, end.batch).await?
         };
         // an older head proves nothing about later batches, even if its content matches
         if signed.head.batch < end.batch || !options.nodes.signed(&signed) {
@@ -518,7 +529,7 @@ impl Client {
         let verify = |proof: &ConsistencyProof| {
             verify_consistency(old, &end.log_root, new, &signed.head.log_root, &proof.hashes)
         };
-        let proof = self.at_any_node(|| self.consistency(end.next, signed.head.size), |proof| verify(proof).is_ok());
+        let proof = self.try_each_node(|| self.consistency(end.next, signed.head.size), |proof| verify(proof).is_ok());
         let proved = verify(&proof.await?);
         if let Err(fault) = &proved {
             problems.push(format!(
@@ -530,14 +541,14 @@ impl Client {
     }
 
     /// Polls for a head of this batch or a later one that has enough signatures.
-    async fn signed_head(&self, options: &AuditOptions, batch: u64) -> Result<SignedHead, Problem> {
+    async fn poll_signed_head(&self, options: &AuditOptions, batch: u64) -> Result<SignedHead, Problem> {
         let mut last = Err(Problem::new(ProblemKind::Timeout, "no signed head"));
         for _ in 0..20 {
             last = self.head(Consistency::Local).await;
             if last.as_ref().is_ok_and(|signed| signed.head.batch >= batch && options.nodes.signed(signed)) {
                 break;
             }
-            self.leave_endpoint(self.endpoint());
+            self.fail_over_from(self.endpoint());
             sleep(std::time::Duration::from_millis(200)).await;
         }
         last

@@ -60,15 +60,17 @@ impl FromStr for TrustedNodes {
     type Err = TrustedNodesSyntax;
 
     fn from_str(text: &str) -> Result<Self, TrustedNodesSyntax> {
-        let wrong = |why: String| TrustedNodesSyntax(why);
+        let syntax_error = |reason: String| TrustedNodesSyntax(reason);
         let mut words = text.split_whitespace();
-        let cluster = words.next().unwrap_or_default().parse().map_err(|fault| wrong(format!("{fault}")))?;
+        let cluster = words.next().unwrap_or_default().parse().map_err(|fault| syntax_error(format!("{fault}")))?;
         let required = words.next().unwrap_or_default();
-        let required = required.parse().map_err(|fault| wrong(format!("{required:?} is not a number: {fault}")))?;
-        let keys =
-            words.map(|key| key.parse().map_err(|fault| wrong(format!("{fault}")))).collect::<Result<Vec<_>, _>>()?;
+        let required =
+            required.parse().map_err(|fault| syntax_error(format!("{required:?} is not a number: {fault}")))?;
+        let keys = words
+            .map(|key| key.parse().map_err(|fault| syntax_error(format!("{fault}"))))
+            .collect::<Result<Vec<_>, _>>()?;
         if required == 0 || required > keys.len() {
-            return Err(wrong(format!("cannot require {required} signatures from {} keys", keys.len())));
+            return Err(syntax_error(format!("cannot require {required} signatures from {} keys", keys.len())));
         }
         Ok(Self { cluster, keys, required })
     }
@@ -117,7 +119,7 @@ impl HeadTracker {
     pub fn load(trusted: TrustedNodes, path: &Path) -> io::Result<Self> {
         match std::fs::read(path) {
             Ok(bytes) => Ok(Self { trusted, newest: Some(SignedHead::try_from_slice(&bytes)?) }),
-            Err(missing) if missing.kind() == io::ErrorKind::NotFound => Ok(Self::new(trusted)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Self::new(trusted)),
             Err(fault) => Err(fault),
         }
     }
@@ -160,25 +162,25 @@ impl HeadTracker {
     /// # Errors
     /// If the heads contradict each other, or cannot be verified.
     #[compiled_once]
-    pub async fn observe(&mut self, client: &Client, found: SignedHead) -> Result<Head, HeadFault> {
-        if !self.trusted.signed(&found) {
-            return Err(HeadFault::Untrusted(Box::new(found)));
+    pub async fn observe(&mut self, client: &Client, observed: SignedHead) -> Result<Head, HeadFault> {
+        if !self.trusted.signed(&observed) {
+            return Err(HeadFault::Untrusted(Box::new(observed)));
         }
-        let head = found.head;
+        let head = observed.head;
         let Some(known) = self.newest.clone() else {
-            self.newest = Some(found);
+            self.newest = Some(observed);
             return Ok(head);
         };
-        let found_is_newer = (head.size, head.batch) >= (known.head.size, known.head.batch);
-        let (older, newer) = if found_is_newer { (known, found.clone()) } else { (found.clone(), known) };
-        self.connect(client, older, newer).await?;
-        if found_is_newer {
-            self.newest = Some(found);
+        let observed_is_newer = (head.size, head.batch) >= (known.head.size, known.head.batch);
+        let (older, newer) = if observed_is_newer { (known, observed.clone()) } else { (observed.clone(), known) };
+        self.check_consistency(client, older, newer).await?;
+        if observed_is_newer {
+            self.newest = Some(observed);
         }
         Ok(head)
     }
 
-    async fn connect(&self, client: &Client, older: SignedHead, newer: SignedHead) -> Result<(), HeadFault> {
+    async fn check_consistency(&self, client: &Client, older: SignedHead, newer: SignedHead) -> Result<(), HeadFault> {
         let heads = (&older.head, &newer.head);
         let same_batch_differs = heads.0.batch == heads.1.batch && heads.0.hash() != heads.1.hash();
         let same_size_differs = heads.0.size == heads.1.size && heads.0.log_root != heads.1.log_root;

@@ -133,26 +133,28 @@ impl TransactionProof {
         provers: &[Party],
         statements: &[SignedPolicyStatement],
     ) -> Result<ProvedTransaction, InvalidProof> {
-        self.verify_trusting(nodes, provers, &TrustedPolicies::verify(statements, nodes, None)?)
+        self.verify_with_trusted_policies(nodes, provers, &TrustedPolicies::verify(statements, nodes, None)?)
     }
 
-    pub(crate) fn verify_trusting(
+    pub(crate) fn verify_with_trusted_policies(
         &self,
         nodes: &TrustedNodes,
         provers: &[Party],
         policies: &TrustedPolicies<'_>,
     ) -> Result<ProvedTransaction, InvalidProof> {
-        let signatures = checked_receipt(&self.receipt, nodes)?;
-        let transaction = checked_transaction(&self.transaction, &self.receipt, policies)?;
+        let signatures = verify_receipt_signatures(&self.receipt, nodes)?;
+        let transaction = decode_and_verify_transaction(&self.transaction, &self.receipt, policies)?;
         let mut proved = ProvedTransaction { transaction, signatures, provers: BTreeSet::new() };
         for (attestation, consistency) in &self.attestations {
-            let invalid = |why| InvalidProof::Attestation { prover: attestation.prover, why };
+            let invalid = |reason| InvalidProof::Attestation { prover: attestation.prover, why: reason };
             attestation.verify_signature(&[attestation.prover]).map_err(|fault| invalid(fault.to_string()))?;
             if !provers.contains(&attestation.prover) {
                 continue;
             }
             match &attestation.findings.verdict {
-                checker::Verdict::Proved => self.is_about_receipt(attestation, consistency).map_err(invalid)?,
+                checker::Verdict::Proved => {
+                    self.check_attestation_covers_receipt(attestation, consistency).map_err(invalid)?
+                }
                 refuted @ checker::Verdict::Refuted(_) => {
                     return Err(invalid(format!("its verdict is {}", visible_text(&refuted.to_string()))));
                 }
@@ -163,7 +165,11 @@ impl TransactionProof {
         Ok(proved)
     }
 
-    pub(crate) fn is_about_receipt(&self, attestation: &Attestation, consistency: &[Hash]) -> Result<(), String> {
+    pub(crate) fn check_attestation_covers_receipt(
+        &self,
+        attestation: &Attestation,
+        consistency: &[Hash],
+    ) -> Result<(), String> {
         let (statement, head) = (&attestation.findings.statement, &self.receipt.head.head);
         if (statement.cluster, statement.group) != (head.cluster, head.group) {
             return Err("it is for a different ledger".to_owned());
@@ -171,58 +177,58 @@ impl TransactionProof {
         if !(statement.before.next..statement.after.next).contains(&self.receipt.record.sequence) {
             return Err("it covers different transactions".to_owned());
         }
-        let [(old_size, old_root), (new_size, new_root)] = logs(attestation, &self.receipt);
+        let [(old_size, old_root), (new_size, new_root)] = ordered_log_roots(attestation, &self.receipt);
         verify_consistency(old_size.get(), &old_root, new_size.get(), &new_root, consistency)
             .map_err(|fault| format!("its log does not match the receipt's log: {fault}"))
     }
 }
 
 /// Checks a receipt and every signature of its head. Returns how many of the trusted nodes signed.
-pub(crate) fn checked_receipt(receipt: &Receipt, nodes: &TrustedNodes) -> Result<usize, InvalidProof> {
+pub(crate) fn verify_receipt_signatures(receipt: &Receipt, nodes: &TrustedNodes) -> Result<usize, InvalidProof> {
     receipt.verify(&nodes.cluster, &nodes.keys, nodes.required)?;
-    Ok(checked_signers(&receipt.head)?.iter().filter(|node| nodes.keys.contains(node)).count())
+    Ok(verify_head_signers(&receipt.head)?.iter().filter(|node| nodes.keys.contains(node)).count())
 }
 
 /// Verifies every signature on a head, and returns the nodes that signed.
-pub(crate) fn checked_signers(signed: &SignedHead) -> Result<BTreeSet<Party>, InvalidProof> {
+pub(crate) fn verify_head_signers(signed: &SignedHead) -> Result<BTreeSet<Party>, InvalidProof> {
     let signer = |signature: &HeadSignature| {
-        let alone = SignedHead { head: signed.head, signatures: vec![*signature] };
-        let holds = alone.signers_among(&[signature.node]) == 1;
-        holds.then_some(signature.node).ok_or(InvalidProof::NodeSignature(signature.node))
+        let single_signature = SignedHead { head: signed.head, signatures: vec![*signature] };
+        let is_valid = single_signature.signers_among(&[signature.node]) == 1;
+        is_valid.then_some(signature.node).ok_or(InvalidProof::NodeSignature(signature.node))
     };
     signed.signatures.iter().map(signer).collect()
 }
 
 /// Decodes a transaction, checks that it matches the receipt, and validates it.
-pub(crate) fn checked_transaction(
+pub(crate) fn decode_and_verify_transaction(
     bytes: &[u8],
     receipt: &Receipt,
     policies: &TrustedPolicies<'_>,
 ) -> Result<ReceivedTransaction, InvalidProof> {
     let received = ReceivedTransaction::decode(bytes).ok().filter(|it| it.id() == receipt.record.transaction);
     let received = received.ok_or(InvalidProof::OtherTransaction)?;
-    checked_alone(&received, &receipt.head.head, policies, Some(receipt.record.sequence)).map(|()| received)
+    validate_transaction(&received, &receipt.head.head, policies, Some(receipt.record.sequence)).map(|()| received)
 }
 
 /// Checks a transaction's signatures, its signers' policies at `log_position`, and the stateless rules, which require
 /// every payer to sign.
-pub(crate) fn checked_alone(
+pub(crate) fn validate_transaction(
     received: &ReceivedTransaction,
     head: &Head,
     policies: &TrustedPolicies<'_>,
-    at: Option<Sequence>,
+    log_position: Option<Sequence>,
 ) -> Result<(), InvalidProof> {
     let is_complete = received.authorizations().count() == received.transaction().body.signers.len();
-    if !is_complete || !received.claims().all(|(_, claim)| claim.holds()) {
+    if !is_complete || !received.claims().all(|(_, claim)| claim.is_valid()) {
         return Err(InvalidProof::Unsigned);
     }
     let identity = LedgerIdentity { cluster: head.cluster, group: head.group };
     check_structure(received, &identity, &Limits::V1).map_err(InvalidProof::BrokenRule)?;
-    policies.check(received, at)
+    policies.check(received, log_position)
 }
 
 /// Returns the size and Merkle root of the attested log and of the receipt's log, shorter log first.
-fn logs(attestation: &Attestation, receipt: &Receipt) -> [(Sequence, Hash); 2] {
+fn ordered_log_roots(attestation: &Attestation, receipt: &Receipt) -> [(Sequence, Hash); 2] {
     let (attested, head) = (&attestation.findings.statement.after, &receipt.head.head);
     let mut logs = [(attested.next, attested.log_root), (head.size, head.log_root)];
     logs.sort_by_key(|(size, _)| *size);
@@ -249,21 +255,25 @@ impl Client {
         self.collect_proof(transaction, false).await
     }
 
-    async fn collect_proof(&self, transaction: &TransactionId, is_attested: bool) -> Result<TransactionProof, Problem> {
+    async fn collect_proof(
+        &self,
+        transaction: &TransactionId,
+        with_attestations: bool,
+    ) -> Result<TransactionProof, Problem> {
         let receipt = self.receipt(transaction).await?;
         let status = self.transaction(transaction, Consistency::AtLeast(receipt.head.head.size), true).await?;
         let ((_, batch), bytes) = status
             .sequenced
             .zip(status.body)
             .ok_or_else(|| Problem::not_found("transaction", transaction.to_string()))?;
-        let found = if is_attested { self.attestations_of(batch).await } else { Ok(Vec::new()) };
+        let found = if with_attestations { self.attestations_of(batch).await } else { Ok(Vec::new()) };
         let found = match found {
-            Err(none) if matches!(none.kind, ProblemKind::NotFound | ProblemKind::Unsupported) => Vec::new(),
+            Err(problem) if matches!(problem.kind, ProblemKind::NotFound | ProblemKind::Unsupported) => Vec::new(),
             found => found?,
         };
         let mut attestations = Vec::new();
         for attestation in found.into_iter().map(|numbered| numbered.attestation) {
-            let [(old_size, _), (new_size, _)] = logs(&attestation, &receipt);
+            let [(old_size, _), (new_size, _)] = ordered_log_roots(&attestation, &receipt);
             attestations.push((attestation, self.consistency(old_size, new_size).await?.hashes));
         }
         self.without_superseded(TransactionProof { transaction: bytes.to_vec(), receipt, attestations }).await
@@ -278,8 +288,9 @@ impl Client {
     #[doc(hidden)]
     pub async fn without_superseded(&self, mut proof: TransactionProof) -> Result<TransactionProof, Problem> {
         let is_proved = |attestation: &Attestation| attestation.findings.verdict.is_proved();
-        let proves_receipt =
-            |(it, path): &(Attestation, Vec<Hash>)| is_proved(it) && proof.is_about_receipt(it, path).is_ok();
+        let proves_receipt = |(it, path): &(Attestation, Vec<Hash>)| {
+            is_proved(it) && proof.check_attestation_covers_receipt(it, path).is_ok()
+        };
         if proof.attestations.iter().any(|(it, _)| !is_proved(it)) && proof.attestations.iter().any(proves_receipt) {
             let status = self.proof_status(Consistency::Linearizable).await?;
             proof.attestations.retain(|(it, _)| is_proved(it) || status.prover(&it.prover).is_some());

@@ -15,7 +15,7 @@ const EXTENSION: &str = "receipt";
 /// A directory of receipts. Anyone who trusts the nodes' keys can verify the receipts with [`Receipt::verify`].
 #[derive(Debug, Clone)]
 pub struct ReceiptStore {
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 /// Why a receipt cannot be stored or loaded.
@@ -42,16 +42,16 @@ impl ReceiptStore {
     ///
     /// # Errors
     /// If the directory cannot be created.
-    pub fn open(folder: impl Into<PathBuf>) -> Result<Self, ReceiptStoreFault> {
-        let folder = folder.into();
-        fs::create_dir_all(&folder).map_err(|source| fault(&folder, source))?;
-        Ok(Self { folder })
+    pub fn open(directory: impl Into<PathBuf>) -> Result<Self, ReceiptStoreFault> {
+        let directory = directory.into();
+        fs::create_dir_all(&directory).map_err(|source| file_fault(&directory, source))?;
+        Ok(Self { directory })
     }
 
     /// The path of a transaction's receipt.
     #[must_use]
     pub fn path(&self, transaction: &TransactionId) -> PathBuf {
-        self.folder.join(format!("{transaction}.{EXTENSION}"))
+        self.directory.join(format!("{transaction}.{EXTENSION}"))
     }
 
     /// Stores a receipt and syncs it to disk. Replaces an earlier one of the same transaction.
@@ -60,7 +60,7 @@ impl ReceiptStore {
     /// If the file cannot be written.
     pub fn keep(&self, receipt: &Receipt) -> Result<PathBuf, ReceiptStoreFault> {
         let path = self.path(&receipt.record.transaction);
-        seams::files::replace(&path, &canonical_bytes(receipt)).map_err(|source| fault(&path, source))?;
+        seams::files::replace(&path, &canonical_bytes(receipt)).map_err(|source| file_fault(&path, source))?;
         Ok(path)
     }
 
@@ -72,13 +72,13 @@ impl ReceiptStore {
         let path = self.path(transaction);
         let bytes = match fs::read(&path) {
             Ok(bytes) => bytes,
-            Err(missing) if missing.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(source) => return Err(fault(&path, source)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(source) => return Err(file_fault(&path, source)),
         };
         match Receipt::try_from_slice(&bytes) {
             Ok(receipt) if receipt.record.transaction == *transaction => Ok(Some(receipt)),
             Ok(_) => Err(ReceiptStoreFault::OtherContent { path }),
-            Err(source) => Err(fault(&path, source)),
+            Err(source) => Err(file_fault(&path, source)),
         }
     }
 
@@ -87,19 +87,19 @@ impl ReceiptStore {
     /// # Errors
     /// If the directory cannot be read.
     pub fn transactions(&self) -> Result<Vec<TransactionId>, ReceiptStoreFault> {
-        let mut found = Vec::new();
-        for entry in fs::read_dir(&self.folder).map_err(|source| fault(&self.folder, source))? {
-            let path = entry.map_err(|source| fault(&self.folder, source))?.path();
+        let mut ids = Vec::new();
+        for entry in fs::read_dir(&self.directory).map_err(|source| file_fault(&self.directory, source))? {
+            let path = entry.map_err(|source| file_fault(&self.directory, source))?.path();
             if path.extension().is_some_and(|extension| extension == EXTENSION) {
                 let name = path.file_stem().and_then(|stem| stem.to_str());
-                found.extend(name.and_then(|name| name.parse::<TransactionId>().ok()));
+                ids.extend(name.and_then(|name| name.parse::<TransactionId>().ok()));
             }
         }
-        found.sort_unstable();
-        Ok(found)
+        ids.sort_unstable();
+        Ok(ids)
     }
 }
 
-fn fault(path: &Path, source: io::Error) -> ReceiptStoreFault {
+fn file_fault(path: &Path, source: io::Error) -> ReceiptStoreFault {
     ReceiptStoreFault::File { path: path.to_owned(), source }
 }

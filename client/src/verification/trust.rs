@@ -43,12 +43,12 @@ pub struct Trust {
     /// The retired node and prover keys, oldest first.
     retired: Vec<RetiredKeys>,
     /// The governor-signed changes applied so far, or `None` on a ledger without governors.
-    followed: Option<AppliedChanges>,
+    applied_changes: Option<AppliedChanges>,
     restores: Vec<ApprovedRestore>,
     newest: SignedHead,
     /// Heads that were observed offline and are not yet proved consistent with the newest head, in order of
     /// observation.
-    uncompared: Vec<SignedHead>,
+    uncompared_heads: Vec<SignedHead>,
     conflict: Option<HeadConflict>,
     /// Conflicts that were resolved by a restore or an explicit acceptance. They are retained as evidence.
     past_conflicts: Vec<HeadConflict>,
@@ -100,7 +100,7 @@ impl Trust {
     }
 
     fn change_hashes(&self) -> &[Hash] {
-        self.followed.as_ref().map_or(&[], |followed| &followed.hashes)
+        self.applied_changes.as_ref().map_or(&[], |applied_changes| &applied_changes.hashes)
     }
 
     /// The retired node and prover quorums, each with the last epoch for which they are trusted.
@@ -116,9 +116,9 @@ impl Trust {
     /// or if a conflict is unresolved.
     pub fn nodes_for(&self, signed: &SignedHead) -> Result<TrustedNodes, TrustFault> {
         self.check_ledger(&signed.head)?;
-        self.refuse_conflict()?;
-        self.refuse_lost(&signed.head)?;
-        self.signers_of(signed)
+        self.ensure_no_conflict()?;
+        self.ensure_not_lost(&signed.head)?;
+        self.trusted_nodes_for(signed)
     }
 
     fn check_ledger(&self, head: &Head) -> Result<(), TrustFault> {
@@ -128,15 +128,16 @@ impl Trust {
         }
     }
 
-    fn signers_of(&self, signed: &SignedHead) -> Result<TrustedNodes, TrustFault> {
-        let (head, present) = (&signed.head, self.nodes(&self.keys.nodes));
-        if present.signed(signed) {
-            return Ok(present);
+    fn trusted_nodes_for(&self, signed: &SignedHead) -> Result<TrustedNodes, TrustFault> {
+        let (head, current_nodes) = (&signed.head, self.to_trusted_nodes(&self.keys.nodes));
+        if current_nodes.signed(signed) {
+            return Ok(current_nodes);
         }
         let mut too_new = None;
-        for retired in self.retired.iter().rev().filter(|retired| self.nodes(&retired.nodes).signed(signed)) {
-            if retired.count_for(head) {
-                return Ok(self.nodes(&retired.nodes));
+        for retired in self.retired.iter().rev().filter(|retired| self.to_trusted_nodes(&retired.nodes).signed(signed))
+        {
+            if retired.are_trusted_for(head) {
+                return Ok(self.to_trusted_nodes(&retired.nodes));
             }
             // if the signers are a subset of the current nodes, the fault is too few signatures rather than retired
             // keys
@@ -144,23 +145,27 @@ impl Trust {
                 too_new.get_or_insert(TrustFault::RetiredKeys { batch: head.batch, last_epoch: retired.last_epoch });
             }
         }
-        let of_its_time = self.retired.iter().find(|retired| retired.count_for(head));
-        too_new.map_or_else(|| Ok(of_its_time.map_or(present, |retired| self.nodes(&retired.nodes))), Err)
+        let keys_at_head = self.retired.iter().find(|retired| retired.are_trusted_for(head));
+        too_new.map_or_else(
+            || Ok(keys_at_head.map_or(current_nodes, |retired| self.to_trusted_nodes(&retired.nodes))),
+            Err,
+        )
     }
 
-    fn nodes(&self, quorum: &Quorum) -> TrustedNodes {
+    fn to_trusted_nodes(&self, quorum: &Quorum) -> TrustedNodes {
         let keys = quorum.keys.iter().copied().collect();
         TrustedNodes { cluster: self.cluster(), keys, required: quorum.required.into() }
     }
 
     /// Returns the head with only the valid signatures of trusted nodes. Fails if there are too few.
-    fn with_counted_signatures(&self, signed: &SignedHead) -> Result<SignedHead, TrustFault> {
-        let nodes = self.signers_of(signed)?;
-        let is_true = |signature: &&ledger::head::HeadSignature| {
+    fn with_trusted_signatures(&self, signed: &SignedHead) -> Result<SignedHead, TrustFault> {
+        let nodes = self.trusted_nodes_for(signed)?;
+        let is_valid = |signature: &&ledger::head::HeadSignature| {
             SignedHead { head: signed.head, signatures: vec![**signature] }.signers_among(&[signature.node]) == 1
         };
-        let of_node = |node: &Party| signed.signatures.iter().filter(|it| it.node == *node).find(is_true).copied();
-        let signatures: Vec<_> = nodes.keys.iter().filter_map(of_node).collect();
+        let signature_of =
+            |node: &Party| signed.signatures.iter().filter(|it| it.node == *node).find(is_valid).copied();
+        let signatures: Vec<_> = nodes.keys.iter().filter_map(signature_of).collect();
         let (batch, found, required) = (signed.head.batch, signatures.len(), nodes.required.max(1));
         match found >= required {
             true => Ok(SignedHead { head: signed.head, signatures }),
@@ -172,17 +177,18 @@ impl Trust {
     /// before its retirement.
     #[must_use]
     pub fn trusts_prover(&self, prover: &Party, up_to: &Frontier) -> bool {
-        let counts = |retired: &RetiredKeys| retired.provers.keys.contains(prover) && retired.count_up_to(up_to);
-        self.keys.provers.keys.contains(prover) || self.retired.iter().any(counts)
+        let is_trusted =
+            |retired: &RetiredKeys| retired.provers.keys.contains(prover) && retired.are_trusted_up_to(up_to);
+        self.keys.provers.keys.contains(prover) || self.retired.iter().any(is_trusted)
     }
 
     /// Returns how many provers must prove a batch of this epoch: the lower of that epoch's requirement and the current
     /// requirement. The result is 0 if the ledger had no provers then or has none now.
     #[must_use]
     pub fn provers_required(&self, epoch: u64) -> usize {
-        let then =
+        let required_in_epoch =
             self.retired.iter().find(|retired| epoch <= retired.last_epoch).map(|retired| retired.provers.required);
-        then.unwrap_or(u16::MAX).min(self.keys.provers.required).into()
+        required_in_epoch.unwrap_or(u16::MAX).min(self.keys.provers.required).into()
     }
 
     /// Returns the provers that are trusted for a proof with this head and these attestations.
@@ -190,16 +196,16 @@ impl Trust {
     pub fn provers_for(&self, head: &Head, attestations: &[&Attestation]) -> TrustedProvers {
         // check the head's position as well as its epoch: signers could claim an old epoch to evade the provers
         // required for a newer head
-        let of_its_time =
-            self.retired.iter().find(|it| it.count_for(head)).map_or(&self.keys.provers, |it| &it.provers);
-        let mut keys = of_its_time.keys.clone();
+        let keys_at_head =
+            self.retired.iter().find(|it| it.are_trusted_for(head)).map_or(&self.keys.provers, |it| &it.provers);
+        let mut keys = keys_at_head.keys.clone();
         keys.extend(attestations.iter().map(|attestation| attestation.prover));
         for attestation in attestations {
             if !self.trusts_prover(&attestation.prover, &attestation.findings.statement.after) {
                 keys.remove(&attestation.prover);
             }
         }
-        TrustedProvers::new(keys, of_its_time.required.min(self.keys.provers.required).into())
+        TrustedProvers::new(keys, keys_at_head.required.min(self.keys.provers.required).into())
     }
 
     /// Returns all current and retired provers.

@@ -11,7 +11,7 @@ fn party(seed: u8) -> Party {
 }
 
 #[test]
-fn names_that_people_cannot_tell_apart_are_one_name() {
+fn look_alike_names_are_treated_as_the_same_name() {
     let names = [
         ("Société Générale", "SOCIE\u{301}TE\u{301}\u{a0} générale"),
         ("0161", "０１６１"),
@@ -25,12 +25,12 @@ fn names_that_people_cannot_tell_apart_are_one_name() {
         ("三菱UFJ銀行", "三菱ＵＦＪ銀行"),
         ("alice", "\u{430}lice\u{200b}"),
     ];
-    let (mut book, folder) = (AddressBook::default(), tempfile::tempdir().unwrap());
+    let (mut book, directory) = (AddressBook::default(), tempfile::tempdir().unwrap());
     (1..).zip(names).for_each(|(seed, (name, _))| book.name_party(name, party(seed)).unwrap());
     book.name_asset(book.asset("USD@société générale").unwrap()).unwrap();
     book.name_party("a second name", party(1)).unwrap();
-    book.save(&folder.path().join("book")).unwrap();
-    let mut loaded = AddressBook::load(&folder.path().join("book")).unwrap();
+    book.save(&directory.path().join("book")).unwrap();
+    let mut loaded = AddressBook::load(&directory.path().join("book")).unwrap();
     assert_eq!(loaded, book);
     for (seed, (name, other)) in (1..).zip(names) {
         assert_eq!((loaded.party(other), loaded.name_of(&party(seed))), (Ok(party(seed)), Some(name)), "{other}");
@@ -73,9 +73,9 @@ fn an_old_book_may_give_the_two_forms_of_a_bic_to_two_parties() {
 }
 
 #[test]
-fn saving_keeps_what_people_have_made_of_the_file() {
-    let folder = tempfile::tempdir().unwrap();
-    let [real, link, hard] = ["real", "link", "hard"].map(|name| folder.path().join(name));
+fn saving_preserves_comments_formatting_links_and_permissions() {
+    let directory = tempfile::tempdir().unwrap();
+    let [real, link, hard] = ["real", "link", "hard"].map(|name| directory.path().join(name));
     let [zoe, bank, new] = [1, 2, 3].map(|seed| party(seed).address());
     let start =
         format!("\u{feff}# ours\r\n[parties]\r\nZoe   = '{zoe}' # checked\r\n\r\n# main\r\nbank = \"{bank}\"\r\n");
@@ -97,26 +97,26 @@ fn saving_keeps_what_people_have_made_of_the_file() {
 }
 
 #[test]
-fn saving_loses_nothing_that_others_have_written_meanwhile() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("book");
-    let mut late = AddressBook::load(&path).unwrap();
+fn saving_preserves_concurrent_changes() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("book");
+    let mut stale = AddressBook::load(&path).unwrap();
     std::thread::scope(|scope| {
         for seed in 1..=8 {
-            let (mut book, path) = (late.clone(), &path);
+            let (mut book, path) = (stale.clone(), &path);
             book.name_party(&format!("p{seed}"), party(seed)).unwrap();
             scope.spawn(move || book.save(path).unwrap());
         }
     });
-    let mut whole = AddressBook::load(&path).unwrap();
-    assert_eq!(whole.parties().count(), 8);
-    late.name_party("p1", party(9)).unwrap();
-    assert!(late.save(&path).unwrap_err().to_string().contains("concurrently"));
+    let mut merged = AddressBook::load(&path).unwrap();
+    assert_eq!(merged.parties().count(), 8);
+    stale.name_party("p1", party(9)).unwrap();
+    assert!(stale.save(&path).unwrap_err().to_string().contains("concurrently"));
 
     // saving must not restore entries that another user removed
     fs::write(&path, "# empty\n").unwrap();
-    whole.name_party("p9", party(9)).unwrap();
-    whole.save(&path).unwrap();
+    merged.name_party("p9", party(9)).unwrap();
+    merged.save(&path).unwrap();
     assert_eq!(
         fs::read_to_string(&path).unwrap(),
         format!("# empty\n\n[parties]\np9 = \"{}\"\n\n[assets]\n", party(9).address())

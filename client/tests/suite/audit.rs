@@ -38,11 +38,13 @@ fn key(number: u8) -> SigningKey {
 }
 
 /// Returns the records of `batches` batches, each of which is a configuration change.
-fn records(batches: u8) -> Vec<BatchRecord> {
-    records_of((1..=batches).map(|batch| ConfigurationChange::AddProvers(vec![Party::from_bytes([batch; 32])])))
+fn batch_records(batches: u8) -> Vec<BatchRecord> {
+    records_for_changes(
+        (1..=batches).map(|batch| ConfigurationChange::AddProvers(vec![Party::from_bytes([batch; 32])])),
+    )
 }
 
-fn records_of(changes: impl IntoIterator<Item = ConfigurationChange>) -> Vec<BatchRecord> {
+fn records_for_changes(changes: impl IntoIterator<Item = ConfigurationChange>) -> Vec<BatchRecord> {
     let mut commitments = Commitments::genesis(cluster(), 0);
     let mut records = Vec::new();
     for (batch, change) in (1..).zip(changes) {
@@ -54,10 +56,10 @@ fn records_of(changes: impl IntoIterator<Item = ConfigurationChange>) -> Vec<Bat
 }
 
 /// Returns a prover's findings for each batch, unsigned and without predecessor links.
-fn proofs(records: &[BatchRecord]) -> Vec<Findings> {
+fn findings_per_batch(records: &[BatchRecord]) -> Vec<Findings> {
     let mut replay = Replay::genesis(cluster(), 0, 1);
     let findings = |record: &BatchRecord| {
-        let chunks = collect::chunks(&BatchClaims::of_record(record).unwrap(), &replay);
+        let chunks = collect::chunks(&BatchClaims::from_record(record).unwrap(), &replay);
         for chunk in &chunks {
             replay.accept(chunk).unwrap();
         }
@@ -74,7 +76,7 @@ fn proofs(records: &[BatchRecord]) -> Vec<Findings> {
 }
 
 /// Signs the findings as a chain, in which each attestation refers to its predecessor.
-fn chain(findings: Vec<Findings>, signer: u8) -> Vec<Attestation> {
+fn sign_chain(findings: Vec<Findings>, signer: u8) -> Vec<Attestation> {
     let mut predecessor = Attestation::NONE;
     let sign = |findings: Findings| {
         let signed = Findings { predecessor, ..findings }.sign(&key(signer));
@@ -105,23 +107,29 @@ struct ScriptedNode {
     records: Vec<BatchRecord>,
     attestations: Vec<Attestation>,
     /// The last batch for which the node serves a signed head.
-    signed: u64,
+    last_signed_batch: u64,
     delivery: EvidenceDelivery,
-    streams: AtomicUsize,
+    streams_opened: AtomicUsize,
 }
 
 impl ScriptedNode {
     fn new(records: Vec<BatchRecord>, attestations: Vec<Attestation>) -> Self {
         let signed = records.last().unwrap().head.batch;
-        Self { records, attestations, signed, delivery: EvidenceDelivery::Complete, streams: AtomicUsize::new(0) }
+        Self {
+            records,
+            attestations,
+            last_signed_batch: signed,
+            delivery: EvidenceDelivery::Complete,
+            streams_opened: AtomicUsize::new(0),
+        }
     }
 
     fn with_delivery(delivery: EvidenceDelivery) -> Arc<Self> {
-        Arc::new(Self { delivery, ..Self::new(records(3), Vec::new()) })
+        Arc::new(Self { delivery, ..Self::new(batch_records(3), Vec::new()) })
     }
 
-    fn streams(&self) -> usize {
-        self.streams.load(Ordering::SeqCst)
+    fn streams_opened(&self) -> usize {
+        self.streams_opened.load(Ordering::SeqCst)
     }
 }
 
@@ -133,7 +141,7 @@ impl LedgerApi for ScriptedNode {
     fn get_head(&self, request: wire::GetHeadRequest) -> BoxFuture<'static, Result<wire::GetHeadResponse, Problem>> {
         let local = Consistency::of(request.consistency.as_ref()).unwrap() == Consistency::Local;
         let head = match local {
-            true => self.records[usize::try_from(self.signed).unwrap() - 1].head,
+            true => self.records[usize::try_from(self.last_signed_batch).unwrap() - 1].head,
             false => self.records.last().unwrap().head,
         };
         let signatures = if local { vec![head.sign(&key(0))] } else { Vec::new() };
@@ -146,7 +154,7 @@ impl LedgerApi for ScriptedNode {
         request: wire::WatchEvidenceRequest,
     ) -> BoxFuture<'static, Result<EvidenceStream, Problem>> {
         assert!(
-            self.streams.fetch_add(1, Ordering::SeqCst) < STREAMS_MAX,
+            self.streams_opened.fetch_add(1, Ordering::SeqCst) < STREAMS_MAX,
             "the audit opened too many evidence streams"
         );
         let from = usize::try_from(request.from_batch).unwrap() - 1;
@@ -233,10 +241,10 @@ impl Entropy for ZeroEntropy {
 }
 
 async fn audit(nodes: &[Arc<ScriptedNode>], provers: &[u8]) -> Result<Audit, AuditFault> {
-    report(nodes, provers).await.map(|report| report.audit)
+    audit_report(nodes, provers).await.map(|report| report.audit)
 }
 
-async fn report(nodes: &[Arc<ScriptedNode>], provers: &[u8]) -> Result<AuditReport, AuditFault> {
+async fn audit_report(nodes: &[Arc<ScriptedNode>], provers: &[u8]) -> Result<AuditReport, AuditFault> {
     let builder = Client::builder().entropy(Arc::new(ZeroEntropy));
     let builder = nodes.iter().fold(builder, |builder, node| {
         let node: Arc<dyn LedgerApi> = Arc::<ScriptedNode>::clone(node);
@@ -250,12 +258,12 @@ async fn report(nodes: &[Arc<ScriptedNode>], provers: &[u8]) -> Result<AuditRepo
         last_batch: None,
     };
     let client = builder.connect().unwrap();
-    let audited = client.audit_report(&options, AuditStart::Genesis, |_, _| {});
-    tokio::time::timeout(Duration::from_secs(3_600), audited).await.expect("the audit terminates")
+    let audit_result = client.audit_report(&options, AuditStart::Genesis, |_, _| {});
+    tokio::time::timeout(Duration::from_secs(3_600), audit_result).await.expect("the audit terminates")
 }
 
-fn problem(audited: Result<Audit, AuditFault>) -> ProblemKind {
-    match audited {
+fn expect_problem_kind(audit_result: Result<Audit, AuditFault>) -> ProblemKind {
+    match audit_result {
         Err(AuditFault::Problem(problem)) => problem.kind,
         other => panic!("{other:?}"),
     }
@@ -264,17 +272,17 @@ fn problem(audited: Result<Audit, AuditFault>) -> ProblemKind {
 #[tokio::test(start_paused = true)]
 async fn an_audit_resumes_a_broken_stream_of_evidence() {
     let node = ScriptedNode::with_delivery(EvidenceDelivery::BreaksAfter(1));
-    let found = audit(&[Arc::clone(&node)], &[]).await.unwrap();
-    assert_eq!((found.batches, found.signed, node.streams()), (3, true, 3));
+    let result = audit(&[Arc::clone(&node)], &[]).await.unwrap();
+    assert_eq!((result.batches, result.signed, node.streams_opened()), (3, true, 3));
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_audit_leaves_a_node_whose_evidence_stalls() {
+async fn an_audit_fails_over_when_a_nodes_evidence_stalls() {
     for delivery in [EvidenceDelivery::BreaksAfter(0), EvidenceDelivery::Stalls] {
         let (node, another) =
             (ScriptedNode::with_delivery(delivery), ScriptedNode::with_delivery(EvidenceDelivery::Complete));
-        let found = audit(&[Arc::clone(&node), Arc::clone(&another)], &[]).await.unwrap();
-        assert_eq!((found.batches, node.streams(), another.streams()), (3, 1, 1));
+        let result = audit(&[Arc::clone(&node), Arc::clone(&another)], &[]).await.unwrap();
+        assert_eq!((result.batches, node.streams_opened(), another.streams_opened()), (3, 1, 1));
     }
 }
 
@@ -285,32 +293,32 @@ async fn an_audit_fails_if_all_nodes_stall() {
         (EvidenceDelivery::Stalls, ProblemKind::Timeout),
     ] {
         let nodes = [ScriptedNode::with_delivery(delivery), ScriptedNode::with_delivery(delivery)];
-        assert_eq!(problem(audit(&nodes, &[]).await), kind);
-        assert!(nodes.iter().all(|node| (1..=2).contains(&node.streams())));
+        assert_eq!(expect_problem_kind(audit(&nodes, &[]).await), kind);
+        assert!(nodes.iter().all(|node| (1..=2).contains(&node.streams_opened())));
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn batches_after_the_newest_signed_head_count_as_unsigned() {
-    let node = Arc::new(ScriptedNode { signed: 2, ..ScriptedNode::new(records(3), Vec::new()) });
-    let found = audit(&[node], &[]).await.unwrap();
-    assert_eq!((found.batches, found.signed), (3, false));
-    assert_eq!(found.problems, ["no head of batch 3 or later is signed by enough trusted nodes"]);
+    let node = Arc::new(ScriptedNode { last_signed_batch: 2, ..ScriptedNode::new(batch_records(3), Vec::new()) });
+    let result = audit(&[node], &[]).await.unwrap();
+    assert_eq!((result.batches, result.signed), (3, false));
+    assert_eq!(result.problems, ["no head of batch 3 or later is signed by enough trusted nodes"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn attestations_that_match_the_replay_are_counted() {
-    let records = records(4);
-    let proofs = proofs(&records);
+    let records = batch_records(4);
+    let proofs = findings_per_batch(&records);
     // the other prover covers all batches with one attestation
     let mut run = proofs[3].clone();
     run.statement.first_batch = 1;
     run.statement.before = proofs[0].statement.before;
     run.statement.evidence = proofs.iter().flat_map(|it| it.statement.evidence.clone()).collect();
-    let attestations = [chain(proofs, 1), chain(vec![run], 2)].concat();
-    let found = audit(&[Arc::new(ScriptedNode::new(records, attestations))], &[1, 2]).await.unwrap();
-    assert_eq!(found.problems, Vec::<String>::new());
-    assert_eq!((found.attestations, found.attested_batches, found.missing_batches), (5, 4, 0));
+    let attestations = [sign_chain(proofs, 1), sign_chain(vec![run], 2)].concat();
+    let result = audit(&[Arc::new(ScriptedNode::new(records, attestations))], &[1, 2]).await.unwrap();
+    assert_eq!(result.problems, Vec::<String>::new());
+    assert_eq!((result.attestations, result.attested_batches, result.missing_batches), (5, 4, 0));
 }
 
 /// Each case corrupts a chain of four single-batch attestations in one way, and checks the audit's report.
@@ -321,11 +329,11 @@ async fn an_audit_reports_invalid_attestations() {
     let cases: [(&str, u64, &Corruption<'_>); 5] = [
         ("attestation 3 does not hold: it covers different evidence for batch 3", 3, &|findings, signed| {
             findings[2].statement.evidence[0] = Hash::from_bytes([9; 32]);
-            *signed = chain(findings.clone(), 1);
+            *signed = sign_chain(findings.clone(), 1);
         }),
         ("attestation 4 does not hold: it begins or ends at a different frontier", 4, &|findings, signed| {
             findings[3].statement.after.log_root = Hash::from_bytes([9; 32]);
-            *signed = chain(findings.clone(), 1);
+            *signed = sign_chain(findings.clone(), 1);
         }),
         (
             "of batch 3 does not continue the previous attestation: it refers to a different predecessor",
@@ -339,7 +347,7 @@ async fn an_audit_reports_invalid_attestations() {
             3,
             &|findings, signed| {
                 findings[1].verdict = inconclusive();
-                *signed = chain(findings.clone(), 1);
+                *signed = sign_chain(findings.clone(), 1);
                 signed[3] = findings[3].clone().sign(&key(1));
             },
         ),
@@ -347,36 +355,40 @@ async fn an_audit_reports_invalid_attestations() {
             signed[1].findings.statistics.chunks = 7;
         }),
     ];
-    for (expected, attested, spoil) in cases {
-        let records = records(4);
-        let mut findings = proofs(&records);
-        let mut signed = chain(findings.clone(), 1);
-        spoil(&mut findings, &mut signed);
-        let found = audit(&[Arc::new(ScriptedNode::new(records, signed))], &[1]).await.unwrap();
-        assert!(found.problems.iter().any(|problem| problem.contains(expected)), "{expected}: {:?}", found.problems);
-        assert_eq!((found.attested_batches, found.missing_batches), (attested, 4 - attested), "{expected}");
+    for (expected, attested, corrupt) in cases {
+        let records = batch_records(4);
+        let mut findings = findings_per_batch(&records);
+        let mut signed = sign_chain(findings.clone(), 1);
+        corrupt(&mut findings, &mut signed);
+        let result = audit(&[Arc::new(ScriptedNode::new(records, signed))], &[1]).await.unwrap();
+        assert!(
+            result.problems.iter().any(|problem| problem.contains(expected)),
+            "{expected}: {:?}",
+            result.problems
+        );
+        assert_eq!((result.attested_batches, result.missing_batches), (attested, 4 - attested), "{expected}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_removed_provers_attestations_count_only_for_batches_before_its_removal() {
     let (old, new) = (key(1).party(), key(2).party());
-    let records = records_of([
+    let records = records_for_changes([
         ConfigurationChange::AddProvers(vec![old]),
         ConfigurationChange::AddProvers(vec![new]),
         ConfigurationChange::RemoveProvers(vec![old]),
         ConfigurationChange::RequireProvers(2),
     ]);
-    let proofs = proofs(&records);
-    let before_removal = [chain(proofs[..2].to_vec(), 1), chain(proofs[2..].to_vec(), 2)].concat();
-    let found = audit(&[Arc::new(ScriptedNode::new(records.clone(), before_removal))], &[1, 2]).await.unwrap();
-    assert_eq!((found.problems, found.attested_batches, found.missing_batches), (Vec::new(), 4, 0));
+    let proofs = findings_per_batch(&records);
+    let before_removal = [sign_chain(proofs[..2].to_vec(), 1), sign_chain(proofs[2..].to_vec(), 2)].concat();
+    let result = audit(&[Arc::new(ScriptedNode::new(records.clone(), before_removal))], &[1, 2]).await.unwrap();
+    assert_eq!((result.problems, result.attested_batches, result.missing_batches), (Vec::new(), 4, 0));
     // attestations forged by an attacker who holds the removed key
-    let forged = chain(proofs, 1);
-    let found = audit(&[Arc::new(ScriptedNode::new(records, forged))], &[1, 2]).await.unwrap();
-    assert_eq!((found.attested_batches, found.missing_batches), (2, 2));
+    let forged = sign_chain(proofs, 1);
+    let result = audit(&[Arc::new(ScriptedNode::new(records, forged))], &[1, 2]).await.unwrap();
+    assert_eq!((result.attested_batches, result.missing_batches), (2, 2));
     assert_eq!(
-        found.problems,
+        result.problems,
         [
             "attestation 3 cannot be trusted: its prover was removed in batch 3, but it covers batch 3",
             "attestation 4 cannot be trusted: its prover was removed in batch 3, but it covers batch 4",
@@ -384,69 +396,77 @@ async fn a_removed_provers_attestations_count_only_for_batches_before_its_remova
     );
 }
 
-fn liars(report: &AuditReport) -> Vec<(&str, u64)> {
-    report.lies.iter().map(|lie| (lie.endpoint.as_str(), lie.batch)).collect()
+fn faulty_nodes(report: &AuditReport) -> Vec<(&str, u64)> {
+    report.lies.iter().map(|fault| (fault.endpoint.as_str(), fault.batch)).collect()
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_first_node_shortens_or_stops_an_audit() {
+async fn a_faulty_first_node_cannot_shorten_or_stop_an_audit() {
     let honest = || ScriptedNode::with_delivery(EvidenceDelivery::Complete);
-    let boasting = ScriptedNode { signed: 3, ..ScriptedNode::new(records(9), Vec::new()) };
+    let overreporting = ScriptedNode { last_signed_batch: 3, ..ScriptedNode::new(batch_records(9), Vec::new()) };
     for first in [
         ScriptedNode::with_delivery(EvidenceDelivery::ReportsPruned),
         ScriptedNode::with_delivery(EvidenceDelivery::SkipsFirstBatch),
-        Arc::new(ScriptedNode::new(records(1), Vec::new())),
-        Arc::new(boasting),
-        Arc::new(ScriptedNode { signed: 1, ..ScriptedNode::new(records(3), Vec::new()) }),
+        Arc::new(ScriptedNode::new(batch_records(1), Vec::new())),
+        Arc::new(overreporting),
+        Arc::new(ScriptedNode { last_signed_batch: 1, ..ScriptedNode::new(batch_records(3), Vec::new()) }),
     ] {
-        let found = audit(&[Arc::clone(&first), honest(), honest()], &[]).await.unwrap();
-        assert_eq!((found.batches, found.signed), (3, true), "{first:?}");
+        let result = audit(&[Arc::clone(&first), honest(), honest()], &[]).await.unwrap();
+        assert_eq!((result.batches, result.signed), (3, true), "{first:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_serves_another_change_under_the_true_head_is_outvoted() {
-    let (true_records, mut other) = (records(3), records(3));
+async fn a_node_that_serves_a_forged_change_with_the_correct_head_is_outvoted() {
+    let (true_records, mut other) = (batch_records(3), batch_records(3));
     other[1].change = Some(ConfigurationChange::RequireProvers(1));
-    let attestations = chain(proofs(&true_records), 1);
+    let attestations = sign_chain(findings_per_batch(&true_records), 1);
     let node = |records: &Vec<BatchRecord>| Arc::new(ScriptedNode::new(records.clone(), attestations.clone()));
-    for (liar, name) in [(0, "endpoint 0"), (1, "endpoint 1")] {
-        let nodes = [0, 1, 2].map(|it| node(if it == liar { &other } else { &true_records }));
-        let found = report(&nodes, &[1]).await.unwrap();
-        assert_eq!((liars(&found), found.audit.attested_batches), (vec![(name, 2)], 3));
+    for (faulty_node, name) in [(0, "endpoint 0"), (1, "endpoint 1")] {
+        let nodes = [0, 1, 2].map(|it| node(if it == faulty_node { &other } else { &true_records }));
+        let result = audit_report(&nodes, &[1]).await.unwrap();
+        assert_eq!((faulty_nodes(&result), result.audit.attested_batches), (vec![(name, 2)], 3));
     }
     // with only two nodes there is no majority, so neither is blamed, but the batch counts as unattested
-    let found = report(&[node(&other), node(&true_records)], &[1]).await.unwrap();
-    assert_eq!((liars(&found), found.audit.missing_batches), (Vec::new(), 1));
+    let result = audit_report(&[node(&other), node(&true_records)], &[1]).await.unwrap();
+    assert_eq!((faulty_nodes(&result), result.audit.missing_batches), (Vec::new(), 1));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_wrong_batch_that_most_nodes_serve_is_refuted_whatever_another_serves() {
-    let mut wrong = records(3);
+async fn an_invalid_batch_from_the_majority_is_refuted_despite_a_valid_minority() {
+    let mut wrong = batch_records(3);
     wrong[1].change = None;
-    let nodes = [records(3), wrong.clone(), wrong].map(|records| Arc::new(ScriptedNode::new(records, Vec::new())));
+    let nodes =
+        [batch_records(3), wrong.clone(), wrong].map(|records| Arc::new(ScriptedNode::new(records, Vec::new())));
     assert!(matches!(audit(&nodes, &[]).await, Err(AuditFault::Refuted { batch: 2, .. })));
 }
 
 #[tokio::test(start_paused = true)]
-async fn attestations_that_one_node_spoils_come_from_another_which_cannot_hide_a_finding() {
-    let node = |attestations: &[Attestation]| Arc::new(ScriptedNode::new(records(3), attestations.to_vec()));
-    let honest = chain(proofs(&records(3)), 1);
-    let mut spoiled = honest.clone();
-    spoiled[1].findings.statistics.chunks = 7;
-    for (first, named) in [(&spoiled[..], vec![("endpoint 0", 2)]), (&honest[..1], Vec::new())] {
-        let found = report(&[node(first), node(&honest)], &[1]).await.unwrap();
-        assert_eq!((liars(&found), &found.audit.problems, found.audit.attested_batches), (named, &Vec::new(), 3));
+async fn corrupt_attestations_are_refetched_from_another_node_without_losing_findings() {
+    let node = |attestations: &[Attestation]| Arc::new(ScriptedNode::new(batch_records(3), attestations.to_vec()));
+    let honest = sign_chain(findings_per_batch(&batch_records(3)), 1);
+    let mut corrupted = honest.clone();
+    corrupted[1].findings.statistics.chunks = 7;
+    for (first, named) in [(&corrupted[..], vec![("endpoint 0", 2)]), (&honest[..1], Vec::new())] {
+        let result = audit_report(&[node(first), node(&honest)], &[1]).await.unwrap();
+        assert_eq!(
+            (faulty_nodes(&result), &result.audit.problems, result.audit.attested_batches),
+            (named, &Vec::new(), 3)
+        );
     }
-    let undecided = Findings { verdict: Verdict::Inconclusive("too hard".to_owned()), ..proofs(&records(3)).remove(0) };
-    let all = [honest.clone(), chain(vec![undecided], 2)].concat();
+    let undecided = Findings {
+        verdict: Verdict::Inconclusive("too hard".to_owned()),
+        ..findings_per_batch(&batch_records(3)).remove(0)
+    };
+    let all = [honest.clone(), sign_chain(vec![undecided], 2)].concat();
     assert_eq!(audit(&[node(&all), node(&honest)], &[1, 2]).await.unwrap().inconclusive, 1);
 }
 
 #[tokio::test(start_paused = true)]
 async fn attestations_from_before_an_upgrade_count_but_cover_no_signatures() {
-    let mut findings = proofs(&records(3));
+    let mut findings = findings_per_batch(&batch_records(3));
     findings[2].versions.checker = checker::CHECKER_VERSION;
-    let found = report(&[Arc::new(ScriptedNode::new(records(3), chain(findings, 1)))], &[1]).await.unwrap();
-    assert_eq!((found.audit.attested_batches, found.batches_attested_with_signatures), (3, 1));
+    let result =
+        audit_report(&[Arc::new(ScriptedNode::new(batch_records(3), sign_chain(findings, 1)))], &[1]).await.unwrap();
+    assert_eq!((result.audit.attested_batches, result.batches_attested_with_signatures), (3, 1));
 }

@@ -26,12 +26,12 @@ macro_rules! metered {
     ($($name:ident($request:ident) -> $response:ty;)+) => {$(
         fn $name(&self, request: wire::$request) -> BoxFuture<'static, Result<$response, Problem>> {
             self.requests.lock().unwrap().push(stringify!($name));
-            self.node.$name(request).then(delayed).boxed()
+            self.node.$name(request).then(after_round_trip).boxed()
         }
     )+};
 }
 
-async fn delayed<T>(response: T) -> T {
+async fn after_round_trip<T>(response: T) -> T {
     sleep(ROUND_TRIP).await;
     response
 }
@@ -65,7 +65,8 @@ impl LedgerApi for MeteredNode {
     }
 
     fn submit_batches(&self) -> BoxFuture<'static, Result<BatchStream, Problem>> {
-        let delay = |it: BatchStream| BatchStream { incoming: it.incoming.map(delayed).buffered(1_000).boxed(), ..it };
+        let delay =
+            |it: BatchStream| BatchStream { incoming: it.incoming.map(after_round_trip).buffered(1_000).boxed(), ..it };
         self.node.submit_batches().map_ok(delay).boxed()
     }
 }
@@ -96,7 +97,7 @@ fn key(number: u32) -> Key {
     Key::from_seed(number.to_le_bytes().repeat(8).try_into().unwrap())
 }
 
-fn message(step: SwapStep) -> Vec<u8> {
+fn expect_message(step: SwapStep) -> Vec<u8> {
     let SwapStep::Send(message) = step else { panic!("the swap has settled") };
     message
 }
@@ -116,13 +117,13 @@ impl CostFixture {
         bob.issue("funds", bob.party(), bond.amount("100000").unwrap()).await.unwrap();
         let (cash, bonds) = (usd.amount("10").unwrap(), bond.amount("1").unwrap());
         let purchase = Trade::new(bob.party(), cash.clone(), bonds.clone());
-        let venue =
+        let fixture =
             Self { sale: Trade::new(alice.party(), bonds, cash), local, node, ledger, alice, bob, usd, purchase };
-        venue.swap("first").await;
-        venue
+        fixture.swap("first").await;
+        fixture
     }
 
-    async fn cost(&self, work: impl Future) -> Cost {
+    async fn measure(&self, work: impl Future) -> Cost {
         sleep(10 * ROUND_TRIP).await;
         self.local.clock().advance(10 * ROUND_TRIP);
         self.node.requests.lock().unwrap().clear();
@@ -135,13 +136,13 @@ impl CostFixture {
         }
     }
 
-    async fn countersigned(&self, reference: &str) -> Vec<u8> {
-        let offer = message(self.alice.offer(reference, &self.purchase).await.unwrap());
-        message(self.bob.countersign(reference, &self.sale, &offer).await.unwrap())
+    async fn offer_and_countersign(&self, reference: &str) -> Vec<u8> {
+        let offer = expect_message(self.alice.offer(reference, &self.purchase).await.unwrap());
+        expect_message(self.bob.countersign(reference, &self.sale, &offer).await.unwrap())
     }
 
     async fn swap(&self, reference: &str) {
-        self.alice.complete(reference, &self.purchase, &self.countersigned(reference).await).await.unwrap();
+        self.alice.complete(reference, &self.purchase, &self.offer_and_countersign(reference).await).await.unwrap();
     }
 
     /// Pays one minor unit to each receiver concurrently, and returns how many of the payments were repeats.
@@ -155,59 +156,59 @@ impl CostFixture {
 
 #[tokio::test(start_paused = true)]
 async fn a_swap_takes_one_commit_and_two_round_trips() {
-    let venue = CostFixture::open().await;
+    let fixture = CostFixture::open().await;
     for number in 0..5 {
-        let cost = venue.cost(venue.swap(&format!("S-{number}"))).await;
+        let cost = fixture.measure(fixture.swap(&format!("S-{number}"))).await;
         assert_eq!((cost.transactions, cost.round_trips), (1, 2), "swap {number}: {cost:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn open_swaps_beyond_the_shards_block_neither_each_other_nor_a_payment() {
-    let venue = CostFixture::open().await;
+    let fixture = CostFixture::open().await;
     let references = Vec::from_iter((0..20).map(|number| format!("S-{number}")));
-    let acceptances = futures::future::join_all(references.iter().map(|it| venue.countersigned(it))).await;
-    assert_eq!(venue.cost(venue.pay_each(&venue.alice, &[&venue.bob])).await.round_trips, 1);
+    let acceptances = futures::future::join_all(references.iter().map(|it| fixture.offer_and_countersign(it))).await;
+    assert_eq!(fixture.measure(fixture.pay_each(&fixture.alice, &[&fixture.bob])).await.round_trips, 1);
     for (reference, acceptance) in references.iter().zip(&acceptances) {
-        venue.alice.complete(reference, &venue.purchase, acceptance).await.unwrap();
+        fixture.alice.complete(reference, &fixture.purchase, acceptance).await.unwrap();
     }
-    assert_eq!(venue.bob.balance(&venue.usd).await.unwrap().total().to_string(), "210.01 USD");
+    assert_eq!(fixture.bob.balance(&fixture.usd).await.unwrap().total().to_string(), "210.01 USD");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_countersignature_under_a_reference_of_another_process_cannot_settle() {
-    let venue = CostFixture::open().await;
-    let other = venue.ledger.account(key(2)).await.unwrap();
-    other.pay("S", venue.alice.party(), venue.usd.amount("1").unwrap()).await.unwrap();
-    venue.local.clock().advance(Duration::from_secs(1));
-    let acceptance = venue.countersigned("S").await;
+    let fixture = CostFixture::open().await;
+    let other = fixture.ledger.account(key(2)).await.unwrap();
+    other.pay("S", fixture.alice.party(), fixture.usd.amount("1").unwrap()).await.unwrap();
+    fixture.local.clock().advance(Duration::from_secs(1));
+    let acceptance = fixture.offer_and_countersign("S").await;
     assert_eq!(
-        venue.alice.complete("S", &venue.purchase, &acceptance).await.unwrap_err().kind(),
+        fixture.alice.complete("S", &fixture.purchase, &acceptance).await.unwrap_err().kind(),
         ErrorKind::Rejected
     );
-    assert_eq!(venue.bob.wait("S").await.unwrap_err().kind(), ErrorKind::ReferenceConflict);
+    assert_eq!(fixture.bob.wait("S").await.unwrap_err().kind(), ErrorKind::ReferenceConflict);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_proposal_and_its_acceptance_take_three_round_trips() {
-    let venue = CostFixture::open().await;
+    let fixture = CostFixture::open().await;
     let trade = async {
-        venue.alice.propose("T", &venue.purchase).await.unwrap();
-        venue.bob.accept("T", &venue.sale).await.unwrap();
+        fixture.alice.propose("T", &fixture.purchase).await.unwrap();
+        fixture.bob.accept("T", &fixture.sale).await.unwrap();
     };
-    let cost = venue.cost(trade).await;
+    let cost = fixture.measure(trade).await;
     assert_eq!((cost.transactions, cost.round_trips), (2, 3), "{cost:?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn repeats_after_a_crash_log_no_more_than_the_payments_did() {
-    let venue = CostFixture::open().await;
-    let receivers = vec![&venue.bob; 2_000];
-    let original = venue.cost(venue.pay_each(&venue.alice, &receivers)).await;
-    let ledger = connect(&venue.local, &venue.node).await;
-    ledger.asset(&venue.usd.id().to_string()).await.unwrap();
+async fn repeating_payments_after_a_crash_costs_no_more_than_the_originals() {
+    let fixture = CostFixture::open().await;
+    let receivers = vec![&fixture.bob; 2_000];
+    let original = fixture.measure(fixture.pay_each(&fixture.alice, &receivers)).await;
+    let ledger = connect(&fixture.local, &fixture.node).await;
+    ledger.asset(&fixture.usd.id().to_string()).await.unwrap();
     let restarted = ledger.account(key(1)).await.unwrap();
-    let recovery = venue.cost(async { assert_eq!(venue.pay_each(&restarted, &receivers).await, 2_000) }).await;
+    let recovery = fixture.measure(async { assert_eq!(fixture.pay_each(&restarted, &receivers).await, 2_000) }).await;
     assert!(recovery.transactions <= original.transactions, "{recovery:?}, {original:?}");
     assert!(recovery.round_trips <= original.round_trips, "{recovery:?}, {original:?}");
     assert!(recovery.requests.len() <= 40, "{recovery:?}");
@@ -215,36 +216,37 @@ async fn repeats_after_a_crash_log_no_more_than_the_payments_did() {
 
 #[tokio::test(start_paused = true)]
 async fn neither_a_balance_nor_an_idle_account_reads_outputs() {
-    let venue = CostFixture::open().await;
-    assert_eq!(venue.cost(venue.bob.balance(&venue.usd)).await.requests, ["get_balances"]);
-    let idle = venue.cost(sleep(Duration::from_secs(600))).await;
+    let fixture = CostFixture::open().await;
+    assert_eq!(fixture.measure(fixture.bob.balance(&fixture.usd)).await.requests, ["get_balances"]);
+    let idle = fixture.measure(sleep(Duration::from_secs(600))).await;
     assert!(!idle.requests.contains(&"list_holdings"), "{idle:?}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn concurrent_calls_share_their_lookups() {
-    let venue = CostFixture::open().await;
-    let (ledger, id) = (connect(&venue.local, &venue.node).await, venue.usd.id().to_string());
+    let fixture = CostFixture::open().await;
+    let (ledger, id) = (connect(&fixture.local, &fixture.node).await, fixture.usd.id().to_string());
     let read = |_| async {
-        futures::try_join!(ledger.asset(&id), venue.alice.lookup("first"), venue.alice.balance(&venue.usd)).unwrap()
+        futures::try_join!(ledger.asset(&id), fixture.alice.lookup("first"), fixture.alice.balance(&fixture.usd))
+            .unwrap()
     };
-    let cost = venue.cost(futures::future::join_all((0..100).map(read))).await;
+    let cost = fixture.measure(futures::future::join_all((0..100).map(read))).await;
     assert!(cost.requests.len() <= 6, "{cost:?}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn one_subscription_serves_ten_thousand_accounts() {
-    let venue = CostFixture::open().await;
-    let customers = try_join_all((10..10_010).map(|number| venue.ledger.account(key(number)))).await.unwrap();
-    venue.pay_each(&venue.alice, &Vec::from_iter(&customers)).await;
-    let mut events = venue.ledger.events(&customers, None).unwrap().until(venue.ledger.cursor().await.unwrap());
+    let fixture = CostFixture::open().await;
+    let customers = try_join_all((10..10_010).map(|number| fixture.ledger.account(key(number)))).await.unwrap();
+    fixture.pay_each(&fixture.alice, &Vec::from_iter(&customers)).await;
+    let mut events = fixture.ledger.events(&customers, None).unwrap().until(fixture.ledger.cursor().await.unwrap());
     let mut waiting: BTreeSet<_> = customers.iter().map(Account::party).collect();
     let read = async {
         while let Some(event) = events.next().await.unwrap() {
             assert!(waiting.remove(&event.party()));
-            assert_eq!(event.changes(), [venue.usd.minor_units(1).unwrap()]);
+            assert_eq!(event.changes(), [fixture.usd.minor_units(1).unwrap()]);
         }
     };
-    let subscriptions = venue.cost(read).await.requests.iter().filter(|it| it.starts_with("watch")).count();
+    let subscriptions = fixture.measure(read).await.requests.iter().filter(|it| it.starts_with("watch")).count();
     assert_eq!((waiting.len(), subscriptions), (0, 1));
 }

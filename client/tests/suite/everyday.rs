@@ -68,7 +68,10 @@ async fn small_positions_are_merged_if_a_payment_needs_too_many() {
     fixture.wait_until_visible(&fixture.alice, &outcome.unwrap()).await;
     let paid = fixture.alice.transfer(fixture.bob.party(), usd, quantity(1_050)).await.unwrap();
     fixture.wait_until_visible(&fixture.bob, &paid).await;
-    assert_eq!((fixture.free(&fixture.alice, "USD"), fixture.free(&fixture.bob, "USD")), (50, 1_050));
+    assert_eq!(
+        (fixture.free_balance(&fixture.alice, "USD"), fixture.free_balance(&fixture.bob, "USD")),
+        (50, 1_050)
+    );
 }
 
 #[tokio::test]
@@ -106,7 +109,7 @@ async fn a_new_wallet_finds_open_proposals_after_pruning() {
     let mut open = Vec::new();
     for number in 1..=8 {
         let (outcome, proposal) =
-            fixture.alice.propose(&fixture.swap(number, number), fixture.in_a_minute()).await.unwrap();
+            fixture.alice.propose(&fixture.swap_terms(number, number), fixture.in_a_minute()).await.unwrap();
         assert!(outcome.is_committed(), "{outcome:?}");
         open.push(proposal.unwrap());
     }
@@ -120,8 +123,8 @@ async fn a_new_wallet_finds_open_proposals_after_pruning() {
 
     open.sort_by_key(|proposal| proposal.terms.id());
     for party in [fixture.alice.party(), fixture.bob.party()] {
-        let late = Wallet::open(&fixture.ledger.client(), &[party], WalletOptions::default()).await.unwrap();
-        assert_eq!(late.proposals(), open);
+        let new_wallet = Wallet::open(&fixture.ledger.client(), &[party], WalletOptions::default()).await.unwrap();
+        assert_eq!(new_wallet.proposals(), open);
     }
     assert_eq!(fixture.bob.wallet().proposals(), open);
     let found = fixture.client.proposal(&open[0].terms.id(), Consistency::Linearizable).await.unwrap();
@@ -129,14 +132,14 @@ async fn a_new_wallet_finds_open_proposals_after_pruning() {
 }
 
 #[tokio::test]
-async fn strategies_pay_without_anything_in_return() {
+async fn strategies_make_one_way_payments() {
     for config in ["serial", "shards:4:5", "split", "command"] {
         let fixture = ClientFixture::funded().await;
         let co_signer: Option<Arc<dyn strategy::CoSigner>> = Some(Arc::new(SignsAll(key(2))));
         let options = StrategyOptions { co_signer, ..StrategyOptions::default() };
-        let pays = strategy::open(&fixture.client, key(2), &config.parse().unwrap(), &options).await.unwrap();
+        let payer_strategy = strategy::open(&fixture.client, key(2), &config.parse().unwrap(), &options).await.unwrap();
         let (alice, bob, usd) = (fixture.alice.party(), fixture.bob.party(), fixture.asset("USD"));
-        let payments = (0..10).map(|number| pays.settle(Request::pay(alice, bob, usd, quantity(7), number)));
+        let payments = (0..10).map(|number| payer_strategy.settle(Request::pay(alice, bob, usd, quantity(7), number)));
         for paid in futures::future::join_all(payments).await {
             assert!(paid.is_ok(), "{config}: {paid:?}");
         }
@@ -146,8 +149,8 @@ async fn strategies_pay_without_anything_in_return() {
             .wait_until_size(&fixture.client, ledger::Sequence::new(fixture.ledger.size()))
             .await
             .unwrap();
-        assert_eq!(fixture.free(&fixture.bob, "USD"), 70, "{config}");
-        let refused = pays.settle(Request::pay(alice, bob, usd, quantity(-7), 99)).await;
+        assert_eq!(fixture.free_balance(&fixture.bob, "USD"), 70, "{config}");
+        let refused = payer_strategy.settle(Request::pay(alice, bob, usd, quantity(-7), 99)).await;
         assert!(refused.is_err(), "{config}");
     }
 }
@@ -155,7 +158,7 @@ async fn strategies_pay_without_anything_in_return() {
 #[tokio::test]
 async fn a_signed_transaction_lists_its_terms_and_trusted_nodes_round_trip() {
     let fixture = ClientFixture::funded().await;
-    let terms = fixture.swap(3, 2);
+    let terms = fixture.swap_terms(3, 2);
     let mut transaction = fixture.client.begin().await.unwrap();
     let usd = fixture.alice.wallet().positions(&fixture.alice.party(), &fixture.asset("USD"));
     transaction.spend_all(&usd).propose(&terms, 0, fixture.in_a_minute());

@@ -1,29 +1,29 @@
 //! Tests of receipts and signed heads, with which a client can prove outcomes and detect forks.
 
-use crate::support::{ClientFixture, reason};
+use crate::support::{ClientFixture, describe_outcome};
 use client::testkit::LocalLedger;
 use client::{Consistency, HeadFault, HeadTracker, Key, ReceiptStore, ReceiptStoreFault, TrustedNodes};
 use ledger::TransactionId;
 use ledger::receipt::ReceiptFault;
 
 #[tokio::test]
-async fn a_receipt_is_fetched_verified_kept_and_found_again() {
+async fn a_receipt_is_fetched_verified_stored_and_loaded() {
     let fixture = ClientFixture::funded().await;
     let outcome =
         fixture.alice.transfer(fixture.bob.party(), fixture.asset("USD"), crate::support::quantity(1)).await.unwrap();
-    let client::Outcome::Committed { record, .. } = &outcome else { panic!("{}", reason(&outcome)) };
+    let client::Outcome::Committed { record, .. } = &outcome else { panic!("{}", describe_outcome(&outcome)) };
     let receipt = fixture.client.receipt(&record.transaction).await.unwrap();
     assert_eq!(receipt.record, *record);
     let trusted = fixture.ledger.trusted();
     receipt.verify(&trusted.cluster, &trusted.keys, 1).unwrap();
-    let stranger = [Key::from_seed([9; 32]).party()];
+    let untrusted_keys = [Key::from_seed([9; 32]).party()];
     assert!(matches!(
-        receipt.verify(&trusted.cluster, &stranger, 1),
+        receipt.verify(&trusted.cluster, &untrusted_keys, 1),
         Err(ReceiptFault::TooFewSignatures { found: 0, .. })
     ));
 
-    let folder = tempfile::tempdir().unwrap();
-    let store = ReceiptStore::open(folder.path().join("receipts")).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let store = ReceiptStore::open(directory.path().join("receipts")).unwrap();
     assert_eq!(store.load(&record.transaction).unwrap(), None);
     let path = store.keep(&receipt).unwrap();
     assert_eq!(store.load(&record.transaction).unwrap(), Some(receipt));
@@ -35,22 +35,22 @@ async fn a_receipt_is_fetched_verified_kept_and_found_again() {
 }
 
 #[tokio::test]
-async fn an_unordered_transaction_has_no_receipt() {
+async fn an_unsequenced_transaction_has_no_receipt() {
     let fixture = ClientFixture::funded().await;
     let problem = fixture.client.receipt(&TransactionId::from_bytes([5; 32])).await.unwrap_err();
     assert_eq!(problem.kind, client::ProblemKind::NotFound);
 }
 
 #[tokio::test]
-async fn heads_are_followed_and_survive_a_restart() {
+async fn the_head_tracker_advances_and_survives_a_restart() {
     let fixture = ClientFixture::funded().await;
     let mut tracker = HeadTracker::new(fixture.ledger.trusted());
     let first = tracker.advance(&fixture.client).await.unwrap();
     for _ in 0..5 {
         fixture.fund(&fixture.alice, "USD", 1).await;
     }
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("head");
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("head");
     tracker.save(&file).unwrap();
     let mut tracker = HeadTracker::load(fixture.ledger.trusted(), &file).unwrap();
     assert_eq!(tracker.newest(), Some(&first));
@@ -84,7 +84,7 @@ async fn a_fork_is_found_with_both_signed_heads_as_evidence() {
 }
 
 #[tokio::test]
-async fn a_rollback_is_found() {
+async fn a_rollback_is_detected() {
     let fixture = ClientFixture::funded().await;
     fixture.fund(&fixture.alice, "USD", 1).await;
     let mut tracker = HeadTracker::new(fixture.ledger.trusted());
@@ -110,7 +110,7 @@ async fn newly_trusted_nodes_have_to_continue_the_verified_head() {
 }
 
 #[tokio::test]
-async fn an_unsigned_head_is_not_believed() {
+async fn an_unsigned_head_is_untrusted() {
     let fixture = ClientFixture::funded().await;
     let mut tracker = HeadTracker::new(fixture.ledger.trusted());
     let mut head = fixture.client.head(Consistency::Linearizable).await.unwrap();
@@ -126,12 +126,12 @@ async fn a_transaction_that_names_a_head_is_rejected_on_a_fork() {
     let mut transaction = fixture.client.begin().await.unwrap();
     transaction.after_head(&head).issue(fixture.asset("USD"), fixture.alice.party(), crate::support::quantity(1));
     let signed = transaction.prepare().unwrap().sign(&crate::support::key(1)).unwrap().finish().unwrap();
-    assert_eq!(reason(&forked.client.submit(&signed).await), "HeadUnknown");
+    assert_eq!(describe_outcome(&forked.client.submit(&signed).await), "HeadUnknown");
     assert!(fixture.client.submit(&signed).await.is_committed());
 }
 
 #[tokio::test]
-async fn a_ledger_of_another_name_is_not_believed() {
+async fn a_head_of_another_ledger_is_untrusted() {
     let fixture = ClientFixture::funded().await;
     let other = LocalLedger::new("other");
     let mut tracker = HeadTracker::new(fixture.ledger.trusted());

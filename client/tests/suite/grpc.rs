@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::support::{ClientFixture, key, quantity, reason};
+use crate::support::{ClientFixture, describe_outcome, key, quantity};
 use client::testkit::{LocalLedger, LocalNode, serve_grpc};
 use client::{Client, Outcome, ProblemKind, Submitter, SubmitterOptions};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -29,7 +29,7 @@ async fn fixture() -> ClientFixture {
     let builder =
         ledger.client_builder().endpoint(unused_address().await.to_string()).endpoint(format!("http://{address}"));
     let client = builder.deadline(Duration::from_secs(20)).connect().unwrap();
-    ClientFixture::with(ledger, client).await
+    ClientFixture::with_ledger(ledger, client).await
 }
 
 #[tokio::test]
@@ -37,13 +37,14 @@ async fn alice_and_bob_trade_over_grpc_though_one_endpoint_is_dead() {
     let fixture = fixture().await;
     fixture.fund(&fixture.alice, "USD", 1_000).await;
     fixture.fund(&fixture.bob, "EUR", 500).await;
-    let (outcome, proposal) = fixture.alice.propose(&fixture.swap(300, 200), fixture.in_a_minute()).await.unwrap();
+    let (outcome, proposal) =
+        fixture.alice.propose(&fixture.swap_terms(300, 200), fixture.in_a_minute()).await.unwrap();
     fixture.wait_until_visible(&fixture.bob, &outcome).await;
     let proposal = proposal.unwrap();
     assert_eq!(fixture.bob.wallet().proposals(), std::slice::from_ref(&proposal));
     let outcome = fixture.bob.settle(&proposal).await.unwrap();
     fixture.wait_until_visible(&fixture.alice, &outcome).await;
-    assert_eq!(fixture.free(&fixture.alice, "EUR"), 200);
+    assert_eq!(fixture.free_balance(&fixture.alice, "EUR"), 200);
 }
 
 #[tokio::test]
@@ -62,7 +63,7 @@ async fn a_pipeline_carries_thousands_of_transactions_over_one_connection() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn callers_that_are_answered_together_share_their_next_message() {
+async fn callers_that_become_ready_together_share_one_message() {
     const CALLERS: usize = 16;
     const ROUNDS: usize = 20;
     let ledger = LocalLedger::new("grpc");
@@ -90,7 +91,7 @@ async fn callers_that_are_answered_together_share_their_next_message() {
 }
 
 #[tokio::test]
-async fn problems_arrive_with_their_number_and_details() {
+async fn errors_arrive_with_their_code_and_details() {
     let fixture = fixture().await;
     let problem = fixture.client.receipt(&ledger::TransactionId::from_bytes([1; 32])).await.unwrap_err();
     assert_eq!(problem.kind, ProblemKind::NotFound);
@@ -114,7 +115,7 @@ async fn a_submission_to_an_unreachable_node_is_refused() {
     assert!(
         matches!(&outcome, Outcome::Refused { problem } if problem.kind == ProblemKind::Unreachable),
         "{}",
-        reason(&outcome)
+        describe_outcome(&outcome)
     );
 }
 

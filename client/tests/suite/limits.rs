@@ -16,17 +16,17 @@ async fn validity_ms(client: &Client) -> u64 {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_payment_of_an_account_that_meets_a_shorter_limit_happens_once() {
+async fn an_account_pays_exactly_once_after_the_validity_limit_is_shortened() {
     let fixture = ClientFixture::funded().await;
     fixture.ledger.limit_validity(SHORT_VALIDITY);
     let size = fixture.ledger.size();
     let paid = fixture.alice.transfer(fixture.bob.party(), fixture.asset("USD"), quantity(7)).await.unwrap();
     assert!(paid.is_committed(), "{paid:?}");
-    assert_eq!((fixture.ledger.size(), fixture.free(&fixture.alice, "USD")), (size + 1, 993));
+    assert_eq!((fixture.ledger.size(), fixture.free_balance(&fixture.alice, "USD")), (size + 1, 993));
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_payment_of_a_strategy_that_meets_a_shorter_limit_happens_once() {
+async fn a_strategy_pays_exactly_once_after_the_validity_limit_is_shortened() {
     for config in ["naive", "serial", "shards:4:50", "split", "command"] {
         let fixture = ClientFixture::funded().await;
         let co_signer: Option<Arc<dyn CoSigner>> = Some(Arc::new(SignsAll(key(2))));
@@ -36,12 +36,12 @@ async fn the_payment_of_a_strategy_that_meets_a_shorter_limit_happens_once() {
         let payment = Request::pay(fixture.alice.party(), fixture.bob.party(), fixture.asset("USD"), quantity(7), 0);
         let settled = strategy.settle(payment).await.unwrap();
         fixture.bob.wallet().wait_until_batch(&fixture.client, settled.batch).await.unwrap();
-        assert_eq!(fixture.free(&fixture.bob, "USD"), 7, "{config}");
+        assert_eq!(fixture.free_balance(&fixture.bob, "USD"), 7, "{config}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refusal_teaches_the_shorter_limit_and_time_the_longer_one() {
+async fn the_client_refreshes_the_validity_limit_after_a_refusal_and_periodically() {
     let fixture = ClientFixture::new().await;
     let submitter = Submitter::start(&fixture.client, SubmitterOptions::default());
     let mut issue = fixture.client.begin().await.unwrap();
@@ -59,11 +59,11 @@ async fn a_refusal_teaches_the_shorter_limit_and_time_the_longer_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_transaction_that_may_be_under_way_is_not_built_again() {
+async fn a_transaction_that_may_be_in_flight_is_not_rebuilt() {
     let ledger = LocalLedger::new("world");
     let node = ledger.node();
     let client = ledger.client_builder().node(node.clone()).connect().unwrap();
-    let fixture = ClientFixture::with(ledger, client).await;
+    let fixture = ClientFixture::with_ledger(ledger, client).await;
     fixture.ledger.limit_validity(SHORT_VALIDITY);
     node.plan([Mishap::LoseRequest]);
     let outcome = fixture.bank.issue("USD".parse().unwrap(), fixture.bob.party(), quantity(1)).await.unwrap();

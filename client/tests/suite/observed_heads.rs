@@ -17,7 +17,7 @@ use ledger::transaction::{ReceivedTransaction, SeenHead};
 use ledger::{AssetType, Hash, Sequence, TransactionId};
 use proto::wire;
 
-use crate::support::{key, quantity, reason, symbol};
+use crate::support::{describe_outcome, key, quantity, symbol};
 
 type ResponseFuture<T> = BoxFuture<'static, Result<T, Problem>>;
 
@@ -34,7 +34,7 @@ struct EndpointState {
 }
 
 impl CountingEndpoint {
-    fn of(ledger: &LocalLedger) -> Arc<Self> {
+    fn new(ledger: &LocalLedger) -> Arc<Self> {
         Arc::new(Self(Mutex::new(EndpointState { node: ledger.node(), head_requests: 0, reported_head: None })))
     }
 
@@ -83,7 +83,7 @@ impl LedgerApi for CountingEndpoint {
 
 fn cluster<const N: usize>() -> (LocalLedger, [Arc<CountingEndpoint>; N], Client) {
     let ledger = LocalLedger::new("heads");
-    let endpoints = [(); N].map(|()| CountingEndpoint::of(&ledger));
+    let endpoints = [(); N].map(|()| CountingEndpoint::new(&ledger));
     let builder = endpoints.iter().fold(ledger.client_builder(), |builder, endpoint| builder.node(endpoint.clone()));
     let client = builder.sign_observed_head(true).prefer_leader(false).connect().unwrap();
     (ledger, endpoints, client)
@@ -100,7 +100,7 @@ async fn new_issue(client: &Client) -> Result<SignedTransaction, Problem> {
 
 async fn commit_issues(client: &Client, count: usize) {
     for _ in 0..count {
-        assert_eq!(reason(&client.submit(&new_issue(client).await.unwrap()).await), "committed");
+        assert_eq!(describe_outcome(&client.submit(&new_issue(client).await.unwrap()).await), "committed");
     }
 }
 
@@ -117,7 +117,7 @@ async fn prune_all_observed_heads(ledger: &LocalLedger) {
     ledger.prune_history();
 }
 
-async fn received(ledger: &LocalLedger) -> i128 {
+async fn receiver_balance(ledger: &LocalLedger) -> i128 {
     let held = ledger.client().all_holdings(&key(2).party()).await.unwrap();
     held.iter().filter_map(|output| output.contract.value()).map(|(_, held)| held.minor_units()).sum()
 }
@@ -179,13 +179,13 @@ async fn only_a_single_signer_gets_a_head_and_a_builder_keeps_its_id() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_false_head_from_the_application_is_not_taken_for_a_restore() {
+async fn an_invalid_head_from_the_application_is_not_mistaken_for_a_restore() {
     let (_ledger, [endpoint], client) = cluster();
     let head = client.position(Consistency::Local).await.unwrap();
     let mut builder = client.begin().await.unwrap();
     builder.after_head(&ledger::Head { log_root: Hash::from_bytes([1; 32]), ..head }).grant(usd(), key(2).party());
     let signed = builder.prepare().unwrap().sign(&key(1)).unwrap().finish().unwrap();
-    assert_eq!(reason(&client.submit(&signed).await), "HeadUnknown");
+    assert_eq!(describe_outcome(&client.submit(&signed).await), "HeadUnknown");
     commit_issues(&client, 1).await;
     assert_eq!(endpoint.state().head_requests, 1);
 }
@@ -200,7 +200,7 @@ async fn an_account_replaces_a_pruned_head_and_pays_once_although_responses_are_
     let outcome = account.transfer(key(2).party(), usd(), quantity(7)).await.unwrap();
     let Outcome::Committed { record, .. } = outcome else { panic!("{outcome:?}") };
     assert_eq!(logged_head_size(&ledger, &record.transaction).await, Some(4));
-    assert_eq!((ledger.size(), received(&ledger).await), (5, 7));
+    assert_eq!((ledger.size(), receiver_balance(&ledger).await), (5, 7));
 }
 
 // This test uses the real clock, because a paused clock would advance while the outbox writes to disk.
@@ -236,7 +236,7 @@ async fn every_strategy_signs_a_head_and_replaces_a_pruned_one() {
                 strategy.settle(Request::pay(key(1).party(), key(2).party(), usd(), quantity(7), number)).await;
             assert!(logged_head_size(&ledger, &settled.expect(name).transaction).await >= Some(size), "{name}");
         }
-        assert_eq!(received(&ledger).await, 21, "{name}");
+        assert_eq!(receiver_balance(&ledger).await, 21, "{name}");
     }
 }
 
@@ -264,7 +264,7 @@ async fn a_rollback_is_reported_for_every_transaction_whatever_the_new_log_size(
             let Err(AccountFault::Problem(problem)) = result else { panic!("{result:?}") };
             assert_reports_restore(&problem);
         }
-        assert_eq!(received(&restored).await, 0);
+        assert_eq!(receiver_balance(&restored).await, 0);
     }
 }
 
@@ -287,10 +287,10 @@ async fn a_node_that_reports_false_heads_causes_one_error() {
         let (_ledger, endpoints, client) = cluster::<3>();
         commit_issues(&client, 1).await;
         let faulty = client.endpoint_in_use();
-        let invented = SeenHead { size: Sequence::new(size), log_root: Hash::from_bytes([1; 32]) };
-        endpoints[faulty].state().reported_head = Some(borsh::to_vec(&invented).unwrap().into());
+        let forged = SeenHead { size: Sequence::new(size), log_root: Hash::from_bytes([1; 32]) };
+        endpoints[faulty].state().reported_head = Some(borsh::to_vec(&forged).unwrap().into());
         commit_issues(&client, 1).await;
-        assert_eq!(reason(&client.submit(&new_issue(&client).await.unwrap()).await), "HeadUnknown");
+        assert_eq!(describe_outcome(&client.submit(&new_issue(&client).await.unwrap()).await), "HeadUnknown");
         assert_reports_restore(&new_issue(&client).await.unwrap_err());
         commit_issues(&client, 3).await;
         assert_ne!(client.endpoint_in_use(), faulty);
@@ -299,13 +299,13 @@ async fn a_node_that_reports_false_heads_causes_one_error() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lagging_node_is_not_taken_for_a_restore() {
+async fn a_lagging_node_is_not_mistaken_for_a_restore() {
     for offset in [1, 2] {
         let (ledger, endpoints, client) = cluster::<3>();
         commit_issues(&client, 3).await;
         endpoints[(client.endpoint_in_use() + offset) % 3].state().node = LocalLedger::new("heads").node();
         prune_all_observed_heads(&ledger).await;
-        assert_eq!(reason(&client.submit(&new_issue(&client).await.unwrap()).await), "HeadUnknown");
+        assert_eq!(describe_outcome(&client.submit(&new_issue(&client).await.unwrap()).await), "HeadUnknown");
         commit_issues(&client, 3).await;
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::support::{key, reason};
+use crate::support::{describe_outcome, key};
 use client::testkit::{LocalLedger, LocalNode, Mishap};
 use client::{Client, Consistency, Outcome, Problem, ProblemKind, SignedTransaction, TransactionBuilder, Unresolved};
 use ledger::{AssetType, Quantity};
@@ -23,7 +23,7 @@ fn fixture() -> OutcomeFixture {
 }
 
 impl OutcomeFixture {
-    async fn issue(&self) -> SignedTransaction {
+    async fn signed_issue(&self) -> SignedTransaction {
         let issuer = key(1).party();
         let mut transaction = self.client.begin().await.unwrap();
         let asset = AssetType { issuer, symbol: "USD".parse().unwrap() };
@@ -31,13 +31,13 @@ impl OutcomeFixture {
         transaction.prepare().unwrap().sign(&key(1)).unwrap().finish().unwrap()
     }
 
-    fn plan(&self, mishaps: &[Mishap]) {
-        self.nodes.iter().for_each(|node| node.plan(mishaps.iter().cloned()));
+    fn plan_faults(&self, faults: &[Mishap]) {
+        self.nodes.iter().for_each(|node| node.plan(faults.iter().cloned()));
     }
 
-    async fn unknown(&self) -> Unresolved {
-        self.plan(&vec![Mishap::Hang; 50]);
-        let Outcome::Unknown { token, .. } = self.client.submit(&self.issue().await).await else {
+    async fn submit_with_unknown_outcome(&self) -> Unresolved {
+        self.plan_faults(&vec![Mishap::Hang; 50]);
+        let Outcome::Unknown { token, .. } = self.client.submit(&self.signed_issue().await).await else {
             panic!("expected an unknown outcome, because no node responds")
         };
         self.nodes.iter().for_each(|node| node.forget_plans());
@@ -46,15 +46,14 @@ impl OutcomeFixture {
 }
 
 #[tokio::test(start_paused = true)]
-async fn lost_answers_and_lost_requests_still_yield_one_outcome() {
+async fn lost_responses_and_lost_requests_still_yield_one_outcome() {
     let fixture = fixture();
-    for mishaps in [vec![Mishap::LoseAnswer], vec![Mishap::LoseRequest], vec![Mishap::LoseAnswer, Mishap::LoseRequest]]
-    {
+    for faults in [vec![Mishap::LoseAnswer], vec![Mishap::LoseRequest], vec![Mishap::LoseAnswer, Mishap::LoseRequest]] {
         let before = fixture.ledger.size();
-        fixture.plan(&mishaps);
-        let transaction = fixture.issue().await;
+        fixture.plan_faults(&faults);
+        let transaction = fixture.signed_issue().await;
         let outcome = fixture.client.submit(&transaction).await;
-        assert!(outcome.is_committed(), "{mishaps:?}: {}", reason(&outcome));
+        assert!(outcome.is_committed(), "{faults:?}: {}", describe_outcome(&outcome));
         assert_eq!(fixture.ledger.size(), before + 1);
         assert_eq!(fixture.client.submit(&transaction).await, outcome, "the original outcome, whenever asked");
         assert_eq!(fixture.ledger.size(), before + 1);
@@ -63,18 +62,18 @@ async fn lost_answers_and_lost_requests_still_yield_one_outcome() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_silent_node_is_left_for_another() {
+async fn the_client_fails_over_from_an_unresponsive_node() {
     let fixture = fixture();
-    let transaction = fixture.issue().await;
+    let transaction = fixture.signed_issue().await;
     fixture.nodes.iter().for_each(|node| node.plan([Mishap::Hang]));
     assert!(fixture.client.submit(&transaction).await.is_committed());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stopped_node_is_left_for_another() {
+async fn the_client_fails_over_from_a_stopped_node() {
     let fixture = fixture();
     for node in &fixture.nodes {
-        let transaction = fixture.issue().await;
+        let transaction = fixture.signed_issue().await;
         node.stop();
         assert!(fixture.client.submit(&transaction).await.is_committed());
         node.start();
@@ -84,7 +83,7 @@ async fn a_stopped_node_is_left_for_another() {
 #[tokio::test(start_paused = true)]
 async fn a_transaction_that_no_node_accepted_is_refused() {
     let fixture = fixture();
-    let transaction = fixture.issue().await;
+    let transaction = fixture.signed_issue().await;
     fixture.nodes.iter().for_each(|node| node.stop());
     let outcome = fixture.client.submit(&transaction).await;
     assert!(matches!(&outcome, Outcome::Refused { problem } if problem.kind == ProblemKind::Unreachable));
@@ -95,8 +94,8 @@ async fn a_transaction_that_no_node_accepted_is_refused() {
 #[tokio::test(start_paused = true)]
 async fn an_overloaded_node_is_retried_after_the_delay_that_it_names() {
     let fixture = fixture();
-    let transaction = fixture.issue().await;
-    fixture.plan(&[Mishap::Refuse(Problem::overloaded(Duration::from_secs(3)))]);
+    let transaction = fixture.signed_issue().await;
+    fixture.plan_faults(&[Mishap::Refuse(Problem::overloaded(Duration::from_secs(3)))]);
     let before = tokio::time::Instant::now();
     assert!(fixture.client.submit(&transaction).await.is_committed());
     assert!(before.elapsed() >= Duration::from_secs(3));
@@ -106,45 +105,45 @@ async fn an_overloaded_node_is_retried_after_the_delay_that_it_names() {
 async fn a_call_ends_at_its_deadline_with_an_unknown_outcome() {
     let fixture = fixture();
     let before = tokio::time::Instant::now();
-    let token = fixture.unknown().await;
+    let token = fixture.submit_with_unknown_outcome().await;
     assert!(before.elapsed() <= Duration::from_secs(20));
     assert!(!format!("{token:?}").is_empty());
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_unknown_outcome_is_resolved_by_the_same_bytes() {
+async fn an_unknown_outcome_is_resolved_by_resubmitting_the_same_bytes() {
     let fixture = fixture();
-    let token = fixture.unknown().await;
-    let kept = Unresolved::decode(&token.encode()).unwrap();
-    assert_eq!(kept, token);
-    let outcome = fixture.client.resolve(&kept).await;
-    assert!(outcome.is_committed(), "{}", reason(&outcome));
+    let token = fixture.submit_with_unknown_outcome().await;
+    let decoded = Unresolved::decode(&token.encode()).unwrap();
+    assert_eq!(decoded, token);
+    let outcome = fixture.client.resolve(&decoded).await;
+    assert!(outcome.is_committed(), "{}", describe_outcome(&outcome));
     assert_eq!(fixture.client.resolve(&token).await, outcome);
     assert_eq!(fixture.ledger.size(), 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_unknown_outcome_becomes_definite_when_its_time_has_passed() {
+async fn an_unknown_outcome_becomes_definite_when_the_transaction_expires() {
     let fixture = fixture();
-    let token = fixture.unknown().await;
+    let token = fixture.submit_with_unknown_outcome().await;
     fixture.ledger.clock().advance(Duration::from_secs(120));
     // log time advances only because `resolve` resubmits the transaction, which is then sequenced and rejected as
     // expired
     let outcome = fixture.client.resolve(&token).await;
-    assert_eq!(reason(&outcome), "Expired");
+    assert_eq!(describe_outcome(&outcome), "Expired");
 
     let token = {
         fixture.ledger.clock().advance(Duration::from_secs(1));
-        fixture.unknown().await
+        fixture.submit_with_unknown_outcome().await
     };
     fixture.ledger.clock().advance(Duration::from_secs(120));
-    assert!(fixture.client.submit(&fixture.issue().await).await.is_committed());
+    assert!(fixture.client.submit(&fixture.signed_issue().await).await.is_committed());
     let size = fixture.ledger.size();
     let outcome = fixture.client.resolve(&token).await;
     assert!(
         matches!(&outcome, Outcome::Rejected { record: None, .. }),
         "log time has passed: {}",
-        reason(&outcome)
+        describe_outcome(&outcome)
     );
     assert_eq!(fixture.ledger.size(), size, "nothing was submitted for it");
 }
@@ -152,23 +151,27 @@ async fn an_unknown_outcome_becomes_definite_when_its_time_has_passed() {
 #[tokio::test(start_paused = true)]
 async fn the_outcome_of_a_pruned_transaction_stays_unknown() {
     let fixture = fixture();
-    fixture.plan(&vec![Mishap::LoseAnswer; 50]);
-    let Outcome::Unknown { token, .. } = fixture.client.submit(&fixture.issue().await).await else {
+    fixture.plan_faults(&vec![Mishap::LoseAnswer; 50]);
+    let Outcome::Unknown { token, .. } = fixture.client.submit(&fixture.signed_issue().await).await else {
         panic!("expected an unknown outcome, because all responses are lost")
     };
     fixture.nodes.iter().for_each(|node| node.forget_plans());
     // the transaction committed although every response was lost
     assert_eq!(fixture.ledger.size(), 1);
     fixture.ledger.clock().advance(Duration::from_secs(120));
-    assert!(fixture.client.submit(&fixture.issue().await).await.is_committed());
+    assert!(fixture.client.submit(&fixture.signed_issue().await).await.is_committed());
     fixture.ledger.forget(&token.transaction(), token.valid_until());
     let outcome = fixture.client.resolve(&token).await;
-    assert!(matches!(&outcome, Outcome::Unknown { token: same, .. } if *same == token), "{}", reason(&outcome));
+    assert!(
+        matches!(&outcome, Outcome::Unknown { token: same, .. } if *same == token),
+        "{}",
+        describe_outcome(&outcome)
+    );
 
     // a transaction that expires after the pruned history still gets a definite outcome
-    let later = fixture.unknown().await;
+    let later = fixture.submit_with_unknown_outcome().await;
     fixture.ledger.clock().advance(Duration::from_secs(120));
-    assert_eq!(reason(&fixture.client.resolve(&later).await), "Expired");
+    assert_eq!(describe_outcome(&fixture.client.resolve(&later).await), "Expired");
 }
 
 #[tokio::test(start_paused = true)]
@@ -191,26 +194,26 @@ async fn a_transaction_that_is_valid_for_too_long_is_refused_and_may_commit_late
 #[tokio::test(start_paused = true)]
 async fn resolving_without_any_node_stays_unknown() {
     let fixture = fixture();
-    let token = fixture.unknown().await;
+    let token = fixture.submit_with_unknown_outcome().await;
     fixture.nodes.iter().for_each(|node| node.stop());
     let outcome = fixture.client.resolve(&token).await;
     assert!(matches!(&outcome, Outcome::Unknown { token: same, .. } if *same == token));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_rejection_is_final_and_has_its_place() {
+async fn a_rejection_is_final_and_has_a_log_position() {
     let fixture = fixture();
-    let transaction = fixture.issue().await;
+    let transaction = fixture.signed_issue().await;
     fixture.ledger.clock().advance(Duration::from_secs(120));
     let outcome = fixture.client.submit(&transaction).await;
-    assert!(matches!(&outcome, Outcome::Rejected { record: Some(_), .. }), "{}", reason(&outcome));
+    assert!(matches!(&outcome, Outcome::Rejected { record: Some(_), .. }), "{}", describe_outcome(&outcome));
     let status = fixture.client.transaction(&transaction.id(), Consistency::Linearizable, true).await.unwrap();
     assert_eq!(status.sequenced.unwrap().0.sequence.get(), 0);
     assert_eq!(status.body.unwrap(), transaction.bytes());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_refuses_another_ledger_than_expected() {
+async fn a_client_refuses_an_unexpected_ledger() {
     let ledger = LocalLedger::new("another");
     let expected = ledger::ClusterId::of_name("expected");
     let client = ledger.client_builder().node(ledger.node()).ledger(expected).connect().unwrap();
@@ -218,7 +221,7 @@ async fn a_client_refuses_another_ledger_than_expected() {
 }
 
 #[tokio::test]
-async fn a_client_needs_endpoints_that_are_addresses() {
+async fn a_client_requires_valid_endpoint_addresses() {
     assert!(Client::builder().connect().is_err());
     assert!(Client::builder().endpoint("not an address").connect().is_err());
 }

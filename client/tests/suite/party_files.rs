@@ -15,7 +15,7 @@ fn key(seed: u8) -> Key {
 }
 
 /// Creates the party file `keys/alice.party`, which lists `new.key`, next to the founding key `alice.key`.
-fn saved() -> (TempDir, PathBuf, PartyFile) {
+fn saved_party_file() -> (TempDir, PathBuf, PartyFile) {
     let (directory, mut file) = (tempdir().unwrap(), PartyFile::new(key(1).party()));
     let path = directory.path().join("keys/alice.party");
     fs::create_dir(path.parent().unwrap()).unwrap();
@@ -39,23 +39,23 @@ async fn rotate_to(client: &Client, new: Key) -> SignedPolicyChange {
 
 #[test]
 fn a_party_file_is_private_and_moves_with_its_keys() {
-    let (directory, path, file) = saved();
+    let (directory, path, file) = saved_party_file();
     assert_eq!(PartyFile::load(&path).unwrap(), file);
     assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
     assert_eq!(fs::read_dir(path.parent().unwrap()).unwrap().count(), 3);
-    let at = |name| directory.path().join(name);
-    fs::rename(at("keys"), at("moved")).unwrap();
-    symlink("moved/alice.party", at("first.party")).unwrap();
-    symlink("moved/alice.key", at("second.key")).unwrap();
+    let path_of = |name| directory.path().join(name);
+    fs::rename(path_of("keys"), path_of("moved")).unwrap();
+    symlink("moved/alice.party", path_of("first.party")).unwrap();
+    symlink("moved/alice.key", path_of("second.key")).unwrap();
     for name in ["moved/alice.party", "moved/alice.key", "first.party", "second.key"] {
-        let keys = PartyFile::open(&at(name)).unwrap().open_keys().unwrap();
+        let keys = PartyFile::open(&path_of(name)).unwrap().open_keys().unwrap();
         assert_eq!(keys[0].public_key(), key(2).party().into(), "{name}");
     }
 }
 
 #[test]
-fn a_party_file_is_read_and_updated_as_editors_save_it() {
-    let (_directory, path, mut file) = saved();
+fn a_party_file_with_a_bom_crlf_or_utf16_is_read_and_updated() {
+    let (_directory, path, mut file) = saved_party_file();
     let text = format!("\u{feff}{}", fs::read_to_string(&path).unwrap().replace("= 1\n", "= 1 # ours\n"))
         .replace('\n', "\r\n");
     let original = file.clone();
@@ -72,8 +72,8 @@ fn a_party_file_is_read_and_updated_as_editors_save_it() {
 }
 
 #[test]
-fn a_doubtful_party_file_is_refused_without_quoting_secrets() {
-    let (_directory, path, mut file) = saved();
+fn an_invalid_party_file_is_refused_without_quoting_secrets() {
+    let (_directory, path, mut file) = saved_party_file();
     let (text, with_pin) = (fs::read_to_string(&path).unwrap(), "pkcs11:object=k?module-path=/m.so&pin-value=abab");
     file.keys.push(with_pin.parse().unwrap());
     assert!(!format!("{file:?} {} {}", file.keys[1], file.save(&path).unwrap_err()).contains("abab"));
@@ -96,7 +96,7 @@ fn a_doubtful_party_file_is_refused_without_quoting_secrets() {
 
 #[test]
 fn a_file_never_selects_or_overwrites_another_party() {
-    let (_directory, path, file) = saved();
+    let (_directory, path, file) = saved_party_file();
     let (founding, policy_key) = (path.with_extension("key"), path.with_file_name("new.key"));
     let refusal = |path: &Path| Key::load(path).unwrap_err().to_string();
     assert!(refusal(&policy_key).contains("NAME.party") && refusal(&path).contains("account_from_file"));
@@ -117,7 +117,7 @@ fn a_file_never_selects_or_overwrites_another_party() {
 
 #[tokio::test(start_paused = true)]
 async fn a_party_file_detects_another_ledger_and_a_rollback() {
-    let ((_directory, path, mut file), ledger) = (saved(), LocalLedger::new("test"));
+    let ((_directory, path, mut file), ledger) = (saved_party_file(), LocalLedger::new("test"));
     let backup = ledger.backup();
     file.changes.push(rotate_to(&ledger.client(), key(2)).await);
     file.save(&path).unwrap();

@@ -16,61 +16,61 @@ use futures::future::BoxFuture;
 use ledger::policy::{ChangeRefusal, P256Key, Policy, PublicKey, Quorum, SignedPolicyChange};
 use ledger::{ClusterId, Party, Sequence, Signature};
 
-use crate::support::{ClientFixture, key, quantity, reason, symbol};
+use crate::support::{ClientFixture, describe_outcome, key, quantity, symbol};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
-fn public(seed: u8) -> PublicKey {
+fn public_key(seed: u8) -> PublicKey {
     key(seed).public_key()
 }
 
-fn keys(seeds: &[u8]) -> Vec<Arc<dyn KeySigner>> {
+fn key_signers(seeds: &[u8]) -> Vec<Arc<dyn KeySigner>> {
     seeds.iter().map(|seed| -> Arc<dyn KeySigner> { Arc::new(key(*seed)) }).collect()
 }
 
 /// Returns a signer that holds the keys with these `seeds`, for the party whose founding key has the seed `founder`.
-pub(crate) fn signer(client: &Client, founder: u8, seeds: &[u8]) -> Arc<dyn Signer> {
-    Arc::new(PolicySigner::new(client, key(founder).party(), keys(seeds)))
+pub(crate) fn policy_signer(client: &Client, founder: u8, seeds: &[u8]) -> Arc<dyn Signer> {
+    Arc::new(PolicySigner::new(client, key(founder).party(), key_signers(seeds)))
 }
 
-async fn status(client: &Client, founder: u8) -> PolicyStatus {
+async fn policy_status(client: &Client, founder: u8) -> PolicyStatus {
     client.policy(&key(founder).party(), Consistency::Linearizable).await.unwrap()
 }
 
-async fn signed(change: Result<SignedPolicyChange, ChangeRefusal>, seeds: &[u8]) -> SignedPolicyChange {
+async fn sign_change(change: Result<SignedPolicyChange, ChangeRefusal>, seeds: &[u8]) -> SignedPolicyChange {
     let mut change = change.unwrap();
-    for key in keys(seeds) {
+    for key in key_signers(seeds) {
         sign_policy_change(&mut change, &*key).await.unwrap();
     }
     change
 }
 
-async fn apply(client: &Client, change: &SignedPolicyChange) -> PolicyStatus {
+async fn apply_change(client: &Client, change: &SignedPolicyChange) -> PolicyStatus {
     let outcome = client.change_policy(change).await;
     let ChangeOutcome::Applied(status) = outcome else { panic!("{outcome:?}") };
     status
 }
 
-async fn set(client: &Client, founder: u8, policy: Policy, seeds: &[u8]) -> PolicyStatus {
-    apply(client, &signed(status(client, founder).await.set(policy), seeds).await).await
+async fn set_policy(client: &Client, founder: u8, policy: Policy, seeds: &[u8]) -> PolicyStatus {
+    apply_change(client, &sign_change(policy_status(client, founder).await.set(policy), seeds).await).await
 }
 
 pub(crate) async fn rotate(client: &Client, founder: u8, old: u8, new: u8) -> PolicyStatus {
-    set(client, founder, Policy::single(public(new)), &[old, new]).await
+    set_policy(client, founder, Policy::single(public_key(new)), &[old, new]).await
 }
 
 /// Prepares a transaction in which the bank issues one unit to Alice.
-async fn issue(fixture: &ClientFixture, cosigner: Option<Party>) -> Prepared {
+async fn prepare_issue(fixture: &ClientFixture, cosigner: Option<Party>) -> Prepared {
     let mut transaction = fixture.client.begin().await.unwrap();
     cosigner.into_iter().for_each(|party| _ = transaction.signer(party));
     transaction.issue(fixture.asset("USD"), fixture.alice.party(), quantity(1)).prepare().unwrap()
 }
 
-pub(crate) fn sign_under(prepared: Prepared, status: &PolicyStatus, seeds: &[u8]) -> Prepared {
+pub(crate) fn sign_under_policy(prepared: Prepared, status: &PolicyStatus, seeds: &[u8]) -> Prepared {
     let (party, id) = (status.party, status.id().unwrap());
     seeds.iter().fold(prepared, |prepared, &seed| {
         let signature = key(seed).signing_key().sign(&prepared.policy_message(&party, &id));
-        prepared.add_policy_signature(party, id, public(seed), signature).unwrap()
+        prepared.add_policy_signature(party, id, public_key(seed), signature).unwrap()
     })
 }
 
@@ -78,22 +78,22 @@ pub(crate) fn sign_under(prepared: Prepared, status: &PolicyStatus, seeds: &[u8]
 async fn a_rotated_issuer_keeps_its_assets_and_references() {
     let fixture = ClientFixture::funded().await;
     let (client, party, usd) = (&fixture.client, fixture.bank.party(), symbol("USD"));
-    let bank = Account::open_for(client, signer(client, 1, &[1, 11, 12])).await.unwrap();
+    let bank = Account::open_for(client, policy_signer(client, 1, &[1, 11, 12])).await.unwrap();
     let referenced = |text: &str| bank.with_reference(text.parse().unwrap());
-    assert_eq!(reason(&referenced("I-1").issue(usd, party, quantity(9)).await.unwrap()), "committed");
+    assert_eq!(describe_outcome(&referenced("I-1").issue(usd, party, quantity(9)).await.unwrap()), "committed");
 
     rotate(&fixture.ledger.client(), 1, 1, 11).await;
-    assert_eq!(reason(&referenced("R-1").redeem(usd, quantity(2)).await.unwrap()), "committed", "a group");
+    assert_eq!(describe_outcome(&referenced("R-1").redeem(usd, quantity(2)).await.unwrap()), "committed", "a group");
     rotate(&fixture.ledger.client(), 1, 11, 12).await;
-    assert_eq!(reason(&bank.issue(usd, party, quantity(1)).await.unwrap()), "committed");
-    assert_eq!(reason(&referenced("I-1").issue(usd, party, quantity(9)).await.unwrap()), "NoteRepeated");
-    assert_eq!(fixture.free(&bank, "USD"), 8);
+    assert_eq!(describe_outcome(&bank.issue(usd, party, quantity(1)).await.unwrap()), "committed");
+    assert_eq!(describe_outcome(&referenced("I-1").issue(usd, party, quantity(9)).await.unwrap()), "NoteRepeated");
+    assert_eq!(fixture.free_balance(&bank, "USD"), 8);
 
     rotate(&fixture.ledger.client(), 1, 12, 13).await;
     let size = fixture.ledger.size();
-    let refused = reason(&bank.issue(usd, party, quantity(1)).await.unwrap());
+    let refused = describe_outcome(&bank.issue(usd, party, quantity(1)).await.unwrap());
     assert!(refused.starts_with("refused: 320") && refused.contains("current keys"), "{refused}");
-    assert_eq!(reason(&fixture.bank.issue(usd, party, quantity(1)).await.unwrap()), "SignatureInvalid");
+    assert_eq!(describe_outcome(&fixture.bank.issue(usd, party, quantity(1)).await.unwrap()), "SignatureInvalid");
     assert_eq!(fixture.ledger.size(), size);
 }
 
@@ -103,37 +103,37 @@ async fn a_grant_survives_the_rotation_of_its_issuer_and_its_holder() {
     let (client, usd, alice) = (&fixture.client, fixture.asset("USD"), fixture.alice.party());
     let commit = async |prepared: Prepared, signer: Arc<dyn Signer>| {
         let signed = client.sign_with(&*signer, prepared).await.unwrap().finish().unwrap();
-        assert_eq!(reason(&client.submit(&signed).await), "committed");
+        assert_eq!(describe_outcome(&client.submit(&signed).await), "committed");
     };
     let granting = client.begin().await.unwrap().grant(usd, alice).prepare().unwrap();
     let grant = granting.outputs()[0];
-    commit(granting, signer(client, 1, &[1])).await;
+    commit(granting, policy_signer(client, 1, &[1])).await;
     rotate(client, 1, 1, 11).await;
     rotate(client, 2, 2, 12).await;
 
     let mut borrowing = client.begin().await.unwrap();
     borrowing.under_grant(&grant).transfer(alice, fixture.bob.party(), usd, quantity(5));
-    commit(borrowing.prepare().unwrap(), signer(client, 2, &[12])).await;
-    commit(client.begin().await.unwrap().revoke(&grant).prepare().unwrap(), signer(client, 1, &[11])).await;
+    commit(borrowing.prepare().unwrap(), policy_signer(client, 2, &[12])).await;
+    commit(client.begin().await.unwrap().revoke(&grant).prepare().unwrap(), policy_signer(client, 1, &[11])).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_a_policy_the_bytes_are_those_of_the_founding_key() {
+async fn without_a_policy_a_policy_signer_signs_like_the_founding_key() {
     let fixture = ClientFixture::new().await;
-    let prepared = issue(&fixture, None).await;
-    let through_policy = signer(&fixture.client, 1, &[11, 1]).add_signature(prepared.clone()).await.unwrap();
+    let prepared = prepare_issue(&fixture, None).await;
+    let through_policy = policy_signer(&fixture.client, 1, &[11, 1]).add_signature(prepared.clone()).await.unwrap();
     assert_eq!(through_policy.finish(), prepared.sign(&key(1)).unwrap().finish());
 }
 
 #[tokio::test(start_paused = true)]
-async fn any_quorum_commits_once_and_nothing_less_blocks_it() {
+async fn any_quorum_commits_once_despite_earlier_attempts_without_a_quorum() {
     let fixture = ClientFixture::new().await;
-    let (client, quorum) = (&fixture.client, Quorum::new(2, [11, 12, 13].map(public)));
-    let status = set(client, 1, Policy::new(quorum.clone(), quorum), &[1, 11, 12, 13]).await;
+    let (client, quorum) = (&fixture.client, Quorum::new(2, [11, 12, 13].map(public_key)));
+    let status = set_policy(client, 1, Policy::new(quorum.clone(), quorum), &[1, 11, 12, 13]).await;
     let first_signer = (20..).map(key).find(|key| key.party() < status.party).unwrap();
-    let prepared = issue(&fixture, Some(first_signer.party())).await.sign(&first_signer).unwrap();
+    let prepared = prepare_issue(&fixture, Some(first_signer.party())).await.sign(&first_signer).unwrap();
     let submit = async |seeds: &[u8]| {
-        let signed = sign_under(prepared.clone(), &status, seeds);
+        let signed = sign_under_policy(prepared.clone(), &status, seeds);
         let (size, signed) = (signed.size_bytes(), signed.finish().unwrap());
         assert_eq!(size, signed.bytes().len());
         client.submit(&signed).await
@@ -147,19 +147,19 @@ async fn any_quorum_commits_once_and_nothing_less_blocks_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn retired_signatures_stay_unknown_until_they_are_replaced_or_expire() {
+async fn a_transaction_signed_by_retired_keys_is_unknown_until_signed_again_or_expired() {
     let fixture = ClientFixture::new().await;
     let (client, status) = (&fixture.client, rotate(&fixture.client, 1, 1, 11).await);
-    let (replaced, alone) = (issue(&fixture, None).await, issue(&fixture, None).await);
-    let joint = issue(&fixture, Some(key(2).party())).await.sign(&key(2)).unwrap();
+    let (replaced, alone) = (prepare_issue(&fixture, None).await, prepare_issue(&fixture, None).await);
+    let joint = prepare_issue(&fixture, Some(key(2).party())).await.sign(&key(2)).unwrap();
     let tokens = [replaced.clone(), alone, joint].map(|it| it.sign(&key(1)).unwrap().finish().unwrap().unresolved());
     for token in &tokens {
         assert!(!client.resolve(token).await.is_definite());
     }
-    assert!(client.submit(&sign_under(replaced, &status, &[11]).finish().unwrap()).await.is_committed());
+    assert!(client.submit(&sign_under_policy(replaced, &status, &[11]).finish().unwrap()).await.is_committed());
     fixture.ledger.clock().advance(HOUR);
     for (token, expected) in tokens.iter().rev().zip(["Expired", "Expired", "committed"]) {
-        assert_eq!(reason(&client.resolve(token).await), expected);
+        assert_eq!(describe_outcome(&client.resolve(token).await), expected);
     }
 }
 
@@ -170,7 +170,7 @@ struct BrokenKey(u8, Arc<AtomicUsize>);
 
 impl KeySigner for BrokenKey {
     fn public_key(&self) -> PublicKey {
-        public(self.0)
+        public_key(self.0)
     }
 
     fn sign_message(&self, message: [u8; 48]) -> BoxFuture<'_, Result<Signature, Problem>> {
@@ -189,22 +189,23 @@ impl KeySigner for BrokenKey {
 async fn a_quorum_is_collected_from_the_keys_that_work() {
     let (fixture, calls) = (ClientFixture::new().await, Arc::new(AtomicUsize::new(0)));
     let (client, p256) = (&fixture.client, Arc::new(P256Key::from_seed([1; 32])));
-    let quorum = Quorum::new(2, [11, 12, 13, 14].map(public).into_iter().chain([p256.public_key()]));
+    let quorum = Quorum::new(2, [11, 12, 13, 14].map(public_key).into_iter().chain([p256.public_key()]));
     let mut change =
-        signed(status(client, 1).await.set(Policy::new(quorum.clone(), quorum)), &[1, 11, 12, 13, 14]).await;
+        sign_change(policy_status(client, 1).await.set(Policy::new(quorum.clone(), quorum)), &[1, 11, 12, 13, 14])
+            .await;
     sign_policy_change(&mut change, &*p256).await.unwrap();
-    let party = apply(client, &change).await.party;
+    let party = apply_change(client, &change).await.party;
     let broken = |seed| -> Arc<dyn KeySigner> { Arc::new(BrokenKey(seed, Arc::clone(&calls))) };
     let signer =
         PolicySigner::new(client, party, vec![broken(11), broken(12), broken(13), p256.clone(), Arc::new(key(14))]);
     for _ in 0..3 {
-        let signed = signer.add_signature(issue(&fixture, None).await).await.unwrap();
-        assert_eq!(reason(&client.submit(&signed.finish().unwrap()).await), "committed");
+        let signed = signer.add_signature(prepare_issue(&fixture, None).await).await.unwrap();
+        assert_eq!(describe_outcome(&client.submit(&signed.finish().unwrap()).await), "committed");
     }
     assert_eq!(calls.load(Ordering::Relaxed), 3, "the working keys are preferred");
     let short = PolicySigner::new(client, party, vec![p256.clone(), p256, broken(11)]);
     assert_eq!(
-        short.add_signature(issue(&fixture, None).await).await.unwrap_err().message,
+        short.add_signature(prepare_issue(&fixture, None).await).await.unwrap_err().message,
         "the token is unplugged"
     );
 }
@@ -213,14 +214,16 @@ async fn a_quorum_is_collected_from_the_keys_that_work() {
 async fn a_recovery_needs_its_whole_delay_and_no_veto() {
     let fixture = ClientFixture::new().await;
     let (client, clock) = (&fixture.client, fixture.ledger.clock());
-    let policy = Policy::single(public(11)).with_recovery(Quorum::new(1, [public(12)]), 3 * HOUR);
-    let start = async |status: PolicyStatus| signed(status.start_recovery(Policy::single(public(13))), &[12, 13]).await;
-    let first = start(set(client, 1, policy, &[1, 11, 12]).await).await;
-    let started = apply(client, &first).await;
+    let policy = Policy::single(public_key(11)).with_recovery(Quorum::new(1, [public_key(12)]), 3 * HOUR);
+    let start = async |status: PolicyStatus| {
+        sign_change(status.start_recovery(Policy::single(public_key(13))), &[12, 13]).await
+    };
+    let first = start(set_policy(client, 1, policy, &[1, 11, 12]).await).await;
+    let started = apply_change(client, &first).await;
     assert_eq!(started.pending_recovery().unwrap().remaining, 3 * HOUR);
-    let vetoed = apply(client, &signed(started.veto(), &[11]).await).await;
-    assert_eq!(apply(client, &first).await.pending_recovery(), None, "a replay starts nothing");
-    let complete = apply(client, &start(vetoed).await).await.complete_recovery().unwrap();
+    let vetoed = apply_change(client, &sign_change(started.veto(), &[11]).await).await;
+    assert_eq!(apply_change(client, &first).await.pending_recovery(), None, "a replay starts nothing");
+    let complete = apply_change(client, &start(vetoed).await).await.complete_recovery().unwrap();
     let after_veto = client.change_policy(&started.complete_recovery().unwrap()).await;
     assert_eq!(after_veto, ChangeOutcome::Refused(ChangeRefusal::NotPending));
     for (leap, remaining_ms) in [(Duration::ZERO, 10_800_000), (100 * HOUR, 7_200_000)] {
@@ -238,7 +241,7 @@ async fn a_recovery_needs_its_whole_delay_and_no_veto() {
     };
     let (outcome, ()) = tokio::join!(tokio::time::timeout(3 * HOUR, client.change_policy_when_due(&complete)), idle);
     assert!(matches!(outcome, Ok(ChangeOutcome::Applied(_))), "{outcome:?}");
-    assert_eq!(apply(client, &complete).await.policy(), Some(&Policy::single(public(13))));
+    assert_eq!(apply_change(client, &complete).await.policy(), Some(&Policy::single(public_key(13))));
     assert_eq!(client.policy_changes(&started.party).await.unwrap().len(), 5);
 }
 
@@ -247,28 +250,28 @@ async fn a_change_is_refused_with_its_cause_or_applied_once() {
     let ledger = ClientFixture::new().await.ledger;
     let node = ledger.node();
     let client = &ledger.client_builder().node(node.clone()).connect().unwrap();
-    let before = status(client, 1).await;
-    let change = async |new, seeds: &[u8]| signed(before.set(Policy::single(public(new))), seeds).await;
+    let before = policy_status(client, 1).await;
+    let change = async |new, seeds: &[u8]| sign_change(before.set(Policy::single(public_key(new))), seeds).await;
     let valid = change(11, &[1, 11]).await;
     let (mut foreign, mut forged) = (valid.clone(), valid.clone());
     foreign.change.cluster = ClusterId::of_name("other");
-    forged.signatures.insert(public(1), valid.signatures[&public(11)]);
+    forged.signatures.insert(public_key(1), valid.signatures[&public_key(11)]);
     for (change, refusal) in [
-        (change(11, &[1]).await, ChangeRefusal::UnprovedKey(public(11))),
+        (change(11, &[1]).await, ChangeRefusal::UnprovedKey(public_key(11))),
         (foreign, ChangeRefusal::OtherLedger),
-        (forged, ChangeRefusal::FalseSignature(public(1))),
+        (forged, ChangeRefusal::FalseSignature(public_key(1))),
     ] {
         assert_eq!(client.change_policy(&change).await, ChangeOutcome::Refused(refusal));
     }
     node.plan([Mishap::LoseRequest, Mishap::LoseAnswer]);
-    let (one, other) = tokio::join!(apply(client, &valid), apply(client, &valid));
+    let (one, other) = tokio::join!(apply_change(client, &valid), apply_change(client, &valid));
     assert_eq!((one.revision(), other.revision()), (1, 1));
     assert_eq!(
         client.change_policy(&change(12, &[1, 12]).await).await,
         ChangeOutcome::Refused(ChangeRefusal::OtherPolicy)
     );
     rotate(client, 1, 11, 12).await;
-    assert_eq!(apply(client, &valid).await.revision(), 2);
+    assert_eq!(apply_change(client, &valid).await.revision(), 2);
 
     let statement = async |sequence| client.policy_statement(&before.party, Sequence::new(sequence)).await.unwrap();
     let found = statement(1).await.unwrap();
@@ -291,9 +294,9 @@ async fn a_client_reports_a_rolled_back_policy() {
 
 #[tokio::test(start_paused = true)]
 async fn a_client_and_its_signers_are_freed() {
-    let (client, held) = (client::testkit::LocalLedger::new("cycles").client(), Arc::new(key(1)));
-    client.read_for(Arc::new(PolicySigner::new(&client, held.party(), vec![held.clone()])));
+    let (client, shared_key) = (client::testkit::LocalLedger::new("cycles").client(), Arc::new(key(1)));
+    client.read_for(Arc::new(PolicySigner::new(&client, shared_key.party(), vec![shared_key.clone()])));
     tokio::time::sleep(Duration::from_secs(15)).await;
     drop(client);
-    assert_eq!(Arc::strong_count(&held), 1);
+    assert_eq!(Arc::strong_count(&shared_key), 1);
 }

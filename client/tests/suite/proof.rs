@@ -8,13 +8,13 @@ use client::{Account, Client, Consistency, InvalidProof, Outcome, TransactionPro
 use ledger::signature::SigningKey;
 use ledger::{Hash, Head};
 
-fn prover() -> SigningKey {
+fn prover_key() -> SigningKey {
     SigningKey::from_seed([9; 32])
 }
 
 /// Commits three issues in separate batches. Returns the initial head and the head after each batch, and the proof of
 /// the second issue as of its batch.
-async fn history(client: &Client, units: i128) -> (Vec<Head>, TransactionProof) {
+async fn commit_three_issues(client: &Client, units: i128) -> (Vec<Head>, TransactionProof) {
     let bank = Account::open(client, key(1)).await.unwrap();
     let (mut heads, mut proofs) = (vec![client.position(Consistency::Local).await.unwrap()], Vec::new());
     for _ in 0..3 {
@@ -42,40 +42,40 @@ fn attestation(before: &Head, after: &Head, verdict: Verdict) -> Attestation {
     let (versions, statistics) =
         (Versions { checker: 1, encoder: 1, solver: "none".to_owned() }, ProofStatistics::default());
     Findings { statement, verdict, versions, patterns: Vec::new(), statistics, predecessor: Attestation::NONE }
-        .sign(&prover())
+        .sign(&prover_key())
 }
 
 #[tokio::test]
-async fn an_attestation_counts_only_for_the_log_and_the_transactions_that_it_is_about() {
+async fn an_attestation_is_valid_only_for_the_log_and_transactions_that_it_covers() {
     let (ledger, fork) = (LocalLedger::new("proofs"), LocalLedger::new("proofs"));
-    let (client, (forked, other)) = (ledger.client(), history(&fork.client(), 6).await);
-    let (heads, proof) = history(&client, 5).await;
+    let (client, (forked, other)) = (ledger.client(), commit_three_issues(&fork.client(), 6).await);
+    let (heads, proof) = commit_three_issues(&client, 5).await;
     let nodes = TrustedNodes::named_by(&client.cluster().await.unwrap(), 1);
-    let provers = async |before: &Head, after: &Head, verdict| {
+    let count_provers = async |before: &Head, after: &Head, verdict| {
         let sizes = (after.size.min(heads[2].size), after.size.max(heads[2].size));
         let attested =
             (attestation(before, after, verdict), client.consistency(sizes.0, sizes.1).await.unwrap().hashes);
         let proof = TransactionProof { attestations: vec![attested], ..proof.clone() };
         assert_eq!(proof.verify(&nodes, &[key(1).party()]).unwrap().provers.len(), 0);
-        proof.verify(&nodes, &[prover().party()]).map(|proved| proved.provers.len()).ok()
+        proof.verify(&nodes, &[prover_key().party()]).map(|proved| proved.provers.len()).ok()
     };
-    assert_eq!(provers(&heads[1], &heads[2], Verdict::Proved).await, Some(1));
-    assert_eq!(provers(&heads[0], &heads[3], Verdict::Proved).await, Some(1));
-    assert_eq!(provers(&heads[1], &heads[2], Verdict::Inconclusive("no time".to_owned())).await, Some(0));
-    assert_eq!(provers(&heads[0], &heads[1], Verdict::Proved).await, None);
-    assert_eq!(provers(&heads[2], &heads[3], Verdict::Proved).await, None);
-    assert_eq!(provers(&forked[1], &forked[2], Verdict::Proved).await, None);
-    assert_eq!(provers(&forked[1], &forked[3], Verdict::Proved).await, None);
+    assert_eq!(count_provers(&heads[1], &heads[2], Verdict::Proved).await, Some(1));
+    assert_eq!(count_provers(&heads[0], &heads[3], Verdict::Proved).await, Some(1));
+    assert_eq!(count_provers(&heads[1], &heads[2], Verdict::Inconclusive("no time".to_owned())).await, Some(0));
+    assert_eq!(count_provers(&heads[0], &heads[1], Verdict::Proved).await, None);
+    assert_eq!(count_provers(&heads[2], &heads[3], Verdict::Proved).await, None);
+    assert_eq!(count_provers(&forked[1], &forked[2], Verdict::Proved).await, None);
+    assert_eq!(count_provers(&forked[1], &forked[3], Verdict::Proved).await, None);
 
     let mut forged = attestation(&heads[1], &heads[2], Verdict::Inconclusive("no time".to_owned()));
     forged.findings.verdict = Verdict::Proved;
     let forged = TransactionProof { attestations: vec![(forged, Vec::new())], ..proof.clone() };
-    assert!(matches!(forged.verify(&nodes, &[prover().party()]), Err(InvalidProof::Attestation { .. })));
-    let exchanged = TransactionProof { transaction: other.transaction, ..proof.clone() };
-    assert_eq!(exchanged.verify(&nodes, &[]).unwrap_err(), InvalidProof::OtherTransaction);
+    assert!(matches!(forged.verify(&nodes, &[prover_key().party()]), Err(InvalidProof::Attestation { .. })));
+    let substituted = TransactionProof { transaction: other.transaction, ..proof.clone() };
+    assert_eq!(substituted.verify(&nodes, &[]).unwrap_err(), InvalidProof::OtherTransaction);
     let mut unsigned = proof.clone();
     *unsigned.transaction.last_mut().unwrap() ^= 1;
     assert_eq!(unsigned.verify(&nodes, &[]).unwrap_err(), InvalidProof::Unsigned);
-    let strangers = TrustedNodes { keys: vec![key(1).party()], ..nodes };
-    assert!(matches!(proof.verify(&strangers, &[]), Err(InvalidProof::Receipt(_))));
+    let unrelated_nodes = TrustedNodes { keys: vec![key(1).party()], ..nodes };
+    assert!(matches!(proof.verify(&unrelated_nodes, &[]), Err(InvalidProof::Receipt(_))));
 }

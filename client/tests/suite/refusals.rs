@@ -8,7 +8,7 @@ use ledger::{AssetType, OutputId, Party, Quantity, TermsId};
 use proto::problem::explain;
 
 #[test]
-fn every_refusal_shows_the_number_and_name_from_the_catalogue() {
+fn every_refusal_shows_the_code_and_name_from_the_catalogue() {
     let (party, terms) = (Party::from_bytes([1; 32]), TermsId::from_bytes([2; 32]));
     let asset = AssetType { issuer: party, symbol: "CASH".parse().unwrap() };
     let assert_matches_catalogue = |code: u16, fault: &dyn Display| {

@@ -25,7 +25,7 @@ fn reference(text: &str) -> SettlementReference {
     text.parse().unwrap()
 }
 
-fn committed(outcome: Outcome) -> TransactionId {
+fn expect_committed(outcome: Outcome) -> TransactionId {
     let Outcome::Committed { record, .. } = outcome else { panic!("not committed: {outcome:?}") };
     record.transaction
 }
@@ -33,38 +33,38 @@ fn committed(outcome: Outcome) -> TransactionId {
 impl ClientFixture {
     /// Creates a fixture like [`Self::funded`] on a ledger that takes 250 ms per transaction. Also returns the client's
     /// only node.
-    async fn slow() -> (Self, Arc<LocalNode>) {
+    async fn with_slow_ledger() -> (Self, Arc<LocalNode>) {
         let ledger = LocalLedger::with_costs("slow", CostModel::SLOW_LEDGER);
         let node = ledger.node();
         let client = ledger.client_builder().node(node.clone()).connect().unwrap();
-        let fixture = Self::with(ledger, client).await;
+        let fixture = Self::with_ledger(ledger, client).await;
         fixture.fund(&fixture.alice, "USD", 1_000).await;
         fixture.fund(&fixture.bob, "EUR", 500).await;
         (fixture, node)
     }
 
-    async fn strategy_of(&self, name: u8, config: &str) -> Arc<dyn Strategy> {
-        let co_signer: Option<Arc<dyn CoSigner>> = Some(Arc::new(SignsAll(key(name))));
+    async fn strategy_of(&self, seed: u8, config: &str) -> Arc<dyn Strategy> {
+        let co_signer: Option<Arc<dyn CoSigner>> = Some(Arc::new(SignsAll(key(seed))));
         let options = StrategyOptions { co_signer, ..StrategyOptions::default() };
-        open(&self.client, key(name), &config.parse().unwrap(), &options).await.unwrap()
+        open(&self.client, key(seed), &config.parse().unwrap(), &options).await.unwrap()
     }
 
     fn payment_to_bob(&self, usd: i128) -> Request {
         Request::pay(self.alice.party(), self.bob.party(), self.asset("USD"), quantity(usd), 0)
     }
 
-    async fn commit_as(&self, name: u8, build: impl FnOnce(&mut TransactionBuilder)) {
+    async fn commit_as(&self, seed: u8, build: impl FnOnce(&mut TransactionBuilder)) {
         let mut transaction = self.client.begin().await.unwrap();
         build(&mut transaction);
-        let signed = transaction.prepare().unwrap().sign(&key(name)).unwrap().finish().unwrap();
+        let signed = transaction.prepare().unwrap().sign(&key(seed)).unwrap().finish().unwrap();
         self.wait_until_visible(&self.alice, &self.client.submit(&signed).await).await;
     }
 
     /// The sum of an account's positions, according to the ledger.
-    async fn on_ledger(&self, account: &Account, asset: &str) -> i128 {
-        let held = self.client.all_holdings(&account.party()).await.unwrap();
-        let positions = held.iter().filter(|output| matches!(output.contract, Contract::Position(_)));
+    async fn ledger_balance(&self, account: &Account, asset: &str) -> i128 {
+        let holdings = self.client.all_holdings(&account.party()).await.unwrap();
+        let positions = holdings.iter().filter(|output| matches!(output.contract, Contract::Position(_)));
         let values = positions.filter_map(|output| output.contract.value());
-        values.filter(|(of, _)| *of == self.asset(asset)).map(|(_, units)| units.minor_units()).sum()
+        values.filter(|(asset_type, _)| *asset_type == self.asset(asset)).map(|(_, units)| units.minor_units()).sum()
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::support::{key, reason};
+use crate::support::{describe_outcome, key};
 use client::testkit::{LocalLedger, LocalNode, Mishap};
 use client::{Client, Outcome, Problem, ProblemKind, SignedTransaction, Submitter, SubmitterOptions, group};
 use ledger::{AssetType, Quantity};
@@ -31,7 +31,7 @@ impl SubmitterFixture {
         transaction.prepare().unwrap()
     }
 
-    async fn issues(&self, count: usize) -> Vec<SignedTransaction> {
+    async fn signed_issuances(&self, count: usize) -> Vec<SignedTransaction> {
         let mut issues = Vec::new();
         for _ in 0..count {
             issues.push(self.prepare().await.sign(&key(1)).unwrap().finish().unwrap());
@@ -44,24 +44,25 @@ impl SubmitterFixture {
         Submitter::start(&self.client, options)
     }
 
-    fn plan(&self, mishaps: &[Mishap]) {
+    fn inject_faults(&self, mishaps: &[Mishap]) {
         self.nodes.iter().for_each(|node| node.plan(mishaps.iter().cloned()));
     }
 }
 
-fn all_committed(outcomes: &[Outcome]) {
-    let others: Vec<String> = outcomes.iter().filter(|outcome| !outcome.is_committed()).map(reason).collect();
-    assert!(others.is_empty(), "{others:?}");
+fn assert_all_committed(outcomes: &[Outcome]) {
+    let uncommitted: Vec<String> =
+        outcomes.iter().filter(|outcome| !outcome.is_committed()).map(describe_outcome).collect();
+    assert!(uncommitted.is_empty(), "{uncommitted:?}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn each_transaction_gets_its_own_outcome_in_order() {
     let fixture = fixture();
-    let mut transactions = fixture.issues(200).await;
-    let twice = transactions[7].clone();
-    transactions.push(twice.clone());
+    let mut transactions = fixture.signed_issuances(200).await;
+    let duplicate = transactions[7].clone();
+    transactions.push(duplicate.clone());
     let outcomes = fixture.submitter().submit_many(transactions.clone()).await;
-    all_committed(&outcomes);
+    assert_all_committed(&outcomes);
     for (transaction, outcome) in transactions.iter().zip(&outcomes) {
         let Outcome::Committed { record, .. } = outcome else { unreachable!("all committed") };
         assert_eq!(record.transaction, transaction.id());
@@ -71,34 +72,34 @@ async fn each_transaction_gets_its_own_outcome_in_order() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn broken_streams_lose_and_repeat_nothing() {
+async fn broken_streams_neither_lose_nor_duplicate_transactions() {
     let fixture = fixture();
-    fixture.plan(&[Mishap::LoseAnswer, Mishap::LoseRequest, Mishap::LoseAnswer]);
+    fixture.inject_faults(&[Mishap::LoseAnswer, Mishap::LoseRequest, Mishap::LoseAnswer]);
     let submitter = fixture.submitter();
-    let outcomes = submitter.submit_many(fixture.issues(100).await).await;
-    all_committed(&outcomes);
+    let outcomes = submitter.submit_many(fixture.signed_issuances(100).await).await;
+    assert_all_committed(&outcomes);
     fixture.nodes[0].stop();
-    all_committed(&submitter.submit_many(fixture.issues(100).await).await);
+    assert_all_committed(&submitter.submit_many(fixture.signed_issuances(100).await).await);
     fixture.nodes[0].start();
     fixture.nodes[1].stop();
-    all_committed(&submitter.submit_many(fixture.issues(100).await).await);
+    assert_all_committed(&submitter.submit_many(fixture.signed_issuances(100).await).await);
     assert_eq!(fixture.ledger.size(), 300);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_silent_node_is_left_for_another() {
+async fn the_submitter_fails_over_from_an_unresponsive_node() {
     let fixture = fixture();
     fixture.nodes.iter().for_each(|node| node.plan([Mishap::Hang]));
-    all_committed(&fixture.submitter().submit_many(fixture.issues(10).await).await);
+    assert_all_committed(&fixture.submitter().submit_many(fixture.signed_issuances(10).await).await);
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_overloaded_node_slows_the_pipeline_down() {
     let fixture = fixture();
     let busy = Mishap::Refuse(Problem::overloaded(Duration::from_secs(2)));
-    fixture.plan(&vec![busy; 30]);
+    fixture.inject_faults(&vec![busy; 30]);
     let before = tokio::time::Instant::now();
-    all_committed(&fixture.submitter().submit_many(fixture.issues(40).await).await);
+    assert_all_committed(&fixture.submitter().submit_many(fixture.signed_issuances(40).await).await);
     assert!(before.elapsed() >= Duration::from_secs(2));
     assert_eq!(fixture.ledger.size(), 40);
 }
@@ -106,15 +107,15 @@ async fn an_overloaded_node_slows_the_pipeline_down() {
 #[tokio::test(start_paused = true)]
 async fn at_the_deadline_an_unsent_transaction_is_refused_and_a_sent_one_unknown() {
     let fixture = fixture();
-    let issues = fixture.issues(2).await;
+    let issues = fixture.signed_issuances(2).await;
     fixture.nodes.iter().for_each(|node| node.stop());
     let outcome = fixture.submitter().submit(issues[0].clone()).await;
     assert!(matches!(&outcome, Outcome::Refused { problem } if problem.kind == ProblemKind::Unreachable));
 
     fixture.nodes.iter().for_each(|node| node.start());
-    fixture.plan(&vec![Mishap::Hang; 50]);
+    fixture.inject_faults(&vec![Mishap::Hang; 50]);
     let outcome = fixture.submitter().submit(issues[1].clone()).await;
-    let Outcome::Unknown { token, .. } = outcome else { panic!("{}", reason(&outcome)) };
+    let Outcome::Unknown { token, .. } = outcome else { panic!("{}", describe_outcome(&outcome)) };
     fixture.nodes.iter().for_each(|node| node.forget_plans());
     assert!(fixture.client.resolve(&token).await.is_committed());
 }
@@ -122,9 +123,9 @@ async fn at_the_deadline_an_unsent_transaction_is_refused_and_a_sent_one_unknown
 #[tokio::test(start_paused = true)]
 async fn the_window_bounds_open_submissions() {
     let fixture = fixture();
-    fixture.plan(&vec![Mishap::Hang; 50]);
+    fixture.inject_faults(&vec![Mishap::Hang; 50]);
     let submitter = fixture.submitter();
-    let mut issues = fixture.issues(65).await;
+    let mut issues = fixture.signed_issuances(65).await;
     let last = issues.pop().unwrap();
     let mut pending = Vec::new();
     for issue in issues {
@@ -149,24 +150,27 @@ async fn a_group_is_submitted_and_committed_together() {
         members.into_iter().map(|member| member.sign(&key(1)).unwrap().finish().unwrap()).collect();
     let outcomes = fixture.submitter().enqueue(&members).await.await;
     assert_eq!(outcomes.len(), 2);
-    all_committed(&outcomes);
+    assert_all_committed(&outcomes);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_rejection_reaches_its_sender_alone() {
+async fn a_rejection_does_not_affect_other_transactions() {
     let fixture = fixture();
-    let mut issues = fixture.issues(3).await;
+    let mut issues = fixture.signed_issuances(3).await;
     let mut bytes = issues[1].bytes().to_vec();
     *bytes.last_mut().unwrap() ^= 1;
     issues[1] = SignedTransaction::decode(bytes.into()).unwrap();
     let outcomes = fixture.submitter().submit_many(issues).await;
-    assert_eq!(outcomes.iter().map(reason).collect::<Vec<_>>(), ["committed", "SignatureInvalid", "committed"]);
+    assert_eq!(
+        outcomes.iter().map(describe_outcome).collect::<Vec<_>>(),
+        ["committed", "SignatureInvalid", "committed"]
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn open_submissions_finish_after_the_last_handle_is_dropped() {
     let fixture = fixture();
-    let issue = fixture.issues(1).await.remove(0);
+    let issue = fixture.signed_issuances(1).await.remove(0);
     let submitter = fixture.submitter();
     let pending = submitter.enqueue(&[issue]).await;
     drop(submitter);

@@ -13,8 +13,8 @@ pub(crate) struct ClientFixture {
     pub(crate) bob: Account,
 }
 
-pub(crate) fn key(name: u8) -> Key {
-    Key::from_seed([name; 32])
+pub(crate) fn key(seed: u8) -> Key {
+    Key::from_seed([seed; 32])
 }
 
 pub(crate) fn symbol(text: &str) -> Symbol {
@@ -29,11 +29,11 @@ impl ClientFixture {
     pub(crate) async fn new() -> Self {
         let ledger = LocalLedger::new("world");
         let client = ledger.client();
-        Self::with(ledger, client).await
+        Self::with_ledger(ledger, client).await
     }
 
-    pub(crate) async fn with(ledger: LocalLedger, client: Client) -> Self {
-        let open = |name| Account::open(&client, key(name));
+    pub(crate) async fn with_ledger(ledger: LocalLedger, client: Client) -> Self {
+        let open = |seed| Account::open(&client, key(seed));
         let (bank, alice, bob) = (open(1).await.unwrap(), open(2).await.unwrap(), open(3).await.unwrap());
         Self { ledger, client, bank, alice, bob }
     }
@@ -61,12 +61,12 @@ impl ClientFixture {
         self.bank.asset(symbol(text))
     }
 
-    pub(crate) fn free(&self, account: &Account, asset: &str) -> i128 {
+    pub(crate) fn free_balance(&self, account: &Account, asset: &str) -> i128 {
         account.wallet().balance(&account.party(), &self.asset(asset)).free.minor_units()
     }
 
     /// Terms in which Alice pays USD for Bob's EUR.
-    pub(crate) fn swap(&self, usd: i128, eur: i128) -> Terms {
+    pub(crate) fn swap_terms(&self, usd: i128, eur: i128) -> Terms {
         let (alice, bob) = (self.alice.party(), self.bob.party());
         let leg = |payer: Party, receiver: Party, asset: &str, units: i128| Leg {
             payer,
@@ -83,7 +83,7 @@ impl ClientFixture {
 }
 
 /// The name of the rejection, or a description of any other outcome.
-pub(crate) fn reason(outcome: &Outcome) -> String {
+pub(crate) fn describe_outcome(outcome: &Outcome) -> String {
     match outcome {
         Outcome::Committed { .. } => "committed".to_owned(),
         Outcome::Rejected { rejection, .. } => rejection.name().to_owned(),

@@ -3,25 +3,33 @@
 use client::{ReferenceFault, ReferenceForms, look_alike, plain_text, quoted_text, visible_text};
 use proptest::prelude::*;
 
-fn new(text: &str) -> Result<String, ReferenceFault> {
+fn normalise_reference(text: &str) -> Result<String, ReferenceFault> {
     Ok(text.parse::<ReferenceForms>()?.for_new()?.to_string())
 }
 
 #[test]
-fn what_people_cannot_tell_apart_is_one_reference() {
+fn visually_identical_texts_normalise_to_the_same_reference() {
     let invisible = "\u{ad}\u{34f}\u{61c}\u{115f}\u{180e}\u{200b}\u{200c}\u{200d}\u{200e}\u{200f}\u{202a}\u{202c}\u{2060}\
                      \u{2066}\u{2069}\u{3164}\u{fe0f}\u{feff}\u{ffa0}\u{e0041}\u{e0100}";
     let blanks = "\u{a0}\u{1680}\u{2003}\u{2007}\u{2009}\u{2028}\u{2029}\u{202f}\u{205f}\u{2800}\u{3000}";
-    for odd in invisible.chars() {
-        assert_eq!(new(&format!("{odd}IN{odd}V-2{odd}")).unwrap(), "INV-2", "{odd:?}");
+    for character in invisible.chars() {
+        assert_eq!(
+            normalise_reference(&format!("{character}IN{character}V-2{character}")).unwrap(),
+            "INV-2",
+            "{character:?}"
+        );
     }
-    for odd in blanks.chars() {
-        assert_eq!(new(&format!("{odd}INV{odd} 2{odd}")).unwrap(), "INV 2", "{odd:?}");
+    for character in blanks.chars() {
+        assert_eq!(
+            normalise_reference(&format!("{character}INV{character} 2{character}")).unwrap(),
+            "INV 2",
+            "{character:?}"
+        );
     }
     for dash in "\u{2010}\u{2011}\u{2012}\u{2013}\u{2014}\u{2212}\u{ff0d}\u{fe63}\u{30fc}".chars() {
-        assert_eq!(new(&format!("INV{dash}2")).unwrap(), "INV-2", "{dash:?}");
+        assert_eq!(normalise_reference(&format!("INV{dash}2")).unwrap(), "INV-2", "{dash:?}");
     }
-    for (written, plain) in [
+    for (input, plain) in [
         ("INV  2", "INV 2"),
         ("Mu\u{308}ller", "Müller"),
         ("Mu\u{200b}\u{308}\u{308}ller", "Müller"),
@@ -45,14 +53,14 @@ fn what_people_cannot_tell_apart_is_one_reference() {
         ("ΤIMΟΛOΓIO", "ΤΙΜΟΛΟΓΙΟ"),
         ("در\u{200c}یافت", "دریافت"),
     ] {
-        assert_eq!(new(written).unwrap(), plain, "{written:?}");
+        assert_eq!(normalise_reference(input).unwrap(), plain, "{input:?}");
     }
-    assert_eq!(new(&"e\u{301}".repeat(70)).unwrap(), "é".repeat(70));
+    assert_eq!(normalise_reference(&"e\u{301}".repeat(70)).unwrap(), "é".repeat(70));
 }
 
 #[test]
-fn honest_references_stay_as_they_are_and_stay_apart() {
-    let honest = [
+fn legitimate_references_stay_unchanged_and_distinct() {
+    let legitimate = [
         "INV-10",
         "inv-10",
         "INV-1O",
@@ -84,16 +92,16 @@ fn honest_references_stay_as_they_are_and_stay_apart() {
         "Œuvre ß ø",
         "½ 🎉",
     ];
-    for (index, text) in honest.iter().enumerate() {
-        assert_eq!(new(text).as_deref(), Ok(*text));
+    for (index, text) in legitimate.iter().enumerate() {
+        assert_eq!(normalise_reference(text).as_deref(), Ok(*text));
         assert_eq!(text.parse::<ReferenceForms>().unwrap().earlier(), []);
         assert_eq!(visible_text(text), *text);
-        assert!(honest[..index].iter().all(|other| !look_alike(text, other)), "{text}");
+        assert!(legitimate[..index].iter().all(|other| !look_alike(text, other)), "{text}");
     }
 }
 
 #[test]
-fn a_refusal_names_the_character_and_the_text_still_finds_what_is_stored() {
+fn a_refused_reference_names_the_bad_character_and_can_still_be_looked_up() {
     for (text, cause) in [
         ("INV-\u{202e}1234-X", "U+202E"),
         ("\u{202d}INV", "U+202D"),
@@ -105,25 +113,25 @@ fn a_refusal_names_the_character_and_the_text_still_finds_what_is_stored() {
         ("b\u{585}nd", "U+0585"),
         ("\u{200b}\u{a0}", "invisible"),
     ] {
-        assert!(new(text).unwrap_err().to_string().contains(cause), "{text:?}");
+        assert!(normalise_reference(text).unwrap_err().to_string().contains(cause), "{text:?}");
         assert_eq!(text.parse::<ReferenceForms>().unwrap().earlier()[0].as_str(), text);
     }
 }
 
 #[test]
-fn earlier_forms_come_first() {
+fn earlier_reference_forms_are_listed_before_the_normalised_form() {
     let forms = "A\u{a0}1".parse::<ReferenceForms>().unwrap().with_earlier(&["B", "", "A 1", "B"].map(str::to_owned));
     assert_eq!(forms.all().map(ToString::to_string).collect::<Vec<_>>(), ["A\u{a0}1", "B", "A 1"]);
 }
 
 #[test]
-fn what_cannot_be_seen_is_spelled_out() {
+fn invisible_characters_are_escaped() {
     assert_eq!(visible_text("INV-\u{202e}1234-X\u{a0}\u{3164}\u{1b}"), "INV-<U+202E>1234-X<U+00A0><U+3164><U+001B>");
     assert_eq!(quoted_text("a\" of \\"), r#""a\" of \\""#);
 }
 
 #[test]
-fn a_plain_form_is_its_own_plain_form() {
+fn normalisation_is_idempotent() {
     let tricky = "[ aCeNIyis1\u{307}\u{326}\u{a0}\u{b4}\u{b5}\u{2bc}\u{300}\u{306}\u{308}\u{323}\u{391}-\u{3c9}\u{400}-\u{45f}\u{4ae}\u{4c0}\u{627}\u{628}\
                   \u{64e}\u{915}\u{94d}\u{1100}\u{1161}\u{200b}-\u{200d}\u{2013}\u{30ab}\u{30fc}\u{fe70}\u{ff70}\u{ff9e}\u{ffe3}]{0,8}";
     let joined = "[ \u{627}\u{628}\u{64e}\u{915}\u{93c}\u{94d}\u{200b}-\u{200d}\u{30fc}a\u{410}\u{2bc}]{0,6}";

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::support::{ClientFixture, key, quantity, reason, symbol};
+use crate::support::{ClientFixture, describe_outcome, key, quantity, symbol};
 use client::{
     Account, AccountFault, BuildFault, Consistency, Prepared, Proposal, SignatureFault, Wallet, WalletOptions, group,
 };
@@ -11,18 +11,21 @@ use ledger::{Body, Command, Leg, Terms};
 #[tokio::test]
 async fn alice_proposes_and_bob_accepts_and_settles_in_one_transaction() {
     let fixture = ClientFixture::funded().await;
-    let terms = fixture.swap(300, 200);
+    let terms = fixture.swap_terms(300, 200);
     let (outcome, _) = fixture.alice.propose(&terms, fixture.in_a_minute()).await.unwrap();
     fixture.wait_until_visible(&fixture.bob, &outcome).await;
-    assert_eq!(fixture.free(&fixture.alice, "USD"), 700);
+    assert_eq!(fixture.free_balance(&fixture.alice, "USD"), 700);
 
     let proposal = fixture.bob.wallet().proposal(&terms.id()).unwrap();
     assert_eq!((&proposal.terms, proposal.allocations.len()), (&terms, 1));
     let outcome = fixture.bob.settle(&proposal).await.unwrap();
     fixture.wait_until_visible(&fixture.alice, &outcome).await;
 
-    assert_eq!([fixture.free(&fixture.alice, "USD"), fixture.free(&fixture.alice, "EUR")], [700, 200]);
-    assert_eq!([fixture.free(&fixture.bob, "USD"), fixture.free(&fixture.bob, "EUR")], [300, 300]);
+    assert_eq!(
+        [fixture.free_balance(&fixture.alice, "USD"), fixture.free_balance(&fixture.alice, "EUR")],
+        [700, 200]
+    );
+    assert_eq!([fixture.free_balance(&fixture.bob, "USD"), fixture.free_balance(&fixture.bob, "EUR")], [300, 300]);
     assert!(fixture.bob.wallet().proposals().is_empty());
     assert!(fixture.alice.wallet().proposals().is_empty());
     assert!(fixture.alice.wallet().allocations().is_empty());
@@ -31,29 +34,29 @@ async fn alice_proposes_and_bob_accepts_and_settles_in_one_transaction() {
 #[tokio::test]
 async fn a_withdrawn_allocation_returns_at_once_and_cannot_settle() {
     let fixture = ClientFixture::funded().await;
-    let terms = fixture.swap(300, 200);
+    let terms = fixture.swap_terms(300, 200);
     let (outcome, proposal) = fixture.alice.propose(&terms, fixture.in_a_minute()).await.unwrap();
     fixture.wait_until_visible(&fixture.bob, &outcome).await;
     let proposal = proposal.unwrap();
     let outcome = fixture.alice.withdraw(&proposal.allocations).await.unwrap();
     assert!(outcome.is_committed());
-    assert_eq!(fixture.free(&fixture.alice, "USD"), 1_000);
+    assert_eq!(fixture.free_balance(&fixture.alice, "USD"), 1_000);
 
     let outcome = fixture.bob.settle(&proposal).await.unwrap();
-    assert_eq!(reason(&outcome), "InputSpent");
-    assert_eq!(fixture.free(&fixture.bob, "EUR"), 500, "the claim on Bob's position has ended");
+    assert_eq!(describe_outcome(&outcome), "InputSpent");
+    assert_eq!(fixture.free_balance(&fixture.bob, "EUR"), 500, "the claim on Bob's position has ended");
     assert!(fixture.bob.wallet().proposals().is_empty(), "the lost race tells Bob that the proposal is gone");
 }
 
 #[tokio::test]
-async fn a_rejected_allocation_returns_and_both_wallets_know() {
+async fn a_rejected_allocation_is_refunded_and_leaves_both_wallets() {
     let fixture = ClientFixture::funded().await;
-    let terms = fixture.swap(300, 200);
+    let terms = fixture.swap_terms(300, 200);
     let (outcome, proposal) = fixture.alice.propose(&terms, fixture.in_a_minute()).await.unwrap();
     fixture.wait_until_visible(&fixture.bob, &outcome).await;
     let outcome = fixture.bob.reject(&proposal.unwrap()).await.unwrap();
     fixture.wait_until_visible(&fixture.alice, &outcome).await;
-    assert_eq!(fixture.free(&fixture.alice, "USD"), 1_000);
+    assert_eq!(fixture.free_balance(&fixture.alice, "USD"), 1_000);
     assert!(fixture.alice.wallet().proposals().is_empty());
     assert!(fixture.bob.wallet().proposals().is_empty());
 }
@@ -61,15 +64,15 @@ async fn a_rejected_allocation_returns_and_both_wallets_know() {
 #[tokio::test]
 async fn an_allocation_can_be_returned_only_once_it_has_expired() {
     let fixture = ClientFixture::funded().await;
-    let (_, proposal) = fixture.alice.propose(&fixture.swap(300, 200), fixture.in_a_minute()).await.unwrap();
+    let (_, proposal) = fixture.alice.propose(&fixture.swap_terms(300, 200), fixture.in_a_minute()).await.unwrap();
     let proposal = proposal.unwrap();
     let early = fixture.alice.expire(&proposal.allocations).await.unwrap();
-    assert_eq!(reason(&early), "NotYetExpired");
+    assert_eq!(describe_outcome(&early), "NotYetExpired");
 
     fixture.ledger.clock().advance(Duration::from_secs(60));
-    assert_eq!(reason(&fixture.bob.settle(&proposal).await.unwrap()), "AllocationExpired");
+    assert_eq!(describe_outcome(&fixture.bob.settle(&proposal).await.unwrap()), "AllocationExpired");
     assert!(fixture.alice.expire(&proposal.allocations).await.unwrap().is_committed());
-    assert_eq!(fixture.free(&fixture.alice, "USD"), 1_000);
+    assert_eq!(fixture.free_balance(&fixture.alice, "USD"), 1_000);
     assert!(fixture.alice.wallet().proposals().is_empty());
 }
 
@@ -98,9 +101,9 @@ async fn a_ring_of_three_settles_when_the_last_one_accepts() {
     let outcome = carol.settle(&proposal).await.unwrap();
     fixture.wait_until_visible(&fixture.alice, &outcome).await;
     fixture.wait_until_visible(&fixture.bob, &outcome).await;
-    assert_eq!(fixture.free(&fixture.alice, "CHF"), 30);
-    assert_eq!(fixture.free(&fixture.bob, "USD"), 10);
-    assert_eq!(fixture.free(&carol, "EUR"), 20);
+    assert_eq!(fixture.free_balance(&fixture.alice, "CHF"), 30);
+    assert_eq!(fixture.free_balance(&fixture.bob, "USD"), 10);
+    assert_eq!(fixture.free_balance(&carol, "EUR"), 20);
 }
 
 #[tokio::test]
@@ -108,7 +111,8 @@ async fn one_transaction_carries_many_settlements_out_of_one_position() {
     let fixture = ClientFixture::funded().await;
     let mut proposals = Vec::new();
     for eur in 1..=20 {
-        let (outcome, proposal) = fixture.alice.propose(&fixture.swap(10, eur), fixture.in_a_minute()).await.unwrap();
+        let (outcome, proposal) =
+            fixture.alice.propose(&fixture.swap_terms(10, eur), fixture.in_a_minute()).await.unwrap();
         fixture.wait_until_visible(&fixture.bob, &outcome).await;
         proposals.push(proposal.unwrap());
     }
@@ -128,13 +132,13 @@ async fn one_transaction_carries_many_settlements_out_of_one_position() {
     let outcome = fixture.client.submit(&signed).await;
     claim.conclude(&outcome);
     fixture.wait_until_visible(&fixture.bob, &outcome).await;
-    assert_eq!([fixture.free(&fixture.bob, "USD"), fixture.free(&fixture.bob, "EUR")], [200, 290]);
+    assert_eq!([fixture.free_balance(&fixture.bob, "USD"), fixture.free_balance(&fixture.bob, "EUR")], [200, 290]);
 }
 
 #[tokio::test]
 async fn a_receiver_that_signs_can_spend_its_proceeds_in_the_same_transaction() {
     let fixture = ClientFixture::funded().await;
-    let (_, proposal) = fixture.alice.propose(&fixture.swap(300, 200), fixture.in_a_minute()).await.unwrap();
+    let (_, proposal) = fixture.alice.propose(&fixture.swap_terms(300, 200), fixture.in_a_minute()).await.unwrap();
     let Proposal { terms, allocations } = proposal.unwrap();
     let (eur, carol) = (fixture.asset("EUR"), key(9).party());
     let claim = fixture.bob.wallet().select(&fixture.bob.party(), &eur, quantity(200)).unwrap();
@@ -153,7 +157,7 @@ async fn a_receiver_that_signs_can_spend_its_proceeds_in_the_same_transaction() 
 }
 
 #[tokio::test]
-async fn a_group_happens_whole_or_not_at_all() {
+async fn a_group_commits_atomically() {
     let fixture = ClientFixture::funded().await;
     let (alice, bob, bank) = (fixture.alice.party(), fixture.bob.party(), fixture.bank.party());
     let limits = fixture.client.cluster().await.unwrap().limits;
@@ -176,18 +180,18 @@ async fn a_group_happens_whole_or_not_at_all() {
     };
 
     // Both transactions spend the same position. The second is rejected, so the first is rejected with it.
-    let torn = group(vec![pay(1, usd, bob).await, pay(2, usd, bank).await], &limits).unwrap();
-    let outcomes = fixture.client.submit_group(&sign(torn, [2, 2])).await;
-    assert_eq!(outcomes.iter().map(reason).collect::<Vec<_>>(), ["GroupMemberRejected", "InputSpent"]);
+    let conflicting_group = group(vec![pay(1, usd, bob).await, pay(2, usd, bank).await], &limits).unwrap();
+    let outcomes = fixture.client.submit_group(&sign(conflicting_group, [2, 2])).await;
+    assert_eq!(outcomes.iter().map(describe_outcome).collect::<Vec<_>>(), ["GroupMemberRejected", "InputSpent"]);
 
-    let whole = group(vec![pay(3, usd, bob).await, pay(4, eur, alice).await], &limits).unwrap();
-    let whole = sign(whole, [2, 3]);
+    let valid_group = group(vec![pay(3, usd, bob).await, pay(4, eur, alice).await], &limits).unwrap();
+    let valid_group = sign(valid_group, [2, 3]);
     assert_eq!(
-        reason(&fixture.client.submit(&whole[0]).await),
+        describe_outcome(&fixture.client.submit(&valid_group[0]).await),
         "GroupIncomplete",
         "a member cannot commit without its group"
     );
-    let outcomes = fixture.client.submit_group(&whole).await;
+    let outcomes = fixture.client.submit_group(&valid_group).await;
     assert!(outcomes.iter().all(client::Outcome::is_committed), "{outcomes:?}");
 }
 
@@ -214,30 +218,30 @@ async fn group_members_can_be_chained_and_an_already_ordered_member_is_reported(
     let first = pay(1, position, bob).await;
     let received = first.outputs().into_iter().find(|output| output.contract.holder() == bob).unwrap();
     let second = pay(2, received, bank).await;
-    let alone = sign(first.clone(), 2);
+    let standalone = sign(first.clone(), 2);
     let chained = group(vec![first, second], &limits).unwrap();
-    assert_eq!(chained[0].id(), alone.id(), "a group does not change its members' names");
+    assert_eq!(chained[0].id(), standalone.id(), "a group does not change its members' names");
     let signed: Vec<_> = chained.into_iter().zip([2, 3]).map(|(member, name)| sign(member, name)).collect();
     let forged = client::SignedTransaction::decode(signed[0].bytes().clone()).unwrap();
-    assert_ne!(forged.bytes(), alone.bytes(), "signed for the group only");
+    assert_ne!(forged.bytes(), standalone.bytes(), "signed for the group only");
     let outcomes = fixture.client.submit_group(&signed).await;
     assert!(outcomes.iter().all(client::Outcome::is_committed), "{outcomes:?}");
-    assert!(fixture.client.submit(&alone).await.is_committed(), "the one outcome of this identifier");
+    assert!(fixture.client.submit(&standalone).await.is_committed(), "the one outcome of this identifier");
 
     let other = {
         let mut transaction = fixture.client.begin().await.unwrap();
         transaction.issue(usd, alice, quantity(1));
         transaction.prepare().unwrap()
     };
-    let again = pay(1, position, bob).await;
-    let broken = group(vec![other, again], &limits).unwrap();
+    let duplicate = pay(1, position, bob).await;
+    let broken = group(vec![other, duplicate], &limits).unwrap();
     let signed: Vec<_> = broken.into_iter().zip([1, 2]).map(|(member, name)| sign(member, name)).collect();
     let outcomes = fixture.client.submit_group(&signed).await;
-    assert_eq!(reason(&outcomes[0]), "GroupMemberSequenced");
+    assert_eq!(describe_outcome(&outcomes[0]), "GroupMemberSequenced");
 }
 
 #[tokio::test]
-async fn a_group_has_members_and_none_belongs_to_two() {
+async fn a_group_cannot_be_empty_or_share_a_member() {
     let fixture = ClientFixture::funded().await;
     let limits = fixture.client.cluster().await.unwrap().limits;
     assert!(matches!(group(Vec::new(), &limits), Err(BuildFault::GroupSize { members: 0, .. })));
@@ -256,9 +260,9 @@ async fn commands_choose_their_inputs_when_they_are_applied() {
     let signed = Prepared::command(&context, command).unwrap().sign(&key(2)).unwrap().finish().unwrap();
     let outcome = fixture.client.submit(&signed).await;
     fixture.wait_until_visible(&fixture.bob, &outcome).await;
-    assert_eq!(fixture.free(&fixture.bob, "USD"), 100);
-    let own = Command::Transfer { asset, from, to: from, quantity: quantity(1) };
-    assert_eq!(Prepared::command(&context, own).unwrap_err().name(), "CommandMalformed");
+    assert_eq!(fixture.free_balance(&fixture.bob, "USD"), 100);
+    let self_transfer = Command::Transfer { asset, from, to: from, quantity: quantity(1) };
+    assert_eq!(Prepared::command(&context, self_transfer).unwrap_err().name(), "CommandMalformed");
 }
 
 #[tokio::test]
@@ -281,7 +285,7 @@ async fn bookkeeping_positions_may_be_negative_until_the_grant_is_revoked() {
     let outcome = fixture.client.submit(&signed).await;
     fixture.wait_until_visible(&fixture.alice, &outcome).await;
     fixture.wait_until_visible(&fixture.bob, &outcome).await;
-    assert_eq!([fixture.free(&fixture.alice, "USD"), fixture.free(&fixture.bob, "USD")], [-40, 40]);
+    assert_eq!([fixture.free_balance(&fixture.alice, "USD"), fixture.free_balance(&fixture.bob, "USD")], [-40, 40]);
 
     let mut transaction = fixture.client.begin().await.unwrap();
     transaction.revoke(&grant);
@@ -298,8 +302,8 @@ async fn supply_is_issued_split_merged_and_redeemed() {
     fixture.fund(&fixture.bank, "USD", 100).await;
     let (bank, asset) = (fixture.bank.party(), fixture.asset("USD"));
     let mut transaction = fixture.client.begin().await.unwrap();
-    let whole = fixture.bank.wallet().positions(&bank, &asset)[0];
-    transaction.split(&whole, &[quantity(10), quantity(20), quantity(30)]);
+    let position = fixture.bank.wallet().positions(&bank, &asset)[0];
+    transaction.split(&position, &[quantity(10), quantity(20), quantity(30)]);
     let signed = transaction.prepare().unwrap().sign(&key(1)).unwrap().finish().unwrap();
     let outcome = fixture.client.submit(&signed).await;
     fixture.wait_until_visible(&fixture.bank, &outcome).await;
@@ -324,14 +328,14 @@ async fn a_transaction_is_signed_elsewhere_from_its_canonical_bytes() {
     let prepared = transaction.prepare().unwrap();
 
     // the signer decodes the bytes, checks them, and signs what it has checked
-    let seen: Body = borsh::from_slice(&prepared.canonical_bytes()).unwrap();
-    let signature = key(2).sign(&seen);
-    let false_signature = key(3).sign(&seen);
+    let decoded: Body = borsh::from_slice(&prepared.canonical_bytes()).unwrap();
+    let signature = key(2).sign(&decoded);
+    let wrong_signature = key(3).sign(&decoded);
 
-    let rejected = prepared.clone().add_signature(alice, false_signature).unwrap_err();
+    let rejected = prepared.clone().add_signature(alice, wrong_signature).unwrap_err();
     assert_eq!(rejected, SignatureFault::False(alice));
-    let uninvited = prepared.clone().add_signature(bob, false_signature).unwrap_err();
-    assert_eq!(uninvited, SignatureFault::NotASigner(bob));
+    let not_a_signer = prepared.clone().add_signature(bob, wrong_signature).unwrap_err();
+    assert_eq!(not_a_signer, SignatureFault::NotASigner(bob));
     assert_eq!(prepared.clone().finish().unwrap_err(), SignatureFault::Missing(vec![alice]));
     let size = prepared.size_bytes();
     let signed = prepared.add_signature(alice, signature).unwrap().finish().unwrap();
@@ -344,10 +348,10 @@ async fn a_transaction_is_signed_elsewhere_from_its_canonical_bytes() {
 async fn a_broken_rule_is_found_without_a_round_trip() {
     let fixture = ClientFixture::funded().await;
     let mut transaction = fixture.client.begin().await.unwrap();
-    assert!(matches!(transaction.prepare(), Err(BuildFault::Rejected(ref why)) if why.0.name() == "Empty"));
+    assert!(matches!(transaction.prepare(), Err(BuildFault::Rejected(ref rejection)) if rejection.0.name() == "Empty"));
     transaction.issue(fixture.asset("USD"), fixture.alice.party(), quantity(0));
     assert!(
-        matches!(transaction.prepare(), Err(BuildFault::Rejected(ref why)) if why.0.name() == "QuantityOutOfRange")
+        matches!(transaction.prepare(), Err(BuildFault::Rejected(ref rejection)) if rejection.0.name() == "QuantityOutOfRange")
     );
 
     let position = fixture.alice.wallet().positions(&fixture.alice.party(), &fixture.asset("USD"))[0];
@@ -355,7 +359,7 @@ async fn a_broken_rule_is_found_without_a_round_trip() {
     transaction.withdraw(&position);
     assert!(matches!(transaction.prepare(), Err(BuildFault::WrongKind { expected: "an allocation", .. })));
     let mut transaction = fixture.client.begin().await.unwrap();
-    transaction.propose(&fixture.swap(1, 1), 2, fixture.in_a_minute());
+    transaction.propose(&fixture.swap_terms(1, 1), 2, fixture.in_a_minute());
     assert!(matches!(transaction.prepare(), Err(BuildFault::NoSuchLeg { leg: 2, .. })));
 }
 
@@ -364,16 +368,16 @@ async fn an_account_rebuilds_when_another_process_spent_its_input() {
     let fixture = ClientFixture::funded().await;
     fixture.fund(&fixture.alice, "USD", 900).await;
     // a wallet that has stopped following the ledger still chooses the position of 900
-    let cut_off = fixture.ledger.node();
-    let source = fixture.ledger.client_builder().node(cut_off.clone()).connect().unwrap();
+    let disconnected_node = fixture.ledger.node();
+    let source = fixture.ledger.client_builder().node(disconnected_node.clone()).connect().unwrap();
     let wallet = Wallet::open(&source, &[fixture.alice.party()], WalletOptions::default()).await.unwrap();
-    cut_off.stop();
-    let behind = Account::over(fixture.client.clone(), wallet, key(2));
+    disconnected_node.stop();
+    let stale_account = Account::over(fixture.client.clone(), wallet, key(2));
 
     let (bob, usd) = (fixture.bob.party(), fixture.asset("USD"));
     assert!(fixture.alice.transfer(bob, usd, quantity(850)).await.unwrap().is_committed());
     let size = fixture.ledger.size();
-    let outcome = behind.transfer(bob, usd, quantity(850)).await.unwrap();
-    assert!(outcome.is_committed(), "{}", reason(&outcome));
+    let outcome = stale_account.transfer(bob, usd, quantity(850)).await.unwrap();
+    assert!(outcome.is_committed(), "{}", describe_outcome(&outcome));
     assert_eq!(fixture.ledger.size(), size + 2, "a lost race, and another transaction with other inputs");
 }

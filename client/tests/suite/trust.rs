@@ -9,19 +9,19 @@ use ledger::governance::Quorum;
 use ledger::{Head, SignedHead};
 
 use super::support::ClientFixture;
-use scripted::{LEDGER_NAME, ScriptedLedger, client_of};
+use scripted::{LEDGER_NAME, ScriptedLedger, connect_to_nodes};
 
-fn accepting(keys: Option<Fingerprint>, history: bool) -> Acceptance {
+fn acceptance_with(keys: Option<Fingerprint>, history: bool) -> Acceptance {
     let mut acceptance = Acceptance::default();
     (acceptance.keys, acceptance.history) = (keys, history);
     acceptance
 }
 
-fn counts(trust: &Trust, signed: &SignedHead) -> bool {
+fn is_trusted_head(trust: &Trust, signed: &SignedHead) -> bool {
     trust.nodes_for(signed).is_ok_and(|nodes| nodes.signed(signed))
 }
 
-async fn trust_of(ledger: &ScriptedLedger) -> Trust {
+async fn fetch_trust(ledger: &ScriptedLedger) -> Trust {
     Trust::fetch(&ledger.client(), None).await.unwrap()
 }
 
@@ -29,15 +29,15 @@ async fn update(trust: &mut Trust, ledger: &ScriptedLedger) -> Result<Continuity
     trust.update(&ledger.client(), Acceptance::default()).await.map(|update| update.continuity)
 }
 
-fn conflict_in<T: std::fmt::Debug>(result: Result<T, TrustFault>) -> HeadConflictKind {
+fn expect_conflict<T: std::fmt::Debug>(result: Result<T, TrustFault>) -> HeadConflictKind {
     let Err(TrustFault::Conflict(conflict)) = result else { panic!("no conflict: {result:?}") };
     conflict.kind
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_fingerprint_is_read_as_people_write_it_and_differs_with_every_key() {
+async fn a_fingerprint_parses_leniently_and_changes_with_every_key() {
     let mut ledger = ScriptedLedger::governed();
-    let first = trust_of(&ledger).await.fingerprint();
+    let first = fetch_trust(&ledger).await.fingerprint();
     let text = first.to_string();
     for written in
         [text.clone(), text.replace('-', " "), text.replace('-', ""), format!(" {}\r", text.replace('-', "–"))]
@@ -47,32 +47,32 @@ async fn a_fingerprint_is_read_as_people_write_it_and_differs_with_every_key() {
     for wrong in [&text[1..], &text[..23], &format!("{text}0"), &format!("O{}", &text[1..]), ""] {
         assert!(wrong.parse::<Fingerprint>().is_err(), "{wrong}");
     }
-    ledger.transact(2);
-    assert_eq!(trust_of(&ledger).await.fingerprint(), first);
-    let mut all = vec![first, Fingerprint::of(&ledger::ClusterId::of_name("other"), &ledger.settings)];
+    ledger.add_transactions(2);
+    assert_eq!(fetch_trust(&ledger).await.fingerprint(), first);
+    let mut fingerprints = vec![first, Fingerprint::of(&ledger::ClusterId::of_name("other"), &ledger.settings)];
     for change in [
         ScriptedLedger::replace_node,
         ScriptedLedger::replace_prover,
         ScriptedLedger::replace_governors,
         |it: &mut ScriptedLedger| {
-            it.change(|_, change| change.after.governors.required = 3);
+            it.apply_change(|_, change| change.after.governors.required = 3);
         },
     ] {
         change(&mut ledger);
-        let next = trust_of(&ledger).await.fingerprint();
-        assert!(!all.contains(&next));
-        all.push(next);
+        let next = fetch_trust(&ledger).await.fingerprint();
+        assert!(!fingerprints.contains(&next));
+        fingerprints.push(next);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_earlier_fingerprint_does_only_if_governors_have_signed_every_change_since() {
+async fn an_earlier_fingerprint_is_accepted_only_if_governors_signed_every_later_change() {
     let mut ledger = ScriptedLedger::new(LEDGER_NAME, 0);
-    let ungoverned = trust_of(&ledger).await.fingerprint();
+    let ungoverned = fetch_trust(&ledger).await.fingerprint();
     ledger.replace_governors();
-    let governed = trust_of(&ledger).await.fingerprint();
+    let governed = fetch_trust(&ledger).await.fingerprint();
     ledger.replace_governors();
-    assert_eq!(Trust::fetch(&ledger.client(), Some(governed)).await.unwrap(), trust_of(&ledger).await);
+    assert_eq!(Trust::fetch(&ledger.client(), Some(governed)).await.unwrap(), fetch_trust(&ledger).await);
     for (node, expected) in [(&ledger, ungoverned), (&ScriptedLedger::new(LEDGER_NAME, 500), governed)] {
         let refused = Trust::fetch(&node.client(), Some(expected)).await;
         assert!(matches!(refused, Err(TrustFault::OtherFingerprint { .. })), "{refused:?}");
@@ -82,30 +82,34 @@ async fn an_earlier_fingerprint_does_only_if_governors_have_signed_every_change_
 #[tokio::test(start_paused = true)]
 async fn keys_that_no_governor_has_signed_are_named_and_need_their_fingerprint() {
     let mut ledger = ScriptedLedger::new(LEDGER_NAME, 0);
-    let (mut trust, old) = (trust_of(&ledger).await, ledger.clone());
+    let (mut trust, old) = (fetch_trust(&ledger).await, ledger.clone());
     let replace_all: fn(&mut ScriptedLedger) = |it| {
         it.settings.voters = (0..3).map(|_| it.new_node()).collect();
-        it.running = it.settings.voters.values().copied().collect();
+        it.running_nodes = it.settings.voters.values().copied().collect();
         it.add_batch(1);
     };
     for (change, kind) in [(replace_all, "node"), (ScriptedLedger::replace_governors, "governor")] {
         change(&mut ledger);
         let before = trust.clone();
-        let refused = trust.update(&ledger.client(), accepting(Some(before.fingerprint()), true)).await.unwrap_err();
+        let refused =
+            trust.update(&ledger.client(), acceptance_with(Some(before.fingerprint()), true)).await.unwrap_err();
         let TrustFault::Unapproved { found, differences, .. } = refused else { panic!("{refused}") };
         assert_eq!(differences.iter().filter(|line| line.starts_with(kind) && line.ends_with("is added")).count(), 3);
         assert_eq!(trust, before);
-        trust.update(&ledger.client(), accepting(Some(found), false)).await.unwrap();
-        assert!(counts(&trust, old.head()) && counts(&trust, ledger.head()));
+        trust.update(&ledger.client(), acceptance_with(Some(found), false)).await.unwrap();
+        assert!(is_trusted_head(&trust, old.head()) && is_trusted_head(&trust, ledger.head()));
     }
     let newer = Head { batch: 100, ..old.head().head };
-    assert!(matches!(trust.observe(&old.signed_by(newer, &old.running)), Err(TrustFault::RetiredKeys { .. })));
+    assert!(matches!(
+        trust.observe(&old.signed_by(newer, &old.running_nodes)),
+        Err(TrustFault::RetiredKeys { .. })
+    ));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_service_may_go_on_with_its_old_keys_while_they_sign() {
+async fn a_service_may_continue_with_old_keys_while_they_still_sign_heads() {
     let mut ledger = ScriptedLedger::new(LEDGER_NAME, 0);
-    let (mut trust, mut acceptance) = (trust_of(&ledger).await, Acceptance::default());
+    let (mut trust, mut acceptance) = (fetch_trust(&ledger).await, Acceptance::default());
     let before = trust.fingerprint();
     acceptance.old_keys = true;
     ledger.replace_governors();
@@ -117,20 +121,20 @@ async fn a_service_may_go_on_with_its_old_keys_while_they_sign() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_nodes_that_stay_sign_alone_until_the_new_ones_have_joined() {
+async fn signatures_of_existing_nodes_suffice_until_new_nodes_have_joined() {
     let mut ledger = ScriptedLedger::governed();
-    let mut trust = trust_of(&ledger).await;
-    ledger.running.pop();
+    let mut trust = fetch_trust(&ledger).await;
+    ledger.running_nodes.pop();
     let growth = ledger.prepare(|it, change| change.after.voters.extend([it.new_node()]));
     ledger.submit(growth);
     assert_eq!(update(&mut trust, &ledger).await, Ok(Continuity::Proved));
-    let (two, meanwhile) = (ledger.running.clone(), ledger.head().clone());
+    let (remaining_nodes, interim_head) = (ledger.running_nodes.clone(), ledger.head().clone());
     ledger.join();
     update(&mut trust, &ledger).await.unwrap();
-    ledger.transact(1);
-    assert!(counts(&trust, &meanwhile) && counts(&trust, ledger.head()));
-    for epoch in [ledger.head().head.epoch, meanwhile.head.epoch] {
-        assert!(!counts(&trust, &ledger.signed_by(Head { epoch, ..ledger.head().head }, &two)));
+    ledger.add_transactions(1);
+    assert!(is_trusted_head(&trust, &interim_head) && is_trusted_head(&trust, ledger.head()));
+    for epoch in [ledger.head().head.epoch, interim_head.head.epoch] {
+        assert!(!is_trusted_head(&trust, &ledger.signed_by(Head { epoch, ..ledger.head().head }, &remaining_nodes)));
     }
 }
 
@@ -138,42 +142,43 @@ async fn the_nodes_that_stay_sign_alone_until_the_new_ones_have_joined() {
 async fn a_head_needs_the_provers_of_its_time_whatever_epoch_it_claims() {
     let mut ledger = ScriptedLedger::governed();
     let old = ledger.head().head;
-    ledger.change(|it, change| change.after.provers = Quorum::new(2, [it.new_key(), it.new_key()]));
-    let trust = trust_of(&ledger).await;
+    ledger.apply_change(|it, change| change.after.provers = Quorum::new(2, [it.new_key(), it.new_key()]));
+    let trust = fetch_trust(&ledger).await;
     let new = ledger.head().head;
     let required = [old, new, Head { epoch: old.epoch, ..new }].map(|head| trust.provers_for(&head, &[]).required);
     assert_eq!(required, [1, 2, 2]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_change_that_was_never_submitted_is_left_once_the_governors_sign_a_later_one() {
+async fn an_unsubmitted_change_is_discarded_once_governors_sign_a_later_change() {
     let mut ledger = ScriptedLedger::governed();
-    let mut trust = trust_of(&ledger).await;
-    let shelved = ledger.prepare(|it, change| change.after.provers = Quorum::new(1, [it.new_key()]));
+    let mut trust = fetch_trust(&ledger).await;
+    let unsubmitted_change = ledger.prepare(|it, change| change.after.provers = Quorum::new(1, [it.new_key()]));
     ledger.replace_prover();
-    let mut liar = ledger.clone();
-    liar.changes[1] = shelved;
-    let disagreement = trust.update(&client_of(&[&liar, &ledger]), Acceptance::default()).await.unwrap_err();
+    let mut byzantine = ledger.clone();
+    byzantine.changes[1] = unsubmitted_change;
+    let disagreement =
+        trust.update(&connect_to_nodes(&[&byzantine, &ledger]), Acceptance::default()).await.unwrap_err();
     assert!(disagreement.to_string().contains("one of them is faulty"), "{disagreement}");
     // A head does not identify the configuration change that began its epoch, so this update succeeds.
-    update(&mut trust, &liar).await.unwrap();
+    update(&mut trust, &byzantine).await.unwrap();
     assert!(matches!(update(&mut trust, &ledger).await, Err(TrustFault::Unapproved { .. })));
-    ledger.change(|_, _| {});
+    ledger.apply_change(|_, _| {});
     update(&mut trust, &ledger).await.unwrap();
-    assert_eq!(trust.all_provers(), trust_of(&ledger).await.all_provers());
-    assert!(matches!(update(&mut trust, &liar).await, Err(TrustFault::Unapproved { .. })));
+    assert_eq!(trust.all_provers(), fetch_trust(&ledger).await.all_provers());
+    assert!(matches!(update(&mut trust, &byzantine).await, Err(TrustFault::Unapproved { .. })));
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_approval_of_a_restore_explains_no_rollback_of_what_came_after_it() {
+async fn a_restore_approval_does_not_cover_the_rollback_of_later_batches() {
     let mut ledger = ScriptedLedger::governed();
     let (backup, mut drill) = (ledger.clone(), ledger.clone());
     drill.restore(&backup, None);
     ledger.clock = drill.clock;
-    ledger.transact(2);
-    let mut trust = trust_of(&ledger).await;
+    ledger.add_transactions(2);
+    let mut trust = fetch_trust(&ledger).await;
     let before = trust.fingerprint();
-    conflict_in(update(&mut trust, &drill).await);
+    expect_conflict(update(&mut trust, &drill).await);
     assert_eq!(trust.fingerprint(), before);
 }
 
@@ -183,33 +188,33 @@ async fn an_approved_restore_to_a_backup_from_before_earlier_restores_is_followe
     let oldest = ledger.clone();
     ledger.restore(&oldest, None);
     ledger.restore(&ledger.clone(), None);
-    let mut trust = trust_of(&ledger).await;
+    let mut trust = fetch_trust(&ledger).await;
     let abandoned = ledger.clone();
     ledger.restore(&oldest, None);
-    ledger.transact(1);
+    ledger.add_transactions(1);
     let update = trust.update(&ledger.client(), Acceptance::default()).await.unwrap();
     assert_eq!(update.continuity, Continuity::Restored(oldest.head().head.batch));
-    assert!(counts(&trust, ledger.head()) && !counts(&trust, abandoned.head()));
+    assert!(is_trusted_head(&trust, ledger.head()) && !is_trusted_head(&trust, abandoned.head()));
     assert!(trust.update(&abandoned.client(), Acceptance::default()).await.is_err());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_fork_stands_with_both_heads_until_it_is_accepted() {
+async fn a_fork_stays_recorded_with_both_heads_until_it_is_accepted() {
     // A consistency proof from a complete Merkle tree omits that tree's root, so test both tree shapes.
     for count in [1, 2] {
         let mut ledger = ScriptedLedger::governed();
         let mut fork = ledger.forked();
-        ledger.transact(count);
-        let mut trust = trust_of(&ledger).await;
-        (0..3).for_each(|_| fork.transact(2));
-        let at_both = trust.update(&client_of(&[&ledger, &fork]), Acceptance::default()).await;
-        assert_eq!(conflict_in(at_both), HeadConflictKind::Fork);
+        ledger.add_transactions(count);
+        let mut trust = fetch_trust(&ledger).await;
+        (0..3).for_each(|_| fork.add_transactions(2));
+        let result = trust.update(&connect_to_nodes(&[&ledger, &fork]), Acceptance::default()).await;
+        assert_eq!(expect_conflict(result), HeadConflictKind::Fork);
         let conflict = trust.conflict().unwrap().clone();
         assert_eq!((conflict.known.head, conflict.found.head), (ledger.head().head, fork.head().head));
-        assert!(conflict.found.signers_among(&fork.running) >= 2);
-        conflict_in(update(&mut trust, &ledger).await);
-        conflict_in(trust.observe(ledger.head()));
-        trust.update(&ledger.client(), accepting(None, true)).await.unwrap();
+        assert!(conflict.found.signers_among(&fork.running_nodes) >= 2);
+        expect_conflict(update(&mut trust, &ledger).await);
+        expect_conflict(trust.observe(ledger.head()));
+        trust.update(&ledger.client(), acceptance_with(None, true)).await.unwrap();
         assert_eq!(trust.observe(ledger.head()), Ok(HeadComparison::SameLog));
         assert!(matches!(trust.observe(fork.head()), Err(TrustFault::Lost { .. })));
         assert_eq!(trust.past_conflicts().len(), 1);
@@ -220,52 +225,57 @@ async fn a_fork_stands_with_both_heads_until_it_is_accepted() {
 async fn a_head_that_cannot_be_compared_offline_is_compared_at_the_next_update() {
     let mut ledger = ScriptedLedger::governed();
     let mut fork = ledger.forked();
-    let mut trust = trust_of(&ledger).await;
-    fork.transact(1);
+    let mut trust = fetch_trust(&ledger).await;
+    fork.add_transactions(1);
     fork.clock += 1;
-    ledger.transact(2);
+    ledger.add_transactions(2);
     assert_eq!(trust.observe(fork.head()), Ok(HeadComparison::Uncompared));
-    assert_eq!(conflict_in(trust.clone().observe(ledger.head())), HeadConflictKind::Fork);
+    assert_eq!(expect_conflict(trust.clone().observe(ledger.head())), HeadConflictKind::Fork);
     ledger.clock = fork.clock;
-    ledger.transact(2);
-    assert_eq!(conflict_in(update(&mut trust, &ledger).await), HeadConflictKind::Fork);
+    ledger.add_transactions(2);
+    assert_eq!(expect_conflict(update(&mut trust, &ledger).await), HeadConflictKind::Fork);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_hides_the_end_or_spoils_a_proof_is_named_and_stops_nothing() {
+async fn a_node_with_a_truncated_log_or_bad_proof_causes_only_a_warning() {
     let mut ledger = ScriptedLedger::governed();
-    let behind = ledger.clone();
-    ledger.transact(2);
-    let mut trust = trust_of(&ledger).await;
-    ledger.transact(2);
-    let mut spoiler = ledger.clone();
-    spoiler.leaves.reverse();
-    assert!(matches!(update(&mut trust, &spoiler).await, Err(TrustFault::FalseAnswer(_))));
-    assert_eq!(conflict_in(update(&mut trust, &behind).await), HeadConflictKind::Rollback);
-    let update = trust.update(&client_of(&[&behind, &spoiler, &ledger]), Acceptance::default()).await.unwrap();
+    let lagging_node = ledger.clone();
+    ledger.add_transactions(2);
+    let mut trust = fetch_trust(&ledger).await;
+    ledger.add_transactions(2);
+    let mut bad_proof_node = ledger.clone();
+    bad_proof_node.leaves.reverse();
+    assert!(matches!(update(&mut trust, &bad_proof_node).await, Err(TrustFault::FalseAnswer(_))));
+    assert_eq!(expect_conflict(update(&mut trust, &lagging_node).await), HeadConflictKind::Rollback);
+    let update = trust
+        .update(&connect_to_nodes(&[&lagging_node, &bad_proof_node, &ledger]), Acceptance::default())
+        .await
+        .unwrap();
     assert_eq!((update.continuity, trust.conflict()), (Continuity::Proved, None));
-    for named in ["endpoint 0, unlike other nodes: its log ends at batch", "endpoint 1: its proof does not connect"] {
-        assert!(update.warnings.iter().any(|warning| warning.starts_with(named)), "{update:?}");
+    for expected_warning in
+        ["endpoint 0, unlike other nodes: its log ends at batch", "endpoint 1: its proof does not connect"]
+    {
+        assert!(update.warnings.iter().any(|warning| warning.starts_with(expected_warning)), "{update:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pruned_proof_is_excused_only_by_a_period_that_governors_have_signed() {
+async fn a_pruned_proof_is_accepted_only_after_the_signed_retention_period() {
     let mut ledger = ScriptedLedger::governed();
-    ledger.change(|_, change| change.after.keep_history_ms = Some(60_000));
-    let mut trust = trust_of(&ledger).await;
-    ledger.transact(2);
+    ledger.apply_change(|_, change| change.after.keep_history_ms = Some(60_000));
+    let mut trust = fetch_trust(&ledger).await;
+    ledger.add_transactions(2);
     ledger.pruned_before = 5;
     assert!(matches!(update(&mut trust, &ledger).await, Err(TrustFault::Pruned { .. })));
-    let accepted = trust.clone().update(&ledger.client(), accepting(None, true)).await.unwrap();
+    let accepted = trust.clone().update(&ledger.client(), acceptance_with(None, true)).await.unwrap();
     assert_eq!(accepted.continuity, Continuity::Accepted);
     ledger.clock += 60;
-    ledger.transact(1);
+    ledger.add_transactions(1);
     assert_eq!(update(&mut trust, &ledger).await, Ok(Continuity::Pruned));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_trust_is_made_and_verifies_receipts_at_nodes_that_know_no_governors() {
+async fn trust_is_fetched_and_verifies_receipts_on_an_ungoverned_ledger() {
     let fixture = ClientFixture::new().await;
     let mut trust = Trust::fetch(&fixture.client, None).await.unwrap();
     let issued = fixture.bank.issue("USD".parse().unwrap(), fixture.alice.party(), super::support::quantity(5)).await;
@@ -274,8 +284,8 @@ async fn a_trust_is_made_and_verifies_receipts_at_nodes_that_know_no_governors()
     assert_eq!(trust.verify_receipt(&receipt), Ok(HeadComparison::Uncompared));
     assert_eq!(trust.update(&fixture.client, Acceptance::default()).await.unwrap().compared, 1);
     assert_eq!(trust.verify_receipt(&receipt), Ok(HeadComparison::SameLog));
-    let mut stranger = trust_of(&ScriptedLedger::governed()).await;
-    assert!(matches!(stranger.verify_receipt(&receipt), Err(TrustFault::OtherLedger { .. })));
+    let mut unrelated_trust = fetch_trust(&ScriptedLedger::governed()).await;
+    assert!(matches!(unrelated_trust.verify_receipt(&receipt), Err(TrustFault::OtherLedger { .. })));
     receipt.record.log_time = ledger::LogTime::ZERO;
     assert!(matches!(trust.verify_receipt(&receipt), Err(TrustFault::Receipt(_))));
 }

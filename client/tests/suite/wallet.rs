@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::support::{ClientFixture, key, quantity, reason};
+use crate::support::{ClientFixture, describe_outcome, key, quantity};
 use client::{Shortage, Wallet, WalletOptions};
 use ledger::Quantity;
 
@@ -27,9 +27,11 @@ async fn claims_are_exclusive_and_end_when_dropped() {
 }
 
 #[tokio::test]
-async fn allocated_value_shows_as_such() {
+async fn the_balance_reports_allocated_funds_separately() {
     let fixture = ClientFixture::funded().await;
-    assert!(fixture.alice.propose(&fixture.swap(300, 200), fixture.in_a_minute()).await.unwrap().0.is_committed());
+    assert!(
+        fixture.alice.propose(&fixture.swap_terms(300, 200), fixture.in_a_minute()).await.unwrap().0.is_committed()
+    );
     let balance = fixture.alice.wallet().balance(&fixture.alice.party(), &fixture.asset("USD"));
     assert_eq!((balance.free, balance.allocated), (quantity(700), quantity(300)));
     assert_eq!(fixture.alice.wallet().assets(&fixture.alice.party()), [fixture.asset("USD")]);
@@ -40,12 +42,12 @@ async fn an_unknown_outcome_holds_its_inputs_until_log_time_has_passed() {
     let fixture = ClientFixture::funded().await;
     let node = fixture.ledger.node();
     let builder = fixture.ledger.client_builder().node(node.clone()).deadline(Duration::from_secs(5));
-    let blind = builder.connect().unwrap();
-    let account = client::Account::over(blind.clone(), fixture.alice.wallet().clone(), key(2));
-    blind.cluster().await.unwrap();
+    let hanging_client = builder.connect().unwrap();
+    let account = client::Account::over(hanging_client.clone(), fixture.alice.wallet().clone(), key(2));
+    hanging_client.cluster().await.unwrap();
     node.plan(vec![client::testkit::Mishap::Hang; 50]);
     let outcome = account.transfer(fixture.bob.party(), fixture.asset("USD"), quantity(1)).await.unwrap();
-    assert!(!outcome.is_definite(), "{}", reason(&outcome));
+    assert!(!outcome.is_definite(), "{}", describe_outcome(&outcome));
     let (wallet, alice, usd) = (fixture.alice.wallet(), fixture.alice.party(), fixture.asset("USD"));
     assert!(matches!(wallet.select(&alice, &usd, quantity(1)), Err(Shortage::Locked { .. })));
 
@@ -81,18 +83,18 @@ async fn a_wallet_resumes_where_its_stream_broke() {
     let ledger = client::testkit::LocalLedger::new("resume");
     let nodes = [ledger.node(), ledger.node()];
     let client = ledger.client_builder().node(nodes[0].clone()).node(nodes[1].clone()).connect().unwrap();
-    let fixture = ClientFixture::with(ledger, client).await;
+    let fixture = ClientFixture::with_ledger(ledger, client).await;
     for round in 0..6 {
         nodes[round % 2].stop();
         fixture.fund(&fixture.alice, "USD", 10).await;
         nodes[round % 2].start();
     }
-    assert_eq!(fixture.free(&fixture.alice, "USD"), 60);
+    assert_eq!(fixture.free_balance(&fixture.alice, "USD"), 60);
     nodes.iter().for_each(|node| node.stop());
     tokio::time::sleep(Duration::from_secs(30)).await;
     nodes.iter().for_each(|node| node.start());
     fixture.fund(&fixture.alice, "USD", 10).await;
-    assert_eq!(fixture.free(&fixture.alice, "USD"), 70);
+    assert_eq!(fixture.free_balance(&fixture.alice, "USD"), 70);
 }
 
 #[tokio::test(start_paused = true)]
@@ -100,7 +102,8 @@ async fn a_wallet_takes_a_new_snapshot_where_its_updates_were_pruned() {
     let ledger = client::testkit::LocalLedger::new("pruned");
     let (far, near) = (ledger.node(), ledger.node());
     let far_client = ledger.client_builder().node(far.clone()).connect().unwrap();
-    let fixture = ClientFixture::with(ledger.clone(), ledger.client_builder().node(near).connect().unwrap()).await;
+    let fixture =
+        ClientFixture::with_ledger(ledger.clone(), ledger.client_builder().node(near).connect().unwrap()).await;
     fixture.fund(&fixture.alice, "USD", 10).await;
     let wallet = Wallet::open(&far_client, &[fixture.alice.party()], WalletOptions::default()).await.unwrap();
     let claim = wallet.select(&fixture.alice.party(), &fixture.asset("USD"), quantity(10)).unwrap();
@@ -118,16 +121,16 @@ async fn a_wallet_takes_a_new_snapshot_where_its_updates_were_pruned() {
 #[tokio::test]
 async fn earlier_proposals_are_found_by_replaying_updates() {
     let fixture = ClientFixture::funded().await;
-    let (_, settled) = fixture.alice.propose(&fixture.swap(1, 1), fixture.in_a_minute()).await.unwrap();
+    let (_, settled) = fixture.alice.propose(&fixture.swap_terms(1, 1), fixture.in_a_minute()).await.unwrap();
     assert!(fixture.bob.settle(&settled.unwrap()).await.unwrap().is_committed());
-    let (_, open) = fixture.alice.propose(&fixture.swap(2, 2), fixture.in_a_minute()).await.unwrap();
+    let (_, open) = fixture.alice.propose(&fixture.swap_terms(2, 2), fixture.in_a_minute()).await.unwrap();
 
     let options = WalletOptions { proposals_since: Some(1) };
-    let late = Wallet::open(&fixture.client, &[fixture.bob.party()], options).await.unwrap();
-    late.wait_until_batch(&fixture.client, fixture.alice.wallet().head().batch).await.unwrap();
-    assert_eq!(late.proposals(), [open.unwrap()]);
-    assert_eq!(late.balance(&fixture.bob.party(), &fixture.asset("EUR")).free, quantity(499));
-    assert_eq!(late.positions(&fixture.bob.party(), &fixture.asset("EUR")).len(), 1);
+    let late_wallet = Wallet::open(&fixture.client, &[fixture.bob.party()], options).await.unwrap();
+    late_wallet.wait_until_batch(&fixture.client, fixture.alice.wallet().head().batch).await.unwrap();
+    assert_eq!(late_wallet.proposals(), [open.unwrap()]);
+    assert_eq!(late_wallet.balance(&fixture.bob.party(), &fixture.asset("EUR")).free, quantity(499));
+    assert_eq!(late_wallet.positions(&fixture.bob.party(), &fixture.asset("EUR")).len(), 1);
 }
 
 #[tokio::test(start_paused = true)]

@@ -59,23 +59,23 @@ impl Fact {
 /// The start of the history that a ledger retains. Everything earlier has been pruned.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct HistoryHorizon {
-    pub(crate) place: Sequence,
+    pub(crate) position: Sequence,
     pub(crate) batch: u64,
     /// The log position from which notes and settled terms are retained.
-    pub(crate) references: Sequence,
+    pub(crate) first_reference: Sequence,
 }
 
 impl HistoryHorizon {
-    pub(crate) fn of(kept: &ReplayedHistory) -> Self {
-        Self { place: kept.first(), batch: kept.first_batch(), references: kept.first_reference() }
+    pub(crate) fn from_history(history: &ReplayedHistory) -> Self {
+        Self { position: history.first(), batch: history.first_batch(), first_reference: history.first_reference() }
     }
 
     /// Returns whether `fact` is within the retained history.
     #[must_use]
     pub fn includes(&self, fact: &Fact) -> bool {
         match *fact {
-            Fact::Sequenced(_, place) | Fact::Spent(.., place) => place >= self.place,
-            Fact::Settled(.., place) => place >= self.references,
+            Fact::Sequenced(_, position) | Fact::Spent(.., position) => position >= self.position,
+            Fact::Settled(.., position) => position >= self.first_reference,
             Fact::Root(.., batch) => batch >= self.batch,
         }
     }
@@ -107,15 +107,15 @@ pub(crate) struct ArchiveHandle {
     pub(crate) archive: Arc<dyn Archive>,
     pub(crate) recent_rows: usize,
     /// The number of rows that stayed in memory when facts were last moved to the archive.
-    pub(crate) live_rows: usize,
+    pub(crate) resident_rows: usize,
     /// The number of times that facts were moved to the archive. Loading saved content counts as one move.
-    pub(crate) moves: u64,
+    pub(crate) move_count: u64,
     pub(crate) fault: OnceLock<String>,
 }
 
 impl ArchiveHandle {
     /// Returns the value of `result`. On an error, records the failure and returns `None`.
-    pub(crate) fn checked<T>(&self, result: io::Result<T>) -> Option<T> {
+    pub(crate) fn ok_or_record_fault<T>(&self, result: io::Result<T>) -> Option<T> {
         result.map_err(|fault| self.fault.get_or_init(|| format!("the replay's archive failed: {fault}"))).ok()
     }
 }

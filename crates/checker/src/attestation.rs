@@ -91,22 +91,22 @@ pub struct ProofStatistics {
 
 impl ProofStatistics {
     /// Adds another set of statistics to these. Sums saturate, because a signed attestation may claim any numbers.
-    pub fn add(&mut self, more: &Self) {
-        for (sum, more) in [
-            (&mut self.transactions, more.transactions),
-            (&mut self.chunks, more.chunks),
-            (&mut self.components, more.components),
-            (&mut self.windows, more.windows),
-            (&mut self.pattern_hits, more.pattern_hits),
-            (&mut self.pattern_misses, more.pattern_misses),
-            (&mut self.audits, more.audits),
-            (&mut self.solver_checks, more.solver_checks),
-            (&mut self.solver_unknown, more.solver_unknown),
-            (&mut self.undecided, more.undecided),
-            (&mut self.solver_us, more.solver_us),
-            (&mut self.total_us, more.total_us),
+    pub fn add(&mut self, other: &Self) {
+        for (sum, other) in [
+            (&mut self.transactions, other.transactions),
+            (&mut self.chunks, other.chunks),
+            (&mut self.components, other.components),
+            (&mut self.windows, other.windows),
+            (&mut self.pattern_hits, other.pattern_hits),
+            (&mut self.pattern_misses, other.pattern_misses),
+            (&mut self.audits, other.audits),
+            (&mut self.solver_checks, other.solver_checks),
+            (&mut self.solver_unknown, other.solver_unknown),
+            (&mut self.undecided, other.undecided),
+            (&mut self.solver_us, other.solver_us),
+            (&mut self.total_us, other.total_us),
         ] {
-            *sum = sum.saturating_add(more);
+            *sum = sum.saturating_add(other);
         }
     }
 }
@@ -195,11 +195,11 @@ impl Findings {
     /// Signs the findings with a prover's key.
     #[must_use]
     pub fn sign(self, key: &SigningKey) -> Attestation {
-        let signature = key.sign(&self.message());
+        let signature = key.sign(&self.signing_message());
         Attestation { findings: self, prover: key.party(), signature }
     }
 
-    fn message(&self) -> [u8; 48] {
+    fn signing_message(&self) -> [u8; 48] {
         message(b"seriatim sign at", &tagged_hash(b"seriatim finding", &[&canonical_bytes(self)]))
     }
 }
@@ -239,7 +239,7 @@ impl Statement {
     }
 
     /// Checks that the frontiers delimit the range of batches, and that each batch has one evidence hash.
-    fn is_well_formed(&self) -> Result<(), AttestationFault> {
+    fn check_well_formed(&self) -> Result<(), AttestationFault> {
         let Self { first_batch, last_batch, before, after, evidence, .. } = self;
         let batches = last_batch.checked_sub(*first_batch).and_then(|more| more.checked_add(1));
         let count = u64::try_from(evidence.len()).ok();
@@ -278,11 +278,12 @@ impl Attestation {
         if statement.version != ATTESTATION_VERSION {
             return Err(AttestationFault::Version(statement.version));
         }
-        statement.is_well_formed()?;
+        statement.check_well_formed()?;
         if !trusted.contains(&self.prover) {
             return Err(AttestationFault::Untrusted(self.prover));
         }
-        let claim = SignatureClaim { signer: self.prover, message: self.findings.message(), signature: self.signature };
+        let claim =
+            SignatureClaim { signer: self.prover, message: self.findings.signing_message(), signature: self.signature };
         if !claim.holds() {
             return Err(AttestationFault::Signature);
         }
@@ -298,12 +299,12 @@ impl Attestation {
     /// # Errors
     /// The attestation has a different predecessor or starting frontier.
     pub fn verify_link(&self, before: &Frontier, predecessor: Hash) -> Result<(), AttestationFault> {
-        let broken = |what| Err(AttestationFault::Chain { batch: self.findings.statement.first_batch, what });
+        let chain_fault = |what| Err(AttestationFault::Chain { batch: self.findings.statement.first_batch, what });
         if self.findings.predecessor != predecessor {
-            return broken("it refers to a different predecessor");
+            return chain_fault("it refers to a different predecessor");
         }
         if self.findings.statement.before != *before {
-            return broken("it begins at a different frontier");
+            return chain_fault("it begins at a different frontier");
         }
         Ok(())
     }
@@ -383,15 +384,15 @@ pub fn verify_agreement(
         // the signature of an attestation that does not cover the batch need not be checked
         it.findings.statement.evidence_of(batch).is_some() && it.verify_signature(trusted).is_ok()
     });
-    let (found, evidence) = agreed(batch, verified);
-    let enough = evidence.filter(|_| found >= required.max(1));
-    enough.ok_or(AttestationFault::TooFew { found, trusted: trusted.len(), required })
+    let (found, evidence) = largest_agreement(batch, verified);
+    let agreed_evidence = evidence.filter(|_| found >= required.max(1));
+    agreed_evidence.ok_or(AttestationFault::TooFew { found, trusted: trusted.len(), required })
 }
 
 /// The largest number of provers that proved a batch from the same evidence, each counted once, and the hash of that
 /// evidence. The caller has verified the signatures ([`Attestation::verify_signature`]).
 #[must_use]
-pub fn agreed<'a>(batch: u64, verified: impl IntoIterator<Item = &'a Attestation>) -> (usize, Option<Hash>) {
+pub fn largest_agreement<'a>(batch: u64, verified: impl IntoIterator<Item = &'a Attestation>) -> (usize, Option<Hash>) {
     let mut provers: BTreeMap<Hash, BTreeSet<&Party>> = BTreeMap::new();
     for Attestation { findings, prover, .. } in verified {
         if let Some(evidence) = findings.statement.evidence_of(batch)
@@ -400,6 +401,6 @@ pub fn agreed<'a>(batch: u64, verified: impl IntoIterator<Item = &'a Attestation
             provers.entry(evidence).or_default().insert(prover);
         }
     }
-    let most = provers.iter().max_by_key(|(_, provers)| provers.len());
-    most.map_or((0, None), |(evidence, provers)| (provers.len(), Some(*evidence)))
+    let largest_group = provers.iter().max_by_key(|(_, provers)| provers.len());
+    largest_group.map_or((0, None), |(evidence, provers)| (provers.len(), Some(*evidence)))
 }

@@ -53,7 +53,7 @@ impl ReplayCheckpoint {
     /// Takes a checkpoint of a replay. Returns `None` if the replay is in the middle of a batch or has archived part of
     /// its history.
     #[must_use]
-    pub fn of(replay: &Replay) -> Option<Self> {
+    pub fn from_replay(replay: &Replay) -> Option<Self> {
         let (cluster, group) = replay.identity();
         replay.snapshot().map(|snapshot| Self { cluster, group, snapshot })
     }
@@ -87,17 +87,17 @@ impl ReplayCheckpoint {
             facts.extend(part);
             Ok(())
         });
-        let mut copy = read.map_err(|fault| fault.downcast().unwrap_or(CopyFault::Damaged))?;
+        let mut checkpoint = read.map_err(|fault| fault.downcast().unwrap_or(CopyFault::Damaged))?;
         if !facts.is_empty() {
-            copy.snapshot.extend(facts);
+            checkpoint.snapshot.extend(facts);
         }
-        Ok(copy)
+        Ok(checkpoint)
     }
 
     /// The inverse of [`Self::to_bytes`].
     fn decode(bytes: &[u8]) -> Result<Self, CopyFault> {
-        let (check, content) = bytes.split_first_chunk::<32>().ok_or(CopyFault::Damaged)?;
-        if tagged_hash(HASH_DOMAIN, &[content]) != *check {
+        let (checksum, content) = bytes.split_first_chunk::<32>().ok_or(CopyFault::Damaged)?;
+        if tagged_hash(HASH_DOMAIN, &[content]) != *checksum {
             return Err(CopyFault::Damaged);
         }
         borsh::from_slice(content).map_err(|fault| CopyFault::Unreadable(fault.to_string()))
@@ -107,7 +107,7 @@ impl ReplayCheckpoint {
     ///
     /// # Errors
     /// The checkpoint belongs to another ledger or is internally inconsistent.
-    pub fn replay(&self, cluster: ClusterId, seed: u64) -> Result<Replay, CopyFault> {
+    pub fn restore(&self, cluster: ClusterId, seed: u64) -> Result<Replay, CopyFault> {
         if self.cluster != cluster {
             return Err(CopyFault::OtherLedger(self.cluster));
         }

@@ -41,7 +41,7 @@ pub struct TransactionClaims {
     /// command, the outputs that the ledger selected.
     pub created_at: Vec<Sequence>,
     /// The outputs that a command consumed. Empty for other transactions, which list their inputs explicitly.
-    pub chosen: Vec<(Origin, Contract)>,
+    pub selected_inputs: Vec<(Origin, Contract)>,
 }
 
 /// A node's claims about one batch.
@@ -50,7 +50,7 @@ pub struct BatchClaims {
     /// The head after the batch.
     pub head: Head,
     /// The claims about each of the batch's transactions, in log order.
-    pub lines: Vec<TransactionClaims>,
+    pub transactions: Vec<TransactionClaims>,
     /// All members of each atomic group that was submitted in the batch.
     pub groups: Vec<Vec<TransactionId>>,
     /// The configuration change, if the batch is a configuration change rather than a bundle.
@@ -77,7 +77,7 @@ impl BatchClaims {
     ///
     /// # Errors
     /// The parts of the record are inconsistent with each other.
-    pub fn of_record(record: &BatchRecord) -> Result<Self, TestimonyFault> {
+    pub fn from_record(record: &BatchRecord) -> Result<Self, TestimonyFault> {
         let BatchRecord { head, records, change, .. } = record;
         let bundle = if records.is_empty() { None } else { Some(record.unpacked(&Limits::V1)?) };
         let decode = |member: usize| {
@@ -85,15 +85,21 @@ impl BatchClaims {
             let range = layout.members().get(member)?.clone();
             ReceivedTransaction::decode(bytes.get(range)?).ok()
         };
-        let mut lines = Vec::with_capacity(records.len());
+        let mut transactions = Vec::with_capacity(records.len());
         let (mut commands, mut creators) = (record.chosen(), record.creators().iter());
-        for (position, record_of_line) in records.iter().enumerate() {
+        for (position, outcome_record) in records.iter().enumerate() {
             let member = record.members().get(position).and_then(|member| usize::try_from(*member).ok());
-            let received = member.and_then(decode).filter(|received| received.id() == record_of_line.transaction);
-            let received = received.ok_or(TestimonyFault::Member(record_of_line.sequence))?;
-            let record = record_of_line.clone();
-            let (created_at, chosen) = consumed(&record, &received, &mut creators, &mut commands)?;
-            lines.push(TransactionClaims { record, received, responded: None, created_at, chosen });
+            let received = member.and_then(decode).filter(|received| received.id() == outcome_record.transaction);
+            let received = received.ok_or(TestimonyFault::Member(outcome_record.sequence))?;
+            let record = outcome_record.clone();
+            let (created_at, chosen) = consumed_outputs(&record, &received, &mut creators, &mut commands)?;
+            transactions.push(TransactionClaims {
+                record,
+                received,
+                responded: None,
+                created_at,
+                selected_inputs: chosen,
+            });
         }
         if creators.next().is_some() || commands.next().is_some() {
             return Err(TestimonyFault::Consumed);
@@ -104,14 +110,14 @@ impl BatchClaims {
             submission.members.clone().map(|member| Some(decode(member)?.id())).collect::<Option<Vec<_>>>()
         });
         let groups = groups.collect();
-        Ok(Self { head: *head, lines, groups, change: change.clone() })
+        Ok(Self { head: *head, transactions, groups, change: change.clone() })
     }
 }
 
 /// Returns the log positions at which a committed transaction's inputs were created and, for a command, the inputs
 /// themselves.
 #[expect(clippy::type_complexity, reason = "two fields of `TransactionClaims`")]
-fn consumed<'a>(
+fn consumed_outputs<'a>(
     record: &OutcomeRecord,
     received: &ReceivedTransaction,
     creators: &mut impl Iterator<Item = &'a Sequence>,
@@ -120,9 +126,9 @@ fn consumed<'a>(
     let RecordedOutcome::Committed { chosen } = &record.outcome else { return Ok(Default::default()) };
     match &received.transaction().body.intent {
         Intent::Movements(movements) => {
-            let places: Vec<Sequence> = creators.take(movements.inputs.len()).copied().collect();
-            if places.len() == movements.inputs.len() {
-                Ok((places, Vec::new()))
+            let positions: Vec<Sequence> = creators.take(movements.inputs.len()).copied().collect();
+            if positions.len() == movements.inputs.len() {
+                Ok((positions, Vec::new()))
             } else {
                 Err(TestimonyFault::Consumed)
             }
@@ -135,8 +141,8 @@ fn consumed<'a>(
             if chosen.iter().zip(&outputs).any(|(id, output)| output.id != *id) {
                 return Err(TestimonyFault::Consumed);
             }
-            let places = outputs.iter().map(|output| output.place.sequence).collect();
-            Ok((places, outputs.into_iter().map(|output| (output.origin, output.contract)).collect()))
+            let positions = outputs.iter().map(|output| output.place.sequence).collect();
+            Ok((positions, outputs.into_iter().map(|output| (output.origin, output.contract)).collect()))
         }
     }
 }
@@ -148,33 +154,33 @@ pub const CHUNK_TRANSACTIONS_MAX: usize = 200;
 
 /// Builds the evidence chunks of a batch, which must be the next batch that `replay` expects.
 #[must_use]
-pub fn chunks(testimony: &BatchClaims, replay: &Replay) -> Vec<Chunk> {
-    chunks_of(testimony, replay, CHUNK_TRANSACTIONS_MAX)
+pub fn chunks(batch_claims: &BatchClaims, replay: &Replay) -> Vec<Chunk> {
+    chunks_with_limit(batch_claims, replay, CHUNK_TRANSACTIONS_MAX)
 }
 
 /// Builds the evidence chunks of a batch like [`chunks`], with `transactions_max` as the chunk size limit.
 #[must_use]
-pub fn chunks_of(testimony: &BatchClaims, replay: &Replay, transactions_max: usize) -> Vec<Chunk> {
-    let collected = collected_of(testimony.clone(), &[], replay, transactions_max);
+pub fn chunks_with_limit(batch_claims: &BatchClaims, replay: &Replay, transactions_max: usize) -> Vec<Chunk> {
+    let collected = collect_chunks_with_limit(batch_claims.clone(), &[], replay, transactions_max);
     collected.into_iter().map(|collected| collected.chunk).collect()
 }
 
 /// Builds the evidence chunks of a batch like [`chunks`], in the form that [`Replay::accept_collected`] takes.
 #[must_use]
-pub fn collected(testimony: BatchClaims, replay: &Replay) -> Vec<Collected> {
-    collected_of(testimony, &[], replay, CHUNK_TRANSACTIONS_MAX)
+pub fn collect_chunks(batch_claims: BatchClaims, replay: &Replay) -> Vec<Collected> {
+    collect_chunks_with_limit(batch_claims, &[], replay, CHUNK_TRANSACTIONS_MAX)
 }
 
 /// Builds the evidence chunks of a batch. `precomputed` is either empty or has one item per transaction.
-pub(crate) fn collected_of(
-    testimony: BatchClaims,
+pub(crate) fn collect_chunks_with_limit(
+    batch_claims: BatchClaims,
     precomputed: &[Precomputed],
     replay: &Replay,
     transactions_max: usize,
 ) -> Vec<Collected> {
-    let ranges = ranges(&testimony.lines, transactions_max);
+    let ranges = chunk_ranges(&batch_claims.transactions, transactions_max);
     let last = ranges.len().saturating_sub(1);
-    let BatchClaims { head, lines, groups, change } = testimony;
+    let BatchClaims { head, transactions, groups, change } = batch_claims;
     let mut collector = Collector {
         head,
         groups,
@@ -186,36 +192,39 @@ pub(crate) fn collected_of(
         log: replay.log().clone(),
     };
     let mut policies = replay.policies().map(PolicyCollector::new);
-    let mut lines = lines.into_iter();
+    let mut transactions = transactions.into_iter();
     let chunk = |(position, range): (usize, Range<usize>)| {
         let (count, precomputed) = (range.len(), precomputed.get(range));
-        let mut chunk =
-            collector.chunk(lines.by_ref().take(count).collect(), precomputed.unwrap_or_default(), position == last);
+        let mut chunk = collector.build_chunk(
+            transactions.by_ref().take(count).collect(),
+            precomputed.unwrap_or_default(),
+            position == last,
+        );
         if let Some(policies) = &mut policies {
             policies.add_evidence(&mut chunk);
         }
-        let keeps_rules = precomputed.is_some_and(|all| all.iter().all(|it| it.keeps_rules));
-        Collected { chunk, log_after: collector.log.clone(), is_signed: false, keeps_rules }
+        let passes_stateless_rules = precomputed.is_some_and(|all| all.iter().all(|it| it.passes_stateless_rules));
+        Collected { chunk, log_after: collector.log.clone(), skip_signature_check: false, passes_stateless_rules }
     };
     ranges.into_iter().enumerate().map(chunk).collect()
 }
 
 /// Splits a batch's transactions into one index range per chunk. An atomic group is never split, even if its chunk then
 /// exceeds the maximum.
-fn ranges(lines: &[TransactionClaims], transactions_max: usize) -> Vec<Range<usize>> {
-    let chunks = lines.len().div_ceil(transactions_max.max(1)).max(1);
-    let target = lines.len().div_ceil(chunks).max(1);
+fn chunk_ranges(transactions: &[TransactionClaims], transactions_max: usize) -> Vec<Range<usize>> {
+    let chunks = transactions.len().div_ceil(transactions_max.max(1)).max(1);
+    let target = transactions.len().div_ceil(chunks).max(1);
     let mut ranges: Vec<Range<usize>> = Vec::with_capacity(chunks);
     let mut start = 0_usize;
-    for end in 1..lines.len() {
-        let group = |place: usize| lines.get(place).and_then(|line| line.received.transaction().body.atomic);
+    for end in 1..transactions.len() {
+        let group = |index: usize| transactions.get(index).and_then(|claims| claims.received.transaction().body.atomic);
         let splits_group = group(end).is_some() && group(end) == group(end.saturating_sub(1));
         if end.saturating_sub(start) >= target && !splits_group {
             ranges.push(start..end);
             start = end;
         }
     }
-    ranges.push(start..lines.len());
+    ranges.push(start..transactions.len());
     ranges
 }
 
@@ -235,8 +244,8 @@ struct Collector<'a> {
 /// followed by the reference inputs.
 #[derive(Default)]
 struct CollectedSlots {
-    named: Vec<usize>,
-    inputs: usize,
+    declared: Vec<usize>,
+    input_count: usize,
     created: Vec<usize>,
 }
 
@@ -247,17 +256,23 @@ struct TouchedOutputs {
 }
 
 impl Collector<'_> {
-    fn chunk(&mut self, lines: Vec<TransactionClaims>, precomputed: &[Precomputed], ends_batch: bool) -> Chunk {
+    fn build_chunk(
+        &mut self,
+        transactions: Vec<TransactionClaims>,
+        precomputed: &[Precomputed],
+        ends_batch: bool,
+    ) -> Chunk {
         let head = self.head;
         let (before, log) = (self.frontier, self.log.clone());
-        let log_time = lines.first().map_or(head.log_time, |line| line.record.log_time);
+        let log_time = transactions.first().map_or(head.log_time, |claims| claims.record.log_time);
         let mut listing =
-            TouchedOutputs::with_capacity(lines.iter().map(count_outputs).fold(0_usize, usize::saturating_add));
-        let mut known = self.state.look_up_all(lines.iter().flat_map(named)).into_iter();
-        let barred = self.barred(&lines);
-        let mut created = precomputed.iter().map(|it| it.created.as_slice());
-        let entry = |line| self.entry(line, created.next().unwrap_or_default(), &mut listing, &mut known);
-        let entries: Vec<Entry> = lines.into_iter().map(entry).collect();
+            TouchedOutputs::with_capacity(transactions.iter().map(count_outputs).fold(0_usize, usize::saturating_add));
+        let mut prior_states = self.state.look_up_all(transactions.iter().flat_map(declared_inputs)).into_iter();
+        let barred = self.partly_sequenced_groups(&transactions);
+        let mut created = precomputed.iter().map(|it| it.created_ids.as_slice());
+        let entry =
+            |claims| self.build_entry(claims, created.next().unwrap_or_default(), &mut listing, &mut prior_states);
+        let entries: Vec<Entry> = transactions.into_iter().map(entry).collect();
         self.advance(&entries, &listing, log_time, ends_batch.then_some(head));
         Chunk {
             cluster: self.identity.0,
@@ -276,19 +291,20 @@ impl Collector<'_> {
         }
     }
 
-    fn entry(
+    fn build_entry(
         &self,
-        line: TransactionClaims,
+        claims: TransactionClaims,
         created_ids: &[OutputId],
         listing: &mut TouchedOutputs,
-        known: &mut impl Iterator<Item = (OutputId, Fate)>,
+        prior_states: &mut impl Iterator<Item = (OutputId, Fate)>,
     ) -> Entry {
-        let CollectedSlots { named, inputs, created } = self.slots(&line, created_ids, listing, known);
-        let observations = observations(&line, inputs, named.len());
-        let TransactionClaims { record, received, responded, .. } = line;
+        let CollectedSlots { declared, input_count: inputs, created } =
+            self.collect_slots(&claims, created_ids, listing, prior_states);
+        let observations = observations(&claims, inputs, declared.len());
+        let TransactionClaims { record, received, responded, .. } = claims;
         if record.outcome.is_committed() {
             let by = record.transaction;
-            named.iter().take(inputs).for_each(|slot| listing.set(*slot, Fate::Spent { by }));
+            declared.iter().take(inputs).for_each(|slot| listing.set(*slot, Fate::Spent { by }));
             created.iter().for_each(|slot| listing.set(*slot, Fate::Live { created_at: record.sequence }));
         }
         let seen_head = received.transaction().body.seen_head;
@@ -306,37 +322,37 @@ impl Collector<'_> {
     /// Adds the outputs that a transaction consumes, references and creates to the list. For a command, the inputs are
     /// those that the node claims to have selected. `prior_states` yields the state of each explicitly declared input
     /// and reference, in order.
-    fn slots(
+    fn collect_slots(
         &self,
-        line: &TransactionClaims,
+        claims: &TransactionClaims,
         created_ids: &[OutputId],
         listing: &mut TouchedOutputs,
-        known: &mut impl Iterator<Item = (OutputId, Fate)>,
+        prior_states: &mut impl Iterator<Item = (OutputId, Fate)>,
     ) -> CollectedSlots {
-        let id = line.record.transaction;
+        let id = claims.record.transaction;
         let mut slots = CollectedSlots::default();
-        match (&line.received.transaction().body.intent, &line.record.outcome) {
+        match (&claims.received.transaction().body.intent, &claims.record.outcome) {
             (Intent::Movements(Movements { inputs, outputs, .. }), _) => {
-                slots.inputs = inputs.len();
-                slots.named = named(line)
-                    .zip(known)
-                    .map(|((origin, contract), known)| listing.add(self, known, origin, contract))
+                slots.input_count = inputs.len();
+                slots.declared = declared_inputs(claims)
+                    .zip(prior_states)
+                    .map(|((origin, contract), prior_states)| listing.add(self, prior_states, origin, contract))
                     .collect();
-                let created = commands::originated(id, outputs);
+                let created = commands::with_origins(id, outputs);
                 slots.created =
                     created.map(|(origin, contract)| listing.create(self, created_ids, &origin, contract)).collect();
             }
             (Intent::Command(command), RecordedOutcome::Committed { chosen }) => {
-                let reported = line.chosen.iter().zip(chosen);
+                let reported = claims.selected_inputs.iter().zip(chosen);
                 let consumed = reported.filter(|((origin, contract), id)| origin.output_id(contract) == **id);
-                let mut positions = Vec::with_capacity(line.chosen.len());
+                let mut positions = Vec::with_capacity(claims.selected_inputs.len());
                 for ((origin, contract), _) in consumed {
-                    slots.named.push(listing.add(self, self.state.look_up(origin, contract), origin, contract));
-                    positions.extend(position(contract));
+                    slots.declared.push(listing.add(self, self.state.look_up(origin, contract), origin, contract));
+                    positions.extend(as_position(contract));
                 }
-                slots.inputs = slots.named.len();
-                let outputs = commands::creates(command, &positions).unwrap_or_default();
-                let created = commands::originated(id, &outputs);
+                slots.input_count = slots.declared.len();
+                let outputs = commands::created_outputs(command, &positions).unwrap_or_default();
+                let created = commands::with_origins(id, &outputs);
                 slots.created =
                     created.map(|(origin, contract)| listing.create(self, &[], &origin, contract)).collect();
             }
@@ -388,25 +404,25 @@ impl Collector<'_> {
     }
 
     /// Returns the full member list of each atomic group that is only partly sequenced among these transactions.
-    fn barred(&self, lines: &[TransactionClaims]) -> Vec<Vec<TransactionId>> {
+    fn partly_sequenced_groups(&self, transactions: &[TransactionClaims]) -> Vec<Vec<TransactionId>> {
         if self.groups.is_empty() {
             return Vec::new();
         }
-        let placed = |group: AtomicGroupId| {
-            lines.iter().filter(|line| line.received.transaction().body.atomic == Some(group)).count()
+        let sequenced_count = |group: AtomicGroupId| {
+            transactions.iter().filter(|claims| claims.received.transaction().body.atomic == Some(group)).count()
         };
-        let partly = |members: &&Vec<TransactionId>| {
-            let placed = placed(AtomicGroupId::of(members));
-            placed > 0 && placed < members.len()
+        let is_partly_sequenced = |members: &&Vec<TransactionId>| {
+            let sequenced_count = sequenced_count(AtomicGroupId::of(members));
+            sequenced_count > 0 && sequenced_count < members.len()
         };
-        self.groups.iter().filter(partly).cloned().collect()
+        self.groups.iter().filter(is_partly_sequenced).cloned().collect()
     }
 }
 
 /// Returns the observations that the node's claims imply: the log positions that created the consumed outputs, and the
 /// evidence of rejections.
-fn observations(line: &TransactionClaims, inputs: usize, named: usize) -> Vec<Option<Fate>> {
-    let observation = |position: usize| match &line.record.outcome {
+fn observations(claims: &TransactionClaims, inputs: usize, declared_count: usize) -> Vec<Option<Fate>> {
+    let observation = |position: usize| match &claims.record.outcome {
         RecordedOutcome::Rejected(Rejection::InputSpent { input, winner, .. }) if usize::from(*input) == position => {
             Some(Fate::Spent { by: *winner })
         }
@@ -414,11 +430,11 @@ fn observations(line: &TransactionClaims, inputs: usize, named: usize) -> Vec<Op
             Some(Fate::Absent)
         }
         RecordedOutcome::Committed { .. } if position < inputs => {
-            line.created_at.get(position).map(|created_at| Fate::Live { created_at: *created_at })
+            claims.created_at.get(position).map(|created_at| Fate::Live { created_at: *created_at })
         }
         RecordedOutcome::Rejected(_) | RecordedOutcome::Committed { .. } => None,
     };
-    (0..named).map(observation).collect()
+    (0..declared_count).map(observation).collect()
 }
 
 impl TouchedOutputs {
@@ -431,13 +447,13 @@ impl TouchedOutputs {
     fn add(
         &mut self,
         collector: &Collector<'_>,
-        (id, known): (OutputId, Fate),
+        (id, prior_state): (OutputId, Fate),
         origin: &Origin,
         contract: &Contract,
     ) -> usize {
         let touched = &mut self.touched;
         *self.by_id.entry(id).or_insert_with(|| {
-            let before = collector.fates.get(&id).copied().unwrap_or(known);
+            let before = collector.fates.get(&id).copied().unwrap_or(prior_state);
             touched.push(Touched { id, origin: *origin, contract: *contract, before, after: before });
             touched.len().saturating_sub(1)
         })
@@ -457,8 +473,8 @@ impl TouchedOutputs {
 }
 
 /// Returns the inputs and then the reference inputs that a transaction declares explicitly. A command has none.
-fn named(line: &TransactionClaims) -> impl Iterator<Item = (&Origin, &Contract)> {
-    let movements = match &line.received.transaction().body.intent {
+fn declared_inputs(claims: &TransactionClaims) -> impl Iterator<Item = (&Origin, &Contract)> {
+    let movements = match &claims.received.transaction().body.intent {
         Intent::Movements(movements) => Some(movements),
         Intent::Command(_) => None,
     };
@@ -469,15 +485,15 @@ fn named(line: &TransactionClaims) -> impl Iterator<Item = (&Origin, &Contract)>
 }
 
 /// Returns the number of inputs, reference inputs and outputs that a transaction declares explicitly.
-fn count_outputs(line: &TransactionClaims) -> usize {
-    let created = match &line.received.transaction().body.intent {
+fn count_outputs(claims: &TransactionClaims) -> usize {
+    let created = match &claims.received.transaction().body.intent {
         Intent::Movements(movements) => movements.outputs.len(),
         Intent::Command(_) => 0,
     };
-    named(line).count().saturating_add(created)
+    declared_inputs(claims).count().saturating_add(created)
 }
 
-fn position(contract: &Contract) -> Option<Position> {
+fn as_position(contract: &Contract) -> Option<Position> {
     match contract {
         Contract::Position(position) => Some(*position),
         Contract::Grant(_) | Contract::Allocation(_) => None,

@@ -12,9 +12,9 @@ pub struct Collected {
     pub(crate) log_after: merkle::MerkleFrontier,
     /// Whether the replay may skip verifying the chunk's signatures, because [`crate::signatures`] has already handled
     /// them.
-    pub(crate) is_signed: bool,
+    pub(crate) skip_signature_check: bool,
     /// Whether all of the chunk's transactions have already passed stateless validation.
-    pub(crate) keeps_rules: bool,
+    pub(crate) passes_stateless_rules: bool,
 }
 
 impl Collected {

@@ -35,7 +35,7 @@ pub fn legs(command: &Command) -> Vec<Leg> {
 ///
 /// # Errors
 /// If a sum does not fit in 128 bits.
-pub fn needs(command: &Command) -> Result<BTreeMap<(Party, AssetType), Quantity>, Rejection> {
+pub fn required_funds(command: &Command) -> Result<BTreeMap<(Party, AssetType), Quantity>, Rejection> {
     let mut needs: BTreeMap<(Party, AssetType), Quantity> = BTreeMap::new();
     for leg in legs(command) {
         let need = needs.entry((leg.payer, leg.asset)).or_default();
@@ -45,11 +45,11 @@ pub fn needs(command: &Command) -> Result<BTreeMap<(Party, AssetType), Quantity>
 }
 
 /// Runs stateless validation on a command.
-pub(crate) fn judge(command: &Command, signers: &[Party], limits: &Limits) -> Result<(), Rejection> {
+pub(crate) fn validate(command: &Command, signers: &[Party], limits: &Limits) -> Result<(), Rejection> {
     let legs = legs(command);
     check_count(Counted::Legs, legs.len(), limits.legs_max)?;
-    let enough = matches!(command, Command::Transfer { .. }) || legs.len() >= 2;
-    if !enough || legs.iter().any(|leg| leg.payer == leg.receiver || !leg.quantity.is_positive()) {
+    let has_enough_legs = matches!(command, Command::Transfer { .. }) || legs.len() >= 2;
+    if !has_enough_legs || legs.iter().any(|leg| leg.payer == leg.receiver || !leg.quantity.is_positive()) {
         return Err(Rejection::CommandMalformed {});
     }
     for (position, leg) in legs.iter().enumerate() {
@@ -57,7 +57,7 @@ pub(crate) fn judge(command: &Command, signers: &[Party], limits: &Limits) -> Re
             return Err(Rejection::MissingSigner { party: leg.payer, part: Part::Command, index: to_u16(position) });
         }
     }
-    needs(command).map(|_| ())
+    required_funds(command).map(|_| ())
 }
 
 /// Selects the positions that a command consumes: for each payer and asset, the first positions that cover the required
@@ -65,13 +65,13 @@ pub(crate) fn judge(command: &Command, signers: &[Party], limits: &Limits) -> Re
 ///
 /// # Errors
 /// If the positions do not cover the command, or it would need more than a command may consume.
-pub fn choose(
+pub fn select_inputs(
     command: &Command,
     limits: &Limits,
     next: impl Fn(&(Party, AssetType), Option<OutputId>) -> Option<HeldPosition>,
 ) -> Result<Vec<HeldPosition>, Rejection> {
     let mut chosen: Vec<HeldPosition> = Vec::new();
-    for ((party, asset), need) in needs(command)? {
+    for ((party, asset), need) in required_funds(command)? {
         let mut missing = need;
         let mut last = None;
         while missing.is_positive() {
@@ -93,11 +93,11 @@ pub fn choose(
 /// The outputs that a command creates: a position per leg, in the order of the legs, then each payer's change, ascending
 /// by payer and asset. `None` if the consumed positions do not cover the command.
 #[must_use]
-pub fn creates(command: &Command, consumed: &[Position]) -> Option<Vec<Contract>> {
+pub fn created_outputs(command: &Command, consumed: &[Position]) -> Option<Vec<Contract>> {
     let position = |owner, asset, quantity| Contract::Position(Position { asset, owner, quantity });
     let mut created: Vec<Contract> =
         legs(command).iter().map(|leg| position(leg.receiver, leg.asset, leg.quantity)).collect();
-    for ((payer, asset), need) in needs(command).ok()? {
+    for ((payer, asset), need) in required_funds(command).ok()? {
         let mut missing = need;
         for held in consumed.iter().filter(|held| held.owner == payer && held.asset == asset) {
             missing = missing.checked_sub(held.quantity)?;
@@ -114,7 +114,7 @@ pub fn creates(command: &Command, consumed: &[Position]) -> Option<Vec<Contract>
 }
 
 /// The origin and content of each output that a transaction creates.
-pub fn originated<'a>(
+pub fn with_origins<'a>(
     id: TransactionId,
     contracts: &'a [Contract],
 ) -> impl Iterator<Item = (Origin, &'a Contract)> + 'a {

@@ -87,22 +87,22 @@ impl Contracts {
         }
     }
 
-    pub(crate) fn remove(&mut self, place: ContractSlot) {
-        match place {
-            ContractSlot::Position(place) => {
-                if let Some(StoredPosition { asset, owner, .. }) = self.positions.remove(place) {
+    pub(crate) fn remove(&mut self, slot: ContractSlot) {
+        match slot {
+            ContractSlot::Position(slot) => {
+                if let Some(StoredPosition { asset, owner, .. }) = self.positions.remove(slot) {
                     self.assets.release(asset);
                     self.parties.release(owner);
                 }
             }
-            ContractSlot::Grant(place) => {
-                if let Some(StoredGrant { asset, owner }) = self.grants.remove(place) {
+            ContractSlot::Grant(slot) => {
+                if let Some(StoredGrant { asset, owner }) = self.grants.remove(slot) {
                     self.assets.release(asset);
                     self.parties.release(owner);
                 }
             }
-            ContractSlot::Allocation(place) => {
-                if let Some(StoredAllocation { asset, payer, return_to, .. }) = self.allocations.remove(place) {
+            ContractSlot::Allocation(slot) => {
+                if let Some(StoredAllocation { asset, payer, return_to, .. }) = self.allocations.remove(slot) {
                     self.assets.release(asset);
                     self.parties.release(payer);
                     self.parties.release(return_to);
@@ -112,14 +112,14 @@ impl Contracts {
     }
 
     /// Returns whether the contract in `slot` matches `contract` in every field except the interned parties and asset.
-    pub(crate) fn resembles(&self, place: ContractSlot, contract: &Contract) -> bool {
-        match (place, contract) {
-            (ContractSlot::Position(place), Contract::Position(position)) => {
-                self.positions.get(place).is_some_and(|stored| stored.quantity == position.quantity)
+    pub(crate) fn inline_fields_match(&self, slot: ContractSlot, contract: &Contract) -> bool {
+        match (slot, contract) {
+            (ContractSlot::Position(slot), Contract::Position(position)) => {
+                self.positions.get(slot).is_some_and(|stored| stored.quantity == position.quantity)
             }
-            (ContractSlot::Grant(place), Contract::Grant(_)) => self.grants.get(place).is_some(),
-            (ContractSlot::Allocation(place), Contract::Allocation(allocation)) => {
-                self.allocations.get(place).is_some_and(|stored| {
+            (ContractSlot::Grant(slot), Contract::Grant(_)) => self.grants.get(slot).is_some(),
+            (ContractSlot::Allocation(slot), Contract::Allocation(allocation)) => {
+                self.allocations.get(slot).is_some_and(|stored| {
                     (stored.terms, stored.leg, stored.quantity, stored.expires_at)
                         == (allocation.terms, allocation.leg, allocation.quantity, allocation.expires_at)
                 })
@@ -129,26 +129,28 @@ impl Contracts {
     }
 
     /// Returns whether `slot` holds exactly this contract.
-    pub(crate) fn is(&self, place: ContractSlot, contract: &Contract) -> bool {
-        self.resembles(place, contract) && self.names_are(place, contract)
+    pub(crate) fn matches(&self, slot: ContractSlot, contract: &Contract) -> bool {
+        self.inline_fields_match(slot, contract) && self.interned_fields_match(slot, contract)
     }
 
     /// Returns whether the interned parties and asset in `slot` match `contract`. Call it only if
     /// [`Self::inline_fields_match`] holds.
-    pub(crate) fn names_are(&self, place: ContractSlot, contract: &Contract) -> bool {
-        let named = |asset: u32, is: &AssetType, party: u32, who: &Party| {
-            self.assets.get(asset) == Some(is) && self.parties.get(party) == Some(who)
+    pub(crate) fn interned_fields_match(&self, slot: ContractSlot, contract: &Contract) -> bool {
+        let asset_and_party_match = |asset: u32, expected_asset: &AssetType, party: u32, expected_party: &Party| {
+            self.assets.get(asset) == Some(expected_asset) && self.parties.get(party) == Some(expected_party)
         };
-        match (place, contract) {
-            (ContractSlot::Position(place), Contract::Position(Position { asset, owner, .. })) => {
-                self.positions.get(place).is_some_and(|stored| named(stored.asset, asset, stored.owner, owner))
-            }
-            (ContractSlot::Grant(place), Contract::Grant(Grant { asset, owner })) => {
-                self.grants.get(place).is_some_and(|stored| named(stored.asset, asset, stored.owner, owner))
-            }
-            (ContractSlot::Allocation(place), Contract::Allocation(Allocation { asset, payer, return_to, .. })) => {
-                self.allocations.get(place).is_some_and(|stored| {
-                    named(stored.asset, asset, stored.payer, payer)
+        match (slot, contract) {
+            (ContractSlot::Position(slot), Contract::Position(Position { asset, owner, .. })) => self
+                .positions
+                .get(slot)
+                .is_some_and(|stored| asset_and_party_match(stored.asset, asset, stored.owner, owner)),
+            (ContractSlot::Grant(slot), Contract::Grant(Grant { asset, owner })) => self
+                .grants
+                .get(slot)
+                .is_some_and(|stored| asset_and_party_match(stored.asset, asset, stored.owner, owner)),
+            (ContractSlot::Allocation(slot), Contract::Allocation(Allocation { asset, payer, return_to, .. })) => {
+                self.allocations.get(slot).is_some_and(|stored| {
+                    asset_and_party_match(stored.asset, asset, stored.payer, payer)
                         && self.parties.get(stored.return_to) == Some(return_to)
                 })
             }
@@ -156,20 +158,20 @@ impl Contracts {
         }
     }
 
-    pub(crate) fn get(&self, place: ContractSlot) -> Option<Contract> {
-        Some(match place {
-            ContractSlot::Position(place) => {
-                let StoredPosition { asset, owner, quantity } = *self.positions.get(place)?;
+    pub(crate) fn get(&self, slot: ContractSlot) -> Option<Contract> {
+        Some(match slot {
+            ContractSlot::Position(slot) => {
+                let StoredPosition { asset, owner, quantity } = *self.positions.get(slot)?;
                 let (asset, owner) = (*self.assets.get(asset)?, *self.parties.get(owner)?);
                 Contract::Position(Position { asset, owner, quantity })
             }
-            ContractSlot::Grant(place) => {
-                let StoredGrant { asset, owner } = *self.grants.get(place)?;
+            ContractSlot::Grant(slot) => {
+                let StoredGrant { asset, owner } = *self.grants.get(slot)?;
                 Contract::Grant(Grant { asset: *self.assets.get(asset)?, owner: *self.parties.get(owner)? })
             }
-            ContractSlot::Allocation(place) => {
+            ContractSlot::Allocation(slot) => {
                 let StoredAllocation { terms, quantity, expires_at, asset, payer, return_to, leg } =
-                    *self.allocations.get(place)?;
+                    *self.allocations.get(slot)?;
                 let (payer, return_to) = (*self.parties.get(payer)?, *self.parties.get(return_to)?);
                 let asset = *self.assets.get(asset)?;
                 Contract::Allocation(Allocation { terms, leg, asset, quantity, payer, return_to, expires_at })
@@ -183,35 +185,35 @@ impl Contracts {
 struct Interner<T> {
     numbers: IdMap<T, u32>,
     /// Each interned value, with its reference count.
-    names: Slab<(T, u32)>,
+    values: Slab<(T, u32)>,
 }
 
 impl<T: Copy + Eq + Hash> Interner<T> {
     fn new(seed: u64) -> Self {
-        Self { numbers: IdMap::with_hasher(NameHashing::with_seed(seed)), names: Slab::default() }
+        Self { numbers: IdMap::with_hasher(NameHashing::with_seed(seed)), values: Slab::default() }
     }
 
     /// Returns the value's number, and increments its reference count.
-    fn intern(&mut self, name: &T) -> u32 {
-        let names = &mut self.names;
-        let number = *self.numbers.entry(*name).or_insert_with(|| names.insert((*name, 0)));
-        if let Some((_, references)) = names.get_mut(number) {
+    fn intern(&mut self, value: &T) -> u32 {
+        let values = &mut self.values;
+        let number = *self.numbers.entry(*value).or_insert_with(|| values.insert((*value, 0)));
+        if let Some((_, references)) = values.get_mut(number) {
             *references = references.saturating_add(1);
         }
         number
     }
 
     fn release(&mut self, number: u32) {
-        let Some((name, references)) = self.names.get_mut(number) else { return };
+        let Some((value, references)) = self.values.get_mut(number) else { return };
         *references = references.saturating_sub(1);
         if *references == 0 {
-            self.numbers.remove(name);
-            self.names.remove(number);
+            self.numbers.remove(value);
+            self.values.remove(number);
         }
     }
 
     fn get(&self, number: u32) -> Option<&T> {
-        self.names.get(number).map(|(name, _)| name)
+        self.values.get(number).map(|(value, _)| value)
     }
 }
 
@@ -219,27 +221,27 @@ impl<T: Copy + Eq + Hash> Interner<T> {
 #[derive(Debug, Clone)]
 struct Slab<T> {
     slots: SegmentedVec<T>,
-    free: Vec<u32>,
+    free_indexes: Vec<u32>,
 }
 
 impl<T> Default for Slab<T> {
     fn default() -> Self {
-        Self { slots: SegmentedVec::default(), free: Vec::new() }
+        Self { slots: SegmentedVec::default(), free_indexes: Vec::new() }
     }
 }
 
 impl<T: Copy> Slab<T> {
     fn len(&self) -> usize {
-        self.slots.len().saturating_sub(self.free.len())
+        self.slots.len().saturating_sub(self.free_indexes.len())
     }
 
     fn insert(&mut self, value: T) -> u32 {
-        let free = self.free.pop();
-        let slot = free.and_then(|place| self.get_mut(place));
+        let free = self.free_indexes.pop();
+        let slot = free.and_then(|index| self.get_mut(index));
         match (slot, free) {
-            (Some(slot), Some(place)) => {
+            (Some(slot), Some(index)) => {
                 *slot = value;
-                place
+                index
             }
             _ => {
                 self.slots.push(value);
@@ -249,18 +251,18 @@ impl<T: Copy> Slab<T> {
     }
 
     /// Removes and returns the value at `index`, and frees its slot for reuse.
-    fn remove(&mut self, place: u32) -> Option<T> {
-        let value = *self.get(place)?;
-        self.free.push(place);
+    fn remove(&mut self, index: u32) -> Option<T> {
+        let value = *self.get(index)?;
+        self.free_indexes.push(index);
         Some(value)
     }
 
-    fn get(&self, place: u32) -> Option<&T> {
-        self.slots.get(usize::try_from(place).ok()?)
+    fn get(&self, index: u32) -> Option<&T> {
+        self.slots.get(usize::try_from(index).ok()?)
     }
 
-    fn get_mut(&mut self, place: u32) -> Option<&mut T> {
-        self.slots.get_mut(usize::try_from(place).ok()?)
+    fn get_mut(&mut self, index: u32) -> Option<&mut T> {
+        self.slots.get_mut(usize::try_from(index).ok()?)
     }
 }
 
@@ -288,20 +290,20 @@ mod tests {
     }
 
     #[test]
-    fn every_contract_round_trips_and_its_removal_frees_its_names() {
+    fn every_contract_round_trips_and_its_removal_frees_its_interned_values() {
         let mut stored = Contracts::new(1);
         let all: Vec<Contract> = (1..5).flat_map(contracts).collect();
         for _ in 0..3 {
-            let places: Vec<ContractSlot> = all.iter().map(|contract| stored.insert(contract)).collect();
+            let slots: Vec<ContractSlot> = all.iter().map(|contract| stored.insert(contract)).collect();
             assert_eq!(stored.len(), all.len());
-            for (place, contract) in places.iter().zip(&all) {
-                assert_eq!(stored.get(*place), Some(*contract));
-                let alike: Vec<&Contract> = all.iter().filter(|other| stored.is(*place, other)).collect();
-                assert_eq!(alike, [contract]);
+            for (slot, contract) in slots.iter().zip(&all) {
+                assert_eq!(stored.get(*slot), Some(*contract));
+                let matching: Vec<&Contract> = all.iter().filter(|other| stored.matches(*slot, other)).collect();
+                assert_eq!(matching, [contract]);
             }
-            places.into_iter().for_each(|place| stored.remove(place));
+            slots.into_iter().for_each(|slot| stored.remove(slot));
             assert_eq!((stored.len(), stored.parties.numbers.len(), stored.assets.numbers.len()), (0, 0, 0));
         }
-        assert_eq!((stored.parties.names.slots.len(), stored.assets.names.slots.len()), (5, 4), "slots are reused");
+        assert_eq!((stored.parties.values.slots.len(), stored.assets.values.slots.len()), (5, 4), "slots are reused");
     }
 }

@@ -195,15 +195,15 @@ impl Chunk {
     #[must_use]
     pub fn units(&self) -> Vec<std::ops::Range<usize>> {
         let mut units: Vec<std::ops::Range<usize>> = Vec::with_capacity(self.entries.len());
-        let mut open: Option<AtomicGroupId> = None;
-        for (place, entry) in self.entries.iter().enumerate() {
+        let mut current_group: Option<AtomicGroupId> = None;
+        for (index, entry) in self.entries.iter().enumerate() {
             let group = entry.received.transaction().body.atomic;
-            let end = place.saturating_add(1);
+            let end = index.saturating_add(1);
             match units.last_mut() {
-                Some(unit) if group.is_some() && group == open => unit.end = end,
-                Some(_) | None => units.push(place..end),
+                Some(unit) if group.is_some() && group == current_group => unit.end = end,
+                Some(_) | None => units.push(index..end),
             }
-            open = group;
+            current_group = group;
         }
         units
     }
@@ -216,10 +216,10 @@ pub struct TouchedIndex<'a> {
     by_origin: IdMap<Origin, usize>,
     /// Additional outputs that claim an origin that is already in `by_origin`. At most one output per origin can really
     /// exist.
-    others: IdMap<(Origin, &'a Contract), usize>,
+    origin_collisions: IdMap<(Origin, &'a Contract), usize>,
     /// The index after the most recently found output. Outputs are sorted by first mention, so the next lookup usually
     /// hits this index.
-    next: Cell<usize>,
+    next_hint: Cell<usize>,
 }
 
 impl<'a> TouchedIndex<'a> {
@@ -227,38 +227,38 @@ impl<'a> TouchedIndex<'a> {
     ///
     /// # Errors
     /// If an output is listed twice: the position of the second entry.
-    pub fn of(touched: &'a [Touched]) -> Result<Self, usize> {
+    pub fn new(touched: &'a [Touched]) -> Result<Self, usize> {
         let mut by_origin = IdMap::with_capacity_and_hasher(touched.len(), NameHashing::default());
-        let (mut others, mut other_ids) = (IdMap::default(), IdMap::default());
+        let (mut origin_collisions, mut other_ids) = (IdMap::default(), IdMap::default());
         for (position, output) in touched.iter().enumerate() {
             let first = *by_origin.entry(output.origin).or_insert(position);
             if first == position {
                 continue;
             }
             if touched.get(first).is_some_and(|first| first.id == output.id || first.contract == output.contract)
-                || others.insert((output.origin, &output.contract), position).is_some()
+                || origin_collisions.insert((output.origin, &output.contract), position).is_some()
                 || other_ids.insert((output.origin, output.id), position).is_some()
             {
                 return Err(position);
             }
         }
-        Ok(Self { touched, by_origin, others, next: Cell::new(0) })
+        Ok(Self { touched, by_origin, origin_collisions, next_hint: Cell::new(0) })
     }
 
     /// The position in the list of the output with this origin and content.
     #[must_use]
     pub fn find(&self, origin: &Origin, contract: &Contract) -> Option<usize> {
-        let fits = |position: &usize| {
+        let is_match = |position: &usize| {
             let output = self.touched.get(*position);
             output.is_some_and(|output| output.origin == *origin && output.contract == *contract)
         };
-        let next = self.next.get();
-        if fits(&next) {
-            self.next.set(next.saturating_add(1));
+        let next = self.next_hint.get();
+        if is_match(&next) {
+            self.next_hint.set(next.saturating_add(1));
             return Some(next);
         }
         let first = *self.by_origin.get(origin)?;
-        Some(first).filter(fits).or_else(|| self.others.get(&(*origin, contract)).copied())
+        Some(first).filter(is_match).or_else(|| self.origin_collisions.get(&(*origin, contract)).copied())
     }
 }
 

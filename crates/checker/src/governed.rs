@@ -21,7 +21,7 @@ pub(crate) fn check_change(
     change: &ConfigurationChange,
     settings: Option<&GovernedSettings>,
 ) -> Result<(), String> {
-    match (DecodedChange::claimed(change).signed(), settings, change) {
+    match (DecodedChange::decode_with_newest_protocol(change).signed(), settings, change) {
         (Some(signed), ..) => check_binding(chunk, &signed.change, settings).and_then(|()| check_signatures(&signed)),
         (None, None, _) => Ok(()),
         (None, Some(settings), ConfigurationChange::RegisterNode { node, key })
@@ -35,26 +35,26 @@ pub(crate) fn check_change(
 
 fn check_binding(chunk: &Chunk, change: &GovernedChange, settings: Option<&GovernedSettings>) -> Result<(), String> {
     let GovernedChange { before, after, .. } = change;
-    let continues = settings.map_or(!before.has_governors(), |settings| settings == before);
+    let continues_settings = settings.map_or(!before.has_governors(), |settings| settings == before);
     let restored = change.restored.map(|restored| chunk.before.agrees_with(&restored.head));
-    let keeps = [after.keep_history_ms, after.keep_references_ms];
+    let retention_periods = [after.keep_history_ms, after.keep_references_ms];
     let rules = [
         ((change.cluster, change.group) == (chunk.cluster, chunk.group), "it is for another ledger"),
         (change.epoch == chunk.before.epoch, "it is for another epoch"),
-        (continues, "it misstates the settings before it"),
+        (continues_settings, "it misstates the settings before it"),
         (
             restored == (before.incarnation != after.incarnation).then_some(true),
             "it approves no restore to this place",
         ),
         (after.governors.required > 0 && after.validators.required > 0, "it requires no signatures"),
         (
-            keeps.iter().flatten().all(|keep_ms| *keep_ms >= KEEP_HISTORY_MS_MIN),
+            retention_periods.iter().flatten().all(|keep_ms| *keep_ms >= KEEP_HISTORY_MS_MIN),
             "it keeps the past too briefly",
         ),
         (before.protocol >= Protocol::GOVERNORS, "its protocol has no governors"),
         (after.is_private || !before.is_private, "it opens a private ledger"),
         (
-            before.acknowledged_gaps.without(&after.acknowledged_gaps).is_empty(),
+            before.acknowledged_gaps.difference(&after.acknowledged_gaps).is_empty(),
             "it withdraws an acknowledgement",
         ),
         (!after.is_private || before.protocol >= Protocol::PRIVACY, "its protocol has no private ledgers"),
@@ -64,7 +64,7 @@ fn check_binding(chunk: &Chunk, change: &GovernedChange, settings: Option<&Gover
         ),
     ];
     match rules.into_iter().find(|(holds, _)| !holds) {
-        Some((_, why)) => Err(format!("a signed change took effect, and must not: {why}")),
+        Some((_, reason)) => Err(format!("a signed change took effect, and must not: {reason}")),
         None => Ok(()),
     }
 }
@@ -73,9 +73,11 @@ fn check_signatures(SignedChange { change, signatures, .. }: &SignedChange) -> R
     let message = change.message();
     for Quorum { required, keys, .. } in [&change.before.governors, &change.after.governors] {
         let claims = signatures.iter().map(|(&signer, &signature)| SignatureClaim { signer, message, signature });
-        let found = claims.filter(|claim| keys.contains(&claim.signer) && claim.holds()).count();
-        if found < usize::from(*required) {
-            return Err(format!("a change took effect that {found} governors have signed, where {required} have to"));
+        let valid_signatures = claims.filter(|claim| keys.contains(&claim.signer) && claim.holds()).count();
+        if valid_signatures < usize::from(*required) {
+            return Err(format!(
+                "a change took effect that {valid_signatures} governors have signed, where {required} have to"
+            ));
         }
     }
     Ok(())

@@ -9,13 +9,13 @@ use crate::counts::to_u16;
 
 /// Maps each note id in a transaction to the note's index. If several notes share an id, the last index wins.
 #[must_use]
-pub fn by_id(body: &Body) -> BTreeMap<NoteId, u16> {
+pub fn indexes_by_id(body: &Body) -> BTreeMap<NoteId, u16> {
     body.notes.iter().enumerate().map(|(position, note)| (note.id(), to_u16(position))).collect()
 }
 
-pub(crate) fn judge(body: &Body) -> Result<(), Rejection> {
+pub(crate) fn validate(body: &Body) -> Result<(), Rejection> {
     let notes_max = if matches!(body.intent, Intent::Command(Command::Transfer { .. })) { 1 } else { NOTES_MAX };
-    if body.notes.len() > notes_max || by_id(body).len() != body.notes.len() {
+    if body.notes.len() > notes_max || indexes_by_id(body).len() != body.notes.len() {
         return Err(Rejection::NoteInvalid { note: to_u16(body.notes.len().saturating_sub(1)) });
     }
     let is_valid = |note: &Note| match note {
@@ -23,7 +23,7 @@ pub(crate) fn judge(body: &Body) -> Result<(), Rejection> {
             body.signers.contains(&description.asset.issuer) && description.decimals <= DECIMALS_MAX
         }
         Note::Reference { party, target, .. } => {
-            body.signers.contains(party) && may_refer(party, *target, &body.intent)
+            body.signers.contains(party) && may_attach_reference(party, *target, &body.intent)
         }
     };
     body.notes
@@ -32,10 +32,12 @@ pub(crate) fn judge(body: &Body) -> Result<(), Rejection> {
         .map_or(Ok(()), |note| Err(Rejection::NoteInvalid { note: to_u16(note) }))
 }
 
-fn may_refer(party: &Party, target: ReferenceTarget, intent: &Intent) -> bool {
+fn may_attach_reference(party: &Party, target: ReferenceTarget, intent: &Intent) -> bool {
     let legs = match (target, intent) {
         (ReferenceTarget::Payment(0), Intent::Command(Command::Transfer { from, .. })) => return from == party,
-        (ReferenceTarget::Payment(output), Intent::Movements(movements)) => return paid(movements, output).is_some(),
+        (ReferenceTarget::Payment(output), Intent::Movements(movements)) => {
+            return payment_at(movements, output).is_some();
+        }
         (ReferenceTarget::Terms(0), Intent::Command(Command::Settle { terms })) => &terms.legs,
         (ReferenceTarget::Terms(entry), Intent::Movements(movements)) => {
             match movements.terms.get(usize::from(entry)) {
@@ -51,14 +53,16 @@ fn may_refer(party: &Party, target: ReferenceTarget, intent: &Intent) -> bool {
 /// Receiver, asset and quantity of each payment that has a reference.
 pub(crate) fn payments(notes: &[Note], movements: &Movements) -> impl Iterator<Item = (Party, AssetType, Quantity)> {
     notes.iter().filter_map(|note| match note {
-        Note::Reference { target: ReferenceTarget::Payment(output), .. } => paid(movements, *output),
+        Note::Reference { target: ReferenceTarget::Payment(output), .. } => payment_at(movements, *output),
         Note::Reference { .. } | Note::Description(_) => None,
     })
 }
 
-fn paid(movements: &Movements, output: u16) -> Option<(Party, AssetType, Quantity)> {
+fn payment_at(movements: &Movements, output: u16) -> Option<(Party, AssetType, Quantity)> {
     match movements.outputs.get(usize::from(output))? {
-        Contract::Position(held) if held.quantity > Quantity::ZERO => Some((held.owner, held.asset, held.quantity)),
+        Contract::Position(position) if position.quantity > Quantity::ZERO => {
+            Some((position.owner, position.asset, position.quantity))
+        }
         Contract::Position(_) | Contract::Grant(_) | Contract::Allocation(_) => None,
     }
 }

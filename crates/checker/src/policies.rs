@@ -36,7 +36,10 @@ struct EncodedPolicy(Box<[u8]>);
 impl ReplayedPolicies {
     /// The table of a ledger that has exactly these policies, and this recovery clock in milliseconds.
     pub fn new(clock_ms: u64, states: impl IntoIterator<Item = (Party, PolicyState)>) -> Self {
-        Self { clock_ms, states: states.into_iter().map(|(party, state)| (party, EncodedPolicy::of(&state))).collect() }
+        Self {
+            clock_ms,
+            states: states.into_iter().map(|(party, state)| (party, EncodedPolicy::encode(&state))).collect(),
+        }
     }
 
     /// The recovery clock, in milliseconds.
@@ -55,14 +58,16 @@ impl ReplayedPolicies {
     }
 
     /// Checks that a chunk's evidence starts from this table.
-    pub(crate) fn check_prior(&self, evidence: &PolicyEvidence) -> Result<(), Finding> {
-        let wrong = |message: String| Err(Counterexample::new(Invariant::PreState, message).into());
+    pub(crate) fn check_pre_state(&self, evidence: &PolicyEvidence) -> Result<(), Finding> {
+        let mismatch = |message: String| Err(Counterexample::new(Invariant::PreState, message).into());
         if evidence.clock_before_ms != self.clock_ms {
             let (claimed, actual) = (evidence.clock_before_ms, self.clock_ms);
-            return wrong(format!("the recovery clock is claimed to be at {claimed} ms, but is at {actual} ms"));
+            return mismatch(format!("the recovery clock is claimed to be at {claimed} ms, but is at {actual} ms"));
         }
         match evidence.parties.iter().find(|(party, touched)| touched.before != self.get(party)) {
-            Some((party, _)) => wrong(format!("the evidence misstates the signing policy of {party} before the chunk")),
+            Some((party, _)) => {
+                mismatch(format!("the evidence misstates the signing policy of {party} before the chunk"))
+            }
             None => Ok(()),
         }
     }
@@ -70,9 +75,9 @@ impl ReplayedPolicies {
     /// Applies a chunk's policy changes and advances the recovery clock.
     pub(crate) fn apply(&mut self, chunk: &Chunk) {
         let Some(evidence) = &chunk.policies else { return };
-        self.clock_ms = BatchTime::of(chunk, evidence.clock_before_ms).clock_ms;
+        self.clock_ms = BatchTime::for_chunk(chunk, evidence.clock_before_ms).clock_ms;
         for (party, touched) in &evidence.parties {
-            self.states.extend(touched.written.last().map(|state| (*party, EncodedPolicy::of(state))));
+            self.states.extend(touched.written.last().map(|state| (*party, EncodedPolicy::encode(state))));
         }
     }
 }
@@ -86,7 +91,7 @@ struct BatchTime {
 
 impl BatchTime {
     /// Only the first chunk of a batch advances the recovery clock, because the later ones start at the batch's log time.
-    fn of(chunk: &Chunk, clock_before_ms: u64) -> Self {
+    fn for_chunk(chunk: &Chunk, clock_before_ms: u64) -> Self {
         let gap_ms = chunk.log_time.unix_millis().saturating_sub(chunk.before.log_time.unix_millis());
         Self { log_time: chunk.log_time, clock_ms: clock_before_ms.saturating_add(gap_ms.min(CLOCK_STEP_MS_MAX)) }
     }
@@ -117,7 +122,7 @@ impl<'a> PolicyCollector<'a> {
             }
             if let Some(signed) = entry.received.policy_change() {
                 let touched = parties.entry(signed.change.party).or_insert_with_key(unchanged);
-                let time = BatchTime::of(chunk, clock_before_ms);
+                let time = BatchTime::for_chunk(chunk, clock_before_ms);
                 let next = authority::next_state(touched.after(), &signed.change, entry.sequence, time);
                 touched.written.extend(next);
             }
@@ -135,13 +140,17 @@ pub(crate) fn check(chunk: &Chunk) -> Result<(), Finding> {
             None => Ok(()),
         };
     };
-    let time = BatchTime::of(chunk, evidence.clock_before_ms);
-    let mut pass = PolicyChecker { evidence, time, changes: BTreeMap::new() };
+    let time = BatchTime::for_chunk(chunk, evidence.clock_before_ms);
+    let mut checker = PolicyChecker { evidence, time, checked_changes: BTreeMap::new() };
     for entry in &chunk.entries {
-        pass.check_signers(entry).and_then(|()| pass.check_change(entry)).map_err(|found| refute(entry, found))?;
+        checker
+            .check_signers(entry)
+            .and_then(|()| checker.check_change(entry))
+            .map_err(|counterexample| refute(entry, counterexample))?;
     }
-    match evidence.parties.iter().find(|(party, touched)| touched.written.len() != pass.changes_of(party)) {
-        Some((party, _)) => Err(wrong_result(party).into()),
+    match evidence.parties.iter().find(|(party, touched)| touched.written.len() != checker.checked_change_count(party))
+    {
+        Some((party, _)) => Err(post_state_mismatch(party).into()),
         None => Ok(()),
     }
 }
@@ -150,19 +159,22 @@ struct PolicyChecker<'a> {
     evidence: &'a PolicyEvidence,
     time: BatchTime,
     /// The number of each party's changes that have been checked.
-    changes: BTreeMap<Party, usize>,
+    checked_changes: BTreeMap<Party, usize>,
 }
 
 impl<'a> PolicyChecker<'a> {
-    fn changes_of(&self, party: &Party) -> usize {
-        self.changes.get(party).copied().unwrap_or_default()
+    fn checked_change_count(&self, party: &Party) -> usize {
+        self.checked_changes.get(party).copied().unwrap_or_default()
     }
 
     fn current(&self, party: &Party) -> Result<Option<&'a PolicyState>, Counterexample> {
         let touched = self.evidence.parties.get(party).ok_or_else(|| {
             Counterexample::new(Invariant::Completeness, format!("the evidence omits the signing policy of {party}"))
         })?;
-        Ok(self.changes_of(party).checked_sub(1).map_or(touched.before.as_deref(), |last| touched.written.get(last)))
+        Ok(self
+            .checked_change_count(party)
+            .checked_sub(1)
+            .map_or(touched.before.as_deref(), |last| touched.written.get(last)))
     }
 
     fn check_signers(&self, entry: &Entry) -> Result<(), Counterexample> {
@@ -171,7 +183,7 @@ impl<'a> PolicyChecker<'a> {
             entry.received.transaction().body.signers.iter().zip(entry.received.authorizations())
         {
             authority::check_signer(self.current(party)?, &authorization)
-                .map_err(|why| Counterexample::unauthorized(&format!("for signer {party}, {why}")))?;
+                .map_err(|reason| Counterexample::unauthorized(&format!("for signer {party}, {reason}")))?;
         }
         Ok(())
     }
@@ -182,19 +194,19 @@ impl<'a> PolicyChecker<'a> {
             return Err(Counterexample::new(Invariant::Outcome, "a policy change must commit or have no log position"));
         }
         let party = &signed.change.party;
-        let (current, index) = (self.current(party)?, self.changes_of(party));
+        let (current, index) = (self.current(party)?, self.checked_change_count(party));
         authority::check_change(current, signed, self.time)
-            .map_err(|why| Counterexample::unauthorized(&format!("in the policy change of {party}, {why}")))?;
+            .map_err(|reason| Counterexample::unauthorized(&format!("in the policy change of {party}, {reason}")))?;
         let claimed = self.evidence.parties.get(party).and_then(|touched| touched.written.get(index));
         if authority::next_state(current, &signed.change, entry.sequence, self.time).as_ref() != claimed {
-            return Err(wrong_result(party));
+            return Err(post_state_mismatch(party));
         }
-        self.changes.insert(*party, index.saturating_add(1));
+        self.checked_changes.insert(*party, index.saturating_add(1));
         Ok(())
     }
 }
 
-fn wrong_result(party: &Party) -> Counterexample {
+fn post_state_mismatch(party: &Party) -> Counterexample {
     Counterexample::new(Invariant::PostState, format!("the claimed policy of {party} does not follow from its changes"))
 }
 
@@ -203,7 +215,7 @@ fn refute(entry: &Entry, counterexample: Counterexample) -> Finding {
 }
 
 impl EncodedPolicy {
-    fn of(state: &PolicyState) -> Self {
+    fn encode(state: &PolicyState) -> Self {
         Self(canonical_bytes(state).as_slice().into())
     }
 
@@ -220,6 +232,6 @@ impl BorshSerialize for EncodedPolicy {
 
 impl BorshDeserialize for EncodedPolicy {
     fn deserialize_reader<R: Read>(reader: &mut R) -> io::Result<Self> {
-        Ok(Self::of(&PolicyState::deserialize_reader(reader)?))
+        Ok(Self::encode(&PolicyState::deserialize_reader(reader)?))
     }
 }

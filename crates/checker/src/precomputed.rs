@@ -10,21 +10,22 @@ use crate::rules::{self, RuleContext};
 #[derive(Debug, Clone)]
 pub(crate) struct Precomputed {
     /// The ids of the outputs that the transaction creates explicitly.
-    pub(crate) created: Vec<OutputId>,
+    pub(crate) created_ids: Vec<OutputId>,
     /// Whether the transaction is known to pass all stateless rules except those in [`rules::validate_context`].
-    pub(crate) keeps_rules: bool,
+    pub(crate) passes_stateless_rules: bool,
 }
 
 impl Precomputed {
-    pub(crate) fn of(received: &ReceivedTransaction) -> Self {
+    pub(crate) fn from_transaction(received: &ReceivedTransaction) -> Self {
         let body = &received.transaction().body;
         let outputs = match &body.intent {
             Intent::Movements(movements) => movements.outputs.as_slice(),
             Intent::Command(_) => &[],
         };
-        let created = commands::originated(received.id(), outputs).map(|(origin, contract)| origin.output_id(contract));
-        let own =
+        let created =
+            commands::with_origins(received.id(), outputs).map(|(origin, contract)| origin.output_id(contract));
+        let context =
             RuleContext { cluster: body.cluster, group: body.group, limits: &Limits::V1, log_time: body.valid_until };
-        Self { created: created.collect(), keeps_rules: rules::judge(received, &own).is_ok() }
+        Self { created_ids: created.collect(), passes_stateless_rules: rules::validate(received, &context).is_ok() }
     }
 }

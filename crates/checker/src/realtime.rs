@@ -32,9 +32,9 @@ pub fn scan(
     transactions: impl Iterator<Item = StampedTransaction>,
 ) -> Result<Sequence, Box<Counterexample>> {
     let mut latest = before;
-    let mut latest_by: Option<StampedTransaction> = None;
+    let mut latest_invoked_transaction: Option<StampedTransaction> = None;
     for stamped in transactions {
-        let wrong = |message: String| {
+        let violation = |message: String| {
             Box::new(Counterexample::new(Invariant::RealTime, message).naming(stamped.id, Some(stamped.sequence)))
         };
         let StampedTransaction { sequence, invoked, responded, .. } = stamped;
@@ -43,8 +43,8 @@ pub fn scan(
                 "answered when {responded} transactions were applied, and ordered behind one that was invoked later, \
                  when {latest} were"
             );
-            let counterexample = *wrong(message);
-            return Err(Box::new(match latest_by {
+            let counterexample = *violation(message);
+            return Err(Box::new(match latest_invoked_transaction {
                 Some(other) => counterexample.naming(other.id, Some(other.sequence)),
                 None => counterexample,
             }));
@@ -52,15 +52,15 @@ pub fn scan(
         if invoked > sequence {
             let message =
                 format!("invoked when {invoked} transactions were applied, and has place {sequence} among them");
-            return Err(wrong(message));
+            return Err(violation(message));
         }
         if let Some(responded) = responded.filter(|responded| *responded <= sequence) {
             let message = format!("answered when {responded} transactions were applied, before its place {sequence}");
-            return Err(wrong(message));
+            return Err(violation(message));
         }
         if invoked > latest {
             latest = invoked;
-            latest_by = Some(stamped);
+            latest_invoked_transaction = Some(stamped);
         }
     }
     Ok(latest)
@@ -95,12 +95,12 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_before_an_earlier_ones_invocation_names_both() {
+    fn a_real_time_violation_reports_both_transactions() {
         assert_eq!(run(0, &[(9, 8, None), (10, 1, Some(7))]), Err(vec![10, 9]));
     }
 
     #[test]
-    fn nothing_is_sequenced_before_it_is_invoked_or_answered_before_it_is_sequenced() {
+    fn a_transaction_must_be_sequenced_between_its_invocation_and_its_response() {
         assert_eq!(run(0, &[(4, 5, None)]), Err(vec![4]));
         assert_eq!(run(0, &[(4, 1, Some(4))]), Err(vec![4]));
     }

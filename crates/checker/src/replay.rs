@@ -50,7 +50,7 @@ pub struct Replay {
     frontier: Frontier,
     log: merkle::MerkleFrontier,
     state: ReplayState,
-    kept: ReplayedHistory,
+    retention: ReplayedHistory,
     batch: OpenBatch,
 }
 
@@ -58,14 +58,14 @@ pub struct Replay {
 #[derive(Debug, Clone, Copy)]
 struct OpenBatch {
     /// The batch's first log position.
-    begins: Sequence,
+    first_position: Sequence,
     /// The log time by which all of the batch's transactions so far have expired.
     expired_by: LogTime,
 }
 
 impl OpenBatch {
-    const fn at(begins: Sequence) -> Self {
-        Self { begins, expired_by: LogTime::ZERO }
+    const fn starting_at(first_position: Sequence) -> Self {
+        Self { first_position, expired_by: LogTime::ZERO }
     }
 }
 
@@ -78,9 +78,9 @@ impl Replay {
         let frontier = Frontier::genesis();
         let mut state = ReplayState::new(HistoryCoverage::Complete, seed);
         state.record_root(frontier.next, frontier.log_root, frontier.batch);
-        let (log, kept, batch) =
-            (merkle::MerkleFrontier::new(), ReplayedHistory::default(), OpenBatch::at(frontier.next));
-        Self { cluster, group, frontier, log, state, kept, batch }
+        let (log, retention, batch) =
+            (merkle::MerkleFrontier::new(), ReplayedHistory::default(), OpenBatch::starting_at(frontier.next));
+        Self { cluster, group, frontier, log, state, retention, batch }
     }
 
     /// Continues from a snapshot that the caller has authenticated (against signed heads, say).
@@ -97,11 +97,11 @@ impl Replay {
         if log.root() != snapshot.frontier.log_root || log.size() != snapshot.frontier.next.get() {
             return Err(SnapshotFault::Log);
         }
-        let mut state = ReplayState::of_snapshot(snapshot, seed)?;
+        let mut state = ReplayState::from_snapshot(snapshot, seed)?;
         let frontier = snapshot.frontier;
         state.record_root(frontier.next, frontier.log_root, frontier.batch);
-        let (kept, batch) = (snapshot.kept.clone(), OpenBatch::at(frontier.next));
-        Ok(Self { cluster, group, frontier, log, state, kept, batch })
+        let (retention, batch) = (snapshot.kept.clone(), OpenBatch::starting_at(frontier.next));
+        Ok(Self { cluster, group, frontier, log, state, retention, batch })
     }
 
     /// Starts a replay from the initial state that a chunk claims, without verifying that state. Any result is
@@ -114,8 +114,8 @@ impl Replay {
             frontier: chunk.before,
             log: chunk.log.clone(),
             state: ReplayState::claimed_by(chunk),
-            kept: ReplayedHistory::default(),
-            batch: OpenBatch::at(chunk.before.next),
+            retention: ReplayedHistory::default(),
+            batch: OpenBatch::starting_at(chunk.before.next),
         }
     }
 
@@ -124,32 +124,37 @@ impl Replay {
     /// not be used.
     #[must_use]
     pub fn with_archive(self, archive: Arc<dyn Archive>, recent_rows: usize) -> Self {
-        self.linked(archive, recent_rows, false)
+        self.attach_archive(archive, recent_rows, false)
     }
 
-    pub(crate) fn linked(mut self, archive: Arc<dyn Archive>, recent_rows: usize, has_facts: bool) -> Self {
-        self.state.archive =
-            Some(ArchiveHandle { archive, recent_rows, live_rows: 0, moves: has_facts.into(), fault: OnceLock::new() });
+    pub(crate) fn attach_archive(mut self, archive: Arc<dyn Archive>, recent_rows: usize, has_facts: bool) -> Self {
+        self.state.archive = Some(ArchiveHandle {
+            archive,
+            recent_rows,
+            resident_rows: 0,
+            move_count: has_facts.into(),
+            fault: OnceLock::new(),
+        });
         self
     }
 
     /// Returns the archive, if any history has been moved to it.
     #[must_use]
     pub fn archive(&self) -> Option<&dyn Archive> {
-        self.state.archive.as_ref().filter(|link| link.moves > 0).map(|link| &*link.archive)
+        self.state.archive.as_ref().filter(|link| link.move_count > 0).map(|link| &*link.archive)
     }
 
     /// Returns a shared handle to the archive, if it holds any history, so that other threads can
     /// [prefetch](Archive::prefetch) from it.
     #[must_use]
     pub fn shared_archive(&self) -> Option<Arc<dyn Archive>> {
-        self.state.archive.as_ref().filter(|link| link.moves > 0).map(|link| Arc::clone(&link.archive))
+        self.state.archive.as_ref().filter(|link| link.move_count > 0).map(|link| Arc::clone(&link.archive))
     }
 
     /// Returns a counter that increases whenever facts move to the archive.
     #[must_use]
     pub fn archive_moves(&self) -> u64 {
-        self.state.archive.as_ref().map_or(0, |link| link.moves)
+        self.state.archive.as_ref().map_or(0, |link| link.move_count)
     }
 
     /// Returns the archive's error message, if the archive has failed. The replay then accepts no more chunks, which
@@ -189,14 +194,14 @@ impl Replay {
     }
 
     pub(crate) fn snapshot_of_memory(&self) -> Option<Snapshot> {
-        let between = self.frontier.standing == Standing::BetweenBatches;
-        between.then(|| self.state.snapshot(self.frontier, self.log.clone(), self.kept.clone()))
+        let is_between_batches = self.frontier.standing == Standing::BetweenBatches;
+        is_between_batches.then(|| self.state.snapshot(self.frontier, self.log.clone(), self.retention.clone()))
     }
 
     /// Returns the first batch that the ledger retains at this frontier.
     #[must_use]
     pub fn first_kept_batch(&self) -> u64 {
-        self.kept.first_batch()
+        self.retention.first_batch()
     }
 
     /// Returns whether the ledger is configured to prune history at this frontier.
@@ -208,13 +213,13 @@ impl Replay {
     /// The retention period of history at this frontier, in milliseconds. `None` if the ledger retains all history.
     #[must_use]
     pub const fn keep_history_ms(&self) -> Option<u64> {
-        self.kept.keep_history_ms()
+        self.retention.keep_history_ms()
     }
 
     /// Returns the settings that the governors signed most recently, or `None` if the ledger has no governors.
     #[must_use]
     pub const fn governed_settings(&self) -> Option<&GovernedSettings> {
-        self.kept.governed()
+        self.retention.governed()
     }
 
     /// The signing policies at this frontier; `None` before protocol 11.
@@ -225,7 +230,7 @@ impl Replay {
 
     /// Returns the contracts of all unspent outputs. Unspent outputs are never archived.
     pub fn live_contracts(&self) -> impl Iterator<Item = ledger::Contract> {
-        self.state.live_contracts()
+        self.state.unspent_contracts()
     }
 
     /// Returns the number of unspent outputs and the number of transactions in memory.
@@ -257,17 +262,17 @@ impl Replay {
     fn accept_with(&mut self, chunk: &Chunk, collected: Option<&Collected>) -> Result<Accepted, Finding> {
         let log_after = collected.map(|collected| &collected.log_after);
         self.check_continuity(chunk)?;
-        let placed = self.check_order(chunk)?;
+        let positions = self.check_order(chunk)?;
         let real_time = realtime::scan(self.frontier.real_time, chunk.entries.iter().map(stamped));
         let real_time = real_time.map_err(Finding::Refuted)?;
-        self.check_admission(chunk, collected.is_some_and(|collected| collected.keeps_rules))?;
+        self.check_admission(chunk, collected.is_some_and(|collected| collected.passes_stateless_rules))?;
         self.check_policies(chunk)?;
         let located = self.state.locate(&chunk.touched);
-        self.check_prior_states(chunk, &located, &placed, log_after.is_some())?;
+        self.check_prior_states(chunk, &located, &positions, log_after.is_some())?;
         if chunk.entries.iter().any(executor::is_command) {
             self.state.collect_holdings();
         }
-        let (unspent, settled) = ChunkExecutor::over(chunk, &self.state)?.run()?;
+        let (unspent, settled) = ChunkExecutor::new(chunk, &self.state)?.run()?;
         let log = log_after.cloned().unwrap_or_else(|| {
             let mut log = self.log.clone();
             chunk.entries.iter().for_each(|entry| log.append(entry.leaf(chunk.log_time)));
@@ -275,7 +280,7 @@ impl Replay {
         });
         let after = self.frontier_after(chunk, &log, Frontier { unspent, real_time, ..self.frontier })?;
         // Signatures are verified last, because they cost more than all other checks together.
-        if !collected.is_some_and(|collected| collected.is_signed) {
+        if !collected.is_some_and(|collected| collected.skip_signature_check) {
             let transactions = chunk.entries.iter().map(|entry| (entry.sequence, &entry.received));
             signatures::check(transactions).map_err(Finding::Refuted)?;
         }
@@ -292,7 +297,7 @@ impl Replay {
         (log, after): (merkle::MerkleFrontier, Frontier),
     ) {
         if self.frontier.standing == Standing::BetweenBatches {
-            self.batch = OpenBatch::at(self.frontier.next);
+            self.batch = OpenBatch::starting_at(self.frontier.next);
             self.state.begin_batch(self.frontier.next);
         }
         self.state.apply_chunk(chunk, located, settled);
@@ -300,15 +305,20 @@ impl Replay {
         self.batch.expired_by = valid_until.fold(self.batch.expired_by, LogTime::max);
         if after.batch != self.frontier.batch {
             self.state.record_root(after.next, after.log_root, after.batch);
-            let OpenBatch { begins, expired_by } = self.batch;
+            let OpenBatch { first_position, expired_by } = self.batch;
             let protocol = self.state.protocol();
-            self.kept.pass(protocol, (after.batch, begins, after.log_time), expired_by, chunk.change.as_ref());
-            self.state.prune_to(&self.kept);
+            self.retention.advance(
+                protocol,
+                (after.batch, first_position, after.log_time),
+                expired_by,
+                chunk.change.as_ref(),
+            );
+            self.state.prune_to(&self.retention);
             if let Some(ConfigurationChange::RaiseProtocol(protocol)) = chunk.change {
-                self.state.raise(protocol);
+                self.state.activate_protocol(protocol);
             }
-            if let Some(settings) = self.kept.governed().filter(|settings| settings.protocol > protocol) {
-                self.state.raise(settings.protocol);
+            if let Some(settings) = self.retention.governed().filter(|settings| settings.protocol > protocol) {
+                self.state.activate_protocol(settings.protocol);
             }
             self.state.begin_batch(after.next);
             self.state.archive_if_due();
@@ -319,39 +329,39 @@ impl Replay {
 
     /// Checks that the chunk is from this ledger and begins at the replay's frontier.
     fn check_continuity(&self, chunk: &Chunk) -> Result<(), Finding> {
-        let wrong = |message: String| Err(Finding::from(Counterexample::new(Invariant::Composition, message)));
+        let violation = |message: String| Err(Finding::from(Counterexample::new(Invariant::Composition, message)));
         if (chunk.cluster, chunk.group) != (self.cluster, self.group) {
-            return wrong(format!("the evidence is of ledger {} and not of {}", chunk.cluster, self.cluster));
+            return violation(format!("the evidence is of ledger {} and not of {}", chunk.cluster, self.cluster));
         }
         if chunk.before != self.frontier {
-            let (claimed, here) = (chunk.before, self.frontier);
-            return wrong(format!(
+            let (claimed, current) = (chunk.before, self.frontier);
+            return violation(format!(
                 "the chunk begins behind batch {} at place {} with digest {}; what is proved ends behind batch {} at \
                  place {} with digest {}",
-                claimed.batch, claimed.next, claimed.unspent, here.batch, here.next, here.unspent
+                claimed.batch, claimed.next, claimed.unspent, current.batch, current.next, current.unspent
             ));
         }
         if chunk.batch.checked_sub(1) != Some(self.frontier.batch) {
-            return wrong(format!("batch {} does not follow batch {}", chunk.batch, self.frontier.batch));
+            return violation(format!("batch {} does not follow batch {}", chunk.batch, self.frontier.batch));
         }
         let time_fits = match self.frontier.standing {
             Standing::BetweenBatches => chunk.log_time >= self.frontier.log_time,
             Standing::InsideBatch => chunk.log_time == self.frontier.log_time,
         };
         if !time_fits {
-            return wrong(format!("log time {} cannot follow {}", chunk.log_time, self.frontier.log_time));
+            return violation(format!("log time {} cannot follow {}", chunk.log_time, self.frontier.log_time));
         }
         let edge_fits = chunk.log == self.log
             && self.log.root() == self.frontier.log_root
             && self.log.size() == self.frontier.next.get();
         if !edge_fits {
-            return wrong("the log's right edge is not the one behind the last chunk".to_owned());
+            return violation("the log's right edge is not the one behind the last chunk".to_owned());
         }
         let free_leaves = merkle::LEAVES_MAX.checked_sub(self.log.size());
         if free_leaves
             .is_none_or(|free_leaves| u64::try_from(chunk.entries.len()).is_ok_and(|entries| entries > free_leaves))
         {
-            return wrong("the log is full".to_owned());
+            return violation("the log is full".to_owned());
         }
         Ok(())
     }
@@ -363,33 +373,33 @@ impl Replay {
         let mut seen: IdMap<TransactionId, Sequence> =
             IdMap::with_capacity_and_hasher(chunk.entries.len(), NameHashing::default());
         for entry in &chunk.entries {
-            let wrong = |message: String| {
+            let violation = |message: String| {
                 Counterexample::new(Invariant::Order, message).naming(entry.id(), Some(entry.sequence))
             };
             if entry.sequence != expected {
-                return Err(wrong(format!("place {} is claimed where {expected} is next", entry.sequence)).into());
+                return Err(violation(format!("place {} is claimed where {expected} is next", entry.sequence)).into());
             }
             let earlier = self.state.sequence_of(&entry.id()).or(seen.insert(entry.id(), entry.sequence));
             if let Some(earlier) = earlier {
                 let message = format!("the transaction has place {earlier} already");
-                return Err(wrong(message).naming(entry.id(), Some(earlier)).into());
+                return Err(violation(message).naming(entry.id(), Some(earlier)).into());
             }
             expected = expected.plus(1);
         }
         Ok(seen)
     }
 
-    fn check_admission(&self, chunk: &Chunk, keeps_rules: bool) -> Result<(), Finding> {
-        let judge = if keeps_rules { rules::judge_context } else { rules::judge };
+    fn check_admission(&self, chunk: &Chunk, passes_stateless_rules: bool) -> Result<(), Finding> {
+        let validate = if passes_stateless_rules { rules::validate_context } else { rules::validate };
         let (cluster, group, log_time) = (self.cluster, self.group, chunk.log_time);
-        let context = rules::RuleContext { cluster, group, limits: &self.kept.limits(), log_time };
+        let context = rules::RuleContext { cluster, group, limits: &self.retention.limits(), log_time };
         for entry in &chunk.entries {
-            if self.kept.may_have_forgotten(entry.received.transaction().body.valid_until) {
+            if self.retention.may_have_forgotten(entry.received.transaction().body.valid_until) {
                 let message = "the transaction has a place in the order, and may have had one that was forgotten";
                 let counterexample = Counterexample::new(Invariant::Order, message);
                 return Err(counterexample.naming(entry.id(), Some(entry.sequence)).into());
             }
-            if let Err(reason) = judge(&entry.received, &context) {
+            if let Err(reason) = validate(&entry.received, &context) {
                 let invariant = match reason.code() {
                     120 | 121 => Invariant::Conservation,
                     122 => Invariant::Constraint,
@@ -405,7 +415,7 @@ impl Replay {
     fn check_policies(&self, chunk: &Chunk) -> Result<(), Finding> {
         match (self.policies(), &chunk.policies) {
             _ if self.state.history() == HistoryCoverage::Claimed => {}
-            (Some(known), Some(claimed)) => known.check_prior(claimed)?,
+            (Some(known), Some(claimed)) => known.check_pre_state(claimed)?,
             (None, None) => {}
             (Some(_), None) | (None, Some(_)) => {
                 let message = "the evidence must list signing policies exactly if the active protocol has them";
@@ -420,23 +430,23 @@ impl Replay {
         &self,
         chunk: &Chunk,
         located: &[LocatedOutput],
-        placed: &IdMap<TransactionId, Sequence>,
+        positions: &IdMap<TransactionId, Sequence>,
         ids_are_trusted: bool,
     ) -> Result<(), Finding> {
         for (output, located) in chunk.touched.iter().zip(located) {
-            let wrong = |invariant, message: String| {
+            let violation = |invariant, message: String| {
                 let counterexample = Counterexample::new(invariant, message).about(output.id);
                 with_involved_transactions(counterexample, chunk, output)
             };
-            let known = match (self.state.history(), self.state.known(output, located, ids_are_trusted)) {
+            let known = match (self.state.history(), self.state.output_status(output, located, ids_are_trusted)) {
                 (_, OutputStatus::WrongId) => {
                     let message = "an output is listed under a name that is not its own".to_owned();
-                    return Err(wrong(Invariant::Completeness, message).into());
+                    return Err(violation(Invariant::Completeness, message).into());
                 }
                 (HistoryCoverage::Claimed, _) => continue,
                 // A transaction that is sequenced in this chunk cannot have created outputs before the chunk.
                 (_, OutputStatus::Unknown | OutputStatus::Fate(Fate::Absent))
-                    if placed.contains_key(&output.origin.transaction) =>
+                    if positions.contains_key(&output.origin.transaction) =>
                 {
                     Fate::Absent
                 }
@@ -449,7 +459,7 @@ impl Replay {
             };
             if known != output.before {
                 let message = format!("before the chunk the output is claimed {:?}, and is {known:?}", output.before);
-                return Err(wrong(Invariant::PreState, message).into());
+                return Err(violation(Invariant::PreState, message).into());
             }
         }
         chunk.entries.iter().try_for_each(|entry| self.check_observed_root(entry))
@@ -496,13 +506,13 @@ impl Replay {
             after.standing = Standing::BetweenBatches;
             after.epoch = self.epoch_after(chunk, head)?;
         }
-        let wrong = |message: String| Err(Finding::from(Counterexample::new(Invariant::Commitment, message)));
+        let violation = |message: String| Err(Finding::from(Counterexample::new(Invariant::Commitment, message)));
         if after != chunk.after {
-            return wrong(format!("the frontier after the chunk is claimed {:?}, and is {after:?}", chunk.after));
+            return violation(format!("the frontier after the chunk is claimed {:?}, and is {after:?}", chunk.after));
         }
         match &chunk.head {
             Some(head) if (head.cluster, head.group) != (self.cluster, self.group) || !after.agrees_with(head) => {
-                wrong(format!("the batch's head is claimed {head:?}; the outcomes lead to {after:?}"))
+                violation(format!("the batch's head is claimed {head:?}; the outcomes lead to {after:?}"))
             }
             Some(_) | None => Ok(after),
         }
@@ -511,30 +521,36 @@ impl Replay {
     /// Returns the epoch after a batch. Only a configuration change, which is a batch without transactions, starts a
     /// new epoch.
     fn epoch_after(&self, chunk: &Chunk, head: &Head) -> Result<u64, Finding> {
-        let here = self.frontier.epoch;
-        let wrong = |message: String| Err(Counterexample::new(Invariant::Commitment, message).into());
+        let current = self.frontier.epoch;
+        let violation = |message: String| Err(Counterexample::new(Invariant::Commitment, message).into());
         match &chunk.change {
-            None if head.epoch == here => Ok(here),
-            None => wrong(format!(
-                "the head is of epoch {}, and nothing changed the configuration of epoch {here}",
+            None if head.epoch == current => Ok(current),
+            None => violation(format!(
+                "the head is of epoch {}, and nothing changed the configuration of epoch {current}",
                 head.epoch
             )),
             Some(_) if !chunk.entries.is_empty() => {
-                wrong("a batch of transactions is said to have changed the configuration".to_owned())
+                violation("a batch of transactions is said to have changed the configuration".to_owned())
             }
             Some(ConfigurationChange::KeepHistory(Some(keep_ms))) if *keep_ms < KEEP_HISTORY_MS_MIN => {
-                wrong(format!("history was to be kept for {keep_ms} ms, which is too short"))
+                violation(format!("history was to be kept for {keep_ms} ms, which is too short"))
             }
-            Some(change) if DecodedChange::claimed(change).setting().is_some_and(|setting| !self.allows(setting)) => {
-                wrong(
+            Some(change)
+                if DecodedChange::decode_with_newest_protocol(change)
+                    .setting()
+                    .is_some_and(|setting| !self.allows_setting(setting)) =>
+            {
+                violation(
                     "a setting is said to have changed that the protocol lacks, or to a value that it refuses"
                         .to_owned(),
                 )
             }
-            Some(change) if head.epoch.checked_sub(1) == Some(here) => {
+            Some(change) if head.epoch.checked_sub(1) == Some(current) => {
                 self.check_authority(chunk, change).map(|()| head.epoch)
             }
-            Some(_) => wrong(format!("a change of the configuration of epoch {here} led to epoch {}", head.epoch)),
+            Some(_) => {
+                violation(format!("a change of the configuration of epoch {current} led to epoch {}", head.epoch))
+            }
         }
     }
 
@@ -543,9 +559,9 @@ impl Replay {
         if self.state.protocol() < Protocol::GOVERNORS || self.state.history() == HistoryCoverage::Claimed {
             return Ok(());
         }
-        let checked = governed::check_change(chunk, change, self.kept.governed());
-        checked.map_err(|why| Counterexample::new(Invariant::Admission, why))?;
-        match DecodedChange::claimed(change).signed().map(|signed| signed.change.after.protocol) {
+        let checked = governed::check_change(chunk, change, self.retention.governed());
+        checked.map_err(|reason| Counterexample::new(Invariant::Admission, reason))?;
+        match DecodedChange::decode_with_newest_protocol(change).signed().map(|signed| signed.change.after.protocol) {
             Some(raised) if raised > Protocol::NEWEST => {
                 Err(Finding::Inconclusive(format!("the governors activate protocol {raised}: start a newer program")))
             }
@@ -553,7 +569,7 @@ impl Replay {
         }
     }
 
-    fn allows(&self, setting: Setting) -> bool {
+    fn allows_setting(&self, setting: Setting) -> bool {
         let is_too_short = matches!(setting, Setting::KeepReferences(Some(keep_ms)) if keep_ms < KEEP_HISTORY_MS_MIN);
         !is_too_short
             && (self.state.protocol() >= setting.protocol() || self.state.history() == HistoryCoverage::Claimed)
@@ -571,6 +587,6 @@ fn with_involved_transactions(
     chunk: &Chunk,
     output: &crate::evidence::Touched,
 ) -> Counterexample {
-    let naming = chunk.entries.iter().filter(|entry| executor::names(entry, output));
-    naming.fold(counterexample, |counterexample, entry| counterexample.naming(entry.id(), Some(entry.sequence)))
+    let involved = chunk.entries.iter().filter(|entry| executor::touches(entry, output));
+    involved.fold(counterexample, |counterexample, entry| counterexample.naming(entry.id(), Some(entry.sequence)))
 }

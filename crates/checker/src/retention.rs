@@ -30,7 +30,7 @@ const HOUR_MS: u64 = 3_600_000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 struct BatchBoundary {
     next_batch: u64,
-    next: Sequence,
+    next_position: Sequence,
     /// The log time of the first batch after the boundary.
     log_time: LogTime,
     /// The log time by which every transaction before the boundary has expired.
@@ -50,10 +50,10 @@ pub struct ReplayedHistory {
 /// The suffix of the log that is retained under one retention period.
 #[derive(Debug, Clone, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 struct RetentionWindow {
-    keep_ms: Option<u64>,
-    beginning: Option<BatchBoundary>,
+    retention_ms: Option<u64>,
+    start: Option<BatchBoundary>,
     /// The batch boundaries to which the start of the window can later advance, oldest first.
-    marks: Vec<BatchBoundary>,
+    boundaries: Vec<BatchBoundary>,
     expired_by: LogTime,
 }
 
@@ -80,21 +80,21 @@ impl ReplayedHistory {
     /// Returns the first retained batch.
     #[must_use]
     pub fn first_batch(&self) -> u64 {
-        self.history.beginning.map_or(1, |mark| mark.next_batch)
+        self.history.start.map_or(1, |boundary| boundary.next_batch)
     }
 
     /// Returns whether a transaction with this `valid_until` may already have been sequenced and pruned. If so, the
     /// transaction must not be sequenced.
     #[must_use]
     pub fn may_have_forgotten(&self, valid_until: LogTime) -> bool {
-        self.history.beginning.is_some_and(|mark| valid_until <= mark.expired_by)
+        self.history.start.is_some_and(|boundary| valid_until <= boundary.expired_by)
     }
 
     /// Returns the limits for sequencing transactions. No transaction may be valid for longer than the history
     /// retention period.
     #[must_use]
     pub fn limits(&self) -> Limits {
-        let validity_ms_max = Limits::V1.validity_ms_max.min(self.history.keep_ms.unwrap_or(u64::MAX));
+        let validity_ms_max = Limits::V1.validity_ms_max.min(self.history.retention_ms.unwrap_or(u64::MAX));
         Limits { validity_ms_max, ..Limits::V1 }
     }
 
@@ -106,44 +106,47 @@ impl ReplayedHistory {
 
     /// The retention period of history, if it is limited.
     pub(crate) const fn keep_history_ms(&self) -> Option<u64> {
-        self.history.keep_ms
+        self.history.retention_ms
     }
 
     /// Advances past a batch. `batch` holds the batch's number, first log position and log time. `expired_by` is the
     /// log time by which all of its transactions have expired.
-    pub(crate) fn pass(
+    pub(crate) fn advance(
         &mut self,
         protocol: Protocol,
         batch: (u64, Sequence, LogTime),
         expired_by: LogTime,
         change: Option<&ConfigurationChange>,
     ) {
-        self.remember_under(protocol);
-        self.history.pass(protocol, batch, expired_by);
+        self.enable_reference_retention(protocol);
+        self.history.advance(protocol, batch, expired_by);
         if let Some(ReferenceRetention { first, period }) = &mut self.references {
-            period.pass(protocol, batch, LogTime::ZERO);
-            if period.keep_ms.is_some() {
+            period.advance(protocol, batch, LogTime::ZERO);
+            if period.retention_ms.is_some() {
                 *first = period.first().min(self.history.first()).max(*first);
             }
-            match change.map(|change| DecodedChange::under(protocol.max(Protocol::REFERENCES), change)) {
-                Some(DecodedChange::Setting(Setting::KeepReferences(keep_ms))) => period.keep_ms = keep_ms,
+            match change.map(|change| DecodedChange::decode(protocol.max(Protocol::REFERENCES), change)) {
+                Some(DecodedChange::Setting(Setting::KeepReferences(retention_ms))) => {
+                    period.retention_ms = retention_ms
+                }
                 Some(DecodedChange::Signed(signed)) => {
                     let settings = signed.change.after;
-                    (self.history.keep_ms, period.keep_ms) = (settings.keep_history_ms, settings.keep_references_ms);
+                    (self.history.retention_ms, period.retention_ms) =
+                        (settings.keep_history_ms, settings.keep_references_ms);
                     self.governed = Some(settings);
                 }
                 Some(DecodedChange::Setting(_) | DecodedChange::Plain(_)) | None => {}
             }
         }
         match change {
-            Some(ConfigurationChange::KeepHistory(keep_ms)) => self.history.keep_ms = *keep_ms,
-            Some(ConfigurationChange::RaiseProtocol(raised)) => self.remember_under(*raised),
+            Some(ConfigurationChange::KeepHistory(retention_ms)) => self.history.retention_ms = *retention_ms,
+            Some(ConfigurationChange::RaiseProtocol(raised)) => self.enable_reference_retention(*raised),
             Some(_) | None => {}
         }
     }
 
     /// Starts retaining references separately from history, once the protocol is 7 or later.
-    fn remember_under(&mut self, protocol: Protocol) {
+    fn enable_reference_retention(&mut self, protocol: Protocol) {
         if protocol >= Protocol::REFERENCES && self.references.is_none() {
             self.references = Some(ReferenceRetention { first: self.first(), period: RetentionWindow::default() });
         }
@@ -183,48 +186,54 @@ impl BorshDeserialize for ReplayedHistory {
 
 impl RetentionWindow {
     fn first(&self) -> Sequence {
-        self.beginning.map(|mark| mark.next).unwrap_or_default()
+        self.start.map(|boundary| boundary.next_position).unwrap_or_default()
     }
 
-    fn pass(&mut self, protocol: Protocol, (batch, next, log_time): (u64, Sequence, LogTime), expired_by: LogTime) {
-        let here = BatchBoundary { next_batch: batch, next, log_time, expired_by: self.expired_by };
+    fn advance(
+        &mut self,
+        protocol: Protocol,
+        (batch, next_position, log_time): (u64, Sequence, LogTime),
+        expired_by: LogTime,
+    ) {
+        let current = BatchBoundary { next_batch: batch, next_position, log_time, expired_by: self.expired_by };
         self.expired_by = self.expired_by.max(expired_by);
-        match self.keep_ms {
-            None => self.marks.clear(),
-            Some(keep_ms) => self.forget(protocol, here, keep_ms),
+        match self.retention_ms {
+            None => self.boundaries.clear(),
+            Some(retention_ms) => self.prune(protocol, current, retention_ms),
         }
     }
 
-    fn forget(&mut self, protocol: Protocol, here: BatchBoundary, keep_ms: u64) {
-        let step = keep_ms.checked_div(RETENTION_STEPS).unwrap_or_default();
-        let is_due = self.marks.last().is_none_or(|last| last.log_time.plus_millis(step) <= here.log_time);
-        if is_due && self.marks.len() < BOUNDARIES_MAX {
-            self.marks.push(here);
+    fn prune(&mut self, protocol: Protocol, current: BatchBoundary, retention_ms: u64) {
+        let step = retention_ms.checked_div(RETENTION_STEPS).unwrap_or_default();
+        let is_due = self.boundaries.last().is_none_or(|last| last.log_time.plus_millis(step) <= current.log_time);
+        if is_due && self.boundaries.len() < BOUNDARIES_MAX {
+            self.boundaries.push(current);
         }
-        let is_past = |mark: &&BatchBoundary| {
-            mark.log_time.plus_millis(keep_ms) <= here.log_time && mark.expired_by <= here.log_time
+        let is_prunable = |boundary: &&BatchBoundary| {
+            boundary.log_time.plus_millis(retention_ms) <= current.log_time && boundary.expired_by <= current.log_time
         };
-        let mut past = self.marks.iter().take_while(is_past).count();
-        if protocol >= Protocol::LEAPS_PRUNE_NOTHING && past > 0 {
-            past = past.min(self.ages(here.log_time, step).iter().filter(|age| **age >= keep_ms).count());
+        let mut prunable_count = self.boundaries.iter().take_while(is_prunable).count();
+        if protocol >= Protocol::LEAPS_PRUNE_NOTHING && prunable_count > 0 {
+            prunable_count = prunable_count
+                .min(self.ages(current.log_time, step).iter().filter(|age| **age >= retention_ms).count());
         }
-        self.beginning = self.marks.drain(..past).next_back().or(self.beginning);
+        self.start = self.boundaries.drain(..prunable_count).next_back().or(self.start);
     }
 
     /// Returns the ages of the candidate boundaries in milliseconds, newest first. The latest leap in log time counts
     /// as zero, and each earlier leap as one step.
     fn ages(&self, now: LogTime, step: u64) -> Vec<u64> {
         let mut ages: Vec<u64> = Vec::new();
-        let (mut later, mut leap_takes) = (now, 0);
-        for mark in self.marks.iter().rev() {
-            let gap = later.unix_millis().saturating_sub(mark.log_time.unix_millis());
+        let (mut later, mut leap_duration) = (now, 0);
+        for boundary in self.boundaries.iter().rev() {
+            let gap = later.unix_millis().saturating_sub(boundary.log_time.unix_millis());
             let is_leap = gap > HOUR_MS && gap > step.saturating_mul(2);
             ages.push(match ages.last() {
                 None => gap,
-                Some(age) if is_leap => age.saturating_add(std::mem::replace(&mut leap_takes, step)),
+                Some(age) if is_leap => age.saturating_add(std::mem::replace(&mut leap_duration, step)),
                 Some(age) => age.saturating_add(gap),
             });
-            later = mark.log_time;
+            later = boundary.log_time;
         }
         ages
     }
@@ -239,24 +248,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn history_begins_where_the_ledger_says_across_leaps_of_log_time() {
+    fn retained_history_matches_the_ledger_across_leaps_in_log_time() {
         let gaps = [1, 400, 9_000, HOUR_MS, HOUR_MS + 1, 30 * HOUR_MS, 9_600 * HOUR_MS];
-        for (keep_ms, protocol) in [10_000, 5 * HOUR_MS, 720 * HOUR_MS].into_iter().flat_map(|keep_ms| {
-            [Protocol::NOTES, Protocol::LEAPS_PRUNE_NOTHING].map(|protocol| (Some(keep_ms), protocol))
+        for (retention_ms, protocol) in [10_000, 5 * HOUR_MS, 720 * HOUR_MS].into_iter().flat_map(|retention_ms| {
+            [Protocol::NOTES, Protocol::LEAPS_PRUNE_NOTHING].map(|protocol| (Some(retention_ms), protocol))
         }) {
             let mut replayed = ReplayedHistory {
-                history: RetentionWindow { keep_ms, ..RetentionWindow::default() },
+                history: RetentionWindow { retention_ms, ..RetentionWindow::default() },
                 ..ReplayedHistory::default()
             };
-            let mut kept = ledger::history::KeptHistory::default();
+            let mut ledger_history = ledger::history::KeptHistory::default();
             let mut time = LogTime::ZERO;
             for batch in 1..3_000_u64 {
                 let [drawn, ..] = batch.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes();
                 time = time.plus_millis(gaps.get(usize::from(drawn % 16)).copied().unwrap_or(700));
-                let (place, expired_by) = ((batch, Sequence::new(batch), time), time.plus_millis(5_000));
-                replayed.pass(protocol, place, expired_by, None);
-                kept.advance_under(protocol, place, expired_by, keep_ms);
-                assert_eq!(replayed.first_batch(), kept.beginning().batch, "{keep_ms:?}, {protocol}, batch {batch}");
+                let (batch_start, expired_by) = ((batch, Sequence::new(batch), time), time.plus_millis(5_000));
+                replayed.advance(protocol, batch_start, expired_by, None);
+                ledger_history.advance_under(protocol, batch_start, expired_by, retention_ms);
+                assert_eq!(
+                    replayed.first_batch(),
+                    ledger_history.beginning().batch,
+                    "{retention_ms:?}, {protocol}, batch {batch}"
+                );
             }
             assert!(replayed.first_batch() > 2_000);
         }

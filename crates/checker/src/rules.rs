@@ -40,12 +40,12 @@ type RuleResult = Result<(), Rejection>;
 ///
 /// # Errors
 /// A rule that the transaction breaks.
-pub fn judge(received: &ReceivedTransaction, context: &RuleContext<'_>) -> RuleResult {
-    judge_admission(received, context)?;
+pub fn validate(received: &ReceivedTransaction, context: &RuleContext<'_>) -> RuleResult {
+    validate_admission(received, context)?;
     match &received.transaction().body.intent {
         Intent::Movements(movements) => {
-            conserves(movements)?;
-            keeps_constraints(movements)
+            check_conservation(movements)?;
+            check_negative_positions(movements)
         }
         Intent::Command(_) => Ok(()),
     }
@@ -56,13 +56,13 @@ pub fn judge(received: &ReceivedTransaction, context: &RuleContext<'_>) -> RuleR
 ///
 /// # Errors
 /// A rule that the transaction breaks.
-pub fn judge_admission(received: &ReceivedTransaction, context: &RuleContext<'_>) -> RuleResult {
+pub fn validate_admission(received: &ReceivedTransaction, context: &RuleContext<'_>) -> RuleResult {
     let (body, limits) = (&received.transaction().body, context.limits);
     if received.encoded_bytes() > limits.transaction_bytes_max {
         let (bytes, bytes_max) = (to_u64(received.encoded_bytes()), to_u64(limits.transaction_bytes_max));
         return Err(Rejection::TooLarge { bytes, bytes_max });
     }
-    judge_context(received, context)?;
+    validate_context(received, context)?;
     check_count(Counted::Signers, body.signers.len(), limits.signers_max)?;
     if let Some(signer) = first_unordered(&body.signers) {
         return Err(Rejection::SignersUnsorted { signer });
@@ -77,15 +77,15 @@ pub fn judge_admission(received: &ReceivedTransaction, context: &RuleContext<'_>
         let is_valid = signed.change.action.policy().is_none_or(policies::is_valid);
         return if is_valid { Ok(()) } else { Err(Rejection::Malformed {}) };
     }
-    notes::judge(body)?;
+    notes::validate(body)?;
     match &body.intent {
-        Intent::Movements(movements) => judge_movements(movements, &body.signers, &body.notes, limits),
-        Intent::Command(command) => commands::judge(command, &body.signers, limits),
+        Intent::Movements(movements) => validate_movements(movements, &body.signers, &body.notes, limits),
+        Intent::Command(command) => commands::validate(command, &body.signers, limits),
     }
 }
 
 /// Checks the rules that depend on the ledger's identity, settings or log time.
-pub(crate) fn judge_context(received: &ReceivedTransaction, context: &RuleContext<'_>) -> RuleResult {
+pub(crate) fn validate_context(received: &ReceivedTransaction, context: &RuleContext<'_>) -> RuleResult {
     let (body, limits) = (&received.transaction().body, context.limits);
     if body.cluster != context.cluster {
         return Err(Rejection::WrongCluster {});
@@ -102,11 +102,11 @@ pub(crate) fn judge_context(received: &ReceivedTransaction, context: &RuleContex
 
 /// Whether every signature of the transaction is valid.
 #[must_use]
-pub fn signatures_hold(received: &ReceivedTransaction) -> bool {
-    signatures::hold([received])
+pub fn signatures_are_valid(received: &ReceivedTransaction) -> bool {
+    signatures::all_valid([received])
 }
 
-fn judge_movements(movements: &Movements, signers: &[Party], notes: &[Note], limits: &Limits) -> RuleResult {
+fn validate_movements(movements: &Movements, signers: &[Party], notes: &[Note], limits: &Limits) -> RuleResult {
     let Movements { inputs, references, outputs, supply, terms } = movements;
     check_count(Counted::Inputs, inputs.len(), limits.inputs_max)?;
     check_count(Counted::References, references.len(), limits.references_max)?;
@@ -118,10 +118,10 @@ fn judge_movements(movements: &Movements, signers: &[Party], notes: &[Note], lim
         return Err(Rejection::Empty {});
     }
     check_no_duplicates(movements)?;
-    let signs = |party: &Party| signers.binary_search(party).is_ok();
-    let revealed = TermsById::of(movements)?;
+    let has_signed = |party: &Party| signers.binary_search(party).is_ok();
+    let revealed = TermsById::from_movements(movements)?;
     for (position, input) in inputs.iter().enumerate() {
-        judge_input(input, to_u16(position), &revealed, &signs)?;
+        validate_input(input, to_u16(position), &revealed, &has_signed)?;
     }
     for (position, reference) in references.iter().enumerate() {
         if !matches!(reference.contract, Contract::Grant(_)) {
@@ -129,28 +129,30 @@ fn judge_movements(movements: &Movements, signers: &[Party], notes: &[Note], lim
         }
     }
     for (position, output) in outputs.iter().enumerate() {
-        judge_output(output, to_u16(position), &revealed, &signs)?;
+        validate_output(output, to_u16(position), &revealed, &has_signed)?;
     }
-    judge_supply(movements, &signs)?;
+    validate_supply(movements, &has_signed)?;
     revealed.check_all_used(movements)?;
     if terms.is_empty() && notes.is_empty() && inputs.iter().all(|input| matches!(input.unlock, Unlock::Owner)) {
         // Without terms, notes or consumed allocations, no amounts are due.
         return Ok(());
     }
-    revealed.check_legs_funded(movements, &signs)?;
-    check_amounts_due(movements, notes, &revealed, &signs)
+    revealed.check_legs_funded(movements, &has_signed)?;
+    check_amounts_due(movements, notes, &revealed, &has_signed)
 }
 
 fn check_no_duplicates(movements: &Movements) -> RuleResult {
-    let named = || {
+    let inputs_and_references = || {
         let inputs = movements.inputs.iter().map(|input| (&input.origin, &input.contract));
         inputs.chain(movements.references.iter().map(|reference| (&reference.origin, &reference.contract)))
     };
-    let repeated = if named().count() <= PAIRWISE_COMPARISON_INPUTS_MAX {
-        named().enumerate().find(|(position, (origin, _))| named().take(*position).any(|(other, _)| other == *origin))
+    let repeated = if inputs_and_references().count() <= PAIRWISE_COMPARISON_INPUTS_MAX {
+        inputs_and_references()
+            .enumerate()
+            .find(|(position, (origin, _))| inputs_and_references().take(*position).any(|(other, _)| other == *origin))
     } else {
         let mut seen = BTreeSet::new();
-        named().enumerate().find(|(_, (origin, _))| !seen.insert((origin.transaction, origin.index)))
+        inputs_and_references().enumerate().find(|(_, (origin, _))| !seen.insert((origin.transaction, origin.index)))
     };
     match repeated {
         Some((_, (origin, contract))) => Err(Rejection::DuplicateInput { output: origin.output_id(contract) }),
@@ -158,8 +160,13 @@ fn check_no_duplicates(movements: &Movements) -> RuleResult {
     }
 }
 
-fn judge_input(input: &Input, index: u16, revealed: &TermsById<'_>, signs: &dyn Fn(&Party) -> bool) -> RuleResult {
-    let needed = match (&input.contract, input.unlock) {
+fn validate_input(
+    input: &Input,
+    index: u16,
+    revealed: &TermsById<'_>,
+    has_signed: &dyn Fn(&Party) -> bool,
+) -> RuleResult {
+    let required_signer = match (&input.contract, input.unlock) {
         (Contract::Position(held), Unlock::Owner) => Some(held.owner),
         (Contract::Grant(grant), Unlock::Owner) => Some(grant.asset.issuer),
         (Contract::Allocation(locked), Unlock::Withdraw) => Some(locked.payer),
@@ -175,32 +182,37 @@ fn judge_input(input: &Input, index: u16, revealed: &TermsById<'_>, signs: &dyn 
                 return Err(Rejection::AllocationMismatch { part: Part::Input, index });
             }
             let legs = revealed.legs(&locked.terms);
-            let party_signs = legs.iter().any(|leg| signs(&leg.payer) || signs(&leg.receiver));
+            let party_signs = legs.iter().any(|leg| has_signed(&leg.payer) || has_signed(&leg.receiver));
             (!party_signs).then_some(locked.payer)
         }
         (Contract::Position(_) | Contract::Grant(_), _) | (Contract::Allocation(_), Unlock::Owner) => {
             return Err(Rejection::WrongUnlock { input: index });
         }
     };
-    require_signature(needed, signs, Part::Input, index)
+    require_signature(required_signer, has_signed, Part::Input, index)
 }
 
-fn judge_output(output: &Contract, index: u16, revealed: &TermsById<'_>, signs: &dyn Fn(&Party) -> bool) -> RuleResult {
+fn validate_output(
+    output: &Contract,
+    index: u16,
+    revealed: &TermsById<'_>,
+    has_signed: &dyn Fn(&Party) -> bool,
+) -> RuleResult {
     let out_of_range = Rejection::QuantityOutOfRange { part: Part::Output, index };
     match output {
         Contract::Position(held) if held.quantity == Quantity::ZERO => Err(out_of_range),
         Contract::Position(held) => {
             let debtor = held.quantity.is_negative().then_some(held.owner);
-            require_signature(debtor, signs, Part::Output, index)
+            require_signature(debtor, has_signed, Part::Output, index)
         }
-        Contract::Grant(grant) => require_signature(Some(grant.asset.issuer), signs, Part::Output, index),
+        Contract::Grant(grant) => require_signature(Some(grant.asset.issuer), has_signed, Part::Output, index),
         Contract::Allocation(locked) if !locked.quantity.is_positive() => Err(out_of_range),
         Contract::Allocation(locked) if revealed.has_leg(locked, TermsAction::Propose) => Ok(()),
         Contract::Allocation(_) => Err(Rejection::AllocationMismatch { part: Part::Output, index }),
     }
 }
 
-fn judge_supply(movements: &Movements, signs: &dyn Fn(&Party) -> bool) -> RuleResult {
+fn validate_supply(movements: &Movements, has_signed: &dyn Fn(&Party) -> bool) -> RuleResult {
     let mut last: Option<AssetType> = None;
     for (position, change) in movements.supply.iter().enumerate() {
         let index = to_u16(position);
@@ -208,14 +220,14 @@ fn judge_supply(movements: &Movements, signs: &dyn Fn(&Party) -> bool) -> RuleRe
             return Err(Rejection::SupplyMalformed { index });
         }
         last = Some(change.asset);
-        require_signature(Some(change.asset.issuer), signs, Part::Supply, index)?;
+        require_signature(Some(change.asset.issuer), has_signed, Part::Supply, index)?;
     }
     Ok(())
 }
 
-fn require_signature(party: Option<Party>, signs: &dyn Fn(&Party) -> bool, part: Part, index: u16) -> RuleResult {
+fn require_signature(party: Option<Party>, has_signed: &dyn Fn(&Party) -> bool, part: Part, index: u16) -> RuleResult {
     match party {
-        Some(party) if !signs(&party) => Err(Rejection::MissingSigner { party, part, index }),
+        Some(party) if !has_signed(&party) => Err(Rejection::MissingSigner { party, part, index }),
         Some(_) | None => Ok(()),
     }
 }
@@ -226,7 +238,7 @@ struct TermsById<'a> {
 }
 
 impl<'a> TermsById<'a> {
-    fn of(movements: &'a Movements) -> Result<Self, Rejection> {
+    fn from_movements(movements: &'a Movements) -> Result<Self, Rejection> {
         let mut by_id = BTreeMap::new();
         for (position, entry) in movements.terms.iter().enumerate() {
             let id = entry.terms.id();
@@ -248,16 +260,16 @@ impl<'a> TermsById<'a> {
     }
 
     /// Whether the allocation matches its leg, and the terms are revealed for this use.
-    fn has_leg(&self, locked: &Allocation, wanted: TermsAction) -> bool {
+    fn has_leg(&self, locked: &Allocation, required_action: TermsAction) -> bool {
         let Some((action, legs)) = self.by_id.get(&locked.terms) else { return false };
         let leg = legs.get(usize::from(locked.leg));
-        *action == wanted
+        *action == required_action
             && leg.is_some_and(|leg| {
                 (leg.payer, leg.asset, leg.quantity) == (locked.payer, locked.asset, locked.quantity)
             })
     }
 
-    fn settled(&self) -> impl Iterator<Item = (TermsId, u16, &'a Leg)> {
+    fn settled_legs(&self) -> impl Iterator<Item = (TermsId, u16, &'a Leg)> {
         let settled = self.by_id.iter().filter(|(_, (action, _))| *action == TermsAction::Settle);
         settled.flat_map(|(id, (_, legs))| {
             let legs: &'a [Leg] = legs;
@@ -282,7 +294,7 @@ impl<'a> TermsById<'a> {
     }
 
     /// Checks that each settled leg is paid by one allocation, or by a payer that signs.
-    fn check_legs_funded(&self, movements: &Movements, signs: &dyn Fn(&Party) -> bool) -> RuleResult {
+    fn check_legs_funded(&self, movements: &Movements, has_signed: &dyn Fn(&Party) -> bool) -> RuleResult {
         let mut funded = BTreeSet::new();
         let settling = movements.inputs.iter().filter(|input| input.unlock == Unlock::Settle);
         for locked in settling.filter_map(|input| allocation(&input.contract)) {
@@ -290,7 +302,10 @@ impl<'a> TermsById<'a> {
                 return Err(Rejection::LegFundedTwice { terms: locked.terms, leg: locked.leg });
             }
         }
-        match self.settled().find(|(terms, leg, content)| !funded.contains(&(*terms, *leg)) && !signs(&content.payer)) {
+        match self
+            .settled_legs()
+            .find(|(terms, leg, content)| !funded.contains(&(*terms, *leg)) && !has_signed(&content.payer))
+        {
             Some((terms, leg, _)) => Err(Rejection::LegUnfunded { terms, leg }),
             None => Ok(()),
         }
@@ -303,14 +318,15 @@ fn check_amounts_due(
     movements: &Movements,
     notes: &[Note],
     revealed: &TermsById<'_>,
-    signs: &dyn Fn(&Party) -> bool,
+    has_signed: &dyn Fn(&Party) -> bool,
 ) -> RuleResult {
-    let settled = revealed.settled().map(|(_, _, leg)| (leg.receiver, leg.asset, leg.quantity));
+    let settled = revealed.settled_legs().map(|(_, _, leg)| (leg.receiver, leg.asset, leg.quantity));
     let returned = movements.inputs.iter().filter(|input| input.unlock != Unlock::Settle);
     let returned = returned.filter_map(|input| allocation(&input.contract));
     let returned = returned.map(|locked| (locked.return_to, locked.asset, locked.quantity));
-    let due =
-        totals(settled.chain(returned).chain(notes::payments(notes, movements)).filter(|(party, ..)| !signs(party)));
+    let due = totals(
+        settled.chain(returned).chain(notes::payments(notes, movements)).filter(|(party, ..)| !has_signed(party)),
+    );
     if due.is_empty() {
         return Ok(());
     }
@@ -318,7 +334,7 @@ fn check_amounts_due(
         Contract::Position(held) => Some((held.owner, held.asset, held.quantity)),
         Contract::Grant(_) | Contract::Allocation(_) => None,
     });
-    let paid = totals(positions.filter(|(party, ..)| !signs(party)));
+    let paid = totals(positions.filter(|(party, ..)| !has_signed(party)));
     for ((party, asset), due) in due {
         let paid = paid.get(&(party, asset)).copied().unwrap_or(Some(Quantity::ZERO));
         match (due, paid) {
@@ -344,17 +360,17 @@ fn totals(flows: impl Iterator<Item = (Party, AssetType, Quantity)>) -> BTreeMap
 ///
 /// # Errors
 /// The two sides differ for an asset, or a sum does not fit in 128 bits.
-pub fn conserves(movements: &Movements) -> RuleResult {
+pub fn check_conservation(movements: &Movements) -> RuleResult {
     // few transactions move more than two assets, so searching a list is faster than a map
     let mut flows: Vec<(AssetType, Quantity, Quantity)> = Vec::with_capacity(2);
     let supply = movements.supply.iter().map(|change| (change.asset, change.quantity));
     let inflow = movements.inputs.iter().filter_map(|input| input.contract.value()).chain(supply);
     for (asset, quantity) in inflow {
-        let flow = flow_of(&mut flows, asset);
+        let flow = flow_entry(&mut flows, asset);
         flow.1 = flow.1.checked_add(quantity).ok_or(Rejection::Overflow { asset })?;
     }
     for (asset, quantity) in movements.outputs.iter().filter_map(Contract::value) {
-        let flow = flow_of(&mut flows, asset);
+        let flow = flow_entry(&mut flows, asset);
         flow.2 = flow.2.checked_add(quantity).ok_or(Rejection::Overflow { asset })?;
     }
     match flows.iter().find(|(_, inflow, outflow)| inflow != outflow) {
@@ -365,7 +381,10 @@ pub fn conserves(movements: &Movements) -> RuleResult {
     }
 }
 
-fn flow_of(flows: &mut Vec<(AssetType, Quantity, Quantity)>, asset: AssetType) -> &mut (AssetType, Quantity, Quantity) {
+fn flow_entry(
+    flows: &mut Vec<(AssetType, Quantity, Quantity)>,
+    asset: AssetType,
+) -> &mut (AssetType, Quantity, Quantity) {
     let position = flows.iter().position(|(other, ..)| *other == asset).unwrap_or_else(|| {
         flows.push((asset, Quantity::ZERO, Quantity::ZERO));
         flows.len().saturating_sub(1)
@@ -377,13 +396,13 @@ fn flow_of(flows: &mut Vec<(AssetType, Quantity, Quantity)>, asset: AssetType) -
 ///
 /// # Errors
 /// If a grant is missing.
-pub fn keeps_constraints(movements: &Movements) -> RuleResult {
+pub fn check_negative_positions(movements: &Movements) -> RuleResult {
     let mut negative = movements.outputs.iter().enumerate().filter_map(|(position, output)| match output {
         Contract::Position(held) if held.quantity.is_negative() => Some((position, held)),
         Contract::Position(_) | Contract::Grant(_) | Contract::Allocation(_) => None,
     });
     let ungranted = negative.find(|(_, held)| {
-        !movements.references.iter().any(|reference| grants(&reference.contract, &held.owner, &held.asset))
+        !movements.references.iter().any(|reference| is_grant_for(&reference.contract, &held.owner, &held.asset))
     });
     match ungranted {
         Some((position, _)) => Err(Rejection::GrantMissing { output: to_u16(position) }),
@@ -407,7 +426,7 @@ pub fn open_terms(intent: &Intent) -> BTreeMap<TermsId, bool> {
 
 /// Whether the contract permits the owner to hold negative positions of the asset.
 #[must_use]
-pub fn grants(contract: &Contract, owner: &Party, asset: &AssetType) -> bool {
+pub fn is_grant_for(contract: &Contract, owner: &Party, asset: &AssetType) -> bool {
     matches!(contract, Contract::Grant(grant) if grant.owner == *owner && grant.asset == *asset)
 }
 

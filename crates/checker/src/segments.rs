@@ -7,47 +7,47 @@ const SEGMENT_LENGTH: usize = 4_096;
 #[derive(Debug, Clone)]
 pub(crate) struct SegmentedVec<T> {
     /// Every segment except the last is full.
-    pieces: Vec<Vec<T>>,
+    segments: Vec<Vec<T>>,
 }
 
 impl<T> Default for SegmentedVec<T> {
     fn default() -> Self {
-        Self { pieces: Vec::new() }
+        Self { segments: Vec::new() }
     }
 }
 
 impl<T> SegmentedVec<T> {
     pub(crate) fn len(&self) -> usize {
-        let last = self.pieces.last().map_or(SEGMENT_LENGTH, Vec::len);
-        self.pieces.len().saturating_mul(SEGMENT_LENGTH).saturating_add(last).saturating_sub(SEGMENT_LENGTH)
+        let last = self.segments.last().map_or(SEGMENT_LENGTH, Vec::len);
+        self.segments.len().saturating_mul(SEGMENT_LENGTH).saturating_add(last).saturating_sub(SEGMENT_LENGTH)
     }
 
-    pub(crate) fn get(&self, place: usize) -> Option<&T> {
-        self.pieces.get(place / SEGMENT_LENGTH)?.get(place % SEGMENT_LENGTH)
+    pub(crate) fn get(&self, index: usize) -> Option<&T> {
+        self.segments.get(index / SEGMENT_LENGTH)?.get(index % SEGMENT_LENGTH)
     }
 
-    pub(crate) fn get_mut(&mut self, place: usize) -> Option<&mut T> {
-        self.pieces.get_mut(place / SEGMENT_LENGTH)?.get_mut(place % SEGMENT_LENGTH)
+    pub(crate) fn get_mut(&mut self, index: usize) -> Option<&mut T> {
+        self.segments.get_mut(index / SEGMENT_LENGTH)?.get_mut(index % SEGMENT_LENGTH)
     }
 
     pub(crate) fn push(&mut self, element: T) {
-        match self.pieces.last_mut() {
-            Some(piece) if piece.len() < SEGMENT_LENGTH => piece.push(element),
+        match self.segments.last_mut() {
+            Some(segment) if segment.len() < SEGMENT_LENGTH => segment.push(element),
             Some(_) | None => {
-                let mut piece = Vec::with_capacity(SEGMENT_LENGTH);
-                piece.push(element);
-                self.pieces.push(piece);
+                let mut segment = Vec::with_capacity(SEGMENT_LENGTH);
+                segment.push(element);
+                self.segments.push(segment);
             }
         }
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &T> {
-        self.pieces.iter().flatten()
+        self.segments.iter().flatten()
     }
 
     /// The elements of a range, up to the end of the list.
     pub(crate) fn range(&self, range: std::ops::Range<usize>) -> impl Iterator<Item = &T> {
-        range.map_while(|place| self.get(place))
+        range.map_while(|index| self.get(index))
     }
 }
 
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn elements_are_found_across_pieces() {
+    fn elements_are_found_across_segments() {
         let mut list = SegmentedVec::default();
         assert_eq!((list.len(), list.get(0)), (0, None));
         let count = SEGMENT_LENGTH * 2 + 3;

@@ -25,44 +25,49 @@ const BATCH_SIGNATURES_MAX: usize = 4_096;
 /// again. No stateful check has been run.
 #[derive(Debug, Clone)]
 pub struct PrecheckedBatch {
-    testimony: BatchClaims,
+    batch_claims: BatchClaims,
     precomputed: Vec<Precomputed>,
-    verified: Result<u64, Box<Counterexample>>,
+    verified_count: Result<u64, Box<Counterexample>>,
 }
 
 /// Decodes batch records, and batch-verifies the signatures of all their transactions, including rejected transactions.
-pub fn screen<'a>(records: impl IntoIterator<Item = &'a BatchRecord>) -> Vec<Result<PrecheckedBatch, TestimonyFault>> {
-    let testimonies: Vec<_> = records.into_iter().map(BatchClaims::of_record).collect();
-    let all_are_valid = hold(testimonies.iter().flatten().flat_map(placed).map(|(_, received)| received));
-    let screened = |testimony: BatchClaims| {
-        let checked = if all_are_valid { Ok(()) } else { check(placed(&testimony)) };
-        let count = placed(&testimony).map(|(_, received)| received.signature_count()).sum();
-        let precomputed = placed(&testimony).map(|(_, received)| Precomputed::of(received)).collect();
-        PrecheckedBatch { verified: checked.map(|()| to_u64(count)), testimony, precomputed }
+pub fn precheck<'a>(
+    records: impl IntoIterator<Item = &'a BatchRecord>,
+) -> Vec<Result<PrecheckedBatch, TestimonyFault>> {
+    let batches: Vec<_> = records.into_iter().map(BatchClaims::from_record).collect();
+    let all_are_valid =
+        all_valid(batches.iter().flatten().flat_map(sequenced_transactions).map(|(_, received)| received));
+    let to_prechecked = |batch_claims: BatchClaims| {
+        let checked = if all_are_valid { Ok(()) } else { check(sequenced_transactions(&batch_claims)) };
+        let count = sequenced_transactions(&batch_claims).map(|(_, received)| received.signature_count()).sum();
+        let precomputed = sequenced_transactions(&batch_claims)
+            .map(|(_, received)| Precomputed::from_transaction(received))
+            .collect();
+        PrecheckedBatch { verified_count: checked.map(|()| to_u64(count)), batch_claims, precomputed }
     };
-    testimonies.into_iter().map(|testimony| testimony.map(screened)).collect()
+    batches.into_iter().map(|batch_claims| batch_claims.map(to_prechecked)).collect()
 }
 
 impl PrecheckedBatch {
     /// Assumes that the signatures are valid without verifying them. Use it only for a batch that was checked earlier
     /// and is replayed just to rebuild state, without a new verdict.
     #[must_use]
-    pub const fn judged_before(testimony: BatchClaims) -> Self {
-        Self { testimony, precomputed: Vec::new(), verified: Ok(0) }
+    pub const fn assume_verified(batch_claims: BatchClaims) -> Self {
+        Self { batch_claims, precomputed: Vec::new(), verified_count: Ok(0) }
     }
 
     /// The number of signatures that were verified.
     ///
     /// # Errors
     /// Reports the first transaction with an invalid signature.
-    pub fn verified(&self) -> Result<u64, &Counterexample> {
-        self.verified.as_ref().copied().map_err(|found| &**found)
+    pub fn verified_count(&self) -> Result<u64, &Counterexample> {
+        self.verified_count.as_ref().copied().map_err(|found| &**found)
     }
 
     /// Whether any transaction supplies its own keys, as format 2 does.
     #[must_use]
     pub fn uses_policies(&self) -> bool {
-        placed(&self.testimony).any(|(_, received)| received.uses_policies())
+        sequenced_transactions(&self.batch_claims).any(|(_, received)| received.uses_policies())
     }
 
     /// Compares the keys in the replay's next batch with the signing policies, without advancing the replay.
@@ -70,14 +75,14 @@ impl PrecheckedBatch {
     /// # Errors
     /// The first transaction that the policies do not admit.
     pub fn check_policies(self, replay: &Replay) -> Result<(), Finding> {
-        self.whole(replay).iter().try_for_each(|collected| policies::check(collected.chunk()))
+        self.into_single_chunk(replay).iter().try_for_each(|collected| policies::check(collected.chunk()))
     }
 
     /// The keys that a replay will probably look up in its archive for this batch.
     #[must_use]
     pub fn archive_keys(&self) -> Vec<FactKey> {
         let mut keys = Vec::new();
-        for (_, received) in placed(&self.testimony) {
+        for (_, received) in sequenced_transactions(&self.batch_claims) {
             let body = &received.transaction().body;
             keys.push(FactKey::Sequenced(received.id()));
             keys.extend(body.notes.iter().map(|note| FactKey::Settled(note.id().index_key())));
@@ -90,20 +95,21 @@ impl PrecheckedBatch {
 
     /// Builds the batch's evidence chunks, as [`collect::collect_chunks`] does.
     #[must_use]
-    pub fn collected(self, replay: &Replay) -> Vec<Collected> {
-        self.collected_of(replay, collect::CHUNK_TRANSACTIONS_MAX)
+    pub fn into_chunks(self, replay: &Replay) -> Vec<Collected> {
+        self.into_chunks_with_limit(replay, collect::CHUNK_TRANSACTIONS_MAX)
     }
 
     /// Builds a single chunk for the whole batch, so that a replay accepts all of the batch or none. Attestations do
     /// not refer to such chunks.
     #[must_use]
-    pub fn whole(self, replay: &Replay) -> Vec<Collected> {
-        self.collected_of(replay, usize::MAX)
+    pub fn into_single_chunk(self, replay: &Replay) -> Vec<Collected> {
+        self.into_chunks_with_limit(replay, usize::MAX)
     }
 
-    fn collected_of(self, replay: &Replay, transactions_max: usize) -> Vec<Collected> {
-        let mut chunks = collect::collected_of(self.testimony, &self.precomputed, replay, transactions_max);
-        chunks.iter_mut().for_each(|chunk| chunk.is_signed = self.verified.is_ok());
+    fn into_chunks_with_limit(self, replay: &Replay, transactions_max: usize) -> Vec<Collected> {
+        let mut chunks =
+            collect::collect_chunks_with_limit(self.batch_claims, &self.precomputed, replay, transactions_max);
+        chunks.iter_mut().for_each(|chunk| chunk.skip_signature_check = self.verified_count.is_ok());
         chunks
     }
 }
@@ -112,45 +118,47 @@ impl PrecheckedBatch {
 pub(crate) fn check<'a>(
     mut transactions: impl Iterator<Item = (Sequence, &'a ReceivedTransaction)> + Clone,
 ) -> Result<(), Box<Counterexample>> {
-    if hold(transactions.clone().map(|(_, received)| received)) {
+    if all_valid(transactions.clone().map(|(_, received)| received)) {
         return Ok(());
     }
     transactions.try_for_each(|(sequence, received)| {
         let mut invalid = None;
         for_each_claim(received, |party, claim| {
-            invalid = invalid.or_else(|| (!claim.holds()).then_some((party, claim.key)))
+            invalid = invalid.or_else(|| (!claim.is_valid()).then_some((party, claim.key)))
         });
-        let why = match invalid {
+        let reason = match invalid {
             Some((party, key)) if key == party.into() => format!("the signature of {party} is false"),
             Some((party, key)) => format!("the signature of key {key} for {party} is false"),
-            None if is_complete(received) => return Ok(()),
+            None if has_all_signatures(received) => return Ok(()),
             None => "it has not one signature for each signer".to_owned(),
         };
-        let words = format!("the transaction has a place in the order, and must not: {why}");
-        Err(Box::new(Counterexample::new(Invariant::Admission, words).naming(received.id(), Some(sequence))))
+        let message = format!("the transaction has a place in the order, and must not: {reason}");
+        Err(Box::new(Counterexample::new(Invariant::Admission, message).naming(received.id(), Some(sequence))))
     })
 }
 
 /// Whether every signer of every transaction has signed it.
-pub(crate) fn hold<'a>(transactions: impl IntoIterator<Item = &'a ReceivedTransaction>) -> bool {
+pub(crate) fn all_valid<'a>(transactions: impl IntoIterator<Item = &'a ReceivedTransaction>) -> bool {
     let mut pending = Vec::new();
     for received in transactions {
-        if !is_complete(received) {
+        if !has_all_signatures(received) {
             return false;
         }
         for_each_claim(received, |_, claim| pending.push(claim));
-        if pending.len() >= BATCH_SIGNATURES_MAX && !KeyClaim::all_hold(pending.drain(..)) {
+        if pending.len() >= BATCH_SIGNATURES_MAX && !KeyClaim::all_valid(pending.drain(..)) {
             return false;
         }
     }
-    KeyClaim::all_hold(pending)
+    KeyClaim::all_valid(pending)
 }
 
-fn placed(testimony: &BatchClaims) -> impl Iterator<Item = (Sequence, &ReceivedTransaction)> + Clone {
-    testimony.lines.iter().map(|line| (line.record.sequence, &line.received))
+fn sequenced_transactions(
+    batch_claims: &BatchClaims,
+) -> impl Iterator<Item = (Sequence, &ReceivedTransaction)> + Clone {
+    batch_claims.transactions.iter().map(|line| (line.record.sequence, &line.received))
 }
 
-fn is_complete(received: &ReceivedTransaction) -> bool {
+fn has_all_signatures(received: &ReceivedTransaction) -> bool {
     signers_with_signatures(received) == received.transaction().body.signers.len()
 }
 

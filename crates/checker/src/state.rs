@@ -46,13 +46,13 @@ struct TransactionRow {
     sequence: Option<Sequence>,
     /// The index of the transaction's first output in the output list. A rejected transaction has no outputs.
     first_output: usize,
-    outputs: usize,
+    output_count: usize,
 }
 
 impl TransactionRow {
     /// Returns the index range of the transaction's outputs in the output list.
-    const fn places(&self) -> std::ops::Range<usize> {
-        self.first_output..self.first_output.saturating_add(self.outputs)
+    const fn output_indexes(&self) -> std::ops::Range<usize> {
+        self.first_output..self.first_output.saturating_add(self.output_count)
     }
 }
 
@@ -91,11 +91,11 @@ pub(crate) enum OutputStatus {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct LocatedOutput {
     creator: Option<TransactionRow>,
-    place: Option<usize>,
+    output_index: Option<usize>,
     row: Option<OutputRow>,
     /// Whether an unspent output exists whose contract matches in every field except the parties and the asset, which
     /// are compared later.
-    resembles: bool,
+    inline_fields_match: bool,
 }
 
 /// The ledger state that a replay maintains. Transactions are indexed by id. Their outputs are in one append-only list,
@@ -105,24 +105,24 @@ pub(crate) struct LocatedOutput {
 pub(crate) struct ReplayState {
     history: HistoryCoverage,
     transactions: IdMap<TransactionId, TransactionRow>,
-    names: SegmentedVec<TransactionId>,
+    transaction_ids: SegmentedVec<TransactionId>,
     outputs: SegmentedVec<OutputRow>,
     contracts: Contracts,
     /// Log roots at the ends of batches, each with the last batch that ended there.
     roots: BTreeMap<Sequence, (Hash, u64)>,
     /// The first retained log position. The ledger behaves as if earlier history had never existed.
-    remembered_from: Sequence,
+    retained_from: Sequence,
     /// The first retained batch. It cannot be derived from the log position, because a batch without transactions has a
     /// head but occupies no position.
-    remembered_from_batch: u64,
+    retained_from_batch: u64,
     /// The first log position whose notes and settled terms the ledger retains.
-    references_from: Sequence,
+    references_retained_from: Sequence,
     /// The first log position of the current batch. Nothing within the current batch is pruned.
-    batch_begins: Sequence,
+    batch_start: Sequence,
     /// The number of transaction rows just after pruned rows were last removed.
     rows_after_compaction: usize,
     /// The log size from which the Merkle root at the end of every batch is known.
-    roots_from: Sequence,
+    roots_known_from: Sequence,
     /// Settled terms, with the row of the transaction that settled them.
     settled: IdMap<TermsId, u32>,
     /// The index of positions that commands select from. It is built when the first command is replayed, and maintained
@@ -142,16 +142,16 @@ impl ReplayState {
         Self {
             history,
             transactions: IdMap::with_hasher(NameHashing::with_seed(seed)),
-            names: SegmentedVec::default(),
+            transaction_ids: SegmentedVec::default(),
             outputs: SegmentedVec::default(),
             contracts: Contracts::new(seed),
             roots: BTreeMap::new(),
-            remembered_from: Sequence::default(),
-            remembered_from_batch: ReplayedHistory::default().first_batch(),
-            references_from: Sequence::default(),
-            batch_begins: Sequence::default(),
+            retained_from: Sequence::default(),
+            retained_from_batch: ReplayedHistory::default().first_batch(),
+            references_retained_from: Sequence::default(),
+            batch_start: Sequence::default(),
             rows_after_compaction: 0,
-            roots_from: Sequence::default(),
+            roots_known_from: Sequence::default(),
             settled: IdMap::with_hasher(NameHashing::with_seed(seed)),
             holdings: None,
             protocol: Protocol::FIRST,
@@ -160,7 +160,7 @@ impl ReplayState {
         }
     }
 
-    pub(crate) fn of_snapshot(snapshot: &Snapshot, seed: u64) -> Result<Self, SnapshotFault> {
+    pub(crate) fn from_snapshot(snapshot: &Snapshot, seed: u64) -> Result<Self, SnapshotFault> {
         let history = if snapshot.whole { HistoryCoverage::Complete } else { HistoryCoverage::SinceSnapshot };
         let mut state = Self { protocol: snapshot.protocol, ..Self::new(history, seed) };
         if snapshot.protocol >= Protocol::POLICIES && snapshot.frontier != Frontier::genesis() {
@@ -171,38 +171,38 @@ impl ReplayState {
         for (id, sequence) in &snapshot.sequenced {
             counts.insert(*id, (Some(*sequence), 0));
         }
-        let live = snapshot.live.iter().map(|(origin, _, created_at)| (origin, Some(*created_at)));
-        for (origin, sequence) in live.chain(snapshot.spent.iter().map(|(origin, ..)| (origin, None))) {
+        let unspent = snapshot.live.iter().map(|(origin, _, created_at)| (origin, Some(*created_at)));
+        for (origin, sequence) in unspent.chain(snapshot.spent.iter().map(|(origin, ..)| (origin, None))) {
             let count = counts.entry(origin.transaction).or_default();
             *count = (count.0.or(sequence), count.1.max(usize::from(origin.index).saturating_add(1)));
         }
-        let void = if snapshot.whole { RowFate::NotCreated } else { RowFate::Unknown };
+        let placeholder = if snapshot.whole { RowFate::NotCreated } else { RowFate::Unknown };
         for (id, (sequence, outputs)) in counts {
-            state.add_row(id, sequence, outputs, void);
+            state.add_row(id, sequence, outputs, placeholder);
         }
         for (origin, contract, _) in &snapshot.live {
             let id = origin.output_id(contract);
             digest.insert(&id);
-            let place = state.contracts.insert(contract);
-            state.fill(origin, OutputRow { id, fate: RowFate::Unspent(place) })?;
+            let slot = state.contracts.insert(contract);
+            state.restore_output(origin, OutputRow { id, fate: RowFate::Unspent(slot) })?;
         }
         if digest != snapshot.frontier.unspent {
             return Err(SnapshotFault::Digest);
         }
         for (origin, id, by) in &snapshot.spent {
-            let by = state.row_of(by).unwrap_or_else(|| state.add_row(*by, None, 0, void).row);
-            state.fill(origin, OutputRow { id: *id, fate: RowFate::Spent(by) })?;
+            let by = state.row_of(by).unwrap_or_else(|| state.add_row(*by, None, 0, placeholder).row);
+            state.restore_output(origin, OutputRow { id: *id, fate: RowFate::Spent(by) })?;
         }
         for (terms, settled_by) in &snapshot.settled {
             state.settled.extend(state.row_of(settled_by).map(|row| (*terms, row)));
         }
         state.roots.extend(snapshot.roots.iter().map(|(size, root, batch)| (*size, (*root, *batch))));
-        state.remembered_from = snapshot.kept.first();
-        state.remembered_from_batch = snapshot.kept.first_batch();
-        state.references_from = snapshot.kept.first_reference();
-        state.batch_begins = snapshot.frontier.next;
-        state.rows_after_compaction = state.names.len();
-        state.roots_from = if snapshot.whole { Sequence::default() } else { snapshot.frontier.next };
+        state.retained_from = snapshot.kept.first();
+        state.retained_from_batch = snapshot.kept.first_batch();
+        state.references_retained_from = snapshot.kept.first_reference();
+        state.batch_start = snapshot.frontier.next;
+        state.rows_after_compaction = state.transaction_ids.len();
+        state.roots_known_from = if snapshot.whole { Sequence::default() } else { snapshot.frontier.next };
         Ok(state)
     }
 
@@ -211,14 +211,14 @@ impl ReplayState {
         let mut state = Self::new(HistoryCoverage::Claimed, 0);
         if chunk.entries.iter().any(|entry| matches!(entry.received.transaction().body.intent, Intent::Command(_))) {
             let mut holdings = PositionIndex::default();
-            let live = chunk.touched.iter().filter(|output| output.before.is_live());
-            live.filter_map(held).for_each(|held| holdings.add(held));
+            let unspent = chunk.touched.iter().filter(|output| output.before.is_live());
+            unspent.filter_map(selectable_position).for_each(|held| holdings.add(held));
             state.holdings = Some(holdings);
         }
         state
     }
 
-    fn fill(&mut self, origin: &Origin, row: OutputRow) -> Result<(), SnapshotFault> {
+    fn restore_output(&mut self, origin: &Origin, row: OutputRow) -> Result<(), SnapshotFault> {
         match self.output_mut(origin) {
             Some(slot) if matches!(slot.fate, RowFate::NotCreated | RowFate::Unknown) => {
                 *slot = row;
@@ -235,12 +235,12 @@ impl ReplayState {
         outputs: usize,
         fate: RowFate,
     ) -> TransactionRow {
-        let row = u32::try_from(self.names.len()).expect("fewer than 2^32 transactions fit in memory");
+        let row = u32::try_from(self.transaction_ids.len()).expect("fewer than 2^32 transactions fit in memory");
         let first_output = self.outputs.len();
-        self.names.push(id);
-        let void = OutputRow { id: OutputId::from_bytes([0; 32]), fate };
-        (0..outputs).for_each(|_| self.outputs.push(void));
-        let row = TransactionRow { row, sequence, first_output, outputs };
+        self.transaction_ids.push(id);
+        let placeholder = OutputRow { id: OutputId::from_bytes([0; 32]), fate };
+        (0..outputs).for_each(|_| self.outputs.push(placeholder));
+        let row = TransactionRow { row, sequence, first_output, output_count: outputs };
         self.transactions.insert(id, row);
         row
     }
@@ -249,8 +249,8 @@ impl ReplayState {
         self.transactions.get(id).map(|transaction| transaction.row)
     }
 
-    fn name(&self, row: u32) -> Option<TransactionId> {
-        self.names.get(usize::try_from(row).ok()?).copied()
+    fn transaction_id(&self, row: u32) -> Option<TransactionId> {
+        self.transaction_ids.get(usize::try_from(row).ok()?).copied()
     }
 
     fn creator(&self, origin: &Origin) -> Option<&TransactionRow> {
@@ -259,14 +259,14 @@ impl ReplayState {
 
     /// Returns the index in the output list of the creator's output number `index`, or `None` if there is no such
     /// output.
-    fn place_of(creator: &TransactionRow, index: u16) -> Option<usize> {
+    fn output_index(creator: &TransactionRow, index: u16) -> Option<usize> {
         let index = usize::from(index);
-        (index < creator.outputs).then(|| creator.first_output.saturating_add(index))
+        (index < creator.output_count).then(|| creator.first_output.saturating_add(index))
     }
 
     fn output_mut(&mut self, origin: &Origin) -> Option<&mut OutputRow> {
-        let place = Self::place_of(self.creator(origin)?, origin.index)?;
-        self.outputs.get_mut(place)
+        let slot = Self::output_index(self.creator(origin)?, origin.index)?;
+        self.outputs.get_mut(slot)
     }
 
     pub(crate) const fn history(&self) -> HistoryCoverage {
@@ -275,26 +275,26 @@ impl ReplayState {
 
     pub(crate) fn sequence_of(&self, transaction: &TransactionId) -> Option<Sequence> {
         if let Some(row) = self.transactions.get(transaction) {
-            return row.sequence.filter(|sequence| *sequence >= self.remembered_from);
+            return row.sequence.filter(|sequence| *sequence >= self.retained_from);
         }
-        let Fact::Sequenced(_, sequence) = self.archived(FactKey::Sequenced(*transaction))? else { return None };
+        let Fact::Sequenced(_, sequence) = self.archived_fact(FactKey::Sequenced(*transaction))? else { return None };
         Some(sequence)
     }
 
     /// Returns the transaction that settled these terms, unless that record has been pruned.
     pub(crate) fn settled_by(&self, terms: &TermsId) -> Option<TransactionId> {
         if let Some(row) = self.settled.get(terms) {
-            return self.remembered_winner(*row).map(|(winner, _)| winner);
+            return self.retained_settler(*row).map(|(winner, _)| winner);
         }
-        let Fact::Settled(_, by, _) = self.archived(FactKey::Settled(*terms))? else { return None };
+        let Fact::Settled(_, by, _) = self.archived_fact(FactKey::Settled(*terms))? else { return None };
         Some(by)
     }
 
     /// Returns the id and log position of the transaction in `row`, if its notes and settled terms are still retained.
-    fn remembered_winner(&self, row: u32) -> Option<(TransactionId, Sequence)> {
-        let name = self.name(row)?;
-        let place = self.transactions.get(&name)?.sequence?;
-        (place >= self.references_from).then_some((name, place))
+    fn retained_settler(&self, row: u32) -> Option<(TransactionId, Sequence)> {
+        let transaction_id = self.transaction_id(row)?;
+        let position = self.transactions.get(&transaction_id)?.sequence?;
+        (position >= self.references_retained_from).then_some((transaction_id, position))
     }
 
     /// Whether terms can settle only once.
@@ -319,7 +319,7 @@ impl ReplayState {
     }
 
     /// Activates this protocol version.
-    pub(crate) const fn raise(&mut self, protocol: Protocol) {
+    pub(crate) const fn activate_protocol(&mut self, protocol: Protocol) {
         self.protocol = protocol;
     }
 
@@ -328,8 +328,8 @@ impl ReplayState {
     pub(crate) fn root_at(&self, size: Sequence) -> Result<Option<Hash>, HistoryMissing> {
         match self.roots.get(&size) {
             Some((root, _)) => Ok(Some(*root)),
-            None if size < self.roots_from => Err(HistoryMissing),
-            None => match self.archived(FactKey::Root(size)) {
+            None if size < self.roots_known_from => Err(HistoryMissing),
+            None => match self.archived_fact(FactKey::Root(size)) {
                 Some(Fact::Root(_, root, _)) => Ok(Some(root)),
                 Some(_) | None => Ok(None),
             },
@@ -342,11 +342,16 @@ impl ReplayState {
 
     /// Starts a batch whose first transaction has the log position `next`.
     pub(crate) const fn begin_batch(&mut self, next: Sequence) {
-        self.batch_begins = next;
+        self.batch_start = next;
     }
 
     /// Returns a snapshot of the retained in-memory state, from which a replay can resume.
-    pub(crate) fn snapshot(&self, frontier: Frontier, log: merkle::MerkleFrontier, kept: ReplayedHistory) -> Snapshot {
+    pub(crate) fn snapshot(
+        &self,
+        frontier: Frontier,
+        log: merkle::MerkleFrontier,
+        retention: ReplayedHistory,
+    ) -> Snapshot {
         let mut snapshot = Snapshot {
             frontier,
             log,
@@ -354,19 +359,19 @@ impl ReplayState {
             spent: Vec::new(),
             sequenced: Vec::new(),
             roots: Vec::new(),
-            kept,
+            kept: retention,
             whole: self.history == HistoryCoverage::Complete,
             protocol: self.protocol,
             settled: Vec::new(),
             policies: self.policies().cloned(),
         };
         snapshot.extend(self.facts());
-        for name in self.names.iter() {
-            let Some(row) = self.transactions.get(name) else { continue };
-            for (index, output) in (0_u16..).zip(self.outputs.range(row.places())) {
-                let origin = Origin { transaction: *name, index };
-                if let RowFate::Unspent(place) = output.fate {
-                    let contract = self.contracts.get(place);
+        for transaction_id in self.transaction_ids.iter() {
+            let Some(row) = self.transactions.get(transaction_id) else { continue };
+            for (index, output) in (0_u16..).zip(self.outputs.range(row.output_indexes())) {
+                let origin = Origin { transaction: *transaction_id, index };
+                if let RowFate::Unspent(slot) = output.fate {
+                    let contract = self.contracts.get(slot);
                     snapshot.live.extend(contract.zip(row.sequence).map(|(contract, at)| (origin, contract, at)));
                 }
             }
@@ -374,22 +379,22 @@ impl ReplayState {
         snapshot
     }
 
-    pub(crate) fn live_contracts(&self) -> impl Iterator<Item = Contract> {
-        let rows = self.names.iter().filter_map(|name| self.transactions.get(name));
-        rows.flat_map(|row| self.outputs.range(row.places())).filter_map(|output| match output.fate {
-            RowFate::Unspent(place) => self.contracts.get(place),
+    pub(crate) fn unspent_contracts(&self) -> impl Iterator<Item = Contract> {
+        let rows = self.transaction_ids.iter().filter_map(|transaction_id| self.transactions.get(transaction_id));
+        rows.flat_map(|row| self.outputs.range(row.output_indexes())).filter_map(|output| match output.fate {
+            RowFate::Unspent(slot) => self.contracts.get(slot),
             RowFate::NotCreated | RowFate::Unknown | RowFate::Spent(_) => None,
         })
     }
 
     /// Returns whether the ledger still reports which transaction spent an output. It does so if the output's creator
     /// is retained, or if the spender is in the current batch.
-    fn is_remembered(&self, creator: &TransactionRow, by: u32) -> bool {
-        creator.sequence.is_none_or(|sequence| sequence >= self.remembered_from)
+    fn is_spend_retained(&self, creator: &TransactionRow, by: u32) -> bool {
+        creator.sequence.is_none_or(|sequence| sequence >= self.retained_from)
             || self
-                .name(by)
-                .and_then(|name| self.transactions.get(&name)?.sequence)
-                .is_some_and(|sequence| sequence >= self.batch_begins)
+                .transaction_id(by)
+                .and_then(|transaction_id| self.transactions.get(&transaction_id)?.sequence)
+                .is_some_and(|sequence| sequence >= self.batch_start)
     }
 
     /// Looks up all touched outputs at once, in tight loops. The lookups miss the CPU caches, and tight loops let the
@@ -403,16 +408,16 @@ impl ReplayState {
                 Some(_) | None => self.creator(&output.origin).copied(),
             };
             last = Some((output.origin.transaction, creator));
-            let place = creator.and_then(|creator| Self::place_of(&creator, output.origin.index));
-            LocatedOutput { creator, place, row: None, resembles: false }
+            let slot = creator.and_then(|creator| Self::output_index(&creator, output.origin.index));
+            LocatedOutput { creator, output_index: slot, row: None, inline_fields_match: false }
         };
         let mut located: Vec<LocatedOutput> = touched.iter().map(locate).collect();
         for located in &mut located {
-            located.row = located.place.and_then(|place| self.outputs.get(place)).copied();
+            located.row = located.output_index.and_then(|slot| self.outputs.get(slot)).copied();
         }
         for (located, output) in located.iter_mut().zip(touched) {
-            if let Some(OutputRow { fate: RowFate::Unspent(place), .. }) = located.row {
-                located.resembles = self.contracts.resembles(place, &output.contract);
+            if let Some(OutputRow { fate: RowFate::Unspent(slot), .. }) = located.row {
+                located.inline_fields_match = self.contracts.inline_fields_match(slot, &output.contract);
             }
         }
         located
@@ -420,13 +425,18 @@ impl ReplayState {
 
     /// Returns the status of a touched output according to the in-memory state. Also verifies the output's id, unless
     /// `ids_are_trusted` is set.
-    pub(crate) fn known(&self, output: &Touched, located: &LocatedOutput, ids_are_trusted: bool) -> OutputStatus {
+    pub(crate) fn output_status(
+        &self,
+        output: &Touched,
+        located: &LocatedOutput,
+        ids_are_trusted: bool,
+    ) -> OutputStatus {
         let creator = located.creator.as_ref();
         let row = located.row.as_ref();
         if let (Some(TransactionRow { sequence: Some(created_at), .. }), Some(row)) = (creator, row)
-            && let RowFate::Unspent(place) = row.fate
-            && located.resembles
-            && self.contracts.names_are(place, &output.contract)
+            && let RowFate::Unspent(slot) = row.fate
+            && located.inline_fields_match
+            && self.contracts.interned_fields_match(slot, &output.contract)
         {
             let fate = Fate::Live { created_at: *created_at };
             return if row.id == output.id { OutputStatus::Fate(fate) } else { OutputStatus::WrongId };
@@ -435,8 +445,8 @@ impl ReplayState {
             return OutputStatus::WrongId;
         }
         match row.map(|row| (row.id, row.fate)) {
-            Some((id, RowFate::Spent(by))) if id == output.id => match (creator, self.name(by)) {
-                (Some(creator), Some(_)) if !self.is_remembered(creator, by) => OutputStatus::Fate(Fate::Absent),
+            Some((id, RowFate::Spent(by))) if id == output.id => match (creator, self.transaction_id(by)) {
+                (Some(creator), Some(_)) if !self.is_spend_retained(creator, by) => OutputStatus::Fate(Fate::Absent),
                 (_, Some(by)) => OutputStatus::Fate(Fate::Spent { by }),
                 (_, None) => OutputStatus::Unknown,
             },
@@ -453,29 +463,29 @@ impl ReplayState {
     }
 
     fn is_since_snapshot(&self, creator: Option<&TransactionRow>) -> bool {
-        creator.and_then(|creator| creator.sequence).is_some_and(|sequence| sequence >= self.roots_from)
+        creator.and_then(|creator| creator.sequence).is_some_and(|sequence| sequence >= self.roots_known_from)
     }
 
     /// The identifier and state of an output. An unknown output is reported as absent.
     pub(crate) fn look_up(&self, origin: &Origin, contract: &Contract) -> (OutputId, Fate) {
         let creator = self.creator(origin).copied();
-        let place = creator.and_then(|creator| Self::place_of(&creator, origin.index));
-        self.id_and_fate(creator, place.and_then(|place| self.outputs.get(place)), origin, contract)
+        let slot = creator.and_then(|creator| Self::output_index(&creator, origin.index));
+        self.id_and_fate(creator, slot.and_then(|slot| self.outputs.get(slot)), origin, contract)
     }
 
     /// Looks up many outputs like [`Self::look_up`], in tight loops so that cache misses overlap; see [`Self::locate`].
     pub(crate) fn look_up_all<'a>(
         &self,
-        named: impl Iterator<Item = (&'a Origin, &'a Contract)>,
+        outputs: impl Iterator<Item = (&'a Origin, &'a Contract)>,
     ) -> Vec<(OutputId, Fate)> {
-        let named: Vec<_> = named.collect();
+        let outputs: Vec<_> = outputs.collect();
         let creators: Vec<Option<TransactionRow>> =
-            named.iter().map(|(origin, _)| self.creator(origin).copied()).collect();
+            outputs.iter().map(|(origin, _)| self.creator(origin).copied()).collect();
         let row = |(creator, (origin, _)): (&Option<TransactionRow>, &(&Origin, &Contract))| {
-            self.outputs.get(Self::place_of(creator.as_ref()?, origin.index)?)
+            self.outputs.get(Self::output_index(creator.as_ref()?, origin.index)?)
         };
-        let rows: Vec<Option<&OutputRow>> = creators.iter().zip(&named).map(row).collect();
-        let found = creators.into_iter().zip(rows).zip(named);
+        let rows: Vec<Option<&OutputRow>> = creators.iter().zip(&outputs).map(row).collect();
+        let found = creators.into_iter().zip(rows).zip(outputs);
         found.map(|((creator, row), (origin, contract))| self.id_and_fate(creator, row, origin, contract)).collect()
     }
 
@@ -487,13 +497,13 @@ impl ReplayState {
         contract: &Contract,
     ) -> (OutputId, Fate) {
         match (creator.and_then(|creator| creator.sequence), row.map(|row| (row.id, row.fate))) {
-            (Some(created_at), Some((id, RowFate::Unspent(place)))) if self.contracts.is(place, contract) => {
+            (Some(created_at), Some((id, RowFate::Unspent(slot)))) if self.contracts.matches(slot, contract) => {
                 (id, Fate::Live { created_at })
             }
             (_, Some((spent, RowFate::Spent(by)))) => {
                 let id = origin.output_id(contract);
-                let remembered = creator.is_some_and(|creator| self.is_remembered(&creator, by));
-                let by = self.name(by).filter(|_| id == spent && remembered);
+                let is_retained = creator.is_some_and(|creator| self.is_spend_retained(&creator, by));
+                let by = self.transaction_id(by).filter(|_| id == spent && is_retained);
                 (id, by.map_or(Fate::Absent, |by| Fate::Spent { by }))
             }
             _ => {
@@ -515,10 +525,10 @@ impl ReplayState {
         for (terms, settled_by) in settled {
             self.settled.extend(self.row_of(settled_by).map(|row| (*terms, row)));
         }
-        let named = |id: &TransactionId, hint: usize| {
-            let is = |place: usize| chunk.entries.get(place).is_some_and(|entry| entry.id() == *id);
-            let found = (hint..chunk.entries.len()).chain(0..hint).find(|place| is(*place));
-            found.and_then(|place| Some((place, *rows.get(place)?)))
+        let find_row = |id: &TransactionId, hint: usize| {
+            let has_id = |slot: usize| chunk.entries.get(slot).is_some_and(|entry| entry.id() == *id);
+            let found = (hint..chunk.entries.len()).chain(0..hint).find(|slot| has_id(*slot));
+            found.and_then(|slot| Some((slot, *rows.get(slot)?)))
         };
         // most outputs that one transaction creates or consumes are listed one after another
         let (mut creator_hint, mut consumer_hint) = (0, 0);
@@ -526,14 +536,14 @@ impl ReplayState {
             if output.before == output.after {
                 continue;
             }
-            let place = located.place.or_else(|| {
-                let (hint, creator) = named(&output.origin.transaction, creator_hint)?;
+            let slot = located.output_index.or_else(|| {
+                let (hint, creator) = find_row(&output.origin.transaction, creator_hint)?;
                 creator_hint = hint;
-                Self::place_of(&creator, output.origin.index)
+                Self::output_index(&creator, output.origin.index)
             });
             let fate = match output.after {
                 Fate::Live { .. } => RowFate::Unspent(self.contracts.insert(&output.contract)),
-                Fate::Spent { by } => match named(&by, consumer_hint) {
+                Fate::Spent { by } => match find_row(&by, consumer_hint) {
                     Some((hint, consumer)) => {
                         consumer_hint = hint;
                         RowFate::Spent(consumer.row)
@@ -542,7 +552,7 @@ impl ReplayState {
                 },
                 Fate::Absent => RowFate::NotCreated,
             };
-            self.change(output, place, fate);
+            self.update_output(output, slot, fate);
         }
     }
 
@@ -568,13 +578,13 @@ impl ReplayState {
         rows
     }
 
-    fn change(&mut self, output: &Touched, place: Option<usize>, fate: RowFate) {
-        let row = place.and_then(|place| self.outputs.get_mut(place));
+    fn update_output(&mut self, output: &Touched, slot: Option<usize>, fate: RowFate) {
+        let row = slot.and_then(|slot| self.outputs.get_mut(slot));
         let before = row.map(|row| std::mem::replace(row, OutputRow { id: output.id, fate }).fate);
-        if let Some(RowFate::Unspent(place)) = before {
-            self.contracts.remove(place);
+        if let Some(RowFate::Unspent(slot)) = before {
+            self.contracts.remove(slot);
         }
-        if let (Some(holdings), Some(held)) = (&mut self.holdings, held(output)) {
+        if let (Some(holdings), Some(held)) = (&mut self.holdings, selectable_position(output)) {
             if output.after.is_live() { holdings.add(held) } else { holdings.remove(&held) }
         }
     }
@@ -585,12 +595,13 @@ impl ReplayState {
             return;
         }
         let mut holdings = PositionIndex::default();
-        for name in self.names.iter() {
-            let Some(creator) = self.transactions.get(name) else { continue };
-            for (index, row) in (0_u16..).zip(self.outputs.range(creator.places())) {
-                let RowFate::Unspent(place) = row.fate else { continue };
-                let origin = Origin { transaction: *name, index };
-                let held = self.contracts.get(place).and_then(|contract| held_in(row.id, origin, &contract));
+        for transaction_id in self.transaction_ids.iter() {
+            let Some(creator) = self.transactions.get(transaction_id) else { continue };
+            for (index, row) in (0_u16..).zip(self.outputs.range(creator.output_indexes())) {
+                let RowFate::Unspent(slot) = row.fate else { continue };
+                let origin = Origin { transaction: *transaction_id, index };
+                let held =
+                    self.contracts.get(slot).and_then(|contract| selectable_position_in(row.id, origin, &contract));
                 held.into_iter().for_each(|held| holdings.add(held));
             }
         }
@@ -604,7 +615,7 @@ impl ReplayState {
 
     /// Returns the number of unspent outputs and the number of transactions in memory.
     pub(crate) fn counts(&self) -> (usize, usize) {
-        (self.contracts.len(), self.names.len())
+        (self.contracts.len(), self.transaction_ids.len())
     }
 }
 
@@ -613,12 +624,12 @@ impl ReplayState {
 pub(crate) struct HistoryMissing;
 
 /// Returns a touched output as a position that commands can select, if it is a positive position.
-pub(crate) fn held(output: &Touched) -> Option<HeldPosition> {
-    held_in(output.id, output.origin, &output.contract)
+pub(crate) fn selectable_position(output: &Touched) -> Option<HeldPosition> {
+    selectable_position_in(output.id, output.origin, &output.contract)
 }
 
 /// Returns the contract as a position that commands can select, if it is a positive position.
-pub(crate) fn held_in(id: OutputId, origin: Origin, contract: &Contract) -> Option<HeldPosition> {
+pub(crate) fn selectable_position_in(id: OutputId, origin: Origin, contract: &Contract) -> Option<HeldPosition> {
     match contract {
         Contract::Position(position) if position.quantity.is_positive() => {
             Some(HeldPosition { id, origin, position: *position })
@@ -639,8 +650,8 @@ impl PositionIndex {
     }
 
     fn remove(&mut self, held: &HeldPosition) {
-        if let Some(of_owner) = self.by_owner.get_mut(&(held.position.owner, held.position.asset)) {
-            of_owner.remove(&held.id);
+        if let Some(positions) = self.by_owner.get_mut(&(held.position.owner, held.position.asset)) {
+            positions.remove(&held.id);
         }
     }
 }
@@ -657,22 +668,22 @@ pub(crate) type HoldingUndo = (HeldPosition, Option<Option<HeldPosition>>);
 
 impl HoldingChanges {
     /// Records that a position was created or consumed. Returns what [`Self::undo`] needs to undo that.
-    pub(crate) fn set(&mut self, held: HeldPosition, live: bool) -> HoldingUndo {
-        let of_owner = self.by_owner.entry((held.position.owner, held.position.asset)).or_default();
-        (held, of_owner.insert(held.id, live.then_some(held)))
+    pub(crate) fn set(&mut self, held: HeldPosition, is_unspent: bool) -> HoldingUndo {
+        let positions = self.by_owner.entry((held.position.owner, held.position.asset)).or_default();
+        (held, positions.insert(held.id, is_unspent.then_some(held)))
     }
 
     /// Undoes a change. Several changes have to be undone in reverse order.
     pub(crate) fn undo(&mut self, (held, before): HoldingUndo) {
-        let of_owner = self.by_owner.entry((held.position.owner, held.position.asset)).or_default();
+        let positions = self.by_owner.entry((held.position.owner, held.position.asset)).or_default();
         match before {
-            Some(before) => of_owner.insert(held.id, before),
-            None => of_owner.remove(&held.id),
+            Some(before) => positions.insert(held.id, before),
+            None => positions.remove(&held.id),
         };
     }
 
     /// Returns the first unspent position of an owner and asset whose id is greater than `after`.
-    pub(crate) fn next(
+    pub(crate) fn next_position(
         &self,
         base: Option<&PositionIndex>,
         owner: &(Party, AssetType),
@@ -682,11 +693,12 @@ impl HoldingChanges {
         let changed = self.by_owner.get(owner);
         let added = changed.and_then(|changed| changed.range(start).find_map(|(_, held)| *held));
         let is_changed = |id: &OutputId| changed.is_some_and(|changed| changed.contains_key(id));
-        let kept = base.and_then(|base| base.by_owner.get(owner));
-        let kept = kept.and_then(|kept| kept.range(start).find(|(id, _)| !is_changed(id)).map(|(_, held)| *held));
-        match (added, kept) {
-            (Some(added), Some(kept)) => Some(if added.id < kept.id { added } else { kept }),
-            (added, kept) => added.or(kept),
+        let unchanged = base.and_then(|base| base.by_owner.get(owner));
+        let unchanged = unchanged
+            .and_then(|unchanged| unchanged.range(start).find(|(id, _)| !is_changed(id)).map(|(_, held)| *held));
+        match (added, unchanged) {
+            (Some(added), Some(unchanged)) => Some(if added.id < unchanged.id { added } else { unchanged }),
+            (added, unchanged) => added.or(unchanged),
         }
     }
 }

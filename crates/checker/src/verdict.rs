@@ -143,8 +143,8 @@ pub struct Counterexample {
 const UNAUTHORIZED_PREFIX: &str = "the transaction has a log position, but is not authorised: ";
 
 impl Counterexample {
-    pub(crate) fn unauthorized(why: &str) -> Self {
-        Self::new(Invariant::Admission, format!("{UNAUTHORIZED_PREFIX}{why}"))
+    pub(crate) fn unauthorized(reason: &str) -> Self {
+        Self::new(Invariant::Admission, format!("{UNAUTHORIZED_PREFIX}{reason}"))
     }
 
     /// Whether the replay found that a transaction does not satisfy a signing policy.
@@ -156,8 +156,8 @@ impl Counterexample {
 
     /// A counterexample that names no transaction or output yet.
     #[must_use]
-    pub fn new(invariant: Invariant, words: impl Into<String>) -> Self {
-        Self { invariant, transactions: Vec::new(), input: None, output: None, words: words.into() }
+    pub fn new(invariant: Invariant, description: impl Into<String>) -> Self {
+        Self { invariant, transactions: Vec::new(), input: None, output: None, words: description.into() }
     }
 
     /// Adds a transaction to the counterexample, unless it is already listed.

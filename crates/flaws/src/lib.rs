@@ -392,7 +392,7 @@ mod planted {
     /// Returns whether the bug is injected in the current thread.
     #[inline]
     #[must_use]
-    pub const fn is_planted(_flaw: Flaw) -> bool {
+    pub const fn is_injected(_flaw: Flaw) -> bool {
         false
     }
 
@@ -439,7 +439,7 @@ mod planted {
 
     /// Returns whether the bug is injected in the current thread.
     #[must_use]
-    pub fn is_planted(flaw: Flaw) -> bool {
+    pub fn is_injected(flaw: Flaw) -> bool {
         PLANTED.get() == Some(flaw)
     }
 

@@ -7,7 +7,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use crate::outcomes::HeadView;
-use crate::{canonical, texts};
+use crate::{canonical_hex, to_strings};
 
 /// A set of keys and the number of signatures required.
 #[derive(Debug, Serialize, ToSchema)]
@@ -19,7 +19,7 @@ pub struct QuorumView {
 
 impl From<&Quorum> for QuorumView {
     fn from(quorum: &Quorum) -> Self {
-        Self { required: quorum.required, keys: texts(&quorum.keys) }
+        Self { required: quorum.required, keys: to_strings(&quorum.keys) }
     }
 }
 
@@ -130,12 +130,12 @@ impl From<&SignedChange> for SignedChangeView {
             hash: change.hash().to_string(),
             epoch: change.epoch,
             prepared_at_ms: change.prepared_at.unix_millis(),
-            effects: effects(change),
+            effects: describe_effects(change),
             before: (&change.before).into(),
             after: (&change.after).into(),
             restored_head: change.restored.map(|restored| (&restored.head).into()),
-            signers: texts(signed.signatures.keys()),
-            canonical: canonical(signed),
+            signers: to_strings(signed.signatures.keys()),
+            canonical: canonical_hex(signed),
         }
     }
 }
@@ -163,25 +163,28 @@ pub struct SubmittedChangeView {
 /// Describes each effect of a change with a phrase such as `adds validator KEY`. Change files contain these phrases, so
 /// changing the wording requires a new version of the file format.
 #[must_use]
-pub fn effects(change: &GovernedChange) -> Vec<String> {
+pub fn describe_effects(change: &GovernedChange) -> Vec<String> {
     let GovernedChange { before, after, restored, .. } = change;
     let mut effects = Vec::new();
     if let Some(restored) = restored {
         let head = &restored.head;
         effects.push(format!("approves a restore to batch {}, with {} transactions", head.batch, head.size));
     }
-    effects.extend(quorum_effects("governor", "signatures of governors", &before.governors, &after.governors));
-    for (verb, one, other) in [("removes", before, after), ("admits", after, before)] {
-        let only = one.voters.iter().filter(|(node, key)| other.voters.get(node) != Some(key));
-        effects.extend(only.map(|(node, key)| format!("{verb} node {node} with key {key}")));
+    effects.extend(describe_quorum_changes("governor", "signatures of governors", &before.governors, &after.governors));
+    for (verb, settings, other) in [("removes", before, after), ("admits", after, before)] {
+        let differing_voters = settings.voters.iter().filter(|(node, key)| other.voters.get(node) != Some(key));
+        effects.extend(differing_voters.map(|(node, key)| format!("{verb} node {node} with key {key}")));
     }
-    effects.extend(quorum_effects("validator", "certificates", &before.validators, &after.validators));
-    effects.extend(quorum_effects("prover", "provers that agree", &before.provers, &after.provers));
-    for (what, old, new) in [
+    effects.extend(describe_quorum_changes("validator", "certificates", &before.validators, &after.validators));
+    effects.extend(describe_quorum_changes("prover", "provers that agree", &before.provers, &after.provers));
+    for (setting, old, new) in [
         ("keeps history", before.keep_history_ms, after.keep_history_ms),
         ("remembers references", before.keep_references_ms, after.keep_references_ms),
     ] {
-        effects.extend((old != new).then(|| format!("{what} for {} instead of for {}", period(new), period(old))));
+        effects.extend(
+            (old != new)
+                .then(|| format!("{setting} for {} instead of for {}", format_retention(new), format_retention(old))),
+        );
     }
     if before.prunes_unattested != after.prunes_unattested {
         effects.push(format!(
@@ -195,7 +198,7 @@ pub fn effects(change: &GovernedChange) -> Vec<String> {
             if after.waits_for_archive { "denies" } else { "allows" }
         ));
     }
-    let gaps = after.acknowledged_gaps.without(&before.acknowledged_gaps);
+    let gaps = after.acknowledged_gaps.difference(&before.acknowledged_gaps);
     effects.extend((!gaps.is_empty()).then(|| format!("acknowledges {gaps} as unproved")));
     effects.extend((after.is_private && !before.is_private).then(|| "makes the ledger private".to_owned()));
     effects.extend((before.protocol != after.protocol).then(|| format!("activates protocol {}", after.protocol)));
@@ -205,29 +208,29 @@ pub fn effects(change: &GovernedChange) -> Vec<String> {
     effects
 }
 
-fn quorum_effects(role: &str, counted: &str, before: &Quorum, after: &Quorum) -> Vec<String> {
-    let named = |verb: &'static str| move |key: &Party| format!("{verb} {role} {key}");
-    let removed = before.keys.difference(&after.keys).map(named("removes"));
-    let added = after.keys.difference(&before.keys).map(named("adds"));
+fn describe_quorum_changes(role: &str, counted_items: &str, before: &Quorum, after: &Quorum) -> Vec<String> {
+    let describe = |verb: &'static str| move |key: &Party| format!("{verb} {role} {key}");
+    let removed = before.keys.difference(&after.keys).map(describe("removes"));
+    let added = after.keys.difference(&before.keys).map(describe("adds"));
     let required = (before.required != after.required)
-        .then(|| format!("sets the required {counted} from {} to {}", before.required, after.required));
+        .then(|| format!("sets the required {counted_items} from {} to {}", before.required, after.required));
     removed.chain(added).chain(required).collect()
 }
 
 /// Formats a retention period without rounding, for use after the word "for": `400 days`, `1 day 12 hours` or `ever`.
 #[must_use]
-pub fn period(keep_ms: Option<u64>) -> String {
+pub fn format_retention(retention_ms: Option<u64>) -> String {
     const UNITS: [(&str, u64); 5] =
         [("day", 86_400_000), ("hour", 3_600_000), ("minute", 60_000), ("second", 1_000), ("millisecond", 1)];
-    let Some(mut rest) = keep_ms else { return "ever".to_owned() };
+    let Some(mut remaining_ms) = retention_ms else { return "ever".to_owned() };
     let mut parts = Vec::new();
     for (unit, length_ms) in UNITS {
-        match rest / length_ms {
+        match remaining_ms / length_ms {
             0 => {}
             1 => parts.push(format!("1 {unit}")),
             count => parts.push(format!("{count} {unit}s")),
         }
-        rest %= length_ms;
+        remaining_ms %= length_ms;
     }
     if parts.is_empty() { "0 seconds".to_owned() } else { parts.join(" ") }
 }

@@ -30,20 +30,20 @@ pub use rest::{effect_name as effect, family_name as family, retry_name as retry
 ///
 /// # Panics
 /// If the view has a map whose keys are not strings.
-pub fn value(view: impl Serialize) -> Value {
+pub fn to_value(view: impl Serialize) -> Value {
     serde_json::to_value(view).expect("views have only strings as keys")
 }
 
 /// A value's canonical bytes in hexadecimal.
-fn canonical<T: BorshSerialize>(value: &T) -> String {
+fn canonical_hex<T: BorshSerialize>(value: &T) -> String {
     hex::encode(canonical_bytes(value))
 }
 
-fn texts<T: ToString>(values: impl IntoIterator<Item = T>) -> Vec<String> {
+fn to_strings<T: ToString>(values: impl IntoIterator<Item = T>) -> Vec<String> {
     values.into_iter().map(|value| value.to_string()).collect()
 }
 
-fn views<'a, T, V: From<&'a T>>(values: &'a [T]) -> Vec<V> {
+fn to_views<'a, T, V: From<&'a T>>(values: &'a [T]) -> Vec<V> {
     values.iter().map(V::from).collect()
 }
 
@@ -52,7 +52,7 @@ macro_rules! to_json {
         $(#[$meta])*
         #[must_use]
         pub fn $name(source: &$type) -> Value {
-            value(<$view>::from(source))
+            to_value(<$view>::from(source))
         }
     )+};
 }
@@ -87,19 +87,19 @@ to_json! {
 /// Converts a proposal (terms and their allocations) to JSON. Expiry is evaluated at `log_time`.
 #[must_use]
 pub fn proposal(proposal: &Proposal, log_time: LogTime) -> Value {
-    value(outputs::ProposalView::at(proposal, log_time))
+    to_value(outputs::ProposalView::new(proposal, log_time))
 }
 
 /// Converts a receipt to JSON, including the encoded transaction and its events and references.
 #[must_use]
-pub fn receipt_with(receipt: &Receipt, transaction: Option<&[u8]>) -> Value {
-    value(receipts::ReceiptView::from(receipt).with(receipt, transaction))
+pub fn receipt_with_transaction(receipt: &Receipt, transaction: Option<&[u8]>) -> Value {
+    to_value(receipts::ReceiptView::from(receipt).with_transaction(receipt, transaction))
 }
 
 /// Converts an attestation and its sequence number to JSON.
 #[must_use]
 pub fn attestation(number: u64, attestation: &Attestation) -> Value {
-    value(proofs::AttestationView::numbered(number, attestation))
+    to_value(proofs::AttestationView::new(number, attestation))
 }
 
 /// The name of a verdict.

@@ -8,7 +8,7 @@ use utoipa::ToSchema;
 
 use crate::outcomes::HeadView;
 use crate::proofs::ProofStatusView;
-use crate::views;
+use crate::to_views;
 
 /// A node of the cluster.
 #[derive(Debug, Serialize, ToSchema)]
@@ -28,8 +28,8 @@ impl From<&wire::Member> for MemberView {
             node: member.node,
             address: member.address.clone(),
             voter: member.voter,
-            key: unless_empty(hex::encode(&member.key)),
-            http_address: unless_empty(member.http_address.clone()),
+            key: non_empty(hex::encode(&member.key)),
+            http_address: non_empty(member.http_address.clone()),
         }
     }
 }
@@ -52,7 +52,7 @@ impl From<&wire::ValidatorStatus> for ValidatorView {
             state: validator.state.clone(),
             in_flight: validator.in_flight,
             bundles: validator.bundles,
-            key: unless_empty(hex::encode(&validator.key)),
+            key: non_empty(hex::encode(&validator.key)),
         }
     }
 }
@@ -73,7 +73,7 @@ impl From<&wire::ValidatorSetInfo> for ValidatorSetView {
             epoch: set.epoch,
             required: set.required,
             keys: set.keys.iter().map(hex::encode).collect(),
-            known: views(&set.known),
+            known: to_views(&set.known),
         }
     }
 }
@@ -149,12 +149,12 @@ impl From<&wire::ClusterInfo> for ClusterView {
             software_version: cluster.software_version.clone(),
             node: cluster.node,
             log_time_ms: cluster.log_time_ms,
-            leader: unless_zero(cluster.leader),
-            members: views(&cluster.members),
+            leader: non_zero(cluster.leader),
+            members: to_views(&cluster.members),
             validators: cluster.validators.as_ref().map(Into::into),
             limits: (&cluster.limits.unwrap_or_default()).into(),
             private: cluster.is_private,
-            incarnation: unless_empty(hex::encode(&cluster.incarnation)),
+            incarnation: non_empty(hex::encode(&cluster.incarnation)),
         }
     }
 }
@@ -251,12 +251,12 @@ impl From<&wire::IntegrityStatus> for IntegrityView {
             findings: status.findings.clone(),
             incidents: status.incidents,
             repairs: status.repairs,
-            last_finding: unless_empty(status.last_finding.clone()),
+            last_finding: non_empty(status.last_finding.clone()),
             repairing: status.is_repairing,
             last_scrub_age_ms: status.last_pass_age_ms,
             scrubbed_bytes: status.scrubbed_bytes,
             scrub_total_bytes: status.total_bytes,
-            scrub_error: unless_empty(status.scrub_error.clone()),
+            scrub_error: non_empty(status.scrub_error.clone()),
         }
     }
 }
@@ -291,16 +291,16 @@ impl From<&wire::NodeStatus> for NodeStatusView {
                 true => status.keep_history_ms,
                 false => status.keep_references_ms,
             },
-            references_forgotten_before_batch: status.forgotten_references.map(|forgotten| forgotten.before_batch),
-            references_forgotten_until_ms: status.forgotten_references.map(|forgotten| forgotten.until_ms),
+            references_forgotten_before_batch: status.forgotten_references.map(|pruned| pruned.before_batch),
+            references_forgotten_until_ms: status.forgotten_references.map(|pruned| pruned.until_ms),
             protocol: status.protocol,
             protocol_newest: status.protocol_newest,
             private: status.is_private,
             restore_held: status.restore_hold.as_ref().is_some_and(|hold| hold.is_closed),
             blocked_parties: status.restore_hold.iter().flat_map(|hold| &hold.blocked).map(hex::encode).collect(),
             software_version: status.software_version.clone(),
-            incarnation: unless_empty(hex::encode(&status.incarnation)),
-            incarnation_first_batch: unless_zero(status.incarnation_first_batch),
+            incarnation: non_empty(hex::encode(&status.incarnation)),
+            incarnation_first_batch: non_zero(status.incarnation_first_batch),
             warnings: status.warnings.clone(),
             round_trips: status
                 .round_trips
@@ -308,9 +308,9 @@ impl From<&wire::NodeStatus> for NodeStatusView {
                 .map(|it| RoundTripView { node: it.node, micros: it.micros })
                 .collect(),
             integrity: status.integrity.as_ref().map(Into::into),
-            leader: unless_zero(status.leader),
+            leader: non_zero(status.leader),
             head: canonical::<Head>("head", &status.head).ok().as_ref().map(Into::into),
-            members: views(&status.members),
+            members: to_views(&status.members),
             validators: status.validators.as_ref().map(Into::into),
             proofs: status
                 .proofs
@@ -322,10 +322,10 @@ impl From<&wire::NodeStatus> for NodeStatusView {
 }
 
 /// Converts 0, which means "absent" on the wire, to `None`. Node ids start at 1.
-fn unless_zero(number: u64) -> Option<u64> {
+fn non_zero(number: u64) -> Option<u64> {
     (number != 0).then_some(number)
 }
 
-fn unless_empty(text: String) -> Option<String> {
+fn non_empty(text: String) -> Option<String> {
     (!text.is_empty()).then_some(text)
 }

@@ -12,7 +12,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use crate::policies::{AuthorizationView, PolicyChangeView};
-use crate::{canonical, texts, views};
+use crate::{canonical_hex, to_strings, to_views};
 
 /// A commitment to the ledger's state after a batch.
 #[derive(Debug, Serialize, ToSchema)]
@@ -72,7 +72,7 @@ pub struct SignedHeadView {
 
 impl From<&SignedHead> for SignedHeadView {
     fn from(signed: &SignedHead) -> Self {
-        Self { head: (&signed.head).into(), signatures: views(&signed.signatures), canonical: canonical(signed) }
+        Self { head: (&signed.head).into(), signatures: to_views(&signed.signatures), canonical: canonical_hex(signed) }
     }
 }
 
@@ -120,7 +120,7 @@ pub struct RecordView {
 impl From<&OutcomeRecord> for RecordView {
     fn from(record: &OutcomeRecord) -> Self {
         let (outcome, chosen, reason) = match &record.outcome {
-            RecordedOutcome::Committed { chosen } => ("committed", texts(chosen), None),
+            RecordedOutcome::Committed { chosen } => ("committed", to_strings(chosen), None),
             RecordedOutcome::Rejected(reason) => ("rejected", Vec::new(), Some(reason.into())),
         };
         Self {
@@ -158,8 +158,9 @@ pub struct TransactionView {
 impl From<&TransactionStatus> for TransactionView {
     fn from(status: &TransactionStatus) -> Self {
         let received = status.body.as_deref().and_then(|bytes| ReceivedTransaction::decode(bytes).ok());
-        let extended = received.filter(ReceivedTransaction::uses_policies);
-        let signers = extended.iter().flat_map(|it| it.transaction().body.signers.iter().zip(it.authorizations()));
+        let policy_transaction = received.filter(ReceivedTransaction::uses_policies);
+        let signers =
+            policy_transaction.iter().flat_map(|it| it.transaction().body.signers.iter().zip(it.authorizations()));
         Self {
             head: (&status.head).into(),
             record: status.sequenced.as_ref().map(|(record, _)| record.into()),
@@ -169,7 +170,7 @@ impl From<&TransactionStatus> for TransactionView {
             authorizations: signers
                 .map(|(party, authorization)| AuthorizationView::new(party, &authorization))
                 .collect(),
-            policy_change: extended.as_ref().and_then(ReceivedTransaction::policy_change).map(Into::into),
+            policy_change: policy_transaction.as_ref().and_then(ReceivedTransaction::policy_change).map(Into::into),
         }
     }
 }
@@ -201,20 +202,20 @@ pub struct OutcomeView {
 }
 
 impl From<&Answer> for OutcomeView {
-    fn from(answer: &Answer) -> Self {
-        let named = Self { transaction: answer.transaction.to_string(), ..Self::default() };
-        match &answer.decision {
+    fn from(response: &Answer) -> Self {
+        let base = Self { transaction: response.transaction.to_string(), ..Self::default() };
+        match &response.decision {
             Decision::Sequenced { record, batch } => {
                 let RecordView { sequence, stamp, log_time_ms, outcome, chosen, reason, .. } = record.into();
                 let [batch, sequence, stamp, log_time_ms] = [*batch, sequence, stamp, log_time_ms].map(Some);
-                Self { result: outcome, outcome, batch, sequence, stamp, log_time_ms, chosen, reason, ..named }
+                Self { result: outcome, outcome, batch, sequence, stamp, log_time_ms, chosen, reason, ..base }
             }
             Decision::Rejected(reason) => {
-                Self { result: "rejected", outcome: "refused", reason: Some(reason.into()), ..named }
+                Self { result: "rejected", outcome: "refused", reason: Some(reason.into()), ..base }
             }
-            Decision::Unknown(why) => {
-                let problem = Some((&why.clone().with_unknown_outcome()).into());
-                Self { result: "unknown", outcome: "unknown", problem, ..named }
+            Decision::Unknown(cause) => {
+                let problem = Some((&cause.clone().with_unknown_outcome()).into());
+                Self { result: "unknown", outcome: "unknown", problem, ..base }
             }
         }
     }
@@ -236,7 +237,7 @@ impl From<&SubmissionResult> for SubmissionView {
     fn from(result: &SubmissionResult) -> Self {
         Self {
             tag: result.tag,
-            outcomes: result.answers.as_deref().ok().map(views),
+            outcomes: result.answers.as_deref().ok().map(to_views),
             refused: result.answers.as_ref().err().map(Into::into),
         }
     }

@@ -7,7 +7,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use crate::outcomes::{HeadView, RecordView};
-use crate::views;
+use crate::to_views;
 
 /// The content of an output.
 #[derive(Debug, Serialize, ToSchema)]
@@ -38,22 +38,22 @@ pub struct ContractView {
 
 impl From<&Contract> for ContractView {
     fn from(contract: &Contract) -> Self {
-        let (kind, locked) = match contract {
+        let (kind, allocation) = match contract {
             Contract::Position(_) => ("position", None),
             Contract::Grant(_) => ("grant", None),
-            Contract::Allocation(locked) => ("allocation", Some(locked)),
+            Contract::Allocation(allocation) => ("allocation", Some(allocation)),
         };
         Self {
             kind,
             symbol: contract.asset().symbol.to_string(),
             issuer: contract.asset().issuer.to_string(),
-            owner: locked.is_none().then(|| contract.holder().to_string()),
+            owner: allocation.is_none().then(|| contract.holder().to_string()),
             quantity: contract.value().map(|(_, quantity)| quantity.to_string()),
-            terms: locked.map(|locked| locked.terms.to_string()),
-            leg: locked.map(|locked| locked.leg),
-            payer: locked.map(|locked| locked.payer.to_string()),
-            return_to: locked.map(|locked| locked.return_to.to_string()),
-            expires_at_ms: locked.map(|locked| locked.expires_at.unix_millis()),
+            terms: allocation.map(|allocation| allocation.terms.to_string()),
+            leg: allocation.map(|allocation| allocation.leg),
+            payer: allocation.map(|allocation| allocation.payer.to_string()),
+            return_to: allocation.map(|allocation| allocation.return_to.to_string()),
+            expires_at_ms: allocation.map(|allocation| allocation.expires_at.unix_millis()),
         }
     }
 }
@@ -93,7 +93,7 @@ pub struct HoldingsView {
 
 impl From<&Holdings> for HoldingsView {
     fn from(page: &Holdings) -> Self {
-        Self { outputs: views(&page.outputs), head: (&page.head).into(), next: page.next.as_ref().map(hex::encode) }
+        Self { outputs: to_views(&page.outputs), head: (&page.head).into(), next: page.next.as_ref().map(hex::encode) }
     }
 }
 
@@ -134,7 +134,7 @@ pub struct TermsView {
 
 impl From<&Terms> for TermsView {
     fn from(terms: &Terms) -> Self {
-        Self { id: terms.id().to_string(), nonce: Some(terms.nonce.to_string()), legs: Some(views(&terms.legs)) }
+        Self { id: terms.id().to_string(), nonce: Some(terms.nonce.to_string()), legs: Some(to_views(&terms.legs)) }
     }
 }
 
@@ -150,10 +150,10 @@ pub struct ProposalView {
 impl ProposalView {
     /// Creates the view of a proposal, evaluating its expiry at `log_time`.
     #[must_use]
-    pub fn at(proposal: &Proposal, log_time: LogTime) -> Self {
+    pub fn new(proposal: &Proposal, log_time: LogTime) -> Self {
         Self {
             terms: (&proposal.terms).into(),
-            allocations: views(&proposal.allocations),
+            allocations: to_views(&proposal.allocations),
             expired: proposal.has_expired(log_time),
         }
     }
@@ -172,9 +172,9 @@ pub struct ProposalsView {
 impl ProposalsView {
     /// Creates the view of a page of proposals, evaluating their expiry at `log_time`.
     #[must_use]
-    pub fn at(page: &Proposals, log_time: LogTime) -> Self {
+    pub fn new(page: &Proposals, log_time: LogTime) -> Self {
         Self {
-            proposals: page.proposals.iter().map(|open| ProposalView::at(open, log_time)).collect(),
+            proposals: page.proposals.iter().map(|proposal| ProposalView::new(proposal, log_time)).collect(),
             head: (&page.head).into(),
             next: page.next.map(|next| next.to_string()),
         }
@@ -201,18 +201,18 @@ impl TermsStatusView {
     /// Creates the view of the status of the terms `id` at `log_time`. `proposal` supplies the legs if the terms are
     /// open or settled.
     #[must_use]
-    pub fn at(id: &TermsId, found: &Proposals, known: Option<&Proposal>, log_time: LogTime) -> Self {
-        let (status, ended_by) = found.terms_status(log_time).parts();
+    pub fn new(id: &TermsId, proposals: &Proposals, proposal: Option<&Proposal>, log_time: LogTime) -> Self {
+        let (status, ended_by) = proposals.terms_status(log_time).parts();
         Self {
             status,
-            terms: known.map_or_else(
+            terms: proposal.map_or_else(
                 || TermsView { id: id.to_string(), nonce: None, legs: None },
-                |known| (&known.terms).into(),
+                |proposal| (&proposal.terms).into(),
             ),
-            allocations: known.map(|known| views(&known.allocations)),
-            expired: known.map(|known| known.has_expired(log_time)),
+            allocations: proposal.map(|proposal| to_views(&proposal.allocations)),
+            expired: proposal.map(|proposal| proposal.has_expired(log_time)),
             ended_by: ended_by.map(|transaction| transaction.to_string()),
-            settled_by: found.settled_by.map(|transaction| transaction.to_string()),
+            settled_by: proposals.settled_by.map(|transaction| transaction.to_string()),
         }
     }
 }
@@ -251,8 +251,8 @@ impl From<&SettlementEvent> for EventView {
             sequence: event.sequence.get(),
             kind: event.kind.name(),
             terms: event.terms.map(|terms| terms.to_string()),
-            legs: views(&event.legs),
-            references: views(&event.references),
+            legs: to_views(&event.legs),
+            references: to_views(&event.references),
         }
     }
 }
@@ -273,7 +273,7 @@ pub struct AssetDescriptionView {
 impl AssetDescriptionView {
     /// Creates the view of an asset's description, or returns `None` if the asset has no description.
     #[must_use]
-    pub fn of(status: &AssetStatus) -> Option<Self> {
+    pub fn from_status(status: &AssetStatus) -> Option<Self> {
         let is_known = status.undescribed_use != UndescribedUse::Unknown;
         status.description.as_ref().map(|description| Self {
             symbol: description.asset.symbol.to_string(),
@@ -320,11 +320,15 @@ impl UpdateView {
         Self {
             batch: update.head.batch,
             head: (&update.head).into(),
-            created: views(&update.created),
-            consumed: views(&update.consumed),
-            records: views(&update.records),
-            proposals: update.proposals.iter().map(|made| ProposalView::at(made, update.head.log_time)).collect(),
-            referenced: views(events),
+            created: to_views(&update.created),
+            consumed: to_views(&update.consumed),
+            records: to_views(&update.records),
+            proposals: update
+                .proposals
+                .iter()
+                .map(|proposal| ProposalView::new(proposal, update.head.log_time))
+                .collect(),
+            referenced: to_views(events),
         }
     }
 }

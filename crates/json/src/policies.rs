@@ -8,7 +8,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use crate::outcomes::HeadView;
-use crate::{canonical, texts, views};
+use crate::{canonical_hex, to_strings, to_views};
 
 /// A set of keys, of which `threshold` must sign.
 #[derive(Debug, Serialize, ToSchema)]
@@ -21,7 +21,7 @@ pub struct KeyQuorumView {
 
 impl From<&Quorum> for KeyQuorumView {
     fn from(quorum: &Quorum) -> Self {
-        Self { threshold: quorum.threshold, keys: texts(&quorum.keys) }
+        Self { threshold: quorum.threshold, keys: to_strings(&quorum.keys) }
     }
 }
 
@@ -44,7 +44,7 @@ impl From<&Policy> for PolicyView {
         Self {
             spend: (&policy.spend).into(),
             admin: (&policy.admin).into(),
-            readers: texts(&policy.readers),
+            readers: to_strings(&policy.readers),
             recovery: policy.recovery.as_ref().map(|recovery| (&recovery.quorum).into()),
             recovery_delay_ms: policy.recovery.as_ref().map(|recovery| recovery.delay_ms),
         }
@@ -143,8 +143,8 @@ impl From<&SignedPolicyChange> for PolicyChangeView {
             previous: change.previous.map(|id| id.to_string()),
             attempt,
             policy: change.action.policy().map(Into::into),
-            keys: texts(signed.signatures.keys()),
-            canonical: canonical(signed),
+            keys: to_strings(signed.signatures.keys()),
+            canonical: canonical_hex(signed),
         }
     }
 }
@@ -187,7 +187,7 @@ impl PolicyChangesView {
     /// Creates a page of policy changes from `records`.
     #[must_use]
     pub fn new(records: &[PolicyRecord], has_more: bool) -> Self {
-        Self { changes: views(records), next: records.last().filter(|_| has_more).map(|last| last.state.revision) }
+        Self { changes: to_views(records), next: records.last().filter(|_| has_more).map(|last| last.state.revision) }
     }
 }
 
@@ -205,8 +205,8 @@ pub struct AuthorizationView {
 impl AuthorizationView {
     pub(crate) fn new(party: &Party, authorization: &Authorization) -> Self {
         let (policy_id, keys) = match authorization {
-            Authorization::FoundingKey(_) => (None, texts([PublicKey::from(*party)])),
-            Authorization::Policy { id, signatures } => (Some(id.to_string()), texts(signatures.keys())),
+            Authorization::FoundingKey(_) => (None, to_strings([PublicKey::from(*party)])),
+            Authorization::Policy { id, signatures } => (Some(id.to_string()), to_strings(signatures.keys())),
         };
         Self { party: party.to_string(), policy_id, keys }
     }

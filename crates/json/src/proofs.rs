@@ -8,7 +8,7 @@ use proto::convert::{ProofStatus, ProverStatus};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use crate::{canonical, texts, verdict_name, views};
+use crate::{canonical_hex, to_strings, to_views, verdict_name};
 
 /// The ledger's state before or after a range of batches.
 #[derive(Debug, Serialize, ToSchema)]
@@ -115,7 +115,7 @@ pub struct AttestationView {
 impl AttestationView {
     /// Creates the view of an attestation with the given sequence number.
     #[must_use]
-    pub fn numbered(number: u64, attestation: &Attestation) -> Self {
+    pub fn new(number: u64, attestation: &Attestation) -> Self {
         let Attestation { findings, prover, .. } = attestation;
         Self {
             number,
@@ -129,11 +129,11 @@ impl AttestationView {
             last_batch: findings.statement.last_batch,
             before: (&findings.statement.before).into(),
             after: (&findings.statement.after).into(),
-            evidence: texts(&findings.statement.evidence),
+            evidence: to_strings(&findings.statement.evidence),
             versions: (&findings.versions).into(),
             patterns: findings.patterns.len(),
             statistics: (&findings.statistics).into(),
-            canonical: canonical(attestation),
+            canonical: canonical_hex(attestation),
         }
     }
 }
@@ -197,7 +197,7 @@ impl From<&ProverStatus> for ProverView {
             last_batch: prover.last_batch,
             proved_batches: prover.proved,
             inconclusive_batches: prover.inconclusive,
-            alarm: prover.alarm.clone().map(|(batch, words)| AlarmView { batch, words }),
+            alarm: prover.alarm.clone().map(|(batch, message)| AlarmView { batch, words: message }),
         }
     }
 }
@@ -240,7 +240,7 @@ impl ProofStatusView {
             attestations: status.attestations,
             attested_batch: status.attested_batch,
             required: status.required,
-            provers: views(&status.provers),
+            provers: to_views(&status.provers),
         }
     }
 }

@@ -9,7 +9,7 @@ use utoipa::ToSchema;
 
 use crate::outcomes::{RecordView, SignedHeadView};
 use crate::outputs::EventView;
-use crate::{canonical, texts, views};
+use crate::{canonical_hex, to_strings, to_views};
 
 /// The proof of an outcome, for `seriatim verify receipt`.
 #[derive(Debug, Serialize, ToSchema)]
@@ -37,9 +37,9 @@ impl From<&Receipt> for ReceiptView {
     fn from(receipt: &Receipt) -> Self {
         Self {
             record: (&receipt.record).into(),
-            inclusion: texts(&receipt.inclusion),
+            inclusion: to_strings(&receipt.inclusion),
             signed_head: (&receipt.head).into(),
-            canonical: canonical(receipt),
+            canonical: canonical_hex(receipt),
             transaction_canonical: None,
             events: Vec::new(),
             descriptions: None,
@@ -51,21 +51,25 @@ impl From<&Receipt> for ReceiptView {
 impl ReceiptView {
     /// Adds the descriptions of the transaction's assets.
     #[must_use]
-    pub fn describing(self, descriptions: &[SignedDescription]) -> Self {
-        Self { descriptions: (!descriptions.is_empty()).then(|| canonical(&descriptions)), ..self }
+    pub fn with_descriptions(self, descriptions: &[SignedDescription]) -> Self {
+        Self { descriptions: (!descriptions.is_empty()).then(|| canonical_hex(&descriptions)), ..self }
     }
 
     /// Adds the signing policies of the transaction's signers.
     #[must_use]
     pub fn with_policies(self, policies: &[SignedPolicyStatement]) -> Self {
-        Self { policies: (!policies.is_empty()).then(|| canonical(&policies)), ..self }
+        Self { policies: (!policies.is_empty()).then(|| canonical_hex(&policies)), ..self }
     }
 
     /// Adds the canonical bytes of the receipt's transaction.
     #[must_use]
-    pub fn with(self, receipt: &Receipt, transaction: Option<&[u8]>) -> Self {
+    pub fn with_transaction(self, receipt: &Receipt, transaction: Option<&[u8]>) -> Self {
         let received = transaction.and_then(|bytes| ReceivedTransaction::decode(bytes).ok());
         let events = received.map(|received| receipt.record.events(&received));
-        Self { transaction_canonical: transaction.map(hex::encode), events: views(&events.unwrap_or_default()), ..self }
+        Self {
+            transaction_canonical: transaction.map(hex::encode),
+            events: to_views(&events.unwrap_or_default()),
+            ..self
+        }
     }
 }

@@ -24,11 +24,12 @@ struct CallState {
 impl CallState {
     /// Returns whether a new call may start. While the token is unresponsive, most calls fail immediately. An
     /// occasional retry is allowed, because a call on a lost connection may never return.
-    fn admits(&self, now: Instant) -> bool {
-        let is_silent = self.deadlines.iter().any(|deadline| self.last_response < Some(*deadline) && *deadline <= now);
+    fn allows_call(&self, now: Instant) -> bool {
+        let is_unresponsive =
+            self.deadlines.iter().any(|deadline| self.last_response < Some(*deadline) && *deadline <= now);
         let pause: Duration = self.deadlines.iter().map(|_| RETRY_PAUSE).sum();
-        let is_due = self.deadlines.iter().all(|deadline| *deadline + pause <= now);
-        self.deadlines.len() < THREADS_MAX && (!is_silent || is_due)
+        let is_retry_due = self.deadlines.iter().all(|deadline| *deadline + pause <= now);
+        self.deadlines.len() < THREADS_MAX && (!is_unresponsive || is_retry_due)
     }
 }
 
@@ -41,7 +42,7 @@ impl CallRunner {
         deliver: impl FnOnce(T) + Send + 'static,
     ) -> Result<(), Fault> {
         let (mut state, shared, now) = (lock(&self.0), Arc::clone(&self.0), Instant::now());
-        if !state.admits(now) {
+        if !state.allows_call(now) {
             return Err(Fault::Unresponsive);
         }
         let run = move || {
@@ -79,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_silent_token_is_retried_with_a_bounded_number_of_threads() {
+    fn an_unresponsive_token_is_retried_with_a_bounded_number_of_threads() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         for (deadlines, last_response, now, is_admitted) in [
@@ -95,7 +96,7 @@ mod tests {
                 deadlines: deadlines.into_iter().map(at).collect(),
                 last_response: Some(at(last_response)),
             };
-            assert_eq!(state.admits(at(now)), is_admitted, "at {now}: {state:?}");
+            assert_eq!(state.allows_call(at(now)), is_admitted, "at {now}: {state:?}");
         }
     }
 }

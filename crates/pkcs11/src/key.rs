@@ -35,9 +35,9 @@ struct KeyState {
 #[derive(Debug, Default)]
 struct Health {
     /// The error from the last signing attempt, if it failed.
-    signing: Option<Fault>,
+    signing_error: Option<Fault>,
     /// The error from the last health check, if the check could not reach the token.
-    connection: Option<Fault>,
+    connection_error: Option<Fault>,
     next_check: Option<Instant>,
 }
 
@@ -48,7 +48,7 @@ impl TokenKey {
         Self(Arc::new(KeyState {
             uri: uri.clone(),
             public,
-            token: Mutex::new(Token::of(uri)),
+            token: Mutex::new(Token::for_key(uri)),
             health: Mutex::default(),
         }))
     }
@@ -58,9 +58,10 @@ impl TokenKey {
     /// # Errors
     /// Fails under the same conditions as [`Self::open`].
     pub fn find(uri: &Uri) -> Result<Self, Fault> {
-        let (token, own) = (Token::of(uri), uri.clone());
+        let (token, key_uri) = (Token::for_key(uri), uri.clone());
         let calls = token.calls.clone();
-        let read = move || token.with_session(Access::Public, |pooled| Ok(object::find_public(&pooled.session, &own)));
+        let read =
+            move || token.with_session(Access::Public, |pooled| Ok(object::find_public_key(&pooled.session, &key_uri)));
         calls.run(uri.timeout, read)??.map_or_else(|| Self::open(uri), |public| Ok(Self::new(uri, public)))
     }
 
@@ -69,7 +70,7 @@ impl TokenKey {
     /// # Errors
     /// If the login fails, or the URI does not select exactly one suitable key.
     pub fn open(uri: &Uri) -> Result<Self, Fault> {
-        Self::connect(uri, Access::ReadOnly, uri.timeout, object::find_private)
+        Self::connect(uri, Access::ReadOnly, uri.timeout, object::find_private_key)
     }
 
     /// Opens the key like [`Self::open`], and generates it inside the token if it does not exist.
@@ -78,12 +79,12 @@ impl TokenKey {
     /// Fails if [`Self::open`] would, if the key exists with another algorithm, or if the token cannot generate the
     /// key.
     pub fn open_or_generate(uri: &Uri, algorithm: Algorithm) -> Result<Self, Fault> {
-        let find = move |session: &Session, uri: &Uri| match object::find_private(session, uri) {
+        let find = move |session: &Session, uri: &Uri| match object::find_private_key(session, uri) {
             Err(Fault::NoKey) => object::generate(session, uri, algorithm),
-            found => found,
+            result => result,
         };
         let key = Self::connect(uri, Access::ReadWrite, uri.timeout * GENERATION_TIMEOUT_FACTOR, find)?;
-        if Algorithm::of(&key.public_key()) != algorithm {
+        if Algorithm::from_key(&key.public_key()) != algorithm {
             return Err(Fault::Unusable("this key already exists with another algorithm: choose a different label"));
         }
         Ok(key)
@@ -105,7 +106,7 @@ impl TokenKey {
         let signing = tokio::spawn(async move {
             let (_permit, result) = (permit, key.call(move |key, token| key.sign(token, &message)).await);
             let mut health = lock(&key.0.health);
-            (health.signing, health.connection) = (result.clone().err(), None);
+            (health.signing_error, health.connection_error) = (result.clone().err(), None);
             result
         });
         signing.await.map_err(|error| Fault::Device(error.to_string()))?
@@ -119,19 +120,19 @@ impl TokenKey {
         if health.next_check.is_none_or(|due| due <= Instant::now()) {
             health.next_check = Some(Instant::now() + self.0.uri.timeout + HEALTH_CHECK_INTERVAL);
             // A health check must not trigger a prompt on a PIN pad.
-            drop(tokio::spawn(self.clone().check(health.signing.is_some() && self.0.uri.pin.is_some())));
+            drop(tokio::spawn(self.clone().check_health(health.signing_error.is_some() && self.0.uri.pin.is_some())));
         }
-        health.connection.clone().or_else(|| health.signing.clone())
+        health.connection_error.clone().or_else(|| health.signing_error.clone())
     }
 
-    async fn check(self, signs: bool) {
-        if signs {
+    async fn check_health(self, should_sign: bool) {
+        if should_sign {
             drop(self.sign(TEST_MESSAGE).await);
         } else {
-            let found = self.call(|_, token| token.with_slot(|_, _| Ok(()))).await;
+            let result = self.call(|_, token| token.with_slot(|_, _| Ok(()))).await;
             let mut health = lock(&self.0.health);
-            health.connection = found.err();
-            health.signing.take_if(|_| self.0.uri.pin.is_none());
+            health.connection_error = result.err();
+            health.signing_error.take_if(|_| self.0.uri.pin.is_none());
         }
         lock(&self.0.health).next_check = Some(Instant::now() + HEALTH_CHECK_INTERVAL);
     }
@@ -149,7 +150,7 @@ impl TokenKey {
     fn token(&self) -> Arc<Token> {
         let mut token = lock(&self.0.token);
         if token.is_inherited() {
-            *token = Token::of(&self.0.uri);
+            *token = Token::for_key(&self.0.uri);
         }
         Arc::clone(&token)
     }
@@ -160,7 +161,7 @@ impl TokenKey {
         timeout: Duration,
         find: impl Fn(&Session, &Uri) -> Result<ObjectHandle, Fault> + Send + 'static,
     ) -> Result<Self, Fault> {
-        let (token, uri) = (Token::of(uri), uri.clone());
+        let (token, uri) = (Token::for_key(uri), uri.clone());
         token.calls.clone().run(timeout, move || {
             let public = token
                 .with_session(access, |pooled| object::public_key(&pooled.session, find(&pooled.session, &uri)?))?;
@@ -173,7 +174,7 @@ impl KeyState {
     fn sign(&self, token: &Token, message: &[u8; 48]) -> Result<Signature, Fault> {
         token.with_session(Access::ReadOnly, |pooled| {
             if !pooled.keys.contains_key(&self.uri) {
-                pooled.keys.insert(self.uri.clone(), object::find_private(&pooled.session, &self.uri)?);
+                pooled.keys.insert(self.uri.clone(), object::find_private_key(&pooled.session, &self.uri)?);
             }
             object::sign(&pooled.session, pooled.keys[&self.uri], &self.public, message)
         })

@@ -15,7 +15,7 @@ use cryptoki::slot::{Slot, SlotInfo, TokenInfo};
 
 use crate::calls::CallRunner;
 use crate::fault::describe;
-use crate::uri::{PinSource, unpadded};
+use crate::uri::{PinSource, trim_padding};
 use crate::{Fault, Uri, lock};
 
 /// How long closing sessions may delay the exit of a process.
@@ -46,16 +46,16 @@ pub(crate) struct Module {
     last_reset: Mutex<Option<Instant>>,
     slots: Mutex<BTreeMap<u64, Arc<SlotState>>>,
     /// The idle sessions, by token URI.
-    pub(crate) idle: Mutex<BTreeMap<Uri, Vec<PooledSession>>>,
+    pub(crate) idle_sessions: Mutex<BTreeMap<Uri, Vec<PooledSession>>>,
     /// The tokens whose last connection attempt succeeded.
-    pub(crate) reachable: Mutex<BTreeSet<Uri>>,
+    pub(crate) reachable_tokens: Mutex<BTreeSet<Uri>>,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct SlotState {
     searches: CallRunner,
     /// The PIN source of the last login. Locked during a login.
-    pub(crate) login: Mutex<Option<PinSource>>,
+    pub(crate) login_pin_source: Mutex<Option<PinSource>>,
 }
 
 /// A logged-in session and its cached key handles. The handles are cached per session, because they may refer to other
@@ -81,7 +81,7 @@ pub fn close_sessions() -> bool {
 
 impl Module {
     /// Returns the process-wide module for `path`. The library is loaded on first use.
-    pub(crate) fn at(path: &Path) -> Arc<Self> {
+    pub(crate) fn for_path(path: &Path) -> Arc<Self> {
         let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
         let mut modules = lock(&MODULES);
         let is_inherited = modules.values().any(|other| other.path == path && other.is_owned.load(Ordering::Relaxed));
@@ -90,7 +90,7 @@ impl Module {
     }
 
     /// Returns a guard that prevents a reset of the library until it is dropped.
-    pub(crate) fn enter(&self) -> RwLockReadGuard<'_, ()> {
+    pub(crate) fn prevent_reset(&self) -> RwLockReadGuard<'_, ()> {
         self.in_use.read().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -111,7 +111,7 @@ impl Module {
     pub(crate) fn reset(&self) -> bool {
         let Ok(_exclusive) = self.in_use.try_write() else { return false };
         let mut last = lock(&self.last_reset);
-        let is_due = match lock(&self.reachable).is_empty() {
+        let is_due = match lock(&self.reachable_tokens).is_empty() {
             true => last.is_none_or(|last| last.elapsed() >= RESET_INTERVAL),
             false => last.get_or_insert_with(Instant::now).elapsed() >= SHARED_RESET_INTERVAL,
         };
@@ -123,9 +123,9 @@ impl Module {
     }
 
     fn close(&self) {
-        let entered = self.enter();
-        self.close_idle();
-        drop(entered);
+        let reset_guard = self.prevent_reset();
+        self.close_idle_sessions();
+        drop(reset_guard);
         // Poll for the write lock, because a waiting writer would block calls to healthy tokens.
         let deadline = Instant::now() + 2 * CLOSE_TIMEOUT;
         while self.is_owned.load(Ordering::Relaxed) && Instant::now() < deadline {
@@ -138,22 +138,22 @@ impl Module {
     }
 
     fn finalize(&self) -> bool {
-        self.close_idle();
+        self.close_idle_sessions();
         self.library.get().is_some_and(|library| library.clone().finalize().is_ok())
     }
 
     /// Closes all idle sessions. Uses one thread per token, so that an unresponsive token does not delay the others.
-    fn close_idle(&self) {
-        let idle = mem::take(&mut *lock(&self.idle));
+    fn close_idle_sessions(&self) {
+        let idle = mem::take(&mut *lock(&self.idle_sessions));
         thread::scope(|scope| idle.into_values().for_each(|sessions| drop(scope.spawn(|| drop(sessions)))));
     }
 
     fn initialize(&self) -> Result<&Pkcs11, Fault> {
-        let (_alone, library) = (lock(&self.initialization), self.library()?);
+        let (_guard, library) = (lock(&self.initialization), self.library()?);
         match library.initialize(CInitializeArgs::new(CInitializeFlags::OS_LOCKING_OK)) {
             Ok(()) => {
                 self.is_owned.store(true, Ordering::Relaxed);
-                self.close_idle();
+                self.close_idle_sessions();
                 Ok(library)
             }
             Err(Error::Pkcs11(RvError::CryptokiAlreadyInitialized, _)) => Ok(library),
@@ -164,7 +164,7 @@ impl Module {
     pub(crate) fn token_info(&self, slot: Slot) -> Result<TokenInfo, Fault> {
         match self.library()?.get_token_info(slot) {
             Err(error @ (Error::ParseInt(_) | Error::Utf8(_))) => {
-                Ok(pkcs11_token_info::without_clock(&self.path, slot.into()).ok_or(error)?.try_into()?)
+                Ok(pkcs11_token_info::read_without_clock(&self.path, slot.into()).ok_or(error)?.try_into()?)
             }
             read => Ok(read?),
         }
@@ -174,12 +174,12 @@ impl Module {
     /// cannot block the search.
     pub(crate) fn find_token(self: &Arc<Self>, uri: &Uri) -> Result<(Slot, TokenInfo), Fault> {
         let library = self.initialize()?;
-        let (about, (sender, responses)) = (library.get_library_info()?, mpsc::channel());
+        let (library_info, (sender, responses)) = (library.get_library_info()?, mpsc::channel());
         let (mut labels, mut matching, mut faults) = (Vec::new(), Vec::new(), Vec::new());
         for slot in library.get_slots_with_token()? {
             let (module, sender) = (Arc::clone(self), sender.clone());
             let read = move || -> Result<(Slot, SlotInfo, TokenInfo), Fault> {
-                let _entered = module.enter();
+                let _reset_guard = module.prevent_reset();
                 Ok((slot, module.library()?.get_slot_info(slot)?, module.token_info(slot)?))
             };
             faults
@@ -189,22 +189,22 @@ impl Module {
         loop {
             let timeout = if matching.is_empty() { uri.timeout } else { OTHER_SLOTS_TIMEOUT.min(uri.timeout / 2) };
             match responses.recv_timeout(timeout) {
-                Ok(Ok((slot, reader, token))) if token.token_initialized() => {
-                    labels.push(unpadded(token.label()).to_owned());
-                    let (slot_id, version) = (slot.id().to_string(), about.library_version().to_string());
+                Ok(Ok((slot, slot_info, token))) if token.token_initialized() => {
+                    labels.push(trim_padding(token.label()).to_owned());
+                    let (slot_id, version) = (slot.id().to_string(), library_info.library_version().to_string());
                     let attributes = [
                         ("token", token.label()),
                         ("serial", token.serial_number()),
                         ("manufacturer", token.manufacturer_id()),
                         ("model", token.model()),
                         ("slot-id", slot_id.as_str()),
-                        ("slot-description", reader.slot_description()),
-                        ("slot-manufacturer", reader.manufacturer_id()),
-                        ("library-description", about.library_description()),
-                        ("library-manufacturer", about.manufacturer_id()),
+                        ("slot-description", slot_info.slot_description()),
+                        ("slot-manufacturer", slot_info.manufacturer_id()),
+                        ("library-description", library_info.library_description()),
+                        ("library-manufacturer", library_info.manufacturer_id()),
                         ("library-version", version.as_str()),
                     ];
-                    if attributes.iter().all(|(name, value)| uri.permits(name, value)) {
+                    if attributes.iter().all(|(name, value)| uri.matches_attribute(name, value)) {
                         matching.push((slot, token));
                     }
                 }

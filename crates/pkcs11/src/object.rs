@@ -33,12 +33,12 @@ pub enum Algorithm {
 impl Algorithm {
     /// The algorithm of a key.
     #[must_use]
-    pub const fn of(key: &PublicKey) -> Self {
+    pub const fn from_key(key: &PublicKey) -> Self {
         if matches!(key, PublicKey::P256(_)) { Self::P256 } else { Self::Ed25519 }
     }
 }
 
-pub(crate) fn find_private(session: &Session, uri: &Uri) -> Result<ObjectHandle, Fault> {
+pub(crate) fn find_private_key(session: &Session, uri: &Uri) -> Result<ObjectHandle, Fault> {
     let private = find(session, uri, ObjectClass::PRIVATE_KEY)?;
     // Ignore errors, because not every module supports this attribute.
     if let Ok([Attribute::AlwaysAuthenticate(true)]) =
@@ -52,7 +52,7 @@ pub(crate) fn find_private(session: &Session, uri: &Uri) -> Result<ObjectHandle,
 }
 
 /// Returns the public key with the URI's label and id, if the token has exactly one such key visible.
-pub(crate) fn find_public(session: &Session, uri: &Uri) -> Option<PublicKey> {
+pub(crate) fn find_public_key(session: &Session, uri: &Uri) -> Option<PublicKey> {
     let public = find(session, uri, ObjectClass::PUBLIC_KEY).ok()?;
     let Attribute::EcPoint(point) = session.get_attributes(public, &[AttributeType::EcPoint]).ok()?.pop()? else {
         return None;
@@ -81,9 +81,9 @@ fn find(session: &Session, uri: &Uri, class: ObjectClass) -> Result<ObjectHandle
 /// Reads the public half of a key pair. Tools link the two halves by id, by label or by both.
 pub(crate) fn public_key(session: &Session, private: ObjectHandle) -> Result<PublicKey, Fault> {
     let algorithm = algorithm_of(session, private)?;
-    let mut names = session.get_attributes(private, &[AttributeType::Id, AttributeType::Label])?;
-    names.retain(|name| !matches!(name, Attribute::Id(value) | Attribute::Label(value) if value.is_empty()));
-    for link in [names.as_slice()].into_iter().chain(names.chunks(1)) {
+    let mut identifiers = session.get_attributes(private, &[AttributeType::Id, AttributeType::Label])?;
+    identifiers.retain(|name| !matches!(name, Attribute::Id(value) | Attribute::Label(value) if value.is_empty()));
+    for link in [identifiers.as_slice()].into_iter().chain(identifiers.chunks(1)) {
         let template = [&[Attribute::Class(ObjectClass::PUBLIC_KEY)], link].concat();
         if let [public] = session.find_objects(&template)?.as_slice()
             && let [Attribute::EcPoint(point)] = session.get_attributes(*public, &[AttributeType::EcPoint])?.as_slice()
@@ -117,9 +117,9 @@ pub(crate) fn generate(session: &Session, uri: &Uri, algorithm: Algorithm) -> Re
     let label = uri.attribute("object").filter(|label| !label.is_empty());
     let label = label.ok_or_else(|| Fault::Uri("name the new key with object=LABEL".to_owned()))?;
     let id = uri.attribute("id").map_or_else(|| session.generate_random_vec(16), Ok)?;
-    let names = [Label(label), Id(id)];
+    let identifiers = [Label(label), Id(id)];
     // A second key with the same label or id would make the first key's URI ambiguous.
-    for name in &names {
+    for name in &identifiers {
         if !session.find_objects(&[Attribute::Class(ObjectClass::PRIVATE_KEY), name.clone()])?.is_empty() {
             return Err(Fault::Unusable("another key already has this label or id: choose a different one"));
         }
@@ -129,13 +129,15 @@ pub(crate) fn generate(session: &Session, uri: &Uri, algorithm: Algorithm) -> Re
         Algorithm::P256 => (Mechanism::EccKeyPairGen, &[P256_OID]),
     };
     let usage = [Sign(true), Decrypt(false), Derive(false), Unwrap(false)];
-    let private = [&names[..], &usage, &[Token(true), Private(true), Sensitive(true), Extractable(false)]].concat();
+    let private =
+        [&identifiers[..], &usage, &[Token(true), Private(true), Sensitive(true), Extractable(false)]].concat();
     let mut refusal = None;
     // CloudHSM requires public keys to be private objects, whereas nShield and YubiHSM 2 forbid that.
     for (curve, is_private) in
         [false, true].into_iter().flat_map(|is_private| curves.iter().map(move |curve| (curve, is_private)))
     {
-        let public = [&names[..], &[Token(true), Private(is_private), Verify(true), EcParams(curve.to_vec())]].concat();
+        let public =
+            [&identifiers[..], &[Token(true), Private(is_private), Verify(true), EcParams(curve.to_vec())]].concat();
         match session.generate_key_pair(&mechanism, &public, &private).map_err(Fault::from) {
             // Retry only after a refusal. After any other error, the token may have created the key.
             Err(fault @ Fault::Refused(_)) => refusal = refusal.or(Some(fault)),
@@ -151,7 +153,7 @@ pub(crate) fn sign(
     key: &PublicKey,
     message: &[u8; 48],
 ) -> Result<Signature, Fault> {
-    let bytes = match Algorithm::of(key) {
+    let bytes = match Algorithm::from_key(key) {
         Algorithm::Ed25519 => {
             session.sign(&Mechanism::Eddsa(EddsaParams::new(EddsaSignatureScheme::Pure)), private, message)?
         }

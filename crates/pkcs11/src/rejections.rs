@@ -47,7 +47,7 @@ impl RejectedPins {
         let open = |directory: PathBuf| {
             DirBuilder::new().recursive(true).mode(0o700).create(&directory).ok()?;
             // Check the owner, because another user may have created the temporary directory.
-            directory.symlink_metadata().ok().filter(|found| user.is_none_or(|user| found.uid() == user))?;
+            directory.symlink_metadata().ok().filter(|metadata| user.is_none_or(|user| metadata.uid() == user))?;
             let path = directory.join(&name);
             let file = File::options().read(true).append(true).create(true).open(&path).ok()?;
             file.lock().ok().map(|()| (path, file))
@@ -82,13 +82,13 @@ impl RejectedPins {
 
 /// Returns a version string for a PIN source, which changes whenever a PIN file is rewritten. Changes to an environment
 /// variable cannot be detected.
-pub(crate) fn version_of(source: &PinSource) -> String {
+pub(crate) fn pin_source_version(source: &PinSource) -> String {
     match source {
         PinSource::Environment(name) => format!("env {name:?}"),
         PinSource::File(path) => {
-            let saved =
+            let file_version =
                 fs::metadata(path).map(|file| (file.ino(), file.mtime(), file.mtime_nsec())).unwrap_or_default();
-            format!("file {:?} {saved:?}", path.canonicalize().as_ref().unwrap_or(path))
+            format!("file {:?} {file_version:?}", path.canonicalize().as_ref().unwrap_or(path))
         }
     }
 }

@@ -12,7 +12,7 @@ use tokio::sync::Semaphore;
 
 use crate::calls::CallRunner;
 use crate::module::{CLOSE_TIMEOUT, Module, PooledSession};
-use crate::rejections::{RejectedPins, version_of};
+use crate::rejections::{RejectedPins, pin_source_version};
 use crate::{Fault, Uri, lock};
 
 /// The maximum number of concurrent signatures, and of idle sessions, for one token. Small HSMs allow only 16 sessions
@@ -48,21 +48,22 @@ pub(crate) enum Access {
 /// # Errors
 /// If the token is not found, or the record cannot be changed.
 pub fn permit_login(uri: &Uri) -> Result<(), Fault> {
-    let token = Token::of(uri);
-    let clear =
-        |_, found: &TokenInfo| RejectedPins::lock(found).clear().map_err(|error| Fault::NoPin(error.to_string()));
+    let token = Token::for_key(uri);
+    let clear = |_, token_info: &TokenInfo| {
+        RejectedPins::lock(token_info).clear().map_err(|error| Fault::NoPin(error.to_string()))
+    };
     token.calls.clone().run(uri.timeout, move || token.with_slot(clear))?
 }
 
 impl Token {
-    pub(crate) fn of(key: &Uri) -> Arc<Self> {
-        let (uri, process, module) = (key.without_key(), process::id(), Module::at(&key.module));
+    pub(crate) fn for_key(key: &Uri) -> Arc<Self> {
+        let (uri, process, module) = (key.without_key(), process::id(), Module::for_path(&key.module));
         let mut tokens = lock(&TOKENS);
-        let known = tokens.entry((process, uri.clone())).or_default();
-        known.upgrade().unwrap_or_else(|| {
+        let cached = tokens.entry((process, uri.clone())).or_default();
+        cached.upgrade().unwrap_or_else(|| {
             let permits = Arc::new(Semaphore::new(SESSIONS_MAX));
             let token = Arc::new(Self { uri, process, module, calls: CallRunner::default(), permits });
-            *known = Arc::downgrade(&token);
+            *cached = Arc::downgrade(&token);
             token
         })
     }
@@ -86,8 +87,8 @@ impl Token {
             })
         };
         if access == Access::ReadOnly {
-            let _entered = self.module.enter();
-            let idle = lock(&self.module.idle).get_mut(&self.uri).and_then(Vec::pop);
+            let _reset_guard = self.module.prevent_reset();
+            let idle = lock(&self.module.idle_sessions).get_mut(&self.uri).and_then(Vec::pop);
             if let Some(Ok(result)) = idle.map(run) {
                 return Ok(result);
             }
@@ -112,11 +113,11 @@ impl Token {
         // Some modules report a token that has disappeared as empty.
         let is_lost = |fault: &Fault| fault.is_transient() || *fault == Fault::NoKey;
         let attempt = || {
-            let _entered = self.module.enter();
+            let _reset_guard = self.module.prevent_reset();
             let result = self.module.find_token(&self.uri).and_then(|(slot, token)| call(slot, &token));
             match result.as_ref().is_err_and(is_lost) {
-                true => lock(&self.module.reachable).remove(&self.uri),
-                false => lock(&self.module.reachable).insert(self.uri.clone()),
+                true => lock(&self.module.reachable_tokens).remove(&self.uri),
+                false => lock(&self.module.reachable_tokens).insert(self.uri.clone()),
             };
             result
         };
@@ -129,12 +130,12 @@ impl Token {
     /// Closes the idle sessions that are no longer logged in. The module may reuse their handles, so closing them later
     /// could close a new session.
     fn close_lost_sessions(&self) {
-        let idle = lock(&self.module.idle).remove(&self.uri).unwrap_or_default();
+        let idle = lock(&self.module.idle_sessions).remove(&self.uri).unwrap_or_default();
         idle.into_iter().filter(|pooled| is_logged_in(&pooled.session)).for_each(|pooled| self.release(pooled));
     }
 
     fn release(&self, pooled: PooledSession) {
-        let mut idle = lock(&self.module.idle);
+        let mut idle = lock(&self.module.idle_sessions);
         let sessions = idle.entry(self.uri.clone()).or_default();
         if sessions.len() < SESSIONS_MAX {
             sessions.push(pooled);
@@ -143,16 +144,18 @@ impl Token {
 
     fn log_in(&self, session: &Session, slot: Slot, token: &TokenInfo) -> Result<(), Fault> {
         let state = self.module.slot(slot);
-        let mut login = lock(&state.login);
+        let mut login = lock(&state.login_pin_source);
         if is_logged_in(session) {
             return match (&*login, &self.uri.pin) {
-                (Some(first), Some(own)) if first != own && first.read()? != own.read()? => Err(CONFLICTING_LOGIN),
+                (Some(current), Some(requested)) if current != requested && current.read()? != requested.read()? => {
+                    Err(CONFLICTING_LOGIN)
+                }
                 _ => Ok(()),
             };
         }
         let mut rejections = RejectedPins::lock(token);
         let (version, pin) = match &self.uri.pin {
-            Some(source) => (Some(version_of(source)), Some(AuthPin::from(source.read()?))),
+            Some(source) => (Some(pin_source_version(source)), Some(AuthPin::from(source.read()?))),
             None if token.protected_authentication_path() => (None, None),
             None if !token.login_required() => return Ok(()),
             None => {
@@ -192,11 +195,11 @@ impl Drop for Token {
         if self.is_inherited() {
             return;
         }
-        lock(&self.module.reachable).remove(&self.uri);
+        lock(&self.module.reachable_tokens).remove(&self.uri);
         let (module, uri) = (Arc::clone(&self.module), self.uri.clone());
         drop(self.calls.run(CLOSE_TIMEOUT, move || {
-            let _entered = module.enter();
-            let sessions = lock(&module.idle).remove(&uri);
+            let _reset_guard = module.prevent_reset();
+            let sessions = lock(&module.idle_sessions).remove(&uri);
             drop(sessions);
         }));
     }

@@ -77,8 +77,8 @@ impl Uri {
     }
 
     /// Whether the attribute is absent or has this value.
-    pub(crate) fn permits(&self, name: &str, value: &str) -> bool {
-        self.path.get(name).is_none_or(|wanted| wanted == unpadded(value).as_bytes())
+    pub(crate) fn matches_attribute(&self, name: &str, value: &str) -> bool {
+        self.path.get(name).is_none_or(|expected| expected == trim_padding(value).as_bytes())
     }
 }
 
@@ -87,14 +87,17 @@ impl FromStr for Uri {
 
     fn from_str(text: &str) -> Result<Self, Fault> {
         let rest = text.trim().get(SCHEME.len()..).filter(|_| Self::has_scheme(text));
-        let rest = rest.ok_or_else(|| invalid("start it with `pkcs11:`"))?;
+        let rest = rest.ok_or_else(|| invalid_uri("start it with `pkcs11:`"))?;
         if rest.to_ascii_lowercase().contains("pin-value") {
-            return Err(invalid("pin-value would expose the PIN: use pin-source=file:/PATH or pin-source=env:NAME"));
+            return Err(invalid_uri(
+                "pin-value would expose the PIN: use pin-source=file:/PATH or pin-source=env:NAME",
+            ));
         }
         let (path, query) = rest.split_once('?').unwrap_or((rest, ""));
-        let (mut path, query) = (attributes(path, ';', PATH_ATTRIBUTES)?, attributes(query, '&', QUERY_ATTRIBUTES)?);
+        let (mut path, query) =
+            (parse_attributes(path, ';', PATH_ATTRIBUTES)?, parse_attributes(query, '&', QUERY_ATTRIBUTES)?);
         if path.get("type").is_some_and(|kind| kind != b"private" && kind != b"public") {
-            return Err(invalid("it does not name a key pair: use type=private, or omit the type"));
+            return Err(invalid_uri("it does not name a key pair: use type=private, or omit the type"));
         }
         if let Some(major) = path.get_mut("library-version").filter(|version| !version.contains(&b'.')) {
             major.extend(b".0");
@@ -102,12 +105,14 @@ impl FromStr for Uri {
         let text_of = |name: &str| query.get(name).map(|value| String::from_utf8_lossy(value).into_owned());
         let module = text_of("module-path").map(PathBuf::from).filter(|module| module.is_absolute());
         let module = module.ok_or_else(|| {
-            invalid("add ?module-path= with the absolute path of the vendor's library, and quote the URI in a shell")
+            invalid_uri(
+                "add ?module-path= with the absolute path of the vendor's library, and quote the URI in a shell",
+            )
         })?;
         let pin = text_of("pin-source").as_deref().map(PinSource::parse).transpose()?;
         let timeout = match text_of("x-timeout").map(|text| text.trim_end_matches('s').parse()) {
             Some(Ok(seconds @ 1..=600)) => Duration::from_secs(seconds),
-            Some(_) => return Err(invalid("write x-timeout as a number of seconds from 1 to 600")),
+            Some(_) => return Err(invalid_uri("write x-timeout as a number of seconds from 1 to 600")),
             None if pin.is_some() => DEFAULT_TIMEOUT,
             None => PIN_PAD_TIMEOUT,
         };
@@ -122,7 +127,7 @@ impl PinSource {
         match text.strip_prefix("env:") {
             Some(name) if is_name(name) => Ok(Self::Environment(name.to_owned())),
             None if path.starts_with('/') => Ok(Self::File(path.into())),
-            Some(_) | None => Err(invalid("write pin-source as file:/ABSOLUTE/PATH or env:NAME")),
+            Some(_) | None => Err(invalid_uri("write pin-source as file:/ABSOLUTE/PATH or env:NAME")),
         }
     }
 
@@ -141,17 +146,22 @@ impl PinSource {
 }
 
 /// Removes trailing padding. PKCS#11 pads text with spaces, but some modules use NUL bytes.
-pub(crate) fn unpadded(text: &str) -> &str {
+pub(crate) fn trim_padding(text: &str) -> &str {
     text.trim_end_matches(['\0', ' '])
 }
 
-fn attributes(text: &str, separator: char, known: &[&'static str]) -> Result<BTreeMap<&'static str, Vec<u8>>, Fault> {
-    let mut found = BTreeMap::new();
+fn parse_attributes(
+    text: &str,
+    separator: char,
+    known: &[&'static str],
+) -> Result<BTreeMap<&'static str, Vec<u8>>, Fault> {
+    let mut parsed = BTreeMap::new();
     for (index, part) in text.split(separator).filter(|part| !part.is_empty()).enumerate() {
-        let named = |name: &str| known.iter().find(|known| known.eq_ignore_ascii_case(name.trim()));
-        let Some((&name, value)) = part.split_once('=').and_then(|(name, value)| Some((named(name)?, value))) else {
+        let find_name = |name: &str| known.iter().find(|known| known.eq_ignore_ascii_case(name.trim()));
+        let Some((&name, value)) = part.split_once('=').and_then(|(name, value)| Some((find_name(name)?, value)))
+        else {
             let side = if separator == ';' { "before" } else { "after" };
-            return Err(invalid(format!(
+            return Err(invalid_uri(format!(
                 "attribute {} {side} the `?` is unknown: use {}",
                 index + 1,
                 known.join(", ")
@@ -160,19 +170,19 @@ fn attributes(text: &str, separator: char, known: &[&'static str]) -> Result<BTr
         let is_escape =
             |rest: &str| rest.get(..2).is_some_and(|pair| pair.bytes().all(|byte| byte.is_ascii_hexdigit()));
         if !value.split('%').skip(1).all(is_escape) {
-            return Err(invalid(format!("{name} has an incomplete escape: write a percent sign as %25")));
+            return Err(invalid_uri(format!("{name} has an incomplete escape: write a percent sign as %25")));
         }
         if value.contains([';', '?']) {
-            return Err(invalid("separate the attributes after the `?` with `&`"));
+            return Err(invalid_uri("separate the attributes after the `?` with `&`"));
         }
-        if found.insert(name, percent_decode_str(value).collect()).is_some() {
-            return Err(invalid(format!("{name} appears twice: remove one")));
+        if parsed.insert(name, percent_decode_str(value).collect()).is_some() {
+            return Err(invalid_uri(format!("{name} appears twice: remove one")));
         }
     }
-    Ok(found)
+    Ok(parsed)
 }
 
-fn invalid(reason: impl Into<String>) -> Fault {
+fn invalid_uri(reason: impl Into<String>) -> Fault {
     Fault::Uri(reason.into())
 }
 
@@ -188,14 +198,14 @@ mod tests {
             let text =
                 format!(" PKCS11:token=My%20bank;id=%00%fF;library-version=2?module-path=/m.so&pin-source={source}\n");
             let uri: Uri = text.parse().unwrap();
-            assert!(uri.permits("token", "My bank") && !uri.permits("token", "My"));
-            assert!(uri.permits("library-version", "2.0") && uri.permits("serial", "any"));
+            assert!(uri.matches_attribute("token", "My bank") && !uri.matches_attribute("token", "My"));
+            assert!(uri.matches_attribute("library-version", "2.0") && uri.matches_attribute("serial", "any"));
             assert_eq!((uri.attribute("id"), uri.pin), (Some(vec![0, 255]), Some(PinSource::File("/run/pin".into()))));
         }
     }
 
     #[test]
-    fn a_doubtful_uri_is_refused_without_quoting_it() {
+    fn an_invalid_uri_is_refused_without_quoting_it() {
         for (text, advice) in [
             ("object=k?module-path=/m&pin-value=7391", "pin-source=file"),
             ("object=k;pin-value=7391?module-path=/m", "pin-source=file"),

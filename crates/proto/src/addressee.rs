@@ -73,7 +73,7 @@ impl Addressee {
     /// # Errors
     /// If a value is malformed, or there is an incarnation without a ledger.
     pub fn named_in(metadata: &MetadataMap) -> Result<Option<Self>, Problem> {
-        match (bytes_in(metadata, LEDGER_KEY)?, bytes_in(metadata, INCARNATION_KEY)?) {
+        match (read_hex_value(metadata, LEDGER_KEY)?, read_hex_value(metadata, INCARNATION_KEY)?) {
             (Some(ledger), incarnation) => Ok(Some(Self { ledger: ClusterId::from_bytes(ledger), incarnation })),
             (None, None) => Ok(None),
             (None, Some(_)) => Err(Problem::bad_request(LEDGER_KEY, format!("is required with {INCARNATION_KEY}"))),
@@ -85,11 +85,14 @@ impl Addressee {
     /// # Errors
     /// If a field has the wrong length.
     pub fn served_by(node: &wire::ClusterInfo) -> Result<Self, Problem> {
-        let invalid_answer = |why: String| Problem::new(ProblemKind::DoubtfulAnswer, why);
+        let invalid_response = |reason: String| Problem::new(ProblemKind::DoubtfulAnswer, reason);
         let ledger = convert::identifier("cluster", &node.cluster);
-        let ledger = ledger.map_err(|fault: ConversionFault| invalid_answer(fault.to_string()))?;
+        let ledger = ledger.map_err(|fault: ConversionFault| invalid_response(fault.to_string()))?;
         let incarnation = (!node.incarnation.is_empty()).then(|| node.incarnation.as_ref().try_into()).transpose();
-        Ok(Self { ledger, incarnation: incarnation.map_err(|fault| invalid_answer(format!("incarnation: {fault}")))? })
+        Ok(Self {
+            ledger,
+            incarnation: incarnation.map_err(|fault| invalid_response(format!("incarnation: {fault}")))?,
+        })
     }
 
     /// Checks that a node that serves this ledger may handle a call addressed to `requested`. `name` is the ledger's
@@ -97,19 +100,19 @@ impl Addressee {
     ///
     /// # Errors
     /// If the ledger or incarnation does not match. The call has had no effect, and can be retried on another node.
-    pub fn admit(&self, name: &str, wanted: &Self) -> Result<(), Problem> {
-        if self.ledger != wanted.ledger {
-            let message = format!("the node serves ledger {name:?}, not the expected one with id {}", wanted.ledger);
+    pub fn admit(&self, name: &str, requested: &Self) -> Result<(), Problem> {
+        if self.ledger != requested.ledger {
+            let message = format!("the node serves ledger {name:?}, not the expected one with id {}", requested.ledger);
             return Err(LedgerMismatch::OtherLedger.problem(ProblemKind::Unreachable, message));
         }
-        match (self.incarnation.map(hex::encode), wanted.incarnation.map(hex::encode)) {
-            (Some(own), Some(wanted)) if own != wanted => {
-                let message = format!("the node serves incarnation {own} of ledger {name:?}, not {wanted}");
+        match (self.incarnation.map(hex::encode), requested.incarnation.map(hex::encode)) {
+            (Some(served), Some(requested)) if served != requested => {
+                let message = format!("the node serves incarnation {served} of ledger {name:?}, not {requested}");
                 Err(LedgerMismatch::OtherIncarnation.problem(ProblemKind::Unreachable, message))
             }
             // A lagging member cannot be distinguished from a node of the cluster that existed before a restore.
-            (None, Some(wanted)) => {
-                let message = format!("the node has not reached incarnation {wanted} of ledger {name:?}");
+            (None, Some(requested)) => {
+                let message = format!("the node has not reached incarnation {requested} of ledger {name:?}");
                 Err(Problem::new(ProblemKind::Starting, message))
             }
             (Some(_) | None, Some(_) | None) => Ok(()),
@@ -143,7 +146,7 @@ impl LedgerMismatch {
     }
 }
 
-fn bytes_in<const N: usize>(metadata: &MetadataMap, key: &str) -> Result<Option<[u8; N]>, Problem> {
+fn read_hex_value<const N: usize>(metadata: &MetadataMap, key: &str) -> Result<Option<[u8; N]>, Problem> {
     let Some(digits) = metadata.get(key) else { return Ok(None) };
     let mut bytes = [0; N];
     hex::decode_to_slice(digits.as_encoded_bytes(), &mut bytes)
@@ -173,18 +176,18 @@ mod tests {
             (Some(1), ledger("other", Some(1)), Err(Some(LedgerMismatch::OtherLedger))),
             (None, ledger("other", None), Err(Some(LedgerMismatch::OtherLedger))),
         ];
-        for (own, wanted, expected) in rows {
-            let admitted = ledger("venue", own).admit("venue", &wanted).map_err(|problem| {
+        for (served, requested, expected) in rows {
+            let admitted = ledger("venue", served).admit("venue", &requested).map_err(|problem| {
                 let problem = Problem::from(tonic::Status::from(problem));
                 assert_eq!((problem.retry(), problem.effect()), (Retry::Elsewhere, Effect::None));
                 LedgerMismatch::of(&problem)
             });
-            assert_eq!(admitted, expected, "{own:?} {wanted:?}");
+            assert_eq!(admitted, expected, "{served:?} {requested:?}");
         }
     }
 
     #[test]
-    fn an_addressee_survives_metadata_and_a_malformed_one_is_refused() {
+    fn an_addressee_round_trips_through_metadata_and_malformed_metadata_is_refused() {
         let mut metadata = MetadataMap::new();
         assert_eq!(Addressee::named_in(&metadata), Ok(None));
         for addressee in [ledger("venue", None), ledger("venue", Some(7))] {

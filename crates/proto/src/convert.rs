@@ -18,9 +18,9 @@ pub use books::{Balances, BatchChanges, LogPosition, REFERENCES_MAX};
 pub use cluster::{Cluster, Member, limits, limits_to_wire};
 pub use coverage::{batch_ranges, batch_set};
 pub use events::{BatchEvents, asset, asset_to_wire, description, event_to_wire, reference, reference_to_wire};
-pub use fields::{Identifier, canonical, identifier, parsed};
-pub use outcomes::{Answer, Decision, SubmissionResult, TransactionStatus, members};
-pub use outputs::{Consumed, Proposal, live_output, live_output_to_wire};
+pub use fields::{Identifier, canonical, identifier, parse_field};
+pub use outcomes::{Answer, Decision, SubmissionResult, TransactionStatus, submission_members};
+pub use outputs::{Consumed, Proposal, unspent_output, unspent_output_to_wire};
 pub use proofs::{ProofStatus, ProverStatus};
 pub use reads::{Consistency, Holdings, Proposals, TermsStatus, Update, parties};
 

@@ -24,7 +24,7 @@ pub enum CredentialRefusal {
 impl CredentialRefusal {
     /// Extracts the credential refusal from an error, or returns `None` for any other error.
     #[must_use]
-    pub fn of(problem: &Problem) -> Option<Self> {
+    pub fn from_problem(problem: &Problem) -> Option<Self> {
         let (_, name) = problem.resource.as_ref().filter(|(kind, _)| kind == CREDENTIAL_RESOURCE)?;
         match name.as_str() {
             "needed" => Some(Self::Needed),
@@ -35,7 +35,7 @@ impl CredentialRefusal {
 
     /// Creates an error that reports this refusal.
     #[must_use]
-    pub fn problem(self, message: impl Into<String>) -> Problem {
+    pub fn into_problem(self, message: impl Into<String>) -> Problem {
         let name = match self {
             Self::Needed => "needed".to_owned(),
             Self::Invalid => "invalid".to_owned(),
@@ -50,15 +50,15 @@ impl CredentialRefusal {
 
 /// Creates the error for a party that is blocked because a restore undid a change of its keys.
 #[must_use]
-pub fn party_is_blocked(party: &Party) -> Problem {
-    let why = format!(
+pub fn blocked_party_problem(party: &Party) -> Problem {
+    let message = format!(
         "{} is blocked, because a restore undid a change of its keys. Ask an operator to run `seriatim admin reapply`. A \
          recovery must first wait for its delay again",
         party.address()
     );
     Problem {
         resource: Some((BLOCKED_RESOURCE.to_owned(), party.to_string())),
-        ..Problem::new(ProblemKind::Forbidden, why)
+        ..Problem::new(ProblemKind::Forbidden, message)
     }
 }
 
@@ -73,13 +73,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_survives_grpc() {
+    fn a_refusal_round_trips_through_grpc() {
         for refusal in [CredentialRefusal::Needed, CredentialRefusal::Invalid, CredentialRefusal::StreamEnded(17)] {
             assert_eq!(
-                CredentialRefusal::of(&Problem::from(tonic::Status::from(refusal.problem("why")))),
+                CredentialRefusal::from_problem(&Problem::from(tonic::Status::from(refusal.into_problem("why")))),
                 Some(refusal)
             );
         }
-        assert_eq!(CredentialRefusal::of(&Problem::new(ProblemKind::Unauthenticated, "no certificate")), None);
+        assert_eq!(
+            CredentialRefusal::from_problem(&Problem::new(ProblemKind::Unauthenticated, "no certificate")),
+            None
+        );
     }
 }

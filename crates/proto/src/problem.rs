@@ -320,7 +320,7 @@ impl Problem {
             code: u32::from(self.kind.code()),
             name: self.kind.name().to_owned(),
             message: self.message.clone(),
-            retry_after_ms: self.retry_after.map_or(0, millis),
+            retry_after_ms: self.retry_after.map_or(0, retry_delay_ms),
             earliest_batch: self.earliest_batch.unwrap_or_default(),
             violations: self.violations.iter().map(violation).collect(),
         }
@@ -335,7 +335,7 @@ impl From<crate::ConversionFault> for Problem {
 }
 
 /// Converts a delay to whole milliseconds, with a minimum of 1.
-fn millis(pause: Duration) -> u32 {
+fn retry_delay_ms(pause: Duration) -> u32 {
     u32::try_from(pause.as_millis()).unwrap_or(u32::MAX).max(1)
 }
 
@@ -379,8 +379,8 @@ pub struct CatalogueEntry {
 pub fn catalogue() -> impl Iterator<Item = CatalogueEntry> {
     rejection::CATALOGUE
         .iter()
-        .map(CatalogueEntry::of_rejection)
-        .chain(CATALOGUE.iter().map(CatalogueEntry::of_problem))
+        .map(CatalogueEntry::from_rejection)
+        .chain(CATALOGUE.iter().map(CatalogueEntry::from_problem))
         .chain(wallet::CATALOGUE.iter().copied())
 }
 
@@ -391,7 +391,7 @@ pub fn explain(code: u16) -> Option<CatalogueEntry> {
 }
 
 impl CatalogueEntry {
-    fn of_rejection(entry: &rejection::RejectionEntry) -> Self {
+    fn from_rejection(entry: &rejection::RejectionEntry) -> Self {
         let (family, grpc, http) = match entry.code {
             ..200 => (Family::Stateless, Code::InvalidArgument, 422),
             // The transaction may still be sequenced later.
@@ -404,7 +404,7 @@ impl CatalogueEntry {
         Self { code: entry.code, name: entry.name, meaning, advice, family, retry, effect, grpc, http }
     }
 
-    fn of_problem(entry: &ProblemEntry) -> Self {
+    fn from_problem(entry: &ProblemEntry) -> Self {
         let ProblemEntry { code, name, meaning, advice, retry, effect, grpc, http, .. } = *entry;
         let (meaning, family) = (meaning.trim_ascii(), Family::Problem);
         Self { code, name, meaning, advice, family, retry, effect, grpc, http }
@@ -452,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_number_says_nothing_about_the_outcome() {
+    fn an_unknown_error_code_leaves_the_outcome_unknown() {
         let received = Problem::from_wire(&wire::Problem { code: 999, ..wire::Problem::default() });
         assert_eq!(received.kind, ProblemKind::DoubtfulAnswer);
         assert_eq!(received.effect(), Effect::Unknown);

@@ -32,23 +32,23 @@ impl SiteLinks {
     }
 
     /// Queues bytes on a link, and returns their arrival time.
-    pub fn arrival(&self, from: usize, to: usize, bytes: usize) -> Instant {
-        let mut sent = Instant::now();
+    pub fn enqueue(&self, from: usize, to: usize, bytes: usize) -> Instant {
+        let mut sent_at = Instant::now();
         if let Some(rate) = self.topology.bandwidth(from, to) {
             let mut links = self.busy_until.lock().unwrap_or_else(PoisonError::into_inner);
-            let busy_until = links.entry((from, to)).or_insert(sent);
+            let busy_until = links.entry((from, to)).or_insert(sent_at);
             let nanos = u64::try_from(bytes).unwrap_or(u64::MAX).saturating_mul(1_000_000_000) / rate;
-            sent = sent.max(*busy_until) + Duration::from_nanos(nanos);
-            *busy_until = sent;
+            sent_at = sent_at.max(*busy_until) + Duration::from_nanos(nanos);
+            *busy_until = sent_at;
         }
-        sent + self.topology.one_way(from, to)
+        sent_at + self.topology.one_way_delay(from, to)
     }
 
     /// Queues bytes on a link and returns their arrival time, like [`Self::enqueue`]. Waits while the queue is long, so
     /// that one connection cannot starve the others.
     pub async fn transmit(&self, from: usize, to: usize, bytes: usize) -> Instant {
-        let arrival = self.arrival(from, to, bytes);
-        let resume = arrival.checked_sub(self.topology.one_way(from, to) + QUEUE_DELAY_MAX);
+        let arrival = self.enqueue(from, to, bytes);
+        let resume = arrival.checked_sub(self.topology.one_way_delay(from, to) + QUEUE_DELAY_MAX);
         if let Some(resume) = resume.filter(|resume| *resume > Instant::now()) {
             sleep_until(resume).await;
         }

@@ -43,8 +43,8 @@ impl Relay {
 
     /// Assigns the process `pid` to the site of the node or validator with this `index`. Unregistered processes belong
     /// to the first site.
-    pub fn register(&self, pid: u32, position: usize) {
-        let site = self.shared.links.topology().site_of(position);
+    pub fn register(&self, pid: u32, index: usize) {
+        let site = self.shared.links.topology().site_of(index);
         self.shared.sites_by_pid.lock().unwrap_or_else(PoisonError::into_inner).insert(pid, site);
     }
 
@@ -53,16 +53,16 @@ impl Relay {
     ///
     /// # Errors
     /// If the address cannot be bound.
-    pub fn forward(&mut self, listen: SocketAddr, target: SocketAddr, position: usize) -> io::Result<SocketAddr> {
+    pub fn forward(&mut self, listen: SocketAddr, target: SocketAddr, index: usize) -> io::Result<SocketAddr> {
         let listener = std::net::TcpListener::bind(listen)?;
         listener.set_nonblocking(true)?;
         let (address, listener) = (listener.local_addr()?, TcpListener::from_std(listener)?);
-        let (shared, site) = (Arc::clone(&self.shared), self.shared.links.topology().site_of(position));
+        let (shared, site) = (Arc::clone(&self.shared), self.shared.links.topology().site_of(index));
         self.listeners.spawn(async move {
             loop {
                 match listener.accept().await {
                     // Errors can be ignored, because both peers see the connection close.
-                    Ok((near, _)) => drop(tokio::spawn(connect(Arc::clone(&shared), near, target, site))),
+                    Ok((client, _)) => drop(tokio::spawn(connect(Arc::clone(&shared), client, target, site))),
                     Err(_) => sleep(ACCEPT_RETRY_DELAY).await,
                 }
             }
@@ -71,18 +71,22 @@ impl Relay {
     }
 }
 
-async fn connect(shared: Arc<RelayShared>, mut near: TcpStream, target: SocketAddr, to: usize) -> io::Result<()> {
-    let (peer, here, mut far) = (near.peer_addr()?, near.local_addr()?, TcpStream::connect(target).await?);
+async fn connect(shared: Arc<RelayShared>, mut client: TcpStream, target: SocketAddr, to: usize) -> io::Result<()> {
+    let (peer, local, mut server) = (client.peer_addr()?, client.local_addr()?, TcpStream::connect(target).await?);
     let sites = shared.sites_by_pid.lock().unwrap_or_else(PoisonError::into_inner).clone();
-    let from = spawn_blocking(move || connection_owner(peer, here, sites)).await?.unwrap_or(0);
-    near.set_nodelay(true).and(far.set_nodelay(true))?;
-    let ((near_in, near_out), (far_in, far_out), links) = (near.split(), far.split(), &shared.links);
-    tokio::try_join!(carry(links, (from, to), near_in, far_out), carry(links, (to, from), far_in, near_out)).map(drop)
+    let from = spawn_blocking(move || connection_owner(peer, local, sites)).await?.unwrap_or(0);
+    client.set_nodelay(true).and(server.set_nodelay(true))?;
+    let ((client_in, client_out), (server_in, server_out), links) = (client.split(), server.split(), &shared.links);
+    tokio::try_join!(
+        forward_with_delay(links, (from, to), client_in, server_out),
+        forward_with_delay(links, (to, from), server_in, client_out)
+    )
+    .map(drop)
 }
 
 /// Forwards one direction of a connection, with the link's delay, until the input is closed and all data has been
 /// delivered.
-async fn carry(
+async fn forward_with_delay(
     links: &SiteLinks,
     (from, to): (usize, usize),
     mut input: impl AsyncRead + Unpin,
@@ -119,12 +123,15 @@ mod tests {
 
     /// Returns the virtual time, in milliseconds, that two concurrent connections take to transfer `bytes` each.
     async fn transfer_ms(bandwidth: Option<&str>, bytes: usize) -> u128 {
-        let (links, began) = (SiteLinks::new(Topology::parse("70ms", bandwidth).unwrap()), Instant::now());
+        let (links, started_at) = (SiteLinks::new(Topology::parse("70ms", bandwidth).unwrap()), Instant::now());
         let (sent, mut first, mut second) = (b"0123456789".repeat(bytes / 10), Vec::new(), Vec::new());
-        tokio::try_join!(carry(&links, (0, 1), &sent[..], &mut first), carry(&links, (0, 1), &sent[..], &mut second))
-            .unwrap();
+        tokio::try_join!(
+            forward_with_delay(&links, (0, 1), &sent[..], &mut first),
+            forward_with_delay(&links, (0, 1), &sent[..], &mut second)
+        )
+        .unwrap();
         assert!(first == sent && second == sent);
-        began.elapsed().as_millis()
+        started_at.elapsed().as_millis()
     }
 
     #[tokio::test(start_paused = true)]

@@ -17,10 +17,10 @@ pub struct Topology {
     /// Emulate sites with this round-trip time, up to 500ms: 70ms for all links, or 70ms,1-2=10ms with an exception for
     /// sites 1 and 2. Nodes and validators are assigned to the sites in turn. The default is three sites.
     /// To add site 4 or 5, specify a link to it
-    #[arg(long, value_name = "TIME", value_parser = |text: &str| PerLink::parse(text, round_trip))]
+    #[arg(long, value_name = "TIME", value_parser = |text: &str| PerLink::parse(text, parse_round_trip))]
     rtt: Option<PerLink<Duration>>,
     /// Limit the bandwidth in each direction between two emulated sites, such as 100Mbit/s, or 1-3=1MB/s,2-3=1MB/s
-    #[arg(long, value_name = "RATE", value_parser = |text: &str| PerLink::parse(text, bytes_per_second))]
+    #[arg(long, value_name = "RATE", value_parser = |text: &str| PerLink::parse(text, parse_bandwidth))]
     bandwidth: Option<PerLink<NonZeroU64>>,
 }
 
@@ -33,10 +33,10 @@ impl Topology {
 
     /// Returns the site of the node or validator with this index.
     #[must_use]
-    pub fn site_of(&self, position: usize) -> usize {
+    pub fn site_of(&self, index: usize) -> usize {
         let delayed = self.rtt.iter().flat_map(|rtt| rtt.pairs.keys());
-        let named = delayed.chain(self.bandwidth.iter().flat_map(|bandwidth| bandwidth.pairs.keys()));
-        position % named.map(|(_, higher)| higher + 1).fold(SITES_DEFAULT, usize::max)
+        let site_pairs = delayed.chain(self.bandwidth.iter().flat_map(|bandwidth| bandwidth.pairs.keys()));
+        index % site_pairs.map(|(_, higher)| higher + 1).fold(SITES_DEFAULT, usize::max)
     }
 
     /// The longest round trip in milliseconds, if any is emulated.
@@ -52,7 +52,7 @@ impl Topology {
         rtt.chain(self.bandwidth.iter().map(|bandwidth| ("bandwidth", bandwidth.text.clone())))
     }
 
-    pub(crate) fn one_way(&self, from: usize, to: usize) -> Duration {
+    pub(crate) fn one_way_delay(&self, from: usize, to: usize) -> Duration {
         self.rtt.as_ref().and_then(|rtt| rtt.between(from, to)).unwrap_or_default() / 2
     }
 
@@ -65,8 +65,8 @@ impl Topology {
     /// # Errors
     /// Returns a message that explains why a value is invalid.
     pub fn parse(rtt: &str, bandwidth: Option<&str>) -> Result<Self, String> {
-        let bandwidth = bandwidth.map(|text| PerLink::parse(text, bytes_per_second)).transpose()?;
-        Ok(Self { rtt: Some(PerLink::parse(rtt, round_trip)?), bandwidth })
+        let bandwidth = bandwidth.map(|text| PerLink::parse(text, parse_bandwidth)).transpose()?;
+        Ok(Self { rtt: Some(PerLink::parse(rtt, parse_round_trip)?), bandwidth })
     }
 }
 
@@ -82,11 +82,11 @@ impl<T: Copy> PerLink<T> {
     fn parse(text: &str, value: fn(&str) -> Result<T, String>) -> Result<Self, String> {
         let (mut default, mut pairs, text) = (None, BTreeMap::new(), text.split_whitespace().collect::<String>());
         for item in text.split(',') {
-            let earlier = match item.split_once('=') {
-                Some((sites, given)) => pairs.insert(pair(sites)?, value(given)?),
+            let previous = match item.split_once('=') {
+                Some((sites, value_text)) => pairs.insert(parse_site_pair(sites)?, value(value_text)?),
                 None => default.replace(value(item)?),
             };
-            if earlier.is_some() {
+            if previous.is_some() {
                 return Err(format!(
                     "{item} sets a link twice: specify one default value, and at most one value per pair, as in \
                      1-2=VALUE"
@@ -101,7 +101,7 @@ impl<T: Copy> PerLink<T> {
     }
 }
 
-fn pair(text: &str) -> Result<(usize, usize), String> {
+fn parse_site_pair(text: &str) -> Result<(usize, usize), String> {
     let site = |text: &str| text.parse::<usize>().ok()?.checked_sub(1).filter(|site| *site < SITES_MAX);
     match text.split_once('-').and_then(|(one, other)| site(one).zip(site(other))) {
         Some((one, other)) if one != other => Ok((one.min(other), one.max(other))),
@@ -110,13 +110,13 @@ fn pair(text: &str) -> Result<(usize, usize), String> {
 }
 
 /// Parses a round-trip time. A number without a unit is in milliseconds.
-fn round_trip(text: &str) -> Result<Duration, String> {
+fn parse_round_trip(text: &str) -> Result<Duration, String> {
     let time = text.parse().map(Duration::from_millis).ok().or_else(|| humantime::parse_duration(text).ok());
     time.filter(|time| *time <= RTT_MAX)
         .ok_or_else(|| format!("{text:?} is not a duration of up to {RTT_MAX:?}, such as 70ms"))
 }
 
-fn bytes_per_second(text: &str) -> Result<NonZeroU64, String> {
+fn parse_bandwidth(text: &str) -> Result<NonZeroU64, String> {
     let (number, unit) = text.split_at(text.find(|letter: char| !letter.is_ascii_digit()).unwrap_or(text.len()));
     let invalid = || {
         format!(
@@ -146,7 +146,7 @@ mod tests {
     #[test]
     fn a_pair_overrides_the_general_value_in_both_directions() {
         let topology = Topology::parse("70, 3-1=250 ms", Some("1-2=8Mbit/s")).unwrap();
-        let delays = [(0, 0), (0, 1), (0, 2), (2, 0)].map(|(from, to)| topology.one_way(from, to).as_millis());
+        let delays = [(0, 0), (0, 1), (0, 2), (2, 0)].map(|(from, to)| topology.one_way_delay(from, to).as_millis());
         assert_eq!((delays, topology.rtt_max_ms()), ([0, 35, 125, 125], Some(250)));
         assert_eq!((topology.bandwidth(1, 0), topology.bandwidth(0, 2)), (NonZeroU64::new(1_000_000), None));
         assert_eq!((topology.site_of(4), Topology::parse("1-5=9", None).unwrap().site_of(4)), (1, 4));

@@ -17,7 +17,7 @@ use proto::Problem;
 use serde_json::Value;
 use tokio::time::timeout;
 
-use crate::names::{shortened, unknown_name};
+use crate::names::{truncate_name, unknown_name};
 use crate::problem::HttpFailure;
 
 /// The largest form, in bytes. It has to hold a transaction in hexadecimal.
@@ -48,26 +48,26 @@ struct DeclaredRoute {
     path: String,
     parameters: Vec<String>,
     /// The query parameters that may be repeated.
-    lists: Vec<String>,
+    repeatable_parameters: Vec<String>,
     body: DeclaredBody,
 }
 
 /// Makes the routes already added to `router` refuse undeclared inputs. `declare` is called on the first request.
-pub fn declared_only<S: Clone + Send + Sync + 'static>(
+pub fn refuse_undeclared_inputs<S: Clone + Send + Sync + 'static>(
     router: Router<S>,
     declare: impl FnOnce() -> DeclaredRoutes + Send + 'static,
 ) -> Router<S> {
     let routes = Arc::new(LazyLock::new(declare));
     router.route_layer(from_fn(move |request: Request, next: Next| {
         let routes = Arc::clone(&routes);
-        async move { Ok::<_, HttpFailure>(next.run(routes.admit(request).await?).await) }
+        async move { Ok::<_, HttpFailure>(next.run(routes.validate(request).await?).await) }
     }))
 }
 
 impl DeclaredRoutes {
     /// Collects the route declarations from an OpenAPI document.
     #[must_use]
-    pub fn of(document: &utoipa::openapi::OpenApi) -> Self {
+    pub fn from_openapi(document: &utoipa::openapi::OpenApi) -> Self {
         let paths = serde_json::to_value(&document.paths).unwrap_or_default();
         let mut routes = Vec::new();
         for (path, operations) in paths.as_object().into_iter().flatten() {
@@ -80,7 +80,7 @@ impl DeclaredRoutes {
                     method: method.to_ascii_uppercase(),
                     path: path.clone(),
                     parameters: in_query.clone().filter_map(name).collect(),
-                    lists: in_query.filter(is_list).filter_map(name).collect(),
+                    repeatable_parameters: in_query.filter(is_list).filter_map(name).collect(),
                     body: if operation["requestBody"].is_null() { DeclaredBody::None } else { DeclaredBody::Other },
                 });
             }
@@ -90,38 +90,41 @@ impl DeclaredRoutes {
 
     /// Declares an additional route that is not in the OpenAPI document.
     #[must_use]
-    pub fn with(mut self, method: &str, path: &str, parameters: &[&str], body: DeclaredBody) -> Self {
+    pub fn with_route(mut self, method: &str, path: &str, parameters: &[&str], body: DeclaredBody) -> Self {
         let parameters = parameters.iter().map(|name| (*name).to_owned()).collect();
         self.0.push(DeclaredRoute {
             method: method.to_owned(),
             path: path.to_owned(),
             parameters,
-            lists: vec![],
+            repeatable_parameters: vec![],
             body,
         });
         self
     }
 
-    async fn admit(&self, request: Request) -> Result<Request, Problem> {
+    async fn validate(&self, request: Request) -> Result<Request, Problem> {
         let (parts, body) = request.into_parts();
-        let route = self.route(&parts.method, parts.uri.path());
-        let (parameters, lists) = route.map_or((&[][..], &[][..]), |route| (&route.parameters, &route.lists));
-        check_pairs("parameter", parts.uri.query().unwrap_or_default().as_bytes(), parameters, lists)?;
+        let route = self.find_route(&parts.method, parts.uri.path());
+        let (parameters, repeatable_parameters) =
+            route.map_or((&[][..], &[][..]), |route| (&route.parameters, &route.repeatable_parameters));
+        check_pairs("parameter", parts.uri.query().unwrap_or_default().as_bytes(), parameters, repeatable_parameters)?;
         check_headers(&parts.headers)?;
         let body = match route.map_or(DeclaredBody::None, |route| route.body) {
             DeclaredBody::Other => body,
             DeclaredBody::None if body.is_end_stream() => body,
-            DeclaredBody::None => match read(body, EMPTY_BODY_BYTES_MAX).await.as_deref().map(<[u8]>::trim_ascii) {
-                Some(b"" | b"{}" | b"null") => Body::empty(),
-                Some(_) | None => {
-                    return Err(Problem::bad_request(
-                        "body",
-                        "this route accepts no body: put parameters in the query string",
-                    ));
+            DeclaredBody::None => {
+                match read_body(body, EMPTY_BODY_BYTES_MAX).await.as_deref().map(<[u8]>::trim_ascii) {
+                    Some(b"" | b"{}" | b"null") => Body::empty(),
+                    Some(_) | None => {
+                        return Err(Problem::bad_request(
+                            "body",
+                            "this route accepts no body: put parameters in the query string",
+                        ));
+                    }
                 }
-            },
+            }
             DeclaredBody::Form(fields) => {
-                let form = read(body, FORM_BYTES_MAX).await;
+                let form = read_body(body, FORM_BYTES_MAX).await;
                 let form = form.ok_or_else(|| Problem::bad_request("form", "exceeds 1 MiB or is incomplete"))?;
                 check_pairs("field", &form, fields, &[])?;
                 form.into()
@@ -131,36 +134,42 @@ impl DeclaredRoutes {
     }
 
     /// Finds the declaration for a request. Like the router, prefers a literal path segment to a variable segment.
-    fn route(&self, method: &Method, path: &str) -> Option<&DeclaredRoute> {
+    fn find_route(&self, method: &Method, path: &str) -> Option<&DeclaredRoute> {
         let method = if method == Method::HEAD { "GET" } else { method.as_str() };
-        let fits = |route: &&DeclaredRoute| {
-            let mut given = path.split('/');
-            let is_next = |wanted: &str| given.next().is_some_and(|given| wanted.starts_with('{') || given == wanted);
-            route.method == method && route.path.split('/').all(is_next) && given.next().is_none()
+        let is_match = |route: &&DeclaredRoute| {
+            let mut actual = path.split('/');
+            let matches_next =
+                |expected: &str| actual.next().is_some_and(|actual| expected.starts_with('{') || actual == expected);
+            route.method == method && route.path.split('/').all(matches_next) && actual.next().is_none()
         };
-        self.0.iter().filter(fits).min_by_key(|route| route.path.matches('{').count())
+        self.0.iter().filter(is_match).min_by_key(|route| route.path.matches('{').count())
     }
 }
 
-async fn read(body: Body, bytes_max: usize) -> Option<Bytes> {
+async fn read_body(body: Body, bytes_max: usize) -> Option<Bytes> {
     timeout(BODY_TIMEOUT, to_bytes(body, bytes_max)).await.ok()?.ok()
 }
 
 /// Checks a URL-encoded query or form for unknown names, duplicates and invalid UTF-8.
-fn check_pairs(kind: &str, encoded: &[u8], known: &[impl AsRef<str>], lists: &[String]) -> Result<(), Problem> {
+fn check_pairs(
+    kind: &str,
+    encoded: &[u8],
+    known: &[impl AsRef<str>],
+    repeatable_parameters: &[String],
+) -> Result<(), Problem> {
     let mut seen = std::collections::BTreeSet::new();
     for pair in encoded.split(|byte| *byte == b'&') {
         let Some((name, _)) = form_urlencoded::parse(pair).next() else { continue };
-        let is_named = |known: &str| known.strip_suffix('*').map_or(known == name, |start| name.starts_with(start));
-        if !known.iter().map(AsRef::as_ref).any(is_named) {
+        let matches_name = |known: &str| known.strip_suffix('*').map_or(known == name, |start| name.starts_with(start));
+        if !known.iter().map(AsRef::as_ref).any(matches_name) {
             return Err(unknown_name(kind, &name, known));
         }
         // Refuse invalid UTF-8, which would otherwise be decoded with replacement characters.
         if percent_encoding::percent_decode(pair).decode_utf8().is_err() {
-            return Err(Problem::bad_request(shortened(&name), "is not UTF-8: for example, encode ü as %C3%BC"));
+            return Err(Problem::bad_request(truncate_name(&name), "is not UTF-8: for example, encode ü as %C3%BC"));
         }
-        if !lists.iter().any(|list| *list == name) && !seen.insert(name.clone()) {
-            return Err(Problem::bad_request(shortened(&name), "is given more than once: remove the duplicates"));
+        if !repeatable_parameters.iter().any(|list| *list == name) && !seen.insert(name.clone()) {
+            return Err(Problem::bad_request(truncate_name(&name), "is given more than once: remove the duplicates"));
         }
     }
     Ok(())
@@ -191,11 +200,11 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_route_takes_what_it_declares_and_an_undeclared_one_nothing() {
+    async fn a_route_accepts_only_its_declared_inputs() {
         let routes = DeclaredRoutes::default()
-            .with("GET", "/a/{id}", &["limit", "party"], DeclaredBody::None)
-            .with("GET", "/a/watch", &["from"], DeclaredBody::None)
-            .with("POST", "/a/{id}", &[], DeclaredBody::Form(&["name", "signature-*"]));
+            .with_route("GET", "/a/{id}", &["limit", "party"], DeclaredBody::None)
+            .with_route("GET", "/a/watch", &["from"], DeclaredBody::None)
+            .with_route("POST", "/a/{id}", &[], DeclaredBody::Form(&["name", "signature-*"]));
         for (method, uri, body, refusal) in [
             ("GET", "/a/1?limit=1&&party=M%C3%BCller&", "", ""),
             ("HEAD", "/a/1?%6Cimit=1", " {}\n", ""),
@@ -213,8 +222,11 @@ mod tests {
             ("GET", "/a/1/new?limit=1", "", "limit: unknown parameter"),
         ] {
             let request = Request::builder().method(method).uri(uri).body(Body::from(body)).unwrap();
-            let said = routes.admit(request).await.err().map(|problem| problem.message).unwrap_or_default();
-            assert!(said.starts_with(refusal) && said.is_empty() == refusal.is_empty(), "{method} {uri}: {said}");
+            let message = routes.validate(request).await.err().map(|problem| problem.message).unwrap_or_default();
+            assert!(
+                message.starts_with(refusal) && message.is_empty() == refusal.is_empty(),
+                "{method} {uri}: {message}"
+            );
         }
     }
 }

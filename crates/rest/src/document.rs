@@ -14,7 +14,7 @@ use utoipa::openapi::{Content, Ref, ResponseBuilder};
 use utoipa_swagger_ui::Config;
 
 use crate::catalogue;
-use crate::declared::{DeclaredRoutes, declared_only};
+use crate::declared::{DeclaredRoutes, refuse_undeclared_inputs};
 use crate::problem::{HttpFailure, PROBLEM_JSON, ProblemDetails};
 use crate::request::PathParameter;
 
@@ -28,26 +28,26 @@ struct SharedDocument;
 
 /// Returns the routes `/openapi.json`, `/docs/` and `/v1/errors`. `document` is called on the first request for the
 /// OpenAPI document.
-pub fn described<S: Clone + Send + Sync + 'static>(document: fn() -> utoipa::openapi::OpenApi) -> Router<S> {
-    let text = Arc::new(LazyLock::new(move || complete(document())));
+pub fn documentation_routes<S: Clone + Send + Sync + 'static>(document: fn() -> utoipa::openapi::OpenApi) -> Router<S> {
+    let text = Arc::new(LazyLock::new(move || render_document(document())));
     let errors = Router::new()
         .route("/v1/errors", get(catalogue::list_errors))
         .route("/v1/errors/{code}", get(catalogue::explain_error));
     // The remaining routes serve files and accept any query, because browsers and code generators add their own
     // parameters.
-    declared_only(errors, || DeclaredRoutes::of(&SharedDocument::openapi()))
+    refuse_undeclared_inputs(errors, || DeclaredRoutes::from_openapi(&SharedDocument::openapi()))
         .route(
             "/openapi.json",
             get(async move || ([(header::CONTENT_TYPE, "application/json")], Bytes::clone(&text))),
         )
         .route("/docs", get(async || Redirect::permanent("docs/")))
-        .route("/docs/", get(async || page_file("")))
-        .route("/docs/{file}", get(async |PathParameter(file): PathParameter| page_file(&file)))
+        .route("/docs/", get(async || swagger_ui_file("")))
+        .route("/docs/{file}", get(async |PathParameter(file): PathParameter| swagger_ui_file(&file)))
 }
 
 /// Adds the error catalogue's routes to the document, gives every operation a default error response, and serialises
 /// the result.
-fn complete(mut document: utoipa::openapi::OpenApi) -> Bytes {
+fn render_document(mut document: utoipa::openapi::OpenApi) -> Bytes {
     document.merge(SharedDocument::openapi());
     let problem = Content::new(Some(Ref::from_schema_name("Problem")));
     let failure = ResponseBuilder::new().description("A numbered error").content(PROBLEM_JSON, problem).build();
@@ -99,7 +99,7 @@ fn widen_unsigned(schema: &mut Value) {
     (schema["format"], schema["maximum"]) = (format.into(), maximum.into());
 }
 
-fn page_file(name: &str) -> Result<Response, HttpFailure> {
+fn swagger_ui_file(name: &str) -> Result<Response, HttpFailure> {
     let config = Config::from("../openapi.json").use_base_layout().validator_url("none").try_it_out_enabled(true);
     let file = utoipa_swagger_ui::serve(name, Arc::new(config)).ok().flatten();
     let file = file.ok_or_else(|| Problem::not_found("file", name))?;

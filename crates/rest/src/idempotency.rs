@@ -40,13 +40,13 @@ struct KeyGenerations {
     current: HashMap<blake3::Hash, FirstUse>,
     previous: HashMap<blake3::Hash, FirstUse>,
     bytes: usize,
-    began: Instant,
+    started_at: Instant,
 }
 
 #[derive(Debug, Clone)]
 struct FirstUse {
-    payload: blake3::Hash,
-    is_answered: bool,
+    payload_hash: blake3::Hash,
+    has_responded: bool,
     response: Option<(StatusCode, HeaderMap, Bytes)>,
 }
 
@@ -54,13 +54,13 @@ struct FirstUse {
 #[derive(Debug)]
 pub struct KeyUse {
     key: blake3::Hash,
-    first: FirstUse,
+    first_use: FirstUse,
 }
 
 impl Default for IdempotencyKeys {
     fn default() -> Self {
         let (current, previous) = Default::default();
-        Self(Mutex::new(KeyGenerations { current, previous, bytes: 0, began: Instant::now() }))
+        Self(Mutex::new(KeyGenerations { current, previous, bytes: 0, started_at: Instant::now() }))
     }
 }
 
@@ -77,17 +77,19 @@ impl IdempotencyKeys {
         let key = key.strip_prefix(b"\"").and_then(|rest| rest.strip_suffix(b"\"")).unwrap_or(key);
         let (key, payload) = (fingerprint(&[client.as_bytes(), key]), fingerprint(payload));
         let mut keys = self.lock();
-        let known = keys.current.get(&key).or_else(|| keys.previous.get(&key)).cloned();
-        if known.as_ref().is_some_and(|first| first.payload != payload) {
+        let cached = keys.current.get(&key).or_else(|| keys.previous.get(&key)).cloned();
+        if cached.as_ref().is_some_and(|first_use| first_use.payload_hash != payload) {
             let message = "this Idempotency-Key was already used with a different payload";
             return Err(Problem::new(ProblemKind::IdempotencyKeyReused, message));
         }
-        let first = known.unwrap_or_else(|| keys.insert(key, FirstUse { payload, is_answered: false, response: None }));
-        Ok(Some(KeyUse { key, first }))
+        let first_use = cached.unwrap_or_else(|| {
+            keys.insert(key, FirstUse { payload_hash: payload, has_responded: false, response: None })
+        });
+        Ok(Some(KeyUse { key, first_use }))
     }
 
     /// Caches the response for repeats of the request, unless the response is large, streamed or [`Transient`].
-    pub async fn keep(&self, used: KeyUse, response: Response) -> Response {
+    pub async fn cache_response(&self, key_use: KeyUse, response: Response) -> Response {
         let is_small = response.body().size_hint().exact().is_some_and(|bytes| bytes <= RESPONSE_BYTES_MAX.into());
         if !is_small || response.extensions().get::<Transient>().is_some() {
             return response;
@@ -95,22 +97,22 @@ impl IdempotencyKeys {
         let (parts, body) = response.into_parts();
         let body = to_bytes(body, RESPONSE_BYTES_MAX.into()).await.unwrap_or_default();
         let response = Some((parts.status, parts.headers.clone(), body.clone()));
-        self.lock().insert(used.key, FirstUse { response, is_answered: true, ..used.first });
+        self.lock().insert(key_use.key, FirstUse { response, has_responded: true, ..key_use.first_use });
         Response::from_parts(parts, Body::from(body))
     }
 
     /// Marks every final response for a key after the first as replayed. Used by servers that recompute the same result
     /// instead of caching responses.
-    pub fn mark_repeat(&self, used: &KeyUse, response: &mut Response) {
+    pub fn mark_repeat(&self, key_use: &KeyUse, response: &mut Response) {
         if response.extensions().get::<Transient>().is_some() {
             return;
         }
-        if used.first.is_answered {
+        if key_use.first_use.has_responded {
             response.headers_mut().insert(REPLAYED_HEADER, HeaderValue::from_static("true"));
         }
         let keys = &mut *self.lock();
-        if let Some(first) = keys.current.get_mut(&used.key).or_else(|| keys.previous.get_mut(&used.key)) {
-            first.is_answered = true;
+        if let Some(first_use) = keys.current.get_mut(&key_use.key).or_else(|| keys.previous.get_mut(&key_use.key)) {
+            first_use.has_responded = true;
         }
     }
 
@@ -122,20 +124,23 @@ impl IdempotencyKeys {
 impl KeyUse {
     /// Returns the cached response to the first request with this key, if any, marked as replayed.
     #[must_use]
-    pub fn earlier_response(&self) -> Option<Response> {
-        self.first.response.clone().map(|first| ([(REPLAYED_HEADER, "true")], first.into_response()).into_response())
+    pub fn cached_response(&self) -> Option<Response> {
+        self.first_use
+            .response
+            .clone()
+            .map(|first_use| ([(REPLAYED_HEADER, "true")], first_use.into_response()).into_response())
     }
 }
 
 impl KeyGenerations {
-    fn insert(&mut self, key: blake3::Hash, first: FirstUse) -> FirstUse {
-        if self.bytes >= GENERATION_BYTES || self.began.elapsed() >= RETENTION {
+    fn insert(&mut self, key: blake3::Hash, first_use: FirstUse) -> FirstUse {
+        if self.bytes >= GENERATION_BYTES || self.started_at.elapsed() >= RETENTION {
             self.previous = std::mem::take(&mut self.current);
-            (self.bytes, self.began) = (0, Instant::now());
+            (self.bytes, self.started_at) = (0, Instant::now());
         }
-        self.bytes += KEY_BYTES + first.response.as_ref().map_or(0, |(_, _, body)| KEY_BYTES + body.len());
-        self.current.insert(key, first.clone());
-        first
+        self.bytes += KEY_BYTES + first_use.response.as_ref().map_or(0, |(_, _, body)| KEY_BYTES + body.len());
+        self.current.insert(key, first_use.clone());
+        first_use
     }
 }
 
@@ -160,20 +165,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_key_stands_for_one_payload_of_one_client_and_only_a_final_response_is_repeated() {
+    async fn a_key_is_bound_to_one_payload_per_client_and_only_final_responses_are_replayed() {
         let keys = IdempotencyKeys::default();
         let busy = HttpFailure::from(Problem::overloaded(Duration::from_secs(1)));
-        keys.keep(bind(&keys, "a", "k", "one").unwrap(), busy.into_response()).await;
-        let again = bind(&keys, "a", "\"k\"", "one").unwrap();
-        assert!(again.earlier_response().is_none());
-        keys.keep(again, HttpFailure::numbered(400, "too little").into_response()).await;
-        assert_eq!(bind(&keys, "a", "k", "one").unwrap().earlier_response().unwrap().status(), 409);
+        keys.cache_response(bind(&keys, "a", "k", "one").unwrap(), busy.into_response()).await;
+        let retry = bind(&keys, "a", "\"k\"", "one").unwrap();
+        assert!(retry.cached_response().is_none());
+        keys.cache_response(retry, HttpFailure::from_code(400, "too little").into_response()).await;
+        assert_eq!(bind(&keys, "a", "k", "one").unwrap().cached_response().unwrap().status(), 409);
         assert_eq!(bind(&keys, "a", "k", "two").unwrap_err(), 327);
-        assert!(bind(&keys, "b", "k", "two").unwrap().earlier_response().is_none());
+        assert!(bind(&keys, "b", "k", "two").unwrap().cached_response().is_none());
     }
 
     #[tokio::test]
-    async fn the_newest_keys_are_remembered_and_memory_is_bounded() {
+    async fn the_newest_keys_are_retained_and_memory_is_bounded() {
         let keys = IdempotencyKeys::default();
         for number in 0..250_000 {
             bind(&keys, "a", &number.to_string(), "one").unwrap();

@@ -9,7 +9,7 @@ use serde::de::{DeserializeOwned, IgnoredAny, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
-use crate::request::unreadable;
+use crate::request::deserialization_problem;
 
 /// The maximum number of JSON values in one object, including nested values. A node's largest request has fewer than
 /// half as many.
@@ -20,19 +20,21 @@ const VALUES_MAX: usize = 200_000;
 /// # Errors
 /// If the body is not UTF-8, is not JSON, does not match `T`, or has too many values.
 pub fn json_body<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
-    let bytes = without_mark(bytes)?;
+    let bytes = strip_byte_order_mark(bytes)?;
     // Refuse arrays, because serde would map their items to struct fields by position.
     if bytes.trim_ascii_start().starts_with(b"[") {
         return Err(Problem::bad_request("body", "is an array: send an object"));
     }
-    if bytes.len() > VALUES_MAX && commas(bytes) >= VALUES_MAX {
+    if bytes.len() > VALUES_MAX && count_commas(bytes) >= VALUES_MAX {
         let message = format!("the body has more than {VALUES_MAX} values: send several requests");
         return Err(Problem::new(ProblemKind::MessageTooLarge, message));
     }
     // Parse again with field-path tracking only after an error, because tracking is slower.
     serde_json::from_slice(bytes).or_else(|_without_path| {
         expect_utf8(bytes)?;
-        Ok(Json::from_bytes(bytes).map_err(|rejection| unreadable::<serde_json::Error>("body", &rejection))?.0)
+        Ok(Json::from_bytes(bytes)
+            .map_err(|rejection| deserialization_problem::<serde_json::Error>("body", &rejection))?
+            .0)
     })
 }
 
@@ -41,7 +43,7 @@ pub fn json_body<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
 /// # Errors
 /// If the body is not UTF-8, not JSON, or not an array.
 pub fn json_items(body: &Bytes, items_max: usize) -> Result<Option<Vec<Bytes>>, Problem> {
-    let bytes = without_mark(body)?;
+    let bytes = strip_byte_order_mark(body)?;
     expect_utf8(bytes)?;
     let mut reader = serde_json::Deserializer::from_slice(bytes);
     let items = reader.deserialize_seq(BoundedArrayVisitor(items_max)).and_then(|items| reader.end().map(|()| items));
@@ -80,7 +82,7 @@ impl<'de> Visitor<'de> for BoundedArrayVisitor {
     }
 }
 
-fn without_mark(bytes: &[u8]) -> Result<&[u8], Problem> {
+fn strip_byte_order_mark(bytes: &[u8]) -> Result<&[u8], Problem> {
     if bytes.starts_with(&[0xFF, 0xFE]) || bytes.starts_with(&[0xFE, 0xFF]) {
         return Err(Problem::bad_request("body", "is UTF-16: send JSON as UTF-8"));
     }
@@ -92,21 +94,21 @@ fn expect_utf8(bytes: &[u8]) -> Result<(), Problem> {
 }
 
 /// Counts the commas in `json`. Commas inside strings are excluded only if the total reaches `VALUES_MAX`.
-fn commas(json: &[u8]) -> usize {
-    let all = json.iter().filter(|byte| **byte == b',').count();
-    if all < VALUES_MAX {
-        return all;
+fn count_commas(json: &[u8]) -> usize {
+    let total = json.iter().filter(|byte| **byte == b',').count();
+    if total < VALUES_MAX {
+        return total;
     }
-    let (mut between, mut is_in_string, mut bytes) = (0, false, json.iter());
+    let (mut separators, mut is_in_string, mut bytes) = (0, false, json.iter());
     while let Some(byte) = bytes.next() {
         match byte {
             b'\\' => _ = bytes.next(),
             b'"' => is_in_string = !is_in_string,
-            b',' if !is_in_string => between += 1,
+            b',' if !is_in_string => separators += 1,
             _ => {}
         }
     }
-    between
+    separators
 }
 
 #[cfg(test)]
@@ -124,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_understood_is_named() {
+    fn a_parse_error_names_its_cause() {
         for (body, refusal) in [
             (r#"{"inner": {"Names": []}}"#, "inner.Names: unknown field: did you mean `names`?"),
             (r#"{"colour": 1}"#, "colour: unknown field: supported: `names`, `inner`"),
@@ -132,19 +134,19 @@ mod tests {
             (r#"{"names": []} x"#, "trailing characters"),
             (r#"[["a"], null]"#, "is an array"),
         ] {
-            let said = json_body::<Tree>(body.as_bytes()).unwrap_err().message;
-            assert!(said.contains(refusal), "{body}: {said}");
+            let message = json_body::<Tree>(body.as_bytes()).unwrap_err().message;
+            assert!(message.contains(refusal), "{body}: {message}");
         }
         let tree: Tree = json_body(br#"{"names": null, "inner": null}"#).unwrap();
         assert!(tree.names.is_empty() && tree.inner.is_none());
     }
 
     #[test]
-    fn values_are_counted_before_they_are_kept() {
-        let many = format!(r#"{{"names": [{}""]}}"#, r#""","#.repeat(VALUES_MAX));
-        assert_eq!(json_body::<Tree>(many.as_bytes()).unwrap_err().kind, ProblemKind::MessageTooLarge);
-        let one = format!(r#"{{"names": ["\"{}"]}}"#, ",".repeat(VALUES_MAX));
-        assert_eq!(json_body::<Tree>(one.as_bytes()).unwrap().names.len(), 1);
+    fn a_body_with_too_many_values_is_refused() {
+        let many_values = format!(r#"{{"names": [{}""]}}"#, r#""","#.repeat(VALUES_MAX));
+        assert_eq!(json_body::<Tree>(many_values.as_bytes()).unwrap_err().kind, ProblemKind::MessageTooLarge);
+        let single_value = format!(r#"{{"names": ["\"{}"]}}"#, ",".repeat(VALUES_MAX));
+        assert_eq!(json_body::<Tree>(single_value.as_bytes()).unwrap().names.len(), 1);
         let array = Bytes::from("\u{feff} [{}, [1, 2], 3]\n");
         assert_eq!(json_items(&array, 3).unwrap().unwrap(), ["{}", "[1, 2]", "3"]);
         assert_eq!(json_items(&array, 2).unwrap(), None);

@@ -14,13 +14,13 @@ mod catalogue;
 mod document;
 
 pub use catalogue::{CatalogueView, family_name};
-pub use declared::{DeclaredBody, DeclaredRoutes, declared_only};
-pub use document::described;
+pub use declared::{DeclaredBody, DeclaredRoutes, refuse_undeclared_inputs};
+pub use document::documentation_routes;
 pub use idempotency::{IDEMPOTENCY_KEY, IdempotencyKeys, KeyUse};
 pub use json::{json_body, json_items, null_as_default};
-pub use names::folded;
+pub use names::normalize_name;
 pub use problem::{
     HttpFailure, ProblemDetails, Transient, ViolationView, effect_name, no_such_method, no_such_path, retry_name,
 };
-pub use request::{ClientAddress, PathParameter, QueryParameters, parsed};
-pub use time::parsed_time;
+pub use request::{ClientAddress, PathParameter, QueryParameters, parse_field};
+pub use time::parse_time;

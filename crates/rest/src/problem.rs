@@ -82,7 +82,7 @@ pub struct Transient;
 impl ProblemDetails {
     /// Returns whether the error concerns a resource of this kind.
     #[must_use]
-    pub fn is_about(&self, kind: &str) -> bool {
+    pub fn has_resource_kind(&self, kind: &str) -> bool {
         self.resource.as_ref().is_some_and(|resource| resource.kind == kind)
     }
 
@@ -90,7 +90,7 @@ impl ProblemDetails {
     ///
     /// # Panics
     /// If `code` is not in the catalogue.
-    pub fn numbered(code: u16, detail: impl Into<String>) -> Self {
+    pub fn from_code(code: u16, detail: impl Into<String>) -> Self {
         let entry = explain(code).expect("every error code that the binary uses is in the catalogue");
         Self {
             kind: format!("/v1/errors/{code}"),
@@ -113,14 +113,14 @@ impl ProblemDetails {
 
     /// Whether the request may have had an effect.
     #[must_use]
-    pub fn is_unknown(&self) -> bool {
+    pub fn has_unknown_effect(&self) -> bool {
         self.effect == effect_name(Effect::Unknown)
     }
 
     /// Whether a retry may have a different result.
     #[must_use]
     pub fn is_transient(&self) -> bool {
-        self.retry != retry_name(Retry::Never) || self.is_unknown()
+        self.retry != retry_name(Retry::Never) || self.has_unknown_effect()
     }
 }
 
@@ -133,7 +133,7 @@ impl From<&Problem> for ProblemDetails {
             earliest_batch: problem.earliest_batch,
             violations: violations.map(|it| ViolationView { field: it.field, description: it.description }).collect(),
             resource: problem.resource.clone().map(|(kind, name)| ResourceView { kind, name }),
-            ..Self::numbered(problem.kind.code(), &problem.message)
+            ..Self::from_code(problem.kind.code(), &problem.message)
         }
     }
 }
@@ -141,7 +141,7 @@ impl From<&Problem> for ProblemDetails {
 impl From<&Rejection> for ProblemDetails {
     fn from(rejection: &Rejection) -> Self {
         let evidence = rejection.evidence().into_iter().map(|(field, value)| (field.to_owned(), value)).collect();
-        Self { evidence: Some(evidence), ..Self::numbered(rejection.code(), rejection.to_string()) }
+        Self { evidence: Some(evidence), ..Self::from_code(rejection.code(), rejection.to_string()) }
     }
 }
 
@@ -151,8 +151,8 @@ pub struct HttpFailure(pub Box<ProblemDetails>);
 
 impl HttpFailure {
     /// Creates an error response from a code in the catalogue.
-    pub fn numbered(code: u16, detail: impl Into<String>) -> Self {
-        ProblemDetails::numbered(code, detail).into()
+    pub fn from_code(code: u16, detail: impl Into<String>) -> Self {
+        ProblemDetails::from_code(code, detail).into()
     }
 }
 

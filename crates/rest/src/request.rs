@@ -11,7 +11,7 @@ use proto::Problem;
 use serde::de::DeserializeOwned;
 use serde_path_to_error::Segment;
 
-use crate::names::{advice, shortened};
+use crate::names::{suggest_name, truncate_name};
 use crate::problem::HttpFailure;
 
 /// The address at the other end of a request's connection. The server adds it to each request.
@@ -28,7 +28,7 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for QueryParameter
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, HttpFailure> {
         let Query(query) = Query::from_request_parts(parts, state)
             .await
-            .map_err(|rejection| unreadable::<serde::de::value::Error>("query", &rejection))?;
+            .map_err(|rejection| deserialization_problem::<serde::de::value::Error>("query", &rejection))?;
         Ok(Self(query))
     }
 }
@@ -41,8 +41,8 @@ impl<S: Send + Sync> FromRequestParts<S> for PathParameter {
     type Rejection = HttpFailure;
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, HttpFailure> {
-        let read = Path::from_request_parts(parts, state).await;
-        Ok(Self(read.map_err(|rejection| Problem::bad_request("path", rejection.body_text()))?.0))
+        let extracted = Path::from_request_parts(parts, state).await;
+        Ok(Self(extracted.map_err(|rejection| Problem::bad_request("path", rejection.body_text()))?.0))
     }
 }
 
@@ -50,30 +50,33 @@ impl<S: Send + Sync> FromRequestParts<S> for PathParameter {
 ///
 /// # Errors
 /// If the text is not a valid value of type `T`.
-pub fn parsed<T: FromStr<Err: Display>>(field: &str, text: &str) -> Result<T, Problem> {
+pub fn parse_field<T: FromStr<Err: Display>>(field: &str, text: &str) -> Result<T, Problem> {
     text.parse().map_err(|fault: T::Err| Problem::bad_request(field, fault.to_string()))
 }
 
 /// Converts a deserialisation failure into a `BadRequest` error that names the invalid field, or `request_part` if no
 /// single field is at fault.
-pub(crate) fn unreadable<E: Error + 'static>(whole: &str, rejection: &(dyn Error + 'static)) -> Problem {
+pub(crate) fn deserialization_problem<E: Error + 'static>(
+    request_part: &str,
+    rejection: &(dyn Error + 'static),
+) -> Problem {
     let mut reasons = std::iter::successors(Some(rejection), |reason| (*reason).source());
     match reasons.find_map(|reason| reason.downcast_ref::<serde_path_to_error::Error<E>>()) {
         Some(fault) if matches!(fault.path().iter().next(), Some(Segment::Map { .. })) => {
-            Problem::bad_request(shortened(&fault.path().to_string()), with_advice(fault.inner().to_string()))
+            Problem::bad_request(truncate_name(&fault.path().to_string()), with_suggestion(fault.inner().to_string()))
         }
-        Some(fault) => Problem::bad_request(whole, fault.inner().to_string()),
-        None => Problem::bad_request(whole, rejection.to_string()),
+        Some(fault) => Problem::bad_request(request_part, fault.inner().to_string()),
+        None => Problem::bad_request(request_part, rejection.to_string()),
     }
 }
 
 /// Rewrites serde's message about an unknown field or variant to suggest the closest known name.
-fn with_advice(reason: String) -> String {
-    let advised = |kind: &str, start: &str| {
-        let rest = reason.strip_prefix(start)?;
+fn with_suggestion(reason: String) -> String {
+    let rewrite = |kind: &str, prefix: &str| {
+        let rest = reason.strip_prefix(prefix)?;
         let (name, expected) = rest.rsplit_once("`, expected ")?;
         let known: Vec<&str> = expected.split('`').skip(1).step_by(2).collect();
-        Some(format!("unknown {kind}: {}", advice(name, &known)))
+        Some(format!("unknown {kind}: {}", suggest_name(name, &known)))
     };
-    advised("field", "unknown field `").or_else(|| advised("value", "unknown variant `")).unwrap_or(reason)
+    rewrite("field", "unknown field `").or_else(|| rewrite("value", "unknown variant `")).unwrap_or(reason)
 }

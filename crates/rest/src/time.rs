@@ -11,7 +11,7 @@ const INVALID_TIME_MESSAGE: &str = "is not a valid date or time: use a format su
 ///
 /// # Errors
 /// If any part of the text cannot be parsed.
-pub fn parsed_time(field: &str, text: &str) -> Result<LogTime, Problem> {
+pub fn parse_time(field: &str, text: &str) -> Result<LogTime, Problem> {
     let text = text.trim().to_ascii_uppercase().replace('\u{2212}', "-");
     let millis =
         unix_millis(&mut TimeParser(&text)).ok_or_else(|| Problem::bad_request(field, INVALID_TIME_MESSAGE))?;
@@ -37,8 +37,8 @@ fn unix_millis(text: &mut TimeParser<'_>) -> Option<i64> {
 struct TimeParser<'a>(&'a str);
 
 impl TimeParser<'_> {
-    fn skip(&mut self, start: &str) -> bool {
-        self.0.strip_prefix(start).map(|rest| self.0 = rest).is_some()
+    fn skip(&mut self, prefix: &str) -> bool {
+        self.0.strip_prefix(prefix).map(|rest| self.0 = rest).is_some()
     }
 
     fn number(&mut self, digits: usize) -> Option<u16> {
@@ -64,9 +64,9 @@ impl TimeParser<'_> {
         let mut millis = 0;
         if second.is_some() && (self.skip(".") || self.skip(",")) {
             let (digits, rest) = self.0.split_at(self.0.bytes().take_while(u8::is_ascii_digit).count());
-            let is_more = digits.bytes().skip(3).any(|digit| digit != b'0');
+            let rounds_up = digits.bytes().skip(3).any(|digit| digit != b'0');
             (!digits.is_empty()).then(|| self.0 = rest)?;
-            millis = format!("{digits:0<3.3}").parse::<i64>().ok()? + i64::from(is_more);
+            millis = format!("{digits:0<3.3}").parse::<i64>().ok()? + i64::from(rounds_up);
         }
         let (minute, second) = (minute.unwrap_or(0), second.unwrap_or(0));
         let time = ((hour * 60 + minute) * 60 + second) * 1_000 + millis;
@@ -97,7 +97,7 @@ mod tests {
     const MIDNIGHT_MS: u64 = INSTANT_MS - (7 * 3_600 + 2 * 60 + 26) * 1_000;
 
     #[test]
-    fn a_time_is_an_instant_in_whatever_zone_it_is_written() {
+    fn equivalent_times_in_different_zones_parse_to_the_same_instant() {
         for (text, millis) in [
             ("2026-12-24T07:02:26Z", INSTANT_MS),
             ("2026-12-24T11:02:26.000+04:00", INSTANT_MS),
@@ -121,18 +121,19 @@ mod tests {
             ("2026-12-23T23:59:60Z", MIDNIGHT_MS),
             ("0001-01-01T00:00:00", 0),
         ] {
-            assert_eq!(parsed_time("since", text).map(LogTime::unix_millis), Ok(millis), "{text}");
+            assert_eq!(parse_time("since", text).map(LogTime::unix_millis), Ok(millis), "{text}");
         }
     }
 
     #[test]
-    fn nothing_of_a_time_is_skipped() {
-        let ends = ["x", ".", ".000x", ".000 CET", "Z+04:00", "+4", "+04:0", "+24:00", "+04:60", "+04:00Z", " PM", ":"];
+    fn malformed_times_and_trailing_text_are_refused() {
+        let suffixes =
+            ["x", ".", ".000x", ".000 CET", "Z+04:00", "+4", "+04:0", "+24:00", "+04:60", "+04:00Z", " PM", ":"];
         let others = ["", "yesterday", "1798095746", "2026-02-30", "2026-1224", "24.12.2026", "2026-12-24 04:00"];
         let times = ["25:00:00", "24:00:01", "07:60:00", "07:02.5", "7:02:26", ""].map(|it| format!("2026-12-24T{it}"));
-        let ends = ends.map(|end| format!("2026-12-24T07:02:26{end}"));
-        for text in ends.iter().chain(&times).map(String::as_str).chain(others) {
-            assert!(parsed_time("since", text).is_err(), "{text}");
+        let suffixes = suffixes.map(|end| format!("2026-12-24T07:02:26{end}"));
+        for text in suffixes.iter().chain(&times).map(String::as_str).chain(others) {
+            assert!(parse_time("since", text).is_err(), "{text}");
         }
     }
 }

@@ -62,7 +62,7 @@ async fn offload_erased(compute: &dyn Compute, job: Box<dyn FnOnce() -> AnyResul
 
 /// The production [`Compute`]. It runs jobs on tokio's blocking threads, and parallel loops on one thread per core.
 pub struct ThreadPool {
-    cores: rayon::ThreadPool,
+    loop_pool: rayon::ThreadPool,
 }
 
 impl ThreadPool {
@@ -75,21 +75,21 @@ impl ThreadPool {
         let builder = builder.thread_name(|index| format!("compute-{index}"));
         // Lower the priority, so that I/O threads and short tasks run before long computations when cores are scarce.
         let builder = builder.start_handler(|_| Priority::Reduced.apply_to_thread());
-        let cores = builder.build().map_err(std::io::Error::other)?;
-        Ok(ThreadPool { cores })
+        let loop_pool = builder.build().map_err(std::io::Error::other)?;
+        Ok(ThreadPool { loop_pool })
     }
 }
 
 impl Debug for ThreadPool {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "ThreadPool({} threads)", self.cores.current_num_threads())
+        write!(formatter, "ThreadPool({} threads)", self.loop_pool.current_num_threads())
     }
 }
 
 impl Compute for ThreadPool {
     fn execute(&self, job: Box<dyn FnOnce() + Send>) {
         let stage = stages::current();
-        drop(tokio::task::spawn_blocking(move || stages::within(stage, job)));
+        drop(tokio::task::spawn_blocking(move || stages::run_in_stage(stage, job)));
     }
 
     fn for_each(&self, count: usize, job: &(dyn Fn(usize) + Sync)) {
@@ -98,9 +98,9 @@ impl Compute for ThreadPool {
             return job(0);
         }
         let stage = stages::current();
-        let parts = || (0..count).into_par_iter().for_each(|index| stages::within(stage, || job(index)));
+        let run_iterations = || (0..count).into_par_iter().for_each(|index| stages::run_in_stage(stage, || job(index)));
         // Do not charge the wait to a stage, because the iterations record their own time.
-        stages::within(None, || self.cores.install(parts));
+        stages::run_in_stage(None, || self.loop_pool.install(run_iterations));
     }
 }
 
@@ -144,16 +144,19 @@ mod tests {
     #[tokio::test]
     async fn jobs_run_at_normal_priority_and_parallel_loops_at_a_lower_one() {
         let priority = || rustix::process::getpriority_process(None).unwrap();
-        let (own, pool) = (priority(), Arc::new(ThreadPool::new(2).unwrap()));
+        let (normal_priority, pool) = (priority(), Arc::new(ThreadPool::new(2).unwrap()));
         let inner = Arc::clone(&pool);
-        let (of_job, of_loop) = offload(&*pool, move || {
-            let of_loop = std::sync::Mutex::new(Vec::new());
-            inner.for_each(2, &|_| of_loop.lock().unwrap().push(priority()));
-            (priority(), of_loop.into_inner().unwrap())
+        let (job_priority, loop_priorities) = offload(&*pool, move || {
+            let loop_priorities = std::sync::Mutex::new(Vec::new());
+            inner.for_each(2, &|_| loop_priorities.lock().unwrap().push(priority()));
+            (priority(), loop_priorities.into_inner().unwrap())
         })
         .await;
-        assert_eq!(of_job, own);
-        assert!(of_loop.iter().all(|found| *found == (own + 5).min(19)), "{of_loop:?} and {own}");
+        assert_eq!(job_priority, normal_priority);
+        assert!(
+            loop_priorities.iter().all(|found| *found == (normal_priority + 5).min(19)),
+            "{loop_priorities:?} and {normal_priority}"
+        );
     }
 
     #[tokio::test]

@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_draws_differ() {
+    fn consecutive_random_numbers_differ() {
         assert_ne!(next_u64(&OsEntropy), next_u64(&OsEntropy));
     }
 }

@@ -39,7 +39,7 @@ pub fn replace_with_mode(path: &Path, content: &[u8], mode: u32) -> io::Result<(
 /// # Errors
 /// If the file cannot be written, or `fill` fails.
 pub fn replace_by(path: &Path, mode: u32, fill: impl FnOnce(&mut File) -> io::Result<()>) -> io::Result<()> {
-    let partial = partial_of(path);
+    let partial = partial_path(path);
     let write = || {
         remove_if_exists(&partial)?;
         let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&partial)?;
@@ -66,29 +66,32 @@ pub fn replace_by(path: &Path, mode: u32, fill: impl FnOnce(&mut File) -> io::Re
 /// If the file cannot be read or written, or `change` fails.
 pub fn edit(path: &Path, mode: u32, change: impl FnOnce(&[u8]) -> io::Result<Vec<u8>>) -> io::Result<()> {
     let (target, mut locked) = lock_target(path, mode)?;
-    let (found, mut old) = (locked.metadata()?, Vec::new());
+    let (metadata, mut old) = (locked.metadata()?, Vec::new());
     locked.read_to_end(&mut old)?;
     let new = change(&old)?;
-    let in_place = || {
+    let overwrite = || {
         let mut file = OpenOptions::new().write(true).open(&target)?;
         file.write_all(&new)?;
         file.set_len(u64::try_from(new.len()).map_err(io::Error::other)?)?;
         file.sync_all()
     };
-    if found.nlink() > 1 {
-        return in_place();
+    if metadata.nlink() > 1 {
+        return overwrite();
     }
     let replaced = replace_by(&target, 0o600, |file| {
         // Only root may change a file's owner. Other users may only change the group, to a group that they belong to.
-        drop(fchown(&*file, Some(found.uid()), Some(found.gid())).or_else(|_| fchown(&*file, None, Some(found.gid()))));
-        file.set_permissions(found.permissions())?;
+        drop(
+            fchown(&*file, Some(metadata.uid()), Some(metadata.gid()))
+                .or_else(|_| fchown(&*file, None, Some(metadata.gid()))),
+        );
+        file.set_permissions(metadata.permissions())?;
         file.write_all(&new)
     });
-    let is_fixed = |fault: &io::Error| {
+    let is_irreplaceable = |fault: &io::Error| {
         use io::ErrorKind::{PermissionDenied, ReadOnlyFilesystem, ResourceBusy};
         matches!(fault.kind(), ResourceBusy | PermissionDenied | ReadOnlyFilesystem)
     };
-    replaced.or_else(|fault| if is_fixed(&fault) { in_place() } else { Err(fault) })
+    replaced.or_else(|fault| if is_irreplaceable(&fault) { overwrite() } else { Err(fault) })
 }
 
 /// Opens and locks the file at `path`, creating it if it is missing. Returns the canonical path and the locked file.
@@ -130,7 +133,7 @@ pub fn sync_directory_of(path: &Path) -> io::Result<()> {
     File::open(directory.unwrap_or(Path::new(".")))?.sync_all()
 }
 
-fn partial_of(path: &Path) -> PathBuf {
+fn partial_path(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(PARTIAL_SUFFIX);
     name.into()
@@ -200,12 +203,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_is_replaced_whole_and_leaves_nothing_beside_it() {
+    fn replacing_a_file_leaves_no_temporary_file() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("kept.txt");
         replace(&path, b"old").unwrap();
         // Simulate an interrupted replacement.
-        fs::write(partial_of(&path), "ha").unwrap();
+        fs::write(partial_path(&path), "ha").unwrap();
         replace_with_mode(&path, b"new text", 0o600).unwrap();
         assert_eq!(fs::read(&path).unwrap(), b"new text");
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
@@ -222,7 +225,7 @@ mod tests {
         replace(&path, b"new").unwrap_err();
         assert_eq!(fs::read(path.join("inside")).unwrap(), b"old");
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);
-        fs::write(partial_of(&path), "left").unwrap();
+        fs::write(partial_path(&path), "left").unwrap();
         remove_partial(directory.path()).unwrap();
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);
     }

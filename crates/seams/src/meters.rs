@@ -125,21 +125,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_is_in_the_bucket_of_the_first_bound_that_is_not_shorter() {
+    fn bucket_upper_bounds_are_inclusive() {
         assert!(BOUNDS.is_sorted());
         let times = Durations::default();
-        let mut alone = Distribution::default();
+        let mut single_threaded = Distribution::default();
         let nano = Duration::from_nanos(1);
         for time in
             [Duration::ZERO, BOUNDS[0], BOUNDS[0] + nano, BOUNDS[BOUND_COUNT - 1], BOUNDS[BOUND_COUNT - 1] + nano]
         {
             times.record(time);
-            alone.record(time);
+            single_threaded.record(time);
         }
-        let found = times.distribution();
-        assert_eq!(found, alone);
-        assert_eq!((found.buckets()[0], found.buckets()[1]), (2, 1));
-        assert_eq!((found.buckets()[BOUND_COUNT - 1], found.buckets()[BOUND_COUNT]), (1, 1));
-        assert_eq!((found.count(), found.sum()), (5, Duration::from_secs(120) + Duration::from_nanos(50_002)));
+        let snapshot = times.distribution();
+        assert_eq!(snapshot, single_threaded);
+        assert_eq!((snapshot.buckets()[0], snapshot.buckets()[1]), (2, 1));
+        assert_eq!((snapshot.buckets()[BOUND_COUNT - 1], snapshot.buckets()[BOUND_COUNT]), (1, 1));
+        assert_eq!((snapshot.count(), snapshot.sum()), (5, Duration::from_secs(120) + Duration::from_nanos(50_002)));
     }
 }

@@ -62,14 +62,14 @@ impl Priority {
             return work();
         }
         let stage = stages::current();
-        let lowered = || {
+        let run_lowered = || {
             self.apply_to_thread();
-            stages::within(stage, &mut *work);
+            stages::run_in_stage(stage, &mut *work);
         };
         let builder = thread::Builder::new().name("background".to_owned());
-        let spawn = || thread::scope(|scope| builder.spawn_scoped(scope, lowered).map(|thread| thread.join()));
+        let spawn = || thread::scope(|scope| builder.spawn_scoped(scope, run_lowered).map(|thread| thread.join()));
         // Do not charge the wait to a stage, because the new thread records its own time.
-        match stages::within(None, spawn) {
+        match stages::run_in_stage(None, spawn) {
             Ok(Ok(())) => {}
             Ok(Err(panic)) => resume_unwind(panic),
             Err(_no_thread) => work(),
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_work_is_lowered_and_priorities_do_not_add_up() -> std::io::Result<()> {
+    fn the_caller_keeps_its_priority_and_nested_priorities_do_not_accumulate() -> std::io::Result<()> {
         enable();
         let nice = || getpriority_process(None);
         let normal = nice()?;

@@ -4,19 +4,19 @@ use std::path::Path;
 
 /// Quotes one argument for a POSIX shell. An argument without special characters is left unquoted.
 #[must_use]
-pub fn word(text: &str) -> String {
+pub fn quote(text: &str) -> String {
     let is_plain = !text.is_empty() && text.chars().all(|it| it.is_alphanumeric() || "-_./:,+=@%".contains(it));
     if is_plain { text.to_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }
 
 /// Quotes each argument for a POSIX shell, and joins the arguments with spaces.
 #[must_use]
-pub fn words(arguments: &[String]) -> String {
-    arguments.iter().map(|argument| word(argument)).collect::<Vec<_>>().join(" ")
+pub fn quote_all(arguments: &[String]) -> String {
+    arguments.iter().map(|argument| quote(argument)).collect::<Vec<_>>().join(" ")
 }
 
 /// Quotes a path for a POSIX shell. A leading `-` is prefixed with `./`, so that the path is not read as an option.
-pub fn path(file: impl AsRef<Path>) -> String {
+pub fn quote_path(file: impl AsRef<Path>) -> String {
     let text = file.as_ref().to_string_lossy();
-    word(&format!("{}{text}", if text.starts_with('-') { "./" } else { "" }))
+    quote(&format!("{}{text}", if text.starts_with('-') { "./" } else { "" }))
 }

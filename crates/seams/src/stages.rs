@@ -85,7 +85,7 @@ struct StageTimer {
     /// The sampling weight by which the measured time is multiplied. 0 means that the time is not measured.
     weight: u32,
     /// The wall-clock time and the thread's CPU time on entering the stage. `None` if the weight is 0.
-    began: Option<(Instant, Duration)>,
+    started: Option<(Instant, Duration)>,
 }
 
 static IS_ENABLED: AtomicBool = AtomicBool::new(false);
@@ -103,7 +103,7 @@ pub fn enable() {
 impl Stage {
     /// Runs blocking work in this stage. Time in which the thread does not run counts as waiting.
     pub fn measure<T>(self, work: impl FnOnce() -> T) -> T {
-        within(Some(self), work)
+        run_in_stage(Some(self), work)
     }
 
     /// Runs a per-bundle step in this stage, like [`Self::measure`], but times only a sample of the calls while they
@@ -113,16 +113,16 @@ impl Stage {
         let weight = || {
             let is_frequent =
                 LAST_STEP.replace(Some(Instant::now())).is_some_and(|last| last.elapsed() < FREQUENT_STEP_INTERVAL);
-            if is_frequent { draw_weight(STEP_SAMPLING_WEIGHT) } else { 1 }
+            if is_frequent { sample_weight(STEP_SAMPLING_WEIGHT) } else { 1 }
         };
-        weighted(Some(self), weight, step)
+        run_weighted(Some(self), weight, step)
     }
 
     /// Polls a future in this stage.
     pub async fn poll<F: Future>(self, future: F) -> F::Output {
         let mut future = pin!(future);
-        let weight = || draw_weight(POLL_SAMPLING_WEIGHT);
-        poll_fn(|context| weighted(Some(self), weight, || future.as_mut().poll(context))).await
+        let weight = || sample_weight(POLL_SAMPLING_WEIGHT);
+        poll_fn(|context| run_weighted(Some(self), weight, || future.as_mut().poll(context))).await
     }
 
     /// Adds time that a task has spent in a queue, or waiting for another process.
@@ -134,9 +134,9 @@ impl Stage {
     #[must_use]
     pub fn activity(self, description: &'static str) -> ActivityGuard {
         ActivityGuard(IS_ENABLED.load(Ordering::Relaxed).then(|| {
-            let mut listed = listed();
-            let number = listed.last_key_value().map_or(0, |(last, _)| last + 1);
-            listed.insert(number, Activity { stage: self, description, began: Instant::now() });
+            let mut registry = lock_activities();
+            let number = registry.last_key_value().map_or(0, |(last, _)| last + 1);
+            registry.insert(number, Activity { stage: self, description, began: Instant::now() });
             number
         }))
     }
@@ -173,7 +173,7 @@ pub struct ActivityGuard(Option<u64>);
 impl Drop for ActivityGuard {
     fn drop(&mut self) {
         if let Some(number) = self.0 {
-            listed().remove(&number);
+            lock_activities().remove(&number);
         }
     }
 }
@@ -181,28 +181,28 @@ impl Drop for ActivityGuard {
 /// The steps that are in progress, oldest first.
 #[must_use]
 pub fn activities() -> Vec<Activity> {
-    listed().values().copied().collect()
+    lock_activities().values().copied().collect()
 }
 
 pub(crate) fn current() -> Option<Stage> {
-    CURRENT.get().map(|visit| visit.stage)
+    CURRENT.get().map(|timer| timer.stage)
 }
 
 /// Runs work in a stage. The time does not count for the stage that the thread was in.
-pub(crate) fn within<T>(stage: Option<Stage>, work: impl FnOnce() -> T) -> T {
-    weighted(stage, || 1, work)
+pub(crate) fn run_in_stage<T>(stage: Option<Stage>, work: impl FnOnce() -> T) -> T {
+    run_weighted(stage, || 1, work)
 }
 
-fn draw_weight(weight: u32) -> u32 {
+fn sample_weight(weight: u32) -> u32 {
     if rand::random_ratio(1, weight) { weight } else { 0 }
 }
 
 /// Runs `work` in `stage`, and multiplies the measured time by a sampling weight. A nested stage inherits the weight of
 /// the outermost stage.
-fn weighted<T>(stage: Option<Stage>, weight: fn() -> u32, work: impl FnOnce() -> T) -> T {
+fn run_weighted<T>(stage: Option<Stage>, weight: fn() -> u32, work: impl FnOnce() -> T) -> T {
     let outer = current();
     let is_measured = stage != outer && IS_ENABLED.load(Ordering::Relaxed);
-    let weight = is_measured.then(|| CURRENT.get().map_or_else(weight, |visit| visit.weight));
+    let weight = is_measured.then(|| CURRENT.get().map_or_else(weight, |timer| timer.weight));
     weight.inspect(|weight| switch_to(stage, *weight));
     let result = work();
     weight.inspect(|weight| switch_to(outer, *weight));
@@ -210,13 +210,13 @@ fn weighted<T>(stage: Option<Stage>, weight: fn() -> u32, work: impl FnOnce() ->
 }
 
 fn switch_to(next: Option<Stage>, weight: u32) {
-    let began = (weight > 0).then(|| (Instant::now(), thread_cpu_time()));
-    if let Some(ended) = CURRENT.replace(next.map(|stage| StageTimer { stage, weight, began }))
-        && let Some(((entered, cpu_before), (now, cpu))) = ended.began.zip(began)
+    let started = (weight > 0).then(|| (Instant::now(), thread_cpu_time()));
+    if let Some(previous) = CURRENT.replace(next.map(|stage| StageTimer { stage, weight, started }))
+        && let Some(((entered, cpu_before), (now, cpu))) = previous.started.zip(started)
     {
-        let used = cpu.saturating_sub(cpu_before);
-        add(&ended.stage.totals().cpu_ns, used * ended.weight);
-        ended.stage.add_wait((now - entered).saturating_sub(used) * ended.weight);
+        let cpu_used = cpu.saturating_sub(cpu_before);
+        add(&previous.stage.totals().cpu_ns, cpu_used * previous.weight);
+        previous.stage.add_wait((now - entered).saturating_sub(cpu_used) * previous.weight);
     }
 }
 
@@ -228,7 +228,7 @@ fn add(total_ns: &AtomicU64, time: Duration) {
     total_ns.fetch_add(u64::try_from(time.as_nanos()).unwrap_or_default(), Ordering::Relaxed);
 }
 
-fn listed() -> MutexGuard<'static, BTreeMap<u64, Activity>> {
+fn lock_activities() -> MutexGuard<'static, BTreeMap<u64, Activity>> {
     ACTIVITIES.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

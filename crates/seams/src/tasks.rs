@@ -45,7 +45,7 @@ impl Default for TaskGroupInner {
 #[derive(Debug, Default)]
 struct GroupTasks {
     aborted: bool,
-    spawned: u64,
+    spawned_count: u64,
     /// The running tasks, in spawn order. A task removes itself when it finishes. The handle is `None` while the task
     /// is being spawned.
     running: BTreeMap<u64, Option<AbortHandle>>,
@@ -56,14 +56,14 @@ struct GroupTasks {
 /// Removes a task from its group when the task ends, whether it returned, panicked or was aborted.
 struct TaskGuard {
     group: TaskGroup,
-    number: u64,
+    task_id: u64,
 }
 
 impl Drop for TaskGuard {
     fn drop(&mut self) {
         let mut members = self.group.members();
-        members.running.remove(&self.number);
-        members.paused.remove(&self.number);
+        members.running.remove(&self.task_id);
+        members.paused.remove(&self.task_id);
     }
 }
 
@@ -75,7 +75,7 @@ impl TaskGuard {
         match polls_left.load(Ordering::Relaxed) {
             UNLIMITED_POLLS => false,
             0 => {
-                self.group.members().paused.insert(self.number, waker.clone());
+                self.group.members().paused.insert(self.task_id, waker.clone());
                 true
             }
             left => {
@@ -115,8 +115,8 @@ impl TaskGroup {
 
     /// Takes a boxed future, so that tokio's code for a task is compiled once per result type instead of once per task.
     fn spawn_boxed<T: Send + 'static>(&self, mut future: BoxFuture<'static, T>) -> JoinHandle<T> {
-        let number = self.reserve();
-        let membership = TaskGuard { group: self.clone(), number };
+        let task_id = self.reserve_task_id();
+        let membership = TaskGuard { group: self.clone(), task_id };
         // Spawn without holding the lock. A runtime that is shutting down drops the future here, and dropping
         // `membership` takes the lock.
         let task = tokio::spawn(self.scope(async move {
@@ -130,19 +130,19 @@ impl TaskGroup {
         let mut members = self.members();
         if members.aborted {
             task.abort();
-        } else if let Some(slot) = members.running.get_mut(&number) {
+        } else if let Some(slot) = members.running.get_mut(&task_id) {
             *slot = Some(task.abort_handle());
         }
         drop(members);
         task
     }
 
-    fn reserve(&self) -> u64 {
+    fn reserve_task_id(&self) -> u64 {
         let mut members = self.members();
-        members.spawned += 1;
-        let number = members.spawned;
-        members.running.insert(number, None);
-        number
+        members.spawned_count += 1;
+        let task_id = members.spawned_count;
+        members.running.insert(task_id, None);
+        task_id
     }
 
     /// Aborts every task of the group, in the order of spawning, and every task that is spawned into it later.
@@ -220,7 +220,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn aborting_a_group_ends_children_of_children() {
+    async fn aborting_a_group_cancels_nested_tasks() {
         let group = TaskGroup::new();
         let (sender, receiver) = tokio::sync::oneshot::channel();
         let parent = group.spawn(async move {
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn finished_tasks_leave_nothing_behind() {
+    async fn finished_tasks_are_removed_from_their_group() {
         let group = TaskGroup::new();
         for _ in 0..1000 {
             group.spawn(async {}).await.unwrap();
@@ -251,19 +251,19 @@ mod tests {
         let group = TaskGroup::new();
         let reported = Arc::new(Mutex::new(Vec::new()));
         let started = tokio::time::Instant::now();
-        let waiting = |millis: u64| {
+        let sleep_and_report = |millis: u64| {
             let reported = Arc::clone(&reported);
             async move {
                 tokio::time::sleep(Duration::from_millis(millis)).await;
                 reported.lock().unwrap().push((millis, started.elapsed().as_millis()));
             }
         };
-        let tasks = [30, 10].map(|millis| group.spawn(waiting(millis)));
-        let other = TaskGroup::new().spawn(waiting(20));
+        let tasks = [30, 10].map(|millis| group.spawn(sleep_and_report(millis)));
+        let other = TaskGroup::new().spawn(sleep_and_report(20));
         // a task starts its timer when it is first polled
         tokio::task::yield_now().await;
         assert!(group.stand_still() && !group.stand_still());
-        let spawned_paused = group.spawn(waiting(0));
+        let spawned_paused = group.spawn(sleep_and_report(0));
         tokio::time::sleep(Duration::from_millis(500)).await;
         assert_eq!(*reported.lock().unwrap(), [(20, 20)]);
         group.go_on();
@@ -273,9 +273,9 @@ mod tests {
         // The fourth task started its timer only after the pause.
         assert_eq!(reported.lock().unwrap()[..3], [(20, 20), (30, 500), (10, 500)]);
         group.stand_still();
-        let ended = group.spawn(waiting(0));
+        let aborted_task = group.spawn(sleep_and_report(0));
         group.abort_all();
-        assert!(ended.await.unwrap_err().is_cancelled(), "a paused task can be aborted");
+        assert!(aborted_task.await.unwrap_err().is_cancelled(), "a paused task can be aborted");
         assert_eq!(group.running(), 0);
     }
 

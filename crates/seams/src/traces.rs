@@ -127,11 +127,11 @@ impl Span {
     /// Starts the first span of a request in this process, at the time `started_at`. Without a parent, the span starts
     /// a new trace, and the sampler's decision applies to the whole trace.
     #[must_use]
-    pub fn entry(name: &'static str, kind: SpanKind, parent: &Parent, began: Instant) -> Self {
+    pub fn entry(name: &'static str, kind: SpanKind, parent: &Parent, started_at: Instant) -> Self {
         if !are_on() {
             return Self::default();
         }
-        Self::begin(name, kind, parent, system_time(began))
+        Self::begin(name, kind, parent, system_time(started_at))
     }
 
     /// Starts a child span now. The span is empty if the parent is not sampled.
@@ -144,22 +144,22 @@ impl Span {
     }
 
     /// Records a child span that has already finished.
-    pub fn past(&self, name: &'static str, began: Instant, ended: Instant) {
+    pub fn past(&self, name: &'static str, started_at: Instant, ended_at: Instant) {
         if self.is_sampled() {
-            Self::begin(name, SpanKind::Internal, &self.parent(), system_time(began)).end_at(ended);
+            Self::begin(name, SpanKind::Internal, &self.parent(), system_time(started_at)).end_at(ended_at);
         }
     }
 
     /// Records a child span that finishes now. Reads the clock only if this span is sampled.
-    pub fn past_until_now(&self, name: &'static str, began: Instant) {
+    pub fn past_until_now(&self, name: &'static str, started_at: Instant) {
         if self.is_sampled() {
-            drop(Self::begin(name, SpanKind::Internal, &self.parent(), system_time(began)));
+            drop(Self::begin(name, SpanKind::Internal, &self.parent(), system_time(started_at)));
         }
     }
 
-    fn begin(name: &'static str, kind: SpanKind, parent: &Parent, began: SystemTime) -> Self {
+    fn begin(name: &'static str, kind: SpanKind, parent: &Parent, started_at: SystemTime) -> Self {
         let parent = parent.0.clone().unwrap_or_default();
-        let builder = SpanBuilder::from_name(name).with_kind(kind).with_start_time(began);
+        let builder = SpanBuilder::from_name(name).with_kind(kind).with_start_time(started_at);
         let span = global::tracer(INSTRUMENTATION_SCOPE).build_with_context(builder, &parent);
         Self(Some(parent.with_span(span)))
     }
@@ -208,11 +208,11 @@ impl Span {
 
     /// Marks the span as failed. `error_type` becomes the attribute `error.type`, so it must be one of a few fixed
     /// names.
-    pub fn fail(&self, how: &'static str) {
+    pub fn fail(&self, error_type: &'static str) {
         if let Some(context) = &self.0 {
             let span = context.span();
-            span.set_attribute(KeyValue::new("error.type", how));
-            span.set_status(Status::error(how));
+            span.set_attribute(KeyValue::new("error.type", error_type));
+            span.set_status(Status::error(error_type));
         }
     }
 
@@ -224,9 +224,9 @@ impl Span {
     }
 
     /// Ends the span at a time in the past.
-    pub fn end_at(self, ended: Instant) {
+    pub fn end_at(self, ended_at: Instant) {
         if let Some(context) = &self.0 {
-            context.span().end_with_timestamp(system_time(ended));
+            context.span().end_with_timestamp(system_time(ended_at));
         }
     }
 }

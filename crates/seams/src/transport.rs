@@ -166,17 +166,22 @@ pub trait Transport: Send + Sync + Debug + 'static {
     fn call_node(
         &self,
         _node: u64,
-        at: &Address,
+        address: &Address,
         method: Method,
         body: Bytes,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, CallError>> {
-        self.call(at, method, body, timeout)
+        self.call(address, method, body, timeout)
     }
 
     /// Opens a stream to a node by its id. The node is located as in [`Self::call_node`].
-    fn open_node(&self, _node: u64, at: &Address, method: Method) -> BoxFuture<'static, Result<Duplex, CallError>> {
-        self.open(at, method)
+    fn open_node(
+        &self,
+        _node: u64,
+        address: &Address,
+        method: Method,
+    ) -> BoxFuture<'static, Result<Duplex, CallError>> {
+        self.open(address, method)
     }
 }
 

@@ -10,7 +10,7 @@ use crate::connections::Caller;
 /// Returns the peer that sent a request. Every TLS connection carries a peer, and plaintext connections do not. An
 /// in-process caller may put its own `Peer` in the extensions.
 #[must_use]
-pub fn peer_of(extensions: &Extensions) -> Peer {
+pub fn request_peer(extensions: &Extensions) -> Peer {
     let connected = extensions.get::<Caller>().map(|caller| caller.peer.peer());
     connected.or_else(|| extensions.get().copied()).unwrap_or(Peer::Plain)
 }
@@ -19,13 +19,13 @@ pub fn peer_of(extensions: &Extensions) -> Peer {
 ///
 /// # Errors
 /// If the peer has another role.
-pub fn permit_admin(peer: Peer) -> Result<(), Problem> {
+pub fn require_admin(peer: Peer) -> Result<(), Problem> {
     match peer {
         Peer::Plain | Peer::Known(Role::Operator | Role::Node(_)) => Ok(()),
         Peer::Unknown
         | Peer::WithoutRole
         | Peer::Known(Role::Validator | Role::Prover | Role::Client | Role::Desk | Role::Auditor) => {
-            Err(refused(peer, "cluster administration", "an operator"))
+            Err(access_denied(peer, "cluster administration", "an operator"))
         }
     }
 }
@@ -33,7 +33,7 @@ pub fn permit_admin(peer: Peer) -> Result<(), Problem> {
 /// Returns whether a peer may read all transactions of a private ledger. Operators may, because they take backups. A
 /// validator sees only the bundles that it is sent, which requires an admitted key.
 #[must_use]
-pub const fn reads_everything(peer: Peer) -> bool {
+pub const fn has_full_read_access(peer: Peer) -> bool {
     match peer {
         Peer::Known(Role::Node(_) | Role::Operator | Role::Prover | Role::Auditor) => true,
         Peer::Plain | Peer::Unknown | Peer::WithoutRole | Peer::Known(Role::Validator | Role::Client | Role::Desk) => {
@@ -46,22 +46,26 @@ pub const fn reads_everything(peer: Peer) -> bool {
 ///
 /// # Errors
 /// If the peer's role does not grant full read access.
-pub fn permit_reading_everything(peer: Peer, what: &str) -> Result<(), Problem> {
-    match reads_everything(peer) {
+pub fn require_full_read_access(peer: Peer, resource: &str) -> Result<(), Problem> {
+    match has_full_read_access(peer) {
         true => Ok(()),
-        false => Err(refused(peer, &format!("{what} of a private ledger"), "an auditor, a prover or an operator")),
+        false => Err(access_denied(
+            peer,
+            &format!("{resource} of a private ledger"),
+            "an auditor, a prover or an operator",
+        )),
     }
 }
 
 /// Creates the error that denies `action` to `peer`, because the action is restricted to `permitted_roles`.
 #[must_use]
-pub fn refused(peer: Peer, action: &str, permitted: &str) -> Problem {
-    let (kind, found) = match peer {
+pub fn access_denied(peer: Peer, action: &str, permitted_roles: &str) -> Problem {
+    let (kind, cause) = match peer {
         Peer::Plain | Peer::Unknown => (ProblemKind::Unauthenticated, "no certificate was presented".to_owned()),
         Peer::WithoutRole => (ProblemKind::Forbidden, "the certificate has no role".to_owned()),
         Peer::Known(role) => (ProblemKind::Forbidden, format!("the certificate belongs to {role}")),
     };
-    Problem::new(kind, format!("{action} is restricted to {permitted}: {found}"))
+    Problem::new(kind, format!("{action} is restricted to {permitted_roles}: {cause}"))
 }
 
 #[cfg(test)]
@@ -76,17 +80,17 @@ mod tests {
     #[test]
     fn administration_is_for_operators_and_nodes() {
         for peer in [Peer::Plain, Peer::Known(Role::Operator), Peer::Known(Role::Node(2))] {
-            assert!(permit_admin(peer).is_ok());
+            assert!(require_admin(peer).is_ok());
         }
         for peer in UNPRIVILEGED_PEERS.into_iter().chain([Peer::Known(Role::Validator), Peer::Known(Role::Auditor)]) {
-            assert!(permit_admin(peer).is_err(), "{peer:?}");
+            assert!(require_admin(peer).is_err(), "{peer:?}");
         }
     }
 
     #[test]
     fn a_refusal_says_whether_a_certificate_is_missing_or_wrong() {
-        assert_eq!(permit_admin(Peer::Unknown).unwrap_err().kind, ProblemKind::Unauthenticated);
-        let refused = permit_admin(Peer::Known(Role::Validator)).unwrap_err();
+        assert_eq!(require_admin(Peer::Unknown).unwrap_err().kind, ProblemKind::Unauthenticated);
+        let refused = require_admin(Peer::Known(Role::Validator)).unwrap_err();
         assert_eq!(refused.kind, ProblemKind::Forbidden);
         assert!(refused.message.contains("belongs to a validator"), "{refused}");
     }

@@ -9,7 +9,7 @@ use tls::{Files, Identity, Role, TlsFault};
 ///
 /// # Errors
 /// If the files are invalid or name another role; the message says what to do.
-pub fn identity(files: Option<&Files>, role: Role, listen: SocketAddr) -> Result<Option<Identity>, TlsFault> {
+pub fn load_tls_identity(files: Option<&Files>, role: Role, listen: SocketAddr) -> Result<Option<Identity>, TlsFault> {
     let Some(files) = files else {
         if listen.ip().is_loopback() {
             tracing::info!("connections are not secured; only this machine can connect (--tls-ca secures connections)");

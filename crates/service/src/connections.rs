@@ -46,7 +46,7 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(120);
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Raises this process's limit of open files to the maximum that it may set, and returns the limit.
-pub fn raise_open_files() -> usize {
+pub fn raise_open_file_limit() -> usize {
     let limits = getrlimit(Resource::Nofile);
     let raised = rustix::process::Rlimit { current: limits.maximum, ..limits };
     let allowed = if setrlimit(Resource::Nofile, raised).is_ok() { limits.maximum } else { limits.current };
@@ -63,17 +63,17 @@ pub fn connections_max(open_files: usize) -> usize {
 #[derive(Debug)]
 pub struct LimitedListener {
     listener: TcpListener,
-    opening_bytes: usize,
+    preface_bytes: usize,
     table: Arc<ConnectionTable>,
-    secured: Option<(Identity, ApplicationProtocol)>,
+    tls: Option<(Identity, ApplicationProtocol)>,
 }
 
 impl LimitedListener {
     /// Creates a listener that allows at most `connections_max` open connections. Each connection must send its first
     /// `preface_bytes` within [`PREFACE_TIMEOUT`].
     #[must_use]
-    pub fn new(listener: TcpListener, connections_max: usize, opening_bytes: usize) -> Self {
-        Self { listener, opening_bytes, table: ConnectionTable::new(connections_max), secured: None }
+    pub fn new(listener: TcpListener, connections_max: usize, preface_bytes: usize) -> Self {
+        Self { listener, preface_bytes, table: ConnectionTable::new(connections_max), tls: None }
     }
 
     pub(crate) fn table(&self) -> Arc<ConnectionTable> {
@@ -82,8 +82,8 @@ impl LimitedListener {
 
     /// Requires a TLS handshake on every connection if there is an identity.
     #[must_use]
-    pub fn secured(self, identity: Option<Identity>, protocol: ApplicationProtocol) -> Self {
-        Self { secured: identity.map(|identity| (identity, protocol)), ..self }
+    pub fn with_tls(self, identity: Option<Identity>, protocol: ApplicationProtocol) -> Self {
+        Self { tls: identity.map(|identity| (identity, protocol)), ..self }
     }
 
     /// Waits for the next connection within the limits.
@@ -105,16 +105,16 @@ impl LimitedListener {
                 tracing::debug!(%error, %address, "a connection failed while it was being set up");
                 continue;
             }
-            let opening = PendingPreface { bytes_left: self.opening_bytes, deadline: Box::pin(sleep(PREFACE_TIMEOUT)) };
-            let opening = Some(opening).filter(|opening| opening.bytes_left > 0);
-            let stream = match &self.secured {
+            let preface = PendingPreface { bytes_left: self.preface_bytes, deadline: Box::pin(sleep(PREFACE_TIMEOUT)) };
+            let preface = Some(preface).filter(|preface| preface.bytes_left > 0);
+            let stream = match &self.tls {
                 None => AcceptedStream::plain(stream),
                 Some((identity, protocol)) => match AcceptedStream::secured(stream, identity, *protocol) {
                     Some(stream) => stream,
                     None => continue,
                 },
             };
-            return Connection { stream, opening, write_deadline: None, permit, received: Arc::default() };
+            return Connection { stream, preface, write_deadline: None, permit, received_bytes: Arc::default() };
         }
     }
 
@@ -135,14 +135,14 @@ pub struct Caller {
     /// The role and subject of the caller's certificate, if the caller presented one.
     pub peer: PeerSlot,
     connection: ConnectionHandle,
-    received: Arc<AtomicUsize>,
+    received_bytes: Arc<AtomicUsize>,
 }
 
 impl Caller {
     /// The bytes that have arrived on the connection so far, including those of incomplete messages. The count wraps around.
     #[must_use]
     pub fn received_bytes(&self) -> usize {
-        self.received.load(Ordering::Relaxed)
+        self.received_bytes.load(Ordering::Relaxed)
     }
 }
 
@@ -150,17 +150,21 @@ impl Caller {
 #[derive(Debug)]
 pub struct Connection {
     stream: AcceptedStream,
-    opening: Option<PendingPreface>,
+    preface: Option<PendingPreface>,
     /// The deadline for a blocked write. It is set only while the peer accepts no data.
     write_deadline: Option<Pin<Box<Sleep>>>,
     permit: ConnectionPermit,
-    received: Arc<AtomicUsize>,
+    received_bytes: Arc<AtomicUsize>,
 }
 
 impl Connection {
     /// Turns a pending write into an error if the server has closed the connection, or if the write timeout has
     /// elapsed.
-    fn limit_blocking<T>(&mut self, context: &mut Context<'_>, polled: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+    fn enforce_write_timeout<T>(
+        &mut self,
+        context: &mut Context<'_>,
+        polled: Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
         if polled.is_ready() {
             self.write_deadline = None;
             return polled;
@@ -194,12 +198,12 @@ impl AsyncRead for Connection {
         }
         let before = buffer.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(context, buffer);
-        self.received.fetch_add(buffer.filled().len() - before, Ordering::Relaxed);
-        let Some(opening) = &mut self.opening else { return read };
-        opening.bytes_left = opening.bytes_left.saturating_sub(buffer.filled().len() - before);
-        if opening.bytes_left == 0 {
-            self.opening = None;
-        } else if read.is_pending() && opening.deadline.as_mut().poll(context).is_ready() {
+        self.received_bytes.fetch_add(buffer.filled().len() - before, Ordering::Relaxed);
+        let Some(preface) = &mut self.preface else { return read };
+        preface.bytes_left = preface.bytes_left.saturating_sub(buffer.filled().len() - before);
+        if preface.bytes_left == 0 {
+            self.preface = None;
+        } else if read.is_pending() && preface.deadline.as_mut().poll(context).is_ready() {
             return Poll::Ready(Err(io::Error::new(
                 io::ErrorKind::TimedOut,
                 "timed out waiting for the first request",
@@ -212,17 +216,17 @@ impl AsyncRead for Connection {
 impl AsyncWrite for Connection {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let polled = Pin::new(&mut self.stream).poll_write(context, bytes);
-        self.limit_blocking(context, polled)
+        self.enforce_write_timeout(context, polled)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let polled = Pin::new(&mut self.stream).poll_flush(context);
-        self.limit_blocking(context, polled)
+        self.enforce_write_timeout(context, polled)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let polled = Pin::new(&mut self.stream).poll_shutdown(context);
-        self.limit_blocking(context, polled)
+        self.enforce_write_timeout(context, polled)
     }
 
     fn poll_write_vectored(
@@ -231,7 +235,7 @@ impl AsyncWrite for Connection {
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let polled = Pin::new(&mut self.stream).poll_write_vectored(context, slices);
-        self.limit_blocking(context, polled)
+        self.enforce_write_timeout(context, polled)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -247,7 +251,7 @@ impl Connected for Connection {
             address: self.permit.address,
             peer: self.stream.peer(),
             connection: self.permit.handle.clone(),
-            received: Arc::clone(&self.received),
+            received_bytes: Arc::clone(&self.received_bytes),
         }
     }
 }
@@ -260,15 +264,15 @@ mod tests {
 
     use super::*;
 
-    async fn listening(max: usize, opening_bytes: usize) -> (LimitedListener, std::net::SocketAddr) {
+    async fn listen(max: usize, preface_bytes: usize) -> (LimitedListener, std::net::SocketAddr) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        (LimitedListener::new(listener, max, opening_bytes), address)
+        (LimitedListener::new(listener, max, preface_bytes), address)
     }
 
     #[tokio::test]
     async fn an_address_is_limited_to_its_share_of_connections() {
-        let (connections, address) = listening(4, 0).await;
+        let (connections, address) = listen(4, 0).await;
         let mut clients = Vec::new();
         for _ in 0..3 {
             clients.push(TcpStream::connect(address).await.unwrap());
@@ -277,11 +281,11 @@ mod tests {
         let _busy = open.each_ref().map(|connection| connection.permit.handle.begin_request());
         // the third connection is closed while the server waits for the next one
         let mut excess = clients.pop().unwrap();
-        let ended = tokio::select! {
+        let read_result = tokio::select! {
             _ = connections.accept() => panic!("one address may use only two of the four connections"),
             read = excess.read_u8() => read,
         };
-        assert!(ended.is_err());
+        assert!(read_result.is_err());
         drop(open);
         let _another = TcpStream::connect(address).await.unwrap();
         drop(connections.accept().await);
@@ -291,12 +295,12 @@ mod tests {
     async fn a_connection_without_a_complete_preface_times_out() {
         tokio::time::pause();
         for (message, stays_open) in [(&b""[..], false), (&b"PRI"[..], false), (&b"PRI *"[..], true)] {
-            let (connections, address) = listening(2, 5).await;
+            let (connections, address) = listen(2, 5).await;
             let mut client = TcpStream::connect(address).await.unwrap();
             client.write_all(message).await.unwrap();
             let mut connection = connections.accept().await;
-            let mut found = vec![0; message.len()];
-            connection.read_exact(&mut found).await.unwrap();
+            let mut buffer = vec![0; message.len()];
+            connection.read_exact(&mut buffer).await.unwrap();
             // time is paused, so it jumps to the earliest timer
             let next = tokio::time::timeout(PREFACE_TIMEOUT * 3, connection.read_u8()).await;
             assert_eq!(next.is_err(), stays_open, "{message:?}: {next:?}");
@@ -306,7 +310,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_write_to_a_peer_that_does_not_read_fails_after_a_timeout_or_at_shutdown() {
         for (shuts_down, expected) in [(false, io::ErrorKind::TimedOut), (true, io::ErrorKind::ConnectionAborted)] {
-            let (connections, address) = listening(2, 0).await;
+            let (connections, address) = listen(2, 0).await;
             let _client = TcpStream::connect(address).await.unwrap();
             let mut connection = connections.accept().await;
             let writing =

@@ -67,7 +67,9 @@ impl HealthMonitor {
             tokio::time::sleep(LOG_INTERVAL).await;
             let report = self.report();
             has_been_ready |= report.is_ready();
-            for Condition { name, severity, message } in report.active().filter(|it| !logged.contains(it.name)) {
+            for Condition { name, severity, message } in
+                report.active_conditions().filter(|it| !logged.contains(it.name))
+            {
                 match severity {
                     Severity::Warning => tracing::warn!(condition = name, "{message}"),
                     Severity::NotReady if has_been_ready => tracing::warn!(condition = name, "not ready: {message}"),
@@ -75,7 +77,7 @@ impl HealthMonitor {
                     Severity::NotReady => tracing::info!(condition = name, "not ready yet: {message}"),
                 }
             }
-            let active: BTreeSet<&str> = report.active().map(|condition| condition.name).collect();
+            let active: BTreeSet<&str> = report.active_conditions().map(|condition| condition.name).collect();
             for name in logged.difference(&active) {
                 tracing::info!(condition = name, "a health condition has cleared");
             }

@@ -13,7 +13,7 @@ use axum::routing::get;
 use serde_json::{Value, json};
 
 use crate::health::HealthMonitor;
-use crate::metrics::{CONTENT_TYPE, Metrics, exposition};
+use crate::metrics::{CONTENT_TYPE, Metrics, render_metrics};
 
 pub use axum::Router;
 pub use log_level::log_level_router;
@@ -27,12 +27,12 @@ pub fn with_probes_and_metrics<M: Metrics>(
     health: HealthMonitor,
     metrics: impl Fn() -> M + Clone + Send + Sync + 'static,
 ) -> Router {
-    let live = || async { "live" };
+    let liveness = || async { "live" };
     routes
-        .route("/health/live", get(live))
-        .route("/health/startup", get(live))
+        .route("/health/live", get(liveness))
+        .route("/health/startup", get(liveness))
         .merge(readiness_router(health.clone()))
-        .route("/metrics", get(move || async move { metrics_response(exposition(role, &health, metrics())) }))
+        .route("/metrics", get(move || async move { metrics_response(render_metrics(role, &health, metrics())) }))
         .fallback(rest::no_such_path)
         .method_not_allowed_fallback(rest::no_such_method)
 }
@@ -44,7 +44,7 @@ pub fn index_router<S: Clone + Send + Sync + 'static>(role: &str, links: &[(&str
     let items: String = links
         .iter()
         .chain(&shared)
-        .map(|(path, what)| format!("<li><a href=\"{path}\">/{path}</a>: {what}\n"))
+        .map(|(path, description)| format!("<li><a href=\"{path}\">/{path}</a>: {description}\n"))
         .collect();
     let page = format!(
         "<!doctype html><html lang=\"en\"><title>Seriatim {role}</title>\n<h1>Seriatim {role}</h1>\n<ul>\n{items}</ul>\n\
@@ -64,14 +64,14 @@ async fn ready(State(health): State<HealthMonitor>) -> (StatusCode, String) {
         return (StatusCode::OK, "ready".to_owned());
     }
     // A slow DNS lookup does not fail readiness, but may explain a condition that does.
-    let blocking = report.blocking().map(|condition| condition.message.to_owned());
+    let blocking = report.blocking_conditions().map(|condition| condition.message.to_owned());
     let reasons: Vec<String> = blocking.chain(tls::lookup_problems()).collect();
     (StatusCode::SERVICE_UNAVAILABLE, reasons.join("; "))
 }
 
 async fn conditions(State(health): State<HealthMonitor>) -> Json<Value> {
     let report = health.report();
-    Json(json!({ "ready": report.is_ready(), "conditions": report.active().collect::<Vec<_>>() }))
+    Json(json!({ "ready": report.is_ready(), "conditions": report.active_conditions().collect::<Vec<_>>() }))
 }
 
 /// The response to `GET /metrics`.

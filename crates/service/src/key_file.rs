@@ -50,13 +50,13 @@ impl KeyFile<'_> {
     /// # Errors
     /// If the inventory cannot be read.
     pub fn is_recorded(self) -> anyhow::Result<bool> {
-        let (inventory, entry) = Inventory::beside(self.path);
+        let (inventory, entry) = Inventory::for_path(self.path);
         Ok(inventory.entries()?.contains(&entry))
     }
 
     /// Records in the inventory in the key file's directory that the key is in use.
     pub fn record(self) {
-        let (inventory, entry) = Inventory::beside(self.path);
+        let (inventory, entry) = Inventory::for_path(self.path);
         // Ignore a read-only directory, such as a mounted secret, because no replacement key can be created there
         // either.
         if let Err(error) = inventory.record(&entry)
@@ -69,13 +69,13 @@ impl KeyFile<'_> {
 
 fn create(path: &Path) -> anyhow::Result<[u8; 32]> {
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let failed = || format!("creating key file {}", path.display());
-    fs::create_dir_all(parent).with_context(failed)?;
+    let error_context = || format!("creating key file {}", path.display());
+    fs::create_dir_all(parent).with_context(error_context)?;
     let mut seed = [0; 32];
     OsEntropy.fill(&mut seed);
     write_seed(path, &seed)?;
     // Make the directory entry durable before the public key is published.
-    fs::File::open(parent).and_then(|directory| directory.sync_all()).with_context(failed)?;
+    fs::File::open(parent).and_then(|directory| directory.sync_all()).with_context(error_context)?;
     Ok(seed)
 }
 

@@ -15,5 +15,5 @@ pub mod health;
 pub mod metrics;
 pub mod http;
 
-pub use certificates::identity;
+pub use certificates::load_tls_identity;
 pub use key_file::KeyFile;

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use crate::settings::unquoted;
+use crate::settings::trim_quotes;
 
 /// The name of an inventory's file.
 pub const INVENTORY_FILE: &str = "seriatim-inventory.txt";
@@ -36,7 +36,7 @@ pub struct LostStateFault(String);
 /// # Errors
 /// If any loss is not accepted. The message names all such losses.
 pub fn refuse_unless_accepted(lost: &[LostState], accepted: Option<&str>) -> Result<(), LostStateFault> {
-    let accepted = unquoted(accepted.unwrap_or_default()).split(',').map(str::trim);
+    let accepted = trim_quotes(accepted.unwrap_or_default()).split(',').map(str::trim);
     let accepted: BTreeSet<&str> = accepted.filter(|name| !name.is_empty()).collect();
     let needed: BTreeSet<&str> = lost.iter().map(|state| state.name).collect();
     if !needed.is_subset(&accepted) {
@@ -71,7 +71,7 @@ impl Inventory {
 
     /// The inventory in the directory that contains `path`, and the entry that stands for `path` in it.
     #[must_use]
-    pub fn beside(path: &Path) -> (Self, String) {
+    pub fn for_path(path: &Path) -> (Self, String) {
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         (Self(path.with_file_name(INVENTORY_FILE)), name)
     }
@@ -101,16 +101,16 @@ impl Inventory {
     /// # Errors
     /// If the file cannot be read or written.
     pub fn update(&self, change: impl Fn(&mut BTreeSet<String>)) -> io::Result<()> {
-        let changed = |mut entries| {
+        let apply_change = |mut entries| {
             change(&mut entries);
             entries
         };
         let current = self.entries()?;
-        if changed(current.clone()) == current {
+        if apply_change(current.clone()) == current {
             return Ok(());
         }
         let rewrite = |_: &[u8]| {
-            let entries = changed(parse(&seams::files::read_text(&self.0)?));
+            let entries = apply_change(parse(&seams::files::read_text(&self.0)?));
             Ok(entries.iter().fold(INVENTORY_HEADER.to_owned(), |text, entry| text + entry + "\n").into_bytes())
         };
         let created = self.0.parent().map_or(Ok(()), std::fs::create_dir_all);

@@ -39,13 +39,13 @@ pub trait Metrics: fmt::Debug + Send + Sync + 'static {
 ///
 /// # Errors
 /// Never fails in practice, because the text is written to memory.
-pub fn exposition(role: &'static str, health: &HealthMonitor, metrics: impl Metrics) -> Result<String, fmt::Error> {
+pub fn render_metrics(role: &'static str, health: &HealthMonitor, metrics: impl Metrics) -> Result<String, fmt::Error> {
     let mut registry = Registry::default();
     registry.register_collector(Box::new(MetricsCollector(StandardMetrics::read())));
-    let own = registry.sub_registry_with_prefix(PREFIX);
-    own.register_collector(Box::new(MetricsCollector(ProcessMetrics::read(role, health.process().identity()))));
-    own.register_collector(Box::new(MetricsCollector(HealthMetrics::read(health))));
-    own.register_collector(Box::new(MetricsCollector(metrics)));
+    let prefixed = registry.sub_registry_with_prefix(PREFIX);
+    prefixed.register_collector(Box::new(MetricsCollector(ProcessMetrics::read(role, health.process().identity()))));
+    prefixed.register_collector(Box::new(MetricsCollector(HealthMetrics::read(health))));
+    prefixed.register_collector(Box::new(MetricsCollector(metrics)));
     let mut exposition = String::new();
     text::encode(&mut exposition, &registry)?;
     Ok(exposition)

@@ -13,10 +13,10 @@ pub fn cores() -> NonZeroUsize {
 /// Returns the memory that the process may use, in bytes, if the kernel reports it.
 #[must_use]
 pub fn memory_bytes() -> Option<usize> {
-    memory_from(|path| fs::read_to_string(path).ok())
+    read_memory_limit(|path| fs::read_to_string(path).ok())
 }
 
-fn memory_from(read: impl Fn(&Path) -> Option<String>) -> Option<usize> {
+fn read_memory_limit(read: impl Fn(&Path) -> Option<String>) -> Option<usize> {
     let machine = read(Path::new("/proc/meminfo"))?;
     let kibibytes: usize = machine.strip_prefix("MemTotal:")?.split_whitespace().next()?.parse().ok()?;
     let mut lowest = kibibytes.saturating_mul(1_024);
@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_lowest_limit_of_the_machine_and_all_enclosing_cgroups_counts() {
+    fn the_memory_limit_is_the_lowest_of_the_machine_and_all_enclosing_cgroups() {
         for (groups, file, limit, expected) in [
             ("0::/", "memory.max", "max\n", 8_192),
             ("0::/", "memory.max", "4000\n", 4_000),
@@ -48,7 +48,7 @@ mod tests {
             let file = format!("/sys/fs/cgroup/{file}");
             let files = [("/proc/meminfo", "MemTotal:  8 kB\n"), ("/proc/self/cgroup", groups), (&file, limit)];
             let read = |path: &Path| Some(files.iter().find(|(name, _)| Path::new(name) == path)?.1.to_owned());
-            assert_eq!(memory_from(read), Some(expected), "{groups}");
+            assert_eq!(read_memory_limit(read), Some(expected), "{groups}");
         }
     }
 }

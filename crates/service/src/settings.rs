@@ -60,18 +60,18 @@ pub enum LogFormat {
 ///
 /// # Errors
 /// If the value is outside the range.
-pub fn within<T: PartialOrd + Display>(
+pub fn check_range<T: PartialOrd + Display>(
     flag: &str,
-    given: Option<T>,
+    setting: Option<T>,
     range: RangeInclusive<T>,
 ) -> Result<Option<T>, ConfigFault> {
-    match given {
+    match setting {
         Some(value) if !range.contains(&value) => Err(ConfigFault::Settings(format!(
             "{flag} {value} is out of range: use {} to {}",
             range.start(),
             range.end()
         ))),
-        given => Ok(given),
+        setting => Ok(setting),
     }
 }
 
@@ -119,27 +119,27 @@ pub fn loopback(port: u16) -> SocketAddr {
 
 /// Trims white space and byte order marks from both ends of `text`.
 #[must_use]
-pub fn unpadded(text: &str) -> &str {
+pub fn trim_padding(text: &str) -> &str {
     text.trim_matches(|character: char| character.is_whitespace() || character == '\u{feff}')
 }
 
 /// Trims white space, byte order marks and enclosing quotes. Some tools leave quotes around the value of an environment
 /// variable.
 #[must_use]
-pub fn unquoted(text: &str) -> &str {
-    let text = unpadded(text);
+pub fn trim_quotes(text: &str) -> &str {
+    let text = trim_padding(text);
     // in `"a","b"`, the quotes belong to the items
-    let inside =
+    let strip_quote =
         |quote: char| text.strip_prefix(quote)?.strip_suffix(quote).filter(|it| !it.contains(&format!("{quote},")));
-    inside('"').or_else(|| inside('\'')).map_or(text, unquoted)
+    strip_quote('"').or_else(|| strip_quote('\'')).map_or(text, trim_quotes)
 }
 
 /// Trims white space, such as Windows line endings, from an optional setting.
 ///
 /// # Errors
 /// If control characters remain.
-pub fn trimmed(flag: &str, given: Option<String>) -> Result<Option<String>, ConfigFault> {
-    let Some(text) = given.as_deref().map(unpadded) else { return Ok(None) };
+pub fn trim_setting(flag: &str, setting: Option<String>) -> Result<Option<String>, ConfigFault> {
+    let Some(text) = setting.as_deref().map(trim_padding) else { return Ok(None) };
     if text.chars().any(char::is_control) {
         return Err(ConfigFault::Settings(format!("{flag} {text:?} has control characters: remove them")));
     }
@@ -150,8 +150,8 @@ pub fn trimmed(flag: &str, given: Option<String>) -> Result<Option<String>, Conf
 ///
 /// # Errors
 /// If the name is empty or has control characters.
-pub fn cluster_name(given: Option<String>) -> Result<String, ConfigFault> {
-    let cluster = trimmed("--cluster", given)?.unwrap_or_else(|| CLUSTER_DEFAULT.to_owned());
+pub fn cluster_name(setting: Option<String>) -> Result<String, ConfigFault> {
+    let cluster = trim_setting("--cluster", setting)?.unwrap_or_else(|| CLUSTER_DEFAULT.to_owned());
     if cluster.is_empty() {
         return Err(ConfigFault::Settings("--cluster is empty: set the ledger's name".to_owned()));
     }

@@ -48,7 +48,7 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Only the first call in a process has an effect.
 pub fn init(format: LogFormat) {
     let text = std::env::var(FILTER_VARIABLE).unwrap_or_default();
-    let filter = filter(&text);
+    let filter = build_filter(&text);
     let ignored = filter.as_ref().err().map(ToString::to_string);
     let filter = filter.unwrap_or_else(|_| EnvFilter::new(FILTER_DEFAULT));
     let (filter, handle) = reload::Layer::new(filter);
@@ -116,14 +116,14 @@ pub(crate) fn log_level(new: Option<&str>) -> Result<String, Problem> {
         };
         let new = new.split(',').map(str::trim).collect::<Vec<_>>().join(",");
         let advice = "use error, warn, info, debug or trace, or directives such as info,node::gateway=debug";
-        let filter = filter(&new)
+        let filter = build_filter(&new)
             .ok()
             .filter(|_| new.split(',').all(has_level))
             .ok_or_else(|| Problem::bad_request("level", advice))?;
         // Log the change under the old filter if that allows warnings, and otherwise under the new filter.
         let log = || tracing::warn!(from = %level, to = %new, "an operator is changing the log level");
         let logged = tracing::enabled!(tracing::Level::WARN).then(log);
-        handle.reload(filter).map_err(|_gone| not_reloadable())?;
+        handle.reload(filter).map_err(|_dropped| not_reloadable())?;
         logged.unwrap_or_else(log);
         *level = new;
     }
@@ -136,7 +136,7 @@ fn mistyped_level(text: &str) -> Option<&str> {
 }
 
 /// Combines the default filter with directives, which take precedence.
-fn filter(text: &str) -> Result<EnvFilter, ParseError> {
+fn build_filter(text: &str) -> Result<EnvFilter, ParseError> {
     // Skip empty directives, which would otherwise parse as a level.
     let levels = text.split(',').map(str::trim).filter(|directive| !directive.is_empty());
     let global_level = levels.filter_map(|directive| directive.parse::<LevelFilter>().ok()).next_back();
@@ -186,7 +186,7 @@ mod tests {
     #[test]
     fn directives_override_the_default_filter() {
         let directives =
-            |text| -> Vec<String> { filter(text).unwrap().to_string().split(',').map(str::to_owned).collect() };
+            |text| -> Vec<String> { build_filter(text).unwrap().to_string().split(',').map(str::to_owned).collect() };
         let default = directives("");
         assert!(default.contains(&"info".to_owned()) && default.contains(&"h2=warn".to_owned()), "{default:?}");
         let verbose = directives("debug,h2=trace");
@@ -196,14 +196,14 @@ mod tests {
         }
         assert_eq!(directives("error"), ["error"], "a quiet global level replaces the default");
         assert_eq!(directives("off"), ["off"]);
-        assert!(filter("info,foo==x").is_err());
+        assert!(build_filter("info,foo==x").is_err());
     }
 
     #[test]
     fn a_mistyped_level_is_noticed() {
         assert_eq!(mistyped_level("h2=trace, dbug"), Some("dbug"));
-        for right in ["", "DEBUG", "info,node::gateway"] {
-            assert_eq!(mistyped_level(right), None);
+        for valid in ["", "DEBUG", "info,node::gateway"] {
+            assert_eq!(mistyped_level(valid), None);
         }
     }
 }

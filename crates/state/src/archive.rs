@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use checker::archive::{Archive, Fact, FactKey, HistoryHorizon};
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use foldhash::HashSet;
 use ledger::identifier::{append_canonical_bytes, canonical_bytes};
 use storage::{RowExpiry, ScratchTable};
@@ -17,9 +17,9 @@ struct DiskArchive {
     table: ScratchTable,
     horizon: Arc<Mutex<HistoryHorizon>>,
     /// Prefetched keys that the table does not have.
-    absent: Mutex<HashSet<FactKey>>,
+    absent_keys: Mutex<HashSet<FactKey>>,
     /// Keeps facts from being added during a prefetch.
-    adding: RwLock<()>,
+    add_lock: RwLock<()>,
 }
 
 /// Opens an on-disk archive under `parent`, starting from the archive in `saved` if given. Both directories must be on
@@ -37,8 +37,8 @@ pub fn open_archive(parent: &Path, saved: Option<&Path>) -> io::Result<Arc<dyn A
     Ok(Arc::new(DiskArchive {
         table: ScratchTable::open(parent, saved, expiry)?,
         horizon,
-        absent: Mutex::default(),
-        adding: RwLock::default(),
+        absent_keys: Mutex::default(),
+        add_lock: RwLock::default(),
     }))
 }
 
@@ -49,7 +49,7 @@ fn decode(key: &[u8], value: &[u8]) -> io::Result<Fact> {
 
 impl Archive for DiskArchive {
     fn get(&self, key: &FactKey) -> io::Result<Option<Fact>> {
-        if lock(&self.absent).contains(key) {
+        if lock(&self.absent_keys).contains(key) {
             return Ok(None);
         }
         let key = canonical_bytes(key);
@@ -57,20 +57,20 @@ impl Archive for DiskArchive {
     }
 
     fn prefetch(&self, keys: &[FactKey]) {
-        let Ok(_unchanged) = self.adding.try_read() else { return };
+        let Ok(_unchanged) = self.add_lock.try_read() else { return };
         let mut unknown: Vec<FactKey> = {
-            let absent = lock(&self.absent);
-            keys.iter().filter(|key| !absent.contains(key)).copied().collect()
+            let absent_keys = lock(&self.absent_keys);
+            keys.iter().filter(|key| !absent_keys.contains(key)).copied().collect()
         };
         // ignore read errors: the replay repeats the read and reports the error in log order
         unknown.retain(|key| matches!(self.table.get(&canonical_bytes(key)), Ok(None)));
-        lock(&self.absent).extend(unknown);
+        lock(&self.absent_keys).extend(unknown);
     }
 
     fn add(&self, facts: &[Fact], horizon: HistoryHorizon) -> io::Result<()> {
-        let _adding = self.adding.write().unwrap_or_else(PoisonError::into_inner);
-        if !is_planted(Flaw::StalePrefetchUsed) {
-            lock(&self.absent).clear();
+        let _adding = self.add_lock.write().unwrap_or_else(PoisonError::into_inner);
+        if !is_injected(Flaw::StalePrefetchUsed) {
+            lock(&self.absent_keys).clear();
         }
         *self.horizon.lock().unwrap_or_else(PoisonError::into_inner) = horizon;
         let (mut bytes, mut spans) = (Vec::new(), Vec::with_capacity(facts.len()));

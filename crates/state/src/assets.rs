@@ -27,17 +27,17 @@ pub struct AssetRecord {
     pub used_undescribed: Option<bool>,
 }
 
-fn prefix(asset: &AssetType) -> Vec<u8> {
+fn description_prefix(asset: &AssetType) -> Vec<u8> {
     [ASSET_KEY_PREFIX, asset.issuer.as_bytes(), asset.symbol.padded()].concat()
 }
 
-pub(super) fn key(asset: &AssetType, sequence: Sequence) -> Vec<u8> {
-    [prefix(asset).as_slice(), &sequence.get().to_be_bytes()].concat()
+pub(super) fn description_key(asset: &AssetType, sequence: Sequence) -> Vec<u8> {
+    [description_prefix(asset).as_slice(), &sequence.get().to_be_bytes()].concat()
 }
 
 /// If `key` is the `Meta` key of a description, returns the prefix shared by all descriptions of that asset.
-pub(super) fn prefix_of(key: &[u8]) -> Option<&[u8]> {
-    key.split_last_chunk::<8>().map(|(prefix, _place)| prefix).filter(|prefix| prefix.starts_with(ASSET_KEY_PREFIX))
+pub(super) fn description_prefix_of(key: &[u8]) -> Option<&[u8]> {
+    key.split_last_chunk::<8>().map(|(prefix, _position)| prefix).filter(|prefix| prefix.starts_with(ASSET_KEY_PREFIX))
 }
 
 impl LedgerState {
@@ -53,7 +53,11 @@ impl LedgerState {
             let used_undescribed = match &description {
                 None => Some(first_use.is_some()),
                 Some((described, _)) if first_use.is_some_and(|first| first <= *described) => Some(true),
-                Some((described, _)) if first_use::gap(view.store)?.is_some_and(|gap| gap.contains(described)) => None,
+                Some((described, _))
+                    if first_use::unindexed_range(view.store)?.is_some_and(|gap| gap.contains(described)) =>
+                {
+                    None
+                }
                 Some(_) => Some(false),
             };
             Ok(AssetRecord { description, used_undescribed })
@@ -63,9 +67,9 @@ impl LedgerState {
 
 impl View<'_> {
     fn description(&self, asset: &AssetType) -> Result<Option<(Sequence, AssetDescription)>, StateFault> {
-        if let Some((key, row)) = self.store.scan(Table::Meta, &prefix(asset), &[], 1)?.first() {
-            let place = key.last_chunk().map(|place| Sequence::new(u64::from_be_bytes(*place)));
-            return place
+        if let Some((key, row)) = self.store.scan(Table::Meta, &description_prefix(asset), &[], 1)?.first() {
+            let position = key.last_chunk().map(|position| Sequence::new(u64::from_be_bytes(*position)));
+            return position
                 .zip(AssetDescription::try_from_slice(row).ok())
                 .map(Some)
                 .ok_or(StateFault::UnreadableRow("meta/asset"));

@@ -14,7 +14,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use checker::attestation::{AttestationFault, BATCHES_MAX};
 use checker::{Attestation, Statement, Verdict};
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use ledger::check::LedgerIdentity;
 use ledger::entry::Configuration;
 use ledger::{Hash, Limits, Party};
@@ -90,7 +90,7 @@ pub enum AttestationRefusal {
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct ProverProgress {
     /// The hash of the prover's last attestation, which the next attestation must name as its predecessor.
-    pub last: Hash,
+    pub last_hash: Hash,
     /// The number of the prover's last attestation.
     pub number: u64,
     /// The last batch that the prover has attested.
@@ -113,9 +113,9 @@ impl ProverProgress {
     pub fn reported_alarm(&self) -> Option<Alarm> {
         self.alarm.clone().or_else(|| {
             let batch = self.first_unproved().filter(|_| self.inconclusive > 0)?;
-            let words = "INCONCLUSIVE: the prover could not decide a batch. This points to the prover, not to the \
+            let description = "INCONCLUSIVE: the prover could not decide a batch. This points to the prover, not to the \
                  ledger. See docs/runbooks/proof-alarms.md";
-            Some(Alarm { batch, words: words.to_owned() })
+            Some(Alarm { batch, description: description.to_owned() })
         })
     }
 
@@ -124,15 +124,15 @@ impl ProverProgress {
     #[must_use]
     pub fn first_unproved(&self) -> Option<u64> {
         (self.proved_batch < self.last_batch).then(|| match (self.proved_batch, &self.alarm) {
-            (0, Some(alarm)) => self.first_batch_at_most().min(alarm.batch),
-            (0, None) => self.first_batch_at_most().saturating_sub(u64::from(self.inconclusive == 0)).max(1),
+            (0, Some(alarm)) => self.first_batch_upper_bound().min(alarm.batch),
+            (0, None) => self.first_batch_upper_bound().saturating_sub(u64::from(self.inconclusive == 0)).max(1),
             (proved_batch, _) => proved_batch + 1,
         })
     }
 
     /// Returns an upper bound on the first batch that the prover attested. The bound is too high by the number of
     /// refuted batches, which is not stored.
-    pub(super) const fn first_batch_at_most(&self) -> u64 {
+    pub(super) const fn first_batch_upper_bound(&self) -> u64 {
         (self.last_batch + 1).saturating_sub(self.proved + self.inconclusive)
     }
 }
@@ -143,7 +143,7 @@ pub struct Alarm {
     /// The first batch affected by the error.
     pub batch: u64,
     /// A description of the error.
-    pub words: String,
+    pub description: String,
 }
 
 /// The state of all provers. Written with every flush.
@@ -179,7 +179,7 @@ pub(super) struct AdmittedAttestation {
     /// Whether the attestation proves its batches and matches this ledger's head.
     pub(super) is_proof: bool,
     /// The alarm raised by this attestation, if any.
-    pub(super) raised: Option<Alarm>,
+    pub(super) raised_alarm: Option<Alarm>,
     pub(super) rows: [(Vec<u8>, Vec<u8>); 2],
 }
 
@@ -192,7 +192,7 @@ impl Proofs {
     }
 
     /// Clears the alarms of provers that are no longer configured.
-    pub(super) fn clear_removed(&mut self, configuration: &Configuration) {
+    pub(super) fn clear_alarms_of_removed_provers(&mut self, configuration: &Configuration) {
         let removed = self.provers.iter_mut().filter(|(key, _)| !configuration.provers.keys.contains(*key));
         removed.for_each(|(_, progress)| progress.alarm = None);
     }
@@ -204,7 +204,10 @@ impl CoreRow {
         let set = &self.configuration.provers;
         let ends = set.keys.iter().filter_map(|key| self.proofs.provers.get(key)).map(|progress| progress.proved_batch);
         let before_gaps = self.proof_gaps().map(|(_, gap)| gap.first_batch.saturating_sub(1));
-        before_gaps.fold(self.covered_batch().or_else(|| reached_by(set.required, ends)).unwrap_or_default(), u64::min)
+        before_gaps.fold(
+            self.covered_batch().or_else(|| batch_reached_by_quorum(set.required, ends)).unwrap_or_default(),
+            u64::min,
+        )
     }
 
     pub(super) fn attestation_retention(&self) -> AttestationRetention {
@@ -216,7 +219,7 @@ impl CoreRow {
 }
 
 /// The highest batch that the required number of provers have reached.
-pub(super) fn reached_by(required: u16, batches: impl Iterator<Item = u64>) -> Option<u64> {
+pub(super) fn batch_reached_by_quorum(required: u16, batches: impl Iterator<Item = u64>) -> Option<u64> {
     let mut batches: Vec<u64> = batches.collect();
     batches.sort_unstable_by(|one, other| other.cmp(one));
     batches.get(usize::from(required).checked_sub(1)?).copied()
@@ -229,7 +232,7 @@ pub(super) fn admit(
     bytes: &[u8],
 ) -> Result<Result<AdmittedAttestation, AttestationRefusal>, StateFault> {
     let core = &view.memory.core;
-    let attestation = match decide(core, identity, bytes) {
+    let attestation = match decode_and_validate(core, identity, bytes) {
         Ok(attestation) => attestation,
         Err(refusal) => return Ok(Err(refusal)),
     };
@@ -247,13 +250,13 @@ pub(super) fn admit(
     // a proof that ends at a different head proves nothing about this ledger
     let is_proof = refuted.is_none() && inconclusive == 0 && head_mismatch.is_none();
     let alarm = match refuted.or(head_mismatch) {
-        Some(words) => Some(words),
-        None => contradiction(view, &attestation)?,
+        Some(description) => Some(description),
+        None => find_contradiction(view, &attestation)?,
     };
-    let alarm = alarm.map(|words| Alarm { batch: first_batch, words });
+    let alarm = alarm.map(|description| Alarm { batch: first_batch, description });
     // a backfill does not move the end of the chain
     let later = before.filter(|before| core.coverage.is_some() && last_batch < before.last_batch);
-    let (last, chain_end) = later.map_or_else(|| (attestation.hash(), last_batch), |it| (it.last, it.last_batch));
+    let (last, chain_end) = later.map_or_else(|| (attestation.hash(), last_batch), |it| (it.last_hash, it.last_batch));
     let proved_batch = match before {
         // after a gap, further proofs do not extend the proved range
         Some(before) if before.proved_batch < before.last_batch => before.proved_batch,
@@ -261,7 +264,7 @@ pub(super) fn admit(
         before => before.map_or(0, |_| first_batch - 1),
     };
     let progress = ProverProgress {
-        last,
+        last_hash: last,
         number,
         last_batch: chain_end,
         proved_batch,
@@ -278,12 +281,16 @@ pub(super) fn admit(
         first_batch,
         last_batch,
         is_proof,
-        raised: alarm,
+        raised_alarm: alarm,
         rows,
     }))
 }
 
-fn decide(core: &CoreRow, identity: &LedgerIdentity, bytes: &[u8]) -> Result<Attestation, AttestationRefusal> {
+fn decode_and_validate(
+    core: &CoreRow,
+    identity: &LedgerIdentity,
+    bytes: &[u8],
+) -> Result<Attestation, AttestationRefusal> {
     let (proofs, configuration, head) = (&core.proofs, &core.configuration, core.commitments.head());
     if bytes.len() > ATTESTATION_BYTES_MAX {
         return Err(AttestationRefusal::Unreadable);
@@ -296,23 +303,23 @@ fn decide(core: &CoreRow, identity: &LedgerIdentity, bytes: &[u8]) -> Result<Att
     let keys: Vec<Party> = configuration.provers.keys.iter().copied().collect();
     attestation.verify_signature(&keys)?;
     let last = proofs.provers.get(&attestation.prover);
-    let predecessor = last.map_or(Attestation::NONE, |last| last.last);
+    let predecessor = last.map_or(Attestation::NONE, |last| last.last_hash);
     let expected = last.map_or(statement.first_batch, |last| last.last_batch + 1);
-    let named = attestation.findings.predecessor;
+    let named_predecessor = attestation.findings.predecessor;
     let is_next = match core.coverage.as_ref().map(|coverage| coverage.proved_by(&attestation.prover)) {
-        None => (statement.first_batch, named) == (expected, predecessor),
+        None => (statement.first_batch, named_predecessor) == (expected, predecessor),
         Some(proved) => {
             let batches = (statement.first_batch..=statement.last_batch).into();
             if proved.union(&batches).ranges().len() > KEY_RANGES_MAX {
                 return Err(AttestationRefusal::TooManyRanges);
             }
-            let is_backfill = named == Attestation::NONE
+            let is_backfill = named_predecessor == Attestation::NONE
                 && last.is_some_and(|last| statement.last_batch < last.last_batch && last.first_unproved().is_none())
                 && proved.intersection(&batches).is_empty();
-            is_backfill || (named == predecessor && statement.first_batch >= expected)
+            is_backfill || (named_predecessor == predecessor && statement.first_batch >= expected)
         }
     };
-    if !is_next && !is_planted(Flaw::AttestationLinkUnchecked) {
+    if !is_next && !is_injected(Flaw::AttestationLinkUnchecked) {
         return Err(AttestationRefusal::OutOfSequence { first: statement.first_batch, expected, predecessor });
     }
     if statement.last_batch > head.batch {
@@ -332,7 +339,7 @@ fn head_mismatch(view: &View<'_>, attestation: &Attestation) -> Result<Option<St
 }
 
 /// Describes how a proof contradicts another prover, if it does.
-fn contradiction(view: &View<'_>, attestation: &Attestation) -> Result<Option<String>, StateFault> {
+fn find_contradiction(view: &View<'_>, attestation: &Attestation) -> Result<Option<String>, StateFault> {
     let statement = &attestation.findings.statement;
     if !attestation.findings.verdict.is_proved() {
         return Ok(None);
@@ -346,8 +353,8 @@ fn contradiction(view: &View<'_>, attestation: &Attestation) -> Result<Option<St
         let common = statement.first_batch.max(covering.first_batch)..=statement.last_batch.min(covering.last_batch);
         let differs = |batch: &u64| statement.evidence_of(*batch) != covering.evidence_of(*batch);
         if let Some(batch) = common.into_iter().find(differs) {
-            let words = format!("it proved batch {batch} from other evidence than prover {}", other.prover);
-            return Ok(Some(words));
+            let description = format!("it proved batch {batch} from other evidence than prover {}", other.prover);
+            return Ok(Some(description));
         }
     }
     Ok(None)
@@ -476,9 +483,9 @@ impl View<'_> {
 
 impl LedgerState {
     /// Checks whether an attestation would be accepted in the current state.
-    pub fn judge_attestation(&self, bytes: &[u8]) -> Result<(), AttestationRefusal> {
+    pub fn check_attestation(&self, bytes: &[u8]) -> Result<(), AttestationRefusal> {
         let core = self.read().core.clone();
-        decide(&core, &self.identity, bytes).map(drop)
+        decode_and_validate(&core, &self.identity, bytes).map(drop)
     }
 
     /// Whether these bytes are the last attestation of their prover.
@@ -487,7 +494,7 @@ impl LedgerState {
         let Ok(attestation) = Attestation::try_from_slice(bytes) else { return false };
         let memory = self.read();
         let progress = memory.core.proofs.provers.get(&attestation.prover);
-        progress.is_some_and(|progress| progress.last == attestation.hash())
+        progress.is_some_and(|progress| progress.last_hash == attestation.hash())
     }
 
     /// The progress of the provers.
@@ -511,7 +518,7 @@ impl LedgerState {
     /// The batch was pruned, or the store fails.
     pub fn attestations_of(&self, batch: u64) -> Result<Vec<(u64, Attestation)>, StateFault> {
         let found = self.query(|view| {
-            view.evidence_kept(batch)?;
+            view.check_evidence_retained(batch)?;
             let numbers = view.numbers_covering(batch, batch)?.into_iter();
             read_all(numbers.map(|(_, number)| Ok(view.attestation(number)?.map(|it| (number, it)))))
         })?;

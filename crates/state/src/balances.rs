@@ -3,7 +3,7 @@
 //! A holder can have millions of outputs, and commits wait while the state is read. So the outputs are read in pages, and each
 //! batch that was applied between two pages corrects the pages before it.
 
-use ledger::books::{AssetBalance, AssetBalances, add_to};
+use ledger::books::{AssetBalance, AssetBalances, add_to_balance};
 use ledger::view::LiveOutput;
 use ledger::{AssetType, Head, LogTime, Party};
 
@@ -46,7 +46,7 @@ impl BalanceScan {
     /// # Errors
     /// The store fails, or a batch was pruned during the scan.
     pub fn advance(&mut self, state: &LedgerState, limit: usize) -> Result<Option<Head>, StateFault> {
-        let page = state.outputs_under(&self.prefix, self.pages.last().map(|(_, last)| *last), limit)?;
+        let page = state.outputs_with_prefix(&self.prefix, self.pages.last().map(|(_, last)| *last), limit)?;
         page.outputs.iter().for_each(|output| self.add(output, true));
         if let Some(next) = page.next {
             self.pages.push((page.head.batch, next.0));
@@ -61,7 +61,7 @@ impl BalanceScan {
                     .update(state.limits())?;
                 let consumed = update.consumed.iter().map(|(output, _)| (output, false));
                 for (output, is_created) in update.created.iter().map(|output| (output, true)).chain(consumed) {
-                    let key = OwnerKey::of(output);
+                    let key = OwnerKey::from_output(output);
                     if key <= last && key.as_bytes().starts_with(&self.prefix) {
                         self.add(output, is_created);
                     }
@@ -73,7 +73,7 @@ impl BalanceScan {
     }
 
     fn add(&mut self, output: &LiveOutput, is_created: bool) {
-        let value = AssetBalance::of(&output.contract, self.now);
-        add_to(&mut self.sums, output.contract.asset(), if is_created { value } else { -value });
+        let value = AssetBalance::from_contract(&output.contract, self.now);
+        add_to_balance(&mut self.sums, output.contract.asset(), if is_created { value } else { -value });
     }
 }

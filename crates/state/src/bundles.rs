@@ -1,7 +1,7 @@
 //! Applies a certified bundle: admits it, computes its effects, and installs them in memory.
 
 use bytes::Bytes;
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use ledger::apply::{
     self, AdmissionFault, AdmittedBundle, BatchContext, BatchEffects, DecodedBundle, PolicyEffects, PolicyView,
 };
@@ -22,11 +22,11 @@ pub(super) struct BundleEffects {
     batch: BatchEffects,
     policies: PolicyEffects,
     /// For each policy change, whether its party had a pending recovery before the batch.
-    were_pending: Vec<bool>,
+    had_pending_recovery: Vec<bool>,
 }
 
 impl BundleEffects {
-    pub(super) fn of(
+    pub(super) fn compute(
         view: &dyn LedgerView,
         before: &dyn PolicyView,
         threads: &dyn Parallel,
@@ -35,8 +35,8 @@ impl BundleEffects {
     ) -> Result<Self, ViewFault> {
         let (batch, policies) = apply::apply_with_policies(view, before, threads, context, decoded)?;
         let states = policies.records.iter().map(|record| before.policy(&record.signed.change.party));
-        let were_pending = states.map(|state| Ok(state?.is_some_and(|state| state.pending.is_some())));
-        Ok(Self { were_pending: were_pending.collect::<Result<_, ViewFault>>()?, batch, policies })
+        let had_pending_recovery = states.map(|state| Ok(state?.is_some_and(|state| state.pending.is_some())));
+        Ok(Self { had_pending_recovery: had_pending_recovery.collect::<Result<_, ViewFault>>()?, batch, policies })
     }
 }
 
@@ -45,7 +45,7 @@ impl LedgerState {
         &self,
         threads: &dyn Parallel,
         certified: CertifiedBundle,
-        stamped: LogTime,
+        leader_time: LogTime,
         position: Bytes,
     ) -> Result<AppliedEntry, StateFault> {
         let verified = self.verified.take(&certified.certificates);
@@ -59,7 +59,7 @@ impl LedgerState {
                 return Ok(AppliedEntry { bundle, result: EntryResult::NotAdmitted(fault), head });
             }
         };
-        let log_time = next_log_time(&self.read().core, stamped);
+        let log_time = next_log_time(&self.read().core, leader_time);
         let effects = self.apply_view(|view| self.effects(&view, &view.memory.core, threads, &admitted, log_time))?;
         let digest = admitted.layout().digest();
         let (result, head) = self.write().install(effects, certified.bundle, log_time, &position);
@@ -85,7 +85,7 @@ impl LedgerState {
         log_time: LogTime,
     ) -> Result<BundleEffects, ViewFault> {
         let decoded = DecodedBundle::decode(admitted, threads, core.configuration.protocol);
-        BundleEffects::of(view, view, threads, &self.context(core, log_time), &decoded)
+        BundleEffects::compute(view, view, threads, &self.context(core, log_time), &decoded)
     }
 
     pub(super) fn context<'a>(&'a self, core: &'a CoreRow, log_time: LogTime) -> BatchContext<'a> {
@@ -100,27 +100,27 @@ impl LedgerState {
     }
 }
 
-pub(super) fn next_log_time(core: &CoreRow, stamped: LogTime) -> LogTime {
+pub(super) fn next_log_time(core: &CoreRow, leader_time: LogTime) -> LogTime {
     let head = core.commitments.head();
-    if is_planted(Flaw::LogTimeRunsBack) {
-        stamped
-    } else if is_planted(Flaw::LogTimeStandsStill) && head.batch >= 50 {
+    if is_injected(Flaw::LogTimeRunsBack) {
+        leader_time
+    } else if is_injected(Flaw::LogTimeStandsStill) && head.batch >= 50 {
         head.log_time
     } else {
-        stamped.max(head.log_time)
+        leader_time.max(head.log_time)
     }
 }
 
 impl MemoryState {
     pub(super) fn install(
         &mut self,
-        BundleEffects { batch: effects, policies, were_pending }: BundleEffects,
+        BundleEffects { batch: effects, policies, had_pending_recovery }: BundleEffects,
         bundle: Vec<u8>,
         log_time: LogTime,
         position: &Bytes,
     ) -> (EntryResult, Head) {
         let PolicyEffects { records: changes, refusals } = policies;
-        self.move_to(position);
+        self.advance_position(position);
         let Some(first) = effects.records.first() else {
             assert!(
                 effects.created.is_empty() && effects.consumed.is_empty(),
@@ -138,12 +138,12 @@ impl MemoryState {
         let epoch = self.core.configuration.validators.epoch;
         self.core.advance_history(log_time, effects.expired_by);
         self.core.advance_recovery_clock(log_time);
-        for (record, was_pending) in changes.into_iter().zip(were_pending) {
+        for (record, was_pending) in changes.into_iter().zip(had_pending_recovery) {
             self.add_policy_change(record, was_pending);
         }
         let tiles: Vec<(TileId, Vec<u8>)> = self.core.commitments.advance(&effects, log_time, epoch);
         let head = *self.core.commitments.head();
-        self.core.live_outputs = live_after(self.core.live_outputs, &effects);
+        self.core.unspent_count = unspent_count_after(self.core.unspent_count, &effects);
         self.current.add_effects(self.flushed.as_ref().map(|flushed| &*flushed.changes), &effects);
         self.current.add_settled(head.batch, &effects.settled);
         self.current.refunds.extend(effects.refunds.iter().copied());
@@ -157,7 +157,7 @@ impl MemoryState {
     }
 }
 
-fn live_after(before: u64, effects: &BatchEffects) -> u64 {
+fn unspent_count_after(before: u64, effects: &BatchEffects) -> u64 {
     let created = effects.created.len();
     let consumed = effects.consumed.iter().filter(|consumed| !consumed.born_in_batch).count();
     let added = before.checked_add(u64::try_from(created).expect("batches are small"));

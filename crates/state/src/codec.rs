@@ -21,8 +21,8 @@ pub(super) struct OwnerKey([u8; OWNER_KEY_BYTES]);
 /// as one integer, which avoids a function call.
 impl Ord for OwnerKey {
     fn cmp(&self, other: &Self) -> Ordering {
-        let word = |key: &Self| key.0.first_chunk::<8>().map(|bytes| u64::from_be_bytes(*bytes));
-        word(self).cmp(&word(other)).then_with(|| self.0.cmp(&other.0))
+        let leading_u64 = |key: &Self| key.0.first_chunk::<8>().map(|bytes| u64::from_be_bytes(*bytes));
+        leading_u64(self).cmp(&leading_u64(other)).then_with(|| self.0.cmp(&other.0))
     }
 }
 
@@ -41,7 +41,7 @@ const KIND_ALLOCATION: u8 = 2;
 const KIND_DEBT: u8 = 3;
 
 impl OwnerKey {
-    pub(super) fn of(output: &LiveOutput) -> Self {
+    pub(super) fn from_output(output: &LiveOutput) -> Self {
         let kind = match output.contract {
             Contract::Position(held) if held.quantity.is_positive() => KIND_POSITION,
             Contract::Position(_) => KIND_DEBT,
@@ -119,15 +119,15 @@ struct UnspentRow {
     contract: Contract,
 }
 
-pub(super) fn append_live(value: &mut Vec<u8>, output: &LiveOutput) {
+pub(super) fn append_unspent(value: &mut Vec<u8>, output: &LiveOutput) {
     let row = UnspentRow { origin: output.origin, sequence: output.place.sequence.get(), contract: output.contract };
     ledger::identifier::append_canonical_bytes(value, &row);
 }
 
-pub(super) fn read_live(id: OutputId, value: &[u8]) -> Option<LiveOutput> {
+pub(super) fn read_unspent(id: OutputId, value: &[u8]) -> Option<LiveOutput> {
     let row = UnspentRow::try_from_slice(value).ok()?;
-    let place = Place { sequence: Sequence::new(row.sequence), index: row.origin.index };
-    Some(LiveOutput { id, origin: row.origin, place, contract: row.contract })
+    let position = Place { sequence: Sequence::new(row.sequence), index: row.origin.index };
+    Some(LiveOutput { id, origin: row.origin, place: position, contract: row.contract })
 }
 
 /// A key of the `Spent` table: the log positions of a transaction that created outputs and of a transaction that
@@ -152,7 +152,7 @@ impl SpentKey {
 
     /// Returns the lowest key for outputs of the transaction at `creator`. The keys of later transactions sort after
     /// it.
-    pub(super) const fn first_of(creator: Sequence) -> Self {
+    pub(super) const fn first_for_creator(creator: Sequence) -> Self {
         Self::new(creator, 0, Sequence::new(0))
     }
 
@@ -198,57 +198,61 @@ impl SpentOutputRef {
 }
 
 /// Value of `Spent`: the spending transaction, and the outputs that it consumed.
-pub(super) fn append_spent(value: &mut Vec<u8>, winner: &TransactionId, outputs: impl Iterator<Item = SpentOutputRef>) {
-    value.extend_from_slice(winner.as_bytes());
+pub(super) fn append_spent(
+    value: &mut Vec<u8>,
+    spender: &TransactionId,
+    outputs: impl Iterator<Item = SpentOutputRef>,
+) {
+    value.extend_from_slice(spender.as_bytes());
     outputs.for_each(|output| value.extend_from_slice(&output.encode()));
 }
 
 /// Decodes a value of the `Spent` table. Returns the spending transaction, and whether it consumed `output`.
 pub(super) fn read_spent(value: &[u8], output: SpentOutputRef) -> Option<(TransactionId, bool)> {
-    let (winner, rest) = value.split_first_chunk::<32>()?;
+    let (spender, rest) = value.split_first_chunk::<32>()?;
     let (outputs, left_over) = rest.as_chunks::<SPENT_OUTPUT_REF_BYTES>();
-    left_over.is_empty().then(|| (TransactionId::from_bytes(*winner), outputs.contains(&output.encode())))
+    left_over.is_empty().then(|| (TransactionId::from_bytes(*spender), outputs.contains(&output.encode())))
 }
 
 /// Key of `Transactions` for the transaction that settled these terms. Ids of terms and of transactions never
 /// coincide.
-pub(super) const fn settlement(terms: &TermsId) -> TransactionId {
+pub(super) const fn settlement_key(terms: &TermsId) -> TransactionId {
     TransactionId::from_bytes(*terms.as_bytes())
 }
 
 /// Appends a value of the `Transactions` table: log position, batch number and outcome. Storing the outcome lets a node
 /// respond to a resubmitted transaction without reading the batch.
 pub(super) fn append_transaction(value: &mut Vec<u8>, sequence: Sequence, batch: u64, outcome: &RecordedOutcome) {
-    value.extend_from_slice(&places(sequence, batch));
+    value.extend_from_slice(&encode_location(sequence, batch));
     ledger::identifier::append_canonical_bytes(value, outcome);
 }
 
 pub(super) const LOCATION_BYTES: usize = 16;
 
 /// Encodes the log position and batch number that start a value of the `Transactions` table.
-pub(super) fn places(sequence: Sequence, batch: u64) -> [u8; LOCATION_BYTES] {
-    pair(sequence.get(), batch)
+pub(super) fn encode_location(sequence: Sequence, batch: u64) -> [u8; LOCATION_BYTES] {
+    encode_pair(sequence.get(), batch)
 }
 
 pub(super) fn read_transaction(value: &[u8]) -> Option<(Sequence, u64)> {
-    read_places(value.first_chunk::<16>()?)
+    read_location(value.first_chunk::<16>()?)
 }
 
 pub(super) fn read_outcome(value: &[u8]) -> Option<RecordedOutcome> {
-    let (_places, outcome) = value.split_first_chunk::<16>()?;
+    let (_location, outcome) = value.split_first_chunk::<16>()?;
     RecordedOutcome::try_from_slice(outcome).ok()
 }
 
 /// Key of `Heads`: the log size after the batch, and the number of the batch.
 pub(super) fn head_key(size: Sequence, batch: u64) -> [u8; 16] {
-    pair(size.get(), batch)
+    encode_pair(size.get(), batch)
 }
 
 pub(super) fn read_head_key(key: &[u8]) -> Option<(Sequence, u64)> {
-    read_places(key)
+    read_location(key)
 }
 
-fn pair(first: u64, second: u64) -> [u8; 16] {
+fn encode_pair(first: u64, second: u64) -> [u8; 16] {
     let mut bytes = [0; 16];
     let (front, back) = bytes.split_at_mut(8);
     front.copy_from_slice(&first.to_be_bytes());
@@ -256,7 +260,7 @@ fn pair(first: u64, second: u64) -> [u8; 16] {
     bytes
 }
 
-fn read_places(bytes: &[u8]) -> Option<(Sequence, u64)> {
+fn read_location(bytes: &[u8]) -> Option<(Sequence, u64)> {
     let (sequence, batch) = bytes.split_first_chunk::<8>()?;
     Some((Sequence::new(u64::from_be_bytes(*sequence)), u64::from_be_bytes(batch.try_into().ok()?)))
 }

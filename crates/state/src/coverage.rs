@@ -10,13 +10,13 @@ use std::ops::RangeInclusive;
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use ledger::Party;
 use ledger::coverage::{BatchSet, Coverage};
 use ledger::identifier::append_canonical_bytes;
 use ledger::protocol::Protocol;
 
-use super::attestations::reached_by;
+use super::attestations::batch_reached_by_quorum;
 use super::{AppliedEntry, CoreRow, EntryResult, LedgerState};
 
 /// The limit of separate ranges that one key may prove, so that a stolen key cannot inflate the state.
@@ -77,7 +77,7 @@ impl CoverageRow {
     }
 
     pub(super) fn add_proof(&mut self, key: Party, batches: RangeInclusive<u64>) {
-        let first = if is_planted(Flaw::SkippedBatchesAttested) { 1 } else { *batches.start() };
+        let first = if is_injected(Flaw::SkippedBatchesAttested) { 1 } else { *batches.start() };
         self.proved_by.entry(key).or_default().insert(first..=*batches.end());
     }
 }
@@ -104,7 +104,7 @@ impl CoreRow {
         if provers.required > 1 {
             // A removed key and its replacement must not stand in for a second prover that has not reached the batch.
             let ends = provers.keys.iter().filter_map(|key| coverage.proved_by.get(key)?.last());
-            quorum = quorum.intersection(&(1..=reached_by(provers.required, ends).unwrap_or(0)).into());
+            quorum = quorum.intersection(&(1..=batch_reached_by_quorum(provers.required, ends).unwrap_or(0)).into());
         }
         coverage.proved = coverage.proved.union(&quorum);
         if !waits_for_archive {
@@ -113,7 +113,7 @@ impl CoreRow {
     }
 
     /// Returns the first batch at or after `from` that is neither proved nor part of an acknowledged gap.
-    pub(super) fn first_needed(&self, from: u64) -> u64 {
+    pub(super) fn first_batch_needing_proof(&self, from: u64) -> u64 {
         let acknowledged = &self.coverage_settings.acknowledged_gaps;
         self.coverage.as_ref().map_or(from, |coverage| coverage.proved.union(acknowledged).first_missing(from))
     }
@@ -121,12 +121,12 @@ impl CoreRow {
     /// The last proved batch before the first one that still needs proofs. `None` before protocol 12.
     pub(super) fn covered_batch(&self) -> Option<u64> {
         let proved = &self.coverage.as_ref()?.proved;
-        Some(proved.without(&(self.first_needed(1)..=u64::MAX).into()).last().unwrap_or(0))
+        Some(proved.difference(&(self.first_batch_needing_proof(1)..=u64::MAX).into()).last().unwrap_or(0))
     }
 
     /// The last batch that the archive has confirmed, if pruning waits for it.
     pub(super) fn awaited_archive_batch(&self) -> Option<u64> {
-        let waits = self.coverage_settings.waits_for_archive && !is_planted(Flaw::UnarchivedPruned);
+        let waits = self.coverage_settings.waits_for_archive && !is_injected(Flaw::UnarchivedPruned);
         self.coverage.as_ref().filter(|_| waits).map(|coverage| coverage.archived_batch)
     }
 
@@ -154,13 +154,13 @@ impl LedgerState {
         let core = &self.read().core;
         let CoverageRow { proved_by, proved, .. } = core.coverage.clone().unwrap_or_default();
         let (is_tracked, earliest_evidence_batch) = (core.coverage.is_some(), core.evidence_boundary().batch);
-        let acknowledged = core.coverage_settings.acknowledged_gaps.without(&proved);
+        let acknowledged = core.coverage_settings.acknowledged_gaps.difference(&proved);
         // on a ledger without provers, pruning unproved batches is normal and leaves no gap
         let last_pruned = (is_tracked && core.expects_proofs()).then(|| earliest_evidence_batch - 1);
         let passed = BatchSet::from(1..=proved.last().max(last_pruned).unwrap_or(0));
         Coverage {
             is_tracked,
-            gaps: passed.without(&proved).without(&acknowledged),
+            gaps: passed.difference(&proved).difference(&acknowledged),
             proved,
             acknowledged,
             proved_by,
@@ -193,7 +193,7 @@ impl LedgerState {
 
     pub(super) fn confirm_archive(&self, confirmation: &ArchiveConfirmation, position: &Bytes) -> AppliedEntry {
         let mut memory = self.write();
-        memory.move_to(position);
+        memory.advance_position(position);
         let core = &mut memory.core;
         if core.advances_archive(confirmation)
             && let Some(coverage) = &mut core.coverage

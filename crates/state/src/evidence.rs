@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use ledger::Party;
 use ledger::coverage::BatchSet;
 use ledger::protocol::Protocol;
@@ -29,16 +29,16 @@ pub(super) struct EvidenceRetention {
     boundary: FirstRetainedBatch,
     /// Deferred pruning steps, oldest first. Each pairs the batch that advanced the start of history with the new
     /// start.
-    deferred: VecDeque<(u64, FirstRetainedBatch)>,
+    deferred_steps: VecDeque<(u64, FirstRetainedBatch)>,
     /// Ranges of batches (first and last) that are pruned only as a whole. Each ends with the batch that was newest when the range
     /// was added, so its batches get one more retention period.
-    grace: Vec<(u64, u64)>,
+    grace_ranges: Vec<(u64, u64)>,
     /// The first batch that each key has attested.
     first_batches: BTreeMap<Party, u64>,
     /// The open gaps, by the key that reported them. Removing a key does not close its gap.
     gaps: BTreeMap<Party, ProofGap>,
     /// The last batch for which a prover was configured: `u64::MAX` while there is one, and 0 if there has been none.
-    provers_until: u64,
+    last_batch_with_provers: u64,
 }
 
 /// Retained batches that a prover failed to prove, and that the required number of other keys have not proved either.
@@ -58,8 +58,12 @@ pub struct ProofGap {
 
 impl EvidenceRetention {
     /// Returns whether the evidence boundary, the deferred steps and `history` are in ascending order.
-    pub(super) fn leads_to(&self, history: FirstRetainedBatch) -> bool {
-        [self.boundary].into_iter().chain(self.deferred.iter().map(|(_, step)| *step)).chain([history]).is_sorted()
+    pub(super) fn is_consistent_with(&self, history: FirstRetainedBatch) -> bool {
+        [self.boundary]
+            .into_iter()
+            .chain(self.deferred_steps.iter().map(|(_, step)| *step))
+            .chain([history])
+            .is_sorted()
     }
 
     /// Returns the batches that each key has proved, which before protocol 12 always form a single range.
@@ -75,7 +79,7 @@ impl EvidenceRetention {
             let is_open = gap.first_batch <= gap.last_batch;
             if !is_open && gap.is_first {
                 // auditors need time to replay the disputed batch
-                self.grace.push((self.boundary.batch, newest_batch));
+                self.grace_ranges.push((self.boundary.batch, newest_batch));
             }
             is_open
         });
@@ -83,17 +87,17 @@ impl EvidenceRetention {
 
     /// The latest deferred step that is allowed once this batch is attested and archived.
     fn step_allowed_by(&self, reached_batch: u64) -> Option<FirstRetainedBatch> {
-        let due = self.deferred.iter().rev().filter(|(batch, _)| *batch <= reached_batch);
+        let due = self.deferred_steps.iter().rev().filter(|(batch, _)| *batch <= reached_batch);
         due.map(|(_, step)| *step)
-            .find(|step| !self.grace.iter().any(|(first, last)| *first < step.batch && step.batch <= *last))
+            .find(|step| !self.grace_ranges.iter().any(|(first, last)| *first < step.batch && step.batch <= *last))
     }
 
     /// Moves the boundary, and drops the pruned parts of the gaps, which can never be proved.
-    fn move_to(&mut self, boundary: FirstRetainedBatch) {
+    fn advance_boundary(&mut self, boundary: FirstRetainedBatch) {
         assert!(boundary >= self.boundary, "pruned evidence does not come back");
         self.boundary = boundary;
-        self.deferred.retain(|(_, step)| *step > boundary);
-        self.grace.retain(|(first, _)| *first >= boundary.batch);
+        self.deferred_steps.retain(|(_, step)| *step > boundary);
+        self.grace_ranges.retain(|(first, _)| *first >= boundary.batch);
         self.gaps.retain(|_, gap| {
             gap.first_batch = gap.first_batch.max(self.boundary.batch);
             gap.first_batch <= gap.last_batch
@@ -126,22 +130,22 @@ impl CoreRow {
         };
         self.evidence = Some(EvidenceRetention {
             boundary,
-            deferred: VecDeque::new(),
-            grace: Vec::new(),
-            first_batches: provers.iter().map(|(key, progress)| (*key, progress.first_batch_at_most())).collect(),
+            deferred_steps: VecDeque::new(),
+            grace_ranges: Vec::new(),
+            first_batches: provers.iter().map(|(key, progress)| (*key, progress.first_batch_upper_bound())).collect(),
             gaps: provers.iter().filter_map(gap).collect(),
-            provers_until: 0,
+            last_batch_with_provers: 0,
         });
     }
 
     /// Records that this batch has moved the beginning of history.
     pub(super) fn defer_pruning(&mut self, batch: u64) {
-        let Some(EvidenceRetention { deferred, .. }) = &mut self.evidence else { return };
-        if deferred.len() >= DEFERRED_STEPS_MAX {
+        let Some(EvidenceRetention { deferred_steps, .. }) = &mut self.evidence else { return };
+        if deferred_steps.len() >= DEFERRED_STEPS_MAX {
             // leaving out a step only retains evidence for longer
-            *deferred = deferred.iter().copied().step_by(2).collect();
+            *deferred_steps = deferred_steps.iter().copied().step_by(2).collect();
         }
-        deferred.push_back((batch, self.history.beginning().into()));
+        deferred_steps.push_back((batch, self.history.beginning().into()));
         self.release_evidence();
     }
 
@@ -158,7 +162,7 @@ impl CoreRow {
             evidence.first_batches.entry(prover).or_insert(first_batch);
             if before.is_none() && first_batch >= evidence.boundary.batch {
                 // a new prover may get through its whole backlog before it writes a checkpoint
-                evidence.grace.push((first_batch, self.commitments.head().batch));
+                evidence.grace_ranges.push((first_batch, self.commitments.head().batch));
             }
             if !is_proof && last_batch >= evidence.boundary.batch {
                 let is_first = before.is_none_or(|before| before.first_unproved().is_none());
@@ -166,7 +170,7 @@ impl CoreRow {
                 let opened = ProofGap { first_batch, last_batch, is_refuted: false, is_first };
                 let gap = evidence.gaps.entry(prover).or_insert(opened);
                 gap.last_batch = last_batch;
-                gap.is_refuted |= admitted.raised.is_some();
+                gap.is_refuted |= admitted.raised_alarm.is_some();
             }
         }
         self.proofs.record(admitted);
@@ -187,8 +191,8 @@ impl CoreRow {
             };
             evidence.close_gaps(&proved, newest_batch);
             // a configuration change is activated before its batch is added
-            let if_removed = evidence.provers_until.min(newest_batch + 1);
-            evidence.provers_until = if provers.keys.is_empty() { if_removed } else { u64::MAX };
+            let if_removed = evidence.last_batch_with_provers.min(newest_batch + 1);
+            evidence.last_batch_with_provers = if provers.keys.is_empty() { if_removed } else { u64::MAX };
         }
         let awaited = self
             .waits_for_provers()
@@ -199,14 +203,15 @@ impl CoreRow {
         let Some(evidence) = &mut self.evidence else { return };
         let next = awaited.map_or(Some(self.history.beginning().into()), |batch| evidence.step_allowed_by(batch));
         if let Some(next) = next {
-            evidence.move_to(next);
+            evidence.advance_boundary(next);
         }
     }
 
     fn waits_for_provers(&self) -> bool {
         // an operator who removes the last key has one retention period to add its replacement
-        let had_provers = self.evidence.as_ref().is_some_and(|it| it.provers_until >= self.history.beginning().batch);
-        (had_provers || self.expects_proofs()) && !self.prunes_unattested && !is_planted(Flaw::UnattestedPruned)
+        let had_provers =
+            self.evidence.as_ref().is_some_and(|it| it.last_batch_with_provers >= self.history.beginning().batch);
+        (had_provers || self.expects_proofs()) && !self.prunes_unattested && !is_injected(Flaw::UnattestedPruned)
     }
 
     /// Returns whether the ledger has provers or an open proof gap. An open gap counts even without provers, because
@@ -235,7 +240,7 @@ impl LedgerState {
 
     /// The number of unattested batches that are retained beyond the retention period.
     #[must_use]
-    pub fn held_back_batches(&self) -> u64 {
+    pub fn batches_held_for_provers(&self) -> u64 {
         let core = &self.read().core;
         if core.waits_for_provers() {
             core.history.beginning().batch.saturating_sub(core.first_unattested_retained())
@@ -248,7 +253,7 @@ impl LedgerState {
     #[must_use]
     pub fn oldest_unattested(&self) -> Option<u64> {
         let core = &self.read().core;
-        Some(core.first_needed(core.first_unattested_retained()))
+        Some(core.first_batch_needing_proof(core.first_unattested_retained()))
             .filter(|batch| core.expects_proofs() && *batch <= core.commitments.head().batch)
     }
 }

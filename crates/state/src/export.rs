@@ -38,7 +38,7 @@ pub struct ChunkEntry {
 impl ChunkEntry {
     /// Computes the length and hash of an encoded chunk.
     #[must_use]
-    pub fn of(chunk: &[u8]) -> Self {
+    pub fn from_chunk(chunk: &[u8]) -> Self {
         let hash = Hash::from_bytes(tagged_hash(b"seriatim chunk 1", &[chunk]));
         Self { length: u64::try_from(chunk.len()).unwrap_or(u64::MAX), hash }
     }
@@ -78,8 +78,8 @@ struct ExportProgress {
     /// Whether the rows have been rewritten into the canonical form that is identical on every replica.
     is_normalized: bool,
     /// A stack with the start of the next chunk in each table that remains to be hashed.
-    due: Vec<ChunkStart>,
-    done: Vec<(ChunkStart, ChunkEntry)>,
+    pending: Vec<ChunkStart>,
+    hashed_chunks: Vec<(ChunkStart, ChunkEntry)>,
 }
 
 struct ScannedChunk {
@@ -99,12 +99,12 @@ impl StateExport {
         // even an empty table has a chunk, which must not change the hashes of earlier protocol versions
         let evidence =
             core.evidence.iter().flat_map(|_| prune::EVIDENCE_TABLES).map(|table| (StatePart::Proofs, table));
-        let due = starts.chain(evidence).rev().map(|(part, table)| {
+        let pending = starts.chain(evidence).rev().map(|(part, table)| {
             let first =
                 if part.holds_evidence_in(table) { core.evidence_boundary() } else { core.history.beginning().into() };
             ChunkStart { part, table, key: parts::first_key(first, table) }
         });
-        let progress = Mutex::new(ExportProgress { due: due.collect(), ..ExportProgress::default() });
+        let progress = Mutex::new(ExportProgress { pending: pending.collect(), ..ExportProgress::default() });
         Ok(Self { tables, core, limits, progress, chunks: OnceLock::new() })
     }
 
@@ -127,18 +127,19 @@ impl StateExport {
             progress.is_normalized = self.normalize()?;
             return Ok(0);
         }
-        let Some(start) = progress.due.last().cloned() else {
-            self.chunks.get_or_init(|| std::mem::take(&mut progress.done));
+        let Some(start) = progress.pending.last().cloned() else {
+            self.chunks.get_or_init(|| std::mem::take(&mut progress.hashed_chunks));
             return Ok(0);
         };
         let ScannedChunk { bytes, next, scanned_bytes } = self.scan(&start)?;
         if scanned_bytes > SCANNED_BYTES_MAX {
-            self.tables.write(&|changes| changes.put(Table::Meta, &scratch_key(progress.done.len()), &bytes))?;
+            self.tables
+                .write(&|changes| changes.put(Table::Meta, &scratch_key(progress.hashed_chunks.len()), &bytes))?;
         }
-        progress.due.pop();
-        progress.due.extend(next.map(|key| ChunkStart { key, ..start }));
-        let entry = ChunkEntry::of(&bytes);
-        progress.done.push((start, entry));
+        progress.pending.pop();
+        progress.pending.extend(next.map(|key| ChunkStart { key, ..start }));
+        let entry = ChunkEntry::from_chunk(&bytes);
+        progress.hashed_chunks.push((start, entry));
         Ok(entry.length)
     }
 
@@ -157,11 +158,11 @@ impl StateExport {
     /// Returns the encoded chunk with index `number` in `part`, or `None` if there is no such chunk.
     pub fn chunk(&self, part: StatePart, number: usize) -> Result<Option<Bytes>, StateFault> {
         let all = self.chunks.get().into_iter().flatten().enumerate();
-        let Some((place, (start, _))) = all.filter(|(_, (start, _))| start.part == part).nth(number) else {
+        let Some((index, (start, _))) = all.filter(|(_, (start, _))| start.part == part).nth(number) else {
             return Ok(None);
         };
-        let kept = parts::get(&*self.tables, Table::Meta, &scratch_key(place))?;
-        kept.map_or_else(|| Ok(self.scan(start)?.bytes.into()), Ok).map(Some)
+        let cached = parts::get(&*self.tables, Table::Meta, &scratch_key(index))?;
+        cached.map_or_else(|| Ok(self.scan(start)?.bytes.into()), Ok).map(Some)
     }
 
     /// Writes the next retained references that had not yet been extracted from pruned batches. When none remain, moves
@@ -170,24 +171,32 @@ impl StateExport {
         let get = |table, key: &[u8]| parts::get(&*self.tables, table, key);
         let claimed_at = |terms: &TermsId| {
             let row = get(Table::Transactions, terms.as_bytes())?;
-            Ok(row.and_then(|row| codec::read_transaction(&row)).map(|(place, _)| place))
+            Ok(row.and_then(|row| codec::read_transaction(&row)).map(|(position, _)| position))
         };
-        let (remembered, kept) = (self.core.remembered_from(), self.core.history.beginning());
-        let mut remnants =
-            RetainedReferences::after(get(Table::Meta, FIRST_RETAINED_BATCH_KEY)?.as_deref(), remembered)?;
+        let (references_start, history_start) = (self.core.references_retained_from(), self.core.history.beginning());
+        let mut retained_references =
+            RetainedReferences::resume_from(get(Table::Meta, FIRST_RETAINED_BATCH_KEY)?.as_deref(), references_start)?;
         let mut bytes = 0;
-        while remnants.first_whole(remembered).batch < kept.batch && bytes < CHUNK_BYTES {
-            let row = get(Table::Batches, &remnants.first_whole(remembered).batch.to_be_bytes())?;
+        while retained_references.first_retained_batch(references_start).batch < history_start.batch
+            && bytes < CHUNK_BYTES
+        {
+            let row =
+                get(Table::Batches, &retained_references.first_retained_batch(references_start).batch.to_be_bytes())?;
             let row = row.ok_or(StateFault::UnreadableRow("batches (missing)"))?;
-            remnants.add(&tables::read_batch(&row)?, self.core.references.as_ref(), &claimed_at, &self.limits)?;
+            retained_references.add(
+                &tables::read_batch(&row)?,
+                self.core.references.as_ref(),
+                &claimed_at,
+                &self.limits,
+            )?;
             bytes += row.len();
         }
-        let is_last = remnants.first_whole(remembered).batch >= kept.batch;
+        let is_last = retained_references.first_retained_batch(references_start).batch >= history_start.batch;
         self.tables.write(&|changes| {
-            remnants.emit(remembered, changes);
+            retained_references.emit(references_start, changes);
             if is_last {
                 let mut row = Vec::new();
-                CoreRow { position: None, proofs: Proofs::default(), ..self.core.clone() }.append(&mut row);
+                CoreRow { position: None, proofs: Proofs::default(), ..self.core.clone() }.encode_into(&mut row);
                 changes.put(Table::Meta, tables::CORE_KEY, &row);
                 changes.put(Table::Meta, parts::POSITION_KEY, &canonical_bytes(&self.core.position));
                 changes.put(Table::Meta, parts::PROOFS_KEY, &canonical_bytes(&self.core.proofs));
@@ -209,8 +218,8 @@ impl StateExport {
                 rows.iter().take_while(|(key, _)| evidence_end.as_ref().is_none_or(|end| key[..] < end[..]))
             {
                 (last, scanned_bytes) = (Some(key), scanned_bytes + key.len() + value.len());
-                let is_in_part = evidence_end.is_some() || StatePart::of(*table, key) == Some(*part);
-                if is_in_part && self.is_read(*table, key, value)? {
+                let is_in_part = evidence_end.is_some() || StatePart::for_row(*table, key) == Some(*part);
+                if is_in_part && self.is_exported(*table, key, value)? {
                     bytes += key.len() + value.len();
                     chunk.rows.push((key.to_vec(), value.to_vec()));
                 }
@@ -223,15 +232,15 @@ impl StateExport {
         Ok(ScannedChunk { bytes: canonical_bytes(&chunk), next, scanned_bytes })
     }
 
-    fn is_read(&self, table: Table, key: &[u8], value: &[u8]) -> Result<bool, StateFault> {
-        match assets::prefix_of(key).filter(|_| table == Table::Meta) {
+    fn is_exported(&self, table: Table, key: &[u8], value: &[u8]) -> Result<bool, StateFault> {
+        match assets::description_prefix_of(key).filter(|_| table == Table::Meta) {
             // export only an asset's first description, because whether later ones have rows depends on flush timing
             Some(asset) => Ok(self.tables.scan(table, asset, &[], 1)?.first().is_some_and(|(first, _)| first == key)),
-            None => parts::is_kept(&self.core, table, key, value),
+            None => parts::is_retained(&self.core, table, key, value),
         }
     }
 }
 
-fn scratch_key(place: usize) -> Vec<u8> {
-    [parts::SCRATCH_PREFIX, &place.to_be_bytes()].concat()
+fn scratch_key(index: usize) -> Vec<u8> {
+    [parts::SCRATCH_PREFIX, &index.to_be_bytes()].concat()
 }

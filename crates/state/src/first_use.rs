@@ -79,7 +79,7 @@ fn key(asset: &AssetType) -> Vec<u8> {
 }
 
 /// Returns whether a key of the `Meta` table belongs to the first-use index.
-pub(super) fn owns(key: &[u8]) -> bool {
+pub(super) fn is_index_key(key: &[u8]) -> bool {
     key.starts_with(FIRST_USE_PREFIX) || key == INDEXED_HEAD_KEY || key == GAP_KEY
 }
 
@@ -92,7 +92,7 @@ fn read<T: BorshDeserialize>(store: StoreReader<'_>, key: &[u8]) -> Result<Optio
 }
 
 /// Returns the range of log positions that were pruned before they were indexed, in which first uses may be missing.
-pub(super) fn gap(store: StoreReader<'_>) -> Result<Option<Range<Sequence>>, StateFault> {
+pub(super) fn unindexed_range(store: StoreReader<'_>) -> Result<Option<Range<Sequence>>, StateFault> {
     Ok(read::<(Sequence, Sequence)>(store, GAP_KEY)?.map(|(start, end)| start..end))
 }
 
@@ -100,29 +100,30 @@ pub(super) fn gap(store: StoreReader<'_>) -> Result<Option<Range<Sequence>>, Sta
 /// stored in `kv`.
 pub(super) fn catch_up(kv: &dyn KvStore, core: &CoreRow, limits: &Limits) -> Result<(), StateFault> {
     let (head, beginning) = (core.commitments.head(), core.history.beginning());
-    let (reflected, size): (u64, Sequence) = read(StoreReader::direct(kv), INDEXED_HEAD_KEY)?.unwrap_or_default();
-    if reflected == head.batch {
+    let (indexed_batch, size): (u64, Sequence) = read(StoreReader::direct(kv), INDEXED_HEAD_KEY)?.unwrap_or_default();
+    if indexed_batch == head.batch {
         return Ok(());
     }
     let mut uses = FirstUses::default();
-    for number in beginning.batch.max(reflected + 1)..=head.batch {
+    for number in beginning.batch.max(indexed_batch + 1)..=head.batch {
         let row = kv.get(Table::Batches, &number.to_be_bytes())?.ok_or(StateFault::UnreadableRow("batches (void)"))?;
         let update = tables::read_batch(&row)?.update(limits)?;
         update.consumed.iter().map(|(output, _)| output).chain(&update.created).for_each(|output| uses.add(output));
     }
-    let mut widened = None;
+    let mut widened_gap = None;
     if size < beginning.sequence {
-        widened = Some((gap(StoreReader::direct(kv))?.map_or(size, |earlier| earlier.start), beginning.sequence));
+        widened_gap =
+            Some((unindexed_range(StoreReader::direct(kv))?.map_or(size, |earlier| earlier.start), beginning.sequence));
         proposals::scan(kv, Table::Live, &[], &mut |key, row| {
             let id: [u8; 32] = key.try_into().map_err(|_reason| StateFault::UnreadableRow("live (key)"))?;
-            uses.add(&codec::read_live(OutputId::from_bytes(id), row).ok_or(StateFault::UnreadableRow("live"))?);
+            uses.add(&codec::read_unspent(OutputId::from_bytes(id), row).ok_or(StateFault::UnreadableRow("live"))?);
             Ok(())
         })?;
     }
     let rows = uses.new_rows(kv)?;
     kv.write(WriteOptions::default(), &|changes| {
         rows.emit(head, changes);
-        widened.iter().for_each(|gap| changes.put(Table::Meta, GAP_KEY, &canonical_bytes(gap)));
+        widened_gap.iter().for_each(|gap| changes.put(Table::Meta, GAP_KEY, &canonical_bytes(gap)));
     })?;
     Ok(kv.sync()?)
 }

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard};
 use std::time::{Duration, Instant};
 
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use ledger::{Head, TransactionId};
 use seams::stages::Stage;
 use storage::{DetachedContent, KvChanges, SnapshotSource, WriteOptions, WrittenPart};
@@ -44,7 +44,7 @@ impl LedgerState {
 
     /// The size of the overlay, and the duration of flushes.
     #[must_use]
-    pub fn overlay(&self) -> OverlayMetrics {
+    pub fn overlay_metrics(&self) -> OverlayMetrics {
         let memory_percent = self.memory_percent();
         let memory = self.read();
         let (rows, bytes) = (memory.current.rows(), memory.current.bytes());
@@ -79,18 +79,18 @@ impl LedgerState {
 
     /// Flushes like [`Self::flush_paced`] for a caller that is waiting for free memory. A running flush stops pausing,
     /// and `on_room_available` is called as soon as a new overlay is started, before the full overlay is written.
-    pub fn flush_for_room(&self, made_room: &dyn Fn()) -> Result<(), StateFault> {
-        self.flush_locked(self.lock_flushing_urgently(), true, made_room)
+    pub fn flush_for_room(&self, on_room_available: &dyn Fn()) -> Result<(), StateFault> {
+        self.flush_locked(self.lock_flushing_urgently(), true, on_room_available)
     }
 
     pub(super) fn flush_locked(
         &self,
         _flushing: MutexGuard<'_, ()>,
         paced: bool,
-        made_room: &dyn Fn(),
+        on_room_available: &dyn Fn(),
     ) -> Result<(), StateFault> {
         let _activity = Stage::Flush.activity("flushing");
-        let flush = || Stage::Flush.measure(|| self.flush_oldest(paced, made_room));
+        let flush = || Stage::Flush.measure(|| self.flush_oldest(paced, on_room_available));
         if flush()? {
             flush()?;
         }
@@ -99,36 +99,36 @@ impl LedgerState {
 
     /// Writes the changes frozen at a snapshot point and exports the store, or writes the current changes if none are
     /// frozen. Returns whether frozen changes were written.
-    fn flush_oldest(&self, paced: bool, made_room: &dyn Fn()) -> Result<bool, StateFault> {
+    fn flush_oldest(&self, paced: bool, on_room_available: &dyn Fn()) -> Result<bool, StateFault> {
         if let Some(fault) = self.read().flushed.as_ref().and_then(|flushed| flushed.read_fault.clone()) {
             return Err(fault.into());
         }
-        if self.read().flushed.as_ref().is_some_and(|flushed| !flushed.stored) {
+        if self.read().flushed.as_ref().is_some_and(|flushed| !flushed.is_stored) {
             // the last flush failed, and its changes exist only in memory, so they stay there; the store returns the
             // cause
             return Ok(self.kv.sync().map(|()| false)?);
         }
-        let began = Instant::now();
+        let started_at = Instant::now();
         // deletions come first, because their reads may fail and be retried; once the overlay is taken below, it has
         // to be written
-        let retention = self.read().next_flushed().attestation_retention();
+        let retention = self.read().core_of_next_flush().attestation_retention();
         let deletions = prune::Deletions::find(&*self.kv, retention)?;
-        let remnants = RetainedReferences::find(self)?;
-        let (overlay, core, before, is_sealed, stored_ids) = {
+        let retained_references = RetainedReferences::find(self)?;
+        let (overlay, core, previous, is_frozen, stored_ids) = {
             let mut memory = self.write();
-            let is_sealed = memory.sealed.is_some();
-            let FrozenChanges { changes, core } = memory.sealed.take().unwrap_or_else(|| memory.cut());
+            let is_frozen = memory.frozen.is_some();
+            let FrozenChanges { changes, core } = memory.frozen.take().unwrap_or_else(|| memory.freeze_current());
             let overlay = Arc::new(changes);
-            let flushed = FlushedOverlay { changes: Arc::clone(&overlay), stored: false, read_fault: None };
-            let before = memory.flushed.replace(flushed);
+            let flushed = FlushedOverlay { changes: Arc::clone(&overlay), is_stored: false, read_fault: None };
+            let previous = memory.flushed.replace(flushed);
             memory.generation = Arc::default();
-            (overlay, core, before, is_sealed, Arc::clone(&memory.stored_ids))
+            (overlay, core, previous, is_frozen, Arc::clone(&memory.stored_ids))
         };
-        if !is_sealed {
-            made_room();
+        if !is_frozen {
+            on_room_available();
         }
         assert!(
-            before.as_ref().is_none_or(|before| before.stored),
+            previous.as_ref().is_none_or(|previous| previous.is_stored),
             "an overlay leaves memory only once it is stored"
         );
         let batches = lock(&self.durable).head.batch + 1..core.commitments.head().batch + 1;
@@ -137,35 +137,37 @@ impl LedgerState {
             "a flush writes exactly the batches between the durable head and its own"
         );
         // postpone the retained references, because they were computed from a state newer than the frozen changes
-        let remnants = if is_sealed { remnants.postponed() } else { remnants };
+        let retained_references = if is_frozen { retained_references.postponed() } else { retained_references };
         // drop the previous overlay outside the lock, because it is large
-        drop(before);
-        let indexes = proposals::ProposalChanges::of(&*self.kv, &overlay, &self.limits)
+        drop(previous);
+        let indexes = proposals::ProposalChanges::from_overlay(&*self.kv, &overlay, &self.limits)
             .and_then(|proposals| Ok((proposals, overlay.first_uses.new_rows(&*self.kv)?)));
         let (proposals, first_uses) = indexes.inspect_err(|fault| {
             if let (StateFault::Storage(fault), Some(flushed)) = (fault, &mut self.write().flushed) {
                 flushed.read_fault = Some(fault.clone());
             }
         })?;
-        if is_planted(Flaw::FlushInTwoSteps) {
+        if is_injected(Flaw::FlushInTwoSteps) {
             self.kv.write(WriteOptions::default(), &|changes| tables::emit(&Overlay::default(), &core, changes))?;
         }
-        let new_ids = stored_ids.add(overlay.transactions.keys().map(TransactionId::as_bytes).chain(remnants.ids()));
-        let remembered = core.remembered_from();
+        let new_ids =
+            stored_ids.add(overlay.transactions.keys().map(TransactionId::as_bytes).chain(retained_references.ids()));
+        let references_start = core.references_retained_from();
         let emit = |changes: &mut dyn KvChanges| {
             deletions.emit(core.history.beginning(), changes);
             proposals.emit(core.commitments.head().batch, changes);
             first_uses.emit(core.commitments.head(), changes);
             tables::emit(&overlay, &core, changes);
-            remnants.emit(remembered, changes);
+            retained_references.emit(references_start, changes);
         };
-        let bytes_about = deletions.bytes() + proposals.bytes() + remnants.bytes() + overlay.written_bytes_about();
+        let estimated_bytes =
+            deletions.bytes() + proposals.bytes() + retained_references.bytes() + overlay.estimated_write_bytes();
         let pause = |part: WrittenPart| {
-            if paced && !is_sealed {
-                self.pause(&part, percent(part.written_bytes, bytes_about).min(100));
+            if paced && !is_frozen {
+                self.pause(&part, percent(part.written_bytes, estimated_bytes).min(100));
             }
         };
-        self.kv.write(WriteOptions { bytes_about, pause: &pause }, &emit)?;
+        self.kv.write(WriteOptions { estimated_bytes, pause: &pause }, &emit)?;
         let syncing = Stage::Flush.activity("writing table files");
         self.kv.sync()?;
         stored_ids.save(&*self.kv, new_ids);
@@ -173,26 +175,26 @@ impl LedgerState {
         {
             let mut memory = self.write();
             let flushed = memory.flushed.as_mut().filter(|flushed| Arc::ptr_eq(&flushed.changes, &overlay));
-            flushed.expect("no other flush or restore runs during a flush").stored = true;
+            flushed.expect("no other flush or restore runs during a flush").is_stored = true;
         }
-        *lock(&self.durable) = DurableState::of(&core);
-        self.flush_times.record(began.elapsed());
+        *lock(&self.durable) = DurableState::from_core(&core);
+        self.flush_times.record(started_at.elapsed());
         prune::expire_before(
             &*self.kv,
-            remnants.first_whole(remembered),
+            retained_references.first_retained_batch(references_start),
             core.evidence_boundary(),
-            remembered.sequence,
+            references_start.sequence,
         )?;
-        if is_sealed {
-            self.keep_copy(self.copy(DetachedContent::Current)?);
+        if is_frozen {
+            self.retain_export(self.open_export(DetachedContent::Current)?);
         } else if paced {
             let _activity = Stage::Compaction.activity("rebuilding the history filter");
             let is_awaited = || self.flush_waiters.load(Ordering::Relaxed) > 0 || self.memory_percent() >= 100;
             Stage::Compaction.measure(|| {
-                stored_ids.build_some(&*self.kv, overlay.transactions.len(), self.filter_bytes_max, is_awaited)
+                stored_ids.build_due_shards(&*self.kv, overlay.transactions.len(), self.filter_bytes_max, is_awaited)
             })?;
         }
-        Ok(is_sealed)
+        Ok(is_frozen)
     }
 
     /// Pauses while the flush is ahead of the new changes and nobody waits for it.
@@ -202,7 +204,7 @@ impl LedgerState {
             if !is_ahead || self.flush_waiters.load(Ordering::Relaxed) > 0 {
                 break;
             }
-            std::thread::sleep(part.took.min(PAUSE_DURATION_MAX));
+            std::thread::sleep(part.duration.min(PAUSE_DURATION_MAX));
         }
     }
 
@@ -214,13 +216,13 @@ impl LedgerState {
     /// Takes a snapshot like [`Self::snapshot`], and also returns the snapshot's ledger head.
     pub fn snapshot_with_head(&self) -> Result<(Arc<dyn SnapshotSource>, Head), StateFault> {
         self.flush()?;
-        let no_flush = self.lock_flushing_urgently();
+        let flush_guard = self.lock_flushing_urgently();
         let (label, head) = {
             let durable = lock(&self.durable);
             (durable.position.clone().unwrap_or_default(), durable.head)
         };
         // release the lock once the checkpoint exists: hashing its files is slow, and a blocked flush would stall the
         // log
-        Ok((Stage::Snapshot.measure(|| self.kv.checkpoint(label, Box::new(move || drop(no_flush))))?, head))
+        Ok((Stage::Snapshot.measure(|| self.kv.checkpoint(label, Box::new(move || drop(flush_guard))))?, head))
     }
 }

@@ -14,7 +14,7 @@
 //! settings.
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use ledger::change::DecodedChange;
 use ledger::entry::{Configuration, ConfigurationChange};
 use ledger::governance::{ChangeFault, GovernanceStatus, GovernedChange, GovernedSettings, SignedChange};
@@ -33,7 +33,7 @@ pub const PAGE_CHANGES_MAX: usize = 64;
 #[derive(Debug, Clone, BorshSerialize, BorshDeserialize)]
 pub(super) struct Governance {
     settings: GovernedSettings,
-    changes: u64,
+    change_count: u64,
 }
 
 /// The origin of a configuration change that is being applied.
@@ -58,7 +58,7 @@ pub(super) struct AcceptedChange {
     signed: Option<SignedChange>,
 }
 
-pub(super) fn key(number: u64) -> Vec<u8> {
+pub(super) fn signed_change_key(number: u64) -> Vec<u8> {
     [b"change".as_slice(), &number.to_be_bytes()].concat()
 }
 
@@ -74,14 +74,14 @@ impl CoreRow {
     /// Whether the ledger was restored, and its governors have not approved that.
     pub(super) fn awaits_governors(&self) -> bool {
         self.governance.as_ref().is_some_and(|governance| governance.settings.incarnation != self.incarnation())
-            && !is_planted(Flaw::RestoreUnapproved)
+            && !is_injected(Flaw::RestoreUnapproved)
     }
 
     /// Returns the active settings and governance state. `voters` is used only on a ledger without governors, whose
     /// state does not record the Raft voters.
     fn governance_status(&self, voters: impl IntoIterator<Item = u64>) -> GovernanceStatus {
         let (head, incarnation) = (*self.commitments.head(), self.incarnation());
-        let Some(Governance { settings, changes }) = self.governance.clone() else {
+        let Some(Governance { settings, change_count }) = self.governance.clone() else {
             let mut settings =
                 GovernedSettings::ungoverned(&self.configuration, incarnation, voters, self.keep_references_ms());
             settings.is_private = self.is_private;
@@ -90,7 +90,7 @@ impl CoreRow {
             settings.acknowledged_gaps = self.coverage_settings.acknowledged_gaps.clone();
             return GovernanceStatus::new(head, settings, incarnation, 0);
         };
-        let mut status = GovernanceStatus::new(head, settings, incarnation, changes);
+        let mut status = GovernanceStatus::new(head, settings, incarnation, change_count);
         status.restored = self.restored.filter(|_| status.awaits_governors());
         status
     }
@@ -127,9 +127,9 @@ impl CoreRow {
 
     /// Validates a configuration change and computes the resulting settings. Returns `None` if the change has no effect
     /// or is not allowed.
-    pub(super) fn accept(&self, change: &ConfigurationChange, source: ChangeSource) -> Option<AcceptedChange> {
-        let decoded = DecodedChange::under(self.configuration.protocol, change);
-        let governance = self.governance.as_ref().filter(|_| !is_planted(Flaw::UnsignedChangeApplied));
+    pub(super) fn accept_change(&self, change: &ConfigurationChange, source: ChangeSource) -> Option<AcceptedChange> {
+        let decoded = DecodedChange::decode(self.configuration.protocol, change);
+        let governance = self.governance.as_ref().filter(|_| !is_injected(Flaw::UnsignedChangeApplied));
         let (mut next, mut keep_references_ms) = (self.configuration.clone(), self.keep_references_ms());
         let (mut is_private, mut prunes_unattested) = (self.is_private, self.prunes_unattested);
         let mut coverage = self.coverage_settings.clone();
@@ -192,9 +192,9 @@ impl CoreRow {
     }
 
     /// Applies an accepted change. If governors signed it, returns its number and the signed change, for storage.
-    pub(super) fn activate(&mut self, accepted: AcceptedChange) -> Option<(u64, SignedChange)> {
+    pub(super) fn activate_change(&mut self, accepted: AcceptedChange) -> Option<(u64, SignedChange)> {
         let AcceptedChange { next, keep_references_ms, is_private, prunes_unattested, coverage, signed } = accepted;
-        self.proofs.clear_removed(&next);
+        self.proofs.clear_alarms_of_removed_provers(&next);
         if let Some(references) = self.references.as_ref().and_then(|it| it.keeping(keep_references_ms)) {
             self.references = Some(references);
         }
@@ -208,14 +208,14 @@ impl CoreRow {
         self.activate_coverage();
         self.release_evidence();
         let signed = signed?;
-        let changes = self.governance.as_ref().map_or(0, |governance| governance.changes) + 1;
+        let change_count = self.governance.as_ref().map_or(0, |governance| governance.change_count) + 1;
         assert_eq!(
             self.keep_references_ms(),
             signed.change.after.keep_references_ms,
             "signed settings take effect whole"
         );
-        self.governance = Some(Governance { settings: signed.change.after.clone(), changes });
-        Some((changes, signed))
+        self.governance = Some(Governance { settings: signed.change.after.clone(), change_count });
+        Some((change_count, signed))
     }
 }
 
@@ -252,11 +252,11 @@ impl LedgerState {
     /// Returns up to `count` signed changes in order, starting at number `first`. Changes are numbered from 1.
     pub fn signed_changes(&self, first: u64, count: usize) -> Result<Vec<SignedChange>, StateFault> {
         self.query(|view| {
-            let last = view.memory.core.governance.as_ref().map_or(0, |governance| governance.changes);
+            let last = view.memory.core.governance.as_ref().map_or(0, |governance| governance.change_count);
             let read = |number| match view.overlays().find_map(|overlay| overlay.signed_changes.get(&number)) {
                 Some(signed) => Ok(signed.clone()),
-                None => view.store.load(ReadKey::Derived("signed change", key(number)), move |kv| {
-                    let row = kv.get(Table::Meta, &key(number))?;
+                None => view.store.load(ReadKey::Derived("signed change", signed_change_key(number)), move |kv| {
+                    let row = kv.get(Table::Meta, &signed_change_key(number))?;
                     row.and_then(|row| SignedChange::try_from_slice(&row).ok())
                         .ok_or(StateFault::UnreadableRow("meta/change"))
                 }),

@@ -14,7 +14,7 @@ use ledger::{
 
 use super::codec::{self, OwnerKey};
 use super::proposals::{OpenProposal, OpenProposals};
-use super::proposed::terms_of;
+use super::proposed::find_allocation_terms;
 use super::query::read_all;
 use super::{BatchRecord, LedgerState, StateFault};
 
@@ -54,7 +54,7 @@ impl LedgerState {
     /// The batch was pruned, or the store fails.
     pub fn batch(&self, number: u64) -> Result<Option<Arc<BatchRecord>>, StateFault> {
         self.query(|view| {
-            view.kept(number)?;
+            view.check_batch_retained(number)?;
             view.batch(number)
         })
     }
@@ -64,7 +64,7 @@ impl LedgerState {
     /// # Errors
     /// The batch was pruned, or the store fails.
     pub fn evidence(&self, number: u64) -> Result<Option<Arc<BatchRecord>>, StateFault> {
-        self.query(|view| view.evidence_kept(number).and_then(|()| view.unpruned_batch(number)))
+        self.query(|view| view.check_evidence_retained(number).and_then(|()| view.unpruned_batch(number)))
     }
 
     /// Returns the record that [`Self::evidence`] would, in its stored encoding ([`BatchRecord::encode`]). A record on
@@ -73,11 +73,11 @@ impl LedgerState {
     /// # Errors
     /// The batch was pruned, or the store fails.
     pub fn batch_bytes(&self, number: u64) -> Result<Option<Bytes>, StateFault> {
-        let recent = self.query(|view| view.evidence_kept(number).map(|()| view.recent_batch(number)))?;
+        let recent = self.query(|view| view.check_evidence_retained(number).map(|()| view.recent_batch(number)))?;
         match recent {
             Some(record) => Ok(Some(record.encode().into())),
             // check again, because the batch may have been pruned since the first query
-            None => self.query(|view| view.evidence_kept(number).and_then(|()| view.batch_bytes(number))),
+            None => self.query(|view| view.check_evidence_retained(number).and_then(|()| view.batch_bytes(number))),
         }
     }
 
@@ -89,7 +89,7 @@ impl LedgerState {
 
     /// Returns the log time by which all pruned transactions had expired, or zero if nothing was pruned.
     #[must_use]
-    pub fn forgotten_until(&self) -> LogTime {
+    pub fn pruned_until(&self) -> LogTime {
         self.read().core.history.beginning().expired_by
     }
 
@@ -104,12 +104,12 @@ impl LedgerState {
     /// Returns the terms with this id and the transaction that settled them, if that transaction is in the retained
     /// history.
     pub fn settlement(&self, terms: &TermsId) -> Result<Option<(Terms, TransactionId)>, StateFault> {
-        let Some((batch, position)) = self.locate(&codec::settlement(terms))? else { return Ok(None) };
-        let received = self.decoded(&batch, position)?;
+        let Some((batch, position)) = self.locate(&codec::settlement_key(terms))? else { return Ok(None) };
+        let received = self.decode_transaction(&batch, position)?;
         let settled_by = received.id();
         // the table also indexes transaction ids and note ids, which must not be mistaken for terms
         let is_note = received.transaction().body.notes.iter().any(|note| note.id().index_key() == *terms);
-        if settled_by == codec::settlement(terms) || is_note {
+        if settled_by == codec::settlement_key(terms) || is_note {
             return Ok(None);
         }
         let revealed = match received.into_transaction().body.intent {
@@ -121,15 +121,15 @@ impl LedgerState {
         Ok(Some((found.ok_or(StateFault::UnreadableRow("transactions (terms)"))?, settled_by)))
     }
 
-    fn decoded(&self, batch: &BatchRecord, position: usize) -> Result<ReceivedTransaction, StateFault> {
+    fn decode_transaction(&self, batch: &BatchRecord, position: usize) -> Result<ReceivedTransaction, StateFault> {
         let bytes = batch.transaction_bytes(position, &self.limits);
         let received = bytes.and_then(|bytes| ReceivedTransaction::decode(&bytes).ok());
         received.ok_or(StateFault::UnreadableRow("batches (transaction)"))
     }
 
-    fn locate(&self, name: &TransactionId) -> Result<Option<(Arc<BatchRecord>, usize)>, StateFault> {
+    fn locate(&self, index_key: &TransactionId) -> Result<Option<(Arc<BatchRecord>, usize)>, StateFault> {
         self.query(|view| {
-            let Some((sequence, number)) = view.transaction(name)? else { return Ok(None) };
+            let Some((sequence, number)) = view.transaction(index_key)? else { return Ok(None) };
             let batch = view.batch(number)?.ok_or(StateFault::UnreadableRow("batches (missing)"))?;
             let first = batch.records.first().map(|record| record.sequence.get()).unwrap_or_default();
             let position =
@@ -140,33 +140,34 @@ impl LedgerState {
 
     /// Returns the number of the batch that contains log position `sequence`, or `None` if that position is pruned or
     /// not yet reached.
-    pub fn batch_of(&self, sequence: Sequence) -> Result<Option<u64>, StateFault> {
+    pub fn batch_containing(&self, sequence: Sequence) -> Result<Option<u64>, StateFault> {
         self.query(|view| {
-            if sequence < view.beginning().sequence {
+            if sequence < view.history_start().sequence {
                 return Ok(None);
             }
-            Ok(view.head_from(sequence.plus(1))?.map(|(_, batch, _)| batch))
+            Ok(view.first_head_at_or_after(sequence.plus(1))?.map(|(_, batch, _)| batch))
         })
     }
 
     /// The changes that a batch made to the unspent set.
-    pub fn update(&self, number: u64) -> Result<Option<BatchUpdate>, StateFault> {
-        self.batch(number)?.map(|batch| self.update_of(&batch)).transpose()
+    pub fn batch_update(&self, number: u64) -> Result<Option<BatchUpdate>, StateFault> {
+        self.batch(number)?.map(|batch| self.update_from_record(&batch)).transpose()
     }
 
     /// Returns the changes to the unspent set made by a batch whose record is already loaded.
-    pub fn update_of(&self, batch: &BatchRecord) -> Result<BatchUpdate, StateFault> {
+    pub fn update_from_record(&self, batch: &BatchRecord) -> Result<BatchUpdate, StateFault> {
         let mut update = batch.update(&self.limits)?;
         // a refund transaction does not contain the terms, so look them up where the allocation was created
         let unnamed = update.consumed.iter().map(|(output, _)| *output);
         let unnamed = unnamed.filter(|output| !update.revealed.contains_key(&output.id));
-        let named = terms_of(unnamed, |place| self.query(|view| view.batch_at(place)), &self.limits)?;
+        let named =
+            find_allocation_terms(unnamed, |position| self.query(|view| view.batch_at(position)), &self.limits)?;
         update.revealed.extend(named.into_iter().map(|(output, terms)| (output.id, terms.parties())));
         // needed only on a private ledger; on other ledgers a reader requests all unattributed refunds instead
         if self.is_private() {
             for (output, _) in &update.consumed {
                 if !update.revealed.contains_key(&output.id)
-                    && let Some(parties) = self.query(|view| view.remembered_parties(output, &self.limits))?
+                    && let Some(parties) = self.query(|view| view.retained_proposal_parties(output, &self.limits))?
                 {
                     update.revealed.insert(output.id, parties);
                 }
@@ -187,8 +188,8 @@ impl LedgerState {
     }
 
     /// Returns the output with this id if it is unspent.
-    pub fn live_output(&self, id: &OutputId) -> Result<Option<LiveOutput>, StateFault> {
-        self.query(|view| view.live_output(id))
+    pub fn unspent_output(&self, id: &OutputId) -> Result<Option<LiveOutput>, StateFault> {
+        self.query(|view| view.unspent_output(id))
     }
 
     /// Returns up to `limit` of a holder's unspent outputs, starting after the cursor `after`.
@@ -198,10 +199,10 @@ impl LedgerState {
         after: Option<&HoldingsCursor>,
         limit: usize,
     ) -> Result<HoldingsPage, StateFault> {
-        self.outputs_under(holder.as_bytes(), after.map(|cursor| cursor.0), limit)
+        self.outputs_with_prefix(holder.as_bytes(), after.map(|cursor| cursor.0), limit)
     }
 
-    pub(super) fn outputs_under(
+    pub(super) fn outputs_with_prefix(
         &self,
         prefix: &[u8],
         after: Option<OwnerKey>,
@@ -213,7 +214,7 @@ impl LedgerState {
             keys.truncate(limit);
             let next = keys.last().filter(|_| more).copied().map(HoldingsCursor);
             let output =
-                |key: &OwnerKey| view.live_output(&key.output())?.ok_or(StateFault::UnreadableRow("owners (void)"));
+                |key: &OwnerKey| view.unspent_output(&key.output())?.ok_or(StateFault::UnreadableRow("owners (void)"));
             let outputs = read_all(keys.iter().map(output))?;
             Ok(HoldingsPage { outputs, head: *view.memory.core.commitments.head(), next })
         })
@@ -238,10 +239,10 @@ impl LedgerState {
     ///
     /// # Errors
     /// The store fails, the log does not have these sizes, or the older one was pruned.
-    pub fn consistency(&self, old: Sequence, new: Sequence) -> Result<LogConsistency, StateFault> {
+    pub fn consistency_proof(&self, old: Sequence, new: Sequence) -> Result<LogConsistency, StateFault> {
         self.query(|view| {
             if (Sequence::new(1)..view.memory.core.evidence_boundary().sequence).contains(&old) {
-                return Err(StateFault::Pruned { earliest_batch: view.beginning().batch });
+                return Err(StateFault::Pruned { earliest_batch: view.history_start().batch });
             }
             let log = view.memory.core.commitments.log();
             Ok(LogConsistency {

@@ -55,19 +55,19 @@ impl StateImport {
     /// # Errors
     /// The bytes are not a chunk of `part`, or the store fails.
     pub fn add(&self, part: StatePart, chunk: &[u8]) -> Result<(), StateFault> {
-        let foreign = || StateFault::ImportRefused("a chunk does not belong to its part");
-        let RowChunk { table, rows } = RowChunk::try_from_slice(chunk).map_err(|_reason| foreign())?;
-        let table = Table::ALL.into_iter().find(|known| known.name() == table).ok_or_else(foreign)?;
+        let wrong_part = || StateFault::ImportRefused("a chunk does not belong to its part");
+        let RowChunk { table, rows } = RowChunk::try_from_slice(chunk).map_err(|_reason| wrong_part())?;
+        let table = Table::ALL.into_iter().find(|known| known.name() == table).ok_or_else(wrong_part)?;
         if part.holds_evidence_in(table) {
             let mut evidence = lock(&self.evidence);
             rows.iter().for_each(|(key, _)| evidence.add(table, key));
-        } else if rows.iter().any(|(key, _)| StatePart::of(table, key) != Some(part)) {
-            return Err(foreign());
+        } else if rows.iter().any(|(key, _)| StatePart::for_row(table, key) != Some(part)) {
+            return Err(wrong_part());
         }
         Ok(self.tables.write(&|changes| rows.iter().for_each(|(key, value)| changes.put(table, key, value)))?)
     }
 
-    fn field<T: BorshDeserialize>(&self, key: &[u8]) -> Result<T, StateFault> {
+    fn read_meta_field<T: BorshDeserialize>(&self, key: &[u8]) -> Result<T, StateFault> {
         let field = parts::get(&*self.tables, Table::Meta, key)?.and_then(|row| T::try_from_slice(&row).ok());
         field.ok_or(StateFault::ImportRefused("a part is incomplete"))
     }
@@ -105,7 +105,8 @@ impl LedgerState {
             return Err(StateFault::ImportRefused("it is older than this node's state"));
         }
         let history = core.history.beginning().into();
-        if !lock(&import.evidence).is_before(history) || core.evidence.as_ref().is_some_and(|it| !it.leads_to(history))
+        if !lock(&import.evidence).is_before(history)
+            || core.evidence.as_ref().is_some_and(|it| !it.is_consistent_with(history))
         {
             return Err(StateFault::ImportRefused("its evidence for provers does not fit its history"));
         }
@@ -116,11 +117,12 @@ impl LedgerState {
             }
             loaded => drop(loaded?),
         }
-        (core.position, core.proofs) = (import.field(parts::POSITION_KEY)?, import.field(parts::PROOFS_KEY)?);
+        (core.position, core.proofs) =
+            (import.read_meta_field(parts::POSITION_KEY)?, import.read_meta_field(parts::PROOFS_KEY)?);
         let position = core.position.clone().ok_or(StateFault::ImportRefused("it has no log position"))?;
         import.tables.write(&|changes| {
             let mut row = Vec::new();
-            core.append(&mut row);
+            core.encode_into(&mut row);
             changes.put(Table::Meta, tables::CORE_KEY, &row);
             changes.put(
                 Table::Meta,

@@ -16,7 +16,7 @@ pub(super) struct InMemoryView<'a>(pub(super) View<'a>);
 #[error("the answer may be on disk")]
 struct DiskReadNeeded;
 
-fn on_disk<T>() -> Result<T, ViewFault> {
+fn disk_read_needed<T>() -> Result<T, ViewFault> {
     Err(ViewFault(Box::new(DiskReadNeeded)))
 }
 
@@ -28,7 +28,7 @@ impl InMemoryView<'_> {
 
 impl PolicyView for InMemoryView<'_> {
     fn policy(&self, party: &Party) -> Result<Option<Arc<PolicyState>>, ViewFault> {
-        self.0.policy_in_memory(party).map_or_else(on_disk, Ok)
+        self.0.policy_in_memory(party).map_or_else(disk_read_needed, Ok)
     }
 
     fn recovery_clock(&self) -> RecoveryClock {
@@ -38,16 +38,16 @@ impl PolicyView for InMemoryView<'_> {
 
 impl LedgerView for InMemoryView<'_> {
     fn live(&self, id: &OutputId) -> Result<Option<Place>, ViewFault> {
-        self.0.recent_place(id).map_or_else(on_disk, Ok)
+        self.0.recent_output_position(id).map_or_else(disk_read_needed, Ok)
     }
 
     fn spender(&self, _id: &OutputId, _origin: &Origin) -> Result<Option<TransactionId>, ViewFault> {
-        on_disk()
+        disk_read_needed()
     }
 
     fn outcome(&self, id: &TransactionId) -> Result<Option<(Sequence, RecordedOutcome)>, ViewFault> {
-        let is_known = self.is_recent(id) || !self.0.memory.stored_ids.may_have(id.as_bytes());
-        if is_known { self.0.outcome(id) } else { on_disk() }
+        let is_known = self.is_recent(id) || !self.0.memory.stored_ids.may_contain(id.as_bytes());
+        if is_known { self.0.outcome(id) } else { disk_read_needed() }
     }
 
     fn may_have_outcome(&self, id: &TransactionId, valid_until: LogTime) -> bool {
@@ -57,17 +57,17 @@ impl LedgerView for InMemoryView<'_> {
     fn first_settled(&self, terms: &[(TermsId, Sequence)]) -> Result<Option<(TermsId, TransactionId)>, ViewFault> {
         let in_memory_from = self.0.in_memory_from();
         let may_have_settled = |(terms, since): &(TermsId, Sequence)| {
-            self.is_recent(&codec::settlement(terms))
-                || (*since < in_memory_from && self.0.memory.stored_ids.may_have(terms.as_bytes()))
+            self.is_recent(&codec::settlement_key(terms))
+                || (*since < in_memory_from && self.0.memory.stored_ids.may_contain(terms.as_bytes()))
         };
-        if terms.iter().any(may_have_settled) { on_disk() } else { Ok(None) }
+        if terms.iter().any(may_have_settled) { disk_read_needed() } else { Ok(None) }
     }
 
     fn log_root_at(&self, size: Sequence) -> Result<Option<Hash>, ViewFault> {
-        self.0.recent_log_root(size).map_or_else(on_disk, |root| Ok(Some(root)))
+        self.0.recent_log_root(size).map_or_else(disk_read_needed, |root| Ok(Some(root)))
     }
 
     fn positions(&self, _owner: &Party, _asset: &AssetType, _limit: usize) -> Result<Vec<LiveOutput>, ViewFault> {
-        on_disk()
+        disk_read_needed()
     }
 }

@@ -4,7 +4,7 @@
 //! before it, so they remain valid until another entry is applied.
 
 use bytes::Bytes;
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use ledger::certificate::Certificate;
 use ledger::entry::{CertifiedBundle, LogEntry, LogPayload};
 use ledger::parallel::Serial;
@@ -46,14 +46,14 @@ impl LedgerState {
         let precomputed = lock(&self.precomputed).take();
         let mut memory = self.memory.try_write().ok().filter(|memory| !memory.core.awaits_governors())?;
         let is_valid = |it: &PrecomputedEntry| {
-            (it.entry == entry && it.position == memory.core.position) || is_planted(Flaw::StalePrecomputedEffects)
+            (it.entry == entry && it.position == memory.core.position) || is_injected(Flaw::StalePrecomputedEffects)
         };
         let computed = if let Some(precomputed) = precomputed.filter(is_valid) {
             precomputed.computed?
         } else {
-            let (certified, stamped) = self.small_bundle(entry)?;
+            let (certified, leader_time) = self.decode_small_bundle(entry)?;
             let verified = self.verified.take(&certified.certificates);
-            self.compute(&memory, certified, stamped, &verified)?
+            self.compute_in_memory(&memory, certified, leader_time, &verified)?
         };
         let ComputedBundle { certified, digest, log_time, effects } = computed;
         let (result, head) = memory.install(effects, certified.bundle, log_time, &position);
@@ -63,31 +63,31 @@ impl LedgerState {
     /// Computes the effects of the entry that is expected next, for [`Self::try_apply`], without changing the state or
     /// blocking. Only this node's own bundles are precomputed, because no client of this node waits for other bundles.
     pub fn precompute(&self, entry: Bytes) {
-        let Some((certified, stamped)) = self.small_bundle(&entry) else { return };
+        let Some((certified, leader_time)) = self.decode_small_bundle(&entry) else { return };
         let Ok(memory) = self.memory.try_read() else { return };
         let verified = self.verified.take(&certified.certificates);
         if !verified.is_empty() {
-            let computed = self.compute(&memory, certified, stamped, &verified);
+            let computed = self.compute_in_memory(&memory, certified, leader_time, &verified);
             *lock(&self.precomputed) =
                 Some(PrecomputedEntry { entry, position: memory.core.position.clone(), computed });
         }
     }
 
-    fn small_bundle(&self, entry: &[u8]) -> Option<(CertifiedBundle, LogTime)> {
+    fn decode_small_bundle(&self, entry: &[u8]) -> Option<(CertifiedBundle, LogTime)> {
         let LogEntry { log_time, payload } = LogEntry::decode(entry, self.protocol_newest).ok()?;
         let LogPayload::Bundle(certified) = payload else { return None };
         (bundle::unpacked_bytes(&certified.bundle) <= INLINE_BUNDLE_BYTES_MAX).then_some((certified, log_time))
     }
 
-    fn compute(
+    fn compute_in_memory(
         &self,
         memory: &MemoryState,
         certified: CertifiedBundle,
-        stamped: LogTime,
+        leader_time: LogTime,
         verified: &[Certificate],
     ) -> Option<ComputedBundle> {
         let admitted = self.admit(&memory.core.configuration, &certified, verified).ok()?;
-        let (digest, log_time) = (admitted.layout().digest(), next_log_time(&memory.core, stamped));
+        let (digest, log_time) = (admitted.layout().digest(), next_log_time(&memory.core, leader_time));
         let view = InMemoryView(View { store: StoreReader::direct(&*self.kv), memory });
         let Ok(effects) = self.effects(&view, &memory.core, &Serial, &admitted, log_time) else {
             self.verified.add(&certified.certificates);

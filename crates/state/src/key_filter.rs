@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError, RwLock, RwLockReadGuard};
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use storage::{KvStore, Table};
 
 use self::journal::Journal;
@@ -55,24 +55,24 @@ pub(super) struct KeyFilter {
 struct Shard {
     words: Vec<AtomicU64>,
     /// Number of ids that may still be added before the shard is rebuilt.
-    room: AtomicUsize,
+    spare_capacity: AtomicUsize,
     /// Whether the journal has this shard.
     is_saved: AtomicBool,
 }
 
 impl KeyFilter {
     /// Opens the filter of a store, loading the shards that are saved in its journal.
-    pub(super) fn of(kv: &dyn KvStore) -> Result<Self, StateFault> {
+    pub(super) fn open(kv: &dyn KvStore) -> Result<Self, StateFault> {
         let (journal, mut shards) = Journal::open(kv)?;
-        if kv.scan(Table::Transactions, &[], &[], 1)?.is_empty() || is_planted(Flaw::KeyFilterStartsEmpty) {
-            shards = (0..SHARDS).map(|number| Some(Shard::of(number, &[], usize::MAX))).collect();
+        if kv.scan(Table::Transactions, &[], &[], 1)?.is_empty() || is_injected(Flaw::KeyFilterStartsEmpty) {
+            shards = (0..SHARDS).map(|number| Some(Shard::build(number, &[], usize::MAX))).collect();
         }
         Ok(Self { shards: shards.into_iter().map(RwLock::new).collect(), journal: Mutex::new(journal) })
     }
 
     /// False only if the store has no row with this id.
-    pub(super) fn may_have(&self, id: &Id) -> bool {
-        let id = Fingerprint::of(id);
+    pub(super) fn may_contain(&self, id: &Id) -> bool {
+        let id = Fingerprint::from_id(id);
         self.shard(id.shard()).as_ref().is_none_or(|shard| {
             let (word, bits) = shard.bits(id);
             word.load(Ordering::Relaxed) & bits == bits
@@ -81,7 +81,7 @@ impl KeyFilter {
 
     /// Adds ids before their rows are written. Pass the result to [`Self::save`].
     pub(super) fn add<'a>(&self, ids: impl Iterator<Item = &'a Id>) -> Vec<Fingerprint> {
-        let added: Vec<_> = ids.map(Fingerprint::of).collect();
+        let added: Vec<_> = ids.map(Fingerprint::from_id).collect();
         for id in &added {
             self.shard(id.shard()).iter().for_each(|shard| shard.add(*id));
         }
@@ -101,26 +101,26 @@ impl KeyFilter {
 
     /// Builds some of the shards that are missing or too full. Nothing may be written to the store or added to the
     /// filter meanwhile, so the work stops after the current shard once `is_flush_waiting` returns true.
-    pub(super) fn build_some(
+    pub(super) fn build_due_shards(
         &self,
         kv: &dyn KvStore,
         written_rows: usize,
         bytes_max: usize,
-        is_awaited: impl Fn() -> bool,
+        is_flush_waiting: impl Fn() -> bool,
     ) -> Result<(), StateFault> {
         let words_max = (bytes_max / size_of::<u64>() / usize::from(SHARDS)).clamp(1, 1 << WORD_BITS);
         let mut budget = 2 * written_rows + ROWS_PER_FLUSH;
         for number in 0..SHARDS {
-            let room = self
-                .shard(number)
-                .as_ref()
-                .map(|shard| if shard.words.len() > words_max { 0 } else { shard.room.load(Ordering::Relaxed) });
-            if room.unwrap_or(0) == 0 && budget > 0 {
+            let spare_capacity = self.shard(number).as_ref().map(|shard| {
+                if shard.words.len() > words_max { 0 } else { shard.spare_capacity.load(Ordering::Relaxed) }
+            });
+            if spare_capacity.unwrap_or(0) == 0 && budget > 0 {
                 let (ids, rows) = stored_ids(kv, number)?;
-                budget = budget.saturating_sub(if room.is_none() { rows / MISSING_SHARD_SPEEDUP } else { rows });
-                let built = Some(Shard::of(number, &ids, words_max));
+                budget =
+                    budget.saturating_sub(if spare_capacity.is_none() { rows / MISSING_SHARD_SPEEDUP } else { rows });
+                let built = Some(Shard::build(number, &ids, words_max));
                 *self.shards[usize::from(number)].write().unwrap_or_else(PoisonError::into_inner) = built;
-                if is_awaited() {
+                if is_flush_waiting() {
                     break;
                 }
             }
@@ -134,14 +134,17 @@ impl KeyFilter {
 }
 
 impl Shard {
-    fn of(number: u16, ids: &[Fingerprint], words_max: usize) -> Self {
+    fn build(number: u16, ids: &[Fingerprint], words_max: usize) -> Self {
         let ids_min = SHARD_IDS_MIN + (GROWTH_FACTOR - 1) * SHARD_IDS_MIN * usize::from(number) / usize::from(SHARDS);
-        let made_for = ids.len().max(ids_min);
-        let words = made_for.div_ceil(IDS_PER_WORD).min(words_max);
+        let capacity = ids.len().max(ids_min);
+        let words = capacity.div_ceil(IDS_PER_WORD).min(words_max);
         // at the memory limit, a rebuild only drops pruned ids, so it waits until the ids have doubled
-        let room = (GROWTH_FACTOR * IDS_PER_WORD * words).max(2 * ids.len());
-        let shard =
-            Self { words: (0..words).map(|_| AtomicU64::new(0)).collect(), room: room.into(), is_saved: false.into() };
+        let spare_capacity = (GROWTH_FACTOR * IDS_PER_WORD * words).max(2 * ids.len());
+        let shard = Self {
+            words: (0..words).map(|_| AtomicU64::new(0)).collect(),
+            spare_capacity: spare_capacity.into(),
+            is_saved: false.into(),
+        };
         ids.iter().for_each(|id| shard.add(*id));
         shard
     }
@@ -151,11 +154,11 @@ impl Shard {
     fn add(&self, id: Fingerprint) {
         let (word, bits) = self.bits(id);
         word.store(word.load(Ordering::Relaxed) | bits, Ordering::Relaxed);
-        self.room.store(self.room.load(Ordering::Relaxed).saturating_sub(1), Ordering::Relaxed);
+        self.spare_capacity.store(self.spare_capacity.load(Ordering::Relaxed).saturating_sub(1), Ordering::Relaxed);
     }
 
     fn bits(&self, Fingerprint(id): Fingerprint) -> (&AtomicU64, u64) {
-        let bits = (0..5).fold(0, |set, place| set | 1 << (id >> (6 * place) & 63));
+        let bits = (0..5).fold(0, |set, index| set | 1 << (id >> (6 * index) & 63));
         let word = usize::try_from(id << SHARD_BITS >> (u64::BITS - WORD_BITS)).expect("24 bits fit");
         (&self.words[(word * self.words.len()) >> WORD_BITS], bits)
     }
@@ -167,7 +170,7 @@ impl Shard {
 pub(super) struct Fingerprint(u64);
 
 impl Fingerprint {
-    const fn of(id: &Id) -> Self {
+    const fn from_id(id: &Id) -> Self {
         Self(u64::from_be_bytes(*id.first_chunk().expect("an id has 32 bytes")))
     }
 
@@ -188,7 +191,7 @@ fn stored_ids(kv: &dyn KvStore, number: u16) -> Result<(Vec<Fingerprint>, usize)
         let rows = kv.scan(Table::Transactions, &[prefix], &from, page)?;
         let inside = rows.partition_point(|(key, _)| key.get(1).is_none_or(|second| *second <= last));
         let keys = rows[..inside].iter().filter_map(|(key, _)| <&Id>::try_from(key.as_ref()).ok());
-        ids.extend(keys.map(Fingerprint::of));
+        ids.extend(keys.map(Fingerprint::from_id));
         match rows.last().filter(|_| inside == page) {
             Some((key, _)) => from = [key.as_ref(), &[0]].concat(),
             None => return Ok((ids, read + inside)),
@@ -237,33 +240,36 @@ mod tests {
         })
         .unwrap();
         filter.save(kv, added);
-        filter.build_some(kv, ids.len(), FILTER_BYTES_DEFAULT, || false).unwrap();
+        filter.build_due_shards(kv, ids.len(), FILTER_BYTES_DEFAULT, || false).unwrap();
     }
 
-    fn passed(filter: &KeyFilter, ids: &[Id]) -> usize {
-        ids.iter().filter(|id| filter.may_have(id)).count()
+    fn count_matches(filter: &KeyFilter, ids: &[Id]) -> usize {
+        ids.iter().filter(|id| filter.may_contain(id)).count()
     }
 
     #[test]
-    fn every_stored_id_passes_and_few_others_do_as_the_table_grows_and_after_a_restart() {
+    fn the_filter_has_no_false_negatives_and_few_false_positives_across_growth_and_restart() {
         let path = tempfile::tempdir().unwrap();
         let kv = RocksKv::open(path.path(), b"test", KvOptions::default()).unwrap();
         let (stored, absent) = (ids(0..20_000), ids(20_000..22_000));
-        let filter = KeyFilter::of(&kv).unwrap();
-        assert_eq!(passed(&filter, &absent), 0);
+        let filter = KeyFilter::open(&kv).unwrap();
+        assert_eq!(count_matches(&filter, &absent), 0);
         for end in (500..=stored.len()).step_by(500) {
             flush(&filter, &kv, &stored[end - 500..end]);
-            assert_eq!(passed(&filter, &stored[..end]), end);
-            assert!(passed(&filter, &absent) < 100, "{} of 2,000 at {end}", passed(&filter, &absent));
+            assert_eq!(count_matches(&filter, &stored[..end]), end);
+            assert!(count_matches(&filter, &absent) < 100, "{} of 2,000 at {end}", count_matches(&filter, &absent));
         }
         journal::FILES.into_iter().for_each(|file| kv.remove_cache_file(file).unwrap());
-        let restarted = KeyFilter::of(&kv).unwrap();
-        assert_eq!(passed(&restarted, &absent), absent.len(), "no shard is built yet");
-        restarted.build_some(&kv, 0, FILTER_BYTES_DEFAULT, || true).unwrap();
-        assert!((1_400..1_600).contains(&passed(&restarted, &absent)), "a waiting flush stops it after one shard");
+        let restarted = KeyFilter::open(&kv).unwrap();
+        assert_eq!(count_matches(&restarted, &absent), absent.len(), "no shard is built yet");
+        restarted.build_due_shards(&kv, 0, FILTER_BYTES_DEFAULT, || true).unwrap();
+        assert!(
+            (1_400..1_600).contains(&count_matches(&restarted, &absent)),
+            "a waiting flush stops it after one shard"
+        );
         flush(&restarted, &kv, &[]);
-        assert_eq!(passed(&restarted, &stored), stored.len());
-        assert!(passed(&restarted, &absent) < 10);
+        assert_eq!(count_matches(&restarted, &stored), stored.len());
+        assert!(count_matches(&restarted, &absent) < 10);
     }
 
     #[test]
@@ -271,47 +277,51 @@ mod tests {
         let path = tempfile::tempdir().unwrap();
         let kv = RocksKv::open(path.path(), b"test", KvOptions::default()).unwrap();
         let (stored, absent) = (ids(0..120_000), ids(120_000..122_000));
-        let mut filter = KeyFilter::of(&kv).unwrap();
+        let mut filter = KeyFilter::open(&kv).unwrap();
         for (number, new) in stored.chunks(4_000).enumerate() {
             flush(&filter, &kv, new);
-            let restarted = KeyFilter::of(&kv).unwrap();
-            assert_eq!((restarted.size().1, passed(&restarted, new)), (100, new.len()));
+            let restarted = KeyFilter::open(&kv).unwrap();
+            assert_eq!((restarted.size().1, count_matches(&restarted, new)), (100, new.len()));
             if number % 3 == 2 {
                 flush(&filter, &kv, &[]);
-                filter = KeyFilter::of(&kv).unwrap();
+                filter = KeyFilter::open(&kv).unwrap();
             }
         }
-        assert!(passed(&filter, &stored) == stored.len() && passed(&filter, &absent) < 100);
+        assert!(count_matches(&filter, &stored) == stored.len() && count_matches(&filter, &absent) < 100);
         let bytes = journal::FILES.map(|file| kv.read_cache_file(file, 0, 1 << 30).unwrap().len());
         assert!(bytes[0] + bytes[1] < 4 * filter.size().0, "{bytes:?}");
-        filter.build_some(&kv, stored.len(), 64 << 10, || false).unwrap();
-        assert_eq!((filter.size().0, passed(&filter, &stored)), (64 << 10, stored.len()), "a lower limit applies");
+        filter.build_due_shards(&kv, stored.len(), 64 << 10, || false).unwrap();
+        assert_eq!(
+            (filter.size().0, count_matches(&filter, &stored)),
+            (64 << 10, stored.len()),
+            "a lower limit applies"
+        );
     }
 
     #[test]
     fn a_corrupt_truncated_or_spliced_journal_hides_no_id() {
         let path = tempfile::tempdir().unwrap();
         let kv = RocksKv::open(path.path(), b"test", KvOptions::default()).unwrap();
-        let (stored, filter, file) = (ids(0..300), KeyFilter::of(&kv).unwrap(), journal::FILES[0]);
+        let (stored, filter, file) = (ids(0..300), KeyFilter::open(&kv).unwrap(), journal::FILES[0]);
         let after_flush = |new| {
             flush(&filter, &kv, new);
             kv.read_cache_file(file, 0, 1 << 30).unwrap().to_vec()
         };
-        let [first, second, whole] = [&stored[..100], &stored[100..200], &stored[200..]].map(after_flush);
+        let [first, second, complete] = [&stored[..100], &stored[100..200], &stored[200..]].map(after_flush);
         let flipped = |at: usize| {
-            let mut bytes = whole.clone();
+            let mut bytes = complete.clone();
             bytes[at] ^= 0x40;
             bytes
         };
         let flips = [0, first.len(), second.len()]
             .into_iter()
             .flat_map(|start| [0, 7, 20, 50, 500].map(|at| flipped(start + at)));
-        let spliced = [&first, &whole[second.len()..]].concat();
-        for damaged in flips.chain([second.clone(), whole[..second.len() + 100].to_vec(), spliced]) {
+        let spliced = [&first, &complete[second.len()..]].concat();
+        for corrupt in flips.chain([second.clone(), complete[..second.len() + 100].to_vec(), spliced]) {
             journal::FILES.into_iter().for_each(|file| kv.remove_cache_file(file).unwrap());
-            kv.write_cache_file(file, 0, &damaged).unwrap();
-            let restarted = KeyFilter::of(&kv).unwrap();
-            assert!(passed(&restarted, &stored) == stored.len() && restarted.size().1 < 100);
+            kv.write_cache_file(file, 0, &corrupt).unwrap();
+            let restarted = KeyFilter::open(&kv).unwrap();
+            assert!(count_matches(&restarted, &stored) == stored.len() && restarted.size().1 < 100);
         }
     }
 }

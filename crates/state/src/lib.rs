@@ -266,7 +266,7 @@ pub struct LedgerState {
     limits: Limits,
     memory: RwLock<MemoryState>,
     /// Locked while an entry's effects are computed. Writers wait here, because a writer that waits for `memory` blocks new readers.
-    computing: Mutex<()>,
+    compute_lock: Mutex<()>,
     /// Locked while a flush writes, so that only one runs at a time.
     flushing: Mutex<()>,
     /// Number of callers waiting for the flush lock. While there are any, flushes do not pause.
@@ -279,7 +279,7 @@ pub struct LedgerState {
     verified: VerifiedCertificates,
     precomputed: Mutex<Option<inline::PrecomputedEntry>>,
     /// State exports that are available to other nodes, oldest first.
-    copies: Mutex<VecDeque<Arc<StateExport>>>,
+    exports: Mutex<VecDeque<Arc<StateExport>>>,
 }
 
 /// The size of the overlay, and the duration of flushes.
@@ -303,7 +303,7 @@ struct DurableState {
 }
 
 impl DurableState {
-    fn of(core: &CoreRow) -> Self {
+    fn from_core(core: &CoreRow) -> Self {
         Self { position: core.position.clone().map(Bytes::from), head: *core.commitments.head() }
     }
 }
@@ -316,7 +316,7 @@ struct MemoryState {
     current: Overlay,
     /// Changes frozen at a snapshot point, which precede `current`. The next flush writes only these changes and then
     /// exports the state.
-    sealed: Option<FrozenChanges>,
+    frozen: Option<FrozenChanges>,
     /// Changes that the last flush wrote, or is writing. They stay in memory until the next flush begins: the newest
     /// rows are read most often, and would otherwise be read from disk.
     flushed: Option<FlushedOverlay>,
@@ -329,13 +329,13 @@ struct MemoryState {
 
 impl MemoryState {
     /// Builds the in-memory state for a store whose core row is `core`, with no unflushed changes.
-    fn over(kv: &dyn KvStore, core: CoreRow) -> Result<Self, StateFault> {
-        let stored_ids = Arc::new(KeyFilter::of(kv)?);
+    fn load(kv: &dyn KvStore, core: CoreRow) -> Result<Self, StateFault> {
+        let stored_ids = Arc::new(KeyFilter::open(kv)?);
         Ok(Self {
             policy_index: policies::load(&|prefix, from, limit| kv.scan(Table::Meta, prefix, from, limit), &core)?,
-            current: Overlay::after(&core.history),
+            current: Overlay::new(&core.history),
             core,
-            sealed: None,
+            frozen: None,
             flushed: None,
             stored_ids,
             generation: Arc::default(),
@@ -343,7 +343,7 @@ impl MemoryState {
     }
 
     /// Records that one more log entry is part of the state.
-    fn move_to(&mut self, position: &Bytes) {
+    fn advance_position(&mut self, position: &Bytes) {
         self.core.position = Some(position.to_vec());
         self.current.entries += 1;
     }
@@ -353,7 +353,7 @@ impl MemoryState {
 struct FlushedOverlay {
     changes: Arc<Overlay>,
     /// Whether all changes are in the store.
-    stored: bool,
+    is_stored: bool,
     /// The read error that prevented the changes from being written. It is recorded here because the store records only
     /// failed writes.
     read_fault: Option<StorageFault>,
@@ -364,7 +364,7 @@ struct FlushedOverlay {
 struct CoreRow {
     commitments: Commitments,
     configuration: Configuration,
-    live_outputs: u64,
+    unspent_count: u64,
     history: KeptHistory,
     proofs: Proofs,
     /// The caller's opaque marker of its log position.
@@ -412,7 +412,7 @@ impl CoreRow {
         Self {
             commitments,
             configuration: Configuration::genesis(),
-            live_outputs: 0,
+            unspent_count: 0,
             history: KeptHistory::default(),
             proofs: Proofs::default(),
             position: None,
@@ -440,7 +440,7 @@ impl CoreRow {
 
     /// Appends the encoded core row to `row`. The encoding ends with the protocol version byte, except under the first
     /// version.
-    fn append(&self, row: &mut Vec<u8>) {
+    fn encode_into(&self, row: &mut Vec<u8>) {
         let start = row.len();
         append_canonical_bytes(row, self);
         if self.configuration.protocol > Protocol::FIRST {
@@ -475,7 +475,7 @@ impl CoreRow {
             references.advance(next, &self.history);
         }
         assert!(
-            self.remembered_from().batch <= beginning.batch,
+            self.references_retained_from().batch <= beginning.batch,
             "references are retained at least as long as history"
         );
         if beginning != before {
@@ -484,7 +484,7 @@ impl CoreRow {
     }
 
     /// Returns the point in history from which references are retained.
-    fn remembered_from(&self) -> Mark {
+    fn references_retained_from(&self) -> Mark {
         self.references.as_ref().map_or(self.history.beginning(), ReferenceMemory::beginning)
     }
 }
@@ -498,17 +498,17 @@ impl LedgerState {
     pub fn open(kv: Arc<dyn KvStore>, identity: LedgerIdentity, limits: Limits) -> Result<Self, StateFault> {
         let core = tables::read_core(&*kv, &identity)?;
         core.check_protocol(Protocol::NEWEST)?;
-        tables::check_live(&*kv, &core)?;
+        tables::check_unspent(&*kv, &core)?;
         proposals::catch_up(&*kv, core.commitments.head().batch, &limits)?;
         first_use::catch_up(&*kv, &core, &limits)?;
-        let durable = DurableState::of(&core);
-        let memory = RwLock::new(MemoryState::over(&*kv, core)?);
+        let durable = DurableState::from_core(&core);
+        let memory = RwLock::new(MemoryState::load(&*kv, core)?);
         Ok(Self {
             kv,
             identity,
             limits,
             memory,
-            computing: Mutex::default(),
+            compute_lock: Mutex::default(),
             flushing: Mutex::default(),
             flush_waiters: AtomicUsize::new(0),
             durable: Mutex::new(durable),
@@ -518,7 +518,7 @@ impl LedgerState {
             flush_times: Durations::default(),
             verified: VerifiedCertificates::default(),
             precomputed: Mutex::default(),
-            copies: Mutex::default(),
+            exports: Mutex::default(),
         })
     }
 
@@ -588,8 +588,8 @@ impl LedgerState {
 
     /// Returns the number of unspent outputs.
     #[must_use]
-    pub fn live_outputs(&self) -> u64 {
-        self.read().core.live_outputs
+    pub fn unspent_count(&self) -> u64 {
+        self.read().core.unspent_count
     }
 
     /// Returns the opaque log position that the caller supplied with the last applied entry.
@@ -636,7 +636,7 @@ impl LedgerState {
         };
         if bytes == SNAPSHOT_POINT_ENTRY && self.protocol_newest >= Protocol::GOVERNORS {
             let head = self.write_position(position);
-            self.seal();
+            self.mark_snapshot_point();
             return Ok(AppliedEntry { bundle: None, result: EntryResult::Nothing, head });
         }
         let unreadable = |source| StateFault::UnreadableEntry { index, source };
@@ -656,46 +656,48 @@ impl LedgerState {
                 Ok(AppliedEntry { bundle: None, result: EntryResult::Nothing, head: self.write_position(position) })
             }
             LogPayload::Bundle(certified) => self.apply_bundle(threads, certified, entry.log_time, position),
-            LogPayload::Configure(change) => self.configure(&change, ChangeSource::Log, entry.log_time, position),
-            LogPayload::Attest(attestation) => self.attest(attestation, position),
+            LogPayload::Configure(change) => {
+                self.apply_configuration_change(&change, ChangeSource::Log, entry.log_time, position)
+            }
+            LogPayload::Attest(attestation) => self.apply_attestation(attestation, position),
         }
     }
 
-    fn attest(&self, bytes: Vec<u8>, position: Bytes) -> Result<AppliedEntry, StateFault> {
+    fn apply_attestation(&self, bytes: Vec<u8>, position: Bytes) -> Result<AppliedEntry, StateFault> {
         let admitted = self.apply_view(|view| attestations::admit(&view, &self.identity, &bytes))?;
         let mut memory = self.write();
-        memory.move_to(&position);
+        memory.advance_position(&position);
         let result = admitted.map(|admitted| {
             memory.core.record_attestation(&admitted);
             memory.current.add_attestation(admitted.rows);
-            admitted.raised
+            admitted.raised_alarm
         });
         let head = *memory.core.commitments.head();
         Ok(AppliedEntry { bundle: None, result: EntryResult::Attested(result), head })
     }
 
-    fn configure(
+    fn apply_configuration_change(
         &self,
         change: &ConfigurationChange,
         source: ChangeSource,
-        stamped: LogTime,
+        leader_time: LogTime,
         position: Bytes,
     ) -> Result<AppliedEntry, StateFault> {
-        let accepted = self.read().core.accept(change, source);
+        let accepted = self.read().core.accept_change(change, source);
         // check the version here, because the first byte of a signed change does not show which protocol version it
         // activates
         if let Some(active) = accepted.as_ref().map(|it| it.next.protocol).filter(|it| *it > self.protocol_newest) {
             return Err(StateFault::NewerProtocol { active, newest: self.protocol_newest });
         }
         let mut memory = self.write();
-        memory.move_to(&position);
+        memory.advance_position(&position);
         let changed = accepted.is_some();
         if let Some(accepted) = accepted {
-            let log_time = stamped.max(memory.core.commitments.head().log_time);
+            let log_time = leader_time.max(memory.core.commitments.head().log_time);
             let epoch = accepted.next.validators.epoch;
             assert_eq!(epoch, memory.core.configuration.validators.epoch + 1, "every change begins the next epoch");
             memory.core.advance_history(log_time, LogTime::ZERO);
-            let signed = memory.core.activate(accepted);
+            let signed = memory.core.activate_change(accepted);
             memory.core.advance_recovery_clock(log_time);
             memory.current.signed_changes.extend(signed);
             let tiles = memory.core.commitments.advance(&BatchEffects::default(), log_time, epoch);
@@ -709,7 +711,7 @@ impl LedgerState {
 
     fn write_position(&self, position: Bytes) -> Head {
         let mut memory = self.write();
-        memory.move_to(&position);
+        memory.advance_position(&position);
         *memory.core.commitments.head()
     }
 
@@ -742,12 +744,12 @@ impl LedgerState {
         let core = tables::read_core(&*self.kv, &self.identity)?;
         core.check_protocol(self.protocol_newest)?;
         // files that match their manifest may still hold the state of a faulty replica
-        tables::check_live(&*self.kv, &core)?;
+        tables::check_unspent(&*self.kv, &core)?;
         proposals::catch_up(&*self.kv, core.commitments.head().batch, &self.limits)?;
         first_use::catch_up(&*self.kv, &core, &self.limits)?;
         let position = core.position.clone().map(Bytes::from);
-        *memory = MemoryState::over(&*self.kv, core)?;
-        *lock(&self.durable) = DurableState::of(&memory.core);
+        *memory = MemoryState::load(&*self.kv, core)?;
+        *lock(&self.durable) = DurableState::from_core(&memory.core);
         Ok(position)
     }
 
@@ -756,7 +758,7 @@ impl LedgerState {
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, MemoryState> {
-        let _computing = lock(&self.computing);
+        let _computing = lock(&self.compute_lock);
         self.memory.write().expect("no holder panics")
     }
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLockReadGuard};
 
 use bytes::Bytes;
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use foldhash::{HashMap, HashMapExt};
 use ledger::apply::BatchEffects;
 use ledger::effects::Refund;
@@ -20,7 +20,7 @@ use super::codec::{self, OwnerKey, OwnerPrefix};
 use super::first_use::FirstUses;
 use super::owners::{OwnerChanges, OwnerIndex};
 use super::policies::RecentPolicies;
-use super::proposed::{ProposalIndex, terms_of};
+use super::proposed::{ProposalIndex, find_allocation_terms};
 use super::query::{ReadKey, StoreReader};
 use super::spent::SpentOutputs;
 use super::unspent::UnspentChange;
@@ -32,12 +32,12 @@ const DOUBLE_SPEND_BUGS: [Flaw; 3] = [Flaw::StaleInputs, Flaw::ConflictsUnlinked
 /// The changes since the last flush began, by table.
 #[derive(Debug, Default)]
 pub(super) struct Overlay {
-    pub(super) live: HashMap<OutputId, UnspentChange>,
+    pub(super) unspent: HashMap<OutputId, UnspentChange>,
     /// An index of `unspent` by owner, built at the first query.
     owners: OnceLock<OwnerIndex>,
     owners_queried: AtomicBool,
     /// An index of new allocations by terms and by party, built at the first query.
-    proposed: OnceLock<Arc<Mutex<ProposalIndex>>>,
+    proposal_index: OnceLock<Arc<Mutex<ProposalIndex>>>,
     pub(super) spent: SpentOutputs,
     /// The log position and batch number of each transaction, keyed by its id and by the ids of its settled terms and
     /// its notes.
@@ -58,14 +58,14 @@ pub(super) struct Overlay {
     /// Number of log entries applied.
     pub(super) entries: usize,
     /// The latest `valid_until` of all transactions before this overlay.
-    pub(super) older_expired_by: LogTime,
+    pub(super) earlier_valid_until_max: LogTime,
     bytes: usize,
 }
 
 impl Overlay {
     /// An empty overlay that continues this history.
-    pub(super) fn after(history: &KeptHistory) -> Self {
-        Self { older_expired_by: history.expired_by(), ..Self::default() }
+    pub(super) fn new(history: &KeptHistory) -> Self {
+        Self { earlier_valid_until_max: history.expired_by(), ..Self::default() }
     }
 
     /// Creates the empty overlay that replaces this one. An index that was queried in this overlay is maintained from
@@ -76,39 +76,40 @@ impl Overlay {
         } else {
             OnceLock::new()
         };
-        let was_queried = |proposed: &Arc<Mutex<ProposalIndex>>| lock(proposed).was_queried();
-        let proposed = match self.proposed.get().is_some_and(was_queried) {
+        let was_queried = |proposal_index: &Arc<Mutex<ProposalIndex>>| lock(proposal_index).was_queried();
+        let proposal_index = match self.proposal_index.get().is_some_and(was_queried) {
             true => OnceLock::from(Arc::default()),
             false => OnceLock::new(),
         };
         // preallocate, because the next overlay will have about as many rows and growing a hash table rehashes it
         // several times
-        let live = HashMap::with_capacity(self.live.len());
+        let unspent = HashMap::with_capacity(self.unspent.len());
         let transactions = HashMap::with_capacity(self.transactions.len());
-        Self { owners, proposed, live, transactions, spent: self.spent.successor(), ..Self::after(history) }
+        Self { owners, proposal_index, unspent, transactions, spent: self.spent.successor(), ..Self::new(history) }
     }
 
     /// The new allocations, by terms and by party. Some may have been consumed since.
-    pub(super) fn proposed(
+    pub(super) fn proposal_index(
         &self,
         store: StoreReader<'_>,
         limits: Limits,
     ) -> Result<MutexGuard<'_, ProposalIndex>, StateFault> {
-        let of_all = || ProposalIndex::unread(self.live.values().filter_map(UnspentChange::new_allocation));
-        let shared = self.proposed.get_or_init(|| Arc::new(Mutex::new(of_all())));
-        let mut proposed = lock(shared);
-        let (new, end) = proposed.begin_query();
-        let unspent: Vec<_> = new.iter().filter_map(|id| self.live.get(id)?.new_allocation().copied()).collect();
+        let build_index =
+            || ProposalIndex::from_allocations(self.unspent.values().filter_map(UnspentChange::new_allocation));
+        let shared = self.proposal_index.get_or_init(|| Arc::new(Mutex::new(build_index())));
+        let mut proposal_index = lock(shared);
+        let (new, end) = proposal_index.begin_query();
+        let unspent: Vec<_> = new.iter().filter_map(|id| self.unspent.get(id)?.new_allocation().copied()).collect();
         let Some(newest) = unspent.last() else {
-            proposed.index(Vec::new(), end);
-            return Ok(proposed);
+            proposal_index.index(Vec::new(), end);
+            return Ok(proposal_index);
         };
-        drop(proposed);
+        drop(proposal_index);
         let (key, index) = (ReadKey::Derived("new proposals", newest.id.as_bytes().to_vec()), Arc::clone(shared));
         let batches: HashMap<_, _> =
             unspent.iter().map(|output| (output.place.sequence, self.batch_at(output.place.sequence))).collect();
         store.load(key, move |_| {
-            let found = terms_of(unspent, |sequence| Ok(batches[&sequence].clone()), &limits)?;
+            let found = find_allocation_terms(unspent, |sequence| Ok(batches[&sequence].clone()), &limits)?;
             lock(&index).index(found, end);
             Ok(())
         })?;
@@ -122,34 +123,34 @@ impl Overlay {
     }
 
     /// The changes to a holder's outputs.
-    pub(super) fn changed_of(&self, holder: &Party) -> Option<RwLockReadGuard<'_, OwnerChanges>> {
+    pub(super) fn holder_changes(&self, holder: &Party) -> Option<RwLockReadGuard<'_, OwnerChanges>> {
         self.owners_queried.store(true, Ordering::Relaxed);
         let owners = self.owners.get_or_init(|| {
             let mut owners = OwnerIndex::default();
-            self.live.iter().for_each(|(id, change)| owners.add(&change.owner().0.holder(), id));
+            self.unspent.iter().for_each(|(id, change)| owners.add(&change.owner_row().0.holder(), id));
             owners
         });
-        owners.of(holder, &self.live)
+        owners.changes_for(holder, &self.unspent)
     }
 
     /// Emits the changed rows of the `OwnerIndex` table in key order. `unspent` must hold the entries of [`Self::unspent`]
     /// sorted by output id. Each owner's outputs are then already in order, and only the owners have to be sorted.
-    pub(super) fn emit_owners(live: &[(&OutputId, &UnspentChange)], emit: &mut dyn FnMut(&OwnerKey, bool)) {
+    pub(super) fn emit_owners(unspent: &[(&OutputId, &UnspentChange)], emit: &mut dyn FnMut(&OwnerKey, bool)) {
         let mut by_owner: HashMap<OwnerPrefix, Vec<(&OutputId, bool)>> = HashMap::new();
-        for (id, change) in live {
-            let (key, held) = change.owner();
-            by_owner.entry(*key.prefix()).or_default().push((*id, held));
+        for (id, change) in unspent {
+            let (key, is_unspent) = change.owner_row();
+            by_owner.entry(*key.prefix()).or_default().push((*id, is_unspent));
         }
         let mut by_owner: Vec<_> = by_owner.into_iter().collect();
         by_owner.sort_unstable_by_key(|(owner, _)| *owner);
         for (owner, outputs) in &by_owner {
-            outputs.iter().for_each(|(id, held)| emit(&OwnerKey::new(owner, id), *held));
+            outputs.iter().for_each(|(id, is_unspent)| emit(&OwnerKey::new(owner, id), *is_unspent));
         }
     }
 
     /// Approximate number of changed rows.
     pub(super) fn rows(&self) -> usize {
-        self.live.len() + self.spent.len() + self.transactions.len() + self.refunds.len()
+        self.unspent.len() + self.spent.len() + self.transactions.len() + self.refunds.len()
     }
 
     /// Bytes of batches and policy changes.
@@ -158,12 +159,12 @@ impl Overlay {
     }
 
     /// Approximate size of all rows and their keys, in bytes.
-    pub(super) fn written_bytes_about(&self) -> usize {
+    pub(super) fn estimated_write_bytes(&self) -> usize {
         const UNSPENT_BYTES: usize = 330; // including the row of the owner
         const SPENT_BYTES: usize = 60;
         const TRANSACTION_BYTES: usize = 260; // including the outcome, which the batch has too
         const BATCH_BYTES: usize = 1_024; // without bundle and outcomes
-        self.live.len() * UNSPENT_BYTES
+        self.unspent.len() * UNSPENT_BYTES
             + self.spent.len() * SPENT_BYTES
             + (self.transactions.len() + self.refunds.len()) * TRANSACTION_BYTES
             + self.batches.len() * BATCH_BYTES
@@ -175,17 +176,17 @@ impl Overlay {
         for consumed in effects.consumed.iter().filter(|consumed| !consumed.born_in_batch) {
             self.consume(older, &consumed.output);
         }
-        self.live.reserve(effects.created.len());
-        if let Some(proposed) = self.proposed.get_mut() {
-            lock(proposed).add(&effects.created);
+        self.unspent.reserve(effects.created.len());
+        if let Some(proposal_index) = self.proposal_index.get_mut() {
+            lock(proposal_index).add(&effects.created);
         }
         for output in &effects.created {
             if let Some(owners) = self.owners.get_mut() {
                 owners.add(&output.contract.holder(), &output.id);
             }
-            let before = self.live.insert(output.id, UnspentChange::Created(Box::new(*output)));
+            let before = self.unspent.insert(output.id, UnspentChange::Created(Box::new(*output)));
             assert!(
-                !matches!(before, Some(UnspentChange::Created(_))) || is_planted(Flaw::NoDeduplication),
+                !matches!(before, Some(UnspentChange::Created(_))) || is_injected(Flaw::NoDeduplication),
                 "an output is created once"
             );
         }
@@ -193,20 +194,20 @@ impl Overlay {
     }
 
     fn consume(&mut self, older: Option<&Overlay>, output: &LiveOutput) {
-        let before = self.live.remove(&output.id);
+        let before = self.unspent.remove(&output.id);
         // no older layer has an output that was created in this overlay, so no change remains
         if matches!(before, Some(UnspentChange::Created(_))) {
             if let Some(owners) = self.owners.get_mut() {
-                owners.forget(&OwnerKey::of(output));
+                owners.remove(&OwnerKey::from_output(output));
             }
         } else {
             debug_assert!(
-                older.is_none_or(|older| !matches!(older.live.get(&output.id), Some(UnspentChange::Consumed(_)))),
+                older.is_none_or(|older| !matches!(older.unspent.get(&output.id), Some(UnspentChange::Consumed(_)))),
                 "an output that the previous overlay consumed is not consumed again"
             );
-            let key = OwnerKey::of(output);
-            self.live.insert(output.id, UnspentChange::Consumed(Box::new(key)));
-            assert!(before.is_none() || DOUBLE_SPEND_BUGS.into_iter().any(is_planted), "an output is consumed once");
+            let key = OwnerKey::from_output(output);
+            self.unspent.insert(output.id, UnspentChange::Consumed(Box::new(key)));
+            assert!(before.is_none() || DOUBLE_SPEND_BUGS.into_iter().any(is_injected), "an output is consumed once");
             if let Some(owners) = self.owners.get_mut() {
                 owners.add(&key.holder(), &output.id);
             }
@@ -215,7 +216,7 @@ impl Overlay {
 
     /// Records which transactions of a batch settled which terms.
     pub(super) fn add_settled(&mut self, batch: u64, settled: &[(TermsId, Sequence)]) {
-        let rows = settled.iter().map(|(terms, sequence)| (codec::settlement(terms), (*sequence, batch)));
+        let rows = settled.iter().map(|(terms, sequence)| (codec::settlement_key(terms), (*sequence, batch)));
         self.transactions.extend(rows);
     }
 

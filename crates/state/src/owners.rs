@@ -22,7 +22,7 @@ pub(super) struct OwnerChanges {
     /// The holder's changes up to the last query, sorted by key.
     rows: OwnerRows,
     /// Outputs that changed since the last query and are not yet in `rows`. The overlay has their current state.
-    recent: HashSet<OutputId>,
+    unsorted: HashSet<OutputId>,
 }
 
 impl OwnerChanges {
@@ -35,39 +35,39 @@ impl OwnerChanges {
 impl OwnerIndex {
     /// Adds an output that was created in this overlay, or that is in an older layer and was consumed.
     pub(super) fn add(&mut self, holder: &Party, output: &OutputId) {
-        self.0.entry(*holder).or_default().get_mut().unwrap_or_else(PoisonError::into_inner).recent.insert(*output);
+        self.0.entry(*holder).or_default().get_mut().unwrap_or_else(PoisonError::into_inner).unsorted.insert(*output);
     }
 
     /// Removes an output that was both created and consumed in this overlay. No entry may be left behind, because it
     /// would not count towards any memory limit.
-    pub(super) fn forget(&mut self, key: &OwnerKey) {
+    pub(super) fn remove(&mut self, key: &OwnerKey) {
         let Some(changed) = self.0.get_mut(&key.holder()) else { return };
-        let OwnerChanges { rows, recent } = changed.get_mut().unwrap_or_else(PoisonError::into_inner);
-        if !recent.remove(&key.output()) {
+        let OwnerChanges { rows, unsorted } = changed.get_mut().unwrap_or_else(PoisonError::into_inner);
+        if !unsorted.remove(&key.output()) {
             rows.remove(key);
         }
-        if rows.is_empty() && recent.is_empty() {
+        if rows.is_empty() && unsorted.is_empty() {
             self.0.remove(&key.holder());
         }
     }
 
     /// Returns the sorted changes to one holder's outputs. `unspent` holds this overlay's changes to the unspent set.
-    pub(super) fn of(
+    pub(super) fn changes_for(
         &self,
         holder: &Party,
-        live: &HashMap<OutputId, UnspentChange>,
+        unspent: &HashMap<OutputId, UnspentChange>,
     ) -> Option<RwLockReadGuard<'_, OwnerChanges>> {
         let changed = self.0.get(holder)?;
         let read = || changed.read().unwrap_or_else(PoisonError::into_inner);
-        let in_order = read();
-        if in_order.recent.is_empty() {
-            return Some(in_order);
+        let sorted = read();
+        if sorted.unsorted.is_empty() {
+            return Some(sorted);
         }
-        drop(in_order);
+        drop(sorted);
         {
             let mut changed = changed.write().unwrap_or_else(PoisonError::into_inner);
-            let recent = std::mem::take(&mut changed.recent);
-            changed.rows.extend(recent.iter().filter_map(|output| live.get(output).map(UnspentChange::owner)));
+            let unsorted = std::mem::take(&mut changed.unsorted);
+            changed.rows.extend(unsorted.iter().filter_map(|output| unspent.get(output).map(UnspentChange::owner_row)));
         }
         // no output is added while the overlay has readers
         Some(read())
@@ -82,20 +82,21 @@ mod tests {
     fn an_output_created_and_consumed_leaves_no_entry() {
         let holder = Party::from_bytes([7; 32]);
         for queried in [false, true] {
-            let (mut owners, mut live) = (OwnerIndex::default(), HashMap::default());
+            let (mut owners, mut unspent) = (OwnerIndex::default(), HashMap::default());
             let keys = [1, 2].map(|number| OwnerKey::new(&[7; 81], &OutputId::from_bytes([number; 32])));
             for key in &keys {
                 owners.add(&holder, &key.output());
-                live.insert(key.output(), UnspentChange::Consumed(Box::new(*key)));
+                unspent.insert(key.output(), UnspentChange::Consumed(Box::new(*key)));
             }
             if queried {
-                let changed =
-                    owners.of(&holder, &live).map(|changed| changed.rows().keys().copied().collect::<Vec<_>>());
+                let changed = owners
+                    .changes_for(&holder, &unspent)
+                    .map(|changed| changed.rows().keys().copied().collect::<Vec<_>>());
                 assert_eq!(changed, Some(keys.to_vec()));
             }
-            owners.forget(&keys[0]);
-            assert_eq!(owners.of(&holder, &live).map(|changed| changed.rows().len()), Some(1));
-            owners.forget(&keys[1]);
+            owners.remove(&keys[0]);
+            assert_eq!(owners.changes_for(&holder, &unspent).map(|changed| changed.rows().len()), Some(1));
+            owners.remove(&keys[1]);
             assert!(owners.0.is_empty(), "{queried}");
         }
     }

@@ -74,7 +74,7 @@ impl StatePart {
 
     /// Returns the part that a row belongs to, or `None` if the row is one store's local bookkeeping. Does not apply to
     /// evidence that predates the retained history.
-    pub(super) fn of(table: Table, key: &[u8]) -> Option<Self> {
+    pub(super) fn for_row(table: Table, key: &[u8]) -> Option<Self> {
         Some(match table {
             Table::Meta => match key {
                 prune::FIRST_STORED_BATCH_KEY | retained_references::FIRST_RETAINED_BATCH_KEY => return None,
@@ -83,8 +83,8 @@ impl StatePart {
                     Self::Cluster
                 }
                 PROOFS_KEY | tables::EVIDENCE_KEY | tables::COVERAGE_KEY => Self::Proofs,
-                _ if proposals::owns(key) => Self::Proposals,
-                _ if first_use::owns(key) => Self::FirstUses,
+                _ if proposals::is_index_key(key) => Self::Proposals,
+                _ if first_use::is_index_key(key) => Self::FirstUses,
                 _ => Self::Ledger,
             },
             Table::Attestations => Self::Proofs,
@@ -102,28 +102,28 @@ impl StatePart {
 
 /// The smallest key of a table from this boundary on.
 pub(super) fn first_key(boundary: FirstRetainedBatch, table: Table) -> Vec<u8> {
-    let mut first_keys = prune::first_keys(boundary).into_iter();
-    first_keys.find(|(of, _)| *of == table).map(|(_, key)| key).unwrap_or_default()
+    let mut first_keys = prune::first_retained_keys(boundary).into_iter();
+    first_keys.find(|(candidate, _)| *candidate == table).map(|(_, key)| key).unwrap_or_default()
 }
 
 /// Returns whether a row at or after [`first_key`] is still visible to reads. The store must already hold the retained
 /// references of all pruned batches.
-pub(super) fn is_kept(core: &CoreRow, table: Table, key: &[u8], value: &[u8]) -> Result<bool, StateFault> {
-    let (beginning, remembered) = (core.history.beginning(), core.remembered_from());
+pub(super) fn is_retained(core: &CoreRow, table: Table, key: &[u8], value: &[u8]) -> Result<bool, StateFault> {
+    let (beginning, references_start) = (core.history.beginning(), core.references_retained_from());
     if table == Table::Attestations {
         return core.attestation_retention().retains(key, value);
     }
     if table != Table::Transactions {
         return Ok(true);
     }
-    let is_kept = if codec::is_refund_key(key) {
-        Refund::try_from_slice(value).ok().map(|refund| refund.sequence >= remembered.sequence)
-    } else if let Some(place) = retained_references::place_of(key, value) {
-        Some(place >= remembered.sequence)
+    let is_retained = if codec::is_refund_key(key) {
+        Refund::try_from_slice(value).ok().map(|refund| refund.sequence >= references_start.sequence)
+    } else if let Some(position) = retained_references::log_position_of(key, value) {
+        Some(position >= references_start.sequence)
     } else {
-        codec::read_transaction(value).map(|(place, _)| place >= beginning.sequence)
+        codec::read_transaction(value).map(|(position, _)| position >= beginning.sequence)
     };
-    is_kept.ok_or(StateFault::UnreadableRow("transactions"))
+    is_retained.ok_or(StateFault::UnreadableRow("transactions"))
 }
 
 pub(super) fn get(tables: &dyn DetachedTables, table: Table, key: &[u8]) -> Result<Option<Bytes>, StorageFault> {

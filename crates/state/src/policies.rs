@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use ledger::apply::PolicyView;
 use ledger::identifier::{canonical_bytes, tagged_hash};
 use ledger::policy::{PolicyRecord, PolicyState, RecoveryClock};
@@ -110,7 +110,7 @@ fn visit_rows<E: From<StateFault>>(
 /// Checks all stored rows against the core's summary, and returns their index.
 pub(super) fn load(scan: &ScanMeta<'_>, core: &CoreRow) -> Result<PolicyIndex, StateFault> {
     let mut index = PolicyIndex::default();
-    let Some(expected) = core.policies.filter(|_| !is_planted(Flaw::StoredPoliciesOverlooked)) else {
+    let Some(expected) = core.policies.filter(|_| !is_injected(Flaw::StoredPoliciesOverlooked)) else {
         return Ok(index);
     };
     let mut found = PolicySummary { clock: expected.clock, ..PolicySummary::default() };
@@ -176,7 +176,7 @@ impl MemoryState {
         let recent = &mut self.current.policies;
         let was_pending = recent.states.get(&party).map_or(was_pending, |state| state.pending.is_some());
         self.core.policies.as_mut().expect("changes commit only from protocol 11 on").add(&record, &row, was_pending);
-        self.core.note_reapplied(&record.signed.change);
+        self.core.record_reapplied_change(&record.signed.change);
         self.policy_index.insert(party, &canonical_bytes(&record.state));
         recent.bytes += 3 * row.len();
         recent.records.insert((party, record.state.revision), row);
@@ -189,7 +189,7 @@ impl View<'_> {
     /// `None` if a disk read is needed.
     pub(super) fn policy_in_memory(&self, party: &Party) -> Option<Option<Arc<PolicyState>>> {
         let index = &self.memory.policy_index;
-        if !index.may_have(party) {
+        if !index.may_have_policy(party) {
             return Some(None);
         }
         let recent = self.overlays().find_map(|overlay| overlay.policies.states.get(party));
@@ -327,15 +327,15 @@ impl PolicyCheckpoint {
     /// Describes how the signing policies of two replicas differ, if they do. The replicas need not be at the same
     /// batch, as long as each has passed the other's last change.
     #[must_use]
-    pub fn contradiction(&self, other: &Self) -> Option<String> {
-        let (own, theirs) = (&self.summary, &other.summary);
-        let is_comparable = own.unchanged_from <= other.size && theirs.unchanged_from <= self.size;
+    pub fn describe_divergence(&self, other: &Self) -> Option<String> {
+        let (ours, theirs) = (&self.summary, &other.summary);
+        let is_comparable = ours.unchanged_from <= other.size && theirs.unchanged_from <= self.size;
         let differs =
-            if self.batch == other.batch { own != theirs } else { is_comparable && own.digest != theirs.digest };
+            if self.batch == other.batch { ours != theirs } else { is_comparable && ours.digest != theirs.digest };
         differs.then(|| {
             format!(
                 "their signing policies differ (this replica has {} changes with digest {}, and the other has {} with digest {})",
-                own.changes, own.digest, theirs.changes, theirs.digest
+                ours.changes, ours.digest, theirs.changes, theirs.digest
             )
         })
     }

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use foldhash::{HashMap, HashSet};
 use ledger::apply::DecodedBundle;
 use ledger::entry::{Configuration, LogEntry, LogPayload};
@@ -24,11 +24,11 @@ use super::{AppliedEntry, LedgerState, StateFault, codec};
 #[derive(Debug)]
 pub struct PreparedBundle {
     bundle: Vec<u8>,
-    stamped: LogTime,
+    leader_time: LogTime,
     /// The configuration under which the bundle was admitted and decoded.
     configuration: Configuration,
     decoded: DecodedBundle,
-    stored: PrefetchedReads,
+    prefetched: PrefetchedReads,
 }
 
 /// The results of the store lookups made while a bundle was prepared.
@@ -36,7 +36,7 @@ pub struct PreparedBundle {
 struct PrefetchedReads {
     inputs: Vec<OutputId>,
     /// The stored position of each input that no overlay had, or `None` if the store has no such unspent output.
-    places: HashMap<OutputId, Option<Place>>,
+    input_positions: HashMap<OutputId, Option<Place>>,
     /// Terms and notes that neither the store nor an overlay had.
     unclaimed: HashSet<TermsId>,
     /// The in-memory state's generation at the time of the prefetch. While that is unchanged, every later change is in
@@ -48,13 +48,13 @@ impl LedgerState {
     /// Prepares an entry, which need not be committed yet. `None` if it has no bundle that would be admitted now, or a read fails.
     #[must_use]
     pub fn prepare(&self, threads: &dyn Parallel, entry: &[u8]) -> Option<PreparedBundle> {
-        let LogEntry { log_time: stamped, payload } = LogEntry::decode(entry, self.protocol_newest).ok()?;
+        let LogEntry { log_time: leader_time, payload } = LogEntry::decode(entry, self.protocol_newest).ok()?;
         let LogPayload::Bundle(certified) = payload else { return None };
         let configuration = self.configuration();
         let admitted = self.admit(&configuration, &certified, &self.verified.take(&certified.certificates)).ok()?;
         let decoded = DecodedBundle::decode(&admitted, threads, configuration.protocol);
-        let stored = self.prefetch(&decoded)?;
-        Some(PreparedBundle { bundle: certified.bundle, stamped, configuration, decoded, stored })
+        let prefetched = self.prefetch(&decoded)?;
+        Some(PreparedBundle { bundle: certified.bundle, leader_time, configuration, decoded, prefetched })
     }
 
     fn prefetch(&self, decoded: &DecodedBundle) -> Option<PrefetchedReads> {
@@ -68,17 +68,17 @@ impl LedgerState {
         let (uncached, claims, ids, filter, generation) = in_memory.ok()?;
         // this only warms the cache, because a policy may change before the bundle is applied
         self.query(|view| read_all(uncached.iter().map(|party| view.policy_state(party)))).ok()?;
-        let (doubtful, mut unclaimed): (Vec<_>, Vec<_>) =
-            claims.into_iter().partition(|key| filter.may_have(key.as_bytes()));
-        let rows = self.stored_rows(Table::Transactions, doubtful.iter().map(TermsId::as_bytes))?;
-        unclaimed.extend(doubtful.into_iter().zip(rows).filter_map(|(key, row)| row.is_none().then_some(key)));
+        let (maybe_claimed, mut unclaimed): (Vec<_>, Vec<_>) =
+            claims.into_iter().partition(|key| filter.may_contain(key.as_bytes()));
+        let rows = self.stored_rows(Table::Transactions, maybe_claimed.iter().map(TermsId::as_bytes))?;
+        unclaimed.extend(maybe_claimed.into_iter().zip(rows).filter_map(|(key, row)| row.is_none().then_some(key)));
         let rows = self.stored_rows(Table::Live, ids.iter().map(|id| id.as_bytes()))?;
-        let place = |(id, row): (&OutputId, Option<Bytes>)| match row {
-            Some(row) => Some((*id, Some(codec::read_live(*id, &row)?.place))),
+        let decode_position = |(id, row): (&OutputId, Option<Bytes>)| match row {
+            Some(row) => Some((*id, Some(codec::read_unspent(*id, &row)?.place))),
             None => Some((*id, None)),
         };
-        let places = ids.into_iter().zip(rows).map(place).collect::<Option<_>>()?;
-        Some(PrefetchedReads { inputs, places, unclaimed: unclaimed.into_iter().collect(), generation })
+        let input_positions = ids.into_iter().zip(rows).map(decode_position).collect::<Option<_>>()?;
+        Some(PrefetchedReads { inputs, input_positions, unclaimed: unclaimed.into_iter().collect(), generation })
     }
 
     fn stored_rows<'a>(&self, table: Table, ids: impl Iterator<Item = &'a [u8; 32]>) -> Option<Vec<Option<Bytes>>> {
@@ -98,21 +98,23 @@ impl LedgerState {
         prepared: PreparedBundle,
         position: &Bytes,
     ) -> Result<Option<(AppliedEntry, DecodedBundle)>, StateFault> {
-        let PreparedBundle { bundle, stamped, configuration, decoded, stored } = prepared;
+        let PreparedBundle { bundle, leader_time, configuration, decoded, prefetched } = prepared;
         let computed = self.apply_view(|view| {
             let memory = view.memory;
             let is_outdated =
-                configuration != memory.core.configuration && !is_planted(Flaw::PreparedUnderOldValidators);
+                configuration != memory.core.configuration && !is_injected(Flaw::PreparedUnderOldValidators);
             if is_outdated || memory.core.awaits_governors() {
                 return Ok(None);
             }
-            let is_fresh = Arc::ptr_eq(&stored.generation, &memory.generation) || is_planted(Flaw::StalePrefetchUsed);
+            let is_fresh =
+                Arc::ptr_eq(&prefetched.generation, &memory.generation) || is_injected(Flaw::StalePrefetchUsed);
             // Warm the CPU cache: in a tight loop, the cache misses of these lookups overlap.
-            std::hint::black_box(stored.inputs.iter().filter_map(|id| view.recent_place(id)?).max());
-            let view = PrefetchedView { view, stored: if is_fresh { stored } else { PrefetchedReads::default() } };
-            let log_time = next_log_time(&memory.core, stamped);
+            std::hint::black_box(prefetched.inputs.iter().filter_map(|id| view.recent_output_position(id)?).max());
+            let view =
+                PrefetchedView { view, prefetched: if is_fresh { prefetched } else { PrefetchedReads::default() } };
+            let log_time = next_log_time(&memory.core, leader_time);
             let effects =
-                BundleEffects::of(&view, &view.view, threads, &self.context(&memory.core, log_time), &decoded);
+                BundleEffects::compute(&view, &view.view, threads, &self.context(&memory.core, log_time), &decoded);
             effects.map(|effects| Some((effects, log_time)))
         });
         let Some((effects, log_time)) = computed? else { return Ok(None) };
@@ -124,14 +126,14 @@ impl LedgerState {
 
 struct PrefetchedView<'a> {
     view: View<'a>,
-    stored: PrefetchedReads,
+    prefetched: PrefetchedReads,
 }
 
 impl LedgerView for PrefetchedView<'_> {
     fn live(&self, id: &OutputId) -> Result<Option<Place>, ViewFault> {
         self.view
-            .recent_place(id)
-            .or_else(|| self.stored.places.get(id).copied())
+            .recent_output_position(id)
+            .or_else(|| self.prefetched.input_positions.get(id).copied())
             .map_or_else(|| self.view.live(id), Ok)
     }
 
@@ -149,8 +151,9 @@ impl LedgerView for PrefetchedView<'_> {
 
     fn first_settled(&self, terms: &[(TermsId, Sequence)]) -> Result<Option<(TermsId, TransactionId)>, ViewFault> {
         let is_unclaimed = |key: &TermsId| {
-            let id = codec::settlement(key);
-            self.stored.unclaimed.contains(key) && !self.view.unflushed().any(|it| it.transactions.contains_key(&id))
+            let id = codec::settlement_key(key);
+            self.prefetched.unclaimed.contains(key)
+                && !self.view.unflushed_overlays().any(|it| it.transactions.contains_key(&id))
         };
         if terms.iter().all(|(key, _)| is_unclaimed(key)) { Ok(None) } else { self.view.first_settled(terms) }
     }

@@ -24,7 +24,7 @@ use storage::{KvChanges, KvStore, Table, WriteOptions};
 
 use super::codec;
 use super::overlay::Overlay;
-use super::proposed::terms_of;
+use super::proposed::find_allocation_terms;
 use super::query::{ReadKey, read_all};
 use super::tables::{self, View};
 use super::unspent::UnspentChange;
@@ -58,7 +58,7 @@ pub struct OpenProposals {
     /// The head that the page reflects.
     pub head: Head,
     /// True if more proposals follow.
-    pub more: bool,
+    pub has_more: bool,
 }
 
 fn key(parts: &[&[u8]]) -> Vec<u8> {
@@ -66,17 +66,17 @@ fn key(parts: &[&[u8]]) -> Vec<u8> {
 }
 
 /// The keys of an allocation's rows: one with the terms, and one for each party.
-fn keys(output: &OutputId, terms: &Terms) -> (Vec<u8>, Vec<Vec<u8>>) {
-    let name = terms.id();
-    let of_party = |party: Party| key(&[PARTY_PREFIX, party.as_bytes(), name.as_bytes(), output.as_bytes()]);
+fn allocation_keys(output: &OutputId, terms: &Terms) -> (Vec<u8>, Vec<Vec<u8>>) {
+    let terms_id = terms.id();
+    let party_key = |party: Party| key(&[PARTY_PREFIX, party.as_bytes(), terms_id.as_bytes(), output.as_bytes()]);
     (
-        key(&[TERMS_PREFIX, name.as_bytes(), output.as_bytes()]),
-        terms.parties().into_iter().map(of_party).collect(),
+        key(&[TERMS_PREFIX, terms_id.as_bytes(), output.as_bytes()]),
+        terms.parties().into_iter().map(party_key).collect(),
     )
 }
 
 /// Returns whether a key of the `Meta` table belongs to the proposal index.
-pub(super) fn owns(key: &[u8]) -> bool {
+pub(super) fn is_index_key(key: &[u8]) -> bool {
     key.starts_with(TERMS_PREFIX) || key.starts_with(PARTY_PREFIX) || key == INDEXED_BATCH_KEY
 }
 
@@ -93,47 +93,47 @@ pub(super) struct ProposalChanges {
 
 impl ProposalChanges {
     /// The changes for an overlay. The store must already have the changes of the previous overlay.
-    pub(super) fn of(kv: &dyn KvStore, overlay: &Overlay, limits: &Limits) -> Result<Self, StateFault> {
+    pub(super) fn from_overlay(kv: &dyn KvStore, overlay: &Overlay, limits: &Limits) -> Result<Self, StateFault> {
         let mut changes = Self::default();
         let is_consumed =
             |change: &UnspentChange| matches!(change, UnspentChange::Consumed(owner) if owner.is_allocation());
-        let consumed = overlay.live.iter().filter(|(_, change)| is_consumed(change));
+        let consumed = overlay.unspent.iter().filter(|(_, change)| is_consumed(change));
         let mut consumed: Vec<OutputId> = consumed.map(|(id, _)| *id).collect();
         consumed.sort_unstable();
         for ids in consumed.chunks(ROWS_PER_SCAN) {
             changes.remove(kv, ids)?;
         }
-        let created = overlay.live.values().filter_map(UnspentChange::new_allocation).copied();
-        changes.add(terms_of(created, |place| Ok(overlay.batch_at(place)), limits)?);
+        let created = overlay.unspent.values().filter_map(UnspentChange::new_allocation).copied();
+        changes.add(find_allocation_terms(created, |position| Ok(overlay.batch_at(position)), limits)?);
         Ok(changes)
     }
 
     fn add(&mut self, allocations: Vec<(LiveOutput, Arc<Terms>)>) {
         for (output, terms) in allocations {
-            let (of_terms, of_parties) = keys(&output.id, &terms);
-            self.rows.push((of_terms, Some(canonical_bytes(&*terms))));
-            self.rows.extend(of_parties.into_iter().map(|key| (key, Some(Vec::new()))));
+            let (terms_key, party_keys) = allocation_keys(&output.id, &terms);
+            self.rows.push((terms_key, Some(canonical_bytes(&*terms))));
+            self.rows.extend(party_keys.into_iter().map(|key| (key, Some(Vec::new()))));
         }
     }
 
     fn remove(&mut self, kv: &dyn KvStore, ids: &[OutputId]) -> Result<(), StateFault> {
-        let names: Vec<&[u8]> = ids.iter().map(|id| id.as_bytes().as_slice()).collect();
+        let output_keys: Vec<&[u8]> = ids.iter().map(|id| id.as_bytes().as_slice()).collect();
         let mut allocations = Vec::new();
-        for (id, row) in ids.iter().zip(kv.get_many(Table::Live, &names)?) {
+        for (id, row) in ids.iter().zip(kv.get_many(Table::Live, &output_keys)?) {
             let output =
-                row.and_then(|row| codec::read_live(*id, &row)).ok_or(StateFault::UnreadableRow("live (void)"))?;
+                row.and_then(|row| codec::read_unspent(*id, &row)).ok_or(StateFault::UnreadableRow("live (void)"))?;
             if let Contract::Allocation(locked) = &output.contract {
                 allocations.push((key(&[TERMS_PREFIX, locked.terms.as_bytes(), id.as_bytes()]), *id));
             }
         }
         allocations.sort_unstable();
-        let of_terms: Vec<&[u8]> = allocations.iter().map(|(key, _)| key.as_slice()).collect();
-        let found = kv.get_many(Table::Meta, &of_terms)?;
+        let terms_keys: Vec<&[u8]> = allocations.iter().map(|(key, _)| key.as_slice()).collect();
+        let found = kv.get_many(Table::Meta, &terms_keys)?;
         for ((_, id), row) in allocations.iter().zip(found) {
             // there are no rows if the terms had been pruned
             if let Some(row) = row {
-                let (of_terms, of_parties) = keys(id, &read_terms(&row)?);
-                self.rows.extend(of_parties.into_iter().chain([of_terms]).map(|key| (key, None)));
+                let (terms_keys, party_keys) = allocation_keys(id, &read_terms(&row)?);
+                self.rows.extend(party_keys.into_iter().chain([terms_keys]).map(|key| (key, None)));
             }
         }
         Ok(())
@@ -157,8 +157,8 @@ impl ProposalChanges {
 
 /// Rebuilds the proposal index unless it is up to date as of `batch`, which must be the newest batch in the store.
 pub(super) fn catch_up(kv: &dyn KvStore, batch: u64, limits: &Limits) -> Result<(), StateFault> {
-    let reflected = kv.get(Table::Meta, INDEXED_BATCH_KEY)?.unwrap_or_else(|| Bytes::from_static(&[0; 8]));
-    if *reflected == batch.to_be_bytes() {
+    let indexed_batch = kv.get(Table::Meta, INDEXED_BATCH_KEY)?.unwrap_or_else(|| Bytes::from_static(&[0; 8]));
+    if *indexed_batch == batch.to_be_bytes() {
         return Ok(());
     }
     let mut changes = ProposalChanges::default();
@@ -171,40 +171,45 @@ pub(super) fn catch_up(kv: &dyn KvStore, batch: u64, limits: &Limits) -> Result<
     let mut allocations = Vec::new();
     scan(kv, Table::Live, &[], &mut |key, row| {
         let id: [u8; 32] = key.try_into().map_err(|_reason| StateFault::UnreadableRow("live (key)"))?;
-        let output = codec::read_live(OutputId::from_bytes(id), row).ok_or(StateFault::UnreadableRow("live"))?;
+        let output = codec::read_unspent(OutputId::from_bytes(id), row).ok_or(StateFault::UnreadableRow("live"))?;
         if matches!(output.contract, Contract::Allocation(_)) {
             allocations.push(output);
         }
         Ok(())
     })?;
-    changes.add(terms_of(allocations, |place| stored_batch_at(kv, place), limits)?);
-    let write_options = WriteOptions { bytes_about: changes.bytes(), ..WriteOptions::default() };
+    changes.add(find_allocation_terms(allocations, |position| stored_batch_at(kv, position), limits)?);
+    let write_options = WriteOptions { estimated_bytes: changes.bytes(), ..WriteOptions::default() };
     kv.write(write_options, &|target| changes.emit(batch, target))?;
     Ok(kv.sync()?)
 }
 
 /// Returns the batch that contains log position `position`, if that batch is still on disk.
-pub(super) fn stored_batch_at(kv: &dyn KvStore, place: Sequence) -> Result<Option<Arc<BatchRecord>>, StateFault> {
-    let from = codec::head_key(place.plus(1), 0);
+pub(super) fn stored_batch_at(kv: &dyn KvStore, position: Sequence) -> Result<Option<Arc<BatchRecord>>, StateFault> {
+    let from = codec::head_key(position.plus(1), 0);
     let rows = kv.scan(Table::Heads, &[], &from, 1)?;
     let Some((key, _)) = rows.first() else { return Ok(None) };
     let (_, number) = codec::read_head_key(key).ok_or(StateFault::UnreadableRow("heads"))?;
     let Some(row) = kv.get(Table::Batches, &number.to_be_bytes())? else { return Ok(None) };
     let batch = tables::read_batch(&row)?;
     // if the position was pruned, the next stored head belongs to a later batch
-    let is_in_it = batch.record(place).is_some();
-    Ok(is_in_it.then(|| Arc::new(batch)))
+    let contains_position = batch.record(position).is_some();
+    Ok(contains_position.then(|| Arc::new(batch)))
 }
 
 /// Receives the key and the value of a row.
 pub(super) type RowVisitor<'a> = dyn FnMut(&[u8], &[u8]) -> Result<(), StateFault> + 'a;
 
 /// Calls `visit` for every row of `table` whose key starts with `prefix`.
-pub(super) fn scan(kv: &dyn KvStore, table: Table, prefix: &[u8], take: &mut RowVisitor<'_>) -> Result<(), StateFault> {
+pub(super) fn scan(
+    kv: &dyn KvStore,
+    table: Table,
+    prefix: &[u8],
+    visit: &mut RowVisitor<'_>,
+) -> Result<(), StateFault> {
     let mut from = prefix.to_vec();
     loop {
         let rows = kv.scan(table, prefix, &from, ROWS_PER_SCAN)?;
-        rows.iter().try_for_each(|(key, row)| take(key, row))?;
+        rows.iter().try_for_each(|(key, row)| visit(key, row))?;
         match rows.last() {
             Some((last, _)) if rows.len() == ROWS_PER_SCAN => from = [last.as_ref(), &[0]].concat(),
             Some(_) | None => return Ok(()),
@@ -224,24 +229,26 @@ impl View<'_> {
         let mut proposals = Vec::new();
         let (mut after, mut page) = (after.copied(), limit + 1);
         loop {
-            let (names, is_last) = self.proposed_to(party, after, page, limits)?;
+            let (terms_ids, is_last) = self.terms_ids_for_party(party, after, page, limits)?;
             // double the scan size each time, because another scan is needed only when many proposals are closed
-            (after, page) = (names.last().copied().or(after), page * 2);
-            for proposal in read_all(names.iter().map(|name| self.open_proposal(name, limits)))?.into_iter().flatten() {
+            (after, page) = (terms_ids.last().copied().or(after), page * 2);
+            for proposal in
+                read_all(terms_ids.iter().map(|terms_id| self.open_proposal(terms_id, limits)))?.into_iter().flatten()
+            {
                 if proposals.len() == limit {
-                    return Ok(OpenProposals { proposals, head, more: true });
+                    return Ok(OpenProposals { proposals, head, has_more: true });
                 }
                 proposals.push(proposal);
             }
             if is_last {
-                return Ok(OpenProposals { proposals, head, more: false });
+                return Ok(OpenProposals { proposals, head, has_more: false });
             }
         }
     }
 
     /// Returns the ids after `after` of terms that name the party, and whether these are the last such ids. Some of the
     /// proposals may be closed.
-    fn proposed_to(
+    fn terms_ids_for_party(
         &self,
         party: &Party,
         after: Option<TermsId>,
@@ -251,31 +258,36 @@ impl View<'_> {
         let prefix = key(&[PARTY_PREFIX, party.as_bytes()]);
         // start the scan after all rows of the terms `after`
         let from = after.map_or_else(Vec::new, |after| key(&[&prefix, after.as_bytes(), &[u8::MAX; 33]]));
-        let name = |key: &[u8]| key.get(prefix.len()..)?.first_chunk::<32>().map(|name| TermsId::from_bytes(*name));
+        let terms_id =
+            |key: &[u8]| key.get(prefix.len()..)?.first_chunk::<32>().map(|terms_id| TermsId::from_bytes(*terms_id));
         let rows = self.store.scan(Table::Meta, &prefix, &from, limit)?;
-        let stored = rows.iter().map(|(key, _)| name(key).ok_or(StateFault::UnreadableRow("meta/party")));
+        let stored = rows.iter().map(|(key, _)| terms_id(key).ok_or(StateFault::UnreadableRow("meta/party")));
         let mut sources: Vec<Vec<TermsId>> = vec![stored.collect::<Result<_, _>>()?];
-        for overlay in self.unstored() {
-            sources.push(overlay.proposed(self.store, *limits)?.names(party, after, limit));
+        for overlay in self.unstored_overlays() {
+            sources.push(overlay.proposal_index(self.store, *limits)?.terms_ids(party, after, limit));
         }
         // a source that reached the limit may have more ids, so ids beyond its last one have to wait for the next
         // page
-        let ends = sources.iter().filter(|names| names.len() == limit).filter_map(|names| names.last());
+        let ends = sources.iter().filter(|terms_ids| terms_ids.len() == limit).filter_map(|terms_ids| terms_ids.last());
         let end = ends.min().copied();
-        let names = sources.into_iter().flatten().filter(|name| end.is_none_or(|end| *name <= end));
-        Ok((names.collect(), end.is_none()))
+        let terms_ids = sources.into_iter().flatten().filter(|terms_id| end.is_none_or(|end| *terms_id <= end));
+        Ok((terms_ids.collect(), end.is_none()))
     }
 
-    pub(super) fn open_proposal(&self, name: &TermsId, limits: &Limits) -> Result<Option<OpenProposal>, StateFault> {
+    pub(super) fn open_proposal(
+        &self,
+        terms_id: &TermsId,
+        limits: &Limits,
+    ) -> Result<Option<OpenProposal>, StateFault> {
         let mut locked = BTreeSet::new();
         let mut terms = None;
-        for overlay in self.unstored() {
-            for (output, known) in overlay.proposed(self.store, *limits)?.allocations(*name) {
+        for overlay in self.unstored_overlays() {
+            for (output, known) in overlay.proposal_index(self.store, *limits)?.allocations(*terms_id) {
                 locked.insert(output);
                 terms.get_or_insert_with(|| Terms::clone(known));
             }
         }
-        let prefix = key(&[TERMS_PREFIX, name.as_bytes()]);
+        let prefix = key(&[TERMS_PREFIX, terms_id.as_bytes()]);
         let (stored, stored_terms) = self.store.load(ReadKey::Derived("proposal", prefix.clone()), move |kv| {
             let rows = kv.scan(Table::Meta, &prefix, &[], ALLOCATIONS_MAX)?;
             let ids: Option<Vec<_>> =
@@ -286,8 +298,8 @@ impl View<'_> {
             ))
         })?;
         locked.extend(stored);
-        let live = read_all(locked.iter().map(|output| self.live_output(output)))?;
-        let allocations: Vec<LiveOutput> = live.into_iter().flatten().take(ALLOCATIONS_MAX).collect();
+        let unspent = read_all(locked.iter().map(|output| self.unspent_output(output)))?;
+        let allocations: Vec<LiveOutput> = unspent.into_iter().flatten().take(ALLOCATIONS_MAX).collect();
         Ok(terms.or(stored_terms).filter(|_| !allocations.is_empty()).map(|terms| OpenProposal { terms, allocations }))
     }
 }

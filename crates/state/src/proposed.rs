@@ -12,38 +12,40 @@ use super::{BatchRecord, StateFault};
 
 /// Finds the full terms of allocations in the transactions that created them. `batch_at` returns the batch that
 /// contains a log position. Allocations whose batch is pruned are omitted, as are outputs that are not allocations.
-pub(super) fn terms_of(
+pub(super) fn find_allocation_terms(
     outputs: impl IntoIterator<Item = LiveOutput>,
     batch_at: impl Fn(Sequence) -> Result<Option<Arc<BatchRecord>>, StateFault>,
     limits: &Limits,
 ) -> Result<Vec<(LiveOutput, Arc<Terms>)>, StateFault> {
-    let mut by_place: BTreeMap<Sequence, Vec<(TermsId, LiveOutput)>> = BTreeMap::new();
+    let mut by_sequence: BTreeMap<Sequence, Vec<(TermsId, LiveOutput)>> = BTreeMap::new();
     for output in outputs {
         if let Contract::Allocation(locked) = &output.contract {
-            by_place.entry(output.place.sequence).or_default().push((locked.terms, output));
+            by_sequence.entry(output.place.sequence).or_default().push((locked.terms, output));
         }
     }
     let mut found = Vec::new();
-    while let Some((place, _)) = by_place.first_key_value() {
-        let Some(batch) = batch_at(*place)? else {
-            by_place.pop_first();
+    while let Some((sequence, _)) = by_sequence.first_key_value() {
+        let Some(batch) = batch_at(*sequence)? else {
+            by_sequence.pop_first();
             continue;
         };
         // each batch is read only once
         let first = batch.records.first().ok_or(StateFault::UnreadableRow("batches (places)"))?.sequence;
-        let position = |place: &Sequence| usize::try_from(place.get().checked_sub(first.get())?).ok();
-        let is_here = |place: &Sequence| position(place).is_some_and(|position| position < batch.records.len());
+        let position = |sequence: &Sequence| usize::try_from(sequence.get().checked_sub(first.get())?).ok();
+        let is_in_batch =
+            |sequence: &Sequence| position(sequence).is_some_and(|position| position < batch.records.len());
         let positions: BTreeSet<usize> =
-            by_place.keys().take_while(|place| is_here(place)).filter_map(position).collect();
+            by_sequence.keys().take_while(|sequence| is_in_batch(sequence)).filter_map(position).collect();
         if positions.is_empty() {
             return Err(StateFault::UnreadableRow("batches (places)"));
         }
         let proposed = batch.proposed(&positions, limits)?;
         let proposed: BTreeMap<TermsId, Arc<Terms>> =
-            proposed.into_iter().map(|(name, terms)| (name, Arc::new(terms))).collect();
+            proposed.into_iter().map(|(terms_id, terms)| (terms_id, Arc::new(terms))).collect();
         for _ in positions {
-            let (_, outputs) = by_place.pop_first().expect("its position was taken from it");
-            let known = |(name, output): (TermsId, LiveOutput)| Some((output, Arc::clone(proposed.get(&name)?)));
+            let (_, outputs) = by_sequence.pop_first().expect("its position was taken from it");
+            let known =
+                |(terms_id, output): (TermsId, LiveOutput)| Some((output, Arc::clone(proposed.get(&terms_id)?)));
             found.extend(outputs.into_iter().filter_map(known));
         }
     }
@@ -57,13 +59,13 @@ pub(super) struct ProposalIndex {
     was_queried: bool,
     /// All new allocations. The first `indexed` of them are in the maps below, unless they were consumed before.
     created: Vec<OutputId>,
-    indexed: usize,
+    indexed_count: usize,
     terms: BTreeMap<(TermsId, OutputId), Arc<Terms>>,
     parties: BTreeSet<(Party, TermsId)>,
 }
 
 impl ProposalIndex {
-    pub(super) fn unread<'a>(allocations: impl Iterator<Item = &'a LiveOutput>) -> Self {
+    pub(super) fn from_allocations<'a>(allocations: impl Iterator<Item = &'a LiveOutput>) -> Self {
         Self { created: allocations.map(|output| output.id).collect(), ..Self::default() }
     }
 
@@ -80,7 +82,7 @@ impl ProposalIndex {
     /// Records a query. Returns the allocations that are not indexed yet, and the `end` for [`Self::index`].
     pub(super) fn begin_query(&mut self) -> (&[OutputId], usize) {
         self.was_queried = true;
-        (&self.created[self.indexed..], self.created.len())
+        (&self.created[self.indexed_count..], self.created.len())
     }
 
     /// Adds the terms of the unspent allocations before `end`.
@@ -90,15 +92,15 @@ impl ProposalIndex {
             self.parties.extend(terms.parties().into_iter().map(|party| (party, locked.terms)));
             self.terms.insert((locked.terms, output.id), terms);
         }
-        self.indexed = self.indexed.max(end);
+        self.indexed_count = self.indexed_count.max(end);
     }
 
     /// Ids of up to `limit` terms that name the party, after the given one.
-    pub(super) fn names(&self, party: &Party, after: Option<TermsId>, limit: usize) -> Vec<TermsId> {
+    pub(super) fn terms_ids(&self, party: &Party, after: Option<TermsId>, limit: usize) -> Vec<TermsId> {
         let lowest = (*party, TermsId::from_bytes([0; 32]));
         let from = after.map_or(Bound::Included(lowest), |after| Bound::Excluded((*party, after)));
-        let names = self.parties.range((from, Bound::Unbounded)).take_while(|(named, _)| named == party);
-        names.take(limit).map(|(_, terms)| *terms).collect()
+        let terms_ids = self.parties.range((from, Bound::Unbounded)).take_while(|(named, _)| named == party);
+        terms_ids.take(limit).map(|(_, terms)| *terms).collect()
     }
 
     pub(super) fn allocations(&self, terms: TermsId) -> impl Iterator<Item = (OutputId, &Arc<Terms>)> {

@@ -58,30 +58,30 @@ pub(super) fn expire_before(
     kv: &dyn KvStore,
     first: FirstRetainedBatch,
     evidence: FirstRetainedBatch,
-    remembered: Sequence,
+    references_start: Sequence,
 ) -> Result<(), StateFault> {
     let FirstRetainedBatch { batch, sequence } = first;
     if batch == 1 {
         return Ok(());
     }
-    for ((table, history), (_, evidence)) in first_keys(first).into_iter().zip(first_keys(evidence)) {
+    for ((table, history), (_, evidence)) in first_retained_keys(first).into_iter().zip(first_retained_keys(evidence)) {
         let first = if EVIDENCE_TABLES.contains(&table) { history.min(evidence) } else { history };
         kv.expire(table, RowExpiry::Before(first))?;
     }
     let is_old = move |key: &[u8], value: &[u8]| {
         if codec::is_refund_key(key) {
-            return Refund::try_from_slice(value).is_ok_and(|refund| refund.sequence < remembered);
+            return Refund::try_from_slice(value).is_ok_and(|refund| refund.sequence < references_start);
         }
-        match retained_references::place_of(key, value) {
-            Some(place) => place < remembered,
-            None => codec::read_transaction(value).is_some_and(|(place, _)| place < sequence),
+        match retained_references::log_position_of(key, value) {
+            Some(position) => position < references_start,
+            None => codec::read_transaction(value).is_some_and(|(position, _)| position < sequence),
         }
     };
     Ok(kv.expire(Table::Transactions, RowExpiry::Where(Box::new(is_old)))?)
 }
 
 /// Returns the smallest key to retain in each table that is sorted by age, given the first retained batch.
-pub(super) fn first_keys(FirstRetainedBatch { batch, sequence }: FirstRetainedBatch) -> [(Table, Vec<u8>); 4] {
+pub(super) fn first_retained_keys(FirstRetainedBatch { batch, sequence }: FirstRetainedBatch) -> [(Table, Vec<u8>); 4] {
     // Merkle proofs for retained entries need only the roots of earlier tiles, which are stored in the higher tile
     // levels
     let tile = TileId { level: 0, index: sequence.get() >> TILE_HEIGHT };
@@ -89,6 +89,6 @@ pub(super) fn first_keys(FirstRetainedBatch { batch, sequence }: FirstRetainedBa
         (Table::Batches, batch.to_be_bytes().to_vec()),
         (Table::Heads, codec::head_key(sequence, batch).to_vec()),
         (Table::Tiles, tile.key().to_vec()),
-        (Table::Spent, SpentKey::first_of(sequence).encode().to_vec()),
+        (Table::Spent, SpentKey::first_for_creator(sequence).encode().to_vec()),
     ]
 }

@@ -11,7 +11,7 @@ use std::any::Any;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use foldhash::HashMap;
 use ledger::Sequence;
 use storage::{KvStore, Table};
@@ -55,12 +55,12 @@ pub(super) struct QueryReads {
 
 impl QueryReads {
     fn begin_round(&mut self, memory: &MemoryState, round: usize) {
-        let is_stored = memory.flushed.as_ref().is_none_or(|flushed| flushed.stored);
+        let is_stored = memory.flushed.as_ref().is_none_or(|flushed| flushed.is_stored);
         let before = self.version.replace((Arc::clone(&memory.generation), is_stored));
         let is_same = before.is_some_and(|(generation, was_stored)| {
             Arc::ptr_eq(&generation, &memory.generation) && was_stored == is_stored
         });
-        if !is_same && !is_planted(Flaw::QueryIgnoresFlush) {
+        if !is_same && !is_injected(Flaw::QueryIgnoresFlush) {
             self.results.clear();
         }
         self.is_last_round = round >= ROUNDS_MAX;
@@ -169,7 +169,7 @@ impl LedgerState {
     /// The view from which an entry's effects are computed. It reads the disk directly. No writer waits for the state lock
     /// meanwhile, so readers are not blocked.
     pub(super) fn apply_view<R>(&self, compute: impl FnOnce(View<'_>) -> R) -> R {
-        let _computing = lock(&self.computing);
+        let _computing = lock(&self.compute_lock);
         compute(View { store: StoreReader::direct(&*self.kv), memory: &self.read() })
     }
 }

@@ -15,7 +15,7 @@ impl LedgerState {
         let (batch, log_time) = (record.head.batch, record.head.log_time);
         let position = self.position().unwrap_or_default();
         let is_same = if let Some(change) = &record.change {
-            self.configure(change, ChangeSource::Record, log_time, position)?.head == record.head
+            self.apply_configuration_change(change, ChangeSource::Record, log_time, position)?.head == record.head
         } else if let Ok(admitted) = AdmittedBundle::recorded(&record.bundle, record.members(), &self.limits) {
             let effects =
                 self.apply_view(|view| self.effects(&view, &view.memory.core, &Serial, &admitted, log_time))?;
@@ -32,6 +32,6 @@ impl LedgerState {
 
     /// Stores a replayed attestation, if the ledger would accept it now.
     pub fn redo_attestation(&self, attestation: Vec<u8>) -> Result<(), StateFault> {
-        self.attest(attestation, self.position().unwrap_or_default()).map(drop)
+        self.apply_attestation(attestation, self.position().unwrap_or_default()).map(drop)
     }
 }

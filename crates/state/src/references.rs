@@ -4,7 +4,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use ledger::effects::Refund;
 use ledger::history::Mark;
 use ledger::reference_retention::{ForgottenReferences, ReferenceStatus};
@@ -28,13 +28,13 @@ pub(super) struct Claim {
     pub(super) sequence: Sequence,
     pub(super) batch: u64,
     /// The transaction's id and settlement event, which are stored in the row once the batch may have been pruned.
-    pub(super) winner: Option<FirstCommit>,
+    pub(super) first_commit: Option<FirstCommit>,
 }
 
 impl Claim {
     pub(super) fn read(row: &[u8]) -> Result<Self, StateFault> {
         let (sequence, batch) = codec::read_transaction(row).ok_or(StateFault::UnreadableRow("transactions"))?;
-        Ok(Self { sequence, batch, winner: FirstCommit::read(row)? })
+        Ok(Self { sequence, batch, first_commit: FirstCommit::read(row)? })
     }
 }
 
@@ -49,17 +49,17 @@ impl LedgerState {
 
     /// Returns the current head, and which references have been pruned as of that head.
     #[must_use]
-    pub fn forgotten_references(&self) -> (Head, Option<ForgottenReferences>) {
-        self.read().core.forgotten_references()
+    pub fn pruned_references(&self) -> (Head, Option<ForgottenReferences>) {
+        self.read().core.pruned_references()
     }
 
     /// The event to which a party has given this reference, and the head after its batch.
-    pub fn referenced(
+    pub fn event_by_reference(
         &self,
         party: &Party,
         reference: &SettlementReference,
     ) -> Result<Option<(SettlementEvent, Head)>, StateFault> {
-        self.query(|view| view.referenced(party, reference, &self.limits))
+        self.query(|view| view.event_by_reference(party, reference, &self.limits))
     }
 
     /// Returns the status of a party's reference as of a single head: its event, the event that closed its proposal if
@@ -88,11 +88,11 @@ impl LedgerState {
         reads: &Mutex<QueryReads>,
     ) -> Result<ReferenceStatus, StateFault> {
         self.query_with(reads, |view| {
-            let (head, forgotten) = view.memory.core.forgotten_references();
-            let mut status = ReferenceStatus::absent(head, forgotten);
-            status.found = view.referenced(party, reference, &self.limits)?;
+            let (head, pruned) = view.memory.core.pruned_references();
+            let mut status = ReferenceStatus::absent(head, pruned);
+            status.found = view.event_by_reference(party, reference, &self.limits)?;
             if let Some((proposal, _)) = status.found.as_ref().filter(|(event, _)| event.kind == EventKind::Proposed) {
-                status.ended = view.end_of(proposal, &self.limits)?;
+                status.ended = view.closing_event(proposal, &self.limits)?;
             }
             Ok(status)
         })
@@ -101,11 +101,12 @@ impl LedgerState {
     /// The status of the reference under which funds were last locked to an open proposal.
     pub fn proposal_reference(&self, terms: &TermsId) -> Result<ReferenceStatus, StateFault> {
         self.query(|view| {
-            let (head, forgotten) = view.memory.core.forgotten_references();
-            let mut status = ReferenceStatus::absent(head, forgotten);
+            let (head, pruned) = view.memory.core.pruned_references();
+            let mut status = ReferenceStatus::absent(head, pruned);
             let allocations = view.open_proposal(terms, &self.limits)?.into_iter().flat_map(|open| open.allocations);
             let last = allocations.map(|output| (output.place.sequence, output.origin.transaction)).max();
-            if let Some((sequence, transaction)) = last.filter(|(it, _)| *it >= view.remembered_from().sequence)
+            if let Some((sequence, transaction)) =
+                last.filter(|(it, _)| *it >= view.references_retained_from().sequence)
                 && let Some((events, head)) = view.events_at(transaction, sequence, &self.limits)?
             {
                 let mut proposed =
@@ -128,30 +129,30 @@ impl LedgerState {
 }
 
 impl CoreRow {
-    fn forgotten_references(&self) -> (Head, Option<ForgottenReferences>) {
-        (*self.commitments.head(), ForgottenReferences::before(self.remembered_from()))
+    fn pruned_references(&self) -> (Head, Option<ForgottenReferences>) {
+        (*self.commitments.head(), ForgottenReferences::before(self.references_retained_from()))
     }
 }
 
 impl View<'_> {
     /// Returns the point in history from which references are retained. This does not depend on the rows that this node
     /// still has on disk.
-    pub(super) fn remembered_from(&self) -> Mark {
-        if is_planted(Flaw::ReferenceForgottenWithHistory) {
-            return self.beginning();
+    pub(super) fn references_retained_from(&self) -> Mark {
+        if is_injected(Flaw::ReferenceForgottenWithHistory) {
+            return self.history_start();
         }
-        self.memory.core.remembered_from()
+        self.memory.core.references_retained_from()
     }
 
     /// Returns the parties to an allocation's terms from the retained proposal event. Once the proposal's batch is
     /// pruned, that event exists only if it has a reference that is still retained.
-    pub(super) fn remembered_parties(
+    pub(super) fn retained_proposal_parties(
         &self,
         output: &ledger::view::LiveOutput,
         limits: &Limits,
     ) -> Result<Option<std::collections::BTreeSet<Party>>, StateFault> {
         let ledger::Contract::Allocation(locked) = &output.contract else { return Ok(None) };
-        if output.place.sequence < self.remembered_from().sequence {
+        if output.place.sequence < self.references_retained_from().sequence {
             return Ok(None);
         }
         let found = self.events_at(output.origin.transaction, output.place.sequence, limits)?;
@@ -162,27 +163,27 @@ impl View<'_> {
 
     /// Looks in the overlays for the transaction that settled the terms or committed the note with this key.
     pub(super) fn recent_claim(&self, key: &TermsId) -> Option<Claim> {
-        let key = codec::settlement(key);
+        let key = codec::settlement_key(key);
         let (sequence, batch) = *self.overlays().find_map(|overlay| overlay.transactions.get(&key))?;
-        Some(Claim { sequence, batch, winner: None })
+        Some(Claim { sequence, batch, first_commit: None })
     }
 
     pub(super) fn claim(&self, key: &TermsId) -> Result<Option<Claim>, StateFault> {
         let stored = || self.stored_row(key.as_bytes())?.map(|row| Claim::read(&row)).transpose();
         let claim = self.recent_claim(key).map_or_else(stored, |recent| Ok(Some(recent)))?;
-        Ok(claim.filter(|claim| claim.sequence >= self.remembered_from().sequence))
+        Ok(claim.filter(|claim| claim.sequence >= self.references_retained_from().sequence))
     }
 
     /// Returns the id of the transaction that made a retained claim.
-    pub(super) fn claimant(&self, claim: Claim) -> Result<TransactionId, StateFault> {
-        if let Some(winner) = claim.winner {
-            return Ok(winner.transaction);
+    pub(super) fn claiming_transaction(&self, claim: Claim) -> Result<TransactionId, StateFault> {
+        if let Some(first_commit) = claim.first_commit {
+            return Ok(first_commit.transaction);
         }
         let transaction = self.unpruned_batch(claim.batch)?.and_then(|it| Some(it.record(claim.sequence)?.transaction));
         transaction.ok_or(StateFault::UnreadableRow("transactions (terms)"))
     }
 
-    fn referenced(
+    fn event_by_reference(
         &self,
         party: &Party,
         reference: &SettlementReference,
@@ -201,7 +202,7 @@ impl View<'_> {
         limits: &Limits,
     ) -> Result<Option<(Claim, TransactionId, u16)>, StateFault> {
         let Some(claim) = self.claim(terms)? else { return Ok(None) };
-        if let Some(FirstCommit { transaction, settled_event }) = claim.winner {
+        if let Some(FirstCommit { transaction, settled_event }) = claim.first_commit {
             return Ok(settled_event.map(|number| (claim, transaction, number)));
         }
         // The table also indexes transaction ids and note ids. The batch can be missing only if the key is a
@@ -217,11 +218,11 @@ impl View<'_> {
             Some(recent) => Some(*recent),
             None => tables::read_refund(self.store, terms)?,
         };
-        Ok(refund.filter(|refund| refund.sequence >= self.remembered_from().sequence))
+        Ok(refund.filter(|refund| refund.sequence >= self.references_retained_from().sequence))
     }
 
     /// Returns the settlement or refund event that closed a proposal, or `None` if the proposal is still open.
-    fn end_of(
+    fn closing_event(
         &self,
         proposal: &SettlementEvent,
         limits: &Limits,
@@ -231,7 +232,7 @@ impl View<'_> {
             let (events, head) = self.events_of_claim(claim, limits)?;
             // reconstruct the event from the proposal, because a settlement event without a reference is not retained
             // after pruning
-            let plain = || SettlementEvent {
+            let reconstruct_event = || SettlementEvent {
                 transaction,
                 sequence: claim.sequence,
                 number,
@@ -240,7 +241,10 @@ impl View<'_> {
                 references: Vec::new(),
                 ..proposal.clone()
             };
-            return Ok(Some((events.iter().find(|event| event.number == number).cloned().unwrap_or_else(plain), head)));
+            return Ok(Some((
+                events.iter().find(|event| event.number == number).cloned().unwrap_or_else(reconstruct_event),
+                head,
+            )));
         }
         if self.open_proposal(terms, limits)?.is_some() {
             return Ok(None);
@@ -268,7 +272,7 @@ impl View<'_> {
         match batch {
             Some(batch) => self.decode_events(batch, sequence, *limits).map(Some),
             None if retained_references::has_events(self.store, sequence)? => {
-                self.remnant_events(transaction, sequence).map(Some)
+                self.retained_events(transaction, sequence).map(Some)
             }
             None => Ok(None),
         }
@@ -277,8 +281,8 @@ impl View<'_> {
     /// Returns the events of a claim's transaction and the head after its batch. If the batch was pruned, events
     /// without references may be missing.
     fn events_of_claim(&self, claim: Claim, limits: &Limits) -> Result<DecodedEvents, StateFault> {
-        if let Some(winner) = claim.winner {
-            return self.remnant_events(winner.transaction, claim.sequence);
+        if let Some(first_commit) = claim.first_commit {
+            return self.retained_events(first_commit.transaction, claim.sequence);
         }
         let batch = self.unpruned_batch(claim.batch)?.ok_or(StateFault::UnreadableRow("batches (missing)"))?;
         self.decode_events(batch, claim.sequence, *limits)
@@ -294,7 +298,7 @@ impl View<'_> {
             .load(ReadKey::Events(sequence), move |_| Ok((events_in(&batch, sequence, &limits)?.into(), batch.head)))
     }
 
-    fn remnant_events(&self, transaction: TransactionId, sequence: Sequence) -> Result<DecodedEvents, StateFault> {
+    fn retained_events(&self, transaction: TransactionId, sequence: Sequence) -> Result<DecodedEvents, StateFault> {
         let key = ReadKey::Derived("remnant events", sequence.get().to_be_bytes().to_vec());
         self.store.load(key, move |kv| {
             retained_references::events(kv, transaction, sequence).map(|(events, head)| (events.into(), head))

@@ -11,7 +11,7 @@ use std::fmt;
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use ledger::identifier::append_canonical_bytes;
 use ledger::protocol::Protocol;
 use seams::{Entropy, next_u64};
@@ -29,7 +29,7 @@ pub struct Incarnation([u8; 16]);
 impl Incarnation {
     /// Generates a random incarnation.
     #[must_use]
-    pub fn draw(entropy: &dyn Entropy) -> Self {
+    pub fn random(entropy: &dyn Entropy) -> Self {
         Self((u128::from(next_u64(entropy)) << 64 | u128::from(next_u64(entropy))).to_be_bytes())
     }
 
@@ -59,7 +59,7 @@ pub struct NodeStart {
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct DiskLineage {
     /// The earlier starts on this disk, oldest first, beginning with the last start that the node saw in the registry.
-    pub earlier: Vec<NodeStart>,
+    pub earlier_starts: Vec<NodeStart>,
     /// The start of this process.
     pub start: NodeStart,
     /// The index after the last entry that the log or the state held.
@@ -99,12 +99,12 @@ impl DiskRecord {
     /// If the disk is an older copy, or a copy that has diverged.
     pub fn check(&self, disk: &DiskLineage) -> Result<(), StaleDisk> {
         let NodeStart { number, nonce } = self.start;
-        let mut starts = disk.earlier.iter().chain([&disk.start]);
+        let mut starts = disk.earlier_starts.iter().chain([&disk.start]);
         let is_other = starts.any(|start| start.number == number && start.nonce != nonce);
-        if (is_other || disk.start.number < number) && !is_planted(Flaw::StartsUnchecked) {
+        if (is_other || disk.start.number < number) && !is_injected(Flaw::StartsUnchecked) {
             return Err(StaleDisk::MissedStart(number));
         }
-        if disk.start.number > number && disk.log_end < self.log_end && !is_planted(Flaw::AcknowledgedUnchecked) {
+        if disk.start.number > number && disk.log_end < self.log_end && !is_injected(Flaw::AcknowledgedUnchecked) {
             return Err(StaleDisk::LostEntries { held: disk.log_end, acknowledged: self.log_end });
         }
         Ok(())
@@ -158,7 +158,7 @@ impl Registry {
         let record = self.disks.entry(node).or_insert(DiskRecord { start: disk.start, log_end });
         if record.check(disk).is_ok() {
             assert!(
-                disk.start.number >= record.start.number || is_planted(Flaw::StartsUnchecked),
+                disk.start.number >= record.start.number || is_injected(Flaw::StartsUnchecked),
                 "a record never returns to an earlier start"
             );
             *record = DiskRecord { start: disk.start, log_end: log_end.max(record.log_end) };
@@ -177,12 +177,12 @@ impl LedgerState {
     /// version is activated. On a governed ledger, this reads the whole state to compute the hash that the governors
     /// must sign.
     pub fn reincarnate(&self, incarnation: Incarnation, position: Bytes) -> Result<(), StateFault> {
-        self.reincarnate_reporting(incarnation, position, &|_| {})
+        self.reincarnate_with_progress(incarnation, position, &|_| {})
     }
 
     /// Assigns a new incarnation like [`Self::reincarnate`], and calls `progress` with the number of bytes hashed so
     /// far ([`Self::restore_point`]).
-    pub fn reincarnate_reporting(
+    pub fn reincarnate_with_progress(
         &self,
         incarnation: Incarnation,
         position: Bytes,
@@ -190,13 +190,13 @@ impl LedgerState {
     ) -> Result<(), StateFault> {
         let restored = self.governed_settings().map(|_| self.restore_point(progress)).transpose()?;
         let mut memory = self.write();
-        memory.move_to(&position);
+        memory.advance_position(&position);
         memory.core.restored = restored;
         if let Some(coverage) = &mut memory.core.coverage {
             // a restored ledger uses a new backup repository, so nothing is archived yet
             coverage.archived_batch = 0;
         }
-        if memory.core.configuration.protocol >= Protocol::REGISTRY && !is_planted(Flaw::IncarnationKept) {
+        if memory.core.configuration.protocol >= Protocol::REGISTRY && !is_injected(Flaw::IncarnationKept) {
             memory.core.registry = Some(Registry::new(incarnation, memory.core.commitments.head().batch));
         }
         drop(memory);
@@ -205,7 +205,7 @@ impl LedgerState {
 
     pub(super) fn update_registry(&self, update: &RegistryUpdate, position: &Bytes) -> AppliedEntry {
         let mut memory = self.write();
-        memory.move_to(position);
+        memory.advance_position(position);
         let head = *memory.core.commitments.head();
         if memory.core.configuration.protocol >= Protocol::REGISTRY {
             let registry = memory.core.registry.get_or_insert_with(|| Registry::new(update.incarnation, head.batch));
@@ -228,9 +228,9 @@ mod tests {
             [number, letter] => NodeStart { number: u64::from(number - b'0'), nonce: u64::from(*letter) },
             _ => panic!("{text}"),
         };
-        let mut earlier: Vec<NodeStart> = starts.split(' ').map(start).collect();
-        let start = earlier.pop().expect("a disk has a start");
-        DiskLineage { earlier, start, log_end }
+        let mut earlier_starts: Vec<NodeStart> = starts.split(' ').map(start).collect();
+        let start = earlier_starts.pop().expect("a disk has a start");
+        DiskLineage { earlier_starts, start, log_end }
     }
 
     #[test]

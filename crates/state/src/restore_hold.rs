@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use ledger::identifier::append_canonical_bytes;
 use ledger::policy::PolicyChange;
 use ledger::protocol::Protocol;
@@ -89,7 +89,7 @@ impl CoreRow {
     }
 
     /// Unblocks a party once its last awaited change has committed.
-    pub(super) fn note_reapplied(&mut self, change: &PolicyChange) {
+    pub(super) fn record_reapplied_change(&mut self, change: &PolicyChange) {
         let Some(hold) = self.hold.as_mut().filter(|hold| hold.awaits(change)).map(Arc::make_mut) else { return };
         let awaited = hold.blocked.entry(change.party).or_default();
         awaited.remove(&change.hash());
@@ -108,8 +108,8 @@ impl LedgerState {
 
     /// Closes a restored state, and blocks the party of each of these changes until that change has committed again. The hold is
     /// stored by [`Self::reincarnate`].
-    pub fn begin_hold<'a>(&self, lost: impl IntoIterator<Item = &'a PolicyChange>) -> Result<(), StateFault> {
-        if is_planted(Flaw::RestoreNotHeld) {
+    pub fn begin_hold<'a>(&self, lost_changes: impl IntoIterator<Item = &'a PolicyChange>) -> Result<(), StateFault> {
+        if is_injected(Flaw::RestoreNotHeld) {
             return Ok(());
         }
         // extend an existing hold, because a backup of a held cluster is still missing the changes that the earlier
@@ -117,7 +117,7 @@ impl LedgerState {
         let (head, earlier) = (self.head(), self.restore_hold().map(Arc::unwrap_or_clone));
         let hold = earlier.unwrap_or(RestoreHold { batch: head.batch, size: head.size, ..RestoreHold::default() });
         self.write().core.hold = Some(Arc::new(RestoreHold { is_closed: true, ..hold }));
-        for change in lost {
+        for change in lost_changes {
             if !self.has_committed(change)? {
                 self.write().core.block_until(change);
             }
@@ -142,7 +142,7 @@ impl LedgerState {
     pub(super) fn update_hold(&self, update: &HoldUpdate, position: &Bytes) -> Result<AppliedEntry, StateFault> {
         let is_outdated = matches!(update, HoldUpdate::Await(change) if self.has_committed(change)?);
         let mut memory = self.write();
-        memory.move_to(position);
+        memory.advance_position(position);
         match update {
             HoldUpdate::Await(_) if is_outdated => {}
             HoldUpdate::Await(change) => memory.core.block_until(change),

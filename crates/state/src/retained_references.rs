@@ -47,12 +47,12 @@ pub(super) struct FirstCommit {
 impl FirstCommit {
     /// Decodes a row of the `Transactions` table. Returns `None` if the row is not a retained reference.
     pub(super) fn read(row: &[u8]) -> Result<Option<Self>, StateFault> {
-        let winner = winner_bytes(row).map(Self::try_from_slice);
-        winner.transpose().map_err(|_reason| StateFault::UnreadableRow("transactions (remnant)"))
+        let first_commit = first_commit_bytes(row).map(Self::try_from_slice);
+        first_commit.transpose().map_err(|_reason| StateFault::UnreadableRow("transactions (remnant)"))
     }
 }
 
-fn winner_bytes(row: &[u8]) -> Option<&[u8]> {
+fn first_commit_bytes(row: &[u8]) -> Option<&[u8]> {
     row.get(codec::LOCATION_BYTES..)?.strip_prefix(&[FORMAT])
 }
 
@@ -96,30 +96,31 @@ impl RetainedReferences {
     /// processes only twice as many bytes of batches as it writes, plus a fixed allowance, so that pruning catches up
     /// gradually.
     pub(super) fn find(state: &LedgerState) -> Result<Self, StateFault> {
-        let (remembered, kept, written_bytes) = {
+        let (references_start, history_start, written_bytes) = {
             let memory = state.read();
-            let core = memory.next_flushed();
-            (core.remembered_from(), core.history.beginning(), memory.current.bytes())
+            let core = memory.core_of_next_flush();
+            (core.references_retained_from(), core.history.beginning(), memory.current.bytes())
         };
-        let mut remnants = Self::after(state.kv.get(Table::Meta, FIRST_RETAINED_BATCH_KEY)?.as_deref(), remembered)?;
+        let mut retained =
+            Self::resume_from(state.kv.get(Table::Meta, FIRST_RETAINED_BATCH_KEY)?.as_deref(), references_start)?;
         let (mut bytes, bytes_max) = (0, 2 * written_bytes + state.flush_size.bytes / 2);
-        while remnants.next.batch < kept.batch && bytes <= bytes_max {
-            let batch = state.query(|view| view.unpruned_batch(remnants.next.batch))?;
+        while retained.next.batch < history_start.batch && bytes <= bytes_max {
+            let batch = state.query(|view| view.unpruned_batch(retained.next.batch))?;
             let batch = batch.ok_or(StateFault::UnreadableRow("batches (missing)"))?;
             let references = state.read().core.references.clone();
             let claimed_at = |key: &TermsId| Ok(state.query(|view| view.claim(key))?.map(|claim| claim.sequence));
-            remnants.add(&batch, references.as_ref(), &claimed_at, &state.limits)?;
+            retained.add(&batch, references.as_ref(), &claimed_at, &state.limits)?;
             bytes += batch.bundle.len();
         }
-        Ok(remnants)
+        Ok(retained)
     }
 
     /// Creates an empty set of rows that resumes at the batch in `stored`, the store's [`FIRST_RETAINED_BATCH_KEY`]
     /// row.
-    pub(super) fn after(stored: Option<&[u8]>, remembered: Mark) -> Result<Self, StateFault> {
+    pub(super) fn resume_from(stored: Option<&[u8]>, references_start: Mark) -> Result<Self, StateFault> {
         let stored = stored.map(FirstRetainedBatch::try_from_slice).transpose();
         let stored = stored.map_err(|_reason| StateFault::UnreadableRow("meta/first-whole-batch"))?;
-        let first = stored.unwrap_or(remembered.into()).max(remembered.into());
+        let first = stored.unwrap_or(references_start.into()).max(references_start.into());
         Ok(Self { rows: Vec::new(), first, next: first })
     }
 
@@ -149,7 +150,7 @@ impl RetainedReferences {
                 if settled_event.is_some() && !is_recent && claimed_at(&key)? != Some(sequence) {
                     continue;
                 }
-                let mut row = [codec::places(sequence, head.batch).as_slice(), &[FORMAT]].concat();
+                let mut row = [codec::encode_location(sequence, head.batch).as_slice(), &[FORMAT]].concat();
                 append_canonical_bytes(&mut row, &FirstCommit { transaction: record.transaction, settled_event });
                 self.rows.push((sequence, key.as_bytes().to_vec(), row));
             }
@@ -169,19 +170,19 @@ impl RetainedReferences {
 
     /// Adds the rows at or after `references_start` to `changes`. They must be written after the overlay's rows, which
     /// they replace.
-    pub(super) fn emit(&self, remembered: Mark, changes: &mut dyn KvChanges) {
+    pub(super) fn emit(&self, references_start: Mark, changes: &mut dyn KvChanges) {
         // skip references that were pruned since the rows were collected, because they may have been reused
-        for (_, key, row) in self.rows.iter().filter(|(sequence, ..)| *sequence >= remembered.sequence) {
+        for (_, key, row) in self.rows.iter().filter(|(sequence, ..)| *sequence >= references_start.sequence) {
             changes.put(Table::Transactions, key, row);
         }
-        if self.next > remembered.into() {
+        if self.next > references_start.into() {
             changes.put(Table::Meta, FIRST_RETAINED_BATCH_KEY, &canonical_bytes(&self.next));
         }
     }
 
     /// The first batch that has to stay once the rows are durable.
-    pub(super) fn first_whole(&self, remembered: Mark) -> FirstRetainedBatch {
-        self.next.max(remembered.into())
+    pub(super) fn first_retained_batch(&self, references_start: Mark) -> FirstRetainedBatch {
+        self.next.max(references_start.into())
     }
 
     /// Returns the row keys that are 32-byte ids of notes or terms.
@@ -200,10 +201,10 @@ fn key(prefix: &[u8; 16], sequence: Sequence) -> Vec<u8> {
 }
 
 /// Returns the log position of a row that was retained from a pruned batch, or `None` for any other row.
-pub(super) fn place_of(key: &[u8], value: &[u8]) -> Option<Sequence> {
+pub(super) fn log_position_of(key: &[u8], value: &[u8]) -> Option<Sequence> {
     match key.strip_prefix(EVENT_PREFIX).or_else(|| key.strip_prefix(HEAD_PREFIX)) {
         Some(rest) => Some(Sequence::new(u64::from_be_bytes(*rest.first_chunk()?))),
-        None => winner_bytes(value).and(codec::read_transaction(value)).map(|(place, _)| place),
+        None => first_commit_bytes(value).and(codec::read_transaction(value)).map(|(position, _)| position),
     }
 }
 

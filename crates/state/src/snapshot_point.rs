@@ -27,91 +27,91 @@ pub(super) struct FrozenChanges {
 
 impl MemoryState {
     /// Freezes and returns the current overlay, replacing it with an empty one.
-    pub(super) fn cut(&mut self) -> FrozenChanges {
+    pub(super) fn freeze_current(&mut self) -> FrozenChanges {
         let successor = self.current.successor(&self.core.history);
         FrozenChanges { changes: std::mem::replace(&mut self.current, successor), core: self.core.clone() }
     }
 
     /// Returns the core row that the next flush would write if it started now.
-    pub(super) fn next_flushed(&self) -> &CoreRow {
-        self.sealed.as_ref().map_or(&self.core, |sealed| &sealed.core)
+    pub(super) fn core_of_next_flush(&self) -> &CoreRow {
+        self.frozen.as_ref().map_or(&self.core, |frozen| &frozen.core)
     }
 }
 
 impl LedgerState {
     /// Marks a snapshot point, so that the next flush exports the state as it is now. Does nothing on a ledger without
     /// governors, or while an earlier export is pending.
-    pub fn seal(&self) {
+    pub fn mark_snapshot_point(&self) {
         let mut memory = self.write();
-        if memory.sealed.is_none() && memory.core.governance.is_some() {
-            memory.sealed = Some(memory.cut());
+        if memory.frozen.is_none() && memory.core.governance.is_some() {
+            memory.frozen = Some(memory.freeze_current());
         }
     }
 
     /// Returns whether a state export is waiting for the next flush.
     #[must_use]
-    pub fn is_sealed(&self) -> bool {
-        self.read().sealed.is_some()
+    pub fn has_pending_export(&self) -> bool {
+        self.read().frozen.is_some()
     }
 
     /// Creates the pending state export, or waits for the flush that is creating it.
-    pub fn await_copy(&self) -> Result<(), StateFault> {
+    pub fn await_export(&self) -> Result<(), StateFault> {
         let flushing = self.lock_flushing_urgently();
-        if self.is_sealed() { self.flush_locked(flushing, false, &|| {}) } else { Ok(()) }
+        if self.has_pending_export() { self.flush_locked(flushing, false, &|| {}) } else { Ok(()) }
     }
 
     /// Returns the retained state exports, oldest first.
     #[must_use]
-    pub fn copies(&self) -> Vec<Arc<StateExport>> {
-        lock(&self.copies).iter().cloned().collect()
+    pub fn exports(&self) -> Vec<Arc<StateExport>> {
+        lock(&self.exports).iter().cloned().collect()
     }
 
     /// Discards all state exports to free their disk space.
-    pub fn drop_copies(&self) {
-        let copies = std::mem::take(&mut *lock(&self.copies));
-        drop(copies);
+    pub fn drop_exports(&self) {
+        let exports = std::mem::take(&mut *lock(&self.exports));
+        drop(exports);
     }
 
     /// Creates and retains an export from one of this node's stored snapshots.
-    pub fn copy_snapshot(&self, snapshot: &dyn SnapshotSource) -> Result<(), StateFault> {
-        self.copy(DetachedContent::Checkpoint(snapshot)).map(|copy| self.keep_copy(copy))
+    pub fn export_snapshot(&self, snapshot: &dyn SnapshotSource) -> Result<(), StateFault> {
+        self.open_export(DetachedContent::Checkpoint(snapshot)).map(|export| self.retain_export(export))
     }
 
     /// Creates and retains an export of the current state, whether or not the ledger has governors.
-    pub fn copy_current(&self) -> Result<(), StateFault> {
-        self.flushed_copy().map(|copy| self.keep_copy(copy))
+    pub fn export_current(&self) -> Result<(), StateFault> {
+        self.flush_and_export().map(|export| self.retain_export(export))
     }
 
-    fn flushed_copy(&self) -> Result<StateExport, StateFault> {
+    fn flush_and_export(&self) -> Result<StateExport, StateFault> {
         self.flush()?;
         let _no_flush = self.lock_flushing_urgently();
-        self.copy(DetachedContent::Current)
+        self.open_export(DetachedContent::Current)
     }
 
     /// Returns the head and the hash of the state that decides outcomes. Reads the whole state, calling `progress` with
     /// the number of bytes hashed so far.
     pub fn restore_point(&self, progress: &dyn Fn(u64)) -> Result<RestorePoint, StateFault> {
-        let copy = self.flushed_copy()?;
+        let export = self.flush_and_export()?;
         let mut bytes = 0;
         loop {
-            if let Some(hashes) = copy.hashes() {
-                return Ok(RestorePoint::new(copy.head(), hashes[&StatePart::Ledger]));
+            if let Some(hashes) = export.hashes() {
+                return Ok(RestorePoint::new(export.head(), hashes[&StatePart::Ledger]));
             }
-            bytes += copy.advance()?;
+            bytes += export.advance()?;
             progress(bytes);
         }
     }
 
-    pub(super) fn copy(&self, content: DetachedContent<'_>) -> Result<StateExport, StateFault> {
+    pub(super) fn open_export(&self, content: DetachedContent<'_>) -> Result<StateExport, StateFault> {
         StateExport::open(self.kv.detach(content)?, &self.identity, self.limits)
     }
 
-    pub(super) fn keep_copy(&self, copy: StateExport) {
-        let mut copies = lock(&self.copies);
-        copies.push_back(Arc::new(copy));
-        let oldest = (copies.len() > EXPORTS_MAX).then(|| copies.pop_front());
+    pub(super) fn retain_export(&self, export: StateExport) {
+        let mut exports = lock(&self.exports);
+        exports.push_back(Arc::new(export));
+        let oldest = (exports.len() > EXPORTS_MAX).then(|| exports.pop_front());
         // release the lock first, because removing the oldest export's files takes time
-        drop(copies);
+        drop(exports);
         drop(oldest);
     }
 }

@@ -19,7 +19,7 @@ pub(super) struct SpentOutputs {
 #[derive(Debug, Default)]
 struct SpentIndex {
     /// The number of spent outputs that have been indexed so far.
-    indexed: usize,
+    indexed_count: usize,
     /// The position of each output in the list of spent outputs, keyed by its creating transaction and its reference.
     positions: HashMap<(Sequence, SpentOutputRef), usize>,
 }
@@ -28,13 +28,13 @@ struct SpentIndex {
 struct SpentOutput {
     creator: Sequence,
     spender: Sequence,
-    mark: SpentOutputRef,
-    winner: TransactionId,
+    output_ref: SpentOutputRef,
+    spender_id: TransactionId,
 }
 
 impl SpentOutput {
     const fn key(&self) -> SpentKey {
-        SpentKey::new(self.creator, self.mark.index, self.spender)
+        SpentKey::new(self.creator, self.output_ref.index, self.spender)
     }
 }
 
@@ -58,33 +58,33 @@ impl SpentOutputs {
             self.outputs.push(SpentOutput {
                 creator: consumed.output.place.sequence,
                 spender: consumed.spender,
-                mark: SpentOutputRef::new(consumed.output.place.index, &consumed.output.id),
-                winner: spender.expect("outputs are consumed in the order of the batch").transaction,
+                output_ref: SpentOutputRef::new(consumed.output.place.index, &consumed.output.id),
+                spender_id: spender.expect("outputs are consumed in the order of the batch").transaction,
             });
         }
     }
 
     /// The transaction that consumed this output of the transaction at `creator`.
-    pub(super) fn winner(&self, creator: Sequence, index: u16, id: &OutputId) -> Option<TransactionId> {
-        let SpentIndex { indexed, positions } = &mut *lock(&self.index);
-        for (position, output) in self.outputs.iter().enumerate().skip(*indexed) {
-            positions.entry((output.creator, output.mark)).or_insert(position);
+    pub(super) fn find_spender(&self, creator: Sequence, index: u16, id: &OutputId) -> Option<TransactionId> {
+        let SpentIndex { indexed_count, positions } = &mut *lock(&self.index);
+        for (position, output) in self.outputs.iter().enumerate().skip(*indexed_count) {
+            positions.entry((output.creator, output.output_ref)).or_insert(position);
         }
-        *indexed = self.outputs.len();
-        positions.get(&(creator, SpentOutputRef::new(index, id))).map(|position| self.outputs[*position].winner)
+        *indexed_count = self.outputs.len();
+        positions.get(&(creator, SpentOutputRef::new(index, id))).map(|position| self.outputs[*position].spender_id)
     }
 
     /// Emits, in key order, the `SpentOutputs` rows of outputs created at log position `first` or later.
     pub(super) fn emit(&self, first: Sequence, emit: &mut dyn FnMut(&[u8], &[u8])) {
-        let kept = self.outputs.iter().enumerate().filter(|(_, output)| output.creator >= first);
-        let mut order: Vec<(SpentKey, usize)> = kept.map(|(position, output)| (output.key(), position)).collect();
+        let retained = self.outputs.iter().enumerate().filter(|(_, output)| output.creator >= first);
+        let mut order: Vec<(SpentKey, usize)> = retained.map(|(position, output)| (output.key(), position)).collect();
         order.sort_unstable();
         let mut row = Vec::new();
         for outputs in order.chunk_by(|(one, _), (next, _)| one == next) {
             let (key, position) = outputs[0];
             row.clear();
-            let marks = outputs.iter().map(|(_, position)| self.outputs[*position].mark);
-            codec::append_spent(&mut row, &self.outputs[position].winner, marks);
+            let output_refs = outputs.iter().map(|(_, position)| self.outputs[*position].output_ref);
+            codec::append_spent(&mut row, &self.outputs[position].spender_id, output_refs);
             emit(&key.encode(), &row);
         }
     }

@@ -102,7 +102,7 @@ pub(super) fn read_core_from(meta: &ReadMeta<'_>, identity: &LedgerIdentity) -> 
 const ROWS_PER_SCAN: usize = 4_096;
 
 /// Checks that the digest and count of the stored unspent outputs match those that the head commits to.
-pub(super) fn check_live(kv: &dyn KvStore, core: &CoreRow) -> Result<(), StateFault> {
+pub(super) fn check_unspent(kv: &dyn KvStore, core: &CoreRow) -> Result<(), StateFault> {
     let head = core.commitments.head();
     let (mut digest, mut rows) = (UnspentDigest::default(), 0);
     let mut from = Vec::new();
@@ -119,17 +119,17 @@ pub(super) fn check_live(kv: &dyn KvStore, core: &CoreRow) -> Result<(), StateFa
             Some(_) | None => break,
         }
     }
-    if (digest, rows) == (head.unspent, core.live_outputs) {
+    if (digest, rows) == (head.unspent, core.unspent_count) {
         return Ok(());
     }
-    Err(StateFault::Inconsistent { batch: head.batch, rows, expected: core.live_outputs })
+    Err(StateFault::Inconsistent { batch: head.batch, rows, expected: core.unspent_count })
 }
 
 /// Sorts rows by id, because the store writes sorted rows faster. The first eight bytes nearly always decide the order,
 /// so they are compared first as one integer.
 fn sort_by_id<T>(rows: &mut [T], id: impl Fn(&T) -> &[u8; 32]) {
-    let word = |row: &T| id(row).first_chunk().copied().map(u64::from_be_bytes);
-    rows.sort_unstable_by(|one, other| word(one).cmp(&word(other)).then_with(|| id(one).cmp(id(other))));
+    let leading_u64 = |row: &T| id(row).first_chunk().copied().map(u64::from_be_bytes);
+    rows.sort_unstable_by(|one, other| leading_u64(one).cmp(&leading_u64(other)).then_with(|| id(one).cmp(id(other))));
 }
 
 fn emit_transactions(overlay: &Overlay, changes: &mut dyn KvChanges) {
@@ -138,7 +138,7 @@ fn emit_transactions(overlay: &Overlay, changes: &mut dyn KvChanges) {
     let records = overlay.batches.values().flat_map(|batch| &batch.records);
     let unusual = records.filter(|record| record.outcome != usual).map(|record| (record.sequence, &record.outcome));
     let unusual: HashMap<Sequence, &RecordedOutcome> = unusual.collect();
-    let mut rows: Vec<_> = overlay.transactions.iter().map(|(id, places)| (*id, *places)).collect();
+    let mut rows: Vec<_> = overlay.transactions.iter().map(|(id, location)| (*id, *location)).collect();
     sort_by_id(&mut rows, |(id, _)| id.as_bytes());
     let mut row = Vec::new();
     for (id, (sequence, batch)) in rows {
@@ -156,24 +156,24 @@ pub(super) fn emit(overlay: &Overlay, core: &CoreRow, changes: &mut dyn KvChange
         write(&mut row);
         changes.put(table, key, &row);
     };
-    let mut live: Vec<_> = overlay.live.iter().collect();
-    sort_by_id(&mut live, |(id, _)| id.as_bytes());
-    for (id, change) in &live {
+    let mut unspent: Vec<_> = overlay.unspent.iter().collect();
+    sort_by_id(&mut unspent, |(id, _)| id.as_bytes());
+    for (id, change) in &unspent {
         match change {
             UnspentChange::Created(output) => {
-                encode(&|row| codec::append_live(row, output), changes, Table::Live, id.as_bytes());
+                encode(&|row| codec::append_unspent(row, output), changes, Table::Live, id.as_bytes());
             }
             UnspentChange::Consumed(_) => changes.delete(Table::Live, id.as_bytes()),
         }
     }
-    Overlay::emit_owners(&live, &mut |key, held| match held {
+    Overlay::emit_owners(&unspent, &mut |key, unspent_flag| match unspent_flag {
         true => changes.put(Table::Owners, key.as_bytes(), &[]),
         false => changes.delete(Table::Owners, key.as_bytes()),
     });
-    drop(live);
-    let beginning = core.history.beginning();
+    drop(unspent);
+    let history_start = core.history.beginning();
     // spenders of pruned transactions' outputs are never looked up
-    overlay.spent.emit(beginning.sequence, &mut |key, row| changes.put(Table::Spent, key, row));
+    overlay.spent.emit(history_start.sequence, &mut |key, row| changes.put(Table::Spent, key, row));
     emit_transactions(overlay, changes);
     for (terms, refund) in &overlay.refunds {
         encode(&|row| append_canonical_bytes(row, refund), changes, Table::Transactions, &codec::refund_key(terms));
@@ -183,7 +183,7 @@ pub(super) fn emit(overlay: &Overlay, core: &CoreRow, changes: &mut dyn KvChange
             &|row| append_canonical_bytes(row, description),
             changes,
             Table::Meta,
-            &assets::key(asset, *sequence),
+            &assets::description_key(asset, *sequence),
         );
     }
     for (number, record) in &overlay.batches {
@@ -198,7 +198,7 @@ pub(super) fn emit(overlay: &Overlay, core: &CoreRow, changes: &mut dyn KvChange
     for (key, row) in &overlay.attestations {
         changes.put(Table::Attestations, key, row);
     }
-    encode(&|row| core.append(row), changes, Table::Meta, CORE_KEY);
+    encode(&|row| core.encode_into(row), changes, Table::Meta, CORE_KEY);
     if let Some(registry) = &core.registry {
         encode(&|row| append_canonical_bytes(row, registry), changes, Table::Meta, REGISTRY_KEY);
     }
@@ -235,7 +235,12 @@ pub(super) fn emit(overlay: &Overlay, core: &CoreRow, changes: &mut dyn KvChange
         encode(&|row| append_canonical_bytes(row, restored), changes, Table::Meta, RESTORED_KEY);
     }
     for (number, signed) in &overlay.signed_changes {
-        encode(&|row| append_canonical_bytes(row, signed), changes, Table::Meta, &governance::key(*number));
+        encode(
+            &|row| append_canonical_bytes(row, signed),
+            changes,
+            Table::Meta,
+            &governance::signed_change_key(*number),
+        );
     }
 }
 
@@ -261,29 +266,29 @@ pub(super) struct View<'a> {
 impl View<'_> {
     /// The overlays, newest first.
     pub(super) fn overlays(&self) -> impl Iterator<Item = &Overlay> {
-        self.unflushed().chain(self.flushed().map(|flushed| &*flushed.changes))
+        self.unflushed_overlays().chain(self.flushed().map(|flushed| &*flushed.changes))
     }
 
     /// The overlays whose changes are not in the store yet, newest first.
-    pub(super) fn unstored(&self) -> impl Iterator<Item = &Overlay> {
-        let unstored = self.flushed().filter(|flushed| !flushed.stored).map(|flushed| &*flushed.changes);
-        self.unflushed().chain(unstored)
+    pub(super) fn unstored_overlays(&self) -> impl Iterator<Item = &Overlay> {
+        let unstored = self.flushed().filter(|flushed| !flushed.is_stored).map(|flushed| &*flushed.changes);
+        self.unflushed_overlays().chain(unstored)
     }
 
-    pub(super) fn unflushed(&self) -> impl DoubleEndedIterator<Item = &Overlay> {
-        std::iter::once(&self.memory.current).chain(self.memory.sealed.as_ref().map(|sealed| &sealed.changes))
+    pub(super) fn unflushed_overlays(&self) -> impl DoubleEndedIterator<Item = &Overlay> {
+        std::iter::once(&self.memory.current).chain(self.memory.frozen.as_ref().map(|frozen| &frozen.changes))
     }
 
     fn flushed(&self) -> Option<&FlushedOverlay> {
         self.memory.flushed.as_ref()
     }
 
-    pub(super) fn live_output(&self, id: &OutputId) -> Result<Option<LiveOutput>, StateFault> {
-        match self.overlays().find_map(|overlay| overlay.live.get(id)) {
+    pub(super) fn unspent_output(&self, id: &OutputId) -> Result<Option<LiveOutput>, StateFault> {
+        match self.overlays().find_map(|overlay| overlay.unspent.get(id)) {
             Some(UnspentChange::Created(output)) => Ok(Some(**output)),
             Some(UnspentChange::Consumed(_)) => Ok(None),
             None => match self.store.get(Table::Live, id.as_bytes())? {
-                Some(value) => codec::read_live(*id, &value).map(Some).ok_or(StateFault::UnreadableRow("live")),
+                Some(value) => codec::read_unspent(*id, &value).map(Some).ok_or(StateFault::UnreadableRow("live")),
                 None => Ok(None),
             },
         }
@@ -291,14 +296,14 @@ impl View<'_> {
 
     /// Whether an overlay has created or consumed the output.
     pub(super) fn has_changed(&self, id: &OutputId) -> bool {
-        self.memory.current.live.contains_key(id) || self.recent_place(id).is_some()
+        self.memory.current.unspent.contains_key(id) || self.recent_output_position(id).is_some()
     }
 
     /// Looks up an output's position in the overlays. Returns `Some(None)` if an overlay consumed the output, and
     /// `None` if no overlay changed it.
-    pub(super) fn recent_place(&self, id: &OutputId) -> Option<Option<Place>> {
-        let older = || self.overlays().skip(1).find_map(|overlay| overlay.live.get(id));
-        Some(match self.memory.current.live.get(id).or_else(older)? {
+    pub(super) fn recent_output_position(&self, id: &OutputId) -> Option<Option<Place>> {
+        let older = || self.overlays().skip(1).find_map(|overlay| overlay.unspent.get(id));
+        Some(match self.memory.current.unspent.get(id).or_else(older)? {
             UnspentChange::Created(output) => Some(output.place),
             UnspentChange::Consumed(_) => None,
         })
@@ -306,19 +311,19 @@ impl View<'_> {
 
     /// Returns the start of the retained history. This does not depend on the rows that this node still has on disk, so
     /// it is the same on every replica.
-    pub(super) fn beginning(&self) -> Mark {
+    pub(super) fn history_start(&self) -> Mark {
         self.memory.core.history.beginning()
     }
 
     /// Returns the log position and batch number of a sequenced transaction.
     pub(super) fn transaction(&self, id: &TransactionId) -> Result<Option<TransactionLocation>, StateFault> {
-        Ok(self.sequenced(id)?.map(|(places, _)| places))
+        Ok(self.find_transaction(id)?.map(|(location, _)| location))
     }
 
     /// Returns the location of a sequenced transaction, and its stored row if that was read from disk.
-    fn sequenced(&self, id: &TransactionId) -> Result<Option<(TransactionLocation, Option<Bytes>)>, StateFault> {
+    fn find_transaction(&self, id: &TransactionId) -> Result<Option<(TransactionLocation, Option<Bytes>)>, StateFault> {
         let found = match self.overlays().find_map(|overlay| overlay.transactions.get(id)) {
-            Some(places) => Some((*places, None)),
+            Some(location) => Some((*location, None)),
             None => match self.stored_row(id.as_bytes())? {
                 Some(row) => {
                     Some((codec::read_transaction(&row).ok_or(StateFault::UnreadableRow("transactions"))?, Some(row)))
@@ -326,41 +331,44 @@ impl View<'_> {
                 None => None,
             },
         };
-        Ok(found.filter(|((sequence, _), _)| *sequence >= self.beginning().sequence))
+        Ok(found.filter(|((sequence, _), _)| *sequence >= self.history_start().sequence))
     }
 
     /// The stored row of a transaction, of terms or of a note.
     pub(super) fn stored_row(&self, id: &[u8; 32]) -> Result<Option<Bytes>, StateFault> {
-        if self.memory.stored_ids.may_have(id) { self.store.get(Table::Transactions, id) } else { Ok(None) }
+        if self.memory.stored_ids.may_contain(id) { self.store.get(Table::Transactions, id) } else { Ok(None) }
     }
 
     /// Finds the terms that settled at or after the log position paired with them. Returns the smallest such terms id
     /// and the transaction that settled it.
-    fn settled(&self, terms: &[(TermsId, Sequence)]) -> Result<Option<(TermsId, TransactionId)>, StateFault> {
+    fn find_first_settled(
+        &self,
+        terms: &[(TermsId, Sequence)],
+    ) -> Result<Option<(TermsId, TransactionId)>, StateFault> {
         let in_memory_from = self.in_memory_from();
         let mut found: Vec<(&TermsId, &Sequence, Claim)> = Vec::new();
         let mut on_disk: Vec<(&TermsId, &Sequence)> = Vec::new();
-        for (name, since) in terms {
-            match self.recent_claim(name) {
-                Some(claim) => found.push((name, since, claim)),
-                None if *since < in_memory_from && self.memory.stored_ids.may_have(name.as_bytes()) => {
-                    on_disk.push((name, since));
+        for (terms_id, since) in terms {
+            match self.recent_claim(terms_id) {
+                Some(claim) => found.push((terms_id, since, claim)),
+                None if *since < in_memory_from && self.memory.stored_ids.may_contain(terms_id.as_bytes()) => {
+                    on_disk.push((terms_id, since));
                 }
                 None => {}
             }
         }
         if !on_disk.is_empty() {
-            let keys: Vec<&[u8]> = on_disk.iter().map(|(name, _)| name.as_bytes().as_slice()).collect();
-            for ((name, since), row) in on_disk.into_iter().zip(self.store.get_many(Table::Transactions, &keys)?) {
+            let keys: Vec<&[u8]> = on_disk.iter().map(|(terms_id, _)| terms_id.as_bytes().as_slice()).collect();
+            for ((terms_id, since), row) in on_disk.into_iter().zip(self.store.get_many(Table::Transactions, &keys)?) {
                 let Some(row) = row else { continue };
-                found.push((name, since, Claim::read(&row)?));
+                found.push((terms_id, since, Claim::read(&row)?));
             }
         }
         // Ignore claims that are too old: whether their rows are still found varies between replicas.
-        let beginning = self.remembered_from().sequence;
-        let counted = found.into_iter().filter(|(_, since, claim)| claim.sequence >= beginning.max(**since));
-        let Some((name, _, claim)) = counted.min_by_key(|(name, ..)| **name) else { return Ok(None) };
-        Ok(Some((*name, self.claimant(claim)?)))
+        let references_start = self.references_retained_from().sequence;
+        let counted = found.into_iter().filter(|(_, since, claim)| claim.sequence >= references_start.max(**since));
+        let Some((terms_id, _, claim)) = counted.min_by_key(|(terms_id, ..)| **terms_id) else { return Ok(None) };
+        Ok(Some((*terms_id, self.claiming_transaction(claim)?)))
     }
 
     /// Returns the log position from which all transactions are in memory.
@@ -373,25 +381,25 @@ impl View<'_> {
     }
 
     pub(super) fn batch(&self, number: u64) -> Result<Option<Arc<BatchRecord>>, StateFault> {
-        if number < self.beginning().batch { Ok(None) } else { self.unpruned_batch(number) }
+        if number < self.history_start().batch { Ok(None) } else { self.unpruned_batch(number) }
     }
 
     /// Checks that a batch is not pruned.
-    pub(super) fn kept(&self, number: u64) -> Result<(), StateFault> {
-        check_retained(number, self.beginning().batch)
+    pub(super) fn check_batch_retained(&self, number: u64) -> Result<(), StateFault> {
+        check_retained(number, self.history_start().batch)
     }
 
     /// Checks that a batch's record and attestations are not pruned.
-    pub(super) fn evidence_kept(&self, number: u64) -> Result<(), StateFault> {
+    pub(super) fn check_evidence_retained(&self, number: u64) -> Result<(), StateFault> {
         check_retained(number, self.memory.core.evidence_boundary().batch)
     }
 
     /// Returns the batch that contains log position `sequence`, if that batch is retained.
     pub(super) fn batch_at(&self, sequence: Sequence) -> Result<Option<Arc<BatchRecord>>, StateFault> {
-        if sequence < self.beginning().sequence {
+        if sequence < self.history_start().sequence {
             return Ok(None);
         }
-        self.head_from(sequence.plus(1))?.map_or(Ok(None), |(_, number, _)| self.batch(number))
+        self.first_head_at_or_after(sequence.plus(1))?.map_or(Ok(None), |(_, number, _)| self.batch(number))
     }
 
     /// A batch that is still in memory.
@@ -409,7 +417,7 @@ impl View<'_> {
         if size == Sequence::default() {
             return Some(ledger::merkle::empty_root());
         }
-        let (newest, first_batch) = (self.memory.core.commitments.head(), self.beginning().batch);
+        let (newest, first_batch) = (self.memory.core.commitments.head(), self.history_start().batch);
         if newest.size == size && newest.batch >= first_batch {
             return Some(newest.log_root);
         }
@@ -419,10 +427,13 @@ impl View<'_> {
     }
 
     /// The first batch after which the log has at least this size: log size, batch number, log root.
-    pub(super) fn head_from(&self, size: Sequence) -> Result<Option<(Sequence, u64, [u8; 32])>, StateFault> {
-        let beginning = self.beginning();
+    pub(super) fn first_head_at_or_after(
+        &self,
+        size: Sequence,
+    ) -> Result<Option<(Sequence, u64, [u8; 32])>, StateFault> {
+        let history_start = self.history_start();
         // the store has the oldest batches, so it is read first
-        let from = codec::head_key(size, beginning.batch);
+        let from = codec::head_key(size, history_start.batch);
         if size <= self.in_memory_from()
             && let Some((key, root)) = self.store.scan(Table::Heads, &[], &from, 1)?.first()
         {
@@ -431,8 +442,8 @@ impl View<'_> {
                 .map(|((size, batch), root)| Some((size, batch, root)))
                 .ok_or(StateFault::UnreadableRow("heads"));
         }
-        let older = self.flushed().map(|flushed| &*flushed.changes).into_iter().chain(self.unflushed().rev());
-        let mut found = older.filter_map(|overlay| overlay.heads.range((size, beginning.batch)..).next());
+        let older = self.flushed().map(|flushed| &*flushed.changes).into_iter().chain(self.unflushed_overlays().rev());
+        let mut found = older.filter_map(|overlay| overlay.heads.range((size, history_start.batch)..).next());
         Ok(found.next().map(|((size, batch), root)| (*size, *batch, *root)))
     }
 
@@ -447,7 +458,8 @@ impl View<'_> {
         let lowest = OwnerKey::lower_bound(prefix);
         let after = after.filter(|after| *after >= lowest);
         let from = after.map_or(Bound::Included(lowest), Bound::Excluded);
-        let changed: Vec<_> = self.unstored().filter_map(|overlay| overlay.changed_of(&lowest.holder())).collect();
+        let changed: Vec<_> =
+            self.unstored_overlays().filter_map(|overlay| overlay.holder_changes(&lowest.holder())).collect();
         let in_range = |(key, _): &(&OwnerKey, &bool)| key.as_bytes().starts_with(prefix);
         let rows = changed.iter().map(|changed| changed.rows().range((from, Bound::Unbounded)));
         let mut overlays: Vec<_> = rows.map(|rows| rows.take_while(in_range).peekable()).collect();
@@ -456,13 +468,13 @@ impl View<'_> {
         while keys.len() < limit {
             let in_memory = overlays.iter_mut().filter_map(|rows| rows.peek().map(|(key, _)| **key)).min();
             let Some(next) = in_memory.into_iter().chain(stored.peek()?).min() else { break };
-            let mut is_held = stored.skip(&next);
+            let mut is_unspent = stored.skip(&next);
             for rows in overlays.iter_mut().rev() {
-                if let Some((_, held)) = rows.next_if(|(key, _)| **key == next) {
-                    is_held = *held;
+                if let Some((_, unspent_flag)) = rows.next_if(|(key, _)| **key == next) {
+                    is_unspent = *unspent_flag;
                 }
             }
-            if is_held {
+            if is_unspent {
                 keys.push(next);
             }
         }
@@ -477,43 +489,49 @@ struct StoredOwners<'a> {
     prefix: &'a [u8],
     from: Vec<u8>,
     /// The number of rows to read in the next scan, or zero once all rows are read.
-    page: usize,
-    read: VecDeque<OwnerKey>,
+    page_rows: usize,
+    buffer: VecDeque<OwnerKey>,
 }
 
 impl<'a> StoredOwners<'a> {
     const FIRST_PAGE_MAX: usize = 1_024;
 
-    fn new(store: StoreReader<'a>, prefix: &'a [u8], after: Option<OwnerKey>, wanted: usize) -> Self {
+    fn new(store: StoreReader<'a>, prefix: &'a [u8], after: Option<OwnerKey>, limit: usize) -> Self {
         let from = after.map_or_else(Vec::new, |after| [after.as_bytes(), &[0]].concat());
-        Self { store, prefix, from, page: wanted.saturating_add(1).min(Self::FIRST_PAGE_MAX), read: VecDeque::new() }
+        Self {
+            store,
+            prefix,
+            from,
+            page_rows: limit.saturating_add(1).min(Self::FIRST_PAGE_MAX),
+            buffer: VecDeque::new(),
+        }
     }
 
     fn peek(&mut self) -> Result<Option<OwnerKey>, StateFault> {
-        if self.read.is_empty() && self.page > 0 {
-            let rows = self.store.scan(Table::Owners, self.prefix, &self.from, self.page)?;
-            let full = rows.len() == self.page;
+        if self.buffer.is_empty() && self.page_rows > 0 {
+            let rows = self.store.scan(Table::Owners, self.prefix, &self.from, self.page_rows)?;
+            let full = rows.len() == self.page_rows;
             for (key, _) in rows.iter() {
-                self.read.push_back(OwnerKey::from_bytes(key).ok_or(StateFault::UnreadableRow("owners"))?);
+                self.buffer.push_back(OwnerKey::from_bytes(key).ok_or(StateFault::UnreadableRow("owners"))?);
             }
             match rows.last() {
                 // double the page size each time, because another page is needed when many stored outputs are already
                 // consumed
                 Some((last, _)) if full => {
                     self.from = [last.as_ref(), &[0]].concat();
-                    self.page = self.page.saturating_mul(2);
+                    self.page_rows = self.page_rows.saturating_mul(2);
                 }
-                Some(_) | None => self.page = 0,
+                Some(_) | None => self.page_rows = 0,
             }
         }
-        Ok(self.read.front().copied())
+        Ok(self.buffer.front().copied())
     }
 
     /// Moves past a key. Returns whether it was stored.
     fn skip(&mut self, key: &OwnerKey) -> bool {
-        let is_stored = self.read.front() == Some(key);
+        let is_stored = self.buffer.front() == Some(key);
         if is_stored {
-            self.read.pop_front();
+            self.buffer.pop_front();
         }
         is_stored
     }
@@ -529,15 +547,15 @@ pub(super) fn view_fault(fault: StateFault) -> ViewFault {
 
 impl LedgerView for View<'_> {
     fn live(&self, id: &OutputId) -> Result<Option<Place>, ViewFault> {
-        match self.recent_place(id) {
-            Some(place) => Ok(place),
-            None => Ok(self.live_output(id).map_err(view_fault)?.map(|output| output.place)),
+        match self.recent_output_position(id) {
+            Some(position) => Ok(position),
+            None => Ok(self.unspent_output(id).map_err(view_fault)?.map(|output| output.place)),
         }
     }
 
     fn spender(&self, id: &OutputId, origin: &Origin) -> Result<Option<TransactionId>, ViewFault> {
         let Some((sequence, _)) = self.transaction(&origin.transaction).map_err(view_fault)? else { return Ok(None) };
-        let recent = self.overlays().find_map(|overlay| overlay.spent.winner(sequence, origin.index, id));
+        let recent = self.overlays().find_map(|overlay| overlay.spent.find_spender(sequence, origin.index, id));
         if recent.is_some() {
             return Ok(recent);
         }
@@ -545,15 +563,15 @@ impl LedgerView for View<'_> {
         let group = SpentKey::new(sequence, origin.index, Sequence::default()).prefix();
         for (_, value) in self.store.scan(Table::Spent, &group, &[], usize::MAX).map_err(view_fault)?.iter() {
             let row = codec::read_spent(value, SpentOutputRef::new(origin.index, id));
-            if let (winner, true) = row.ok_or_else(|| view_fault(StateFault::UnreadableRow("spent")))? {
-                return Ok(Some(winner));
+            if let (spender, true) = row.ok_or_else(|| view_fault(StateFault::UnreadableRow("spent")))? {
+                return Ok(Some(spender));
             }
         }
         Ok(None)
     }
 
     fn outcome(&self, id: &TransactionId) -> Result<Option<(Sequence, RecordedOutcome)>, ViewFault> {
-        let Some(((sequence, number), row)) = self.sequenced(id).map_err(view_fault)? else { return Ok(None) };
+        let Some(((sequence, number), row)) = self.find_transaction(id).map_err(view_fault)? else { return Ok(None) };
         let outcome = match row {
             Some(row) => codec::read_outcome(&row),
             None => self.recent_batch(number).and_then(|batch| Some(batch.record(sequence)?.outcome.clone())),
@@ -566,26 +584,26 @@ impl LedgerView for View<'_> {
     /// Returns false if the transaction cannot have been sequenced. A new transaction usually expires later than every
     /// transaction that has left memory, which avoids a disk read.
     fn may_have_outcome(&self, id: &TransactionId, valid_until: LogTime) -> bool {
-        self.overlays().all(|overlay| valid_until <= overlay.older_expired_by)
+        self.overlays().all(|overlay| valid_until <= overlay.earlier_valid_until_max)
             || self.overlays().any(|overlay| overlay.transactions.contains_key(id))
     }
 
     fn first_settled(&self, terms: &[(TermsId, Sequence)]) -> Result<Option<(TermsId, TransactionId)>, ViewFault> {
-        self.settled(terms).map_err(view_fault)
+        self.find_first_settled(terms).map_err(view_fault)
     }
 
     fn log_root_at(&self, size: Sequence) -> Result<Option<Hash>, ViewFault> {
         if let Some(root) = self.recent_log_root(size) {
             return Ok(Some(root));
         }
-        let found = self.head_from(size).map_err(view_fault)?;
+        let found = self.first_head_at_or_after(size).map_err(view_fault)?;
         Ok(found.filter(|(at, ..)| *at == size).map(|(_, _, root)| Hash::from_bytes(root)))
     }
 
     fn positions(&self, owner: &Party, asset: &AssetType, limit: usize) -> Result<Vec<LiveOutput>, ViewFault> {
         let keys = self.owner_keys(&codec::positions_prefix(owner, asset), None, limit).map_err(view_fault)?;
         let output = |key: &OwnerKey| {
-            let output = self.live_output(&key.output()).map_err(view_fault)?;
+            let output = self.unspent_output(&key.output()).map_err(view_fault)?;
             output.ok_or_else(|| view_fault(StateFault::UnreadableRow("owners (void)")))
         };
         keys.iter().map(output).collect()

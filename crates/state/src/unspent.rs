@@ -15,9 +15,9 @@ pub(super) enum UnspentChange {
 
 impl UnspentChange {
     /// Returns the output's key in the `Owners` table, and whether the output is unspent.
-    pub(super) fn owner(&self) -> (OwnerKey, bool) {
+    pub(super) fn owner_row(&self) -> (OwnerKey, bool) {
         match self {
-            Self::Created(output) => (OwnerKey::of(output), true),
+            Self::Created(output) => (OwnerKey::from_output(output), true),
             Self::Consumed(owner) => (**owner, false),
         }
     }

@@ -22,26 +22,26 @@ pub(super) struct VerifiedCertificates(Mutex<VecDeque<Certificate>>);
 impl VerifiedCertificates {
     /// Removes from the cache, and returns, those of `certificates` that it contains.
     pub(super) fn take(&self, certificates: &[Certificate]) -> Vec<Certificate> {
-        let mut known = lock(&self.0);
+        let mut cached = lock(&self.0);
         let take = |certificate| {
-            let position = known.iter().position(|known| known == certificate)?;
-            known.remove(position)
+            let position = cached.iter().position(|cached| cached == certificate)?;
+            cached.remove(position)
         };
         certificates.iter().filter_map(take).collect()
     }
 
     pub(super) fn add(&self, certificates: &[Certificate]) {
-        let mut known = lock(&self.0);
-        known.extend(certificates.iter().cloned());
-        let excess = known.len().saturating_sub(CERTIFICATES_MAX);
-        known.drain(..excess);
+        let mut cached = lock(&self.0);
+        cached.extend(certificates.iter().cloned());
+        let excess = cached.len().saturating_sub(CERTIFICATES_MAX);
+        cached.drain(..excess);
     }
 }
 
 impl LedgerState {
     /// Caches certificates that the caller has signed or verified. Never pass an unverified certificate: an invalid one
     /// would make this replica apply a bundle that the other replicas skip.
-    pub fn note_verified(&self, certificates: &[Certificate]) {
+    pub fn cache_verified_certificates(&self, certificates: &[Certificate]) {
         self.verified.add(certificates);
     }
 
@@ -55,8 +55,8 @@ impl LedgerState {
             }
         }
         {
-            let known = lock(&self.verified.0);
-            certificates.retain(|certificate| !known.contains(certificate));
+            let cached = lock(&self.verified.0);
+            certificates.retain(|certificate| !cached.contains(certificate));
         }
         if certificates.len() > 1 && all_hold(&certificates.iter().map(Certificate::claim).collect::<Vec<_>>()) {
             self.verified.add(&certificates);
@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_certificate_is_known_once_and_only_while_it_is_among_the_newest() {
+    fn the_cache_returns_each_certificate_once_and_evicts_the_oldest() {
         let key = SigningKey::from_seed([1; 32]);
         let certify = |epoch| {
             Attested { bundle: BundleDigest::of(b""), verdicts: VerdictBitmap::of(&[true]), epoch }.certify(&key)

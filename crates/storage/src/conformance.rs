@@ -24,11 +24,11 @@ pub type OpenKv<'a> = &'a dyn Fn(&str) -> Arc<dyn KvStore>;
 pub async fn log_engine(open: OpenLog<'_>) {
     log_starts_empty(open).await;
     log_survives_reopening(open).await;
-    log_groups_are_ordered_by_call(open).await;
+    log_batches_apply_in_call_order(open).await;
     log_reads_stop_at_their_bounds(open).await;
     log_truncation_makes_entries_unreadable(open).await;
     log_purge_is_permanent(open).await;
-    log_batches_apply_in_order_and_whole(open).await;
+    log_batches_apply_in_order_and_atomically(open).await;
     log_refuses_holes(open).await;
     log_finishes_queued_batches_when_dropped(open).await;
 }
@@ -43,7 +43,7 @@ pub fn kv_store(open: OpenKv<'_>) {
     kv_keeps_the_newest_snapshots(open);
     kv_round_trips_a_snapshot(open);
     kv_refuses_a_wrong_snapshot(open);
-    kv_forgets_an_unfinished_restore(open);
+    kv_discards_an_unfinished_restore(open);
     kv_detaches_tables(open);
     kv_cache_files_survive_reopening(open);
 }
@@ -97,7 +97,7 @@ pub async fn log_survives_reopening(open: OpenLog<'_>) {
 }
 
 /// Batches take effect in the order of the calls, and there are never more syncs than batches.
-pub async fn log_groups_are_ordered_by_call(open: OpenLog<'_>) {
+pub async fn log_batches_apply_in_call_order(open: OpenLog<'_>) {
     let log = open("log-groups");
     let mut waiting: Vec<_> = (0..200_u64).map(|index| log.append(LogBatch::new().put(index, "entry"))).collect();
     waiting.reverse(); // polling in another order changes nothing
@@ -160,7 +160,7 @@ pub async fn log_purge_is_permanent(open: OpenLog<'_>) {
 }
 
 /// Operations of a batch take effect in order. A refused batch has no effect.
-pub async fn log_batches_apply_in_order_and_whole(open: OpenLog<'_>) {
+pub async fn log_batches_apply_in_order_and_atomically(open: OpenLog<'_>) {
     let log = open("log-batch");
     append(
         &log,
@@ -182,15 +182,15 @@ pub async fn log_batches_apply_in_order_and_whole(open: OpenLog<'_>) {
 pub async fn log_refuses_holes(open: OpenLog<'_>) {
     let log = open("log-holes");
     append(&log, LogBatch::new().put(1, "a")).await;
-    let answers = [
+    let results = [
         log.append(LogBatch::new().put(2, "b")),
         log.append(LogBatch::new().put(4, "hole")),
         log.append(LogBatch::new().put(2, "twice")),
         log.append(LogBatch::new().put(3, "c")),
     ];
     let mut accepted = Vec::new();
-    for answer in answers {
-        accepted.push(answer.await.is_ok());
+    for result in results {
+        accepted.push(result.await.is_ok());
     }
     assert_eq!(accepted, [true, false, false, true]);
     assert_eq!(entries(&log), expected(&[(1, "a"), (2, "b"), (3, "c")]));
@@ -229,7 +229,7 @@ fn value(kv: &Arc<dyn KvStore>, table: Table, key: &str) -> Option<String> {
     found.map(|value| String::from_utf8_lossy(&value).into_owned())
 }
 
-fn some(text: &str) -> Option<String> {
+fn some_string(text: &str) -> Option<String> {
     Some(text.to_owned())
 }
 
@@ -243,8 +243,8 @@ pub fn kv_rows_are_found_as_written(open: OpenKv<'_>) {
     write(&kv, |batch| {
         batch.put(Table::Live, "a", "1").put(Table::Spent, "a", "2").put(Table::Live, "", "empty key");
     });
-    assert_eq!(value(&kv, Table::Live, "a"), some("1"));
-    assert_eq!(value(&kv, Table::Spent, "a"), some("2"));
+    assert_eq!(value(&kv, Table::Live, "a"), some_string("1"));
+    assert_eq!(value(&kv, Table::Spent, "a"), some_string("2"));
     assert_eq!(value(&kv, Table::Heads, "a"), None);
     let many = kv.get_many(Table::Live, &[b"missing", b"a", b"", b"a"]).expect("the store is readable");
     let one = Some(Bytes::from_static(b"1"));
@@ -289,7 +289,7 @@ pub fn kv_writes_are_atomic_over_tables(open: OpenKv<'_>) {
     drop(kv);
     let kv = open("kv-atomic");
     for table in Table::ALL {
-        assert_eq!(value(&kv, table, "key"), some(table.name()));
+        assert_eq!(value(&kv, table, "key"), some_string(table.name()));
     }
     assert_eq!(value(&kv, Table::Meta, "gone"), None);
 }
@@ -316,7 +316,7 @@ pub fn kv_survives_reopening(open: OpenKv<'_>) {
     });
     kv.sync().expect("the disk works");
     drop(kv);
-    assert_eq!(value(&open("kv-reopen"), Table::Live, "a"), some("1"));
+    assert_eq!(value(&open("kv-reopen"), Table::Live, "a"), some_string("1"));
 }
 
 /// A checkpoint holds all earlier writes, synced or not, and none made after `on_taken` is called.
@@ -332,10 +332,10 @@ pub fn kv_snapshot_is_frozen(open: OpenKv<'_>) {
         kv.sync().expect("the disk works");
     };
     let snapshot = kv.checkpoint(Bytes::from_static(b"frozen"), Box::new(after)).expect("the disk works");
-    assert_eq!(value(&kv, Table::Live, "after"), some("1"), "`on_taken` was called");
+    assert_eq!(value(&kv, Table::Live, "after"), some_string("1"), "`on_taken` was called");
     let copy = open("kv-frozen-copy");
     restore(&copy, snapshot.as_ref());
-    assert_eq!(value(&copy, Table::Live, "before"), some("1"));
+    assert_eq!(value(&copy, Table::Live, "before"), some_string("1"));
     assert_eq!(value(&copy, Table::Live, "after"), None);
 }
 
@@ -353,12 +353,12 @@ pub fn kv_detaches_tables(open: OpenKv<'_>) {
         tables.write(&|changes| changes.put(Table::Live, b"x", b"1")).expect("the disk works");
         assert_eq!(keys(tables.scan(Table::Live, &[], &[], 9).expect("they are readable")).join(" "), expected);
     }
-    let own = |kv: &Arc<dyn KvStore>| keys(kv.scan(Table::Live, &[], &[], 9).expect("it is readable")).join(" ");
-    assert_eq!(own(&kv), "a b c");
+    let store_keys = |kv: &Arc<dyn KvStore>| keys(kv.scan(Table::Live, &[], &[], 9).expect("it is readable")).join(" ");
+    assert_eq!(store_keys(&kv), "a b c");
     empty.install().expect("the disk works");
-    assert_eq!(own(&kv), "x");
+    assert_eq!(store_keys(&kv), "x");
     drop((earlier, present, snapshot, kv));
-    assert_eq!(own(&open("kv-detached")), "x");
+    assert_eq!(store_keys(&open("kv-detached")), "x");
 }
 
 /// The newest checkpoint is found with its label, even after reopening. An older checkpoint stays readable while it is
@@ -375,7 +375,7 @@ pub fn kv_keeps_the_newest_snapshots(open: OpenKv<'_>) {
     }
     let copy = open("kv-kept-copy");
     restore(&copy, first.as_ref());
-    assert_eq!(value(&copy, Table::Live, "a"), some("1"));
+    assert_eq!(value(&copy, Table::Live, "a"), some_string("1"));
     let label = |kv: &Arc<dyn KvStore>| {
         kv.newest_checkpoint().expect("the store is readable").map(|newest| newest.manifest().label().clone())
     };
@@ -407,7 +407,7 @@ pub fn kv_round_trips_a_snapshot(open: OpenKv<'_>) {
     });
     restore(&target, snapshot.as_ref());
     let check = |kv: &Arc<dyn KvStore>| {
-        assert_eq!(value(kv, Table::Meta, "applied"), some("500"));
+        assert_eq!(value(kv, Table::Meta, "applied"), some_string("500"));
         assert_eq!(value(kv, Table::Owners, "old"), None);
         assert_eq!(kv.scan(Table::Live, b"", b"", 1_000).expect("the store is readable").len(), 500);
     };
@@ -434,29 +434,29 @@ pub fn kv_refuses_a_wrong_snapshot(open: OpenKv<'_>) {
     let longest = snapshot.manifest().files().iter().max_by_key(|file| file.length()).expect("there are files");
     let name = longest.name();
     let begin = || kv.begin_restore(snapshot.manifest().clone()).expect("the disk works");
-    let refused = |outcome: Result<(), StorageFault>, what: &str| {
-        let fault = outcome.expect_err(what);
-        assert!(matches!(fault, StorageFault::SnapshotMismatch { .. }), "{what}: {fault:?}");
+    let refused = |outcome: Result<(), StorageFault>, case: &str| {
+        let fault = outcome.expect_err(case);
+        assert!(matches!(fault, StorageFault::SnapshotMismatch { .. }), "{case}: {fault:?}");
         assert!(fault.retry_is_safe());
     };
     refused(begin().write("unknown", 0, b"x"), "an unknown file");
     refused(begin().write(name, longest.length(), b"x"), "a piece past the end");
     refused(begin().write(name, u64::MAX, b"x"), "a piece far past the end");
     refused(begin().finish(), "nothing received");
-    let mut damaged = begin();
-    copy_files(damaged.as_mut(), snapshot.as_ref());
+    let mut corrupt = begin();
+    copy_files(corrupt.as_mut(), snapshot.as_ref());
     let byte = snapshot.read(name, 0, 1).expect("the snapshot is readable");
     let flipped: Vec<u8> = byte.iter().map(|byte| byte ^ 1).collect();
-    damaged.write(name, 0, &flipped).expect("the piece fits");
-    refused(damaged.finish(), "a flipped bit");
+    corrupt.write(name, 0, &flipped).expect("the piece fits");
+    refused(corrupt.finish(), "a flipped bit");
     let unknown = FileEntry::new("other", 1, blake3::hash(b"x")).expect("the name is plain");
     assert!(snapshot.manifest().file(unknown.name()).is_none());
     assert!(snapshot.read(unknown.name(), 0, 1).is_err());
-    assert_eq!(value(&kv, Table::Live, "a"), some("1"));
+    assert_eq!(value(&kv, Table::Live, "a"), some_string("1"));
 }
 
 /// An unfinished restore leaves the old content, even after reopening.
-pub fn kv_forgets_an_unfinished_restore(open: OpenKv<'_>) {
+pub fn kv_discards_an_unfinished_restore(open: OpenKv<'_>) {
     let source = open("kv-unfinished-source");
     write(&source, |batch| {
         batch.put(Table::Live, "theirs", "1");
@@ -469,11 +469,11 @@ pub fn kv_forgets_an_unfinished_restore(open: OpenKv<'_>) {
     let mut sink = kv.begin_restore(snapshot.manifest().clone()).expect("the disk works");
     copy_files(sink.as_mut(), snapshot.as_ref());
     drop(sink);
-    assert_eq!(value(&kv, Table::Live, "ours"), some("1"));
+    assert_eq!(value(&kv, Table::Live, "ours"), some_string("1"));
     kv.sync().expect("the disk works");
     drop(kv);
     let kv = open("kv-unfinished");
-    assert_eq!(value(&kv, Table::Live, "ours"), some("1"));
+    assert_eq!(value(&kv, Table::Live, "ours"), some_string("1"));
     assert_eq!(value(&kv, Table::Live, "theirs"), None);
 }
 

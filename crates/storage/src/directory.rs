@@ -15,7 +15,7 @@ use std::{
 
 use rustix::fs::OFlags;
 
-use crate::fault::{StorageFault, readable};
+use crate::fault::{StorageFault, display_bytes};
 use crate::pacing::PacedDeletion;
 
 /// How long to wait for the directory lock. A process that was killed, or replaced in its container, may still be
@@ -35,7 +35,7 @@ pub(crate) struct Directory {
     path: PathBuf,
     format: &'static str,
     identity: Vec<u8>,
-    fresh: bool,
+    is_fresh: bool,
     _deletion: PacedDeletion,
     _lock: File,
 }
@@ -46,30 +46,30 @@ impl Directory {
         create(path)?;
         let lock = lock(path)?;
         discard_partial(path)?;
-        let fresh = match read_optional(&path.join(FORMAT_FILE))? {
+        let is_fresh = match read_optional(&path.join(FORMAT_FILE))? {
             Some(found) if found == format.as_bytes() => false,
-            Some(found) => return Err(unknown_format(path, readable(&found), format)),
+            Some(found) => return Err(unknown_format(path, display_bytes(&found), format)),
             None => true,
         };
-        if fresh {
-            refuse_foreign(path, format)?;
+        if is_fresh {
+            refuse_foreign_files(path, format)?;
         }
-        check_identity(path, identity, fresh)?;
+        check_identity(path, identity, is_fresh)?;
         Ok(Self {
             path: path.to_path_buf(),
             format,
             identity: identity.to_vec(),
-            fresh,
-            _deletion: PacedDeletion::below(path),
+            is_fresh,
+            _deletion: PacedDeletion::for_directory(path),
             _lock: lock,
         })
     }
 
     /// Marks a new directory as complete. From then on, a missing file is a fault.
-    pub(crate) fn complete(&mut self) -> Result<(), StorageFault> {
-        if self.fresh {
+    pub(crate) fn mark_initialised(&mut self) -> Result<(), StorageFault> {
+        if self.is_fresh {
             replace_file(&self.path.join(FORMAT_FILE), self.format.as_bytes())?;
-            self.fresh = false;
+            self.is_fresh = false;
         }
         Ok(())
     }
@@ -82,7 +82,7 @@ impl Directory {
 
     /// Whether the directory has never been completed.
     pub(crate) fn is_fresh(&self) -> bool {
-        self.fresh
+        self.is_fresh
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -131,9 +131,9 @@ pub(crate) fn supports_direct_io(path: &Path) -> bool {
 
 fn lock(path: &Path) -> Result<File, StorageFault> {
     let name = path.join(LOCK_FILE);
-    let failed = |error| StorageFault::from_io(error, "locking the directory", &name);
+    let io_fault = |error| StorageFault::from_io(error, "locking the directory", &name);
     let mut file =
-        OpenOptions::new().create(true).truncate(false).read(true).write(true).open(&name).map_err(failed)?;
+        OpenOptions::new().create(true).truncate(false).read(true).write(true).open(&name).map_err(io_fault)?;
     let deadline = Instant::now() + LOCK_TIMEOUT;
     let locked = loop {
         match file.try_lock() {
@@ -145,23 +145,23 @@ fn lock(path: &Path) -> Result<File, StorageFault> {
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => {
             let mut holder = String::new();
-            file.read_to_string(&mut holder).map_err(failed)?;
+            file.read_to_string(&mut holder).map_err(io_fault)?;
             return Err(StorageFault::Locked {
                 location: path.to_path_buf(),
                 holder: if holder.is_empty() { "another process".to_owned() } else { holder },
             });
         }
-        Err(TryLockError::Error(error)) => return Err(failed(error)),
+        Err(TryLockError::Error(error)) => return Err(io_fault(error)),
     }
-    file.set_len(0).map_err(failed)?;
-    write!(file, "process {}", std::process::id()).map_err(failed)?;
+    file.set_len(0).map_err(io_fault)?;
+    write!(file, "process {}", std::process::id()).map_err(io_fault)?;
     Ok(file)
 }
 
 /// A directory without `FORMAT_FILE` may contain only what an interrupted creation leaves behind.
-fn refuse_foreign(path: &Path, format: &'static str) -> Result<(), StorageFault> {
-    let ours = [LOCK_FILE, IDENTITY_FILE, "CURRENT_LEDGER", "ledger-1", "segments", "snapshots", "lost+found"];
-    match names(path)?.into_iter().find(|name| !ours.contains(&name.as_str())) {
+fn refuse_foreign_files(path: &Path, format: &'static str) -> Result<(), StorageFault> {
+    let known_names = [LOCK_FILE, IDENTITY_FILE, "CURRENT_LEDGER", "ledger-1", "segments", "snapshots", "lost+found"];
+    match list_names(path)?.into_iter().find(|name| !known_names.contains(&name.as_str())) {
         Some(name) => Err(unknown_format(path, format!("no FORMAT file, but \"{name}\""), format)),
         None => Ok(()),
     }
@@ -171,16 +171,16 @@ fn unknown_format(path: &Path, found: String, supported: &'static str) -> Storag
     StorageFault::UnknownFormat { location: path.to_path_buf(), found, supported }
 }
 
-fn check_identity(path: &Path, identity: &[u8], fresh: bool) -> Result<(), StorageFault> {
+fn check_identity(path: &Path, identity: &[u8], is_fresh: bool) -> Result<(), StorageFault> {
     let file = path.join(IDENTITY_FILE);
     match read_optional(&file)? {
         Some(found) if found == identity => Ok(()),
         Some(found) => Err(StorageFault::WrongIdentity {
             location: path.to_path_buf(),
-            found: readable(&found),
-            expected: readable(identity),
+            found: display_bytes(&found),
+            expected: display_bytes(identity),
         }),
-        None if fresh => replace_file(&file, identity),
+        None if is_fresh => replace_file(&file, identity),
         None => Err(StorageFault::corruption(&file, "the node's identity", "the file is missing")),
     }
 }
@@ -206,18 +206,18 @@ pub(crate) fn create(path: &Path) -> Result<(), StorageFault> {
 
 /// Removes the unfinished work of a process that died.
 pub(crate) fn discard_partial(path: &Path) -> Result<(), StorageFault> {
-    for name in names(path)?.into_iter().filter(|name| name.contains(PARTIAL_SUFFIX)) {
+    for name in list_names(path)?.into_iter().filter(|name| name.contains(PARTIAL_SUFFIX)) {
         remove(&path.join(name))?;
     }
     Ok(())
 }
 
 /// Names in a directory, sorted.
-pub(crate) fn names(path: &Path) -> Result<BTreeSet<String>, StorageFault> {
-    let failed = |error| StorageFault::from_io(error, "listing the directory", path);
+pub(crate) fn list_names(path: &Path) -> Result<BTreeSet<String>, StorageFault> {
+    let io_fault = |error| StorageFault::from_io(error, "listing the directory", path);
     fs::read_dir(path)
-        .map_err(failed)?
-        .map(|entry| Ok(entry.map_err(failed)?.file_name().to_string_lossy().into_owned()))
+        .map_err(io_fault)?
+        .map(|entry| Ok(entry.map_err(io_fault)?.file_name().to_string_lossy().into_owned()))
         .collect()
 }
 
@@ -256,14 +256,14 @@ pub(crate) fn sync(path: &Path) -> Result<(), StorageFault> {
 
 /// Makes all files in a flat directory, and the directory itself, durable.
 pub(crate) fn sync_all(path: &Path) -> Result<(), StorageFault> {
-    for name in names(path)? {
+    for name in list_names(path)? {
         sync(&path.join(name))?;
     }
     sync(path)
 }
 
 /// Bytes allocated below a directory. Files with several hard links count once.
-pub(crate) fn bytes_below(path: &Path) -> Result<u64, StorageFault> {
+pub(crate) fn disk_usage(path: &Path) -> Result<u64, StorageFault> {
     let mut seen = BTreeSet::new();
     let mut pending = vec![path.to_path_buf()];
     let mut total = 0_u64;
@@ -275,7 +275,7 @@ pub(crate) fn bytes_below(path: &Path) -> Result<u64, StorageFault> {
             Err(error) => return Err(StorageFault::from_io(error, "reading a file's size", &next)),
         };
         if found.is_dir() {
-            pending.extend(names(&next)?.into_iter().map(|name| next.join(name)));
+            pending.extend(list_names(&next)?.into_iter().map(|name| next.join(name)));
         } else if seen.insert(found.ino()) {
             // st_blocks counts units of 512 bytes whatever the file system's block size (stat(2))
             total = total.saturating_add(found.blocks().saturating_mul(512));

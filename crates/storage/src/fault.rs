@@ -148,8 +148,8 @@ impl StorageFault {
     /// Classifies an error of the operating system.
     #[must_use]
     pub fn from_io(error: io::Error, action: &'static str, location: &Path) -> Self {
-        let full = matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
-        Self::from_source(full, Arc::new(error), action, location)
+        let is_disk_full = matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
+        Self::from_source(is_disk_full, Arc::new(error), action, location)
     }
 
     /// Whether stored data is corrupt.
@@ -168,7 +168,7 @@ impl StorageFault {
     }
 
     /// Classifies a failed read of a file that must exist. A missing file and a bad sector are corruption.
-    pub(crate) fn unreadable(error: io::Error, file: &Path) -> Self {
+    pub(crate) fn from_read_error(error: io::Error, file: &Path) -> Self {
         match Errno::from_io_error(&error) {
             Some(Errno::NOENT) => Self::corruption(file, "the stored data", "this file is missing"),
             Some(Errno::IO | Errno::BADMSG) => Self::corruption(file, "a file", error.to_string()),
@@ -199,8 +199,8 @@ impl StorageFault {
         if message.contains("lock file") || message.contains("lock hold") {
             return Self::Locked { location: location.to_path_buf(), holder: format!("another process ({message})") };
         }
-        let full = message.contains("No space left") || message.contains("Disk quota exceeded");
-        Self::from_source(full, Arc::new(io::Error::other(message)), action, location)
+        let is_disk_full = message.contains("No space left") || message.contains("Disk quota exceeded");
+        Self::from_source(is_disk_full, Arc::new(io::Error::other(message)), action, location)
     }
 
     fn corrupt_database(status: &str, location: &Path) -> Self {
@@ -208,13 +208,13 @@ impl StorageFault {
     }
 
     fn from_source(
-        full: bool,
+        is_disk_full: bool,
         source: Arc<dyn std::error::Error + Send + Sync>,
         action: &'static str,
         location: &Path,
     ) -> Self {
         let location = location.to_path_buf();
-        if full { Self::DiskFull { location, action, source } } else { Self::Io { location, action, source } }
+        if is_disk_full { Self::DiskFull { location, action, source } } else { Self::Io { location, action, source } }
     }
 }
 
@@ -230,7 +230,7 @@ impl Poison {
     }
 
     /// Returns `outcome` unchanged, recording the first failure so that every later [`Poison::check`] returns it.
-    pub(crate) fn guard<T>(&self, outcome: Result<T, StorageFault>) -> Result<T, StorageFault> {
+    pub(crate) fn record_failure<T>(&self, outcome: Result<T, StorageFault>) -> Result<T, StorageFault> {
         outcome.inspect_err(|fault| {
             self.0.get_or_init(|| fault.clone());
         })
@@ -238,7 +238,7 @@ impl Poison {
 }
 
 /// Formats bytes for a message: as text if they are printable, otherwise in hexadecimal.
-pub(crate) fn readable(bytes: &[u8]) -> String {
+pub(crate) fn display_bytes(bytes: &[u8]) -> String {
     match std::str::from_utf8(bytes) {
         Ok(text) if !text.chars().any(char::is_control) => text.to_owned(),
         Ok(_) | Err(_) => bytes.iter().fold(String::from("0x"), |mut text, byte| {

@@ -67,7 +67,11 @@ pub trait KvStore: Send + Sync + Debug + 'static {
     /// making the checkpoint durable.
     ///
     /// New files are verified. A corrupt one does not fail the call, but has the hash [`crate::FileEntry::CORRUPT`].
-    fn checkpoint(&self, label: Bytes, taken: Box<dyn FnOnce() + '_>) -> Result<Arc<dyn SnapshotSource>, StorageFault>;
+    fn checkpoint(
+        &self,
+        label: Bytes,
+        on_taken: Box<dyn FnOnce() + '_>,
+    ) -> Result<Arc<dyn SnapshotSource>, StorageFault>;
 
     /// Returns the newest stored checkpoint, even if it predates a restart.
     fn newest_checkpoint(&self) -> Result<Option<Arc<dyn SnapshotSource>>, StorageFault>;
@@ -258,7 +262,7 @@ impl Debug for RowExpiry {
 #[derive(Clone, Copy)]
 pub struct WriteOptions<'a> {
     /// Expected size of all keys and values, in bytes.
-    pub bytes_about: usize,
+    pub estimated_bytes: usize,
     /// Called between the parts of a large write. The callback may sleep to yield the CPU if no caller is waiting for
     /// the write.
     pub pause: &'a dyn Fn(WrittenPart),
@@ -268,21 +272,21 @@ pub struct WriteOptions<'a> {
 #[derive(Debug, Clone, Copy)]
 pub struct WrittenPart {
     /// Duration of this part.
-    pub took: Duration,
+    pub duration: Duration,
     /// Size of all keys and values so far, including this part, in bytes.
     pub written_bytes: usize,
 }
 
 impl Debug for WriteOptions<'_> {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.debug_struct("WriteOptions").field("bytes_about", &self.bytes_about).finish_non_exhaustive()
+        formatter.debug_struct("WriteOptions").field("bytes_about", &self.estimated_bytes).finish_non_exhaustive()
     }
 }
 
 impl Default for WriteOptions<'_> {
     /// A small write, without pauses.
     fn default() -> Self {
-        Self { bytes_about: 0, pause: &|_| {} }
+        Self { estimated_bytes: 0, pause: &|_| {} }
     }
 }
 

@@ -14,7 +14,7 @@ use futures::future::BoxFuture;
 use seams::meters::Distribution;
 
 pub use self::extent::Extent;
-pub use self::segments::{LogOptions, SegmentLog, read_back_torn};
+pub use self::segments::{LogOptions, SegmentLog, recover_torn_write};
 use crate::{ScrubItem, StorageFault};
 
 /// A durable log. Every implementation must pass [`crate::conformance::log_engine`].
@@ -196,7 +196,7 @@ pub struct LogMetrics {
 
 impl LogMetrics {
     /// Adds a written batch to the counters.
-    fn count(&mut self, batch: &LogBatch) {
+    fn record_batch(&mut self, batch: &LogBatch) {
         let entries = batch.ops().iter().filter(|op| matches!(op, LogOp::Put { .. })).count();
         self.batches += 1;
         self.entries = self.entries.saturating_add(u64::try_from(entries).unwrap_or(u64::MAX));

@@ -28,5 +28,5 @@ pub(crate) fn limit_writes(options: &mut rocksdb::Options, path: &Path, bytes_pe
 }
 
 fn has_free_space(directory: &Path) -> bool {
-    rustix::fs::statvfs(directory).is_ok_and(|found| found.f_bavail.saturating_mul(found.f_frsize) >= FREE_BYTES_MIN)
+    rustix::fs::statvfs(directory).is_ok_and(|stats| stats.f_bavail.saturating_mul(stats.f_frsize) >= FREE_BYTES_MIN)
 }

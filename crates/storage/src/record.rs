@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sealed_record_has_these_bytes() {
+    fn a_sealed_record_matches_its_golden_bytes() {
         assert_eq!(hex::encode(seal(7, b"abc")), "00000000000000073c351185616263");
     }
 
@@ -95,17 +95,17 @@ mod tests {
         let sealed = seal(7, b"settlement");
         assert_eq!(unseal(7, &Bytes::from(sealed.clone())), Ok(Bytes::from_static(b"settlement")));
         for position in 0..sealed.len() {
-            let mut damaged = sealed.clone();
-            damaged[position] ^= 0x10;
+            let mut corrupted = sealed.clone();
+            corrupted[position] ^= 0x10;
             assert!(
-                matches!(unseal(7, &Bytes::from(damaged)), Err(RecordCorruption::Checksum { .. })),
+                matches!(unseal(7, &Bytes::from(corrupted)), Err(RecordCorruption::Checksum { .. })),
                 "byte {position}"
             );
         }
     }
 
     #[test]
-    fn a_cut_or_misplaced_record_is_noticed() {
+    fn a_truncated_or_misplaced_record_is_detected() {
         let sealed = Bytes::from(seal(7, b"settlement"));
         assert_eq!(unseal(7, &sealed.slice(..11)), Err(RecordCorruption::Short { length: 11 }));
         assert_eq!(unseal(8, &sealed), Err(RecordCorruption::Misplaced { found: 7 }));

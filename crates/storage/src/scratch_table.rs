@@ -37,7 +37,7 @@ pub struct ScratchTable {
     pace: CompactionPace,
     /// The database, created when the first rows are added so that an empty table needs no disk. The tuple's field
     /// sequence closes the database before its directory is removed.
-    opened: OnceLock<(DB, PacedDeletion, ScratchDirectory)>,
+    database: OnceLock<(DB, PacedDeletion, ScratchDirectory)>,
 }
 
 impl ScratchTable {
@@ -51,16 +51,16 @@ impl ScratchTable {
         let expiries = Expiries::default();
         expiries.set(Table::Transactions, expiry);
         let options = options(&expiries, &cache);
-        let table = Self { parent: parent.to_owned(), options, cache, pace: expiries.pace, opened: OnceLock::new() };
+        let table = Self { parent: parent.to_owned(), options, cache, pace: expiries.pace, database: OnceLock::new() };
         if saved.is_some() {
-            table.fit_cache(table.database(saved)?).map_err(io::Error::other)?;
+            table.resize_cache(table.database(saved)?).map_err(io::Error::other)?;
         }
         Ok(table)
     }
 
     /// Reads one row.
     pub fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        self.opened.get().map_or(Ok(None), |(database, ..)| database.get(key).map_err(io::Error::other))
+        self.database.get().map_or(Ok(None), |(database, ..)| database.get(key).map_err(io::Error::other))
     }
 
     /// Adds rows with distinct keys, in any order.
@@ -74,7 +74,7 @@ impl ScratchTable {
 
     /// All rows, in key order.
     pub fn rows(&self) -> impl Iterator<Item = io::Result<Row>> + '_ {
-        let rows = self.opened.get().into_iter().flat_map(|(database, ..)| database.iterator(IteratorMode::Start));
+        let rows = self.database.get().into_iter().flat_map(|(database, ..)| database.iterator(IteratorMode::Start));
         rows.map(|row| row.map_err(io::Error::other))
     }
 
@@ -89,7 +89,7 @@ impl ScratchTable {
     }
 
     fn database(&self, saved: Option<&Path>) -> io::Result<&DB> {
-        if let Some((database, ..)) = self.opened.get() {
+        if let Some((database, ..)) = self.database.get() {
             return Ok(database);
         }
         let directory = ScratchDirectory::below(&self.parent)?;
@@ -109,7 +109,7 @@ impl ScratchTable {
             KvOptions::default().write_bytes_per_second,
         );
         let database = DB::open(&options, directory.path()).map_err(io::Error::other)?;
-        Ok(&self.opened.get_or_init(|| (database, PacedDeletion::below(directory.path()), directory)).0)
+        Ok(&self.database.get_or_init(|| (database, PacedDeletion::for_directory(directory.path()), directory)).0)
     }
 
     /// Adds sorted rows as one table file, which costs less than passing them through a memtable.
@@ -118,26 +118,26 @@ impl ScratchTable {
         let mut file = SstFileWriter::create(&self.options);
         file.open(&path)?;
         // this writer ignores the database's rate limit, and writes through the page cache
-        let (written, mut bytes) = (fs::File::open(&path)?, 0);
+        let (sync_handle, mut bytes) = (fs::File::open(&path)?, 0);
         for (key, value) in rows {
             file.put(key, value)?;
             let steps_before = bytes / SYNC_STEP_BYTES;
             bytes += key.len() + value.len();
             if bytes / SYNC_STEP_BYTES > steps_before {
-                written.sync_data()?;
+                sync_handle.sync_data()?;
             }
         }
         file.finish()?;
-        let mut moved = IngestExternalFileOptions::default();
-        moved.set_move_files(true);
-        database.ingest_external_file_opts(&moved, vec![path])?;
+        let mut ingest_options = IngestExternalFileOptions::default();
+        ingest_options.set_move_files(true);
+        database.ingest_external_file_opts(&ingest_options, vec![path])?;
         // Compacted runs leave level 0, so the number of files there is the compaction backlog.
         let runs = database.property_int_value(rocksdb::properties::num_files_at_level(0))?;
-        self.pace.ingested(database.path(), bytes, runs.unwrap_or_default());
-        Ok(self.fit_cache(database)?)
+        self.pace.record_ingest(database.path(), bytes, runs.unwrap_or_default());
+        Ok(self.resize_cache(database)?)
     }
 
-    fn fit_cache(&self, database: &DB) -> Result<(), rocksdb::Error> {
+    fn resize_cache(&self, database: &DB) -> Result<(), rocksdb::Error> {
         let rows = database.property_int_value(rocksdb::properties::ESTIMATE_NUM_KEYS)?.unwrap_or_default();
         self.cache.clone().set_capacity(cache_bytes(rows));
         Ok(())
@@ -162,7 +162,7 @@ fn options(expiries: &Expiries, cache: &Cache) -> Options {
     options.set_max_open_files(512);
     options.set_keep_log_file_num(2);
     options.set_max_log_file_size(8 << 20);
-    expiries.filter(Table::Transactions, &mut options);
+    expiries.install_filter(Table::Transactions, &mut options);
     options
 }
 

@@ -100,9 +100,10 @@ impl FileEntry {
     #[must_use]
     pub fn new(name: impl Into<String>, length: u64, hash: Hash) -> Option<Self> {
         let name = name.into();
-        let plain = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
-        let safe = (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.starts_with('.') && name.bytes().all(plain);
-        safe.then_some(Self { name, length, hash })
+        let is_allowed_byte = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
+        let is_safe =
+            (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.starts_with('.') && name.bytes().all(is_allowed_byte);
+        is_safe.then_some(Self { name, length, hash })
     }
 
     /// File name, without any directory.
@@ -148,8 +149,8 @@ impl Manifest {
     /// Returns the entry of the file with this name, if the manifest lists it.
     #[must_use]
     pub fn file(&self, name: &str) -> Option<&FileEntry> {
-        let found = self.files.binary_search_by(|entry| entry.name.as_str().cmp(name)).ok()?;
-        self.files.get(found)
+        let index = self.files.binary_search_by(|entry| entry.name.as_str().cmp(name)).ok()?;
+        self.files.get(index)
     }
 
     /// Total length of all files, in bytes.
@@ -188,10 +189,10 @@ impl Manifest {
 }
 
 fn decode_file(line: &str) -> Option<FileEntry> {
-    let mut words = line.splitn(3, ' ');
-    let hash = Hash::from_hex(words.next()?).ok()?;
-    let length = words.next()?.parse().ok()?;
-    FileEntry::new(words.next()?, length, hash)
+    let mut fields = line.splitn(3, ' ');
+    let hash = Hash::from_hex(fields.next()?).ok()?;
+    let length = fields.next()?.parse().ok()?;
+    FileEntry::new(fields.next()?, length, hash)
 }
 
 #[cfg(test)]

@@ -17,26 +17,33 @@ pub(crate) const BLOCK_BYTES: usize = 4096;
 
 /// Reads `length` bytes starting at `offset`, or fewer if the file ends first.
 pub(crate) fn read(path: &Path, offset: u64, length: usize) -> io::Result<Bytes> {
-    let rest = path.metadata()?.len().saturating_sub(offset);
-    let length = length.min(usize::try_from(rest).unwrap_or(usize::MAX));
+    let remaining_bytes = path.metadata()?.len().saturating_sub(offset);
+    let length = length.min(usize::try_from(remaining_bytes).unwrap_or(usize::MAX));
     let blocks = length.next_multiple_of(BLOCK_BYTES);
     let mut memory = vec![0; blocks + BLOCK_BYTES];
-    let from = memory.as_ptr().align_offset(BLOCK_BYTES);
-    let direct = direct().read(true).open(path).and_then(|file| file.read_at(&mut memory[from..from + blocks], offset));
+    let aligned_start = memory.as_ptr().align_offset(BLOCK_BYTES);
+    let direct = direct_io_options()
+        .read(true)
+        .open(path)
+        .and_then(|file| file.read_at(&mut memory[aligned_start..aligned_start + blocks], offset));
     // Fall back to a buffered read. A real disk error recurs there and is returned.
     if !direct.is_ok_and(|read| read >= length) {
-        File::open(path)?.read_exact_at(&mut memory[from..from + length], offset)?;
+        File::open(path)?.read_exact_at(&mut memory[aligned_start..aligned_start + length], offset)?;
     }
-    Ok(Bytes::from(memory).slice(from..from + length))
+    Ok(Bytes::from(memory).slice(aligned_start..aligned_start + length))
 }
 
 /// Writes into an existing file. The bytes are durable only after a sync.
 pub(crate) fn write(path: &Path, offset: u64, bytes: &[u8]) -> io::Result<()> {
     let mut memory: Vec<u8> = Vec::with_capacity(bytes.len() + BLOCK_BYTES);
-    let from = memory.as_ptr().align_offset(BLOCK_BYTES);
-    memory.resize(from, 0);
+    let aligned_start = memory.as_ptr().align_offset(BLOCK_BYTES);
+    memory.resize(aligned_start, 0);
     memory.extend_from_slice(bytes);
-    match direct().write(true).open(path).and_then(|file| file.write_all_at(&memory[from..], offset)) {
+    match direct_io_options()
+        .write(true)
+        .open(path)
+        .and_then(|file| file.write_all_at(&memory[aligned_start..], offset))
+    {
         // The write is not block-aligned, or the file system does not support direct I/O.
         Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
             OpenOptions::new().write(true).open(path)?.write_all_at(bytes, offset)
@@ -45,7 +52,7 @@ pub(crate) fn write(path: &Path, offset: u64, bytes: &[u8]) -> io::Result<()> {
     }
 }
 
-fn direct() -> OpenOptions {
+fn direct_io_options() -> OpenOptions {
     let mut options = OpenOptions::new();
     options.custom_flags(OFlags::DIRECT.bits().cast_signed());
     options

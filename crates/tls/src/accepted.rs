@@ -49,7 +49,7 @@ impl AcceptedStream {
     /// A connection that has to start with a TLS handshake. `None` if this side has no certificate to present.
     #[must_use]
     pub fn secured(stream: TcpStream, identity: &Identity, protocol: ApplicationProtocol) -> Option<Self> {
-        let acceptor = TlsAcceptor::from(identity.server(protocol)?);
+        let acceptor = TlsAcceptor::from(identity.server_config(protocol)?);
         Some(Self { state: StreamState::Handshaking(Box::new(acceptor.accept(stream))), peer: PeerSlot::secured() })
     }
 
@@ -78,7 +78,7 @@ impl AcceptedStream {
     }
 }
 
-fn failed() -> io::Error {
+fn handshake_error() -> io::Error {
     io::Error::new(io::ErrorKind::NotConnected, "the TLS handshake did not complete")
 }
 
@@ -91,7 +91,7 @@ impl AsyncRead for AcceptedStream {
         match ready!(self.poll_handshake(context))? {
             StreamState::Plain(stream) => Pin::new(stream).poll_read(context, buffer),
             StreamState::Secured(stream) => Pin::new(stream).poll_read(context, buffer),
-            StreamState::Handshaking(_) | StreamState::Failed => Poll::Ready(Err(failed())),
+            StreamState::Handshaking(_) | StreamState::Failed => Poll::Ready(Err(handshake_error())),
         }
     }
 }
@@ -101,7 +101,7 @@ impl AsyncWrite for AcceptedStream {
         match ready!(self.poll_handshake(context))? {
             StreamState::Plain(stream) => Pin::new(stream).poll_write(context, bytes),
             StreamState::Secured(stream) => Pin::new(stream).poll_write(context, bytes),
-            StreamState::Handshaking(_) | StreamState::Failed => Poll::Ready(Err(failed())),
+            StreamState::Handshaking(_) | StreamState::Failed => Poll::Ready(Err(handshake_error())),
         }
     }
 
@@ -111,7 +111,7 @@ impl AsyncWrite for AcceptedStream {
             StreamState::Secured(stream) => Pin::new(stream).poll_flush(context),
             // before the handshake is complete, nothing was written
             StreamState::Handshaking(_) => Poll::Ready(Ok(())),
-            StreamState::Failed => Poll::Ready(Err(failed())),
+            StreamState::Failed => Poll::Ready(Err(handshake_error())),
         }
     }
 
@@ -132,7 +132,7 @@ impl AsyncWrite for AcceptedStream {
         match ready!(self.poll_handshake(context))? {
             StreamState::Plain(stream) => Pin::new(stream).poll_write_vectored(context, slices),
             StreamState::Secured(stream) => Pin::new(stream).poll_write_vectored(context, slices),
-            StreamState::Handshaking(_) | StreamState::Failed => Poll::Ready(Err(failed())),
+            StreamState::Handshaking(_) | StreamState::Failed => Poll::Ready(Err(handshake_error())),
         }
     }
 

@@ -45,10 +45,10 @@ pub enum AuthorityFault {
         source: io::Error,
     },
     /// A name cannot be in a certificate, or a file does not hold a valid key.
-    #[error("{what}: {source}")]
+    #[error("{step}: {source}")]
     Certificate {
         /// The step that failed.
-        what: String,
+        step: String,
         /// The error from the certificate library.
         source: rcgen::Error,
     },
@@ -75,13 +75,13 @@ impl Authority {
     ///
     /// # Errors
     /// If the directory has a CA already, or its files cannot be written.
-    pub fn make(directory: &Path) -> Result<Self, AuthorityFault> {
-        fs::create_dir_all(directory).map_err(file(directory))?;
-        let key = KeyPair::generate().map_err(certificate("generating the CA key"))?;
+    pub fn create(directory: &Path) -> Result<Self, AuthorityFault> {
+        fs::create_dir_all(directory).map_err(file_fault(directory))?;
+        let key = KeyPair::generate().map_err(certificate_fault("generating the CA key"))?;
         let params = authority_params(&key);
-        let made = params.self_signed(&key).map_err(certificate("creating the CA"))?;
+        let ca_certificate = params.self_signed(&key).map_err(certificate_fault("creating the CA"))?;
         write_new(&directory.join(CA_KEY_FILE), &key.serialize_pem(), 0o600)?;
-        write_new(&directory.join(CA_CERTIFICATE_FILE), &made.pem(), 0o644)?;
+        write_new(&directory.join(CA_CERTIFICATE_FILE), &ca_certificate.pem(), 0o644)?;
         Ok(Self { directory: directory.to_owned(), issuer: Issuer::new(params, key) })
     }
 
@@ -91,8 +91,8 @@ impl Authority {
     /// If the directory has no CA, or the CA's key cannot be read.
     pub fn open(directory: &Path) -> Result<Self, AuthorityFault> {
         let path = directory.join(CA_KEY_FILE);
-        let text = seams::files::read_text(&path).map_err(file(&path))?;
-        let key = KeyPair::from_pem(&text).map_err(certificate("reading the CA key"))?;
+        let text = seams::files::read_text(&path).map_err(file_fault(&path))?;
+        let key = KeyPair::from_pem(&text).map_err(certificate_fault("reading the CA key"))?;
         Ok(Self { directory: directory.to_owned(), issuer: Issuer::new(authority_params(&key), key) })
     }
 
@@ -100,13 +100,13 @@ impl Authority {
     ///
     /// # Errors
     /// If the CA can be neither opened nor created.
-    pub fn open_or_make(directory: &Path) -> Result<Self, AuthorityFault> {
-        if directory.join(CA_KEY_FILE).exists() { Self::open(directory) } else { Self::make(directory) }
+    pub fn open_or_create(directory: &Path) -> Result<Self, AuthorityFault> {
+        if directory.join(CA_KEY_FILE).exists() { Self::open(directory) } else { Self::create(directory) }
     }
 
     /// The path of the CA's certificate.
     #[must_use]
-    pub fn certificate(&self) -> PathBuf {
+    pub fn certificate_path(&self) -> PathBuf {
         self.directory.join(CA_CERTIFICATE_FILE)
     }
 
@@ -115,10 +115,10 @@ impl Authority {
     /// # Errors
     /// If the certificate cannot be read or written.
     pub fn copy_to(&self, directory: &Path) -> Result<PathBuf, AuthorityFault> {
-        let (own, copy) = (self.certificate(), directory.join(CA_CERTIFICATE_FILE));
-        let text = seams::files::read_text(&own).map_err(file(&own))?;
-        replace(&copy, &text, 0o644)?;
-        Ok(copy)
+        let (source, destination) = (self.certificate_path(), directory.join(CA_CERTIFICATE_FILE));
+        let text = seams::files::read_text(&source).map_err(file_fault(&source))?;
+        replace(&destination, &text, 0o644)?;
+        Ok(destination)
     }
 
     /// Issues a certificate with a new key, as `NAME.crt` and `NAME.key` in a directory. Replaces existing files, each of
@@ -130,11 +130,11 @@ impl Authority {
         &self,
         role: Role,
         names: &[String],
-        valid: Duration,
+        validity: Duration,
         directory: &Path,
         file_name: &str,
     ) -> Result<IssuedCertificate, AuthorityFault> {
-        let until = SystemTime::now() + valid;
+        let until = SystemTime::now() + validity;
         self.issue_until(role, names, until, directory, file_name)
     }
 
@@ -142,16 +142,16 @@ impl Authority {
     ///
     /// # Errors
     /// If a name is not valid in a certificate, or a file cannot be written.
-    pub fn issue_to(
+    pub fn issue_with_subject(
         &self,
         subject: &str,
         role: Role,
         names: &[String],
-        valid: Duration,
+        validity: Duration,
         directory: &Path,
         file_name: &str,
     ) -> Result<IssuedCertificate, AuthorityFault> {
-        let params = params_of(subject, role, names, SystemTime::now() + valid)?;
+        let params = certificate_params(subject, role, names, SystemTime::now() + validity)?;
         self.write(&params, role, directory, file_name)
     }
 
@@ -167,7 +167,7 @@ impl Authority {
         directory: &Path,
         file_name: &str,
     ) -> Result<IssuedCertificate, AuthorityFault> {
-        self.write(&params_of(&own_name(role), role, names, until)?, role, directory, file_name)
+        self.write(&certificate_params(&default_subject(role), role, names, until)?, role, directory, file_name)
     }
 
     fn write(
@@ -177,16 +177,16 @@ impl Authority {
         directory: &Path,
         file_name: &str,
     ) -> Result<IssuedCertificate, AuthorityFault> {
-        let key = KeyPair::generate().map_err(certificate("creating a key"))?;
-        let issued = params.signed_by(&key, &self.issuer).map_err(certificate("issuing a certificate"))?;
-        fs::create_dir_all(directory).map_err(file(directory))?;
-        let own = OwnFiles {
+        let key = KeyPair::generate().map_err(certificate_fault("creating a key"))?;
+        let issued = params.signed_by(&key, &self.issuer).map_err(certificate_fault("issuing a certificate"))?;
+        fs::create_dir_all(directory).map_err(file_fault(directory))?;
+        let own_files = OwnFiles {
             certificate: directory.join(format!("{file_name}.crt")),
             key: directory.join(format!("{file_name}.key")),
         };
-        replace(&own.key, &key.serialize_pem(), 0o600)?;
-        replace(&own.certificate, &issued.pem(), 0o644)?;
-        Ok(IssuedCertificate { files: Files { authority: self.certificate(), own: Some(own) }, role })
+        replace(&own_files.key, &key.serialize_pem(), 0o600)?;
+        replace(&own_files.certificate, &issued.pem(), 0o644)?;
+        Ok(IssuedCertificate { files: Files { authority: self.certificate_path(), own: Some(own_files) }, role })
     }
 }
 
@@ -210,17 +210,18 @@ fn authority_params(key: &KeyPair) -> CertificateParams {
     let id: String = id.iter().take(CA_NAME_HASH_BYTES).map(|byte| format!("{byte:02x}")).collect();
     params.distinguished_name.push(DnType::CommonName, format!("Seriatim authority {id}"));
     let now = SystemTime::now();
-    (params.not_before, params.not_after) = times(now, now + DAY * u32::try_from(CA_VALIDITY_DAYS).unwrap_or(u32::MAX));
+    (params.not_before, params.not_after) =
+        validity_period(now, now + DAY * u32::try_from(CA_VALIDITY_DAYS).unwrap_or(u32::MAX));
     params
 }
 
 /// Returns the default certificate subject for a role.
 #[must_use]
-pub fn own_name(role: Role) -> String {
+pub fn default_subject(role: Role) -> String {
     format!("Seriatim {role}")
 }
 
-fn params_of(
+fn certificate_params(
     subject: &str,
     role: Role,
     names: &[String],
@@ -230,8 +231,8 @@ fn params_of(
     let local = LOCAL_NAMES.iter().map(|name| (*name).to_owned()).filter(|_| serves);
     let mut names: Vec<String> = names.iter().cloned().chain(local).collect();
     names.dedup();
-    let mut params = CertificateParams::new(names).map_err(certificate("--name"))?;
-    let uri = role.uri().try_into().map_err(certificate("the role"))?;
+    let mut params = CertificateParams::new(names).map_err(certificate_fault("--name"))?;
+    let uri = role.uri().try_into().map_err(certificate_fault("the role"))?;
     params.subject_alt_names.push(SanType::URI(uri));
     params.distinguished_name = rcgen::DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, subject);
@@ -242,31 +243,31 @@ fn params_of(
     }
     params.use_authority_key_identifier_extension = true;
     let now = SystemTime::now().min(until - CLOCK_TOLERANCE);
-    (params.not_before, params.not_after) = times(now, until);
+    (params.not_before, params.not_after) = validity_period(now, until);
     Ok(params)
 }
 
-fn times(from: SystemTime, until: SystemTime) -> (OffsetDateTime, OffsetDateTime) {
+fn validity_period(from: SystemTime, until: SystemTime) -> (OffsetDateTime, OffsetDateTime) {
     (OffsetDateTime::from(from - CLOCK_TOLERANCE), OffsetDateTime::from(until))
 }
 
 fn write_new(path: &Path, text: &str, mode: u32) -> Result<(), AuthorityFault> {
     let opened = OpenOptions::new().write(true).create_new(true).mode(mode).open(path);
-    let mut open = opened.map_err(file(path))?;
-    open.write_all(text.as_bytes()).and_then(|()| open.sync_all()).map_err(file(path))
+    let mut file = opened.map_err(file_fault(path))?;
+    file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).map_err(file_fault(path))
 }
 
 /// Replaces a file atomically: a reader finds the old text or the new one.
 fn replace(path: &Path, text: &str, mode: u32) -> Result<(), AuthorityFault> {
-    seams::files::replace_with_mode(path, text.as_bytes(), mode).map_err(file(path))
+    seams::files::replace_with_mode(path, text.as_bytes(), mode).map_err(file_fault(path))
 }
 
-fn file(path: &Path) -> impl Fn(io::Error) -> AuthorityFault {
+fn file_fault(path: &Path) -> impl Fn(io::Error) -> AuthorityFault {
     let path = path.to_owned();
     move |source| AuthorityFault::File { path: path.clone(), source }
 }
 
-fn certificate(what: &str) -> impl Fn(rcgen::Error) -> AuthorityFault {
-    let what = what.to_owned();
-    move |source| AuthorityFault::Certificate { what: what.clone(), source }
+fn certificate_fault(step: &str) -> impl Fn(rcgen::Error) -> AuthorityFault {
+    let step = step.to_owned();
+    move |source| AuthorityFault::Certificate { step: step.clone(), source }
 }

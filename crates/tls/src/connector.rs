@@ -23,7 +23,7 @@ use crate::dialler::{DEFAULT_TIMEOUT, DialledAddress, dial};
 use crate::fault::{describe_role, format_time};
 use crate::identity::Identity;
 use crate::material::grpc_only;
-use crate::resolver::unbracketed;
+use crate::resolver::strip_brackets;
 use crate::role::Role;
 
 /// A server that stays silent for this long is assumed to have accepted the certificate.
@@ -72,7 +72,7 @@ impl ConnectFault {
 
 /// Finds the [`ConnectFault`] in a chain of wrapped errors, if there is one.
 #[must_use]
-pub fn secured_fault<'a>(fault: &'a (dyn Error + 'static)) -> Option<&'a ConnectFault> {
+pub fn find_connect_fault<'a>(fault: &'a (dyn Error + 'static)) -> Option<&'a ConnectFault> {
     let mut next = Some(fault);
     while let Some(fault) = next {
         if let Some(found) = fault.downcast_ref::<ConnectFault>() {
@@ -99,13 +99,13 @@ pub enum ExpectedServerRole {
 }
 
 impl ExpectedServerRole {
-    fn is_met(self, found: Option<Role>) -> bool {
+    fn is_met(self, server_role: Option<Role>) -> bool {
         match self {
             Self::Any => true,
-            Self::Server => matches!(found, Some(Role::Node(_) | Role::Validator | Role::Prover)),
-            Self::ServerOrDesk => found.is_some_and(Role::serves),
-            Self::AnyNode => found.is_some_and(Role::is_node),
-            Self::Node(number) => found == Some(Role::Node(number)),
+            Self::Server => matches!(server_role, Some(Role::Node(_) | Role::Validator | Role::Prover)),
+            Self::ServerOrDesk => server_role.is_some_and(Role::serves),
+            Self::AnyNode => server_role.is_some_and(Role::is_node),
+            Self::Node(node_id) => server_role == Some(Role::Node(node_id)),
         }
     }
 }
@@ -117,7 +117,7 @@ impl fmt::Display for ExpectedServerRole {
             Self::Server => formatter.write_str("a node, a validator or a prover"),
             Self::ServerOrDesk => formatter.write_str("a node, a validator, a prover or a desk"),
             Self::AnyNode => formatter.write_str("a node"),
-            Self::Node(number) => write!(formatter, "node {number}"),
+            Self::Node(node_id) => write!(formatter, "node {node_id}"),
         }
     }
 }
@@ -128,9 +128,9 @@ type ExpectedRoleSource = Arc<dyn Fn() -> ExpectedServerRole + Send + Sync>;
 #[derive(Clone)]
 pub struct Connector {
     identity: Identity,
-    by_name: bool,
-    expecting: ExpectedRoleSource,
-    found: Arc<Mutex<Option<Role>>>,
+    verify_host_name: bool,
+    expected_role: ExpectedRoleSource,
+    server_role: Arc<Mutex<Option<Role>>>,
 }
 
 impl fmt::Debug for Connector {
@@ -149,28 +149,28 @@ impl Connector {
 
     /// Connects to a service outside the cluster, whose certificate must contain the host name that is called.
     #[must_use]
-    pub fn to_others(identity: Identity) -> Self {
+    pub fn to_external_service(identity: Identity) -> Self {
         Self::new(identity, true, Arc::new(|| ExpectedServerRole::Any))
     }
 
     /// Creates a connector for traffic within a cluster. The server must have the role that `expected_role` returns for
     /// each new connection. The host name is not checked.
     #[must_use]
-    pub fn between_roles(
+    pub fn within_cluster(
         identity: Identity,
-        expecting: impl Fn() -> ExpectedServerRole + Send + Sync + 'static,
+        expected_role: impl Fn() -> ExpectedServerRole + Send + Sync + 'static,
     ) -> Self {
-        Self::new(identity, false, Arc::new(expecting))
+        Self::new(identity, false, Arc::new(expected_role))
     }
 
-    fn new(identity: Identity, by_name: bool, expecting: ExpectedRoleSource) -> Self {
-        Self { identity, by_name, expecting, found: Arc::default() }
+    fn new(identity: Identity, verify_host_name: bool, expected_role: ExpectedRoleSource) -> Self {
+        Self { identity, verify_host_name, expected_role, server_role: Arc::default() }
     }
 
     /// The role of the server that the latest connection reached.
     #[must_use]
-    pub fn found(&self) -> Option<Role> {
-        *self.found.lock().unwrap_or_else(PoisonError::into_inner)
+    pub fn server_role(&self) -> Option<Role> {
+        *self.server_role.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Opens a single connection. A gRPC channel needs a [`crate::Dialler`].
@@ -189,17 +189,17 @@ impl Connector {
     ) -> Result<(SecuredStream, DialledAddress), ConnectFault> {
         // if the disk hangs, the certificates in memory are used
         drop(timeout(limit / 2, self.identity.refresh_off_runtime()).await);
-        let (config, name) = (&grpc_only(&self.identity.client_config(self.by_name)), &server_name(host)?);
+        let (config, name) = (&grpc_only(&self.identity.client_config(self.verify_host_name)), &server_name(host)?);
         let has_certificate = self.identity.role().is_some();
         let secure = |stream| async move {
-            let (mut stream, found) = handshake(config, name, (self.expecting)(), stream).await?;
+            let (mut stream, server_role) = handshake(config, name, (self.expected_role)(), stream).await?;
             if has_certificate && let Ok(Err(fault)) = timeout(FIRST_BYTE_TIMEOUT, stream.fill_buf()).await {
                 return Err(explain_failure(fault, host));
             }
-            Ok((stream, found))
+            Ok((stream, server_role))
         };
-        let ((stream, found), address) = dial(host, port, limit, secure).await?;
-        *self.found.lock().unwrap_or_else(PoisonError::into_inner) = found;
+        let ((stream, server_role), address) = dial(host, port, limit, secure).await?;
+        *self.server_role.lock().unwrap_or_else(PoisonError::into_inner) = server_role;
         Ok((stream, address))
     }
 }
@@ -210,8 +210,13 @@ impl Identity {
     ///
     /// # Errors
     /// If the connection cannot be made.
-    pub async fn connect_http(&self, host: &str, port: u16, by_name: bool) -> Result<SecuredStream, ConnectFault> {
-        let (config, name) = (self.client_config(by_name), server_name(host)?);
+    pub async fn connect_http(
+        &self,
+        host: &str,
+        port: u16,
+        verify_host_name: bool,
+    ) -> Result<SecuredStream, ConnectFault> {
+        let (config, name) = (self.client_config(verify_host_name), server_name(host)?);
         let secure = |stream| handshake(&config, &name, ExpectedServerRole::ServerOrDesk, stream);
         let ((stream, _), _) = dial(host, port, DEFAULT_TIMEOUT, secure).await?;
         Ok(stream)
@@ -219,7 +224,7 @@ impl Identity {
 }
 
 fn server_name(host: &str) -> Result<ServerName<'static>, ConnectFault> {
-    ServerName::try_from(unbracketed(host).to_owned())
+    ServerName::try_from(strip_brackets(host).to_owned())
         .map_err(|source| ConnectFault::Name { host: host.to_owned(), source })
 }
 
@@ -247,8 +252,8 @@ fn explain_failure(fault: io::Error, host: &str) -> ConnectFault {
         return ConnectFault::Network(fault);
     };
     let message = match inner {
-        rustls::Error::InvalidCertificate(why) => explain_server_certificate(why, host),
-        rustls::Error::AlertReceived(why) => explain_alert(*why),
+        rustls::Error::InvalidCertificate(reason) => explain_server_certificate(reason, host),
+        rustls::Error::AlertReceived(reason) => explain_alert(*reason),
         rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
             "the server does not speak TLS: use http://, or start it with a certificate (--tls-certificate)".to_owned()
         }
@@ -259,8 +264,8 @@ fn explain_failure(fault: io::Error, host: &str) -> ConnectFault {
 
 /// Why this side rejects the server's certificate.
 #[expect(clippy::wildcard_enum_match_arm, reason = "all other errors are reported with their own message")]
-fn explain_server_certificate(why: &CertificateError, host: &str) -> String {
-    match why {
+fn explain_server_certificate(reason: &CertificateError, host: &str) -> String {
+    match reason {
         CertificateError::ExpiredContext { not_after, .. } => format!(
             "the server's certificate has expired ({}): issue a new one for it (`seriatim cert issue`)",
             format_time(*not_after)
@@ -286,8 +291,8 @@ fn explain_server_certificate(why: &CertificateError, host: &str) -> String {
 
 /// Why the server rejects this side's certificate.
 #[expect(clippy::wildcard_enum_match_arm, reason = "all other errors are reported with their own message")]
-fn explain_alert(why: AlertDescription) -> String {
-    match why {
+fn explain_alert(reason: AlertDescription) -> String {
+    match reason {
         AlertDescription::CertificateExpired => {
             "the server refuses the client certificate, which has expired: issue a new one (`seriatim cert issue`)"
                 .to_owned()

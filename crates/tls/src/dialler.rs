@@ -49,7 +49,7 @@ pub struct Dialler {
     tls: Option<Connector>,
     timeout: Duration,
     is_unix_socket: bool,
-    latest: Arc<Mutex<Option<DialledAddress>>>,
+    last_dialled: Arc<Mutex<Option<DialledAddress>>>,
 }
 
 trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -60,7 +60,7 @@ impl Dialler {
     /// the name. Do not set a connection timeout on the endpoint.
     #[must_use]
     pub fn new(address: &str, tls: Option<Connector>, timeout: Duration) -> Self {
-        Self { tls, timeout, is_unix_socket: address.starts_with("unix://"), latest: Arc::default() }
+        Self { tls, timeout, is_unix_socket: address.starts_with("unix://"), last_dialled: Arc::default() }
     }
 
     /// Connects now, and again whenever the connection is lost.
@@ -94,7 +94,7 @@ impl Dialler {
     /// Moves the latest connection's IP address to the end of the order in which new connections try the host's
     /// addresses.
     pub fn demote_address(&self) {
-        if let Some(latest) = &*self.latest() {
+        if let Some(latest) = &*self.last_dialled() {
             latest.name.demote(latest.address);
         }
     }
@@ -104,7 +104,7 @@ impl Dialler {
     /// the connection open.
     #[must_use]
     pub fn is_outdated(&self) -> bool {
-        self.latest().as_ref().filter(|latest| latest.is_cached).is_some_and(|latest| {
+        self.last_dialled().as_ref().filter(|latest| latest.is_cached).is_some_and(|latest| {
             latest.name.retry_failed_lookup();
             !latest.name.has_address(latest.address)
         })
@@ -120,13 +120,13 @@ impl Dialler {
                 Some(tls) => boxed(tls.dial(host, uri.port_u16().unwrap_or(443), self.timeout).await?),
                 None => boxed(dial(host, uri.port_u16().unwrap_or(80), self.timeout, |it| ready(Ok(it))).await?),
             };
-            *self.latest() = Some(address);
+            *self.last_dialled() = Some(address);
             Ok(TokioIo::new(stream))
         })
     }
 
-    fn latest(&self) -> MutexGuard<'_, Option<DialledAddress>> {
-        self.latest.lock().unwrap_or_else(PoisonError::into_inner)
+    fn last_dialled(&self) -> MutexGuard<'_, Option<DialledAddress>> {
+        self.last_dialled.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -158,9 +158,14 @@ pub(crate) async fn dial<T, F: Future<Output = Result<T, ConnectFault>>>(
         handshake(stream).await
     };
     let mut failure = None;
-    let raced = timeout_excluding_lookup(host, limit, race(HostName::shared(host), port, attempt, &mut failure)).await;
+    let raced = timeout_excluding_lookup(
+        host,
+        limit,
+        race_addresses(HostName::get_or_insert(host), port, attempt, &mut failure),
+    )
+    .await;
     match (raced, failure) {
-        (Ok(Some(won)), _) => Ok(won),
+        (Ok(Some(connection)), _) => Ok(connection),
         (Ok(None), Some(fault)) => Err(fault),
         (Err(_), Some(fault)) if fault.is_refusal() => Err(fault),
         (Ok(None) | Err(_), _) => {
@@ -171,7 +176,7 @@ pub(crate) async fn dial<T, F: Future<Output = Result<T, ConnectFault>>>(
 }
 
 /// Returns the first attempt that succeeds. `failure` holds the most informative error so far, even if the race is cancelled.
-async fn race<T, F: Future<Output = Result<T, ConnectFault>>>(
+async fn race_addresses<T, F: Future<Output = Result<T, ConnectFault>>>(
     name: Arc<HostName>,
     port: u16,
     attempt: impl Fn(SocketAddr) -> F,

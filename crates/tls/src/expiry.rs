@@ -10,7 +10,7 @@ use x509_cert::der::Decode;
 /// The certificate of a chain that expires first.
 #[derive(Debug, Clone)]
 pub(crate) struct ChainExpiry {
-    pub(crate) at: UnixTime,
+    pub(crate) expires_at: UnixTime,
     /// The certificate's subject if it belongs to a CA; `None` for the leaf.
     pub(crate) authority: Option<String>,
 }
@@ -25,21 +25,27 @@ impl ChainExpiry {
         authorities: &[CertificateDer<'static>],
         verifies: impl Fn(&RootCertStore, UnixTime) -> bool,
     ) -> Self {
-        let leaf = Self { at: leaf_expiry, authority: None };
+        let leaf = Self { expires_at: leaf_expiry, authority: None };
         let is_valid_until = |expiry: &Self| {
-            let unexpired = authorities.iter().filter(|root| Self::of(root).is_none_or(|root| root.at >= expiry.at));
+            let unexpired = authorities
+                .iter()
+                .filter(|root| Self::from_authority(root).is_none_or(|root| root.expires_at >= expiry.expires_at));
             let mut roots = RootCertStore::empty();
             roots.add_parsable_certificates(unexpired.cloned());
             // a root may have expired before the leaf was issued
-            verifies(&roots, expiry.at.max(UnixTime::now()))
+            verifies(&roots, expiry.expires_at.max(UnixTime::now()))
         };
-        let earlier = intermediates.iter().chain(authorities).filter_map(Self::of).filter(|it| it.at < leaf_expiry);
-        earlier.chain([leaf.clone()]).filter(is_valid_until).max_by_key(|expiry| expiry.at).unwrap_or(leaf)
+        let earlier = intermediates
+            .iter()
+            .chain(authorities)
+            .filter_map(Self::from_authority)
+            .filter(|it| it.expires_at < leaf_expiry);
+        earlier.chain([leaf.clone()]).filter(is_valid_until).max_by_key(|expiry| expiry.expires_at).unwrap_or(leaf)
     }
 
-    fn of(authority: &CertificateDer<'_>) -> Option<Self> {
+    fn from_authority(authority: &CertificateDer<'_>) -> Option<Self> {
         let fields = Certificate::from_der(authority).ok()?.tbs_certificate;
-        let at = UnixTime::since_unix_epoch(fields.validity.not_after.to_unix_duration());
-        Some(Self { at, authority: Some(fields.subject.to_string()) })
+        let expires_at = UnixTime::since_unix_epoch(fields.validity.not_after.to_unix_duration());
+        Some(Self { expires_at, authority: Some(fields.subject.to_string()) })
     }
 }

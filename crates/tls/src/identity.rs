@@ -38,18 +38,18 @@ pub struct Identity(Arc<IdentityInner>);
 
 struct IdentityInner {
     files: Files,
-    serving: Option<Role>,
-    material: RwLock<Arc<TlsConfigs>>,
+    server_role: Option<Role>,
+    configs: RwLock<Arc<TlsConfigs>>,
     last_check: Mutex<FileCheck>,
-    replaced: AtomicU64,
-    refused: AtomicU64,
+    reloads_succeeded: AtomicU64,
+    reloads_failed: AtomicU64,
 }
 
 /// The result of the last check of the files.
 struct FileCheck {
-    used: FileContents,
+    active_contents: FileContents,
     /// The content, or the read error, that was rejected last, so that each is reported only once.
-    refused: Option<ReloadFailure>,
+    last_failure: Option<ReloadFailure>,
 }
 
 #[derive(PartialEq, Eq)]
@@ -81,44 +81,44 @@ impl Identity {
         Self::load(files, None)
     }
 
-    fn load(files: Files, serving: Option<Role>) -> Result<Self, TlsFault> {
-        let used = FileContents::read(&files)?;
-        let material = Arc::new(TlsConfigs::of(&used, &files, serving)?);
-        let last_check = Mutex::new(FileCheck { used, refused: None });
-        let (replaced, refused) = (AtomicU64::new(0), AtomicU64::new(0));
+    fn load(files: Files, server_role: Option<Role>) -> Result<Self, TlsFault> {
+        let active_contents = FileContents::read(&files)?;
+        let configs = Arc::new(TlsConfigs::build(&active_contents, &files, server_role)?);
+        let last_check = Mutex::new(FileCheck { active_contents, last_failure: None });
+        let (reloads_succeeded, reloads_failed) = (AtomicU64::new(0), AtomicU64::new(0));
         Ok(Self(Arc::new(IdentityInner {
             files,
-            serving,
-            material: RwLock::new(material),
+            server_role,
+            configs: RwLock::new(configs),
             last_check,
-            replaced,
-            refused,
+            reloads_succeeded,
+            reloads_failed,
         })))
     }
 
     /// The role in this process's certificate.
     #[must_use]
     pub fn role(&self) -> Option<Role> {
-        self.material().role
+        self.configs().role
     }
 
     /// When this side's certificate expires, or a CA in its chain if that is earlier.
     #[must_use]
     pub fn expires(&self) -> Option<SystemTime> {
-        let expires = self.material().expires.as_ref()?.at;
+        let expires = self.configs().expires.as_ref()?.expires_at;
         Some(SystemTime::UNIX_EPOCH + Duration::from_secs(expires.as_secs()))
     }
 
     /// The subject of the CA that determines [`Self::expires`]; `None` if this side's own certificate expires first.
     #[must_use]
     pub fn expiring_authority(&self) -> Option<String> {
-        self.material().expires.as_ref()?.authority.clone()
+        self.configs().expires.as_ref()?.authority.clone()
     }
 
     /// How many times changed files were activated, and how many times they were rejected.
     #[must_use]
     pub fn reloads(&self) -> (u64, u64) {
-        (self.0.replaced.load(Ordering::Relaxed), self.0.refused.load(Ordering::Relaxed))
+        (self.0.reloads_succeeded.load(Ordering::Relaxed), self.0.reloads_failed.load(Ordering::Relaxed))
     }
 
     /// Checks whether the files have changed, and uses the new content for new connections. Unusable files are reported once
@@ -130,31 +130,40 @@ impl Identity {
         let mut last_check = self.0.last_check.lock().unwrap_or_else(PoisonError::into_inner);
         let contents = match FileContents::read(&self.0.files) {
             Ok(contents) => contents,
-            Err(fault) => return self.refuse(&mut last_check, ReloadFailure::Unreadable(fault.to_string()), fault),
+            Err(fault) => {
+                return self.record_reload_failure(&mut last_check, ReloadFailure::Unreadable(fault.to_string()), fault);
+            }
         };
-        if contents == last_check.used {
-            last_check.refused = None;
+        if contents == last_check.active_contents {
+            last_check.last_failure = None;
             return Ok(());
         }
-        match TlsConfigs::of(&contents, &self.0.files, self.0.serving) {
-            Ok(material) => {
-                let until = material.expires.as_ref().map(|expiry| format_time(expiry.at));
-                *self.0.material.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(material);
-                *last_check = FileCheck { used: contents, refused: None };
-                self.0.replaced.fetch_add(1, Ordering::Relaxed);
+        match TlsConfigs::build(&contents, &self.0.files, self.0.server_role) {
+            Ok(configs) => {
+                let until = configs.expires.as_ref().map(|expiry| format_time(expiry.expires_at));
+                *self.0.configs.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(configs);
+                *last_check = FileCheck { active_contents: contents, last_failure: None };
+                self.0.reloads_succeeded.fetch_add(1, Ordering::Relaxed);
                 tracing::info!(authority = %self.0.files.authority.display(), until, "new certificate files are in use");
                 Ok(())
             }
-            Err(fault) => self.refuse(&mut last_check, ReloadFailure::FileContents(Box::new(contents)), fault),
+            Err(fault) => {
+                self.record_reload_failure(&mut last_check, ReloadFailure::FileContents(Box::new(contents)), fault)
+            }
         }
     }
 
-    fn refuse(&self, last_check: &mut FileCheck, refused: ReloadFailure, fault: TlsFault) -> Result<(), TlsFault> {
-        if last_check.refused.as_ref() == Some(&refused) {
+    fn record_reload_failure(
+        &self,
+        last_check: &mut FileCheck,
+        failure: ReloadFailure,
+        fault: TlsFault,
+    ) -> Result<(), TlsFault> {
+        if last_check.last_failure.as_ref() == Some(&failure) {
             return Ok(());
         }
-        last_check.refused = Some(refused);
-        self.0.refused.fetch_add(1, Ordering::Relaxed);
+        last_check.last_failure = Some(failure);
+        self.0.reloads_failed.fetch_add(1, Ordering::Relaxed);
         tracing::error!("the new certificate files cannot be used, so the old ones stay in use: {fault}");
         Err(fault)
     }
@@ -171,9 +180,9 @@ impl Identity {
     }
 
     fn warn_of_expiry(&self) {
-        let Some(ChainExpiry { at: until, authority }) = self.material().expires.clone() else { return };
-        let left = Duration::from_secs(until.as_secs().saturating_sub(UnixTime::now().as_secs()));
-        if left < EXPIRY_WARNING {
+        let Some(ChainExpiry { expires_at: until, authority }) = self.configs().expires.clone() else { return };
+        let remaining = Duration::from_secs(until.as_secs().saturating_sub(UnixTime::now().as_secs()));
+        if remaining < EXPIRY_WARNING {
             let until = format_time(until);
             match authority {
                 Some(authority) => {
@@ -194,9 +203,9 @@ impl Identity {
         drop(tokio::task::spawn_blocking(move || identity.refresh()).await);
     }
 
-    pub(crate) fn server(&self, protocol: ApplicationProtocol) -> Option<Arc<ServerConfig>> {
-        let material = self.material();
-        let servers = material.servers.as_ref()?;
+    pub(crate) fn server_config(&self, protocol: ApplicationProtocol) -> Option<Arc<ServerConfig>> {
+        let configs = self.configs();
+        let servers = configs.servers.as_ref()?;
         Some(match protocol {
             ApplicationProtocol::Grpc => Arc::clone(&servers.grpc),
             ApplicationProtocol::Http => Arc::clone(&servers.http),
@@ -205,12 +214,12 @@ impl Identity {
 
     /// Returns the configuration for outgoing connections. If `verify_host_name` is set, the server's certificate must
     /// contain its host name. Otherwise only its role is checked.
-    pub(crate) fn client_config(&self, by_name: bool) -> Arc<ClientConfig> {
-        let material = self.material();
-        Arc::clone(if by_name { &material.by_name } else { &material.by_role })
+    pub(crate) fn client_config(&self, verify_host_name: bool) -> Arc<ClientConfig> {
+        let configs = self.configs();
+        Arc::clone(if verify_host_name { &configs.client_by_host_name } else { &configs.client_by_role })
     }
 
-    fn material(&self) -> Arc<TlsConfigs> {
-        Arc::clone(&self.0.material.read().unwrap_or_else(PoisonError::into_inner))
+    fn configs(&self) -> Arc<TlsConfigs> {
+        Arc::clone(&self.0.configs.read().unwrap_or_else(PoisonError::into_inner))
     }
 }

@@ -56,7 +56,7 @@ pub fn read_seed(path: &Path) -> Result<[u8; 32], KeyFault> {
 /// If the file cannot be read, or others have access to it.
 pub fn read_secret(path: &Path) -> Result<String, KeyFault> {
     let fault = |source| KeyFault::File { path: path.to_owned(), source };
-    if let Some(mode) = exposed(path).map_err(fault)? {
+    if let Some(mode) = insecure_mode(path).map_err(fault)? {
         return Err(KeyFault::Exposed { path: path.to_owned(), mode });
     }
     seams::files::read_text(path).map_err(fault)
@@ -78,21 +78,21 @@ pub fn write_seed(path: &Path, seed: &[u8; 32]) -> Result<(), KeyFault> {
 /// Orchestrators mount secrets as root-owned files that the process's group may read, so files of other users may be
 /// group-readable. Orchestrators also grant group access to all files when they remount a volume, so this function
 /// removes group access from a file that the process's user owns.
-pub(crate) fn exposed(path: &Path) -> io::Result<Option<u32>> {
-    let found = fs::metadata(path)?;
-    let mode = found.permissions().mode() & 0o777;
-    let own = found.uid() == geteuid().as_raw();
-    if mode & forbidden_bits(own) != 0 {
+pub(crate) fn insecure_mode(path: &Path) -> io::Result<Option<u32>> {
+    let metadata = fs::metadata(path)?;
+    let mode = metadata.permissions().mode() & 0o777;
+    let is_owner = metadata.uid() == geteuid().as_raw();
+    if mode & forbidden_bits(is_owner) != 0 {
         return Ok(Some(mode));
     }
-    if own && mode & 0o070 != 0 && fs::set_permissions(path, fs::Permissions::from_mode(mode & 0o700)).is_err() {
+    if is_owner && mode & 0o070 != 0 && fs::set_permissions(path, fs::Permissions::from_mode(mode & 0o700)).is_err() {
         return Ok(Some(mode));
     }
     Ok(None)
 }
 
-const fn forbidden_bits(own: bool) -> u32 {
-    if own { 0o007 } else { 0o037 }
+const fn forbidden_bits(is_owner: bool) -> u32 {
+    if is_owner { 0o007 } else { 0o037 }
 }
 
 #[cfg(test)]
@@ -103,7 +103,7 @@ mod tests {
 
     #[test]
     fn a_key_file_may_be_readable_by_the_group_but_never_by_others() {
-        for (mode, own, exposed) in [
+        for (mode, is_owner, exposed) in [
             (0o600, true, false),
             (0o640, true, false),
             (0o660, true, false),
@@ -113,14 +113,14 @@ mod tests {
             (0o460, false, true),
             (0o444, false, true),
         ] {
-            assert_eq!(mode & forbidden_bits(own) != 0, exposed, "{mode:o}, own: {own}");
+            assert_eq!(mode & forbidden_bits(is_owner) != 0, exposed, "{mode:o}, own: {is_owner}");
         }
     }
 
     #[test]
-    fn a_group_loses_access_to_an_own_key_file() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("node.key");
+    fn group_access_is_removed_from_a_key_file_that_the_user_owns() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("node.key");
         write_seed(&path, &[7; 32]).unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(0o660)).unwrap();
         assert_eq!(read_seed(&path).unwrap(), [7; 32]);
@@ -130,9 +130,9 @@ mod tests {
     }
 
     #[test]
-    fn a_key_file_is_read_as_editors_save_it() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("alice.key");
+    fn a_key_file_may_use_utf16_or_a_byte_order_mark() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("alice.key");
         write_seed(&path, &[0xAB; 32]).unwrap();
         let text = format!("\u{feff} {}\r\n\r\n", "AB".repeat(32));
         let utf16 = |bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect::<Vec<u8>>();
@@ -144,8 +144,8 @@ mod tests {
 
     #[test]
     fn a_malformed_key_file_is_refused_without_quoting_it() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("alice.key");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("alice.key");
         fs::write(&path, "secret").unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
         let fault = read_seed(&path).unwrap_err();

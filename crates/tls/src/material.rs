@@ -21,7 +21,7 @@ use webpki::{EndEntityCert, KeyUsage};
 use crate::expiry::ChainExpiry;
 use crate::fault::{TlsFault, format_time};
 use crate::files::{Files, OwnFiles};
-use crate::key_file::exposed;
+use crate::key_file::insecure_mode;
 use crate::role::Role;
 
 /// The end of the year 9999 in Unix seconds: no certificate is valid beyond it.
@@ -34,7 +34,7 @@ const ALPN_HTTP: &[u8] = b"http/1.1";
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct FileContents {
     authority: Vec<u8>,
-    own: Option<(Vec<u8>, Vec<u8>)>,
+    certificate_and_key: Option<(Vec<u8>, Vec<u8>)>,
 }
 
 /// The rustls configurations built from the files.
@@ -44,9 +44,9 @@ pub(crate) struct TlsConfigs {
     /// When this side's certificate chain expires.
     pub(crate) expires: Option<ChainExpiry>,
     /// The client configuration that also verifies the server's host name.
-    pub(crate) by_name: Arc<ClientConfig>,
+    pub(crate) client_by_host_name: Arc<ClientConfig>,
     /// The client configuration that ignores the host name, for callers that check only the server's role.
-    pub(crate) by_role: Arc<ClientConfig>,
+    pub(crate) client_by_role: Arc<ClientConfig>,
     /// The server configurations, or `None` if this process has no certificate.
     pub(crate) servers: Option<ServerConfigs>,
 }
@@ -59,11 +59,11 @@ pub(crate) struct ServerConfigs {
 
 impl FileContents {
     pub(crate) fn read(files: &Files) -> Result<Self, TlsFault> {
-        let own = files.own.as_ref().map(|own| {
-            require_secret(&own.key)?;
-            Ok((read(&own.certificate)?, read(&own.key)?))
+        let own_files = files.own.as_ref().map(|own_files| {
+            check_key_permissions(&own_files.key)?;
+            Ok((read(&own_files.certificate)?, read(&own_files.key)?))
         });
-        Ok(Self { authority: read(&files.authority)?, own: own.transpose()? })
+        Ok(Self { authority: read(&files.authority)?, certificate_and_key: own_files.transpose()? })
     }
 }
 
@@ -75,8 +75,8 @@ fn read(path: &Path) -> Result<Vec<u8>, TlsFault> {
 }
 
 /// Checks that other users cannot access the key file, as [`crate::read_seed`] does.
-fn require_secret(path: &Path) -> Result<(), TlsFault> {
-    match exposed(path).map_err(|source| TlsFault::File { path: path.to_owned(), source })? {
+fn check_key_permissions(path: &Path) -> Result<(), TlsFault> {
+    match insecure_mode(path).map_err(|source| TlsFault::File { path: path.to_owned(), source })? {
         Some(mode) => Err(TlsFault::Exposed { path: path.to_owned(), mode }),
         None => Ok(()),
     }
@@ -86,63 +86,78 @@ impl TlsConfigs {
     /// Validates the files' contents and builds the configurations. `server_role` is the role that a server's
     /// certificate must have.
     #[expect(clippy::wildcard_enum_match_arm, reason = "all other errors are reported with their own message")]
-    pub(crate) fn of(contents: &FileContents, files: &Files, serving: Option<Role>) -> Result<Self, TlsFault> {
+    pub(crate) fn build(contents: &FileContents, files: &Files, server_role: Option<Role>) -> Result<Self, TlsFault> {
         let provider = Arc::new(aws_lc_rs::default_provider());
-        let roots = Arc::new(roots(&contents.authority, &files.authority)?);
-        let Some((own, (certificate, key))) = files.own.as_ref().zip(contents.own.as_ref()) else {
+        let roots = Arc::new(parse_roots(&contents.authority, &files.authority)?);
+        let Some((own_files, (certificate, key))) = files.own.as_ref().zip(contents.certificate_and_key.as_ref())
+        else {
             let (by_name, by_role) =
-                clients(&provider, &roots, None).map_err(|why| unusable(&files.authority, &why))?;
-            return Ok(Self { role: None, expires: None, by_name, by_role, servers: None });
+                client_configs(&provider, &roots, None).map_err(|error| unusable_fault(&files.authority, &error))?;
+            return Ok(Self {
+                role: None,
+                expires: None,
+                client_by_host_name: by_name,
+                client_by_role: by_role,
+                servers: None,
+            });
         };
-        let chain = certificates(certificate, &own.certificate)?;
-        let key = PrivateKeyDer::from_pem_slice(key).map_err(|_secret| TlsFault::NoKey { path: own.key.clone() })?;
+        let chain = parse_certificates(certificate, &own_files.certificate)?;
+        let key =
+            PrivateKeyDer::from_pem_slice(key).map_err(|_secret| TlsFault::NoKey { path: own_files.key.clone() })?;
         let verifier = CertificateVerifier {
             chain: &chain,
             roots: &roots,
             algorithms: &provider.signature_verification_algorithms,
         };
-        let leaf_expiry = verifier.check(own, &files.authority, serving.is_some())?;
-        let authorities = certificates(&contents.authority, &files.authority)?;
+        let leaf_expiry = verifier.check(own_files, &files.authority, server_role.is_some())?;
+        let authorities = parse_certificates(&contents.authority, &files.authority)?;
         let expires = ChainExpiry::find(leaf_expiry, chain.get(1..).unwrap_or_default(), &authorities, |roots, at| {
             CertificateVerifier { roots, ..verifier }.verify(at, KeyUsage::client_auth()).is_ok()
         });
         let role = chain.first().and_then(Role::of_certificate);
-        if let Some(expected) = serving.filter(|expected| role != Some(*expected)) {
-            return Err(TlsFault::WrongRole { path: own.certificate.clone(), found: role, expected });
+        if let Some(expected) = server_role.filter(|expected| role != Some(*expected)) {
+            return Err(TlsFault::WrongRole { path: own_files.certificate.clone(), found: role, expected });
         }
-        let failed = |why: Error| match why {
+        let to_fault = |error: Error| match error {
             Error::InconsistentKeys(_) => {
-                TlsFault::Mismatch { certificate: own.certificate.clone(), key: own.key.clone() }
+                TlsFault::Mismatch { certificate: own_files.certificate.clone(), key: own_files.key.clone() }
             }
-            why => unusable(&own.certificate, &why),
+            error => unusable_fault(&own_files.certificate, &error),
         };
-        let pair = (chain, key);
-        let (by_name, by_role) = clients(&provider, &roots, Some(&pair)).map_err(failed)?;
+        let chain_and_key = (chain, key);
+        let (by_name, by_role) = client_configs(&provider, &roots, Some(&chain_and_key)).map_err(to_fault)?;
         let servers = ServerConfigs {
-            grpc: server(&provider, &roots, &pair, ALPN_GRPC).map_err(failed)?,
-            http: server(&provider, &roots, &pair, ALPN_HTTP).map_err(failed)?,
+            grpc: server_config(&provider, &roots, &chain_and_key, ALPN_GRPC).map_err(to_fault)?,
+            http: server_config(&provider, &roots, &chain_and_key, ALPN_HTTP).map_err(to_fault)?,
         };
-        Ok(Self { role, expires: Some(expires), by_name, by_role, servers: Some(servers) })
+        Ok(Self {
+            role,
+            expires: Some(expires),
+            client_by_host_name: by_name,
+            client_by_role: by_role,
+            servers: Some(servers),
+        })
     }
 }
 
 type ChainAndKey = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
-fn unusable(path: &Path, why: &Error) -> TlsFault {
-    TlsFault::Unusable { path: path.to_owned(), why: why.to_string() }
+fn unusable_fault(path: &Path, error: &Error) -> TlsFault {
+    TlsFault::Unusable { path: path.to_owned(), why: error.to_string() }
 }
 
-fn certificates(text: &[u8], path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsFault> {
-    let none = || TlsFault::NoCertificate { path: path.to_owned() };
-    let found: Vec<_> = CertificateDer::pem_slice_iter(text).collect::<Result<_, _>>().map_err(|_syntax| none())?;
-    if found.is_empty() { Err(none()) } else { Ok(found) }
+fn parse_certificates(text: &[u8], path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsFault> {
+    let no_certificate = || TlsFault::NoCertificate { path: path.to_owned() };
+    let parsed: Vec<_> =
+        CertificateDer::pem_slice_iter(text).collect::<Result<_, _>>().map_err(|_syntax| no_certificate())?;
+    if parsed.is_empty() { Err(no_certificate()) } else { Ok(parsed) }
 }
 
-fn roots(text: &[u8], path: &Path) -> Result<RootCertStore, TlsFault> {
+fn parse_roots(text: &[u8], path: &Path) -> Result<RootCertStore, TlsFault> {
     let mut roots = RootCertStore::empty();
-    for certificate in certificates(text, path)? {
+    for certificate in parse_certificates(text, path)? {
         let added = roots.add(certificate);
-        added.map_err(|why| TlsFault::Authority { path: path.to_owned(), why: why.to_string() })?;
+        added.map_err(|error| TlsFault::Authority { path: path.to_owned(), why: error.to_string() })?;
     }
     Ok(roots)
 }
@@ -157,9 +172,9 @@ struct CertificateVerifier<'a> {
 impl CertificateVerifier<'_> {
     /// Verifies the certificate, and returns its expiry time.
     #[expect(clippy::wildcard_enum_match_arm, reason = "all other errors are reported with their own message")]
-    fn check(&self, own: &OwnFiles, authority: &Path, serves: bool) -> Result<UnixTime, TlsFault> {
-        let path = own.certificate.clone();
-        let fault = |why| match why {
+    fn check(&self, own_files: &OwnFiles, authority: &Path, serves: bool) -> Result<UnixTime, TlsFault> {
+        let path = own_files.certificate.clone();
+        let fault = |error| match error {
             webpki::Error::CertExpired { not_after, .. } => {
                 TlsFault::Expired { path: path.clone(), until: format_time(not_after) }
             }
@@ -169,7 +184,7 @@ impl CertificateVerifier<'_> {
             webpki::Error::UnknownIssuer | webpki::Error::InvalidSignatureForPublicKey => {
                 TlsFault::Foreign { path: path.clone(), authority: authority.to_owned() }
             }
-            why => TlsFault::Unusable { path: path.clone(), why: why.to_string() },
+            error => TlsFault::Unusable { path: path.clone(), why: error.to_string() },
         };
         let now = UnixTime::now();
         self.verify(now, KeyUsage::client_auth()).map_err(fault)?;
@@ -192,26 +207,26 @@ impl CertificateVerifier<'_> {
     }
 }
 
-fn clients(
+fn client_configs(
     provider: &Arc<CryptoProvider>,
     roots: &Arc<RootCertStore>,
-    pair: Option<&ChainAndKey>,
+    chain_and_key: Option<&ChainAndKey>,
 ) -> Result<(Arc<ClientConfig>, Arc<ClientConfig>), Error> {
     let by_name = WebPkiServerVerifier::builder_with_provider(Arc::clone(roots), Arc::clone(provider)).build();
-    let by_name = by_name.map_err(|why| Error::General(why.to_string()))?;
+    let by_name = by_name.map_err(|error| Error::General(error.to_string()))?;
     let by_role =
         Arc::new(ChainVerifier { roots: Arc::clone(roots), algorithms: provider.signature_verification_algorithms });
-    Ok((client(provider, by_name, pair)?, client(provider, by_role, pair)?))
+    Ok((client_config(provider, by_name, chain_and_key)?, client_config(provider, by_role, chain_and_key)?))
 }
 
-fn client(
+fn client_config(
     provider: &Arc<CryptoProvider>,
     verifier: Arc<dyn ServerCertVerifier>,
-    pair: Option<&ChainAndKey>,
+    chain_and_key: Option<&ChainAndKey>,
 ) -> Result<Arc<ClientConfig>, Error> {
     let builder = ClientConfig::builder_with_provider(Arc::clone(provider)).with_protocol_versions(&[&TLS13])?;
     let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
-    let mut config = match pair {
+    let mut config = match chain_and_key {
         Some((chain, key)) => builder.with_client_auth_cert(chain.clone(), key.clone_key())?,
         None => builder.with_no_client_auth(),
     };
@@ -219,7 +234,7 @@ fn client(
     Ok(Arc::new(config))
 }
 
-fn server(
+fn server_config(
     provider: &Arc<CryptoProvider>,
     roots: &Arc<RootCertStore>,
     (chain, key): &ChainAndKey,
@@ -228,7 +243,7 @@ fn server(
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(roots), Arc::clone(provider))
         .allow_unauthenticated()
         .build()
-        .map_err(|why| Error::General(why.to_string()))?;
+        .map_err(|error| Error::General(error.to_string()))?;
     let mut config = ServerConfig::builder_with_provider(Arc::clone(provider))
         .with_protocol_versions(&[&TLS13])?
         .with_client_cert_verifier(verifier)

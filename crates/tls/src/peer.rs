@@ -23,7 +23,7 @@ pub enum Peer {
 }
 
 impl Peer {
-    pub(crate) fn of(certificates: Option<&[CertificateDer<'_>]>) -> Self {
+    pub(crate) fn from_certificates(certificates: Option<&[CertificateDer<'_>]>) -> Self {
         match certificates.and_then(<[_]>::first) {
             None => Self::Unknown,
             Some(certificate) => Role::of_certificate(certificate).map_or(Self::WithoutRole, Self::Known),
@@ -62,7 +62,7 @@ impl PeerSlot {
         if let Slot::Secured(slot) = &self.0 {
             let subject = certificates.and_then(<[_]>::first).and_then(subject_of);
             // a connection has only one handshake, so the slot is still empty
-            let _already_set = slot.set(PeerCredentials { peer: Peer::of(certificates), subject });
+            let _already_set = slot.set(PeerCredentials { peer: Peer::from_certificates(certificates), subject });
         }
     }
 
@@ -91,11 +91,11 @@ fn subject_of(certificate: &CertificateDer<'_>) -> Option<Arc<str>> {
     let certificate = EndEntityCert::try_from(certificate).ok()?;
     let subject = certificate.subject();
     // the hex form of an unreadable subject still distinguishes it from others
-    let text = names_of(subject).map_or_else(|_unread| hex::encode(subject), |names| names.to_string());
+    let text = parse_subject(subject).map_or_else(|_unread| hex::encode(subject), |names| names.to_string());
     Some(text).filter(|text| !text.is_empty()).map(Arc::from)
 }
 
-fn names_of(subject: &[u8]) -> x509_cert::der::Result<RdnSequence> {
+fn parse_subject(subject: &[u8]) -> x509_cert::der::Result<RdnSequence> {
     let mut reader = SliceReader::new(subject)?;
     let mut names = Vec::new();
     while !reader.is_finished() {

@@ -48,7 +48,7 @@ static THREAD_PERMITS: Semaphore = Semaphore::const_new(THREADS_MAX);
 /// # Errors
 /// If the lookup fails and none has ever succeeded.
 pub async fn resolve(host: &str) -> io::Result<Vec<IpAddr>> {
-    let name = HostName::shared(host);
+    let name = HostName::get_or_insert(host);
     Ok(name.resolve().await?.iter().map(SocketAddr::ip).collect())
 }
 
@@ -63,7 +63,7 @@ pub async fn prefetch(address: &str) {
 /// How much of the past `period` was spent on the first lookup of an address's host. Starts no lookup.
 #[must_use]
 pub fn lookup_delay(address: &str, period: Duration) -> Duration {
-    known_name(address).map_or(Duration::ZERO, |name| name.state.borrow().first_lookup_within(period))
+    cached_host(address).map_or(Duration::ZERO, |name| name.state.borrow().first_lookup_within(period))
 }
 
 /// Like [`timeout`], but the first lookup of the address's host does not count. Starts no lookup.
@@ -88,14 +88,14 @@ pub async fn timeout_excluding_lookup<F: Future>(
 /// Appends a description of the host's slow or failed DNS lookup, if there was one, to the error message `reason`.
 #[must_use]
 pub fn with_lookup_problem(address: &str, reason: &str) -> String {
-    let problem = known_name(address).and_then(|name| name.problem());
+    let problem = cached_host(address).and_then(|name| name.describe_problem());
     problem.map_or_else(|| reason.to_owned(), |problem| format!("{reason} ({problem})"))
 }
 
 /// Describes the recent lookups that were slow, or that failed for a name which had resolved before.
 #[must_use]
 pub fn lookup_problems() -> Vec<String> {
-    names().values().filter_map(|name| name.problem()).collect()
+    names().values().filter_map(|name| name.describe_problem()).collect()
 }
 
 fn names() -> MutexGuard<'static, BTreeMap<String, Arc<HostName>>> {
@@ -108,17 +108,17 @@ fn names() -> MutexGuard<'static, BTreeMap<String, Arc<HostName>>> {
     names
 }
 
-fn known_name(address: &str) -> Option<Arc<HostName>> {
+fn cached_host(address: &str) -> Option<Arc<HostName>> {
     let host = host_of(address)?;
     names().get(&host).cloned()
 }
 
 fn host_of(address: &str) -> Option<String> {
-    Some(unbracketed(address.parse::<Uri>().ok()?.host()?).to_owned())
+    Some(strip_brackets(address.parse::<Uri>().ok()?.host()?).to_owned())
 }
 
 /// Removes the brackets that URIs put around IPv6 addresses.
-pub(crate) fn unbracketed(host: &str) -> &str {
+pub(crate) fn strip_brackets(host: &str) -> &str {
     host.trim_start_matches('[').trim_end_matches(']')
 }
 
@@ -138,8 +138,8 @@ struct NameState {
     /// Addresses that have failed, with their ports. The most recent failure is last.
     demoted: Vec<SocketAddr>,
     pending_since: Option<Instant>,
-    first: Option<FinishedLookup>,
-    latest: Option<FinishedLookup>,
+    first_lookup: Option<FinishedLookup>,
+    latest_lookup: Option<FinishedLookup>,
 }
 
 #[derive(Debug, Clone)]
@@ -157,7 +157,7 @@ impl FinishedLookup {
 
 impl NameState {
     fn first_lookup_within(&self, period: Duration) -> Duration {
-        let finished = self.first.as_ref().map(|first| (first.started, first.duration));
+        let finished = self.first_lookup.as_ref().map(|first| (first.started, first.duration));
         let first = finished.or(self.pending_since.map(|started| (started, Duration::MAX)));
         first.map_or(Duration::ZERO, |(started, duration)| {
             let age = started.elapsed();
@@ -167,19 +167,20 @@ impl NameState {
 }
 
 impl HostName {
-    pub(crate) fn shared(host: &str) -> Arc<Self> {
-        Self::shared_with(unbracketed(host), Box::new(|host| Ok((host, 0).to_socket_addrs()?.collect())))
+    pub(crate) fn get_or_insert(host: &str) -> Arc<Self> {
+        Self::get_or_insert_with(strip_brackets(host), Box::new(|host| Ok((host, 0).to_socket_addrs()?.collect())))
     }
 
     /// Returns the process-wide cache entry for `host`. `lookup` is used only if the entry has to be created.
-    pub(crate) fn shared_with(host: &str, lookup: Lookup) -> Arc<Self> {
+    pub(crate) fn get_or_insert_with(host: &str, lookup: Lookup) -> Arc<Self> {
         let mut names = names();
         if let Some(name) = names.get(host) {
             return Arc::clone(name);
         }
         if names.len() >= NAMES_MAX {
             let unused = names.values().filter(|name| Arc::strong_count(name) == 1);
-            let oldest = unused.min_by_key(|name| name.state.borrow().latest.as_ref().map(|latest| latest.started));
+            let oldest =
+                unused.min_by_key(|name| name.state.borrow().latest_lookup.as_ref().map(|latest| latest.started));
             if let Some(oldest) = oldest.cloned() {
                 names.remove(&oldest.host);
             }
@@ -202,7 +203,7 @@ impl HostName {
         }
         let state = self.state.borrow();
         if state.addresses.is_empty() {
-            let error = state.latest.as_ref().and_then(|latest| latest.error.as_deref()).unwrap_or_default();
+            let error = state.latest_lookup.as_ref().and_then(|latest| latest.error.as_deref()).unwrap_or_default();
             return Err(io::Error::other(format!("cannot resolve {}: {error}", self.host)));
         }
         Ok(state.addresses.clone())
@@ -214,13 +215,13 @@ impl HostName {
 
     /// Whether the last lookup has failed, so that the known addresses may be out of date.
     pub(crate) fn has_failed(&self) -> bool {
-        self.state.borrow().latest.as_ref().is_some_and(|latest| latest.error.is_some())
+        self.state.borrow().latest_lookup.as_ref().is_some_and(|latest| latest.error.is_some())
     }
 
     /// Starts another lookup if the last one has failed and the pause is over.
     pub(crate) fn retry_failed_lookup(self: &Arc<Self>) {
         let is_due = |latest: &FinishedLookup| latest.error.is_some() && latest.age() >= RETRY_PAUSE;
-        let must_retry = self.state.borrow().latest.as_ref().is_some_and(is_due);
+        let must_retry = self.state.borrow().latest_lookup.as_ref().is_some_and(is_due);
         if must_retry {
             self.start_lookup();
         }
@@ -272,7 +273,8 @@ impl HostName {
     fn start_lookup(self: &Arc<Self>) {
         let started = Instant::now();
         let claim = |state: &mut NameState| {
-            let is_due = state.pending_since.is_none() && state.latest.as_ref().is_none_or(|it| it.age() >= RESULT_TTL);
+            let is_due =
+                state.pending_since.is_none() && state.latest_lookup.as_ref().is_none_or(|it| it.age() >= RESULT_TTL);
             if is_due {
                 state.pending_since = Some(started);
             }
@@ -307,21 +309,22 @@ impl HostName {
                 Err(error) => Some(error.to_string()),
             };
             let finished = FinishedLookup { started, duration: started.elapsed(), error };
-            state.first.get_or_insert_with(|| finished.clone());
-            (state.latest, state.pending_since) = (Some(finished), None);
+            state.first_lookup.get_or_insert_with(|| finished.clone());
+            (state.latest_lookup, state.pending_since) = (Some(finished), None);
         });
     }
 
-    fn problem(&self) -> Option<String> {
+    fn describe_problem(&self) -> Option<String> {
         let (state, host) = (self.state.borrow(), &self.host);
-        let finished = state.latest.as_ref().filter(|latest| latest.age() < PROBLEM_REPORT_PERIOD).and_then(|latest| {
-            let (seconds, is_slow) = (latest.duration.as_secs(), latest.duration >= SLOW_LOOKUP_THRESHOLD);
-            match &latest.error {
-                None => is_slow.then(|| format!("took {seconds} s")),
-                Some(error) if is_slow => Some(format!("failed after {seconds} s: {error}")),
-                Some(error) => (!state.addresses.is_empty()).then(|| format!("failed: {error}")),
-            }
-        });
+        let finished =
+            state.latest_lookup.as_ref().filter(|latest| latest.age() < PROBLEM_REPORT_PERIOD).and_then(|latest| {
+                let (seconds, is_slow) = (latest.duration.as_secs(), latest.duration >= SLOW_LOOKUP_THRESHOLD);
+                match &latest.error {
+                    None => is_slow.then(|| format!("took {seconds} s")),
+                    Some(error) if is_slow => Some(format!("failed after {seconds} s: {error}")),
+                    Some(error) => (!state.addresses.is_empty()).then(|| format!("failed: {error}")),
+                }
+            });
         let pending = state.pending_since.map(|started| started.elapsed()).filter(|age| *age >= SLOW_LOOKUP_THRESHOLD);
         let outcome = finished.or(pending.map(|age| format!("has been pending for {} s", age.as_secs())))?;
         Some(format!("the DNS lookup of {host} {outcome}"))

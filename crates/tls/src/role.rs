@@ -38,7 +38,7 @@ impl Role {
     #[must_use]
     pub fn uri(self) -> String {
         match self {
-            Self::Node(number) => format!("{}node/{number}", Self::URI_PREFIX),
+            Self::Node(node_id) => format!("{}node/{node_id}", Self::URI_PREFIX),
             Self::Validator => format!("{}validator", Self::URI_PREFIX),
             Self::Prover => format!("{}prover", Self::URI_PREFIX),
             Self::Operator => format!("{}operator", Self::URI_PREFIX),
@@ -65,9 +65,9 @@ impl Role {
     #[must_use]
     pub fn of_certificate(certificate: &CertificateDer<'_>) -> Option<Self> {
         let certificate = EndEntityCert::try_from(certificate).ok()?;
-        let mut found = certificate.valid_uri_names().filter_map(|uri| uri.strip_prefix(Self::URI_PREFIX));
-        let role = found.next()?;
-        if found.next().is_some() {
+        let mut role_names = certificate.valid_uri_names().filter_map(|uri| uri.strip_prefix(Self::URI_PREFIX));
+        let role = role_names.next()?;
+        if role_names.next().is_some() {
             return None;
         }
         role.parse().ok()
@@ -84,8 +84,8 @@ impl FromStr for Role {
                 // Issuers such as cert-manager's CSI driver know only the pod's name, which ends in the node id.
                 let is_pod =
                     |pod: &str| pod.starts_with(|first: char| first.is_ascii_lowercase()) && !pod.contains('/');
-                let number = name.rsplit_once('-').filter(|(pod, _)| is_pod(pod)).map_or(name, |(_, number)| number);
-                number.parse().ok().filter(|parsed: &u64| *parsed > 0 && parsed.to_string() == number).map(Self::Node)
+                let node_id = name.rsplit_once('-').filter(|(pod, _)| is_pod(pod)).map_or(name, |(_, node_id)| node_id);
+                node_id.parse().ok().filter(|parsed: &u64| *parsed > 0 && parsed.to_string() == node_id).map(Self::Node)
             }
             None if text == "validator" => Some(Self::Validator),
             None if text == "prover" => Some(Self::Prover),
@@ -102,7 +102,7 @@ impl FromStr for Role {
 impl fmt::Display for Role {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Node(number) => write!(formatter, "node {number}"),
+            Self::Node(node_id) => write!(formatter, "node {node_id}"),
             Self::Validator => formatter.write_str("a validator"),
             Self::Prover => formatter.write_str("a prover"),
             Self::Operator => formatter.write_str("an operator"),
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pods_name_stands_for_the_node_with_its_number() {
+    fn the_node_id_is_parsed_from_a_pod_name() {
         assert_eq!("node/seriatim-node-12".parse(), Ok(Role::Node(12)));
         for text in ["node/-3", "node/1-3", "node/pod-0", "node/pod-03", "node/pod-", "node/a/pod-3", "node/pod-7f9c"] {
             assert!(text.parse::<Role>().is_err(), "{text}");

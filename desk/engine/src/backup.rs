@@ -24,7 +24,7 @@ use serde::Serialize;
 use crate::base::disk::LOCK_TIMEOUT;
 use crate::base::disk::key_directory::KeyDirectory;
 use crate::base::error::DeskFault;
-use crate::base::sqlite::{format_of, is_locked};
+use crate::base::sqlite::{format_version, is_locked};
 use crate::history::journal::file::FILE_NAME;
 use crate::instructions;
 
@@ -52,9 +52,9 @@ pub struct DeskLocations {
 
 impl DeskLocations {
     /// Records these locations in the data directory, so that a backup can find the files.
-    pub fn note_in(self, data_dir: &Path) -> Result<(), DeskFault> {
+    pub fn record_in(self, data_dir: &Path) -> Result<(), DeskFault> {
         let (file, mut lines) = (data_dir.join(LOCATIONS_FILE), Vec::new());
-        for (name, path) in self.named().into_iter().filter_map(|(name, path)| Some((name, path?))) {
+        for (name, path) in self.with_default_names().into_iter().filter_map(|(name, path)| Some((name, path?))) {
             if !is_same_file(&path, &data_dir.join(name)) {
                 let path = std::path::absolute(&path).map_err(|fault| DeskFault::file(&path, fault))?;
                 lines.push(format!("{name} {}\n", path.display()));
@@ -65,20 +65,23 @@ impl DeskLocations {
     }
 
     /// Pairs each location with its default name in the data directory.
-    fn named(self) -> [(&'static str, Option<PathBuf>); 3] {
+    fn with_default_names(self) -> [(&'static str, Option<PathBuf>); 3] {
         [(KEYS_DIRECTORY, self.keys), (AddressBook::FILE, self.address_book), ("admin.token", self.token_file)]
     }
 
     /// Returns the files that are not in their default locations. Paths in `self` override the paths that the desk has
     /// recorded.
-    fn elsewhere(self, data_dir: &Path) -> Result<Vec<(&'static str, PathBuf)>, DeskFault> {
-        let noted = match seams::files::read_text(&data_dir.join(LOCATIONS_FILE)) {
+    fn external_paths(self, data_dir: &Path) -> Result<Vec<(&'static str, PathBuf)>, DeskFault> {
+        let recorded = match seams::files::read_text(&data_dir.join(LOCATIONS_FILE)) {
             Err(absent) if absent.kind() == ErrorKind::NotFound => String::new(),
-            noted => noted.map_err(|fault| DeskFault::file(&data_dir.join(LOCATIONS_FILE), fault))?,
+            recorded => recorded.map_err(|fault| DeskFault::file(&data_dir.join(LOCATIONS_FILE), fault))?,
         };
-        let noted =
-            |name: &str| noted.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ').map(Into::into));
-        let found = self.named().into_iter().filter_map(|(name, path)| Some((name, path.or_else(|| noted(name))?)));
+        let recorded =
+            |name: &str| recorded.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ').map(Into::into));
+        let found = self
+            .with_default_names()
+            .into_iter()
+            .filter_map(|(name, path)| Some((name, path.or_else(|| recorded(name))?)));
         let found: Vec<_> = found.filter(|(name, path)| !is_same_file(path, &data_dir.join(name))).collect();
         // The address book is optional, so it may be missing.
         match found.iter().find(|(name, path)| *name != AddressBook::FILE && !path.exists()) {
@@ -126,27 +129,27 @@ pub fn back_up(
     progress: &(dyn Fn(u64, u64) + Sync),
 ) -> Result<DeskBackup, DeskFault> {
     if let Err(fault) = fs::metadata(data_dir.join(FILE_NAME)) {
-        let why = format!("{fault}. Specify the desk's data directory with --data-dir, and run as the desk's user");
-        return Err(DeskFault::file(&data_dir.join(FILE_NAME), why));
+        let reason = format!("{fault}. Specify the desk's data directory with --data-dir, and run as the desk's user");
+        return Err(DeskFault::file(&data_dir.join(FILE_NAME), reason));
     }
-    let elsewhere = &locations.elsewhere(data_dir)?;
-    let sources = elsewhere.iter().map(|(_, path)| path.as_path()).chain([data_dir]);
-    let (target, partial) = prepare(target, sources)?;
+    let external_paths = &locations.external_paths(data_dir)?;
+    let sources = external_paths.iter().map(|(_, path)| path.as_path()).chain([data_dir]);
+    let (target, partial) = prepare_target(target, sources)?;
     let mut backup = DeskBackup { directory: target.clone(), ..DeskBackup::default() };
-    let done = backup.fill(data_dir, elsewhere, &partial, progress).and_then(|()| {
+    let result = backup.copy_all(data_dir, external_paths, &partial, progress).and_then(|()| {
         let renamed = fs::rename(&partial, &target).and_then(|()| seams::files::sync_directory_of(&target));
         renamed
             .map_err(|fault| DeskFault::file(&target, format!("{fault}. Specify a directory that does not exist yet")))
     });
-    if done.is_err() {
+    if result.is_err() {
         drop(fs::remove_dir_all(&partial));
     }
-    done.map(|()| backup)
+    result.map(|()| backup)
 }
 
 /// Validates the target and creates the staging directory for the backup. Returns the absolute target path and the
 /// staging path.
-fn prepare<'a>(target: &Path, sources: impl Iterator<Item = &'a Path>) -> Result<(PathBuf, PathBuf), DeskFault> {
+fn prepare_target<'a>(target: &Path, sources: impl Iterator<Item = &'a Path>) -> Result<(PathBuf, PathBuf), DeskFault> {
     let failed = |fault: io::Error| DeskFault::file(target, fault);
     let absolute = fs::canonicalize(target).or_else(|_absent| std::path::absolute(target)).map_err(failed)?;
     match fs::read_dir(&absolute).map(|mut entries| entries.next().is_none()) {
@@ -162,7 +165,7 @@ fn prepare<'a>(target: &Path, sources: impl Iterator<Item = &'a Path>) -> Result
     let (Some(parent), Some(name)) = (absolute.parent(), absolute.file_name()) else {
         return Err(DeskFault::file(target, "is not a valid name for a new directory"));
     };
-    let existing = parent.ancestors().find_map(|folder| fs::canonicalize(folder).ok()).unwrap_or_default();
+    let existing = parent.ancestors().find_map(|directory| fs::canonicalize(directory).ok()).unwrap_or_default();
     if sources.filter_map(|source| fs::canonicalize(source).ok()).any(|source| existing.starts_with(source)) {
         return Err(DeskFault::file(
             target,
@@ -175,19 +178,19 @@ fn prepare<'a>(target: &Path, sources: impl Iterator<Item = &'a Path>) -> Result
 }
 
 impl DeskBackup {
-    fn fill(
+    fn copy_all(
         &mut self,
         data_dir: &Path,
-        elsewhere: &[(&str, PathBuf)],
-        into: &Path,
+        external_paths: &[(&str, PathBuf)],
+        destination: &Path,
         progress: &(dyn Fn(u64, u64) + Sync),
     ) -> Result<(), DeskFault> {
-        let key_folder = elsewhere
+        let key_directory = external_paths
             .iter()
             .find(|(name, _)| *name == KEYS_DIRECTORY)
             .map_or_else(|| data_dir.join(KEYS_DIRECTORY), |it| it.1.clone());
         for file in
-            KeyDirectory(key_folder.clone()).party_paths()?.values().filter_map(|path| PartyFile::load(path).ok())
+            KeyDirectory(key_directory.clone()).party_paths()?.values().filter_map(|path| PartyFile::load(path).ok())
         {
             let copy = PartyFile::load(&data_dir.join(format!("policies/{}.party", file.party.address())));
             let policy = copy
@@ -198,15 +201,15 @@ impl DeskBackup {
                 .last_policy();
             self.parties.push((file, policy));
         }
-        self.copy(&data_dir.join(OUTBOX_DIRECTORY), &into.join(OUTBOX_DIRECTORY))?;
-        self.copy_journal(&data_dir.join(FILE_NAME), &into.join(FILE_NAME), progress)?;
+        self.copy(&data_dir.join(OUTBOX_DIRECTORY), &destination.join(OUTBOX_DIRECTORY))?;
+        self.copy_journal(&data_dir.join(FILE_NAME), &destination.join(FILE_NAME), progress)?;
         for name in DATABASES.into_iter().filter(|name| data_dir.join(name).exists()) {
-            self.copy_database(&data_dir.join(name), &into.join(name))?;
+            self.copy_database(&data_dir.join(name), &destination.join(name))?;
         }
-        for (name, path) in elsewhere {
-            self.copy(path, &into.join(name))?;
+        for (name, path) in external_paths {
+            self.copy(path, &destination.join(name))?;
         }
-        for name in names_in(data_dir)? {
+        for name in list_directory(data_dir)? {
             let text = name.to_string_lossy();
             let is_copied = |database: &str| text.strip_prefix(database).is_some_and(is_part_of_database);
             if [OUTBOX_DIRECTORY, LOCATIONS_FILE, "lost+found"].contains(&&*text)
@@ -216,26 +219,26 @@ impl DeskBackup {
                 continue;
             }
             // The desk does not use this file if an external location overrides it.
-            let is_replaced = elsewhere.iter().any(|(taken, _)| *taken == text);
-            let copy = if is_replaced { into.join(format!("{text}.unused")) } else { into.join(&name) };
+            let is_replaced = external_paths.iter().any(|(external_name, _)| *external_name == text);
+            let copy = if is_replaced { destination.join(format!("{text}.unused")) } else { destination.join(&name) };
             self.copy(&data_dir.join(&name), &copy)?;
         }
 
-        self.copy_policy_keys(&key_folder, &into.join(KEYS_DIRECTORY))?;
-        let keys = names_in(&into.join(KEYS_DIRECTORY)).unwrap_or_default();
+        self.copy_policy_keys(&key_directory, &destination.join(KEYS_DIRECTORY))?;
+        let keys = list_directory(&destination.join(KEYS_DIRECTORY)).unwrap_or_default();
         self.keys += keys.iter().filter(|name| name.extension().is_some_and(|extension| extension == "key")).count();
-        sync(into)
+        sync(destination)
     }
 
     /// Makes each party file of the backup self-contained. It may name key files outside the key directory, and a rotation may
     /// have replaced it while the directory was copied.
-    fn copy_policy_keys(&mut self, from: &Path, into: &Path) -> Result<(), DeskFault> {
+    fn copy_policy_keys(&mut self, from: &Path, destination: &Path) -> Result<(), DeskFault> {
         let unusable = |fault| DeskFault::Settings(format!("{fault}. No backup was created"));
         for (name, original) in KeyDirectory(from.to_owned()).party_paths()? {
             let mut file = PartyFile::load(&original).map_err(unusable)?;
             let name = PathBuf::from(match original.strip_prefix(from) {
-                Ok(own) => own.as_os_str().to_owned(),
-                Err(_linked) => format!("{}.party", KeyDirectory::stem_of(&name)).into(),
+                Ok(relative) => relative.as_os_str().to_owned(),
+                Err(_linked) => format!("{}.party", KeyDirectory::file_stem_for(&name)).into(),
             });
             for (index, source) in file.keys.iter_mut().enumerate() {
                 let KeySource::File(path) = source else {
@@ -243,25 +246,26 @@ impl DeskBackup {
                     continue;
                 };
 
-                let beside = path.file_name().filter(|key| is_same_file(path, &from.join(key)));
+                let local_name = path.file_name().filter(|key| is_same_file(path, &from.join(key)));
                 // a founding key in the key directory is always copied, because it names its party
-                if self.is_administrative(path) && (beside.is_none() || is_policy_key(path)) {
+                if self.is_administrative(path) && (local_name.is_none() || is_policy_key(path)) {
                     self.omitted_keys.insert(path.clone());
                     continue;
                 }
                 // Avoid the extension `.key`, with which the desk could load the file as another party.
-                let copy = into.join(
-                    beside.map_or_else(|| name.with_extension(format!("key-{}-{index}", self.batch)), PathBuf::from),
+                let copy = destination.join(
+                    local_name
+                        .map_or_else(|| name.with_extension(format!("key-{}-{index}", self.batch)), PathBuf::from),
                 );
                 if !path.exists() {
                     self.missing_keys.push(path.clone());
-                } else if beside.is_none() || !copy.exists() {
+                } else if local_name.is_none() || !copy.exists() {
                     self.copy(path, &copy)?;
-                    self.keys += usize::from(beside.is_none());
+                    self.keys += usize::from(local_name.is_none());
                 }
                 *path = copy;
             }
-            file.save(&into.join(&name)).map_err(unusable)?;
+            file.save(&destination.join(&name)).map_err(unusable)?;
         }
         Ok(())
     }
@@ -284,24 +288,24 @@ impl DeskBackup {
     /// Recursively copies a file or directory, following symbolic links. Files that are deleted during the copy are
     /// skipped.
     fn copy(&mut self, from: &Path, to: &Path) -> Result<(), DeskFault> {
-        let is_gone = |fault: &io::Error| fault.kind() == ErrorKind::NotFound && !from.is_symlink();
-        let kind = match fs::metadata(from) {
-            Err(fault) if is_gone(&fault) => return Ok(()),
+        let was_deleted = |fault: &io::Error| fault.kind() == ErrorKind::NotFound && !from.is_symlink();
+        let metadata = match fs::metadata(from) {
+            Err(fault) if was_deleted(&fault) => return Ok(()),
             found => found.map_err(|fault| DeskFault::file(from, fault))?,
         };
-        if kind.is_dir() {
+        if metadata.is_dir() {
             fs::DirBuilder::new().mode(0o700).create(to).map_err(|fault| DeskFault::file(to, fault))?;
-            names_in(from)?.iter().try_for_each(|name| self.copy(&from.join(name), &to.join(name)))?;
+            list_directory(from)?.iter().try_for_each(|name| self.copy(&from.join(name), &to.join(name)))?;
             return sync(to);
         }
-        if kind.len() <= KEY_FILE_BYTES_MAX && is_policy_key(from) && self.is_administrative(from) {
+        if metadata.len() <= KEY_FILE_BYTES_MAX && is_policy_key(from) && self.is_administrative(from) {
             self.omitted_keys.insert(from.to_owned());
             return Ok(());
         }
         // sockets and pipes have no content
-        let mut source = match kind.is_file().then(|| File::open(from)) {
+        let mut source = match metadata.is_file().then(|| File::open(from)) {
             None => return Ok(()),
-            Some(Err(fault)) if is_gone(&fault) => return Ok(()),
+            Some(Err(fault)) if was_deleted(&fault) => return Ok(()),
             Some(opened) => opened.map_err(|fault| DeskFault::file(from, fault))?,
         };
         let copied = create(to).and_then(|mut copy| io::copy(&mut source, &mut copy));
@@ -335,14 +339,15 @@ impl DeskBackup {
                 }
             });
             let _running = running;
-            snapshot(from, to)
+            snapshot_journal(from, to)
         });
         self.batch = match copied {
             Ok(Some(batch)) => batch,
             Ok(None) => return Err(DeskFault::file(from, "is empty or corrupt, so no backup was created")),
             Err(fault) if is_locked(&fault) => {
-                let why = "is locked. Earlier desk versions lock this file while they run: stop the desk to back it up";
-                return Err(DeskFault::file(from, why));
+                let reason =
+                    "is locked. Earlier desk versions lock this file while they run: stop the desk to back it up";
+                return Err(DeskFault::file(from, reason));
             }
             Err(fault) => return Err(DeskFault::file(from, format!("cannot be copied to {}: {fault}", to.display()))),
         };
@@ -359,10 +364,10 @@ fn vacuum_into(from: &Path, to: &Path) -> rusqlite::Result<()> {
 }
 
 /// Copies the journal and returns the last batch recorded in the copy, or `None` if the file is not a valid journal.
-fn snapshot(from: &Path, to: &Path) -> rusqlite::Result<Option<u64>> {
+fn snapshot_journal(from: &Path, to: &Path) -> rusqlite::Result<Option<u64>> {
     vacuum_into(from, to)?;
     let copy = Connection::open(to)?;
-    match format_of(&copy)? {
+    match format_version(&copy)? {
         0 => return Ok(None),
         1 => {}
         // Mark the copied outbox as stale, because the running desk may later tell a caller that one of its
@@ -382,9 +387,10 @@ fn is_part_of_database(suffix: &str) -> bool {
     ["", "-wal", "-shm", "-journal"].contains(&suffix)
 }
 
-fn names_in(folder: &Path) -> Result<Vec<PathBuf>, DeskFault> {
-    let names = fs::read_dir(folder).and_then(|entries| entries.map(|entry| Ok(entry?.file_name().into())).collect());
-    names.map_err(|fault| DeskFault::file(folder, fault))
+fn list_directory(directory: &Path) -> Result<Vec<PathBuf>, DeskFault> {
+    let names =
+        fs::read_dir(directory).and_then(|entries| entries.map(|entry| Ok(entry?.file_name().into())).collect());
+    names.map_err(|fault| DeskFault::file(directory, fault))
 }
 
 fn create(path: &Path) -> io::Result<File> {

@@ -19,7 +19,7 @@ use crate::history::assets::Assets;
 use crate::history::calendar::Calendar;
 use crate::history::follower::Follower;
 use crate::history::holdings::Holdings;
-use crate::history::journal::{self, Journal, former_parties};
+use crate::history::journal::{self, Journal, read_previous_parties};
 use crate::history::lookup::Lookup;
 use crate::history::names::Names;
 use crate::history::proofs::ProofArchiver;
@@ -67,13 +67,13 @@ pub struct Engine {
     names: Arc<Names>,
     assets: Arc<Assets>,
     presenter: Arc<Presenter>,
-    pulse: Arc<RecentActivity>,
+    recent_activity: Arc<RecentActivity>,
     follower: Arc<Follower>,
     lookup: Arc<Lookup>,
-    direct: Arc<DirectSender>,
+    direct_sender: Arc<DirectSender>,
     settler: Arc<Settler>,
     dry_runs: Arc<DryRuns>,
-    day: Arc<InstructionService>,
+    instruction_service: Arc<InstructionService>,
     signing: ExternalSigning,
     holdings: Arc<Holdings>,
     statements: Statements,
@@ -93,49 +93,54 @@ impl Engine {
     /// # Errors
     /// Fails if a file cannot be used, another engine is using the directory, or the strategy choice is invalid.
     pub fn open(client: Client, options: EngineOptions) -> Result<Arc<Self>, DeskFault> {
-        let EngineOptions { disk, data_dir: folder, keys, address_book, strategies, new_journal } = options;
-        disk.create_folder(&folder).map_err(|error| DeskFault::file(&folder, error))?;
-        let outbox = disk.open_outbox(&folder.join("outbox")).map_err(|error| {
+        let EngineOptions { disk, data_dir: directory, keys, address_book, strategies, new_journal } = options;
+        disk.create_directory(&directory).map_err(|error| DeskFault::file(&directory, error))?;
+        let outbox = disk.open_outbox(&directory.join("outbox")).map_err(|error| {
             match error.source.kind() == ErrorKind::ResourceBusy {
-                true => DeskFault::InUse(folder.clone()),
+                true => DeskFault::InUse(directory.clone()),
                 false => DeskFault::file(&error.path, error.source),
             }
         })?;
-        let former = || {
-            let file = folder.join(journal::file::FILE_NAME);
+        let previous_parties = || {
+            let file = directory.join(journal::file::FILE_NAME);
             // If the journal is unreadable, open it to get a descriptive error, unless it is about to be replaced.
             let explained = |_| if new_journal { Ok(()) } else { Journal::open(&*disk, &file, None).map(drop) };
-            former_parties(&*disk, &file).or_else(|fault| explained(fault).map(|()| BTreeSet::new()))
+            read_previous_parties(&*disk, &file).or_else(|fault| explained(fault).map(|()| BTreeSet::new()))
         };
-        let names = Names::open(&client, &disk, address_book, &folder, keys, former)?;
+        let names = Names::open(&client, &disk, address_book, &directory, keys, previous_parties)?;
         let strategies = Strategies::new(&client, &outbox, strategies, &names.book())?;
-        let (day_file, rules) =
-            InstructionFile::open(&disk, &folder, new_journal || !disk.exists(&folder.join(journal::file::FILE_NAME)))?;
-        let journal = Journal::open(&*disk, &folder.join(journal::file::FILE_NAME), new_journal.then(|| client.now()))?;
+        let (instruction_file, rules) = InstructionFile::open(
+            &disk,
+            &directory,
+            new_journal || !disk.exists(&directory.join(journal::file::FILE_NAME)),
+        )?;
+        let journal =
+            Journal::open(&*disk, &directory.join(journal::file::FILE_NAME), new_journal.then(|| client.now()))?;
 
-        let pulse = Arc::new(RecentActivity::default());
+        let recent_activity = Arc::new(RecentActivity::default());
         let (started, stopping) = (watch::Sender::new(false), CancellationToken::new());
-        let calendar = Calendar::new(&client, &pulse, rules.days.clone());
+        let calendar = Calendar::new(&client, &recent_activity, rules.business_days.clone());
         let assets = Assets::new(&client, &journal, &names);
-        let follower = Follower::new(&client, &journal, &names, &assets, &pulse);
+        let follower = Follower::new(&client, &journal, &names, &assets, &recent_activity);
         let warnings = PruningWarnings::new(&client, &names, &follower);
         let presenter = Presenter::new(&client, &names, &assets, &warnings);
         let lookup = Lookup::new(&client, &journal, &names, &follower, &warnings);
         let controls = ControlLog::new(&client, &names, &journal, &follower, &lookup, &calendar);
         let gate = SettlementGate::new(rules, &controls, &lookup, DailyTotals::new(&journal, &calendar));
         let resolver = Resolver::new(&names, &assets, ReferenceResolver::new(&journal, &lookup));
-        let direct = DirectSender::new(&client, &outbox, &names, &assets, &follower);
-        let proposals = Proposals::new(&client, &journal, &names, &follower, &lookup, &direct, &presenter);
-        let committer = Committer::new(&journal, &follower, &lookup, &proposals, &strategies, &direct, &presenter);
+        let direct_sender = DirectSender::new(&client, &outbox, &names, &assets, &follower);
+        let proposals = Proposals::new(&client, &journal, &names, &follower, &lookup, &direct_sender, &presenter);
+        let committer =
+            Committer::new(&journal, &follower, &lookup, &proposals, &strategies, &direct_sender, &presenter);
         let decimals = DecimalsGuard::new(&client, &names, &assets, &resolver, &lookup, &presenter);
-        let settler = Settler::new(&client, &names, &decimals, &gate, committer, &presenter, &pulse);
-        let spool = Spool::new(&client, &disk, folder.clone());
+        let settler = Settler::new(&client, &names, &decimals, &gate, committer, &presenter, &recent_activity);
+        let spool = Spool::new(&client, &disk, directory.clone());
         let planner = Planner::new(&names, &assets, &resolver, &presenter);
         let matcher =
             Matcher::new(&client, LineStates::new(&journal, &lookup), &follower, &names, &presenter, &settler);
-        let holdings = Holdings::new(&client, &pulse);
+        let holdings = Holdings::new(&client, &recent_activity);
         let set_aside_at = new_journal.then(|| client.now());
-        let movements = MovementStore::open(&*disk, &folder, set_aside_at)?;
+        let movements = MovementStore::open(&*disk, &directory, set_aside_at)?;
         let dry_runs = Arc::new(DryRuns {
             client: client.clone(),
             names: Arc::clone(&names),
@@ -149,7 +154,7 @@ impl Engine {
             strategies: Arc::clone(&strategies),
             presenter: Arc::clone(&presenter),
         });
-        let parts = InstructionDependencies {
+        let dependencies = InstructionDependencies {
             client: client.clone(),
             disk: Arc::clone(&disk),
             outbox: outbox.clone(),
@@ -166,11 +171,11 @@ impl Engine {
             holdings: Arc::clone(&holdings),
             presenter: Arc::clone(&presenter),
         };
-        let day = InstructionService::new(day_file, &parts);
-        let lines = LineRunner::new(&spool, planner, matcher, &journal, &settler, &day, &stopping);
+        let instruction_service = InstructionService::new(instruction_file, &dependencies);
+        let lines = LineRunner::new(&spool, planner, matcher, &journal, &settler, &instruction_service, &stopping);
         Ok(Arc::new(Self {
             signing: ExternalSigning::new(&client, &assets, &decimals, &follower, &lookup, &proposals, &presenter),
-            files: Files::new(&spool, &folder, &follower, &warnings, &holdings, lines),
+            files: Files::new(&spool, &directory, &follower, &warnings, &holdings, lines),
             recovery: Recovery::new(&client, &disk, &outbox, &journal, &names, &follower, &strategies),
             reader: Reader::new(&journal, &names, &assets, &follower, started.subscribe()),
             proofs: ProofArchiver::new(&client, &journal, &follower),
@@ -181,13 +186,13 @@ impl Engine {
             names,
             assets,
             presenter,
-            pulse,
+            recent_activity,
             follower,
             lookup,
-            direct,
+            direct_sender,
             settler,
             dry_runs,
-            day,
+            instruction_service,
             holdings,
             spool,
             stopping,
@@ -201,16 +206,16 @@ impl Engine {
             if let Err(fault) = self.recovery.run().await {
                 return fault;
             }
-            let recording = Box::pin(self.statements.record_for_ever(self.statements.start().await));
-            if let Err(fault) = self.day.start().boxed().await {
+            let recording = Box::pin(self.statements.run_recorder(self.statements.start().await));
+            if let Err(fault) = self.instruction_service.start().boxed().await {
                 return fault;
             }
             self.started.send_replace(true);
-            let upkeep = futures::future::join3(self.names.reload_for_ever(), self.proofs.keep_for_ever(), recording);
+            let maintenance = futures::future::join3(self.names.run_reload_loop(), self.proofs.run(), recording);
             tokio::select! {
                 biased;
-                (never, ..) = upkeep => never,
-                fault = self.day.run().boxed() => fault,
+                (never, ..) = maintenance => never,
+                fault = self.instruction_service.run().boxed() => fault,
             }
         };
         let fault = tokio::select! {
@@ -219,12 +224,12 @@ impl Engine {
             fault = start => fault,
             fault = self.follower.run() => fault,
         };
-        self.distrust_journal();
+        self.mark_journal_unverified();
         fault
     }
 
     /// Stops serving responses from the journal, because its contents may have been rolled back.
-    pub fn distrust_journal(&self) {
+    pub fn mark_journal_unverified(&self) {
         self.journal.set_verified(false);
     }
 
@@ -239,8 +244,9 @@ impl Engine {
     }
 
     /// Returns the reason why the engine is not ready for requests, or `None` if it is ready.
-    pub fn why_not_ready(&self) -> Option<String> {
-        let catching_up = || format!("the desk is catching up with the ledger, at batch {}", self.follower.reached());
+    pub fn not_ready_reason(&self) -> Option<String> {
+        let catching_up =
+            || format!("the desk is catching up with the ledger, at batch {}", self.follower.reached_batch());
         self.follower.outage().or_else(|| (!self.has_started()).then(catching_up))
     }
 
@@ -290,8 +296,8 @@ impl Engine {
     }
 
     /// Rates and latencies of the last two minutes.
-    pub fn pulse(&self) -> &RecentActivity {
-        &self.pulse
+    pub fn recent_activity(&self) -> &RecentActivity {
+        &self.recent_activity
     }
 
     /// Returns the follower, which reads the ledger into the journal and tracks its progress.
@@ -305,8 +311,8 @@ impl Engine {
     }
 
     /// Returns the sender for transactions that need no contention strategy.
-    pub fn direct(&self) -> &DirectSender {
-        &self.direct
+    pub fn direct_sender(&self) -> &DirectSender {
+        &self.direct_sender
     }
 
     /// Returns the component that executes instructions.
@@ -315,8 +321,8 @@ impl Engine {
     }
 
     /// Returns the service that queues instructions until they can settle.
-    pub fn day(&self) -> &Arc<InstructionService> {
-        &self.day
+    pub fn instruction_service(&self) -> &Arc<InstructionService> {
+        &self.instruction_service
     }
 
     /// Returns the component that previews instructions without executing them.

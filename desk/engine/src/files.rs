@@ -52,8 +52,8 @@ pub(crate) use immediate::line_state::LineStates;
 pub(crate) use immediate::matching::Matcher;
 pub(crate) use lines::LineRunner;
 use lines::{FileSender, LineSource};
-pub(crate) use plan::{Planner, written_asset};
-use spool::spool_failed;
+pub(crate) use plan::{Planner, resolve_asset};
+use spool::spool_error;
 use sums::FileSums;
 
 pub use mappings::{Mappings, SavedMapping};
@@ -69,7 +69,7 @@ pub struct FileOptions {
     /// Whether to report how each line is interpreted without executing it.
     pub dry_run: bool,
     /// Whether the file's lines become queued instructions.
-    pub keep: bool,
+    pub should_queue: bool,
     /// The id by which queued instructions refer to this file.
     pub id: Option<u64>,
     /// Whether the last report of a dry run includes the totals and available funds by party and asset.
@@ -81,7 +81,7 @@ pub struct FileOptions {
     /// The order of day and month in dates, or `None` to detect it from the file.
     pub date_order: Option<DateOrder>,
     /// The caller's other choices for how to read the file. They take precedence over a saved mapping.
-    pub answers: FileMapping,
+    pub mapping_overrides: FileMapping,
     /// The name of a saved mapping, or `none`. By default, the mapping that was saved for the file's header is used.
     pub mapping: Option<String>,
 }
@@ -91,14 +91,18 @@ impl FileOptions {
     ///
     /// # Errors
     /// If the option does not take this value.
-    pub fn answer(&mut self, option: &str, value: &str) -> Result<(), Problem> {
+    pub fn set_option(&mut self, option: &str, value: &str) -> Result<(), Problem> {
         match option {
             "keep" => {
-                self.keep = value.parse().map_err(|_other| Problem::bad_request(option, "must be true or false"))?
+                self.should_queue =
+                    value.parse().map_err(|_other| Problem::bad_request(option, "must be true or false"))?
             }
             "party" => self.party = Some(value.to_owned()),
             "mapping" => self.mapping = Some(value.trim().to_ascii_lowercase()),
-            _ => self.answers.answer(option, value).map_err(|why| Problem::bad_request(option, why))?,
+            _ => self
+                .mapping_overrides
+                .set_option(option, value)
+                .map_err(|reason| Problem::bad_request(option, reason))?,
         }
         Ok(())
     }
@@ -111,7 +115,7 @@ pub struct ReviewedFile {
     /// The file's content. For a workbook, this is the unpacked sheets.
     file: SpooledFile,
     owners: Vec<Party>,
-    wishes: ExecutionOptions,
+    execution_options: ExecutionOptions,
 }
 
 /// The subset of [`FileOptions`] that applies after the file has been read.
@@ -119,7 +123,7 @@ pub struct ReviewedFile {
 struct ExecutionOptions {
     dry_run: bool,
     with_sums: bool,
-    keep: bool,
+    should_queue: bool,
     id: Option<u64>,
 }
 
@@ -137,9 +141,9 @@ impl ReviewedFile {
     pub fn mapping(&self, name: &str) -> Result<SavedMapping, Problem> {
         let reading = self
             .reading()
-            .filter(|it| !it.is_of_elements)
+            .filter(|it| !it.lists_elements)
             .ok_or_else(|| Problem::bad_request("save_mapping", "is only valid for CSV and workbooks"))?;
-        Ok(SavedMapping::of(name, &reading.to_save))
+        Ok(SavedMapping::from_named(name, &reading.mapping_to_save))
     }
 }
 
@@ -157,29 +161,29 @@ pub enum FileFault {
 /// A file that is being carried out.
 pub struct FileRun {
     /// The number of lines, which is also the number of reports.
-    pub lines: u64,
+    pub line_count: u64,
     /// One report per line, in file order. If the disk fails, the last item is an error. Dropping the stream prevents
     /// further lines from starting, and execution pauses while a few thousand reports are unread.
     pub reports: BoxStream<'static, Result<LineReport, Problem>>,
     /// Builds the response file from the reports.
-    pub answer: ResponseFile,
+    pub response: ResponseFile,
     /// Whether the file's totals are so large that its new instructions need approval.
     pub needs_approval: bool,
-    pub(crate) course: ExecutionPlan,
+    pub(crate) plan: ExecutionPlan,
 }
 
 /// How a file is carried out.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ExecutionPlan {
     pub(crate) is_dry_run: bool,
-    pub(crate) is_kept: bool,
+    pub(crate) is_queued: bool,
     /// The last batch in the journal when execution began.
     pub(crate) batch: u64,
 }
 
 impl std::fmt::Debug for FileRun {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.debug_struct("FileRun").field("lines", &self.lines).finish_non_exhaustive()
+        formatter.debug_struct("FileRun").field("lines", &self.line_count).finish_non_exhaustive()
     }
 }
 
@@ -193,27 +197,27 @@ pub struct Files {
     holdings: Arc<Holdings>,
     spool: Arc<Spool>,
     mappings: Arc<Mappings>,
-    lines: Arc<LineRunner>,
+    line_runner: Arc<LineRunner>,
 }
 
 impl Files {
     pub(crate) fn new(
         spool: &Arc<Spool>,
-        folder: &Path,
+        directory: &Path,
         follower: &Arc<Follower>,
         warnings: &Arc<PruningWarnings>,
         holdings: &Arc<Holdings>,
-        lines: Arc<LineRunner>,
+        line_runner: Arc<LineRunner>,
     ) -> Self {
         Self {
             disk: Arc::clone(spool.disk()),
             spool: Arc::clone(spool),
-            mappings: Mappings::new(spool.disk(), folder.join("mappings.toml")),
-            names: Arc::clone(lines.planner.names()),
+            mappings: Mappings::new(spool.disk(), directory.join("mappings.toml")),
+            names: Arc::clone(line_runner.planner.names()),
             holdings: Arc::clone(holdings),
             follower: Arc::clone(follower),
             warnings: Arc::clone(warnings),
-            lines,
+            line_runner,
         }
     }
 
@@ -248,9 +252,20 @@ impl Files {
         options: FileOptions,
         mappings: &Arc<Mappings>,
     ) -> Result<ReviewedFile, FileFault> {
-        let FileOptions { dry_run, keep, id, with_sums, party, decimal_mark, date_order, answers, mapping } = options;
-        let wishes = ExecutionOptions { dry_run, with_sums, keep, id };
-        let (calendar, owners) = (self.lines.day.calendar(), self.owners(caller, party.as_deref())?);
+        let FileOptions {
+            dry_run,
+            should_queue,
+            id,
+            with_sums,
+            party,
+            decimal_mark,
+            date_order,
+            mapping_overrides,
+            mapping,
+        } = options;
+        let execution_options = ExecutionOptions { dry_run, with_sums, should_queue, id };
+        let (calendar, owners) =
+            (self.line_runner.instruction_service.calendar(), self.owners(caller, party.as_deref())?);
         if !dry_run {
             calendar.calibrate().await?;
         }
@@ -260,9 +275,9 @@ impl Files {
         let mut reading = ReadingOptions {
             decimal_mark,
             date_order,
-            answers,
+            overrides: mapping_overrides,
             names: Some(names),
-            is_kept: keep,
+            is_queued: should_queue,
             zone: Some(Arc::new(zone)),
             ..ReadingOptions::new(today, owners)
         };
@@ -270,51 +285,73 @@ impl Files {
         let (spool, mappings, scratch) = (Arc::clone(&self.spool), Arc::clone(mappings), self.spool.scratch_path());
         let review = move || {
             if mapping.as_deref() != Some(mappings::NO_MAPPING) {
-                reading.saved = mappings.named()?;
-                reading.mapping = mapping.map(|name| saved_as(&reading, &name)).transpose()?;
+                reading.saved_mappings = mappings.named_mappings()?;
+                reading.mapping = mapping.map(|name| find_saved_mapping(&reading, &name)).transpose()?;
             }
             if !trades::is_workbook(&mut file.reader())? {
-                return Ok(ReviewedFile { review: trades::review(file.reader(), reading)?, file, owners, wishes });
+                return Ok(ReviewedFile {
+                    review: trades::review(file.reader(), reading)?,
+                    file,
+                    owners,
+                    execution_options,
+                });
             }
             let (workbook, file) = spool.write(&scratch, |text| trades::unpack(file.reader(), text))?;
-            Ok(ReviewedFile { review: workbook.review(file.reader(), reading)?, file, owners, wishes })
+            Ok(ReviewedFile { review: workbook.review(file.reader(), reading)?, file, owners, execution_options })
         };
         self.disk.run(review).await?
     }
 
     /// Starts executing the lines of a reviewed file.
     pub async fn begin(&self, caller: Arc<dyn Caller>, reviewed: ReviewedFile) -> Result<FileRun, FileFault> {
-        let ReviewedFile { review, file, owners, wishes: ExecutionOptions { dry_run, with_sums, keep, id } } = reviewed;
+        let ReviewedFile {
+            review,
+            file,
+            owners,
+            execution_options: ExecutionOptions { dry_run, with_sums, should_queue, id },
+        } = reviewed;
         // Catch up first, because another desk or the counterparty may just have submitted its side of a trade.
         self.follower.until_current().await?;
         // a line may name any party of the caller
         let parties: Vec<_> =
             self.names.own_parties().into_iter().filter(|it| caller.may_act_for(it).is_ok()).collect();
-        let of_unused = self.warnings.of_unused(parties).await;
-        let answer = ResponseFile::new(&self.disk, &review, &file, self.lines.day.time_zone())?;
-        let (batch, sight) = (self.follower.reached(), caller.sight());
-        let sender = FileSender { caller, owners, dry_run, keep, id, began: self.lines.day.calendar().estimate() };
-        let (reports, needs_approval) = self.lines.begin(sender, LineSource { review: review.clone(), file }).await?;
-        let course = ExecutionPlan { is_dry_run: dry_run, is_kept: keep || needs_approval, batch };
+        let unused_reference_warnings = self.warnings.for_unused_reference(parties).await;
+        let response = ResponseFile::new(&self.disk, &review, &file, self.line_runner.instruction_service.time_zone())?;
+        let (batch, visibility) = (self.follower.reached_batch(), caller.visibility());
+        let sender = FileSender {
+            caller,
+            owners,
+            dry_run,
+            queue: should_queue,
+            id,
+            started_at: self.line_runner.instruction_service.calendar().estimated_time(),
+        };
+        let (reports, needs_approval) =
+            self.line_runner.begin(sender, LineSource { review: review.clone(), file }).await?;
+        let plan = ExecutionPlan { is_dry_run: dry_run, is_queued: should_queue || needs_approval, batch };
         let mut reading = review.reading().cloned().map(Box::new);
+        let reports = reports
+            .map(move |report| {
+                Ok(LineReport { reading: reading.take(), ..report?.with_warnings(&unused_reference_warnings) })
+            })
+            .boxed();
         let reports =
-            reports.map(move |report| Ok(LineReport { reading: reading.take(), ..report?.warned(&of_unused) })).boxed();
-        let reports = if dry_run && with_sums { self.summed(reports, review.lines(), sight) } else { reports };
-        Ok(FileRun { lines: review.lines(), reports, answer, needs_approval, course })
+            if dry_run && with_sums { self.attach_sums(reports, review.lines(), visibility) } else { reports };
+        Ok(FileRun { line_count: review.lines(), reports, response, needs_approval, plan })
     }
 
     /// Attaches the totals of all lines to the last report.
-    fn summed(&self, reports: LineReports, lines: u64, sight: Visibility) -> LineReports {
-        let (names, assets) = (Arc::clone(&self.names), Arc::clone(self.lines.planner.assets()));
-        let (holdings, mut sums, mut left) = (Arc::clone(&self.holdings), FileSums::default(), lines);
+    fn attach_sums(&self, reports: LineReports, line_runner: u64, visibility: Visibility) -> LineReports {
+        let (names, assets) = (Arc::clone(&self.names), Arc::clone(self.line_runner.planner.assets()));
+        let (holdings, mut sums, mut remaining_lines) = (Arc::clone(&self.holdings), FileSums::default(), line_runner);
         let summed = reports.then(move |report| {
             let movements = report.iter().filter(|report| report.error.is_none()).flat_map(|report| &report.movements);
-            movements.filter(|it| sums::is_summed(&names, &sight, &it.party())).for_each(|it| sums.add(*it));
-            left = left.saturating_sub(1);
-            let whole =
-                (left == 0).then(|| (std::mem::take(&mut sums), names.clone(), assets.clone(), holdings.clone()));
+            movements.filter(|it| sums::may_see_totals(&names, &visibility, &it.party())).for_each(|it| sums.add(*it));
+            remaining_lines = remaining_lines.saturating_sub(1);
+            let totals = (remaining_lines == 0)
+                .then(|| (std::mem::take(&mut sums), names.clone(), assets.clone(), holdings.clone()));
             async move {
-                let Some((sums, names, assets, holdings)) = whole else { return report };
+                let Some((sums, names, assets, holdings)) = totals else { return report };
                 Ok(LineReport { sums: Some(Box::pin(sums.views(&names, &assets, &holdings)).await?), ..report? })
             }
         });
@@ -336,9 +373,10 @@ impl Files {
     }
 }
 
-fn saved_as(options: &ReadingOptions, name: &str) -> Result<NamedMapping, Problem> {
-    options.saved.iter().find(|saved| saved.name.eq_ignore_ascii_case(name)).cloned().ok_or_else(|| {
-        let names: Vec<&str> = options.saved.iter().map(|saved| &*saved.name).chain([mappings::NO_MAPPING]).collect();
+fn find_saved_mapping(options: &ReadingOptions, name: &str) -> Result<NamedMapping, Problem> {
+    options.saved_mappings.iter().find(|saved| saved.name.eq_ignore_ascii_case(name)).cloned().ok_or_else(|| {
+        let names: Vec<&str> =
+            options.saved_mappings.iter().map(|saved| &*saved.name).chain([mappings::NO_MAPPING]).collect();
         Problem::bad_request("mapping", format!("is not a saved mapping: use one of {}", names.join(", ")))
     })
 }
@@ -355,7 +393,7 @@ impl NameResolver for AddressBookNames {
     }
 
     fn asset(&self, name: &str) -> Option<String> {
-        plan::written_asset(&self.0, name).ok().map(|asset| asset.to_string())
+        plan::resolve_asset(&self.0, name).ok().map(|asset| asset.to_string())
     }
 }
 
@@ -369,7 +407,7 @@ impl From<UnreadableFile> for FileFault {
     fn from(fault: UnreadableFile) -> Self {
         match fault {
             UnreadableFile::Content(cause) => Self::Failed(EngineError::FileUnreadable(cause)),
-            UnreadableFile::Io(fault) => spool_failed(fault).into(),
+            UnreadableFile::Io(fault) => spool_error(fault).into(),
         }
     }
 }

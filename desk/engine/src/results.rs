@@ -34,7 +34,7 @@ use crate::base::error::{DeskFault, EngineError, disk_failed};
 use crate::base::sqlite::{Database, Schema, in_transaction};
 use crate::engine::Engine;
 use crate::model::visibility::Visibility;
-use crate::model::written_terms::shortened;
+use crate::model::written_terms::truncate_text;
 
 pub use failures::{FailureFilter, FailurePage, FailureState, FailureView};
 pub use files::{FileFilter, FileState, FileSummary, FileSummaryPage, LineResult, LineResultPage, QueuedKey};
@@ -43,7 +43,7 @@ pub use recording::{FileOrigin, FilePart, RecordedFile};
 /// The results database's file name in the data directory.
 pub(crate) const FILE_NAME: &str = "results.sqlite";
 const SCHEMA: Schema =
-    Schema { name: "results", migrations: &[TABLES], explain: |fault| format!("{fault}. {CORRUPTION_ADVICE}") };
+    Schema { name: "results", migrations: &[TABLES], describe_error: |fault| format!("{fault}. {CORRUPTION_ADVICE}") };
 const CORRUPTION_ADVICE: &str =
     "If the file is corrupt, move it away with its -wal and -shm files. No settlement depends on it";
 /// The maximum time for which an entry is retained.
@@ -78,7 +78,7 @@ pub struct ResultOwner {
     /// The sender's name, such as the name of a token.
     pub name: String,
     /// The parties whose data the sender may see.
-    pub sight: Visibility,
+    pub visibility: Visibility,
 }
 
 /// An error as originally reported.
@@ -96,7 +96,7 @@ pub struct PastProblem {
 
 impl From<&EngineError> for PastProblem {
     fn from(error: &EngineError) -> Self {
-        let detail = shortened(&error.detail());
+        let detail = truncate_text(&error.detail());
         Self { code: error.code(), name: error.name().to_owned(), detail, is_unknown: error.is_unknown() }
     }
 }
@@ -107,9 +107,9 @@ pub struct Results {
     database: Database,
     engine: Arc<Engine>,
     last_id: Mutex<u64>,
-    unwritten: Arc<Mutex<Vec<failures::NewFailure>>>,
+    unwritten_failures: Arc<Mutex<Vec<failures::NewFailure>>>,
     /// The ids of the files that this process is executing.
-    running: Mutex<BTreeSet<u64>>,
+    running_files: Mutex<BTreeSet<u64>>,
 }
 
 impl Results {
@@ -120,10 +120,10 @@ impl Results {
     pub fn open(
         engine: &Arc<Engine>,
         disk: &dyn DeskDisk,
-        folder: &Path,
+        directory: &Path,
         is_journal_new: bool,
     ) -> Result<Arc<Self>, DeskFault> {
-        let path = folder.join(FILE_NAME);
+        let path = directory.join(FILE_NAME);
         let (database, last_id) = Database::open(disk, &path, &SCHEMA, |connection, _format| {
             if is_journal_new {
                 // The ledger may be a different one, whose batch numbers start again.
@@ -143,8 +143,8 @@ impl Results {
             database,
             engine: Arc::clone(engine),
             last_id: Mutex::new(last_id.unsigned_abs()),
-            unwritten: Arc::default(),
-            running: Mutex::default(),
+            unwritten_failures: Arc::default(),
+            running_files: Mutex::default(),
         }))
     }
 
@@ -167,7 +167,7 @@ impl Results {
         job: J,
     ) -> impl Future<Output = Result<T, Problem>> + Send + use<T, J> {
         let result = self.database.run(|it| in_transaction(it, job).map_err(|fault| disk_failed(FILE_NAME, fault)));
-        async move { result.await.map_err(|gone| disk_failed(FILE_NAME, gone))? }
+        async move { result.await.map_err(|error| disk_failed(FILE_NAME, error))? }
     }
 }
 
@@ -185,23 +185,23 @@ fn oldest_id(now: LogTime) -> u64 {
 }
 
 /// Encodes a sender's visibility for the `audience` column.
-fn audience_of(sight: &Visibility) -> Option<String> {
-    sight.confinement().map(|parties| parties.iter().map(Party::to_string).collect::<Vec<_>>().join(" "))
+fn audience_of(visibility: &Visibility) -> Option<String> {
+    visibility.scope().map(|parties| parties.iter().map(Party::to_string).collect::<Vec<_>>().join(" "))
 }
 
 /// Whether a reader may see everything that an entry's sender could. Both arguments are encoded like the `audience`
 /// column.
-fn is_shown(reader: Option<&str>, audience: Option<&str>) -> bool {
+fn is_visible_to(reader: Option<&str>, audience: Option<&str>) -> bool {
     reader.is_none_or(|reader| {
         audience.is_some_and(|parties| !parties.is_empty() && parties.split(' ').all(|party| reader.contains(party)))
     })
 }
 
-fn encoded(value: &impl Serialize) -> String {
+fn to_json(value: &impl Serialize) -> String {
     serde_json::to_string(value).expect("an entry has only strings as keys")
 }
 
-fn decoded<T: DeserializeOwned>(row: &rusqlite::Row<'_>, column: usize) -> rusqlite::Result<T> {
+fn from_json_column<T: DeserializeOwned>(row: &rusqlite::Row<'_>, column: usize) -> rusqlite::Result<T> {
     serde_json::from_str(&row.get::<_, String>(column)?)
         .map_err(|fault| rusqlite::Error::FromSqlConversionFailure(column, Type::Text, Box::new(fault)))
 }

@@ -12,20 +12,20 @@ fn main() -> Result<(), Box<dyn Error>> {
     let input = std::io::read_to_string(std::io::stdin())?;
     let mut lines = input.lines();
     let trades_max = lines.next().ok_or("the limit is missing")?.parse()?;
-    let balances = numbers(lines.next().ok_or("the balances are missing")?)?;
-    let gridlock = Gridlock { balances, trades: lines.map(trade).collect::<Result<_, _>>()? };
+    let balances = parse_numbers(lines.next().ok_or("the balances are missing")?)?;
+    let gridlock = Gridlock { balances, trades: lines.map(parse_trade).collect::<Result<_, _>>()? };
     let resolution = gridlock.resolve(Budget::for_trades(gridlock.trades.len(), trades_max), &|| false);
-    let places: Vec<String> = resolution.trades.iter().map(usize::to_string).collect();
-    println!("{}\n{}", resolution.gross_weight, places.join(" "));
+    let indices: Vec<String> = resolution.trades.iter().map(usize::to_string).collect();
+    println!("{}\n{}", resolution.gross_weight, indices.join(" "));
     Ok(())
 }
 
-fn numbers(line: &str) -> Result<Vec<u128>, Box<dyn Error>> {
+fn parse_numbers(line: &str) -> Result<Vec<u128>, Box<dyn Error>> {
     Ok(line.split_whitespace().map(str::parse).collect::<Result<_, _>>()?)
 }
 
-fn trade(line: &str) -> Result<WeightedTrade, Box<dyn Error>> {
-    let numbers = numbers(line)?;
+fn parse_trade(line: &str) -> Result<WeightedTrade, Box<dyn Error>> {
+    let numbers = parse_numbers(line)?;
     let (weight, legs) = numbers.split_first().ok_or("a trade has no weight")?;
     let (legs, []) = legs.as_chunks() else { return Err("a leg is not three numbers".into()) };
     let leg = |[from, to, amount]: &[u128; 3]| -> Result<Movement, Box<dyn Error>> {

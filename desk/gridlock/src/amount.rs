@@ -20,8 +20,8 @@ impl Amount {
     }
 
     #[expect(clippy::as_conversions, reason = "rounding is wanted")]
-    pub(crate) fn approximate(self) -> f64 {
-        if self.is_negative() { -(-self).approximate() } else { self.high as f64 * LOW_WORD_RANGE + self.low as f64 }
+    pub(crate) fn to_f64(self) -> f64 {
+        if self.is_negative() { -(-self).to_f64() } else { self.high as f64 * LOW_WORD_RANGE + self.low as f64 }
     }
 }
 

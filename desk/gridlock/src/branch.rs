@@ -30,17 +30,18 @@ pub(crate) fn search(
     nodes_max: usize,
     effort: &mut WorkMeter<'_>,
 ) -> SearchOutcome {
-    let most = window.rows.iter().map(|row| row.balance + row.changes.iter().map(|it| it.1.max(0.0)).sum::<f64>());
+    let balances_max =
+        window.rows.iter().map(|row| row.balance + row.changes.iter().map(|it| it.1.max(0.0)).sum::<f64>());
     let mut tree = SearchTree {
         model,
         window,
         simplex: Simplex::new(window),
         fixed: vec![None; window.trades.len()],
         trail: Vec::new(),
-        most: most.collect(),
-        tightened: (0..window.rows.len()).collect(),
-        losses: window.weights.iter().map(|weight| [(*weight, 1.0); 2]).collect(),
-        wanted: wanted_after(window, best),
+        balances_max: balances_max.collect(),
+        tightened_rows: (0..window.rows.len()).collect(),
+        pseudocosts: window.weights.iter().map(|weight| [(*weight, 1.0); 2]).collect(),
+        target_weight: weight_to_beat(window, best),
         best,
     };
     // The unexplored branches, each with the trail length to backtrack to.
@@ -48,16 +49,16 @@ pub(crate) fn search(
     for _ in 0..nodes_max {
         let branch = match tree.visit(taken, effort) {
             Some(branch) => {
-                open.push((tree.trail.len(), Branch { is_in: !branch.is_in, ..branch }));
+                open.push((tree.trail.len(), Branch { is_selected: !branch.is_selected, ..branch }));
                 branch
             }
             None => {
                 let Some((length, branch)) = open.pop() else { return SearchOutcome::Complete };
-                tree.undo(length);
+                tree.backtrack(length);
                 branch
             }
         };
-        tree.fix(branch.column, branch.is_in);
+        tree.fix(branch.column, branch.is_selected);
         taken = Some(branch);
         if effort.is_exhausted() {
             break;
@@ -67,8 +68,8 @@ pub(crate) fn search(
 }
 
 /// Returns the weight that a selection must reach within the window to beat `best`, given that weights are integers.
-fn wanted_after(window: &Window, best: &Selection) -> f64 {
-    let settled = window.trades.iter().zip(&window.weights).filter(|(trade, _)| best.has(**trade));
+fn weight_to_beat(window: &Window, best: &Selection) -> f64 {
+    let settled = window.trades.iter().zip(&window.weights).filter(|(trade, _)| best.contains(**trade));
     settled.map(|(_, weight)| weight).sum::<f64>() + 0.5 / window.weight_unit
 }
 
@@ -76,9 +77,9 @@ fn wanted_after(window: &Window, best: &Selection) -> f64 {
 #[derive(Debug, Clone, Copy)]
 struct Branch {
     column: usize,
-    is_in: bool,
+    is_selected: bool,
     /// The parent node's bound and the trade's settled fraction there, if the trade was fractional.
-    before: Option<(f64, f64)>,
+    parent_relaxation: Option<(f64, f64)>,
 }
 
 struct SearchTree<'a> {
@@ -89,13 +90,13 @@ struct SearchTree<'a> {
     /// The columns fixed so far, in order, for backtracking.
     trail: Vec<usize>,
     /// The highest balance that each row can still reach.
-    most: Vec<f64>,
+    balances_max: Vec<f64>,
     /// The rows whose highest reachable balance has fallen since they were last propagated.
-    tightened: Vec<usize>,
+    tightened_rows: Vec<usize>,
     /// For each column, the summed loss in the bound per unit change and the sample count, first for excluding the
     /// column and then for including it.
-    losses: Vec<[(f64, f64); 2]>,
-    wanted: f64,
+    pseudocosts: Vec<[(f64, f64); 2]>,
+    target_weight: f64,
     best: &'a mut Selection,
 }
 
@@ -104,23 +105,23 @@ impl SearchTree<'_> {
     fn visit(&mut self, taken: Option<Branch>, effort: &mut WorkMeter<'_>) -> Option<Branch> {
         let relaxed = self
             .propagate(effort)
-            .map_or(RelaxationResult::BelowTarget, |()| self.simplex.solve(&self.fixed, self.wanted, effort));
-        if let Some(Branch { column, is_in, before: Some((before, share)) }) = taken {
-            let after = if let RelaxationResult::Bound(bound) = relaxed { bound } else { self.wanted };
-            let (sum, count) = &mut self.losses[column][usize::from(is_in)];
-            *sum += (before - after).max(0.0) / (f64::from(is_in) - share).abs().max(FRACTION_CHANGE_MIN);
+            .map_or(RelaxationResult::BelowTarget, |()| self.simplex.solve(&self.fixed, self.target_weight, effort));
+        if let Some(Branch { column, is_selected, parent_relaxation: Some((parent_bound, share)) }) = taken {
+            let after = if let RelaxationResult::Bound(bound) = relaxed { bound } else { self.target_weight };
+            let (sum, count) = &mut self.pseudocosts[column][usize::from(is_selected)];
+            *sum += (parent_bound - after).max(0.0) / (f64::from(is_selected) - share).abs().max(FRACTION_CHANGE_MIN);
             *count += 1.0;
         }
         match relaxed {
             RelaxationResult::BelowTarget => None,
-            RelaxationResult::NotConverged => self.any_branch().or_else(|| self.confirm(effort)),
+            RelaxationResult::NotConverged => self.any_branch().or_else(|| self.verify_rounded(effort)),
             RelaxationResult::Bound(bound) => {
                 let is_decided = |(column, gain): &(usize, f64)| {
-                    self.fixed[*column].is_none() && bound - gain.abs() + TOLERANCE < self.wanted
+                    self.fixed[*column].is_none() && bound - gain.abs() + TOLERANCE < self.target_weight
                 };
                 let decided: Vec<(usize, f64)> = self.simplex.reduced_gains().filter(is_decided).collect();
                 decided.into_iter().for_each(|(column, gain)| self.fix(column, gain > 0.0));
-                self.fractional_branch(bound, effort).or_else(|| self.confirm(effort))
+                self.fractional_branch(bound, effort).or_else(|| self.verify_rounded(effort))
             }
         }
     }
@@ -128,12 +129,12 @@ impl SearchTree<'_> {
     /// Fixes the trades that must be included or excluded to avoid overdrawing a row. Returns `None` if an overdraft is
     /// unavoidable.
     fn propagate(&mut self, effort: &mut WorkMeter<'_>) -> Option<()> {
-        while let Some(row) = self.tightened.pop() {
-            let most = self.most[row] + TOLERANCE;
-            if most < 0.0 {
+        while let Some(row) = self.tightened_rows.pop() {
+            let balance_max = self.balances_max[row] + TOLERANCE;
+            if balance_max < 0.0 {
                 return None;
             }
-            for (column, change) in self.window.rows[row].changes.iter().take_while(|it| it.1.abs() > most) {
+            for (column, change) in self.window.rows[row].changes.iter().take_while(|it| it.1.abs() > balance_max) {
                 effort.spend(STEPS_PER_COEFFICIENT);
                 if self.fixed[*column].is_none() {
                     self.fix(*column, *change > 0.0);
@@ -143,21 +144,21 @@ impl SearchTree<'_> {
         Some(())
     }
 
-    fn fix(&mut self, column: usize, is_in: bool) {
-        self.fixed[column] = Some(is_in);
+    fn fix(&mut self, column: usize, is_selected: bool) {
+        self.fixed[column] = Some(is_selected);
         self.trail.push(column);
-        for (row, change) in self.window.columns[column].iter().filter(|it| (it.1 > 0.0) != is_in) {
-            self.most[*row] -= change.abs();
-            self.tightened.push(*row);
+        for (row, change) in self.window.columns[column].iter().filter(|it| (it.1 > 0.0) != is_selected) {
+            self.balances_max[*row] -= change.abs();
+            self.tightened_rows.push(*row);
         }
     }
 
-    fn undo(&mut self, length: usize) {
-        self.tightened.clear();
+    fn backtrack(&mut self, length: usize) {
+        self.tightened_rows.clear();
         for column in self.trail.drain(length..) {
-            let is_in = self.fixed[column].take() == Some(true);
-            for (row, change) in self.window.columns[column].iter().filter(|it| (it.1 > 0.0) != is_in) {
-                self.most[*row] += change.abs();
+            let is_selected = self.fixed[column].take() == Some(true);
+            for (row, change) in self.window.columns[column].iter().filter(|it| (it.1 > 0.0) != is_selected) {
+                self.balances_max[*row] += change.abs();
             }
         }
     }
@@ -166,14 +167,16 @@ impl SearchTree<'_> {
     /// searches of the same window.
     fn fractional_branch(&self, bound: f64, effort: &mut WorkMeter<'_>) -> Option<Branch> {
         let (mut branch, mut highest) = (None, -1.0);
-        for (column, share) in self.simplex.shares().iter().enumerate() {
+        for (column, share) in self.simplex.settled_fractions().iter().enumerate() {
             if share.min(1.0 - share) > INTEGRALITY_TOLERANCE && self.fixed[column].is_none() {
-                let [out, taken] = self.losses[column].map(|(sum, count)| sum / count);
+                let [out, taken] = self.pseudocosts[column].map(|(sum, count)| sum / count);
                 let [out, taken] = [out * share, taken * (1.0 - share)];
-                let score = out * taken * (1.0 + effort.fraction());
+                let score = out * taken * (1.0 + effort.random_fraction());
                 if score > highest {
-                    (branch, highest) =
-                        (Some(Branch { column, is_in: taken < out, before: Some((bound, *share)) }), score);
+                    (branch, highest) = (
+                        Some(Branch { column, is_selected: taken < out, parent_relaxation: Some((bound, *share)) }),
+                        score,
+                    );
                 }
             }
         }
@@ -181,24 +184,29 @@ impl SearchTree<'_> {
     }
 
     fn any_branch(&self) -> Option<Branch> {
-        self.fixed.iter().position(Option::is_none).map(|column| Branch { column, is_in: true, before: None })
+        self.fixed.iter().position(Option::is_none).map(|column| Branch {
+            column,
+            is_selected: true,
+            parent_relaxation: None,
+        })
     }
 
     /// Verifies the rounded relaxation in exact integers. If an account is overdrawn by less than floating point can
     /// detect, branches on one of that account's trades.
-    fn confirm(&mut self, effort: &mut WorkMeter<'_>) -> Option<Branch> {
-        let mut found = self.best.clone();
-        for ((trade, share), fixed) in self.window.trades.iter().zip(self.simplex.shares()).zip(&self.fixed) {
-            found.set(self.model, *trade, fixed.unwrap_or(*share > 0.5));
+    fn verify_rounded(&mut self, effort: &mut WorkMeter<'_>) -> Option<Branch> {
+        let mut candidate = self.best.clone();
+        for ((trade, share), fixed) in self.window.trades.iter().zip(self.simplex.settled_fractions()).zip(&self.fixed)
+        {
+            candidate.set(self.model, *trade, fixed.unwrap_or(*share > 0.5));
         }
         effort.spend((self.model.trades.len() + self.model.balances.len() + self.fixed.len()) * STEPS_PER_COEFFICIENT);
-        if let Some(row) = self.window.rows.iter().find(|row| found.balance(row.account).is_negative()) {
+        if let Some(row) = self.window.rows.iter().find(|row| candidate.balance(row.account).is_negative()) {
             let (column, change) = row.changes.iter().find(|(column, _)| self.fixed[*column].is_none())?;
-            return Some(Branch { column: *column, is_in: *change > 0.0, before: None });
+            return Some(Branch { column: *column, is_selected: *change > 0.0, parent_relaxation: None });
         }
-        if found.weight() > self.best.weight() {
-            *self.best = found;
-            self.wanted = wanted_after(self.window, self.best);
+        if candidate.weight() > self.best.weight() {
+            *self.best = candidate;
+            self.target_weight = weight_to_beat(self.window, self.best);
         }
         None
     }

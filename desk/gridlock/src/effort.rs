@@ -4,38 +4,38 @@
 const INTERRUPT_CHECK_STEPS: u64 = 1_000_000;
 
 pub(crate) struct WorkMeter<'a> {
-    spent: u64,
-    allowed: u64,
-    asked_at: u64,
+    steps_spent: u64,
+    steps_max: u64,
+    last_interrupt_check: u64,
     is_interrupted: &'a dyn Fn() -> bool,
     random_state: u64,
 }
 
 impl<'a> WorkMeter<'a> {
-    pub(crate) const fn new(allowed: u64, is_interrupted: &'a dyn Fn() -> bool) -> Self {
-        Self { spent: 0, allowed, asked_at: 0, is_interrupted, random_state: 0 }
+    pub(crate) const fn new(steps_max: u64, is_interrupted: &'a dyn Fn() -> bool) -> Self {
+        Self { steps_spent: 0, steps_max, last_interrupt_check: 0, is_interrupted, random_state: 0 }
     }
 
     pub(crate) fn spend(&mut self, steps: usize) {
-        self.spent = self.spent.saturating_add(u64::try_from(steps).unwrap_or(u64::MAX));
-        if self.spent - self.asked_at >= INTERRUPT_CHECK_STEPS {
-            self.asked_at = self.spent;
+        self.steps_spent = self.steps_spent.saturating_add(u64::try_from(steps).unwrap_or(u64::MAX));
+        if self.steps_spent - self.last_interrupt_check >= INTERRUPT_CHECK_STEPS {
+            self.last_interrupt_check = self.steps_spent;
             if (self.is_interrupted)() {
-                self.allowed = 0;
+                self.steps_max = 0;
             }
         }
     }
 
-    pub(crate) const fn spent(&self) -> u64 {
-        self.spent
+    pub(crate) const fn steps_spent(&self) -> u64 {
+        self.steps_spent
     }
 
     pub(crate) const fn is_exhausted(&self) -> bool {
-        self.spent >= self.allowed
+        self.steps_spent >= self.steps_max
     }
 
     /// Returns the next pseudorandom number, using SplitMix64.
-    fn draw(&mut self) -> u32 {
+    fn next_random(&mut self) -> u32 {
         self.random_state = self.random_state.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.random_state ^ (self.random_state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -43,12 +43,12 @@ impl<'a> WorkMeter<'a> {
     }
 
     /// Returns a random number below `bound`, which must not be 0.
-    pub(crate) fn below(&mut self, bound: usize) -> usize {
-        usize::try_from(self.draw()).unwrap_or_default() % bound
+    pub(crate) fn random_below(&mut self, bound: usize) -> usize {
+        usize::try_from(self.next_random()).unwrap_or_default() % bound
     }
 
     /// Returns a random number from 0 to 1.
-    pub(crate) fn fraction(&mut self) -> f64 {
-        f64::from(self.draw()) / f64::from(u32::MAX)
+    pub(crate) fn random_fraction(&mut self) -> f64 {
+        f64::from(self.next_random()) / f64::from(u32::MAX)
     }
 }

@@ -5,20 +5,20 @@ use std::cmp::Reverse;
 use crate::model::{Model, Selection};
 
 /// Gross settlement: tries the trades one by one in their order, again and again until none settles.
-pub(crate) fn gross(model: &Model) -> Selection {
-    filled(model, Selection::empty(model), (0..model.trades.len()).collect())
+pub(crate) fn gross_settlement(model: &Model) -> Selection {
+    fill_in_order(model, Selection::empty(model), (0..model.trades.len()).collect())
 }
 
 /// Returns the best of three selections: gross settlement, gross settlement by descending weight, and all trades minus
 /// those removed to clear overdrafts.
-pub(crate) fn best(model: &Model, gross: Selection) -> Selection {
-    let others = [Selection::empty(model), shed(model)].map(|start| completed(model, start));
+pub(crate) fn best_selection(model: &Model, gross: Selection) -> Selection {
+    let others = [Selection::empty(model), remove_until_feasible(model)].map(|start| fill_by_weight(model, start));
     others.into_iter().fold(gross, |best, other| if other.weight() > best.weight() { other } else { best })
 }
 
 /// Adds the trades that the selection's remaining balances can fund, in descending order of weight.
-pub(crate) fn completed(model: &Model, selection: Selection) -> Selection {
-    filled(model, selection, heaviest_first(model))
+pub(crate) fn fill_by_weight(model: &Model, selection: Selection) -> Selection {
+    fill_in_order(model, selection, heaviest_first(model))
 }
 
 fn heaviest_first(model: &Model) -> Vec<usize> {
@@ -27,14 +27,14 @@ fn heaviest_first(model: &Model) -> Vec<usize> {
     order
 }
 
-fn filled(model: &Model, mut selection: Selection, mut waiting: Vec<usize>) -> Selection {
+fn fill_in_order(model: &Model, mut selection: Selection, mut waiting: Vec<usize>) -> Selection {
     loop {
         let before = waiting.len();
         waiting.retain(|trade| {
-            if selection.covers(&model.trades[*trade]) {
+            if selection.can_fund(&model.trades[*trade]) {
                 selection.set(model, *trade, true);
             }
-            !selection.has(*trade)
+            !selection.contains(*trade)
         });
         if waiting.len() == before {
             return selection;
@@ -45,15 +45,15 @@ fn filled(model: &Model, mut selection: Selection, mut waiting: Vec<usize>) -> S
 /// Starts with all trades and removes payments from overdrawn accounts: the smallest payment that clears the overdraft,
 /// or else the largest. While there are too many trades, removes the trade of lowest weight. This finds cycles that are
 /// longer than any window.
-fn shed(model: &Model) -> Selection {
+fn remove_until_feasible(model: &Model) -> Selection {
     let mut selection = Selection::empty(model);
     (0..model.trades.len()).for_each(|trade| selection.set(model, trade, true));
     let (limit, mut by_weight) = (model.limit_account(), heaviest_first(model));
-    let mut doubtful: Vec<usize> = (0..limit).collect();
+    let mut unchecked_accounts: Vec<usize> = (0..limit).collect();
     loop {
-        let dropped = match doubtful.pop() {
+        let dropped = match unchecked_accounts.pop() {
             Some(account) if selection.balance(account).is_negative() => {
-                let mut payments = model.users[account].iter().filter(|it| selection.has(it.0));
+                let mut payments = model.account_trades[account].iter().filter(|it| selection.contains(it.0));
                 let largest = payments.next();
                 payments.take_while(|it| it.1 <= selection.balance(account)).last().or(largest).map(|it| it.0)
             }
@@ -63,6 +63,7 @@ fn shed(model: &Model) -> Selection {
         };
         let dropped = dropped.expect("only a trade overdraws an account");
         selection.set(model, dropped, false);
-        doubtful.extend(model.trades[dropped].changes.iter().map(|it| it.0).filter(|account| *account != limit));
+        unchecked_accounts
+            .extend(model.trades[dropped].balance_changes.iter().map(|it| it.0).filter(|account| *account != limit));
     }
 }

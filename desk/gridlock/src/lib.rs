@@ -97,14 +97,17 @@ impl Gridlock {
     /// If a leg names an account without a balance.
     #[must_use]
     pub fn resolve(&self, budget: Budget, is_interrupted: &dyn Fn() -> bool) -> Resolution {
-        let model = Model::of(self, budget.trades_max);
-        let gross = greedy::gross(&model);
+        let model = Model::from_gridlock(self, budget.trades_max);
+        let gross = greedy::gross_settlement(&model);
         let gross_weight = gross.weight();
-        let best =
-            search::improve(&model, greedy::best(&model, gross), &mut WorkMeter::new(budget.work, is_interrupted));
-        let trades = model.places(&best);
+        let best = search::improve(
+            &model,
+            greedy::best_selection(&model, gross),
+            &mut WorkMeter::new(budget.work, is_interrupted),
+        );
+        let trades = model.input_indices(&best);
         assert!(
-            self.is_covered(&trades) && trades.len() <= budget.trades_max,
+            self.is_funded(&trades) && trades.len() <= budget.trades_max,
             "every selection is verified in integers"
         );
         Resolution { trades, weight: best.weight(), gross_weight }
@@ -115,9 +118,9 @@ impl Gridlock {
     /// # Panics
     /// Panics if a trade or account index is out of range.
     #[must_use]
-    pub fn is_covered(&self, trades: &[usize]) -> bool {
+    pub fn is_funded(&self, trades: &[usize]) -> bool {
         let mut balances: Vec<amount::Amount> = self.balances.iter().map(|balance| (*balance).into()).collect();
-        for leg in trades.iter().flat_map(|place| &self.trades[*place].legs) {
+        for leg in trades.iter().flat_map(|index| &self.trades[*index].legs) {
             balances[leg.from] -= leg.amount.into();
             balances[leg.to] += leg.amount.into();
         }

@@ -39,17 +39,17 @@ enum Neighbourhood {
 /// Searches within the budget, and returns a selection whose weight is at least that of `best`.
 pub(crate) fn improve(model: &Model, mut best: Selection, effort: &mut WorkMeter<'_>) -> Selection {
     let count = model.trades.len();
-    if (0..count).all(|trade| best.has(trade)) {
+    if (0..count).all(|trade| best.contains(trade)) {
         return best;
     }
-    let all = Window::of(model, &best, (0..count).collect(), effort);
+    let all = Window::new(model, &best, (0..count).collect(), effort);
     let all = Some(all).filter(|all| all.rows.len() * count <= TABLEAU_ENTRIES_MAX);
     let gains = all.as_ref().map_or_else(|| vec![0.0; count], |all| relaxed_gains(all, effort));
     let mut kinds = [Neighbourhood::Connected, Neighbourhood::Random, Neighbourhood::RelaxationGuided]
         .map(|kind| (kind, INITIAL_WINDOW_TRADES));
     let mut nodes = INITIAL_NODES_MAX;
     while !effort.is_exhausted() {
-        let began = effort.spent();
+        let steps_before = effort.steps_spent();
         if all
             .as_ref()
             .is_some_and(|all| branch::search(model, all, &mut best, nodes, effort) == SearchOutcome::Complete)
@@ -57,18 +57,18 @@ pub(crate) fn improve(model: &Model, mut best: Selection, effort: &mut WorkMeter
             break;
         }
         nodes = nodes.saturating_mul(2);
-        let until = effort.spent() + (effort.spent() - began) * WINDOW_WORK_RATIO;
-        while effort.spent() <= until && !effort.is_exhausted() {
-            let (kind, size) = &mut kinds[effort.below(3)];
+        let until = effort.steps_spent() + (effort.steps_spent() - steps_before) * WINDOW_WORK_RATIO;
+        while effort.steps_spent() <= until && !effort.is_exhausted() {
+            let (kind, size) = &mut kinds[effort.random_below(3)];
             let trades = match kind {
-                Neighbourhood::Connected => connected(model, &best, *size, effort),
-                Neighbourhood::Random => first_by(count, *size, effort, |_, chance| chance),
-                Neighbourhood::RelaxationGuided => first_by(count, *size, effort, |trade, chance| {
-                    let loss = if best.has(trade) { gains[trade] } else { -gains[trade] };
-                    (loss.max(0.0) + LOSS_MIN) * chance
+                Neighbourhood::Connected => connected_trades(model, &best, *size, effort),
+                Neighbourhood::Random => lowest_ranked(count, *size, effort, |_, random| random),
+                Neighbourhood::RelaxationGuided => lowest_ranked(count, *size, effort, |trade, random| {
+                    let loss = if best.contains(trade) { gains[trade] } else { -gains[trade] };
+                    (loss.max(0.0) + LOSS_MIN) * random
                 }),
             };
-            let window = Window::of(model, &best, trades, effort);
+            let window = Window::new(model, &best, trades, effort);
             *size = match branch::search(model, &window, &mut best, WINDOW_NODES_MAX, effort) {
                 SearchOutcome::Complete => (*size + 1).min(WINDOW_TRADES_MAX),
                 SearchOutcome::Incomplete => (*size - 1).max(WINDOW_TRADES_MIN),
@@ -76,7 +76,7 @@ pub(crate) fn improve(model: &Model, mut best: Selection, effort: &mut WorkMeter
         }
     }
     // Add any trades whose weight was too small to register in floating point.
-    greedy::completed(model, best)
+    greedy::fill_by_weight(model, best)
 }
 
 /// Returns each trade's reduced gain in the window's linear relaxation, which is 0 for a fractional trade.
@@ -89,9 +89,15 @@ fn relaxed_gains(window: &Window, effort: &mut WorkMeter<'_>) -> Vec<f64> {
 }
 
 /// Returns the `size` trades of lowest rank. `rank` receives a trade's index and a random number from 0 to 1.
-fn first_by(count: usize, size: usize, effort: &mut WorkMeter<'_>, rank: impl Fn(usize, f64) -> f64) -> Vec<usize> {
+fn lowest_ranked(
+    count: usize,
+    size: usize,
+    effort: &mut WorkMeter<'_>,
+    rank: impl Fn(usize, f64) -> f64,
+) -> Vec<usize> {
     effort.spend(count * RANK_STEPS);
-    let mut ranked: Vec<(f64, usize)> = (0..count).map(|trade| (rank(trade, effort.fraction()), trade)).collect();
+    let mut ranked: Vec<(f64, usize)> =
+        (0..count).map(|trade| (rank(trade, effort.random_fraction()), trade)).collect();
     if size < count {
         ranked.select_nth_unstable_by(size, |one, other| one.0.total_cmp(&other.0).then(one.1.cmp(&other.1)));
         ranked.truncate(size);
@@ -102,29 +108,29 @@ fn first_by(count: usize, size: usize, effort: &mut WorkMeter<'_>, rank: impl Fn
 }
 
 /// Builds a window by repeatedly adding trades that share an account with a trade already in the window.
-fn connected(model: &Model, best: &Selection, size: usize, effort: &mut WorkMeter<'_>) -> Vec<usize> {
+fn connected_trades(model: &Model, best: &Selection, size: usize, effort: &mut WorkMeter<'_>) -> Vec<usize> {
     let count = model.trades.len();
-    let start = effort.below(count);
-    let first = (start..count).chain(0..start).find(|trade| !best.has(*trade)).unwrap_or(start);
+    let start = effort.random_below(count);
+    let first = (start..count).chain(0..start).find(|trade| !best.contains(*trade)).unwrap_or(start);
     let (mut trades, mut is_taken) = (vec![first], vec![false; count]);
     is_taken[first] = true;
     // The frontier holds the unvisited trades of the accounts reached so far.
-    let (mut near, mut is_reached) = (Vec::new(), vec![false; model.balances.len()]);
+    let (mut frontier, mut is_reached) = (Vec::new(), vec![false; model.balances.len()]);
     is_reached[model.limit_account()] = true;
     let mut expanded = 0;
     while trades.len() < size {
-        if near.is_empty() {
+        if frontier.is_empty() {
             let Some(trade) = trades.get(expanded) else { break };
             expanded += 1;
-            for (account, _) in &model.trades[*trade].changes {
+            for (account, _) in &model.trades[*trade].balance_changes {
                 if !std::mem::replace(&mut is_reached[*account], true) {
-                    near.extend(model.users[*account].iter().map(|(user, _)| *user));
+                    frontier.extend(model.account_trades[*account].iter().map(|(user, _)| *user));
                 }
             }
-            effort.spend(near.len() * 4);
+            effort.spend(frontier.len() * 4);
             continue;
         }
-        let next = near.swap_remove(effort.below(near.len()));
+        let next = frontier.swap_remove(effort.random_below(frontier.len()));
         if !std::mem::replace(&mut is_taken[next], true) {
             trades.push(next);
         }

@@ -36,9 +36,9 @@ pub(crate) struct Simplex<'a> {
     nonbasic: Vec<usize>,
     values: Vec<f64>,
     bounds: Vec<(f64, f64)>,
-    pivots: usize,
+    pivot_count: usize,
     /// A scratch buffer, stored (like `pivot_row`) to reuse its allocation.
-    entering: Vec<(f64, usize)>,
+    entering_candidates: Vec<(f64, usize)>,
     pivot_row: Vec<f64>,
 }
 
@@ -57,14 +57,14 @@ impl<'a> Simplex<'a> {
             nonbasic: (0..columns).collect(),
             values: std::iter::repeat_n(0.0, columns).chain(window.rows.iter().map(|row| row.balance)).collect(),
             bounds: [vec![(0.0, 1.0); columns], vec![(0.0, f64::INFINITY); rows]].concat(),
-            pivots: 0,
-            entering: Vec::new(),
+            pivot_count: 0,
+            entering_candidates: Vec::new(),
             pivot_row: Vec::new(),
         }
     }
 
     /// Returns the fraction of each trade that settles in the current solution.
-    pub(crate) fn shares(&self) -> &[f64] {
+    pub(crate) fn settled_fractions(&self) -> &[f64] {
         &self.values[..self.nonbasic.len()]
     }
 
@@ -78,30 +78,31 @@ impl<'a> Simplex<'a> {
     pub(crate) fn solve(
         &mut self,
         fixed: &[Option<bool>],
-        wanted: f64,
+        target_weight: f64,
         effort: &mut WorkMeter<'_>,
     ) -> RelaxationResult {
-        if self.pivots >= PIVOTS_MAX {
+        if self.pivot_count >= PIVOTS_MAX {
             *self = Self::new(self.window);
         }
         for (bounds, fixed) in self.bounds.iter_mut().zip(fixed) {
-            *bounds = fixed.map_or((0.0, 1.0), |is_in| (f64::from(is_in), f64::from(is_in)));
+            *bounds = fixed.map_or((0.0, 1.0), |is_selected| (f64::from(is_selected), f64::from(is_selected)));
         }
-        for place in 0..self.nonbasic.len() {
-            let (variable, gain) = (self.nonbasic[place], self.gains[place]);
+        for index in 0..self.nonbasic.len() {
+            let (variable, gain) = (self.nonbasic[index], self.gains[index]);
             let (lower, upper) = self.bounds[variable];
             let is_upper = gain > TOLERANCE || (gain >= -TOLERANCE && self.values[variable] >= upper);
-            self.move_to(place, if is_upper && upper.is_finite() { upper } else { lower }, effort);
+            self.set_nonbasic(index, if is_upper && upper.is_finite() { upper } else { lower }, effort);
         }
         for _ in 0..PIVOTS_MAX {
             effort.spend(self.values.len() * SCAN_STEPS);
-            let bound = self.shares().iter().zip(&self.window.weights).map(|(share, weight)| share * weight).sum();
-            if bound < wanted {
+            let bound =
+                self.settled_fractions().iter().zip(&self.window.weights).map(|(share, weight)| share * weight).sum();
+            if bound < target_weight {
                 return RelaxationResult::BelowTarget;
             }
-            let Some((row, target)) = self.leaving() else { return RelaxationResult::Bound(bound) };
-            let Some(place) = self.entering(row, target, effort) else { return RelaxationResult::BelowTarget };
-            self.pivot(row, place, target, effort);
+            let Some((row, target)) = self.choose_leaving() else { return RelaxationResult::Bound(bound) };
+            let Some(index) = self.choose_entering(row, target, effort) else { return RelaxationResult::BelowTarget };
+            self.pivot(row, index, target, effort);
             if effort.is_exhausted() {
                 break;
             }
@@ -110,7 +111,7 @@ impl<'a> Simplex<'a> {
     }
 
     /// The row whose variable is furthest beyond a bound, and that bound.
-    fn leaving(&self) -> Option<(usize, f64)> {
+    fn choose_leaving(&self) -> Option<(usize, f64)> {
         let (mut worst, mut furthest) = (None, TOLERANCE);
         for (row, variable) in self.basic.iter().enumerate() {
             let (value, (lower, upper)) = (self.values[*variable], self.bounds[*variable]);
@@ -124,65 +125,66 @@ impl<'a> Simplex<'a> {
 
     /// Chooses the nonbasic variable that brings the row to its bound at the least loss, and returns its index. Cheaper
     /// variables that are insufficient flip to their other bounds (the bound-flipping ratio test).
-    fn entering(&mut self, row: usize, target: f64, effort: &mut WorkMeter<'_>) -> Option<usize> {
+    fn choose_entering(&mut self, row: usize, target: f64, effort: &mut WorkMeter<'_>) -> Option<usize> {
         let (width, missing) = (self.nonbasic.len(), target - self.values[self.basic[row]]);
-        let mut helpful = std::mem::take(&mut self.entering);
-        helpful.clear();
-        for (place, (entry, variable)) in self.tableau[row * width..][..width].iter().zip(&self.nonbasic).enumerate() {
+        let mut candidates = std::mem::take(&mut self.entering_candidates);
+        candidates.clear();
+        for (index, (entry, variable)) in self.tableau[row * width..][..width].iter().zip(&self.nonbasic).enumerate() {
             let (lower, upper) = self.bounds[*variable];
             let direction = if self.values[*variable] <= lower { missing.signum() } else { -missing.signum() };
             if lower < upper && entry * direction > PIVOT_MIN {
                 // among equal losses, the largest entry is the safest pivot
-                helpful.push(((self.gains[place].abs() + TOLERANCE * TOLERANCE) / entry.abs(), place));
+                candidates.push(((self.gains[index].abs() + TOLERANCE * TOLERANCE) / entry.abs(), index));
             }
         }
         let (mut missing, mut found) = (missing.abs(), None);
-        while let Some(cheapest) = (0..helpful.len()).min_by(|one, other| helpful[*one].0.total_cmp(&helpful[*other].0))
+        while let Some(cheapest) =
+            (0..candidates.len()).min_by(|one, other| candidates[*one].0.total_cmp(&candidates[*other].0))
         {
-            effort.spend(helpful.len() * 2);
-            let (_, place) = helpful.swap_remove(cheapest);
-            let (value, (lower, upper)) = (self.values[self.nonbasic[place]], self.bounds[self.nonbasic[place]]);
-            missing -= self.tableau[row * width + place].abs() * (upper - lower);
+            effort.spend(candidates.len() * 2);
+            let (_, index) = candidates.swap_remove(cheapest);
+            let (value, (lower, upper)) = (self.values[self.nonbasic[index]], self.bounds[self.nonbasic[index]]);
+            missing -= self.tableau[row * width + index].abs() * (upper - lower);
             if missing <= TOLERANCE {
-                found = Some(place);
+                found = Some(index);
                 break;
             }
-            self.move_to(place, if value <= lower { upper } else { lower }, effort);
+            self.set_nonbasic(index, if value <= lower { upper } else { lower }, effort);
         }
-        self.entering = helpful;
+        self.entering_candidates = candidates;
         found
     }
 
     /// Sets a variable that is not basic.
-    fn move_to(&mut self, place: usize, value: f64, effort: &mut WorkMeter<'_>) {
-        let step = value - std::mem::replace(&mut self.values[self.nonbasic[place]], value);
+    fn set_nonbasic(&mut self, index: usize, value: f64, effort: &mut WorkMeter<'_>) {
+        let step = value - std::mem::replace(&mut self.values[self.nonbasic[index]], value);
         if step != 0.0 {
             for (entries, variable) in self.tableau.chunks_exact(self.nonbasic.len()).zip(&self.basic) {
-                self.values[*variable] += entries[place] * step;
+                self.values[*variable] += entries[index] * step;
             }
             effort.spend(self.basic.len() * 4);
         }
     }
 
-    fn pivot(&mut self, row: usize, place: usize, target: f64, effort: &mut WorkMeter<'_>) {
-        let (width, leaving, entering) = (self.nonbasic.len(), self.basic[row], self.nonbasic[place]);
-        let pivot = self.tableau[row * width + place];
-        self.move_to(place, self.values[entering] + (target - self.values[leaving]) / pivot, effort);
+    fn pivot(&mut self, row: usize, index: usize, target: f64, effort: &mut WorkMeter<'_>) {
+        let (width, leaving, entering) = (self.nonbasic.len(), self.basic[row], self.nonbasic[index]);
+        let pivot = self.tableau[row * width + index];
+        self.set_nonbasic(index, self.values[entering] + (target - self.values[leaving]) / pivot, effort);
         self.values[leaving] = target;
         self.pivot_row.clear();
         self.pivot_row.extend(self.tableau[row * width..][..width].iter().map(|entry| entry * (-1.0 / pivot)));
-        self.pivot_row[place] = 1.0 / pivot;
+        self.pivot_row[index] = 1.0 / pivot;
         let mut updated = 0;
         for entries in self.tableau.chunks_exact_mut(width).chain([self.gains.as_mut_slice()]) {
-            let factor = std::mem::take(&mut entries[place]);
+            let factor = std::mem::take(&mut entries[index]);
             if factor.abs() > f64::EPSILON {
-                entries.iter_mut().zip(&self.pivot_row).for_each(|(entry, of_pivot)| *entry += factor * of_pivot);
+                entries.iter_mut().zip(&self.pivot_row).for_each(|(entry, pivot_entry)| *entry += factor * pivot_entry);
                 updated += width;
             }
         }
         self.tableau[row * width..][..width].copy_from_slice(&self.pivot_row);
-        (self.basic[row], self.nonbasic[place]) = (entering, leaving);
-        self.pivots += 1;
+        (self.basic[row], self.nonbasic[index]) = (entering, leaving);
+        self.pivot_count += 1;
         effort.spend(updated);
     }
 }

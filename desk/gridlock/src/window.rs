@@ -35,37 +35,37 @@ pub(crate) struct Window {
 }
 
 impl Window {
-    pub(crate) fn of(model: &Model, selection: &Selection, trades: Vec<usize>, effort: &mut WorkMeter<'_>) -> Self {
+    pub(crate) fn new(model: &Model, selection: &Selection, trades: Vec<usize>, effort: &mut WorkMeter<'_>) -> Self {
         let mut accounts = BTreeMap::<usize, (Amount, Vec<(usize, Amount)>)>::new();
         for (column, trade) in trades.iter().enumerate() {
-            for (account, change) in &model.trades[*trade].changes {
+            for (account, change) in &model.trades[*trade].balance_changes {
                 let (balance, changes) = accounts.entry(*account).or_insert((selection.balance(*account), Vec::new()));
-                if selection.has(*trade) {
+                if selection.contains(*trade) {
                     *balance -= *change;
                 }
                 changes.push((column, *change));
             }
-            effort.spend(model.trades[*trade].changes.len() * STEPS_PER_COEFFICIENT);
+            effort.spend(model.trades[*trade].balance_changes.len() * STEPS_PER_COEFFICIENT);
         }
         let (mut rows, mut columns) = (Vec::new(), vec![Vec::new(); trades.len()]);
         for (account, (balance, changes)) in accounts {
-            let least = changes.iter().fold(balance, |sum, (_, change)| sum + (*change).min(Amount::ZERO));
-            if !least.is_negative() {
+            let balance_min = changes.iter().fold(balance, |sum, (_, change)| sum + (*change).min(Amount::ZERO));
+            if !balance_min.is_negative() {
                 continue;
             }
             // Cap each inflow at the amount that covers all outflows. Any excess is useless, and the cap tightens the
             // relaxation.
             let mut changes: Vec<(usize, f64)> =
-                changes.iter().map(|(column, change)| (*column, (*change).min(-least).approximate())).collect();
+                changes.iter().map(|(column, change)| (*column, (*change).min(-balance_min).to_f64())).collect();
             changes.sort_by(|one, other| other.1.abs().total_cmp(&one.1.abs()));
             let unit = changes[0].1.abs();
             for (column, change) in &mut changes {
                 *change /= unit;
                 columns[*column].push((rows.len(), *change));
             }
-            rows.push(Row { account, balance: balance.approximate() / unit, changes });
+            rows.push(Row { account, balance: balance.to_f64() / unit, changes });
         }
-        let weights = trades.iter().map(|trade| Amount::from(u128::from(model.trades[*trade].weight)).approximate());
+        let weights = trades.iter().map(|trade| Amount::from(u128::from(model.trades[*trade].weight)).to_f64());
         let weight_unit = weights.clone().fold(1.0, f64::max);
         Self { weights: weights.map(|weight| weight / weight_unit).collect(), weight_unit, trades, rows, columns }
     }

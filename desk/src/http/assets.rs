@@ -10,7 +10,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use ledger::note::DECIMALS_MAX;
 use ledger::{AssetDescription, AssetType};
 use proto::Problem;
-use rest::{HttpFailure, PathParameter, parsed};
+use rest::{HttpFailure, PathParameter, parse_field};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -58,12 +58,12 @@ impl NewAsset {
     pub(crate) fn resolve(&self, desk: &Desk) -> Result<(AssetType, Option<AssetDescription>), Problem> {
         let asset = AssetType {
             issuer: desk.engine.names().party("issuer", &self.issuer)?,
-            symbol: parsed("symbol", &self.symbol)?,
+            symbol: parse_field("symbol", &self.symbol)?,
         };
         match (&self.name, self.decimals) {
             (None, None) => Ok((asset, None)),
             (Some(name), Some(decimals @ ..=DECIMALS_MAX)) => {
-                Ok((asset, Some(AssetDescription { asset, name: parsed("name", name)?, decimals })))
+                Ok((asset, Some(AssetDescription { asset, name: parse_field("name", name)?, decimals })))
             }
             (Some(_), _) => Err(Problem::bad_request("decimals", format!("must be a number from 0 to {DECIMALS_MAX}"))),
             (None, Some(_)) => Err(Problem::bad_request("name", "is missing")),
@@ -72,8 +72,13 @@ impl NewAsset {
 }
 
 async fn view(desk: &Desk, asset: &AssetType) -> Result<AssetView, Problem> {
-    let (name, decimals) =
-        desk.engine.assets().description(asset).await?.map(|known| (known.name.to_string(), known.decimals)).unzip();
+    let (name, decimals) = desk
+        .engine
+        .assets()
+        .description(asset)
+        .await?
+        .map(|description| (description.name.to_string(), description.decimals))
+        .unzip();
     let warning =
         desk.engine.names().warnings().into_iter().find(|it| it.subject == WarningSubject::Symbol(asset.symbol));
     Ok(AssetView {
@@ -114,23 +119,27 @@ pub(super) async fn get_asset(
     responses((status = 200, description = "The asset", body = AssetView)))]
 pub(super) async fn add_asset(
     State(desk): DeskState,
-    MayAdminister(by): MayAdminister,
-    JsonBody(new): JsonBody<NewAsset>,
+    MayAdminister(principal): MayAdminister,
+    JsonBody(new_asset): JsonBody<NewAsset>,
 ) -> JsonResult<AssetView> {
-    Ok(Json(view(&desk, &register_asset(&desk, &by, new).await?).await?))
+    Ok(Json(view(&desk, &register_asset(&desk, &principal, new_asset).await?).await?))
 }
 
-pub(crate) async fn register_asset(desk: &Arc<Desk>, by: &Principal, new: NewAsset) -> Result<AssetType, HttpFailure> {
-    by.log_change("asset", &new)?;
-    let (asset, description) = new.resolve(desk)?;
+pub(crate) async fn register_asset(
+    desk: &Arc<Desk>,
+    principal: &Principal,
+    new_asset: NewAsset,
+) -> Result<AssetType, HttpFailure> {
+    principal.log_change("asset", &new_asset)?;
+    let (asset, description) = new_asset.resolve(desk)?;
     if let Some(description) = &description {
-        by.token.may_act_for(&asset.issuer)?;
-        Box::pin(desk.engine.direct().describe(description)).await.map_err(http_failure)?;
+        principal.token.may_act_for(&asset.issuer)?;
+        Box::pin(desk.engine.direct_sender().describe(description)).await.map_err(http_failure)?;
     }
     let is_described = description.is_some();
     let name = move |book: &mut client::AddressBook| {
         book.name_asset(asset).or_else(|taken| is_described.then_some(()).ok_or(taken))
     };
-    desk.blocking(move |desk| desk.engine.names().change(name).map_err(http_failure)).await?;
+    desk.run_blocking(move |desk| desk.engine.names().update_book(name).map_err(http_failure)).await?;
     Ok(asset)
 }

@@ -2,7 +2,7 @@
 
 use axum::http::Uri;
 use proto::Problem;
-use rest::folded;
+use rest::normalize_name;
 
 const DRY_RUN_PARAMETER: &str = "dry_run";
 
@@ -27,9 +27,9 @@ pub(super) fn is_dry_run(value: Option<&str>) -> Result<bool, Problem> {
 pub(super) fn misplaced_dry_run(json: &[u8]) -> Option<Problem> {
     json.windows(3).find(|letters| letters.eq_ignore_ascii_case(b"dry"))?;
     let fields: std::collections::BTreeMap<String, serde::de::IgnoredAny> = rest::json_body(json).ok()?;
-    let field = fields
-        .into_keys()
-        .find(|name| name.len() <= 2 * DRY_RUN_PARAMETER.len() && folded(name) == folded(DRY_RUN_PARAMETER))?;
+    let field = fields.into_keys().find(|name| {
+        name.len() <= 2 * DRY_RUN_PARAMETER.len() && normalize_name(name) == normalize_name(DRY_RUN_PARAMETER)
+    })?;
     Some(Problem::bad_request(
         field,
         "unknown field: use the query parameter, as in POST /v1/settlements?dry_run=true",

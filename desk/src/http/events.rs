@@ -11,7 +11,7 @@ use desk_engine::{EventCursor, ReadEvents, ReadRequest, ReaderPosition, Settleme
 use futures::{Stream, StreamExt, stream};
 use ledger::Party;
 use proto::{Problem, ProblemKind};
-use rest::{HttpFailure, ProblemDetails, QueryParameters, parsed};
+use rest::{HttpFailure, ProblemDetails, QueryParameters, parse_field};
 use serde::Deserialize;
 use tokio::time::timeout;
 use utoipa::IntoParams;
@@ -53,26 +53,27 @@ pub(super) struct EventsQuery {
     responses((status = 200, description = "A stream of `settlement` events", content_type = "text/event-stream", body = SettlementView)))]
 pub(super) async fn watch_events(
     State(desk): DeskState,
-    MaySee(by): MaySee,
+    MaySee(principal): MaySee,
     headers: HeaderMap,
-    QueryParameters(asked): QueryParameters<EventsQuery>,
+    QueryParameters(query): QueryParameters<EventsQuery>,
 ) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, HttpFailure> {
     let resumed =
         headers.get("last-event-id").map(|id| ("Last-Event-ID", String::from_utf8_lossy(id.as_bytes()).into_owned()));
-    let after = resumed.filter(|(_, id)| !id.is_empty()).or(asked.after.map(|after| ("after", after)));
-    let after = after.map(|(field, position)| parsed(field, &position)).transpose()?;
-    let filter = desk.engine.lookup().filter(&by.token.sight(), asked.party, asked.asset, asked.reference)?;
+    let after = resumed.filter(|(_, id)| !id.is_empty()).or(query.after.map(|after| ("after", after)));
+    let after = after.map(|(field, position)| parse_field(field, &position)).transpose()?;
+    let filter =
+        desk.engine.lookup().parse_filter(&principal.token.visibility(), query.party, query.asset, query.reference)?;
     let viewer = filter.party;
-    let cursor = desk.engine.reader().events(ReadRequest { filter, after, skip_gaps: asked.skip_gaps }).await?;
+    let cursor = desk.engine.reader().events(ReadRequest { filter, after, skip_gaps: query.skip_gaps }).await?;
     // Send an id without data first, so that a client that disconnects before its first event can resume without
     // missing any.
-    let beginning = Event::default().id(cursor.beginning().to_string());
+    let beginning = Event::default().id(cursor.start().to_string());
     let stopping = desk.engine.until_stopped();
     let pages = stream::unfold(Some(cursor), move |cursor| {
-        let (desk, by) = (Arc::clone(&desk), Arc::clone(&by));
+        let (desk, principal) = (Arc::clone(&desk), Arc::clone(&principal));
         async move {
             let mut cursor = cursor?;
-            Some(match next_events(&desk, &by, &mut cursor, viewer).await {
+            Some(match next_events(&desk, &principal, &mut cursor, viewer).await {
                 Ok(events) => (events, Some(cursor)),
                 Err(problem) => (vec![event("problem", &ProblemDetails::from(&problem))], None),
             })
@@ -84,20 +85,20 @@ pub(super) async fn watch_events(
 
 async fn next_events(
     desk: &Desk,
-    by: &Principal,
+    principal: &Principal,
     cursor: &mut EventCursor,
     viewer: Option<Party>,
 ) -> Result<Vec<Event>, Problem> {
     let next = loop {
         let next = timeout(IDLE_CHECK_INTERVAL, cursor.next()).await;
-        desk.tokens.still_valid(&by.token)?;
+        desk.tokens.check_not_revoked(&principal.token)?;
         if let Ok(next) = next {
             break next?;
         }
-        if let Some(why) = desk.lost_contact() {
+        if let Some(reason) = desk.lost_contact_reason() {
             return Err(Problem::new(
                 ProblemKind::NoLeader,
-                format!("{why}. Resume the stream later, or at another desk"),
+                format!("{reason}. Resume the stream later, or at another desk"),
             ));
         }
     };
@@ -105,7 +106,9 @@ async fn next_events(
         ReadEvents::Gap(gap) => vec![event("gap", &gap)],
         ReadEvents::Events(records) => {
             let events = records.iter().zip(desk.engine.presenter().views(&records, viewer).await?);
-            events.map(|(record, view)| event("settlement", &view).id(ReaderPosition::of(record).to_string())).collect()
+            events
+                .map(|(record, view)| event("settlement", &view).id(ReaderPosition::from_record(record).to_string()))
+                .collect()
         }
     })
 }

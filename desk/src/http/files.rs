@@ -78,35 +78,35 @@ pub(super) struct FileBytes(Vec<u8>);
         content((String = "text/csv"), (String = "application/xml"), (LineReportView = "application/x-ndjson")))))]
 pub(super) async fn settle_file(
     State(desk): DeskState,
-    MaySettle(by): MaySettle,
+    MaySettle(principal): MaySettle,
     QueryParameters(query): QueryParameters<FileQuery>,
     request: Request,
 ) -> Result<Response, HttpFailure> {
     let (parts, body) = request.into_parts();
     let save_as =
-        query.save_mapping.as_deref().map(|name| SavedMapping::valid_name("save_mapping", name)).transpose()?;
+        query.save_mapping.as_deref().map(|name| SavedMapping::validate_name("save_mapping", name)).transpose()?;
     if save_as.is_some() {
-        by.token.may(TokenRight::Administer)?;
+        principal.token.require_right(TokenRight::Administer)?;
     }
     let name = query.name.as_deref().map(|name| name.chars().take(NAME_CHARACTERS_MAX).collect());
-    let wants_reports = lowercase(&parts.headers, header::ACCEPT).contains("ndjson");
+    let wants_reports = lowercase_header(&parts.headers, header::ACCEPT).contains("ndjson");
     let id = desk.results.next_id();
     let options = FileOptions { with_sums: wants_reports, id: Some(id), ..query.options()? };
     check_headers(&parts.headers)?;
     let file = desk.engine.spool().receive(body.into_data_stream()).await?;
     let (files, is_dry_run) = (desk.engine.files(), options.dry_run);
-    let origin = FileOrigin { id, name, owner: by.owner() };
-    let refused = |fault| {
+    let origin = FileOrigin { id, name, owner: principal.owner() };
+    let record_refusal = |fault| {
         if !is_dry_run {
-            desk.results.note_refusal(&origin, &fault);
+            desk.results.record_refusal(&origin, &fault);
         }
         file_failure(fault)
     };
-    let reviewed = files.review(&*by, file, options, files.mappings()).await.map_err(refused)?;
+    let reviewed = files.review(&*principal, file, options, files.mappings()).await.map_err(record_refusal)?;
     if let Some(name) = save_as {
-        super::mappings::save(&desk, &by, reviewed.mapping(&name)?).await?;
+        super::mappings::save(&desk, &principal, reviewed.mapping(&name)?).await?;
     }
-    let run = files.begin(by.of_file(), reviewed).await.map_err(refused)?;
+    let run = files.begin(principal.for_file(), reviewed).await.map_err(record_refusal)?;
     let id = (!is_dry_run).then(|| [("x-file-id", id.to_string())]);
     let RecordedFile { lines, media_type, extension, parts } = desk.results.record(origin, run);
     let count = [("x-lines", lines.to_string())];
@@ -126,14 +126,14 @@ pub(super) async fn settle_file(
         (header::CONTENT_TYPE, media_type),
         (header::CONTENT_DISPOSITION, format!("attachment; filename=\"answer.{extension}\"")),
     ];
-    Ok((count, id, headers, Body::from_stream(parts.map_ok(|part| part.answer))).into_response())
+    Ok((count, id, headers, Body::from_stream(parts.map_ok(|part| part.response))).into_response())
 }
 
 impl FileQuery {
     fn options(self) -> Result<FileOptions, Problem> {
         let mut options = FileOptions { dry_run: is_dry_run(self.dry_run.as_deref())?, ..FileOptions::default() };
         // Handle `keep` separately from the other options, so that an empty value is refused.
-        self.keep.iter().try_for_each(|keep| options.answer("keep", keep))?;
+        self.keep.iter().try_for_each(|keep| options.set_option("keep", keep))?;
         for (option, value) in [
             ("party", self.party),
             ("decimal_mark", self.decimal_mark),
@@ -148,14 +148,14 @@ impl FileQuery {
             value
                 .iter()
                 .filter(|value| !value.trim().is_empty())
-                .try_for_each(|value| options.answer(option, value))?;
+                .try_for_each(|value| options.set_option(option, value))?;
         }
         Ok(options)
     }
 }
 
 fn check_headers(headers: &HeaderMap) -> Result<(), Problem> {
-    if lowercase(headers, header::CONTENT_TYPE).starts_with("multipart/") {
+    if lowercase_header(headers, header::CONTENT_TYPE).starts_with("multipart/") {
         return Err(Problem::bad_request(
             "body",
             "must not be a multipart form: send the raw file, for example with curl --data-binary @FILE",
@@ -170,6 +170,6 @@ fn check_headers(headers: &HeaderMap) -> Result<(), Problem> {
     Ok(())
 }
 
-fn lowercase(headers: &HeaderMap, name: header::HeaderName) -> String {
+fn lowercase_header(headers: &HeaderMap, name: header::HeaderName) -> String {
     headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default().to_ascii_lowercase()
 }

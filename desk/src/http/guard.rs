@@ -30,19 +30,19 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Debug, Clone)]
 pub(crate) struct BrowserSession {
     pub(crate) token: Arc<AccessToken>,
-    pub(crate) pass: String,
+    pub(crate) session_secret: String,
 }
 
-pub(crate) async fn guard(State(desk): DeskState, request: Request, next: Next) -> Response {
+pub(crate) async fn authenticate_and_log(State(desk): DeskState, request: Request, next: Next) -> Response {
     let token = match request.extensions().get() {
         Some(BrowserSession { token, .. }) => Ok(Arc::clone(token)),
-        None => authenticated(&desk, request.headers()),
+        None => authenticate(&desk, request.headers()),
     };
     let requester = requester(&desk, &request, token.as_deref().ok());
     let (method, uri) = (request.method().clone(), request.uri().clone());
     let served = async {
-        let by = Principal::new(token?, requester.clone(), &desk);
-        admit(&desk, by, request, next).await
+        let principal = Principal::new(token?, requester.clone(), &desk);
+        admit(&desk, principal, request, next).await
     };
     let started = Instant::now();
     let mut response = served.await.into_response();
@@ -65,28 +65,28 @@ pub(crate) fn requester(desk: &Desk, request: &Request, token: Option<&AccessTok
     }
 }
 
-fn authenticated(desk: &Desk, headers: &HeaderMap) -> Result<Arc<AccessToken>, Problem> {
-    let refused = |why: &str| Problem::new(ProblemKind::Unauthenticated, why);
-    let given = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok()?.split_once(' '));
-    let Some((_, secret)) = given.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer")) else {
+fn authenticate(desk: &Desk, headers: &HeaderMap) -> Result<Arc<AccessToken>, Problem> {
+    let refused = |reason: &str| Problem::new(ProblemKind::Unauthenticated, reason);
+    let authorization = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok()?.split_once(' '));
+    let Some((_, secret)) = authorization.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer")) else {
         return Err(refused(
             "send the header `Authorization: Bearer TOKEN`. The initial token is in the desk's file admin.token",
         ));
     };
-    desk.tokens.of_secret(secret.trim()).ok_or_else(|| refused("this desk does not recognise the token"))
+    desk.tokens.find_by_secret(secret.trim()).ok_or_else(|| refused("this desk does not recognise the token"))
 }
 
-async fn admit(desk: &Desk, by: Principal, mut request: Request, next: Next) -> Result<Response, HttpFailure> {
+async fn admit(desk: &Desk, principal: Principal, mut request: Request, next: Next) -> Result<Response, HttpFailure> {
     if !desk.engine.has_started() {
-        let why = desk.engine.why_not_ready().unwrap_or_default();
-        return Err(Problem::new(ProblemKind::Starting, why).after(Duration::from_millis(500)).into());
+        let reason = desk.engine.not_ready_reason().unwrap_or_default();
+        return Err(Problem::new(ProblemKind::Starting, reason).after(Duration::from_millis(500)).into());
     }
     // Instructions refresh their own asset descriptions, and expiring the cache would make their responses fetch them
     // again.
     if request.method().is_safe() || request.uri().path() != "/v1/settlements" {
         desk.engine.assets().expire();
     }
-    request.extensions_mut().insert(Arc::new(by));
+    request.extensions_mut().insert(Arc::new(principal));
     Ok(next.run(request).await)
 }
 

@@ -16,7 +16,7 @@ use crate::principal::Principal;
 
 pub(super) async fn replay(
     State(desk): DeskState,
-    Extension(by): Extension<Arc<Principal>>,
+    Extension(principal): Extension<Arc<Principal>>,
     request: Request,
     next: Next,
 ) -> Result<Response, HttpFailure> {
@@ -29,20 +29,20 @@ pub(super) async fn replay(
     }
     // Include the token's rights, so that a later token with the same name never receives responses that it may not
     // see.
-    let client = format!("{:?}", by.token);
+    let client = format!("{:?}", principal.token);
     let (parts, body) = request.into_parts();
     let body = read_body(body).await?;
     let [method, path, query] = [parts.method.as_str(), parts.uri.path(), parts.uri.query().unwrap_or_default()];
     let payload = [method.as_bytes(), path.as_bytes(), query.as_bytes(), &body];
-    let used = desk.idempotency_keys.bind(&client, &parts.headers, &payload)?;
-    if let Some(earlier) = used.as_ref().and_then(KeyUse::earlier_response) {
+    let key_use = desk.idempotency_keys.bind(&client, &parts.headers, &payload)?;
+    if let Some(earlier) = key_use.as_ref().and_then(KeyUse::cached_response) {
         // Catch up first, because a ledger restore may have invalidated the cached response.
         desk.engine.follower().until_current().await.map_err(outcome_unknown)?;
         return Ok(earlier);
     }
     let response = next.run(Request::from_parts(parts, body.into())).await;
-    Ok(match used {
-        Some(used) => desk.idempotency_keys.keep(used, response).await,
+    Ok(match key_use {
+        Some(key_use) => desk.idempotency_keys.cache_response(key_use, response).await,
         None => response,
     })
 }

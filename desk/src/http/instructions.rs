@@ -101,30 +101,30 @@ pub(super) struct InstructionResult {
     responses((status = 200, description = "The final outcome", body = InstructionsResponse)))]
 pub(super) async fn settle(
     State(desk): DeskState,
-    MaySettle(by): MaySettle,
+    MaySettle(principal): MaySettle,
     QueryParameters(query): QueryParameters<SettleQuery>,
     request: Request,
 ) -> Result<Response, HttpFailure> {
-    let mut handling = match is_dry_run(query.dry_run.as_deref())? {
-        true => ExecutionMode::Check(desk.engine.dry_runs().begin(by)),
-        false => ExecutionMode::Settle(desk, by),
+    let mut mode = match is_dry_run(query.dry_run.as_deref())? {
+        true => ExecutionMode::Check(desk.engine.dry_runs().begin(principal)),
+        false => ExecutionMode::Settle(desk, principal),
     };
     let media = request.headers().get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()?.split(';').next());
     let lines = [JSON_LINES, "application/ndjson", "application/jsonl", "application/x-jsonlines"];
     if media.is_some_and(|media| lines.iter().any(|name| media.trim().eq_ignore_ascii_case(name))) {
-        return Ok(settle_lines(handling, request.into_body()).await);
+        return Ok(settle_lines(mode, request.into_body()).await);
     }
     let body = read_body(request.into_body()).await?;
     if is_array(&body) {
-        return settle_array(handling, &body).await;
+        return settle_array(mode, &body).await;
     }
     let instruction =
         json_body(&body).map_err(|problem| misplaced_dry_run(&body).unwrap_or_else(|| suggest_json_lines(problem)))?;
-    let answer = match handling.begin(0, instruction).await.map_err(http_failure)? {
-        StartedInstruction::Settling(it) => it.answer().await.map(|view| InstructionsResponse::One(Box::new(view))),
-        StartedInstruction::Checking(it) => it.answer().await.map(|view| InstructionsResponse::DryRun(Box::new(view))),
+    let response = match mode.begin(0, instruction).await.map_err(http_failure)? {
+        StartedInstruction::Settling(it) => it.result().await.map(|view| InstructionsResponse::One(Box::new(view))),
+        StartedInstruction::Checking(it) => it.result().await.map(|view| InstructionsResponse::DryRun(Box::new(view))),
     };
-    Ok(Json(answer.map_err(http_failure)?).into_response())
+    Ok(Json(response.map_err(http_failure)?).into_response())
 }
 
 /// Whether a request settles its instructions or only checks them in a dry run.
@@ -141,8 +141,8 @@ enum StartedInstruction {
 impl ExecutionMode {
     async fn begin(&mut self, index: usize, instruction: Instruction) -> Result<StartedInstruction, EngineError> {
         Ok(match self {
-            Self::Settle(desk, by) => {
-                StartedInstruction::Settling(desk.engine.settler().begin(by.clone(), index, instruction).await?)
+            Self::Settle(desk, principal) => {
+                StartedInstruction::Settling(desk.engine.settler().begin(principal.clone(), index, instruction).await?)
             }
             Self::Check(dry_run) => StartedInstruction::Checking(dry_run.check(index, instruction).await),
         })
@@ -163,7 +163,7 @@ fn suggest_json_lines(problem: Problem) -> Problem {
     )
 }
 
-async fn settle_array(handling: ExecutionMode, body: &Bytes) -> Result<Response, HttpFailure> {
+async fn settle_array(mode: ExecutionMode, body: &Bytes) -> Result<Response, HttpFailure> {
     let Some(items) = json_items(body, ARRAY_ITEMS_MAX)? else {
         let message =
             format!("an array may contain at most {ARRAY_ITEMS_MAX} instructions: send JSON lines ({JSON_LINES})");
@@ -174,7 +174,7 @@ async fn settle_array(handling: ExecutionMode, body: &Bytes) -> Result<Response,
         return Err(problem.into());
     }
     let instructions = items.into_iter().map(|item| json_body(&item)).enumerate();
-    let mut results = std::pin::pin!(results(handling, stream::iter(instructions)));
+    let mut results = std::pin::pin!(result_stream(mode, stream::iter(instructions)));
     // Buffer the results as JSON text, which takes less memory.
     let (mut text, mut is_transient) = (b"[".to_vec(), false);
     while let Some(result) = results.next().await {
@@ -189,7 +189,7 @@ async fn settle_array(handling: ExecutionMode, body: &Bytes) -> Result<Response,
     Ok((is_transient.then_some(axum::Extension(Transient)), media, text).into_response())
 }
 
-async fn settle_lines(handling: ExecutionMode, body: Body) -> Response {
+async fn settle_lines(mode: ExecutionMode, body: Body) -> Response {
     let reader = StreamReader::new(body.into_data_stream().map_err(std::io::Error::other));
     let mut lines =
         FramedRead::new(reader, AnyDelimiterCodec::new_with_max_length(vec![b'\n'], Vec::new(), LINE_BYTES_MAX));
@@ -226,9 +226,9 @@ async fn settle_lines(handling: ExecutionMode, body: Body) -> Response {
     let (sender, unread) = mpsc::unbounded_channel();
     let permits = Arc::new(Semaphore::new(UNREAD_BYTES_MAX));
     drop(seams::tasks::spawn(async move {
-        let mut results = std::pin::pin!(results(handling, instructions).ready_chunks(LINES_PER_CHUNK));
+        let mut results = std::pin::pin!(result_stream(mode, instructions).ready_chunks(LINES_PER_CHUNK));
         while let Some(results) = results.next().await {
-            let text = as_lines(&results);
+            let text = to_json_lines(&results);
             let bytes = u32::try_from(text.len().min(UNREAD_BYTES_MAX)).unwrap_or_default();
             if sender.send((text, Arc::clone(&permits).acquire_many_owned(bytes).await)).is_err() {
                 return;
@@ -239,7 +239,7 @@ async fn settle_lines(handling: ExecutionMode, body: Body) -> Response {
     ([(header::CONTENT_TYPE, JSON_LINES)], Body::from_stream(lines)).into_response()
 }
 
-fn as_lines(results: &[InstructionResult]) -> Bytes {
+fn to_json_lines(results: &[InstructionResult]) -> Bytes {
     let mut text = Vec::new();
     for result in results {
         serde_json::to_writer(&mut text, result).expect("a result has only strings as keys");
@@ -249,28 +249,28 @@ fn as_lines(results: &[InstructionResult]) -> Bytes {
 }
 
 /// Starts instructions concurrently and yields their results in request order.
-fn results(
-    mut handling: ExecutionMode,
+fn result_stream(
+    mut mode: ExecutionMode,
     instructions: impl Stream<Item = (usize, Result<Instruction, Problem>)> + Send + 'static,
 ) -> impl Stream<Item = InstructionResult> {
-    let dry_run = matches!(handling, ExecutionMode::Check(_)).then_some(true);
-    let (begun, in_flight) = mpsc::channel(IN_FLIGHT_MAX);
+    let dry_run = matches!(mode, ExecutionMode::Check(_)).then_some(true);
+    let (sender, in_flight) = mpsc::channel(IN_FLIGHT_MAX);
     drop(seams::tasks::spawn(async move {
         let mut instructions = std::pin::pin!(instructions);
         // Stop when the request body ends or the client disconnects.
-        while let (Ok(slot), Some((index, instruction))) = (begun.reserve().await, instructions.next().await) {
+        while let (Ok(slot), Some((index, instruction))) = (sender.reserve().await, instructions.next().await) {
             let reference = instruction.as_ref().ok().and_then(|instruction| instruction.reference.clone());
-            let pending = async { handling.begin(index, instruction?).await }.await;
+            let pending = async { mode.begin(index, instruction?).await }.await;
             slot.send((index, reference, pending));
         }
     }));
     ReceiverStream::new(in_flight).then(move |(index, reference, pending)| async move {
         let mut result = InstructionResult { index, reference, dry_run, would: None, settlement: None, problem: None };
-        let answered = match pending {
-            Ok(StartedInstruction::Settling(it)) => it.answer().await.map(|view| result.settlement = Some(view)),
-            Ok(StartedInstruction::Checking(it)) => it.answer().await.map(|view| result.would = Some(view)),
+        let outcome = match pending {
+            Ok(StartedInstruction::Settling(it)) => it.result().await.map(|view| result.settlement = Some(view)),
+            Ok(StartedInstruction::Checking(it)) => it.result().await.map(|view| result.would = Some(view)),
             Err(error) => Err(error),
         };
-        InstructionResult { problem: answered.err().map(|error| http_failure(error).0), ..result }
+        InstructionResult { problem: outcome.err().map(|error| http_failure(error).0), ..result }
     })
 }

@@ -19,7 +19,7 @@ use crate::problems::http_failure;
 #[utoipa::path(get, path = "/v1/mappings", tag = "mappings",
     responses((status = 200, description = "The mappings, sorted by name", body = Vec<SavedMapping>)))]
 pub(super) async fn list_mappings(State(desk): DeskState, _: MaySee) -> JsonResult<Vec<SavedMapping>> {
-    Ok(Json(desk.blocking(|desk| Ok(desk.engine.files().mappings().all()?)).await?))
+    Ok(Json(desk.run_blocking(|desk| Ok(desk.engine.files().mappings().all()?)).await?))
 }
 
 /// Get a mapping
@@ -30,7 +30,7 @@ pub(super) async fn get_mapping(
     _: MaySee,
     PathParameter(name): PathParameter,
 ) -> JsonResult<SavedMapping> {
-    let all = desk.blocking(|desk| Ok(desk.engine.files().mappings().all()?)).await?;
+    let all = desk.run_blocking(|desk| Ok(desk.engine.files().mappings().all()?)).await?;
     let found = all.into_iter().find(|mapping| mapping.name.eq_ignore_ascii_case(&name));
     Ok(Json(found.ok_or_else(|| Problem::not_found("mapping", name))?))
 }
@@ -42,10 +42,10 @@ pub(super) async fn get_mapping(
     responses((status = 200, description = "The saved mapping", body = SavedMapping)))]
 pub(super) async fn save_mapping(
     State(desk): DeskState,
-    by: MayAdminister,
+    principal: MayAdminister,
     JsonBody(mapping): JsonBody<SavedMapping>,
 ) -> JsonResult<SavedMapping> {
-    Ok(Json(save(&desk, &by.0, mapping).await?))
+    Ok(Json(save(&desk, &principal.0, mapping).await?))
 }
 
 /// Remove a mapping
@@ -53,16 +53,20 @@ pub(super) async fn save_mapping(
     responses((status = 204, description = "The mapping was removed")))]
 pub(super) async fn remove_mapping(
     State(desk): DeskState,
-    by: MayAdminister,
+    principal: MayAdminister,
     PathParameter(name): PathParameter,
 ) -> Result<StatusCode, HttpFailure> {
-    by.0.log_change("removal of a mapping", &name)?;
-    desk.blocking(move |desk| Ok(desk.engine.files().mappings().remove(&name)?)).await?;
+    principal.0.log_change("removal of a mapping", &name)?;
+    desk.run_blocking(move |desk| Ok(desk.engine.files().mappings().remove(&name)?)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 /// Saves a mapping. The caller must be an administrator, because a mapping affects how every token's files are read.
-pub(crate) async fn save(desk: &Arc<Desk>, by: &Principal, mapping: SavedMapping) -> Result<SavedMapping, HttpFailure> {
-    by.log_change("mapping", &mapping)?;
-    desk.blocking(move |desk| desk.engine.files().mappings().save(&mapping).map_err(http_failure)).await
+pub(crate) async fn save(
+    desk: &Arc<Desk>,
+    principal: &Principal,
+    mapping: SavedMapping,
+) -> Result<SavedMapping, HttpFailure> {
+    principal.log_change("mapping", &mapping)?;
+    desk.run_blocking(move |desk| desk.engine.files().mappings().save(&mapping).map_err(http_failure)).await
 }

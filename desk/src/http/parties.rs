@@ -6,7 +6,7 @@ use axum::Json;
 use axum::extract::State;
 use desk_engine::{MinorUnits, StatementRequest};
 use ledger::Party;
-use rest::{HttpFailure, PathParameter, QueryParameters, parsed};
+use rest::{HttpFailure, PathParameter, QueryParameters, parse_field};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -37,9 +37,10 @@ pub(super) struct PartyView {
 impl PartyView {
     fn new(desk: &Desk, name: &str, party: Party) -> Self {
         let unreadable = desk.engine.names().expect_readable(&party).err();
-        let lacks_pass = || unreadable.filter(|_| desk.engine.names().is_followed(&party)).map(|why| why.message);
+        let missing_credential =
+            || unreadable.filter(|_| desk.engine.names().is_followed(&party)).map(|problem| problem.message);
         let mut warnings = desk.policies.warnings(|other| *other == party);
-        warnings.extend(desk.engine.names().warning_of(name).or_else(lacks_pass));
+        warnings.extend(desk.engine.names().warning_for(name).or_else(missing_credential));
         warnings.dedup();
         Self {
             name: name.to_owned(),
@@ -53,11 +54,11 @@ impl PartyView {
 
 /// List the desk's own parties and those in its address book
 #[utoipa::path(get, path = "/v1/parties", tag = "names", responses((status = 200, description = "The parties, sorted by name", body = Vec<PartyView>)))]
-pub(super) async fn list_parties(State(desk): DeskState, MaySee(by): MaySee) -> Json<Vec<PartyView>> {
-    let (book, sight) = (desk.engine.names().book(), by.token.sight());
+pub(super) async fn list_parties(State(desk): DeskState, MaySee(principal): MaySee) -> Json<Vec<PartyView>> {
+    let (book, visibility) = (desk.engine.names().book(), principal.token.visibility());
     Json(
         book.parties()
-            .filter(|(_, party)| sight.includes(party))
+            .filter(|(_, party)| visibility.includes(party))
             .map(|(name, party)| PartyView::new(&desk, name, party))
             .collect(),
     )
@@ -86,26 +87,34 @@ pub(crate) struct NewParty {
     responses((status = 200, description = "The party", body = PartyView)))]
 pub(super) async fn add_party(
     State(desk): DeskState,
-    MayAdminister(by): MayAdminister,
-    JsonBody(new): JsonBody<NewParty>,
+    MayAdminister(principal): MayAdminister,
+    JsonBody(new_party): JsonBody<NewParty>,
 ) -> JsonResult<PartyView> {
-    let written = new.name.clone();
-    let (party, book) = (register_party(&desk, &by, new).await?, desk.engine.names().book());
-    Ok(Json(PartyView::new(&desk, book.entry(&written).map_or(&written, |(name, _)| name), party)))
+    let requested_name = new_party.name.clone();
+    let (party, book) = (register_party(&desk, &principal, new_party).await?, desk.engine.names().book());
+    Ok(Json(PartyView::new(
+        &desk,
+        book.entry(&requested_name).map_or(&requested_name, |(name, _)| name),
+        party,
+    )))
 }
 
-pub(crate) async fn register_party(desk: &Arc<Desk>, by: &Principal, new: NewParty) -> Result<Party, HttpFailure> {
-    by.log_change("party", &new)?;
-    let other = new.address.map(|address| parsed::<Party>("address", &address)).transpose()?;
+pub(crate) async fn register_party(
+    desk: &Arc<Desk>,
+    principal: &Principal,
+    new_party: NewParty,
+) -> Result<Party, HttpFailure> {
+    principal.log_change("party", &new_party)?;
+    let other = new_party.address.map(|address| parse_field::<Party>("address", &address)).transpose()?;
     let add = move |desk: &Desk| {
-        let Some(party) = other else { return desk.engine.names().create(&new.name).map_err(http_failure) };
-        desk.engine.names().change(|book| book.name_party(&new.name, party)).map_err(http_failure)?;
-        if new.follow {
+        let Some(party) = other else { return desk.engine.names().create_party(&new_party.name).map_err(http_failure) };
+        desk.engine.names().update_book(|book| book.name_party(&new_party.name, party)).map_err(http_failure)?;
+        if new_party.follow {
             desk.engine.names().follow(party)?;
         }
         Ok(party)
     };
-    desk.blocking(add).await
+    desk.run_blocking(add).await
 }
 
 /// A party's balance in one asset.
@@ -138,35 +147,35 @@ pub(super) struct BalancesQuery {
     responses((status = 200, description = "One entry for each asset", body = Vec<BalanceView>)))]
 pub(super) async fn get_balances(
     State(desk): DeskState,
-    MaySee(by): MaySee,
+    MaySee(principal): MaySee,
     PathParameter(party): PathParameter,
-    QueryParameters(asked): QueryParameters<BalancesQuery>,
+    QueryParameters(query): QueryParameters<BalancesQuery>,
 ) -> JsonResult<Vec<BalanceView>> {
     let party = desk.engine.names().party("party", &party)?;
-    by.token.may_see(&party)?;
+    principal.token.may_see(&party)?;
     desk.engine.names().expect_readable(&party)?;
-    let sums: Vec<(_, MinorUnits, MinorUnits)> = match asked
-        .at
-        .map(|text| period_end(&desk, "at", &text))
-        .transpose()?
-    {
-        Some(at) => {
-            let held =
-                desk.engine.statements().statement(&by.token.sight(), StatementRequest::at(party, Some(at))).await?;
-            held.closing.into_iter().map(|(asset, held)| (asset, held.free, held.locked)).collect()
-        }
-        None => {
-            let sums = desk.engine.holdings().sums(&party).await?;
-            sums.into_iter().map(|(asset, held)| (asset, held.free.into(), held.locked.into())).collect()
-        }
-    };
+    let sums: Vec<(_, MinorUnits, MinorUnits)> =
+        match query.at.map(|text| period_end(&desk, "at", &text)).transpose()? {
+            Some(at) => {
+                let held = desk
+                    .engine
+                    .statements()
+                    .statement(&principal.token.visibility(), StatementRequest::at(party, Some(at)))
+                    .await?;
+                held.closing.into_iter().map(|(asset, held)| (asset, held.free, held.locked)).collect()
+            }
+            None => {
+                let sums = desk.engine.holdings().balances(&party).await?;
+                sums.into_iter().map(|(asset, held)| (asset, held.free.into(), held.locked.into())).collect()
+            }
+        };
     let assets = sums.iter().map(|(asset, ..)| *asset).collect();
     let decimals = desk.engine.assets().decimals(assets).await?;
     let mut balances = Vec::new();
     for (asset, free, locked) in sums {
         balances.push(BalanceView {
-            free: desk.engine.assets().amount_text_with(decimals.of(&asset), &asset, free),
-            locked: desk.engine.assets().amount_text_with(decimals.of(&asset), &asset, locked),
+            free: desk.engine.assets().amount_text_with(decimals.for_asset(&asset), &asset, free),
+            locked: desk.engine.assets().amount_text_with(decimals.for_asset(&asset), &asset, locked),
             asset: asset.to_string(),
             free_minor_units: free.to_string(),
             locked_minor_units: locked.to_string(),

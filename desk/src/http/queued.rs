@@ -91,19 +91,20 @@ pub(super) struct ReleasedCount {
 /// The instruction settles automatically once it is approved, due, matched and funded. The desk responds when the
 /// instruction is durable and has either settled or is known to be waiting. Resubmitting an instruction returns its
 /// current state. The items of an array are queued in order.
-#[utoipa::path(post, path = "/v1/instructions", tag = "instructions", params(SettleQuery), request_body = InstructionsToQueue,
+#[utoipa::path(post, path = "/v1/instructions", operation_id = "keep_instruction", tag = "instructions", params(SettleQuery), request_body = InstructionsToQueue,
     responses((status = 200, description = "The queued instruction", body = QueuedResponse)))]
-pub(super) async fn keep_instruction(
+pub(super) async fn queue_instruction(
     State(desk): DeskState,
-    MaySettle(by): MaySettle,
+    MaySettle(principal): MaySettle,
     QueryParameters(query): QueryParameters<SettleQuery>,
     request: Request,
 ) -> Result<(Option<axum::Extension<Transient>>, Json<QueuedResponse>), HttpFailure> {
-    let (is_trial, body) = (is_dry_run(query.dry_run.as_deref())?, read_body(request.into_body()).await?);
+    let (dry_run, body) = (is_dry_run(query.dry_run.as_deref())?, read_body(request.into_body()).await?);
     if !is_array(&body) {
         let request = json_body(&body).map_err(|problem| misplaced_dry_run(&body).unwrap_or(problem))?;
-        let answer = keep_all(&desk, by, vec![request], is_trial).await.pop().expect("each instruction has a result");
-        return Ok((None, Json(answer.map_err(http_failure)?)));
+        let response =
+            queue_all(&desk, principal, vec![request], dry_run).await.pop().expect("each instruction has a result");
+        return Ok((None, Json(response.map_err(http_failure)?)));
     }
     let too_many = || {
         Problem::new(
@@ -116,12 +117,13 @@ pub(super) async fn keep_instruction(
     if let Some(problem) = items.iter().find_map(|item| misplaced_dry_run(item)) {
         return Err(problem.into());
     }
-    let read: Vec<Result<QueuedRequest, Problem>> = items.iter().map(|item| json_body(item)).collect();
-    let mut answers = keep_all(&desk, by, read.iter().flatten().cloned().collect(), is_trial).await.into_iter();
-    let mut results = Vec::with_capacity(read.len());
-    for (index, item) in read.into_iter().enumerate() {
+    let requests: Vec<Result<QueuedRequest, Problem>> = items.iter().map(|item| json_body(item)).collect();
+    let mut responses =
+        queue_all(&desk, principal, requests.iter().flatten().cloned().collect(), dry_run).await.into_iter();
+    let mut results = Vec::with_capacity(requests.len());
+    for (index, item) in requests.into_iter().enumerate() {
         let mut result = QueuedResult { index, instruction: None, would: None, problem: None };
-        match item.map_err(EngineError::from).and_then(|_| answers.next().expect("each instruction has a result")) {
+        match item.map_err(EngineError::from).and_then(|_| responses.next().expect("each instruction has a result")) {
             Ok(QueuedResponse::One(view)) => result.instruction = Some(view),
             Ok(QueuedResponse::DryRun(preview)) => result.would = Some(preview),
             Ok(QueuedResponse::Many(_)) => unreachable!("an item is one instruction"),
@@ -134,20 +136,20 @@ pub(super) async fn keep_instruction(
     Ok((is_transient.then_some(axum::Extension(Transient)), Json(QueuedResponse::Many(results))))
 }
 
-async fn keep_all(
+async fn queue_all(
     desk: &Desk,
-    by: Arc<Principal>,
+    principal: Arc<Principal>,
     requests: Vec<QueuedRequest>,
-    is_trial: bool,
+    dry_run: bool,
 ) -> Vec<Result<QueuedResponse, EngineError>> {
-    let (day, caller): (_, Arc<dyn Caller>) = (desk.engine.day(), by);
-    if !is_trial {
-        let kept = day.keep_all(&caller, requests).await;
-        return kept.into_iter().map(|view| view.map(|view| QueuedResponse::One(Box::new(view)))).collect();
+    let (service, caller): (_, Arc<dyn Caller>) = (desk.engine.instruction_service(), principal);
+    if !dry_run {
+        let queued = service.enqueue_all(&caller, requests).await;
+        return queued.into_iter().map(|view| view.map(|view| QueuedResponse::One(Box::new(view)))).collect();
     }
     let mut previews = Vec::new();
     for request in &requests {
-        previews.push(day.preview(&*caller, request).await.map(QueuedResponse::DryRun));
+        previews.push(service.preview(&*caller, request).await.map(QueuedResponse::DryRun));
     }
     previews
 }
@@ -157,15 +159,15 @@ async fn keep_all(
     responses((status = 200, description = "A page of instructions, newest first", body = QueuedPage)))]
 pub(super) async fn list_instructions(
     State(desk): DeskState,
-    MaySee(by): MaySee,
+    MaySee(principal): MaySee,
     QueryParameters(search): QueryParameters<QueuedSearch>,
 ) -> JsonResult<QueuedPage> {
-    let day = desk.engine.day();
+    let service = desk.engine.instruction_service();
     if search.exception.is_some() && search.before.is_none() {
-        day.find_exceptions().await?;
+        service.find_exceptions().await?;
     }
-    let page = day.list(&by.token.sight(), &search).await?;
-    day.note_seen(&*by, &page.instructions);
+    let page = service.list(&principal.token.visibility(), &search).await?;
+    service.record_seen(&*principal, &page.instructions);
     Ok(Json(page))
 }
 
@@ -175,12 +177,16 @@ pub(super) async fn list_instructions(
     responses((status = 200, description = "The instruction's current state", body = QueuedView)))]
 pub(super) async fn get_instruction(
     State(desk): DeskState,
-    MaySee(by): MaySee,
+    MaySee(principal): MaySee,
     PathParameter(reference): PathParameter,
     QueryParameters(OwnerQuery { party }): QueryParameters<OwnerQuery>,
 ) -> JsonResult<QueuedView> {
-    let view = desk.engine.day().get(&by.token.sight(), &QueuedName { reference, party, version: None }).await?;
-    desk.engine.day().note_seen(&*by, std::slice::from_ref(&view));
+    let view = desk
+        .engine
+        .instruction_service()
+        .get(&principal.token.visibility(), &QueuedName { reference, party, version: None })
+        .await?;
+    desk.engine.instruction_service().record_seen(&*principal, std::slice::from_ref(&view));
     Ok(Json(view))
 }
 
@@ -195,7 +201,7 @@ macro_rules! changes {
             PathParameter(reference): PathParameter,
             QueryParameters(query): QueryParameters<ChangeQuery>,
         ) -> JsonResult<QueuedResponse> {
-            change(&desk, by, reference, query, QueuedChange::$change).await
+            apply_change(&desk, by, reference, query, QueuedChange::$change).await
         }
     )+};
 }
@@ -232,51 +238,56 @@ changes! {
     responses((status = 200, description = "The instruction after the change", body = QueuedResponse)))]
 pub(super) async fn amend_instruction(
     State(desk): DeskState,
-    MaySettle(by): MaySettle,
+    MaySettle(principal): MaySettle,
     PathParameter(reference): PathParameter,
     QueryParameters(query): QueryParameters<ChangeQuery>,
     JsonBody(amendment): JsonBody<Amendment>,
 ) -> JsonResult<QueuedResponse> {
-    change(&desk, by, reference, query, QueuedChange::Amend(Box::new(amendment))).await
+    apply_change(&desk, principal, reference, query, QueuedChange::Amend(Box::new(amendment))).await
 }
 
-async fn change(
+async fn apply_change(
     desk: &Desk,
-    by: Arc<dyn Caller>,
+    caller: Arc<dyn Caller>,
     reference: String,
     ChangeQuery { party, version, dry_run }: ChangeQuery,
     change: QueuedChange,
 ) -> JsonResult<QueuedResponse> {
-    let (day, name) = (desk.engine.day(), QueuedName { reference, party, version });
-    let answer = match is_dry_run(dry_run.as_deref())? {
-        true => day.preview_change(&*by, &name, &change).await.map(QueuedResponse::DryRun),
-        false => day.change(&by, name, change).await.map(|view| QueuedResponse::One(Box::new(view))),
+    let (service, name) = (desk.engine.instruction_service(), QueuedName { reference, party, version });
+    let response = match is_dry_run(dry_run.as_deref())? {
+        true => service.preview_change(&*caller, &name, &change).await.map(QueuedResponse::DryRun),
+        false => service.change(&caller, name, change).await.map(|view| QueuedResponse::One(Box::new(view))),
     };
-    Ok(Json(answer.map_err(http_failure)?))
+    Ok(Json(response.map_err(http_failure)?))
 }
 
 /// Get today's totals
-#[utoipa::path(get, path = "/v1/day", tag = "instructions",
+#[utoipa::path(get, path = "/v1/day", operation_id = "get_day", tag = "instructions",
     responses((status = 200, description = "Totals of the instructions that are open or ended today", body = DaySums)))]
-pub(super) async fn get_day(State(desk): DeskState, MaySee(by): MaySee) -> JsonResult<DaySums> {
-    Ok(Json(desk.engine.day().sums(&by.token.sight()).await?))
+pub(super) async fn get_day_totals(State(desk): DeskState, MaySee(principal): MaySee) -> JsonResult<DaySums> {
+    Ok(Json(desk.engine.instruction_service().sums(&principal.token.visibility()).await?))
 }
 
 /// Release instructions held after a restore
 ///
 /// A desk that starts from a backup or with a new journal puts all open instructions on hold. This call releases those
 /// holds for the token's parties.
-#[utoipa::path(post, path = "/v1/day/release", tag = "instructions",
+#[utoipa::path(post, path = "/v1/day/release", operation_id = "release_day", tag = "instructions",
     responses((status = 200, description = "The number of instructions released", body = ReleasedCount)))]
-pub(super) async fn release_day(State(desk): DeskState, MaySettle(by): MaySettle) -> JsonResult<ReleasedCount> {
-    Ok(Json(ReleasedCount { released: desk.engine.day().release_after_restore(&*by).await? }))
+pub(super) async fn release_restore_holds(
+    State(desk): DeskState,
+    MaySettle(principal): MaySettle,
+) -> JsonResult<ReleasedCount> {
+    Ok(Json(ReleasedCount {
+        released: desk.engine.instruction_service().release_after_restore(&*principal).await?,
+    }))
 }
 
 /// Get the settings of queued instructions
 #[utoipa::path(get, path = "/v1/settings", tag = "instructions",
     responses((status = 200, description = "The settings that apply to the token's parties", body = DaySettings)))]
-pub(super) async fn get_settings(State(desk): DeskState, MaySee(by): MaySee) -> JsonResult<DaySettings> {
-    Ok(Json(desk.engine.day().settings(&by.token.sight()).await?))
+pub(super) async fn get_settings(State(desk): DeskState, MaySee(principal): MaySee) -> JsonResult<DaySettings> {
+    Ok(Json(desk.engine.instruction_service().settings(&principal.token.visibility()).await?))
 }
 
 /// Change the settings of queued instructions
@@ -284,9 +295,9 @@ pub(super) async fn get_settings(State(desk): DeskState, MaySee(by): MaySee) -> 
     responses((status = 200, description = "All settings after the change", body = DaySettings)))]
 pub(super) async fn change_settings(
     State(desk): DeskState,
-    MayAdminister(by): MayAdminister,
+    MayAdminister(principal): MayAdminister,
     JsonBody(change): JsonBody<DaySettings>,
 ) -> JsonResult<DaySettings> {
-    by.log_change("settings", &change)?;
-    Ok(Json(desk.engine.day().change_settings(&change, false).await?))
+    principal.log_change("settings", &change)?;
+    Ok(Json(desk.engine.instruction_service().change_settings(&change, false).await?))
 }

@@ -48,14 +48,14 @@ pub(super) struct PreparedCredentialView {
 /// Prepare a read credential for external signing
 ///
 /// The credential is valid for 24 hours.
-#[utoipa::path(post, path = "/v1/prepare/pass", tag = "signing", request_body = CredentialRequest,
+#[utoipa::path(post, path = "/v1/prepare/pass", operation_id = "prepare_pass", tag = "signing", request_body = CredentialRequest,
     responses((status = 200, description = "The data to sign", body = PreparedCredentialView)))]
-pub(super) async fn prepare_pass(
+pub(super) async fn prepare_read_credential(
     State(desk): DeskState,
-    MaySettle(by): MaySettle,
-    JsonBody(asked): JsonBody<CredentialRequest>,
+    MaySettle(principal): MaySettle,
+    JsonBody(request): JsonBody<CredentialRequest>,
 ) -> JsonResult<PreparedCredentialView> {
-    let (unsigned, message, policy) = prepared(&desk, &by, &asked.party).await?;
+    let (unsigned, message, policy) = prepare_credential(&desk, &principal, &request.party).await?;
     Ok(Json(PreparedCredentialView {
         content: hex::encode(canonical_bytes(&unsigned)),
         message: hex::encode(message),
@@ -65,13 +65,13 @@ pub(super) async fn prepare_pass(
 }
 
 /// The content of a credential, the message to sign, and the keys that may sign it if the party has a policy.
-pub(crate) async fn prepared(
+pub(crate) async fn prepare_credential(
     desk: &Desk,
-    by: &Principal,
+    principal: &Principal,
     party: &str,
 ) -> Result<(UnsignedPass, [u8; 48], Option<SigningKeys>), Problem> {
     let party = desk.engine.names().party("party", party)?;
-    by.token.may_act_for(&party)?;
+    principal.token.may_act_for(&party)?;
     let unsigned = desk.engine.client().prepare_pass(party, Duration::from_millis(VALIDITY_MS_MAX)).await?;
     let Some(state) = desk.engine.signing().policy_of(&party).await? else {
         return Ok((unsigned, unsigned.message(), None));
@@ -108,28 +108,31 @@ pub(super) struct StoredCredentialView {
 ///
 /// On a private ledger, the desk needs a read credential for each party that it follows but whose key it does not hold.
 /// This call is idempotent.
-#[utoipa::path(post, path = "/v1/passes", tag = "signing", request_body = NewCredential,
+#[utoipa::path(post, path = "/v1/passes", operation_id = "add_pass", tag = "signing", request_body = NewCredential,
     responses((status = 200, description = "The credential was stored", body = StoredCredentialView)))]
-pub(super) async fn add_pass(
+pub(super) async fn add_read_credential(
     State(desk): DeskState,
-    MaySettle(by): MaySettle,
-    JsonBody(new): JsonBody<NewCredential>,
+    MaySettle(principal): MaySettle,
+    JsonBody(request): JsonBody<NewCredential>,
 ) -> JsonResult<StoredCredentialView> {
-    let (party, valid_until) = keep(&desk, &by, &new.pass, new.key.as_deref()).await?;
+    let (party, valid_until) = store_credential(&desk, &principal, &request.pass, request.key.as_deref()).await?;
     Ok(Json(StoredCredentialView { party, valid_until: time_text(valid_until) }))
 }
 
 /// Verifies and stores a read credential. Returns the party's name and the time at which its stored credentials expire.
-pub(crate) async fn keep(
+pub(crate) async fn store_credential(
     desk: &Arc<Desk>,
-    by: &Principal,
+    principal: &Principal,
     text: &str,
     key: Option<&str>,
 ) -> Result<(String, LogTime), HttpFailure> {
-    let pass = desk.engine.signing().read_credential(text, key).await?;
-    by.token.may_act_for(&pass.content.party)?;
-    let party = desk.engine.names().book().party_text(&pass.content.party);
-    let to = serde_json::json!({ "party": party, "valid_until": time_text(pass.content.valid_until) });
-    by.log(&AccessEntry::Change { what: "pass", to })?;
-    Ok((party, desk.blocking(move |desk| Ok(desk.engine.names().add_pass(pass)?)).await?))
+    let credential = desk.engine.signing().read_credential(text, key).await?;
+    principal.token.may_act_for(&credential.content.party)?;
+    let party = desk.engine.names().book().party_text(&credential.content.party);
+    let to = serde_json::json!({ "party": party, "valid_until": time_text(credential.content.valid_until) });
+    principal.log(&AccessEntry::Change { what: "pass", to })?;
+    Ok((
+        party,
+        desk.run_blocking(move |desk| Ok(desk.engine.names().add_read_credential(credential)?)).await?,
+    ))
 }

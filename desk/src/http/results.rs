@@ -13,7 +13,7 @@ use desk_engine::{
 };
 use ledger::LogTime;
 use proto::Problem;
-use rest::{HttpFailure, PathParameter, QueryParameters, parsed, parsed_time};
+use rest::{HttpFailure, PathParameter, QueryParameters, parse_field, parse_time};
 use serde::{Deserialize, Serialize};
 use trades::QueuedStatus;
 use utoipa::{IntoParams, ToSchema};
@@ -64,22 +64,24 @@ pub(super) struct FailuresQuery {
     responses((status = 200, description = "A page of failures", body = FailurePage)))]
 pub(super) async fn list_failures(
     State(desk): DeskState,
-    MaySee(by): MaySee,
-    QueryParameters(asked): QueryParameters<FailuresQuery>,
+    MaySee(principal): MaySee,
+    QueryParameters(query): QueryParameters<FailuresQuery>,
 ) -> JsonResult<FailurePage> {
     let filter = FailureFilter {
-        sight: by.token.sight(),
-        state: failure_state(asked.state.as_deref())?,
-        reference: asked.reference,
-        party: asked.party,
-        amount: asked.amount,
-        asset: asked.asset,
-        file: number("file", asked.file.as_deref())?,
-        since: moment("since", asked.since.as_deref())?,
-        until: moment("until", asked.until.as_deref())?,
+        visibility: principal.token.visibility(),
+        state: parse_failure_state(query.state.as_deref())?,
+        reference: query.reference,
+        party: query.party,
+        amount: query.amount,
+        asset: query.asset,
+        file: parse_optional_number("file", query.file.as_deref())?,
+        since: parse_optional_time("since", query.since.as_deref())?,
+        until: parse_optional_time("until", query.until.as_deref())?,
     };
     Ok(Json(
-        desk.results.failures(&filter, number("after", asked.after.as_deref())?, limit(asked.limit)?).await?,
+        desk.results
+            .failures(&filter, parse_optional_number("after", query.after.as_deref())?, page_size(query.limit)?)
+            .await?,
     ))
 }
 
@@ -90,20 +92,23 @@ pub(super) async fn list_failures(
     responses((status = 200, description = "The updated failure", body = FailureView)))]
 pub(super) async fn dismiss_failure(
     State(desk): DeskState,
-    MaySettle(by): MaySettle,
+    MaySettle(principal): MaySettle,
     PathParameter(id): PathParameter,
 ) -> JsonResult<FailureView> {
-    Ok(Json(dismiss(&desk, &by, &id).await?))
+    Ok(Json(dismiss(&desk, &principal, &id).await?))
 }
 
 /// Dismisses a failure. The caller must have sent the instruction or be allowed to act for its party.
-pub(crate) async fn dismiss(desk: &Desk, by: &Principal, id: &str) -> Result<FailureView, Problem> {
+pub(crate) async fn dismiss(desk: &Desk, principal: &Principal, id: &str) -> Result<FailureView, Problem> {
     let permit = |failure: &FailureView| {
         let party = failure.instruction.party.as_deref().and_then(|name| desk.engine.names().party("party", name).ok());
-        party.iter().filter(|_| failure.sender != by.token.name).try_for_each(|party| by.token.may_act_for(party))?;
-        by.log(&AccessEntry::Change { what: "dismissal of a failure", to: id.into() })
+        party
+            .iter()
+            .filter(|_| failure.sender != principal.token.name)
+            .try_for_each(|party| principal.token.may_act_for(party))?;
+        principal.log(&AccessEntry::Change { what: "dismissal of a failure", to: id.into() })
     };
-    desk.results.dismiss(&by.owner(), known_id("failure", id)?, permit).await
+    desk.results.dismiss(&principal.owner(), parse_id("failure", id)?, permit).await
 }
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -133,18 +138,20 @@ pub(super) struct FilesQuery {
     responses((status = 200, description = "A page of files", body = FileSummaryPage)))]
 pub(super) async fn list_files(
     State(desk): DeskState,
-    MaySee(by): MaySee,
-    QueryParameters(asked): QueryParameters<FilesQuery>,
+    MaySee(principal): MaySee,
+    QueryParameters(query): QueryParameters<FilesQuery>,
 ) -> JsonResult<FileSummaryPage> {
     let filter = FileFilter {
-        sight: by.token.sight(),
-        name: asked.name,
-        needs_attention: asked.needs_attention,
-        since: moment("since", asked.since.as_deref())?,
-        until: moment("until", asked.until.as_deref())?,
+        visibility: principal.token.visibility(),
+        name: query.name,
+        needs_attention: query.needs_attention,
+        since: parse_optional_time("since", query.since.as_deref())?,
+        until: parse_optional_time("until", query.until.as_deref())?,
     };
     Ok(Json(
-        desk.results.files(&filter, number("after", asked.after.as_deref())?, limit(asked.limit)?).await?,
+        desk.results
+            .files(&filter, parse_optional_number("after", query.after.as_deref())?, page_size(query.limit)?)
+            .await?,
     ))
 }
 
@@ -179,16 +186,17 @@ pub(super) struct FileResults {
     responses((status = 200, description = "The file's summary and a page of its lines", body = FileResults)))]
 pub(super) async fn get_file(
     State(desk): DeskState,
-    MaySee(by): MaySee,
+    MaySee(principal): MaySee,
     PathParameter(id): PathParameter,
-    QueryParameters(asked): QueryParameters<LinesQuery>,
+    QueryParameters(query): QueryParameters<LinesQuery>,
 ) -> JsonResult<FileResults> {
-    let (after, limit) = (number("after", asked.after.as_deref())?.unwrap_or_default(), limit(asked.limit)?);
-    let file = desk.results.file(&by.token.sight(), known_id("file", &id)?).await?;
-    let page = desk.results.lines(&file, line_status(asked.status.as_deref())?, after, limit).await?;
-    let instructions = kept_of(&desk, &by.token.sight(), &file, after).await?;
+    let (after, limit) =
+        (parse_optional_number("after", query.after.as_deref())?.unwrap_or_default(), page_size(query.limit)?);
+    let file = desk.results.file(&principal.token.visibility(), parse_id("file", &id)?).await?;
+    let page = desk.results.lines(&file, parse_line_status(query.status.as_deref())?, after, limit).await?;
+    let instructions = queued_instructions(&desk, &principal.token.visibility(), &file, after).await?;
     if let Some(approval) = instructions.as_ref().and_then(|it| it.approval.as_ref()) {
-        desk.engine.day().note_file_seen(&*by, known_id("file", &id)?, approval);
+        desk.engine.instruction_service().record_file_seen(&*principal, parse_id("file", &id)?, approval);
     }
     Ok(Json(FileResults {
         file,
@@ -200,14 +208,16 @@ pub(super) async fn get_file(
 
 /// Returns the current state of a queued file's instructions. This reads every instruction, so it is done only for the
 /// first page.
-pub(crate) async fn kept_of(
+pub(crate) async fn queued_instructions(
     desk: &Desk,
-    sight: &Visibility,
+    visibility: &Visibility,
     file: &FileSummary,
     after: u64,
 ) -> Result<Option<FileInstructions>, Problem> {
     match file.is_kept && after == 0 {
-        true => desk.engine.day().of_file(sight, known_id("file", &file.id)?).await.map(Some),
+        true => {
+            desk.engine.instruction_service().file_instructions(visibility, parse_id("file", &file.id)?).await.map(Some)
+        }
         false => Ok(None),
     }
 }
@@ -236,16 +246,17 @@ pub(super) struct ApprovedFile {
     responses((status = 200, description = "The current state of the file's instructions", body = ApprovedFile)))]
 pub(super) async fn approve_file(
     State(desk): DeskState,
-    MaySettle(by): MaySettle,
+    MaySettle(principal): MaySettle,
     PathParameter(id): PathParameter,
-    QueryParameters(asked): QueryParameters<ApprovalQuery>,
+    QueryParameters(query): QueryParameters<ApprovalQuery>,
 ) -> JsonResult<ApprovedFile> {
-    let (day, sight, file) = (desk.engine.day(), by.token.sight(), known_id("file", &id)?);
-    let approved = day.approve_file(&*by, file, asked.digest.as_deref()).await?;
-    let instructions = day.of_file(&sight, file).await?;
+    let (service, visibility, file) =
+        (desk.engine.instruction_service(), principal.token.visibility(), parse_id("file", &id)?);
+    let approved = service.approve_file(&*principal, file, query.digest.as_deref()).await?;
+    let instructions = service.file_instructions(&visibility, file).await?;
     if instructions.states.is_empty() {
         // A file that queued no instructions is not an error, but an unknown file is.
-        desk.results.file(&sight, file).await?;
+        desk.results.file(&visibility, file).await?;
     }
     Ok(Json(ApprovedFile { approved, instructions }))
 }
@@ -253,19 +264,23 @@ pub(super) async fn approve_file(
 /// Download a response file
 ///
 /// Returns the CSV or ISO 20022 response that was generated when the trade file was submitted.
-#[utoipa::path(get, path = "/v1/files/{id}/answer", tag = "settlements", params(("id" = String, Path)),
+#[utoipa::path(get, path = "/v1/files/{id}/answer", operation_id = "get_file_answer", tag = "settlements", params(("id" = String, Path)),
     responses((status = 200, description = "The response file", content((String = "text/csv"), (String = "application/xml")))))]
-pub(super) async fn get_file_answer(
+pub(super) async fn get_response_file(
     State(desk): DeskState,
-    MaySee(by): MaySee,
+    MaySee(principal): MaySee,
     PathParameter(id): PathParameter,
 ) -> Result<Response, HttpFailure> {
-    answer_file(&desk, &by.token.sight(), &id).await
+    response_file(&desk, &principal.token.visibility(), &id).await
 }
 
-pub(crate) async fn answer_file(desk: &Arc<Desk>, sight: &Visibility, id: &str) -> Result<Response, HttpFailure> {
-    let file = desk.results.file(sight, known_id("file", id)?).await?;
-    let (answer, media_type) = (desk.results.answer(&file)?, file.answer_type.unwrap_or_default());
+pub(crate) async fn response_file(
+    desk: &Arc<Desk>,
+    visibility: &Visibility,
+    id: &str,
+) -> Result<Response, HttpFailure> {
+    let file = desk.results.file(visibility, parse_id("file", id)?).await?;
+    let (content, media_type) = (desk.results.response(&file)?, file.answer_type.unwrap_or_default());
     let name = file.name.as_deref().unwrap_or(id);
     let stem = file_stem(name.rsplit_once('.').map_or(name, |(stem, _)| stem));
     let extension = if media_type.starts_with("text/csv") { "csv" } else { "xml" };
@@ -273,11 +288,11 @@ pub(crate) async fn answer_file(desk: &Arc<Desk>, sight: &Visibility, id: &str) 
         (header::CONTENT_TYPE, media_type),
         (header::CONTENT_DISPOSITION, format!("attachment; filename=\"{stem}-answer.{extension}\"")),
     ];
-    Ok((headers, Body::from_stream(answer)).into_response())
+    Ok((headers, Body::from_stream(content)).into_response())
 }
 
 /// Parses a failure state filter. Returns `None` for `any`.
-pub(crate) fn failure_state(name: Option<&str>) -> Result<Option<FailureState>, Problem> {
+pub(crate) fn parse_failure_state(name: Option<&str>) -> Result<Option<FailureState>, Problem> {
     let states = [FailureState::Open, FailureState::Resolved, FailureState::Dismissed];
     let name = name.unwrap_or(FailureState::Open.name());
     match states.into_iter().find(|state| state.name() == name) {
@@ -286,7 +301,7 @@ pub(crate) fn failure_state(name: Option<&str>) -> Result<Option<FailureState>, 
     }
 }
 
-pub(crate) fn line_status(name: Option<&str>) -> Result<Option<&str>, Problem> {
+pub(crate) fn parse_line_status(name: Option<&str>) -> Result<Option<&str>, Problem> {
     let statuses = [["settled", "open", "failed"].as_slice(), &QueuedStatus::ALL.map(QueuedStatus::name)].concat();
     match name.is_none_or(|name| statuses.contains(&name)) {
         true => Ok(name),
@@ -294,21 +309,21 @@ pub(crate) fn line_status(name: Option<&str>) -> Result<Option<&str>, Problem> {
     }
 }
 
-pub(crate) fn number(field: &str, text: Option<&str>) -> Result<Option<u64>, Problem> {
-    text.filter(|text| !text.is_empty()).map(|text| parsed(field, text)).transpose()
+pub(crate) fn parse_optional_number(field: &str, text: Option<&str>) -> Result<Option<u64>, Problem> {
+    text.filter(|text| !text.is_empty()).map(|text| parse_field(field, text)).transpose()
 }
 
-fn moment(field: &str, text: Option<&str>) -> Result<Option<LogTime>, Problem> {
-    text.map(|text| parsed_time(field, text)).transpose()
+fn parse_optional_time(field: &str, text: Option<&str>) -> Result<Option<LogTime>, Problem> {
+    text.map(|text| parse_time(field, text)).transpose()
 }
 
 /// Parses a numeric id, reporting a malformed id as not found.
-pub(crate) fn known_id(kind: &'static str, id: &str) -> Result<u64, Problem> {
+pub(crate) fn parse_id(kind: &'static str, id: &str) -> Result<u64, Problem> {
     id.parse().map_err(|_no_number| Problem::not_found(kind, id))
 }
 
-fn limit(asked: Option<usize>) -> Result<usize, Problem> {
-    Some(asked.unwrap_or(PAGE_SIZE_DEFAULT))
+fn page_size(requested: Option<usize>) -> Result<usize, Problem> {
+    Some(requested.unwrap_or(PAGE_SIZE_DEFAULT))
         .filter(|limit| (1..=PAGE_SIZE_MAX).contains(limit))
         .ok_or_else(|| Problem::bad_request("limit", format!("must be a number from 1 to {PAGE_SIZE_MAX}")))
 }

@@ -8,14 +8,14 @@ use desk_engine::{
 };
 use ledger::identifier::canonical_bytes;
 use proto::{Problem, ProblemKind};
-use rest::{PathParameter, QueryParameters, parsed, parsed_time};
+use rest::{PathParameter, QueryParameters, parse_field, parse_time};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::guard::MaySee;
 use super::{DeskState, JsonResult};
 use crate::desk::Desk;
-use crate::period::within;
+use crate::period::restrict_to_period;
 
 const PAGE_SIZE_DEFAULT: usize = 100;
 const PAGE_SIZE_MAX: usize = 1_000;
@@ -82,29 +82,30 @@ pub(super) struct SettlementPage {
     responses((status = 200, description = "A page of settlements", body = SettlementPage)))]
 pub(super) async fn list_settlements(
     State(desk): DeskState,
-    MaySee(by): MaySee,
-    QueryParameters(asked): QueryParameters<SettlementsQuery>,
+    MaySee(principal): MaySee,
+    QueryParameters(query): QueryParameters<SettlementsQuery>,
 ) -> JsonResult<SettlementPage> {
-    let named = desk.engine.lookup().filter(&by.token.sight(), asked.party, asked.asset, asked.reference)?;
-    let amount = |text: String| AmountFilter::read(desk.engine.names(), "amount", &text, named.asset);
-    let part = |text: String| ReferencePart::read("reference_contains", &text);
+    let base_filter =
+        desk.engine.lookup().parse_filter(&principal.token.visibility(), query.party, query.asset, query.reference)?;
+    let amount = |text: String| AmountFilter::parse(desk.engine.names(), "amount", &text, base_filter.asset);
+    let part = |text: String| ReferencePart::parse("reference_contains", &text);
     let filter = SettlementFilter {
-        status: asked.status,
-        since: asked.since.map(|text| parsed_time("since", &text)).transpose()?,
-        until: asked.until.map(|text| parsed_time("until", &text)).transpose()?,
-        reference_part: asked.reference_contains.map(part).transpose()?,
-        amount: asked.amount.map(amount).transpose()?,
-        ..named
+        status: query.status,
+        since: query.since.map(|text| parse_time("since", &text)).transpose()?,
+        until: query.until.map(|text| parse_time("until", &text)).transpose()?,
+        reference_part: query.reference_contains.map(part).transpose()?,
+        amount: query.amount.map(amount).transpose()?,
+        ..base_filter
     };
-    let filter = within(&desk, filter, asked.from.as_deref(), asked.to.as_deref())?;
-    let (party, limit) = (filter.party, asked.limit.unwrap_or(PAGE_SIZE_DEFAULT));
+    let filter = restrict_to_period(&desk, filter, query.from.as_deref(), query.to.as_deref())?;
+    let (party, limit) = (filter.party, query.limit.unwrap_or(PAGE_SIZE_DEFAULT));
     if !(1..=PAGE_SIZE_MAX).contains(&limit) {
         return Err(Problem::bad_request("limit", format!("must be a number from 1 to {PAGE_SIZE_MAX}")).into());
     }
-    let after = asked.after.filter(|after| !after.is_empty()).map(|after| parsed("after", &after)).transpose()?;
-    let request = ReadRequest { filter, after, skip_gaps: asked.skip_gaps };
+    let after = query.after.filter(|after| !after.is_empty()).map(|after| parse_field("after", &after)).transpose()?;
+    let request = ReadRequest { filter, after, skip_gaps: query.skip_gaps };
     let ReadPage { records, next, gaps, warning } =
-        desk.engine.reader().page(request, asked.newest_first, limit).await?;
+        desk.engine.reader().page(request, query.newest_first, limit).await?;
     let next = next.map(|next| next.to_string());
     Ok(Json(SettlementPage {
         settlements: desk.engine.presenter().views(&records, party).await?,
@@ -127,12 +128,12 @@ pub(super) struct OwnerQuery {
     responses((status = 200, description = "The settlement's current state", body = SettlementView)))]
 pub(super) async fn get_settlement(
     State(desk): DeskState,
-    MaySee(by): MaySee,
+    MaySee(principal): MaySee,
     PathParameter(reference): PathParameter,
-    QueryParameters(asked): QueryParameters<OwnerQuery>,
+    QueryParameters(query): QueryParameters<OwnerQuery>,
 ) -> JsonResult<SettlementView> {
-    let found = desk.engine.lookup().by_reference(&by.token.sight(), &reference, asked.party).await?;
-    Ok(Json(desk.engine.presenter().view_of_found(&found).await?))
+    let found = desk.engine.lookup().by_reference(&principal.token.visibility(), &reference, query.party).await?;
+    Ok(Json(desk.engine.presenter().lookup_view(&found).await?))
 }
 
 /// The receipt for a settlement's last event. Pass it unchanged to `seriatim verify receipt` to verify it offline.
@@ -160,21 +161,21 @@ pub(super) struct SettlementReceipt {
     responses((status = 200, description = "The receipt", body = SettlementReceipt)))]
 pub(super) async fn get_receipt(
     State(desk): DeskState,
-    MaySee(by): MaySee,
+    MaySee(principal): MaySee,
     PathParameter(reference): PathParameter,
-    QueryParameters(asked): QueryParameters<OwnerQuery>,
+    QueryParameters(query): QueryParameters<OwnerQuery>,
 ) -> JsonResult<SettlementReceipt> {
-    let found = desk.engine.lookup().for_receipt(&by.token.sight(), &reference, asked.party).await?;
+    let found = desk.engine.lookup().for_receipt(&principal.token.visibility(), &reference, query.party).await?;
     let (proofs, events) = (desk.engine.proofs(), events_until(&desk, &found.record).await?);
-    let (held, descriptions) = tokio::join!(proofs.receipts(&events), proofs.descriptions(&found.record));
-    let SettlementProofs { transactions: mut earlier, statements, .. } = held?;
+    let (receipts, descriptions) = tokio::join!(proofs.receipts(&events), proofs.descriptions(&found.record));
+    let SettlementProofs { transactions: mut earlier, statements, .. } = receipts?;
     let last = earlier.pop().expect("the proof of the last event is there");
     // the amounts must have the decimals that the receipt proves
     for signed in &descriptions {
-        desk.engine.assets().learn(&signed.first.description.asset).await?;
+        desk.engine.assets().refresh_description(&signed.first.description.asset).await?;
     }
     Ok(Json(SettlementReceipt {
-        settlement: desk.engine.presenter().view_of_found(&found).await?,
+        settlement: desk.engine.presenter().lookup_view(&found).await?,
         canonical: hex::encode(canonical_bytes(&last.receipt)),
         transaction_canonical: hex::encode(last.transaction),
         earlier_transactions: earlier.iter().map(|proof| hex::encode(&proof.transaction)).collect(),
@@ -207,22 +208,23 @@ pub(super) struct ProofView {
     responses((status = 200, description = "The proof, with the attestations that exist so far", body = ProofView)))]
 pub(super) async fn get_proof(
     State(desk): DeskState,
-    MaySee(by): MaySee,
+    MaySee(principal): MaySee,
     PathParameter(reference): PathParameter,
-    QueryParameters(asked): QueryParameters<OwnerQuery>,
+    QueryParameters(query): QueryParameters<OwnerQuery>,
 ) -> JsonResult<ProofView> {
-    let found = desk.engine.lookup().for_receipt(&by.token.sight(), &reference, asked.party).await?;
-    let file = desk.engine.proofs().file(&events_until(&desk, &found.record).await?).await?;
+    let found = desk.engine.lookup().for_receipt(&principal.token.visibility(), &reference, query.party).await?;
+    let file = desk.engine.proofs().proof_file(&events_until(&desk, &found.record).await?).await?;
     Ok(Json(serde_json::from_str(&file.to_json()).expect("a file with a subject has these members")))
 }
 
 /// Returns a settlement's events up to and including `last`, oldest first. The journal has no events for other desks'
 /// parties.
 async fn events_until(desk: &Desk, last: &SettlementRecord) -> Result<Vec<SettlementRecord>, Problem> {
-    let mut events = match desk.engine.reader().life_of(&Visibility::ALL, ReaderPosition::of(last)).await {
-        Err(absent) if absent.kind == ProblemKind::NotFound => Vec::new(),
-        events => events?,
-    };
+    let mut events =
+        match desk.engine.reader().settlement_history(&Visibility::ALL, ReaderPosition::from_record(last)).await {
+            Err(absent) if absent.kind == ProblemKind::NotFound => Vec::new(),
+            events => events?,
+        };
     events.retain(|event| event.position < last.position);
     events.push(last.clone());
     Ok(events)

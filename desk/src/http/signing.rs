@@ -68,16 +68,16 @@ impl SigningKeys {
 }
 
 async fn prepared_view(desk: &Desk, prepared: &Prepared) -> JsonResult<PreparedView> {
-    let (body, (message, state)) = (prepared.body(), desk.engine.signing().message_of(prepared).await?);
+    let (body, (message, state)) = (prepared.body(), desk.engine.signing().message_to_sign(prepared).await?);
     Ok(Json(PreparedView {
-        words: desk.engine.presenter().words(body).await?,
+        words: desk.engine.presenter().describe_transaction(body).await?,
         transaction: prepared.id().to_string(),
         body: hex::encode(prepared.canonical_bytes()),
         message: hex::encode(message),
         policy: state.map(|it| SigningKeys::new(it.id, it.policy.spend.threshold, it.policy.spend.keys)),
         signers: body.signers.iter().map(ToString::to_string).collect(),
         valid_until: time_text(body.valid_until),
-        warnings: desk.engine.presenter().warnings_of(body).await,
+        warnings: desk.engine.presenter().transaction_warnings(body).await,
         merges: Vec::new(),
     }))
 }
@@ -89,10 +89,10 @@ async fn prepared_view(desk: &Desk, prepared: &Prepared) -> JsonResult<PreparedV
     responses((status = 200, description = "The data to sign", body = PreparedView)))]
 pub(super) async fn prepare(
     State(desk): DeskState,
-    MaySettle(by): MaySettle,
+    MaySettle(principal): MaySettle,
     JsonBody(instruction): JsonBody<Instruction>,
 ) -> JsonResult<PreparedView> {
-    let prepared = Box::pin(desk.engine.signing().prepare(&*by, &instruction)).await.map_err(http_failure)?;
+    let prepared = Box::pin(desk.engine.signing().prepare(&*principal, &instruction)).await.map_err(http_failure)?;
     let Json(mut view) = prepared_view(&desk, &prepared.transaction).await?;
     for merge in &prepared.merges {
         view.merges.push(prepared_view(&desk, merge).await?.0);
@@ -111,11 +111,11 @@ pub(super) async fn prepare(
     responses((status = 200, description = "The data to sign", body = PreparedView)))]
 pub(super) async fn prepare_description(
     State(desk): DeskState,
-    MaySettle(by): MaySettle,
-    JsonBody(new): JsonBody<NewAsset>,
+    MaySettle(principal): MaySettle,
+    JsonBody(new_asset): JsonBody<NewAsset>,
 ) -> JsonResult<PreparedView> {
-    let (asset, description) = new.resolve(&desk)?;
-    by.token.may_act_for(&asset.issuer)?;
+    let (asset, description) = new_asset.resolve(&desk)?;
+    principal.token.may_act_for(&asset.issuer)?;
     let description = description.ok_or_else(|| Problem::bad_request("name", "is missing"))?;
     prepared_view(&desk, &desk.engine.signing().prepare_description(description).await.map_err(http_failure)?).await
 }
@@ -153,12 +153,12 @@ pub(super) struct SubmittedView {
     responses((status = 200, description = "The transaction was committed", body = SubmittedView)))]
 pub(super) async fn submit(
     State(desk): DeskState,
-    MaySettle(by): MaySettle,
+    MaySettle(principal): MaySettle,
     JsonBody(signed): JsonBody<SignedBody>,
 ) -> JsonResult<SubmittedView> {
     let signatures: Vec<&str> = signed.signatures.iter().map(String::as_str).collect();
     let (body, batch, records) =
-        submit_signed(&desk, &by, &signed.body, &signatures, &signed.policy_signatures).await?;
+        submit_signed(&desk, &principal, &signed.body, &signatures, &signed.policy_signatures).await?;
     let settlements =
         desk.engine.presenter().views(&records, body.signers.first().copied()).await.map_err(outcome_unknown)?;
     Ok(Json(SubmittedView { transaction: body.id().to_string(), batch, settlements }))
@@ -168,10 +168,10 @@ pub(super) async fn submit(
 /// resulting settlement records.
 pub(crate) async fn submit_signed(
     desk: &Desk,
-    by: &Principal,
+    principal: &Principal,
     body: &str,
     signatures: &[&str],
-    by_policy: &[PolicySignature],
+    policy_signatures: &[PolicySignature],
 ) -> Result<(Body, u64, Vec<SettlementRecord>), HttpFailure> {
     let body = hex::decode(body.trim())
         .map_err(|fault| Problem::bad_request("body", format!("is not hexadecimal: {fault}")))?;
@@ -182,9 +182,10 @@ pub(crate) async fn submit_signed(
             .ok_or_else(|| Problem::bad_request(format!("signatures[{index}]"), "must be 128 hexadecimal digits"))
     };
     let signatures: Vec<Signature> = signatures.iter().enumerate().map(signature).collect::<Result<_, _>>()?;
-    let prepared = desk.engine.signing().signed(&body, &signatures, by_policy).await.map_err(http_failure)?;
-    prepared.required_signers().iter().try_for_each(|signer| by.token.may_act_for(signer))?;
-    by.log(&AccessEntry::Submission { transaction: prepared.id().to_string() })?;
+    let prepared =
+        desk.engine.signing().attach_signatures(&body, &signatures, policy_signatures).await.map_err(http_failure)?;
+    prepared.required_signers().iter().try_for_each(|signer| principal.token.may_act_for(signer))?;
+    principal.log(&AccessEntry::Submission { transaction: prepared.id().to_string() })?;
     let body = prepared.body().clone();
     let (batch, records) = Box::pin(desk.engine.signing().submit(prepared)).await.map_err(http_failure)?;
     Ok((body, batch, records))

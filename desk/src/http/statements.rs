@@ -51,31 +51,33 @@ pub(super) struct StatementQuery {
             (String = "application/vnd.openxmlformats-officedocument.spreadsheetml.sheet")))))]
 pub(super) async fn get_statement(
     State(desk): DeskState,
-    MaySee(by): MaySee,
+    MaySee(principal): MaySee,
     PathParameter(party): PathParameter,
-    QueryParameters(asked): QueryParameters<StatementQuery>,
+    QueryParameters(query): QueryParameters<StatementQuery>,
 ) -> Result<Response, HttpFailure> {
     let party = desk.engine.names().party("party", &party)?;
-    by.token.may_see(&party)?;
-    let from = asked.from.map(|text| period_start(&desk, "from", &text)).transpose()?;
-    let to = asked.to.map(|text| period_end(&desk, "to", &text)).transpose()?;
+    principal.token.may_see(&party)?;
+    let from = query.from.map(|text| period_start(&desk, "from", &text)).transpose()?;
+    let to = query.to.map(|text| period_end(&desk, "to", &text)).transpose()?;
     let (at, format) =
-        (asked.at.map(|text| period_end(&desk, "at", &text)).transpose()?, asked.format.unwrap_or_default());
+        (query.at.map(|text| period_end(&desk, "at", &text)).transpose()?, query.format.unwrap_or_default());
     if at.is_some() && from.or(to).is_some() {
         return Err(Problem::bad_request("at", "cannot be combined with `from` or `to`").into());
     }
-    if asked.limit.is_some_and(|limit| !(1..=MOVEMENTS_MAX).contains(&limit)) {
+    if query.limit.is_some_and(|limit| !(1..=MOVEMENTS_MAX).contains(&limit)) {
         return Err(Problem::bad_request("limit", format!("must be a number from 1 to {MOVEMENTS_MAX}")).into());
     }
-    let page =
-        asked.page.map(|text| text.parse().map_err(|why: String| Problem::bad_request("page", why))).transpose()?;
+    let page = query
+        .page
+        .map(|text| text.parse().map_err(|reason: String| Problem::bad_request("page", reason)))
+        .transpose()?;
     let request = match at.is_some() || format == StatementFormat::Holdings {
         true => StatementRequest::at(party, at.or(to)),
         false => StatementRequest {
-            limit: asked.limit,
-            skip_gaps: asked.skip_gaps,
+            limit: query.limit,
+            skip_gaps: query.skip_gaps,
             ..StatementRequest::between(party, from, to)
         },
     };
-    StatementReport::make(&desk, &by.token.sight(), request).await?.answer(&desk, format, page).await
+    StatementReport::load(&desk, &principal.token.visibility(), request).await?.respond(&desk, format, page).await
 }

@@ -45,8 +45,8 @@ pub(crate) struct TokenView {
 
 async fn view(desk: &Desk, token: &AccessToken) -> Result<TokenView, Problem> {
     let mut limits = Vec::new();
-    for (asset, most) in token.limits.iter().flatten() {
-        limits.push(desk.engine.assets().amount_text(asset, most).await?);
+    for (asset, quantity_max) in token.limits.iter().flatten() {
+        limits.push(desk.engine.assets().amount_text(asset, quantity_max).await?);
     }
     Ok(TokenView {
         name: token.name.clone(),
@@ -55,7 +55,7 @@ async fn view(desk: &Desk, token: &AccessToken) -> Result<TokenView, Problem> {
             .parties
             .as_ref()
             .map(|parties| parties.iter().map(|party| desk.engine.names().book().party_text(party)).collect()),
-        confined: token.is_confined,
+        confined: token.is_scoped,
         limits: token.limits.as_ref().map(|_| limits),
         secret: None,
     })
@@ -77,55 +77,55 @@ pub(super) async fn list_tokens(State(desk): DeskState, _: MayAdminister) -> Jso
     responses((status = 200, description = "The token, including its secret", body = TokenView)))]
 pub(super) async fn add_token(
     State(desk): DeskState,
-    by: MayAdminister,
-    JsonBody(new): JsonBody<TokenView>,
+    principal: MayAdminister,
+    JsonBody(new_token): JsonBody<TokenView>,
 ) -> JsonResult<TokenView> {
-    Ok(Json(register_token(&desk, &by.0, new).await?))
+    Ok(Json(register_token(&desk, &principal.0, new_token).await?))
 }
 
 /// Validates and stores a new token, and returns the token with its secret.
 pub(crate) async fn register_token(
     desk: &Arc<Desk>,
-    by: &Principal,
-    mut new: TokenView,
+    principal: &Principal,
+    mut new_token: TokenView,
 ) -> Result<TokenView, HttpFailure> {
-    let secret = new.secret.take().unwrap_or_else(new_secret);
-    by.log_change("token", &new)?;
-    if new.confined && new.parties.as_ref().is_none_or(Vec::is_empty) {
+    let secret = new_token.secret.take().unwrap_or_else(new_secret);
+    principal.log_change("token", &new_token)?;
+    if new_token.confined && new_token.parties.as_ref().is_none_or(Vec::is_empty) {
         return Err(Problem::bad_request("parties", "is required for a party-scoped (`confined`) token").into());
     }
-    if new.confined && new.rights.contains(&TokenRight::Administer) {
+    if new_token.confined && new_token.rights.contains(&TokenRight::Administer) {
         return Err(Problem::bad_request(
             "confined",
             "cannot be combined with the `administer` right, which can create unrestricted tokens",
         )
         .into());
     }
-    let name = valid_token_name(&new.name)?;
+    let name = valid_token_name(&new_token.name)?;
     let parties = |parties: &Vec<String>| {
         parties.iter().map(|party| desk.engine.names().party("parties", party)).collect::<Result<BTreeSet<_>, _>>()
     };
-    let parties = new.parties.as_ref().map(parties).transpose()?;
+    let parties = new_token.parties.as_ref().map(parties).transpose()?;
     let mut limits = BTreeMap::new();
-    for limit in new.limits.iter().flatten() {
-        let (asset, most) = desk.engine.assets().amount("limits", limit).await?;
-        if limits.insert(asset, most).is_some() {
+    for limit in new_token.limits.iter().flatten() {
+        let (asset, quantity_max) = desk.engine.assets().amount("limits", limit).await?;
+        if limits.insert(asset, quantity_max).is_some() {
             return Err(Problem::bad_request("limits", format!("lists {} twice", asset.symbol)).into());
         }
     }
     let token = AccessToken {
         name,
-        rights: new.rights.into_iter().collect(),
+        rights: new_token.rights.into_iter().collect(),
         parties,
-        is_confined: new.confined,
-        limits: new.limits.map(|_| limits),
+        is_scoped: new_token.confined,
+        limits: new_token.limits.map(|_| limits),
     };
-    let shown = TokenView { secret: Some(secret.clone()), ..view(desk, &token).await? };
-    if token.is_confined {
+    let response = TokenView { secret: Some(secret.clone()), ..view(desk, &token).await? };
+    if token.is_scoped {
         desk.engine.client().separate_counterparties();
     }
-    desk.blocking(move |desk| desk.tokens.add(token, &secret)).await?;
-    Ok(shown)
+    desk.run_blocking(move |desk| desk.tokens.add(token, &secret)).await?;
+    Ok(response)
 }
 
 /// Revoke a token
@@ -135,16 +135,16 @@ pub(crate) async fn register_token(
     responses((status = 204, description = "The token was revoked")))]
 pub(super) async fn revoke_token(
     State(desk): DeskState,
-    by: MayAdminister,
+    principal: MayAdminister,
     PathParameter(name): PathParameter,
 ) -> Result<StatusCode, HttpFailure> {
-    by.0.log_change("revocation", &name)?;
+    principal.0.log_change("revocation", &name)?;
     let revoke = move |desk: &Desk| {
         desk.tokens.revoke(&name.to_ascii_lowercase())?;
         // The token is already revoked, so a failure to end its sessions is only logged.
         drop(desk.sessions.end(&[], desk.engine.client().now()));
         Ok(())
     };
-    desk.blocking(revoke).await?;
+    desk.run_blocking(revoke).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -22,30 +22,40 @@ pub(super) fn token_form(form: &FilledForm) -> Markup {
     html! {
         form #add-token .card method="post" action="/tokens/review" {
             h2 { "Add a token" }
-            (form.failure_besides(&["token", "party"]))
+            (form.general_error(&["token", "party"]))
             .two { (form.field("token", "Token name", "", None)) (form.field("party", "Party", "", Some("parties"))) }
-            (form.choice("rights", "Rights", &choices([("settle", "View and settle"), ("see", "View only")])))
-            (form.choice("sight", "Visibility", &choices([("own", "Only this party's activity"), ("all", "All parties of the desk")])))
+            (form.dropdown("rights", "Rights", &choices([("settle", "View and settle"), ("see", "View only")])))
+            (form.dropdown("sight", "Visibility", &choices([("own", "Only this party's activity"), ("all", "All parties of the desk")])))
             button .primary { "Add the token…" }
         }
     }
 }
 
-pub(super) async fn review_token(visit: UiRequest, values: FormValues) -> Result<Response, HttpFailure> {
-    visit.by.token.may(TokenRight::Administer)?;
-    let words = match token_words(&visit, &values) {
-        Ok(words) => words,
-        Err(problem) => return super::parties::refuse_token(visit, FilledForm::failed(values, problem.into())).await,
+pub(super) async fn review_token(ui_request: UiRequest, values: FormValues) -> Result<Response, HttpFailure> {
+    ui_request.principal.token.require_right(TokenRight::Administer)?;
+    let summary = match describe_token(&ui_request, &values) {
+        Ok(summary) => summary,
+        Err(problem) => {
+            return super::parties::show_token_error(ui_request, FilledForm::failed(values, problem.into())).await;
+        }
     };
     let consequence = "Anyone who has the token has this access until an administrator revokes it.";
     let back = &format!("/parties?{}#add-token", values.query());
-    let review = Review { words, consequence, button: "Add the token", action: "/tokens", back, section: "/parties" };
-    Ok(review.answer(&visit, &values))
+    let review = Review {
+        summary,
+        consequence,
+        button: "Add the token",
+        action: "/tokens",
+        back_path: back,
+        section: "/parties",
+    };
+    Ok(review.respond(&ui_request, &values))
 }
 
-fn token_words(visit: &UiRequest, values: &FormValues) -> Result<Markup, Problem> {
+fn describe_token(ui_request: &UiRequest, values: &FormValues) -> Result<Markup, Problem> {
     let name = valid_token_name(values.required("token")?)?;
-    let party = party_markup(&visit.desk, &visit.desk.engine.names().party("party", values.required("party")?)?);
+    let party =
+        party_markup(&ui_request.desk, &ui_request.desk.engine.names().party("party", values.required("party")?)?);
     Ok(html! {
         p .lead {
             "The token " strong { (name) } " will see "
@@ -55,7 +65,7 @@ fn token_words(visit: &UiRequest, values: &FormValues) -> Result<Markup, Problem
     })
 }
 
-pub(super) async fn add_token(visit: UiRequest, values: FormValues) -> Result<Response, HttpFailure> {
+pub(super) async fn add_token(ui_request: UiRequest, values: FormValues) -> Result<Response, HttpFailure> {
     let added = async {
         let may_settle = values.get("rights") == Some("settle");
         let new = TokenView {
@@ -66,11 +76,11 @@ pub(super) async fn add_token(visit: UiRequest, values: FormValues) -> Result<Re
             limits: None,
             secret: None,
         };
-        register_token(&visit.desk, &visit.by, new).await
+        register_token(&ui_request.desk, &ui_request.principal, new).await
     };
     let token = match added.await {
         Ok(token) => token,
-        Err(failure) => return super::parties::refuse_token(visit, FilledForm::failed(values, failure)).await,
+        Err(failure) => return super::parties::show_token_error(ui_request, FilledForm::failed(values, failure)).await,
     };
     let markup = html! {
         section .card.narrow {
@@ -81,16 +91,17 @@ pub(super) async fn add_token(visit: UiRequest, values: FormValues) -> Result<Re
             p { a href="/parties" { "Back to Parties" } }
         }
     };
-    Ok(visit.answer(StatusCode::OK, &Screen::new("Token", markup).under("/parties")))
+    Ok(ui_request.respond(StatusCode::OK, &Screen::new("Token", markup).in_section("/parties")))
 }
 
-pub(super) async fn ask_for_pass(
-    visit: UiRequest,
-    QueryParameters(asked): QueryParameters<FormValues>,
+pub(super) async fn show_credential_form(
+    ui_request: UiRequest,
+    QueryParameters(query): QueryParameters<FormValues>,
 ) -> Result<Response, HttpFailure> {
-    visit.by.token.may(TokenRight::Settle)?;
-    let desk = &visit.desk;
-    let (unsigned, message, policy) = read_credentials::prepared(desk, &visit.by, asked.required("party")?).await?;
+    ui_request.principal.token.require_right(TokenRight::Settle)?;
+    let desk = &ui_request.desk;
+    let (unsigned, message, policy) =
+        read_credentials::prepare_credential(desk, &ui_request.principal, query.required("party")?).await?;
     let message = hex::encode(message);
     let markup = html! {
         form #signing .card.narrow method="post" action="/passes" {
@@ -116,12 +127,12 @@ pub(super) async fn ask_for_pass(
             .actions { button .primary { "Sign and submit" } a href="/parties" { "Cancel" } }
         }
     };
-    Ok(visit.answer(StatusCode::OK, &Screen::new("Sign", markup).under("/parties")))
+    Ok(ui_request.respond(StatusCode::OK, &Screen::new("Sign", markup).in_section("/parties")))
 }
 
-pub(super) async fn add_pass(visit: UiRequest, values: FormValues) -> Result<Response, HttpFailure> {
-    visit.by.token.may(TokenRight::Settle)?;
+pub(super) async fn add_read_credential(ui_request: UiRequest, values: FormValues) -> Result<Response, HttpFailure> {
+    ui_request.principal.token.require_right(TokenRight::Settle)?;
     let text = [values.required("content")?, values.required("signature")?].concat();
-    read_credentials::keep(&visit.desk, &visit.by, &text, values.get("key")).await?;
+    read_credentials::store_credential(&ui_request.desk, &ui_request.principal, &text, values.get("key")).await?;
     Ok(Redirect::to("/parties").into_response())
 }

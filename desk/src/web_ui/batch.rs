@@ -15,11 +15,11 @@ use proto::{Problem, ProblemKind};
 use rest::{HttpFailure, PathParameter, QueryParameters};
 use tokio::sync::OnceCell;
 
-use super::components::{counted, missing, number, party_markup, short, time};
+use super::components::{number, party_markup, pluralise, short_id, time, unavailable_notice};
 use super::form::FormValues;
 use super::layout::Screen;
 use super::request::{UiRequest, with_part_timeout};
-use super::timeline::settlements_in;
+use super::timeline::settlement_count;
 use crate::batches::{self, ReadBatch};
 use crate::contention::{first_signer, winner_of};
 use crate::desk::Desk;
@@ -35,18 +35,19 @@ const ROW_HEIGHT: usize = 36;
 const RADIUS: usize = 14;
 
 /// Redirects to the requested batch, or to the newest batch if no number is given.
-pub(super) async fn find(
-    visit: UiRequest,
-    QueryParameters(asked): QueryParameters<FormValues>,
+pub(super) async fn redirect_to_batch(
+    ui_request: UiRequest,
+    QueryParameters(query): QueryParameters<FormValues>,
 ) -> Result<Redirect, HttpFailure> {
-    let number = asked.get("number").map(batch_number).transpose()?.unwrap_or(visit.desk.engine.follower().reached());
+    let number =
+        query.get("number").map(batch_number).transpose()?.unwrap_or(ui_request.desk.engine.follower().reached_batch());
     Ok(Redirect::to(&format!("/batches/{number}")))
 }
 
-pub(super) async fn show(visit: UiRequest, PathParameter(number): PathParameter) -> Result<Response, HttpFailure> {
+pub(super) async fn show(ui_request: UiRequest, PathParameter(number): PathParameter) -> Result<Response, HttpFailure> {
     let number = batch_number(&number)?;
     let content = Arc::new(OnceCell::new());
-    visit.show(move |visit| render(visit, number, Arc::clone(&content)).boxed()).await
+    ui_request.show(move |ui_request| render(ui_request, number, Arc::clone(&content)).boxed()).await
 }
 
 fn batch_number(text: &str) -> Result<u64, Problem> {
@@ -58,18 +59,18 @@ fn batch_number(text: &str) -> Result<u64, Problem> {
 /// Renders the batch screen. `content` caches the parts that never change between updates: the summary, and the graph
 /// with the table.
 async fn render(
-    visit: UiRequest,
+    ui_request: UiRequest,
     batch_number: u64,
     content: Arc<OnceCell<[Markup; 2]>>,
 ) -> Result<Screen, HttpFailure> {
-    let (desk, newest) = (&visit.desk, visit.desk.engine.follower().reached());
+    let (desk, newest) = (&ui_request.desk, ui_request.desk.engine.follower().reached_batch());
     if !(1..=newest).contains(&batch_number) {
-        let why = format!("there is no batch {batch_number}: the ledger has batches 1 to {newest}");
-        return Err(Problem::new(ProblemKind::NotFound, why).into());
+        let reason = format!("there is no batch {batch_number}: the ledger has batches 1 to {newest}");
+        return Err(Problem::new(ProblemKind::NotFound, reason).into());
     }
-    let sight = visit.sight();
-    let [facts, transactions] = content.get_or_try_init(|| read(desk, &sight, batch_number)).await?;
-    let attested = with_part_timeout(attested(desk, &sight, batch_number)).await;
+    let visibility = ui_request.visibility();
+    let [facts, transactions] = content.get_or_try_init(|| render_content(desk, &visibility, batch_number)).await?;
+    let attested = with_part_timeout(render_attestations(desk, &visibility, batch_number)).await;
     let body = html! {
         .heading {
             h1 { "Batch " (number(batch_number)) }
@@ -80,46 +81,48 @@ async fn render(
         }
         section .card {
             (facts)
-            #attested data-live { @match &attested { Ok((markup, _)) => (markup), Err(why) => (missing(why)) } }
+            #attested data-live { @match &attested { Ok((markup, _)) => (markup), Err(reason) => (unavailable_notice(reason)) } }
         }
         (transactions)
     };
     let is_final = attested.is_ok_and(|(_, is_final)| is_final);
-    Ok(Screen::new(format!("Batch {batch_number}"), body).under("/ledger").live(!is_final))
+    Ok(Screen::new(format!("Batch {batch_number}"), body).in_section("/ledger").with_auto_updates(!is_final))
 }
 
-async fn read(desk: &Arc<Desk>, sight: &Visibility, number: u64) -> Result<[Markup; 2], HttpFailure> {
+async fn render_content(desk: &Arc<Desk>, visibility: &Visibility, number: u64) -> Result<[Markup; 2], HttpFailure> {
     let ended = || Problem::new(ProblemKind::ShuttingDown, "the node closed the stream");
     let client = desk.engine.client();
-    let batch = batches::from(client, number).await?.next().await.ok_or_else(ended)??;
-    let (head, is_whole) = (batch.head(), matches!(batch, ReadBatch::Full(_)) && !sight.is_confined());
-    let mut decided = batch.transactions(client, |_| true).await?;
-    decided.retain(|decided| batches::is_seen(sight, decided));
+    let batch = batches::stream_from(client, number).await?.next().await.ok_or_else(ended)??;
+    let (head, is_complete) = (batch.head(), matches!(batch, ReadBatch::Full(_)) && !visibility.is_scoped());
+    let mut outcomes = batch.transactions(client, |_| true).await?;
+    outcomes.retain(|outcomes| batches::is_visible(visibility, outcomes));
     let draw = move |desk: &Desk| {
-        let (records, transactions): (Vec<_>, Vec<_>) = decided.into_iter().unzip();
-        let effects: Vec<Effects> =
-            transactions.iter().map(|sent| Effects::of(&sent.id(), &sent.transaction().body)).collect();
+        let (records, transactions): (Vec<_>, Vec<_>) = outcomes.into_iter().unzip();
+        let effects: Vec<Effects> = transactions
+            .iter()
+            .map(|transaction| Effects::of(&transaction.id(), &transaction.transaction().body))
+            .collect();
         let dependencies =
             Dependencies::of(&transactions.iter().map(ReceivedTransaction::id).zip(&effects).collect::<Vec<_>>());
         let content = html! {
             @if !records.is_empty() {
-                section .card { h2 { "Dependency graph" } (graph(&records, &dependencies)) }
-                section .card { h2 { "Transactions" } (table(desk, &records, &transactions)) }
-            } @else if is_whole {
+                section .card { h2 { "Dependency graph" } (render_graph(&records, &dependencies)) }
+                section .card { h2 { "Transactions" } (render_table(desk, &records, &transactions)) }
+            } @else if is_complete {
                 section .card { p .empty { "This batch has no transactions. It either changes the configuration or contained only duplicates." } }
             }
         };
         let facts = html! {
-            (facts(desk, &head, &records, &dependencies))
-            @if !is_whole { p .hint { "Only the transactions of your parties are counted and shown." } }
+            (render_summary(desk, &head, &records, &dependencies))
+            @if !is_complete { p .hint { "Only the transactions of your parties are counted and shown." } }
         };
         Ok([facts, content])
     };
-    desk.blocking(draw).await
+    desk.run_blocking(draw).await
 }
 
 /// Renders the batch's attestations. Also returns whether every prover has finished with the batch.
-async fn attested(desk: &Desk, sight: &Visibility, batch: u64) -> Result<(Markup, bool), Problem> {
+async fn render_attestations(desk: &Desk, visibility: &Visibility, batch: u64) -> Result<(Markup, bool), Problem> {
     let status = desk.engine.client().proof_status(client::Consistency::Local).await?;
     let provers: Vec<_> = status.provers.iter().map(|prover| prover.key).collect();
     let mut found = desk.engine.client().attestations_of(batch).await?;
@@ -131,7 +134,7 @@ async fn attested(desk: &Desk, sight: &Visibility, batch: u64) -> Result<(Markup
             @for attestation in found.iter().map(|found| &found.attestation) {
                 @let (findings, is_proved) = (&attestation.findings, attestation.findings.verdict.is_proved());
                 li .passed[is_proved] .failed[!is_proved] {
-                    strong { @if is_proved { "Proved" } @else if sight.is_confined() { "Not proved" } @else { (findings.verdict) } } " by prover " (short(attestation.prover))
+                    strong { @if is_proved { "Proved" } @else if visibility.is_scoped() { "Not proved" } @else { (findings.verdict) } } " by prover " (short_id(attestation.prover))
                     @let (first, last) = (findings.statement.first_batch, findings.statement.last_batch);
                     @if first < last { ", together with batches " (first) " to " (last) } "."
                     @if attestation.covers_signatures() { " It verified every signature." } @else if is_proved { " It did not verify signatures." }
@@ -143,7 +146,7 @@ async fn attested(desk: &Desk, sight: &Visibility, batch: u64) -> Result<(Markup
     Ok((markup, is_final))
 }
 
-fn facts(desk: &Desk, head: &Head, records: &[OutcomeRecord], dependencies: &Dependencies) -> Markup {
+fn render_summary(desk: &Desk, head: &Head, records: &[OutcomeRecord], dependencies: &Dependencies) -> Markup {
     let rejected = records.iter().filter(|record| !record.outcome.is_committed()).count();
     html! {
         dl .facts {
@@ -152,22 +155,22 @@ fn facts(desk: &Desk, head: &Head, records: &[OutcomeRecord], dependencies: &Dep
             div { dt { "Rejected" } dd { (number(rejected)) } }
             div { dt { "Longest chain" } dd { (number(dependencies.critical_path().len())) } }
             div { dt { "Maximum parallelism" } dd { (number(dependencies.width())) } }
-            div { dt { "Log root" } dd { (short(head.log_root)) } }
+            div { dt { "Log root" } dd { (short_id(head.log_root)) } }
         }
     }
 }
 
 /// Draws the dependency graph with one column per level. Transactions depend only on columns to their left.
-fn graph(records: &[OutcomeRecord], dependencies: &Dependencies) -> Markup {
+fn render_graph(records: &[OutcomeRecord], dependencies: &Dependencies) -> Markup {
     let mut has_conflict = vec![false; records.len()];
     for conflict in dependencies.conflicts() {
         (has_conflict[conflict.earlier], has_conflict[conflict.later]) = (true, true);
     }
     let mut centres = BTreeMap::new();
-    for (level, mut places) in dependencies.levels().into_iter().take(LEVELS_MAX).enumerate() {
-        places.sort_by_key(|place| !has_conflict[*place]);
-        for (row, place) in places.into_iter().take(LEVEL_ROWS_MAX).enumerate() {
-            centres.insert(place, (level * LEVEL_WIDTH + ROW_HEIGHT / 2, row * ROW_HEIGHT + ROW_HEIGHT / 2));
+    for (level, mut indices) in dependencies.levels().into_iter().take(LEVELS_MAX).enumerate() {
+        indices.sort_by_key(|index| !has_conflict[*index]);
+        for (row, index) in indices.into_iter().take(LEVEL_ROWS_MAX).enumerate() {
+            centres.insert(index, (level * LEVEL_WIDTH + ROW_HEIGHT / 2, row * ROW_HEIGHT + ROW_HEIGHT / 2));
         }
     }
     let (width, height) = centres.values().fold((0, 0), |(width, height), (x, y)| (width.max(*x), height.max(*y)));
@@ -182,11 +185,11 @@ fn graph(records: &[OutcomeRecord], dependencies: &Dependencies) -> Markup {
                         path .race[kind == ConflictKind::WriteAfterWrite] d=(format!("M{x} {y}C{middle} {y} {middle} {to_y} {to_x} {to_y}")) {}
                     }
                 }
-                @for (place, (x, y)) in &centres {
-                    g .rejected[!records[*place].outcome.is_committed()] {
-                        title { (records[*place].transaction) }
+                @for (index, (x, y)) in &centres {
+                    g .rejected[!records[*index].outcome.is_committed()] {
+                        title { (records[*index].transaction) }
                         circle cx=(x) cy=(y) r=(RADIUS) {}
-                        text x=(x) y=(y) { (place + 1) }
+                        text x=(x) y=(y) { (index + 1) }
                     }
                 }
             }
@@ -195,31 +198,31 @@ fn graph(records: &[OutcomeRecord], dependencies: &Dependencies) -> Markup {
             "Transactions in the same column can run in parallel, after the columns to their left. A solid line \
              means that one transaction needs an output of the other. A dashed line means that both compete for \
              the same output. Rejected transactions are drawn hollow."
-            @if centres.len() < records.len() { " " (counted(records.len() - centres.len(), "transaction is", "transactions are")) " not drawn." }
+            @if centres.len() < records.len() { " " (pluralise(records.len() - centres.len(), "transaction is", "transactions are")) " not drawn." }
         }
     }
 }
 
-fn table(desk: &Desk, records: &[OutcomeRecord], transactions: &[ReceivedTransaction]) -> Markup {
+fn render_table(desk: &Desk, records: &[OutcomeRecord], transactions: &[ReceivedTransaction]) -> Markup {
     html! {
         table .stacked {
             thead { tr { th { "No." } th { "Transaction" } th { "Signed by" } th { "Contents" } th { "Outcome" } } }
             tbody {
-                @for (place, (record, sent)) in records.iter().zip(transactions).enumerate().take(ROWS_MAX) {
+                @for (index, (record, transaction)) in records.iter().zip(transactions).enumerate().take(ROWS_MAX) {
                     tr {
-                        td { (place + 1) }
-                        td { (short(record.transaction)) }
-                        td { @if let Some(signer) = first_signer(sent) { (party_markup(desk, &signer)) } }
+                        td { (index + 1) }
+                        td { (short_id(record.transaction)) }
+                        td { @if let Some(signer) = first_signer(transaction) { (party_markup(desk, &signer)) } }
                         td {
-                            @if sent.policy_change().is_some() { "signing policy change" }
-                            @else { (counted(settlements_in(&sent.transaction().body), "settlement", "settlements")) }
+                            @if transaction.policy_change().is_some() { "signing policy change" }
+                            @else { (pluralise(settlement_count(&transaction.transaction().body), "settlement", "settlements")) }
                         }
                         td {
                             @match &record.outcome {
                                 RecordedOutcome::Committed { .. } => span .badge.settled { "committed" },
-                                RecordedOutcome::Rejected(why) => span .badge.rejected title=(why) { (why.code()) " " (why.name()) },
+                                RecordedOutcome::Rejected(reason) => span .badge.rejected title=(reason) { (reason.code()) " " (reason.name()) },
                             }
-                            @if let Some(winner) = winner_of(&record.outcome) { " lost to " (short(winner)) }
+                            @if let Some(winner) = winner_of(&record.outcome) { " lost to " (short_id(winner)) }
                         }
                     }
                 }

@@ -12,15 +12,15 @@ use desk_engine::{
 use futures::FutureExt;
 use maud::{Markup, html};
 use proto::Problem;
-use rest::{HttpFailure, QueryParameters, parsed};
+use rest::{HttpFailure, QueryParameters, parse_field};
 
-use super::components::{legs_markup, path_of, problem, status, time, written};
+use super::components::{legs_markup, problem, settlement_path, status_badge, time, untrusted_text};
 use super::form::FormValues;
 use super::layout::Screen;
 use super::positions::positions;
 use super::request::UiRequest;
 use crate::desk::Desk;
-use crate::period::within;
+use crate::period::restrict_to_period;
 use crate::tokens::TokenRight;
 
 pub(super) const PARAMETERS: &[&str] = &["reference", "amount", "asset", "party", "status", "from", "to", "after"];
@@ -43,56 +43,62 @@ const STATUSES: [SettlementStatus; 6] = [
 ];
 
 pub(super) async fn show(
-    visit: UiRequest,
-    QueryParameters(asked): QueryParameters<FormValues>,
+    ui_request: UiRequest,
+    QueryParameters(query): QueryParameters<FormValues>,
 ) -> Result<Response, HttpFailure> {
     // On invalid input, show the form again with the user's values.
-    if let Err(wrong) = filter(&visit, &asked).map_err(HttpFailure::from) {
-        let body = html! { h1 { "Blotter" } section .card { (filters(&visit, &asked)) (problem(&wrong.0)) } };
-        return Ok(visit.answer(StatusCode::BAD_REQUEST, &Screen::new("Blotter", body).under("/blotter")));
+    if let Err(failure) = parse_filter(&ui_request, &query).map_err(HttpFailure::from) {
+        let body =
+            html! { h1 { "Blotter" } section .card { (search_form(&ui_request, &query)) (problem(&failure.0)) } };
+        return Ok(ui_request.respond(StatusCode::BAD_REQUEST, &Screen::new("Blotter", body).in_section("/blotter")));
     }
-    visit.show(move |visit| render(visit, asked.clone()).boxed()).await
+    ui_request.show(move |ui_request| render(ui_request, query.clone()).boxed()).await
 }
 
 /// Parses the blotter's search form into a settlement filter.
-pub(super) fn filter(visit: &UiRequest, asked: &FormValues) -> Result<SettlementFilter, Problem> {
-    let (desk, owned) = (&visit.desk, |name| asked.get(name).map(str::to_owned));
+pub(super) fn parse_filter(ui_request: &UiRequest, query: &FormValues) -> Result<SettlementFilter, Problem> {
+    let (desk, owned) = (&ui_request.desk, |name| query.get(name).map(str::to_owned));
     let status = |name| {
         let unknown = || Problem::bad_request("status", "must be open, settled, rejected, withdrawn or expired");
         STATUSES.into_iter().find(|status| status.name() == name).ok_or_else(unknown)
     };
-    let named = desk.engine.lookup().filter(&visit.sight(), owned("party"), owned("asset"), None)?;
-    let amount = |text| AmountFilter::read(desk.engine.names(), "amount", text, named.asset);
+    let base_filter =
+        desk.engine.lookup().parse_filter(&ui_request.visibility(), owned("party"), owned("asset"), None)?;
+    let amount = |text| AmountFilter::parse(desk.engine.names(), "amount", text, base_filter.asset);
     let filter = SettlementFilter {
-        status: asked.get("status").map(status).transpose()?,
-        reference_part: asked.get("reference").map(|text| ReferencePart::read("reference", text)).transpose()?,
-        amount: asked.get("amount").map(amount).transpose()?,
-        ..named
+        status: query.get("status").map(status).transpose()?,
+        reference_part: query.get("reference").map(|text| ReferencePart::parse("reference", text)).transpose()?,
+        amount: query.get("amount").map(amount).transpose()?,
+        ..base_filter
     };
-    within(desk, filter, asked.get("from"), asked.get("to"))
+    restrict_to_period(desk, filter, query.get("from"), query.get("to"))
 }
 
 pub(super) fn gap_text(gap: &GapView) -> String {
     let GapView { from_batch, until_batch, until, cause, .. } = gap;
     format!(
         "Settlements from batch {from_batch} until batch {until_batch} ({until}) may be missing: {}.",
-        cause.words()
+        cause.description()
     )
 }
 
-async fn render(visit: UiRequest, asked: FormValues) -> Result<Screen, HttpFailure> {
-    let desk = &visit.desk;
-    let filter = filter(&visit, &asked)?;
-    let after = asked.get("after").map(|after| parsed("after", after)).transpose()?;
-    let is_whole = asked.given().all(|(name, _)| name == "party");
+async fn render(ui_request: UiRequest, query: FormValues) -> Result<Screen, HttpFailure> {
+    let desk = &ui_request.desk;
+    let filter = parse_filter(&ui_request, &query)?;
+    let after = query.get("after").map(|after| parse_field("after", after)).transpose()?;
+    let is_unfiltered = query.non_empty().all(|(name, _)| name == "party");
     let open = SettlementFilter { status: Some(SettlementStatus::Open), ..filter.clone() };
-    let open = if is_whole { newest(desk, open, None, OPEN_PROPOSAL_ROWS).await? } else { ReadPage::default() };
-    let (party, (page, is_costly)) = (filter.party, search(desk, filter, asked.get("reference"), after).await?);
-    let is_new = is_whole && party.is_none() && page.records.is_empty() && page.gaps.is_empty();
+    let open = if is_unfiltered {
+        newest_settlements(desk, open, None, OPEN_PROPOSAL_ROWS).await?
+    } else {
+        ReadPage::default()
+    };
+    let (party, (page, is_costly)) = (filter.party, search(desk, filter, query.get("reference"), after).await?);
+    let is_new = is_unfiltered && party.is_none() && page.records.is_empty() && page.gaps.is_empty();
     let body = html! {
         .heading {
             h1 { "Blotter" }
-            @if visit.may(TokenRight::Settle) { a .button.primary #new href="/new" { "New settlement" } }
+            @if ui_request.has_right(TokenRight::Settle) { a .button.primary #new href="/new" { "New settlement" } }
         }
         .columns {
             div {
@@ -100,21 +106,21 @@ async fn render(visit: UiRequest, asked: FormValues) -> Result<Screen, HttpFailu
                     @if !open.records.is_empty() {
                         section .card {
                             .heading { h2 { "Open proposals" } @if open.next.is_some() { a href="/blotter?status=open" { "All open proposals" } } }
-                            (table(desk, &open.records).await?)
+                            (render_table(desk, &open.records).await?)
                         }
                     }
                 }
                 section .card {
-                    (filters(&visit, &asked))
+                    (search_form(&ui_request, &query))
                     #settlements data-live {
-                        @if is_new { (first_steps(&visit).await) } @else { (rows(&visit, &page, &asked).await?) }
+                        @if is_new { (getting_started(&ui_request).await) } @else { (render_results(&ui_request, &page, &query).await?) }
                     }
                 }
             }
-            aside #positions .card data-live { (positions(desk, &visit.sight(), party).await) }
+            aside #positions .card data-live { (positions(desk, &ui_request.visibility(), party).await) }
         }
     };
-    Ok(Screen::new("Blotter", body).under("/blotter").live(!is_costly))
+    Ok(Screen::new("Blotter", body).in_section("/blotter").with_auto_updates(!is_costly))
 }
 
 /// Finds one screen of settlements. Also returns whether the search is too expensive to repeat for automatic updates.
@@ -124,24 +130,24 @@ async fn search(
     reference: Option<&str>,
     after: Option<ReaderPosition>,
 ) -> Result<(ReadPage, bool), Problem> {
-    let (mut page, mut reads) = (newest(desk, filter.clone(), after, ROWS_PER_PAGE).await?, 1);
+    let (mut page, mut reads) = (newest_settlements(desk, filter.clone(), after, ROWS_PER_PAGE).await?, 1);
     while page.next.is_some() && page.records.len() < ROWS_PER_PAGE && reads < JOURNAL_READS_MAX {
-        let older = newest(desk, filter.clone(), page.next, ROWS_PER_PAGE - page.records.len()).await?;
+        let older = newest_settlements(desk, filter.clone(), page.next, ROWS_PER_PAGE - page.records.len()).await?;
         page.records.extend(older.records);
         (page.next, reads) = (older.next, reads + 1);
     }
     // Exact references are indexed, so an exact match appears on the first screen however old it is.
-    let whole = desk.engine.lookup().filter(&filter.sight, None, None, reference.map(str::to_owned));
-    if let Some(whole) = whole.ok().and_then(|whole| whole.reference).filter(|_| after.is_none()) {
-        let filter = SettlementFilter { reference: Some(whole), reference_part: None, ..filter };
-        page.records.extend(newest(desk, filter, None, ROWS_PER_PAGE).await?.records);
+    let exact = desk.engine.lookup().parse_filter(&filter.visibility, None, None, reference.map(str::to_owned));
+    if let Some(exact) = exact.ok().and_then(|exact| exact.reference).filter(|_| after.is_none()) {
+        let filter = SettlementFilter { reference: Some(exact), reference_part: None, ..filter };
+        page.records.extend(newest_settlements(desk, filter, None, ROWS_PER_PAGE).await?.records);
         page.records.sort_by_key(|record| Reverse(record.position));
         page.records.dedup_by_key(|record| record.position);
     }
     Ok((page, reads > 1))
 }
 
-pub(super) async fn newest(
+pub(super) async fn newest_settlements(
     desk: &Desk,
     filter: SettlementFilter,
     after: Option<ReaderPosition>,
@@ -150,80 +156,85 @@ pub(super) async fn newest(
     desk.engine.reader().page(ReadRequest { filter, after, skip_gaps: true }, true, limit).await
 }
 
-fn filters(visit: &UiRequest, asked: &FormValues) -> Markup {
-    let (book, sight) = (visit.desk.engine.names().book(), visit.sight());
+fn search_form(ui_request: &UiRequest, query: &FormValues) -> Markup {
+    let (book, visibility) = (ui_request.desk.engine.names().book(), ui_request.visibility());
     html! {
         form .filters.search role="search" action="/blotter" {
-            input type="search" name="reference" value=[asked.get("reference")] placeholder="Reference contains" aria-label="Reference contains";
-            input name="amount" value=[asked.get("amount")] placeholder="Amount" aria-label="Amount" inputmode="decimal" autocomplete="off";
-            input name="asset" value=[asked.get("asset")] placeholder="Asset" aria-label="Asset" list="assets" autocomplete="off";
+            input type="search" name="reference" value=[query.get("reference")] placeholder="Reference contains" aria-label="Reference contains";
+            input name="amount" value=[query.get("amount")] placeholder="Amount" aria-label="Amount" inputmode="decimal" autocomplete="off";
+            input name="asset" value=[query.get("asset")] placeholder="Asset" aria-label="Asset" list="assets" autocomplete="off";
             datalist #assets { @for asset in book.assets() { option value=(book.asset_text(&asset)) {} } }
             select name="party" aria-label="Party" {
                 option value="" { "All parties" }
-                @for (name, _) in book.parties().filter(|(_, party)| sight.includes(party)) { option selected[asked.get("party") == Some(name)] { (name) } }
+                @for (name, _) in book.parties().filter(|(_, party)| visibility.includes(party)) { option selected[query.get("party") == Some(name)] { (name) } }
             }
             select name="status" aria-label="Status" {
                 option value="" { "Any status" }
-                @for name in STATUSES.map(SettlementStatus::name) { option selected[asked.get("status") == Some(name)] { (name) } }
+                @for name in STATUSES.map(SettlementStatus::name) { option selected[query.get("status") == Some(name)] { (name) } }
             }
             @for (name, label) in [("from", "From"), ("to", "To")] {
-                label .day { (label) input type="date" name=(name) value=[asked.get(name)]; }
+                label .day { (label) input type="date" name=(name) value=[query.get(name)]; }
             }
             button { "Search" }
         }
     }
 }
 
-async fn rows(visit: &UiRequest, page: &ReadPage, asked: &FormValues) -> Result<Markup, Problem> {
-    let desk = &visit.desk;
-    let older = page.next.map(|end| asked.with("after", &end.to_string()).query());
-    let is_whole = |record: &SettlementRecord| {
+async fn render_results(ui_request: &UiRequest, page: &ReadPage, query: &FormValues) -> Result<Markup, Problem> {
+    let desk = &ui_request.desk;
+    let older = page.next.map(|end| query.with("after", &end.to_string()).query());
+    let is_exact_match = |record: &SettlementRecord| {
         record
             .references
             .iter()
-            .any(|(_, given, _)| asked.get("reference").is_some_and(|it| look_alike(given.as_str(), it)))
+            .any(|(_, given, _)| query.get("reference").is_some_and(|it| look_alike(given.as_str(), it)))
     };
     let may_be_in_gap = !page.gaps.is_empty()
-        && asked.get("reference").is_some()
-        && asked.given().all(|(name, _)| matches!(name, "reference" | "party"))
-        && !page.records.iter().any(is_whole);
+        && query.get("reference").is_some()
+        && query.non_empty().all(|(name, _)| matches!(name, "reference" | "party"))
+        && !page.records.iter().any(is_exact_match);
     Ok(html! {
-        @if may_be_in_gap { (remembered(visit, asked, page.records.is_empty()).await?) }
+        @if may_be_in_gap { (render_retained_reference(ui_request, query, page.records.is_empty()).await?) }
         @match (page.records.is_empty(), &older) {
-            (false, _) => (table(desk, &page.records).await?),
+            (false, _) => (render_table(desk, &page.records).await?),
             (true, Some(_)) => p .empty { "No matches in this part of the journal. Older settlements may match." },
             (true, None) if may_be_in_gap => {},
             (true, None) => p .empty { "No settlement matches." },
         }
         @for gap in page.gaps.iter().rev().take(GAPS_MAX) { p .hint.gap { (gap_text(gap)) } }
         .pages {
-            @if asked.get("after").is_some() { a #newest href={ "/blotter?" (asked.with("after", "").query()) } { "← Newest" } }
-            @if !page.records.is_empty() { a #export href={ "/blotter/export?" (asked.with("after", "").query()) } { "Export results as CSV" } }
+            @if query.get("after").is_some() { a #newest href={ "/blotter?" (query.with("after", "").query()) } { "← Newest" } }
+            @if !page.records.is_empty() { a #export href={ "/blotter/export?" (query.with("after", "").query()) } { "Export results as CSV" } }
             @if let Some(older) = older { a #older href={ "/blotter?" (older) } { "Older →" } }
         }
     })
 }
 
 /// Renders the ledger's retained record of a reference that is missing from the journal.
-async fn remembered(visit: &UiRequest, asked: &FormValues, says_absence: bool) -> Result<Markup, Problem> {
-    let (desk, party) = (&visit.desk, asked.get("party").map(str::to_owned));
-    let record = match desk.engine.lookup().by_reference(&visit.sight(), asked.required("reference")?, party).await {
-        Ok(found) => found.record,
-        Err(absent) => return Ok(html! { @if says_absence { p .empty { bdi { (absent.message) } } } }),
-    };
+async fn render_retained_reference(
+    ui_request: &UiRequest,
+    query: &FormValues,
+    report_if_absent: bool,
+) -> Result<Markup, Problem> {
+    let (desk, party) = (&ui_request.desk, query.get("party").map(str::to_owned));
+    let record =
+        match desk.engine.lookup().by_reference(&ui_request.visibility(), query.required("reference")?, party).await {
+            Ok(found) => found.record,
+            Err(absent) => return Ok(html! { @if report_if_absent { p .empty { bdi { (absent.message) } } } }),
+        };
     let decimals = desk.engine.assets().decimals_in(std::slice::from_ref(&record)).await?;
     Ok(html! {
         section #remembered .summary {
-            p { (status(record.status())) " " (time(record.time, desk.engine.client().now())) " UTC, in transaction " (super::components::short(record.transaction)) }
+            p { (status_badge(record.status())) " " (time(record.time, desk.engine.client().now())) " UTC, in transaction " (super::components::short_id(record.transaction)) }
             (legs_markup(desk, &decimals, &record.legs, 3))
             p .hint { "This settlement is not in the desk's journal, but the ledger retains its reference and will \
                 not settle it again." }
-            (super::components::warnings(&desk.engine.presenter().warnings().of_settlement(&record, None).await))
+            (super::components::warnings(&desk.engine.presenter().warnings().for_settlement(&record, None).await))
         }
     })
 }
 
-pub(super) async fn table(desk: &Desk, records: &[SettlementRecord]) -> Result<Markup, Problem> {
+pub(super) async fn render_table(desk: &Desk, records: &[SettlementRecord]) -> Result<Markup, Problem> {
     let now = desk.engine.client().now();
     let decimals = desk.engine.assets().decimals_in(records).await?;
     Ok(html! {
@@ -232,9 +243,9 @@ pub(super) async fn table(desk: &Desk, records: &[SettlementRecord]) -> Result<M
             tbody {
                 @for record in records {
                     tr {
-                        td { a href=(path_of(record)) { (written(desk.engine.presenter().nearest_reference(record, None).unwrap_or("No reference"))) } }
+                        td { a href=(settlement_path(record)) { (untrusted_text(desk.engine.presenter().display_reference(record, None).unwrap_or("No reference"))) } }
                         td { (legs_markup(desk, &decimals, &record.legs, 3)) }
-                        td { (status(record.status())) }
+                        td { (status_badge(record.status())) }
                         td { @if record.is_from_state() { "before " } (time(record.time, now)) }
                     }
                 }
@@ -243,16 +254,16 @@ pub(super) async fn table(desk: &Desk, records: &[SettlementRecord]) -> Result<M
     })
 }
 
-pub(super) async fn first_steps(visit: &UiRequest) -> Markup {
+pub(super) async fn getting_started(ui_request: &UiRequest) -> Markup {
     html! {
         .welcome {
             h2 { "Nothing has settled yet" }
-            ol hidden[visit.sight().is_confined()] {
+            ol hidden[ui_request.visibility().is_scoped()] {
                 li { a href="/parties" { "Add two parties" } ", and describe an asset for each." }
                 li { a href="/new?action=issue" { "Issue" } " some of each asset." }
                 li { a href="/new" { "Swap" } " the assets immediately, or propose a swap and accept it as the other party." }
             }
-            @if super::parties::offers_example(visit).await {
+            @if super::parties::offers_example(ui_request).await {
                 form method="post" action="/example" {
                     button #example .primary { "Start with Alice and Bob" }
                     p .hint { "This completes the first two steps: Alice issues 100,000,000.00 USD, and Bob 1,000,000 BOND." }

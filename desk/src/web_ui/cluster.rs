@@ -13,20 +13,20 @@ use maud::{Markup, html};
 use proto::Problem;
 use proto::wire::NodeOverview;
 
-use super::components::{counted, missing, number, short, time};
+use super::components::{number, pluralise, short_id, time, unavailable_notice};
 use super::request::{UiRequest, with_part_timeout};
 use crate::batches;
 use crate::tokens::TokenRight;
 
 const BATCHES_SHOWN: u64 = 8;
 
-pub(super) async fn sections(visit: &UiRequest) -> Markup {
-    if visit.sight().is_confined() {
+pub(super) async fn operator_sections(ui_request: &UiRequest) -> Markup {
+    if ui_request.visibility().is_scoped() {
         return html! {};
     }
-    let (client, newest) = (visit.desk.engine.client(), visit.desk.engine.follower().reached());
+    let (client, newest) = (ui_request.desk.engine.client(), ui_request.desk.engine.follower().reached_batch());
     let overviews =
-        async { if visit.may(TokenRight::Administer) { Some(client.node_overviews().await) } else { None } };
+        async { if ui_request.has_right(TokenRight::Administer) { Some(client.node_overviews().await) } else { None } };
     let (recent, governance, overviews) = tokio::join!(
         with_part_timeout(recent_batches(client, newest)),
         with_part_timeout(client.governance(Consistency::Local)),
@@ -44,10 +44,10 @@ pub(super) async fn sections(visit: &UiRequest) -> Markup {
             }
         }
         .tiles {
-            section #batches .card data-live { h2 { "Recent batches" } (recent.unwrap_or_else(|why| missing(&why))) }
+            section #batches .card data-live { h2 { "Recent batches" } (recent.unwrap_or_else(|problem| unavailable_notice(&problem))) }
             section #governors .card data-live {
                 h2 { "Governors" }
-                @match &governance { Ok(status) => (governors(&status.settings.governors)), Err(why) => (missing(why)) }
+                @match &governance { Ok(status) => (governors(&status.settings.governors)), Err(problem) => (unavailable_notice(problem)) }
             }
         }
     }
@@ -57,7 +57,8 @@ async fn recent_batches(client: &Client, newest: u64) -> Result<Markup, Problem>
     let (proofs, coverage) =
         tokio::try_join!(client.proof_status(Consistency::Local), client.coverage(Consistency::Local))?;
     let read = async |first: u64| {
-        let heads = batches::from(client, first).await?.take((first..=newest).count()).map_ok(|batch| batch.head());
+        let heads =
+            batches::stream_from(client, first).await?.take((first..=newest).count()).map_ok(|batch| batch.head());
         heads.try_collect::<Vec<Head>>().await
     };
     // Read one extra head, whose log size is needed to count the transactions of the first batch shown.
@@ -100,7 +101,7 @@ fn governors(quorum: &Quorum) -> Markup {
             p .empty { "This ledger has no governors, so one operator can change its settings." }
         } @else {
             p { (quorum.required) " of these " (quorum.keys.len()) " keys must sign each change." }
-            ul { @for key in &quorum.keys { li { (short(key)) } } }
+            ul { @for key in &quorum.keys { li { (short_id(key)) } } }
         }
     }
 }
@@ -116,7 +117,7 @@ fn validators(nodes: &[NodeOverview]) -> Markup {
         @for (address, states) in &states {
             p { (address) @for state in states { " " span .badge.settled[*state == "healthy"].rejected[*state != "healthy"] { (state) } } }
         }
-        @if let Some(set) = sets.first() { p .hint { "Each bundle needs " (counted(set.required, "certificate", "certificates")) "." } }
+        @if let Some(set) = sets.first() { p .hint { "Each bundle needs " (pluralise(set.required, "certificate", "certificates")) "." } }
     }
 }
 

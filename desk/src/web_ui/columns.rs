@@ -9,7 +9,7 @@ use super::components::sentence;
 #[derive(Debug, Clone)]
 pub(super) struct MappingChoices {
     /// The names of the saved mappings.
-    pub(super) saved: Vec<String>,
+    pub(super) saved_names: Vec<String>,
     pub(super) may_save: bool,
 }
 
@@ -17,7 +17,7 @@ pub(super) fn columns(reading: &ReadingReport) -> Markup {
     let list = |names: &[String]| html! { @for (index, name) in names.iter().enumerate() { @if index > 0 { ", " } bdi { (name) } } };
     html! {
         section .card {
-            h2 { @if reading.is_of_elements { "Elements" } @else { "Columns" } }
+            h2 { @if reading.lists_elements { "Elements" } @else { "Columns" } }
             dl .facts {
                 @for (heading, meaning) in &reading.read { div { dt { bdi { (heading) } } dd { (meaning.replace('_', " ")) } } }
             }
@@ -35,24 +35,24 @@ pub(super) fn question(number: usize, question: &FileQuestion) -> Markup {
     let name = if question.option == "columns" { format!("columns-{number}") } else { question.option.to_owned() };
     html! {
         fieldset {
-            legend { bdi { (sentence(&question.subject())) } }
-            @for reading in &question.readings {
-                label { input type="radio" name=(name) value=(reading.answer); " " bdi { (reading.meaning) } }
+            legend { bdi { (sentence(&question.summary())) } }
+            @for reading in &question.interpretations {
+                label { input type="radio" name=(name) value=(reading.option_value); " " bdi { (reading.meaning) } }
             }
         }
     }
 }
 
-pub(super) fn own_answers(choices: &MappingChoices, save_as: Option<&str>) -> Markup {
+pub(super) fn manual_mapping_fields(choices: &MappingChoices, save_as: Option<&str>) -> Markup {
     html! {
         details {
             summary { "Map columns manually, or use a saved mapping" }
             label { "Columns" input name="columns" placeholder="Deal No:reference, Fee:ignore" autocomplete="off"; }
             p .hint { "Meanings: " (ColumnMeaning::names().collect::<Vec<_>>().join(", ")) }
-            @if !choices.saved.is_empty() {
+            @if !choices.saved_names.is_empty() {
                 label { "Saved mapping" select name="mapping-saved" {
                     option value="" {}
-                    @for name in &choices.saved { option { (name) } }
+                    @for name in &choices.saved_names { option { (name) } }
                     option { "none" }
                 } }
             }

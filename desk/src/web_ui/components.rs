@@ -30,13 +30,13 @@ pub(super) fn number(number: impl Display) -> Markup {
 }
 
 /// Renders a count with the singular or plural noun, such as `1 batch` or `2 batches`.
-pub(super) fn counted(count: impl Display, one: &str, many: &str) -> Markup {
+pub(super) fn pluralise(count: impl Display, singular: &str, plural: &str) -> Markup {
     let count = count.to_string();
-    html! { (number(&count)) " " (if count == "1" { one } else { many }) }
+    html! { (number(&count)) " " (if count == "1" { singular } else { plural }) }
 }
 
 /// Renders an abbreviated identifier, with the full value as a tooltip.
-pub(super) fn short(identifier: impl Display) -> Markup {
+pub(super) fn short_id(identifier: impl Display) -> Markup {
     let text = identifier.to_string();
     html! { code title=(text) { (text.get(..SHORT_ID_CHARACTERS).unwrap_or(&text)) "…" } }
 }
@@ -50,11 +50,11 @@ pub(super) fn time(time: LogTime, now: LogTime) -> Markup {
 
 /// Renders untrusted text with invisible characters revealed, isolated so that it cannot change the direction of
 /// surrounding text.
-pub(super) fn written(text: &str) -> Markup {
+pub(super) fn untrusted_text(text: &str) -> Markup {
     html! { bdi { (visible_text(text)) } }
 }
 
-pub(super) fn status(status: SettlementStatus) -> Markup {
+pub(super) fn status_badge(status: SettlementStatus) -> Markup {
     html! { span class={ "badge " (status.name()) } { (status.name()) } }
 }
 
@@ -77,8 +77,8 @@ pub(super) fn problem(problem: &ProblemDetails) -> Markup {
 }
 
 /// Renders a placeholder that explains why part of a screen is unavailable.
-pub(super) fn missing(why: &Problem) -> Markup {
-    html! { p .empty { (sentence(&why.message)) } }
+pub(super) fn unavailable_notice(cause: &Problem) -> Markup {
+    html! { p .empty { (sentence(&cause.message)) } }
 }
 
 /// A name for a download that is safe in a header and in a shell.
@@ -88,8 +88,8 @@ pub(crate) fn file_stem(text: &str) -> String {
     Some(plain.trim_matches('-')).filter(|stem| !stem.is_empty()).unwrap_or("settlement").to_owned()
 }
 
-pub(super) fn path_of(record: &SettlementRecord) -> String {
-    format!("/settlements/{}", desk_engine::ReaderPosition::of(record))
+pub(super) fn settlement_path(record: &SettlementRecord) -> String {
+    format!("/settlements/{}", desk_engine::ReaderPosition::from_record(record))
 }
 
 pub(super) fn party_markup(desk: &Desk, party: &Party) -> Markup {
@@ -115,13 +115,13 @@ pub(super) fn amount_markup(
     asset: &AssetType,
     minor_units: impl Display,
 ) -> Markup {
-    let amount = with_decimals(&minor_units, decimals.of(asset));
+    let amount = with_decimals(&minor_units, decimals.for_asset(asset));
     html! { span .amount { (number(amount)) " " (asset_markup(desk, asset)) } }
 }
 
 /// Renders up to `legs_max` legs, one per line.
-pub(super) fn legs_markup(desk: &Desk, decimals: &AssetDecimals, legs: &[Leg], most: usize) -> Markup {
-    let shown = legs.iter().take(most).map(|leg| (leg, amount_markup(desk, decimals, &leg.asset, leg.quantity)));
+pub(super) fn legs_markup(desk: &Desk, decimals: &AssetDecimals, legs: &[Leg], legs_max: usize) -> Markup {
+    let shown = legs.iter().take(legs_max).map(|leg| (leg, amount_markup(desk, decimals, &leg.asset, leg.quantity)));
     html! {
         ul .legs {
             @for (leg, amount) in shown {
@@ -135,7 +135,7 @@ pub(super) fn legs_markup(desk: &Desk, decimals: &AssetDecimals, legs: &[Leg], m
                     " " (amount)
                 }
             }
-            @if legs.len() > most { li .hint { "and " (counted(legs.len() - most, "more leg", "more legs")) } }
+            @if legs.len() > legs_max { li .hint { "and " (pluralise(legs.len() - legs_max, "more leg", "more legs")) } }
         }
     }
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use ledger::Party;
 use maud::{Markup, html};
 
-use super::components::{counted, number, party_markup};
+use super::components::{number, party_markup, pluralise};
 use crate::contention::{ContendedResource, LostRace, RACES_MAX, SCAN_BATCHES};
 use crate::desk::Desk;
 
@@ -24,37 +24,38 @@ pub(super) fn heat_map(desk: &Desk, races: &[LostRace]) -> Markup {
     if races.is_empty() {
         return html! { p .empty { "No recent transactions have conflicted." } };
     }
-    let rows = most_frequent(races, |race| (race.loser, race.prize));
+    let rows = group_by_frequency(races, |race| (race.loser, race.resource));
     let winners: Vec<Option<Party>> =
-        most_frequent(races, |race| race.winner).into_iter().map(|(winner, _)| winner).take(COLUMNS_MAX).collect();
-    let peak =
-        most_frequent(races, |race| (race.loser, race.prize, race.winner)).first().map_or(1, |(_, lost)| lost.len());
+        group_by_frequency(races, |race| race.winner).into_iter().map(|(winner, _)| winner).take(COLUMNS_MAX).collect();
+    let peak = group_by_frequency(races, |race| (race.loser, race.resource, race.winner))
+        .first()
+        .map_or(1, |(_, lost)| lost.len());
     let party = |party: &Option<Party>| party.map_or_else(|| html! { "unknown" }, |party| party_markup(desk, &party));
     html! {
         .scrolls tabindex="0" role="region" aria-label="Conflicts" {
             table .heat {
                 thead { tr { th { "Loser" } th { "Contended resource" } @for winner in &winners { th .winner { "to " (party(winner)) } } th { "Remedy" } } }
                 tbody {
-                    @for ((loser, prize), lost) in rows.iter().take(ROWS_MAX) {
+                    @for ((loser, resource), lost) in rows.iter().take(ROWS_MAX) {
                         tr {
                             th scope="row" { (party(loser)) }
-                            td { (prize_name(*prize)) }
+                            td { (resource_name(*resource)) }
                             @for winner in &winners {
-                                @let here: Vec<_> = lost.iter().filter(|race| race.winner == *winner).collect();
-                                td class={ "cell shade-" ((here.len() * SHADES).div_ceil(peak)) } {
-                                    @if let Some(last) = here.last() {
-                                        a href={ "/batches/" (last.batch) } title="Show the batch of the most recent race" { (number(here.len())) }
+                                @let cell_races: Vec<_> = lost.iter().filter(|race| race.winner == *winner).collect();
+                                td class={ "cell shade-" ((cell_races.len() * SHADES).div_ceil(peak)) } {
+                                    @if let Some(last) = cell_races.last() {
+                                        a href={ "/batches/" (last.batch) } title="Show the batch of the most recent race" { (number(cell_races.len())) }
                                     }
                                 }
                             }
-                            td .advice { (advice(desk, *loser, *prize, lost)) }
+                            td .advice { (advice(desk, *loser, *resource, lost)) }
                         }
                     }
                 }
             }
         }
         p .hint {
-            (counted(races.len(), "lost race", "lost races")) " in the last " (number(SCAN_BATCHES)) " batches, grouped by first signer"
+            (pluralise(races.len(), "lost race", "lost races")) " in the last " (number(SCAN_BATCHES)) " batches, grouped by first signer"
             @if races.len() == RACES_MAX { "; older races are omitted" }
             @if rows.len() > ROWS_MAX { "; only the most frequent are shown" }
             ". A party loses to itself when two of its transactions spend the same position."
@@ -63,7 +64,7 @@ pub(super) fn heat_map(desk: &Desk, races: &[LostRace]) -> Markup {
 }
 
 /// Groups the conflicts by `key`, largest group first.
-fn most_frequent<'a, K: Ord>(
+fn group_by_frequency<'a, K: Ord>(
     races: impl IntoIterator<Item = &'a LostRace>,
     key: impl Fn(&LostRace) -> K,
 ) -> Vec<(K, Vec<&'a LostRace>)> {
@@ -74,8 +75,8 @@ fn most_frequent<'a, K: Ord>(
     groups
 }
 
-fn prize_name(prize: ContendedResource) -> String {
-    match prize {
+fn resource_name(resource: ContendedResource) -> String {
+    match resource {
         ContendedResource::Position(symbol) => format!("a position in {symbol}"),
         ContendedResource::Proposal => "a proposal".to_owned(),
         ContendedResource::Grant => "a grant".to_owned(),
@@ -83,22 +84,23 @@ fn prize_name(prize: ContendedResource) -> String {
     }
 }
 
-fn advice(desk: &Desk, loser: Option<Party>, prize: ContendedResource, lost: &[&LostRace]) -> Markup {
-    let rivals = most_frequent(lost.iter().copied(), |race| race.output).first().map_or(0, |(_, lost)| lost.len());
-    let strategy = if rivals <= SERIAL_CONTENDERS_MAX {
+fn advice(desk: &Desk, loser: Option<Party>, resource: ContendedResource, lost: &[&LostRace]) -> Markup {
+    let contenders =
+        group_by_frequency(lost.iter().copied(), |race| race.output).first().map_or(0, |(_, lost)| lost.len());
+    let strategy = if contenders <= SERIAL_CONTENDERS_MAX {
         "serial"
-    } else if rivals <= BATCHING_CONTENDERS_MAX {
+    } else if contenders <= BATCHING_CONTENDERS_MAX {
         "batching:50"
     } else {
         "shards:16:50"
     };
     html! {
-        @match prize {
+        @match resource {
             ContendedResource::Position(_) if loser.is_some_and(|loser| desk.engine.names().is_own(&loser)) => {
                 "Another process also spends with this key. Send all of the party's instructions to one desk."
             },
             ContendedResource::Position(_) => {
-                "Use the strategy " code { (strategy) } " in a single process. Up to " (number(rivals + 1)) " transactions competed for one position."
+                "Use the strategy " code { (strategy) } " in a single process. Up to " (number(contenders + 1)) " transactions competed for one position."
             },
             ContendedResource::Proposal => "The proposal had already been accepted, rejected, withdrawn or returned. Respond \
                 sooner, or use a longer expiry.",

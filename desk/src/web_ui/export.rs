@@ -37,10 +37,10 @@ const HEADINGS: [&str; 14] = [
 ];
 
 pub(super) async fn download(
-    visit: UiRequest,
-    QueryParameters(asked): QueryParameters<FormValues>,
+    ui_request: UiRequest,
+    QueryParameters(query): QueryParameters<FormValues>,
 ) -> Result<Response, HttpFailure> {
-    let (desk, filter) = (&visit.desk, super::blotter::filter(&visit, &asked)?);
+    let (desk, filter) = (&ui_request.desk, super::blotter::parse_filter(&ui_request, &query)?);
     let (mut table, mut after, mut remarks) = (CsvWriter::new(&HEADINGS), None, Vec::new());
     for _ in 0..PAGES_MAX {
         let request = ReadRequest { filter: filter.clone(), after, skip_gaps: true };
@@ -54,43 +54,46 @@ pub(super) async fn download(
         after = page.next;
         if after.is_none() {
             for remark in &remarks {
-                table.row(["", "", "", "remark"].into_iter().chain([""; 9]).chain([remark.as_str()]).map(Text));
+                table.write_row(["", "", "", "remark"].into_iter().chain([""; 9]).chain([remark.as_str()]).map(Text));
             }
-            let stem = format!("blotter {}", date_text(desk, desk.engine.day().now()));
+            let stem = format!("blotter {}", date_text(desk, desk.engine.instruction_service().now()));
             return Ok(attachment(CsvWriter::MEDIA_TYPE, &stem, "csv", table.finish()));
         }
     }
-    let why = "too many settlements match for one export: choose a shorter period with From and To";
-    Err(Problem::bad_request("from", why).into())
+    let reason = "too many settlements match for one export: choose a shorter period with From and To";
+    Err(Problem::bad_request("from", reason).into())
 }
 
 /// Writes one row for a payment or a two-leg swap, and one row per leg for other terms.
 fn add_rows(desk: &Desk, decimals: &AssetDecimals, table: &mut CsvWriter, record: &SettlementRecord) {
     let book = desk.engine.names().book();
     let rows: Vec<(&Leg, Option<&Leg>)> = match record.legs.as_slice() {
-        [leg, back] if (leg.payer, leg.receiver) == (back.receiver, back.payer) => vec![(leg, Some(back))],
+        [leg, return_leg] if (leg.payer, leg.receiver) == (return_leg.receiver, return_leg.payer) => {
+            vec![(leg, Some(return_leg))]
+        }
         legs => legs.iter().map(|leg| (leg, None)).collect(),
     };
     let kinds = [(EventKind::Paid, "payment"), (EventKind::Issued, "issue")];
     let kind = kinds.into_iter().find(|(event, _)| *event == record.event).map_or("swap", |(_, kind)| kind);
-    for (leg, back) in rows {
+    for (leg, return_leg) in rows {
         let mut amounts = [const { (String::new(), String::new()) }; 2];
-        for (cells, leg) in amounts.iter_mut().zip([leg].into_iter().chain(back)) {
-            *cells = (with_decimals(&leg.quantity, decimals.of(&leg.asset)), book.asset_text(&leg.asset));
+        for (cells, leg) in amounts.iter_mut().zip([leg].into_iter().chain(return_leg)) {
+            *cells = (with_decimals(&leg.quantity, decimals.for_asset(&leg.asset)), book.asset_text(&leg.asset));
         }
         let (time, transaction) = (time_text(record.time), record.transaction.to_string());
         let [payer, receiver] = [leg.payer, leg.receiver].map(|party| book.party_text(&party));
-        let reference = desk.engine.presenter().nearest_reference(record, None).unwrap_or_default();
+        let reference = desk.engine.presenter().display_reference(record, None).unwrap_or_default();
         let detail = if record.is_from_state() {
             "happened at or before this time: the ledger has pruned its batch"
         } else {
             ""
         };
         let first = [&time, reference, record.status().name(), kind, &payer, &receiver].map(Text);
-        let given = [leg.payer, leg.receiver].map(|party| record.reference_of(&party));
-        let [of_payer, of_receiver] = given.each_ref().map(|given| given.as_ref().map_or("", |given| given.as_str()));
-        let last = [of_payer, of_receiver, &transaction, detail].map(Text);
-        table.row(
+        let references = [leg.payer, leg.receiver].map(|party| record.reference_of(&party));
+        let [payer_reference, receiver_reference] =
+            references.each_ref().map(|references| references.as_ref().map_or("", |references| references.as_str()));
+        let last = [payer_reference, receiver_reference, &transaction, detail].map(Text);
+        table.write_row(
             first
                 .into_iter()
                 .chain(amounts.iter().flat_map(|(number, asset)| [Number(number), Text(asset)]))

@@ -4,7 +4,7 @@ use desk_engine::{FileInstructions, FileState, FileSummary, LineResult, PastProb
 use maud::{Markup, html};
 use rest::HttpFailure;
 
-use super::components::{counted, number, sentence, written};
+use super::components::{number, pluralise, sentence, untrusted_text};
 use super::form::FormValues;
 use super::layout::Screen;
 use super::request::UiRequest;
@@ -12,20 +12,25 @@ use crate::http::results;
 
 const ROWS_PER_PAGE: usize = 100;
 
-pub(super) async fn screen(visit: UiRequest, id: String, asked: FormValues) -> Result<Screen, HttpFailure> {
-    let (store, path) = (&visit.desk.results, format!("/files/{id}"));
-    let file = store.file(&visit.sight(), results::known_id("file", &id)?).await?;
-    let (status, after) = (results::line_status(asked.get("status"))?, results::number("after", asked.get("after"))?);
+pub(super) async fn screen(ui_request: UiRequest, id: String, query: FormValues) -> Result<Screen, HttpFailure> {
+    let (store, path) = (&ui_request.desk.results, format!("/files/{id}"));
+    let file = store.file(&ui_request.visibility(), results::parse_id("file", &id)?).await?;
+    let (status, after) = (
+        results::parse_line_status(query.get("status"))?,
+        results::parse_optional_number("after", query.get("after"))?,
+    );
     let page = store.lines(&file, status, after.unwrap_or_default(), ROWS_PER_PAGE).await?;
-    let kept = results::kept_of(&visit.desk, &visit.sight(), &file, after.unwrap_or_default()).await?;
+    let queued =
+        results::queued_instructions(&ui_request.desk, &ui_request.visibility(), &file, after.unwrap_or_default())
+            .await?;
     let link = |status: &str, after: u64| {
-        format!("{path}?{}", asked.with("status", status).with("after", &after.to_string()).query())
+        format!("{path}?{}", query.with("status", status).with("after", &after.to_string()).query())
     };
     let body = html! {
-        #state .heading data-live { h1 { (name(&file)) " " (state(&file)) } }
+        #state .heading data-live { h1 { (name(&file)) " " (state_badge(&file)) } }
         section #summary .card data-live {
-            p .hint { "Sent by " (written(&file.sender)) ", " (stamp(&file.time)) " UTC" }
-            @if let Some(why) = &file.problem { .problem { p { (sentence(&why.detail)) } p .hint { "No lines were executed. " (code(why)) } } } @else {
+            p .hint { "Sent by " (untrusted_text(&file.sender)) ", " (timestamp(&file.time)) " UTC" }
+            @if let Some(problem) = &file.problem { .problem { p { (sentence(&problem.detail)) } p .hint { "No lines were executed. " (error_link(problem)) } } } @else {
                 dl .facts {
                     div { dt { "Lines" } dd .figure { a href=(link("", 0)) { (number(file.lines)) } } }
                     @for (status, count) in file.results.iter().rev() {
@@ -33,16 +38,16 @@ pub(super) async fn screen(visit: UiRequest, id: String, asked: FormValues) -> R
                     }
                 }
             }
-            @if let Some(kept) = &kept { (present_states(kept)) }
+            @if let Some(queued) = &queued { (instruction_states(queued)) }
             @if file.state == FileState::Interrupted { p .wrong { "Processing was interrupted, and later lines may \
                 also have settled. Resubmit the file. No line settles twice." } }
             @if file.is_cut { p .hint { "This file is too long to store in full, so its later lines are only \
                 counted. All of its failures are searchable." } }
             .actions {
-                @if kept.as_ref().is_some_and(|kept| kept.approval.is_some()) {
-                    a #approve .button.primary href=(super::file_approval::path_of(&id)) { "Review for approval" }
+                @if queued.as_ref().is_some_and(|queued| queued.approval.is_some()) {
+                    a #approve .button.primary href=(super::file_approval::approval_path(&id)) { "Review for approval" }
                 }
-                @if file.has_answer() { a #answer .button href={ (path) "/answer" } download { "Download the response file" } }
+                @if file.has_response() { a #answer .button href={ (path) "/answer" } download { "Download the response file" } }
                 @if file.results.contains_key("failed") { a href={ "/failures?state=any&file=" (id) } { "View failures" } }
             }
         }
@@ -60,7 +65,7 @@ pub(super) async fn screen(visit: UiRequest, id: String, asked: FormValues) -> R
         }
     };
     let title = file.name.clone().unwrap_or_else(|| "File".to_owned());
-    Ok(Screen::new(title, body).under("/files").live(file.state == FileState::Running))
+    Ok(Screen::new(title, body).in_section("/files").with_auto_updates(file.state == FileState::Running))
 }
 
 pub(super) fn table(files: &[FileSummary]) -> Markup {
@@ -71,23 +76,23 @@ pub(super) fn table(files: &[FileSummary]) -> Markup {
                 tr {
                     td { a href={ "/files/" (file.id) "?after=0" } { (name(file)) } }
                     td {
-                        @if let Some(why) = &file.problem { (written(&why.detail)) }
-                        @for (index, (status, count)) in file.results.iter().rev().enumerate() { @if index > 0 { ", " } (counted(count, status, status)) }
+                        @if let Some(problem) = &file.problem { (untrusted_text(&problem.detail)) }
+                        @for (index, (status, count)) in file.results.iter().rev().enumerate() { @if index > 0 { ", " } (pluralise(count, status, status)) }
                     }
-                    td .hint { (stamp(&file.time)) " by " (written(&file.sender)) }
-                    td .right { (state(file)) }
+                    td .hint { (timestamp(&file.time)) " by " (untrusted_text(&file.sender)) }
+                    td .right { (state_badge(file)) }
                 }
             } }
         }
     }
 }
 
-pub(super) fn present_states(kept: &FileInstructions) -> Markup {
+pub(super) fn instruction_states(queued: &FileInstructions) -> Markup {
     html! {
-        @if !kept.states.is_empty() {
+        @if !queued.states.is_empty() {
             p #now {
                 "Current state of its instructions: "
-                @for (index, (state, count)) in kept.states.iter().enumerate() { @if index > 0 { ", " } (number(count)) " " (state.replace('_', " ")) }
+                @for (index, (state, count)) in queued.states.iter().enumerate() { @if index > 0 { ", " } (number(count)) " " (state.replace('_', " ")) }
                 "."
             }
         }
@@ -95,10 +100,10 @@ pub(super) fn present_states(kept: &FileInstructions) -> Markup {
 }
 
 fn name(file: &FileSummary) -> Markup {
-    html! { @match &file.name { Some(name) => (written(name)), None => { "File " (file.id) } } }
+    html! { @match &file.name { Some(name) => (untrusted_text(name)), None => { "File " (file.id) } } }
 }
 
-fn state(file: &FileSummary) -> Markup {
+fn state_badge(file: &FileSummary) -> Markup {
     let (class, text) = match file.state {
         FileState::Running => ("open", "settling"),
         FileState::Done if file.needs_attention => ("failed", "done, with failures"),
@@ -120,33 +125,33 @@ pub(super) fn line_table(lines: &[LineResult]) -> Markup {
 }
 
 fn row(line: &LineResult) -> Markup {
-    let reference = written(line.reference.as_deref().unwrap_or_default());
+    let reference = untrusted_text(line.reference.as_deref().unwrap_or_default());
     html! {
         tr {
             td .hint { (line.line) }
             td { @match (&line.position, &line.instruction) {
                 (Some(position), _) => a href={ "/settlements/" (position) } { (reference) },
-                (None, Some(kept)) => a href=(instruction_path(kept)) { (reference) },
+                (None, Some(queued)) => a href=(instruction_path(queued)) { (reference) },
                 (None, None) => (reference),
             } }
             td {
                 bdi { (line.understood.as_deref().unwrap_or_default()) }
-                @for warning in &line.warnings { p .wrong { "Warning: " (written(warning)) } }
-                @if let Some(why) = &line.problem { p .wrong { (written(&why.detail)) " (" (why.code) " " (why.name) ")" } }
+                @for warning in &line.warnings { p .wrong { "Warning: " (untrusted_text(warning)) } }
+                @if let Some(problem) = &line.problem { p .wrong { (untrusted_text(&problem.detail)) " (" (problem.code) " " (problem.name) ")" } }
             }
-            td .right { span class={ "badge " (tone(&line.status)) } { (line.status) } }
+            td .right { span class={ "badge " (status_class(&line.status)) } { (line.status) } }
         }
     }
 }
 
-fn instruction_path(kept: &QueuedKey) -> String {
-    let name = [("party", &kept.party), ("reference", &kept.reference)];
+fn instruction_path(queued: &QueuedKey) -> String {
+    let name = [("party", &queued.party), ("reference", &queued.reference)];
     format!("/instruction?{}", serde_urlencoded::to_string(name).unwrap_or_default())
 }
 
 /// Returns the CSS class of a line status. Statuses that wait for another party or user are styled like an open
 /// proposal.
-fn tone(status: &str) -> &str {
+fn status_class(status: &str) -> &str {
     match status {
         "settled" | "failed" => status,
         "expired" => "failed",
@@ -156,12 +161,12 @@ fn tone(status: &str) -> &str {
 }
 
 /// Renders an error's code and name as a link to its documentation.
-pub(super) fn code(problem: &PastProblem) -> Markup {
+pub(super) fn error_link(problem: &PastProblem) -> Markup {
     html! { a href={ "/v1/errors/" (problem.code) } { (problem.code) " " (problem.name) } }
 }
 
 /// Renders an RFC 3339 timestamp to the second.
-pub(super) fn stamp(time: &str) -> Markup {
+pub(super) fn timestamp(time: &str) -> Markup {
     html! { time datetime=(time) { (time.get(.."2026-01-01T00:00:00".len()).unwrap_or(time).replace('T', " ")) } }
 }
 
@@ -169,7 +174,9 @@ pub(super) fn stamp(time: &str) -> Markup {
 pub(super) fn amount(text: &str) -> Markup {
     let is_number = |digits: &str| digits.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
     match text.split_once(' ').filter(|(digits, _)| is_number(digits)) {
-        Some((digits, asset)) => html! { span .amount { (number(digits)) " " span .asset { (written(asset)) } } },
-        None => written(text),
+        Some((digits, asset)) => {
+            html! { span .amount { (number(digits)) " " span .asset { (untrusted_text(asset)) } } }
+        }
+        None => untrusted_text(text),
     }
 }

@@ -11,11 +11,11 @@ use futures::FutureExt;
 use futures::future::ready;
 use maud::{Markup, html};
 use proto::{Problem, ProblemKind};
-use rest::{HttpFailure, PathParameter, QueryParameters, parsed};
+use rest::{HttpFailure, PathParameter, QueryParameters, parse_field};
 use trades::{FileMapping, LineStatus};
 
-use super::columns::{MappingChoices, columns, own_answers, question};
-use super::components::{counted, file_stem, number, problem, sentence, written};
+use super::columns::{MappingChoices, columns, manual_mapping_fields, question};
+use super::components::{file_stem, number, pluralise, problem, sentence, untrusted_text};
 use super::file_results::{self, amount, line_table};
 use super::form::FormValues;
 use super::layout::Screen;
@@ -30,22 +30,22 @@ const EXAMPLE_FILE: &str =
     "reference,buyer,seller,quantity,security,amount,currency\nT-1001,alice,bob,5,BOND,502.50,USD";
 
 pub(super) async fn show_all(
-    visit: UiRequest,
-    QueryParameters(asked): QueryParameters<FormValues>,
+    ui_request: UiRequest,
+    QueryParameters(query): QueryParameters<FormValues>,
 ) -> Result<Response, HttpFailure> {
-    let after = asked.get("after").map(|after| parsed("after", after)).transpose()?;
-    visit.show(move |visit| drop_screen(visit, after).boxed()).await
+    let after = query.get("after").map(|after| parse_field("after", after)).transpose()?;
+    ui_request.show(move |ui_request| upload_screen(ui_request, after).boxed()).await
 }
 
-async fn drop_screen(visit: UiRequest, after: Option<u64>) -> Result<Screen, HttpFailure> {
-    let filter = FileFilter { sight: visit.sight(), ..FileFilter::default() };
-    let past = visit.desk.results.files(&filter, after, LISTED_FILES).await?;
-    let waiting = super::file_approval::waiting(&visit).await;
-    let mut uploads = visit.desk.uploads.of(&visit.by);
+async fn upload_screen(ui_request: UiRequest, after: Option<u64>) -> Result<Screen, HttpFailure> {
+    let filter = FileFilter { visibility: ui_request.visibility(), ..FileFilter::default() };
+    let past = ui_request.desk.results.files(&filter, after, LISTED_FILES).await?;
+    let waiting = super::file_approval::files_awaiting_approval(&ui_request).await;
+    let mut uploads = ui_request.desk.uploads.owned_by(&ui_request.principal);
     uploads.retain(|upload| after.is_none() && past.files.iter().all(|file| file.id != upload.id.to_string()));
     let body = html! {
         .heading { h1 { "Files" } a href="/failures" { "Failures" } }
-        @if visit.may(TokenRight::Settle) {
+        @if ui_request.has_right(TokenRight::Settle) {
         form #upload .card {
             label .drop {
                 h2 { "Drop a trade file here" }
@@ -64,13 +64,13 @@ async fn drop_screen(visit: UiRequest, after: Option<u64>) -> Result<Screen, Htt
                 h2 { "Your recent uploads" }
                 table { tbody {
                     @for upload in uploads {
-                        tr { td { a href=(path_of(&upload)) { (written(&upload.name)) } } td .right { (state(&upload.pass())) } }
+                        tr { td { a href=(upload_path(&upload)) { (untrusted_text(&upload.name)) } } td .right { (state_badge(&upload.latest_run())) } }
                     }
                 } }
             }
         }
         @if let Some(waiting) = waiting { section #waiting .card { (waiting) } }
-        @if !past.files.is_empty() || !visit.may(TokenRight::Settle) {
+        @if !past.files.is_empty() || !ui_request.has_right(TokenRight::Settle) {
             section #past .card {
                 h2 { "File results" }
                 @if past.files.is_empty() { p .empty { "No file was sent in the last 30 days." } } @else { (file_results::table(&past.files)) }
@@ -81,122 +81,132 @@ async fn drop_screen(visit: UiRequest, after: Option<u64>) -> Result<Screen, Htt
             }
         }
     };
-    Ok(Screen::new("Files", body).under("/files"))
+    Ok(Screen::new("Files", body).in_section("/files"))
 }
 
 pub(super) async fn receive(
-    visit: UiRequest,
-    QueryParameters(asked): QueryParameters<FormValues>,
+    ui_request: UiRequest,
+    QueryParameters(query): QueryParameters<FormValues>,
     request: Request,
 ) -> Result<Redirect, HttpFailure> {
-    let (desk, by) = (&visit.desk, &visit.by);
-    by.token.may(TokenRight::Settle)?;
-    let name = asked.get("name").unwrap_or("trades").chars().take(NAME_CHARACTERS_MAX).collect();
+    let (desk, principal) = (&ui_request.desk, &ui_request.principal);
+    principal.token.require_right(TokenRight::Settle)?;
+    let name = query.get("name").unwrap_or("trades").chars().take(NAME_CHARACTERS_MAX).collect();
     let file = desk.engine.spool().receive(request.into_body().into_data_stream()).await?;
-    let upload = desk.uploads.add(by, desk.results.next_id(), name, file)?;
-    upload.begin(desk, by, FileOptions { dry_run: true, keep: true, ..FileOptions::default() }, None);
-    Ok(Redirect::to(&path_of(&upload)))
+    let upload = desk.uploads.add(principal, desk.results.next_id(), name, file)?;
+    upload.begin(desk, principal, FileOptions { dry_run: true, should_queue: true, ..FileOptions::default() }, None);
+    Ok(Redirect::to(&upload_path(&upload)))
 }
 
 pub(super) async fn show(
-    visit: UiRequest,
+    ui_request: UiRequest,
     PathParameter(id): PathParameter,
-    QueryParameters(asked): QueryParameters<FormValues>,
+    QueryParameters(query): QueryParameters<FormValues>,
 ) -> Result<Response, HttpFailure> {
-    let Some(upload) = found(&visit, &id).ok().filter(|_| asked.given().next().is_none()) else {
-        let file = visit.desk.results.file(&visit.sight(), id.parse().unwrap_or_default()).await;
-        let id = file.map_err(|absent| if absent.kind == ProblemKind::NotFound { gone() } else { absent })?.id;
-        return visit.show(move |visit| file_results::screen(visit, id.clone(), asked.clone()).boxed()).await;
+    let Some(upload) = find_upload(&ui_request, &id).ok().filter(|_| query.non_empty().next().is_none()) else {
+        let file = ui_request.desk.results.file(&ui_request.visibility(), id.parse().unwrap_or_default()).await;
+        let id =
+            file.map_err(|absent| if absent.kind == ProblemKind::NotFound { upload_not_found() } else { absent })?.id;
+        return ui_request
+            .show(move |ui_request| file_results::screen(ui_request, id.clone(), query.clone()).boxed())
+            .await;
     };
-    let may_save = visit.by.token.may(TokenRight::Administer).is_ok();
+    let may_save = ui_request.principal.token.require_right(TokenRight::Administer).is_ok();
     // Ignore an unreadable mappings file here, because the dry run fails and reports it.
-    let saved = visit.desk.blocking(|desk| Ok(desk.engine.files().mappings().all().unwrap_or_default())).await?;
-    let choices = MappingChoices { saved: saved.into_iter().map(|mapping| mapping.name).collect(), may_save };
-    visit.show(move |_visit| ready(Ok(screen(&upload, &choices))).boxed()).await
+    let saved =
+        ui_request.desk.run_blocking(|desk| Ok(desk.engine.files().mappings().all().unwrap_or_default())).await?;
+    let choices = MappingChoices { saved_names: saved.into_iter().map(|mapping| mapping.name).collect(), may_save };
+    ui_request.show(move |_ui_request| ready(Ok(screen(&upload, &choices))).boxed()).await
 }
 
 /// Handles an upload's form, which applies the chosen options, repeats the dry run, settles the file or stops
 /// processing.
-pub(super) async fn decide(
-    visit: UiRequest,
+pub(super) async fn handle_action(
+    ui_request: UiRequest,
     PathParameter(id): PathParameter,
     values: FormValues,
 ) -> Result<Redirect, HttpFailure> {
-    visit.by.token.may(TokenRight::Settle)?;
-    let upload = found(&visit, &id)?;
-    let before = upload.pass().options;
+    ui_request.principal.token.require_right(TokenRight::Settle)?;
+    let upload = find_upload(&ui_request, &id)?;
+    let before = upload.latest_run().options;
     let before = if values.get("action") == Some("forget") {
-        FileOptions { keep: before.keep, ..FileOptions::default() }
+        FileOptions { should_queue: before.should_queue, ..FileOptions::default() }
     } else {
         before
     };
     let mut options = FileOptions { dry_run: values.get("action") != Some("settle"), ..before };
-    for (field, value) in values.given().filter(|_| values.get("action") != Some("forget")) {
+    for (field, value) in values.non_empty().filter(|_| values.get("action") != Some("forget")) {
         // several questions may be about columns, and each has a field of its own
         let option = field.split('-').next().unwrap_or_default();
         if !matches!(option, "action" | "save_mapping") {
-            options.answer(option, value)?;
+            options.set_option(option, value)?;
         }
     }
     let save_as = values.get("save_mapping").filter(|_| values.get("action") == Some("check"));
-    let save_as = save_as.map(|name| SavedMapping::valid_name("save_mapping", name)).transpose()?;
+    let save_as = save_as.map(|name| SavedMapping::validate_name("save_mapping", name)).transpose()?;
     if save_as.is_some() {
-        visit.by.token.may(TokenRight::Administer)?;
+        ui_request.principal.token.require_right(TokenRight::Administer)?;
     }
     match values.get("action") {
         Some("stop") => upload.stop(),
-        _ => upload.begin(&visit.desk, &visit.by, options, save_as),
+        _ => upload.begin(&ui_request.desk, &ui_request.principal, options, save_as),
     }
-    Ok(Redirect::to(&path_of(&upload)))
+    Ok(Redirect::to(&upload_path(&upload)))
 }
 
-pub(super) async fn download(visit: UiRequest, PathParameter(id): PathParameter) -> Result<Response, HttpFailure> {
-    let Ok(upload) = found(&visit, &id) else {
-        return crate::http::results::answer_file(&visit.desk, &visit.sight(), &id).await;
+pub(super) async fn download(ui_request: UiRequest, PathParameter(id): PathParameter) -> Result<Response, HttpFailure> {
+    let Ok(upload) = find_upload(&ui_request, &id) else {
+        return crate::http::results::response_file(&ui_request.desk, &ui_request.visibility(), &id).await;
     };
-    let Some(RunOutcome::Completed { answer, media_type, extension }) = upload.pass().end else {
+    let Some(RunOutcome::Completed { response, media_type, extension }) = upload.latest_run().outcome else {
         return Err(Problem::new(ProblemKind::NotFound, "this file has no response file yet").into());
     };
     let stem = file_stem(upload.name.rsplit_once('.').map_or(&upload.name, |(stem, _)| stem));
     let headers = [
         (header::CONTENT_TYPE, media_type),
-        (header::CONTENT_LENGTH, answer.bytes().to_string()),
+        (header::CONTENT_LENGTH, response.bytes().to_string()),
         (header::CONTENT_DISPOSITION, format!("attachment; filename=\"{stem}-answer.{extension}\"")),
     ];
-    Ok((headers, Body::from_stream(answer.chunks())).into_response())
+    Ok((headers, Body::from_stream(response.chunks())).into_response())
 }
 
-fn found(visit: &UiRequest, id: &str) -> Result<Arc<Upload>, Problem> {
-    visit.desk.uploads.of(&visit.by).into_iter().find(|upload| upload.id.to_string() == id).ok_or_else(gone)
+fn find_upload(ui_request: &UiRequest, id: &str) -> Result<Arc<Upload>, Problem> {
+    ui_request
+        .desk
+        .uploads
+        .owned_by(&ui_request.principal)
+        .into_iter()
+        .find(|upload| upload.id.to_string() == id)
+        .ok_or_else(upload_not_found)
 }
 
-fn gone() -> Problem {
-    let why = format!(
+fn upload_not_found() -> Problem {
+    let reason = format!(
         "the desk retains file results for 30 days, but keeps only the last {UPLOADS_MAX} uploads, and only until it \
          stops. Upload the file again: no line settles twice"
     );
-    Problem::new(ProblemKind::NotFound, why)
+    Problem::new(ProblemKind::NotFound, reason)
 }
 
-fn path_of(upload: &Upload) -> String {
+fn upload_path(upload: &Upload) -> String {
     format!("/files/{}", upload.id)
 }
 
-fn state(pass: &UploadRun) -> Markup {
-    let (class, text) = match (&pass.end, pass.options.dry_run) {
+fn state_badge(run: &UploadRun) -> Markup {
+    let (class, text) = match (&run.outcome, run.options.dry_run) {
         (None, true) => ("", "being checked"),
         (None, false) => ("open", "settling"),
         (Some(RunOutcome::Ambiguous(_)), _) => ("open", "needs an answer"),
-        (Some(RunOutcome::Completed { .. }), true) if pass.settled_before > 0 && pass.new_lines() == 0 => {
+        (Some(RunOutcome::Completed { .. }), true) if run.settled_before > 0 && run.new_lines() == 0 => {
             ("settled", "already settled")
         }
         (Some(RunOutcome::Completed { .. }), true) => ("open", "checked, not settled"),
-        (Some(RunOutcome::Completed { .. }), false) if pass.awaited.is_some() => ("open", "awaiting approval"),
-        (Some(RunOutcome::Completed { .. }), false) if pass.count(LineStatus::Failed) > 0 => {
+        (Some(RunOutcome::Completed { .. }), false) if run.approval_file.is_some() => ("open", "awaiting approval"),
+        (Some(RunOutcome::Completed { .. }), false) if run.count(LineStatus::Failed) > 0 => {
             ("failed", "done, with failures")
         }
         (Some(RunOutcome::Completed { .. }), false)
-            if pass.options.keep && pass.lines > Some(pass.count(LineStatus::Settled)) =>
+            if run.options.should_queue && run.lines > Some(run.count(LineStatus::Settled)) =>
         {
             ("open", "queued")
         }
@@ -208,91 +218,91 @@ fn state(pass: &UploadRun) -> Markup {
 }
 
 fn screen(upload: &Upload, choices: &MappingChoices) -> Screen {
-    let (pass, path) = (upload.pass(), path_of(upload));
+    let (run, path) = (upload.latest_run(), upload_path(upload));
     let body = html! {
-        #state .heading data-live { h1 { (written(&upload.name)) " " (state(&pass)) } }
+        #state .heading data-live { h1 { (untrusted_text(&upload.name)) " " (state_badge(&run)) } }
         section .card {
-            #progress .stack data-live { @if let Some(lines) = pass.lines { (progress(&pass, lines)) } }
-            form #next .stack data-live method="post" action=(path) { (next_step(&pass, &path, choices)) }
+            #progress .stack data-live { @if let Some(lines) = run.lines { (progress(&run, lines)) } }
+            form #next .stack data-live method="post" action=(path) { (next_step(&run, &path, choices)) }
         }
-        #sums data-live { (sums(&pass.sums)) }
-        #columns data-live { @if let Some(reading) = &pass.reading { (columns(reading)) } }
-        #failed data-live { (lines("Failed lines", &pass.failed, pass.count(LineStatus::Failed))) }
+        #sums data-live { (render_totals(&run.sums)) }
+        #columns data-live { @if let Some(reading) = &run.reading { (columns(reading)) } }
+        #failed data-live { (render_lines("Failed lines", &run.failed_lines, run.count(LineStatus::Failed))) }
         #lines data-live {
-            @let title = if pass.options.dry_run { "Preview" } else { "Results by line" };
-            (lines(title, &pass.first, pass.counts.values().sum::<u64>() - pass.count(LineStatus::Failed)))
+            @let title = if run.options.dry_run { "Preview" } else { "Results by line" };
+            (render_lines(title, &run.first_lines, run.counts.values().sum::<u64>() - run.count(LineStatus::Failed)))
         }
     };
-    Screen::new(&upload.name, body).under("/files").live(pass.end.is_none())
+    Screen::new(&upload.name, body).in_section("/files").with_auto_updates(run.outcome.is_none())
 }
 
-fn progress(pass: &UploadRun, lines: u64) -> Markup {
+fn progress(run: &UploadRun, lines: u64) -> Markup {
     html! {
         dl .facts {
             div { dt { "Lines" } dd .figure { (number(lines)) } }
-            @for (status, count) in pass.counts.iter().rev() {
+            @for (status, count) in run.counts.iter().rev() {
                 div { dt { (sentence(status).trim_end_matches('.')) } dd .figure data-count=(status) { (number(count)) } }
             }
-            @if pass.settled_before > 0 { div { dt { "Already settled" } dd .figure data-count="before" { (number(pass.settled_before)) } } }
+            @if run.settled_before > 0 { div { dt { "Already settled" } dd .figure data-count="before" { (number(run.settled_before)) } } }
         }
-        @if pass.end.is_none() { progress max=(lines.max(1)) value=(pass.counts.values().sum::<u64>()) aria-label="Lines processed" {} }
+        @if run.outcome.is_none() { progress max=(lines.max(1)) value=(run.counts.values().sum::<u64>()) aria-label="Lines processed" {} }
     }
 }
 
-fn next_step(pass: &UploadRun, path: &str, choices: &MappingChoices) -> Markup {
-    let again = html! { button name="action" value="check" { "Check again" } };
-    let has_answers = pass.options.answers != FileMapping::default() || pass.options.mapping.is_some();
-    let forget =
-        html! { @if has_answers { button name="action" value="forget" formnovalidate { "Reset my answers" } } };
+fn next_step(run: &UploadRun, path: &str, choices: &MappingChoices) -> Markup {
+    let recheck_button = html! { button name="action" value="check" { "Check again" } };
+    let has_choices = run.options.mapping_overrides != FileMapping::default() || run.options.mapping.is_some();
+    let reset_button =
+        html! { @if has_choices { button name="action" value="forget" formnovalidate { "Reset my answers" } } };
     html! {
-        @if pass.is_repeated { p .wrong role="alert" { "The date or the address book has changed, so the file was checked again. Nothing has settled." } }
-        @if matches!(pass.end, Some(RunOutcome::Completed { .. })) && pass.options.dry_run { (consequence(pass)) }
-        @match &pass.end {
+        @if run.is_recheck { p .wrong role="alert" { "The date or the address book has changed, so the file was checked again. Nothing has settled." } }
+        @if matches!(run.outcome, Some(RunOutcome::Completed { .. })) && run.options.dry_run { (consequence(run)) }
+        @match &run.outcome {
             None => .actions {
                 // Hide Stop during a dry run, because the Settle button could replace it just as the user clicks.
-                @if !pass.options.dry_run { button name="action" value="stop" { "Stop" } }
-                span .hint { @if pass.lines.is_none() { "Reading the file…" } @else { "Processing continues if you leave this page." } }
+                @if !run.options.dry_run { button name="action" value="stop" { "Stop" } }
+                span .hint { @if run.lines.is_none() { "Reading the file…" } @else { "Processing continues if you leave this page." } }
             },
             Some(RunOutcome::Ambiguous(questions)) => {
                 p { "This file can be read in more than one way. Nothing has settled." }
-                @for (number, asked) in questions.iter().enumerate() { (question(number, asked)) }
-                (own_answers(choices, pass.save_as.as_deref()))
-                .actions { button .primary name="action" value="check" { "Apply answers" } (forget) }
+                @for (number, file_question) in questions.iter().enumerate() { (question(number, file_question)) }
+                (manual_mapping_fields(choices, run.save_as.as_deref()))
+                .actions { button .primary name="action" value="check" { "Apply answers" } (reset_button) }
             },
             Some(RunOutcome::Completed { .. }) => .actions {
-                @let new = pass.new_lines();
-                @if pass.options.dry_run && pass.count(LineStatus::Understood) > 0 {
+                @let new = run.new_lines();
+                @if run.options.dry_run && run.count(LineStatus::Understood) > 0 {
                     button .primary[new > 0] name="action" value="settle" {
                         @if new == 0 { "Report on each line" } @else { "Settle\u{a0}" (number(new)) "\u{a0}" @if new == 1 { "line" } @else { "lines" } }
                     }
                 }
-                @if let Some(file) = pass.awaited { a #approve .button href=(super::file_approval::path_of(file)) { "Review for approval" } }
-                a #answer .button.primary[!pass.options.dry_run] href={ (path) "/answer" } download { "Download all results" }
-                (again)
-                @if pass.options.dry_run { (other_way(pass)) (forget) } @else { a href={ (path) "?after=0" } { "Browse all lines" } }
-                @if pass.options.dry_run && new > 0 { span .hint { "The check did not settle or reserve anything." } }
+                @if let Some(file) = run.approval_file { a #approve .button href=(super::file_approval::approval_path(file)) { "Review for approval" } }
+                a #answer .button.primary[!run.options.dry_run] href={ (path) "/answer" } download { "Download all results" }
+                (recheck_button)
+                @if run.options.dry_run { (queueing_toggle(run)) (reset_button) } @else { a href={ (path) "?after=0" } { "Browse all lines" } }
+                @if run.options.dry_run && new > 0 { span .hint { "The check did not settle or reserve anything." } }
             },
-            Some(RunOutcome::Failed(why)) => { (problem(why)) (own_answers(choices, pass.save_as.as_deref())) .actions { (again) @if pass.options.dry_run { (other_way(pass)) } (forget) a href="/files" { "Upload another file" } } },
+            Some(RunOutcome::Failed(reason)) => { (problem(reason)) (manual_mapping_fields(choices, run.save_as.as_deref())) .actions { (recheck_button) @if run.options.dry_run { (queueing_toggle(run)) } (reset_button) a href="/files" { "Upload another file" } } },
             Some(RunOutcome::Stopped) => .actions {
-                (again)
-                @if !pass.options.dry_run { span .hint { "Lines that were in flight may still have settled. Check the file again to see which." } }
+                (recheck_button)
+                @if !run.options.dry_run { span .hint { "Lines that were in flight may still have settled. Check the file again to see which." } }
             },
         }
     }
 }
 
 /// Explains what the Settle button will do.
-fn consequence(pass: &UploadRun) -> Markup {
+fn consequence(run: &UploadRun) -> Markup {
     html! {
         p #consequence {
-            @if pass.options.keep {
+            @if run.options.should_queue {
                 "Each line is queued, and settles automatically as soon as it is due, matched and funded. "
                 "A trade that names a counterparty instead of buyer and seller waits for that firm's side. "
-            } @else if !pass.needs_approval {
+            } @else if !run.needs_approval {
                 "Each line settles now or not at all. Lines that are future-dated or have insufficient funds must be \
                  resubmitted. "
             }
-            @if pass.needs_approval { strong { "The file's totals exceed an approval threshold, so its new lines \
+            @if run.needs_approval { strong { "The file's totals exceed an approval threshold, so its new lines \
                 wait until someone else approves the file. " } }
             "Settlements cannot be undone."
         }
@@ -300,15 +310,15 @@ fn consequence(pass: &UploadRun) -> Markup {
 }
 
 /// Renders the button that repeats the dry run with queueing toggled.
-fn other_way(pass: &UploadRun) -> Markup {
+fn queueing_toggle(run: &UploadRun) -> Markup {
     html! {
-        button #keep name="keep" value=(!pass.options.keep) formnovalidate {
-            @if pass.options.keep { "Check without queueing" } @else { "Check with queueing" }
+        button #keep name="keep" value=(!run.options.should_queue) formnovalidate {
+            @if run.options.should_queue { "Check without queueing" } @else { "Check with queueing" }
         }
     }
 }
 
-fn sums(sums: &[FileSumView]) -> Markup {
+fn render_totals(sums: &[FileSumView]) -> Markup {
     let mut shown: Vec<&FileSumView> = sums.iter().collect();
     shown.sort_by_key(|sum| sum.lacks.is_none());
     html! {
@@ -319,12 +329,12 @@ fn sums(sums: &[FileSumView]) -> Markup {
                     thead { tr { th { "Party" } th .right { "Delivers" } th .right { "Receives" } th .right { "Available" } th .right { "Funds" } } }
                     tbody { @for sum in shown.iter().take(SHOWN_SUMS_MAX) {
                         tr {
-                            td { span .party { (written(&sum.party)) } }
+                            td { span .party { (untrusted_text(&sum.party)) } }
                             td .right { (amount(&sum.delivers)) }
                             td .right { (amount(&sum.receives)) }
                             td .right { @if let Some(free) = &sum.free { (amount(free)) } }
                             td .right { @match (&sum.lacks, &sum.free) {
-                                (Some(lacks), _) => span .badge.failed { "short by " (amount(lacks)) },
+                                (Some(shortfall), _) => span .badge.failed { "short by " (amount(shortfall)) },
                                 (None, None) => span .badge { "unknown" },
                                 (None, Some(_)) if sum.depends_on_receipts => span .badge.open { "depends on incoming funds" },
                                 (None, Some(_)) => span .badge.settled { "enough" },
@@ -332,20 +342,20 @@ fn sums(sums: &[FileSumView]) -> Markup {
                         }
                     } }
                 } }
-                @if sums.len() > SHOWN_SUMS_MAX { p .hint { "Showing " (SHOWN_SUMS_MAX) " of " (counted(sums.len(), "total", "totals")) "." } }
+                @if sums.len() > SHOWN_SUMS_MAX { p .hint { "Showing " (SHOWN_SUMS_MAX) " of " (pluralise(sums.len(), "total", "totals")) "." } }
             }
         }
     }
 }
 
-fn lines(title: &str, shown: &[LineResult], all: u64) -> Markup {
+fn render_lines(title: &str, shown: &[LineResult], line_count: u64) -> Markup {
     html! {
         @if !shown.is_empty() {
             section .card {
                 h2 { (title) }
                 (line_table(shown))
                 @if shown.len() == SHOWN_LINES_MAX {
-                    p .hint { "Showing the first " (SHOWN_LINES_MAX) " of " (counted(all, "line", "lines")) ". The download contains all lines." }
+                    p .hint { "Showing the first " (SHOWN_LINES_MAX) " of " (pluralise(line_count, "line", "lines")) ". The download contains all lines." }
                 }
             }
         }

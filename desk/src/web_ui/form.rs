@@ -29,7 +29,7 @@ impl<S: Send + Sync> FromRequest<S> for FormValues {
 
 impl FormValues {
     pub(super) async fn read(request: Request) -> Result<Self, Problem> {
-        let unreadable = |why: String| Problem::bad_request("form", why);
+        let unreadable = |reason: String| Problem::bad_request("form", reason);
         let body = axum::body::to_bytes(request.into_body(), FORM_BYTES_MAX).await;
         serde_urlencoded::from_bytes(&body.map_err(|fault| unreadable(fault.to_string()))?)
             .map_err(|fault| unreadable(fault.to_string()))
@@ -41,7 +41,7 @@ impl FormValues {
     }
 
     /// Returns the names and values of the non-empty fields.
-    pub(super) fn given(&self) -> impl Iterator<Item = (&str, &str)> {
+    pub(super) fn non_empty(&self) -> impl Iterator<Item = (&str, &str)> {
         self.0.keys().filter_map(|name| Some((name.as_str(), self.get(name)?)))
     }
 
@@ -73,13 +73,13 @@ impl FormValues {
     }
 
     /// Encodes all fields, including empty fields, as a query string.
-    pub(super) fn whole_query(&self) -> String {
+    pub(super) fn query_with_empty_fields(&self) -> String {
         serde_urlencoded::to_string(&self.0).unwrap_or_default()
     }
 
     pub(super) fn query(&self) -> String {
-        let given: Vec<_> = self.0.iter().filter(|(_, value)| !value.is_empty()).collect();
-        serde_urlencoded::to_string(given).unwrap_or_default()
+        let non_empty: Vec<_> = self.0.iter().filter(|(_, value)| !value.is_empty()).collect();
+        serde_urlencoded::to_string(non_empty).unwrap_or_default()
     }
 }
 
@@ -100,7 +100,7 @@ impl FilledForm {
     }
 
     /// Renders the form's error, unless it is already shown next to one of `fields`.
-    pub(super) fn failure_besides(&self, fields: &[&str]) -> Markup {
+    pub(super) fn general_error(&self, fields: &[&str]) -> Markup {
         let is_shown = fields.iter().any(|field| self.error_of(field).is_some());
         html! { @if let Some(failure) = self.failure.as_ref().filter(|_| !is_shown) { (problem(&failure.0)) } }
     }
@@ -133,7 +133,7 @@ impl FilledForm {
     }
 
     /// A field for several lines.
-    pub(super) fn lines(&self, name: &str, label: &str, hint: &str) -> Markup {
+    pub(super) fn text_area(&self, name: &str, label: &str, hint: &str) -> Markup {
         let area = html! {
             textarea id=(name) name=(name) rows="3" spellcheck="false" aria-invalid=[self.error_of(name).map(|_| "true")]
                 aria-describedby={ (name) "-hint" } { (self.values.get(name).unwrap_or_default()) }
@@ -142,7 +142,7 @@ impl FilledForm {
     }
 
     /// Renders a drop-down list from `(value, label)` pairs.
-    pub(super) fn choice(&self, name: &str, label: &str, options: &[(String, String)]) -> Markup {
+    pub(super) fn dropdown(&self, name: &str, label: &str, options: &[(String, String)]) -> Markup {
         let select = html! {
             select id=(name) name=(name) aria-describedby={ (name) "-hint" } {
                 @for (value, text) in options { option value=(value) selected[self.values.get(name) == Some(value)] { (text) } }
@@ -152,7 +152,7 @@ impl FilledForm {
     }
 
     /// A text field whose id differs from its name, because the screen has that name twice.
-    pub(super) fn field_as(&self, id: &str, name: &str, label: &str, hint: &str) -> Markup {
+    pub(super) fn field_with_id(&self, id: &str, name: &str, label: &str, hint: &str) -> Markup {
         html! { .field { label for=(id) { (label) } (self.input(id, name, None)) (self.hint(id, name, hint)) } }
     }
 
@@ -171,27 +171,27 @@ impl FilledForm {
     fn hint(&self, id: &str, name: &str, hint: &str) -> Markup {
         html! {
             @match self.error_of(name) {
-                Some(why) => p .wrong id={ (id) "-hint" } role="alert" { (why) },
+                Some(reason) => p .wrong id={ (id) "-hint" } role="alert" { (reason) },
                 None => p .hint id={ (id) "-hint" } { (hint) },
             }
         }
     }
 
     fn error_of(&self, name: &str) -> Option<String> {
-        let why = &self.failure.as_ref()?.0.violations.iter().find(|violation| violation.field == name)?.description;
-        Some(sentence(&if why.starts_with("is ") || why.starts_with("must ") {
-            format!("this {why}")
+        let reason = &self.failure.as_ref()?.0.violations.iter().find(|violation| violation.field == name)?.description;
+        Some(sentence(&if reason.starts_with("is ") || reason.starts_with("must ") {
+            format!("this {reason}")
         } else {
-            why.clone()
+            reason.clone()
         }))
     }
 }
 
 /// Renders the `parties` and `assets` datalists for autocompletion.
-pub(super) fn suggestions(desk: &Desk, sight: &desk_engine::Visibility) -> Markup {
+pub(super) fn suggestions(desk: &Desk, visibility: &desk_engine::Visibility) -> Markup {
     let book = desk.engine.names().book();
     html! {
-        datalist #parties { @for (name, _) in book.parties().filter(|(_, party)| sight.includes(party)) { option value=(name) {} } }
+        datalist #parties { @for (name, _) in book.parties().filter(|(_, party)| visibility.includes(party)) { option value=(name) {} } }
         datalist #assets { @for asset in book.assets() { option value=(book.asset_text(&asset)) {} } }
     }
 }

@@ -9,11 +9,11 @@ use proto::problem::codes;
 use rest::{HttpFailure, QueryParameters};
 use serde_json::{Map, Value};
 
-use super::components::{warnings, written};
+use super::components::{untrusted_text, warnings};
 use super::form::{FilledForm, FormValues, suggestions};
 use super::layout::Screen;
 use super::request::{UiRequest, with_screen_timeout};
-use super::review::{Review, with_amounts};
+use super::review::{Review, with_grouped_amounts};
 use super::signing;
 use crate::problems::http_failure;
 use crate::tokens::TokenRight;
@@ -22,41 +22,43 @@ const ACTIONS: [(&str, &str); 3] = [("propose", "Swap"), ("pay", "Payment"), ("i
 const FIELDS: [&str; 6] = ["party", "counterparty", "deliver", "receive", "reference", "expires_in"];
 
 pub(super) async fn show(
-    visit: UiRequest,
+    ui_request: UiRequest,
     QueryParameters(values): QueryParameters<FormValues>,
 ) -> Result<Response, HttpFailure> {
-    visit.by.token.may(TokenRight::Settle)?;
-    let values = values.with("reference", values.get("reference").unwrap_or(&new_reference(&visit)));
+    ui_request.principal.token.require_right(TokenRight::Settle)?;
+    let values = values.with("reference", values.get("reference").unwrap_or(&new_reference(&ui_request)));
     let values = values.with("expires_in", values.get("expires_in").unwrap_or("1h"));
-    Ok(answer(&visit, &FilledForm { values, failure: None }))
+    Ok(render_form(&ui_request, &FilledForm { values, failure: None }))
 }
 
 /// Generates a random reference. It is created with the form, so that submitting the form twice settles only once.
-pub(super) fn new_reference(visit: &UiRequest) -> String {
-    format!("T-{:010X}", visit.desk.engine.client().nonce() >> 24)
+pub(super) fn new_reference(ui_request: &UiRequest) -> String {
+    format!("T-{:010X}", ui_request.desk.engine.client().nonce() >> 24)
 }
 
-pub(super) async fn send(visit: UiRequest, values: FormValues) -> Response {
-    carry_out(&visit, &values).await.unwrap_or_else(|failure| answer(&visit, &FilledForm::failed(values, failure)))
+pub(super) async fn send(ui_request: UiRequest, values: FormValues) -> Response {
+    execute(&ui_request, &values)
+        .await
+        .unwrap_or_else(|failure| render_form(&ui_request, &FilledForm::failed(values, failure)))
 }
 
-pub(super) async fn review(visit: UiRequest, values: FormValues) -> Response {
-    let reviewed = ask(&visit, &values, "/new", &format!("/new?{}", values.query())).await;
-    reviewed.unwrap_or_else(|failure| answer(&visit, &FilledForm::failed(values, failure)))
+pub(super) async fn review(ui_request: UiRequest, values: FormValues) -> Response {
+    let reviewed = show_review(&ui_request, &values, "/new", &format!("/new?{}", values.query())).await;
+    reviewed.unwrap_or_else(|failure| render_form(&ui_request, &FilledForm::failed(values, failure)))
 }
 
 /// Shows a preview of the instruction, with a confirmation button that posts to the route `action`.
-pub(super) async fn ask(
-    visit: &UiRequest,
+pub(super) async fn show_review(
+    ui_request: &UiRequest,
     values: &FormValues,
     action: &str,
-    back: &str,
+    back_path: &str,
 ) -> Result<Response, HttpFailure> {
-    visit.by.token.may(TokenRight::Settle)?;
-    let instruction = instruction(values)?;
-    if is_signed_elsewhere(visit, &instruction)? {
+    ui_request.principal.token.require_right(TokenRight::Settle)?;
+    let instruction = parse_instruction(values)?;
+    if is_signed_externally(ui_request, &instruction)? {
         // The signing screen also serves as the review.
-        return carry_out(visit, values).await;
+        return execute(ui_request, values).await;
     }
     let (button, consequence) = match instruction.action {
         InstructionAction::Pay => ("Pay", "This is final: a payment cannot be reversed."),
@@ -74,41 +76,44 @@ pub(super) async fn ask(
         InstructionAction::Withdraw => ("Withdraw", "Nothing settles, and the locked funds are released."),
     };
     let check = async {
-        let mut dry_run = visit.desk.engine.dry_runs().begin(visit.by.clone());
-        dry_run.check(0, instruction.clone()).await.answer().await.map_err(http_failure)
+        let mut dry_run = ui_request.desk.engine.dry_runs().begin(ui_request.principal.clone());
+        dry_run.check(0, instruction.clone()).await.result().await.map_err(http_failure)
     };
-    let would = with_screen_timeout(check).await?;
-    let words = html! {
-        (warnings(&would.warnings))
-        p .lead { (with_amounts(&would.understood)) "." }
+    let preview = with_screen_timeout(check).await?;
+    let summary = html! {
+        (warnings(&preview.warnings))
+        p .lead { (with_grouped_amounts(&preview.understood)) "." }
         dl .facts {
-            @if let Some(reference) = &instruction.reference { div { dt { "Reference" } dd { (written(reference)) } } }
-            @if let Some(time) = &instruction.expires_in { div { dt { "Expires in" } dd { (written(time)) } } }
+            @if let Some(reference) = &instruction.reference { div { dt { "Reference" } dd { (untrusted_text(reference)) } } }
+            @if let Some(time) = &instruction.expires_in { div { dt { "Expires in" } dd { (untrusted_text(time)) } } }
         }
     };
     let (button, consequence) =
-        if would.repeats { ("View the settlement", "Nothing will change.") } else { (button, consequence) };
-    Ok(Review { words, consequence, button, action, back, section: "/blotter" }.answer(visit, values))
+        if preview.repeats { ("View the settlement", "Nothing will change.") } else { (button, consequence) };
+    Ok(Review { summary, consequence, button, action, back_path, section: "/blotter" }.respond(ui_request, values))
 }
 
-fn is_signed_elsewhere(visit: &UiRequest, instruction: &Instruction) -> Result<bool, Problem> {
-    let names = visit.desk.engine.names();
+fn is_signed_externally(ui_request: &UiRequest, instruction: &Instruction) -> Result<bool, Problem> {
+    let names = ui_request.desk.engine.names();
     let party = names.party("party", &instruction.party)?;
     Ok(!names.is_own(&party) && !names.is_key_missing(&party) && instruction.action != InstructionAction::Swap)
 }
 
 /// Executes the instruction and redirects to its settlement, or shows the signing screen if the desk does not hold the
 /// key.
-pub(super) async fn carry_out(visit: &UiRequest, values: &FormValues) -> Result<Response, HttpFailure> {
-    visit.by.token.may(TokenRight::Settle)?;
-    let (desk, instruction) = (&visit.desk, instruction(values)?);
-    if is_signed_elsewhere(visit, &instruction)? {
-        let prepared = Box::pin(desk.engine.signing().prepare(&*visit.by, &instruction)).await.map_err(http_failure)?;
-        return signing::ask_instruction(visit, &prepared).await;
+pub(super) async fn execute(ui_request: &UiRequest, values: &FormValues) -> Result<Response, HttpFailure> {
+    ui_request.principal.token.require_right(TokenRight::Settle)?;
+    let (desk, instruction) = (&ui_request.desk, parse_instruction(values)?);
+    if is_signed_externally(ui_request, &instruction)? {
+        let prepared = Box::pin(desk.engine.signing().prepare(&*ui_request.principal, &instruction))
+            .await
+            .map_err(http_failure)?;
+        return signing::request_instruction_signature(ui_request, &prepared).await;
     }
-    let settlement = desk.engine.settler().settle(visit.by.clone(), 0, instruction).await.map_err(http_failure)?;
-    let is_in_journal = match settlement.position.parse().ok().and_then(desk_engine::ReaderPosition::place) {
-        Some(place) => !desk.engine.journal().history_of(place).await.is_ok_and(|events| events.is_empty()),
+    let settlement =
+        desk.engine.settler().settle(ui_request.principal.clone(), 0, instruction).await.map_err(http_failure)?;
+    let is_in_journal = match settlement.position.parse().ok().and_then(desk_engine::ReaderPosition::journal_position) {
+        Some(position) => !desk.engine.journal().history_of(position).await.is_ok_and(|events| events.is_empty()),
         None => true,
     };
     // A repeated settlement that is not in the journal has no screen, so redirect to a blotter search.
@@ -122,7 +127,7 @@ pub(super) async fn carry_out(visit: &UiRequest, values: &FormValues) -> Result<
     Ok(Redirect::to(&path).into_response())
 }
 
-pub(super) fn instruction(values: &FormValues) -> Result<Instruction, Problem> {
+pub(super) fn parse_instruction(values: &FormValues) -> Result<Instruction, Problem> {
     let mut fields = Map::new();
     values.required("party")?;
     for name in FIELDS.into_iter().chain(["action", "terms"]) {
@@ -137,11 +142,11 @@ pub(super) fn instruction(values: &FormValues) -> Result<Instruction, Problem> {
 }
 
 /// Returns the name and label of each party that the user may act for.
-pub(super) fn actors(visit: &UiRequest) -> Vec<(String, String)> {
-    let permitted = visit.desk.engine.names().followed_by_name().into_iter().filter(|(_, party)| {
-        visit.by.token.may_act_for(party).is_ok() && !visit.desk.engine.names().is_key_missing(party)
+pub(super) fn party_options(ui_request: &UiRequest) -> Vec<(String, String)> {
+    let permitted = ui_request.desk.engine.names().followed_by_name().into_iter().filter(|(_, party)| {
+        ui_request.principal.token.may_act_for(party).is_ok() && !ui_request.desk.engine.names().is_key_missing(party)
     });
-    let named = permitted.map(|(name, party)| match visit.desk.engine.names().is_own(&party) {
+    let named = permitted.map(|(name, party)| match ui_request.desk.engine.names().is_own(&party) {
         true => (name.clone(), name),
         false => (name.clone(), format!("{name} (signs in a browser)")),
     });
@@ -149,17 +154,17 @@ pub(super) fn actors(visit: &UiRequest) -> Vec<(String, String)> {
 }
 
 /// Renders the switch between the immediate and queued settlement forms.
-pub(super) fn when_choice(keeps: bool) -> Markup {
+pub(super) fn mode_switch(is_queued: bool) -> Markup {
     html! {
         nav .switch aria-label="Settlement mode" {
-            a href="/new" aria-current=[(!keeps).then_some("page")] { "Immediate" }
-            a href="/instructions/new" aria-current=[keeps.then_some("page")] { "Queued" }
+            a href="/new" aria-current=[(!is_queued).then_some("page")] { "Immediate" }
+            a href="/instructions/new" aria-current=[is_queued.then_some("page")] { "Queued" }
         }
     }
 }
 
 /// Returns a link that queues the same instruction, if it was refused for insufficient funds or a missing approval.
-fn keep_instead(form: &FilledForm) -> Option<String> {
+fn queue_instead_path(form: &FilledForm) -> Option<String> {
     let failure = &form.failure.as_ref()?.0;
     let action = match form.values.get("action")? {
         "propose" => "trade",
@@ -167,31 +172,31 @@ fn keep_instead(form: &FilledForm) -> Option<String> {
         _ => return None,
     };
     let values = form.values.with("action", action).with("expires_in", "").with("terms", "");
-    let may_help = failure.code == codes::INSUFFICIENT || failure.is_about(desk_engine::APPROVAL_RESOURCE);
+    let may_help = failure.code == codes::INSUFFICIENT || failure.has_resource_kind(desk_engine::APPROVAL_RESOURCE);
     may_help.then(|| format!("/instructions/new?{}", values.query()))
 }
 
-fn answer(visit: &UiRequest, form: &FilledForm) -> Response {
-    let known = ACTIONS.into_iter().find(|(action, _)| form.values.get("action") == Some(action));
-    let ((action, _), actors) = (known.unwrap_or(ACTIONS[0]), actors(visit));
+fn render_form(ui_request: &UiRequest, form: &FilledForm) -> Response {
+    let selected = ACTIONS.into_iter().find(|(action, _)| form.values.get("action") == Some(action));
+    let ((action, _), party_options) = (selected.unwrap_or(ACTIONS[0]), party_options(ui_request));
     let (is_swap, is_issue) = (action == "propose", action == "issue");
-    let names = visit.desk.engine.names();
-    let is_signed_here = |party: &Party| names.is_own(party) && visit.by.token.may_act_for(party).is_ok();
+    let names = ui_request.desk.engine.names();
+    let is_signed_here = |party: &Party| names.is_own(party) && ui_request.principal.token.may_act_for(party).is_ok();
     let has_two_keys = names.followed_by_name().into_values().filter(is_signed_here).nth(1).is_some();
     let body = html! {
         form .card.narrow method="post" action="/new/review" {
-            .heading { h1 { "New settlement" } (when_choice(false)) }
+            .heading { h1 { "New settlement" } (mode_switch(false)) }
             nav .tabs aria-label="Settlement type" {
                 @for (other, name) in ACTIONS { a href={ "/new?action=" (other) } aria-current=[(other == action).then_some("page")] { (name) } }
             }
-            @if actors.is_empty() {
+            @if party_options.is_empty() {
                 p .empty { "You cannot act for any party yet. " a href="/parties" { "Add a party" } " first." }
             } @else {
-                (form.failure_besides(&FIELDS))
-                @if let Some(path) = keep_instead(form) { p { a #keep href=(path) { "Queue it instead" } " to settle it as soon as possible." } }
+                (form.general_error(&FIELDS))
+                @if let Some(path) = queue_instead_path(form) { p { a #keep href=(path) { "Queue it instead" } " to settle it as soon as possible." } }
                 @if !is_swap { input type="hidden" name="action" value=(action); }
                 .two {
-                    (form.choice("party", if is_issue { "Issuer" } else { "Party" }, &actors))
+                    (form.dropdown("party", if is_issue { "Issuer" } else { "Party" }, &party_options))
                     // a field that may stay empty comes first, so that Enter after the amount does not skip it
                     @if is_issue {
                         (form.field("counterparty", "To", "Leave empty to credit the issuer.", Some("parties")))
@@ -219,9 +224,9 @@ fn answer(visit: &UiRequest, form: &FilledForm) -> Response {
                         span .hint { "Requires both parties' keys at this desk." }
                     }
                 }
-                (suggestions(&visit.desk, &visit.sight()))
+                (suggestions(&ui_request.desk, &ui_request.visibility()))
             }
         }
     };
-    visit.answer(form.status(), &Screen::new("New settlement", body).under("/blotter"))
+    ui_request.respond(form.status(), &Screen::new("New settlement", body).in_section("/blotter"))
 }

@@ -28,24 +28,24 @@ pub(super) struct Screen {
     section: &'static str,
     body: Markup,
     /// Whether the screen can still change, so that the browser should subscribe to updates.
-    pub(super) is_live: bool,
+    pub(super) auto_updates: bool,
 }
 
 impl Screen {
     pub(super) fn new(title: impl Into<String>, body: Markup) -> Self {
-        Self { title: title.into(), section: "", body, is_live: false }
+        Self { title: title.into(), section: "", body, auto_updates: false }
     }
 
-    pub(super) fn under(self, section: &'static str) -> Self {
+    pub(super) fn in_section(self, section: &'static str) -> Self {
         Self { section, ..self }
     }
 
-    pub(super) fn live(self, is_live: bool) -> Self {
-        Self { is_live, ..self }
+    pub(super) fn with_auto_updates(self, auto_updates: bool) -> Self {
+        Self { auto_updates, ..self }
     }
 }
 
-pub(super) fn failure(failure: &HttpFailure) -> Screen {
+pub(super) fn error_screen(failure: &HttpFailure) -> Screen {
     let body = html! {
         .card.narrow #failure data-live {
             h1 { (failure.0.title.trim_end_matches('.')) }
@@ -53,7 +53,7 @@ pub(super) fn failure(failure: &HttpFailure) -> Screen {
             p { a href="/" { "Back to Today" } }
         }
     };
-    Screen::new(failure.0.name, body).live(failure.0.status >= 500 && !failure.0.is_unknown())
+    Screen::new(failure.0.name, body).with_auto_updates(failure.0.status >= 500 && !failure.0.has_unknown_effect())
 }
 
 pub(super) fn document(desk: &Desk, token: Option<&AccessToken>, screen: &Screen) -> Markup {
@@ -74,7 +74,7 @@ pub(super) fn document(desk: &Desk, token: Option<&AccessToken>, screen: &Screen
                     a .brand href="/" { img src="/page/icon.svg" alt="" width="22" height="22"; "Seriatim" }
                     @if let Some(token) = token {
                         nav aria-label="Sections" {
-                            @for (path, name) in SECTIONS.into_iter().chain(token.may(TokenRight::Administer).ok().map(|()| ("/settings", "Settings"))) {
+                            @for (path, name) in SECTIONS.into_iter().chain(token.require_right(TokenRight::Administer).ok().map(|()| ("/settings", "Settings"))) {
                                 a href=(path) aria-current=[(path == screen.section).then_some("page")] { (name) }
                             }
                             a href="/docs/" { "API" }
@@ -84,7 +84,7 @@ pub(super) fn document(desk: &Desk, token: Option<&AccessToken>, screen: &Screen
                 }
                 p #cut-off .banner role="status" hidden { "The desk is not responding. This page may be out of date." }
                 @match token {
-                    Some(token) => (main(desk, token, screen)),
+                    Some(token) => (main_element(desk, token, screen)),
                     None => main #main { (screen.body) },
                 }
             }
@@ -92,12 +92,12 @@ pub(super) fn document(desk: &Desk, token: Option<&AccessToken>, screen: &Screen
     }
 }
 
-fn silent_nodes(nodes: &[u64]) -> Markup {
-    let numbers = nodes.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
+fn unresponsive_nodes_banner(nodes: &[u64]) -> Markup {
+    let node_ids = nodes.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
     html! {
         @if !nodes.is_empty() {
             p #silent .banner {
-                @if nodes.len() == 1 { "Node " (numbers) " is not responding." } @else { "Nodes " (numbers) " are not responding." }
+                @if nodes.len() == 1 { "Node " (node_ids) " is not responding." } @else { "Nodes " (node_ids) " are not responding." }
                 " Notify the ledger's operator. For details, see " a href="/ledger" { "Ledger" } "."
             }
         }
@@ -105,19 +105,19 @@ fn silent_nodes(nodes: &[u64]) -> Markup {
 }
 
 /// Renders the `<main>` element, which is the part of a screen that updates replace.
-pub(super) fn main(desk: &Desk, token: &AccessToken, screen: &Screen) -> Markup {
+pub(super) fn main_element(desk: &Desk, token: &AccessToken, screen: &Screen) -> Markup {
     html! {
-        main #main data-updates[screen.is_live] {
+        main #main data-updates[screen.auto_updates] {
             #trouble data-live role="status" {
-                @if let Some(why) = desk.engine.why_not_ready() { p .banner { "This page may be out of date: " (why) "." } }
-                (silent_nodes(&desk.nodes.silent()))
-                @if let Some(why) = desk.engine.reader().lacking_passes(&token.sight()) {
-                    p .banner { bdi { (super::components::sentence(&why)) } " See " a href="/parties" { "Parties" } "." }
+                @if let Some(reason) = desk.engine.not_ready_reason() { p .banner { "This page may be out of date: " (reason) "." } }
+                (unresponsive_nodes_banner(&desk.nodes.unresponsive()))
+                @if let Some(reason) = desk.engine.reader().missing_credentials_warning(&token.visibility()) {
+                    p .banner { bdi { (super::components::sentence(&reason)) } " See " a href="/parties" { "Parties" } "." }
                 }
-                @for warning in desk.policies.warnings(|party| token.sight().includes(party)).iter().take(POLICY_WARNINGS_MAX) {
+                @for warning in desk.policies.warnings(|party| token.visibility().includes(party)).iter().take(POLICY_WARNINGS_MAX) {
                     p .banner { bdi { (super::components::sentence(warning)) } }
                 }
-                @if !token.is_confined && !desk.engine.names().warnings().is_empty() {
+                @if !token.is_scoped && !desk.engine.names().warnings().is_empty() {
                     p .banner { "A key is missing, or a party name or asset symbol has been reassigned. See " a href="/parties" { "Parties" } "." }
                 }
             }

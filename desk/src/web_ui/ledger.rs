@@ -11,7 +11,7 @@ use maud::{Markup, html};
 use proto::convert::ProofStatus;
 use rest::HttpFailure;
 
-use super::components::{counted, missing, number, short};
+use super::components::{number, pluralise, short_id, unavailable_notice};
 use super::contention::heat_map;
 use super::layout::Screen;
 use super::request::{UiRequest, with_part_timeout};
@@ -21,26 +21,27 @@ const RATE_WINDOW_SECONDS: u8 = 5;
 /// The height of a chart, in SVG user units.
 const CHART_HEIGHT: u64 = 100;
 
-pub(super) async fn show(visit: UiRequest) -> Result<Response, HttpFailure> {
-    visit.show(|visit| render(visit).boxed()).await
+pub(super) async fn show(ui_request: UiRequest) -> Result<Response, HttpFailure> {
+    ui_request.show(|ui_request| render(ui_request).boxed()).await
 }
 
-async fn render(visit: UiRequest) -> Result<Screen, HttpFailure> {
-    let (desk, client) = (&visit.desk, visit.desk.engine.client());
-    let sight = visit.sight();
+async fn render(ui_request: UiRequest) -> Result<Screen, HttpFailure> {
+    let (desk, client) = (&ui_request.desk, ui_request.desk.engine.client());
+    let visibility = ui_request.visibility();
     let (operations, cluster, probes, proofs, races) = tokio::join!(
-        Box::pin(super::cluster::sections(&visit)),
+        Box::pin(super::cluster::operator_sections(&ui_request)),
         with_part_timeout(client.fetch_cluster()),
         client.probe_nodes(),
         with_part_timeout(client.proof_status(Consistency::Local)),
-        with_part_timeout(desk.races.lost(&sight)),
+        with_part_timeout(desk.contention.recent_conflicts(&visibility)),
     );
     let cluster = match cluster {
         Ok(cluster) => cluster,
-        Err(_silent) => Cluster::clone(&*client.cluster().await?),
+        Err(_unreachable) => Cluster::clone(&*client.cluster().await?),
     };
     let (endpoints, probes): (_, Vec<NodeProbe>) = (probes.len(), probes.into_iter().flatten().collect());
-    let (newest, seconds) = (desk.engine.follower().reached(), desk.engine.pulse().until(client.now()));
+    let (newest, samples) =
+        (desk.engine.follower().reached_batch(), desk.engine.recent_activity().samples_before(client.now()));
     let body = html! {
         .heading {
             h1 { "Ledger " bdi .name { (cluster.name) } }
@@ -51,29 +52,29 @@ async fn render(visit: UiRequest) -> Result<Screen, HttpFailure> {
         }
         #pulse .tiles.several data-live {
             // The settlement count covers all of the desk's parties, so hide it from party-scoped tokens.
-            @if !sight.is_confined() { section #settled .card { (settlements(&seconds, desk.engine.pulse().settlements())) } }
-            section .card { (rate(&seconds, desk.engine.pulse().size().get(), !sight.is_confined())) }
-            section .card { (latency(&seconds)) }
+            @if !visibility.is_scoped() { section #settled .card { (settlements_card(&samples, desk.engine.recent_activity().settlements())) } }
+            section .card { (throughput_card(&samples, desk.engine.recent_activity().log_size().get(), !visibility.is_scoped())) }
+            section .card { (latency_card(&samples)) }
         }
         .tiles {
             section #nodes .card data-live { h2 { "Nodes" } (nodes(&cluster, &probes, endpoints)) }
             section #provers .card data-live {
                 h2 { "Provers" }
-                @match &proofs { Ok(proofs) => (provers(proofs, newest, !sight.is_confined())), Err(why) => (missing(why)) }
+                @match &proofs { Ok(proofs) => (provers(proofs, newest, !visibility.is_scoped())), Err(reason) => (unavailable_notice(reason)) }
             }
         }
         (operations)
         section #races .card data-live {
             h2 { "Conflicts" }
-            @match &races { Ok(races) => (heat_map(desk, races)), Err(why) => (missing(why)) }
+            @match &races { Ok(races) => (heat_map(desk, races)), Err(reason) => (unavailable_notice(reason)) }
         }
     };
-    Ok(Screen::new("Ledger", body).under("/ledger").live(true))
+    Ok(Screen::new("Ledger", body).in_section("/ledger").with_auto_updates(true))
 }
 
 fn nodes(cluster: &Cluster, probes: &[NodeProbe], endpoints: usize) -> Markup {
     let leads = |node: u64| probes.iter().filter(|probe| probe.leader == Some(node)).count() * 2 > probes.len();
-    let silence = if endpoints < cluster.members.len() {
+    let unresponsive_label = if endpoints < cluster.members.len() {
         "not responding, or not among the desk's endpoints"
     } else {
         "not responding"
@@ -95,7 +96,7 @@ fn nodes(cluster: &Cluster, probes: &[NodeProbe], endpoints: usize) -> Markup {
                                 td .right { (number(probe.batch)) }
                                 td .right { (milliseconds(probe.round_trip)) " ms" }
                             },
-                            None => td colspan="3" { span .badge.rejected { (silence) } },
+                            None => td colspan="3" { span .badge.rejected { (unresponsive_label) } },
                         }
                     }
                 }
@@ -104,28 +105,28 @@ fn nodes(cluster: &Cluster, probes: &[NodeProbe], endpoints: usize) -> Markup {
     }
 }
 
-fn provers(status: &ProofStatus, newest: u64, with_words: bool) -> Markup {
+fn provers(status: &ProofStatus, newest: u64, show_alarm_reason: bool) -> Markup {
     html! {
         @if status.provers.is_empty() { p .empty { "This ledger has no prover." } }
         @for prover in &status.provers {
             .prover {
                 .heading {
-                    span { (short(prover.key)) " has reached " a href={ "/batches/" (prover.last_batch.max(1)) } { "batch " (number(prover.last_batch)) } }
+                    span { (short_id(prover.key)) " has reached " a href={ "/batches/" (prover.last_batch.max(1)) } { "batch " (number(prover.last_batch)) } }
                     @match newest.saturating_sub(prover.last_batch) {
                         0 => span .badge.settled { "up to date" },
                         behind => span .badge { (number(behind)) " behind" },
                     }
                 }
                 progress max=(newest.max(1)) value=(prover.last_batch) aria-label="Prover progress" {}
-                p .hint { (counted(prover.proved, "batch", "batches")) " proved, " (number(prover.inconclusive)) " inconclusive" }
-                @if let Some((batch, why)) = &prover.alarm { p .wrong role="alert" { "Alarm at batch " (batch) @if with_words { ": " (why) } } }
+                p .hint { (pluralise(prover.proved, "batch", "batches")) " proved, " (number(prover.inconclusive)) " inconclusive" }
+                @if let Some((batch, reason)) = &prover.alarm { p .wrong role="alert" { "Alarm at batch " (batch) @if show_alarm_reason { ": " (reason) } } }
             }
         }
     }
 }
 
-fn settlements(seconds: &[ActivitySample], total: u64) -> Markup {
-    let counts: Vec<u64> = seconds.iter().map(|second| second.settlements).collect();
+fn settlements_card(samples: &[ActivitySample], total: u64) -> Markup {
+    let counts: Vec<u64> = samples.iter().map(|second| second.settlements).collect();
     let recent: u64 = counts.iter().rev().take(RATE_WINDOW_SECONDS.into()).sum();
     let peak = counts.iter().copied().max().unwrap_or_default();
     html! {
@@ -137,11 +138,11 @@ fn settlements(seconds: &[ActivitySample], total: u64) -> Markup {
     }
 }
 
-fn rate(seconds: &[ActivitySample], size: u64, with_instructions: bool) -> Markup {
-    let counts: Vec<u64> = seconds.iter().map(|second| second.transactions).collect();
+fn throughput_card(samples: &[ActivitySample], size: u64, with_instructions: bool) -> Markup {
+    let counts: Vec<u64> = samples.iter().map(|second| second.transactions).collect();
     let recent: u64 = counts.iter().rev().take(RATE_WINDOW_SECONDS.into()).sum();
     let instructions: usize =
-        seconds.iter().rev().take(RATE_WINDOW_SECONDS.into()).map(|second| second.instructions).sum();
+        samples.iter().rev().take(RATE_WINDOW_SECONDS.into()).map(|second| second.instructions).sum();
     let peak = counts.iter().copied().max().unwrap_or_default();
     html! {
         h2 { "Transactions" }
@@ -150,19 +151,19 @@ fn rate(seconds: &[ActivitySample], size: u64, with_instructions: bool) -> Marku
         p .axis { span { "2 min ago" } span { "peak " (number(peak)) "/s" } span { "now" } }
         p .hint {
             "Across the whole ledger. A transaction can contain many settlements."
-            @if with_instructions { " This desk processes " (counted(instructions.div_ceil(RATE_WINDOW_SECONDS.into()), "instruction", "instructions")) " per second." }
+            @if with_instructions { " This desk processes " (pluralise(instructions.div_ceil(RATE_WINDOW_SECONDS.into()), "instruction", "instructions")) " per second." }
         }
     }
 }
 
-fn latency(seconds: &[ActivitySample]) -> Markup {
+fn latency_card(samples: &[ActivitySample]) -> Markup {
     let series = |percent| -> Vec<u64> {
         let micros =
             |second: &ActivitySample| percentile(second.latencies.clone(), percent).unwrap_or_default().as_micros();
-        seconds.iter().map(|second| u64::try_from(micros(second)).unwrap_or(u64::MAX / CHART_HEIGHT)).collect()
+        samples.iter().map(|second| u64::try_from(micros(second)).unwrap_or(u64::MAX / CHART_HEIGHT)).collect()
     };
     let (medians, tails) = (series(50), series(99));
-    let last = seconds.iter().rev().filter(|second| !second.latencies.is_empty()).take(RATE_WINDOW_SECONDS.into());
+    let last = samples.iter().rev().filter(|second| !second.latencies.is_empty()).take(RATE_WINDOW_SECONDS.into());
     let median = percentile(last.flat_map(|second| second.latencies.iter().copied()).collect(), 50);
     let peak = Duration::from_micros(tails.iter().copied().max().unwrap_or_default());
     html! {

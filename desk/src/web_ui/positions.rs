@@ -9,7 +9,7 @@ use ledger::Party;
 use maud::{Markup, html};
 use proto::Problem;
 
-use super::components::{amount_markup, counted, missing, party_markup, time};
+use super::components::{amount_markup, party_markup, pluralise, time, unavailable_notice};
 use super::request::with_part_timeout;
 use crate::desk::Desk;
 
@@ -17,30 +17,33 @@ use crate::desk::Desk;
 const PARTIES_MAX: usize = 6;
 const ASSETS_MAX: usize = 20;
 
-pub(super) async fn positions(desk: &Arc<Desk>, sight: &Visibility, chosen: Option<Party>) -> Markup {
-    let chosen = chosen.filter(|party| sight.includes(party));
-    let mut all: Vec<Party> =
-        chosen.map_or_else(|| desk.engine.names().followed_by_name().into_values().collect(), |party| vec![party]);
-    all.retain(|party| sight.includes(party));
-    let shown = with_part_timeout(try_join_all(all.iter().take(PARTIES_MAX).map(|party| of_party(desk, party)))).await;
+pub(super) async fn positions(desk: &Arc<Desk>, visibility: &Visibility, selected: Option<Party>) -> Markup {
+    let selected = selected.filter(|party| visibility.includes(party));
+    let mut visible_parties: Vec<Party> =
+        selected.map_or_else(|| desk.engine.names().followed_by_name().into_values().collect(), |party| vec![party]);
+    visible_parties.retain(|party| visibility.includes(party));
+    let shown = with_part_timeout(try_join_all(
+        visible_parties.iter().take(PARTIES_MAX).map(|party| party_balances(desk, party)),
+    ))
+    .await;
     html! {
         h2 { "Positions" }
         @match shown {
             Ok(parties) if parties.is_empty() => p .hint { "The desk has no parties yet." },
             Ok(parties) => { @for party in parties { (party) } },
-            Err(why) => (missing(&why)),
+            Err(problem) => (unavailable_notice(&problem)),
         }
-        @if all.len() > PARTIES_MAX { p .hint { "Filter by party to see the remaining " (counted(all.len() - PARTIES_MAX, "party", "parties")) "." } }
+        @if visible_parties.len() > PARTIES_MAX { p .hint { "Filter by party to see the remaining " (pluralise(visible_parties.len() - PARTIES_MAX, "party", "parties")) "." } }
     }
 }
 
-async fn of_party(desk: &Arc<Desk>, party: &Party) -> Result<Markup, Problem> {
+async fn party_balances(desk: &Arc<Desk>, party: &Party) -> Result<Markup, Problem> {
     if desk.engine.names().expect_readable(party).is_err() {
         return Ok(
             html! { .holder { h3 { (party_markup(desk, party)) } p .hint { "Private: the desk has no read credential." } } },
         );
     }
-    let (assets, as_of) = match desk.engine.holdings().known_sums(party).await? {
+    let (assets, as_of) = match desk.engine.holdings().cached_balances(party).await? {
         CachedBalances::Current(assets) => (assets, None),
         CachedBalances::AsOf(assets, time) => (assets, Some(time)),
         CachedBalances::Counting => {
@@ -58,19 +61,19 @@ async fn of_party(desk: &Arc<Desk>, party: &Party) -> Result<Markup, Problem> {
         .holder {
             h3 { (party_markup(desk, party)) }
             ul .held {
-                @for (asset, held) in assets.iter().filter(|(asset, _)| shown.contains(*asset)) {
+                @for (asset, balance) in assets.iter().filter(|(asset, _)| shown.contains(*asset)) {
                     li {
-                        (amount_markup(desk, &decimals, asset, held.free))
-                        @if let Some((first, last)) = held.until {
+                        (amount_markup(desk, &decimals, asset, balance.free))
+                        @if let Some((first, last)) = balance.lock_expiry_range {
                             span .locked {
-                                (amount_markup(desk, &decimals, asset, held.locked)) " locked" br; "until " (time(first, now))
+                                (amount_markup(desk, &decimals, asset, balance.locked)) " locked" br; "until " (time(first, now))
                                 @if last != first { " to " (time(last, now)) }
                             }
                         }
                     }
                 }
                 @if assets.is_empty() { li .hint { "nothing" } }
-                @if assets.len() > ASSETS_MAX { li .hint { "and " (counted(assets.len() - ASSETS_MAX, "more asset", "more assets")) } }
+                @if assets.len() > ASSETS_MAX { li .hint { "and " (pluralise(assets.len() - ASSETS_MAX, "more asset", "more assets")) } }
                 @if let Some(as_of) = as_of { li .hint { "as of " (time(as_of, now)) } }
             }
         }

@@ -14,9 +14,9 @@ use ledger::receipt::ReceiptFault;
 use ledger::{Body, EventKind, Party, TransactionId};
 use maud::{Markup, html};
 use proto::{Problem, ProblemKind};
-use rest::{HttpFailure, PathParameter, parsed};
+use rest::{HttpFailure, PathParameter, parse_field};
 
-use super::components::{counted, file_stem, missing, number, path_of, sentence, short};
+use super::components::{file_stem, number, pluralise, sentence, settlement_path, short_id, unavailable_notice};
 use super::request::UiRequest;
 use crate::desk::Desk;
 
@@ -26,7 +26,7 @@ pub(super) struct CheckedProofs {
     source: KeySource,
     transactions: Vec<CheckedTransaction>,
     /// The events whose proofs were pruned before the desk had them.
-    missed: Vec<SettlementRecord>,
+    pruned_events: Vec<SettlementRecord>,
 }
 
 #[derive(Debug)]
@@ -45,7 +45,7 @@ struct CheckedTransaction {
 }
 
 impl KeySource {
-    async fn of(desk: &Desk) -> Result<Self, Problem> {
+    async fn for_desk(desk: &Desk) -> Result<Self, Problem> {
         if let Some(trust) = desk.trust.get() {
             return Ok(Self::Trusted(trust.file()));
         }
@@ -84,10 +84,10 @@ impl KeySource {
     }
 
     /// Returns the `--trust` flag for the suggested `seriatim verify` command.
-    fn flags(&self) -> String {
+    fn trust_flag(&self) -> String {
         match self {
             Self::Trusted(file) => {
-                format!("--trust {}", quoted(&file.path().file_name().unwrap_or_default().to_string_lossy()))
+                format!("--trust {}", shell_quote(&file.path().file_name().unwrap_or_default().to_string_lossy()))
             }
             Self::Named { .. } => "--trust trust.toml".to_owned(),
         }
@@ -109,19 +109,20 @@ impl KeySource {
     }
 }
 
-fn quoted(text: &str) -> String {
+fn shell_quote(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
 
 impl CheckedProofs {
-    pub(super) async fn of(desk: &Desk, events: &[SettlementRecord]) -> Result<Self, Problem> {
-        let (source, proofs) = tokio::try_join!(KeySource::of(desk), desk.engine.proofs().of_settlement(events))?;
+    pub(super) async fn fetch_and_verify(desk: &Desk, events: &[SettlementRecord]) -> Result<Self, Problem> {
+        let (source, proofs) =
+            tokio::try_join!(KeySource::for_desk(desk), desk.engine.proofs().for_settlement(events))?;
         let transactions = proofs
             .transactions
             .into_iter()
             .map(|proof| source.check(proof, &proofs.statements))
             .collect::<Result<_, _>>()?;
-        Ok(Self { source, transactions, missed: proofs.missed })
+        Ok(Self { source, transactions, pruned_events: proofs.pruned_events })
     }
 
     pub(super) fn body_of(&self, id: &TransactionId) -> Option<&Body> {
@@ -137,7 +138,7 @@ impl CheckedProofs {
     }
 
     /// Counts the other settlements that the proof's transactions disclose, and how many of them involve third parties.
-    fn disclosed(&self, record: &SettlementRecord) -> (usize, usize) {
+    fn count_disclosed(&self, record: &SettlementRecord) -> (usize, usize) {
         let proved =
             self.transactions.iter().filter_map(|checked| checked.proved.as_ref().ok().zip(Some(&checked.proof)));
         let events = proved.flat_map(|(proved, proof)| proof.receipt.record.events(&proved.transaction));
@@ -154,35 +155,35 @@ impl CheckedProofs {
         (others.len(), others.into_iter().filter(|has_third_party| *has_third_party).count())
     }
 
-    fn command(&self, record: &SettlementRecord) -> String {
-        let is_in_proof = |kind: &EventKind| self.missed.iter().all(|missed| missed.event != *kind);
+    fn verify_command(&self, record: &SettlementRecord) -> String {
+        let is_in_proof = |kind: &EventKind| self.pruned_events.iter().all(|missed| missed.event != *kind);
         let reference = record.references.iter().find(|(.., kind)| is_in_proof(kind)).map(|(_, it, _)| it.as_str());
         // The command also accepts the normalised reference, and text copied from the web UI should have no invisible
         // characters.
         let plain = reference.map(client::plain_text).filter(|it| !it.is_empty() && client::visible_text(it) == *it);
-        let reference = plain.map(|it| format!(" --reference {}", quoted(&it))).unwrap_or_default();
-        format!("seriatim verify proof {}{reference} --strict {}", file_name(record), self.source.flags())
+        let reference = plain.map(|it| format!(" --reference {}", shell_quote(&it))).unwrap_or_default();
+        format!("seriatim verify proof {}{reference} --strict {}", file_name(record), self.source.trust_flag())
     }
 }
 
 /// Returns whether a failure to fetch the proofs may go away on a retry.
-pub(super) fn is_temporary(why: &Problem) -> bool {
-    !matches!(why.kind, ProblemKind::PositionUnavailable | ProblemKind::NotFound | ProblemKind::Unsupported)
+pub(super) fn is_temporary(problem: &Problem) -> bool {
+    !matches!(problem.kind, ProblemKind::PositionUnavailable | ProblemKind::NotFound | ProblemKind::Unsupported)
 }
 
 pub(super) fn section(record: &SettlementRecord, proofs: &Result<CheckedProofs, Problem>) -> Markup {
     let proofs = match proofs {
         Ok(proofs) => proofs,
-        Err(why) => return missing(why),
+        Err(problem) => return unavailable_notice(problem),
     };
     html! {
-        @for missed in &proofs.missed {
-            h3 { "Transaction " (short(missed.transaction)) }
+        @for missed in &proofs.pruned_events {
+            h3 { "Transaction " (short_id(missed.transaction)) }
             p .empty { "The ledger pruned this transaction before the desk had fetched its proof. The proof below is \
                 valid without it." }
         }
         @for checked in &proofs.transactions {
-            h3 { "Transaction " (short(checked.proof.receipt.record.transaction)) }
+            h3 { "Transaction " (short_id(checked.proof.receipt.record.transaction)) }
             ul .checks {
                 @match &checked.proved {
                     Ok(proved) => (checks(checked, proved)),
@@ -196,18 +197,18 @@ pub(super) fn section(record: &SettlementRecord, proofs: &Result<CheckedProofs, 
         }
         @if proofs.transactions.iter().all(|checked| checked.proved.as_ref().err().is_none_or(has_other_signers)) {
             .actions {
-                a #download .button.primary[proofs.are_complete()] href={ (path_of(record)) "/proof" } download { "Download the proof" }
+                a #download .button.primary[proofs.are_complete()] href={ (settlement_path(record)) "/proof" } download { "Download the proof" }
                 span .hint { @if proofs.are_complete() { "Anyone can verify this file offline." } @else { "So far, the file contains only the receipts." } }
             }
-            @if let (others @ 1.., of_third_parties) = proofs.disclosed(record) {
-                p #disclosed .hint[of_third_parties == 0] .wrong[of_third_parties > 0] {
-                    "The file also discloses " (counted(others, "other settlement", "other settlements"))
-                    @if of_third_parties > 0 { ", " (number(of_third_parties)) " with other parties." } @else { " between the same parties." }
+            @if let (others @ 1.., third_party_count) = proofs.count_disclosed(record) {
+                p #disclosed .hint[third_party_count == 0] .wrong[third_party_count > 0] {
+                    "The file also discloses " (pluralise(others, "other settlement", "other settlements"))
+                    @if third_party_count > 0 { ", " (number(third_party_count)) " with other parties." } @else { " between the same parties." }
                 }
             }
             details #offline {
                 summary { "Verify offline" }
-                pre #command { (proofs.command(record)) }
+                pre #command { (proofs.verify_command(record)) }
                 p .hint { (proofs.source.hint()) }
             }
         }
@@ -225,10 +226,10 @@ fn checks(CheckedTransaction { proof, nodes, provers, .. }: &CheckedTransaction,
     html! {
         li .passed {
             strong { "Receipt." } " The transaction is at position " (number(receipt.record.sequence)) " of the ledger's log, which "
-            (proved.signatures) " of " (counted(*nodes, "node", "nodes")) " signed."
+            (proved.signatures) " of " (pluralise(*nodes, "node", "nodes")) " signed."
         }
         @for (attestation, _) in proof.attestations.iter().filter(|(attestation, _)| provers.keys.contains(&attestation.prover)) {
-            @let (findings, prover) = (&attestation.findings, short(attestation.prover));
+            @let (findings, prover) = (&attestation.findings, short_id(attestation.prover));
             @if proved.provers.contains(&attestation.prover) {
                 li .passed {
                     strong { "Proved." } " Prover " (prover) " verified that the batch is equivalent to a serial execution ("
@@ -242,7 +243,7 @@ fn checks(CheckedTransaction { proof, nodes, provers, .. }: &CheckedTransaction,
         @if provers.keys.is_empty() {
             li .waiting { "This ledger has no prover." }
         } @else if proved.provers.len() < provers.required {
-            li .waiting { "Waiting for " (counted(provers.required - proved.provers.len(), "prover", "provers")) "…" }
+            li .waiting { "Waiting for " (pluralise(provers.required - proved.provers.len(), "prover", "provers")) "…" }
         }
     }
 }
@@ -256,11 +257,16 @@ fn file_name(record: &SettlementRecord) -> String {
 }
 
 pub(super) async fn download(
-    visit: UiRequest,
+    ui_request: UiRequest,
     PathParameter(position): PathParameter,
 ) -> Result<Response, HttpFailure> {
-    let events = visit.desk.engine.reader().life_of(&visit.sight(), parsed("position", &position)?).await?;
-    let file = visit.desk.engine.proofs().file(&events).await?;
+    let events = ui_request
+        .desk
+        .engine
+        .reader()
+        .settlement_history(&ui_request.visibility(), parse_field("position", &position)?)
+        .await?;
+    let file = ui_request.desk.engine.proofs().proof_file(&events).await?;
     let name = file_name(events.last().expect("there is an event"));
     let headers = [
         (header::CONTENT_TYPE, "application/octet-stream".to_owned()),

@@ -6,15 +6,15 @@ use axum::response::{IntoResponse, Redirect, Response};
 use desk_engine::{Caller, QueuedAction, QueuedRequest, QueuedView};
 use maud::{Markup, html};
 use proto::Problem;
-use rest::{HttpFailure, QueryParameters, parsed};
+use rest::{HttpFailure, QueryParameters, parse_field};
 
-use super::components::written;
+use super::components::untrusted_text;
 use super::form::{FilledForm, FormValues, suggestions};
-use super::instruct::{new_reference, when_choice};
+use super::instruct::{mode_switch, new_reference};
 use super::layout::Screen;
-use super::queued::path_of;
+use super::queued::instruction_path;
 use super::request::{UiRequest, with_screen_timeout};
-use super::review::{Review, with_amounts};
+use super::review::{Review, with_grouped_amounts};
 use crate::problems::http_failure;
 use crate::tokens::TokenRight;
 
@@ -48,61 +48,67 @@ const ACTIONS: [(QueuedAction, &str, &str); 4] = [
 const DEFAULT_PRIORITY: &str = "5";
 
 pub(super) async fn show(
-    visit: UiRequest,
+    ui_request: UiRequest,
     QueryParameters(values): QueryParameters<FormValues>,
 ) -> Result<Response, HttpFailure> {
-    visit.by.token.may(TokenRight::Settle)?;
-    let values = values.with("reference", values.get("reference").unwrap_or(&new_reference(&visit)));
+    ui_request.principal.token.require_right(TokenRight::Settle)?;
+    let values = values.with("reference", values.get("reference").unwrap_or(&new_reference(&ui_request)));
     let values = values.with("priority", values.get("priority").unwrap_or(DEFAULT_PRIORITY));
-    Ok(answer(&visit, &FilledForm { values, failure: None }))
+    Ok(render_form(&ui_request, &FilledForm { values, failure: None }))
 }
 
-pub(super) async fn review(visit: UiRequest, values: FormValues) -> Result<Response, HttpFailure> {
-    visit.by.token.may(TokenRight::Settle)?;
-    let asked = with_screen_timeout(ask(&visit, &values)).await;
-    Ok(asked.unwrap_or_else(|failure| answer(&visit, &FilledForm::failed(values, failure))))
+pub(super) async fn review(ui_request: UiRequest, values: FormValues) -> Result<Response, HttpFailure> {
+    ui_request.principal.token.require_right(TokenRight::Settle)?;
+    let response = with_screen_timeout(show_review(&ui_request, &values)).await;
+    Ok(response.unwrap_or_else(|failure| render_form(&ui_request, &FilledForm::failed(values, failure))))
 }
 
-pub(super) async fn send(visit: UiRequest, values: FormValues) -> Result<Response, HttpFailure> {
-    visit.by.token.may(TokenRight::Settle)?;
-    let kept = async {
-        let caller: Arc<dyn Caller> = visit.by.clone();
-        Box::pin(visit.desk.engine.day().keep(&caller, request(&values)?)).await.map_err(http_failure)
+pub(super) async fn send(ui_request: UiRequest, values: FormValues) -> Result<Response, HttpFailure> {
+    ui_request.principal.token.require_right(TokenRight::Settle)?;
+    let queued = async {
+        let caller: Arc<dyn Caller> = ui_request.principal.clone();
+        Box::pin(ui_request.desk.engine.instruction_service().enqueue(&caller, parse_request(&values)?))
+            .await
+            .map_err(http_failure)
     };
-    Ok(match kept.await {
-        Ok(view) => Redirect::to(&path_of(&view)).into_response(),
-        Err(failure) => answer(&visit, &FilledForm::failed(values, failure)),
+    Ok(match queued.await {
+        Ok(view) => Redirect::to(&instruction_path(&view)).into_response(),
+        Err(failure) => render_form(&ui_request, &FilledForm::failed(values, failure)),
     })
 }
 
-async fn ask(visit: &UiRequest, values: &FormValues) -> Result<Response, HttpFailure> {
-    let request = request(values)?;
-    let would = Box::pin(visit.desk.engine.day().preview(&*visit.by, &request)).await.map_err(http_failure)?;
-    let words = html! {
-        p { "The desk will queue this instruction for " (written(&request.party)) ":" }
-        p .lead { (with_amounts(&would.understood)) "." }
+async fn show_review(ui_request: &UiRequest, values: &FormValues) -> Result<Response, HttpFailure> {
+    let request = parse_request(values)?;
+    let preview = Box::pin(ui_request.desk.engine.instruction_service().preview(&*ui_request.principal, &request))
+        .await
+        .map_err(http_failure)?;
+    let summary = html! {
+        p { "The desk will queue this instruction for " (untrusted_text(&request.party)) ":" }
+        p .lead { (with_grouped_amounts(&preview.understood)) "." }
         dl .facts {
-            div { dt { "Reference" } dd { (written(&would.reference)) } }
-            @if let Some(common) = &request.common_reference { div { dt { "Common reference" } dd { (written(common)) } } }
+            div { dt { "Reference" } dd { (untrusted_text(&preview.reference)) } }
+            @if let Some(common) = &request.common_reference { div { dt { "Common reference" } dd { (untrusted_text(common)) } } }
             @if let Some(priority) = request.priority { div { dt { "Priority" } dd { (priority) } } }
         }
     };
-    let (button, consequence) = match would.repeats {
+    let (button, consequence) = match preview.repeats {
         true => (
             "View the instruction",
-            &format!("This instruction was already submitted, so nothing will change. {}", would.when),
+            &format!("This instruction was already submitted, so nothing will change. {}", preview.when),
         ),
         false => (
             "Queue the instruction",
-            &format!("{} This may happen immediately, and settlement is final.", would.when),
+            &format!("{} This may happen immediately, and settlement is final.", preview.when),
         ),
     };
-    let back = &format!("/instructions/new?{}", values.query());
-    Ok(Review { words, consequence, button, action: "/instructions", back, section: "/instructions" }
-        .answer(visit, values))
+    let back_path = &format!("/instructions/new?{}", values.query());
+    Ok(
+        Review { summary, consequence, button, action: "/instructions", back_path, section: "/instructions" }
+            .respond(ui_request, values),
+    )
 }
 
-fn request(values: &FormValues) -> Result<QueuedRequest, Problem> {
+fn parse_request(values: &FormValues) -> Result<QueuedRequest, Problem> {
     let owned = |name| values.get(name).map(str::to_owned);
     let action = ACTIONS.into_iter().find(|(action, ..)| values.get("action") == Some(action.name()));
     let (action, ..) = action.ok_or_else(|| Problem::bad_request("action", "must be trade, swap, pay or issue"))?;
@@ -116,14 +122,14 @@ fn request(values: &FormValues) -> Result<QueuedRequest, Problem> {
         tolerance: owned("tolerance"),
         settlement_date: owned("settlement_date"),
         last_day: owned("last_day"),
-        priority: values.get("priority").map(|text| parsed("priority", text)).transpose()?,
-        hold: values.get("hold").map(|text| parsed("hold", text)).transpose()?.unwrap_or_default(),
+        priority: values.get("priority").map(|text| parse_field("priority", text)).transpose()?,
+        hold: values.get("hold").map(|text| parse_field("hold", text)).transpose()?.unwrap_or_default(),
         ..QueuedRequest::new(action, party, reference, deliver)
     })
 }
 
 /// Returns form values that copy an instruction's terms, without its reference and dates.
-pub(super) fn values_like(view: &QueuedView) -> FormValues {
+pub(super) fn copy_form_values(view: &QueuedView) -> FormValues {
     let mut values = FormValues::default().with("action", view.action.name()).with("party", &view.party);
     for (name, text) in [("deliver", Some(&view.deliver)), ("receive", view.receive.as_ref())] {
         if let Some((number, asset)) = text.and_then(|text| text.split_once(' ')) {
@@ -135,10 +141,10 @@ pub(super) fn values_like(view: &QueuedView) -> FormValues {
 }
 
 /// Returns the parties that the user may act for and whose keys the desk holds.
-pub(super) fn actors(visit: &UiRequest) -> Vec<(String, String)> {
-    let names = visit.desk.engine.names();
+pub(super) fn party_options(ui_request: &UiRequest) -> Vec<(String, String)> {
+    let names = ui_request.desk.engine.names();
     let parties = names.followed_by_name().into_iter();
-    let own = parties.filter(|(_, party)| names.is_own(party) && visit.by.token.may_act_for(party).is_ok());
+    let own = parties.filter(|(_, party)| names.is_own(party) && ui_request.principal.token.may_act_for(party).is_ok());
     own.map(|(name, _)| (name.clone(), name)).collect()
 }
 
@@ -152,9 +158,9 @@ pub(super) fn priorities() -> Vec<(String, String)> {
 }
 
 /// Renders the optional fields for an instruction's settlement dates and trade matching.
-pub(super) fn timing_fields(visit: &UiRequest, form: &FilledForm, is_trade: bool) -> Markup {
+pub(super) fn timing_fields(ui_request: &UiRequest, form: &FilledForm, is_trade: bool) -> Markup {
     html! {
-        (form.date("settlement_date", "Settlement date", &format!("Time zone: {}. If empty, the instruction is due now.", visit.desk.engine.day().time_zone())))
+        (form.date("settlement_date", "Settlement date", &format!("Time zone: {}. If empty, the instruction is due now.", ui_request.desk.engine.instruction_service().time_zone())))
         (form.date("last_day", "Last day", "If empty, the instruction expires after 30 days."))
         @if is_trade {
             (form.field("common_reference", "Common reference", "A trade id shared by both firms, if there is one.", None))
@@ -163,41 +169,42 @@ pub(super) fn timing_fields(visit: &UiRequest, form: &FilledForm, is_trade: bool
     }
 }
 
-fn answer(visit: &UiRequest, form: &FilledForm) -> Response {
-    let known = ACTIONS.into_iter().find(|(action, ..)| form.values.get("action") == Some(action.name()));
-    let ((action, _, explained), actors) = (known.unwrap_or(ACTIONS[0]), actors(visit));
+fn render_form(ui_request: &UiRequest, form: &FilledForm) -> Response {
+    let selected = ACTIONS.into_iter().find(|(action, ..)| form.values.get("action") == Some(action.name()));
+    let ((action, _, description), party_options) = (selected.unwrap_or(ACTIONS[0]), party_options(ui_request));
     let (is_issue, has_two_legs) =
         (action == QueuedAction::Issue, matches!(action, QueuedAction::Trade | QueuedAction::Swap));
-    let beside_fields: Vec<&str> = FIELDS.iter().copied().filter(|name| !["action", "hold"].contains(name)).collect();
+    let inline_error_fields: Vec<&str> =
+        FIELDS.iter().copied().filter(|name| !["action", "hold"].contains(name)).collect();
     let body = html! {
         form .card.narrow method="post" action="/instructions/review" {
-            .heading { h1 { "New settlement" } (when_choice(true)) }
+            .heading { h1 { "New settlement" } (mode_switch(true)) }
             nav .tabs aria-label="Settlement type" {
                 @for (other, name, _) in ACTIONS {
                     a href={ "/instructions/new?action=" (other.name()) } aria-current=[(other == action).then_some("page")] { (name) }
                 }
             }
-            p .hint { (explained) }
-            @if actors.is_empty() {
+            p .hint { (description) }
+            @if party_options.is_empty() {
                 p .empty { "The desk holds no key for any party that you can act for. " a href="/parties" { "Add a party" } " first." }
             } @else {
-                (form.failure_besides(&beside_fields))
+                (form.general_error(&inline_error_fields))
                 input type="hidden" name="action" value=(action.name());
                 .two {
-                    (form.choice("party", if is_issue { "Issuer" } else { "Party" }, &actors))
+                    (form.dropdown("party", if is_issue { "Issuer" } else { "Party" }, &party_options))
                     (form.amount("deliver", if is_issue { "Issues" } else { "Delivers" }))
                     (form.field("counterparty", if has_two_legs { "Counterparty" } else { "To" },
                         if is_issue { "Leave empty to credit the issuer." } else { "A name or an address." }, Some("parties")))
                     @if has_two_legs { (form.amount("receive", "Delivers in return")) }
                     (form.field("reference", "Reference", "Your id for this instruction. A reference settles only once.", None))
-                    (form.choice("priority", "Priority", &priorities()))
-                    (timing_fields(visit, form, action == QueuedAction::Trade))
+                    (form.dropdown("priority", "Priority", &priorities()))
+                    (timing_fields(ui_request, form, action == QueuedAction::Trade))
                 }
                 label .check { input #hold type="checkbox" name="hold" value="true" checked[form.values.get("hold") == Some("true")]; "Start on hold" }
                 .actions { button .primary { "Queue…" } span .hint { "You can review the details before confirming." } }
-                (suggestions(&visit.desk, &visit.sight()))
+                (suggestions(&ui_request.desk, &ui_request.visibility()))
             }
         }
     };
-    visit.answer(form.status(), &Screen::new("New settlement", body).under("/instructions"))
+    ui_request.respond(form.status(), &Screen::new("New settlement", body).in_section("/instructions"))
 }

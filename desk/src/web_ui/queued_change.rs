@@ -7,16 +7,16 @@ use axum::response::{IntoResponse, Redirect, Response};
 use desk_engine::{Amendment, Caller, QueuedAction, QueuedChange, QueuedName, QueuedView};
 use maud::html;
 use proto::Problem;
-use rest::{HttpFailure, QueryParameters, parsed};
+use rest::{HttpFailure, QueryParameters, parse_field};
 
-use super::components::{problem, written};
+use super::components::{problem, untrusted_text};
 use super::file_results::amount;
 use super::form::{FilledForm, FormValues, suggestions};
 use super::layout::Screen;
 use super::queue_form::{priorities, timing_fields};
-use super::queued::{self, field_words, near_matches, path_of};
+use super::queued::{self, field_label, instruction_path, near_matches};
 use super::request::{UiRequest, with_screen_timeout};
-use super::review::{Review, with_amounts};
+use super::review::{Review, with_grouped_amounts};
 use crate::problems::http_failure;
 use crate::tokens::TokenRight;
 
@@ -38,42 +38,43 @@ pub(super) const FIELDS: &[&str] = &[
 /// Shows the amendment form. Query parameters override the current values, so that going back from the review preserves
 /// edits.
 pub(super) async fn show_amendment(
-    visit: UiRequest,
-    QueryParameters(asked): QueryParameters<FormValues>,
+    ui_request: UiRequest,
+    QueryParameters(query): QueryParameters<FormValues>,
 ) -> Result<Response, HttpFailure> {
-    let view = find(&visit, &asked).await?;
-    let present = amendable(&view).into_iter().filter(|(name, _)| !asked.has(name));
-    let values = present.fold(asked.clone(), |values, (name, value)| values.with(name, &value));
-    Ok(amendment_form(&visit, &view, &FilledForm { values, failure: None }))
+    let view = find_instruction(&ui_request, &query).await?;
+    let present = amendable_fields(&view).into_iter().filter(|(name, _)| !query.has(name));
+    let values = present.fold(query.clone(), |values, (name, value)| values.with(name, &value));
+    Ok(amendment_form(&ui_request, &view, &FilledForm { values, failure: None }))
 }
 
-pub(super) async fn review(visit: UiRequest, values: FormValues) -> Result<Response, HttpFailure> {
-    let view = find(&visit, &values).await?;
+pub(super) async fn review(ui_request: UiRequest, values: FormValues) -> Result<Response, HttpFailure> {
+    let view = find_instruction(&ui_request, &values).await?;
     // Pin the version, so that the confirmation applies only to the instruction as shown.
     let values = if values.has("version") { values } else { values.with("version", &view.version.to_string()) };
-    let asked = with_screen_timeout(ask(&visit, &view, &values)).await;
-    Ok(asked.unwrap_or_else(|failure| refuse(&visit, &view, FilledForm::failed(values, failure))))
+    let response = with_screen_timeout(show_review(&ui_request, &view, &values)).await;
+    Ok(response.unwrap_or_else(|failure| show_failure(&ui_request, &view, FilledForm::failed(values, failure))))
 }
 
-pub(super) async fn send(visit: UiRequest, values: FormValues) -> Result<Response, HttpFailure> {
-    let view = find(&visit, &values).await?;
+pub(super) async fn send(ui_request: UiRequest, values: FormValues) -> Result<Response, HttpFailure> {
+    let view = find_instruction(&ui_request, &values).await?;
     let changed = async {
-        let (caller, (name, change)): (Arc<dyn Caller>, _) = (visit.by.clone(), change(&view, &values)?);
-        Box::pin(visit.desk.engine.day().change(&caller, name, change)).await.map_err(http_failure)
+        let (caller, (name, change)): (Arc<dyn Caller>, _) =
+            (ui_request.principal.clone(), parse_change(&view, &values)?);
+        Box::pin(ui_request.desk.engine.instruction_service().change(&caller, name, change)).await.map_err(http_failure)
     };
     Ok(match changed.await {
-        Ok(view) => Redirect::to(&path_of(&view)).into_response(),
-        Err(failure) => refuse(&visit, &view, FilledForm::failed(values, failure)),
+        Ok(view) => Redirect::to(&instruction_path(&view)).into_response(),
+        Err(failure) => show_failure(&ui_request, &view, FilledForm::failed(values, failure)),
     })
 }
 
-async fn find(visit: &UiRequest, values: &FormValues) -> Result<QueuedView, Problem> {
-    visit.by.token.may(TokenRight::Settle)?;
-    visit.desk.engine.day().get(&visit.sight(), &queued::name(values)?).await
+async fn find_instruction(ui_request: &UiRequest, values: &FormValues) -> Result<QueuedView, Problem> {
+    ui_request.principal.token.require_right(TokenRight::Settle)?;
+    ui_request.desk.engine.instruction_service().get(&ui_request.visibility(), &queued::parse_name(values)?).await
 }
 
 /// The fields that an amendment may change, with their present values.
-fn amendable(view: &QueuedView) -> [(&'static str, String); 8] {
+fn amendable_fields(view: &QueuedView) -> [(&'static str, String); 8] {
     let text = |value: &Option<String>| value.clone().unwrap_or_default();
     [
         ("counterparty", view.counterparty.clone()),
@@ -89,12 +90,12 @@ fn amendable(view: &QueuedView) -> [(&'static str, String); 8] {
 
 /// Returns the changed fields, each with its old and new value. An empty new value removes the field.
 fn differences(view: &QueuedView, values: &FormValues) -> Vec<(&'static str, String, String)> {
-    let sent = amendable(view).into_iter().filter(|(name, _)| values.has(name));
+    let sent = amendable_fields(view).into_iter().filter(|(name, _)| values.has(name));
     let both = sent.map(|(name, before)| (name, before, values.get(name).unwrap_or_default().to_owned()));
     both.filter(|(_, before, after)| before != after).collect()
 }
 
-fn change(view: &QueuedView, values: &FormValues) -> Result<(QueuedName, QueuedChange), Problem> {
+fn parse_change(view: &QueuedView, values: &FormValues) -> Result<(QueuedName, QueuedChange), Problem> {
     let differences = differences(view, values);
     let new = |name| differences.iter().find(|(field, ..)| *field == name).map(|(.., after)| after.clone());
     let change = match values.required("change")? {
@@ -106,7 +107,7 @@ fn change(view: &QueuedView, values: &FormValues) -> Result<(QueuedName, QueuedC
             tolerance: new("tolerance"),
             settlement_date: new("settlement_date"),
             last_day: new("last_day"),
-            priority: new("priority").map(|text| parsed("priority", &text)).transpose()?,
+            priority: new("priority").map(|text| parse_field("priority", &text)).transpose()?,
         })),
         _ if !differences.is_empty() => {
             return Err(Problem::bad_request("change", "must be amend when new values are given"));
@@ -117,14 +118,16 @@ fn change(view: &QueuedView, values: &FormValues) -> Result<(QueuedName, QueuedC
         "cancel" => QueuedChange::Cancel,
         _ => return Err(Problem::bad_request("change", "must be hold, release, approve, amend or cancel")),
     };
-    Ok((queued::name(values)?, change))
+    Ok((queued::parse_name(values)?, change))
 }
 
-async fn ask(visit: &UiRequest, view: &QueuedView, values: &FormValues) -> Result<Response, HttpFailure> {
-    let (name, change) = change(view, values)?;
-    let would = Box::pin(visit.desk.engine.day().preview_change(&*visit.by, &name, &change)).await;
-    let would = would.map_err(http_failure)?;
-    let (deed, button) = match change {
+async fn show_review(ui_request: &UiRequest, view: &QueuedView, values: &FormValues) -> Result<Response, HttpFailure> {
+    let (name, change) = parse_change(view, values)?;
+    let preview =
+        Box::pin(ui_request.desk.engine.instruction_service().preview_change(&*ui_request.principal, &name, &change))
+            .await;
+    let preview = preview.map_err(http_failure)?;
+    let (introduction, button) = match change {
         QueuedChange::Hold => ("You are about to hold ", "Put on hold"),
         QueuedChange::Release => ("You are about to release ", "Release"),
         QueuedChange::Approve => ("You are about to approve ", "Approve"),
@@ -132,10 +135,10 @@ async fn ask(visit: &UiRequest, view: &QueuedView, values: &FormValues) -> Resul
         QueuedChange::Cancel => ("You are about to cancel ", "Cancel the instruction"),
     };
     let consequence = match change {
-        QueuedChange::Hold if would.repeats => {
+        QueuedChange::Hold if preview.repeats => {
             "The instruction is already on hold. This renews the hold at all desks.".to_owned()
         }
-        _ if would.repeats => "Nothing will change.".to_owned(),
+        _ if preview.repeats => "Nothing will change.".to_owned(),
         QueuedChange::Cancel => {
             "This is final: the instruction will never settle, unless a settlement attempt is already in flight."
                 .to_owned()
@@ -145,7 +148,7 @@ async fn ask(visit: &UiRequest, view: &QueuedView, values: &FormValues) -> Resul
                 .to_owned()
         }
         QueuedChange::Release | QueuedChange::Approve | QueuedChange::Amend(_) => {
-            format!("{} Settlement is final.", would.when)
+            format!("{} Settlement is final.", preview.when)
         }
     };
     let differences = differences(view, values);
@@ -156,60 +159,64 @@ async fn ask(visit: &UiRequest, view: &QueuedView, values: &FormValues) -> Resul
             amount(text)
         }
     };
-    let words = html! {
-        p { (deed) (written(&view.party)) "’s instruction " strong { (written(&view.reference)) } ":" }
-        p .lead { (with_amounts(&would.understood)) "." }
+    let summary = html! {
+        p { (introduction) (untrusted_text(&view.party)) "’s instruction " strong { (untrusted_text(&view.reference)) } ":" }
+        p .lead { (with_grouped_amounts(&preview.understood)) "." }
         @if !differences.is_empty() {
             table .near {
                 thead { tr { th { "Field" } th { "Current" } th { "New" } } }
-                tbody { @for (name, before, after) in &differences { tr { th scope="row" { (field_words(name)) } td { (value(before)) } td { (value(after)) } } } }
+                tbody { @for (name, before, after) in &differences { tr { th scope="row" { (field_label(name)) } td { (value(before)) } td { (value(after)) } } } }
             }
         }
     };
     let is_amendment = matches!(change, QueuedChange::Amend(_));
-    let back = if is_amendment { format!("/instruction/amend?{}", values.whole_query()) } else { path_of(view) };
-    let (consequence, back) = (&consequence, &back);
-    Ok(Review { words, consequence, button, action: "/instruction", back, section: "/instructions" }
-        .answer(visit, values))
+    let back_path = if is_amendment {
+        format!("/instruction/amend?{}", values.query_with_empty_fields())
+    } else {
+        instruction_path(view)
+    };
+    let (consequence, back_path) = (&consequence, &back_path);
+    Ok(Review { summary, consequence, button, action: "/instruction", back_path, section: "/instructions" }
+        .respond(ui_request, values))
 }
 
-fn refuse(visit: &UiRequest, view: &QueuedView, form: FilledForm) -> Response {
+fn show_failure(ui_request: &UiRequest, view: &QueuedView, form: FilledForm) -> Response {
     let is_outdated = form.values.get("version").is_some_and(|version| version != view.version.to_string());
     if form.values.get("change") == Some("amend") && form.status() == StatusCode::BAD_REQUEST && !is_outdated {
-        return amendment_form(visit, view, &form);
+        return amendment_form(ui_request, view, &form);
     }
-    let is_unknown = form.failure.as_ref().is_some_and(|failure| failure.0.is_unknown());
+    let is_unknown = form.failure.as_ref().is_some_and(|failure| failure.0.has_unknown_effect());
     let body = html! {
         section .card.narrow {
             h1 { @if is_unknown { "The instruction may have been changed" } @else { "The instruction was not changed" } }
             @if let Some(failure) = &form.failure { (problem(&failure.0)) }
-            p { a href=(path_of(view)) { "View " (written(&view.reference)) " in its current state" } }
+            p { a href=(instruction_path(view)) { "View " (untrusted_text(&view.reference)) " in its current state" } }
         }
     };
-    visit.answer(form.status(), &Screen::new(&view.reference, body).under("/instructions"))
+    ui_request.respond(form.status(), &Screen::new(&view.reference, body).in_section("/instructions"))
 }
 
-fn amendment_form(visit: &UiRequest, view: &QueuedView, form: &FilledForm) -> Response {
+fn amendment_form(ui_request: &UiRequest, view: &QueuedView, form: &FilledForm) -> Response {
     let is_trade = view.action == QueuedAction::Trade;
     let version = form.values.get("version").map_or_else(|| view.version.to_string(), str::to_owned);
     let body = html! {
         form .card.narrow method="post" action="/instruction/review" {
-            h1 { "Amend " (written(&view.reference)) }
-            (form.failure_besides(&amendable(view).map(|(name, _)| name)))
+            h1 { "Amend " (untrusted_text(&view.reference)) }
+            (form.general_error(&amendable_fields(view).map(|(name, _)| name)))
             (near_matches(view, 1))
-            @for (name, value) in queued::naming(view).with("change", "amend").with("version", &version).all() {
+            @for (name, value) in queued::identifying_fields(view).with("change", "amend").with("version", &version).all() {
                 input type="hidden" name=(name) value=(value);
             }
             .two {
                 (form.field("deliver", &format!("{} delivers", view.party), "A number and an asset.", None))
                 @if view.action != QueuedAction::Swap { (form.field("counterparty", "Counterparty", "", Some("parties"))) }
                 @if view.receive.is_some() { (form.field("receive", "Receives in return", "", None)) }
-                (form.choice("priority", "Priority", &priorities()))
-                (timing_fields(visit, form, is_trade))
+                (form.dropdown("priority", "Priority", &priorities()))
+                (timing_fields(ui_request, form, is_trade))
             }
-            .actions { button .primary { "Amend…" } a href=(path_of(view)) { "Go back" } }
-            (suggestions(&visit.desk, &visit.sight()))
+            .actions { button .primary { "Amend…" } a href=(instruction_path(view)) { "Go back" } }
+            (suggestions(&ui_request.desk, &ui_request.visibility()))
         }
     };
-    visit.answer(form.status(), &Screen::new("Amend", body).under("/instructions"))
+    ui_request.respond(form.status(), &Screen::new("Amend", body).in_section("/instructions"))
 }

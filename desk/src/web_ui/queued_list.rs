@@ -5,9 +5,9 @@ use desk_engine::{QueuedPage, QueuedSearch, QueuedState, QueuedView};
 use futures::FutureExt;
 use maud::{Markup, html};
 use proto::Problem;
-use rest::{HttpFailure, QueryParameters, parsed};
+use rest::{HttpFailure, QueryParameters, parse_field};
 
-use super::components::{problem, written};
+use super::components::{problem, untrusted_text};
 use super::file_results::amount;
 use super::form::FormValues;
 use super::layout::Screen;
@@ -20,16 +20,16 @@ pub(super) const PARAMETERS: &[&str] =
 const ROWS_PER_PAGE: usize = 30;
 
 pub(super) async fn show(
-    visit: UiRequest,
-    QueryParameters(asked): QueryParameters<FormValues>,
+    ui_request: UiRequest,
+    QueryParameters(query): QueryParameters<FormValues>,
 ) -> Result<Response, HttpFailure> {
-    visit.show(move |visit| render(visit, asked.clone()).boxed()).await
+    ui_request.show(move |ui_request| render(ui_request, query.clone()).boxed()).await
 }
 
-async fn render(visit: UiRequest, asked: FormValues) -> Result<Screen, HttpFailure> {
-    let found = match find(&visit, &asked).await {
+async fn render(ui_request: UiRequest, query: FormValues) -> Result<Screen, HttpFailure> {
+    let found = match find(&ui_request, &query).await {
         // On invalid input, show the form again with the user's values.
-        Err(wrong) if wrong.kind == proto::ProblemKind::BadRequest => Err(HttpFailure::from(wrong)),
+        Err(failure) if failure.kind == proto::ProblemKind::BadRequest => Err(HttpFailure::from(failure)),
         found => Ok(found?),
     };
     // A partial screen with more results to come means that the search reached its scan limit.
@@ -37,76 +37,76 @@ async fn render(visit: UiRequest, asked: FormValues) -> Result<Screen, HttpFailu
     let body = html! {
         .heading {
             h1 { "Instructions" }
-            @if visit.may(TokenRight::Settle) { a .button.primary #new href="/instructions/new" { "Queue an instruction" } }
+            @if ui_request.has_right(TokenRight::Settle) { a .button.primary #new href="/instructions/new" { "Queue an instruction" } }
         }
         section .card {
-            (filters(&visit, &asked))
+            (search_form(&ui_request, &query))
             #found .stack data-live {
-                @match &found { Ok(page) => (rows(page, &asked)), Err(wrong) => (problem(&wrong.0)) }
+                @match &found { Ok(page) => (render_results(page, &query)), Err(failure) => (problem(&failure.0)) }
             }
         }
     };
-    Ok(Screen::new("Instructions", body).under("/instructions").live(is_cheap))
+    Ok(Screen::new("Instructions", body).in_section("/instructions").with_auto_updates(is_cheap))
 }
 
-async fn find(visit: &UiRequest, asked: &FormValues) -> Result<QueuedPage, Problem> {
-    let owned = |name| asked.get(name).map(str::to_owned);
+async fn find(ui_request: &UiRequest, query: &FormValues) -> Result<QueuedPage, Problem> {
+    let owned = |name| query.get(name).map(str::to_owned);
     let state = |name| {
         let unknown = || Problem::bad_request("state", "must be one of the listed states");
         QueuedState::ALL.into_iter().find(|state| state.name() == name).ok_or_else(unknown)
     };
     let search = QueuedSearch {
-        state: asked.get("state").map(state).transpose()?,
+        state: query.get("state").map(state).transpose()?,
         party: owned("party"),
         search: owned("search"),
-        amount: asked.amount_text("amount", "asset"),
+        amount: query.amount_text("amount", "asset"),
         asset: owned("asset"),
         from: owned("from"),
         to: owned("to"),
-        before: asked.get("before").map(|before| parsed("before", before)).transpose()?,
-        exception: asked.get("exception").map(|text| parsed("exception", text)).transpose()?,
+        before: query.get("before").map(|before| parse_field("before", before)).transpose()?,
+        exception: query.get("exception").map(|text| parse_field("exception", text)).transpose()?,
         limit: Some(ROWS_PER_PAGE),
         ..QueuedSearch::default()
     };
-    visit.desk.engine.day().list(&visit.sight(), &search).await
+    ui_request.desk.engine.instruction_service().list(&ui_request.visibility(), &search).await
 }
 
-fn filters(visit: &UiRequest, asked: &FormValues) -> Markup {
-    let (parties, sight) = (visit.desk.engine.names().followed_by_name(), visit.sight());
+fn search_form(ui_request: &UiRequest, query: &FormValues) -> Markup {
+    let (parties, visibility) = (ui_request.desk.engine.names().followed_by_name(), ui_request.visibility());
     let texts = [("search", "Reference contains"), ("amount", "Amount"), ("asset", "Asset")];
     html! {
         form .filters.search role="search" action="/instructions" {
-            @for (name, label) in texts { input type="search" name=(name) value=[asked.get(name)] placeholder=(label) aria-label=(label); }
+            @for (name, label) in texts { input type="search" name=(name) value=[query.get(name)] placeholder=(label) aria-label=(label); }
             select name="party" aria-label="Party" {
                 option value="" { "All parties" }
-                @for (name, _) in parties.iter().filter(|(_, party)| sight.includes(party)) { option selected[asked.get("party") == Some(name)] { (name) } }
+                @for (name, _) in parties.iter().filter(|(_, party)| visibility.includes(party)) { option selected[query.get("party") == Some(name)] { (name) } }
             }
             select name="state" aria-label="State" {
                 option value="" { "Any state" }
-                @for state in QueuedState::ALL { option value=(state.name()) selected[asked.get("state") == Some(state.name())] { (state.words()) } }
+                @for state in QueuedState::ALL { option value=(state.name()) selected[query.get("state") == Some(state.name())] { (state.display_name()) } }
             }
             @for (name, label) in [("from", "From"), ("to", "To")] {
-                label .day { (label) input type="date" name=(name) value=[asked.get(name)]; }
+                label .day { (label) input type="date" name=(name) value=[query.get(name)]; }
             }
             button { "Search" }
         }
     }
 }
 
-fn rows(page: &QueuedPage, asked: &FormValues) -> Markup {
-    let link = |before: &str| format!("/instructions?{}", asked.with("before", before).query());
+fn render_results(page: &QueuedPage, query: &FormValues) -> Markup {
+    let link = |before: &str| format!("/instructions?{}", query.with("before", before).query());
     html! {
         @match (page.instructions.is_empty(), page.next) {
             (true, Some(_)) => p .empty { "No matches on this page. Older instructions may match." },
-            (true, None) if asked.given().next().is_none() => p .empty { "No instructions have been queued yet." },
+            (true, None) if query.non_empty().next().is_none() => p .empty { "No instructions have been queued yet." },
             (true, None) => p .empty { "No instruction matches." },
             (false, _) => table .stacked.kept {
                 thead { tr { th { "Reference" } th { "Instruction" } th { "Date" } th .right { "State" } } }
                 tbody {
                     @for view in &page.instructions {
                         tr {
-                            td { a href=(queued::path_of(view)) { (written(&view.reference)) } }
-                            td { p { (terms(view)) } @if !is_plainly_settled(view) { p .hint { (reason(view)) } } }
+                            td { a href=(queued::instruction_path(view)) { (untrusted_text(&view.reference)) } }
+                            td { p { (terms(view)) } @if !has_settled_normally(view) { p .hint { (reason(view)) } } }
                             td .hint { (view.settlement_date.as_deref().unwrap_or_default()) }
                             td .right { (badge(view.state)) }
                         }
@@ -114,31 +114,31 @@ fn rows(page: &QueuedPage, asked: &FormValues) -> Markup {
                 }
             },
         }
-        @if page.next.is_some() || asked.get("before").is_some() {
+        @if page.next.is_some() || query.get("before").is_some() {
             .pages {
-                @if asked.get("before").is_some() { a #newest href=(link("")) { "← Newest" } }
+                @if query.get("before").is_some() { a #newest href=(link("")) { "← Newest" } }
                 @if let Some(next) = page.next { a #older href=(link(&next.to_string())) { "Older →" } }
             }
         }
     }
 }
 
-fn is_plainly_settled(view: &QueuedView) -> bool {
+fn has_settled_normally(view: &QueuedView) -> bool {
     view.exception.is_none() && view.settlement.as_ref().is_some_and(|settlement| !settlement.netted)
 }
 
 /// Renders the instructions that need attention, each with its reason and available actions.
-pub(super) async fn exceptions(visit: &UiRequest, views: &[QueuedView]) -> Markup {
+pub(super) async fn exceptions(ui_request: &UiRequest, views: &[QueuedView]) -> Markup {
     html! {
         ul .exceptions {
             @for view in views {
                 li {
                     div {
-                        p { a .reference href=(queued::path_of(view)) { (written(&view.reference)) } " " (terms(view)) }
+                        p { a .reference href=(queued::instruction_path(view)) { (untrusted_text(&view.reference)) } " " (terms(view)) }
                         p .hint { (reason(view)) }
                         (near_matches(view, 1))
                     }
-                    (queued::actions(visit, view, queued::remedies(view.state)).await)
+                    (queued::action_buttons(ui_request, view, queued::suggested_actions(view.state)).await)
                 }
             }
         }
@@ -147,9 +147,9 @@ pub(super) async fn exceptions(visit: &UiRequest, views: &[QueuedView]) -> Marku
 
 fn terms(view: &QueuedView) -> Markup {
     html! {
-        span .party { (written(&view.party)) }
+        span .party { (untrusted_text(&view.party)) }
         @if view.action == desk_engine::QueuedAction::Issue { " issues " } @else { " delivers " } (amount(&view.deliver))
-        @if view.counterparty != view.party { " to " span .party { (written(&view.counterparty)) } }
+        @if view.counterparty != view.party { " to " span .party { (untrusted_text(&view.counterparty)) } }
         @if let Some(receive) = &view.receive { " for " (amount(receive)) }
     }
 }

@@ -39,9 +39,9 @@ pub(super) type RenderFuture = BoxFuture<'static, Result<Screen, HttpFailure>>;
 #[derive(Debug, Clone)]
 pub(super) struct UiRequest {
     pub(super) desk: Arc<Desk>,
-    pub(super) by: Arc<Principal>,
+    pub(super) principal: Arc<Principal>,
     /// The session's secret, or `None` if the request was authenticated with a bearer token.
-    pass: Option<String>,
+    session_secret: Option<String>,
     wants_updates: bool,
 }
 
@@ -49,25 +49,25 @@ impl FromRequestParts<Arc<Desk>> for UiRequest {
     type Rejection = HttpFailure;
 
     async fn from_request_parts(parts: &mut Parts, desk: &Arc<Desk>) -> Result<Self, HttpFailure> {
-        let MaySee(by) = MaySee::from_request_parts(parts, desk).await?;
-        desk.nodes.renew().await;
+        let MaySee(principal) = MaySee::from_request_parts(parts, desk).await?;
+        desk.nodes.refresh().await;
         let wants_updates = parts.headers.get(header::ACCEPT).is_some_and(|media| media == "text/event-stream");
-        let pass = parts.extensions.get().map(|BrowserSession { pass, .. }| pass.clone());
-        Ok(Self { desk: Arc::clone(desk), by, pass, wants_updates })
+        let session_secret = parts.extensions.get().map(|BrowserSession { session_secret, .. }| session_secret.clone());
+        Ok(Self { desk: Arc::clone(desk), principal, session_secret, wants_updates })
     }
 }
 
 impl UiRequest {
-    pub(super) fn may(&self, right: TokenRight) -> bool {
-        self.by.token.may(right).is_ok()
+    pub(super) fn has_right(&self, right: TokenRight) -> bool {
+        self.principal.token.require_right(right).is_ok()
     }
 
-    pub(super) fn sight(&self) -> desk_engine::Visibility {
-        self.by.token.sight()
+    pub(super) fn visibility(&self) -> desk_engine::Visibility {
+        self.principal.token.visibility()
     }
 
-    pub(super) fn answer(&self, status: StatusCode, screen: &Screen) -> Response {
-        (status, Html(layout::document(&self.desk, Some(&self.by.token), screen).into_string())).into_response()
+    pub(super) fn respond(&self, status: StatusCode, screen: &Screen) -> Response {
+        (status, Html(layout::document(&self.desk, Some(&self.principal.token), screen).into_string())).into_response()
     }
 
     /// Responds with the rendered screen, or with a stream of its updates if the browser requested one.
@@ -76,32 +76,34 @@ impl UiRequest {
         render: impl Fn(Self) -> RenderFuture + Send + Sync + 'static,
     ) -> Result<Response, HttpFailure> {
         if self.wants_updates {
-            return Ok(self.updates(Arc::new(render)));
+            return Ok(self.stream_updates(Arc::new(render)));
         }
-        Ok(self.answer(StatusCode::OK, &with_screen_timeout(render(self.clone())).await?))
+        Ok(self.respond(StatusCode::OK, &with_screen_timeout(render(self.clone())).await?))
     }
 
     /// Streams updates until the screen can no longer change, the token is revoked or the session ends.
-    fn updates(self, render: Arc<dyn Fn(Self) -> RenderFuture + Send + Sync>) -> Response {
+    fn stream_updates(self, render: Arc<dyn Fn(Self) -> RenderFuture + Send + Sync>) -> Response {
         let stopping = self.desk.engine.until_stopped();
         let updates = stream::unfold(Some((String::new(), Duration::ZERO)), move |state| {
-            let (visit, render) = (self.clone(), Arc::clone(&render));
+            let (ui_request, render) = (self.clone(), Arc::clone(&render));
             async move {
-                let (shown, mut pause) = state?;
+                let (last_markup, mut pause) = state?;
                 loop {
                     sleep(pause).await;
-                    visit.desk.tokens.still_valid(&visit.by.token).ok()?;
-                    if let Some(pass) = &visit.pass {
-                        visit.desk.sessions.token(pass, visit.desk.engine.client().now())?;
+                    ui_request.desk.tokens.check_not_revoked(&ui_request.principal.token).ok()?;
+                    if let Some(session_secret) = &ui_request.session_secret {
+                        ui_request.desk.sessions.token(session_secret, ui_request.desk.engine.client().now())?;
                     }
-                    visit.desk.nodes.renew().await;
-                    let began = Instant::now();
-                    let screen = with_screen_timeout(render(visit.clone())).await;
-                    let screen = screen.unwrap_or_else(|failure| layout::failure(&failure));
-                    pause = (began.elapsed() * PAUSE_FACTOR).clamp(UPDATE_PAUSE_MIN, UPDATE_PAUSE_MAX);
-                    let markup = layout::main(&visit.desk, &visit.by.token, &screen).into_string().replace('\r', "");
-                    if markup != shown {
-                        let next = screen.is_live.then(|| (markup.clone(), pause));
+                    ui_request.desk.nodes.refresh().await;
+                    let started_at = Instant::now();
+                    let screen = with_screen_timeout(render(ui_request.clone())).await;
+                    let screen = screen.unwrap_or_else(|failure| layout::error_screen(&failure));
+                    pause = (started_at.elapsed() * PAUSE_FACTOR).clamp(UPDATE_PAUSE_MIN, UPDATE_PAUSE_MAX);
+                    let markup = layout::main_element(&ui_request.desk, &ui_request.principal.token, &screen)
+                        .into_string()
+                        .replace('\r', "");
+                    if markup != last_markup {
+                        let next = screen.auto_updates.then(|| (markup.clone(), pause));
                         return Some((Ok::<_, Infallible>(Event::default().data(markup)), next));
                     }
                 }
@@ -115,15 +117,15 @@ impl UiRequest {
 pub(super) async fn with_screen_timeout<T>(
     screen: impl Future<Output = Result<T, HttpFailure>>,
 ) -> Result<T, HttpFailure> {
-    within(SCREEN_TIMEOUT, screen).await
+    with_timeout(SCREEN_TIMEOUT, screen).await
 }
 
 /// Waits only briefly for a part of a screen that needs a node.
 pub(super) async fn with_part_timeout<T, E: From<Problem>>(part: impl Future<Output = Result<T, E>>) -> Result<T, E> {
-    within(PART_TIMEOUT, part).await
+    with_timeout(PART_TIMEOUT, part).await
 }
 
-async fn within<T, E: From<Problem>>(time: Duration, work: impl Future<Output = Result<T, E>>) -> Result<T, E> {
-    let silent = |_elapsed| Err(Problem::new(ProblemKind::Unreachable, "no node is responding").into());
-    timeout(time, work).await.unwrap_or_else(silent)
+async fn with_timeout<T, E: From<Problem>>(time: Duration, work: impl Future<Output = Result<T, E>>) -> Result<T, E> {
+    let timeout_error = |_elapsed| Err(Problem::new(ProblemKind::Unreachable, "no node is responding").into());
+    timeout(time, work).await.unwrap_or_else(timeout_error)
 }

@@ -16,38 +16,38 @@ use super::request::UiRequest;
 #[derive(Debug)]
 pub(super) struct Review<'a> {
     /// A description of the action to confirm.
-    pub(super) words: Markup,
+    pub(super) summary: Markup,
     /// Tells the user whether and how the action can be undone.
     pub(super) consequence: &'a str,
     pub(super) button: &'a str,
     /// The route that performs the action on confirmation.
     pub(super) action: &'a str,
     /// The URL of the original form, for the "Go back" link.
-    pub(super) back: &'a str,
+    pub(super) back_path: &'a str,
     pub(super) section: &'static str,
 }
 
 impl Review<'_> {
     /// Renders the review screen. It has no text field and the button is not focused, so pressing Enter twice does not
     /// confirm.
-    pub(super) fn answer(&self, visit: &UiRequest, values: &FormValues) -> Response {
+    pub(super) fn respond(&self, ui_request: &UiRequest, values: &FormValues) -> Response {
         let body = html! {
             form #review .card.narrow method="post" action=(self.action) {
                 h1 { "Review and confirm" }
                 p .hint { "Nothing has happened yet." }
-                (self.words)
+                (self.summary)
                 p .consequence { (self.consequence) }
                 @for (name, value) in values.all() { input type="hidden" name=(name) value=(value); }
                 p .wrong role="alert" data-failure {}
-                .actions { button #confirm .primary { (self.button) } a #back href=(self.back) { "Go back" } }
+                .actions { button #confirm .primary { (self.button) } a #back href=(self.back_path) { "Go back" } }
             }
         };
-        visit.answer(StatusCode::OK, &Screen::new("Review", body).under(self.section))
+        ui_request.respond(StatusCode::OK, &Screen::new("Review", body).in_section(self.section))
     }
 }
 
 /// Renders a sentence from the engine with its amounts in groups of digits, so that an extra zero stands out.
-pub(super) fn with_amounts(sentence: &str) -> Markup {
+pub(super) fn with_grouped_amounts(sentence: &str) -> Markup {
     let sentence = visible_text(sentence);
     let words: Vec<&str> = sentence.split(' ').collect();
     // Check the preceding word, because a party name can also consist of digits.

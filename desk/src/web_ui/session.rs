@@ -17,17 +17,19 @@ use crate::http::guard::{BrowserSession, requester};
 use crate::sessions::SESSION_LIFETIME;
 
 /// The session that the request's cookie stands for.
-pub(super) fn signed_in(desk: &Desk, headers: &HeaderMap) -> Option<BrowserSession> {
+pub(super) fn current_session(desk: &Desk, headers: &HeaderMap) -> Option<BrowserSession> {
     let now = desk.engine.client().now();
-    passes(headers).into_iter().find_map(|pass| Some(BrowserSession { token: desk.sessions.token(&pass, now)?, pass }))
+    session_secrets(headers).into_iter().find_map(|session_secret| {
+        Some(BrowserSession { token: desk.sessions.token(&session_secret, now)?, session_secret })
+    })
 }
 
-fn passes(headers: &HeaderMap) -> Vec<String> {
+fn session_secrets(headers: &HeaderMap) -> Vec<String> {
     let cookies =
         headers.get_all(header::COOKIE).iter().filter_map(|line| line.to_str().ok()).flat_map(|line| line.split(';'));
     let name = cookie_name(headers);
-    let own = cookies.filter_map(|cookie| cookie.trim().split_once('=')).filter(|(named, _)| *named == name);
-    own.map(|(_, pass)| pass.to_owned()).collect()
+    let matching = cookies.filter_map(|cookie| cookie.trim().split_once('=')).filter(|(named, _)| *named == name);
+    matching.map(|(_, session_secret)| session_secret.to_owned()).collect()
 }
 
 /// Returns the session cookie's name. It includes the port, because browsers share cookies across all ports of a host.
@@ -37,15 +39,15 @@ fn cookie_name(headers: &HeaderMap) -> String {
 }
 
 /// Refuses a request that a browser has sent for another site, or for another port of this host.
-pub(super) fn expect_own_origin(headers: &HeaderMap) -> Result<(), Problem> {
+pub(super) fn require_same_origin(headers: &HeaderMap) -> Result<(), Problem> {
     let text = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or_default());
-    let is_own = match (text("sec-fetch-site"), text("origin")) {
+    let is_same_origin = match (text("sec-fetch-site"), text("origin")) {
         (Some(site), _) => site == "same-origin",
         (None, Some(origin)) => origin.split_once("://").is_some_and(|(_, host)| Some(host) == text("host")),
         // Without either header, the client is not a browser.
         (None, None) => true,
     };
-    is_own
+    is_same_origin
         .then_some(())
         .ok_or_else(|| Problem::new(ProblemKind::Forbidden, "this form was submitted from another site"))
 }
@@ -76,49 +78,50 @@ pub(super) fn screen(next: &str, refusal: Option<&str>) -> Screen {
 }
 
 pub(super) async fn sign_in(State(desk): State<Arc<Desk>>, request: Request) -> Result<Response, HttpFailure> {
-    let (headers, mut from) = (request.headers().clone(), requester(&desk, &request, None));
+    let (headers, mut caller) = (request.headers().clone(), requester(&desk, &request, None));
     let form = FormValues::read(request).await?;
     // Redirect only to local paths. Browsers treat two slashes, or a slash and a backslash, as the start of another
     // host.
-    let is_own = |path: &&str| {
+    let is_local_path = |path: &&str| {
         path.starts_with('/')
             && !path.starts_with("//")
             && path.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'\\')
     };
-    let next = form.get("next").filter(is_own).unwrap_or("/");
+    let next = form.get("next").filter(is_local_path).unwrap_or("/");
     let secret = form.get("token").unwrap_or_default().to_owned();
-    let response = match desk.tokens.of_secret(&secret) {
+    let response = match desk.tokens.find_by_secret(&secret) {
         Some(token) => {
-            from.token = Some(token.name.clone());
-            let (replaced, now) = (passes(&headers), desk.engine.client().now());
-            let pass = desk.blocking(move |desk| Ok(desk.sessions.begin(&secret, &replaced, now)?)).await?;
-            (cookie(&headers, &pass, SESSION_LIFETIME), Redirect::to(next)).into_response()
+            caller.token = Some(token.name.clone());
+            let (replaced, now) = (session_secrets(&headers), desk.engine.client().now());
+            let session_secret =
+                desk.run_blocking(move |desk| Ok(desk.sessions.begin(&secret, &replaced, now)?)).await?;
+            (cookie(&headers, &session_secret, SESSION_LIFETIME), Redirect::to(next)).into_response()
         }
         None => {
             let page = layout::document(&desk, None, &screen(next, Some("This desk does not recognise the token.")));
             (StatusCode::FORBIDDEN, Html(page.into_string())).into_response()
         }
     };
-    desk.access_log.write_request(&from, "POST", "/sign-in", response.status().as_u16())?;
+    desk.access_log.write_request(&caller, "POST", "/sign-in", response.status().as_u16())?;
     Ok(response)
 }
 
 pub(super) async fn sign_out(State(desk): State<Arc<Desk>>, request: Request) -> Result<Response, HttpFailure> {
     let headers = request.headers().clone();
     let response = (cookie(&headers, "", Duration::ZERO), Redirect::to("/")).into_response();
-    let Some(BrowserSession { token, .. }) = signed_in(&desk, &headers) else { return Ok(response) };
-    let (from, now) = (requester(&desk, &request, Some(&token)), desk.engine.client().now());
-    desk.blocking(move |desk| Ok(desk.sessions.end(&passes(&headers), now)?)).await?;
+    let Some(BrowserSession { token, .. }) = current_session(&desk, &headers) else { return Ok(response) };
+    let (caller, now) = (requester(&desk, &request, Some(&token)), desk.engine.client().now());
+    desk.run_blocking(move |desk| Ok(desk.sessions.end(&session_secrets(&headers), now)?)).await?;
     // The session has already ended, so a failed write is only logged.
-    drop(desk.access_log.write_request(&from, "POST", "/sign-out", response.status().as_u16()));
+    drop(desk.access_log.write_request(&caller, "POST", "/sign-out", response.status().as_u16()));
     Ok(response)
 }
 
-fn cookie(headers: &HeaderMap, pass: &str, length: Duration) -> [(header::HeaderName, String); 1] {
+fn cookie(headers: &HeaderMap, session_secret: &str, length: Duration) -> [(header::HeaderName, String); 1] {
     let is_secure = headers.get(header::ORIGIN).is_some_and(|origin| origin.as_bytes().starts_with(b"https:"));
     let (name, secure) = (cookie_name(headers), if is_secure { "; Secure" } else { "" });
     [(
         header::SET_COOKIE,
-        format!("{name}={pass}; Path=/; Max-Age={}; HttpOnly; SameSite=Lax{secure}", length.as_secs()),
+        format!("{name}={session_secret}; Path=/; Max-Age={}; HttpOnly; SameSite=Lax{secure}", length.as_secs()),
     )]
 }

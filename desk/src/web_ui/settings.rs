@@ -6,7 +6,7 @@ use maud::html;
 use proto::Problem;
 use rest::{HttpFailure, QueryParameters};
 
-use super::components::written;
+use super::components::untrusted_text;
 use super::form::{FilledForm, FormValues};
 use super::layout::Screen;
 use super::request::{UiRequest, with_screen_timeout};
@@ -59,44 +59,48 @@ const GROUP_SEPARATOR: char = ';';
 /// Shows the settings form. Query parameters override the current values, so that going back from the review preserves
 /// edits.
 pub(super) async fn show(
-    visit: UiRequest,
-    QueryParameters(asked): QueryParameters<FormValues>,
+    ui_request: UiRequest,
+    QueryParameters(query): QueryParameters<FormValues>,
 ) -> Result<Response, HttpFailure> {
-    visit.by.token.may(TokenRight::Administer)?;
-    let present = with_screen_timeout(present(&visit)).await?;
-    let present = FIELDS.iter().zip(present).filter(|(name, _)| !asked.has(name));
-    let values = present.fold(asked.clone(), |values, (name, lines)| values.with(name, &lines.join("\n")));
-    Ok(answer(&visit, &FilledForm { values, failure: None }))
+    ui_request.principal.token.require_right(TokenRight::Administer)?;
+    let current = with_screen_timeout(current_settings(&ui_request)).await?;
+    let current = FIELDS.iter().zip(current).filter(|(name, _)| !query.has(name));
+    let values = current.fold(query.clone(), |values, (name, lines)| values.with(name, &lines.join("\n")));
+    Ok(render_form(&ui_request, &FilledForm { values, failure: None }))
 }
 
-pub(super) async fn review(visit: UiRequest, values: FormValues) -> Result<Response, HttpFailure> {
-    visit.by.token.may(TokenRight::Administer)?;
-    let asked = with_screen_timeout(ask(&visit, &values)).await;
-    Ok(asked.unwrap_or_else(|failure| answer(&visit, &FilledForm::failed(values, failure))))
+pub(super) async fn review(ui_request: UiRequest, values: FormValues) -> Result<Response, HttpFailure> {
+    ui_request.principal.token.require_right(TokenRight::Administer)?;
+    let response = with_screen_timeout(show_review(&ui_request, &values)).await;
+    Ok(response.unwrap_or_else(|failure| render_form(&ui_request, &FilledForm::failed(values, failure))))
 }
 
-pub(super) async fn send(visit: UiRequest, values: FormValues) -> Result<Response, HttpFailure> {
-    visit.by.token.may(TokenRight::Administer)?;
+pub(super) async fn send(ui_request: UiRequest, values: FormValues) -> Result<Response, HttpFailure> {
+    ui_request.principal.token.require_right(TokenRight::Administer)?;
     let changed = async {
-        let change = change(&values)?;
-        visit.by.log_change("settings", &change)?;
-        Box::pin(visit.desk.engine.day().change_settings(&change, false)).await
+        let change = parse_change(&values)?;
+        ui_request.principal.log_change("settings", &change)?;
+        Box::pin(ui_request.desk.engine.instruction_service().change_settings(&change, false)).await
     };
     Ok(match changed.await {
         Ok(_) => Redirect::to("/settings").into_response(),
-        Err(problem) => answer(&visit, &FilledForm::failed(values, problem.into())),
+        Err(problem) => render_form(&ui_request, &FilledForm::failed(values, problem.into())),
     })
 }
 
-async fn present(visit: &UiRequest) -> Result<[Vec<String>; FIELDS.len()], HttpFailure> {
-    Ok(lines(visit.desk.engine.day().settings(&visit.sight()).await?))
+async fn current_settings(ui_request: &UiRequest) -> Result<[Vec<String>; FIELDS.len()], HttpFailure> {
+    Ok(settings_lines(
+        ui_request.desk.engine.instruction_service().settings(&ui_request.visibility()).await?,
+    ))
 }
 
-async fn ask(visit: &UiRequest, values: &FormValues) -> Result<Response, HttpFailure> {
-    let after = lines(Box::pin(visit.desk.engine.day().change_settings(&change(values)?, true)).await?);
-    let before = present(visit).await?;
-    let list = |lines: &[String]| html! { @for line in lines { p { (written(line)) } } @if lines.is_empty() { span .hint { "none" } } };
-    let words = html! {
+async fn show_review(ui_request: &UiRequest, values: &FormValues) -> Result<Response, HttpFailure> {
+    let after = settings_lines(
+        Box::pin(ui_request.desk.engine.instruction_service().change_settings(&parse_change(values)?, true)).await?,
+    );
+    let before = current_settings(ui_request).await?;
+    let list = |lines: &[String]| html! { @for line in lines { p { (untrusted_text(line)) } } @if lines.is_empty() { span .hint { "none" } } };
+    let summary = html! {
         @if before != after {
             p .lead { "These settings will change, for all parties of the desk:" }
             table .near {
@@ -116,14 +120,20 @@ async fn ask(visit: &UiRequest, values: &FormValues) -> Result<Response, HttpFai
              time zone may immediately make queued instructions due, or expire them."
         }
     };
-    let back = &format!("/settings?{}", values.whole_query());
-    let review =
-        Review { words, consequence, button: "Save the settings", action: "/settings", back, section: "/settings" };
-    Ok(review.answer(visit, values))
+    let back_path = &format!("/settings?{}", values.query_with_empty_fields());
+    let review = Review {
+        summary,
+        consequence,
+        button: "Save the settings",
+        action: "/settings",
+        back_path,
+        section: "/settings",
+    };
+    Ok(review.respond(ui_request, values))
 }
 
 /// Formats each setting as lines of text, in the order of [`FIELDS`].
-fn lines(settings: DaySettings) -> [Vec<String>; FIELDS.len()] {
+fn settings_lines(settings: DaySettings) -> [Vec<String>; FIELDS.len()] {
     let tolerance = |CashTolerance { party, amount }| format!("{party} {VALUE_SEPARATOR} {amount}");
     [
         settings.time_zone.into_iter().collect(),
@@ -143,9 +153,9 @@ fn lines(settings: DaySettings) -> [Vec<String>; FIELDS.len()] {
 }
 
 /// Parses the form into a settings update. An omitted field is left unchanged, and an empty field is cleared.
-fn change(values: &FormValues) -> Result<DaySettings, Problem> {
-    let items = |text: &str, sign: char| -> Vec<String> {
-        text.split(sign).map(str::trim).filter(|item| !item.is_empty()).map(str::to_owned).collect()
+fn parse_change(values: &FormValues) -> Result<DaySettings, Problem> {
+    let items = |text: &str, separator: char| -> Vec<String> {
+        text.split(separator).map(str::trim).filter(|item| !item.is_empty()).map(str::to_owned).collect()
     };
     let lines = |name| values.has(name).then(|| items(values.get(name).unwrap_or_default(), '\n'));
     let tolerance = |line: &String| match <[String; 2]>::try_from(items(line, VALUE_SEPARATOR)) {
@@ -169,16 +179,16 @@ fn change(values: &FormValues) -> Result<DaySettings, Problem> {
     })
 }
 
-fn answer(visit: &UiRequest, form: &FilledForm) -> Response {
+fn render_form(ui_request: &UiRequest, form: &FilledForm) -> Response {
     let body = html! {
         form .card.narrow method="post" action="/settings/review" {
             h1 { "Settings" }
-            (form.failure_besides(FIELDS))
+            (form.general_error(FIELDS))
             @for (name, (title, hint)) in FIELDS.iter().zip(FIELD_LABELS) {
-                @if *name == "time_zone" { (form.field(name, title, hint, None)) } @else { (form.lines(name, title, hint)) }
+                @if *name == "time_zone" { (form.field(name, title, hint, None)) } @else { (form.text_area(name, title, hint)) }
             }
             .actions { button .primary { "Save…" } span .hint { "You can review the changes before confirming." } }
         }
     };
-    visit.answer(form.status(), &Screen::new("Settings", body).under("/settings"))
+    ui_request.respond(form.status(), &Screen::new("Settings", body).in_section("/settings"))
 }

@@ -5,117 +5,128 @@ use desk_engine::{ReaderPosition, SettlementRecord, SettlementStatus};
 use futures::FutureExt;
 use ledger::Party;
 use maud::{Markup, html};
-use rest::{HttpFailure, PathParameter, parsed};
+use rest::{HttpFailure, PathParameter, parse_field};
 
-use super::components::{legs_markup, missing, party_markup, path_of, short, status, time, written};
+use super::components::{
+    legs_markup, party_markup, settlement_path, short_id, status_badge, time, unavailable_notice, untrusted_text,
+};
 use super::form::{FilledForm, FormValues};
-use super::instruct::{ask, carry_out};
+use super::instruct::{execute, show_review};
 use super::layout::Screen;
 use super::proof::CheckedProofs;
 use super::request::{UiRequest, with_part_timeout, with_screen_timeout};
-use super::timeline::life;
+use super::timeline::render_timeline;
 use crate::desk::Desk;
 use crate::tokens::TokenRight;
 
 const LEGS_MAX: usize = 256;
 
-pub(super) async fn show(visit: UiRequest, PathParameter(position): PathParameter) -> Result<Response, HttpFailure> {
-    let position = parsed("position", &position)?;
-    visit.show(move |visit| render(visit, position, FilledForm::default()).boxed()).await
+pub(super) async fn show(
+    ui_request: UiRequest,
+    PathParameter(position): PathParameter,
+) -> Result<Response, HttpFailure> {
+    let position = parse_field("position", &position)?;
+    ui_request.show(move |ui_request| render(ui_request, position, FilledForm::default()).boxed()).await
 }
 
 pub(super) async fn review(
-    visit: UiRequest,
+    ui_request: UiRequest,
     PathParameter(position): PathParameter,
     values: FormValues,
 ) -> Result<Response, HttpFailure> {
-    let path = format!("/settlements/{}", parsed::<ReaderPosition>("position", &position)?);
-    match ask(&visit, &sent(&values), &path, &path).await {
+    let path = format!("/settlements/{}", parse_field::<ReaderPosition>("position", &position)?);
+    match show_review(&ui_request, &instruction_values(&values), &path, &path).await {
         Ok(review) => Ok(review),
-        Err(failure) => refuse(visit, &position, values, failure).await,
+        Err(failure) => show_failure(ui_request, &position, values, failure).await,
     }
 }
 
 /// Accepts, rejects or withdraws a proposal, as the form specifies.
-pub(super) async fn answer(
-    visit: UiRequest,
+pub(super) async fn respond_to_proposal(
+    ui_request: UiRequest,
     PathParameter(position): PathParameter,
     values: FormValues,
 ) -> Result<Response, HttpFailure> {
-    match carry_out(&visit, &sent(&values)).await {
+    match execute(&ui_request, &instruction_values(&values)).await {
         Ok(done) => Ok(done),
-        Err(failure) => refuse(visit, &position, values, failure).await,
+        Err(failure) => show_failure(ui_request, &position, values, failure).await,
     }
 }
 
 /// Returns the values to submit, clearing the reference unless the action is an acceptance.
-fn sent(values: &FormValues) -> FormValues {
+fn instruction_values(values: &FormValues) -> FormValues {
     if values.get("action") == Some("accept") { values.clone() } else { values.with("reference", "") }
 }
 
-async fn refuse(
-    visit: UiRequest,
+async fn show_failure(
+    ui_request: UiRequest,
     position: &str,
     values: FormValues,
     failure: HttpFailure,
 ) -> Result<Response, HttpFailure> {
     let form = FilledForm::failed(values, failure.clone());
     // If rendering also fails, report the original failure, because the user must learn the instruction's outcome.
-    let screen = with_screen_timeout(render(visit.clone(), parsed("position", position)?, form.clone()))
+    let screen = with_screen_timeout(render(ui_request.clone(), parse_field("position", position)?, form.clone()))
         .await
         .map_err(|_other| failure)?;
-    Ok(visit.answer(form.status(), &screen.live(false)))
+    Ok(ui_request.respond(form.status(), &screen.with_auto_updates(false)))
 }
 
-async fn render(visit: UiRequest, position: ReaderPosition, form: FilledForm) -> Result<Screen, HttpFailure> {
-    let (desk, events) = (&visit.desk, visit.desk.engine.reader().life_of(&visit.sight(), position).await?);
+async fn render(ui_request: UiRequest, position: ReaderPosition, form: FilledForm) -> Result<Screen, HttpFailure> {
+    let (desk, events) = (
+        &ui_request.desk,
+        ui_request.desk.engine.reader().settlement_history(&ui_request.visibility(), position).await?,
+    );
     let record = events.last().expect("there is an event");
-    let proofs = with_part_timeout(CheckedProofs::of(desk, &events)).await;
-    let title = desk.engine.presenter().nearest_reference(record, None).unwrap_or("No reference");
+    let proofs = with_part_timeout(CheckedProofs::fetch_and_verify(desk, &events)).await;
+    let title = desk.engine.presenter().display_reference(record, None).unwrap_or("No reference");
     let decimals = desk.engine.assets().decimals_in(std::slice::from_ref(record)).await?;
     let body = html! {
         #summary data-live {
-            .heading { h1 { (written(title)) " " (status(record.status())) } }
-            section .card.summary { (legs_markup(desk, &decimals, &record.legs, LEGS_MAX)) (facts(desk, record)) }
+            .heading { h1 { (untrusted_text(title)) " " (status_badge(record.status())) } }
+            section .card.summary { (legs_markup(desk, &decimals, &record.legs, LEGS_MAX)) (render_details(desk, record)) }
         }
-        @if let Err(unknown) = record.expect_known() { (missing(&unknown)) }
-        (super::components::warnings(&desk.engine.presenter().warnings().of_settlement(record, None).await))
-        (form.failure_besides(&[]))
+        @if let Err(unknown) = record.expect_known_outcome() { (unavailable_notice(&unknown)) }
+        (super::components::warnings(&desk.engine.presenter().warnings().for_settlement(record, None).await))
+        (form.general_error(&[]))
         #answers data-live {
-            @if record.status() == SettlementStatus::Open && visit.may(TokenRight::Settle) { (answers(&visit, record, &form.values)) }
+            @if record.status() == SettlementStatus::Open && ui_request.has_right(TokenRight::Settle) { (response_forms(&ui_request, record, &form.values)) }
         }
-        section #life .card data-live { h2 { "Lifecycle" } (life(desk, &events, proofs.as_ref().ok()).await?) }
+        section #life .card data-live { h2 { "Lifecycle" } (render_timeline(desk, &events, proofs.as_ref().ok()).await?) }
         section #proof .card data-live { h2 { "Proof" } (super::proof::section(record, &proofs)) }
     };
-    let is_proved = proofs.as_ref().map_or_else(|why| !super::proof::is_temporary(why), CheckedProofs::are_complete);
-    Ok(Screen::new(title, body).under("/blotter").live(record.status() == SettlementStatus::Open || !is_proved))
+    let is_proved =
+        proofs.as_ref().map_or_else(|problem| !super::proof::is_temporary(problem), CheckedProofs::are_complete);
+    Ok(Screen::new(title, body)
+        .in_section("/blotter")
+        .with_auto_updates(record.status() == SettlementStatus::Open || !is_proved))
 }
 
-fn facts(desk: &Desk, record: &SettlementRecord) -> Markup {
+fn render_details(desk: &Desk, record: &SettlementRecord) -> Markup {
     html! {
         dl .facts {
             @for (party, reference, _) in &record.references {
-                div { dt { "Reference of " (party_markup(desk, party)) } dd { (written(reference.as_str())) } }
+                div { dt { "Reference of " (party_markup(desk, party)) } dd { (untrusted_text(reference.as_str())) } }
             }
             @if let Some(expiry) = record.allocations.iter().map(|(_, locked)| locked.expires_at).min() {
                 div { dt { "Open until" } dd { (time(expiry, desk.engine.client().now())) " UTC" } }
             }
-            @if let Some(terms) = record.terms { div { dt { "Terms" } dd { (short(terms)) } } }
+            @if let Some(terms) = record.terms { div { dt { "Terms" } dd { (short_id(terms)) } } }
         }
     }
 }
 
 /// Renders a form to accept, reject or withdraw the proposal for each party that the user may act for.
-fn answers(visit: &UiRequest, record: &SettlementRecord, sent: &FormValues) -> Markup {
-    let desk = &visit.desk;
+fn response_forms(ui_request: &UiRequest, record: &SettlementRecord, values: &FormValues) -> Markup {
+    let desk = &ui_request.desk;
     let has_locked = |party: &Party| record.allocations.iter().any(|(_, locked)| locked.payer == *party);
     let mut parties: Vec<_> = desk.engine.names().followed_by_name().into_iter().collect();
-    parties.retain(|(_, party)| record.involves(party) && visit.by.token.may_act_for(party).is_ok());
+    parties.retain(|(_, party)| record.involves(party) && ui_request.principal.token.may_act_for(party).is_ok());
     parties.sort_by_key(|(_, party)| has_locked(party));
     let proposed_as = record.references.first().map(|(_, reference, _)| client::plain_text(reference.as_str()));
     html! {
         @for (name, party) in parties {
-            form .card.answer method="post" action={ (path_of(record)) "/review" } {
+            form .card.answer method="post" action={ (settlement_path(record)) "/review" } {
                 input type="hidden" name="party" value=(name);
                 input type="hidden" name="terms" value=[record.terms];
                 @if has_locked(&party) {
@@ -124,7 +135,7 @@ fn answers(visit: &UiRequest, record: &SettlementRecord, sent: &FormValues) -> M
                 } @else {
                     .field {
                         label for={ "reference-" (name.replace(' ', "+")) } { "Reference of " (name) }
-                        input id={ "reference-" (name.replace(' ', "+")) } name="reference" value=[sent.get("reference").or(proposed_as.as_deref())] autocomplete="off";
+                        input id={ "reference-" (name.replace(' ', "+")) } name="reference" value=[values.get("reference").or(proposed_as.as_deref())] autocomplete="off";
                     }
                     .actions {
                         button .primary name="action" value="accept" { "Accept as " (name) "…" }

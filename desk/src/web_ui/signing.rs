@@ -8,40 +8,51 @@ use ledger::policy::{KEYS_MAX, PolicyState};
 use maud::{Markup, html};
 use rest::HttpFailure;
 
-use super::components::{party_markup, path_of, problem};
+use super::components::{party_markup, problem, settlement_path};
 use super::form::{FilledForm, FormValues};
 use super::layout::Screen;
 use super::request::UiRequest;
 use crate::http::signing::submit_signed;
 use crate::tokens::TokenRight;
 
-pub(super) async fn ask(visit: &UiRequest, prepared: &Prepared) -> Result<Response, HttpFailure> {
-    signing_form(visit, prepared, &visit.desk.engine.presenter().warnings_of(prepared.body()).await).await
+pub(super) async fn request_signature(ui_request: &UiRequest, prepared: &Prepared) -> Result<Response, HttpFailure> {
+    signing_form(
+        ui_request,
+        prepared,
+        &ui_request.desk.engine.presenter().transaction_warnings(prepared.body()).await,
+    )
+    .await
 }
 
 /// Asks for the signature of an instruction, or of the first merge that it needs.
-pub(super) async fn ask_instruction(
-    visit: &UiRequest,
+pub(super) async fn request_instruction_signature(
+    ui_request: &UiRequest,
     prepared: &PreparedInstruction,
 ) -> Result<Response, HttpFailure> {
-    let Some(merge) = prepared.merges.first() else { return ask(visit, &prepared.transaction).await };
+    let Some(merge) = prepared.merges.first() else {
+        return request_signature(ui_request, &prepared.transaction).await;
+    };
     let warning = format!(
         "This transaction does not settle your instruction. The party's positions must be merged first (merges \
          remaining: {}). Sign this merge, then enter the instruction again",
         prepared.merges.len()
     );
-    signing_form(visit, merge, &[warning]).await
+    signing_form(ui_request, merge, &[warning]).await
 }
 
-async fn signing_form(visit: &UiRequest, prepared: &Prepared, warnings: &[String]) -> Result<Response, HttpFailure> {
-    let (desk, body) = (&visit.desk, prepared.body());
-    let (message, policy) = desk.engine.signing().message_of(prepared).await?;
+async fn signing_form(
+    ui_request: &UiRequest,
+    prepared: &Prepared,
+    warnings: &[String],
+) -> Result<Response, HttpFailure> {
+    let (desk, body) = (&ui_request.desk, prepared.body());
+    let (message, policy) = desk.engine.signing().message_to_sign(prepared).await?;
     let message = hex::encode(message);
     let markup = html! {
         form #signing .card.narrow method="post" action="/submit" {
             h1 { "Sign this transaction" }
             (super::components::warnings(warnings))
-            ul .words { @for words in desk.engine.presenter().words(body).await? { li { bdi { (words) } } } }
+            ul .words { @for words in desk.engine.presenter().describe_transaction(body).await? { li { bdi { (words) } } } }
             input type="hidden" name="body" value=(hex::encode(prepared.canonical_bytes()));
             @if let Some(state) = &policy { (quorum_fields(state, &message)) } @else {
                 details #by-hand {
@@ -60,7 +71,7 @@ async fn signing_form(visit: &UiRequest, prepared: &Prepared, warnings: &[String
             .actions { button .primary { "Sign and send" } a href="/" { "Cancel" } }
         }
     };
-    Ok(visit.answer(StatusCode::OK, &Screen::new("Sign", markup).under("/blotter")))
+    Ok(ui_request.respond(StatusCode::OK, &Screen::new("Sign", markup).in_section("/blotter")))
 }
 
 fn quorum_fields(PolicyState { id, policy, .. }: &PolicyState, message: &str) -> Markup {
@@ -90,13 +101,15 @@ fn policy_signatures(values: &FormValues) -> Vec<PolicySignature> {
     (0..KEYS_MAX).filter_map(signature).collect()
 }
 
-pub(super) async fn submit(visit: UiRequest, values: FormValues) -> Result<Response, HttpFailure> {
-    visit.by.token.may(TokenRight::Settle)?;
+pub(super) async fn submit(ui_request: UiRequest, values: FormValues) -> Result<Response, HttpFailure> {
+    ui_request.principal.token.require_right(TokenRight::Settle)?;
     let signatures: Vec<&str> = (0..).map_while(|index| values.get(&format!("signature-{index}"))).collect();
     let (body, by_policy) = (values.required("body")?, policy_signatures(&values));
-    let failure = match submit_signed(&visit.desk, &visit.by, body, &signatures, &by_policy).await {
+    let failure = match submit_signed(&ui_request.desk, &ui_request.principal, body, &signatures, &by_policy).await {
         Ok((_, _, records)) => {
-            return Ok(Redirect::to(&records.first().map_or_else(|| "/parties".to_owned(), path_of)).into_response());
+            return Ok(
+                Redirect::to(&records.first().map_or_else(|| "/parties".to_owned(), settlement_path)).into_response()
+            );
         }
         Err(failure) if failure.0.is_transient() => failure,
         Err(failure) => return Err(failure),
@@ -104,7 +117,7 @@ pub(super) async fn submit(visit: UiRequest, values: FormValues) -> Result<Respo
     // Offer to resubmit the same transaction, because a new form would have a new reference and might settle twice.
     let markup = html! {
         form .card.narrow method="post" action="/submit" {
-            h1 { @if failure.0.is_unknown() { "The outcome is unknown" } @else { "The transaction was not sent" } }
+            h1 { @if failure.0.has_unknown_effect() { "The outcome is unknown" } @else { "The transaction was not sent" } }
             (problem(&failure.0))
             input type="hidden" name="body" value=(body);
             @for (index, signature) in signatures.iter().enumerate() { input type="hidden" name={ "signature-" (index) } value=(signature); }
@@ -116,5 +129,6 @@ pub(super) async fn submit(visit: UiRequest, values: FormValues) -> Result<Respo
             .actions { button .primary { "Resubmit" } span .hint { "The transaction takes effect at most once." } }
         }
     };
-    Ok(visit.answer(FilledForm::failed(values, failure).status(), &Screen::new("Sign", markup).under("/blotter")))
+    Ok(ui_request
+        .respond(FilledForm::failed(values, failure).status(), &Screen::new("Sign", markup).in_section("/blotter")))
 }

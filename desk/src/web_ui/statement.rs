@@ -9,7 +9,7 @@ use maud::{Markup, html};
 use proto::Problem;
 use rest::{HttpFailure, QueryParameters};
 
-use super::components::{asset_markup, counted, number, party_markup, short, written};
+use super::components::{asset_markup, number, party_markup, pluralise, short_id, untrusted_text};
 use super::form::{FilledForm, FormValues};
 use super::layout::Screen;
 use super::request::UiRequest;
@@ -32,101 +32,109 @@ const FORMATS: [(&str, &str, StatementFormat); 4] = [
 ];
 
 pub(super) async fn show(
-    visit: UiRequest,
-    QueryParameters(asked): QueryParameters<FormValues>,
+    ui_request: UiRequest,
+    QueryParameters(query): QueryParameters<FormValues>,
 ) -> Result<Response, HttpFailure> {
-    visit.show(move |visit| render(visit, asked.clone()).boxed()).await
+    ui_request.show(move |ui_request| render(ui_request, query.clone()).boxed()).await
 }
 
 pub(super) async fn download(
-    visit: UiRequest,
-    QueryParameters(asked): QueryParameters<FormValues>,
+    ui_request: UiRequest,
+    QueryParameters(query): QueryParameters<FormValues>,
 ) -> Result<Response, HttpFailure> {
-    let format = FORMATS.into_iter().find(|(name, ..)| asked.get("format") == Some(name));
+    let format = FORMATS.into_iter().find(|(name, ..)| query.get("format") == Some(name));
     let (.., format) =
         format.ok_or_else(|| Problem::bad_request("format", "must be xlsx, csv, semt.002 or semt.017"))?;
-    let request = match request(&visit, &asked)? {
+    let request = match parse_request(&ui_request, &query)? {
         StatementRequest { party, to, .. } if format == StatementFormat::Holdings => StatementRequest::at(party, to),
         request => request,
     };
-    StatementReport::make(&visit.desk, &visit.sight(), request).await?.answer(&visit.desk, format, None).await
+    StatementReport::load(&ui_request.desk, &ui_request.visibility(), request)
+        .await?
+        .respond(&ui_request.desk, format, None)
+        .await
 }
 
-fn request(visit: &UiRequest, asked: &FormValues) -> Result<StatementRequest, Problem> {
-    let desk = &visit.desk;
-    let party = desk.engine.names().party("party", asked.required("party")?)?;
+fn parse_request(ui_request: &UiRequest, query: &FormValues) -> Result<StatementRequest, Problem> {
+    let desk = &ui_request.desk;
+    let party = desk.engine.names().party("party", query.required("party")?)?;
     // Forms percent-encode `+`, so a space here separates the date from the time and is not an offset's sign.
-    let typed = |name| asked.get(name).map(|text| text.replacen(' ', "T", usize::from(!text.contains(['T', 't']))));
-    let from = typed("from").map(|text| period_start(desk, "from", &text)).transpose()?;
-    let to = typed("to").map(|text| period_end(desk, "to", &text)).transpose()?;
+    let time_parameter =
+        |name| query.get(name).map(|text| text.replacen(' ', "T", usize::from(!text.contains(['T', 't']))));
+    let from = time_parameter("from").map(|text| period_start(desk, "from", &text)).transpose()?;
+    let to = time_parameter("to").map(|text| period_end(desk, "to", &text)).transpose()?;
     Ok(StatementRequest { skip_gaps: true, ..StatementRequest::between(party, from, to) })
 }
 
-async fn render(visit: UiRequest, mut asked: FormValues) -> Result<Screen, HttpFailure> {
-    let (desk, sight) = (&visit.desk, visit.sight());
-    let followed = desk.engine.names().followed_by_name().into_iter().filter(|(_, party)| sight.includes(party));
+async fn render(ui_request: UiRequest, mut query: FormValues) -> Result<Screen, HttpFailure> {
+    let (desk, visibility) = (&ui_request.desk, ui_request.visibility());
+    let followed = desk.engine.names().followed_by_name().into_iter().filter(|(_, party)| visibility.includes(party));
     let parties: Vec<(String, String)> = followed.map(|(name, _)| (name.clone(), name)).collect();
     let Some((first, _)) = parties.first() else {
         let body = html! { h1 { "Statement" } section .card { p .empty { "The desk has no parties yet." } } };
-        return Ok(Screen::new("Statement", body).under("/statements"));
+        return Ok(Screen::new("Statement", body).in_section("/statements"));
     };
-    if asked.get("party").is_none() {
-        asked = asked.with("party", first);
+    if query.get("party").is_none() {
+        query = query.with("party", first);
     }
-    if asked.get("from").is_none() {
-        let last = asked.get("to").and_then(|to| to.get(.."2027-03-31".len())).map(str::to_owned);
-        asked = asked.with("from", &last.unwrap_or_else(|| date_text(desk, desk.engine.day().now())));
+    if query.get("from").is_none() {
+        let last = query.get("to").and_then(|to| to.get(.."2027-03-31".len())).map(str::to_owned);
+        query = query.with("from", &last.unwrap_or_else(|| date_text(desk, desk.engine.instruction_service().now())));
     }
-    if let Ok(party) = desk.engine.names().party("party", asked.required("party")?) {
-        visit.by.token.may_see(&party)?;
+    if let Ok(party) = desk.engine.names().party("party", query.required("party")?) {
+        ui_request.principal.token.may_see(&party)?;
     }
-    let made = async {
-        StatementReport::make(desk, &sight, StatementRequest { limit: Some(ROWS_PER_PAGE), ..request(&visit, &asked)? })
-            .await
+    let report = async {
+        StatementReport::load(
+            desk,
+            &visibility,
+            StatementRequest { limit: Some(ROWS_PER_PAGE), ..parse_request(&ui_request, &query)? },
+        )
+        .await
     };
-    let (made, form) = match made.await {
-        Ok(made) => (Some(made), FilledForm { values: asked.clone(), failure: None }),
-        Err(problem) => (None, FilledForm::failed(asked.clone(), problem.into())),
+    let (report, form) = match report.await {
+        Ok(report) => (Some(report), FilledForm { values: query.clone(), failure: None }),
+        Err(problem) => (None, FilledForm::failed(query.clone(), problem.into())),
     };
     let body = html! {
         .heading {
-            h1 { "Statement" @if let Some(made) = &made { " " span .name { (party_markup(desk, &made.statement.party)) } } }
-            @if made.is_some() {
+            h1 { "Statement" @if let Some(report) = &report { " " span .name { (party_markup(desk, &report.statement.party)) } } }
+            @if report.is_some() {
                 .actions {
                     @for (format, label, _) in FORMATS {
-                        a .button href={ "/statements/download?" (asked.with("format", format).query()) } { (label) }
+                        a .button href={ "/statements/download?" (query.with("format", format).query()) } { (label) }
                     }
                 }
             }
         }
         form .card.period action="/statements" {
-            (form.choice("party", "Party", &parties))
+            (form.dropdown("party", "Party", &parties))
             (form.field("from", "From", "2027-03-31, or 2027-03-31 09:00", None))
             (form.field("to", "To", "Dates are inclusive. Defaults to now", None))
             button { "Show" }
         }
-        (form.failure_besides(PARAMETERS))
-        @if let Some(made) = &made { (statement(desk, made, &asked)) }
+        (form.general_error(PARAMETERS))
+        @if let Some(report) = &report { (statement(desk, report, &query)) }
     };
-    Ok(Screen::new("Statement", body).under("/statements"))
+    Ok(Screen::new("Statement", body).in_section("/statements"))
 }
 
-fn statement(desk: &Desk, made: &StatementReport, asked: &FormValues) -> Markup {
-    let (statement, mut lines) = (&made.statement, made.by_asset());
+fn statement(desk: &Desk, report: &StatementReport, query: &FormValues) -> Markup {
+    let (statement, mut lines) = (&report.statement, report.movements_by_asset());
     let (head, signatures) = (&statement.head.head, statement.head.signatures.len());
     html! {
-        @for remark in made.remarks() { p .banner { (remark) } }
-        @if made.assets.is_empty() { section .card { p .empty { "The party had no balances or movements in this period." } } }
-        @for asset in made.assets.iter().take(ASSETS_MAX) { (account(desk, made, asset, &lines.remove(asset).unwrap_or_default())) }
-        @if made.assets.len() > ASSETS_MAX {
-            p .banner { "The downloads contain " (counted(made.assets.len() - ASSETS_MAX, "more asset", "more assets")) "." }
+        @for remark in report.remarks() { p .banner { (remark) } }
+        @if report.assets.is_empty() { section .card { p .empty { "The party had no balances or movements in this period." } } }
+        @for asset in report.assets.iter().take(ASSETS_MAX) { (account(desk, report, asset, &lines.remove(asset).unwrap_or_default())) }
+        @if report.assets.len() > ASSETS_MAX {
+            p .banner { "The downloads contain " (pluralise(report.assets.len() - ASSETS_MAX, "more asset", "more assets")) "." }
         }
         @if statement.has_more {
-            .pages { a #later href={ "/statements?" (asked.with("from", &time_text(statement.to)).query()) } { "Later movements →" } }
+            .pages { a #later href={ "/statements?" (query.with("from", &time_text(statement.to)).query()) } { "Later movements →" } }
         }
         p #head .hint {
-            "Times are in " (desk.engine.day().time_zone()) ". This statement covers the ledger up to head " (short(head.hash())) " of batch " (number(head.batch))
-            ", signed by " (counted(signatures, "node", "nodes")) "."
+            "Times are in " (desk.engine.instruction_service().time_zone()) ". This statement covers the ledger up to head " (short_id(head.hash())) " of batch " (number(head.batch))
+            ", signed by " (pluralise(signatures, "node", "nodes")) "."
             @if !statement.is_final() { " Later batches may add movements to this period." }
         }
     }
@@ -134,16 +142,19 @@ fn statement(desk: &Desk, made: &StatementReport, asked: &FormValues) -> Markup 
 
 fn account(
     desk: &Desk,
-    made: &StatementReport,
+    report: &StatementReport,
     asset: &AssetType,
     lines: &[(&Posting, &Movement, MinorUnits)],
 ) -> Markup {
-    let ([opening, closing], figure) = (made.ends(asset), |units| number(made.number(asset, units)));
-    let changes = || lines.iter().map(|(_, moved, _)| moved.change.total());
-    let sum = |leaves| {
-        changes().filter(|units| (*units < MinorUnits::ZERO) == leaves).fold(MinorUnits::ZERO, |sum, units| sum + units)
+    let ([opening, closing], figure) =
+        (report.opening_and_closing(asset), |units| number(report.format_amount(asset, units)));
+    let changes = || lines.iter().map(|(_, movement, _)| movement.change.total());
+    let sum = |is_outflow| {
+        changes()
+            .filter(|units| (*units < MinorUnits::ZERO) == is_outflow)
+            .fold(MinorUnits::ZERO, |sum, units| sum + units)
     };
-    let moment = |at: LogTime| html! { time datetime=(time_text(at)) title=(time_text(at)) { (desk.engine.day().time_zone().clock_text(at)) } };
+    let timestamp = |at: LogTime| html! { time datetime=(time_text(at)) title=(time_text(at)) { (desk.engine.instruction_service().time_zone().local_time_text(at)) } };
     html! {
         section .card {
             .heading {
@@ -159,30 +170,30 @@ fn account(
             table .statement.stacked {
                 thead { tr { th { "Time" } th { "Movement" } th { "Reference" } th .right { "Amount" } th .right { "Balance" } } }
                 tbody {
-                    tr .end { td { (moment(made.statement.from)) } td colspan="3" { "Opening balance" } td .right { (figure(opening.total())) } }
-                    @for (posting, moved, total) in lines {
+                    tr .end { td { (timestamp(report.statement.from)) } td colspan="3" { "Opening balance" } td .right { (figure(opening.total())) } }
+                    @for (posting, movement, total) in lines {
                         tr {
-                            td { (moment(posting.time)) }
-                            @let is_lock = moved.change.total() == MinorUnits::ZERO;
+                            td { (timestamp(posting.time)) }
+                            @let is_lock = movement.change.total() == MinorUnits::ZERO;
                             td {
-                                (cause(desk, moved)) @if made.is_netted(posting) { " (netted)" }
-                                @if is_lock { ": " (figure(moved.change.locked.max(moved.change.free))) }
+                                (describe_movement(desk, movement)) @if report.is_netted(posting) { " (netted)" }
+                                @if is_lock { ": " (figure(movement.change.locked.max(movement.change.free))) }
                             }
-                            td { (reference(posting, moved)) }
-                            td .right { @if !is_lock { (figure(moved.change.total())) } }
+                            td { (reference(posting, movement)) }
+                            td .right { @if !is_lock { (figure(movement.change.total())) } }
                             td .right { (figure(*total)) }
                         }
                     }
-                    tr .end { td { (moment(made.statement.to)) } td colspan="3" { "Closing balance" } td .right { (figure(closing.total())) } }
+                    tr .end { td { (timestamp(report.statement.to)) } td colspan="3" { "Closing balance" } td .right { (figure(closing.total())) } }
                 }
             }
         }
     }
 }
 
-fn cause(desk: &Desk, moved: &Movement) -> Markup {
-    let direction = if moved.change.total() < MinorUnits::ZERO { " to " } else { " from " };
-    let (words, link) = match moved.kind {
+fn describe_movement(desk: &Desk, movement: &Movement) -> Markup {
+    let direction = if movement.change.total() < MinorUnits::ZERO { " to " } else { " from " };
+    let (label, link) = match movement.kind {
         MovementKind::Payment => ("Payment", direction),
         MovementKind::Issue => ("Issue", direction),
         MovementKind::Swap => ("Swap", " with "),
@@ -192,19 +203,19 @@ fn cause(desk: &Desk, moved: &Movement) -> Markup {
         MovementKind::Unknown => ("Transaction missing from the journal", direction),
         MovementKind::Gap => ("Sum of pruned movements", direction),
     };
-    html! { (words) @if let Some(other) = &moved.counterparty { (link) (party_markup(desk, other)) } }
+    html! { (label) @if let Some(other) = &movement.counterparty { (link) (party_markup(desk, other)) } }
 }
 
-fn reference(posting: &Posting, moved: &Movement) -> Markup {
-    let text = moved
+fn reference(posting: &Posting, movement: &Movement) -> Markup {
+    let text = movement
         .reference
         .as_ref()
-        .or(moved.counterparty_reference.as_ref())
+        .or(movement.counterparty_reference.as_ref())
         .map_or("No reference", |given| given.as_str());
     html! {
-        @match (moved.event, posting.transaction) {
-            (Some(position), _) => a href={ "/settlements/" (position) } { (written(text)) },
-            (None, Some(id)) => span .hint { (short(id)) },
+        @match (movement.event, posting.transaction) {
+            (Some(position), _) => a href={ "/settlements/" (position) } { (untrusted_text(text)) },
+            (None, Some(id)) => span .hint { (short_id(id)) },
             (None, None) => {},
         }
     }

@@ -8,14 +8,14 @@ use ledger::{Allocation, Body, Contract, EventKind, Intent, Leg, Position};
 use maud::{Markup, html};
 use proto::Problem;
 
-use super::components::{amount_markup, counted, party_markup, short, time};
+use super::components::{amount_markup, party_markup, pluralise, short_id, time};
 use super::proof::CheckedProofs;
 use crate::desk::Desk;
 
 /// The maximum number of inputs, and separately of outputs, shown for a transaction.
 const POSITIONS_MAX: usize = 6;
 
-pub(super) async fn life(
+pub(super) async fn render_timeline(
     desk: &Desk,
     events: &[SettlementRecord],
     proofs: Option<&CheckedProofs>,
@@ -25,21 +25,21 @@ pub(super) async fn life(
         .flow.captions aria-hidden="true" { span { "Inputs" } span {} span { "Transaction" } span {} span { "Outputs" } }
         @for record in events {
             @let body = proofs.and_then(|proofs| proofs.body_of(&record.transaction));
-            @let [inputs, outputs] = sides(desk, record, body).await?;
+            @let [inputs, outputs] = render_inputs_and_outputs(desk, record, body).await?;
             .flow {
                 ul aria-label="Inputs" { @for input in &inputs { (input) } }
-                (fan(inputs.len(), true))
+                (connector_curves(inputs.len(), true))
                 div class={ "event " (record.status().name()) } {
-                    strong { @if record.expect_known().is_ok() { (event_name(record.event)) } @else { "Ended, and may have settled" } }
+                    strong { @if record.expect_known_outcome().is_ok() { (event_name(record.event)) } @else { "Ended, and may have settled" } }
                     @if record.is_from_state() { span { "before " (time(record.time, now)) } } @else {
                         span { (time(record.time, now)) " · " a href={ "/batches/" (record.batch) } { "batch " (record.batch) } }
                     }
-                    (short(record.transaction))
-                    @if let Some(others @ 1..) = body.map(|body| settlements_in(body).saturating_sub(1)) {
-                        span .hint { "shared with " (counted(others, "other settlement", "other settlements")) "; only this settlement's amounts are shown" }
+                    (short_id(record.transaction))
+                    @if let Some(others @ 1..) = body.map(|body| settlement_count(body).saturating_sub(1)) {
+                        span .hint { "shared with " (pluralise(others, "other settlement", "other settlements")) "; only this settlement's amounts are shown" }
                     }
                 }
-                (fan(outputs.len(), false))
+                (connector_curves(outputs.len(), false))
                 ul aria-label="Outputs" { @for output in &outputs { (output) } }
             }
         }
@@ -58,19 +58,23 @@ const fn event_name(kind: EventKind) -> &'static str {
     }
 }
 
-pub(super) fn settlements_in(body: &Body) -> usize {
+pub(super) fn settlement_count(body: &Body) -> usize {
     ledger::SettlementEvent::of(body.id(), ledger::Sequence::default(), body).len()
 }
 
 /// Renders a transaction's inputs and outputs that involve the settlement's parties and assets.
-async fn sides(desk: &Desk, record: &SettlementRecord, body: Option<&Body>) -> Result<[Vec<Markup>; 2], Problem> {
+async fn render_inputs_and_outputs(
+    desk: &Desk,
+    record: &SettlementRecord,
+    body: Option<&Body>,
+) -> Result<[Vec<Markup>; 2], Problem> {
     let note = |text: &str| vec![html! { li .note { (text) } }];
     let movements = match body.map(|body| &body.intent) {
         Some(Intent::Movements(movements)) => movements,
         Some(Intent::Command(_)) => {
             let received = |leg: &Leg| Position { asset: leg.asset, owner: leg.receiver, quantity: leg.quantity };
             let received: Vec<Contract> = record.legs.iter().map(received).map(Contract::Position).collect();
-            let received = side(desk, received.iter().collect()).await?.unwrap_or_default();
+            let received = render_contracts(desk, received.iter().collect()).await?.unwrap_or_default();
             return Ok([note("chosen by the ledger, with change returned"), received]);
         }
         None => return Ok([note("not available"), note("not available")]),
@@ -85,16 +89,19 @@ async fn sides(desk: &Desk, record: &SettlementRecord, body: Option<&Body>) -> R
     let mut inputs: Vec<Contract> =
         movements.inputs.iter().map(|input| &input.contract).filter(belongs).copied().collect();
     let mut outputs: Vec<Contract> = movements.outputs.iter().filter(belongs).copied().collect();
-    if body.is_some_and(|body| settlements_in(body) > 1) {
-        [inputs, outputs] = own_share(record, &inputs, &outputs);
+    if body.is_some_and(|body| settlement_count(body) > 1) {
+        [inputs, outputs] = settlement_share(record, &inputs, &outputs);
     }
-    let (inputs, outputs) = (side(desk, inputs.iter().collect()).await?, side(desk, outputs.iter().collect()).await?);
-    let nothing_in = if record.event == EventKind::Issued { "new supply" } else { "nothing" };
-    Ok([inputs.unwrap_or_else(|| note(nothing_in)), outputs.unwrap_or_else(|| note("nothing"))])
+    let (inputs, outputs) = (
+        render_contracts(desk, inputs.iter().collect()).await?,
+        render_contracts(desk, outputs.iter().collect()).await?,
+    );
+    let no_inputs_label = if record.event == EventKind::Issued { "new supply" } else { "nothing" };
+    Ok([inputs.unwrap_or_else(|| note(no_inputs_label)), outputs.unwrap_or_else(|| note("nothing"))])
 }
 
 /// Derives one settlement's inputs and outputs within a transaction whose positions combine several settlements.
-fn own_share(record: &SettlementRecord, inputs: &[Contract], outputs: &[Contract]) -> [Vec<Contract>; 2] {
+fn settlement_share(record: &SettlementRecord, inputs: &[Contract], outputs: &[Contract]) -> [Vec<Contract>; 2] {
     let allocations = |contracts: &[Contract]| -> Vec<Allocation> {
         let locked =
             |contract: &Contract| if let Contract::Allocation(locked) = contract { Some(*locked) } else { None };
@@ -128,7 +135,7 @@ fn own_share(record: &SettlementRecord, inputs: &[Contract], outputs: &[Contract
 
 /// Renders a list of inputs or outputs, summed by owner and asset because strategies spread a balance over many
 /// positions.
-async fn side(desk: &Desk, contracts: Vec<&Contract>) -> Result<Option<Vec<Markup>>, Problem> {
+async fn render_contracts(desk: &Desk, contracts: Vec<&Contract>) -> Result<Option<Vec<Markup>>, Problem> {
     let mut sums = BTreeMap::<_, (Total, usize)>::new();
     for (contract, (asset, quantity)) in
         contracts.into_iter().filter_map(|contract| Some((contract, contract.value()?)))
@@ -157,7 +164,7 @@ async fn side(desk: &Desk, contracts: Vec<&Contract>) -> Result<Option<Vec<Marku
 }
 
 /// Draws the curves that connect `count` rows of equal height to the event's box.
-fn fan(count: usize, is_inward: bool) -> Markup {
+fn connector_curves(count: usize, is_inward: bool) -> Markup {
     html! {
         svg .fan viewBox={ "0 0 10 " (2 * count) } preserveAspectRatio="none" aria-hidden="true" {
             @for row in 0..count {

@@ -7,7 +7,7 @@ use maud::{Markup, html};
 use proto::Problem;
 use rest::{HttpFailure, QueryParameters};
 
-use super::components::{counted, missing, number};
+use super::components::{number, pluralise, unavailable_notice};
 use super::file_results::amount;
 use super::form::FormValues;
 use super::layout::Screen;
@@ -32,36 +32,36 @@ const STATES_NEEDING_ATTENTION: [(QueuedState, &str); 5] = [
 
 /// Shows the Today screen. A request with query parameters shows the blotter, which used to be served at this path.
 pub(super) async fn show(
-    visit: UiRequest,
-    QueryParameters(asked): QueryParameters<FormValues>,
+    ui_request: UiRequest,
+    QueryParameters(query): QueryParameters<FormValues>,
 ) -> Result<Response, HttpFailure> {
-    match asked.all().count() {
-        0 => visit.show(|visit| render(visit).boxed()).await,
-        _ => blotter::show(visit, QueryParameters(asked)).await,
+    match query.all().count() {
+        0 => ui_request.show(|ui_request| render(ui_request).boxed()).await,
+        _ => blotter::show(ui_request, QueryParameters(query)).await,
     }
 }
 
-async fn render(visit: UiRequest) -> Result<Screen, HttpFailure> {
-    let (desk, sight) = (&visit.desk, visit.sight());
-    let day = with_part_timeout(desk.engine.day().sums(&sight)).await;
-    let all = desk.engine.lookup().filter(&sight, None, None, None)?;
+async fn render(ui_request: UiRequest) -> Result<Screen, HttpFailure> {
+    let (desk, visibility) = (&ui_request.desk, ui_request.visibility());
+    let day = with_part_timeout(desk.engine.instruction_service().sums(&visibility)).await;
+    let all = desk.engine.lookup().parse_filter(&visibility, None, None, None)?;
     let open = SettlementFilter { status: Some(SettlementStatus::Open), ..all.clone() };
     let (open, latest) = (
-        blotter::newest(desk, open, None, ROWS_PER_LIST).await?,
-        blotter::newest(desk, all, None, ROWS_PER_LIST).await?,
+        blotter::newest_settlements(desk, open, None, ROWS_PER_LIST).await?,
+        blotter::newest_settlements(desk, all, None, ROWS_PER_LIST).await?,
     );
-    let mut exceptions = Vec::from_iter(settled_despite_stop(&visit).await);
+    let mut exceptions = Vec::from_iter(settled_despite_stop(&ui_request).await);
     for (state, title) in STATES_NEEDING_ATTENTION {
         if let Ok(count @ 1..) = day.as_ref().map(|day| count_of(day, state)) {
-            exceptions.push(waiting(&visit, state, title, count).await?);
+            exceptions.push(state_card(&ui_request, state, title, count).await?);
         }
     }
-    exceptions.extend(failures::attention(&visit).await?);
+    exceptions.extend(failures::attention_card(&ui_request).await?);
     if !open.records.is_empty() {
         exceptions.push(html! {
             section #proposals .card {
                 .heading { h2 { "Open proposals" } a href="/blotter?status=open" { "All open proposals" } }
-                (blotter::table(desk, &open.records).await?)
+                (blotter::render_table(desk, &open.records).await?)
             }
         });
     }
@@ -71,7 +71,7 @@ async fn render(visit: UiRequest) -> Result<Screen, HttpFailure> {
             h1 #date data-live { "Today" @if let Ok(day) = &day { " " span .name { (day.date) ", " (day.time_zone) } } }
             .actions {
                 a href="/failures" { "Failures" }
-                @if visit.may(TokenRight::Settle) { a .button.primary #new href="/new" { "New settlement" } }
+                @if ui_request.has_right(TokenRight::Settle) { a .button.primary #new href="/new" { "New settlement" } }
             }
         }
         .columns {
@@ -81,31 +81,31 @@ async fn render(visit: UiRequest) -> Result<Screen, HttpFailure> {
                     @if exceptions.is_empty() && day.is_ok() && !is_new { section .card { p .empty { "Nothing needs attention." } } }
                 }
                 section #latest .card data-live {
-                    @if is_new { (blotter::first_steps(&visit).await) } @else {
+                    @if is_new { (blotter::getting_started(&ui_request).await) } @else {
                         .heading { h2 { "Latest settlements" } a href="/blotter" { "All settlements" } }
-                        (blotter::table(desk, &latest.records).await?)
+                        (blotter::render_table(desk, &latest.records).await?)
                     }
                 }
             }
             aside #sums .card data-live aria-label="Today's totals" {
                 h2 { "Queued instructions" }
-                @match &day { Ok(day) => (sums(&visit, day)), Err(why) => (missing(why)) }
+                @match &day { Ok(day) => (render_totals(&ui_request, day)), Err(problem) => (unavailable_notice(problem)) }
             }
         }
     };
-    Ok(Screen::new("Today", body).under("/").live(true))
+    Ok(Screen::new("Today", body).in_section("/").with_auto_updates(true))
 }
 
-async fn settled_despite_stop(visit: &UiRequest) -> Option<Markup> {
+async fn settled_despite_stop(ui_request: &UiRequest) -> Option<Markup> {
     let search = QueuedSearch { exception: Some(true), limit: Some(ROWS_PER_LIST), ..QueuedSearch::default() };
-    let page = with_part_timeout(visit.desk.engine.day().list(&visit.sight(), &search))
+    let page = with_part_timeout(ui_request.desk.engine.instruction_service().list(&ui_request.visibility(), &search))
         .await
         .ok()
         .filter(|page| !page.instructions.is_empty())?;
     Some(html! {
         section #exceptions .card {
             .heading { h2 { "Settled despite a hold, cancellation, amendment or missing approval" } a href="/instructions?exception=true" { "Show all" } }
-            (queued_list::exceptions(visit, &page.instructions).await)
+            (queued_list::exceptions(ui_request, &page.instructions).await)
         }
     })
 }
@@ -114,22 +114,22 @@ fn count_of(day: &DaySums, state: QueuedState) -> u64 {
     day.states.iter().find(|sum| sum.state == state).map_or(0, |sum| sum.instructions)
 }
 
-async fn waiting(visit: &UiRequest, state: QueuedState, title: &str, count: u64) -> Result<Markup, Problem> {
+async fn state_card(ui_request: &UiRequest, state: QueuedState, title: &str, count: u64) -> Result<Markup, Problem> {
     let limit = Some(usize::try_from(count).map_or(ROWS_PER_LIST, |count| count.min(ROWS_PER_LIST)));
     let search = QueuedSearch { state: Some(state), limit, is_of_today: true, ..QueuedSearch::default() };
-    let page = visit.desk.engine.day().list(&visit.sight(), &search).await?;
+    let page = ui_request.desk.engine.instruction_service().list(&ui_request.visibility(), &search).await?;
     Ok(html! {
         section .card id=(state.name()) {
             .heading {
                 h2 { (title) " " span class={ "badge " (state.name()) } { (number(count)) } }
                 @if page.next.is_some() { a href={ "/instructions?state=" (state.name()) } aria-label={ "Show all: " (title) } { "Show all" } }
             }
-            (queued_list::exceptions(visit, &page.instructions).await)
+            (queued_list::exceptions(ui_request, &page.instructions).await)
         }
     })
 }
 
-fn sums(visit: &UiRequest, day: &DaySums) -> Markup {
+fn render_totals(ui_request: &UiRequest, day: &DaySums) -> Markup {
     let total: u64 = day.states.iter().map(|sum| sum.instructions).sum();
     let matched: u64 = day.states.iter().map(|sum| sum.matched).sum();
     let mut states: Vec<&StateSum> = day.states.iter().filter(|sum| sum.instructions > 0).collect();
@@ -139,14 +139,14 @@ fn sums(visit: &UiRequest, day: &DaySums) -> Markup {
         @if total == 0 {
             p .hint { "There are no open instructions, and none closed today. A queued instruction settles once it is due, \
                 matched and funded." }
-            @if visit.may(TokenRight::Settle) { a href="/instructions/new" { "Queue an instruction" } }
+            @if ui_request.has_right(TokenRight::Settle) { a href="/instructions/new" { "Queue an instruction" } }
         } @else {
             p .figure { (number(count_of(day, QueuedState::Settled))) span { " of " (number(total)) " settled today" } }
-            (bar(&states, day.netted.instructions, total))
+            (state_bar(&states, day.netted.instructions, total))
             ul .states {
                 @for sum in &states {
                     li data-state=(sum.state.name()) {
-                        a href={ "/instructions?state=" (sum.state.name()) } { span class={ "dot " (sum.state.name()) } {} (sum.state.words()) }
+                        a href={ "/instructions?state=" (sum.state.name()) } { span class={ "dot " (sum.state.name()) } {} (sum.state.display_name()) }
                         (number(sum.instructions))
                     }
                     @if sum.state == QueuedState::Settled && day.netted.instructions > 0 {
@@ -154,11 +154,11 @@ fn sums(visit: &UiRequest, day: &DaySums) -> Markup {
                     }
                 }
             }
-            p #matched .hint { (counted(matched, "trade side has", "trade sides have")) " matched." }
+            p #matched .hint { (pluralise(matched, "trade side has", "trade sides have")) " matched." }
             @if let Some(settled) = settled { (amounts("delivered", "Delivered", settled)) }
             @if day.netted.instructions > 0 { (amounts("netted", "Settled by netting", &day.netted)) }
-            @if let Some(lacking) = states.iter().find(|sum| sum.state == QueuedState::LackingFunds) {
-                (amounts("stuck", "Waiting for funds", lacking))
+            @if let Some(unfunded) = states.iter().find(|sum| sum.state == QueuedState::LackingFunds) {
+                (amounts("stuck", "Waiting for funds", unfunded))
             }
         }
     }
@@ -170,27 +170,27 @@ fn amounts(id: &str, title: &str, sum: &StateSum) -> Markup {
             h3 { (title) }
             ul .held {
                 @for text in sum.amounts.iter().take(ASSETS_MAX) { li { (amount(text)) } }
-                @if sum.amounts.len() > ASSETS_MAX { li .hint { "and " (counted(sum.amounts.len() - ASSETS_MAX, "more asset", "more assets")) } }
+                @if sum.amounts.len() > ASSETS_MAX { li .hint { "and " (pluralise(sum.amounts.len() - ASSETS_MAX, "more asset", "more assets")) } }
             }
         }
     }
 }
 
 /// Draws a stacked bar with one segment per instruction state. The list below the bar gives the same figures as text.
-fn bar(states: &[&StateSum], netted: u64, total: u64) -> Markup {
+fn state_bar(states: &[&StateSum], netted: u64, total: u64) -> Markup {
     let parts = states.iter().flat_map(|sum| {
         let netted = if sum.state == QueuedState::Settled { netted } else { 0 };
         [(sum.state.name(), sum.instructions.saturating_sub(netted)), ("netted", netted)]
     });
-    let (mut end, mut placed) = (0, Vec::new());
+    let (mut end, mut segments) = (0, Vec::new());
     for (class, count) in parts.filter(|(_, count)| *count > 0) {
         let width = (count * BAR_WIDTH / total).max(SEGMENT_WIDTH_MIN);
-        placed.push((class, end, width));
+        segments.push((class, end, width));
         end += width;
     }
     html! {
         svg .bar viewBox={ "0 0 " (end) " 1" } preserveAspectRatio="none" aria-hidden="true" {
-            @for (class, start, width) in placed { rect class=(class) x=(start) width=(width) height="1" {} }
+            @for (class, start, width) in segments { rect class=(class) x=(start) width=(width) height="1" {} }
         }
     }
 }

@@ -5,9 +5,9 @@ use std::time::Duration;
 use client::{Account, Consistency, Key, UndescribedUse};
 use serde_json::{Value, json};
 
-use crate::files::reports;
-use crate::fixture::{TestDesk, changed, pay, propose, with_desk};
-use crate::signing::signed;
+use crate::files::line_reports;
+use crate::fixture::{TestDesk, pay, propose, with_desk, with_fields};
+use crate::signing::sign_prepared;
 
 fn issue(reference: &str, amount: &str) -> Value {
     json!({ "action": "issue", "reference": reference, "party": "alice", "deliver": amount })
@@ -17,25 +17,25 @@ async fn describe(desk: &TestDesk, symbol: &str, decimals: u8) -> Value {
     desk.post_ok("assets", json!({ "issuer": "alice", "symbol": symbol, "name": symbol, "decimals": decimals })).await
 }
 
-fn expect_ambiguous(answer: &Value) {
-    assert_eq!(answer["code"], 307, "{answer}");
-    assert!(answer["detail"].as_str().unwrap().contains("decimal point"), "{answer}");
+fn expect_ambiguous(response: &Value) {
+    assert_eq!(response["code"], 307, "{response}");
+    assert!(response["detail"].as_str().unwrap().contains("decimal point"), "{response}");
 }
 
 #[test]
-fn every_desk_demands_a_point_as_soon_as_a_used_asset_has_decimals() {
-    with_desk(async |first, ledger, folder| {
+fn every_desk_requires_a_decimal_point_once_a_used_asset_has_decimals() {
+    with_desk(async |first, ledger, directory| {
         first.settle(issue("I", "5000 EUR@alice")).await;
         first.settle(pay("P", "1000 EUR@alice")).await;
-        let second = TestDesk::open(ledger, folder, "second").await;
+        let second = TestDesk::open(ledger, directory, "second").await;
         assert_eq!(describe(&second, "EUR", 2).await["needs_decimal_point"], true);
-        let third = TestDesk::open(ledger, folder, "third").await;
+        let third = TestDesk::open(ledger, directory, "third").await;
         for desk in [&first, &second, &third] {
             let refused = desk.post("settlements", pay("Q", "1000 EUR@alice")).await;
             expect_ambiguous(&refused);
             assert!(refused["detail"].as_str().unwrap().contains("1000.0 for whole units, 10.00 for 1000 minor"));
             expect_ambiguous(
-                &desk.post("settlements", changed(&propose("Q"), json!({ "receive": "1 EUR@alice" }))).await,
+                &desk.post("settlements", with_fields(&propose("Q"), json!({ "receive": "1 EUR@alice" }))).await,
             );
             expect_ambiguous(&desk.post("prepare", pay("Q", "EUR@alice 1_000")).await);
             let token = json!({ "name": "limited", "rights": ["settle"], "limits": ["1000 EUR@alice"] });
@@ -49,48 +49,48 @@ fn every_desk_demands_a_point_as_soon_as_a_used_asset_has_decimals() {
 }
 
 #[test]
-fn a_file_needs_the_point_too_and_reads_show_the_decimals_at_once() {
-    with_desk(async |first, ledger, folder| {
+fn new_decimals_apply_immediately_to_reads_and_files() {
+    with_desk(async |first, ledger, directory| {
         first.settle(issue("I", "500000 EUR@alice")).await;
-        assert_eq!(first.free("alice").await, ["1000.00 USD", "500000 EUR@alice"]);
-        describe(&TestDesk::open(ledger, folder, "second").await, "EUR", 2).await;
-        assert!(first.free("alice").await[1].starts_with("5000.00 EUR"));
-        let third = TestDesk::open(ledger, folder, "third").await;
+        assert_eq!(first.free_balances("alice").await, ["1000.00 USD", "500000 EUR@alice"]);
+        describe(&TestDesk::open(ledger, directory, "second").await, "EUR", 2).await;
+        assert!(first.free_balances("alice").await[1].starts_with("5000.00 EUR"));
+        let third = TestDesk::open(ledger, directory, "third").await;
         let file = "reference,payer,payee,amount,currency\nA,alice,bob,1000,EUR\nB,alice,bob,1000.00,EUR\n";
-        let report = reports(&third, "", file).await;
+        let report = line_reports(&third, "", file).await;
         expect_ambiguous(&report[0]["problem"]);
         assert_eq!(report[1]["settlement"]["legs"][0]["minor_units"], "100000", "{report}");
     });
 }
 
 #[test]
-fn a_repeat_of_what_settled_in_minor_units_gets_that_settlement() {
-    with_desk(async |first, ledger, folder| {
+fn resubmitting_a_payment_in_minor_units_returns_the_original_settlement() {
+    with_desk(async |first, ledger, directory| {
         first.settle(issue("I", "500000 EUR@alice")).await;
         let paid = first.settle(pay("P", "1000 EUR@alice")).await;
         describe(&first, "EUR", 2).await;
         first.settle(pay("Q", "10.00 EUR")).await;
-        for desk in [&first, &TestDesk::open(ledger, folder, "second").await] {
+        for desk in [&first, &TestDesk::open(ledger, directory, "second").await] {
             assert_eq!(desk.settle(pay("P", "1000 EUR@alice")).await["transaction"], paid["transaction"]);
             assert_eq!(desk.post("settlements?dry_run=true", pay("P", "1000 EUR@alice")).await["repeats"], true);
-            assert_eq!(desk.refusal(pay("P", "1000.00 EUR")).await, 419);
+            assert_eq!(desk.error_code(pay("P", "1000.00 EUR")).await, 419);
             for other in [pay("P", "10 EUR"), pay("Q", "1000 EUR")] {
                 let refused = desk.post("settlements", other).await;
                 expect_ambiguous(&refused);
                 assert!(refused["detail"].as_str().unwrap().contains("settled: alice pays 10.00 EUR to bob"));
             }
         }
-        assert_eq!(first.free("bob").await, ["20.00 EUR", "50 BOND"]);
+        assert_eq!(first.free_balances("bob").await, ["20.00 EUR", "50 BOND"]);
     });
 }
 
 #[test]
-fn the_ledger_knows_of_minor_units_before_the_first_issue_is_sent() {
-    with_desk(async |desk, ledger, folder| {
-        let (client, key) = (ledger.client(), Key::load(&folder.join("keys/alice.key")).unwrap());
+fn use_of_an_undescribed_asset_is_recorded_before_its_first_issue() {
+    with_desk(async |desk, ledger, directory| {
+        let (client, key) = (ledger.client(), Key::load(&directory.join("keys/alice.key")).unwrap());
         let alice = Account::open(&client, key).await.unwrap();
         let asset = alice.asset("EUR".parse().unwrap());
-        assert_eq!(desk.refusal(pay("P", "1000 EUR@alice")).await, 400);
+        assert_eq!(desk.error_code(pay("P", "1000 EUR@alice")).await, 400);
         // Let the transaction that records the asset's first use commit, and refuse the issue itself.
         let refusal = client::testkit::Mishap::Refuse(proto::Problem::bad_request("body", "held up"));
         desk.node.plan([client::testkit::Mishap::LoseAnswer, refusal]);
@@ -104,21 +104,21 @@ fn the_ledger_knows_of_minor_units_before_the_first_issue_is_sent() {
 
 #[test]
 fn a_first_issue_that_was_prepared_in_minor_units_is_refused_after_a_description() {
-    with_desk(async |desk, _, folder| {
-        let key = Key::load(&folder.join("keys/alice.key")).unwrap();
+    with_desk(async |desk, _, directory| {
+        let key = Key::load(&directory.join("keys/alice.key")).unwrap();
         let early = desk.post_ok("prepare", issue("E", "1000 EUR@alice")).await;
-        let in_time = signed(&desk.post_ok("prepare", issue("C", "1000 CHF@alice")).await, &key);
+        let in_time = sign_prepared(&desk.post_ok("prepare", issue("C", "1000 CHF@alice")).await, &key);
         let settled = desk.post_ok("submit", in_time.clone()).await;
         describe(&desk, "EUR", 2).await;
         describe(&desk, "CHF", 2).await;
-        expect_ambiguous(&desk.post("submit", signed(&early, &key)).await);
+        expect_ambiguous(&desk.post("submit", sign_prepared(&early, &key)).await);
         assert_eq!(desk.post_ok("submit", in_time).await["transaction"], settled["transaction"]);
-        assert_eq!(desk.free("alice").await, ["10.00 CHF", "1000.00 USD"]);
+        assert_eq!(desk.free_balances("alice").await, ["10.00 CHF", "1000.00 USD"]);
     });
 }
 
 #[test]
-fn the_instruction_that_meets_a_shorter_limit_settles_once() {
+fn an_instruction_settles_once_after_the_validity_limit_is_shortened() {
     let withdrawal = json!({ "action": "withdraw", "party": "alice", "reference": "open" });
     for (instruction, free) in [
         (pay("P", "1 USD"), "898.50 USD"),
@@ -131,28 +131,28 @@ fn the_instruction_that_meets_a_shorter_limit_settles_once() {
             desk.settle(propose("open")).await;
             ledger.limit_validity(Duration::from_secs(10));
             desk.settle(instruction).await;
-            assert_eq!(desk.free("alice").await.last().unwrap(), free);
+            assert_eq!(desk.free_balances("alice").await.last().unwrap(), free);
         });
     }
 }
 
 #[test]
-fn a_body_that_is_valid_for_too_long_by_now_is_prepared_again() {
-    with_desk(async |desk, ledger, folder| {
-        let key = Key::load(&folder.join("keys/alice.key")).unwrap();
+fn a_transaction_that_exceeds_a_new_validity_limit_must_be_prepared_again() {
+    with_desk(async |desk, ledger, directory| {
+        let key = Key::load(&directory.join("keys/alice.key")).unwrap();
         let old = desk.post_ok("prepare", pay("P", "1 USD")).await;
         ledger.limit_validity(Duration::from_secs(10));
         let new = desk.post_ok("prepare", pay("P", "1 USD")).await;
-        let refused = desk.post("submit", signed(&old, &key)).await;
+        let refused = desk.post("submit", sign_prepared(&old, &key)).await;
         assert_eq!((&refused["code"], &refused["effect"]), (&json!(201), &json!("none")), "{refused}");
         assert!(refused["detail"].as_str().unwrap().contains("within 10s: prepare it again"), "{refused}");
-        desk.post_ok("submit", signed(&new, &key)).await;
-        assert_eq!(desk.free("alice").await, ["999.00 USD"]);
+        desk.post_ok("submit", sign_prepared(&new, &key)).await;
+        assert_eq!(desk.free_balances("alice").await, ["999.00 USD"]);
     });
 }
 
 #[test]
-fn a_number_without_a_point_needs_it_in_iso_20022_too() {
+fn an_ambiguous_iso_20022_amount_needs_a_decimal_point() {
     with_desk(async |desk, _, _| {
         desk.settle(issue("I", "500000 EUR@alice")).await;
         describe(&desk, "EUR", 2).await;
@@ -167,8 +167,8 @@ fn a_number_without_a_point_needs_it_in_iso_20022_too() {
                 <SttlmAmt><Amt Ccy="EUR">{amount}</Amt><CdtDbtInd>DBIT</CdtDbtInd></SttlmAmt></SctiesSttlmTxInstr></Document>"#
             )
         };
-        expect_ambiguous(&reports(&desk, "party=alice", &message("1000")).await[0]["problem"]);
-        let report = reports(&desk, "party=alice", &message("1000.00")).await;
+        expect_ambiguous(&line_reports(&desk, "party=alice", &message("1000")).await[0]["problem"]);
+        let report = line_reports(&desk, "party=alice", &message("1000.00")).await;
         assert_eq!(report[0]["settlement"]["legs"][0]["minor_units"], "100000", "{report}");
     });
 }

@@ -2,10 +2,10 @@
 
 use serde_json::{Value, json};
 
-use crate::fixture::{changed, pay, swap, with_desk};
+use crate::fixture::{pay, swap, with_desk, with_fields};
 
 /// Queues two cycles that compete for Alice's ten gilts. Returns whether the older cycle, worth 100,000 USD, settles.
-fn older_circle_wins(later: &str, rates: &Value, unrelated: &[Value]) -> bool {
+fn older_cycle_wins(later_cycle_amount: &str, rates: &Value, unrelated: &[Value]) -> bool {
     let mut wins = false;
     with_desk(async |desk, _, _| {
         for name in ["carol", "dave"] {
@@ -19,13 +19,17 @@ fn older_circle_wins(later: &str, rates: &Value, unrelated: &[Value]) -> bool {
             .await;
         }
         desk.post_ok("settings", json!({ "netting_rates": rates })).await;
-        for (buyer, cash) in [("bob", "100000 USD"), ("carol", later)] {
-            let sale = changed(&swap(buyer), json!({ "counterparty": buyer, "deliver": "10 GILT", "receive": cash }));
-            desk.keep(json!([sale, changed(&pay(&format!("to {buyer}"), cash), json!({ "counterparty": buyer }))]))
-                .await;
+        for (buyer, cash) in [("bob", "100000 USD"), ("carol", later_cycle_amount)] {
+            let sale =
+                with_fields(&swap(buyer), json!({ "counterparty": buyer, "deliver": "10 GILT", "receive": cash }));
+            desk.queue(json!([
+                sale,
+                with_fields(&pay(&format!("to {buyer}"), cash), json!({ "counterparty": buyer }))
+            ]))
+            .await;
         }
         for instruction in unrelated {
-            desk.keep(instruction.clone()).await;
+            desk.queue(instruction.clone()).await;
         }
         desk.fund("GILTS", "10 GILT").await;
         wins = tokio::select! {
@@ -38,20 +42,20 @@ fn older_circle_wins(later: &str, rates: &Value, unrelated: &[Value]) -> bool {
 
 #[test]
 fn netting_weighs_whole_units_by_their_rates() {
-    assert!(older_circle_wins("50 EUR", &json!([]), &[]));
-    assert!(!older_circle_wins("11000000 JPY", &json!([]), &[]));
-    assert!(older_circle_wins("11000000 JPY", &json!([{ "asset": "JPY", "rate": "0.0067" }]), &[]));
+    assert!(older_cycle_wins("50 EUR", &json!([]), &[]));
+    assert!(!older_cycle_wins("11000000 JPY", &json!([]), &[]));
+    assert!(older_cycle_wins("11000000 JPY", &json!([{ "asset": "JPY", "rate": "0.0067" }]), &[]));
 }
 
 #[test]
-fn a_huge_unrelated_instruction_changes_no_choice() {
-    let huge = [changed(&pay("HUGE", &format!("1{} USD", "0".repeat(27))), json!({ "counterparty": "dave" }))];
-    assert!(older_circle_wins("60000 EUR", &json!([]), &huge));
-    assert!(!older_circle_wins("150000 EUR", &json!([]), &huge));
+fn a_huge_unrelated_instruction_does_not_change_which_cycle_settles() {
+    let huge = [with_fields(&pay("HUGE", &format!("1{} USD", "0".repeat(27))), json!({ "counterparty": "dave" }))];
+    assert!(older_cycle_wins("60000 EUR", &json!([]), &huge));
+    assert!(!older_cycle_wins("150000 EUR", &json!([]), &huge));
 }
 
 #[test]
-fn arriving_funds_go_to_a_circle_before_a_small_delivery_takes_them() {
-    let small = [changed(&pay("SMALL", "1 GILT"), json!({ "counterparty": "dave", "priority": 4 }))];
-    assert!(older_circle_wins("50 EUR", &json!([]), &small));
+fn incoming_funds_go_to_a_cycle_before_a_small_delivery() {
+    let small = [with_fields(&pay("SMALL", "1 GILT"), json!({ "counterparty": "dave", "priority": 4 }))];
+    assert!(older_cycle_wins("50 EUR", &json!([]), &small));
 }

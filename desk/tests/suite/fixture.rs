@@ -23,13 +23,13 @@ pub(crate) fn run_process<T>(work: impl Future<Output = T>) -> T {
     runtime.block_on(async { tokio::time::timeout(TEST_TIMEOUT, Box::pin(work)).await.unwrap() })
 }
 
-pub(crate) fn options(folder: &Path, name: &str) -> DeskOptions {
+pub(crate) fn options(directory: &Path, name: &str) -> DeskOptions {
     DeskOptions {
-        data_dir: folder.join(name),
-        keys: Arc::new(KeyDirectory(folder.join("keys"))),
-        address_book: folder.join("address-book.toml"),
-        token_file: folder.join("admin.token"),
-        strategies: StrategyChoice { usual: "shards:4:50".parse().unwrap(), by_asset: Vec::new() },
+        data_dir: directory.join(name),
+        keys: Arc::new(KeyDirectory(directory.join("keys"))),
+        address_book: directory.join("address-book.toml"),
+        token_file: directory.join("admin.token"),
+        strategies: StrategyChoice { default_strategy: "shards:4:50".parse().unwrap(), by_asset: Vec::new() },
         new_journal: false,
     }
 }
@@ -44,15 +44,15 @@ pub(crate) struct TestDesk {
 
 impl TestDesk {
     /// Opens the named desk. All desks in a directory share their keys, address book and administrator token.
-    pub(crate) async fn open(ledger: &LocalLedger, folder: &Path, name: &str) -> Self {
-        Self::with(ledger, options(folder, name)).await.unwrap()
+    pub(crate) async fn open(ledger: &LocalLedger, directory: &Path, name: &str) -> Self {
+        Self::open_with_options(ledger, options(directory, name)).await.unwrap()
     }
 
-    pub(crate) async fn with(ledger: &LocalLedger, options: DeskOptions) -> Result<Self, DeskFault> {
-        Self::through(ledger, ledger.node(), options).await
+    pub(crate) async fn open_with_options(ledger: &LocalLedger, options: DeskOptions) -> Result<Self, DeskFault> {
+        Self::open_with_node(ledger, ledger.node(), options).await
     }
 
-    pub(crate) async fn through(
+    pub(crate) async fn open_with_node(
         ledger: &LocalLedger,
         node: Arc<LocalNode>,
         options: DeskOptions,
@@ -72,8 +72,8 @@ impl TestDesk {
     }
 
     /// A desk at which Alice has 1000.00 USD, and Bob 50 BOND.
-    pub(crate) async fn funded(ledger: &LocalLedger, folder: &Path) -> Self {
-        let desk = Self::open(ledger, folder, "first").await;
+    pub(crate) async fn funded(ledger: &LocalLedger, directory: &Path) -> Self {
+        let desk = Self::open(ledger, directory, "first").await;
         for (party, symbol, decimals, amount) in [("alice", "USD", 2, "1000 USD"), ("bob", "BOND", 0, "50 BOND")] {
             desk.post_ok("parties", json!({ "name": party })).await;
             desk.post_ok("assets", json!({ "issuer": party, "symbol": symbol, "name": symbol, "decimals": decimals }))
@@ -84,7 +84,7 @@ impl TestDesk {
     }
 
     /// Redirects later calls to another desk in the same directory.
-    pub(crate) fn call_at(&mut self, desk: &Arc<Desk>) {
+    pub(crate) fn switch_to(&mut self, desk: &Arc<Desk>) {
         (self.router, self.desk) = (desk.router(), Arc::clone(desk));
     }
 
@@ -110,17 +110,17 @@ impl TestDesk {
     }
 
     pub(crate) async fn post(&self, path: &str, body: Value) -> Value {
-        answer(self.send("POST", path, &[], body.to_string()).await).await
+        response_json(self.send("POST", path, &[], body.to_string()).await).await
     }
 
     pub(crate) async fn get(&self, path: &str) -> Value {
-        answer(self.send("GET", path, &[], ()).await).await
+        response_json(self.send("GET", path, &[], ()).await).await
     }
 
     pub(crate) async fn post_ok(&self, path: &str, body: Value) -> Value {
-        let answer = self.post(path, body).await;
-        assert!(answer.get("code").is_none(), "{answer}");
-        answer
+        let response_body = self.post(path, body).await;
+        assert!(response_body.get("code").is_none(), "{response_body}");
+        response_body
     }
 
     pub(crate) async fn settle(&self, instruction: Value) -> Value {
@@ -128,37 +128,37 @@ impl TestDesk {
     }
 
     /// Submits an instruction and returns the error code of its failure.
-    pub(crate) async fn refusal(&self, instruction: Value) -> Value {
+    pub(crate) async fn error_code(&self, instruction: Value) -> Value {
         self.post("settlements", instruction).await["code"].clone()
     }
 
     /// Returns a party's free balances, sorted as text.
-    pub(crate) async fn free(&self, party: &str) -> Vec<String> {
-        let mut free = texts(&self.get(&format!("parties/{party}/balances")).await, "/free");
+    pub(crate) async fn free_balances(&self, party: &str) -> Vec<String> {
+        let mut free = strings_at(&self.get(&format!("parties/{party}/balances")).await, "/free");
         free.sort();
         free
     }
 }
 
 /// The JSON of a response. Checks that every failure is a problem with its status.
-pub(crate) async fn answer(response: Response) -> Value {
+pub(crate) async fn response_json(response: Response) -> Value {
     let (parts, body) = response.into_parts();
-    let answer: Value = serde_json::from_slice(&body.collect().await.unwrap().to_bytes()).unwrap_or_default();
+    let response_body: Value = serde_json::from_slice(&body.collect().await.unwrap().to_bytes()).unwrap_or_default();
     if !parts.status.is_success() {
         assert_eq!(parts.headers["content-type"], "application/problem+json");
-        assert_eq!(answer["status"], parts.status.as_u16());
+        assert_eq!(response_body["status"], parts.status.as_u16());
     }
-    answer
+    response_body
 }
 
 /// Returns the string at a JSON pointer in each item of a list, or an empty string if it is absent.
-pub(crate) fn texts(list: &Value, pointer: &str) -> Vec<String> {
+pub(crate) fn strings_at(list: &Value, pointer: &str) -> Vec<String> {
     let text = |item: &Value| item.pointer(pointer).and_then(Value::as_str).unwrap_or_default().to_owned();
     list.as_array().unwrap().iter().map(text).collect()
 }
 
 /// Returns a copy of an instruction with the given fields replaced. A null value removes its field.
-pub(crate) fn changed(instruction: &Value, changes: Value) -> Value {
+pub(crate) fn with_fields(instruction: &Value, changes: Value) -> Value {
     let mut fields = instruction.as_object().unwrap().clone();
     fields.extend(changes.as_object().unwrap().clone());
     fields.retain(|_, value| !value.is_null());
@@ -170,11 +170,11 @@ pub(crate) fn pay(reference: &str, amount: &str) -> Value {
 }
 
 pub(crate) fn propose(reference: &str) -> Value {
-    changed(&pay(reference, "100.50 USD"), json!({ "action": "propose", "receive": "5 BOND" }))
+    with_fields(&pay(reference, "100.50 USD"), json!({ "action": "propose", "receive": "5 BOND" }))
 }
 
 pub(crate) fn swap(reference: &str) -> Value {
-    changed(&propose(reference), json!({ "action": "swap" }))
+    with_fields(&propose(reference), json!({ "action": "swap" }))
 }
 
 pub(crate) fn accept(reference: &str) -> Value {
@@ -186,14 +186,14 @@ pub(crate) fn accept(reference: &str) -> Value {
 
 /// Runs a test with a funded desk on a new ledger.
 pub(crate) fn with_desk(test: impl AsyncFnOnce(TestDesk, &LocalLedger, &Path)) {
-    let (ledger, folder) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
-    run_process(async { test(TestDesk::funded(&ledger, folder.path()).await, &ledger, folder.path()).await });
+    let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
+    run_process(async { test(TestDesk::funded(&ledger, directory.path()).await, &ledger, directory.path()).await });
 }
 
 /// Pays `cents` from Alice to Bob directly on the ledger, bypassing the desk's holds and cancellations.
-pub(crate) async fn pay_by_wallet(ledger: &LocalLedger, folder: &Path, reference: &str, cents: i128) {
+pub(crate) async fn pay_by_wallet(ledger: &LocalLedger, directory: &Path, reference: &str, cents: i128) {
     let [alice, bob] =
-        ["alice", "bob"].map(|name| client::Key::load(&folder.join(format!("keys/{name}.key"))).unwrap());
+        ["alice", "bob"].map(|name| client::Key::load(&directory.join(format!("keys/{name}.key"))).unwrap());
     let asset = ledger::AssetType { issuer: alice.party(), symbol: "USD".parse().unwrap() };
     let account =
         client::Account::open(&ledger.client(), alice).await.unwrap().with_reference(reference.parse().unwrap());

@@ -15,9 +15,11 @@ use futures::StreamExt;
 use ledger::{AssetType, Quantity};
 use serde_json::{Value, json};
 
-use crate::fixture::{TestDesk, accept, answer, changed, options, pay, propose, run_process, texts, with_desk};
+use crate::fixture::{
+    TestDesk, accept, options, pay, propose, response_json, run_process, strings_at, with_desk, with_fields,
+};
 use crate::idempotency::crash_while_paying;
-use crate::reads::{events, listed};
+use crate::reads::{list_references, read_events};
 
 pub(crate) fn ledger(incarnation: Option<u8>) -> LocalLedger {
     let ledger = LocalLedger::new("desk");
@@ -26,7 +28,7 @@ pub(crate) fn ledger(incarnation: Option<u8>) -> LocalLedger {
 }
 
 /// Simulates a restore by replaying the first `batches` of a ledger into a new ledger with the given incarnation.
-pub(crate) async fn restored(from: &LocalLedger, batches: u64, incarnation: Option<u8>) -> LocalLedger {
+pub(crate) async fn restore_ledger(from: &LocalLedger, batches: u64, incarnation: Option<u8>) -> LocalLedger {
     let (old, new) = (from.client(), ledger(incarnation));
     let mut updates = old.updates(&Watch { from_batch: 1, parties: Vec::new(), with_records: true }).await.unwrap();
     for _ in 0..batches {
@@ -41,11 +43,11 @@ pub(crate) async fn restored(from: &LocalLedger, batches: u64, incarnation: Opti
 
 /// Commits transactions for an unrelated party, then prunes all history but the last.
 pub(crate) async fn prune(ledger: &LocalLedger, transactions: usize) {
-    prune_behind(ledger, transactions, &[]).await;
+    prune_after_catch_up(ledger, transactions, &[]).await;
 }
 
 /// Commits unrelated transactions and prunes the history, after `desks` have read it.
-async fn prune_behind(ledger: &LocalLedger, transactions: usize, desks: &[&TestDesk]) {
+async fn prune_after_catch_up(ledger: &LocalLedger, transactions: usize, desks: &[&TestDesk]) {
     let (client, key) = (ledger.client(), Key::from_seed([9; 32]));
     for _ in 0..transactions {
         let mut issue = client.begin().await.unwrap();
@@ -63,82 +65,82 @@ fn position(settlement: &Value) -> String {
     settlement["position"].as_str().unwrap().to_owned()
 }
 
-async fn after(desk: &TestDesk, position: &str) -> Response {
+async fn stream_after(desk: &TestDesk, position: &str) -> Response {
     desk.send("GET", "events", &[("last-event-id", position)], ()).await
 }
 
 /// The references of the next events of a stream that has just been opened.
 async fn references(mut stream: Response, count: usize) -> Vec<String> {
     assert_eq!(stream.status(), 200);
-    texts(
-        &events(&mut stream, count + 1).await.into_iter().skip(1).map(|(_, data)| data).collect(),
+    strings_at(
+        &read_events(&mut stream, count + 1).await.into_iter().skip(1).map(|(_, data)| data).collect(),
         "/reference",
     )
 }
 
 /// Checks that the event stream and the settlement list both refuse a cursor, and returns the reason.
-async fn refusal(desk: &TestDesk, position: &str) -> Value {
-    let of_events = answer(after(desk, position).await).await;
-    assert_eq!((&of_events["status"], &of_events["code"]), (&json!(410), &json!(308)), "{of_events}");
-    assert_eq!(desk.get(&format!("settlements?after={position}")).await, of_events);
-    of_events["resource"]["name"].clone()
+async fn cursor_refusal(desk: &TestDesk, position: &str) -> Value {
+    let stream_error = response_json(stream_after(desk, position).await).await;
+    assert_eq!((&stream_error["status"], &stream_error["code"]), (&json!(410), &json!(308)), "{stream_error}");
+    assert_eq!(desk.get(&format!("settlements?after={position}")).await, stream_error);
+    stream_error["resource"]["name"].clone()
 }
 
-pub(crate) fn new_journal(folder: &Path) -> DeskOptions {
-    DeskOptions { new_journal: true, ..options(folder, "first") }
+pub(crate) fn new_journal(directory: &Path) -> DeskOptions {
+    DeskOptions { new_journal: true, ..options(directory, "first") }
 }
 
 #[test]
-fn a_position_outlasts_a_restore_only_if_its_event_does() {
+fn a_cursor_survives_a_restore_only_if_its_event_does() {
     for incarnations in [[Some(1), Some(2)], [None, None]] {
-        let (old, folder) = (ledger(incarnations[0]), tempfile::tempdir().unwrap());
-        let (kept, undone, new) = run_process(async {
-            let desk = TestDesk::funded(&old, folder.path()).await;
-            let kept = desk.settle(pay("kept", "1 USD")).await;
+        let (old, directory) = (ledger(incarnations[0]), tempfile::tempdir().unwrap());
+        let (surviving, undone, new) = run_process(async {
+            let desk = TestDesk::funded(&old, directory.path()).await;
+            let surviving = desk.settle(pay("kept", "1 USD")).await;
             let undone = desk.settle(pay("undone", "1 USD")).await;
-            let new = restored(&old, kept["batch"].as_u64().unwrap(), incarnations[1]).await;
-            (position(&kept), position(&undone), new)
+            let new = restore_ledger(&old, surviving["batch"].as_u64().unwrap(), incarnations[1]).await;
+            (position(&surviving), position(&undone), new)
         });
         run_process(async {
-            let desk = TestDesk::with(&new, new_journal(folder.path())).await.unwrap();
-            assert_eq!(refusal(&desk, &undone).await, "other-history", "it is beyond the ledger's end");
+            let desk = TestDesk::open_with_options(&new, new_journal(directory.path())).await.unwrap();
+            assert_eq!(cursor_refusal(&desk, &undone).await, "other-history", "it is beyond the ledger's end");
             for reference in ["undone", "A", "B"] {
                 desk.settle(pay(reference, "1 USD")).await;
             }
-            assert_eq!(refusal(&desk, &undone).await, "other-history");
-            assert_eq!(references(after(&desk, &kept).await, 3).await, ["undone", "A", "B"]);
+            assert_eq!(cursor_refusal(&desk, &undone).await, "other-history");
+            assert_eq!(references(stream_after(&desk, &surviving).await, 3).await, ["undone", "A", "B"]);
             // Truncate the cursor to the format of earlier releases.
-            assert_eq!(refusal(&desk, &kept[..kept.len() - 21]).await, "unchecked");
+            assert_eq!(cursor_refusal(&desk, &surviving[..surviving.len() - 21]).await, "unchecked");
         });
     }
 }
 
 #[test]
-fn a_desk_stops_after_a_restore_that_is_pruned_and_goes_on_after_a_mere_pause() {
-    let (old, folder) = (ledger(Some(1)), tempfile::tempdir().unwrap());
+fn a_desk_resumes_on_a_pruned_ledger_unless_the_ledger_was_restored() {
+    let (old, directory) = (ledger(Some(1)), tempfile::tempdir().unwrap());
     let new = run_process(async {
-        let desk = TestDesk::funded(&old, folder.path()).await;
+        let desk = TestDesk::funded(&old, directory.path()).await;
         let batch = desk.settle(pay("kept", "1 USD")).await["batch"].as_u64().unwrap();
         desk.settle(pay("undone", "1 USD")).await;
-        restored(&old, batch, Some(2)).await
+        restore_ledger(&old, batch, Some(2)).await
     });
     run_process(async {
         prune(&new, 30).await;
-        let refused = TestDesk::with(&new, options(folder.path(), "first")).await.err();
+        let refused = TestDesk::open_with_options(&new, options(directory.path(), "first")).await.err();
         assert!(matches!(refused, Some(DeskFault::UncheckedLedger { .. })), "{refused:?}");
     });
     run_process(async {
         prune(&old, 30).await;
         assert_eq!(
-            TestDesk::open(&old, folder.path(), "first").await.get("settlements/undone").await["status"],
+            TestDesk::open(&old, directory.path(), "first").await.get("settlements/undone").await["status"],
             "settled"
         );
     });
     run_process(async {
         old.set_incarnation([3; 16]);
         prune(&old, 3).await;
-        let desk = Desk::open(old.client(), options(folder.path(), "first")).unwrap();
-        desk.vouch_for_ledger();
+        let desk = Desk::open(old.client(), options(directory.path(), "first")).unwrap();
+        desk.assume_same_ledger();
         tokio::select! {
             fault = Arc::clone(&desk).run() => panic!("{fault}"),
             () = desk.until_started() => {}
@@ -147,106 +149,106 @@ fn a_desk_stops_after_a_restore_that_is_pruned_and_goes_on_after_a_mere_pause() 
 }
 
 #[test]
-fn an_outbox_is_not_sent_into_another_history() {
+fn the_outbox_is_not_resubmitted_to_another_incarnation() {
     for is_journal_new in [false, true] {
-        let (ledger, folder) = (ledger(Some(1)), tempfile::tempdir().unwrap());
-        crash_while_paying(&ledger, folder.path());
+        let (ledger, directory) = (ledger(Some(1)), tempfile::tempdir().unwrap());
+        crash_while_paying(&ledger, directory.path());
         ledger.set_incarnation([2; 16]);
         run_process(async {
-            let options = DeskOptions { new_journal: is_journal_new, ..options(folder.path(), "first") };
-            let desk = TestDesk::with(&ledger, options).await.unwrap();
+            let options = DeskOptions { new_journal: is_journal_new, ..options(directory.path(), "first") };
+            let desk = TestDesk::open_with_options(&ledger, options).await.unwrap();
             assert_eq!(desk.get("settlements/crash").await["code"], 306);
-            assert_eq!(desk.free("alice").await, ["1000.00 USD"]);
+            assert_eq!(desk.free_balances("alice").await, ["1000.00 USD"]);
         });
-        assert_eq!(Outbox::open(folder.path().join("first/outbox")).unwrap().kept().unwrap().len(), 0);
+        assert_eq!(Outbox::open(directory.path().join("first/outbox")).unwrap().kept().unwrap().len(), 0);
     }
 }
 
 #[test]
-fn a_gap_that_opens_under_a_reader_ends_its_stream_and_says_how_to_go_on() {
-    with_desk(async |desk, ledger, folder| {
-        let other = TestDesk::open(ledger, folder, "second").await;
+fn a_new_gap_ends_an_event_stream_with_a_cursor_to_resume_from() {
+    with_desk(async |desk, ledger, directory| {
+        let other = TestDesk::open(ledger, directory, "second").await;
         let before = position(&desk.settle(pay("before", "1 USD")).await);
-        let mut stream = after(&desk, &before).await;
+        let mut stream = stream_after(&desk, &before).await;
         desk.node.stop();
         let lost = position(&other.settle(pay("lost", "1 USD")).await);
-        prune_behind(ledger, 2, &[&other]).await;
+        prune_after_catch_up(ledger, 2, &[&other]).await;
         let later = position(&other.settle(pay("later", "1 USD")).await);
         desk.node.start();
-        let told = events(&mut stream, 2).await.remove(1).1;
-        assert_eq!((&told["code"], &told["resource"]["name"]), (&json!(308), &json!("gap")), "{told}");
+        let problem = read_events(&mut stream, 2).await.remove(1).1;
+        assert_eq!((&problem["code"], &problem["resource"]["name"]), (&json!(308), &json!("gap")), "{problem}");
         assert_eq!(position(&desk.get("settlements/later").await), later);
         for position in [&before, &lost] {
-            assert_eq!(refusal(&desk, position).await, "gap");
+            assert_eq!(cursor_refusal(&desk, position).await, "gap");
         }
 
         let page = desk.get("settlements").await;
-        assert_eq!(texts(&page["gaps"], "/cause"), ["pause"]);
+        assert_eq!(strings_at(&page["gaps"], "/cause"), ["pause"]);
         let end = page["gaps"][0]["end"].as_str().unwrap();
-        assert!(told["detail"].as_str().unwrap().contains(end));
-        assert_eq!(references(after(&desk, end).await, 1).await, ["later"]);
-        assert_eq!(listed(&desk, "").await, ["USD", "BOND", "before", "later"]);
+        assert!(problem["detail"].as_str().unwrap().contains(end));
+        assert_eq!(references(stream_after(&desk, end).await, 1).await, ["later"]);
+        assert_eq!(list_references(&desk, "").await, ["USD", "BOND", "before", "later"]);
         let from_start = desk.send("GET", "events?after=start", &[], ()).await;
         assert_eq!(references(from_start, 4).await, ["USD", "BOND", "before", ""]);
         let skipping = desk.send("GET", &format!("events?after={before}&skip_gaps=true"), &[], ()).await;
         assert_eq!(references(skipping, 2).await, ["", "later"]);
         // The other desk has no gap, so it returns every event.
-        assert_eq!(references(after(&other, &before).await, 2).await, ["lost", "later"]);
+        assert_eq!(references(stream_after(&other, &before).await, 2).await, ["lost", "later"]);
         assert_eq!(other.get("settlements").await.get("gaps"), None);
     });
 }
 
 #[test]
-fn a_new_journal_on_a_pruned_ledger_has_no_start_and_the_same_positions() {
-    with_desk(async |first, ledger, folder| {
+fn a_new_journal_on_a_pruned_ledger_refuses_old_cursors_and_shares_new_ones() {
+    with_desk(async |first, ledger, directory| {
         let old = position(&first.settle(pay("old", "1 USD")).await);
-        prune_behind(ledger, 2, &[&first]).await;
-        let desk = TestDesk::open(ledger, folder, "second").await;
+        prune_after_catch_up(ledger, 2, &[&first]).await;
+        let desk = TestDesk::open(ledger, directory, "second").await;
         for position in ["start", "0", &old] {
-            assert_eq!(refusal(&desk, position).await, "gap");
+            assert_eq!(cursor_refusal(&desk, position).await, "gap");
         }
-        let (now, _) = events(&mut desk.send("GET", "events", &[], ()).await, 1).await.remove(0);
+        let (now, _) = read_events(&mut desk.send("GET", "events", &[], ()).await, 1).await.remove(0);
         let new = position(&first.settle(pay("new", "1 USD")).await);
         for desk in [&desk, &first] {
-            assert_eq!(events(&mut after(desk, &now).await, 2).await[1].0, new);
+            assert_eq!(read_events(&mut stream_after(desk, &now).await, 2).await[1].0, new);
         }
     });
 }
 
 #[test]
-fn a_position_is_refused_at_a_desk_with_other_keys_and_waited_for_at_one_that_is_behind() {
-    with_desk(async |desk, ledger, folder| {
-        let (behind, elsewhere) = (TestDesk::open(ledger, folder, "second").await, tempfile::tempdir().unwrap());
-        let stranger = TestDesk::funded(ledger, elsewhere.path()).await;
+fn a_cursor_is_refused_by_a_desk_with_other_keys_and_awaited_by_a_lagging_desk() {
+    with_desk(async |desk, ledger, directory| {
+        let (behind, elsewhere) = (TestDesk::open(ledger, directory, "second").await, tempfile::tempdir().unwrap());
+        let unrelated_desk = TestDesk::funded(ledger, elsewhere.path()).await;
         behind.node.stop();
         let paid = position(&desk.settle(pay("P", "1 USD")).await);
         desk.settle(pay("Q", "1 USD")).await;
-        assert_eq!(refusal(&stranger, &paid).await, "other-history");
+        assert_eq!(cursor_refusal(&unrelated_desk, &paid).await, "other-history");
         behind.node.start();
-        assert_eq!(references(after(&behind, &paid).await, 1).await, ["Q"]);
+        assert_eq!(references(stream_after(&behind, &paid).await, 1).await, ["Q"]);
     });
 }
 
 #[test]
-fn a_new_desk_lists_and_ends_open_proposals_that_are_older_than_history() {
-    let (ledger, folder) = (ledger(Some(1)), tempfile::tempdir().unwrap());
+fn a_new_desk_lists_and_ends_open_proposals_from_pruned_history() {
+    let (ledger, directory) = (ledger(Some(1)), tempfile::tempdir().unwrap());
     let positions = run_process(async {
-        let desk = TestDesk::funded(&ledger, folder.path()).await;
+        let desk = TestDesk::funded(&ledger, directory.path()).await;
         for reference in ["accepted", "rejected", "withdrawn"] {
             desk.settle(propose(reference)).await;
         }
-        desk.settle(changed(&propose("expired"), json!({ "expires_in": "10m" }))).await;
-        texts(&desk.get("settlements?status=open").await["settlements"], "/position")
+        desk.settle(with_fields(&propose("expired"), json!({ "expires_in": "10m" }))).await;
+        strings_at(&desk.get("settlements?status=open").await["settlements"], "/position")
     });
     run_process(async {
         prune(&ledger, 2).await;
-        let desk = TestDesk::open(&ledger, folder.path(), "second").await;
+        let desk = TestDesk::open(&ledger, directory.path(), "second").await;
         let open = desk.get("settlements?status=open").await;
-        assert_eq!((texts(&open["settlements"], "/position"), open.get("gaps")), (positions, None));
+        assert_eq!((strings_at(&open["settlements"], "/position"), open.get("gaps")), (positions, None));
         assert_eq!(open["settlements"][0]["from_state"], true);
         assert_eq!(desk.settle(propose("accepted")).await["status"], "open");
-        assert_eq!(desk.free("alice").await, ["598.00 USD"], "nothing is locked twice");
-        assert_eq!(texts(&desk.settle(accept("accepted")).await["references"], "/party"), ["alice", "bob"]);
+        assert_eq!(desk.free_balances("alice").await, ["598.00 USD"], "nothing is locked twice");
+        assert_eq!(strings_at(&desk.settle(accept("accepted")).await["references"], "/party"), ["alice", "bob"]);
         let reject = json!({ "action": "reject", "reference": "rejected", "party": "bob", "counterparty": "alice" });
         assert_eq!(desk.settle(reject).await["status"], "rejected");
         let withdraw = json!({ "action": "withdraw", "reference": "withdrawn", "party": "alice" });
@@ -254,36 +256,36 @@ fn a_new_desk_lists_and_ends_open_proposals_that_are_older_than_history() {
 
         let mut stream = desk.send("GET", "events", &[], ()).await;
         ledger.clock().advance(Duration::from_secs(700));
-        assert_eq!(events(&mut stream, 2).await[1].1["status"], "expired");
+        assert_eq!(read_events(&mut stream, 2).await[1].1["status"], "expired");
         assert_eq!(desk.get("settlements/expired").await["status"], "expired");
     });
 }
 
 #[test]
-fn after_a_gap_nothing_wrongly_stays_open() {
-    let (ledger, folder) = (ledger(Some(1)), tempfile::tempdir().unwrap());
+fn a_proposal_that_ended_during_a_gap_is_not_shown_as_open() {
+    let (ledger, directory) = (ledger(Some(1)), tempfile::tempdir().unwrap());
     run_process(async {
-        let desk = TestDesk::funded(&ledger, folder.path()).await;
+        let desk = TestDesk::funded(&ledger, directory.path()).await;
         for reference in ["in the gap", "after it", "still open"] {
             desk.settle(propose(reference)).await;
         }
     });
     run_process(async {
-        let other = TestDesk::open(&ledger, folder.path(), "second").await;
+        let other = TestDesk::open(&ledger, directory.path(), "second").await;
         other.settle(accept("in the gap")).await;
         other.settle(propose("new")).await;
         other.settle(propose("never seen")).await;
-        prune_behind(&ledger, 2, &[&other]).await;
+        prune_after_catch_up(&ledger, 2, &[&other]).await;
         other.settle(accept("after it")).await;
         other.settle(json!({ "action": "withdraw", "reference": "never seen", "party": "alice" })).await;
     });
     run_process(async {
-        let desk = TestDesk::open(&ledger, folder.path(), "first").await;
+        let desk = TestDesk::open(&ledger, directory.path(), "first").await;
         for (reference, status) in [("in%20the%20gap", "unknown"), ("after%20it", "settled"), ("new", "open")] {
             assert_eq!(desk.get(&format!("settlements/{reference}")).await["status"], status, "{reference}");
         }
-        assert_eq!(listed(&desk, "status=open").await, ["still open", "new"]);
-        assert_eq!(texts(&desk.get("settlements").await["gaps"], "/cause"), ["pause", "unknown-proposal"]);
+        assert_eq!(list_references(&desk, "status=open").await, ["still open", "new"]);
+        assert_eq!(strings_at(&desk.get("settlements").await["gaps"], "/cause"), ["pause", "unknown-proposal"]);
         let withdraw = json!({ "action": "withdraw", "reference": "in the gap", "party": "alice" });
         assert_eq!(desk.post("settlements", withdraw).await["effect"], "unknown");
     });
@@ -291,49 +293,49 @@ fn after_a_gap_nothing_wrongly_stays_open() {
 
 #[test]
 fn a_party_that_is_followed_later_brings_its_open_proposals_and_a_gap() {
-    with_desk(async |theirs, ledger, folder| {
+    with_desk(async |theirs, ledger, directory| {
         theirs.settle(propose("T")).await;
         let elsewhere = tempfile::tempdir().unwrap();
         let desk = TestDesk::open(ledger, elsewhere.path(), "first").await;
         desk.post_ok("parties", json!({ "name": "carol" })).await;
         let mut stream = desk.send("GET", "events", &[], ()).await;
-        let bob = Key::load(&folder.join("keys/bob.key")).unwrap().party().address();
+        let bob = Key::load(&directory.join("keys/bob.key")).unwrap().party().address();
         desk.post_ok("parties", json!({ "name": "bob", "address": bob, "follow": true })).await;
-        let gap = events(&mut stream, 2).await.remove(1).1;
+        let gap = read_events(&mut stream, 2).await.remove(1).1;
         assert_eq!((&gap["cause"], &gap["parties"]), (&json!("added-party"), &json!(["bob"])), "{gap}");
         theirs.settle(pay("P", "1 USD")).await;
         assert_eq!(desk.get("settlements/P?party=bob").await["code"], 306, "it is alice's reference");
-        assert_eq!(listed(&desk, "").await, ["T", "P"]);
+        assert_eq!(list_references(&desk, "").await, ["T", "P"]);
     });
 }
 
 #[test]
-fn a_reader_is_told_that_an_added_key_has_brought_events_before_its_position() {
+fn an_added_key_with_events_before_a_cursor_is_reported_as_a_gap() {
     let (ledger, theirs, ours) = (ledger(Some(1)), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let take = |name: &str| {
+    let copy_key = |name: &str| {
         std::fs::create_dir_all(ours.path().join("keys")).unwrap();
         std::fs::copy(theirs.path().join("keys").join(name), ours.path().join("keys").join(name)).unwrap();
     };
     let last =
         run_process(async { position(&TestDesk::funded(&ledger, theirs.path()).await.get("settlements/BOND").await) });
-    take("bob.key");
+    copy_key("bob.key");
     run_process(async { drop(TestDesk::open(&ledger, ours.path(), "first").await) });
-    take("alice.key");
+    copy_key("alice.key");
     run_process(async {
         let desk = TestDesk::open(&ledger, ours.path(), "first").await;
-        let gap = events(&mut after(&desk, &last).await, 2).await.remove(1).1;
+        let gap = read_events(&mut stream_after(&desk, &last).await, 2).await.remove(1).1;
         assert_eq!((&gap["cause"], &gap["parties"]), (&json!("added-past"), &json!(["alice"])), "{gap}");
         assert_eq!(desk.get(&format!("settlements?after={last}")).await["gaps"], json!([gap]));
         // A reader that starts from the beginning receives every event.
-        assert_eq!(references(after(&desk, "start").await, 2).await, ["USD", "BOND"]);
+        assert_eq!(references(stream_after(&desk, "start").await, 2).await, ["USD", "BOND"]);
         let next = desk.get("settlements?limit=1").await["next"].as_str().unwrap().to_owned();
         assert_eq!(desk.get(&format!("settlements?after={next}")).await.get("gaps"), None);
     });
 }
 
 #[test]
-fn a_receipt_is_there_after_pruning_and_a_missed_one_is_said_to_be_missed() {
-    let (ledger, folder) = (ledger(Some(1)), tempfile::tempdir().unwrap());
+fn a_stored_receipt_survives_pruning_and_a_missing_receipt_is_reported() {
+    let (ledger, directory) = (ledger(Some(1)), tempfile::tempdir().unwrap());
     let verified = |receipt: Value| {
         let bytes = |field: &str| hex::decode(receipt[field].as_str().unwrap_or_else(|| panic!("{receipt}"))).unwrap();
         let receipt = BorshDeserialize::try_from_slice(&bytes("canonical")).unwrap();
@@ -341,15 +343,15 @@ fn a_receipt_is_there_after_pruning_and_a_missed_one_is_said_to_be_missed() {
         json!(proof.verify(&ledger.trusted(), &[]).unwrap().transaction.id().to_string())
     };
     run_process(async {
-        let desk = TestDesk::funded(&ledger, folder.path()).await;
+        let desk = TestDesk::funded(&ledger, directory.path()).await;
         let paid = desk.settle(pay("P", "1 USD")).await;
         desk.settle(propose("T")).await;
-        desk.desk.keep_last_proofs().await;
+        desk.desk.store_final_proofs().await;
         prune(&ledger, 2).await;
         assert_eq!(verified(desk.get("settlements/P/receipt").await), paid["transaction"]);
     });
     run_process(async {
-        let desk = TestDesk::open(&ledger, folder.path(), "second").await;
+        let desk = TestDesk::open(&ledger, directory.path(), "second").await;
         let missed = desk.get("settlements/T/receipt").await;
         assert!(
             missed["code"] == 308 && missed["detail"].as_str().unwrap().contains("pruned it before this desk"),
@@ -357,9 +359,9 @@ fn a_receipt_is_there_after_pruning_and_a_missed_one_is_said_to_be_missed() {
         );
         let settled = desk.settle(accept("T")).await;
         assert_eq!(verified(desk.get("settlements/T/receipt").await), settled["transaction"]);
-        let cookie = crate::web_ui::cookie(&desk, &desk.token).await;
+        let cookie = crate::web_ui::session_cookie(&desk, &desk.token).await;
         let path = format!("/settlements/{}/proof", position(&settled));
-        let file = answer(crate::web_ui::visit(&desk, &path, &[("cookie", &cookie)], None).await).await;
+        let file = response_json(crate::web_ui::request_ui(&desk, &path, &[("cookie", &cookie)], None).await).await;
         let bytes = hex::decode(file["canonical"].as_str().unwrap()).unwrap();
         let proof = client::SettlementProof::try_from_slice(&bytes).unwrap();
         let proved = proof.transactions().iter().map(|proof| proof.receipt.record.transaction.to_string());

@@ -8,45 +8,54 @@ use client::testkit::{LocalLedger, Mishap};
 use desk::{DeskFault, DeskOptions};
 use serde_json::{Value, json};
 
-use crate::fixture::{TestDesk, accept, answer, changed, options, pay, propose, run_process, texts, with_desk};
+use crate::fixture::{
+    TestDesk, accept, options, pay, propose, response_json, run_process, strings_at, with_desk, with_fields,
+};
 
 #[test]
-fn a_reference_stands_for_one_instruction() {
+fn a_reference_cannot_be_reused_for_a_different_instruction() {
     with_desk(async |desk, _, _| {
         desk.node.plan([Mishap::LoseAnswer, Mishap::LoseRequest]);
         let first = desk.settle(pay("P", "10 USD")).await;
         assert_eq!(desk.settle(pay("P", "10.00 USD@ALICE")).await, first);
-        for other in [pay("P", "11 USD"), propose("P"), changed(&pay("P", "10 USD"), json!({ "action": "issue" }))] {
-            assert_eq!(desk.refusal(other).await, 419);
+        for other in [pay("P", "11 USD"), propose("P"), with_fields(&pay("P", "10 USD"), json!({ "action": "issue" }))]
+        {
+            assert_eq!(desk.error_code(other).await, 419);
         }
-        assert_eq!(desk.free("alice").await, ["990.00 USD"]);
+        assert_eq!(desk.free_balances("alice").await, ["990.00 USD"]);
     });
 }
 
 #[test]
 fn desks_that_get_the_same_instructions_at_once_settle_each_once() {
-    with_desk(async |one, ledger, folder| {
-        let other = TestDesk::open(ledger, folder, "second").await;
+    with_desk(async |one, ledger, directory| {
+        let other = TestDesk::open(ledger, directory, "second").await;
         // The instructions spend all of Alice's funds, so the slower desk also sees insufficient funds.
         let payments = (0..195).map(|number| pay(&format!("P-{number}"), "4.10 USD"));
         let all: Value = payments.chain([pay("rest", "100 USD"), propose("T"), accept("T")]).collect();
         let (first, second) = tokio::join!(one.post("settlements", all.clone()), other.post("settlements", all));
-        assert_eq!(texts(&first, "/problem/detail").concat() + &texts(&second, "/problem/detail").concat(), "");
-        assert_eq!(texts(&first, "/settlement/position")[..196], texts(&second, "/settlement/position")[..196]);
-        assert_eq!(one.free("bob").await, ["1000.00 USD", "45 BOND"]);
+        assert_eq!(
+            strings_at(&first, "/problem/detail").concat() + &strings_at(&second, "/problem/detail").concat(),
+            ""
+        );
+        assert_eq!(
+            strings_at(&first, "/settlement/position")[..196],
+            strings_at(&second, "/settlement/position")[..196]
+        );
+        assert_eq!(one.free_balances("bob").await, ["1000.00 USD", "45 BOND"]);
     });
 }
 
 /// Lets a desk crash while a payment is in its outbox, and has not reached the ledger. Returns the transaction.
-pub(crate) fn crash_while_paying(ledger: &LocalLedger, folder: &Path) -> client::SignedTransaction {
-    crash_during(ledger, folder, pay("crash", "10 USD"))
+pub(crate) fn crash_while_paying(ledger: &LocalLedger, directory: &Path) -> client::SignedTransaction {
+    crash_during(ledger, directory, pay("crash", "10 USD"))
 }
 
 /// Crashes a desk while an instruction is in its outbox, and returns the transaction. The instruction's reference must
 /// be `crash`.
-pub(crate) fn crash_during(ledger: &LocalLedger, folder: &Path, instruction: Value) -> client::SignedTransaction {
+pub(crate) fn crash_during(ledger: &LocalLedger, directory: &Path, instruction: Value) -> client::SignedTransaction {
     run_process(async {
-        let desk = TestDesk::funded(ledger, folder).await;
+        let desk = TestDesk::funded(ledger, directory).await;
         desk.node.plan([Mishap::Hang]);
         drop(tokio::spawn(async move { desk.settle(instruction).await }));
         let is_payment = |file: std::io::Result<std::fs::DirEntry>| {
@@ -54,53 +63,53 @@ pub(crate) fn crash_during(ledger: &LocalLedger, folder: &Path, instruction: Val
             let content = std::fs::read(&path).unwrap_or_default();
             path.extension().is_some_and(|it| it == "transactions") && content.windows(5).any(|bytes| bytes == b"crash")
         };
-        while !std::fs::read_dir(folder.join("first/outbox")).unwrap().any(is_payment) {
+        while !std::fs::read_dir(directory.join("first/outbox")).unwrap().any(is_payment) {
             tokio::task::yield_now().await;
         }
     });
-    let kept = Outbox::open(folder.join("first/outbox")).unwrap().kept().unwrap();
-    kept.into_iter().find(|kept| kept.bytes().windows(5).any(|bytes| bytes == b"crash")).unwrap()
+    let stored = Outbox::open(directory.join("first/outbox")).unwrap().kept().unwrap();
+    stored.into_iter().find(|stored| stored.bytes().windows(5).any(|bytes| bytes == b"crash")).unwrap()
 }
 
 #[test]
 fn a_restarted_desk_finishes_the_payment_in_its_outbox() {
-    let (ledger, folder) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
-    let sent = crash_while_paying(&ledger, folder.path());
+    let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
+    let sent = crash_while_paying(&ledger, directory.path());
     run_process(async {
-        let desk = TestDesk::open(&ledger, folder.path(), "first").await;
+        let desk = TestDesk::open(&ledger, directory.path(), "first").await;
         assert_eq!(desk.get("settlements/crash").await["transaction"], sent.id().to_string());
         assert_eq!(desk.settle(pay("crash", "10 USD")).await["transaction"], sent.id().to_string());
-        assert_eq!(desk.free("alice").await, ["990.00 USD"]);
+        assert_eq!(desk.free_balances("alice").await, ["990.00 USD"]);
     });
 }
 
 #[test]
-fn a_reference_whose_outcome_the_ledger_has_forgotten_is_never_sent_again() {
-    let (ledger, folder) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
-    let sent = crash_while_paying(&ledger, folder.path());
+fn a_reference_whose_outcome_was_pruned_is_never_resubmitted() {
+    let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
+    let sent = crash_while_paying(&ledger, directory.path());
     ledger.clock().advance(Duration::from_secs(3_600));
     ledger.forget(&sent.id(), sent.valid_until());
     for _ in 0..2 {
         run_process(async {
-            let desk = TestDesk::open(&ledger, folder.path(), "first").await;
+            let desk = TestDesk::open(&ledger, directory.path(), "first").await;
             let problem = desk.post("settlements", pay("crash", "10 USD")).await;
             assert_eq!((&problem["code"], &problem["effect"]), (&json!(304), &json!("unknown")));
-            assert_eq!(desk.free("alice").await, ["1000.00 USD"]);
+            assert_eq!(desk.free_balances("alice").await, ["1000.00 USD"]);
         });
     }
 }
 
 #[test]
-fn a_desk_stops_on_a_ledger_that_lacks_what_it_has_reported() {
-    let folder = tempfile::tempdir().unwrap();
+fn a_desk_stops_on_a_ledger_that_is_missing_its_reported_settlements() {
+    let directory = tempfile::tempdir().unwrap();
     run_process(async {
-        TestDesk::funded(&LocalLedger::new("desk"), folder.path()).await.settle(pay("P", "1 USD")).await
+        TestDesk::funded(&LocalLedger::new("desk"), directory.path()).await.settle(pay("P", "1 USD")).await
     });
     // A different ledger with the same name, which is first shorter than the journal and then longer.
     let other = LocalLedger::new("desk");
     for _ in 0..2 {
         run_process(async {
-            let refused = TestDesk::with(&other, options(folder.path(), "first")).await.err();
+            let refused = TestDesk::open_with_options(&other, options(directory.path(), "first")).await.err();
             assert!(matches!(refused, Some(DeskFault::OtherLedger { .. })), "{refused:?}");
             let elsewhere = tempfile::tempdir().unwrap();
             let desk = TestDesk::funded(&other, elsewhere.path()).await;
@@ -109,24 +118,28 @@ fn a_desk_stops_on_a_ledger_that_lacks_what_it_has_reported() {
         });
     }
     run_process(async {
-        let desk =
-            TestDesk::with(&other, DeskOptions { new_journal: true, ..options(folder.path(), "first") }).await.unwrap();
+        let desk = TestDesk::open_with_options(
+            &other,
+            DeskOptions { new_journal: true, ..options(directory.path(), "first") },
+        )
+        .await
+        .unwrap();
         assert_eq!(desk.get("settlements/P").await["code"], 306);
     });
 }
 
 #[test]
-fn an_idempotency_key_repeats_its_first_answer_and_takes_no_other_payload() {
+fn an_idempotency_key_replays_its_first_response_and_refuses_other_payloads() {
     with_desk(async |desk, _, _| {
         let send = async |body: Value| {
-            answer(desk.send("POST", "settlements", &[("idempotency-key", "k")], body.to_string()).await).await
+            response_json(desk.send("POST", "settlements", &[("idempotency-key", "k")], body.to_string()).await).await
         };
         let first = send(pay("P", "2000 USD")).await;
         assert_eq!(first["code"], 400);
         desk.settle(json!({ "action": "issue", "reference": "more", "party": "alice", "deliver": "5000 USD" })).await;
         assert_eq!(send(pay("P", "2000 USD")).await, first);
         assert_eq!(send(pay("Q", "1 USD")).await["code"], 327);
-        assert_eq!(desk.free("alice").await, ["6000.00 USD"]);
+        assert_eq!(desk.free_balances("alice").await, ["6000.00 USD"]);
 
         let keyed = async |desk: &TestDesk, path: &str| {
             let response = desk.send("POST", path, &[("idempotency-key", "l")], pay("R", "1 USD").to_string()).await;
@@ -148,8 +161,9 @@ fn an_idempotency_key_repeats_its_first_answer_and_takes_no_other_payload() {
 fn a_desk_that_cannot_reach_the_ledger_confirms_no_repeat_and_warns_in_reads() {
     with_desk(async |desk, _, _| {
         let body = pay("P", "1 USD").to_string();
-        let keyed =
-            async || answer(desk.send("POST", "settlements", &[("idempotency-key", "k")], body.clone()).await).await;
+        let keyed = async || {
+            response_json(desk.send("POST", "settlements", &[("idempotency-key", "k")], body.clone()).await).await
+        };
         assert_eq!(keyed().await["status"], "settled");
         assert_eq!(desk.get("settlements/P").await.get("warnings"), None);
         desk.node.stop();

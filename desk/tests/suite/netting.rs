@@ -9,8 +9,8 @@ use client::verdict::{FixedKeys, ReceiptFile, verify_proof};
 use ledger::EventKind;
 use serde_json::{Value, json};
 
-use crate::fixture::{TestDesk, changed, pay, run_process, texts, with_desk};
-use crate::web_ui_review::screen;
+use crate::fixture::{TestDesk, pay, run_process, strings_at, with_desk, with_fields};
+use crate::web_ui_review::fetch_screen;
 
 /// Parties that start with no funds.
 const FIRMS: [&str; 4] = ["carol", "dave", "erin", "frank"];
@@ -21,41 +21,43 @@ async fn add_firms(desk: &TestDesk) {
     }
 }
 
-async fn give(desk: &TestDesk, reference: &str, party: &str, amount: &str) {
+async fn issue_to(desk: &TestDesk, reference: &str, party: &str, amount: &str) {
     let issuer = if amount.ends_with("USD") { "alice" } else { "bob" };
-    desk.settle(changed(&payment(reference, issuer, party, amount), json!({ "action": "issue" }))).await;
+    desk.settle(with_fields(&payment(reference, issuer, party, amount), json!({ "action": "issue" }))).await;
 }
 
 fn payment(reference: &str, from: &str, to: &str, amount: &str) -> Value {
-    changed(&pay(reference, amount), json!({ "party": from, "counterparty": to }))
+    with_fields(&pay(reference, amount), json!({ "party": from, "counterparty": to }))
 }
 
 fn purchase(reference: &str, buyer: &str, seller: &str, cash: &str, bonds: &str) -> Value {
     let swap = json!({ "action": "swap", "receive": bonds, "counterparty_reference": format!("{reference}-sale") });
-    changed(&payment(reference, buyer, seller, cash), swap)
+    with_fields(&payment(reference, buyer, seller, cash), swap)
 }
 
 /// Builds a payment cycle from Carol to Dave to Erin to Carol, with the references `NAME-1` to `NAME-3`.
-fn circle(name: &str, amounts: [&str; 3]) -> Value {
-    (0..3).map(|at| payment(&format!("{name}-{}", at + 1), FIRMS[at], FIRMS[(at + 1) % 3], amounts[at])).collect()
+fn payment_cycle(name: &str, amounts: [&str; 3]) -> Value {
+    (0..3)
+        .map(|index| payment(&format!("{name}-{}", index + 1), FIRMS[index], FIRMS[(index + 1) % 3], amounts[index]))
+        .collect()
 }
 
 /// Waits until the instructions have settled, and checks that they were netted in one transaction.
 async fn until_netted(desk: &TestDesk, references: &[&str]) {
     let mut transactions = BTreeSet::new();
     for reference in references {
-        let kept = desk.until_state(reference, "settled").await;
-        assert_eq!(kept["settlement"]["netted"], true, "{kept}");
-        transactions.insert(kept["settlement"]["transaction"].to_string());
+        let queued = desk.until_state(reference, "settled").await;
+        assert_eq!(queued["settlement"]["netted"], true, "{queued}");
+        transactions.insert(queued["settlement"]["transaction"].to_string());
     }
     assert_eq!(transactions.len(), 1, "{references:?}");
 }
 
 /// Waits until netting has considered everything queued so far, by queueing two offsetting payments and waiting for
 /// them to settle.
-async fn until_netting_has_looked(desk: &TestDesk, name: &str) {
+async fn wait_for_netting_round(desk: &TestDesk, name: &str) {
     let [there, back] = ["there", "back"].map(|way| format!("{name}-{way}"));
-    desk.keep(json!([payment(&there, "alice", "bob", "9999 USD"), payment(&back, "bob", "alice", "9999 USD")])).await;
+    desk.queue(json!([payment(&there, "alice", "bob", "9999 USD"), payment(&back, "bob", "alice", "9999 USD")])).await;
     until_netted(desk, &[&there, &back]).await;
 }
 
@@ -68,32 +70,36 @@ fn a_chain_through_a_firm_without_funds_settles_and_each_trade_keeps_its_own_ref
     with_desk(async |desk, _, _| {
         add_firms(&desk).await;
         let side = |reference, party, counterparty, deliver, receive| {
-            changed(&payment(reference, party, counterparty, deliver), json!({ "action": "trade", "receive": receive }))
+            with_fields(
+                &payment(reference, party, counterparty, deliver),
+                json!({ "action": "trade", "receive": receive }),
+            )
         };
-        desk.keep(side("C-buys", "carol", "bob", "500 USD", "5 BOND")).await;
-        desk.keep(side("B-sells", "bob", "carol", "5 BOND", "500 USD")).await;
-        desk.keep(side("C-sells", "carol", "alice", "5 BOND", "510 USD")).await;
-        desk.keep(side("A-buys", "alice", "carol", "510 USD", "5 BOND")).await;
+        desk.queue(side("C-buys", "carol", "bob", "500 USD", "5 BOND")).await;
+        desk.queue(side("B-sells", "bob", "carol", "5 BOND", "500 USD")).await;
+        desk.queue(side("C-sells", "carol", "alice", "5 BOND", "510 USD")).await;
+        desk.queue(side("A-buys", "alice", "carol", "510 USD", "5 BOND")).await;
         until_netted(&desk, &["C-buys", "B-sells", "C-sells", "A-buys"]).await;
-        assert_eq!(desk.free("carol").await, ["10.00 USD"]);
-        assert_eq!(desk.free("alice").await, ["490.00 USD", "5 BOND"]);
+        assert_eq!(desk.free_balances("carol").await, ["10.00 USD"]);
+        assert_eq!(desk.free_balances("alice").await, ["490.00 USD", "5 BOND"]);
         let settlement = desk.get("settlements/C-buys").await;
-        assert_eq!(texts(&settlement["legs"], "/amount"), ["5 BOND", "500.00 USD"]);
-        assert_eq!(texts(&settlement["references"], "/reference"), ["B-sells", "C-buys"]);
+        assert_eq!(strings_at(&settlement["legs"], "/amount"), ["5 BOND", "500.00 USD"]);
+        assert_eq!(strings_at(&settlement["references"], "/reference"), ["B-sells", "C-buys"]);
         assert_eq!(desk.get("day").await["netted"]["instructions"], 4);
     });
 }
 
 #[test]
-fn a_circle_of_trades_settles_although_nobody_holds_anything() {
+fn a_cycle_of_trades_settles_without_any_funds() {
     with_desk(async |desk, _, _| {
         add_firms(&desk).await;
-        for at in 0..3 {
-            desk.keep(purchase(&format!("T-{at}"), FIRMS[at], FIRMS[(at + 1) % 3], "700 USD", "7 BOND")).await;
+        for index in 0..3 {
+            desk.queue(purchase(&format!("T-{index}"), FIRMS[index], FIRMS[(index + 1) % 3], "700 USD", "7 BOND"))
+                .await;
         }
         until_netted(&desk, &["T-0", "T-1", "T-2"]).await;
         for firm in FIRMS {
-            assert_eq!(desk.free(firm).await, [""; 0]);
+            assert_eq!(desk.free_balances(firm).await, [""; 0]);
         }
         let again = desk.settle(purchase("T-1", "dave", "erin", "700 USD", "7 BOND")).await;
         assert_eq!(again, desk.get("settlements/T-1").await);
@@ -104,14 +110,14 @@ fn a_circle_of_trades_settles_although_nobody_holds_anything() {
 fn offsetting_trades_wait_until_their_difference_has_arrived() {
     with_desk(async |desk, _, _| {
         add_firms(&desk).await;
-        desk.keep(purchase("T-1", "carol", "dave", "1030 USD", "10 BOND")).await;
-        desk.keep(purchase("T-2", "dave", "carol", "1000 USD", "10 BOND")).await;
-        give(&desk, "first", "carol", "29.99 USD").await;
-        until_netting_has_looked(&desk, "look").await;
+        desk.queue(purchase("T-1", "carol", "dave", "1030 USD", "10 BOND")).await;
+        desk.queue(purchase("T-2", "dave", "carol", "1000 USD", "10 BOND")).await;
+        issue_to(&desk, "first", "carol", "29.99 USD").await;
+        wait_for_netting_round(&desk, "look").await;
         assert_eq!(state(&desk, "T-1").await, "lacking_funds");
-        give(&desk, "second", "carol", "0.01 USD").await;
+        issue_to(&desk, "second", "carol", "0.01 USD").await;
         until_netted(&desk, &["T-1", "T-2"]).await;
-        assert_eq!([desk.free("carol").await, desk.free("dave").await], [vec![], vec!["30.00 USD"]]);
+        assert_eq!([desk.free_balances("carol").await, desk.free_balances("dave").await], [vec![], vec!["30.00 USD"]]);
     });
 }
 
@@ -119,15 +125,18 @@ fn offsetting_trades_wait_until_their_difference_has_arrived() {
 fn a_netted_payment_is_a_payment_in_look_ups_receipts_and_proofs() {
     with_desk(async |desk, ledger, _| {
         add_firms(&desk).await;
-        give(&desk, "funds", "carol", "5 USD").await;
-        let payments = circle("P", ["105 USD", "100 USD", "100 USD"]);
-        desk.keep(payments.clone()).await;
+        issue_to(&desk, "funds", "carol", "5 USD").await;
+        let payments = payment_cycle("P", ["105 USD", "100 USD", "100 USD"]);
+        desk.queue(payments.clone()).await;
         until_netted(&desk, &["P-1", "P-2", "P-3"]).await;
         let settlement = desk.get("settlements/P-1").await;
         assert_eq!(settlement["kind"], "payment");
-        assert_eq!(texts(&settlement["legs"], "/amount"), ["105.00 USD"]);
+        assert_eq!(strings_at(&settlement["legs"], "/amount"), ["105.00 USD"]);
         assert_eq!(desk.settle(payments[0].clone()).await, settlement);
-        assert_eq!(desk.post("settlements", changed(&payments[0], json!({ "deliver": "1 USD" }))).await["status"], 409);
+        assert_eq!(
+            desk.post("settlements", with_fields(&payments[0], json!({ "deliver": "1 USD" }))).await["status"],
+            409
+        );
         let keys = &mut FixedKeys::new(ledger.trusted());
         let proof = verify_proof(desk.get("settlements/P-1/proof").await.to_string().as_bytes(), keys).unwrap();
         let receipt = ReceiptFile::read(desk.get("settlements/P-1/receipt").await.to_string().as_bytes()).unwrap();
@@ -136,20 +145,20 @@ fn a_netted_payment_is_a_payment_in_look_ups_receipts_and_proofs() {
             let units: Vec<i128> = proved.legs.iter().map(|leg| leg.quantity.minor_units()).collect();
             assert_eq!((proved.event, units), (EventKind::Paid, vec![10_500]));
         }
-        assert_eq!(desk.free("dave").await, ["5.00 USD"]);
+        assert_eq!(desk.free_balances("dave").await, ["5.00 USD"]);
     });
 }
 
 #[test]
-fn value_decides_unless_a_priority_outweighs_it() {
+fn netting_prefers_higher_value_unless_priority_outweighs_it() {
     for (priority, winner, loser) in [(5, "large", "small"), (1, "small", "large")] {
         with_desk(async |desk, _, _| {
             add_firms(&desk).await;
-            give(&desk, "funds", "carol", "10 USD").await;
-            let small = changed(&payment("small", "carol", "dave", "110 USD"), json!({ "priority": priority }));
+            issue_to(&desk, "funds", "carol", "10 USD").await;
+            let small = with_fields(&payment("small", "carol", "dave", "110 USD"), json!({ "priority": priority }));
             let (large, back) =
                 (payment("large", "carol", "erin", "310 USD"), payment("B-2", "erin", "carol", "300 USD"));
-            desk.keep(json!([small, payment("B-1", "dave", "carol", "100 USD"), large, back])).await;
+            desk.queue(json!([small, payment("B-1", "dave", "carol", "100 USD"), large, back])).await;
             until_netted(&desk, &[winner]).await;
             assert_eq!(state(&desk, loser).await, "lacking_funds");
         });
@@ -157,14 +166,14 @@ fn value_decides_unless_a_priority_outweighs_it() {
 }
 
 #[test]
-fn among_many_that_come_together_a_small_payment_does_not_take_what_a_circle_needs() {
+fn in_a_bulk_submission_a_small_payment_does_not_take_the_funds_of_a_cycle() {
     with_desk(async |desk, _, _| {
         add_firms(&desk).await;
-        give(&desk, "funds", "carol", "10 USD").await;
+        issue_to(&desk, "funds", "carol", "10 USD").await;
         let mut all = vec![payment("small", "carol", "frank", "10 USD")];
-        all.extend(circle("P", ["510 USD", "500 USD", "500 USD"]).as_array().unwrap().clone());
+        all.extend(payment_cycle("P", ["510 USD", "500 USD", "500 USD"]).as_array().unwrap().clone());
         all.extend((0..20).map(|number| pay(&format!("other-{number}"), "1 USD")));
-        desk.keep(json!(all)).await;
+        desk.queue(json!(all)).await;
         until_netted(&desk, &["P-1", "P-2", "P-3"]).await;
         assert_eq!(desk.until_state("other-19", "settled").await["settlement"]["netted"], false);
         desk.until_state("small", "lacking_funds").await;
@@ -172,15 +181,15 @@ fn among_many_that_come_together_a_small_payment_does_not_take_what_a_circle_nee
 }
 
 #[test]
-fn a_small_netting_leaves_alone_what_is_saved_for_a_large_payment() {
+fn a_small_netting_does_not_use_funds_reserved_for_a_large_payment() {
     with_desk(async |desk, _, _| {
         add_firms(&desk).await;
-        desk.keep(payment("large", "carol", "frank", "900 USD")).await;
-        give(&desk, "first", "carol", "10 USD").await;
-        desk.keep(circle("small", ["30 USD", "20 USD", "20 USD"])).await;
-        until_netting_has_looked(&desk, "look").await;
+        desk.queue(payment("large", "carol", "frank", "900 USD")).await;
+        issue_to(&desk, "first", "carol", "10 USD").await;
+        desk.queue(payment_cycle("small", ["30 USD", "20 USD", "20 USD"])).await;
+        wait_for_netting_round(&desk, "look").await;
         assert_eq!(state(&desk, "small-1").await, "lacking_funds");
-        desk.keep(circle("larger", ["5005 USD", "5000 USD", "5000 USD"])).await;
+        desk.queue(payment_cycle("larger", ["5005 USD", "5000 USD", "5000 USD"])).await;
         until_netted(&desk, &["larger-1", "larger-2", "larger-3"]).await;
     });
 }
@@ -189,24 +198,24 @@ fn a_small_netting_leaves_alone_what_is_saved_for_a_large_payment() {
 fn a_held_instruction_is_not_netted_until_it_is_released() {
     with_desk(async |desk, _, _| {
         add_firms(&desk).await;
-        let mut payments = circle("P", ["100 USD"; 3]);
+        let mut payments = payment_cycle("P", ["100 USD"; 3]);
         payments[1]["hold"] = json!(true);
-        desk.keep(payments).await;
-        until_netting_has_looked(&desk, "look").await;
+        desk.queue(payments).await;
+        wait_for_netting_round(&desk, "look").await;
         assert_eq!(state(&desk, "P-1").await, "lacking_funds");
-        desk.change("P-2/release").await;
+        desk.change_instruction("P-2/release").await;
         until_netted(&desk, &["P-1", "P-2", "P-3"]).await;
     });
 }
 
 #[test]
-fn a_circle_is_found_behind_more_instructions_than_a_window_has() {
+fn a_cycle_is_found_in_a_queue_longer_than_the_netting_window() {
     with_desk(async |desk, _, _| {
         add_firms(&desk).await;
-        let payments = circle("P", ["100 USD"; 3]);
-        desk.keep(json!([payments[0], payments[1]])).await;
-        desk.keep((0..1_500).map(|number| payment(&format!("H-{number}"), "frank", "bob", "1 USD")).collect()).await;
-        desk.keep(payments[2].clone()).await;
+        let payments = payment_cycle("P", ["100 USD"; 3]);
+        desk.queue(json!([payments[0], payments[1]])).await;
+        desk.queue((0..1_500).map(|number| payment(&format!("H-{number}"), "frank", "bob", "1 USD")).collect()).await;
+        desk.queue(payments[2].clone()).await;
         until_netted(&desk, &["P-1", "P-2", "P-3"]).await;
     });
 }
@@ -215,10 +224,11 @@ fn a_circle_is_found_behind_more_instructions_than_a_window_has() {
 fn more_trades_than_a_transaction_holds_settle_in_several() {
     with_desk(async |desk, _, _| {
         add_firms(&desk).await;
-        let trade = |at: usize| purchase(&format!("T-{at}"), FIRMS[at % 2], FIRMS[1 - at % 2], "70 USD", "7 BOND");
-        desk.keep((0..300).map(trade).collect()).await;
-        for at in 0..300 {
-            desk.until_state(&format!("T-{at}"), "settled").await;
+        let trade =
+            |index: usize| purchase(&format!("T-{index}"), FIRMS[index % 2], FIRMS[1 - index % 2], "70 USD", "7 BOND");
+        desk.queue((0..300).map(trade).collect()).await;
+        for index in 0..300 {
+            desk.until_state(&format!("T-{index}"), "settled").await;
         }
         assert_eq!(desk.get("day").await["netted"]["instructions"], 300);
     });
@@ -229,7 +239,7 @@ fn a_netting_that_a_node_refuses_is_tried_again() {
     with_desk(async |desk, _, _| {
         add_firms(&desk).await;
         desk.node.plan([Mishap::Refuse(proto::Problem::bad_request("body", "held up")), Mishap::LoseAnswer]);
-        desk.keep(circle("P", ["100 USD"; 3])).await;
+        desk.queue(payment_cycle("P", ["100 USD"; 3])).await;
         until_netted(&desk, &["P-1", "P-2", "P-3"]).await;
     });
 }
@@ -237,47 +247,52 @@ fn a_netting_that_a_node_refuses_is_tried_again() {
 #[test]
 fn a_netting_that_a_crash_interrupts_settles_once() {
     for has_reached_ledger in [false, true] {
-        let (ledger, folder) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
-        let outbox = folder.path().join("first/outbox");
+        let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
+        let outbox = directory.path().join("first/outbox");
         run_process(async {
-            let desk = TestDesk::funded(&ledger, folder.path()).await;
+            let desk = TestDesk::funded(&ledger, directory.path()).await;
             add_firms(&desk).await;
-            give(&desk, "funds", "carol", "50 USD").await;
+            issue_to(&desk, "funds", "carol", "50 USD").await;
             desk.node.plan([Mishap::Hang]);
-            drop(tokio::spawn(async move { desk.keep(circle("crash", ["105 USD", "100 USD", "100 USD"])).await }));
-            let has_it = |file: std::io::Result<std::fs::DirEntry>| {
-                is_crashed(&std::fs::read(file.unwrap().path()).unwrap_or_default())
+            drop(tokio::spawn(
+                async move { desk.queue(payment_cycle("crash", ["105 USD", "100 USD", "100 USD"])).await },
+            ));
+            let has_transaction = |file: std::io::Result<std::fs::DirEntry>| {
+                has_crash_reference(&std::fs::read(file.unwrap().path()).unwrap_or_default())
             };
-            while !std::fs::read_dir(&outbox).unwrap().any(has_it) {
+            while !std::fs::read_dir(&outbox).unwrap().any(has_transaction) {
                 tokio::task::yield_now().await;
             }
         });
-        let kept = Outbox::open(&outbox).unwrap().kept().unwrap();
-        let sent = kept.into_iter().find(|kept| is_crashed(kept.bytes())).unwrap();
+        let stored = Outbox::open(&outbox).unwrap().kept().unwrap();
+        let sent = stored.into_iter().find(|stored| has_crash_reference(stored.bytes())).unwrap();
         run_process(async {
             assert!(!has_reached_ledger || ledger.client().submit(&sent).await.is_committed());
-            let desk = TestDesk::open(&ledger, folder.path(), "first").await;
+            let desk = TestDesk::open(&ledger, directory.path(), "first").await;
             until_netted(&desk, &["crash-1", "crash-2", "crash-3"]).await;
             assert_eq!(desk.get("settlements/crash-1").await["transaction"], sent.id().to_string());
-            until_netting_has_looked(&desk, "look").await;
-            assert_eq!([desk.free("carol").await, desk.free("dave").await], [["45.00 USD"], ["5.00 USD"]]);
+            wait_for_netting_round(&desk, "look").await;
+            assert_eq!(
+                [desk.free_balances("carol").await, desk.free_balances("dave").await],
+                [["45.00 USD"], ["5.00 USD"]]
+            );
         });
     }
 }
 
-fn is_crashed(bytes: &[u8]) -> bool {
+fn has_crash_reference(bytes: &[u8]) -> bool {
     bytes.windows(7).any(|window| window == b"crash-3")
 }
 
 #[test]
-fn where_members_are_kept_apart_only_two_parties_or_a_group_are_netted() {
+fn with_scoped_tokens_netting_is_bilateral_or_within_a_netting_group() {
     with_desk(async |desk, _, _| {
         add_firms(&desk).await;
         let token = json!({ "name": "carol", "rights": ["see"], "parties": ["carol"], "confined": true });
         let carol = desk.as_token(&desk.post_ok("tokens", token).await["secret"]);
-        desk.keep(circle("secret", ["123.45 USD"; 3])).await;
+        desk.queue(payment_cycle("secret", ["123.45 USD"; 3])).await;
         desk.post_ok("settings", json!({ "netting_groups": [["carol", "dave", "frank"], ["dave", "erin"]] })).await;
-        until_netting_has_looked(&desk, "look").await;
+        wait_for_netting_round(&desk, "look").await;
         assert_eq!(state(&desk, "secret-1").await, "lacking_funds");
         desk.post_ok("settings", json!({ "netting_groups": [["carol", "dave", "erin"]] })).await;
         until_netted(&desk, &["secret-1", "secret-2", "secret-3"]).await;
@@ -286,7 +301,7 @@ fn where_members_are_kept_apart_only_two_parties_or_a_group_are_netted() {
         let own = carol.get("settlements/secret-1").await;
         assert_eq!(carol.get("settlements/secret-2?party=dave").await["status"], 404);
         let (status, markup) =
-            screen(&carol, &format!("/settlements/{}", own["position"].as_str().unwrap()), None).await;
+            fetch_screen(&carol, &format!("/settlements/{}", own["position"].as_str().unwrap()), None).await;
         assert_eq!(status, 200);
         for seen in [markup, carol.get("settlements").await.to_string(), carol.get("instructions").await.to_string()] {
             assert!(seen.contains("secret-1") && !seen.contains("secret-2"), "{seen}");

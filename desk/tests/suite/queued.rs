@@ -5,26 +5,26 @@ use desk_engine::{DeskLocations, back_up};
 use serde_json::{Value, json};
 
 use crate::fixture::pay_by_wallet;
-use crate::fixture::{TestDesk, changed, options, pay, run_process, swap, texts, with_desk};
+use crate::fixture::{TestDesk, options, pay, run_process, strings_at, swap, with_desk, with_fields};
 
 impl TestDesk {
-    pub(crate) async fn keep(&self, instruction: Value) -> Value {
+    pub(crate) async fn queue(&self, instruction: Value) -> Value {
         self.post_ok("instructions", instruction).await
     }
 
     /// Applies a change to a queued instruction. `path` has the reference and the change, such as `K-1/hold`.
-    pub(crate) async fn change(&self, what: &str) -> Value {
-        crate::fixture::answer(self.send("POST", &format!("instructions/{what}"), &[], ()).await).await
+    pub(crate) async fn change_instruction(&self, path: &str) -> Value {
+        crate::fixture::response_json(self.send("POST", &format!("instructions/{path}"), &[], ()).await).await
     }
 
     /// Waits until a queued instruction is in this state.
     pub(crate) async fn until_state(&self, reference: &str, state: &str) -> Value {
         loop {
-            let kept = self.get(&format!("instructions/{reference}")).await;
-            if kept["state"] == state {
-                return kept;
+            let queued = self.get(&format!("instructions/{reference}")).await;
+            if queued["state"] == state {
+                return queued;
             }
-            assert!(!["settled", "cancelled", "expired"].contains(&kept["state"].as_str().unwrap()), "{kept}");
+            assert!(!["settled", "cancelled", "expired"].contains(&queued["state"].as_str().unwrap()), "{queued}");
             tokio::time::sleep(std::time::Duration::from_millis(10)).await;
         }
     }
@@ -33,12 +33,12 @@ impl TestDesk {
         self.settle(json!({ "action": "issue", "reference": reference, "party": "alice", "deliver": amount })).await;
     }
 
-    pub(crate) async fn other_token(&self, token: Value) -> Self {
+    pub(crate) async fn with_new_token(&self, token: Value) -> Self {
         self.as_token(&self.post_ok("tokens", token).await["secret"])
     }
 
     /// Sets the desk's time zone and returns the resulting business date.
-    async fn move_to(&self, zone: &str) -> Value {
+    async fn set_time_zone(&self, zone: &str) -> Value {
         self.post_ok("settings", json!({ "time_zone": zone })).await;
         self.get("day").await["date"].clone()
     }
@@ -49,50 +49,50 @@ const WESTERN_ZONE: &str = "Etc/GMT+12";
 const EASTERN_ZONE: &str = "Etc/GMT-14";
 
 /// Builds a payment from Bob to Alice. Bob starts with no dollars.
-pub(crate) fn from_bob(reference: &str, amount: &str) -> Value {
-    changed(&pay(reference, amount), json!({ "party": "bob", "counterparty": "alice" }))
+pub(crate) fn payment_from_bob(reference: &str, amount: &str) -> Value {
+    with_fields(&pay(reference, amount), json!({ "party": "bob", "counterparty": "alice" }))
 }
 
 #[test]
 fn an_instruction_settles_on_its_date_and_expires_after_its_last_day() {
     with_desk(async |desk, _, _| {
-        let (later, today) = (desk.move_to(EASTERN_ZONE).await, desk.move_to(WESTERN_ZONE).await);
-        let dated = desk.keep(changed(&pay("P-1", "10 USD"), json!({ "settlement_date": later }))).await;
+        let (later, today) = (desk.set_time_zone(EASTERN_ZONE).await, desk.set_time_zone(WESTERN_ZONE).await);
+        let dated = desk.queue(with_fields(&pay("P-1", "10 USD"), json!({ "settlement_date": later }))).await;
         assert_eq!(
             (&dated["state"], &dated["reason"]),
             (&json!("not_due"), &json!(format!("the instruction is due on {}", later.as_str().unwrap())))
         );
-        let hopeless = desk.keep(changed(&pay("P-2", "5000 USD"), json!({ "last_day": today }))).await;
-        assert_eq!(hopeless["reason"], "alice must deliver 5000.00 USD, but has 1000.00 USD available");
-        desk.move_to(EASTERN_ZONE).await;
+        let unfunded = desk.queue(with_fields(&pay("P-2", "5000 USD"), json!({ "last_day": today }))).await;
+        assert_eq!(unfunded["reason"], "alice must deliver 5000.00 USD, but has 1000.00 USD available");
+        desk.set_time_zone(EASTERN_ZONE).await;
         let settled = desk.until_state("P-1", "settled").await;
         assert_eq!(desk.get("settlements/P-1").await["transaction"], settled["settlement"]["transaction"]);
-        assert_eq!(texts(&settled["history"], "/what"), ["kept it", "found it not due", "settled it"]);
+        assert_eq!(strings_at(&settled["history"], "/what"), ["kept it", "found it not due", "settled it"]);
         assert!(
             desk.until_state("P-2", "expired").await["reason"]
                 .as_str()
                 .unwrap()
                 .starts_with("the instruction was still lacking funds")
         );
-        assert_eq!(desk.free("alice").await, ["990.00 USD"]);
+        assert_eq!(desk.free_balances("alice").await, ["990.00 USD"]);
     });
 }
 
 #[test]
-fn a_chain_in_the_wrong_order_settles_and_the_same_again_repeats_nothing() {
+fn a_payment_chain_in_reverse_order_settles_once_even_if_resubmitted() {
     with_desk(async |desk, _, _| {
         desk.post_ok("parties", json!({ "name": "carol" })).await;
         let link = |reference, party, counterparty| {
-            changed(&pay(reference, "70 USD"), json!({ "party": party, "counterparty": counterparty }))
+            with_fields(&pay(reference, "70 USD"), json!({ "party": party, "counterparty": counterparty }))
         };
         let chain = json!([link("C-3", "carol", "alice"), link("C-2", "bob", "carol"), link("C-1", "alice", "bob"), { "action": "pay" }]);
         assert_eq!(desk.post("instructions", chain.clone()).await[3]["problem"]["status"], 400);
         desk.until_state("C-3", "settled").await;
         assert_eq!(
-            texts(&desk.post("instructions", chain).await, "/instruction/state"),
+            strings_at(&desk.post("instructions", chain).await, "/instruction/state"),
             ["settled", "settled", "settled", ""]
         );
-        assert_eq!(desk.free("alice").await, ["1000.00 USD"]);
+        assert_eq!(desk.free_balances("alice").await, ["1000.00 USD"]);
         assert_eq!(desk.post("instructions", link("C-1", "alice", "carol")).await["code"], 419);
         let settled = &desk.get("day").await["states"][6];
         assert_eq!((&settled["instructions"], &settled["amounts"]), (&json!(3), &json!(["210.00 USD"])));
@@ -103,13 +103,13 @@ fn a_chain_in_the_wrong_order_settles_and_the_same_again_repeats_nothing() {
 fn funds_go_by_priority_and_age_and_small_payments_do_not_starve_a_large_one() {
     with_desk(async |desk, _, _| {
         desk.settle(pay("first", "10 USD")).await;
-        assert_eq!(desk.keep(from_bob("large", "100 USD")).await["state"], "lacking_funds");
-        assert_eq!(desk.keep(from_bob("passes", "10 USD")).await["state"], "settled");
+        assert_eq!(desk.queue(payment_from_bob("large", "100 USD")).await["state"], "lacking_funds");
+        assert_eq!(desk.queue(payment_from_bob("passes", "10 USD")).await["state"], "settled");
         desk.settle(pay("second", "60 USD")).await;
-        let small = desk.keep(from_bob("small", "10 USD")).await;
+        let small = desk.queue(payment_from_bob("small", "10 USD")).await;
         assert_eq!(small["reason"], "bob must deliver 10.00 USD, but its 60.00 USD are reserved for \"large\"");
         assert_eq!(
-            desk.keep(changed(&from_bob("urgent", "5 USD"), json!({ "priority": 1 }))).await["state"],
+            desk.queue(with_fields(&payment_from_bob("urgent", "5 USD"), json!({ "priority": 1 }))).await["state"],
             "settled"
         );
         desk.settle(pay("third", "45 USD")).await;
@@ -119,72 +119,76 @@ fn funds_go_by_priority_and_age_and_small_payments_do_not_starve_a_large_one() {
 }
 
 #[test]
-fn a_change_says_what_has_really_happened() {
+fn the_response_to_a_change_reports_the_actual_outcome() {
     with_desk(async |desk, _, _| {
-        desk.keep(pay("P-1", "2000 USD")).await;
-        assert_eq!(desk.change("P-1/hold").await["reason"], "admin has put it on hold");
-        assert_eq!(desk.refusal(pay("P-1", "1 USD")).await, 419);
+        desk.queue(pay("P-1", "2000 USD")).await;
+        assert_eq!(desk.change_instruction("P-1/hold").await["reason"], "admin has put it on hold");
+        assert_eq!(desk.error_code(pay("P-1", "1 USD")).await, 419);
         desk.fund("more", "5000 USD").await;
         let amended = desk.post_ok("instructions/P-1/amend", json!({ "deliver": "1500 USD" })).await;
         assert_eq!((&amended["state"], &amended["version"]), (&json!("on_hold"), &json!(2)));
-        assert_eq!(desk.change("P-1/release?version=1").await["status"], 400);
-        assert_eq!(desk.keep(pay("P-1", "2000 USD")).await["deliver"], "1500.00 USD");
-        assert_eq!(desk.change("P-1/release").await["state"], "settled");
-        assert_eq!([&desk.change("P-1/cancel").await["code"], &desk.change("P-1/hold").await["code"]], [423, 423]);
+        assert_eq!(desk.change_instruction("P-1/release?version=1").await["status"], 400);
+        assert_eq!(desk.queue(pay("P-1", "2000 USD")).await["deliver"], "1500.00 USD");
+        assert_eq!(desk.change_instruction("P-1/release").await["state"], "settled");
+        assert_eq!(
+            [&desk.change_instruction("P-1/cancel").await["code"], &desk.change_instruction("P-1/hold").await["code"]],
+            [423, 423]
+        );
 
         // Race a cancellation against the settlement of each instruction.
         let mut paid = 1500;
         for number in 0..20 {
             let reference = format!("R-{number}");
-            desk.keep(changed(&pay(&reference, "1 USD"), json!({ "hold": true }))).await;
+            desk.queue(with_fields(&pay(&reference, "1 USD"), json!({ "hold": true }))).await;
             let cancel = async {
                 for _ in 0..number * 3 {
                     tokio::task::yield_now().await;
                 }
-                desk.change(&format!("{reference}/cancel")).await
+                desk.change_instruction(&format!("{reference}/cancel")).await
             };
             let release = format!("{reference}/release");
-            let (_, cancelled) = tokio::join!(desk.change(&release), cancel);
+            let (_, cancelled) = tokio::join!(desk.change_instruction(&release), cancel);
             paid += i32::from(cancelled["code"] == 423);
         }
-        assert_eq!(desk.free("bob").await, [format!("{paid}.00 USD"), "50 BOND".to_owned()]);
+        assert_eq!(desk.free_balances("bob").await, [format!("{paid}.00 USD"), "50 BOND".to_owned()]);
     });
 }
 
 #[test]
-fn a_large_amount_needs_another_token() {
+fn a_large_amount_needs_approval_from_another_token() {
     with_desk(async |desk, _, _| {
         desk.post_ok("settings", json!({ "approval_above": ["100 USD"] })).await;
-        let second = desk.other_token(json!({ "name": "second", "rights": ["see", "settle"] })).await;
-        let limited = desk.other_token(json!({ "name": "limited", "rights": ["settle"], "limits": ["50 USD"] })).await;
-        assert_eq!(desk.keep(pay("P-0", "100 USD")).await["state"], "settled");
+        let second = desk.with_new_token(json!({ "name": "second", "rights": ["see", "settle"] })).await;
+        let limited =
+            desk.with_new_token(json!({ "name": "limited", "rights": ["settle"], "limits": ["50 USD"] })).await;
+        assert_eq!(desk.queue(pay("P-0", "100 USD")).await["state"], "settled");
         assert_eq!(desk.post("settlements", swap("S-1")).await["status"], 403);
         assert_eq!(desk.post("settlements?dry_run=true", pay("P-1", "101 USD")).await["status"], 403);
         assert_eq!(desk.post("instructions?dry_run=true", swap("S-1")).await["needs_approval"], true);
-        assert_eq!(desk.keep(changed(&swap("S-1"), json!({ "hold": true }))).await["state"], "awaiting_approval");
+        assert_eq!(desk.queue(with_fields(&swap("S-1"), json!({ "hold": true }))).await["state"], "awaiting_approval");
         for refused in [&desk, &limited] {
-            assert_eq!(refused.change("S-1/approve").await["status"], 403);
+            assert_eq!(refused.change_instruction("S-1/approve").await["status"], 403);
         }
-        assert_eq!(second.change("S-1/approve").await["state"], "on_hold");
+        assert_eq!(second.change_instruction("S-1/approve").await["state"], "on_hold");
         assert_eq!(
             desk.post_ok("instructions/S-1/amend", json!({ "receive": "4 BOND" })).await["state"],
             "awaiting_approval"
         );
-        assert_eq!(desk.change("S-1/release").await["state"], "awaiting_approval");
-        assert_eq!(second.change("S-1/approve?version=1").await["status"], 400);
-        assert_eq!(second.change("S-1/approve?version=2").await["state"], "settled");
-        assert_eq!(desk.free("alice").await, ["4 BOND", "799.50 USD"]);
+        assert_eq!(desk.change_instruction("S-1/release").await["state"], "awaiting_approval");
+        assert_eq!(second.change_instruction("S-1/approve?version=1").await["status"], 400);
+        assert_eq!(second.change_instruction("S-1/approve?version=2").await["state"], "settled");
+        assert_eq!(desk.free_balances("alice").await, ["4 BOND", "799.50 USD"]);
     });
 }
 
 #[test]
-fn a_search_finds_by_a_part_and_a_confined_token_only_its_own() {
+fn a_search_matches_substrings_and_a_scoped_token_finds_only_its_own_instructions() {
     with_desk(async |desk, _, _| {
-        desk.keep(from_bob("Invoice-17", "3000 USD")).await;
-        desk.keep(pay("invoice-18", "2000 USD")).await;
-        desk.keep(pay("other", "1 USD")).await;
+        desk.queue(payment_from_bob("Invoice-17", "3000 USD")).await;
+        desk.queue(pay("invoice-18", "2000 USD")).await;
+        desk.queue(pay("other", "1 USD")).await;
         let bobs = json!({ "name": "bobs", "rights": ["see", "settle"], "parties": ["bob"], "confined": true });
-        let bobs = desk.other_token(bobs).await;
+        let bobs = desk.with_new_token(bobs).await;
         for (caller, query, found) in [
             (&desk, "search=VOICE", vec!["invoice-18", "Invoice-17"]),
             (&desk, "state=lacking_funds&amount=3000.00%20USD", vec!["Invoice-17"]),
@@ -196,18 +200,18 @@ fn a_search_finds_by_a_part_and_a_confined_token_only_its_own() {
             (&bobs, "", vec!["Invoice-17"]),
         ] {
             assert_eq!(
-                texts(&caller.get(&format!("instructions?{query}")).await["instructions"], "/reference"),
+                strings_at(&caller.get(&format!("instructions?{query}")).await["instructions"], "/reference"),
                 found,
                 "{query}"
             );
         }
-        assert_eq!(bobs.change("invoice-18/cancel").await["status"], 404);
+        assert_eq!(bobs.change_instruction("invoice-18/cancel").await["status"], 404);
         assert_eq!(bobs.get("day").await["states"][4]["amounts"], json!(["3000.00 USD"]));
     });
 }
 
 #[test]
-fn what_cannot_be_kept_is_refused_with_its_field() {
+fn an_invalid_queued_instruction_is_refused_with_its_field() {
     with_desk(async |desk, _, _| {
         for (changes, field) in [
             (json!({ "settlement_date": "03/04/2027" }), "settlement_date"),
@@ -221,7 +225,7 @@ fn what_cannot_be_kept_is_refused_with_its_field() {
             (json!({ "deliver": "1 USB@alice" }), "deliver"),
             (json!({ "action": "trade", "receive": "1 BOND", "reference": "x".repeat(89) }), "reference"),
         ] {
-            let refusal = desk.post("instructions", changed(&pay("P-1", "1 USD"), changes)).await;
+            let refusal = desk.post("instructions", with_fields(&pay("P-1", "1 USD"), changes)).await;
             assert_eq!(refusal["violations"][0]["field"], field, "{refusal}");
         }
         assert_eq!(desk.get("instructions").await, json!({ "instructions": [] }));
@@ -230,47 +234,47 @@ fn what_cannot_be_kept_is_refused_with_its_field() {
 }
 
 #[test]
-fn instructions_outlive_a_crash_and_a_backup_revives_none_that_was_cancelled() {
-    let (ledger, folder) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
-    let folder = folder.path();
+fn queued_instructions_survive_a_crash_and_cancellations_survive_a_restore() {
+    let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
+    let directory = directory.path();
     run_process(async {
-        let desk = TestDesk::funded(&ledger, folder).await;
+        let desk = TestDesk::funded(&ledger, directory).await;
         for reference in ["settles", "is-cancelled", "waits"] {
-            desk.keep(from_bob(reference, "10 USD")).await;
+            desk.queue(payment_from_bob(reference, "10 USD")).await;
         }
-        back_up(&folder.join("first"), DeskLocations::default(), &folder.join("copy"), &|_, _| {}).unwrap();
-        desk.change("is-cancelled/cancel").await;
+        back_up(&directory.join("first"), DeskLocations::default(), &directory.join("copy"), &|_, _| {}).unwrap();
+        desk.change_instruction("is-cancelled/cancel").await;
     });
     run_process(async {
-        let desk = TestDesk::open(&ledger, folder, "first").await;
+        let desk = TestDesk::open(&ledger, directory, "first").await;
         desk.settle(pay("first", "10 USD")).await;
         desk.until_state("settles", "settled").await;
         assert_eq!(desk.get("instructions/is-cancelled").await["state"], "cancelled");
     });
     run_process(async {
-        let desk = TestDesk::open(&ledger, folder, "copy").await;
+        let desk = TestDesk::open(&ledger, directory, "copy").await;
         desk.settle(pay("second", "30 USD")).await;
         assert_eq!(
-            texts(&desk.get("instructions").await["instructions"], "/state"),
+            strings_at(&desk.get("instructions").await["instructions"], "/state"),
             ["on_hold", "cancelled", "settled"]
         );
-        let released = crate::fixture::answer(desk.send("POST", "day/release", &[], ()).await).await;
+        let released = crate::fixture::response_json(desk.send("POST", "day/release", &[], ()).await).await;
         assert_eq!(released, json!({ "released": 1 }));
         desk.until_state("waits", "settled").await;
-        assert_eq!(desk.free("bob").await, ["20.00 USD", "50 BOND"]);
+        assert_eq!(desk.free_balances("bob").await, ["20.00 USD", "50 BOND"]);
     });
 }
 
 #[test]
-fn a_settlement_that_another_ledger_lacks_is_put_on_hold() {
-    let folder = tempfile::tempdir().unwrap();
+fn a_settled_instruction_missing_from_a_new_ledger_is_put_on_hold() {
+    let directory = tempfile::tempdir().unwrap();
     run_process(async {
-        let desk = TestDesk::funded(&LocalLedger::new("desk"), folder.path()).await;
-        assert_eq!(desk.keep(pay("P-1", "10 USD")).await["state"], "settled");
+        let desk = TestDesk::funded(&LocalLedger::new("desk"), directory.path()).await;
+        assert_eq!(desk.queue(pay("P-1", "10 USD")).await["state"], "settled");
     });
     run_process(async {
-        let anew = desk::DeskOptions { new_journal: true, ..options(folder.path(), "first") };
-        let desk = TestDesk::with(&LocalLedger::new("desk"), anew).await.unwrap();
+        let new_journal_options = desk::DeskOptions { new_journal: true, ..options(directory.path(), "first") };
+        let desk = TestDesk::open_with_options(&LocalLedger::new("desk"), new_journal_options).await.unwrap();
         let undone = desk.get("instructions/P-1").await;
         assert_eq!((&undone["state"], undone.get("settlement")), (&json!("on_hold"), None));
         assert_eq!(desk.get("day").await["states"][6]["instructions"], 0);
@@ -278,12 +282,12 @@ fn a_settlement_that_another_ledger_lacks_is_put_on_hold() {
 }
 
 #[test]
-fn what_a_wallet_has_just_settled_cannot_be_cancelled() {
-    with_desk(async |desk, ledger, folder| {
+fn an_instruction_just_settled_by_a_wallet_cannot_be_cancelled() {
+    with_desk(async |desk, ledger, directory| {
         for reference in ["P-1", "P-2", "P-3", "P-4"] {
-            desk.keep(changed(&pay(reference, "1 USD"), json!({ "hold": true }))).await;
-            pay_by_wallet(ledger, folder, reference, 100).await;
-            assert_eq!(desk.change(&format!("{reference}/cancel")).await["code"], 423);
+            desk.queue(with_fields(&pay(reference, "1 USD"), json!({ "hold": true }))).await;
+            pay_by_wallet(ledger, directory, reference, 100).await;
+            assert_eq!(desk.change_instruction(&format!("{reference}/cancel")).await["code"], 423);
         }
     });
 }

@@ -8,14 +8,14 @@ use client::{Account, Key};
 use ledger::{AssetType, Leg, Quantity, Terms};
 use serde_json::{Value, json};
 
-use crate::fixture::{TestDesk, accept, answer, pay, propose, texts, with_desk};
+use crate::fixture::{TestDesk, accept, pay, propose, response_json, strings_at, with_desk};
 
 const BIDI_OVERRIDE_REFERENCE: &str = "INV-\u{202e}1234-X";
 
 /// Opens Alice's account through the SDK, which, like earlier desk releases, stores any reference that the ledger
 /// accepts.
-async fn alice(ledger: &LocalLedger, folder: &Path, reference: &str) -> (Account, [Leg; 2]) {
-    let [alice, bob] = ["alice", "bob"].map(|name| Key::load(&folder.join(format!("keys/{name}.key"))).unwrap());
+async fn alice_account(ledger: &LocalLedger, directory: &Path, reference: &str) -> (Account, [Leg; 2]) {
+    let [alice, bob] = ["alice", "bob"].map(|name| Key::load(&directory.join(format!("keys/{name}.key"))).unwrap());
     let leg = |payer: &Key, receiver: &Key, symbol: &str, units| Leg {
         payer: payer.party(),
         receiver: receiver.party(),
@@ -29,45 +29,45 @@ async fn alice(ledger: &LocalLedger, folder: &Path, reference: &str) -> (Account
     )
 }
 
-async fn store_payment(ledger: &LocalLedger, folder: &Path, reference: &str) {
-    let (account, [leg, _]) = alice(ledger, folder, reference).await;
+async fn store_payment(ledger: &LocalLedger, directory: &Path, reference: &str) {
+    let (account, [leg, _]) = alice_account(ledger, directory, reference).await;
     assert!(account.transfer(leg.receiver, leg.asset, leg.quantity).await.unwrap().is_committed());
 }
 
-pub(crate) async fn store_proposal(ledger: &LocalLedger, folder: &Path, reference: &str) {
-    let (account, legs) = alice(ledger, folder, reference).await;
+pub(crate) async fn store_proposal(ledger: &LocalLedger, directory: &Path, reference: &str) {
+    let (account, legs) = alice_account(ledger, directory, reference).await;
     let terms = Terms::referenced(legs.into(), &account.party(), &reference.parse().unwrap());
     assert!(account.propose(&terms, ledger.client().now().plus_millis(600_000)).await.unwrap().0.is_committed());
 }
 
-fn escaped(text: &str) -> String {
+fn percent_encode(text: &str) -> String {
     text.bytes().map(|byte| format!("%{byte:02X}")).collect()
 }
 
-async fn found(desk: &TestDesk, reference: &str) -> Value {
-    desk.get(&format!("settlements/{}", escaped(reference))).await
+async fn get_settlement(desk: &TestDesk, reference: &str) -> Value {
+    desk.get(&format!("settlements/{}", percent_encode(reference))).await
 }
 
 #[test]
 fn all_spellings_of_a_reference_settle_once_at_any_desk() {
-    with_desk(async |desk, ledger, folder| {
-        let second = TestDesk::open(ledger, folder, "second").await;
+    with_desk(async |desk, ledger, directory| {
+        let second = TestDesk::open(ledger, directory, "second").await;
         let spellings = ["Mu\u{308}ller\u{2013}2\u{a0}", "Müller-2", "\u{feff}\u{41c}ül\u{ad}ler-２"];
         let first = desk.settle(pay(spellings[0], "1.00 USD")).await;
         assert_eq!(first["reference"], "Müller-2");
         for spelling in spellings {
             assert_eq!(second.settle(pay(spelling, "1.00 USD")).await["transaction"], first["transaction"]);
-            assert_eq!(desk.refusal(pay(spelling, "2.00 USD")).await, 419);
+            assert_eq!(desk.error_code(pay(spelling, "2.00 USD")).await, 419);
             assert_eq!(desk.post("prepare", pay(spelling, "1.00 USD")).await["code"], 419);
-            assert_eq!(found(&desk, spelling).await["transaction"], first["transaction"]);
-            let page = desk.get(&format!("settlements?reference={}", escaped(spelling))).await;
-            assert_eq!(texts(&page["settlements"], "/reference"), ["Müller-2"]);
+            assert_eq!(get_settlement(&desk, spelling).await["transaction"], first["transaction"]);
+            let page = desk.get(&format!("settlements?reference={}", percent_encode(spelling))).await;
+            assert_eq!(strings_at(&page["settlements"], "/reference"), ["Müller-2"]);
         }
         let rows =
             [spellings[0], "N\u{200b}-1", "N\u{2011}1"].map(|it| format!("pay,{it},alice,bob,1.00 USD\n")).concat();
         let file = format!("action,reference,party,counterparty,deliver\n{rows}");
-        answer(desk.send("POST", "files", &[], file).await).await;
-        assert_eq!(desk.free("alice").await, ["998.00 USD"]);
+        response_json(desk.send("POST", "files", &[], file).await).await;
+        assert_eq!(desk.free_balances("alice").await, ["998.00 USD"]);
 
         let refused = desk.post("settlements", pay(BIDI_OVERRIDE_REFERENCE, "1.00 USD")).await;
         assert!(refused["code"] == 307 && refused["detail"].as_str().unwrap().contains("U+202E"), "{refused}");
@@ -77,42 +77,42 @@ fn all_spellings_of_a_reference_settle_once_at_any_desk() {
 }
 
 #[test]
-fn what_is_stored_in_another_form_does_not_settle_again() {
-    with_desk(async |desk, ledger, folder| {
+fn a_reference_stored_in_another_spelling_does_not_settle_again() {
+    with_desk(async |desk, ledger, directory| {
         for stored in ["INV-2\u{a0}", BIDI_OVERRIDE_REFERENCE] {
-            store_payment(ledger, folder, stored).await;
+            store_payment(ledger, directory, stored).await;
             assert_eq!(desk.settle(pay(stored, "100.50 USD")).await["reference"], stored);
-            assert_eq!(found(&desk, stored).await["reference"], stored);
+            assert_eq!(get_settlement(&desk, stored).await["reference"], stored);
         }
         for alike in ["INV-2", "INV\u{2010}2"] {
             assert_eq!(desk.settle(pay(alike, "100.50 USD")).await["reference"], "INV-2\u{a0}");
-            assert_eq!(desk.refusal(pay(alike, "1.00 USD")).await, 419);
-            assert_eq!(found(&desk, alike).await["reference"], "INV-2\u{a0}");
+            assert_eq!(desk.error_code(pay(alike, "1.00 USD")).await, 419);
+            assert_eq!(get_settlement(&desk, alike).await["reference"], "INV-2\u{a0}");
         }
         // If both spellings are stored, each resolves to its own settlement.
-        store_payment(ledger, folder, "INV-2").await;
-        store_payment(ledger, folder, "last\u{a0}").await;
-        found(&desk, "last").await;
+        store_payment(ledger, directory, "INV-2").await;
+        store_payment(ledger, directory, "last\u{a0}").await;
+        get_settlement(&desk, "last").await;
         for stored in ["INV-2", "INV-2\u{a0}"] {
             assert_eq!(desk.settle(pay(stored, "100.50 USD")).await["reference"], stored);
         }
-        assert_eq!(desk.free("alice").await, ["598.00 USD"]);
+        assert_eq!(desk.free_balances("alice").await, ["598.00 USD"]);
     });
 }
 
 #[test]
-fn a_proposal_that_is_stored_in_another_form_can_be_answered() {
-    with_desk(async |desk, ledger, folder| {
+fn a_proposal_stored_in_another_spelling_can_be_accepted_or_withdrawn() {
+    with_desk(async |desk, ledger, directory| {
         for (stored, written) in
             [(BIDI_OVERRIDE_REFERENCE, BIDI_OVERRIDE_REFERENCE), ("T-1\u{a0}", "T-1"), ("T\u{2013}2", "T\u{2013}2")]
         {
-            store_proposal(ledger, folder, stored).await;
-            assert_eq!(found(&desk, stored).await["status"], "open");
+            store_proposal(ledger, directory, stored).await;
+            assert_eq!(get_settlement(&desk, stored).await["status"], "open");
             let settled = desk.settle(accept(written)).await;
             assert_eq!(settled["status"], "settled");
             assert_eq!(desk.settle(accept(written)).await["transaction"], settled["transaction"]);
         }
-        store_proposal(ledger, folder, "W\u{202e}1").await;
+        store_proposal(ledger, directory, "W\u{202e}1").await;
         let withdraw = json!({ "action": "withdraw", "party": "alice", "reference": "W\u{202e}1" });
         assert_eq!(desk.settle(withdraw).await["status"], "withdrawn");
         let again = desk.post("settlements", pay("W\u{202e}1", "1.00 USD")).await;

@@ -7,12 +7,12 @@ use axum::http::Request;
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
 
-use crate::fixture::{TestDesk, answer, changed, pay, propose, with_desk};
+use crate::fixture::{TestDesk, pay, propose, response_json, with_desk, with_fields};
 
 #[test]
-fn every_operation_of_the_document_refuses_what_it_does_not_declare() {
+fn every_openapi_operation_refuses_undeclared_input() {
     with_desk(async |desk, ledger, _| {
-        let document = answer(desk.call(Request::get("/openapi.json").body(Body::empty()).unwrap()).await).await;
+        let document = response_json(desk.call(Request::get("/openapi.json").body(Body::empty()).unwrap()).await).await;
         let (size, mut operations) = (ledger.size(), 0);
         for (path, methods) in document["paths"].as_object().unwrap() {
             let path = path.strip_prefix("/v1/").unwrap().replace(['{', '}'], "");
@@ -20,7 +20,7 @@ fn every_operation_of_the_document_refuses_what_it_does_not_declare() {
                 let refused = async |query: &str, body: &str| {
                     let sent =
                         desk.send(&method.to_uppercase(), &format!("{path}?{query}"), &[], body.to_owned()).await;
-                    let problem = answer(sent).await;
+                    let problem = response_json(sent).await;
                     assert_eq!(problem["code"], 307, "{method} {path}?{query}: {problem}");
                     problem["detail"].as_str().unwrap().to_owned()
                 };
@@ -62,21 +62,22 @@ fn no_part_of_a_body_or_a_filter_is_skipped() {
             (payment.replace('}', r#","deliver":"2 USD"}"#), "duplicate field `deliver`"),
             (format!("{payment} x"), "more than one JSON value"),
             (format!("[{payment}] x"), "trailing characters"),
-            (changed(&accept, json!({ "deliver": "4 BOND" })).to_string(), "deliver: is not valid here"),
-            (changed(&accept, json!({ "expires_in": "1h" })).to_string(), "expires_in: is not valid here"),
-            (changed(&propose("M"), json!({ "expires_in": "5M" })).to_string(), "minutes or months"),
+            (with_fields(&accept, json!({ "deliver": "4 BOND" })).to_string(), "deliver: is not valid here"),
+            (with_fields(&accept, json!({ "expires_in": "1h" })).to_string(), "expires_in: is not valid here"),
+            (with_fields(&propose("M"), json!({ "expires_in": "5M" })).to_string(), "minutes or months"),
         ] {
-            let problem = answer(desk.send("POST", "settlements", &[], body).await).await;
+            let problem = response_json(desk.send("POST", "settlements", &[], body).await).await;
             assert!(problem["detail"].to_string().contains(cause), "{cause}: {problem}");
         }
-        let by_place = json!([["pay", "alice", "P", "bob", "1 USD", null, null, null, null]]);
-        assert_eq!(desk.post("settlements", by_place).await[0]["problem"]["code"], 307);
-        let packed = answer(desk.send("POST", "settlements", &[("content-encoding", "gzip")], payment).await).await;
-        assert_eq!(packed["violations"][0]["field"], "Content-Encoding");
+        let positional = json!([["pay", "alice", "P", "bob", "1 USD", null, null, null, null]]);
+        assert_eq!(desk.post("settlements", positional).await[0]["problem"]["code"], 307);
+        let compressed =
+            response_json(desk.send("POST", "settlements", &[("content-encoding", "gzip")], payment).await).await;
+        assert_eq!(compressed["violations"][0]["field"], "Content-Encoding");
         for filter in ["party", "asset", "reference", "status", "since", "until"] {
             assert_eq!(desk.get(&format!("settlements?{filter}=")).await["violations"][0]["field"], filter);
         }
-        assert_eq!(desk.free("alice").await, ["899.50 USD"]);
+        assert_eq!(desk.free_balances("alice").await, ["899.50 USD"]);
 
         let nulls = pay("P", "1 USD").to_string().replace('}', r#","receive":null,"terms":null}"#);
         let headers = [("content-type", "text/plain; charset=ISO-8859-1")];
@@ -104,7 +105,7 @@ fn errors_shorten_oversized_input() {
     with_desk(async |desk, _, _| {
         for long in ["z", "z ", "€", "\u{1}"].map(|part| part.repeat(50_000)) {
             for field in ["action", "party", "counterparty", "deliver", "reference", "expires_in", &long] {
-                let problem = desk.post("settlements", changed(&propose("P"), json!({ field: long }))).await;
+                let problem = desk.post("settlements", with_fields(&propose("P"), json!({ field: long }))).await;
                 let bytes = problem.to_string().len();
                 assert!(problem["status"] == 400 && bytes < 32_768, "{field:.20}: {bytes} bytes");
             }
@@ -116,20 +117,21 @@ fn errors_shorten_oversized_input() {
 
 #[test]
 fn the_longest_party_names_get_keys_that_another_desk_loads() {
-    with_desk(async |desk, ledger, folder| {
+    with_desk(async |desk, ledger, directory| {
         for name in ["n/".repeat(70), "n/:*\"".repeat(28), "é".repeat(70), "n/".repeat(63), "n/".repeat(62) + "nnn"] {
             desk.post_ok("parties", json!({ "name": name })).await;
         }
-        assert_eq!(TestDesk::open(ledger, folder, "second").await.get("parties").await, desk.get("parties").await);
+        assert_eq!(TestDesk::open(ledger, directory, "second").await.get("parties").await, desk.get("parties").await);
     });
 }
 
 #[test]
 fn files_saved_as_utf16_are_read_and_updated() {
-    with_desk(async |desk, _, folder| {
-        let book = folder.join("address-book.toml");
+    with_desk(async |desk, _, directory| {
+        let book = directory.join("address-book.toml");
         let entries = std::fs::read_to_string(&book).unwrap();
-        for (file, text) in [(&book, &*entries), (&folder.join("first/mappings.toml"), "[broker]\nsheet = 'März'\n")] {
+        for (file, text) in [(&book, &*entries), (&directory.join("first/mappings.toml"), "[broker]\nsheet = 'März'\n")]
+        {
             let text = format!("\u{feff}# Zürich\n{text}");
             std::fs::write(file, text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>()).unwrap();
         }

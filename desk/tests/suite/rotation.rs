@@ -16,8 +16,8 @@ use ledger::policy::{Policy, Quorum, SignedPolicyChange};
 use proto::{Problem, ProblemKind};
 use serde_json::{Value, json};
 
-use crate::fixture::{TestDesk, accept, changed, options, pay, propose, run_process, swap, texts, with_desk};
-use crate::web_ui_review::screen;
+use crate::fixture::{TestDesk, accept, options, pay, propose, run_process, strings_at, swap, with_desk, with_fields};
+use crate::web_ui_review::fetch_screen;
 
 pub(crate) async fn status(ledger: &LocalLedger, party: Party) -> PolicyStatus {
     ledger.client().policy(&party, Consistency::Linearizable).await.unwrap()
@@ -37,152 +37,155 @@ pub(crate) async fn apply(
 }
 
 /// Rotates Alice's key to a new key in `key_file`. Returns her updated party file, which the desk does not have yet.
-async fn rotate_elsewhere(ledger: &LocalLedger, folder: &Path, key_file: &str) -> PartyFile {
+async fn rotate_elsewhere(ledger: &LocalLedger, directory: &Path, key_file: &str) -> PartyFile {
     let (founding, new) =
-        (folder.join("keys/alice.key"), Key::from_seed(*blake3::hash(key_file.as_bytes()).as_bytes()));
+        (directory.join("keys/alice.key"), Key::from_seed(*blake3::hash(key_file.as_bytes()).as_bytes()));
     let mut file = PartyFile::open(&founding).unwrap();
     file.marker_secret = Some(ledger.client().marker_secret(&Key::load(&founding).unwrap()).await.unwrap());
-    write_policy_key(&folder.join(key_file), &new).unwrap();
+    write_policy_key(&directory.join(key_file), &new).unwrap();
     let change = status(ledger, file.party).await.set(Policy::single(new.public_key())).unwrap();
     let old = file.keys[0].open().unwrap();
     file.changes.push(apply(ledger, change, &[&*old, &new]).await);
-    file.keys = vec![KeySource::File(folder.join(key_file))];
+    file.keys = vec![KeySource::File(directory.join(key_file))];
     file
 }
 
-fn install(folder: &Path, file: &PartyFile) {
-    file.save(&folder.join("keys/alice.party")).unwrap();
+fn install_party_file(directory: &Path, file: &PartyFile) {
+    file.save(&directory.join("keys/alice.party")).unwrap();
 }
 
 /// Rotates on a thread of its own, so that the desk sees the ledger and the party file change together.
-fn rotate(ledger: &LocalLedger, folder: &Path, key_file: &str) -> PartyFile {
-    let rotation = || run_process(rotate_elsewhere(ledger, folder, key_file));
+fn rotate(ledger: &LocalLedger, directory: &Path, key_file: &str) -> PartyFile {
+    let rotation = || run_process(rotate_elsewhere(ledger, directory, key_file));
     let file = std::thread::scope(|scope| scope.spawn(rotation).join().unwrap());
-    install(folder, &file);
+    install_party_file(directory, &file);
     file
 }
 
-async fn until(mut holds: impl AsyncFnMut() -> bool) {
-    while !holds().await {
+async fn wait_until(mut condition: impl AsyncFnMut() -> bool) {
+    while !condition().await {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
 async fn warning(desk: &TestDesk) -> String {
-    texts(&desk.get("parties").await, "/warning").concat()
+    strings_at(&desk.get("parties").await, "/warning").concat()
 }
 
-fn by_bob(reference: &str, amount: &str) -> Value {
-    changed(&pay(reference, amount), json!({ "party": "bob", "counterparty": "alice" }))
+fn payment_from_bob(reference: &str, amount: &str) -> Value {
+    with_fields(&pay(reference, amount), json!({ "party": "bob", "counterparty": "alice" }))
 }
 
 #[test]
 fn every_kind_of_settlement_works_right_after_a_rotation() {
-    with_desk(async |desk, ledger, folder| {
+    with_desk(async |desk, ledger, directory| {
         let issue = json!({ "action": "issue", "reference": "I", "party": "alice", "deliver": "1 USD" });
         let withdrawal = json!({ "action": "withdraw", "reference": "W", "party": "alice" });
         let all =
             [swap("S"), pay("P", "1 USD"), issue, swap("S2"), propose("W"), withdrawal, propose("T"), accept("T")];
         for (number, instruction) in all.into_iter().enumerate() {
-            rotate(ledger, folder, &format!("keys/alice-{number}.key"));
+            rotate(ledger, directory, &format!("keys/alice-{number}.key"));
             desk.settle(instruction).await;
         }
-        rotate(ledger, folder, "keys/netting.key");
-        desk.keep(json!([pay("there", "9999 USD"), by_bob("back", "9999 USD")])).await;
+        rotate(ledger, directory, "keys/netting.key");
+        desk.queue(json!([pay("there", "9999 USD"), payment_from_bob("back", "9999 USD")])).await;
         assert_eq!(desk.until_state("there", "settled").await["settlement"]["netted"], true);
-        rotate(ledger, folder, "keys/file.key");
-        crate::files::reports(&desk, "", "action,reference,party,counterparty,deliver\npay,F,alice,bob,10 USD\n").await;
-        assert_eq!(desk.free("alice").await, ["15 BOND", "688.50 USD"]);
+        rotate(ledger, directory, "keys/file.key");
+        crate::files::line_reports(&desk, "", "action,reference,party,counterparty,deliver\npay,F,alice,bob,10 USD\n")
+            .await;
+        assert_eq!(desk.free_balances("alice").await, ["15 BOND", "688.50 USD"]);
         let statement = desk.get("parties/alice/statement").await.to_string();
         assert!(statement.contains("688.50"), "{statement}");
-        let second = TestDesk::open(ledger, folder, "second").await;
-        assert_eq!(texts(&second.get("parties").await, "/name"), ["alice", "bob"], "a policy key is not a party");
+        let second = TestDesk::open(ledger, directory, "second").await;
+        assert_eq!(strings_at(&second.get("parties").await, "/name"), ["alice", "bob"], "a policy key is not a party");
     });
 }
 
 #[test]
 fn queued_instructions_wait_for_late_keys_while_other_parties_settle() {
-    with_desk(async |desk, ledger, folder| {
-        desk.keep(pay("Q", "1 BOND")).await;
-        let file = rotate_elsewhere(ledger, folder, "keys/new.key").await;
-        desk.settle(by_bob("funds", "1 BOND")).await;
+    with_desk(async |desk, ledger, directory| {
+        desk.queue(pay("Q", "1 BOND")).await;
+        let file = rotate_elsewhere(ledger, directory, "keys/new.key").await;
+        desk.settle(payment_from_bob("funds", "1 BOND")).await;
         let waiting = desk.until_state("Q", "on_hold").await;
         assert!(waiting["reason"].as_str().unwrap().contains("Copy its current party file"), "{waiting}");
-        assert_eq!(desk.refusal(pay("P", "1 USD")).await, 418);
-        until(async || screen(&desk, "/metrics", None).await.1.contains("seriatim_desk_blocked_parties 1")).await;
-        install(folder, &file);
+        assert_eq!(desk.error_code(pay("P", "1 USD")).await, 418);
+        wait_until(async || fetch_screen(&desk, "/metrics", None).await.1.contains("seriatim_desk_blocked_parties 1"))
+            .await;
+        install_party_file(directory, &file);
         desk.until_state("Q", "settled").await;
     });
 }
 
 #[test]
 fn a_fresh_desk_needs_the_marker_secret_and_then_honours_holds_and_cancellations() {
-    with_desk(async |desk, ledger, folder| {
-        desk.keep(["H", "C"].map(|it| changed(&pay(it, "1 USD"), json!({ "hold": true }))).into()).await;
-        desk.change("C/cancel").await;
-        let mut file = rotate(ledger, folder, "keys/new.key");
+    with_desk(async |desk, ledger, directory| {
+        desk.queue(["H", "C"].map(|it| with_fields(&pay(it, "1 USD"), json!({ "hold": true }))).into()).await;
+        desk.change_instruction("C/cancel").await;
+        let mut file = rotate(ledger, directory, "keys/new.key");
         let secret = file.marker_secret.take();
-        install(folder, &file);
-        fs::remove_file(folder.join("keys/alice.key")).unwrap();
-        let fresh = TestDesk::open(ledger, folder, "fresh").await;
+        install_party_file(directory, &file);
+        fs::remove_file(directory.join("keys/alice.key")).unwrap();
+        let fresh = TestDesk::open(ledger, directory, "fresh").await;
         let refused = fresh.post("settlements", pay("H", "1 USD")).await;
         assert!(refused["code"] == 418 && refused.to_string().contains("new-marker-secret"), "{refused}");
-        fresh.settle(by_bob("other", "1 BOND")).await;
+        fresh.settle(payment_from_bob("other", "1 BOND")).await;
         // The first desk has its own copy of the marker secret.
         desk.settle(pay("P", "1 USD")).await;
 
         file.marker_secret = secret;
-        install(folder, &file);
-        until(async || fresh.refusal(pay("Q", "1 USD")).await.is_null()).await;
+        install_party_file(directory, &file);
+        wait_until(async || fresh.error_code(pay("Q", "1 USD")).await.is_null()).await;
         for stopped in ["H", "C"] {
-            assert_eq!(fresh.refusal(pay(stopped, "1 USD")).await, 419);
+            assert_eq!(fresh.error_code(pay(stopped, "1 USD")).await, 419);
         }
         file.marker_secret = Some([7; 32]);
-        install(folder, &file);
-        until(async || warning(&desk).await.contains("a different marker secret")).await;
-        assert_eq!(desk.refusal(pay("R", "1 USD")).await, 418);
+        install_party_file(directory, &file);
+        wait_until(async || warning(&desk).await.contains("a different marker secret")).await;
+        assert_eq!(desk.error_code(pay("R", "1 USD")).await, 418);
     });
 }
 
 #[test]
 fn a_transaction_in_the_outbox_settles_once_after_a_rotation_and_a_restart() {
-    for (instruction, left) in [(pay("CRASH", "1 USD"), "999.00 USD"), (swap("CRASH"), "899.50 USD")] {
-        let (ledger, folder) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
+    for (instruction, expected_balance) in [(pay("CRASH", "1 USD"), "999.00 USD"), (swap("CRASH"), "899.50 USD")] {
+        let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
         let options = || {
-            let mut options = options(folder.path(), "serial");
-            options.strategies.usual = "serial".parse().unwrap();
+            let mut options = options(directory.path(), "serial");
+            options.strategies.default_strategy = "serial".parse().unwrap();
             options
         };
-        drop(run_process(TestDesk::funded(&ledger, folder.path())));
+        drop(run_process(TestDesk::funded(&ledger, directory.path())));
         run_process(async {
-            let desk = TestDesk::with(&ledger, options()).await.unwrap();
-            let outbox = folder.path().join("serial/outbox");
-            let has_it = |file: &Path| fs::read(file).is_ok_and(|bytes| bytes.windows(5).any(|it| it == b"CRASH"));
+            let desk = TestDesk::open_with_options(&ledger, options()).await.unwrap();
+            let outbox = directory.path().join("serial/outbox");
+            let has_transaction =
+                |file: &Path| fs::read(file).is_ok_and(|bytes| bytes.windows(5).any(|it| it == b"CRASH"));
             desk.node.plan(vec![Mishap::Hang; 100]);
             tokio::select! {
                 response = desk.settle(instruction.clone()) => panic!("{response}"),
-                () = until(async || fs::read_dir(&outbox).unwrap().any(|file| has_it(&file.unwrap().path()))) => {}
+                () = wait_until(async || fs::read_dir(&outbox).unwrap().any(|file| has_transaction(&file.unwrap().path()))) => {}
             }
         });
-        rotate(&ledger, folder.path(), "keys/new.key");
+        rotate(&ledger, directory.path(), "keys/new.key");
         run_process(async {
-            let desk = TestDesk::with(&ledger, options()).await.unwrap();
-            assert_eq!(desk.free("alice").await.last().unwrap(), left);
+            let desk = TestDesk::open_with_options(&ledger, options()).await.unwrap();
+            assert_eq!(desk.free_balances("alice").await.last().unwrap(), expected_balance);
             desk.settle(instruction).await;
-            assert_eq!(desk.free("alice").await.last().unwrap(), left);
+            assert_eq!(desk.free_balances("alice").await.last().unwrap(), expected_balance);
         });
     }
 }
 
 #[test]
 fn archived_proofs_and_receipts_verify_after_later_rotations_and_pruning() {
-    with_desk(async |desk, ledger, folder| {
-        rotate(ledger, folder, "keys/first.key");
+    with_desk(async |desk, ledger, directory| {
+        rotate(ledger, directory, "keys/first.key");
         desk.settle(pay("P", "1 USD")).await;
         desk.settle(propose("T")).await;
-        rotate(ledger, folder, "keys/second.key");
+        rotate(ledger, directory, "keys/second.key");
         desk.settle(accept("T")).await;
-        desk.desk.keep_last_proofs().await;
+        desk.desk.store_final_proofs().await;
         ledger.prune_history();
         let keys = || FixedKeys::new(ledger.trusted());
         for reference in ["P", "T"] {
@@ -192,15 +195,15 @@ fn archived_proofs_and_receipts_verify_after_later_rotations_and_pruning() {
             let verify =
                 |it: &Value| ReceiptFile::read(it.to_string().as_bytes())?.verify(&mut keys(), &AddressBook::default());
             assert_eq!(verify(&receipt).unwrap().verdict(), ProofVerdict::Settled);
-            assert!(verify(&changed(&receipt, json!({ "policies": null }))).is_err(), "{reference}");
+            assert!(verify(&with_fields(&receipt, json!({ "policies": null }))).is_err(), "{reference}");
         }
     });
 }
 
 #[test]
 fn a_pending_recovery_is_reported_until_its_veto_and_all_changes_are_copied() {
-    with_desk(async |desk, ledger, folder| {
-        let (alice, rescuer) = (Key::load(&folder.join("keys/alice.key")).unwrap(), Key::from_seed([8; 32]));
+    with_desk(async |desk, ledger, directory| {
+        let (alice, rescuer) = (Key::load(&directory.join("keys/alice.key")).unwrap(), Key::from_seed([8; 32]));
         let party = alice.party();
         let policy = Policy::single(party.into())
             .with_recovery(Quorum::new(1, [rescuer.public_key()]), Duration::from_secs(3_600));
@@ -209,22 +212,22 @@ fn a_pending_recovery_is_reported_until_its_veto_and_all_changes_are_copied() {
         apply(ledger, start, &[&rescuer]).await;
         // the founding key is still a spend key
         desk.settle(pay("P", "1 USD")).await;
-        until(async || warning(&desk).await.contains("policy veto")).await;
+        wait_until(async || warning(&desk).await.contains("policy veto")).await;
         for (path, text) in [
             ("/", "recovery of alice"),
             ("/metrics", "desk_pending_recoveries 1"),
             ("/health/conditions", "unless it is vetoed"),
         ] {
-            let page = screen(&desk, path, None).await.1;
+            let page = fetch_screen(&desk, path, None).await.1;
             assert!(page.contains(text), "{page}");
         }
         let bob =
-            desk.other_token(json!({ "name": "b", "rights": ["see"], "parties": ["bob"], "confined": true })).await;
-        assert!(!screen(&bob, "/", None).await.1.contains("recovery of"));
+            desk.with_new_token(json!({ "name": "b", "rights": ["see"], "parties": ["bob"], "confined": true })).await;
+        assert!(!fetch_screen(&bob, "/", None).await.1.contains("recovery of"));
         apply(ledger, status(ledger, party).await.veto().unwrap(), &[&alice]).await;
-        until(async || warning(&desk).await.is_empty()).await;
-        let copy = folder.join(format!("first/policies/{}.party", party.address()));
-        until(async || {
+        wait_until(async || warning(&desk).await.is_empty()).await;
+        let copy = directory.join(format!("first/policies/{}.party", party.address()));
+        wait_until(async || {
             PartyFile::load(&copy).is_ok_and(|copy| copy.changes.len() == 3 && copy.marker_secret.is_none())
         })
         .await;
@@ -232,24 +235,25 @@ fn a_pending_recovery_is_reported_until_its_veto_and_all_changes_are_copied() {
 }
 
 #[test]
-fn the_copy_of_a_change_outlasts_a_ledger_restore_and_repairs_it() {
+fn a_stored_policy_change_can_be_reapplied_after_a_ledger_restore() {
     let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
-    let folder = directory.path();
+    let root = directory.path();
     let (backup, copy) = run_process(async {
-        TestDesk::funded(&ledger, folder).await;
-        let (backup, file) = (ledger.backup(), rotate(&ledger, folder, "keys/new.key"));
-        let copy = folder.join(format!("first/policies/{}.party", file.party.address()));
-        until(async || copy.exists()).await;
+        TestDesk::funded(&ledger, root).await;
+        let (backup, file) = (ledger.backup(), rotate(&ledger, root, "keys/new.key"));
+        let copy = root.join(format!("first/policies/{}.party", file.party.address()));
+        wait_until(async || copy.exists()).await;
         (backup, copy)
     });
     ledger.restore(&backup);
     run_process(async {
-        let desk =
-            TestDesk::with(&ledger, DeskOptions { new_journal: true, ..options(folder, "first") }).await.unwrap();
-        until(async || warning(&desk).await.contains("directory `policies`")).await;
-        assert_eq!(desk.refusal(pay("P", "1 USD")).await, 418);
+        let desk = TestDesk::open_with_options(&ledger, DeskOptions { new_journal: true, ..options(root, "first") })
+            .await
+            .unwrap();
+        wait_until(async || warning(&desk).await.contains("directory `policies`")).await;
+        assert_eq!(desk.error_code(pay("P", "1 USD")).await, 418);
         apply(&ledger, PartyFile::load(&copy).unwrap().changes.remove(0), &[]).await;
-        until(async || warning(&desk).await.is_empty()).await;
+        wait_until(async || warning(&desk).await.is_empty()).await;
         desk.settle(pay("P", "1 USD")).await;
     });
 }
@@ -257,65 +261,61 @@ fn the_copy_of_a_change_outlasts_a_ledger_restore_and_repairs_it() {
 #[test]
 fn the_inventory_and_the_backup_cover_party_files_and_their_keys() {
     let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
-    let folder = directory.path();
+    let root = directory.path();
     let open = |lost| {
-        run_process(async {
-            Desk::open_unless_state_is_lost(ledger.client(), options(folder, "first"), lost).map(drop)
-        })
+        run_process(async { Desk::open_unless_state_is_lost(ledger.client(), options(root, "first"), lost).map(drop) })
     };
-    drop(run_process(TestDesk::funded(&ledger, folder)));
+    drop(run_process(TestDesk::funded(&ledger, root)));
     open(None).unwrap();
-    rotate(&ledger, folder, "outside.key");
+    rotate(&ledger, root, "outside.key");
     open(None).unwrap();
     for (file, is_needed) in [("keys/alice.party", true), ("outside.key", true), ("keys/alice.key", false)] {
-        fs::rename(folder.join(file), folder.join("away")).unwrap();
+        fs::rename(root.join(file), root.join("away")).unwrap();
         assert_eq!(
             open(None).err().map(|fault| fault.to_string().contains("alice.party")),
             is_needed.then_some(true),
             "{file}"
         );
-        fs::rename(folder.join("away"), folder.join(file)).unwrap();
+        fs::rename(root.join("away"), root.join(file)).unwrap();
     }
-    let locations = DeskLocations { keys: Some(folder.join("keys")), ..DeskLocations::default() };
-    assert_eq!(back_up(&folder.join("first"), locations, &folder.join("backup"), &|_, _| {}).unwrap().keys, 3);
-    fs::remove_file(folder.join("outside.key")).unwrap();
+    let locations = DeskLocations { keys: Some(root.join("keys")), ..DeskLocations::default() };
+    assert_eq!(back_up(&root.join("first"), locations, &root.join("backup"), &|_, _| {}).unwrap().keys, 3);
+    fs::remove_file(root.join("outside.key")).unwrap();
     open(Some("keys")).unwrap();
-    fs::rename(folder.join("backup"), folder.join("restored")).unwrap();
+    fs::rename(root.join("backup"), root.join("restored")).unwrap();
     run_process(async {
         let options =
-            DeskOptions { keys: Arc::new(KeyDirectory(folder.join("restored/keys"))), ..options(folder, "restored") };
-        TestDesk::with(&ledger, options).await.unwrap().settle(pay("P", "1 USD")).await;
+            DeskOptions { keys: Arc::new(KeyDirectory(root.join("restored/keys"))), ..options(root, "restored") };
+        TestDesk::open_with_options(&ledger, options).await.unwrap().settle(pay("P", "1 USD")).await;
     });
 }
 
 #[test]
 fn a_blocked_party_stalls_nobody_and_its_events_arrive_later() {
     let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
-    let folder = directory.path();
+    let root = directory.path();
     let issue = |reference, party, amount| json!({ "action": "issue", "reference": reference, "party": party, "deliver": amount });
     ledger.set_incarnation([1; 16]);
-    drop(run_process(TestDesk::funded(&ledger, folder)));
-    run_process(async {
-        TestDesk::open(&ledger, folder, "other").await.settle(issue("MISSED", "alice", "1 USD")).await
-    });
-    let alice = Key::load(&folder.join("keys/alice.key")).unwrap().party();
+    drop(run_process(TestDesk::funded(&ledger, root)));
+    run_process(async { TestDesk::open(&ledger, root, "other").await.settle(issue("MISSED", "alice", "1 USD")).await });
+    let alice = Key::load(&root.join("keys/alice.key")).unwrap().party();
     ledger.require_credentials(&[alice]);
     run_process(async {
-        let desk = TestDesk::open(&ledger, folder, "first").await;
+        let desk = TestDesk::open(&ledger, root, "first").await;
         let settled = desk.settle(issue("B", "bob", "1 BOND")).await;
-        until(async || warning(&desk).await.contains("is blocked")).await;
-        assert_eq!(desk.refusal(pay("P", "1 USD")).await, 418);
+        wait_until(async || warning(&desk).await.contains("is blocked")).await;
+        assert_eq!(desk.error_code(pay("P", "1 USD")).await, 418);
         assert!(!desk.get("settlements").await.to_string().contains("MISSED"));
 
         let (client, id) = (ledger.client(), settled["transaction"].as_str().unwrap().parse().unwrap());
         for file in ["keys/alice.key", "keys/bob.key"] {
-            client.read_for(Arc::new(Key::load(&folder.join(file)).unwrap()));
+            client.read_for(Arc::new(Key::load(&root.join(file)).unwrap()));
         }
         client.transaction(&id, Consistency::Local, false).await.unwrap();
         assert!(client.all_holdings(&alice).await.unwrap_err().message.contains("is blocked"));
 
         ledger.require_credentials(&[]);
-        until(async || warning(&desk).await.is_empty()).await;
+        wait_until(async || warning(&desk).await.is_empty()).await;
         assert!(desk.get("settlements").await.to_string().contains("MISSED"));
         desk.settle(pay("P", "1 USD")).await;
     });
@@ -325,15 +325,15 @@ fn a_blocked_party_stalls_nobody_and_its_events_arrive_later() {
 fn a_desk_starts_although_a_private_ledger_withholds_an_outcome() {
     for has_settled in [false, true] {
         let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
-        let folder = directory.path();
+        let root = directory.path();
         ledger.set_incarnation([1; 16]);
         let node = run_process(async {
-            TestDesk::funded(&ledger, folder).await;
-            let mut options = options(folder, "serial");
-            options.strategies.usual = "serial".parse().unwrap();
-            let desk = TestDesk::with(&ledger, options).await.unwrap();
+            TestDesk::funded(&ledger, root).await;
+            let mut options = options(root, "serial");
+            options.strategies.default_strategy = "serial".parse().unwrap();
+            let desk = TestDesk::open_with_options(&ledger, options).await.unwrap();
             desk.node.hold_submissions();
-            let issue = changed(&pay("CRASH", "1 USD"), json!({ "action": "issue", "counterparty": "alice" }));
+            let issue = with_fields(&pay("CRASH", "1 USD"), json!({ "action": "issue", "counterparty": "alice" }));
             tokio::select! {
                 response = desk.settle(issue) => panic!("{response}"),
                 () = desk.node.wait_until_held(1) => Arc::clone(&desk.node),
@@ -343,22 +343,22 @@ fn a_desk_starts_although_a_private_ledger_withholds_an_outcome() {
             if has_settled {
                 node.release_submissions();
             }
-            let file = rotate_elsewhere(&ledger, folder, "keys/new.key").await;
+            let file = rotate_elsewhere(&ledger, root, "keys/new.key").await;
             ledger.require_credentials(&[]);
             ledger.clock().advance(Duration::from_secs(600));
             // the resubmission does not reveal the outcome either
             node.plan(vec![Mishap::Refuse(Problem::new(ProblemKind::Forbidden, "retired keys")); 10_000]);
             node.release_submissions();
-            let desk = TestDesk::through(&ledger, node, options(folder, "serial")).await.unwrap();
+            let desk = TestDesk::open_with_node(&ledger, node, options(root, "serial")).await.unwrap();
             desk.node.forget_plans();
             let unknown = desk.get("settlements/CRASH").await.to_string();
             // The test ledger shows all events to any valid credential, so the journal may already have the outcome.
             assert!(unknown.contains("Forbidden") || (has_settled && unknown.contains("\"settled\"")), "{unknown}");
-            install(folder, &file);
-            until(async || desk.refusal(pay("P", "10 USD")).await.is_null()).await;
-            let issue = changed(&pay("CRASH", "1 USD"), json!({ "action": "issue", "counterparty": "alice" }));
+            install_party_file(root, &file);
+            wait_until(async || desk.error_code(pay("P", "10 USD")).await.is_null()).await;
+            let issue = with_fields(&pay("CRASH", "1 USD"), json!({ "action": "issue", "counterparty": "alice" }));
             desk.settle(issue).await;
-            assert_eq!(desk.free("alice").await, ["991.00 USD"], "settled before: {has_settled}");
+            assert_eq!(desk.free_balances("alice").await, ["991.00 USD"], "settled before: {has_settled}");
         });
     }
 }
@@ -366,13 +366,13 @@ fn a_desk_starts_although_a_private_ledger_withholds_an_outcome() {
 #[test]
 fn a_desk_starts_after_both_signers_of_a_stored_swap_have_rotated_on_a_private_ledger() {
     let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
-    let folder = directory.path();
+    let root = directory.path();
     ledger.set_incarnation([1; 16]);
-    drop(run_process(TestDesk::funded(&ledger, folder)));
+    drop(run_process(TestDesk::funded(&ledger, root)));
     run_process(async {
-        let mut options = options(folder, "serial");
-        options.strategies.usual = "serial".parse().unwrap();
-        let desk = TestDesk::with(&ledger, options).await.unwrap();
+        let mut options = options(root, "serial");
+        options.strategies.default_strategy = "serial".parse().unwrap();
+        let desk = TestDesk::open_with_options(&ledger, options).await.unwrap();
         desk.node.hold_submissions();
         tokio::select! {
             response = desk.settle(swap("CRASH")) => panic!("{response}"),
@@ -381,13 +381,13 @@ fn a_desk_starts_after_both_signers_of_a_stored_swap_have_rotated_on_a_private_l
     });
     run_process(async {
         for file in ["keys/alice.key", "keys/bob.key"] {
-            let (old, new) = (Key::load(&folder.join(file)).unwrap(), Key::from_seed([9; 32]));
+            let (old, new) = (Key::load(&root.join(file)).unwrap(), Key::from_seed([9; 32]));
             let change = status(&ledger, old.party()).await.set(Policy::single(new.public_key())).unwrap();
             apply(&ledger, change, &[&old, &new]).await;
         }
         ledger.require_credentials(&[]);
         ledger.clock().advance(Duration::from_secs(600));
-        let unknown = TestDesk::open(&ledger, folder, "serial").await.get("settlements/CRASH").await.to_string();
+        let unknown = TestDesk::open(&ledger, root, "serial").await.get("settlements/CRASH").await.to_string();
         assert!(unknown.contains("Forbidden"), "{unknown}");
     });
 }
@@ -395,21 +395,19 @@ fn a_desk_starts_after_both_signers_of_a_stored_swap_have_rotated_on_a_private_l
 #[test]
 fn an_unrelated_party_file_is_ignored_but_a_corrupt_one_is_reported() {
     let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
-    let folder = directory.path();
+    let root = directory.path();
     let open = || {
-        run_process(async {
-            Desk::open_unless_state_is_lost(ledger.client(), options(folder, "first"), None).map(drop)
-        })
+        run_process(async { Desk::open_unless_state_is_lost(ledger.client(), options(root, "first"), None).map(drop) })
     };
-    drop(run_process(TestDesk::funded(&ledger, folder)));
-    let party = rotate(&ledger, folder, "keys/new.key").party.to_string();
+    drop(run_process(TestDesk::funded(&ledger, root)));
+    let party = rotate(&ledger, root, "keys/new.key").party.to_string();
     let unrelated = [json!({ "party": party }).to_string(), party, String::new()];
     for text in &unrelated {
-        fs::write(folder.join("keys/bob.party"), text).unwrap();
+        fs::write(root.join("keys/bob.party"), text).unwrap();
         open().unwrap();
     }
     for text in unrelated.iter().map(String::as_str).chain(["party = 1"]) {
-        fs::write(folder.join("keys/alice.party"), text).unwrap();
+        fs::write(root.join("keys/alice.party"), text).unwrap();
         assert!(open().unwrap_err().to_string().contains("alice.party"), "{text}");
     }
 }
@@ -417,29 +415,30 @@ fn an_unrelated_party_file_is_ignored_but_a_corrupt_one_is_reported() {
 #[test]
 fn a_rollback_is_reported_until_the_replaced_change_is_discarded() {
     let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
-    let folder = directory.path();
+    let root = directory.path();
     let (backup, mut file) = run_process(async {
-        TestDesk::funded(&ledger, folder).await;
-        let (backup, file) = (ledger.backup(), rotate(&ledger, folder, "keys/new.key"));
-        until(async || folder.join(format!("first/policies/{}.party", file.party.address())).exists()).await;
+        TestDesk::funded(&ledger, root).await;
+        let (backup, file) = (ledger.backup(), rotate(&ledger, root, "keys/new.key"));
+        wait_until(async || root.join(format!("first/policies/{}.party", file.party.address())).exists()).await;
         (backup, file)
     });
     ledger.restore(&backup);
     run_process(async {
         // the desk's key can still spend, but so can the revoked one
-        let (old, new) = (Key::load(&folder.join("keys/alice.key")).unwrap(), file.keys[0].open().unwrap());
+        let (old, new) = (Key::load(&root.join("keys/alice.key")).unwrap(), file.keys[0].open().unwrap());
         let mut policy = Policy::single(old.public_key());
         policy.spend = Quorum::new(1, [old.public_key(), new.public_key()]);
         apply(&ledger, status(&ledger, file.party).await.set(policy).unwrap(), &[&old, &*new]).await;
-        let desk =
-            TestDesk::with(&ledger, DeskOptions { new_journal: true, ..options(folder, "first") }).await.unwrap();
-        assert_eq!(desk.refusal(pay("P", "1 USD")).await, 418);
-        until(async || warning(&desk).await.contains("discard-lost-changes")).await;
+        let desk = TestDesk::open_with_options(&ledger, DeskOptions { new_journal: true, ..options(root, "first") })
+            .await
+            .unwrap();
+        assert_eq!(desk.error_code(pay("P", "1 USD")).await, 418);
+        wait_until(async || warning(&desk).await.contains("discard-lost-changes")).await;
         file.changes.clear();
-        install(folder, &file);
-        until(async || desk.refusal(pay("P", "1 USD")).await.is_null()).await;
+        install_party_file(root, &file);
+        wait_until(async || desk.error_code(pay("P", "1 USD")).await.is_null()).await;
         assert!(warning(&desk).await.contains("discard-lost-changes"));
-        fs::rename(folder.join("first/policies"), folder.join("reviewed")).unwrap();
-        until(async || warning(&desk).await.is_empty()).await;
+        fs::rename(root.join("first/policies"), root.join("reviewed")).unwrap();
+        wait_until(async || warning(&desk).await.is_empty()).await;
     });
 }

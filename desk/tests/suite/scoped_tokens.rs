@@ -6,12 +6,12 @@ use std::collections::BTreeSet;
 use client::testkit::LocalLedger;
 use serde_json::{Value, json};
 
-use crate::fixture::{TestDesk, accept, changed, pay, propose, run_process, swap, with_desk};
+use crate::fixture::{TestDesk, accept, pay, propose, run_process, swap, with_desk, with_fields};
 
 /// Sends alternating payments from Alice to Bob and Carol. Returns whether any single transaction paid both.
-async fn pays_both_at_once(desk: &TestDesk, prefix: &str) -> bool {
+async fn payees_share_a_transaction(desk: &TestDesk, prefix: &str) -> bool {
     let payment =
-        |(number, to)| changed(&pay(&format!("{prefix}-{number}"), "1.00 USD"), json!({ "counterparty": to }));
+        |(number, to)| with_fields(&pay(&format!("{prefix}-{number}"), "1.00 USD"), json!({ "counterparty": to }));
     let payments: Vec<Value> = ["bob", "carol"].into_iter().cycle().take(40).enumerate().map(payment).collect();
     desk.post("settlements", json!(payments)).await;
     let mut transactions = [BTreeSet::new(), BTreeSet::new()];
@@ -23,22 +23,23 @@ async fn pays_both_at_once(desk: &TestDesk, prefix: &str) -> bool {
 }
 
 #[test]
-fn a_confined_token_outlasts_a_restart_and_keeps_other_members_out_of_proofs() {
-    let (ledger, folder) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
+fn a_scoped_token_survives_a_restart_and_its_proofs_exclude_other_participants() {
+    let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
     let token = run_process(async {
-        let desk = TestDesk::funded(&ledger, folder.path()).await;
+        let desk = TestDesk::funded(&ledger, directory.path()).await;
         desk.post_ok("parties", json!({ "name": "carol" })).await;
-        assert!(pays_both_at_once(&desk, "before").await);
+        assert!(payees_share_a_transaction(&desk, "before").await);
         for refused in [json!({ "rights": ["see"] }), json!({ "rights": ["administer"], "parties": ["carol"] })] {
-            let answer = desk.post("tokens", changed(&refused, json!({ "name": "carol", "confined": true }))).await;
-            assert_eq!(answer["status"], 400, "{answer}");
+            let response =
+                desk.post("tokens", with_fields(&refused, json!({ "name": "carol", "confined": true }))).await;
+            assert_eq!(response["status"], 400, "{response}");
         }
         desk.post_ok("tokens", json!({ "name": "carol", "rights": ["see"], "parties": ["carol"], "confined": true }))
             .await
     });
     run_process(async {
-        let desk = TestDesk::open(&ledger, folder.path(), "first").await;
-        assert!(!pays_both_at_once(&desk, "after").await);
+        let desk = TestDesk::open(&ledger, directory.path(), "first").await;
+        assert!(!payees_share_a_transaction(&desk, "after").await);
         let carol = desk.as_token(&token["secret"]);
         assert_eq!(carol.get("settlements").await["settlements"].as_array().unwrap().len(), 40);
         assert_eq!(carol.get("settlements/after-1?party=alice").await["status"], "settled");
@@ -55,7 +56,7 @@ fn a_counterparty_sees_no_position_beyond_what_is_paid() {
         for instruction in [pay("PAID", "0.01 USD"), propose("OPEN"), propose("TAKEN"), accept("TAKEN"), swap("SWAP")] {
             desk.settle(instruction).await;
         }
-        desk.keep(json!([pay("NET", "5000 USD"), crate::queued::from_bob("BACK", "4990 USD")])).await;
+        desk.queue(json!([pay("NET", "5000 USD"), crate::queued::payment_from_bob("BACK", "4990 USD")])).await;
         desk.until_state("NET", "settled").await;
         for (reference, expected) in [
             ("PAID", &[1][..]),
@@ -73,7 +74,7 @@ fn a_counterparty_sees_no_position_beyond_what_is_paid() {
             spent.sort_unstable();
             assert_eq!(spent, expected, "{reference}");
         }
-        assert_eq!(desk.refusal(pay("MORE", "688.50 USD")).await, 401);
+        assert_eq!(desk.error_code(pay("MORE", "688.50 USD")).await, 401);
         desk.settle(pay("REST", "688.49 USD")).await;
     });
 }

@@ -4,16 +4,16 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::fixture::{TestDesk, changed, pay, swap, with_desk};
-use crate::reads::listed;
-use crate::web_ui::{cookie, text, visit};
+use crate::fixture::{TestDesk, pay, swap, with_desk, with_fields};
+use crate::reads::list_references;
+use crate::web_ui::{body_text, request_ui, session_cookie};
 
 /// Settles one instruction per day, starting on 2 January 2026.
 async fn settle_week(desk: &TestDesk, ledger: &client::testkit::LocalLedger) {
     for instruction in [
         pay("INV-2026-0042", "5 USD"),
         pay("Straße 7", "50 USD"),
-        changed(&swap("inv\u{2013}9"), json!({ "counterparty_reference": "Счёт 12" })),
+        with_fields(&swap("inv\u{2013}9"), json!({ "counterparty_reference": "Счёт 12" })),
         pay("@home, \"x\"", "0.05 USD"),
     ] {
         ledger.clock().advance(Duration::from_secs(86_400));
@@ -22,11 +22,11 @@ async fn settle_week(desk: &TestDesk, ledger: &client::testkit::LocalLedger) {
 }
 
 async fn screen(desk: &TestDesk, path: &str) -> String {
-    text(visit(desk, path, &[("cookie", &cookie(desk, &desk.token).await)], None).await).await
+    body_text(request_ui(desk, path, &[("cookie", &session_cookie(desk, &desk.token).await)], None).await).await
 }
 
 #[test]
-fn a_list_takes_a_part_of_a_reference_an_amount_and_dates() {
+fn settlements_are_filtered_by_reference_substring_amount_and_date() {
     with_desk(async |desk, ledger, _| {
         settle_week(&desk, ledger).await;
         for (query, expected) in [
@@ -46,7 +46,7 @@ fn a_list_takes_a_part_of_a_reference_an_amount_and_dates() {
             ("from=2026-01-03&to=2026-01-04", vec!["Straße 7", "inv-9"]),
             ("from=2026-01-02&until=2026-01-04&reference_contains=inv", vec!["INV-2026-0042"]),
         ] {
-            assert_eq!(listed(&desk, &format!("party=alice&{query}")).await, expected, "{query}");
+            assert_eq!(list_references(&desk, &format!("party=alice&{query}")).await, expected, "{query}");
         }
         for wrong in
             ["reference_contains=+", "amount=1,000", "amount=5+GOLD", "to=soon", "from=2026-01-04&to=2026-01-01"]
@@ -57,7 +57,7 @@ fn a_list_takes_a_part_of_a_reference_an_amount_and_dates() {
 }
 
 #[test]
-fn the_blotter_finds_the_same_and_keeps_a_form_that_is_wrong() {
+fn the_blotter_filters_settlements_and_preserves_invalid_input() {
     with_desk(async |desk, ledger, _| {
         settle_week(&desk, ledger).await;
         for (query, rows) in
@@ -72,7 +72,7 @@ fn the_blotter_finds_the_same_and_keeps_a_form_that_is_wrong() {
 }
 
 #[test]
-fn a_whole_reference_is_on_the_first_screen_however_many_contain_it() {
+fn an_exact_reference_match_is_always_on_the_first_screen() {
     with_desk(async |desk, _, _| {
         desk.settle(pay("P-1", "1 USD")).await;
         desk.post_ok("settlements", (0..40).map(|number| pay(&format!("P-1{number}"), "1 USD")).collect()).await;
@@ -81,7 +81,7 @@ fn a_whole_reference_is_on_the_first_screen_however_many_contain_it() {
 }
 
 #[test]
-fn the_export_has_all_pages_of_what_the_caller_finds_and_no_formula() {
+fn the_export_contains_all_visible_results_and_escapes_formulas() {
     with_desk(async |desk, ledger, _| {
         settle_week(&desk, ledger).await;
         let file = screen(&desk, "/blotter/export?from=2026-01-04").await;

@@ -12,10 +12,10 @@ use desk_engine::{DeskLocations, back_up};
 use ledger::{AssetType, Quantity};
 use serde_json::{Value, json};
 
-use crate::fixture::{TestDesk, accept, changed, options, pay, propose, run_process, swap, texts, with_desk};
-use crate::history::{ledger, new_journal, prune, restored};
+use crate::fixture::{TestDesk, accept, options, pay, propose, run_process, strings_at, swap, with_desk, with_fields};
+use crate::history::{ledger, new_journal, prune, restore_ledger};
 use crate::matching::{buy, sell, with_two_desks};
-use crate::web_ui::{cookie, text, visit};
+use crate::web_ui::{body_text, request_ui, session_cookie};
 
 const DAY: Duration = Duration::from_secs(86_400);
 
@@ -42,10 +42,10 @@ async fn statement(desk: &TestDesk, party: &str, query: &str) -> Value {
 async fn movements(desk: &TestDesk, party: &str) -> Vec<String> {
     let path = format!("parties/{party}/balances");
     assert_eq!(desk.get(&format!("{path}?at=2200-01-01")).await, desk.get(&path).await);
-    words(&statement(desk, party, "").await)
+    summarise_movements(&statement(desk, party, "").await)
 }
 
-fn words(statement: &Value) -> Vec<String> {
+fn summarise_movements(statement: &Value) -> Vec<String> {
     let words = |movement: &Value| {
         let parts = ["/kind", "/change/free", "/change/locked_minor_units", "/reference", "/counterparty"];
         let parts = parts.iter().filter_map(|pointer| movement.pointer(pointer)?.as_str());
@@ -54,13 +54,13 @@ fn words(statement: &Value) -> Vec<String> {
     statement["movements"].as_array().unwrap().iter().map(words).collect()
 }
 
-fn key(folder: &Path, name: &str) -> Key {
-    Key::load(&folder.join(format!("keys/{name}.key"))).unwrap()
+fn key(directory: &Path, name: &str) -> Key {
+    Key::load(&directory.join(format!("keys/{name}.key"))).unwrap()
 }
 
 /// Pays an unrelated party from Alice's wallet, without the desk or a reference. Returns the batch number.
-async fn pay_by_wallet(ledger: &LocalLedger, folder: &Path, minor_units: i128) -> u64 {
-    let (client, alice) = (ledger.client(), key(folder, "alice"));
+async fn pay_by_wallet(ledger: &LocalLedger, directory: &Path, minor_units: i128) -> u64 {
+    let (client, alice) = (ledger.client(), key(directory, "alice"));
     let dollars = AssetType { issuer: alice.party(), symbol: "USD".parse().unwrap() };
     let account = Account::open(&client, alice).await.unwrap();
     let outcome = account.transfer(Key::from_seed([7; 32]).party(), dollars, Quantity::new(minor_units)).await;
@@ -69,30 +69,30 @@ async fn pay_by_wallet(ledger: &LocalLedger, folder: &Path, minor_units: i128) -
 }
 
 #[test]
-fn every_movement_is_there_with_its_cause_also_without_a_reference() {
-    with_desk(async |desk, ledger, folder| {
+fn every_movement_is_listed_with_its_kind_even_without_a_reference() {
+    with_desk(async |desk, ledger, directory| {
         desk.settle(pay("P", "1 USD")).await;
-        pay_by_wallet(ledger, folder, 250).await;
+        pay_by_wallet(ledger, directory, 250).await;
         desk.settle(propose("T-1")).await;
-        desk.settle(changed(&accept("B-1"), json!({ "counterparty_reference": "T-1" }))).await;
+        desk.settle(with_fields(&accept("B-1"), json!({ "counterparty_reference": "T-1" }))).await;
         desk.settle(propose("T-2")).await;
         desk.settle(json!({ "action": "withdraw", "party": "alice", "reference": "T-2" })).await;
         desk.settle(swap("T-3")).await;
         desk.settle(propose("T-4")).await;
-        let stranger = Account::open(&ledger.client(), Key::from_seed([7; 32])).await.unwrap();
+        let outsider = Account::open(&ledger.client(), Key::from_seed([7; 32])).await.unwrap();
         assert!(
-            stranger
-                .issue("X".parse().unwrap(), key(folder, "bob").party(), Quantity::new(9))
+            outsider
+                .issue("X".parse().unwrap(), key(directory, "bob").party(), Quantity::new(9))
                 .await
                 .unwrap()
                 .is_committed()
         );
-        let mut of_alice = movements(&desk, "alice").await;
+        let mut alice_movements = movements(&desk, "alice").await;
         // the order of a swap's legs follows the parties' keys
-        of_alice[4..6].sort();
-        of_alice[8..10].sort();
+        alice_movements[4..6].sort();
+        alice_movements[8..10].sort();
         assert_eq!(
-            of_alice,
+            alice_movements,
             [
                 "issue 1000.00 USD USD",
                 "payment -1.00 USD P bob",
@@ -107,23 +107,23 @@ fn every_movement_is_there_with_its_cause_also_without_a_reference() {
                 "lock -100.50 USD 10050 T-4 bob",
             ]
         );
-        let of_bob = movements(&desk, "bob").await;
-        assert!(of_bob.len() == 7 && of_bob[6].starts_with("transfer 9 X@party1"), "{of_bob:?}");
-        let of_bob = statement(&desk, "bob", "").await;
-        assert_eq!(texts(&of_bob["movements"], "/counterparty_reference")[1..4], ["P", "T-1", "T-1"]);
+        let bob_movements = movements(&desk, "bob").await;
+        assert!(bob_movements.len() == 7 && bob_movements[6].starts_with("transfer 9 X@party1"), "{bob_movements:?}");
+        let bob_movements = statement(&desk, "bob", "").await;
+        assert_eq!(strings_at(&bob_movements["movements"], "/counterparty_reference")[1..4], ["P", "T-1", "T-1"]);
         let signed =
-            client::verdict::read_signed_head(of_bob["head"]["canonical"].as_str().unwrap().as_bytes()).unwrap();
+            client::verdict::read_signed_head(bob_movements["head"]["canonical"].as_str().unwrap().as_bytes()).unwrap();
         assert_eq!((signed.signers_among(&[ledger.node_key()]), signed.head.size.get()), (1, ledger.size()));
-        assert_eq!(of_bob["head"]["hash"], signed.head.hash().to_string());
+        assert_eq!(bob_movements["head"]["hash"], signed.head.hash().to_string());
     });
 }
 
 #[test]
 fn a_transfer_that_leaves_no_change_still_names_its_transaction() {
-    with_desk(async |desk, ledger, folder| {
-        pay_by_wallet(ledger, folder, 100_000).await;
+    with_desk(async |desk, ledger, directory| {
+        pay_by_wallet(ledger, directory, 100_000).await;
         assert_eq!(movements(&desk, "alice").await, ["issue 1000.00 USD USD", "transfer -1000.00 USD"]);
-        assert_eq!(texts(&statement(&desk, "alice", "").await["movements"], "/transaction")[1].len(), 64);
+        assert_eq!(strings_at(&statement(&desk, "alice", "").await["movements"], "/transaction")[1].len(), 64);
     });
 }
 
@@ -139,14 +139,14 @@ fn payments_that_share_a_transaction_are_one_movement_each() {
 }
 
 #[test]
-fn a_period_has_its_own_movements_and_the_next_opens_with_its_closing() {
+fn each_period_opens_with_the_previous_closing_balance() {
     with_desk(async |desk, ledger, _| {
         for (reference, amount) in [("2", "2 USD"), ("3", "3 USD"), ("4", "4 USD")] {
             ledger.clock().advance(DAY);
             desk.settle(pay(reference, amount)).await;
         }
         let day = statement(&desk, "alice", "from=2026-01-03&to=2026-01-03").await;
-        assert_eq!(words(&day), ["payment -3.00 USD 3 bob"]);
+        assert_eq!(summarise_movements(&day), ["payment -3.00 USD 3 bob"]);
         assert_eq!(
             [&day["balances"][0]["opening"]["total"], &day["balances"][0]["closing"]["total"]],
             ["998.00 USD", "995.00 USD"]
@@ -159,14 +159,17 @@ fn a_period_has_its_own_movements_and_the_next_opens_with_its_closing() {
             ("2026-01-03T01:00:00%2B01:00", vec!["998.00 USD"]),
             ("2026-01-03T01:00:00.001%2B01:00", vec!["995.00 USD"]),
         ] {
-            assert_eq!(texts(&desk.get(&format!("parties/alice/balances?at={at}")).await, "/free"), free, "{at}");
-            assert_eq!(texts(&statement(&desk, "alice", &format!("at={at}")).await["balances"], "/closing/free"), free);
+            assert_eq!(strings_at(&desk.get(&format!("parties/alice/balances?at={at}")).await, "/free"), free, "{at}");
+            assert_eq!(
+                strings_at(&statement(&desk, "alice", &format!("at={at}")).await["balances"], "/closing/free"),
+                free
+            );
         }
         let (mut parts, mut from) = (Vec::new(), Some("2026-01-01".to_owned()));
         while let Some(next) = from {
             let part = statement(&desk, "alice", &format!("limit=3&from={next}")).await;
             from = part["next"].as_str().map(str::to_owned);
-            parts.push(words(&part));
+            parts.push(summarise_movements(&part));
         }
         assert_eq!((parts.len(), parts.concat()), (2, movements(&desk, "alice").await));
         for wrong in
@@ -200,29 +203,35 @@ fn dates_and_times_without_an_offset_are_in_the_desks_time_zone() {
         }
         let skipped = desk.get("parties/alice/statement?at=2026-03-08T02:30").await;
         assert!(skipped["detail"].as_str().unwrap().contains("add an offset"), "{skipped}");
-        assert_eq!(texts(&desk.get("settlements?to=2025-12-31").await["settlements"], "/reference"), ["USD", "BOND"]);
+        assert_eq!(
+            strings_at(&desk.get("settlements?to=2025-12-31").await["settlements"], "/reference"),
+            ["USD", "BOND"]
+        );
     });
 }
 
 #[test]
 fn a_trade_between_two_desks_has_the_firms_own_references() {
     with_two_desks(async |buyer, seller| {
-        seller.keep(sell("S-1", json!({}))).await;
-        buyer.keep(buy("B-1", json!({}))).await;
+        seller.queue(sell("S-1", json!({}))).await;
+        buyer.queue(buy("B-1", json!({}))).await;
         seller.until_state("S-1", "settled").await;
         for (desk, party, own, other) in [(seller, "bob", "S-1", "B-1"), (buyer, "alice", "B-1", "S-1")] {
             let moved = statement(desk, party, "").await["movements"].clone();
-            assert!(texts(&moved, "/reference")[1..].iter().all(|reference| reference == own), "{moved}");
-            assert!(texts(&moved, "/counterparty_reference").ends_with(&[other, other].map(str::to_owned)), "{moved}");
+            assert!(strings_at(&moved, "/reference")[1..].iter().all(|reference| reference == own), "{moved}");
+            assert!(
+                strings_at(&moved, "/counterparty_reference").ends_with(&[other, other].map(str::to_owned)),
+                "{moved}"
+            );
         }
     });
 }
 
 #[test]
-fn netted_payments_are_all_there_although_they_cancel_and_no_position_moves() {
+fn netted_payments_are_listed_even_if_they_offset_exactly() {
     with_desk(async |desk, _, _| {
-        let back = changed(&pay("back", "5000 USD"), json!({ "party": "bob", "counterparty": "alice" }));
-        desk.keep(json!([pay("there", "5000 USD"), back])).await;
+        let back = with_fields(&pay("back", "5000 USD"), json!({ "party": "bob", "counterparty": "alice" }));
+        desk.queue(json!([pay("there", "5000 USD"), back])).await;
         desk.until_state("back", "settled").await;
         let mut moved = movements(&desk, "alice").await.split_off(1);
         moved.sort();
@@ -232,66 +241,71 @@ fn netted_payments_are_all_there_although_they_cancel_and_no_position_moves() {
 
 #[test]
 fn a_balance_beyond_128_bits_is_exact_and_iso_20022_refuses_it() {
-    with_desk(async |desk, ledger, folder| {
+    with_desk(async |desk, ledger, directory| {
         let issuer = Account::open(&ledger.client(), Key::from_seed([7; 32])).await.unwrap();
         for _ in 0..3 {
-            let issued = issuer.issue("X".parse().unwrap(), key(folder, "bob").party(), Quantity::new(i128::MAX)).await;
+            let issued =
+                issuer.issue("X".parse().unwrap(), key(directory, "bob").party(), Quantity::new(i128::MAX)).await;
             assert!(issued.unwrap().is_committed());
         }
         let balances = desk.get("parties/bob/statement").await["balances"].clone();
-        assert_eq!(texts(&balances, "/closing/minor_units"), ["50", "510423550381407695195061911147652317181"]);
+        assert_eq!(strings_at(&balances, "/closing/minor_units"), ["50", "510423550381407695195061911147652317181"]);
         let refusal = desk.get("parties/bob/statement?format=semt.002").await;
         assert!(refusal["detail"].as_str().unwrap().contains("nothing is rounded"), "{refusal}");
     });
 }
 
 #[test]
-fn what_moved_while_the_desk_was_down_is_read_once() {
-    let (ledger, folder) = (ledger(Some(1)), tempfile::tempdir().unwrap());
+fn movements_made_while_the_desk_was_down_are_recorded_once() {
+    let (ledger, directory) = (ledger(Some(1)), tempfile::tempdir().unwrap());
     run_process(async {
-        let desk = TestDesk::funded(&ledger, folder.path()).await;
+        let desk = TestDesk::funded(&ledger, directory.path()).await;
         movements(&desk, "alice").await;
         desk.settle(pay("unrecorded", "1 USD")).await;
     });
-    run_process(pay_by_wallet(&ledger, folder.path(), 200));
+    run_process(pay_by_wallet(&ledger, directory.path(), 200));
     for name in ["first", "first", "second"] {
         run_process(async {
             let expected = ["issue 1000.00 USD USD", "payment -1.00 USD unrecorded bob", "transfer -2.00 USD"];
-            assert_eq!(movements(&TestDesk::open(&ledger, folder.path(), name).await, "alice").await, expected);
+            assert_eq!(movements(&TestDesk::open(&ledger, directory.path(), name).await, "alice").await, expected);
         });
     }
 }
 
 #[test]
-fn what_was_pruned_unread_is_a_gap_with_its_sum_and_no_statement_ends_inside_it() {
-    let (ledger, folder) = (ledger(Some(1)), tempfile::tempdir().unwrap());
-    run_process(async { movements(&TestDesk::funded(&ledger, folder.path()).await, "alice").await });
+fn unread_pruned_batches_form_a_gap_in_which_no_statement_can_end() {
+    let (ledger, directory) = (ledger(Some(1)), tempfile::tempdir().unwrap());
+    run_process(async { movements(&TestDesk::funded(&ledger, directory.path()).await, "alice").await });
     run_process(async {
         for minor_units in [100, 200] {
             ledger.clock().advance(DAY);
-            pay_by_wallet(&ledger, folder.path(), minor_units).await;
+            pay_by_wallet(&ledger, directory.path(), minor_units).await;
         }
         prune(&ledger, 2).await;
         ledger.clock().advance(DAY);
-        pay_by_wallet(&ledger, folder.path(), 400).await;
-        let desk = TestDesk::open(&ledger, folder.path(), "first").await;
+        pay_by_wallet(&ledger, directory.path(), 400).await;
+        let desk = TestDesk::open(&ledger, directory.path(), "first").await;
         assert_eq!(movements(&desk, "alice").await, ["issue 1000.00 USD USD", "gap -3.00 USD", "transfer -4.00 USD"]);
-        assert_eq!(texts(&statement(&desk, "bob", "").await["gaps"], "/until"), ["2026-01-03T00:00:00.000Z"]);
+        assert_eq!(strings_at(&statement(&desk, "bob", "").await["gaps"], "/until"), ["2026-01-03T00:00:00.000Z"]);
         for inside in ["balances?at=2026-01-01", "statement?from=2026-01-02", "statement?to=2026-01-02"] {
             let refusal = desk.get(&format!("parties/alice/{inside}")).await;
             assert_eq!((&refusal["code"], &refusal["resource"]["name"]), (&json!(308), &json!("gap")), "{refusal}");
         }
         let shortened = statement(&desk, "alice", "from=2026-01-02&skip_gaps=true").await;
-        assert_eq!((&shortened["from"], words(&shortened).len()), (&json!("2026-01-03T00:00:00.001Z"), 1));
+        assert_eq!(
+            (&shortened["from"], summarise_movements(&shortened).len()),
+            (&json!("2026-01-03T00:00:00.001Z"), 1)
+        );
         assert!(
             shortened.get("gaps").is_some() && statement(&desk, "alice", "from=2026-01-04").await.get("gaps").is_none()
         );
         for format in ["csv", "semt.017"] {
-            let file = text(desk.send("GET", &format!("parties/alice/statement?format={format}"), &[], ()).await).await;
+            let file =
+                body_text(desk.send("GET", &format!("parties/alice/statement?format={format}"), &[], ()).await).await;
             assert!(file.contains("The ledger pruned batches") && file.contains("3.00"), "{file}");
         }
 
-        let new = TestDesk::open(&ledger, folder.path(), "second").await;
+        let new = TestDesk::open(&ledger, directory.path(), "second").await;
         assert_eq!(movements(&new, "alice").await, ["gap 997.00 USD", "transfer -4.00 USD"]);
         // A key that the desk generates has no earlier history, so its statement has no gap.
         new.post_ok("parties", json!({ "name": "carol" })).await;
@@ -300,49 +314,55 @@ fn what_was_pruned_unread_is_a_gap_with_its_sum_and_no_statement_ends_inside_it(
 }
 
 #[test]
-fn what_was_recorded_outlasts_pruning_and_is_in_the_backup() {
-    let (ledger, folder) = (ledger(Some(1)), tempfile::tempdir().unwrap());
+fn recorded_movements_survive_pruning_and_are_backed_up() {
+    let (ledger, directory) = (ledger(Some(1)), tempfile::tempdir().unwrap());
     let recorded = run_process(async {
-        let desk = TestDesk::funded(&ledger, folder.path()).await;
-        pay_by_wallet(&ledger, folder.path(), 100).await;
+        let desk = TestDesk::funded(&ledger, directory.path()).await;
+        pay_by_wallet(&ledger, directory.path(), 100).await;
         let recorded = movements(&desk, "alice").await;
-        back_up(&folder.path().join("first"), DeskLocations::default(), &folder.path().join("copy"), &|_, _| {})
-            .unwrap();
+        back_up(
+            &directory.path().join("first"),
+            DeskLocations::default(),
+            &directory.path().join("copy"),
+            &|_, _| {},
+        )
+        .unwrap();
         recorded
     });
-    assert!(!folder.path().join("copy/movements.sqlite-wal").exists());
+    assert!(!directory.path().join("copy/movements.sqlite-wal").exists());
     run_process(async {
         prune(&ledger, 1).await;
-        assert_eq!(movements(&TestDesk::open(&ledger, folder.path(), "copy").await, "alice").await, recorded);
+        assert_eq!(movements(&TestDesk::open(&ledger, directory.path(), "copy").await, "alice").await, recorded);
     });
 }
 
 #[test]
-fn a_restore_takes_back_movements_also_if_it_has_undone_no_event() {
+fn a_ledger_restore_rolls_back_movements_even_if_no_event_was_lost() {
     for has_undone_event in [false, true] {
-        let (old, folder) = (ledger(Some(1)), tempfile::tempdir().unwrap());
+        let (old, directory) = (ledger(Some(1)), tempfile::tempdir().unwrap());
         let new = run_process(async {
-            let desk = TestDesk::funded(&old, folder.path()).await;
-            let kept = pay_by_wallet(&old, folder.path(), 100).await;
+            let desk = TestDesk::funded(&old, directory.path()).await;
+            let surviving_batch = pay_by_wallet(&old, directory.path(), 100).await;
             movements(&desk, "alice").await;
             if has_undone_event {
                 desk.settle(pay("undone", "2 USD")).await;
             } else {
-                let issuer = Account::open(&old.client(), key(folder.path(), "alice")).await.unwrap();
+                let issuer = Account::open(&old.client(), key(directory.path(), "alice")).await.unwrap();
                 assert!(issuer.redeem("USD".parse().unwrap(), Quantity::new(200)).await.unwrap().is_committed());
             }
             assert_eq!(movements(&desk, "alice").await.len(), 3);
-            restored(&old, kept, Some(2)).await
+            restore_ledger(&old, surviving_batch, Some(2)).await
         });
         run_process(async {
             for minor_units in [300, 400] {
-                pay_by_wallet(&new, folder.path(), minor_units).await;
+                pay_by_wallet(&new, directory.path(), minor_units).await;
             }
-            let options = if has_undone_event { new_journal(folder.path()) } else { options(folder.path(), "first") };
-            let moved = movements(&TestDesk::with(&new, options).await.unwrap(), "alice").await;
+            let options =
+                if has_undone_event { new_journal(directory.path()) } else { options(directory.path(), "first") };
+            let moved = movements(&TestDesk::open_with_options(&new, options).await.unwrap(), "alice").await;
             assert_eq!(moved[1..], ["transfer -1.00 USD", "transfer -3.00 USD", "transfer -4.00 USD"]);
         });
-        let names = std::fs::read_dir(folder.path().join("first")).unwrap().map(|entry| entry.unwrap().file_name());
+        let names = std::fs::read_dir(directory.path().join("first")).unwrap().map(|entry| entry.unwrap().file_name());
         assert_eq!(
             names.into_iter().any(|name| name.to_string_lossy().starts_with("movements.until-")),
             has_undone_event
@@ -352,25 +372,26 @@ fn a_restore_takes_back_movements_also_if_it_has_undone_no_event() {
 
 #[test]
 fn a_file_of_a_later_format_is_refused() {
-    let (ledger, folder) = (ledger(None), tempfile::tempdir().unwrap());
-    run_process(async { drop(TestDesk::funded(&ledger, folder.path()).await) });
-    let file = folder.path().join("first/movements.sqlite");
+    let (ledger, directory) = (ledger(None), tempfile::tempdir().unwrap());
+    run_process(async { drop(TestDesk::funded(&ledger, directory.path()).await) });
+    let file = directory.path().join("first/movements.sqlite");
     let mut bytes = std::fs::read(&file).unwrap();
     // the last byte of SQLite's `user_version`
     assert_eq!(std::mem::replace(&mut bytes[63], 2), 1);
     std::fs::write(&file, bytes).unwrap();
-    let refused: Option<DeskFault> = run_process(TestDesk::with(&ledger, options(folder.path(), "first"))).err();
+    let refused: Option<DeskFault> =
+        run_process(TestDesk::open_with_options(&ledger, options(directory.path(), "first"))).err();
     assert!(refused.unwrap().to_string().contains("has format 2, but this binary supports formats up to 1"));
 }
 
 #[test]
-fn a_party_that_is_followed_later_gets_its_past() {
+fn a_newly_followed_party_gets_its_earlier_movements() {
     with_desk(async |desk, ledger, _| {
         let carol = Account::open(&ledger.client(), Key::from_seed([7; 32])).await.unwrap();
         let mut named = json!({ "name": "carol", "address": carol.party().address() });
         desk.post_ok("parties", named.clone()).await;
         assert!(carol.issue("X".parse().unwrap(), carol.party(), Quantity::new(1)).await.unwrap().is_committed());
-        desk.settle(changed(&pay("P", "1 USD"), json!({ "counterparty": "carol" }))).await;
+        desk.settle(with_fields(&pay("P", "1 USD"), json!({ "counterparty": "carol" }))).await;
         assert_eq!(desk.get("parties/carol/statement").await["status"], 404);
         named["follow"] = true.into();
         desk.post_ok("parties", named).await;
@@ -381,32 +402,32 @@ fn a_party_that_is_followed_later_gets_its_past() {
 }
 
 #[test]
-fn the_page_shows_a_statement_and_its_files_only_to_those_who_see_the_party() {
+fn the_web_ui_shows_a_statement_only_to_tokens_that_may_see_the_party() {
     with_desk(async |desk, _, _| {
         desk.settle(swap("=SUM(A1)")).await;
         let token = json!({ "name": "bobs", "rights": ["see"], "parties": ["bob"], "confined": true });
         let bobs = desk.as_token(&desk.post_ok("tokens", token).await["secret"]);
-        let cookie = cookie(&desk, &bobs.token).await;
-        let open = async |path: &str| visit(&desk, path, &[("cookie", &cookie)], None).await;
-        let screen = text(open("/statements").await).await;
+        let cookie = session_cookie(&desk, &bobs.token).await;
+        let open = async |path: &str| request_ui(&desk, path, &[("cookie", &cookie)], None).await;
+        let screen = body_text(open("/statements").await).await;
         for part in ["Closing balance", "=SUM(A1)", "/statements/download?format=csv&amp;from=2026-01-01&amp;party=bob"]
         {
             assert!(screen.contains(part), "{part}: {screen}");
         }
-        assert!(text(open("/statements?from=2026-01-01+00%3A01").await).await.contains("Opening balance"));
+        assert!(body_text(open("/statements?from=2026-01-01+00%3A01").await).await.contains("Opening balance"));
         let link = screen.rsplit("href=\"/settlements/").next().unwrap().split('"').next().unwrap();
-        assert!(text(open(&format!("/settlements/{link}")).await).await.contains("=SUM(A1)"));
-        assert!(text(open("/statements?from=soon").await).await.contains("This is not a valid date or time"));
+        assert!(body_text(open(&format!("/settlements/{link}")).await).await.contains("=SUM(A1)"));
+        assert!(body_text(open("/statements?from=soon").await).await.contains("This is not a valid date or time"));
         for (format, part) in [
             ("csv", ",bob,BOND,-5,-5,0,45,'=SUM(A1),alice,"),
             ("semt.002", "<AggtBal><ShrtLngInd>LONG</ShrtLngInd><Qty><Qty><Qty><Unit>45<"),
             ("semt.017", "<Amt Ccy=\"USD\">100.50</Amt><CdtDbt>CRDT"),
         ] {
-            let file = text(open(&format!("/statements/download?party=bob&format={format}")).await).await;
+            let file = body_text(open(&format!("/statements/download?party=bob&format={format}")).await).await;
             assert!(file.contains(part), "{file}");
             assert_eq!(
                 file,
-                text(bobs.send("GET", &format!("parties/bob/statement?format={format}"), &[], ()).await).await
+                body_text(bobs.send("GET", &format!("parties/bob/statement?format={format}"), &[], ()).await).await
             );
         }
         for path in ["/statements?party=alice", "/statements/download?party=alice&format=csv"] {
@@ -439,7 +460,7 @@ fn the_pages_of_a_statement_are_numbered_and_share_an_id_and_a_local_period() {
                     .headers()
                     .get("link")
                     .map(|link| link.to_str().unwrap()["</v1/".len()..].split('>').next().unwrap().to_owned());
-                let file = text(response).await;
+                let file = body_text(response).await;
                 assert_eq!(
                     ["FrDtTm", "ToDtTm"].map(|name| element(&file, name)),
                     ["2026-01-01T00:00:00.000-05:00", "2026-01-02T23:59:59.999-05:00"]
@@ -460,25 +481,25 @@ fn the_pages_of_a_statement_are_numbered_and_share_an_id_and_a_local_period() {
 #[test]
 fn netted_movements_are_marked() {
     with_desk(async |desk, _, _| {
-        desk.keep(json!([pay("P-1", "5000 USD"), crate::queued::from_bob("P-2", "4500 USD")])).await;
+        desk.queue(json!([pay("P-1", "5000 USD"), crate::queued::payment_from_bob("P-2", "4500 USD")])).await;
         desk.until_state("P-1", "settled").await;
         let found = statement(&desk, "alice", "").await;
         assert_eq!([0, 1, 2].map(|row| found["movements"][row]["netted"] == true), [false, true, true]);
-        let file = text(desk.send("GET", "parties/alice/statement?format=csv", &[], ()).await).await;
+        let file = body_text(desk.send("GET", "parties/alice/statement?format=csv", &[], ()).await).await;
         assert_eq!(file.matches(",netted,").count(), 2, "{file}");
     });
 }
 
 #[test]
 fn a_payment_without_a_reference_is_in_the_blotter_with_its_proof() {
-    with_desk(async |desk, ledger, folder| {
-        pay_by_wallet(ledger, folder, 123).await;
+    with_desk(async |desk, ledger, directory| {
+        pay_by_wallet(ledger, directory, 123).await;
         desk.settle(pay("later", "1 USD")).await;
         let listed = desk.get("settlements").await;
         let paid =
             listed["settlements"].as_array().unwrap().iter().find(|it| it.to_string().contains("\"123\"")).unwrap();
-        let session = cookie(&desk, &desk.token).await;
-        let page = async |path: &str| text(visit(&desk, path, &[("cookie", &session)], None).await).await;
+        let session = session_cookie(&desk, &desk.token).await;
+        let page = async |path: &str| body_text(request_ui(&desk, path, &[("cookie", &session)], None).await).await;
         assert!(page("/blotter").await.contains("1.23"));
         let proof = page(&format!("/settlements/{}/proof", paid["position"].as_str().unwrap())).await;
         let proved = verify_proof(proof.as_bytes(), &mut FixedKeys::new(ledger.trusted())).unwrap();

@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use client::testkit::LocalLedger;
 use serde_json::{Value, json};
 
-use crate::fixture::{TestDesk, changed, pay, run_process, texts};
+use crate::fixture::{TestDesk, pay, run_process, strings_at, with_fields};
 
 const DATABASE: &[u8] = include_bytes!("../cases/instructions-format-1/instructions.sqlite");
 const RESPONSES: &str = include_str!("../cases/instructions-format-1/responses.json");
@@ -45,17 +45,17 @@ fn instructions_of_format_1_open_with_their_holds_and_settings() {
             let reason = REWORDED_REASONS.iter().fold(reason, |text, (old, new)| text.replace(old, new));
             // the advice after a backup has been reworded
             let reason = if before["reference"] == "BACKUP" { Value::Null } else { json!(reason) };
-            assert_same(desk.get(&path).await, &changed(before, json!({ "reason": reason })));
+            assert_same(desk.get(&path).await, &with_fields(before, json!({ "reason": reason })));
         }
 
         assert_eq!(desk.post_ok("day/release", json!(null)).await["released"], 2);
         let held = desk.get("instructions?state=on_hold").await;
-        assert_eq!(texts(&held["instructions"], "/reference"), ["SUSPENDED", "BY-FILE", "AT-INTAKE", "BY-ADMIN"]);
-        let member = desk.other_token(json!({ "name": "other", "rights": ["settle"], "parties": ["alice"] })).await;
-        assert_eq!(member.change("BY-ADMIN/release").await["status"], 403);
+        assert_eq!(strings_at(&held["instructions"], "/reference"), ["SUSPENDED", "BY-FILE", "AT-INTAKE", "BY-ADMIN"]);
+        let member = desk.with_new_token(json!({ "name": "other", "rights": ["settle"], "parties": ["alice"] })).await;
+        assert_eq!(member.change_instruction("BY-ADMIN/release").await["status"], 403);
         let second = TestDesk::open(&ledger, directory, "second").await;
         for reference in ["BY-ADMIN", "BY-FILE", "AT-INTAKE", "CANCELLED", "UNAPPROVED"] {
-            assert_eq!(second.refusal(pay(reference, "1 USD")).await, 419, "{reference}");
+            assert_eq!(second.error_code(pay(reference, "1 USD")).await, 419, "{reference}");
         }
     });
 }

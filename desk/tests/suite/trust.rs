@@ -12,28 +12,31 @@ use ledger::Quantity;
 use tokio::task::JoinHandle;
 
 use crate::fixture::{TestDesk, options, pay, run_process};
-use crate::web_ui::{cookie, visit};
+use crate::web_ui::{request_ui, session_cookie};
 
-fn start(ledger: &LocalLedger, folder: &Path, name: &str, trust: &Path) -> (Arc<Desk>, JoinHandle<DeskFault>) {
-    let desk = Desk::open(ledger.client(), options(folder, name)).unwrap();
-    desk.trust(TrustFile::open(trust).unwrap());
+fn start(ledger: &LocalLedger, directory: &Path, name: &str, trust: &Path) -> (Arc<Desk>, JoinHandle<DeskFault>) {
+    let desk = Desk::open(ledger.client(), options(directory, name)).unwrap();
+    desk.set_trust_file(TrustFile::open(trust).unwrap());
     (Arc::clone(&desk), tokio::spawn(desk.run()))
 }
 
 #[test]
 fn a_desk_checks_proofs_against_its_trust_file_and_stops_after_a_fork() {
-    let (ledger, folder) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
-    let (folder, path) = (folder.path(), folder.path().join("our trust.toml"));
+    let (ledger, directory) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
+    let (directory, path) = (directory.path(), directory.path().join("our trust.toml"));
     run_process(async {
-        let mut plain = TestDesk::funded(&ledger, folder).await;
+        let mut plain = TestDesk::funded(&ledger, directory).await;
         let mut file = TrustFile::create(&path, Trust::fetch(&ledger.client(), None).await.unwrap()).unwrap();
-        let (desk, running) = start(&ledger, folder, "second", &path);
+        let (desk, running) = start(&ledger, directory, "second", &path);
         desk.until_started().await;
-        plain.call_at(&desk);
+        plain.switch_to(&desk);
         let paid = plain.settle(pay("P-1", "1 USD")).await;
-        let (address, cookie) =
-            (format!("/settlements/{}", paid["position"].as_str().unwrap()), cookie(&plain, &plain.token).await);
-        let page = visit(&plain, &address, &[("cookie", &cookie)], None).await.into_body().collect().await.unwrap();
+        let (address, cookie) = (
+            format!("/settlements/{}", paid["position"].as_str().unwrap()),
+            session_cookie(&plain, &plain.token).await,
+        );
+        let page =
+            request_ui(&plain, &address, &[("cookie", &cookie)], None).await.into_body().collect().await.unwrap();
         let page = String::from_utf8(page.to_bytes().into()).unwrap();
         for part in ["--trust 'our trust.toml'", &file.trust().fingerprint().to_string(), "passed\"><strong>Receipt."] {
             assert!(page.contains(part) && !page.contains("--node-key"), "{part}: {page}");
@@ -45,9 +48,9 @@ fn a_desk_checks_proofs_against_its_trust_file_and_stops_after_a_fork() {
         for _ in 0..12 {
             assert!(bank.issue("EUR".parse().unwrap(), bank.party(), Quantity::new(1)).await.unwrap().is_committed());
         }
-        let elsewhere = start(&LocalLedger::new("other"), folder, "third", &path).1.await.unwrap().to_string();
+        let elsewhere = start(&LocalLedger::new("other"), directory, "third", &path).1.await.unwrap().to_string();
         assert!(elsewhere.contains("not from the ledger \"desk\""), "{elsewhere}");
-        let (at_fork, refusing) = start(&fork, folder, "fourth", &path);
+        let (at_fork, refusing) = start(&fork, directory, "fourth", &path);
         for fault in [refusing.await.unwrap(), running.await.unwrap()] {
             assert!(fault.to_string().contains("does not trust its ledger: THE LEDGER HAS FORKED"), "{fault}");
         }

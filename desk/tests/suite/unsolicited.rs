@@ -5,11 +5,11 @@ use client::testkit::LocalLedger;
 use ledger::{AssetType, Party, Quantity};
 use serde_json::json;
 
-use crate::fixture::{changed, pay, propose, with_desk};
-use crate::signing::signed;
+use crate::fixture::{pay, propose, with_desk, with_fields};
+use crate::signing::sign_prepared;
 
 /// Issues a position of each size, in one transaction for each list.
-async fn send(ledger: &LocalLedger, to: Party, lists: &[Vec<i128>]) -> AssetType {
+async fn issue_positions(ledger: &LocalLedger, to: Party, lists: &[Vec<i128>]) -> AssetType {
     let (client, issuer) = (ledger.client(), Key::from_seed([9; 32]));
     let asset = AssetType { issuer: issuer.party(), symbol: "DUST".parse().unwrap() };
     for sizes in lists {
@@ -35,16 +35,16 @@ fn an_external_signer_gets_the_merges_that_its_instruction_needs() {
     with_desk(async |desk, ledger, _| {
         for (seed, (instruction, received, units, merge_count)) in (20..).zip(cases) {
             let key = Key::from_seed([seed; 32]);
-            let asset = send(ledger, key.party(), &received).await;
+            let asset = issue_positions(ledger, key.party(), &received).await;
             let changes = json!({ "party": key.party().address(), "deliver": format!("{units} {asset}") });
-            let prepared = desk.post_ok("prepare", changed(&instruction, changes)).await;
+            let prepared = desk.post_ok("prepare", with_fields(&instruction, changes)).await;
             let merges = prepared["merges"].as_array().cloned().unwrap_or_default();
             assert_eq!(merges.len(), merge_count, "{units}");
             for merge in &merges {
                 assert!(merge["words"][0].as_str().unwrap().contains("All funds stay with"), "{}", merge["words"]);
-                assert_eq!(desk.post_ok("submit", signed(merge, &key)).await["settlements"], json!([]));
+                assert_eq!(desk.post_ok("submit", sign_prepared(merge, &key)).await["settlements"], json!([]));
             }
-            let submitted = desk.post_ok("submit", signed(&prepared, &key)).await;
+            let submitted = desk.post_ok("submit", sign_prepared(&prepared, &key)).await;
             assert_eq!(submitted["settlements"][0]["legs"][0]["minor_units"], units.to_string());
         }
     });

@@ -36,34 +36,34 @@ pub struct ReadingOptions {
     /// The parties that the file may be for. There must be exactly one if any line does not name its own party.
     pub owners: Vec<String>,
     /// The mapping options given for this file, which take precedence over a saved mapping.
-    pub answers: FileMapping,
+    pub overrides: FileMapping,
     /// The saved mapping that the caller selected by name.
     pub mapping: Option<NamedMapping>,
     /// All saved mappings. If `mapping` is `None`, the mapping saved for the file's header is used.
-    pub saved: Vec<NamedMapping>,
+    pub saved_mappings: Vec<NamedMapping>,
     /// The known names, used to detect parties and assets in unmapped columns.
     pub names: Option<Arc<dyn NameResolver>>,
     /// Whether the lines will be queued. A queued row may be an amendment and may have a priority and a last day. It
     /// acts only for its own party, unless it names both buyer and seller or is a swap.
-    pub is_kept: bool,
+    pub is_queued: bool,
 }
 
 impl ReadingOptions {
     /// Creates options that infer every convention from the file.
     #[must_use]
     pub fn new(today: CalendarDay, owners: Vec<String>) -> Self {
-        let (answers, saved) = (FileMapping::default(), Vec::new());
+        let (overrides, saved) = (FileMapping::default(), Vec::new());
         Self {
             today,
             zone: None,
             decimal_mark: None,
             date_order: None,
             owners,
-            answers,
+            overrides,
             mapping: None,
-            saved,
+            saved_mappings: saved,
             names: None,
-            is_kept: false,
+            is_queued: false,
         }
     }
 }
@@ -120,39 +120,49 @@ pub struct FileQuestion {
     /// The ambiguous value as written. Empty if the question is which party the file is for.
     pub value: String,
     /// A description of the ambiguity. `None` for the standard questions about a value or the acting party.
-    pub doubt: Option<String>,
+    pub description: Option<String>,
     /// The option that resolves the ambiguity: `party`, `mapping`, or one of [`FileMapping::OPTIONS`].
     pub option: &'static str,
     /// The possible interpretations.
-    pub readings: Vec<Interpretation>,
+    pub interpretations: Vec<Interpretation>,
 }
 
 /// One possible interpretation of an ambiguous part of a file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Interpretation {
     /// The option value that selects this interpretation.
-    pub answer: String,
+    pub option_value: String,
     /// The meaning of the file's value under this interpretation.
     pub meaning: String,
 }
 
 impl FileQuestion {
     /// Creates a question from a description and `(option value, meaning)` pairs.
-    pub(crate) fn about(
+    pub(crate) fn with_description(
         line: u64,
         option: &'static str,
-        doubt: String,
-        readings: impl IntoIterator<Item = (String, String)>,
+        description: String,
+        interpretations: impl IntoIterator<Item = (String, String)>,
     ) -> Self {
-        let readings = readings.into_iter().map(|(answer, meaning)| Interpretation { answer, meaning }).collect();
-        Self { line, column: String::new(), value: String::new(), doubt: Some(doubt), option, readings }
+        let interpretations = interpretations
+            .into_iter()
+            .map(|(option_value, meaning)| Interpretation { option_value, meaning })
+            .collect();
+        Self {
+            line,
+            column: String::new(),
+            value: String::new(),
+            description: Some(description),
+            option,
+            interpretations,
+        }
     }
 
     /// Describes the ambiguity, without listing the interpretations.
     #[must_use]
-    pub fn subject(&self) -> String {
-        if let Some(doubt) = &self.doubt {
-            return doubt.clone();
+    pub fn summary(&self) -> String {
+        if let Some(description) = &self.description {
+            return description.clone();
         }
         match self.value.as_str() {
             "" => format!("line {} does not specify which party it is for", self.line),
@@ -165,12 +175,12 @@ impl FileQuestion {
 
 impl fmt::Display for FileQuestion {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let reading = |it: &Interpretation| format!("{} ({}={})", it.meaning, self.option, it.answer);
+        let reading = |it: &Interpretation| format!("{} ({}={})", it.meaning, self.option, it.option_value);
         write!(
             formatter,
             "{}: {}",
-            self.subject(),
-            self.readings.iter().map(reading).collect::<Vec<_>>().join(" or ")
+            self.summary(),
+            self.interpretations.iter().map(reading).collect::<Vec<_>>().join(" or ")
         )
     }
 }
@@ -184,14 +194,14 @@ pub(crate) struct LocatedValue<'a> {
 }
 
 impl LocatedValue<'_> {
-    pub(crate) fn fault(&self, why: &str) -> LineFault {
-        LineFault::new(self.column, format!("{} {why}", quoted(self.text)))
+    pub(crate) fn fault(&self, reason: &str) -> LineFault {
+        LineFault::new(self.column, format!("{} {reason}", quoted(self.text)))
     }
 
     /// Parses a positive number from a numeric spreadsheet cell.
     pub(crate) fn exact_number(&self) -> Result<String, LineFault> {
         self.check_sign()?;
-        self.above_zero(number::with_mark(self.text, '.').ok_or_else(|| self.fault("is not a number"))?)
+        self.require_positive(number::normalise(self.text, '.').ok_or_else(|| self.fault("is not a number"))?)
     }
 
     fn check_sign(&self) -> Result<(), LineFault> {
@@ -201,7 +211,7 @@ impl LocatedValue<'_> {
         }
     }
 
-    fn above_zero(&self, number: String) -> Result<String, LineFault> {
+    fn require_positive(&self, number: String) -> Result<String, LineFault> {
         if number::is_zero(&number) { Err(self.fault("is not above zero")) } else { Ok(number) }
     }
 }
@@ -210,8 +220,8 @@ impl LocatedValue<'_> {
 #[derive(Debug, Clone)]
 struct Convention {
     option: &'static str,
-    answers: [&'static str; 2],
-    stated: Option<usize>,
+    option_values: [&'static str; 2],
+    stated_choice: Option<usize>,
     /// Whether the stated choice comes from a saved mapping instead of this file's options.
     is_saved: bool,
     /// For each alternative, whether some value in the file is valid only under that alternative.
@@ -220,20 +230,20 @@ struct Convention {
 }
 
 impl Convention {
-    const fn new(option: &'static str, answers: [&'static str; 2], stated: Option<usize>) -> Self {
-        Self { option, answers, stated, is_saved: false, evidence: [false; 2], first_ambiguous: None }
+    const fn new(option: &'static str, option_values: [&'static str; 2], stated_choice: Option<usize>) -> Self {
+        Self { option, option_values, stated_choice, is_saved: false, evidence: [false; 2], first_ambiguous: None }
     }
 
-    fn decided(&self) -> Option<usize> {
-        self.stated.or(match self.evidence {
+    fn decision(&self) -> Option<usize> {
+        self.stated_choice.or(match self.evidence {
             [true, false] => Some(0),
             [false, true] => Some(1),
             [true, true] | [false, false] => None,
         })
     }
 
-    fn learn<T>(&mut self, readings: &[Option<T>; 2]) {
-        match readings {
+    fn record_evidence<T>(&mut self, interpretations: &[Option<T>; 2]) {
+        match interpretations {
             [Some(_), None] => self.evidence[0] = true,
             [None, Some(_)] => self.evidence[1] = true,
             [Some(_), Some(_)] | [None, None] => {}
@@ -245,44 +255,47 @@ impl Convention {
     fn choose<T: PartialEq + Clone>(
         &mut self,
         value: LocatedValue<'_>,
-        readings: &[Option<T>; 2],
+        interpretations: &[Option<T>; 2],
         meaning: impl Fn(&T) -> String,
     ) -> Result<T, LineFault> {
-        self.learn(readings);
-        if let [Some(one), Some(other)] = readings
+        self.record_evidence(interpretations);
+        if let [Some(one), Some(other)] = interpretations
             && one != other
             && self.first_ambiguous.is_none()
         {
-            let reading = |(answer, it): (&str, &T)| Interpretation { answer: answer.to_owned(), meaning: meaning(it) };
+            let reading = |(option_value, it): (&str, &T)| Interpretation {
+                option_value: option_value.to_owned(),
+                meaning: meaning(it),
+            };
             self.first_ambiguous = Some(FileQuestion {
                 line: value.line,
                 column: value.column.to_owned(),
                 value: value.text.to_owned(),
-                doubt: None,
+                description: None,
                 option: self.option,
-                readings: self.answers.into_iter().zip([one, other]).map(reading).collect(),
+                interpretations: self.option_values.into_iter().zip([one, other]).map(reading).collect(),
             });
         }
-        let chosen = self.decided().unwrap_or(usize::from(readings[0].is_none()));
-        let contradiction = || value.fault(&format!("does not match {}={}", self.option, self.answers[chosen]));
-        readings[chosen].clone().ok_or_else(contradiction)
+        let chosen = self.decision().unwrap_or(usize::from(interpretations[0].is_none()));
+        let contradiction = || value.fault(&format!("does not match {}={}", self.option, self.option_values[chosen]));
+        interpretations[chosen].clone().ok_or_else(contradiction)
     }
 
     /// Returns the interpretation under the decided convention, or all valid interpretations if there is none.
-    fn possible<T: Clone>(&self, readings: &[Option<T>; 2]) -> Vec<T> {
-        let decided = self.decided().and_then(|decided| readings[decided].clone());
-        decided.map_or_else(|| readings.iter().flatten().cloned().collect(), |only| vec![only])
+    fn possible_values<T: Clone>(&self, interpretations: &[Option<T>; 2]) -> Vec<T> {
+        let decided = self.decision().and_then(|decided| interpretations[decided].clone());
+        decided.map_or_else(|| interpretations.iter().flatten().cloned().collect(), |only| vec![only])
     }
 
     fn question(&self) -> Option<FileQuestion> {
         let question = self.first_ambiguous.clone()?;
-        match self.decided() {
+        match self.decision() {
             None => Some(question),
             Some(saved) if self.is_saved && self.evidence[1 - saved] => {
-                let doubt = format!("{}, and other values contradict the saved mapping", question.subject());
-                let mut readings = question.readings;
-                readings.rotate_left(1 - saved);
-                Some(FileQuestion { doubt: Some(doubt), readings, ..question })
+                let description = format!("{}, and other values contradict the saved mapping", question.summary());
+                let mut interpretations = question.interpretations;
+                interpretations.rotate_left(1 - saved);
+                Some(FileQuestion { description: Some(description), interpretations, ..question })
             }
             Some(_) => None,
         }
@@ -294,7 +307,7 @@ impl Convention {
 pub(crate) struct Conventions {
     pub(crate) today: CalendarDay,
     zone: Option<Arc<dyn BusinessZone>>,
-    pub(crate) is_kept: bool,
+    pub(crate) is_queued: bool,
     decimal_mark: Convention,
     date_order: Convention,
     owners: Vec<String>,
@@ -308,7 +321,7 @@ impl Conventions {
         Self {
             today: options.today,
             zone: options.zone,
-            is_kept: options.is_kept,
+            is_queued: options.is_queued,
             decimal_mark: Convention::new("decimal_mark", ["point", "comma"], mark),
             date_order: Convention::new("date_order", ["dmy", "mdy"], order),
             owners: options.owners,
@@ -318,55 +331,56 @@ impl Conventions {
 
     /// The business date of a timestamp.
     pub(crate) fn day_at(&self, unix_millis: u64) -> CalendarDay {
-        self.zone.as_ref().map_or_else(|| CalendarDay::at(unix_millis), |zone| zone.day_at(unix_millis))
+        self.zone.as_ref().map_or_else(|| CalendarDay::from_unix_millis(unix_millis), |zone| zone.day_at(unix_millis))
     }
 
     /// Marks the conventions absent from `overrides` as coming from a saved mapping, so that they apply only while the
     /// file does not contradict them.
-    pub(crate) const fn doubt_saved(&mut self, given: &FileMapping) {
-        self.decimal_mark.is_saved = given.decimal_mark.is_none();
-        self.date_order.is_saved = given.date_order.is_none();
+    pub(crate) const fn mark_saved_conventions(&mut self, overrides: &FileMapping) {
+        self.decimal_mark.is_saved = overrides.decimal_mark.is_none();
+        self.date_order.is_saved = overrides.date_order.is_none();
     }
 
     /// Records a number as evidence of the decimal mark, even if its value is not needed.
-    pub(crate) fn learn_number(&mut self, text: &str) {
-        self.decimal_mark.learn(&['.', ','].map(|mark| number::with_mark(text, mark)));
+    pub(crate) fn observe_number(&mut self, text: &str) {
+        self.decimal_mark.record_evidence(&['.', ','].map(|mark| number::normalise(text, mark)));
     }
 
     /// Records a date as evidence of the date order, even if its value is not needed.
-    pub(crate) fn learn_date(&mut self, text: &str) {
-        self.date_order.learn(&date::readings(text, self.today).unwrap_or_default());
+    pub(crate) fn observe_date(&mut self, text: &str) {
+        self.date_order.record_evidence(&date::interpretations(text, self.today).unwrap_or_default());
     }
 
     /// Parses a positive number and normalises it to use a decimal point.
     pub(crate) fn number(&mut self, value: LocatedValue<'_>) -> Result<String, LineFault> {
-        if let Some(damage) = number::damage(value.text) {
-            return Err(value.fault(damage));
+        if let Some(corruption) = number::describe_corruption(value.text) {
+            return Err(value.fault(corruption));
         }
         value.check_sign()?;
-        let readings = ['.', ','].map(|mark| number::with_mark(value.text.trim_start_matches('+'), mark));
-        if readings == [None, None] {
+        let interpretations = ['.', ','].map(|mark| number::normalise(value.text.trim_start_matches('+'), mark));
+        if interpretations == [None, None] {
             return Err(value.fault("is not a number"));
         }
         // Drop trailing zeros, because 1.500 would be as ambiguous in the question as in the file.
         let meaning = |number: &String| number::product(number, "1", 0).unwrap_or_else(|| number.clone());
-        value.above_zero(self.decimal_mark.choose(value, &readings, meaning)?)
+        value.require_positive(self.decimal_mark.choose(value, &interpretations, meaning)?)
     }
 
     /// Returns the numbers that `text` could mean, without recording evidence or raising a question.
     pub(crate) fn possible_numbers(&self, text: &str) -> Vec<String> {
-        self.decimal_mark.possible(&['.', ','].map(|mark| number::with_mark(text, mark)))
+        self.decimal_mark.possible_values(&['.', ','].map(|mark| number::normalise(text, mark)))
     }
 
     /// Returns the dates that `text` could mean, without recording evidence or raising a question.
     pub(crate) fn possible_days(&self, text: &str) -> Vec<CalendarDay> {
         let has_digit = text.contains(|character: char| character.is_ascii_digit());
-        let readings = if has_digit && !date::is_time(text) { date::readings(text, self.today).ok() } else { None };
-        self.date_order.possible(&readings.unwrap_or_default())
+        let interpretations =
+            if has_digit && !date::is_time(text) { date::interpretations(text, self.today).ok() } else { None };
+        self.date_order.possible_values(&interpretations.unwrap_or_default())
     }
 
     pub(crate) fn decimal_mark(&self) -> char {
-        if self.decimal_mark.decided() == Some(1) { ',' } else { '.' }
+        if self.decimal_mark.decision() == Some(1) { ',' } else { '.' }
     }
 
     pub(crate) fn only_owner(&self) -> Option<&str> {
@@ -374,8 +388,8 @@ impl Conventions {
     }
 
     pub(crate) fn date(&mut self, value: LocatedValue<'_>) -> Result<CalendarDay, LineFault> {
-        let readings = date::readings(value.text, self.today).map_err(|why| value.fault(why))?;
-        self.date_order.choose(value, &readings, |day| day.in_words())
+        let interpretations = date::interpretations(value.text, self.today).map_err(|reason| value.fault(reason))?;
+        self.date_order.choose(value, &interpretations, |day| day.long_format())
     }
 
     /// Returns the acting party for a line that does not name one.
@@ -385,14 +399,14 @@ impl Conventions {
     }
 
     pub(crate) fn questions(&self) -> Vec<FileQuestion> {
-        let reading = |name: &String| Interpretation { answer: name.clone(), meaning: name.clone() };
+        let reading = |name: &String| Interpretation { option_value: name.clone(), meaning: name.clone() };
         let party = self.first_without_party.filter(|_| self.owners.len() > 1).map(|line| FileQuestion {
             line,
             column: "party".to_owned(),
             value: String::new(),
-            doubt: None,
+            description: None,
             option: "party",
-            readings: self.owners.iter().take(OWNERS_OFFERED_MAX).map(reading).collect(),
+            interpretations: self.owners.iter().take(OWNERS_OFFERED_MAX).map(reading).collect(),
         });
         [self.decimal_mark.question(), self.date_order.question(), party].into_iter().flatten().collect()
     }

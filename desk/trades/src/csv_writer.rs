@@ -24,22 +24,22 @@ impl CsvWriter {
     #[must_use]
     pub fn new(headings: &[&str]) -> Self {
         let mut writer = Self(String::new());
-        writer.row(headings.iter().copied().map(CsvCell::Text));
+        writer.write_row(headings.iter().copied().map(CsvCell::Text));
         writer
     }
 
     /// Adds a row.
-    pub fn row<'a>(&mut self, cells: impl IntoIterator<Item = CsvCell<'a>>) {
+    pub fn write_row<'a>(&mut self, cells: impl IntoIterator<Item = CsvCell<'a>>) {
         let is_number =
             |text: &str| text.strip_prefix('-').unwrap_or(text).bytes().all(|it| matches!(it, b'0'..=b'9' | b'.'));
-        let written = |cell| match cell {
+        let encode_cell = |cell| match cell {
             CsvCell::Number(number) if is_number(number) => number.to_owned(),
             CsvCell::Text(text) | CsvCell::Number(text) => match escape_formulas(text) {
                 text if text.contains([',', '"']) => format!("\"{}\"", text.replace('"', "\"\"")),
                 text => text,
             },
         };
-        self.0 += &cells.into_iter().map(written).collect::<Vec<_>>().join(",");
+        self.0 += &cells.into_iter().map(encode_cell).collect::<Vec<_>>().join(",");
         self.0 += "\r\n";
     }
 

@@ -82,7 +82,7 @@ pub(crate) const fn is_sign(character: char) -> bool {
 }
 
 /// Returns the ISO code for an unambiguous currency sign, or `name` unchanged otherwise.
-pub(crate) fn of_sign(name: &str) -> &str {
+pub(crate) fn code_for_sign(name: &str) -> &str {
     SIGNS.iter().find(|(sign, _)| *sign == name).map_or(name, |(_, code)| code)
 }
 
@@ -91,27 +91,30 @@ pub(crate) fn is_shared_sign(name: &str) -> bool {
 }
 
 /// Returns the currency for a code that denotes hundredths, such as `GBP` for `GBX`.
-pub(crate) fn of_hundredths(name: &str) -> Option<&'static str> {
+pub(crate) fn code_for_subunit(name: &str) -> Option<&'static str> {
     SUBUNIT_CODES.iter().find(|(unit, _)| *unit == name).map(|(_, code)| *code)
 }
 
 /// Returns whether `name` is recognisable as a currency without any other context.
 pub(crate) fn is_well_known(name: &str) -> bool {
-    name.len() <= 4 && (WELL_KNOWN_CODES.split(' ').any(|code| code == of_sign(name)) || of_hundredths(name).is_some())
+    name.len() <= 4
+        && (WELL_KNOWN_CODES.split(' ').any(|code| code == code_for_sign(name)) || code_for_subunit(name).is_some())
 }
 
 /// Whether a sign or a name can stand for this asset.
-pub(crate) fn agrees(name: &str, asset: &str) -> bool {
+pub(crate) fn can_denote(name: &str, asset: &str) -> bool {
     let symbol = |name: &str| name.split('@').next().unwrap_or_default().to_ascii_uppercase();
     match SHARED_SIGNS.iter().find(|(sign, _)| *sign == name) {
         Some((_, codes)) => codes.split(' ').any(|code| code == symbol(asset)),
         None if name.contains('@') && asset.contains('@') => name.to_lowercase() == asset.to_lowercase(),
-        None => symbol(of_sign(name)) == symbol(asset) || of_local_name(name).contains(&symbol(asset).as_str()),
+        None => {
+            symbol(code_for_sign(name)) == symbol(asset) || codes_for_local_name(name).contains(&symbol(asset).as_str())
+        }
     }
 }
 
 /// Returns the codes of the currencies that have this local name.
-pub(crate) fn of_local_name(name: &str) -> Vec<&'static str> {
+pub(crate) fn codes_for_local_name(name: &str) -> Vec<&'static str> {
     static CURRENCIES: LazyLock<BTreeMap<&str, Vec<&str>>> = LazyLock::new(|| {
         let mut all = BTreeMap::<_, Vec<_>>::new();
         entries(LOCAL_NAMES).for_each(|(code, name)| all.entry(name).or_default().push(code));
@@ -120,16 +123,16 @@ pub(crate) fn of_local_name(name: &str) -> Vec<&'static str> {
     CURRENCIES.get(name.replace('.', "").to_lowercase().as_str()).cloned().unwrap_or_default()
 }
 
-pub(crate) fn of_locale(locale: &str) -> Option<&'static str> {
+pub(crate) fn code_for_locale(locale: &str) -> Option<&'static str> {
     entries(LOCALES).find(|(_, name)| name.eq_ignore_ascii_case(locale.trim_start_matches('0'))).map(|(code, _)| code)
 }
 
 /// Whether any table here has this code, sign or name.
 pub(crate) fn is_currency(name: &str) -> bool {
     is_well_known(name)
-        || of_sign(name) != name
+        || code_for_sign(name) != name
         || is_shared_sign(name)
-        || !of_local_name(name).is_empty()
+        || !codes_for_local_name(name).is_empty()
         || entries(LOCAL_NAMES).any(|(code, _)| code == name)
 }
 

@@ -32,18 +32,18 @@ pub struct CalendarDay(NaiveDate);
 impl CalendarDay {
     /// The day in UTC at this time, in milliseconds since 1970.
     #[must_use]
-    pub fn at(unix_millis: u64) -> Self {
+    pub fn from_unix_millis(unix_millis: u64) -> Self {
         let time = i64::try_from(unix_millis).ok().and_then(DateTime::from_timestamp_millis);
         Self(time.map_or(NaiveDate::MAX, |time| time.date_naive()))
     }
 
     /// Formats the date unambiguously, such as `3 April 2027`.
-    pub(crate) fn in_words(self) -> String {
+    pub(crate) fn long_format(self) -> String {
         let month = (1..).zip(MONTHS).find(|(number, _)| *number == self.0.month()).map_or("", |(_, (name, _))| name);
         format!("{} {month} {}", self.0.day(), self.0.year())
     }
 
-    fn of(year: &str, month: &str, day: &str) -> Option<Self> {
+    fn from_parts(year: &str, month: &str, day: &str) -> Option<Self> {
         let year = match year.len() {
             2 => 2000 + year.parse::<i32>().ok()?,
             4 => year.parse().ok().filter(|year| *year >= 1970)?,
@@ -73,7 +73,7 @@ impl fmt::Display for CalendarDay {
 }
 
 /// Parses a date as day-first and as month-first. The two results are equal if the format is unambiguous.
-pub(crate) fn readings(text: &str, today: CalendarDay) -> Result<[Option<CalendarDay>; 2], &'static str> {
+pub(crate) fn interpretations(text: &str, today: CalendarDay) -> Result<[Option<CalendarDay>; 2], &'static str> {
     let text = without_time(text).to_lowercase();
     let is_filler = |word: &&str| FILLER_WORDS.contains(word) || WEEKDAYS.iter().any(|day| word.starts_with(day));
     let numbers: Vec<&str> =
@@ -85,14 +85,14 @@ pub(crate) fn readings(text: &str, today: CalendarDay) -> Result<[Option<Calenda
         ([serial], []) if serial.len() == 5 => {
             return Err("is a spreadsheet date serial number: format the column as a date");
         }
-        ([digits], []) if digits.len() == 8 => [CalendarDay::of(&digits[..4], &digits[4..6], &digits[6..]); 2],
-        ([year, month, day], []) if year.len() == 4 => [CalendarDay::of(year, month, day); 2],
+        ([digits], []) if digits.len() == 8 => [CalendarDay::from_parts(&digits[..4], &digits[4..6], &digits[6..]); 2],
+        ([year, month, day], []) if year.len() == 4 => [CalendarDay::from_parts(year, month, day); 2],
         ([first, second, year], []) => {
-            let found = [CalendarDay::of(year, second, first), CalendarDay::of(year, first, second)];
+            let found = [CalendarDay::from_parts(year, second, first), CalendarDay::from_parts(year, first, second)];
             let is_likelier = |year_first: CalendarDay| {
                 found.iter().flatten().all(|other| year_first.days_from(today) < other.days_from(today))
             };
-            if CalendarDay::of(first, second, year).is_some_and(is_likelier) {
+            if CalendarDay::from_parts(first, second, year).is_some_and(is_likelier) {
                 return Err("may begin with the year: write the year with four digits");
             }
             found
@@ -105,17 +105,17 @@ pub(crate) fn readings(text: &str, today: CalendarDay) -> Result<[Option<Calenda
 }
 
 /// Parses an XML date or date-time. For a time with a zone, returns its UTC day and the instant in Unix milliseconds.
-pub(crate) fn of_xml(text: &str) -> Option<(CalendarDay, Option<u64>)> {
+pub(crate) fn parse_xml(text: &str) -> Option<(CalendarDay, Option<u64>)> {
     let (date, rest) = text.split_at_checked("2027-04-03".len())?;
     let day = date.parse().ok().filter(|day: &NaiveDate| day.year() >= 1970).map(CalendarDay)?;
     let instant = |text: &str| u64::try_from(DateTime::parse_from_rfc3339(text).ok()?.timestamp_millis()).ok();
     // XML allows `24:00:00` for the end of a day.
     let end_of_day = rest.strip_prefix("T24:00:00").zip(day.0.succ_opt());
     if let Some((zone, next)) = end_of_day {
-        return of_xml(&format!("{next}T00:00:00{zone}"));
+        return parse_xml(&format!("{next}T00:00:00{zone}"));
     }
     if let Some(instant) = instant(text) {
-        return Some((CalendarDay::at(instant), Some(instant)));
+        return Some((CalendarDay::from_unix_millis(instant), Some(instant)));
     }
     let is_day = rest.is_empty()
         || instant(&format!("{text}Z")).or_else(|| instant(&format!("{date}T23:59:59{rest}"))).is_some();
@@ -123,13 +123,13 @@ pub(crate) fn of_xml(text: &str) -> Option<(CalendarDay, Option<u64>)> {
 }
 
 /// Converts a spreadsheet's date serial number to a day.
-pub(crate) fn of_serial(days: u64) -> Option<CalendarDay> {
+pub(crate) fn from_serial(days: u64) -> Option<CalendarDay> {
     NaiveDate::from_ymd_opt(1899, 12, 30)?.checked_add_days(chrono::Days::new(days)).map(CalendarDay)
 }
 
 fn with_month_name(year: &str, name: &str, day: &str) -> Option<CalendarDay> {
     let month = MONTHS.iter().position(|(_, starts)| starts.iter().any(|start| name.starts_with(start)))?;
-    CalendarDay::of(year, &(month + 1).to_string(), day)
+    CalendarDay::from_parts(year, &(month + 1).to_string(), day)
 }
 
 /// Returns whether `text` starts with a time of day, such as `9:30`.

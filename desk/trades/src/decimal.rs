@@ -12,17 +12,17 @@ pub(crate) struct Decimal {
 }
 
 impl Decimal {
-    pub(crate) const ZERO: Self = Self::whole(0);
+    pub(crate) const ZERO: Self = Self::from_integer(0);
 
-    pub(crate) const fn whole(digits: u128) -> Self {
+    pub(crate) const fn from_integer(digits: u128) -> Self {
         Self { digits, decimals: 0 }
     }
 
     /// Parses digits with an optional decimal point.
     pub(crate) fn parse(text: &str) -> Option<Self> {
-        let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
+        let (integer, fraction) = text.split_once('.').unwrap_or((text, ""));
         let fraction = fraction.trim_end_matches('0');
-        Self::new(format!("{whole}{fraction}").parse().ok()?, u32::try_from(fraction.len()).ok()?)
+        Self::new(format!("{integer}{fraction}").parse().ok()?, u32::try_from(fraction.len()).ok()?)
     }
 
     fn new(mut digits: u128, mut decimals: u32) -> Option<Self> {
@@ -33,11 +33,11 @@ impl Decimal {
     }
 
     /// Multiplies the number by ten to the given power.
-    pub(crate) fn shifted(self, power: i64) -> Option<Self> {
-        let places = u32::try_from(power.unsigned_abs()).ok()?;
+    pub(crate) fn times_power_of_ten(self, power: i64) -> Option<Self> {
+        let exponent = u32::try_from(power.unsigned_abs()).ok()?;
         match power < 0 {
-            true => Self::new(self.digits, self.decimals.checked_add(places)?),
-            false => self.times(Self::whole(10_u128.checked_pow(places)?)),
+            true => Self::new(self.digits, self.decimals.checked_add(exponent)?),
+            false => self.times(Self::from_integer(10_u128.checked_pow(exponent)?)),
         }
     }
 
@@ -47,12 +47,12 @@ impl Decimal {
 
     pub(crate) fn plus(self, other: Self) -> Option<Self> {
         let decimals = self.decimals.max(other.decimals);
-        Self::new(self.digits_with(decimals)?.checked_add(other.digits_with(decimals)?)?, decimals)
+        Self::new(self.scaled_digits(decimals)?.checked_add(other.scaled_digits(decimals)?)?, decimals)
     }
 
-    pub(crate) fn distance(self, other: Self) -> Option<Self> {
+    pub(crate) fn abs_diff(self, other: Self) -> Option<Self> {
         let decimals = self.decimals.max(other.decimals);
-        Self::new(self.digits_with(decimals)?.abs_diff(other.digits_with(decimals)?), decimals)
+        Self::new(self.scaled_digits(decimals)?.abs_diff(other.scaled_digits(decimals)?), decimals)
     }
 
     /// Rounds to `decimals` decimal places, with halves rounded up as in spreadsheets.
@@ -74,7 +74,7 @@ impl Decimal {
         format!("{self}{}{zeros}", if self.decimals == 0 && decimals > 0 { "." } else { "" })
     }
 
-    fn digits_with(self, decimals: u32) -> Option<u128> {
+    fn scaled_digits(self, decimals: u32) -> Option<u128> {
         self.digits.checked_mul(10_u128.checked_pow(decimals - self.decimals)?)
     }
 }
@@ -83,7 +83,8 @@ impl Ord for Decimal {
     fn cmp(&self, other: &Self) -> Ordering {
         let decimals = self.decimals.max(other.decimals);
         // Only the number with fewer decimals can overflow when scaled, in which case it is the larger.
-        let [one, other] = [self, other].map(|it| it.digits_with(decimals).map_or((true, 0), |digits| (false, digits)));
+        let [one, other] =
+            [self, other].map(|it| it.scaled_digits(decimals).map_or((true, 0), |digits| (false, digits)));
         one.cmp(&other)
     }
 }
@@ -98,7 +99,7 @@ impl fmt::Display for Decimal {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let decimals = usize::try_from(self.decimals).unwrap_or_default();
         let digits = format!("{:0>width$}", self.digits, width = decimals + 1);
-        let (whole, fraction) = digits.split_at(digits.len() - decimals);
-        write!(formatter, "{whole}{}{fraction}", if decimals == 0 { "" } else { "." })
+        let (integer, fraction) = digits.split_at(digits.len() - decimals);
+        write!(formatter, "{integer}{}{fraction}", if decimals == 0 { "" } else { "." })
     }
 }

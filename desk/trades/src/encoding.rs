@@ -18,15 +18,15 @@ pub(crate) fn check(source: impl Read, stated: Option<&'static Encoding>) -> Res
         return check_utf16(source, encoding).map(|()| true);
     }
     let (mut lines, mut unicode, mut legacy) = (LineCounter::default(), None, None);
-    let rest = each_chunk(source, |bytes| {
+    let rest = for_each_chunk(source, |bytes| {
         let mut used = 0;
         for chunk in bytes.utf8_chunks() {
             for character in chunk.valid().chars() {
-                let line = lines.count(u32::from(character));
+                let line = lines.advance(u32::from(character));
                 if character == '\0' {
-                    return Err(mixed(line, "is not text, or is UTF-16 in a file that is not"));
+                    return Err(mixed_encoding_error(line, "is not text, or is UTF-16 in a file that is not"));
                 }
-                if unicode.is_none() && is_usual(character) {
+                if unicode.is_none() && is_likely_utf8(character) {
                     unicode = Some(line);
                 }
             }
@@ -34,28 +34,33 @@ pub(crate) fn check(source: impl Read, stated: Option<&'static Encoding>) -> Res
             // An invalid sequence at the end of the buffer may be completed by the next read.
             if used + chunk.invalid().len() < bytes.len() {
                 used += chunk.invalid().len();
-                legacy.get_or_insert(lines.count(u32::MAX));
+                legacy.get_or_insert(lines.advance(u32::MAX));
             }
         }
         Ok(used)
     })?;
-    match (legacy.or((rest > 0).then(|| lines.count(u32::MAX))), unicode) {
+    match (legacy.or((rest > 0).then(|| lines.advance(u32::MAX))), unicode) {
         (None, _) => Ok(true),
-        (Some(line), _) if stated.is_some() => Err(mixed(line, "is not UTF-8, although the file begins as UTF-8")),
-        (Some(line), Some(other)) if other == line => Err(mixed(line, "is partly UTF-8, and partly not")),
-        (Some(line), Some(other)) => Err(mixed(line, &format!("is not UTF-8, but line {other} is"))),
+        (Some(line), _) if stated.is_some() => {
+            Err(mixed_encoding_error(line, "is not UTF-8, although the file begins as UTF-8"))
+        }
+        (Some(line), Some(other)) if other == line => {
+            Err(mixed_encoding_error(line, "is partly UTF-8, and partly not"))
+        }
+        (Some(line), Some(other)) => Err(mixed_encoding_error(line, &format!("is not UTF-8, but line {other} is"))),
         (Some(_), None) => Ok(false),
     }
 }
 
 fn check_utf16(source: impl Read, encoding: &'static Encoding) -> Result<(), UnreadableFile> {
-    let fault = |line| mixed(line, &format!("is not {0}, although the file begins as {0}", encoding.name()));
+    let fault =
+        |line| mixed_encoding_error(line, &format!("is not {0}, although the file begins as {0}", encoding.name()));
     let (mut lines, mut in_pair, mut ascii_units, mut delimiters) = (LineCounter::default(), false, 0, 0);
-    let rest = each_chunk(source, |bytes| {
+    let rest = for_each_chunk(source, |bytes| {
         let (units, _) = bytes.as_chunks();
         for pair in units {
             let unit = if encoding == UTF_16LE { u16::from_le_bytes(*pair) } else { u16::from_be_bytes(*pair) };
-            let line = lines.count(u32::from(unit));
+            let line = lines.advance(u32::from(unit));
             (ascii_units, delimiters) =
                 match pair.iter().all(|byte| matches!(byte, b'\t' | b'\n' | b'\r' | b' '..=b'~')) {
                     true => (ascii_units + 1, delimiters + pair.iter().filter(|byte| b",;\t<>".contains(byte)).count()),
@@ -72,51 +77,51 @@ fn check_utf16(source: impl Read, encoding: &'static Encoding) -> Result<(), Unr
         }
         Ok(2 * units.len())
     })?;
-    if rest > 0 || in_pair { Err(fault(lines.count(u32::MAX))) } else { Ok(()) }
+    if rest > 0 || in_pair { Err(fault(lines.advance(u32::MAX))) } else { Ok(()) }
 }
 
 /// Feeds `source` to `consume` in chunks. `consume` returns how many bytes it used, and receives the rest again.
 /// Returns the number of bytes left at the end.
-fn each_chunk(
+fn for_each_chunk(
     mut source: impl Read,
-    mut take: impl FnMut(&[u8]) -> Result<usize, UnreadableFile>,
+    mut consume: impl FnMut(&[u8]) -> Result<usize, UnreadableFile>,
 ) -> Result<usize, UnreadableFile> {
-    let (mut bytes, mut kept) = (vec![0; CHUNK_BYTES], 0);
+    let (mut bytes, mut pending) = (vec![0; CHUNK_BYTES], 0);
     loop {
-        let length = match source.read(&mut bytes[kept..]) {
-            Ok(0) => return Ok(kept),
+        let length = match source.read(&mut bytes[pending..]) {
+            Ok(0) => return Ok(pending),
             Err(fault) if fault.kind() == io::ErrorKind::Interrupted => continue,
-            read => kept + read?,
+            read => pending + read?,
         };
-        let used = take(&bytes[..length])?;
+        let used = consume(&bytes[..length])?;
         bytes.copy_within(used..length, 0);
-        kept = length - used;
+        pending = length - used;
     }
 }
 
 #[derive(Default)]
 struct LineCounter {
-    ended: u64,
+    completed_lines: u64,
     previous: u32,
 }
 
 impl LineCounter {
     /// Advances past a character and returns its one-based line number.
-    fn count(&mut self, character: u32) -> u64 {
+    fn advance(&mut self, character: u32) -> u64 {
         let previous = std::mem::replace(&mut self.previous, character);
-        self.ended += u64::from(previous == 0x0A || (previous == 0x0D && character != 0x0A));
-        self.ended + 1
+        self.completed_lines += u64::from(previous == 0x0A || (previous == 0x0D && character != 0x0A));
+        self.completed_lines + 1
     }
 }
 
-fn mixed(line: u64, why: &str) -> UnreadableFile {
+fn mixed_encoding_error(line: u64, reason: &str) -> UnreadableFile {
     UnreadableFile::Content(format!(
-        "line {line} {why}: the file is truncated, or has mixed encodings. Save all its parts as UTF-8"
+        "line {line} {reason}: the file is truncated, or has mixed encodings. Save all its parts as UTF-8"
     ))
 }
 
 /// Returns whether this character is unlikely to be valid UTF-8 by accident, as `ß“` in Windows-1252 is.
-fn is_usual(character: char) -> bool {
+fn is_likely_utf8(character: char) -> bool {
     let is_french_quotation = matches!(character, '\u{8800}'..='\u{883f}' | '\u{9800}'..='\u{983f}');
     matches!(character, '\u{a0}'..='\u{17f}' | '\u{218}'..='\u{21b}' | '\u{300}'..='\u{30c}' | '\u{386}'..='\u{45f}'
         | '\u{5d0}'..='\u{5ea}' | '\u{621}'..='\u{64a}' | '\u{900}'..)
@@ -124,13 +129,13 @@ fn is_usual(character: char) -> bool {
 }
 
 /// Returns the garbled text that results from decoding UTF-8 as Windows-1252.
-pub(crate) fn misread(text: &str) -> String {
+pub(crate) fn decode_as_windows_1252(text: &str) -> String {
     WINDOWS_1252.decode_without_bom_handling(text.as_bytes()).0.into_owned()
 }
 
 /// Returns a reason if a reference appears to be corrupted by an encoding conversion. `is_legacy` means that its file
 /// was decoded as Windows-1252.
-pub(crate) fn damage(text: &str, is_legacy: bool) -> Option<&'static str> {
+pub(crate) fn detect_corruption(text: &str, is_legacy: bool) -> Option<&'static str> {
     if text.is_ascii() && !text.contains('?') {
         return None;
     }
@@ -140,15 +145,15 @@ pub(crate) fn damage(text: &str, is_legacy: bool) -> Option<&'static str> {
         return Some("has lost a character in an encoding conversion: export the file again, as UTF-8");
     }
     // Windows-1252, the Macintosh and DOS each garble UTF-8 in their own way
-    if WINDOWS_1252.encode(text).0.utf8_chunks().any(|chunk| chunk.valid().chars().any(is_usual))
+    if WINDOWS_1252.encode(text).0.utf8_chunks().any(|chunk| chunk.valid().chars().any(is_likely_utf8))
         || text.contains(|it| matches!(it, '√' | '\u{2500}'..='\u{257f}' | '\u{80}'..='\u{9f}'))
     {
         return Some("is garbled by an encoding conversion: export the file again, as UTF-8");
     }
     // These Windows-1252 characters have byte values that other code pages use for letters.
-    let is_stray = |it: &char| "‚ƒ„…†‡ˆ‰Š‹Ž‘“”•˜š›žŸ¡¢¤¥¦¨©¬®¯±³µ¶¸¹¼½¾¿×÷ðþÐÞ".contains(*it);
+    let is_suspicious = |it: &char| "‚ƒ„…†‡ˆ‰Š‹Ž‘“”•˜š›žŸ¡¢¤¥¦¨©¬®¯±³µ¶¸¹¼½¾¿×÷ðþÐÞ".contains(*it);
     let is_foreign_word = |it: &[char]| it.iter().all(|letter| !letter.is_ascii() && letter.is_alphabetic());
-    let is_in_word = |it: &[char]| it.iter().any(is_stray) && it.iter().any(char::is_ascii_alphabetic);
+    let is_in_word = |it: &[char]| it.iter().any(is_suspicious) && it.iter().any(char::is_ascii_alphabetic);
     (is_legacy && (characters.windows(2).any(is_in_word) || characters.windows(3).any(is_foreign_word)))
         .then_some("may be in a code page other than Windows-1252: save the file as UTF-8")
 }

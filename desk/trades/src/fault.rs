@@ -17,8 +17,8 @@ pub enum UnreadableFile {
 }
 
 impl UnreadableFile {
-    pub(crate) fn at(line: u64, why: impl std::fmt::Display) -> Self {
-        Self::Content(format!("line {line}: {why}"))
+    pub(crate) fn at_line(line: u64, reason: impl std::fmt::Display) -> Self {
+        Self::Content(format!("line {line}: {reason}"))
     }
 }
 
@@ -47,7 +47,7 @@ pub(crate) fn quoted(value: &str) -> String {
 
 /// Returns a spreadsheet cell name such as `AB12`, for a zero-based column and a one-based row.
 pub(crate) fn cell_name(column: u64, row: u64) -> String {
-    let places = std::iter::successors(Some(column), |rest| (rest / 26).checked_sub(1));
-    let letters = places.filter_map(|place| ('A'..='Z').nth(usize::try_from(place % 26).ok()?));
+    let quotients = std::iter::successors(Some(column), |rest| (rest / 26).checked_sub(1));
+    let letters = quotients.filter_map(|quotient| ('A'..='Z').nth(usize::try_from(quotient % 26).ok()?));
     letters.fold(row.to_string(), |name, letter| format!("{letter}{name}"))
 }

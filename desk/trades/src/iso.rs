@@ -18,6 +18,6 @@ mod cancellation;
 mod advice;
 mod statement;
 
-pub(crate) use advice::{answer_end, answer_start};
+pub(crate) use advice::{response_epilogue, response_prologue};
 pub(crate) use messages::IsoMessages;
 pub use statement::TooManyDigits;

@@ -22,7 +22,7 @@ pub struct FileLine {
     /// The additional identifiers of an ISO 20022 message. `None` for a table row.
     pub message: Option<MessageKeys>,
     /// The terms that apply if the line is queued.
-    pub kept: QueuedTerms,
+    pub queued_terms: QueuedTerms,
 }
 
 /// The additional terms of a line that apply when it is queued until it can settle.
@@ -31,7 +31,7 @@ pub struct QueuedTerms {
     /// The settlement date, even if it is today or in the past.
     pub date: Option<CalendarDay>,
     /// The settlement time in milliseconds since the Unix epoch, if the settlement date has a time and a time zone.
-    pub instant: Option<u64>,
+    pub due_at_ms: Option<u64>,
     /// The last day on which the line may settle.
     pub last_day: Option<CalendarDay>,
     /// The funding priority, from 1 (funded first) to 9.
@@ -53,7 +53,7 @@ pub struct MessageKeys {
     /// Whether the quantity is a face amount. Both sides of the trade must agree on this.
     pub is_face_amount: bool,
     /// Other names in the message, which must identify the same parties and security as the order.
-    pub further_names: Vec<AdditionalName>,
+    pub additional_names: Vec<AdditionalName>,
     /// The id of the instructing party's safekeeping account or wallet.
     pub account: Option<String>,
     /// The instruction to cancel. Present for every cancellation message, even an invalid one.
@@ -82,7 +82,7 @@ pub struct AdditionalName {
     /// The name as written in the element.
     pub name: String,
     /// The party or security that the name must identify.
-    pub thing: NameRole,
+    pub role: NameRole,
     /// Whether the name must be in the address book, because an unknown name could indicate a different destination.
     pub must_be_known: bool,
 }

@@ -5,7 +5,7 @@ use std::fmt::{self, Debug};
 
 use crate::conventions::{DateOrder, DecimalMark};
 use crate::fault::quoted;
-use crate::table::{ColumnMeaning, header_keys, key_of};
+use crate::table::{ColumnMeaning, header_keys, normalised_key};
 
 /// Resolves the party and asset names in a file. The caller provides the implementation.
 pub trait NameResolver: Debug + Send + Sync {
@@ -63,13 +63,13 @@ pub struct NamedMapping {
     /// automatically.
     pub header: Vec<String>,
     /// The settings of the mapping.
-    pub answers: FileMapping,
+    pub settings: FileMapping,
 }
 
 impl NamedMapping {
     /// Whether this mapping and `other` were saved for the same header.
     #[must_use]
-    pub fn has_header_of(&self, other: &Self) -> bool {
+    pub fn has_same_header(&self, other: &Self) -> bool {
         !self.header.is_empty() && header_keys(&self.header) == header_keys(&other.header)
     }
 }
@@ -85,16 +85,16 @@ impl FileMapping {
     ///
     /// # Errors
     /// Returns a message that describes the values that the option accepts.
-    pub fn answer(&mut self, option: &str, value: &str) -> Result<(), String> {
+    pub fn set_option(&mut self, option: &str, value: &str) -> Result<(), String> {
         match (option, value.trim().to_ascii_lowercase().as_str()) {
             ("columns", _) => {
                 let mut columns = Vec::new();
                 for entry in value.split([',', '\n']).filter(|entry| !entry.trim().is_empty()) {
-                    let why = || format!("{} is not HEADING:MEANING, such as Account:party", quoted(entry));
-                    let (heading, meaning) = entry.rsplit_once([':', '=']).ok_or_else(why)?;
+                    let syntax_error = || format!("{} is not HEADING:MEANING, such as Account:party", quoted(entry));
+                    let (heading, meaning) = entry.rsplit_once([':', '=']).ok_or_else(syntax_error)?;
                     columns.push((heading, meaning.parse()?));
                 }
-                self.name_columns(&columns)?;
+                self.map_columns(&columns)?;
             }
             ("decimal_mark", mark) => self.decimal_mark = Some(mark.parse()?),
             ("date_order", order) => self.date_order = Some(order.parse()?),
@@ -116,8 +116,8 @@ impl FileMapping {
     ///
     /// # Errors
     /// If a heading has no letter or digit, or the mapping now has too many headings.
-    pub fn name_columns(&mut self, columns: &[(&str, ColumnMeaning)]) -> Result<(), String> {
-        if let Some((heading, _)) = columns.iter().find(|(heading, _)| key_of(heading).is_empty()) {
+    pub fn map_columns(&mut self, columns: &[(&str, ColumnMeaning)]) -> Result<(), String> {
+        if let Some((heading, _)) = columns.iter().find(|(heading, _)| normalised_key(heading).is_empty()) {
             return Err(format!(
                 "{} is not a heading: refer to a column without a heading by its number, such as column_4",
                 quoted(heading)
@@ -132,15 +132,15 @@ impl FileMapping {
 
     fn replace_columns<'a>(&mut self, columns: impl Iterator<Item = (&'a str, ColumnMeaning)>) {
         let by_key: BTreeMap<_, _> =
-            columns.map(|(heading, meaning)| (key_of(heading), (heading.trim().to_owned(), meaning))).collect();
-        self.columns.retain(|known, _| !by_key.contains_key(&key_of(known)));
+            columns.map(|(heading, meaning)| (normalised_key(heading), (heading.trim().to_owned(), meaning))).collect();
+        self.columns.retain(|known, _| !by_key.contains_key(&normalised_key(known)));
         self.columns.extend(by_key.into_values());
     }
 
     /// Returns this mapping with every missing setting taken from `base`.
     #[must_use]
-    pub fn over(&self, base: &Self) -> Self {
-        let mut all = Self {
+    pub fn with_fallback(&self, base: &Self) -> Self {
+        let mut merged = Self {
             columns: base.columns.clone(),
             decimal_mark: self.decimal_mark.or(base.decimal_mark),
             date_order: self.date_order.or(base.date_order),
@@ -149,13 +149,13 @@ impl FileMapping {
             number_cells: self.number_cells.or(base.number_cells),
             ignores_titles: self.ignores_titles || base.ignores_titles,
         };
-        all.replace_columns(self.columns.iter().map(|(heading, meaning)| (heading.as_str(), *meaning)));
-        all
+        merged.replace_columns(self.columns.iter().map(|(heading, meaning)| (heading.as_str(), *meaning)));
+        merged
     }
 
     /// Returns the value of an option other than `columns`, in the form that [`Self::set_option`] accepts.
     #[must_use]
-    pub fn value(&self, option: &str) -> Option<&str> {
+    pub fn option_value(&self, option: &str) -> Option<&str> {
         match option {
             "decimal_mark" => self.decimal_mark.map(|it| if it == DecimalMark::Point { "point" } else { "comma" }),
             "date_order" => self.date_order.map(|it| if it == DateOrder::DayFirst { "dmy" } else { "mdy" }),
@@ -176,7 +176,7 @@ pub struct ReadingReport {
     /// The headings that were not read.
     pub not_read: Vec<String>,
     /// Whether the report lists message elements instead of columns. Each ignored element is listed with the reason.
-    pub is_of_elements: bool,
+    pub lists_elements: bool,
     /// The name of the saved mapping that was used.
     pub mapping: Option<String>,
     /// The sheet of a workbook that was read.
@@ -184,7 +184,7 @@ pub struct ReadingReport {
     /// The names of the workbook's sheets that were not read.
     pub sheets_not_read: Vec<String>,
     /// An unnamed mapping that would read later files with this header in the same way.
-    pub to_save: NamedMapping,
+    pub mapping_to_save: NamedMapping,
 }
 
 /// Formats the report as one line without adding commas or semicolons, so that it needs no quoting in CSV.
@@ -192,11 +192,11 @@ impl fmt::Display for ReadingReport {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let read: Vec<String> = self.read.iter().map(|(heading, meaning)| format!("{heading} as {meaning}")).collect();
         let not_read = if self.not_read.is_empty() { "none".to_owned() } else { self.not_read.join(" | ") };
-        let parts = if self.is_of_elements { "Elements" } else { "Columns" };
+        let parts = if self.lists_elements { "Elements" } else { "Columns" };
         write!(formatter, "{parts} read: {}. Not read: {not_read}.", read.join(" | "))?;
         let others = Some(self.sheets_not_read.join(" | ")).filter(|names| !names.is_empty());
-        for (what, name) in [("Sheet", &self.sheet), ("Sheets not read", &others), ("Mapping", &self.mapping)] {
-            name.iter().try_for_each(|name| write!(formatter, " {what}: {name}."))?;
+        for (label, name) in [("Sheet", &self.sheet), ("Sheets not read", &others), ("Mapping", &self.mapping)] {
+            name.iter().try_for_each(|name| write!(formatter, " {label}: {name}."))?;
         }
         Ok(())
     }

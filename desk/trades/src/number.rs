@@ -7,22 +7,24 @@ const GROUP_SEPARATORS: [char; 7] = [' ', '\u{a0}', '\u{202f}', '\u{2009}', '\''
 
 /// Rewrites a number with a decimal point and without group separators. Returns `None` if it is not well-formed with
 /// `mark` as the decimal mark.
-pub(crate) fn with_mark(text: &str, mark: char) -> Option<String> {
-    let (whole, fraction) = text.split_once(mark).map_or((text, None), |(whole, rest)| (whole, Some(rest)));
-    let whole = if whole.is_empty() && fraction.is_some() { "0".to_owned() } else { ungrouped(whole)? };
+pub(crate) fn normalise(text: &str, mark: char) -> Option<String> {
+    let (integer_part, fraction) =
+        text.split_once(mark).map_or((text, None), |(integer_part, rest)| (integer_part, Some(rest)));
+    let integer_part =
+        if integer_part.is_empty() && fraction.is_some() { "0".to_owned() } else { remove_grouping(integer_part)? };
     match fraction {
-        None => Some(whole),
-        Some(fraction) => is_digits(fraction).then(|| format!("{whole}.{fraction}")),
+        None => Some(integer_part),
+        Some(fraction) => is_digits(fraction).then(|| format!("{integer_part}.{fraction}")),
     }
 }
 
 /// Removes the group separators from an integer. Groups must have three digits, except in the Indian format, where the
 /// groups before the last have two.
-fn ungrouped(whole: &str) -> Option<String> {
-    let Some(separator) = whole.chars().find(|character| !character.is_ascii_digit()) else {
-        return is_digits(whole).then(|| whole.to_owned());
+fn remove_grouping(integer_part: &str) -> Option<String> {
+    let Some(separator) = integer_part.chars().find(|character| !character.is_ascii_digit()) else {
+        return is_digits(integer_part).then(|| integer_part.to_owned());
     };
-    let groups: Vec<&str> = whole.split(separator).collect();
+    let groups: Vec<&str> = integer_part.split(separator).collect();
     let [first, middle @ .., last] = groups.as_slice() else { return None };
     let has_groups_of = |digits| first.len() <= digits && middle.iter().all(|group| group.len() == digits);
     let is_grouped = (matches!(separator, '.' | ',') || GROUP_SEPARATORS.contains(&separator))
@@ -42,7 +44,7 @@ pub(crate) fn is_zero(number: &str) -> bool {
 }
 
 /// Describes the problem if a spreadsheet has replaced the value with scientific notation or an error code.
-pub(crate) fn damage(text: &str) -> Option<&'static str> {
+pub(crate) fn describe_corruption(text: &str) -> Option<&'static str> {
     // Without a sign in the exponent, the text may be a reference such as 12E45.
     let is_scientific = text.split_once(['E', 'e']).is_some_and(|(mantissa, exponent)| {
         let digits = mantissa.split_once(['.', ',']);
@@ -76,13 +78,13 @@ fn split_at_issuer(text: &str) -> Option<(&str, &str)> {
 
 /// Separates a number from the asset, currency sign or percent sign before or after it.
 pub(crate) fn split_unit(text: &str) -> (&str, Option<&str>) {
-    let at_display = || text.find(" [").filter(|_| text.ends_with(']')).map(|at| text.split_at(at));
-    if let Some((number, asset)) = split_at_issuer(text).or_else(at_display) {
+    let split_at_bracket = || text.find(" [").filter(|_| text.ends_with(']')).map(|at| text.split_at(at));
+    if let Some((number, asset)) = split_at_issuer(text).or_else(split_at_bracket) {
         return (number.trim(), Some(asset.trim()));
     }
     let is_sign = |sign: char| currency::is_sign(sign) || sign == '%';
     let is_word = |word: &str| word.chars().any(|character| character.is_alphabetic() || is_sign(character));
-    let is_unit = |word: &str| is_word(word) && damage(word).is_none();
+    let is_unit = |word: &str| is_word(word) && describe_corruption(word).is_none();
     if let Some((number, unit)) = text.rsplit_once(char::is_whitespace)
         && is_unit(unit)
         && !(unit.contains(is_sign) && unit.contains(|digit: char| digit.is_ascii_digit()))
@@ -110,22 +112,22 @@ pub(crate) fn split_unit(text: &str) -> (&str, Option<&str>) {
 }
 
 /// The exact product of two numbers, divided by ten to the power of `shift`. `None` if it exceeds 38 digits.
-pub(crate) fn product(one: &str, other: &str, shift: usize) -> Option<String> {
+pub(crate) fn product(left: &str, right: &str, shift: usize) -> Option<String> {
     let scaled = |number: &str| {
-        let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+        let (integer_part, fraction) = number.split_once('.').unwrap_or((number, ""));
         let fraction = fraction.trim_end_matches('0');
-        Some((format!("{whole}{fraction}").parse::<u128>().ok()?, fraction.len()))
+        Some((format!("{integer_part}{fraction}").parse::<u128>().ok()?, fraction.len()))
     };
-    let has_point = one.contains('.') || other.contains('.');
-    let ((one, one_decimals), (other, other_decimals)) = (scaled(one)?, scaled(other)?);
-    let decimals = one_decimals + other_decimals + shift;
-    let digits = one.checked_mul(other)?.to_string();
+    let has_point = left.contains('.') || right.contains('.');
+    let ((left, left_decimals), (right, right_decimals)) = (scaled(left)?, scaled(right)?);
+    let decimals = left_decimals + right_decimals + shift;
+    let digits = left.checked_mul(right)?.to_string();
     let digits = "0".repeat((decimals + 1).saturating_sub(digits.len())) + &digits;
-    let (whole, fraction) = digits.split_at(digits.len() - decimals);
+    let (integer_part, fraction) = digits.split_at(digits.len() - decimals);
     Some(match fraction.trim_end_matches('0') {
         // The decimal point shows that the amount is not in minor units.
-        "" if has_point => format!("{whole}.0"),
-        "" => whole.to_owned(),
-        fraction => format!("{whole}.{fraction}"),
+        "" if has_point => format!("{integer_part}.0"),
+        "" => integer_part.to_owned(),
+        fraction => format!("{integer_part}.{fraction}"),
     })
 }

@@ -133,7 +133,7 @@ pub struct QueuedOutcome {
     /// Whether the counterparty's matching instruction has been found. `None` if no match is required.
     pub is_matched: Option<bool>,
     /// Whether the hold or the shortfall of funds is on the counterparty's side.
-    pub is_counterpartys: bool,
+    pub is_caused_by_counterparty: bool,
 }
 
 /// The outcome that the response file reports for a line.
@@ -142,7 +142,7 @@ pub struct LineOutcome {
     /// The status of the line.
     pub status: LineStatus,
     /// The queue status, if the line was queued. Takes precedence over `status`.
-    pub kept: Option<QueuedOutcome>,
+    pub queued: Option<QueuedOutcome>,
     /// A description of how the line was interpreted, or the error message.
     pub detail: String,
     /// The error code.
@@ -150,9 +150,9 @@ pub struct LineOutcome {
     /// The reason why the line has not settled.
     pub reason: Option<LineReason>,
     /// Whether the line may have taken effect even though it is reported as failed.
-    pub is_unknown: bool,
+    pub is_outcome_unknown: bool,
     /// Whether the reference may have settled earlier and since been pruned. If so, `detail` ends with a warning.
-    pub may_repeat: bool,
+    pub may_be_duplicate: bool,
     /// The transaction id of the line's latest event, and the event's time in RFC 3339 format.
     pub transaction: Option<(String, String)>,
     /// The amounts that the ledger recorded, if the line's reference has settled. The line itself may still have
@@ -164,7 +164,7 @@ pub struct LineOutcome {
 #[derive(Debug, Clone, Default)]
 pub struct SettledAmounts {
     /// The amount that the party delivered.
-    pub given: Option<crate::WrittenAmount>,
+    pub delivered: Option<crate::WrittenAmount>,
     /// The amount that the party received.
     pub received: Option<crate::WrittenAmount>,
 }

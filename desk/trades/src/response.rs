@@ -26,13 +26,13 @@ impl FileReview {
 
     /// Creates a writer for the response file. The writer reads the source again, so that no line has to be held in
     /// memory.
-    pub fn answer<R: Read + Seek>(&self, source: R) -> Result<ResponseWriter<R>, UnreadableFile> {
+    pub fn response_writer<R: Read + Seek>(&self, source: R) -> Result<ResponseWriter<R>, UnreadableFile> {
         let start = match self.layout {
             Some(_) if self.form.has_byte_order_mark => "\u{feff}",
             Some(_) => "",
-            None => &iso::answer_start(self.lines(), self.reading()),
+            None => &iso::response_prologue(self.lines(), self.reading()),
         };
-        Ok(ResponseWriter { items: self.items(source)?, review: self.clone(), text: start.to_owned() })
+        Ok(ResponseWriter { items: self.items(source)?, review: self.clone(), pending: start.to_owned() })
     }
 }
 
@@ -42,12 +42,12 @@ pub struct ResponseWriter<R> {
     items: FileItems<R>,
     review: FileReview,
     /// Buffered text that has not been written yet.
-    text: String,
+    pending: String,
 }
 
 impl<R: Read> ResponseWriter<R> {
     /// Writes the next line with its outcome, and the titles and empty rows before it.
-    pub fn line(&mut self, outcome: &LineOutcome, output: &mut impl Write) -> Result<(), UnreadableFile> {
+    pub fn write_line(&mut self, outcome: &LineOutcome, output: &mut impl Write) -> Result<(), UnreadableFile> {
         while self.copy_next(Some(outcome))? == Some(CopiedItem::Other) {
             self.flush(output)?;
         }
@@ -61,7 +61,7 @@ impl<R: Read> ResponseWriter<R> {
             self.flush(output)?;
         }
         if self.review.layout.is_none() {
-            self.text.push_str(iso::answer_end(self.review.lines()));
+            self.pending.push_str(iso::response_epilogue(self.review.lines()));
         }
         self.flush(output)
     }
@@ -70,24 +70,24 @@ impl<R: Read> ResponseWriter<R> {
         let today: CalendarDay = self.review.conventions.today;
         match &mut self.items {
             FileItems::Iso(messages) => Ok(messages.next_message()?.map(|message| {
-                self.text.extend(outcome.map(|outcome| message.answer(outcome, today)));
+                self.pending.extend(outcome.map(|outcome| message.response(outcome, today)));
                 CopiedItem::Line
             })),
             FileItems::Table(rows, layout) => Ok(layout.next_row(rows)?.map(|row| {
-                let is_line = layout.is_line(&row);
-                self.text.push_str(&layout.answer(
+                let is_line = layout.is_data_row(&row);
+                self.pending.push_str(&layout.response_row(
                     row,
                     outcome.filter(|_| is_line),
                     self.review.conventions.decimal_mark(),
                 ));
-                self.text.push_str(self.review.form.line_end);
+                self.pending.push_str(self.review.form.line_end);
                 if is_line { CopiedItem::Line } else { CopiedItem::Other }
             })),
         }
     }
 
     fn flush(&mut self, output: &mut impl Write) -> Result<(), UnreadableFile> {
-        let text = std::mem::take(&mut self.text);
+        let text = std::mem::take(&mut self.pending);
         let mut bytes = Vec::new();
         match self.review.layout {
             Some(_) => self.review.form.encode(&text, &mut bytes),

@@ -56,28 +56,28 @@ impl fmt::Display for FileQuestions {
 /// Fails if the file is not a trade file, is corrupt, or has an ambiguous value that neither the rest of the file nor
 /// an option resolves.
 pub fn review<R: Read + Seek>(mut source: R, options: ReadingOptions) -> Result<FileReview, ReviewFault> {
-    let form = TextFormat::of(&mut source)?;
+    let form = TextFormat::detect(&mut source)?;
     if !form.is_markup {
-        return table::examine(source, form, options);
+        return table::review_csv(source, form, options);
     }
     let provisional =
         FileReview { form, layout: None, conventions: Conventions::new(options), lines: 0, reading: None };
-    let mut pass = provisional.read(source)?;
-    let lines = pass.by_ref().try_fold(0, |lines, line| line.map(|_| lines + 1))?;
+    let mut scan = provisional.read(source)?;
+    let lines = scan.by_ref().try_fold(0, |lines, line| line.map(|_| lines + 1))?;
     if lines == 0 {
         let cause = "the file is XML or HTML without a settlement instruction (sese.023): if it is a spreadsheet, save \
              it as CSV";
         return Err(UnreadableFile::Content(cause.to_owned()).into());
     }
-    let questions = pass.conventions.questions();
+    let questions = scan.conventions.questions();
     if !questions.is_empty() {
         return Err(ReviewFault::Questions(Box::new(FileQuestions { questions, reading: None })));
     }
-    let reading = match &pass.items {
+    let reading = match &scan.items {
         FileItems::Iso(messages) => Some(messages.reading()),
         FileItems::Table(..) => None,
     };
-    Ok(FileReview { conventions: pass.conventions, lines, reading, ..provisional })
+    Ok(FileReview { conventions: scan.conventions, lines, reading, ..provisional })
 }
 
 impl Workbook {
@@ -87,7 +87,7 @@ impl Workbook {
     /// # Errors
     /// Fails in the same cases as [`review`], and if the choice of sheet is ambiguous.
     pub fn review<R: Read + Seek>(&self, unpacked: R, options: ReadingOptions) -> Result<FileReview, ReviewFault> {
-        table::examine_workbook(unpacked, &self.sheets, options)
+        table::review_workbook(unpacked, &self.sheets, options)
     }
 }
 
@@ -139,8 +139,8 @@ impl<R: Read> FileLines<R> {
             FileItems::Iso(messages) => Ok(messages.next_message()?.map(|it| it.line(&mut self.conventions))),
             FileItems::Table(rows, layout) => {
                 while let Some(row) = layout.next_row(rows)? {
-                    if layout.is_line(&row) {
-                        return Ok(Some(layout.line(&row, &mut self.conventions)));
+                    if layout.is_data_row(&row) {
+                        return Ok(Some(layout.parse_line(&row, &mut self.conventions)));
                     }
                 }
                 Ok(None)

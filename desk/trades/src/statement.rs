@@ -123,7 +123,7 @@ pub struct WrittenMovement {
     /// The other party's reference.
     pub counterparty_reference: String,
     /// The symbol and amount of the other leg, if the movement is part of a two-leg swap.
-    pub against: Option<(String, String)>,
+    pub other_leg: Option<(String, String)>,
     /// The id of the transaction that caused the movement.
     pub transaction: String,
     /// The transaction's log position.
@@ -138,8 +138,8 @@ impl WrittenStatement {
     #[must_use]
     pub fn csv(&self) -> String {
         let mut table = CsvWriter::new(&HEADINGS);
-        let Ok(()) = self.rows(|row| {
-            table.row(row.iter().copied());
+        let Ok(()) = self.for_each_row(|row| {
+            table.write_row(row.iter().copied());
             Ok::<_, std::convert::Infallible>(())
         });
         table.finish()
@@ -151,38 +151,38 @@ impl WrittenStatement {
     /// Fails if the table exceeds the size limits of a sheet.
     pub fn xlsx(&self) -> Result<Vec<u8>, impl std::error::Error + use<>> {
         let mut table = XlsxWriter::new("Statement", &HEADINGS)?;
-        self.rows(|row| table.row(row))?;
+        self.for_each_row(|row| table.row(row))?;
         table.finish(4..=7)
     }
 
-    fn rows<E>(&self, mut write: impl FnMut(&[CsvCell<'_>]) -> Result<(), E>) -> Result<(), E> {
+    fn for_each_row<E>(&self, mut write: impl FnMut(&[CsvCell<'_>]) -> Result<(), E>) -> Result<(), E> {
         for account in &self.accounts {
             let mut add = |kind, time: &str, change: &WrittenBalance, balance: &str, rest: [&str; 7]| {
                 let names = [kind, time, &self.party, &account.asset].map(Text);
                 let numbers = [&change.total, &change.free, &change.locked, balance].map(Number);
                 write(&[&names[..], &numbers, &rest.map(Text)].concat())
             };
-            let [of_opening, of_closing] =
+            let [opening_cells, closing_cells] =
                 self.dates.each_ref().map(|date| ["", "", "", "", "", &account.identifier, date]);
-            add("opening", &self.from, &account.opening, &account.opening.total, of_opening)?;
-            for moved in &account.movements {
-                let WrittenMovement { reference, counterparty, counterparty_reference, transaction, .. } = moved;
+            add("opening", &self.from, &account.opening, &account.opening.total, opening_cells)?;
+            for movement in &account.movements {
+                let WrittenMovement { reference, counterparty, counterparty_reference, transaction, .. } = movement;
                 let (detail, date) = (
-                    if moved.is_netted { "netted" } else { "" },
-                    moved.local_time.split('T').next().unwrap_or_default(),
+                    if movement.is_netted { "netted" } else { "" },
+                    movement.local_time.split('T').next().unwrap_or_default(),
                 );
                 let rest = [
                     reference,
                     counterparty,
                     counterparty_reference,
                     transaction,
-                    &moved.batch.to_string(),
+                    &movement.batch.to_string(),
                     detail,
                     date,
                 ];
-                add(moved.kind, &moved.time, &moved.change, &moved.balance, rest)?;
+                add(movement.kind, &movement.time, &movement.change, &movement.balance, rest)?;
             }
-            add("closing", &self.to, &account.closing, &account.closing.total, of_closing)?;
+            add("closing", &self.to, &account.closing, &account.closing.total, closing_cells)?;
         }
         let mut add = |kind, time: &str, batch: &str, detail: &str| {
             write(&[&[kind, time, &self.party].map(Text)[..], &[Text(""); 9], &[batch, detail, ""].map(Text)].concat())

@@ -26,9 +26,9 @@ mod examine;
 mod results;
 
 pub use columns::ColumnMeaning;
-pub(crate) use examine::{examine, examine_workbook, header_keys};
+pub(crate) use examine::{header_keys, review_csv, review_workbook};
 pub(crate) use layout::TableLayout;
 pub(crate) use results::escape_formulas;
 pub(crate) use rows::TableRows;
-pub(crate) use status::is_stopping_remark;
-pub(crate) use words::key_of;
+pub(crate) use status::is_blocking_remark;
+pub(crate) use words::normalised_key;

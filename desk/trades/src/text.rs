@@ -25,15 +25,15 @@ pub(crate) struct TextFormat {
 
 impl TextFormat {
     /// Detects the format. Reads the whole file, because even the last byte can show that it is not UTF-8.
-    pub(crate) fn of(source: &mut (impl Read + Seek)) -> Result<Self, UnreadableFile> {
+    pub(crate) fn detect(source: &mut (impl Read + Seek)) -> Result<Self, UnreadableFile> {
         let mut start = Vec::new();
         source.rewind()?;
         source.by_ref().take(u64::try_from(CHUNK_BYTES).unwrap_or(u64::MAX)).read_to_end(&mut start)?;
-        if let Some(cause) = foreign_format(&start) {
+        if let Some(cause) = describe_unsupported_format(&start) {
             return Err(UnreadableFile::Content(cause.to_owned()));
         }
-        let marked = Encoding::for_bom(&start).map(|(encoding, _)| encoding);
-        let stated = marked.or_else(|| unmarked_utf16(&start));
+        let bom_encoding = Encoding::for_bom(&start).map(|(encoding, _)| encoding);
+        let stated = bom_encoding.or_else(|| detect_utf16_without_bom(&start));
         if stated.is_none() && start.iter().take_while(|byte| !b"\r\n".contains(byte)).any(|byte| *byte == 0) {
             return Err(UnreadableFile::Content("the file is not text: save it as CSV".to_owned()));
         }
@@ -49,11 +49,11 @@ impl TextFormat {
             Some(_) | None => "\n",
         };
         let is_markup = text.trim_start().starts_with('<');
-        Ok(Self { encoding, has_byte_order_mark: marked.is_some(), line_end, is_markup, sheet: None })
+        Ok(Self { encoding, has_byte_order_mark: bom_encoding.is_some(), line_end, is_markup, sheet: None })
     }
 
     /// Returns the format of an unpacked sheet. The response is written as CSV that spreadsheets open correctly.
-    pub(crate) fn of_sheet(bytes: &Range<u64>) -> Self {
+    pub(crate) fn for_sheet(bytes: &Range<u64>) -> Self {
         let sheet = Some((bytes.start, bytes.end));
         Self { encoding: UTF_8, has_byte_order_mark: true, line_end: "\r\n", is_markup: false, sheet }
     }
@@ -63,7 +63,7 @@ impl TextFormat {
     }
 
     /// Whether the file uses a single-byte code page, which cannot be identified from its bytes.
-    pub(crate) fn is_legacy(&self) -> bool {
+    pub(crate) fn has_legacy_encoding(&self) -> bool {
         self.encoding.is_single_byte()
     }
 
@@ -83,7 +83,7 @@ impl TextFormat {
     }
 }
 
-fn foreign_format(start: &[u8]) -> Option<&'static str> {
+fn describe_unsupported_format(start: &[u8]) -> Option<&'static str> {
     Some(match start {
         [] => "the file is empty",
         [b'P', b'K', 3 | 5, 4 | 6, ..] => "the file is a zip archive: unpack it, and send each file separately",
@@ -98,7 +98,7 @@ fn foreign_format(start: &[u8]) -> Option<&'static str> {
     })
 }
 
-fn unmarked_utf16(start: &[u8]) -> Option<&'static Encoding> {
+fn detect_utf16_without_bom(start: &[u8]) -> Option<&'static Encoding> {
     match start {
         [1..=255, 0, 1..=255, 0, ..] => Some(UTF_16LE),
         [0, 1..=255, 0, 1..=255, ..] => Some(UTF_16BE),
@@ -120,7 +120,7 @@ pub(crate) struct TextReader<R> {
     buffer: Vec<u8>,
     consumed: usize,
     /// The last byte that was decoded.
-    previous: u8,
+    previous_byte: u8,
     line: u64,
     /// How many more bytes may be consumed before reading fails with [`io::ErrorKind::FileTooLarge`].
     pub(crate) budget_bytes: usize,
@@ -132,7 +132,7 @@ impl<R: Read + Seek> TextReader<R> {
         source.seek(SeekFrom::Start(start))?;
         let source = source.take(end - start);
         let decoded = DecodeReaderBytesBuilder::new().encoding(Some(form.encoding)).strip_bom(true).build(source);
-        Ok(Self { decoded, buffer: Vec::new(), consumed: 0, previous: b'\n', line: 1, budget_bytes: usize::MAX })
+        Ok(Self { decoded, buffer: Vec::new(), consumed: 0, previous_byte: b'\n', line: 1, budget_bytes: usize::MAX })
     }
 }
 
@@ -153,14 +153,14 @@ impl<R: Read> BufRead for TextReader<R> {
             let length = self.decoded.read(&mut self.buffer)?;
             self.buffer.truncate(length);
             self.consumed = 0;
-            if length == 0 && matches!(self.previous, b'\n' | b'\r') {
+            if length == 0 && matches!(self.previous_byte, b'\n' | b'\r') {
                 break;
             }
             if length == 0 {
                 self.buffer.push(b'\n');
             }
             self.buffer.retain_mut(|byte| {
-                let before = std::mem::replace(&mut self.previous, *byte);
+                let before = std::mem::replace(&mut self.previous_byte, *byte);
                 let ends_crlf = before == b'\r' && *byte == b'\n';
                 if *byte == b'\r' {
                     *byte = b'\n';

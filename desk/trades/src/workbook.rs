@@ -40,7 +40,7 @@ pub struct WorkbookLimit {
     /// The limit's name, which contains `_bytes` if the value is in bytes.
     pub name: &'static str,
     /// A human-readable description of the limit.
-    pub meaning: &'static str,
+    pub description: &'static str,
     /// The maximum accepted value.
     pub value: usize,
 }
@@ -69,7 +69,7 @@ pub fn workbook_limits() -> Vec<WorkbookLimit> {
         ("workbook_columns_max", "Columns up to the last one with a value", size(sheets::COLUMNS_MAX)),
         ("workbook_row_bytes_max", "Size of a row", sheets::ROW_BYTES_MAX),
     ];
-    limits.map(|(name, meaning, value)| WorkbookLimit { name, meaning, value }).to_vec()
+    limits.map(|(name, description, value)| WorkbookLimit { name, description, value }).to_vec()
 }
 
 /// The sheets of a workbook, as byte ranges in the text that [`unpack`] wrote.
@@ -91,7 +91,7 @@ pub fn unpack(mut source: impl Read + Seek, mut text: impl Write) -> Result<Work
     let is_zip = signature(&mut source)?.starts_with(b"PK");
     let bytes = source.seek(SeekFrom::End(0))?;
     if bytes > PACKED_BYTES_MAX {
-        return Err(too_large("it is larger than 256 MiB"));
+        return Err(too_large_error("it is larger than 256 MiB"));
     }
     source.rewind()?;
     let unpacked_max =
@@ -99,14 +99,14 @@ pub fn unpack(mut source: impl Read + Seek, mut text: impl Write) -> Result<Work
     let mut writer = SheetWriter::new(&mut text, unpacked_max);
     if is_zip {
         let mut archive = WorkbookArchive::open(source, unpacked_max)?;
-        if archive.has("xl/workbook.xml") {
+        if archive.has_file("xl/workbook.xml") {
             xlsx::unpack(&mut archive, &mut writer)?;
-        } else if archive.has("META-INF/manifest.xml") {
+        } else if archive.has_file("META-INF/manifest.xml") {
             ods::unpack(&mut archive, &mut writer)?;
-        } else if archive.has("xl/workbook.bin") {
-            return Err(refused("the file is a binary workbook (xlsb): save it as xlsx or CSV"));
+        } else if archive.has_file("xl/workbook.bin") {
+            return Err(content_error("the file is a binary workbook (xlsb): save it as xlsx or CSV"));
         } else {
-            return Err(refused(
+            return Err(content_error(
                 "the file is a zip archive or a document, not a workbook: unpack it, and send each file separately",
             ));
         }
@@ -123,19 +123,19 @@ fn signature(source: &mut (impl Read + Seek)) -> Result<Vec<u8>, UnreadableFile>
     Ok(start)
 }
 
-fn refused(why: &str) -> UnreadableFile {
-    UnreadableFile::Content(why.to_owned())
+fn content_error(reason: &str) -> UnreadableFile {
+    UnreadableFile::Content(reason.to_owned())
 }
 
-fn damaged(why: impl Display) -> UnreadableFile {
-    let why: String = why.to_string().chars().filter(|character| !character.is_control()).take(200).collect();
-    UnreadableFile::Content(format!("the workbook or zip archive is corrupt ({why}): save it again, or as CSV"))
+fn corruption_error(reason: impl Display) -> UnreadableFile {
+    let reason: String = reason.to_string().chars().filter(|character| !character.is_control()).take(200).collect();
+    UnreadableFile::Content(format!("the workbook or zip archive is corrupt ({reason}): save it again, or as CSV"))
 }
 
-fn too_large(why: impl Display) -> UnreadableFile {
-    UnreadableFile::Content(format!("the workbook is too large: {why}. Save the sheet as CSV"))
+fn too_large_error(reason: impl Display) -> UnreadableFile {
+    UnreadableFile::Content(format!("the workbook is too large: {reason}. Save the sheet as CSV"))
 }
 
-fn encrypted() -> UnreadableFile {
-    refused("the workbook is encrypted: save it without a password")
+fn encrypted_error() -> UnreadableFile {
+    content_error("the workbook is encrypted: save it without a password")
 }

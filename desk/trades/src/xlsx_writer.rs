@@ -14,7 +14,7 @@ const COLUMN_PIXELS_MAX: u32 = 300;
 pub(crate) struct XlsxWriter {
     sheet: Worksheet,
     rows: u32,
-    text: Format,
+    text_format: Format,
 }
 
 impl XlsxWriter {
@@ -26,7 +26,7 @@ impl XlsxWriter {
             headings.iter().copied(),
             &Format::new().set_bold(),
         )?;
-        Ok(Self { sheet, rows: 1, text: Format::new().set_num_format("@") })
+        Ok(Self { sheet, rows: 1, text_format: Format::new().set_num_format("@") })
     }
 
     pub(crate) fn row(&mut self, cells: &[CsvCell<'_>]) -> Result<(), XlsxError> {
@@ -39,7 +39,7 @@ impl XlsxWriter {
                 let format = Format::new().set_num_format(format!("0{}", decimals.unwrap_or_default()));
                 self.sheet.write_number_with_format(self.rows, column, number, &format)?;
             } else if !text.is_empty() {
-                self.sheet.write_string_with_format(self.rows, column, text, &self.text)?;
+                self.sheet.write_string_with_format(self.rows, column, text, &self.text_format)?;
             }
         }
         self.rows += 1;
@@ -48,10 +48,10 @@ impl XlsxWriter {
 
     /// Returns the finished workbook. Numeric columns get a fixed width, because the library's estimate ignores number
     /// formats.
-    pub(crate) fn finish(mut self, numbers: std::ops::RangeInclusive<u16>) -> Result<Vec<u8>, XlsxError> {
+    pub(crate) fn finish(mut self, numeric_columns: std::ops::RangeInclusive<u16>) -> Result<Vec<u8>, XlsxError> {
         self.sheet.set_autofit_max_width(COLUMN_PIXELS_MAX).autofit().set_column_range_width(
-            *numbers.start(),
-            *numbers.end(),
+            *numeric_columns.start(),
+            *numeric_columns.end(),
             20,
         )?;
         let mut book = Workbook::new();

@@ -144,12 +144,12 @@ fn external_values(block: &Block) -> Result<Vec<(OutPoint, i128)>, BlockFault> {
             .filter(|outpoint| spent(outpoint).is_none())
             .collect();
         let needed: i128 = transaction.output.iter().map(|output| i128::from(output.value.to_sat())).sum();
-        external.extend(divide(needed - known, unknown)?);
+        external.extend(divide_evenly(needed - known, unknown)?);
     }
     Ok(external)
 }
 
-fn divide(total: i128, outpoints: Vec<OutPoint>) -> Result<Vec<(OutPoint, i128)>, BlockFault> {
+fn divide_evenly(total: i128, outpoints: Vec<OutPoint>) -> Result<Vec<(OutPoint, i128)>, BlockFault> {
     if outpoints.is_empty() {
         return Ok(Vec::new());
     }
@@ -172,7 +172,7 @@ struct BlockPlanner<C> {
     context: C,
     issuer: Key,
     asset: AssetType,
-    held: BTreeMap<OutPoint, PlannedOutput>,
+    unspent: BTreeMap<OutPoint, PlannedOutput>,
     funding: Vec<SignedTransaction>,
     transactions: Vec<PlannedTransaction>,
     supply: Quantity,
@@ -180,14 +180,14 @@ struct BlockPlanner<C> {
 
 impl<C: FnMut() -> Context> BlockPlanner<C> {
     fn new(run: u64, context: C) -> Self {
-        let issuer = derived(run, b"issuer", &[]);
+        let issuer = derive_key(run, b"issuer", &[]);
         let asset = AssetType { issuer: issuer.party(), symbol: "BTC".parse().expect("letters") };
         Self {
             run,
             context,
             issuer,
             asset,
-            held: BTreeMap::new(),
+            unspent: BTreeMap::new(),
             funding: Vec::new(),
             transactions: Vec::new(),
             supply: Quantity::ZERO,
@@ -200,7 +200,7 @@ impl<C: FnMut() -> Context> BlockPlanner<C> {
             let payments = owners.iter().zip(chunk).map(|(owner, (_, value))| (owner.party(), *value)).collect();
             let (transaction, outputs) = self.issue(payments)?;
             for (((outpoint, _), owner), output) in chunk.iter().zip(owners).zip(outputs) {
-                self.held.insert(*outpoint, PlannedOutput { output, owner, creator: None });
+                self.unspent.insert(*outpoint, PlannedOutput { output, owner, creator: None });
             }
             self.funding.push(transaction);
         }
@@ -208,7 +208,7 @@ impl<C: FnMut() -> Context> BlockPlanner<C> {
     }
 
     fn owner_of_outpoint(&self, outpoint: &OutPoint) -> Key {
-        derived(self.run, b"outpoint", outpoint.to_string().as_bytes())
+        derive_key(self.run, b"outpoint", outpoint.to_string().as_bytes())
     }
 
     fn add(&mut self, transaction: &Transaction) -> Result<(), BlockFault> {
@@ -218,7 +218,7 @@ impl<C: FnMut() -> Context> BlockPlanner<C> {
             .zip(&transaction.output)
             .filter(|(_, output)| output.value.to_sat() > 0)
             .map(|(index, output)| {
-                let owner = derived(run, b"script", output.script_pubkey.as_bytes());
+                let owner = derive_key(run, b"script", output.script_pubkey.as_bytes());
                 (OutPoint::new(id, index), owner, i128::from(output.value.to_sat()))
             })
             .collect();
@@ -226,13 +226,13 @@ impl<C: FnMut() -> Context> BlockPlanner<C> {
             return self.add_coinbase(&targets);
         }
         let sources: Vec<PlannedOutput> =
-            transaction.input.iter().filter_map(|input| self.held.remove(&input.previous_output)).collect();
+            transaction.input.iter().filter_map(|input| self.unspent.remove(&input.previous_output)).collect();
         if sources.is_empty() && targets.is_empty() {
             // The transaction moved only outputs of zero value.
             return Ok(());
         }
-        let sources = self.gather(id, sources)?;
-        self.scatter(id, sources, targets)
+        let sources = self.merge_inputs(id, sources)?;
+        self.pay_outputs(id, sources, targets)
     }
 
     fn add_coinbase(&mut self, targets: &[(OutPoint, Key, i128)]) -> Result<(), BlockFault> {
@@ -241,18 +241,18 @@ impl<C: FnMut() -> Context> BlockPlanner<C> {
             let (transaction, outputs) = self.issue(payments)?;
             let creator = Some(self.push(transaction, Vec::new()));
             for ((outpoint, owner, _), output) in chunk.iter().zip(outputs) {
-                self.held.insert(*outpoint, PlannedOutput { output, owner: owner.clone(), creator });
+                self.unspent.insert(*outpoint, PlannedOutput { output, owner: owner.clone(), creator });
             }
         }
         Ok(())
     }
 
     /// Merges inputs into one until the rest fits into a single transaction.
-    fn gather(&mut self, id: Txid, mut sources: Vec<PlannedOutput>) -> Result<Vec<PlannedOutput>, BlockFault> {
-        let gatherer = derived(self.run, b"gather", id.to_string().as_bytes());
+    fn merge_inputs(&mut self, id: Txid, mut sources: Vec<PlannedOutput>) -> Result<Vec<PlannedOutput>, BlockFault> {
+        let gatherer = derive_key(self.run, b"gather", id.to_string().as_bytes());
         while sources.len() > INPUTS_MAX {
             let rest = sources.split_off(INPUTS_MAX);
-            let sum = total(&sources)?;
+            let sum = total_value(&sources)?;
             let (creator, outputs) = self.move_value(&sources, vec![(gatherer.party(), sum)])?;
             let gathered = outputs.into_iter().map(|output| PlannedOutput {
                 output,
@@ -266,27 +266,27 @@ impl<C: FnMut() -> Context> BlockPlanner<C> {
 
     /// Pays the targets from the sources. If there are too many targets for one transaction, the remaining value is
     /// carried to the next transaction.
-    fn scatter(
+    fn pay_outputs(
         &mut self,
         id: Txid,
         mut sources: Vec<PlannedOutput>,
         mut targets: Vec<(OutPoint, Key, i128)>,
     ) -> Result<(), BlockFault> {
-        let carrier = derived(self.run, b"carry", id.to_string().as_bytes());
-        let collector = derived(self.run, b"fees", &[]);
+        let carrier = derive_key(self.run, b"carry", id.to_string().as_bytes());
+        let collector = derive_key(self.run, b"fees", &[]);
         loop {
             let rest = targets.split_off(targets.len().min(OUTPUTS_MAX));
             let mut payments: Vec<(Party, i128)> =
                 targets.iter().map(|(_, owner, value)| (owner.party(), *value)).collect();
             let paid: i128 = targets.iter().map(|(_, _, value)| value).sum();
-            let left = total(&sources)?.checked_sub(paid).ok_or(BlockFault::Overflow)?;
+            let remainder = total_value(&sources)?.checked_sub(paid).ok_or(BlockFault::Overflow)?;
             let receiver = if rest.is_empty() { collector.party() } else { carrier.party() };
-            if left > 0 {
-                payments.push((receiver, left));
+            if remainder > 0 {
+                payments.push((receiver, remainder));
             }
             let (creator, outputs) = self.move_value(&sources, payments)?;
             for ((outpoint, owner, _), output) in targets.iter().zip(&outputs) {
-                self.held
+                self.unspent
                     .insert(*outpoint, PlannedOutput { output: *output, owner: owner.clone(), creator: Some(creator) });
             }
             if rest.is_empty() {
@@ -359,13 +359,13 @@ impl<C: FnMut() -> Context> BlockPlanner<C> {
     }
 }
 
-fn total(held: &[PlannedOutput]) -> Result<i128, BlockFault> {
+fn total_value(held: &[PlannedOutput]) -> Result<i128, BlockFault> {
     let values = held.iter().filter_map(|held| held.output.contract.value());
     let sum = values.map(|(_, quantity)| quantity.minor_units()).try_fold(0_i128, i128::checked_add);
     sum.ok_or(BlockFault::Overflow)
 }
 
-fn derived(run: u64, kind: &[u8], name: &[u8]) -> Key {
+fn derive_key(run: u64, kind: &[u8], name: &[u8]) -> Key {
     let mut hasher = blake3::Hasher::new_derive_key("seriatim block replay");
     hasher.update(&run.to_le_bytes());
     hasher.update(kind);

@@ -9,7 +9,7 @@ mod completions;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use seriatim::cli::until_stopped;
+use seriatim::cli::run_until_signal;
 
 /// Seriatim's test harness: benchmarks, simulation and fault injection.
 #[derive(Debug, Parser)]
@@ -46,8 +46,8 @@ impl LabCli {
             LabCommand::Chaos(_) | LabCommand::Node(_) | LabCommand::Completions(_) => {}
         }
         match self.command {
-            LabCommand::Bench(command) => until_stopped(Box::pin(bench::run(command))).await,
-            LabCommand::Replay(arguments) => until_stopped(replay::run(arguments)).await,
+            LabCommand::Bench(command) => run_until_signal(Box::pin(bench::run(command))).await,
+            LabCommand::Replay(arguments) => run_until_signal(replay::run(arguments)).await,
             LabCommand::Chaos(command) => chaos::run(command).await,
             LabCommand::Node(arguments) => node::run(*arguments).await,
             LabCommand::Completions(arguments) => Ok(completions::run(&arguments)),

@@ -30,17 +30,17 @@ pub struct Comparison {
 #[must_use]
 pub fn compare(before: &[Vec<FigureRow>], after: &[Vec<FigureRow>]) -> Vec<Comparison> {
     let mut order = Vec::new();
-    let (earlier, later) = (values(before, &mut order), values(after, &mut order));
+    let (earlier, later) = (values_by_figure(before, &mut order), values_by_figure(after, &mut order));
     order
         .into_iter()
         .map(|(strategy, figure, unit)| {
             let key = (strategy.clone(), figure.clone());
-            let of = |side: &BTreeMap<FigureKey, FigureValues>| side.get(&key).cloned().unwrap_or_default();
-            let (old, new) = (of(&earlier), of(&later));
+            let values_in = |side: &BTreeMap<FigureKey, FigureValues>| side.get(&key).cloned().unwrap_or_default();
+            let (old, new) = (values_in(&earlier), values_in(&later));
             let (before, after) = (median(&old.measured), median(&new.measured));
             let ratio = before.zip(after).filter(|(before, _)| *before != 0.0).map(|(before, after)| after / before);
-            let (old, new) = (old.to_spread(), new.to_spread());
-            let spread = spread(old, new).filter(|_| old.len() + new.len() > 2);
+            let (old, new) = (old.values_for_spread(), new.values_for_spread());
+            let spread = ratio_range(old, new).filter(|_| old.len() + new.len() > 2);
             Comparison { strategy, figure, unit, before, after, ratio, spread }
         })
         .collect()
@@ -60,20 +60,23 @@ struct FigureValues {
 impl FigureValues {
     /// Returns the values from which the spread is computed. Separate runs vary more than the samples within a run, so
     /// samples are used only if there is a single report.
-    fn to_spread(&self) -> &[f64] {
+    fn values_for_spread(&self) -> &[f64] {
         if self.measured.len() > 1 || self.samples.is_empty() { &self.measured } else { &self.samples }
     }
 }
 
-fn values(reports: &[Vec<FigureRow>], order: &mut Vec<(String, String, String)>) -> BTreeMap<FigureKey, FigureValues> {
+fn values_by_figure(
+    reports: &[Vec<FigureRow>],
+    order: &mut Vec<(String, String, String)>,
+) -> BTreeMap<FigureKey, FigureValues> {
     let mut values: BTreeMap<FigureKey, FigureValues> = BTreeMap::new();
     for row in reports.iter().flatten() {
         if !order.iter().any(|(strategy, figure, _)| *strategy == row.strategy && *figure == row.figure) {
             order.push((row.strategy.clone(), row.figure.clone(), row.unit.clone()));
         }
-        let of_figure = values.entry((row.strategy.clone(), row.figure.clone())).or_default();
-        of_figure.measured.push(row.measured);
-        of_figure.samples.extend(&row.samples);
+        let figure_values = values.entry((row.strategy.clone(), row.figure.clone())).or_default();
+        figure_values.measured.push(row.measured);
+        figure_values.samples.extend(&row.samples);
     }
     values
 }
@@ -90,7 +93,7 @@ pub(crate) fn median(values: &[f64]) -> Option<f64> {
     }
 }
 
-fn spread(before: &[f64], after: &[f64]) -> Option<(f64, f64)> {
+fn ratio_range(before: &[f64], after: &[f64]) -> Option<(f64, f64)> {
     let extremes = |values: &[f64]| {
         let low = values.iter().copied().min_by(f64::total_cmp)?;
         Some((low, values.iter().copied().max_by(f64::total_cmp)?))
@@ -104,29 +107,33 @@ mod tests {
     use super::*;
 
     fn report(values: &[(&str, f64)]) -> Vec<FigureRow> {
-        values.iter().map(|(figure, value)| FigureRow::alone("serial", *figure, "1/s", *value)).collect()
+        values.iter().map(|(figure, value)| FigureRow::without_prediction("serial", *figure, "1/s", *value)).collect()
     }
 
     #[test]
     fn medians_are_compared_and_the_spread_is_that_of_all_pairs() {
         let before = [report(&[("rate", 10.0)]), report(&[("rate", 20.0)]), report(&[("rate", 12.0), ("gone", 1.0)])];
         let after = [report(&[("rate", 30.0), ("new", 2.0)]), report(&[("rate", 24.0)])];
-        let found = compare(&before, &after);
-        let names: Vec<&str> = found.iter().map(|comparison| comparison.figure.as_str()).collect();
+        let comparisons = compare(&before, &after);
+        let names: Vec<&str> = comparisons.iter().map(|comparison| comparison.figure.as_str()).collect();
         assert_eq!(names, ["rate", "gone", "new"]);
-        assert_eq!((found[0].before, found[0].after, found[0].ratio), (Some(12.0), Some(27.0), Some(2.25)));
-        assert_eq!(found[0].spread, Some((1.2, 3.0)));
-        assert_eq!((found[1].ratio, found[2].ratio, found[2].spread), (None, None, None));
+        assert_eq!(
+            (comparisons[0].before, comparisons[0].after, comparisons[0].ratio),
+            (Some(12.0), Some(27.0), Some(2.25))
+        );
+        assert_eq!(comparisons[0].spread, Some((1.2, 3.0)));
+        assert_eq!((comparisons[1].ratio, comparisons[2].ratio, comparisons[2].spread), (None, None, None));
         assert_eq!(compare(&before[..1], &after[..1])[0].spread, None, "two values have a ratio and no spread");
     }
 
     #[test]
     fn the_spread_of_single_reports_is_that_of_their_samples() {
-        let sampled =
-            |samples: &[f64]| vec![FigureRow::alone("serial", "rate", "1/s", 10.0).with_samples(samples.to_vec())];
-        let (steady, shaky) = (sampled(&[10.0, 10.0]), sampled(&[5.0, 20.0]));
+        let sampled = |samples: &[f64]| {
+            vec![FigureRow::without_prediction("serial", "rate", "1/s", 10.0).with_samples(samples.to_vec())]
+        };
+        let (steady, noisy) = (sampled(&[10.0, 10.0]), sampled(&[5.0, 20.0]));
         let spread = |before: &[Vec<FigureRow>], after: &[Vec<FigureRow>]| compare(before, after)[0].spread;
-        assert_eq!(spread(std::slice::from_ref(&steady), std::slice::from_ref(&shaky)), Some((0.5, 2.0)));
-        assert_eq!(spread(&[steady.clone(), steady], &[shaky.clone(), shaky]), Some((1.0, 1.0)), "of several reports");
+        assert_eq!(spread(std::slice::from_ref(&steady), std::slice::from_ref(&noisy)), Some((0.5, 2.0)));
+        assert_eq!(spread(&[steady.clone(), steady], &[noisy.clone(), noisy]), Some((1.0, 1.0)), "of several reports");
     }
 }

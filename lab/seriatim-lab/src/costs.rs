@@ -11,21 +11,21 @@ use tokio::time::Instant;
 #[derive(Debug)]
 pub(crate) struct ModelledCosts {
     clock: Mutex<WorkClock>,
-    begun: Instant,
+    started_at: Instant,
 }
 
 impl ModelledCosts {
     pub(crate) fn new(model: CostModel) -> Self {
         tracing::warn!(?model, "this node delays submissions by a cost model: for benchmarks only");
-        Self { clock: Mutex::new(WorkClock::new(model)), begun: Instant::now() }
+        Self { clock: Mutex::new(WorkClock::new(model)), started_at: Instant::now() }
     }
 }
 
 impl SubmissionDelays for ModelledCosts {
-    fn due(&self, members: &[Bytes]) -> Instant {
-        let now = self.begun.elapsed();
+    fn admission_time(&self, members: &[Bytes]) -> Instant {
+        let now = self.started_at.elapsed();
         let mut clock = self.clock.lock().unwrap_or_else(PoisonError::into_inner);
         let due = members.iter().map(|member| clock.take_in(now, Cost::of(member))).max();
-        self.begun + due.unwrap_or(now)
+        self.started_at + due.unwrap_or(now)
     }
 }

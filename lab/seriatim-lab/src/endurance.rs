@@ -12,23 +12,23 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::Context;
-use bench::load::{Arrivals, trade};
+use bench::load::{Arrivals, run_trading};
 use bench::meter::Meter;
 use bench::processes::{MonitoredProcess, disk_bytes, usage};
-use bench::report::{Latency, Report, number, whole};
+use bench::report::{Latency, Report, truncate_to_u64, u64_to_f64};
 use bench::schedule::Schedule;
 use bench::trade::{Market, SettlementSteps, TradeOptions, TradingSummary};
 use client::Client;
 use launcher::{LocalCluster, LocalOptions};
 use ledger::TransactionId;
-use seriatim::cli::bench::load::pairs_for;
-use seriatim::cli::{fresh_run, progress};
+use seriatim::cli::bench::load::pairs_for_rate;
+use seriatim::cli::{progress, random_run_id};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 pub(crate) use operations::Maintenance;
-use operations::{ledger_bytes, proved};
+use operations::{await_proofs, ledger_bytes};
 pub(crate) use readers::ReaderPlan;
 use readers::{ReaderReport, Readers};
 use report::{EnduranceReport, ResourceSample};
@@ -49,48 +49,51 @@ pub(crate) struct EndurancePlan {
     /// The offered load in settlements per second; `None` uses `PEAK_LOAD_FRACTION` of the peak throughput.
     pub(crate) rate: Option<u32>,
     /// The maintenance operations to skip.
-    pub(crate) skipped: Vec<Maintenance>,
+    pub(crate) skipped_operations: Vec<Maintenance>,
     /// The duration of the control run on an empty ledger. `None` means a fifth of the main run, at most two minutes.
     /// Zero skips the control run.
-    pub(crate) control: Option<Duration>,
+    pub(crate) control_duration: Option<Duration>,
     pub(crate) readers: ReaderPlan,
 }
 
 impl EndurancePlan {
     /// Returns the history retention period that applies once pruning is enabled.
-    fn keep(&self) -> Duration {
+    fn history_retention(&self) -> Duration {
         (self.duration / 5).max(Duration::from_millis(ledger::entry::KEEP_HISTORY_MS_MIN))
     }
 
     /// Returns the interval over which latency percentiles are computed: one minute, or less in short runs.
-    fn period(&self) -> Duration {
+    fn latency_period(&self) -> Duration {
         Duration::from_secs((self.duration.as_secs() / 10).min(60))
     }
 }
 
 /// Starts a cluster, by default in a temporary directory, and connects its clients.
-async fn start(plan: &EndurancePlan, directory: Option<PathBuf>) -> anyhow::Result<(LocalCluster, Vec<Client>)> {
+async fn start_cluster(
+    plan: &EndurancePlan,
+    directory: Option<PathBuf>,
+) -> anyhow::Result<(LocalCluster, Vec<Client>)> {
     let options = LocalOptions {
         nodes: 3,
         validators: 1,
         provers: 1,
         name: "endurance".to_owned(),
         tls: false,
-        usual_ports: false,
+        prefers_default_ports: false,
         directory,
     };
     let cluster = LocalCluster::start(&options).await?;
-    let validity = (plan.keep() * 4 / 5).min(Duration::from_secs(120));
+    let validity = (plan.history_retention() * 4 / 5).min(Duration::from_secs(120));
     let clients: Vec<Client> =
         (0..3).map(|_| cluster.access().client().validity(validity).connect()).collect::<Result<_, _>>()?;
     Ok((cluster, clients))
 }
 
 pub(crate) async fn run(plan: &EndurancePlan) -> anyhow::Result<EnduranceReport> {
-    let (mut cluster, clients) = start(plan, None).await?;
+    let (mut cluster, clients) = start_cluster(plan, None).await?;
     let mut report = EnduranceReport {
         seconds: plan.duration.as_secs(),
-        period_seconds: plan.period().as_secs(),
+        period_seconds: plan.latency_period().as_secs(),
         ..Default::default()
     };
 
@@ -98,7 +101,7 @@ pub(crate) async fn run(plan: &EndurancePlan) -> anyhow::Result<EnduranceReport>
     bar.set_length(plan.fill_bytes);
     let mut history = Vec::new();
     while report.filled_bytes < plan.fill_bytes {
-        let (meter, transactions) = closed_loop(&clients, 32, 200, FILL_STEP_DURATION).await?;
+        let (meter, transactions) = run_closed_loop(&clients, 32, 200, FILL_STEP_DURATION).await?;
         history.extend(transactions);
         report.filled_settlements += meter.settlements.load(Ordering::Relaxed);
         report.filled_bytes = ledger_bytes(&cluster, 0);
@@ -106,16 +109,17 @@ pub(crate) async fn run(plan: &EndurancePlan) -> anyhow::Result<EnduranceReport>
     }
     drop(bar);
     eprintln!("Waiting for the prover");
-    proved(&clients[0]).await?;
+    await_proofs(&clients[0]).await?;
     report.rate = if let Some(rate) = plan.rate {
         rate
     } else {
         eprintln!("Measuring the peak");
-        let seconds = closed_loop(&clients, 2_048, 1, plan.period()).await?.0.seconds();
-        let peak = number(seconds.iter().map(|second| second.settlements).sum()) / plan.period().as_secs_f64();
+        let seconds = run_closed_loop(&clients, 2_048, 1, plan.latency_period()).await?.0.timeline();
+        let peak =
+            u64_to_f64(seconds.iter().map(|second| second.settlements).sum()) / plan.latency_period().as_secs_f64();
         report.peak = Some(peak);
-        proved(&clients[0]).await?;
-        u32::try_from(whole(peak * PEAK_LOAD_FRACTION))?
+        await_proofs(&clients[0]).await?;
+        u32::try_from(truncate_to_u64(peak * PEAK_LOAD_FRACTION))?
     };
 
     if !plan.readers.duration.is_zero() {
@@ -123,32 +127,38 @@ pub(crate) async fn run(plan: &EndurancePlan) -> anyhow::Result<EnduranceReport>
         report.readers = Some(with_readers.context("the load with readers")?);
     }
     run_under_load(&mut cluster, &clients, plan, &mut report).await?;
-    match operations::check_end(&cluster).await {
+    match operations::check_final_state(&cluster).await {
         Ok(proved) => report.proved_transactions = proved,
         Err(fault) => report.problems.push(format!("at the end: {fault:#}")),
     }
-    report.control_latency_ms = control(&mut cluster, plan, report.rate).await.context("the control")?;
-    report.compare_with_bars();
+    report.control_latency_ms =
+        measure_control_latency(&mut cluster, plan, report.rate).await.context("the control")?;
+    report.compare_with_targets();
     cluster.stop().await?;
     Ok(report)
 }
 
 /// Measures the baseline latency at the same rate on an empty ledger without maintenance. The filled cluster is killed
 /// first, but deleted only afterwards, so that it uses neither the CPU nor the disk.
-async fn control(filled: &mut LocalCluster, plan: &EndurancePlan, rate: u32) -> anyhow::Result<Option<Latency>> {
-    let length = plan.control.unwrap_or(Duration::from_secs((plan.duration.as_secs() / 5).min(120)));
-    if length.is_zero() {
+async fn measure_control_latency(
+    filled_cluster: &mut LocalCluster,
+    plan: &EndurancePlan,
+    rate: u32,
+) -> anyhow::Result<Option<Latency>> {
+    let duration = plan.control_duration.unwrap_or(Duration::from_secs((plan.duration.as_secs() / 5).min(120)));
+    if duration.is_zero() {
         return Ok(None);
     }
-    eprintln!("Measuring the control: an empty ledger at the same rate, for {} s", length.as_secs());
-    for position in 0..filled.endpoints().len() {
-        filled.kill(position).await;
+    eprintln!("Measuring the control: an empty ledger at the same rate, for {} s", duration.as_secs());
+    for position in 0..filled_cluster.endpoints().len() {
+        filled_cluster.kill_node(position).await;
     }
-    let (cluster, clients) = start(plan, Some(filled.directory().join("control"))).await?;
-    let (meter, _, trading) = open_loop(market_for(&clients[0], rate).await?, &clients, rate, length)?;
-    let traded = trading.await?;
+    let (cluster, clients) = start_cluster(plan, Some(filled_cluster.directory().join("control"))).await?;
+    let (meter, _, trading) =
+        start_open_loop(open_market_for_rate(&clients[0], rate).await?, &clients, rate, duration)?;
+    let trade_result = trading.await?;
     cluster.stop().await?;
-    succeeded(traded).map(|_| Some(meter.settlement_latency()))
+    ensure_no_problems(trade_result).map(|_| Some(meter.settlement_latency()))
 }
 
 /// Runs the load while readers query all nodes over separate connections.
@@ -160,64 +170,65 @@ async fn run_with_readers(
     history: Vec<TransactionId>,
 ) -> anyhow::Result<ReaderReport> {
     eprintln!("Settling with subscribers and reads of old history, for {} s", plan.readers.duration.as_secs());
-    let market = market_for(&clients[0], rate).await?;
+    let market = open_market_for_rate(&clients[0], rate).await?;
     let connections = cluster.access().each().map(|node| node.client().connect()).collect::<Result<_, _>>()?;
     let readers = Readers::start(plan.readers, connections, &market.parties(), history).await?;
-    let (meter, _, trading) = open_loop(market, clients, rate, plan.readers.duration)?;
-    succeeded(trading.await?)?;
-    readers.stop(meter.settlement_latencies(usize::try_from(plan.period().as_secs())?))
+    let (meter, _, trading) = start_open_loop(market, clients, rate, plan.readers.duration)?;
+    ensure_no_problems(trading.await?)?;
+    readers.stop(meter.settlement_latencies(usize::try_from(plan.latency_period().as_secs())?))
 }
 
-fn succeeded(traded: TradingSummary) -> anyhow::Result<TradingSummary> {
-    match traded.problems.first() {
+fn ensure_no_problems(trade_result: TradingSummary) -> anyhow::Result<TradingSummary> {
+    match trade_result.problems.first() {
         Some(problem) => anyhow::bail!("{problem}"),
-        None => Ok(traded),
+        None => Ok(trade_result),
     }
 }
 
 /// Starts to settle at a fixed rate. Returns the meter, the end of the warm-up, and the task that settles.
-fn open_loop(
+fn start_open_loop(
     market: Market,
     clients: &[Client],
     rate: u32,
-    length: Duration,
+    duration: Duration,
 ) -> anyhow::Result<(Arc<Meter>, Instant, JoinHandle<TradingSummary>)> {
     let arrivals =
         Arrivals::OpenLoop(Schedule::new(rate, 1).context("nothing settled while measuring peak throughput")?);
-    let (meter, begin) = (Arc::new(Meter::default()), Instant::now() + WARM_UP);
-    meter.measure(begin, length);
-    let trading = trade(market, clients.to_vec(), Arc::clone(&meter), arrivals, Instant::now(), WARM_UP + length);
-    Ok((meter, begin, tokio::spawn(trading)))
+    let (meter, started_at) = (Arc::new(Meter::default()), Instant::now() + WARM_UP);
+    meter.set_window(started_at, duration);
+    let trading =
+        run_trading(market, clients.to_vec(), Arc::clone(&meter), arrivals, Instant::now(), WARM_UP + duration);
+    Ok((meter, started_at, tokio::spawn(trading)))
 }
 
-async fn market_for(client: &Client, rate: u32) -> anyhow::Result<Market> {
-    market(client, usize::try_from(pairs_for(rate, 1))?, 1).await
+async fn open_market_for_rate(client: &Client, rate: u32) -> anyhow::Result<Market> {
+    open_market(client, usize::try_from(pairs_for_rate(rate, 1))?, 1).await
 }
 
-async fn market(client: &Client, pairs: usize, settlements_per_transaction: usize) -> anyhow::Result<Market> {
+async fn open_market(client: &Client, pairs: usize, settlements_per_transaction: usize) -> anyhow::Result<Market> {
     let options = TradeOptions {
         pairs,
         steps: SettlementSteps::Two,
         settlements_per_transaction,
-        hot: false,
-        policies: None,
-        run: fresh_run(),
+        has_hot_party: false,
+        policy_algorithm: None,
+        run_id: random_run_id(),
     };
     Ok(Market::open(client, options).await?)
 }
 
 /// Settles as fast as the cluster can. Returns the meter and the committed transactions.
-async fn closed_loop(
+async fn run_closed_loop(
     clients: &[Client],
     pairs: usize,
     per_transaction: usize,
-    length: Duration,
+    duration: Duration,
 ) -> anyhow::Result<(Arc<Meter>, Vec<TransactionId>)> {
-    let (market, meter) = (market(&clients[0], pairs, per_transaction).await?, Arc::new(Meter::default()));
-    meter.measure(Instant::now(), length);
-    let traded =
-        trade(market, clients.to_vec(), Arc::clone(&meter), Arrivals::ClosedLoop, Instant::now(), length).await;
-    Ok((meter, succeeded(traded).context("before the load")?.acknowledged))
+    let (market, meter) = (open_market(&clients[0], pairs, per_transaction).await?, Arc::new(Meter::default()));
+    meter.set_window(Instant::now(), duration);
+    let trade_result =
+        run_trading(market, clients.to_vec(), Arc::clone(&meter), Arrivals::ClosedLoop, Instant::now(), duration).await;
+    Ok((meter, ensure_no_problems(trade_result).context("before the load")?.acknowledged))
 }
 
 /// Runs the fixed-rate load while performing the scheduled maintenance operations.
@@ -227,31 +238,36 @@ async fn run_under_load(
     plan: &EndurancePlan,
     report: &mut EnduranceReport,
 ) -> anyhow::Result<()> {
-    let (meter, begin, trading) =
-        open_loop(market_for(&clients[0], report.rate).await?, clients, report.rate, plan.duration)?;
-    let end = begin + plan.duration;
-    let (processes, watched) = watch::channel(cluster.watched());
-    let mut done = Vec::new();
+    let (meter, started_at, trading) =
+        start_open_loop(open_market_for_rate(&clients[0], report.rate).await?, clients, report.rate, plan.duration)?;
+    let end = started_at + plan.duration;
+    let (processes, watched) = watch::channel(cluster.monitored_processes());
+    let mut completed_operations = Vec::new();
     // Observe in a separate task, because a maintenance operation that blocks this task would look like a pause of the
     // ledger.
-    let (observed, mut recorded) = (Arc::clone(&meter), std::mem::take(report));
-    let observing = tokio::spawn(async move {
-        let _until_the_end = tokio::time::timeout_at(end, observe(&observed, &watched, begin, &mut recorded)).await;
-        recorded
+    let (observer_meter, mut observer_report) = (Arc::clone(&meter), std::mem::take(report));
+    let observer = tokio::spawn(async move {
+        let _until_the_end =
+            tokio::time::timeout_at(end, observe(&observer_meter, &watched, started_at, &mut observer_report)).await;
+        observer_report
     });
-    let operated = operations::perform(cluster, plan, begin, &processes, &mut done).await;
-    *report = observing.await?;
-    let (traded, mut totals) = (trading.await?, Report::default());
-    meter.fill(&mut totals, plan.duration.as_secs_f64());
-    report.operations = done;
+    let maintenance_result =
+        operations::perform(cluster, plan, started_at, &processes, &mut completed_operations).await;
+    *report = observer.await?;
+    let (trade_result, mut totals) = (trading.await?, Report::default());
+    meter.fill_report(&mut totals, plan.duration.as_secs_f64());
+    report.operations = completed_operations;
     report.settlements = totals.settlements_committed;
     report.pushed_back = totals.offered.map_or(0, |offered| offered.pushed_back);
-    report.settlements_by_second = meter.seconds().iter().map(|second| second.settlements).collect();
-    report.p99_ms_by_second = meter.seconds().iter().map(|second| second.settlement_latency_ms.p99).collect();
+    report.settlements_by_second = meter.timeline().iter().map(|second| second.settlements).collect();
+    report.p99_ms_by_second = meter.timeline().iter().map(|second| second.settlement_latency_ms.p99).collect();
     report.latency_ms = meter.settlement_latencies(usize::try_from(report.period_seconds)?);
-    report.problems.extend(operated.err().map(|fault| format!("{fault:#}")));
-    report.problems.extend((traded.unknown > 0).then(|| format!("{} outcomes stayed unknown", traded.unknown)));
-    report.problems.extend(traded.problems.into_iter().take(10));
+    report.problems.extend(maintenance_result.err().map(|fault| format!("{fault:#}")));
+    report.problems.extend(
+        (trade_result.unknown_outcomes > 0)
+            .then(|| format!("{} outcomes stayed unknown", trade_result.unknown_outcomes)),
+    );
+    report.problems.extend(trade_result.problems.into_iter().take(10));
     Ok(())
 }
 
@@ -259,29 +275,32 @@ async fn run_under_load(
 async fn observe(
     meter: &Meter,
     watched: &watch::Receiver<Vec<MonitoredProcess>>,
-    begin: Instant,
+    started_at: Instant,
     report: &mut EnduranceReport,
 ) -> Infallible {
     let bar = progress::bar("Settling at a fixed rate", "seconds");
     bar.set_length(report.seconds);
-    let (mut settled, mut last_settlement, mut sample_due) = (0, begin, begin);
+    let (mut settled, mut last_settlement, mut sample_due) = (0, started_at, started_at);
     loop {
         sleep(PAUSE_POLL_INTERVAL).await;
-        let (seconds, pause) = (begin.elapsed().as_secs_f64(), last_settlement.elapsed().as_secs_f64());
+        let (seconds, pause) = (started_at.elapsed().as_secs_f64(), last_settlement.elapsed().as_secs_f64());
         if pause > report.longest_pause_seconds {
             (report.longest_pause_seconds, report.longest_pause_at) = (pause, seconds);
         }
         let count = meter.settlements.load(Ordering::Relaxed);
         if std::mem::replace(&mut settled, count) < count {
-            last_settlement = Instant::now().max(begin);
+            last_settlement = Instant::now().max(started_at);
         }
         if Instant::now() >= sample_due {
             sample_due += Duration::from_secs(report.period_seconds.div_ceil(20));
-            bar.set_position(whole(seconds));
+            bar.set_position(truncate_to_u64(seconds));
             for process in watched.borrow().iter() {
                 let Some((_, memory_bytes)) = usage(process.pid) else { continue };
-                let sample =
-                    ResourceSample { seconds, memory_bytes, disk_bytes: process.data.as_deref().map_or(0, disk_bytes) };
+                let sample = ResourceSample {
+                    seconds,
+                    memory_bytes,
+                    disk_bytes: process.data_directory.as_deref().map_or(0, disk_bytes),
+                };
                 report.resources.entry(process.name.clone()).or_default().push(sample);
             }
         }

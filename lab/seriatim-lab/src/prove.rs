@@ -207,7 +207,7 @@ pub struct ProveReport {
 impl ProveReport {
     /// Returns whether every valid batch was proved and the injected double spend was refuted.
     #[must_use]
-    pub fn is_good(&self) -> bool {
+    pub fn passed(&self) -> bool {
         let block =
             self.block.as_ref().is_none_or(|block| block.proved && block.planted_refuted && block.planted_named);
         self.refuted == 0 && self.inconclusive == 0 && block
@@ -237,11 +237,11 @@ pub struct MemoryFit {
 
 /// Fits a line to points of (transactions, seconds); `None` if there are too few.
 #[must_use]
-pub fn fit(proving_mode: ProvingMode, points: &[(f64, f64)]) -> Option<TimeFit> {
-    line(points).map(|(line, largest_deviation_percent)| TimeFit {
+pub fn time_fit(proving_mode: ProvingMode, points: &[(f64, f64)]) -> Option<TimeFit> {
+    fit_line(points).map(|(line, largest_deviation_percent)| TimeFit {
         proving_mode,
         micros_per_transaction: line.slope * 1e6,
-        constant_micros: line.at_zero * 1e6,
+        constant_micros: line.intercept * 1e6,
         largest_deviation_percent,
     })
 }
@@ -249,17 +249,17 @@ pub fn fit(proving_mode: ProvingMode, points: &[(f64, f64)]) -> Option<TimeFit> 
 /// Fits a line to points of (transactions, MiB); `None` if there are too few.
 #[must_use]
 pub fn memory_fit(points: &[(f64, f64)]) -> Option<MemoryFit> {
-    line(points).map(|(line, largest_deviation_percent)| MemoryFit {
+    fit_line(points).map(|(line, largest_deviation_percent)| MemoryFit {
         bytes_per_transaction: line.slope * 1_048_576.0,
-        constant_mib: line.at_zero,
+        constant_mib: line.intercept,
         largest_deviation_percent,
     })
 }
 
 /// Fits a line to the points, and returns it with the largest deviation in percent. Returns `None` for fewer than three
 /// points.
-fn line(points: &[(f64, f64)]) -> Option<(FittedLine, f64)> {
-    let line = FittedLine::through(points).filter(|_| points.len() >= 3)?;
+fn fit_line(points: &[(f64, f64)]) -> Option<(FittedLine, f64)> {
+    let line = FittedLine::fit(points).filter(|_| points.len() >= 3)?;
     Some((line, line.largest_deviation_percent(points)))
 }
 
@@ -272,11 +272,11 @@ mod tests {
     #[test]
     fn a_fit_recovers_the_line_through_its_points() {
         let points = [10.0, 100.0, 1_000.0, 100_000.0].map(|x| (x, 0.001 + x * 2e-6));
-        let found = fit(ProvingMode::WarmCache, &points).unwrap();
-        assert!((found.micros_per_transaction - 2.0).abs() < 1e-6 && (found.constant_micros - 1_000.0).abs() < 1e-3);
-        assert!(found.largest_deviation_percent < 1e-6);
-        assert_eq!(fit(ProvingMode::WarmCache, &points[..2]), None);
-        let found = memory_fit(&points.map(|(x, _)| (x, 3.0 + x / 1_048.576))).unwrap();
-        assert!((found.bytes_per_transaction - 1_000.0).abs() < 1e-6 && (found.constant_mib - 3.0).abs() < 1e-6);
+        let fitted = time_fit(ProvingMode::WarmCache, &points).unwrap();
+        assert!((fitted.micros_per_transaction - 2.0).abs() < 1e-6 && (fitted.constant_micros - 1_000.0).abs() < 1e-3);
+        assert!(fitted.largest_deviation_percent < 1e-6);
+        assert_eq!(time_fit(ProvingMode::WarmCache, &points[..2]), None);
+        let fitted = memory_fit(&points.map(|(x, _)| (x, 3.0 + x / 1_048.576))).unwrap();
+        assert!((fitted.bytes_per_transaction - 1_000.0).abs() < 1e-6 && (fitted.constant_mib - 3.0).abs() < 1e-6);
     }
 }

@@ -52,23 +52,23 @@ pub async fn replay(connections: &[Client], plan: &BlockPlan, order: ReplayOrder
         commit(client, submitter, transaction.clone(), &unmeasured)
     });
     for outcome in join_all(funded).await {
-        replayed.note(outcome);
+        replayed.record_result(outcome);
     }
-    let begun = Instant::now();
-    for outcome in join_all(workers(&submitters, plan, order, meter)).await {
+    let started_at = Instant::now();
+    for outcome in join_all(spawn_workers(&submitters, plan, order, meter)).await {
         match outcome {
-            Ok(outcomes) => outcomes.into_iter().for_each(|outcome| replayed.note(outcome)),
+            Ok(outcomes) => outcomes.into_iter().for_each(|outcome| replayed.record_result(outcome)),
             Err(panic) => replayed.problems.push(panic.to_string()),
         }
     }
-    replayed.elapsed = begun.elapsed();
+    replayed.elapsed = started_at.elapsed();
     replayed
 }
 
 type CommitResult = Result<TransactionId, String>;
 
 impl BlockReplay {
-    fn note(&mut self, outcome: CommitResult) {
+    fn record_result(&mut self, outcome: CommitResult) {
         match outcome {
             Ok(id) => self.acknowledged.push(id),
             Err(problem) => self.problems.push(problem),
@@ -77,17 +77,17 @@ impl BlockReplay {
 }
 
 /// Starts one task per client. Each transaction has a flag that is set once it has committed or failed.
-fn workers(
+fn spawn_workers(
     submitters: &[(Client, Submitter)],
     plan: &BlockPlan,
     order: ReplayOrder,
     meter: &Arc<Meter>,
 ) -> Vec<tokio::task::JoinHandle<Vec<CommitResult>>> {
-    let done: Arc<Vec<watch::Sender<bool>>> =
+    let finished: Arc<Vec<watch::Sender<bool>>> =
         Arc::new(plan.transactions.iter().map(|_| watch::Sender::new(false)).collect());
     let shares = match order {
         ReplayOrder::Block => vec![(0..plan.transactions.len()).collect()],
-        ReplayOrder::Shuffled { clients, seed } => shuffled(plan.transactions.len(), clients, seed),
+        ReplayOrder::Shuffled { clients, seed } => shuffle_among_clients(plan.transactions.len(), clients, seed),
     };
     let start = |(number, share): (usize, Vec<usize>)| {
         let (client, submitter) = submitters[number % submitters.len()].clone();
@@ -97,30 +97,30 @@ fn workers(
                 (index, plan.transactions[index].transaction.clone(), plan.transactions[index].parents.clone())
             })
             .collect();
-        tokio::spawn(work(client, submitter, steps, Arc::clone(&done), Arc::clone(meter)))
+        tokio::spawn(run_worker(client, submitter, steps, Arc::clone(&finished), Arc::clone(meter)))
     };
     shares.into_iter().enumerate().map(start).collect()
 }
 
 /// Submits one client's transactions in order. Each transaction waits for its parents to finish, without delaying later
 /// transactions.
-async fn work(
+async fn run_worker(
     client: Client,
     submitter: Submitter,
     steps: Vec<(usize, SignedTransaction, Vec<usize>)>,
-    done: Arc<Vec<watch::Sender<bool>>>,
+    finished: Arc<Vec<watch::Sender<bool>>>,
     meter: Arc<Meter>,
 ) -> Vec<CommitResult> {
     let tasks = steps.into_iter().map(|(index, transaction, parents)| {
         let (client, submitter) = (client.clone(), submitter.clone());
-        let (done, meter) = (Arc::clone(&done), Arc::clone(&meter));
+        let (finished, meter) = (Arc::clone(&finished), Arc::clone(&meter));
         async move {
             for parent in parents {
                 // the wait cannot fail, because `finished` keeps every sender alive
-                drop(done[parent].subscribe().wait_for(|done| *done).await);
+                drop(finished[parent].subscribe().wait_for(|finished| *finished).await);
             }
             let outcome = commit(&client, &submitter, transaction, &meter).await;
-            done[index].send_replace(true);
+            finished[index].send_replace(true);
             outcome
         }
     });
@@ -128,21 +128,21 @@ async fn work(
 }
 
 async fn commit(client: &Client, submitter: &Submitter, transaction: SignedTransaction, meter: &Meter) -> CommitResult {
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let id = transaction.id();
     let mut outcome = submitter.submit(transaction.clone()).await;
     loop {
         match outcome {
             Outcome::Committed { .. } => {
-                meter.transaction(begun);
+                meter.record_transaction(started_at);
                 return Ok(id);
             }
             Outcome::Rejected { rejection, .. } => {
-                meter.reject(&rejection);
+                meter.record_rejection(&rejection);
                 return Err(format!("{id} was rejected: {rejection}"));
             }
             Outcome::Refused { problem } | Outcome::Unknown { problem, .. }
-                if begun.elapsed() > Duration::from_secs(120) =>
+                if started_at.elapsed() > Duration::from_secs(120) =>
             {
                 return Err(format!("{id} has no outcome: {problem}"));
             }
@@ -156,7 +156,7 @@ async fn commit(client: &Client, submitter: &Submitter, transaction: SignedTrans
 }
 
 /// Shuffles the indexes `0..count` deterministically from `seed`, and divides them among the clients.
-fn shuffled(count: usize, clients: usize, seed: u64) -> Vec<Vec<usize>> {
+fn shuffle_among_clients(count: usize, clients: usize, seed: u64) -> Vec<Vec<usize>> {
     let mut keyed: Vec<([u8; 32], usize)> = (0..count)
         .map(|index| {
             let name = [seed.to_le_bytes().as_slice(), &index.to_le_bytes()].concat();
@@ -165,8 +165,8 @@ fn shuffled(count: usize, clients: usize, seed: u64) -> Vec<Vec<usize>> {
         .collect();
     keyed.sort_unstable();
     let mut shares = vec![Vec::new(); clients.max(1)];
-    for (turn, (_, index)) in keyed.into_iter().enumerate() {
-        shares[turn % clients.max(1)].push(index);
+    for (rank, (_, index)) in keyed.into_iter().enumerate() {
+        shares[rank % clients.max(1)].push(index);
     }
     shares
 }

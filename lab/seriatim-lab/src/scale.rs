@@ -73,7 +73,7 @@ pub struct ScaleReport {
 /// Returns the runs of all sweeps, with the given cluster size as the baseline. The first run measures the capacity,
 /// from which the offered loads are derived.
 #[must_use]
-pub fn steps(nodes: u8, validators: u8) -> Vec<ScaleStep> {
+pub fn sweep_steps(nodes: u8, validators: u8) -> Vec<ScaleStep> {
     let capacity = ScaleStep { sweep: Sweep::Capacity, nodes, validators };
     let offered = OFFERED_LOADS_PERCENT
         .into_iter()
@@ -89,7 +89,7 @@ pub fn steps(nodes: u8, validators: u8) -> Vec<ScaleStep> {
 /// Returns `percent` percent of the throughput `committed / duration`, in settlements per second. The result is at
 /// least 1.
 #[must_use]
-pub fn rate(percent: u32, committed: u64, duration: Duration) -> u32 {
+pub fn offered_rate(percent: u32, committed: u64, duration: Duration) -> u32 {
     let rate = u128::from(committed) * u128::from(percent) * 10 / duration.as_millis().max(1);
     u32::try_from(rate).unwrap_or(u32::MAX).max(1)
 }
@@ -111,14 +111,14 @@ impl ScaleReport {
 
     /// Returns the report of the capacity run, or `None` if that run has not finished.
     #[must_use]
-    pub fn capacity(&self) -> Option<&Report> {
+    pub fn capacity_report(&self) -> Option<&Report> {
         self.points.iter().find(|point| point.sweep == Sweep::Capacity).map(|point| &point.report)
     }
 
     /// Returns whether every run passed.
     #[must_use]
-    pub fn is_good(&self) -> bool {
-        self.points.iter().all(|point| point.report.is_good())
+    pub fn passed(&self) -> bool {
+        self.points.iter().all(|point| point.report.has_passed())
     }
 }
 
@@ -134,7 +134,7 @@ mod tests {
 
     #[test]
     fn a_sweep_covers_twice_the_capacity_and_every_size() {
-        let steps = steps(3, 1);
+        let steps = sweep_steps(3, 1);
         assert_eq!(steps[0].sweep, Sweep::Capacity, "the rates depend on it");
         assert!(steps.iter().any(|step| step.sweep == Sweep::OfferedLoad { percent: 200 }));
         for pairs in [1, 2, 16, 4_096] {
@@ -150,7 +150,7 @@ mod tests {
     #[test]
     fn an_offered_rate_is_a_share_of_the_capacity() {
         let seconds = Duration::from_secs(5);
-        assert_eq!((rate(100, 10_000, seconds), rate(150, 10_000, seconds)), (2_000, 3_000));
-        assert_eq!((rate(25, 0, seconds), rate(25, 1, seconds)), (1, 1), "the rate is at least 1");
+        assert_eq!((offered_rate(100, 10_000, seconds), offered_rate(150, 10_000, seconds)), (2_000, 3_000));
+        assert_eq!((offered_rate(25, 0, seconds), offered_rate(25, 1, seconds)), (1, 1), "the rate is at least 1");
     }
 }

@@ -34,7 +34,7 @@ pub struct Scenario {
     /// The number of hot (contended) parties that share the load, each with one position and its own strategy instance.
     pub parties: usize,
     /// Number of proposals per transaction.
-    pub proposals: usize,
+    pub proposals_per_transaction: usize,
     /// How settlement requests arrive over time.
     pub load: ArrivalPattern,
     /// The quantity of stock that each settlement sells.
@@ -57,7 +57,7 @@ pub enum ArrivalPattern {
         /// Time before the measurement, excluded from every figure.
         warm_up: Duration,
         /// Duration of the measurement.
-        length: Duration,
+        duration: Duration,
     },
     /// An open loop: requests arrive at a fixed rate, regardless of responses.
     OpenLoop {
@@ -66,7 +66,7 @@ pub enum ArrivalPattern {
         /// Time before the measurement, excluded from every figure.
         warm_up: Duration,
         /// Duration of the measurement.
-        length: Duration,
+        duration: Duration,
     },
 }
 
@@ -75,8 +75,8 @@ impl Scenario {
     /// size.
     #[must_use]
     pub fn new(name: impl Into<String>, strategy: StrategyConfig, load: ArrivalPattern) -> Self {
-        let proposals = batch_of(&strategy);
-        Self { name: name.into(), strategy, parties: 1, proposals, load, sizes: SizeDistribution::One }
+        let proposals_per_transaction = batch_size(&strategy);
+        Self { name: name.into(), strategy, parties: 1, proposals_per_transaction, load, sizes: SizeDistribution::One }
     }
 
     /// Sets the number of hot parties.
@@ -93,14 +93,14 @@ impl Scenario {
 
     /// Sets the number of proposals per transaction.
     #[must_use]
-    pub fn with_proposals(self, proposals: usize) -> Self {
-        Self { proposals, ..self }
+    pub fn with_proposals_per_transaction(self, proposals_per_transaction: usize) -> Self {
+        Self { proposals_per_transaction, ..self }
     }
 }
 
 /// Number of requests that a strategy puts into one transaction.
 #[must_use]
-pub const fn batch_of(strategy: &StrategyConfig) -> usize {
+pub const fn batch_size(strategy: &StrategyConfig) -> usize {
     match strategy {
         StrategyConfig::Batching { batch, .. }
         | StrategyConfig::PerPosition { batch, .. }

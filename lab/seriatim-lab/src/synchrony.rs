@@ -23,8 +23,8 @@ use crate::strategies::participants::ScenarioFault;
 use crate::strategies::report::{Curve, CurvePoint, ExpectedRelation, FigureRow, StrategiesReport};
 use crate::strategies::testbed::Testbed;
 use crate::strategies::{ArrivalPattern, Scenario};
-use bench::party::{created, key_of};
-use bench::report::{Latency, count, number};
+use bench::party::{created_outputs, derive_party_key};
+use bench::report::{Latency, u64_to_f64, usize_to_f64};
 use bench::trade::TradeFault;
 
 /// The batch sizes, in transactions, at which dependency analysis is measured.
@@ -46,23 +46,33 @@ const SERIAL_COMPARISON_BATCH_SIZES: [usize; 3] = [50, 100, 200];
 const LATENCY_SAMPLE_COUNT: usize = 300;
 
 /// Measures the dependency analysis alone, by number of transactions and percentage of conflicts.
-pub fn dependency_analysis(report: &mut StrategiesReport) {
+pub fn measure_dependency_analysis(report: &mut StrategiesReport) {
     for percent in CONFLICT_PERCENT {
         let mut points = Vec::new();
         for transactions in ANALYSIS_BATCH_SIZES {
-            let batch = named_effects(transactions, percent);
-            let named: Vec<(TransactionId, &Effects)> = batch.iter().map(|(id, effects)| (*id, effects)).collect();
+            let batch = generate_effects(transactions, percent);
+            let effects_by_id: Vec<(TransactionId, &Effects)> =
+                batch.iter().map(|(id, effects)| (*id, effects)).collect();
             let repeats = (ANALYSED_TRANSACTIONS_TOTAL / transactions).clamp(3, 1_000);
             let time = |_| {
-                let begun = Instant::now();
-                black_box(Dependencies::of(black_box(&named)));
-                begun.elapsed()
+                let started_at = Instant::now();
+                black_box(Dependencies::of(black_box(&effects_by_id)));
+                started_at.elapsed()
             };
             let fastest = (0..repeats).map(time).min().unwrap_or_default();
-            let each = fastest.as_secs_f64() * 1e6 / count(transactions);
+            let micros_per_transaction = fastest.as_secs_f64() * 1e6 / usize_to_f64(transactions);
             let figure = format!("{transactions} transactions, {percent} % conflicts");
-            report.rows.push(FigureRow::alone("dependency analysis", figure, "µs each", each));
-            points.push(CurvePoint { at: count(transactions).log10(), model: None, measured: each });
+            report.rows.push(FigureRow::without_prediction(
+                "dependency analysis",
+                figure,
+                "µs each",
+                micros_per_transaction,
+            ));
+            points.push(CurvePoint {
+                at: usize_to_f64(transactions).log10(),
+                model: None,
+                measured: micros_per_transaction,
+            });
         }
         report.curves.push(Curve {
             title: format!("Dependency analysis, {percent} % conflicts (a flat line means linear cost)"),
@@ -75,7 +85,7 @@ pub fn dependency_analysis(report: &mut StrategiesReport) {
 
 /// Generates the ids and effects of transactions that each consume two outputs and create three. `conflict_percent`
 /// percent of them spend an output of an earlier transaction.
-fn named_effects(transactions: usize, conflict_percent: usize) -> Vec<(TransactionId, Effects)> {
+fn generate_effects(transactions: usize, conflict_percent: usize) -> Vec<(TransactionId, Effects)> {
     let party = Party::from_bytes([1; 32]);
     let asset = AssetType { issuer: party, symbol: "X".parse().expect("a letter") };
     let contract = Contract::Grant(Grant { asset, owner: party });
@@ -99,20 +109,21 @@ fn named_effects(transactions: usize, conflict_percent: usize) -> Vec<(Transacti
     (0..transactions).map(|index| (TransactionId::from_bytes(id(1, index)), effects(index))).collect()
 }
 
-fn parallel() -> StrategyConfig {
+fn parallel_strategy() -> StrategyConfig {
     StrategyConfig::Bookkeeping { batch: 1, linger: Duration::ZERO, net_at: usize::MAX }
 }
 
-async fn burst(
+async fn run_burst(
     testbed: &Testbed,
     name: String,
     strategy: StrategyConfig,
     size: usize,
     report: &mut StrategiesReport,
 ) -> Result<BurstTiming, ScenarioFault> {
-    let scenario = Scenario::new(name, strategy, ArrivalPattern::Burst { count: size }).with_proposals(50);
+    let scenario =
+        Scenario::new(name, strategy, ArrivalPattern::Burst { count: size }).with_proposals_per_transaction(50);
     let measured = run(testbed, &scenario).await?;
-    let burst = BurstTiming { seconds: measured.burst_seconds, ended: measured.burst_ended };
+    let burst = BurstTiming { seconds: measured.burst_seconds, ended_at: measured.burst_ended };
     report.add(measured);
     Ok(burst)
 }
@@ -122,23 +133,23 @@ async fn burst(
 struct BurstTiming {
     /// Time from the first request to the last outcome.
     seconds: f64,
-    ended: Option<tokio::time::Instant>,
+    ended_at: Option<tokio::time::Instant>,
 }
 
 impl BurstTiming {
     /// Waits until the burst's attestation is in the ledger, and returns the seconds elapsed since the first request.
-    async fn proved(&self, client: &Client) -> Result<f64, Problem> {
+    async fn seconds_until_proved(&self, client: &Client) -> Result<f64, Problem> {
         let batch = client.head(Consistency::Linearizable).await?.head.batch;
-        let begun = Instant::now();
+        let started_at = Instant::now();
         while client.proof_status(Consistency::Linearizable).await?.attested_batch < batch {
-            if begun.elapsed() > PROOF_TIMEOUT {
+            if started_at.elapsed() > PROOF_TIMEOUT {
                 let message =
                     format!("batch {batch} was not proved within {PROOF_TIMEOUT:?}: check that a prover is running");
                 return Err(Problem::new(ProblemKind::Unreachable, message));
             }
             sleep(PROOF_POLL_INTERVAL).await;
         }
-        Ok(self.seconds + self.ended.map_or(0.0, |ended| ended.elapsed().as_secs_f64()))
+        Ok(self.seconds + self.ended_at.map_or(0.0, |ended_at| ended_at.elapsed().as_secs_f64()))
     }
 }
 
@@ -147,21 +158,32 @@ impl BurstTiming {
 ///
 /// # Errors
 /// If the ledger refuses a setup transaction, or no prover attests the batch.
-pub async fn by_batch_size(testbed: &Testbed, report: &mut StrategiesReport) -> Result<(), ScenarioFault> {
+pub async fn measure_throughput_by_batch_size(
+    testbed: &Testbed,
+    report: &mut StrategiesReport,
+) -> Result<(), ScenarioFault> {
     let (mut points, mut to_proof) = (Vec::new(), Vec::new());
     for size in THROUGHPUT_BATCH_SIZES {
-        let burst = burst(testbed, format!("batch of {size}"), parallel(), size, report).await?;
-        let (rate, proved) = (count(size) / burst.seconds, count(size) / burst.proved(&testbed.buyers).await?);
+        let burst = run_burst(testbed, format!("batch of {size}"), parallel_strategy(), size, report).await?;
+        let (rate, proved) = (
+            usize_to_f64(size) / burst.seconds,
+            usize_to_f64(size) / burst.seconds_until_proved(&testbed.buyer_client).await?,
+        );
         let label = "throughput";
-        report.rows.push(FigureRow::alone(
+        report.rows.push(FigureRow::without_prediction(
             label,
             format!("batch of {size}, to the proof in the ledger"),
             "1/s",
             proved,
         ));
-        report.rows.push(FigureRow::alone(label, format!("batch of {size}, to the outcomes"), "1/s", rate));
-        points.push(CurvePoint { at: count(size).log10(), model: None, measured: rate });
-        to_proof.push(CurvePoint { at: count(size).log10(), model: None, measured: proved });
+        report.rows.push(FigureRow::without_prediction(
+            label,
+            format!("batch of {size}, to the outcomes"),
+            "1/s",
+            rate,
+        ));
+        points.push(CurvePoint { at: usize_to_f64(size).log10(), model: None, measured: rate });
+        to_proof.push(CurvePoint { at: usize_to_f64(size).log10(), model: None, measured: proved });
     }
     report.curves.push(Curve {
         title: "Throughput by batch size, to the proof".to_owned(),
@@ -179,21 +201,35 @@ pub async fn by_batch_size(testbed: &Testbed, report: &mut StrategiesReport) -> 
 }
 
 /// Measures batches in parallel, and the same settlements one after another.
-pub async fn against_serial(testbed: &Testbed, report: &mut StrategiesReport) -> Result<(), ScenarioFault> {
+pub async fn compare_parallel_with_serial(
+    testbed: &Testbed,
+    report: &mut StrategiesReport,
+) -> Result<(), ScenarioFault> {
     for size in SERIAL_COMPARISON_BATCH_SIZES {
-        let together = burst(testbed, format!("{size} in parallel"), parallel(), size, report).await?.seconds;
-        let one_by_one =
-            burst(testbed, format!("{size} one by one"), StrategyConfig::Serial, size, report).await?.seconds;
+        let parallel_seconds =
+            run_burst(testbed, format!("{size} in parallel"), parallel_strategy(), size, report).await?.seconds;
+        let serial_seconds =
+            run_burst(testbed, format!("{size} one by one"), StrategyConfig::Serial, size, report).await?.seconds;
         let label = "parallel against serial";
-        report.rows.push(FigureRow::alone(label, format!("{size} in parallel"), "ms", together * 1e3));
-        report.rows.push(FigureRow::alone(label, format!("{size} one by one"), "ms", one_by_one * 1e3));
+        report.rows.push(FigureRow::without_prediction(
+            label,
+            format!("{size} in parallel"),
+            "ms",
+            parallel_seconds * 1e3,
+        ));
+        report.rows.push(FigureRow::without_prediction(
+            label,
+            format!("{size} one by one"),
+            "ms",
+            serial_seconds * 1e3,
+        ));
         report.rows.push(FigureRow::new(
             label,
             format!("speed-up of {size}"),
             "×",
             ExpectedRelation::AtLeast,
             10.0,
-            one_by_one / together,
+            serial_seconds / parallel_seconds,
         ));
     }
     Ok(())
@@ -206,16 +242,19 @@ pub async fn against_serial(testbed: &Testbed, report: &mut StrategiesReport) ->
 ///
 /// # Panics
 /// Never: the symbol and the histogram's bounds are valid.
-pub async fn single_latency(testbed: &Testbed, report: &mut StrategiesReport) -> Result<(), ScenarioFault> {
-    let key = key_of(testbed.run, "issuer of single transactions");
+pub async fn measure_transaction_latency(
+    testbed: &Testbed,
+    report: &mut StrategiesReport,
+) -> Result<(), ScenarioFault> {
+    let key = derive_party_key(testbed.run_id, "issuer of single transactions");
     let asset = AssetType { issuer: key.party(), symbol: "ONE".parse().expect("letters") };
-    let client = &testbed.sellers;
+    let client = &testbed.seller_client;
     let submitter = Submitter::start(client, SubmitterOptions::default());
     let mut issue = client.begin().await?;
     issue.issue(asset, key.party(), Quantity::new(1_000));
     let signed = issue.prepare().map_err(TradeFault::from)?.sign(&key).map_err(TradeFault::from)?;
     let signed = signed.finish().map_err(TradeFault::from)?;
-    let mut held = held_after(client.submit(&signed).await, &signed)?;
+    let mut outputs = committed_outputs(client.submit(&signed).await, &signed)?;
     let mut acknowledged = vec![signed.id()];
     let mut medians = Vec::new();
     for (label, batched) in [("a call each", false), ("through the pipeline", true)] {
@@ -223,25 +262,30 @@ pub async fn single_latency(testbed: &Testbed, report: &mut StrategiesReport) ->
             Histogram::<u64>::new_with_max(600_000_000, 3).expect("the bounds are constants that are allowed");
         for _ in 0..LATENCY_SAMPLE_COUNT {
             let mut transfer = client.begin().await?;
-            transfer.spend_all(&held).transfer(key.party(), key.party(), asset, Quantity::new(1_000));
+            transfer.spend_all(&outputs).transfer(key.party(), key.party(), asset, Quantity::new(1_000));
             let signed = transfer.prepare().map_err(TradeFault::from)?.sign(&key).map_err(TradeFault::from)?;
             let signed = signed.finish().map_err(TradeFault::from)?;
-            let begun = Instant::now();
+            let started_at = Instant::now();
             let outcome = if batched { submitter.submit(signed.clone()).await } else { client.submit(&signed).await };
-            histogram.saturating_record(u64::try_from(begun.elapsed().as_micros()).unwrap_or(u64::MAX));
-            held = held_after(outcome, &signed)?;
+            histogram.saturating_record(u64::try_from(started_at.elapsed().as_micros()).unwrap_or(u64::MAX));
+            outputs = committed_outputs(outcome, &signed)?;
             acknowledged.push(signed.id());
         }
-        let at = |quantile: f64| number(histogram.value_at_quantile(quantile)) / 1e3;
-        let latency = Latency { p50: at(0.5), p95: at(0.95), p99: at(0.99), max: number(histogram.max()) / 1e3 };
+        let at = |quantile: f64| u64_to_f64(histogram.value_at_quantile(quantile)) / 1e3;
+        let latency = Latency { p50: at(0.5), p95: at(0.95), p99: at(0.99), max: u64_to_f64(histogram.max()) / 1e3 };
         let figures =
             [("mean", histogram.mean() / 1e3), ("median", latency.p50), ("p95", latency.p95), ("p99", latency.p99)];
         for (name, value) in figures {
-            report.rows.push(FigureRow::alone("latency of one transaction", format!("{label}, {name}"), "ms", value));
+            report.rows.push(FigureRow::without_prediction(
+                "latency of one transaction",
+                format!("{label}, {name}"),
+                "ms",
+                value,
+            ));
         }
         medians.push(latency.p50);
     }
-    if let [alone, batched] = medians.as_slice() {
+    if let [unbatched, batched] = medians.as_slice() {
         let figure = "with batching by without, medians";
         report.rows.push(FigureRow::new(
             "latency of one transaction",
@@ -249,7 +293,7 @@ pub async fn single_latency(testbed: &Testbed, report: &mut StrategiesReport) ->
             "×",
             ExpectedRelation::AtMost,
             2.0,
-            batched / alone,
+            batched / unbatched,
         ));
     }
     report.add(ScenarioResult {
@@ -267,33 +311,40 @@ pub async fn single_latency(testbed: &Testbed, report: &mut StrategiesReport) ->
 ///
 /// # Panics
 /// Never: the strategies' names are valid.
-pub async fn settlement_latency(testbed: &Testbed, report: &mut StrategiesReport) -> Result<(), ScenarioFault> {
+pub async fn measure_settlement_latency(testbed: &Testbed, report: &mut StrategiesReport) -> Result<(), ScenarioFault> {
     let label = "latency of one settlement";
     let load =
-        ArrivalPattern::ClosedLoop { in_flight: 1, warm_up: Duration::from_secs(1), length: Duration::from_secs(3) };
-    let mut found = Vec::new();
+        ArrivalPattern::ClosedLoop { in_flight: 1, warm_up: Duration::from_secs(1), duration: Duration::from_secs(3) };
+    let mut latencies = Vec::new();
     for name in ["serial", "batching:50"] {
         let measured = run(testbed, &Scenario::new(name, name.parse().expect("a strategy"), load)).await?;
         let latency = measured.settle_latency_ms;
         report.add(measured);
         for (figure, value) in [("median", latency.p50), ("p99", latency.p99)] {
-            report.rows.push(FigureRow::alone(label, format!("{name}, {figure}"), "ms", value));
+            report.rows.push(FigureRow::without_prediction(label, format!("{name}, {figure}"), "ms", value));
         }
-        found.push(latency);
+        latencies.push(latency);
     }
-    if let [alone, batched] = found.as_slice() {
+    if let [unbatched, batched] = latencies.as_slice() {
         let figure = "with batching by without, medians";
-        report.rows.push(FigureRow::new(label, figure, "×", ExpectedRelation::AtMost, 2.0, batched.p50 / alone.p50));
+        report.rows.push(FigureRow::new(
+            label,
+            figure,
+            "×",
+            ExpectedRelation::AtMost,
+            2.0,
+            batched.p50 / unbatched.p50,
+        ));
     }
     Ok(())
 }
 
-fn held_after(
+fn committed_outputs(
     outcome: client::Outcome,
     signed: &client::SignedTransaction,
 ) -> Result<Vec<ledger::view::LiveOutput>, TradeFault> {
     match outcome {
-        client::Outcome::Committed { record, .. } => Ok(created(signed, &record)),
+        client::Outcome::Committed { record, .. } => Ok(created_outputs(signed, &record)),
         other @ (client::Outcome::Rejected { .. }
         | client::Outcome::Refused { .. }
         | client::Outcome::Unknown { .. }) => Err(TradeFault::NotCommitted("a transfer", format!("{other:?}"))),
@@ -301,14 +352,14 @@ fn held_after(
 }
 
 /// Measures a cluster's throughput with many independent settlements in flight, for [`report_scaling`].
-pub async fn saturated(
+pub async fn measure_saturated_throughput(
     testbed: &Testbed,
     name: &str,
-    length: Duration,
+    duration: Duration,
     report: &mut StrategiesReport,
 ) -> Result<f64, ScenarioFault> {
-    let load = ArrivalPattern::ClosedLoop { in_flight: 512, warm_up: Duration::from_secs(1), length };
-    let measured = run(testbed, &Scenario::new(name, parallel(), load)).await?;
+    let load = ArrivalPattern::ClosedLoop { in_flight: 512, warm_up: Duration::from_secs(1), duration };
+    let measured = run(testbed, &Scenario::new(name, parallel_strategy(), load)).await?;
     let rate = measured.settlements_per_second;
     report.add(measured);
     Ok(rate)
@@ -316,24 +367,44 @@ pub async fn saturated(
 
 /// Reports speed-up and efficiency by the count of `resource`, such as threads or validators, relative to the first
 /// entry. `efficiency_min`, if set, is the efficiency required of the last entry.
-pub fn scaling(what: &str, rates: &[(usize, f64)], wanted: Option<f64>, report: &mut StrategiesReport) {
+pub fn report_scaling(
+    resource: &str,
+    rates: &[(usize, f64)],
+    efficiency_min: Option<f64>,
+    report: &mut StrategiesReport,
+) {
     let Some((base_count, base)) = rates.first().copied() else { return };
-    for (number_of, rate) in rates {
+    for (resource_count, rate) in rates {
         let speed_up = rate / base;
-        let efficiency = speed_up * count(base_count) / count(*number_of);
-        report.rows.push(FigureRow::alone("scaling", format!("{number_of} {what}, throughput"), "1/s", *rate));
-        report.rows.push(FigureRow::alone("scaling", format!("{number_of} {what}, speed-up"), "×", speed_up));
-        let figure = format!("{number_of} {what}, efficiency");
-        report.rows.push(match wanted.filter(|_| rates.last() == Some(&(*number_of, *rate))) {
-            Some(wanted) => FigureRow::new("scaling", figure, "", ExpectedRelation::AtLeast, wanted, efficiency),
-            None => FigureRow::alone("scaling", figure, "", efficiency),
+        let efficiency = speed_up * usize_to_f64(base_count) / usize_to_f64(*resource_count);
+        report.rows.push(FigureRow::without_prediction(
+            "scaling",
+            format!("{resource_count} {resource}, throughput"),
+            "1/s",
+            *rate,
+        ));
+        report.rows.push(FigureRow::without_prediction(
+            "scaling",
+            format!("{resource_count} {resource}, speed-up"),
+            "×",
+            speed_up,
+        ));
+        let figure = format!("{resource_count} {resource}, efficiency");
+        report.rows.push(match efficiency_min.filter(|_| rates.last() == Some(&(*resource_count, *rate))) {
+            Some(efficiency_min) => {
+                FigureRow::new("scaling", figure, "", ExpectedRelation::AtLeast, efficiency_min, efficiency)
+            }
+            None => FigureRow::without_prediction("scaling", figure, "", efficiency),
         });
     }
     report.curves.push(Curve {
-        title: format!("Throughput over {what}"),
-        along: what.to_owned(),
+        title: format!("Throughput over {resource}"),
+        along: resource.to_owned(),
         value: "settlements per second".to_owned(),
-        points: rates.iter().map(|(at, rate)| CurvePoint { at: count(*at), model: None, measured: *rate }).collect(),
+        points: rates
+            .iter()
+            .map(|(at, rate)| CurvePoint { at: usize_to_f64(*at), model: None, measured: *rate })
+            .collect(),
     });
 }
 
@@ -342,11 +413,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn generated_batches_have_the_share_of_conflicts_that_is_asked_for() {
+    fn generated_batches_have_the_requested_conflict_rate() {
         for percent in CONFLICT_PERCENT {
-            let batch = named_effects(1_000, percent);
-            let named: Vec<(TransactionId, &Effects)> = batch.iter().map(|(id, effects)| (*id, effects)).collect();
-            let dependencies = Dependencies::of(&named);
+            let batch = generate_effects(1_000, percent);
+            let effects_by_id: Vec<(TransactionId, &Effects)> =
+                batch.iter().map(|(id, effects)| (*id, effects)).collect();
+            let dependencies = Dependencies::of(&effects_by_id);
             let later: std::collections::BTreeSet<usize> =
                 dependencies.conflicts().iter().map(|conflict| conflict.later).collect();
             assert!(later.len().abs_diff(10 * percent) <= 1, "{percent} %: {}", later.len());
@@ -356,12 +428,12 @@ mod tests {
     #[test]
     fn efficiency_is_the_speed_up_divided_by_the_count() {
         let mut report = StrategiesReport::new("synchrony");
-        scaling("threads", &[(1, 100.0), (2, 150.0)], None, &mut report);
+        report_scaling("threads", &[(1, 100.0), (2, 150.0)], None, &mut report);
         let measured: Vec<f64> = report.rows.iter().map(|row| row.measured).collect();
         assert_eq!(measured, [100.0, 1.0, 1.0, 150.0, 1.5, 0.75]);
-        assert_eq!(report.failing().count(), 0);
-        scaling("waiting validators", &[(1, 100.0), (2, 150.0)], Some(0.8), &mut report);
-        let failing: Vec<&str> = report.failing().map(|row| row.figure.as_str()).collect();
+        assert_eq!(report.failing_rows().count(), 0);
+        report_scaling("waiting validators", &[(1, 100.0), (2, 150.0)], Some(0.8), &mut report);
+        let failing: Vec<&str> = report.failing_rows().map(|row| row.figure.as_str()).collect();
         assert_eq!(failing, ["2 waiting validators, efficiency"]);
     }
 }

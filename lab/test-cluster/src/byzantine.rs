@@ -31,23 +31,23 @@ use tower::ServiceExt;
 use validator::message::{ValidateReply, ValidateRequest};
 use validator::{AnnounceStatus, Announcer, ServiceOptions, ValidatorService};
 
-fn decoded(signed: &SignedTransaction) -> Transaction {
+fn decode(signed: &SignedTransaction) -> Transaction {
     ReceivedTransaction::decode(signed.bytes()).unwrap().into_transaction()
 }
 
 pub fn signature_of(signed: &SignedTransaction) -> Signature {
-    decoded(signed).signatures[0]
+    decode(signed).signatures[0]
 }
 
 /// Returns the transaction with its signature replaced by one from `forger`.
-pub fn forged(signed: &SignedTransaction, forger: &Key) -> SignedTransaction {
-    let Transaction { body, .. } = decoded(signed);
+pub fn with_forged_signature(signed: &SignedTransaction, forger: &Key) -> SignedTransaction {
+    let Transaction { body, .. } = decode(signed);
     let signatures = vec![forger.signing_key().sign_transaction(&body)];
     SignedTransaction::decode(Transaction { body, signatures }.encode().into()).unwrap()
 }
 
 /// Returns a second valid Ed25519 signature for the transaction, computed as in RFC 8032 but with a different nonce.
-pub fn signed_again(signed: &SignedTransaction, signer: &Key) -> Signature {
+pub fn alternative_signature(signed: &SignedTransaction, signer: &Key) -> Signature {
     let hash = |bytes: &[u8]| <[u8; 64]>::try_from(digest(&SHA512, bytes).as_ref()).unwrap();
     let secret = *hash(&signer.signing_key().seed()).first_chunk().unwrap();
     let (secret, nonce) = (Scalar::from_bytes_mod_order(clamp_integer(secret)), Scalar::from(7_u8));
@@ -105,15 +105,15 @@ pub async fn start_outdated_validator(ledger: &str, key: &Key, nodes: &[String])
 
 async fn start_validator(service: Arc<dyn Service>, ledger: &str, key: &Key, nodes: &[String]) {
     let key = key.signing_key().clone();
-    let address = serve(Routes::new(InternalServer::serving(service))).await;
+    let address = serve(Routes::new(InternalServer::grpc_service(service))).await;
     let nodes: Vec<Address> = nodes.iter().map(Address::new).collect();
     let announcer = Announcer {
         identity: LedgerIdentity { cluster: ClusterId::of_name(ledger), group: 0 },
         key,
         address: Address::new(address),
-        announce_status: AnnounceStatus::among(&nodes),
+        announce_status: AnnounceStatus::for_nodes(&nodes),
         nodes,
-        transport: Arc::new(GrpcTransport::new(Channels::secured(None))),
+        transport: Arc::new(GrpcTransport::new(Channels::with_identity(None))),
         clock: Arc::new(SystemClock),
     };
     drop(tokio::spawn(announcer.run()));
@@ -121,20 +121,23 @@ async fn start_validator(service: Arc<dyn Service>, ledger: &str, key: &Key, nod
 
 /// Starts a proxy for `node` that applies `falsify` to each batch record in the evidence stream and forwards all other
 /// calls. Returns the proxy's address.
-pub async fn start_lying_node(node: &str, lie: impl Fn(&mut BatchRecord) + Send + Sync + 'static) -> String {
+pub async fn start_byzantine_node(node: &str, falsify: impl Fn(&mut BatchRecord) + Send + Sync + 'static) -> String {
     let channel = Channel::from_shared(format!("http://{node}")).unwrap().connect_lazy();
-    let liar =
-        ProofsServer::new(FalsifyingProofsService { node: ProofsClient::new(channel.clone()), lie: Arc::new(lie) });
+    let falsifying_server = ProofsServer::new(FalsifyingProofsService {
+        node: ProofsClient::new(channel.clone()),
+        falsify: Arc::new(falsify),
+    });
     let forward = move |request: axum::extract::Request| {
         let channel = channel.clone();
         async move { channel.oneshot(request.map(tonic::body::Body::new)).await.map_err(|fault| fault.to_string()) }
     };
-    let router = axum::Router::new().route_service("/seriatim.v1.Proofs/WatchEvidence", liar).fallback(forward);
+    let router =
+        axum::Router::new().route_service("/seriatim.v1.Proofs/WatchEvidence", falsifying_server).fallback(forward);
     serve(router.into()).await
 }
 
 /// Returns a function that replaces the signature `real` with `served` in a batch record.
-pub fn replacing(real: Signature, served: Signature) -> impl Fn(&mut BatchRecord) + Send + Sync {
+pub fn replace_signature(real: Signature, served: Signature) -> impl Fn(&mut BatchRecord) + Send + Sync {
     move |record| {
         let mut bundle = unpack(&record.bundle, &Limits::V1).unwrap().into_owned();
         if let Some(at) = bundle.windows(64).position(|bytes| bytes == real.as_bytes()) {
@@ -146,7 +149,7 @@ pub fn replacing(real: Signature, served: Signature) -> impl Fn(&mut BatchRecord
 
 struct FalsifyingProofsService {
     node: ProofsClient<Channel>,
-    lie: Arc<dyn Fn(&mut BatchRecord) + Send + Sync>,
+    falsify: Arc<dyn Fn(&mut BatchRecord) + Send + Sync>,
 }
 
 type GrpcResult<T> = Result<Response<T>, Status>;
@@ -160,11 +163,11 @@ impl Proofs for FalsifyingProofsService {
         &self,
         request: Request<wire::WatchEvidenceRequest>,
     ) -> GrpcResult<Self::WatchEvidenceStream> {
-        let lie = Arc::clone(&self.lie);
+        let falsify = Arc::clone(&self.falsify);
         let evidence = self.node.clone().watch_evidence(request.into_inner()).await?.into_inner().map(move |message| {
             let message = message?;
             let mut record: BatchRecord = borsh::from_slice(&message.record).unwrap();
-            lie(&mut record);
+            falsify(&mut record);
             Ok(wire::BatchEvidence { record: record.encode().into(), ..message })
         });
         Ok(Response::new(evidence.boxed()))

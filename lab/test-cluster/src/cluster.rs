@@ -19,7 +19,9 @@ use tls::{Authority, IssuedCertificate, Role};
 use tonic::transport::Channel;
 
 use crate::addresses::free_addresses;
-pub use crate::clients::{asset, commit, commit_something, connect, eventually, in_time, issue, key, patient};
+pub use crate::clients::{
+    asset, commit, commit_sample_transaction, connect, eventually, issue, key, long_deadline_client, with_timeout,
+};
 
 pub const CLUSTER: &str = "test";
 /// The setting that makes elections rare: a busy machine can stall a node for longer than the default timeout.
@@ -31,11 +33,11 @@ pub struct TestCluster {
     /// The gRPC and HTTP addresses of each node, which stay reserved while the node is stopped.
     sockets: BTreeMap<NodeId, (SocketAddr, SocketAddr)>,
     /// Whether `--members` lists the other nodes.
-    listed: bool,
+    lists_members: bool,
     /// The CA that secures every connection, if there is one.
     authority: Option<Authority>,
     /// Per-node overrides of the newest supported protocol version, which simulate other releases of the binary.
-    newest: BTreeMap<NodeId, Protocol>,
+    newest_protocols: BTreeMap<NodeId, Protocol>,
 }
 
 /// The validity period of test certificates, chosen to outlast any test.
@@ -54,7 +56,7 @@ impl TestCluster {
 
     /// Starts a cluster whose connections use TLS.
     pub async fn start_secured(count: u64) -> Self {
-        Self::start_with(count, |directory| Some(Authority::make(directory).unwrap()), BTreeMap::new()).await
+        Self::start_with(count, |directory| Some(Authority::create(directory).unwrap()), BTreeMap::new()).await
     }
 
     async fn start_with(
@@ -64,8 +66,14 @@ impl TestCluster {
     ) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let authority = authority(&directory.path().join("authority"));
-        let mut cluster =
-            Self { directory, nodes: BTreeMap::new(), sockets: BTreeMap::new(), listed: false, authority, newest };
+        let mut cluster = Self {
+            directory,
+            nodes: BTreeMap::new(),
+            sockets: BTreeMap::new(),
+            lists_members: false,
+            authority,
+            newest_protocols: newest,
+        };
         for node in 1..=count {
             cluster.spawn_node(node).await;
         }
@@ -84,7 +92,7 @@ impl TestCluster {
             wait_for_leader(node).await;
             let mut heads = node.replica().watch_heads();
             while node.replica().state().configuration().nodes.len() < keys {
-                in_time(heads.changed()).await.unwrap();
+                with_timeout(heads.changed()).await.unwrap();
             }
         }
     }
@@ -121,12 +129,12 @@ impl TestCluster {
     pub fn config(&self, node: NodeId) -> NodeConfig {
         let any_port = (SocketAddr::from(([127, 0, 0, 1], 0)), SocketAddr::from(([127, 0, 0, 1], 0)));
         let (listen, http_listen) = self.sockets.get(&node).copied().unwrap_or(any_port);
-        let issued = self.authority.as_ref().map(|_| self.issue(Role::Node(node), &format!("node-{node}")));
-        let own = issued.as_ref().and_then(|issued| issued.files.own.clone());
+        let issued = self.authority.as_ref().map(|_| self.issue_certificate(Role::Node(node), &format!("node-{node}")));
+        let key_pair = issued.as_ref().and_then(|issued| issued.files.own.clone());
         let settings = NodeSettings {
             tls_ca: issued.map(|issued| issued.files.authority),
-            tls_certificate: own.as_ref().map(|own| own.certificate.clone()),
-            tls_key: own.map(|own| own.key),
+            tls_certificate: key_pair.as_ref().map(|key_pair| key_pair.certificate.clone()),
+            tls_key: key_pair.map(|key_pair| key_pair.key),
             id: Some(node),
             cluster: Some(CLUSTER.to_owned()),
             data_dir: Some(self.directory.path().join(node.to_string())),
@@ -134,15 +142,15 @@ impl TestCluster {
             http_listen: Some(http_listen),
             compute_threads: Some(2),
             election_timeout_ms: Some(LONG_ELECTION_TIMEOUT.1.parse().unwrap()),
-            members: self.listed.then(|| self.sockets.keys().map(|node| (*node, self.address(*node))).collect()),
-            protocol_newest: self.newest.get(&node).map(|newest| newest.number()),
+            members: self.lists_members.then(|| self.sockets.keys().map(|node| (*node, self.address(*node))).collect()),
+            protocol_newest: self.newest_protocols.get(&node).map(|newest| newest.number()),
             ..NodeSettings::default()
         };
         settings.try_into().unwrap()
     }
 
     /// Issues a certificate of the cluster's CA.
-    pub fn issue(&self, role: Role, file_name: &str) -> IssuedCertificate {
+    pub fn issue_certificate(&self, role: Role, file_name: &str) -> IssuedCertificate {
         let authority = self.authority.as_ref().unwrap();
         authority
             .issue(role, &[], CERTIFICATE_VALIDITY, &self.directory.path().join("certificates"), file_name)
@@ -153,8 +161,8 @@ impl TestCluster {
     /// has no certificate.
     pub fn identity(&self, role: Option<Role>) -> TlsIdentity {
         let files = match role {
-            Some(role) => self.issue(role, &role.uri().replace(['/', ':'], "-")).files,
-            None => TlsFiles { authority: self.authority.as_ref().unwrap().certificate(), own: None },
+            Some(role) => self.issue_certificate(role, &role.uri().replace(['/', ':'], "-")).files,
+            None => TlsFiles { authority: self.authority.as_ref().unwrap().certificate_path(), own: None },
         };
         TlsIdentity::calling(files).unwrap()
     }
@@ -167,8 +175,8 @@ impl TestCluster {
 
     /// Assigns new addresses to stopped nodes. If `lists_members` is set, nodes are started with the new addresses in
     /// `--members`.
-    pub fn relocate(&mut self, nodes: &[NodeId], listed: bool) {
-        self.listed = listed;
+    pub fn relocate(&mut self, nodes: &[NodeId], lists_members: bool) {
+        self.lists_members = lists_members;
         self.sockets.extend(nodes.iter().map(|node| (*node, reserve_sockets())));
     }
 
@@ -179,20 +187,20 @@ impl TestCluster {
     }
 
     /// Simulates replacing a stopped node's binary with one that supports protocol versions up to `newest`.
-    pub fn replace_program(&mut self, node: NodeId, newest: Protocol) {
-        self.newest.insert(node, newest);
+    pub fn replace_binary(&mut self, node: NodeId, newest: Protocol) {
+        self.newest_protocols.insert(node, newest);
     }
 
     /// Stops a node gracefully.
     pub async fn stop_node(&mut self, node: NodeId) {
-        in_time(self.nodes.remove(&node).unwrap().stop()).await;
+        with_timeout(self.nodes.remove(&node).unwrap().stop()).await;
     }
 
     pub fn node(&self, node: NodeId) -> &RunningNode {
         &self.nodes[&node]
     }
 
-    pub fn running(&self) -> impl Iterator<Item = (NodeId, &RunningNode)> {
+    pub fn running_nodes(&self) -> impl Iterator<Item = (NodeId, &RunningNode)> {
         self.nodes.iter().map(|(node, running)| (*node, running))
     }
 
@@ -200,14 +208,14 @@ impl TestCluster {
         Address::new(self.sockets[&node].0.to_string())
     }
 
-    pub fn http(&self, node: NodeId) -> String {
+    pub fn http_url(&self, node: NodeId) -> String {
         format!("http://{}", self.sockets[&node].1)
     }
 
     /// Waits for a leader, and returns it.
     pub async fn leader(&self) -> NodeId {
-        let any = self.nodes.values().next().unwrap();
-        wait_for_leader(any).await
+        let any_node = self.nodes.values().next().unwrap();
+        wait_for_leader(any_node).await
     }
 
     /// A node that is not the leader.
@@ -218,12 +226,12 @@ impl TestCluster {
 
     /// A client that uses all nodes.
     pub fn client(&self) -> Client {
-        patient(&self.access(None)).connect().unwrap()
+        long_deadline_client(&self.access(None)).connect().unwrap()
     }
 
     /// A client that uses one node.
     pub fn client_of(&self, node: NodeId) -> Client {
-        patient(&self.access(None).only(self.address(node).as_str())).connect().unwrap()
+        long_deadline_client(&self.access(None).only(self.address(node).as_str())).connect().unwrap()
     }
 
     pub async fn ledger_stub(&self, node: NodeId) -> LedgerClient<Channel> {
@@ -236,8 +244,8 @@ impl TestCluster {
 
     /// The keys that sign heads.
     pub fn node_keys(&self) -> Vec<Party> {
-        let any = self.nodes.values().next().unwrap();
-        any.replica().state().configuration().nodes.values().copied().collect()
+        let any_node = self.nodes.values().next().unwrap();
+        any_node.replica().state().configuration().nodes.values().copied().collect()
     }
 }
 
@@ -255,6 +263,6 @@ pub async fn wait_until_ready(node: &RunningNode) {
 /// Waits until the node knows a leader, and returns it.
 pub async fn wait_for_leader(node: &RunningNode) -> NodeId {
     let mut status = node.replica().sequencer().watch();
-    let known = in_time(status.wait_for(|status| status.leader.is_some())).await.unwrap();
+    let known = with_timeout(status.wait_for(|status| status.leader.is_some())).await.unwrap();
     known.leader.as_ref().unwrap().id
 }

@@ -41,19 +41,19 @@ pub fn stored(bytes: &[u8]) {
 
 /// Fuzzes the decoding of consensus messages and log records.
 pub fn order(bytes: &[u8]) {
-    sequencer::any_bytes(bytes);
+    sequencer::fuzz_decoders(bytes);
 }
 
 /// Fuzzes the decoding of non-consensus messages between nodes and validators.
 pub fn between_nodes(bytes: &[u8]) {
-    fn canonical<T: BorshDeserialize + BorshSerialize>(bytes: &[u8]) {
+    fn assert_round_trip<T: BorshDeserialize + BorshSerialize>(bytes: &[u8]) {
         if let Ok(value) = T::try_from_slice(bytes) {
             assert_eq!(canonical_bytes(&value), bytes);
         }
     }
-    canonical::<ForwardRequest>(bytes);
-    canonical::<ForwardResponse>(bytes);
-    canonical::<Handshake>(bytes);
+    assert_round_trip::<ForwardRequest>(bytes);
+    assert_round_trip::<ForwardResponse>(bytes);
+    assert_round_trip::<Handshake>(bytes);
     let identity = LedgerIdentity { cluster: ClusterId::of_name("test"), group: 0 };
     if let Ok(request) = ValidateRequest::decode(&Bytes::copy_from_slice(bytes)) {
         // Decoding drops the optional prefix that names the ledger.
@@ -74,36 +74,38 @@ pub fn between_nodes(bytes: &[u8]) {
 
 /// Decodes every message of the public services, and converts its fields.
 pub fn messages(bytes: &[u8]) {
-    fn read<T: Message + Default>(bytes: &[u8], convert: impl Fn(&T)) {
+    fn decode_and_convert<T: Message + Default>(bytes: &[u8], convert: impl Fn(&T)) {
         if let Ok(message) = T::decode(bytes) {
             convert(&message);
         }
     }
-    read(bytes, |submission: &wire::Submission| {
-        if let Ok(members) = convert::members(submission, Limits::V1.group_members_max) {
+    decode_and_convert(bytes, |submission: &wire::Submission| {
+        if let Ok(members) = convert::submission_members(submission, Limits::V1.group_members_max) {
             assert!(!members.is_empty() && members.len() <= Limits::V1.group_members_max);
         }
     });
-    read(bytes, |request: &wire::GetTransactionRequest| {
+    decode_and_convert(bytes, |request: &wire::GetTransactionRequest| {
         drop(convert::identifier::<ledger::TransactionId>("transaction", &request.transaction));
         drop(Consistency::of(request.consistency.as_ref()));
     });
-    read(bytes, |request: &wire::ListHoldingsRequest| {
+    decode_and_convert(bytes, |request: &wire::ListHoldingsRequest| {
         drop(convert::identifier::<ledger::Party>("owner", &request.owner));
         if let Some(cursor) = HoldingsCursor::from_bytes(&request.after) {
             assert_eq!(cursor.as_bytes(), request.after);
         }
     });
-    read(bytes, |request: &wire::WatchUpdatesRequest| drop(convert::parties("parties", &request.parties)));
-    read(bytes, |request: &wire::ConfigureValidatorsRequest| drop(convert::parties("add", &request.add)));
-    read(bytes, |member: &wire::Member| drop(Member::try_from(member)));
-    read(bytes, |cluster: &wire::ClusterInfo| drop(Cluster::try_from(cluster)));
-    read(bytes, |page: &wire::ListHoldingsResponse| drop(Holdings::try_from(page)));
-    read(bytes, |update: &wire::Update| drop(Update::try_from(update)));
-    read(bytes, |outcome: &wire::SubmissionResult| {
+    decode_and_convert(bytes, |request: &wire::WatchUpdatesRequest| {
+        drop(convert::parties("parties", &request.parties))
+    });
+    decode_and_convert(bytes, |request: &wire::ConfigureValidatorsRequest| drop(convert::parties("add", &request.add)));
+    decode_and_convert(bytes, |member: &wire::Member| drop(Member::try_from(member)));
+    decode_and_convert(bytes, |cluster: &wire::ClusterInfo| drop(Cluster::try_from(cluster)));
+    decode_and_convert(bytes, |page: &wire::ListHoldingsResponse| drop(Holdings::try_from(page)));
+    decode_and_convert(bytes, |update: &wire::Update| drop(Update::try_from(update)));
+    decode_and_convert(bytes, |outcome: &wire::SubmissionResult| {
         if let Ok(result) = SubmissionResult::try_from(outcome) {
-            let again = SubmissionResult::try_from(&wire::SubmissionResult::from(&result));
-            assert_eq!(again.as_ref(), Ok(&result));
+            let round_tripped = SubmissionResult::try_from(&wire::SubmissionResult::from(&result));
+            assert_eq!(round_tripped.as_ref(), Ok(&result));
         }
     });
 }
@@ -116,8 +118,8 @@ pub fn http_submission(bytes: &[u8]) {
     let status = response.status().as_u16();
     assert!([200, 400, 409, 413, 422].contains(&status), "{status}");
     let body = fixture.runtime.block_on(to_bytes(response.into_body(), usize::MAX)).expect("a complete response body");
-    let answer = String::from_utf8_lossy(&body);
-    assert!(!answer.contains("\"unknown\""), "{answer}");
+    let text = String::from_utf8_lossy(&body);
+    assert!(!text.contains("\"unknown\""), "{text}");
 }
 
 /// Submits a request through the gateway, the validator, the sequencer and the disk, and asserts that every submission
@@ -133,13 +135,13 @@ pub fn submission(bytes: &[u8]) {
         Err(problem) => return assert!(problem.kind == ProblemKind::BadRequest && sent.is_empty(), "{problem}"),
     };
     assert_eq!(results.len(), sent.len());
-    for (SubmissionResult { tag, answers }, (sent_tag, members)) in results.iter().zip(sent) {
+    for (SubmissionResult { tag, answers: responses }, (sent_tag, members)) in results.iter().zip(sent) {
         assert_eq!(*tag, sent_tag);
-        match answers {
-            Ok(answers) => {
-                assert_eq!(answers.len(), members);
-                let known = answers.iter().all(|answer| !matches!(answer.decision, Decision::Unknown(_)));
-                assert!(known, "{answers:?}");
+        match responses {
+            Ok(responses) => {
+                assert_eq!(responses.len(), members);
+                let all_decided = responses.iter().all(|response| !matches!(response.decision, Decision::Unknown(_)));
+                assert!(all_decided, "{responses:?}");
             }
             Err(Problem { kind: ProblemKind::BadRequest | ProblemKind::MessageTooLarge, .. }) => {}
             Err(problem) => panic!("{problem}"),

@@ -11,7 +11,7 @@ use tokio::task::{AbortHandle, JoinHandle, JoinSet};
 pub struct TcpProxy {
     address: SocketAddr,
     state: Arc<Mutex<ProxyState>>,
-    accepting: JoinHandle<()>,
+    accept_task: JoinHandle<()>,
 }
 
 struct ProxyState {
@@ -21,7 +21,7 @@ struct ProxyState {
 
 impl TcpProxy {
     /// Starts a proxy to `target` on a reserved port.
-    pub async fn to(target: SocketAddr) -> Self {
+    pub async fn start(target: SocketAddr) -> Self {
         Self::listen(crate::addresses::free_addresses(1)[0], target).await
     }
 
@@ -30,7 +30,7 @@ impl TcpProxy {
         let address = listener.local_addr().unwrap();
         let state = Arc::new(Mutex::new(ProxyState { target, connections: Vec::new() }));
         let shared = Arc::clone(&state);
-        let accepting = tokio::spawn(async move {
+        let accept_task = tokio::spawn(async move {
             let mut tasks = JoinSet::new();
             while let Ok((client, _)) = listener.accept().await {
                 let mut state = shared.lock().unwrap();
@@ -38,7 +38,7 @@ impl TcpProxy {
                 state.connections.push(connection);
             }
         });
-        Self { address, state, accepting }
+        Self { address, state, accept_task }
     }
 
     pub const fn address(&self) -> SocketAddr {
@@ -56,7 +56,7 @@ impl TcpProxy {
     }
 
     /// How many connections were accepted.
-    pub fn connections(&self) -> usize {
+    pub fn accepted_count(&self) -> usize {
         self.state.lock().unwrap().connections.len()
     }
 
@@ -69,7 +69,7 @@ impl TcpProxy {
 
 impl Drop for TcpProxy {
     fn drop(&mut self) {
-        self.accepting.abort();
+        self.accept_task.abort();
     }
 }
 

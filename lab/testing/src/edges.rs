@@ -26,7 +26,7 @@ const AMOUNTS: [i128; 9] = [1, 2, 1 << 63, 1 << 64, (1 << 126) - 1, 1 << 126, (1
 
 /// Generates the edge-case history for a seed.
 pub fn edge_history(seed: u64) -> Vec<Batch> {
-    let mut writer = EdgeWriter { seed, makes_mistakes: true, ..EdgeWriter::default() };
+    let mut writer = EdgeWriter { seed, injects_rejections: true, ..EdgeWriter::default() };
     let scenarios = [
         EdgeWriter::split_and_merge,
         EdgeWriter::many_signers,
@@ -49,7 +49,7 @@ pub fn edge_history(seed: u64) -> Vec<Batch> {
 pub struct EdgeWriter {
     seed: u64,
     draws: u64,
-    makes_mistakes: bool,
+    injects_rejections: bool,
     parties: Vec<Party>,
     keys: BTreeMap<Party, SigningKey>,
     bodies: Vec<Body>,
@@ -95,8 +95,8 @@ impl EdgeWriter {
     }
 
     fn split_and_merge(&mut self) {
-        let (asset, count) = (self.below(3), self.count(LIMITS.outputs_max));
-        let outputs = self.pieces(count).into_iter().map(|amount| self.position(asset, 1, amount)).collect();
+        let (asset, count) = (self.random_below(3), self.random_count(LIMITS.outputs_max));
+        let outputs = self.split_amount(count).into_iter().map(|amount| self.position(asset, 1, amount)).collect();
         let mut pieces = self.spend(Vec::new(), outputs);
         pieces.truncate(LIMITS.inputs_max);
         let total = pieces.iter().map(|input| input.contract.value().unwrap().1.minor_units()).sum();
@@ -106,8 +106,8 @@ impl EdgeWriter {
     }
 
     fn many_signers(&mut self) {
-        let count = self.count(LIMITS.signers_max);
-        let amounts = self.pieces(count).into_iter().enumerate();
+        let count = self.random_count(LIMITS.signers_max);
+        let amounts = self.split_amount(count).into_iter().enumerate();
         let outputs: Vec<Contract> = amounts.map(|(owner, amount)| self.position(0, owner, amount)).collect();
         let issued = self.spend(Vec::new(), outputs.clone());
         self.spend(issued, outputs);
@@ -115,10 +115,10 @@ impl EdgeWriter {
 
     fn many_assets(&mut self) {
         let mut outputs = Vec::new();
-        for asset in 0..self.count(LIMITS.supply_max) {
-            let count = 1 + self.below(3);
-            for (owner, amount) in self.pieces(count).into_iter().enumerate() {
-                outputs.insert(self.below(outputs.len() + 1), self.position(asset, owner, amount));
+        for asset in 0..self.random_count(LIMITS.supply_max) {
+            let count = 1 + self.random_below(3);
+            for (owner, amount) in self.split_amount(count).into_iter().enumerate() {
+                outputs.insert(self.random_below(outputs.len() + 1), self.position(asset, owner, amount));
             }
         }
         let issued = self.spend(Vec::new(), outputs.clone());
@@ -127,12 +127,12 @@ impl EdgeWriter {
     }
 
     fn bookkeeping(&mut self) {
-        let count = self.count(LIMITS.references_max);
+        let count = self.random_count(LIMITS.references_max);
         let grants = (0..count).map(|owner| Contract::Grant(Grant { asset: self.asset(0), owner: self.party(owner) }));
         let grants = grants.collect();
         let grants = self.spend(Vec::new(), grants);
-        if self.below(5) == 0 {
-            let revoked = grants[self.below(count)..].to_vec();
+        if self.random_below(5) == 0 {
+            let revoked = grants[self.random_below(count)..].to_vec();
             self.spend(revoked, Vec::new());
         }
         let mut outputs = Vec::new();
@@ -149,9 +149,10 @@ impl EdgeWriter {
 
     /// Proposes trades, and then settles, rejects, withdraws or expires all of them.
     fn trades(&mut self) {
-        let shapes = [(self.count(LIMITS.terms_max), 2), (1, self.count(LIMITS.legs_max).max(2))];
+        let shapes = [(self.random_count(LIMITS.terms_max), 2), (1, self.random_count(LIMITS.legs_max).max(2))];
         let (count, legs) = self.pick(&shapes);
-        let trades: Vec<Terms> = self.pieces(count * legs).chunks(legs).map(|amounts| self.terms(amounts)).collect();
+        let trades: Vec<Terms> =
+            self.split_amount(count * legs).chunks(legs).map(|amounts| self.terms(amounts)).collect();
         let expires_at = LogTime::from_unix_millis(self.pick(&[0, NOW_MS, NOW_MS + 1, u64::MAX]));
         let (unlock, action) = self.pick(&[
             (Unlock::Settle, Some(TermsAction::Settle)),
@@ -186,8 +187,8 @@ impl EdgeWriter {
 
     /// A command whose inputs may add up to more than a quantity holds.
     fn large_transfer(&mut self) {
-        let asset = self.below(6);
-        for _ in 0..=self.below(4) {
+        let asset = self.random_below(6);
+        for _ in 0..=self.random_below(4) {
             let amount = self.pick(&AMOUNTS);
             let funds = self.position(asset, 1, amount);
             self.spend(Vec::new(), vec![funds]);
@@ -197,8 +198,9 @@ impl EdgeWriter {
     }
 
     fn fragmented_transfer(&mut self) {
-        let (asset, count) = (100 + self.bodies.len(), self.count(LIMITS.command_inputs_max) + self.below(2));
-        let amounts = self.pieces(count);
+        let (asset, count) =
+            (100 + self.bodies.len(), self.random_count(LIMITS.command_inputs_max) + self.random_below(2));
+        let amounts = self.split_amount(count);
         let outputs = amounts.iter().map(|amount| self.position(asset, 1, *amount)).collect();
         self.spend(Vec::new(), outputs);
         self.transfer(asset, amounts.iter().sum());
@@ -206,21 +208,21 @@ impl EdgeWriter {
 
     /// A command in which many payers each pay an extreme amount of the same asset.
     fn settlement_command(&mut self) {
-        let amounts: Vec<i128> = (0..self.count(LIMITS.legs_max).max(2)).map(|_| self.pick(&AMOUNTS)).collect();
-        let makes_mistakes = std::mem::take(&mut self.makes_mistakes);
+        let amounts: Vec<i128> = (0..self.random_count(LIMITS.legs_max).max(2)).map(|_| self.pick(&AMOUNTS)).collect();
+        let injects_rejections = std::mem::take(&mut self.injects_rejections);
         for (payer, amount) in amounts.iter().enumerate() {
             let amount = self.pick(&[*amount, i128::MAX]);
             let funds = self.position(1, payer, amount);
             self.spend(Vec::new(), vec![funds]);
         }
-        self.makes_mistakes = makes_mistakes;
+        self.injects_rejections = injects_rejections;
         let terms = self.terms(&amounts);
         self.write(Intent::Command(Command::Settle { terms }), Vec::new());
     }
 
     fn notes(&mut self) {
-        let (party, count) = (self.party(0), self.count(NOTES_MAX));
-        let outputs = self.pieces(count).into_iter().map(|amount| self.position(2, 2, amount)).collect();
+        let (party, count) = (self.party(0), self.random_count(NOTES_MAX));
+        let outputs = self.split_amount(count).into_iter().map(|amount| self.position(2, 2, amount)).collect();
         let note = |index: u16| {
             let width = if index == 0 { REFERENCE_BYTES_MAX } else { 1 };
             let reference = format!("{index:0width$}").parse().unwrap();
@@ -240,7 +242,7 @@ impl EdgeWriter {
             asset: self.asset(1),
             quantity: Quantity::new(*amount),
         });
-        Terms { legs: legs.collect(), nonce: self.draw() }
+        Terms { legs: legs.collect(), nonce: self.next_random() }
     }
 
     fn movements(&mut self, mut movements: Movements, notes: Vec<Note>) -> Vec<Input> {
@@ -257,7 +259,7 @@ impl EdgeWriter {
             changes.map(|(asset, change)| SupplyChange { asset, quantity: Quantity::new(change) }).collect();
         let outputs = movements.outputs.clone();
         let id = self.write(Intent::Movements(movements), notes);
-        let created = checker::commands::originated(id, &outputs);
+        let created = checker::commands::with_origins(id, &outputs);
         created.map(|(origin, contract)| Input { origin, contract: *contract, unlock: Unlock::Owner }).collect()
     }
 
@@ -266,14 +268,14 @@ impl EdgeWriter {
             cluster: identity().cluster,
             group: 0,
             valid_until: LogTime::from_unix_millis(NOW_MS + self.pick(&[1, LIMITS.validity_ms_max])),
-            nonce: self.draw(),
+            nonce: self.next_random(),
             seen_head: self.pick(&[None, Some(SeenHead { size: Sequence::new(0), log_root: empty_root() })]),
             signers: signers(&intent, &notes),
             intent,
             notes,
             atomic: None,
         };
-        match self.makes_mistakes.then(|| self.below(50)) {
+        match self.injects_rejections.then(|| self.random_below(50)) {
             Some(0) => body.valid_until = LogTime::from_unix_millis(NOW_MS),
             Some(1) => body.seen_head = Some(SeenHead { size: Sequence::new(u64::MAX), log_root: empty_root() }),
             // a competitor that spends the same inputs first
@@ -287,13 +289,13 @@ impl EdgeWriter {
     fn mixed_batches(&mut self) -> Vec<Batch> {
         let (bodies, mut batches, mut next) = (std::mem::take(&mut self.bodies), Vec::new(), 0_usize);
         while next < bodies.len() {
-            if batches.is_empty() || self.below(6) == 0 {
+            if batches.is_empty() || self.random_below(6) == 0 {
                 batches.push(batch_of(Vec::new()));
             }
-            let is_group = self.below(8) == 0;
-            let size = if is_group { self.count(LIMITS.group_members_max) } else { 1 };
+            let is_group = self.random_below(8) == 0;
+            let size = if is_group { self.random_count(LIMITS.group_members_max) } else { 1 };
             // sometimes include a transaction that is already sequenced
-            let start = next.saturating_sub(usize::from(self.below(12) == 0));
+            let start = next.saturating_sub(usize::from(self.random_below(12) == 0));
             next = bodies.len().min(start + size);
             batches.last_mut().unwrap().submissions.push(self.submission(&bodies[start..next], is_group));
         }
@@ -312,30 +314,30 @@ impl EdgeWriter {
 
     /// Returns `count` positive amounts that add up to one of the extreme values in `AMOUNTS`, or to `count` if that is
     /// larger.
-    fn pieces(&mut self, count: usize) -> Vec<i128> {
+    fn split_amount(&mut self, count: usize) -> Vec<i128> {
         let parts = i128::try_from(count).unwrap();
         let total = self.pick(&AMOUNTS).max(parts);
         let piece = self.pick(&[1, total / parts]);
         let mut pieces = vec![piece; count];
-        pieces[self.below(count)] = total - piece * (parts - 1);
+        pieces[self.random_below(count)] = total - piece * (parts - 1);
         pieces
     }
 
     /// A count from 1 to the limit, which is usually small or the limit itself.
-    fn count(&mut self, limit: usize) -> usize {
-        let any = 1 + self.below(limit);
+    fn random_count(&mut self, limit: usize) -> usize {
+        let any = 1 + self.random_below(limit);
         self.pick(&[1, 2, 2, 3, 5, any, limit, limit])
     }
 
     fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
-        choices[self.below(choices.len())]
+        choices[self.random_below(choices.len())]
     }
 
-    fn below(&mut self, bound: usize) -> usize {
-        usize::try_from(self.draw()).unwrap() % bound
+    fn random_below(&mut self, bound: usize) -> usize {
+        usize::try_from(self.next_random()).unwrap() % bound
     }
 
-    fn draw(&mut self) -> u64 {
+    fn next_random(&mut self) -> u64 {
         self.draws += 1;
         let hash = leaf_hash(&[self.seed.to_le_bytes(), self.draws.to_le_bytes()].concat());
         u64::from_le_bytes(*hash.as_bytes().first_chunk().unwrap())

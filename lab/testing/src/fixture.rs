@@ -14,26 +14,26 @@ use crate::history::Batch;
 use crate::support::{TestLedger, TestSubmission, identity};
 
 /// The ledger's claims about a whole history, batch by batch.
-pub fn testimonies(history: &[Batch]) -> Vec<BatchClaims> {
+pub fn claims_of_history(history: &[Batch]) -> Vec<BatchClaims> {
     let mut ledger = TestLedger::new();
-    history.iter().map(|batch| testimony(&mut ledger, batch)).collect()
+    history.iter().map(|batch| apply_batch(&mut ledger, batch)).collect()
 }
 
 /// Applies a batch and returns the ledger's claims about it.
-pub fn testimony(ledger: &mut TestLedger, batch: &Batch) -> BatchClaims {
-    let next = ledger.next().get();
+pub fn apply_batch(ledger: &mut TestLedger, batch: &Batch) -> BatchClaims {
+    let next = ledger.next_sequence().get();
     // gateways lag by up to three transactions
     let stamped = |(position, submission): (usize, &TestSubmission)| TestSubmission {
         stamp: Sequence::new(next.saturating_sub(u64::try_from(position % 4).unwrap())),
         members: submission.members.clone(),
     };
     let submissions: Vec<TestSubmission> = batch.submissions.iter().enumerate().map(stamped).collect();
-    let effects = ledger.batch(batch.log_time, &submissions);
-    testimony_of(*ledger.commitments.head(), &effects, &submissions)
+    let effects = ledger.apply_batch(batch.log_time, &submissions);
+    claims_from_effects(*ledger.commitments.head(), &effects, &submissions)
 }
 
 /// The ledger's claims about a batch with these effects.
-pub fn testimony_of(head: Head, effects: &BatchEffects, submissions: &[TestSubmission]) -> BatchClaims {
+pub fn claims_from_effects(head: Head, effects: &BatchEffects, submissions: &[TestSubmission]) -> BatchClaims {
     let mut bundle = BundleBuilder::new();
     for submission in submissions {
         let encoded: Vec<Vec<u8>> = submission.members.iter().map(ledger::Transaction::encode).collect();
@@ -42,10 +42,10 @@ pub fn testimony_of(head: Head, effects: &BatchEffects, submissions: &[TestSubmi
     // the test ledger does not start with epoch 0, but a replay does
     let head = Head { epoch: 0, ..head };
     let (record, _) = BatchRecord::of_bundle(head, bundle.finish(), effects.clone());
-    let mut claims = BatchClaims::of_record(&record).unwrap();
-    let places = effects.consumed.iter().map(|consumed| consumed.output.place.sequence);
-    assert!(claims.lines.iter().flat_map(|line| &line.created_at).copied().eq(places));
-    for line in &mut claims.lines {
+    let mut claims = BatchClaims::from_record(&record).unwrap();
+    let positions = effects.consumed.iter().map(|consumed| consumed.output.place.sequence);
+    assert!(claims.transactions.iter().flat_map(|line| &line.created_at).copied().eq(positions));
+    for line in &mut claims.transactions {
         let sequence = line.record.sequence.get();
         line.responded = Some(Sequence::new(sequence + 1 + sequence % 3));
     }
@@ -61,11 +61,11 @@ pub fn genesis() -> Replay {
 }
 
 /// The chunks of a whole history, and the replay that accepted all of them.
-pub fn chunks(testimonies: &[BatchClaims], transactions_max: usize) -> (Vec<Chunk>, Replay) {
+pub fn chunks(batches: &[BatchClaims], transactions_max: usize) -> (Vec<Chunk>, Replay) {
     let mut replay = genesis();
     let mut all = Vec::new();
-    for testimony in testimonies {
-        for chunk in collect::chunks_of(testimony, &replay.clone(), transactions_max) {
+    for batch_claims in batches {
+        for chunk in collect::chunks_with_limit(batch_claims, &replay.clone(), transactions_max) {
             if let Err(finding) = replay.accept(&chunk) {
                 panic!("honest evidence is refuted: {finding}");
             }

@@ -22,44 +22,48 @@ pub struct FalsifiedHistory {
     /// The model after the honest batches.
     pub model: Model,
     /// The transactions of the honest batches.
-    pub known: Vec<Transaction>,
+    pub earlier_transactions: Vec<Transaction>,
     pub claims: BatchClaims,
 }
 
 impl FalsifiedHistory {
     pub fn new(history: &[Batch], changes: &[Falsification], victim: usize) -> Self {
-        Self::honest(history, victim).with(changes)
+        Self::honest(history, victim).with_changes(changes)
     }
 
     /// Applies changes to the claims about the last batch.
-    pub fn with(&self, changes: &[Falsification]) -> Self {
+    pub fn with_changes(&self, changes: &[Falsification]) -> Self {
         let mut falsified = self.clone();
-        change(&mut falsified.claims, changes);
+        falsify(&mut falsified.claims, changes);
         falsified
     }
 
     /// Creates a history whose claims are all still honest. It is truncated after the batch that `victim` selects.
     pub fn honest(history: &[Batch], victim: usize) -> Self {
-        let mut testimonies = fixture::testimonies(history);
-        testimonies.truncate(victim % testimonies.len() + 1);
-        let claims = testimonies.pop().unwrap();
-        let mut falsified =
-            Self { replay: fixture::genesis(), model: Model::new(Protocol::NEWEST), known: Vec::new(), claims };
-        testimonies.iter().for_each(|honest| falsified.follow(honest));
+        let mut batches = fixture::claims_of_history(history);
+        batches.truncate(victim % batches.len() + 1);
+        let claims = batches.pop().unwrap();
+        let mut falsified = Self {
+            replay: fixture::genesis(),
+            model: Model::new(Protocol::NEWEST),
+            earlier_transactions: Vec::new(),
+            claims,
+        };
+        batches.iter().for_each(|honest| falsified.apply_honest_batch(honest));
         falsified
     }
 
-    fn follow(&mut self, honest: &BatchClaims) {
+    fn apply_honest_batch(&mut self, honest: &BatchClaims) {
         for chunk in collect::chunks(honest, &self.replay) {
             if let Err(finding) = self.replay.accept(&chunk) {
                 panic!("honest evidence is refuted: {finding}");
             }
         }
-        let submissions = submissions(honest, &self.known).unwrap();
-        let log_time = honest.lines.first().map_or(honest.head.log_time, |line| line.record.log_time);
-        self.model.batch(log_time, &submissions);
+        let submissions = submissions(honest, &self.earlier_transactions).unwrap();
+        let log_time = honest.transactions.first().map_or(honest.head.log_time, |line| line.record.log_time);
+        self.model.apply_batch(log_time, &submissions);
         self.model.end_batch(&honest.head, None);
-        self.known.extend(honest.lines.iter().map(|line| line.received.transaction().clone()));
+        self.earlier_transactions.extend(honest.transactions.iter().map(|line| line.received.transaction().clone()));
     }
 }
 
@@ -67,49 +71,55 @@ impl FalsifiedHistory {
 pub type Falsification = (u8, u16, u16, u16);
 
 /// Applies changes to a node's claims about a batch.
-pub fn change(testimony: &mut BatchClaims, changes: &[Falsification]) {
+pub fn falsify(batch_claims: &mut BatchClaims, changes: &[Falsification]) {
     for (kind, a, b, c) in changes {
-        if testimony.lines.is_empty() {
+        if batch_claims.transactions.is_empty() {
             return;
         }
-        let count = testimony.lines.len();
+        let count = batch_claims.transactions.len();
         let (a, b) = (usize::from(*a) % count, usize::from(*b) % count);
         match kind % 10 {
             0 => {
-                let (one, other) =
-                    (testimony.lines[a].record.outcome.clone(), testimony.lines[b].record.outcome.clone());
-                testimony.lines[a].record.outcome = other;
-                testimony.lines[b].record.outcome = one;
+                let (one, other) = (
+                    batch_claims.transactions[a].record.outcome.clone(),
+                    batch_claims.transactions[b].record.outcome.clone(),
+                );
+                batch_claims.transactions[a].record.outcome = other;
+                batch_claims.transactions[b].record.outcome = one;
             }
-            1 => testimony.lines[a].record.outcome = RecordedOutcome::Committed { chosen: Vec::new() },
+            1 => batch_claims.transactions[a].record.outcome = RecordedOutcome::Committed { chosen: Vec::new() },
             2 | 3 => {
-                let other = testimony.lines[b].record.transaction;
-                if let Some(reason) = rejection(testimony, a, *c, other) {
-                    testimony.lines[a].record.outcome = RecordedOutcome::Rejected(reason);
+                let other = batch_claims.transactions[b].record.transaction;
+                if let Some(reason) = rejection(batch_claims, a, *c, other) {
+                    batch_claims.transactions[a].record.outcome = RecordedOutcome::Rejected(reason);
                 }
             }
             4 => {
-                let adjusted = adjust(&testimony.lines[a].record.outcome, *c, testimony.lines[b].record.transaction);
-                testimony.lines[a].record.outcome = adjusted;
+                let adjusted = alter_details(
+                    &batch_claims.transactions[a].record.outcome,
+                    *c,
+                    batch_claims.transactions[b].record.transaction,
+                );
+                batch_claims.transactions[a].record.outcome = adjusted;
             }
-            5 | 6 => testimony.lines.swap(a, b),
+            5 | 6 => batch_claims.transactions.swap(a, b),
             7 => {
                 let next = (a + 1) % count;
-                testimony.lines.swap(a, next);
+                batch_claims.transactions.swap(a, next);
             }
             8 => {
-                let line = testimony.lines.remove(a);
-                let place = b.min(testimony.lines.len());
-                testimony.lines.insert(place, line);
+                let line = batch_claims.transactions.remove(a);
+                let index = b.min(batch_claims.transactions.len());
+                batch_claims.transactions.insert(index, line);
             }
-            _ => drop(testimony.lines.remove(a)),
+            _ => drop(batch_claims.transactions.remove(a)),
         }
     }
 }
 
 /// A rejection with plausible evidence. `pick` selects its kind.
-fn rejection(testimony: &BatchClaims, line: usize, pick: u16, other: TransactionId) -> Option<Rejection> {
-    let line = &testimony.lines[line];
+fn rejection(batch_claims: &BatchClaims, line: usize, pick: u16, other: TransactionId) -> Option<Rejection> {
+    let line = &batch_claims.transactions[line];
     let effects = ledger::effects::Effects::of(&line.record.transaction, &line.received.transaction().body);
     let input = pick / 8 % u16::try_from(effects.consumed.len().max(1)).unwrap();
     let consumed = effects.consumed.get(usize::from(input)).map(|(output, _)| *output);
@@ -126,7 +136,7 @@ fn rejection(testimony: &BatchClaims, line: usize, pick: u16, other: Transaction
 }
 
 /// Returns the outcome with altered rejection details, such as a different conflicting transaction or input index.
-fn adjust(outcome: &RecordedOutcome, pick: u16, other: TransactionId) -> RecordedOutcome {
+fn alter_details(outcome: &RecordedOutcome, pick: u16, other: TransactionId) -> RecordedOutcome {
     let RecordedOutcome::Rejected(reason) = outcome else { return outcome.clone() };
     RecordedOutcome::Rejected(match reason.clone() {
         Rejection::InputSpent { input, output, .. } if pick.is_multiple_of(3) => {
@@ -150,28 +160,28 @@ fn adjust(outcome: &RecordedOutcome, pick: u16, other: TransactionId) -> Recorde
 
 /// Builds the chunks of a falsified batch. Log positions, Merkle root, digest and head are recomputed to match the
 /// claims.
-pub fn chunks(testimony: &BatchClaims, replay: &Replay, transactions_max: usize) -> Vec<Chunk> {
-    let mut testimony = testimony.clone();
+pub fn chunks(batch_claims: &BatchClaims, replay: &Replay, transactions_max: usize) -> Vec<Chunk> {
+    let mut batch_claims = batch_claims.clone();
     let first = replay.frontier().next;
-    for (position, line) in (0_u64..).zip(&mut testimony.lines) {
+    for (position, line) in (0_u64..).zip(&mut batch_claims.transactions) {
         line.record.sequence = first.plus(position);
         line.record.stamp = first;
         line.responded = Some(line.record.sequence.plus(1));
     }
-    let places: Vec<(TransactionId, Sequence)> =
-        testimony.lines.iter().map(|line| (line.record.transaction, line.record.sequence)).collect();
-    for line in &mut testimony.lines {
+    let positions: Vec<(TransactionId, Sequence)> =
+        batch_claims.transactions.iter().map(|line| (line.record.transaction, line.record.sequence)).collect();
+    for line in &mut batch_claims.transactions {
         let named: Vec<Origin> = match &line.received.transaction().body.intent {
             Intent::Movements(movements) => movements.inputs.iter().map(|input| input.origin).collect(),
-            Intent::Command(_) => line.chosen.iter().map(|(origin, _)| *origin).collect(),
+            Intent::Command(_) => line.selected_inputs.iter().map(|(origin, _)| *origin).collect(),
         };
         for (created_at, origin) in line.created_at.iter_mut().zip(named) {
-            if let Some((_, place)) = places.iter().find(|(id, _)| *id == origin.transaction) {
-                *created_at = *place;
+            if let Some((_, log_position)) = positions.iter().find(|(id, _)| *id == origin.transaction) {
+                *created_at = *log_position;
             }
         }
     }
-    let mut chunks = collect::chunks_of(&testimony, replay, transactions_max);
+    let mut chunks = collect::chunks_with_limit(&batch_claims, replay, transactions_max);
     chunks.last_mut().iter_mut().for_each(|last| recompute_commitments(last));
     chunks
 }
@@ -200,30 +210,33 @@ pub fn recompute_commitments(chunk: &mut Chunk) {
 }
 
 /// Whether the naive model, given the same transactions in the same order, does what is claimed about the batch.
-pub fn is_true(model: &Model, testimony: &BatchClaims, known: &[Transaction]) -> bool {
-    let Some(submissions) = submissions(testimony, known) else { return false };
+pub fn matches_model(model: &Model, batch_claims: &BatchClaims, earlier_transactions: &[Transaction]) -> bool {
+    let Some(submissions) = submissions(batch_claims, earlier_transactions) else { return false };
     let first = model.records.len();
-    let log_time = testimony.lines.first().map_or(testimony.head.log_time, |line| line.record.log_time);
+    let log_time = batch_claims.transactions.first().map_or(batch_claims.head.log_time, |line| line.record.log_time);
     let mut model = model.clone();
-    model.batch(log_time, &submissions);
-    let order = model.order();
-    let did = order.iter().skip(first).map(|record| (record.transaction, &record.outcome));
-    did.eq(testimony.lines.iter().map(|line| (line.record.transaction, &line.record.outcome)))
+    model.apply_batch(log_time, &submissions);
+    let order = model.ordered_records();
+    let actual = order.iter().skip(first).map(|record| (record.transaction, &record.outcome));
+    actual.eq(batch_claims.transactions.iter().map(|line| (line.record.transaction, &line.record.outcome)))
 }
 
 /// Reconstructs the submissions that would produce exactly the claimed transactions, or returns `None` if no
 /// submissions could.
-pub fn submissions(testimony: &BatchClaims, known: &[Transaction]) -> Option<Vec<(TestSubmission, bool)>> {
+pub fn submissions(
+    batch_claims: &BatchClaims,
+    earlier_transactions: &[Transaction],
+) -> Option<Vec<(TestSubmission, bool)>> {
     let mut submissions: Vec<(TestSubmission, bool)> = Vec::new();
-    let mut open: Option<AtomicGroupId> = None;
-    for line in &testimony.lines {
+    let mut current_group: Option<AtomicGroupId> = None;
+    for line in &batch_claims.transactions {
         let transaction = line.received.transaction().clone();
         let group = transaction.body.atomic;
         match submissions.last_mut() {
-            Some((submission, _)) if group.is_some() && group == open => submission.members.push(transaction),
+            Some((submission, _)) if group.is_some() && group == current_group => submission.members.push(transaction),
             _ => submissions.push((TestSubmission::new(vec![transaction]), true)),
         }
-        open = group;
+        current_group = group;
     }
     for (submission, _) in &mut submissions {
         let ids: Vec<TransactionId> = submission.members.iter().map(Transaction::id).collect();
@@ -231,14 +244,14 @@ pub fn submissions(testimony: &BatchClaims, known: &[Transaction]) -> Option<Vec
             continue;
         };
         // These members are the remainder of a group whose other members were sequenced earlier.
-        let all = testimony.groups.iter().find(|all| AtomicGroupId::of(all) == group)?;
+        let all = batch_claims.groups.iter().find(|all| AtomicGroupId::of(all) == group)?;
         if !all.iter().filter(|member| ids.contains(member)).eq(&ids) {
             return None;
         }
         let find = |id: &TransactionId| {
-            let own = submission.members.iter().find(|member| member.id() == *id);
-            let claims = testimony.lines.iter().map(|line| line.received.transaction());
-            own.or_else(|| known.iter().chain(claims).find(|member| member.id() == *id)).cloned()
+            let present = submission.members.iter().find(|member| member.id() == *id);
+            let claims = batch_claims.transactions.iter().map(|line| line.received.transaction());
+            present.or_else(|| earlier_transactions.iter().chain(claims).find(|member| member.id() == *id)).cloned()
         };
         submission.members = all.iter().map(find).collect::<Option<_>>()?;
     }
@@ -246,7 +259,9 @@ pub fn submissions(testimony: &BatchClaims, known: &[Transaction]) -> Option<Vec
 }
 
 /// Whether a transaction is listed twice, or was sequenced before.
-pub fn repeats(testimony: &BatchClaims, known: &[Transaction]) -> bool {
-    let ids: Vec<TransactionId> = testimony.lines.iter().map(|line| line.record.transaction).collect();
-    ids.iter().enumerate().any(|(place, id)| ids[..place].contains(id) || known.iter().any(|it| it.id() == *id))
+pub fn has_duplicates(batch_claims: &BatchClaims, earlier_transactions: &[Transaction]) -> bool {
+    let ids: Vec<TransactionId> = batch_claims.transactions.iter().map(|line| line.record.transaction).collect();
+    ids.iter()
+        .enumerate()
+        .any(|(index, id)| ids[..index].contains(id) || earlier_transactions.iter().any(|it| it.id() == *id))
 }

@@ -119,7 +119,7 @@ struct ExpectedOutput {
 #[derive(Default)]
 struct HistoryWriter {
     outputs: Vec<ExpectedOutput>,
-    earlier: Vec<TestSubmission>,
+    earlier_submissions: Vec<TestSubmission>,
     nonce: u64,
 }
 
@@ -153,16 +153,18 @@ fn notes(intent: &Intent, signer: Option<&Party>, step: &RandomStep) -> Vec<Note
 
 impl HistoryWriter {
     fn submission(&mut self, steps: &[RandomStep], log_time: u64) -> TestSubmission {
-        if let ([RandomStep { kind: TransactionKind::Resubmit, picks, .. }], false) = (steps, self.earlier.is_empty()) {
-            return self.earlier[usize::from(picks[0]) % self.earlier.len()].clone();
+        if let ([RandomStep { kind: TransactionKind::Resubmit, picks, .. }], false) =
+            (steps, self.earlier_submissions.is_empty())
+        {
+            return self.earlier_submissions[usize::from(picks[0]) % self.earlier_submissions.len()].clone();
         }
         let mut drafts: Vec<(Body, Vec<&'static str>)> = Vec::new();
         for step in steps {
-            let draft = match self.sequenced_before(step) {
+            let draft = match self.resubmitted_body(step) {
                 Some(body) => (body.clone(), body.signers.iter().map(name_of).collect()),
                 None => {
                     let content = self.content(step, log_time);
-                    self.envelope(content, step, log_time)
+                    self.build_body(content, step, log_time)
                 }
             };
             // Record the outputs now, so that the next member of the group can spend them.
@@ -176,19 +178,25 @@ impl HistoryWriter {
         }
         let members: Vec<Transaction> = drafts.into_iter().map(|(body, signers)| sign(body, &signers)).collect();
         let submitted = TestSubmission { stamp: Sequence::new(self.nonce), members };
-        self.earlier.push(submitted.clone());
+        self.earlier_submissions.push(submitted.clone());
         submitted
     }
 
     /// The body of an earlier transaction, for use in another group.
-    fn sequenced_before(&self, step: &RandomStep) -> Option<Body> {
-        let again = matches!(step.kind, TransactionKind::Resubmit) && !self.earlier.is_empty();
-        let earlier = again.then(|| &self.earlier[usize::from(step.picks[0]) % self.earlier.len()])?;
+    fn resubmitted_body(&self, step: &RandomStep) -> Option<Body> {
+        let is_resubmission = matches!(step.kind, TransactionKind::Resubmit) && !self.earlier_submissions.is_empty();
+        let earlier = is_resubmission
+            .then(|| &self.earlier_submissions[usize::from(step.picks[0]) % self.earlier_submissions.len()])?;
         let member = &earlier.members[usize::from(step.picks[1]) % earlier.members.len()];
         Some(Body { atomic: None, ..member.body.clone() })
     }
 
-    fn envelope(&mut self, content: TransactionContent, step: &RandomStep, log_time: u64) -> (Body, Vec<&'static str>) {
+    fn build_body(
+        &mut self,
+        content: TransactionContent,
+        step: &RandomStep,
+        log_time: u64,
+    ) -> (Body, Vec<&'static str>) {
         self.nonce += 1;
         let valid_until = match step.mistake {
             0 => log_time,
@@ -246,7 +254,7 @@ impl HistoryWriter {
         let (one, other) = (PARTIES[usize::from(a) % 3], PARTIES[(usize::from(a) + 1 + usize::from(b) % 2) % 3]);
         let symbol = SYMBOLS[usize::from(c) % 3];
         let amount = Quantity::new(i128::from(step.amount));
-        let made = match step.kind {
+        let generated = match step.kind {
             // Issue more positions than a command fetches in its first read of the state.
             TransactionKind::Issue if step.picks[3] < 40 => Some(issue_in_pieces(symbol, one, 40)),
             TransactionKind::Issue | TransactionKind::Resubmit => None,
@@ -261,10 +269,10 @@ impl HistoryWriter {
                 &[issuer_of(symbol)],
             )),
             TransactionKind::Revoke => self.revoke(step),
-            TransactionKind::Book => self.book(step, amount),
+            TransactionKind::Book => self.book_negative_position(step, amount),
             TransactionKind::Propose => self.propose(step, other, log_time),
             TransactionKind::Settle => self.settle(step),
-            TransactionKind::IssueAndSettle => Some(deal(symbol, one, other)),
+            TransactionKind::IssueAndSettle => Some(issue_and_settle(symbol, one, other)),
             TransactionKind::Withdraw | TransactionKind::Reject | TransactionKind::Expire => {
                 self.return_allocation(step)
             }
@@ -297,14 +305,14 @@ impl HistoryWriter {
                 })
             }
         };
-        made.unwrap_or_else(|| issue(symbol, one, amount))
+        generated.unwrap_or_else(|| issue(symbol, one, amount))
     }
 
     /// Picks one of the fitting outputs: usually an unspent one, sometimes any.
     fn pick(&self, step: &RandomStep, pick: u8, fits: impl Fn(&Contract) -> bool) -> Option<ExpectedOutput> {
-        let spent_too = step.mistake % 10 == 9;
+        let includes_spent = step.mistake % 10 == 9;
         let fitting: Vec<&ExpectedOutput> =
-            self.outputs.iter().filter(|output| (spent_too || !output.spent) && fits(&output.contract)).collect();
+            self.outputs.iter().filter(|output| (includes_spent || !output.spent) && fits(&output.contract)).collect();
         let index = usize::from(pick).checked_rem(fitting.len())?;
         let mut picked = *fitting[index];
         if step.mistake == 6 {
@@ -334,9 +342,9 @@ impl HistoryWriter {
 
     fn pay(&self, step: &RandomStep, to: &str) -> Option<TransactionContent> {
         let (output, held) = self.pick_position(step)?;
-        let whole = held.quantity.minor_units();
-        let part = i128::from(step.amount).min(whole);
-        let outputs = [(part, party(to)), (whole - part, held.owner)]
+        let total = held.quantity.minor_units();
+        let part = i128::from(step.amount).min(total);
+        let outputs = [(part, party(to)), (total - part, held.owner)]
             .into_iter()
             .filter(|(quantity, _)| *quantity != 0)
             .map(|(quantity, owner)| position(owner, held.asset, Quantity::new(quantity)));
@@ -374,7 +382,7 @@ impl HistoryWriter {
         Some(content(movements, &[issuer_of(output.contract.asset().symbol.as_str())]))
     }
 
-    fn book(&self, step: &RandomStep, amount: Quantity) -> Option<TransactionContent> {
+    fn book_negative_position(&self, step: &RandomStep, amount: Quantity) -> Option<TransactionContent> {
         let output = self.pick(step, step.picks[3], |contract| matches!(contract, Contract::Grant(_)))?;
         let Contract::Grant(grant) = output.contract else { return None };
         let negative = Quantity::ZERO.checked_sub(amount)?;
@@ -390,9 +398,9 @@ impl HistoryWriter {
     /// several allocations can compete for one leg.
     fn propose(&self, step: &RandomStep, other: &'static str, log_time: u64) -> Option<TransactionContent> {
         let (output, held) = self.pick_position(step)?;
-        let me = name_of(&held.owner);
-        let partner = if me == other { PARTIES.into_iter().find(|name| *name != me)? } else { other };
-        let terms = trade(held, me, partner);
+        let proposer = name_of(&held.owner);
+        let partner = if proposer == other { PARTIES.into_iter().find(|name| *name != proposer)? } else { other };
+        let terms = trade(held, proposer, partner);
         let locked = Allocation {
             terms: terms.id(),
             leg: 0,
@@ -408,7 +416,7 @@ impl HistoryWriter {
             terms: vec![TermsEntry { action: TermsAction::Propose, terms }],
             ..Movements::default()
         };
-        Some(content(movements, &[me]))
+        Some(content(movements, &[proposer]))
     }
 
     /// Settles a proposed trade. The counterparty pays its leg from a position that is large enough, and receives the
@@ -425,8 +433,8 @@ impl HistoryWriter {
             _ => false,
         };
         let funds = self.pick(step, step.picks[2], fits)?;
-        let (_, whole) = funds.contract.value()?;
-        let change = whole.checked_sub(back.quantity)?;
+        let (_, total) = funds.contract.value()?;
+        let change = total.checked_sub(back.quantity)?;
         let mut outputs = vec![
             position(back.payer, locked.asset, locked.quantity),
             position(back.receiver, back.asset, back.quantity),
@@ -471,22 +479,31 @@ fn terms_of(locked: &Allocation) -> Option<Terms> {
 }
 
 /// A trade of the locked position for two units of the next asset.
-fn trade(held: Position, me: &str, partner: &str) -> Terms {
+fn trade(held: Position, proposer: &str, partner: &str) -> Terms {
     let next = SYMBOLS.iter().position(|symbol| *symbol == held.asset.symbol.as_str()).unwrap() + 1;
-    let there = Leg { payer: party(me), receiver: party(partner), asset: held.asset, quantity: held.quantity };
-    let back =
-        Leg { payer: party(partner), receiver: party(me), asset: asset(SYMBOLS[next % 3]), quantity: Quantity::new(2) };
-    Terms { legs: vec![there, back], nonce: 0 }
+    let outbound_leg =
+        Leg { payer: party(proposer), receiver: party(partner), asset: held.asset, quantity: held.quantity };
+    let back = Leg {
+        payer: party(partner),
+        receiver: party(proposer),
+        asset: asset(SYMBOLS[next % 3]),
+        quantity: Quantity::new(2),
+    };
+    Terms { legs: vec![outbound_leg, back], nonce: 0 }
 }
 
 /// Settles a trade of one unit for two with newly issued assets. Few such trades exist, so that terms repeat.
-fn deal(symbol: &str, me: &'static str, partner: &'static str) -> TransactionContent {
-    let terms = trade(Position { asset: asset(symbol), owner: party(me), quantity: Quantity::new(1) }, me, partner);
+fn issue_and_settle(symbol: &str, proposer: &'static str, partner: &'static str) -> TransactionContent {
+    let terms = trade(
+        Position { asset: asset(symbol), owner: party(proposer), quantity: Quantity::new(1) },
+        proposer,
+        partner,
+    );
     let mut supply: Vec<SupplyChange> =
         terms.legs.iter().map(|leg| SupplyChange { asset: leg.asset, quantity: leg.quantity }).collect();
     supply.sort_by_key(|change| change.asset);
     let issuers = terms.legs.iter().map(|leg| issuer_of(leg.asset.symbol.as_str()));
-    let signers: Vec<&'static str> = issuers.chain([me, partner]).collect();
+    let signers: Vec<&'static str> = issuers.chain([proposer, partner]).collect();
     let movements = Movements {
         outputs: terms.legs.iter().map(|leg| position(leg.receiver, leg.asset, leg.quantity)).collect(),
         supply,

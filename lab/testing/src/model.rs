@@ -59,12 +59,12 @@ pub struct RetentionBounds {
 /// A naive, serial reference implementation of the ledger.
 #[derive(Debug, Clone, Default)]
 pub struct Model {
-    pub live: BTreeMap<OutputId, ModelOutput>,
+    pub unspent: BTreeMap<OutputId, ModelOutput>,
     pub spent: BTreeMap<OutputId, TransactionId>,
     pub records: BTreeMap<TransactionId, OutcomeRecord>,
     settled: BTreeMap<TermsId, TransactionId>,
     /// The positions that commands may choose: quantities above zero, by owner and asset.
-    payable: BTreeMap<(Party, AssetType), BTreeMap<OutputId, i128>>,
+    spendable_positions: BTreeMap<(Party, AssetType), BTreeMap<OutputId, i128>>,
     /// The log root at the end of each batch by log size, with the last batch of that size.
     roots: BTreeMap<Sequence, (Hash, u64)>,
     /// The history retention period in milliseconds. `None` retains all history.
@@ -77,7 +77,7 @@ pub struct Model {
     batch_start: Sequence,
     batch_expiry: LogTime,
     /// The number of transactions in the log that the model has not seen.
-    skipped: u64,
+    skipped_transactions: u64,
     /// Overrides `history` and `references`, which cannot be computed from a part of the log.
     pub assumed_retention: Option<RetentionBounds>,
 }
@@ -88,7 +88,7 @@ impl Model {
     }
 
     /// A model that starts after this head. It can apply transactions that depend on no earlier transaction.
-    pub fn after(head: &Head, protocol: Protocol, keep_history_ms: Option<u64>) -> Self {
+    pub fn starting_after(head: &Head, protocol: Protocol, keep_history_ms: Option<u64>) -> Self {
         let mut model = Self { keep_history_ms, batch_start: head.size, ..Self::new(protocol) };
         model.roots.entry(head.size).or_insert((head.log_root, head.batch));
         model.skip_to(head.size);
@@ -97,27 +97,27 @@ impl Model {
 
     /// Skips unrelated transactions, so that the next transaction gets this log position. Never moves backwards.
     pub fn skip_to(&mut self, next: Sequence) {
-        self.skipped += next.get().saturating_sub(self.sequence().get());
+        self.skipped_transactions += next.get().saturating_sub(self.next_position().get());
     }
 
     /// Sequences and applies submissions, each paired with whether it passed validation. Returns every member's log
     /// position and outcome.
-    pub fn batch(
+    pub fn apply_batch(
         &mut self,
         time: LogTime,
         submissions: &[(TestSubmission, bool)],
     ) -> Vec<Option<(Sequence, RecordedOutcome)>> {
-        let mut answers = Vec::new();
+        let mut outcomes = Vec::new();
         for (submission, passed) in submissions {
             if *passed {
                 self.submit(time, submission);
             }
             for member in &submission.members {
                 let record = self.records.get(&member.id()).filter(|_| *passed);
-                answers.push(record.map(|record| (record.sequence, record.outcome.clone())));
+                outcomes.push(record.map(|record| (record.sequence, record.outcome.clone())));
             }
         }
-        answers
+        outcomes
     }
 
     /// Applies a single transaction or a whole atomic group. Returns the outcomes, and the effects of each member before the
@@ -130,10 +130,10 @@ impl Model {
     ) -> (Vec<RecordedOutcome>, Vec<StateChange>) {
         let (mut outcomes, mut applied) = (Vec::new(), Vec::new());
         for (member, transaction) in (0_u16..).zip(unit) {
-            match self.change(&transaction.body, time, limits) {
+            match self.plan_change(&transaction.body, time, limits) {
                 Ok(change) => {
                     outcomes.push(RecordedOutcome::Committed { chosen: change.chosen.clone() });
-                    applied.push(self.apply(transaction.id(), self.sequence().plus(member.into()), change));
+                    applied.push(self.apply(transaction.id(), self.next_position().plus(member.into()), change));
                 }
                 Err(reason) => {
                     applied.iter().rev().for_each(|change| self.undo(change));
@@ -156,7 +156,7 @@ impl Model {
         log_time: LogTime,
         outcome: RecordedOutcome,
     ) -> OutcomeRecord {
-        let record = OutcomeRecord { sequence: self.sequence(), transaction, stamp, log_time, outcome };
+        let record = OutcomeRecord { sequence: self.next_position(), transaction, stamp, log_time, outcome };
         self.batch_expiry = self.batch_expiry.max(valid_until);
         self.records.insert(record.transaction, record.clone());
         record
@@ -198,15 +198,15 @@ impl Model {
     }
 
     /// Returns all outcome records, sorted by log position.
-    pub fn order(&self) -> Vec<OutcomeRecord> {
+    pub fn ordered_records(&self) -> Vec<OutcomeRecord> {
         let mut records: Vec<_> = self.records.values().cloned().collect();
         records.sort_by_key(|record| record.sequence);
         records
     }
 
     /// The log position of the next transaction.
-    pub fn sequence(&self) -> Sequence {
-        Sequence::new(u64::try_from(self.records.len()).unwrap() + self.skipped)
+    pub fn next_position(&self) -> Sequence {
+        Sequence::new(u64::try_from(self.records.len()).unwrap() + self.skipped_transactions)
     }
 
     fn retained(&self) -> RetentionBounds {
@@ -244,25 +244,25 @@ impl Model {
         }
     }
 
-    fn change(&self, body: &Body, time: LogTime, limits: &Limits) -> Result<PlannedChange, Rejection> {
+    fn plan_change(&self, body: &Body, time: LogTime, limits: &Limits) -> Result<PlannedChange, Rejection> {
         if time >= body.valid_until {
             return Err(Rejection::Expired { log_time: time });
         }
-        let remembered = |seen: &SeenHead| {
+        let retained_root = |seen: &SeenHead| {
             let (root, batch) = self.roots.get(&seen.size)?;
             (*batch >= self.retained().heads_from).then_some(*root)
         };
-        if let Some(seen) = body.seen_head.filter(|seen| remembered(seen) != Some(seen.log_root)) {
+        if let Some(seen) = body.seen_head.filter(|seen| retained_root(seen) != Some(seen.log_root)) {
             return Err(Rejection::HeadUnknown { size: seen.size });
         }
         let mut change = match &body.intent {
-            Intent::Movements(movements) => self.movements(movements, time),
-            Intent::Command(command) => self.command(command, limits),
+            Intent::Movements(movements) => self.plan_movements(movements, time),
+            Intent::Command(command) => self.plan_command(command, limits),
         }?;
-        change.settled = self.settles(&body.intent)?;
+        change.settled = self.terms_to_settle(&body.intent)?;
         let notes = (0_u16..).zip(&body.notes).map(|(index, note)| (note.id().index_key(), index));
         if let Some((_, note, winner)) =
-            notes.clone().filter_map(|(key, index)| Some((key, index, self.remembered(&key)?))).min()
+            notes.clone().filter_map(|(key, index)| Some((key, index, self.settled_by(&key)?))).min()
         {
             return Err(Rejection::NoteRepeated { note, winner });
         }
@@ -272,7 +272,7 @@ impl Model {
 
     /// Returns the terms that this intent settles. Fails if the retained history shows that any settled or proposed
     /// terms have already settled.
-    fn settles(&self, intent: &Intent) -> Result<Vec<TermsId>, Rejection> {
+    fn terms_to_settle(&self, intent: &Intent) -> Result<Vec<TermsId>, Rejection> {
         let (settled, proposed): (Vec<TermsId>, Vec<TermsId>) = match intent {
             Intent::Command(Command::Transfer { .. }) => return Ok(Vec::new()),
             Intent::Command(Command::Settle { terms }) => (vec![terms.id()], Vec::new()),
@@ -285,21 +285,21 @@ impl Model {
         if self.protocol < Protocol::TERMS_SETTLE_ONCE {
             return Ok(Vec::new());
         }
-        match settled.iter().chain(&proposed).filter_map(|terms| Some((*terms, self.remembered(terms)?))).min() {
+        match settled.iter().chain(&proposed).filter_map(|terms| Some((*terms, self.settled_by(terms)?))).min() {
             Some((terms, winner)) => Err(Rejection::TermsSettled { terms, winner }),
             None => Ok(settled),
         }
     }
 
     /// Returns the transaction that settled these terms or committed this note, unless that record has been pruned.
-    fn remembered(&self, key: &TermsId) -> Option<TransactionId> {
+    fn settled_by(&self, key: &TermsId) -> Option<TransactionId> {
         let winner = self.settled.get(key)?;
         // An earlier member of the current atomic group has no record yet.
-        let sequence = self.records.get(winner).map_or(self.sequence(), |record| record.sequence);
+        let sequence = self.records.get(winner).map_or(self.next_position(), |record| record.sequence);
         (sequence >= self.retained().references_from).then_some(*winner)
     }
 
-    fn movements(&self, movements: &Movements, time: LogTime) -> Result<PlannedChange, Rejection> {
+    fn plan_movements(&self, movements: &Movements, time: LogTime) -> Result<PlannedChange, Rejection> {
         let expiry = |unlock: Unlock| {
             let inputs = (0_u16..).zip(&movements.inputs).filter(move |(_, input)| input.unlock == unlock);
             inputs.filter_map(|(index, input)| Some((index, expires_at(input)?)))
@@ -312,7 +312,7 @@ impl Model {
         }
         for (input, named) in (0_u16..).zip(&movements.inputs) {
             let output = named.output_id();
-            match (self.live.contains_key(&output), self.consumer(&output, &named.origin)) {
+            match (self.unspent.contains_key(&output), self.consumer(&output, &named.origin)) {
                 (true, _) => {}
                 (false, Some(winner)) => return Err(Rejection::InputSpent { input, output, winner }),
                 (false, None) => return Err(Rejection::InputUnknown { input, output }),
@@ -320,7 +320,7 @@ impl Model {
         }
         for (reference, named) in (0_u16..).zip(&movements.references) {
             let output = named.output_id();
-            match (self.live.contains_key(&output), self.consumer(&output, &named.origin)) {
+            match (self.unspent.contains_key(&output), self.consumer(&output, &named.origin)) {
                 (true, _) => {}
                 (false, Some(winner)) => return Err(Rejection::ReferenceSpent { reference, output, winner }),
                 (false, None) => return Err(Rejection::ReferenceUnknown { reference, output }),
@@ -336,7 +336,7 @@ impl Model {
 
     /// Computes a command's effects. The command consumes its payers' positions by ascending id, and returns the
     /// change.
-    fn command(&self, command: &Command, limits: &Limits) -> Result<PlannedChange, Rejection> {
+    fn plan_command(&self, command: &Command, limits: &Limits) -> Result<PlannedChange, Rejection> {
         let legs = match command {
             Command::Transfer { asset, from, to, quantity } => {
                 vec![Leg { payer: *from, receiver: *to, asset: *asset, quantity: *quantity }]
@@ -353,7 +353,7 @@ impl Model {
         for ((party, asset), owed) in owed {
             // the chosen positions may add up to more than a quantity can hold, so the model counts down
             let mut missing = owed;
-            for (id, quantity) in self.payable.get(&(party, asset)).into_iter().flatten() {
+            for (id, quantity) in self.spendable_positions.get(&(party, asset)).into_iter().flatten() {
                 if missing <= 0 {
                     break;
                 }
@@ -378,10 +378,10 @@ impl Model {
     /// history or consumed in the current batch. Any other spent output counts as unknown.
     fn consumer(&self, output: &OutputId, origin: &Origin) -> Option<TransactionId> {
         let winner = *self.spent.get(output)?;
-        let place = |id: &TransactionId| self.records.get(id).map(|record| record.sequence);
-        let in_this_batch = place(&winner).is_none_or(|place| place >= self.batch_start);
-        let remembered = place(&origin.transaction) >= Some(self.retained().outputs_from);
-        (in_this_batch || remembered).then_some(winner)
+        let position = |id: &TransactionId| self.records.get(id).map(|record| record.sequence);
+        let in_this_batch = position(&winner).is_none_or(|position| position >= self.batch_start);
+        let is_retained = position(&origin.transaction) >= Some(self.retained().outputs_from);
+        (in_this_batch || is_retained).then_some(winner)
     }
 
     fn apply(&mut self, id: TransactionId, created_at: Sequence, change: PlannedChange) -> StateChange {
@@ -414,23 +414,23 @@ impl Model {
     }
 
     fn put(&mut self, id: OutputId, output: ModelOutput) {
-        if let Some((holding, quantity)) = payable(&output.contract) {
-            self.payable.entry(holding).or_default().insert(id, quantity);
+        if let Some((holding, quantity)) = as_spendable(&output.contract) {
+            self.spendable_positions.entry(holding).or_default().insert(id, quantity);
         }
-        self.live.insert(id, output);
+        self.unspent.insert(id, output);
     }
 
     fn take(&mut self, id: &OutputId) -> Option<ModelOutput> {
-        let output = self.live.remove(id)?;
-        if let Some((holding, _)) = payable(&output.contract) {
-            self.payable.entry(holding).or_default().remove(id);
+        let output = self.unspent.remove(id)?;
+        if let Some((holding, _)) = as_spendable(&output.contract) {
+            self.spendable_positions.entry(holding).or_default().remove(id);
         }
         Some(output)
     }
 }
 
 /// Owner, asset and quantity of an output that commands may choose.
-fn payable(contract: &Contract) -> Option<((Party, AssetType), i128)> {
+fn as_spendable(contract: &Contract) -> Option<((Party, AssetType), i128)> {
     match contract {
         Contract::Position(held) if held.quantity.is_positive() => {
             Some(((held.owner, held.asset), held.quantity.minor_units()))

@@ -22,8 +22,8 @@ pub use forgeries::{Forgery, forgeries};
 
 /// The ledger's claims about the history, and the history's transactions by name.
 pub struct SampleHistory {
-    pub testimonies: Vec<BatchClaims>,
-    names: BTreeMap<&'static str, Transaction>,
+    pub batches: Vec<BatchClaims>,
+    transactions_by_name: BTreeMap<&'static str, Transaction>,
 }
 
 /// A transaction under construction.
@@ -38,18 +38,18 @@ impl TransactionDraft {
         Self { signers: signers.to_vec(), ..Self::default() }
     }
 
-    fn spend(self, of: &Transaction, index: u16) -> Self {
-        self.unlock(of, index, Unlock::Owner)
+    fn spend(self, creator: &Transaction, index: u16) -> Self {
+        self.unlock(creator, index, Unlock::Owner)
     }
 
-    fn unlock(mut self, of: &Transaction, index: u16, unlock: Unlock) -> Self {
-        let (origin, contract) = output(of, index);
+    fn unlock(mut self, creator: &Transaction, index: u16, unlock: Unlock) -> Self {
+        let (origin, contract) = output(creator, index);
         self.movements.inputs.push(Input { origin, contract, unlock });
         self
     }
 
-    fn refer(mut self, of: &Transaction, index: u16) -> Self {
-        let (origin, contract) = output(of, index);
+    fn refer(mut self, creator: &Transaction, index: u16) -> Self {
+        let (origin, contract) = output(creator, index);
         self.movements.references.push(Reference { origin, contract });
         self
     }
@@ -109,9 +109,9 @@ fn group(drafts: &[(TransactionDraft, u64)]) -> Vec<Transaction> {
     bodies.into_iter().zip(drafts).map(member).collect()
 }
 
-fn output(of: &Transaction, index: u16) -> (Origin, Contract) {
-    let Intent::Movements(movements) = &of.body.intent else { panic!("named outputs only") };
-    (Origin { transaction: of.id(), index }, movements.outputs[usize::from(index)])
+fn output(creator: &Transaction, index: u16) -> (Origin, Contract) {
+    let Intent::Movements(movements) = &creator.body.intent else { panic!("named outputs only") };
+    (Origin { transaction: creator.id(), index }, movements.outputs[usize::from(index)])
 }
 
 fn position(owner: &str, quantity: i128, symbol: &str) -> Contract {
@@ -128,7 +128,7 @@ fn terms(nonce: u64) -> Terms {
     Terms { legs: vec![leg("alice", "bob", "USD", 40), leg("bob", "alice", "EUR", 50)], nonce }
 }
 
-fn lock(terms: &Terms) -> Contract {
+fn allocation_for(terms: &Terms) -> Contract {
     Contract::Allocation(Allocation {
         terms: terms.id(),
         leg: 0,
@@ -169,7 +169,7 @@ impl SampleHistory {
         let orphan = TransactionDraft::signed_by(&["carol"]).spend(&loser, 0).pay("bob", 100, "USD").sign(14);
         let (settled, expiring) = (terms(1), terms(2));
         let propose = |from: &Transaction, terms: &Terms, nonce| {
-            let draft = TransactionDraft::signed_by(&["alice"]).spend(from, 0).create(lock(terms));
+            let draft = TransactionDraft::signed_by(&["alice"]).spend(from, 0).create(allocation_for(terms));
             draft.reveal(TermsAction::Propose, terms).sign(nonce)
         };
         let proposal = propose(&more, &settled, 15);
@@ -186,7 +186,7 @@ impl SampleHistory {
         };
         let (booked, late_booking) = (book(18), book(20));
         let revocation = TransactionDraft::signed_by(&["bank"]).spend(&grant, 0).sign(19);
-        let whole = group(&[
+        let committed_group = group(&[
             (TransactionDraft::signed_by(&["alice"]).spend(&winner, 1).pay("carol", 40, "USD"), 21),
             (TransactionDraft::signed_by(&["bob"]).spend(&gold, 0).pay("alice", 10, "GOLD"), 22),
         ]);
@@ -214,18 +214,18 @@ impl SampleHistory {
             [&winner, &loser, &chained, &orphan, &proposal, &stale, &settlement, &booked, &revocation, &late_booking]
                 .map(single)
                 .to_vec();
-        second.extend([TestSubmission::new(whole.clone()), TestSubmission::new(failed.clone())]);
+        second.extend([TestSubmission::new(committed_group.clone()), TestSubmission::new(failed.clone())]);
         let third = [&late_settlement, &returned, &again, &last].map(single).to_vec();
         let mut ledger = TestLedger::new();
-        let testimonies = [(1_000, first), (2_000, second), (9_000, third)].into_iter().map(|(time, submissions)| {
+        let batches = [(1_000, first), (2_000, second), (9_000, third)].into_iter().map(|(time, submissions)| {
             let batch = Batch { log_time: LogTime::from_unix_millis(time), submissions };
-            fixture::testimony(&mut ledger, &batch)
+            fixture::apply_batch(&mut ledger, &batch)
         });
-        let [whole_one, whole_two] = whole.try_into().unwrap();
+        let [whole_one, whole_two] = committed_group.try_into().unwrap();
         let [failed_one, failed_two] = failed.try_into().unwrap();
         Self {
-            testimonies: testimonies.collect(),
-            names: BTreeMap::from([
+            batches: batches.collect(),
+            transactions_by_name: BTreeMap::from([
                 ("usd", usd),
                 ("eur", eur),
                 ("gold", gold),
@@ -255,66 +255,66 @@ impl SampleHistory {
 
     /// Returns the id of the transaction with this name.
     pub fn id(&self, name: &str) -> TransactionId {
-        self.names[name].id()
+        self.transactions_by_name[name].id()
     }
 
     /// The true history, in chunks of up to six transactions.
-    pub fn honest(&self) -> Vec<Chunk> {
-        fixture::chunks(&self.testimonies, 6).0
+    pub fn honest_chunks(&self) -> Vec<Chunk> {
+        fixture::chunks(&self.batches, 6).0
     }
 
-    fn place(&self, name: &str) -> (usize, usize) {
+    fn locate(&self, name: &str) -> (usize, usize) {
         let id = self.id(name);
-        let found = self.testimonies.iter().enumerate().find_map(|(batch, testimony)| {
-            Some((batch, testimony.lines.iter().position(|line| line.record.transaction == id)?))
+        let found = self.batches.iter().enumerate().find_map(|(batch, batch_claims)| {
+            Some((batch, batch_claims.transactions.iter().position(|line| line.record.transaction == id)?))
         });
         found.unwrap()
     }
 
     /// Returns the history up to the batch that contains the transaction `name`, with that batch's claims altered by
     /// `change`. The rest of the evidence is recomputed to match.
-    fn lie(&self, name: &str, change: impl FnOnce(&mut BatchClaims, usize)) -> Vec<Chunk> {
-        let (batch, line) = self.place(name);
-        let (mut chunks, replay) = fixture::chunks(&self.testimonies[..batch], 6);
-        let mut claims = self.testimonies[batch].clone();
+    fn forge(&self, name: &str, change: impl FnOnce(&mut BatchClaims, usize)) -> Vec<Chunk> {
+        let (batch, line) = self.locate(name);
+        let (mut chunks, replay) = fixture::chunks(&self.batches[..batch], 6);
+        let mut claims = self.batches[batch].clone();
         change(&mut claims, line);
         chunks.extend(forger::chunks(&claims, &replay, 6));
         chunks
     }
 
     /// Forges a batch like [`Self::forge`], but leaves the head and frontier as the nodes signed them.
-    fn lie_under_the_real_head(&self, name: &str, change: impl FnOnce(&mut BatchClaims, usize)) -> Vec<Chunk> {
-        let (batch, _) = self.place(name);
-        let head = self.testimonies[batch].head;
-        let mut chunks = self.lie(name, change);
+    fn forge_under_real_head(&self, name: &str, change: impl FnOnce(&mut BatchClaims, usize)) -> Vec<Chunk> {
+        let (batch, _) = self.locate(name);
+        let head = self.batches[batch].head;
+        let mut chunks = self.forge(name, change);
         let last = chunks.last_mut().unwrap();
         last.head = Some(head);
         (last.after.next, last.after.log_root, last.after.unspent) = (head.size, head.log_root, head.unspent);
         chunks
     }
 
-    fn outcome(&self, name: &str, outcome: RecordedOutcome) -> Vec<Chunk> {
-        self.lie(name, |claims, line| claims.lines[line].record.outcome = outcome)
+    fn forge_outcome(&self, name: &str, outcome: RecordedOutcome) -> Vec<Chunk> {
+        self.forge(name, |claims, line| claims.transactions[line].record.outcome = outcome)
     }
 
-    fn committed(&self, name: &str) -> Vec<Chunk> {
-        self.outcome(name, RecordedOutcome::Committed { chosen: Vec::new() })
+    fn forge_commit(&self, name: &str) -> Vec<Chunk> {
+        self.forge_outcome(name, RecordedOutcome::Committed { chosen: Vec::new() })
     }
 
-    fn rejected(&self, name: &str, reason: Rejection) -> Vec<Chunk> {
-        self.outcome(name, RecordedOutcome::Rejected(reason))
+    fn forge_rejection(&self, name: &str, reason: Rejection) -> Vec<Chunk> {
+        self.forge_outcome(name, RecordedOutcome::Rejected(reason))
     }
 
     fn output(&self, name: &str, index: u16) -> ledger::OutputId {
-        let (origin, contract) = output(&self.names[name], index);
+        let (origin, contract) = output(&self.transactions_by_name[name], index);
         origin.output_id(&contract)
     }
 
     /// Replaces the transaction called `name` by another one that is claimed to have committed.
     fn replaced_by(&self, name: &str, transaction: Transaction) -> Vec<Chunk> {
-        self.lie(name, |claims, line| {
+        self.forge(name, |claims, line| {
             let received = ReceivedTransaction::from(transaction);
-            let line = &mut claims.lines[line];
+            let line = &mut claims.transactions[line];
             line.record.transaction = received.id();
             line.record.outcome = RecordedOutcome::Committed { chosen: Vec::new() };
             line.received = received;
@@ -322,8 +322,8 @@ impl SampleHistory {
     }
 
     /// Replaces the transaction called `last` by another one that spends bob's 50 EUR.
-    fn last(&self, change: impl FnOnce(TransactionDraft) -> TransactionDraft) -> Vec<Chunk> {
-        let draft = change(TransactionDraft::signed_by(&["bob"]).spend(&self.names["euros"], 0));
+    fn replace_last(&self, change: impl FnOnce(TransactionDraft) -> TransactionDraft) -> Vec<Chunk> {
+        let draft = change(TransactionDraft::signed_by(&["bob"]).spend(&self.transactions_by_name["euros"], 0));
         self.replaced_by("last", draft.sign(34))
     }
 
@@ -333,14 +333,17 @@ impl SampleHistory {
     }
 
     /// Returns a new transaction that tries to spend the output that the transaction `winner` has already spent.
-    pub fn spends_what_winner_spent(&self) -> Transaction {
-        TransactionDraft::signed_by(&["alice"]).spend(&self.names["usd"], 0).pay("bob", 100, "USD").sign(41)
+    pub fn double_spend(&self) -> Transaction {
+        TransactionDraft::signed_by(&["alice"])
+            .spend(&self.transactions_by_name["usd"], 0)
+            .pay("bob", 100, "USD")
+            .sign(41)
     }
 
     /// Returns the honest chunks up to the one that contains the transaction `name`, after applying `change` to that
     /// chunk.
-    fn chunk_with(&self, name: &str, change: impl FnOnce(&mut Chunk, usize)) -> Vec<Chunk> {
-        let (mut chunks, id) = (self.honest(), self.id(name));
+    fn forge_chunk(&self, name: &str, change: impl FnOnce(&mut Chunk, usize)) -> Vec<Chunk> {
+        let (mut chunks, id) = (self.honest_chunks(), self.id(name));
         let at = chunks.iter().position(|chunk| chunk.entries.iter().any(|entry| entry.id() == id)).unwrap();
         let entry = chunks[at].entries.iter().position(|entry| entry.id() == id).unwrap();
         change(&mut chunks[at], entry);
@@ -350,7 +353,7 @@ impl SampleHistory {
 }
 
 /// The true chunks of one batch, in their default size.
-pub fn batch_chunks(scene: &SampleHistory, batch: usize) -> Vec<Chunk> {
-    let (_, replay) = fixture::chunks(&scene.testimonies[..batch], 6);
-    collect::chunks(&scene.testimonies[batch], &replay)
+pub fn batch_chunks(history: &SampleHistory, batch: usize) -> Vec<Chunk> {
+    let (_, replay) = fixture::chunks(&history.batches[..batch], 6);
+    collect::chunks(&history.batches[batch], &replay)
 }

@@ -40,7 +40,7 @@ use ledger::{
     Sequence, Signature, SupplyChange, Terms, TermsAction, TermsEntry, Transaction, TransactionId, Unlock,
 };
 
-use crate::support::{TestLedger, TestSubmission, asset, identity, key, party, verdicts};
+use crate::support::{TestLedger, TestSubmission, asset, identity, key, party, stateless_verdicts};
 
 /// Log time of a scenario's first bundle, and the default end of a transaction's validity, both in milliseconds.
 const START_TIME_MS: u64 = 1_000;
@@ -50,7 +50,7 @@ const VALID_UNTIL_MS: u64 = 100_000;
 #[derive(Debug)]
 pub struct RuleRow {
     pub heading: String,
-    pub words: String,
+    pub description: String,
     lines: Vec<String>,
 }
 
@@ -71,9 +71,9 @@ impl RuleTable {
             } else if let Some(title) = line.strip_prefix("= ") {
                 title.clone_into(&mut heading);
             } else if let Some(row) = line.strip_prefix("- ") {
-                let (words, rest) = row.split_once(" | ").unwrap_or((row, ""));
+                let (description, rest) = row.split_once(" | ").unwrap_or((row, ""));
                 let lines = if rest.is_empty() { Vec::new() } else { vec![format!("it: {rest}")] };
-                table.rows.push(RuleRow { heading: heading.clone(), words: words.to_owned(), lines });
+                table.rows.push(RuleRow { heading: heading.clone(), description: description.to_owned(), lines });
             } else {
                 table.rows.last_mut().expect("a row").lines.push(line.trim().to_owned());
             }
@@ -96,11 +96,11 @@ impl RuleTable {
             observer,
             table: self,
             ledger: TestLedger::new(),
-            built: BTreeMap::new(),
+            transactions_by_name: BTreeMap::new(),
             log_time: START_TIME_MS,
             pending: Vec::new(),
             differences: Vec::new(),
-            reasons: Vec::new(),
+            rejections: Vec::new(),
         };
         for line in &row.lines {
             match line.strip_prefix("-- ") {
@@ -108,11 +108,11 @@ impl RuleTable {
                     run.flush();
                     run.log_time = time.parse().unwrap();
                 }
-                None => run.line(line),
+                None => run.parse_line(line),
             }
         }
         run.flush();
-        (run.differences, run.reasons)
+        (run.differences, run.rejections)
     }
 }
 
@@ -149,15 +149,15 @@ struct RowRun<'a> {
     table: &'a RuleTable,
     observer: &'a mut dyn FnMut(LogTime, &[TestSubmission]),
     ledger: TestLedger,
-    built: BTreeMap<String, Transaction>,
+    transactions_by_name: BTreeMap<String, Transaction>,
     log_time: u64,
     pending: Vec<PendingTransaction>,
     differences: Vec<String>,
-    reasons: Vec<Rejection>,
+    rejections: Vec<Rejection>,
 }
 
 impl RowRun<'_> {
-    fn line(&mut self, line: &str) {
+    fn parse_line(&mut self, line: &str) {
         let (head, rest) = line.split_once(": ").unwrap_or_else(|| panic!("a name and statements: {line:?}"));
         let (statements, expected) = rest.split_once(" | ").unwrap_or((rest, "commits"));
         let mut head = head.split_whitespace();
@@ -167,11 +167,12 @@ impl RowRun<'_> {
         };
         let group = head.next().map(|label| label.strip_prefix('&').unwrap().to_owned());
         for _ in 0..copies {
-            let mut draft = ScenarioDraft::new(u64::try_from(self.built.len() + self.pending.len()).unwrap());
+            let mut draft =
+                ScenarioDraft::new(u64::try_from(self.transactions_by_name.len() + self.pending.len()).unwrap());
             for statement in statements.split(';') {
-                draft.statement(statement.trim(), self);
+                draft.apply_statement(statement.trim(), self);
             }
-            self.built.insert(name.to_owned(), draft.transaction());
+            self.transactions_by_name.insert(name.to_owned(), draft.transaction());
             self.pending.push(PendingTransaction {
                 name: name.to_owned(),
                 group: group.clone(),
@@ -195,24 +196,25 @@ impl RowRun<'_> {
             }
             submissions.push(submission(members));
         }
-        let verdicts = verdicts(&submissions.iter().map(|(_, submitted)| submitted.clone()).collect::<Vec<_>>());
+        let verdicts =
+            stateless_verdicts(&submissions.iter().map(|(_, submitted)| submitted.clone()).collect::<Vec<_>>());
         let passed: Vec<bool> = verdicts.iter().flatten().map(Result::is_ok).collect();
         let submitted: Vec<TestSubmission> = submissions.iter().map(|(_, submitted)| submitted.clone()).collect();
         let time = LogTime::from_unix_millis(self.log_time);
         (self.observer)(time, &submitted);
-        let effects = self.ledger.batch_certified(&ledger::parallel::Serial, time, &submitted, &passed);
-        let answers = TestLedger::answers(&effects);
+        let effects = self.ledger.apply_with_verdicts(&ledger::parallel::Serial, time, &submitted, &passed);
+        let outcomes = TestLedger::responses(&effects);
         let refused_late = |result: &MemberResult| match result {
             MemberResult::ValidityTooLong { latest } => Err(Rejection::ValidityTooLong { latest: *latest }),
             _ => Ok(()),
         };
         let verdicts = verdicts.into_iter().flatten().zip(&effects.results);
         let verdicts = verdicts.map(|(verdict, result)| verdict.and_then(|()| refused_late(result)));
-        for ((pending, verdict), answer) in
-            submissions.iter().flat_map(|(members, _)| members).zip(verdicts).zip(answers)
+        for ((pending, verdict), outcome) in
+            submissions.iter().flat_map(|(members, _)| members).zip(verdicts).zip(outcomes)
         {
-            self.compare(pending, verdict, answer);
-            self.built.insert(pending.name.clone(), pending.draft.transaction());
+            self.compare(pending, verdict, outcome);
+            self.transactions_by_name.insert(pending.name.clone(), pending.draft.transaction());
         }
     }
 
@@ -220,26 +222,27 @@ impl RowRun<'_> {
         &mut self,
         pending: &PendingTransaction,
         verdict: Result<(), Rejection>,
-        answer: Option<(Sequence, RecordedOutcome)>,
+        outcome: Option<(Sequence, RecordedOutcome)>,
     ) {
-        let reason = match (pending.draft.decoding(), verdict, answer) {
+        let reason = match (pending.draft.check_decoding(), verdict, outcome) {
             (Err(malformed), _, _) => Some(malformed),
             (Ok(()), Err(refused), None) => Some(refused),
             (Ok(()), Ok(()), Some((_, RecordedOutcome::Rejected(rejected)))) => Some(rejected),
             (Ok(()), Ok(()), Some((_, RecordedOutcome::Committed { .. }))) => None,
-            (Ok(()), verdict, answer) => panic!("verdict {verdict:?} and outcome {answer:?} contradict each other"),
+            (Ok(()), verdict, outcome) => panic!("verdict {verdict:?} and outcome {outcome:?} contradict each other"),
         };
         let found = reason.as_ref().map_or("commits".to_owned(), |it| format!("{} {}", it.code(), it.name()));
         if found != pending.expected {
             self.differences
                 .push(format!("{}: expected {}, found {found}: {reason:?}", pending.name, pending.expected));
         }
-        self.reasons.extend(reason);
+        self.rejections.extend(reason);
     }
 
     fn output_of(&self, reference: &str) -> Option<(Contract, Origin)> {
         let (name, index) = reference.split_once('.')?;
-        let transaction = self.built.get(name).unwrap_or_else(|| panic!("no transaction {name:?} before"));
+        let transaction =
+            self.transactions_by_name.get(name).unwrap_or_else(|| panic!("no transaction {name:?} before"));
         let index: u16 = index.parse().unwrap();
         let position = |owner, asset, quantity| Contract::Position(Position { asset, owner, quantity });
         let contract = match &transaction.body.intent {
@@ -301,10 +304,10 @@ fn submission(members: Vec<PendingTransaction>) -> (Vec<PendingTransaction>, Tes
         let ids: Vec<TransactionId> = members.iter().map(|member| member.draft.transaction().id()).collect();
         let group = AtomicGroupId::of(&ids);
         for member in &mut members {
-            member.draft.body.atomic = (!member.draft.loose).then_some(group);
+            member.draft.body.atomic = (!member.draft.omits_group_id).then_some(group);
         }
-        members.retain(|member| !member.draft.absent);
-        members.sort_by_key(|member| !member.draft.first);
+        members.retain(|member| !member.draft.is_omitted_from_group);
+        members.sort_by_key(|member| !member.draft.moves_to_front);
     }
     let transactions = members.iter().map(|member| member.draft.transaction()).collect();
     (members, TestSubmission::new(transactions))
@@ -316,14 +319,14 @@ struct ScenarioDraft {
     movements: Movements,
     command: Option<Command>,
     keys: Vec<SigningKey>,
-    forged: Vec<String>,
+    forged_signers: Vec<String>,
     unsigned: bool,
-    trailing: bool,
-    cut: bool,
-    absent: bool,
-    loose: bool,
-    first: bool,
-    origins: u8,
+    has_trailing_byte: bool,
+    is_truncated: bool,
+    is_omitted_from_group: bool,
+    omits_group_id: bool,
+    moves_to_front: bool,
+    invented_origins: u8,
 }
 
 impl ScenarioDraft {
@@ -344,23 +347,23 @@ impl ScenarioDraft {
             movements: Movements::default(),
             command: None,
             keys: Vec::new(),
-            forged: Vec::new(),
+            forged_signers: Vec::new(),
             unsigned: false,
-            trailing: false,
-            cut: false,
-            absent: false,
-            loose: false,
-            first: false,
-            origins: 0,
+            has_trailing_byte: false,
+            is_truncated: false,
+            is_omitted_from_group: false,
+            omits_group_id: false,
+            moves_to_front: false,
+            invented_origins: 0,
         }
     }
 
-    fn statement(&mut self, statement: &str, run: &RowRun<'_>) {
+    fn apply_statement(&mut self, statement: &str, run: &RowRun<'_>) {
         let words: Vec<&str> = statement.split_whitespace().collect();
         match words.as_slice() {
             ["times", count, rest @ ..] => {
                 for _ in 0..count.parse::<usize>().unwrap() {
-                    self.statement(&rest.join(" "), run);
+                    self.apply_statement(&rest.join(" "), run);
                 }
             }
             ["sign", names @ ..] => {
@@ -372,13 +375,13 @@ impl ScenarioDraft {
                 self.keys.extend((0..count.parse().unwrap()).map(|number: u64| key(&number.to_string())));
                 self.keys.sort_by_key(SigningKey::party);
             }
-            ["forge", name] => self.forged.push((*name).to_owned()),
+            ["forge", name] => self.forged_signers.push((*name).to_owned()),
             ["unsigned"] => self.unsigned = true,
-            ["trailing"] => self.trailing = true,
-            ["cut"] => self.cut = true,
-            ["absent"] => self.absent = true,
-            ["loose"] => self.loose = true,
-            ["first"] => self.first = true,
+            ["trailing"] => self.has_trailing_byte = true,
+            ["cut"] => self.is_truncated = true,
+            ["absent"] => self.is_omitted_from_group = true,
+            ["loose"] => self.omits_group_id = true,
+            ["first"] => self.moves_to_front = true,
             ["nonce", number] => self.body.nonce = number.parse().unwrap(),
             ["until", time] => self.body.valid_until = LogTime::from_unix_millis(time.parse().unwrap()),
             ["cluster", name] => self.body.cluster = ClusterId::of_name(name),
@@ -400,16 +403,16 @@ impl ScenarioDraft {
                 let (name, decimals) = ("a name".parse().unwrap(), decimals.parse().unwrap());
                 self.body.notes.push(Note::Description(AssetDescription { asset: asset(symbol), name, decimals }));
             }
-            _ => self.movement(&words, run),
+            _ => self.apply_movement(&words, run),
         }
     }
 
-    fn movement(&mut self, words: &[&str], run: &RowRun<'_>) {
+    fn apply_movement(&mut self, words: &[&str], run: &RowRun<'_>) {
         match words {
             ["spend", output] => self.spend(output, None, run),
             ["spend", output, "by", right] => self.spend(output, Some(right), run),
             ["refer", output] => {
-                let (contract, origin) = self.existing(output, run);
+                let (contract, origin) = self.resolve_output(output, run);
                 self.movements.references.push(Reference { origin, contract });
             }
             ["out", contract] => self.movements.outputs.push(run.contract(contract)),
@@ -433,7 +436,7 @@ impl ScenarioDraft {
     }
 
     fn spend(&mut self, output: &str, right: Option<&str>, run: &RowRun<'_>) {
-        let (contract, origin) = self.existing(output, run);
+        let (contract, origin) = self.resolve_output(output, run);
         let unlock = match right {
             None | Some("owner") => Unlock::Owner,
             Some("settle") => Unlock::Settle,
@@ -446,13 +449,13 @@ impl ScenarioDraft {
     }
 
     /// An output of an earlier transaction, or an invented one.
-    fn existing(&mut self, words: &str, run: &RowRun<'_>) -> (Contract, Origin) {
+    fn resolve_output(&mut self, words: &str, run: &RowRun<'_>) -> (Contract, Origin) {
         if let Some(output) = run.output_of(words) {
             return output;
         }
         let (contract, origin) = words.split_once('#').unwrap_or((words, ""));
-        self.origins = self.origins.wrapping_add(1);
-        let number = origin.parse().unwrap_or(self.origins);
+        self.invented_origins = self.invented_origins.wrapping_add(1);
+        let number = origin.parse().unwrap_or(self.invented_origins);
         let count = self.movements.inputs.len() + self.movements.references.len();
         let index = if origin.is_empty() { u16::try_from(count).unwrap() } else { 0 };
         (run.contract(contract), Origin { transaction: TransactionId::from_bytes([number; 32]), index })
@@ -465,7 +468,7 @@ impl ScenarioDraft {
             Some(command) => Intent::Command(command.clone()),
             None => Intent::Movements(self.movements.clone()),
         };
-        let forged = |signer: &SigningKey| self.forged.iter().any(|name| party(name) == signer.party());
+        let forged = |signer: &SigningKey| self.forged_signers.iter().any(|name| party(name) == signer.party());
         let sign = |signer: &SigningKey| {
             if forged(signer) { Signature::from_bytes([7; 64]) } else { signer.sign_transaction(&body) }
         };
@@ -474,12 +477,12 @@ impl ScenarioDraft {
     }
 
     /// Returns the result of decoding the transaction's bytes, which is the gateway's first check.
-    fn decoding(&self) -> Result<(), Rejection> {
+    fn check_decoding(&self) -> Result<(), Rejection> {
         let mut bytes = self.transaction().encode();
-        if self.trailing {
+        if self.has_trailing_byte {
             bytes.push(0);
         }
-        if self.cut {
+        if self.is_truncated {
             bytes.pop();
         }
         ReceivedTransaction::decode(&bytes).map(|_| ()).map_err(|_malformed| Rejection::Malformed {})

@@ -27,10 +27,10 @@ use rayon::prelude::*;
 
 /// Derives a deterministic signing key from `name`.
 pub fn key(name: &str) -> SigningKey {
-    SigningKey::from_seed(*blake3_of(name).as_bytes())
+    SigningKey::from_seed(*hash_name(name).as_bytes())
 }
 
-fn blake3_of(name: &str) -> Hash {
+fn hash_name(name: &str) -> Hash {
     ledger::merkle::leaf_hash(name.as_bytes())
 }
 
@@ -57,7 +57,7 @@ pub struct ShuffledExecutor;
 impl Parallel for ShuffledExecutor {
     fn for_each(&self, count: usize, job: &(dyn Fn(usize) + Sync)) {
         let mut order: Vec<usize> = (0..count).collect();
-        order.sort_by_key(|position| blake3_of(&position.to_string()));
+        order.sort_by_key(|position| hash_name(&position.to_string()));
         order.into_par_iter().for_each(job);
     }
 }
@@ -78,16 +78,16 @@ impl TestSubmission {
 /// The ledger state, stored in plain maps. It changes only when the effects of a batch are applied.
 #[derive(Debug, Clone, Default)]
 pub struct MapState {
-    pub live: BTreeMap<OutputId, LiveOutput>,
+    pub unspent: BTreeMap<OutputId, LiveOutput>,
     pub spent: BTreeMap<OutputId, TransactionId>,
     pub outcomes: BTreeMap<TransactionId, (Sequence, RecordedOutcome)>,
-    pub settled: BTreeMap<TermsId, TransactionId>,
-    pub roots: BTreeMap<Sequence, Hash>,
+    pub settled_terms: BTreeMap<TermsId, TransactionId>,
+    pub log_roots: BTreeMap<Sequence, Hash>,
 }
 
 impl LedgerView for MapState {
     fn live(&self, id: &OutputId) -> Result<Option<Place>, ViewFault> {
-        Ok(self.live.get(id).map(|output| output.place))
+        Ok(self.unspent.get(id).map(|output| output.place))
     }
 
     fn spender(&self, id: &OutputId, _: &Origin) -> Result<Option<TransactionId>, ViewFault> {
@@ -99,19 +99,21 @@ impl LedgerView for MapState {
     }
 
     fn first_settled(&self, terms: &[(TermsId, Sequence)]) -> Result<Option<(TermsId, TransactionId)>, ViewFault> {
-        Ok(terms.iter().filter_map(|(terms, _)| Some((*terms, *self.settled.get(terms)?))).min())
+        Ok(terms.iter().filter_map(|(terms, _)| Some((*terms, *self.settled_terms.get(terms)?))).min())
     }
 
     fn log_root_at(&self, size: Sequence) -> Result<Option<Hash>, ViewFault> {
-        Ok(self.roots.get(&size).copied())
+        Ok(self.log_roots.get(&size).copied())
     }
 
     fn positions(&self, owner: &Party, asset: &AssetType, limit: usize) -> Result<Vec<LiveOutput>, ViewFault> {
-        let wanted = |output: &&LiveOutput| match output.contract {
-            Contract::Position(held) => held.owner == *owner && held.asset == *asset && held.quantity.is_positive(),
+        let is_match = |output: &&LiveOutput| match output.contract {
+            Contract::Position(position) => {
+                position.owner == *owner && position.asset == *asset && position.quantity.is_positive()
+            }
             Contract::Grant(_) | Contract::Allocation(_) => false,
         };
-        Ok(self.live.values().filter(wanted).take(limit).copied().collect())
+        Ok(self.unspent.values().filter(is_match).take(limit).copied().collect())
     }
 }
 
@@ -128,24 +130,24 @@ impl TestLedger {
     pub fn new() -> Self {
         let commitments = Commitments::genesis(identity().cluster, identity().group);
         let mut state = MapState::default();
-        state.roots.insert(Sequence::default(), commitments.head().log_root);
+        state.log_roots.insert(Sequence::default(), commitments.head().log_root);
         let keys = [party("validator")].into();
         let validators = ValidatorSet { epoch: 7, required: 1, keys };
         Self { state, commitments, validators, history: KeptHistory::default(), protocol: Protocol::NEWEST }
     }
 
-    pub fn next(&self) -> Sequence {
+    pub fn next_sequence(&self) -> Sequence {
         self.commitments.head().size
     }
 
     /// Checks, certifies, admits and applies a batch.
-    pub fn batch(&mut self, log_time: LogTime, submissions: &[TestSubmission]) -> BatchEffects {
-        let verdicts: Vec<bool> = verdicts(submissions).iter().flatten().map(Result::is_ok).collect();
-        self.batch_certified(&Serial, log_time, submissions, &verdicts)
+    pub fn apply_batch(&mut self, log_time: LogTime, submissions: &[TestSubmission]) -> BatchEffects {
+        let verdicts: Vec<bool> = stateless_verdicts(submissions).iter().flatten().map(Result::is_ok).collect();
+        self.apply_with_verdicts(&Serial, log_time, submissions, &verdicts)
     }
 
     /// Applies a batch with the given `verdicts`, without running stateless validation.
-    pub fn batch_certified(
+    pub fn apply_with_verdicts(
         &mut self,
         threads: &dyn Parallel,
         log_time: LogTime,
@@ -155,13 +157,13 @@ impl TestLedger {
         let certified = self.certify(submissions.iter().map(|it| (it.stamp, &it.members)), verdicts);
         let admitted = AdmittedBundle::admit(&certified, &self.validators, &Limits::V1).unwrap();
         let effects = apply(&self.state, threads, &self.context(log_time), &admitted).unwrap();
-        self.absorb(&effects, log_time);
+        self.apply_effects(&effects, log_time);
         effects
     }
 
     /// Validates and applies a batch on a ledger that has the signing policies in `policies`. Accepts transactions of
     /// either format.
-    pub fn batch_with_policies(
+    pub fn apply_batch_with_policies(
         &mut self,
         policies: &mut PolicyTable,
         log_time: LogTime,
@@ -170,19 +172,19 @@ impl TestLedger {
         let members: Vec<_> = submissions.iter().map(Vec::as_slice).collect();
         let verdicts: Vec<bool> =
             check_submissions(&members, &identity(), &Limits::V1).iter().flatten().map(Result::is_ok).collect();
-        let certified = self.certify(submissions.iter().map(|members| (self.next(), members)), &verdicts);
+        let certified = self.certify(submissions.iter().map(|members| (self.next_sequence(), members)), &verdicts);
         let admitted = AdmittedBundle::admit(&certified, &self.validators, &Limits::V1).unwrap();
         let decoded = DecodedBundle::decode(&admitted, &Serial, self.protocol);
         let (effects, changes) =
             apply_with_policies(&self.state, policies, &Serial, &self.context(log_time), &decoded).unwrap();
         policies.advance(log_time, &changes.records);
-        self.absorb(&effects, log_time);
+        self.apply_effects(&effects, log_time);
         BatchRecord::of_bundle(*self.commitments.head(), certified.bundle.clone(), effects).0
     }
 
     fn context(&self, log_time: LogTime) -> BatchContext<'_> {
         BatchContext {
-            next: self.next(),
+            next: self.next_sequence(),
             log_time,
             limits: &Limits::V1,
             validity_ms_max: Limits::V1.validity_ms_max,
@@ -208,23 +210,23 @@ impl TestLedger {
         CertifiedBundle { bundle, certificates: vec![attested.certify(&key("validator"))] }
     }
 
-    fn absorb(&mut self, effects: &BatchEffects, log_time: LogTime) {
+    fn apply_effects(&mut self, effects: &BatchEffects, log_time: LogTime) {
         let _tiles = self.commitments.advance(effects, log_time, self.validators.epoch);
-        let spender = |place: Sequence| {
-            effects.records.iter().find(|record| record.sequence == place).map(|record| record.transaction).unwrap()
+        let spender = |position: Sequence| {
+            effects.records.iter().find(|record| record.sequence == position).map(|record| record.transaction).unwrap()
         };
         for consumed in &effects.consumed {
             let id = consumed.output.id;
-            let was_live = self.state.live.remove(&id).is_some();
+            let was_unspent = self.state.unspent.remove(&id).is_some();
             assert_ne!(
-                was_live, consumed.born_in_batch,
+                was_unspent, consumed.born_in_batch,
                 "the state holds exactly the inputs that earlier batches created"
             );
             let before = self.state.spent.insert(id, spender(consumed.spender));
             assert_eq!(before, None, "no output is consumed twice");
         }
         for created in &effects.created {
-            let before = self.state.live.insert(created.id, *created);
+            let before = self.state.unspent.insert(created.id, *created);
             assert_eq!(before, None, "no output is created twice");
             assert!(!self.state.spent.contains_key(&created.id), "a new output is not already spent");
         }
@@ -232,28 +234,28 @@ impl TestLedger {
             let before = self.state.outcomes.insert(record.transaction, (record.sequence, record.outcome.clone()));
             assert_eq!(before, None, "a transaction has one outcome");
         }
-        for (terms, place) in &effects.settled {
-            assert_eq!(self.state.settled.insert(*terms, spender(*place)), None, "terms settle once");
+        for (terms, position) in &effects.settled {
+            assert_eq!(self.state.settled_terms.insert(*terms, spender(*position)), None, "terms settle once");
         }
-        self.state.roots.insert(self.next(), self.commitments.head().log_root);
+        self.state.log_roots.insert(self.next_sequence(), self.commitments.head().log_root);
     }
 
     /// Returns the gateway's response for each transaction of a batch, or `None` for a transaction that was refused
     /// before sequencing.
-    pub fn answers(effects: &BatchEffects) -> Vec<Option<(Sequence, RecordedOutcome)>> {
-        let answer = |result: &MemberResult| match result {
+    pub fn responses(effects: &BatchEffects) -> Vec<Option<(Sequence, RecordedOutcome)>> {
+        let response = |result: &MemberResult| match result {
             MemberResult::Rejected | MemberResult::ValidityTooLong { .. } | MemberResult::Forgotten => None,
             MemberResult::Duplicate { sequence, outcome } => Some((*sequence, outcome.clone())),
             MemberResult::Sequenced(index) => {
                 effects.records.get(*index).map(|record| (record.sequence, record.outcome.clone()))
             }
         };
-        effects.results.iter().map(answer).collect()
+        effects.results.iter().map(response).collect()
     }
 }
 
 /// Returns the results of stateless validation for each submission.
-pub fn verdicts(submissions: &[TestSubmission]) -> Vec<Vec<Result<(), Rejection>>> {
+pub fn stateless_verdicts(submissions: &[TestSubmission]) -> Vec<Vec<Result<(), Rejection>>> {
     let received: Vec<Vec<ReceivedTransaction>> = submissions
         .iter()
         .map(|submission| submission.members.iter().cloned().map(ReceivedTransaction::from).collect())

@@ -23,19 +23,19 @@ fn libraries(selection: &str, edges: &str) -> BTreeSet<Library> {
 }
 
 #[test]
-fn this_package_asks_for_every_feature_of_every_library() {
+fn this_package_enables_every_library_feature_that_the_workspace_uses() {
     // Only the Python package uses PyO3, which `./demo` must not compile.
     let is_pyo3 = |(name, _): &&Library| name.starts_with("pyo3") || name.starts_with("target-lexicon ");
     // Libraries are compiled separately for build scripts. The first iteration excludes build dependencies, so that
     // they cannot hide a missing feature.
-    for (own_edges, all_edges) in [("normal", "normal,dev"), ("normal,build", "normal,build,dev")] {
-        let asked = libraries("--package=workspace-features", own_edges);
-        assert_eq!(asked.iter().find(is_pyo3), None);
-        let is_asked = |(name, features): &&Library| {
-            features.is_empty() || asked.iter().any(|it| it.0 == *name && it.1.is_superset(features))
+    for (package_edges, all_edges) in [("normal", "normal,dev"), ("normal,build", "normal,build,dev")] {
+        let enabled = libraries("--package=workspace-features", package_edges);
+        assert_eq!(enabled.iter().find(is_pyo3), None);
+        let is_enabled = |(name, features): &&Library| {
+            features.is_empty() || enabled.iter().any(|it| it.0 == *name && it.1.is_superset(features))
         };
         let all = libraries("--workspace", all_edges);
-        let missing: Vec<&Library> = all.iter().filter(|library| !is_pyo3(library) && !is_asked(library)).collect();
+        let missing: Vec<&Library> = all.iter().filter(|library| !is_pyo3(library) && !is_enabled(library)).collect();
         assert!(missing.is_empty(), "add to lab/workspace-features/Cargo.toml: {missing:#?}");
     }
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 
 use crate::identifier::Party;
 use crate::policy::{AuthorizationFault, ChangeRefusal, PolicyRecord, PolicyState, RecoveryClock, SignedPolicyChange};
@@ -91,7 +91,7 @@ pub(super) fn check_signers(
     let mut authorizations = received.authorizations();
     for party in &received.transaction().body.signers {
         let state = view.policy(party)?;
-        if state.is_none() && is_planted(Flaw::SignerCheckEndsEarly) {
+        if state.is_none() && is_injected(Flaw::SignerCheckEndsEarly) {
             break;
         }
         let verdict = match (authorizations.next(), state) {
@@ -109,33 +109,34 @@ pub(super) fn check_signers(
 
 /// A view of the signing policies that includes the changes made so far in the current batch.
 pub(super) struct BatchPolicies<'a> {
-    before: &'a dyn PolicyView,
-    changed: BTreeMap<Party, Arc<PolicyState>>,
+    base_view: &'a dyn PolicyView,
+    changed_states: BTreeMap<Party, Arc<PolicyState>>,
     log_time: LogTime,
     pub(super) effects: PolicyEffects,
 }
 
 impl<'a> BatchPolicies<'a> {
-    pub(super) fn new(before: &'a dyn PolicyView, log_time: LogTime) -> Self {
-        Self { before, changed: BTreeMap::new(), log_time, effects: PolicyEffects::default() }
+    pub(super) fn new(base_view: &'a dyn PolicyView, log_time: LogTime) -> Self {
+        Self { base_view, changed_states: BTreeMap::new(), log_time, effects: PolicyEffects::default() }
     }
 
     /// Repeats [`check_signers`] if this batch has changed a signer's policy, and otherwise returns `earlier_refusal`.
     pub(super) fn recheck(
         &self,
         received: &ReceivedTransaction,
-        before: Option<&PolicyRefusal>,
+        earlier_refusal: Option<&PolicyRefusal>,
     ) -> Result<Option<PolicyRefusal>, ViewFault> {
-        let is_outdated = received.transaction().body.signers.iter().any(|party| self.changed.contains_key(party));
-        if is_outdated && !is_planted(Flaw::RotationWaitsForNextBatch) {
+        let is_outdated =
+            received.transaction().body.signers.iter().any(|party| self.changed_states.contains_key(party));
+        if is_outdated && !is_injected(Flaw::RotationWaitsForNextBatch) {
             check_signers(self, received)
         } else {
-            Ok(before.cloned())
+            Ok(earlier_refusal.cloned())
         }
     }
 
     /// Applies a policy change at log position `sequence`, or returns the reason why the change is refused.
-    pub(super) fn change(
+    pub(super) fn apply_change(
         &mut self,
         signed: &SignedPolicyChange,
         valid_until: LogTime,
@@ -147,7 +148,7 @@ impl<'a> BatchPolicies<'a> {
         }
         match PolicyState::after(self.policy(&party)?.as_deref(), signed, sequence, self.recovery_clock()) {
             Ok(state) => {
-                self.changed.insert(party, Arc::new(state.clone()));
+                self.changed_states.insert(party, Arc::new(state.clone()));
                 self.effects.records.push(PolicyRecord { sequence, log_time, signed: signed.clone(), state });
                 Ok(None)
             }
@@ -158,10 +159,10 @@ impl<'a> BatchPolicies<'a> {
 
 impl PolicyView for BatchPolicies<'_> {
     fn policy(&self, party: &Party) -> Result<Option<Arc<PolicyState>>, ViewFault> {
-        self.changed.get(party).map_or_else(|| self.before.policy(party), |state| Ok(Some(Arc::clone(state))))
+        self.changed_states.get(party).map_or_else(|| self.base_view.policy(party), |state| Ok(Some(Arc::clone(state))))
     }
 
     fn recovery_clock(&self) -> RecoveryClock {
-        self.before.recovery_clock().advanced_to(self.log_time)
+        self.base_view.recovery_clock().advanced_to(self.log_time)
     }
 }

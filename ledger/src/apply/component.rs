@@ -1,7 +1,7 @@
 //! Partitions a batch into components that can be resolved in parallel. Transactions belong to the same component if
 //! they share an output that the batch creates or consumes.
 
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 
 use super::decode::DecodedMember;
 use crate::bundle::BundleLayout;
@@ -16,30 +16,30 @@ use crate::transaction::Intent;
 /// other. In the same way, terms link the transactions that settle them and those that propose them.
 /// Commands choose their inputs later and could touch anything, so a batch with a command is a single component.
 /// A transaction that turns out to be a duplicate may link more than is needed, which changes no outcome.
-pub(super) fn components(members: &[Option<Box<DecodedMember>>], layout: &BundleLayout) -> Vec<Vec<usize>> {
+pub(super) fn conflict_components(members: &[Option<Box<DecodedMember>>], layout: &BundleLayout) -> Vec<Vec<usize>> {
     let submissions = layout.submissions();
-    if is_planted(Flaw::ConflictsUnlinked) {
-        return (0..submissions.len()).map(|unit| vec![unit]).collect();
+    if is_injected(Flaw::ConflictsUnlinked) {
+        return (0..submissions.len()).map(|index| vec![index]).collect();
     }
     if members.iter().flatten().any(|member| matches!(member.received.transaction().body.intent, Intent::Command(_))) {
         return vec![(0..submissions.len()).collect()];
     }
-    let effects_of = |unit: usize| {
-        let own = submissions.get(unit).and_then(|submission| members.get(submission.members.clone()));
-        own.unwrap_or_default().iter().flatten().map(|member| &member.effects)
+    let effects_of = |index: usize| {
+        let submission_members = submissions.get(index).and_then(|submission| members.get(submission.members.clone()));
+        submission_members.unwrap_or_default().iter().flatten().map(|member| &member.effects)
     };
     let mut links = DisjointSets::new(submissions.len());
-    let changed = members.iter().flatten().map(|member| member.effects.changed_count()).sum();
-    let mut first_to_change = IdHasherBuilder::new(layout.digest().as_bytes()).map::<[u8; 32], usize>(changed);
-    for unit in 0..submissions.len() {
-        for name in effects_of(unit).flat_map(|effects| effects.changed_names()) {
-            links.join(*first_to_change.entry(*name).or_insert(unit), unit);
+    let changed_count = members.iter().flatten().map(|member| member.effects.changed_count()).sum();
+    let mut first_writers = IdHasherBuilder::new(layout.digest().as_bytes()).new_map::<[u8; 32], usize>(changed_count);
+    for index in 0..submissions.len() {
+        for id in effects_of(index).flat_map(|effects| effects.changed_names()) {
+            links.join(*first_writers.entry(*id).or_insert(index), index);
         }
     }
-    for unit in 0..submissions.len() {
-        for name in effects_of(unit).flat_map(|effects| effects.needed_names()) {
-            if let Some(changer) = first_to_change.get(name) {
-                links.join(*changer, unit);
+    for index in 0..submissions.len() {
+        for id in effects_of(index).flat_map(|effects| effects.needed_names()) {
+            if let Some(writer) = first_writers.get(id) {
+                links.join(*writer, index);
             }
         }
     }
@@ -56,19 +56,19 @@ impl DisjointSets {
         Self { parents: (0..count).collect() }
     }
 
-    fn parent(&self, of: usize) -> usize {
-        self.parents.get(of).copied().unwrap_or(of)
+    fn parent(&self, element: usize) -> usize {
+        self.parents.get(element).copied().unwrap_or(element)
     }
 
-    fn root(&mut self, mut of: usize) -> usize {
-        while self.parent(of) != of {
-            let grandparent = self.parent(self.parent(of));
-            if let Some(slot) = self.parents.get_mut(of) {
+    fn root(&mut self, mut element: usize) -> usize {
+        while self.parent(element) != element {
+            let grandparent = self.parent(self.parent(element));
+            if let Some(slot) = self.parents.get_mut(element) {
                 *slot = grandparent;
             }
-            of = grandparent;
+            element = grandparent;
         }
-        of
+        element
     }
 
     fn join(&mut self, a: usize, b: usize) {
@@ -83,13 +83,13 @@ impl DisjointSets {
     fn into_components(mut self) -> Vec<Vec<usize>> {
         let mut components: Vec<Vec<usize>> = Vec::new();
         let mut component_of: Vec<usize> = Vec::with_capacity(self.parents.len());
-        for unit in 0..self.parents.len() {
-            let root = self.root(unit);
+        for index in 0..self.parents.len() {
+            let root = self.root(index);
             let component = component_of.get(root).copied().unwrap_or(components.len());
             component_of.push(component);
             match components.get_mut(component) {
-                Some(units) => units.push(unit),
-                None => components.push(vec![unit]),
+                Some(indices) => indices.push(index),
+                None => components.push(vec![index]),
             }
         }
         components
@@ -112,14 +112,14 @@ mod tests {
     #[test]
     fn a_long_chain_joined_from_its_end_is_one_set() {
         let mut sets = DisjointSets::new(10_000);
-        for unit in (1..10_000).rev() {
-            sets.join(unit, unit - 1);
+        for index in (1..10_000).rev() {
+            sets.join(index, index - 1);
         }
         assert_eq!(sets.into_components(), [(0..10_000).collect::<Vec<_>>()]);
     }
 
     #[test]
-    fn no_units_make_no_component() {
+    fn zero_elements_yield_no_components() {
         assert!(DisjointSets::new(0).into_components().is_empty());
     }
 }

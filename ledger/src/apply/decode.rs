@@ -38,15 +38,16 @@ impl DecodedBundle {
                 received,
             }))
         };
-        let submissions = parallel::map(threads, bundle.layout.submissions(), |submission| {
-            match decode_passed(bundle, &submission.members, protocol) {
-                Some(received) => received.into_iter().map(with_effects).collect::<Vec<_>>(),
-                None => submission.members.clone().map(|_| None).collect(),
-            }
-        });
+        let submissions =
+            parallel::map(threads, bundle.layout.submissions(), |submission| {
+                match decode_valid_submission(bundle, &submission.members, protocol) {
+                    Some(received) => received.into_iter().map(with_effects).collect::<Vec<_>>(),
+                    None => submission.members.clone().map(|_| None).collect(),
+                }
+            });
         let members: Vec<_> = submissions.into_iter().flatten().collect();
         Self {
-            components: component::components(&members, &bundle.layout),
+            components: component::conflict_components(&members, &bundle.layout),
             layout: bundle.layout.clone(),
             protocol,
             members,
@@ -93,7 +94,7 @@ impl DecodedBundle {
 /// encoding and group completeness, but both are checked again, because a wrong certificate must not stop a replica or
 /// split a group. Notes and policies are accepted only once their protocol version is active, because older binaries
 /// cannot decode them.
-fn decode_passed(
+fn decode_valid_submission(
     bundle: &AdmittedBundle<'_>,
     members: &Range<usize>,
     protocol: Protocol,

@@ -1,6 +1,6 @@
 //! The first stateful steps of applying a bundle: look everything up, and assign log positions.
 
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 
 use crate::bundle::Submission;
 use crate::contract::Contract;
@@ -22,22 +22,22 @@ use super::{BatchContext, MemberResult, SequencedBundle, SequencedMember, Sequen
 /// sequenced, only the earlier outcome and the refusal are filled in.
 pub(super) struct PreparedMember<'a> {
     received: &'a ReceivedTransaction,
-    prior: Option<(Sequence, RecordedOutcome)>,
+    prior_outcome: Option<(Sequence, RecordedOutcome)>,
     /// Set if a signer's keys do not satisfy the policy that it had before the batch.
     refusal: Option<Box<PolicyRefusal>>,
     pub(super) effects: &'a Effects,
     /// For each input, its location in the log if it was unspent before the batch.
-    pub(super) consumed_live: Vec<Option<Place>>,
+    pub(super) input_locations: Vec<Option<Place>>,
     /// For each reference input, its location in the log if it was unspent before the batch.
-    pub(super) referenced_live: Vec<Option<Place>>,
+    pub(super) reference_locations: Vec<Option<Place>>,
     /// False if the transaction signed a head that this ledger does not contain.
     pub(super) head_is_known: bool,
     /// The lowest id among the transaction's proposed and settled terms that settled before this batch, with the
     /// transaction that settled them.
-    pub(super) settled_before: Option<(TermsId, TransactionId)>,
+    pub(super) earlier_settlement: Option<(TermsId, TransactionId)>,
     /// The lowest index key among the transaction's notes that were committed before this batch, with the transaction
     /// that committed it.
-    pub(super) noted_before: Option<(TermsId, TransactionId)>,
+    pub(super) repeated_note: Option<(TermsId, TransactionId)>,
 }
 
 impl PreparedMember<'_> {
@@ -49,8 +49,8 @@ impl PreparedMember<'_> {
         &self.received.transaction().body
     }
 
-    fn is_duplicate(&self, placed_here: &IdMap<TransactionId, usize>) -> bool {
-        self.prior.is_some() || placed_here.contains_key(&self.id())
+    fn is_duplicate(&self, sequenced_in_batch: &IdMap<TransactionId, usize>) -> bool {
+        self.prior_outcome.is_some() || sequenced_in_batch.contains_key(&self.id())
     }
 
     const fn is_command(&self) -> bool {
@@ -69,33 +69,33 @@ pub(super) fn prepare_members<'a>(
 ) -> Result<Vec<Option<PreparedMember<'a>>>, ViewFault> {
     let members: Vec<_> = bundle.members.iter().map(Option::as_deref).collect();
     parallel::map(threads, &members, |member| {
-        member.map(|member| look_up(view, policies, context, member)).transpose()
+        member.map(|member| prepare_member(view, policies, context, member)).transpose()
     })
     .into_iter()
     .collect()
 }
 
-fn look_up<'a>(
+fn prepare_member<'a>(
     view: &dyn LedgerView,
     policies: &dyn PolicyView,
     context: &BatchContext<'_>,
     DecodedMember { received, effects }: &'a DecodedMember,
 ) -> Result<PreparedMember<'a>, ViewFault> {
     let may_have_outcome = view.may_have_outcome(&received.id(), received.transaction().body.valid_until);
-    let prior = if may_have_outcome { view.outcome(&received.id())? } else { None };
-    let prior = prior.filter(|_| !is_planted(Flaw::NoDeduplication));
+    let prior_outcome = if may_have_outcome { view.outcome(&received.id())? } else { None };
+    let prior_outcome = prior_outcome.filter(|_| !is_injected(Flaw::NoDeduplication));
     let refusal = check_signers(policies, received)?.map(Box::new);
-    if prior.is_some() {
+    if prior_outcome.is_some() {
         return Ok(PreparedMember {
             received,
-            prior,
+            prior_outcome,
             refusal,
             effects,
-            consumed_live: Vec::new(),
-            referenced_live: Vec::new(),
+            input_locations: Vec::new(),
+            reference_locations: Vec::new(),
             head_is_known: true,
-            settled_before: None,
-            noted_before: None,
+            earlier_settlement: None,
+            repeated_note: None,
         });
     }
     let body = &received.transaction().body;
@@ -103,62 +103,62 @@ fn look_up<'a>(
         Some(seen) => view.log_root_at(seen.size)? == Some(seen.log_root),
         None => true,
     };
-    let consumed_live: Vec<Option<Place>> =
+    let input_locations: Vec<Option<Place>> =
         effects.consumed.iter().map(|(id, _)| view.live(id)).collect::<Result<_, _>>()?;
-    let settled_before = match context.protocol >= Protocol::TERMS_SETTLE_ONCE {
-        true => settled_before(view, body, effects, &consumed_live, context.next)?,
+    let earlier_settlement = match context.protocol >= Protocol::TERMS_SETTLE_ONCE {
+        true => find_earlier_settlement(view, body, effects, &input_locations, context.next)?,
         false => None,
     };
-    let noted: Vec<_> = effects.noted.iter().map(|note| (note.index_key(), Sequence::default())).collect();
+    let note_keys: Vec<_> = effects.noted.iter().map(|note| (note.index_key(), Sequence::default())).collect();
     Ok(PreparedMember {
-        prior: None,
+        prior_outcome: None,
         refusal,
-        noted_before: if noted.is_empty() { None } else { view.first_settled(&noted)? },
-        consumed_live,
-        referenced_live: effects.referenced.iter().map(|(id, _)| view.live(id)).collect::<Result<_, _>>()?,
+        repeated_note: if note_keys.is_empty() { None } else { view.first_settled(&note_keys)? },
+        input_locations,
+        reference_locations: effects.referenced.iter().map(|(id, _)| view.live(id)).collect::<Result<_, _>>()?,
         head_is_known,
-        settled_before,
+        earlier_settlement,
         received,
         effects,
     })
 }
 
 /// Finds the first terms (by identifier) that the transaction proposes or settles although they settled before the batch.
-fn settled_before(
+fn find_earlier_settlement(
     view: &dyn LedgerView,
     body: &Body,
     effects: &Effects,
-    consumed_live: &[Option<Place>],
+    input_locations: &[Option<Place>],
     next: Sequence,
 ) -> Result<Option<(TermsId, TransactionId)>, ViewFault> {
-    let mut named: Vec<(TermsId, Sequence)> =
+    let mut searches: Vec<(TermsId, Sequence)> =
         effects.proposed.iter().chain(&effects.settled).map(|terms| (*terms, Sequence::default())).collect();
-    if named.is_empty() {
+    if searches.is_empty() {
         return Ok(None);
     }
     if let Intent::Movements(movements) = &body.intent {
         // Assets can be locked only to terms that have not settled. So a search can start where the assets were locked, which may
         // be in this batch.
-        let settled = named.get_mut(effects.proposed.len()..).unwrap_or_default();
-        for (input, live) in movements.inputs.iter().zip(consumed_live) {
+        let settled = searches.get_mut(effects.proposed.len()..).unwrap_or_default();
+        for (input, location) in movements.inputs.iter().zip(input_locations) {
             if let Contract::Allocation(locked) = &input.contract
                 && let Ok(position) = settled.binary_search_by_key(&locked.terms, |(terms, _)| *terms)
                 && let Some((_, since)) = settled.get_mut(position)
             {
-                *since = (*since).max(live.map_or(next, |place| place.sequence));
+                *since = (*since).max(location.map_or(next, |created_at| created_at.sequence));
             }
         }
     }
-    view.first_settled(&named)
+    view.first_settled(&searches)
 }
 
 /// Returns the result for a new transaction whose validity period prevents it from being sequenced. The history must
 /// retain a transaction for as long as it is valid, or it could be sequenced twice.
-fn reason_for_no_place(prepared: &PreparedMember<'_>, context: &BatchContext<'_>) -> Option<MemberResult> {
+fn check_validity_period(prepared: &PreparedMember<'_>, context: &BatchContext<'_>) -> Option<MemberResult> {
     let BatchContext { log_time, validity_ms_max, history, .. } = context;
     let valid_until = prepared.body().valid_until;
     let latest = log_time.plus_millis(*validity_ms_max);
-    if prepared.prior.is_some() {
+    if prepared.prior_outcome.is_some() {
         None
     } else if valid_until > latest {
         Some(MemberResult::ValidityTooLong { latest })
@@ -173,7 +173,7 @@ fn reason_for_no_place(prepared: &PreparedMember<'_>, context: &BatchContext<'_>
 /// applied at position `next`, which is `None` if the submission gets no position in any case.
 fn authorize<'a>(
     members: impl Iterator<Item = (usize, &'a PreparedMember<'a>)> + Clone,
-    placed_here: &IdMap<TransactionId, usize>,
+    sequenced_in_batch: &IdMap<TransactionId, usize>,
     next: Option<Sequence>,
     policies: &mut BatchPolicies<'_>,
 ) -> Result<bool, ViewFault> {
@@ -181,8 +181,8 @@ fn authorize<'a>(
     for (index, (member, prepared)) in members.clone().enumerate() {
         let refusal = match (prepared.received.policy_change(), next) {
             // A policy change is never part of an atomic group.
-            (Some(signed), Some(next)) if !prepared.is_duplicate(placed_here) => {
-                policies.change(signed, prepared.body().valid_until, next)?
+            (Some(signed), Some(next)) if !prepared.is_duplicate(sequenced_in_batch) => {
+                policies.apply_change(signed, prepared.body().valid_until, next)?
             }
             _ => policies.recheck(prepared.received, prepared.refusal.as_deref())?,
         };
@@ -203,52 +203,56 @@ fn authorize<'a>(
 ///
 /// If some members of a group were already sequenced, alone or in another group, the remaining members are assigned log
 /// positions and then rejected.
-pub(super) fn place(
+pub(super) fn assign_log_positions(
     members: &[Option<PreparedMember<'_>>],
     submissions: &[Submission],
     context: &BatchContext<'_>,
     policies: &mut BatchPolicies<'_>,
-    hashing: IdHasherBuilder,
+    id_hasher: IdHasherBuilder,
 ) -> Result<SequencedBundle, ViewFault> {
-    let mut placement = SequencedBundle {
+    let mut sequenced = SequencedBundle {
         transactions: Vec::new(),
-        units: Vec::new(),
+        submissions: Vec::new(),
         results: vec![MemberResult::Rejected; members.len()],
         has_commands: false,
-        hashing,
+        id_hasher,
     };
-    let mut placed_here = hashing.map::<TransactionId, usize>(members.len());
+    let mut sequenced_in_batch = id_hasher.new_map::<TransactionId, usize>(members.len());
     let position = |record: usize| context.next.plus(u64::try_from(record).expect("bundles are small"));
     for submission in submissions {
-        let first = placement.transactions.len();
+        let first = sequenced.transactions.len();
         // the members of a submission pass validation together or not at all
-        let passed = submission.members.clone().filter_map(|member| Some((member, members.get(member)?.as_ref()?)));
-        let barred_by = passed.clone().position(|(_, prepared)| prepared.is_duplicate(&placed_here));
-        let mut reason_for_no_place = passed.clone().find_map(|(_, prepared)| reason_for_no_place(prepared, context));
-        let next = reason_for_no_place.is_none().then(|| position(first));
-        if !authorize(passed.clone(), &placed_here, next, policies)? {
-            reason_for_no_place.get_or_insert(MemberResult::Rejected);
+        let valid_members =
+            submission.members.clone().filter_map(|member| Some((member, members.get(member)?.as_ref()?)));
+        let first_duplicate =
+            valid_members.clone().position(|(_, prepared)| prepared.is_duplicate(&sequenced_in_batch));
+        let mut refusal = valid_members.clone().find_map(|(_, prepared)| check_validity_period(prepared, context));
+        let next = refusal.is_none().then(|| position(first));
+        if !authorize(valid_members.clone(), &sequenced_in_batch, next, policies)? {
+            refusal.get_or_insert(MemberResult::Rejected);
         }
-        for (member, prepared) in passed {
-            let result = match (&prepared.prior, placed_here.get(&prepared.id())) {
+        for (member, prepared) in valid_members {
+            let result = match (&prepared.prior_outcome, sequenced_in_batch.get(&prepared.id())) {
                 (Some((sequence, outcome)), _) => {
                     MemberResult::Duplicate { sequence: *sequence, outcome: outcome.clone() }
                 }
                 (None, Some(record)) => MemberResult::Sequenced(*record),
-                (None, None) => reason_for_no_place.clone().unwrap_or_else(|| {
-                    let record = placement.transactions.len();
+                (None, None) => refusal.clone().unwrap_or_else(|| {
+                    let record = sequenced.transactions.len();
                     let sequence = position(record);
-                    placed_here.insert(prepared.id(), record);
-                    placement.transactions.push(SequencedMember { member, sequence, stamp: submission.stamp });
-                    placement.has_commands |= prepared.is_command();
+                    sequenced_in_batch.insert(prepared.id(), record);
+                    sequenced.transactions.push(SequencedMember { member, sequence, stamp: submission.stamp });
+                    sequenced.has_commands |= prepared.is_command();
                     MemberResult::Sequenced(record)
                 }),
             };
-            if let Some(slot) = placement.results.get_mut(member) {
+            if let Some(slot) = sequenced.results.get_mut(member) {
                 *slot = result;
             }
         }
-        placement.units.push(SequencedSubmission { places: first..placement.transactions.len(), barred_by });
+        sequenced
+            .submissions
+            .push(SequencedSubmission { transaction_range: first..sequenced.transactions.len(), first_duplicate });
     }
-    Ok(placement)
+    Ok(sequenced)
 }

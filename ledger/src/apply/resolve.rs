@@ -6,10 +6,10 @@ mod holdings;
 
 pub(super) use command::outputs as command_outputs;
 
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 
 use crate::contract::Contract;
-use crate::effects::small_index;
+use crate::effects::index_to_u16;
 use crate::id_map::IdMap;
 use crate::identifier::{NoteId, OutputId, TermsId, TransactionId};
 use crate::outcome::RecordedOutcome;
@@ -20,7 +20,7 @@ use crate::transaction::{Intent, Movements, Origin};
 use crate::view::{LedgerView, LiveOutput, Place, ViewFault};
 
 use super::prepare::PreparedMember;
-use super::{BatchContext, SequencedBundle, SequencedMember, SequencedSubmission, live_output};
+use super::{BatchContext, SequencedBundle, SequencedMember, SequencedSubmission, unspent_output};
 
 use holdings::SpendablePositions;
 
@@ -33,7 +33,7 @@ pub(super) struct ResolvedTransaction {
     pub(super) outcome: RecordedOutcome,
     pub(super) consumed: Vec<LiveOutput>,
     pub(super) created: Vec<LiveOutput>,
-    pub(super) claimed: Vec<UniqueKey>,
+    pub(super) claimed_keys: Vec<UniqueKey>,
 }
 
 impl ResolvedTransaction {
@@ -42,7 +42,7 @@ impl ResolvedTransaction {
             outcome: RecordedOutcome::Rejected(reason),
             consumed: Vec::new(),
             created: Vec::new(),
-            claimed: Vec::new(),
+            claimed_keys: Vec::new(),
         }
     }
 }
@@ -53,36 +53,43 @@ pub(super) fn resolve_component(
     view: &dyn LedgerView,
     context: &BatchContext<'_>,
     members: &[Option<PreparedMember<'_>>],
-    placed: &SequencedBundle,
-    units: &[usize],
+    sequenced: &SequencedBundle,
+    submissions: &[usize],
 ) -> Result<Vec<(usize, ResolvedTransaction)>, ViewFault> {
-    let holdings = placed.has_commands.then(SpendablePositions::default);
-    let prepared = |unit: &usize| {
-        let places = placed.units.get(*unit).map(|unit| unit.places.clone()).unwrap_or_default();
-        let transactions = placed.transactions.get(places).unwrap_or_default();
-        transactions.iter().filter_map(|placed| members.get(placed.member)?.as_ref())
+    let holdings = sequenced.has_commands.then(SpendablePositions::default);
+    let prepared = |submission: &usize| {
+        let transaction_range = sequenced
+            .submissions
+            .get(*submission)
+            .map(|submission| submission.transaction_range.clone())
+            .unwrap_or_default();
+        let transactions = sequenced.transactions.get(transaction_range).unwrap_or_default();
+        transactions.iter().filter_map(|sequenced| members.get(sequenced.member)?.as_ref())
     };
-    let changed = units.iter().flat_map(prepared).map(|prepared| prepared.effects.changed_count()).sum();
-    let (changes, claimed) = (placed.hashing.map(changed), placed.hashing.map(0));
-    let remaining = units.iter().flat_map(prepared).count();
-    let mut resolver = Resolver { view, context, changes, claimed, holdings, remaining };
-    let mut resolved = Vec::with_capacity(units.len());
-    for unit in units {
-        let Some(SequencedSubmission { places, barred_by }) = placed.units.get(*unit) else { continue };
-        let unit: Vec<(usize, &SequencedMember, &PreparedMember<'_>)> = places
+    let changed = submissions.iter().flat_map(prepared).map(|prepared| prepared.effects.changed_count()).sum();
+    let (changes, claimed_keys) = (sequenced.id_hasher.new_map(changed), sequenced.id_hasher.new_map(0));
+    let remaining_transactions = submissions.iter().flat_map(prepared).count();
+    let mut resolver = Resolver { view, context, changes, claimed_keys, holdings, remaining_transactions };
+    let mut resolved = Vec::with_capacity(submissions.len());
+    for submission in submissions {
+        let Some(SequencedSubmission { transaction_range, first_duplicate }) = sequenced.submissions.get(*submission)
+        else {
+            continue;
+        };
+        let submission: Vec<(usize, &SequencedMember, &PreparedMember<'_>)> = transaction_range
             .clone()
-            .filter_map(|place| {
-                let placed = placed.transactions.get(place)?;
-                Some((place, placed, members.get(placed.member)?.as_ref()?))
+            .filter_map(|index| {
+                let sequenced = sequenced.transactions.get(index)?;
+                Some((index, sequenced, members.get(sequenced.member)?.as_ref()?))
             })
             .collect();
-        match barred_by {
-            Some(member) => resolved.extend(bar_unit(&unit, *member)),
+        match first_duplicate {
+            Some(member) => resolved.extend(reject_group_with_duplicate(&submission, *member)),
             None => {
-                let outcomes = resolver.resolve_unit(&unit)?;
+                let outcomes = resolver.resolve_submission(&submission)?;
                 let committed = outcomes.iter().filter(|(_, resolved)| resolved.outcome.is_committed()).count();
                 assert!(
-                    committed == 0 || committed == unit.len() || is_planted(Flaw::HalfAGroup),
+                    committed == 0 || committed == submission.len() || is_injected(Flaw::HalfAGroup),
                     "a group commits as a whole or not at all"
                 );
                 resolved.extend(outcomes);
@@ -104,12 +111,12 @@ struct Resolver<'a> {
     context: &'a BatchContext<'a>,
     changes: IdMap<OutputId, OutputChange>,
     /// The terms that this component has settled and the notes that it has committed, with the transactions that did so.
-    claimed: IdMap<UniqueKey, TransactionId>,
+    claimed_keys: IdMap<UniqueKey, TransactionId>,
     /// The positions that commands can spend. `None` if the batch has no commands, because only commands search for
     /// positions.
     holdings: Option<SpendablePositions>,
     /// An upper bound on the transactions that are still to be resolved.
-    remaining: usize,
+    remaining_transactions: usize,
 }
 
 /// The reason why a transaction did not commit: it was rejected, or the state could not be read.
@@ -132,81 +139,81 @@ impl From<ViewFault> for ResolveError {
 
 impl Resolver<'_> {
     /// Resolves a submission atomically. If a member is rejected, the effects of the earlier members are undone.
-    fn resolve_unit(
+    fn resolve_submission(
         &mut self,
-        unit: &[(usize, &SequencedMember, &PreparedMember<'_>)],
+        submission: &[(usize, &SequencedMember, &PreparedMember<'_>)],
     ) -> Result<Vec<(usize, ResolvedTransaction)>, ViewFault> {
-        let mut resolved = Vec::with_capacity(unit.len());
-        for (member, (place, placed, prepared)) in unit.iter().enumerate() {
-            match self.resolve_one(placed, prepared) {
-                Ok(outcome) => resolved.push((*place, outcome)),
+        let mut resolved = Vec::with_capacity(submission.len());
+        for (member, (index, sequenced, prepared)) in submission.iter().enumerate() {
+            match self.resolve_transaction(sequenced, prepared) {
+                Ok(outcome) => resolved.push((*index, outcome)),
                 Err(ResolveError::Fault(fault)) => return Err(fault),
-                Err(ResolveError::Rejected(reason)) if is_planted(Flaw::HalfAGroup) => {
-                    resolved.extend(reject_unit(unit, member, reason).into_iter().skip(member));
+                Err(ResolveError::Rejected(reason)) if is_injected(Flaw::HalfAGroup) => {
+                    resolved.extend(reject_submission(submission, member, reason).into_iter().skip(member));
                     return Ok(resolved);
                 }
                 Err(ResolveError::Rejected(reason)) => {
-                    for (_, done) in resolved.iter().rev() {
-                        self.discard(&done.created);
-                        self.restore(&done.consumed);
-                        for key in &done.claimed {
-                            self.claimed.remove(key);
+                    for (_, committed) in resolved.iter().rev() {
+                        self.discard(&committed.created);
+                        self.restore(&committed.consumed);
+                        for key in &committed.claimed_keys {
+                            self.claimed_keys.remove(key);
                         }
                     }
-                    return Ok(reject_unit(unit, member, reason));
+                    return Ok(reject_submission(submission, member, reason));
                 }
             }
         }
         Ok(resolved)
     }
 
-    fn resolve_one(
+    fn resolve_transaction(
         &mut self,
-        placed: &SequencedMember,
+        sequenced: &SequencedMember,
         prepared: &PreparedMember<'_>,
     ) -> Result<ResolvedTransaction, ResolveError> {
         self.check_times(prepared)?;
         let transaction = prepared.id();
-        let live = |created: &[(OutputId, Contract)]| -> Vec<LiveOutput> {
-            let named = created.iter().enumerate();
-            named
-                .map(|(position, (id, contract))| live_output(placed, &transaction, position, *id, *contract))
+        let to_unspent = |created: &[(OutputId, Contract)]| -> Vec<LiveOutput> {
+            let indexed = created.iter().enumerate();
+            indexed
+                .map(|(position, (id, contract))| unspent_output(sequenced, &transaction, position, *id, *contract))
                 .collect()
         };
         let (chosen, consumed, created) = match &prepared.body().intent {
             Intent::Movements(movements) => {
                 let consumed = self.consume_inputs(movements, prepared)?;
-                (Vec::new(), consumed, live(&prepared.effects.created))
+                (Vec::new(), consumed, to_unspent(&prepared.effects.created))
             }
             Intent::Command(command) => {
                 let inputs_max = self.context.limits.command_inputs_max;
                 let holdings = self.holdings.get_or_insert_default();
-                let consumed = command::choose(self.view, holdings, command, inputs_max)?;
-                check_terms(&self.claimed, prepared)?;
-                check_notes(&self.claimed, prepared)?;
+                let consumed = command::select_inputs(self.view, holdings, command, inputs_max)?;
+                check_terms(&self.claimed_keys, prepared)?;
+                check_notes(&self.claimed_keys, prepared)?;
                 let created = command::outputs(&transaction, command, &consumed)?;
                 for output in &consumed {
                     self.consume(output, transaction);
                 }
-                (consumed.iter().map(|output| output.id).collect(), consumed, live(&created))
+                (consumed.iter().map(|output| output.id).collect(), consumed, to_unspent(&created))
             }
         };
         let settle_once = self.context.protocol >= Protocol::TERMS_SETTLE_ONCE;
-        let mut claimed = if settle_once { prepared.effects.settled.clone() } else { Vec::new() };
-        claimed.extend(prepared.effects.noted.iter().map(NoteId::index_key));
-        self.remaining = self.remaining.saturating_sub(1);
+        let mut claimed_keys = if settle_once { prepared.effects.settled.clone() } else { Vec::new() };
+        claimed_keys.extend(prepared.effects.noted.iter().map(NoteId::index_key));
+        self.remaining_transactions = self.remaining_transactions.saturating_sub(1);
         // Skip this for the component's last transaction, whose outputs are never read or undone. Most components have
         // only one transaction.
-        if self.remaining > 0 {
-            created.iter().for_each(|output| self.set_live(output));
-            self.claimed.extend(claimed.iter().map(|key| (*key, transaction)));
+        if self.remaining_transactions > 0 {
+            created.iter().for_each(|output| self.mark_unspent(output));
+            self.claimed_keys.extend(claimed_keys.iter().map(|key| (*key, transaction)));
         }
-        Ok(ResolvedTransaction { outcome: RecordedOutcome::Committed { chosen }, consumed, created, claimed })
+        Ok(ResolvedTransaction { outcome: RecordedOutcome::Committed { chosen }, consumed, created, claimed_keys })
     }
 
     fn check_times(&self, prepared: &PreparedMember<'_>) -> Result<(), Rejection> {
         let mut log_time = self.context.log_time;
-        if is_planted(Flaw::ExpiryByLocalClock) {
+        if is_injected(Flaw::ExpiryByLocalClock) {
             log_time = LogTime::from_unix_millis(flaws::local_clock(log_time.unix_millis()));
         }
         let valid_until = prepared.body().valid_until;
@@ -237,8 +244,8 @@ impl Resolver<'_> {
         let checked = self
             .try_consume_inputs(movements, prepared, &mut consumed)
             .and_then(|()| self.check_references(prepared))
-            .and_then(|()| Ok(check_terms(&self.claimed, prepared)?))
-            .and_then(|()| Ok(check_notes(&self.claimed, prepared)?));
+            .and_then(|()| Ok(check_terms(&self.claimed_keys, prepared)?))
+            .and_then(|()| Ok(check_notes(&self.claimed_keys, prepared)?));
         match checked {
             Ok(()) => Ok(consumed),
             Err(error) => {
@@ -263,19 +270,20 @@ impl Resolver<'_> {
         prepared: &PreparedMember<'_>,
         consumed: &mut Vec<LiveOutput>,
     ) -> Result<(), ResolveError> {
-        let lengths = (prepared.effects.consumed.len(), prepared.consumed_live.len());
+        let lengths = (prepared.effects.consumed.len(), prepared.input_locations.len());
         assert_eq!(lengths, (movements.inputs.len(), movements.inputs.len()), "every input was looked up");
-        let named = prepared.effects.consumed.iter().zip(&prepared.consumed_live);
-        for (position, (input, (named, before))) in movements.inputs.iter().zip(named).enumerate() {
-            let index = small_index(position);
-            let (output, origin) = *named;
-            match self.state_of(named, *before)? {
-                OutputState::Unspent(place) => {
-                    let output = LiveOutput { id: output, origin, place, contract: input.contract };
+        let lookup = prepared.effects.consumed.iter().zip(&prepared.input_locations);
+        for (position, (input, (lookup, before))) in movements.inputs.iter().zip(lookup).enumerate() {
+            let index = index_to_u16(position);
+            let (output, origin) = *lookup;
+            match self.state_of(lookup, *before)? {
+                OutputState::Unspent(location) => {
+                    let output = LiveOutput { id: output, origin, place: location, contract: input.contract };
                     // The injected bug leaves allocations unspent. It is compiled out without the `injected-bugs`
                     // feature.
-                    let stays = is_planted(Flaw::AllocationStays) && matches!(input.contract, Contract::Allocation(_));
-                    if !stays {
+                    let stays_unspent =
+                        is_injected(Flaw::AllocationStays) && matches!(input.contract, Contract::Allocation(_));
+                    if !stays_unspent {
                         self.consume(&output, prepared.id());
                         consumed.push(output);
                     }
@@ -290,12 +298,16 @@ impl Resolver<'_> {
     }
 
     fn check_references(&self, prepared: &PreparedMember<'_>) -> Result<(), ResolveError> {
-        assert_eq!(prepared.effects.referenced.len(), prepared.referenced_live.len(), "every reference was looked up");
-        let named = prepared.effects.referenced.iter().zip(&prepared.referenced_live);
-        for (position, (named, before)) in named.enumerate() {
-            let reference = small_index(position);
-            let (output, _) = *named;
-            match self.state_of(named, *before)? {
+        assert_eq!(
+            prepared.effects.referenced.len(),
+            prepared.reference_locations.len(),
+            "every reference was looked up"
+        );
+        let lookup = prepared.effects.referenced.iter().zip(&prepared.reference_locations);
+        for (position, (lookup, before)) in lookup.enumerate() {
+            let reference = index_to_u16(position);
+            let (output, _) = *lookup;
+            match self.state_of(lookup, *before)? {
                 OutputState::Unspent(_) => {}
                 OutputState::Unknown => return Err(Rejection::ReferenceUnknown { reference, output }.into()),
                 OutputState::SpentBy(winner) => {
@@ -307,11 +319,11 @@ impl Resolver<'_> {
     }
 
     fn state_of(&self, (id, origin): &(OutputId, Origin), before: Option<Place>) -> Result<OutputState, ViewFault> {
-        let changes = self.changes.get(id).filter(|_| before.is_none() || !is_planted(Flaw::StaleInputs));
+        let changes = self.changes.get(id).filter(|_| before.is_none() || !is_injected(Flaw::StaleInputs));
         match (changes, before) {
-            (Some(OutputChange::Unspent(place)), _) => Ok(OutputState::Unspent(*place)),
+            (Some(OutputChange::Unspent(location)), _) => Ok(OutputState::Unspent(*location)),
             (Some(OutputChange::SpentBy(winner)), _) => Ok(OutputState::SpentBy(*winner)),
-            (None, Some(place)) => Ok(OutputState::Unspent(place)),
+            (None, Some(location)) => Ok(OutputState::Unspent(location)),
             (None, None) => match self.view.spender(id, origin)? {
                 Some(winner) => Ok(OutputState::SpentBy(winner)),
                 None => Ok(OutputState::Unknown),
@@ -322,7 +334,7 @@ impl Resolver<'_> {
     fn consume(&mut self, output: &LiveOutput, spender: TransactionId) {
         let before = self.changes.insert(output.id, OutputChange::SpentBy(spender));
         assert!(
-            !matches!(before, Some(OutputChange::SpentBy(_))) || is_planted(Flaw::StaleInputs),
+            !matches!(before, Some(OutputChange::SpentBy(_))) || is_injected(Flaw::StaleInputs),
             "an output is consumed once"
         );
         if let Some(holdings) = &mut self.holdings {
@@ -330,7 +342,7 @@ impl Resolver<'_> {
         }
     }
 
-    fn set_live(&mut self, output: &LiveOutput) {
+    fn mark_unspent(&mut self, output: &LiveOutput) {
         self.changes.insert(output.id, OutputChange::Unspent(output.place));
         if let Some(holdings) = &mut self.holdings {
             holdings.add(*output);
@@ -340,7 +352,7 @@ impl Resolver<'_> {
     /// Undoes the consumption of outputs, whether they came from the state or from this component.
     fn restore(&mut self, consumed: &[LiveOutput]) {
         for output in consumed {
-            self.set_live(output);
+            self.mark_unspent(output);
         }
     }
 
@@ -360,23 +372,23 @@ impl Resolver<'_> {
 }
 
 /// Rejects a transaction that proposes or settles terms that have already settled, in this batch or an earlier one.
-fn check_terms(claimed: &IdMap<UniqueKey, TransactionId>, prepared: &PreparedMember<'_>) -> Result<(), Rejection> {
-    let here = |terms: &TermsId| Some((*terms, *claimed.get(terms)?));
-    let named = prepared.effects.proposed.iter().chain(&prepared.effects.settled);
-    match named.filter_map(here).chain(prepared.settled_before).min() {
-        Some((terms, winner)) if !is_planted(Flaw::TermsSettleAgain) => Err(Rejection::TermsSettled { terms, winner }),
+fn check_terms(claimed_keys: &IdMap<UniqueKey, TransactionId>, prepared: &PreparedMember<'_>) -> Result<(), Rejection> {
+    let in_batch = |terms: &TermsId| Some((*terms, *claimed_keys.get(terms)?));
+    let terms_ids = prepared.effects.proposed.iter().chain(&prepared.effects.settled);
+    match terms_ids.filter_map(in_batch).chain(prepared.earlier_settlement).min() {
+        Some((terms, winner)) if !is_injected(Flaw::TermsSettleAgain) => Err(Rejection::TermsSettled { terms, winner }),
         Some(_) | None => Ok(()),
     }
 }
 
 /// Rejects a transaction with a note that has already been committed, in this batch or an earlier one.
-fn check_notes(claimed: &IdMap<UniqueKey, TransactionId>, prepared: &PreparedMember<'_>) -> Result<(), Rejection> {
+fn check_notes(claimed_keys: &IdMap<UniqueKey, TransactionId>, prepared: &PreparedMember<'_>) -> Result<(), Rejection> {
     let keys = || prepared.effects.noted.iter().map(NoteId::index_key);
-    let here = keys().filter_map(|key| Some((key, *claimed.get(&key)?)));
-    let before = prepared.noted_before.filter(|_| !is_planted(Flaw::ReferenceUsedAgain));
-    let Some((repeated, winner)) = here.chain(before).min() else { return Ok(()) };
+    let in_batch = keys().filter_map(|key| Some((key, *claimed_keys.get(&key)?)));
+    let before = prepared.repeated_note.filter(|_| !is_injected(Flaw::ReferenceUsedAgain));
+    let Some((repeated, winner)) = in_batch.chain(before).min() else { return Ok(()) };
     let note = keys().position(|key| key == repeated).unwrap_or_default();
-    Err(Rejection::NoteRepeated { note: small_index(note), winner })
+    Err(Rejection::NoteRepeated { note: index_to_u16(note), winner })
 }
 
 /// The state of an output when a transaction is resolved.
@@ -386,26 +398,30 @@ enum OutputState {
     Unknown,
 }
 
-fn reject_unit(
-    unit: &[(usize, &SequencedMember, &PreparedMember<'_>)],
+fn reject_submission(
+    submission: &[(usize, &SequencedMember, &PreparedMember<'_>)],
     failed_member: usize,
     reason: Rejection,
 ) -> Vec<(usize, ResolvedTransaction)> {
     let code = reason.code();
-    let because = Rejection::GroupMemberRejected { member: small_index(failed_member), code };
-    let rejected = |(member, (place, ..)): (usize, &(usize, &SequencedMember, &PreparedMember<'_>))| {
+    let group_rejection = Rejection::GroupMemberRejected { member: index_to_u16(failed_member), code };
+    let rejected = |(member, (index, ..)): (usize, &(usize, &SequencedMember, &PreparedMember<'_>))| {
         (
-            *place,
-            ResolvedTransaction::rejected(if member == failed_member { reason.clone() } else { because.clone() }),
+            *index,
+            ResolvedTransaction::rejected(if member == failed_member {
+                reason.clone()
+            } else {
+                group_rejection.clone()
+            }),
         )
     };
-    unit.iter().enumerate().map(rejected).collect()
+    submission.iter().enumerate().map(rejected).collect()
 }
 
-fn bar_unit(
-    unit: &[(usize, &SequencedMember, &PreparedMember<'_>)],
-    sequenced_before: usize,
+fn reject_group_with_duplicate(
+    submission: &[(usize, &SequencedMember, &PreparedMember<'_>)],
+    duplicate_member: usize,
 ) -> Vec<(usize, ResolvedTransaction)> {
-    let reason = Rejection::GroupMemberSequenced { member: small_index(sequenced_before) };
-    unit.iter().map(|(place, ..)| (*place, ResolvedTransaction::rejected(reason.clone()))).collect()
+    let reason = Rejection::GroupMemberSequenced { member: index_to_u16(duplicate_member) };
+    submission.iter().map(|(index, ..)| (*index, ResolvedTransaction::rejected(reason.clone()))).collect()
 }

@@ -55,10 +55,10 @@ impl FromStr for MinorUnits {
         if !(1..=DIGITS_MAX).contains(&digits.len()) || !digits.bytes().all(|digit| digit.is_ascii_digit()) {
             return Err("not a number of minor units");
         }
-        let size = digits
+        let magnitude = digits
             .bytes()
             .fold(Self::ZERO, |sum, digit| Self::new(sum.high * 10, sum.low * 10 + i128::from(digit - b'0')));
-        Ok(if digits.len() < text.len() { -size } else { size })
+        Ok(if digits.len() < text.len() { -magnitude } else { magnitude })
     }
 }
 
@@ -142,22 +142,22 @@ pub struct AssetBalance {
 }
 
 impl AssetBalance {
-    pub(super) const fn of_free(free: MinorUnits) -> Self {
+    pub(super) const fn from_free(free: MinorUnits) -> Self {
         Self { free, locked: MinorUnits::ZERO }
     }
 
-    pub(super) const fn of_locked(locked: MinorUnits) -> Self {
+    pub(super) const fn from_locked(locked: MinorUnits) -> Self {
         Self { free: MinorUnits::ZERO, locked }
     }
 
     /// The value of an output. An allocation that has expired by `now` counts as free.
     #[must_use]
-    pub fn of(contract: &Contract, now: LogTime) -> Self {
+    pub fn from_contract(contract: &Contract, now: LogTime) -> Self {
         let units = contract.value().map(|(_, quantity)| quantity.into()).unwrap_or_default();
         if matches!(contract, Contract::Allocation(locked) if locked.expires_at > now) {
-            Self::of_locked(units)
+            Self::from_locked(units)
         } else {
-            Self::of_free(units)
+            Self::from_free(units)
         }
     }
 
@@ -186,7 +186,7 @@ impl Neg for AssetBalance {
 pub type AssetBalances = BTreeMap<AssetType, AssetBalance>;
 
 /// Adds a change to the balance of an asset.
-pub fn add_to(balances: &mut AssetBalances, asset: AssetType, change: AssetBalance) {
+pub fn add_to_balance(balances: &mut AssetBalances, asset: AssetType, change: AssetBalance) {
     let balance = balances.entry(asset).or_default();
     *balance += change;
     if *balance == AssetBalance::default() {

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 
 use super::balance::{AssetBalance, MinorUnits};
 use super::movement::{PartyEffect, PartyMovement};
-use crate::effects::small_index;
+use crate::effects::index_to_u16;
 use crate::view::LiveOutput;
 use crate::{AssetType, Contract, EventKind, Leg, LogTime, OutcomeRecord, Party, Quantity, Sequence, SettlementEvent};
 
@@ -68,15 +68,15 @@ impl EventSource {
 impl Change {
     /// The effect on a balance that is read at `now`.
     #[must_use]
-    pub fn at(&self, now: LogTime) -> AssetBalance {
+    pub fn balance_change_at(&self, now: LogTime) -> AssetBalance {
         if self.locked_until > Some(now) {
-            AssetBalance::of_locked(self.units)
+            AssetBalance::from_locked(self.units)
         } else {
-            AssetBalance::of_free(self.units)
+            AssetBalance::from_free(self.units)
         }
     }
 
-    fn all_of(party: Party, movement: &PartyMovement) -> impl Iterator<Item = Self> {
+    fn from_movement(party: Party, movement: &PartyMovement) -> impl Iterator<Item = Self> {
         let parts = [(movement.change.free, None), (movement.change.locked, movement.expires_at)];
         let changed = parts.into_iter().filter(|(units, _)| *units != MinorUnits::ZERO);
         changed.map(move |(units, locked_until)| Self { party, asset: movement.asset, units, locked_until })
@@ -93,7 +93,7 @@ impl ChangeEvent {
 
     /// Returns a copy of the event with only the watched parties and their balance changes.
     #[must_use]
-    pub fn only_for(&self, is_watched: impl Fn(&Party) -> bool) -> Self {
+    pub fn filter_parties(&self, is_watched: impl Fn(&Party) -> bool) -> Self {
         let parties = self.parties.iter().copied().filter(&is_watched).collect();
         let changes = self.changes.iter().copied().filter(|change| is_watched(&change.party)).collect();
         Self { event: self.event.clone(), source: self.source, parties, changes }
@@ -109,7 +109,7 @@ impl ChangeEvent {
 
 /// Derives all events of a batch, in order. `created` holds the new outputs that the batch left unspent, and `stated`
 /// holds the events that its transactions declare.
-pub fn changes_of(
+pub fn derive_change_events(
     records: &[OutcomeRecord],
     created: &[LiveOutput],
     consumed: impl IntoIterator<Item = (LiveOutput, Sequence)>,
@@ -128,18 +128,18 @@ pub fn changes_of(
     for event in stated {
         transactions.entry(event.sequence).and_modify(|effect| effect.events.push(event));
     }
-    let mut all = Vec::<ChangeEvent>::with_capacity(stated.len());
+    let mut events = Vec::<ChangeEvent>::with_capacity(stated.len());
     for event in records.iter().zip(transactions.into_values()).flat_map(|(record, effect)| effect.into_events(record))
     {
-        match all.last_mut().filter(|payment| labels_redemption(payment, &event)) {
+        match events.last_mut().filter(|payment| labels_redemption(payment, &event)) {
             Some(payment) => {
                 payment.source = EventSource::Redemption;
                 payment.changes.extend(event.changes);
             }
-            None => all.push(event),
+            None => events.push(event),
         }
     }
-    all
+    events
 }
 
 /// Whether `payment` only supplies the reference for the redemption `next`. A reference can label only a payment, so an
@@ -157,14 +157,14 @@ struct TransactionEffect<'a> {
     events: Vec<&'a SettlementEvent>,
     /// The assets of allocations that are refunded to a party other than the payer. No payment to that party is
     /// inferred, because the allocation can still settle.
-    conditional: BTreeSet<AssetType>,
+    conditional_assets: BTreeSet<AssetType>,
 }
 
 impl TransactionEffect<'_> {
     fn add(&mut self, contract: &Contract, is_created: bool) {
         self.parties.entry(contract.holder()).or_default().0.add(contract, is_created);
         if matches!(contract, Contract::Allocation(locked) if locked.payer != locked.return_to) {
-            self.conditional.insert(contract.asset());
+            self.conditional_assets.insert(contract.asset());
         }
     }
 
@@ -175,26 +175,29 @@ impl TransactionEffect<'_> {
             event.parties.iter().for_each(|party| self.parties.entry(*party).or_default().1.push(stated));
             events.push(event);
         }
-        let mut rest = BTreeMap::<AssetType, Vec<Change>>::new();
-        for (party, (effect, own)) in self.parties {
-            let contents: Vec<_> = own.iter().map(|event| (event.kind, event.terms, event.legs.as_slice())).collect();
+        let mut unexplained = BTreeMap::<AssetType, Vec<Change>>::new();
+        for (party, (effect, party_items)) in self.parties {
+            let contents: Vec<_> =
+                party_items.iter().map(|event| (event.kind, event.terms, event.legs.as_slice())).collect();
             for movement in effect.into_movements(&party, &contents, true) {
-                let event = movement.leg.and_then(|(index, _)| events.get_mut(usize::from(own.get(index)?.number)));
+                let event =
+                    movement.leg.and_then(|(index, _)| events.get_mut(usize::from(party_items.get(index)?.number)));
                 event
-                    .map_or_else(|| rest.entry(movement.asset).or_default(), |event| &mut event.changes)
-                    .extend(Change::all_of(party, &movement));
+                    .map_or_else(|| unexplained.entry(movement.asset).or_default(), |event| &mut event.changes)
+                    .extend(Change::from_movement(party, &movement));
             }
         }
-        for (asset, changes) in rest.into_iter().filter(|_| !is_planted(Flaw::ChangeWithoutEvent)) {
+        for (asset, changes) in unexplained.into_iter().filter(|_| !is_injected(Flaw::ChangeWithoutEvent)) {
             let unattributed = || {
                 let by_party = changes.chunk_by(|one, next| one.party == next.party);
-                by_party.map(|own| (EventSource::Other, EventKind::Paid, None, own.to_vec())).collect()
+                by_party.map(|party_items| (EventSource::Other, EventKind::Paid, None, party_items.to_vec())).collect()
             };
-            for (source, kind, leg, changes) in
-                infer(&changes).filter(|_| !self.conditional.contains(&asset)).unwrap_or_else(unattributed)
+            for (source, kind, leg, changes) in infer_events(&changes)
+                .filter(|_| !self.conditional_assets.contains(&asset))
+                .unwrap_or_else(unattributed)
             {
                 let blank = SettlementEvent::blank(record.transaction, record.sequence, kind);
-                let event = SettlementEvent { number: small_index(events.len()), legs: Vec::from_iter(leg), ..blank };
+                let event = SettlementEvent { number: index_to_u16(events.len()), legs: Vec::from_iter(leg), ..blank };
                 events.push(ChangeEvent::new(event, source, changes));
             }
         }
@@ -206,11 +209,11 @@ type DerivedEvent = (EventSource, EventKind, Option<Leg>, Vec<Change>);
 
 /// Interprets the net changes of one asset as issues, as redemptions, or as payments by a single party. Assets are
 /// conserved, so the net total equals the change in supply.
-fn infer(changes: &[Change]) -> Option<Vec<DerivedEvent>> {
+fn infer_events(changes: &[Change]) -> Option<Vec<DerivedEvent>> {
     let (gains, losses): (Vec<Change>, Vec<Change>) = changes.iter().partition(|it| it.units > MinorUnits::ZERO);
-    let derive = |source, kind, payer, of: &Change, changes| {
-        let quantity = Quantity::new(of.units.to_i128()?.checked_abs()?);
-        Some((source, kind, Some(Leg { payer, receiver: of.party, asset: of.asset, quantity }), changes))
+    let derive = |source, kind, payer, change: &Change, changes| {
+        let quantity = Quantity::new(change.units.to_i128()?.checked_abs()?);
+        Some((source, kind, Some(Leg { payer, receiver: change.party, asset: change.asset, quantity }), changes))
     };
     match losses.as_slice() {
         [] => gains
@@ -221,8 +224,11 @@ fn infer(changes: &[Change]) -> Option<Vec<DerivedEvent>> {
             losses.iter().map(|it| derive(EventSource::Redemption, EventKind::Paid, it.party, it, vec![*it])).collect()
         }
         [loss] if gains.iter().fold(loss.units, |sum, it| sum + it.units) == MinorUnits::ZERO => {
-            let both = |gain: &Change| vec![Change { units: -gain.units, ..*loss }, *gain];
-            gains.iter().map(|it| derive(EventSource::Inferred, EventKind::Paid, loss.party, it, both(it))).collect()
+            let debit_and_credit = |gain: &Change| vec![Change { units: -gain.units, ..*loss }, *gain];
+            gains
+                .iter()
+                .map(|it| derive(EventSource::Inferred, EventKind::Paid, loss.party, it, debit_and_credit(it)))
+                .collect()
         }
         _ => None,
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::balance::{AssetBalance, AssetBalances, MinorUnits, add_to};
+use super::balance::{AssetBalance, AssetBalances, MinorUnits, add_to_balance};
 use super::hold::without_marker;
 use crate::{Allocation, AssetType, Contract, EventKind, Leg, LogTime, Party, TermsId};
 
@@ -45,22 +45,23 @@ pub struct PartyMovement {
 #[derive(Debug, Default)]
 pub struct PartyEffect {
     change: AssetBalances,
-    locked: Vec<Allocation>,
-    released: Vec<Allocation>,
+    created_allocations: Vec<Allocation>,
+    consumed_allocations: Vec<Allocation>,
 }
 
 impl PartyEffect {
     /// Adds an output that was created or consumed.
     pub fn add(&mut self, contract: &Contract, is_created: bool) {
-        let held = match contract {
-            Contract::Position(position) => AssetBalance::of_free(position.quantity.into()),
+        let value = match contract {
+            Contract::Position(position) => AssetBalance::from_free(position.quantity.into()),
             Contract::Allocation(allocation) => {
-                if is_created { &mut self.locked } else { &mut self.released }.push(*allocation);
-                AssetBalance::of_locked(allocation.quantity.into())
+                if is_created { &mut self.created_allocations } else { &mut self.consumed_allocations }
+                    .push(*allocation);
+                AssetBalance::from_locked(allocation.quantity.into())
             }
             Contract::Grant(_) => return,
         };
-        add_to(&mut self.change, contract.asset(), if is_created { held } else { -held });
+        add_to_balance(&mut self.change, contract.asset(), if is_created { value } else { -value });
     }
 
     /// Splits the effect into movements that add up to it. `events` holds the known events that involve `party`.
@@ -73,29 +74,31 @@ impl PartyEffect {
     ) -> Vec<PartyMovement> {
         let by_terms: BTreeMap<_, _> =
             events.iter().enumerate().filter_map(|(index, (_, terms, _))| Some(((*terms)?, index))).collect();
-        let of_funds = |cause, funds: &Allocation| {
+        let allocation_movement = |cause, funds: &Allocation| {
             let units = MinorUnits::from(funds.quantity);
             let lock = AssetBalance { free: -units, locked: units };
             let change = if cause == MovementCause::Lock { lock } else { -lock };
             let leg = by_terms.get(&funds.terms).map(|event| (*event, funds.leg.into()));
             PartyMovement { cause, asset: funds.asset, change, expires_at: Some(funds.expires_at), leg }
         };
-        let mut movements: Vec<_> = self.locked.iter().map(|funds| of_funds(MovementCause::Lock, funds)).collect();
+        let mut movements: Vec<_> =
+            self.created_allocations.iter().map(|funds| allocation_movement(MovementCause::Lock, funds)).collect();
         for (index, event) in events.iter().enumerate() {
             self.add_legs(index, *event, party, &mut movements);
         }
         // Without the event, a refunded allocation cannot be distinguished from a settled allocation.
-        let returned = self.released.iter().filter(|funds| has_all_events || by_terms.contains_key(&funds.terms));
-        movements.extend(returned.map(|funds| of_funds(MovementCause::Unlock, funds)));
-        movements.iter().for_each(|movement| add_to(&mut self.change, movement.asset, -movement.change));
-        let rest = |(asset, change)| PartyMovement {
+        let returned =
+            self.consumed_allocations.iter().filter(|funds| has_all_events || by_terms.contains_key(&funds.terms));
+        movements.extend(returned.map(|funds| allocation_movement(MovementCause::Unlock, funds)));
+        movements.iter().for_each(|movement| add_to_balance(&mut self.change, movement.asset, -movement.change));
+        let unexplained = |(asset, change)| PartyMovement {
             cause: MovementCause::Unexplained,
             asset,
             change,
             expires_at: None,
             leg: None,
         };
-        movements.extend(self.change.into_iter().map(rest));
+        movements.extend(self.change.into_iter().map(unexplained));
         movements
     }
 
@@ -114,25 +117,32 @@ impl PartyEffect {
             EventKind::Settled => MovementCause::Swap,
             EventKind::Proposed | EventKind::Rejected | EventKind::Withdrawn | EventKind::Expired => return,
         };
-        for (number, leg) in legs.iter().enumerate() {
+        for (leg_index, leg) in legs.iter().enumerate() {
             let units = MinorUnits::from(leg.quantity);
-            let moved = |change, expires_at| PartyMovement {
+            let leg_movement = |change, expires_at| PartyMovement {
                 cause,
                 asset: leg.asset,
                 change,
                 expires_at,
-                leg: Some((index, number)),
+                leg: Some((index, leg_index)),
             };
-            let is_issued = cause == MovementCause::Issue || number >= without_marker(legs).len();
+            let is_issued = cause == MovementCause::Issue || leg_index >= without_marker(legs).len();
             if leg.payer == *party && !is_issued {
-                let funds_leg = |funds: &Allocation| Some(funds.terms) == terms && usize::from(funds.leg) == number;
-                movements.push(match self.released.iter().position(funds_leg).map(|at| self.released.remove(at)) {
-                    Some(funds) => moved(AssetBalance::of_locked(-units), Some(funds.expires_at)),
-                    None => moved(AssetBalance::of_free(-units), None),
-                });
+                let funds_leg = |funds: &Allocation| Some(funds.terms) == terms && usize::from(funds.leg) == leg_index;
+                movements.push(
+                    match self
+                        .consumed_allocations
+                        .iter()
+                        .position(funds_leg)
+                        .map(|at| self.consumed_allocations.remove(at))
+                    {
+                        Some(funds) => leg_movement(AssetBalance::from_locked(-units), Some(funds.expires_at)),
+                        None => leg_movement(AssetBalance::from_free(-units), None),
+                    },
+                );
             }
             if leg.receiver == *party {
-                movements.push(moved(AssetBalance::of_free(units), None));
+                movements.push(leg_movement(AssetBalance::from_free(units), None));
             }
         }
     }

@@ -44,7 +44,7 @@ pub const fn is_packed(bytes: &[u8]) -> bool {
 /// The length of the unpacked bundle, whether or not `bytes` are packed.
 #[must_use]
 pub fn unpacked_bytes(bytes: &[u8]) -> usize {
-    header(bytes).map_or(bytes.len(), |(length, _)| length)
+    parse_header(bytes).map_or(bytes.len(), |(length, _)| length)
 }
 
 /// The unpacked bundle, whether or not `bytes` are packed.
@@ -52,7 +52,7 @@ pub fn unpacked_bytes(bytes: &[u8]) -> usize {
 /// # Errors
 /// If the packed form is invalid, or the bundle exceeds the limits.
 pub fn unpack<'a>(bytes: &'a [u8], limits: &Limits) -> Result<Cow<'a, [u8]>, BundleFault> {
-    let Some((length, block)) = header(bytes) else {
+    let Some((length, block)) = parse_header(bytes) else {
         return if is_packed(bytes) { Err(CORRUPT) } else { Ok(Cow::Borrowed(bytes)) };
     };
     // Check the declared length before allocating memory.
@@ -69,7 +69,7 @@ pub fn unpack<'a>(bytes: &'a [u8], limits: &Limits) -> Result<Cow<'a, [u8]>, Bun
 const CORRUPT: BundleFault = BundleFault::Malformed("the packed bundle cannot be unpacked");
 
 /// The length of the unpacked bundle, and the LZ4 block; `None` if `bytes` are not packed.
-fn header(bytes: &[u8]) -> Option<(usize, &[u8])> {
+fn parse_header(bytes: &[u8]) -> Option<(usize, &[u8])> {
     let ([VERSION, length @ ..], block) = bytes.split_first_chunk::<HEADER_BYTES>()? else { return None };
     Some((usize::try_from(u32::from_le_bytes(*length)).ok()?, block))
 }
@@ -87,15 +87,15 @@ mod tests {
     #[test]
     fn a_packed_bundle_unpacks_to_the_same_bytes() {
         for length in [0, 1, 20, 100, 5_000, 300_000] {
-            let repeats: Vec<u8> =
+            let repetitive: Vec<u8> =
                 (0..length).map(|at| if at == 0 { 1 } else { u8::try_from(at % 50).unwrap_or(0) }).collect();
-            let Some(packed) = pack(&repeats) else {
+            let Some(packed) = pack(&repetitive) else {
                 assert!(length < 100, "{length}");
                 continue;
             };
-            assert!(is_packed(&packed) && packed.len() < repeats.len(), "{length}");
-            assert_eq!(unpacked_bytes(&packed), repeats.len());
-            assert_eq!(unpacked(&packed), Ok(repeats));
+            assert!(is_packed(&packed) && packed.len() < repetitive.len(), "{length}");
+            assert_eq!(unpacked_bytes(&packed), repetitive.len());
+            assert_eq!(unpacked(&packed), Ok(repetitive));
         }
     }
 

@@ -10,12 +10,12 @@ use crate::rejection::{Counted, Part, Rejection};
 use crate::terms::{Leg, Terms};
 use crate::transaction::Command;
 
-use super::{at_most, index};
+use super::{check_count_limit, index};
 
 pub(super) fn check_counts(command: &Command, limits: &Limits) -> Result<(), Rejection> {
     match command {
         Command::Transfer { .. } => Ok(()),
-        Command::Settle { terms } => at_most(Counted::Legs, terms.legs.len(), limits.legs_max),
+        Command::Settle { terms } => check_count_limit(Counted::Legs, terms.legs.len(), limits.legs_max),
     }
 }
 
@@ -24,10 +24,10 @@ pub(super) fn check(command: &Command, signers: &[Party]) -> Result<(), Rejectio
     for (position, leg) in legs.iter().enumerate() {
         require_signer(signers, &leg.payer, position)?;
     }
-    command_owes(command)?;
+    amounts_owed(command)?;
     let enough_legs = match command {
         Command::Transfer { .. } => true,
-        Command::Settle { terms } => well_formed(terms),
+        Command::Settle { terms } => is_well_formed(terms),
     };
     let legs_are_valid = legs.iter().all(|leg| leg.payer != leg.receiver && leg.quantity.is_positive());
     if enough_legs && legs_are_valid { Ok(()) } else { Err(Rejection::CommandMalformed {}) }
@@ -44,7 +44,7 @@ pub(crate) fn command_legs(command: &Command) -> Vec<Leg> {
 }
 
 /// The amount that each payer owes in each asset.
-pub(crate) fn command_owes(command: &Command) -> Result<BTreeMap<(Party, AssetType), Quantity>, Rejection> {
+pub(crate) fn amounts_owed(command: &Command) -> Result<BTreeMap<(Party, AssetType), Quantity>, Rejection> {
     let mut owed = BTreeMap::new();
     for leg in command_legs(command) {
         let sum: &mut Quantity = owed.entry((leg.payer, leg.asset)).or_default();
@@ -54,7 +54,7 @@ pub(crate) fn command_owes(command: &Command) -> Result<BTreeMap<(Party, AssetTy
 }
 
 /// Whether the terms have at least two legs, and no leg has the same payer and receiver.
-pub(super) fn well_formed(terms: &Terms) -> bool {
+pub(super) fn is_well_formed(terms: &Terms) -> bool {
     terms.legs.len() >= 2 && terms.legs.iter().all(|leg| leg.payer != leg.receiver)
 }
 

@@ -13,17 +13,17 @@ use crate::rejection::{Counted, Part, Rejection};
 use crate::terms::{Leg, Terms};
 use crate::transaction::{Body, Input, Movements, TermsAction, Unlock};
 
-use super::command::well_formed;
-use super::{at_most, index};
+use super::command::is_well_formed;
+use super::{check_count_limit, index};
 
 pub(super) fn check_counts(movements: &Movements, limits: &Limits) -> Result<(), Rejection> {
-    at_most(Counted::Inputs, movements.inputs.len(), limits.inputs_max)?;
-    at_most(Counted::References, movements.references.len(), limits.references_max)?;
-    at_most(Counted::Outputs, movements.outputs.len(), limits.outputs_max)?;
-    at_most(Counted::SupplyChanges, movements.supply.len(), limits.supply_max)?;
-    at_most(Counted::Terms, movements.terms.len(), limits.terms_max)?;
+    check_count_limit(Counted::Inputs, movements.inputs.len(), limits.inputs_max)?;
+    check_count_limit(Counted::References, movements.references.len(), limits.references_max)?;
+    check_count_limit(Counted::Outputs, movements.outputs.len(), limits.outputs_max)?;
+    check_count_limit(Counted::SupplyChanges, movements.supply.len(), limits.supply_max)?;
+    check_count_limit(Counted::Terms, movements.terms.len(), limits.terms_max)?;
     for entry in &movements.terms {
-        at_most(Counted::Legs, entry.terms.legs.len(), limits.legs_max)?;
+        check_count_limit(Counted::Legs, entry.terms.legs.len(), limits.legs_max)?;
     }
     Ok(())
 }
@@ -39,21 +39,21 @@ pub(super) fn check_not_empty(movements: &Movements) -> Result<(), Rejection> {
 /// Checks the stateless rules that come after the signer checks. `id` is the transaction's id.
 pub(super) fn check(movements: &Movements, body: &Body, id: &TransactionId) -> Result<(), Rejection> {
     let Body { signers, notes, .. } = body;
-    let parts = MovementsContext { movements, signers, notes, terms: RevealedTerms::of(movements, id) };
-    parts.names_each_input_once()?;
-    parts.quantities_are_in_range()?;
-    parts.terms_are_well_formed()?;
-    parts.terms_are_distinct()?;
-    parts.unlocks_fit_contracts()?;
-    parts.references_are_grants()?;
-    parts.allocations_match_their_legs()?;
-    parts.terms_are_used()?;
-    parts.rights_are_signed()?;
-    parts.legs_are_funded_once()?;
-    parts.non_signers_are_paid()?;
-    parts.assets_are_conserved()?;
-    parts.negative_positions_are_granted()?;
-    parts.supply_is_well_formed()
+    let context = MovementsContext { movements, signers, notes, terms: RevealedTerms::from_movements(movements, id) };
+    context.inputs_are_distinct()?;
+    context.quantities_are_in_range()?;
+    context.terms_are_well_formed()?;
+    context.terms_are_distinct()?;
+    context.unlocks_fit_contracts()?;
+    context.references_are_grants()?;
+    context.allocations_match_their_legs()?;
+    context.terms_are_used()?;
+    context.required_parties_have_signed()?;
+    context.legs_are_funded_once()?;
+    context.non_signers_are_paid()?;
+    context.assets_are_conserved()?;
+    context.negative_positions_are_granted()?;
+    context.supply_is_well_formed()
 }
 
 /// One set of terms in a transaction, with its precomputed id.
@@ -68,31 +68,31 @@ struct IdentifiedTerms<'a> {
 /// All terms that a transaction includes, in order and indexed by id.
 struct RevealedTerms<'a> {
     entries: Vec<IdentifiedTerms<'a>>,
-    legs: usize,
+    leg_count: usize,
     by_id: IdMap<TermsId, usize>,
 }
 
 impl<'a> RevealedTerms<'a> {
-    fn of(movements: &'a Movements, transaction: &TransactionId) -> Self {
-        let mut legs = 0_usize;
+    fn from_movements(movements: &'a Movements, transaction: &TransactionId) -> Self {
+        let mut leg_count = 0_usize;
         let entries: Vec<_> = movements
             .terms
             .iter()
             .map(|entry| {
-                let first_leg = legs;
-                legs = legs.saturating_add(entry.terms.legs.len());
+                let first_leg = leg_count;
+                leg_count = leg_count.saturating_add(entry.terms.legs.len());
                 IdentifiedTerms { id: entry.terms.id(), action: entry.action, terms: &entry.terms, first_leg }
             })
             .collect();
         // Seeding the hasher with the transaction id prevents hash flooding, because changing the terms also changes
         // the seed.
-        let mut by_id = IdHasherBuilder::new(transaction.as_bytes()).map(entries.len());
+        let mut by_id = IdHasherBuilder::new(transaction.as_bytes()).new_map(entries.len());
         by_id.extend(entries.iter().enumerate().map(|(position, revealed)| (revealed.id, position)));
-        Self { entries, legs, by_id }
+        Self { entries, leg_count, by_id }
     }
 
-    fn get(&self, id: &TermsId, wanted: TermsAction) -> Option<&IdentifiedTerms<'a>> {
-        self.entries.get(*self.by_id.get(id)?).filter(|revealed| revealed.action == wanted)
+    fn get(&self, id: &TermsId, action: TermsAction) -> Option<&IdentifiedTerms<'a>> {
+        self.entries.get(*self.by_id.get(id)?).filter(|revealed| revealed.action == action)
     }
 }
 
@@ -110,18 +110,18 @@ struct MovementsContext<'a> {
 impl MovementsContext<'_> {
     /// Rejects a transaction that lists an input or reference twice. It compares origins instead of ids, because two
     /// contracts with the same origin cannot both exist.
-    fn names_each_input_once(&self) -> Result<(), Rejection> {
+    fn inputs_are_distinct(&self) -> Result<(), Rejection> {
         let inputs = self.movements.inputs.iter().map(|input| (input.origin, &input.contract));
         let references = self.movements.references.iter().map(|reference| (reference.origin, &reference.contract));
-        let named = inputs.chain(references);
-        let mut origins: Vec<_> = named.clone().map(|(origin, _)| (origin.transaction, origin.index)).collect();
+        let all_inputs = inputs.chain(references);
+        let mut origins: Vec<_> = all_inputs.clone().map(|(origin, _)| (origin.transaction, origin.index)).collect();
         origins.sort_unstable();
         if origins.iter().zip(origins.iter().skip(1)).all(|(one, next)| one != next) {
             return Ok(());
         }
-        let mut before = BTreeSet::new();
-        for (origin, contract) in named {
-            if !before.insert((origin.transaction, origin.index)) {
+        let mut seen_origins = BTreeSet::new();
+        for (origin, contract) in all_inputs {
+            if !seen_origins.insert((origin.transaction, origin.index)) {
                 return Err(Rejection::DuplicateInput { output: origin.output_id(contract) });
             }
         }
@@ -131,8 +131,8 @@ impl MovementsContext<'_> {
     fn quantities_are_in_range(&self) -> Result<(), Rejection> {
         for (position, output) in self.movements.outputs.iter().enumerate() {
             let in_range = match output {
-                Contract::Position(held) => held.quantity != Quantity::ZERO,
-                Contract::Allocation(locked) => locked.quantity.is_positive(),
+                Contract::Position(holding) => holding.quantity != Quantity::ZERO,
+                Contract::Allocation(allocation) => allocation.quantity.is_positive(),
                 Contract::Grant(_) => true,
             };
             if !in_range {
@@ -148,7 +148,7 @@ impl MovementsContext<'_> {
     }
 
     fn terms_are_well_formed(&self) -> Result<(), Rejection> {
-        match self.terms.entries.iter().find(|revealed| !well_formed(revealed.terms)) {
+        match self.terms.entries.iter().find(|revealed| !is_well_formed(revealed.terms)) {
             Some(revealed) => Err(Rejection::TermsMalformed { terms: revealed.id }),
             None => Ok(()),
         }
@@ -184,12 +184,12 @@ impl MovementsContext<'_> {
     fn allocations_match_their_legs(&self) -> Result<(), Rejection> {
         for (position, input) in self.movements.inputs.iter().enumerate() {
             let Contract::Allocation(allocation) = &input.contract else { continue };
-            let wanted = match input.unlock {
+            let action = match input.unlock {
                 Unlock::Settle => TermsAction::Settle,
                 Unlock::Reject => TermsAction::Reject,
                 Unlock::Owner | Unlock::Withdraw | Unlock::Expire => continue,
             };
-            if !self.matches_leg(allocation, wanted) {
+            if !self.matches_leg(allocation, action) {
                 return Err(Rejection::AllocationMismatch { part: Part::Input, index: index(position) });
             }
         }
@@ -202,8 +202,8 @@ impl MovementsContext<'_> {
         Ok(())
     }
 
-    fn matches_leg(&self, allocation: &Allocation, wanted: TermsAction) -> bool {
-        let terms = self.terms.get(&allocation.terms, wanted);
+    fn matches_leg(&self, allocation: &Allocation, action: TermsAction) -> bool {
+        let terms = self.terms.get(&allocation.terms, action);
         let leg = terms.and_then(|revealed| revealed.terms.legs.get(usize::from(allocation.leg)));
         leg.is_some_and(|leg| {
             leg.payer == allocation.payer && leg.asset == allocation.asset && leg.quantity == allocation.quantity
@@ -232,14 +232,14 @@ impl MovementsContext<'_> {
         }
     }
 
-    fn rights_are_signed(&self) -> Result<(), Rejection> {
+    fn required_parties_have_signed(&self) -> Result<(), Rejection> {
         for (position, input) in self.movements.inputs.iter().enumerate() {
             self.input_is_signed(input, position)?;
         }
         for (position, output) in self.movements.outputs.iter().enumerate() {
             match output {
-                Contract::Position(held) if held.quantity.is_negative() => {
-                    self.require_signer(&held.owner, Part::Output, position)?;
+                Contract::Position(holding) if holding.quantity.is_negative() => {
+                    self.require_signer(&holding.owner, Part::Output, position)?;
                 }
                 Contract::Grant(grant) => self.require_signer(&grant.asset.issuer, Part::Output, position)?,
                 Contract::Position(_) | Contract::Allocation(_) => {}
@@ -253,30 +253,30 @@ impl MovementsContext<'_> {
 
     fn input_is_signed(&self, input: &Input, position: usize) -> Result<(), Rejection> {
         match (&input.contract, input.unlock) {
-            (Contract::Position(held), _) => self.require_signer(&held.owner, Part::Input, position),
+            (Contract::Position(holding), _) => self.require_signer(&holding.owner, Part::Input, position),
             (Contract::Grant(grant), _) => self.require_signer(&grant.asset.issuer, Part::Input, position),
-            (Contract::Allocation(locked), Unlock::Withdraw) => {
-                self.require_signer(&locked.payer, Part::Input, position)
+            (Contract::Allocation(allocation), Unlock::Withdraw) => {
+                self.require_signer(&allocation.payer, Part::Input, position)
             }
-            (Contract::Allocation(locked), Unlock::Reject) => {
-                let terms = self.terms.get(&locked.terms, TermsAction::Reject);
-                let party_signs = |leg: &Leg| self.signs(&leg.payer) || self.signs(&leg.receiver);
+            (Contract::Allocation(allocation), Unlock::Reject) => {
+                let terms = self.terms.get(&allocation.terms, TermsAction::Reject);
+                let party_signs = |leg: &Leg| self.is_signer(&leg.payer) || self.is_signer(&leg.receiver);
                 if terms.is_some_and(|revealed| revealed.terms.legs.iter().any(party_signs)) {
                     Ok(())
                 } else {
-                    self.require_signer(&locked.payer, Part::Input, position)
+                    self.require_signer(&allocation.payer, Part::Input, position)
                 }
             }
             (Contract::Allocation(_), Unlock::Owner | Unlock::Settle | Unlock::Expire) => Ok(()),
         }
     }
 
-    fn signs(&self, party: &Party) -> bool {
+    fn is_signer(&self, party: &Party) -> bool {
         self.signers.binary_search(party).is_ok()
     }
 
     fn require_signer(&self, party: &Party, part: Part, position: usize) -> Result<(), Rejection> {
-        if self.signs(party) {
+        if self.is_signer(party) {
             return Ok(());
         }
         Err(Rejection::MissingSigner { party: *party, part, index: index(position) })
@@ -284,24 +284,24 @@ impl MovementsContext<'_> {
 
     /// Each leg of settled terms needs one allocation, or else its payer's signature on this transaction.
     fn legs_are_funded_once(&self) -> Result<(), Rejection> {
-        let mut funded = vec![false; self.terms.legs];
+        let mut funded = vec![false; self.terms.leg_count];
         for input in &self.movements.inputs {
-            let Contract::Allocation(locked) = &input.contract else { continue };
+            let Contract::Allocation(allocation) = &input.contract else { continue };
             if input.unlock != Unlock::Settle {
                 continue;
             }
             // The allocation's leg exists, because `allocations_match_their_legs` has passed.
-            let terms = self.terms.get(&locked.terms, TermsAction::Settle);
-            let number = terms.map(|revealed| revealed.first_leg.saturating_add(usize::from(locked.leg)));
-            if let Some(funded) = number.and_then(|number| funded.get_mut(number))
+            let terms = self.terms.get(&allocation.terms, TermsAction::Settle);
+            let leg_index = terms.map(|revealed| revealed.first_leg.saturating_add(usize::from(allocation.leg)));
+            if let Some(funded) = leg_index.and_then(|leg_index| funded.get_mut(leg_index))
                 && std::mem::replace(funded, true)
             {
-                return Err(Rejection::LegFundedTwice { terms: locked.terms, leg: locked.leg });
+                return Err(Rejection::LegFundedTwice { terms: allocation.terms, leg: allocation.leg });
             }
         }
         for (revealed, position, leg) in self.settled_legs() {
             let is_funded = funded.get(revealed.first_leg.saturating_add(position)) == Some(&true);
-            if !is_funded && !self.signs(&leg.payer) {
+            if !is_funded && !self.is_signer(&leg.payer) {
                 return Err(Rejection::LegUnfunded { terms: revealed.id, leg: index(position) });
             }
         }
@@ -324,16 +324,16 @@ impl MovementsContext<'_> {
             self.add_unless_signer(&mut due, leg.receiver, leg.asset, leg.quantity);
         }
         for input in &self.movements.inputs {
-            let Contract::Allocation(locked) = &input.contract else { continue };
+            let Contract::Allocation(allocation) = &input.contract else { continue };
             if input.unlock != Unlock::Settle {
-                self.add_unless_signer(&mut due, locked.return_to, locked.asset, locked.quantity);
+                self.add_unless_signer(&mut due, allocation.return_to, allocation.asset, allocation.quantity);
             }
         }
         for note in self.notes {
             if let Note::Reference { target: ReferenceTarget::Payment(output), .. } = note
-                && let Some(Contract::Position(held)) = self.movements.outputs.get(usize::from(*output))
+                && let Some(Contract::Position(holding)) = self.movements.outputs.get(usize::from(*output))
             {
-                self.add_unless_signer(&mut due, held.owner, held.asset, held.quantity);
+                self.add_unless_signer(&mut due, holding.owner, holding.asset, holding.quantity);
             }
         }
         if due.is_empty() {
@@ -341,8 +341,8 @@ impl MovementsContext<'_> {
         }
         let mut paid = PartySums::default();
         for output in &self.movements.outputs {
-            let Contract::Position(held) = output else { continue };
-            self.add_unless_signer(&mut paid, held.owner, held.asset, held.quantity);
+            let Contract::Position(holding) = output else { continue };
+            self.add_unless_signer(&mut paid, holding.owner, holding.asset, holding.quantity);
         }
         // `Underpaid` takes precedence over `Overflow`, because its error code is lower.
         let mut overflow = Ok(());
@@ -358,7 +358,7 @@ impl MovementsContext<'_> {
     }
 
     fn add_unless_signer(&self, sums: &mut PartySums, party: Party, asset: AssetType, quantity: Quantity) {
-        if !self.signs(&party) {
+        if !self.is_signer(&party) {
             let sum = sums.entry((party, asset)).or_insert(Some(Quantity::ZERO));
             *sum = sum.and_then(|sum| sum.checked_add(quantity));
         }
@@ -383,14 +383,14 @@ impl MovementsContext<'_> {
 
     fn negative_positions_are_granted(&self) -> Result<(), Rejection> {
         for (position, output) in self.movements.outputs.iter().enumerate() {
-            let Contract::Position(held) = output else { continue };
+            let Contract::Position(holding) = output else { continue };
             let granted = || {
                 self.movements.references.iter().any(|reference| match &reference.contract {
-                    Contract::Grant(grant) => grant.asset == held.asset && grant.owner == held.owner,
+                    Contract::Grant(grant) => grant.asset == holding.asset && grant.owner == holding.owner,
                     Contract::Position(_) | Contract::Allocation(_) => false,
                 })
             };
-            if held.quantity.is_negative() && !granted() {
+            if holding.quantity.is_negative() && !granted() {
                 return Err(Rejection::GrantMissing { output: index(position) });
             }
         }

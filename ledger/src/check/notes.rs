@@ -11,16 +11,16 @@ use crate::transaction::{Body, Command, Intent, TermsAction};
 use super::index;
 
 pub(super) fn check(body: &Body) -> Result<(), Rejection> {
-    let mut before = BTreeSet::new();
+    let mut seen_ids = BTreeSet::new();
     for (position, note) in body.notes.iter().enumerate() {
-        let fits = match note {
+        let is_valid = match note {
             Note::Reference { party, target, .. } => has_target(&body.intent, party, *target),
             Note::Description(description) => description.decimals <= DECIMALS_MAX,
         };
         let is_signed = body.signers.binary_search(&note.author()).is_ok();
         // a transfer makes one payment, which must not count as several
         let is_second_payment = position > 0 && matches!(body.intent, Intent::Command(Command::Transfer { .. }));
-        if position >= NOTES_MAX || !fits || !is_signed || is_second_payment || !before.insert(note.id()) {
+        if position >= NOTES_MAX || !is_valid || !is_signed || is_second_payment || !seen_ids.insert(note.id()) {
             return Err(Rejection::NoteInvalid { note: index(position) });
         }
     }
@@ -31,7 +31,7 @@ fn has_target(intent: &Intent, party: &Party, target: ReferenceTarget) -> bool {
     match (intent, target) {
         (Intent::Movements(movements), ReferenceTarget::Payment(output)) => {
             let paid = movements.outputs.get(usize::from(output));
-            matches!(paid, Some(Contract::Position(held)) if held.quantity.is_positive())
+            matches!(paid, Some(Contract::Position(position)) if position.quantity.is_positive())
         }
         (Intent::Movements(movements), ReferenceTarget::Terms(entry)) => {
             let entry = movements.terms.get(usize::from(entry));

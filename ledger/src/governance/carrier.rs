@@ -49,7 +49,7 @@ impl SignedChange {
 /// it is.
 #[must_use]
 pub fn plain_changes(change: &ConfigurationChange) -> Vec<ConfigurationChange> {
-    match DecodedChange::claimed(change).signed() {
+    match DecodedChange::decode_with_newest_protocol(change).signed() {
         Some(SignedChange { change, .. }) => change.before.changes_to(&change.after),
         None => vec![change.clone()],
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 
 use super::{GovernanceStatus, GovernedSettings, Quorum};
 use crate::head::Head;
@@ -179,17 +179,17 @@ impl GovernedChange {
                 "this setting needs protocol 12: run `seriatim admin raise-protocol`".to_owned(),
             ));
         }
-        if !before.acknowledged_gaps.without(&after.acknowledged_gaps).is_empty() {
+        if !before.acknowledged_gaps.difference(&after.acknowledged_gaps).is_empty() {
             return Err(ChangeFault::NotAllowed("the acknowledgement of a gap cannot be withdrawn".to_owned()));
         }
         let is_restore = before.incarnation != after.incarnation;
-        let is_here = |RestorePoint { head, .. }: RestorePoint| {
+        let matches_change = |RestorePoint { head, .. }: RestorePoint| {
             (head.cluster, head.group, head.epoch) == (self.cluster, self.group, self.epoch)
         };
-        if restored.map(is_here) != is_restore.then_some(true) || (is_restore && !before.has_governors()) {
+        if restored.map(matches_change) != is_restore.then_some(true) || (is_restore && !before.has_governors()) {
             return Err(ChangeFault::OtherRestore);
         }
-        after.defect().map_or(Ok(()), |defect| Err(ChangeFault::NotAllowed(defect)))
+        after.validation_error().map_or(Ok(()), |defect| Err(ChangeFault::NotAllowed(defect)))
     }
 
     /// Checks that the change matches the ledger's current identity, incarnation, epoch, settings and restore point.
@@ -204,7 +204,7 @@ impl GovernedChange {
             Err(ChangeFault::Protocol(status.settings.protocol))
         } else if self.after.incarnation != status.incarnation {
             Err(ChangeFault::OtherIncarnation)
-        } else if self.epoch != epoch && !is_planted(Flaw::ChangeOfAnyEpoch) {
+        } else if self.epoch != epoch && !is_injected(Flaw::ChangeOfAnyEpoch) {
             Err(ChangeFault::OtherEpoch { found: self.epoch, current: epoch })
         } else if self.before != status.settings {
             Err(ChangeFault::OtherSettings)
@@ -253,15 +253,15 @@ impl SignedChange {
                 return Err(ChangeFault::FalseSignature(signer));
             }
         }
-        let missing = |Quorum { required, keys }: &Quorum| {
+        let shortfall = |Quorum { required, keys }: &Quorum| {
             let found = self.signatures.keys().filter(|signer| keys.contains(signer)).count();
-            let is_enough = found >= usize::from(*required) || (found > 0 && is_planted(Flaw::OneGovernorSuffices));
+            let is_enough = found >= usize::from(*required) || (found > 0 && is_injected(Flaw::OneGovernorSuffices));
             (!is_enough).then_some((found, *required))
         };
-        if let Some((found, required)) = missing(&before.governors) {
+        if let Some((found, required)) = shortfall(&before.governors) {
             return Err(ChangeFault::TooFewSignatures { found, required });
         }
-        missing(&after.governors)
+        shortfall(&after.governors)
             .map_or(Ok(()), |(found, required)| Err(ChangeFault::TooFewSuccessors { found, required }))
     }
 }

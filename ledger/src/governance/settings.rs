@@ -75,13 +75,22 @@ impl BorshSerialize for GovernedSettings {
         let Self { incarnation, governors, voters, validators, provers, keep_history_ms, keep_references_ms, .. } =
             self;
         let mut provers = provers.clone();
-        provers.keys.extend(self.prunes_unattested.then(|| PRUNE_UNATTESTED.key()));
+        provers.keys.extend(self.prunes_unattested.then(|| PRUNE_UNATTESTED.pseudo_key()));
         // The settings of protocol 12 are encoded as validator keys, which do not affect an earlier release's trust fingerprint.
         let mut validators = validators.clone();
-        validators.keys.extend(self.waits_for_archive.then(|| Setting::PruneUnarchived(false).key()));
-        validators.keys.extend(Setting::acknowledgements(&self.acknowledged_gaps).map(|setting| setting.key()));
-        let last = self.protocol.number() | if self.is_private { PRIVATE_BIT } else { 0 };
-        (incarnation, governors, voters, validators, provers, keep_history_ms, keep_references_ms, last)
+        validators.keys.extend(self.waits_for_archive.then(|| Setting::PruneUnarchived(false).pseudo_key()));
+        validators.keys.extend(Setting::acknowledgements(&self.acknowledged_gaps).map(|setting| setting.pseudo_key()));
+        let protocol_byte = self.protocol.number() | if self.is_private { PRIVATE_BIT } else { 0 };
+        (
+            incarnation,
+            governors,
+            voters,
+            validators,
+            provers,
+            keep_history_ms,
+            keep_references_ms,
+            protocol_byte,
+        )
             .serialize(writer)
     }
 }
@@ -92,9 +101,11 @@ impl BorshDeserialize for GovernedSettings {
         let mut validators = Quorum::deserialize_reader(reader)?;
         let mut provers = Quorum::deserialize_reader(reader)?;
         let (keep_history_ms, keep_references_ms) = BorshDeserialize::deserialize_reader(reader)?;
-        let last = u8::deserialize_reader(reader)?;
-        let (protocol, is_private) = (Protocol::try_from_slice(&[last & !PRIVATE_BIT])?, last & PRIVATE_BIT != 0);
-        let prunes_unattested = protocol >= Protocol::PRUNING_WAITS && provers.keys.remove(&PRUNE_UNATTESTED.key());
+        let protocol_byte = u8::deserialize_reader(reader)?;
+        let (protocol, is_private) =
+            (Protocol::try_from_slice(&[protocol_byte & !PRIVATE_BIT])?, protocol_byte & PRIVATE_BIT != 0);
+        let prunes_unattested =
+            protocol >= Protocol::PRUNING_WAITS && provers.keys.remove(&PRUNE_UNATTESTED.pseudo_key());
         let (mut waits_for_archive, mut acknowledged_gaps) = (false, BatchSet::default());
         validators.keys.retain(|key| {
             match Setting::of(&ConfigurationChange::RemoveProvers(vec![*key])).filter(|it| protocol >= it.protocol()) {
@@ -165,7 +176,7 @@ impl GovernedSettings {
     }
 
     /// Returns the reason why these settings are invalid for a governed ledger, or `None` if they are valid.
-    pub(super) fn defect(&self) -> Option<String> {
+    pub(super) fn validation_error(&self) -> Option<String> {
         if !self.has_governors() {
             return Some("no governor would be left, and governance cannot be disabled".to_owned());
         }
@@ -220,7 +231,7 @@ impl GovernedSettings {
             (self.waits_for_archive != after.waits_for_archive)
                 .then(|| Setting::PruneUnarchived(!after.waits_for_archive).change()),
         ];
-        let gaps = after.acknowledged_gaps.without(&self.acknowledged_gaps);
+        let gaps = after.acknowledged_gaps.difference(&self.acknowledged_gaps);
         changes.into_iter().flatten().chain(Setting::acknowledgements(&gaps).map(|setting| setting.change())).collect()
     }
 }

@@ -59,17 +59,21 @@ pub fn peaks(size: u64) -> impl Iterator<Item = Subtree> {
 /// The frontier of a tree; `None` if one of its [`peaks`] is missing.
 #[must_use]
 pub fn frontier(size: u64, hashes: &SubtreeHashes) -> Option<MerkleFrontier> {
-    Some(MerkleFrontier::of_peaks(size, roots(0..size, hashes)?))
+    Some(MerkleFrontier::from_peaks(size, roots(0..size, hashes)?))
 }
 
 /// Appends leaves to a frontier. Calls `on_subtree` for each existing peak, and for every subtree that a new leaf
 /// completes.
-pub fn extend(frontier: &mut MerkleFrontier, leaves: impl Iterator<Item = Hash>, mut found: impl FnMut(Subtree, Hash)) {
-    peaks(frontier.size()).zip(frontier.peaks()).for_each(|(subtree, hash)| found(subtree, *hash));
+pub fn extend(
+    frontier: &mut MerkleFrontier,
+    leaves: impl Iterator<Item = Hash>,
+    mut on_subtree: impl FnMut(Subtree, Hash),
+) {
+    peaks(frontier.size()).zip(frontier.peaks()).for_each(|(subtree, hash)| on_subtree(subtree, *hash));
     for leaf in leaves {
         let position = frontier.size();
-        frontier.append_observed(leaf, |height, hash| {
-            found(Subtree { height, index: position.wrapping_shr(height) }, hash)
+        frontier.append_with_callback(leaf, |height, hash| {
+            on_subtree(Subtree { height, index: position.wrapping_shr(height) }, hash)
         });
     }
 }

@@ -23,7 +23,7 @@ impl MerkleFrontier {
         Self::default()
     }
 
-    pub(super) const fn of_peaks(size: u64, peaks: Vec<Hash>) -> Self {
+    pub(super) const fn from_peaks(size: u64, peaks: Vec<Hash>) -> Self {
         Self { size, peaks }
     }
 
@@ -46,7 +46,7 @@ impl MerkleFrontier {
     ///
     /// Panics if the log already has [`LEAVES_MAX`] leaves.
     pub fn append(&mut self, leaf: Hash) {
-        self.append_observed(leaf, |_, _| ());
+        self.append_with_callback(leaf, |_, _| ());
     }
 
     /// Appends leaves in order.
@@ -62,14 +62,14 @@ impl MerkleFrontier {
 
     /// Appends one leaf and reports the height and hash of each subtree that it completes, lowest first. The first one is
     /// the leaf itself, with height 0.
-    pub(super) fn append_observed(&mut self, leaf: Hash, mut completed: impl FnMut(u32, Hash)) {
+    pub(super) fn append_with_callback(&mut self, leaf: Hash, mut on_subtree: impl FnMut(u32, Hash)) {
         assert!(self.size < LEAVES_MAX, "the log is full");
-        completed(0, leaf);
+        on_subtree(0, leaf);
         let mut node = leaf;
         for height in 1..=self.size.trailing_ones() {
             let left = self.peaks.pop().expect("each set bit of the size has its peak");
             node = node_hash(&left, &node);
-            completed(height, node);
+            on_subtree(height, node);
         }
         self.peaks.push(node);
         self.size = self.size.checked_add(1).expect("below LEAVES_MAX");

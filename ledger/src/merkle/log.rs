@@ -19,7 +19,7 @@ use crate::Hash;
 #[derive(Debug, Clone, Default, PartialEq, Eq, BorshSerialize)]
 pub struct MerkleLog {
     frontier: MerkleFrontier,
-    filling: Vec<Vec<Hash>>,
+    partial_tiles: Vec<Vec<Hash>>,
 }
 
 impl MerkleLog {
@@ -55,19 +55,19 @@ impl MerkleLog {
     /// Panics if the log would exceed [`LEAVES_MAX`](super::LEAVES_MAX) leaves.
     #[must_use = "complete tiles are not retained here: proofs need them stored"]
     pub fn append_all(&mut self, leaves: &[Hash]) -> Vec<(TileId, Vec<u8>)> {
-        let Self { frontier, filling } = self;
+        let Self { frontier, partial_tiles } = self;
         let mut complete = Vec::new();
         for leaf in leaves {
             let position = frontier.size();
-            frontier.append_observed(*leaf, |height, hash| {
+            frontier.append_with_callback(*leaf, |height, hash| {
                 if height.is_multiple_of(TILE_HEIGHT) {
-                    complete.extend(push(filling, level_of(height), position, hash));
+                    complete.extend(push(partial_tiles, level_of(height), position, hash));
                 }
             });
         }
         let [lowest_digit, ..] = frontier.size().to_le_bytes();
         assert_eq!(
-            filling.first().map_or(0, Vec::len),
+            partial_tiles.first().map_or(0, Vec::len),
             usize::from(lowest_digit),
             "the filling tile holds the leaves after the last complete one"
         );
@@ -75,20 +75,20 @@ impl MerkleLog {
     }
 
     /// Returns the hashes of a partial tile, or `None` if the tile is complete and therefore in storage.
-    pub(super) fn filling(&self, id: TileId) -> Option<&[Hash]> {
-        let filling = self.filling.get(usize::from(id.level))?;
-        (id.index == tile_index(id.level, self.size())).then_some(filling)
+    pub(super) fn partial_tile(&self, id: TileId) -> Option<&[Hash]> {
+        let hashes = self.partial_tiles.get(usize::from(id.level))?;
+        (id.index == tile_index(id.level, self.size())).then_some(hashes)
     }
 
     /// Whether the frontier and the partial tiles agree.
     fn is_consistent(&self) -> bool {
         let bytes = self.size().to_le_bytes();
         let digits = bytes.iter().rposition(|digit| *digit != 0).map_or(0, |last| last.saturating_add(1));
-        let lengths = self.filling.iter().map(Vec::len);
+        let lengths = self.partial_tiles.iter().map(Vec::len);
         if !lengths.eq(bytes.iter().take(digits).copied().map(usize::from)) {
             return false;
         }
-        let tiles: Vec<TileNodes> = self.filling.iter().map(|hashes| TileNodes::new(hashes.clone())).collect();
+        let tiles: Vec<TileNodes> = self.partial_tiles.iter().map(|hashes| TileNodes::new(hashes.clone())).collect();
         let peaks = complete_subtrees(0..self.size()).map(|subtree| {
             let tile = tiles.get(usize::from(level_of(subtree.height)))?;
             tile.node(subtree)
@@ -100,8 +100,8 @@ impl MerkleLog {
 impl BorshDeserialize for MerkleLog {
     fn deserialize_reader<R: io::Read>(reader: &mut R) -> io::Result<Self> {
         let frontier = MerkleFrontier::deserialize_reader(reader)?;
-        let filling = Vec::<Vec<Hash>>::deserialize_reader(reader)?;
-        let log = Self { frontier, filling };
+        let partial_tiles = Vec::<Vec<Hash>>::deserialize_reader(reader)?;
+        let log = Self { frontier, partial_tiles };
         if log.is_consistent() {
             return Ok(log);
         }
@@ -117,12 +117,12 @@ fn tile_index(level: u8, position: u64) -> u64 {
 }
 
 /// Adds the node above leaf `position` to its level's partial tile. Returns the tile if it is now complete.
-fn push(filling: &mut Vec<Vec<Hash>>, level: u8, position: u64, hash: Hash) -> Option<(TileId, Vec<u8>)> {
+fn push(partial_tiles: &mut Vec<Vec<Hash>>, level: u8, position: u64, hash: Hash) -> Option<(TileId, Vec<u8>)> {
     let level_index = usize::from(level);
-    if filling.len() == level_index {
-        filling.push(Vec::with_capacity(TILE_HASHES));
+    if partial_tiles.len() == level_index {
+        partial_tiles.push(Vec::with_capacity(TILE_HASHES));
     }
-    let hashes = filling.get_mut(level_index).expect("a level starts when the one below completes a tile");
+    let hashes = partial_tiles.get_mut(level_index).expect("a level starts when the one below completes a tile");
     hashes.push(hash);
     if hashes.len() < TILE_HASHES {
         return None;

@@ -118,7 +118,7 @@ impl<'a, S: TileSource> LogReader<'a, S> {
             return Err(LogFault::IndexOutOfRange { index, size: tree_size });
         }
         let siblings = inclusion_path(index, tree_size);
-        siblings.into_iter().map(|sibling| self.fold(sibling.leaves)).collect()
+        siblings.into_iter().map(|sibling| self.range_hash(sibling.leaves)).collect()
     }
 
     /// Proof that the tree of `new_size` leaves extends that of `old_size`, for `verify_consistency`. Empty
@@ -137,7 +137,7 @@ impl<'a, S: TileSource> LogReader<'a, S> {
         }
         let path = consistency_path(old_size, new_size);
         let siblings = path.siblings.into_iter().map(|sibling| sibling.leaves);
-        path.seed.into_iter().chain(siblings).map(|leaves| self.fold(leaves)).collect()
+        path.seed.into_iter().chain(siblings).map(|leaves| self.range_hash(leaves)).collect()
     }
 
     /// The root of the first `tree_size` leaves.
@@ -150,7 +150,7 @@ impl<'a, S: TileSource> LogReader<'a, S> {
         if tree_size == 0 {
             return Ok(empty_root());
         }
-        self.fold(0..tree_size)
+        self.range_hash(0..tree_size)
     }
 
     /// The root of a complete subtree.
@@ -161,7 +161,7 @@ impl<'a, S: TileSource> LogReader<'a, S> {
     #[doc(hidden)]
     pub fn subtree_root(&mut self, subtree: Subtree) -> Result<Hash, LogFault<S::Error>> {
         self.check_size(subtree.leaves().map_or(u64::MAX, |leaves| leaves.end))?;
-        self.subtree(subtree)
+        self.subtree_hash(subtree)
     }
 
     fn check_size(&self, requested: u64) -> Result<(), LogFault<S::Error>> {
@@ -173,18 +173,18 @@ impl<'a, S: TileSource> LogReader<'a, S> {
     }
 
     /// The hash of the node over these leaves, which must not be empty.
-    fn fold(&mut self, leaves: Range<u64>) -> Result<Hash, LogFault<S::Error>> {
+    fn range_hash(&mut self, leaves: Range<u64>) -> Result<Hash, LogFault<S::Error>> {
         let subtrees: Vec<Subtree> = complete_subtrees(leaves).collect();
         let mut right_to_left = subtrees.into_iter().rev();
         let last = right_to_left.next().expect("no node of a tree is empty");
-        let mut hash = self.subtree(last)?;
+        let mut hash = self.subtree_hash(last)?;
         for left in right_to_left {
-            hash = node_hash(&self.subtree(left)?, &hash);
+            hash = node_hash(&self.subtree_hash(left)?, &hash);
         }
         Ok(hash)
     }
 
-    fn subtree(&mut self, subtree: Subtree) -> Result<Hash, LogFault<S::Error>> {
+    fn subtree_hash(&mut self, subtree: Subtree) -> Result<Hash, LogFault<S::Error>> {
         let id = tile_of(subtree);
         if !self.tiles.contains_key(&id) {
             let tile = self.load(id)?;
@@ -195,7 +195,7 @@ impl<'a, S: TileSource> LogReader<'a, S> {
     }
 
     fn load(&mut self, id: TileId) -> Result<TileNodes, LogFault<S::Error>> {
-        if let Some(hashes) = self.log.filling(id) {
+        if let Some(hashes) = self.log.partial_tile(id) {
             return Ok(TileNodes::new(hashes.to_vec()));
         }
         let stored = self.source.tile(id).map_err(LogFault::Source)?;
@@ -204,7 +204,7 @@ impl<'a, S: TileSource> LogReader<'a, S> {
         let tile = TileNodes::new(hashes);
         // The level above holds this tile's root, and the top of that chain is in the log itself. Nearly
         // every path needs those tiles anyway, so this check costs one hash.
-        if tile.root() == Some(self.subtree(root_of(id))?) { Ok(tile) } else { Err(LogFault::TileCorrupt(id)) }
+        if tile.root() == Some(self.subtree_hash(root_of(id))?) { Ok(tile) } else { Err(LogFault::TileCorrupt(id)) }
     }
 }
 

@@ -56,7 +56,7 @@ pub(super) fn complete_subtrees(leaves: Range<u64>) -> impl Iterator<Item = Subt
     iter::from_fn(move || {
         let height = length(&(start..end)).checked_ilog2()?;
         let index = start.checked_shr(height).expect("a logarithm of 64 bits is below 64");
-        start = start.checked_add(power(height)).expect("the subtree ends at `end` or before");
+        start = start.checked_add(power_of_two(height)).expect("the subtree ends at `end` or before");
         Some(Subtree { height, index })
     })
 }
@@ -102,7 +102,7 @@ fn descend(node: &mut Range<u64>, leaf: u64) -> Sibling {
 /// The start of the right child of `node`. The left child holds the largest power of two below the node's length.
 fn split(node: &Range<u64>) -> u64 {
     let height = length(node).checked_sub(1).and_then(u64::checked_ilog2);
-    let left = power(height.expect("a node with children has two leaves or more"));
+    let left = power_of_two(height.expect("a node with children has two leaves or more"));
     node.start.checked_add(left).expect("the left child ends before the node does")
 }
 
@@ -110,6 +110,6 @@ fn length(leaves: &Range<u64>) -> u64 {
     leaves.end.checked_sub(leaves.start).expect("a range of leaves is not reversed")
 }
 
-fn power(height: u32) -> u64 {
+fn power_of_two(height: u32) -> u64 {
     1_u64.checked_shl(height).expect("a logarithm of 64 bits is below 64")
 }

@@ -103,7 +103,7 @@ impl TileNodes {
         let height = subtree.height.checked_rem(TILE_HEIGHT)?;
         let row = self.rows.get(usize::try_from(height).ok()?)?;
         let width = 1_u64.checked_shl(TILE_HEIGHT.checked_sub(height)?)?;
-        let place = usize::try_from(subtree.index.checked_rem(width)?).ok()?;
-        row.get(place).copied()
+        let column = usize::try_from(subtree.index.checked_rem(width)?).ok()?;
+        row.get(column).copied()
     }
 }

@@ -135,19 +135,19 @@ pub struct KeyClaim {
 impl KeyClaim {
     /// Whether the signature is valid.
     #[must_use]
-    pub fn holds(&self) -> bool {
+    pub fn is_valid(&self) -> bool {
         self.key.verifies(&self.message, &self.signature)
     }
 
     /// Whether all signatures are valid. Ed25519 signatures are verified in one batch.
-    pub fn all_hold(claims: impl IntoIterator<Item = Self>) -> bool {
+    pub fn all_valid(claims: impl IntoIterator<Item = Self>) -> bool {
         let mut batch = Vec::new();
         for claim @ Self { key, message, signature } in claims {
             match key {
                 PublicKey::Ed25519(key) => {
                     batch.push(SignatureClaim { signer: Party::from_bytes(key), message, signature })
                 }
-                PublicKey::P256(_) if claim.holds() => {}
+                PublicKey::P256(_) if claim.is_valid() => {}
                 PublicKey::P256(_) => return false,
             }
         }

@@ -26,7 +26,7 @@ const CACHED_KEYS_MAX: usize = 50_000;
 static KEY_CACHE: LazyLock<RwLock<HashMap<Party, EdwardsPoint>>> = LazyLock::new(RwLock::default);
 
 /// Whether all signatures are valid under ZIP-215.
-pub(super) fn holds(claims: &[SignatureClaim]) -> bool {
+pub(super) fn verify_batch(claims: &[SignatureClaim]) -> bool {
     // Compare encodings, because a point whose coordinates were zeroed by an arithmetic fault would compare equal to
     // every point.
     weighted_sum(claims).is_some_and(|sum| sum.mul_by_cofactor().compress() == CompressedEdwardsY::identity())
@@ -35,18 +35,18 @@ pub(super) fn holds(claims: &[SignatureClaim]) -> bool {
 /// Computes the weighted sum of the verification equations, or returns `None` if a key or signature cannot be decoded.
 fn weighted_sum(claims: &[SignatureClaim]) -> Option<EdwardsPoint> {
     let mut terms = Vec::with_capacity(2 * claims.len() + 1);
-    let mut of_base = Scalar::ZERO;
-    let mut of_keys: BTreeMap<Party, Scalar> = BTreeMap::new();
+    let mut basepoint_coefficient = Scalar::ZERO;
+    let mut key_coefficients: BTreeMap<Party, Scalar> = BTreeMap::new();
     for (claim, weight) in claims.iter().zip(weights(claims)) {
         let (commitment, response) = claim.signature.as_bytes().split_first_chunk::<32>()?;
         let response: Option<Scalar> = Scalar::from_canonical_bytes(response.try_into().ok()?).into();
-        of_base -= weight * response?;
-        *of_keys.entry(claim.signer).or_default() += weight * challenge(commitment, claim)?;
+        basepoint_coefficient -= weight * response?;
+        *key_coefficients.entry(claim.signer).or_default() += weight * challenge(commitment, claim)?;
         terms.push((weight, CompressedEdwardsY(*commitment).decompress()?));
     }
-    terms.push((of_base, ED25519_BASEPOINT_POINT));
-    for (key, factor) in of_keys {
-        terms.push((factor, decoded(&key)?));
+    terms.push((basepoint_coefficient, ED25519_BASEPOINT_POINT));
+    for (key, factor) in key_coefficients {
+        terms.push((factor, decompress_key(&key)?));
     }
     let (factors, points) = (terms.iter().map(|(factor, _)| factor), terms.iter().map(|(_, point)| point));
     Some(EdwardsPoint::vartime_multiscalar_mul(factors, points))
@@ -72,9 +72,9 @@ fn weights(claims: &[SignatureClaim]) -> impl Iterator<Item = Scalar> {
     weights.into_iter().map(|bytes| Scalar::from(u128::from_le_bytes(bytes)))
 }
 
-fn decoded(key: &Party) -> Option<EdwardsPoint> {
-    if let Some(known) = KEY_CACHE.read().unwrap_or_else(PoisonError::into_inner).get(key) {
-        return Some(*known);
+fn decompress_key(key: &Party) -> Option<EdwardsPoint> {
+    if let Some(cached) = KEY_CACHE.read().unwrap_or_else(PoisonError::into_inner).get(key) {
+        return Some(*cached);
     }
     let point = CompressedEdwardsY(*key.as_bytes()).decompress()?;
     let mut keys = KEY_CACHE.write().unwrap_or_else(PoisonError::into_inner);
@@ -92,13 +92,13 @@ mod tests {
     use super::*;
     use crate::signature::{Signature, SigningKey, message};
 
-    fn by_the_library(claim: &SignatureClaim) -> bool {
+    fn verify_with_zebra(claim: &SignatureClaim) -> bool {
         let signature = ed25519_zebra::Signature::from(*claim.signature.as_bytes());
         let key = ed25519_zebra::VerificationKey::try_from(*claim.signer.as_bytes());
         key.is_ok_and(|key| key.verify(&signature, &claim.message).is_ok())
     }
 
-    fn signed(signer: u8, statement: u8) -> SignatureClaim {
+    fn signed_claim(signer: u8, statement: u8) -> SignatureClaim {
         let (key, message) = (SigningKey::from_seed([signer; 32]), message(b"seriatim sign tx", &[statement; 32]));
         SignatureClaim { signer: key.party(), message, signature: key.sign(&message) }
     }
@@ -108,22 +108,26 @@ mod tests {
         SignatureClaim { signature: Signature::from_bytes(bytes), ..claim }
     }
 
-    fn with_response_plus(claim: SignatureClaim, more: Scalar) -> SignatureClaim {
+    fn with_response_plus(claim: SignatureClaim, offset: Scalar) -> SignatureClaim {
         let (commitment, response) = claim.signature.as_bytes().split_at(32);
         let response = Scalar::from_bytes_mod_order(response.try_into().expect("a half"));
-        with_signature(claim, commitment, (response + more).as_bytes())
+        with_signature(claim, commitment, (response + offset).as_bytes())
     }
 
     /// Returns whether the signature is valid, after asserting that single and batch verification agree with
     /// `ed25519-zebra`.
-    fn verdict(claim: SignatureClaim) -> bool {
-        let expected = by_the_library(&claim);
-        assert_eq!((holds(&[claim]), holds(&[signed(1, 1), claim, signed(2, 2)])), (expected, expected), "{claim:?}");
+    fn verify_and_compare(claim: SignatureClaim) -> bool {
+        let expected = verify_with_zebra(&claim);
+        assert_eq!(
+            (verify_batch(&[claim]), verify_batch(&[signed_claim(1, 1), claim, signed_claim(2, 2)])),
+            (expected, expected),
+            "{claim:?}"
+        );
         expected
     }
 
     #[test]
-    fn every_encoding_of_a_point_of_small_order_is_judged_as_by_the_library() {
+    fn every_small_order_point_encoding_verifies_as_in_zebra() {
         // y = p and y = p + 1, which are not reduced
         let unreduced = [0xed, 0xee].map(|low| std::array::from_fn(|at| if at == 0 { low } else { 0xff }));
         let encodings = EIGHT_TORSION.map(|point| point.compress().0).into_iter().chain(unreduced);
@@ -134,14 +138,18 @@ mod tests {
         assert_eq!(encodings.len(), 14, "ZIP-215 counts as many");
         for (key, commitment) in encodings.iter().flat_map(|key| encodings.iter().map(move |other| (key, other))) {
             let signer = Party::from_bytes(key.as_slice().try_into().expect("a point"));
-            assert!(verdict(with_signature(SignatureClaim { signer, ..signed(1, 1) }, commitment, &[0; 32])));
+            assert!(verify_and_compare(with_signature(
+                SignatureClaim { signer, ..signed_claim(1, 1) },
+                commitment,
+                &[0; 32]
+            )));
         }
     }
 
     #[test]
     fn a_flipped_bit_is_refused_wherever_it_is() {
-        let right = signed(3, 3);
-        assert!(verdict(right));
+        let right = signed_claim(3, 3);
+        assert!(verify_and_compare(right));
         let bytes = [right.signer.as_bytes().as_slice(), &right.message, right.signature.as_bytes()].concat();
         for bit in (0..8 * bytes.len()).step_by(3) {
             let flip = |(at, byte): (usize, &u8)| if at == bit / 8 { byte ^ (1 << (bit % 8)) } else { *byte };
@@ -149,13 +157,13 @@ mod tests {
             let (signer, rest) = flipped.split_first_chunk().expect("a key");
             let (message, signature) = rest.split_first_chunk().expect("a message");
             let claim = SignatureClaim { signer: Party::from_bytes(*signer), message: *message, ..right };
-            assert!(!verdict(with_signature(claim, signature, &[])), "bit {bit}");
+            assert!(!verify_and_compare(with_signature(claim, signature, &[])), "bit {bit}");
         }
     }
 
     #[test]
     fn a_response_that_is_not_reduced_is_refused() {
-        let right = signed(4, 4);
+        let right = signed_claim(4, 4);
         let (commitment, response) = right.signature.as_bytes().split_at(32);
         // Add the group order to the response, as (order − 1) plus an initial carry.
         let mut carry = 1;
@@ -165,27 +173,27 @@ mod tests {
             sum
         };
         let unreduced: Vec<u8> = response.iter().zip((-Scalar::ONE).to_bytes()).map(add).collect();
-        assert!(!verdict(with_signature(right, commitment, &unreduced)));
+        assert!(!verify_and_compare(with_signature(right, commitment, &unreduced)));
     }
 
     #[test]
-    fn two_false_signatures_do_not_cancel_out() {
-        for (first, second) in [(signed(5, 1), signed(5, 2)), (signed(5, 1), signed(6, 1))] {
-            assert!(holds(&[first, second]));
-            assert!(!holds(&[with_response_plus(first, Scalar::ONE), with_response_plus(second, -Scalar::ONE)]));
+    fn two_invalid_signatures_do_not_cancel_out() {
+        for (first, second) in [(signed_claim(5, 1), signed_claim(5, 2)), (signed_claim(5, 1), signed_claim(6, 1))] {
+            assert!(verify_batch(&[first, second]));
+            assert!(!verify_batch(&[with_response_plus(first, Scalar::ONE), with_response_plus(second, -Scalar::ONE)]));
         }
     }
 
     #[test]
-    fn one_false_signature_is_found_in_a_batch_of_any_size() {
+    fn one_invalid_signature_is_found_in_a_batch_of_any_size() {
         // the curve library changes its method at 190 points
         for size in [2, 94, 95, 255] {
             for signers in [1, size] {
                 let mut claims: Vec<SignatureClaim> =
-                    (0..size).map(|number| signed(number % signers, number)).collect();
-                assert!(holds(&claims), "{size} of {signers}");
-                claims.insert(usize::from(size / 2), with_response_plus(signed(0, 0), Scalar::ONE));
-                assert!(!holds(&claims), "{size} of {signers}");
+                    (0..size).map(|number| signed_claim(number % signers, number)).collect();
+                assert!(verify_batch(&claims), "{size} of {signers}");
+                claims.insert(usize::from(size / 2), with_response_plus(signed_claim(0, 0), Scalar::ONE));
+                assert!(!verify_batch(&claims), "{size} of {signers}");
             }
         }
     }

@@ -33,8 +33,9 @@ impl Extension {
     pub(super) fn decode(bytes: &[u8], Transaction { body, signatures }: &Transaction) -> Option<Self> {
         let extension = Self::try_from_slice(bytes).ok()?;
         let fits = match &extension {
-            Self::Authorizations(all) => {
-                all.len() == body.signers.len() && all.iter().any(|it| matches!(it, Authorization::Policy { .. }))
+            Self::Authorizations(authorizations) => {
+                authorizations.len() == body.signers.len()
+                    && authorizations.iter().any(|it| matches!(it, Authorization::Policy { .. }))
             }
             Self::PolicyChange(signed) => {
                 *body == relay_body(signed.change.cluster, body.group, body.valid_until, body.nonce)
@@ -143,7 +144,7 @@ impl ReceivedTransaction {
 
     fn extended_authorizations(&self) -> &[Authorization] {
         match &self.extension {
-            Some(Extension::Authorizations(all)) => all,
+            Some(Extension::Authorizations(authorizations)) => authorizations,
             Some(Extension::PolicyChange(_)) | None => &[],
         }
     }

@@ -31,14 +31,14 @@ fn transaction(movements: Movements, signer: &str) -> Transaction {
     Transaction { body, signatures }
 }
 
-fn alice_holds(quantity: i128) -> Contract {
+fn alice_position(quantity: i128) -> Contract {
     Contract::Position(Position { asset: asset("USD"), owner: party("alice"), quantity: Quantity::new(quantity) })
 }
 
 fn issue(quantity: i128) -> Transaction {
     let change = SupplyChange { asset: asset("USD"), quantity: Quantity::new(quantity) };
     transaction(
-        Movements { outputs: vec![alice_holds(quantity)], supply: vec![change], ..Movements::default() },
+        Movements { outputs: vec![alice_position(quantity)], supply: vec![change], ..Movements::default() },
         "bank",
     )
 }
@@ -52,27 +52,28 @@ fn issue_until(valid_until: LogTime) -> Transaction {
 fn grouped(members: &[Transaction]) -> Vec<Transaction> {
     let ids: Vec<TransactionId> = members.iter().map(Transaction::id).collect();
     let atomic = Some(AtomicGroupId::of(&ids));
-    let named = |member: &Transaction| Transaction { body: Body { atomic, ..member.body.clone() }, ..member.clone() };
-    members.iter().map(named).collect()
+    let with_group_id =
+        |member: &Transaction| Transaction { body: Body { atomic, ..member.body.clone() }, ..member.clone() };
+    members.iter().map(with_group_id).collect()
 }
 
 #[test]
 fn an_output_named_twice_is_spent_once_despite_a_wrong_certificate() {
     let mut ledger = TestLedger::new();
     let issued = issue(10);
-    ledger.batch(LogTime::ZERO, &[TestSubmission::new(vec![issued.clone()])]);
+    ledger.apply_batch(LogTime::ZERO, &[TestSubmission::new(vec![issued.clone()])]);
     let input = Input {
         origin: Origin { transaction: issued.id(), index: 0 },
-        contract: alice_holds(10),
+        contract: alice_position(10),
         unlock: Unlock::Owner,
     };
-    let doubled = Movements { inputs: vec![input, input], outputs: vec![alice_holds(20)], ..Movements::default() };
-    let thief = transaction(doubled, "alice");
-    let honest = Movements { inputs: vec![input], outputs: vec![alice_holds(10)], ..Movements::default() };
-    let submissions = [thief.clone(), transaction(honest, "alice")].map(|one| TestSubmission::new(vec![one]));
-    let effects = ledger.batch_certified(&Serial, LogTime::ZERO, &submissions, &[true, true]);
+    let doubled = Movements { inputs: vec![input, input], outputs: vec![alice_position(20)], ..Movements::default() };
+    let double_spend = transaction(doubled, "alice");
+    let honest = Movements { inputs: vec![input], outputs: vec![alice_position(10)], ..Movements::default() };
+    let submissions = [double_spend.clone(), transaction(honest, "alice")].map(|one| TestSubmission::new(vec![one]));
+    let effects = ledger.apply_with_verdicts(&Serial, LogTime::ZERO, &submissions, &[true, true]);
     let output = input.output_id();
-    let spent = Rejection::InputSpent { input: 1, output, winner: thief.id() };
+    let spent = Rejection::InputSpent { input: 1, output, winner: double_spend.id() };
     assert_eq!(effects.records[0].outcome, RecordedOutcome::Rejected(spent));
     assert!(effects.records[1].outcome.is_committed(), "what a rejected transaction named stays unspent");
 }
@@ -82,7 +83,7 @@ fn a_partly_certified_group_is_not_sequenced() {
     let mut ledger = TestLedger::new();
     let submission = TestSubmission::new(grouped(&[issue(1), issue(2)]));
     for verdicts in [[true, false], [false, true]] {
-        let effects = ledger.batch_certified(&Serial, LogTime::ZERO, std::slice::from_ref(&submission), &verdicts);
+        let effects = ledger.apply_with_verdicts(&Serial, LogTime::ZERO, std::slice::from_ref(&submission), &verdicts);
         assert_eq!(effects.results, [MemberResult::Rejected, MemberResult::Rejected]);
         assert_eq!(effects.records, []);
     }
@@ -93,55 +94,63 @@ fn a_group_member_certified_on_its_own_is_not_sequenced() {
     let mut ledger = TestLedger::new();
     let members = grouped(&[issue(1), issue(2)]);
     let effects =
-        ledger.batch_certified(&Serial, LogTime::ZERO, &[TestSubmission::new(members[..1].to_vec())], &[true]);
+        ledger.apply_with_verdicts(&Serial, LogTime::ZERO, &[TestSubmission::new(members[..1].to_vec())], &[true]);
     assert_eq!(effects.results, [MemberResult::Rejected]);
 }
 
 #[test]
-fn equal_members_of_a_group_and_equal_submissions_have_one_place() {
+fn duplicate_submissions_in_a_bundle_are_sequenced_once() {
     let mut ledger = TestLedger::new();
     let group = TestSubmission::new(grouped(&[issue(1), issue(3)]));
     let single = TestSubmission::new(vec![issue(2)]);
     let submissions = [group.clone(), single.clone(), group, single];
-    let effects = ledger.batch_certified(&Serial, LogTime::ZERO, &submissions, &[true; 6]);
-    let places = [0, 1, 2, 0, 1, 2].map(MemberResult::Sequenced);
-    assert_eq!(effects.results, places);
+    let effects = ledger.apply_with_verdicts(&Serial, LogTime::ZERO, &submissions, &[true; 6]);
+    let expected = [0, 1, 2, 0, 1, 2].map(MemberResult::Sequenced);
+    assert_eq!(effects.results, expected);
     assert!(effects.records.iter().all(|record| record.outcome.is_committed()));
 }
 
 #[test]
-fn a_group_that_names_one_transaction_twice_has_no_place_in_the_order() {
+fn a_group_that_contains_a_transaction_twice_is_not_sequenced() {
     let mut ledger = TestLedger::new();
     let twice = TestSubmission::new(grouped(&[issue(1), issue(1)]));
-    let effects = ledger.batch_certified(&Serial, LogTime::ZERO, &[twice], &[true; 2]);
+    let effects = ledger.apply_with_verdicts(&Serial, LogTime::ZERO, &[twice], &[true; 2]);
     assert_eq!(effects.results, [MemberResult::Rejected, MemberResult::Rejected]);
 }
 
 #[test]
-fn a_member_sequenced_earlier_keeps_its_outcome_and_bars_its_group() {
-    let barred = |member| RecordedOutcome::Rejected(Rejection::GroupMemberSequenced { member });
+fn an_already_sequenced_member_keeps_its_outcome_and_fails_its_group() {
+    let rejected_for_member = |member| RecordedOutcome::Rejected(Rejection::GroupMemberSequenced { member });
     let single = TestSubmission::new(vec![issue(2)]);
     let group = TestSubmission::new(grouped(&[issue(1), issue(2), issue(3)]));
     let overlapping = TestSubmission::new(grouped(&[issue(3), issue(4)]));
     let submissions = [single, group.clone(), overlapping];
 
-    let mut together = TestLedger::new();
-    let effects = together.batch_certified(&Serial, LogTime::ZERO, &submissions, &[true; 6]);
-    let answers = TestLedger::answers(&effects);
-    let outcomes: Vec<RecordedOutcome> = answers.into_iter().flatten().map(|(_, outcome)| outcome).collect();
+    let mut one_batch = TestLedger::new();
+    let effects = one_batch.apply_with_verdicts(&Serial, LogTime::ZERO, &submissions, &[true; 6]);
+    let results = TestLedger::responses(&effects);
+    let outcomes: Vec<RecordedOutcome> = results.into_iter().flatten().map(|(_, outcome)| outcome).collect();
     let committed = RecordedOutcome::Committed { chosen: Vec::new() };
-    let expected = [committed.clone(), barred(1), committed, barred(1), barred(1), barred(0)];
+    let expected = [
+        committed.clone(),
+        rejected_for_member(1),
+        committed,
+        rejected_for_member(1),
+        rejected_for_member(1),
+        rejected_for_member(0),
+    ];
     assert_eq!(outcomes, expected);
 
-    let mut apart = TestLedger::new();
+    let mut separate_batches = TestLedger::new();
     let mut found = Vec::new();
     for submission in &submissions {
         let passed = vec![true; submission.members.len()];
-        let effects = apart.batch_certified(&Serial, LogTime::ZERO, std::slice::from_ref(submission), &passed);
-        found.extend(TestLedger::answers(&effects).into_iter().flatten().map(|(_, outcome)| outcome));
+        let effects =
+            separate_batches.apply_with_verdicts(&Serial, LogTime::ZERO, std::slice::from_ref(submission), &passed);
+        found.extend(TestLedger::responses(&effects).into_iter().flatten().map(|(_, outcome)| outcome));
     }
     assert_eq!(found, expected, "in one batch as in three");
-    assert_eq!(apart.commitments.head().unspent, together.commitments.head().unspent);
+    assert_eq!(separate_batches.commitments.head().unspent, one_batch.commitments.head().unspent);
 }
 
 #[test]
@@ -178,34 +187,34 @@ fn validators(required: u16, names: &[&str]) -> ValidatorSet {
 }
 
 #[test]
-fn certificates_admit_only_their_bundle_epoch_validators_and_number() {
+fn certificates_must_match_the_bundle_epoch_validator_set_and_quorum() {
     let (bundle, other) = (BundleDigest::of(b"one"), BundleDigest::of(b"two"));
     let set = validators(2, &["v1", "v2", "v3"]);
-    let by = |validator: &str| certificate(validator, bundle, &[true, false], 5);
+    let signed_by = |validator: &str| certificate(validator, bundle, &[true, false], 5);
     let admit = |certificates: &[Certificate]| set.admit(&bundle, 2, certificates).map(|verdicts| verdicts.passed(0));
 
-    assert_eq!(admit(&[by("v1"), by("v3")]), Ok(Some(true)));
+    assert_eq!(admit(&[signed_by("v1"), signed_by("v3")]), Ok(Some(true)));
     assert_eq!(admit(&[]), Err(CertificateFault::TooFew { found: 0, required: 2 }));
-    assert_eq!(admit(&[by("v1"), by("v1")]), Err(CertificateFault::TooFew { found: 1, required: 2 }));
-    assert_eq!(admit(&[by("v1"), by("v9")]), Err(CertificateFault::NotAValidator(party("v9"))));
-    let of_other = certificate("v2", other, &[true, false], 5);
-    assert_eq!(admit(&[by("v1"), of_other]), Err(CertificateFault::OtherBundle));
+    assert_eq!(admit(&[signed_by("v1"), signed_by("v1")]), Err(CertificateFault::TooFew { found: 1, required: 2 }));
+    assert_eq!(admit(&[signed_by("v1"), signed_by("v9")]), Err(CertificateFault::NotAValidator(party("v9"))));
+    let for_other_bundle = certificate("v2", other, &[true, false], 5);
+    assert_eq!(admit(&[signed_by("v1"), for_other_bundle]), Err(CertificateFault::OtherBundle));
     let longer = certificate("v2", bundle, &[true, false, true], 5);
-    assert_eq!(admit(&[by("v1"), longer]), Err(CertificateFault::OtherBundle));
+    assert_eq!(admit(&[signed_by("v1"), longer]), Err(CertificateFault::OtherBundle));
     let old = certificate("v2", bundle, &[true, false], 4);
-    assert_eq!(admit(&[by("v1"), old]), Err(CertificateFault::OtherEpoch { found: 4, current: 5 }));
+    assert_eq!(admit(&[signed_by("v1"), old]), Err(CertificateFault::OtherEpoch { found: 4, current: 5 }));
     let contrary = certificate("v2", bundle, &[false, true], 5);
-    assert_eq!(admit(&[by("v1"), contrary]), Err(CertificateFault::Disagreement));
-    let mut forged = by("v2");
+    assert_eq!(admit(&[signed_by("v1"), contrary]), Err(CertificateFault::Disagreement));
+    let mut forged = signed_by("v2");
     forged.attested.verdicts = VerdictBitmap::of(&[true, true]);
-    assert_eq!(admit(&[forged, by("v1")]), Err(CertificateFault::FalseSignature(party("v2"))));
-    let renamed = Certificate { validator: party("v2"), ..by("v1") };
-    assert_eq!(admit(&[by("v1"), renamed]), Err(CertificateFault::FalseSignature(party("v2"))));
+    assert_eq!(admit(&[forged, signed_by("v1")]), Err(CertificateFault::FalseSignature(party("v2"))));
+    let renamed = Certificate { validator: party("v2"), ..signed_by("v1") };
+    assert_eq!(admit(&[signed_by("v1"), renamed]), Err(CertificateFault::FalseSignature(party("v2"))));
     assert!(validators(0, &["v1"]).admit(&bundle, 2, &[]).is_err(), "no certificate is never enough");
 }
 
 #[test]
-fn only_the_signature_of_exactly_the_verified_certificate_is_taken_on_trust() {
+fn an_already_verified_certificate_skips_only_the_signature_check() {
     let bundle = ledger::bundle::BundleBuilder::new().finish();
     let right = certificate("v1", BundleDigest::of(&bundle), &[], 5);
     let forged = Certificate { validator: party("v2"), ..right.clone() };
@@ -223,7 +232,7 @@ fn only_the_signature_of_exactly_the_verified_certificate_is_taken_on_trust() {
 }
 
 #[test]
-fn a_transaction_that_may_have_been_forgotten_is_not_sequenced_again() {
+fn a_transaction_that_may_have_been_pruned_is_not_sequenced_again() {
     let mut ledger = TestLedger::new();
     let hour = 3_600_000;
     let at = |hours: u64| LogTime::from_unix_millis(hours * hour);
@@ -232,20 +241,19 @@ fn a_transaction_that_may_have_been_forgotten_is_not_sequenced_again() {
         ledger.history.advance(batch, at(hours + 24), Some(30 * hour));
     }
     // The retained history begins at about hour 30, and earlier transactions were valid for at most a day.
-    let forgotten_until = ledger.history.beginning().expired_by;
-    assert!(at(50) < forgotten_until && forgotten_until <= at(60), "{forgotten_until}");
+    let pruned_until = ledger.history.beginning().expired_by;
+    assert!(at(50) < pruned_until && pruned_until <= at(60), "{pruned_until}");
     let until = |valid_until: LogTime| TestSubmission::new(vec![issue_until(valid_until)]);
-    let [forgotten, expired, valid] =
-        [forgotten_until, forgotten_until.plus_millis(1), at(60).plus_millis(1)].map(until);
-    let effects = ledger.batch(at(60), &[forgotten.clone(), expired, valid]);
+    let [pruned, expired, valid] = [pruned_until, pruned_until.plus_millis(1), at(60).plus_millis(1)].map(until);
+    let effects = ledger.apply_batch(at(60), &[pruned.clone(), expired, valid]);
     let kinds = [MemberResult::Forgotten, MemberResult::Sequenced(0), MemberResult::Sequenced(1)];
     assert_eq!(effects.results, kinds);
     assert_eq!(effects.records[0].outcome, RecordedOutcome::Rejected(Rejection::Expired { log_time: at(60) }));
     assert!(effects.records[1].outcome.is_committed());
     // If any member of a group may have been pruned, no member is sequenced.
-    let [first] = <[Transaction; 1]>::try_from(forgotten.members).unwrap();
+    let [first] = <[Transaction; 1]>::try_from(pruned.members).unwrap();
     let group = TestSubmission::new(grouped(&[first, issue_until(at(61))]));
-    let effects = ledger.batch_certified(&Serial, at(60), &[group], &[true, true]);
+    let effects = ledger.apply_with_verdicts(&Serial, at(60), &[group], &[true, true]);
     assert_eq!(effects.results, [MemberResult::Forgotten, MemberResult::Forgotten]);
 }
 
@@ -258,10 +266,10 @@ fn changes_that_old_certificates_survive() -> Vec<usize> {
     let mut survived = Vec::new();
     let mut earlier: Vec<Certificate> = Vec::new();
     for number in 0..1_000_usize {
-        let some = vec![all[number / 2 % all.len()]];
+        let changed_keys = vec![all[number / 2 % all.len()]];
         let change = match number % 2 {
-            0 => ConfigurationChange::AddValidators(some),
-            _ => ConfigurationChange::RemoveValidators(some),
+            0 => ConfigurationChange::AddValidators(changed_keys),
+            _ => ConfigurationChange::RemoveValidators(changed_keys),
         };
         let Some(next) = configuration.after(&change) else { continue };
         configuration = next;
@@ -271,9 +279,10 @@ fn changes_that_old_certificates_survive() -> Vec<usize> {
             survived.push(number);
         }
         let names = (0..4).map(|number| format!("v{number}")).filter(|name| set.keys.contains(&party(name)));
-        let made: Vec<Certificate> = names.map(|name| certificate(&name, bundle, &[true], set.epoch)).collect();
-        assert!(made.iter().all(admits), "what the validators in force certify is admitted");
-        earlier.extend(made);
+        let new_certificates: Vec<Certificate> =
+            names.map(|name| certificate(&name, bundle, &[true], set.epoch)).collect();
+        assert!(new_certificates.iter().all(admits), "what the validators in force certify is admitted");
+        earlier.extend(new_certificates);
         let recent = earlier.len().saturating_sub(8);
         earlier.drain(..recent);
     }
@@ -288,16 +297,16 @@ fn no_certificate_survives_a_change_of_the_validators() {
 /// Checks that the validator change test detects the injected bug `OldEpochAccepted`.
 #[cfg(feature = "planted")]
 #[test]
-fn planted_bugs_are_found_here() {
-    let flaw = flaws::Flaw::OldEpochAccepted;
-    flaws::plant(Some(flaw));
+fn injected_bugs_are_detected() {
+    let bug = flaws::Flaw::OldEpochAccepted;
+    flaws::plant(Some(bug));
     let survived = changes_that_old_certificates_survive();
     flaws::plant(None);
     let first = survived.first().expect("it is found: only the validators in force admit");
     let by = "authority (only the validators in force admit)";
     println!(
-        "| `{flaw}` | {} | `ledger/tests/suite/certification.rs` | {by} | case {} |",
-        flaw.sentence(),
+        "| `{bug}` | {} | `ledger/tests/suite/certification.rs` | {by} | case {} |",
+        bug.sentence(),
         first + 1
     );
     assert_eq!(changes_that_old_certificates_survive(), Vec::<usize>::new(), "without it nothing is found");

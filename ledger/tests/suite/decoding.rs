@@ -24,49 +24,49 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 4_000, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn any_bytes_are_one_transaction_or_none(
+    fn transaction_decoding_handles_arbitrary_bytes(
         bytes in inputs(transactions().iter().map(Transaction::encode).collect()),
     ) {
         targets::transaction(&bytes);
     }
 
     #[test]
-    fn any_bytes_are_one_bundle_or_none(bytes in inputs(bundles())) {
+    fn bundle_decoding_handles_arbitrary_bytes(bytes in inputs(bundles())) {
         targets::bundle(&bytes);
     }
 
     #[test]
-    fn any_bytes_are_one_log_entry_or_none(bytes in inputs(entries().iter().map(ledger::entry::LogEntry::encode).collect())) {
+    fn log_entry_decoding_handles_arbitrary_bytes(bytes in inputs(entries().iter().map(ledger::entry::LogEntry::encode).collect())) {
         targets::log_entry(&bytes);
     }
 
     #[test]
-    fn any_bytes_are_one_receipt_or_none(bytes in inputs(vec![canonical_bytes(&receipt())])) {
+    fn receipt_decoding_handles_arbitrary_bytes(bytes in inputs(vec![canonical_bytes(&receipt())])) {
         targets::receipt(&bytes);
     }
 
     #[test]
-    fn any_bytes_are_one_signed_head_or_none(bytes in inputs(vec![canonical_bytes(&receipt().head)])) {
+    fn signed_head_decoding_handles_arbitrary_bytes(bytes in inputs(vec![canonical_bytes(&receipt().head)])) {
         targets::signed_head(&bytes);
     }
 
     #[test]
-    fn any_bytes_are_one_verdict_bitmap_or_none(bytes in inputs(bitmaps())) {
+    fn verdict_bitmap_decoding_handles_arbitrary_bytes(bytes in inputs(bitmaps())) {
         targets::verdict_bitmap(&bytes);
     }
 
     #[test]
-    fn any_bytes_are_one_certificate_or_none(bytes in inputs(certificates().iter().map(canonical_bytes).collect())) {
+    fn certificate_decoding_handles_arbitrary_bytes(bytes in inputs(certificates().iter().map(canonical_bytes).collect())) {
         targets::certificate(&bytes);
     }
 
     #[test]
-    fn any_bytes_are_one_rejection_or_none(bytes in inputs(rejections().iter().map(canonical_bytes).collect())) {
+    fn rejection_decoding_handles_arbitrary_bytes(bytes in inputs(rejections().iter().map(canonical_bytes).collect())) {
         targets::rejection(&bytes);
     }
 
     #[test]
-    fn any_bytes_are_one_symbol_or_none(bytes in inputs(symbols())) {
+    fn symbol_decoding_handles_arbitrary_bytes(bytes in inputs(symbols())) {
         targets::symbol(&bytes);
     }
 }

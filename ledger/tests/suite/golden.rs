@@ -93,7 +93,7 @@ fn body(intent: Intent) -> Body {
     }
 }
 
-fn member() -> Body {
+fn group_member() -> Body {
     let seen_head = Some(SeenHead { size: Sequence::new(12), log_root: Hash::from_bytes([6; 32]) });
     let plain = Body { seen_head, ..body(Intent::Command(Command::Settle { terms: terms() })) };
     Body { atomic: Some(AtomicGroupId::of(&[plain.id()])), ..plain }
@@ -167,7 +167,7 @@ pub(crate) fn entries() -> Vec<LogEntry> {
 
 pub(crate) fn transactions() -> Vec<Transaction> {
     let command = |body| Transaction { body, signatures: vec![] };
-    vec![transaction(), command(member()), command(transfer())]
+    vec![transaction(), command(group_member()), command(transfer())]
 }
 
 pub(crate) fn bundles() -> Vec<Vec<u8>> {
@@ -232,7 +232,7 @@ pub(crate) fn rejections() -> Vec<Rejection> {
 }
 
 /// A line of the golden file. Also checks that the value decodes again.
-fn line<T: BorshSerialize + BorshDeserialize + PartialEq + Debug>(name: &str, value: &T) -> String {
+fn golden_line<T: BorshSerialize + BorshDeserialize + PartialEq + Debug>(name: &str, value: &T) -> String {
     let bytes = canonical_bytes(value);
     assert_eq!(&T::try_from_slice(&bytes).unwrap(), value, "{name}");
     format!("{name} {}", hex::encode(bytes))
@@ -240,25 +240,25 @@ fn line<T: BorshSerialize + BorshDeserialize + PartialEq + Debug>(name: &str, va
 
 fn encodings() -> Vec<String> {
     let mut lines = vec![
-        line("quantity", &Quantity::new(-2)),
-        line("log-time", &LogTime::from_unix_millis(258)),
-        line("sequence", &Sequence::new(258)),
-        line("symbol", &usd().symbol),
-        line("asset", &usd()),
-        line("position", &position()),
-        line("grant", &grant()),
-        line("allocation", &allocation()),
-        line("terms", &terms()),
-        line("origin", &origin()),
-        line("supply-change", &movements().supply[0]),
-        line("terms-entry", &movements().terms[0]),
-        line("reference", &movements().references[0]),
+        golden_line("quantity", &Quantity::new(-2)),
+        golden_line("log-time", &LogTime::from_unix_millis(258)),
+        golden_line("sequence", &Sequence::new(258)),
+        golden_line("symbol", &usd().symbol),
+        golden_line("asset", &usd()),
+        golden_line("position", &position()),
+        golden_line("grant", &grant()),
+        golden_line("allocation", &allocation()),
+        golden_line("terms", &terms()),
+        golden_line("origin", &origin()),
+        golden_line("supply-change", &movements().supply[0]),
+        golden_line("terms-entry", &movements().terms[0]),
+        golden_line("reference", &movements().references[0]),
     ];
     for unlock in [Unlock::Owner, Unlock::Settle, Unlock::Withdraw, Unlock::Reject, Unlock::Expire] {
-        lines.push(line("unlock", &unlock));
+        lines.push(golden_line("unlock", &unlock));
     }
     for action in [TermsAction::Propose, TermsAction::Settle, TermsAction::Reject] {
-        lines.push(line("terms-action", &action));
+        lines.push(golden_line("terms-action", &action));
     }
     for counted in [
         Counted::Signers,
@@ -270,26 +270,29 @@ fn encodings() -> Vec<String> {
         Counted::Legs,
         Counted::GroupMembers,
     ] {
-        lines.push(line("counted", &counted));
+        lines.push(golden_line("counted", &counted));
     }
     for part in [Part::Input, Part::Output, Part::Supply, Part::Terms, Part::Command] {
-        lines.push(line("part", &part));
+        lines.push(golden_line("part", &part));
     }
-    lines.extend(transactions().iter().map(|transaction| line("transaction", transaction)));
-    lines.extend(rejections().iter().map(|reason| line("rejection", reason)));
-    lines.push(line("outcome-committed", &record().outcome));
-    lines.push(line(
+    lines.extend(transactions().iter().map(|transaction| golden_line("transaction", transaction)));
+    lines.extend(rejections().iter().map(|reason| golden_line("rejection", reason)));
+    lines.push(golden_line("outcome-committed", &record().outcome));
+    lines.push(golden_line(
         "outcome-rejected",
         &RecordedOutcome::Rejected(Rejection::GroupMemberRejected { member: 1, code: 206 }),
     ));
-    lines.push(line("record", &record()));
-    lines.push(line("certificate", &certificate()));
-    lines.push(line("validator-set", &ValidatorSet { epoch: 1, required: 2, keys: [party(2), party(1)].into() }));
-    lines.push(line("head", &head()));
-    lines.push(line("receipt", &receipt()));
+    lines.push(golden_line("record", &record()));
+    lines.push(golden_line("certificate", &certificate()));
+    lines.push(golden_line(
+        "validator-set",
+        &ValidatorSet { epoch: 1, required: 2, keys: [party(2), party(1)].into() },
+    ));
+    lines.push(golden_line("head", &head()));
+    lines.push(golden_line("receipt", &receipt()));
     lines.extend(entries().iter().map(|entry| format!("log-entry {}", hex::encode(entry.encode()))));
     lines.push(format!("bundle {}", hex::encode(bundle())));
-    lines.push(line("body-with-notes", &noted()));
+    lines.push(golden_line("body-with-notes", &body_with_notes()));
     lines
 }
 
@@ -300,20 +303,20 @@ fn identifiers() -> Vec<String> {
         format!("id-output {}", origin().output_id(&position())),
         format!("id-transaction {}", transaction().id()),
         format!("id-command {}", transfer().id()),
-        format!("id-member {}", member().id()),
-        format!("id-group {}", member().atomic.unwrap()),
+        format!("id-member {}", group_member().id()),
+        format!("id-group {}", group_member().atomic.unwrap()),
         format!("id-bundle {}", BundleDigest::of(&bundle())),
         format!("leaf {}", record().leaf()),
         format!("head-hash {}", head().hash()),
         format!("key {}", key("golden node").party()),
         format!("signature {}", hex::encode(key("golden node").sign_transaction(&transaction().body).as_bytes())),
-        format!("id-with-notes {}", noted().id()),
-        format!("id-reference {}", noted().notes[0].id()),
-        format!("id-description {}", noted().notes[2].id()),
+        format!("id-with-notes {}", body_with_notes().id()),
+        format!("id-reference {}", body_with_notes().notes[0].id()),
+        format!("id-description {}", body_with_notes().notes[2].id()),
     ]
 }
 
-fn noted() -> Body {
+fn body_with_notes() -> Body {
     let reference = |target| Note::Reference { party: party(1), reference: "T-1".parse().unwrap(), target };
     let description =
         Note::Description(AssetDescription { asset: usd(), name: "dollar".parse().unwrap(), decimals: 2 });
@@ -324,8 +327,8 @@ fn noted() -> Body {
 }
 
 #[test]
-fn a_body_without_notes_has_only_the_first_encoding() {
-    let (plain, with_notes) = (canonical_bytes(&transfer()), canonical_bytes(&noted()));
+fn a_body_without_notes_has_only_the_version_1_encoding() {
+    let (plain, with_notes) = (canonical_bytes(&transfer()), canonical_bytes(&body_with_notes()));
     let at = plain.iter().zip(&with_notes).position(|(one, other)| one != other).unwrap();
     let notes_end = with_notes.len() - (plain.len() - at);
     assert_eq!(with_notes[notes_end..], plain[at..]);
@@ -356,7 +359,7 @@ fn the_encoding_of_a_position_is_what_the_documentation_says() {
 }
 
 #[test]
-fn every_reason_is_encoded_by_its_number() {
+fn every_rejection_encoding_starts_with_its_error_code() {
     for reason in rejections() {
         assert!(canonical_bytes(&reason).starts_with(&reason.code().to_le_bytes()), "{reason:?}");
     }
@@ -383,7 +386,7 @@ fn every_field_of_a_body_but_its_group_changes_its_identifier() {
         Body { group: 4, ..plain.clone() },
         Body { valid_until: LogTime::from_unix_millis(1_001), ..plain.clone() },
         Body { nonce: 8, ..plain.clone() },
-        Body { seen_head: member().seen_head, ..plain.clone() },
+        Body { seen_head: group_member().seen_head, ..plain.clone() },
         Body { signers: vec![party(1)], ..plain.clone() },
         transfer(),
     ];
@@ -398,7 +401,7 @@ fn every_field_of_a_body_but_its_group_changes_its_identifier() {
 }
 
 #[test]
-fn an_output_is_named_by_its_creator_its_index_and_its_content() {
+fn an_output_id_depends_on_creator_index_and_content() {
     let name = origin().output_id(&position());
     assert_ne!(name, origin().output_id(&grant()));
     assert_ne!(name, Origin { index: 516, ..origin() }.output_id(&position()));
@@ -453,7 +456,7 @@ fn only_effective_and_allowed_changes_alter_the_configuration() {
 }
 
 #[test]
-fn the_protocol_is_raised_by_one_in_an_entry_that_older_programs_refuse() {
+fn the_protocol_is_raised_by_one_in_an_entry_that_older_binaries_refuse() {
     let raise = |version: Protocol| ConfigurationChange::RaiseProtocol(version);
     let genesis = Configuration::genesis();
     let second = Protocol::FIRST.next().unwrap();

@@ -21,7 +21,7 @@ fn leaves(count: u64) -> Vec<Hash> {
 /// A reference Merkle tree that follows the definitions of RFC 6962, section 2.1, literally. Results are cached.
 struct ReferenceTree {
     leaves: Vec<Hash>,
-    known: RefCell<BTreeMap<(u64, u64), Hash>>,
+    root_cache: RefCell<BTreeMap<(u64, u64), Hash>>,
 }
 
 /// One step of a path, from the leaf up: the side on which the proof's hash is added.
@@ -35,12 +35,12 @@ enum PathStep {
 
 impl ReferenceTree {
     fn new(count: u64) -> Self {
-        Self { leaves: leaves(count), known: RefCell::default() }
+        Self { leaves: leaves(count), root_cache: RefCell::default() }
     }
 
     /// The tree hash `MTH(D[start:end])` of RFC 6962.
     fn root(&self, start: u64, end: u64) -> Hash {
-        if let Some(hash) = self.known.borrow().get(&(start, end)) {
+        if let Some(hash) = self.root_cache.borrow().get(&(start, end)) {
             return *hash;
         }
         let hash = match end - start {
@@ -51,7 +51,7 @@ impl ReferenceTree {
                 node_hash(&self.root(start, middle), &self.root(middle, end))
             }
         };
-        self.known.borrow_mut().insert((start, end), hash);
+        self.root_cache.borrow_mut().insert((start, end), hash);
         hash
     }
 
@@ -137,7 +137,7 @@ fn consistency_shape(m: u64, size: u64, known: bool) -> Vec<PathStep> {
 #[derive(Debug, Default)]
 struct TileStore {
     tiles: BTreeMap<TileId, Vec<u8>>,
-    broken: BTreeSet<TileId>,
+    unreadable: BTreeSet<TileId>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -156,7 +156,7 @@ impl TileSource for TileStore {
     type Error = UnreadableTile;
 
     fn tile(&self, id: TileId) -> Result<Option<Vec<u8>>, UnreadableTile> {
-        if self.broken.contains(&id) {
+        if self.unreadable.contains(&id) {
             return Err(UnreadableTile(id));
         }
         Ok(self.tiles.get(&id).cloned())
@@ -171,7 +171,7 @@ impl TileStore {
         }
     }
 
-    fn filled(leaves: &[Hash]) -> (MerkleLog, Self) {
+    fn with_leaves(leaves: &[Hash]) -> (MerkleLog, Self) {
         let (mut log, mut store) = (MerkleLog::new(), Self::default());
         store.append(&mut log, leaves);
         (log, store)
@@ -183,7 +183,7 @@ fn tile(level: u8, index: u64) -> TileId {
 }
 
 #[test]
-fn roots_equal_those_of_an_independent_program() {
+fn roots_match_an_independent_implementation() {
     // Computed with Python's blake3 package and the recursion of the RFC; leaf n is n as 8 bytes, big-endian.
     let golden = "
             0 af1349b9f5f9a1a6a0404dea36dcc9499bcb25c9adc112b7cc9a93cae41f3262
@@ -202,7 +202,7 @@ fn roots_equal_those_of_an_independent_program() {
         65536 e4838f3639c081ddff9713a85b9fc022e063c553c2992eb0e0fb08032586ff3f
         65537 fd6cec1aabb3419d4c521ebc0cc59a6e10e2ebdbab9bf7c2e7f0ad0bd8659094
         70000 847e6130beb703c97f1c0a3f3d7b62995ffbef099cc8a17cb8e5090eb3948b90";
-    let (log, store) = TileStore::filled(&leaves(70_001));
+    let (log, store) = TileStore::with_leaves(&leaves(70_001));
     let mut reader = log.reader(&store);
     for row in golden.trim().lines() {
         let (size, root) = row.trim().split_once(' ').unwrap();
@@ -218,7 +218,7 @@ fn roots_equal_those_of_an_independent_program() {
 #[test]
 fn every_root_and_proof_up_to_300_leaves_is_that_of_the_rfc() {
     let model = ReferenceTree::new(300);
-    let (log, store) = TileStore::filled(&model.leaves);
+    let (log, store) = TileStore::with_leaves(&model.leaves);
     let mut reader = log.reader(&store);
     let mut growing = MerkleLog::new();
     assert_eq!(growing.root(), model.root(0, 0));
@@ -247,7 +247,7 @@ fn proofs_are_the_same_whichever_tiles_are_complete() {
     let model = ReferenceTree::new(70);
     for log_size in 0..=70 {
         let count = usize::try_from(log_size).unwrap();
-        let (log, store) = TileStore::filled(&model.leaves[..count]);
+        let (log, store) = TileStore::with_leaves(&model.leaves[..count]);
         for size in 0..=log_size {
             assert_eq!(log.root_at(&store, size), Ok(model.root(0, size)));
         }
@@ -263,7 +263,7 @@ fn proofs_are_the_same_whichever_tiles_are_complete() {
 #[test]
 fn proofs_around_every_tile_boundary_are_those_of_the_rfc() {
     let model = ReferenceTree::new(66_000);
-    let (log, store) = TileStore::filled(&model.leaves);
+    let (log, store) = TileStore::with_leaves(&model.leaves);
     let edges = [1, 255, 256, 257, 511, 512, 513, 32_768, 65_279, 65_280, 65_535, 65_536, 65_537, 66_000];
     for size in edges {
         for smaller in edges.into_iter().filter(|smaller| *smaller <= size) {
@@ -278,7 +278,7 @@ fn proofs_around_every_tile_boundary_are_those_of_the_rfc() {
 #[test]
 fn tiles_hold_256_leaf_hashes_or_256_roots_of_tiles() {
     let model = ReferenceTree::new(65_536 + 300);
-    let (_, store) = TileStore::filled(&model.leaves);
+    let (_, store) = TileStore::with_leaves(&model.leaves);
     let mut expected = BTreeMap::new();
     for (index, hashes) in (0..).zip(model.leaves.chunks_exact(TILE_HASHES)) {
         expected.insert(tile(0, index), hashes.to_vec());
@@ -303,21 +303,21 @@ fn tile_keys_are_nine_bytes_and_sort_as_ids_do() {
 #[test]
 fn a_log_reloaded_at_any_point_continues_identically() {
     let all = leaves(66_000);
-    let (whole, whole_store) = TileStore::filled(&all);
+    let (expected, expected_store) = TileStore::with_leaves(&all);
     for cut in [0, 1, 100, 255, 256, 257, 300, 65_279, 65_280, 65_535, 65_536, 65_537, 65_999] {
-        let (log, mut store) = TileStore::filled(&all[..cut]);
+        let (log, mut store) = TileStore::with_leaves(&all[..cut]);
         let bytes = borsh::to_vec(&log).unwrap();
         let mut reloaded: MerkleLog = borsh::from_slice(&bytes).unwrap();
         assert_eq!(reloaded, log, "reloaded at {cut}");
         store.append(&mut reloaded, &all[cut..]);
-        assert_eq!(reloaded, whole, "continued from {cut}");
-        assert_eq!(store.tiles, whole_store.tiles, "continued from {cut}");
+        assert_eq!(reloaded, expected, "continued from {cut}");
+        assert_eq!(store.tiles, expected_store.tiles, "continued from {cut}");
     }
 }
 
 #[test]
 fn the_encoding_of_a_log_is_fixed() {
-    let (log, _) = TileStore::filled(&leaves(3));
+    let (log, _) = TileStore::with_leaves(&leaves(3));
     let [first, second, third] = [0, 1, 2].map(|index| leaves(3)[index]);
     let mut golden = vec![3, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0];
     golden.extend(node_hash(&first, &second).as_bytes());
@@ -346,13 +346,13 @@ fn a_frontier_with_too_many_or_too_few_peaks_is_refused() {
 }
 
 #[test]
-fn any_damage_to_a_persisted_log_is_refused() {
-    let (log, _) = TileStore::filled(&leaves(600));
+fn any_corruption_of_a_persisted_log_is_detected() {
+    let (log, _) = TileStore::with_leaves(&leaves(600));
     let bytes = borsh::to_vec(&log).unwrap();
     for position in 0..bytes.len() {
-        let mut damaged = bytes.clone();
-        damaged[position] ^= 1;
-        assert!(borsh::from_slice::<MerkleLog>(&damaged).is_err(), "byte {position}");
+        let mut corrupted = bytes.clone();
+        corrupted[position] ^= 1;
+        assert!(borsh::from_slice::<MerkleLog>(&corrupted).is_err(), "byte {position}");
     }
     for length in 0..bytes.len() {
         assert!(borsh::from_slice::<MerkleLog>(&bytes[..length]).is_err(), "cut to {length}");
@@ -361,7 +361,7 @@ fn any_damage_to_a_persisted_log_is_refused() {
 
 #[test]
 fn a_request_beyond_the_log_is_refused() {
-    let (log, store) = TileStore::filled(&leaves(10));
+    let (log, store) = TileStore::with_leaves(&leaves(10));
     let beyond = LogFault::SizeOutOfRange { requested: 11, size: 10 };
     assert_eq!(log.root_at(&store, 11), Err(beyond.clone()));
     assert_eq!(log.inclusion_proof(&store, 0, 11), Err(beyond.clone()));
@@ -375,35 +375,35 @@ fn a_request_beyond_the_log_is_refused() {
 }
 
 #[test]
-fn a_lost_or_damaged_or_unreadable_tile_is_a_fault_that_names_it() {
-    let (log, mut store) = TileStore::filled(&leaves(66_000));
+fn a_missing_corrupt_or_unreadable_tile_is_named_in_the_error() {
+    let (log, mut store) = TileStore::with_leaves(&leaves(66_000));
     for id in [tile(0, 3), tile(1, 0)] {
         let intact = store.tiles[&id].clone();
-        let ask = |store: &TileStore| log.inclusion_proof(store, 3 * 256 + 5, 66_000);
-        let proof = ask(&store).unwrap();
+        let prove = |store: &TileStore| log.inclusion_proof(store, 3 * 256 + 5, 66_000);
+        let proof = prove(&store).unwrap();
 
         store.tiles.remove(&id);
-        assert_eq!(ask(&store), Err(LogFault::TileMissing(id)));
+        assert_eq!(prove(&store), Err(LogFault::TileMissing(id)));
 
         let mut flipped = intact.clone();
         flipped[4_000] ^= 1;
         let longer = [intact.as_slice(), &[0]].concat();
-        for damaged in [flipped, intact[1..].to_vec(), longer, Vec::new()] {
-            store.tiles.insert(id, damaged);
-            assert_eq!(ask(&store), Err(LogFault::TileCorrupt(id)));
+        for corrupted in [flipped, intact[1..].to_vec(), longer, Vec::new()] {
+            store.tiles.insert(id, corrupted);
+            assert_eq!(prove(&store), Err(LogFault::TileCorrupt(id)));
         }
         store.tiles.insert(id, intact);
 
-        store.broken.insert(id);
-        assert_eq!(ask(&store), Err(LogFault::Source(UnreadableTile(id))));
-        store.broken.clear();
-        assert_eq!(ask(&store), Ok(proof));
+        store.unreadable.insert(id);
+        assert_eq!(prove(&store), Err(LogFault::Source(UnreadableTile(id))));
+        store.unreadable.clear();
+        assert_eq!(prove(&store), Ok(proof));
     }
 }
 
 #[test]
 fn a_misplaced_tile_is_reported_as_corrupt() {
-    let (log, mut store) = TileStore::filled(&leaves(1_000));
+    let (log, mut store) = TileStore::with_leaves(&leaves(1_000));
     let other = store.tiles[&tile(0, 1)].clone();
     store.tiles.insert(tile(0, 0), other);
     assert_eq!(log.root_at(&store, 100), Err(LogFault::TileCorrupt(tile(0, 0))));
@@ -508,19 +508,19 @@ enum ProofMutation {
 
 impl ProofMutation {
     /// Returns the mutated proof, or `None` if the mutation changes nothing.
-    fn of(&self, proof: &[Hash]) -> Option<Vec<Hash>> {
+    fn apply(&self, proof: &[Hash]) -> Option<Vec<Hash>> {
         let mut mutated = proof.to_vec();
         match self {
             Self::Append(number) => mutated.push(leaf_hash(&number.to_le_bytes())),
             _ if proof.is_empty() => return None,
             Self::FlipBit(bit) => {
                 let bit = bit.index(proof.len() * 256);
-                mutated[bit / 256] = flipped(&proof[bit / 256], bit % 256);
+                mutated[bit / 256] = flip_bit(&proof[bit / 256], bit % 256);
             }
-            Self::Drop(place) => drop(mutated.remove(place.index(proof.len()))),
-            Self::Repeat(place) => {
-                let place = place.index(proof.len());
-                mutated.insert(place, proof[place]);
+            Self::Drop(sample) => drop(mutated.remove(sample.index(proof.len()))),
+            Self::Repeat(sample) => {
+                let sample = sample.index(proof.len());
+                mutated.insert(sample, proof[sample]);
             }
             Self::Swap(one, other) => mutated.swap(one.index(proof.len()), other.index(proof.len())),
         }
@@ -528,19 +528,19 @@ impl ProofMutation {
     }
 }
 
-fn flipped(hash: &Hash, bit: usize) -> Hash {
+fn flip_bit(hash: &Hash, bit: usize) -> Hash {
     let mut bytes = *hash.as_bytes();
     bytes[bit / 8] ^= 1 << (bit % 8);
     Hash::from_bytes(bytes)
 }
 
 fn mutation() -> impl Strategy<Value = ProofMutation> {
-    let place = any::<prop::sample::Index>;
+    let sample = any::<prop::sample::Index>;
     prop_oneof![
-        4 => place().prop_map(ProofMutation::FlipBit),
-        1 => place().prop_map(ProofMutation::Drop),
-        1 => place().prop_map(ProofMutation::Repeat),
-        2 => (place(), place()).prop_map(|(one, other)| ProofMutation::Swap(one, other)),
+        4 => sample().prop_map(ProofMutation::FlipBit),
+        1 => sample().prop_map(ProofMutation::Drop),
+        1 => sample().prop_map(ProofMutation::Repeat),
+        2 => (sample(), sample()).prop_map(|(one, other)| ProofMutation::Swap(one, other)),
         1 => any::<u64>().prop_map(ProofMutation::Append),
     ]
 }
@@ -551,7 +551,7 @@ thread_local! {
     /// A large log, built once per test.
     static LARGE_LOG: (ReferenceTree, MerkleLog, TileStore) = {
         let model = ReferenceTree::new(LARGE_LOG_SIZE);
-        let (log, store) = TileStore::filled(&model.leaves);
+        let (log, store) = TileStore::with_leaves(&model.leaves);
         (model, log, store)
     };
 }
@@ -560,10 +560,10 @@ proptest! {
     #[test]
     fn proofs_from_a_large_log_are_those_of_the_rfc(
         size in 1..=LARGE_LOG_SIZE,
-        place in any::<prop::sample::Index>(),
+        sample in any::<prop::sample::Index>(),
     ) {
         LARGE_LOG.with(|(model, log, store)| {
-            let smaller = u64::try_from(place.index(usize::try_from(size).unwrap())).unwrap();
+            let smaller = u64::try_from(sample.index(usize::try_from(size).unwrap())).unwrap();
             let root = model.root(0, size);
             prop_assert_eq!(log.root_at(store, size), Ok(root));
 
@@ -583,20 +583,20 @@ proptest! {
     #[test]
     fn a_mutated_inclusion_proof_is_rejected(
         size in 1..=LARGE_LOG_SIZE,
-        place in any::<prop::sample::Index>(),
+        sample in any::<prop::sample::Index>(),
         mutation in mutation(),
         bit in 0..256_usize,
     ) {
         LARGE_LOG.with(|(model, log, store)| {
-            let index = u64::try_from(place.index(usize::try_from(size).unwrap())).unwrap();
+            let index = u64::try_from(sample.index(usize::try_from(size).unwrap())).unwrap();
             let leaf = model.leaves[usize::try_from(index).unwrap()];
             let (proof, root) = (log.inclusion_proof(store, index, size).unwrap(), model.root(0, size));
-            if let Some(mutated) = mutation.of(&proof) {
+            if let Some(mutated) = mutation.apply(&proof) {
                 prop_assert!(verify_inclusion(&leaf, index, size, &mutated, &root).is_err());
             }
             let refused = Err(ProofFault::Root);
-            prop_assert_eq!(verify_inclusion(&flipped(&leaf, bit), index, size, &proof, &root), refused);
-            prop_assert_eq!(verify_inclusion(&leaf, index, size, &proof, &flipped(&root, bit)), refused);
+            prop_assert_eq!(verify_inclusion(&flip_bit(&leaf, bit), index, size, &proof, &root), refused);
+            prop_assert_eq!(verify_inclusion(&leaf, index, size, &proof, &flip_bit(&root, bit)), refused);
             for claimed in [index.wrapping_add(1), index.wrapping_sub(1), index ^ (1 << (bit % 64))] {
                 prop_assert!(verify_inclusion(&leaf, claimed, size, &proof, &root).is_err());
             }
@@ -607,20 +607,20 @@ proptest! {
     #[test]
     fn a_mutated_consistency_proof_is_rejected(
         new in 2..=LARGE_LOG_SIZE,
-        place in any::<prop::sample::Index>(),
+        sample in any::<prop::sample::Index>(),
         mutation in mutation(),
         bit in 0..256_usize,
     ) {
         LARGE_LOG.with(|(model, log, store)| {
-            let old = 1 + u64::try_from(place.index(usize::try_from(new - 1).unwrap())).unwrap();
+            let old = 1 + u64::try_from(sample.index(usize::try_from(new - 1).unwrap())).unwrap();
             let proof = log.consistency_proof(store, old, new).unwrap();
             let (old_root, new_root) = (model.root(0, old), model.root(0, new));
-            if let Some(mutated) = mutation.of(&proof) {
+            if let Some(mutated) = mutation.apply(&proof) {
                 prop_assert!(verify_consistency(old, &old_root, new, &new_root, &mutated).is_err());
             }
-            let other_old = flipped(&old_root, bit);
+            let other_old = flip_bit(&old_root, bit);
             prop_assert!(verify_consistency(old, &other_old, new, &new_root, &proof).is_err());
-            let other_new = flipped(&new_root, bit);
+            let other_new = flip_bit(&new_root, bit);
             let refused = verify_consistency(old, &old_root, new, &other_new, &proof);
             prop_assert_eq!(refused, Err(ProofFault::Root));
             for claimed in [old + 1, old.wrapping_sub(1), old ^ (1 << (bit % 64))] {
@@ -638,7 +638,7 @@ proptest! {
         more in 0..400_u64,
     ) {
         let old = common + rest;
-        let (mut log, mut store) = TileStore::filled(&leaves(common));
+        let (mut log, mut store) = TileStore::with_leaves(&leaves(common));
         let mut other = log.clone();
         for index in 0..rest {
             drop(other.append_all(&[leaf_hash(format!("there {index}").as_bytes())]));
@@ -657,7 +657,7 @@ proptest! {
     ) {
         let total: usize = groups.iter().sum();
         let all = leaves(u64::try_from(total).unwrap());
-        let (expected, expected_store) = TileStore::filled(&all);
+        let (expected, expected_store) = TileStore::with_leaves(&all);
         let (mut log, mut store, mut frontier) = (MerkleLog::new(), TileStore::default(), MerkleFrontier::new());
         let mut rest = all.as_slice();
         for group in groups {

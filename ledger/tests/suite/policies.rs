@@ -48,13 +48,13 @@ struct Ledger {
 impl Ledger {
     /// Creates a ledger on which Alice has set `policy`. `keys` lists the names of the policy's keys, separated by
     /// spaces.
-    fn with(policy: Policy, keys: &str) -> Self {
+    fn with_policy(policy: Policy, keys: &str) -> Self {
         let mut ledger = Self::default();
-        assert_eq!(ledger.change(PolicyAction::Set(policy), &format!("alice {keys}")), Committed);
+        assert_eq!(ledger.change_policy(PolicyAction::Set(policy), &format!("alice {keys}")), Committed);
         ledger
     }
 
-    fn id(&self) -> Option<PolicyId> {
+    fn policy_id(&self) -> Option<PolicyId> {
         self.policies.states.get(&party("alice")).map(|state| state.id)
     }
 
@@ -62,12 +62,12 @@ impl Ledger {
         self.state.outcomes.len().try_into().unwrap()
     }
 
-    fn change(&mut self, action: PolicyAction, keys: &str) -> SubmitResult {
-        self.submit(relayed(self.id(), action, keys, self.size()))
+    fn change_policy(&mut self, action: PolicyAction, keys: &str) -> SubmitResult {
+        self.submit(policy_change_transaction(self.policy_id(), action, keys, self.size()))
     }
 
     fn spend(&mut self, keys: &str) -> SubmitResult {
-        self.submit(signed(&body(self.size(), &["alice"]), self.id(), keys))
+        self.submit(signed_transaction(&body(self.size(), &["alice"]), self.policy_id(), keys))
     }
 
     fn submit(&mut self, transaction: ReceivedTransaction) -> SubmitResult {
@@ -104,13 +104,13 @@ impl Ledger {
             self.policies.advance(self.now, &policies.records);
         }
         self.state.outcomes.extend(effects.records.into_iter().map(|it| (it.transaction, (it.sequence, it.outcome))));
-        let answer = |(member, result)| match (result, policies.refusals.get(&member)) {
+        let submit_result = |(member, result)| match (result, policies.refusals.get(&member)) {
             (MemberResult::Sequenced(_), _) => Committed,
             (MemberResult::Duplicate { .. }, _) => Duplicate,
             (_, Some(refusal)) => Refused(refusal.clone()),
             (_, None) => SubmitResult::Skipped,
         };
-        effects.results.into_iter().enumerate().map(answer).collect()
+        effects.results.into_iter().enumerate().map(submit_result).collect()
     }
 }
 
@@ -123,16 +123,16 @@ fn sign(name: &str, message: &[u8; 48]) -> (PublicKey, Signature) {
     (party(name).into(), key(name).sign(message))
 }
 
-fn public(name: &str) -> PublicKey {
+fn public_key(name: &str) -> PublicKey {
     sign(name, &[0; 48]).0
 }
 
 fn quorum(threshold: u8, keys: &str) -> Quorum {
-    Quorum::new(threshold, keys.split_whitespace().map(public))
+    Quorum::new(threshold, keys.split_whitespace().map(public_key))
 }
 
-fn single(name: &str) -> Policy {
-    Policy::single(public(name))
+fn single_key_policy(name: &str) -> Policy {
+    Policy::single(public_key(name))
 }
 
 /// Returns a transaction body that creates a grant, and so needs no input.
@@ -146,7 +146,7 @@ fn body(nonce: u64, signers: &[&str]) -> Body {
 }
 
 /// Signs `body`. If `policy` is set, the named `keys` sign for Alice under it. All other signatures use founding keys.
-fn signed(body: &Body, policy: Option<PolicyId>, keys: &str) -> ReceivedTransaction {
+fn signed_transaction(body: &Body, policy: Option<PolicyId>, keys: &str) -> ReceivedTransaction {
     let authorize = |signer: &Party| match policy.filter(|_| *signer == party("alice")) {
         Some(id) => {
             let message = authorization_message(&body.id(), body.atomic.as_ref(), signer, &id);
@@ -163,7 +163,12 @@ fn counterparty() -> String {
     (0..1_000).map(|number| format!("bob{number}")).find(|name| party(name) < party("alice")).unwrap()
 }
 
-fn relayed(previous: Option<PolicyId>, action: PolicyAction, keys: &str, nonce: u64) -> ReceivedTransaction {
+fn policy_change_transaction(
+    previous: Option<PolicyId>,
+    action: PolicyAction,
+    keys: &str,
+    nonce: u64,
+) -> ReceivedTransaction {
     let mut signed = SignedPolicyChange::from(PolicyChange::new(identity().cluster, party("alice"), previous, action));
     signed.signatures = keys.split_whitespace().map(|name| sign(name, &signed.change.message())).collect();
     ReceivedTransaction::encode_policy_change(signed, 0, FAR_FUTURE, nonce).0
@@ -182,56 +187,68 @@ fn a_rotation_applies_from_the_next_position_of_its_own_bundle() {
     let (mut bundle, mut expected, mut old) = (Vec::new(), Vec::new(), (None, "alice".to_owned()));
     for round in 0..12 {
         let name = format!("key{round}");
-        let new = (Some(PolicyId::of(&party("alice"), old.0, &single(&name))), name);
+        let new = (Some(PolicyId::of(&party("alice"), old.0, &single_key_policy(&name))), name);
         let [before, after] = [0, 1].map(|step| body(2 * round + step, &["alice"]));
         let steps = [
-            (signed(&after, new.0, &new.1), unauthorized(AuthorizationFault::UnknownPolicy)),
-            (signed(&before, old.0, &old.1), Committed),
-            (relayed(old.0, PolicyAction::Set(single(&new.1)), &format!("{} {}", old.1, new.1), 0), Committed),
-            (signed(&after, old.0, &old.1), unauthorized(AuthorizationFault::Retired)),
-            (signed(&after, new.0, &new.1), Committed),
+            (signed_transaction(&after, new.0, &new.1), unauthorized(AuthorizationFault::UnknownPolicy)),
+            (signed_transaction(&before, old.0, &old.1), Committed),
+            (
+                policy_change_transaction(
+                    old.0,
+                    PolicyAction::Set(single_key_policy(&new.1)),
+                    &format!("{} {}", old.1, new.1),
+                    0,
+                ),
+                Committed,
+            ),
+            (signed_transaction(&after, old.0, &old.1), unauthorized(AuthorizationFault::Retired)),
+            (signed_transaction(&after, new.0, &new.1), Committed),
         ];
-        for (transaction, answer) in steps {
+        for (transaction, submit_result) in steps {
             bundle.push(vec![transaction]);
-            expected.push(answer);
+            expected.push(submit_result);
         }
         old = new;
     }
     let mut ledger = Ledger::default();
     assert_eq!(ledger.apply(&bundle), expected);
-    assert_eq!((ledger.size(), ledger.id()), (36, old.0));
+    assert_eq!((ledger.size(), ledger.policy_id()), (36, old.0));
     assert_eq!(ledger.apply(&bundle[1..3]), [Duplicate, Duplicate]);
-    assert_eq!(ledger.submit(signed(&body(99, &["alice"]), None, "")), unauthorized(AuthorizationFault::Retired));
+    assert_eq!(
+        ledger.submit(signed_transaction(&body(99, &["alice"]), None, "")),
+        unauthorized(AuthorizationFault::Retired)
+    );
 }
 
 #[test]
 fn any_quorum_commits_once_and_other_keys_do_not_block_it() {
-    let mut ledger = Ledger::with(Policy::new(quorum(2, "a b hsm"), quorum(1, "admin")), "a b hsm admin");
+    let mut ledger = Ledger::with_policy(Policy::new(quorum(2, "a b hsm"), quorum(1, "admin")), "a b hsm admin");
     let swap = body(1, &["alice", &counterparty()]);
     for (keys, expected) in [
         ("", Invalid(107)),
         ("a", unauthorized(AuthorizationFault::ShortQuorum(1))),
-        ("a admin", unauthorized(AuthorizationFault::ForeignKey(public("admin")))),
-        ("a b mallory", unauthorized(AuthorizationFault::ForeignKey(public("mallory")))),
+        ("a admin", unauthorized(AuthorizationFault::ForeignKey(public_key("admin")))),
+        ("a b mallory", unauthorized(AuthorizationFault::ForeignKey(public_key("mallory")))),
         ("a hsm", Committed),
         ("a b", Duplicate),
     ] {
-        assert_eq!(ledger.submit(signed(&swap, ledger.id(), keys)), expected, "{keys}");
+        assert_eq!(ledger.submit(signed_transaction(&swap, ledger.policy_id(), keys)), expected, "{keys}");
     }
-    let mut repeated = canonical_bytes(&signed(&swap, ledger.id(), "a b"));
+    let mut repeated = canonical_bytes(&signed_transaction(&swap, ledger.policy_id(), "a b"));
     let last_key = repeated.len() - 97;
     repeated.copy_within(last_key.., last_key - 97);
     assert!(ReceivedTransaction::decode(&repeated).is_err());
 }
 
 #[test]
-fn one_unauthorized_member_leaves_its_group_without_positions() {
-    let mut ledger = Ledger::with(single("a"), "a");
+fn a_group_with_an_unauthorized_member_is_not_sequenced() {
+    let mut ledger = Ledger::with_policy(single_key_policy("a"), "a");
     let bodies = [body(1, &[&counterparty()]), body(2, &["alice"])];
     let atomic = Some(AtomicGroupId::of(&[bodies[0].id(), bodies[1].id()]));
-    let group = |policy| Vec::from(bodies.clone().map(|body| signed(&Body { atomic, ..body }, policy, "a")));
+    let group =
+        |policy| Vec::from(bodies.clone().map(|body| signed_transaction(&Body { atomic, ..body }, policy, "a")));
     assert_eq!(
-        ledger.apply(&[group(None), group(ledger.id())]),
+        ledger.apply(&[group(None), group(ledger.policy_id())]),
         [Refused(PolicyRefusal::GroupMember(1)), unauthorized(AuthorizationFault::Retired), Committed, Committed]
     );
 }
@@ -239,13 +256,17 @@ fn one_unauthorized_member_leaves_its_group_without_positions() {
 #[test]
 fn a_change_needs_the_admin_quorum_and_cannot_lock_the_party_out() {
     let policy = |admins| Policy::new(quorum(1, "spender"), quorum(admins, "a b c"));
-    let mut ledger = Ledger::with(policy(2), "spender a b c");
-    let (first, short) = (ledger.id(), |role, missing| refused(ChangeRefusal::ShortQuorum { role, missing }));
+    let mut ledger = Ledger::with_policy(policy(2), "spender a b c");
+    let (first, short) = (ledger.policy_id(), |role, missing| refused(ChangeRefusal::ShortQuorum { role, missing }));
     for (new, keys, expected) in [
-        (single("spender"), "spender", short("admin", 2)),
-        (single("d"), "a d", short("admin", 1)),
-        (single("d"), "a b d alice", refused(ChangeRefusal::ForeignKey(public("alice")))),
-        (policy(2).with_readers([public("d")]), "a b", refused(ChangeRefusal::UnprovedKey(public("d")))),
+        (single_key_policy("spender"), "spender", short("admin", 2)),
+        (single_key_policy("d"), "a d", short("admin", 1)),
+        (single_key_policy("d"), "a b d alice", refused(ChangeRefusal::ForeignKey(public_key("alice")))),
+        (
+            policy(2).with_readers([public_key("d")]),
+            "a b",
+            refused(ChangeRefusal::UnprovedKey(public_key("d"))),
+        ),
         (policy(3), "a b", short("new admin", 1)),
         (policy(4), "a b c", Invalid(100)),
         (policy(0), "a b c", Invalid(100)),
@@ -253,26 +274,29 @@ fn a_change_needs_the_admin_quorum_and_cannot_lock_the_party_out() {
         (policy(2).with_recovery(quorum(1, "a"), Duration::ZERO), "a b", Invalid(100)),
         (policy(2), "b c", Committed),
     ] {
-        assert_eq!(ledger.change(PolicyAction::Set(new), keys), expected, "{keys}");
+        assert_eq!(ledger.change_policy(PolicyAction::Set(new), keys), expected, "{keys}");
     }
     assert_eq!(
-        ledger.submit(relayed(first, PolicyAction::Set(policy(2)), "b c", 99)),
+        ledger.submit(policy_change_transaction(first, PolicyAction::Set(policy(2)), "b c", 99)),
         refused(ChangeRefusal::OtherPolicy)
     );
     // a faulty validator may certify an invalid policy
     let fault = PolicyFault::Threshold { role: "admin", threshold: 0, keys: 3 };
     assert_eq!(
-        ledger.apply(&[vec![relayed(ledger.id(), PolicyAction::Set(policy(0)), "a b", 0)]]),
+        ledger.apply(&[vec![policy_change_transaction(ledger.policy_id(), PolicyAction::Set(policy(0)), "a b", 0)]]),
         [refused(fault.into())]
     );
     ledger.now = FAR_FUTURE;
-    assert_eq!(ledger.change(PolicyAction::Set(policy(2)), "a b"), refused(ChangeRefusal::Expired));
+    assert_eq!(ledger.change_policy(PolicyAction::Set(policy(2)), "a b"), refused(ChangeRefusal::Expired));
 }
 
 #[test]
 fn a_recovery_completes_only_after_its_delay_and_without_a_veto() {
-    let mut ledger = Ledger::with(single("a").with_recovery(quorum(1, "r"), Duration::from_millis(2 * HOUR_MS)), "a r");
-    let start = |attempt| PolicyAction::StartRecovery { attempt, policy: single("new") };
+    let mut ledger = Ledger::with_policy(
+        single_key_policy("a").with_recovery(quorum(1, "r"), Duration::from_millis(2 * HOUR_MS)),
+        "a r",
+    );
+    let start = |attempt| PolicyAction::StartRecovery { attempt, policy: single_key_policy("new") };
     let (complete, veto) = (|attempt| PolicyAction::CompleteRecovery { attempt }, PolicyAction::Veto { attempt: 1 });
     let early = |remaining_ms| refused(ChangeRefusal::TooEarly { remaining_ms });
     let short = |role| refused(ChangeRefusal::ShortQuorum { role, missing: 1 });
@@ -287,33 +311,33 @@ fn a_recovery_completes_only_after_its_delay_and_without_a_veto() {
         (start(2), "r new", Committed),
         (veto, "a", refused(ChangeRefusal::NotPending)),
     ] {
-        assert_eq!(ledger.change(action.clone(), keys), expected, "{action:?}");
+        assert_eq!(ledger.change_policy(action.clone(), keys), expected, "{action:?}");
     }
     ledger.now = ledger.now.plus_millis(1_000 * HOUR_MS);
     assert_eq!(ledger.spend("a"), Committed);
-    assert_eq!(ledger.change(complete(2), ""), early(HOUR_MS), "a leap counts as one hour");
+    assert_eq!(ledger.change_policy(complete(2), ""), early(HOUR_MS), "a leap counts as one hour");
     ledger.now = ledger.now.plus_millis(HOUR_MS - 1);
-    assert_eq!(ledger.change(complete(2), ""), early(1));
+    assert_eq!(ledger.change_policy(complete(2), ""), early(1));
     ledger.now = ledger.now.plus_millis(1);
-    assert_eq!(ledger.change(complete(2), ""), Committed);
-    assert_eq!(ledger.spend("a"), unauthorized(AuthorizationFault::ForeignKey(public("a"))));
+    assert_eq!(ledger.change_policy(complete(2), ""), Committed);
+    assert_eq!(ledger.spend("a"), unauthorized(AuthorizationFault::ForeignKey(public_key("a"))));
     assert_eq!(ledger.spend("new"), Committed);
 }
 
 #[test]
 fn format_2_has_no_effect_before_its_protocol_version() {
     let mut ledger = Ledger { protocol: Some(Protocol::PRUNING_WAITS), ..Ledger::default() };
-    assert_eq!(ledger.change(PolicyAction::Set(single("a")), "alice a"), SubmitResult::Skipped);
+    assert_eq!(ledger.change_policy(PolicyAction::Set(single_key_policy("a")), "alice a"), SubmitResult::Skipped);
     assert_eq!(ledger.spend(""), Committed);
 }
 
 #[test]
 fn every_changed_byte_of_a_signed_part_fails_validation() {
-    let id = PolicyId::of(&party("alice"), None, &single("a"));
-    let change = relayed(Some(id), PolicyAction::Set(single("hsm")), "a hsm", 0);
+    let id = PolicyId::of(&party("alice"), None, &single_key_policy("a"));
+    let change = policy_change_transaction(Some(id), PolicyAction::Set(single_key_policy("hsm")), "a hsm", 0);
     // `valid_until` and the nonce of a policy change are unsigned, because the relaying client chooses them.
     for (original, unsigned) in
-        [(signed(&body(1, &["alice", &counterparty()]), Some(id), "a hsm"), 0..0), (change, 34..50)]
+        [(signed_transaction(&body(1, &["alice", &counterparty()]), Some(id), "a hsm"), 0..0), (change, 34..50)]
     {
         let bytes = canonical_bytes(&original);
         assert_eq!(ReceivedTransaction::decode(&bytes).unwrap(), original);
@@ -332,45 +356,48 @@ fn every_changed_byte_of_a_signed_part_fails_validation() {
 fn parties_without_a_policy_have_only_format_1() {
     let (body, signature) = (body(1, &["alice"]), key("alice").sign_transaction(&body(1, &["alice"])));
     let plain = Transaction { body: body.clone(), signatures: vec![signature] };
-    assert_eq!(canonical_bytes(&signed(&body, None, "")), plain.encode());
+    assert_eq!(canonical_bytes(&signed_transaction(&body, None, "")), plain.encode());
     let extended = canonical_bytes(&(body, 0_u32, 2_u8, vec![Authorization::FoundingKey(signature)]));
     assert!(ReceivedTransaction::decode(&extended).is_err());
 }
 
 #[test]
 fn a_read_credential_is_valid_only_under_the_policy_that_it_names() {
-    let policy = single("a").with_readers([public("hsm")]).with_recovery(quorum(1, "r"), Duration::from_secs(1));
-    let mut ledger = Ledger::with(policy.clone(), "a hsm r");
-    let (content, id) =
-        (UnsignedPass::new(identity().cluster, [1; 16], party("alice"), FAR_FUTURE), ledger.id().unwrap());
+    let policy =
+        single_key_policy("a").with_readers([public_key("hsm")]).with_recovery(quorum(1, "r"), Duration::from_secs(1));
+    let mut ledger = Ledger::with_policy(policy.clone(), "a hsm r");
+    let (content, id) = (
+        UnsignedPass::new(identity().cluster, [1; 16], party("alice"), FAR_FUTURE),
+        ledger.policy_id().unwrap(),
+    );
     let [spender, reader, recovery] = ["a", "hsm", "r"].map(|name| {
         let (key, signature) = sign(name, &ReadCredential::message(&content, &id));
         ReadCredential::new(content, id, key, signature)
     });
     let all = [content.sign(&key("alice")).to_string().parse().unwrap(), spender, reader, recovery];
-    assert!(all.iter().all(|it| it.claim().holds() && it.to_string().parse() == Ok(*it)));
+    assert!(all.iter().all(|it| it.claim().is_valid() && it.to_string().parse() == Ok(*it)));
     assert_eq!(all.map(|it| it.to_string().len()), [304, 450, 452, 450]);
     assert_eq!(all.map(|it| it.is_current(None)), [true, false, false, false]);
     let current = |ledger: &Ledger| all.map(|it| it.is_current(Some(&ledger.policies.states[&party("alice")])));
     assert_eq!(current(&ledger), [false, true, true, false]);
-    assert_eq!(ledger.change(PolicyAction::Set(policy), "a"), Committed);
+    assert_eq!(ledger.change_policy(PolicyAction::Set(policy), "a"), Committed);
     assert_eq!(current(&ledger), [false; 4]);
 }
 
 #[test]
 fn public_keys_parse_as_people_type_them() {
-    for key in ["a", "hsm"].map(public) {
+    for key in ["a", "hsm"].map(public_key) {
         assert_eq!(format!(" {}\r\n", key.to_string().to_uppercase()).parse(), Ok(key));
         assert!(format!("{key}00").parse::<PublicKey>().is_err());
     }
-    assert_eq!(party("a").address().parse(), Ok(public("a")));
+    assert_eq!(party("a").address().parse(), Ok(public_key("a")));
     assert!(format!("p256:02{}", "ff".repeat(32)).parse::<PublicKey>().is_err());
 }
 
 /// Changing these encodings would invalidate stored logs and signed changes.
 #[test]
 fn the_encodings_never_change() {
-    let policy = Policy::new(quorum(2, "a b hsm"), quorum(1, "c")).with_readers([public("d")]);
+    let policy = Policy::new(quorum(2, "a b hsm"), quorum(1, "c")).with_readers([public_key("d")]);
     let policy = policy.with_recovery(quorum(1, "r"), Duration::from_secs(60));
     let id = PolicyId::of(&party("alice"), None, &policy);
     let actions = [
@@ -379,8 +406,8 @@ fn the_encodings_never_change() {
         PolicyAction::Veto { attempt: 2 },
         PolicyAction::CompleteRecovery { attempt: 3 },
     ];
-    let changes = actions.map(|action| relayed(Some(id), action, "a b", 7)).map(|it| (it.id(), it));
-    let payment = signed(&body(1, &["alice", &counterparty()]), Some(id), "a b");
+    let changes = actions.map(|action| policy_change_transaction(Some(id), action, "a b", 7)).map(|it| (it.id(), it));
+    let payment = signed_transaction(&body(1, &["alice", &counterparty()]), Some(id), "a b");
     let credential =
         ReadCredential::message(&UnsignedPass::new(identity().cluster, [1; 16], party("alice"), FAR_FUTURE), &id);
     assert_eq!(

@@ -15,7 +15,7 @@ use proptest::prelude::*;
 
 use crate::history::{Batch, histories, histories_with_commands};
 use crate::model::{Model, ModelOutput};
-use crate::support::{ShuffledExecutor, TestLedger, TestSubmission, verdicts};
+use crate::support::{ShuffledExecutor, TestLedger, TestSubmission, stateless_verdicts};
 
 type MemberOutcome = Option<(Sequence, RecordedOutcome)>;
 
@@ -23,44 +23,45 @@ type MemberOutcome = Option<(Sequence, RecordedOutcome)>;
 struct Execution {
     ledger: TestLedger,
     effects: Vec<BatchEffects>,
-    answers: Vec<Vec<MemberOutcome>>,
+    results: Vec<Vec<MemberOutcome>>,
 }
 
 fn run(history: &[Batch], threads: &dyn Parallel) -> Execution {
-    let mut run = Execution { ledger: TestLedger::new(), effects: Vec::new(), answers: Vec::new() };
+    let mut run = Execution { ledger: TestLedger::new(), effects: Vec::new(), results: Vec::new() };
     for batch in history {
-        let passed: Vec<bool> = verdicts(&batch.submissions).iter().flatten().map(Result::is_ok).collect();
-        let effects = run.ledger.batch_certified(threads, batch.log_time, &batch.submissions, &passed);
-        run.answers.push(TestLedger::answers(&effects));
+        let passed: Vec<bool> = stateless_verdicts(&batch.submissions).iter().flatten().map(Result::is_ok).collect();
+        let effects = run.ledger.apply_with_verdicts(threads, batch.log_time, &batch.submissions, &passed);
+        run.results.push(TestLedger::responses(&effects));
         run.effects.push(effects);
     }
     run
 }
 
-fn live_of(ledger: &TestLedger) -> BTreeMap<OutputId, ModelOutput> {
-    let known = |output: &ledger::view::LiveOutput| ModelOutput {
+fn unspent_outputs(ledger: &TestLedger) -> BTreeMap<OutputId, ModelOutput> {
+    let to_model = |output: &ledger::view::LiveOutput| ModelOutput {
         origin: output.origin,
         contract: output.contract,
         created_at: output.place.sequence,
     };
-    ledger.state.live.iter().map(|(id, output)| (*id, known(output))).collect()
+    ledger.state.unspent.iter().map(|(id, output)| (*id, to_model(output))).collect()
 }
 
-fn equals_the_model(history: &[Batch]) {
+fn assert_matches_model(history: &[Batch]) {
     let run = run(history, &Serial);
     let mut model = Model::new(ledger::protocol::Protocol::NEWEST);
-    for (batch, answers) in history.iter().zip(&run.answers) {
-        let passed = verdicts(&batch.submissions).into_iter().map(|members| members.iter().all(Result::is_ok));
+    for (batch, results) in history.iter().zip(&run.results) {
+        let passed =
+            stateless_verdicts(&batch.submissions).into_iter().map(|members| members.iter().all(Result::is_ok));
         let submissions: Vec<(TestSubmission, bool)> = batch.submissions.iter().cloned().zip(passed).collect();
-        assert_eq!(&model.batch(batch.log_time, &submissions), answers);
+        assert_eq!(&model.apply_batch(batch.log_time, &submissions), results);
     }
     let records: Vec<_> = run.effects.iter().flat_map(|effects| effects.records.clone()).collect();
-    assert_eq!(model.order(), records);
-    assert_eq!(model.live, live_of(&run.ledger));
+    assert_eq!(model.ordered_records(), records);
+    assert_eq!(model.unspent, unspent_outputs(&run.ledger));
     assert_eq!(model.spent, run.ledger.state.spent);
 }
 
-fn is_the_same_in_parallel(history: &[Batch]) {
+fn assert_parallel_matches_serial(history: &[Batch]) {
     let (serial, parallel) = (run(history, &Serial), run(history, &ShuffledExecutor));
     assert_eq!(serial.effects, parallel.effects);
     assert_eq!(canonical_bytes(&serial.ledger.commitments), canonical_bytes(&parallel.ledger.commitments));
@@ -75,20 +76,20 @@ fn split(history: &[Batch], cuts: &[usize]) -> Vec<Batch> {
     halves.collect()
 }
 
-fn is_the_same_split(history: &[Batch], cuts: &[usize]) {
-    let (whole, parts) = (run(history, &Serial), run(&split(history, cuts), &Serial));
-    let answers = |run: &Execution| run.answers.concat();
-    assert_eq!(answers(&whole), answers(&parts));
-    assert_eq!(whole.ledger.state.live, parts.ledger.state.live);
-    assert_eq!(whole.ledger.state.spent, parts.ledger.state.spent);
+fn assert_split_changes_nothing(history: &[Batch], cuts: &[usize]) {
+    let (unsplit, parts) = (run(history, &Serial), run(&split(history, cuts), &Serial));
+    let results = |run: &Execution| run.results.concat();
+    assert_eq!(results(&unsplit), results(&parts));
+    assert_eq!(unsplit.ledger.state.unspent, parts.ledger.state.unspent);
+    assert_eq!(unsplit.ledger.state.spent, parts.ledger.state.spent);
     let head = |run: &Execution| {
         let head = *run.ledger.commitments.head();
         (head.size, head.log_root, head.unspent, head.log_time)
     };
-    assert_eq!(head(&whole), head(&parts));
+    assert_eq!(head(&unsplit), head(&parts));
 }
 
-fn conserves_every_asset(history: &[Batch]) {
+fn assert_assets_conserved(history: &[Batch]) {
     let run = run(history, &Serial);
     let mut supply: BTreeMap<AssetType, i128> = BTreeMap::new();
     let transactions = history.iter().flat_map(|batch| &batch.submissions).flat_map(|one| &one.members);
@@ -103,7 +104,7 @@ fn conserves_every_asset(history: &[Batch]) {
         }
     }
     let mut held: BTreeMap<AssetType, i128> = BTreeMap::new();
-    for (asset, quantity) in run.ledger.state.live.values().filter_map(|output| output.contract.value()) {
+    for (asset, quantity) in run.ledger.state.unspent.values().filter_map(|output| output.contract.value()) {
         *held.entry(asset).or_default() += quantity.minor_units();
     }
     supply.retain(|_, total| *total != 0);
@@ -111,7 +112,7 @@ fn conserves_every_asset(history: &[Batch]) {
     assert_eq!(supply, held);
 }
 
-fn consumes_nothing_twice_and_nothing_before_its_creation(history: &[Batch]) {
+fn assert_outputs_spent_once_after_creation(history: &[Batch]) {
     let run = run(history, &Serial);
     let mut consumed = BTreeSet::new();
     for output in run.effects.iter().flat_map(|effects| &effects.consumed) {
@@ -121,28 +122,29 @@ fn consumes_nothing_twice_and_nothing_before_its_creation(history: &[Batch]) {
     }
 }
 
-fn commits_groups_whole_or_not_at_all(history: &[Batch]) {
+fn assert_groups_atomic(history: &[Batch]) {
     let run = run(history, &Serial);
     let mut sequenced = BTreeSet::new();
-    let answered = history.iter().zip(&run.answers).flat_map(|(batch, answers)| {
-        let mut answers = answers.iter();
+    let submission_results = history.iter().zip(&run.results).flat_map(|(batch, results)| {
+        let mut results = results.iter();
         let submissions = batch.submissions.iter();
-        submissions.map(move |it| (it, answers.by_ref().take(it.members.len()).collect::<Vec<_>>()))
+        submissions.map(move |it| (it, results.by_ref().take(it.members.len()).collect::<Vec<_>>()))
     });
-    for (submission, answers) in answered {
-        let members = submission.members.iter().map(Transaction::id).zip(answers);
-        let (before, here): (Vec<_>, Vec<_>) = members.partition(|(id, _)| sequenced.contains(id));
-        let outcomes: Vec<_> = here.iter().map(|(_, answer)| answer.as_ref().map(|(_, outcome)| outcome)).collect();
+    for (submission, results) in submission_results {
+        let members = submission.members.iter().map(Transaction::id).zip(results);
+        let (before, new_members): (Vec<_>, Vec<_>) = members.partition(|(id, _)| sequenced.contains(id));
+        let outcomes: Vec<_> =
+            new_members.iter().map(|(_, result)| result.as_ref().map(|(_, outcome)| outcome)).collect();
         let committed: BTreeSet<_> =
             outcomes.iter().map(|outcome| outcome.map(RecordedOutcome::is_committed)).collect();
         assert!(committed.len() <= 1, "a group commits whole or not at all: {outcomes:?}");
         if !before.is_empty() {
-            let barred = |outcome: &&RecordedOutcome| {
+            let is_group_rejection = |outcome: &&RecordedOutcome| {
                 matches!(outcome, RecordedOutcome::Rejected(Rejection::GroupMemberSequenced { .. }))
             };
-            assert!(outcomes.iter().flatten().all(barred), "the rest of a broken group: {outcomes:?}");
+            assert!(outcomes.iter().flatten().all(is_group_rejection), "the rest of a broken group: {outcomes:?}");
         }
-        sequenced.extend(here.iter().filter(|(_, answer)| answer.is_some()).map(|(id, _)| *id));
+        sequenced.extend(new_members.iter().filter(|(_, result)| result.is_some()).map(|(id, _)| *id));
     }
 }
 
@@ -151,38 +153,38 @@ fn is_valid_for_too_long(submission: &TestSubmission, log_time: LogTime) -> bool
     submission.members.iter().any(|member| member.body.valid_until > latest)
 }
 
-fn answers_the_same_when_submitted_again(history: &[Batch]) {
+fn assert_resubmission_idempotent(history: &[Batch]) {
     let mut run = run(history, &Serial);
-    let (state, size) = (run.ledger.state.clone(), run.ledger.next());
+    let (state, size) = (run.ledger.state.clone(), run.ledger.next_sequence());
     let last = history.last().unwrap().log_time;
-    for (batch, answers) in history.iter().zip(&run.answers) {
-        let mut answers = answers.iter().cloned();
+    for (batch, results) in history.iter().zip(&run.results) {
+        let mut results = results.iter().cloned();
         let mut submissions = Vec::new();
         let mut expected = Vec::new();
         for submission in &batch.submissions {
-            let answers: Vec<_> = answers.by_ref().take(submission.members.len()).collect();
+            let results: Vec<_> = results.by_ref().take(submission.members.len()).collect();
             if !is_valid_for_too_long(submission, batch.log_time) {
                 submissions.push(submission.clone());
-                expected.extend(answers);
+                expected.extend(results);
             }
         }
-        let effects = run.ledger.batch(last.plus_millis(50_000), &submissions);
-        assert_eq!(TestLedger::answers(&effects), expected);
+        let effects = run.ledger.apply_batch(last.plus_millis(50_000), &submissions);
+        assert_eq!(TestLedger::responses(&effects), expected);
         assert!(effects.records.is_empty() && effects.created.is_empty() && effects.consumed.is_empty());
     }
     let after = run.ledger.state.clone();
-    assert_eq!((state.live, state.spent, size), (after.live, after.spent, run.ledger.next()));
+    assert_eq!((state.unspent, state.spent, size), (after.unspent, after.spent, run.ledger.next_sequence()));
 }
 
-fn has_a_digest_of_its_live_outputs_alone(history: &[Batch]) {
+fn assert_digest_matches_unspent_outputs(history: &[Batch]) {
     let run = run(history, &Serial);
     let mut backwards = UnspentDigest::default();
-    run.ledger.state.live.keys().rev().for_each(|id| backwards.insert(id));
+    run.ledger.state.unspent.keys().rev().for_each(|id| backwards.insert(id));
     assert_eq!(backwards, run.ledger.commitments.head().unspent);
 }
 
 /// Executes single transactions level by level instead of in the order of the log.
-fn has_the_same_outcomes_in_the_order_of_its_levels(history: &[Batch]) {
+fn assert_level_order_matches_log_order(history: &[Batch]) {
     let single = |submission: &&TestSubmission| submission.members.len() == 1;
     let mut seen = BTreeSet::new();
     let in_order: Vec<Batch> = history
@@ -197,7 +199,7 @@ fn has_the_same_outcomes_in_the_order_of_its_levels(history: &[Batch]) {
         .iter()
         .map(|batch| {
             let order = dependencies_of(batch).execution_order();
-            let submissions = order.into_iter().map(|place| batch.submissions[place].clone()).collect();
+            let submissions = order.into_iter().map(|index| batch.submissions[index].clone()).collect();
             Batch { log_time: batch.log_time, submissions }
         })
         .collect();
@@ -219,7 +221,7 @@ fn dependencies_of(batch: &Batch) -> Dependencies {
 
 /// Checks the graph by its definition: any two transactions that name an output which one of them changes must be
 /// connected, and the levels must follow from the edges.
-fn has_dependencies_that_follow_from_the_definition(history: &[Batch]) {
+fn assert_dependencies_match_definition(history: &[Batch]) {
     for batch in history {
         let dependencies = dependencies_of(batch);
         let members: Vec<&Transaction> = batch.submissions.iter().flat_map(|one| &one.members).collect();
@@ -232,10 +234,10 @@ fn has_dependencies_that_follow_from_the_definition(history: &[Batch]) {
             }
             reaches[earlier][later] = true;
         }
-        let level = |place: usize| dependencies.levels().iter().position(|level| level.contains(&place)).unwrap();
+        let level = |index: usize| dependencies.levels().iter().position(|level| level.contains(&index)).unwrap();
         for later in 0..count {
             let predecessors = dependencies.edges().into_iter().filter(|edge| edge.1 == later).map(|edge| edge.0);
-            assert_eq!(level(later), predecessors.map(|place| level(place) + 1).max().unwrap_or(0));
+            assert_eq!(level(later), predecessors.map(|index| level(index) + 1).max().unwrap_or(0));
             for earlier in 0..later {
                 if conflict(members[earlier], members[later]) {
                     assert!(reaches[earlier][later], "{earlier} and {later} conflict and are not linked");
@@ -265,17 +267,17 @@ proptest! {
 
     #[test]
     fn applying_equals_the_model(history in histories()) {
-        equals_the_model(&history);
+        assert_matches_model(&history);
     }
 
     #[test]
     fn applying_commands_equals_the_model(history in histories_with_commands()) {
-        equals_the_model(&history);
+        assert_matches_model(&history);
     }
 
     #[test]
     fn splitting_a_batch_anywhere_changes_nothing(history in histories(), cuts in prop::collection::vec(0_usize..20, 4)) {
-        is_the_same_split(&history, &cuts);
+        assert_split_changes_nothing(&history, &cuts);
     }
 
     #[test]
@@ -283,41 +285,41 @@ proptest! {
         history in histories_with_commands(),
         cuts in prop::collection::vec(0_usize..20, 4),
     ) {
-        is_the_same_split(&history, &cuts);
+        assert_split_changes_nothing(&history, &cuts);
     }
 
     #[test]
     fn parallel_execution_gives_the_same_bytes_as_serial(
         history in prop_oneof![3 => histories().boxed(), 1 => histories_with_commands().boxed()],
     ) {
-        is_the_same_in_parallel(&history);
+        assert_parallel_matches_serial(&history);
     }
 
     #[test]
     fn invariants_hold_of_every_history(
         history in prop_oneof![histories().boxed(), histories_with_commands().boxed()],
     ) {
-        conserves_every_asset(&history);
-        consumes_nothing_twice_and_nothing_before_its_creation(&history);
-        commits_groups_whole_or_not_at_all(&history);
-        has_a_digest_of_its_live_outputs_alone(&history);
+        assert_assets_conserved(&history);
+        assert_outputs_spent_once_after_creation(&history);
+        assert_groups_atomic(&history);
+        assert_digest_matches_unspent_outputs(&history);
     }
 
     #[test]
-    fn submitting_everything_again_answers_the_same_and_changes_nothing(
+    fn resubmitting_everything_returns_the_same_outcomes_and_changes_nothing(
         history in prop_oneof![3 => histories().boxed(), 1 => histories_with_commands().boxed()],
     ) {
-        answers_the_same_when_submitted_again(&history);
+        assert_resubmission_idempotent(&history);
     }
 
     #[test]
-    fn executing_by_levels_equals_the_order_of_the_log(history in histories()) {
-        has_the_same_outcomes_in_the_order_of_its_levels(&history);
+    fn executing_by_levels_equals_executing_in_log_order(history in histories()) {
+        assert_level_order_matches_log_order(&history);
     }
 
     #[test]
     fn dependencies_follow_from_their_definition(history in histories()) {
-        has_dependencies_that_follow_from_the_definition(&history);
+        assert_dependencies_match_definition(&history);
     }
 }
 
@@ -348,7 +350,7 @@ fn histories_reach_commits_and_every_kind_of_race() {
             }
         }
     }
-    let wanted = [
+    let required = [
         "Committed",
         "CommandCommitted",
         "Expired",
@@ -365,7 +367,7 @@ fn histories_reach_commits_and_every_kind_of_race() {
         "TermsSettled",
         "NoteRepeated",
     ];
-    let missing: Vec<&str> = wanted.into_iter().filter(|name| !counts.contains_key(*name)).collect();
+    let missing: Vec<&str> = required.into_iter().filter(|name| !counts.contains_key(*name)).collect();
     assert!(missing.is_empty(), "never ended as {missing:?}: {counts:?}");
     let (committed, all) = (counts["Committed"] + counts["CommandCommitted"], counts.values().sum::<usize>());
     assert!(committed * 2 > all, "most of a history commits: {counts:?}");

@@ -21,7 +21,9 @@ fn every_row_has_its_expected_outcome_and_every_reason_has_a_row() {
         for row in &table.rows {
             let (found, reasons) = table.run(row);
             differences.extend(
-                found.iter().map(|difference| format!("{file}, {}: {}\n    {difference}", row.heading, row.words)),
+                found
+                    .iter()
+                    .map(|difference| format!("{file}, {}: {}\n    {difference}", row.heading, row.description)),
             );
             let names = reasons.iter().map(|reason| format!("{} {}", reason.code(), reason.name()));
             occurred.extend(names);
@@ -33,7 +35,7 @@ fn every_row_has_its_expected_outcome_and_every_reason_has_a_row() {
 }
 
 #[test]
-fn every_rule_has_a_section_that_its_rows_reach() {
+fn every_rejection_has_a_table_section_that_triggers_it() {
     let mut sections = BTreeSet::new();
     for (_, text) in &TABLES[..2] {
         let table = RuleTable::parse(text);
@@ -50,7 +52,7 @@ fn every_rule_has_a_section_that_its_rows_reach() {
 }
 
 #[test]
-fn the_catalogue_ascends_by_number_and_says_what_to_do() {
+fn the_catalogue_is_sorted_by_code_and_every_entry_has_advice() {
     assert!(CATALOGUE.is_sorted_by(|earlier, later| earlier.code < later.code));
     for entry in CATALOGUE {
         assert!((100..300).contains(&entry.code), "{entry:?}");

@@ -17,7 +17,7 @@ use serde_json::Value;
 
 const VECTORS: &str = include_str!("../../../docs/encoding-vectors.json");
 
-fn file() -> Value {
+fn load_vectors() -> Value {
     serde_json::from_str(VECTORS).unwrap()
 }
 
@@ -203,18 +203,18 @@ fn body_of(vector: &Value) -> Body {
     }
 }
 
-fn received(vector: &Value) -> ReceivedTransaction {
+fn decode_transaction(vector: &Value) -> ReceivedTransaction {
     ReceivedTransaction::decode(&hex::decode(text(&vector["transaction"])).unwrap()).unwrap()
 }
 
 /// Converts byte strings to a JSON array of hexadecimal strings, as in the vectors file.
-fn hexadecimal<T: AsRef<[u8]>>(values: impl Iterator<Item = T>) -> Value {
+fn hex_array<T: AsRef<[u8]>>(values: impl Iterator<Item = T>) -> Value {
     Value::Array(values.map(|bytes| Value::String(hex::encode(bytes))).collect())
 }
 
 #[test]
 fn the_ledger_and_the_parties_follow_from_name_and_seeds() {
-    let file = file();
+    let file = load_vectors();
     assert_eq!(ClusterId::of_name(text(&file["ledger"]["name"])).to_string(), text(&file["ledger"]["id"]));
     for listed in items(&file["parties"]) {
         let party = key(&listed["seed"]).party();
@@ -225,24 +225,24 @@ fn the_ledger_and_the_parties_follow_from_name_and_seeds() {
 
 #[test]
 fn bytes_and_signatures_follow_from_fields_and_seeds() {
-    let file = file();
+    let file = load_vectors();
     for vector in items(&file["vectors"]) {
         let (name, body) = (text(&vector["name"]), body_of(vector));
         assert_eq!(hex::encode(canonical_bytes(&body)), text(&vector["body"]), "{name}");
         assert_eq!(body.id().to_string(), text(&vector["id"]), "{name}");
         assert_eq!(hex::encode(body.signed_message()), text(&vector["message"]), "{name}");
         let signatures = list(&vector["seeds"], |seed| key(seed).sign_transaction(&body));
-        let made = hexadecimal(signatures.iter().map(|signature| *signature.as_bytes()));
-        assert_eq!(made, vector["signatures"], "{name}");
+        let actual = hex_array(signatures.iter().map(|signature| *signature.as_bytes()));
+        assert_eq!(actual, vector["signatures"], "{name}");
         let transaction = Transaction { body, signatures };
         assert_eq!(hex::encode(transaction.encode()), text(&vector["transaction"]), "{name}");
-        assert_eq!(received(vector), ReceivedTransaction::from(transaction), "{name}");
+        assert_eq!(decode_transaction(vector), ReceivedTransaction::from(transaction), "{name}");
     }
 }
 
 #[test]
 fn the_identifiers_of_outputs_terms_and_notes_follow_from_fields() {
-    let file = file();
+    let file = load_vectors();
     for vector in items(&file["vectors"]) {
         let (name, body) = (text(&vector["name"]), body_of(vector));
         let (outputs, terms): (Vec<Contract>, Vec<&Terms>) = match &body.intent {
@@ -253,15 +253,15 @@ fn the_identifiers_of_outputs_terms_and_notes_follow_from_fields() {
             Intent::Command(Command::Transfer { .. }) => (Vec::new(), Vec::new()),
         };
         let outputs = outputs.iter().zip(0_u16..).map(|(output, index)| output_id(&body.id(), index, output));
-        assert_eq!(hexadecimal(outputs.map(|id| *id.as_bytes())), vector["output_ids"], "{name}");
-        assert_eq!(hexadecimal(terms.iter().map(|terms| *terms.id().as_bytes())), vector["terms_ids"], "{name}");
-        assert_eq!(hexadecimal(body.notes.iter().map(|note| *note.id().as_bytes())), vector["note_ids"], "{name}");
+        assert_eq!(hex_array(outputs.map(|id| *id.as_bytes())), vector["output_ids"], "{name}");
+        assert_eq!(hex_array(terms.iter().map(|terms| *terms.id().as_bytes())), vector["terms_ids"], "{name}");
+        assert_eq!(hex_array(body.notes.iter().map(|note| *note.id().as_bytes())), vector["note_ids"], "{name}");
     }
 }
 
 #[test]
 fn the_nonce_of_the_proposal_follows_from_its_reference() {
-    let file = file();
+    let file = load_vectors();
     let vector = items(&file["vectors"]).iter().find(|vector| text(&vector["name"]).starts_with("proposal")).unwrap();
     let proposed = terms(&vector["fields"]["intent"]["movements"]["terms"][0]["terms"]);
     let note = &vector["fields"]["notes"][0]["reference"];
@@ -270,10 +270,10 @@ fn the_nonce_of_the_proposal_follows_from_its_reference() {
 }
 
 #[test]
-fn every_vector_passes_the_order_free_checks() {
-    let file = file();
+fn every_vector_passes_stateless_validation() {
+    let file = load_vectors();
     let identity = LedgerIdentity { cluster: parsed(&file["ledger"]["id"]), group: 0 };
-    let transactions = list(&file["vectors"], received);
+    let transactions = list(&file["vectors"], decode_transaction);
     let group = |member: &ReceivedTransaction| member.transaction().body.atomic;
     let submissions: Vec<&[ReceivedTransaction]> =
         transactions.chunk_by(|one, next| group(one).is_some() && group(one) == group(next)).collect();

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use ledger::Party;
 use ledger::certificate::ValidatorSet;
 use ledger::entry::{ConfigurationChange, KEEP_HISTORY_MS_MIN};
@@ -62,7 +62,7 @@ struct KeySetOperations {
     add: fn(Vec<Party>) -> ConfigurationChange,
     require: fn(u16) -> ConfigurationChange,
     remove: fn(Vec<Party>) -> ConfigurationChange,
-    agreement: &'static str,
+    threshold_label: &'static str,
 }
 
 /// The requested changes to a set of keys.
@@ -82,11 +82,11 @@ impl Api {
             return Err(Problem::bad_request("members", "missing"));
         }
         if self.replica()?.joins_governed_ledger().await {
-            let why = "this node's ledger already exists and has governors: add the node with `seriatim admin join`";
-            return Err(Problem::new(ProblemKind::AlreadyInitialized, why));
+            let reason = "this node's ledger already exists and has governors: add the node with `seriatim admin join`";
+            return Err(Problem::new(ProblemKind::AlreadyInitialized, reason));
         }
         let count = members.len();
-        self.replica()?.initialize(members).await.map_err(|fault| faults::initialize(&fault))?;
+        self.replica()?.initialize(members).await.map_err(|fault| faults::from_initialize_fault(&fault))?;
         self.spawn(self.clone().activate_newest_protocol());
         Ok(format!("initialized with {count} members"))
     }
@@ -96,27 +96,27 @@ impl Api {
     /// # Errors
     /// If the change would be unsafe, or there is no leader.
     pub async fn change_members(&self, change: &MemberChange) -> Result<ChangeResult, Problem> {
-        self.initialized()?;
+        self.require_initialized()?;
         let replica = self.replica()?;
         let sequencer = replica.sequencer();
         let deadline = Instant::now() + CHANGE_TIMEOUT;
         loop {
-            if let Some(leader) = leader_elsewhere(sequencer).await? {
+            if let Some(leader) = remote_leader(sequencer).await? {
                 return Ok(ChangeResult::Redirect(leader));
             }
             if *change == MemberChange::Remove(sequencer.id()) {
-                self.refuse_unsigned_members(change).map_err(|fault| faults::member(&fault))?;
+                self.refuse_unsigned_members(change).map_err(|fault| faults::from_member_fault(&fault))?;
                 return step_down(replica).await;
             }
-            let made = timeout_at(deadline, apply_change(self, replica, change)).await;
-            match made.unwrap_or_else(|elapsed| Err(MemberFault::Unknown(elapsed.to_string()))) {
+            let result = timeout_at(deadline, apply_change(self, replica, change)).await;
+            match result.unwrap_or_else(|elapsed| Err(MemberFault::Unknown(elapsed.to_string()))) {
                 Ok(summary) => return Ok(ChangeResult::Applied(summary)),
                 Err(MemberFault::NotLeader { leader: Some(leader) }) => return Ok(ChangeResult::Redirect(leader)),
                 // Leadership is changing and the attempt had no effect, so retry.
                 Err(MemberFault::NotLeader { leader: None }) if Instant::now() + LEADER_POLL_INTERVAL < deadline => {
                     sleep(LEADER_POLL_INTERVAL).await
                 }
-                Err(fault) => return Err(faults::member(&fault)),
+                Err(fault) => return Err(faults::from_member_fault(&fault)),
             }
         }
     }
@@ -127,7 +127,7 @@ impl Api {
     /// If the node has stopped.
     pub async fn snapshot(&self) -> Result<String, Problem> {
         let triggered = self.replica()?.sequencer().trigger_snapshot().await;
-        triggered.map_err(|why| Problem::new(ProblemKind::ShuttingDown, why))?;
+        triggered.map_err(|reason| Problem::new(ProblemKind::ShuttingDown, reason))?;
         Ok(
             "a snapshot is being taken; `admin status --json` shows its `snapshot_index` when it is finished"
                 .to_owned(),
@@ -144,14 +144,14 @@ impl Api {
         remove: Vec<Party>,
         required: Option<u16>,
     ) -> Result<String, Problem> {
-        self.initialized()?;
+        self.require_initialized()?;
         self.await_freshness(Consistency::Linearizable).await?;
         let set = self.validator_set()?;
         let kind = KeySetOperations {
             add: ConfigurationChange::AddValidators,
             require: ConfigurationChange::RequireCertificates,
             remove: ConfigurationChange::RemoveValidators,
-            agreement: "certificates required",
+            threshold_label: "certificates required",
         };
         self.change_keys(&kind, &set.keys, set.required, KeyChange { add, remove, required }).await
     }
@@ -161,20 +161,20 @@ impl Api {
     ///
     /// # Errors
     /// Fails if the period is too short, or no leader confirms the change.
-    pub async fn keep_history(&self, keep: Option<Duration>) -> Result<String, Problem> {
-        self.initialized()?;
+    pub async fn set_history_retention(&self, keep: Option<Duration>) -> Result<String, Problem> {
+        self.require_initialized()?;
         self.refuse_clock_leap()?;
         let keep_ms = keep.map(|keep| u64::try_from(keep.as_millis()).unwrap_or(u64::MAX));
         if keep_ms.is_some_and(|keep| keep < KEEP_HISTORY_MS_MIN) {
             let shortest = humantime::format_duration(Duration::from_millis(KEEP_HISTORY_MS_MIN));
             return Err(Problem::bad_request("keep_ms", format!("is below {shortest}")));
         }
-        self.ensure(ConfigurationChange::KeepHistory(keep_ms)).await?;
-        let kept = keep.map_or("ever".to_owned(), |keep| humantime::format_duration(keep).to_string());
+        self.ensure_setting(ConfigurationChange::KeepHistory(keep_ms)).await?;
+        let retention_text = keep.map_or("ever".to_owned(), |keep| humantime::format_duration(keep).to_string());
         let limits = self.replica()?.state().limits();
         let valid = Duration::from_millis(limits.validity_ms_max.min(keep_ms.unwrap_or(u64::MAX)));
         let valid = humantime::format_duration(valid);
-        Ok(format!("history is kept for {kept}; transactions may be valid for {valid}"))
+        Ok(format!("history is kept for {retention_text}; transactions may be valid for {valid}"))
     }
 
     /// Adds and removes provers, and sets how many must agree on a batch. Safe to repeat.
@@ -187,14 +187,14 @@ impl Api {
         remove: Vec<Party>,
         required: Option<u16>,
     ) -> Result<String, Problem> {
-        self.initialized()?;
+        self.require_initialized()?;
         self.await_freshness(Consistency::Linearizable).await?;
         let set = self.replica()?.state().configuration().provers;
         let kind = KeySetOperations {
             add: ConfigurationChange::AddProvers,
             require: ConfigurationChange::RequireProvers,
             remove: ConfigurationChange::RemoveProvers,
-            agreement: "must agree",
+            threshold_label: "must agree",
         };
         self.change_keys(&kind, &set.keys, set.required, KeyChange { add, remove, required }).await
     }
@@ -213,8 +213,8 @@ impl Api {
             summary.push(format!("{} added", add.len()));
             self.configure((kind.add)(add)).await?;
         }
-        if let Some(required) = change.required.filter(|wanted| *wanted != required) {
-            summary.push(format!("{required} {}", kind.agreement));
+        if let Some(required) = change.required.filter(|requested| *requested != required) {
+            summary.push(format!("{required} {}", kind.threshold_label));
             self.configure((kind.require)(required)).await?;
         }
         let remove: Vec<Party> = change.remove.into_iter().filter(|key| keys.contains(key)).collect();
@@ -233,7 +233,7 @@ impl Api {
     }
 
     /// Commits a change that sets a configuration value. Succeeds if the value is already set.
-    pub(super) async fn ensure(&self, change: ConfigurationChange) -> Result<(), Problem> {
+    pub(super) async fn ensure_setting(&self, change: ConfigurationChange) -> Result<(), Problem> {
         self.refuse_unsigned()?;
         match self.replica()?.configure(change, Instant::now() + CHANGE_TIMEOUT).await {
             Ok(()) => Ok(()),
@@ -242,7 +242,7 @@ impl Api {
                 self.await_freshness(Consistency::Linearizable).await?;
                 self.refuse_unsigned()
             }
-            Err(fault @ ConfigureFault::Unconfirmed) => Err(faults::configure(&fault)),
+            Err(fault @ ConfigureFault::Unconfirmed) => Err(faults::from_configure_fault(&fault)),
         }
     }
 
@@ -250,23 +250,23 @@ impl Api {
         self.refuse_clock_leap()?;
         self.refuse_unsigned()?;
         let deadline = Instant::now() + CHANGE_TIMEOUT;
-        self.replica()?.configure(change, deadline).await.map_err(|fault| faults::configure(&fault))
+        self.replica()?.configure(change, deadline).await.map_err(|fault| faults::from_configure_fault(&fault))
     }
 }
 
 /// Returns the leader if it is another node. Waits for an election if there is no leader.
-async fn leader_elsewhere(sequencer: &Sequencer) -> Result<Option<Leader>, Problem> {
+async fn remote_leader(sequencer: &Sequencer) -> Result<Option<Leader>, Problem> {
     let mut watch = sequencer.watch();
     let known = timeout(ELECTION_TIMEOUT, watch.wait_for(|status| status.leader.is_some())).await;
     let Ok(Ok(status)) = known else { return Err(faults::no_leader("the cluster has no leader")) };
-    let leads = status.role == RaftRole::Leader;
-    Ok(status.leader.clone().filter(|leader| !leads && leader.id != status.id))
+    let is_leader = status.role == RaftRole::Leader;
+    Ok(status.leader.clone().filter(|leader| !is_leader && leader.id != status.id))
 }
 
 /// Transfers leadership, so that the next leader can remove this node.
 async fn step_down(replica: &Replica) -> Result<ChangeResult, Problem> {
-    hand_over(replica, HandoverReason::Removal).await.map_err(|fault| faults::member(&fault))?;
-    leader_elsewhere(replica.sequencer())
+    hand_over(replica, HandoverReason::Removal).await.map_err(|fault| faults::from_member_fault(&fault))?;
+    remote_leader(replica.sequencer())
         .await?
         .map(ChangeResult::Redirect)
         .ok_or_else(|| faults::no_leader("leadership was not transferred"))
@@ -275,23 +275,23 @@ async fn step_down(replica: &Replica) -> Result<ChangeResult, Problem> {
 async fn apply_change(api: &Api, replica: &Replica, change: &MemberChange) -> Result<String, MemberFault> {
     let sequencer = replica.sequencer();
     let unchecked_note = check_history(api, replica, change).await?;
-    let settings_stay = match change {
+    let settings_guard = match change {
         MemberChange::TransferLeader(_) => None,
         MemberChange::AddLearner { .. } | MemberChange::Promote(_) | MemberChange::Remove(_) => {
-            Some(replica.hold_settings().await?)
+            Some(replica.lock_settings().await?)
         }
     };
-    let since = settings_stay.as_ref().map(|(_, barrier)| *barrier);
+    let since = settings_guard.as_ref().map(|(_, barrier)| *barrier);
     api.refuse_unsigned_members(change)?;
     match change {
         MemberChange::AddLearner { node, address } => {
-            refuse_used(replica, *node)?;
+            refuse_reused_id(replica, *node)?;
             sequencer.add_learner_since(*node, address.clone(), since).await?;
             Ok(format!("node {node} is a member at {address}; it votes once it is promoted{unchecked_note}"))
         }
         MemberChange::Promote(node) => {
-            refuse_unknown(replica, *node)?;
-            refuse_lagging(api, sequencer, *node).await?;
+            refuse_unregistered_learner(replica, *node)?;
+            refuse_lagging_learner(api, sequencer, *node).await?;
             sequencer.promote_since(*node, since).await?;
             Ok(format!("node {node} votes"))
         }
@@ -317,11 +317,11 @@ async fn apply_change(api: &Api, replica: &Replica, change: &MemberChange) -> Re
 /// accepted and a note for the operator is returned.
 async fn check_history(api: &Api, replica: &Replica, change: &MemberChange) -> Result<&'static str, MemberFault> {
     let MemberChange::AddLearner { node, address } = change else { return Ok("") };
-    if replica.sequencer().status().members.address(*node).is_some() || is_planted(Flaw::JoinUnchecked) {
+    if replica.sequencer().status().members.address(*node).is_some() || is_injected(Flaw::JoinUnchecked) {
         return Ok("");
     }
-    refuse_used(replica, *node)?;
-    let why = match replica.peers().history_of(*node, address).await {
+    refuse_reused_id(replica, *node)?;
+    let reason = match replica.peers().candidate_history(*node, address).await {
         CandidateHistory::Compatible => return Ok(""),
         CandidateHistory::Unknown => {
             return Ok(
@@ -342,7 +342,7 @@ async fn check_history(api: &Api, replica: &Replica, change: &MemberChange) -> R
         }
     };
     Err(MemberFault::Refused(format!(
-        "node {node} at {address} {why}, then repeat the command. The membership is unchanged"
+        "node {node} at {address} {reason}, then repeat the command. The membership is unchanged"
     )))
 }
 
@@ -371,39 +371,39 @@ async fn retire_key(replica: &Replica, node: NodeId) -> Result<&'static str, Mem
 }
 
 /// Refuses the id of a removed node, because log entries refer to that id and votes were cast under it.
-fn refuse_used(replica: &Replica, node: NodeId) -> Result<(), MemberFault> {
+fn refuse_reused_id(replica: &Replica, node: NodeId) -> Result<(), MemberFault> {
     let members = replica.sequencer().status().members;
     let is_member = members.voters.contains_key(&node) || members.learners.contains_key(&node);
     if !is_member && replica.state().configuration().nodes.contains_key(&node) {
-        let why = format!("node id {node} belonged to a node that was removed: choose an id that was never used");
-        return Err(MemberFault::Refused(why));
+        let reason = format!("node id {node} belonged to a node that was removed: choose an id that was never used");
+        return Err(MemberFault::Refused(reason));
     }
     Ok(())
 }
 
 /// Refuses to promote a learner whose key is not registered yet. A node needs a registered key to detect that its disk
 /// was lost.
-fn refuse_unknown(replica: &Replica, node: NodeId) -> Result<(), MemberFault> {
+fn refuse_unregistered_learner(replica: &Replica, node: NodeId) -> Result<(), MemberFault> {
     let is_learner = replica.sequencer().status().members.learners.contains_key(&node);
     if is_learner && !replica.state().configuration().nodes.contains_key(&node) {
         let signed = replica.state().governed_settings().and_then(|settings| settings.voters.get(&node).copied());
         let signed =
             signed.map(|key| format!(" with the key {key} that the governors have signed")).unwrap_or_default();
-        let why = format!(
+        let reason = format!(
             "node {node} has not registered its key yet: check that it is running{signed}, and that no other process \
              uses its address (`seriatim admin status`)"
         );
-        return Err(MemberFault::Refused(why));
+        return Err(MemberFault::Refused(reason));
     }
     Ok(())
 }
 
 /// Refuses to promote a learner that has not applied the log. The leader knows only how much the learner has stored, so
 /// it requests the learner's status.
-async fn refuse_lagging(api: &Api, sequencer: &Sequencer, node: NodeId) -> Result<(), MemberFault> {
+async fn refuse_lagging_learner(api: &Api, sequencer: &Sequencer, node: NodeId) -> Result<(), MemberFault> {
     let status = sequencer.status();
     let Some(address) = status.members.learners.get(&node) else { return Ok(()) };
-    let Ok(Ok(learner)) = timeout(STATUS_TIMEOUT, api.status_of(node)).await else {
+    let Ok(Ok(learner)) = timeout(STATUS_TIMEOUT, api.fetch_member_status(node)).await else {
         return Err(MemberFault::Refused(format!("node {node} does not respond at {address}")));
     };
     require_applied(node, learner.applied_index, status.last_log.unwrap_or_default())
@@ -421,7 +421,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_learner_that_stores_the_log_but_has_not_applied_it_gets_no_vote() {
+    fn a_learner_that_has_stored_but_not_applied_the_log_is_not_promoted() {
         assert!(require_applied(5, 722, 4_000).is_err_and(|fault| fault.to_string().contains("lags by 3278")));
         assert!(require_applied(5, 3_000, 4_000).is_ok());
     }

@@ -15,7 +15,7 @@ use storage::SnapshotSource;
 use tokio::sync::mpsc;
 
 use super::status::role_name;
-use super::streams::{send, until_disconnected};
+use super::streams::{send, stream_until_disconnected};
 use super::{Api, faults};
 
 /// The size of each piece that is read and sent. Together with the one buffered piece, this bounds a backup's memory
@@ -32,25 +32,32 @@ impl Api {
     ///
     /// # Errors
     /// If the node belongs to no cluster yet, or is already sending a backup.
-    pub fn backup(&self, known: BTreeSet<Bytes>) -> Result<mpsc::Receiver<Result<wire::BackupPart, Problem>>, Problem> {
-        self.initialized()?;
-        let permits = Arc::clone(&self.0.backups);
+    pub fn backup(
+        &self,
+        known_hashes: BTreeSet<Bytes>,
+    ) -> Result<mpsc::Receiver<Result<wire::BackupPart, Problem>>, Problem> {
+        self.require_initialized()?;
+        let permits = Arc::clone(&self.0.backup_permits);
         let permit = permits
             .try_acquire_owned()
             .map_err(|_taken| Problem::new(ProblemKind::Overloaded, "this node is already sending a backup"))?;
         let (sender, parts) = mpsc::channel(BUFFERED_PIECES_MAX);
         let api = self.clone();
         self.spawn(async move {
-            until_disconnected(sender, move |sender| async move { api.send_backup(&sender, &known).await }).await;
+            stream_until_disconnected(
+                sender,
+                move |sender| async move { api.send_backup(&sender, &known_hashes).await },
+            )
+            .await;
             drop(permit);
         });
         Ok(parts)
     }
 
-    async fn send_backup(&self, parts: &Sender, known: &BTreeSet<Bytes>) -> Result<(), Problem> {
+    async fn send_backup(&self, parts: &Sender, known_hashes: &BTreeSet<Bytes>) -> Result<(), Problem> {
         let replica = self.replica()?;
-        let stopped = |why| Problem::new(ProblemKind::ShuttingDown, why);
-        let (snapshot, head) = replica.snapshot().await.map_err(stopped)?.map_err(faults::state)?;
+        let stopped = |reason| Problem::new(ProblemKind::ShuttingDown, reason);
+        let (snapshot, head) = replica.snapshot().await.map_err(stopped)?.map_err(faults::from_state_fault)?;
         let begin = wire::BackupBegin {
             cluster: self.info().cluster_name.clone(),
             node: self.info().node,
@@ -61,12 +68,12 @@ impl Api {
         };
         send(parts, wire::BackupPart { part: Some(Part::Begin(begin)) }).await?;
         for (file, entry) in (0..).zip(snapshot.manifest().files()) {
-            if known.contains(entry.hash().as_bytes().as_slice()) {
+            if known_hashes.contains(entry.hash().as_bytes().as_slice()) {
                 continue;
             }
             let mut offset = 0;
             loop {
-                let bytes = self.piece(&snapshot, entry.name(), offset).await?;
+                let bytes = self.read_piece(&snapshot, entry.name(), offset).await?;
                 let length = u64::try_from(bytes.len()).expect("a piece is shorter than 2^64 bytes");
                 let piece = wire::BackupPiece { file, offset, bytes };
                 send(parts, wire::BackupPart { part: Some(Part::Piece(piece)) }).await?;
@@ -79,7 +86,7 @@ impl Api {
         Ok(())
     }
 
-    async fn piece(&self, snapshot: &Arc<dyn SnapshotSource>, name: &str, offset: u64) -> Result<Bytes, Problem> {
+    async fn read_piece(&self, snapshot: &Arc<dyn SnapshotSource>, name: &str, offset: u64) -> Result<Bytes, Problem> {
         let (snapshot, name) = (Arc::clone(snapshot), name.to_owned());
         let read = offload(self.replica()?.compute(), move || snapshot.read(&name, offset, PIECE_BYTES)).await;
         read.map_err(|fault| Problem::new(ProblemKind::StorageFailed, fault.to_string()))

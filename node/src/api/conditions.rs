@@ -18,22 +18,22 @@ impl Api {
         HealthMonitor::new(self.process_health().clone(), move |report| {
             api.check_faults(report);
             api.check_proofs(report);
-            api.check_hold(report);
+            api.check_restore_hold(report);
             let state = api.cluster_state();
             if let Some(name) = state.condition_name() {
-                report.not_ready(name, Some(state.to_string()));
+                report.add_not_ready(name, Some(state.to_string()));
             }
-            let notices = api.replica().map(|replica| api.notices(replica)).unwrap_or_default();
+            let notices = api.replica().map(|replica| api.cluster_warnings(replica)).unwrap_or_default();
             // The notices may contain heads and keys, so they appear only in the node status.
             let summary = "the node has warnings about its cluster: `seriatim admin status` shows them";
-            report.warning("cluster_warning", (!notices.is_empty()).then(|| summary.to_owned()));
+            report.add_warning("cluster_warning", (!notices.is_empty()).then(|| summary.to_owned()));
         })
     }
 
     /// The most important reason why the node is not ready, or [`Health::Ready`].
     #[must_use]
     pub fn health(&self) -> Health {
-        match (self.cluster_state(), self.faults().blocking().next()) {
+        match (self.cluster_state(), self.fault_report().blocking_conditions().next()) {
             (state @ (Health::Repairing | Health::Stopping | Health::Stopped(_)), _) | (state, None) => state,
             (_, Some(condition)) => Health::Impaired(condition.name),
         }
@@ -41,14 +41,18 @@ impl Api {
 
     /// Returns the warnings to include in the node's status.
     pub(super) fn warnings(&self) -> Vec<String> {
-        let (node, mut warnings) = (self.info().node, self.replica().map(|it| self.notices(it)).unwrap_or_default());
-        warnings.extend(self.faults().active().map(|condition| format!("node {node}: {}", condition.message)));
+        let (node, mut warnings) =
+            (self.info().node, self.replica().map(|it| self.cluster_warnings(it)).unwrap_or_default());
+        warnings.extend(
+            self.fault_report().active_conditions().map(|condition| format!("node {node}: {}", condition.message)),
+        );
         // These conditions concern the whole ledger. They name no node, so that the cluster status shows each only
         // once.
         let mut shared = HealthReport::default();
         self.check_proofs(&mut shared);
-        self.check_hold(&mut shared);
-        warnings.extend(shared.active().map(|condition| format!("{}: {}", condition.name, condition.message)));
+        self.check_restore_hold(&mut shared);
+        warnings
+            .extend(shared.active_conditions().map(|condition| format!("{}: {}", condition.name, condition.message)));
         warnings.extend(self.integrity().and_then(Integrity::repair_activity));
         warnings
     }
@@ -59,20 +63,20 @@ impl Api {
 
     /// Refuses a request that needs the leader while only other nodes can reach it, so that the client fails over at once.
     pub(super) fn refuse_unreachable_leader(&self) -> Result<(), Problem> {
-        let fault = self.replica()?.paths().faults().leader.filter(|fault| fault.impact == FaultImpact::Local);
+        let fault = self.replica()?.connectivity().faults().leader.filter(|fault| fault.impact == FaultImpact::Local);
         fault.map_or(Ok(()), |fault| Err(faults::no_leader(fault.message)))
     }
 
     /// Refuses a submission while validator certificates have been unavailable for some time, instead of letting it
     /// time out with an unknown outcome.
-    pub(super) fn refuse_uncertifiable(&self) -> Result<(), Problem> {
+    pub(super) fn refuse_without_validators(&self) -> Result<(), Problem> {
         let replica = self.replica()?;
-        let fault = replica.paths().faults().certificates;
+        let fault = replica.connectivity().faults().certificates;
         let fault = fault.filter(|fault| fault.impact != FaultImpact::Bypassed && !replica.can_get_certificates());
         fault.map_or(Ok(()), |fault| Err(Problem::new(ProblemKind::NoValidators, fault.message)))
     }
 
-    fn faults(&self) -> HealthReport {
+    fn fault_report(&self) -> HealthReport {
         let mut report = self.process_health().report();
         self.check_faults(&mut report);
         report
@@ -83,43 +87,43 @@ impl Api {
     /// liveness or startup probe.
     fn check_faults(&self, report: &mut HealthReport) {
         let replica = self.replica().ok();
-        report.not_ready("replication_stalled", self.stall().map(|stall| stall.to_string()));
-        report.warning("wrong_key", replica.and_then(wrong_key));
-        check_paths(replica, report);
-        report.warning("outdated_validators", replica.and_then(outdated_validators));
-        report.warning("high_rtt", replica.and_then(Replica::round_trip_warning));
-        report.warning("slow_disk", replica.and_then(crate::leadership::disk_warning));
-        report.warning("leader_demoted", replica.and_then(|replica| replica.demotion().warning()));
-        report.warning("unknown_preferred_leader", replica.and_then(crate::leadership::preference_warning));
+        report.add_not_ready("replication_stalled", self.replication_stall().map(|stall| stall.to_string()));
+        report.add_warning("wrong_key", replica.and_then(wrong_key_message));
+        check_connectivity(replica, report);
+        report.add_warning("outdated_validators", replica.and_then(outdated_validators_message));
+        report.add_warning("high_rtt", replica.and_then(Replica::round_trip_warning));
+        report.add_warning("slow_disk", replica.and_then(crate::leadership::disk_warning));
+        report.add_warning("leader_demoted", replica.and_then(|replica| replica.demotion().warning()));
+        report.add_warning("unknown_preferred_leader", replica.and_then(crate::leadership::preference_warning));
         let restore = replica.and_then(Replica::restore_obstacle);
         let message = |is_checking| restore.as_ref().filter(|it| (**it == RestoreObstacle::Checking) == is_checking);
-        report.not_ready("checking_restore", message(true).map(ToString::to_string));
-        report.not_ready("conflicting_restore", message(false).map(ToString::to_string));
+        report.add_not_ready("checking_restore", message(true).map(ToString::to_string));
+        report.add_not_ready("conflicting_restore", message(false).map(ToString::to_string));
         self.check_integrity(report);
     }
 }
 
-fn check_paths(replica: Option<&Replica>, report: &mut HealthReport) {
+fn check_connectivity(replica: Option<&Replica>, report: &mut HealthReport) {
     let ConnectivityFaults { leader, certificates } =
-        replica.map(|replica| replica.paths().faults()).unwrap_or_default();
+        replica.map(|replica| replica.connectivity().faults()).unwrap_or_default();
     let message = |fault: &Option<ConnectivityFault>, impact| {
         fault.as_ref().filter(|fault| fault.impact == impact).map(|fault| fault.message.clone())
     };
-    report.not_ready("leader_unreachable", message(&leader, FaultImpact::Local));
-    report.not_ready(
+    report.add_not_ready("leader_unreachable", message(&leader, FaultImpact::Local));
+    report.add_not_ready(
         "no_validator",
-        replica.and_then(no_validator).or_else(|| message(&certificates, FaultImpact::Local)),
+        replica.and_then(no_validator_message).or_else(|| message(&certificates, FaultImpact::Local)),
     );
-    report.warning(
+    report.add_warning(
         "cannot_settle",
         message(&leader, FaultImpact::Shared).or_else(|| message(&certificates, FaultImpact::Shared)),
     );
-    report.warning("leader_relayed", message(&leader, FaultImpact::Bypassed));
-    report.warning("standby_validators", message(&certificates, FaultImpact::Bypassed));
+    report.add_warning("leader_relayed", message(&leader, FaultImpact::Bypassed));
+    report.add_warning("standby_validators", message(&certificates, FaultImpact::Bypassed));
 }
 
-fn outdated_validators(replica: &Replica) -> Option<String> {
-    let outdated = replica.pool().outdated(&replica.state().configuration().validators);
+fn outdated_validators_message(replica: &Replica) -> Option<String> {
+    let outdated = replica.pool().outdated_addresses(&replica.state().configuration().validators);
     let addresses: Vec<&str> = outdated.iter().map(|address| address.as_str()).collect();
     (!addresses.is_empty()).then(|| {
         format!(
@@ -129,7 +133,7 @@ fn outdated_validators(replica: &Replica) -> Option<String> {
     })
 }
 
-fn wrong_key(replica: &Replica) -> Option<String> {
+fn wrong_key_message(replica: &Replica) -> Option<String> {
     let registered = replica.state().configuration().nodes.get(&replica.id()).copied()?;
     (registered != replica.party()).then(|| {
         "the key file does not hold the key that the cluster has registered for this node, so its signatures are ignored. \
@@ -140,8 +144,8 @@ fn wrong_key(replica: &Replica) -> Option<String> {
 
 /// Reports that bundles cannot be validated. A node normally validates them itself when no validator is available, but
 /// cannot do so with an unregistered key.
-fn no_validator(replica: &Replica) -> Option<String> {
-    wrong_key(replica)?;
+fn no_validator_message(replica: &Replica) -> Option<String> {
+    wrong_key_message(replica)?;
     let set = &replica.state().configuration().validators;
     (!set.keys.contains(&replica.party()) && !replica.can_get_certificates()).then(|| {
         "writes cannot be validated, because this node's key is not admitted and no validator is available. Start a \

@@ -44,9 +44,9 @@ impl Api {
     ///
     /// # Errors
     /// If protocol 10 is not active, the change needs governors, or no leader confirms it.
-    pub async fn prune_unattested(&self, is_allowed: bool) -> Result<String, Problem> {
-        self.await_protocol(Protocol::PRUNING_WAITS, "pruning waits for provers").await?;
-        self.ensure(Setting::PruneUnattested(is_allowed).change()).await?;
+    pub async fn set_prune_unattested(&self, is_allowed: bool) -> Result<String, Problem> {
+        self.require_protocol(Protocol::PRUNING_WAITS, "pruning waits for provers").await?;
+        self.ensure_setting(Setting::PruneUnattested(is_allowed).change()).await?;
         let summary = match is_allowed {
             true => {
                 "pruning no longer waits for provers: unattested and refuted batches older than the retention period are \
@@ -61,9 +61,9 @@ impl Api {
     ///
     /// # Errors
     /// If protocol 12 is not active, the change needs governors, or no leader confirms it.
-    pub async fn prune_unarchived(&self, is_allowed: bool) -> Result<String, Problem> {
-        self.await_protocol(Protocol::COVERAGE, "pruning can wait for the archive").await?;
-        self.ensure(Setting::PruneUnarchived(is_allowed).change()).await?;
+    pub async fn set_prune_unarchived(&self, is_allowed: bool) -> Result<String, Problem> {
+        self.require_protocol(Protocol::COVERAGE, "pruning can wait for the archive").await?;
+        self.ensure_setting(Setting::PruneUnarchived(is_allowed).change()).await?;
         let summary = match is_allowed {
             true => {
                 "pruning does not wait for the archive: unarchived batches older than the retention period are deleted \
@@ -79,13 +79,13 @@ impl Api {
     /// # Errors
     /// If the batches are not a gap or are still in the history, the change needs governors, or no leader confirms it.
     pub async fn acknowledge_gap(&self, first_batch: u64, last_batch: u64) -> Result<String, Problem> {
-        self.await_protocol(Protocol::COVERAGE, "gaps are tracked").await?;
+        self.require_protocol(Protocol::COVERAGE, "gaps are tracked").await?;
         let batches = BatchSet::from(first_batch..=last_batch);
         if batches.is_empty() {
             return Err(Problem::bad_request("last", "must not be before the first batch"));
         }
         self.check_acknowledgement(&batches)?;
-        self.ensure(Setting::AcknowledgeGap { first_batch, last_batch }.change()).await?;
+        self.ensure_setting(Setting::AcknowledgeGap { first_batch, last_batch }.change()).await?;
         Ok(format!("acknowledged as unproved: {batches}. Status and audits will always list this gap"))
     }
 
@@ -94,10 +94,10 @@ impl Api {
     pub(super) fn check_acknowledgement(&self, batches: &BatchSet) -> Result<(), Problem> {
         let state = self.replica()?.state();
         let (gaps, acknowledged) = (state.coverage().gaps, state.governance([]).settings.acknowledged_gaps);
-        let new = batches.without(&acknowledged);
-        let why = if gaps.is_empty() && !new.is_empty() {
+        let new = batches.difference(&acknowledged);
+        let reason = if gaps.is_empty() && !new.is_empty() {
             "the ledger has no open gap".to_owned()
-        } else if !new.without(&gaps).is_empty() {
+        } else if !new.difference(&gaps).is_empty() {
             format!("the ledger's gaps consist of {gaps}. Name one of the ranges that `seriatim admin status` lists")
         } else if new.last() >= Some(state.earliest_batch()) {
             "the gap is still within the retention period, so a prover may yet close it. See docs/runbooks/proof-gaps.md"
@@ -109,7 +109,7 @@ impl Api {
         };
         Err(Problem::bad_request(
             "batches",
-            ChangeFault::NotAllowed(format!("cannot acknowledge {new}: {why}")).to_string(),
+            ChangeFault::NotAllowed(format!("cannot acknowledge {new}: {reason}")).to_string(),
         ))
     }
 
@@ -131,10 +131,10 @@ impl Api {
         replica
             .confirm_archive(confirmation, Instant::now() + CHANGE_TIMEOUT)
             .await
-            .map_err(|it| faults::configure(&it))
+            .map_err(|it| faults::from_configure_fault(&it))
     }
 
-    async fn await_protocol(&self, needed: Protocol, feature: &str) -> Result<(), Problem> {
+    async fn require_protocol(&self, needed: Protocol, feature: &str) -> Result<(), Problem> {
         self.await_formation().await?;
         self.refuse_clock_leap()?;
         self.await_freshness(Consistency::Linearizable).await?;
@@ -142,9 +142,9 @@ impl Api {
         if active >= needed {
             return Ok(());
         }
-        let why = format!(
+        let reason = format!(
             "{feature} only from protocol {needed} on, but this ledger uses {active}: run `seriatim admin raise-protocol`"
         );
-        Err(Problem::new(ProblemKind::MembershipUnsafe, why))
+        Err(Problem::new(ProblemKind::MembershipUnsafe, reason))
     }
 }

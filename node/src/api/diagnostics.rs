@@ -28,8 +28,8 @@ pub(super) struct BackupReports(Mutex<Option<(wire::BackupReport, Instant)>>);
 impl BackupReports {
     /// If several processes report, the one with the most recent backup wins for as long as it keeps reporting.
     fn add(&self, mut report: wire::BackupReport, now: Instant) {
-        let mut held = self.held();
-        if let Some((earlier, received)) = &*held
+        let mut stored = self.lock();
+        if let Some((earlier, received)) = &*stored
             && earlier.complete_until_ms > report.complete_until_ms
         {
             if now.duration_since(*received) <= BACKUP_REPORT_AGE_MAX {
@@ -40,15 +40,15 @@ impl BackupReports {
                 (report.complete_until_ms, report.batch) = (earlier.complete_until_ms, earlier.batch);
             }
         }
-        *held = Some((report, now));
+        *stored = Some((report, now));
     }
 
     fn latest(&self, now: Instant) -> Option<wire::BackupReport> {
-        let (report, received) = self.held().clone()?;
+        let (report, received) = self.lock().clone()?;
         Some(wire::BackupReport { age_ms: millis(now.duration_since(received)), ..report })
     }
 
-    fn held(&self) -> MutexGuard<'_, Option<(wire::BackupReport, Instant)>> {
+    fn lock(&self) -> MutexGuard<'_, Option<(wire::BackupReport, Instant)>> {
         self.0.lock().expect("no holder panics")
     }
 }
@@ -58,7 +58,7 @@ impl BackupReports {
 pub(super) struct ProverReports(Mutex<BTreeMap<ledger::Party, (wire::ProverReport, Instant)>>);
 
 impl ProverReports {
-    fn held(&self) -> MutexGuard<'_, BTreeMap<ledger::Party, (wire::ProverReport, Instant)>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<ledger::Party, (wire::ProverReport, Instant)>> {
         self.0.lock().expect("no holder panics")
     }
 }
@@ -67,14 +67,14 @@ impl Api {
     /// Records the state of a prover, if its key is configured.
     pub(crate) fn report_prover(&self, report: wire::ProverReport) -> Result<(), Problem> {
         let configured = self.replica()?.state().configuration().provers.keys;
-        let mut reports = self.0.prover_reports.held();
+        let mut reports = self.0.prover_reports.lock();
         reports.insert(proto::convert::canonical("key", &report.key)?, (report, Instant::now()));
         reports.retain(|key, _| configured.contains(key));
         Ok(())
     }
 
     pub(crate) fn prover_reports(&self) -> Vec<wire::ProverReport> {
-        let reports = self.0.prover_reports.held().clone().into_values();
+        let reports = self.0.prover_reports.lock().clone().into_values();
         reports.map(|(report, received)| wire::ProverReport { age_ms: millis(received.elapsed()), ..report }).collect()
     }
 
@@ -83,7 +83,7 @@ impl Api {
     /// # Errors
     /// If the process backs up another cluster.
     pub fn report_backup(&self, report: wire::BackupReport) -> Result<(), Problem> {
-        self.initialized()?;
+        self.require_initialized()?;
         if report.complete_until_ms > 0 && report.incarnation != self.incarnation_bytes() {
             return Err(Problem::bad_request("incarnation", "belongs to another cluster: correct --endpoint"));
         }
@@ -101,14 +101,14 @@ impl Api {
     /// # Errors
     /// While the node is starting, or if it belongs to no cluster.
     pub async fn cluster_status(&self) -> Result<wire::ClusterStatus, Problem> {
-        self.initialized()?;
-        let own = &self.node_status().await?;
-        let members = own.members.iter().map(|member| async move {
-            let status = if member.node == own.node {
-                Ok(own.clone())
+        self.require_initialized()?;
+        let local_status = &self.node_status().await?;
+        let members = local_status.members.iter().map(|member| async move {
+            let status = if member.node == local_status.node {
+                Ok(local_status.clone())
             } else {
-                let silent = |_elapsed| Err(Problem::new(ProblemKind::Timeout, "it did not respond"));
-                timeout(STATUS_TIMEOUT, self.status_of(member.node)).await.unwrap_or_else(silent)
+                let timed_out = |_elapsed| Err(Problem::new(ProblemKind::Timeout, "it did not respond"));
+                timeout(STATUS_TIMEOUT, self.fetch_member_status(member.node)).await.unwrap_or_else(timed_out)
             };
             wire::MemberStatus {
                 member: Some(member.clone()),
@@ -116,7 +116,7 @@ impl Api {
                 status: status.ok(),
             }
         });
-        Ok(wire::ClusterStatus { node: own.node, members: join_all(members).await })
+        Ok(wire::ClusterStatus { node: local_status.node, members: join_all(members).await })
     }
 
     /// Returns the health summary that any client may read. It omits the backup repository and the backup process's
@@ -143,8 +143,9 @@ impl Api {
 /// The active conditions of a process, and the expiry of its TLS certificate.
 #[must_use]
 pub fn health_details(report: &HealthReport, identity: Option<&tls::Identity>) -> wire::HealthDetails {
-    let conditions =
-        report.active().map(|it| wire::HealthCondition { name: it.name.to_owned(), message: it.message.to_owned() });
+    let conditions = report
+        .active_conditions()
+        .map(|it| wire::HealthCondition { name: it.name.to_owned(), message: it.message.to_owned() });
     let expires = identity.and_then(tls::Identity::expires);
     wire::HealthDetails {
         conditions: conditions.collect(),
@@ -165,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lagging_process_hides_a_current_one_only_after_that_one_has_stopped_reporting() {
+    fn an_older_backup_is_reported_only_after_the_more_current_process_stops_reporting() {
         let (reports, start) = (BackupReports::default(), Instant::now());
         assert_eq!(reports.latest(start), None);
         // each row has the time in seconds, the reported backup time, and the expected backup time and age of the report

@@ -45,12 +45,12 @@ pub(super) struct FairQueue {
     bulk_busy_at: usize,
     light: Arc<Semaphore>,
     /// The extra permits that the gateway's window has added to the bulk lane and the light lane.
-    added: Mutex<[usize; 2]>,
+    extra_permits: Mutex<[usize; 2]>,
     /// Limits the waiting pieces of unary requests to the number of transactions that the gateway may queue.
-    waiting: Semaphore,
+    waiting_permits: Semaphore,
     waiting_max: usize,
     /// Counts the submissions refused because no permits were available.
-    refused: Counter,
+    refused_submissions: Counter,
 }
 
 fn semaphore(pieces: u32) -> Semaphore {
@@ -71,7 +71,7 @@ pub(super) enum RequestKind {
 pub(super) struct QueueSlot {
     pub(super) submissions: Vec<wire::Submission>,
     /// When the request arrived.
-    pub(super) arrived: Instant,
+    pub(super) arrived_at: Instant,
     /// The protocol and the trace context of the request.
     pub(super) arrival: Arrival,
     /// The time by which every submission in the slot must have a result.
@@ -110,34 +110,34 @@ impl FairQueue {
             bulk_busy_at: bulk.available_permits().saturating_sub(light.available_permits()),
             bulk: Arc::new(bulk),
             light: Arc::new(light),
-            added: Mutex::default(),
-            waiting: Semaphore::new(waiting_max),
+            extra_permits: Mutex::default(),
+            waiting_permits: Semaphore::new(waiting_max),
             waiting_max,
-            refused: Counter::default(),
+            refused_submissions: Counter::default(),
         }
     }
 
     /// Adjusts the lanes to the window. Permits that are in use are removed by a later call.
     pub(super) fn resize(&self, window: Window) {
-        let mut added = self.added.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut extra_permits = self.extra_permits.lock().unwrap_or_else(PoisonError::into_inner);
         let lanes = [(&self.bulk, window.extra_bulk_pieces), (&self.light, window.extra_light_pieces)];
-        for (added, (lane, wanted)) in added.iter_mut().zip(lanes) {
-            if wanted > *added {
-                lane.add_permits(wanted - std::mem::replace(added, wanted));
+        for (extra_permits, (lane, target)) in extra_permits.iter_mut().zip(lanes) {
+            if target > *extra_permits {
+                lane.add_permits(target - std::mem::replace(extra_permits, target));
             } else {
-                *added -= lane.forget_permits(*added - wanted);
+                *extra_permits -= lane.forget_permits(*extra_permits - target);
             }
         }
     }
 
     /// Returns the number of pieces of unary requests that are waiting for permits.
     pub(super) fn waiting_pieces(&self) -> u64 {
-        u64::try_from(self.waiting_max.saturating_sub(self.waiting.available_permits())).unwrap_or(u64::MAX)
+        u64::try_from(self.waiting_max.saturating_sub(self.waiting_permits.available_permits())).unwrap_or(u64::MAX)
     }
 
     /// Returns the counter of submissions refused because no permits were available.
-    pub(super) const fn refused(&self) -> &Counter {
-        &self.refused
+    pub(super) const fn refused_submissions(&self) -> &Counter {
+        &self.refused_submissions
     }
 
     /// Waits for the permits of a queue slot.
@@ -146,10 +146,10 @@ impl FairQueue {
     /// Fails if the permits are not granted by the slot's deadline.
     pub(super) fn acquire(
         &self,
-        turn: &QueueSlot,
+        slot: &QueueSlot,
         kind: RequestKind,
     ) -> impl Future<Output = Result<SlotPermits, Problem>> + Send + use<> {
-        let (pieces, deadline) = (turn.pieces(), turn.deadline);
+        let (pieces, deadline) = (slot.pieces(), slot.deadline);
         assert!((1..=BULK_PIECES_MAX).contains(&pieces), "a slot needs at least one permit and at most all permits");
         let is_light = kind == RequestKind::Idle && pieces <= LIGHT_SLOT_PIECES_MAX;
         let light = is_light.then(|| Arc::clone(&self.light));
@@ -175,12 +175,13 @@ impl FairQueue {
     ///
     /// # Errors
     /// If too many requests wait already, or there are no permits by the deadline.
-    pub(super) async fn acquire_bounded(&self, turn: &QueueSlot) -> Result<SlotPermits, Problem> {
+    pub(super) async fn acquire_bounded(&self, slot: &QueueSlot) -> Result<SlotPermits, Problem> {
         // Cap the weight so that a large group also fits in a short queue. The gateway enforces the exact transaction
         // limit.
-        let pieces = turn.pieces().min(u32::try_from(self.waiting_max).unwrap_or(u32::MAX));
-        let _waiting = self.waiting.try_acquire_many(pieces).map_err(|_full| Problem::overloaded(RETRY_AFTER))?;
-        self.acquire(turn, RequestKind::Idle).await
+        let pieces = slot.pieces().min(u32::try_from(self.waiting_max).unwrap_or(u32::MAX));
+        let _waiting =
+            self.waiting_permits.try_acquire_many(pieces).map_err(|_full| Problem::overloaded(RETRY_AFTER))?;
+        self.acquire(slot, RequestKind::Idle).await
     }
 }
 
@@ -192,22 +193,22 @@ impl QueueSlot {
 }
 
 /// Splits a request into consecutive queue slots, and starts the request's timeout.
-pub(super) fn turns_of(request: wire::SubmitRequest, arrival: &Arrival) -> VecDeque<QueueSlot> {
-    let asked = Duration::from_millis(u64::from(request.timeout_ms));
-    let time_limit = if asked.is_zero() { TIMEOUT_DEFAULT } else { asked.min(TIMEOUT_MAX) };
-    let arrived = Instant::now();
-    let deadline = arrived + time_limit;
-    let mut turns: VecDeque<QueueSlot> = VecDeque::new();
-    let mut taken = SLOT_PIECES_MAX;
+pub(super) fn split_into_slots(request: wire::SubmitRequest, arrival: &Arrival) -> VecDeque<QueueSlot> {
+    let requested_timeout = Duration::from_millis(u64::from(request.timeout_ms));
+    let time_limit = if requested_timeout.is_zero() { TIMEOUT_DEFAULT } else { requested_timeout.min(TIMEOUT_MAX) };
+    let arrived_at = Instant::now();
+    let deadline = arrived_at + time_limit;
+    let mut slots: VecDeque<QueueSlot> = VecDeque::new();
+    let mut slot_pieces = SLOT_PIECES_MAX;
     for submission in request.submissions {
-        if taken >= SLOT_PIECES_MAX {
-            turns.push_back(QueueSlot { submissions: Vec::new(), arrived, arrival: arrival.clone(), deadline });
-            taken = 0;
+        if slot_pieces >= SLOT_PIECES_MAX {
+            slots.push_back(QueueSlot { submissions: Vec::new(), arrived_at, arrival: arrival.clone(), deadline });
+            slot_pieces = 0;
         }
-        taken = taken.saturating_add(pieces(&submission));
-        turns.back_mut().expect("the first submission starts a slot").submissions.push(submission);
+        slot_pieces = slot_pieces.saturating_add(pieces(&submission));
+        slots.back_mut().expect("the first submission starts a slot").submissions.push(submission);
     }
-    turns
+    slots
 }
 
 /// Returns a submission's weight in pieces, capped at the lane's capacity.
@@ -231,91 +232,96 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_request_is_split_into_turns_without_loss() {
-        for (submissions, bytes, turns, largest) in
+    async fn a_request_is_split_into_slots_without_loss() {
+        for (submissions, bytes, slot_count, largest) in
             [(1, 10, 1, 1), (64, 10, 1, 64), (65, 10, 2, 64), (3, 160_000, 2, 2)]
         {
-            let cut = turns_of(request(submissions, bytes), &Arrival::default());
-            let sizes: Vec<usize> = cut.iter().map(|turn| turn.submissions.len()).collect();
-            assert_eq!((sizes.len(), sizes.iter().max(), sizes.iter().sum()), (turns, Some(&largest), submissions));
+            let slots = split_into_slots(request(submissions, bytes), &Arrival::default());
+            let sizes: Vec<usize> = slots.iter().map(|slot| slot.submissions.len()).collect();
+            assert_eq!(
+                (sizes.len(), sizes.iter().max(), sizes.iter().sum()),
+                (slot_count, Some(&largest), submissions)
+            );
         }
-        assert!(turns_of(request(0, 0), &Arrival::default()).is_empty());
+        assert!(split_into_slots(request(0, 0), &Arrival::default()).is_empty());
     }
 
-    fn turn(bytes: usize) -> QueueSlot {
-        turns_of(request(1, bytes), &Arrival::default()).pop_front().unwrap()
+    fn slot(bytes: usize) -> QueueSlot {
+        split_into_slots(request(1, bytes), &Arrival::default()).pop_front().unwrap()
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_lane_follows_the_window_even_while_its_permits_are_in_use() {
-        let (turns, all, mut wide) = (FairQueue::new(&GatewayOptions::default()), turn(4 << 20), Window::default());
+        let (queue, full_slot, mut wide) =
+            (FairQueue::new(&GatewayOptions::default()), slot(4 << 20), Window::default());
         wide.extra_bulk_pieces = 1_000;
-        turns.resize(wide);
-        let held = [(); 2].map(|()| turns.acquire(&all, RequestKind::Busy).now_or_never().unwrap().unwrap());
-        turns.resize(Window::default());
-        assert_eq!(turns.bulk.available_permits(), 0);
+        queue.resize(wide);
+        let held = [(); 2].map(|()| queue.acquire(&full_slot, RequestKind::Busy).now_or_never().unwrap().unwrap());
+        queue.resize(Window::default());
+        assert_eq!(queue.bulk.available_permits(), 0);
         drop(held);
-        turns.resize(Window::default());
-        assert_eq!(turns.bulk.available_permits(), 768);
+        queue.resize(Window::default());
+        assert_eq!(queue.bulk.available_permits(), 768);
     }
 
     #[tokio::test(start_paused = true)]
     async fn permits_are_granted_in_order_until_the_deadline() {
-        let turns = FairQueue::new(&GatewayOptions::default());
-        let (all, little) = (turn(100 * 1024 * 1024), turn(10));
-        let mut held = turns.acquire(&all, RequestKind::Busy).await.unwrap();
-        let mut first = turns.acquire(&little, RequestKind::Busy).boxed();
+        let queue = FairQueue::new(&GatewayOptions::default());
+        let (full_slot, small) = (slot(100 * 1024 * 1024), slot(10));
+        let mut held = queue.acquire(&full_slot, RequestKind::Busy).await.unwrap();
+        let mut first = queue.acquire(&small, RequestKind::Busy).boxed();
         assert!((&mut first).now_or_never().is_none());
-        let late = turns.acquire(&all, RequestKind::Busy).boxed();
-        drop(held.split_for(&little.submissions[0]).unwrap());
+        let late = queue.acquire(&full_slot, RequestKind::Busy).boxed();
+        drop(held.split_for(&small.submissions[0]).unwrap());
         drop(first.await.unwrap());
         assert_eq!(late.await.unwrap_err().kind, proto::ProblemKind::Overloaded);
         drop(held);
-        turns.acquire(&all, RequestKind::Busy).await.unwrap();
+        queue.acquire(&full_slot, RequestKind::Busy).await.unwrap();
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_oversized_turn_holds_all_permits_until_its_parts_are_answered() {
-        let turns = FairQueue::new(&GatewayOptions::default());
-        let (little, huge) = (request(63, 10), request(1, 100 * 1024 * 1024));
-        let submissions = [little.submissions, huge.submissions].concat();
-        let heavy =
-            turns_of(wire::SubmitRequest { submissions, timeout_ms: 1_000 }, &Arrival::default()).pop_front().unwrap();
-        let mut permits = turns.acquire(&heavy, RequestKind::Busy).await.unwrap();
+    async fn an_oversized_slot_holds_all_permits_until_its_submissions_complete() {
+        let queue = FairQueue::new(&GatewayOptions::default());
+        let (small, huge) = (request(63, 10), request(1, 100 * 1024 * 1024));
+        let submissions = [small.submissions, huge.submissions].concat();
+        let heavy = split_into_slots(wire::SubmitRequest { submissions, timeout_ms: 1_000 }, &Arrival::default())
+            .pop_front()
+            .unwrap();
+        let mut permits = queue.acquire(&heavy, RequestKind::Busy).await.unwrap();
         let mut parts: Vec<SlotPermits> =
             heavy.submissions.iter().map(|part| permits.split_for(part).unwrap()).collect();
         drop(permits);
-        assert!(turns.acquire(&turn(10), RequestKind::Busy).now_or_never().is_none());
+        assert!(queue.acquire(&slot(10), RequestKind::Busy).now_or_never().is_none());
         let last = parts.pop().unwrap();
         drop(parts);
-        assert!(turns.acquire(&turn(700 * PIECE_BYTES), RequestKind::Busy).now_or_never().is_none());
+        assert!(queue.acquire(&slot(700 * PIECE_BYTES), RequestKind::Busy).now_or_never().is_none());
         drop(last);
-        turns.acquire(&heavy, RequestKind::Busy).now_or_never().unwrap().unwrap();
+        queue.acquire(&heavy, RequestKind::Busy).now_or_never().unwrap().unwrap();
     }
 
     #[tokio::test(start_paused = true)]
     async fn small_requests_overtake_the_queue_until_the_light_lane_is_full() {
-        let turns = FairQueue::new(&GatewayOptions::default());
-        let (all, little) = (turn(100 * 1024 * 1024), turn(10));
-        let held = turns.acquire(&all, RequestKind::Idle).await.unwrap();
+        let queue = FairQueue::new(&GatewayOptions::default());
+        let (full_slot, small) = (slot(100 * 1024 * 1024), slot(10));
+        let held = queue.acquire(&full_slot, RequestKind::Idle).await.unwrap();
         assert_eq!(held.lane(), Lane::Bulk);
         let mut light = Vec::new();
         for _ in 0..LIGHT_PIECES_MAX {
-            light.push(turns.acquire(&little, RequestKind::Idle).now_or_never().unwrap().unwrap());
+            light.push(queue.acquire(&small, RequestKind::Idle).now_or_never().unwrap().unwrap());
         }
         assert!(light.iter().all(|permits| permits.lane() == Lane::Light));
-        assert!(turns.acquire(&little, RequestKind::Idle).now_or_never().is_none());
+        assert!(queue.acquire(&small, RequestKind::Idle).now_or_never().is_none());
         light.pop();
-        assert!(turns.acquire(&little, RequestKind::Busy).now_or_never().is_none());
-        assert!(turns.acquire(&turn(100_000), RequestKind::Idle).now_or_never().is_none());
-        turns.acquire(&little, RequestKind::Idle).now_or_never().unwrap().unwrap();
+        assert!(queue.acquire(&small, RequestKind::Busy).now_or_never().is_none());
+        assert!(queue.acquire(&slot(100_000), RequestKind::Idle).now_or_never().is_none());
+        queue.acquire(&small, RequestKind::Idle).now_or_never().unwrap().unwrap();
     }
 
     #[tokio::test(start_paused = true)]
     async fn the_light_lane_is_used_only_while_the_bulk_lane_is_busy() {
-        let turns = FairQueue::new(&GatewayOptions::default());
-        let take = async |kind| turns.acquire(&turn(10), kind).await.unwrap();
-        let asked_early = turns.acquire(&turn(10), RequestKind::Idle);
+        let queue = FairQueue::new(&GatewayOptions::default());
+        let take = async |kind| queue.acquire(&slot(10), kind).await.unwrap();
+        let requested_early = queue.acquire(&slot(10), RequestKind::Idle);
         let mut held = Vec::new();
         for (_, kind) in (0..LIGHT_PIECES_MAX).zip([RequestKind::Idle, RequestKind::Busy].into_iter().cycle()) {
             held.push(take(kind).await);
@@ -323,19 +329,19 @@ mod tests {
         assert!(held.iter().all(|permits| permits.lane() == Lane::Bulk));
         assert_eq!(take(RequestKind::Idle).await.lane(), Lane::Light);
         assert_eq!(take(RequestKind::Busy).await.lane(), Lane::Bulk);
-        assert_eq!(asked_early.await.unwrap().lane(), Lane::Light);
+        assert_eq!(requested_early.await.unwrap().lane(), Lane::Light);
         held.pop();
         assert_eq!(take(RequestKind::Idle).await.lane(), Lane::Bulk);
     }
 
     #[tokio::test(start_paused = true)]
     async fn single_requests_are_refused_when_too_many_wait() {
-        let turns = FairQueue::new(&GatewayOptions::default());
-        let (all, much) = (turn(100 * 1024 * 1024), turn(250_000));
-        let held = turns.acquire(&all, RequestKind::Busy).await.unwrap();
+        let queue = FairQueue::new(&GatewayOptions::default());
+        let (full_slot, large) = (slot(100 * 1024 * 1024), slot(250_000));
+        let held = queue.acquire(&full_slot, RequestKind::Busy).await.unwrap();
         let mut waiting = Vec::new();
         let refused = loop {
-            let mut wait = turns.acquire_bounded(&much).boxed();
+            let mut wait = queue.acquire_bounded(&large).boxed();
             match (&mut wait).now_or_never() {
                 None => waiting.push(wait),
                 Some(permits) => break permits.unwrap_err(),
@@ -343,13 +349,13 @@ mod tests {
         };
         assert_eq!(refused.kind, proto::ProblemKind::Overloaded);
         let waiting_max = GatewayOptions::default().queued_transactions_max;
-        assert_eq!(waiting.len(), waiting_max / usize::try_from(much.pieces()).unwrap());
+        assert_eq!(waiting.len(), waiting_max / usize::try_from(large.pieces()).unwrap());
         waiting.pop();
         drop(held);
         for wait in waiting {
             wait.await.unwrap();
         }
         let short = FairQueue::new(&GatewayOptions { queued_transactions_max: 100, ..GatewayOptions::default() });
-        short.acquire_bounded(&all).now_or_never().unwrap().unwrap();
+        short.acquire_bounded(&full_slot).now_or_never().unwrap().unwrap();
     }
 }

@@ -12,22 +12,22 @@ use crate::replica::FreshnessFault;
 /// Approximate duration of an election.
 const ELECTION_DURATION: Duration = Duration::from_secs(1);
 
-pub(super) fn no_leader(why: impl Into<String>) -> Problem {
-    Problem::new(ProblemKind::NoLeader, why).after(ELECTION_DURATION)
+pub(super) fn no_leader(reason: impl Into<String>) -> Problem {
+    Problem::new(ProblemKind::NoLeader, reason).after(ELECTION_DURATION)
 }
 
-pub(super) fn refusal(refusal: Refusal) -> Problem {
+pub(super) fn from_refusal(refusal: Refusal) -> Problem {
     match refusal {
         Refusal::Overloaded { retry_after, .. } => {
             Problem { message: refusal.to_string(), ..Problem::overloaded(retry_after) }
         }
-        Refusal::Malformed(why) => Problem::bad_request("transactions", why),
+        Refusal::Malformed(reason) => Problem::bad_request("transactions", reason),
         Refusal::OutdatedValidators => Problem::new(ProblemKind::NoValidators, refusal.to_string()),
         Refusal::Stopping => Problem::new(ProblemKind::ShuttingDown, refusal.to_string()),
     }
 }
 
-pub(super) fn state(fault: StateFault) -> Problem {
+pub(super) fn from_state_fault(fault: StateFault) -> Problem {
     match fault {
         StateFault::OutOfRange => Problem::bad_request("size", "the log has no such size"),
         StateFault::Pruned { earliest_batch } => Problem::position_unavailable(earliest_batch),
@@ -45,7 +45,7 @@ pub(super) fn state(fault: StateFault) -> Problem {
     }
 }
 
-pub(super) fn freshness(fault: FreshnessFault) -> Problem {
+pub(super) fn from_freshness_fault(fault: FreshnessFault) -> Problem {
     let kind = match &fault {
         FreshnessFault::Read(ReadFault::NotLeader { .. } | ReadFault::NoMajority(_)) => {
             return no_leader(fault.to_string());
@@ -58,7 +58,7 @@ pub(super) fn freshness(fault: FreshnessFault) -> Problem {
     Problem::new(kind, fault.to_string())
 }
 
-pub(super) fn member(fault: &MemberFault) -> Problem {
+pub(super) fn from_member_fault(fault: &MemberFault) -> Problem {
     let message = fault.to_string();
     match fault {
         MemberFault::NotLeader { .. } => no_leader(message),
@@ -68,7 +68,7 @@ pub(super) fn member(fault: &MemberFault) -> Problem {
     }
 }
 
-pub(super) fn initialize(fault: &InitializeFault) -> Problem {
+pub(super) fn from_initialize_fault(fault: &InitializeFault) -> Problem {
     let message = fault.to_string();
     match fault {
         InitializeFault::AlreadyInitialized => Problem::new(ProblemKind::AlreadyInitialized, message),
@@ -77,7 +77,7 @@ pub(super) fn initialize(fault: &InitializeFault) -> Problem {
     }
 }
 
-pub(super) fn configure(fault: &ConfigureFault) -> Problem {
+pub(super) fn from_configure_fault(fault: &ConfigureFault) -> Problem {
     let kind = match fault {
         ConfigureFault::NoEffect => ProblemKind::MembershipUnsafe,
         ConfigureFault::Unconfirmed => ProblemKind::OutcomeUnknown,

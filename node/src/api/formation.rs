@@ -27,18 +27,18 @@ impl Api {
         if has_members(replica) {
             return;
         }
-        self.0.forming.store(true, Ordering::Release);
+        self.0.is_forming.store(true, Ordering::Release);
         let (api, replica) = (self.clone(), replica.clone());
         self.spawn(async move {
             wait_for_first_leader(&replica).await;
             // a node that joins an existing cluster begins as a learner
             if replica.sequencer().status().members.voters.contains_key(&replica.id()) {
-                let mut progress = FormationProgress::of(&replica);
-                while !is_complete(&replica) && !progress.has_stalled(&replica) {
+                let mut progress = FormationProgress::observe(&replica);
+                while !is_formation_complete(&replica) && !progress.has_stalled(&replica) {
                     sleep(RETRY_PAUSE).await;
                 }
             }
-            api.0.forming.store(false, Ordering::Release);
+            api.0.is_forming.store(false, Ordering::Release);
         });
     }
 
@@ -47,7 +47,7 @@ impl Api {
     pub(crate) async fn activate_newest_protocol(self) {
         let Ok(replica) = self.replica() else { return };
         wait_for_first_leader(replica).await;
-        let mut progress = FormationProgress::of(replica);
+        let mut progress = FormationProgress::observe(replica);
         let why = loop {
             match self.raise_to_newest().await {
                 Ok(text) => return tracing::info!("{text}"),
@@ -64,12 +64,12 @@ impl Api {
     /// Whether this node's first cluster is still incomplete.
     pub(super) fn is_forming(&self) -> bool {
         // The flag is cleared up to `RETRY_PAUSE` late, so check the state directly as well.
-        self.0.forming.load(Ordering::Acquire) && !self.replica().is_ok_and(is_complete)
+        self.0.is_forming.load(Ordering::Acquire) && !self.replica().is_ok_and(is_formation_complete)
     }
 
     /// # Errors
     /// Fails if the node is not a member of a cluster yet.
-    pub(super) fn initialized(&self) -> Result<(), Problem> {
+    pub(super) fn require_initialized(&self) -> Result<(), Problem> {
         if has_members(self.replica()?) {
             return Ok(());
         }
@@ -87,7 +87,7 @@ impl Api {
     /// # Errors
     /// Fails like [`Self::require_initialized`], or if the cluster does not finish forming in time.
     pub(crate) async fn await_formation(&self) -> Result<(), Problem> {
-        self.initialized()?;
+        self.require_initialized()?;
         let deadline = Instant::now() + CHANGE_TIMEOUT;
         while self.is_forming() {
             if Instant::now() >= deadline {
@@ -106,13 +106,13 @@ struct FormationProgress {
 }
 
 impl FormationProgress {
-    fn of(replica: &Replica) -> Self {
+    fn observe(replica: &Replica) -> Self {
         Self { protocol: replica.state().protocol(), since: Instant::now() }
     }
 
     fn has_stalled(&mut self, replica: &Replica) -> bool {
         if replica.state().protocol() != self.protocol {
-            *self = Self::of(replica);
+            *self = Self::observe(replica);
         }
         self.since.elapsed() >= STALL_TIMEOUT
     }
@@ -128,7 +128,7 @@ async fn wait_for_first_leader(replica: &Replica) {
     drop(status.wait_for(|status| status.leader.is_some() && !status.members.voters.is_empty()).await);
 }
 
-fn is_complete(replica: &Replica) -> bool {
+fn is_formation_complete(replica: &Replica) -> bool {
     let (configuration, peers) = (replica.state().configuration(), replica.peers());
     configuration.protocol >= replica.state().protocol_newest()
         && (configuration.protocol < Protocol::REGISTRY || (peers.incarnation().is_some() && peers.is_registered()))

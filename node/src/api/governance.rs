@@ -35,7 +35,7 @@ impl Api {
         first: Option<u64>,
         consistency: Consistency,
     ) -> Result<(GovernanceStatus, Vec<SignedChange>), Problem> {
-        self.initialized()?;
+        self.require_initialized()?;
         if consistency == Consistency::Linearizable {
             // a change that is prepared from the settings of a forming cluster would be out of date at once
             self.await_formation().await?;
@@ -46,7 +46,7 @@ impl Api {
         let count = usize::try_from((status.changes + 1).saturating_sub(first)).unwrap_or(usize::MAX);
         Ok((
             status,
-            self.read(&Reader::anybody(), move |state| state.signed_changes(first, count.min(SIGNED_CHANGES_MAX)))
+            self.read(&Reader::anonymous(), move |state| state.signed_changes(first, count.min(SIGNED_CHANGES_MAX)))
                 .await?,
         ))
     }
@@ -64,13 +64,13 @@ impl Api {
         self.await_formation().await?;
         self.refuse_clock_leap()?;
         self.await_freshness(Consistency::Linearizable).await?;
-        if let Some(done) = self.effect_of(signed).await? {
-            return Ok(done);
+        if let Some(confirmation) = self.describe_if_applied(signed).await? {
+            return Ok(confirmation);
         }
         let replica = self.replica()?;
         // Checked before the signatures, so that `--prepare` reports an invalid acknowledgement.
         self.check_acknowledgement(&signed.change.after.acknowledged_gaps)?;
-        replica.state().check_change(signed).map_err(refused)?;
+        replica.state().check_change(signed).map_err(refusal_problem)?;
         let (before, after) = (&signed.change.before, &signed.change.after);
 
         if !before.has_governors() {
@@ -80,31 +80,35 @@ impl Api {
             self.require_tls()?;
         }
         if after.protocol != before.protocol {
-            self.require_support_of(after.protocol).await?;
+            self.require_protocol_support(after.protocol).await?;
         }
-        let ordered = replica.configure(signed.carrier(), Instant::now() + CHANGE_TIMEOUT).await;
-        if let Err(fault @ ConfigureFault::Unconfirmed) = ordered {
-            return Err(faults::configure(&fault));
+        let result = replica.configure(signed.carrier(), Instant::now() + CHANGE_TIMEOUT).await;
+        if let Err(fault @ ConfigureFault::Unconfirmed) = result {
+            return Err(faults::from_configure_fault(&fault));
         }
         // The entry also has no effect if an earlier attempt already committed the change, so check the state.
         let unknown = |problem: Problem| Problem::new(ProblemKind::OutcomeUnknown, problem.message);
         self.await_freshness(Consistency::Linearizable).await.map_err(unknown)?;
-        self.effect_of(signed).await?.ok_or_else(|| match replica.state().check_change(signed) {
-            Ok(()) => faults::configure(&ConfigureFault::Unconfirmed),
-            Err(fault) => refused(fault),
+        self.describe_if_applied(signed).await?.ok_or_else(|| match replica.state().check_change(signed) {
+            Ok(()) => faults::from_configure_fault(&ConfigureFault::Unconfirmed),
+            Err(fault) => refusal_problem(fault),
         })
     }
 
     /// Returns a confirmation message if the change is among the most recently applied changes.
-    async fn effect_of(&self, signed: &SignedChange) -> Result<Option<String>, Problem> {
+    async fn describe_if_applied(&self, signed: &SignedChange) -> Result<Option<String>, Problem> {
         let status = self.governance_status()?;
         if signed.change.epoch >= status.head.epoch || signed.change.after.incarnation != status.incarnation {
             return Ok(None);
         }
         // each change begins an epoch
         let first = (status.changes + 1).saturating_sub(status.head.epoch - signed.change.epoch).max(1);
-        let since = self.read(&Reader::anybody(), move |state| state.signed_changes(first, SIGNED_CHANGES_MAX)).await?;
-        let number = (first..).zip(since).find(|(_, made)| made.change == signed.change).map(|(number, _)| number);
+        let recent_changes =
+            self.read(&Reader::anonymous(), move |state| state.signed_changes(first, SIGNED_CHANGES_MAX)).await?;
+        let number = (first..)
+            .zip(recent_changes)
+            .find(|(_, applied)| applied.change == signed.change)
+            .map(|(number, _)| number);
         Ok(number.map(|number| match status.changes.saturating_sub(number) {
             0 => format!("governance change {number} is in effect"),
             later => format!("governance change {number} took effect earlier, and has been followed by {later} more"),
@@ -118,9 +122,9 @@ impl Api {
             return Err(Problem::new(ProblemKind::Forbidden, "only an operator can appoint the first governors"));
         }
         if misstates_members(signed, &self.replica()?.sequencer().status().members) {
-            let why = "the change does not list every member as a voter: promote or remove the learners, wait until \
+            let reason = "the change does not list every member as a voter: promote or remove the learners, wait until \
                  every voter has its key in `seriatim admin members`, and prepare the change again";
-            return Err(Problem::new(ProblemKind::MembershipUnsafe, why));
+            return Err(Problem::new(ProblemKind::MembershipUnsafe, reason));
         }
         Ok(())
     }
@@ -128,9 +132,10 @@ impl Api {
     /// Refuses a change without signatures on a ledger that has governors.
     pub(super) fn refuse_unsigned(&self) -> Result<(), Problem> {
         match self.replica()?.state().governed_settings() {
-            Some(settings) => {
-                Err(Problem::new(ProblemKind::MembershipUnsafe, unsigned("this change", settings.governors.required)))
-            }
+            Some(settings) => Err(Problem::new(
+                ProblemKind::MembershipUnsafe,
+                signatures_required_message("this change", settings.governors.required),
+            )),
             None => Ok(()),
         }
     }
@@ -145,10 +150,10 @@ impl Api {
             MemberChange::AddLearner { node, .. } | MemberChange::Promote(node)
                 if !settings.voters.contains_key(node) =>
             {
-                Err(MemberFault::Refused(unsigned(&format!("admitting node {node}"), required)))
+                Err(MemberFault::Refused(signatures_required_message(&format!("admitting node {node}"), required)))
             }
             MemberChange::Remove(node) if settings.voters.contains_key(node) => {
-                Err(MemberFault::Refused(unsigned(&format!("removing node {node}"), required)))
+                Err(MemberFault::Refused(signatures_required_message(&format!("removing node {node}"), required)))
             }
             MemberChange::AddLearner { .. }
             | MemberChange::Promote(_)
@@ -162,18 +167,18 @@ impl Api {
         if !self.replica()?.state().awaits_governors() {
             return Ok(());
         }
-        let why = "the ledger was restored from a backup, and accepts no transactions until its governors approve the \
+        let reason = "the ledger was restored from a backup, and accepts no transactions until its governors approve the \
              restore";
-        Err(Problem::new(ProblemKind::NotInitialized, why).after(APPROVAL_RETRY_DELAY))
+        Err(Problem::new(ProblemKind::NotInitialized, reason).after(APPROVAL_RETRY_DELAY))
     }
 }
 
-fn unsigned(what: &str, required: u16) -> String {
+fn signatures_required_message(action: &str, required: u16) -> String {
     format!(
-        "{what} needs the signatures of {required} of the ledger's governors: repeat the command with --prepare FILE, and have them sign the file"
+        "{action} needs the signatures of {required} of the ledger's governors: repeat the command with --prepare FILE, and have them sign the file"
     )
 }
 
-fn refused(fault: ChangeFault) -> Problem {
+fn refusal_problem(fault: ChangeFault) -> Problem {
     Problem::new(ProblemKind::MembershipUnsafe, fault.to_string())
 }

@@ -20,26 +20,26 @@ const _: () = assert!(
 );
 
 impl Api {
-    async fn greeting(self) -> Handshake {
+    async fn handshake(self) -> Handshake {
         let info = self.info();
         let stage = match self.replica() {
-            Err(_) if info.fresh => StartupStage::Fresh,
+            Err(_) if info.started_empty => StartupStage::Fresh,
             Err(_) => StartupStage::Opening,
-            Ok(replica) => stage(replica).await,
+            Ok(replica) => startup_stage(replica).await,
         };
         Handshake { node: info.node, cluster: info.identity.cluster, stage, http_address: info.http_address.clone() }
     }
 }
 
 /// Returns the startup stage of a node whose replica is running.
-async fn stage(replica: &Replica) -> StartupStage {
+async fn startup_stage(replica: &Replica) -> StartupStage {
     let status = replica.sequencer().status();
     if status.members.voters.is_empty() {
         return StartupStage::Uninitialized;
     }
     // The initial membership is the first entry of the log.
-    let begins = status.last_log.is_none_or(|last| last == 0);
-    if begins && status.leader.is_none() && status.members.voters.contains_key(&status.id) {
+    let is_at_log_start = status.last_log.is_none_or(|last| last == 0);
+    if is_at_log_start && status.leader.is_none() && status.members.voters.contains_key(&status.id) {
         return StartupStage::Founded;
     }
     let confirmed = replica.await_freshness(Freshness::Linearizable, CONFIRM_TIMEOUT).await.is_ok();
@@ -49,13 +49,13 @@ async fn stage(replica: &Replica) -> StartupStage {
 /// Serves internal calls. Handshakes are handled here, and all other calls go to the replica once it is running.
 impl Service for Api {
     fn handle(&self, method: Method, body: Bytes) -> BoxFuture<'static, Result<Bytes, CallError>> {
-        let refused = match (PeerRequest::decode(method, &body), self.replica()) {
+        let refusal = match (PeerRequest::decode(method, &body), self.replica()) {
             (PeerRequest::Handshake, replica) | (PeerRequest::Governed | PeerRequest::Lineage, replica @ Err(_)) => {
                 if let Ok(replica) = replica {
                     replica.peers().handle_introduction(&body);
                 }
-                let greeting = self.clone().greeting();
-                return async move { Ok(canonical_bytes(&greeting.await).into()) }.boxed();
+                let handshake = self.clone().handshake();
+                return async move { Ok(canonical_bytes(&handshake.await).into()) }.boxed();
             }
             (request, Ok(replica)) => return replica.serve(method, request, body),
             (_, Err(problem)) => CallError::Refused {
@@ -64,8 +64,9 @@ impl Service for Api {
                 retry_after: problem.retry_after,
             },
         };
-        let probed = self.integrity().filter(|_| method == Method::Status).and_then(|it| it.answer_probe(body));
-        probed.unwrap_or_else(|| std::future::ready(Err(refused)).boxed())
+        let probe_response =
+            self.integrity().filter(|_| method == Method::Status).and_then(|it| it.respond_to_probe(body));
+        probe_response.unwrap_or_else(|| std::future::ready(Err(refusal)).boxed())
     }
 
     fn accept(&self, method: Method, duplex: Duplex) {

@@ -15,7 +15,7 @@ impl Api {
     ///
     /// # Panics
     /// If called twice.
-    pub fn report_integrity(&self, integrity: Integrity) {
+    pub fn set_integrity(&self, integrity: Integrity) {
         assert!(self.0.integrity.set(integrity).is_ok(), "a node has one disk");
     }
 
@@ -41,22 +41,22 @@ impl Api {
     pub(super) fn is_repairing(&self) -> bool {
         let failure = || self.0.replica.get()?.sequencer().fatal().borrow().clone();
         self.integrity()
-            .is_some_and(|it| it.is_repairing() || failure().is_some_and(|why| it.can_repair(&(&why).into())))
+            .is_some_and(|it| it.is_repairing() || failure().is_some_and(|reason| it.can_repair(&(&reason).into())))
     }
 
     /// Reports corruption as warnings only, because the node can still serve most requests.
     pub(super) fn check_integrity(&self, report: &mut HealthReport) {
-        report.warning("corrupt_tables", self.integrity().and_then(Integrity::tables_warning));
-        report.warning("corrupt_log", self.integrity().and_then(Integrity::log_warning));
-        report.warning("startup_files", self.integrity().and_then(Integrity::startup_files_warning));
-        report.warning("suspect_disk", self.integrity().and_then(Integrity::suspect_disk_warning));
-        report.warning("scrub_failed", self.integrity().and_then(Integrity::scrub_warning));
+        report.add_warning("corrupt_tables", self.integrity().and_then(Integrity::tables_warning));
+        report.add_warning("corrupt_log", self.integrity().and_then(Integrity::log_warning));
+        report.add_warning("startup_files", self.integrity().and_then(Integrity::startup_files_warning));
+        report.add_warning("suspect_disk", self.integrity().and_then(Integrity::suspect_disk_warning));
+        report.add_warning("scrub_failed", self.integrity().and_then(Integrity::scrub_warning));
     }
 
     /// The status during a repair, from what the node last recorded about its cluster.
     pub(super) fn repair_status(&self) -> Option<wire::NodeStatus> {
         let integrity = self.integrity().filter(|_| self.is_repairing())?;
-        let cluster = integrity.stored_cluster().unwrap_or_else(|| AppliedCluster::unknown(&self.info().identity));
+        let cluster = integrity.stored_cluster().unwrap_or_else(|| AppliedCluster::genesis(&self.info().identity));
         let members = cluster.members.all().map(|(node, address)| wire::Member {
             node,
             address: address.to_string(),
@@ -69,7 +69,7 @@ impl Api {
             node: self.info().node,
             role: "stopped".to_owned(),
             health: Health::Repairing.to_string(),
-            head: canonical_bytes(&AppliedCluster::unknown(&self.info().identity).governance.head).into(),
+            head: canonical_bytes(&AppliedCluster::genesis(&self.info().identity).governance.head).into(),
             members: members.collect(),
             protocol: u32::from(cluster.protocol.number()),
             protocol_newest: u32::from(cluster.protocol.number()),

@@ -14,7 +14,7 @@ const LOGGED_PAUSE_MIN: Duration = Duration::from_secs(1);
 
 /// Samples the replica's progress and logs pauses in commits. Never returns.
 pub(super) async fn log_pauses(replica: &Replica) {
-    let (mut applied, mut pending_since, mut due) = (None, None::<Instant>, LOGGED_PAUSE_MIN);
+    let (mut applied, mut pending_since, mut log_after) = (None, None::<Instant>, LOGGED_PAUSE_MIN);
     loop {
         let slept_at = Instant::now();
         sleep(SAMPLE_INTERVAL).await;
@@ -29,11 +29,16 @@ pub(super) async fn log_pauses(replica: &Replica) {
         slow.retain(|activity| activity.began.elapsed() > LOGGED_PAUSE_MIN / 2);
         slow.dedup_by_key(|activity| activity.description);
         let is_slow = |stage| slow.iter().any(|activity| activity.stage == stage);
-        let cause = cause(&status, replica.sequencer().is_led(), replica.gateway().queued_transactions() > 0, is_slow);
+        let cause = pause_cause(
+            &status,
+            replica.sequencer().has_active_leader(),
+            replica.gateway().queued_transactions() > 0,
+            is_slow,
+        );
         let has_advanced = std::mem::replace(&mut applied, status.applied) != status.applied;
         let paused = pending_since.map(|since| since.elapsed()).unwrap_or_default();
         match cause.filter(|_| !has_advanced && pending_since.is_some()) {
-            Some((stage, reason)) if paused >= due => {
+            Some((stage, reason)) if paused >= log_after => {
                 let steps = slow
                     .iter()
                     .map(|it| format!("{}: {} for {:.1?}", it.stage.name(), it.description, it.began.elapsed()));
@@ -43,23 +48,23 @@ pub(super) async fn log_pauses(replica: &Replica) {
                     slow_steps,
                     "commits have paused for {paused:.1?}, waiting for {reason}"
                 );
-                due = paused * 4;
+                log_after = paused * 4;
             }
             Some(_) => {}
             None => {
-                if due > LOGGED_PAUSE_MIN && has_advanced {
+                if log_after > LOGGED_PAUSE_MIN && has_advanced {
                     tracing::info!("commits resumed after {paused:.1?}");
                 }
-                (pending_since, due) = (cause.map(|_| Instant::now()), LOGGED_PAUSE_MIN);
+                (pending_since, log_after) = (cause.map(|_| Instant::now()), LOGGED_PAUSE_MIN);
             }
         }
     }
 }
 
 /// The stage that holds up commits, and what it waits for. `None` if nothing is pending.
-fn cause(
+fn pause_cause(
     status: &Status,
-    is_led: bool,
+    has_leader: bool,
     has_submissions: bool,
     is_slow: impl Fn(Stage) -> bool,
 ) -> Option<(Stage, &'static str)> {
@@ -69,7 +74,7 @@ fn cause(
         (is_slow(Stage::LogWrite), Stage::LogWrite, "the log's disk"),
         (committed > applied && is_slow(Stage::Apply), Stage::Apply, "a flush to make room in memory"),
         (committed > applied, Stage::Apply, "reads from the tables or a CPU"),
-        (!is_led, Stage::Replication, "a leader that has a quorum"),
+        (!has_leader, Stage::Replication, "a leader that has a quorum"),
         (has_entries, Stage::Replication, "a majority to store the entries"),
         (is_slow(Stage::Validation), Stage::Validation, "certificates from validators"),
         (true, Stage::Replication, "entries from the leader"),
@@ -87,7 +92,7 @@ mod tests {
     #[test]
     fn the_cause_is_the_stage_of_the_oldest_pending_work() {
         let id = |index| Some(EntryId { term: 1, node: 1, index });
-        for (last_log, committed, is_led, has_submissions, slow, expected) in [
+        for (last_log, committed, has_leader, has_submissions, slow, expected) in [
             (5, 5, false, false, Stage::LogWrite, None),
             (6, 5, true, true, Stage::LogWrite, Some("the log's disk")),
             (7, 6, true, false, Stage::Apply, Some("a flush to make room in memory")),
@@ -99,7 +104,7 @@ mod tests {
         ] {
             let status =
                 Status { last_log: Some(last_log), committed: id(committed), applied: id(5), ..Status::default() };
-            let found = cause(&status, is_led, has_submissions, |stage| stage == slow);
+            let found = pause_cause(&status, has_leader, has_submissions, |stage| stage == slow);
             assert_eq!(found.map(|(_, reason)| reason), expected);
         }
     }

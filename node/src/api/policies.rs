@@ -26,11 +26,11 @@ impl Api {
     /// If there are too many parties, or the requested freshness is not reached.
     pub async fn policies(&self, parties: Vec<Party>, consistency: Consistency) -> Result<Policies, Problem> {
         if parties.len() > PARTIES_MAX {
-            let why = format!("has more than {PARTIES_MAX} entries: send several requests");
-            return Err(Problem::bad_request("parties", why));
+            let reason = format!("has more than {PARTIES_MAX} entries: send several requests");
+            return Err(Problem::bad_request("parties", reason));
         }
         self.await_freshness(consistency).await?;
-        self.read(&Reader::anybody(), move |state| state.policies(&parties)).await
+        self.read(&Reader::anonymous(), move |state| state.policies(&parties)).await
     }
 
     /// A page of a party's changes, oldest first, and whether more follow.
@@ -45,7 +45,7 @@ impl Api {
     ) -> Result<(Vec<PolicyRecord>, bool), Problem> {
         self.await_freshness(consistency).await?;
         let mut records = self
-            .read(&Reader::anybody(), move |state| state.policy_changes(&party, after_revision, CHANGES_MAX + 1))
+            .read(&Reader::anonymous(), move |state| state.policy_changes(&party, after_revision, CHANGES_MAX + 1))
             .await?;
         let has_more = records.len() > CHANGES_MAX;
         records.truncate(CHANGES_MAX);
@@ -62,7 +62,7 @@ impl Api {
         sequence: Sequence,
     ) -> Result<Option<SignedPolicyStatement>, Problem> {
         self.await_freshness(Consistency::AtLeast(Sequence::new(sequence.get().saturating_add(1)))).await?;
-        let found = self.read(&Reader::anybody(), move |state| state.policy_statement(party, sequence)).await?;
+        let found = self.read(&Reader::anonymous(), move |state| state.policy_statement(party, sequence)).await?;
         let Some(statement) = found else { return Ok(None) };
         Ok(Some(self.replica()?.signed_policy(statement, sequence).await))
     }

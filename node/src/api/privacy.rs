@@ -42,7 +42,7 @@ impl Api {
                  auditors, then repeat the command with --confirm",
             ));
         }
-        self.ensure(Setting::MakePrivate.change()).await?;
+        self.ensure_setting(Setting::MakePrivate.change()).await?;
         Ok("the ledger is private: each party can read only its own data".to_owned())
     }
 
@@ -56,24 +56,24 @@ impl Api {
     }
 }
 
-fn unsafe_change(why: impl Into<String>) -> Problem {
-    Problem::new(ProblemKind::MembershipUnsafe, why)
+fn unsafe_change(reason: impl Into<String>) -> Problem {
+    Problem::new(ProblemKind::MembershipUnsafe, reason)
 }
 
 /// Refuses a command with several signers. If a signer has insufficient funds, the outcome contains that signer's
 /// balance (error 210), and an outcome cannot be partly redacted.
-pub(super) fn refuse_joint_commands(members: &[Bytes]) -> Result<(), Problem> {
-    let is_joint = |bytes: &Bytes| {
+pub(super) fn refuse_multi_signer_commands(members: &[Bytes]) -> Result<(), Problem> {
+    let has_several_signers = |bytes: &Bytes| {
         // both transaction formats begin with the body
         Body::deserialize(&mut &bytes[..]).is_ok_and(|body| {
             matches!(body.intent, Intent::Command(Command::Settle { .. } | Command::Transfer { .. }))
                 && body.signers.len() > 1
         })
     };
-    if members.iter().any(is_joint) {
-        let why = "a private ledger does not accept commands with several signers, because the outcome can reveal a \
+    if members.iter().any(has_several_signers) {
+        let reason = "a private ledger does not accept commands with several signers, because the outcome can reveal a \
              payer's balance to the other signers: swap in one transaction, or propose and accept";
-        return Err(Problem::new(ProblemKind::Forbidden, why));
+        return Err(Problem::new(ProblemKind::Forbidden, reason));
     }
     Ok(())
 }

@@ -62,16 +62,16 @@ struct OutageDetector {
 }
 
 impl OutageDetector {
-    fn sample(&mut self, status: &Status, is_led: bool, leader: LeaderLog) -> Option<Outage> {
+    fn sample(&mut self, status: &Status, has_leader: bool, leader: LeaderLog) -> Option<Outage> {
         let applied = status.applied.map_or(0, |id| id.index);
         let committed = status.committed.map(|id| id.index).max(status.cluster_committed).unwrap_or_default();
         // a new leader may have discarded the entries of the previous one
         let leader_end = (leader.term == status.term).then_some(leader.last_index);
-        let known = status.last_log.max(leader_end).unwrap_or_default().max(committed);
-        let is_waiting = std::mem::replace(&mut self.applied, applied) == applied && known > applied;
+        let last_known_index = status.last_log.max(leader_end).unwrap_or_default().max(committed);
+        let is_waiting = std::mem::replace(&mut self.applied, applied) == applied && last_known_index > applied;
         // Elections do not reset this count, because a cluster that cannot store entries may hold elections repeatedly.
-        self.stalled_samples = if is_waiting { self.stalled_samples.saturating_add(u32::from(is_led)) } else { 0 };
-        self.leaderless_samples = if is_led { 0 } else { self.leaderless_samples.saturating_add(1) };
+        self.stalled_samples = if is_waiting { self.stalled_samples.saturating_add(u32::from(has_leader)) } else { 0 };
+        self.leaderless_samples = if has_leader { 0 } else { self.leaderless_samples.saturating_add(1) };
         if self.leaderless_samples >= LEADERLESS_SAMPLES {
             return Some(Outage::NoQuorum);
         }
@@ -87,7 +87,7 @@ impl Api {
         let sampling = async {
             let mut detector = OutageDetector::default();
             loop {
-                let outage = detector.sample(&sequencer.status(), sequencer.is_led(), *leader.borrow());
+                let outage = detector.sample(&sequencer.status(), sequencer.has_active_leader(), *leader.borrow());
                 self.0.outage.send_if_modified(|known| std::mem::replace(known, outage) != outage);
                 sleep(SAMPLE_INTERVAL).await;
             }
@@ -103,7 +103,7 @@ impl Api {
             sleep(LEADER_POLL_INTERVAL).await;
             let status = replica.sequencer().status();
             if let Some(leader) = status.leader.filter(|leader| leader.id != status.id && status.last_log == before)
-                && let Ok(Ok(reported)) = timeout(LEADER_POLL_INTERVAL, self.status_of(leader.id)).await
+                && let Ok(Ok(reported)) = timeout(LEADER_POLL_INTERVAL, self.fetch_member_status(leader.id)).await
                 && reported.leader == reported.node
             {
                 log.send_replace(LeaderLog { term: reported.term, last_index: reported.last_log_index });
@@ -113,14 +113,14 @@ impl Api {
 
     /// Returns the replication stall, if this node is a voter with a leader. Learners are excluded because they are
     /// expected to wait, for example for a snapshot.
-    pub(super) fn stall(&self) -> Option<Outage> {
+    pub(super) fn replication_stall(&self) -> Option<Outage> {
         let outage = self.0.outage.borrow().filter(|outage| *outage != Outage::NoQuorum)?;
         self.replica().ok()?.sequencer().status().members.voters.contains_key(&self.info().node).then_some(outage)
     }
 
     /// Refuses a stream that could deliver nothing, so that its client tries another node. `from` is the number of the first
     /// item, or 0 for the next one. Stored items stay readable without a quorum.
-    pub(super) fn refuse_silent_stream(&self, from: u64, newest: u64) -> Result<(), Problem> {
+    pub(super) fn refuse_stream_during_outage(&self, from: u64, newest: u64) -> Result<(), Problem> {
         let outage = self.0.outage.borrow().filter(|_| !(1..=newest).contains(&from));
         outage.map_or(Ok(()), |outage| Err(stream_problem(outage)))
     }
@@ -129,7 +129,7 @@ impl Api {
     ///
     /// # Errors
     /// Fails if this node has stopped making progress or is shutting down.
-    pub(super) async fn wait_for_more<T>(&self, source: &mut watch::Receiver<T>) -> Result<(), Problem> {
+    pub(super) async fn wait_for_stream_items<T>(&self, source: &mut watch::Receiver<T>) -> Result<(), Problem> {
         let mut outages = self.0.outage.subscribe();
         let outage = async { outages.wait_for(Option::is_some).await.ok().and_then(|outage| *outage) };
         // cancelling either branch loses nothing
@@ -167,7 +167,7 @@ mod tests {
     #[test]
     fn an_outage_is_reported_once_it_lasts_and_clears_with_progress() {
         let (unknown, ahead) = (LeaderLog::default(), LeaderLog { term: 2, last_index: 6 });
-        for (stuck, is_led, leader, expected) in [
+        for (stuck, has_leader, leader, expected) in [
             (status(5, 5, 5), true, unknown, None),
             (status(5, 5, 5), false, unknown, Some(Outage::NoQuorum)),
             (status(6, 5, 5), true, unknown, Some(Outage::NotCommitting)),
@@ -176,7 +176,7 @@ mod tests {
             (status(6, 6, 5), true, unknown, Some(Outage::NotApplying)),
         ] {
             let mut detector = OutageDetector::default();
-            let found: Vec<_> = (0..=STALLED_SAMPLES).map(|_| detector.sample(&stuck, is_led, leader)).collect();
+            let found: Vec<_> = (0..=STALLED_SAMPLES).map(|_| detector.sample(&stuck, has_leader, leader)).collect();
             assert_eq!((found[4], found.last()), (None, Some(&expected)), "{stuck:?}");
             assert_eq!(detector.sample(&status(9, 6, 6), true, leader), None);
         }

@@ -34,23 +34,26 @@ impl Api {
     pub(super) fn check_proofs(&self, report: &mut HealthReport) {
         let state = self.replica().ok().map(|replica| replica.state());
         let proofs = state.map(|state| state.proof_status());
-        report.warning("proof_refuted", proofs.as_ref().and_then(refuted));
-        report.warning("proof_inconclusive", proofs.as_ref().and_then(inconclusive));
-        report.warning("proof_overdue", state.zip(proofs).and_then(|(state, proofs)| self.overdue(state, &proofs)));
-        report.warning("proof_gap", state.and_then(|state| gaps(state)));
-        report.warning("archive_overdue", self.archive_overdue());
-        report.warning("pruning_held_back", state.and_then(|state| held_back(state)));
+        report.add_warning("proof_refuted", proofs.as_ref().and_then(refuted_warning));
+        report.add_warning("proof_inconclusive", proofs.as_ref().and_then(inconclusive_warning));
+        report.add_warning(
+            "proof_overdue",
+            state.zip(proofs).and_then(|(state, proofs)| self.proof_overdue_warning(state, &proofs)),
+        );
+        report.add_warning("proof_gap", state.and_then(|state| gap_warning(state)));
+        report.add_warning("archive_overdue", self.archive_overdue_warning());
+        report.add_warning("pruning_held_back", state.and_then(|state| pruning_held_back_warning(state)));
     }
 
     /// Returns the oldest retained batch that is unattested or unarchived, and its age. The age grows even while the
     /// ledger is idle.
-    pub(crate) fn oldest_waiting(&self, awaited: BatchConsumer) -> Option<(u64, Duration)> {
+    pub(crate) fn oldest_waiting_batch(&self, consumer: BatchConsumer) -> Option<(u64, Duration)> {
         let replica = self.replica().ok()?;
-        let oldest = match awaited {
+        let oldest = match consumer {
             BatchConsumer::Proofs => replica.state().oldest_unattested(),
             BatchConsumer::Archive => replica.state().oldest_unarchived(),
         };
-        let mut cache = self.waiting_batch(awaited);
+        let mut cache = self.waiting_batch(consumer);
         let Some(oldest) = oldest else {
             cache.batch = None;
             return None;
@@ -60,7 +63,7 @@ impl Api {
             self.spawn(async move {
                 // Ignore read errors, because a failing disk is reported by other conditions.
                 let record = offload(replica.compute(), move || state.evidence(oldest)).await.ok().flatten();
-                *api.waiting_batch(awaited) =
+                *api.waiting_batch(consumer) =
                     WaitingBatch { batch: record.map(|it| (oldest, it.head.log_time)), is_loading: false };
             });
         }
@@ -72,16 +75,16 @@ impl Api {
         ))
     }
 
-    fn waiting_batch(&self, awaited: BatchConsumer) -> MutexGuard<'_, WaitingBatch> {
-        let cache = match awaited {
-            BatchConsumer::Proofs => &self.0.unattested,
-            BatchConsumer::Archive => &self.0.unarchived,
+    fn waiting_batch(&self, consumer: BatchConsumer) -> MutexGuard<'_, WaitingBatch> {
+        let cache = match consumer {
+            BatchConsumer::Proofs => &self.0.oldest_unattested_batch,
+            BatchConsumer::Archive => &self.0.oldest_unarchived_batch,
         };
         cache.lock().expect("no holder panics")
     }
 
-    fn archive_overdue(&self) -> Option<String> {
-        let (batch, _) = self.oldest_waiting(BatchConsumer::Archive).filter(|(_, age)| *age > WAITING_AGE_MAX)?;
+    fn archive_overdue_warning(&self) -> Option<String> {
+        let (batch, _) = self.oldest_waiting_batch(BatchConsumer::Archive).filter(|(_, age)| *age > WAITING_AGE_MAX)?;
         Some(format!(
             "batch {batch} has been waiting for the archive for more than {} minutes. Check that `seriatim backups run` \
              is running with --keep-log. See docs/runbooks/archive.md",
@@ -89,8 +92,8 @@ impl Api {
         ))
     }
 
-    fn overdue(&self, state: &LedgerState, proofs: &ProofProgress) -> Option<String> {
-        let oldest = self.oldest_waiting(BatchConsumer::Proofs);
+    fn proof_overdue_warning(&self, state: &LedgerState, proofs: &ProofProgress) -> Option<String> {
+        let oldest = self.oldest_waiting_batch(BatchConsumer::Proofs);
         // No warning is needed if the ledger got its first prover only after pruning had begun.
         let may_be_stranded = state.prunes_unattested() || proofs.attested_batch > 0;
         // From protocol 12, the `proof_gap` condition reports pruned unattested batches instead.
@@ -113,7 +116,7 @@ impl Api {
 }
 
 /// Returns the warning for a refuted batch. It does not quote the prover, because health probes need no credentials.
-fn refuted(proofs: &ProofProgress) -> Option<String> {
+fn refuted_warning(proofs: &ProofProgress) -> Option<String> {
     let alarms = proofs.provers.values().flatten().filter_map(|progress| Some(progress.alarm.as_ref()?.batch));
     let batch = alarms.chain(proofs.gaps.values().filter(|gap| gap.is_refuted).map(|gap| gap.first_batch)).min()?;
     Some(format!(
@@ -122,7 +125,7 @@ fn refuted(proofs: &ProofProgress) -> Option<String> {
     ))
 }
 
-fn inconclusive(proofs: &ProofProgress) -> Option<String> {
+fn inconclusive_warning(proofs: &ProofProgress) -> Option<String> {
     let undecided = proofs.provers.values().flatten().filter(|progress| progress.inconclusive > 0);
     let gaps = proofs.gaps.values().filter(|gap| !gap.is_refuted).map(|gap| gap.first_batch);
     let batch = undecided.filter_map(state::ProverProgress::first_unproved).chain(gaps).min()?;
@@ -132,7 +135,7 @@ fn inconclusive(proofs: &ProofProgress) -> Option<String> {
     ))
 }
 
-fn gaps(state: &LedgerState) -> Option<String> {
+fn gap_warning(state: &LedgerState) -> Option<String> {
     let gaps = state.coverage().gaps;
     (!gaps.is_empty()).then(|| {
         format!(
@@ -142,7 +145,7 @@ fn gaps(state: &LedgerState) -> Option<String> {
     })
 }
 
-fn held_back(state: &LedgerState) -> Option<String> {
+fn pruning_held_back_warning(state: &LedgerState) -> Option<String> {
     let provers = format!(
         "Restore the provers ({RUNBOOK}), or give up these proofs with `seriatim admin prune-unattested allow`"
     );
@@ -152,7 +155,7 @@ fn held_back(state: &LedgerState) -> Option<String> {
         "Close or acknowledge the gap in the proofs".to_owned()
     };
     let archive = "Restore the backup process, or give up these batches with `seriatim admin prune-unarchived allow`";
-    let (cause, remedy) = match (state.held_back_batches() > 0, state.batches_held_for_archive() > 0) {
+    let (cause, remedy) = match (state.batches_held_for_provers() > 0, state.batches_held_for_archive() > 0) {
         (false, false) => return None,
         (true, false) => ("the provers", provers),
         (false, true) => ("the archive", archive.to_owned()),

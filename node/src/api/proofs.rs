@@ -11,7 +11,7 @@ use state::{ATTESTATIONS_MAX, AttestationRefusal, ProofProgress};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::streams::{send, until_disconnected};
+use super::streams::{send, stream_until_disconnected};
 use super::visible::EVIDENCE_RESOURCE;
 use super::{Api, Reader};
 use crate::gateway::ConfigureFault;
@@ -41,11 +41,11 @@ impl Api {
         reader: Reader,
         from_batch: u64,
     ) -> Result<mpsc::Receiver<Result<EncodedBatch, Problem>>, Problem> {
-        self.expect_full_sight(&reader, EVIDENCE_RESOURCE)?;
-        self.expect_batch(from_batch.max(1), self.replica()?.state().earliest_evidence_batch()).await?;
+        self.require_full_visibility(&reader, EVIDENCE_RESOURCE)?;
+        self.check_start_batch(from_batch.max(1), self.replica()?.state().earliest_evidence_batch()).await?;
         let (sender, evidence) = mpsc::channel(BUFFERED_BATCHES_MAX);
         let api = self.clone();
-        self.spawn(until_disconnected(sender, move |sender| async move {
+        self.spawn(stream_until_disconnected(sender, move |sender| async move {
             api.send_evidence(&reader, from_batch.max(1), &sender).await
         }));
         Ok(evidence)
@@ -65,7 +65,7 @@ impl Api {
                 send(evidence, (next, self.evidence(reader, next).await?)).await?;
                 next += 1;
             }
-            self.wait_for_more(&mut heads).await?;
+            self.wait_for_stream_items(&mut heads).await?;
         }
     }
 
@@ -86,13 +86,17 @@ impl Api {
     pub async fn submit_attestation(&self, attestation: Bytes) -> Result<(), Problem> {
         self.await_freshness(Consistency::Linearizable).await?;
         let bytes = attestation.clone();
-        if let Some(refusal) = self.read(&Reader::anybody(), move |state| state.attestation_refusal(&bytes)).await? {
-            return if self.is_last(&attestation).await? { Ok(()) } else { Err(refused(&refusal)) };
+        if let Some(refusal) = self.read(&Reader::anonymous(), move |state| state.attestation_refusal(&bytes)).await? {
+            return if self.is_latest_attestation(&attestation).await? {
+                Ok(())
+            } else {
+                Err(refusal_problem(&refusal))
+            };
         }
         let deadline = Instant::now() + COMMIT_TIMEOUT;
         match self.replica()?.attest(attestation.to_vec(), deadline).await {
             Ok(()) => Ok(()),
-            Err(ConfigureFault::NoEffect) if self.is_last(&attestation).await? => Ok(()),
+            Err(ConfigureFault::NoEffect) if self.is_latest_attestation(&attestation).await? => Ok(()),
             Err(ConfigureFault::NoEffect) => Err(Problem::new(
                 ProblemKind::AttestationRefused,
                 "another attestation from this prover was ordered first",
@@ -106,23 +110,23 @@ impl Api {
     }
 
     /// Whether an attestation is its prover's latest one.
-    async fn is_last(&self, attestation: &Bytes) -> Result<bool, Problem> {
+    async fn is_latest_attestation(&self, attestation: &Bytes) -> Result<bool, Problem> {
         self.await_freshness(Consistency::Linearizable).await?;
         let bytes = attestation.clone();
-        self.read(&Reader::anybody(), move |state| Ok(state.is_last_attestation(&bytes))).await
+        self.read(&Reader::anonymous(), move |state| Ok(state.is_last_attestation(&bytes))).await
     }
 
     /// The attestations of a batch.
     ///
     /// # Errors
     /// If the requested freshness is not reached, the batch was pruned, or the disk fails.
-    pub async fn attestations_of(
+    pub async fn batch_attestations(
         &self,
         batch: u64,
         consistency: Consistency,
     ) -> Result<Vec<(u64, Attestation)>, Problem> {
         self.await_freshness(consistency).await?;
-        self.read(&Reader::anybody(), move |state| state.attestations_of(batch)).await
+        self.read(&Reader::anonymous(), move |state| state.batch_attestations(batch)).await
     }
 
     /// Up to `limit` attestations, starting at number `from` (from 1), and the first number of the next page.
@@ -136,10 +140,10 @@ impl Api {
         consistency: Consistency,
     ) -> Result<(Vec<EncodedAttestation>, Option<u64>), Problem> {
         self.await_freshness(consistency).await?;
-        let asked = usize::try_from(limit).unwrap_or(ATTESTATIONS_MAX);
-        let limit = if asked == 0 { ATTESTATIONS_MAX } else { asked.min(ATTESTATIONS_MAX) };
+        let requested = usize::try_from(limit).unwrap_or(ATTESTATIONS_MAX);
+        let limit = if requested == 0 { ATTESTATIONS_MAX } else { requested.min(ATTESTATIONS_MAX) };
         let (found, count) = self
-            .read(&Reader::anybody(), move |state| Ok((state.attestations(from, limit)?, state.attestation_count())))
+            .read(&Reader::anonymous(), move |state| Ok((state.attestations(from, limit)?, state.attestation_count())))
             .await?;
         let next = found.last().map(|(number, _)| number + 1).filter(|next| *next <= count);
         Ok((found, next))
@@ -154,10 +158,12 @@ impl Api {
         from: u64,
     ) -> Result<mpsc::Receiver<Result<EncodedAttestation, Problem>>, Problem> {
         let newest = *self.replica()?.watch_attestations().borrow();
-        self.refuse_silent_stream(from, newest)?;
+        self.refuse_stream_during_outage(from, newest)?;
         let (sender, attestations) = mpsc::channel(BUFFERED_ATTESTATIONS_MAX);
         let api = self.clone();
-        self.spawn(until_disconnected(sender, move |sender| async move { api.send_attestations(from, &sender).await }));
+        self.spawn(stream_until_disconnected(sender, move |sender| async move {
+            api.send_attestations(from, &sender).await
+        }));
         Ok(attestations)
     }
 
@@ -172,8 +178,9 @@ impl Api {
             // marked before reading, so an attestation that arrives during the read wakes this task again
             count.mark_unchanged();
             loop {
-                let page =
-                    self.read(&Reader::anybody(), move |state| state.attestations(next, ATTESTATIONS_PER_READ)).await?;
+                let page = self
+                    .read(&Reader::anonymous(), move |state| state.attestations(next, ATTESTATIONS_PER_READ))
+                    .await?;
                 if page.is_empty() {
                     break;
                 }
@@ -182,7 +189,7 @@ impl Api {
                     send(attestations, numbered).await?;
                 }
             }
-            self.wait_for_more(&mut count).await?;
+            self.wait_for_stream_items(&mut count).await?;
         }
     }
 
@@ -202,12 +209,12 @@ pub(super) fn proof_status(status: &ProofProgress) -> convert::ProofStatus {
         let progress = progress.as_ref();
         convert::ProverStatus {
             key: *key,
-            last: progress.map(|progress| progress.last),
+            last: progress.map(|progress| progress.last_hash),
             number: progress.map_or(0, |progress| progress.number),
             last_batch: progress.map_or(0, |progress| progress.last_batch),
             proved: progress.map_or(0, |progress| progress.proved),
             inconclusive: progress.map_or(0, |progress| progress.inconclusive),
-            alarm: progress.and_then(state::ProverProgress::reported_alarm).map(|it| (it.batch, it.words)),
+            alarm: progress.and_then(state::ProverProgress::reported_alarm).map(|it| (it.batch, it.description)),
         }
     };
     convert::ProofStatus {
@@ -219,10 +226,10 @@ pub(super) fn proof_status(status: &ProofProgress) -> convert::ProofStatus {
 }
 
 /// The canonical bytes of an attestation.
-pub(crate) fn bytes_of(attestation: &Attestation) -> Bytes {
+pub(crate) fn encode_attestation(attestation: &Attestation) -> Bytes {
     canonical_bytes(attestation).into()
 }
 
-fn refused(refusal: &AttestationRefusal) -> Problem {
+fn refusal_problem(refusal: &AttestationRefusal) -> Problem {
     Problem::new(ProblemKind::AttestationRefused, refusal.to_string())
 }

@@ -53,14 +53,14 @@ pub enum RateLimitKey {
 impl RateLimitKey {
     /// Identifies the client from a request's extensions.
     #[must_use]
-    pub fn of(extensions: &Extensions) -> Option<Self> {
-        extensions.get().map(Self::calling)
+    pub fn from_extensions(extensions: &Extensions) -> Option<Self> {
+        extensions.get().map(Self::from_caller)
     }
 
     /// The client at the other end of a connection.
     #[must_use]
-    pub fn calling(caller: &Caller) -> Self {
-        caller.peer.subject().map_or_else(|| Self::Address(site(caller.address)), Self::Certificate)
+    pub fn from_caller(caller: &Caller) -> Self {
+        caller.peer.subject().map_or_else(|| Self::Address(site_prefix(caller.address)), Self::Certificate)
     }
 
     const fn kind(&self) -> ClientKind {
@@ -81,7 +81,7 @@ impl fmt::Display for RateLimitKey {
 }
 
 /// Reduces an IPv6 address to its site's prefix, because a client that has one of a site's addresses can use them all.
-fn site(address: IpAddr) -> IpAddr {
+fn site_prefix(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => {
             IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() >> IPV6_PREFIX_BITS << IPV6_PREFIX_BITS))
@@ -105,14 +105,14 @@ struct CountersByClientKind {
 }
 
 impl CountersByClientKind {
-    const fn of(&self, kind: ClientKind) -> &Counter {
+    const fn counter(&self, kind: ClientKind) -> &Counter {
         match kind {
             ClientKind::Certificate => &self.certificate,
             ClientKind::Address => &self.address,
         }
     }
 
-    fn named(&self) -> [(&'static str, u64); 2] {
+    fn labelled_values(&self) -> [(&'static str, u64); 2] {
         [("certificate", self.certificate.get()), ("address", self.address.get())]
     }
 }
@@ -155,7 +155,7 @@ struct RateLimits {
     clock: TokioClock,
     allowances: Limiter,
     /// Limits how often each client is logged.
-    logged: Limiter,
+    log_limiter: Limiter,
 }
 
 #[derive(Debug, Default)]
@@ -174,35 +174,35 @@ impl ClientRateLimiter {
     ///
     /// # Errors
     /// Fails if the remaining allowance is insufficient. The error includes the retry delay.
-    pub(super) fn take(&self, client: Option<&RateLimitKey>, pieces: u32) -> Result<(), Problem> {
+    pub(super) fn try_consume(&self, client: Option<&RateLimitKey>, pieces: u32) -> Result<(), Problem> {
         let (Some(limits), Some(client)) = (&self.limits, client) else { return Ok(()) };
-        limits.take(client, pieces).map_err(|pause| limits.problem(client, pause))
+        limits.try_consume(client, pieces).map_err(|delay| limits.problem(client, delay))
     }
 
     /// Takes `pieces` for a stream, which waits for its allowance until the deadline.
     ///
     /// # Errors
     /// If the allowance does not refill in time.
-    pub(super) fn wait(
+    pub(super) fn consume_or_wait(
         &self,
         client: Option<&RateLimitKey>,
         pieces: u32,
         deadline: Instant,
     ) -> impl Future<Output = Result<(), Problem>> + Send + use<> {
-        let held = self.limits.clone().zip(client.cloned());
+        let limited_client = self.limits.clone().zip(client.cloned());
         let counts = Arc::clone(&self.counts);
         async move {
-            let Some((limits, client)) = held else { return Ok(()) };
+            let Some((limits, client)) = limited_client else { return Ok(()) };
             let mut is_first = true;
             // another stream of the same client may take the refilled allowance first
-            while let Err(pause) = limits.take(&client, pieces) {
-                let until = Instant::now() + pause;
+            while let Err(delay) = limits.try_consume(&client, pieces) {
+                let until = Instant::now() + delay;
                 if until > deadline {
-                    return Err(limits.problem(&client, pause));
+                    return Err(limits.problem(&client, delay));
                 }
                 if is_first {
                     limits.log(&client);
-                    counts.delayed.of(client.kind()).add(1);
+                    counts.delayed.counter(client.kind()).add(1);
                 }
                 is_first = false;
                 sleep_until(until).await;
@@ -214,15 +214,15 @@ impl ClientRateLimiter {
     /// Counts refused submissions.
     pub(super) fn count_refused(&self, client: Option<&RateLimitKey>, submissions: u64) {
         if let Some(client) = client {
-            self.counts.refused.of(client.kind()).add(submissions);
+            self.counts.refused.counter(client.kind()).add(submissions);
         }
     }
 
     pub(super) fn metrics(&self) -> RateMetrics {
         RateMetrics {
             clients: self.limits.as_ref().map_or(0, |limits| limits.allowances.len()),
-            refused: self.counts.refused.named(),
-            delayed: self.counts.delayed.named(),
+            refused: self.counts.refused.labelled_values(),
+            delayed: self.counts.delayed.labelled_values(),
         }
     }
 
@@ -231,7 +231,7 @@ impl ClientRateLimiter {
         let Some(limits) = self.limits else { return };
         loop {
             sleep(EVICTION_INTERVAL).await;
-            for limiter in [&limits.allowances, &limits.logged] {
+            for limiter in [&limits.allowances, &limits.log_limiter] {
                 limiter.retain_recent();
                 limiter.shrink_to_fit();
             }
@@ -247,29 +247,29 @@ impl RateLimits {
         Self {
             rate,
             allowances: RateLimiter::dashmap_with_clock(allowance, clock.clone()),
-            logged: RateLimiter::dashmap_with_clock(logging, clock.clone()),
+            log_limiter: RateLimiter::dashmap_with_clock(logging, clock.clone()),
             clock,
         }
     }
 
     /// Consumes `pieces` of the allowance, or returns the time to wait. A request larger than the burst size consumes
     /// one full burst.
-    fn take(&self, client: &RateLimitKey, pieces: u32) -> Result<(), Duration> {
+    fn try_consume(&self, client: &RateLimitKey, pieces: u32) -> Result<(), Duration> {
         let pieces = NonZeroU32::new(pieces).unwrap_or(NonZeroU32::MIN).min(self.rate.burst_max);
         let taken = self.allowances.check_key_n(client, pieces).expect("the request is capped at the burst size");
         taken.map_err(|until| until.wait_time_from(self.clock.now()).max(RETRY_DELAY_MIN))
     }
 
-    fn problem(&self, client: &RateLimitKey, pause: Duration) -> Problem {
+    fn problem(&self, client: &RateLimitKey, delay: Duration) -> Problem {
         self.log(client);
         let ClientRate { per_second_max, burst_max } = self.rate;
         let message =
             format!("a client may submit {per_second_max} transactions per second, in bursts of up to {burst_max}");
-        Problem::new(ProblemKind::RateLimited, message).after(pause)
+        Problem::new(ProblemKind::RateLimited, message).after(delay)
     }
 
     fn log(&self, client: &RateLimitKey) {
-        if self.logged.check_key(client).is_ok() {
+        if self.log_limiter.check_key(client).is_ok() {
             let ClientRate { per_second_max, burst_max } = self.rate;
             tracing::info!(%client, per_second_max, burst_max, "a client exceeds its rate limit and is throttled or refused");
         }
@@ -289,51 +289,52 @@ mod tests {
         ClientRateLimiter::new(Some(ClientRate { per_second_max: number(per_second), burst_max: number(burst) }))
     }
 
-    fn desk(name: &str) -> RateLimitKey {
+    fn certificate_client(name: &str) -> RateLimitKey {
         RateLimitKey::Certificate(name.into())
     }
 
-    fn at(address: &str) -> RateLimitKey {
-        RateLimitKey::Address(site(address.parse().unwrap()))
+    fn address_client(address: &str) -> RateLimitKey {
+        RateLimitKey::Address(site_prefix(address.parse().unwrap()))
     }
 
     #[tokio::test(start_paused = true)]
     async fn each_client_has_its_own_burst_and_rate() {
         let rates = rates(10, 64);
-        let (one, other) = (desk("one"), desk("other"));
+        let (one, other) = (certificate_client("one"), certificate_client("other"));
         for _ in 0..4 {
-            rates.take(Some(&one), 16).unwrap();
+            rates.try_consume(Some(&one), 16).unwrap();
         }
-        let refused = rates.take(Some(&one), 16).unwrap_err();
+        let refused = rates.try_consume(Some(&one), 16).unwrap_err();
         assert_eq!((refused.kind, refused.retry_after), (ProblemKind::RateLimited, Some(Duration::from_millis(1_600))));
-        rates.take(Some(&other), 64).unwrap();
+        rates.try_consume(Some(&other), 64).unwrap();
         // The refusal consumed nothing, so waiting for the suggested retry delay is enough.
         advance(Duration::from_millis(1_599)).await;
-        assert_eq!(rates.take(Some(&one), 16).unwrap_err().retry_after, Some(RETRY_DELAY_MIN));
+        assert_eq!(rates.try_consume(Some(&one), 16).unwrap_err().retry_after, Some(RETRY_DELAY_MIN));
         advance(RETRY_DELAY_MIN).await;
-        rates.take(Some(&one), 16).unwrap();
-        rates.take(Some(&one), 1).unwrap_err();
+        rates.try_consume(Some(&one), 16).unwrap();
+        rates.try_consume(Some(&one), 1).unwrap_err();
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_request_larger_than_the_burst_takes_the_whole_burst() {
         let rates = rates(10, 64);
-        let client = at("192.0.2.7");
-        rates.take(Some(&client), 768).unwrap();
-        let refused = rates.take(Some(&client), 768).unwrap_err();
+        let client = address_client("192.0.2.7");
+        rates.try_consume(Some(&client), 768).unwrap();
+        let refused = rates.try_consume(Some(&client), 768).unwrap_err();
         assert_eq!(refused.retry_after, Some(Duration::from_millis(6_400)));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_stream_waits_for_its_allowance_unless_the_deadline_is_too_near() {
         let rates = rates(10, 64);
-        let client = desk("one");
-        let soon = Instant::now() + Duration::from_secs(10);
-        rates.wait(Some(&client), 64, soon).now_or_never().unwrap().unwrap();
+        let client = certificate_client("one");
+        let deadline = Instant::now() + Duration::from_secs(10);
+        rates.consume_or_wait(Some(&client), 64, deadline).now_or_never().unwrap().unwrap();
         let started = Instant::now();
-        rates.wait(Some(&client), 20, soon).await.unwrap();
+        rates.consume_or_wait(Some(&client), 20, deadline).await.unwrap();
         assert_eq!(started.elapsed(), Duration::from_secs(2));
-        let refused = rates.wait(Some(&client), 64, Instant::now() + Duration::from_secs(6)).await.unwrap_err();
+        let refused =
+            rates.consume_or_wait(Some(&client), 64, Instant::now() + Duration::from_secs(6)).await.unwrap_err();
         assert_eq!((refused.kind, refused.retry_after), (ProblemKind::RateLimited, Some(Duration::from_millis(6_400))));
         assert_eq!(started.elapsed(), Duration::from_secs(2), "it is refused at once");
         assert_eq!(rates.metrics().delayed, [("certificate", 1), ("address", 0)]);
@@ -342,47 +343,47 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn streams_of_one_client_share_its_rate() {
         let rates = rates(10, 10);
-        let client = desk("one");
-        let later = Instant::now() + Duration::from_secs(100);
-        rates.take(Some(&client), 10).unwrap();
+        let client = certificate_client("one");
+        let deadline = Instant::now() + Duration::from_secs(100);
+        rates.try_consume(Some(&client), 10).unwrap();
         let started = Instant::now();
-        let waits = (0..3).map(|_| rates.wait(Some(&client), 10, later));
-        let ended = futures::future::join_all(waits).await;
-        assert!(ended.iter().all(Result::is_ok));
+        let waits = (0..3).map(|_| rates.consume_or_wait(Some(&client), 10, deadline));
+        let results = futures::future::join_all(waits).await;
+        assert!(results.iter().all(Result::is_ok));
         assert!(started.elapsed() >= Duration::from_secs(3), "{:?}", started.elapsed());
     }
 
     #[tokio::test(start_paused = true)]
     async fn no_limit_applies_without_a_rate_or_within_the_process() {
-        let (free, bound) = (ClientRateLimiter::new(None), rates(1, 1));
+        let (unlimited, limited) = (ClientRateLimiter::new(None), rates(1, 1));
         for _ in 0..1_000 {
-            free.take(Some(&desk("one")), 768).unwrap();
-            bound.take(None, 768).unwrap();
+            unlimited.try_consume(Some(&certificate_client("one")), 768).unwrap();
+            limited.try_consume(None, 768).unwrap();
         }
-        assert_eq!((free.metrics().clients, bound.metrics().clients), (0, 0));
+        assert_eq!((unlimited.metrics().clients, limited.metrics().clients), (0, 0));
     }
 
     #[tokio::test(start_paused = true)]
     async fn addresses_of_one_site_are_one_client() {
         let rates = rates(1, 1);
-        rates.take(Some(&at("2001:db8:0:1::1")), 1).unwrap();
-        rates.take(Some(&at("2001:db8:0:1:ffff::2")), 1).unwrap_err();
-        rates.take(Some(&at("2001:db8:0:2::1")), 1).unwrap();
-        rates.take(Some(&at("192.0.2.7")), 1).unwrap();
-        rates.take(Some(&at("::ffff:192.0.2.7")), 1).unwrap_err();
-        rates.take(Some(&at("192.0.2.8")), 1).unwrap();
+        rates.try_consume(Some(&address_client("2001:db8:0:1::1")), 1).unwrap();
+        rates.try_consume(Some(&address_client("2001:db8:0:1:ffff::2")), 1).unwrap_err();
+        rates.try_consume(Some(&address_client("2001:db8:0:2::1")), 1).unwrap();
+        rates.try_consume(Some(&address_client("192.0.2.7")), 1).unwrap();
+        rates.try_consume(Some(&address_client("::ffff:192.0.2.7")), 1).unwrap_err();
+        rates.try_consume(Some(&address_client("192.0.2.8")), 1).unwrap();
     }
 
     #[tokio::test(start_paused = true)]
     async fn only_clients_with_a_full_allowance_are_evicted() {
         let rates = rates(10, 600);
-        let (quiet, busy) = (desk("quiet"), desk("busy"));
-        rates.take(Some(&quiet), 10).unwrap();
-        rates.take(Some(&busy), 600).unwrap();
+        let (quiet, busy) = (certificate_client("quiet"), certificate_client("busy"));
+        rates.try_consume(Some(&quiet), 10).unwrap();
+        rates.try_consume(Some(&busy), 600).unwrap();
         let evicting = tokio::spawn(rates.clone().evict_idle_clients());
         tokio::time::sleep(EVICTION_INTERVAL + RETRY_DELAY_MIN).await;
         assert_eq!(rates.metrics().clients, 1);
-        rates.take(Some(&busy), 600).unwrap_err();
+        rates.try_consume(Some(&busy), 600).unwrap_err();
         evicting.abort();
     }
 }

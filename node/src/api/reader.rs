@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use ledger::Party;
 use ledger::policy::{KeyClaim, ReadCredential};
 use ledger::read_credential::PassFault;
@@ -14,7 +14,7 @@ use proto::convert::Consistency;
 use proto::privacy::CredentialRefusal;
 use proto::{Problem, ProblemKind};
 use seams::offload;
-use service::access::reads_everything;
+use service::access::has_full_read_access;
 use state::LedgerState;
 use tls::Peer;
 use tokio::time::Instant;
@@ -33,10 +33,10 @@ pub struct Reader {
     pub(super) peer: Peer,
     pub(super) parties: Arc<BTreeSet<Party>>,
     /// The earliest expiry time of the reader's credentials.
-    pub(super) until: Option<Instant>,
+    pub(super) expires_at: Option<Instant>,
     credentials: Arc<[ReadCredential]>,
     /// The ledger's count of policy changes when the credentials were last known to be current.
-    current_at: Option<u64>,
+    checked_policy_changes: Option<u64>,
 }
 
 /// Why a credential does not match its party's policy on this replica. A revocation takes precedence.
@@ -50,39 +50,45 @@ pub(super) enum UnusableCredential {
 
 impl From<UnusableCredential> for Problem {
     fn from(unusable: UnusableCredential) -> Self {
-        CredentialRefusal::Invalid.problem(format!("{unusable}: create a new one with a current key"))
+        CredentialRefusal::Invalid.into_problem(format!("{unusable}: create a new one with a current key"))
     }
 }
 
 impl Reader {
     /// A caller without read credentials.
     #[must_use]
-    pub fn of(peer: Peer) -> Self {
-        Self { peer, parties: Arc::default(), until: None, credentials: Arc::default(), current_at: None }
+    pub fn from_peer(peer: Peer) -> Self {
+        Self {
+            peer,
+            parties: Arc::default(),
+            expires_at: None,
+            credentials: Arc::default(),
+            checked_policy_changes: None,
+        }
     }
 
     /// Returns an anonymous reader, for reading public data.
-    pub(super) fn anybody() -> Self {
-        Self::of(Peer::Unknown)
+    pub(super) fn anonymous() -> Self {
+        Self::from_peer(Peer::Unknown)
     }
 
     /// Checks that no credential has been revoked by now. May read the disk.
-    pub(super) fn recheck(&self, state: &LedgerState) -> Result<(), Problem> {
+    pub(super) fn check_not_revoked(&self, state: &LedgerState) -> Result<(), Problem> {
         if self.unchecked_changes(state).is_none() {
             return Ok(());
         }
-        self.unusable(state)?.map_or(Ok(()), |unusable| Err(unusable.into()))
+        self.find_unusable_credential(state)?.map_or(Ok(()), |unusable| Err(unusable.into()))
     }
 
     /// The ledger's number of policy changes, if the credentials have to be checked again.
     fn unchecked_changes(&self, state: &LedgerState) -> Option<u64> {
         let changes = (!self.credentials.is_empty()).then(|| state.policy_summary().changes);
-        changes.filter(|_| changes != self.current_at)
+        changes.filter(|_| changes != self.checked_policy_changes)
     }
 
-    fn unusable(&self, state: &LedgerState) -> Result<Option<UnusableCredential>, Problem> {
+    fn find_unusable_credential(&self, state: &LedgerState) -> Result<Option<UnusableCredential>, Problem> {
         let parties: Vec<Party> = self.credentials.iter().map(|credential| credential.content.party).collect();
-        let (policies, ..) = state.policies(&parties).map_err(faults::state)?;
+        let (policies, ..) = state.policies(&parties).map_err(faults::from_state_fault)?;
         let unusable = self.credentials.iter().zip(policies).filter(|(it, policy)| !it.is_current(policy.as_deref()));
         let reasons = unusable.map(|(credential, policy)| {
             if credential.policy_key.map(|(id, _)| id.version) > policy.map(|policy| policy.id.version) {
@@ -105,7 +111,7 @@ impl VerifiedCredentials {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn unknown(&self, credentials: &[ReadCredential]) -> Vec<ReadCredential> {
+    fn unverified(&self, credentials: &[ReadCredential]) -> Vec<ReadCredential> {
         let verified = self.lock();
         credentials.iter().filter(|credential| !verified.contains(*credential)).copied().collect()
     }
@@ -125,11 +131,11 @@ impl Api {
     /// # Errors
     /// Fails if a credential is invalid, there are too many credentials, or this node may not have applied their
     /// policies yet.
-    pub async fn reader(&self, peer: Peer, passes: &[Bytes]) -> Result<Reader, Problem> {
-        if passes.is_empty() || reads_everything(peer) {
-            return Ok(Reader::of(peer));
+    pub async fn authenticate_reader(&self, peer: Peer, encoded_credentials: &[Bytes]) -> Result<Reader, Problem> {
+        if encoded_credentials.is_empty() || has_full_read_access(peer) {
+            return Ok(Reader::from_peer(peer));
         }
-        if passes.len() > READ_CREDENTIALS_MAX {
+        if encoded_credentials.len() > READ_CREDENTIALS_MAX {
             let message = format!(
                 "a request may carry at most {READ_CREDENTIALS_MAX} read credentials: query fewer parties at a time"
             );
@@ -142,13 +148,13 @@ impl Api {
             credential.content.check(self.info().identity.cluster, incarnation, now).map(|()| credential)
         };
         let credentials: Arc<[ReadCredential]> =
-            passes.iter().map(checked).collect::<Result<_, _>>().map_err(refused)?;
+            encoded_credentials.iter().map(checked).collect::<Result<_, _>>().map_err(invalid_credential_problem)?;
         self.refuse_held_readers(credentials.iter().map(|it| &it.content.party))?;
         let parties = Arc::new(credentials.iter().map(|it| it.content.party).collect());
-        let left_ms = credentials.iter().map(|it| it.content.valid_until.unix_millis() - now.unix_millis()).min();
-        let until = left_ms.map(|left_ms| Instant::now() + Duration::from_millis(left_ms));
-        let current_at = credentials.iter().all(|it| it.policy_key.is_none()).then_some(0);
-        let mut reader = Reader { peer, parties, until, credentials, current_at };
+        let remaining_ms = credentials.iter().map(|it| it.content.valid_until.unix_millis() - now.unix_millis()).min();
+        let expires_at = remaining_ms.map(|remaining_ms| Instant::now() + Duration::from_millis(remaining_ms));
+        let checked_policy_changes = credentials.iter().all(|it| it.policy_key.is_none()).then_some(0);
+        let mut reader = Reader { peer, parties, expires_at, credentials, checked_policy_changes };
         let mut unusable = self.check_policies(&mut reader).await?;
         if matches!(unusable, Some(UnusableCredential::UnknownPolicy(_))) {
             // this node may lag behind the one that acknowledged the change
@@ -168,23 +174,23 @@ impl Api {
         // Read the count first, so that a policy change during the comparison triggers another comparison.
         let Some(changes) = reader.unchecked_changes(replica.state()) else { return Ok(None) };
         let (state, checked) = (Arc::clone(replica.state()), reader.clone());
-        let unusable = offload(replica.compute(), move || checked.unusable(&state)).await?;
-        reader.current_at = unusable.is_none().then_some(changes);
+        let unusable = offload(replica.compute(), move || checked.find_unusable_credential(&state)).await?;
+        reader.checked_policy_changes = unusable.is_none().then_some(changes);
         Ok(unusable)
     }
 
     async fn verify_signatures(&self, credentials: &[ReadCredential]) -> Result<(), Problem> {
-        let unknown = self.0.credentials.unknown(credentials);
-        if unknown.is_empty() || is_planted(Flaw::PassUnverified) {
+        let unverified = self.0.credentials.unverified(credentials);
+        if unverified.is_empty() || is_injected(Flaw::PassUnverified) {
             return Ok(());
         }
-        let verify = move || KeyClaim::all_hold(unknown.iter().map(ReadCredential::claim)).then_some(unknown);
+        let verify = move || KeyClaim::all_valid(unverified.iter().map(ReadCredential::claim)).then_some(unverified);
         let verified = offload(self.replica()?.compute(), verify).await;
-        self.0.credentials.add(verified.ok_or_else(|| refused(PassFault::FalseSignature))?);
+        self.0.credentials.add(verified.ok_or_else(|| invalid_credential_problem(PassFault::FalseSignature))?);
         Ok(())
     }
 }
 
-fn refused(fault: PassFault) -> Problem {
-    CredentialRefusal::Invalid.problem(fault.to_string())
+fn invalid_credential_problem(fault: PassFault) -> Problem {
+    CredentialRefusal::Invalid.into_problem(fault.to_string())
 }

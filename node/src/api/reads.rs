@@ -37,7 +37,7 @@ impl Api {
             Consistency::AtLeast(size) => replica::Freshness::AtLeast(size),
             Consistency::Linearizable => replica::Freshness::Linearizable,
         };
-        self.initialized()?;
+        self.require_initialized()?;
         self.refuse_disputed()?;
         if consistency == replica::Freshness::Linearizable {
             self.refuse_unreachable_leader()?;
@@ -51,7 +51,7 @@ impl Api {
                 Err(FreshnessFault::Read(fault)) if is_transient(&fault) && time_limit > ELECTION_RETRY_DELAY => {
                     sleep(ELECTION_RETRY_DELAY).await;
                 }
-                Err(fault) => return Err(faults::freshness(fault)),
+                Err(fault) => return Err(faults::from_freshness_fault(fault)),
             }
         }
     }
@@ -76,14 +76,14 @@ impl Api {
             let (sequenced, body) = found.map_or((None, None), |found| (Some((found.record, found.batch)), found.body));
             // Read the pruning boundary after the lookup, because a transaction that was not found may just have been
             // pruned.
-            Ok(TransactionStatus { sequenced, body, head, forgotten_until: state.forgotten_until() })
+            Ok(TransactionStatus { sequenced, body, head, forgotten_until: state.pruned_until() })
         })
         .await
     }
 
     /// Returns the error for a transaction that is not in the log or has been pruned.
     #[must_use]
-    pub fn no_transaction(&self, id: &TransactionId) -> Problem {
+    pub fn transaction_not_found(&self, id: &TransactionId) -> Problem {
         let unknown = Problem::not_found("transaction", id.to_string());
         match self.replica().map(|replica| replica.state().earliest_batch()) {
             Ok(earliest) if earliest > 1 => {
@@ -109,10 +109,10 @@ impl Api {
             // Another node may have returned the transaction's outcome before this node applied it.
             self.await_freshness(Consistency::Linearizable).await?;
             if !is_known().await? {
-                return Err(self.no_transaction(&id));
+                return Err(self.transaction_not_found(&id));
             }
         }
-        let receipt = replica.receipt(id, READ_TIMEOUT).await.map_err(faults::state)?;
+        let receipt = replica.receipt(id, READ_TIMEOUT).await.map_err(faults::from_state_fault)?;
         receipt.ok_or_else(|| Problem::new(ProblemKind::Timeout, "no signed head covers the transaction yet"))
     }
 
@@ -133,12 +133,12 @@ impl Api {
     ///
     /// # Errors
     /// If this node does not reach the new size in time.
-    pub async fn consistency(&self, old: Sequence, new: Sequence) -> Result<LogConsistency, Problem> {
+    pub async fn consistency_proof(&self, old: Sequence, new: Sequence) -> Result<LogConsistency, Problem> {
         if old > new {
             return Err(Problem::bad_request("old_size", "is larger than new_size"));
         }
         self.await_freshness(Consistency::AtLeast(new)).await?;
-        self.read(&Reader::anybody(), move |state| state.consistency(old, new)).await
+        self.read(&Reader::anonymous(), move |state| state.consistency(old, new)).await
     }
 
     /// A page of an owner's unspent outputs, after the page that ended with `after`.
@@ -183,7 +183,7 @@ impl Api {
         let limit = page_size(limit, PROPOSALS_MAX);
         let page = self.read(reader, move |state| state.proposals(&party, after.as_ref(), limit)).await?;
         let proposals: Vec<Proposal> = page.proposals.into_iter().map(proposal).collect();
-        let next = proposals.last().filter(|_| page.more).map(|last| last.terms.id());
+        let next = proposals.last().filter(|_| page.has_more).map(|last| last.terms.id());
         Ok(Proposals { proposals, head: page.head, next, settled_by: None, refund: None })
     }
 
@@ -208,7 +208,7 @@ impl Api {
     ///
     /// # Errors
     /// If the requested freshness is not reached.
-    pub async fn referenced(
+    pub async fn event_by_reference(
         &self,
         reader: &Reader,
         party: Party,
@@ -216,7 +216,7 @@ impl Api {
         consistency: Consistency,
     ) -> Result<Option<(SettlementEvent, Head)>, Problem> {
         self.await_freshness(consistency).await?;
-        self.read(reader, move |state| state.referenced(&party, &reference)).await
+        self.read(reader, move |state| state.event_by_reference(&party, &reference)).await
     }
 
     /// The description of an asset.
@@ -229,7 +229,7 @@ impl Api {
         consistency: Consistency,
     ) -> Result<Option<AssetDescription>, Problem> {
         self.await_freshness(consistency).await?;
-        self.read(&Reader::anybody(), move |state| state.description(&asset)).await
+        self.read(&Reader::anonymous(), move |state| state.description(&asset)).await
     }
 
     /// The description of an asset, and whether it was used before.
@@ -238,7 +238,7 @@ impl Api {
     /// If the requested freshness is not reached.
     pub async fn asset_status(&self, asset: AssetType, consistency: Consistency) -> Result<AssetStatus, Problem> {
         self.await_freshness(consistency).await?;
-        let record = self.read(&Reader::anybody(), move |state| state.asset(&asset)).await?;
+        let record = self.read(&Reader::anonymous(), move |state| state.asset(&asset)).await?;
         Ok(AssetStatus::new(record.description, record.used_undescribed))
     }
 
@@ -252,7 +252,7 @@ impl Api {
         consistency: Consistency,
     ) -> Result<Option<SignedDescription>, Problem> {
         self.await_freshness(consistency).await?;
-        let Some(found) = self.read(&Reader::anybody(), move |state| state.asset(&asset)).await?.description else {
+        let Some(found) = self.read(&Reader::anonymous(), move |state| state.asset(&asset)).await?.description else {
             return Ok(None);
         };
         Ok(Some(self.replica()?.signed_description(found).await))

@@ -36,7 +36,7 @@ impl Api {
 
     pub(crate) async fn find_position(&self, request: wire::FindPositionRequest) -> Result<wire::LogPosition, Problem> {
         self.await_freshness(Consistency::Linearizable).await?;
-        self.read(&Reader::anybody(), move |state| state.position(request).map(Into::into)).await
+        self.read(&Reader::anonymous(), move |state| state.position(request).map(Into::into)).await
     }
 
     pub(crate) async fn reference_statuses(

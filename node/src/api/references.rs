@@ -20,13 +20,13 @@ impl Api {
     pub async fn reference_status(
         &self,
         reader: &Reader,
-        named: Option<(Party, SettlementReference)>,
+        party_reference: Option<(Party, SettlementReference)>,
         consistency: Consistency,
     ) -> Result<ReferenceStatus, Problem> {
         self.await_freshness(consistency).await?;
-        let Some((party, reference)) = named else {
-            let (head, forgotten) = self.replica()?.state().forgotten_references();
-            return Ok(ReferenceStatus::absent(head, forgotten));
+        let Some((party, reference)) = party_reference else {
+            let (head, pruned) = self.replica()?.state().pruned_references();
+            return Ok(ReferenceStatus::absent(head, pruned));
         };
         self.read(reader, move |state| state.reference_status(&party, &reference)).await
     }
@@ -47,15 +47,15 @@ impl Api {
 
     /// Returns the error for a reference that is unknown or has been pruned.
     #[must_use]
-    pub fn no_reference(reference: String, status: &ReferenceStatus) -> Problem {
+    pub fn reference_not_found(reference: String, status: &ReferenceStatus) -> Problem {
         let unknown = Problem::not_found("reference", reference);
-        let Some(forgotten) = status.forgotten else { return unknown };
-        let until = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(forgotten.until.unix_millis()));
+        let Some(pruned) = status.forgotten else { return unknown };
+        let until = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(pruned.until.unix_millis()));
         let message = format!(
             "{}, or it is no longer retained: the ledger has pruned references from before {until}",
             unknown.message
         );
-        Problem { message, earliest_batch: Some(forgotten.before_batch), ..unknown }
+        Problem { message, earliest_batch: Some(pruned.before_batch), ..unknown }
     }
 
     /// Sets how long references are retained. `None` retains them indefinitely.
@@ -63,7 +63,7 @@ impl Api {
     /// # Errors
     /// Fails if protocol 7 is not active, the period is shorter than the history retention period, the period is
     /// reduced without `allow_repeats`, or no leader confirms the change.
-    pub async fn keep_references(&self, keep_ms: Option<u64>, allow_repeats: bool) -> Result<String, Problem> {
+    pub async fn set_reference_retention(&self, keep_ms: Option<u64>, allow_repeats: bool) -> Result<String, Problem> {
         self.await_formation().await?;
         self.refuse_clock_leap()?;
         self.await_freshness(Consistency::Linearizable).await?;
@@ -71,40 +71,40 @@ impl Api {
         let replica = self.replica()?;
         let configuration = replica.state().configuration();
         if configuration.protocol < Protocol::REFERENCES {
-            let why = format!(
+            let reason = format!(
                 "needs protocol {}, because earlier versions prune references together with history: run `seriatim \
                  admin raise-protocol`",
                 Protocol::REFERENCES
             );
-            return Err(Problem::bad_request("keep_ms", why));
+            return Err(Problem::bad_request("keep_ms", reason));
         }
         let is_below = |other: Option<u64>| keep_ms.is_some_and(|keep| other.is_none_or(|other| keep < other));
         if is_below(configuration.keep_history_ms) {
-            let history = period(configuration.keep_history_ms);
-            let why = format!(
+            let history = format_period(configuration.keep_history_ms);
+            let reason = format!(
                 "is shorter than the history retention period ({history}): choose a longer period, or first run \
                  `seriatim admin keep-history`"
             );
-            return Err(Problem::bad_request("keep_ms", why));
+            return Err(Problem::bad_request("keep_ms", reason));
         }
-        let (kept, before) = (period(keep_ms), replica.state().keep_references_ms());
-        let danger = format!("an instruction that is resubmitted after more than {kept} is PAID AGAIN");
-        if is_below(before) && !allow_repeats {
-            let why = format!(
-                "is shorter than the current period ({}): {danger}, and pruned references cannot be recovered. \
+        let (retention_text, previous_ms) = (format_period(keep_ms), replica.state().keep_references_ms());
+        let warning = format!("an instruction that is resubmitted after more than {retention_text} is PAID AGAIN");
+        if is_below(previous_ms) && !allow_repeats {
+            let reason = format!(
+                "is shorter than the current period ({}): {warning}, and pruned references cannot be recovered. \
                  Confirm with --allow-repeats",
-                period(before)
+                format_period(previous_ms)
             );
-            return Err(Problem::bad_request("keep_ms", why));
+            return Err(Problem::bad_request("keep_ms", reason));
         }
-        self.ensure(Setting::KeepReferences(keep_ms).change()).await?;
+        self.ensure_setting(Setting::KeepReferences(keep_ms).change()).await?;
         Ok(match keep_ms {
-            Some(_) => format!("references are retained for {kept}: {danger}"),
+            Some(_) => format!("references are retained for {retention_text}: {warning}"),
             None => "references are retained for ever".to_owned(),
         })
     }
 }
 
-fn period(keep_ms: Option<u64>) -> String {
+fn format_period(keep_ms: Option<u64>) -> String {
     keep_ms.map_or("ever".to_owned(), |keep| humantime::format_duration(Duration::from_millis(keep)).to_string())
 }

@@ -12,7 +12,7 @@ use ledger::policy::{ChangeRefusal, PolicyAction, PolicyChange, PolicyState, Sig
 use ledger::protocol::Protocol;
 use ledger::transaction::ReceivedTransaction;
 use proto::convert::{Consistency, Decision};
-use proto::privacy::party_is_blocked;
+use proto::privacy::blocked_party_problem;
 use proto::{Problem, ProblemKind, wire};
 use seams::offload;
 use seams::traces::{Parent, Span, SpanKind};
@@ -51,15 +51,15 @@ impl Api {
         let party = changes.first().map(|signed| signed.change.party);
         let party = party.filter(|party| changes.iter().all(|signed| signed.change.party == *party));
         let party = party.ok_or_else(|| Problem::bad_request("changes", "must be changes of exactly one party"))?;
-        self.ready_to_submit()?;
+        self.check_ready_to_submit()?;
         self.await_freshness(Consistency::Linearizable).await?;
         if self.replica()?.state().protocol() < Protocol::POLICIES {
-            let why =
+            let reason =
                 "the backup predates signing policies: run `seriatim admin raise-protocol`, and repeat this command";
-            return Err(Problem::new(ProblemKind::MembershipUnsafe, why));
+            return Err(Problem::new(ProblemKind::MembershipUnsafe, reason));
         }
-        let mut known = self.read_for_operator(move |state| state.policy_change_hashes(&party)).await?;
-        changes.retain(|signed| known.insert(signed.change.hash()));
+        let mut known_hashes = self.read_for_operator(move |state| state.policy_change_hashes(&party)).await?;
+        changes.retain(|signed| known_hashes.insert(signed.change.hash()));
         changes.sort_by_key(|signed| chain_position(&signed.change));
         let cluster = self.info().identity.cluster;
         let has_lost_changes = changes.iter().any(|signed| signed.change.cluster == cluster);
@@ -111,9 +111,9 @@ impl Api {
             Ok(_) => {}
             Err(ChangeRefusal::TooEarly { remaining_ms }) => return Ok(RelayOutcome::Waiting { remaining_ms }),
             Err(ChangeRefusal::OtherPolicy) => {
-                let why = "a change does not continue the party's current policy: supply the earlier changes from the \
+                let reason = "a change does not continue the party's current policy: supply the earlier changes from the \
                     party's file, or have the party sign a new change";
-                return Ok(RelayOutcome::Refused(why.to_owned()));
+                return Ok(RelayOutcome::Refused(reason.to_owned()));
             }
             Err(refusal) => return Ok(RelayOutcome::Refused(refusal.to_string())),
         }
@@ -121,9 +121,9 @@ impl Api {
         let valid_until = now.plus_millis(validity_ms.min(RELAY_VALIDITY_MS_MAX));
         let (_, bytes) = ReceivedTransaction::encode_policy_change(signed, head.group, valid_until, 0);
         let span = Span::child("submission", SpanKind::Internal, &Parent::current());
-        let answers =
+        let decisions =
             replica.gateway().submit(Lane::Bulk, vec![bytes.into()], Instant::now() + CHANGE_TIMEOUT, span, None);
-        match answers.map_err(faults::refusal)?.await.unwrap_or_default().pop() {
+        match decisions.map_err(faults::from_refusal)?.await.unwrap_or_default().pop() {
             Some(Decision::Sequenced { .. }) => Ok(RelayOutcome::Committed),
             Some(Decision::Rejected(rejection)) => Ok(RelayOutcome::Refused(rejection.to_string())),
             Some(Decision::Unknown(problem)) => Err(problem),
@@ -144,7 +144,7 @@ impl Api {
         // The governors must approve the restore first, or the cluster would open before any change could be reapplied.
         self.refuse_unapproved_restore()?;
         if state.protocol() < Protocol::POLICIES {
-            self.require_support_of(Protocol::POLICIES).await.map_err(|problem| {
+            self.require_protocol_support(Protocol::POLICIES).await.map_err(|problem| {
                 let message =
                     format!("every member must run this release before the cluster resumes ({})", problem.message);
                 Problem { message, ..problem }
@@ -160,9 +160,9 @@ impl Api {
     async fn update_hold(&self, update: HoldUpdate) -> Result<Arc<RestoreHold>, Problem> {
         let replica = self.replica()?;
         replica
-            .update_hold(update, Instant::now() + CHANGE_TIMEOUT)
+            .update_restore_hold(update, Instant::now() + CHANGE_TIMEOUT)
             .await
-            .map_err(|fault| faults::configure(&fault))?;
+            .map_err(|fault| faults::from_configure_fault(&fault))?;
         self.await_freshness(Consistency::Linearizable).await?;
         Ok(replica.state().restore_hold().unwrap_or_default())
     }
@@ -173,12 +173,12 @@ impl Api {
     ) -> Result<T, Problem> {
         let replica = self.replica()?;
         let state = Arc::clone(replica.state());
-        offload(replica.compute(), move || read(&state)).await.map_err(faults::state)
+        offload(replica.compute(), move || read(&state)).await.map_err(faults::from_state_fault)
     }
 
     /// Refuses a client's submission while the cluster is closed, or if it uses the keys of a blocked party.
     pub(super) fn refuse_held_submission(&self, members: &[Bytes]) -> Result<(), Problem> {
-        let Some(hold) = self.known_hold()? else { return Ok(()) };
+        let Some(hold) = self.current_restore_hold()? else { return Ok(()) };
         members.iter().filter_map(|bytes| ReceivedTransaction::decode(bytes).ok()).try_for_each(|received| {
             let change = received.policy_change().map(|signed| &signed.change).filter(|change| !hold.awaits(change));
             refuse_held(&hold, received.transaction().body.signers.iter().chain(change.map(|change| &change.party)))
@@ -187,7 +187,7 @@ impl Api {
 
     /// Refuses the read credentials of held parties on a private ledger.
     pub(super) fn refuse_held_readers<'a>(&self, parties: impl IntoIterator<Item = &'a Party>) -> Result<(), Problem> {
-        match self.known_hold()? {
+        match self.current_restore_hold()? {
             Some(hold) if self.replica()?.state().is_private() => refuse_held(&hold, parties),
             Some(_) | None => Ok(()),
         }
@@ -195,7 +195,7 @@ impl Api {
 
     /// Returns the restore hold, or fails if this node cannot know it yet. A joining node can become a member before it
     /// has the snapshot that contains the hold.
-    fn known_hold(&self) -> Result<Option<Arc<RestoreHold>>, Problem> {
+    fn current_restore_hold(&self) -> Result<Option<Arc<RestoreHold>>, Problem> {
         let replica = self.replica()?;
         if replica.state().head().batch == 0 && !replica.sequencer().status().members.voters.contains_key(&replica.id())
         {
@@ -206,10 +206,10 @@ impl Api {
 
     /// Reports the restore hold as warnings. The node stays ready, because operators, provers and joining nodes must
     /// reach it through load balancers.
-    pub(super) fn check_hold(&self, report: &mut HealthReport) {
+    pub(super) fn check_restore_hold(&self, report: &mut HealthReport) {
         let hold = self.replica().ok().and_then(|replica| replica.state().restore_hold()).unwrap_or_default();
-        report.warning("restore_held", hold.is_closed.then(|| CLOSED_MESSAGE.to_owned()));
-        report.warning("parties_blocked", blocked_warning(&hold));
+        report.add_warning("restore_held", hold.is_closed.then(|| CLOSED_MESSAGE.to_owned()));
+        report.add_warning("parties_blocked", blocked_warning(&hold));
     }
 }
 
@@ -231,7 +231,7 @@ fn refuse_held<'a>(hold: &RestoreHold, parties: impl IntoIterator<Item = &'a Par
     if hold.is_closed {
         return Err(Problem::new(ProblemKind::NotInitialized, CLOSED_MESSAGE).after(RETRY_PAUSE));
     }
-    parties.into_iter().find(|party| hold.blocks(party)).map_or(Ok(()), |party| Err(party_is_blocked(party)))
+    parties.into_iter().find(|party| hold.blocks(party)).map_or(Ok(()), |party| Err(blocked_party_problem(party)))
 }
 
 fn blocked_warning(hold: &RestoreHold) -> Option<String> {

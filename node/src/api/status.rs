@@ -98,7 +98,7 @@ impl fmt::Display for Health {
             Self::Impaired(condition) => formatter.write_str(&condition.replace('_', " ")),
             Self::Ready => formatter.write_str("ready"),
             Self::Stopping => formatter.write_str("stopping"),
-            Self::Stopped(why) => write!(formatter, "stopped: {why}"),
+            Self::Stopped(reason) => write!(formatter, "stopped: {reason}"),
         }
     }
 }
@@ -136,8 +136,8 @@ impl Api {
             return Health::Stopping;
         }
         let Ok(replica) = self.replica() else { return Health::Starting };
-        if let Some(why) = replica.sequencer().fatal().borrow().clone() {
-            return Health::Stopped(why.to_string());
+        if let Some(reason) = replica.sequencer().fatal().borrow().clone() {
+            return Health::Stopped(reason.to_string());
         }
         if let Some(exclusion) = replica.peers().exclusion() {
             return Health::Stopped(exclusion.advice(replica.id()));
@@ -145,7 +145,7 @@ impl Api {
         if self.refuse_disputed().is_err() {
             return Health::Disputed;
         }
-        let health = health_of(&replica.sequencer().status(), replica.sequencer().is_led());
+        let health = health_from_raft_status(&replica.sequencer().status(), replica.sequencer().has_active_leader());
         if health == Health::Ready && self.is_forming() {
             return Health::Forming;
         }
@@ -158,9 +158,11 @@ impl Api {
     }
 
     /// Problems of the cluster's membership and configuration that need an operator.
-    pub(super) fn notices(&self, replica: &Replica) -> Vec<String> {
+    pub(super) fn cluster_warnings(&self, replica: &Replica) -> Vec<String> {
         let (node, mut warnings) = (self.info().node, replica.peers().warnings());
-        if self.info().forms_alone && replica.sequencer().status().members.all().any(|(other, _)| other != node) {
+        if self.info().forms_single_node_cluster
+            && replica.sequencer().status().members.all().any(|(other, _)| other != node)
+        {
             warnings.push(format!(
                 "node {node} runs with --initialize and without --members. If it loses its disk, it will form a \
                  second ledger with the same name, and the two ledgers will accept each other's transactions. Start \
@@ -168,7 +170,7 @@ impl Api {
             ));
         }
         warnings.extend(replica.warnings());
-        warnings.extend(replica.difference().map(|difference| difference.message));
+        warnings.extend(replica.head_difference().map(|difference| difference.message));
         warnings
     }
 
@@ -203,7 +205,8 @@ impl Api {
         let replica = self.replica()?;
         let head = replica.state().head();
         // Ignore a clock that the ledger would not accept, so that clients do not sign transactions for the wrong time.
-        let now = replica.clocks().stamp(&head).map(|_| LogTime::from_unix_millis(replica.clocks().unix_millis()));
+        let now =
+            replica.clocks().next_log_time(&head).map(|_| LogTime::from_unix_millis(replica.clocks().unix_millis()));
         Ok(now.unwrap_or(head.log_time).max(head.log_time))
     }
 
@@ -218,7 +221,7 @@ impl Api {
         let replica = self.replica()?;
         let status = replica.sequencer().status();
         let state = replica.state();
-        let disk = replica.disk_usage().await.map_err(faults::state)?;
+        let disk = replica.disk_usage().await.map_err(faults::from_state_fault)?;
         let round_trip = |(node, rtt): (u64, std::time::Duration)| wire::RoundTrip {
             node,
             micros: u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX),
@@ -238,7 +241,7 @@ impl Api {
             validators: Some(self.validators()?),
             log_bytes: disk.log,
             ledger_bytes: disk.ledger,
-            live_outputs: state.live_outputs(),
+            live_outputs: state.unspent_count(),
             queued_transactions: u32::try_from(replica.gateway().queued_transactions()).unwrap_or(u32::MAX),
             health: self.health().to_string(),
             earliest_batch: state.earliest_batch(),
@@ -249,7 +252,7 @@ impl Api {
             prover_reports: self.prover_reports(),
             keep_history_ms: state.configuration().keep_history_ms,
             keep_references_ms: state.keep_references_ms(),
-            forgotten_references: state.forgotten_references().1.map(Into::into),
+            forgotten_references: state.pruned_references().1.map(Into::into),
             proofs: Some((&proof_status(&state.proof_status())).into()),
             protocol: u32::from(state.configuration().protocol.number()),
             protocol_newest: u32::from(state.protocol_newest().number()),
@@ -257,13 +260,13 @@ impl Api {
             incarnation: self.incarnation_bytes(),
             incarnation_first_batch: state.registry().map_or(0, |registry| registry.first_batch),
             warnings: self.warnings(),
-            round_trips: replica.round_trips().all().into_iter().map(round_trip).collect(),
+            round_trips: replica.round_trips().by_member().into_iter().map(round_trip).collect(),
             integrity: Some(replica.integrity().status()),
             is_private: state.is_private(),
             health_details: Some(self.health_details()),
             backup: self.backup_report(),
             unattested_age_ms: self
-                .oldest_waiting(BatchConsumer::Proofs)
+                .oldest_waiting_batch(BatchConsumer::Proofs)
                 .map_or(0, |(_, age)| super::diagnostics::millis(age)),
         })
     }
@@ -312,14 +315,14 @@ impl Api {
     }
 }
 
-fn health_of(status: &Status, is_led: bool) -> Health {
+fn health_from_raft_status(status: &Status, has_leader: bool) -> Health {
     if status.role == RaftRole::Stopped {
         return Health::Stopped("the node no longer participates in consensus".to_owned());
     }
     if status.members.voters.is_empty() {
         return Health::NotInitialized;
     }
-    if !is_led {
+    if !has_leader {
         return Health::NoLeader;
     }
     if status.role == RaftRole::Learner {
@@ -349,20 +352,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_voter_that_was_away_is_not_ready_before_it_has_what_is_committed() {
+    fn a_voter_is_not_ready_after_downtime_until_it_has_caught_up() {
         let members = Members { voters: [(1, Address::new("a:1"))].into(), ..Members::default() };
-        let own = EntryId { term: 1, node: 1, index: 10 };
-        let returned = |cluster_committed| Status {
+        let local_entry = EntryId { term: 1, node: 1, index: 10 };
+        let status_after_downtime = |cluster_committed| Status {
             role: RaftRole::Follower,
-            committed: Some(own),
-            applied: Some(own),
+            committed: Some(local_entry),
+            applied: Some(local_entry),
             cluster_committed,
             members: Arc::new(members.clone()),
             ..Status::default()
         };
-        assert!(matches!(health_of(&returned(Some(10)), true), Health::Ready));
+        assert!(matches!(health_from_raft_status(&status_after_downtime(Some(10)), true), Health::Ready));
         assert!(
-            matches!(health_of(&returned(Some(11 + LAG_ENTRIES_MAX)), true), Health::Lagging(lag) if lag == LAG_ENTRIES_MAX + 1)
+            matches!(health_from_raft_status(&status_after_downtime(Some(11 + LAG_ENTRIES_MAX)), true), Health::Lagging(lag) if lag == LAG_ENTRIES_MAX + 1)
         );
     }
 }

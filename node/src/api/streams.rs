@@ -11,7 +11,7 @@ use tokio::time::timeout;
 const READER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs `sending` until it finishes or the client disconnects. An error is sent as the last item of the stream.
-pub(super) async fn until_disconnected<T: Send, F>(
+pub(super) async fn stream_until_disconnected<T: Send, F>(
     sender: mpsc::Sender<Result<T, Problem>>,
     sending: impl FnOnce(mpsc::Sender<Result<T, Problem>>) -> F,
 ) where
@@ -69,7 +69,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_stalled_reader_is_disconnected() {
         let (sender, mut reader) = mpsc::channel(1);
-        timeout(HANG_TIMEOUT, until_disconnected(sender, send_forever)).await.expect("the stream ends");
+        timeout(HANG_TIMEOUT, stream_until_disconnected(sender, send_forever)).await.expect("the stream ends");
         assert_eq!(reader.recv().await.unwrap(), Ok(7));
         assert_eq!(reader.recv().await, None, "no more items follow");
     }
@@ -85,8 +85,9 @@ mod tests {
                 }
                 read
             };
-            let (ended, read) = tokio::join!(timeout(HANG_TIMEOUT, until_disconnected(sender, send_once)), reading);
-            ended.expect("the stream ends");
+            let (result, read) =
+                tokio::join!(timeout(HANG_TIMEOUT, stream_until_disconnected(sender, send_once)), reading);
+            result.expect("the stream ends");
             assert_eq!(read, if reads { vec![Ok(7), Err(final_error())] } else { Vec::new() });
         }
     }

@@ -19,7 +19,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 use validator::PolicyWork;
 
-use super::fair_queue::{QueueSlot, RequestKind, SlotPermits, turns_of};
+use super::fair_queue::{QueueSlot, RequestKind, SlotPermits, split_into_slots};
 use super::{Api, RateLimitKey, faults, privacy};
 use crate::gateway::{self, Lane};
 
@@ -48,24 +48,24 @@ impl Api {
         if request.submissions.is_empty() {
             return Err(Problem::bad_request("submissions", "missing"));
         }
-        self.ready_to_submit()?;
+        self.check_ready_to_submit()?;
         let submissions = request.submissions.len();
-        let mut waiting = FuturesOrdered::new();
+        let mut in_flight = FuturesOrdered::new();
         let mut results = Vec::new();
-        for turn in turns_of(request, arrival) {
+        for slot in split_into_slots(request, arrival) {
             let permits = {
-                let mut permits = std::pin::pin!(self.acquire_for_request(client, &turn));
+                let mut permits = std::pin::pin!(self.acquire_for_request(client, &slot));
                 loop {
                     tokio::select! {
                         permits = &mut permits => break permits,
                         // Completed submissions release their permits even while the request waits for more permits.
-                        Some(result) = waiting.next(), if !waiting.is_empty() => results.push(result),
+                        Some(result) = in_flight.next(), if !in_flight.is_empty() => results.push(result),
                     }
                 }
             };
-            waiting.extend(self.submit_each(client, turn, permits));
+            in_flight.extend(self.submit_each(client, slot, permits));
         }
-        results.extend(waiting.collect::<Vec<_>>().await);
+        results.extend(in_flight.collect::<Vec<_>>().await);
         assert_eq!(results.len(), submissions, "every submission of a request has one result");
         Ok(results)
     }
@@ -86,21 +86,21 @@ impl Api {
     async fn acquire_for_request(
         &self,
         client: Option<&RateLimitKey>,
-        turn: &QueueSlot,
+        slot: &QueueSlot,
     ) -> Result<SlotPermits, Problem> {
-        self.rates().take(client, turn.pieces())?;
-        self.turns().acquire_bounded(turn).await
+        self.rate_limiter().try_consume(client, slot.pieces())?;
+        self.fair_queue().acquire_bounded(slot).await
     }
 
     /// Acquires the permits for one queue slot of a stream.
     fn acquire_for_stream(
         &self,
         client: Option<&RateLimitKey>,
-        turn: &QueueSlot,
+        slot: &QueueSlot,
         kind: RequestKind,
     ) -> BoxFuture<'static, Result<SlotPermits, Problem>> {
-        let allowed = self.rates().wait(client, turn.pieces(), turn.deadline);
-        let permits = self.turns().acquire(turn, kind);
+        let allowed = self.rate_limiter().consume_or_wait(client, slot.pieces(), slot.deadline);
+        let permits = self.fair_queue().acquire(slot, kind);
         async move {
             allowed.await?;
             permits.await
@@ -120,43 +120,43 @@ impl Api {
         arrival: Arrival,
     ) {
         let mut requests = std::pin::pin!(requests);
-        let mut turns = VecDeque::new();
-        let mut next_turn = None;
-        let mut waiting = FuturesUnordered::new();
+        let mut slots = VecDeque::new();
+        let mut next_slot = None;
+        let mut in_flight = FuturesUnordered::new();
         let mut ready = VecDeque::new();
         let mut last_read = Instant::now();
-        let mut open = true;
-        while open || !turns.is_empty() || next_turn.is_some() || !waiting.is_empty() || !ready.is_empty() {
-            let has_capacity = waiting.len() < PIPELINE_SUBMISSIONS_MAX && ready.len() < RESULTS_READY_MAX;
-            if has_capacity && next_turn.is_none() {
-                let kind = if waiting.is_empty() { RequestKind::Idle } else { RequestKind::Busy };
-                next_turn = turns.pop_front().map(|turn| (self.acquire_for_stream(client, &turn, kind), turn));
+        let mut is_open = true;
+        while is_open || !slots.is_empty() || next_slot.is_some() || !in_flight.is_empty() || !ready.is_empty() {
+            let has_capacity = in_flight.len() < PIPELINE_SUBMISSIONS_MAX && ready.len() < RESULTS_READY_MAX;
+            if has_capacity && next_slot.is_none() {
+                let kind = if in_flight.is_empty() { RequestKind::Idle } else { RequestKind::Busy };
+                next_slot = slots.pop_front().map(|slot| (self.acquire_for_stream(client, &slot, kind), slot));
             }
-            let all_granted = next_turn.is_none();
+            let all_granted = next_slot.is_none();
             // Every branch is cancellation safe. A requested slot is polled until it is granted, because permits that
             // are granted to an unpolled future are unavailable to other clients.
             tokio::select! {
-                Some(permits) = OptionFuture::from(next_turn.as_mut().map(|(permits, _)| permits)), if !all_granted => {
-                    if let Some((_, turn)) = next_turn.take() {
-                        waiting.extend(self.submit_each(client, turn, permits));
+                Some(permits) = OptionFuture::from(next_slot.as_mut().map(|(permits, _)| permits)), if !all_granted => {
+                    if let Some((_, slot)) = next_slot.take() {
+                        in_flight.extend(self.submit_each(client, slot, permits));
                     }
                 }
-                slot = timeout_at(last_read + READER_TIMEOUT, results.reserve()), if !ready.is_empty() => {
-                    let Ok(Ok(slot)) = slot else { return };
+                send_permit = timeout_at(last_read + READER_TIMEOUT, results.reserve()), if !ready.is_empty() => {
+                    let Ok(Ok(send_permit)) = send_permit else { return };
                     let count = ready.len().min(RESULTS_PER_MESSAGE_MAX);
-                    slot.send(ready.drain(..count).collect());
+                    send_permit.send(ready.drain(..count).collect());
                     last_read = Instant::now();
                 }
-                Some(first) = waiting.next(), if !waiting.is_empty() => {
+                Some(first) = in_flight.next(), if !in_flight.is_empty() => {
                     if ready.is_empty() {
                         last_read = Instant::now();
                     }
                     ready.push_back(first);
-                    ready.extend(std::iter::from_fn(|| waiting.next().now_or_never().flatten()));
+                    ready.extend(std::iter::from_fn(|| in_flight.next().now_or_never().flatten()));
                 }
-                request = requests.next(), if open && has_capacity && all_granted => match request {
-                    Some(Ok(request)) => turns = turns_of(request, &arrival),
-                    Some(Err(_)) | None => open = false,
+                request = requests.next(), if is_open && has_capacity && all_granted => match request {
+                    Some(Ok(request)) => slots = split_into_slots(request, &arrival),
+                    Some(Err(_)) | None => is_open = false,
                 },
                 () = results.closed() => return,
             }
@@ -168,17 +168,17 @@ impl Api {
     fn submit_each(
         &self,
         client: Option<&RateLimitKey>,
-        mut turn: QueueSlot,
+        mut slot: QueueSlot,
         permits: Result<SlotPermits, Problem>,
     ) -> Vec<impl Future<Output = SubmissionResult> + use<>> {
         let (mut permits, ready) = match permits {
-            Ok(permits) => (Some(permits), self.ready_to_submit()),
+            Ok(permits) => (Some(permits), self.check_ready_to_submit()),
             Err(problem) => {
-                let count = u64::try_from(turn.submissions.len()).unwrap_or(u64::MAX);
+                let count = u64::try_from(slot.submissions.len()).unwrap_or(u64::MAX);
                 if problem.kind == ProblemKind::RateLimited {
-                    self.rates().count_refused(client, count);
+                    self.rate_limiter().count_refused(client, count);
                 } else {
-                    self.turns().refused().add(count);
+                    self.fair_queue().refused_submissions().add(count);
                 }
                 (None, Err(problem))
             }
@@ -186,17 +186,17 @@ impl Api {
         if permits.is_some()
             && let Ok(replica) = self.replica()
         {
-            replica.gateway().transaction_metrics().stages.admission.record(turn.arrived.elapsed());
+            replica.gateway().transaction_metrics().stages.admission.record(slot.arrived_at.elapsed());
         }
         let lane = permits.as_ref().map_or(Lane::Bulk, SlotPermits::lane);
-        let submissions = std::mem::take(&mut turn.submissions);
+        let submissions = std::mem::take(&mut slot.submissions);
         let admit = |submission: wire::Submission| {
-            let part = permits.as_mut().and_then(|permits| permits.split_for(&submission));
-            let answers = ready.clone().and_then(|()| self.admit(lane, &submission, &turn, part));
+            let submission_permits = permits.as_mut().and_then(|permits| permits.split_for(&submission));
+            let decisions = ready.clone().and_then(|()| self.admit(lane, &submission, &slot, submission_permits));
             // Drop the transactions of a refused submission now, instead of holding them until the client reads the
             // refusal.
-            let transactions = if answers.is_ok() { submission.transactions } else { Vec::new() };
-            finish(submission.tag, transactions, answers)
+            let transactions = if decisions.is_ok() { submission.transactions } else { Vec::new() };
+            await_outcomes(submission.tag, transactions, decisions)
         };
         submissions.into_iter().map(admit).collect()
     }
@@ -205,27 +205,27 @@ impl Api {
         &self,
         lane: Lane,
         submission: &wire::Submission,
-        turn: &QueueSlot,
+        slot: &QueueSlot,
         permits: Option<SlotPermits>,
     ) -> Result<oneshot::Receiver<Vec<Decision>>, Problem> {
         let replica = self.replica()?;
         let limits = replica.state().limits();
-        let members = convert::members(submission, limits.group_members_max)?;
+        let members = convert::submission_members(submission, limits.group_members_max)?;
         if members.len() > 1 && !BundleBuilder::new().fits(members, limits) {
             let message = format!("the group is larger than a bundle of {} bytes", limits.bundle_bytes_max);
             return Err(Problem::new(ProblemKind::MessageTooLarge, message));
         }
         self.refuse_inactive_features(members)?;
         if replica.state().is_private() {
-            privacy::refuse_joint_commands(members)?;
+            privacy::refuse_multi_signer_commands(members)?;
         }
         self.refuse_held_submission(members)?;
-        let span = Span::entry("submission", SpanKind::Server, &turn.arrival.parent, turn.arrived);
-        turn.arrival.call.into_iter().for_each(|call| span.name_call(call));
+        let span = Span::entry("submission", SpanKind::Server, &slot.arrival.parent, slot.arrived_at);
+        slot.arrival.call.into_iter().for_each(|call| span.name_call(call));
         span.set("seriatim.node", || i64::try_from(replica.id()).unwrap_or(i64::MAX));
-        span.past_until_now("admission", turn.arrived);
+        span.past_until_now("admission", slot.arrived_at);
         let permits = permits.map(|permits| -> gateway::GatewayPermits { Box::new(permits) });
-        replica.gateway().submit(lane, members.to_vec(), turn.deadline, span, permits).map_err(faults::refusal)
+        replica.gateway().submit(lane, members.to_vec(), slot.deadline, span, permits).map_err(faults::from_refusal)
     }
 
     /// Refuses transactions that replicas would skip under the active protocol version.
@@ -235,7 +235,7 @@ impl Api {
             ReceivedTransaction::decode(bytes).is_ok_and(|received| !received.transaction().body.notes.is_empty())
         };
         let active = state.protocol();
-        let (feature, needed) = if active < Protocol::POLICIES && PolicyWork::of(members).uses_policies() {
+        let (feature, needed) = if active < Protocol::POLICIES && PolicyWork::estimate(members).uses_policies() {
             ("signing policies", Protocol::POLICIES)
         } else if active < Protocol::NOTES && members.iter().any(has_notes) {
             ("references and descriptions", Protocol::NOTES)
@@ -251,7 +251,7 @@ impl Api {
         Err(Problem::new(if is_new { ProblemKind::Starting } else { ProblemKind::Unsupported }, message))
     }
 
-    pub(super) fn ready_to_submit(&self) -> Result<(), Problem> {
+    pub(super) fn check_ready_to_submit(&self) -> Result<(), Problem> {
         if self.is_stopping() {
             return Err(Problem::new(ProblemKind::ShuttingDown, "this node is stopping"));
         }
@@ -262,14 +262,14 @@ impl Api {
         self.refuse_unapproved_restore()?;
         self.refuse_disputed()?;
         self.refuse_unreachable_leader()?;
-        self.refuse_uncertifiable()?;
-        self.initialized()
+        self.refuse_without_validators()?;
+        self.require_initialized()
     }
 
     /// # Errors
     /// Fails if a voter's ledger differs from this node's, and neither version has a majority.
     pub(super) fn refuse_disputed(&self) -> Result<(), Problem> {
-        let disputed = self.replica()?.difference().filter(|difference| difference.is_undecided);
+        let disputed = self.replica()?.head_difference().filter(|difference| difference.is_undecided);
         disputed.map_or(Ok(()), |difference| Err(Problem::new(ProblemKind::NoLeader, difference.message)))
     }
 
@@ -283,25 +283,25 @@ impl Api {
 
 /// Waits for the outcomes of an admitted submission. Retains the transactions until then, because a result may need
 /// their ids.
-async fn finish(
+async fn await_outcomes(
     tag: u64,
     transactions: Vec<Bytes>,
-    answers: Result<oneshot::Receiver<Vec<Decision>>, Problem>,
+    decisions: Result<oneshot::Receiver<Vec<Decision>>, Problem>,
 ) -> SubmissionResult {
-    let answers = match answers {
-        Ok(answers) => {
-            answers.await.map_err(|_dropped| Problem::new(ProblemKind::OutcomeUnknown, "the node is stopping"))
+    let decisions = match decisions {
+        Ok(decisions) => {
+            decisions.await.map_err(|_dropped| Problem::new(ProblemKind::OutcomeUnknown, "the node is stopping"))
         }
         Err(problem) => Err(problem),
     };
-    let with_ids = |answers: Vec<Decision>| {
-        assert_eq!(answers.len(), transactions.len(), "every member of a submission has one decision");
-        transactions.iter().zip(answers).map(|(bytes, answer)| with_id(bytes, answer)).collect()
+    let with_ids = |decisions: Vec<Decision>| {
+        assert_eq!(decisions.len(), transactions.len(), "every member of a submission has one decision");
+        transactions.iter().zip(decisions).map(|(bytes, decision)| with_transaction_id(bytes, decision)).collect()
     };
-    SubmissionResult { tag, answers: answers.map(with_ids) }
+    SubmissionResult { tag, answers: decisions.map(with_ids) }
 }
 
-fn with_id(bytes: &Bytes, decision: Decision) -> convert::Answer {
+fn with_transaction_id(bytes: &Bytes, decision: Decision) -> convert::Answer {
     let transaction = match &decision {
         Decision::Sequenced { record, .. } => record.transaction,
         Decision::Rejected(_) | Decision::Unknown(_) => transaction_id(bytes),

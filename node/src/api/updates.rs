@@ -12,7 +12,7 @@ use std::ops::RangeInclusive;
 use std::pin::pin;
 use std::time::Duration;
 
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use futures::StreamExt;
 use ledger::books::ChangeEvent;
 use ledger::{Head, OutcomeRecord, Party, SettlementEvent};
@@ -25,7 +25,7 @@ use tokio::time::{Instant, timeout_at};
 use self::decoded::DecodedBatch;
 pub(super) use self::decoded::RecentUpdates;
 pub(super) use self::feed::SharedFeed;
-use super::streams::{send, until_disconnected};
+use super::streams::{send, stream_until_disconnected};
 use super::visible::Visibility;
 use super::{Api, Reader};
 
@@ -81,26 +81,26 @@ pub struct UpdateFilter {
 struct PermittedFilter {
     filter: UpdateFilter,
     /// Whether to send a batch even if the filter selects nothing in it.
-    has_every_batch: bool,
+    sends_every_batch: bool,
     /// Whether the filter is scoped to the reader's parties on a private ledger.
-    is_confined: bool,
+    is_party_scoped: bool,
     /// Whether the filter is permitted only while the ledger is not private.
     needs_open_ledger: bool,
 }
 
 impl PermittedFilter {
     fn new(reader: &Reader, is_private: bool, mut filter: UpdateFilter) -> Result<Self, Problem> {
-        let (sight, has_every_batch) = (reader.sight(is_private)?, filter.parties.is_empty());
-        filter.parties.iter().try_for_each(|party| sight.expect(party))?;
-        let Visibility::Parties(own) = sight else {
-            let needs_open_ledger = !matches!(reader.sight(true), Ok(Visibility::Everything));
-            return Ok(Self { filter, has_every_batch, is_confined: false, needs_open_ledger });
+        let (visibility, sends_every_batch) = (reader.visibility(is_private)?, filter.parties.is_empty());
+        filter.parties.iter().try_for_each(|party| visibility.require_party(party))?;
+        let Visibility::Parties(reader_parties) = visibility else {
+            let needs_open_ledger = !matches!(reader.visibility(true), Ok(Visibility::Everything));
+            return Ok(Self { filter, sends_every_batch, is_party_scoped: false, needs_open_ledger });
         };
-        if has_every_batch {
-            filter.parties.clone_from(own);
+        if sends_every_batch {
+            filter.parties.clone_from(reader_parties);
         }
         filter.with_unattributed = false;
-        Ok(Self { filter, has_every_batch, is_confined: true, needs_open_ledger: false })
+        Ok(Self { filter, sends_every_batch, is_party_scoped: true, needs_open_ledger: false })
     }
 }
 
@@ -116,15 +116,15 @@ impl Api {
         watch: UpdateFilter,
     ) -> Result<mpsc::Receiver<Result<FilteredUpdate, Problem>>, Problem> {
         let permitted = PermittedFilter::new(reader, self.replica()?.state().is_private(), watch)?;
-        self.expect_batch(permitted.filter.from_batch, self.replica()?.state().earliest_batch()).await?;
+        self.check_start_batch(permitted.filter.from_batch, self.replica()?.state().earliest_batch()).await?;
         let (sender, updates) = mpsc::channel(BUFFERED_UPDATES_MAX);
-        let (api, until, reader) = (self.clone(), reader.until, reader.clone());
-        self.spawn(until_disconnected(sender, move |sender| async move {
+        let (api, expires_at, reader) = (self.clone(), reader.expires_at, reader.clone());
+        self.spawn(stream_until_disconnected(sender, move |sender| async move {
             let mut next = permitted.filter.from_batch;
             let sending = api.send_updates(reader, &permitted, &mut next, &sender);
-            let Some(until) = until else { return sending.await };
-            let ended = timeout_at(until, sending).await;
-            ended.unwrap_or_else(|_expired| Err(stream_ended(next, "a read credential for this stream has expired")))
+            let Some(expires_at) = expires_at else { return sending.await };
+            let result = timeout_at(expires_at, sending).await;
+            result.unwrap_or_else(|_expired| Err(stream_ended(next, "a read credential for this stream has expired")))
         }));
         Ok(updates)
     }
@@ -134,12 +134,12 @@ impl Api {
     /// # Errors
     /// Fails if the batch is before `earliest`, or after the next batch, which means that the client followed another
     /// ledger. Also fails if the batch does not exist yet and this node has lost its quorum.
-    pub(super) async fn expect_batch(&self, batch: u64, earliest: u64) -> Result<(), Problem> {
+    pub(super) async fn check_start_batch(&self, batch: u64, earliest: u64) -> Result<(), Problem> {
         let replica = self.replica()?;
         if (1..earliest).contains(&batch) {
             return Err(Problem::position_unavailable(earliest));
         }
-        self.refuse_silent_stream(batch, replica.state().head().batch)?;
+        self.refuse_stream_during_outage(batch, replica.state().head().batch)?;
         let is_beyond = || batch.saturating_sub(1) > replica.state().head().batch;
         if is_beyond() {
             // this node may lag behind the others
@@ -170,21 +170,22 @@ impl Api {
             *next = self.replica()?.watch_heads().borrow().batch + 1;
         }
         loop {
-            let ((pending, newest), mut sent_at) = (subscription.take(), Instant::now());
+            let ((pending, newest), mut sent_at) = (subscription.take_pending(), Instant::now());
             let (first, last) = pending.map_or((1, 0), RangeInclusive::into_inner);
             let mut batches = pin!(self.batches(first.max(*next), last, newest.batch));
             while let Some(decoded) = batches.next().await {
                 let decoded = decoded?;
                 // Check access after reading the batch, so that the policies are at least as recent as the batch.
                 self.check_access(&mut reader, permitted, decoded.is_private, *next).await?;
-                if permitted.is_confined && watch.with_records {
+                if permitted.is_party_scoped && watch.with_records {
                     decoded.audiences.get_or_try_init(|| self.audiences(&decoded)).await?;
                 }
                 if watch.content == UpdateContent::Changes {
                     decoded.changes.get_or_try_init(|| self.changes(&decoded)).await?;
                 }
                 let is_due = watch.content != UpdateContent::Outputs && sent_at.elapsed() >= PROGRESS_INTERVAL;
-                let update = select(permitted, &decoded).or_else(|| is_due.then(|| progress(decoded.update.head)));
+                let update =
+                    select(permitted, &decoded).or_else(|| is_due.then(|| progress_update(decoded.update.head)));
                 if let Some(update) = update {
                     send(updates, update).await?;
                     sent_at = Instant::now();
@@ -195,7 +196,7 @@ impl Api {
                 let is_private = self.replica()?.state().is_private();
                 self.check_access(&mut reader, permitted, is_private, *next).await?;
                 if watch.with_progress {
-                    send(updates, progress(newest)).await?;
+                    send(updates, progress_update(newest)).await?;
                 }
                 *next = newest.batch + 1;
             }
@@ -214,19 +215,19 @@ impl Api {
         if is_private && permitted.needs_open_ledger {
             return Err(stream_ended(next, "the ledger has become private"));
         }
-        if is_planted(Flaw::StreamOutlivesRotation) {
+        if is_injected(Flaw::StreamOutlivesRotation) {
             return Ok(());
         }
         self.check_policies(reader).await?.map_or(Ok(()), |unusable| Err(stream_ended(next, &unusable.to_string())))
     }
 }
 
-fn stream_ended(next: u64, why: &str) -> Problem {
+fn stream_ended(next: u64, reason: &str) -> Problem {
     CredentialRefusal::StreamEnded(next)
-        .problem(format!("{why}: resume the stream from batch {next} with valid read credentials"))
+        .into_problem(format!("{reason}: resume the stream from batch {next} with valid read credentials"))
 }
 
-fn progress(head: Head) -> FilteredUpdate {
+fn progress_update(head: Head) -> FilteredUpdate {
     let update = Update { head, created: Vec::new(), consumed: Vec::new(), records: Vec::new(), proposals: Vec::new() };
     FilteredUpdate { update, events: Vec::new(), changes: Vec::new() }
 }
@@ -237,13 +238,13 @@ fn select(permitted: &PermittedFilter, decoded: &DecodedBatch) -> Option<Filtere
     if watch.content == UpdateContent::Changes {
         let watched = |party: &Party| watch.parties.is_empty() || watch.parties.contains(party);
         let (changes, index) = decoded.changes.get()?;
-        let changes: Vec<_> = index.select(changes, watch).map(|it| it.only_for(watched)).collect();
-        return (!changes.is_empty()).then(|| FilteredUpdate { changes, ..progress(update.head) });
+        let changes: Vec<_> = index.select(changes, watch).map(|it| it.filter_parties(watched)).collect();
+        return (!changes.is_empty()).then(|| FilteredUpdate { changes, ..progress_update(update.head) });
     }
     let events = index.events.select(&update.events, watch);
     if watch.content != UpdateContent::Outputs {
         let events: Vec<SettlementEvent> = events.cloned().collect();
-        return (!events.is_empty()).then(|| FilteredUpdate { events, ..progress(update.head) });
+        return (!events.is_empty()).then(|| FilteredUpdate { events, ..progress_update(update.head) });
     }
     let events = events.filter(|event| !event.references.is_empty()).cloned().collect();
     let created = index.created.select(&update.created, watch).copied().collect();
@@ -257,21 +258,21 @@ fn select(permitted: &PermittedFilter, decoded: &DecodedBatch) -> Option<Filtere
         created,
         consumed: consumed.map(|(output, spender)| Consumed { output: *output, spender: *spender }).collect(),
         proposals: proposals.map(proposal).collect(),
-        records: if watch.with_records { records(permitted, decoded) } else { Vec::new() },
+        records: if watch.with_records { visible_records(permitted, decoded) } else { Vec::new() },
         head: update.head,
     };
-    let concerns = permitted.has_every_batch
+    let is_relevant = permitted.sends_every_batch
         || !(selected.created.is_empty() && selected.consumed.is_empty() && selected.proposals.is_empty());
-    concerns.then_some(FilteredUpdate { update: selected, events, changes: Vec::new() })
+    is_relevant.then_some(FilteredUpdate { update: selected, events, changes: Vec::new() })
 }
 
 /// Returns a batch's outcome records. A party-scoped subscriber gets only the records whose audience includes a watched
 /// party.
-fn records(permitted: &PermittedFilter, decoded: &DecodedBatch) -> Vec<OutcomeRecord> {
-    if !permitted.is_confined || is_planted(Flaw::OthersRecordsShown) {
+fn visible_records(permitted: &PermittedFilter, decoded: &DecodedBatch) -> Vec<OutcomeRecord> {
+    if !permitted.is_party_scoped || is_injected(Flaw::OthersRecordsShown) {
         return decoded.record.records.clone();
     }
     let with_audiences = decoded.record.records.iter().zip(decoded.audiences.get().into_iter().flatten());
-    let own = with_audiences.filter(|(_, audience)| !audience.is_disjoint(&permitted.filter.parties));
-    own.map(|(record, _)| record.clone()).collect()
+    let visible = with_audiences.filter(|(_, audience)| !audience.is_disjoint(&permitted.filter.parties));
+    visible.map(|(record, _)| record.clone()).collect()
 }

@@ -45,49 +45,50 @@ impl Api {
 
     /// Activates the next version. Returns it, or `None` if there is none to activate.
     async fn raise_by_one(&self) -> Result<Option<Protocol>, Problem> {
-        self.initialized()?;
+        self.require_initialized()?;
         self.await_freshness(Consistency::Linearizable).await?;
         let replica = self.replica()?;
         let state = replica.state();
         let active = state.configuration().protocol;
         let next = active.next().filter(|next| *next <= state.protocol_newest());
         let Some(next) = next else { return Ok(None) };
-        self.require_support_of(next).await?;
+        self.require_protocol_support(next).await?;
         self.configure(ConfigurationChange::RaiseProtocol(next)).await?;
         Ok(Some(next))
     }
 
     /// Checks that every member's binary supports the given protocol version.
-    pub(super) async fn require_support_of(&self, next: Protocol) -> Result<(), Problem> {
+    pub(super) async fn require_protocol_support(&self, next: Protocol) -> Result<(), Problem> {
         let replica = self.replica()?;
         let members = replica.sequencer().status().members;
         let others = members.all().filter(|(id, _)| *id != replica.id());
-        let objections = join_all(others.map(|(id, _)| self.objection(id, next))).await;
+        let reasons = join_all(others.map(|(id, _)| self.unsupported_reason(id, next))).await;
         let newest = replica.state().protocol_newest();
-        let own = (newest < next).then(|| format!("node {} supports only up to version {newest}", replica.id()));
-        let objections: Vec<String> = objections.into_iter().chain([own]).flatten().collect();
-        if !objections.is_empty() {
-            let message = format!("protocol version {next} was not activated: {}", objections.join("; "));
+        let local_reason =
+            (newest < next).then(|| format!("node {} supports only up to version {newest}", replica.id()));
+        let reasons: Vec<String> = reasons.into_iter().chain([local_reason]).flatten().collect();
+        if !reasons.is_empty() {
+            let message = format!("protocol version {next} was not activated: {}", reasons.join("; "));
             return Err(Problem::new(ProblemKind::MembershipUnsafe, message));
         }
         Ok(())
     }
 
     /// Returns the reason why a member may not support the protocol version, or `None` if it does.
-    async fn objection(&self, node: u64, wanted: Protocol) -> Option<String> {
-        let silent = |why: &dyn Display| {
+    async fn unsupported_reason(&self, node: u64, required: Protocol) -> Option<String> {
+        let no_response = |cause: &dyn Display| {
             format!(
-                "node {node} did not report its supported version ({why}): bring it back online or remove it, \
+                "node {node} did not report its supported version ({cause}): bring it back online or remove it, \
                  then try again"
             )
         };
-        let status = match timeout(MEMBER_TIMEOUT, self.status_of(node)).await {
+        let status = match timeout(MEMBER_TIMEOUT, self.fetch_member_status(node)).await {
             Ok(Ok(status)) => status,
-            Ok(Err(problem)) => return Some(silent(&problem)),
-            Err(elapsed) => return Some(silent(&elapsed)),
+            Ok(Err(problem)) => return Some(no_response(&problem)),
+            Err(elapsed) => return Some(no_response(&elapsed)),
         };
         // Binaries that support only the first protocol version leave the field empty.
         let newest = status.protocol_newest.max(u32::from(Protocol::FIRST.number()));
-        (newest < u32::from(wanted.number())).then(|| format!("node {node} supports only up to version {newest}"))
+        (newest < u32::from(required.number())).then(|| format!("node {node} supports only up to version {newest}"))
     }
 }

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use checker::Attestation;
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use ledger::effects::Refund;
 use ledger::governance::SignedChange;
 use ledger::policy::{PolicyRecord, PolicyStatement};
@@ -30,7 +30,7 @@ use proto::convert::LogPosition;
 use proto::privacy::CredentialRefusal;
 use proto::{Problem, ProblemKind, wire};
 use seams::offload;
-use service::access::{permit_reading_everything, reads_everything};
+use service::access::{has_full_read_access, require_full_read_access};
 use state::{
     AssetRecord, AttestationRefusal, BalanceScan, HoldingsCursor, HoldingsPage, LedgerState, LogConsistency,
     OpenProposal, OpenProposals, StateFault,
@@ -75,13 +75,13 @@ pub(super) struct VisibleTerms {
 impl Reader {
     /// # Errors
     /// Fails if the reader may not see any transaction.
-    pub(super) fn sight(&self, is_private: bool) -> Result<Visibility<'_>, Problem> {
-        if !is_private || reads_everything(self.peer) {
+    pub(super) fn visibility(&self, is_private: bool) -> Result<Visibility<'_>, Problem> {
+        if !is_private || has_full_read_access(self.peer) {
             Ok(Visibility::Everything)
         } else if self.peer == Peer::Plain {
             Err(Problem::new(ProblemKind::Forbidden, "the ledger is private, but this node runs without TLS"))
         } else if self.parties.is_empty() {
-            Err(CredentialRefusal::Needed.problem(
+            Err(CredentialRefusal::Needed.into_problem(
                 "the ledger is private: present a valid read credential for the party (`seriatim wallet pass`), or an \
                  auditor's certificate",
             ))
@@ -95,19 +95,19 @@ impl Visibility<'_> {
     pub(super) fn includes_any(self, mut parties: impl Iterator<Item = Party>) -> bool {
         match self {
             Self::Everything => true,
-            Self::Parties(own) => parties.any(|party| own.contains(&party)),
+            Self::Parties(visible_parties) => parties.any(|party| visible_parties.contains(&party)),
         }
     }
 
     /// # Errors
     /// Fails if the reader has no read credential for `party`.
-    pub(super) fn expect(self, party: &Party) -> Result<(), Problem> {
+    pub(super) fn require_party(self, party: &Party) -> Result<(), Problem> {
         if self.includes_any([*party].into_iter()) {
             return Ok(());
         }
-        let why =
+        let reason =
             format!("the ledger is private, and the request has no valid read credential for {}", party.address());
-        Err(Problem::new(ProblemKind::Forbidden, why))
+        Err(Problem::new(ProblemKind::Forbidden, reason))
     }
 }
 
@@ -122,10 +122,10 @@ impl Api {
         let (state, reader) = (Arc::clone(replica.state()), reader.clone());
         offload(replica.compute(), move || {
             let is_private = state.is_private();
-            let answer = read(&VisibleLedger { state: &state, reader: &reader, is_private });
-            reader.recheck(&state)?;
+            let result = read(&VisibleLedger { state: &state, reader: &reader, is_private });
+            reader.check_not_revoked(&state)?;
             match state.is_private() == is_private {
-                true => answer,
+                true => result,
                 false => Err(Problem::new(ProblemKind::StaleRead, "the ledger became private during the read")),
             }
         })
@@ -133,15 +133,15 @@ impl Api {
     }
 
     /// Refuses a reader that may not see everything.
-    pub(super) fn expect_full_sight(&self, reader: &Reader, action: &str) -> Result<(), Problem> {
-        if self.replica()?.state().is_private() { permit_reading_everything(reader.peer, action) } else { Ok(()) }
+    pub(super) fn require_full_visibility(&self, reader: &Reader, action: &str) -> Result<(), Problem> {
+        if self.replica()?.state().is_private() { require_full_read_access(reader.peer, action) } else { Ok(()) }
     }
 }
 
 /// Reads whose results depend on the reader.
 impl VisibleLedger<'_> {
-    fn sight(&self) -> Result<Visibility<'_>, Problem> {
-        self.reader.sight(self.is_private)
+    fn visibility(&self) -> Result<Visibility<'_>, Problem> {
+        self.reader.visibility(self.is_private)
     }
 
     pub(super) fn transaction(
@@ -149,13 +149,15 @@ impl VisibleLedger<'_> {
         id: &TransactionId,
         with_body: bool,
     ) -> Result<Option<VisibleTransaction>, Problem> {
-        let sight = self.sight()?;
-        let Some((batch, position)) = self.state.transaction(id).map_err(faults::state)? else { return Ok(None) };
+        let visibility = self.visibility()?;
+        let Some((batch, position)) = self.state.transaction(id).map_err(faults::from_state_fault)? else {
+            return Ok(None);
+        };
         let Some(record) = batch.records.get(position).cloned() else { return Ok(None) };
-        let is_confined = matches!(sight, Visibility::Parties(_));
+        let is_party_scoped = matches!(visibility, Visibility::Parties(_));
         let bytes =
-            (with_body || is_confined).then(|| batch.transaction_bytes(position, self.state.limits())).flatten();
-        if is_confined && !self.is_in_audience(sight, &record, batch.head.batch, bytes.as_deref())? {
+            (with_body || is_party_scoped).then(|| batch.transaction_bytes(position, self.state.limits())).flatten();
+        if is_party_scoped && !self.is_in_audience(visibility, &record, batch.head.batch, bytes.as_deref())? {
             return Ok(None);
         }
         let body = bytes.filter(|_| with_body).map(Bytes::from);
@@ -164,22 +166,23 @@ impl VisibleLedger<'_> {
 
     fn is_in_audience(
         &self,
-        sight: Visibility<'_>,
+        visibility: Visibility<'_>,
         record: &OutcomeRecord,
         batch: u64,
         bytes: Option<&[u8]>,
     ) -> Result<bool, Problem> {
         let decoded = bytes.and_then(|bytes| ReceivedTransaction::decode(bytes).ok());
-        let received = decoded.ok_or_else(|| faults::state(StateFault::UnreadableRow("batches (transaction)")))?;
-        if sight.includes_any(audience(record, &received)) {
+        let received =
+            decoded.ok_or_else(|| faults::from_state_fault(StateFault::UnreadableRow("batches (transaction)")))?;
+        if visibility.includes_any(audience(record, &received)) {
             return Ok(true);
         }
         if !received.transaction().body.intent.has_unnamed_counterparties() {
             return Ok(false);
         }
-        let update = self.state.update(batch).map_err(faults::state)?;
+        let update = self.state.batch_update(batch).map_err(faults::from_state_fault)?;
         let counterparties = update.and_then(|update| update.counterparties().remove(&record.sequence));
-        Ok(sight.includes_any(counterparties.into_iter().flatten()))
+        Ok(visibility.includes_any(counterparties.into_iter().flatten()))
     }
 
     pub(super) fn holdings(
@@ -188,17 +191,17 @@ impl VisibleLedger<'_> {
         after: Option<&HoldingsCursor>,
         limit: usize,
     ) -> Result<HoldingsPage, Problem> {
-        self.sight()?.expect(owner)?;
+        self.visibility()?.require_party(owner)?;
         // The cursor comes from the caller, and must not point into another party's holdings.
         if after.is_some_and(|cursor| !cursor.as_bytes().starts_with(owner.as_bytes())) && self.is_private {
             return Err(Problem::bad_request("after", "is not a valid page cursor"));
         }
-        self.state.holdings(owner, after, limit).map_err(faults::state)
+        self.state.holdings(owner, after, limit).map_err(faults::from_state_fault)
     }
 
     pub(super) fn scan_balances(&self, owner: &Party, scan: &mut BalanceScan) -> Result<Option<Head>, Problem> {
-        self.sight()?.expect(owner)?;
-        scan.advance(self.state, super::reads::HOLDINGS_PAGE_MAX).map_err(faults::state)
+        self.visibility()?.require_party(owner)?;
+        scan.advance(self.state, super::reads::HOLDINGS_PAGE_MAX).map_err(faults::from_state_fault)
     }
 
     pub(super) fn proposals(
@@ -207,24 +210,24 @@ impl VisibleLedger<'_> {
         after: Option<&TermsId>,
         limit: usize,
     ) -> Result<OpenProposals, Problem> {
-        self.sight()?.expect(party)?;
-        self.state.proposals(party, after, limit).map_err(faults::state)
+        self.visibility()?.require_party(party)?;
+        self.state.proposals(party, after, limit).map_err(faults::from_state_fault)
     }
 
     /// Returns the state of a set of terms. Once their final transaction is pruned, their parties are unknown, so
     /// party-scoped readers no longer see them.
     pub(super) fn terms(&self, terms: &TermsId) -> Result<VisibleTerms, Problem> {
-        let sight = self.sight()?;
+        let visibility = self.visibility()?;
         let mut found = VisibleTerms {
-            open: self.state.proposal(terms).map_err(faults::state)?,
-            settled_by: self.state.settled_by(terms).map_err(faults::state)?,
-            refund: self.state.refund(terms).map_err(faults::state)?,
+            open: self.state.proposal(terms).map_err(faults::from_state_fault)?,
+            settled_by: self.state.settled_by(terms).map_err(faults::from_state_fault)?,
+            refund: self.state.refund(terms).map_err(faults::from_state_fault)?,
         };
-        if matches!(sight, Visibility::Everything) || is_planted(Flaw::OthersTermsShown) {
+        if matches!(visibility, Visibility::Everything) || is_injected(Flaw::OthersTermsShown) {
             return Ok(found);
         }
         if let Some(open) = &found.open {
-            let is_named = sight.includes_any(open.terms.parties().into_iter());
+            let is_named = visibility.includes_any(open.terms.parties().into_iter());
             return Ok(if is_named { found } else { VisibleTerms::default() });
         }
         let is_hidden = |id: Option<TransactionId>| match id {
@@ -243,19 +246,19 @@ impl VisibleLedger<'_> {
 
     /// Returns the terms if they settled within the retained history.
     pub(super) fn settled_terms(&self, terms: &TermsId) -> Result<Option<Terms>, Problem> {
-        let sight = self.sight()?;
-        let found = self.state.settlement(terms).map_err(faults::state)?;
-        Ok(found.map(|(terms, _)| terms).filter(|terms| sight.includes_any(terms.parties().into_iter())))
+        let visibility = self.visibility()?;
+        let found = self.state.settlement(terms).map_err(faults::from_state_fault)?;
+        Ok(found.map(|(terms, _)| terms).filter(|terms| visibility.includes_any(terms.parties().into_iter())))
     }
 
-    pub(super) fn referenced(
+    pub(super) fn event_by_reference(
         &self,
         party: &Party,
         reference: &SettlementReference,
     ) -> Result<Option<(SettlementEvent, Head)>, Problem> {
-        let sight = self.sight()?;
-        let found = self.state.referenced(party, reference).map_err(faults::state)?;
-        Ok(found.filter(|(event, _)| sight.includes_any(event.parties())))
+        let visibility = self.visibility()?;
+        let found = self.state.event_by_reference(party, reference).map_err(faults::from_state_fault)?;
+        Ok(found.filter(|(event, _)| visibility.includes_any(event.parties())))
     }
 
     pub(super) fn reference_status(
@@ -263,22 +266,25 @@ impl VisibleLedger<'_> {
         party: &Party,
         reference: &SettlementReference,
     ) -> Result<ReferenceStatus, Problem> {
-        let sight = self.sight()?;
-        Ok(visible_status(sight, self.state.reference_status(party, reference).map_err(faults::state)?))
+        let visibility = self.visibility()?;
+        Ok(visible_status(
+            visibility,
+            self.state.reference_status(party, reference).map_err(faults::from_state_fault)?,
+        ))
     }
 
     pub(super) fn reference_statuses(
         &self,
         references: &[(Party, SettlementReference)],
     ) -> Result<Vec<ReferenceStatus>, Problem> {
-        let sight = self.sight()?;
-        let statuses = self.state.reference_statuses(references).map_err(faults::state)?;
-        Ok(statuses.into_iter().map(|status| visible_status(sight, status)).collect())
+        let visibility = self.visibility()?;
+        let statuses = self.state.reference_statuses(references).map_err(faults::from_state_fault)?;
+        Ok(statuses.into_iter().map(|status| visible_status(visibility, status)).collect())
     }
 
     pub(super) fn proposal_reference(&self, terms: &TermsId) -> Result<ReferenceStatus, Problem> {
-        let sight = self.sight()?;
-        Ok(visible_status(sight, self.state.proposal_reference(terms).map_err(faults::state)?))
+        let visibility = self.visibility()?;
+        Ok(visible_status(visibility, self.state.proposal_reference(terms).map_err(faults::from_state_fault)?))
     }
 
     pub(super) fn subtrees(
@@ -286,16 +292,16 @@ impl VisibleLedger<'_> {
         subtrees: &[ledger::merkle::assembly::Subtree],
     ) -> Result<Vec<Option<ledger::Hash>>, Problem> {
         if self.is_private {
-            permit_reading_everything(self.reader.peer, EVIDENCE_RESOURCE)?;
+            require_full_read_access(self.reader.peer, EVIDENCE_RESOURCE)?;
         }
-        self.state.subtrees(subtrees).map_err(faults::state)
+        self.state.subtrees(subtrees).map_err(faults::from_state_fault)
     }
 
     pub(super) fn evidence(&self, batch: u64) -> Result<Option<Bytes>, Problem> {
         if self.is_private {
-            permit_reading_everything(self.reader.peer, EVIDENCE_RESOURCE)?;
+            require_full_read_access(self.reader.peer, EVIDENCE_RESOURCE)?;
         }
-        self.state.batch_bytes(batch).map_err(faults::state)
+        self.state.batch_bytes(batch).map_err(faults::from_state_fault)
     }
 }
 
@@ -310,8 +316,8 @@ pub(super) fn audience<'a>(
 /// The name of the resource in the error for an unauthorised read of evidence.
 pub(super) const EVIDENCE_RESOURCE: &str = "the evidence";
 
-fn visible_status(sight: Visibility<'_>, status: ReferenceStatus) -> ReferenceStatus {
-    let is_visible = status.found.as_ref().is_some_and(|(event, _)| sight.includes_any(event.parties()));
+fn visible_status(visibility: Visibility<'_>, status: ReferenceStatus) -> ReferenceStatus {
+    let is_visible = status.found.as_ref().is_some_and(|(event, _)| visibility.includes_any(event.parties()));
     if is_visible { status } else { ReferenceStatus::absent(status.head, status.forgotten) }
 }
 
@@ -325,7 +331,7 @@ impl VisibleLedger<'_> {
         let read = |number| {
             let batch =
                 self.state.batch(number).and_then(|batch| batch.ok_or(StateFault::UnreadableRow("batches (missing)")));
-            batch.map(|batch| (batch.head, batch.records.len())).map_err(faults::state)
+            batch.map(|batch| (batch.head, batch.records.len())).map_err(faults::from_state_fault)
         };
         loop {
             let earliest = self.state.earliest_batch();
@@ -339,28 +345,28 @@ impl VisibleLedger<'_> {
         }
     }
 
-    pub(super) fn forgotten_until(&self) -> LogTime {
-        self.state.forgotten_until()
+    pub(super) fn pruned_until(&self) -> LogTime {
+        self.state.pruned_until()
     }
 
     pub(super) fn consistency(&self, old: Sequence, new: Sequence) -> Result<LogConsistency, Problem> {
-        self.state.consistency(old, new).map_err(faults::state)
+        self.state.consistency_proof(old, new).map_err(faults::from_state_fault)
     }
 
     pub(super) fn description(&self, asset: &AssetType) -> Result<Option<ledger::AssetDescription>, Problem> {
-        self.state.description(asset).map_err(faults::state)
+        self.state.description(asset).map_err(faults::from_state_fault)
     }
 
     pub(super) fn asset(&self, asset: &AssetType) -> Result<AssetRecord, Problem> {
-        self.state.asset(asset).map_err(faults::state)
+        self.state.asset(asset).map_err(faults::from_state_fault)
     }
 
     pub(super) fn policies(&self, parties: &[Party]) -> Result<Policies, Problem> {
-        self.state.policies(parties).map_err(faults::state)
+        self.state.policies(parties).map_err(faults::from_state_fault)
     }
 
     pub(super) fn policy_changes(&self, party: &Party, after: u64, limit: usize) -> Result<Vec<PolicyRecord>, Problem> {
-        self.state.policy_changes(party, after, limit).map_err(faults::state)
+        self.state.policy_changes(party, after, limit).map_err(faults::from_state_fault)
     }
 
     /// The statement about the party's policy at this position. It covers as many applied positions as possible.
@@ -369,12 +375,12 @@ impl VisibleLedger<'_> {
         party: Party,
         sequence: Sequence,
     ) -> Result<Option<PolicyStatement>, Problem> {
-        let found = self.state.policy_at(&party, sequence).map_err(faults::state)?;
+        let found = self.state.policy_at(&party, sequence).map_err(faults::from_state_fault)?;
         Ok(found.map(|(policy, until)| PolicyStatement::new(self.state.identity(), party, &policy, until)))
     }
 
     pub(super) fn signed_changes(&self, first: u64, count: usize) -> Result<Vec<SignedChange>, Problem> {
-        self.state.signed_changes(first, count).map_err(faults::state)
+        self.state.signed_changes(first, count).map_err(faults::from_state_fault)
     }
 
     pub(super) fn attestation_count(&self) -> u64 {
@@ -382,16 +388,16 @@ impl VisibleLedger<'_> {
     }
 
     pub(super) fn attestations(&self, from: u64, limit: usize) -> Result<Vec<(u64, Bytes)>, Problem> {
-        self.state.attestations(from, limit).map_err(faults::state)
+        self.state.attestations(from, limit).map_err(faults::from_state_fault)
     }
 
-    pub(super) fn attestations_of(&self, batch: u64) -> Result<Vec<(u64, Attestation)>, Problem> {
-        self.state.attestations_of(batch).map_err(faults::state)
+    pub(super) fn batch_attestations(&self, batch: u64) -> Result<Vec<(u64, Attestation)>, Problem> {
+        self.state.attestations_of(batch).map_err(faults::from_state_fault)
     }
 
     /// Returns the reason why an attestation would be refused, if any.
     pub(super) fn attestation_refusal(&self, attestation: &[u8]) -> Result<Option<AttestationRefusal>, Problem> {
-        Ok(self.state.judge_attestation(attestation).err())
+        Ok(self.state.check_attestation(attestation).err())
     }
 
     pub(super) fn is_last_attestation(&self, attestation: &[u8]) -> bool {

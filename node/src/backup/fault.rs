@@ -138,10 +138,10 @@ pub enum BackupFault {
     #[error("the state in this backup cannot be used: {0}")]
     StateUnusable(#[source] StateFault),
     /// The state is not the one that the manifest describes.
-    #[error("the state in this backup does not match manifest.json: {what} is {found} instead of {expected}")]
+    #[error("the state in this backup does not match manifest.json: {property} is {found} instead of {expected}")]
     StateDiffers {
         /// The name of the property that differs.
-        what: &'static str,
+        property: &'static str,
         /// The property's value in the state.
         found: String,
         /// The property's value in the manifest.
@@ -149,7 +149,7 @@ pub enum BackupFault {
     },
     /// The signatures in a batch are invalid or unreadable.
     #[error(
-        "the signatures of batch {batch} in this backup are invalid: {why}. Either the source node corrupted them, or \
+        "the signatures of batch {batch} in this backup are invalid: {reason}. Either the source node corrupted them, or \
          the ledger ordered a forged transaction. To find out which, run `seriatim verify ledger` with the endpoints \
          of all nodes. Use a backup from another node, or one that ends earlier (in a repository, --until {before})",
         before = .batch.saturating_sub(1)
@@ -158,7 +158,7 @@ pub enum BackupFault {
         /// The first batch with an invalid signature.
         batch: u64,
         /// A description that identifies the transaction and the signer.
-        why: String,
+        reason: String,
     },
     /// The given head contradicts the ledger in the backup.
     #[error(
@@ -175,23 +175,23 @@ pub enum BackupFault {
     },
     /// The given head is newer than the backup.
     #[error(
-        "the given head covers {given} transactions, but this backup ends after {held}, so the later transactions are \
+        "the given head covers {head_size} transactions, but this backup ends after {backup_size}, so the later transactions are \
          missing"
     )]
     HeadNewer {
         /// Number of transactions at the given head.
-        given: u64,
+        head_size: u64,
         /// Number of transactions in the backup.
-        held: u64,
+        backup_size: u64,
     },
     /// The given head refers to history that was pruned before the backup.
     #[error(
-        "the given head covers {given} transactions, but the history in this backup begins later, with batch \
+        "the given head covers {head_size} transactions, but the history in this backup begins later, with batch \
          {earliest_batch}, so the two cannot be compared. Specify a newer head"
     )]
     HeadForgotten {
         /// Number of transactions at the given head.
-        given: u64,
+        head_size: u64,
         /// The first batch of the history.
         earliest_batch: u64,
     },
@@ -207,13 +207,13 @@ pub enum BackupFault {
     /// The new node's id has been used before.
     #[error(
         "node {node} was a member of the ledger in this backup: give the new node an id that was never used. Used \
-         ids: {used}"
+         ids: {used_ids}"
     )]
     NumberUsed {
         /// The node id that was used before.
         node: u64,
         /// All node ids that are known to have been used.
-        used: String,
+        used_ids: String,
     },
     /// An earlier restore into this directory did not finish.
     #[error(

@@ -55,7 +55,7 @@ struct FileFields {
     blake3: String,
 }
 
-fn damaged(detail: impl Into<String>) -> BackupFault {
+fn corrupt_manifest(detail: impl Into<String>) -> BackupFault {
     BackupFault::ManifestDamaged { detail: detail.into() }
 }
 
@@ -66,9 +66,10 @@ impl BackupManifest {
     /// Returns [`BackupFault::ManifestDamaged`] if the parts contradict each other.
     pub fn new(cluster: String, origin: BackupOrigin, head: Head, snapshot: Manifest) -> Result<Self, BackupFault> {
         if head.cluster != ClusterId::of_name(&cluster) {
-            return Err(damaged(format!("its head does not belong to ledger \"{cluster}\"")));
+            return Err(corrupt_manifest(format!("its head does not belong to ledger \"{cluster}\"")));
         }
-        let position = Applied::decode(snapshot.label()).ok_or_else(|| damaged("its log position cannot be read"))?;
+        let position =
+            Applied::decode(snapshot.label()).ok_or_else(|| corrupt_manifest("its log position cannot be read"))?;
         Ok(Self { cluster, origin, head, position, snapshot })
     }
 
@@ -76,10 +77,11 @@ impl BackupManifest {
     ///
     /// # Errors
     /// Fails if the message cannot be decoded or its parts contradict each other.
-    pub fn announced(begin: wire::BackupBegin, taken_at: String) -> Result<Self, BackupFault> {
+    pub fn from_begin_message(begin: wire::BackupBegin, taken_at: String) -> Result<Self, BackupFault> {
         let wire::BackupBegin { cluster, node, role, head, manifest, .. } = begin;
-        let head = Head::try_from_slice(&head).map_err(|_malformed| damaged("its head cannot be read"))?;
-        let snapshot = Manifest::decode(&manifest).ok_or_else(|| damaged("the snapshot's manifest cannot be read"))?;
+        let head = Head::try_from_slice(&head).map_err(|_malformed| corrupt_manifest("its head cannot be read"))?;
+        let snapshot =
+            Manifest::decode(&manifest).ok_or_else(|| corrupt_manifest("the snapshot's manifest cannot be read"))?;
         Self::new(cluster, BackupOrigin { node, role, taken_at }, head, snapshot)
     }
 
@@ -137,33 +139,35 @@ impl BackupManifest {
     /// # Errors
     /// Fails if the content differs in any way from what [`Self::to_json`] writes.
     pub fn read(content: &[u8]) -> Result<Self, BackupFault> {
-        let value: Value = serde_json::from_slice(content).map_err(|fault| damaged(fault.to_string()))?;
+        let value: Value = serde_json::from_slice(content).map_err(|fault| corrupt_manifest(fault.to_string()))?;
         let format = value.get("format").and_then(Value::as_str).unwrap_or_default();
         if format != FORMAT {
             return Err(BackupFault::FormatUnknown { found: format.to_owned() });
         }
         let fields: ManifestFields =
-            serde_json::from_value(value.clone()).map_err(|fault| damaged(fault.to_string()))?;
-        let head = unhex("head_bytes", &fields.head_bytes)?;
-        let head = Head::try_from_slice(&head).map_err(|_malformed| damaged("its head_bytes are not a head"))?;
-        let files = fields.files.into_iter().map(file).collect::<Result<Vec<_>, _>>()?;
-        let label: Bytes = unhex("label", &fields.label)?.into();
-        let snapshot = Manifest::new(label, files).ok_or_else(|| damaged("a file is listed twice"))?;
+            serde_json::from_value(value.clone()).map_err(|fault| corrupt_manifest(fault.to_string()))?;
+        let head = decode_hex("head_bytes", &fields.head_bytes)?;
+        let head =
+            Head::try_from_slice(&head).map_err(|_malformed| corrupt_manifest("its head_bytes are not a head"))?;
+        let files = fields.files.into_iter().map(parse_file_entry).collect::<Result<Vec<_>, _>>()?;
+        let label: Bytes = decode_hex("label", &fields.label)?.into();
+        let snapshot = Manifest::new(label, files).ok_or_else(|| corrupt_manifest("a file is listed twice"))?;
         let manifest = Self::new(fields.cluster, fields.origin, head, snapshot)?;
         // This ensures that no field is missing or added, and that the informational fields are correct.
         if manifest.to_json() != value {
-            return Err(damaged("its parts contradict one another"));
+            return Err(corrupt_manifest("its parts contradict one another"));
         }
         Ok(manifest)
     }
 }
 
-fn unhex(field: &str, text: &str) -> Result<Vec<u8>, BackupFault> {
-    hex::decode(text).map_err(|fault| damaged(format!("{field}: {fault}")))
+fn decode_hex(field: &str, text: &str) -> Result<Vec<u8>, BackupFault> {
+    hex::decode(text).map_err(|fault| corrupt_manifest(format!("{field}: {fault}")))
 }
 
-fn file(FileFields { name, bytes, blake3 }: FileFields) -> Result<FileEntry, BackupFault> {
-    let hash = unhex("blake3", &blake3)?;
-    let hash = <[u8; 32]>::try_from(hash).map_err(|_length| damaged(format!("the hash of {name} is invalid")))?;
-    FileEntry::new(&*name, bytes, hash.into()).ok_or_else(|| damaged(format!("\"{name}\" is not a file name")))
+fn parse_file_entry(FileFields { name, bytes, blake3 }: FileFields) -> Result<FileEntry, BackupFault> {
+    let hash = decode_hex("blake3", &blake3)?;
+    let hash =
+        <[u8; 32]>::try_from(hash).map_err(|_length| corrupt_manifest(format!("the hash of {name} is invalid")))?;
+    FileEntry::new(&*name, bytes, hash.into()).ok_or_else(|| corrupt_manifest(format!("\"{name}\" is not a file name")))
 }

@@ -12,8 +12,8 @@ use sequencer::{Applied, NodeId, SuccessionFault, bootstrap_after};
 use state::{Incarnation, LedgerState};
 use storage::{LogEngine, LogOptions, SegmentLog};
 
-use super::files::{create, io, remove, require_empty, sync};
-use super::verify::contents;
+use super::files::{create_directory, io_fault, remove, require_empty, sync};
+use super::verify::summarise;
 use super::{Backup, BackupContents, BackupFault, BackupProgress};
 use crate::data_dir::{LEDGER_DIRECTORY, LOG_DIRECTORY, data_identity};
 
@@ -64,7 +64,7 @@ pub struct RestoreSummary {
     /// Whether the cluster stays closed until an operator resumes it.
     pub is_held: bool,
     /// The policy changes that the restore is known to have undone.
-    pub lost: LostChanges,
+    pub lost_changes: LostChanges,
 }
 
 /// Makes a data directory in which `successor` is the only voter of the backup's ledger. The backup is verified in the process.
@@ -77,9 +77,9 @@ pub fn restore(
     let data_dir = &successor.data_dir;
     refuse_unfinished(data_dir)?;
     require_empty(data_dir)?;
-    create(data_dir)?;
-    mark(data_dir)?;
-    let restored = restore_in(backup, successor, progress);
+    create_directory(data_dir)?;
+    create_marker(data_dir)?;
+    let restored = restore_files(backup, successor, progress);
     if restored.is_err() {
         remove(&data_dir.join(LEDGER_DIRECTORY))?;
         remove(&data_dir.join(LOG_DIRECTORY))?;
@@ -99,14 +99,14 @@ pub fn refuse_unfinished(data_dir: &Path) -> Result<(), BackupFault> {
 }
 
 /// Creates the marker file before anything else is written. If several restores run concurrently, only one succeeds.
-fn mark(data_dir: &Path) -> Result<(), BackupFault> {
+fn create_marker(data_dir: &Path) -> Result<(), BackupFault> {
     let path = data_dir.join(UNFINISHED_MARKER_FILE);
     let mut file = match File::create_new(&path) {
         Ok(file) => file,
         Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => return refuse_unfinished(data_dir),
-        Err(error) => return Err(io("creating a file", &path)(error)),
+        Err(error) => return Err(io_fault("creating a file", &path)(error)),
     };
-    let written = file.write_all(MARKER_TEXT).and_then(|()| file.sync_all()).map_err(io("writing a file", &path));
+    let written = file.write_all(MARKER_TEXT).and_then(|()| file.sync_all()).map_err(io_fault("writing a file", &path));
     if written.is_err() {
         remove(&path)?;
     }
@@ -114,7 +114,7 @@ fn mark(data_dir: &Path) -> Result<(), BackupFault> {
     sync(data_dir)
 }
 
-fn restore_in(
+fn restore_files(
     backup: &Backup,
     successor: &Successor,
     progress: BackupProgress<'_>,
@@ -122,23 +122,25 @@ fn restore_in(
     let manifest = backup.manifest();
     let identity = data_identity(manifest.cluster(), successor.node);
     let state = backup.open_copy(&successor.data_dir.join(LEDGER_DIRECTORY), &identity, progress)?;
-    let contents = contents(&state);
+    let contents = summarise(&state);
     if contents.nodes.contains(&successor.node) {
-        return Err(used(successor.node, &contents.nodes));
+        return Err(id_reused_fault(successor.node, &contents.nodes));
     }
-    let lost = backup.lost_changes(&contents.head)?;
-    hold_if_needed(&state, &lost, successor.hold)?;
+    let lost_changes = backup.lost_changes(&contents.head)?;
+    hold_if_needed(&state, &lost_changes, successor.hold)?;
     let log = SegmentLog::open(&successor.data_dir.join(LOG_DIRECTORY), &identity, LogOptions::default())?;
-    let begun = futures::executor::block_on(begin_order(&state, &log, successor.node, successor.address.clone()))?;
-    let index = reincarnate(&state, &begun, &OsEntropy, &backup.hashing(progress))?;
+    let log_start =
+        futures::executor::block_on(bootstrap_log(&state, &log, successor.node, successor.address.clone()))?;
+    let index = start_new_incarnation(&state, &log_start, &OsEntropy, &backup.hashing_progress(progress))?;
     let restored = state.governance([]).restored;
-    let contents = BackupContents { state: restored.map(|restored| restored.state), ..contents };
-    Ok(RestoreSummary { contents, index, is_held: state.restore_hold().is_some(), lost })
+    let contents = BackupContents { state_hash: restored.map(|restored| restored.state), ..contents };
+    Ok(RestoreSummary { contents, index, is_held: state.restore_hold().is_some(), lost_changes })
 }
 
-fn hold_if_needed(state: &LedgerState, lost: &LostChanges, is_requested: bool) -> Result<(), BackupFault> {
-    if is_requested || state.policy_summary().parties > 0 || !lost.changes.is_empty() {
-        let last: BTreeMap<_, _> = lost.changes.values().map(|signed| (signed.change.party, &signed.change)).collect();
+fn hold_if_needed(state: &LedgerState, lost_changes: &LostChanges, is_requested: bool) -> Result<(), BackupFault> {
+    if is_requested || state.policy_summary().parties > 0 || !lost_changes.changes.is_empty() {
+        let last: BTreeMap<_, _> =
+            lost_changes.changes.values().map(|signed| (signed.change.party, &signed.change)).collect();
         state.begin_hold(last.into_values())?;
     }
     Ok(())
@@ -157,43 +159,43 @@ pub async fn continue_ledger(
     entropy: &dyn Entropy,
 ) -> Result<u64, BackupFault> {
     hold_if_needed(state, &LostChanges::default(), false)?;
-    let begun = begin_order(state, log, node, address).await?;
-    reincarnate(state, &begun, entropy, &|_| {})
+    let log_start = bootstrap_log(state, log, node, address).await?;
+    start_new_incarnation(state, &log_start, entropy, &|_| {})
 }
 
-async fn begin_order(
+async fn bootstrap_log(
     state: &LedgerState,
     log: &dyn LogEngine,
     node: NodeId,
     address: Address,
 ) -> Result<Applied, BackupFault> {
-    let reached = state.position().and_then(|position| Applied::decode(&position));
-    let reached = reached.ok_or(BackupFault::Succession(SuccessionFault::Unreadable))?;
-    bootstrap_after(log, &reached, node, address).await.map_err(|fault| match fault {
-        SuccessionFault::NumberUsed(node) => used(node, &contents(state).nodes),
+    let applied = state.position().and_then(|position| Applied::decode(&position));
+    let applied = applied.ok_or(BackupFault::Succession(SuccessionFault::Unreadable))?;
+    bootstrap_after(log, &applied, node, address).await.map_err(|fault| match fault {
+        SuccessionFault::NumberUsed(node) => id_reused_fault(node, &summarise(state).nodes),
         fault @ (SuccessionFault::LogInUse | SuccessionFault::Unreadable | SuccessionFault::Storage(_)) => {
             BackupFault::Succession(fault)
         }
     })
 }
 
-fn reincarnate(
+fn start_new_incarnation(
     state: &LedgerState,
-    begun: &Applied,
+    log_start: &Applied,
     entropy: &dyn Entropy,
     progress: &dyn Fn(u64),
 ) -> Result<u64, BackupFault> {
-    state.reincarnate_reporting(Incarnation::draw(entropy), begun.encode(), progress)?;
+    state.reincarnate_with_progress(Incarnation::random(entropy), log_start.encode(), progress)?;
     if state.governed_settings().is_some() {
         // The second node receives this snapshot, whose hash the governors sign.
         state.snapshot()?;
     }
-    Ok(begun.last.index)
+    Ok(log_start.last.index)
 }
 
-fn used(node: NodeId, nodes: &BTreeSet<NodeId>) -> BackupFault {
+fn id_reused_fault(node: NodeId, nodes: &BTreeSet<NodeId>) -> BackupFault {
     let mut used: BTreeSet<NodeId> = nodes.clone();
     used.insert(node);
     let used: Vec<String> = used.iter().map(ToString::to_string).collect();
-    BackupFault::NumberUsed { node, used: used.join(", ") }
+    BackupFault::NumberUsed { node, used_ids: used.join(", ") }
 }

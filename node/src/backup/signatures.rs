@@ -1,7 +1,7 @@
 //! Verifies the transaction signatures in a backup. No head commits to the signatures, so only verification shows that
 //! they are intact.
 
-use checker::signatures::screen;
+use checker::signatures::precheck;
 use ledger::batch::BatchRecord;
 use ledger::bundle::unpacked_bytes;
 use ledger::policy::KeyClaim;
@@ -21,17 +21,18 @@ const RECORD_OVERHEAD_BYTES: usize = 1024;
 pub fn verify_signatures(records: &[&BatchRecord]) -> Result<u64, BackupFault> {
     let (mut signatures, mut rest) = (0, records);
     while !rest.is_empty() {
-        let mut taken = 0;
+        let mut group_bytes = 0;
         let fits = |record: &&&BatchRecord| {
-            let has_room = taken < GROUP_BYTES;
-            taken += bytes(record);
+            let has_room = group_bytes < GROUP_BYTES;
+            group_bytes += estimated_bytes(record);
             has_room
         };
         let (group, later) = rest.split_at(rest.iter().take_while(fits).count());
-        for (record, screened) in group.iter().zip(screen(group.iter().copied())) {
+        for (record, screened) in group.iter().zip(precheck(group.iter().copied())) {
             let verified = screened.map_err(|fault| fault.to_string());
-            let verified = verified.and_then(|screened| screened.verified().map_err(ToString::to_string));
-            signatures += verified.map_err(|why| BackupFault::SignatureFalse { batch: record.head.batch, why })?;
+            let verified = verified.and_then(|screened| screened.verified_count().map_err(ToString::to_string));
+            signatures +=
+                verified.map_err(|reason| BackupFault::SignatureFalse { batch: record.head.batch, reason })?;
         }
         rest = later;
     }
@@ -45,15 +46,15 @@ pub(super) fn verify_history(
     progress: BackupProgress<'_>,
 ) -> Result<u64, BackupFault> {
     let (first, last) = (state.earliest_evidence_batch().max(1), state.head().batch);
-    let (mut signatures, mut group, mut taken) = (0, Vec::new(), 0);
+    let (mut signatures, mut group, mut group_bytes) = (0, Vec::new(), 0);
     for batch in first..=last {
-        let missing = || BackupFault::SignatureFalse { batch, why: "its record is missing".to_owned() };
+        let missing = || BackupFault::SignatureFalse { batch, reason: "its record is missing".to_owned() };
         let record = state.evidence(batch)?.ok_or_else(missing)?;
-        taken += bytes(&record);
+        group_bytes += estimated_bytes(&record);
         group.push(record);
-        if taken >= GROUP_BYTES || batch == last {
+        if group_bytes >= GROUP_BYTES || batch == last {
             signatures += verify_signatures(&group.iter().map(|record| &**record).collect::<Vec<_>>())?;
-            (group, taken) = (Vec::new(), 0);
+            (group, group_bytes) = (Vec::new(), 0);
             let done = u128::from(total_bytes) * u128::from(batch + 1 - first) / u128::from(last + 1 - first);
             progress(u64::try_from(done).unwrap_or(total_bytes), total_bytes);
         }
@@ -63,12 +64,12 @@ pub(super) fn verify_history(
 
 /// Verifies the signatures of the stored policy changes, which outlast their batches.
 pub(super) fn verify_policy_records(state: &LedgerState) -> Result<(), StateFault> {
-    state.visit_stored_policy_records(|record| match KeyClaim::all_hold(record.signed.claims()) {
+    state.visit_stored_policy_records(|record| match KeyClaim::all_valid(record.signed.claims()) {
         true => Ok(()),
         false => Err(StateFault::PoliciesCorrupt("a change has an invalid signature")),
     })
 }
 
-fn bytes(record: &BatchRecord) -> usize {
+fn estimated_bytes(record: &BatchRecord) -> usize {
     unpacked_bytes(&record.bundle).saturating_add(RECORD_OVERHEAD_BYTES)
 }

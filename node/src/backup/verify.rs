@@ -13,7 +13,7 @@ use ledger::{ClusterId, Head, Limits, Sequence};
 use state::{LedgerState, StateFault};
 use storage::{FileEntry, KvOptions, KvStore, RocksKv, SnapshotSink, StorageFault};
 
-use super::files::{create, io, names, remove};
+use super::files::{create_directory, io_fault, list_directory, remove};
 use super::manifest::BackupManifest;
 use super::signatures::{verify_history, verify_policy_records};
 use super::{BackupFault, BackupProgress, FILES_DIRECTORY, LostChanges, MANIFEST_FILE};
@@ -29,7 +29,7 @@ const SCRATCH_OWNER: &[u8] = b"verification of a backup";
 #[expect(clippy::missing_errors_doc, reason = "all methods fail if the source is unreadable or corrupt")]
 pub trait BackupSource: std::fmt::Debug + Send + Sync {
     /// Returns the next bytes of a snapshot file, or nothing at the end of the file. Files are read sequentially.
-    fn piece(&self, file: &FileEntry, offset: u64) -> Result<Vec<u8>, BackupFault>;
+    fn read_piece(&self, file: &FileEntry, offset: u64) -> Result<Vec<u8>, BackupFault>;
     /// Applies the batches after the snapshot, and returns the number of signatures verified in them.
     fn roll_forward(&self, state: &LedgerState, progress: BackupProgress<'_>) -> Result<u64, BackupFault>;
     /// Returns the policy changes that were committed after the restored head.
@@ -43,10 +43,10 @@ pub trait BackupSource: std::fmt::Debug + Send + Sync {
 struct PlainFiles(PathBuf);
 
 impl BackupSource for PlainFiles {
-    fn piece(&self, file: &FileEntry, offset: u64) -> Result<Vec<u8>, BackupFault> {
+    fn read_piece(&self, file: &FileEntry, offset: u64) -> Result<Vec<u8>, BackupFault> {
         let (path, mut piece) = (self.0.join(file.name()), vec![0; PIECE_BYTES]);
         let read = File::open(&path).and_then(|file| file.read_at(&mut piece, offset));
-        piece.truncate(read.map_err(io("reading a file", &path))?);
+        piece.truncate(read.map_err(io_fault("reading a file", &path))?);
         Ok(piece)
     }
 
@@ -69,7 +69,7 @@ pub struct BackupContents {
     /// The head after the last batch.
     pub head: Head,
     /// The number of unspent outputs, whose sum matches the head.
-    pub live_outputs: u64,
+    pub unspent_outputs: u64,
     /// The first batch of the retained history.
     pub earliest_batch: u64,
     /// The ids of all nodes that ever registered a key. These ids must not be reused.
@@ -89,7 +89,7 @@ pub struct BackupContents {
     pub signatures: u64,
     /// On a governed ledger, the hash of all state that determines outcomes. The governors sign this hash to approve a
     /// restore.
-    pub state: Option<ledger::Hash>,
+    pub state_hash: Option<ledger::Hash>,
 }
 
 impl Backup {
@@ -104,7 +104,7 @@ impl Backup {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
                 return Err(BackupFault::Incomplete { directory: directory.to_path_buf() });
             }
-            Err(error) => return Err(io("reading the manifest", &path)(error)),
+            Err(error) => return Err(io_fault("reading the manifest", &path)(error)),
         };
         let backup = Self {
             directory: directory.to_path_buf(),
@@ -117,7 +117,7 @@ impl Backup {
 
     /// Creates a backup that is read from `source`. `scratch` is the default working directory for verification.
     #[must_use]
-    pub const fn of_source(manifest: BackupManifest, source: Arc<dyn BackupSource>, scratch: PathBuf) -> Self {
+    pub const fn from_source(manifest: BackupManifest, source: Arc<dyn BackupSource>, scratch: PathBuf) -> Self {
         Self { directory: scratch, manifest, source }
     }
 
@@ -141,13 +141,16 @@ impl Backup {
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
                     return Err(BackupFault::FileMissing { name });
                 }
-                Err(error) => return Err(io("reading a file's size", &path)(error)),
+                Err(error) => return Err(io_fault("reading a file's size", &path)(error)),
             };
             if found != file.length() {
                 return Err(BackupFault::FileLength { name, found, expected: file.length() });
             }
         }
-        match names(&self.directory.join(FILES_DIRECTORY))?.into_iter().find(|name| snapshot.file(name).is_none()) {
+        match list_directory(&self.directory.join(FILES_DIRECTORY))?
+            .into_iter()
+            .find(|name| snapshot.file(name).is_none())
+        {
             Some(name) => Err(BackupFault::FileUnknown { name }),
             None => Ok(()),
         }
@@ -171,19 +174,19 @@ impl Backup {
         given: Option<&Head>,
         progress: BackupProgress<'_>,
     ) -> Result<BackupContents, BackupFault> {
-        Ok(self.verify_with(scratch, given, None, progress)?.0)
+        Ok(self.verify_with_seen_head(scratch, given, None, progress)?.0)
     }
 
     /// Like [`Self::verify`], but also returns whether the backup contains the head `seen`. Unlike `given`, `seen` may
     /// be outside the backup's history.
-    pub fn verify_with(
+    pub fn verify_with_seen_head(
         &self,
         scratch: Option<&Path>,
         given: Option<&Head>,
         seen: Option<&Head>,
         progress: BackupProgress<'_>,
     ) -> Result<(BackupContents, bool), BackupFault> {
-        self.in_scratch(scratch, |target| self.verify_in(target, given, seen, progress))
+        self.with_scratch_directory(scratch, |target| self.verify_in_directory(target, given, seen, progress))
     }
 
     /// The snapshot's policy changes from this log position on. Temporarily needs as much disk space as the snapshot.
@@ -192,7 +195,7 @@ impl Backup {
     /// If the snapshot cannot be opened.
     pub fn policy_records_from(&self, first: Sequence) -> Result<Vec<PolicyRecord>, BackupFault> {
         let mut records = Vec::new();
-        self.in_scratch(None, |target| {
+        self.with_scratch_directory(None, |target| {
             self.open_snapshot(target, SCRATCH_OWNER, &|_, _| {})?.visit_stored_policy_records(|record| {
                 records.extend((record.sequence >= first).then_some(record));
                 Ok(())
@@ -213,23 +216,23 @@ impl Backup {
         self.source.lost_changes(restored)
     }
 
-    fn in_scratch<T>(
+    fn with_scratch_directory<T>(
         &self,
         scratch: Option<&Path>,
         work: impl FnOnce(&Path) -> Result<T, BackupFault>,
     ) -> Result<T, BackupFault> {
         let parent = scratch.unwrap_or(&self.directory);
-        create(parent)?;
+        create_directory(parent)?;
         let _lock = lock(parent)?;
         let target = parent.join(SCRATCH_DIRECTORY);
         remove(&target)?;
-        create(&target)?;
+        create_directory(&target)?;
         let result = work(&target);
         remove(&target)?;
         result
     }
 
-    fn verify_in(
+    fn verify_in_directory(
         &self,
         target: &Path,
         given: Option<&Head>,
@@ -238,21 +241,25 @@ impl Backup {
     ) -> Result<(BackupContents, bool), BackupFault> {
         let state = self.open_snapshot(target, SCRATCH_OWNER, progress)?;
         verify_policy_records(&state)?;
-        let kept = verify_history(&state, self.manifest.snapshot().total_bytes(), progress)?;
-        let signatures = kept + self.source.roll_forward(&state, progress)?;
+        let retained_signatures = verify_history(&state, self.manifest.snapshot().total_bytes(), progress)?;
+        let signatures = retained_signatures + self.source.roll_forward(&state, progress)?;
         if let Some(given) = given {
-            self.compare(&state, given)?;
+            self.compare_head(&state, given)?;
         }
-        let has_seen = match seen.map(|seen| self.compare(&state, seen)) {
+        let has_seen = match seen.map(|seen| self.compare_head(&state, seen)) {
             None | Some(Err(BackupFault::HeadNewer { .. } | BackupFault::HeadForgotten { .. })) => false,
             Some(compared) => compared.map(|()| seen.is_some_and(|seen| seen.batch <= state.head().batch))?,
         };
-        let point = state.governed_settings().map(|_| state.restore_point(&self.hashing(progress))).transpose()?;
-        Ok((BackupContents { signatures, state: point.map(|point| point.state), ..contents(&state) }, has_seen))
+        let point =
+            state.governed_settings().map(|_| state.restore_point(&self.hashing_progress(progress))).transpose()?;
+        Ok((
+            BackupContents { signatures, state_hash: point.map(|point| point.state), ..summarise(&state) },
+            has_seen,
+        ))
     }
 
     /// Returns a progress callback for hashing the state, which uses the size of the files as the estimated total.
-    pub(super) fn hashing<'a>(&self, progress: BackupProgress<'a>) -> impl Fn(u64) + 'a {
+    pub(super) fn hashing_progress<'a>(&self, progress: BackupProgress<'a>) -> impl Fn(u64) + 'a {
         let total = self.manifest.snapshot().total_bytes();
         move |done| progress(done, total.max(done))
     }
@@ -279,7 +286,7 @@ impl Backup {
         let mut sink = kv.begin_restore(self.manifest.snapshot().clone())?;
         let (mut done, total) = (0, self.manifest.snapshot().total_bytes());
         for file in self.manifest.snapshot().files() {
-            self.copy(file, &mut *sink, &mut |bytes| {
+            self.copy_file(file, &mut *sink, &mut |bytes| {
                 done += bytes;
                 progress(done, total);
             })?;
@@ -294,7 +301,7 @@ impl Backup {
         Ok(state)
     }
 
-    fn copy(
+    fn copy_file(
         &self,
         file: &FileEntry,
         sink: &mut dyn SnapshotSink,
@@ -302,7 +309,7 @@ impl Backup {
     ) -> Result<(), BackupFault> {
         let (mut hasher, mut offset) = (Hasher::new(), 0);
         loop {
-            let piece = self.source.piece(file, offset)?;
+            let piece = self.source.read_piece(file, offset)?;
             let length = u64::try_from(piece.len()).expect("a piece is small");
             if length == 0 {
                 break;
@@ -325,7 +332,7 @@ impl Backup {
         if found != *expected {
             let describe = |head: &Head| format!("batch {} with hash {}", head.batch, head.hash());
             return Err(BackupFault::StateDiffers {
-                what: "the head",
+                property: "the head",
                 found: describe(&found),
                 expected: describe(expected),
             });
@@ -333,33 +340,33 @@ impl Backup {
         let (found, expected) = (state.position().unwrap_or_default(), self.manifest.snapshot().label());
         if found != *expected {
             let (found, expected) = (hex::encode(found), hex::encode(expected));
-            return Err(BackupFault::StateDiffers { what: "the position in the log", found, expected });
+            return Err(BackupFault::StateDiffers { property: "the position in the log", found, expected });
         }
         Ok(())
     }
 
-    fn compare(&self, state: &LedgerState, given: &Head) -> Result<(), BackupFault> {
-        let held = state.head();
-        if given.cluster != held.cluster {
+    fn compare_head(&self, state: &LedgerState, given: &Head) -> Result<(), BackupFault> {
+        let backup_head = state.head();
+        if given.cluster != backup_head.cluster {
             let (found, expected) = (self.manifest.cluster().to_owned(), given.cluster.to_string());
             return Err(BackupFault::OtherLedger { found, expected });
         }
-        if given.size > held.size {
-            return Err(BackupFault::HeadNewer { given: given.size.get(), held: held.size.get() });
+        if given.size > backup_head.size {
+            return Err(BackupFault::HeadNewer { head_size: given.size.get(), backup_size: backup_head.size.get() });
         }
         let contradicted = |found: String, expected: String| {
             Err(BackupFault::HeadContradicted { size: given.size.get(), found, expected })
         };
-        let consistency = state.consistency(given.size, held.size);
+        let consistency = state.consistency_proof(given.size, backup_head.size);
         if let Err(StateFault::Pruned { earliest_batch }) = consistency {
-            return Err(BackupFault::HeadForgotten { given: given.size.get(), earliest_batch });
+            return Err(BackupFault::HeadForgotten { head_size: given.size.get(), earliest_batch });
         }
         let consistency = consistency.map_err(BackupFault::StateUnusable)?;
         if consistency.old_root != given.log_root {
             return contradicted(consistency.old_root.to_string(), given.log_root.to_string());
         }
-        if given.batch == held.batch && *given != held {
-            return contradicted(held.hash().to_string(), given.hash().to_string());
+        if given.batch == backup_head.batch && *given != backup_head {
+            return contradicted(backup_head.hash().to_string(), given.hash().to_string());
         }
         Ok(())
     }
@@ -367,22 +374,22 @@ impl Backup {
 
 /// Locks a scratch directory against other verifications until dropped.
 fn lock(directory: &Path) -> Result<File, BackupFault> {
-    let held = File::open(directory).map_err(io("opening the directory", directory))?;
-    match held.try_lock() {
-        Ok(()) => Ok(held),
+    let handle = File::open(directory).map_err(io_fault("opening the directory", directory))?;
+    match handle.try_lock() {
+        Ok(()) => Ok(handle),
         Err(TryLockError::WouldBlock) => Err(BackupFault::ScratchInUse { directory: directory.to_path_buf() }),
-        Err(TryLockError::Error(error)) => Err(io("locking the directory", directory)(error)),
+        Err(TryLockError::Error(error)) => Err(io_fault("locking the directory", directory)(error)),
     }
 }
 
 /// A summary of a state.
-pub(super) fn contents(state: &LedgerState) -> BackupContents {
+pub(super) fn summarise(state: &LedgerState) -> BackupContents {
     let configuration = state.configuration();
     let governors = state.governed_settings().into_iter().flat_map(|settings| settings.governors.keys);
     BackupContents {
         keys: configuration.nodes.values().copied().chain(governors).collect(),
         head: state.head(),
-        live_outputs: state.live_outputs(),
+        unspent_outputs: state.unspent_count(),
         earliest_batch: state.earliest_batch(),
         nodes: configuration.nodes.keys().copied().collect(),
         validators: configuration.validators.keys.len(),
@@ -390,7 +397,7 @@ pub(super) fn contents(state: &LedgerState) -> BackupContents {
         provers: configuration.provers.keys.len(),
         policies: state.policy_summary().parties,
         signatures: 0,
-        state: None,
+        state_hash: None,
     }
 }
 

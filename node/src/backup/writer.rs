@@ -10,7 +10,7 @@ use proto::wire::backup_part::Part;
 use proto::{Problem, ProblemKind, wire};
 use storage::Manifest;
 
-use super::files::{create, io, remove, require_empty, sync, write_atomically};
+use super::files::{create_directory, io_fault, remove, require_empty, sync, write_atomically};
 use super::manifest::{BackupManifest, BackupOrigin};
 use super::{BackupFault, FILES_DIRECTORY, MANIFEST_FILE};
 
@@ -30,9 +30,9 @@ struct BackupTransfer {
     head: Head,
     snapshot: Manifest,
     /// The index of the current or next file in the manifest.
-    next: usize,
+    file_index: usize,
     partial: Option<PartialFile>,
-    received: u64,
+    received_bytes: u64,
 }
 
 #[derive(Debug)]
@@ -54,8 +54,8 @@ pub struct ReceivedSize {
 
 const OUT_OF_ORDER: &str = "a part of the backup arrived out of order";
 
-fn invalid_part(why: impl Into<String>) -> Problem {
-    Problem::new(ProblemKind::DoubtfulAnswer, why)
+fn invalid_part(reason: impl Into<String>) -> Problem {
+    Problem::new(ProblemKind::DoubtfulAnswer, reason)
 }
 
 impl BackupWriter {
@@ -63,9 +63,9 @@ impl BackupWriter {
     ///
     /// # Errors
     /// Returns [`BackupFault::NotEmpty`] or a disk error.
-    pub fn into_empty(directory: &Path) -> Result<Self, BackupFault> {
+    pub fn in_empty_directory(directory: &Path) -> Result<Self, BackupFault> {
         require_empty(directory)?;
-        create(directory)?;
+        create_directory(directory)?;
         Ok(Self { directory: directory.to_path_buf(), transfer: None })
     }
 
@@ -73,37 +73,37 @@ impl BackupWriter {
     ///
     /// # Errors
     /// Returns [`BackupFault::BrokenOff`] if the part is out of sequence, or a disk error.
-    pub fn take(&mut self, part: wire::BackupPart) -> Result<ReceivedSize, BackupFault> {
-        self.part(part).map_err(|fault| not_written(&self.directory, fault))
+    pub fn write_part(&mut self, part: wire::BackupPart) -> Result<ReceivedSize, BackupFault> {
+        self.handle_part(part).map_err(|fault| wrap_disk_fault(&self.directory, fault))
     }
 
-    fn part(&mut self, part: wire::BackupPart) -> Result<ReceivedSize, BackupFault> {
+    fn handle_part(&mut self, part: wire::BackupPart) -> Result<ReceivedSize, BackupFault> {
         match part.part {
             Some(Part::Begin(begin)) if self.transfer.is_none() => self.begin(begin),
-            Some(Part::Piece(piece)) => self.piece(&piece),
-            Some(Part::Begin(_)) | None => Err(self.broken_off(invalid_part(OUT_OF_ORDER))),
+            Some(Part::Piece(piece)) => self.handle_piece(&piece),
+            Some(Part::Begin(_)) | None => Err(self.transfer_fault(invalid_part(OUT_OF_ORDER))),
         }
     }
 
     fn begin(&mut self, begin: wire::BackupBegin) -> Result<ReceivedSize, BackupFault> {
-        let transfer = BackupTransfer::of(begin).map_err(|problem| self.broken_off(problem))?;
-        create(&self.directory.join(FILES_DIRECTORY))?;
+        let transfer = BackupTransfer::from_begin_message(begin).map_err(|problem| self.transfer_fault(problem))?;
+        create_directory(&self.directory.join(FILES_DIRECTORY))?;
         self.transfer = Some(transfer);
         Ok(self.received())
     }
 
-    fn piece(&mut self, piece: &wire::BackupPiece) -> Result<ReceivedSize, BackupFault> {
+    fn handle_piece(&mut self, piece: &wire::BackupPiece) -> Result<ReceivedSize, BackupFault> {
         let directory = self.directory.join(FILES_DIRECTORY);
-        let Some(transfer) = &mut self.transfer else { return Err(self.broken_off(invalid_part(OUT_OF_ORDER))) };
-        match transfer.take(&directory, piece)? {
+        let Some(transfer) = &mut self.transfer else { return Err(self.transfer_fault(invalid_part(OUT_OF_ORDER))) };
+        match transfer.write_piece(&directory, piece)? {
             Ok(()) => Ok(self.received()),
-            Err(problem) => Err(self.broken_off(problem)),
+            Err(problem) => Err(self.transfer_fault(problem)),
         }
     }
 
     /// Returns the error for a transfer that `problem` interrupted.
     #[must_use]
-    pub fn broken_off(&self, problem: Problem) -> BackupFault {
+    pub fn transfer_fault(&self, problem: Problem) -> BackupFault {
         let ReceivedSize { bytes, total } = self.received();
         BackupFault::BrokenOff { directory: self.directory.clone(), received: bytes, total, problem: Box::new(problem) }
     }
@@ -115,8 +115,10 @@ impl BackupWriter {
     }
 
     fn received(&self) -> ReceivedSize {
-        let (bytes, total) =
-            self.transfer.as_ref().map_or((0, 0), |transfer| (transfer.received, transfer.snapshot.total_bytes()));
+        let (bytes, total) = self
+            .transfer
+            .as_ref()
+            .map_or((0, 0), |transfer| (transfer.received_bytes, transfer.snapshot.total_bytes()));
         ReceivedSize { bytes, total }
     }
 
@@ -129,22 +131,24 @@ impl BackupWriter {
         self.complete(taken_at).map_err(|fault| {
             // the manifest may not be durable, so it must not make the backup look complete
             drop(remove(&directory.join(MANIFEST_FILE)));
-            not_written(&directory, fault)
+            wrap_disk_fault(&directory, fault)
         })
     }
 
     fn complete(self, taken_at: String) -> Result<BackupManifest, BackupFault> {
         let is_complete =
-            self.transfer.as_ref().is_some_and(|transfer| transfer.next == transfer.snapshot.files().len());
+            self.transfer.as_ref().is_some_and(|transfer| transfer.file_index == transfer.snapshot.files().len());
         let transfer = match self.transfer {
             Some(transfer) if is_complete => transfer,
             Some(_) | None => {
-                return Err(self.broken_off(Problem::new(ProblemKind::Unreachable, "the node ended the stream early")));
+                return Err(
+                    self.transfer_fault(Problem::new(ProblemKind::Unreachable, "the node ended the stream early"))
+                );
             }
         };
         assert!(transfer.partial.is_none(), "every file is durable before the manifest is written");
         assert_eq!(
-            transfer.received,
+            transfer.received_bytes,
             transfer.snapshot.total_bytes(),
             "a complete backup has every byte of its manifest"
         );
@@ -159,7 +163,7 @@ impl BackupWriter {
 }
 
 /// Wraps a disk error to explain that the backup is incomplete.
-fn not_written(directory: &Path, fault: BackupFault) -> BackupFault {
+fn wrap_disk_fault(directory: &Path, fault: BackupFault) -> BackupFault {
     if matches!(fault, BackupFault::Io { .. }) {
         return BackupFault::NotWritten { directory: directory.to_path_buf(), fault: Box::new(fault) };
     }
@@ -167,21 +171,21 @@ fn not_written(directory: &Path, fault: BackupFault) -> BackupFault {
 }
 
 impl BackupTransfer {
-    fn of(begin: wire::BackupBegin) -> Result<Self, Problem> {
+    fn from_begin_message(begin: wire::BackupBegin) -> Result<Self, Problem> {
         // checked now, because a backup without a valid manifest is not worth fetching
-        let manifest =
-            BackupManifest::announced(begin, String::new()).map_err(|fault| invalid_part(fault.to_string()))?;
+        let manifest = BackupManifest::from_begin_message(begin, String::new())
+            .map_err(|fault| invalid_part(fault.to_string()))?;
         let (cluster, head, snapshot) = (manifest.cluster().to_owned(), *manifest.head(), manifest.snapshot().clone());
         let BackupOrigin { node, role, .. } = manifest.origin().clone();
-        Ok(Self { cluster, node, role, head, snapshot, next: 0, partial: None, received: 0 })
+        Ok(Self { cluster, node, role, head, snapshot, file_index: 0, partial: None, received_bytes: 0 })
     }
 
     /// Writes one piece of a file. The outer error is a disk failure, and the inner error is invalid data from the
     /// sender.
-    fn take(&mut self, directory: &Path, piece: &wire::BackupPiece) -> Result<Result<(), Problem>, BackupFault> {
+    fn write_piece(&mut self, directory: &Path, piece: &wire::BackupPiece) -> Result<Result<(), Problem>, BackupFault> {
         let offset = self.partial.as_ref().map_or(0, |partial| partial.length);
-        let entry = match self.snapshot.files().get(self.next) {
-            Some(entry) if usize::try_from(piece.file) == Ok(self.next) && piece.offset == offset => entry,
+        let entry = match self.snapshot.files().get(self.file_index) {
+            Some(entry) if usize::try_from(piece.file) == Ok(self.file_index) && piece.offset == offset => entry,
             Some(_) | None => return Ok(Err(invalid_part(OUT_OF_ORDER))),
         };
         let added = u64::try_from(piece.bytes.len()).expect("a piece is shorter than 2^64 bytes");
@@ -193,28 +197,28 @@ impl BackupTransfer {
             Some(partial) => partial,
             None => PartialFile::create(directory.join(entry.name()))?,
         };
-        partial.file.write_all(&piece.bytes).map_err(io("writing a file", &partial.path))?;
+        partial.file.write_all(&piece.bytes).map_err(io_fault("writing a file", &partial.path))?;
         partial.hasher.update(&piece.bytes);
         partial.length = length;
-        self.received = self.received.saturating_add(added);
+        self.received_bytes = self.received_bytes.saturating_add(added);
         if length < entry.length() {
             self.partial = Some(partial);
             return Ok(Ok(()));
         }
         let hash = partial.hasher.finalize();
         if hash != entry.hash() {
-            let why = format!("file {} arrived with hash {hash} instead of {}", entry.name(), entry.hash());
-            return Ok(Err(invalid_part(why)));
+            let reason = format!("file {} arrived with hash {hash} instead of {}", entry.name(), entry.hash());
+            return Ok(Err(invalid_part(reason)));
         }
-        partial.file.sync_all().map_err(io("syncing to disk", &partial.path))?;
-        self.next += 1;
+        partial.file.sync_all().map_err(io_fault("syncing to disk", &partial.path))?;
+        self.file_index += 1;
         Ok(Ok(()))
     }
 }
 
 impl PartialFile {
     fn create(path: PathBuf) -> Result<Self, BackupFault> {
-        let file = fs::File::create_new(&path).map_err(io("creating a file", &path))?;
+        let file = fs::File::create_new(&path).map_err(io_fault("creating a file", &path))?;
         Ok(Self { file, path, hasher: Hasher::new(), length: 0 })
     }
 }

@@ -64,8 +64,9 @@ pub(crate) struct ConnectivityFaults {
 struct Streak(Option<(Instant, u32)>);
 
 impl Streak {
-    fn record(&mut self, holds: bool, now: Instant) {
-        self.0 = holds.then(|| self.0.map_or((now, 0), |(since, samples)| (since, samples.saturating_add(1))));
+    fn record(&mut self, is_condition_met: bool, now: Instant) {
+        self.0 =
+            is_condition_met.then(|| self.0.map_or((now, 0), |(since, samples)| (since, samples.saturating_add(1))));
     }
 
     fn sustained_since(&self) -> Option<Instant> {
@@ -81,7 +82,7 @@ pub(super) struct FaultDetector {
     validators_missing: Streak,
     certificates_missing: Streak,
     /// When a peer last reported that it can settle.
-    peer_settled: Option<Instant>,
+    peer_could_settle_at: Option<Instant>,
 }
 
 impl FaultDetector {
@@ -96,7 +97,7 @@ impl FaultDetector {
     }
 
     pub(super) fn record_settling_peer(&mut self, at: Instant) {
-        self.peer_settled = self.peer_settled.max(Some(at));
+        self.peer_could_settle_at = self.peer_could_settle_at.max(Some(at));
     }
 
     /// Whether the leader and enough validators were reachable in the latest sample, directly or through peers.
@@ -159,7 +160,8 @@ impl FaultDetector {
 
     /// Classifies a fault that has prevented settlement on this node since `since`.
     fn impact(&self, since: Instant, now: Instant) -> FaultImpact {
-        let is_local = self.peer_settled.is_some_and(|at| at >= since + DETECTION_SKEW && now < at + REPORT_LIFETIME);
+        let is_local =
+            self.peer_could_settle_at.is_some_and(|at| at >= since + DETECTION_SKEW && now < at + REPORT_LIFETIME);
         if is_local { FaultImpact::Local } else { FaultImpact::Shared }
     }
 }

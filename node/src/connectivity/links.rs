@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use seams::CallError;
 use sequencer::{Members, NodeId};
 use tokio::time::Instant;
@@ -25,38 +25,51 @@ pub(super) struct Links(BTreeMap<NodeId, Link>);
 
 #[derive(Debug)]
 struct Link {
-    probe_sent: Instant,
+    probe_sent_at: Instant,
     round_trip: Duration,
     /// The members that the peer reaches, or why it did not respond.
-    reaches: Result<Vec<NodeId>, CallError>,
+    reachable_members: Result<Vec<NodeId>, CallError>,
     /// When a call through this peer last failed.
-    relay_failed: Option<Instant>,
+    relay_failed_at: Option<Instant>,
     /// When a write for this peer was last lost on the direct link.
-    write_lost: Option<Instant>,
+    write_lost_at: Option<Instant>,
     /// When this peer last responded to a probe, or was first probed.
-    responded: Instant,
+    responded_at: Instant,
 }
 
 impl Link {
-    fn leads_to(&self, to: NodeId) -> bool {
-        self.reaches.as_ref().is_ok_and(|nodes| nodes.contains(&to))
+    fn can_reach(&self, to: NodeId) -> bool {
+        self.reachable_members.as_ref().is_ok_and(|nodes| nodes.contains(&to))
     }
 }
 
 impl Links {
     /// Records the result of a probe. Returns false if a later probe has already completed.
-    pub(super) fn record(&mut self, node: NodeId, sent: Instant, reaches: Result<Vec<NodeId>, CallError>) -> bool {
+    pub(super) fn record(
+        &mut self,
+        node: NodeId,
+        sent_at: Instant,
+        reachable_members: Result<Vec<NodeId>, CallError>,
+    ) -> bool {
         let previous = self.0.get(&node);
-        if previous.is_some_and(|link| link.probe_sent > sent) {
+        if previous.is_some_and(|link| link.probe_sent_at > sent_at) {
             return false;
         }
-        let relay_failed = previous.and_then(|link| link.relay_failed);
+        let relay_failed_at = previous.and_then(|link| link.relay_failed_at);
         // once probes detect the fault they also detect the recovery, so the lost write no longer matters
-        let write_lost = previous.filter(|link| link.reaches.is_ok()).and_then(|link| link.write_lost);
-        let responded = if reaches.is_ok() { Instant::now() } else { previous.map_or(sent, |link| link.responded) };
+        let write_lost_at = previous.filter(|link| link.reachable_members.is_ok()).and_then(|link| link.write_lost_at);
+        let responded_at =
+            if reachable_members.is_ok() { Instant::now() } else { previous.map_or(sent_at, |link| link.responded_at) };
         self.0.insert(
             node,
-            Link { probe_sent: sent, round_trip: sent.elapsed(), reaches, relay_failed, write_lost, responded },
+            Link {
+                probe_sent_at: sent_at,
+                round_trip: sent_at.elapsed(),
+                reachable_members,
+                relay_failed_at,
+                write_lost_at,
+                responded_at,
+            },
         );
         true
     }
@@ -64,40 +77,40 @@ impl Links {
     /// Makes a relay the last choice, so that one faulty member cannot attract and drop all calls.
     pub(super) fn record_relay_failure(&mut self, relay: NodeId) {
         if let Some(link) = self.0.get_mut(&relay) {
-            link.relay_failed = Some(Instant::now());
+            link.relay_failed_at = Some(Instant::now());
         }
     }
 
     /// Sends the next calls through a relay. Probes are small, so they do not show every fault of a link.
     pub(super) fn record_lost_write(&mut self, to: NodeId) {
         if let Some(link) = self.0.get_mut(&to) {
-            link.write_lost = Some(Instant::now());
+            link.write_lost_at = Some(Instant::now());
         }
     }
 
     /// The time since a member last responded to a probe.
-    pub(super) fn silence(&self, node: NodeId) -> Duration {
-        self.0.get(&node).map_or(Duration::ZERO, |link| link.responded.elapsed())
+    pub(super) fn time_since_response(&self, node: NodeId) -> Duration {
+        self.0.get(&node).map_or(Duration::ZERO, |link| link.responded_at.elapsed())
     }
 
     pub(super) fn retain(&mut self, members: &Members) {
         self.0.retain(|node, _| members.address(*node).is_some());
     }
 
-    pub(super) fn reached(&self) -> Vec<NodeId> {
-        self.0.iter().filter(|(_, link)| link.reaches.is_ok()).map(|(node, _)| *node).collect()
+    pub(super) fn responding_members(&self) -> Vec<NodeId> {
+        self.0.iter().filter(|(_, link)| link.reachable_members.is_ok()).map(|(node, _)| *node).collect()
     }
 
     pub(super) fn is_down(&self, node: NodeId) -> bool {
-        self.0.get(&node).is_some_and(|link| link.reaches.is_err())
+        self.0.get(&node).is_some_and(|link| link.reachable_members.is_err())
     }
 
     pub(super) fn route(&self, to: NodeId) -> Route {
-        let Some(Link { reaches: Err(cause), .. }) = self.0.get(&to) else { return Route::Direct };
+        let Some(Link { reachable_members: Err(cause), .. }) = self.0.get(&to) else { return Route::Direct };
         // a relay must not bypass the checks of a member that refuses this node
-        let may_relay = !matches!(cause, CallError::Refused { .. }) && !is_planted(Flaw::NoRelayToLeader);
-        let relays = self.0.iter().filter(|(_, link)| link.leads_to(to));
-        match relays.min_by_key(|(_, link)| (link.relay_failed, link.round_trip)).filter(|_| may_relay) {
+        let may_relay = !matches!(cause, CallError::Refused { .. }) && !is_injected(Flaw::NoRelayToLeader);
+        let relays = self.0.iter().filter(|(_, link)| link.can_reach(to));
+        match relays.min_by_key(|(_, link)| (link.relay_failed_at, link.round_trip)).filter(|_| may_relay) {
             Some((relay, _)) => Route::Relayed { relay: *relay, cause: cause.clone() },
             None => Route::Broken { cause: cause.clone() },
         }
@@ -105,7 +118,7 @@ impl Links {
 
     /// Whether the route to `to` that begins with `hop` has failed, and a new call would take another one.
     pub(super) fn is_superseded(&self, hop: NodeId, to: NodeId) -> bool {
-        let is_working_relay = self.0.get(&hop).is_some_and(|link| hop != to && link.leads_to(to));
+        let is_working_relay = self.0.get(&hop).is_some_and(|link| hop != to && link.can_reach(to));
         let is_working_link = hop == to && !self.is_down(to);
         !is_working_link && !is_working_relay && self.first_hop(to) != hop
     }
@@ -124,10 +137,10 @@ impl Links {
         let lost = self
             .0
             .get(&to)?
-            .write_lost
-            .filter(|at| at.elapsed() < DETOUR_TIME && !is_planted(Flaw::NoRelayToLeader))?;
-        let relays = self.0.iter().filter(|(_, link)| link.leads_to(to) && link.relay_failed < Some(lost));
-        relays.min_by_key(|(_, link)| (link.relay_failed, link.round_trip)).map(|(relay, _)| *relay)
+            .write_lost_at
+            .filter(|at| at.elapsed() < DETOUR_TIME && !is_injected(Flaw::NoRelayToLeader))?;
+        let relays = self.0.iter().filter(|(_, link)| link.can_reach(to) && link.relay_failed_at < Some(lost));
+        relays.min_by_key(|(_, link)| (link.relay_failed_at, link.round_trip)).map(|(relay, _)| *relay)
     }
 }
 
@@ -136,12 +149,12 @@ mod tests {
     use super::*;
 
     /// Node 1 does not respond. Nodes 3 and 4 reach it, and node 4 is nearer.
-    fn without_node_1(cause: CallError) -> Links {
+    fn links_with_node_1_down(cause: CallError) -> Links {
         let mut links = Links::default();
-        for (node, seconds, reaches) in
+        for (node, seconds, reachable_members) in
             [(1, 2, Err(cause)), (2, 0, Ok(vec![3])), (3, 2, Ok(vec![1])), (4, 1, Ok(vec![1]))]
         {
-            links.record(node, Instant::now(), reaches);
+            links.record(node, Instant::now(), reachable_members);
             links.0.entry(node).and_modify(|link| link.round_trip = Duration::from_secs(seconds));
         }
         links
@@ -149,7 +162,7 @@ mod tests {
 
     #[test]
     fn the_nearest_member_that_reaches_the_target_relays_until_it_fails() {
-        let mut links = without_node_1(CallError::Timeout);
+        let mut links = links_with_node_1_down(CallError::Timeout);
         assert_eq!([1, 3, 5].map(|to| links.first_hop(to)), [4, 3, 5]);
         assert_eq!([1, 2, 3, 4].map(|hop| links.is_superseded(hop, 1)), [true, true, false, false]);
         links.record_relay_failure(4);
@@ -159,7 +172,7 @@ mod tests {
 
     #[test]
     fn after_a_lost_write_each_relay_is_tried_and_then_the_direct_link() {
-        let mut links = without_node_1(CallError::Timeout);
+        let mut links = links_with_node_1_down(CallError::Timeout);
         links.record(1, Instant::now(), Ok(Vec::new()));
         links.record_lost_write(1);
         let hops = [(); 3].map(|()| {
@@ -173,12 +186,12 @@ mod tests {
     #[test]
     fn a_refusal_is_not_bypassed() {
         let cause = CallError::Refused { code: 1, message: String::new(), retry_after: None };
-        assert_eq!(without_node_1(cause.clone()).route(1), Route::Broken { cause });
+        assert_eq!(links_with_node_1_down(cause.clone()).route(1), Route::Broken { cause });
     }
 
     #[test]
     fn the_timeout_of_an_earlier_probe_does_not_undo_a_recovery() {
-        let (mut links, earlier) = (without_node_1(CallError::Timeout), Instant::now());
+        let (mut links, earlier) = (links_with_node_1_down(CallError::Timeout), Instant::now());
         assert!(links.record(1, earlier + Duration::from_secs(1), Ok(Vec::new())));
         assert!(!links.record(1, earlier, Err(CallError::Timeout)));
         assert_eq!(links.route(1), Route::Direct);

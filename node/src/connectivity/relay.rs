@@ -17,7 +17,7 @@ use seams::{Address, BoxFuture, CallError, Duplex, Method, Transport};
 use sequencer::NodeId;
 
 use super::{CONNECTIVITY_PREFIX, Connectivity, ConnectivityRequest};
-use crate::network::slowest_transfer;
+use crate::network::slowest_link_transfer_time;
 use crate::peers::Peers;
 
 const RELAYED_METHODS: [Method; 2] = [Method::Forward, Method::ReadIndex];
@@ -42,31 +42,35 @@ impl RelayRequest {
         let Self { to, method, timeout_ms, body } = self;
         let relayed = Method::from_number(method).filter(|method| RELAYED_METHODS.contains(method));
         let method = relayed.ok_or_else(|| format!("method {method} cannot be relayed"))?;
-        let at = peers.address_of(to).filter(|_| to != peers.id());
-        let at = at.ok_or_else(|| format!("node {to} is not a peer of the relay"))?;
+        let address = peers.address_of(to).filter(|_| to != peers.id());
+        let address = address.ok_or_else(|| format!("node {to} is not a peer of the relay"))?;
         let timeout = Duration::from_millis(timeout_ms).min(RELAY_TIMEOUT_MAX);
-        peers.call_node(to, &at, method, body.into(), timeout).await.map(Vec::from).map_err(|fault| fault.to_string())
+        peers
+            .call_node(to, &address, method, body.into(), timeout)
+            .await
+            .map(Vec::from)
+            .map_err(|fault| fault.to_string())
     }
 }
 
 impl Connectivity {
-    async fn call_through(self, relay: NodeId, request: RelayRequest, timeout: Duration) -> Result<Bytes, CallError> {
+    async fn call_via_relay(self, relay: NodeId, request: RelayRequest, timeout: Duration) -> Result<Bytes, CallError> {
         let peers = &self.0.peers;
         let removed = || CallError::Unreachable(format!("the relay, node {relay}, is no longer a member"));
-        let at = peers.address_of(relay).ok_or_else(removed)?;
+        let address = peers.address_of(relay).ok_or_else(removed)?;
         self.0.relayed_calls.fetch_add(1, Ordering::Relaxed);
         // this node cannot see the progress of the second hop
-        let timeout = timeout + slowest_transfer(request.body.len());
+        let timeout = timeout + slowest_link_transfer_time(request.body.len());
         let request = CONNECTIVITY_PREFIX.encode(&ConnectivityRequest::Relay(request));
-        let response: RelayResponse = match peers.call_node(relay, &at, Method::Status, request, timeout).await {
+        let response: RelayResponse = match peers.call_node(relay, &address, Method::Status, request, timeout).await {
             Ok(response) => {
                 CONNECTIVITY_PREFIX.decode(&response).unwrap_or_else(|| Err("it does not relay calls".to_owned()))
             }
             Err(fault) => Err(fault.to_string()),
         };
-        response.map(Bytes::from).map_err(|why| {
+        response.map(Bytes::from).map_err(|reason| {
             self.0.links.send_modify(|links| links.record_relay_failure(relay));
-            CallError::Lost(format!("relaying through node {relay} failed: {why}"))
+            CallError::Lost(format!("relaying through node {relay} failed: {reason}"))
         })
     }
 }
@@ -89,28 +93,28 @@ impl Transport for Connectivity {
     fn call_node(
         &self,
         node: NodeId,
-        at: &Address,
+        address: &Address,
         method: Method,
         body: Bytes,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, CallError>> {
         if !RELAYED_METHODS.contains(&method) {
-            return self.0.peers.call_node(node, at, method, body, timeout);
+            return self.0.peers.call_node(node, address, method, body, timeout);
         }
         let mut links = self.0.links.subscribe();
         let hop = links.borrow().first_hop(node);
         let call = if hop == node {
-            let paths = self.clone();
+            let connectivity = self.clone();
             let record = move |fault: &CallError| {
                 if method == Method::Forward && fault.may_have_run() {
-                    paths.0.links.send_modify(|links| links.record_lost_write(node));
+                    connectivity.0.links.send_modify(|links| links.record_lost_write(node));
                 }
             };
-            self.0.peers.call_node(node, at, method, body, timeout).inspect_err(record).boxed()
+            self.0.peers.call_node(node, address, method, body, timeout).inspect_err(record).boxed()
         } else {
             let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
             let request = RelayRequest { to: node, method: method.number(), timeout_ms, body: body.into() };
-            self.clone().call_through(hop, request, timeout).boxed()
+            self.clone().call_via_relay(hop, request, timeout).boxed()
         };
         async move {
             let rerouted = links.wait_for(|links| links.is_superseded(hop, node)).map(|it| it.is_ok());
@@ -124,7 +128,12 @@ impl Transport for Connectivity {
         .boxed()
     }
 
-    fn open_node(&self, node: NodeId, at: &Address, method: Method) -> BoxFuture<'static, Result<Duplex, CallError>> {
-        self.0.peers.open_node(node, at, method)
+    fn open_node(
+        &self,
+        node: NodeId,
+        address: &Address,
+        method: Method,
+    ) -> BoxFuture<'static, Result<Duplex, CallError>> {
+        self.0.peers.open_node(node, address, method)
     }
 }

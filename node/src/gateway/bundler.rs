@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use ledger::apply::{MemberResult, PolicyRefusal};
 use ledger::bundle::{self, BundleBuilder, BundleLayout};
 use ledger::entry::CertifiedBundle;
@@ -43,7 +43,7 @@ pub(super) async fn run(
     in_flight: Arc<InFlight>,
 ) {
     let mut overflow = None;
-    let (mut previous_closed_at, mut previous) = (Instant::now(), 0);
+    let (mut previous_closed_at, mut previous_submissions) = (Instant::now(), 0);
     loop {
         let first = match overflow.take() {
             Some(pending) => pending,
@@ -59,15 +59,15 @@ pub(super) async fn run(
             sleep(delay).await;
         }
         let (capacity, permit) = in_flight.acquire(options, window, capacity).await;
-        let share = share(arrivals.len() + 1, capacity.idle, options.bundle_transactions_max);
+        let transactions_max = bundle_size_limit(arrivals.len() + 1, capacity.idle, options.bundle_transactions_max);
         // a submission close to its deadline does not wait for others
         let latest = first.deadline.checked_sub(2 * PAUSE_MAX).unwrap_or(previous_closed_at);
-        let paced = previous_closed_at + gateway.0.pace.pause().max(window.spacing.unwrap_or_default());
+        let linger_until = previous_closed_at + gateway.0.linger.pause().max(window.spacing.unwrap_or_default());
         // Across sites, the previous bundle takes too long to be worth waiting for.
         let (wait_min, linger_bytes_max) =
             if window.spacing.is_some() { (LINGER, usize::MAX) } else { (PAUSE_MIN, LINGER_BYTES_MAX) };
-        let due = latest.min(paced.max(Instant::now() + wait_min));
-        let mut open = OpenBundle::new(first, share, linger_bytes_max);
+        let due = latest.min(linger_until.max(Instant::now() + wait_min));
+        let mut open = OpenBundle::new(first, transactions_max, linger_bytes_max);
         let follows_another = in_flight.count() > 1;
         overflow = tokio::select! {
             biased;
@@ -76,19 +76,19 @@ pub(super) async fn run(
         };
         if overflow.is_none() && in_flight.count() == 1 {
             // Closed-loop clients submit again as soon as they get a response, and would otherwise miss this bundle.
-            let expected = previous + if follows_another { open.submissions.len() } else { 0 };
+            let expected = previous_submissions + if follows_another { open.submissions.len() } else { 0 };
             overflow = open.fill(&mut arrivals, latest.min(Instant::now() + LINGER), expected, &gateway).await;
         }
-        previous = open.submissions.len();
+        previous_submissions = open.submissions.len();
         previous_closed_at = Instant::now();
         gateway.0.counters.bundles.fetch_add(1, Ordering::Relaxed);
         Stage::Bundling.add_wait(previous_closed_at - began);
-        drop(Stage::Validation.measure(|| seams::tasks::spawn(process(gateway.clone(), open, permit))));
+        drop(Stage::Validation.measure(|| seams::tasks::spawn(process_bundle(gateway.clone(), open, permit))));
     }
 }
 
 /// Largest number of transactions in the next bundle, given how many wait and how many validators are idle.
-fn share(waiting: usize, idle: usize, max: usize) -> usize {
+fn bundle_size_limit(waiting: usize, idle: usize, max: usize) -> usize {
     if idle > 1 { waiting.div_ceil(idle).max(max / BUNDLE_SPLITS_MAX).clamp(1, max) } else { max }
 }
 
@@ -96,7 +96,7 @@ fn share(waiting: usize, idle: usize, max: usize) -> usize {
 #[derive(Debug, Default)]
 pub(super) struct InFlight {
     count: AtomicUsize,
-    ended: Notify,
+    bundle_completed: Notify,
 }
 
 impl InFlight {
@@ -108,7 +108,7 @@ impl InFlight {
     /// Waits until the caller's bundle is the only bundle in flight.
     async fn wait_until_alone(&self) {
         while self.count() > 1 {
-            self.ended.notified().await;
+            self.bundle_completed.notified().await;
         }
     }
 
@@ -122,14 +122,14 @@ impl InFlight {
     ) -> (PoolCapacity, Permit) {
         loop {
             let capacity = capacity();
-            let max = window.bundles(options, capacity.at_once);
+            let max = window.bundle_limit(options, capacity.concurrent);
             if self.count.load(Ordering::Acquire) < max {
                 let before = self.count.fetch_add(1, Ordering::AcqRel);
                 assert!(before < max, "only one task takes the permits of a lane");
                 return (capacity, Permit(Arc::clone(self)));
             }
             // `Notify` stores a notification, so a bundle that ended just before this is not missed
-            self.ended.notified().await;
+            self.bundle_completed.notified().await;
         }
     }
 }
@@ -141,14 +141,14 @@ impl Drop for Permit {
     fn drop(&mut self) {
         let before = self.0.count.fetch_sub(1, Ordering::AcqRel);
         assert!(before > 0, "a bundle is in flight until its permit is dropped");
-        self.0.ended.notify_one();
+        self.0.bundle_completed.notify_one();
     }
 }
 
 /// A bundle that is being filled.
 struct OpenBundle {
     builder: BundleBuilder,
-    work: PolicyWork,
+    policy_work: PolicyWork,
     transactions_max: usize,
     linger_bytes_max: usize,
     submissions: Vec<PendingSubmission>,
@@ -158,7 +158,7 @@ impl OpenBundle {
     fn new(first: PendingSubmission, transactions_max: usize, linger_bytes_max: usize) -> Self {
         let mut open = Self {
             builder: BundleBuilder::new(),
-            work: PolicyWork::NONE,
+            policy_work: PolicyWork::NONE,
             transactions_max,
             linger_bytes_max,
             submissions: Vec::new(),
@@ -194,60 +194,62 @@ impl OpenBundle {
 
     fn push(&mut self, pending: PendingSubmission) {
         self.builder.push(pending.stamp, &pending.members);
-        self.work = self.work + pending.work;
+        self.policy_work = self.policy_work + pending.policy_work;
         self.submissions.push(pending);
     }
 
     fn fits(&self, pending: &PendingSubmission, gateway: &Gateway) -> bool {
         let options = &gateway.0.options;
-        self.builder.bytes_len() + pending.bytes() + (self.work + pending.work).bytes() <= options.bundle_bytes_max
+        self.builder.bytes_len() + pending.bytes() + (self.policy_work + pending.policy_work).bytes()
+            <= options.bundle_bytes_max
             && self.builder.transactions() + pending.members.len() <= self.transactions_max
             && self.builder.fits(&pending.members, gateway.0.dependencies.state.limits())
     }
 }
 
 /// Processes one bundle and responds to its submissions. Releases the permit when the bundle is applied or abandoned.
-async fn process(gateway: Gateway, open: OpenBundle, permit: Permit) {
+async fn process_bundle(gateway: Gateway, open: OpenBundle, permit: Permit) {
     let queueing = &gateway.0.dependencies.metrics.stages.queueing;
-    open.submissions.iter().for_each(|pending| queueing.record(pending.arrived.elapsed()));
-    let span = traced::bundle(&open.submissions);
-    let mut answers = BundleDecisions::new(open.submissions);
+    open.submissions.iter().for_each(|pending| queueing.record(pending.admitted_at.elapsed()));
+    let span = traced::start_bundle_span(&open.submissions);
+    let mut decisions = BundleDecisions::new(open.submissions);
     let mut builder = open.builder;
     // transactions that the validators do not support must not hold up the others
-    while let Err(refusal) = order(&gateway, builder, &mut answers, &span).await {
-        let (unsupported, others) = answers.submissions.into_iter().partition(|pending| pending.work.uses_policies());
+    while let Err(refusal) = sequence_bundle(&gateway, builder, &mut decisions, &span).await {
+        let (unsupported, others) =
+            decisions.submissions.into_iter().partition(|pending| pending.policy_work.uses_policies());
         let mut unsupported = BundleDecisions::new(unsupported);
         // The outcome is unknown, because an earlier attempt may already be in the log.
-        unsupported.members.fill(Some(unknown(&refusal.to_string())));
+        unsupported.members.fill(Some(unknown_decision(&refusal.to_string())));
         unsupported.send(&gateway);
-        (answers, builder) = (BundleDecisions::new(others), BundleBuilder::new());
-        answers.submissions.iter().for_each(|pending| builder.push(pending.stamp, &pending.members));
+        (decisions, builder) = (BundleDecisions::new(others), BundleBuilder::new());
+        decisions.submissions.iter().for_each(|pending| builder.push(pending.stamp, &pending.members));
     }
     drop(permit);
-    if let Some((batch, _)) = answers.applied {
+    if let Some((batch, _)) = decisions.applied {
         traced::await_attestation(&gateway, &span, batch);
     }
-    answers.send(&gateway);
+    decisions.send(&gateway);
 }
 
 /// Certifies and forwards the bundle until this replica has applied it or the deadline passes.
 ///
 /// # Errors
 /// If the bundle uses signing policies, and too few validators support them.
-async fn order(
+async fn sequence_bundle(
     gateway: &Gateway,
     builder: BundleBuilder,
-    answers: &mut BundleDecisions,
+    decisions: &mut BundleDecisions,
     span: &Span,
 ) -> Result<(), Refusal> {
     let dependencies = &gateway.0.dependencies;
-    let Some(deadline) = answers.submissions.iter().map(|pending| pending.deadline).max() else { return Ok(()) };
-    let work: PolicyWork = answers.submissions.iter().map(|pending| pending.work).sum();
+    let Some(deadline) = decisions.submissions.iter().map(|pending| pending.deadline).max() else { return Ok(()) };
+    let policy_work: PolicyWork = decisions.submissions.iter().map(|pending| pending.policy_work).sum();
     let bytes = &Bytes::from(builder.finish());
     let layout = BundleLayout::read(bytes, dependencies.state.limits())
         .inspect_err(|fault| tracing::error!(%fault, "a bundle that this gateway created cannot be decoded"));
     let Ok(layout) = layout.map(Arc::new) else { return Ok(()) };
-    assert_eq!(layout.members().len(), answers.members.len(), "a bundle holds exactly its submissions");
+    assert_eq!(layout.members().len(), decisions.members.len(), "a bundle holds exactly its submissions");
     span.set("seriatim.bundle", || layout.digest().to_string());
     let (_registration, mut applied) = gateway.0.waiting.register(layout.digest());
     let mut certifying = None;
@@ -256,15 +258,16 @@ async fn order(
         let configuration = dependencies.state.configuration();
         let began = Instant::now();
         let packed = if configuration.protocol >= Protocol::PACKED { bundle::pack(bytes) } else { None };
-        let ordered = packed.map_or_else(|| bytes.clone(), Bytes::from);
-        let certify = dependencies.pool.certify(ordered.clone(), Arc::clone(&layout), work, &configuration.validators);
+        let payload = packed.map_or_else(|| bytes.clone(), Bytes::from);
+        let certify =
+            dependencies.pool.certify(payload.clone(), Arc::clone(&layout), policy_work, &configuration.validators);
         let validation = Span::child("validation", SpanKind::Internal, &span.parent());
         let certified = match timeout_at(deadline, validation.parent().carry(certify)).await {
             Ok(Ok(certified)) => certified,
             Ok(Err(fault)) => {
                 tracing::debug!(%fault, "a bundle could not be certified yet");
                 validation.fail("uncertified");
-                if work.uses_policies() && gateway.lacks_policy_support() {
+                if policy_work.uses_policies() && gateway.is_missing_policy_support() {
                     return Err(Refusal::OutdatedValidators);
                 }
                 sleep(gateway.0.options.retry_pause).await;
@@ -279,48 +282,53 @@ async fn order(
         let certified_at = Instant::now();
         dependencies.metrics.stages.validation.record(certified_at - began);
         Stage::Validation.add_wait(certified_at - began);
-        answers.reject(certified.rejections);
-        if answers.all_decided() {
+        decisions.reject(certified.rejections);
+        if decisions.all_decided() {
             break;
         }
-        dependencies.state.note_verified(&certified.certificates);
-        let certified = CertifiedBundle { bundle: ordered.into(), certificates: certified.certificates };
+        dependencies.state.cache_verified_certificates(&certified.certificates);
+        let certified = CertifiedBundle { bundle: payload.into(), certificates: certified.certificates };
         // Cancelling the forwarding is safe, because the outcome comes from applying the log on this replica.
         let ordering = Span::child("ordering", SpanKind::Internal, &span.parent());
-        let forwarding = ordering.parent().carry(forward::until_applied(gateway, certified, deadline));
+        let forwarding = ordering.parent().carry(forward::deliver_until_applied(gateway, certified, deadline));
         let decided = tokio::select! {
             decided = applied.recv() => decided,
             () = forwarding => None,
         };
         if let Some(decided) = &decided {
-            let took = decided.began.saturating_duration_since(certified_at);
-            dependencies.metrics.stages.ordering.record(took);
-            Stage::Replication.add_wait(took);
-            gateway.0.pace.record(took);
-            ordering.end_at(decided.began);
-            span.past("apply", decided.began, decided.ended);
+            let latency = decided.started_at.saturating_duration_since(certified_at);
+            dependencies.metrics.stages.ordering.record(latency);
+            Stage::Replication.add_wait(latency);
+            gateway.0.linger.record(latency);
+            ordering.end_at(decided.started_at);
+            span.past("apply", decided.started_at, decided.finished_at);
         }
         match decided.as_deref().map(|decided| &decided.entry) {
             Some(AppliedEntry { result: EntryResult::Applied { results, batch, refusals }, .. }) => {
                 assert_eq!(results.len(), layout.members().len(), "every member of an applied bundle has a result");
                 let batch = batch.as_ref().map(|batch| (batch.head.batch, batch.records.as_slice()));
-                answers.applied = batch.map(|(number, _)| (number, Instant::now()));
+                decisions.applied = batch.map(|(number, _)| (number, Instant::now()));
                 for (member, result) in results.iter().enumerate().filter(|(member, _)| !refusals.contains_key(member))
                 {
                     let bytes = layout.members().get(member).and_then(|range| bytes.get(range.clone()));
-                    answers.decide(member, sequenced(&dependencies.state, bytes.unwrap_or_default(), result, batch));
+                    decisions.decide(
+                        member,
+                        applied_decision(&dependencies.state, bytes.unwrap_or_default(), result, batch),
+                    );
                 }
                 for submission in layout.submissions() {
-                    share_validity_rejection(answers.members.get_mut(submission.members.clone()).unwrap_or_default());
+                    propagate_validity_rejection(
+                        decisions.members.get_mut(submission.members.clone()).unwrap_or_default(),
+                    );
                 }
-                for (member, decision) in refused(gateway, bytes, &layout, results, refusals).await {
-                    answers.decide(member, Some(decision));
+                for (member, decision) in unauthorised_decisions(gateway, bytes, &layout, results, refusals).await {
+                    decisions.decide(member, Some(decision));
                 }
                 break;
             }
             Some(AppliedEntry { result: EntryResult::NotAdmitted(fault), .. }) => {
                 tracing::debug!(%fault, "the certificates of a bundle are outdated: certifying it again");
-                gateway.0.counters.certified_again.fetch_add(1, Ordering::Relaxed);
+                gateway.0.counters.recertified.fetch_add(1, Ordering::Relaxed);
             }
             Some(_) | None => {}
         }
@@ -329,7 +337,7 @@ async fn order(
 }
 
 /// Returns the decisions for the transactions in an applied bundle that the signing policies did not authorise.
-async fn refused(
+async fn unauthorised_decisions(
     gateway: &Gateway,
     bytes: &Bytes,
     layout: &Arc<BundleLayout>,
@@ -353,18 +361,18 @@ const DUPLICATE_ARRIVAL_MS_MAX: u64 = 60_000;
 
 /// Returns the decision for a transaction that was not sequenced because it is valid beyond `latest`. That limit
 /// advances with log time, so a later duplicate may still be sequenced.
-fn valid_for_too_long(member: &[u8], latest: LogTime) -> Option<Decision> {
+fn excess_validity_decision(member: &[u8], latest: LogTime) -> Option<Decision> {
     let received = ReceivedTransaction::decode(member).ok()?;
     let is_final = received.transaction().body.valid_until > latest.plus_millis(DUPLICATE_ARRIVAL_MS_MAX);
     Some(if is_final {
         Decision::Rejected(Rejection::ValidityTooLong { latest })
     } else {
-        unknown("the transaction's valid_until is still slightly too far in the future: submit it again")
+        unknown_decision("the transaction's valid_until is still slightly too far in the future: submit it again")
     })
 }
 
 /// Propagates a `ValidityTooLong` rejection to the undecided transactions of the same group, because a group is atomic.
-fn share_validity_rejection(group: &mut [Option<Decision>]) {
+fn propagate_validity_rejection(group: &mut [Option<Decision>]) {
     let is_final = |decision: &&Decision| matches!(decision, Decision::Rejected(Rejection::ValidityTooLong { .. }));
     let Some(rejection) = group.iter().flatten().find(is_final).cloned() else { return };
     for decision in group.iter_mut().flatten() {
@@ -375,12 +383,12 @@ fn share_validity_rejection(group: &mut [Option<Decision>]) {
 }
 
 /// Returns the decision for a transaction whose outcome is unknown.
-fn unknown(why: &str) -> Decision {
-    Decision::Unknown(Problem::new(ProblemKind::OutcomeUnknown, why))
+fn unknown_decision(message: &str) -> Decision {
+    Decision::Unknown(Problem::new(ProblemKind::OutcomeUnknown, message))
 }
 
 /// Returns the decision for a transaction whose bundle was applied.
-fn sequenced(
+fn applied_decision(
     state: &LedgerState,
     member: &[u8],
     result: &MemberResult,
@@ -388,11 +396,11 @@ fn sequenced(
 ) -> Option<Decision> {
     match result {
         MemberResult::Rejected => None,
-        MemberResult::ValidityTooLong { latest } => valid_for_too_long(member, *latest),
+        MemberResult::ValidityTooLong { latest } => excess_validity_decision(member, *latest),
         MemberResult::Forgotten => {
-            let why = "the transaction expired before the retained history begins, so any outcome has been pruned. \
+            let message = "the transaction expired before the retained history begins, so any outcome has been pruned. \
                  `seriatim backups find` looks it up in the archive";
-            Some(Decision::Unknown(Problem::new(ProblemKind::PositionUnavailable, why).with_unknown_outcome()))
+            Some(Decision::Unknown(Problem::new(ProblemKind::PositionUnavailable, message).with_unknown_outcome()))
         }
         MemberResult::Sequenced(record) => {
             let (batch, records) = batch.expect("a bundle that sequences a transaction makes a batch");
@@ -404,7 +412,7 @@ fn sequenced(
             Some(Decision::Sequenced { record: record.clone(), batch })
         }
         MemberResult::Duplicate { sequence, .. } => {
-            let number = state.batch_of(*sequence).ok().flatten()?;
+            let number = state.batch_containing(*sequence).ok().flatten()?;
             let record = state.batch(number).ok().flatten()?.record(*sequence)?.clone();
             Some(Decision::Sequenced { record, batch: number })
         }
@@ -431,11 +439,11 @@ impl BundleDecisions {
         }
     }
 
-    fn decide(&mut self, member: usize, answer: Option<Decision>) {
+    fn decide(&mut self, member: usize, decision: Option<Decision>) {
         if let Some(slot) = self.members.get_mut(member)
-            && answer.is_some()
+            && decision.is_some()
         {
-            *slot = answer;
+            *slot = decision;
         }
     }
 
@@ -446,40 +454,42 @@ impl BundleDecisions {
     fn send(self, gateway: &Gateway) {
         let counters = &gateway.0.counters;
         let metrics = &gateway.0.dependencies.metrics;
-        let mut answers = self.members.into_iter();
+        let mut decisions = self.members.into_iter();
         for pending in self.submissions {
             gateway.release(pending.members.len(), pending.bytes());
-            let answers: Vec<Decision> = answers
+            let decisions: Vec<Decision> = decisions
                 .by_ref()
                 .take(pending.members.len())
-                .map(|answer| match answer {
-                    Some(answer) => answer,
-                    None if is_planted(Flaw::UnknownIsRefused) => Decision::Rejected(Rejection::Malformed {}),
-                    None => unknown("no outcome before the deadline"),
+                .map(|decision| match decision {
+                    Some(decision) => decision,
+                    None if is_injected(Flaw::UnknownIsRefused) => Decision::Rejected(Rejection::Malformed {}),
+                    None => unknown_decision("no outcome before the deadline"),
                 })
                 .collect();
-            for (answer, transaction) in answers.iter().zip(&pending.members) {
-                let (counter, rejection) = match answer {
-                    Decision::Sequenced { record, .. } => (&counters.answered, rejection(&record.outcome)),
+            for (decision, transaction) in decisions.iter().zip(&pending.members) {
+                let (counter, rejection) = match decision {
+                    Decision::Sequenced { record, .. } => (&counters.completed, rejection(&record.outcome)),
                     Decision::Rejected(reason) => (&counters.rejected, Some(reason)),
-                    Decision::Unknown(why) if why.kind == ProblemKind::Forbidden => (&counters.unauthorised, None),
+                    Decision::Unknown(problem) if problem.kind == ProblemKind::Forbidden => {
+                        (&counters.unauthorised, None)
+                    }
                     Decision::Unknown(_) => (&counters.unknown, None),
                 };
                 counter.fetch_add(1, Ordering::Relaxed);
                 if let Some(rejection) = rejection {
-                    metrics.rejected(rejection, transaction);
+                    metrics.record_rejection(rejection, transaction);
                 }
             }
-            metrics.stages.response.record(pending.arrived.elapsed());
-            pending.span.set("seriatim.outcome", || traced::outcome(&answers));
-            if let Some((batch, known)) = self.applied {
+            metrics.stages.response.record(pending.admitted_at.elapsed());
+            pending.span.set("seriatim.outcome", || traced::outcome_label(&decisions));
+            if let Some((batch, applied_at)) = self.applied {
                 pending.span.set("seriatim.batch", || i64::try_from(batch).unwrap_or(i64::MAX));
-                pending.span.past_until_now("response", known);
+                pending.span.past_until_now("response", applied_at);
             }
             // the caller may have disconnected
-            drop(pending.reply.send(answers));
+            drop(pending.reply.send(decisions));
         }
-        assert!(answers.next().is_none(), "every decision belongs to a submission");
+        assert!(decisions.next().is_none(), "every decision belongs to a submission");
     }
 }
 
@@ -501,19 +511,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_that_is_valid_for_too_long_decides_its_whole_group() {
+    fn one_transaction_with_excessive_validity_rejects_its_whole_group() {
         let rejected = Some(Decision::Rejected(Rejection::ValidityTooLong { latest: LogTime::ZERO }));
-        for other in [rejected, Some(unknown("retry"))] {
-            let mut group = [Some(unknown("retry")), other.clone()];
-            share_validity_rejection(&mut group);
+        for other in [rejected, Some(unknown_decision("retry"))] {
+            let mut group = [Some(unknown_decision("retry")), other.clone()];
+            propagate_validity_rejection(&mut group);
             assert_eq!(group, [other.clone(), other]);
         }
     }
 
     /// The number of bundles that may be in flight if validators have capacity for `at_once`.
-    async fn sent(options: &GatewayOptions, at_once: usize) -> usize {
+    async fn in_flight_limit(options: &GatewayOptions, at_once: usize) -> usize {
         let in_flight = Arc::new(InFlight::default());
-        let capacity = || PoolCapacity { at_once, idle: at_once };
+        let capacity = || PoolCapacity { concurrent: at_once, idle: at_once };
         let mut permits = Vec::new();
         let mut waiting = loop {
             let mut next = Box::pin(in_flight.acquire(options, Window::default(), capacity));
@@ -522,30 +532,30 @@ mod tests {
                 Poll::Pending => break next,
             }
         };
-        let sent = permits.len();
+        let granted = permits.len();
         // All bundles complete at once, and the waiting task needs only one notification.
         permits.clear();
         let (_, _permit) = (&mut waiting).await;
         assert_eq!(in_flight.count.load(Ordering::Acquire), 1);
-        sent
+        granted
     }
 
     #[tokio::test]
-    async fn each_validator_may_have_a_bundle_while_one_more_is_ordered() {
+    async fn the_in_flight_limit_is_one_bundle_per_validator_plus_one() {
         let options = GatewayOptions::default();
-        assert_eq!([sent(&options, 0).await, sent(&options, 1).await], [2, 2]);
-        assert_eq!([sent(&options, 2).await, sent(&options, 8).await], [3, 9]);
-        assert_eq!(sent(&options, 1_000).await, options.bundles_in_flight_max);
+        assert_eq!([in_flight_limit(&options, 0).await, in_flight_limit(&options, 1).await], [2, 2]);
+        assert_eq!([in_flight_limit(&options, 2).await, in_flight_limit(&options, 8).await], [3, 9]);
+        assert_eq!(in_flight_limit(&options, 1_000).await, options.bundles_in_flight_max);
         let one = GatewayOptions { bundles_in_flight_max: 1, ..options };
-        assert_eq!(sent(&one, 8).await, 1);
+        assert_eq!(in_flight_limit(&one, 8).await, 1);
     }
 
     #[test]
     fn waiting_transactions_are_split_among_idle_validators() {
-        assert_eq!([0, 1].map(|idle| share(1_000, idle, 256)), [256, 256]);
-        assert_eq!([2, 4, 8].map(|idle| share(512, idle, 256)), [256, 128, 64]);
-        assert_eq!(share(10, 8, 256), 64);
-        assert_eq!(share(10_000, 8, 256), 256);
-        assert_eq!([share(9, 3, 8), share(1, 3, 8), share(1, 3, 1)], [3, 2, 1]);
+        assert_eq!([0, 1].map(|idle| bundle_size_limit(1_000, idle, 256)), [256, 256]);
+        assert_eq!([2, 4, 8].map(|idle| bundle_size_limit(512, idle, 256)), [256, 128, 64]);
+        assert_eq!(bundle_size_limit(10, 8, 256), 64);
+        assert_eq!(bundle_size_limit(10_000, 8, 256), 256);
+        assert_eq!([bundle_size_limit(9, 3, 8), bundle_size_limit(1, 3, 8), bundle_size_limit(1, 3, 1)], [3, 2, 1]);
     }
 }

@@ -18,11 +18,11 @@ pub struct Deliveries(Arc<Mutex<DeliveryState>>);
 
 #[derive(Debug, Default)]
 struct DeliveryState {
-    begun: u64,
+    last_id: u64,
     /// The time since which each undelivered bundle has been waiting, and its size in bytes.
     undelivered: BTreeMap<u64, (Instant, usize)>,
     /// The beginning and the end of the last bundle's wait, if it ended without a delivery.
-    expired: Option<(Instant, Instant)>,
+    last_expired_wait: Option<(Instant, Instant)>,
     /// On the leader, each bundle that is slow to commit, with the term and the last log index after its proposal.
     pending: Vec<(BundleDigest, u64, u64)>,
 }
@@ -31,17 +31,17 @@ impl Deliveries {
     /// Counts a bundle as undelivered until the returned guard is dropped.
     pub(super) fn begin(&self, bytes: usize) -> Delivery<'_> {
         let mut state = self.state();
-        let retried = state.expired.filter(|(_, ended)| ended.elapsed() < RETRY_WINDOW);
-        state.begun += 1;
-        let number = state.begun;
-        state.undelivered.insert(number, (retried.map_or_else(Instant::now, |(since, _)| since), bytes));
-        Delivery { deliveries: self, number, has_expired: false }
+        let retried = state.last_expired_wait.filter(|(_, ended)| ended.elapsed() < RETRY_WINDOW);
+        state.last_id += 1;
+        let id = state.last_id;
+        state.undelivered.insert(id, (retried.map_or_else(Instant::now, |(since, _)| since), bytes));
+        Delivery { deliveries: self, id, has_expired: false }
     }
 
     /// Returns the longest waiting time among the undelivered bundles, and their total size.
     pub(crate) fn undelivered(&self) -> (Duration, usize) {
-        let add = |(longest, all): (Duration, usize), (since, bytes): &(Instant, usize)| {
-            (longest.max(since.elapsed()), all + bytes)
+        let add = |(longest, total_bytes): (Duration, usize), (since, bytes): &(Instant, usize)| {
+            (longest.max(since.elapsed()), total_bytes + bytes)
         };
         self.state().undelivered.values().fold((Duration::ZERO, 0), add)
     }
@@ -68,7 +68,7 @@ impl Deliveries {
 /// An undelivered bundle.
 pub(super) struct Delivery<'a> {
     deliveries: &'a Deliveries,
-    number: u64,
+    id: u64,
     has_expired: bool,
 }
 
@@ -82,7 +82,7 @@ impl Delivery<'_> {
 impl Drop for Delivery<'_> {
     fn drop(&mut self) {
         let mut state = self.deliveries.state();
-        let waited = state.undelivered.remove(&self.number);
-        state.expired = waited.filter(|_| self.has_expired).map(|(since, _)| (since, Instant::now()));
+        let waited = state.undelivered.remove(&self.id);
+        state.last_expired_wait = waited.filter(|_| self.has_expired).map(|(since, _)| (since, Instant::now()));
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use futures::future::OptionFuture;
 use ledger::LogTime;
 use ledger::bundle::{self, BundleParts};
@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::delivery::Delivery;
 use super::{Gateway, GatewayDependencies, GatewayInner};
-use crate::network::slowest_transfer;
+use crate::network::slowest_link_transfer_time;
 
 /// Version of the messages' encoding.
 const ENCODING_VERSION: u8 = 1;
@@ -106,7 +106,7 @@ pub(crate) async fn serve(gateway: &Gateway, body: &[u8]) -> Result<Bytes, CallE
     })?;
     // Attestations are frequent and not latency-sensitive.
     if !matches!(request, ForwardRequest::Attest(_)) {
-        dependencies.sequencer.follower_waits();
+        dependencies.sequencer.record_waiting_follower();
     }
     let time_limit =
         if matches!(request, ForwardRequest::Bundle(_)) { gateway.0.options.forward_timeout } else { RESULT_TIMEOUT };
@@ -122,7 +122,7 @@ async fn propose_once(
     let GatewayDependencies { sequencer, deliveries, .. } = dependencies;
     let certificate =
         if let ForwardRequest::Bundle(certified) = &request { certified.certificates.first() } else { None };
-    let Some(bundle) = certificate.map(|it| it.attested.bundle).filter(|_| !is_planted(Flaw::BundleProposedAgain))
+    let Some(bundle) = certificate.map(|it| it.attested.bundle).filter(|_| !is_injected(Flaw::BundleProposedAgain))
     else {
         return propose(dependencies, request, Instant::now() + time_limit).await;
     };
@@ -131,22 +131,25 @@ async fn propose_once(
     if let Some(index) = deliveries.pending(bundle, &statuses.borrow()) {
         return ForwardResponse::Pending(index);
     }
-    let answer = propose(dependencies, request, deadline).await;
+    let response = propose(dependencies, request, deadline).await;
     let status = statuses.borrow();
-    if matches!(answer, ForwardResponse::Unknown(_)) && status.term == term && Instant::now() >= deadline {
+    if matches!(response, ForwardResponse::Unknown(_)) && status.term == term && Instant::now() >= deadline {
         return ForwardResponse::Pending(deliveries.record_pending(bundle, &status));
     }
-    answer
+    response
 }
 
 async fn propose(dependencies: &GatewayDependencies, request: ForwardRequest, deadline: Instant) -> ForwardResponse {
     let GatewayDependencies { sequencer, clocks, heads, settings_lock, .. } = dependencies;
-    let signed =
-        if let ForwardRequest::Configure(change) = &request { DecodedChange::claimed(change).signed() } else { None };
+    let signed = if let ForwardRequest::Configure(change) = &request {
+        DecodedChange::decode_with_newest_protocol(change).signed()
+    } else {
+        None
+    };
     let locking = signed.as_ref().map(|_| timeout_at(deadline, settings_lock.lock()));
-    let _members_stay = match OptionFuture::from(locking).await {
+    let _settings_guard = match OptionFuture::from(locking).await {
         Some(Err(_elapsed)) => return ForwardResponse::Overloaded(0),
-        held => held,
+        guard => guard,
     };
     if signed.is_some_and(|signed| misstates_members(&signed, &sequencer.status().members))
         && dependencies.state.governed_settings().is_none()
@@ -163,7 +166,7 @@ async fn propose(dependencies: &GatewayDependencies, request: ForwardRequest, de
             "the bundle ignores the restore hold: upgrade the node that sent it".to_owned(),
         );
     }
-    let stamp = clocks.stamp(&heads.borrow());
+    let stamp = clocks.next_log_time(&heads.borrow());
     let log_time = match stamp {
         Ok(Some(log_time)) => log_time,
         Ok(None) => return ForwardResponse::NotLeader(None),
@@ -181,7 +184,7 @@ async fn propose(dependencies: &GatewayDependencies, request: ForwardRequest, de
     let commit = Span::child("commit", SpanKind::Internal, &Parent::current());
     commit.set("seriatim.node", || i64::try_from(sequencer.id()).unwrap_or(i64::MAX));
     match sequencer.propose(entry, deadline).await {
-        Ok(answer) => ForwardResponse::Ordered(answer.response.first() == Some(&1)),
+        Ok(committed) => ForwardResponse::Ordered(committed.response.first() == Some(&1)),
         Err(ProposeFault::NotLeader { leader }) => {
             ForwardResponse::NotLeader(leader.map(|leader| leader.address.as_str().to_owned()))
         }
@@ -189,7 +192,7 @@ async fn propose(dependencies: &GatewayDependencies, request: ForwardRequest, de
             ForwardResponse::Overloaded(u64::try_from(retry_after.as_millis()).unwrap_or(u64::MAX))
         }
         Err(fault @ ProposeFault::TooLarge { .. }) => ForwardResponse::Refused(fault.to_string()),
-        Err(ProposeFault::Unknown(why)) => ForwardResponse::Unknown(why),
+        Err(ProposeFault::Unknown(reason)) => ForwardResponse::Unknown(reason),
     }
 }
 
@@ -213,14 +216,14 @@ pub(crate) fn misstates_members(signed: &SignedChange, members: &Members) -> boo
 
 /// On the leader, waits until all earlier proposals are applied, and blocks further signed changes while the guard is
 /// held. Another leader is not bound by the lock, so the guarantee holds only in the term of the returned entry.
-pub(crate) async fn hold_settings(
+pub(crate) async fn lock_settings(
     dependencies: &GatewayDependencies,
 ) -> Result<(MutexGuard<'_, ()>, EntryId), MemberFault> {
-    let held = dependencies.settings_lock.lock().await;
-    let void = LogPayload::Configure(ConfigurationChange::AddValidators(Vec::new()));
-    let barrier = LogEntry { log_time: LogTime::ZERO, payload: void }.encode();
+    let guard = dependencies.settings_lock.lock().await;
+    let no_op = LogPayload::Configure(ConfigurationChange::AddValidators(Vec::new()));
+    let barrier = LogEntry { log_time: LogTime::ZERO, payload: no_op }.encode();
     match dependencies.sequencer.propose(barrier.into(), Instant::now() + BARRIER_TIMEOUT).await {
-        Ok(barrier) => Ok((held, barrier.id)),
+        Ok(barrier) => Ok((guard, barrier.id)),
         Err(ProposeFault::NotLeader { leader }) => Err(MemberFault::NotLeader { leader }),
         // nothing was changed, so the caller may try again
         Err(ProposeFault::Overloaded { .. } | ProposeFault::TooLarge { .. } | ProposeFault::Unknown(_)) => {
@@ -230,7 +233,7 @@ pub(crate) async fn hold_settings(
 }
 
 /// Proposes the request here if this node leads, or calls the leader. `None` if no leader is known or reachable.
-async fn attempt(
+async fn try_deliver(
     dependencies: &GatewayDependencies,
     request: &ForwardRequest,
     timeout: Duration,
@@ -239,10 +242,10 @@ async fn attempt(
     if leader.id == dependencies.sequencer.id() {
         return Some(propose_once(dependencies, request.clone(), timeout).await);
     }
-    call(&*dependencies.transport, &leader, request, timeout).await
+    call_leader(&*dependencies.transport, &leader, request, timeout).await
 }
 
-async fn call(
+async fn call_leader(
     transport: &dyn Transport,
     leader: &Leader,
     request: &ForwardRequest,
@@ -250,9 +253,9 @@ async fn call(
 ) -> Option<ForwardResponse> {
     let body = request.encode();
     // a large request can fill the queue of a slow link, and the retransmission of one packet then takes seconds
-    let timeout = timeout + slowest_transfer(body.len()).min(timeout * 2);
+    let timeout = timeout + slowest_link_transfer_time(body.len()).min(timeout * 2);
     match transport.call_node(leader.id, &leader.address, Method::Forward, body, timeout).await {
-        Ok(answer) => decode(&answer).ok(),
+        Ok(response) => decode(&response).ok(),
         Err(fault) => {
             tracing::debug!(%fault, leader = leader.id, "a bundle could not be forwarded to the leader");
             None
@@ -262,24 +265,24 @@ async fn call(
 
 /// Forwards a bundle to the leader, with retries. The caller drops this future when this replica has applied the
 /// bundle. Otherwise it completes at the deadline.
-pub(super) async fn until_applied(gateway: &Gateway, bundle: CertifiedBundle, deadline: Instant) {
+pub(super) async fn deliver_until_applied(gateway: &Gateway, bundle: CertifiedBundle, deadline: Instant) {
     let GatewayInner { dependencies, options, counters, .. } = &*gateway.0;
     let (bytes, request, mut delivery) = (bundle.bundle.len(), ForwardRequest::Bundle(bundle), None);
     let forwarding = async {
         loop {
             delivery.get_or_insert_with(|| dependencies.deliveries.begin(bytes));
             let round = async {
-                let answer = attempt(dependencies, &request, options.forward_timeout).await;
-                if !matches!(answer, Some(ForwardResponse::NotLeader(_) | ForwardResponse::Unknown(_)) | None) {
+                let response = try_deliver(dependencies, &request, options.forward_timeout).await;
+                if !matches!(response, Some(ForwardResponse::NotLeader(_) | ForwardResponse::Unknown(_)) | None) {
                     delivery = None;
                 }
-                until_retry(gateway, answer).await;
+                wait_before_retry(gateway, response).await;
             };
             // dropping the attempt loses only its response, and this replica learns the result when it applies the bundle
             tokio::select! {
                 () = round => {}
                 // a new leader accepts writes after its first round of heartbeats
-                () = leader_changes(&dependencies.sequencer) => sleep(options.retry_pause / 4).await,
+                () = wait_for_leader_change(&dependencies.sequencer) => sleep(options.retry_pause / 4).await,
             }
             counters.repeated_forwards.fetch_add(1, Ordering::Relaxed);
         }
@@ -289,20 +292,20 @@ pub(super) async fn until_applied(gateway: &Gateway, bundle: CertifiedBundle, de
 }
 
 /// Waits until it is worth sending a bundle to the same leader again.
-async fn until_retry(gateway: &Gateway, answer: Option<ForwardResponse>) {
+async fn wait_before_retry(gateway: &Gateway, response: Option<ForwardResponse>) {
     let (options, sequencer) = (&gateway.0.options, &gateway.0.dependencies.sequencer);
     // A replica that installs a snapshot can skip the bundle's entry and miss its result. Resending the bundle then
     // obtains the result.
-    let passes = async |index: Option<u64>| {
+    let wait_past_index = async |index: Option<u64>| {
         drop(sequencer.watch_applied().wait_for(|applied| *applied >= index).await);
         sleep(options.forward_timeout).await;
     };
-    match answer {
-        Some(ForwardResponse::Pending(index)) => passes(Some(index)).await,
+    match response {
+        Some(ForwardResponse::Pending(index)) => wait_past_index(Some(index)).await,
         Some(ForwardResponse::Ordered(_)) => {
             // Wait long enough for a heartbeat to report the commit.
             sleep(options.forward_timeout / 2).await;
-            passes(sequencer.status().cluster_committed).await;
+            wait_past_index(sequencer.status().cluster_committed).await;
         }
         Some(ForwardResponse::Overloaded(millis)) => sleep(Duration::from_millis(millis)).await,
         Some(ForwardResponse::Refused(why)) => {
@@ -315,7 +318,7 @@ async fn until_retry(gateway: &Gateway, answer: Option<ForwardResponse>) {
 }
 
 /// Returns when another node leads, or the same node in a new term.
-async fn leader_changes(sequencer: &Sequencer) {
+async fn wait_for_leader_change(sequencer: &Sequencer) {
     let mut leadership = sequencer.watch_leadership();
     let before = *leadership.borrow();
     // an error means that the node is stopping
@@ -344,7 +347,7 @@ pub(crate) async fn configure(
     change: ConfigurationChange,
     deadline: Instant,
 ) -> Result<(), ConfigureFault> {
-    order_until(dependencies, ForwardRequest::Configure(change), deadline).await
+    commit_with_retries(dependencies, ForwardRequest::Configure(change), deadline).await
 }
 
 /// Commits an attestation to the log.
@@ -356,23 +359,23 @@ pub(crate) async fn attest(
     attestation: Vec<u8>,
     deadline: Instant,
 ) -> Result<(), ConfigureFault> {
-    order_until(dependencies, ForwardRequest::Attest(attestation), deadline).await
+    commit_with_retries(dependencies, ForwardRequest::Attest(attestation), deadline).await
 }
 
 /// Commits a log entry that does not produce a batch.
-pub(crate) async fn order_update(
+pub(crate) async fn commit_update(
     dependencies: &GatewayDependencies,
     request: ForwardRequest,
     deadline: Instant,
 ) -> Result<(), ConfigureFault> {
-    match order_until(dependencies, request, deadline).await {
+    match commit_with_retries(dependencies, request, deadline).await {
         // Such an entry never changes the ledger itself, so a result of no effect counts as success.
         Ok(()) | Err(ConfigureFault::NoEffect) => Ok(()),
         Err(fault) => Err(fault),
     }
 }
 
-async fn order_until(
+async fn commit_with_retries(
     dependencies: &GatewayDependencies,
     request: ForwardRequest,
     deadline: Instant,
@@ -380,11 +383,11 @@ async fn order_until(
     while Instant::now() < deadline {
         let timeout = deadline.saturating_duration_since(Instant::now()).min(Duration::from_secs(2));
         // dropping the attempt loses only its response, as a timeout does
-        let answer = tokio::select! {
-            answer = attempt(dependencies, &request, timeout) => answer,
-            () = leader_changes(&dependencies.sequencer) => None,
+        let response = tokio::select! {
+            response = try_deliver(dependencies, &request, timeout) => response,
+            () = wait_for_leader_change(&dependencies.sequencer) => None,
         };
-        match answer {
+        match response {
             Some(ForwardResponse::Ordered(true)) => return Ok(()),
             Some(ForwardResponse::Ordered(false)) => return Err(ConfigureFault::NoEffect),
             Some(_) | None => sleep(Duration::from_millis(50)).await,

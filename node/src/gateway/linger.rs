@@ -67,9 +67,9 @@ mod tests {
     use super::*;
 
     fn pause_after(latencies: impl IntoIterator<Item = u64>) -> Duration {
-        let pace = BundleLinger::default();
-        latencies.into_iter().for_each(|millis| pace.record(Duration::from_millis(millis)));
-        pace.pause()
+        let linger = BundleLinger::default();
+        latencies.into_iter().for_each(|millis| linger.record(Duration::from_millis(millis)));
+        linger.pause()
     }
 
     /// The pause after bundles that each took `millis`, on a ledger where ordering takes 1 ms when idle.

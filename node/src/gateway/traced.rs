@@ -27,7 +27,7 @@ use super::{Gateway, PendingSubmission};
 const ATTESTATION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Starts the span of a bundle that has just been closed.
-pub(super) fn bundle(submissions: &[PendingSubmission]) -> Span {
+pub(super) fn start_bundle_span(submissions: &[PendingSubmission]) -> Span {
     if !seams::traces::are_on() {
         return Span::default();
     }
@@ -37,9 +37,9 @@ pub(super) fn bundle(submissions: &[PendingSubmission]) -> Span {
     for pending in sampled {
         bundle.link(&pending.span.parent());
         pending.span.link(&bundle.parent());
-        pending.span.past("queueing", pending.arrived, closed);
+        pending.span.past("queueing", pending.admitted_at, closed);
     }
-    bundle.set("seriatim.submissions", || count(submissions.len()));
+    bundle.set("seriatim.submissions", || count_attribute(submissions.len()));
     bundle
 }
 
@@ -53,14 +53,14 @@ pub(super) fn await_attestation(gateway: &Gateway, bundle: &Span, batch: u64) {
     let gateway = gateway.clone();
     drop(seams::tasks::spawn(async move {
         span.set("seriatim.batch", || i64::try_from(batch).unwrap_or(i64::MAX));
-        let attested = timeout(ATTESTATION_TIMEOUT, attested(&gateway, batch)).await == Ok(true);
+        let attested = timeout(ATTESTATION_TIMEOUT, wait_until_attested(&gateway, batch)).await == Ok(true);
         span.set("seriatim.attested", || attested);
         drop(permit);
     }));
 }
 
 /// Returns true once the batch is attested, false if the node stops.
-async fn attested(gateway: &Gateway, batch: u64) -> bool {
+async fn wait_until_attested(gateway: &Gateway, batch: u64) -> bool {
     let mut attestations = gateway.0.dependencies.attestations.clone();
     while gateway.0.dependencies.state.proof_status().attested_batch < batch {
         if attestations.changed().await.is_err() {
@@ -72,19 +72,19 @@ async fn attested(gateway: &Gateway, batch: u64) -> bool {
 
 /// Summarises a submission's outcome: `unknown` if any transaction is unknown, `committed` if all committed, and
 /// otherwise `rejected`.
-pub(super) fn outcome(answers: &[Decision]) -> &'static str {
-    let is_unknown = |answer: &Decision| matches!(answer, Decision::Unknown(_));
+pub(super) fn outcome_label(decisions: &[Decision]) -> &'static str {
+    let is_unknown = |decision: &Decision| matches!(decision, Decision::Unknown(_));
     let is_committed =
-        |answer: &Decision| matches!(answer, Decision::Sequenced { record, .. } if record.outcome.is_committed());
-    if answers.iter().any(is_unknown) {
+        |decision: &Decision| matches!(decision, Decision::Sequenced { record, .. } if record.outcome.is_committed());
+    if decisions.iter().any(is_unknown) {
         "unknown"
-    } else if answers.iter().all(is_committed) {
+    } else if decisions.iter().all(is_committed) {
         "committed"
     } else {
         "rejected"
     }
 }
 
-fn count(length: usize) -> i64 {
+fn count_attribute(length: usize) -> i64 {
     i64::try_from(length).unwrap_or(i64::MAX)
 }

@@ -9,7 +9,7 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use ledger::apply::{MemberResult, PolicyRefusal};
 use ledger::bundle::BundleLayout;
 use ledger::policy::{Authorization, AuthorizationFault};
@@ -44,7 +44,7 @@ pub(super) fn decisions(
     for submission in layout.submissions() {
         // the members of a submission are refused together
         let Some(members) = submission.members.clone().map(refused).collect::<Option<Vec<_>>>() else { continue };
-        let is_final = is_final(state, &members)?;
+        let is_final = is_refusal_final(state, &members)?;
         for (index, member) in submission.members.clone().zip(&members) {
             let rejected = Decision::Rejected(Rejection::SignatureInvalid { signer: 0 });
             decisions.push((index, if is_final { rejected } else { member.outcome_or_unknown(state)? }));
@@ -55,14 +55,14 @@ pub(super) fn decisions(
 
 /// Whether the refusal is final: one party is the sole signer of every transaction, it used retired keys, and none of
 /// the transactions is in the log.
-fn is_final(state: &LedgerState, members: &[RefusedMember<'_>]) -> Result<bool, StateFault> {
+fn is_refusal_final(state: &LedgerState, members: &[RefusedMember<'_>]) -> Result<bool, StateFault> {
     let Some(party) = members.iter().find_map(RefusedMember::retired_signer) else { return Ok(false) };
     for member in members {
         // A copy with the new keys may follow in the same batch. Any other result means that the outcome may have been pruned.
         if *member.result != MemberResult::Rejected || state.transaction(&member.received.id())?.is_some() {
             return Ok(false);
         }
-        if is_planted(Flaw::UnauthorisedIsFinal) {
+        if is_injected(Flaw::UnauthorisedIsFinal) {
             continue;
         }
         if member.retired_signer() != Some(party)
@@ -106,7 +106,7 @@ impl RefusedMember<'_> {
     fn outcome_or_unknown(&self, state: &LedgerState) -> Result<Decision, StateFault> {
         let recorded = state.transaction(&self.received.id())?.filter(|(batch, position)| {
             !state.is_private()
-                || is_planted(Flaw::UnauthorisedDuplicateAnswered)
+                || is_injected(Flaw::UnauthorisedDuplicateAnswered)
                 || batch.transaction_bytes(*position, state.limits()).as_deref() == Some(self.bytes)
         });
         let outcome = recorded.and_then(|(batch, position)| {

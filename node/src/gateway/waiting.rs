@@ -19,9 +19,9 @@ const RESULT_CHANNEL_CAPACITY: usize = 8;
 pub(super) struct AppliedBundle {
     pub(super) entry: AppliedEntry,
     /// When this replica started applying the bundle.
-    pub(super) began: Instant,
+    pub(super) started_at: Instant,
     /// When this replica finished applying the bundle.
-    pub(super) ended: Instant,
+    pub(super) finished_at: Instant,
 }
 
 /// The registry of this gateway's in-flight bundles. Identical concurrent submissions produce identical bundles, which
@@ -65,11 +65,11 @@ impl Drop for WaitingGuard {
 }
 
 impl Observer for BundleWaiters {
-    fn applied(&self, _index: u64, entry: &AppliedEntry, began: Instant) {
+    fn applied(&self, _index: u64, entry: &AppliedEntry, started_at: Instant) {
         let Some(bundle) = entry.bundle else { return };
         let bundles = self.bundles.lock().expect("no holder panics");
         let Some(senders) = bundles.get(&bundle) else { return };
-        let decided = Arc::new(AppliedBundle { entry: entry.clone(), began, ended: Instant::now() });
+        let decided = Arc::new(AppliedBundle { entry: entry.clone(), started_at, finished_at: Instant::now() });
         for sender in senders {
             // a full channel already holds the result
             drop(sender.try_send(Arc::clone(&decided)));

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 
 use super::GatewayOptions;
 use super::linger::PAUSE_MIN;
@@ -38,12 +38,12 @@ pub(crate) struct Window {
 
 impl Window {
     pub(super) fn for_delay(delay: Duration, options: &GatewayOptions) -> Self {
-        if delay <= SAME_REGION_RTT_MAX || is_planted(Flaw::WindowIgnoresDelay) {
+        if delay <= SAME_REGION_RTT_MAX || is_injected(Flaw::WindowIgnoresDelay) {
             return Self::default();
         }
         let spacing = PAUSE_MIN.max(delay / SPACED_BUNDLES_MAX);
         let extra_bundles = usize::try_from(delay.as_micros().div_ceil(spacing.as_micros())).unwrap_or_default();
-        let pieces = extra_bundles.saturating_mul(options.bundle_transactions_max).min(queue_room(options));
+        let pieces = extra_bundles.saturating_mul(options.bundle_transactions_max).min(spare_queue_pieces(options));
         Self {
             spacing: Some(spacing),
             extra_bundles,
@@ -55,23 +55,24 @@ impl Window {
     /// Adds capacity for two full bundles per busy validator after the first: one being validated, and one being
     /// sequenced or waiting.
     pub(super) fn with_busy_validators(self, busy: usize, options: &GatewayOptions) -> Self {
-        let further = busy.saturating_sub(1);
-        let room = queue_room(options).saturating_sub(self.extra_bulk_pieces + self.extra_light_pieces);
+        let extra_validators = busy.saturating_sub(1);
+        let room = spare_queue_pieces(options).saturating_sub(self.extra_bulk_pieces + self.extra_light_pieces);
         Self {
-            extra_bundles: self.extra_bundles + further,
-            extra_bulk_pieces: self.extra_bulk_pieces + (2 * further * options.bundle_transactions_max).min(room),
+            extra_bundles: self.extra_bundles + extra_validators,
+            extra_bulk_pieces: self.extra_bulk_pieces
+                + (2 * extra_validators * options.bundle_transactions_max).min(room),
             ..self
         }
     }
 
     /// The limit of bundles in flight per lane, if the validators can check `at_once` at a time.
-    pub(super) fn bundles(&self, options: &GatewayOptions, at_once: usize) -> usize {
+    pub(super) fn bundle_limit(&self, options: &GatewayOptions, at_once: usize) -> usize {
         (options.bundles_in_flight.max(at_once + 1) + self.extra_bundles).min(options.bundles_in_flight_max)
     }
 }
 
 /// The pieces that the gateway's queue can hold beyond the base limits.
-fn queue_room(options: &GatewayOptions) -> usize {
+fn spare_queue_pieces(options: &GatewayOptions) -> usize {
     let queue = options.queued_transactions_max.min(options.queued_bytes_max / PIECE_BYTES);
     queue.saturating_sub(usize::try_from(BULK_PIECES_MAX + LIGHT_PIECES_MAX).unwrap_or(usize::MAX))
 }
@@ -85,7 +86,7 @@ mod tests {
         let limits = |millis, queued_transactions_max| {
             let options = GatewayOptions { queued_transactions_max, ..GatewayOptions::default() };
             let window = Window::for_delay(Duration::from_millis(millis), &options);
-            (window.bundles(&options, 1), window.extra_bulk_pieces + window.extra_light_pieces)
+            (window.bundle_limit(&options, 1), window.extra_bulk_pieces + window.extra_light_pieces)
         };
         assert_eq!([1, 70, 4_000].map(|millis| limits(millis, 16_384)), [(2, 0), (16, 3_584), (42, 10_240)]);
         assert_eq!([100, 1_000].map(|queue| limits(70, queue).1), [0, 104]);
@@ -97,7 +98,7 @@ mod tests {
         let limits = |millis, busy| {
             let window =
                 Window::for_delay(Duration::from_millis(millis), &options).with_busy_validators(busy, &options);
-            (window.bundles(&options, 4), window.extra_bulk_pieces + window.extra_light_pieces)
+            (window.bundle_limit(&options, 4), window.extra_bulk_pieces + window.extra_light_pieces)
         };
         assert_eq!([0, 1, 2, 4].map(|busy| limits(1, busy)), [(5, 0), (5, 0), (6, 512), (8, 1_536)]);
         assert_eq!([1, 4_000].map(|millis| limits(millis, 256)), [(64, 16_384 - 896); 2]);

@@ -29,10 +29,10 @@ pub(super) struct LedgerIdentityInterceptor(pub(super) Api);
 
 impl Interceptor for LedgerIdentityInterceptor {
     fn call(&mut self, request: Request<()>) -> Result<Request<()>, Status> {
-        let Some(wanted) = Addressee::named_in(request.metadata())? else { return Ok(request) };
+        let Some(requested) = Addressee::named_in(request.metadata())? else { return Ok(request) };
         let info = self.0.info();
-        let own = Addressee::new(info.identity.cluster, self.0.incarnation().map(|it| *it.as_bytes()));
-        own.admit(&info.cluster_name, &wanted).inspect_err(record)?;
+        let local = Addressee::new(info.identity.cluster, self.0.incarnation().map(|it| *it.as_bytes()));
+        local.admit(&info.cluster_name, &requested).inspect_err(record_refusal)?;
         Ok(request)
     }
 }
@@ -42,7 +42,7 @@ pub(crate) fn misaddressed_calls() -> u64 {
     REFUSED_CALLS.count.get()
 }
 
-fn record(problem: &Problem) {
+fn record_refusal(problem: &Problem) {
     if LedgerMismatch::of(problem).is_none() {
         return;
     }

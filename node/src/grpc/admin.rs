@@ -41,13 +41,13 @@ impl AdminService {
     }
 
     /// Makes the change on this node, or forwards it to the leader.
-    async fn on_leader<T: Send + 'static>(
+    async fn apply_on_leader<T: Send + 'static>(
         &self,
         request: Request<T>,
         change: MemberChange,
         forward: impl FnOnce(MemberAdminClient, Request<T>) -> ForwardedCall + Send,
     ) -> AdminReply {
-        self.require_addressed(&request)?;
+        self.check_addressee(&request)?;
         let forwarded = request.metadata().contains_key(FORWARDED_METADATA_KEY);
         // a leader that is being removed has stepped down, and passes the request to its successor
         let removes_this_node = matches!(change, MemberChange::Remove(node) if node == self.api.info().node);
@@ -58,21 +58,21 @@ impl AdminService {
                 Err(Problem::new(ProblemKind::NoLeader, message).into())
             }
             ChangeResult::Redirect(leader) => {
-                let client = self.api.admin_of(leader.id).await?;
+                let client = self.api.member_admin_client(leader.id).await?;
                 let mut request = Request::new(request.into_inner());
                 request.metadata_mut().insert(FORWARDED_METADATA_KEY, MetadataValue::from_static("1"));
-                let answer = timeout(FORWARD_TIMEOUT, forward(client, request)).await;
-                answer.unwrap_or_else(|elapsed| Err(Problem::new(ProblemKind::Timeout, elapsed.to_string()).into()))
+                let response = timeout(FORWARD_TIMEOUT, forward(client, request)).await;
+                response.unwrap_or_else(|elapsed| Err(Problem::new(ProblemKind::Timeout, elapsed.to_string()).into()))
             }
         }
     }
 
     /// Refuses a request that another node addressed to a different node. Requests from operators have no envelope and
     /// are not checked.
-    fn require_addressed<T>(&self, request: &Request<T>) -> Result<(), Problem> {
+    fn check_addressee<T>(&self, request: &Request<T>) -> Result<(), Problem> {
         let Some(sealed) = request.metadata().get_bin(ENVELOPE_KEY) else { return Ok(()) };
-        let admitted = self.api.replica()?.peers().admit_sealed(sealed.to_bytes().unwrap_or_default());
-        admitted.map_err(|why| Problem::new(ProblemKind::Unreachable, why))
+        let admitted = self.api.replica()?.peers().admit_envelope(sealed.to_bytes().unwrap_or_default());
+        admitted.map_err(|reason| Problem::new(ProblemKind::Unreachable, reason))
     }
 }
 
@@ -85,7 +85,7 @@ fn invalid_field(fault: ConversionFault) -> Status {
 }
 
 /// Parses the node id and address of a new member.
-fn member(wire: Option<&wire::Member>) -> Result<(u64, Address), Status> {
+fn parse_member(wire: Option<&wire::Member>) -> Result<(u64, Address), Status> {
     let member = wire.ok_or_else(|| Problem::bad_request("member", "missing"))?;
     let member = Member::try_from(member).map_err(invalid_field)?;
     if member.node == 0 || member.address.is_empty() {
@@ -99,7 +99,7 @@ impl Admin for AdminService {
     type BackupStream = BoxStream<'static, Result<wire::BackupPart, Status>>;
 
     async fn get_status(&self, request: Request<wire::GetStatusRequest>) -> Result<Response<wire::NodeStatus>, Status> {
-        self.require_addressed(&request)?;
+        self.check_addressee(&request)?;
         Ok(Response::new(self.api.node_status().await?))
     }
 
@@ -117,7 +117,7 @@ impl Admin for AdminService {
 
     async fn initialize(&self, request: Request<wire::InitializeRequest>) -> AdminReply {
         let members = request.into_inner().members;
-        let listed = members.iter().map(|listed| member(Some(listed))).collect::<Result<BTreeMap<_, _>, _>>()?;
+        let listed = members.iter().map(|listed| parse_member(Some(listed))).collect::<Result<BTreeMap<_, _>, _>>()?;
         if listed.len() != members.len() {
             return Err(Problem::bad_request("members", "a node id is listed twice").into());
         }
@@ -125,11 +125,11 @@ impl Admin for AdminService {
     }
 
     async fn add_learner(&self, request: Request<wire::MemberRequest>) -> AdminReply {
-        let (node, address) = member(request.get_ref().member.as_ref())?;
+        let (node, address) = parse_member(request.get_ref().member.as_ref())?;
         let forward = |mut client: MemberAdminClient, request| -> ForwardedCall {
             Box::pin(async move { client.add_learner(request).await })
         };
-        self.on_leader(request, MemberChange::AddLearner { node, address }, forward).await
+        self.apply_on_leader(request, MemberChange::AddLearner { node, address }, forward).await
     }
 
     async fn promote(&self, request: Request<wire::NodeRequest>) -> AdminReply {
@@ -137,7 +137,7 @@ impl Admin for AdminService {
         let forward = |mut client: MemberAdminClient, request| -> ForwardedCall {
             Box::pin(async move { client.promote(request).await })
         };
-        self.on_leader(request, change, forward).await
+        self.apply_on_leader(request, change, forward).await
     }
 
     async fn remove(&self, request: Request<wire::NodeRequest>) -> AdminReply {
@@ -145,7 +145,7 @@ impl Admin for AdminService {
         let forward = |mut client: MemberAdminClient, request| -> ForwardedCall {
             Box::pin(async move { client.remove(request).await })
         };
-        self.on_leader(request, change, forward).await
+        self.apply_on_leader(request, change, forward).await
     }
 
     async fn transfer_leader(&self, request: Request<wire::NodeRequest>) -> AdminReply {
@@ -153,7 +153,7 @@ impl Admin for AdminService {
         let forward = |mut client: MemberAdminClient, request| -> ForwardedCall {
             Box::pin(async move { client.transfer_leader(request).await })
         };
-        self.on_leader(request, change, forward).await
+        self.apply_on_leader(request, change, forward).await
     }
 
     async fn snapshot(&self, _request: Request<wire::GetStatusRequest>) -> AdminReply {
@@ -193,20 +193,20 @@ impl Admin for AdminService {
     }
 
     async fn keep_history(&self, request: Request<wire::KeepHistoryRequest>) -> AdminReply {
-        reply(self.api.keep_history(request.get_ref().keep_ms.map(Duration::from_millis)).await?)
+        reply(self.api.set_history_retention(request.get_ref().keep_ms.map(Duration::from_millis)).await?)
     }
 
     async fn keep_references(&self, request: Request<wire::KeepReferencesRequest>) -> AdminReply {
         let wire::KeepReferencesRequest { keep_ms, allow_repeats } = request.into_inner();
-        reply(self.api.keep_references(keep_ms, allow_repeats).await?)
+        reply(self.api.set_reference_retention(keep_ms, allow_repeats).await?)
     }
 
     async fn prune_unattested(&self, request: Request<wire::PruneUnattestedRequest>) -> AdminReply {
-        reply(self.api.prune_unattested(request.get_ref().is_allowed).await?)
+        reply(self.api.set_prune_unattested(request.get_ref().is_allowed).await?)
     }
 
     async fn prune_unarchived(&self, request: Request<wire::PruneUnarchivedRequest>) -> AdminReply {
-        reply(self.api.prune_unarchived(request.get_ref().is_allowed).await?)
+        reply(self.api.set_prune_unarchived(request.get_ref().is_allowed).await?)
     }
 
     async fn acknowledge_gap(&self, request: Request<wire::BatchRange>) -> AdminReply {

@@ -11,7 +11,7 @@ use proto::wire::ledger_server::Ledger;
 use proto::{ConversionFault, Problem};
 use seams::stages::Stage;
 use seams::traces::{Arrival, Call};
-use service::access::peer_of;
+use service::access::request_peer;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
@@ -53,9 +53,9 @@ impl LedgerService {
     fn reader<'a, T>(
         &'a self,
         request: &Request<T>,
-        passes: &'a [Bytes],
+        credentials: &'a [Bytes],
     ) -> impl Future<Output = Result<Reader, Problem>> + use<'a, T> {
-        self.api.reader(peer_of(request.extensions()), passes)
+        self.api.authenticate_reader(request_peer(request.extensions()), credentials)
     }
 
     /// Runs a pipeline over a stream of requests. Results are returned in groups.
@@ -65,7 +65,7 @@ impl LedgerService {
         requests: Request<Streaming<T>>,
         request: impl Fn(T) -> wire::SubmitRequest + Send + 'static,
     ) -> ReceiverStream<Vec<SubmissionResult>> {
-        let client = RateLimitKey::of(requests.extensions());
+        let client = RateLimitKey::from_extensions(requests.extensions());
         let (sender, results) = mpsc::channel(BUFFERED_MESSAGES_MAX);
         let api = self.api.clone();
         // the headers apply to every request of the stream
@@ -100,7 +100,7 @@ impl Ledger for LedgerService {
     type WatchUpdatesStream = BoxStream<'static, Result<wire::Update, Status>>;
 
     async fn submit(&self, request: Request<wire::SubmitRequest>) -> Result<Response<wire::SubmitResponse>, Status> {
-        let client = RateLimitKey::of(request.extensions());
+        let client = RateLimitKey::from_extensions(request.extensions());
         let arrival = Arrival::with_headers(request.metadata().as_ref(), Call::Grpc("seriatim.v1.Ledger/Submit"));
         let results = Stage::Admission.poll(self.api.submit(client.as_ref(), request.into_inner(), &arrival)).await?;
         Ok(Response::new(self.api.submit_response(&results)))
@@ -112,10 +112,10 @@ impl Ledger for LedgerService {
     ) -> Result<Response<Self::SubmitStreamStream>, Status> {
         let single = |submission| wire::SubmitRequest { submissions: vec![submission], timeout_ms: 0 };
         let results = self.pipeline("seriatim.v1.Ledger/SubmitStream", request, single);
-        let each = |group: Vec<SubmissionResult>| {
+        let flatten_results = |group: Vec<SubmissionResult>| {
             stream::iter(group.into_iter().map(|result| Ok(wire::SubmissionResult::from(&result))))
         };
-        Ok(Response::new(results.flat_map(each).boxed()))
+        Ok(Response::new(results.flat_map(flatten_results).boxed()))
     }
 
     async fn submit_batches(
@@ -163,7 +163,7 @@ impl Ledger for LedgerService {
     ) -> Result<Response<wire::GetConsistencyResponse>, Status> {
         let request = request.into_inner();
         let (old, new) = (Sequence::new(request.old_size), Sequence::new(request.new_size));
-        let found = self.api.consistency(old, new).await?;
+        let found = self.api.consistency_proof(old, new).await?;
         Ok(Response::new(wire::GetConsistencyResponse {
             proof: found.proof.iter().map(hash_bytes).collect(),
             old_root: hash_bytes(&found.old_root),
@@ -278,8 +278,9 @@ impl Ledger for LedgerService {
         let reader = self.reader(&request, &request.get_ref().passes).await?;
         let request = request.into_inner();
         let party = convert::identifier("party", &request.party).map_err(invalid_field)?;
-        let reference = convert::parsed("reference", &request.reference).map_err(invalid_field)?;
-        let found = self.api.referenced(&reader, party, reference, consistency(request.consistency.as_ref())?).await?;
+        let reference = convert::parse_field("reference", &request.reference).map_err(invalid_field)?;
+        let found =
+            self.api.event_by_reference(&reader, party, reference, consistency(request.consistency.as_ref())?).await?;
         let found = found.map(|(event, head)| (&BatchEvents { head, events: vec![event] }).into());
         Ok(Response::new(wire::FindReferenceResponse { found }))
     }
@@ -316,10 +317,12 @@ impl Ledger for LedgerService {
                 (&self.api.proposal_reference(&reader, terms, consistency(freshness.as_ref())?).await?).into(),
             ));
         }
-        let named = || Ok((convert::identifier("party", &party)?, convert::parsed("reference", &reference)?));
-        let named = (!party.is_empty() || !reference.is_empty()).then(named).transpose().map_err(invalid_field)?;
+        let party_reference =
+            || Ok((convert::identifier("party", &party)?, convert::parse_field("reference", &reference)?));
+        let party_reference =
+            (!party.is_empty() || !reference.is_empty()).then(party_reference).transpose().map_err(invalid_field)?;
         Ok(Response::new(
-            (&self.api.reference_status(&reader, named, consistency(freshness.as_ref())?).await?).into(),
+            (&self.api.reference_status(&reader, party_reference, consistency(freshness.as_ref())?).await?).into(),
         ))
     }
 

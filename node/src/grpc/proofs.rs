@@ -7,12 +7,12 @@ use ledger::merkle::assembly::Subtree;
 use proto::convert::Consistency;
 use proto::wire::proofs_server::Proofs;
 use proto::{Problem, wire};
-use service::access::{peer_of, refused};
+use service::access::{access_denied, request_peer};
 use tls::{Peer, Role};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use crate::api::proofs::bytes_of;
+use crate::api::proofs::encode_attestation;
 use crate::api::{Api, Reader};
 
 /// Serves provers and auditors.
@@ -27,11 +27,11 @@ impl ProofsService {
     }
 }
 
-fn consistency_of(consistency: Option<&wire::Consistency>) -> Result<Consistency, Status> {
+fn parse_consistency(consistency: Option<&wire::Consistency>) -> Result<Consistency, Status> {
     Consistency::of(consistency).map_err(|fault| Problem::from(fault).into())
 }
 
-fn numbered((number, attestation): (u64, Bytes)) -> wire::NumberedAttestation {
+fn attestation_to_wire((number, attestation): (u64, Bytes)) -> wire::NumberedAttestation {
     wire::NumberedAttestation { number, attestation }
 }
 
@@ -44,7 +44,7 @@ impl Proofs for ProofsService {
         &self,
         request: Request<wire::WatchEvidenceRequest>,
     ) -> Result<Response<Self::WatchEvidenceStream>, Status> {
-        let reader = Reader::of(peer_of(request.extensions()));
+        let reader = Reader::from_peer(request_peer(request.extensions()));
         let evidence = self.api.watch_evidence(reader, request.into_inner().from_batch).await?;
         let to_wire = |evidence: Result<_, Problem>| {
             evidence.map(|(batch, record)| wire::BatchEvidence { batch, record }).map_err(Status::from)
@@ -65,8 +65,9 @@ impl Proofs for ProofsService {
         request: Request<wire::GetAttestationRequest>,
     ) -> Result<Response<wire::GetAttestationResponse>, Status> {
         let wire::GetAttestationRequest { batch, consistency } = request.into_inner();
-        let found = self.api.attestations_of(batch, consistency_of(consistency.as_ref())?).await?;
-        let attestations = found.iter().map(|(number, attestation)| numbered((*number, bytes_of(attestation))));
+        let found = self.api.batch_attestations(batch, parse_consistency(consistency.as_ref())?).await?;
+        let attestations =
+            found.iter().map(|(number, attestation)| attestation_to_wire((*number, encode_attestation(attestation))));
         Ok(Response::new(wire::GetAttestationResponse { attestations: attestations.collect() }))
     }
 
@@ -75,8 +76,8 @@ impl Proofs for ProofsService {
         request: Request<wire::ListAttestationsRequest>,
     ) -> Result<Response<wire::ListAttestationsResponse>, Status> {
         let wire::ListAttestationsRequest { from, limit, consistency } = request.into_inner();
-        let (found, next) = self.api.attestations(from, limit, consistency_of(consistency.as_ref())?).await?;
-        let attestations = found.into_iter().map(numbered).collect();
+        let (found, next) = self.api.attestations(from, limit, parse_consistency(consistency.as_ref())?).await?;
+        let attestations = found.into_iter().map(attestation_to_wire).collect();
         Ok(Response::new(wire::ListAttestationsResponse { attestations, next: next.unwrap_or_default() }))
     }
 
@@ -85,7 +86,7 @@ impl Proofs for ProofsService {
         request: Request<wire::WatchAttestationsRequest>,
     ) -> Result<Response<Self::WatchAttestationsStream>, Status> {
         let attestations = self.api.watch_attestations(request.into_inner().from)?;
-        let to_wire = |found: Result<_, Problem>| found.map(numbered).map_err(Status::from);
+        let to_wire = |found: Result<_, Problem>| found.map(attestation_to_wire).map_err(Status::from);
         Ok(Response::new(ReceiverStream::new(attestations).map(to_wire).boxed()))
     }
 
@@ -93,7 +94,7 @@ impl Proofs for ProofsService {
         &self,
         request: Request<wire::GetProofStatusRequest>,
     ) -> Result<Response<wire::Coverage>, Status> {
-        let consistency = consistency_of(request.get_ref().consistency.as_ref())?;
+        let consistency = parse_consistency(request.get_ref().consistency.as_ref())?;
         Ok(Response::new((&self.api.coverage(consistency).await?).into()))
     }
 
@@ -103,7 +104,7 @@ impl Proofs for ProofsService {
     ) -> Result<Response<wire::GetSubtreesResponse>, Status> {
         let subtrees =
             request.get_ref().subtrees.iter().map(|it| Subtree { height: it.height, index: it.index }).collect();
-        let roots = self.api.subtrees(&Reader::of(peer_of(request.extensions())), subtrees).await?;
+        let roots = self.api.subtrees(&Reader::from_peer(request_peer(request.extensions())), subtrees).await?;
         let roots =
             roots.iter().map(|root| root.map(|root| Bytes::copy_from_slice(root.as_bytes())).unwrap_or_default());
         Ok(Response::new(wire::GetSubtreesResponse { roots: roots.collect() }))
@@ -113,9 +114,9 @@ impl Proofs for ProofsService {
         &self,
         request: Request<wire::ProverReport>,
     ) -> Result<Response<wire::AdminResponse>, Status> {
-        let peer = peer_of(request.extensions());
+        let peer = request_peer(request.extensions());
         if !matches!(peer, Peer::Plain | Peer::Known(Role::Prover)) {
-            return Err(refused(peer, "reporting a prover's health", "a prover").into());
+            return Err(access_denied(peer, "reporting a prover's health", "a prover").into());
         }
         self.api.report_prover(request.into_inner())?;
         Ok(Response::new(wire::AdminResponse::default()))
@@ -125,7 +126,7 @@ impl Proofs for ProofsService {
         &self,
         request: Request<wire::GetProofStatusRequest>,
     ) -> Result<Response<wire::ProofStatus>, Status> {
-        let consistency = consistency_of(request.get_ref().consistency.as_ref())?;
+        let consistency = parse_consistency(request.get_ref().consistency.as_ref())?;
         Ok(Response::new((&self.api.proof_status(consistency).await?).into()))
     }
 }

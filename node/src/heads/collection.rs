@@ -9,7 +9,7 @@ use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use seams::{BoxFuture, Method, Transport};
@@ -27,7 +27,7 @@ pub(super) struct SignatureCollection<'a> {
     members: &'a Members,
     calls: FuturesUnordered<BoxFuture<'static, (NodeId, Option<Bytes>)>>,
     /// The members whose responses are still worth waiting for.
-    awaited: BTreeSet<NodeId>,
+    awaited_members: BTreeSet<NodeId>,
     signers: Vec<NodeId>,
     /// The end of the grace period, which starts when a majority has signed.
     grace_end: Option<Instant>,
@@ -35,56 +35,56 @@ pub(super) struct SignatureCollection<'a> {
 
 impl<'a> SignatureCollection<'a> {
     pub(super) fn begin(heads: &'a HeadExchange, members: &'a Members, request: &Bytes) -> Self {
-        let (own, timeout) = (heads.sequencer.id(), CATCH_UP_TIMEOUT + heads.sequencer.options().rtt_max() * 2);
-        let (calls, mut awaited) = (FuturesUnordered::new(), BTreeSet::new());
-        for (node, at) in members.all().filter(|(node, _)| *node != own) {
-            let call = heads.peers.call_node(node, at, Method::ExchangeHead, request.clone(), timeout);
-            calls.push(call.map(move |answer| (node, answer.ok())).boxed());
-            awaited.insert(node);
+        let (local_id, timeout) = (heads.sequencer.id(), CATCH_UP_TIMEOUT + heads.sequencer.options().rtt_max() * 2);
+        let (calls, mut awaited_members) = (FuturesUnordered::new(), BTreeSet::new());
+        for (node, address) in members.all().filter(|(node, _)| *node != local_id) {
+            let call = heads.peers.call_node(node, address, Method::ExchangeHead, request.clone(), timeout);
+            calls.push(call.map(move |response| (node, response.ok())).boxed());
+            awaited_members.insert(node);
         }
-        Self { heads, members, calls, awaited, signers: vec![own], grace_end: None }
+        Self { heads, members, calls, awaited_members, signers: vec![local_id], grace_end: None }
     }
 
     /// Returns the next member that has responded or failed, or `None` once the remaining members are not worth waiting
     /// for.
-    pub(super) async fn next_prompt(&mut self) -> Option<(NodeId, Option<Bytes>)> {
+    pub(super) async fn next_within_grace_period(&mut self) -> Option<(NodeId, Option<Bytes>)> {
         let Some(grace_end) = self.grace_end else { return self.next().await };
-        self.awaited.first()?;
+        self.awaited_members.first()?;
         timeout_at(grace_end, self.next()).await.unwrap_or_else(|_elapsed| {
-            self.overdue().extend(&self.awaited);
+            self.lock_overdue_members().extend(&self.awaited_members);
             None
         })
     }
 
     /// Returns the next member that has responded or failed, ignoring the grace period. This method is cancel safe.
     pub(super) async fn next(&mut self) -> Option<(NodeId, Option<Bytes>)> {
-        let (node, answer) = self.calls.next().await?;
-        self.awaited.remove(&node);
-        if answer.is_some() && self.grace_end.is_none_or(|end| Instant::now() < end) {
-            self.overdue().remove(&node);
+        let (node, response) = self.calls.next().await?;
+        self.awaited_members.remove(&node);
+        if response.is_some() && self.grace_end.is_none_or(|end| Instant::now() < end) {
+            self.lock_overdue_members().remove(&node);
         }
-        Some((node, answer))
+        Some((node, response))
     }
 
     /// Records a valid signature, and starts the grace period once a majority has signed. Clients may trust the keys of
     /// the voters or of all members, so both sets need a majority.
-    pub(super) fn count(&mut self, signer: NodeId) {
+    pub(super) fn record_signer(&mut self, signer: NodeId) {
         self.signers.push(signer);
         let voters = &self.members.voters;
         let has_majority = self.signers.iter().filter(|node| voters.contains_key(node)).count() > voters.len() / 2
             && self.signers.len() > self.members.all().count() / 2;
-        if !has_majority || self.grace_end.is_some() || is_planted(Flaw::ReceiptWaitsForAll) {
+        if !has_majority || self.grace_end.is_some() || is_injected(Flaw::ReceiptWaitsForAll) {
             return;
         }
-        let (round_trips, overdue) = (self.heads.round_trips.all(), self.overdue());
+        let (round_trips, overdue) = (self.heads.round_trips.by_member(), self.lock_overdue_members());
         let furthest = self.signers.iter().filter_map(|node| round_trips.get(node)).max();
         let is_further =
             |node: &NodeId| round_trips.get(node).zip(furthest).is_some_and(|(it, to)| *it > *to + SAME_REGION_RTT_MAX);
-        self.awaited.retain(|node| voters.contains_key(node) && !overdue.contains(node) && !is_further(node));
+        self.awaited_members.retain(|node| voters.contains_key(node) && !overdue.contains(node) && !is_further(node));
         self.grace_end = Some(Instant::now() + GRACE_PERIOD);
     }
 
-    fn overdue(&self) -> MutexGuard<'a, BTreeSet<NodeId>> {
-        self.heads.overdue.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_overdue_members(&self) -> MutexGuard<'a, BTreeSet<NodeId>> {
+        self.heads.overdue_members.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

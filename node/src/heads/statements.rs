@@ -99,7 +99,7 @@ fn first_description(state: &LedgerState, (sequence, description): (Sequence, As
 struct CosignedStatement<S> {
     statement: S,
     signatures: Vec<HeadSignature>,
-    at: Instant,
+    collected_at: Instant,
 }
 
 type StatementCache<S> = Mutex<BTreeMap<<S as Statement>::Subject, CosignedStatement<S>>>;
@@ -136,26 +136,26 @@ impl HeadExchange {
         &self,
         cache: &StatementCache<S>,
         statement: S,
-        suffices: impl Fn(&S) -> bool,
+        is_reusable: impl Fn(&S) -> bool,
     ) -> CosignedStatement<S> {
         let (status, keys) = (self.sequencer.status(), self.state.configuration().nodes.clone());
-        let cached = lock(cache).get(&statement.subject()).filter(|cached| suffices(&cached.statement)).cloned();
+        let cached = lock(cache).get(&statement.subject()).filter(|cached| is_reusable(&cached.statement)).cloned();
         if let Some(cached) = cached {
             let has_signed = |node| cached.signatures.iter().any(|it| keys.get(&node) == Some(&it.node));
             let is_complete = status.members.all().all(|(node, _)| node == status.id || has_signed(node));
-            if is_complete || cached.at.elapsed() < IDLE_INTERVAL {
+            if is_complete || cached.collected_at.elapsed() < IDLE_INTERVAL {
                 return cached;
             }
         }
         let request = Bytes::from([S::TAG, &canonical_bytes(&statement)].concat());
         let mut collection = SignatureCollection::begin(self, &status.members, &request);
         let mut signatures = vec![statement.signature(&self.key)];
-        while let Some((node, answer)) = collection.next_prompt().await {
-            let signature = answer.and_then(|bytes| HeadSignature::try_from_slice(&bytes).ok());
+        while let Some((node, response)) = collection.next_within_grace_period().await {
+            let signature = response.and_then(|bytes| HeadSignature::try_from_slice(&bytes).ok());
             let signature = signature.filter(|it| keys.get(&node) == Some(&it.node) && statement.has_signature(it));
-            signatures.extend(signature.inspect(|_| collection.count(node)));
+            signatures.extend(signature.inspect(|_| collection.record_signer(node)));
         }
-        let collected = CosignedStatement { statement, signatures, at: Instant::now() };
+        let collected = CosignedStatement { statement, signatures, collected_at: Instant::now() };
         if collected.signatures.len() > status.members.all().count() / 2 {
             let mut cache = lock(cache);
             if cache.len() >= CACHED_STATEMENTS_MAX {
@@ -169,13 +169,13 @@ impl HeadExchange {
     /// Signs a peer's statement if this replica confirms it.
     pub(super) async fn serve_statement<S: Statement>(&self, body: &[u8]) -> Result<Bytes, CallError> {
         let refused = |message: &str| CallError::Refused { code: 409, message: message.to_owned(), retry_after: None };
-        let asked = S::try_from_slice(body).ok().ok_or_else(|| refused("the statement cannot be decoded"))?;
-        let (mut newest, last) = (self.newest.clone(), asked.last_position());
+        let statement = S::try_from_slice(body).ok().ok_or_else(|| refused("the statement cannot be decoded"))?;
+        let (mut newest, last) = (self.newest_head.clone(), statement.last_position());
         // if the replica does not catch up in time, the check below refuses the request
         drop(timeout(CATCH_UP_TIMEOUT, newest.wait_for(|head| head.size > last)).await);
-        if !asked.is_confirmed_by(&self.state) {
+        if !statement.is_confirmed_by(&self.state) {
             return Err(refused("this node's ledger does not confirm the statement"));
         }
-        Ok(canonical_bytes(&asked.signature(&self.key)).into())
+        Ok(canonical_bytes(&statement.signature(&self.key)).into())
     }
 }

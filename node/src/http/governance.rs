@@ -8,7 +8,7 @@ use rest::{QueryParameters, json_body};
 use serde::Deserialize;
 use utoipa::{IntoParams, ToSchema};
 
-use super::query::{ConsistencyText, FreshnessQuery, consistency};
+use super::query::{ConsistencyText, FreshnessQuery, parse_consistency};
 use super::{JsonResult, respond};
 use crate::api::Api;
 use crate::api::governance::Submitter;
@@ -21,7 +21,7 @@ pub(super) async fn governance(
     State(api): State<Api>,
     QueryParameters(query): QueryParameters<FreshnessQuery>,
 ) -> JsonResult {
-    respond(GovernanceView::from(&api.governance(None, consistency(query.consistency)?).await?.0))
+    respond(GovernanceView::from(&api.governance(None, parse_consistency(query.consistency)?).await?.0))
 }
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -42,7 +42,7 @@ pub(super) async fn signed_changes(
     QueryParameters(query): QueryParameters<ChangesQuery>,
 ) -> JsonResult {
     let first = query.from.max(1);
-    let (status, changes) = api.governance(Some(first), consistency(query.consistency)?).await?;
+    let (status, changes) = api.governance(Some(first), parse_consistency(query.consistency)?).await?;
     let next = first.saturating_add(u64::try_from(changes.len()).unwrap_or(u64::MAX));
     let changes = changes.iter().map(Into::into).collect();
     respond(SignedChangesView { first, changes, next: (next <= status.changes).then_some(next) })
@@ -63,8 +63,8 @@ struct ChangeBody {
 #[utoipa::path(post, path = "/v1/governance/changes", tag = "governance", request_body = ChangeBody,
     responses((status = 200, description = "The change has taken effect", body = SubmittedChangeView)))]
 pub(super) async fn submit_change(State(api): State<Api>, body: Body) -> JsonResult {
-    let metered = Body::new(api.intake().whole(body));
-    let body = to_bytes(metered, REQUEST_BYTES_MAX).await.map_err(|fault| message_limits::problem(&fault))?;
+    let metered = Body::new(api.message_limits().meter_single_message(body));
+    let body = to_bytes(metered, REQUEST_BYTES_MAX).await.map_err(|fault| message_limits::to_problem(&fault))?;
     let ChangeBody { change } = json_body(&body)?;
     let bytes = hex::decode(change.split_whitespace().collect::<String>())
         .map_err(|_no_digits| Problem::bad_request("change", "is not hexadecimal"))?;

@@ -12,21 +12,21 @@ use crate::api::status::Health;
 /// The routes under `/health` of a node.
 pub(super) fn node_router(api: &Api) -> Router<Api> {
     Router::new()
-        .route("/health/live", get(live))
-        .route("/health/startup", get(startup))
+        .route("/health/live", get(liveness_probe))
+        .route("/health/startup", get(startup_probe))
         .merge(readiness_router(api.health_monitor()))
 }
 
-async fn live(State(api): State<Api>) -> (StatusCode, String) {
+async fn liveness_probe(State(api): State<Api>) -> (StatusCode, String) {
     let health = api.health();
     probe_response(!matches!(health, Health::Stopped(_)), &health)
 }
 
-async fn startup(State(api): State<Api>) -> (StatusCode, String) {
+async fn startup_probe(State(api): State<Api>) -> (StatusCode, String) {
     let health = api.health();
     probe_response(!matches!(health, Health::Starting | Health::Stopped(_)), &health)
 }
 
-fn probe_response(passes: bool, health: &Health) -> (StatusCode, String) {
-    (if passes { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, health.to_string())
+fn probe_response(is_healthy: bool, health: &Health) -> (StatusCode, String) {
+    (if is_healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, health.to_string())
 }

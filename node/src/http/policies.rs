@@ -2,11 +2,11 @@
 
 use axum::extract::State;
 use json::policies::{PolicyChangesView, PolicyStatusView};
-use rest::{PathParameter, QueryParameters, parsed};
+use rest::{PathParameter, QueryParameters, parse_field};
 use serde::Deserialize;
 use utoipa::IntoParams;
 
-use super::query::{ConsistencyText, FreshnessQuery, consistency};
+use super::query::{ConsistencyText, FreshnessQuery, parse_consistency};
 use super::{JsonResult, respond};
 use crate::api::Api;
 
@@ -20,8 +20,8 @@ pub(super) async fn policy(
     PathParameter(party): PathParameter,
     QueryParameters(query): QueryParameters<FreshnessQuery>,
 ) -> JsonResult {
-    let party = parsed("party", &party)?;
-    let (mut states, head, clock) = api.policies(vec![party], consistency(query.consistency)?).await?;
+    let party = parse_field("party", &party)?;
+    let (mut states, head, clock) = api.policies(vec![party], parse_consistency(query.consistency)?).await?;
     respond(PolicyStatusView::new(&party, states.pop().flatten().as_deref(), &head, clock.elapsed_ms))
 }
 
@@ -44,7 +44,7 @@ pub(super) async fn policy_changes(
     PathParameter(party): PathParameter,
     QueryParameters(query): QueryParameters<PolicyChangesQuery>,
 ) -> JsonResult {
-    let (party, consistency) = (parsed("party", &party)?, consistency(query.consistency)?);
+    let (party, consistency) = (parse_field("party", &party)?, parse_consistency(query.consistency)?);
     let (records, has_more) = api.policy_changes(party, query.after, consistency).await?;
     respond(PolicyChangesView::new(&records, has_more))
 }

@@ -15,7 +15,7 @@ use serde::Deserialize;
 use tokio_stream::wrappers::ReceiverStream;
 use utoipa::IntoParams;
 
-use super::query::{ConsistencyText, FreshnessQuery, consistency};
+use super::query::{ConsistencyText, FreshnessQuery, parse_consistency};
 use super::{JsonResult, respond};
 use crate::api::{Api, Reader};
 
@@ -26,11 +26,11 @@ pub(super) async fn proof_status(
     State(api): State<Api>,
     QueryParameters(query): QueryParameters<FreshnessQuery>,
 ) -> JsonResult {
-    let status = api.proof_status(consistency(query.consistency)?).await?;
+    let status = api.proof_status(parse_consistency(query.consistency)?).await?;
     respond(ProofStatusView::new(&status, &api.replica()?.state().coverage()))
 }
 
-fn number(field: &'static str, text: &str) -> Result<u64, Problem> {
+fn parse_number(field: &'static str, text: &str) -> Result<u64, Problem> {
     text.parse().map_err(|_invalid| Problem::bad_request(field, "is not a number"))
 }
 
@@ -42,7 +42,7 @@ pub(super) async fn evidence(
     reader: Reader,
     PathParameter(batch): PathParameter,
 ) -> JsonResult {
-    let batch = number("batch", &batch)?;
+    let batch = parse_number("batch", &batch)?;
     respond(EvidenceView { batch, canonical: hex::encode(api.evidence(&reader, batch).await?) })
 }
 
@@ -54,8 +54,8 @@ pub(super) async fn attestations_of(
     PathParameter(batch): PathParameter,
     QueryParameters(query): QueryParameters<FreshnessQuery>,
 ) -> JsonResult {
-    let found = api.attestations_of(number("batch", &batch)?, consistency(query.consistency)?).await?;
-    let views = found.iter().map(|(number, attestation)| AttestationView::numbered(*number, attestation));
+    let found = api.batch_attestations(parse_number("batch", &batch)?, parse_consistency(query.consistency)?).await?;
+    let views = found.iter().map(|(number, attestation)| AttestationView::new(*number, attestation));
     respond(BatchAttestationsView { attestations: views.collect() })
 }
 
@@ -77,9 +77,9 @@ pub(super) async fn attestations(
     State(api): State<Api>,
     QueryParameters(query): QueryParameters<AttestationsQuery>,
 ) -> JsonResult {
-    let level = consistency(query.consistency)?;
+    let level = parse_consistency(query.consistency)?;
     let (found, next) = api.attestations(query.from, query.limit, level).await?;
-    respond(AttestationsView { attestations: found.into_iter().map(view).collect::<Result<_, _>>()?, next })
+    respond(AttestationsView { attestations: found.into_iter().map(attestation_view).collect::<Result<_, _>>()?, next })
 }
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -99,19 +99,19 @@ pub(super) async fn watch_attestations(
     QueryParameters(query): QueryParameters<WatchQuery>,
 ) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, HttpFailure> {
     let attestations = ReceiverStream::new(api.watch_attestations(query.from)?);
-    Ok(Sse::new(attestations.map(|found| Ok(event(found)))).keep_alive(KeepAlive::default()))
+    Ok(Sse::new(attestations.map(|found| Ok(attestation_event(found)))).keep_alive(KeepAlive::default()))
 }
 
-fn event(found: Result<(u64, Bytes), Problem>) -> Event {
-    let encoded = found.and_then(|numbered| Ok((numbered.0, json::value(view(numbered)?))));
+fn attestation_event(found: Result<(u64, Bytes), Problem>) -> Event {
+    let encoded = found.and_then(|numbered| Ok((numbered.0, json::to_value(attestation_view(numbered)?))));
     match encoded {
         Ok((number, view)) => Event::default().id(number.to_string()).event("attestation").data(view.to_string()),
         Err(problem) => Event::default().event("problem").data(json::problem(&problem).to_string()),
     }
 }
 
-fn view((number, bytes): (u64, Bytes)) -> Result<AttestationView, Problem> {
+fn attestation_view((number, bytes): (u64, Bytes)) -> Result<AttestationView, Problem> {
     let attestation = Attestation::try_from_slice(&bytes)
         .map_err(|fault| Problem::new(ProblemKind::StorageFailed, format!("attestation {number}: {fault}")))?;
-    Ok(AttestationView::numbered(number, &attestation))
+    Ok(AttestationView::new(number, &attestation))
 }

@@ -19,7 +19,7 @@ pub(super) struct FreshnessQuery {
 }
 
 /// Parses the `consistency` parameter, which defaults to `linearizable`.
-pub(super) fn consistency(text: Option<ConsistencyText>) -> Result<Consistency, Problem> {
+pub(super) fn parse_consistency(text: Option<ConsistencyText>) -> Result<Consistency, Problem> {
     let level = match text.as_ref().map(|text| text.0.as_str()) {
         None | Some("linearizable") => Some(Consistency::Linearizable),
         Some("local") => Some(Consistency::Local),

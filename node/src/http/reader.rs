@@ -6,7 +6,7 @@ use bytes::Bytes;
 use ledger::read_credential::PassFault;
 use proto::privacy::CredentialRefusal;
 use rest::HttpFailure;
-use service::access::peer_of;
+use service::access::request_peer;
 
 use crate::api::{Api, Reader};
 
@@ -19,10 +19,10 @@ impl FromRequestParts<Api> for Reader {
     async fn from_request_parts(parts: &mut Parts, api: &Api) -> Result<Self, HttpFailure> {
         let values = parts.headers.get_all(READ_CREDENTIAL_HEADER).into_iter();
         let texts = values.flat_map(|value| value.as_bytes().split(|byte| *byte == b',')).map(<[u8]>::trim_ascii);
-        let passes = texts.filter(|text| !text.is_empty()).map(|text| hex::decode(text).map(Bytes::from));
-        let passes: Vec<Bytes> = passes
+        let credentials = texts.filter(|text| !text.is_empty()).map(|text| hex::decode(text).map(Bytes::from));
+        let credentials: Vec<Bytes> = credentials
             .collect::<Result<_, _>>()
-            .map_err(|_no_digits| CredentialRefusal::Invalid.problem(PassFault::Malformed.to_string()))?;
-        Ok(api.reader(peer_of(&parts.extensions), &passes).await?)
+            .map_err(|_no_digits| CredentialRefusal::Invalid.into_problem(PassFault::Malformed.to_string()))?;
+        Ok(api.authenticate_reader(request_peer(&parts.extensions), &credentials).await?)
     }
 }

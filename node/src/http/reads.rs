@@ -14,11 +14,11 @@ use ledger::transaction::ReceivedTransaction;
 use ledger::{AssetType, Party, Sequence};
 use proto::Problem;
 use proto::convert::{Consistency, Proposal, TermsStatus};
-use rest::{PathParameter, QueryParameters, parsed};
+use rest::{PathParameter, QueryParameters, parse_field};
 use serde::Deserialize;
 use utoipa::IntoParams;
 
-use super::query::{ConsistencyText, FreshnessQuery, consistency};
+use super::query::{ConsistencyText, FreshnessQuery, parse_consistency};
 use super::{JsonResult, respond};
 use crate::api::{Api, Reader};
 
@@ -63,10 +63,10 @@ pub(super) async fn transaction(
     PathParameter(id): PathParameter,
     QueryParameters(query): QueryParameters<TransactionQuery>,
 ) -> JsonResult {
-    let transaction = parsed("id", &id)?;
-    let status = api.transaction(&reader, transaction, consistency(query.consistency)?, query.body).await?;
+    let transaction = parse_field("id", &id)?;
+    let status = api.transaction(&reader, transaction, parse_consistency(query.consistency)?, query.body).await?;
     if status.sequenced.is_none() {
-        return Err(api.no_transaction(&transaction).into());
+        return Err(api.transaction_not_found(&transaction).into());
     }
     respond(TransactionView::from(&status))
 }
@@ -75,16 +75,16 @@ pub(super) async fn transaction(
 #[utoipa::path(get, path = "/v1/receipts/{id}", tag = "ledger", params(("id" = String, Path, pattern = "^[0-9a-fA-F]{64}$")),
     responses((status = 200, description = "The receipt", body = ReceiptView)))]
 pub(super) async fn receipt(State(api): State<Api>, reader: Reader, PathParameter(id): PathParameter) -> JsonResult {
-    let id = parsed("id", &id)?;
+    let id = parse_field("id", &id)?;
     let receipt = api.receipt(&reader, id).await?;
     let status = api.transaction(&reader, id, Consistency::Local, true).await?;
     let received = status.body.as_deref().and_then(|bytes| ReceivedTransaction::decode(bytes).ok());
     let policies = policy_statements(&api, received.as_ref(), receipt.record.sequence).await?;
     let assets = received.map(|received| assets_of(&received.transaction().body)).unwrap_or_default();
-    let asked = assets.into_iter().take(DESCRIPTIONS_MAX).map(|it| api.signed_description(it, Consistency::Local));
-    let descriptions: Vec<_> = try_join_all(asked).await?.into_iter().flatten().collect();
-    let view = ReceiptView::from(&receipt).with(&receipt, status.body.as_deref());
-    respond(view.describing(&descriptions).with_policies(&policies))
+    let requests = assets.into_iter().take(DESCRIPTIONS_MAX).map(|it| api.signed_description(it, Consistency::Local));
+    let descriptions: Vec<_> = try_join_all(requests).await?.into_iter().flatten().collect();
+    let view = ReceiptView::from(&receipt).with_transaction(&receipt, status.body.as_deref());
+    respond(view.with_descriptions(&descriptions).with_policies(&policies))
 }
 
 /// Collects a signed policy statement for each party that signed the transaction under a signing policy.
@@ -98,8 +98,8 @@ async fn policy_statements(
         .filter(|(_, authorization)| matches!(**authorization, Authorization::Policy { .. }))
         .map(|(party, _)| *party)
         .collect();
-    let asked = stream::iter(parties).map(|party| api.policy_statement(party, sequence));
-    let statements: Vec<_> = asked.buffered(CONCURRENT_STATEMENTS_MAX).try_collect().await?;
+    let requests = stream::iter(parties).map(|party| api.policy_statement(party, sequence));
+    let statements: Vec<_> = requests.buffered(CONCURRENT_STATEMENTS_MAX).try_collect().await?;
     Ok(statements.into_iter().flatten().collect())
 }
 
@@ -126,8 +126,9 @@ pub(super) async fn holdings(
 ) -> JsonResult {
     let after = hex::decode(query.after.unwrap_or_default())
         .map_err(|fault| Problem::bad_request("after", fault.to_string()))?;
-    let consistency = consistency(query.consistency)?;
-    let page = api.holdings(&reader, parsed("party", &party)?, Bytes::from(after), query.limit, consistency).await?;
+    let consistency = parse_consistency(query.consistency)?;
+    let page =
+        api.holdings(&reader, parse_field("party", &party)?, Bytes::from(after), query.limit, consistency).await?;
     respond(HoldingsView::from(&page))
 }
 
@@ -141,10 +142,10 @@ pub(super) async fn proposals(
     QueryParameters(query): QueryParameters<HoldingsQuery>,
 ) -> JsonResult {
     let after = query.after.as_deref().filter(|after| !after.is_empty());
-    let after = after.map(|after| parsed("after", after)).transpose()?;
-    let consistency = consistency(query.consistency)?;
-    let page = api.proposals(&reader, parsed("party", &party)?, after, query.limit, consistency).await?;
-    respond(ProposalsView::at(&page, api.log_time()?))
+    let after = after.map(|after| parse_field("after", after)).transpose()?;
+    let consistency = parse_consistency(query.consistency)?;
+    let page = api.proposals(&reader, parse_field("party", &party)?, after, query.limit, consistency).await?;
+    respond(ProposalsView::new(&page, api.log_time()?))
 }
 
 /// Get the status of terms, with their legs if they are open or settled
@@ -157,20 +158,20 @@ pub(super) async fn terms(
     PathParameter(id): PathParameter,
     QueryParameters(query): QueryParameters<FreshnessQuery>,
 ) -> JsonResult {
-    let name = parsed("id", &id)?;
-    let found = api.proposal(&reader, name, consistency(query.consistency)?).await?;
+    let terms_id = parse_field("id", &id)?;
+    let found = api.proposal(&reader, terms_id, parse_consistency(query.consistency)?).await?;
     let now = api.log_time()?;
     if found.terms_status(now) == TermsStatus::Unknown {
         return Err(Problem::not_found("terms", id).into());
     }
-    let known = match found.proposals.first() {
+    let proposal = match found.proposals.first() {
         Some(open) => Some(open.clone()),
         None if found.settled_by.is_some() => {
-            api.settled_terms(&reader, name).await?.map(|terms| Proposal { terms, allocations: Vec::new() })
+            api.settled_terms(&reader, terms_id).await?.map(|terms| Proposal { terms, allocations: Vec::new() })
         }
         None => None,
     };
-    respond(TermsStatusView::at(&name, &found, known.as_ref(), now))
+    respond(TermsStatusView::new(&terms_id, &found, proposal.as_ref(), now))
 }
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -191,9 +192,9 @@ pub(super) async fn reference(
     PathParameter(party): PathParameter,
     QueryParameters(query): QueryParameters<ReferenceQuery>,
 ) -> JsonResult {
-    let (party, reference) = (parsed("party", &party)?, parsed("reference", &query.reference)?);
-    let status = api.reference_status(&reader, Some((party, reference)), consistency(query.consistency)?).await?;
-    let (event, _) = status.found.as_ref().ok_or_else(|| Api::no_reference(query.reference, &status))?;
+    let (party, reference) = (parse_field("party", &party)?, parse_field("reference", &query.reference)?);
+    let status = api.reference_status(&reader, Some((party, reference)), parse_consistency(query.consistency)?).await?;
+    let (event, _) = status.found.as_ref().ok_or_else(|| Api::reference_not_found(query.reference, &status))?;
     respond(EventView::from(event))
 }
 
@@ -208,9 +209,9 @@ pub(super) async fn asset(
 ) -> JsonResult {
     let (symbol, issuer) =
         text.split_once('@').ok_or_else(|| Problem::bad_request("asset", "must be SYMBOL@ISSUER"))?;
-    let asset = AssetType { symbol: parsed("asset", symbol)?, issuer: parsed("asset", issuer)? };
-    let found = api.asset_status(asset, consistency(query.consistency)?).await?;
-    respond(AssetDescriptionView::of(&found).ok_or_else(|| Problem::not_found("description of", text))?)
+    let asset = AssetType { symbol: parse_field("asset", symbol)?, issuer: parse_field("asset", issuer)? };
+    let found = api.asset_status(asset, parse_consistency(query.consistency)?).await?;
+    respond(AssetDescriptionView::from_status(&found).ok_or_else(|| Problem::not_found("description of", text))?)
 }
 
 /// Get the latest head with its signatures
@@ -222,7 +223,7 @@ pub(super) async fn latest_head(
     State(api): State<Api>,
     QueryParameters(query): QueryParameters<FreshnessQuery>,
 ) -> JsonResult {
-    let level = if query.consistency.is_none() { Consistency::Local } else { consistency(query.consistency)? };
+    let level = if query.consistency.is_none() { Consistency::Local } else { parse_consistency(query.consistency)? };
     respond(SignedHeadView::from(&api.head(level).await?))
 }
 
@@ -244,7 +245,7 @@ pub(super) async fn consistency_proof(
     if old > new {
         return Err(Problem::bad_request("old", "is larger than new").into());
     }
-    let found = api.consistency(Sequence::new(old), Sequence::new(new)).await?;
+    let found = api.consistency_proof(Sequence::new(old), Sequence::new(new)).await?;
     respond(ConsistencyView {
         old: LogSizeView { size: old, log_root: found.old_root.to_string() },
         new: LogSizeView { size: new, log_root: found.new_root.to_string() },

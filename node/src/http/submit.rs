@@ -77,40 +77,40 @@ pub(super) async fn submit(
     body: Body,
 ) -> Response {
     let caller = caller.map(|Extension(caller)| caller);
-    let secured = caller.as_ref().is_some_and(|caller| caller.peer.peer() != Peer::Plain);
-    let scheme = if secured { "https" } else { "http" };
+    let is_tls = caller.as_ref().is_some_and(|caller| caller.peer.peer() != Peer::Plain);
+    let scheme = if is_tls { "https" } else { "http" };
     let arrival = Arrival::with_headers(&headers, Call::Http { method: "POST", route: "/v1/submissions", scheme });
-    let client = caller.as_ref().map(RateLimitKey::calling);
-    let mut response = answer(&api, client.as_ref(), &headers, body, &arrival).await.into_response();
+    let client = caller.as_ref().map(RateLimitKey::from_caller);
+    let mut response = handle_request(&api, client.as_ref(), &headers, body, &arrival).await.into_response();
     if let Some(key) = headers.get(IDEMPOTENCY_KEY) {
         response.headers_mut().insert(IDEMPOTENCY_KEY, key.clone());
     }
     response
 }
 
-async fn answer(
+async fn handle_request(
     api: &Api,
     client: Option<&RateLimitKey>,
     headers: &HeaderMap,
     body: Body,
     arrival: &Arrival,
 ) -> Result<Response, HttpFailure> {
-    let metered = Body::new(api.intake().whole(body));
-    let body = to_bytes(metered, REQUEST_BYTES_MAX).await.map_err(|fault| message_limits::problem(&fault))?;
+    let metered = Body::new(api.message_limits().meter_single_message(body));
+    let body = to_bytes(metered, REQUEST_BYTES_MAX).await.map_err(|fault| message_limits::to_problem(&fault))?;
     let request: SubmitBody = json_body(&body)?;
     if request.submissions.len() > SUBMISSIONS_MAX {
         let message = format!("a request may contain at most {SUBMISSIONS_MAX} submissions: send several requests");
         return Err(Problem::new(ProblemKind::MessageTooLarge, message).into());
     }
-    let used = api.idempotency_keys().bind(&format!("{client:?}"), headers, &[&body])?;
-    let mut response = outcomes(api, client, request, arrival).await.into_response();
-    if let Some(used) = used {
-        api.idempotency_keys().mark_repeat(&used, &mut response);
+    let key_use = api.idempotency_keys().bind(&format!("{client:?}"), headers, &[&body])?;
+    let mut response = submit_and_respond(api, client, request, arrival).await.into_response();
+    if let Some(key_use) = key_use {
+        api.idempotency_keys().mark_repeat(&key_use, &mut response);
     }
     Ok(response)
 }
 
-async fn outcomes(
+async fn submit_and_respond(
     api: &Api,
     client: Option<&RateLimitKey>,
     request: SubmitBody,
@@ -119,16 +119,16 @@ async fn outcomes(
     let timeout_ms = request.timeout_ms;
     match (request.transactions.is_empty(), request.submissions.is_empty()) {
         (false, true) => {
-            let submissions = vec![submission("transactions", 0, &request.transactions)?];
+            let submissions = vec![decode_submission("transactions", 0, &request.transactions)?];
             let results = api.submit(client, wire::SubmitRequest { submissions, timeout_ms }, arrival).await?;
             let result = results.into_iter().next().expect("as many results as submissions");
             Ok(single_response(result)?.into_response())
         }
         (true, false) => {
-            let read = |(position, item): (usize, &SubmissionBody)| {
-                submission(&format!("submissions[{position}].transactions"), item.tag, &item.transactions)
+            let decode = |(position, item): (usize, &SubmissionBody)| {
+                decode_submission(&format!("submissions[{position}].transactions"), item.tag, &item.transactions)
             };
-            let submissions = request.submissions.iter().enumerate().map(read).collect::<Result<_, _>>()?;
+            let submissions = request.submissions.iter().enumerate().map(decode).collect::<Result<_, _>>()?;
             let results = api.submit(client, wire::SubmitRequest { submissions, timeout_ms }, arrival).await?;
             let view = respond(SubmitResponseView {
                 outcomes: Vec::new(),
@@ -145,31 +145,31 @@ async fn outcomes(
 /// Whether a retry may have a different result.
 fn is_transient(result: &SubmissionResult) -> bool {
     match &result.answers {
-        Ok(answers) => answers.iter().any(|answer| matches!(answer.decision, Decision::Unknown(_))),
+        Ok(responses) => responses.iter().any(|response| matches!(response.decision, Decision::Unknown(_))),
         Err(problem) => ProblemDetails::from(problem).is_transient(),
     }
 }
 
-fn submission(field: &str, tag: u64, transactions: &[String]) -> Result<wire::Submission, Problem> {
-    let read = |(position, text): (usize, &String)| {
-        canonical(text)
+fn decode_submission(field: &str, tag: u64, transactions: &[String]) -> Result<wire::Submission, Problem> {
+    let decode = |(position, text): (usize, &String)| {
+        decode_hex_or_base64(text)
             .ok_or_else(|| Problem::bad_request(format!("{field}[{position}]"), "is neither hexadecimal nor base64"))
     };
-    let transactions = transactions.iter().enumerate().map(read).collect::<Result<_, _>>()?;
+    let transactions = transactions.iter().enumerate().map(decode).collect::<Result<_, _>>()?;
     Ok(wire::Submission { tag, transactions })
 }
 
 /// Decodes hexadecimal or base64. Hexadecimal is tried first, because the base64 text of a transaction always contains
 /// characters that are not hexadecimal digits.
-fn canonical(text: &str) -> Option<Bytes> {
+fn decode_hex_or_base64(text: &str) -> Option<Bytes> {
     hex::decode(text).ok().or_else(|| BASE64.decode(text).ok()).map(Bytes::from)
 }
 
 /// The response to a request with a single submission.
 fn single_response(result: SubmissionResult) -> JsonResult {
-    let answers = result.answers?;
-    let outcomes: Vec<OutcomeView> = answers.iter().map(Into::into).collect();
-    let unknown = answers.iter().find_map(|answer| match &answer.decision {
+    let responses = result.answers?;
+    let outcomes: Vec<OutcomeView> = responses.iter().map(Into::into).collect();
+    let unknown = responses.iter().find_map(|response| match &response.decision {
         Decision::Unknown(problem) => Some(problem.clone()),
         Decision::Sequenced { .. } | Decision::Rejected(_) => None,
     });
@@ -177,16 +177,16 @@ fn single_response(result: SubmissionResult) -> JsonResult {
         // a status such as 403 would claim that the transaction can no longer commit
         return Err(problem.with_unknown_outcome().into());
     }
-    match answers.iter().find_map(own_reason).or_else(|| answers.iter().find_map(reason)) {
+    match responses.iter().find_map(direct_rejection_reason).or_else(|| responses.iter().find_map(rejection_reason)) {
         Some(reason) => {
-            Err(HttpFailure::from(ProblemDetails { outcomes: Some(json::value(outcomes)), ..reason.into() }))
+            Err(HttpFailure::from(ProblemDetails { outcomes: Some(json::to_value(outcomes)), ..reason.into() }))
         }
         None => respond(SubmitResponseView { outcomes, results: Vec::new() }),
     }
 }
 
-fn reason(answer: &Answer) -> Option<&Rejection> {
-    match &answer.decision {
+fn rejection_reason(response: &Answer) -> Option<&Rejection> {
+    match &response.decision {
         Decision::Rejected(reason) => Some(reason),
         Decision::Sequenced { record, .. } => match &record.outcome {
             RecordedOutcome::Rejected(reason) => Some(reason),
@@ -198,6 +198,6 @@ fn reason(answer: &Answer) -> Option<&Rejection> {
 
 /// Returns the reason why a transaction was rejected, unless it was rejected only because of another member of its
 /// atomic group.
-fn own_reason(answer: &Answer) -> Option<&Rejection> {
-    reason(answer).filter(|reason| !matches!(reason, Rejection::GroupMemberRejected { .. }))
+fn direct_rejection_reason(response: &Answer) -> Option<&Rejection> {
+    rejection_reason(response).filter(|reason| !matches!(reason, Rejection::GroupMemberRejected { .. }))
 }

@@ -11,7 +11,7 @@ use futures::StreamExt;
 use json::outputs::UpdateView;
 use ledger::Party;
 use proto::{Problem, ProblemKind};
-use rest::{HttpFailure, QueryParameters, parsed};
+use rest::{HttpFailure, QueryParameters, parse_field};
 use serde::Deserialize;
 use tokio_stream::wrappers::ReceiverStream;
 use utoipa::IntoParams;
@@ -57,16 +57,17 @@ pub(super) async fn updates(
     QueryParameters(query): QueryParameters<UpdatesQuery>,
 ) -> Result<Response, HttpFailure> {
     let parties = query.party.split(',').filter(|party| !party.is_empty());
-    let parties = parties.map(|party| parsed("party", party)).collect::<Result<BTreeSet<Party>, _>>()?;
-    let resumed = match headers.get(LAST_EVENT_ID).map(|id| id.to_str().ok().and_then(|id| id.parse::<u64>().ok())) {
+    let parties = parties.map(|party| parse_field("party", party)).collect::<Result<BTreeSet<Party>, _>>()?;
+    let resume_from = match headers.get(LAST_EVENT_ID).map(|id| id.to_str().ok().and_then(|id| id.parse::<u64>().ok()))
+    {
         None => None,
         Some(Some(last)) => Some(last.saturating_add(1)),
         Some(None) => return Err(Problem::bad_request(LAST_EVENT_ID, "is not a batch number").into()),
     };
-    let incarnation = api.incarnation().map(|own| hex::encode(own.as_bytes()));
-    query.incarnation.iter().try_for_each(|wanted| expect_incarnation(incarnation.as_deref(), wanted))?;
+    let incarnation = api.incarnation().map(|current| hex::encode(current.as_bytes()));
+    query.incarnation.iter().try_for_each(|expected| expect_incarnation(incarnation.as_deref(), expected))?;
     let watch = UpdateFilter {
-        from_batch: resumed.unwrap_or(query.from),
+        from_batch: resume_from.unwrap_or(query.from),
         parties,
         content: UpdateContent::Outputs,
         with_unattributed: false,
@@ -74,20 +75,21 @@ pub(super) async fn updates(
         with_progress: query.progress,
     };
     let updates = ReceiverStream::new(api.watch(&reader, watch).await?);
-    let events = Sse::new(updates.map(|update| Ok::<_, Infallible>(event(update)))).keep_alive(KeepAlive::default());
-    Ok((AppendHeaders(incarnation.map(|own| (INCARNATION_HEADER, own))), events).into_response())
+    let events =
+        Sse::new(updates.map(|update| Ok::<_, Infallible>(update_event(update)))).keep_alive(KeepAlive::default());
+    Ok((AppendHeaders(incarnation.map(|current| (INCARNATION_HEADER, current))), events).into_response())
 }
 
-fn expect_incarnation(own: Option<&str>, wanted: &str) -> Result<(), Problem> {
-    match own {
-        _ if <[u8; 16] as hex::FromHex>::from_hex(wanted).is_err() => {
+fn expect_incarnation(current: Option<&str>, expected: &str) -> Result<(), Problem> {
+    match current {
+        _ if <[u8; 16] as hex::FromHex>::from_hex(expected).is_err() => {
             Err(Problem::bad_request("incarnation", "must be 32 hexadecimal digits"))
         }
-        Some(own) if own.eq_ignore_ascii_case(wanted) => Ok(()),
-        Some(own) => Err(Problem::new(
+        Some(current) if current.eq_ignore_ascii_case(expected) => Ok(()),
+        Some(current) => Err(Problem::new(
             ProblemKind::PositionUnavailable,
             format!(
-                "the ledger has incarnation {own}: it was restored from a backup, or is a different ledger. Read the \
+                "the ledger has incarnation {current}: it was restored from a backup, or is a different ledger. Read the \
                  holdings again, and subscribe from their head"
             ),
         )),
@@ -96,14 +98,14 @@ fn expect_incarnation(own: Option<&str>, wanted: &str) -> Result<(), Problem> {
     }
 }
 
-fn event(update: Result<FilteredUpdate, Problem>) -> Event {
+fn update_event(update: Result<FilteredUpdate, Problem>) -> Event {
     match update {
         Ok(filtered) => {
             let id = filtered.update.head.batch.to_string();
             Event::default()
                 .id(id)
                 .event("update")
-                .data(json::value(UpdateView::new(&filtered.update, &filtered.events)).to_string())
+                .data(json::to_value(UpdateView::new(&filtered.update, &filtered.events)).to_string())
         }
         Err(problem) => Event::default().event("problem").data(json::problem(&problem).to_string()),
     }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use blake3::Hasher;
 use bytes::Bytes;
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use storage::{
     DataKind, DetachedContent, DetachedTables, FileEntry, KvChanges, KvStore, Manifest, RowExpiry, ScrubItem,
     SnapshotSink, SnapshotSource, StorageFault, Table, WriteOptions,
@@ -28,58 +28,63 @@ pub(super) struct MonitoredStore<T> {
 }
 
 impl<T> MonitoredStore<T> {
-    fn observe<R>(&self, outcome: Result<R, StorageFault>) -> Result<R, StorageFault> {
-        if is_planted(Flaw::CorruptReadUnreported) {
+    fn report_corruption<R>(&self, outcome: Result<R, StorageFault>) -> Result<R, StorageFault> {
+        if is_injected(Flaw::CorruptReadUnreported) {
             return outcome;
         }
-        outcome.inspect_err(|fault| self.integrity.report(DataKind::Tables, fault))
+        outcome.inspect_err(|fault| self.integrity.report_fault(DataKind::Tables, fault))
     }
 
-    fn verifying(&self, inner: Arc<dyn SnapshotSource>) -> Arc<dyn SnapshotSource> {
-        if is_planted(Flaw::SnapshotSentUnverified) {
+    fn with_verification(&self, inner: Arc<dyn SnapshotSource>) -> Arc<dyn SnapshotSource> {
+        if is_injected(Flaw::SnapshotSentUnverified) {
             return inner;
         }
-        Arc::new(VerifyingSnapshot { inner, integrity: self.integrity.clone(), partly_read: Mutex::default() })
+        Arc::new(VerifyingSnapshot { inner, integrity: self.integrity.clone(), partial_hashes: Mutex::default() })
     }
 }
 
 impl KvStore for MonitoredStore<Arc<dyn KvStore>> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StorageFault> {
-        self.observe(self.inner.get(table, key))
+        self.report_corruption(self.inner.get(table, key))
     }
 
     fn get_many(&self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>, StorageFault> {
-        self.observe(self.inner.get_many(table, keys))
+        self.report_corruption(self.inner.get_many(table, keys))
     }
 
     fn scan(&self, table: Table, prefix: &[u8], from: &[u8], limit: usize) -> Result<Rows, StorageFault> {
-        self.observe(self.inner.scan(table, prefix, from, limit))
+        self.report_corruption(self.inner.scan(table, prefix, from, limit))
     }
 
     fn write(&self, options: WriteOptions<'_>, emit: &dyn Fn(&mut dyn KvChanges)) -> Result<(), StorageFault> {
-        self.observe(self.inner.write(options, emit))
+        self.report_corruption(self.inner.write(options, emit))
     }
 
     fn sync(&self) -> Result<(), StorageFault> {
-        self.observe(self.inner.sync())
+        self.report_corruption(self.inner.sync())
     }
 
     fn expire(&self, table: Table, expiry: RowExpiry) -> Result<(), StorageFault> {
-        self.observe(self.inner.expire(table, expiry))
+        self.report_corruption(self.inner.expire(table, expiry))
     }
 
     /// A corrupt file does not fail the call: Raft needs a snapshot to compact the log, and the node may have to keep voting.
-    fn checkpoint(&self, label: Bytes, taken: Box<dyn FnOnce() + '_>) -> Result<Arc<dyn SnapshotSource>, StorageFault> {
-        let snapshot = self.observe(self.inner.checkpoint(label, taken))?;
+    fn checkpoint(
+        &self,
+        label: Bytes,
+        on_taken: Box<dyn FnOnce() + '_>,
+    ) -> Result<Arc<dyn SnapshotSource>, StorageFault> {
+        let snapshot = self.report_corruption(self.inner.checkpoint(label, on_taken))?;
         if let Some(file) = snapshot.manifest().files().iter().find(|file| file.hash() == FileEntry::CORRUPT) {
             let detail = "it failed verification when a snapshot was taken";
-            self.integrity.report(DataKind::Tables, &StorageFault::corruption(file.name().as_ref(), "a file", detail));
+            self.integrity
+                .report_fault(DataKind::Tables, &StorageFault::corruption(file.name().as_ref(), "a file", detail));
         }
-        Ok(self.verifying(snapshot))
+        Ok(self.with_verification(snapshot))
     }
 
     fn newest_checkpoint(&self) -> Result<Option<Arc<dyn SnapshotSource>>, StorageFault> {
-        Ok(self.inner.newest_checkpoint()?.map(|snapshot| self.verifying(snapshot)))
+        Ok(self.inner.newest_checkpoint()?.map(|snapshot| self.with_verification(snapshot)))
     }
 
     fn begin_restore(&self, manifest: Manifest) -> Result<Box<dyn SnapshotSink>, StorageFault> {
@@ -88,7 +93,7 @@ impl KvStore for MonitoredStore<Arc<dyn KvStore>> {
 
     fn detach(&self, content: DetachedContent<'_>) -> Result<Box<dyn DetachedTables>, StorageFault> {
         Ok(Box::new(MonitoredStore {
-            inner: self.observe(self.inner.detach(content))?,
+            inner: self.report_corruption(self.inner.detach(content))?,
             integrity: self.integrity.clone(),
         }))
     }
@@ -98,7 +103,7 @@ impl KvStore for MonitoredStore<Arc<dyn KvStore>> {
     }
 
     fn scrub_items(&self) -> Result<Vec<ScrubItem>, StorageFault> {
-        self.observe(self.inner.scrub_items())
+        self.report_corruption(self.inner.scrub_items())
     }
 
     fn read_cache_file(&self, name: &str, offset: u64, length: usize) -> Result<Bytes, StorageFault> {
@@ -125,15 +130,15 @@ impl KvStore for MonitoredStore<Arc<dyn KvStore>> {
 /// Detached tables are monitored too, because they share their files with the store.
 impl DetachedTables for MonitoredStore<Box<dyn DetachedTables>> {
     fn scan(&self, table: Table, prefix: &[u8], from: &[u8], limit: usize) -> Result<Rows, StorageFault> {
-        self.observe(self.inner.scan(table, prefix, from, limit))
+        self.report_corruption(self.inner.scan(table, prefix, from, limit))
     }
 
     fn write(&self, emit: &dyn Fn(&mut dyn KvChanges)) -> Result<(), StorageFault> {
-        self.observe(self.inner.write(emit))
+        self.report_corruption(self.inner.write(emit))
     }
 
     fn prepare(&self) -> Result<(), StorageFault> {
-        self.observe(self.inner.prepare())
+        self.report_corruption(self.inner.prepare())
     }
 
     fn install(self: Box<Self>) -> Result<(), StorageFault> {
@@ -146,24 +151,24 @@ impl DetachedTables for MonitoredStore<Box<dyn DetachedTables>> {
 struct VerifyingSnapshot {
     inner: Arc<dyn SnapshotSource>,
     integrity: Integrity,
-    partly_read: Mutex<VecDeque<(String, Hasher)>>,
+    partial_hashes: Mutex<VecDeque<(String, Hasher)>>,
 }
 
 impl VerifyingSnapshot {
     fn read_verified(&self, file: &str, offset: u64, length: usize) -> Result<Bytes, StorageFault> {
         let piece = self.inner.read(file, offset, length)?;
         let Some(entry) = self.manifest().file(file) else { return Ok(piece) };
-        let mut partly_read = self.partly_read.lock().unwrap_or_else(PoisonError::into_inner);
-        let earlier = partly_read.iter().position(|(name, hasher)| name == file && hasher.count() == offset);
-        let earlier = earlier.and_then(|position| partly_read.remove(position)).map(|(_, hasher)| hasher);
+        let mut partial_hashes = self.partial_hashes.lock().unwrap_or_else(PoisonError::into_inner);
+        let earlier = partial_hashes.iter().position(|(name, hasher)| name == file && hasher.count() == offset);
+        let earlier = earlier.and_then(|position| partial_hashes.remove(position)).map(|(_, hasher)| hasher);
         let mut is_intact = !piece.is_empty() || offset >= entry.length();
         // if a transfer resumes in the middle of a file, only the receiver can verify that file
         if let Some(mut hasher) = earlier.or_else(|| (offset == 0).then(Hasher::new)) {
             if hasher.update(&piece).count() >= entry.length() {
                 is_intact &= hasher.finalize() == entry.hash();
             } else {
-                partly_read.push_front((file.to_owned(), hasher));
-                partly_read.truncate(READERS_MAX);
+                partial_hashes.push_front((file.to_owned(), hasher));
+                partial_hashes.truncate(READERS_MAX);
             }
         }
         let path = self.directory().unwrap_or(Path::new("")).join(file);
@@ -181,7 +186,7 @@ impl SnapshotSource for VerifyingSnapshot {
         self.integrity.require_intact_tables()?;
         self.read_verified(file, offset, length).inspect_err(|fault| {
             if fault.is_corruption() && !self.is_discarded() {
-                self.integrity.report(DataKind::Snapshot, fault);
+                self.integrity.report_fault(DataKind::Snapshot, fault);
                 self.discard();
             }
         })

@@ -21,15 +21,15 @@ const DAY_MS: u64 = 86_400_000;
 #[derive(Debug, Clone, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) struct IntegrityRecord {
     /// The first unresolved report of corruption in the tables.
-    pub(super) tables: Option<String>,
+    pub(super) tables_finding: Option<String>,
     /// The first unresolved report of corruption in the log.
-    pub(super) log: Option<String>,
+    pub(super) log_finding: Option<String>,
     pub(super) history: DiskHistory,
     /// The number of complete scrub passes, and when the last one ended, in milliseconds of Unix time.
-    pub(super) last_pass: u64,
-    pub(super) last_pass_ms: Option<u64>,
+    pub(super) last_scrub_pass: u64,
+    pub(super) last_scrub_pass_ms: Option<u64>,
     /// The last item that the unfinished scrub pass has verified.
-    pub(super) cursor: Option<String>,
+    pub(super) scrub_cursor: Option<String>,
     /// The members and the signed settings, from which a node without readable tables learns which peers to trust.
     pub(super) cluster: Option<StoredCluster>,
 }
@@ -72,18 +72,18 @@ impl IntegrityRecord {
 
     /// Returns the field that holds the unresolved finding for `kind`. Snapshots have none, because a corrupt snapshot
     /// is discarded immediately.
-    pub(super) const fn unresolved(&mut self, kind: DataKind) -> Option<&mut Option<String>> {
+    pub(super) const fn unresolved_finding_mut(&mut self, kind: DataKind) -> Option<&mut Option<String>> {
         match kind {
-            DataKind::Tables => Some(&mut self.tables),
-            DataKind::Log => Some(&mut self.log),
+            DataKind::Tables => Some(&mut self.tables_finding),
+            DataKind::Log => Some(&mut self.log_finding),
             DataKind::Snapshot => None,
         }
     }
 
     /// Records a finding of corruption. Returns false if an unresolved finding already covers it.
     pub(super) fn add_finding(&mut self, kind: DataKind, finding: String) -> bool {
-        let has_corrupt_tables = self.tables.is_some();
-        match self.unresolved(kind) {
+        let has_corrupt_tables = self.tables_finding.is_some();
+        match self.unresolved_finding_mut(kind) {
             Some(Some(_)) => return false,
             Some(unresolved) => *unresolved = Some(finding.clone()),
             None if has_corrupt_tables => return false,
@@ -101,12 +101,12 @@ impl IntegrityRecord {
     pub(super) fn add_repair(&mut self, now_ms: u64) {
         let history = &mut self.history;
         // the warning may have been cleared since the finding
-        history.last_finding = self.tables.take().unwrap_or_default();
+        history.last_finding = self.tables_finding.take().unwrap_or_default();
         history.repairs += 1;
         history.incidents = history.incidents.max(history.repairs);
         history.recent_repairs_ms.retain(|at| at.abs_diff(now_ms) < DAY_MS);
         history.recent_repairs_ms.push(now_ms);
-        self.cursor = None;
+        self.scrub_cursor = None;
     }
 
     pub(super) fn has_too_many_repairs(&self, now_ms: u64) -> bool {
@@ -152,7 +152,7 @@ mod tests {
 
     #[test]
     fn the_record_matches_its_golden_bytes_and_detects_every_flipped_bit() {
-        let mut record = IntegrityRecord { last_pass: 2, ..IntegrityRecord::default() };
+        let mut record = IntegrityRecord { last_scrub_pass: 2, ..IntegrityRecord::default() };
         assert!(record.add_finding(DataKind::Tables, "a".to_owned()));
         assert!(!record.add_finding(DataKind::Tables, "b".to_owned()));
         let stored = record.encode();

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use futures::FutureExt;
 use ledger::Limits;
 use seams::{BoxFuture, CallError, Method, offload};
@@ -55,7 +55,7 @@ pub(crate) async fn open_state(
     let is_repaired = Box::pin(repair_if_due(options, dependencies)).await?;
     let identity = options.identity;
     let opened = integrity.offload(&**compute, move |integrity| {
-        let inner = integrity.0.volume.open().inspect_err(|fault| integrity.report(DataKind::Tables, fault))?;
+        let inner = integrity.0.volume.open().inspect_err(|fault| integrity.report_fault(DataKind::Tables, fault))?;
         let kv: Arc<dyn KvStore> = Arc::new(MonitoredStore { inner, integrity: integrity.clone() });
         integrity.state().tables = Some(Arc::downgrade(&kv));
         let opened = LedgerState::open(Arc::clone(&kv), identity, Limits::V1);
@@ -66,23 +66,23 @@ pub(crate) async fn open_state(
                 "the table of signing policies",
                 *detail,
             );
-            integrity.report(DataKind::Tables, &fault);
+            integrity.report_fault(DataKind::Tables, &fault);
         }
         opened.map(|state| (kv, state))
     });
     let (kv, state) = opened.await?;
     let position = state.position().and_then(|position| Applied::decode(&position));
-    let may_be_new = integrity.has_corrupt_tables() || integrity.state().was_record_lost;
-    if let Some(position) = position.as_ref().filter(|_| may_be_new) {
+    let may_be_replaced = integrity.has_corrupt_tables() || integrity.state().was_record_lost;
+    if let Some(position) = position.as_ref().filter(|_| may_be_replaced) {
         align_log(&**log, position.last).await?;
     }
     // Raft restores the newest snapshot if that is ahead of the tables
-    let snapshot_end = state.newest_snapshot()?.map_or(0, |snapshot| end_of(&*snapshot));
+    let snapshot_end = state.newest_snapshot()?.map_or(0, |snapshot| snapshot_end_index(&*snapshot));
     let (end, begin) = (snapshot_end.max(position.map_or(0, |it| it.last.index + 1)), LogExtent::read(&**log)?.begin);
     if end < begin {
         let detail = format!("its tables cover {end} log entries, but {begin} were purged from the log");
         let fault = StorageFault::corruption(crate::data_dir::LEDGER_DIRECTORY.as_ref(), "the ledger", detail);
-        integrity.report(DataKind::Tables, &fault);
+        integrity.report_fault(DataKind::Tables, &fault);
         return Err(StateFault::Storage(fault).into());
     }
     if is_repaired {
@@ -92,7 +92,7 @@ pub(crate) async fn open_state(
 }
 
 /// The index after the last log entry in a snapshot.
-fn end_of(snapshot: &dyn SnapshotSource) -> u64 {
+fn snapshot_end_index(snapshot: &dyn SnapshotSource) -> u64 {
     Applied::decode(snapshot.manifest().label()).map_or(0, |position| position.last.index + 1)
 }
 
@@ -101,32 +101,32 @@ async fn repair_if_due(options: &ReplicaOptions, dependencies: &ReplicaDependenc
     let integrity = &dependencies.integrity;
     // a scrub may have cleared the finding while the replica was stopping
     if !integrity.has_corrupt_tables() {
-        integrity.0.due.send_replace(None);
+        integrity.0.pending_repair.send_replace(None);
         return Ok(false);
     }
     // a cluster of fewer than three voters can never spare a running voter, but this node is already stopped
-    let is_small = integrity.stored_cluster().is_some_and(|cluster| cluster.members.voters.len() < 3);
-    let on_restart = is_small.then_some(RepairMode::Planned);
-    let Some(mode) = integrity.due().or(on_restart) else { return Ok(false) };
-    integrity.0.due.send_replace(Some(mode));
+    let is_small_cluster = integrity.stored_cluster().is_some_and(|cluster| cluster.members.voters.len() < 3);
+    let on_restart = is_small_cluster.then_some(RepairMode::Planned);
+    let Some(mode) = integrity.pending_repair().or(on_restart) else { return Ok(false) };
+    integrity.0.pending_repair.send_replace(Some(mode));
     integrity.set_activity("It is looking for a source to repair them from".to_owned());
     tracing::warn!(?mode, "repairing the tables; this node does not vote until that is finished");
     let outcome = async {
         integrity.require_repairable().map_err(ReplicaFault::Unrepaired)?;
         let repair = Repair::begin(options, dependencies, mode).await?;
-        repair.run(mode == RepairMode::Planned && !is_small).await
+        repair.run(mode == RepairMode::Planned && !is_small_cluster).await
     };
     match outcome.await {
         Ok(()) => Ok(true),
         Err(fault @ (ReplicaFault::Unrepaired(_) | ReplicaFault::State(_))) if mode == RepairMode::Planned => {
             tracing::warn!(%fault, "the repair was abandoned; continuing with the old tables");
             integrity.set_activity(format!("The last repair was abandoned, and will be retried: {fault}"));
-            integrity.state().abandoned += 1;
+            integrity.state().abandoned_repairs += 1;
             Ok(false)
         }
-        Err(ReplicaFault::Unrepaired(why)) => {
-            let finding = integrity.state().record.tables.clone().unwrap_or_default();
-            Err(ReplicaFault::Unrepaired(format!("the tables cannot be repaired: {finding}. {why}")))
+        Err(ReplicaFault::Unrepaired(reason)) => {
+            let finding = integrity.state().record.tables_finding.clone().unwrap_or_default();
+            Err(ReplicaFault::Unrepaired(format!("the tables cannot be repaired: {finding}. {reason}")))
         }
         Err(fault) => Err(fault),
     }
@@ -135,7 +135,7 @@ async fn repair_if_due(options: &ReplicaOptions, dependencies: &ReplicaDependenc
 /// Proof that the staged store is complete, verified and closed.
 struct StagedTables {
     /// The index after the last log entry that the staged store includes.
-    end: u64,
+    end_index: u64,
 }
 
 struct Repair<'a> {
@@ -156,30 +156,33 @@ impl<'a> Repair<'a> {
     ) -> Result<Self, ReplicaFault> {
         let integrity = &dependencies.integrity;
         integrity.offload(&*dependencies.compute, Integrity::save).await.map_err(StateFault::Storage)?;
-        let cluster = integrity.stored_cluster().unwrap_or_else(|| AppliedCluster::unknown(&options.identity));
-        let applied_end = if is_planted(Flaw::RepairHidesRollback) { u64::MAX } else { 0 };
+        let cluster = integrity.stored_cluster().unwrap_or_else(|| AppliedCluster::genesis(&options.identity));
+        let applied_end = if is_injected(Flaw::RepairHidesRollback) { u64::MAX } else { 0 };
         let peers = dependencies.start_peers(options, watch::channel(Arc::new(cluster)).1, applied_end).await?;
         let log_begin = LogExtent::read(&*dependencies.log)?.begin;
-        let log_begin = if is_planted(Flaw::RepairFromStaleSource) { log_begin.min(1) } else { log_begin };
+        let log_begin = if is_injected(Flaw::RepairFromStaleSource) { log_begin.min(1) } else { log_begin };
         integrity.state().repair_peers = Some(peers.clone());
         let fetcher = Fetcher::new(options, peers.clone(), Arc::clone(&dependencies.compute));
         Ok(Self { options, dependencies, mode, peers, fetcher, log_begin })
     }
 
     async fn run(self, needs_quorum: bool) -> Result<(), ReplicaFault> {
-        let (integrity, mut ended) = (&self.dependencies.integrity, self.peers.ended());
-        let (has_source, lease_wanted) = watch::channel(self.mode == RepairMode::Planned);
+        let (integrity, mut exclusion) = (&self.dependencies.integrity, self.peers.watch_exit_reason());
+        let (has_source, needs_lease) = watch::channel(self.mode == RepairMode::Planned);
         // cancelling the first branch loses only the staged store
         let staged = tokio::select! {
-            staged = self.stage(&has_source) => staged?,
-            () = self.renew_lease(lease_wanted, needs_quorum) => {
+            staged = self.stage_tables(&has_source) => staged?,
+            () = self.renew_lease(needs_lease, needs_quorum) => {
                 return Err(ReplicaFault::Unrepaired("the other voters lost their quorum".to_owned()));
             }
-            reason = ended.wait_for(Option::is_some).map(|reason| reason.ok().and_then(|it| it.clone())) => {
+            reason = exclusion.wait_for(Option::is_some).map(|reason| reason.ok().and_then(|it| it.clone())) => {
                 return Err(ReplicaFault::Excluded(reason.unwrap_or_default()));
             }
         };
-        assert!(staged.end >= self.log_begin, "the old tables stay until the log can continue their replacement");
+        assert!(
+            staged.end_index >= self.log_begin,
+            "the old tables stay until the log can continue their replacement"
+        );
         assert!(
             integrity.has_corrupt_tables(),
             "the finding outlasts the promotion, so that a restart aligns the log"
@@ -191,12 +194,12 @@ impl<'a> Repair<'a> {
 
     /// Renews the repair lease while this repair has a source, so that other planned repairs wait. Returns when the
     /// cluster needs this node's vote again.
-    async fn renew_lease(&self, is_wanted: watch::Receiver<bool>, needs_quorum: bool) {
+    async fn renew_lease(&self, needs_lease: watch::Receiver<bool>, needs_quorum: bool) {
         let mut last_quorum = Instant::now();
         while !needs_quorum || last_quorum.elapsed() < PLANNED_REPAIR_WAIT_MAX {
-            let request = if *is_wanted.borrow() { SurveyRequest::Acquire } else { SurveyRequest::Release };
-            let survey = Survey::take(&self.peers, request(self.peers.id())).await;
-            if survey.reports().any(|(_, report)| report.is_leader && report.is_led) {
+            let request = if *needs_lease.borrow() { SurveyRequest::Acquire } else { SurveyRequest::Release };
+            let survey = Survey::conduct(&self.peers, request(self.peers.id())).await;
+            if survey.reports().any(|(_, report)| report.is_leader && report.has_leader) {
                 last_quorum = Instant::now();
             }
             if let Some(progress) = self.fetcher.take_activity() {
@@ -206,12 +209,12 @@ impl<'a> Repair<'a> {
         }
     }
 
-    async fn stage(&self, has_source: &watch::Sender<bool>) -> Result<StagedTables, ReplicaFault> {
+    async fn stage_tables(&self, has_source: &watch::Sender<bool>) -> Result<StagedTables, ReplicaFault> {
         let (integrity, has_peers) = (&self.dependencies.integrity, !self.peers.known_addresses().is_empty());
-        let (mut progress, mut waiting_since, mut has_tried_own) = (FetchProgress::default(), Instant::now(), false);
+        let (mut progress, mut waiting_since, mut has_tried_local) = (FetchProgress::default(), Instant::now(), false);
         loop {
             self.peers.find_members().await;
-            let survey = Survey::take(&self.peers, SurveyRequest::Report).await;
+            let survey = Survey::conduct(&self.peers, SurveyRequest::Report).await;
             has_source.send_replace(self.mode == RepairMode::Planned || survey.sources(self.log_begin).count() > 0);
             let obstacle = match self.stage_from_peers(&survey, &mut progress).await {
                 Ok(staged) => return Ok(staged),
@@ -223,8 +226,8 @@ impl<'a> Repair<'a> {
             }
             let waited = if has_peers { waiting_since.elapsed() } else { Duration::MAX };
             if waited >= LOCAL_FALLBACK_DELAY
-                && !std::mem::replace(&mut has_tried_own, true)
-                && let Some(staged) = self.stage_own().await?
+                && !std::mem::replace(&mut has_tried_local, true)
+                && let Some(staged) = self.stage_from_local_disk().await?
             {
                 return Ok(staged);
             }
@@ -244,26 +247,28 @@ impl<'a> Repair<'a> {
         survey: &Survey,
         progress: &mut FetchProgress,
     ) -> Result<StagedTables, FetchFault> {
-        let located = locate(&self.fetcher, survey, self.log_begin, progress).await.map_err(FetchFault::Unavailable)?;
+        let located = locate_source_state(&self.fetcher, survey, self.log_begin, progress)
+            .await
+            .map_err(FetchFault::Unavailable)?;
         let state = Arc::new(self.empty_state().await.map_err(FetchFault::Disk)?);
         let (position, import) = self.fetcher.download(&located, &state).await?;
         // this verifies the unspent outputs against the head
         offload(&*self.dependencies.compute, move || state.finish_restore(Box::new(import))).await?;
         tracing::info!(index = position.last.index, sources = ?located.sources(), "fetched new tables");
-        Ok(StagedTables { end: position.last.index + 1 })
+        Ok(StagedTables { end_index: position.last.index + 1 })
     }
 
     /// Builds the staged store from the local log or a local snapshot. Returns `None` if neither is usable.
-    async fn stage_own(&self) -> Result<Option<StagedTables>, StateFault> {
+    async fn stage_from_local_disk(&self) -> Result<Option<StagedTables>, StateFault> {
         let ReplicaDependencies { integrity, compute, .. } = self.dependencies;
         if self.log_begin == 0 {
             tracing::info!("rebuilding the tables from this node's complete log");
-            return self.empty_state().await.map(|_| Some(StagedTables { end: 0 }));
+            return self.empty_state().await.map(|_| Some(StagedTables { end_index: 0 }));
         }
         let mut snapshots = integrity.offload(&**compute, |it| it.0.volume.checkpoints()).await;
-        snapshots.retain(|snapshot| end_of(&**snapshot) >= self.log_begin);
+        snapshots.retain(|snapshot| snapshot_end_index(&**snapshot) >= self.log_begin);
         for snapshot in snapshots {
-            let (state, end) = (self.empty_state().await?, end_of(&*snapshot));
+            let (state, end) = (self.empty_state().await?, snapshot_end_index(&*snapshot));
             let restored = offload(&**compute, move || {
                 let mut sink = state.begin_restore(snapshot.manifest().clone())?;
                 snapshot.copy_to(&mut *sink, COPY_CHUNK_BYTES)?;
@@ -272,7 +277,7 @@ impl<'a> Repair<'a> {
             match restored.await {
                 Ok(true) => {
                     tracing::info!("rebuilding the tables from one of this node's snapshots");
-                    return Ok(Some(StagedTables { end }));
+                    return Ok(Some(StagedTables { end_index: end }));
                 }
                 Err(full @ StateFault::Storage(StorageFault::DiskFull { .. })) => return Err(full),
                 Ok(false) | Err(_) => tracing::warn!("one of this node's snapshots is corrupt too"),
@@ -299,21 +304,21 @@ impl Drop for Repair<'_> {
 
 /// Asks the peers to prepare an export of a state that this node can trust. The error explains the obstacle and its
 /// remedy.
-pub(super) async fn locate(
+pub(super) async fn locate_source_state(
     fetcher: &Fetcher,
     survey: &Survey,
     log_begin: u64,
     progress: &mut FetchProgress,
 ) -> Result<LocatedState, String> {
-    let is_governed = (fetcher.knows_of_governors() || survey.reports().any(|(_, report)| report.has_governors))
-        && !is_planted(Flaw::RepairFromOneMember);
+    let is_governed = (fetcher.is_ledger_governed() || survey.reports().any(|(_, report)| report.has_governors))
+        && !is_injected(Flaw::RepairFromOneMember);
     // Only the leader can make all members export the same state. Without governors, a follower is preferred for its
     // spare capacity.
     let mut sources: Vec<_> = survey.sources(log_begin).collect();
     sources.sort_by_key(|(_, report)| report.is_leader != is_governed);
     let attempt = if is_governed { 0 } else { progress.failed_attempts() };
     let &(supplier, report) = sources.iter().cycle().nth(attempt % sources.len().max(1)).ok_or(NO_SOURCE_MESSAGE)?;
-    let voters = survey.0.iter().map(|(node, (at, _))| (*node, at.clone())).collect();
+    let voters = survey.0.iter().map(|(node, (address, _))| (*node, address.clone())).collect();
     let goal = FetchGoal {
         supplier,
         is_leader: report.is_leader,
@@ -322,7 +327,7 @@ pub(super) async fn locate(
         is_repair: true,
     };
     let located = match is_governed {
-        true => fetcher.locate_vouched(&goal, progress).await,
+        true => fetcher.locate_cosigned(&goal, progress).await,
         false => fetcher.locate_at_supplier(&goal, progress).await,
     };
     located.map_err(|obstacle| format!("The node needs a snapshot from a peer: {obstacle}"))
@@ -332,7 +337,7 @@ impl Integrity {
     /// Fails, with advice for the operator, if the log is also corrupt or the tables have been repaired too often.
     pub(super) fn require_repairable(&self) -> Result<(), String> {
         let record = &self.state().record;
-        let cause = if record.log.is_some() && self.due() != Some(RepairMode::Forced) {
+        let cause = if record.log_finding.is_some() && self.pending_repair() != Some(RepairMode::Forced) {
             "Its log is corrupt too".to_owned()
         } else if record.has_too_many_repairs(self.0.clock.unix_millis()) {
             format!("It has already been repaired {REPAIRS_PER_DAY_MAX} times within a day")
@@ -346,7 +351,7 @@ impl Integrity {
         {
             let mut state = self.state();
             state.record.add_repair(self.0.clock.unix_millis());
-            (state.abandoned, state.activity) = (0, None);
+            (state.abandoned_repairs, state.repair_activity) = (0, None);
         }
         self.save_or_warn();
         tracing::warn!("the tables are repaired, and the corrupt files are in ledger/quarantine; check the disk");
@@ -355,16 +360,16 @@ impl Integrity {
     /// Clears the pending repair. Called only once the new replica serves requests, so that no probe fails after a
     /// repair.
     pub(crate) fn replica_started(&self) {
-        self.0.due.send_replace(None);
+        self.0.pending_repair.send_replace(None);
     }
 
     /// Responds to a peer's probe during a repair, so that the peer can confirm this node's restart. Returns `None` if
     /// no repair is running.
-    pub(crate) fn answer_probe(&self, body: Bytes) -> Option<BoxFuture<'static, Result<Bytes, CallError>>> {
+    pub(crate) fn respond_to_probe(&self, body: Bytes) -> Option<BoxFuture<'static, Result<Bytes, CallError>>> {
         let peers = self.state().repair_peers.clone()?;
         Some(
             async move {
-                peers.serve(Method::Status, PeerRequest::Probe, body, |_, _| async { Ok(peers.answer_probe()) }).await
+                peers.serve(Method::Status, PeerRequest::Probe, body, |_, _| async { Ok(peers.probe_response()) }).await
             }
             .boxed(),
         )

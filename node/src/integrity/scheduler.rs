@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use seams::{Entropy, next_u64};
 use sequencer::NodeId;
 use tokio::time::{Instant, sleep};
 
-use super::repair::{NO_SOURCE_MESSAGE, locate};
+use super::repair::{NO_SOURCE_MESSAGE, locate_source_state};
 use super::survey::{PeerReport, Survey, SurveyRequest};
 use super::{Integrity, RepairMode};
 use crate::leadership::{HandoverReason, hand_over};
@@ -26,20 +26,20 @@ const BACKOFF_DOUBLINGS_MAX: u32 = 9;
 
 impl Integrity {
     /// Waits until the replica has to stop for a planned repair.
-    pub(crate) async fn repair_planned(&self) {
-        drop(self.0.due.subscribe().wait_for(Option::is_some).await);
+    pub(crate) async fn wait_for_planned_repair(&self) {
+        drop(self.0.pending_repair.subscribe().wait_for(Option::is_some).await);
     }
 }
 
 /// Returns when the replica has to stop for a planned repair.
 pub(crate) async fn schedule_repairs(replica: Replica, entropy: Arc<dyn Entropy>) {
     let integrity = replica.integrity();
-    let doublings = integrity.state().abandoned.checked_sub(1).map(|count| count.min(BACKOFF_DOUBLINGS_MAX));
+    let doublings = integrity.state().abandoned_repairs.checked_sub(1).map(|count| count.min(BACKOFF_DOUBLINGS_MAX));
     let not_before = Instant::now() + doublings.map_or(Duration::ZERO, |doublings| BACKOFF * (1 << doublings));
     let quorum = loop {
         while !integrity.has_findings() {
-            integrity.state().activity = None;
-            integrity.0.found.notified().await;
+            integrity.state().repair_activity = None;
+            integrity.0.corruption_found.notified().await;
         }
         // a peer keeps up if it has this entry after the pause
         let committed = replica.sequencer().status().committed.map(|id| id.index);
@@ -49,26 +49,26 @@ pub(crate) async fn schedule_repairs(replica: Replica, entropy: Arc<dyn Entropy>
         if !integrity.has_corrupt_tables() || Instant::now() < not_before {
             continue;
         }
-        let survey = Survey::take(replica.peers(), SurveyRequest::Report).await;
+        let survey = Survey::conduct(replica.peers(), SurveyRequest::Report).await;
         match round.prepare(&survey).await {
             Ok(quorum) if integrity.has_corrupt_tables() => break quorum,
             Ok(_) => {}
             Err(obstacle) => integrity.set_activity(obstacle),
         }
     };
-    let others = quorum.able.iter().filter(|node| **node != replica.id()).count();
+    let others = quorum.healthy_voters.iter().filter(|node| **node != replica.id()).count();
     assert!(
-        others * 2 > quorum.voters || is_planted(Flaw::RepairIgnoresQuorum),
+        others * 2 > quorum.voter_count || is_injected(Flaw::RepairIgnoresQuorum),
         "a node that can still apply entries stops voting only while the others have a quorum"
     );
-    integrity.0.due.send_modify(|due| *due = due.or(Some(RepairMode::Planned)));
+    integrity.0.pending_repair.send_modify(|due| *due = due.or(Some(RepairMode::Planned)));
 }
 
 /// The voters that keep the cluster available during a repair.
 struct RemainingQuorum {
-    able: Vec<NodeId>,
+    healthy_voters: Vec<NodeId>,
     /// The number of all voters.
-    voters: usize,
+    voter_count: usize,
 }
 
 struct SchedulingRound<'a> {
@@ -80,28 +80,30 @@ impl SchedulingRound<'_> {
     /// Checks the preconditions for a repair, acquires the lease and hands over leadership. The error says why the node
     /// cannot stop yet.
     async fn prepare(&self, survey: &Survey) -> Result<RemainingQuorum, String> {
-        let (integrity, peers, own) = (self.replica.integrity(), self.replica.peers(), self.replica.id());
+        let (integrity, peers, local_id) = (self.replica.integrity(), self.replica.peers(), self.replica.id());
         integrity.require_repairable()?;
         let voters = &self.replica.sequencer().status().members.voters;
-        if voters.len() < 3 && voters.contains_key(&own) {
+        if voters.len() < 3 && voters.contains_key(&local_id) {
             return Err(NO_SPARE_VOTER_MESSAGE.to_owned());
         }
         self.require_source(survey).await?;
         self.require_quorum(survey, |_| true)?;
-        let waits = || "It is waiting for another node to finish its repair".to_owned();
-        if survey.reports().any(|(_, report)| report.lease_holder.is_some_and(|holder| holder != own))
-            || integrity.update_lease(SurveyRequest::Acquire(own)) != Some(own)
+        let lease_busy_message = || "It is waiting for another node to finish its repair".to_owned();
+        if survey.reports().any(|(_, report)| report.lease_holder.is_some_and(|holder| holder != local_id))
+            || integrity.update_lease(SurveyRequest::Acquire(local_id)) != Some(local_id)
         {
-            return Err(waits());
+            return Err(lease_busy_message());
         }
-        let grants = Survey::take(peers, SurveyRequest::Acquire(own)).await;
-        let mut outcome = self.require_quorum(&grants, |it| it.lease_holder == Some(own)).map_err(|_quorum| waits());
+        let grants = Survey::conduct(peers, SurveyRequest::Acquire(local_id)).await;
+        let mut outcome = self
+            .require_quorum(&grants, |it| it.lease_holder == Some(local_id))
+            .map_err(|_quorum| lease_busy_message());
         if outcome.is_ok() && !self.transfer_leadership(HandoverReason::Repair).await {
             outcome = Err("It is waiting for another node to take over as leader".to_owned());
         }
         if outcome.is_err() {
-            integrity.update_lease(SurveyRequest::Release(own));
-            Survey::take(peers, SurveyRequest::Release(own)).await;
+            integrity.update_lease(SurveyRequest::Release(local_id));
+            Survey::conduct(peers, SurveyRequest::Release(local_id)).await;
         }
         outcome
     }
@@ -111,10 +113,12 @@ impl SchedulingRound<'_> {
         let Some(purged) = self.replica.sequencer().status().purged else { return Ok(()) };
         let needed = if self.replica.state().governed_settings().is_some() { COSIGNERS_MIN } else { 1 };
         match survey.sources(purged + 1).count() {
-            sources if sources >= needed || is_planted(Flaw::RepairWithoutSource) => Ok(()),
+            sources if sources >= needed || is_injected(Flaw::RepairWithoutSource) => Ok(()),
             0 => Err(NO_SOURCE_MESSAGE.to_owned()),
             // succeeds with the right --accept-state, and otherwise names the hash to check
-            _ => locate(self.replica.fetcher(), survey, purged + 1, &mut FetchProgress::default()).await.map(drop),
+            _ => locate_source_state(self.replica.fetcher(), survey, purged + 1, &mut FetchProgress::default())
+                .await
+                .map(drop),
         }
     }
 
@@ -125,14 +129,14 @@ impl SchedulingRound<'_> {
         condition: impl Fn(&PeerReport) -> bool,
     ) -> Result<RemainingQuorum, String> {
         let members = self.replica.sequencer().status().members;
-        let keeps_up = |report: &PeerReport| report.is_led && Some(report.applied_end) > self.committed;
+        let keeps_up = |report: &PeerReport| report.has_leader && Some(report.applied_end) > self.committed;
         let voters = survey.reports().filter(|(node, _)| members.voters.contains_key(node));
-        let able: Vec<_> =
+        let healthy_voters: Vec<_> =
             voters.filter(|(_, report)| keeps_up(report) && condition(report)).map(|(node, _)| node).collect();
-        if (able.len() * 2 > members.voters.len() && members.committed && !members.changing)
-            || is_planted(Flaw::RepairIgnoresQuorum)
+        if (healthy_voters.len() * 2 > members.voters.len() && members.committed && !members.changing)
+            || is_injected(Flaw::RepairIgnoresQuorum)
         {
-            return Ok(RemainingQuorum { able, voters: members.voters.len() });
+            return Ok(RemainingQuorum { healthy_voters, voter_count: members.voters.len() });
         }
         Err(
             "It keeps voting until the other voters have a quorum without it. Start or upgrade the missing voters"
@@ -142,6 +146,6 @@ impl SchedulingRound<'_> {
 
     /// Hands over leadership. Returns false if this node is still the leader.
     async fn transfer_leadership(&self, reason: HandoverReason) -> bool {
-        is_planted(Flaw::CorruptLeaderStays) || hand_over(self.replica, reason).await.is_ok()
+        is_injected(Flaw::CorruptLeaderStays) || hand_over(self.replica, reason).await.is_ok()
     }
 }

@@ -4,7 +4,7 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use futures::FutureExt;
 use seams::priority::Priority;
 use seams::{Compute, offload};
@@ -54,7 +54,7 @@ impl Integrity {
         let mut state = self.state();
         state.scrub = ScrubProgress { is_requested: true, ..ScrubProgress::default() };
         self.0.scrub_requested.notify_one();
-        state.record.last_pass + 1
+        state.record.last_scrub_pass + 1
     }
 }
 
@@ -69,41 +69,41 @@ pub(crate) struct Scrubber {
 impl Scrubber {
     /// Runs scrub passes on schedule and on request. Never returns.
     pub(crate) async fn run(self) {
-        let (mut took, requested) = (Duration::ZERO, &self.integrity.0.scrub_requested);
+        let (mut pass_duration, requested) = (Duration::ZERO, &self.integrity.0.scrub_requested);
         loop {
             match self.options.interval {
-                Some(interval) => drop(timeout(rest_after(took, interval), requested.notified()).await),
+                Some(interval) => drop(timeout(pause_after(pass_duration, interval), requested.notified()).await),
                 None => requested.notified().await,
             }
             let began = Instant::now();
-            if let Err(fault) = self.pass().await {
+            if let Err(fault) = self.run_scrub_pass().await {
                 tracing::warn!(%fault, "a scrub pass could not be completed");
                 self.integrity.state().scrub.error = Some(fault.to_string());
             }
-            took = began.elapsed();
+            pass_duration = began.elapsed();
         }
     }
 
-    async fn pass(&self) -> Result<(), StorageFault> {
+    async fn run_scrub_pass(&self) -> Result<(), StorageFault> {
         let (cursor, reports_before) = {
             let mut state = self.integrity.state();
             if std::mem::take(&mut state.scrub.is_requested) {
-                state.record.cursor = None;
+                state.record.scrub_cursor = None;
                 self.integrity.0.scrub_requested.notified().now_or_never();
             }
-            (state.record.cursor.clone(), state.reports.clone())
+            (state.record.scrub_cursor.clone(), state.report_counts.clone())
         };
         self.integrity.verify_startup_files(&*self.compute).await;
-        let mut saved = Instant::now();
+        let mut saved_at = Instant::now();
         for item in self.items_after(cursor.as_ref()).await? {
             let name = item.name.clone();
             self.verify(item).await?;
             if self.is_superseded() {
                 return Ok(());
             }
-            self.integrity.state().record.cursor = Some(name);
-            if saved.elapsed() >= CURSOR_SAVE_INTERVAL {
-                saved = Instant::now();
+            self.integrity.state().record.scrub_cursor = Some(name);
+            if saved_at.elapsed() >= CURSOR_SAVE_INTERVAL {
+                saved_at = Instant::now();
                 self.integrity.offload(&*self.compute, Integrity::save_or_warn).await;
             }
         }
@@ -113,17 +113,18 @@ impl Scrubber {
                 return Ok(());
             }
             for kind in [DataKind::Log, DataKind::Tables] {
-                let is_clean = cursor.is_none() && state.reports.get(&kind) == reports_before.get(&kind);
+                let is_clean = cursor.is_none() && state.report_counts.get(&kind) == reports_before.get(&kind);
                 // a purge, a compaction or a snapshot from the leader can remove a corrupt file
                 if is_clean
                     && !self.integrity.is_repairing()
-                    && state.record.unresolved(kind).and_then(Option::take).is_some()
+                    && state.record.unresolved_finding_mut(kind).and_then(Option::take).is_some()
                 {
                     tracing::info!(?kind, "a complete scrub pass no longer finds the corruption");
                 }
             }
-            state.record.last_pass += 1;
-            (state.record.last_pass_ms, state.record.cursor) = (Some(self.integrity.0.clock.unix_millis()), None);
+            state.record.last_scrub_pass += 1;
+            (state.record.last_scrub_pass_ms, state.record.scrub_cursor) =
+                (Some(self.integrity.0.clock.unix_millis()), None);
             (state.scrub.scrubbed_bytes, state.scrub.error) = (state.scrub.total_bytes, None);
         }
         self.integrity.offload(&*self.compute, Integrity::save_or_warn).await;
@@ -150,8 +151,8 @@ impl Scrubber {
             let began = Instant::now();
             let stepped = self.integrity.offload(&*self.compute, move |integrity| {
                 let step = Priority::Background.run(&mut item.step);
-                if let Some(fault) = step.as_ref().err().filter(|_| !is_planted(Flaw::ScrubFindingIgnored)) {
-                    integrity.report(item.kind, fault);
+                if let Some(fault) = step.as_ref().err().filter(|_| !is_injected(Flaw::ScrubFindingIgnored)) {
+                    integrity.report_fault(item.kind, fault);
                 }
                 step.map(|step| (item, step))
             });
@@ -174,8 +175,8 @@ impl Scrubber {
     }
 }
 
-fn rest_after(took: Duration, interval: Duration) -> Duration {
-    (took * PAUSE_FACTOR).max(PAUSE_MIN).min(interval.saturating_sub(took))
+fn pause_after(pass_duration: Duration, interval: Duration) -> Duration {
+    (pass_duration * PAUSE_FACTOR).max(PAUSE_MIN).min(interval.saturating_sub(pass_duration))
 }
 
 #[cfg(test)]
@@ -183,11 +184,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_rest_grows_with_the_pass_and_keeps_to_the_interval() {
+    fn the_pause_grows_with_the_scrub_duration_and_respects_the_interval() {
         // the duration of the scrub pass, the interval, and the expected pause, in seconds
         for row in [[0, 86_400, 30], [60, 86_400, 1_200], [7_200, 86_400, 79_200], [90_000, 86_400, 0], [1, 5, 4]] {
-            let [took, interval, rest] = row.map(Duration::from_secs);
-            assert_eq!(rest_after(took, interval), rest, "{row:?}");
+            let [pass_duration, interval, pause] = row.map(Duration::from_secs);
+            assert_eq!(pause_after(pass_duration, interval), pause, "{row:?}");
         }
     }
 }

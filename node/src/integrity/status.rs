@@ -12,7 +12,7 @@ impl Integrity {
     #[must_use]
     pub fn has_findings(&self) -> bool {
         let record = &self.state().record;
-        record.tables.is_some() || record.log.is_some()
+        record.tables_finding.is_some() || record.log_finding.is_some()
     }
 
     /// The findings, and the progress of scrubbing.
@@ -21,13 +21,19 @@ impl Integrity {
         let state = self.state();
         let (record, scrub) = (&state.record, &state.scrub);
         wire::IntegrityStatus {
-            findings: record.tables.iter().chain(&record.log).chain(&state.startup_findings).cloned().collect(),
+            findings: record
+                .tables_finding
+                .iter()
+                .chain(&record.log_finding)
+                .chain(&state.startup_findings)
+                .cloned()
+                .collect(),
             incidents: record.history.incidents,
             repairs: record.history.repairs,
             last_finding: record.history.last_finding.clone(),
             is_repairing: self.is_repairing(),
-            last_pass_age_ms: record.last_pass_ms.map(|at| self.0.clock.unix_millis().saturating_sub(at)),
-            last_pass: record.last_pass,
+            last_pass_age_ms: record.last_scrub_pass_ms.map(|at| self.0.clock.unix_millis().saturating_sub(at)),
+            last_pass: record.last_scrub_pass,
             scrubbed_bytes: scrub.scrubbed_bytes.min(scrub.total_bytes),
             total_bytes: scrub.total_bytes,
             scrub_error: scrub.error.clone().unwrap_or_default(),
@@ -38,7 +44,7 @@ impl Integrity {
         Some(format!(
             "found corruption in the tables: {}. The node will repair its tables when a healthy peer is available \
              (docs/runbooks/corruption.md)",
-            self.state().record.tables.as_ref()?
+            self.state().record.tables_finding.as_ref()?
         ))
     }
 
@@ -46,15 +52,15 @@ impl Integrity {
     #[must_use]
     pub fn repair_activity(&self) -> Option<String> {
         let state = self.state();
-        state.record.tables.as_ref()?;
-        Some(format!("node {}: the repair is not finished. {}", self.0.node, state.activity.as_ref()?))
+        state.record.tables_finding.as_ref()?;
+        Some(format!("node {}: the repair is not finished. {}", self.0.node, state.repair_activity.as_ref()?))
     }
 
     pub(crate) fn log_warning(&self) -> Option<String> {
         Some(format!(
             "found corruption in the log: {}. The node cannot restart while its log includes that segment. Replace \
              the node, using a new node id (docs/runbooks/members.md)",
-            self.state().record.log.as_ref()?
+            self.state().record.log_finding.as_ref()?
         ))
     }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use futures::future::join_all;
 use ledger::Party;
 use seams::{Address, Method, Transport};
@@ -42,11 +42,11 @@ pub(crate) enum SurveyRequest {
 pub(super) struct PeerReport {
     pub(super) lease_holder: Option<NodeId>,
     /// Whether the peer is in contact with a leader or, if it is the leader, with a quorum.
-    pub(super) is_led: bool,
+    pub(super) has_leader: bool,
     pub(super) is_leader: bool,
     /// Whether the peer can supply tables: it is a voter, its tables have no known corruption, and its ledger is not
     /// disputed.
-    pub(super) is_source: bool,
+    pub(super) can_supply_tables: bool,
     /// Whether the peer has unresolved corruption. A leader of release 0.3.0 uses this field to choose its successor.
     has_findings: bool,
     pub(super) has_governors: bool,
@@ -62,7 +62,7 @@ impl PeerReport {
     /// registered node keys are compared instead.
     fn shares_history(&self, reporter: NodeId, peers: &Peers) -> bool {
         match (peers.incarnation().zip(self.incarnation), self.keys.get(&peers.id())) {
-            (Some((own, other)), _) => own == other,
+            (Some((local, other)), _) => local == other,
             (None, Some(key)) => *key == peers.key(),
             // this node joined, but failed before it had registered its key
             (None, None) => {
@@ -79,26 +79,33 @@ pub(super) struct Survey(pub(super) BTreeMap<NodeId, (Address, PeerReport)>);
 
 impl Survey {
     /// Sends the request to the known members, and then to any further members that their reports list.
-    pub(super) async fn take(peers: &Peers, request: SurveyRequest) -> Self {
+    pub(super) async fn conduct(peers: &Peers, request: SurveyRequest) -> Self {
         let (mut survey, known) = (Self::default(), peers.known_addresses());
-        survey.ask(peers, request, &known).await;
-        let named = survey.reports().flat_map(|(_, report)| &report.addresses);
-        let unknown = named.filter(|(node, _)| *node != peers.id() && !survey.0.contains_key(node));
-        let unknown = unknown.map(|(node, at)| (*node, Address::new(at))).filter(|it| !known.contains(it)).collect();
-        survey.ask(peers, request, &unknown).await;
+        survey.query_members(peers, request, &known).await;
+        let listed = survey.reports().flat_map(|(_, report)| &report.addresses);
+        let unknown = listed.filter(|(node, _)| *node != peers.id() && !survey.0.contains_key(node));
+        let unknown =
+            unknown.map(|(node, address)| (*node, Address::new(address))).filter(|it| !known.contains(it)).collect();
+        survey.query_members(peers, request, &unknown).await;
         survey
     }
 
-    async fn ask(&mut self, peers: &Peers, request: SurveyRequest, members: &BTreeSet<(NodeId, Address)>) {
+    async fn query_members(&mut self, peers: &Peers, request: SurveyRequest, members: &BTreeSet<(NodeId, Address)>) {
         let mut calls = Vec::new();
-        for (node, at) in members {
-            calls.push(peers.call_node(*node, at, Method::Status, SURVEY_PREFIX.encode(&request), RESPONSE_TIMEOUT));
+        for (node, address) in members {
+            calls.push(peers.call_node(
+                *node,
+                address,
+                Method::Status,
+                SURVEY_PREFIX.encode(&request),
+                RESPONSE_TIMEOUT,
+            ));
         }
-        let answers = join_all(calls).await;
-        for ((node, at), answer) in members.iter().zip(answers) {
-            let report = answer.ok().and_then(|answer| SURVEY_PREFIX.decode::<PeerReport>(&answer));
+        let responses = join_all(calls).await;
+        for ((node, address), response) in members.iter().zip(responses) {
+            let report = response.ok().and_then(|response| SURVEY_PREFIX.decode::<PeerReport>(&response));
             if let Some(report) = report.filter(|report| report.shares_history(*node, peers)) {
-                self.0.insert(*node, (at.clone(), report));
+                self.0.insert(*node, (address.clone(), report));
             }
         }
     }
@@ -109,15 +116,15 @@ impl Survey {
 
     /// Returns the healthy voters that have applied every entry before `log_begin`, and so can supply tables.
     pub(super) fn sources(&self, log_begin: u64) -> impl Iterator<Item = (NodeId, &PeerReport)> {
-        self.reports().filter(move |(_, report)| report.is_source && report.applied_end >= log_begin)
+        self.reports().filter(move |(_, report)| report.can_supply_tables && report.applied_end >= log_begin)
     }
 }
 
 impl Integrity {
     /// Applies a request to the lease, and returns its holder.
     pub(super) fn update_lease(&self, request: SurveyRequest) -> Option<NodeId> {
-        let lease = &mut self.state().lease;
-        lease.take_if(|(_, expiry)| Instant::now() >= *expiry || is_planted(Flaw::RepairsOverlap));
+        let lease = &mut self.state().repair_lease;
+        lease.take_if(|(_, expiry)| Instant::now() >= *expiry || is_injected(Flaw::RepairsOverlap));
         let is_free_for = |node| lease.is_none_or(|(holder, _)| holder == node);
         match request {
             SurveyRequest::Acquire(node) if is_free_for(node) => *lease = Some((node, Instant::now() + LEASE_DURATION)),
@@ -128,7 +135,7 @@ impl Integrity {
     }
 }
 
-pub(crate) async fn answer_survey(replica: &Replica, request: SurveyRequest) -> Bytes {
+pub(crate) async fn respond_to_survey(replica: &Replica, request: SurveyRequest) -> Bytes {
     let (integrity, sequencer, peers) = (replica.integrity(), replica.sequencer(), replica.peers());
     let (status, applied) = (sequencer.status(), peers.applied());
     if let (SurveyRequest::Acquire(node), RaftRole::Leader) = (request, status.role) {
@@ -138,12 +145,12 @@ pub(crate) async fn answer_survey(replica: &Replica, request: SurveyRequest) -> 
     let is_running = sequencer.fatal().borrow().is_none() && !integrity.is_repairing();
     SURVEY_PREFIX.encode(&PeerReport {
         lease_holder: integrity.update_lease(request),
-        is_led: is_running && sequencer.is_led(),
+        has_leader: is_running && sequencer.has_active_leader(),
         is_leader: status.role == RaftRole::Leader,
-        is_source: is_running
+        can_supply_tables: is_running
             && status.members.voters.contains_key(&status.id)
             && !integrity.has_corrupt_tables()
-            && replica.difference().is_none_or(|difference| !difference.is_undecided),
+            && replica.head_difference().is_none_or(|difference| !difference.is_undecided),
         has_findings: integrity.has_findings(),
         has_governors: applied.governance.settings.has_governors(),
         applied_end: status.applied.map_or(0, |id| id.index + 1),

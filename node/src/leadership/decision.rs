@@ -10,10 +10,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use sequencer::NodeId;
 
-use crate::network::{slowest_transfer, useful_transfer};
+use crate::network::{shared_link_transfer_time, slowest_link_transfer_time};
 
 /// A successor must be this many times as fast as the leader. A commit may wait for two syncs where a trial waits for one.
 const SUCCESSOR_SPEED_UP_MIN: u32 = 4;
@@ -42,7 +42,7 @@ pub(super) struct FollowerObservation {
     /// The bundles that the voter could not deliver to the leader.
     pub(super) undelivered: PendingWork,
     /// For how long the voter has failed to connect to the leader.
-    pub(super) disconnected: Duration,
+    pub(super) disconnected_for: Duration,
     /// The last entry that the voter has stored.
     pub(super) replicated: Option<u64>,
     /// Whether the voter needs a snapshot. Such a voter is missing committed entries, and cannot win an election.
@@ -76,7 +76,7 @@ pub(super) struct TrialResults(pub(super) BTreeMap<NodeId, TrialResult>);
 impl TrialResults {
     /// The number of voters that a node could serve as the leader, including itself. Data has to move in both directions. A
     /// voter without a result is judged by one direction only.
-    pub(super) fn served_by(&self, node: NodeId) -> usize {
+    pub(super) fn reachable_voter_count(&self, node: NodeId) -> usize {
         let reaches_node = |peer: &&NodeId| self.0.get(peer).is_none_or(|it| it.stored_by.contains(&node));
         let result = self.0.get(&node).filter(|it| it.stored_by.contains(&node));
         result.map_or(0, |it| it.stored_by.iter().filter(reaches_node).count())
@@ -87,16 +87,16 @@ impl TrialResults {
 #[derive(Debug, Clone, Default)]
 pub(super) struct LeaderObservations {
     pub(super) leader: NodeId,
-    pub(super) voters: usize,
-    pub(super) preferred: Vec<NodeId>,
+    pub(super) voter_count: usize,
+    pub(super) preferred_leaders: Vec<NodeId>,
     /// How long work may wait before the leader counts as stalled.
-    pub(super) patience: Duration,
+    pub(super) stall_timeout: Duration,
     /// The longest wait at the leader itself.
-    pub(super) own: PendingWork,
+    pub(super) leader_wait: PendingWork,
     /// Whether work waits for links that are moving data at a useful rate.
     pub(super) is_congested: bool,
     /// The time since the last commit.
-    pub(super) without_commit: Duration,
+    pub(super) since_last_commit: Duration,
     /// The other voters that respond.
     pub(super) followers: BTreeMap<NodeId, FollowerObservation>,
     /// The results of the replication trial that has just finished, if any.
@@ -114,33 +114,34 @@ pub(super) fn decide(observed: &LeaderObservations) -> LeaderAction {
     if observed.awaits_catch_up() {
         return LeaderAction::KeepLeading;
     }
-    let (general, longest) = (observed.general_wait(), observed.longest_wait());
+    let (quorum_wait, longest) = (observed.quorum_wait(), observed.longest_wait());
     let Some(trial) = &observed.trial else {
         // A transfer that is making progress gets time to complete. A trial would compete with it for bandwidth.
-        let patience = if observed.is_congested {
-            (observed.patience * CONGESTED_TIMEOUT_FACTOR).max(useful_transfer(longest.bytes))
+        let stall_timeout = if observed.is_congested {
+            (observed.stall_timeout * CONGESTED_TIMEOUT_FACTOR).max(shared_link_transfer_time(longest.bytes))
         } else {
-            observed.patience
+            observed.stall_timeout
         };
-        let is_stalled = longest.time >= patience && observed.voters > 1 && !is_planted(Flaw::StalledLeaderStays);
-        let standstill = if observed.is_congested { Duration::ZERO } else { observed.without_commit };
+        let is_stalled =
+            longest.time >= stall_timeout && observed.voter_count > 1 && !is_injected(Flaw::StalledLeaderStays);
+        let standstill = if observed.is_congested { Duration::ZERO } else { observed.since_last_commit };
         return if is_stalled {
-            LeaderAction::RunTrial(plan(longest, standstill, observed.patience))
+            LeaderAction::RunTrial(plan_trial(longest, standstill, observed.stall_timeout))
         } else {
             LeaderAction::KeepLeading
         };
     };
-    let is_unchecked = is_planted(Flaw::SharedFaultDeposesLeader);
-    let passed = |node: NodeId| trial.served_by(node) * 2 > observed.voters || is_unchecked;
+    let is_unchecked = is_injected(Flaw::SharedFaultDeposesLeader);
+    let passed = |node: NodeId| trial.reachable_voter_count(node) * 2 > observed.voter_count || is_unchecked;
     let can_win = |node: &NodeId| observed.followers.get(node).is_none_or(|it| !it.needs_snapshot);
     let others = || trial.0.iter().filter(|(node, _)| **node != observed.leader && passed(**node) && can_win(node));
-    let rank = |node: NodeId| observed.preferred.iter().position(|it| *it == node).unwrap_or(usize::MAX);
+    let rank = |node: NodeId| observed.preferred_leaders.iter().position(|it| *it == node).unwrap_or(usize::MAX);
     let Some((&successor, result)) = others().min_by_key(|&(&node, result)| {
         let replicated = observed.followers.get(&node).and_then(|it| it.replicated);
         (
             result.is_demoted,
             result.is_corrupt,
-            Reverse(trial.served_by(node)),
+            Reverse(trial.reachable_voter_count(node)),
             rank(node),
             Reverse(replicated),
         )
@@ -149,19 +150,21 @@ pub(super) fn decide(observed: &LeaderObservations) -> LeaderAction {
     };
     let is_due = if passed(observed.leader) && !is_unchecked {
         // A follower with a visible fault of its own is no reason for the leader to step down.
-        let is_sound = |node: NodeId| trial.served_by(node) >= trial.served_by(observed.leader);
-        let waits = observed.followers.iter().filter(|(node, _)| is_sound(**node)).map(|(_, it)| it.undelivered.time);
-        let minority = waits.max().unwrap_or_default().min(observed.without_commit);
+        let is_healthy =
+            |node: NodeId| trial.reachable_voter_count(node) >= trial.reachable_voter_count(observed.leader);
+        let waits = observed.followers.iter().filter(|(node, _)| is_healthy(**node)).map(|(_, it)| it.undelivered.time);
+        let minority = waits.max().unwrap_or_default().min(observed.since_last_commit);
         let demoted = others().filter(|(_, result)| result.is_demoted);
-        let patience = demoted.fold(observed.patience, |time, _| time.saturating_mul(1 << SHARED_FAULT_DOUBLINGS));
-        general.max(minority / MINORITY_TIMEOUT_FACTOR) >= patience
-    } else if result.is_demoted && !observed.own.time.is_zero() && !is_unchecked {
+        let stall_timeout =
+            demoted.fold(observed.stall_timeout, |time, _| time.saturating_mul(1 << SHARED_FAULT_DOUBLINGS));
+        quorum_wait.max(minority / MINORITY_TIMEOUT_FACTOR) >= stall_timeout
+    } else if result.is_demoted && !observed.leader_wait.time.is_zero() && !is_unchecked {
         // The leader may have failed only because of its backlog, as its predecessor did.
-        longest.time >= observed.patience * SUCCESSOR_SPEED_UP_MIN
+        longest.time >= observed.stall_timeout * SUCCESSOR_SPEED_UP_MIN
     } else {
         // Half the timeout suffices, because a slow leader's delay fluctuates. A stall that affected all nodes has
         // ended by now.
-        longest.time >= observed.patience / 2
+        longest.time >= observed.stall_timeout / 2
     };
     if is_due { LeaderAction::HandOver(successor) } else { LeaderAction::KeepLeading }
 }
@@ -171,33 +174,36 @@ impl LeaderObservations {
     /// would restart its snapshot transfer.
     fn awaits_catch_up(&self) -> bool {
         let ready = self.followers.values().filter(|it| !it.is_catching_up).count();
-        ready < self.followers.len() && (ready + 1) * 2 <= self.voters
+        ready < self.followers.len() && (ready + 1) * 2 <= self.voter_count
     }
 
     /// Returns the longest delay that affects the leader itself, or enough followers to leave it without a majority.
-    fn general_wait(&self) -> Duration {
-        let mut waits: Vec<_> = self.followers.values().map(|it| it.undelivered.time.max(it.disconnected)).collect();
+    fn quorum_wait(&self) -> Duration {
+        let mut waits: Vec<_> =
+            self.followers.values().map(|it| it.undelivered.time.max(it.disconnected_for)).collect();
         waits.sort_unstable();
-        waits.into_iter().take(self.voters / 2).fold(self.own.time, Duration::max)
+        waits.into_iter().take(self.voter_count / 2).fold(self.leader_wait.time, Duration::max)
     }
 
     pub(super) fn longest_wait(&self) -> PendingWork {
-        let longest = self.followers.values().map(|it| it.undelivered).fold(self.own, PendingWork::max);
-        PendingWork { time: longest.time.max(self.general_wait()), ..longest }
+        let longest = self.followers.values().map(|it| it.undelivered).fold(self.leader_wait, PendingWork::max);
+        PendingWork { time: longest.time.max(self.quorum_wait()), ..longest }
     }
 }
 
 /// Chooses the payload size and time limit of a trial. `standstill` is the time since the last commit, or zero while
 /// data is being transferred.
-fn plan(wait: PendingWork, standstill: Duration, patience: Duration) -> TrialPlan {
+fn plan_trial(wait: PendingWork, standstill: Duration, stall_timeout: Duration) -> TrialPlan {
     let bytes = wait.bytes.min(TRIAL_BYTES_MAX);
     let share = wait.time * bytes.max(1) / wait.bytes.max(1);
     // a leader that transfers nothing sets no rate to beat, so the limit grows sooner to the time that a slow link
     // needs
-    let transfer = (share.min(standstill) / 2).min(slowest_transfer(bytes) * 5 / 4);
+    let transfer = (share.min(standstill) / 2).min(slowest_link_transfer_time(bytes) * 5 / 4);
     TrialPlan {
         bytes,
-        time_limit: (share / SUCCESSOR_SPEED_UP_MIN).max(transfer).min(patience * 2 + slowest_transfer(bytes)),
+        time_limit: (share / SUCCESSOR_SPEED_UP_MIN)
+            .max(transfer)
+            .min(stall_timeout * 2 + slowest_link_transfer_time(bytes)),
     }
 }
 
@@ -213,14 +219,14 @@ mod tests {
     /// Builds the observations of leader 1, with a stall timeout of 2 s. Both strings have one word per voter. A wait
     /// is in seconds, and `~` marks a follower that has no work but cannot connect. A trial result lists the voters
     /// that stored the data, and `!` marks a demoted voter. `-` means no response.
-    fn observed(waits: &str, trial: &str) -> LeaderObservations {
+    fn parse_observations(waits: &str, trial: &str) -> LeaderObservations {
         let words =
             |text: &str| (1..).zip(text.split(' ').map(str::to_owned)).filter(|(_, it)| it != "-").collect::<Vec<_>>();
         let follower = |word: &str| {
             let time = SECOND * word.trim_end_matches('~').parse().unwrap();
-            let (time, disconnected) =
+            let (time, disconnected_for) =
                 if word.ends_with('~') { (Duration::ZERO, time) } else { (time, Duration::ZERO) };
-            FollowerObservation { undelivered: PendingWork { time, bytes: 0 }, disconnected, ..Default::default() }
+            FollowerObservation { undelivered: PendingWork { time, bytes: 0 }, disconnected_for, ..Default::default() }
         };
         let result = |word: &str| TrialResult {
             stored_by: word.chars().filter_map(|it| it.to_digit(10)).map(NodeId::from).collect(),
@@ -230,11 +236,11 @@ mod tests {
         let mut followers: BTreeMap<_, _> = words(waits).iter().map(|(node, word)| (*node, follower(word))).collect();
         LeaderObservations {
             leader: 1,
-            voters: waits.split(' ').count(),
-            preferred: vec![1, 3],
-            patience: SECOND * 2,
-            own: followers.remove(&1).unwrap().undelivered,
-            without_commit: Duration::MAX,
+            voter_count: waits.split(' ').count(),
+            preferred_leaders: vec![1, 3],
+            stall_timeout: SECOND * 2,
+            leader_wait: followers.remove(&1).unwrap().undelivered,
+            since_last_commit: Duration::MAX,
             is_congested: false,
             followers,
             trial: (!trial.is_empty())
@@ -243,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_gives_way_only_to_a_voter_that_would_do_better() {
+    fn a_leader_hands_over_only_to_a_voter_that_would_do_better() {
         let trial = RunTrial(TrialPlan { bytes: 0, time_limit: SECOND });
         for (situation, waits, results, expected) in [
             ("idle", "0 0 0", "", KeepLeading),
@@ -273,9 +279,10 @@ mod tests {
             ("and nobody reaches the leader", "0 2~ 2~", "123 23! 23!", HandOver(3)),
             ("they are better than no commits", "8 0 0", "1 23! 23!", HandOver(3)),
         ] {
-            assert_eq!(decide(&observed(waits, results)), expected, "{situation}");
+            assert_eq!(decide(&parse_observations(waits, results)), expected, "{situation}");
         }
-        let committing = LeaderObservations { without_commit: SECOND, ..observed("0 99 0", "123 123 123") };
+        let committing =
+            LeaderObservations { since_last_commit: SECOND, ..parse_observations("0 99 0", "123 123 123") };
         assert_eq!(decide(&committing), KeepLeading);
     }
 
@@ -288,7 +295,7 @@ mod tests {
             ("99 0 0 - -", "12 123 123 - -", true, KeepLeading),
             ("99 0 0 - -", "12 123 123 - -", false, HandOver(2)),
         ] {
-            let mut observed = observed(waits, results);
+            let mut observed = parse_observations(waits, results);
             observed
                 .followers
                 .insert(3, FollowerObservation { needs_snapshot: true, is_catching_up, ..Default::default() });
@@ -297,10 +304,11 @@ mod tests {
     }
 
     #[test]
-    fn moving_data_gets_the_time_to_arrive() {
+    fn congestion_extends_the_stall_timeout_by_the_transfer_time() {
         let stays = [9, 10].map(|seconds| {
-            let own = PendingWork { time: SECOND * seconds, bytes: 160_000 };
-            decide(&LeaderObservations { is_congested: true, own, ..observed("0 0 0", "") }) == KeepLeading
+            let leader_wait = PendingWork { time: SECOND * seconds, bytes: 160_000 };
+            decide(&LeaderObservations { is_congested: true, leader_wait, ..parse_observations("0 0 0", "") })
+                == KeepLeading
         });
         assert_eq!(stays, [true, false]);
     }
@@ -310,16 +318,16 @@ mod tests {
         for (seconds, bytes, expected) in
             [(4, 500, (500, 1_000)), (8, 4 << 20, (1 << 20, 500)), (600, 64_000, (64_000, 5_000))]
         {
-            let plan = plan(PendingWork { time: SECOND * seconds, bytes }, Duration::ZERO, SECOND * 2);
+            let plan = plan_trial(PendingWork { time: SECOND * seconds, bytes }, Duration::ZERO, SECOND * 2);
             assert_eq!((plan.bytes, plan.time_limit.as_millis()), expected);
         }
     }
 
     #[test]
-    fn a_standstill_extends_only_the_time_for_the_transfer() {
+    fn time_without_commits_extends_a_trial_only_for_its_data_transfer() {
         for (bytes, expected) in [(0, 2_000), (128_000, 2_500), (640_000, 4_000)] {
             assert_eq!(
-                plan(PendingWork { time: SECOND * 8, bytes }, SECOND * 8, SECOND * 2).time_limit.as_millis(),
+                plan_trial(PendingWork { time: SECOND * 8, bytes }, SECOND * 8, SECOND * 2).time_limit.as_millis(),
                 expected
             );
         }

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
@@ -33,7 +33,7 @@ impl Demotion {
     }
 
     pub(super) fn set(&self, replica: &Replica, plan: Option<TrialPlan>) {
-        let plan = plan.filter(|_| !is_planted(Flaw::FailedLeaderReturns));
+        let plan = plan.filter(|_| !is_injected(Flaw::FailedLeaderReturns));
         replica.sequencer().set_last_resort(plan.is_some());
         self.0.send_replace(plan);
     }
@@ -49,9 +49,9 @@ impl Demotion {
 
     /// Ends each demotion once the node has recovered. Never returns.
     pub(super) async fn recover(&self, replica: &Replica) {
-        let (mut plans, mut wait, mut recovered) = (self.0.subscribe(), RECOVERY_DELAY_INITIAL, Instant::now());
+        let (mut plans, mut wait, mut recovered_at) = (self.0.subscribe(), RECOVERY_DELAY_INITIAL, Instant::now());
         while plans.wait_for(Option::is_some).await.is_ok() {
-            if recovered.elapsed() > BACKOFF_RESET_PERIOD {
+            if recovered_at.elapsed() > BACKOFF_RESET_PERIOD {
                 wait = RECOVERY_DELAY_INITIAL;
             }
             sleep(wait).await;
@@ -59,7 +59,7 @@ impl Demotion {
                 sleep(RETRY_INTERVAL).await;
             }
             self.set(replica, None);
-            (wait, recovered) = (RECOVERY_DELAY_MAX.min(wait * 4), Instant::now());
+            (wait, recovered_at) = (RECOVERY_DELAY_MAX.min(wait * 4), Instant::now());
         }
     }
 
@@ -68,7 +68,7 @@ impl Demotion {
         let results = trial::run(replica, plan).await;
         let status = replica.sequencer().status();
         // A successor that has committed nothing may share the fault.
-        let has_leader = replica.sequencer().is_led() && status.committed?.term == status.term;
-        Some(has_leader && results.served_by(status.id) * 2 > status.members.voters.len())
+        let has_leader = replica.sequencer().has_active_leader() && status.committed?.term == status.term;
+        Some(has_leader && results.reachable_voter_count(status.id) * 2 > status.members.voters.len())
     }
 }

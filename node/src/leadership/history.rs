@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use sequencer::NodeId;
 use tokio::time::{Instant, timeout};
 
@@ -23,7 +23,7 @@ impl TransferHistory {
     pub(super) fn is_backing_off(&self, node: NodeId, initial: Duration) -> bool {
         let is_recent =
             |(count, at): &(u32, Instant)| at.elapsed() < initial * (1 << BACKOFF_DOUBLINGS_MAX.min(count - 1));
-        self.failures().get(&node).is_some_and(is_recent) && !is_planted(Flaw::TransferWithoutBackoff)
+        self.failures().get(&node).is_some_and(is_recent) && !is_injected(Flaw::TransferWithoutBackoff)
     }
 
     /// Records the outcome of each leadership transfer that this node starts or learns of. Never returns.
@@ -33,8 +33,8 @@ impl TransferHistory {
         while targets.changed().await.is_ok() {
             let Some(node) = *targets.borrow_and_update() else { continue };
             // the transfer counts as failed until it has succeeded, so that a new leader does not repeat it at once
-            let earlier = self.failures().get(&node).map_or(0, |(count, _)| *count);
-            self.failures().insert(node, (earlier.saturating_add(1), Instant::now()));
+            let previous_failures = self.failures().get(&node).map_or(0, |(count, _)| *count);
+            self.failures().insert(node, (previous_failures.saturating_add(1), Instant::now()));
             if timeout(transfer_timeout(replica), leadership.wait_for(|now| now.leader == Some(node))).await.is_ok() {
                 self.failures().remove(&node);
             }

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use futures::future::join_all;
 use sequencer::{Backlog, NodeId, RaftRole, SnapshotProgress, Status};
 use tokio::sync::watch;
@@ -14,9 +14,9 @@ use tokio::time::{Instant, sleep};
 use super::decision::{
     FollowerObservation, LeaderAction, LeaderObservations, PendingWork, TRIAL_BYTES_MAX, TrialPlan, decide,
 };
-use super::patience;
+use super::stall_timeout;
 use super::trial::{self, WaitReport};
-use crate::network::useful_transfer;
+use crate::network::shared_link_transfer_time;
 use crate::replica::Replica;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
@@ -45,7 +45,7 @@ pub(super) async fn run(replica: &Replica) {
         // a node that repeatedly loses and regains leadership would prevent a stable term
         let was_deposed = transfers.has_changed().is_ok_and(|has_handed_over| !has_handed_over);
         if was_deposed && deposed_at.replace(Instant::now()).is_some_and(|at| at.elapsed() < DEPOSED_INTERVAL_MIN) {
-            replica.demotion().set(replica, Some(TrialPlan { bytes: 0, time_limit: patience(replica) * 2 }));
+            replica.demotion().set(replica, Some(TrialPlan { bytes: 0, time_limit: stall_timeout(replica) * 2 }));
         }
         sleep(SAMPLE_INTERVAL).await;
     }
@@ -62,16 +62,16 @@ async fn supervise(replica: &Replica, term: u64, observations: &watch::Sender<Le
         let observed = LeaderObservations { trial, ..samples.borrow().clone() };
         tracing::debug!(?plan, ?observed, "the voters have run a trial");
         if let LeaderAction::HandOver(successor) = decide(&observed) {
-            give_way(replica, term, successor, plan, observed.longest_wait()).await;
+            step_down(replica, term, successor, plan, observed.longest_wait()).await;
             break;
         }
         // the pause is short after a trial without data, which hardly competes with replication
-        sleep(plan.time_limit.min(useful_transfer(plan.bytes))).await;
+        sleep(plan.time_limit.min(shared_link_transfer_time(plan.bytes))).await;
     }
     std::future::pending().await
 }
 
-async fn give_way(replica: &Replica, term: u64, successor: NodeId, plan: TrialPlan, wait: PendingWork) {
+async fn step_down(replica: &Replica, term: u64, successor: NodeId, plan: TrialPlan, wait: PendingWork) {
     tracing::warn!(
         successor,
         "giving up leadership, because work has waited for {:.1?} and another voter can commit it",
@@ -88,8 +88,11 @@ async fn poll_followers(replica: &Replica, reports: &WaitReports) {
         let members = replica.sequencer().status().members;
         let poll = async |node: NodeId| {
             while replica.sequencer().watch().borrow().members == members {
-                let report =
-                    if node == replica.id() { None } else { WaitReport::fetch(replica, node, patience(replica)).await };
+                let report = if node == replica.id() {
+                    None
+                } else {
+                    WaitReport::fetch(replica, node, stall_timeout(replica)).await
+                };
                 reports.send_modify(|reports| {
                     reports.remove(&node);
                     reports.extend(report.map(|report| (node, report)));
@@ -109,42 +112,44 @@ async fn sample(replica: &Replica, reports: &WaitReports, observations: &watch::
     loop {
         sleep(SAMPLE_INTERVAL).await;
         let status = replica.sequencer().status();
-        let own = log.sample(&status, replica.sequencer().backlog());
+        let leader_wait = log.sample(&status, replica.sequencer().backlog());
         // this leader is not responsible for the time before its term
-        let in_term = |ms: u32| Duration::from_millis(ms.into()).min(log.now);
-        let undelivered =
-            |report: &WaitReport| PendingWork { time: in_term(report.undelivered_ms), bytes: report.undelivered_bytes };
+        let clamp_to_term = |ms: u32| Duration::from_millis(ms.into()).min(log.now);
+        let undelivered = |report: &WaitReport| PendingWork {
+            time: clamp_to_term(report.undelivered_ms),
+            bytes: report.undelivered_bytes,
+        };
         let follower = |(node, report): (&NodeId, &WaitReport)| {
             let (disconnected, replicated) =
-                (in_term(report.disconnected_ms), status.replicated.get(node).copied().flatten());
-            let snapshot = replica.sequencer().snapshot_progress(*node, patience(replica));
+                (clamp_to_term(report.disconnected_ms), status.replicated.get(node).copied().flatten());
+            let snapshot = replica.sequencer().snapshot_progress(*node, stall_timeout(replica));
             let advanced_at = catch_ups.entry(*node).or_default().sample(&log, replicated, snapshot);
-            let is_unchecked = is_planted(Flaw::SharedFaultDeposesLeader);
+            let is_unchecked = is_injected(Flaw::SharedFaultDeposesLeader);
             let needs_snapshot = snapshot != SnapshotProgress::NotNeeded && !is_unchecked;
-            let is_catching_up = advanced_at.is_some_and(|at| log.now < at + patience(replica)) && !is_unchecked;
+            let is_catching_up = advanced_at.is_some_and(|at| log.now < at + stall_timeout(replica)) && !is_unchecked;
             (
                 *node,
                 FollowerObservation {
                     undelivered: undelivered(report),
-                    disconnected,
+                    disconnected_for: disconnected,
                     replicated,
                     needs_snapshot,
                     is_catching_up,
                 },
             )
         };
-        let report = WaitReport::of(replica, status.id);
+        let report = WaitReport::measure(replica, status.id);
         // a leader that commits promptly is busy, but not congested
         let is_congested =
-            (report.is_sending && !own.time.is_zero()) || reports.borrow().values().any(|it| it.is_sending);
+            (report.is_sending && !leader_wait.time.is_zero()) || reports.borrow().values().any(|it| it.is_sending);
         observations.send_replace(LeaderObservations {
             is_congested,
             leader: status.id,
-            voters: status.members.voters.len(),
-            preferred: replica.preferred_leaders().to_vec(),
-            patience: patience(replica),
-            own: own.max(undelivered(&report)),
-            without_commit: log.now.saturating_sub(log.committed_at),
+            voter_count: status.members.voters.len(),
+            preferred_leaders: replica.preferred_leaders().to_vec(),
+            stall_timeout: stall_timeout(replica),
+            leader_wait: leader_wait.max(undelivered(&report)),
+            since_last_commit: log.now.saturating_sub(log.committed_at),
             followers: reports.borrow().iter().map(follower).collect(),
             trial: None,
         });

@@ -5,13 +5,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use sequencer::{MemberFault, NodeId, RaftRole, Status};
 use tokio::time::{Instant, sleep};
 
 use super::decision::TrialPlan;
-use super::successor::{Fitness, assess};
-use super::{HandoverReason, hand_over, patience, trial};
+use super::successor::{Fitness, assess_fitness};
+use super::{HandoverReason, hand_over, stall_timeout, trial};
 use crate::replica::Replica;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -35,23 +35,23 @@ struct Streaks {
 
 #[derive(Debug, Default)]
 struct VoterStreaks {
-    healthy: u32,
-    slow: u32,
-    declining: u32,
+    healthy_checks: u32,
+    slow_checks: u32,
+    declined_checks: u32,
 }
 
-fn extend(streak: &mut u32, continues: bool) -> u32 {
+fn update_streak(streak: &mut u32, continues: bool) -> u32 {
     *streak = if continues { streak.saturating_add(1) } else { 0 };
     *streak
 }
 
 /// Hands over leadership whenever a more preferred voter has been healthy for long enough. Never returns.
 pub(super) async fn run(replica: &Replica) {
-    let (mut streaks, mut doublings, mut handed_over) = (Streaks::default(), 0, Instant::now());
+    let (mut streaks, mut doublings, mut handed_over_at) = (Streaks::default(), 0, Instant::now());
     loop {
         let before = replica.sequencer().status();
         sleep(CHECK_INTERVAL).await;
-        if handed_over.elapsed() > BACKOFF_RESET_PERIOD {
+        if handed_over_at.elapsed() > BACKOFF_RESET_PERIOD {
             doublings = 0;
         }
         let Some(reason) = streaks.check(replica, &before, doublings).await else { continue };
@@ -60,7 +60,7 @@ pub(super) async fn run(replica: &Replica) {
             Err(fault) => tracing::warn!(%fault, "leadership was not transferred; retrying later"),
             Ok(()) => {}
         }
-        (streaks, doublings, handed_over) =
+        (streaks, doublings, handed_over_at) =
             (Streaks::default(), BACKOFF_DOUBLINGS_MAX.min(doublings + 1), Instant::now());
     }
 }
@@ -75,7 +75,7 @@ impl Streaks {
             return None;
         }
         let committed = before.committed.map(|id| id.index);
-        let required = if is_planted(Flaw::PreferenceWithoutDelay) { 1 } else { CONSECUTIVE_CHECKS_MIN << doublings };
+        let required = if is_injected(Flaw::PreferenceWithoutDelay) { 1 } else { CONSECUTIVE_CHECKS_MIN << doublings };
         for &node in replica.preferred_leaders().iter().take_while(|node| **node != now.id) {
             if self.voters.entry(node).or_default().check(replica, node, committed).await >= required {
                 if passes_trial(replica, node).await {
@@ -94,28 +94,32 @@ impl Streaks {
 /// Whether `node` can exchange data with a majority. Accepting an offer does not prove this, because offers are small
 /// and a restart clears a node's demotion. A voter of release 0.4.0 reports no result, and is accepted.
 async fn passes_trial(replica: &Replica, node: NodeId) -> bool {
-    if is_planted(Flaw::FailedLeaderReturns) {
+    if is_injected(Flaw::FailedLeaderReturns) {
         return true;
     }
-    let results = trial::run(replica, TrialPlan { bytes: TRIAL_BYTES, time_limit: patience(replica) }).await;
-    !results.0.contains_key(&node) || results.served_by(node) * 2 > replica.sequencer().status().members.voters.len()
+    let results = trial::run(replica, TrialPlan { bytes: TRIAL_BYTES, time_limit: stall_timeout(replica) }).await;
+    !results.0.contains_key(&node)
+        || results.reachable_voter_count(node) * 2 > replica.sequencer().status().members.voters.len()
 }
 
 impl VoterStreaks {
     /// Checks a preferred voter, and returns the number of consecutive checks in which it was healthy and up to date.
     async fn check(&mut self, replica: &Replica, node: NodeId, committed: Option<u64>) -> u32 {
-        let is_due = self.slow < SLOW_VOTER_CHECKS || self.slow.is_multiple_of(SLOW_VOTER_CHECKS);
+        let is_due = self.slow_checks < SLOW_VOTER_CHECKS || self.slow_checks.is_multiple_of(SLOW_VOTER_CHECKS);
         let fitness =
-            if is_due { assess(replica, node, HandoverReason::Preference(node)).await } else { Fitness::Slow };
-        if extend(&mut self.slow, fitness == Fitness::Slow) == CONSECUTIVE_CHECKS_MIN {
+            if is_due { assess_fitness(replica, node, HandoverReason::Preference(node)).await } else { Fitness::Slow };
+        if update_streak(&mut self.slow_checks, fitness == Fitness::Slow) == CONSECUTIVE_CHECKS_MIN {
             tracing::warn!("preferred leader {node} is too slow to lead: check its disk, its network and --max-rtt-ms");
         }
-        if extend(&mut self.declining, fitness == Fitness::Declining) == 1 {
+        if update_streak(&mut self.declined_checks, fitness == Fitness::Declining) == 1 {
             tracing::warn!(
                 "preferred leader {node} declines to lead: check its health, and that its --preferred-leaders is also {:?}",
                 replica.preferred_leaders()
             );
         }
-        extend(&mut self.healthy, matches!(fitness, Fitness::Healthy { applied } if Some(applied) >= committed))
+        update_streak(
+            &mut self.healthy_checks,
+            matches!(fitness, Fitness::Healthy { applied } if Some(applied) >= committed),
+        )
     }
 }

@@ -6,7 +6,7 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use futures::StreamExt;
 use futures::stream::FuturesOrdered;
 use seams::{CallError, Method, Transport};
@@ -48,7 +48,7 @@ pub(super) async fn choose(replica: &Replica, reason: HandoverReason) -> Option<
     let mut voters: Vec<NodeId> = status.members.voters.keys().copied().filter(|node| *node != status.id).collect();
     let rank = |node: &NodeId| preferred.iter().position(|listed| listed == node).unwrap_or(usize::MAX);
     voters.sort_by_key(|node| (rank(node), Reverse(status.replicated.get(node))));
-    let worst = match reason {
+    let worst_acceptable = match reason {
         HandoverReason::Preference(node) => {
             voters.retain(|voter| *voter == node);
             None
@@ -57,51 +57,63 @@ pub(super) async fn choose(replica: &Replica, reason: HandoverReason) -> Option<
         // otherwise the leader could not repair itself while every other voter has a finding
         HandoverReason::Repair => Some(Fitness::Declining),
     };
-    let mut quick: FuturesOrdered<_> = voters.iter().map(|node| assess(replica, *node, reason)).collect();
+    let mut assessments: FuturesOrdered<_> = voters.iter().map(|node| assess_fitness(replica, *node, reason)).collect();
     for node in &voters {
-        if let Some(Fitness::Healthy { .. }) = quick.next().await {
+        if let Some(Fitness::Healthy { .. }) = assessments.next().await {
             return Some(*node);
         }
     }
-    let worst = worst?;
+    let worst_acceptable = worst_acceptable?;
     let is_final = matches!(reason, HandoverReason::Removal | HandoverReason::Shutdown);
     voters.retain(|node| is_final || !replica.transfer_history().is_backing_off(*node, BACKOFF_URGENT));
     let time_limit = replica.sequencer().options().election_timeout_max.clamp(SLOW_RESPONSE_MIN, SLOW_RESPONSE_MAX);
-    let offers: FuturesOrdered<_> = voters.iter().map(|node| offer(replica, *node, reason, time_limit)).collect();
+    let offers: FuturesOrdered<_> =
+        voters.iter().map(|node| offer_leadership(replica, *node, reason, time_limit)).collect();
     let responses = offers.collect::<Vec<_>>().await.into_iter().zip(voters);
-    let usable = responses.filter_map(|(fitness, node)| Some((fitness.filter(|it| *it <= worst)?, node)));
+    let usable = responses.filter_map(|(fitness, node)| Some((fitness.filter(|it| *it <= worst_acceptable)?, node)));
     usable.min_by_key(|(fitness, _)| Fitness::Slow.max(*fitness)).map(|(_, node)| node)
 }
 
 /// Checks whether a voter could take over without delay.
-pub(super) async fn assess(replica: &Replica, node: NodeId, reason: HandoverReason) -> Fitness {
-    if is_planted(Flaw::SuccessorUnchecked) {
+pub(super) async fn assess_fitness(replica: &Replica, node: NodeId, reason: HandoverReason) -> Fitness {
+    if is_injected(Flaw::SuccessorUnchecked) {
         return Fitness::Healthy { applied: u64::MAX };
     }
     let backoff = if matches!(reason, HandoverReason::Preference(_)) { BACKOFF } else { BACKOFF_URGENT };
-    if replica.sequencer().is_silent(node) || replica.transfer_history().is_backing_off(node, backoff) {
+    if replica.sequencer().is_unresponsive(node) || replica.transfer_history().is_backing_off(node, backoff) {
         return Fitness::Unavailable;
     }
     // a little less than a candidate has for collecting its votes
     let time_limit = replica.sequencer().options().rtt_max() * 2;
-    offer(replica, node, reason, time_limit).await.unwrap_or(Fitness::Slow)
+    offer_leadership(replica, node, reason, time_limit).await.unwrap_or(Fitness::Slow)
 }
 
 /// Offers leadership to a voter. Returns `None` unless the voter responds, and stores every currently committed entry,
 /// within the time limit.
-async fn offer(replica: &Replica, node: NodeId, reason: HandoverReason, time_limit: Duration) -> Option<Fitness> {
+async fn offer_leadership(
+    replica: &Replica,
+    node: NodeId,
+    reason: HandoverReason,
+    time_limit: Duration,
+) -> Option<Fitness> {
     let (sequencer, deadline) = (replica.sequencer(), Instant::now() + time_limit);
     let status = sequencer.status();
-    let Some(at) = status.members.voters.get(&node) else { return Some(Fitness::Unavailable) };
-    let ask = |list: &[NodeId]| {
-        let call = replica.peers().call_node(node, at, Method::Status, OFFER_PREFIX.encode(&list), time_limit);
+    let Some(address) = status.members.voters.get(&node) else { return Some(Fitness::Unavailable) };
+    let send_offer = |preferred_leaders: &[NodeId]| {
+        let call = replica.peers().call_node(
+            node,
+            address,
+            Method::Status,
+            OFFER_PREFIX.encode(&preferred_leaders),
+            time_limit,
+        );
         async { call.await.map(|response| OFFER_PREFIX.decode::<Option<u64>>(&response)) }
     };
-    let mut response = ask(replica.preferred_leaders()).await;
+    let mut response = send_offer(replica.preferred_leaders()).await;
     // Equal lists are needed only to stop nodes from transferring leadership back and forth. Release 0.3.0 always
     // requires them.
     if response == Ok(Some(None)) && !matches!(reason, HandoverReason::Preference(_)) {
-        response = ask(&[]).await;
+        response = send_offer(&[]).await;
     }
     let committed = status.committed.map_or(0, |id| id.index);
     let fitness = match response {
@@ -116,18 +128,18 @@ async fn offer(replica: &Replica, node: NodeId, reason: HandoverReason, time_lim
     let mut statuses = sequencer.watch();
     let stored = statuses.wait_for(|now| now.replicated.get(&node) >= Some(&Some(committed)));
     drop(timeout_at(deadline, stored).await.ok()?);
-    Some(if sequencer.is_silent(node) { Fitness::Unavailable } else { fitness })
+    Some(if sequencer.is_unresponsive(node) { Fitness::Unavailable } else { fitness })
 }
 
 /// Accepts or declines a leadership offer.
-pub(crate) async fn answer_offer(replica: &Replica, list: Option<Vec<NodeId>>) -> Bytes {
-    let accepts = list.is_some_and(|list| list.is_empty() || list == replica.preferred_leaders())
+pub(crate) async fn respond_to_offer(replica: &Replica, preferred_leaders: Option<Vec<NodeId>>) -> Bytes {
+    let accepts = preferred_leaders.is_some_and(|preferred_leaders| preferred_leaders.is_empty() || preferred_leaders == replica.preferred_leaders())
         && !replica.integrity().has_findings()
-        && replica.difference().is_none() && !replica.demotion().is_active()
+        && replica.head_difference().is_none() && !replica.demotion().is_active()
         // the probes may predate the start of the other nodes, so only a sustained fault counts
-        && (replica.paths().faults().leader.is_none() || replica.paths().reaches_majority(&replica.sequencer().status().members));
+        && (replica.connectivity().faults().leader.is_none() || replica.connectivity().reaches_majority(&replica.sequencer().status().members));
     if accepts {
-        replica.sequencer().remember_applied().await;
+        replica.sequencer().sync_committed_position().await;
     }
     let status = replica.sequencer().status();
     OFFER_PREFIX.encode(&status.applied.map(|id| id.index).filter(|_| accepts && status.role != RaftRole::Stopped))

@@ -43,13 +43,13 @@ pub(super) struct WaitReport {
 }
 
 impl WaitReport {
-    pub(super) fn of(replica: &Replica, leader: NodeId) -> Self {
+    pub(super) fn measure(replica: &Replica, leader: NodeId) -> Self {
         let (time, bytes) = replica.gateway().deliveries().undelivered();
         Self {
             undelivered_ms: millis(time),
             undelivered_bytes: u32::try_from(bytes).unwrap_or(u32::MAX),
-            disconnected_ms: millis(replica.paths().unreachable_for(leader)),
-            is_sending: replica.link_activity().is_moving(),
+            disconnected_ms: millis(replica.connectivity().unreachable_for(leader)),
+            is_sending: replica.link_activity().is_active(),
         }
     }
 
@@ -60,12 +60,12 @@ impl WaitReport {
 }
 
 /// Responds to a progress request. The response to an unknown request is empty.
-pub(crate) async fn answer_progress(replica: &Replica, request: Option<ProgressRequest>) -> Bytes {
+pub(crate) async fn respond_to_progress_request(replica: &Replica, request: Option<ProgressRequest>) -> Bytes {
     match request {
-        Some(ProgressRequest::Waits { leader }) => PROGRESS_PREFIX.encode(&WaitReport::of(replica, leader)),
+        Some(ProgressRequest::Waits { leader }) => PROGRESS_PREFIX.encode(&WaitReport::measure(replica, leader)),
         Some(ProgressRequest::Trial { bytes, time_limit_ms }) => {
             let plan = TrialPlan { bytes, time_limit: Duration::from_millis(time_limit_ms.into()) };
-            PROGRESS_PREFIX.encode(&take_part(replica, plan).await)
+            PROGRESS_PREFIX.encode(&run_local_trial(replica, plan).await)
         }
         None => Bytes::new(),
     }
@@ -77,25 +77,25 @@ pub(super) async fn run(replica: &Replica, plan: TrialPlan) -> TrialResults {
     let request = PROGRESS_PREFIX.encode(&ProgressRequest::Trial { bytes: plan.bytes, time_limit_ms });
     // the links of this node may be the slow ones
     let time_limit = plan.time_limit * 3 + sequencer.options().vote_time();
-    let ask = async |node: NodeId| {
+    let request_result = async |node: NodeId| {
         if node == replica.id() {
-            return Some((node, take_part(replica, plan).await));
+            return Some((node, run_local_trial(replica, plan).await));
         }
         let response = call(replica, node, request.clone(), time_limit).await?;
         Some((node, PROGRESS_PREFIX.decode(&response)?))
     };
     let members = sequencer.status().members;
-    let responding = members.voters.keys().copied().filter(|node| !sequencer.is_silent(*node));
-    TrialResults(join_all(responding.map(ask)).await.into_iter().flatten().collect())
+    let responding = members.voters.keys().copied().filter(|node| !sequencer.is_unresponsive(*node));
+    TrialResults(join_all(responding.map(request_result)).await.into_iter().flatten().collect())
 }
 
-async fn take_part(replica: &Replica, plan: TrialPlan) -> TrialResult {
+async fn run_local_trial(replica: &Replica, plan: TrialPlan) -> TrialResult {
     let mut data = TRIAL_DATA_PREFIX.0.to_vec();
     data.resize(usize::try_from(plan.bytes.min(TRIAL_BYTES_MAX)).unwrap_or_default() + OVERHEAD_BYTES, 0);
     let data = Bytes::from(data);
     let store = async |node: NodeId| {
         if node == replica.id() {
-            return timeout(plan.time_limit, replica.sequencer().remember_applied()).await.ok().map(|()| node);
+            return timeout(plan.time_limit, replica.sequencer().sync_committed_position()).await.ok().map(|()| node);
         }
         let send = |request| call(replica, node, request, plan.time_limit);
         // the empty probe tests the connection that carries heartbeats
@@ -106,14 +106,14 @@ async fn take_part(replica: &Replica, plan: TrialPlan) -> TrialResult {
     TrialResult {
         stored_by: join_all(members.voters.keys().copied().map(store)).await.into_iter().flatten().collect(),
         is_demoted: replica.demotion().is_active(),
-        is_corrupt: replica.integrity().has_findings() || replica.difference().is_some(),
+        is_corrupt: replica.integrity().has_findings() || replica.head_difference().is_some(),
     }
 }
 
 /// Calls a peer with a fixed time limit, which transfer progress does not extend.
 async fn call(replica: &Replica, node: NodeId, request: Bytes, time_limit: Duration) -> Option<Bytes> {
-    let at = replica.peers().address_of(node)?;
-    timeout(time_limit, replica.peers().call_node(node, &at, Method::Status, request, time_limit)).await.ok()?.ok()
+    let address = replica.peers().address_of(node)?;
+    timeout(time_limit, replica.peers().call_node(node, &address, Method::Status, request, time_limit)).await.ok()?.ok()
 }
 
 fn millis(time: Duration) -> u32 {

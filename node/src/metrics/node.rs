@@ -25,10 +25,10 @@ use crate::replica::{DiskUsage, Replica};
 pub(super) struct NodeMetrics {
     node: u64,
     health: Health,
-    intake_bytes: u64,
+    incomplete_message_bytes: u64,
     /// The units of work waiting in the fair queue, and the number of submissions refused because no permits were
     /// available.
-    turns: (u64, u64),
+    fair_queue: (u64, u64),
     rates: RateMetrics,
     integrity: wire::IntegrityStatus,
     backup_time: Duration,
@@ -40,7 +40,7 @@ pub(super) struct NodeMetrics {
 struct RunningMetrics {
     replica: Replica,
     status: Status,
-    order: SequencerMetrics,
+    sequencer: SequencerMetrics,
     gateway: GatewayMetrics,
     pool: PoolMetrics,
     validators: Vec<ValidatorStatus>,
@@ -49,7 +49,7 @@ struct RunningMetrics {
     head: Head,
     signatures: u64,
     clock_deviation: Duration,
-    live_outputs: u64,
+    unspent_outputs: u64,
     earliest_batch: u64,
     log: LogMetrics,
     overlay: OverlayMetrics,
@@ -72,8 +72,8 @@ impl NodeMetrics {
         Self {
             node: api.info().node,
             health: api.health(),
-            intake_bytes: count(api.intake().held_bytes()),
-            turns: api.turn_metrics(),
+            incomplete_message_bytes: count(api.message_limits().held_bytes()),
+            fair_queue: api.fair_queue_metrics(),
             rates: api.rate_metrics(),
             integrity: api.integrity().map(Integrity::status).unwrap_or_default(),
             backup_time: Duration::from_millis(api.backup_report().map_or(0, |report| report.complete_until_ms)),
@@ -88,7 +88,7 @@ impl RunningMetrics {
         Self {
             replica: replica.clone(),
             status: replica.sequencer().status(),
-            order: replica.sequencer().metrics(),
+            sequencer: replica.sequencer().metrics(),
             gateway: replica.gateway().metrics(),
             pool: replica.pool().metrics(),
             validators: replica.pool().status(),
@@ -97,18 +97,18 @@ impl RunningMetrics {
             head: state.head(),
             clock_deviation: Duration::from_millis(replica.clocks().ahead_ms().unsigned_abs()),
             signatures: count(replica.newest_signed_head().signatures.len()),
-            live_outputs: state.live_outputs(),
+            unspent_outputs: state.unspent_count(),
             earliest_batch: state.earliest_batch(),
             log: replica.log_stats(),
-            overlay: state.overlay(),
+            overlay: state.overlay_metrics(),
             filter_size: state.filter_size(),
             disk: replica.disk_usage().await.ok(),
             proofs: state.proof_status(),
-            unattested_age: api.oldest_waiting(BatchConsumer::Proofs).map(|(_, age)| age).unwrap_or_default(),
+            unattested_age: api.oldest_waiting_batch(BatchConsumer::Proofs).map(|(_, age)| age).unwrap_or_default(),
             earliest_evidence_batch: state.earliest_evidence_batch(),
-            held_back_batches: state.held_back_batches().max(state.batches_held_for_archive()),
+            held_back_batches: state.batches_held_for_provers().max(state.batches_held_for_archive()),
             gap_batches: state.coverage().gaps.count(),
-            unarchived_age: api.oldest_waiting(BatchConsumer::Archive).map(|(_, age)| age).unwrap_or_default(),
+            unarchived_age: api.oldest_waiting_batch(BatchConsumer::Archive).map(|(_, age)| age).unwrap_or_default(),
         }
     }
 }
@@ -117,8 +117,12 @@ impl Metrics for NodeMetrics {
     fn write(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
         writer.gauge("node", "This node's id", self.node)?;
         writer.gauge("ready", "1 if the node is ready for clients", u64::from(self.health == Health::Ready))?;
-        writer.bytes_gauge("intake", "Bytes of client requests that are still being received", self.intake_bytes)?;
-        let (waiting, refused) = self.turns;
+        writer.bytes_gauge(
+            "intake",
+            "Bytes of client requests that are still being received",
+            self.incomplete_message_bytes,
+        )?;
+        let (waiting, refused) = self.fair_queue;
         let help = "Work waiting for admission at the gateway, in units of one transaction or 4 KiB";
         writer.gauge("admission_waiting_pieces", help, waiting)?;
         writer.counter("admission_refused", "Submissions refused because they were not admitted in time", refused)?;
@@ -158,14 +162,14 @@ impl NodeMetrics {
         let help = "Clients whose rate allowance has not fully refilled (only with --client-rate-max)";
         writer.gauge("rate_clients", help, count(clients))?;
         let help = "Submissions refused by the rate limit, by how the client is identified";
-        writer.counters("rate_limited_submissions", help, &by("client", refused, |count| count))?;
+        writer.counters("rate_limited_submissions", help, &labelled_series("client", refused, |count| count))?;
         let help = "Stream admissions delayed by the rate limit, by how the client is identified";
-        writer.counters("rate_delayed_turns", help, &by("client", delayed, |count| count))
+        writer.counters("rate_delayed_turns", help, &labelled_series("client", delayed, |count| count))
     }
 }
 
 /// Converts named values to series with one label.
-fn by<T, V>(
+fn labelled_series<T, V>(
     label: &'static str,
     named: impl IntoIterator<Item = (&'static str, T)>,
     value: impl Fn(T) -> V,
@@ -181,7 +185,11 @@ impl RunningMetrics {
         self.write_raft(writer)?;
         let help = "Peer messages refused, by reason: other_ledger, other_incarnation, other_node, other_key, removed, \
              stale_disk, empty_log or no_envelope";
-        writer.counters("peer_refusals", help, &by("reason", self.replica.peers().refusals(), |count| count))?;
+        writer.counters(
+            "peer_refusals",
+            help,
+            &labelled_series("reason", self.replica.peers().refusals(), |count| count),
+        )?;
         self.write_ledger(writer)?;
         self.write_governance(writer)?;
         self.write_policies(writer)?;
@@ -193,7 +201,8 @@ impl RunningMetrics {
 
     fn write_stages(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
         let stages = &self.replica.gateway().transaction_metrics().stages;
-        let times: Vec<(Labels<'_>, Distribution)> = by("stage", stages.named(), |times| times.distribution());
+        let times: Vec<(Labels<'_>, Distribution)> =
+            labelled_series("stage", stages.named(), |times| times.distribution());
         let help = "Time in each stage: admission per scheduling turn, queueing and response per submission, other stages per \
              bundle";
         writer.histograms("stage", help, &times)
@@ -202,8 +211,11 @@ impl RunningMetrics {
     fn write_outcomes(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
         let metrics = self.replica.gateway().transaction_metrics();
         let ordered = &metrics.ordered;
-        let outcomes =
-            by("outcome", [("committed", &ordered.committed), ("rejected", &ordered.rejected)], Counter::get);
+        let outcomes = labelled_series(
+            "outcome",
+            [("committed", &ordered.committed), ("rejected", &ordered.rejected)],
+            Counter::get,
+        );
         let help = "Transactions that this replica applied, admitted by any node, by outcome";
         writer.counters("ordered_transactions", help, &outcomes)?;
         let help = "Bundles ordered without effect, because all transactions were duplicates or unauthorised, or the certificates were \
@@ -216,7 +228,7 @@ impl RunningMetrics {
             .collect();
         let help = "Rejected transactions submitted to this node, by error number and name (docs/reference/errors.md)";
         writer.counters("rejections", help, &rejections)?;
-        let races = by("input", metrics.lost_races.named(), Counter::get);
+        let races = labelled_series("input", metrics.lost_races.named(), Counter::get);
         let help = "Rejections caused by a conflict with an earlier transaction, by contended resource";
         writer.counters("lost_races", help, &races)
     }
@@ -262,7 +274,7 @@ impl RunningMetrics {
             "On the leader: index of the last entry that each node is known to have",
             &replicated,
         )?;
-        let SequencerMetrics { log_bytes, proposed_bytes, snapshots } = self.order;
+        let SequencerMetrics { log_bytes, proposed_bytes, snapshots } = self.sequencer;
         writer.bytes_gauge("raft_log", "Bytes of log entries that are not purged", log_bytes)?;
         let help = "On the leader: bytes of entries waiting to be committed";
         writer.bytes_gauge("raft_proposed", help, proposed_bytes)?;
@@ -279,7 +291,7 @@ impl RunningMetrics {
         writer.gauge("head_signatures", "Nodes that signed the newest signed head", self.signatures)?;
         let help = "Difference between this node's clock and the median of all nodes' clocks";
         writer.seconds_gauge("clock_deviation", help, self.clock_deviation)?;
-        writer.gauge("live_outputs", "Unspent outputs", self.live_outputs)?;
+        writer.gauge("live_outputs", "Unspent outputs", self.unspent_outputs)?;
         let help = "Age of the oldest retained batch that is waiting for attestation; 0 if there is none";
         writer.seconds_gauge("oldest_unattested_age", help, self.unattested_age)?;
         let help = "Age of the oldest retained batch that is waiting for the archive; 0 if there is none";
@@ -313,7 +325,7 @@ impl RunningMetrics {
         let refusals = &self.replica.gateway().transaction_metrics().policy_refusals;
         let help = "Transactions submitted to this node that a signing policy did not admit, by reason: retired, \
              unknown_policy, foreign_key, short_quorum or change";
-        writer.counters("policy_refusals", help, &by("reason", refusals.named(), Counter::get))
+        writer.counters("policy_refusals", help, &labelled_series("reason", refusals.named(), Counter::get))
     }
 
     fn write_storage(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
@@ -339,9 +351,10 @@ impl RunningMetrics {
             &flush_times,
         )?;
         let Some(DiskUsage { log, ledger, tables }) = &self.disk else { return Ok(()) };
-        let disk = by("store", [("log", *log), ("ledger", *ledger)], |bytes| bytes);
+        let disk = labelled_series("store", [("log", *log), ("ledger", *ledger)], |bytes| bytes);
         writer.bytes_gauges("disk", "Bytes on disk; the ledger includes its snapshots", &disk)?;
-        let tables = by("table", tables.iter().map(|(table, bytes)| (Table::name(*table), *bytes)), |bytes| bytes);
+        let tables =
+            labelled_series("table", tables.iter().map(|(table, bytes)| (Table::name(*table), *bytes)), |bytes| bytes);
         writer.bytes_gauges("table", "Bytes of each table's files", &tables)
     }
 
@@ -354,10 +367,10 @@ impl RunningMetrics {
             "Bytes of admitted transactions awaiting an outcome",
             count(queued.queued_bytes()),
         )?;
-        let in_flight = by("lane", queued.bundles_in_flight(), count);
+        let in_flight = labelled_series("lane", queued.bundles_in_flight(), count);
         writer.gauges("gateway_bundles_in_flight", "Bundles in flight, by lane", &in_flight)?;
         // the node itself is included, so that the metric exists before the first probe
-        let round_trips = self.replica.round_trips().all().into_iter().chain([(self.status.id, Duration::ZERO)]);
+        let round_trips = self.replica.round_trips().by_member().into_iter().chain([(self.status.id, Duration::ZERO)]);
         let round_trips: Vec<_> = round_trips.map(|(node, rtt)| (vec![("peer", node.to_string())], rtt)).collect();
         writer.seconds_gauges(
             "peer_round_trip",
@@ -367,7 +380,7 @@ impl RunningMetrics {
         writer.counter(
             "peer_relayed_calls",
             "Writes and linearizable reads that this node sent to the leader through another node",
-            self.replica.paths().relayed_calls(),
+            self.replica.connectivity().relayed_calls(),
         )?;
         writer.counter("gateway_admitted", "Transactions admitted", gateway.admitted)?;
         writer.counter("gateway_overloaded", "Transactions refused because the queue was full", gateway.overloaded)?;
@@ -380,19 +393,19 @@ impl RunningMetrics {
         writer.counter(
             "gateway_certified_again",
             "Bundles certified again because the validator set changed",
-            gateway.certified_again,
+            gateway.recertified,
         )?;
-        let answers = [
-            ("outcome", gateway.answered),
+        let responses = [
+            ("outcome", gateway.completed),
             ("rejected", gateway.rejected),
             ("unauthorised", gateway.unauthorised),
             ("unknown", gateway.unknown),
         ];
-        let answers = answers.map(|(answer, value)| (vec![("answer", answer.to_owned())], value));
+        let responses = responses.map(|(response, value)| (vec![("answer", response.to_owned())], value));
         writer.counters(
             "gateway_answers",
             "Transaction responses, by result: outcome, rejected by validation, unauthorised under a signing policy, or unknown",
-            &answers,
+            &responses,
         )
     }
 
@@ -425,7 +438,7 @@ impl RunningMetrics {
         writer.counter(
             "pool_convictions",
             "Incorrect certificates, each of which marked a validator as faulty",
-            pool.convictions,
+            pool.faulty_replies,
         )
     }
 
@@ -438,23 +451,23 @@ impl RunningMetrics {
             proofs.attested_batch,
         )?;
         writer.gauge("provers_required", "Provers that must agree on a batch", u64::from(proofs.required))?;
-        let each = |value: fn(&ProverProgress) -> u64| {
+        let series = |value: fn(&ProverProgress) -> u64| {
             let value = |(key, progress): (&ledger::Party, &Option<ProverProgress>)| {
                 (vec![("key", key.to_string())], progress.as_ref().map_or(0, value))
             };
             proofs.provers.iter().map(value).collect::<Vec<_>>()
         };
-        writer.gauges("prover_last_batch", "Last batch that each prover has attested", &each(|it| it.last_batch))?;
-        writer.gauges("prover_proved_batches", "Batches that each prover has proved", &each(|it| it.proved))?;
+        writer.gauges("prover_last_batch", "Last batch that each prover has attested", &series(|it| it.last_batch))?;
+        writer.gauges("prover_proved_batches", "Batches that each prover has proved", &series(|it| it.proved))?;
         writer.gauges(
             "prover_inconclusive_batches",
             "Batches that each prover could not decide",
-            &each(|it| it.inconclusive),
+            &series(|it| it.inconclusive),
         )?;
         writer.gauges(
             "prover_alarm",
             "1 if a prover found an error, gave an inconclusive verdict, or contradicts the ledger or another prover",
-            &each(|it| u64::from(it.reported_alarm().is_some())),
+            &series(|it| u64::from(it.reported_alarm().is_some())),
         )
     }
 
@@ -468,7 +481,7 @@ impl RunningMetrics {
             labels.push(("state", state_name(&validator.state).to_owned()));
             (labels, 1)
         };
-        let each = |value: fn(&ValidatorStatus) -> u64| {
+        let series = |value: fn(&ValidatorStatus) -> u64| {
             self.validators.iter().map(|validator| (labels(validator), value(validator))).collect::<Vec<_>>()
         };
         writer.gauge("validators_required", "Certificates that each bundle needs", self.required_certificates)?;
@@ -481,14 +494,14 @@ impl RunningMetrics {
         writer.gauges(
             "validator_in_flight",
             "Bundles that each validator is checking now",
-            &each(|validator| count(validator.in_flight)),
+            &series(|validator| count(validator.in_flight)),
         )?;
         writer.counters(
             "validator_served",
             "Bundles that each validator answered",
-            &each(|validator| validator.served),
+            &series(|validator| validator.served),
         )?;
-        writer.counters("validator_failed", "Failed calls to each validator", &each(|validator| validator.failed))
+        writer.counters("validator_failed", "Failed calls to each validator", &series(|validator| validator.failed))
     }
 }
 

@@ -50,7 +50,7 @@ impl TrafficClass {
 
     /// Returns the traffic class of a unary call.
     #[must_use]
-    pub fn of_call(method: Method, body: &Bytes) -> Self {
+    pub fn for_call(method: Method, body: &Bytes) -> Self {
         let request = PeerRequest::decode(method, body);
         if request.carries_entries() && body.len() > CONTROL_BYTES_MAX {
             Self::Replication
@@ -75,7 +75,7 @@ pub struct Channels {
 
 #[derive(Debug, Default)]
 struct ConnectAttempts {
-    started: u64,
+    started_count: u64,
     by_target: BTreeMap<Target, (u64, ConnectAttempt)>,
 }
 
@@ -87,13 +87,13 @@ pub(crate) struct NumberedChannel {
     pub(crate) progress: TransferProgress,
     dialler: Dialler,
     target: Target,
-    number: u64,
+    attempt_number: u64,
 }
 
 impl Channels {
     /// Creates a connection pool, which uses TLS if `identity` is given.
     #[must_use]
-    pub fn secured(identity: Option<Identity>) -> Self {
+    pub fn with_identity(identity: Option<Identity>) -> Self {
         Self { identity, ..Self::default() }
     }
 
@@ -112,20 +112,20 @@ impl Channels {
         expected: ExpectedRole,
         class: TrafficClass,
     ) -> Result<NumberedChannel, CallError> {
-        let target = (address.clone(), expected.number(), class);
+        let target = (address.clone(), expected.node_id(), class);
         let (number, attempt) = self.attempt(&target);
         let (channel, dialler, progress) = match attempt.await {
             Ok(connected) => connected,
-            Err(why) => {
-                self.forget(&target, number);
-                return Err(CallError::Unreachable(why));
+            Err(reason) => {
+                self.remove_attempt(&target, number);
+                return Err(CallError::Unreachable(reason));
             }
         };
-        let connection = NumberedChannel { channel, progress, dialler, target, number };
-        match connection.dialler.tls().map(Connector::found) {
+        let connection = NumberedChannel { channel, progress, dialler, target, attempt_number: number };
+        match connection.dialler.tls().map(Connector::server_role) {
             Some(found) if !expected.accepts(found) => {
                 self.discard(&connection);
-                Err(wrong_role(address, expected, found))
+                Err(wrong_role_error(address, expected, found))
             }
             None | Some(_) => Ok(connection),
         }
@@ -134,7 +134,7 @@ impl Channels {
     /// Drops a failed connection. The next call makes a new one, even if other calls still use this one.
     pub(crate) fn discard(&self, connection: &NumberedChannel) {
         connection.dialler.demote_address();
-        self.forget(&connection.target, connection.number);
+        self.remove_attempt(&connection.target, connection.attempt_number);
     }
 
     /// Drops a connection whose response comes from another node than the expected one. Without TLS, nothing else shows that the
@@ -153,13 +153,13 @@ impl Channels {
         if let Some(attempt) = attempts.by_target.get(target).filter(|(_, attempt)| !is_outdated(attempt)) {
             return attempt.clone();
         }
-        attempts.started += 1;
-        let attempt = (attempts.started, connect(self.identity.clone(), target.clone()).boxed().shared());
+        attempts.started_count += 1;
+        let attempt = (attempts.started_count, connect(self.identity.clone(), target.clone()).boxed().shared());
         attempts.by_target.insert(target.clone(), attempt.clone());
         attempt
     }
 
-    fn forget(&self, target: &Target, number: u64) {
+    fn remove_attempt(&self, target: &Target, number: u64) {
         let mut attempts = self.attempts();
         if attempts.by_target.get(target).is_some_and(|(current, _)| *current == number) {
             attempts.by_target.remove(target);
@@ -171,7 +171,7 @@ impl Channels {
     }
 }
 
-fn wrong_role(address: &Address, expected: ExpectedRole, found: Option<Role>) -> CallError {
+fn wrong_role_error(address: &Address, expected: ExpectedRole, found: Option<Role>) -> CallError {
     let found = found.map_or_else(|| "a peer without a role".to_owned(), |found| found.to_string());
     CallError::Refused {
         code: ProblemKind::Forbidden.code(),
@@ -182,23 +182,23 @@ fn wrong_role(address: &Address, expected: ExpectedRole, found: Option<Role>) ->
 
 async fn connect(identity: Option<Identity>, (address, node, class): Target) -> Result<OpenConnection, String> {
     let expectation = move || node.map_or(ExpectedServerRole::Server, ExpectedServerRole::Node);
-    let connector = identity.map(|identity| Connector::between_roles(identity, expectation));
+    let connector = identity.map(|identity| Connector::within_cluster(identity, expectation));
     let endpoint = endpoint(&address, connector.is_some(), class)?;
     let dialler = Dialler::new(address.as_str(), connector, CONNECT_TIMEOUT);
     // the dialler would wait for the first lookup of a name, which continues after this timeout
     match tokio::time::timeout(CONNECT_TIMEOUT * 2, dialler.channel(&endpoint)).await {
         Ok(Ok(channel)) => Ok((channel, dialler, TransferProgress::default())),
-        Ok(Err(fault)) => Err(format!("{address}: {}", innermost(&fault))),
-        Err(_) => Err(no_connection(&address, CONNECT_TIMEOUT * 2)),
+        Ok(Err(fault)) => Err(format!("{address}: {}", root_cause(&fault))),
+        Err(_) => Err(connect_timeout_message(&address, CONNECT_TIMEOUT * 2)),
     }
 }
 
-pub(super) fn no_connection(address: &Address, waited: Duration) -> String {
+pub(super) fn connect_timeout_message(address: &Address, waited: Duration) -> String {
     with_lookup_problem(address.as_str(), &format!("{address}: no connection within {waited:?}"))
 }
 
-fn endpoint(address: &Address, secured: bool, class: TrafficClass) -> Result<Endpoint, String> {
-    let scheme = if secured { "https" } else { "http" };
+fn endpoint(address: &Address, uses_tls: bool, class: TrafficClass) -> Result<Endpoint, String> {
+    let scheme = if uses_tls { "https" } else { "http" };
     let endpoint = Endpoint::from_shared(format!("{scheme}://{address}"))
         .map_err(|fault| format!("{address} is not an address (host:port): {fault}"))?
         .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
@@ -214,7 +214,7 @@ fn endpoint(address: &Address, secured: bool, class: TrafficClass) -> Result<End
 }
 
 /// The innermost error of a source chain: "connection refused" rather than "transport error".
-pub(crate) fn innermost(fault: &dyn std::error::Error) -> String {
+pub(crate) fn root_cause(fault: &dyn std::error::Error) -> String {
     let mut fault = fault;
     while let Some(source) = fault.source() {
         fault = source;

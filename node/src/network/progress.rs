@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt};
 use proto::wire::ConnectionProgress;
@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
-use super::useful_transfer;
+use super::shared_link_transfer_time;
 
 /// The interval between progress reports. Several reports fit into the shortest timeout, and into the caller's ping
 /// interval.
@@ -45,10 +45,10 @@ impl LinkActivity {
     /// slowest shared link, so occasional small messages are not mistaken for a transfer.
     pub fn record(&self, bytes: u64) {
         let (mut until, now) = (self.0.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
-        *until = Some((until.unwrap_or(now).max(now) + useful_transfer(bytes)).min(now + ACTIVE_PERIOD_MAX));
+        *until = Some((until.unwrap_or(now).max(now) + shared_link_transfer_time(bytes)).min(now + ACTIVE_PERIOD_MAX));
     }
 
-    pub(crate) fn is_moving(&self) -> bool {
+    pub(crate) fn is_active(&self) -> bool {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) > Some(Instant::now())
     }
 }
@@ -60,7 +60,7 @@ pub struct TransferProgress(Arc<Mutex<Option<Instant>>>);
 impl TransferProgress {
     /// Records that data has moved.
     pub fn record(&self) {
-        if !is_planted(Flaw::TimeoutIgnoresProgress) {
+        if !is_injected(Flaw::TimeoutIgnoresProgress) {
             *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
         }
     }
@@ -90,7 +90,11 @@ impl TransferProgress {
 }
 
 /// Calls `on_progress` whenever the peer reports that it has received data. Poll it before the data is sent.
-pub(super) async fn follow_reports(channel: Channel, activity: LinkActivity, on_progress: impl Fn()) -> Infallible {
+pub(super) async fn watch_progress_reports(
+    channel: Channel,
+    activity: LinkActivity,
+    on_progress: impl Fn(),
+) -> Infallible {
     // the connection owns the stream of requests, which has to end when this future is dropped
     let (_following, dropped) = oneshot::channel::<()>();
     let requests = ticks(CALLER_KEEP_ALIVE_INTERVAL).map(|()| ConnectionProgress::default()).take_until(dropped);
@@ -106,7 +110,7 @@ pub(super) async fn follow_reports(channel: Channel, activity: LinkActivity, on_
 }
 
 /// Returns a stream of progress reports, which ends when the caller closes its request stream.
-pub(super) fn reports(
+pub(super) fn report_stream(
     caller: Caller,
     mut requests: Streaming<ConnectionProgress>,
 ) -> BoxStream<'static, Result<ConnectionProgress, Status>> {
@@ -115,7 +119,7 @@ pub(super) fn reports(
 }
 
 /// Calls `on_progress` whenever data has arrived from a caller.
-pub(super) async fn follow_arrivals(caller: Option<Caller>, on_progress: impl Fn()) -> Infallible {
+pub(super) async fn watch_received_data(caller: Option<Caller>, on_progress: impl Fn()) -> Infallible {
     let mut arrivals = pin!(stream::iter(caller).flat_map(received_bytes));
     while let Some(bytes) = arrivals.next().await {
         if bytes >= PROGRESS_BYTES_MIN {

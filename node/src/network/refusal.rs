@@ -24,7 +24,7 @@ pub(super) fn to_status(error: CallError) -> Status {
             }
             status
         }
-        CallError::Unreachable(why) | CallError::Lost(why) => Status::unknown(why),
+        CallError::Unreachable(reason) | CallError::Lost(reason) => Status::unknown(reason),
         CallError::Timeout => Status::deadline_exceeded("no response in time"),
     }
 }
@@ -32,13 +32,13 @@ pub(super) fn to_status(error: CallError) -> Status {
 /// Converts a gRPC status to a [`CallError`]. The call is assumed to have possibly run unless the status proves
 /// otherwise.
 pub(super) fn from_status(status: &Status) -> CallError {
-    if let Some(code) = number(status.metadata(), CODE_KEY) {
-        let retry_after = number(status.metadata(), RETRY_KEY).map(Duration::from_millis);
+    if let Some(code) = metadata_number(status.metadata(), CODE_KEY) {
+        let retry_after = metadata_number(status.metadata(), RETRY_KEY).map(Duration::from_millis);
         let code = u16::try_from(code).unwrap_or(u16::MAX);
         return CallError::Refused { code, message: status.message().to_owned(), retry_after };
     }
-    if never_sent(status) {
-        return CallError::Unreachable(super::channels::innermost(status));
+    if was_never_sent(status) {
+        return CallError::Unreachable(super::channels::root_cause(status));
     }
     let refused = |code| CallError::Refused { code, message: status.message().to_owned(), retry_after: None };
     match status.code() {
@@ -64,7 +64,7 @@ pub(super) fn from_status(status: &Status) -> CallError {
 }
 
 /// Whether the call was never sent, because its connection could not be made.
-fn never_sent(status: &Status) -> bool {
+fn was_never_sent(status: &Status) -> bool {
     let mut source = std::error::Error::source(status);
     while let Some(error) = source {
         if error.is::<ConnectError>() {
@@ -75,7 +75,7 @@ fn never_sent(status: &Status) -> bool {
     false
 }
 
-fn number(metadata: &MetadataMap, key: &str) -> Option<u64> {
+fn metadata_number(metadata: &MetadataMap, key: &str) -> Option<u64> {
     let value: &MetadataValue<Ascii> = metadata.get(key)?;
     value.to_str().ok()?.parse().ok()
 }
@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_survives_the_network() {
+    fn a_refusal_round_trips_through_a_grpc_status() {
         let refusals = [
             CallError::Refused { code: 3, message: "busy".to_owned(), retry_after: Some(Duration::from_millis(20)) },
             CallError::Refused { code: u16::MAX, message: String::new(), retry_after: None },

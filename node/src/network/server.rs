@@ -13,7 +13,7 @@ use proto::wire::internal_server::{Internal, InternalServer as Generated};
 use proto::wire::{ConnectionProgress, InternalMessage};
 use seams::traces::{Parent, SpanKind};
 use seams::{CallError, Method, Service, Wire, duplex};
-use service::access::peer_of;
+use service::access::request_peer;
 use service::connections::Caller;
 use tls::Peer;
 use tokio::sync::mpsc;
@@ -22,7 +22,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::transport::STREAM_BUFFER_MESSAGES;
 use super::{MESSAGE_BYTES_MAX, progress, refusal};
-use crate::access::permit;
+use crate::access::authorise;
 
 /// Serves a [`Service`] to nodes and other roles.
 #[derive(Clone)]
@@ -39,19 +39,19 @@ impl fmt::Debug for InternalServer {
 impl InternalServer {
     /// The gRPC service that passes calls to `service`.
     #[must_use]
-    pub fn serving(service: Arc<dyn Service>) -> Generated<Self> {
+    pub fn grpc_service(service: Arc<dyn Service>) -> Generated<Self> {
         Generated::new(Self { service })
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX)
     }
 }
 
-fn refused(problem: Problem) -> Status {
+fn refusal_status(problem: Problem) -> Status {
     let Problem { kind, message, retry_after, .. } = problem;
     refusal::to_status(CallError::Refused { code: kind.code(), message, retry_after })
 }
 
-fn method(message: &InternalMessage) -> Result<Method, Status> {
+fn decode_method(message: &InternalMessage) -> Result<Method, Status> {
     let known = u8::try_from(message.method).ok().and_then(Method::from_number);
     known.ok_or_else(|| {
         refusal::to_status(CallError::Refused {
@@ -69,10 +69,10 @@ impl Internal for InternalServer {
 
     async fn call(&self, request: Request<InternalMessage>) -> Result<Response<InternalMessage>, Status> {
         let trace = Parent::of_headers(request.metadata().as_ref());
-        let peer = peer_of(request.extensions());
+        let peer = request_peer(request.extensions());
         let message = request.into_inner();
-        let method = method(&message)?;
-        permit(peer, method, &message.body).map_err(refused)?;
+        let method = decode_method(&message)?;
+        authorise(peer, method, &message.body).map_err(refusal_status)?;
         let span = super::span(method, SpanKind::Server, &trace);
         let handled = {
             let _within = span.parent().enter();
@@ -87,11 +87,11 @@ impl Internal for InternalServer {
         &self,
         request: Request<Streaming<InternalMessage>>,
     ) -> Result<Response<Self::StreamStream>, Status> {
-        let (answers, results) = mpsc::channel(STREAM_BUFFER_MESSAGES);
+        let (responses, results) = mpsc::channel(STREAM_BUFFER_MESSAGES);
         let service = Arc::clone(&self.service);
-        let peer = peer_of(request.extensions());
+        let peer = request_peer(request.extensions());
         let caller = request.extensions().get::<Caller>().cloned();
-        drop(tokio::spawn(serve_stream(service, peer, caller, request.into_inner(), answers)));
+        drop(tokio::spawn(serve_stream(service, peer, caller, request.into_inner(), responses)));
         Ok(Response::new(ReceiverStream::new(results).boxed()))
     }
 
@@ -99,10 +99,10 @@ impl Internal for InternalServer {
         &self,
         request: Request<Streaming<ConnectionProgress>>,
     ) -> Result<Response<Self::ProgressStream>, Status> {
-        permit(peer_of(request.extensions()), Method::Status, &[]).map_err(refused)?;
+        authorise(request_peer(request.extensions()), Method::Status, &[]).map_err(refusal_status)?;
         let caller = request.extensions().get::<Caller>().cloned();
         let caller = caller.ok_or_else(|| Status::unimplemented("this listener does not count bytes"))?;
-        Ok(Response::new(progress::reports(caller, request.into_inner())))
+        Ok(Response::new(progress::report_stream(caller, request.into_inner())))
     }
 }
 
@@ -112,21 +112,21 @@ async fn serve_stream(
     peer: Peer,
     caller: Option<Caller>,
     mut requests: Streaming<InternalMessage>,
-    answers: mpsc::Sender<Result<InternalMessage, Status>>,
+    responses: mpsc::Sender<Result<InternalMessage, Status>>,
 ) {
     let Ok(Some(first)) = requests.message().await else { return };
     let number = first.method;
-    let permitted =
-        method(&first).and_then(|method| permit(peer, method, &first.body).map_err(refused).map(|()| method));
+    let permitted = decode_method(&first)
+        .and_then(|method| authorise(peer, method, &first.body).map_err(refusal_status).map(|()| method));
     let method = match permitted {
         Ok(method) => method,
-        Err(status) => return drop(answers.send(Err(status)).await),
+        Err(status) => return drop(responses.send(Err(status)).await),
     };
     let (user, Wire { mut outgoing, incoming }) = duplex(STREAM_BUFFER_MESSAGES);
     service.accept(method, user);
     let sending = async {
         while let Some(body) = outgoing.recv().await {
-            if answers.send(Ok(InternalMessage { method: number, body })).await.is_err() {
+            if responses.send(Ok(InternalMessage { method: number, body })).await.is_err() {
                 return;
             }
         }
@@ -151,7 +151,7 @@ async fn receive(
 ) {
     let mut next = Ok(Some(first));
     let has_completed = AtomicBool::new(false);
-    let mut arrivals = pin!(progress::follow_arrivals(caller, || {
+    let mut arrivals = pin!(progress::watch_received_data(caller, || {
         if !has_completed.swap(false, Ordering::Relaxed) {
             drop(incoming.try_send(Ok(Bytes::new())));
         }
@@ -159,9 +159,9 @@ async fn receive(
     loop {
         let item = match next {
             // each message names its sender, so each one is checked
-            Ok(Some(message)) => match permit(peer, method, &message.body) {
+            Ok(Some(message)) => match authorise(peer, method, &message.body) {
                 Ok(()) => Ok(message.body),
-                Err(problem) => Err(refusal::from_status(&refused(problem))),
+                Err(problem) => Err(refusal::from_status(&refusal_status(problem))),
             },
             Ok(None) => return,
             Err(status) => Err(refusal::from_status(&status)),

@@ -17,8 +17,8 @@ use tonic::codegen::http;
 use tonic::{Request, Response, Status, Streaming};
 use tower::ServiceExt;
 
-use super::channels::{Channels, NumberedChannel, TrafficClass, no_connection};
-use super::progress::follow_reports;
+use super::channels::{Channels, NumberedChannel, TrafficClass, connect_timeout_message};
+use super::progress::watch_progress_reports;
 use super::{LinkActivity, MESSAGE_BYTES_MAX, refusal};
 use crate::access::ExpectedRole;
 use crate::peer_request::PeerRequest;
@@ -59,10 +59,10 @@ impl GrpcTransport {
             let (channels, to) = (self.channels.clone(), to.clone());
             drop(seams::tasks::spawn(async move { channels.get(&to, role, TrafficClass::Replication).await }));
         }
-        let class = TrafficClass::of_call(method, &body);
+        let class = TrafficClass::for_call(method, &body);
         let connection = match timeout_at(deadline, self.channels.get(&to, role, class)).await {
             Ok(connected) => connected?,
-            Err(_) => return Err(CallError::Unreachable(no_connection(&to, time_limit))),
+            Err(_) => return Err(CallError::Unreachable(connect_timeout_message(&to, time_limit))),
         };
         let is_large = class == TrafficClass::Bulk || body.len() > UNREPORTED_BYTES_MAX;
         let mut request = Request::new(message(method, body));
@@ -72,17 +72,17 @@ impl GrpcTransport {
                 .await
                 .map_err(|_elapsed| CallError::Timeout)
         } else if is_large {
-            let call = Box::pin(transfer(&connection, self.channels.activity.clone(), request));
+            let call = Box::pin(call_with_progress(&connection, self.channels.activity.clone(), request));
             connection.progress.wait(began, time_limit, call).await
         } else {
             connection.progress.wait(began, time_limit, client(connection.channel.clone()).call(request)).await
         };
         match response {
-            Ok(Ok(answer)) => {
-                self.channels.check_responder(&connection, &answer.get_ref().body);
-                Ok(answer.into_inner().body)
+            Ok(Ok(reply)) => {
+                self.channels.check_responder(&connection, &reply.get_ref().body);
+                Ok(reply.into_inner().body)
             }
-            Ok(Err(status)) => Err(self.failed(&connection, &status)),
+            Ok(Err(status)) => Err(self.handle_failure(&connection, &status)),
             Err(timeout) => Err(timeout),
         }
     }
@@ -91,7 +91,7 @@ impl GrpcTransport {
         let connection = self.channels.get(&to, role, TrafficClass::Replication).await?;
         let (user, wire) = duplex(STREAM_BUFFER_MESSAGES);
         let (progress, notices) = (connection.progress.clone(), wire.incoming.clone());
-        let reports = follow_reports(connection.channel.clone(), self.channels.activity.clone(), move || {
+        let reports = watch_progress_reports(connection.channel.clone(), self.channels.activity.clone(), move || {
             progress.record();
             // An empty message notifies the stream's consumer of progress. If the channel is full, the queued messages
             // have the same effect.
@@ -101,40 +101,40 @@ impl GrpcTransport {
             tokio::select! {
                 biased;
                 never = reports => match never {},
-                () = self.carry(connection, method, wire) => {}
+                () = self.relay_stream(connection, method, wire) => {}
             }
         }));
         Ok(user)
     }
 
     /// Relays a stream's messages until either side closes it.
-    async fn carry(self, connection: NumberedChannel, method: Method, wire: Wire) {
+    async fn relay_stream(self, connection: NumberedChannel, method: Method, wire: Wire) {
         let Wire { outgoing, incoming } = wire;
         let requests = ReceiverStream::new(outgoing).map(move |body| message(method, body));
         let mut client = client(connection.channel.clone());
         let opened = timeout(OPEN_TIMEOUT, client.stream(requests)).await;
         let failure = match opened {
-            Ok(Ok(answers)) => {
-                let mut answers: Streaming<InternalMessage> = answers.into_inner();
+            Ok(Ok(responses)) => {
+                let mut responses: Streaming<InternalMessage> = responses.into_inner();
                 loop {
-                    let answer = tokio::select! {
-                        answer = answers.message() => answer,
+                    let response = tokio::select! {
+                        response = responses.message() => response,
                         // the user has dropped the stream; dropping the call informs the server
                         () = incoming.closed() => return,
                     };
-                    match answer {
-                        Ok(Some(answer)) => {
-                            self.channels.check_responder(&connection, &answer.body);
-                            if incoming.send(Ok(answer.body)).await.is_err() {
+                    match response {
+                        Ok(Some(response)) => {
+                            self.channels.check_responder(&connection, &response.body);
+                            if incoming.send(Ok(response.body)).await.is_err() {
                                 return;
                             }
                         }
                         Ok(None) => return,
-                        Err(status) => break self.failed(&connection, &status),
+                        Err(status) => break self.handle_failure(&connection, &status),
                     }
                 }
             }
-            Ok(Err(status)) => self.failed(&connection, &status),
+            Ok(Err(status)) => self.handle_failure(&connection, &status),
             Err(_) => {
                 // the reports of another call may be keeping a connection open that no longer carries requests
                 self.channels.discard(&connection);
@@ -146,7 +146,7 @@ impl GrpcTransport {
     }
 
     /// Converts a failed call's status to an error, and drops the connection unless the status came from the server.
-    fn failed(&self, connection: &NumberedChannel, status: &Status) -> CallError {
+    fn handle_failure(&self, connection: &NumberedChannel, status: &Status) -> CallError {
         let error = refusal::from_status(status);
         if matches!(error, CallError::Unreachable(_) | CallError::Lost(_)) {
             self.channels.discard(connection);
@@ -156,7 +156,7 @@ impl GrpcTransport {
 }
 
 /// Makes a call, and records the progress of its request and its response.
-async fn transfer(
+async fn call_with_progress(
     connection: &NumberedChannel,
     activity: LinkActivity,
     request: Request<InternalMessage>,
@@ -172,7 +172,7 @@ async fn transfer(
         client(connection.channel.clone().map_response(|response: http::Response<Body>| response.map(observe)));
     tokio::select! {
         biased;
-        never = follow_reports(connection.channel.clone(), activity, || connection.progress.record()) => match never {},
+        never = watch_progress_reports(connection.channel.clone(), activity, || connection.progress.record()) => match never {},
         response = client.call(request) => response,
     }
 }
@@ -188,7 +188,7 @@ fn message(method: Method, body: Bytes) -> InternalMessage {
 }
 
 /// A short name, for the attribute `error.type`.
-const fn kind_of(error: &CallError) -> &'static str {
+const fn error_type(error: &CallError) -> &'static str {
     match error {
         CallError::Unreachable(_) => "unreachable",
         CallError::Lost(_) => "lost",
@@ -210,11 +210,11 @@ impl GrpcTransport {
         let (transport, to) = (self.clone(), to.clone());
         async move {
             span.name_server(to.as_str());
-            let answer = transport.send((to, role), method, body, timeout, &span.parent()).await;
-            if let Err(error) = &answer {
-                span.fail(kind_of(error));
+            let response = transport.send((to, role), method, body, timeout, &span.parent()).await;
+            if let Err(error) = &response {
+                span.fail(error_type(error));
             }
-            answer
+            response
         }
         .boxed()
     }
@@ -228,25 +228,25 @@ impl Transport for GrpcTransport {
         body: Bytes,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, CallError>> {
-        self.call_role(to, ExpectedRole::serving(method), method, body, timeout)
+        self.call_role(to, ExpectedRole::for_method(method), method, body, timeout)
     }
 
     fn call_node(
         &self,
         node: u64,
-        at: &Address,
+        address: &Address,
         method: Method,
         body: Bytes,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, CallError>> {
-        self.call_role(at, ExpectedRole::Member(node), method, body, timeout)
+        self.call_role(address, ExpectedRole::Member(node), method, body, timeout)
     }
 
-    fn open_node(&self, node: u64, at: &Address, method: Method) -> BoxFuture<'static, Result<Duplex, CallError>> {
-        self.clone().stream(at.clone(), ExpectedRole::Member(node), method).boxed()
+    fn open_node(&self, node: u64, address: &Address, method: Method) -> BoxFuture<'static, Result<Duplex, CallError>> {
+        self.clone().stream(address.clone(), ExpectedRole::Member(node), method).boxed()
     }
 
     fn open(&self, to: &Address, method: Method) -> BoxFuture<'static, Result<Duplex, CallError>> {
-        self.clone().stream(to.clone(), ExpectedRole::serving(method), method).boxed()
+        self.clone().stream(to.clone(), ExpectedRole::for_method(method), method).boxed()
     }
 }

@@ -6,7 +6,7 @@
 //! cannot exclude a member. The sender must also share this node's history. One such peer is enough to prove a stale
 //! disk, because only one peer may know. A removal needs a majority.
 
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use seams::{Address, Method};
 use sequencer::{NodeId, RaftRole, Status};
 use state::{DiskRecord, StaleDisk};
@@ -29,48 +29,53 @@ impl Peers {
                 return Err(PeerRefusal::Unconfirmed);
             }
             let is_forming = request.incarnation.is_none() && request.to_key.is_none();
-            self.may_serve(method, Some(request.from).filter(|_| is_forming))?;
-            self.follow_election(&mut state, method, request.from)
+            self.check_empty_log_vote(method, Some(request.from).filter(|_| is_forming))?;
+            self.gate_first_election(&mut state, method, request.from)
         });
         if admitted.is_ok() {
             self.assert_admissible(&state, request);
             state.record_exchange(method, request);
         }
         let refusal = admitted.err();
-        let mut answer = Envelope { refusal, ..self.envelope(&state, request.from) };
+        let mut response = Envelope { refusal, ..self.envelope(&state, request.from) };
         if let Some(PeerRefusal::Excluded(exclusion) | PeerRefusal::Superseded(exclusion)) = refusal {
-            answer.excludes = Some((request.disk.start.nonce, exclusion));
+            response.excluded_process = Some((request.disk.start.nonce, exclusion));
         }
         // a process also probes its own addresses
         if let Some(refusal) = refusal.filter(|_| request.disk.start != self.0.disk.start) {
             self.0.refusals.record(refusal, Some((request.from, &request.address)));
         }
-        answer
+        response
     }
 
     /// Asserts the invariants of every request that reaches Raft.
     fn assert_admissible(&self, state: &PeersState, request: &Envelope) {
         assert!(state.record.excluded.is_none(), "an excluded node admits nothing");
         assert!(
-            request.cluster == self.0.dependencies.identity.cluster || is_planted(Flaw::ClusterUnchecked),
+            request.cluster == self.0.dependencies.identity.cluster || is_injected(Flaw::ClusterUnchecked),
             "no request of another ledger is admitted"
         );
         assert!(
-            request.to == self.id() || is_planted(Flaw::AddresseeUnchecked),
+            request.to == self.id() || is_injected(Flaw::AddresseeUnchecked),
             "no request for another node is admitted"
         );
     }
 
     /// Checks the envelope of a response to a request that was sent to `node` at `address`.
-    pub(super) fn admit_answer(&self, node: NodeId, at: &Address, answer: &Envelope) -> Result<(), PeerRefusal> {
-        let admitted = self.admit(&mut self.state(), answer, Some((node, at)));
-        admitted.inspect_err(|refusal| self.0.refusals.record(*refusal, Some((answer.from, at.as_str()))))
+    pub(super) fn admit_response(
+        &self,
+        node: NodeId,
+        address: &Address,
+        response: &Envelope,
+    ) -> Result<(), PeerRefusal> {
+        let admitted = self.admit(&mut self.state(), response, Some((node, address)));
+        admitted.inspect_err(|refusal| self.0.refusals.record(*refusal, Some((response.from, address.as_str()))))
     }
 
     /// Checks a request without an envelope, which an older binary may send until the cluster has an incarnation.
-    pub(super) fn admit_bare(&self, method: Method, message: &[u8]) -> Result<(), PeerRefusal> {
+    pub(super) fn admit_without_envelope(&self, method: Method, message: &[u8]) -> Result<(), PeerRefusal> {
         let (mut state, sender) = (self.state(), sequencer::sender(method, message));
-        let admitted = if state.has_ended() {
+        let admitted = if state.is_excluded_or_closed() {
             Err(PeerRefusal::Ended)
         } else if self.incarnation_in(&state).is_some() {
             Err(PeerRefusal::NoEnvelope)
@@ -78,14 +83,15 @@ impl Peers {
             // after a restore, every node of the old cluster counts as removed
             Err(PeerRefusal::Excluded(Exclusion::Removed))
         } else {
-            self.may_serve(method, sender)
+            self.check_empty_log_vote(method, sender)
         };
-        let admitted = admitted.and_then(|()| sender.map_or(Ok(()), |it| self.follow_election(&mut state, method, it)));
+        let admitted =
+            admitted.and_then(|()| sender.map_or(Ok(()), |it| self.gate_first_election(&mut state, method, it)));
         admitted.inspect_err(|refusal| self.0.refusals.record(*refusal, sender.map(|sender| (sender, "unknown"))))
     }
 
     /// Holds back votes until the first election may begin, and notes when there is a leader.
-    fn follow_election(&self, state: &mut PeersState, method: Method, sender: NodeId) -> Result<(), PeerRefusal> {
+    fn gate_first_election(&self, state: &mut PeersState, method: Method, sender: NodeId) -> Result<(), PeerRefusal> {
         if method == Method::RaftAppend {
             state.first_election.record_append(sender);
         }
@@ -95,11 +101,11 @@ impl Peers {
 
     /// Refuses a vote request while this node's log is empty, unless the cluster is being formed. Such a vote could
     /// elect a node that is missing committed entries. `founder` is the sender, if it may be forming a cluster.
-    fn may_serve(&self, method: Method, founder: Option<NodeId>) -> Result<(), PeerRefusal> {
-        if method != Method::RaftVote || self.status().last_log.is_some() || is_planted(Flaw::EmptyNodeVotes) {
+    fn check_empty_log_vote(&self, method: Method, founder: Option<NodeId>) -> Result<(), PeerRefusal> {
+        if method != Method::RaftVote || self.status().last_log.is_some() || is_injected(Flaw::EmptyNodeVotes) {
             return Ok(());
         }
-        let listed = &self.0.options.listed;
+        let listed = &self.0.options.configured_members;
         // without a list, `admin init` names the members
         let are_listed =
             |founder| listed.is_empty() || (listed.contains_key(&founder) && listed.contains_key(&self.id()));
@@ -112,20 +118,20 @@ impl Peers {
         &self,
         state: &mut PeersState,
         envelope: &Envelope,
-        asked: Option<(NodeId, &Address)>,
+        callee: Option<(NodeId, &Address)>,
     ) -> Result<(), PeerRefusal> {
-        if state.has_ended() {
+        if state.is_excluded_or_closed() {
             return Err(PeerRefusal::Ended);
         }
         let applied = self.applied();
         let has_same_incarnation = envelope.incarnation.is_some() && envelope.incarnation == self.incarnation_in(state);
-        if let Err(refusal) = self.check_names(state, &applied, envelope, asked.map(|(node, _)| node)) {
+        if let Err(refusal) = self.check_identities(state, &applied, envelope, callee.map(|(node, _)| node)) {
             // members that have swapped addresses first find each other through misaddressed messages
             let is_of_this_cluster = has_same_incarnation
                 || applied.keys.get(&envelope.from).map(Fingerprint::from) == Some(envelope.from_key);
             if matches!(refusal, PeerRefusal::OtherNode { .. }) && is_of_this_cluster {
                 let peer = state.peers.entry(envelope.from).or_default();
-                peer.hints.insert(envelope.from, Address::new(&envelope.address));
+                peer.address_hints.insert(envelope.from, Address::new(&envelope.address));
             }
             return Err(refusal);
         }
@@ -134,24 +140,24 @@ impl Peers {
         }
         let peer = state.peers.entry(envelope.from).or_default();
         self.check_disk(peer, &applied, envelope)?;
-        peer.is_older_program = false;
-        let is_confirmed = self.confirm(peer, &applied, envelope, asked.map(|(_, at)| at))?;
+        peer.is_older_binary = false;
+        let is_confirmed = self.confirm_process(peer, &applied, envelope, callee.map(|(_, address)| address))?;
         // a cluster that is still forming cannot distinguish its members from those of another cluster with the same
         // name
         let knows_this_node =
             has_same_incarnation || envelope.to_key == Some(Fingerprint::from(&self.0.dependencies.key));
         // an empty node belongs to the cluster that calls it, not to a cluster that only responds to its calls
         let belongs = || match self.log_end() {
-            0 => knows_this_node || asked.is_none(),
-            _ => self.is_witness(state, envelope),
+            0 => knows_this_node || callee.is_none(),
+            _ => self.shares_history(state, envelope),
         };
         if state.record.incarnation.is_none() && envelope.incarnation.is_some() && belongs() {
             state.record.incarnation = applied.incarnation().or(envelope.incarnation);
             self.save(&state.record);
         }
-        match envelope.excludes {
+        match envelope.excluded_process {
             Some((nonce, claim)) if is_confirmed && knows_this_node && nonce == self.0.disk.start.nonce => {
-                self.weigh_claim(state, envelope, claim)
+                self.handle_exclusion_claim(state, envelope, claim)
             }
             Some(_) | None => Ok(()),
         }
@@ -159,9 +165,9 @@ impl Peers {
 
     /// Whether the sender shares this node's history: it has the same incarnation or, if either side has none, it is a voter in this
     /// node's membership and has its registered key.
-    pub(super) fn is_witness(&self, state: &PeersState, envelope: &Envelope) -> bool {
+    pub(super) fn shares_history(&self, state: &PeersState, envelope: &Envelope) -> bool {
         match self.incarnation_in(state).zip(envelope.incarnation) {
-            Some((own, other)) => own == other,
+            Some((local, other)) => local == other,
             None => {
                 self.other_voters().contains(&envelope.from)
                     && self.applied().keys.get(&envelope.from).map(Fingerprint::from) == Some(envelope.from_key)
@@ -170,34 +176,39 @@ impl Peers {
     }
 
     /// Handles the sender's claim that this process must not take part.
-    fn weigh_claim(&self, state: &mut PeersState, envelope: &Envelope, claim: Exclusion) -> Result<(), PeerRefusal> {
-        let is_witness = self.is_witness(state, envelope);
-        if (is_witness && claim != Exclusion::Removed) || is_planted(Flaw::RemovalOnOneClaim) {
+    fn handle_exclusion_claim(
+        &self,
+        state: &mut PeersState,
+        envelope: &Envelope,
+        claim: Exclusion,
+    ) -> Result<(), PeerRefusal> {
+        let shares_history = self.shares_history(state, envelope);
+        if (shares_history && claim != Exclusion::Removed) || is_injected(Flaw::RemovalOnOneClaim) {
             self.exclude_self(state, claim);
             return Err(PeerRefusal::Ended);
         }
-        if state.peers.entry(envelope.from).or_default().claim.replace((claim, Instant::now())).is_none() {
-            tracing::warn!("{}", claim.unconfirmed(envelope.from, self.id()));
+        if state.peers.entry(envelope.from).or_default().exclusion_claim.replace((claim, Instant::now())).is_none() {
+            tracing::warn!("{}", claim.unconfirmed_claim_warning(envelope.from, self.id()));
         }
-        if is_witness {
+        if shares_history {
             self.inquire_about_removal(state);
         }
         Ok(())
     }
 
-    fn check_names(
+    fn check_identities(
         &self,
         state: &PeersState,
         applied: &AppliedCluster,
         envelope: &Envelope,
-        asked: Option<NodeId>,
+        callee: Option<NodeId>,
     ) -> Result<(), PeerRefusal> {
-        let checks_cluster = !is_planted(Flaw::ClusterUnchecked);
+        let checks_cluster = !is_injected(Flaw::ClusterUnchecked);
         if envelope.cluster != self.0.dependencies.identity.cluster && checks_cluster {
             return Err(PeerRefusal::OtherLedger);
         }
         let incarnations = self.incarnation_in(state).zip(envelope.incarnation);
-        if incarnations.is_some_and(|(own, other)| own != other) && checks_cluster {
+        if incarnations.is_some_and(|(local, other)| local != other) && checks_cluster {
             return Err(PeerRefusal::OtherIncarnation);
         }
         let is_other_key = |known: Option<Fingerprint>, key| {
@@ -206,9 +217,9 @@ impl Peers {
         if is_other_key(applied.keys.get(&envelope.from).map(Fingerprint::from), envelope.from_key) {
             return Err(PeerRefusal::OtherKey);
         }
-        let (wanted, found) = asked.map_or((envelope.to, self.id()), |asked| (asked, envelope.from));
-        if (wanted != found || envelope.to != self.id()) && !is_planted(Flaw::AddresseeUnchecked) {
-            return Err(PeerRefusal::OtherNode { wanted, found });
+        let (expected, found) = callee.map_or((envelope.to, self.id()), |callee| (callee, envelope.from));
+        if (expected != found || envelope.to != self.id()) && !is_injected(Flaw::AddresseeUnchecked) {
+            return Err(PeerRefusal::OtherNode { wanted: expected, found });
         }
         if is_other_key(envelope.to_key, Fingerprint::from(&self.0.dependencies.key)) {
             return Err(PeerRefusal::OtherKey);
@@ -224,68 +235,72 @@ impl Peers {
         envelope: &Envelope,
     ) -> Result<(), PeerRefusal> {
         let disk = &envelope.disk;
-        if let Some((_, exclusion)) = peer.excluded.filter(|(nonce, _)| *nonce == disk.start.nonce) {
+        if let Some((_, exclusion)) = peer.excluded_process.filter(|(nonce, _)| *nonce == disk.start.nonce) {
             return Err(PeerRefusal::Excluded(exclusion));
         }
-        let registered = applied.disk_of(envelope.from);
+        let registered = applied.registered_disk(envelope.from);
         // the registry in the log decides between two copies of a disk, whichever copy this process has seen
         let is_overruled = |seen: &DiskRecord| {
             registered.is_some_and(|it| it.start != seen.start && it.start.number >= seen.start.number)
         };
-        let seen = peer.seen.as_ref().and_then(|(seen, log_end)| {
-            let unnoted = if seen.start == disk.start { 0 } else { acknowledged(&self.status(), envelope) };
-            let record = DiskRecord { start: seen.start, log_end: unnoted.max(*log_end) };
+        let seen = peer.accepted_disk.as_ref().and_then(|(seen, log_end)| {
+            let unrecorded_end =
+                if seen.start == disk.start { 0 } else { acknowledged_log_end(&self.status(), envelope) };
+            let record = DiskRecord { start: seen.start, log_end: unrecorded_end.max(*log_end) };
             // If the previously accepted process started from a shorter log on another copy of the disk, that copy was
             // stale. It invalidates the original disk only if it has exchanged votes or entries with this process.
             let was_stale = matches!(record.check(disk), Err(StaleDisk::MissedStart(_)))
                 && seen.log_end < disk.log_end
-                && !seen.earlier.contains(&disk.start)
-                && !is_planted(Flaw::OriginalDiskRejected);
-            if was_stale { Some(DiskRecord { start: peer.took_part?, ..record }) } else { Some(record) }
+                && !seen.earlier_starts.contains(&disk.start)
+                && !is_injected(Flaw::OriginalDiskRejected);
+            if was_stale { Some(DiskRecord { start: peer.last_participating_start?, ..record }) } else { Some(record) }
         });
         let mut records = registered.into_iter().chain(seen.filter(|seen| !is_overruled(seen)));
         let Some(stale) = records.find_map(|record| record.check(disk).err()) else { return Ok(()) };
-        Err(peer.refuse(envelope, stale))
+        Err(peer.refuse_stale_disk(envelope, stale))
     }
 
     /// Checks that the sender is the accepted process for its node id. Returns false if that cannot be confirmed but
     /// the sender's messages are accepted anyway.
-    fn confirm(
+    fn confirm_process(
         &self,
         peer: &mut PeerState,
         applied: &AppliedCluster,
         envelope: &Envelope,
-        answered_at: Option<&Address>,
+        responding_address: Option<&Address>,
     ) -> Result<bool, PeerRefusal> {
         let (node, start) = (envelope.from, envelope.disk.start);
-        let is_seen = peer.seen.as_ref().is_some_and(|(seen, _)| seen.start == start);
-        if is_seen && answered_at.is_none() && peer.answered_at.is_some() {
+        let is_seen = peer.accepted_disk.as_ref().is_some_and(|(seen, _)| seen.start == start);
+        if is_seen && responding_address.is_none() && peer.responding_address.is_some() {
             return Ok(true);
         }
         // a node outside this node's membership cannot be searched for, and may belong to another cluster if this node
         // is empty
         if self.membership_address(node).is_none() {
-            peer.hints.insert(node, Address::new(&envelope.address));
+            peer.address_hints.insert(node, Address::new(&envelope.address));
             return Ok(true);
         }
-        let counts = is_seen
-            || answered_at.is_some()
-            || applied.start_of(node) == Some(start)
-            || is_planted(Flaw::SecondCopyUnchecked);
-        if counts && !is_seen {
-            let log_end = peer.seen.as_ref().map_or(0, |(_, log_end)| envelope.disk.log_end.min(*log_end));
-            (peer.seen, peer.answered_at, peer.excluded) = (Some((envelope.disk.clone(), log_end)), None, None);
-            peer.advertised = Some(Address::new(&envelope.address));
-            self.0.started.notify_one();
+        let is_accepted = is_seen
+            || responding_address.is_some()
+            || applied.registered_start(node) == Some(start)
+            || is_injected(Flaw::SecondCopyUnchecked);
+        if is_accepted && !is_seen {
+            let log_end = peer.accepted_disk.as_ref().map_or(0, |(_, log_end)| envelope.disk.log_end.min(*log_end));
+            (peer.accepted_disk, peer.responding_address, peer.excluded_process) =
+                (Some((envelope.disk.clone(), log_end)), None, None);
+            peer.advertised_address = Some(Address::new(&envelope.address));
+            self.0.member_started.notify_one();
         }
-        match answered_at {
-            Some(at) if peer.answered_at.as_ref() != Some(at) => peer.answered_at = Some(at.clone()),
-            None => self.search(node, peer, Address::new(&envelope.address), Some(start)),
+        match responding_address {
+            Some(address) if peer.responding_address.as_ref() != Some(address) => {
+                peer.responding_address = Some(address.clone())
+            }
+            None => self.start_search(node, peer, Address::new(&envelope.address), Some(start)),
             Some(_) => {}
         }
-        match counts {
+        match is_accepted {
             true => Ok(true),
-            false if peer.unreachable == Some(start.nonce) => Ok(false),
+            false if peer.unreachable_nonce == Some(start.nonce) => Ok(false),
             false => Err(PeerRefusal::Unconfirmed),
         }
     }
@@ -295,27 +310,27 @@ impl PeersState {
     /// Records that a message of this method was exchanged with the sender of the envelope.
     pub(super) fn record_exchange(&mut self, method: Method, envelope: &Envelope) {
         if matches!(method, Method::RaftAppend | Method::RaftVote | Method::RaftSnapshotChunk) {
-            self.peers.entry(envelope.from).or_default().took_part = Some(envelope.disk.start);
+            self.peers.entry(envelope.from).or_default().last_participating_start = Some(envelope.disk.start);
         }
     }
 }
 
 impl PeerState {
-    fn refuse(&mut self, envelope: &Envelope, stale: StaleDisk) -> PeerRefusal {
+    fn refuse_stale_disk(&mut self, envelope: &Envelope, stale: StaleDisk) -> PeerRefusal {
         // no cause for a warning, because a message can outlive its process
-        if self.seen.as_ref().is_some_and(|(seen, _)| seen.earlier.contains(&envelope.disk.start)) {
+        if self.accepted_disk.as_ref().is_some_and(|(seen, _)| seen.earlier_starts.contains(&envelope.disk.start)) {
             return PeerRefusal::Superseded(Exclusion::StaleDisk(stale));
         }
-        self.excluded = Some((envelope.disk.start.nonce, Exclusion::StaleDisk(stale)));
+        self.excluded_process = Some((envelope.disk.start.nonce, Exclusion::StaleDisk(stale)));
         PeerRefusal::Excluded(Exclusion::StaleDisk(stale))
     }
 }
 
 /// On the leader: the index before which the sender's node has acknowledged entries that its disk must still hold. After a later
 /// vote, it may have dropped those that are not committed.
-fn acknowledged(status: &Status, envelope: &Envelope) -> u64 {
+fn acknowledged_log_end(status: &Status, envelope: &Envelope) -> u64 {
     let matched = status.replicated.get(&envelope.from).copied().flatten().filter(|_| status.role == RaftRole::Leader);
     let committed = status.committed.map(|id| id.index);
-    let kept = if envelope.vote <= (status.term, status.id) { matched } else { matched.min(committed) };
-    kept.map_or(0, |index| index + 1)
+    let retained = if envelope.vote <= (status.term, status.id) { matched } else { matched.min(committed) };
+    retained.map_or(0, |index| index + 1)
 }

@@ -26,34 +26,35 @@ impl Peers {
             sleep(CHECK_INTERVAL).await;
             let status = self.status();
             let others: Vec<_> = status.members.all().map(|(node, _)| node).filter(|node| *node != self.id()).collect();
-            join_all(others.iter().map(|node| self.move_peer(*node))).await;
+            join_all(others.iter().map(|node| self.update_peer_address(*node))).await;
             if status.role == RaftRole::Leader {
-                self.move_self(&others).await;
+                self.update_own_address(&others).await;
             }
         }
     }
 
     /// The warning of a node whose configured address is not in the membership yet.
     pub(super) fn address_warning(&self) -> Option<String> {
-        let (node, own) = (self.id(), &self.0.options.address);
-        let known = self.membership_address(node).filter(|it| it != own && self.0.options.is_address_configured)?;
+        let (node, advertised) = (self.id(), &self.0.options.address);
+        let known =
+            self.membership_address(node).filter(|it| it != advertised && self.0.options.is_address_configured)?;
         Some(format!(
-            "node {node} advertises {own}, but the cluster still lists it at {known}. The change takes effect once the \
-             other nodes reach it at {own}. If this warning persists, check --advertise, --members, DNS and firewalls"
+            "node {node} advertises {advertised}, but the cluster still lists it at {known}. The change takes effect once the \
+             other nodes reach it at {advertised}. If this warning persists, check --advertise, --members, DNS and firewalls"
         ))
     }
 
-    async fn move_peer(&self, node: NodeId) {
+    async fn update_peer_address(&self, node: NodeId) {
         let advertised = || {
             let state = self.state();
             let peer = state.peers.get(&node)?;
-            Some((peer.seen.as_ref()?.0.start, peer.advertised.clone()?))
+            Some((peer.accepted_disk.as_ref()?.0.start, peer.advertised_address.clone()?))
         };
         let Some((old, (start, new))) = self.address_of(node).zip(advertised()) else { return };
         if old == new {
             return;
         }
-        let is_requested = || self.state().peers.get(&node).is_some_and(|peer| peer.requests_move == Some(start));
+        let is_requested = || self.state().peers.get(&node).is_some_and(|peer| peer.move_requested_by == Some(start));
         if !is_requested() && self.probe(node, &old).await && !is_requested() {
             return;
         }
@@ -68,19 +69,22 @@ impl Peers {
 
     /// Switches the leader to its advertised address. A follower must confirm the address, because the leader may reach
     /// itself at an address that others cannot use.
-    async fn move_self(&self, others: &[NodeId]) {
+    async fn update_own_address(&self, others: &[NodeId]) {
         let (node, new) = (self.id(), &self.0.options.address);
         let Some(old) = self.address_of(node).filter(|old| old != new) else { return };
         let followers: Vec<_> = others.iter().filter_map(|other| Some((*other, self.address_of(*other)?))).collect();
         join_all(followers.iter().map(|(other, at)| self.probe(*other, at))).await;
         // A node's probes of itself also leave a hint, which confirms nothing.
-        let is_confirmed =
-            self.state().peers.get(&node).is_some_and(|own| others.iter().any(|from| own.hints.get(from) == Some(new)));
+        let is_confirmed = self
+            .state()
+            .peers
+            .get(&node)
+            .is_some_and(|local| others.iter().any(|from| local.address_hints.get(from) == Some(new)));
         let needs_no_follower = others.is_empty() && self.0.options.is_address_configured;
         if is_confirmed
-            || (needs_no_follower && self.answers_at(new).await)
+            || (needs_no_follower && self.is_self_reachable_at(new).await)
             // behind NAT, the only member may not reach its own new address
-            || (others.is_empty() && self.is_gone_from(&old).await)
+            || (others.is_empty() && self.is_unreachable_at(&old).await)
         {
             self.move_to(node, new.clone());
         }
@@ -88,19 +92,19 @@ impl Peers {
 
     /// Whether this process fails several probes at its old address. One failure proves nothing, because a server does
     /// not respond while it starts or stops.
-    async fn is_gone_from(&self, old: &Address) -> bool {
+    async fn is_unreachable_at(&self, old: &Address) -> bool {
         for _ in 0..UNREACHABLE_AFTER_CHECKS {
-            if self.answers_at(old).await {
+            if self.is_self_reachable_at(old).await {
                 return false;
             }
             sleep(CHECK_INTERVAL).await;
         }
-        !self.answers_at(old).await
+        !self.is_self_reachable_at(old).await
     }
 
     fn move_to(&self, node: NodeId, address: Address) {
         if let Some(known) = self.membership_address(node) {
-            self.record_move(node, known, address);
+            self.record_address_change(node, known, address);
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use ledger::Party;
 use ledger::check::LedgerIdentity;
 use ledger::commitments::Commitments;
@@ -46,7 +46,7 @@ pub(crate) struct StoredCluster {
 impl AppliedCluster {
     /// Reads the cluster configuration from a ledger state. Returns `None` if the state's log position cannot be
     /// decoded.
-    pub(crate) fn of(state: &LedgerState) -> Option<Self> {
+    pub(crate) fn from_state(state: &LedgerState) -> Option<Self> {
         Self::from_stored(StoredCluster {
             protocol: state.protocol().number(),
             position: state.position().map(Vec::from),
@@ -57,7 +57,7 @@ impl AppliedCluster {
     }
 
     /// Returns the empty configuration of a node that has not applied any entry.
-    pub(crate) fn unknown(identity: &LedgerIdentity) -> Self {
+    pub(crate) fn genesis(identity: &LedgerIdentity) -> Self {
         let head = *Commitments::genesis(identity.cluster, identity.group).head();
         let settings = GovernedSettings::ungoverned(&Configuration::genesis(), [0; 16], [], None);
         let governance = GovernanceStatus::new(head, settings, [0; 16], 0);
@@ -100,17 +100,17 @@ impl AppliedCluster {
         self.registry.as_ref().map(|registry| registry.incarnation)
     }
 
-    pub(crate) fn disk_of(&self, node: NodeId) -> Option<DiskRecord> {
+    pub(crate) fn registered_disk(&self, node: NodeId) -> Option<DiskRecord> {
         self.registry.as_ref()?.disks.get(&node).copied()
     }
 
-    pub(crate) fn start_of(&self, node: NodeId) -> Option<NodeStart> {
-        self.disk_of(node).map(|record| record.start)
+    pub(crate) fn registered_start(&self, node: NodeId) -> Option<NodeStart> {
+        self.registered_disk(node).map(|record| record.start)
     }
 
     /// Whether `node` is a former member. Its node id is never reused.
     pub(crate) fn has_removed(&self, node: NodeId) -> bool {
-        self.keys.contains_key(&node) && self.members.address(node).is_none() && !is_planted(Flaw::RemovedUnchecked)
+        self.keys.contains_key(&node) && self.members.address(node).is_none() && !is_injected(Flaw::RemovedUnchecked)
     }
 
     /// Returns the reason, if any, why a process with this node id and disk must be excluded.
@@ -118,20 +118,20 @@ impl AppliedCluster {
         if self.has_removed(node) {
             return Some(Exclusion::Removed);
         }
-        self.disk_of(node)?.check(disk).err().map(Exclusion::StaleDisk)
+        self.registered_disk(node)?.check(disk).err().map(Exclusion::StaleDisk)
     }
 }
 
 /// Applies signed changes to the settings, stopping at the first change that is invalid or out of sequence. Settings
 /// without governors are returned unchanged, because any key can sign the appointment of the first governors.
-pub(crate) fn follow_signed_changes(mut status: GovernanceStatus, changes: &[SignedChange]) -> GovernanceStatus {
+pub(crate) fn apply_signed_changes(mut status: GovernanceStatus, changes: &[SignedChange]) -> GovernanceStatus {
     for signed in changes {
         let change = &signed.change;
-        let continues = status.settings.has_governors()
+        let is_successor = status.settings.has_governors()
             && (change.cluster, change.group) == (status.head.cluster, status.head.group)
             && change.epoch >= status.head.epoch
             && change.before == status.settings;
-        if !continues || signed.verify().is_err() {
+        if !is_successor || signed.verify().is_err() {
             break;
         }
         (status.settings, status.head.epoch) = (change.after.clone(), change.epoch.saturating_add(1));

@@ -34,46 +34,46 @@ pub(crate) enum CandidateHistory {
 }
 
 impl Peers {
-    pub(crate) async fn history_of(&self, node: NodeId, at: &Address) -> CandidateHistory {
+    pub(crate) async fn candidate_history(&self, node: NodeId, address: &Address) -> CandidateHistory {
         let mut found = CandidateHistory::Unknown;
-        let asking = async {
+        let polling = async {
             loop {
-                found = self.ask_history(node, at).await.unwrap_or(found);
+                found = self.query_history(node, address).await.unwrap_or(found);
                 if !matches!(found, CandidateHistory::Opening | CandidateHistory::Unknown) {
                     break;
                 }
                 sleep(RETRY_PAUSE).await;
             }
         };
-        drop(timeout_excluding_lookup(at.as_str(), RESPONSE_TIMEOUT, asking).await);
+        drop(timeout_excluding_lookup(address.as_str(), RESPONSE_TIMEOUT, polling).await);
         found
     }
 
-    async fn ask_history(&self, node: NodeId, at: &Address) -> Option<CandidateHistory> {
-        let probed = self.ask(node, at, self.seal(node, &[])).await;
-        if let Some(answer) = probed.and_then(|mut message| Envelope::open(&mut message)) {
-            return (answer.from == node).then(|| self.judge_history(&answer));
+    async fn query_history(&self, node: NodeId, address: &Address) -> Option<CandidateHistory> {
+        let probed = self.call_status(node, address, self.seal(node, &[])).await;
+        if let Some(response) = probed.and_then(|mut message| Envelope::open(&mut message)) {
+            return (response.from == node).then(|| self.classify_history(&response));
         }
         // a node whose replica is not running yet, or whose release has no envelopes, responds only to a handshake
-        let greeting = Handshake::try_from_slice(&self.ask(node, at, Bytes::new()).await?).ok()?;
-        (greeting.node == node).then_some(match greeting.stage {
-            _ if greeting.cluster != self.0.dependencies.identity.cluster => CandidateHistory::OtherLedger,
+        let handshake = Handshake::try_from_slice(&self.call_status(node, address, Bytes::new()).await?).ok()?;
+        (handshake.node == node).then_some(match handshake.stage {
+            _ if handshake.cluster != self.0.dependencies.identity.cluster => CandidateHistory::OtherLedger,
             StartupStage::Fresh | StartupStage::Uninitialized => CandidateHistory::Compatible,
             StartupStage::Opening => CandidateHistory::Opening,
             StartupStage::Founded | StartupStage::Member { .. } => CandidateHistory::Different,
         })
     }
 
-    fn judge_history(&self, answer: &Envelope) -> CandidateHistory {
-        if answer.cluster != self.0.dependencies.identity.cluster {
+    fn classify_history(&self, response: &Envelope) -> CandidateHistory {
+        if response.cluster != self.0.dependencies.identity.cluster {
             return CandidateHistory::OtherLedger;
         }
         // a restored node knows this node's key too, but as that of a former member
-        let knows_this_member = answer.to_key == Some(Fingerprint::from(&self.key()))
-            && answer.refusal != Some(PeerRefusal::Excluded(Exclusion::Removed));
-        let is_compatible = match answer.incarnation {
-            Some(_) => answer.incarnation == self.incarnation(),
-            None => answer.is_newcomer || knows_this_member,
+        let knows_this_member = response.to_key == Some(Fingerprint::from(&self.key()))
+            && response.refusal != Some(PeerRefusal::Excluded(Exclusion::Removed));
+        let is_compatible = match response.incarnation {
+            Some(_) => response.incarnation == self.incarnation(),
+            None => response.is_newcomer || knows_this_member,
         };
         if is_compatible { CandidateHistory::Compatible } else { CandidateHistory::Different }
     }

@@ -40,7 +40,7 @@ pub(super) struct Envelope {
     pub(super) disk: DiskLineage,
     pub(super) vote: (u64, NodeId),
     /// The nonce of an excluded process that uses the recipient's node id, and the reason for the exclusion.
-    pub(super) excludes: Option<(u64, Exclusion)>,
+    pub(super) excluded_process: Option<(u64, Exclusion)>,
     /// In a response, the reason why the request was not executed.
     pub(super) refusal: Option<PeerRefusal>,
 }
@@ -76,9 +76,9 @@ impl Envelope {
 
 /// Returns a message without its envelope, if it has one. The result is empty if the envelope contains a refusal.
 #[must_use]
-pub fn unsealed(mut message: Bytes) -> Bytes {
-    let refuses = Envelope::open(&mut message).is_some_and(|envelope| envelope.refusal.is_some());
-    if refuses { Bytes::new() } else { message }
+pub fn strip_envelope(mut message: Bytes) -> Bytes {
+    let is_refusal = Envelope::open(&mut message).is_some_and(|envelope| envelope.refusal.is_some());
+    if is_refusal { Bytes::new() } else { message }
 }
 
 /// Whether the envelope of a response shows that it does not come from this member of the caller's cluster.
@@ -93,7 +93,7 @@ pub(crate) fn is_from_other_node(node: NodeId, response: &Bytes) -> bool {
 }
 
 /// Returns the sender ids that a message claims, in its envelope and in its body.
-pub fn senders(method: Method, message: &[u8]) -> impl Iterator<Item = NodeId> + use<> {
+pub fn claimed_senders(method: Method, message: &[u8]) -> impl Iterator<Item = NodeId> + use<> {
     let opened = message
         .strip_prefix(&ENVELOPE_PREFIX)
         .and_then(|mut rest| Some((Envelope::deserialize(&mut rest).ok()?, rest)));
@@ -121,8 +121,8 @@ impl Peers {
             to_key: self.applied().keys.get(&to).map(Fingerprint::from),
             address: inner.options.address.as_str().to_owned(),
             disk: inner.disk.clone(),
-            vote: inner.vote,
-            excludes: state.peers.get(&to).and_then(|peer| peer.excluded),
+            vote: inner.vote_at_start,
+            excluded_process: state.peers.get(&to).and_then(|peer| peer.excluded_process),
             refusal: None,
         }
     }

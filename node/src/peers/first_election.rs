@@ -18,11 +18,11 @@ const OPENING_GRACE_FACTOR: u32 = 10;
 #[derive(Debug)]
 pub(super) struct FirstElection {
     grace: Duration,
-    started: Instant,
+    started_at: Instant,
     /// The time at which the node stops waiting for voters that have not responded.
     deadline: Instant,
     /// The most recent time at which a voter responded for the first time.
-    answered: Instant,
+    last_responded_at: Instant,
     /// The index after each voter's last entry, or `None` if the voter's binary does not report it.
     log_ends: BTreeMap<NodeId, Option<u64>>,
 }
@@ -30,56 +30,56 @@ pub(super) struct FirstElection {
 impl FirstElection {
     pub(super) fn new(grace: Duration) -> Self {
         let now = Instant::now();
-        Self { grace, started: now, deadline: now + grace, answered: now, log_ends: BTreeMap::new() }
+        Self { grace, started_at: now, deadline: now + grace, last_responded_at: now, log_ends: BTreeMap::new() }
     }
 
     /// Stops delaying elections, because a leader exists.
-    pub(super) fn end(&mut self) {
-        (self.grace, self.deadline) = (Duration::ZERO, self.started);
+    pub(super) fn stop_waiting(&mut self) {
+        (self.grace, self.deadline) = (Duration::ZERO, self.started_at);
     }
 
     /// Records an append from a leader. It may have been sent before this node started, by a leader that has since crashed. It
     /// therefore ends the waits only if that leader has responded to a probe, or if the time for responses is over.
     pub(super) fn record_append(&mut self, leader: NodeId) {
-        if !self.awaits(std::iter::once(leader)) {
-            self.end();
+        if !self.is_waiting_for(std::iter::once(leader)) {
+            self.stop_waiting();
         }
     }
 
     /// Records a node's response to a probe.
-    pub(super) fn record_answer(&mut self, node: NodeId, log_end: Option<u64>) {
+    pub(super) fn record_response(&mut self, node: NodeId, log_end: Option<u64>) {
         if Instant::now() < self.deadline && self.log_ends.insert(node, log_end).is_none() {
-            self.answered = Instant::now();
+            self.last_responded_at = Instant::now();
         }
     }
 
     /// Extends the deadline, because a node is running but cannot respond yet.
     pub(super) fn record_opening(&mut self) {
         if Instant::now() < self.deadline {
-            self.deadline = (Instant::now() + self.grace).min(self.started + self.grace * OPENING_GRACE_FACTOR);
+            self.deadline = (Instant::now() + self.grace).min(self.started_at + self.grace * OPENING_GRACE_FACTOR);
         }
     }
 
     /// Whether the election is still waiting for any of `voters`.
-    pub(super) fn awaits(&self, mut voters: impl Iterator<Item = NodeId>) -> bool {
+    pub(super) fn is_waiting_for(&self, mut voters: impl Iterator<Item = NodeId>) -> bool {
         Instant::now() < self.deadline && voters.any(|voter| !self.log_ends.contains_key(&voter))
     }
 
     /// Whether this node may vote for `candidate`. `local` is this node's id and log end, and `voters` are the other
     /// voters.
-    pub(super) fn admits(
+    pub(super) fn may_vote_for(
         &self,
         candidate: NodeId,
-        own: (NodeId, u64),
+        local: (NodeId, u64),
         voters: impl Iterator<Item = NodeId> + Clone,
     ) -> bool {
-        if self.awaits(voters.clone()) {
+        if self.is_waiting_for(voters.clone()) {
             return false;
         }
         let has_all = voters.clone().all(|voter| self.log_ends.contains_key(&voter));
-        let waited = if has_all { self.answered } else { self.deadline };
-        let end_of = |node| if node == own.0 { Some(own.1) } else { self.log_ends.get(&node).copied().flatten() };
-        let longest = voters.chain([own.0]).filter_map(end_of).max();
+        let waited = if has_all { self.last_responded_at } else { self.deadline };
+        let end_of = |node| if node == local.0 { Some(local.1) } else { self.log_ends.get(&node).copied().flatten() };
+        let longest = voters.chain([local.0]).filter_map(end_of).max();
         Instant::now() >= waited + self.grace || end_of(candidate).is_none_or(|end| Some(end) >= longest)
     }
 }
@@ -93,44 +93,44 @@ mod tests {
     const GRACE: Duration = Duration::from_secs(2);
 
     /// The candidates that node 2 with ten entries would vote for.
-    fn admitted(election: &FirstElection) -> Vec<NodeId> {
-        (1..=3).filter(|candidate| election.admits(*candidate, (2, 10), [1, 3].into_iter())).collect()
+    fn eligible_candidates(election: &FirstElection) -> Vec<NodeId> {
+        (1..=3).filter(|candidate| election.may_vote_for(*candidate, (2, 10), [1, 3].into_iter())).collect()
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_longest_log_goes_first_once_all_voters_have_answered() {
+    async fn the_longest_log_is_preferred_once_all_voters_have_responded() {
         let mut election = FirstElection::new(GRACE);
-        election.record_answer(3, Some(10));
-        assert!(admitted(&election).is_empty());
+        election.record_response(3, Some(10));
+        assert!(eligible_candidates(&election).is_empty());
         advance(GRACE / 2).await;
-        election.record_answer(1, Some(11));
-        assert_eq!(admitted(&election), [1]);
+        election.record_response(1, Some(11));
+        assert_eq!(eligible_candidates(&election), [1]);
         advance(GRACE).await;
-        assert_eq!(admitted(&election), [1, 2, 3], "a long log of an old term cannot win");
+        assert_eq!(eligible_candidates(&election), [1, 2, 3], "a long log of an old term cannot win");
     }
 
     #[tokio::test(start_paused = true)]
     async fn an_append_ends_the_wait_only_after_its_leader_has_responded() {
         let mut election = FirstElection::new(GRACE);
         election.record_append(1);
-        assert!(admitted(&election).is_empty());
-        election.record_answer(1, Some(11));
+        assert!(eligible_candidates(&election).is_empty());
+        election.record_response(1, Some(11));
         election.record_append(1);
-        assert_eq!(admitted(&election), [1, 2, 3]);
+        assert_eq!(eligible_candidates(&election), [1, 2, 3]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_missing_voter_is_waited_for_briefly_and_one_that_opens_its_disk_for_longer() {
-        let [mut missing, mut opening, mut led] = [GRACE; 3].map(FirstElection::new);
-        led.end();
-        assert_eq!(admitted(&led), [1, 2, 3]);
-        missing.record_answer(3, Some(10));
+    async fn the_election_waits_longer_for_a_starting_voter_than_for_a_missing_voter() {
+        let [mut missing, mut opening, mut with_leader] = [GRACE; 3].map(FirstElection::new);
+        with_leader.stop_waiting();
+        assert_eq!(eligible_candidates(&with_leader), [1, 2, 3]);
+        missing.record_response(3, Some(10));
         for halves in 1..=2 * OPENING_GRACE_FACTOR {
             opening.record_opening();
-            assert!(admitted(&opening).is_empty());
+            assert!(eligible_candidates(&opening).is_empty());
             advance(GRACE / 2).await;
-            assert_eq!(admitted(&missing).is_empty(), halves < 2);
+            assert_eq!(eligible_candidates(&missing).is_empty(), halves < 2);
         }
-        assert_eq!(admitted(&opening), [1, 2, 3]);
+        assert_eq!(eligible_candidates(&opening), [1, 2, 3]);
     }
 }

@@ -2,7 +2,7 @@
 //! without reading it.
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use ledger::identifier::canonical_bytes;
 use seams::{BoxFuture, Entropy, next_u64};
 use sequencer::StartFault;
@@ -42,11 +42,11 @@ impl NodeRecord {
 
     /// Returns the exclusion that an earlier process recorded on this disk.
     pub(super) fn exclusion(&self) -> Option<Exclusion> {
-        self.excluded.filter(|_| !is_planted(Flaw::ExclusionForgotten))
+        self.excluded.filter(|_| !is_injected(Flaw::ExclusionForgotten))
     }
 
     /// Records a new process start, at which the log ends at `log_end`.
-    pub(super) fn start(&mut self, entropy: &dyn Entropy, log_end: u64) -> DiskLineage {
+    pub(super) fn record_start(&mut self, entropy: &dyn Entropy, log_end: u64) -> DiskLineage {
         self.excluded = self.exclusion();
         let start =
             NodeStart { number: self.starts.last().map_or(1, |last| last.number + 1), nonce: next_u64(entropy) };
@@ -54,7 +54,7 @@ impl NodeRecord {
         self.starts.truncate(STARTS_MAX - 1);
         let earlier = self.starts.clone();
         self.starts.push(start);
-        DiskLineage { earlier, start, log_end }
+        DiskLineage { earlier_starts: earlier, start, log_end }
     }
 }
 
@@ -68,12 +68,12 @@ mod tests {
     #[test]
     fn a_copied_disk_is_detected_however_often_it_starts() {
         let mut member = NodeRecord::default();
-        member.start(&OsEntropy, 0);
+        member.record_start(&OsEntropy, 0);
         let mut copy = member.clone();
-        let registered = DiskRecord { start: member.start(&OsEntropy, 0).start, log_end: 0 };
+        let registered = DiskRecord { start: member.record_start(&OsEntropy, 0).start, log_end: 0 };
         for _ in 0..3 * STARTS_MAX {
-            assert!(registered.check(&copy.start(&OsEntropy, 0)).is_err());
-            assert!(registered.check(&member.start(&OsEntropy, 0)).is_ok());
+            assert!(registered.check(&copy.record_start(&OsEntropy, 0)).is_err());
+            assert!(registered.check(&member.record_start(&OsEntropy, 0)).is_ok());
         }
         assert_eq!(copy.starts.len(), STARTS_MAX);
     }

@@ -50,7 +50,7 @@ impl Exclusion {
     }
 
     /// The warning about a peer's claim that is not enough to stop a node.
-    pub(super) fn unconfirmed(self, peer: NodeId, node: NodeId) -> String {
+    pub(super) fn unconfirmed_claim_warning(self, peer: NodeId, node: NodeId) -> String {
         format!(
             "node {peer} claims that node {node} {self}. Node {node} keeps running until its other voters confirm that. Compare \
              `seriatim admin members` on both nodes: node {peer} may belong to a restored copy of the ledger"
@@ -107,7 +107,7 @@ impl PeerRefusal {
     ];
 
     /// Returns the metric label, or `None` for refusals that are normal after a restart.
-    const fn reason(self) -> Option<&'static str> {
+    const fn metric_label(self) -> Option<&'static str> {
         let [ledger, incarnation, node, key, removed, disk, empty, envelope] = Self::REASONS;
         Some(match self {
             Self::OtherLedger => ledger,
@@ -137,12 +137,12 @@ impl RefusalLog {
     /// Counts a refusal, and logs it at a limited rate. `sender` is the node id and address that the refused process
     /// claims.
     pub(super) fn record(&self, refusal: PeerRefusal, sender: Option<(NodeId, &str)>) {
-        let Some(reason) = refusal.reason() else { return };
+        let Some(reason) = refusal.metric_label() else { return };
         let mut reasons = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let (count, logged) = reasons.entry(reason).or_default();
+        let (count, logged_at) = reasons.entry(reason).or_default();
         *count += 1;
-        if logged.is_none_or(|logged| logged.elapsed() >= LOG_INTERVAL_MIN) {
-            *logged = Some(Instant::now());
+        if logged_at.is_none_or(|logged_at| logged_at.elapsed() >= LOG_INTERVAL_MIN) {
+            *logged_at = Some(Instant::now());
             let (from, address) = sender.unzip();
             tracing::warn!(from, address, reason, "a message from another node was refused: {refusal}");
         }

@@ -31,7 +31,7 @@ impl Peers {
                 let mut state = self.state();
                 let mut record = state.record.clone();
                 record.incarnation = record.incarnation.or(applied.incarnation());
-                if applied.start_of(self.id()) == Some(self.0.disk.start) {
+                if applied.registered_start(self.id()) == Some(self.0.disk.start) {
                     record.starts = vec![self.0.disk.start];
                 }
                 if record != state.record {
@@ -44,7 +44,7 @@ impl Peers {
             }
             // sync the applied position, because the registry is needed most to reject stale disks in the election
             // after a restart
-            sequencer.remember_applied().await;
+            sequencer.sync_committed_position().await;
             if changes.changed().await.is_err() {
                 return;
             }
@@ -67,15 +67,16 @@ impl Peers {
             let disks = self.record_progress(&sequencer.status());
             let cluster = applied.borrow_and_update().clone();
             let is_due = Instant::now() >= progress_due;
-            let needs_update = |(node, (disk, log_end)): (&NodeId, &(DiskLineage, u64))| match cluster.disk_of(*node) {
-                None => true,
-                Some(record) if record.start != disk.start => record.check(disk).is_ok(),
-                Some(record) => is_due && record.log_end < batch_end.min(*log_end),
-            };
+            let needs_update =
+                |(node, (disk, log_end)): (&NodeId, &(DiskLineage, u64))| match cluster.registered_disk(*node) {
+                    None => true,
+                    Some(record) if record.start != disk.start => record.check(disk).is_ok(),
+                    Some(record) => is_due && record.log_end < batch_end.min(*log_end),
+                };
             if cluster.protocol >= Protocol::REGISTRY && disks.iter().any(needs_update) {
                 progress_due = Instant::now() + PROGRESS_INTERVAL_MIN;
                 let incarnation =
-                    self.incarnation().unwrap_or_else(|| Incarnation::draw(&*self.0.dependencies.entropy));
+                    self.incarnation().unwrap_or_else(|| Incarnation::random(&*self.0.dependencies.entropy));
                 let update = RegistryUpdate { incarnation, disks }.encode();
                 if let Err(fault) = sequencer.propose(update, Instant::now() + UPDATE_TIMEOUT).await {
                     tracing::debug!(%fault, "the registry is not updated yet");
@@ -84,7 +85,7 @@ impl Peers {
             // each branch only ends the pause
             tokio::select! {
                 () = sleep(POLL_INTERVAL) => {}
-                () = self.0.started.notified() => {}
+                () = self.0.member_started.notified() => {}
                 _ = applied.changed() => {}
             }
         }
@@ -97,7 +98,7 @@ impl Peers {
         let mut disks = BTreeMap::from([(self.id(), (self.0.disk.clone(), end(status.synced)))]);
         let mut state = self.state();
         for (node, matched) in &status.replicated {
-            if let Some((disk, log_end)) = state.peers.get_mut(node).and_then(|peer| peer.seen.as_mut()) {
+            if let Some((disk, log_end)) = state.peers.get_mut(node).and_then(|peer| peer.accepted_disk.as_mut()) {
                 *log_end = end(*matched).max(*log_end);
                 disks.insert(*node, (disk.clone(), *log_end));
             }

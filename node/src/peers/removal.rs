@@ -15,7 +15,7 @@ use tokio::time::sleep;
 
 use super::envelope::Envelope;
 use super::refusal::PeerRefusal;
-use super::{Exclusion, Peers, PeersState, follow_signed_changes};
+use super::{Exclusion, Peers, PeersState, apply_signed_changes};
 use crate::message_prefix::MessagePrefix;
 
 /// The prefix of a removal inquiry. The request holds the number of the first signed change that the sender is missing.
@@ -41,40 +41,41 @@ impl Peers {
 
     /// Asks the other voters in the background whether this node was removed, unless an inquiry is already running.
     pub(super) fn inquire_about_removal(&self, state: &mut PeersState) {
-        if std::mem::replace(&mut state.is_inquiring, true) {
+        if std::mem::replace(&mut state.is_checking_removal, true) {
             return;
         }
         let peers = self.clone();
         drop(self.0.tasks.spawn(async move {
             let voters = peers.other_voters();
-            let answers = join_all(voters.iter().map(|voter| peers.confirms_removal(*voter))).await;
-            if answers.into_iter().flatten().count() * 2 > voters.len() {
+            let confirmations = join_all(voters.iter().map(|voter| peers.confirms_removal(*voter))).await;
+            if confirmations.into_iter().flatten().count() * 2 > voters.len() {
                 peers.exclude_self(&mut peers.state(), Exclusion::Removed);
             }
             sleep(INQUIRY_PAUSE).await;
-            peers.state().is_inquiring = false;
+            peers.state().is_checking_removal = false;
         }));
     }
 
     async fn confirms_removal(&self, voter: NodeId) -> Option<()> {
-        let (applied, at) = (self.applied(), self.address_of(voter)?);
+        let (applied, address) = (self.applied(), self.address_of(voter)?);
         let mut signed = applied.governance.clone();
         loop {
-            let mut message =
-                self.ask(voter, &at, self.seal(voter, &REMOVAL_INQUIRY_PREFIX.encode(&(signed.changes + 1)))).await?;
-            let answer = Envelope::open(&mut message)?;
-            self.admit_answer(voter, &at, &answer).ok()?;
+            let mut message = self
+                .call_status(voter, &address, self.seal(voter, &REMOVAL_INQUIRY_PREFIX.encode(&(signed.changes + 1))))
+                .await?;
+            let response = Envelope::open(&mut message)?;
+            self.admit_response(voter, &address, &response).ok()?;
             let evidence: RemovalEvidence = REMOVAL_INQUIRY_PREFIX.decode(&message)?;
-            let is_credible = answer.refusal == Some(PeerRefusal::Excluded(Exclusion::Removed))
+            let is_credible = response.refusal == Some(PeerRefusal::Excluded(Exclusion::Removed))
                 && evidence.membership_index > applied.membership_index
-                && self.is_witness(&self.state(), &answer);
+                && self.shares_history(&self.state(), &response);
             is_credible.then_some(())?;
-            let known = signed.changes;
-            signed = follow_signed_changes(signed, &evidence.changes);
+            let known_changes = signed.changes;
+            signed = apply_signed_changes(signed, &evidence.changes);
             if !signed.settings.has_governors() || !signed.settings.voters.contains_key(&self.id()) {
                 return Some(());
             }
-            (signed.changes > known).then_some(())?;
+            (signed.changes > known_changes).then_some(())?;
         }
     }
 }

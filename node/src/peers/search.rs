@@ -56,7 +56,7 @@ struct ProbeResponse {
 
 impl Peers {
     /// Builds the response to a probe, which is a [`Method::Status`] request in an envelope.
-    pub(crate) fn answer_probe(&self) -> Bytes {
+    pub(crate) fn probe_response(&self) -> Bytes {
         let members = self.status().members;
         let address_of = |node| match node == self.id() && self.0.options.is_address_configured {
             true => Some(self.0.options.address.clone()),
@@ -76,21 +76,21 @@ impl Peers {
         let Ok(Introduction { node, cluster, address }) = Introduction::try_from_slice(message) else { return };
         let is_elsewhere = self.address_of(node).is_some_and(|known| known.as_str() != address);
         if is_elsewhere && cluster == self.0.dependencies.identity.cluster && self.incarnation().is_none() {
-            self.search(node, self.state().peers.entry(node).or_default(), Address::new(address), None);
+            self.start_search(node, self.state().peers.entry(node).or_default(), Address::new(address), None);
         }
     }
 
     /// Starts a background search for a member, because the process identified by `start` claims to be that member at
     /// address `claimed`.
-    pub(super) fn search(&self, node: NodeId, peer: &mut PeerState, claimed: Address, start: Option<NodeStart>) {
+    pub(super) fn start_search(&self, node: NodeId, peer: &mut PeerState, claimed: Address, start: Option<NodeStart>) {
         if std::mem::replace(&mut peer.is_searching, true) {
             return;
         }
         let peers = self.clone();
         drop(self.0.tasks.spawn(async move {
-            let is_found = peers.find(node, Some(claimed)).await;
+            let is_found = peers.find_member(node, Some(claimed)).await;
             if let Some(start) = start {
-                peers.judge_claim(node, start, is_found);
+                peers.resolve_identity_claim(node, start, is_found);
             }
             if !is_found {
                 sleep(ROUND_PAUSE).await;
@@ -102,13 +102,13 @@ impl Peers {
 
     /// Decides after a search whether the process that claimed a node id is unreachable or a clone. The search began
     /// after the claim, so any other process that responded either ran concurrently or started later.
-    fn judge_claim(&self, node: NodeId, start: NodeStart, is_found: bool) {
+    fn resolve_identity_claim(&self, node: NodeId, start: NodeStart, is_found: bool) {
         let mut state = self.state();
         let peer = state.peers.entry(node).or_default();
-        match &peer.seen {
-            _ if !is_found => peer.unreachable = Some(start.nonce),
-            Some((seen, _)) if seen.start != start && !seen.earlier.contains(&start) => {
-                peer.excluded = Some((start.nonce, Exclusion::SecondCopy));
+        match &peer.accepted_disk {
+            _ if !is_found => peer.unreachable_nonce = Some(start.nonce),
+            Some((seen, _)) if seen.start != start && !seen.earlier_starts.contains(&start) => {
+                peer.excluded_process = Some((start.nonce, Exclusion::SecondCopy));
             }
             Some(_) | None => {}
         }
@@ -118,30 +118,30 @@ impl Peers {
     pub(crate) async fn find_members(&self) {
         let mut others: Vec<NodeId> = self.applied().members.all().map(|(node, _)| node).collect();
         others.retain(|node| *node != self.id());
-        join_all(others.into_iter().map(|node| self.find(node, None))).await;
+        join_all(others.into_iter().map(|node| self.find_member(node, None))).await;
     }
 
     /// Probes a member at its current address, and then at every other candidate address. Returns whether the member
     /// responded.
-    async fn find(&self, node: NodeId, claimed: Option<Address>) -> bool {
-        let Some((known, believed)) = self.membership_address(node).zip(self.address_of(node)) else { return false };
-        if self.probe(node, &believed).await {
+    async fn find_member(&self, node: NodeId, claimed: Option<Address>) -> bool {
+        let Some((known, current)) = self.membership_address(node).zip(self.address_of(node)) else { return false };
+        if self.probe(node, &current).await {
             return true;
         }
-        let mut tried = vec![believed];
-        let (answered_at, hints) = {
+        let mut tried = vec![current];
+        let (responding_address, hints) = {
             let mut state = self.state();
             let peer = state.peers.entry(node).or_default();
-            (peer.answered_at.clone(), std::mem::take(&mut peer.hints))
+            (peer.responding_address.clone(), std::mem::take(&mut peer.address_hints))
         };
-        let listed = self.0.options.listed.get(&node).cloned();
+        let listed = self.0.options.configured_members.get(&node).cloned();
         for address in
-            [claimed, answered_at, Some(known.clone()), listed].into_iter().flatten().chain(hints.into_values())
+            [claimed, responding_address, Some(known.clone()), listed].into_iter().flatten().chain(hints.into_values())
         {
             if !tried.contains(&address) && self.probe(node, &address).await {
                 // the member may have started between the two probes
                 if tokio::time::timeout(PROBE_TIMEOUT / 4, self.probe(node, &tried[0])).await != Ok(true) {
-                    self.record_move(node, known, address);
+                    self.record_address_change(node, known, address);
                 }
                 return true;
             }
@@ -151,33 +151,33 @@ impl Peers {
     }
 
     /// Uses `address` instead of the member's address in the membership, until the leader has written it there.
-    pub(super) fn record_move(&self, node: NodeId, known: Address, address: Address) {
+    pub(super) fn record_address_change(&self, node: NodeId, known: Address, address: Address) {
         tracing::info!(node, %address, was = %known, "a member has a new address");
-        self.state().peers.entry(node).or_default().moved = (address != known).then_some((known, address));
-        self.0.moved.notify_one();
+        self.state().peers.entry(node).or_default().address_change = (address != known).then_some((known, address));
+        self.0.member_moved.notify_one();
     }
 
     /// Returns whether `node` responds at address `at`.
     pub(super) async fn probe(&self, node: NodeId, at: &Address) -> bool {
-        let Some(mut message) = self.ask(node, at, self.seal(node, &[])).await else { return false };
+        let Some(mut message) = self.call_status(node, at, self.seal(node, &[])).await else { return false };
         let http_address = match Envelope::open(&mut message) {
-            Some(answer) if self.admit_answer(node, at, &answer).is_err() => return false,
+            Some(response) if self.admit_response(node, at, &response).is_err() => return false,
             // the peer responded, but has not confirmed this node's identity yet
-            Some(answer) if answer.refusal.is_some() => return true,
-            Some(envelope) => ProbeResponse::try_from_slice(&message).ok().and_then(|answer| {
+            Some(response) if response.refusal.is_some() => return true,
+            Some(envelope) => ProbeResponse::try_from_slice(&message).ok().and_then(|response| {
                 let mut state = self.state();
-                state.first_election.record_answer(node, Some(answer.log_end));
-                let requests_move = answer.members.contains(&(node, envelope.address));
-                state.peers.entry(node).or_default().requests_move = requests_move.then_some(envelope.disk.start);
-                for (member, address) in answer.members {
-                    state.peers.entry(member).or_default().hints.insert(node, Address::new(address));
+                state.first_election.record_response(node, Some(response.log_end));
+                let requests_move = response.members.contains(&(node, envelope.address));
+                state.peers.entry(node).or_default().move_requested_by = requests_move.then_some(envelope.disk.start);
+                for (member, address) in response.members {
+                    state.peers.entry(member).or_default().address_hints.insert(node, Address::new(address));
                 }
-                answer.http_address
+                response.http_address
             }),
-            None => match self.greet_older_program(node, at, &message).await {
-                Some(greeting) => {
-                    self.state().first_election.record_answer(node, None);
-                    greeting.http_address
+            None => match self.handshake_with_older_binary(node, at, &message).await {
+                Some(handshake) => {
+                    self.state().first_election.record_response(node, None);
+                    handshake.http_address
                 }
                 None => return false,
             },
@@ -186,47 +186,49 @@ impl Peers {
         true
     }
 
-    pub(super) async fn ask(&self, node: NodeId, at: &Address, message: Bytes) -> Option<Bytes> {
+    pub(super) async fn call_status(&self, node: NodeId, at: &Address, message: Bytes) -> Option<Bytes> {
         let transport = &self.0.dependencies.transport;
         loop {
             let started = Instant::now();
-            let answer = transport.call_node(node, at, Method::Status, message.clone(), PROBE_TIMEOUT).await;
+            let response = transport.call_node(node, at, Method::Status, message.clone(), PROBE_TIMEOUT).await;
             // a member must not count as absent because the first lookup of its name is slow
-            let was_resolving = answer.is_err() && !tls::lookup_delay(at.as_str(), started.elapsed()).is_zero();
+            let was_resolving = response.is_err() && !tls::lookup_delay(at.as_str(), started.elapsed()).is_zero();
             if was_resolving
-                || matches!(answer, Err(CallError::Refused { code, .. }) if code == ProblemKind::Starting.code())
+                || matches!(response, Err(CallError::Refused { code, .. }) if code == ProblemKind::Starting.code())
             {
                 self.state().first_election.record_opening();
             }
             if !was_resolving {
-                return answer.ok();
+                return response.ok();
             }
         }
     }
 
     /// Handles the handshake that an older binary returns for a probe, and sends that peer this node's address.
-    async fn greet_older_program(&self, node: NodeId, at: &Address, answer: &[u8]) -> Option<Handshake> {
+    async fn handshake_with_older_binary(&self, node: NodeId, at: &Address, response: &[u8]) -> Option<Handshake> {
         let cluster = self.0.dependencies.identity.cluster;
-        let greeting = Handshake::try_from_slice(answer).ok();
-        let greeting =
-            greeting.filter(|it| (it.node, it.cluster) == (node, cluster) && self.meets_older_program(node))?;
+        let handshake = Handshake::try_from_slice(response).ok();
+        let handshake =
+            handshake.filter(|it| (it.node, it.cluster) == (node, cluster) && self.record_older_binary(node))?;
         let introduction = Introduction { node: self.id(), cluster, address: self.0.options.address.to_string() };
-        self.ask(node, at, canonical_bytes(&introduction).into()).await;
-        Some(greeting)
+        self.call_status(node, at, canonical_bytes(&introduction).into()).await;
+        Some(handshake)
     }
 
     /// Whether this process is itself reachable at address `at`.
-    pub(super) async fn answers_at(&self, at: &Address) -> bool {
+    pub(super) async fn is_self_reachable_at(&self, at: &Address) -> bool {
         // address the probe to the unused node id 0, so that the response is sent without checking the sender
-        let answer = self.ask(self.id(), at, self.seal(0, &[])).await;
-        answer.and_then(|mut answer| Envelope::open(&mut answer)).is_some_and(|it| it.disk.start == self.0.disk.start)
+        let response = self.call_status(self.id(), at, self.seal(0, &[])).await;
+        response
+            .and_then(|mut response| Envelope::open(&mut response))
+            .is_some_and(|it| it.disk.start == self.0.disk.start)
     }
 
     /// Identifies the process that responds as `node` at an address. Unlike a probe, this does not accept the process
     /// as the member.
     pub(super) async fn process_at(&self, node: NodeId, at: &Address) -> Option<NodeStart> {
-        let answer = Envelope::open(&mut self.ask(node, at, self.seal(node, &[])).await?)?;
-        (answer.from == node).then_some(answer.disk.start)
+        let response = Envelope::open(&mut self.call_status(node, at, self.seal(node, &[])).await?)?;
+        (response.from == node).then_some(response.disk.start)
     }
 
     /// Probes the members, frequently while a member is missing or there is no leader, so that a removed node soon
@@ -234,47 +236,51 @@ impl Peers {
     pub(super) async fn probe_members(self, sequencer: Sequencer) {
         let mut next_full_round = Instant::now();
         // this node's own server does not respond immediately after startup
-        let mut own_probe = Some(Instant::now() + SELF_PROBE_DELAY);
+        let mut self_probe_due = Some(Instant::now() + SELF_PROBE_DELAY);
         loop {
             let is_full = Instant::now() >= next_full_round;
-            let is_led = sequencer.is_led();
+            let has_leader = sequencer.has_active_leader();
             let members = sequencer.status().members;
             let is_missing = |node| self.state().peers.get(&node).is_none_or(PeerState::is_missing);
             let others: Vec<NodeId> = members.all().map(|(node, _)| node).filter(|node| *node != self.id()).collect();
-            if is_full || !is_led || others.iter().any(|node| is_missing(*node) || sequencer.is_silent(*node)) {
-                join_all(others.iter().map(|node| self.find(*node, None))).await;
+            if is_full || !has_leader || others.iter().any(|node| is_missing(*node) || sequencer.is_unresponsive(*node))
+            {
+                join_all(others.iter().map(|node| self.find_member(*node, None))).await;
             }
-            if !is_led {
+            if !has_leader {
                 // this node may know no members yet, or only members that have been replaced
-                let is_stranger = |node: NodeId| node != self.id() && members.address(node).is_none();
-                let strangers = self.0.options.listed.iter().filter(|(node, _)| is_stranger(**node));
-                join_all(strangers.map(|(node, address)| self.probe(*node, address))).await;
+                let is_non_member = |node: NodeId| node != self.id() && members.address(node).is_none();
+                let non_members = self.0.options.configured_members.iter().filter(|(node, _)| is_non_member(**node));
+                join_all(non_members.map(|(node, address)| self.probe(*node, address))).await;
             }
-            let is_due = own_probe.take_if(|due| Instant::now() >= *due && !is_led).is_some();
-            if is_due && !self.answers_at(&self.0.options.address).await {
+            let is_due = self_probe_due.take_if(|due| Instant::now() >= *due && !has_leader).is_some();
+            if is_due && !self.is_self_reachable_at(&self.0.options.address).await {
                 let address = &self.0.options.address;
                 tracing::warn!(%address, "the other nodes cannot reach this node at this address: correct --advertise or --members");
             }
             if is_full {
                 next_full_round = Instant::now() + FULL_ROUND_INTERVAL;
             }
-            self.write_moves(&sequencer).await;
+            self.commit_address_changes(&sequencer).await;
             let voters = self.other_voters();
-            let pause =
-                if self.state().first_election.awaits(voters.into_iter()) { FIRST_ELECTION_PAUSE } else { ROUND_PAUSE };
-            drop(timeout(pause, self.0.moved.notified()).await);
+            let pause = if self.state().first_election.is_waiting_for(voters.into_iter()) {
+                FIRST_ELECTION_PAUSE
+            } else {
+                ROUND_PAUSE
+            };
+            drop(timeout(pause, self.0.member_moved.notified()).await);
         }
     }
 
     /// Writes new addresses into the membership, if this node leads.
-    async fn write_moves(&self, sequencer: &Sequencer) {
+    async fn commit_address_changes(&self, sequencer: &Sequencer) {
         let status = sequencer.status();
         for (node, known) in status.members.all() {
             let moved = {
                 let mut state = self.state();
                 let peer = state.peers.entry(node).or_default();
-                peer.moved.take_if(|(from, _)| from != known && status.members.committed);
-                peer.moved_from(known)
+                peer.address_change.take_if(|(from, _)| from != known && status.members.committed);
+                peer.new_address_for(known)
             };
             let Some(address) = moved.filter(|_| status.role == RaftRole::Leader) else { continue };
             let written = timeout(ADDRESS_CHANGE_TIMEOUT, sequencer.move_member(node, address.clone())).await;
@@ -287,6 +293,6 @@ impl Peers {
 
 impl PeerState {
     fn is_missing(&self) -> bool {
-        self.http_address.is_none() || (self.answered_at.is_none() && !self.is_older_program)
+        self.http_address.is_none() || (self.responding_address.is_none() && !self.is_older_binary)
     }
 }

@@ -37,34 +37,34 @@ impl Peers {
         F: Future<Output = Result<Bytes, CallError>>,
     {
         let Some(request) = Envelope::open(&mut message) else {
-            self.admit_bare(method, &message)?;
+            self.admit_without_envelope(method, &message)?;
             return serve(kind, message).await;
         };
-        let answer = self.admit_request(method, &request);
-        let wants_evidence = answer.refusal == Some(PeerRefusal::Excluded(Exclusion::Removed))
+        let response = self.admit_request(method, &request);
+        let wants_evidence = response.refusal == Some(PeerRefusal::Excluded(Exclusion::Removed))
             && matches!(kind, PeerRequest::RemovalInquiry(_));
         let message =
-            if answer.refusal.is_none() || wants_evidence { serve(kind, message).await? } else { Bytes::new() };
-        Ok(answer.seal(&message))
+            if response.refusal.is_none() || wants_evidence { serve(kind, message).await? } else { Bytes::new() };
+        Ok(response.seal(&message))
     }
 
     /// Checks and responds to the envelope that opens a stream. Returns the rest of the stream if it is admitted.
     pub(crate) async fn accept(&self, method: Method, mut stream: Duplex) -> Option<Duplex> {
         let mut first = next_message(&mut stream).await?.ok()?;
         let Some(request) = Envelope::open(&mut first) else {
-            self.admit_bare(method, &first).ok()?;
+            self.admit_without_envelope(method, &first).ok()?;
             return Some(self.prepend(first, stream));
         };
-        let answer = self.admit_request(method, &request);
-        stream.outgoing.send(answer.seal(&[])).await.ok()?;
-        answer.refusal.is_none().then_some(stream)
+        let response = self.admit_request(method, &request);
+        stream.outgoing.send(response.seal(&[])).await.ok()?;
+        response.refusal.is_none().then_some(stream)
     }
 
     /// Checks an envelope that came beside a request of another protocol ([`Self::seal`] with an empty message).
     ///
     /// # Errors
     /// Why the request is not for this node.
-    pub fn admit_sealed(&self, mut sealed: Bytes) -> Result<(), String> {
+    pub fn admit_envelope(&self, mut sealed: Bytes) -> Result<(), String> {
         let refusal = match Envelope::open(&mut sealed) {
             Some(request) => self.admit_request(Method::Status, &request).refusal,
             None => Some(PeerRefusal::NoEnvelope),
@@ -73,7 +73,7 @@ impl Peers {
     }
 
     /// Whether a message between nodes has an envelope.
-    pub(crate) fn is_sealed(message: &Bytes) -> bool {
+    pub(crate) fn has_envelope(message: &Bytes) -> bool {
         Envelope::open(&mut message.clone()).is_some()
     }
 
@@ -90,85 +90,92 @@ impl Peers {
         Duplex { outgoing, incoming }
     }
 
-    fn sending(&self, node: NodeId, method: Method) -> Result<RequestFraming, CallError> {
+    fn request_framing(&self, node: NodeId, method: Method) -> Result<RequestFraming, CallError> {
         let mut state = self.state();
-        if state.has_ended() {
+        if state.is_excluded_or_closed() {
             return Err(CallError::Unreachable("this node no longer participates in the cluster".to_owned()));
         }
         if method == Method::RaftAppend {
-            state.first_election.end();
+            state.first_election.stop_waiting();
         }
         if method == Method::RaftVote && !self.admits_candidate(&state, self.id()) {
             return Err(PeerRefusal::AwaitingVoters.into());
         }
         let envelope = self.envelope(&state, node);
         let peer = state.peers.entry(node).or_default();
-        if !peer.is_older_program || envelope.incarnation.is_some() {
+        if !peer.is_older_binary || envelope.incarnation.is_some() {
             return Ok(RequestFraming::WithEnvelope(Box::new(envelope)));
         }
         // without envelopes, the responding process cannot be identified
-        (peer.seen, peer.answered_at) = (None, None);
+        (peer.accepted_disk, peer.responding_address) = (None, None);
         Ok(RequestFraming::WithoutEnvelope)
     }
 
     /// Records that a node's handshake shows a binary without envelope support. Returns false if such a binary can no
     /// longer be a member.
-    pub(super) fn meets_older_program(&self, node: NodeId) -> bool {
+    pub(super) fn record_older_binary(&self, node: NodeId) -> bool {
         let mut state = self.state();
         let may_be_member = self.incarnation_in(&state).is_none();
-        state.peers.entry(node).or_default().is_older_program = may_be_member;
+        state.peers.entry(node).or_default().is_older_binary = may_be_member;
         may_be_member
     }
 
     /// Checks the envelope of a response, and returns the message inside.
-    fn open_answer(&self, node: NodeId, at: &Address, method: Method, mut message: Bytes) -> Result<Bytes, CallError> {
-        let Some(answer) = Envelope::open(&mut message) else {
-            return Err(CallError::Lost(format!("{at}: {}", PeerRefusal::NoEnvelope)));
+    fn open_response(
+        &self,
+        node: NodeId,
+        address: &Address,
+        method: Method,
+        mut message: Bytes,
+    ) -> Result<Bytes, CallError> {
+        let Some(response) = Envelope::open(&mut message) else {
+            return Err(CallError::Lost(format!("{address}: {}", PeerRefusal::NoEnvelope)));
         };
-        match (self.admit_answer(node, at, &answer), answer.refusal) {
+        match (self.admit_response(node, address, &response), response.refusal) {
             (Ok(()), None) => {
-                self.state().record_exchange(method, &answer);
+                self.state().record_exchange(method, &response);
                 Ok(message)
             }
             (Ok(()), Some(refusal)) | (Err(refusal), Some(_)) => Err(refusal.into()),
-            (Err(refusal), None) => Err(CallError::Lost(format!("the response from {at} was refused: {refusal}"))),
+            (Err(refusal), None) => Err(CallError::Lost(format!("the response from {address} was refused: {refusal}"))),
         }
     }
 
     async fn call_at(
         self,
         node: NodeId,
-        at: Address,
+        address: Address,
         method: Method,
         body: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, CallError> {
         let transport = &self.0.dependencies.transport;
-        let RequestFraming::WithEnvelope(envelope) = self.sending(node, method)? else {
-            return transport.call_node(node, &at, method, body, timeout).await;
+        let RequestFraming::WithEnvelope(envelope) = self.request_framing(node, method)? else {
+            return transport.call_node(node, &address, method, body, timeout).await;
         };
-        match transport.call_node(node, &at, method, envelope.seal(&body), timeout).await {
+        match transport.call_node(node, &address, method, envelope.seal(&body), timeout).await {
             Err(CallError::Refused { code, .. }) if ENVELOPE_UNSUPPORTED_CODES.contains(&code) => {
                 // only a handshake can show whether the older binary at that address is the expected node
-                self.search(node, self.state().peers.entry(node).or_default(), at.clone(), None);
+                self.start_search(node, self.state().peers.entry(node).or_default(), address.clone(), None);
                 Err(CallError::Unreachable(format!(
-                    "{at} cannot read the message: its binary is older than protocol 6"
+                    "{address} cannot read the message: its binary is older than protocol 6"
                 )))
             }
-            answer => self.open_answer(node, &at, method, answer?),
+            response => self.open_response(node, &address, method, response?),
         }
     }
 
-    async fn open_at(self, node: NodeId, at: Address, method: Method) -> Result<Duplex, CallError> {
-        let sending = self.sending(node, method)?;
-        let mut stream = self.0.dependencies.transport.open_node(node, &at, method).await?;
-        let RequestFraming::WithEnvelope(envelope) = sending else { return Ok(stream) };
-        let unopened = |why: &str| CallError::Unreachable(format!("{at} did not accept the stream: {why}"));
-        stream.outgoing.send(envelope.seal(&[])).await.map_err(|_closed| unopened("the stream has ended"))?;
-        let answer = next_message(&mut stream).await.ok_or_else(|| unopened("the stream has ended"))?;
-        answer
-            .and_then(|answer| self.open_answer(node, &at, method, answer))
-            .map_err(|why| unopened(&why.to_string()))?;
+    async fn open_at(self, node: NodeId, address: Address, method: Method) -> Result<Duplex, CallError> {
+        let framing = self.request_framing(node, method)?;
+        let mut stream = self.0.dependencies.transport.open_node(node, &address, method).await?;
+        let RequestFraming::WithEnvelope(envelope) = framing else { return Ok(stream) };
+        let open_error =
+            |reason: &str| CallError::Unreachable(format!("{address} did not accept the stream: {reason}"));
+        stream.outgoing.send(envelope.seal(&[])).await.map_err(|_closed| open_error("the stream has ended"))?;
+        let response = next_message(&mut stream).await.ok_or_else(|| open_error("the stream has ended"))?;
+        response
+            .and_then(|response| self.open_response(node, &address, method, response))
+            .map_err(|reason| open_error(&reason.to_string()))?;
         Ok(stream)
     }
 }
@@ -195,17 +202,17 @@ impl Transport for Peers {
     fn call_node(
         &self,
         node: u64,
-        at: &Address,
+        address: &Address,
         method: Method,
         body: Bytes,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, CallError>> {
-        let at = self.address_of(node).unwrap_or_else(|| at.clone());
-        self.clone().call_at(node, at, method, body, timeout).boxed()
+        let address = self.address_of(node).unwrap_or_else(|| address.clone());
+        self.clone().call_at(node, address, method, body, timeout).boxed()
     }
 
-    fn open_node(&self, node: u64, at: &Address, method: Method) -> BoxFuture<'static, Result<Duplex, CallError>> {
-        let at = self.address_of(node).unwrap_or_else(|| at.clone());
-        self.clone().open_at(node, at, method).boxed()
+    fn open_node(&self, node: u64, address: &Address, method: Method) -> BoxFuture<'static, Result<Duplex, CallError>> {
+        let address = self.address_of(node).unwrap_or_else(|| address.clone());
+        self.clone().open_at(node, address, method).boxed()
     }
 }

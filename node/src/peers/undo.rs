@@ -23,7 +23,7 @@ pub fn undo_removal(data_dir: &Path) -> anyhow::Result<(NodeId, bool)> {
     let log = SegmentLog::open(&data_dir.join(LOG_DIRECTORY), &volume.identity, LogOptions::default())?;
     let identity = LedgerIdentity { cluster: ClusterId::of_name(&cluster), group: 0 };
     let state = LedgerState::open(volume.open()?, identity, Limits::V1)?;
-    if AppliedCluster::of(&state).context("the membership in the ledger cannot be read")?.has_removed(node) {
+    if AppliedCluster::from_state(&state).context("the membership in the ledger cannot be read")?.has_removed(node) {
         bail!(
             "the ledger of node {node} confirms that it was removed, so that cannot be undone. Add a node with an empty data \
              directory and a new node id (`seriatim admin join`)"

@@ -21,37 +21,39 @@ impl Replica {
         let replica = self.clone();
         Box::pin(self.0.tasks.scope(async move {
             if !request.needs_envelope() {
-                return replica.answer(request, message).await;
+                return replica.dispatch(request, message).await;
             }
-            replica.peers().serve(method, request, message, |request, body| replica.answer(request, body)).await
+            replica.peers().serve(method, request, message, |request, body| replica.dispatch(request, body)).await
         }))
     }
 
-    async fn answer(&self, request: PeerRequest, body: Bytes) -> Result<Bytes, CallError> {
+    async fn dispatch(&self, request: PeerRequest, body: Bytes) -> Result<Bytes, CallError> {
         match request {
             PeerRequest::Sequencer(method) => {
-                self.0.vouching.admit(method, &body).await?;
-                let answer = self.sequencer().handle(method, body).await?;
-                Ok(if clocks::carries_time(method) { self.clocks().add_time(&answer) } else { answer })
+                self.0.state_transfer.admit(method, &body).await?;
+                let response = self.sequencer().handle(method, body).await?;
+                Ok(if clocks::carries_time(method) { self.clocks().append_time(&response) } else { response })
             }
             PeerRequest::Forward => Stage::Replication.poll(gateway::serve_forward(self.gateway(), &body)).await,
             PeerRequest::ExchangeHead => self.0.heads.serve(&body).await,
-            PeerRequest::Validate => self.0.service.validate(body).await,
+            PeerRequest::Validate => self.0.validator_service.validate(body).await,
             PeerRequest::AnnounceValidator => match self.pool().handle_announcement(&body) {
                 Ok(reception) => Ok(reception.encode()),
                 Err(fault) => Err(CallError::Refused { code: 400, message: fault.to_string(), retry_after: None }),
             },
             PeerRequest::Handshake => Err(CallError::Unreachable("only the node's API answers greetings".to_owned())),
-            PeerRequest::Governed => Ok(self.0.vouching.answer_governed()),
-            PeerRequest::Lineage => Ok(restore_guard::answer(self.peers())),
-            PeerRequest::Probe => Ok(self.peers().answer_probe()),
-            PeerRequest::Connectivity(request) => Ok(self.paths().answer(request).await),
-            PeerRequest::StateTransfer(request) => Ok(self.0.vouching.answer(request).await),
-            PeerRequest::RepairSurvey(request) => Ok(integrity::answer_survey(self, request).await),
-            PeerRequest::LeadershipOffer(list) => Ok(leadership::answer_offer(self, list).await),
-            PeerRequest::Progress(request) => Ok(Box::pin(leadership::answer_progress(self, request)).await),
+            PeerRequest::Governed => Ok(self.0.state_transfer.governed_response()),
+            PeerRequest::Lineage => Ok(restore_guard::lineage_response(self.peers())),
+            PeerRequest::Probe => Ok(self.peers().probe_response()),
+            PeerRequest::Connectivity(request) => Ok(self.connectivity().respond(request).await),
+            PeerRequest::StateTransfer(request) => Ok(self.0.state_transfer.respond(request).await),
+            PeerRequest::RepairSurvey(request) => Ok(integrity::respond_to_survey(self, request).await),
+            PeerRequest::LeadershipOffer(list) => Ok(leadership::respond_to_offer(self, list).await),
+            PeerRequest::Progress(request) => {
+                Ok(Box::pin(leadership::respond_to_progress_request(self, request)).await)
+            }
             PeerRequest::TrialData => {
-                self.sequencer().remember_applied().await;
+                self.sequencer().sync_committed_position().await;
                 Ok(Bytes::new())
             }
             PeerRequest::RemovalInquiry(first_change) => {
@@ -72,7 +74,7 @@ impl Service for Replica {
         let replica = self.clone();
         drop(self.0.tasks.spawn(async move {
             if let Some(admitted) = replica.0.peers.accept(method, duplex).await
-                && let Some(admitted) = replica.0.vouching.admit_stream(admitted).await
+                && let Some(admitted) = replica.0.state_transfer.admit_stream(admitted).await
             {
                 Stage::Replication.measure(|| replica.0.dependencies.sequencer.accept(method, admitted));
             }

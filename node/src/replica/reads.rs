@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use ledger::policy::{PolicyStatement, SignedPolicyStatement};
 use ledger::{Receipt, Sequence, TransactionId};
 use seams::{compiled_once, offload};
@@ -48,7 +48,7 @@ impl Replica {
     pub async fn await_freshness(&self, consistency: Freshness, time_limit: Duration) -> Result<(), FreshnessFault> {
         match consistency {
             Freshness::Local => Ok(()),
-            Freshness::AtLeast(_) if is_planted(Flaw::ReadWithoutWaiting) => Ok(()),
+            Freshness::AtLeast(_) if is_injected(Flaw::ReadWithoutWaiting) => Ok(()),
             Freshness::AtLeast(wanted) => {
                 let mut heads = self.watch_heads();
                 let reached = async { heads.wait_for(|head| head.size >= wanted).await.is_ok() };
@@ -77,7 +77,9 @@ impl Replica {
         let Some(record) = found.and_then(|(batch, position)| batch.records.get(position).cloned()) else {
             return Ok(None);
         };
-        let Some(head) = self.0.heads.covering(record.sequence.plus(1), time_limit).await else { return Ok(None) };
+        let Some(head) = self.0.heads.await_head_covering(record.sequence.plus(1), time_limit).await else {
+            return Ok(None);
+        };
         let state = Arc::clone(self.state());
         offload(self.compute(), move || state.receipt(&id, &head)).await
     }

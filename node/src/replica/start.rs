@@ -155,12 +155,13 @@ impl Replica {
         let (heads, attestations, cluster) = (machine.heads(), machine.attestations(), machine.cluster());
         let applied_end = machine.applied()?.map_or(0, |applied| applied.last.index + 1);
         let peers = supplied.start_peers(&options, cluster.clone(), applied_end).await?;
-        let (fetcher, listed) = (Fetcher::new(&options, peers.clone(), Arc::clone(&compute)), options.peers.listed);
+        let (fetcher, listed) =
+            (Fetcher::new(&options, peers.clone(), Arc::clone(&compute)), options.peers.configured_members);
         let ReplicaOptions { identity, key, sequencer, gateway, pool, validation, accepted_day_ms, scrub, .. } =
             options;
-        let paths = Connectivity::new(peers.clone());
-        let transport: Arc<dyn Transport> = Arc::new(paths.clone());
-        let clocks = Arc::new(Clocks::new(clock).accepting(accepted_day_ms));
+        let connectivity = Connectivity::new(peers.clone());
+        let transport: Arc<dyn Transport> = Arc::new(connectivity.clone());
+        let clocks = Arc::new(Clocks::new(clock).with_accepted_day(accepted_day_ms));
         let clocked = ClockedTransport { transport: Arc::clone(&transport), clocks: Arc::clone(&clocks) };
         let sequencer_dependencies = SequencerDependencies {
             transport: Arc::new(clocked),
@@ -172,7 +173,7 @@ impl Replica {
             .poll(Sequencer::start(sequencer, sequencer_dependencies, Arc::clone(&log), machine))
             .await?;
         clocks.follow_members(sequencer.watch());
-        peers.follow(&sequencer, heads.clone());
+        peers.spawn_background_tasks(&sequencer, heads.clone());
         let pool = ValidatorPool::new(
             pool,
             Arc::clone(&transport),
@@ -197,7 +198,7 @@ impl Replica {
             restore_guard: RestoreGuard::start(&peers, &listed, Arc::clone(&bare_transport)),
         };
         let gateway = Gateway::start(gateway, dependencies.clone(), waiting);
-        let vouching = StateTransfer::start(StateTransferDependencies {
+        let state_transfer = StateTransfer::start(StateTransferDependencies {
             fetcher,
             integrity: integrity.clone(),
             key: key.clone(),
@@ -220,12 +221,12 @@ impl Replica {
             log,
             integrity,
             peers,
-            paths,
+            connectivity,
             gateway,
             heads,
-            vouching,
+            state_transfer,
             attestations,
-            service,
+            validator_service: service,
             compute,
             key,
             preferred_leaders: options.preferred_leaders,
@@ -246,7 +247,7 @@ impl Replica {
     /// Reports every change of the validator set to the pool, even when no bundles arrive.
     async fn publish_validator_set(self, mut cluster: watch::Receiver<Arc<AppliedCluster>>) {
         loop {
-            self.0.dependencies.pool.observe(&self.0.dependencies.state.configuration().validators);
+            self.0.dependencies.pool.update_validator_set(&self.0.dependencies.state.configuration().validators);
             if cluster.changed().await.is_err() {
                 return;
             }

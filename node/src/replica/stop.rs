@@ -31,20 +31,20 @@ pub enum StopReason {
 }
 
 impl StopReason {
-    fn of_fault(are_tables_corrupt: bool, fault: &impl ToString) -> Self {
+    fn from_fault(are_tables_corrupt: bool, fault: &impl ToString) -> Self {
         if are_tables_corrupt { Self::CorruptTables(fault.to_string()) } else { Self::Failed(fault.to_string()) }
     }
 }
 
 impl From<&FatalFault> for StopReason {
     fn from(fault: &FatalFault) -> Self {
-        Self::of_fault(fault.is_state_corruption(), fault)
+        Self::from_fault(fault.is_state_corruption(), fault)
     }
 }
 
 impl From<&StateFault> for StopReason {
     fn from(fault: &StateFault) -> Self {
-        Self::of_fault(fault.is_corruption(), fault)
+        Self::from_fault(fault.is_corruption(), fault)
     }
 }
 
@@ -52,7 +52,7 @@ impl From<&ReplicaFault> for StopReason {
     fn from(fault: &ReplicaFault) -> Self {
         match fault {
             ReplicaFault::State(fault) => fault.into(),
-            ReplicaFault::Machine(fault) => Self::of_fault(fault.is_corruption(), fault),
+            ReplicaFault::Machine(fault) => Self::from_fault(fault.is_corruption(), fault),
             ReplicaFault::Start(StartFault::Recovery(fault)) => fault.into(),
             ReplicaFault::Excluded(advice) => Self::Excluded(advice.clone()),
             ReplicaFault::Start(_) | ReplicaFault::Unrepaired(_) => Self::Failed(fault.to_string()),
@@ -62,17 +62,17 @@ impl From<&ReplicaFault> for StopReason {
 
 impl Replica {
     /// Waits until the replica cannot continue. Pass the reason to [`crate::integrity::Integrity::restarts_for_repair`].
-    pub async fn failed(&self) -> StopReason {
+    pub async fn wait_for_failure(&self) -> StopReason {
         // cancelling a branch loses nothing
         tokio::select! {
-            Some(why) = first(self.peers().ended()) => match self.peers().exclusion() {
-                Some(_) => StopReason::Excluded(why),
-                None => StopReason::Failed(why),
+            Some(message) = wait_for_some(self.peers().watch_exit_reason()) => match self.peers().exclusion() {
+                Some(_) => StopReason::Excluded(message),
+                None => StopReason::Failed(message),
             },
-            Some(fault) = first(self.sequencer().fatal()) => (&fault).into(),
-            Some(reason) = first(self.0.vouching.fatal()) => reason,
-            Some(why) = first(self.0.heads.diverged()) => StopReason::Diverged(why),
-            () = self.integrity().repair_planned() => StopReason::PlannedRepair,
+            Some(fault) = wait_for_some(self.sequencer().fatal()) => (&fault).into(),
+            Some(reason) = wait_for_some(self.0.state_transfer.watch_fatal_fault()) => reason,
+            Some(message) = wait_for_some(self.0.heads.watch_divergence()) => StopReason::Diverged(message),
+            () = self.integrity().wait_for_planned_repair() => StopReason::PlannedRepair,
         }
     }
 
@@ -96,7 +96,7 @@ impl Replica {
     }
 }
 
-async fn first<T: Clone>(mut source: watch::Receiver<Option<T>>) -> Option<T> {
+async fn wait_for_some<T: Clone>(mut source: watch::Receiver<Option<T>>) -> Option<T> {
     source.wait_for(Option::is_some).await.ok()?.clone()
 }
 
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_type_of_a_fault_decides_about_a_repair_and_not_its_text() {
+    fn a_repair_depends_on_the_fault_type_and_not_its_message() {
         let corrupt = || StorageFault::corruption("ledger".as_ref(), "a file", "wrong checksum");
         let recovery = |fault| ReplicaFault::Start(StartFault::Recovery(fault));
         let lookup = |fault| StateFault::View(ledger::view::ViewFault(Box::new(StateFault::Storage(fault))));

@@ -23,7 +23,7 @@ use seams::Transport;
 use service::settings::MemberList;
 use tokio::time::sleep;
 
-use crate::handshake::{Handshake, StartupStage, greet};
+use crate::handshake::{Handshake, StartupStage, request_handshake};
 use crate::replica::Replica;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -43,7 +43,7 @@ enum JoinDecision {
     /// All founding members, including this node, have responded, and none belongs to a cluster.
     NoCluster,
     /// A cluster exists. `is_registered` says whether this node is registered in it.
-    Cluster { known: bool },
+    Cluster { is_registered: bool },
     /// Too few members gave a conclusive response. The set contains the members that did not.
     Inconclusive(BTreeSet<u64>),
 }
@@ -53,19 +53,19 @@ impl ConfiguredCluster {
     ///
     /// # Errors
     /// If this node lost its disk, or a member belongs to another cluster.
-    pub(super) async fn admit_fresh(&self, transport: &dyn Transport) -> anyhow::Result<()> {
+    pub(super) async fn admit_empty_node(&self, transport: &dyn Transport) -> anyhow::Result<()> {
         if self.members.is_empty() {
             return Ok(());
         }
         match self.decide(transport).await? {
-            JoinDecision::Cluster { known: true } => bail!(
+            JoinDecision::Cluster { is_registered: true } => bail!(
                 "node {} is known to the cluster, but its data directory is empty, so its disk was lost. It must not \
                  vote under its old id. Reattach its data directory, or remove the node if it is still a member \
                  (`seriatim admin remove {}`) and add it under an id that was never used (`seriatim admin join`)",
                 self.node,
                 self.node
             ),
-            JoinDecision::Cluster { known: false } | JoinDecision::NoCluster => Ok(()),
+            JoinDecision::Cluster { is_registered: false } | JoinDecision::NoCluster => Ok(()),
             JoinDecision::Inconclusive(_) => {
                 unreachable!("a node with an empty disk waits until the responses are conclusive")
             }
@@ -76,7 +76,7 @@ impl ConfiguredCluster {
     ///
     /// # Errors
     /// If a member belongs to another cluster.
-    pub(super) async fn form(&self, transport: &dyn Transport, replica: &Replica) -> anyhow::Result<bool> {
+    pub(super) async fn form_if_founder(&self, transport: &dyn Transport, replica: &Replica) -> anyhow::Result<bool> {
         if self.members.iter().next().is_none_or(|(first, _)| first != self.node) {
             return Ok(false);
         }
@@ -99,7 +99,7 @@ impl ConfiguredCluster {
     /// Polls the other members until their responses are conclusive.
     async fn decide(&self, transport: &dyn Transport) -> anyhow::Result<JoinDecision> {
         for round in 0_u32.. {
-            match self.ask(transport).await? {
+            match self.query_members(transport).await? {
                 JoinDecision::Inconclusive(missing) => {
                     if round % ROUNDS_PER_WARNING == 5 {
                         tracing::warn!(?missing, "waiting for other members to form the cluster or to join it");
@@ -112,15 +112,15 @@ impl ConfiguredCluster {
         bail!("gave up waiting for a conclusive response from the other members")
     }
 
-    async fn ask(&self, transport: &dyn Transport) -> anyhow::Result<JoinDecision> {
+    async fn query_members(&self, transport: &dyn Transport) -> anyhow::Result<JoinDecision> {
         let others: Vec<_> = self.members.iter().filter(|(node, _)| *node != self.node).collect();
-        let greetings = join_all(others.iter().map(|(_, address)| greet(transport, address))).await;
-        let listed = self.members.get(self.node).is_some();
+        let handshakes = join_all(others.iter().map(|(_, address)| request_handshake(transport, address))).await;
+        let is_listed = self.members.get(self.node).is_some();
         let mut founded = false;
-        let mut known = None;
+        let mut is_registered = None;
         let mut missing = BTreeSet::new();
-        for ((node, address), greeting) in others.iter().zip(greetings) {
-            let Ok(Handshake { node: found, cluster: ledger, stage, .. }) = greeting else {
+        for ((node, address), handshake) in others.iter().zip(handshakes) {
+            let Ok(Handshake { node: found, cluster: ledger, stage, .. }) = handshake else {
                 missing.insert(*node);
                 continue;
             };
@@ -131,24 +131,26 @@ impl ConfiguredCluster {
             }
             // members may have exchanged their addresses since the list was written, and any of them knows the cluster
             let is_member = matches!(stage, StartupStage::Opening | StartupStage::Member { .. });
-            if (found != *node && !is_member && listed) || ledger != self.cluster {
+            if (found != *node && !is_member && is_listed) || ledger != self.cluster {
                 bail!("--members lists node {node} at {address}, but node {found} of ledger {ledger} responded there");
             }
             match stage {
                 StartupStage::Fresh | StartupStage::Uninitialized => {}
                 StartupStage::Founded => founded = true,
-                StartupStage::Member { registered, .. } if registered.contains_key(&self.node) => known = Some(true),
-                StartupStage::Member { confirmed: true, .. } => known = known.or(Some(false)),
+                StartupStage::Member { registered, .. } if registered.contains_key(&self.node) => {
+                    is_registered = Some(true)
+                }
+                StartupStage::Member { confirmed: true, .. } => is_registered = is_registered.or(Some(false)),
                 StartupStage::Opening | StartupStage::Member { confirmed: false, .. } => {
                     missing.insert(*node);
                 }
             }
         }
-        Ok(match known {
-            Some(known) => JoinDecision::Cluster { known },
-            None if !missing.is_empty() || !listed => JoinDecision::Inconclusive(missing),
+        Ok(match is_registered {
+            Some(is_registered) => JoinDecision::Cluster { is_registered },
+            None if !missing.is_empty() || !is_listed => JoinDecision::Inconclusive(missing),
             // the founder may need this node for its first majority
-            None if founded => JoinDecision::Cluster { known: false },
+            None if founded => JoinDecision::Cluster { is_registered: false },
             None => JoinDecision::NoCluster,
         })
     }
@@ -181,8 +183,8 @@ mod tests {
             _body: Bytes,
             _timeout: Duration,
         ) -> BoxFuture<'static, Result<Bytes, CallError>> {
-            let answer = self.0.get(to).map(|greeting| canonical_bytes(greeting).into());
-            ready(answer.ok_or(CallError::Timeout)).boxed()
+            let response = self.0.get(to).map(|handshake| canonical_bytes(handshake).into());
+            ready(response.ok_or(CallError::Timeout)).boxed()
         }
 
         fn open(&self, _to: &Address, _method: Method) -> BoxFuture<'static, Result<Duplex, CallError>> {
@@ -190,10 +192,10 @@ mod tests {
         }
     }
 
-    fn stage(word: &str, asking: u64) -> Option<StartupStage> {
+    fn parse_stage(word: &str, joining_node: u64) -> Option<StartupStage> {
         let key = SigningKey::from_seed([1; 32]).party();
-        let member = |known: bool, confirmed| {
-            let others = std::iter::once((9, key)).chain(known.then_some((asking, key)));
+        let member = |is_registered: bool, confirmed| {
+            let others = std::iter::once((9, key)).chain(is_registered.then_some((joining_node, key)));
             StartupStage::Member { registered: others.collect(), confirmed }
         };
         Some(match word {
@@ -210,7 +212,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_greetings_decide_whether_an_empty_disk_may_take_part() {
+    async fn handshakes_decide_whether_a_node_with_an_empty_disk_may_join() {
         let table = [
             // the node is one of the founding members, 1 to 3
             (3, "fresh fresh", "no cluster"),
@@ -244,21 +246,21 @@ mod tests {
         let address = |node: u64| Address::new(format!("n{node}:7400"));
         let (cluster, members) = (ClusterId::of_name("venue"), (1..=3).map(|node| (node, address(node))));
         let members: MemberList = members.collect();
-        for (asking, message, expected) in table {
-            let others = (1..=3).filter(|node| *node != asking).zip(message.split(' '));
-            let greeting = |(node, word)| {
-                let stage = stage(word, asking)?;
+        for (joining_node, message, expected) in table {
+            let others = (1..=3).filter(|node| *node != joining_node).zip(message.split(' '));
+            let handshake = |(node, word)| {
+                let stage = parse_stage(word, joining_node)?;
                 Some((address(node), Handshake { node, cluster, stage, http_address: None }))
             };
-            let transport = MemberHandshakes(others.filter_map(greeting).collect());
-            let configured = ConfiguredCluster { node: asking, cluster, members: members.clone() };
-            let found = match configured.ask(&transport).await.unwrap() {
+            let transport = MemberHandshakes(others.filter_map(handshake).collect());
+            let configured = ConfiguredCluster { node: joining_node, cluster, members: members.clone() };
+            let found = match configured.query_members(&transport).await.unwrap() {
                 JoinDecision::NoCluster => "no cluster",
-                JoinDecision::Cluster { known: true } => "lost its disk",
-                JoinDecision::Cluster { known: false } => "welcome",
+                JoinDecision::Cluster { is_registered: true } => "lost its disk",
+                JoinDecision::Cluster { is_registered: false } => "welcome",
                 JoinDecision::Inconclusive(_) => "unclear",
             };
-            assert_eq!(found, expected, "node {asking}: {message}");
+            assert_eq!(found, expected, "node {joining_node}: {message}");
         }
     }
 }

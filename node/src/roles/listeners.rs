@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::os::fd::AsFd;
 
-use service::connections::{LimitedListener, connections_max, raise_open_files};
+use service::connections::{LimitedListener, connections_max, raise_open_file_limit};
 use service::http::{Servers, bind};
 use tls::{ApplicationProtocol, Identity};
 use tokio::net::TcpListener;
@@ -38,10 +38,10 @@ impl Listeners {
         router: axum::Router,
         identity: Option<&Identity>,
     ) -> Servers {
-        let grpc = LimitedListener::new(self.grpc, connections_max(raise_open_files()), PREFACE_BYTES)
-            .secured(identity.cloned(), ApplicationProtocol::Grpc);
+        let grpc = LimitedListener::new(self.grpc, connections_max(raise_open_file_limit()), PREFACE_BYTES)
+            .with_tls(identity.cloned(), ApplicationProtocol::Grpc);
         let mut servers = Servers::default();
-        let stopped = servers.stopped();
+        let stopped = servers.stop_requested();
         servers.spawn(grpc, |grpc| async move {
             if let Err(error) = crate::grpc::serve(grpc, routes, stopped).await {
                 tracing::error!(%error, "the gRPC server stopped");

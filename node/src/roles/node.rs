@@ -14,7 +14,7 @@ use seams::{
     Address, Clock, Compute, OsEntropy, ShiftedClock, SystemClock, TaskGroup, ThreadPool, compiled_once, offload,
 };
 use service::http::Servers;
-use service::identity;
+use service::load_tls_identity;
 use state::FlushSize;
 use storage::{LogOptions, SegmentLog};
 use tls::{Identity, Role};
@@ -24,7 +24,7 @@ use validator::{PoolOptions, ServiceOptions};
 use super::joining::ConfiguredCluster;
 use super::key::node_key;
 use super::listeners::Listeners;
-use super::{Ready, advertised};
+use super::{Ready, advertised_address};
 use crate::api::{Api, NodeInfo};
 use crate::backup::refuse_unfinished;
 use crate::config::NodeConfig;
@@ -117,7 +117,7 @@ impl RunningNode {
     /// As [`Self::start`], or if the tables cannot be repaired.
     #[compiled_once]
     pub async fn restart_for_repair(self) -> anyhow::Result<Self> {
-        self.leave_cluster().await;
+        self.drain_and_stop_replica().await;
         let Self { host, run, replica } = self;
         drop(replica);
         Box::pin(host.start(Some(run))).await
@@ -142,29 +142,29 @@ impl RunningNode {
     }
 
     /// Waits until the node cannot continue, and returns the reason.
-    pub async fn failed(&self) -> StopReason {
-        self.replica.failed().await
+    pub async fn wait_for_failure(&self) -> StopReason {
+        self.replica.wait_for_failure().await
     }
 
     /// Stops the node: refuses new submissions, completes the admitted submissions, transfers leadership, cancels
     /// running calls and closes the storage.
     #[compiled_once]
     pub async fn stop(self) {
-        self.leave_cluster().await;
+        self.drain_and_stop_replica().await;
         let Self { host, run, replica } = self;
         drop((host.listeners, replica));
         run.close(&host.integrity).await;
     }
 
-    async fn leave_cluster(&self) {
+    async fn drain_and_stop_replica(&self) {
         let replica = &self.replica;
-        self.run.api.stopping();
-        let answered = async {
+        self.run.api.mark_stopping();
+        let drained = async {
             while replica.gateway().queued_transactions() > 0 {
                 sleep(Duration::from_millis(5)).await;
             }
         };
-        if timeout(DRAIN_TIMEOUT, answered).await.is_err() {
+        if timeout(DRAIN_TIMEOUT, drained).await.is_err() {
             tracing::warn!("stopping with pending submissions: clients can query other nodes for the outcomes");
         }
         if timeout(SHUTDOWN_TIMEOUT, replica.shutdown()).await.is_err() {
@@ -178,19 +178,19 @@ impl NodeHost {
         refuse_unfinished(&config.data_dir)?;
         let fresh = is_fresh(&config.data_dir)?;
         let key = node_key(&config)?;
-        let identity = identity(config.tls.as_ref(), Role::Node(config.id), config.listen)?;
+        let identity = load_tls_identity(config.tls.as_ref(), Role::Node(config.id), config.listen)?;
         let listeners = Listeners::bind(config.listen, config.http_listen).await?;
         let (grpc_address, http_address) = listeners.addresses()?;
         let cluster = ClusterId::of_name(&config.cluster);
-        let address = advertised(config.advertise.as_deref(), grpc_address)?;
+        let address = advertised_address(config.advertise.as_deref(), grpc_address)?;
         let info = NodeInfo {
             node: config.id,
             cluster_name: config.cluster.clone(),
             identity: LedgerIdentity { cluster, group: 0 },
             address: address.clone(),
-            http_address: Some(advertised(config.http_advertise.as_deref(), http_address)?.as_str().to_owned()),
-            fresh,
-            forms_alone: config.initialize && config.members.is_empty(),
+            http_address: Some(advertised_address(config.http_advertise.as_deref(), http_address)?.as_str().to_owned()),
+            started_empty: fresh,
+            forms_single_node_cluster: config.initialize && config.members.is_empty(),
             is_founding_member: config.initialize
                 && (config.members.is_empty() || config.members.get(config.id).is_some()),
         };
@@ -220,7 +220,7 @@ impl NodeHost {
                 previous.close(&self.integrity).await;
             }
             let started = Box::pin(tasks.scope(self.join_cluster(&mut run))).await;
-            self.info.fresh = false;
+            self.info.started_empty = false;
             let is_repairable = |fault: &ReplicaFault| self.integrity.restarts_for_repair(&fault.into());
             match started {
                 Ok(replica) => return Ok(RunningNode { host: self, run, replica }),
@@ -234,8 +234,8 @@ impl NodeHost {
     }
 
     fn serve(&self, tasks: TaskGroup) -> anyhow::Result<ReplicaRun> {
-        let api = Api::new(self.info.clone(), Channels::secured(self.identity.clone()), &self.gateway);
-        api.report_integrity(self.integrity.clone());
+        let api = Api::new(self.info.clone(), Channels::with_identity(self.identity.clone()), &self.gateway);
+        api.set_integrity(self.integrity.clone());
         let (routes, router) = (grpc::node_routes(&api)?, http::node_router(&api));
         let servers = self.listeners.duplicate()?.serve(routes, router, self.identity.as_ref());
         Ok(ReplicaRun { api, servers, tasks, log: Weak::new() })
@@ -248,7 +248,7 @@ impl NodeHost {
         // the checks for rolled-back disks and parallel restores wait only briefly for the members
         let lookups = config.members.as_map().values().map(|address| tls::prefetch(address.as_str()));
         drop(timeout(LOOKUP_TIMEOUT, join_all(lookups.collect::<Vec<_>>())).await);
-        if self.info.fresh {
+        if self.info.started_empty {
             if config.has_initialize_expired {
                 tracing::warn!(
                     "--initialize-until has passed, so this node will not form a cluster. If the ledger is new, extend \
@@ -258,7 +258,7 @@ impl NodeHost {
             if config.members.is_empty() && !config.initialize {
                 tracing::warn!("without --members, this node cannot check with its peers whether it has lost its disk");
             }
-            configured.admit_fresh(&transport).await?;
+            configured.admit_empty_node(&transport).await?;
         }
         let (path, owner) = (config.data_dir.join(LOG_DIRECTORY), data_identity(&config.cluster, config.id));
         let log = offload(&*self.compute, move || SegmentLog::open(&path, &owner, LogOptions::default())).await;
@@ -290,7 +290,7 @@ impl NodeHost {
         };
         self.integrity.watch_startup_files(files, Arc::clone(&self.compute));
         api.track_formation(&replica);
-        api.started(replica.clone());
+        api.set_replica(replica.clone());
         drop(seams::tasks::spawn(api.clone().evict_idle_clients()));
         drop(seams::tasks::spawn(api.clone().monitor_progress(replica.clone())));
         drop(seams::tasks::spawn(api.health_monitor().log_changes()));
@@ -364,7 +364,7 @@ fn replica_options(config: &NodeConfig, gateway: GatewayOptions, info: &NodeInfo
             address: info.address.clone(),
             is_address_configured: config.advertise.is_some(),
             http_address: info.http_address.clone(),
-            listed: config.members.as_map().clone(),
+            configured_members: config.members.as_map().clone(),
             first_election_grace,
         },
         gateway,
@@ -431,11 +431,11 @@ fn form_in_background(
     replica: Replica,
     address: &Address,
 ) {
-    let alone = std::iter::once((configured.node, address.clone())).collect();
-    let members = if configured.members.is_empty() { alone } else { configured.members.clone() };
+    let single_member = std::iter::once((configured.node, address.clone())).collect();
+    let members = if configured.members.is_empty() { single_member } else { configured.members.clone() };
     let configured = ConfiguredCluster { members, ..configured };
     drop(seams::tasks::spawn(async move {
-        match configured.form(&transport, &replica).await {
+        match configured.form_if_founder(&transport, &replica).await {
             Ok(true) => api.activate_newest_protocol().await,
             Ok(false) => {}
             Err(fault) => tracing::error!("the cluster could not be formed: {fault:#}"),

@@ -7,12 +7,12 @@ use ledger::{ClusterId, Limits};
 use seams::{SystemClock, TaskGroup, ThreadPool, compiled_once};
 use service::health::{HealthMonitor, ProcessHealth};
 use service::http::Servers;
-use service::{KeyFile, identity};
+use service::{KeyFile, load_tls_identity};
 use tls::Role;
 use validator::{AnnounceStatus, Announcer, ServiceOptions, ValidatorService};
 
 use super::listeners::Listeners;
-use super::{Ready, advertised};
+use super::{Ready, advertised_address};
 use crate::config::ValidatorConfig;
 use crate::network::{Channels, GrpcTransport};
 use crate::{grpc, http};
@@ -41,10 +41,10 @@ impl RunningValidator {
         let key = key_file.open(|| key_file.is_recorded())?;
         key_file.record();
         let tasks = TaskGroup::new();
-        let tls = tasks.scope(async { identity(config.tls.as_ref(), Role::Validator, config.listen) }).await?;
+        let tls = tasks.scope(async { load_tls_identity(config.tls.as_ref(), Role::Validator, config.listen) }).await?;
         let listeners = Listeners::bind(config.listen, config.http_listen).await?;
         let (grpc_address, http_address) = listeners.addresses()?;
-        let address = advertised(config.advertise.as_deref(), grpc_address)?;
+        let address = advertised_address(config.advertise.as_deref(), grpc_address)?;
         let identity = LedgerIdentity { cluster: ClusterId::of_name(&config.cluster), group: 0 };
         let mut options =
             ServiceOptions { wait_per_transaction: config.wait_per_transaction, ..ServiceOptions::default() };
@@ -55,10 +55,10 @@ impl RunningValidator {
         let service = ValidatorService::new(options, identity, Limits::V1, key.clone(), compute);
         let routes = grpc::validator_routes(Arc::new(service.clone()));
         let nodes = config.nodes.as_slice().to_vec();
-        let announce_status = AnnounceStatus::among(&nodes);
+        let announce_status = AnnounceStatus::for_nodes(&nodes);
         let health = HealthMonitor::new(ProcessHealth::new(tls.clone()), {
             let status = announce_status.clone();
-            move |report| report.not_ready("validator_unused", status.check_in_use().err())
+            move |report| report.add_not_ready("validator_unused", status.check_in_use().err())
         });
         drop(tasks.spawn(health.clone().log_changes()));
         let router = http::validator_router(&service, health);
@@ -68,7 +68,7 @@ impl RunningValidator {
             key: key.clone(),
             address: address.clone(),
             nodes,
-            transport: Arc::new(GrpcTransport::new(Channels::secured(tls))),
+            transport: Arc::new(GrpcTransport::new(Channels::with_identity(tls))),
             clock: Arc::new(SystemClock),
             announce_status,
         };

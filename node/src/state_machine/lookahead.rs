@@ -29,7 +29,7 @@ pub(super) struct Lookahead {
     pub(super) inline_bytes_max: usize,
     upcoming: Mutex<BTreeMap<u64, Arc<UpcomingEntry>>>,
     /// The last applied bundles, which the next worker frees.
-    retired: Mutex<Vec<DecodedBundle>>,
+    bundles_to_free: Mutex<Vec<DecodedBundle>>,
 }
 
 struct UpcomingEntry {
@@ -46,7 +46,13 @@ struct Preparation {
 
 impl Lookahead {
     pub(super) fn new(state: Arc<LedgerState>, compute: Arc<dyn Compute>, inline_bytes_max: usize) -> Arc<Self> {
-        Arc::new(Self { state, compute, inline_bytes_max, upcoming: Mutex::default(), retired: Mutex::default() })
+        Arc::new(Self {
+            state,
+            compute,
+            inline_bytes_max,
+            upcoming: Mutex::default(),
+            bundles_to_free: Mutex::default(),
+        })
     }
 
     /// Starts a worker for an entry, if there is room. Earlier entries displace later ones.
@@ -62,10 +68,10 @@ impl Lookahead {
         let entry = Arc::new(UpcomingEntry { bytes: bytes.clone(), preparation: Mutex::default() });
         upcoming.insert(index, Arc::clone(&entry));
         drop(upcoming);
-        let (lookahead, retired) = (Arc::clone(self), std::mem::take(&mut *lock(&self.retired)));
+        let (lookahead, bundles_to_free) = (Arc::clone(self), std::mem::take(&mut *lock(&self.bundles_to_free)));
         self.compute.speculate(Box::new(move || {
             Stage::Prepare.measure(|| {
-                drop(retired);
+                drop(bundles_to_free);
                 drop(lookahead.prepare(&entry));
             });
         }));
@@ -84,10 +90,10 @@ impl Lookahead {
         self.prepare(&entry).result.take()
     }
 
-    pub(super) fn retire(&self, applied: DecodedBundle) {
-        let mut retired = lock(&self.retired);
-        if retired.len() < BUNDLES_TO_FREE_MAX {
-            retired.push(applied);
+    pub(super) fn free_later(&self, applied: DecodedBundle) {
+        let mut bundles_to_free = lock(&self.bundles_to_free);
+        if bundles_to_free.len() < BUNDLES_TO_FREE_MAX {
+            bundles_to_free.push(applied);
         }
     }
 

@@ -14,7 +14,7 @@ use sequencer::NodeId;
 
 use super::messages::{StateRequest, StateResponse};
 use super::{COSIGNERS_MIN, FetchGoal, Fetcher};
-use crate::peers::follow_signed_changes;
+use crate::peers::apply_signed_changes;
 
 /// The maximum number of rounds in which addresses reported by other members are tried.
 const HINT_ROUNDS_MAX: usize = 3;
@@ -23,61 +23,66 @@ pub(super) struct Cosigners {
     /// The other nodes that may co-sign, with their keys if known.
     pub(super) trusted: BTreeMap<NodeId, Option<Party>>,
     /// The nodes that responded and reported a governed ledger, whether or not they are trusted.
-    pub(super) reached: BTreeMap<NodeId, Address>,
+    pub(super) reachable: BTreeMap<NodeId, Address>,
     /// The reachable nodes that stay behind or ahead of the leader, and so cannot co-sign.
-    pub(super) stuck: BTreeSet<NodeId>,
+    pub(super) out_of_sync: BTreeSet<NodeId>,
 }
 
 impl Cosigners {
-    pub(super) fn able_to_vouch(&self) -> usize {
-        self.reached.keys().filter(|node| self.trusted.contains_key(node) && !self.stuck.contains(node)).count()
+    pub(super) fn available_count(&self) -> usize {
+        self.reachable.keys().filter(|node| self.trusted.contains_key(node) && !self.out_of_sync.contains(node)).count()
     }
 }
 
 impl Fetcher {
-    pub(super) async fn find_witnesses(&self, goal: &FetchGoal) -> Cosigners {
-        let own = self.peers.id();
+    pub(super) async fn find_cosigners(&self, goal: &FetchGoal) -> Cosigners {
+        let local_id = self.peers.id();
         let mut status = self.peers.applied().governance.clone();
         let mut untried = self.peers.known_addresses();
-        untried.extend(goal.members.all().filter(|(node, _)| *node != own).map(|(node, at)| (node, at.clone())));
+        untried.extend(
+            goal.members.all().filter(|(node, _)| *node != local_id).map(|(node, address)| (node, address.clone())),
+        );
         // every address in --members may be out of date, so also try the address that the leader advertises, which
         // grants it no trust
-        untried.extend(self.peers.claimed_address_of(goal.supplier).map(|at| (goal.supplier, at)));
-        let (mut tried, mut reached, mut hint_rounds) = (BTreeSet::<(NodeId, Address)>::new(), BTreeMap::new(), 0);
+        untried.extend(self.peers.claimed_address_of(goal.supplier).map(|address| (goal.supplier, address)));
+        let (mut tried, mut reachable, mut hint_rounds) = (BTreeSet::<(NodeId, Address)>::new(), BTreeMap::new(), 0);
         loop {
             tried.extend(untried.iter().cloned());
-            untried.extend(reached.clone());
+            untried.extend(reachable.clone());
             let request = StateRequest::Members { first_change: status.changes + 1 };
-            let answers = join_all(untried.iter().map(|(node, at)| self.ask(*node, at, request))).await;
+            let responses =
+                join_all(untried.iter().map(|(node, address)| self.send_request(*node, address, request))).await;
             let (before, mut hints) = (status.clone(), BTreeSet::new());
-            for ((node, at), answer) in untried.into_iter().zip(answers) {
-                let Some(StateResponse::Members { addresses, changes }) = answer else { continue };
-                reached.insert(node, at);
-                hints.extend(BTreeMap::from_iter(addresses).into_iter().map(|(node, at)| (node, Address::new(at))));
+            for ((node, address), response) in untried.into_iter().zip(responses) {
+                let Some(StateResponse::Members { addresses, changes }) = response else { continue };
+                reachable.insert(node, address);
+                hints.extend(
+                    BTreeMap::from_iter(addresses).into_iter().map(|(node, address)| (node, Address::new(address))),
+                );
                 status =
-                    std::cmp::max_by_key(status, follow_signed_changes(before.clone(), &changes), |it| it.head.epoch);
+                    std::cmp::max_by_key(status, apply_signed_changes(before.clone(), &changes), |it| it.head.epoch);
             }
-            let trusted = self.trusted(&status);
+            let trusted = self.trusted_nodes(&status);
             let is_sought =
-                |node: &NodeId| (trusted.contains_key(node) || *node == goal.supplier) && !reached.contains_key(node);
+                |node: &NodeId| (trusted.contains_key(node) || *node == goal.supplier) && !reachable.contains_key(node);
             untried = hints.into_iter().filter(|hint| is_sought(&hint.0) && !tried.contains(hint)).collect();
             if status.changes == before.changes {
                 hint_rounds += 1;
                 if untried.is_empty() {
                     // members may have exchanged their addresses since --members was written
                     let sought = trusted.keys().copied().chain([goal.supplier]).filter(is_sought);
-                    let anywhere = sought.flat_map(|node| tried.iter().map(move |(_, at)| (node, at.clone())));
-                    let is_short = !reached.contains_key(&goal.supplier) || reached.len() < COSIGNERS_MIN;
-                    untried = anywhere.filter(|guess| is_short && !tried.contains(guess)).collect();
+                    let guesses = sought.flat_map(|node| tried.iter().map(move |(_, address)| (node, address.clone())));
+                    let needs_more = !reachable.contains_key(&goal.supplier) || reachable.len() < COSIGNERS_MIN;
+                    untried = guesses.filter(|guess| needs_more && !tried.contains(guess)).collect();
                 }
                 if untried.is_empty() || hint_rounds > HINT_ROUNDS_MAX {
-                    return Cosigners { trusted, reached, stuck: BTreeSet::new() };
+                    return Cosigners { trusted, reachable, out_of_sync: BTreeSet::new() };
                 }
             }
         }
     }
 
-    fn trusted(&self, status: &GovernanceStatus) -> BTreeMap<NodeId, Option<Party>> {
+    fn trusted_nodes(&self, status: &GovernanceStatus) -> BTreeMap<NodeId, Option<Party>> {
         let mut trusted: BTreeMap<_, _> = if status.settings.has_governors() {
             status.settings.voters.iter().map(|(node, key)| (*node, Some(*key))).collect()
         } else {

@@ -45,15 +45,16 @@ impl Fetcher {
     ) -> Result<(Applied, StateImport), FetchFault> {
         let (index, target) = (located.index, Arc::clone(state));
         let import = offload(&*self.compute, move || target.begin_import()).await?;
-        let (import, target) = (self.add_parts(located, import).await?, Arc::clone(state));
+        let (import, target) = (self.download_parts(located, import).await?, Arc::clone(state));
         let (position, import) =
             offload(&*self.compute, move || target.complete_import(&import).map(|position| (position, import))).await?;
         let position = Applied::decode(&position).filter(|position| position.last.index == index);
-        let other = || FetchFault::Unavailable(format!("the received state does not correspond to log entry {index}"));
-        Ok((position.ok_or_else(other)?, import))
+        let mismatch =
+            || FetchFault::Unavailable(format!("the received state does not correspond to log entry {index}"));
+        Ok((position.ok_or_else(mismatch)?, import))
     }
 
-    async fn add_parts(&self, located: &LocatedState, mut import: StateImport) -> Result<StateImport, FetchFault> {
+    async fn download_parts(&self, located: &LocatedState, mut import: StateImport) -> Result<StateImport, FetchFault> {
         let (index, mut report_due) = (located.index, Instant::now() + Duration::from_secs(2));
         for part in StatePart::ALL {
             let Some((hash, nodes)) = located.plan.get(&part) else {
@@ -67,23 +68,24 @@ impl Fetcher {
             let mut sources: Vec<_> =
                 nodes.iter().filter_map(|node| Some((*node, located.addresses.get(node)?.clone()))).collect();
             let withheld = || {
-                let why = format!("nodes {nodes:?} co-signed the state at log entry {index}, but are not sending it");
-                FetchFault::Unavailable(why)
+                let reason =
+                    format!("nodes {nodes:?} co-signed the state at log entry {index}, but are not sending it");
+                FetchFault::Unavailable(reason)
             };
-            let chunks = self.chunk_list(&mut sources, index, part, *hash).await.ok_or_else(withheld)?;
+            let chunks = self.fetch_chunk_list(&mut sources, index, part, *hash).await.ok_or_else(withheld)?;
             let (mut window, mut requests) =
                 (TransferWindow::new(PIECE_BYTES, TRANSFER_TIMEOUT), FuturesOrdered::new());
             for (done, (number, entry)) in (0..).zip(&chunks).enumerate() {
                 for (number, entry) in (0..).zip(&chunks).skip(done + requests.len()) {
                     let Some(source) = sources.first().filter(|_| window.has_room()).cloned() else { break };
-                    window.sent(usize::try_from(entry.length.min(CHUNK_BYTES_MAX)).unwrap_or_default());
+                    window.record_sent(usize::try_from(entry.length.min(CHUNK_BYTES_MAX)).unwrap_or_default());
                     let began = Instant::now();
                     requests.push_back(async move {
-                        Some((self.chunk_from(&source, (index, part, number), entry).await?, began.elapsed()))
+                        Some((self.fetch_chunk(&source, (index, part, number), entry).await?, began.elapsed()))
                     });
                 }
                 let chunk = if let Some((chunk, latency)) = requests.next().await.flatten() {
-                    window.answered(chunk.len(), latency);
+                    window.record_response(chunk.len(), latency);
                     chunk
                 } else {
                     (window, requests) = (TransferWindow::new(PIECE_BYTES, TRANSFER_TIMEOUT), FuturesOrdered::new());
@@ -105,7 +107,7 @@ impl Fetcher {
 
     /// Fetches and verifies the chunk list of a state part. The source that responds first is assumed to be the
     /// nearest, and is moved to the front of `sources`.
-    async fn chunk_list(
+    async fn fetch_chunk_list(
         &self,
         sources: &mut [(NodeId, Address)],
         index: u64,
@@ -113,13 +115,14 @@ impl Fetcher {
         hash: Hash,
     ) -> Option<ChunkList> {
         for _ in 0..CHUNK_ATTEMPTS_MAX {
-            let mut answers = FuturesUnordered::new();
-            for (position, (node, at)) in sources.iter().cloned().enumerate() {
-                answers
-                    .push(async move { (position, self.ask(node, &at, StateRequest::Chunks { index, part }).await) });
+            let mut responses = FuturesUnordered::new();
+            for (position, (node, address)) in sources.iter().cloned().enumerate() {
+                responses.push(async move {
+                    (position, self.send_request(node, &address, StateRequest::Chunks { index, part }).await)
+                });
             }
-            while let Some((position, answer)) = answers.next().await {
-                if let Some(StateResponse::Chunks(chunks)) = answer
+            while let Some((position, response)) = responses.next().await {
+                if let Some(StateResponse::Chunks(chunks)) = response
                     && part_hash(part, &chunks) == hash
                 {
                     sources.rotate_left(position);
@@ -142,7 +145,7 @@ impl Fetcher {
         for _ in 0..CHUNK_ATTEMPTS_MAX {
             for _ in 0..sources.len() {
                 sources.rotate_left(1);
-                if let Some(chunk) = self.chunk_from(sources.first()?, name, entry).await {
+                if let Some(chunk) = self.fetch_chunk(sources.first()?, name, entry).await {
                     return Some(chunk);
                 }
             }
@@ -151,20 +154,23 @@ impl Fetcher {
         None
     }
 
-    async fn chunk_from(
+    async fn fetch_chunk(
         &self,
-        (node, at): &(NodeId, Address),
+        (node, address): &(NodeId, Address),
         (index, part, number): (u64, StatePart, u64),
         entry: &ChunkEntry,
     ) -> Option<Vec<u8>> {
         let (length, mut chunk) = (|bytes: &[u8]| u64::try_from(bytes.len()).unwrap_or(u64::MAX), Vec::new());
         while length(&chunk) < entry.length.min(CHUNK_BYTES_MAX) {
-            match self.ask(*node, at, StateRequest::Chunk { index, part, number, offset: length(&chunk) }).await {
+            match self
+                .send_request(*node, address, StateRequest::Chunk { index, part, number, offset: length(&chunk) })
+                .await
+            {
                 Some(StateResponse::Piece(piece)) if !piece.is_empty() => chunk.extend(piece),
                 Some(_) | None => return None,
             }
         }
-        let (found, chunk) = offload(&*self.compute, move || (ChunkEntry::of(&chunk), chunk)).await;
+        let (found, chunk) = offload(&*self.compute, move || (ChunkEntry::from_chunk(&chunk), chunk)).await;
         (found == *entry && entry.length <= CHUNK_BYTES_MAX).then_some(chunk)
     }
 }

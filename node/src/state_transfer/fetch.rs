@@ -59,8 +59,8 @@ pub(crate) struct FetchGoal {
 impl FetchGoal {
     /// Returns the log index of the offered export, unless it is too old for a repair. In a running replica, Raft
     /// itself rejects a state that is too old.
-    const fn usable_copy(&self, answer: &StateResponse) -> Option<u64> {
-        let StateResponse::Copy { index } = *answer else { return None };
+    const fn usable_export_index(&self, response: &StateResponse) -> Option<u64> {
+        let StateResponse::Copy { index } = *response else { return None };
         if self.is_repair && index < self.index_min { None } else { Some(index) }
     }
 }
@@ -82,12 +82,12 @@ impl LocatedState {
 #[derive(Debug, Default)]
 struct SignaturePoll {
     /// The signed hashes from trusted nodes, at most one per key.
-    trusted: BTreeMap<NodeId, SignedStateHashes>,
+    trusted_hashes: BTreeMap<NodeId, SignedStateHashes>,
     /// The leader's signed hashes, whether or not the leader is trusted.
-    leader: Option<SignedStateHashes>,
-    hashing: BTreeSet<NodeId>,
-    absent: BTreeSet<NodeId>,
-    behind: BTreeSet<NodeId>,
+    leader_hashes: Option<SignedStateHashes>,
+    hashing_nodes: BTreeSet<NodeId>,
+    nodes_without_export: BTreeSet<NodeId>,
+    lagging_nodes: BTreeSet<NodeId>,
 }
 
 /// The information that carries over between attempts to fetch a state.
@@ -99,7 +99,7 @@ pub(crate) struct FetchProgress {
     /// The lowest acceptable log index, which is raised to skip exports that too few members have.
     index_min: u64,
     /// The members that applied entries beyond the last export's index without creating that export.
-    passed: BTreeSet<NodeId>,
+    members_past_export: BTreeSet<NodeId>,
     gaps: BTreeMap<NodeId, AppliedIndexGap>,
 }
 
@@ -126,23 +126,24 @@ impl FetchProgress {
     }
 
     /// Records a poll in which too few members co-signed the export at `index`.
-    fn note_poll(&mut self, poll: &SignaturePoll, leader: NodeId, index: u64, is_common: bool) {
-        self.is_hashing = !poll.hashing.is_empty();
-        if is_common && poll.hashing.is_empty() {
-            self.passed = poll.absent.iter().copied().filter(|node| *node != leader).collect();
-            if !self.passed.is_empty() {
+    fn record_failed_poll(&mut self, poll: &SignaturePoll, leader: NodeId, index: u64, has_enough_cosigners: bool) {
+        self.is_hashing = !poll.hashing_nodes.is_empty();
+        if has_enough_cosigners && poll.hashing_nodes.is_empty() {
+            self.members_past_export =
+                poll.nodes_without_export.iter().copied().filter(|node| *node != leader).collect();
+            if !self.members_past_export.is_empty() {
                 self.index_min = index.saturating_add(1);
             }
         }
-        for node in &poll.behind {
+        for node in &poll.lagging_nodes {
             self.gaps.entry(*node).or_insert(AppliedIndexGap { index, is_ahead: false, since: Instant::now() });
         }
     }
 
     /// Records that the leader cannot create a newer export, so that the older export is tried again.
-    fn note_standstill(&mut self) {
+    fn record_no_newer_export(&mut self) {
         let index = std::mem::take(&mut self.index_min);
-        for node in std::mem::take(&mut self.passed) {
+        for node in std::mem::take(&mut self.members_past_export) {
             self.gaps.entry(node).or_insert(AppliedIndexGap { index, is_ahead: true, since: Instant::now() });
         }
     }
@@ -162,7 +163,7 @@ impl Fetcher {
     }
 
     /// Whether this node's state or its settings say that the ledger has governors.
-    pub(crate) fn knows_of_governors(&self) -> bool {
+    pub(crate) fn is_ledger_governed(&self) -> bool {
         self.expects_governors
             || self.accepted_state.is_some()
             || self.peers.applied().governance.settings.has_governors()
@@ -175,41 +176,42 @@ impl Fetcher {
 
     /// Locates a state that two members have co-signed, or that the operator has accepted. The error describes the
     /// obstacle.
-    pub(crate) async fn locate_vouched(
+    pub(crate) async fn locate_cosigned(
         &self,
         goal: &FetchGoal,
         progress: &mut FetchProgress,
     ) -> Result<LocatedState, String> {
-        let (mut witnesses, leader) = (self.find_witnesses(goal).await, goal.supplier);
-        witnesses.stuck = self.stuck_members(&witnesses, leader, progress).await;
-        let is_common = witnesses.able_to_vouch() >= COSIGNERS_MIN;
-        let index_min = if is_common { goal.index_min.max(progress.index_min) } else { goal.index_min };
-        let request = match is_common {
+        let (mut cosigners, leader) = (self.find_cosigners(goal).await, goal.supplier);
+        cosigners.out_of_sync = self.stuck_members(&cosigners, leader, progress).await;
+        let has_enough_cosigners = cosigners.available_count() >= COSIGNERS_MIN;
+        let index_min = if has_enough_cosigners { goal.index_min.max(progress.index_min) } else { goal.index_min };
+        let request = match has_enough_cosigners {
             true if goal.is_leader => StateRequest::CommonCopy { index_min },
             false if !goal.is_repair => StateRequest::OwnCopy,
             true | false => StateRequest::CurrentCopy { index_min },
         };
         let supplier = if goal.is_leader { format!("the leader, node {leader},") } else { format!("node {leader}") };
-        let Some(at) = witnesses.reached.get(&leader) else {
+        let Some(address) = cosigners.reachable.get(&leader) else {
             return Err(format!(
                 "{supplier} is unreachable or does not report a ledger with governors. Check --members, and \
                  --governed or --accept-state if they are set"
             ));
         };
-        let answer = self.ask(leader, at, request).await;
-        let Some(index) = answer.as_ref().and_then(|answer| goal.usable_copy(answer)) else {
-            if answer.is_some() {
-                progress.note_standstill();
+        let response = self.send_request(leader, address, request).await;
+        let Some(index) = response.as_ref().and_then(|response| goal.usable_export_index(response)) else {
+            if response.is_some() {
+                progress.record_no_newer_export();
             }
             return Err(format!("{supplier} has not copied its state. If this persists, transfer leadership"));
         };
-        let decide = |poll: &SignaturePoll| poll.vouched().or_else(|| poll.accepted(leader, self.accepted_state?));
-        let poll = self.poll_while_hashing(&witnesses, leader, index, &decide).await;
+        let decide =
+            |poll: &SignaturePoll| poll.cosigned_plan().or_else(|| poll.accepted_plan(leader, self.accepted_state?));
+        let poll = self.poll_while_hashing(&cosigners, leader, index, &decide).await;
         let Some(plan) = decide(&poll) else {
-            progress.note_poll(&poll, leader, index, is_common);
-            return Err(poll.obstacle(&witnesses, goal, index));
+            progress.record_failed_poll(&poll, leader, index, has_enough_cosigners);
+            return Err(poll.describe_obstacle(&cosigners, goal, index));
         };
-        Ok(LocatedState { index, plan, addresses: witnesses.reached })
+        Ok(LocatedState { index, plan, addresses: cosigners.reachable })
     }
 
     /// Locates the supplier's own state. Without governors, one member is trusted, as it is when it sends a snapshot.
@@ -219,33 +221,33 @@ impl Fetcher {
         progress: &mut FetchProgress,
     ) -> Result<LocatedState, String> {
         let (node, index_min) = (goal.supplier, goal.index_min);
-        let no_copy = || format!("node {node} has not copied its state; see its log for the cause");
+        let no_export = || format!("node {node} has not copied its state; see its log for the cause");
         progress.attempts += 1;
-        let at = goal.members.address(node).ok_or_else(no_copy)?;
-        let answer = self.ask(node, at, StateRequest::CurrentCopy { index_min }).await;
-        let index = answer.and_then(|answer| goal.usable_copy(&answer)).ok_or_else(no_copy)?;
-        let reached = BTreeMap::from([(node, at.clone())]);
-        let witnesses = Cosigners { trusted: BTreeMap::new(), reached, stuck: BTreeSet::new() };
-        let poll = self.poll_while_hashing(&witnesses, node, index, &|poll| poll.offered(node)).await;
-        if !poll.hashing.is_empty() {
+        let address = goal.members.address(node).ok_or_else(no_export)?;
+        let response = self.send_request(node, address, StateRequest::CurrentCopy { index_min }).await;
+        let index = response.and_then(|response| goal.usable_export_index(&response)).ok_or_else(no_export)?;
+        let reachable = BTreeMap::from([(node, address.clone())]);
+        let cosigners = Cosigners { trusted: BTreeMap::new(), reachable, out_of_sync: BTreeSet::new() };
+        let poll = self.poll_while_hashing(&cosigners, node, index, &|poll| poll.leader_plan(node)).await;
+        if !poll.hashing_nodes.is_empty() {
             (progress.attempts, progress.is_hashing) = (progress.attempts - 1, true);
             return Err(format!("node {node} is verifying its own copy of the state"));
         }
-        Ok(LocatedState { index, plan: poll.offered(node).ok_or_else(no_copy)?, addresses: witnesses.reached })
+        Ok(LocatedState { index, plan: poll.leader_plan(node).ok_or_else(no_export)?, addresses: cosigners.reachable })
     }
 
     /// Polls until there is a plan, no member is hashing, or [`HASHING_WAIT`] has passed.
     async fn poll_while_hashing(
         &self,
-        witnesses: &Cosigners,
+        cosigners: &Cosigners,
         leader: NodeId,
         index: u64,
         decide: &(dyn Fn(&SignaturePoll) -> Option<FetchPlan> + Sync),
     ) -> SignaturePoll {
         let (deadline, mut pause) = (Instant::now() + HASHING_WAIT, PAUSE_MIN);
         loop {
-            let poll = self.poll(witnesses, leader, index).await;
-            if decide(&poll).is_some() || poll.hashing.is_empty() || Instant::now() >= deadline {
+            let poll = self.poll(cosigners, leader, index).await;
+            if decide(&poll).is_some() || poll.hashing_nodes.is_empty() || Instant::now() >= deadline {
                 return poll;
             }
             sleep(pause).await;
@@ -256,15 +258,15 @@ impl Fetcher {
     /// Returns the members whose gap has lasted for [`GAP_WAIT`], and removes the gaps that have closed.
     async fn stuck_members(
         &self,
-        witnesses: &Cosigners,
+        cosigners: &Cosigners,
         leader: NodeId,
         progress: &mut FetchProgress,
     ) -> BTreeSet<NodeId> {
         for (node, gap) in std::mem::take(&mut progress.gaps) {
             let lagging = if gap.is_ahead { leader } else { node };
-            if let Some(at) = witnesses.reached.get(&lagging)
+            if let Some(address) = cosigners.reachable.get(&lagging)
                 && let Some(StateResponse::Behind) =
-                    self.ask(lagging, at, StateRequest::SignedHashes { index: gap.index }).await
+                    self.send_request(lagging, address, StateRequest::SignedHashes { index: gap.index }).await
             {
                 progress.gaps.insert(node, gap);
             }
@@ -272,25 +274,27 @@ impl Fetcher {
         progress.gaps.iter().filter(|(_, gap)| gap.since.elapsed() >= GAP_WAIT).map(|(node, _)| *node).collect()
     }
 
-    async fn poll(&self, witnesses: &Cosigners, leader: NodeId, index: u64) -> SignaturePoll {
-        let asked =
-            witnesses.reached.iter().filter(|(node, _)| **node == leader || witnesses.trusted.contains_key(node));
-        let ask = async |(node, at): (&NodeId, &Address)| {
-            (*node, self.ask(*node, at, StateRequest::SignedHashes { index }).await)
+    async fn poll(&self, cosigners: &Cosigners, leader: NodeId, index: u64) -> SignaturePoll {
+        let polled_members =
+            cosigners.reachable.iter().filter(|(node, _)| **node == leader || cosigners.trusted.contains_key(node));
+        let request_hashes = async |(node, address): (&NodeId, &Address)| {
+            (*node, self.send_request(*node, address, StateRequest::SignedHashes { index }).await)
         };
         let mut poll = SignaturePoll::default();
         let mut calls = Vec::new();
-        for member in asked {
-            calls.push(ask(member));
+        for member in polled_members {
+            calls.push(request_hashes(member));
         }
-        for (node, answer) in join_all(calls).await {
-            match answer {
-                Some(StateResponse::SignedHashes(voucher)) if voucher.holds((self.cluster, node, index)) => {
-                    poll.add(node, voucher, witnesses, leader);
+        for (node, response) in join_all(calls).await {
+            match response {
+                Some(StateResponse::SignedHashes(signed_hashes))
+                    if signed_hashes.is_valid_for((self.cluster, node, index)) =>
+                {
+                    poll.add(node, signed_hashes, cosigners, leader);
                 }
-                Some(StateResponse::Hashing) => drop(poll.hashing.insert(node)),
-                Some(StateResponse::Behind) => drop(poll.behind.insert(node)),
-                Some(StateResponse::Absent) => drop(poll.absent.insert(node)),
+                Some(StateResponse::Hashing) => drop(poll.hashing_nodes.insert(node)),
+                Some(StateResponse::Behind) => drop(poll.lagging_nodes.insert(node)),
+                Some(StateResponse::Absent) => drop(poll.nodes_without_export.insert(node)),
                 Some(_) | None => {}
             }
         }
@@ -299,43 +303,48 @@ impl Fetcher {
 }
 
 impl SignaturePoll {
-    fn add(&mut self, node: NodeId, voucher: SignedStateHashes, witnesses: &Cosigners, leader: NodeId) {
-        let is_trusted = witnesses.trusted.get(&node).is_some_and(|key| key.is_none_or(|key| key == voucher.key));
+    fn add(&mut self, node: NodeId, signed_hashes: SignedStateHashes, cosigners: &Cosigners, leader: NodeId) {
+        let is_trusted = cosigners.trusted.get(&node).is_some_and(|key| key.is_none_or(|key| key == signed_hashes.key));
         if node == leader {
-            self.leader = Some(voucher.clone());
+            self.leader_hashes = Some(signed_hashes.clone());
         }
-        if is_trusted && self.trusted.values().all(|other| other.key != voucher.key) {
-            self.trusted.insert(node, voucher);
+        if is_trusted && self.trusted_hashes.values().all(|other| other.key != signed_hashes.key) {
+            self.trusted_hashes.insert(node, signed_hashes);
         }
     }
 
     /// Returns a plan for the state parts that enough members have co-signed. Only index parts may be left out, and
     /// only once no member is still hashing.
-    fn vouched(&self) -> Option<FetchPlan> {
+    fn cosigned_plan(&self) -> Option<FetchPlan> {
         let agreed = |part: StatePart| {
             let mut nodes: BTreeMap<Hash, Vec<NodeId>> = BTreeMap::new();
-            for (node, voucher) in &self.trusted {
-                voucher.hashes.get(&part).into_iter().for_each(|hash| nodes.entry(*hash).or_default().push(*node));
+            for (node, signed_hashes) in &self.trusted_hashes {
+                signed_hashes
+                    .hashes
+                    .get(&part)
+                    .into_iter()
+                    .for_each(|hash| nodes.entry(*hash).or_default().push(*node));
             }
             let most = nodes.into_iter().max_by_key(|(_, nodes)| nodes.len());
             Some((part, most.filter(|(_, nodes)| nodes.len() >= COSIGNERS_MIN)?))
         };
         let plan: FetchPlan = StatePart::ALL.into_iter().filter_map(agreed).collect();
-        let is_settled = |part: &StatePart| plan.contains_key(part) || (part.is_index() && self.hashing.is_empty());
+        let is_settled =
+            |part: &StatePart| plan.contains_key(part) || (part.is_index() && self.hashing_nodes.is_empty());
         StatePart::ALL.iter().all(is_settled).then_some(plan)
     }
 
     /// Returns a plan for the leader's whole state, if its ledger hash is the hash that the operator has accepted.
-    fn accepted(&self, leader: NodeId, accepted: Hash) -> Option<FetchPlan> {
-        self.offered(leader).filter(|plan| plan.get(&StatePart::Ledger).is_some_and(|(hash, _)| *hash == accepted))
+    fn accepted_plan(&self, leader: NodeId, accepted: Hash) -> Option<FetchPlan> {
+        self.leader_plan(leader).filter(|plan| plan.get(&StatePart::Ledger).is_some_and(|(hash, _)| *hash == accepted))
     }
 
-    fn offered(&self, leader: NodeId) -> Option<FetchPlan> {
-        let hashes = &self.leader.as_ref()?.hashes;
+    fn leader_plan(&self, leader: NodeId) -> Option<FetchPlan> {
+        let hashes = &self.leader_hashes.as_ref()?.hashes;
         StatePart::ALL.into_iter().map(|part| Some((part, (*hashes.get(&part)?, vec![leader])))).collect()
     }
 
-    fn obstacle(&self, witnesses: &Cosigners, goal: &FetchGoal, index: u64) -> String {
+    fn describe_obstacle(&self, cosigners: &Cosigners, goal: &FetchGoal, index: u64) -> String {
         let (leader, origin) = match goal.is_repair {
             true => (goal.supplier, format!("after log entry {index}")),
             false => (
@@ -345,15 +354,16 @@ impl SignaturePoll {
                     .to_owned(),
             ),
         };
-        let (vouchers, trusted) = (Vec::from_iter(self.trusted.keys()), Vec::from_iter(witnesses.trusted.keys()));
-        if vouchers.len() >= COSIGNERS_MIN && self.is_contradictory() {
+        let (signers, trusted) = (Vec::from_iter(self.trusted_hashes.keys()), Vec::from_iter(cosigners.trusted.keys()));
+        if signers.len() >= COSIGNERS_MIN && self.is_contradictory() {
             return format!(
-                "nodes {vouchers:?} signed different states after log entry {index}. One of them is faulty, or its \
+                "nodes {signers:?} signed different states after log entry {index}. One of them is faulty, or its \
                  key is stolen. Start another member to determine which state is correct"
             );
         }
-        let offered = self.leader.as_ref().and_then(|voucher| voucher.hashes.get(&StatePart::Ledger));
-        let remedy = match Vec::from_iter(&witnesses.stuck) {
+        let offered =
+            self.leader_hashes.as_ref().and_then(|signed_hashes| signed_hashes.hashes.get(&StatePart::Ledger));
+        let remedy = match Vec::from_iter(&cosigners.out_of_sync) {
             stuck if stuck.is_empty() => "Start another member, or add it to --members".to_owned(),
             stuck => format!(
                 "Nodes {stuck:?} are at a different log entry from the leader: wait if `seriatim admin status` shows \
@@ -361,22 +371,22 @@ impl SignaturePoll {
             ),
         };
         match offered {
-            _ if !self.hashing.is_empty() => {
-                format!("nodes {:?} are still hashing their state", Vec::from_iter(&self.hashing))
+            _ if !self.hashing_nodes.is_empty() => {
+                format!("nodes {:?} are still hashing their state", Vec::from_iter(&self.hashing_nodes))
             }
-            Some(hash) if witnesses.able_to_vouch() < COSIGNERS_MIN => format!(
-                "two members must co-sign the state, but of the trusted members {trusted:?}, only {vouchers:?} \
+            Some(hash) if cosigners.available_count() < COSIGNERS_MIN => format!(
+                "two members must co-sign the state, but of the trusted members {trusted:?}, only {signers:?} \
                  responded. {remedy}. If no other member exists, verify the state yourself: node {leader} offers the \
                  state {hash}. Check this hash against the governors' approval or a backup, then start this node with \
                  --accept-state. The hash covers the state {origin}"
             ),
             Some(_) | None => {
-                format!("of nodes {trusted:?}, only {vouchers:?} have co-signed the state at log entry {index} so far")
+                format!("of nodes {trusted:?}, only {signers:?} have co-signed the state at log entry {index} so far")
             }
         }
     }
 
     fn is_contradictory(&self) -> bool {
-        Self { trusted: self.trusted.clone(), ..Self::default() }.vouched().is_none()
+        Self { trusted_hashes: self.trusted_hashes.clone(), ..Self::default() }.cosigned_plan().is_none()
     }
 }

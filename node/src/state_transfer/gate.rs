@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use ledger::protocol::Protocol;
@@ -28,18 +28,18 @@ impl StateTransfer {
     pub(crate) async fn admit(self: &Arc<Self>, method: Method, body: &Bytes) -> Result<(), CallError> {
         let offer = if method == Method::RaftSnapshotChunk {
             // the snapshot transfer may have begun before the ledger had governors
-            if StateOffer::is_under_way(body) && self.has_governors() && !is_planted(Flaw::SnapshotUnvouched) {
+            if StateOffer::continues_transfer(body) && self.has_governors() && !is_injected(Flaw::SnapshotUnvouched) {
                 return Err(StateOffer::deferral());
             }
-            StateOffer::of_snapshot(body)
+            StateOffer::from_snapshot(body)
         } else if method == Method::RaftAppend && self.is_empty() {
-            StateOffer::of_append(body).and_then(|(offer, has_entries)| has_entries.then_some(offer))
+            StateOffer::from_append(body).and_then(|(offer, has_entries)| has_entries.then_some(offer))
         } else {
             None
         };
         match offer {
-            Some(offer) if self.dependencies.sequencer.needs(&offer) && self.is_strict().await => {
-                self.deferred.send_replace(Some(offer));
+            Some(offer) if self.dependencies.sequencer.needs_offer(&offer) && self.requires_cosigned_state().await => {
+                self.deferred_offer.send_replace(Some(offer));
                 Err(StateOffer::deferral())
             }
             Some(_) | None => Ok(()),
@@ -51,9 +51,9 @@ impl StateTransfer {
         if !self.awaits_first_state().await {
             return Some(stream);
         }
-        let (offer, _) = StateOffer::of_append(&crate::network::next_message(&mut stream).await?.ok()?)?;
-        if self.dependencies.sequencer.needs(&offer) {
-            self.deferred.send_replace(Some(offer));
+        let (offer, _) = StateOffer::from_append(&crate::network::next_message(&mut stream).await?.ok()?)?;
+        if self.dependencies.sequencer.needs_offer(&offer) {
+            self.deferred_offer.send_replace(Some(offer));
         }
         // pause, because the leader reopens a closed stream immediately
         tokio::time::sleep(super::fetch::PAUSE_MIN).await;
@@ -62,11 +62,11 @@ impl StateTransfer {
 
     /// Whether this node is empty and must wait for a co-signed state. Accepting log entries would bypass that check.
     pub(crate) async fn awaits_first_state(self: &Arc<Self>) -> bool {
-        self.is_empty() && self.is_strict().await
+        self.is_empty() && self.requires_cosigned_state().await
     }
 
     /// Builds the response to [`GOVERNED_QUERY`].
-    pub(crate) fn answer_governed(&self) -> Bytes {
+    pub(crate) fn governed_response(&self) -> Bytes {
         let cluster = self.dependencies.state.identity().cluster;
         STATE_TRANSFER_PREFIX.encode(&if self.has_governors() {
             StateResponse::Governed(cluster)
@@ -84,41 +84,41 @@ impl StateTransfer {
     }
 
     /// Whether this node knows of governors, or any member that it trusts reports some.
-    async fn is_strict(self: &Arc<Self>) -> bool {
+    async fn requires_cosigned_state(self: &Arc<Self>) -> bool {
         let dependencies = &self.dependencies;
-        if dependencies.state.protocol_newest() < Protocol::GOVERNORS || is_planted(Flaw::SnapshotUnvouched) {
+        if dependencies.state.protocol_newest() < Protocol::GOVERNORS || is_injected(Flaw::SnapshotUnvouched) {
             return false;
         }
-        if self.has_governors() || self.dependencies.fetcher.knows_of_governors() {
+        if self.has_governors() || self.dependencies.fetcher.is_ledger_governed() {
             return true;
         }
         // query in a separate task, because the caller may time out before the call to an unresponsive member does
-        let vouching = Arc::clone(self);
-        let asked = seams::tasks::spawn(async move {
-            let mut heard = vouching.heard.lock().await;
+        let state_transfer = Arc::clone(self);
+        let query = seams::tasks::spawn(async move {
+            let mut cache = state_transfer.governance_query_cache.lock().await;
             if let Some((_, is_governed)) =
-                heard.filter(|(at, is_governed)| *is_governed || at.elapsed() < UNGOVERNED_CACHE_DURATION)
+                cache.filter(|(at, is_governed)| *is_governed || at.elapsed() < UNGOVERNED_CACHE_DURATION)
             {
                 return is_governed;
             }
-            let is_governed = vouching.hears_of_governors().await;
-            *heard = Some((Instant::now(), is_governed));
+            let is_governed = state_transfer.any_peer_reports_governors().await;
+            *cache = Some((Instant::now(), is_governed));
             is_governed
         });
-        asked.await.unwrap_or(true)
+        query.await.unwrap_or(true)
     }
 
-    async fn hears_of_governors(&self) -> bool {
-        let question = |(node, at)| {
-            let question = Bytes::from_static(GOVERNED_QUERY);
-            self.dependencies.transport.call_node(node, &at, Method::Status, question, HANDSHAKE_TIMEOUT)
+    async fn any_peer_reports_governors(&self) -> bool {
+        let query = |(node, at)| {
+            let query = Bytes::from_static(GOVERNED_QUERY);
+            self.dependencies.transport.call_node(node, &at, Method::Status, query, HANDSHAKE_TIMEOUT)
         };
-        let mut answers: FuturesUnordered<_> =
-            self.dependencies.peers.known_addresses().into_iter().map(question).collect();
-        let own = self.dependencies.state.identity().cluster;
-        while let Some(answer) = answers.next().await {
-            let answer = answer.ok().and_then(|answer| STATE_TRANSFER_PREFIX.decode(&answer));
-            if matches!(answer, Some(StateResponse::Governed(cluster)) if cluster == own) {
+        let mut responses: FuturesUnordered<_> =
+            self.dependencies.peers.known_addresses().into_iter().map(query).collect();
+        let local_cluster = self.dependencies.state.identity().cluster;
+        while let Some(response) = responses.next().await {
+            let response = response.ok().and_then(|response| STATE_TRANSFER_PREFIX.decode(&response));
+            if matches!(response, Some(StateResponse::Governed(cluster)) if cluster == local_cluster) {
                 return true;
             }
         }

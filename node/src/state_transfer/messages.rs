@@ -85,17 +85,17 @@ pub(super) struct SignedStateHashes {
 
 impl SignedStateHashes {
     pub(super) fn sign(subject: (ClusterId, NodeId, u64), hashes: StateHashes, key: &SigningKey) -> Self {
-        Self { signature: key.sign(&statement(subject, &hashes)), key: key.party(), hashes }
+        Self { signature: key.sign(&signing_message(subject, &hashes)), key: key.party(), hashes }
     }
 
     /// Whether the signature is valid for the given ledger, node and log index.
-    pub(super) fn holds(&self, subject: (ClusterId, NodeId, u64)) -> bool {
-        SignatureClaim { signer: self.key, message: statement(subject, &self.hashes), signature: self.signature }
+    pub(super) fn is_valid_for(&self, subject: (ClusterId, NodeId, u64)) -> bool {
+        SignatureClaim { signer: self.key, message: signing_message(subject, &self.hashes), signature: self.signature }
             .holds()
     }
 }
 
-fn statement(subject: (ClusterId, NodeId, u64), hashes: &StateHashes) -> [u8; 48] {
+fn signing_message(subject: (ClusterId, NodeId, u64), hashes: &StateHashes) -> [u8; 48] {
     message(b"seriatim sign vo", &tagged_hash(b"seriatim voucher", &[&canonical_bytes(&(subject, hashes))]))
 }
 
@@ -115,9 +115,19 @@ impl StateRequest {
 
 impl Fetcher {
     /// Sends a state transfer request. Returns `None` if the call fails or the response cannot be decoded.
-    pub(super) async fn ask(&self, node: NodeId, at: &Address, request: StateRequest) -> Option<StateResponse> {
-        let call =
-            self.peers.call_node(node, at, Method::Status, STATE_TRANSFER_PREFIX.encode(&request), request.timeout());
+    pub(super) async fn send_request(
+        &self,
+        node: NodeId,
+        address: &Address,
+        request: StateRequest,
+    ) -> Option<StateResponse> {
+        let call = self.peers.call_node(
+            node,
+            address,
+            Method::Status,
+            STATE_TRANSFER_PREFIX.encode(&request),
+            request.timeout(),
+        );
         STATE_TRANSFER_PREFIX.decode(&call.await.ok()?)
     }
 }

@@ -23,7 +23,7 @@ const EXPORT_IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 impl StateTransfer {
     /// Responds to a state transfer request from another node of this cluster.
-    pub(crate) async fn answer(self: &Arc<Self>, request: Option<StateRequest>) -> Bytes {
+    pub(crate) async fn respond(self: &Arc<Self>, request: Option<StateRequest>) -> Bytes {
         let is_served = |request: &StateRequest| {
             let needs_governors = matches!(
                 request,
@@ -34,33 +34,37 @@ impl StateTransfer {
         let Some(request) = request.filter(is_served) else {
             return STATE_TRANSFER_PREFIX.encode(&StateResponse::Absent);
         };
-        *lock(&self.asked) = Instant::now();
-        let answer = match request {
-            StateRequest::Members { first_change } => self.members(first_change).await,
-            StateRequest::CommonCopy { index_min } => self.common_copy(index_min).await,
-            StateRequest::OwnCopy => self.own_copy().await,
-            StateRequest::CurrentCopy { index_min } => self.current_copy(index_min).await,
-            StateRequest::SignedHashes { index } => self.voucher(index).await,
+        *lock(&self.last_request_at) = Instant::now();
+        let response = match request {
+            StateRequest::Members { first_change } => self.members_response(first_change).await,
+            StateRequest::CommonCopy { index_min } => self.export_on_all_members(index_min).await,
+            StateRequest::OwnCopy => self.export_offered_snapshot().await,
+            StateRequest::CurrentCopy { index_min } => self.export_current_state(index_min).await,
+            StateRequest::SignedHashes { index } => self.signed_hashes(index).await,
             StateRequest::Chunks { index, part } => {
-                Ok(self.copy_at(index).and_then(|copy| copy.chunks(part)).map(StateResponse::Chunks))
+                Ok(self.export_at(index).and_then(|export| export.chunks(part)).map(StateResponse::Chunks))
             }
-            StateRequest::Chunk { index, part, number, offset } => self.piece(index, part, number, offset).await,
+            StateRequest::Chunk { index, part, number, offset } => {
+                self.read_chunk_piece(index, part, number, offset).await
+            }
         };
-        let answer = answer.inspect_err(|fault| self.cannot_give(fault));
-        STATE_TRANSFER_PREFIX.encode(&answer.ok().flatten().unwrap_or(StateResponse::Absent))
+        let response = response.inspect_err(|fault| self.handle_serve_fault(fault));
+        STATE_TRANSFER_PREFIX.encode(&response.ok().flatten().unwrap_or(StateResponse::Absent))
     }
 
     /// Periodically removes state exports that are no longer requested. Never returns.
-    pub(super) async fn drop_unused_copies(self: Arc<Self>) {
+    pub(super) async fn remove_unused_exports(self: Arc<Self>) {
         loop {
             sleep(EXPORT_IDLE_TIMEOUT).await;
-            if lock(&self.asked).elapsed() >= EXPORT_IDLE_TIMEOUT && !self.dependencies.state.copies().is_empty() {
-                self.with_state(LedgerState::drop_copies).await;
+            if lock(&self.last_request_at).elapsed() >= EXPORT_IDLE_TIMEOUT
+                && !self.dependencies.state.exports().is_empty()
+            {
+                self.with_state(LedgerState::drop_exports).await;
             }
         }
     }
 
-    async fn members(&self, first_change: u64) -> Result<Option<StateResponse>, StateFault> {
+    async fn members_response(&self, first_change: u64) -> Result<Option<StateResponse>, StateFault> {
         let members = self.dependencies.sequencer.status().members;
         let found =
             members.all().filter_map(|(node, _)| Some((node, self.dependencies.peers.address_of(node)?.to_string())));
@@ -70,70 +74,70 @@ impl StateTransfer {
     }
 
     /// Returns the newest export from which the log can continue, or has all members create a new export.
-    async fn common_copy(&self, index_min: u64) -> Result<Option<StateResponse>, StateFault> {
+    async fn export_on_all_members(&self, index_min: u64) -> Result<Option<StateResponse>, StateFault> {
         let (sequencer, state) = (&self.dependencies.sequencer, &self.dependencies.state);
-        let mut prepared = self.prepared.lock().await;
+        let mut last_proposed_at = self.last_export_proposed_at.lock().await;
         let usable = || {
-            let newest = state.copies().iter().filter_map(|copy| index_of(copy.position())).max();
+            let newest = state.exports().iter().filter_map(|export| index_of(export.position())).max();
             newest.filter(|index| *index >= index_min && Some(*index) >= sequencer.status().purged)
         };
-        self.with_state(LedgerState::await_copy).await?;
+        self.with_state(LedgerState::await_export).await?;
         if usable().is_none() && sequencer.status().role == RaftRole::Leader {
-            if let Some(last) = *prepared {
+            if let Some(last) = *last_proposed_at {
                 sleep_until(last + EXPORT_INTERVAL_MIN).await;
             }
-            *prepared = Some(Instant::now());
+            *last_proposed_at = Some(Instant::now());
             if sequencer
                 .propose(Bytes::from_static(SNAPSHOT_POINT_ENTRY), Instant::now() + EXPORT_ENTRY_TIMEOUT)
                 .await
                 .is_err()
             {
                 // if the log cannot advance without the requesting node, the members have all stopped at the same entry
-                self.with_state(LedgerState::seal).await;
+                self.with_state(LedgerState::mark_snapshot_point).await;
             }
-            self.with_state(LedgerState::await_copy).await?;
+            self.with_state(LedgerState::await_export).await?;
         }
         Ok(usable().map(|index| StateResponse::Copy { index }))
     }
 
-    async fn own_copy(&self) -> Result<Option<StateResponse>, StateFault> {
-        let _preparing = self.prepared.lock().await;
+    async fn export_offered_snapshot(&self) -> Result<Option<StateResponse>, StateFault> {
+        let _preparing = self.last_export_proposed_at.lock().await;
         let Ok(snapshot) = self.dependencies.sequencer.offered_snapshot().await else { return Ok(None) };
         let Some(index) = index_of(Some(snapshot.manifest().label().clone())) else { return Ok(None) };
-        if self.copy_at(index).is_none() {
-            self.with_state(move |state| state.copy_snapshot(&*snapshot)).await?;
+        if self.export_at(index).is_none() {
+            self.with_state(move |state| state.export_snapshot(&*snapshot)).await?;
         }
         Ok(Some(StateResponse::Copy { index }))
     }
 
     /// Returns an export of this node's state at `index_min` or later. An existing export is preferred, because it may
     /// be hashed already.
-    async fn current_copy(&self, index_min: u64) -> Result<Option<StateResponse>, StateFault> {
-        let (_preparing, state) = (self.prepared.lock().await, &self.dependencies.state);
-        let newest = || state.copies().iter().filter_map(|copy| index_of(copy.position())).max();
+    async fn export_current_state(&self, index_min: u64) -> Result<Option<StateResponse>, StateFault> {
+        let (_preparing, state) = (self.last_export_proposed_at.lock().await, &self.dependencies.state);
+        let newest = || state.exports().iter().filter_map(|export| index_of(export.position())).max();
         if newest() < Some(index_min) && index_of(state.position()) >= Some(index_min) {
-            self.with_state(LedgerState::copy_current).await?;
+            self.with_state(LedgerState::export_current).await?;
         }
         Ok(newest().filter(|index| *index >= index_min).map(|index| StateResponse::Copy { index }))
     }
 
-    async fn voucher(self: &Arc<Self>, index: u64) -> Result<Option<StateResponse>, StateFault> {
+    async fn signed_hashes(self: &Arc<Self>, index: u64) -> Result<Option<StateResponse>, StateFault> {
         let state = &self.dependencies.state;
         let applied = index_of(state.position());
         if applied < Some(index) {
             return Ok(Some(StateResponse::Behind));
         }
-        if self.copy_at(index).is_none() {
-            self.with_state(LedgerState::await_copy).await?;
+        if self.export_at(index).is_none() {
+            self.with_state(LedgerState::await_export).await?;
         }
-        if self.copy_at(index).is_none() && applied == Some(index) {
-            self.with_state(LedgerState::seal).await;
-            self.with_state(LedgerState::await_copy).await?;
+        if self.export_at(index).is_none() && applied == Some(index) {
+            self.with_state(LedgerState::mark_snapshot_point).await;
+            self.with_state(LedgerState::await_export).await?;
         }
-        let Some(copy) = self.copy_at(index) else { return Ok(None) };
-        let Some(hashes) = copy.hashes() else {
-            if lock(&self.hashing).insert(index) {
-                drop(seams::tasks::spawn(Arc::clone(self).hash(index)));
+        let Some(export) = self.export_at(index) else { return Ok(None) };
+        let Some(hashes) = export.hashes() else {
+            if lock(&self.exports_being_hashed).insert(index) {
+                drop(seams::tasks::spawn(Arc::clone(self).hash_export(index)));
             }
             return Ok(Some(StateResponse::Hashing));
         };
@@ -143,48 +147,49 @@ impl StateTransfer {
 
     /// Hashes a state export in short steps, between which the threads do other work. Stops early if the export is
     /// removed.
-    async fn hash(self: Arc<Self>, index: u64) {
+    async fn hash_export(self: Arc<Self>, index: u64) {
         tracing::info!(index, "hashing a copy of the state for another node");
-        while let Some(copy) = self.copy_at(index).filter(|copy| copy.hashes().is_none()) {
+        while let Some(export) = self.export_at(index).filter(|export| export.hashes().is_none()) {
             if let Err(fault) =
-                offload(&*self.dependencies.compute, move || Priority::Background.run(|| copy.advance())).await
+                offload(&*self.dependencies.compute, move || Priority::Background.run(|| export.advance())).await
             {
-                self.cannot_give(&fault);
+                self.handle_serve_fault(&fault);
                 break;
             }
         }
-        lock(&self.hashing).remove(&index);
+        lock(&self.exports_being_hashed).remove(&index);
     }
 
-    async fn piece(
+    async fn read_chunk_piece(
         &self,
         index: u64,
         part: StatePart,
         number: u64,
         offset: u64,
     ) -> Result<Option<StateResponse>, StateFault> {
-        let (Some(copy), Ok(number), Ok(offset)) =
-            (self.copy_at(index), usize::try_from(number), usize::try_from(offset))
+        let (Some(export), Ok(number), Ok(offset)) =
+            (self.export_at(index), usize::try_from(number), usize::try_from(offset))
         else {
             return Ok(None);
         };
         let chunk =
-            offload(&*self.dependencies.compute, move || Priority::Background.run(|| copy.chunk(part, number))).await?;
+            offload(&*self.dependencies.compute, move || Priority::Background.run(|| export.chunk(part, number)))
+                .await?;
         let piece = chunk.as_ref().and_then(|chunk| chunk.get(offset..)?.chunks(PIECE_BYTES).next());
         Ok(piece.map(|piece| StateResponse::Piece(piece.to_vec())))
     }
 
     /// Logs a failure to serve a peer, and stops the node if its tables are closed. Other faults are not fatal, because
     /// corruption is repaired and disk space may be freed.
-    fn cannot_give(&self, fault: &StateFault) {
+    fn handle_serve_fault(&self, fault: &StateFault) {
         tracing::warn!(%fault, "this node cannot send its state to a peer");
         if matches!(fault, StateFault::Storage(StorageFault::Stopped)) {
-            self.fatal.send_replace(Some(fault.into()));
+            self.fatal_fault.send_replace(Some(fault.into()));
         }
     }
 
-    fn copy_at(&self, index: u64) -> Option<Arc<StateExport>> {
-        self.dependencies.state.copies().into_iter().find(|copy| index_of(copy.position()) == Some(index))
+    fn export_at(&self, index: u64) -> Option<Arc<StateExport>> {
+        self.dependencies.state.exports().into_iter().find(|export| index_of(export.position()) == Some(index))
     }
 }
 

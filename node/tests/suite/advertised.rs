@@ -7,7 +7,7 @@ use test_cluster::proxy::TcpProxy;
 use tokio::net::TcpListener;
 
 use crate::addresses::free_addresses;
-use crate::support::{TestCluster, commit_something, eventually, in_time, wait_until_ready};
+use crate::support::{TestCluster, commit_sample_transaction, eventually, wait_until_ready, with_timeout};
 
 fn listening_address(cluster: &TestCluster, node: u64) -> SocketAddr {
     cluster.address(node).as_str().parse().unwrap()
@@ -21,7 +21,7 @@ async fn restart(cluster: &mut TestCluster, node: u64, advertise: Option<SocketA
 
 fn is_listed_at(cluster: &TestCluster, node: u64, address: SocketAddr) -> bool {
     cluster
-        .running()
+        .running_nodes()
         .all(|(_, it)| it.replica().sequencer().status().members.voters[&node].as_str() == address.to_string())
 }
 
@@ -44,32 +44,32 @@ async fn a_new_address_is_a_warning_until_the_node_responds_there() {
             eventually(|| async { is_listed_at(&cluster, node, address).then_some(()) }).await;
             assert!(!has_warning(&cluster, node));
         }
-        commit_something(&cluster.client()).await;
+        commit_sample_transaction(&cluster.client()).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_moves_to_its_listening_address_when_its_old_address_is_retired_later() {
     let mut cluster = TestCluster::start(3).await;
-    let own = listening_address(&cluster, 3);
-    let old = TcpProxy::to(own).await;
+    let listening = listening_address(&cluster, 3);
+    let old = TcpProxy::start(listening).await;
     restart(&mut cluster, 3, Some(old.address())).await;
     eventually(|| async { is_listed_at(&cluster, 3, old.address()).then_some(()) }).await;
     restart(&mut cluster, 3, None).await;
-    commit_something(&cluster.client_of(3)).await;
+    commit_sample_transaction(&cluster.client_of(3)).await;
     assert!(!has_warning(&cluster, 3));
     drop(old);
-    eventually(|| async { is_listed_at(&cluster, 3, own).then_some(()) }).await;
-    commit_something(&cluster.client_of(3)).await;
+    eventually(|| async { is_listed_at(&cluster, 3, listening).then_some(()) }).await;
+    commit_sample_transaction(&cluster.client_of(3)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_does_not_move_to_another_process_with_its_id() {
     let (mut cluster, other) = (TestCluster::start(3).await, TestCluster::start(1).await);
-    let wrong = TcpProxy::to(listening_address(&other, 1)).await;
+    let wrong = TcpProxy::start(listening_address(&other, 1)).await;
     restart(&mut cluster, 1, Some(wrong.address())).await;
     // each check of the address opens a connection
-    eventually(|| async { (wrong.connections() >= 6).then_some(()) }).await;
+    eventually(|| async { (wrong.accepted_count() >= 6).then_some(()) }).await;
     assert!(has_warning(&cluster, 1) && is_listed_at(&cluster, 1, listening_address(&cluster, 1)));
 }
 
@@ -80,7 +80,7 @@ async fn a_leader_does_not_confirm_its_own_unreachable_address() {
     restart(&mut cluster, 1, Some(dead_end.local_addr().unwrap())).await;
     // each check of the address opens a connection
     for _ in 0..6 {
-        drop(in_time(dead_end.accept()).await.unwrap());
+        drop(with_timeout(dead_end.accept()).await.unwrap());
     }
     assert!(has_warning(&cluster, 1) && is_listed_at(&cluster, 1, listening_address(&cluster, 1)));
 }
@@ -89,7 +89,7 @@ async fn a_leader_does_not_confirm_its_own_unreachable_address() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_does_not_move_to_an_address_that_only_it_has_reached() {
     let mut cluster = TestCluster::start(3).await;
-    let public = TcpProxy::to(listening_address(&cluster, 1)).await;
+    let public = TcpProxy::start(listening_address(&cluster, 1)).await;
     restart(&mut cluster, 1, Some(public.address())).await;
     eventually(|| async { is_listed_at(&cluster, 1, public.address()).then_some(()) }).await;
     restart(&mut cluster, 1, None).await;

@@ -44,7 +44,7 @@ fn request(submissions: Vec<Vec<Bytes>>) -> Vec<u8> {
     wire::SubmitRequest { submissions, timeout_ms: 0 }.encode_to_vec()
 }
 
-fn requests() -> Vec<Vec<u8>> {
+fn submit_request_samples() -> Vec<Vec<u8>> {
     let [first, second] = [transaction(1), transaction(2)];
     vec![
         request(vec![vec![first.clone()]]),
@@ -53,21 +53,22 @@ fn requests() -> Vec<Vec<u8>> {
     ]
 }
 
-fn bodies() -> Vec<Vec<u8>> {
+fn http_body_samples() -> Vec<Vec<u8>> {
     let first = hex::encode(transaction(3));
     let item = json!({ "tag": 7, "transactions": [first] });
-    let bodies = [json!({ "transactions": [first] }), json!({ "submissions": [item, item], "timeout_ms": 9_000 })];
-    bodies.iter().map(|body| body.to_string().into_bytes()).collect()
+    let http_body_samples =
+        [json!({ "transactions": [first] }), json!({ "submissions": [item, item], "timeout_ms": 9_000 })];
+    http_body_samples.iter().map(|body| body.to_string().into_bytes()).collect()
 }
 
-fn stored() -> Vec<Vec<u8>> {
+fn storage_samples() -> Vec<Vec<u8>> {
     let directory = tempfile::tempdir().unwrap();
     let kv = storage::RocksKv::open(directory.path(), b"test", storage::KvOptions::default()).unwrap();
     let snapshot = storage::KvStore::checkpoint(&kv, Bytes::from_static(b"label"), Box::new(|| ())).unwrap();
     vec![seal(7, b"settlement"), snapshot.manifest().encode()]
 }
 
-fn between_nodes() -> Vec<Vec<u8>> {
+fn peer_message_samples() -> Vec<Vec<u8>> {
     let signing = SigningKey::from_seed([4; 32]);
     let bitmap = VerdictBitmap::of(&[true, false]);
     let certificate = Attested { bundle: BundleDigest::of(b"bundle"), verdicts: bitmap, epoch: 1 }.certify(&signing);
@@ -84,7 +85,7 @@ fn between_nodes() -> Vec<Vec<u8>> {
     ]
 }
 
-fn messages() -> Vec<Vec<u8>> {
+fn grpc_message_samples() -> Vec<Vec<u8>> {
     let problem = Problem::overloaded(Duration::from_millis(40)).to_wire();
     let party = Bytes::copy_from_slice(key(1).party().as_bytes());
     let member =
@@ -104,22 +105,22 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 2_000, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn any_bytes_are_one_stored_record_or_none(bytes in inputs(stored())) {
+    fn storage_decoders_handle_arbitrary_bytes(bytes in inputs(storage_samples())) {
         targets::stored(&bytes);
     }
 
     #[test]
-    fn any_bytes_are_one_message_of_the_order_or_none(bytes in inputs(between_nodes())) {
+    fn sequencer_message_decoders_handle_arbitrary_bytes(bytes in inputs(peer_message_samples())) {
         targets::order(&bytes);
     }
 
     #[test]
-    fn any_bytes_are_one_message_between_nodes_or_none(bytes in inputs(between_nodes())) {
+    fn peer_message_decoders_handle_arbitrary_bytes(bytes in inputs(peer_message_samples())) {
         targets::between_nodes(&bytes);
     }
 
     #[test]
-    fn any_bytes_are_one_message_of_the_services_or_none(bytes in inputs(messages())) {
+    fn grpc_message_decoders_handle_arbitrary_bytes(bytes in inputs(grpc_message_samples())) {
         targets::messages(&bytes);
     }
 }
@@ -128,12 +129,12 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 300, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn any_bytes_posted_are_answered(body in inputs(bodies())) {
+    fn an_arbitrary_http_body_gets_a_response(body in inputs(http_body_samples())) {
         targets::http_submission(&body);
     }
 
     #[test]
-    fn any_bytes_submitted_are_answered(bytes in inputs(requests())) {
+    fn an_arbitrary_submission_gets_a_response(bytes in inputs(submit_request_samples())) {
         targets::submission(&bytes);
     }
 }

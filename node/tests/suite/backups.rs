@@ -18,30 +18,32 @@ use sequencer::{NodeId, RaftRole};
 use serde_json::{Value, json};
 use storage::{KvChanges, KvOptions, KvStore, RocksKv, Table, WriteOptions};
 
-use support::{CLUSTER, TestCluster, commit, commit_something, eventually, in_time, issue, key, wait_for_leader};
+use support::{
+    CLUSTER, TestCluster, commit, commit_sample_transaction, eventually, issue, key, wait_for_leader, with_timeout,
+};
 use test_cluster::addresses::free_addresses;
 use test_cluster::clients::connect;
 use test_cluster::{cluster as support, provers};
 
 const TAKEN_AT: &str = "2026-11-23T10:00:00Z";
 
-fn no_progress(_done: u64, _of: u64) {}
+fn no_progress(_done: u64, _total: u64) {}
 
 /// All parts of a node's backup.
-pub(crate) async fn parts(cluster: &TestCluster, node: NodeId) -> Vec<wire::BackupPart> {
+pub(crate) async fn fetch_backup_parts(cluster: &TestCluster, node: NodeId) -> Vec<wire::BackupPart> {
     let mut admin = cluster.admin_stub(node).await;
-    let mut stream = in_time(admin.backup(wire::BackupRequest::default())).await.unwrap().into_inner();
+    let mut stream = with_timeout(admin.backup(wire::BackupRequest::default())).await.unwrap().into_inner();
     let mut parts = Vec::new();
-    while let Some(part) = in_time(stream.message()).await.unwrap() {
+    while let Some(part) = with_timeout(stream.message()).await.unwrap() {
         parts.push(part);
     }
     parts
 }
 
-pub(crate) fn write(directory: &Path, parts: Vec<wire::BackupPart>) -> Result<BackupManifest, BackupFault> {
-    let mut writer = BackupWriter::into_empty(directory)?;
+pub(crate) fn write_backup(directory: &Path, parts: Vec<wire::BackupPart>) -> Result<BackupManifest, BackupFault> {
+    let mut writer = BackupWriter::in_empty_directory(directory)?;
     for part in parts {
-        writer.take(part)?;
+        writer.write_part(part)?;
     }
     writer.finish(TAKEN_AT.to_owned())
 }
@@ -50,13 +52,13 @@ fn successor(node: NodeId, data_dir: &Path) -> Successor {
     Successor { node, address: Address::new("127.0.0.1:1"), data_dir: data_dir.to_path_buf(), hold: false }
 }
 
-fn copy(from: &Path, to: &Path) {
+fn copy_directory(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap() {
         let path = entry.unwrap().path();
         let target = to.join(path.file_name().unwrap());
         if path.is_dir() {
-            copy(&path, &target);
+            copy_directory(&path, &target);
         } else {
             fs::copy(&path, &target).unwrap();
         }
@@ -71,47 +73,47 @@ fn is_empty(directory: &Path) -> bool {
 async fn a_node_of_any_role_sends_a_backup_that_verifies() {
     let mut cluster = TestCluster::start(3).await;
     let client = cluster.client();
-    commit_something(&client).await;
+    commit_sample_transaction(&client).await;
     let early: Head = client.head(Consistency::Linearizable).await.unwrap().head;
     cluster.spawn_node(4).await;
     let leader = cluster.leader().await;
     let address = cluster.address(4);
     cluster.node(leader).replica().sequencer().add_learner(4, address).await.unwrap();
     cluster.wait_for_keys(4).await;
-    commit_something(&client).await;
+    commit_sample_transaction(&client).await;
     let known = client.head(Consistency::Linearizable).await.unwrap().head;
     let follower = cluster.follower().await;
     let directory = tempfile::tempdir().unwrap();
     for (node, role) in [(leader, "leader"), (follower, "follower"), (4, "learner")] {
-        in_time(cluster.client_of(node).head(Consistency::AtLeast(known.size))).await.unwrap();
+        with_timeout(cluster.client_of(node).head(Consistency::AtLeast(known.size))).await.unwrap();
         let backup_dir = directory.path().join(role);
-        let manifest = write(&backup_dir, parts(&cluster, node).await).unwrap();
+        let manifest = write_backup(&backup_dir, fetch_backup_parts(&cluster, node).await).unwrap();
         assert_eq!((manifest.origin().node, manifest.origin().role.as_str()), (node, role));
         assert_eq!((manifest.cluster(), manifest.head()), (CLUSTER, &known), "nothing was committed since");
         let backup = Backup::open(&backup_dir).unwrap();
         assert_eq!(backup.manifest(), &manifest);
-        for given in [None, Some(&early), Some(&known)] {
-            let contents = backup.verify(None, given, &no_progress).unwrap();
-            assert_eq!((contents.live_outputs, contents.nodes.len(), contents.earliest_batch), (2, 4, 1));
+        for trusted_head in [None, Some(&early), Some(&known)] {
+            let contents = backup.verify(None, trusted_head, &no_progress).unwrap();
+            assert_eq!((contents.unspent_outputs, contents.nodes.len(), contents.earliest_batch), (2, 4, 1));
         }
         let names: Vec<_> = fs::read_dir(&backup_dir).unwrap().map(|entry| entry.unwrap().file_name()).collect();
         assert_eq!(names.len(), 2, "a verification leaves nothing behind: {names:?}");
     }
 
     let backup = Backup::open(&directory.path().join("leader")).unwrap();
-    commit_something(&client).await;
+    commit_sample_transaction(&client).await;
     let newer = client.head(Consistency::Linearizable).await.unwrap().head;
     let forked = Head { log_root: newer.log_root, ..early };
     let other_digest = Head { unspent: newer.unspent, ..known };
-    let elsewhere = Head { cluster: ledger::ClusterId::of_name("another"), ..early };
-    for (given, name) in [
+    let other_ledger = Head { cluster: ledger::ClusterId::of_name("another"), ..early };
+    for (trusted_head, name) in [
         (newer, "HeadNewer"),
         (forked, "HeadContradicted"),
         (other_digest, "HeadContradicted"),
-        (elsewhere, "OtherLedger"),
+        (other_ledger, "OtherLedger"),
     ] {
         let scratch = directory.path().join("scratch");
-        let refused = backup.verify(Some(&scratch), Some(&given), &no_progress).unwrap_err();
+        let refused = backup.verify(Some(&scratch), Some(&trusted_head), &no_progress).unwrap_err();
         assert_eq!(refused.name(), name, "{refused}");
         assert!(is_empty(&scratch));
     }
@@ -119,7 +121,7 @@ async fn a_node_of_any_role_sends_a_backup_that_verifies() {
 }
 
 /// Edits the manifest of a backup.
-fn edit(backup: &Path, change: impl FnOnce(&mut Value)) {
+fn edit_manifest(backup: &Path, change: impl FnOnce(&mut Value)) {
     let path = backup.join("manifest.json");
     let mut manifest: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
     change(&mut manifest);
@@ -127,7 +129,7 @@ fn edit(backup: &Path, change: impl FnOnce(&mut Value)) {
 }
 
 /// Replaces the head in the manifest, which stays consistent in itself.
-fn falsify(backup: &Path, change: impl FnOnce(Head) -> Head) {
+fn falsify_head(backup: &Path, change: impl FnOnce(Head) -> Head) {
     let path = backup.join("manifest.json");
     let manifest = BackupManifest::read(&fs::read(&path).unwrap()).unwrap();
     let (origin, snapshot) = (manifest.origin().clone(), manifest.snapshot().clone());
@@ -136,7 +138,7 @@ fn falsify(backup: &Path, change: impl FnOnce(Head) -> Head) {
 }
 
 /// The largest file, which holds rows of a table.
-fn largest(backup: &Path) -> PathBuf {
+fn largest_file(backup: &Path) -> PathBuf {
     let files = fs::read_dir(backup.join("files")).unwrap().map(|entry| entry.unwrap().path());
     files.max_by_key(|path| fs::metadata(path).unwrap().len()).unwrap()
 }
@@ -150,49 +152,57 @@ const CORRUPTIONS: &[(&str, BackupCorruption)] = &[
         let content = fs::read(&path).unwrap();
         fs::write(&path, &content[..content.len() / 2]).unwrap();
     }),
-    ("FormatUnknown", |backup| edit(backup, |manifest| manifest["format"] = "seriatim-backup 1".into())),
-    ("ManifestDamaged", |backup| edit(backup, |manifest| manifest["bytes"] = 999.into())),
-    ("ManifestDamaged", |backup| edit(backup, |manifest| manifest["head"]["size"] = 999.into())),
-    ("ManifestDamaged", |backup| edit(backup, |manifest| manifest["position"]["index"] = 999.into())),
-    ("ManifestDamaged", |backup| edit(backup, |manifest| manifest["more"] = json!("than there is"))),
-    ("ManifestDamaged", |backup| edit(backup, |manifest| manifest["cluster"] = "another".into())),
-    ("ManifestDamaged", |backup| {
-        edit(backup, |manifest| manifest["files"][0]["name"] = "../files".into())
+    ("FormatUnknown", |backup| {
+        edit_manifest(backup, |manifest| manifest["format"] = "seriatim-backup 1".into())
     }),
-    ("ManifestDamaged", |backup| edit(backup, |manifest| manifest["files"][0]["blake3"] = "00".into())),
-    ("FileMissing", |backup| fs::remove_file(largest(backup)).unwrap()),
+    ("ManifestDamaged", |backup| edit_manifest(backup, |manifest| manifest["bytes"] = 999.into())),
+    ("ManifestDamaged", |backup| edit_manifest(backup, |manifest| manifest["head"]["size"] = 999.into())),
+    ("ManifestDamaged", |backup| {
+        edit_manifest(backup, |manifest| manifest["position"]["index"] = 999.into())
+    }),
+    ("ManifestDamaged", |backup| {
+        edit_manifest(backup, |manifest| manifest["more"] = json!("than there is"))
+    }),
+    ("ManifestDamaged", |backup| edit_manifest(backup, |manifest| manifest["cluster"] = "another".into())),
+    ("ManifestDamaged", |backup| {
+        edit_manifest(backup, |manifest| manifest["files"][0]["name"] = "../files".into())
+    }),
+    ("ManifestDamaged", |backup| {
+        edit_manifest(backup, |manifest| manifest["files"][0]["blake3"] = "00".into())
+    }),
+    ("FileMissing", |backup| fs::remove_file(largest_file(backup)).unwrap()),
     ("FileLength", |backup| {
-        let file = fs::OpenOptions::new().write(true).open(largest(backup)).unwrap();
+        let file = fs::OpenOptions::new().write(true).open(largest_file(backup)).unwrap();
         file.set_len(file.metadata().unwrap().len() - 1).unwrap();
     }),
     ("FileDamaged", |backup| {
-        let mut content = fs::read(largest(backup)).unwrap();
+        let mut content = fs::read(largest_file(backup)).unwrap();
         let middle = content.len() / 2;
         content[middle] ^= 1;
-        fs::write(largest(backup), content).unwrap();
+        fs::write(largest_file(backup), content).unwrap();
     }),
     ("FileUnknown", |backup| fs::write(backup.join("files/000000.sst"), b"of another backup").unwrap()),
-    ("StateDiffers", |backup| falsify(backup, |head| Head { batch: head.batch + 1, ..head })),
-    ("StateDiffers", |backup| falsify(backup, |head| Head { unspent: Default::default(), ..head })),
+    ("StateDiffers", |backup| falsify_head(backup, |head| Head { batch: head.batch + 1, ..head })),
+    ("StateDiffers", |backup| falsify_head(backup, |head| Head { unspent: Default::default(), ..head })),
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_backup_is_refused_by_name_and_leaves_no_data_directory() {
+async fn a_corrupt_backup_is_refused_with_a_named_error_and_leaves_no_data_directory() {
     let cluster = TestCluster::start(1).await;
-    commit_something(&cluster.client()).await;
+    commit_sample_transaction(&cluster.client()).await;
     let directory = tempfile::tempdir().unwrap();
     let intact = directory.path().join("sound");
-    write(&intact, parts(&cluster, 1).await).unwrap();
-    for (number, (name, damage)) in CORRUPTIONS.iter().enumerate() {
-        let damaged = directory.path().join(number.to_string());
-        copy(&intact, &damaged);
-        damage(&damaged);
+    write_backup(&intact, fetch_backup_parts(&cluster, 1).await).unwrap();
+    for (number, (name, corrupt)) in CORRUPTIONS.iter().enumerate() {
+        let corrupted = directory.path().join(number.to_string());
+        copy_directory(&intact, &corrupted);
+        corrupt(&corrupted);
         let scratch = directory.path().join("scratch");
-        let verified = Backup::open(&damaged).and_then(|backup| backup.verify(Some(&scratch), None, &no_progress));
+        let verified = Backup::open(&corrupted).and_then(|backup| backup.verify(Some(&scratch), None, &no_progress));
         assert_eq!(verified.as_ref().map_err(BackupFault::name), Err(*name), "{number}: {verified:?}");
         let data_dir = directory.path().join(format!("data-{number}"));
         let restored =
-            Backup::open(&damaged).and_then(|backup| restore(&backup, &successor(4, &data_dir), &no_progress));
+            Backup::open(&corrupted).and_then(|backup| restore(&backup, &successor(4, &data_dir), &no_progress));
         assert_eq!(restored.as_ref().map_err(BackupFault::name), Err(*name), "{number}: {restored:?}");
         assert!(!data_dir.exists() || is_empty(&data_dir), "{number}");
     }
@@ -201,14 +211,14 @@ async fn a_damaged_backup_is_refused_by_name_and_leaves_no_data_directory() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_used_directory_or_node_number_is_refused() {
+async fn a_used_directory_or_node_id_is_refused() {
     let cluster = TestCluster::start(1).await;
-    commit_something(&cluster.client()).await;
+    commit_sample_transaction(&cluster.client()).await;
     let directory = tempfile::tempdir().unwrap();
     let backup_dir = directory.path().join("deep/down/backup");
-    let sent = parts(&cluster, 1).await;
-    write(&backup_dir, sent.clone()).unwrap();
-    assert_eq!(write(&backup_dir, sent.clone()).unwrap_err().name(), "NotEmpty");
+    let sent = fetch_backup_parts(&cluster, 1).await;
+    write_backup(&backup_dir, sent.clone()).unwrap();
+    assert_eq!(write_backup(&backup_dir, sent.clone()).unwrap_err().name(), "NotEmpty");
     let backup = Backup::open(&backup_dir).unwrap();
 
     let data_dir = directory.path().join("data");
@@ -225,7 +235,7 @@ async fn a_used_directory_or_node_number_is_refused() {
     fs::create_dir(&unfinished).unwrap();
     fs::write(unfinished.join("RESTORE.unfinished"), b"").unwrap();
     let refused =
-        in_time(RunningNode::start(config(4, &unfinished, "127.0.0.1:0".parse().unwrap()))).await.unwrap_err();
+        with_timeout(RunningNode::start(config(4, &unfinished, "127.0.0.1:0".parse().unwrap()))).await.unwrap_err();
     assert!(refused.to_string().contains("is incomplete"), "{refused}");
     let again = restore(&backup, &successor(4, &unfinished), &no_progress).unwrap_err();
     assert_eq!(again.name(), "RestoreUnfinished");
@@ -233,7 +243,7 @@ async fn a_used_directory_or_node_number_is_refused() {
 }
 
 /// Changes the content of a backup and recomputes all lengths and hashes, so that only the state is wrong.
-fn forge(intact: &Path, forged: &Path, change: impl FnOnce(&RocksKv)) {
+fn forge_backup(intact: &Path, forged: &Path, change: impl FnOnce(&RocksKv)) {
     let manifest = BackupManifest::read(&fs::read(intact.join("manifest.json")).unwrap()).unwrap();
     let store = tempfile::tempdir().unwrap();
     let kv = RocksKv::open(store.path(), b"forger", KvOptions::default()).unwrap();
@@ -251,34 +261,34 @@ fn forge(intact: &Path, forged: &Path, change: impl FnOnce(&RocksKv)) {
         fs::write(forged.join("files").join(file.name()), copy.read(file.name(), 0, length).unwrap()).unwrap();
     }
     let (origin, head) = (manifest.origin().clone(), *manifest.head());
-    let whole = BackupManifest::new(CLUSTER.to_owned(), origin, head, copy.manifest().clone()).unwrap();
-    fs::write(forged.join("manifest.json"), whole.to_json().to_string()).unwrap();
+    let forged_manifest = BackupManifest::new(CLUSTER.to_owned(), origin, head, copy.manifest().clone()).unwrap();
+    fs::write(forged.join("manifest.json"), forged_manifest.to_json().to_string()).unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_forged_state_with_correct_hashes_contradicts_its_head() {
     let cluster = TestCluster::start(1).await;
-    commit_something(&cluster.client()).await;
-    commit_something(&cluster.client()).await;
+    commit_sample_transaction(&cluster.client()).await;
+    commit_sample_transaction(&cluster.client()).await;
     let directory = tempfile::tempdir().unwrap();
     let intact = directory.path().join("sound");
-    write(&intact, parts(&cluster, 1).await).unwrap();
-    let live = |kv: &RocksKv| kv.scan(Table::Live, b"", b"", 2).unwrap();
+    write_backup(&intact, fetch_backup_parts(&cluster, 1).await).unwrap();
+    let unspent_rows = |kv: &RocksKv| kv.scan(Table::Live, b"", b"", 2).unwrap();
     let untouched = directory.path().join("untouched");
-    forge(&intact, &untouched, |kv| assert_eq!(live(kv).len(), 2));
+    forge_backup(&intact, &untouched, |kv| assert_eq!(unspent_rows(kv).len(), 2));
     Backup::open(&untouched).unwrap().verify(None, None, &no_progress).unwrap();
 
     let mut forged = Vec::new();
     let mut forgery = |name: &str, change: &dyn Fn(&RocksKv, &mut dyn KvChanges)| {
         let backup_dir = directory.path().join(name);
-        forge(&intact, &backup_dir, |kv| {
+        forge_backup(&intact, &backup_dir, |kv| {
             kv.write(WriteOptions::default(), &|changes| change(kv, changes)).unwrap()
         });
         forged.push(backup_dir);
     };
-    forgery("an output is missing", &|kv, changes| changes.delete(Table::Live, &live(kv)[0].0));
+    forgery("an output is missing", &|kv, changes| changes.delete(Table::Live, &unspent_rows(kv)[0].0));
     forgery("an output is there twice", &|kv, changes| {
-        let (key, value) = live(kv)[0].clone();
+        let (key, value) = unspent_rows(kv)[0].clone();
         let mut other = key.to_vec();
         other[0] ^= 1;
         changes.put(Table::Live, &other, &value);
@@ -301,20 +311,20 @@ async fn a_forged_state_with_correct_hashes_contradicts_its_head() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failed_write_and_a_locked_scratch_directory_are_reported() {
     let cluster = TestCluster::start(1).await;
-    commit_something(&cluster.client()).await;
+    commit_sample_transaction(&cluster.client()).await;
     let directory = tempfile::tempdir().unwrap();
-    let sent = parts(&cluster, 1).await;
+    let sent = fetch_backup_parts(&cluster, 1).await;
     // first a file that cannot be written, then a manifest that cannot be written
     let (files, manifest) = (directory.path().join("files-first"), directory.path().join("manifest-last"));
-    let mut writer = BackupWriter::into_empty(&files).unwrap();
-    writer.take(sent[0].clone()).unwrap();
+    let mut writer = BackupWriter::in_empty_directory(&files).unwrap();
+    writer.write_part(sent[0].clone()).unwrap();
     let Some(Part::Begin(begin)) = &sent[0].part else { panic!("{:?}", sent[0]) };
     let first = storage::Manifest::decode(&begin.manifest).unwrap().files()[0].name().to_owned();
     fs::create_dir(files.join("files").join(first)).unwrap();
-    let refused = sent[1..].iter().find_map(|part| writer.take(part.clone()).err()).unwrap();
-    let mut writer = BackupWriter::into_empty(&manifest).unwrap();
+    let refused = sent[1..].iter().find_map(|part| writer.write_part(part.clone()).err()).unwrap();
+    let mut writer = BackupWriter::in_empty_directory(&manifest).unwrap();
     for part in sent.clone() {
-        writer.take(part).unwrap();
+        writer.write_part(part).unwrap();
     }
     fs::create_dir(manifest.join("manifest.json.partial")).unwrap();
     for (backup_dir, refused) in [(&files, refused), (&manifest, writer.finish(TAKEN_AT.to_owned()).unwrap_err())] {
@@ -327,7 +337,7 @@ async fn a_failed_write_and_a_locked_scratch_directory_are_reported() {
     }
 
     let backup_dir = directory.path().join("sound");
-    write(&backup_dir, sent).unwrap();
+    write_backup(&backup_dir, sent).unwrap();
     let backup = Backup::open(&backup_dir).unwrap();
     let held = fs::File::open(&backup_dir).unwrap();
     held.lock().unwrap();
@@ -340,9 +350,9 @@ async fn a_failed_write_and_a_locked_scratch_directory_are_reported() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_truncated_or_garbled_transfer_leaves_an_incomplete_backup() {
     let cluster = TestCluster::start(1).await;
-    commit_something(&cluster.client()).await;
+    commit_sample_transaction(&cluster.client()).await;
     let directory = tempfile::tempdir().unwrap();
-    let sent = parts(&cluster, 1).await;
+    let sent = fetch_backup_parts(&cluster, 1).await;
     let mut garbled = BTreeMap::from([("cut short", sent[..sent.len() - 1].to_vec()), ("empty", Vec::new())]);
     garbled.insert("without its beginning", sent[1..].to_vec());
     garbled.insert("begun twice", [&sent[..1], &sent[..]].concat());
@@ -358,19 +368,19 @@ async fn a_truncated_or_garbled_transfer_leaves_an_incomplete_backup() {
     bytes[0] ^= 1;
     piece.bytes = bytes.into();
     garbled.insert("with another byte", flipped);
-    for (number, (how, parts)) in garbled.into_iter().enumerate() {
+    for (number, (case, parts)) in garbled.into_iter().enumerate() {
         let backup_dir = directory.path().join(number.to_string());
-        let fault = write(&backup_dir, parts).unwrap_err();
-        assert_eq!(fault.name(), "BrokenOff", "{how}: {fault}");
+        let fault = write_backup(&backup_dir, parts).unwrap_err();
+        assert_eq!(fault.name(), "BrokenOff", "{case}: {fault}");
         assert!(fault.to_string().contains("remove it and take the backup again"), "{fault}");
-        assert_eq!(Backup::open(&backup_dir).unwrap_err().name(), "Incomplete", "{how}");
+        assert_eq!(Backup::open(&backup_dir).unwrap_err().name(), "Incomplete", "{case}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_sends_one_backup_at_a_time_and_none_before_it_is_a_member() {
     let mut cluster = TestCluster::start(1).await;
-    commit_something(&cluster.client()).await;
+    commit_sample_transaction(&cluster.client()).await;
     let kind = |status: tonic::Status| Problem::from(status).kind;
     let mut admin = cluster.admin_stub(1).await;
     let held = admin.backup(wire::BackupRequest::default()).await.unwrap();
@@ -379,8 +389,8 @@ async fn a_node_sends_one_backup_at_a_time_and_none_before_it_is_a_member() {
     drop(held);
     eventually(|| async { cluster.admin_stub(1).await.backup(wire::BackupRequest::default()).await.ok() }).await;
     cluster.spawn_node(2).await;
-    let stranger = cluster.admin_stub(2).await.backup(wire::BackupRequest::default()).await.unwrap_err();
-    assert_eq!(kind(stranger), ProblemKind::NotInitialized);
+    let non_member = cluster.admin_stub(2).await.backup(wire::BackupRequest::default()).await.unwrap_err();
+    assert_eq!(kind(non_member), ProblemKind::NotInitialized);
 }
 
 fn config(id: NodeId, data_dir: &Path, listen: SocketAddr) -> NodeConfig {
@@ -403,13 +413,13 @@ async fn a_restored_node_continues_the_ledger_alone_across_restarts() {
     let mut outcomes = Vec::new();
     for quantity in 1..=20 {
         let transaction = issue(&client, &key(1), key(2).party(), quantity).await;
-        outcomes.push((transaction.clone(), in_time(client.submit(&transaction)).await));
+        outcomes.push((transaction.clone(), with_timeout(client.submit(&transaction)).await));
     }
     let known = client.head(Consistency::Linearizable).await.unwrap().head;
     let follower = cluster.follower().await;
-    in_time(cluster.client_of(follower).head(Consistency::AtLeast(known.size))).await.unwrap();
+    with_timeout(cluster.client_of(follower).head(Consistency::AtLeast(known.size))).await.unwrap();
     let backup_dir = directory.path().join("backup");
-    let manifest = write(&backup_dir, parts(&cluster, follower).await).unwrap();
+    let manifest = write_backup(&backup_dir, fetch_backup_parts(&cluster, follower).await).unwrap();
     // this transaction is lost with the old cluster
     let late = issue(&client, &key(1), key(2).party(), 1_000).await;
     commit(&client, &late).await;
@@ -425,15 +435,15 @@ async fn a_restored_node_continues_the_ledger_alone_across_restarts() {
     assert_eq!(restored.index, manifest.position().last.index + 1);
     let client = connect([address]);
     for restart in 0..3 {
-        let node = in_time(RunningNode::start(config(4, &data_dir, address))).await.unwrap();
+        let node = with_timeout(RunningNode::start(config(4, &data_dir, address))).await.unwrap();
         crate::support::wait_until_ready(&node).await;
-        assert_eq!(in_time(wait_for_leader(&node)).await, 4);
+        assert_eq!(with_timeout(wait_for_leader(&node)).await, 4);
         let status = node.replica().sequencer().status();
         assert!(status.term > manifest.position().last.term + 1);
         assert_eq!(status.members.voters.keys().copied().collect::<Vec<_>>(), [4]);
         eventually(|| async { (node.replica().sequencer().status().role == RaftRole::Leader).then_some(()) }).await;
         for (transaction, outcome) in &outcomes {
-            let again = in_time(client.submit(transaction)).await;
+            let again = with_timeout(client.submit(transaction)).await;
             let (Outcome::Committed { record, batch }, Outcome::Committed { record: before, batch: batch_before }) =
                 (&again, outcome)
             else {
@@ -445,13 +455,13 @@ async fn a_restored_node_continues_the_ledger_alone_across_restarts() {
             let status = client.transaction(&late.id(), Consistency::Linearizable, false).await.unwrap();
             assert_eq!(status.sequenced, None, "what came after the backup is not there");
         }
-        commit_something(&client).await;
+        commit_sample_transaction(&client).await;
         let head = client.head(Consistency::Linearizable).await.unwrap().head;
         let proof = client.consistency(known.size, head.size).await.unwrap();
         assert_eq!(proof.old_root, known.log_root);
         let page = client.holdings(&key(2).party(), None, 100, Consistency::Linearizable).await.unwrap();
         assert_eq!(page.outputs.len(), 20 + restart + 1);
-        in_time(node.stop()).await;
+        with_timeout(node.stop()).await;
     }
 }
 
@@ -460,8 +470,8 @@ async fn only_a_backup_of_this_cluster_is_recorded_and_any_node_shows_it() {
     let cluster = TestCluster::start(3).await;
     let mut admin = cluster.admin_stub(2).await;
     let incarnation = admin.get_status(wire::GetStatusRequest {}).await.unwrap().into_inner().incarnation;
-    let own = wire::BackupReport { incarnation, complete_until_ms: 1_000, ..Default::default() };
-    admin.report_backup(own).await.unwrap();
+    let valid_report = wire::BackupReport { incarnation, complete_until_ms: 1_000, ..Default::default() };
+    admin.report_backup(valid_report).await.unwrap();
     let other = wire::BackupReport { incarnation: vec![7; 16].into(), complete_until_ms: 2_000, ..Default::default() };
     let refused = admin.report_backup(other).await.unwrap_err();
     assert_eq!(Problem::from(refused).kind, ProblemKind::BadRequest);

@@ -21,24 +21,24 @@ use proto::{Problem, ProblemKind, wire};
 use serde_json::{Value, json};
 
 use crate::http::post;
-use crate::support::{TestCluster, asset, commit, commit_something, in_time, issue, key};
+use crate::support::{TestCluster, asset, commit, commit_sample_transaction, issue, key, with_timeout};
 
 const BANK: u8 = 1;
 const ALICE: u8 = 2;
 const BOB: u8 = 3;
 
-fn signing(seed: u8) -> SigningKey {
+fn signing_key(seed: u8) -> SigningKey {
     SigningKey::from_seed([seed; 32])
 }
 
 fn party(seed: u8) -> Party {
-    signing(seed).party()
+    signing_key(seed).party()
 }
 
 /// Signs with the keys of these seeds, in ascending order of the keys.
 fn signed(mut body: Body, seeds: &[u8]) -> Transaction {
     let keys: std::collections::BTreeMap<Party, SigningKey> =
-        seeds.iter().map(|seed| (party(*seed), signing(*seed))).collect();
+        seeds.iter().map(|seed| (party(*seed), signing_key(*seed))).collect();
     body.signers = keys.keys().copied().collect();
     let signatures = keys.values().map(|key| key.sign_transaction(&body)).collect();
     Transaction { body, signatures }
@@ -53,7 +53,7 @@ struct InvalidInputFixture {
 }
 
 impl InvalidInputFixture {
-    async fn of(client: &Client) -> Self {
+    async fn create(client: &Client) -> Self {
         let issued = issue(client, &key(BANK), party(ALICE), 7).await;
         commit(client, &issued).await;
         let spent = client.holdings(&party(ALICE), None, 10, Consistency::Linearizable).await.unwrap().outputs[0];
@@ -124,45 +124,49 @@ impl InvalidInputFixture {
     }
 
     /// Alice's payment with a changed body.
-    fn altered(&self, change: impl FnOnce(&mut Body)) -> Transaction {
+    fn payment_with_body(&self, change: impl FnOnce(&mut Body)) -> Transaction {
         let mut body = self.body(self.payment());
         change(&mut body);
         signed(body, &[ALICE])
     }
 
     /// Alice's payment with changed movements.
-    fn moving(&self, seeds: &[u8], change: impl FnOnce(&mut Movements)) -> Transaction {
+    fn payment_with_movements(&self, seeds: &[u8], change: impl FnOnce(&mut Movements)) -> Transaction {
         let mut movements = self.payment();
         change(&mut movements);
         signed(self.body(movements), seeds)
     }
 
     /// Returns invalid transactions, each with a description and its expected rejection code.
-    fn rows(&self) -> Vec<(&'static str, u16, Vec<u8>)> {
-        let mut rows = self.rows_of_bytes();
-        rows.extend(self.rows_of_signatures());
-        rows.extend(self.rows_of_content());
-        rows
+    fn cases(&self) -> Vec<(&'static str, u16, Vec<u8>)> {
+        let mut cases = self.encoding_cases();
+        cases.extend(self.signature_cases());
+        cases.extend(self.content_cases());
+        cases
     }
 
-    fn rows_of_bytes(&self) -> Vec<(&'static str, u16, Vec<u8>)> {
-        let valid = self.altered(|_| ()).encode();
+    fn encoding_cases(&self) -> Vec<(&'static str, u16, Vec<u8>)> {
+        let valid = self.payment_with_body(|_| ()).encode();
         vec![
             ("bytes that are no transaction", 100, b"nonsense".to_vec()),
             ("a byte that is missing", 100, valid[..valid.len() - 1].to_vec()),
             ("a byte too many", 100, [valid.as_slice(), &[0]].concat()),
             ("a transaction of 256 KiB and a byte", 101, vec![0; 256 * 1024 + 1]),
-            ("another cluster", 102, self.altered(|body| body.cluster = ClusterId::of_name("other")).encode()),
-            ("another Raft group", 103, self.altered(|body| body.group = 1).encode()),
+            (
+                "another cluster",
+                102,
+                self.payment_with_body(|body| body.cluster = ClusterId::of_name("other")).encode(),
+            ),
+            ("another Raft group", 103, self.payment_with_body(|body| body.group = 1).encode()),
             (
                 "an empty transaction",
                 105,
-                self.altered(|body| body.intent = Intent::Movements(Movements::default())).encode(),
+                self.payment_with_body(|body| body.intent = Intent::Movements(Movements::default())).encode(),
             ),
             (
                 "a member without its group",
                 125,
-                self.altered(|body| {
+                self.payment_with_body(|body| {
                     body.atomic = Some(AtomicGroupId::of(&[TransactionId::from_bytes([1; 32])]));
                 })
                 .encode(),
@@ -170,40 +174,44 @@ impl InvalidInputFixture {
         ]
     }
 
-    fn rows_of_signatures(&self) -> Vec<(&'static str, u16, Vec<u8>)> {
-        let valid = self.altered(|_| ());
+    fn signature_cases(&self) -> Vec<(&'static str, u16, Vec<u8>)> {
+        let valid = self.payment_with_body(|_| ());
         let twice = Transaction {
             body: Body { signers: vec![party(ALICE); 2], ..valid.body.clone() },
             signatures: vec![valid.signatures[0]; 2],
         };
         let bad = Signature::from_bytes([9; 64]);
-        let of_another = vec![signing(BOB).sign_transaction(&valid.body)];
+        let wrong_signer = vec![signing_key(BOB).sign_transaction(&valid.body)];
         let with = |signatures| Transaction { signatures, ..valid.clone() }.encode();
         vec![
             ("a signer named twice", 106, twice.encode()),
             ("a signature that is missing", 107, with(Vec::new())),
             ("a signature given twice", 107, with(vec![valid.signatures[0]; 2])),
-            ("a party that has to sign and does not", 116, self.moving(&[BOB], |_| ()).encode()),
+            ("a party that has to sign and does not", 116, self.payment_with_movements(&[BOB], |_| ()).encode()),
             ("a signature that is none", 126, with(vec![bad])),
-            ("a signature of somebody else", 126, with(of_another)),
+            ("a signature of somebody else", 126, with(wrong_signer)),
         ]
     }
 
-    fn rows_of_content(&self) -> Vec<(&'static str, u16, Vec<u8>)> {
+    fn content_cases(&self) -> Vec<(&'static str, u16, Vec<u8>)> {
         let entry = |action| TermsEntry { action, terms: self.terms() };
         let unknown = Origin { transaction: TransactionId::from_bytes([5; 32]), index: 0 };
-        let most = SupplyChange { asset: self.asset(), quantity: Quantity::new(i128::MAX) };
-        let rows: Vec<(&'static str, u16, Transaction)> = vec![
-            ("an input named twice", 108, self.moving(&[ALICE], |moved| moved.inputs.push(moved.inputs[0]))),
+        let largest_supply = SupplyChange { asset: self.asset(), quantity: Quantity::new(i128::MAX) };
+        let cases: Vec<(&'static str, u16, Transaction)> = vec![
+            (
+                "an input named twice",
+                108,
+                self.payment_with_movements(&[ALICE], |moved| moved.inputs.push(moved.inputs[0])),
+            ),
             (
                 "a position of nothing",
                 109,
-                self.moving(&[ALICE], |moved| moved.outputs.push(self.position(BOB, 0))),
+                self.payment_with_movements(&[ALICE], |moved| moved.outputs.push(self.position(BOB, 0))),
             ),
             (
                 "an allocation that is not its leg's",
                 114,
-                self.moving(&[ALICE], |moved| {
+                self.payment_with_movements(&[ALICE], |moved| {
                     moved.outputs = vec![self.allocation(99), self.position(ALICE, 1)];
                     moved.terms = vec![entry(TermsAction::Propose)];
                 }),
@@ -211,29 +219,41 @@ impl InvalidInputFixture {
             (
                 "terms with a leg that nobody funds",
                 118,
-                self.moving(&[ALICE], |moved| {
+                self.payment_with_movements(&[ALICE], |moved| {
                     moved.terms = vec![entry(TermsAction::Settle)];
                 }),
             ),
-            ("a sum beyond 128 bits", 120, self.moving(&[ALICE, BANK], |moved| moved.supply = vec![most])),
+            (
+                "a sum beyond 128 bits",
+                120,
+                self.payment_with_movements(&[ALICE, BANK], |moved| moved.supply = vec![largest_supply]),
+            ),
             (
                 "more out than in",
                 121,
-                self.moving(&[ALICE], |moved| moved.outputs = vec![self.position(BOB, 101)]),
+                self.payment_with_movements(&[ALICE], |moved| moved.outputs = vec![self.position(BOB, 101)]),
             ),
-            ("less out than in", 121, self.moving(&[ALICE], |moved| moved.outputs = vec![self.position(BOB, 99)])),
+            (
+                "less out than in",
+                121,
+                self.payment_with_movements(&[ALICE], |moved| moved.outputs = vec![self.position(BOB, 99)]),
+            ),
             (
                 "a debt without a grant",
                 122,
-                self.moving(&[ALICE, BOB], |moved| {
+                self.payment_with_movements(&[ALICE, BOB], |moved| {
                     moved.outputs = vec![self.position(BOB, -1), self.position(ALICE, 101)];
                 }),
             ),
-            ("an input that never was", 205, self.moving(&[ALICE], |moved| moved.inputs[0].origin = unknown)),
+            (
+                "an input that never was",
+                205,
+                self.payment_with_movements(&[ALICE], |moved| moved.inputs[0].origin = unknown),
+            ),
             (
                 "an input with other content",
                 205,
-                self.moving(&[ALICE], |moved| {
+                self.payment_with_movements(&[ALICE], |moved| {
                     moved.inputs[0].contract = self.position(ALICE, 1_000);
                     moved.outputs = vec![self.position(BOB, 1_000)];
                 }),
@@ -241,39 +261,43 @@ impl InvalidInputFixture {
             (
                 "an input that was spent",
                 206,
-                self.moving(&[ALICE], |moved| {
+                self.payment_with_movements(&[ALICE], |moved| {
                     moved.inputs = vec![self.spend(&self.spent)];
                     moved.outputs = vec![self.position(BOB, 7)];
                 }),
             ),
-            ("an expired transaction", 200, self.altered(|body| body.valid_until = LogTime::from_unix_millis(1))),
+            (
+                "an expired transaction",
+                200,
+                self.payment_with_body(|body| body.valid_until = LogTime::from_unix_millis(1)),
+            ),
             (
                 "a validity of two days",
                 201,
-                self.altered(|body| body.valid_until = self.now.plus_millis(172_800_000)),
+                self.payment_with_body(|body| body.valid_until = self.now.plus_millis(172_800_000)),
             ),
         ];
-        rows.into_iter().map(|(what, code, transaction)| (what, code, transaction.encode())).collect()
+        cases.into_iter().map(|(description, code, transaction)| (description, code, transaction.encode())).collect()
     }
 }
 
 /// The digest and the count of all unspent outputs, which no refused input may change.
-async fn outputs(cluster: &TestCluster) -> (UnspentDigest, u64) {
+async fn unspent_summary(cluster: &TestCluster) -> (UnspentDigest, u64) {
     let leader = cluster.leader().await;
     cluster.client_of(leader).head(Consistency::Linearizable).await.unwrap();
     let state = cluster.node(leader).replica().state();
-    (state.head().unspent, state.live_outputs())
+    (state.head().unspent, state.unspent_count())
 }
 
-async fn over_grpc(cluster: &TestCluster, node: u64, members: Vec<Vec<u8>>) -> SubmissionResult {
+async fn submit_over_grpc(cluster: &TestCluster, node: u64, members: Vec<Vec<u8>>) -> SubmissionResult {
     let transactions = members.into_iter().map(Bytes::from).collect();
     let submission = wire::Submission { tag: 1, transactions };
     let request = wire::SubmitRequest { submissions: vec![submission], timeout_ms: 0 };
-    let response = in_time(cluster.ledger_stub(node).await.submit(request)).await.unwrap().into_inner();
+    let response = with_timeout(cluster.ledger_stub(node).await.submit(request)).await.unwrap().into_inner();
     SubmissionResult::try_from(&response.results[0]).unwrap()
 }
 
-fn reason(decision: &Decision) -> Option<&Rejection> {
+fn rejection_reason(decision: &Decision) -> Option<&Rejection> {
     match decision {
         Decision::Rejected(reason) => Some(reason),
         Decision::Sequenced { record, .. } => match &record.outcome {
@@ -285,110 +309,111 @@ fn reason(decision: &Decision) -> Option<&Rejection> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_bad_transaction_is_refused_by_its_number_over_grpc_and_http_and_changes_nothing() {
+async fn invalid_transactions_get_their_error_code_over_grpc_and_http_and_change_nothing() {
     let cluster = TestCluster::start(3).await;
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
-    let fixture = InvalidInputFixture::of(&cluster.client()).await;
-    let before = outputs(&cluster).await;
-    let rows = fixture.rows();
-    let names: BTreeSet<&str> = rows.iter().map(|(what, ..)| *what).collect();
-    assert_eq!(names.len(), rows.len());
-    for (what, code, bytes) in rows {
-        let result = over_grpc(&cluster, follower, vec![bytes.clone()]).await;
-        let answers = result.answers.unwrap();
-        let found = reason(&answers[0].decision).map(Rejection::code);
-        assert_eq!(found, Some(code), "{what}: {:?}", answers[0].decision);
+    let fixture = InvalidInputFixture::create(&cluster.client()).await;
+    let before = unspent_summary(&cluster).await;
+    let cases = fixture.cases();
+    let names: BTreeSet<&str> = cases.iter().map(|(description, ..)| *description).collect();
+    assert_eq!(names.len(), cases.len());
+    for (description, code, bytes) in cases {
+        let result = submit_over_grpc(&cluster, follower, vec![bytes.clone()]).await;
+        let responses = result.answers.unwrap();
+        let found = rejection_reason(&responses[0].decision).map(Rejection::code);
+        assert_eq!(found, Some(code), "{description}: {:?}", responses[0].decision);
         let body = json!({ "transactions": [hex::encode(&bytes)] }).to_string();
-        let (status, _, problem) = post(format!("{}/v1/submissions", cluster.http(leader)), body).await;
-        assert_eq!(problem["code"], json!(code), "{what}: {problem}");
-        assert_eq!(status, if code < 200 { 422 } else { 409 }, "{what}");
-        assert!(problem["advice"].is_string(), "{what}: {problem}");
-        assert_eq!(outputs(&cluster).await, before, "{what}");
+        let (status, _, problem) = post(format!("{}/v1/submissions", cluster.http_url(leader)), body).await;
+        assert_eq!(problem["code"], json!(code), "{description}: {problem}");
+        assert_eq!(status, if code < 200 { 422 } else { 409 }, "{description}");
+        assert!(problem["advice"].is_string(), "{description}: {problem}");
+        assert_eq!(unspent_summary(&cluster).await, before, "{description}");
     }
     // the same transaction without a fault commits, so each row is refused only for its own fault
-    let valid = fixture.altered(|body| body.nonce = 2).encode();
-    let result = over_grpc(&cluster, follower, vec![valid]).await.answers.unwrap();
-    assert!(reason(&result[0].decision).is_none(), "{result:?}");
-    assert_ne!(outputs(&cluster).await, before);
+    let valid = fixture.payment_with_body(|body| body.nonce = 2).encode();
+    let result = submit_over_grpc(&cluster, follower, vec![valid]).await.answers.unwrap();
+    assert!(rejection_reason(&result[0].decision).is_none(), "{result:?}");
+    assert_ne!(unspent_summary(&cluster).await, before);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn requests_without_content_are_refused_by_field() {
+async fn an_empty_request_is_refused_with_the_field_name() {
     let cluster = TestCluster::start(1).await;
-    let before = outputs(&cluster).await;
+    let before = unspent_summary(&cluster).await;
     let mut stub = cluster.ledger_stub(1).await;
-    let nothing = in_time(stub.submit(wire::SubmitRequest::default())).await.unwrap_err();
+    let nothing = with_timeout(stub.submit(wire::SubmitRequest::default())).await.unwrap_err();
     assert_eq!(Problem::from(nothing).violations[0].field, "submissions");
     for members in [Vec::new(), vec![Vec::new()], vec![vec![0; 10]; 65]] {
-        let problem = over_grpc(&cluster, 1, members).await.answers.unwrap_err();
+        let problem = submit_over_grpc(&cluster, 1, members).await.answers.unwrap_err();
         assert_eq!((problem.kind, problem.violations[0].field.as_str()), (ProblemKind::BadRequest, "transactions"));
     }
-    assert_eq!(outputs(&cluster).await, before);
-    commit_something(&cluster.client()).await;
+    assert_eq!(unspent_summary(&cluster).await, before);
+    commit_sample_transaction(&cluster.client()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_message_beyond_the_limit_is_refused_by_its_number() {
+async fn an_oversized_message_is_refused_with_its_error_code() {
     let cluster = TestCluster::start(1).await;
-    let before = outputs(&cluster).await;
+    let before = unspent_summary(&cluster).await;
     let submission = wire::Submission { tag: 1, transactions: vec![Bytes::from(vec![0; 10 * 1024 * 1024])] };
     let request = wire::SubmitRequest { submissions: vec![submission], timeout_ms: 0 };
-    let refused = in_time(cluster.ledger_stub(1).await.submit(request)).await.unwrap_err();
+    let refused = with_timeout(cluster.ledger_stub(1).await.submit(request)).await.unwrap_err();
     assert_eq!(Problem::from(refused).kind, ProblemKind::MessageTooLarge);
     let request = wire::SubmitAttestationRequest { attestation: Bytes::from(vec![0; 10 * 1024 * 1024]) };
     let mut proofs = ProofsClient::connect(format!("http://{}", cluster.address(1))).await.unwrap();
-    let refused = in_time(proofs.submit_attestation(request)).await.unwrap_err();
+    let refused = with_timeout(proofs.submit_attestation(request)).await.unwrap_err();
     assert_eq!(Problem::from(refused).kind, ProblemKind::MessageTooLarge);
-    let url = format!("{}/v1/submissions", cluster.http(1));
+    let url = format!("{}/v1/submissions", cluster.http_url(1));
     let (status, _, problem) = post(url, vec![b' '; 10 * 1024 * 1024]).await;
     assert_eq!((status, &problem["code"]), (413, &json!(314)), "{problem}");
-    assert_eq!(outputs(&cluster).await, before);
-    commit_something(&cluster.client()).await;
+    assert_eq!(unspent_summary(&cluster).await, before);
+    commit_sample_transaction(&cluster.client()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_group_that_no_bundle_can_hold_is_refused_at_once() {
     let cluster = TestCluster::start(1).await;
-    let before = outputs(&cluster).await;
+    let before = unspent_summary(&cluster).await;
     // each member is within its limit, but together they are larger than a bundle of 4 MiB
     let members = vec![vec![0; 200 * 1024]; 30];
-    let problem = over_grpc(&cluster, 1, members).await.answers.unwrap_err();
+    let problem = submit_over_grpc(&cluster, 1, members).await.answers.unwrap_err();
     assert_eq!(problem.kind, ProblemKind::MessageTooLarge, "{problem}");
-    assert_eq!(outputs(&cluster).await, before);
-    commit_something(&cluster.client()).await;
+    assert_eq!(unspent_summary(&cluster).await, before);
+    commit_sample_transaction(&cluster.client()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replay_at_every_node_has_the_first_outcome_and_changes_nothing() {
+async fn resubmitting_to_any_node_returns_the_original_outcome() {
     let cluster = TestCluster::start(3).await;
     let client = cluster.client();
-    let fixture = InvalidInputFixture::of(&client).await;
-    let payment = fixture.altered(|_| ()).encode();
-    let first = over_grpc(&cluster, 1, vec![payment.clone()]).await.answers.unwrap();
-    assert!(reason(&first[0].decision).is_none(), "{first:?}");
-    let before = outputs(&cluster).await;
-    for (node, _) in cluster.running() {
-        let again = over_grpc(&cluster, node, vec![payment.clone()]).await.answers.unwrap();
+    let fixture = InvalidInputFixture::create(&client).await;
+    let payment = fixture.payment_with_body(|_| ()).encode();
+    let first = submit_over_grpc(&cluster, 1, vec![payment.clone()]).await.answers.unwrap();
+    assert!(rejection_reason(&first[0].decision).is_none(), "{first:?}");
+    let before = unspent_summary(&cluster).await;
+    for (node, _) in cluster.running_nodes() {
+        let again = submit_over_grpc(&cluster, node, vec![payment.clone()]).await.answers.unwrap();
         assert_eq!(again, first, "node {node}");
         let body = json!({ "transactions": [hex::encode(&payment)] }).to_string();
-        let (status, _, answer): (_, _, Value) = post(format!("{}/v1/submissions", cluster.http(node)), body).await;
-        assert_eq!((status, &answer["outcomes"][0]["outcome"]), (200, &json!("committed")));
+        let (status, _, response): (_, _, Value) =
+            post(format!("{}/v1/submissions", cluster.http_url(node)), body).await;
+        assert_eq!((status, &response["outcomes"][0]["outcome"]), (200, &json!("committed")));
     }
-    assert_eq!(outputs(&cluster).await, before);
-    commit_something(&client).await;
+    assert_eq!(unspent_summary(&cluster).await, before);
+    commit_sample_transaction(&client).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn equal_submissions_at_the_same_time_have_the_same_answer() {
+async fn concurrent_identical_submissions_get_the_same_response() {
     let cluster = TestCluster::start(1).await;
     let client = cluster.client();
     for quantity in 1..=20 {
         let transaction = issue(&client, &key(BANK), party(ALICE), quantity).await;
         let bytes = transaction.bytes().to_vec();
-        let all = (0..4).map(|_| over_grpc(&cluster, 1, vec![bytes.clone()]));
-        let answers = futures::future::join_all(all).await;
-        assert!(matches!(answers[0].answers.as_ref().unwrap()[0].decision, Decision::Sequenced { .. }));
-        assert!(answers.windows(2).all(|pair| pair[0] == pair[1]), "{answers:?}");
+        let all = (0..4).map(|_| submit_over_grpc(&cluster, 1, vec![bytes.clone()]));
+        let responses = futures::future::join_all(all).await;
+        assert!(matches!(responses[0].answers.as_ref().unwrap()[0].decision, Decision::Sequenced { .. }));
+        assert!(responses.windows(2).all(|pair| pair[0] == pair[1]), "{responses:?}");
     }
 }
 
@@ -399,16 +424,16 @@ async fn a_client_skips_dead_addresses_and_is_refused_if_all_are_dead() {
     // bound and closed again, so nothing listens there
     let dead = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
     let client = Client::builder().endpoint(dead.clone()).endpoint(follower.as_str()).connect().unwrap();
-    commit_something(&client).await;
+    commit_sample_transaction(&client).await;
     let transaction = issue(&client, &key(BANK), party(ALICE), 3).await;
-    let before = outputs(&cluster).await;
+    let before = unspent_summary(&cluster).await;
     let time_limit = std::time::Duration::from_secs(2);
     let lost = Client::builder().endpoint(dead).deadline(time_limit).connect().unwrap();
-    let Outcome::Refused { problem } = in_time(lost.submit(&transaction)).await else {
+    let Outcome::Refused { problem } = with_timeout(lost.submit(&transaction)).await else {
         panic!("a request that never left is known not to have happened")
     };
     assert_eq!(problem.kind, ProblemKind::Unreachable);
-    assert_eq!(outputs(&cluster).await, before);
+    assert_eq!(unspent_summary(&cluster).await, before);
     commit(&client, &transaction).await;
 }
 
@@ -426,21 +451,21 @@ async fn a_client_that_expects_another_cluster_signs_nothing() {
 async fn malformed_internal_messages_are_refused_without_effect() {
     use proto::wire::internal_client::InternalClient;
     let cluster = TestCluster::start(3).await;
-    let before = outputs(&cluster).await;
+    let before = unspent_summary(&cluster).await;
     let endpoint = format!("http://{}", cluster.address(cluster.leader().await));
     let mut stub = InternalClient::connect(endpoint).await.unwrap();
     let bodies = [&b""[..], b"\x01", b"\x01\x02\x03nonsense", &[255; 200]];
     for method in seams::Method::ALL.iter().map(|method| u32::from(method.number())).chain([0, 200, 70_000]) {
         for body in bodies {
             let message = wire::InternalMessage { method, body: Bytes::from_static(body) };
-            let answer = in_time(stub.call(message.clone())).await;
-            let asks = [seams::Method::ReadIndex, seams::Method::Status, seams::Method::ExchangeHead];
-            let asks = asks.iter().any(|asked| u32::from(asked.number()) == method);
-            assert!(answer.is_err() || asks, "method {method}: {answer:?}");
-            let stream = in_time(stub.stream(tokio_stream::iter([message]))).await;
+            let response = with_timeout(stub.call(message.clone())).await;
+            let read_only = [seams::Method::ReadIndex, seams::Method::Status, seams::Method::ExchangeHead];
+            let read_only = read_only.iter().any(|candidate| u32::from(candidate.number()) == method);
+            assert!(response.is_err() || read_only, "method {method}: {response:?}");
+            let stream = with_timeout(stub.stream(tokio_stream::iter([message]))).await;
             drop(stream);
         }
     }
-    assert_eq!(outputs(&cluster).await, before);
-    commit_something(&cluster.client()).await;
+    assert_eq!(unspent_summary(&cluster).await, before);
+    commit_sample_transaction(&cluster.client()).await;
 }

@@ -12,7 +12,7 @@ use proto::{Problem, ProblemKind, wire};
 use tokio_stream::StreamExt;
 
 use crate::http::get_text;
-use crate::support::{CLUSTER, TestCluster, asset, commit, eventually, in_time, issue, key};
+use crate::support::{CLUSTER, TestCluster, asset, commit, eventually, issue, key, with_timeout};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_transaction_is_readable_on_every_node_at_every_consistency() {
@@ -21,7 +21,7 @@ async fn a_transaction_is_readable_on_every_node_at_every_consistency() {
     let client = cluster.client_of(follower);
     let transaction = issue(&client, &key(1), key(2).party(), 100).await;
     let batch = commit(&client, &transaction).await;
-    for (node, _) in cluster.running() {
+    for (node, _) in cluster.running_nodes() {
         let client = cluster.client_of(node);
         let status = client.transaction(&transaction.id(), Consistency::Linearizable, true).await.unwrap();
         let (record, found) = status.sequenced.unwrap();
@@ -64,7 +64,7 @@ async fn a_receipt_with_three_signatures_verifies_offline_and_heads_are_consiste
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_same_bytes_have_one_outcome_and_a_lost_race_names_its_winner() {
+async fn resubmission_is_idempotent_and_a_double_spend_names_the_first_spender() {
     let cluster = TestCluster::start(1).await;
     let client = cluster.client();
     let (bank, alice, bob) = (key(1), key(2), key(3));
@@ -84,7 +84,7 @@ async fn the_same_bytes_have_one_outcome_and_a_lost_race_names_its_winner() {
         rivals.push(transaction.prepare().unwrap().sign(&alice).unwrap().finish().unwrap());
     }
     commit(&client, &rivals[0]).await;
-    let lost = in_time(client.submit(&rivals[1])).await;
+    let lost = with_timeout(client.submit(&rivals[1])).await;
     let Outcome::Rejected { rejection: Rejection::InputSpent { winner, .. }, record: Some(record) } = lost else {
         panic!("{lost:?}")
     };
@@ -94,15 +94,15 @@ async fn the_same_bytes_have_one_outcome_and_a_lost_race_names_its_winner() {
 
     // the metrics show the rejection's reason, the kind of input, and that the transaction was ordered without effect
     let metrics = cluster.node(1).replica().gateway().transaction_metrics();
-    let given: Vec<_> = metrics.rejections.named().filter(|(_, _, count)| *count > 0).collect();
-    assert_eq!(given, [(206, "InputSpent", 1)]);
+    let rejections: Vec<_> = metrics.rejections.named().filter(|(_, _, count)| *count > 0).collect();
+    assert_eq!(rejections, [(206, "InputSpent", 1)]);
     let lost = metrics.lost_races.named().map(|(input, count)| (input, count.get()));
     assert_eq!(lost, [("position", 1), ("allocation", 0), ("grant", 0), ("reference", 0)]);
     assert_eq!((metrics.ordered.committed.get(), metrics.ordered.rejected.get()), (2, 1));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stream_answers_every_submission_by_its_tag() {
+async fn a_stream_returns_a_tagged_result_for_every_submission() {
     let cluster = TestCluster::start(3).await;
     let client = cluster.client();
     let mut submissions = Vec::new();
@@ -115,26 +115,26 @@ async fn a_stream_answers_every_submission_by_its_tag() {
     let mut stub = cluster.ledger_stub(cluster.follower().await).await;
 
     let one_by_one = stub.submit_stream(tokio_stream::iter(submissions.clone())).await.unwrap().into_inner();
-    let results: Vec<_> = in_time(one_by_one.map(|result| result.unwrap()).collect()).await;
-    check(&results);
+    let results: Vec<_> = with_timeout(one_by_one.map(|result| result.unwrap()).collect()).await;
+    assert_stream_results(&results);
 
     let requests =
         submissions.chunks(100).map(|chunk| wire::SubmitRequest { submissions: chunk.to_vec(), timeout_ms: 0 });
     let requests: Vec<_> = requests.collect();
     let batches = stub.submit_batches(tokio_stream::iter(requests)).await.unwrap().into_inner();
-    let groups: Vec<_> = in_time(batches.map(|response| response.unwrap().results).collect()).await;
-    check(&groups.concat());
+    let groups: Vec<_> = with_timeout(batches.map(|response| response.unwrap().results).collect()).await;
+    assert_stream_results(&groups.concat());
 }
 
-fn check(results: &[wire::SubmissionResult]) {
+fn assert_stream_results(results: &[wire::SubmissionResult]) {
     let results: Vec<SubmissionResult> = results.iter().map(|result| result.try_into().unwrap()).collect();
     let tags: BTreeSet<u64> = results.iter().map(|result| result.tag).collect();
     assert_eq!((results.len(), tags), (302, (1..=302).collect()));
-    for SubmissionResult { tag, answers } in results {
+    for SubmissionResult { tag, answers: responses } in results {
         match tag {
-            301 => assert_eq!(answers.unwrap()[0].decision, Decision::Rejected(Rejection::Malformed {})),
-            302 => assert_eq!(answers.unwrap_err().kind, ProblemKind::BadRequest),
-            _ => assert!(matches!(answers.unwrap()[0].decision, Decision::Sequenced { .. })),
+            301 => assert_eq!(responses.unwrap()[0].decision, Decision::Rejected(Rejection::Malformed {})),
+            302 => assert_eq!(responses.unwrap_err().kind, ProblemKind::BadRequest),
+            _ => assert!(matches!(responses.unwrap()[0].decision, Decision::Sequenced { .. })),
         }
     }
 }
@@ -201,14 +201,14 @@ async fn a_node_uses_a_validator_that_joins_and_continues_after_it_stops() {
         pool.status().iter().any(|known| known.state == validator::ValidatorState::Healthy).then_some(())
     })
     .await;
-    let alone = pool.metrics().fallback_bundles;
+    let fallbacks_before = pool.metrics().fallback_bundles;
     commit(&client, &issue(&client, &key(1), key(2).party(), 5).await).await;
     assert!(validator.service().metrics().transactions > 0);
-    assert_eq!(pool.metrics().fallback_bundles, alone);
+    assert_eq!(pool.metrics().fallback_bundles, fallbacks_before);
     eventually(|| async { (ready().await == "ready").then_some(()) }).await;
     let (_, _, metrics) = get_text(format!("http://{http}/metrics")).await;
     assert!(metrics.contains("seriatim_validation_transactions_total "), "{metrics}");
-    in_time(validator.stop()).await;
+    with_timeout(validator.stop()).await;
     commit(&client, &issue(&client, &key(1), key(2).party(), 6).await).await;
 }
 
@@ -219,8 +219,8 @@ async fn services_are_listed_to_clients_of_both_versions_of_reflection() {
     use tonic_reflection::pb::{v1, v1alpha};
 
     let cluster = TestCluster::start(1).await;
-    let place = format!("http://{}", cluster.address(1));
-    let channel = Channel::from_shared(place).unwrap().connect().await.unwrap();
+    let url = format!("http://{}", cluster.address(1));
+    let channel = Channel::from_shared(url).unwrap().connect().await.unwrap();
     let listed = |names: Vec<String>| assert!(names.contains(&"seriatim.v1.Ledger".to_owned()), "{names:?}");
     macro_rules! ask {
         ($version:ident) => {{

@@ -6,7 +6,7 @@ use node::api::status::Health;
 use proto::{ProblemKind, wire};
 use seams::traces::Arrival;
 
-use crate::support::{TestCluster, commit, commit_something, eventually, in_time, issue, key};
+use crate::support::{TestCluster, commit, commit_sample_transaction, eventually, issue, key, with_timeout};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restarted_node_catches_up() {
@@ -19,9 +19,9 @@ async fn a_restarted_node_catches_up() {
     let during = issue(&client, &key(1), key(2).party(), 2).await;
     commit(&client, &during).await;
     cluster.start_node(absent).await;
-    let own = cluster.client_of(absent);
+    let restarted_client = cluster.client_of(absent);
     for transaction in [&before, &during] {
-        let status = own.transaction(&transaction.id(), Consistency::Linearizable, false).await.unwrap();
+        let status = restarted_client.transaction(&transaction.id(), Consistency::Linearizable, false).await.unwrap();
         assert!(status.sequenced.is_some());
     }
     let head = |node| cluster.node(node).replica().state().head();
@@ -32,18 +32,18 @@ async fn a_restarted_node_catches_up() {
 async fn a_stopping_leader_transfers_leadership_without_failing_clients() {
     let mut cluster = TestCluster::start(3).await;
     let client = cluster.client();
-    commit_something(&client).await;
+    commit_sample_transaction(&client).await;
     let old = cluster.leader().await;
     cluster.stop_node(old).await;
-    commit_something(&client).await;
+    commit_sample_transaction(&client).await;
     let new = cluster.leader().await;
     assert_ne!(new, old);
     cluster.spawn_node(old).await;
-    commit_something(&cluster.client_of(old)).await;
+    commit_sample_transaction(&cluster.client_of(old)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_whole_cluster_that_stops_starts_again_where_it_was() {
+async fn a_full_cluster_restart_preserves_the_ledger() {
     let mut cluster = TestCluster::start(3).await;
     let client = cluster.client();
     let transaction = issue(&client, &key(1), key(2).party(), 1).await;
@@ -54,13 +54,13 @@ async fn a_whole_cluster_that_stops_starts_again_where_it_was() {
     for node in 1..=3 {
         cluster.spawn_node(node).await;
     }
-    let status = in_time(client.transaction(&transaction.id(), Consistency::Linearizable, false)).await.unwrap();
+    let status = with_timeout(client.transaction(&transaction.id(), Consistency::Linearizable, false)).await.unwrap();
     assert_eq!(status.sequenced.unwrap().1, batch);
-    assert!(commit_something(&client).await > batch);
+    assert!(commit_sample_transaction(&client).await > batch);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_no_majority_answers_is_not_ready_until_one_does() {
+async fn a_leader_is_not_ready_while_it_has_no_quorum() {
     let mut cluster = TestCluster::start(3).await;
     let leader = cluster.leader().await;
     let followers: Vec<_> = (1..=3).filter(|node| *node != leader).collect();
@@ -72,7 +72,7 @@ async fn a_leader_that_no_majority_answers_is_not_ready_until_one_does() {
     eventually(|| async { (health(&cluster) == Health::NoLeader).then_some(()) }).await;
     cluster.start_node(followers[0]).await;
     eventually(|| async { (health(&cluster) == Health::Ready).then_some(()) }).await;
-    commit_something(&cluster.client()).await;
+    commit_sample_transaction(&cluster.client()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -106,26 +106,26 @@ async fn a_disconnected_client_holds_its_permits_while_its_transactions_wait() {
     let submitting = tokio::spawn(async move { submitter.submit(None, first_request, &Arrival::default()).await });
     eventually(|| async { (queued() == first.len()).then_some(()) }).await;
     submitting.abort();
-    assert!(in_time(submitting).await.unwrap_err().is_cancelled());
+    assert!(with_timeout(submitting).await.unwrap_err().is_cancelled());
 
-    let results = in_time(api.submit(None, request(late, 300), &Arrival::default())).await.unwrap();
+    let results = with_timeout(api.submit(None, request(late, 300), &Arrival::default())).await.unwrap();
     let refused = |result: &proto::convert::SubmissionResult| matches!(&result.answers, Err(problem) if problem.kind == ProblemKind::Overloaded);
     assert!(results.len() == late.len() && results.iter().all(refused), "{results:?}");
     assert_eq!(queued(), first.len());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_light_pipeline_follows_the_leader_unless_that_is_turned_off() {
+async fn a_lightly_loaded_submitter_prefers_the_leader_unless_disabled() {
     let mut cluster = TestCluster::start(3).await;
     let clients =
         [true, true, false].map(|prefer| cluster.access(None).client().prefer_leader(prefer).connect().unwrap());
     let submitters = clients.each_ref().map(|client| Submitter::start(client, SubmitterOptions::default()));
     // commits, and returns the node that made the bundle
-    let gateway = async |cluster: &TestCluster, which: usize| {
+    let gateway = async |cluster: &TestCluster, client_index: usize| {
         let bundles = |node| cluster.node(node).replica().gateway().metrics().bundles;
         let before = [1, 2, 3].map(|node| (node, bundles(node)));
-        let transaction = issue(&clients[which], &key(1), key(2).party(), 1).await;
-        assert!(submitters[which].submit(transaction).await.is_committed());
+        let transaction = issue(&clients[client_index], &key(1), key(2).party(), 1).await;
+        assert!(submitters[client_index].submit(transaction).await.is_committed());
         before.into_iter().find(|(node, count)| bundles(*node) > *count).unwrap().0
     };
     let first = gateway(&cluster, 2).await;
@@ -133,8 +133,9 @@ async fn a_light_pipeline_follows_the_leader_unless_that_is_turned_off() {
         assert_eq!(gateway(&cluster, 2).await, first);
     }
     for _ in 0..2 {
-        for which in 0..2 {
-            eventually(|| async { (gateway(&cluster, which).await == cluster.leader().await).then_some(()) }).await;
+        for client_index in 0..2 {
+            eventually(|| async { (gateway(&cluster, client_index).await == cluster.leader().await).then_some(()) })
+                .await;
         }
         let leader = cluster.leader().await;
         cluster.stop_node(leader).await;

@@ -8,9 +8,9 @@ use node::api::governance::Submitter;
 use proto::{Problem, ProblemKind, wire};
 use test_cluster::clients::connect;
 
-use crate::support::{TestCluster, commit_something, eventually, in_time, key};
+use crate::support::{TestCluster, commit_sample_transaction, eventually, key, with_timeout};
 
-pub(crate) async fn signed(client: &Client, edit: impl Fn(&mut GovernedChange), signers: &[u8]) -> SignedChange {
+pub(crate) async fn signed_change(client: &Client, edit: impl Fn(&mut GovernedChange), signers: &[u8]) -> SignedChange {
     let status = client.governance(Consistency::Linearizable).await.unwrap();
     let mut change = GovernedChange::prepare(&status, LogTime::ZERO);
     edit(&mut change);
@@ -20,36 +20,36 @@ pub(crate) async fn signed(client: &Client, edit: impl Fn(&mut GovernedChange), 
 }
 
 /// Starts three nodes, and prepares the change that appoints keys 71 and 72 as governors.
-async fn before_appointment() -> (TestCluster, SignedChange) {
+async fn cluster_and_appointment() -> (TestCluster, SignedChange) {
     let cluster = TestCluster::start(3).await;
     let client = cluster.client();
     let appoint =
         |change: &mut GovernedChange| change.after.governors = Quorum::new(2, [71, 72].map(|it| key(it).party()));
-    let appointment = signed(&client, appoint, &[71, 72]).await;
+    let appointment = signed_change(&client, appoint, &[71, 72]).await;
     (cluster, appointment)
 }
 
-pub(crate) async fn governed() -> TestCluster {
-    let (cluster, appointment) = before_appointment().await;
+pub(crate) async fn start_governed_cluster() -> TestCluster {
+    let (cluster, appointment) = cluster_and_appointment().await;
     cluster.node(1).api().submit_change(&appointment, Submitter::Operator).await.unwrap();
     cluster
 }
 
-pub(crate) fn learner(cluster: &TestCluster, node: u64) -> wire::MemberRequest {
+pub(crate) fn learner_request(cluster: &TestCluster, node: u64) -> wire::MemberRequest {
     let member = wire::Member { node, address: cluster.address(node).as_str().to_owned(), ..Default::default() };
     wire::MemberRequest { member: Some(member) }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_operator_appoints_governors_and_then_changes_nothing_alone() {
-    let (mut cluster, appointment) = before_appointment().await;
+async fn after_appointing_governors_an_operator_cannot_change_settings_alone() {
+    let (mut cluster, appointment) = cluster_and_appointment().await;
     let client = cluster.client();
     assert_eq!(client.submit_change(&appointment).await.unwrap_err().kind, ProblemKind::Forbidden);
     let mut admin = cluster.admin_stub(cluster.follower().await).await;
     for _ in 0..2 {
         let request = wire::SubmitChangeRequest { change: canonical_bytes(&appointment).into() };
-        let answer = admin.appoint_governors(request).await.unwrap().into_inner();
-        assert_eq!(answer.message, "governance change 1 is in effect");
+        let response = admin.appoint_governors(request).await.unwrap().into_inner();
+        assert_eq!(response.message, "governance change 1 is in effect");
     }
     cluster.spawn_node(4).await;
     // a node that waits for the governors keeps no client waiting
@@ -58,13 +58,15 @@ async fn an_operator_appoints_governors_and_then_changes_nothing_alone() {
         let both = connect(&endpoints);
         both.governance(Consistency::Linearizable).await.unwrap();
     }
-    let thief = vec![bytes::Bytes::copy_from_slice(key(66).party().as_bytes())];
+    let attacker_keys = vec![bytes::Bytes::copy_from_slice(key(66).party().as_bytes())];
     let refusals = [
-        admin.configure_validators(wire::ConfigureValidatorsRequest { add: thief.clone(), ..Default::default() }).await,
-        admin.configure_provers(wire::ConfigureProversRequest { add: thief, ..Default::default() }).await,
+        admin
+            .configure_validators(wire::ConfigureValidatorsRequest { add: attacker_keys.clone(), ..Default::default() })
+            .await,
+        admin.configure_provers(wire::ConfigureProversRequest { add: attacker_keys, ..Default::default() }).await,
         admin.keep_history(wire::KeepHistoryRequest { keep_ms: Some(60_000) }).await,
         admin.keep_references(wire::KeepReferencesRequest { keep_ms: None, allow_repeats: true }).await,
-        admin.add_learner(learner(&cluster, 4)).await,
+        admin.add_learner(learner_request(&cluster, 4)).await,
         admin.remove(wire::NodeRequest { node: cluster.follower().await }).await,
         admin.remove(wire::NodeRequest { node: cluster.leader().await }).await,
     ];
@@ -72,13 +74,13 @@ async fn an_operator_appoints_governors_and_then_changes_nothing_alone() {
         let problem = Problem::from(refusal.unwrap_err());
         assert!(problem.message.contains("needs the signatures of 2 of the ledger's governors"), "{problem}");
     }
-    commit_something(&client).await;
+    commit_sample_transaction(&client).await;
     assert_eq!(client.signed_changes(1, Consistency::Linearizable).await.unwrap().1, [appointment]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn any_client_submits_the_replacement_of_a_node_once_both_governors_have_signed() {
-    let mut cluster = governed().await;
+    let mut cluster = start_governed_cluster().await;
     cluster.stop_node(3).await;
     cluster.spawn_node(4).await;
     let (client, newcomer) = (cluster.client_of(1), cluster.node(4).replica().party());
@@ -87,16 +89,17 @@ async fn any_client_submits_the_replacement_of_a_node_once_both_governors_have_s
         change.after.voters.insert(4, newcomer);
         change.after.validators.keys.insert(newcomer);
     };
-    let (mut change, overtaken) = (signed(&client, replace, &[71]).await, signed(&client, |_| {}, &[71, 72]).await);
+    let (mut change, overtaken) =
+        (signed_change(&client, replace, &[71]).await, signed_change(&client, |_| {}, &[71, 72]).await);
     assert!(client.submit_change(&change).await.unwrap_err().message.contains("1 of the governors have signed"));
     change.sign(key(72).signing_key());
     assert_eq!(client.submit_change(&change).await.unwrap(), "governance change 2 is in effect");
     assert!(client.submit_change(&overtaken).await.unwrap_err().message.contains("prepare it again"));
     let admin = cluster.admin_stub(1).await;
     eventually(|| async { admin.clone().remove(wire::NodeRequest { node: 3 }).await.ok() }).await;
-    in_time(admin.clone().add_learner(learner(&cluster, 4))).await.unwrap();
+    with_timeout(admin.clone().add_learner(learner_request(&cluster, 4))).await.unwrap();
     eventually(|| async { admin.clone().promote(wire::NodeRequest { node: 4 }).await.ok() }).await;
-    commit_something(&cluster.client_of(4)).await;
+    commit_sample_transaction(&cluster.client_of(4)).await;
     // the new node's key registration has started another epoch
     assert_eq!(client.submit_change(&change).await.unwrap(), "governance change 2 is in effect");
     let members = cluster.node(4).replica().sequencer().status().members;
@@ -104,36 +107,37 @@ async fn any_client_submits_the_replacement_of_a_node_once_both_governors_have_s
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn replicas_stop_at_members_that_a_leader_has_changed_without_the_governors() {
-    let cluster = governed().await;
+async fn replicas_stop_on_a_membership_change_that_the_governors_did_not_sign() {
+    let cluster = start_governed_cluster().await;
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
-    let liar = cluster.node(leader).replica().sequencer().clone();
-    let lie = tokio::spawn(async move { liar.add_learner(9, seams::Address::new("127.0.0.1:1")).await });
-    let reason = in_time(cluster.node(follower).replica().failed()).await.to_string();
+    let byzantine_leader = cluster.node(leader).replica().sequencer().clone();
+    let unsigned_change =
+        tokio::spawn(async move { byzantine_leader.add_learner(9, seams::Address::new("127.0.0.1:1")).await });
+    let reason = with_timeout(cluster.node(follower).replica().wait_for_failure()).await.to_string();
     assert!(reason.contains("admits node 9, which the governors have not signed"), "{reason}");
-    lie.abort();
+    unsigned_change.abort();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn governors_replace_a_provers_key_without_a_gap_in_the_attestations() {
-    use crate::provers::{addresses, attested, options, start, start_with};
-    let (cluster, directory) = (governed().await, tempfile::tempdir().unwrap());
+    use crate::provers::{addresses, options, start, start_with, wait_until_attested};
+    let (cluster, directory) = (start_governed_cluster().await, tempfile::tempdir().unwrap());
     let (client, nodes, [old, new]) = (cluster.client(), addresses(&cluster), [7, 8].map(|it| key(it).party()));
     let configure = async |provers: &[ledger::Party]| {
         let edit = |change: &mut GovernedChange| change.after.provers = Quorum::new(1, provers.iter().copied());
-        client.submit_change(&signed(&client, edit, &[71, 72]).await).await.unwrap();
-        commit_something(&client).await;
+        client.submit_change(&signed_change(&client, edit, &[71, 72]).await).await.unwrap();
+        commit_sample_transaction(&client).await;
     };
     configure(&[old]).await;
     let first = start(&nodes, 7, directory.path());
-    attested(&client).await;
+    wait_until_attested(&client).await;
     first.stop().await;
     configure(&[old, new]).await;
-    let succeeding = prover::attester::AttesterOptions { succeeds: Some(old), ..options(8, directory.path()) };
+    let succeeding = prover::attester::AttesterOptions { predecessor: Some(old), ..options(8, directory.path()) };
     let second = start_with(succeeding, &nodes);
-    attested(&client).await;
+    wait_until_attested(&client).await;
     configure(&[new]).await;
-    let newest = attested(&client).await;
+    let newest = wait_until_attested(&client).await;
     let trusted = client::TrustedNodes::named_by(&client.fetch_cluster().await.unwrap(), 2);
     let range = client::AuditOptions {
         nodes: trusted,

@@ -11,13 +11,15 @@ use node::config::NodeConfig;
 use node::roles::RunningNode;
 use serde_json::{Value, json};
 
-use crate::support::{CLUSTER, TestCluster, asset, commit, commit_something, eventually, in_time, issue, key};
+use crate::support::{
+    CLUSTER, TestCluster, asset, commit, commit_sample_transaction, eventually, issue, key, with_timeout,
+};
 
 async fn send(
     request: Request<Full<Bytes>>,
 ) -> Response<impl axum::body::HttpBody<Data = Bytes, Error: std::fmt::Debug> + Unpin> {
     let client = HttpClient::builder(TokioExecutor::new()).build_http();
-    in_time(client.request(request)).await.unwrap()
+    with_timeout(client.request(request)).await.unwrap()
 }
 
 pub(crate) async fn get_text(url: String) -> (StatusCode, String, String) {
@@ -35,10 +37,10 @@ pub(crate) async fn get(url: String) -> (u16, Value) {
 
 pub(crate) async fn post(url: String, body: impl Into<Bytes>) -> (u16, String, Value) {
     let body = body.into();
-    post_as(url, &blake3::hash(&body).to_string(), body).await
+    post_with_idempotency_key(url, &blake3::hash(&body).to_string(), body).await
 }
 
-async fn post_as(url: String, key: &str, body: impl Into<Bytes>) -> (u16, String, Value) {
+async fn post_with_idempotency_key(url: String, key: &str, body: impl Into<Bytes>) -> (u16, String, Value) {
     let request = Request::post(url).header("idempotency-key", key).body(Full::new(body.into())).unwrap();
     let response = send(request).await;
     assert_eq!(response.headers()["idempotency-key"], key);
@@ -51,7 +53,7 @@ async fn post_as(url: String, key: &str, body: impl Into<Bytes>) -> (u16, String
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn references_and_descriptions_are_shown_and_found() {
     let cluster = TestCluster::start(1).await;
-    let (client, url, bank) = (cluster.client(), cluster.http(1), key(1));
+    let (client, url, bank) = (cluster.client(), cluster.http_url(1), key(1));
     let asset = crate::support::asset(&bank);
     let mut transaction = client.begin().await.unwrap();
     transaction.issue(asset, key(2).party(), ledger::Quantity::new(5)).reference(bank.party(), "T 1".parse().unwrap());
@@ -75,23 +77,23 @@ async fn references_and_descriptions_are_shown_and_found() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_idempotency_key_is_refused_with_another_payload() {
     let cluster = TestCluster::start(1).await;
-    let (client, url) = (cluster.client(), format!("{}/v1/submissions", cluster.http(1)));
+    let (client, url) = (cluster.client(), format!("{}/v1/submissions", cluster.http_url(1)));
     let (one, other) =
         (issue(&client, &key(1), key(2).party(), 1).await, issue(&client, &key(1), key(2).party(), 2).await);
     let body =
         |signed: &client::SignedTransaction| json!({ "transactions": [hex::encode(signed.bytes())] }).to_string();
-    let first = post_as(url.clone(), "k-1", body(&one)).await;
-    assert_eq!((first.0, &post_as(url.clone(), "k-1", body(&one)).await), (200, &first));
-    let (status, kind, problem) = post_as(url, "k-1", body(&other)).await;
+    let first = post_with_idempotency_key(url.clone(), "k-1", body(&one)).await;
+    assert_eq!((first.0, &post_with_idempotency_key(url.clone(), "k-1", body(&one)).await), (200, &first));
+    let (status, kind, problem) = post_with_idempotency_key(url, "k-1", body(&other)).await;
     assert_eq!((status, kind.as_str(), &problem["code"]), (422, "application/problem+json", &json!(327)));
-    assert_eq!(get(format!("{}/v1/transactions/{}", cluster.http(1), other.id())).await.0, 404);
+    assert_eq!(get(format!("{}/v1/transactions/{}", cluster.http_url(1), other.id())).await.0, 404);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn submissions_are_answered_with_outcomes_or_problems() {
+async fn submissions_return_outcomes_or_problem_details() {
     let cluster = TestCluster::start(1).await;
     let client = cluster.client();
-    let url = format!("{}/v1/submissions", cluster.http(1));
+    let url = format!("{}/v1/submissions", cluster.http_url(1));
     let (bank, alice) = (key(1), key(2));
     let issued = issue(&client, &bank, alice.party(), 1 << 100).await;
     let body = json!({ "transactions": [hex::encode(issued.bytes())] }).to_string();
@@ -100,7 +102,7 @@ async fn submissions_are_answered_with_outcomes_or_problems() {
     let (_, _, again) = post(url.clone(), body).await;
     assert_eq!(first, again);
 
-    let (_, page) = get(format!("{}/v1/holdings/{}", cluster.http(1), alice.party())).await;
+    let (_, page) = get(format!("{}/v1/holdings/{}", cluster.http_url(1), alice.party())).await;
     assert_eq!(page["outputs"][0]["contract"]["quantity"], json!("1267650600228229401496703205376"));
 
     let page = client.holdings(&alice.party(), None, 10, client::Consistency::Local).await.unwrap();
@@ -122,9 +124,9 @@ async fn submissions_are_answered_with_outcomes_or_problems() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn invalid_requests_are_answered_with_problems() {
+async fn invalid_requests_return_problem_details() {
     let cluster = TestCluster::start(1).await;
-    let root = cluster.http(1);
+    let root = cluster.http_url(1);
     let url = format!("{root}/v1/submissions");
     for (body, status, code) in [
         ("no json", 400, 307),
@@ -163,9 +165,9 @@ async fn invalid_requests_are_answered_with_problems() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_problem_names_the_invalid_field_as_the_request_did() {
     let cluster = TestCluster::start(1).await;
-    let root = format!("{}/v1", cluster.http(1));
+    let root = format!("{}/v1", cluster.http_url(1));
     let party = key(1).party();
-    for (path, named) in [
+    for (path, field) in [
         ("consistency?old=5&new=2".to_owned(), "old"),
         ("consistency?old=5&new=x".to_owned(), "new"),
         ("consistency?old=5".to_owned(), "query"),
@@ -178,23 +180,23 @@ async fn a_problem_names_the_invalid_field_as_the_request_did() {
         ("attestations/x".to_owned(), "batch"),
     ] {
         let (status, problem) = get(format!("{root}/{path}")).await;
-        assert_eq!((status, &problem["violations"][0]["field"]), (400, &json!(named)), "{path}: {problem}");
+        assert_eq!((status, &problem["violations"][0]["field"]), (400, &json!(field)), "{path}: {problem}");
     }
-    for (body, named) in [
+    for (body, field) in [
         (r#"{"transactions":["00"],"timeout_ms":"1s"}"#, "timeout_ms"),
         (r#"{"transactions":["00"],"surprise":1}"#, "surprise"),
         (r#"{"submissions":[{"tag":"a","transactions":["00"]}]}"#, "submissions[0].tag"),
         (r#"{"transactions":["00"]} and more"#, "body"),
     ] {
         let (status, _, problem) = post(format!("{root}/submissions"), body).await;
-        assert_eq!((status, &problem["violations"][0]["field"]), (400, &json!(named)), "{body}: {problem}");
+        assert_eq!((status, &problem["violations"][0]["field"]), (400, &json!(field)), "{body}: {problem}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_operation_of_the_document_refuses_what_it_does_not_declare() {
+async fn every_openapi_operation_refuses_undeclared_parameters() {
     let cluster = TestCluster::start(1).await;
-    let root = cluster.http(1);
+    let root = cluster.http_url(1);
     let (_, document) = get(format!("{root}/openapi.json")).await;
     let mut operations = vec![("put".to_owned(), "/log-level".to_owned(), json!({ "requestBody": "text" }))];
     for (path, methods) in document["paths"].as_object().unwrap() {
@@ -216,10 +218,10 @@ async fn every_operation_of_the_document_refuses_what_it_does_not_declare() {
             assert!(refused(&format!("{name}=1&{name}=1"), "").await.contains("more than once"));
         }
         if operation["requestBody"] != "text" {
-            let said = refused("", r#"{"dry_run": true}"#).await;
+            let message = refused("", r#"{"dry_run": true}"#).await;
             assert!(
-                said.contains("dry_run: unknown field") || said.contains("body: this route accepts no body"),
-                "{said}"
+                message.contains("dry_run: unknown field") || message.contains("body: this route accepts no body"),
+                "{message}"
             );
         }
     }
@@ -229,9 +231,9 @@ async fn every_operation_of_the_document_refuses_what_it_does_not_declare() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_repeated_submission_is_marked_and_one_of_too_many_values_is_refused() {
+async fn a_repeated_submission_is_marked_as_replayed_and_an_oversized_request_is_refused() {
     let cluster = TestCluster::start(1).await;
-    let url = format!("{}/v1/submissions", cluster.http(1));
+    let url = format!("{}/v1/submissions", cluster.http_url(1));
     let signed = issue(&cluster.client(), &key(1), key(2).party(), 1).await;
     let body = json!({ "transactions": [hex::encode(signed.bytes())], "submissions": null, "timeout_ms": null });
     for (key, is_replayed) in [("k-1", false), ("k-1", true), ("k-2", false)] {
@@ -249,9 +251,10 @@ async fn a_repeated_submission_is_marked_and_one_of_too_many_values_is_refused()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wrong_method_is_refused_with_the_allowed_ones() {
+async fn an_unsupported_method_is_refused_with_an_allow_header() {
     let cluster = TestCluster::start(1).await;
-    let response = send(Request::delete(format!("{}/v1/status", cluster.http(1))).body(Full::default()).unwrap()).await;
+    let response =
+        send(Request::delete(format!("{}/v1/status", cluster.http_url(1))).body(Full::default()).unwrap()).await;
     assert_eq!((response.status().as_u16(), &response.headers()["allow"]), (405, &"GET,HEAD".parse().unwrap()));
     let problem = response.into_body().collect().await.unwrap().to_bytes();
     let problem: Value = serde_json::from_slice(&problem).unwrap();
@@ -266,7 +269,7 @@ async fn reads_and_receipts_are_served() {
     let client = cluster.client();
     let transaction = issue(&client, &key(1), key(2).party(), 100).await;
     commit(&client, &transaction).await;
-    let root = cluster.http(cluster.follower().await);
+    let root = cluster.http_url(cluster.follower().await);
     let (status, found) = get(format!("{root}/v1/transactions/{}?body=true", transaction.id())).await;
     assert_eq!((status, &found["record"]["outcome"]), (200, &json!("committed")));
     assert_eq!(found["canonical"], json!(hex::encode(transaction.bytes())));
@@ -301,7 +304,7 @@ async fn events_resume_after_the_last_one_seen() {
     let client = cluster.client();
     let first = commit(&client, &issue(&client, &key(1), key(2).party(), 1).await).await;
     let second = commit(&client, &issue(&client, &key(1), key(2).party(), 2).await).await;
-    let url = format!("{}/v1/updates?party={}", cluster.http(1), key(2).party());
+    let url = format!("{}/v1/updates?party={}", cluster.http_url(1), key(2).party());
     for (from, last_seen, expected) in [("&from=1", None, first), ("", Some(first), second)] {
         let mut request = Request::get(format!("{url}{from}"));
         if let Some(last) = last_seen {
@@ -310,14 +313,14 @@ async fn events_resume_after_the_last_one_seen() {
         let response = send(request.body(Full::default()).unwrap()).await;
         assert_eq!(response.headers()["content-type"], "text/event-stream");
         let mut body = response.into_body();
-        let frame = in_time(body.frame()).await.unwrap().unwrap().into_data().unwrap();
+        let frame = with_timeout(body.frame()).await.unwrap().unwrap().into_data().unwrap();
         let text = String::from_utf8(frame.to_vec()).unwrap();
         assert!(text.contains(&format!("id: {expected}\n")) && text.contains("event: update\n"), "{text}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_is_live_at_once_and_ready_when_it_can_serve() {
+async fn the_liveness_probe_succeeds_immediately_and_readiness_after_initialization() {
     let directory = tempfile::tempdir().unwrap();
     let settings = node::config::NodeSettings {
         id: Some(1),
@@ -335,15 +338,15 @@ async fn a_node_is_live_at_once_and_ready_when_it_can_serve() {
     let alone = std::iter::once((1, seams::Address::new(node.ready().advertise.clone()))).collect();
     node.api().initialize(alone).await.unwrap();
     eventually(|| async { (probe("ready").await == 200).then_some(()) }).await;
-    in_time(node.stop()).await;
+    with_timeout(node.stop()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn metrics_show_the_role_and_the_answers() {
+async fn metrics_show_the_raft_role_and_response_counts() {
     let cluster = TestCluster::start(3).await;
     let client = cluster.client_of(cluster.leader().await);
     commit(&client, &issue(&client, &key(1), key(2).party(), 1).await).await;
-    let (status, kind, text) = get_text(format!("{}/metrics", cluster.http(cluster.leader().await))).await;
+    let (status, kind, text) = get_text(format!("{}/metrics", cluster.http_url(cluster.leader().await))).await;
     assert_eq!(status, StatusCode::OK);
     assert!(kind.starts_with("application/openmetrics-text"));
     assert!(text.contains("seriatim_raft_role{role=\"leader\"} 1"), "{text}");
@@ -374,16 +377,16 @@ async fn a_full_queue_refuses_with_a_retry_time() {
     let body = response.into_body().collect().await.unwrap().to_bytes();
     let problem: Value = serde_json::from_slice(&body).unwrap();
     assert_eq!((&problem["name"], &problem["retry_after_ms"]), (&json!("Overloaded"), &json!(50)));
-    in_time(node.stop()).await;
+    with_timeout(node.stop()).await;
 }
 
 /// A reader whose ledger was restored from a backup, or that was offline for too long, gets an error at once instead of waiting.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn resuming_events_beyond_the_ledger_is_refused_at_once() {
     let cluster = TestCluster::start(1).await;
-    commit_something(&cluster.client()).await;
+    commit_sample_transaction(&cluster.client()).await;
     let newest = cluster.node(1).replica().state().head().batch;
-    let resumed = |last: u64| Request::get(format!("{}/v1/updates", cluster.http(1))).header("last-event-id", last);
+    let resumed = |last: u64| Request::get(format!("{}/v1/updates", cluster.http_url(1))).header("last-event-id", last);
     let refused = send(resumed(newest + 1_000).body(Full::default()).unwrap()).await;
     assert_eq!(refused.status(), StatusCode::GONE);
     let problem = refused.into_body().collect().await.unwrap().to_bytes();
@@ -391,9 +394,9 @@ async fn resuming_events_beyond_the_ledger_is_refused_at_once() {
     assert_eq!((&problem["code"], &problem["earliest_batch"]), (&json!(308), &json!(1)), "{problem}");
     let accepted = send(resumed(newest).body(Full::default()).unwrap()).await;
     assert_eq!(accepted.status(), StatusCode::OK);
-    let own = accepted.headers()["seriatim-incarnation"].to_str().unwrap();
-    for (incarnation, status) in [(own, 200), (&"0".repeat(32), 410), ("x", 400)] {
-        let request = Request::get(format!("{}/v1/updates?incarnation={incarnation}", cluster.http(1)));
+    let current = accepted.headers()["seriatim-incarnation"].to_str().unwrap();
+    for (incarnation, status) in [(current, 200), (&"0".repeat(32), 410), ("x", 400)] {
+        let request = Request::get(format!("{}/v1/updates?incarnation={incarnation}", cluster.http_url(1)));
         let request = request.header("last-event-id", newest).body(Full::default()).unwrap();
         assert_eq!(send(request).await.status(), status, "{incarnation}");
     }

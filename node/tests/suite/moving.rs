@@ -6,7 +6,7 @@ use node::config::NodeConfig;
 use node::roles::RunningNode;
 use seams::Address;
 
-use crate::support::{TestCluster, commit_something, eventually};
+use crate::support::{TestCluster, commit_sample_transaction, eventually};
 
 /// Waits until every node's membership has the current addresses.
 async fn wait_for_addresses(cluster: &TestCluster, nodes: u64) {
@@ -21,8 +21,8 @@ async fn wait_for_addresses(cluster: &TestCluster, nodes: u64) {
 /// Waits until the running nodes respond to the probes of `prober`, which they do after searching for it at its
 /// advertised address.
 async fn wait_for_probes(cluster: &TestCluster, prober: &RunningNode) {
-    let has_answered = |node| prober.replica().peers().http_address_of(node).is_some();
-    eventually(|| async { cluster.running().all(|(node, _)| has_answered(node)).then_some(()) }).await;
+    let has_responded = |node| prober.replica().peers().http_address_of(node).is_some();
+    eventually(|| async { cluster.running_nodes().all(|(node, _)| has_responded(node)).then_some(()) }).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -30,11 +30,11 @@ async fn the_new_address_of_a_follower_or_a_leader_enters_the_membership() {
     let mut cluster = TestCluster::start(3).await;
     for moving in [cluster.follower().await, cluster.leader().await] {
         cluster.stop_node(moving).await;
-        commit_something(&cluster.client()).await;
+        commit_sample_transaction(&cluster.client()).await;
         cluster.relocate(&[moving], false);
         cluster.start_node(moving).await;
         wait_for_addresses(&cluster, 3).await;
-        commit_something(&cluster.client_of(moving)).await;
+        commit_sample_transaction(&cluster.client_of(moving)).await;
     }
 }
 
@@ -42,7 +42,7 @@ async fn the_new_address_of_a_follower_or_a_leader_enters_the_membership() {
 async fn a_cluster_reconnects_after_all_its_nodes_have_moved() {
     for secured in [false, true] {
         let mut cluster = if secured { TestCluster::start_secured(3).await } else { TestCluster::start(3).await };
-        commit_something(&cluster.client()).await;
+        commit_sample_transaction(&cluster.client()).await;
         for node in 1..=3 {
             cluster.stop_node(node).await;
         }
@@ -51,7 +51,7 @@ async fn a_cluster_reconnects_after_all_its_nodes_have_moved() {
             cluster.spawn_node(node).await;
         }
         wait_for_addresses(&cluster, 3).await;
-        commit_something(&cluster.client()).await;
+        commit_sample_transaction(&cluster.client()).await;
     }
 }
 
@@ -67,7 +67,7 @@ async fn two_nodes_that_exchange_their_addresses_are_found_by_their_certificates
         cluster.spawn_node(node).await;
     }
     wait_for_addresses(&cluster, 3).await;
-    commit_something(&cluster.client()).await;
+    commit_sample_transaction(&cluster.client()).await;
 }
 
 /// An address belongs to the node that responds there, not to a node that only advertises it.
@@ -77,19 +77,19 @@ async fn a_claim_to_another_members_address_is_ignored() {
     let (leader, moving) = (cluster.leader().await, cluster.follower().await);
     let members = cluster.node(leader).replica().sequencer().status().members;
     cluster.stop_node(moving).await;
-    commit_something(&cluster.client_of(leader)).await;
+    commit_sample_transaction(&cluster.client_of(leader)).await;
     cluster.relocate(&[moving], false);
     let wrong = NodeConfig { advertise: Some(cluster.address(leader).as_str().to_owned()), ..cluster.config(moving) };
     let misconfigured = RunningNode::start(wrong).await.unwrap();
     wait_for_probes(&cluster, &misconfigured).await;
-    commit_something(&cluster.client_of(leader)).await;
-    for (_, node) in cluster.running() {
+    commit_sample_transaction(&cluster.client_of(leader)).await;
+    for (_, node) in cluster.running_nodes() {
         assert_eq!(node.replica().sequencer().status().members, members);
     }
     misconfigured.stop().await;
     cluster.start_node(moving).await;
     wait_for_addresses(&cluster, 3).await;
-    commit_something(&cluster.client_of(moving)).await;
+    commit_sample_transaction(&cluster.client_of(moving)).await;
 }
 
 /// The node receives messages, but no other node can reach it until its advertised address is corrected.
@@ -104,10 +104,10 @@ async fn a_node_is_found_once_its_advertised_address_is_corrected() {
         let wrong = NodeConfig { advertise: Some(before.as_str().to_owned()), ..cluster.config(moving) };
         let misconfigured = RunningNode::start(wrong).await.unwrap();
         wait_for_probes(&cluster, &misconfigured).await;
-        commit_something(&cluster.client()).await;
+        commit_sample_transaction(&cluster.client()).await;
         misconfigured.stop().await;
         cluster.start_node(moving).await;
         wait_for_addresses(&cluster, 3).await;
-        commit_something(&cluster.client_of(moving)).await;
+        commit_sample_transaction(&cluster.client_of(moving)).await;
     }
 }

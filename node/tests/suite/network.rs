@@ -53,7 +53,7 @@ fn refusal() -> CallError {
 async fn serve(at: SocketAddr) -> (Address, JoinHandle<()>) {
     let listener = TcpListener::bind(at).await.unwrap();
     let address = Address::new(listener.local_addr().unwrap().to_string());
-    let server = Server::builder().add_service(InternalServer::serving(Arc::new(Echo)));
+    let server = Server::builder().add_service(InternalServer::grpc_service(Arc::new(Echo)));
     let task = tokio::spawn(async move { server.serve_with_incoming(TcpIncoming::from(listener)).await.unwrap() });
     (address, task)
 }
@@ -63,7 +63,7 @@ fn any_port() -> SocketAddr {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn calls_are_answered_refused_and_timed_out() {
+async fn a_call_returns_a_response_a_refusal_or_a_timeout() {
     let (address, _server) = serve(any_port()).await;
     let transport = GrpcTransport::default();
     let body = Bytes::from(vec![7_u8; 20 * 1024 * 1024]);
@@ -79,13 +79,13 @@ async fn a_closed_port_or_an_invalid_name_is_unreachable() {
     // bound and closed again, so nothing listens there
     let address = TcpListener::bind(any_port()).await.unwrap().local_addr().unwrap().to_string();
     for address in [address, "does-not-exist.invalid:1".to_owned(), "no address".to_owned()] {
-        let answer = transport.call(&Address::new(address), Method::Status, Bytes::new(), TIMEOUT).await;
-        assert!(matches!(answer, Err(CallError::Unreachable(_))), "{answer:?}");
+        let response = transport.call(&Address::new(address), Method::Status, Bytes::new(), TIMEOUT).await;
+        assert!(matches!(response, Err(CallError::Unreachable(_))), "{response:?}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_peer_that_returns_is_reached_again() {
+async fn the_transport_reconnects_to_a_restarted_peer() {
     let (address, server) = serve(any_port()).await;
     let transport = GrpcTransport::default();
     assert!(transport.call(&address, Method::Status, Bytes::new(), TIMEOUT).await.is_ok());
@@ -165,9 +165,9 @@ async fn a_stalled_server_keeps_a_connection_with_many_cancelled_calls() {
     });
     for _ in 0..200 {
         let time_limit = Duration::from_millis(5);
-        let answer = transport.call(&address, Method::Status, Bytes::new(), time_limit).await;
+        let response = transport.call(&address, Method::Status, Bytes::new(), time_limit).await;
         // calls may succeed until the server is blocked
-        assert!(matches!(answer, Err(CallError::Timeout) | Ok(_)), "{answer:?}");
+        assert!(matches!(response, Err(CallError::Timeout) | Ok(_)), "{response:?}");
     }
     let blocked = transport.call(&address, Method::Status, Bytes::new(), Duration::from_millis(5)).await;
     assert_eq!(blocked, Err(CallError::Timeout));
@@ -217,7 +217,7 @@ async fn slow_link(to: Address, bytes_max: u64) -> Address {
 
 /// Each direction takes longer than the call's timeout, and longer than the connection's keep-alive.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn large_messages_time_out_only_if_they_stop_moving() {
+async fn large_messages_time_out_only_if_the_transfer_stalls() {
     let ((server, _release), body) = (serve_on_one_thread(), Bytes::from(vec![7; 220_000]));
     let call = async |bytes_max| {
         let address = slow_link(server.clone(), bytes_max).await;

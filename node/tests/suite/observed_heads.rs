@@ -5,7 +5,7 @@ use ledger::transaction::SeenHead;
 use proto::convert::{self, Decision, SubmissionResult};
 use proto::wire;
 
-use crate::support::{TestCluster, in_time, issue, key};
+use crate::support::{TestCluster, issue, key, with_timeout};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_node_returns_a_head_that_covers_the_outcome() {
@@ -17,10 +17,10 @@ async fn every_node_returns_a_head_that_covers_the_outcome() {
         let request = wire::SubmitRequest { submissions: vec![submission], timeout_ms: 0 };
         let mut stub = cluster.ledger_stub(node).await;
         let response = if is_pipelined {
-            let mut responses = in_time(stub.submit_batches(stream::iter([request]))).await.unwrap().into_inner();
-            in_time(responses.next()).await.unwrap().unwrap()
+            let mut responses = with_timeout(stub.submit_batches(stream::iter([request]))).await.unwrap().into_inner();
+            with_timeout(responses.next()).await.unwrap().unwrap()
         } else {
-            in_time(stub.submit(request)).await.unwrap().into_inner()
+            with_timeout(stub.submit(request)).await.unwrap().into_inner()
         };
         let decision = SubmissionResult::try_from(&response.results[0]).unwrap().answers.unwrap().remove(0).decision;
         let Decision::Sequenced { record, .. } = decision else { panic!("{decision:?}") };

@@ -17,22 +17,22 @@ use proto::convert::Decision;
 use proto::{Problem, ProblemKind, wire};
 use seams::traces::Arrival;
 
-use crate::support::{CLUSTER, TestCluster, asset, eventually, in_time, key};
+use crate::support::{CLUSTER, TestCluster, asset, eventually, key, with_timeout};
 
 /// The seed of the founding key of the party whose keys most tests rotate.
 pub(crate) const ALICE: u8 = 20;
 const BOB: u8 = 30;
 const RETIRED_KEY_REJECTION: Decision = Decision::Rejected(Rejection::SignatureInvalid { signer: 0 });
 
-fn secret(number: u8) -> SigningKey {
+fn secret_key(number: u8) -> SigningKey {
     SigningKey::from_seed([number; 32])
 }
 
 fn party(number: u8) -> Party {
-    secret(number).party()
+    secret_key(number).party()
 }
 
-fn public(number: u8) -> PublicKey {
+fn public_key(number: u8) -> PublicKey {
     party(number).into()
 }
 
@@ -40,17 +40,17 @@ fn public(number: u8) -> PublicKey {
 #[derive(Debug, Clone)]
 pub(crate) struct Keys {
     pub(crate) policy: Option<PolicyId>,
-    numbers: Vec<u8>,
+    seeds: Vec<u8>,
 }
 
 impl Keys {
     pub(crate) fn founding() -> Self {
-        Self { policy: None, numbers: vec![ALICE] }
+        Self { policy: None, seeds: vec![ALICE] }
     }
 
     /// Returns a different set of keys that signs under the same policy id.
-    fn with(&self, numbers: &[u8]) -> Self {
-        Self { policy: self.policy, numbers: numbers.to_vec() }
+    fn with_seeds(&self, seeds: &[u8]) -> Self {
+        Self { policy: self.policy, seeds: seeds.to_vec() }
     }
 
     /// Signs for Alice with these keys, and for any other signer with its founding key.
@@ -58,11 +58,12 @@ impl Keys {
         let authorize = |signer: &Party| match self.policy.filter(|_| *signer == party(ALICE)) {
             Some(id) => {
                 let message = authorization_message(&body.id(), body.atomic.as_ref(), signer, &id);
-                let signatures = self.numbers.iter().map(|it| (public(*it), secret(*it).sign(&message))).collect();
+                let signatures =
+                    self.seeds.iter().map(|it| (public_key(*it), secret_key(*it).sign(&message))).collect();
                 Authorization::Policy { id, signatures }
             }
             None => {
-                let founding = (0..=u8::MAX).map(secret).find(|key| key.party() == *signer).unwrap();
+                let founding = (0..=u8::MAX).map(secret_key).find(|key| key.party() == *signer).unwrap();
                 Authorization::FoundingKey(founding.sign_transaction(body))
             }
         };
@@ -70,28 +71,30 @@ impl Keys {
     }
 
     /// A transaction that relays this action, signed by these keys and the new ones.
-    async fn change(&self, cluster: &TestCluster, action: PolicyAction, new: &[u8]) -> Bytes {
+    async fn policy_change(&self, cluster: &TestCluster, action: PolicyAction, new: &[u8]) -> Bytes {
         let change = PolicyChange::new(ClusterId::of_name(CLUSTER), party(ALICE), self.policy, action);
         let (message, mut signed) = (change.message(), SignedPolicyChange::from(change));
-        signed.signatures.extend(self.numbers.iter().chain(new).map(|it| (public(*it), secret(*it).sign(&message))));
+        signed
+            .signatures
+            .extend(self.seeds.iter().chain(new).map(|it| (public_key(*it), secret_key(*it).sign(&message))));
         let valid_until = cluster.client().context().await.unwrap().valid_until;
         ReceivedTransaction::encode_policy_change(signed, 0, valid_until, 0).1.into()
     }
 
     /// A transaction that sets this policy, and the keys that sign after it.
-    async fn prepare(&self, cluster: &TestCluster, policy: Policy, new: &[u8]) -> (Bytes, Self) {
-        let next = Self { policy: Some(PolicyId::of(&party(ALICE), self.policy, &policy)), numbers: new.to_vec() };
-        (self.change(cluster, PolicyAction::Set(policy), new).await, next)
+    async fn prepare_policy(&self, cluster: &TestCluster, policy: Policy, new: &[u8]) -> (Bytes, Self) {
+        let next = Self { policy: Some(PolicyId::of(&party(ALICE), self.policy, &policy)), seeds: new.to_vec() };
+        (self.policy_change(cluster, PolicyAction::Set(policy), new).await, next)
     }
 
-    async fn set(&self, cluster: &TestCluster, policy: Policy, new: &[u8]) -> Self {
-        let (change, next) = self.prepare(cluster, policy, new).await;
+    async fn set_policy(&self, cluster: &TestCluster, policy: Policy, new: &[u8]) -> Self {
+        let (change, next) = self.prepare_policy(cluster, policy, new).await;
         commit(cluster, change).await;
         next
     }
 
     pub(crate) async fn rotate(&self, cluster: &TestCluster, new: u8) -> Self {
-        self.set(cluster, Policy::single(public(new)), &[new]).await
+        self.set_policy(cluster, Policy::single(public_key(new)), &[new]).await
     }
 
     /// Commits an issuance by Alice to herself.
@@ -111,7 +114,7 @@ async fn issuance(cluster: &TestCluster, issuers: &[u8]) -> Body {
 
 /// The first running node.
 fn api(cluster: &TestCluster) -> &Api {
-    cluster.running().next().unwrap().1.api()
+    cluster.running_nodes().next().unwrap().1.api()
 }
 
 async fn private_cluster(nodes: u64) -> TestCluster {
@@ -125,8 +128,8 @@ async fn submit_groups(cluster: &TestCluster, groups: Vec<Vec<Bytes>>) -> Result
     let submissions = groups.into_iter().map(|transactions| wire::Submission { tag: 0, transactions }).collect();
     let request = wire::SubmitRequest { submissions, timeout_ms: 30_000 };
     let mut decisions = Vec::new();
-    for result in in_time(api(cluster).submit(None, request, &Arrival::default())).await? {
-        decisions.extend(result.answers?.into_iter().map(|answer| answer.decision));
+    for result in with_timeout(api(cluster).submit(None, request, &Arrival::default())).await? {
+        decisions.extend(result.answers?.into_iter().map(|response| response.decision));
     }
     Ok(decisions)
 }
@@ -136,18 +139,18 @@ async fn submit(cluster: &TestCluster, transaction: Bytes) -> Decision {
 }
 
 async fn commit(cluster: &TestCluster, transaction: Bytes) -> OutcomeRecord {
-    committed(&submit(cluster, transaction).await)
+    expect_committed(&submit(cluster, transaction).await)
 }
 
 #[track_caller]
-fn committed(decision: &Decision) -> OutcomeRecord {
+fn expect_committed(decision: &Decision) -> OutcomeRecord {
     let Decision::Sequenced { record, .. } = decision else { panic!("not sequenced: {decision:?}") };
     assert!(record.outcome.is_committed(), "{record:?}");
     record.clone()
 }
 
 #[track_caller]
-fn assert_forbidden(decision: &Decision, words: &str) {
+fn assert_forbidden(decision: &Decision, expected_text: &str) {
     let Decision::Unknown(problem) = decision else { panic!("a definite response: {decision:?}") };
-    assert!(problem.kind == ProblemKind::Forbidden && problem.message.contains(words), "{problem}");
+    assert!(problem.kind == ProblemKind::Forbidden && problem.message.contains(expected_text), "{problem}");
 }

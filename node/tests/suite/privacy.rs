@@ -36,15 +36,15 @@ async fn a_ledger_is_private_only_with_tls() {
     let refusal = eventually(|| async {
         let refusal = RunningNode::start(node::config::NodeConfig { tls: None, ..cluster.config(1) }).await.map(drop);
         // the stopped node may still be closing its disks
-        Some(format!("{:#}", refusal.unwrap_err())).filter(|why| why.contains("private"))
+        Some(format!("{:#}", refusal.unwrap_err())).filter(|message| message.contains("private"))
     });
     assert!(refusal.await.contains("--tls-certificate"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_with_other_passes_never_takes_a_committed_transaction_for_expired() {
+async fn a_client_without_read_access_never_reports_a_committed_transaction_as_expired() {
     let cluster = private_cluster().await;
-    let (payer, stranger) = (client_of(&cluster, 1), client_of(&cluster, 3));
+    let (payer, outsider) = (client_of(&cluster, 1), client_of(&cluster, 3));
     let mut context = payer.context().await.unwrap();
     context.valid_until = payer.now().plus_millis(4_000);
     let mut builder = client::TransactionBuilder::new(context);
@@ -52,17 +52,17 @@ async fn a_client_with_other_passes_never_takes_a_committed_transaction_for_expi
     let signed = builder.prepare().unwrap().sign(&key(1)).unwrap().finish().unwrap();
     commit(&payer, &signed).await;
     eventually(|| async {
-        crate::support::commit_something(&payer).await;
+        crate::support::commit_sample_transaction(&payer).await;
         (payer.position(Consistency::Linearizable).await.unwrap().log_time > signed.valid_until()).then_some(())
     })
     .await;
-    let status = stranger.transaction(&signed.id(), Consistency::Linearizable, true).await.unwrap();
+    let status = outsider.transaction(&signed.id(), Consistency::Linearizable, true).await.unwrap();
     assert!(status.sequenced.is_none() && status.body.is_none());
     assert!(client_of(&cluster, 2).receipt(&signed.id()).await.is_ok(), "it pays this party");
 
     let token = (vec![signed.bytes().to_vec()], vec![signed.id()], 0_u32, signed.valid_until());
     let token: Unresolved = borsh::from_slice(&borsh::to_vec(&token).unwrap()).unwrap();
-    for client in [payer, stranger, cluster.client()] {
+    for client in [payer, outsider, cluster.client()] {
         assert!(client.resolve(&token).await.is_committed());
     }
 }

@@ -12,13 +12,13 @@ use ledger::{ClusterId, RecordedOutcome, Rejection};
 use proto::{ProblemKind, wire};
 
 use crate::provers::configure;
-use crate::support::{CLUSTER, TestCluster, commit, in_time, issue, key};
+use crate::support::{CLUSTER, TestCluster, commit, issue, key, with_timeout};
 
 async fn evidence(client: &Client, from: u64, to: u64) -> Vec<BatchRecord> {
-    let mut stream = in_time(client.evidence(from)).await.unwrap();
+    let mut stream = with_timeout(client.evidence(from)).await.unwrap();
     let mut records = Vec::new();
     for batch in from..=to {
-        let record = in_time(stream.next()).await.unwrap().unwrap();
+        let record = with_timeout(stream.next()).await.unwrap().unwrap();
         assert_eq!(record.head.batch, batch);
         records.push(record);
     }
@@ -30,10 +30,10 @@ fn genesis() -> Replay {
 }
 
 /// Replays records. Returns the chunks made from them.
-fn replayed(records: &[BatchRecord], replay: &mut Replay) -> Result<Vec<Chunk>, Finding> {
+fn replay_records(records: &[BatchRecord], replay: &mut Replay) -> Result<Vec<Chunk>, Finding> {
     let mut all = Vec::new();
     for record in records {
-        for chunk in collect::chunks(&BatchClaims::of_record(record).unwrap(), replay) {
+        for chunk in collect::chunks(&BatchClaims::from_record(record).unwrap(), replay) {
             replay.accept(&chunk)?;
             all.push(chunk);
         }
@@ -43,7 +43,7 @@ fn replayed(records: &[BatchRecord], replay: &mut Replay) -> Result<Vec<Chunk>, 
 
 /// A prover that lost a response asks another node while its first request is still running.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_attestation_is_ordered_once_however_many_nodes_are_asked_at_once() {
+async fn an_attestation_submitted_to_several_nodes_concurrently_is_committed_once() {
     let cluster = TestCluster::start(3).await;
     configure(&cluster, &[7], 0).await;
     let nodes = [1, 2, 3].map(|node| cluster.client_of(node));
@@ -51,13 +51,13 @@ async fn an_attestation_is_ordered_once_however_many_nodes_are_asked_at_once() {
     for round in 1..=20 {
         let head = nodes[0].position(Consistency::Linearizable).await.unwrap();
         let records = evidence(&nodes[0], replay.frontier().batch + 1, head.batch).await;
-        let mut findings = attestation(&replayed(&records, &mut replay).unwrap(), 7).findings;
+        let mut findings = attestation(&replay_records(&records, &mut replay).unwrap(), 7).findings;
         findings.predecessor = predecessor;
         let attested = findings.sign(key(7).signing_key());
         predecessor = attested.hash();
-        let asked = nodes.iter().chain(&nodes).map(|node| node.submit_attestation(&attested));
-        for answer in in_time(join_all(asked)).await {
-            answer.unwrap();
+        let submissions = nodes.iter().chain(&nodes).map(|node| node.submit_attestation(&attested));
+        for result in with_timeout(join_all(submissions)).await {
+            result.unwrap();
         }
         let status = nodes[0].proof_status(Consistency::Linearizable).await.unwrap();
         assert_eq!(status.attestations, round);
@@ -92,7 +92,7 @@ async fn all_nodes_serve_the_same_evidence_from_any_batch() {
         assert_eq!(evidence(&cluster.client_of(node), 4, head.batch).await, records[3..]);
     }
     let mut replay = genesis();
-    replayed(&records, &mut replay).unwrap();
+    replay_records(&records, &mut replay).unwrap();
     assert!(replay.frontier().agrees_with(&head));
 
     // after a restart, the node reads the evidence from disk instead of memory
@@ -104,15 +104,15 @@ async fn all_nodes_serve_the_same_evidence_from_any_batch() {
     let batch = commit(&client, &issue(&client, &key(1), key(2).party(), 9).await).await;
     let mut last = head.batch;
     while last < batch {
-        let record = in_time(stream.next()).await.unwrap().unwrap();
+        let record = with_timeout(stream.next()).await.unwrap().unwrap();
         assert_eq!(record.head.batch, last + 1);
         last += 1;
-        replayed(&[record], &mut replay).unwrap();
+        replay_records(&[record], &mut replay).unwrap();
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn falsified_evidence_is_refuted_without_spoiling_the_replay() {
+async fn falsified_evidence_is_refuted_without_corrupting_the_replay() {
     let cluster = TestCluster::start(1).await;
     let client = cluster.client();
     let issued = issue(&client, &key(1), key(2).party(), 5).await;
@@ -120,11 +120,11 @@ async fn falsified_evidence_is_refuted_without_spoiling_the_replay() {
     let records = evidence(&client, 1, batch).await;
     let mut replay = genesis();
     let (last, before) = records.split_last().unwrap();
-    replayed(before, &mut replay).unwrap();
+    replay_records(before, &mut replay).unwrap();
     let mut wrong = last.clone();
     let log_time = wrong.head.log_time;
     wrong.records[0].outcome = RecordedOutcome::Rejected(Rejection::Expired { log_time });
-    match replayed(&[wrong], &mut replay) {
+    match replay_records(&[wrong], &mut replay) {
         Err(Finding::Refuted(counterexample)) => {
             assert!(counterexample.transactions.iter().any(|named| named.id == issued.id()), "{counterexample}");
         }
@@ -132,8 +132,8 @@ async fn falsified_evidence_is_refuted_without_spoiling_the_replay() {
     }
     let mut another_head = last.clone();
     another_head.head.unspent = ledger::digest::UnspentDigest::default();
-    assert!(matches!(replayed(&[another_head], &mut replay), Err(Finding::Refuted(_))));
-    replayed(std::slice::from_ref(last), &mut replay).unwrap();
+    assert!(matches!(replay_records(&[another_head], &mut replay), Err(Finding::Refuted(_))));
+    replay_records(std::slice::from_ref(last), &mut replay).unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -143,7 +143,7 @@ async fn attestations_are_ordered_listed_watched_and_refused_with_a_reason() {
     let client = cluster.client_of(follower);
     let chunks = {
         let head = client.position(Consistency::Linearizable).await.unwrap();
-        replayed(&evidence(&client, 1, head.batch).await, &mut genesis()).unwrap()
+        replay_records(&evidence(&client, 1, head.batch).await, &mut genesis()).unwrap()
     };
     let attested = attestation(&chunks, 7);
     let refused = client.submit_attestation(&attested).await.unwrap_err();
@@ -153,49 +153,50 @@ async fn attestations_are_ordered_listed_watched_and_refused_with_a_reason() {
     let mut watched = client.watch_attestations(0).await.unwrap();
     let add = vec![key(7).party().as_bytes().to_vec().into()];
     let request = wire::ConfigureProversRequest { add, ..Default::default() };
-    in_time(cluster.admin_stub(follower).await.configure_provers(request)).await.unwrap();
-    in_time(client.submit_attestation(&attested)).await.unwrap();
-    in_time(client.submit_attestation(&attested)).await.expect("a repetition changes nothing");
+    with_timeout(cluster.admin_stub(follower).await.configure_provers(request)).await.unwrap();
+    with_timeout(client.submit_attestation(&attested)).await.unwrap();
+    with_timeout(client.submit_attestation(&attested)).await.expect("a repetition changes nothing");
     let mut other = attested.findings.clone();
     other.statistics.chunks += 1;
     let again = client.submit_attestation(&other.sign(key(7).signing_key())).await.unwrap_err();
     assert_eq!(again.kind, ProblemKind::AttestationRefused);
 
-    assert_eq!(in_time(watched.next()).await.unwrap().unwrap().attestation, attested);
+    assert_eq!(with_timeout(watched.next()).await.unwrap().unwrap().attestation, attested);
     let listed = client.attestations(1).await.unwrap();
     assert_eq!(listed.iter().map(|it| (it.number, &it.attestation)).collect::<Vec<_>>(), [(1, &attested)]);
     assert_eq!(client.attestations_of(1).await.unwrap()[0].attestation, attested);
     let last_batch = attested.findings.statement.last_batch;
     assert!(client.attestations_of(last_batch + 1).await.unwrap().is_empty());
-    for (node, _) in cluster.running() {
+    for (node, _) in cluster.running_nodes() {
         let status = cluster.client_of(node).proof_status(Consistency::Linearizable).await.unwrap();
         assert_eq!((status.attestations, status.attested_batch, status.required), (1, last_batch, 1));
         assert_eq!(status.prover(&key(7).party()).unwrap().last, Some(attested.hash()));
     }
-    let url = format!("{}/v1/attestations?from=1", cluster.http(follower));
+    let url = format!("{}/v1/attestations?from=1", cluster.http_url(follower));
     let (code, view) = crate::http::get(url).await;
     assert_eq!((code, view["attestations"][0]["verdict"].as_str()), (200, Some("PROVED")));
     assert_eq!(view["attestations"][0]["canonical"], hex::encode(canonical_bytes(&attested)));
-    let url = format!("{}/v1/evidence/1", cluster.http(follower));
+    let url = format!("{}/v1/evidence/1", cluster.http_url(follower));
     let (code, view) = crate::http::get(url).await;
     let record: BatchRecord = borsh::from_slice(&hex::decode(view["canonical"].as_str().unwrap()).unwrap()).unwrap();
     assert_eq!((code, record), (200, evidence(&client, 1, 1).await.remove(0)));
-    let (code, _) = crate::http::get(format!("{}/v1/evidence/99999", cluster.http(follower))).await;
+    let (code, _) = crate::http::get(format!("{}/v1/evidence/99999", cluster.http_url(follower))).await;
     assert_eq!(code, 404);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn provers_with_any_number_of_workers_attest_the_same() {
+async fn attestations_do_not_depend_on_the_number_of_prover_workers() {
     let cluster = TestCluster::start(1).await;
     let (client, directory) = (cluster.client(), tempfile::tempdir().unwrap());
     configure(&cluster, &[1, 2, 4], 3).await;
-    crate::provers::work(&client, 30).await;
+    crate::provers::commit_transactions(&client, 30).await;
     let _provers = [1, 2, 4].map(|workers| {
         let mut options = crate::provers::options(workers, &directory.path().join(workers.to_string()));
-        (options.workers, options.proving.audit_every) = (usize::from(workers).try_into().unwrap(), 7);
+        (options.workers, options.prover_settings.audit_every) = (usize::from(workers).try_into().unwrap(), 7);
         crate::provers::start_with(options, &crate::provers::addresses(&cluster))
     });
-    let (newest, mut attestations) = (crate::provers::attested(&client).await, std::collections::BTreeMap::new());
+    let (newest, mut attestations) =
+        (crate::provers::wait_until_attested(&client).await, std::collections::BTreeMap::new());
     for batch in 1..=newest {
         attestations
             .extend(client.attestations_of(batch).await.unwrap().into_iter().map(|it| (it.number, it.attestation)));

@@ -7,7 +7,7 @@ use proto::wire;
 use serde_json::Value;
 
 use crate::http::get;
-use crate::support::{TestCluster, commit_something, eventually, in_time};
+use crate::support::{TestCluster, commit_sample_transaction, eventually, with_timeout};
 
 fn account_key(seed: u8) -> Key {
     Key::from_seed([seed; 32])
@@ -16,7 +16,7 @@ fn account_key(seed: u8) -> Key {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_open_proposal_survives_pruning_and_a_restart_on_every_node() {
     let mut cluster = TestCluster::start(2).await;
-    in_time(cluster.admin_stub(1).await.keep_history(wire::KeepHistoryRequest { keep_ms: Some(10_000) }))
+    with_timeout(cluster.admin_stub(1).await.keep_history(wire::KeepHistoryRequest { keep_ms: Some(10_000) }))
         .await
         .unwrap();
     let client = cluster.client();
@@ -37,7 +37,7 @@ async fn an_open_proposal_survives_pruning_and_a_restart_on_every_node() {
     let (proposed, _) = alice.propose(&terms, client.now().plus_millis(3_600_000)).await.unwrap();
     let client::Outcome::Committed { batch, .. } = proposed else { panic!("{proposed:?}") };
     eventually(|| async {
-        commit_something(&client).await;
+        commit_sample_transaction(&client).await;
         (cluster.node(1).replica().state().earliest_batch() > batch).then_some(())
     })
     .await;
@@ -45,16 +45,16 @@ async fn an_open_proposal_survives_pruning_and_a_restart_on_every_node() {
     cluster.start_node(2).await;
 
     for node in [1, 2] {
-        let of_node = cluster.client_of(node);
+        let node_client = cluster.client_of(node);
         for party in [alice.party(), bob.party()] {
             let Proposals { proposals, next, .. } =
-                of_node.proposals(&party, None, Consistency::Linearizable).await.unwrap();
+                node_client.proposals(&party, None, Consistency::Linearizable).await.unwrap();
             assert_eq!((proposals.len(), next), (1, None), "node {node}");
             assert_eq!((&proposals[0].terms, proposals[0].allocations.len()), (&terms, 1));
         }
-        let (status, view) = get(format!("{}/v1/proposals/{}", cluster.http(node), bob.party())).await;
+        let (status, view) = get(format!("{}/v1/proposals/{}", cluster.http_url(node), bob.party())).await;
         assert_eq!((status, &view["proposals"][0]["terms"]["id"]), (200, &Value::from(terms.id().to_string())));
-        let (status, view) = get(format!("{}/v1/terms/{}", cluster.http(node), terms.id())).await;
+        let (status, view) = get(format!("{}/v1/terms/{}", cluster.http_url(node), terms.id())).await;
         assert_eq!((status, &view["expired"]), (200, &Value::from(false)), "{view}");
     }
     // Bob can settle the proposal with only what the node returns
@@ -62,17 +62,17 @@ async fn an_open_proposal_survives_pruning_and_a_restart_on_every_node() {
     assert!(bob.settle(&proposal).await.unwrap().is_committed());
     assert_eq!(client.proposal(&terms.id(), Consistency::Linearizable).await.unwrap(), None);
     let settled_by = client.settled_by(&terms.id(), Consistency::Linearizable).await.unwrap().unwrap();
-    let (status, view) = get(format!("{}/v1/terms/{}", cluster.http(1), terms.id())).await;
+    let (status, view) = get(format!("{}/v1/terms/{}", cluster.http_url(1), terms.id())).await;
     assert_eq!((status, &view["settled_by"]), (200, &Value::from(settled_by.to_string())), "{view}");
     assert_eq!(&view["terms"]["id"], &Value::from(terms.id().to_string()));
-    let (status, _) = get(format!("{}/v1/transactions/{}", cluster.http(1), terms.id())).await;
+    let (status, _) = get(format!("{}/v1/transactions/{}", cluster.http_url(1), terms.id())).await;
     assert_eq!(status, 404, "terms are no transaction");
-    let (status, _) = get(format!("{}/v1/terms/{settled_by}", cluster.http(1))).await;
+    let (status, _) = get(format!("{}/v1/terms/{settled_by}", cluster.http_url(1))).await;
     assert_eq!(status, 404, "a transaction's id names no terms");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn terms_that_did_not_settle_say_how_they_ended() {
+async fn unsettled_terms_are_reported_as_withdrawn_rejected_or_expired() {
     let mut cluster = TestCluster::start(1).await;
     let client = cluster.client();
     let alice = Account::open(&client, account_key(11)).await.unwrap();
@@ -80,31 +80,31 @@ async fn terms_that_did_not_settle_say_how_they_ended() {
     assert!(alice.issue(asset.symbol, alice.party(), Quantity::new(100)).await.unwrap().is_committed());
     let leg = |payer, receiver| Leg { payer, receiver, asset, quantity: Quantity::new(5) };
     let mut ended = Vec::new();
-    for (nonce, word, valid_ms) in [(1, "withdrawn", 600_000), (2, "rejected", 600_000), (3, "expired", 1_000)] {
+    for (nonce, status_name, valid_ms) in [(1, "withdrawn", 600_000), (2, "rejected", 600_000), (3, "expired", 1_000)] {
         let terms = Terms { legs: vec![leg(alice.party(), bob), leg(bob, alice.party())], nonce };
         let proposal = alice.propose(&terms, client.now().plus_millis(valid_ms)).await.unwrap().1.unwrap();
         // no batch advances the log's time meanwhile
         let (url, before) = (
-            format!("{}/v1/terms/{}", cluster.http(1), terms.id()),
-            if word == "expired" { word } else { "open" },
+            format!("{}/v1/terms/{}", cluster.http_url(1), terms.id()),
+            if status_name == "expired" { status_name } else { "open" },
         );
         eventually(|| async { (get(url.clone()).await.1["status"] == before).then_some(()) }).await;
-        let (_, listed) = get(format!("{}/v1/proposals/{bob}", cluster.http(1))).await;
-        assert_eq!(listed["proposals"][0]["expired"], word == "expired");
-        let outcome = match word {
+        let (_, listed) = get(format!("{}/v1/proposals/{bob}", cluster.http_url(1))).await;
+        assert_eq!(listed["proposals"][0]["expired"], status_name == "expired");
+        let outcome = match status_name {
             "withdrawn" => alice.withdraw(&proposal.allocations).await,
             "rejected" => alice.reject(&proposal).await,
             _ => alice.expire(&proposal.allocations).await,
         };
         let Ok(client::Outcome::Committed { record, .. }) = outcome else { panic!("{outcome:?}") };
-        ended.push((terms.id(), word, record.transaction));
+        ended.push((terms.id(), status_name, record.transaction));
     }
     for _memory_then_disk in 0..2 {
-        for (terms, word, transaction) in &ended {
+        for (terms, status_name, transaction) in &ended {
             let status = client.terms_status(terms, Consistency::Linearizable).await.unwrap();
-            assert_eq!(status.parts(), (*word, Some(*transaction)));
-            let (_, view) = get(format!("{}/v1/terms/{terms}", cluster.http(1))).await;
-            assert!(view["status"] == *word && view["ended_by"] == transaction.to_string(), "{view}");
+            assert_eq!(status.parts(), (*status_name, Some(*transaction)));
+            let (_, view) = get(format!("{}/v1/terms/{terms}", cluster.http_url(1))).await;
+            assert!(view["status"] == *status_name && view["ended_by"] == transaction.to_string(), "{view}");
         }
         cluster.node(1).replica().state().flush().unwrap();
         cluster.stop_node(1).await;

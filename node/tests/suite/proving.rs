@@ -16,8 +16,8 @@ use proto::{Problem, ProblemKind, wire};
 use tonic::transport::{Channel, Server};
 use tonic::{Request, Response, Status};
 
-use crate::provers::{addresses, attested, configure, options, start, start_with, work};
-use crate::support::{CLUSTER, TestCluster, commit, eventually, in_time, issue, key};
+use crate::provers::{addresses, commit_transactions, configure, options, start, start_with, wait_until_attested};
+use crate::support::{CLUSTER, TestCluster, commit, eventually, issue, key, with_timeout};
 
 async fn audit(cluster: &TestCluster, client: &Client, provers: &[u8], required: usize) -> client::Audit {
     let provers: Vec<Party> = provers.iter().map(|number| key(*number).party()).collect();
@@ -25,13 +25,13 @@ async fn audit(cluster: &TestCluster, client: &Client, provers: &[u8], required:
     let nodes = TrustedNodes { cluster: ClusterId::of_name(CLUSTER), required: keys.len() / 2 + 1, keys };
     let last = client.proof_status(Consistency::Linearizable).await.unwrap().attested_batch;
     let options = AuditOptions { nodes, provers, required, first_batch: 1, last_batch: Some(last) };
-    in_time(Box::pin(client.audit(&options, None, |_, _| {}))).await.unwrap().0
+    with_timeout(Box::pin(client.audit(&options, None, |_, _| {}))).await.unwrap().0
 }
 
-async fn remove(cluster: &TestCluster, prover: Party) {
+async fn remove_prover(cluster: &TestCluster, prover: Party) {
     let remove = vec![Bytes::copy_from_slice(prover.as_bytes())];
     let request = wire::ConfigureProversRequest { remove, ..Default::default() };
-    in_time(cluster.admin_stub(1).await.configure_provers(request)).await.unwrap();
+    with_timeout(cluster.admin_stub(1).await.configure_provers(request)).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -40,10 +40,10 @@ async fn a_batch_that_the_solver_cannot_decide_raises_an_alarm_until_a_successor
     let (client, directory, old) = (cluster.client(), tempfile::tempdir().unwrap(), key(7).party());
     configure(&cluster, &[7, 8], 1).await;
     let mut starved = options(7, directory.path());
-    (starved.proving.solver.resource_limit, starved.proving.solver.retries) = (1, 0);
+    (starved.prover_settings.solver.resource_limit, starved.prover_settings.solver.retries) = (1, 0);
     let starved = start_with(starved, &addresses(&cluster));
-    attested(&client).await;
-    work(&client, 1).await;
+    wait_until_attested(&client).await;
+    commit_transactions(&client, 1).await;
     let (batch, reason) = eventually(|| async {
         client.proof_status(Consistency::Linearizable).await.unwrap().prover(&old)?.alarm.clone()
     })
@@ -54,15 +54,15 @@ async fn a_batch_that_the_solver_cannot_decide_raises_an_alarm_until_a_successor
         files.any(|file| file.unwrap().file_name().to_string_lossy().starts_with(&prefix))
     };
     assert!(has_file(format!("refuted-{batch}-")));
-    eventually(|| async { starved.copy_before(batch).unwrap() }).await;
+    eventually(|| async { starved.checkpoint_before(batch).unwrap() }).await;
     starved.stop().await;
 
-    let successor = prover::attester::AttesterOptions { succeeds: Some(old), ..options(8, directory.path()) };
+    let successor = prover::attester::AttesterOptions { predecessor: Some(old), ..options(8, directory.path()) };
     let _successor = start_with(successor, &addresses(&cluster));
-    attested(&client).await;
+    wait_until_attested(&client).await;
     assert_eq!(audit(&cluster, &client, &[7, 8], 1).await.problems.len(), 1, "the old key is still configured");
-    remove(&cluster, old).await;
-    attested(&client).await;
+    remove_prover(&cluster, old).await;
+    wait_until_attested(&client).await;
     let found = audit(&cluster, &client, &[7, 8], 1).await;
     assert_eq!((found.problems, found.missing_batches, found.inconclusive), (Vec::new(), 0, 1));
 }
@@ -73,14 +73,14 @@ async fn a_successor_continues_after_a_key_that_was_already_removed() {
     let (client, directory, old) = (cluster.client(), tempfile::tempdir().unwrap(), key(7).party());
     configure(&cluster, &[7], 1).await;
     let first = start(&addresses(&cluster), 7, directory.path());
-    attested(&client).await;
+    wait_until_attested(&client).await;
     first.stop().await;
-    work(&client, 2).await;
-    remove(&cluster, old).await;
+    commit_transactions(&client, 2).await;
+    remove_prover(&cluster, old).await;
     configure(&cluster, &[8], 1).await;
-    let successor = prover::attester::AttesterOptions { succeeds: Some(old), ..options(8, directory.path()) };
+    let successor = prover::attester::AttesterOptions { predecessor: Some(old), ..options(8, directory.path()) };
     let _successor = start_with(successor, &addresses(&cluster));
-    attested(&client).await;
+    wait_until_attested(&client).await;
     let found = audit(&cluster, &client, &[7, 8], 1).await;
     assert_eq!((found.problems, found.missing_batches, found.attested_transactions), (Vec::new(), 0, 2));
 }
@@ -90,27 +90,27 @@ async fn a_prover_attests_every_batch_once_across_stops_and_crashes() {
     let mut cluster = TestCluster::start(3).await;
     let client = cluster.client();
     let directory = tempfile::tempdir().unwrap();
-    work(&client, 3).await;
+    commit_transactions(&client, 3).await;
     configure(&cluster, &[7], 0).await;
     let first = start(&addresses(&cluster), 7, directory.path());
-    attested(&client).await;
+    wait_until_attested(&client).await;
     first.stop().await;
 
     // batches committed while the prover is stopped are attested after its next start
-    work(&client, 4).await;
+    commit_transactions(&client, 4).await;
     let second = start(&addresses(&cluster), 7, directory.path());
-    attested(&client).await;
-    work(&client, 3).await;
+    wait_until_attested(&client).await;
+    commit_transactions(&client, 3).await;
     drop(second);
 
     // The files of the dropped prover are not used. The ledger tells a prover where to continue.
     let elsewhere = tempfile::tempdir().unwrap();
     cluster.stop_node(1).await;
-    work(&client, 2).await;
+    commit_transactions(&client, 2).await;
     let third = start(&addresses(&cluster), 7, elsewhere.path());
-    let newest = attested(&client).await;
-    let figures = third.metrics();
-    assert!(figures.configured && figures.refuted == 0 && figures.faulty_nodes.is_empty(), "{figures:?}");
+    let newest = wait_until_attested(&client).await;
+    let metrics = third.metrics();
+    assert!(metrics.configured && metrics.refuted == 0 && metrics.faulty_nodes.is_empty(), "{metrics:?}");
     third.stop().await;
     cluster.start_node(1).await;
 
@@ -132,8 +132,8 @@ async fn a_prover_attests_every_batch_once_across_stops_and_crashes() {
     }
     assert_eq!(next, newest + 1);
     // an auditor that trusts none of these provers counts no batch as attested
-    let strangers = audit(&cluster, &client, &[8], 1).await;
-    assert_eq!((strangers.attested_batches, strangers.missing_batches), (0, newest));
+    let untrusted = audit(&cluster, &client, &[8], 1).await;
+    assert_eq!((untrusted.attested_batches, untrusted.missing_batches), (0, newest));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -143,29 +143,29 @@ async fn a_new_prover_key_continues_after_the_old_one_even_after_a_crash() {
     let directory = tempfile::tempdir().unwrap();
     configure(&cluster, &[7], 0).await;
     let first = start(&addresses(&cluster), 7, directory.path());
-    work(&client, 3).await;
-    attested(&client).await;
+    commit_transactions(&client, 3).await;
+    wait_until_attested(&client).await;
     drop(first);
-    work(&client, 2).await;
+    commit_transactions(&client, 2).await;
     let last_of_old_key = client.proof_status(Consistency::Linearizable).await.unwrap().provers[0].last_batch;
 
     let succeeding = || {
         let mut options = options(8, directory.path());
-        options.succeeds = Some(key(7).party());
+        options.predecessor = Some(key(7).party());
         options
     };
     let (old, new) = (key(7).party(), key(8).party());
     configure(&cluster, &[8], 0).await;
     let successor = start_with(succeeding(), &addresses(&cluster));
-    work(&client, 1).await;
-    attested(&client).await;
+    commit_transactions(&client, 1).await;
+    wait_until_attested(&client).await;
     successor.stop().await;
 
     // after that, the new key has its own chain
-    remove(&cluster, old).await;
-    work(&client, 2).await;
+    remove_prover(&cluster, old).await;
+    commit_transactions(&client, 2).await;
     let alone = start_with(succeeding(), &addresses(&cluster));
-    let newest = attested(&client).await;
+    let newest = wait_until_attested(&client).await;
     alone.stop().await;
     let attestations = client.attestations(1).await.unwrap();
     let mut next = 1;
@@ -191,9 +191,9 @@ async fn proved_batches_are_attested_before_a_graceful_stop() {
     let prover = start_with(options, &addresses(&cluster));
     // the first attestation is sent at once, the next one only after an hour
     eventually(|| async { (prover.metrics().attestations > 0).then_some(()) }).await;
-    work(&client, 3).await;
+    commit_transactions(&client, 3).await;
     let newest = client.position(Consistency::Linearizable).await.unwrap().batch;
-    eventually(|| async { (prover.metrics().judged_batch >= newest).then_some(()) }).await;
+    eventually(|| async { (prover.metrics().checked_batch >= newest).then_some(()) }).await;
     assert!(client.proof_status(Consistency::Linearizable).await.unwrap().attested_batch < newest);
     prover.stop().await;
     assert_eq!(client.proof_status(Consistency::Linearizable).await.unwrap().attested_batch, newest);
@@ -206,12 +206,12 @@ async fn a_batch_is_attested_once_enough_provers_have_proved_it_from_the_same_ev
     let (one, two) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     configure(&cluster, &[7, 8], 2).await;
     let first = start(&addresses(&cluster), 7, one.path());
-    work(&client, 2).await;
+    commit_transactions(&client, 2).await;
     let newest = client.position(Consistency::Linearizable).await.unwrap().batch;
     eventually(|| async { (first.metrics().attested_batch >= newest).then_some(()) }).await;
     assert_eq!(client.proof_status(Consistency::Linearizable).await.unwrap().attested_batch, 0);
     let second = start(&addresses(&cluster), 8, two.path());
-    let newest = attested(&client).await;
+    let newest = wait_until_attested(&client).await;
     first.stop().await;
     second.stop().await;
     let found = audit(&cluster, &client, &[7, 8], 2).await;
@@ -239,7 +239,7 @@ struct FaultyProxy {
     refused: AtomicUsize,
 }
 
-fn lie(record: &mut BatchRecord) {
+fn falsify_outcome(record: &mut BatchRecord) {
     let log_time = record.head.log_time;
     if let Some(line) = record.records.first_mut() {
         line.outcome = RecordedOutcome::Rejected(Rejection::Expired { log_time });
@@ -269,7 +269,7 @@ impl Proofs for FaultyProxy {
                 return Ok(message);
             }
             let mut record: BatchRecord = borsh::from_slice(&message.record).unwrap();
-            lie(&mut record);
+            falsify_outcome(&mut record);
             Ok(wire::BatchEvidence { record: record.encode().into(), ..message })
         });
         Ok(Response::new(evidence.boxed()))
@@ -359,11 +359,11 @@ async fn unattested_batches_are_attested_by_a_later_session() {
     let cluster = TestCluster::start(1).await;
     let client = cluster.client();
     let directory = tempfile::tempdir().unwrap();
-    work(&client, 3).await;
+    commit_transactions(&client, 3).await;
     configure(&cluster, &[7], 0).await;
     let node = start_proxy(&cluster, ProxyFault::Refuses(2)).await;
     let prover = start(&[node], 7, directory.path());
-    attested(&client).await;
+    wait_until_attested(&client).await;
     assert_eq!(first_attested(&client).await, 1);
     prover.stop().await;
 }
@@ -373,15 +373,15 @@ async fn unattested_batches_are_attested_after_a_restart() {
     let cluster = TestCluster::start(1).await;
     let client = cluster.client();
     let directory = tempfile::tempdir().unwrap();
-    work(&client, 3).await;
+    commit_transactions(&client, 3).await;
     configure(&cluster, &[7], 0).await;
     let newest = client.position(Consistency::Linearizable).await.unwrap().batch;
     let node = start_proxy(&cluster, ProxyFault::Refuses(usize::MAX)).await;
     let prover = start(&[node], 7, directory.path());
-    eventually(|| async { (prover.metrics().judged_batch >= newest).then_some(()) }).await;
+    eventually(|| async { (prover.metrics().checked_batch >= newest).then_some(()) }).await;
     prover.stop().await;
     let again = start(&addresses(&cluster), 7, directory.path());
-    attested(&client).await;
+    wait_until_attested(&client).await;
     assert_eq!(first_attested(&client).await, 1);
     again.stop().await;
 }
@@ -391,25 +391,25 @@ async fn an_isolated_node_does_not_block_a_prover() {
     let cluster = TestCluster::start(1).await;
     let client = cluster.client();
     let directory = tempfile::tempdir().unwrap();
-    work(&client, 3).await;
+    commit_transactions(&client, 3).await;
     configure(&cluster, &[7], 0).await;
     let nodes = [vec![start_proxy(&cluster, ProxyFault::SendsNothing).await], addresses(&cluster)].concat();
     let prover = start(&nodes, 7, directory.path());
-    attested(&client).await;
+    wait_until_attested(&client).await;
     assert_eq!(prover.metrics().faulty_nodes.len(), 0);
     prover.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn batches_are_not_judged_again_when_their_node_disconnects() {
+async fn batches_are_not_checked_again_when_their_node_disconnects() {
     let cluster = TestCluster::start(1).await;
     let client = cluster.client();
     let directory = tempfile::tempdir().unwrap();
-    work(&client, 12).await;
+    commit_transactions(&client, 12).await;
     configure(&cluster, &[7], 0).await;
     let nodes = [vec![start_proxy(&cluster, ProxyFault::Disconnects(8)).await], addresses(&cluster)].concat();
     let prover = start(&nodes, 7, directory.path());
-    let newest = attested(&client).await;
+    let newest = wait_until_attested(&client).await;
     assert_eq!(prover.metrics().proved, newest);
     assert_eq!(first_attested(&client).await, 1);
     prover.stop().await;
@@ -418,28 +418,28 @@ async fn batches_are_not_judged_again_when_their_node_disconnects() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_lies_to_a_prover_is_named_and_the_others_evidence_is_proved() {
+async fn a_prover_reports_a_node_that_falsifies_evidence_and_uses_another_node() {
     let cluster = TestCluster::start(1).await;
     let client = cluster.client();
     let directory = tempfile::tempdir().unwrap();
-    work(&client, 3).await;
+    commit_transactions(&client, 3).await;
     configure(&cluster, &[7], 0).await;
-    let liar = start_proxy(&cluster, ProxyFault::FalsifiesOutcomes).await;
-    let nodes = [vec![liar.clone()], addresses(&cluster)].concat();
+    let byzantine_node = start_proxy(&cluster, ProxyFault::FalsifiesOutcomes).await;
+    let nodes = [vec![byzantine_node.clone()], addresses(&cluster)].concat();
     let prover = start(&nodes, 7, directory.path());
-    let newest = attested(&client).await;
-    let figures = prover.metrics();
-    assert_eq!(figures.faulty_nodes.keys().collect::<Vec<_>>(), [&liar]);
+    let newest = wait_until_attested(&client).await;
+    let metrics = prover.metrics();
+    assert_eq!(metrics.faulty_nodes.keys().collect::<Vec<_>>(), [&byzantine_node]);
     prover.stop().await;
     let found = audit(&cluster, &client, &[7], 1).await;
     assert_eq!((found.attested_batches, found.refuted), (newest, 0));
-    let kept = std::fs::read_dir(directory.path()).unwrap();
-    let kept: Vec<String> = kept.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
-    assert!(kept.iter().any(|name| name.starts_with("refuted-") && name.ends_with(".record")), "{kept:?}");
+    let files = std::fs::read_dir(directory.path()).unwrap();
+    let files: Vec<String> = files.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
+    assert!(files.iter().any(|name| name.starts_with("refuted-") && name.ends_with(".record")), "{files:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lie_of_all_nodes_is_attested_as_refuted_and_raises_the_alarm() {
+async fn evidence_falsified_by_all_nodes_is_attested_as_refuted_and_raises_the_alarm() {
     let cluster = TestCluster::start(3).await;
     let client = cluster.client();
     let directory = tempfile::tempdir().unwrap();
@@ -447,21 +447,21 @@ async fn a_lie_of_all_nodes_is_attested_as_refuted_and_raises_the_alarm() {
     let batch = commit(&client, &transaction).await;
     configure(&cluster, &[7], 0).await;
     let prover = start(&[start_proxy(&cluster, ProxyFault::FalsifiesOutcomes).await], 7, directory.path());
-    for (node, _) in cluster.running() {
+    for (node, _) in cluster.running_nodes() {
         let node = cluster.client_of(node);
-        let (at, words) = eventually(|| async {
+        let (at, message) = eventually(|| async {
             let status = node.proof_status(Consistency::Linearizable).await.unwrap();
             status.prover(&key(7).party()).and_then(|prover| prover.alarm.clone())
         })
         .await;
-        assert!(at == batch && words.contains(&transaction.id().to_string()), "{at}: {words}");
+        assert!(at == batch && message.contains(&transaction.id().to_string()), "{at}: {message}");
     }
     let refutation = client.attestations_of(batch).await.unwrap().remove(0).attestation;
     assert!(matches!(refutation.findings.verdict, checker::Verdict::Refuted(_)));
     let before = client.attestations_of(batch - 1).await.unwrap().remove(0).attestation;
     assert!(before.findings.verdict.is_proved(), "what came before is proved");
-    eventually(|| async { prover.metrics().stuck }).await;
-    let (_, _, metrics) = crate::http::get_text(format!("{}/metrics", cluster.http(2))).await;
+    eventually(|| async { prover.metrics().stuck_reason }).await;
+    let (_, _, metrics) = crate::http::get_text(format!("{}/metrics", cluster.http_url(2))).await;
     assert!(metrics.contains(&format!("seriatim_prover_alarm{{key=\"{}\"}} 1", key(7).party())), "{metrics}");
     prover.stop().await;
     let found = audit(&cluster, &client, &[7], 1).await;
@@ -469,7 +469,7 @@ async fn a_lie_of_all_nodes_is_attested_as_refuted_and_raises_the_alarm() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_prover_holds_only_recent_history_in_memory_and_still_knows_all_of_it() {
+async fn a_prover_archives_old_history_and_still_checks_against_it() {
     let cluster = TestCluster::start(1).await;
     let (client, nodes, directory) = (cluster.client(), addresses(&cluster), tempfile::tempdir().unwrap());
     let archiving = |number: u8| {
@@ -489,14 +489,14 @@ async fn a_prover_holds_only_recent_history_in_memory_and_still_knows_all_of_it(
         client.submit(&transaction.prepare().unwrap().sign(&key(2)).unwrap().finish().unwrap()).await
     };
     let oldest = held().await;
-    attested(&client).await;
+    wait_until_attested(&client).await;
     first.stop().await;
     // The prover reads this backlog at once, and so reaches its limit of unattested checkpoints.
     for _ in 0..60 {
         assert!(spend(held().await).await.is_committed());
     }
     let first = start_with(archiving(7), &nodes);
-    attested(&client).await;
+    wait_until_attested(&client).await;
     assert!(first.metrics().replayed_transactions < 16, "{:?}", first.metrics());
     first.stop().await;
     let descriptors = std::fs::read_dir("/proc/self/fd").unwrap();
@@ -505,16 +505,17 @@ async fn a_prover_holds_only_recent_history_in_memory_and_still_knows_all_of_it(
 
     // one prover starts from its own files, the other from an exported checkpoint
     let again = start_with(archiving(7), &nodes);
-    let (mut other, copy) = (archiving(8), directory.path().join("copy"));
-    std::io::copy(&mut again.newest_copy().unwrap().unwrap(), &mut std::fs::File::create(&copy).unwrap()).unwrap();
-    other.copy = Some(copy);
+    let (mut other, checkpoint) = (archiving(8), directory.path().join("copy"));
+    std::io::copy(&mut again.newest_checkpoint().unwrap().unwrap(), &mut std::fs::File::create(&checkpoint).unwrap())
+        .unwrap();
+    other.initial_checkpoint = Some(checkpoint);
     let other = start_with(other, &nodes);
     let late = spend(oldest).await;
     assert!(
         matches!(late, client::Outcome::Rejected { rejection: Rejection::InputSpent { .. }, .. }),
         "{late:?}"
     );
-    let newest = attested(&client).await;
+    let newest = wait_until_attested(&client).await;
     for prover in [again, other] {
         eventually(|| async { (prover.metrics().attested_batch == newest).then_some(()) }).await;
         assert_eq!(prover.metrics().proved, 1, "a clean stop saves a checkpoint at the last attested batch");
@@ -534,21 +535,29 @@ async fn a_resumed_audit_reads_only_new_attestations_and_the_one_that_they_conti
     let _prover = start(&addresses(&cluster), 7, directory.path());
     let mut ends = Vec::new();
     for _ in 0..4 {
-        work(&client, 1).await;
-        ends.push((attested(&client).await, u64::try_from(client.attestations(1).await.unwrap().len()).unwrap()));
+        commit_transactions(&client, 1).await;
+        ends.push((
+            wait_until_attested(&client).await,
+            u64::try_from(client.attestations(1).await.unwrap().len()).unwrap(),
+        ));
     }
-    let [.., (copied, old), (newest, all)] = ends[..] else { unreachable!("four rounds") };
+    let [.., (checkpoint_batch, old), (newest, all)] = ends[..] else { unreachable!("four rounds") };
     let nodes = TrustedNodes { cluster: ClusterId::of_name(CLUSTER), required: 1, keys: cluster.node_keys() };
-    let first =
-        AuditOptions { nodes, provers: vec![key(7).party()], required: 1, first_batch: 1, last_batch: Some(copied) };
-    let (_, copy) = client.audit(&first, None, |_, _| {}).await.unwrap();
-    let second = AuditOptions { first_batch: copied + 1, last_batch: Some(newest), ..first };
-    let (found, copy) = client.resume_audit(&second, copy, |_, _| {}).await.unwrap();
+    let first = AuditOptions {
+        nodes,
+        provers: vec![key(7).party()],
+        required: 1,
+        first_batch: 1,
+        last_batch: Some(checkpoint_batch),
+    };
+    let (_, checkpoint) = client.audit(&first, None, |_, _| {}).await.unwrap();
+    let second = AuditOptions { first_batch: checkpoint_batch + 1, last_batch: Some(newest), ..first };
+    let (found, checkpoint) = client.resume_audit(&second, checkpoint, |_, _| {}).await.unwrap();
     assert_eq!(
         (found.attestations, found.attested_batches, found.problems),
-        (all - old + 1, newest - copied, Vec::new())
+        (all - old + 1, newest - checkpoint_batch, Vec::new())
     );
     let quiet_day = AuditOptions { first_batch: newest + 1, last_batch: None, ..second };
-    let (found, _) = client.resume_audit(&quiet_day, copy, |_, _| {}).await.unwrap();
+    let (found, _) = client.resume_audit(&quiet_day, checkpoint, |_, _| {}).await.unwrap();
     assert_eq!((found.batches, found.signed, found.problems), (0, true, Vec::new()));
 }

@@ -7,22 +7,22 @@ use proto::convert::{Decision, SubmissionResult};
 use proto::{Problem, ProblemKind, wire};
 
 use crate::policies::{ALICE, Keys};
-use crate::support::{TestCluster, asset, commit, commit_something, eventually, in_time, issue, key};
+use crate::support::{TestCluster, asset, commit, commit_sample_transaction, eventually, issue, key, with_timeout};
 
 /// The minimum history retention period, in milliseconds.
 const RETENTION_MS: u64 = 10_000;
 
-async fn answer_to(cluster: &TestCluster, transaction: &SignedTransaction) -> Decision {
+async fn submit_for_decision(cluster: &TestCluster, transaction: &SignedTransaction) -> Decision {
     let submission = wire::Submission { tag: 1, transactions: vec![transaction.bytes().clone()] };
     let request = wire::SubmitRequest { submissions: vec![submission], timeout_ms: 0 };
-    let answered = in_time(cluster.ledger_stub(1).await.submit(request)).await.unwrap().into_inner();
-    SubmissionResult::try_from(&answered.results[0]).unwrap().answers.unwrap().remove(0).decision
+    let response = with_timeout(cluster.ledger_stub(1).await.submit(request)).await.unwrap().into_inner();
+    SubmissionResult::try_from(&response.results[0]).unwrap().answers.unwrap().remove(0).decision
 }
 
 /// Commits transactions until the batch is pruned.
 async fn commit_until_pruned(cluster: &TestCluster, client: &Client, batch: u64) {
     eventually(|| async {
-        commit_something(client).await;
+        commit_sample_transaction(client).await;
         (cluster.node(1).replica().state().earliest_batch() > batch).then_some(())
     })
     .await;
@@ -35,33 +35,33 @@ async fn kind_of_update_failure(cluster: &TestCluster, from_batch: u64) -> (Prob
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_pruned_transaction_is_reported_as_forgotten_and_keeps_its_outputs() {
+async fn a_pruned_transaction_is_reported_as_pruned_and_its_outputs_stay_spendable() {
     let cluster = TestCluster::start(1).await;
     let mut admin = cluster.admin_stub(1).await;
-    in_time(admin.keep_history(wire::KeepHistoryRequest { keep_ms: Some(RETENTION_MS) })).await.unwrap();
+    with_timeout(admin.keep_history(wire::KeepHistoryRequest { keep_ms: Some(RETENTION_MS) })).await.unwrap();
     let client = cluster.client();
     let retired = Keys::founding().rotate(&cluster, 21).await;
     let under_policy = retired.issue(&cluster).await.sequence;
     retired.rotate(&cluster, 22).await;
     let first = issue(&client, &key(1), key(7).party(), 5).await;
     let batch = commit(&client, &first).await;
-    assert!(matches!(answer_to(&cluster, &first).await, Decision::Sequenced { .. }));
+    assert!(matches!(submit_for_decision(&cluster, &first).await, Decision::Sequenced { .. }));
     let size = cluster.node(1).replica().state().head().size;
     commit_until_pruned(&cluster, &client, batch).await;
 
     let state = cluster.node(1).replica().state();
-    let unspent = state.live_outputs();
-    assert!(matches!(answer_to(&cluster, &first).await, Decision::Unknown(_)));
+    let unspent = state.unspent_count();
+    assert!(matches!(submit_for_decision(&cluster, &first).await, Decision::Unknown(_)));
     // the client does not retry, because that would not help
     let client::Outcome::Unknown { problem, .. } = client.submit(&first).await else {
         panic!("the transaction was pruned")
     };
     assert_eq!(problem.kind, ProblemKind::PositionUnavailable);
     assert_eq!(json::problem(&problem)["effect"], "unknown");
-    assert_eq!(state.live_outputs(), unspent);
+    assert_eq!(state.unspent_count(), unspent);
     let transaction = Bytes::copy_from_slice(first.id().as_bytes());
-    let asked = wire::GetTransactionRequest { transaction: transaction.clone(), ..Default::default() };
-    let status = in_time(cluster.ledger_stub(1).await.get_transaction(asked)).await.unwrap().into_inner();
+    let request = wire::GetTransactionRequest { transaction: transaction.clone(), ..Default::default() };
+    let status = with_timeout(cluster.ledger_stub(1).await.get_transaction(request)).await.unwrap().into_inner();
     let valid_until = first.valid_until().unix_millis();
     assert!(status.record.is_empty() && valid_until <= status.forgotten_until_ms, "{status:?}");
     let receipt =
@@ -89,6 +89,6 @@ async fn a_pruned_transaction_is_reported_as_forgotten_and_keeps_its_outputs() {
     spending.spend(&page.outputs[0]).transfer(key(7).party(), key(8).party(), usd, Quantity::new(5));
     let spending = spending.prepare().unwrap().sign(&key(7)).unwrap().finish().unwrap();
     let batch = commit(&client, &spending).await;
-    let update = state.update(batch).unwrap().unwrap();
+    let update = state.batch_update(batch).unwrap().unwrap();
     assert_eq!(update.consumed[0].0, page.outputs[0]);
 }

@@ -11,19 +11,19 @@ use proto::convert::SubmissionResult;
 use proto::wire::ledger_client::LedgerClient;
 use proto::{ProblemKind, wire};
 use serde_json::json;
-use test_cluster::clients::patient;
+use test_cluster::clients::long_deadline_client;
 use tls::{Authority, IssuedCertificate, Role};
 
 use crate::http::{get, get_text, post};
-use crate::support::{CERTIFICATE_VALIDITY, commit_something, in_time, issue, key, wait_until_ready};
+use crate::support::{CERTIFICATE_VALIDITY, commit_sample_transaction, issue, key, wait_until_ready, with_timeout};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The burst limit, which equals the units of work that one fair queue slot charges at once.
 const BURST: usize = 64;
 
 /// A cluster of one node, which limits each client to a burst and a rate per second.
-async fn start(directory: &Path, per_second: u32, own: Option<IssuedCertificate>) -> RunningNode {
-    let own_files = own.as_ref().and_then(|issued| issued.files.own.clone());
+async fn start(directory: &Path, per_second: u32, issued_tls: Option<IssuedCertificate>) -> RunningNode {
+    let key_pair = issued_tls.as_ref().and_then(|issued| issued.files.own.clone());
     let settings = NodeSettings {
         data_dir: Some(directory.join("data")),
         listen: Some("127.0.0.1:0".parse().unwrap()),
@@ -31,12 +31,12 @@ async fn start(directory: &Path, per_second: u32, own: Option<IssuedCertificate>
         initialize: Some(true),
         client_rate_max: Some(per_second),
         client_burst_max: Some(u32::try_from(BURST).unwrap()),
-        tls_ca: own.map(|issued| issued.files.authority),
-        tls_certificate: own_files.as_ref().map(|own| own.certificate.clone()),
-        tls_key: own_files.map(|own| own.key),
+        tls_ca: issued_tls.map(|issued| issued.files.authority),
+        tls_certificate: key_pair.as_ref().map(|issued_tls| issued_tls.certificate.clone()),
+        tls_key: key_pair.map(|issued_tls| issued_tls.key),
         ..NodeSettings::default()
     };
-    let node = in_time(RunningNode::start(NodeConfig::try_from(settings).unwrap())).await.unwrap();
+    let node = with_timeout(RunningNode::start(NodeConfig::try_from(settings).unwrap())).await.unwrap();
     wait_until_ready(&node).await;
     node
 }
@@ -50,14 +50,14 @@ async fn flood(access: &Access, submissions: usize) -> (usize, Vec<proto::Proble
     let submission = wire::Submission { tag: 1, transactions: vec![Bytes::from_static(b"\0")] };
     let request = wire::SubmitRequest { submissions: vec![submission; submissions], timeout_ms: 0 };
     let channel = access.channel(&access.addresses[0], TIMEOUT, |endpoint| endpoint).await.unwrap();
-    let answered = in_time(LedgerClient::new(channel).submit(request)).await.unwrap().into_inner();
+    let response = with_timeout(LedgerClient::new(channel).submit(request)).await.unwrap().into_inner();
     let mut refused = Vec::new();
-    for result in &answered.results {
+    for result in &response.results {
         if let Err(problem) = SubmissionResult::try_from(result).unwrap().answers {
             refused.push(problem);
         }
     }
-    (answered.results.len() - refused.len(), refused)
+    (response.results.len() - refused.len(), refused)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -73,8 +73,8 @@ async fn a_client_above_its_rate_is_refused_with_a_retry_time() {
     // the limit applies to HTTP as well
     let url = format!("http://{}", node.ready().http);
     let many = json!({ "submissions": vec![json!({ "transactions": ["00"] }); BURST] }).to_string();
-    let (status, _, answer) = post(format!("{url}/v1/submissions"), many).await;
-    assert_eq!((status, &answer["results"][0]["refused"]["name"]), (200, &json!("RateLimited")), "{answer}");
+    let (status, _, response) = post(format!("{url}/v1/submissions"), many).await;
+    assert_eq!((status, &response["results"][0]["refused"]["name"]), (200, &json!("RateLimited")), "{response}");
     let heavy = json!({ "transactions": ["00".repeat(250_000)] }).to_string();
     let (status, _, problem) = post(format!("{url}/v1/submissions"), heavy).await;
     assert_eq!((status, &problem["name"]), (429, &json!("RateLimited")), "62 pieces of 4 KiB: {problem}");
@@ -83,47 +83,48 @@ async fn a_client_above_its_rate_is_refused_with_a_retry_time() {
     let (_, _, metrics) = get_text(format!("{url}/metrics")).await;
     let line = format!("seriatim_rate_limited_submissions_total{{client=\"address\"}} {}", 2 * BURST + 1);
     assert!(metrics.lines().any(|found| found == line), "{metrics}");
-    in_time(node.stop()).await;
+    with_timeout(node.stop()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_certificate_subject_has_its_own_allowance() {
     let directory = tempfile::tempdir().unwrap();
-    let authority = Authority::make(directory.path()).unwrap();
-    let own = authority.issue(Role::Node(1), &[], CERTIFICATE_VALIDITY, directory.path(), "node-1").unwrap();
-    let node = start(directory.path(), 1, Some(own)).await;
+    let authority = Authority::create(directory.path()).unwrap();
+    let issued_tls = authority.issue(Role::Node(1), &[], CERTIFICATE_VALIDITY, directory.path(), "node-1").unwrap();
+    let node = start(directory.path(), 1, Some(issued_tls)).await;
     let desk = |subject: &str, file: &str| {
-        let issued =
-            authority.issue_to(subject, Role::Client, &[], CERTIFICATE_VALIDITY, directory.path(), file).unwrap();
+        let issued = authority
+            .issue_with_subject(subject, Role::Client, &[], CERTIFICATE_VALIDITY, directory.path(), file)
+            .unwrap();
         access(&node, Some(TlsIdentity::calling(issued.files).unwrap()))
     };
     assert_eq!(flood(&desk("desk 1", "desk-1"), BURST).await.0, BURST);
     let again = flood(&desk("desk 1", "desk-1-renewed"), BURST).await;
     assert_eq!((again.0, again.1.len()), (0, BURST), "another connection and certificate, the same client");
     assert_eq!(flood(&desk("desk 2", "desk-2"), BURST).await.0, BURST, "the same address, another client");
-    let unnamed = TlsFiles { authority: authority.certificate(), own: None };
+    let unnamed = TlsFiles { authority: authority.certificate_path(), own: None };
     let unnamed = access(&node, Some(TlsIdentity::calling(unnamed).unwrap()));
     assert_eq!(flood(&unnamed, BURST).await.0, BURST);
     assert_eq!(flood(&unnamed, BURST).await.0, 0, "without a certificate it is the address that counts");
-    in_time(node.stop()).await;
+    with_timeout(node.stop()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_sdk_waits_for_its_rate_and_loses_nothing() {
+async fn the_sdk_slows_down_at_the_rate_limit_without_losing_transactions() {
     let directory = tempfile::tempdir().unwrap();
     let node = start(directory.path(), 100, None).await;
-    let client = patient(&access(&node, None)).connect().unwrap();
+    let client = long_deadline_client(&access(&node, None)).connect().unwrap();
     let mut transactions = Vec::new();
     for _ in 0..4 * BURST {
         transactions.push(issue(&client, &key(1), key(2).party(), 1).await);
     }
     // a stream is slowed down
     let submitter = Submitter::start(&client, SubmitterOptions::default());
-    let outcomes = in_time(submitter.submit_many(transactions)).await;
+    let outcomes = with_timeout(submitter.submit_many(transactions)).await;
     assert_eq!(outcomes.len(), 4 * BURST);
     assert!(outcomes.iter().all(client::Outcome::is_committed));
     // the client retries single requests
     flood(&access(&node, None), 2 * BURST).await;
-    commit_something(&client).await;
-    in_time(node.stop()).await;
+    commit_sample_transaction(&client).await;
+    with_timeout(node.stop()).await;
 }

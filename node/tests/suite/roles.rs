@@ -18,7 +18,7 @@ use service::connections::LimitedListener;
 use tls::{ApplicationProtocol, Authority, Role};
 use tokio::net::TcpListener;
 
-use crate::support::{CERTIFICATE_VALIDITY, CLUSTER, TestCluster, commit_something, eventually, in_time};
+use crate::support::{CERTIFICATE_VALIDITY, CLUSTER, TestCluster, commit_sample_transaction, eventually, with_timeout};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Every kind of caller except nodes.
@@ -26,16 +26,16 @@ const NON_NODE_ROLES: [Option<Role>; 5] =
     [None, Some(Role::Client), Some(Role::Operator), Some(Role::Prover), Some(Role::Validator)];
 
 fn transport(cluster: &TestCluster, role: Option<Role>) -> GrpcTransport {
-    GrpcTransport::new(Channels::secured(Some(cluster.identity(role))))
+    GrpcTransport::new(Channels::with_identity(Some(cluster.identity(role))))
 }
 
 /// A caller without a certificate is unauthenticated; one with the wrong role is forbidden.
-fn expected(role: Option<Role>) -> ProblemKind {
+fn expected_problem(role: Option<Role>) -> ProblemKind {
     if role.is_none() { ProblemKind::Unauthenticated } else { ProblemKind::Forbidden }
 }
 
-fn code(answer: &Result<Bytes, CallError>) -> Option<u16> {
-    let Err(CallError::Refused { code, .. }) = answer else { return None };
+fn refusal_code(response: &Result<Bytes, CallError>) -> Option<u16> {
+    let Err(CallError::Refused { code, .. }) = response else { return None };
     Some(*code)
 }
 
@@ -43,7 +43,7 @@ fn code(answer: &Result<Bytes, CallError>) -> Option<u16> {
 async fn only_operators_and_nodes_administer_a_secured_cluster() {
     let cluster = TestCluster::start_secured(3).await;
     // clients without a certificate may submit transactions
-    commit_something(&cluster.client()).await;
+    commit_sample_transaction(&cluster.client()).await;
     let follower = cluster.follower().await;
     let at = cluster.address(follower);
     let admin = async |role| {
@@ -52,16 +52,16 @@ async fn only_operators_and_nodes_administer_a_secured_cluster() {
     };
     for role in [None, Some(Role::Client), Some(Role::Prover), Some(Role::Validator)] {
         let refused = admin(role).await.get_status(wire::GetStatusRequest {}).await.unwrap_err();
-        assert_eq!(Problem::from(&refused).kind, expected(role), "{role:?}: {refused}");
+        assert_eq!(Problem::from(&refused).kind, expected_problem(role), "{role:?}: {refused}");
         let refused = admin(role).await.remove(wire::NodeRequest { node: 1 }).await.unwrap_err();
-        assert_eq!(Problem::from(&refused).kind, expected(role), "{role:?}: {refused}");
+        assert_eq!(Problem::from(&refused).kind, expected_problem(role), "{role:?}: {refused}");
     }
     let status = admin(Some(Role::Operator)).await.get_status(wire::GetStatusRequest {}).await.unwrap().into_inner();
     assert_eq!(status.node, follower);
     // the follower forwards the change to the leader, under its own certificate
     let transferred = admin(Some(Role::Operator)).await.transfer_leader(wire::NodeRequest { node: follower }).await;
     transferred.unwrap();
-    commit_something(&cluster.client()).await;
+    commit_sample_transaction(&cluster.client()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -71,25 +71,29 @@ async fn only_nodes_may_call_the_methods_between_nodes() {
     let between_nodes = Method::ALL.iter().filter(|method| **method != Method::AnnounceValidator);
     for method in between_nodes {
         for role in NON_NODE_ROLES {
-            let answer = transport(&cluster, role).call(&address, *method, Bytes::new(), TIMEOUT).await;
-            assert_eq!(code(&answer), Some(expected(role).code()), "{role:?} {method:?}: {answer:?}");
+            let response = transport(&cluster, role).call(&address, *method, Bytes::new(), TIMEOUT).await;
+            assert_eq!(
+                refusal_code(&response),
+                Some(expected_problem(role).code()),
+                "{role:?} {method:?}: {response:?}"
+            );
         }
-        let answer = transport(&cluster, Some(Role::Node(2))).call(&address, *method, Bytes::new(), TIMEOUT).await;
-        assert_ne!(code(&answer), Some(ProblemKind::Forbidden.code()), "{method:?}: {answer:?}");
+        let response = transport(&cluster, Some(Role::Node(2))).call(&address, *method, Bytes::new(), TIMEOUT).await;
+        assert_ne!(refusal_code(&response), Some(ProblemKind::Forbidden.code()), "{method:?}: {response:?}");
     }
     for role in NON_NODE_ROLES {
         let Duplex { outgoing, mut incoming } =
             transport(&cluster, role).open(&address, Method::RaftAppend).await.unwrap();
         outgoing.send(Bytes::new()).await.unwrap();
-        let answer = in_time(incoming.recv()).await.unwrap();
-        assert_eq!(code(&answer), Some(expected(role).code()), "{role:?}: {answer:?}");
+        let response = with_timeout(incoming.recv()).await.unwrap();
+        assert_eq!(refusal_code(&response), Some(expected_problem(role).code()), "{role:?}: {response:?}");
     }
-    commit_something(&cluster.client()).await;
+    commit_sample_transaction(&cluster.client()).await;
 }
 
 /// A request that asks whether a node would get a vote, as `sequencer` encodes it: version, pre-vote, term, node, not granted, no
 /// log, no leadership transfer.
-pub(crate) fn ballot(node: u64) -> Bytes {
+pub(crate) fn pre_vote_request(node: u64) -> Bytes {
     let mut body = vec![1, 1];
     body.extend_from_slice(&9_u64.to_le_bytes());
     body.extend_from_slice(&node.to_le_bytes());
@@ -98,18 +102,18 @@ pub(crate) fn ballot(node: u64) -> Bytes {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_cannot_speak_as_another_node() {
+async fn a_node_cannot_impersonate_another_node() {
     let cluster = TestCluster::start_secured(1).await;
     let address = cluster.address(1);
     let third = transport(&cluster, Some(Role::Node(3)));
-    let honest = third.call(&address, Method::RaftVote, ballot(3), TIMEOUT).await;
-    assert_ne!(code(&honest), Some(ProblemKind::Forbidden.code()), "{honest:?}");
-    let in_anothers_envelope = cluster.node(1).replica().peers().seal(1, &ballot(3));
-    let liar = third.call(&address, Method::RaftVote, in_anothers_envelope, TIMEOUT).await;
-    assert!(liar.unwrap_err().to_string().contains("from node 1, but the certificate belongs to node 3"));
-    let liar = third.call(&address, Method::RaftVote, ballot(2), TIMEOUT).await;
-    assert_eq!(code(&liar), Some(ProblemKind::Forbidden.code()), "{liar:?}");
-    assert!(liar.unwrap_err().to_string().contains("from node 2, but the certificate belongs to node 3"));
+    let honest = third.call(&address, Method::RaftVote, pre_vote_request(3), TIMEOUT).await;
+    assert_ne!(refusal_code(&honest), Some(ProblemKind::Forbidden.code()), "{honest:?}");
+    let in_anothers_envelope = cluster.node(1).replica().peers().seal(1, &pre_vote_request(3));
+    let impersonation = third.call(&address, Method::RaftVote, in_anothers_envelope, TIMEOUT).await;
+    assert!(impersonation.unwrap_err().to_string().contains("from node 1, but the certificate belongs to node 3"));
+    let impersonation = third.call(&address, Method::RaftVote, pre_vote_request(2), TIMEOUT).await;
+    assert_eq!(refusal_code(&impersonation), Some(ProblemKind::Forbidden.code()), "{impersonation:?}");
+    assert!(impersonation.unwrap_err().to_string().contains("from node 2, but the certificate belongs to node 3"));
 }
 
 /// A test service that accepts every call and echoes its body.
@@ -124,32 +128,32 @@ impl Service for AcceptingService {
 }
 
 /// Starts an internal gRPC server with a certificate for `role`, and returns its address.
-async fn process(authority: &Authority, role: Role) -> Address {
-    let directory = authority.certificate().parent().unwrap().join("processes");
+async fn start_server_as(authority: &Authority, role: Role) -> Address {
+    let directory = authority.certificate_path().parent().unwrap().join("processes");
     let issued =
         authority.issue(role, &[], CERTIFICATE_VALIDITY, &directory, &role.uri().replace(['/', ':'], "-")).unwrap();
     let identity = TlsIdentity::serving(issued.files, role).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = Address::new(listener.local_addr().unwrap().to_string());
-    let connections = LimitedListener::new(listener, 64, 0).secured(Some(identity), ApplicationProtocol::Grpc);
+    let connections = LimitedListener::new(listener, 64, 0).with_tls(Some(identity), ApplicationProtocol::Grpc);
     tokio::spawn(serve(connections, validator_routes(Arc::new(AcceptingService)), std::future::pending()));
     address
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_accepts_answers_only_from_the_role_that_serves_a_method() {
+async fn a_node_accepts_responses_only_from_the_role_that_serves_a_method() {
     let directory = tempfile::tempdir().unwrap();
-    let authority = Authority::make(directory.path()).unwrap();
+    let authority = Authority::create(directory.path()).unwrap();
     let own = authority.issue(Role::Node(1), &[], CERTIFICATE_VALIDITY, directory.path(), "node-1").unwrap();
-    let channels = Channels::secured(Some(TlsIdentity::calling(own.files).unwrap()));
+    let channels = Channels::with_identity(Some(TlsIdentity::calling(own.files).unwrap()));
     let transport = GrpcTransport::new(channels);
-    let ask = |to: Address, method| transport.call(&to, method, Bytes::from_static(b"x"), TIMEOUT);
+    let call = |to: Address, method| transport.call(&to, method, Bytes::from_static(b"x"), TIMEOUT);
     let (node, validator, prover) = (
-        process(&authority, Role::Node(5)).await,
-        process(&authority, Role::Validator).await,
-        process(&authority, Role::Prover).await,
+        start_server_as(&authority, Role::Node(5)).await,
+        start_server_as(&authority, Role::Validator).await,
+        start_server_as(&authority, Role::Prover).await,
     );
-    for (address, method, answers) in [
+    for (address, method, is_accepted) in [
         (&node, Method::RaftVote, true),
         (&node, Method::Validate, true),
         (&validator, Method::Validate, true),
@@ -158,23 +162,23 @@ async fn a_node_accepts_answers_only_from_the_role_that_serves_a_method() {
         (&prover, Method::Validate, false),
         (&prover, Method::RaftAppend, false),
     ] {
-        let answer = ask(address.clone(), method).await;
-        assert_eq!(answer.is_ok(), answers, "{address} {method:?}: {answer:?}");
-        assert!(answers || code(&answer) == Some(ProblemKind::Forbidden.code()), "{answer:?}");
+        let response = call(address.clone(), method).await;
+        assert_eq!(response.is_ok(), is_accepted, "{address} {method:?}: {response:?}");
+        assert!(is_accepted || refusal_code(&response) == Some(ProblemKind::Forbidden.code()), "{response:?}");
     }
     // node 3 is expected at this address, so node 5 is rejected there, and the old connection is not used again
-    let ask_node = |number| transport.call_node(number, &node, Method::RaftVote, Bytes::from_static(b"x"), TIMEOUT);
+    let call_node = |number| transport.call_node(number, &node, Method::RaftVote, Bytes::from_static(b"x"), TIMEOUT);
     for _ in 0..2 {
-        let answer = ask_node(3).await.unwrap_err();
-        assert!(!answer.may_have_run() && answer.to_string().contains("to node 5, not"), "{answer}");
+        let response = call_node(3).await.unwrap_err();
+        assert!(!response.may_have_run() && response.to_string().contains("to node 5, not"), "{response}");
     }
-    assert!(ask_node(5).await.is_ok());
+    assert!(call_node(5).await.is_ok());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_validator_serves_nodes_alone_and_only_a_validator_announces_itself() {
     let cluster = TestCluster::start_secured(1).await;
-    let own = cluster.issue(Role::Validator, "validator").files;
+    let own = cluster.issue_certificate(Role::Validator, "validator").files;
     let settings = ValidatorSettings {
         cluster: Some(CLUSTER.to_owned()),
         listen: Some("127.0.0.1:0".parse().unwrap()),
@@ -191,18 +195,18 @@ async fn a_validator_serves_nodes_alone_and_only_a_validator_announces_itself() 
     cluster.node(1).api().configure_validators(vec![key], Vec::new(), None).await.unwrap();
     // the node sends bundles to the validator once it knows it
     eventually(|| async {
-        commit_something(&cluster.client()).await;
+        commit_sample_transaction(&cluster.client()).await;
         let known = cluster.node(1).replica().pool().status();
         known.iter().any(|validator| validator.served > 0).then_some(())
     })
     .await;
     let address = Address::new(validator.ready().grpc.to_string());
     for role in NON_NODE_ROLES {
-        let answer = transport(&cluster, role).call(&address, Method::Validate, Bytes::new(), TIMEOUT).await;
-        assert_eq!(code(&answer), Some(expected(role).code()), "{role:?}: {answer:?}");
+        let response = transport(&cluster, role).call(&address, Method::Validate, Bytes::new(), TIMEOUT).await;
+        assert_eq!(refusal_code(&response), Some(expected_problem(role).code()), "{role:?}: {response:?}");
         let announced =
             transport(&cluster, role).call(&cluster.address(1), Method::AnnounceValidator, Bytes::new(), TIMEOUT).await;
-        let refused = code(&announced) == Some(expected(role).code());
+        let refused = refusal_code(&announced) == Some(expected_problem(role).code());
         assert_eq!(refused, role != Some(Role::Validator), "{role:?}: {announced:?}");
     }
     validator.stop().await;
@@ -212,11 +216,11 @@ async fn a_validator_serves_nodes_alone_and_only_a_validator_announces_itself() 
 async fn a_process_with_another_roles_certificate_does_not_start() {
     let cluster = TestCluster::start_secured(1).await;
     let mut config = cluster.config(2);
-    let foreign = cluster.issue(Role::Node(3), "node-3").files;
+    let foreign = cluster.issue_certificate(Role::Node(3), "node-3").files;
     for (files, advice) in [
         (foreign, "belongs to node 3, but this process is node 2"),
         (
-            cluster.issue(Role::Validator, "validator").files,
+            cluster.issue_certificate(Role::Validator, "validator").files,
             "belongs to a validator, but this process is node 2",
         ),
     ] {
@@ -231,7 +235,7 @@ async fn a_client_without_tls_or_with_another_ca_is_refused_with_advice() {
     let cluster = TestCluster::start_secured(1).await;
     let address = cluster.address(1);
     let other = tempfile::tempdir().unwrap();
-    let authority = Authority::make(other.path()).unwrap().certificate();
+    let authority = Authority::create(other.path()).unwrap().certificate_path();
     let foreign = TlsIdentity::calling(TlsFiles { authority, own: None }).unwrap();
     let builder = || Client::builder().endpoint(address.as_str()).deadline(Duration::from_secs(2));
     let problem = builder().tls(foreign).connect().unwrap().cluster().await.unwrap_err();
@@ -251,17 +255,17 @@ async fn a_new_certificate_is_used_while_a_stream_stays_open() {
     let channel = access.channel(at.as_str(), TIMEOUT, |endpoint| endpoint).await.unwrap();
     let request = wire::WatchUpdatesRequest { from_batch: 1, with_records: true, ..Default::default() };
     let mut updates = LedgerClient::new(channel).watch_updates(request).await.unwrap().into_inner();
-    let first = commit_something(&cluster.client()).await;
+    let first = commit_sample_transaction(&cluster.client()).await;
     let mut seen = 0;
-    let mut see = async |batch: u64| {
+    let mut wait_for_batch = async |batch: u64| {
         while seen < batch {
-            seen = proto::convert::Update::try_from(&in_time(updates.message()).await.unwrap().unwrap())
+            seen = proto::convert::Update::try_from(&with_timeout(updates.message()).await.unwrap().unwrap())
                 .unwrap()
                 .head
                 .batch;
         }
     };
-    see(first).await;
+    wait_for_batch(first).await;
     let certificate = async || {
         let (host, port) = at.as_str().split_once(':').unwrap();
         let identity = cluster.identity(None);
@@ -269,8 +273,8 @@ async fn a_new_certificate_is_used_while_a_stream_stays_open() {
         stream.get_ref().1.peer_certificates().unwrap()[0].to_vec()
     };
     let before = certificate().await;
-    cluster.issue(Role::Node(1), "node-1");
+    cluster.issue_certificate(Role::Node(1), "node-1");
     eventually(|| async { (certificate().await != before).then_some(()) }).await;
-    let second = commit_something(&cluster.client()).await;
-    see(second).await;
+    let second = commit_sample_transaction(&cluster.client()).await;
+    wait_for_batch(second).await;
 }

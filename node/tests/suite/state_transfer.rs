@@ -11,14 +11,14 @@ use proto::wire;
 use sequencer::NodeId;
 use storage::{KvOptions, KvStore, RocksKv, Table, WriteOptions};
 
-use crate::backups::{parts, write};
-use crate::governors::{governed, learner, signed};
-use crate::support::{CLUSTER, TestCluster, commit_something, eventually, in_time, key};
+use crate::backups::{fetch_backup_parts, write_backup};
+use crate::governors::{learner_request, signed_change, start_governed_cluster};
+use crate::support::{CLUSTER, TestCluster, commit_sample_transaction, eventually, key, with_timeout};
 
-async fn govern(cluster: &TestCluster, through: NodeId, edit: impl Fn(&mut GovernedChange)) {
+async fn submit_signed_change(cluster: &TestCluster, through: NodeId, edit: impl Fn(&mut GovernedChange)) {
     let client = cluster.client_of(through);
     eventually(|| async { client.governance(Consistency::Linearizable).await.ok() }).await;
-    eventually(|| async { client.submit_change(&signed(&client, &edit, &[71, 72]).await).await.ok() }).await;
+    eventually(|| async { client.submit_change(&signed_change(&client, &edit, &[71, 72]).await).await.ok() }).await;
 }
 
 /// Starts an empty node that lists these members, and has the governors admit it as a learner.
@@ -34,13 +34,13 @@ async fn join(cluster: &mut TestCluster, node: NodeId, listed: &[NodeId], edit: 
 
 async fn admit(cluster: &TestCluster, node: NodeId, through: NodeId) {
     let newcomer = cluster.node(node).replica().party();
-    govern(cluster, through, |change| {
+    submit_signed_change(cluster, through, |change| {
         change.after.voters.insert(node, newcomer);
         change.after.validators.keys.insert(newcomer);
     })
     .await;
-    let (mut admin, request) = (cluster.admin_stub(through).await, learner(cluster, node));
-    in_time(admin.add_learner(request)).await.unwrap();
+    let (mut admin, request) = (cluster.admin_stub(through).await, learner_request(cluster, node));
+    with_timeout(admin.add_learner(request)).await.unwrap();
 }
 
 async fn promote(cluster: &TestCluster, node: NodeId, through: NodeId) {
@@ -50,7 +50,7 @@ async fn promote(cluster: &TestCluster, node: NodeId, through: NodeId) {
 
 /// Stops node `lagging`, restarts the others with small logs, and commits transactions until they have purged the
 /// entries that `lagging` needs.
-async fn leave_behind(cluster: &mut TestCluster, lagging: NodeId, others: &[NodeId]) {
+async fn make_node_lag(cluster: &mut TestCluster, lagging: NodeId, others: &[NodeId]) {
     let last = cluster.node(lagging).replica().sequencer().status().last_log.unwrap();
     cluster.stop_node(lagging).await;
     for node in others {
@@ -68,35 +68,37 @@ async fn purge_beyond(cluster: &TestCluster, index: u64, nodes: &[NodeId]) {
     let client = cluster.client_of(nodes[0]);
     eventually(|| async {
         client.head(Consistency::Linearizable).await.ok()?;
-        commit_something(&client).await;
+        commit_sample_transaction(&client).await;
         nodes.iter().all(|node| cluster.node(*node).replica().sequencer().status().purged > Some(index)).then_some(())
     })
     .await;
 }
 
-async fn lead(cluster: &TestCluster, node: NodeId) {
+async fn make_leader(cluster: &TestCluster, node: NodeId) {
     let admin = cluster.admin_stub(node).await;
     eventually(|| async { admin.clone().transfer_leader(wire::NodeRequest { node }).await.ok() }).await;
 }
 
-fn point(cluster: &TestCluster, node: NodeId) -> RestorePoint {
+fn restore_point(cluster: &TestCluster, node: NodeId) -> RestorePoint {
     cluster.node(node).replica().state().restore_point(&|_| {}).unwrap()
 }
 
 /// Waits until the node has the same state as another.
-async fn catches_up(cluster: &TestCluster, node: NodeId, with: NodeId) {
+async fn wait_until_caught_up(cluster: &TestCluster, node: NodeId, with: NodeId) {
     let head = |node| cluster.node(node).replica().state().head();
-    eventually(|| async { (head(node) == head(with) && point(cluster, node) == point(cluster, with)).then_some(()) })
-        .await;
+    eventually(|| async {
+        (head(node) == head(with) && restore_point(cluster, node) == restore_point(cluster, with)).then_some(())
+    })
+    .await;
     assert_eq!(cluster.node(node).replica().warnings(), [""; 0]);
 }
 
 /// Waits until the node reports a warning that contains `expected_text`, and checks that the node is running but not
 /// ready.
-async fn waits(cluster: &TestCluster, node: NodeId, words: &str) -> String {
+async fn wait_for_warning(cluster: &TestCluster, node: NodeId, expected_text: &str) -> String {
     let api = cluster.node(node).api();
     let warnings =
-        || async { api.node_status().await.ok()?.warnings.into_iter().find(|warning| warning.contains(words)) };
+        || async { api.node_status().await.ok()?.warnings.into_iter().find(|warning| warning.contains(expected_text)) };
     let warning = eventually(warnings).await;
     assert!(!matches!(api.health(), Health::Stopped(_) | Health::Ready));
     warning
@@ -119,7 +121,7 @@ async fn accept_offered_state(cluster: &mut TestCluster, node: NodeId, warning: 
 }
 
 /// Restarts a node with forged rows and makes it the leader, as an attacker with its key and certificate could.
-async fn forge(cluster: &mut TestCluster, node: NodeId, forgery: Forgery) {
+async fn restart_with_forged_state(cluster: &mut TestCluster, node: NodeId, forgery: Forgery) {
     cluster.node(node).replica().state().flush().unwrap();
     cluster.stop_node(node).await;
     let (path, identity) = (cluster.config(node).data_dir.join("ledger"), format!("{CLUSTER} node {node}"));
@@ -139,13 +141,13 @@ async fn forge(cluster: &mut TestCluster, node: NodeId, forgery: Forgery) {
     kv.write(WriteOptions::default(), &emit).and_then(|()| kv.sync()).unwrap();
     drop(kv);
     cluster.spawn_node_with(node, short_log).await;
-    lead(cluster, node).await;
+    make_leader(cluster, node).await;
 }
 
 /// A table, a key prefix, and a function that replaces or deletes each matching value.
 type Forgery = (Table, &'static [u8], fn(&[u8]) -> Option<Vec<u8>>);
 
-fn replacing(value: &[u8], old: Party) -> Vec<u8> {
+fn replace_party(value: &[u8], old: Party) -> Vec<u8> {
     let mut value = value.to_vec();
     if let Some(at) = value.windows(32).position(|window| window == old.as_bytes()) {
         value[at..at + 32].copy_from_slice(key(66).party().as_bytes());
@@ -153,7 +155,7 @@ fn replacing(value: &[u8], old: Party) -> Vec<u8> {
     value
 }
 
-const OTHER_OWNER: Forgery = (Table::Live, b"", |value| Some(replacing(value, key(2).party())));
+const OTHER_OWNER: Forgery = (Table::Live, b"", |value| Some(replace_party(value, key(2).party())));
 const DELETED_TRANSACTIONS: Forgery = (Table::Transactions, b"", |_| None);
 /// Lowers the number of required governor signatures, which is stored after the 16-byte incarnation, to one.
 const ONE_GOVERNOR: Forgery = (Table::Meta, b"governance", |value| Some([&value[..16], &[1], &value[17..]].concat()));
@@ -161,66 +163,66 @@ const NO_GOVERNORS: Forgery = (Table::Meta, b"governance", |_| None);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn a_lagging_member_gets_a_state_from_voters_that_were_signed_while_it_was_away() {
-    let mut cluster = governed().await;
+async fn a_lagging_member_trusts_voters_that_the_governors_added_while_it_was_offline() {
+    let mut cluster = start_governed_cluster().await;
     join(&mut cluster, 4, &[1, 2], |_| {}).await;
     promote(&cluster, 4, 1).await;
-    leave_behind(&mut cluster, 3, &[1, 2, 4]).await;
+    make_node_lag(&mut cluster, 3, &[1, 2, 4]).await;
     // of the voters that node 3 knows, only node 1 is left
     for (old, new) in [(2, 5), (4, 6)] {
         join(&mut cluster, new, &[1, old], short_log).await;
         promote(&cluster, new, 1).await;
-        govern(&cluster, 1, |change| _ = change.after.voters.remove(&old)).await;
+        submit_signed_change(&cluster, 1, |change| _ = change.after.voters.remove(&old)).await;
         let admin = cluster.admin_stub(1).await;
         eventually(|| async { admin.clone().remove(wire::NodeRequest { node: old }).await.ok() }).await;
         cluster.stop_node(old).await;
     }
     cluster.spawn_node(3).await;
-    catches_up(&cluster, 3, 1).await;
-    commit_something(&cluster.client_of(3)).await;
+    wait_until_caught_up(&cluster, 3, 1).await;
+    commit_sample_transaction(&cluster.client_of(3)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lagging_member_refuses_a_forged_state_and_goes_on_running() {
+async fn a_lagging_member_refuses_a_forged_state_and_keeps_running() {
     assert_refused(OTHER_OWNER, "signed different states").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn a_lagging_member_refuses_a_forged_state_and_goes_on_running_in_full() {
-    for (forgery, words) in [
+async fn a_lagging_member_refuses_a_forged_state_and_keeps_running_in_full() {
+    for (forgery, expected_text) in [
         (DELETED_TRANSACTIONS, "signed different states"),
         (ONE_GOVERNOR, "signed different states"),
         (NO_GOVERNORS, "does not report a ledger with governors"),
     ] {
-        assert_refused(forgery, words).await;
+        assert_refused(forgery, expected_text).await;
     }
 }
 
-async fn assert_refused(forgery: Forgery, words: &str) {
-    let mut cluster = governed().await;
-    let before = commit_something(&cluster.client()).await;
-    leave_behind(&mut cluster, 3, &[1, 2]).await;
-    forge(&mut cluster, 1, forgery).await;
+async fn assert_refused(forgery: Forgery, expected_text: &str) {
+    let mut cluster = start_governed_cluster().await;
+    let before = commit_sample_transaction(&cluster.client()).await;
+    make_node_lag(&mut cluster, 3, &[1, 2]).await;
+    restart_with_forged_state(&mut cluster, 1, forgery).await;
     cluster.spawn_node(3).await;
-    waits(&cluster, 3, words).await;
+    wait_for_warning(&cluster, 3, expected_text).await;
     assert!(cluster.node(3).replica().state().head().batch <= before);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_empty_node_takes_the_state_of_two_honest_members_and_not_the_leaders() {
-    let mut cluster = governed().await;
-    commit_something(&cluster.client()).await;
-    catches_up(&cluster, 1, cluster.leader().await).await;
-    forge(&mut cluster, 1, OTHER_OWNER).await;
+    let mut cluster = start_governed_cluster().await;
+    commit_sample_transaction(&cluster.client()).await;
+    wait_until_caught_up(&cluster, 1, cluster.leader().await).await;
+    restart_with_forged_state(&mut cluster, 1, OTHER_OWNER).await;
     join(&mut cluster, 4, &[1, 2, 3], |_| {}).await;
-    catches_up(&cluster, 4, 2).await;
-    assert_ne!(point(&cluster, 4).state, point(&cluster, 1).state);
+    wait_until_caught_up(&cluster, 4, 2).await;
+    assert_ne!(restore_point(&cluster, 4).state, restore_point(&cluster, 1).state);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_empty_node_gets_a_state_although_all_members_have_moved_since_its_start() {
-    let mut cluster = governed().await;
+    let mut cluster = start_governed_cluster().await;
     let members = [1, 2, 3].map(|node| (node, cluster.address(node)));
     let edit = |config: &mut NodeConfig| {
         (config.members, config.expects_governors) = (members.iter().cloned().collect(), true);
@@ -234,18 +236,18 @@ async fn an_empty_node_gets_a_state_although_all_members_have_moved_since_its_st
         cluster.spawn_node(node).await;
     }
     admit(&cluster, 4, 1).await;
-    catches_up(&cluster, 4, 1).await;
+    wait_until_caught_up(&cluster, 4, 1).await;
 }
 
 /// Every log begins without governors, so a Byzantine leader could send a log that never appoints them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_empty_node_takes_no_log_from_a_leader_that_denies_the_governors() {
-    let mut cluster = governed().await;
+    let mut cluster = start_governed_cluster().await;
     join(&mut cluster, 4, &[2], |_| {}).await;
-    waits(&cluster, 4, "of the trusted members [2], only").await;
+    wait_for_warning(&cluster, 4, "of the trusted members [2], only").await;
     let alone = [(4, cluster.address(4))].into();
     assert!(cluster.node(4).api().initialize(alone).await.unwrap_err().message.contains("has governors"));
-    forge(&mut cluster, 1, NO_GOVERNORS).await;
+    restart_with_forged_state(&mut cluster, 1, NO_GOVERNORS).await;
     // node 4 learns of the governors from node 2 in the first case, and from its operator in the second
     for (listed, expects_governors) in [(&[1, 2][..], false), (&[1], true)] {
         cluster.stop_node(4).await;
@@ -254,52 +256,52 @@ async fn an_empty_node_takes_no_log_from_a_leader_that_denies_the_governors() {
             (config.members, config.expects_governors) = (members.iter().cloned().collect(), expects_governors);
         };
         cluster.spawn_node_with(4, edit).await;
-        waits(&cluster, 4, "does not report a ledger with governors").await;
+        wait_for_warning(&cluster, 4, "does not report a ledger with governors").await;
         assert_eq!(cluster.node(4).replica().sequencer().status().last_log, None);
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_the_majority_needs_gets_the_leaders_state_by_its_hash() {
-    let mut cluster = governed().await;
-    leave_behind(&mut cluster, 3, &[1, 2]).await;
-    lead(&cluster, 1).await;
+async fn without_a_second_cosigner_the_operator_accepts_the_leaders_state_by_hash() {
+    let mut cluster = start_governed_cluster().await;
+    make_node_lag(&mut cluster, 3, &[1, 2]).await;
+    make_leader(&cluster, 1).await;
     cluster.stop_node(2).await;
     cluster.spawn_node(3).await;
-    let warning = waits(&cluster, 3, "--accept-state").await;
+    let warning = wait_for_warning(&cluster, 3, "--accept-state").await;
     accept_offered_state(&mut cluster, 3, &warning).await;
-    catches_up(&cluster, 3, 1).await;
-    commit_something(&cluster.client_of(3)).await;
+    wait_until_caught_up(&cluster, 3, 1).await;
+    commit_sample_transaction(&cluster.client_of(3)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn a_member_does_not_wait_for_the_voucher_of_one_that_needs_a_state_too() {
-    let mut cluster = governed().await;
+async fn a_member_does_not_wait_for_a_cosigner_that_also_needs_a_state() {
+    let mut cluster = start_governed_cluster().await;
     join(&mut cluster, 4, &[1, 2], |_| {}).await;
-    catches_up(&cluster, 4, 1).await;
+    wait_until_caught_up(&cluster, 4, 1).await;
     cluster.stop_node(4).await;
-    leave_behind(&mut cluster, 3, &[1, 2]).await;
-    lead(&cluster, 1).await;
+    make_node_lag(&mut cluster, 3, &[1, 2]).await;
+    make_leader(&cluster, 1).await;
     cluster.stop_node(2).await;
     for node in [3, 4] {
         cluster.spawn_node(node).await;
     }
-    let warning = waits(&cluster, 3, "Nodes [4] are at a different log entry").await;
+    let warning = wait_for_warning(&cluster, 3, "Nodes [4] are at a different log entry").await;
     accept_offered_state(&mut cluster, 3, &warning).await;
     for node in [3, 4] {
-        catches_up(&cluster, node, 1).await;
+        wait_until_caught_up(&cluster, node, 1).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restored_ledger_grows_from_the_state_that_its_governors_have_signed() {
-    let (directory, mut cluster) = (tempfile::tempdir().unwrap(), governed().await);
-    commit_something(&cluster.client()).await;
+    let (directory, mut cluster) = (tempfile::tempdir().unwrap(), start_governed_cluster().await);
+    commit_sample_transaction(&cluster.client()).await;
     let mut backups = Vec::new();
     for node in [1, 2] {
-        catches_up(&cluster, node, cluster.leader().await).await;
-        write(&directory.path().join(node.to_string()), parts(&cluster, node).await).unwrap();
+        wait_until_caught_up(&cluster, node, cluster.leader().await).await;
+        write_backup(&directory.path().join(node.to_string()), fetch_backup_parts(&cluster, node).await).unwrap();
         backups.push(Backup::open(&directory.path().join(node.to_string())).unwrap());
     }
     cluster.spawn_node(4).await;
@@ -309,23 +311,23 @@ async fn a_restored_ledger_grows_from_the_state_that_its_governors_have_signed()
     }
     let data_dir = directory.path().join("restored");
     let successor = Successor { node: 4, address: cluster.address(4), data_dir: data_dir.clone(), hold: false };
-    let state = restore(&backups[0], &successor, &|_, _| {}).unwrap().contents.state;
-    let governors_own = backups[1].verify(None, None, &|_, _| {}).unwrap().state.unwrap();
-    assert_eq!(state, Some(governors_own));
+    let state = restore(&backups[0], &successor, &|_, _| {}).unwrap().contents.state_hash;
+    let verified_state = backups[1].verify(None, None, &|_, _| {}).unwrap().state_hash.unwrap();
+    assert_eq!(state, Some(verified_state));
 
     cluster.spawn_node_with(4, |config| config.data_dir.clone_from(&data_dir)).await;
-    waits(&cluster, 4, &governors_own.to_string()).await;
+    wait_for_warning(&cluster, 4, &verified_state.to_string()).await;
     eventually(|| async { (cluster.node(4).api().health() == Health::Unapproved).then_some(()) }).await;
-    govern(&cluster, 4, |change| {
+    submit_signed_change(&cluster, 4, |change| {
         assert_eq!(change.restored.map(|restored| restored.state), state);
         change.after.voters = [(4, party)].into();
         change.after.validators.keys.insert(party);
     })
     .await;
-    commit_something(&cluster.client_of(4)).await;
+    commit_sample_transaction(&cluster.client_of(4)).await;
 
     join(&mut cluster, 5, &[4], |config| config.accepted_state = Some(Hash::from_bytes([1; 32]))).await;
-    waits(&cluster, 5, &format!("node 4 offers the state {governors_own}")).await;
+    wait_for_warning(&cluster, 5, &format!("node 4 offers the state {verified_state}")).await;
     cluster.stop_node(5).await;
     let first = [(4, cluster.address(4))];
     let edit =
@@ -334,6 +336,6 @@ async fn a_restored_ledger_grows_from_the_state_that_its_governors_have_signed()
     promote(&cluster, 5, 4).await;
     join(&mut cluster, 6, &[4, 5], |_| {}).await;
     promote(&cluster, 6, 4).await;
-    commit_something(&cluster.client_of(6)).await;
-    catches_up(&cluster, 6, 4).await;
+    commit_sample_transaction(&cluster.client_of(6)).await;
+    wait_until_caught_up(&cluster, 6, 4).await;
 }

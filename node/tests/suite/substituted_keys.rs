@@ -10,8 +10,8 @@ use ledger::policy::{
 use ledger::transaction::ReceivedTransaction;
 use proto::ProblemKind;
 
-use crate::provers::{attested, configure, start};
-use crate::signatures::{audit, client_of, liars, with_liar};
+use crate::provers::{configure, start, wait_until_attested};
+use crate::signatures::{audit, byzantine_nodes, client_of, with_byzantine_node};
 use crate::support::{TestCluster, commit, eventually, issue, key};
 
 /// What the faulty node serves after party 1 has rotated to key 3.
@@ -60,7 +60,7 @@ async fn assert_only_the_node_is_blamed(substitution: KeySubstitution) {
             record.bundle = bundle.finish();
         }
     };
-    let nodes = with_liar(&cluster, substitute.clone()).await;
+    let nodes = with_byzantine_node(&cluster, substitute.clone()).await;
     let mut replay = Replay::genesis(client.cluster().await.unwrap().identity.cluster, 0, 1);
     client.replay_up_to(batch - 1, &mut replay, |_| {}).await.unwrap();
 
@@ -76,19 +76,19 @@ async fn assert_only_the_node_is_blamed(substitution: KeySubstitution) {
     let directory = tempfile::tempdir().unwrap();
     let prover = start(alone, 7, directory.path());
     eventually(|| async { (prover.metrics().refuted > 1).then_some(()) }).await;
-    assert_eq!((prover.metrics().attested_batch, prover.metrics().stuck), (batch - 1, None));
+    assert_eq!((prover.metrics().attested_batch, prover.metrics().stuck_reason), (batch - 1, None));
     prover.stop().await;
 
     let (tied, directory) = (&nodes[..2], tempfile::tempdir().unwrap());
     let prover = start(tied, 7, directory.path());
-    attested(&client).await;
+    wait_until_attested(&client).await;
     assert_eq!(prover.metrics().faulty_nodes.into_keys().collect::<Vec<_>>(), alone);
     let report = audit(&cluster, tied, &[7]).await.unwrap();
-    assert_eq!((liars(&report), &report.audit.problems), (vec![(nodes[0].as_str(), batch)], &Vec::new()));
+    assert_eq!((byzantine_nodes(&report), &report.audit.problems), (vec![(nodes[0].as_str(), batch)], &Vec::new()));
     let (record, forgeries) = client_of(tied).compared_next_batch(&replay).await.unwrap();
     assert_eq!((record, forgeries.len()), (client.compared_batch(batch).await.unwrap().0, 1));
 
-    let confirmed = [nodes[0].clone(), with_liar(&cluster, substitute).await.remove(0)];
+    let confirmed = [nodes[0].clone(), with_byzantine_node(&cluster, substitute).await.remove(0)];
     assert!(matches!(audit(&cluster, &confirmed, &[]).await, Err(AuditFault::Refuted { .. })));
 }
 

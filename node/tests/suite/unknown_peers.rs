@@ -11,39 +11,40 @@ use node::api::status::Health;
 use node::network::GrpcTransport;
 use seams::{CallError, Method, Transport};
 
-use crate::roles::ballot;
-use crate::support::{TestCluster, commit_something, eventually};
+use crate::roles::pre_vote_request;
+use crate::support::{TestCluster, commit_sample_transaction, eventually};
 
-async fn bare_vote(cluster: &TestCluster, to: u64, candidate: u64) -> Result<Bytes, CallError> {
+async fn vote_without_envelope(cluster: &TestCluster, to: u64, candidate: u64) -> Result<Bytes, CallError> {
     GrpcTransport::default()
-        .call(&cluster.address(to), Method::RaftVote, ballot(candidate), Duration::from_secs(30))
+        .call(&cluster.address(to), Method::RaftVote, pre_vote_request(candidate), Duration::from_secs(30))
         .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_older_program_is_admitted_until_it_is_removed_or_the_cluster_has_an_incarnation() {
+async fn an_older_binary_is_admitted_until_it_is_removed_or_the_cluster_has_an_incarnation() {
     let mut cluster = TestCluster::start_with_protocol(3, Protocol::NOTES).await;
     let (leader, leaving) = (cluster.leader().await, cluster.follower().await);
-    assert!(bare_vote(&cluster, leader, leaving).await.is_ok());
+    assert!(vote_without_envelope(&cluster, leader, leaving).await.is_ok());
     cluster.stop_node(leaving).await;
     cluster.node(leader).api().change_members(&MemberChange::Remove(leaving)).await.unwrap();
-    let refused = bare_vote(&cluster, leader, leaving).await.unwrap_err();
+    let refused = vote_without_envelope(&cluster, leader, leaving).await.unwrap_err();
     assert!(refused.to_string().contains("was removed"), "{refused}");
 
     let cluster = TestCluster::start(3).await;
     eventually(|| async { cluster.node(1).api().incarnation() }).await;
-    let refused = bare_vote(&cluster, 1, 2).await.unwrap_err();
+    let refused = vote_without_envelope(&cluster, 1, 2).await.unwrap_err();
     assert!(refused.to_string().contains("no envelope"), "{refused}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_replicas_that_differ_serve_nobody_until_a_third_decides() {
+async fn two_diverged_replicas_refuse_reads_until_a_third_breaks_the_tie() {
     let mut cluster = TestCluster::start(3).await;
-    eventually(|| async { cluster.running().all(|(_, node)| node.api().incarnation().is_some()).then_some(()) }).await;
+    eventually(|| async { cluster.running_nodes().all(|(_, node)| node.api().incarnation().is_some()).then_some(()) })
+        .await;
     let (leader, diverged) = (cluster.leader().await, cluster.follower().await);
     let absent = 6 - leader - diverged;
     cluster.stop_node(absent).await;
-    commit_something(&cluster.client_of(diverged)).await;
+    commit_sample_transaction(&cluster.client_of(diverged)).await;
     let state = cluster.node(diverged).replica().state();
     let change = LogPayload::Configure(ConfigurationChange::KeepHistory(Some(77_000)));
     let entry = LogEntry { log_time: state.head().log_time, payload: change }.encode();
@@ -54,6 +55,6 @@ async fn two_replicas_that_differ_serve_nobody_until_a_third_decides() {
         assert!(refused.message.contains("Keep every node's data directory"), "{refused}");
     }
     cluster.spawn_node(absent).await;
-    assert!(cluster.node(diverged).failed().await.to_string().contains("The majority prevails"));
+    assert!(cluster.node(diverged).wait_for_failure().await.to_string().contains("The majority prevails"));
     eventually(|| async { (cluster.node(leader).api().health() == Health::Ready).then_some(()) }).await;
 }

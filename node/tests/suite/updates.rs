@@ -4,14 +4,14 @@ use bytes::Bytes;
 use proto::convert::Update;
 use proto::{Problem, ProblemKind, wire};
 
-use crate::support::{TestCluster, commit, in_time, issue, key};
+use crate::support::{TestCluster, commit, issue, key, with_timeout};
 
 async fn watch(cluster: &TestCluster, node: u64, request: wire::WatchUpdatesRequest) -> tonic::Streaming<wire::Update> {
     cluster.ledger_stub(node).await.watch_updates(request).await.unwrap().into_inner()
 }
 
 async fn next(updates: &mut tonic::Streaming<wire::Update>) -> Update {
-    Update::try_from(&in_time(updates.message()).await.unwrap().unwrap()).unwrap()
+    Update::try_from(&with_timeout(updates.message()).await.unwrap().unwrap()).unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -44,20 +44,20 @@ async fn a_watcher_of_a_party_gets_its_outputs_and_the_ledgers_progress() {
     let request = wire::WatchUpdatesRequest { from_batch: 1, parties, with_progress: true, ..Default::default() };
     let mut updates = watch(&cluster, 1, request).await;
     let other = commit(&client, &issue(&client, &key(1), key(3).party(), 1).await).await;
-    let own = commit(&client, &issue(&client, &key(1), key(2).party(), 2).await).await;
+    let watched_batch = commit(&client, &issue(&client, &key(1), key(2).party(), 2).await).await;
     let mut reached = 0;
     loop {
         let update = next(&mut updates).await;
         assert!(update.head.batch > reached);
         reached = update.head.batch;
         assert!(update.records.is_empty());
-        let concerns = update.created.iter().all(|output| output.contract.holder() == key(2).party());
-        assert!(concerns && (reached == own) != update.created.is_empty());
-        if reached == own {
+        let is_for_party = update.created.iter().all(|output| output.contract.holder() == key(2).party());
+        assert!(is_for_party && (reached == watched_batch) != update.created.is_empty());
+        if reached == watched_batch {
             break;
         }
     }
-    assert!(other < own);
+    assert!(other < watched_batch);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -10,24 +10,24 @@ use node::api::status::Health;
 use node::roles::RunningNode;
 use proto::{Problem, ProblemKind, wire};
 
-use crate::support::{TestCluster, commit_something, eventually, in_time, key};
+use crate::support::{TestCluster, commit_sample_transaction, eventually, key, with_timeout};
 
-async fn raise(cluster: &TestCluster, node: u64) -> Result<String, Problem> {
-    let answer = in_time(cluster.admin_stub(node).await.raise_protocol(wire::RaiseProtocolRequest {})).await;
-    answer.map(|answer| answer.into_inner().message).map_err(Problem::from)
+async fn raise_protocol(cluster: &TestCluster, node: u64) -> Result<String, Problem> {
+    let response = with_timeout(cluster.admin_stub(node).await.raise_protocol(wire::RaiseProtocolRequest {})).await;
+    response.map(|response| response.into_inner().message).map_err(Problem::from)
 }
 
-fn active(cluster: &TestCluster) -> Vec<Protocol> {
-    cluster.running().map(|(_, node)| node.replica().state().configuration().protocol).collect()
+fn active_protocols(cluster: &TestCluster) -> Vec<Protocol> {
+    cluster.running_nodes().map(|(_, node)| node.replica().state().configuration().protocol).collect()
 }
 
 /// Commits transactions one after another until `stop` is set. Returns how many.
-fn working(cluster: &TestCluster, stop: &Arc<AtomicBool>) -> tokio::task::JoinHandle<u64> {
+fn spawn_workload(cluster: &TestCluster, stop: &Arc<AtomicBool>) -> tokio::task::JoinHandle<u64> {
     let (client, stop) = (cluster.client(), Arc::clone(stop));
     tokio::spawn(async move {
         let mut committed = 0;
         while !stop.load(Ordering::Relaxed) {
-            commit_something(&client).await;
+            commit_sample_transaction(&client).await;
             committed += 1;
         }
         committed
@@ -35,17 +35,17 @@ fn working(cluster: &TestCluster, stop: &Arc<AtomicBool>) -> tokio::task::JoinHa
 }
 
 /// The error of a node that does not support the active protocol version, whether it fails to start or stops after its start.
-async fn refusal(cluster: &TestCluster, node: u64) -> String {
-    match in_time(RunningNode::start(cluster.config(node))).await {
+async fn startup_error(cluster: &TestCluster, node: u64) -> String {
+    match with_timeout(RunningNode::start(cluster.config(node))).await {
         Err(fault) => format!("{fault:#}"),
         Ok(running) => {
-            let why = eventually(|| async {
-                let Health::Stopped(why) = running.api().health() else { return None };
-                Some(why)
+            let reason = eventually(|| async {
+                let Health::Stopped(reason) = running.api().health() else { return None };
+                Some(reason)
             });
-            let why = why.await;
+            let reason = reason.await;
             running.stop().await;
-            why
+            reason
         }
     }
 }
@@ -53,9 +53,9 @@ async fn refusal(cluster: &TestCluster, node: u64) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_ledger_begins_in_the_newest_version_and_keeps_its_bundles_packed() {
     let cluster = TestCluster::start(3).await;
-    eventually(|| async { (active(&cluster) == [Protocol::NEWEST; 3]).then_some(()) }).await;
-    commit_something(&cluster.client()).await;
-    for (_, node) in cluster.running() {
+    eventually(|| async { (active_protocols(&cluster) == [Protocol::NEWEST; 3]).then_some(()) }).await;
+    commit_sample_transaction(&cluster.client()).await;
+    for (_, node) in cluster.running_nodes() {
         let state = node.replica().state();
         let newest = || async {
             let batch = state.batch(state.head().batch).unwrap()?;
@@ -75,49 +75,49 @@ async fn a_cluster_under_load_is_upgraded_node_by_node() {
     let new = old.next().unwrap();
     let mut cluster = TestCluster::start_with_protocol(3, old).await;
     let stop = Arc::new(AtomicBool::new(false));
-    let work = working(&cluster, &stop);
+    let work = spawn_workload(&cluster, &stop);
     assert_eq!(
-        raise(&cluster, 1).await.unwrap(),
+        raise_protocol(&cluster, 1).await.unwrap(),
         "version 1 is already active and is the newest that this node supports: nothing to raise"
     );
 
     for (node, behind) in [(1, vec![2, 3]), (2, vec![3]), (3, vec![])] {
         cluster.stop_node(node).await;
         if node == 3 {
-            let refused = raise(&cluster, 1).await.unwrap_err();
+            let refused = raise_protocol(&cluster, 1).await.unwrap_err();
             assert_eq!(refused.kind, ProblemKind::MembershipUnsafe);
             assert!(refused.message.contains("node 3 did not report its supported version"), "{refused}");
             assert!(refused.message.contains("bring it back online or remove it"), "{refused}");
         }
-        cluster.replace_program(node, new);
+        cluster.replace_binary(node, new);
         cluster.start_node(node).await;
         if !behind.is_empty() {
-            let refused = raise(&cluster, node).await.unwrap_err();
+            let refused = raise_protocol(&cluster, node).await.unwrap_err();
             assert_eq!(refused.kind, ProblemKind::MembershipUnsafe);
             for other in behind {
                 assert!(refused.message.contains(&format!("node {other} supports only up to version 1")), "{refused}");
             }
         }
-        assert_eq!(active(&cluster), [old; 3], "an upgraded node continues with the active version");
+        assert_eq!(active_protocols(&cluster), [old; 3], "an upgraded node continues with the active version");
     }
     // the other nodes may not have confirmed the last restart yet
-    let text = eventually(|| async { raise(&cluster, cluster.follower().await).await.ok() }).await;
+    let text = eventually(|| async { raise_protocol(&cluster, cluster.follower().await).await.ok() }).await;
     assert_eq!(text, "protocol version 2 is active; binaries that do not support it can no longer participate");
-    eventually(|| async { (active(&cluster) == [new; 3]).then_some(()) }).await;
-    assert!(raise(&cluster, 2).await.unwrap().contains("nothing to raise"));
-    commit_something(&cluster.client()).await;
+    eventually(|| async { (active_protocols(&cluster) == [new; 3]).then_some(()) }).await;
+    assert!(raise_protocol(&cluster, 2).await.unwrap().contains("nothing to raise"));
+    commit_sample_transaction(&cluster.client()).await;
     stop.store(true, Ordering::Relaxed);
-    assert!(in_time(work).await.unwrap() > 3, "settlements continued");
+    assert!(with_timeout(work).await.unwrap() > 3, "settlements continued");
 
     // the old binary can no longer take part, and leaves the data intact
     cluster.stop_node(2).await;
-    cluster.replace_program(2, old);
-    let why = refusal(&cluster, 2).await;
-    assert!(why.contains("version 2"), "{why}");
-    cluster.replace_program(2, new);
+    cluster.replace_binary(2, old);
+    let reason = startup_error(&cluster, 2).await;
+    assert!(reason.contains("version 2"), "{reason}");
+    cluster.replace_binary(2, new);
     cluster.start_node(2).await;
-    commit_something(&cluster.client_of(2)).await;
-    let heads = || cluster.running().map(|(_, node)| node.replica().state().head()).collect::<Vec<_>>();
+    commit_sample_transaction(&cluster.client_of(2)).await;
+    let heads = || cluster.running_nodes().map(|(_, node)| node.replica().state().head()).collect::<Vec<_>>();
     eventually(|| async { heads().windows(2).all(|pair| pair[0] == pair[1]).then_some(()) }).await;
 }
 
@@ -125,16 +125,16 @@ async fn a_cluster_under_load_is_upgraded_node_by_node() {
 async fn a_reference_is_refused_with_advice_until_its_version_is_active() {
     let mut cluster = TestCluster::start_with_protocol(1, Protocol::TERMS_SETTLE_ONCE).await;
     cluster.stop_node(1).await;
-    cluster.replace_program(1, Protocol::NEWEST);
+    cluster.replace_binary(1, Protocol::NEWEST);
     cluster.start_node(1).await;
     let client = cluster.client();
     // an empty ledger counts as new, and would tell the client to retry until its deadline
-    commit_something(&client).await;
+    commit_sample_transaction(&client).await;
     let bank = Account::open(&client, key(1)).await.unwrap().with_reference("T-1".parse().unwrap());
     let issue = async || bank.issue("USD".parse().unwrap(), bank.party(), ledger::Quantity::new(1)).await.unwrap();
     let Outcome::Refused { problem } = issue().await else { panic!("it is refused") };
     assert!(problem.message.contains("raise-protocol"), "{problem}");
-    raise(&cluster, 1).await.unwrap();
+    raise_protocol(&cluster, 1).await.unwrap();
     assert!(issue().await.is_committed());
     assert_eq!(issue().await.rejection().map(ledger::Rejection::code), Some(214));
 }

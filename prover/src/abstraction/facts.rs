@@ -71,7 +71,7 @@ pub(super) fn details_match(index: &BatchIndex<'_>, number: usize) -> bool {
     let reason = match (&entry.outcome, &body.intent) {
         (RecordedOutcome::Committed { chosen }, Intent::Movements(_)) => return chosen.is_empty(),
         (RecordedOutcome::Committed { chosen }, Intent::Command(command)) => {
-            return selects(command, index.outputs(number, Role::Input), chosen);
+            return matches_selection(command, index.outputs(number, Role::Input), chosen);
         }
         (RecordedOutcome::Rejected(reason), _) => reason,
     };
@@ -81,7 +81,7 @@ pub(super) fn details_match(index: &BatchIndex<'_>, number: usize) -> bool {
         Rejection::HeadUnknown { size } => body.seen_head.is_some_and(|seen| seen.size == size),
         Rejection::NotYetExpired { input, expires_at } | Rejection::AllocationExpired { input, expires_at } => {
             let contract = named(Role::Input, input).map(|output| output.contract);
-            matches!(contract, Some(Contract::Allocation(locked)) if locked.expires_at == expires_at)
+            matches!(contract, Some(Contract::Allocation(allocation)) if allocation.expires_at == expires_at)
         }
         Rejection::InputUnknown { input, output } | Rejection::InputSpent { input, output, .. } => {
             named(Role::Input, input).is_some_and(|named| named.id == output)
@@ -100,7 +100,7 @@ pub(super) fn details_match(index: &BatchIndex<'_>, number: usize) -> bool {
 pub(super) fn is_admissible(chunk: &Chunk, entry: &Entry) -> bool {
     let (cluster, group, log_time) = (chunk.cluster, chunk.group, chunk.log_time);
     let context = rules::RuleContext { cluster, group, limits: &Limits::V1, log_time };
-    rules::judge_admission(&entry.received, &context).is_ok()
+    rules::validate_admission(&entry.received, &context).is_ok()
 }
 
 pub(super) fn completeness(chunk: &Chunk, group: AtomicGroupId, members: &[&Entry]) -> Completeness {
@@ -119,7 +119,7 @@ pub(super) fn completeness(chunk: &Chunk, group: AtomicGroupId, members: &[&Entr
 }
 
 /// Whether a command would select the chosen outputs if its payers had no others.
-fn selects<'a>(command: &Command, inputs: impl Iterator<Item = &'a Touched>, chosen: &[OutputId]) -> bool {
+fn matches_selection<'a>(command: &Command, inputs: impl Iterator<Item = &'a Touched>, chosen: &[OutputId]) -> bool {
     let held = |touched: &Touched| match touched.contract {
         Contract::Position(position) if position.quantity.is_positive() => {
             Some((touched.id, HeldPosition { id: touched.id, origin: touched.origin, position }))
@@ -131,21 +131,25 @@ fn selects<'a>(command: &Command, inputs: impl Iterator<Item = &'a Touched>, cho
         let mut later = held.range((after.map_or(Unbounded, Excluded), Unbounded)).map(|(_, held)| held);
         later.find(|held| (held.position.owner, held.position.asset) == *owner).copied()
     };
-    commands::choose(command, &Limits::V1, next)
-        .is_ok_and(|would| would.iter().map(|held| held.id).eq(chosen.iter().copied()))
+    commands::select_inputs(command, &Limits::V1, next)
+        .is_ok_and(|selected| selected.iter().map(|held| held.id).eq(chosen.iter().copied()))
 }
 
 /// Whether the output is a negative position, and the transaction references a grant for it.
 pub(super) fn is_granted(entry: &Entry, output: &Contract) -> bool {
     let Contract::Position(held) = output else { return false };
-    let grants = |reference: &ledger::Reference| rules::grants(&reference.contract, &held.owner, &held.asset);
+    let grants = |reference: &ledger::Reference| rules::is_grant_for(&reference.contract, &held.owner, &held.asset);
     held.quantity.is_negative() && movements(entry).is_some_and(|movements| movements.references.iter().any(grants))
 }
 
 pub(super) fn expiry(input: &Input, log_time: LogTime) -> Option<Expiry> {
     match (&input.contract, input.unlock) {
-        (Contract::Allocation(locked), Unlock::Expire) if log_time < locked.expires_at => Some(Expiry::TooEarly),
-        (Contract::Allocation(locked), Unlock::Settle) if log_time >= locked.expires_at => Some(Expiry::TooLate),
+        (Contract::Allocation(allocation), Unlock::Expire) if log_time < allocation.expires_at => {
+            Some(Expiry::TooEarly)
+        }
+        (Contract::Allocation(allocation), Unlock::Settle) if log_time >= allocation.expires_at => {
+            Some(Expiry::TooLate)
+        }
         _ => None,
     }
 }

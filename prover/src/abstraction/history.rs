@@ -7,7 +7,7 @@ use ledger::{Sequence, TransactionId};
 
 use super::{ClaimedResult, Instance, InstanceVisitor, Subject};
 use crate::index::{BatchIndex, MentionKind, ObjectName};
-use crate::pattern::history::{AccessPattern, HistoryEvent, HistoryPattern, StateNumber, number_in};
+use crate::pattern::history::{AccessPattern, HistoryEvent, HistoryPattern, StateNumber, intern};
 use crate::pattern::{ClaimedExecution, Pattern, Role};
 
 /// The state of terms that have not settled, and of a note that was not committed.
@@ -15,37 +15,39 @@ const UNUSED_KEY_STATE: Fate = Fate::Live { created_at: Sequence::new(0) };
 
 /// Visits the history of each object.
 pub(super) fn for_each_instance(index: &BatchIndex<'_>, claims: &[ClaimedResult], visit: InstanceVisitor<'_>) {
-    let (mut events, mut writers, mut ids) = (Vec::new(), StateNumbering(Vec::new()), None);
+    let (mut events, mut numbering, mut ids) = (Vec::new(), StateNumbering(Vec::new()), None);
     for (object, indexed) in index.objects.iter().enumerate() {
         events.clear();
-        writers.0.clear();
+        numbering.0.clear();
         let initial = match indexed.name {
-            ObjectName::Output(output) => writers.rename(&output.before),
-            ObjectName::Key(_) => writers.rename(&prior_state_of_key(index, claims, object, &mut ids)),
+            ObjectName::Output(output) => numbering.number_of(&output.before),
+            ObjectName::Key(_) => numbering.number_of(&prior_state_of_key(index, claims, object, &mut ids)),
         };
         let (mut first, mut previous_unit) = (None, None);
         for mention in index.history(object) {
             events.push(match mention {
-                MentionKind::Listed(state) => HistoryEvent::Listed(writers.rename(state)),
+                MentionKind::Listed(state) => HistoryEvent::Listed(numbering.number_of(state)),
                 MentionKind::Access { transaction, index: position, role } => {
                     let (indexed, claimed) = (&index.transactions[transaction], &claims[transaction]);
-                    let (entry, claim, rank) = (indexed.entry, claimed.claim, claimed.rank(position));
+                    let (entry, claim, rank) = (indexed.entry, claimed.claim, claimed.compare_to_cited(position));
                     let observed = entry.observations.get(position).filter(|_| claimed.is_observable);
                     first = first.or(Some(transaction));
                     HistoryEvent::Access(AccessPattern {
                         role,
                         claim,
                         commits: entry.outcome.is_committed(),
-                        continues: previous_unit.replace(indexed.unit) == Some(indexed.unit)
+                        continues_group: previous_unit.replace(indexed.unit) == Some(indexed.unit)
                             && claim != ClaimedExecution::Skipped,
-                        rank,
-                        cited: claimed.winner_of(position).map_or(0, |by| writers.rename(&Fate::Spent { by })),
+                        relative_index: rank,
+                        cited_state: claimed
+                            .winner_of(position)
+                            .map_or(0, |by| numbering.number_of(&Fate::Spent { by })),
                         writer: match (claim == ClaimedExecution::Passes && role.writes(), role == Role::Created) {
-                            (true, true) => writers.rename(&Fate::Live { created_at: entry.sequence }),
-                            (true, false) => writers.rename(&Fate::Spent { by: entry.id() }).abs(),
+                            (true, true) => numbering.number_of(&Fate::Live { created_at: entry.sequence }),
+                            (true, false) => numbering.number_of(&Fate::Spent { by: entry.id() }).abs(),
                             (false, _) => 0,
                         },
-                        observed: observed.and_then(Option::as_ref).map(|state| writers.rename(state)),
+                        observed: observed.and_then(Option::as_ref).map(|state| numbering.number_of(state)),
                     })
                 }
             });
@@ -80,11 +82,11 @@ fn prior_state_of_key(
 struct StateNumbering(Vec<Fate>);
 
 impl StateNumbering {
-    fn rename(&mut self, state: &Fate) -> StateNumber {
+    fn number_of(&mut self, state: &Fate) -> StateNumber {
         match state {
             Fate::Absent => 0,
-            Fate::Live { .. } => number_in(&mut self.0, *state),
-            Fate::Spent { .. } => -number_in(&mut self.0, *state),
+            Fate::Live { .. } => intern(&mut self.0, *state),
+            Fate::Spent { .. } => -intern(&mut self.0, *state),
         }
     }
 }

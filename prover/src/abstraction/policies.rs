@@ -32,12 +32,12 @@ pub(super) fn for_each_instance(chunks: &[&Chunk], visit: InstanceVisitor<'_>) -
         for (party, touched) in chunk.policies.iter().flat_map(|evidence| &evidence.parties) {
             // only the first chunk that lists a party supplies its prior state
             let number = *numbers.entry(party).or_insert_with(|| {
-                let (state, later) = (touched.before.as_deref(), [].iter());
+                let (state, remaining_states) = (touched.before.as_deref(), [].iter());
                 let initial = state.map(|state| state.id);
-                timelines.push(PolicyTimeline { party: *party, state, later, initial, window: Vec::new() });
+                timelines.push(PolicyTimeline { party: *party, state, remaining_states, initial, window: Vec::new() });
                 timelines.len() - 1
             });
-            timelines[number].later = touched.written.iter();
+            timelines[number].remaining_states = touched.written.iter();
         }
         for (entry, position) in chunk.entries.iter().zip(&mut positions) {
             if chunk.policies.is_none() && !entry.received.uses_policies() {
@@ -50,10 +50,12 @@ pub(super) fn for_each_instance(chunks: &[&Chunk], visit: InstanceVisitor<'_>) -
                 timelines[find(party)?].authorize(position, &authorization, visit);
             }
             if let Some(signed) = entry.received.policy_change() {
-                timelines[find(&signed.change.party)?].change(chunk, (position, entry), signed, visit)?;
+                timelines[find(&signed.change.party)?].record_change(chunk, (position, entry), signed, visit)?;
             }
         }
-        if let Some(PolicyTimeline { party, .. }) = timelines.iter().find(|timeline| timeline.later.len() > 0) {
+        if let Some(PolicyTimeline { party, .. }) =
+            timelines.iter().find(|timeline| timeline.remaining_states.len() > 0)
+        {
             let message = format!("the evidence lists a policy of {party} that no change wrote");
             return Err(Counterexample::new(Invariant::PostState, message).into());
         }
@@ -66,7 +68,7 @@ pub(super) fn for_each_instance(chunks: &[&Chunk], visit: InstanceVisitor<'_>) -
 struct PolicyTimeline<'a> {
     party: Party,
     state: Option<&'a PolicyState>,
-    later: std::slice::Iter<'a, PolicyState>,
+    remaining_states: std::slice::Iter<'a, PolicyState>,
     /// The policy in force before the current window of accesses.
     initial: Option<PolicyId>,
     /// The accesses in the current window, each with the index of its transaction.
@@ -78,14 +80,14 @@ impl PolicyTimeline<'_> {
         let observed = match authorization {
             Authorization::FoundingKey(_) => None,
             Authorization::Policy { id, signatures } => {
-                visit(&self.instance(self.quorum(SigningPurpose::Spend, None, signatures), vec![position]));
+                visit(&self.instance(self.quorum_pattern(SigningPurpose::Spend, None, signatures), vec![position]));
                 Some(*id)
             }
         };
-        self.access(position, PolicyAccess { observed, written: None }, visit);
+        self.record_access(position, PolicyAccess { observed, written: None }, visit);
     }
 
-    fn change(
+    fn record_change(
         &mut self,
         chunk: &Chunk,
         (position, entry): (usize, &Entry),
@@ -103,12 +105,12 @@ impl PolicyTimeline<'_> {
                 ));
             }
         };
-        visit(&self.instance(self.quorum(purpose, change.action.policy(), signatures), vec![position]));
-        let after = self.later.next();
+        visit(&self.instance(self.quorum_pattern(purpose, change.action.policy(), signatures), vec![position]));
+        let after = self.remaining_states.next();
         let (pattern, numbers) = transition(chunk, entry, change, (purpose, attempt), [self.state, after]);
         visit(&Instance { numbers, ..self.instance(Pattern::Transition(pattern), vec![position]) });
         self.state = after;
-        self.access(
+        self.record_access(
             position,
             PolicyAccess { observed: change.previous, written: Some(after.map(|state| state.id)) },
             visit,
@@ -116,7 +118,7 @@ impl PolicyTimeline<'_> {
         Ok(())
     }
 
-    fn access(&mut self, position: usize, access: PolicyAccess<Option<PolicyId>>, visit: InstanceVisitor<'_>) {
+    fn record_access(&mut self, position: usize, access: PolicyAccess<Option<PolicyId>>, visit: InstanceVisitor<'_>) {
         if access.written.is_some() || self.window.last().is_none_or(|(_, last)| *last != access) {
             self.window.push((position, access));
         }
@@ -142,7 +144,12 @@ impl PolicyTimeline<'_> {
         visit(&self.instance(Pattern::PolicyOrder(PolicyOrderPattern { initial, accesses }), entries));
     }
 
-    fn quorum(&self, purpose: SigningPurpose, proposed: Option<&Policy>, signatures: &KeySignatures) -> Pattern {
+    fn quorum_pattern(
+        &self,
+        purpose: SigningPurpose,
+        proposed: Option<&Policy>,
+        signatures: &KeySignatures,
+    ) -> Pattern {
         let founding = self.state.is_none().then(|| Policy::single(self.party.into()));
         let current = self.state.map(|state| &state.policy).or(founding.as_ref());
         let proposed_keys = proposed.map(Policy::keys).unwrap_or_default();
@@ -208,14 +215,14 @@ fn transition(
         activates_pending: pending.is_some_and(|recovery| activates(&recovery.policy)),
         awaits_proposed: pending_after
             .is_some_and(|it| Some(&it.policy) == proposed && it.started_at == chunk.log_time),
-        counts_revision: revision_after == revision + 1,
+        increments_revision: revision_after == revision + 1,
         names_last_attempt: attempt == attempts,
         names_next_attempt: attempt == attempts + 1,
         records_attempt: attempts_after == attempt,
         resets_attempts: attempts_after == 0,
-        leaps: gap > hour,
+        has_time_leap: gap > hour,
         is_due: [gap, hour].map(|step| clock + step >= due),
-        waits_delay: [gap, hour].map(|step| due_after == clock + step + delay),
+        due_time_matches_delay: [gap, hour].map(|step| due_after == clock + step + delay),
     };
     (
         pattern,

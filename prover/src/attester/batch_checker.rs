@@ -9,15 +9,15 @@ use std::thread;
 use std::time::Instant;
 
 use crate::decomposition::Decomposition;
-use crate::prove::combine;
+use crate::prove::combine_verdicts;
 use crate::{Prover, ProverSettings};
 use checker::archive::Archive;
 use checker::attestation::ProofStatistics;
 use checker::collect::{BatchClaims, Collected, TestimonyFault};
 use checker::frontier::Standing;
-use checker::signatures::{PrecheckedBatch, screen};
+use checker::signatures::{PrecheckedBatch, precheck};
 use checker::{Chunk, Frontier, Replay, Verdict};
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use futures::executor::block_on;
 use ledger::batch::BatchRecord;
 use ledger::{Hash, Head, LogTime};
@@ -59,7 +59,7 @@ pub(crate) enum CheckRequest {
     Restore { at_most: u64, from_scratch: bool, reply_to: mpsc::Sender<CheckReply> },
     /// Processes batches in order. `bytes` is their total size. Batches up to `attested_batch` are already attested,
     /// and are only replayed.
-    ProcessBatches { batches: Vec<BatchRecord>, bytes: usize, attested: u64 },
+    ProcessBatches { batches: Vec<BatchRecord>, bytes: usize, attested_batch: u64 },
 }
 
 /// A response from the batch checker thread.
@@ -70,17 +70,17 @@ pub(crate) enum CheckReply {
         /// The frontier from which the replay continues.
         start: Frontier,
         /// The frontiers of the checkpoint that the replay resumes from and of any later checkpoints on disk.
-        found: Vec<Frontier>,
+        checkpoint_frontiers: Vec<Frontier>,
         /// The cached results of the batches after `at_most`, up to `start`.
-        since: Vec<CheckedBatch>,
+        unattested: Vec<CheckedBatch>,
         /// The reason why the batch that ends at `start` cannot be attested yet. If set, that batch is omitted from
         /// `unattested`.
-        held: Option<String>,
+        deferral_reason: Option<String>,
     },
     /// The replay could not be restored, or its archive failed.
     Failed(String),
     /// The results for a job's batches, up to the first batch that the replay rejects. `bytes` is the size of the job.
-    Processed { followed: Vec<BatchVerdict>, bytes: usize },
+    Processed { results: Vec<BatchVerdict>, bytes: usize },
 }
 
 /// The result for one batch.
@@ -95,10 +95,10 @@ pub(crate) enum BatchVerdict {
 }
 
 impl BatchVerdict {
-    const fn advanced(&self) -> bool {
+    const fn has_advanced(&self) -> bool {
         match self {
             Self::Replayed(replayed) => replayed.is_ok(),
-            Self::CheckedBatch(judged) => judged.refused.is_none(),
+            Self::CheckedBatch(checked) => checked.rejected_record.is_none(),
             Self::Deferred(_) => true,
         }
     }
@@ -116,7 +116,7 @@ pub(crate) struct CheckedBatch {
     pub(crate) statistics: ProofStatistics,
     pub(crate) patterns: BTreeSet<Hash>,
     /// The batch's record, if the replay rejected it.
-    pub(crate) refused: Option<Box<BatchRecord>>,
+    pub(crate) rejected_record: Option<Box<BatchRecord>>,
 }
 
 /// Consecutive batch records, each with its decoded claims and the result of signature verification.
@@ -138,26 +138,26 @@ struct BatchChecker {
     shared: Arc<ProverState>,
     entropy: Arc<dyn Entropy>,
     /// Whether statistics include durations.
-    timed: bool,
+    measures_time: bool,
     /// Whether the replay rejected a batch or deferred its attestation. Later jobs are then skipped until the next
     /// restore.
-    refused: bool,
+    is_paused: bool,
     /// The results of the batches checked since the last known attestation, cached so that a new session need not check
     /// them again.
     unattested: VecDeque<CheckedBatch>,
-    transactions_since_copy: u64,
+    transactions_since_checkpoint: u64,
     /// The batch at which the last checkpoint was due.
-    copied_batch: u64,
+    checkpoint_batch: u64,
     /// The log time at which the last checkpoint was due.
-    copied_at: LogTime,
+    checkpoint_log_time: LogTime,
     /// The replay's archive move count when the last checkpoint was due.
-    copied_moves: u64,
+    checkpoint_archive_moves: u64,
     /// The last attested batch that the thread knows of.
-    attested: u64,
+    attested_batch: u64,
     /// The checkpoints that the replay was loaded from or has written, in ascending order. Batch 0 stands for the empty ledger.
-    saved: Vec<u64>,
+    saved_checkpoints: Vec<u64>,
     /// The injected bug that was active on the thread that spawned the checker, if any.
-    flaw: Option<Flaw>,
+    injected_bug: Option<Flaw>,
 }
 
 /// Starts the checker thread. Once all job senders are dropped, the thread saves a checkpoint and exits.
@@ -168,13 +168,14 @@ pub(crate) fn start(
     shared: Arc<ProverState>,
 ) -> io::Result<mpsc::Sender<CheckRequest>> {
     let (jobs, requests) = mpsc::channel(JOBS_MAX);
-    let settings = options.proving;
-    let (entropy, timed) = (Arc::clone(&dependencies.entropy), !dependencies.judged_at_once);
-    let (ended, end) = std_mpsc::channel();
+    let settings = options.prover_settings;
+    let (entropy, measures_time) = (Arc::clone(&dependencies.entropy), !dependencies.checks_synchronously);
+    let (exit_guard, thread_exit) = std_mpsc::channel();
     let workers = Workers::start(options.workers)?;
-    let flaw = [Flaw::NeededCheckpointDeleted, Flaw::AttestedWithoutCheckpoint].into_iter().find(|it| is_planted(*it));
+    let injected_bug =
+        [Flaw::NeededCheckpointDeleted, Flaw::AttestedWithoutCheckpoint].into_iter().find(|it| is_injected(*it));
     let work = move |requests| {
-        let judge = BatchChecker {
+        let batch_checker = BatchChecker {
             prover: Prover::new(settings),
             settings,
             workers,
@@ -182,27 +183,27 @@ pub(crate) fn start(
             files,
             shared,
             entropy,
-            timed,
-            refused: false,
+            measures_time,
+            is_paused: false,
             unattested: VecDeque::new(),
-            transactions_since_copy: 0,
-            copied_batch: 0,
-            copied_at: LogTime::ZERO,
-            copied_moves: 0,
-            attested: 0,
-            saved: Vec::new(),
-            flaw,
+            transactions_since_checkpoint: 0,
+            checkpoint_batch: 0,
+            checkpoint_log_time: LogTime::ZERO,
+            checkpoint_archive_moves: 0,
+            attested_batch: 0,
+            saved_checkpoints: Vec::new(),
+            injected_bug,
         };
-        judge.work(requests);
-        drop(ended);
+        batch_checker.run(requests);
+        drop(exit_guard);
     };
     let thread = thread::Builder::new().name("prover".to_owned());
-    if timed {
+    if measures_time {
         thread.spawn(move || work(requests))?;
     } else {
         let (relay, relayed_requests) = mpsc::channel(JOBS_MAX);
         thread.spawn(move || work(relayed_requests))?;
-        drop(seams::tasks::spawn(BlockingRelay { jobs: Some(relay), end }.run(requests)));
+        drop(seams::tasks::spawn(BlockingRelay { jobs: Some(relay), thread_exit }.run(requests)));
     }
     Ok(jobs)
 }
@@ -211,7 +212,7 @@ pub(crate) fn start(
 struct BlockingRelay {
     jobs: Option<mpsc::Sender<CheckRequest>>,
     /// A channel that carries no messages, and closes when the checker thread exits.
-    end: std_mpsc::Receiver<()>,
+    thread_exit: std_mpsc::Receiver<()>,
 }
 
 impl BlockingRelay {
@@ -244,31 +245,33 @@ impl Drop for BlockingRelay {
     /// Waits until the thread has written its files, so that the next start finds all of them or none.
     fn drop(&mut self) {
         self.jobs = None;
-        let _closed = self.end.recv();
+        let _closed = self.thread_exit.recv();
     }
 }
 
 impl BatchChecker {
-    fn work(mut self, mut jobs: mpsc::Receiver<CheckRequest>) {
+    fn run(mut self, mut jobs: mpsc::Receiver<CheckRequest>) {
         let mut replies: Option<mpsc::Sender<CheckReply>> = None;
-        let mut begun = VecDeque::new();
-        while let Some((job, screened)) = begun.pop_front().or_else(|| Some(self.begin(jobs.blocking_recv()?))) {
-            let waiting = std::iter::from_fn(|| jobs.try_recv().ok()).take(JOBS_AHEAD - begun.len());
-            begun.extend(waiting.map(|job| self.begin(job)));
+        let mut prepared = VecDeque::new();
+        while let Some((job, prechecked)) =
+            prepared.pop_front().or_else(|| Some(self.prepare_job(jobs.blocking_recv()?)))
+        {
+            let waiting = std::iter::from_fn(|| jobs.try_recv().ok()).take(JOBS_AHEAD - prepared.len());
+            prepared.extend(waiting.map(|job| self.prepare_job(job)));
             let reply = match job {
                 CheckRequest::Restore { at_most, from_scratch, reply_to } => {
                     replies = Some(reply_to);
-                    self.refused = false;
+                    self.is_paused = false;
                     self.restore(at_most, from_scratch)
                 }
-                CheckRequest::ProcessBatches { bytes, attested, .. } => {
-                    let followed = self.follow(screened, attested);
+                CheckRequest::ProcessBatches { bytes, attested_batch, .. } => {
+                    let results = self.process_batches(prechecked, attested_batch);
                     // A local disk failure is no evidence against the ledger, so the verdicts are discarded.
                     match self.replay.as_ref().and_then(Replay::archive_fault) {
                         Some(fault) => {
                             CheckReply::Failed(format!("{fault}. Check the prover's disk, and start it again"))
                         }
-                        None => CheckReply::Processed { followed, bytes },
+                        None => CheckReply::Processed { results, bytes },
                     }
                 }
             };
@@ -279,7 +282,7 @@ impl BatchChecker {
             }
         }
         // No job has reported the last attestations, and their checkpoints must not count towards `CHECKPOINTS_AHEAD_MAX`.
-        self.attested = self.attested.max(self.shared.metrics().attested_batch);
+        self.attested_batch = self.attested_batch.max(self.shared.metrics().attested_batch);
         self.checkpoint();
         // Closing the channel lets the process exit, and the exit handlers of RocksDB and Z3 must not run while they are in use.
         drop(self);
@@ -287,128 +290,134 @@ impl BatchChecker {
     }
 
     /// Takes the batches out of a job, and hands them to the workers.
-    fn begin(&self, mut job: CheckRequest) -> (CheckRequest, Vec<PendingWork<PrecheckedBatches>>) {
-        let mut screened = Vec::new();
-        if let CheckRequest::ProcessBatches { batches, attested, .. } = &mut job {
+    fn prepare_job(&self, mut job: CheckRequest) -> (CheckRequest, Vec<PendingWork<PrecheckedBatches>>) {
+        let mut prechecked = Vec::new();
+        if let CheckRequest::ProcessBatches { batches, attested_batch, .. } = &mut job {
             while !batches.is_empty() {
-                let (attested, mut transactions) = (*attested, 0);
+                let (attested_batch, mut transactions) = (*attested_batch, 0);
                 let last = batches.iter().position(|record| {
                     transactions += record.records.len();
                     transactions >= VERIFICATION_TRANSACTIONS_MIN
                 });
                 let part = batches.drain(..last.map_or(batches.len(), |last| last + 1)).collect();
                 let archive = self.replay.as_ref().and_then(Replay::shared_archive);
-                screened.push(self.workers.prepare(move || screen_new(part, attested, archive.as_deref())));
+                prechecked
+                    .push(self.workers.prepare(move || precheck_unattested(part, attested_batch, archive.as_deref())));
             }
         }
-        (job, screened)
+        (job, prechecked)
     }
 
     fn restore(&mut self, at_most: u64, from_scratch: bool) -> CheckReply {
-        self.forget_attested(at_most);
-        let known = !from_scratch && self.unattested.front().is_some_and(|first| first.before.batch == at_most);
+        self.discard_attested(at_most);
+        let has_cached_verdicts =
+            !from_scratch && self.unattested.front().is_some_and(|first| first.before.batch == at_most);
         // If the directory cannot be read, `load_checkpoint` reports the error.
         let earliest = if from_scratch { self.files.checkpoint_up_to(at_most).unwrap_or(u64::MAX) } else { 0 };
         let is_usable = |replay: &Replay| {
             let Frontier { standing, batch, .. } = *replay.frontier();
-            standing == Standing::BetweenBatches && (known || (earliest..=at_most).contains(&batch))
+            standing == Standing::BetweenBatches && (has_cached_verdicts || (earliest..=at_most).contains(&batch))
         };
-        let mut found = Vec::new();
+        let mut checkpoint_frontiers = Vec::new();
         if !self.replay.as_ref().is_some_and(is_usable) {
             self.unattested.clear();
-            found = match self.read_copies(at_most) {
-                Ok(found) => found,
+            checkpoint_frontiers = match self.load_checkpoint(at_most) {
+                Ok(checkpoint_frontiers) => checkpoint_frontiers,
                 Err(fault) => return CheckReply::Failed(format!("the prover's directory cannot be read: {fault}")),
             };
         }
         self.checkpoint_before_gap();
-        let mut since: Vec<CheckedBatch> = self.unattested.iter().cloned().collect();
-        let mut held = None;
-        if !since.is_empty() {
-            self.attested = at_most;
-            held = self.ensure_resumable().err();
+        let mut unattested: Vec<CheckedBatch> = self.unattested.iter().cloned().collect();
+        let mut deferral_reason = None;
+        if !unattested.is_empty() {
+            self.attested_batch = at_most;
+            deferral_reason = self.ensure_resumable().err();
         }
-        if held.is_some() {
-            self.refused = true;
-            since.pop();
+        if deferral_reason.is_some() {
+            self.is_paused = true;
+            unattested.pop();
         }
         self.replay.as_ref().map_or_else(
             || CheckReply::Failed("there is no replay".to_owned()),
-            |it| CheckReply::Restored { start: *it.frontier(), found, since, held },
+            |it| CheckReply::Restored { start: *it.frontier(), checkpoint_frontiers, unattested, deferral_reason },
         )
     }
 
-    fn forget_attested(&mut self, attested: u64) {
-        let attested_count = self.unattested.partition_point(|judged| judged.head.batch <= attested);
+    fn discard_attested(&mut self, attested_batch: u64) {
+        let attested_count = self.unattested.partition_point(|checked| checked.head.batch <= attested_batch);
         self.unattested.drain(..attested_count);
     }
 
     /// Loads the newest checkpoint at or before batch `at_most`. Returns the frontiers of that checkpoint and of all
     /// later checkpoints.
-    fn read_copies(&mut self, at_most: u64) -> io::Result<Vec<Frontier>> {
+    fn load_checkpoint(&mut self, at_most: u64) -> io::Result<Vec<Frontier>> {
         let seed = next_u64(&*self.entropy);
-        let mut found = self.files.later_frontiers(at_most)?;
-        let copy = self.files.newest_replay(at_most, seed)?;
-        found.extend(copy.as_ref().map(|copy| *copy.frontier()));
-        let replay = copy.map_or_else(|| self.files.genesis(seed), Ok)?;
-        self.copied_moves = replay.archive_moves();
-        (self.copied_batch, self.copied_at) = (replay.frontier().batch, replay.frontier().log_time);
-        self.saved = vec![replay.frontier().batch];
+        let mut checkpoint_frontiers = self.files.later_frontiers(at_most)?;
+        let checkpoint = self.files.newest_replay(at_most, seed)?;
+        checkpoint_frontiers.extend(checkpoint.as_ref().map(|checkpoint| *checkpoint.frontier()));
+        let replay = checkpoint.map_or_else(|| self.files.genesis(seed), Ok)?;
+        self.checkpoint_archive_moves = replay.archive_moves();
+        (self.checkpoint_batch, self.checkpoint_log_time) = (replay.frontier().batch, replay.frontier().log_time);
+        self.saved_checkpoints = vec![replay.frontier().batch];
         self.replay = Some(replay);
-        Ok(found)
+        Ok(checkpoint_frontiers)
     }
 
-    fn follow(&mut self, screened: Vec<PendingWork<PrecheckedBatches>>, attested: u64) -> Vec<BatchVerdict> {
-        if self.refused {
+    fn process_batches(
+        &mut self,
+        prechecked: Vec<PendingWork<PrecheckedBatches>>,
+        attested_batch: u64,
+    ) -> Vec<BatchVerdict> {
+        if self.is_paused {
             return Vec::new();
         }
-        self.attested = attested;
-        self.forget_attested(attested);
-        let (mut followed, mut held) = (Vec::new(), None);
-        for (record, screened) in screened.into_iter().flat_map(PendingWork::wait) {
-            let (judgement, solving) = Stage::Apply.measure(|| {
-                if record.head.batch <= attested {
-                    return (BatchVerdict::Replayed(self.replay(Box::new(record), screened)), None);
+        self.attested_batch = attested_batch;
+        self.discard_attested(attested_batch);
+        let (mut results, mut deferral_reason) = (Vec::new(), None);
+        for (record, prechecked) in prechecked.into_iter().flat_map(PendingWork::wait) {
+            let (batch_verdict, solving) = Stage::Apply.measure(|| {
+                if record.head.batch <= attested_batch {
+                    return (BatchVerdict::Replayed(self.replay(Box::new(record), prechecked)), None);
                 }
-                let (judged, solving) = self.judge(Box::new(record), screened);
-                (BatchVerdict::CheckedBatch(Box::new(judged)), solving)
+                let (checked, solving) = self.check_batch(Box::new(record), prechecked);
+                (BatchVerdict::CheckedBatch(Box::new(checked)), solving)
             });
-            if judgement.advanced() {
-                held = self.ensure_resumable().err();
+            if batch_verdict.has_advanced() {
+                deferral_reason = self.ensure_resumable().err();
             }
-            self.refused = !judgement.advanced() || held.is_some();
-            followed.push((judgement, solving));
-            if self.refused {
+            self.is_paused = !batch_verdict.has_advanced() || deferral_reason.is_some();
+            results.push((batch_verdict, solving));
+            if self.is_paused {
                 break;
             }
         }
-        for (judgement, solving) in &mut followed {
-            let BatchVerdict::CheckedBatch(judged) = judgement else { continue };
+        for (batch_verdict, solving) in &mut results {
+            let BatchVerdict::CheckedBatch(checked) = batch_verdict else { continue };
             if let Some(solved) = solving.take().map(PendingWork::wait) {
-                Stage::Proving.measure(|| self.conclude(judged, solved));
+                Stage::Proving.measure(|| self.add_solver_verdict(checked, solved));
             }
-            self.count(judged);
-            if judged.refused.is_none() {
-                self.unattested.push_back(CheckedBatch::clone(judged));
+            self.record_metrics(checked);
+            if checked.rejected_record.is_none() {
+                self.unattested.push_back(CheckedBatch::clone(checked));
             }
         }
-        if let Some((why, (last, _))) = held.zip(followed.last_mut()) {
-            *last = BatchVerdict::Deferred(why);
+        if let Some((reason, (last, _))) = deferral_reason.zip(results.last_mut()) {
+            *last = BatchVerdict::Deferred(reason);
         }
-        followed.into_iter().map(|(judgement, _)| judgement).collect()
+        results.into_iter().map(|(batch_verdict, _)| batch_verdict).collect()
     }
 
     fn replay(
         &mut self,
         record: Box<BatchRecord>,
-        screened: Result<PrecheckedBatch, TestimonyFault>,
+        prechecked: Result<PrecheckedBatch, TestimonyFault>,
     ) -> Result<Frontier, (Verdict, Box<BatchRecord>)> {
         let Some(replay) = self.replay.as_mut() else {
             return Err((Verdict::Inconclusive("there is no replay".to_owned()), record));
         };
-        let chunks = match screened {
-            Ok(screened) => screened.collected(replay),
-            Err(fault) => return Err((unreadable(&fault), record)),
+        let chunks = match prechecked {
+            Ok(prechecked) => prechecked.into_chunks(replay),
+            Err(fault) => return Err((inconsistent_record_verdict(&fault), record)),
         };
         for chunk in &chunks {
             if let Err(finding) = replay.accept_collected(chunk) {
@@ -422,13 +431,13 @@ impl BatchChecker {
     }
 
     /// Checks a batch by replaying it, and submits it to the workers for decomposition into patterns.
-    fn judge(
+    fn check_batch(
         &mut self,
         record: Box<BatchRecord>,
-        screened: Result<PrecheckedBatch, TestimonyFault>,
+        prechecked: Result<PrecheckedBatch, TestimonyFault>,
     ) -> (CheckedBatch, Option<PendingWork<DecomposedBatch>>) {
         let before = self.replay.as_ref().map_or_else(Frontier::genesis, |replay| *replay.frontier());
-        let mut judged = CheckedBatch {
+        let mut checked = CheckedBatch {
             head: record.head,
             before,
             after: before,
@@ -436,75 +445,76 @@ impl BatchChecker {
             verdict: Verdict::Inconclusive("there is no replay".to_owned()),
             statistics: ProofStatistics::default(),
             patterns: BTreeSet::new(),
-            refused: None,
+            rejected_record: None,
         };
-        let refused = |judged: CheckedBatch, record| (CheckedBatch { refused: Some(record), ..judged }, None);
-        let Some(replay) = self.replay.as_mut() else { return refused(judged, record) };
-        let chunks = match screened {
-            Ok(screened) => screened.collected(replay),
+        let rejected =
+            |checked: CheckedBatch, record| (CheckedBatch { rejected_record: Some(record), ..checked }, None);
+        let Some(replay) = self.replay.as_mut() else { return rejected(checked, record) };
+        let chunks = match prechecked {
+            Ok(prechecked) => prechecked.into_chunks(replay),
             Err(fault) => {
-                judged.verdict = unreadable(&fault);
-                return refused(judged, record);
+                checked.verdict = inconsistent_record_verdict(&fault);
+                return rejected(checked, record);
             }
         };
-        judged.after = chunks.last().map_or(before, |last| last.chunk().after);
-        let began = Instant::now();
+        checked.after = chunks.last().map_or(before, |last| last.chunk().after);
+        let started_at = Instant::now();
         let replayed = chunks.iter().try_for_each(|chunk| replay.accept_collected(chunk).map(drop));
-        judged.statistics.total_us = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
+        checked.statistics.total_us = u64::try_from(started_at.elapsed().as_micros()).unwrap_or(u64::MAX);
         let (audit_every, is_accepted) = (self.settings.audit_every, replayed.is_ok());
         let solving = self.workers.solve(move || {
             let all: Vec<&Chunk> = chunks.iter().map(Collected::chunk).collect();
-            let decomposition = Decomposition::of(&all, is_accepted, audit_every);
+            let decomposition = Decomposition::from_chunks(&all, is_accepted, audit_every);
             DecomposedBatch { evidence: Chunk::digest(all), decomposition, chunks }
         });
         match replayed {
             Ok(()) => {
-                judged.verdict = Verdict::Proved;
+                checked.verdict = Verdict::Proved;
                 self.checkpoint_if_due(&record);
             }
-            Err(finding) => (judged.verdict, judged.refused) = (finding.into(), Some(record)),
+            Err(finding) => (checked.verdict, checked.rejected_record) = (finding.into(), Some(record)),
         }
-        (judged, Some(solving))
+        (checked, Some(solving))
     }
 
     /// Adds the solver's findings to those of the replay, whose verdict takes precedence.
-    fn conclude(&mut self, judged: &mut CheckedBatch, batch: DecomposedBatch) {
+    fn add_solver_verdict(&mut self, checked: &mut CheckedBatch, batch: DecomposedBatch) {
         let chunks: Vec<&Chunk> = batch.chunks.iter().map(Collected::chunk).collect();
         let report = self.prover.solve_decomposed(&chunks, &batch.decomposition);
-        judged.statistics.add(&report.statistics);
-        judged.patterns = report.patterns;
-        judged.verdict = combine(&judged.verdict, &report.verdict);
-        if !self.timed {
-            (judged.statistics.solver_us, judged.statistics.total_us) = (0, 0);
+        checked.statistics.add(&report.statistics);
+        checked.patterns = report.patterns;
+        checked.verdict = combine_verdicts(&checked.verdict, &report.verdict);
+        if !self.measures_time {
+            (checked.statistics.solver_us, checked.statistics.total_us) = (0, 0);
         }
-        judged.evidence = Some(batch.evidence);
+        checked.evidence = Some(batch.evidence);
         // Free the evidence on a worker, to keep that cost off the replay thread.
         self.workers.solve(|| drop(batch));
     }
 
-    fn count(&self, judged: &CheckedBatch) {
+    fn record_metrics(&self, checked: &CheckedBatch) {
         self.shared.update(|metrics| {
-            metrics.judged_batch = judged.head.batch;
-            match &judged.verdict {
+            metrics.checked_batch = checked.head.batch;
+            match &checked.verdict {
                 Verdict::Proved => metrics.proved += 1,
                 Verdict::Refuted(_) => metrics.refuted += 1,
                 Verdict::Inconclusive(_) => metrics.inconclusive += 1,
             }
-            metrics.statistics.add(&judged.statistics);
+            metrics.statistics.add(&checked.statistics);
         });
     }
 
     /// Writes a checkpoint if one is due. The schedule keeps checkpoints a small share of the total work.
     fn checkpoint_if_due(&mut self, record: &BatchRecord) {
-        self.transactions_since_copy += u64::try_from(record.records.len()).unwrap_or(u64::MAX);
+        self.transactions_since_checkpoint += u64::try_from(record.records.len()).unwrap_or(u64::MAX);
         let Some(replay) = &self.replay else { return };
-        let held = u64::try_from(replay.counts().1).unwrap_or(u64::MAX);
+        let resident_transactions = u64::try_from(replay.counts().1).unwrap_or(u64::MAX);
         let retained = replay.first_kept_batch()..record.head.batch;
         // A checkpoint is smallest right after history has moved to the archive.
-        if std::mem::replace(&mut self.copied_moves, replay.archive_moves()) != replay.archive_moves()
-            || self.transactions_since_copy >= held.max(CHECKPOINT_TRANSACTIONS_MIN)
-            || is_stale(self.copied_batch, &retained, replay.forgets())
-            || nears_pruning(self.copied_at, record.head.log_time, replay.keep_history_ms())
+        if std::mem::replace(&mut self.checkpoint_archive_moves, replay.archive_moves()) != replay.archive_moves()
+            || self.transactions_since_checkpoint >= resident_transactions.max(CHECKPOINT_TRANSACTIONS_MIN)
+            || is_stale(self.checkpoint_batch, &retained, replay.forgets())
+            || nears_pruning(self.checkpoint_log_time, record.head.log_time, replay.keep_history_ms())
         {
             Stage::Snapshot.measure(|| self.checkpoint());
         }
@@ -514,7 +524,7 @@ impl BatchChecker {
     /// because the batches after it are attested and may be pruned.
     fn checkpoint_before_gap(&mut self) {
         let batch = self.replay.as_ref().map_or(0, |replay| replay.frontier().batch);
-        if batch > 0 && self.shared.batch_before_gap() == Some(batch) && !self.files.copy_path(batch).exists() {
+        if batch > 0 && self.shared.batch_before_gap() == Some(batch) && !self.files.checkpoint_path(batch).exists() {
             self.checkpoint();
         }
     }
@@ -531,9 +541,9 @@ impl BatchChecker {
     }
 
     fn reset_checkpoint_schedule(&mut self) {
-        self.transactions_since_copy = 0;
+        self.transactions_since_checkpoint = 0;
         if let Some(frontier) = self.replay.as_ref().map(Replay::frontier) {
-            (self.copied_batch, self.copied_at) = (frontier.batch, frontier.log_time);
+            (self.checkpoint_batch, self.checkpoint_log_time) = (frontier.batch, frontier.log_time);
         }
     }
 
@@ -544,7 +554,8 @@ impl BatchChecker {
             |it: &Replay| it.frontier().standing == Standing::BetweenBatches && it.archive_fault().is_none();
         self.replay.as_ref().is_some_and(is_intact)
             && self.shared.has_attested()
-            && self.saved.iter().filter(|batch| **batch > self.attested).count() < CHECKPOINTS_AHEAD_MAX
+            && self.saved_checkpoints.iter().filter(|batch| **batch > self.attested_batch).count()
+                < CHECKPOINTS_AHEAD_MAX
     }
 
     /// Ensures that the prover can resume from its disk after the replay's last batch is attested, at which point the
@@ -552,15 +563,15 @@ impl BatchChecker {
     /// yet.
     fn ensure_resumable(&mut self) -> Result<(), String> {
         let Some(replay) = &self.replay else { return Ok(()) };
-        let (batch, newest) = (replay.frontier().batch, self.saved.last().copied().unwrap_or(0));
-        if batch <= self.attested
+        let (batch, newest) = (replay.frontier().batch, self.saved_checkpoints.last().copied().unwrap_or(0));
+        if batch <= self.attested_batch
             || replay.first_kept_batch() <= newest + 1
-            || self.has_flaw(Flaw::AttestedWithoutCheckpoint)
+            || self.has_injected_bug(Flaw::AttestedWithoutCheckpoint)
         {
             return Ok(());
         }
         // a successor's first batch can need a checkpoint, and has no earlier attestation to wait for
-        if batch > self.attested + 1 && !self.may_checkpoint() {
+        if batch > self.attested_batch + 1 && !self.may_checkpoint() {
             return Err(format!("the checkpoint at batch {batch} has to wait until the earlier batches are attested"));
         }
         self.reset_checkpoint_schedule();
@@ -578,15 +589,16 @@ impl BatchChecker {
         let replay = self.replay.as_ref().filter(|replay| replay.archive_fault().is_none());
         let replay = replay.ok_or_else(|| io::Error::other("the replay's archive has failed"))?;
         let batch = replay.frontier().batch;
-        if self.saved.last() == Some(&batch) && self.files.copy_path(batch).exists() {
+        if self.saved_checkpoints.last() == Some(&batch) && self.files.checkpoint_path(batch).exists() {
             return Ok(());
         }
-        let resume_from = self.saved.iter().copied().rfind(|saved| *saved <= self.attested).unwrap_or(0);
+        let resume_from =
+            self.saved_checkpoints.iter().copied().rfind(|saved| *saved <= self.attested_batch).unwrap_or(0);
         // Delete old checkpoints first, in case the disk is full.
         self.remove_checkpoints(batch, resume_from);
         self.files.save_replay(replay)?;
-        self.saved.retain(|saved| (resume_from..batch).contains(saved));
-        self.saved.push(batch);
+        self.saved_checkpoints.retain(|saved| (resume_from..batch).contains(saved));
+        self.saved_checkpoints.push(batch);
         self.remove_checkpoints(batch, resume_from);
         Ok(())
     }
@@ -594,7 +606,7 @@ impl BatchChecker {
     /// Deletes checkpoints that no restart can need. Those after `resume_from` stay, because the ledger may already contain an
     /// attestation that this thread does not know of.
     fn remove_checkpoints(&self, up_to: u64, resume_from: u64) {
-        let last_needed = if self.has_flaw(Flaw::NeededCheckpointDeleted) { resume_from } else { up_to };
+        let last_needed = if self.has_injected_bug(Flaw::NeededCheckpointDeleted) { resume_from } else { up_to };
         let before_gap = self.shared.batch_before_gap().map(|batch| self.files.checkpoint_up_to(batch)).transpose();
         let removed = before_gap.and_then(|before_gap| {
             let is_needed = |batch| (resume_from..=last_needed).contains(&batch) || Some(batch) == before_gap;
@@ -605,54 +617,59 @@ impl BatchChecker {
         }
     }
 
-    fn has_flaw(&self, flaw: Flaw) -> bool {
-        flaws::COMPILED && self.flaw == Some(flaw)
+    fn has_injected_bug(&self, injected_bug: Flaw) -> bool {
+        flaws::COMPILED && self.injected_bug == Some(injected_bug)
     }
 
     fn publish_metrics(&self) {
         let count = |length: usize| u64::try_from(length).unwrap_or(u64::MAX);
-        let (live, transactions) = self.replay.as_ref().map(Replay::counts).unwrap_or_default();
+        let (unspent, transactions) = self.replay.as_ref().map(Replay::counts).unwrap_or_default();
         self.shared.update(|metrics| {
             metrics.patterns = count(self.prover.cache().len());
             metrics.solvers_replaced = self.prover.solver_statistics().replaced;
-            metrics.live_outputs = count(live);
+            metrics.unspent_outputs = count(unspent);
             metrics.replayed_transactions = count(transactions);
         });
     }
 }
 
 /// Verifies the signatures of all batches together, except the batches up to `attested_batch`, which are only replayed.
-fn screen_new(batches: Vec<BatchRecord>, attested: u64, archive: Option<&dyn Archive>) -> PrecheckedBatches {
-    let mut new = screen(batches.iter().filter(|record| record.head.batch > attested)).into_iter();
+fn precheck_unattested(
+    batches: Vec<BatchRecord>,
+    attested_batch: u64,
+    archive: Option<&dyn Archive>,
+) -> PrecheckedBatches {
+    let mut new = precheck(batches.iter().filter(|record| record.head.batch > attested_batch)).into_iter();
     let with_result = |record: BatchRecord| {
-        let screened = if record.head.batch > attested {
+        let prechecked = if record.head.batch > attested_batch {
             new.next().expect("every new batch was prechecked")
         } else {
-            BatchClaims::of_record(&record).map(PrecheckedBatch::judged_before)
+            BatchClaims::from_record(&record).map(PrecheckedBatch::assume_verified)
         };
-        if let (Some(archive), Ok(screened)) = (archive, &screened) {
-            archive.prefetch(&screened.archive_keys());
+        if let (Some(archive), Ok(prechecked)) = (archive, &prechecked) {
+            archive.prefetch(&prechecked.archive_keys());
         }
-        (record, screened)
+        (record, prechecked)
     };
     batches.into_iter().map(with_result).collect()
 }
 
 /// Returns whether the checkpoint at `checkpoint_batch` is too old for a ledger that retains the batches in `retained`.
 /// Always false if the ledger has not pruned and is not configured to.
-const fn is_stale(copied_batch: u64, retained: &Range<u64>, forgets: bool) -> bool {
-    let age = retained.end.saturating_sub(copied_batch);
-    (forgets || retained.start > 1)
+const fn is_stale(checkpoint_batch: u64, retained: &Range<u64>, prunes: bool) -> bool {
+    let age = retained.end.saturating_sub(checkpoint_batch);
+    (prunes || retained.start > 1)
         && age > retained.end.saturating_sub(retained.start) / CHECKPOINTS_PER_RETENTION_PERIOD
 }
 
 /// Whether a checkpoint has used up its share of the retention period. Counting batches is not enough, because a new or
 /// shorter period, or the expiry of a burst of traffic, prunes most of the retained batches in one step.
-fn nears_pruning(copied_at: LogTime, now: LogTime, keep_history_ms: Option<u64>) -> bool {
-    keep_history_ms.is_some_and(|keep_ms| copied_at.plus_millis(keep_ms / CHECKPOINTS_PER_RETENTION_PERIOD) < now)
+fn nears_pruning(checkpoint_log_time: LogTime, now: LogTime, keep_history_ms: Option<u64>) -> bool {
+    keep_history_ms
+        .is_some_and(|keep_ms| checkpoint_log_time.plus_millis(keep_ms / CHECKPOINTS_PER_RETENTION_PERIOD) < now)
 }
 
-fn unreadable(fault: &TestimonyFault) -> Verdict {
+fn inconsistent_record_verdict(fault: &TestimonyFault) -> Verdict {
     let message = format!("the record of the batch contradicts itself: {fault}");
     Verdict::Refuted(Box::new(checker::Counterexample::new(checker::Invariant::Completeness, message)))
 }
@@ -662,13 +679,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_copy_is_stale_after_a_third_of_the_retained_history_only_if_the_ledger_prunes() {
+    fn a_checkpoint_is_stale_after_a_third_of_the_retained_history_only_if_the_ledger_prunes() {
         assert!(!is_stale(0, &(1..90_000), false));
-        for forgets in [false, true] {
-            assert!(!is_stale(9_700, &(9_100..10_000), forgets));
-            assert!(is_stale(9_699, &(9_100..10_000), forgets));
-            assert!(is_stale(0, &(9_100..10_000), forgets));
-            assert!(!is_stale(10_000, &(10_000..10_000), forgets));
+        for prunes in [false, true] {
+            assert!(!is_stale(9_700, &(9_100..10_000), prunes));
+            assert!(is_stale(9_699, &(9_100..10_000), prunes));
+            assert!(is_stale(0, &(9_100..10_000), prunes));
+            assert!(!is_stale(10_000, &(10_000..10_000), prunes));
         }
         // The rule also applies before the ledger prunes for the first time.
         assert!(is_stale(0, &(1..90_000), true));

@@ -26,36 +26,36 @@ pub(crate) enum Continuity {
 }
 
 /// Asks all nodes for the batch that ended at this frontier, until one has it.
-pub(crate) async fn check(nodes: &[NodeClient], known: &Frontier) -> Continuity {
+pub(crate) async fn check(nodes: &[NodeClient], frontier: &Frontier) -> Continuity {
     let requests =
-        nodes.iter().map(|node| async { timeout(BATCH_TIMEOUT, has_batch(&node.client, known)).await.ok()?.ok() });
-    let mut answers: FuturesUnordered<_> = requests.collect();
-    let mut denied = 0;
-    while let Some(answer) = answers.next().await {
-        match answer {
+        nodes.iter().map(|node| async { timeout(BATCH_TIMEOUT, has_batch(&node.client, frontier)).await.ok()?.ok() });
+    let mut responses: FuturesUnordered<_> = requests.collect();
+    let mut denials = 0;
+    while let Some(response) = responses.next().await {
+        match response {
             Some(true) => return Continuity::Confirmed,
-            Some(false) => denied += 1,
+            Some(false) => denials += 1,
             None => {}
         }
     }
-    if denied * 2 > nodes.len() { Continuity::Denied } else { Continuity::Unknown }
+    if denials * 2 > nodes.len() { Continuity::Denied } else { Continuity::Unknown }
 }
 
-async fn has_batch(node: &Client, known: &Frontier) -> Result<bool, Problem> {
+async fn has_batch(node: &Client, frontier: &Frontier) -> Result<bool, Problem> {
     // a linearizable read, because a node that is behind the others may not have the batch yet
     let newest = node.position(Consistency::Linearizable).await?;
-    if newest.batch < known.batch {
+    if newest.batch < frontier.batch {
         return Ok(false);
     }
-    if known.batch == 0 {
+    if frontier.batch == 0 {
         return Ok(true);
     }
-    let first = match node.evidence(known.batch).await {
+    let first = match node.evidence(frontier.batch).await {
         Ok(mut evidence) => evidence.next().await,
         Err(problem) => Some(Err(problem)),
     };
     match first {
-        Some(Ok(record)) => Ok(known.agrees_with(&record.head)),
+        Some(Ok(record)) => Ok(frontier.agrees_with(&record.head)),
         // The batch was pruned. If the prover cannot resume from there, its next request for evidence detects and
         // reports that.
         Some(Err(problem)) if problem.kind == ProblemKind::PositionUnavailable => Ok(true),

@@ -29,39 +29,50 @@ pub(crate) enum Blame {
 /// Resolves disputes about a batch by comparing the versions that different nodes serve.
 #[derive(Clone)]
 pub(crate) struct Disputes {
-    all: Client,
+    cluster_client: Client,
     addresses: Arc<[String]>,
     files: ProverDirectory,
     shared: Arc<ProverState>,
 }
 
 impl Disputes {
-    pub(crate) fn new(all: &Client, nodes: &[NodeClient], files: ProverDirectory, shared: Arc<ProverState>) -> Self {
-        Self { all: all.clone(), addresses: nodes.iter().map(|node| node.address.clone()).collect(), files, shared }
+    pub(crate) fn new(
+        cluster_client: &Client,
+        nodes: &[NodeClient],
+        files: ProverDirectory,
+        shared: Arc<ProverState>,
+    ) -> Self {
+        Self {
+            cluster_client: cluster_client.clone(),
+            addresses: nodes.iter().map(|node| node.address.clone()).collect(),
+            files,
+            shared,
+        }
     }
 
     /// Wraps a node's evidence stream so that each batch is compared with a second node's version, if one responds. The
     /// stream yields an error where most nodes serve a different batch. Without this check, a node could make honest
     /// provers disagree by substituting another valid signature in a transaction.
-    pub(crate) fn witnessed(&self, source: usize, evidence: EvidenceStream) -> EvidenceStream {
+    pub(crate) fn cross_checked(&self, source: usize, evidence: EvidenceStream) -> EvidenceStream {
         let next = move |(disputes, mut witnesses, mut evidence): (Self, Witnesses, EvidenceStream)| async move {
             let mut next = evidence.next().await?;
             if let Ok(record) = &next
                 && witnesses.compare(source, record).await == SecondOpinion::Differs
-                && let Some(what) = disputes.outvote(source, record).await
+                && let Some(description) = disputes.mark_minority_faulty(source, record).await
             {
-                next = Err(Problem::new(ProblemKind::DoubtfulAnswer, what));
+                next = Err(Problem::new(ProblemKind::DoubtfulAnswer, description));
             }
             Some((next, (disputes, witnesses, evidence)))
         };
-        stream::unfold((self.clone(), Witnesses::new(&self.all), evidence), next).fuse().boxed()
+        stream::unfold((self.clone(), Witnesses::new(&self.cluster_client), evidence), next).fuse().boxed()
     }
 
     /// Marks as faulty the nodes whose version of a batch differs from the majority's. If `source` is among them,
     /// returns a description of its fault.
-    async fn outvote(&self, source: usize, record: &BatchRecord) -> Option<String> {
-        let versions = self.all.versions_of_batch(source, record).await;
-        let Some(agreed) = versions.iter().find(|version| version.endpoints.len() > 1 && prevails(version, &versions))
+    async fn mark_minority_faulty(&self, source: usize, record: &BatchRecord) -> Option<String> {
+        let versions = self.cluster_client.versions_of_batch(source, record).await;
+        let Some(majority) =
+            versions.iter().find(|version| version.endpoints.len() > 1 && has_plurality(version, &versions))
         else {
             let batch = record.head.batch;
             tracing::warn!(
@@ -71,25 +82,25 @@ impl Disputes {
             );
             return None;
         };
-        let mut own = None;
-        for version in versions.iter().filter(|version| version.record != agreed.record) {
-            let why = version.fault().unwrap_or_else(|| "it differs from the evidence of the majority".to_owned());
+        let mut source_fault = None;
+        for version in versions.iter().filter(|version| version.record != majority.record) {
+            let reason = version.fault().unwrap_or_else(|| "it differs from the evidence of the majority".to_owned());
             for node in &version.endpoints {
-                self.save(*node, &version.record, &why);
-                let what = self.name_liar(*node, agreed, &why);
-                own = own.or((*node == source).then_some(what));
+                self.save_rejected(*node, &version.record, &reason);
+                let description = self.report_faulty_node(*node, majority, &reason);
+                source_fault = source_fault.or((*node == source).then_some(description));
             }
         }
-        own
+        source_fault
     }
 
     /// Finds who is at fault for a record that `source` sent, and that was not accepted with this verdict.
     pub(crate) async fn blame(&self, source: usize, record: &BatchRecord, verdict: &Verdict) -> Blame {
-        let why = &verdict.to_string();
-        self.save(source, record, why);
-        let versions = self.all.versions_of_batch(source, record).await;
-        let Some(own) = versions.iter().find(|version| version.record == *record) else {
-            return Blame::Unknown(why.to_owned());
+        let reason = &verdict.to_string();
+        self.save_rejected(source, record, reason);
+        let versions = self.cluster_client.versions_of_batch(source, record).await;
+        let Some(source_version) = versions.iter().find(|version| version.record == *record) else {
+            return Blame::Unknown(reason.to_owned());
         };
         let may_be_right = |other: &&ServedBatch| {
             other.record != *record
@@ -97,23 +108,25 @@ impl Disputes {
                 && other.fault().is_none()
         };
         match versions.iter().find(may_be_right) {
-            Some(other) if other.endpoints.len() >= own.endpoints.len() => {
-                return Blame::Node(self.name_liar(source, other, why));
+            Some(other) if other.endpoints.len() >= source_version.endpoints.len() => {
+                return Blame::Node(self.report_faulty_node(source, other, reason));
             }
-            Some(_) | None if own.endpoints.len() > 1 || self.is_only_source(source, own, verdict).await => {
+            Some(_) | None
+                if source_version.endpoints.len() > 1 || self.is_only_source(source, source_version, verdict).await =>
+            {
                 return Blame::Ledger;
             }
             Some(_) | None => {}
         }
-        let what = format!(
+        let description = format!(
             "batch {} cannot be checked: node {} serves invalid evidence, and too few other nodes confirm or \
              correct it. Configure the prover with the addresses of all nodes, and check that they are running. \
-             In that node's evidence: {why}",
+             In that node's evidence: {reason}",
             record.head.batch,
             self.address(source)
         );
-        tracing::error!(what, "ALARM: a node is faulty, or the ledger is incorrect");
-        Blame::Unknown(what)
+        tracing::error!(what = description, "ALARM: a node is faulty, or the ledger is incorrect");
+        Blame::Unknown(description)
     }
 
     fn address(&self, node: usize) -> &str {
@@ -129,36 +142,43 @@ impl Disputes {
     async fn is_only_source(&self, source: usize, version: &ServedBatch, verdict: &Verdict) -> bool {
         let refutation = if let Verdict::Refuted(counterexample) = verdict { Some(&**counterexample) } else { None };
         (0..self.addresses.len()).all(|node| self.address(node) == self.address(source) || self.is_faulty(node))
-            && (!version.needs_second_node(refutation) || !self.all.has_several_voters().await)
+            && (!version.needs_second_node(refutation) || !self.cluster_client.has_several_voters().await)
     }
 
-    fn name_liar(&self, liar: usize, other: &ServedBatch, why: &str) -> String {
+    fn report_faulty_node(&self, faulty_node: usize, other: &ServedBatch, reason: &str) -> String {
         let others: Vec<&str> = other.endpoints.iter().map(|node| self.address(*node)).collect();
         let (batch, others) = (other.record.head.batch, others.join(" and "));
-        let what = format!("its version of batch {batch} differs from that of node {others}; its evidence: {why}");
-        if self.shared.mark_faulty(self.address(liar), what.clone()) {
-            tracing::error!(node = self.address(liar), what, "ALARM: a node's evidence differs from another node's");
+        let description =
+            format!("its version of batch {batch} differs from that of node {others}; its evidence: {reason}");
+        if self.shared.mark_faulty(self.address(faulty_node), description.clone()) {
+            tracing::error!(
+                node = self.address(faulty_node),
+                what = description,
+                "ALARM: a node's evidence differs from another node's"
+            );
         }
-        what
+        description
     }
 
     /// Saves a rejected record to disk. Records from a node that is already marked as faulty are skipped, because that
     /// node could fill the disk.
-    fn save(&self, node: usize, record: &BatchRecord, why: &str) {
+    fn save_rejected(&self, node: usize, record: &BatchRecord, reason: &str) {
         let (node, batch) = (self.address(node), record.head.batch);
         if self.shared.is_faulty(node) {
             return;
         }
-        match self.files.save_refuted(node, record, why) {
+        match self.files.save_refuted(node, record, reason) {
             Ok(path) => {
-                tracing::error!(node, batch, why, evidence = %path.display(), "evidence was rejected and saved")
+                tracing::error!(node, batch, why = reason, evidence = %path.display(), "evidence was rejected and saved")
             }
-            Err(fault) => tracing::error!(node, batch, why, %fault, "evidence was rejected and could not be saved"),
+            Err(fault) => {
+                tracing::error!(node, batch, why = reason, %fault, "evidence was rejected and could not be saved")
+            }
         }
     }
 }
 
 /// Whether more nodes serve this version than any other.
-fn prevails(version: &ServedBatch, all: &[ServedBatch]) -> bool {
-    all.iter().filter(|other| other.endpoints.len() >= version.endpoints.len()).count() == 1
+fn has_plurality(version: &ServedBatch, versions: &[ServedBatch]) -> bool {
+    versions.iter().filter(|other| other.endpoints.len() >= version.endpoints.len()).count() == 1
 }

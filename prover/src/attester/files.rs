@@ -58,12 +58,12 @@ pub(crate) struct ProverDirectory {
     directory: PathBuf,
     cluster: ClusterId,
     archiving: Option<Archiving>,
-    exports: Arc<Semaphore>,
+    export_permits: Arc<Semaphore>,
 }
 
 impl ProverDirectory {
     pub(crate) fn new(directory: PathBuf, cluster: ClusterId) -> Self {
-        Self { directory, cluster, archiving: None, exports: Arc::new(Semaphore::new(EXPORTS_MAX)) }
+        Self { directory, cluster, archiving: None, export_permits: Arc::new(Semaphore::new(EXPORTS_MAX)) }
     }
 
     /// Sets the archive settings for the replays that are created from this directory.
@@ -84,12 +84,13 @@ impl ProverDirectory {
 
     /// Writes a checkpoint, which is durable when this returns. Fails if the replay is inside a batch.
     pub(crate) fn save_replay(&self, replay: &Replay) -> io::Result<()> {
-        let path = self.copy_path(replay.frontier().batch);
+        let path = self.checkpoint_path(replay.frontier().batch);
         // a checkpoint with an archive cannot be replaced atomically, and the next start may depend on this one
         if replay.archive().is_some() && self.read_replay(&path, 0).is_ok_and(|it| it.frontier() == replay.frontier()) {
             return seams::files::sync_directory_of(&path);
         }
-        let copy = InMemoryCheckpoint::of(replay).ok_or_else(|| io::Error::other("the replay is inside a batch"))?;
+        let checkpoint =
+            InMemoryCheckpoint::from_replay(replay).ok_or_else(|| io::Error::other("the replay is inside a batch"))?;
         if let Some(archive) = replay.archive() {
             // An earlier checkpoint of this batch must never be paired with the new archive.
             remove(&path)?;
@@ -97,16 +98,16 @@ impl ProverDirectory {
             remove(&path.with_extension(ARCHIVE_EXTENSION))?;
             archive.save(&path.with_extension(ARCHIVE_EXTENSION))?;
         }
-        seams::files::replace(&path, &copy.to_bytes())
+        seams::files::replace(&path, &checkpoint.to_bytes())
     }
 
     /// Deletes the checkpoints up to batch `up_to`, except the newest [`CHECKPOINTS_MIN`] and those for which
     /// `is_needed` is true.
     pub(crate) fn remove_checkpoints(&self, up_to: u64, is_needed: impl Fn(u64) -> bool) -> io::Result<()> {
-        let mut copies = self.copies()?;
+        let mut checkpoints = self.checkpoints()?;
         // after a return to an unproved batch, later checkpoints must not displace the new ones
-        copies.retain(|(batch, _)| *batch <= up_to);
-        for (_, old) in copies.iter().rev().skip(CHECKPOINTS_MIN).filter(|(batch, _)| !is_needed(*batch)) {
+        checkpoints.retain(|(batch, _)| *batch <= up_to);
+        for (_, old) in checkpoints.iter().rev().skip(CHECKPOINTS_MIN).filter(|(batch, _)| !is_needed(*batch)) {
             fs::remove_file(old)?;
         }
         self.remove_orphans()
@@ -128,13 +129,13 @@ impl ProverDirectory {
     }
 
     /// Returns the path of the checkpoint taken after this batch.
-    pub(crate) fn copy_path(&self, batch: u64) -> PathBuf {
+    pub(crate) fn checkpoint_path(&self, batch: u64) -> PathBuf {
         self.directory.join(format!("{CHECKPOINT_PREFIX}{batch:020}.{CHECKPOINT_EXTENSION}"))
     }
 
     /// Imports another prover's checkpoint, unless the directory already has a usable one. Returns whether it was
     /// imported.
-    pub(crate) fn import_copy(&self, file: &Path) -> io::Result<bool> {
+    pub(crate) fn import_checkpoint(&self, file: &Path) -> io::Result<bool> {
         if self.newest_replay(u64::MAX, 0)?.is_some() {
             return Ok(false);
         }
@@ -146,7 +147,7 @@ impl ProverDirectory {
         let replay = match self.archiving {
             Some(archiving) => {
                 let archive = self.open_archive(archiving, None)?;
-                checkpoint::read(File::open(file)?, &*archive)?.replay(
+                checkpoint::read(File::open(file)?, &*archive)?.restore(
                     self.cluster,
                     0,
                     archive,
@@ -169,13 +170,15 @@ impl ProverDirectory {
     }
 
     /// Records the cluster's incarnation. If that has changed, first sets aside the checkpoints that the restore has undone.
-    pub(crate) fn follow_incarnation(&self, incarnation: &[u8], first_batch: u64) -> io::Result<()> {
+    pub(crate) fn record_incarnation(&self, incarnation: &[u8], first_batch: u64) -> io::Result<()> {
         let (marker, discarded) = (self.directory.join(INCARNATION_FILE), self.directory.join(DISCARDED_DIRECTORY));
-        let known = marker.try_exists()?.then(|| fs::read(&marker)).transpose()?;
-        if incarnation.is_empty() || known.as_deref() == Some(incarnation) {
+        let recorded = marker.try_exists()?.then(|| fs::read(&marker)).transpose()?;
+        if incarnation.is_empty() || recorded.as_deref() == Some(incarnation) {
             return Ok(());
         }
-        for (batch, path) in self.copies()?.into_iter().filter(|(batch, _)| known.is_some() && *batch >= first_batch) {
+        for (batch, path) in
+            self.checkpoints()?.into_iter().filter(|(batch, _)| recorded.is_some() && *batch >= first_batch)
+        {
             tracing::warn!(batch, to = %discarded.display(), "setting aside a checkpoint, because the ledger was restored to an earlier batch");
             fs::create_dir_all(&discarded)?;
             for part in [path.clone(), path.with_extension(ARCHIVE_EXTENSION)].iter().filter(|part| part.exists()) {
@@ -189,24 +192,27 @@ impl ProverDirectory {
 
     /// The batch of the newest checkpoint that is not after this batch; 0 if there is none.
     pub(crate) fn checkpoint_up_to(&self, at_most: u64) -> io::Result<u64> {
-        Ok(self.copies()?.into_iter().map(|(batch, _)| batch).rfind(|batch| *batch <= at_most).unwrap_or(0))
+        Ok(self.checkpoints()?.into_iter().map(|(batch, _)| batch).rfind(|batch| *batch <= at_most).unwrap_or(0))
     }
 
     /// Opens the newest checkpoint before a batch. A checkpoint with an archive is assembled while it is read, in which
     /// case the returned file is a pipe.
-    pub(crate) fn newest_copy(&self, before: u64) -> io::Result<Option<File>> {
-        let Some((_, path)) = self.copies()?.into_iter().rfind(|(batch, _)| *batch < before) else { return Ok(None) };
+    pub(crate) fn newest_checkpoint(&self, before: u64) -> io::Result<Option<File>> {
+        let Some((_, path)) = self.checkpoints()?.into_iter().rfind(|(batch, _)| *batch < before) else {
+            return Ok(None);
+        };
         let saved = path.with_extension(ARCHIVE_EXTENSION);
         let Some(archiving) = self.archiving.filter(|_| saved.exists()) else { return File::open(path).map(Some) };
-        let permit = Arc::clone(&self.exports).try_acquire_owned().map_err(|_taken| io::ErrorKind::ResourceBusy)?;
-        let copy = read_copy(&path)?;
-        if !copy.needs_archive() {
+        let permit =
+            Arc::clone(&self.export_permits).try_acquire_owned().map_err(|_taken| io::ErrorKind::ResourceBusy)?;
+        let checkpoint = read_checkpoint(&path)?;
+        if !checkpoint.needs_archive() {
             return File::open(path).map(Some);
         }
         let archive = self.open_archive(archiving, Some(&saved))?;
         let (reader, writer) = io::pipe()?;
         thread::Builder::new().name("replay-copy".to_owned()).spawn(move || {
-            if let Err(fault) = copy.write_with(&*archive, &writer) {
+            if let Err(fault) = checkpoint.write_with_archive(&*archive, &writer) {
                 tracing::warn!(%fault, "a prover checkpoint was not sent completely");
             }
             drop((archive, permit));
@@ -216,7 +222,7 @@ impl ProverDirectory {
 
     /// Restores the replay from the newest usable checkpoint at or before batch `at_most`.
     pub(crate) fn newest_replay(&self, at_most: u64, seed: u64) -> io::Result<Option<Replay>> {
-        for (batch, path) in self.copies()?.into_iter().rev().filter(|(batch, _)| *batch <= at_most) {
+        for (batch, path) in self.checkpoints()?.into_iter().rev().filter(|(batch, _)| *batch <= at_most) {
             match self.read_replay(&path, seed) {
                 // the process that wrote the checkpoint may have crashed before it synced the directory
                 Ok(replay) => return seams::files::sync_directory_of(&path).map(|()| Some(replay)),
@@ -230,24 +236,29 @@ impl ProverDirectory {
 
     /// Returns the frontiers of all checkpoints after `batch`.
     pub(crate) fn later_frontiers(&self, batch: u64) -> io::Result<Vec<Frontier>> {
-        let later = self.copies()?.into_iter().filter(|(copied, _)| *copied > batch);
-        let read = later.map(|(_, path)| Ok(*read_copy(&path)?.frontier()));
+        let later = self.checkpoints()?.into_iter().filter(|(checkpoint_batch, _)| *checkpoint_batch > batch);
+        let read = later.map(|(_, path)| Ok(*read_checkpoint(&path)?.frontier()));
         // An unreadable checkpoint is never used, so it can be ignored here.
         Ok(read.filter_map(|read: io::Result<Frontier>| read.ok()).collect())
     }
 
     fn read_replay(&self, path: &Path, seed: u64) -> io::Result<Replay> {
         let Some(archiving) = self.archiving else {
-            return Ok(ReplayCheckpoint::from_bytes(&fs::read(path)?)?.replay(self.cluster, seed)?);
+            return Ok(ReplayCheckpoint::from_bytes(&fs::read(path)?)?.restore(self.cluster, seed)?);
         };
-        let copy = read_copy(path)?;
-        let saved = copy.needs_archive().then(|| path.with_extension(ARCHIVE_EXTENSION));
-        Ok(copy.replay(self.cluster, seed, self.open_archive(archiving, saved.as_deref())?, archiving.recent_rows)?)
+        let checkpoint = read_checkpoint(path)?;
+        let saved = checkpoint.needs_archive().then(|| path.with_extension(ARCHIVE_EXTENSION));
+        Ok(checkpoint.restore(
+            self.cluster,
+            seed,
+            self.open_archive(archiving, saved.as_deref())?,
+            archiving.recent_rows,
+        )?)
     }
 
     /// Lists the checkpoints with their last batches, in ascending order.
-    fn copies(&self) -> io::Result<Vec<(u64, PathBuf)>> {
-        let mut copies = Vec::new();
+    fn checkpoints(&self) -> io::Result<Vec<(u64, PathBuf)>> {
+        let mut checkpoints = Vec::new();
         for entry in fs::read_dir(&self.directory)? {
             let path = entry?.path();
             let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
@@ -255,15 +266,15 @@ impl ProverDirectory {
                 .strip_prefix(CHECKPOINT_PREFIX)
                 .and_then(|name| name.strip_suffix(&format!(".{CHECKPOINT_EXTENSION}")));
             if let Some(batch) = batch.and_then(|batch| batch.parse().ok()) {
-                copies.push((batch, path));
+                checkpoints.push((batch, path));
             }
         }
-        copies.sort_unstable();
-        Ok(copies)
+        checkpoints.sort_unstable();
+        Ok(checkpoints)
     }
 
     /// Stores a record that was not proved, with the node that sent it and the reason. Returns the path of the record.
-    pub(crate) fn save_refuted(&self, node: &str, record: &BatchRecord, why: &str) -> io::Result<PathBuf> {
+    pub(crate) fn save_refuted(&self, node: &str, record: &BatchRecord, reason: &str) -> io::Result<PathBuf> {
         let bytes = record.encode();
         let name = Hash::from_bytes(tagged_hash(b"seriatim refuted", &[&bytes])).to_string();
         let path =
@@ -271,13 +282,13 @@ impl ProverDirectory {
         seams::files::replace(&path, &bytes)?;
         seams::files::replace(
             &path.with_extension("txt"),
-            format!("batch {} as sent by node {node}\n{why}\n", record.head.batch).as_bytes(),
+            format!("batch {} as sent by node {node}\n{reason}\n", record.head.batch).as_bytes(),
         )?;
         Ok(path)
     }
 }
 
-fn read_copy(path: &Path) -> io::Result<InMemoryCheckpoint> {
+fn read_checkpoint(path: &Path) -> io::Result<InMemoryCheckpoint> {
     Ok(InMemoryCheckpoint::from_bytes(&fs::read(path)?)?)
 }
 
@@ -319,9 +330,12 @@ mod tests {
         let archiving = Archiving { open: |_, _| Ok(Arc::new(FixedArchive { is_disk_full: true })), recent_rows: 1 };
         let files = ProverDirectory::new(directory.path().to_owned(), cluster).with_archiving(Some(archiving));
         let (archive, mut bytes) = (FixedArchive { is_disk_full: false }, Vec::new());
-        InMemoryCheckpoint::of(&Replay::genesis(cluster, 0, 1)).unwrap().write_with(&archive, &mut bytes).unwrap();
-        let copy = checkpoint::read(bytes.as_slice(), &archive).unwrap();
-        files.save_replay(&copy.replay(cluster, 1, Arc::new(archive), 1).unwrap()).unwrap();
+        InMemoryCheckpoint::from_replay(&Replay::genesis(cluster, 0, 1))
+            .unwrap()
+            .write_with_archive(&archive, &mut bytes)
+            .unwrap();
+        let checkpoint = checkpoint::read(bytes.as_slice(), &archive).unwrap();
+        files.save_replay(&checkpoint.restore(cluster, 1, Arc::new(archive), 1).unwrap()).unwrap();
 
         let restarted = files.newest_replay(0, 1).unwrap().unwrap();
         assert!(restarted.archive().is_some());
@@ -330,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_is_used_only_if_it_is_intact_and_of_this_ledger() {
+    fn a_checkpoint_is_used_only_if_it_is_intact_and_belongs_to_this_ledger() {
         let directory = tempfile::tempdir().unwrap();
         let cluster = ClusterId::of_name("files");
         let files = ProverDirectory::new(directory.path().to_owned(), cluster);
@@ -343,16 +357,19 @@ mod tests {
         assert!(other.newest_replay(u64::MAX, 1).unwrap().is_none());
         // An external checkpoint is imported only if it belongs to this ledger and the directory has none.
         let elsewhere = tempfile::tempdir().unwrap();
-        let taken = elsewhere.path().join("taken");
-        io::copy(&mut files.newest_copy(u64::MAX).unwrap().unwrap(), &mut File::create(&taken).unwrap()).unwrap();
-        assert!(!files.import_copy(&taken).unwrap());
+        let exported = elsewhere.path().join("taken");
+        io::copy(&mut files.newest_checkpoint(u64::MAX).unwrap().unwrap(), &mut File::create(&exported).unwrap())
+            .unwrap();
+        assert!(!files.import_checkpoint(&exported).unwrap());
         assert!(
-            ProverDirectory::new(elsewhere.path().to_owned(), ClusterId::of_name("other")).import_copy(&taken).is_err()
+            ProverDirectory::new(elsewhere.path().to_owned(), ClusterId::of_name("other"))
+                .import_checkpoint(&exported)
+                .is_err()
         );
         let empty = ProverDirectory::new(elsewhere.path().to_owned(), cluster);
-        assert!(empty.import_copy(&taken).unwrap());
+        assert!(empty.import_checkpoint(&exported).unwrap());
         assert_eq!(empty.newest_replay(0, 3).unwrap().unwrap().frontier(), replay.frontier());
-        let (_, path) = files.copies().unwrap().remove(0);
+        let (_, path) = files.checkpoints().unwrap().remove(0);
         let mut bytes = fs::read(&path).unwrap();
         bytes[40] ^= 1;
         fs::write(&path, bytes).unwrap();

@@ -62,7 +62,7 @@ impl VerdictIndex {
         BatchSet::quorum(self.provers.values().map(|key| &key.proved), required.into()).last().unwrap_or(0)
     }
 
-    pub(super) fn of(&self, key: &Party) -> Option<&KeyVerdicts> {
+    pub(super) fn verdicts_of(&self, key: &Party) -> Option<&KeyVerdicts> {
         self.provers.get(key)
     }
 
@@ -70,8 +70,8 @@ impl VerdictIndex {
     /// those that another key failed to prove and that still have fewer than `required` proofs. Batches that the predecessor
     /// proved are left to the other provers, so that one prover does not count twice.
     pub(super) fn gaps(&self, predecessor: Option<&Party>, required: u16) -> Vec<u64> {
-        let inherited = predecessor.and_then(|key| self.of(key));
-        let is_open = |batch: u64| {
+        let inherited = predecessor.and_then(|key| self.verdicts_of(key));
+        let needs_proof = |batch: u64| {
             let proofs = self.provers.values().filter(|key| key.proved.contains(batch)).count();
             proofs < usize::from(required.max(1)) && !inherited.is_some_and(|key| key.proved.contains(batch))
         };
@@ -79,7 +79,7 @@ impl VerdictIndex {
         for (key, verdicts) in &self.provers {
             let unproved = verdicts.refuted.iter().chain(&verdicts.inconclusive).copied();
             let retained = unproved.filter(|batch| *batch >= self.earliest_batch);
-            gaps.extend(retained.filter(|batch| predecessor == Some(key) || is_open(*batch)));
+            gaps.extend(retained.filter(|batch| predecessor == Some(key) || needs_proof(*batch)));
         }
         gaps.sort_unstable();
         gaps.dedup();

@@ -17,12 +17,12 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) async fn compare(nodes: Vec<NodeClient>, shared: Arc<ProverState>) {
     loop {
         // ask all nodes at once, so that a dead one does not delay the others
-        join_all(nodes.iter().map(|node| compare_one(node, &shared))).await;
+        join_all(nodes.iter().map(|node| compare_node_head(node, &shared))).await;
         sleep(POLL_INTERVAL).await;
     }
 }
 
-async fn compare_one(node: &NodeClient, shared: &ProverState) {
+async fn compare_node_head(node: &NodeClient, shared: &ProverState) {
     let reported = node.client.head(Consistency::Local).await;
     shared.record_reachability(&node.address, reported.is_ok());
     let head = match reported {
@@ -31,13 +31,17 @@ async fn compare_one(node: &NodeClient, shared: &ProverState) {
     };
     shared.update(|metrics| metrics.newest_batch = metrics.newest_batch.max(head.batch));
     let Some(proved) = shared.proved_head(head.batch).filter(|proved| *proved != head) else { return };
-    let what = format!(
+    let description = format!(
         "it signed head {} for batch {}, but the evidence yields head {}",
         head.hash(),
         head.batch,
         proved.hash()
     );
-    if shared.mark_faulty(&node.address, what.clone()) {
-        tracing::error!(node = node.address, what, "ALARM: a node signed a head that differs from the proved one");
+    if shared.mark_faulty(&node.address, description.clone()) {
+        tracing::error!(
+            node = node.address,
+            what = description,
+            "ALARM: a node signed a head that differs from the proved one"
+        );
     }
 }

@@ -21,7 +21,7 @@ pub struct AttesterMetrics {
     /// The newest batch seen on any node.
     pub newest_batch: u64,
     /// The last batch that the prover has checked.
-    pub judged_batch: u64,
+    pub checked_batch: u64,
     /// The last batch covered by this prover's attestations in the ledger.
     pub attested_batch: u64,
     /// The number of attestations that were committed to the log.
@@ -45,13 +45,13 @@ pub struct AttesterMetrics {
     /// Transactions that the replay holds.
     pub replayed_transactions: u64,
     /// The number of unspent outputs that the replay holds.
-    pub live_outputs: u64,
+    pub unspent_outputs: u64,
     /// Milliseconds from a batch's log time to its attestation: median, 99th percentile and longest of the latest batches.
     pub lag_ms: [f64; 3],
     /// The addresses of nodes that served invalid data, each with a description of the fault.
     pub faulty_nodes: BTreeMap<String, String>,
     /// The reason why the prover cannot make progress; `None` if it is running normally.
-    pub stuck: Option<String>,
+    pub stuck_reason: Option<String>,
 }
 
 #[derive(Debug, Default)]
@@ -60,7 +60,7 @@ struct ProverStateInner {
     lags_ms: VecDeque<u64>,
     heads: BTreeMap<u64, Head>,
     /// The nodes that did not respond to the last request.
-    silent: BTreeSet<String>,
+    unreachable_nodes: BTreeSet<String>,
 }
 
 /// The metrics, proved heads and node health, which several tasks update.
@@ -130,25 +130,25 @@ impl ProverState {
 
     /// Records that a node served invalid data. Only the first fault of each node is stored. Returns whether this was
     /// the first.
-    pub(crate) fn mark_faulty(&self, node: &str, what: String) -> bool {
+    pub(crate) fn mark_faulty(&self, node: &str, description: String) -> bool {
         let mut inner = self.lock();
         let new = !inner.metrics.faulty_nodes.contains_key(node);
-        inner.metrics.faulty_nodes.entry(node.to_owned()).or_insert(what);
+        inner.metrics.faulty_nodes.entry(node.to_owned()).or_insert(description);
         new
     }
 
     /// Records whether a node responded to the last request.
-    pub(crate) fn record_reachability(&self, node: &str, answered: bool) {
+    pub(crate) fn record_reachability(&self, node: &str, responded: bool) {
         let mut inner = self.lock();
-        if answered {
-            inner.silent.remove(node);
+        if responded {
+            inner.unreachable_nodes.remove(node);
         } else {
-            inner.silent.insert(node.to_owned());
+            inner.unreachable_nodes.insert(node.to_owned());
         }
     }
 
-    pub(crate) fn is_silent(&self, node: &str) -> bool {
-        self.lock().silent.contains(node)
+    pub(crate) fn is_unreachable(&self, node: &str) -> bool {
+        self.lock().unreachable_nodes.contains(node)
     }
 
     pub(crate) fn is_faulty(&self, node: &str) -> bool {

@@ -23,15 +23,15 @@ pub(crate) struct UnattestedRun {
 }
 
 impl UnattestedRun {
-    pub(crate) fn of(judged: CheckedBatch) -> Self {
+    pub(crate) fn from_batch(checked: CheckedBatch) -> Self {
         let mut run = Self::default();
-        run.add(judged);
+        run.add(checked);
         run
     }
 
-    pub(crate) fn add(&mut self, mut judged: CheckedBatch) {
-        self.patterns.append(&mut judged.patterns);
-        self.batches.push(judged);
+    pub(crate) fn add(&mut self, mut checked: CheckedBatch) {
+        self.patterns.append(&mut checked.patterns);
+        self.batches.push(checked);
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -47,7 +47,7 @@ impl UnattestedRun {
     }
 
     pub(crate) fn log_times_ms(&self) -> Vec<u64> {
-        self.batches.iter().map(|judged| judged.head.log_time.unix_millis()).collect()
+        self.batches.iter().map(|checked| checked.head.log_time.unix_millis()).collect()
     }
 
     /// Returns the findings to sign, or `None` if the run is empty or contains a batch whose record could not be
@@ -62,11 +62,11 @@ impl UnattestedRun {
             last_batch: last.head.batch,
             before: first.before,
             after: last.after,
-            evidence: self.batches.iter().map(|judged| judged.evidence).collect::<Option<_>>()?,
+            evidence: self.batches.iter().map(|checked| checked.evidence).collect::<Option<_>>()?,
         };
         let mut statistics = ProofStatistics::default();
-        self.batches.iter().for_each(|judged| statistics.add(&judged.statistics));
-        let verdict = self.batches.iter().map(|judged| &judged.verdict).find(|verdict| !verdict.is_proved());
+        self.batches.iter().for_each(|checked| statistics.add(&checked.statistics));
+        let verdict = self.batches.iter().map(|checked| &checked.verdict).find(|verdict| !verdict.is_proved());
         let solver = solver_version().to_owned();
         Some(Findings {
             statement,
@@ -81,14 +81,14 @@ impl UnattestedRun {
 
 /// Redacts a verdict's description for a private ledger. Attestations are public, and the description may contain
 /// parties and amounts. The ids stay, because they are hashes.
-pub(crate) fn withhold_words(verdict: &mut Verdict) {
+pub(crate) fn redact_description(verdict: &mut Verdict) {
     const REDACTION_NOTICE: &str =
         "The ledger is private: the prover's log and `seriatim verify ledger` have the details";
     tracing::warn!(%verdict, "these details are omitted from the attestation because the ledger is private");
     match verdict {
         Verdict::Proved => {}
         Verdict::Refuted(counterexample) => REDACTION_NOTICE.clone_into(&mut counterexample.words),
-        Verdict::Inconclusive(words) => REDACTION_NOTICE.clone_into(words),
+        Verdict::Inconclusive(description) => REDACTION_NOTICE.clone_into(description),
     }
 }
 
@@ -100,15 +100,15 @@ mod tests {
 
     #[test]
     fn a_private_verdict_keeps_its_kind_and_transactions_but_no_amount() {
-        let named = ledger::TransactionId::from_bytes([7; 32]);
-        let refuted = Counterexample::new(Invariant::Conservation, "71234501 are missing").naming(named, None);
+        let transaction = ledger::TransactionId::from_bytes([7; 32]);
+        let refuted = Counterexample::new(Invariant::Conservation, "71234501 are missing").naming(transaction, None);
         for mut verdict in [Verdict::Refuted(Box::new(refuted)), Verdict::Inconclusive("71234501 units".to_owned())] {
             let (kind, was_named) =
-                (std::mem::discriminant(&verdict), verdict.to_string().contains(&named.to_string()));
-            withhold_words(&mut verdict);
+                (std::mem::discriminant(&verdict), verdict.to_string().contains(&transaction.to_string()));
+            redact_description(&mut verdict);
             assert!(!verdict.to_string().contains("71234501"), "{verdict}");
             assert_eq!(
-                (std::mem::discriminant(&verdict), verdict.to_string().contains(&named.to_string())),
+                (std::mem::discriminant(&verdict), verdict.to_string().contains(&transaction.to_string())),
                 (kind, was_named)
             );
         }

@@ -26,7 +26,7 @@ use super::disputes::{Blame, Disputes};
 use super::files::ProverDirectory;
 use super::gaps::VerdictIndex;
 use super::metrics::ProverState;
-use super::run::{self, UnattestedRun, withhold_words};
+use super::run::{self, UnattestedRun, redact_description};
 use super::{AttesterDependencies, AttesterOptions, NodeClient};
 use recovery::{Recovery, archive_failed, require_ancestor};
 
@@ -105,10 +105,10 @@ fn end_after_all_failed(problem: Problem) -> SessionEnd {
 
 struct LedgerFollower {
     options: AttesterOptions,
-    all: Client,
+    cluster_client: Client,
     nodes: Vec<NodeClient>,
     /// The index of the node that currently supplies the evidence.
-    current: usize,
+    current_node: usize,
     dependencies: AttesterDependencies,
     jobs: mpsc::Sender<CheckRequest>,
     files: ProverDirectory,
@@ -118,7 +118,7 @@ struct LedgerFollower {
     /// The batch after which the first session started. Later ones start there, too, until the ledger has an attestation.
     first_start_batch: Option<u64>,
     /// The frontiers of checkpoints on disk whose batches no node has confirmed yet.
-    unconfirmed: Vec<Frontier>,
+    unconfirmed_checkpoints: Vec<Frontier>,
     /// Whether the next session has to start from the best checkpoint, instead of the replay in memory.
     must_reload: bool,
     recovery: Recovery,
@@ -127,7 +127,7 @@ struct LedgerFollower {
 /// Follows the ledger until told to stop.
 pub(crate) async fn follow(
     options: AttesterOptions,
-    all: Client,
+    cluster_client: Client,
     nodes: Vec<NodeClient>,
     dependencies: AttesterDependencies,
     jobs: mpsc::Sender<CheckRequest>,
@@ -136,12 +136,12 @@ pub(crate) async fn follow(
 ) {
     let files = ProverDirectory::new(options.data_dir.clone(), options.cluster).with_archiving(options.archiving);
     let (first_start_batch, unconfirmed) = (None, Vec::new());
-    let disputes = Disputes::new(&all, &nodes, files.clone(), Arc::clone(&shared));
+    let disputes = Disputes::new(&cluster_client, &nodes, files.clone(), Arc::clone(&shared));
     let mut follower = LedgerFollower {
         options,
-        all,
+        cluster_client,
         nodes,
-        current: 0,
+        current_node: 0,
         dependencies,
         jobs,
         files,
@@ -149,7 +149,7 @@ pub(crate) async fn follow(
         verdicts: VerdictIndex::default(),
         shared,
         first_start_batch,
-        unconfirmed,
+        unconfirmed_checkpoints: unconfirmed,
         must_reload: false,
         recovery: Recovery::default(),
     };
@@ -165,10 +165,10 @@ pub(crate) async fn follow(
     }
     // The checker thread exits once its queue is empty and all senders are dropped.
     let LedgerFollower { jobs, .. } = follower;
-    let (reply_to, mut answers) = mpsc::channel(1);
+    let (reply_to, mut replies) = mpsc::channel(1);
     drop(jobs.send(CheckRequest::Restore { at_most: u64::MAX, from_scratch: false, reply_to }).await);
     drop(jobs);
-    while answers.recv().await.is_some() {}
+    while replies.recv().await.is_some() {}
 }
 
 /// Waits until a shutdown is requested or the sender of the stop signal is dropped.
@@ -180,9 +180,9 @@ async fn stop_requested(stopped: &mut watch::Receiver<bool>) {
 struct RestoredChecker {
     start: Frontier,
     /// The batches that have already been checked but may not have been attested.
-    since: Vec<CheckedBatch>,
+    unattested: Vec<CheckedBatch>,
     /// The reason why the batch after `unattested` cannot be attested yet.
-    held: Option<String>,
+    deferral_reason: Option<String>,
     /// Receives the batch checker's responses.
     replies: mpsc::Receiver<CheckReply>,
 }
@@ -191,7 +191,7 @@ struct RestoredChecker {
 struct Session {
     node: NodeClient,
     /// The last batch that this prover's attestations in the ledger cover. They end at the frontier `attested_after`.
-    attested: u64,
+    attested_batch: u64,
     attested_after: Option<Frontier>,
     evidence: BoxStream<'static, Result<BatchRecord, Problem>>,
     /// The last batch that the node has sent.
@@ -205,10 +205,10 @@ struct Session {
     next_read_at: Instant,
     run: UnattestedRun,
     /// The hash of the last attestation, which the next attestation must carry as its predecessor.
-    last: Hash,
+    last_attestation: Hash,
     submission: Option<BoxFuture<'static, Result<Attestation, Problem>>>,
     /// When the next attestation may be submitted.
-    due: Instant,
+    submission_due: Instant,
     /// The batch with which the session ends, or `u64::MAX`.
     last_batch: u64,
     /// Whether the session closes a gap. Its attestations are then not part of the key's chain.
@@ -220,13 +220,13 @@ struct Session {
 impl LedgerFollower {
     async fn run(&mut self, mut stopped: watch::Receiver<bool>) {
         let mut blocked_pause = SESSION_INTERVAL_MIN;
-        let why = loop {
+        let reason = loop {
             let mut next_due = Instant::now() + SESSION_INTERVAL_MIN;
-            let begun = tokio::select! {
-                begun = self.begin() => begun,
+            let started = tokio::select! {
+                started = self.start_session() => started,
                 () = stop_requested(&mut stopped) => return,
             };
-            let mut end = match begun {
+            let mut end = match started {
                 Ok(session) => {
                     let (is_backfill, attestations) = (session.is_backfill, self.shared.metrics().attestations);
                     let end = self.run_session(session, &mut stopped).await;
@@ -249,14 +249,14 @@ impl LedgerFollower {
             }
             match end {
                 SessionEnd::Stopped => return,
-                SessionEnd::Stuck(why) => break why,
+                SessionEnd::Stuck(reason) => break reason,
                 SessionEnd::Completed(batch) => tracing::info!(batch, "reached the end of a gap or of the archive"),
-                SessionEnd::Retry(why) | SessionEnd::Pruned(Problem { message: why, .. }) => {
-                    tracing::info!(why, "following the ledger was interrupted: retrying");
+                SessionEnd::Retry(reason) | SessionEnd::Pruned(Problem { message: reason, .. }) => {
+                    tracing::info!(why = reason, "following the ledger was interrupted: retrying");
                 }
-                SessionEnd::Blocked(why) => {
-                    tracing::error!(why, "the prover is stuck: retrying");
-                    self.shared.update(|metrics| metrics.stuck = Some(why));
+                SessionEnd::Blocked(reason) => {
+                    tracing::error!(why = reason, "the prover is stuck: retrying");
+                    self.shared.update(|metrics| metrics.stuck_reason = Some(reason));
                     blocked_pause = BLOCKED_PAUSE_MAX.min(2 * blocked_pause);
                     next_due = Instant::now() + blocked_pause;
                 }
@@ -267,38 +267,38 @@ impl LedgerFollower {
                 () = stop_requested(&mut stopped) => return,
             }
         };
-        tracing::error!(why, "the prover is stuck");
-        self.shared.update(|metrics| metrics.stuck = Some(why));
+        tracing::error!(why = reason, "the prover is stuck");
+        self.shared.update(|metrics| metrics.stuck_reason = Some(reason));
         stop_requested(&mut stopped).await;
     }
 
-    async fn begin(&mut self) -> Result<Session, SessionEnd> {
-        let chain = self.chain().await?;
+    async fn start_session(&mut self) -> Result<Session, SessionEnd> {
+        let chain = self.find_chain_position().await?;
         let node = self
             .nodes
-            .get(self.current)
+            .get(self.current_node)
             .cloned()
             .ok_or_else(|| SessionEnd::Stuck("no node is configured".to_owned()))?;
         let at_most = chain.rewind_to.or(chain.last_batch).or(self.first_start_batch).unwrap_or(u64::MAX);
         let from_scratch = std::mem::take(&mut self.must_reload) || chain.rewind_to.is_some();
         let mut restored = self.restore(at_most, from_scratch).await?;
-        if let Some(first) = restored.since.first() {
+        if let Some(first) = restored.unattested.first() {
             // Cached verdicts depend on the node that sent the evidence, so check that the current node has the same
             // batch.
-            let own = chain.after.is_none_or(|after| after == first.before);
+            let continues_chain = chain.after.is_none_or(|after| after == first.before);
             let batch = restored.start.batch;
             match continuity::check(std::slice::from_ref(&node), &restored.start).await {
-                Continuity::Confirmed if own => {}
-                Continuity::Unknown if own && self.nodes.len() > 1 => {
+                Continuity::Confirmed if continues_chain => {}
+                Continuity::Unknown if continues_chain && self.nodes.len() > 1 => {
                     return Err(SessionEnd::Retry(format!(
                         "node {} cannot confirm batch {batch}: trying another one",
                         node.address
                     )));
                 }
-                shown @ (Continuity::Confirmed | Continuity::Denied | Continuity::Unknown) => {
+                confirmation @ (Continuity::Confirmed | Continuity::Denied | Continuity::Unknown) => {
                     tracing::info!(
                         node = node.address,
-                        ?shown,
+                        shown = ?confirmation,
                         batch,
                         "checking batches again with this node's evidence"
                     );
@@ -306,14 +306,14 @@ impl LedgerFollower {
                 }
             }
         }
-        let RestoredChecker { start, since, held, replies } = restored;
+        let RestoredChecker { start, unattested, deferral_reason, replies } = restored;
         let best_checkpoint = self.checkpoint_up_to(at_most)?;
         if from_scratch {
-            self.recovery.unusable = (start.batch + 1..=best_checkpoint).into();
+            self.recovery.unusable_checkpoints = (start.batch + 1..=best_checkpoint).into();
         }
         // After closing a gap, reload from a checkpoint, because the end of the attestation chain is far ahead.
         self.must_reload = chain.backfill_until.is_some();
-        self.confirm_copies().await?;
+        self.confirm_checkpoints().await?;
         // Every batch checked since the first session started still has to be attested, unless the ledger already has
         // its attestation.
         let first_start_batch = *self.first_start_batch.get_or_insert(start.batch);
@@ -322,7 +322,7 @@ impl LedgerFollower {
             node = node.address,
             replay = start.batch,
             attested,
-            judged = since.len(),
+            judged = unattested.len(),
             "following the ledger through this node"
         );
         let (evidence, archived_until) = match node.client.evidence(start.batch + 1).await {
@@ -332,14 +332,14 @@ impl LedgerFollower {
                 (evidence, Some(last))
             }
             evidence => {
-                let evidence = self.disputes.witnessed(self.current, evidence?);
-                self.shared.update(|metrics| metrics.stuck = None);
+                let evidence = self.disputes.cross_checked(self.current_node, evidence?);
+                self.shared.update(|metrics| metrics.stuck_reason = None);
                 (evidence, None)
             }
         };
         let mut session = Session {
             node,
-            attested,
+            attested_batch: attested,
             attested_after: chain.after,
             evidence,
             received_batch: start.batch,
@@ -348,29 +348,29 @@ impl LedgerFollower {
             in_flight_bytes: 0,
             next_read_at: Instant::now(),
             run: UnattestedRun::default(),
-            last: chain.last,
+            last_attestation: chain.last_attestation,
             submission: None,
-            due: Instant::now(),
+            submission_due: Instant::now(),
             last_batch: chain.backfill_until.into_iter().chain(archived_until).min().unwrap_or(u64::MAX),
             is_backfill: chain.backfill_until.is_some(),
             is_archived: archived_until.is_some(),
         };
-        for judged in since {
+        for checked in unattested {
             if session.run.is_full() {
                 self.submit_all(&mut session).await?;
             }
-            self.handle_judged(judged, &mut session).await?;
+            self.handle_checked_batch(checked, &mut session).await?;
         }
-        match held {
-            Some(why) => Err(self.end_before_held_batch(&mut session, why).await),
+        match deferral_reason {
+            Some(reason) => Err(self.end_before_deferred_batch(&mut session, reason).await),
             None => Ok(session),
         }
     }
 
     /// Attests the batches before a deferred batch, and ends the session. The next session reports that progress to the
     /// batch checker, which then retries.
-    async fn end_before_held_batch(&self, session: &mut Session, why: String) -> SessionEnd {
-        self.submit_all(session).await.err().unwrap_or(SessionEnd::Retry(why))
+    async fn end_before_deferred_batch(&self, session: &mut Session, reason: String) -> SessionEnd {
+        self.submit_all(session).await.err().unwrap_or(SessionEnd::Retry(reason))
     }
 
     /// Asks the batch checker to restore its replay to the batch from which the session must continue.
@@ -378,29 +378,29 @@ impl LedgerFollower {
         let (sender, mut replies) = mpsc::channel(REPLIES_MAX);
         self.send_job(CheckRequest::Restore { at_most, from_scratch, reply_to: sender }).await?;
         match replies.recv().await {
-            Some(CheckReply::Restored { start, found, since, held }) => {
-                self.unconfirmed.extend(found);
+            Some(CheckReply::Restored { start, checkpoint_frontiers, unattested, deferral_reason }) => {
+                self.unconfirmed_checkpoints.extend(checkpoint_frontiers);
                 if std::mem::take(&mut self.recovery.has_read_archive) {
                     // Like a wrong checkpoint, a replay of the wrong archive would make valid evidence look invalid.
-                    self.unconfirmed.push(start);
+                    self.unconfirmed_checkpoints.push(start);
                 }
-                Ok(RestoredChecker { start, since, held, replies })
+                Ok(RestoredChecker { start, unattested, deferral_reason, replies })
             }
-            Some(CheckReply::Failed(why)) => Err(SessionEnd::Stuck(why)),
-            Some(CheckReply::Processed { .. }) | None => Err(judge_gone()),
+            Some(CheckReply::Failed(reason)) => Err(SessionEnd::Stuck(reason)),
+            Some(CheckReply::Processed { .. }) | None => Err(checker_exited()),
         }
     }
 
     /// Confirms the prover's checkpoints with the nodes. A ledger that was restored from a backup may be missing
     /// batches that a checkpoint contains, and such a checkpoint makes valid evidence look invalid. No batch is
     /// therefore checked until a node has confirmed the last batch of every checkpoint.
-    async fn confirm_copies(&mut self) -> Result<(), SessionEnd> {
+    async fn confirm_checkpoints(&mut self) -> Result<(), SessionEnd> {
         let (mut unconfirmed, mut denied) = (Vec::new(), Vec::new());
-        for known in &self.unconfirmed {
-            match continuity::check(&self.nodes, known).await {
+        for frontier in &self.unconfirmed_checkpoints {
+            match continuity::check(&self.nodes, frontier).await {
                 Continuity::Confirmed => {}
-                Continuity::Unknown => unconfirmed.push(*known),
-                Continuity::Denied => denied.push(self.files.copy_path(known.batch).display().to_string()),
+                Continuity::Unknown => unconfirmed.push(*frontier),
+                Continuity::Denied => denied.push(self.files.checkpoint_path(frontier.batch).display().to_string()),
             }
         }
         if !denied.is_empty() {
@@ -411,11 +411,11 @@ impl LedgerFollower {
                 denied.join(" and ")
             )));
         }
-        self.unconfirmed = unconfirmed;
-        match self.unconfirmed.first() {
-            Some(known) => Err(SessionEnd::Retry(format!(
+        self.unconfirmed_checkpoints = unconfirmed;
+        match self.unconfirmed_checkpoints.first() {
+            Some(frontier) => Err(SessionEnd::Retry(format!(
                 "no node has confirmed batch {}, at which a prover checkpoint was taken",
-                known.batch
+                frontier.batch
             ))),
             None => Ok(()),
         }
@@ -429,26 +429,27 @@ impl LedgerFollower {
                 return self.finish(session).await.err().unwrap_or(done);
             }
             let follows_ledger = session.last_batch == u64::MAX;
-            let Session { evidence, replies, in_flight_bytes, next_read_at, run, submission, due, .. } = &mut session;
-            let stepped = tokio::select! {
+            let Session { evidence, replies, in_flight_bytes, next_read_at, run, submission, submission_due, .. } =
+                &mut session;
+            let step_result = tokio::select! {
                 () = stop_requested(stopped) => {
                     return self.finish(session).await.err().unwrap_or(SessionEnd::Stopped);
                 }
                 // a record that is lost with this session is sent again in the next one
                 record = next_batch_after(evidence, *next_read_at), if *in_flight_bytes < IN_FLIGHT_BYTES_MAX && !run.is_full() => {
-                    self.send_to_judge(record, &mut session).await
+                    self.send_to_checker(record, &mut session).await
                 }
-                answer = replies.recv() => self.handle_reply(answer, &mut session).await,
-                ordered = OptionFuture::from(submission.as_mut()), if submission.is_some() => {
+                reply = replies.recv() => self.handle_reply(reply, &mut session).await,
+                committed = OptionFuture::from(submission.as_mut()), if submission.is_some() => {
                     session.submission = None;
-                    ordered.ok_or_else(judge_gone).and_then(|ordered| {
-                        self.handle_ordered(&ordered?, &mut session);
+                    committed.ok_or_else(checker_exited).and_then(|committed| {
+                        self.handle_committed(&committed?, &mut session);
                         Ok(())
                     })
                 }
                 // a full run stops the reading, so it must not wait for the interval
-                () = sleep_until(if run.is_full() { Instant::now() } else { *due }), if submission.is_none() && !run.is_empty() => {
-                    session.due = Instant::now() + self.options.interval;
+                () = sleep_until(if run.is_full() { Instant::now() } else { *submission_due }), if submission.is_none() && !run.is_empty() => {
+                    session.submission_due = Instant::now() + self.options.interval;
                     session.submission = Some(self.submit(session.run.take(), &session));
                     Ok(())
                 }
@@ -459,7 +460,7 @@ impl LedgerFollower {
                     checked
                 }
             };
-            if let Err(end) = stepped {
+            if let Err(end) = step_result {
                 return end;
             }
         }
@@ -480,9 +481,9 @@ impl LedgerFollower {
     /// Ends the session if the followed node stalls while other nodes have newer batches. The node may still respond
     /// but be partitioned from the others.
     fn check_lag(&self, session: &mut Session) -> Result<(), SessionEnd> {
-        let waits = session.in_flight_bytes < IN_FLIGHT_BYTES_MAX && !session.run.is_full();
+        let awaits_evidence = session.in_flight_bytes < IN_FLIGHT_BYTES_MAX && !session.run.is_full();
         let newest = self.shared.newest_batch();
-        if !waits || session.is_archived || newest <= session.received_batch {
+        if !awaits_evidence || session.is_archived || newest <= session.received_batch {
             session.lagging_since = None;
             return Ok(());
         }
@@ -498,8 +499,8 @@ impl LedgerFollower {
     /// Waits for the batch checker's outstanding jobs, then attests all checked batches.
     async fn finish(&mut self, mut session: Session) -> Result<(), SessionEnd> {
         while session.in_flight_bytes > 0 {
-            let answer = session.replies.recv().await;
-            self.handle_reply(answer, &mut session).await?;
+            let reply = session.replies.recv().await;
+            self.handle_reply(reply, &mut session).await?;
         }
         self.submit_all(&mut session).await
     }
@@ -507,21 +508,21 @@ impl LedgerFollower {
     /// Waits for the attestation being submitted, then submits one about everything proved since.
     async fn submit_all(&self, session: &mut Session) -> Result<(), SessionEnd> {
         if let Some(in_flight) = session.submission.take() {
-            self.handle_ordered(&in_flight.await?, session);
+            self.handle_committed(&in_flight.await?, session);
         }
         if !session.run.is_empty() {
             let attestation = self.submit(session.run.take(), session).await?;
-            self.handle_ordered(&attestation, session);
+            self.handle_committed(&attestation, session);
         }
         Ok(())
     }
 
     async fn send_job(&self, job: CheckRequest) -> Result<(), SessionEnd> {
-        self.jobs.send(job).await.map_err(|_closed| judge_gone())
+        self.jobs.send(job).await.map_err(|_closed| checker_exited())
     }
 
     /// Sends the batch checker the next batch, together with any later batches that have already arrived.
-    async fn send_to_judge(
+    async fn send_to_checker(
         &self,
         first: Option<Result<BatchRecord, Problem>>,
         session: &mut Session,
@@ -530,32 +531,37 @@ impl LedgerFollower {
             Err(problem) if session.is_archived => return Err(archive_failed(&problem.message)),
             first => vec![first?],
         };
-        if take_ready(&mut session.evidence, JOB_BYTES_MAX, bytes, &mut batches) && !session.is_archived {
+        if take_ready(&mut session.evidence, JOB_BYTES_MAX, estimated_bytes, &mut batches) && !session.is_archived {
             session.next_read_at = Instant::now() + EVIDENCE_LINGER;
         }
         batches.retain(|record| record.head.batch <= session.last_batch);
         let newest = batches.last().map_or(0, |record| record.head.batch);
-        self.shared.update(|it| (it.newest_batch, it.stuck) = (it.newest_batch.max(newest), None));
+        self.shared.update(|it| (it.newest_batch, it.stuck_reason) = (it.newest_batch.max(newest), None));
         (session.received_batch, session.lagging_since) = (newest, None);
         // Charge a minimum size per job, so that the reply channel always has room for all responses.
-        let asked = batches.iter().map(bytes).sum::<usize>().max(IN_FLIGHT_BYTES_MAX / REPLIES_MAX);
-        session.in_flight_bytes += asked;
-        self.send_job(CheckRequest::ProcessBatches { batches, bytes: asked, attested: session.attested }).await
+        let job_bytes = batches.iter().map(estimated_bytes).sum::<usize>().max(IN_FLIGHT_BYTES_MAX / REPLIES_MAX);
+        session.in_flight_bytes += job_bytes;
+        self.send_job(CheckRequest::ProcessBatches {
+            batches,
+            bytes: job_bytes,
+            attested_batch: session.attested_batch,
+        })
+        .await
     }
 
     /// Handles a response from the batch checker.
-    async fn handle_reply(&mut self, answer: Option<CheckReply>, session: &mut Session) -> Result<(), SessionEnd> {
-        let (followed, bytes) = match answer {
-            Some(CheckReply::Processed { followed, bytes }) => (followed, bytes),
-            Some(CheckReply::Failed(why)) => return Err(SessionEnd::Stuck(why)),
-            Some(CheckReply::Restored { .. }) | None => return Err(judge_gone()),
+    async fn handle_reply(&mut self, reply: Option<CheckReply>, session: &mut Session) -> Result<(), SessionEnd> {
+        let (followed, bytes) = match reply {
+            Some(CheckReply::Processed { results: followed, bytes }) => (followed, bytes),
+            Some(CheckReply::Failed(reason)) => return Err(SessionEnd::Stuck(reason)),
+            Some(CheckReply::Restored { .. }) | None => return Err(checker_exited()),
         };
         session.in_flight_bytes = session.in_flight_bytes.saturating_sub(bytes);
         for followed in followed {
             match followed {
                 BatchVerdict::Replayed(replayed) => self.handle_replayed(replayed, session).await?,
-                BatchVerdict::CheckedBatch(judged) => self.handle_judged(*judged, session).await?,
-                BatchVerdict::Deferred(why) => return Err(self.end_before_held_batch(session, why).await),
+                BatchVerdict::CheckedBatch(checked) => self.handle_checked_batch(*checked, session).await?,
+                BatchVerdict::Deferred(reason) => return Err(self.end_before_deferred_batch(session, reason).await),
             }
         }
         Ok(())
@@ -584,10 +590,10 @@ impl LedgerFollower {
     }
 
     /// Handles a verdict. A batch that is not proved gets an attestation of its own, after everything before it.
-    async fn handle_judged(&mut self, judged: CheckedBatch, session: &mut Session) -> Result<(), SessionEnd> {
-        if judged.verdict.is_proved() {
-            self.shared.record_proved(judged.head);
-            session.run.add(judged);
+    async fn handle_checked_batch(&mut self, checked: CheckedBatch, session: &mut Session) -> Result<(), SessionEnd> {
+        if checked.verdict.is_proved() {
+            self.shared.record_proved(checked.head);
+            session.run.add(checked);
             return Ok(());
         }
         if session.is_archived {
@@ -596,24 +602,24 @@ impl LedgerFollower {
             self.must_reload = true;
             return Err(archive_failed(&format!(
                 "the verdict on its batch {} is {}",
-                judged.head.batch, judged.verdict
+                checked.head.batch, checked.verdict
             )));
         }
-        if let Some(record) = &judged.refused {
-            let end = self.cross_check(session, &judged.verdict, record).await;
+        if let Some(record) = &checked.rejected_record {
+            let end = self.cross_check(session, &checked.verdict, record).await;
             if matches!(end, SessionEnd::Retry(_)) {
                 return Err(end);
             }
         } else {
-            self.save_evidence(&judged, &session.node).await?;
+            self.save_evidence(&checked, &session.node).await?;
         }
         self.submit_all(session).await?;
-        let (advanced, message) = (judged.refused.is_none(), judged.verdict.to_string());
-        let (batch, is_refuted) = (judged.head.batch, matches!(judged.verdict, Verdict::Refuted(_)));
-        let (previous_batch, is_first_gap) = (judged.before.batch, self.shared.batch_before_gap().is_none());
-        if judged.evidence.is_some() {
-            let attestation = self.submit(UnattestedRun::of(judged), session).await?;
-            self.handle_ordered(&attestation, session);
+        let (advanced, message) = (checked.rejected_record.is_none(), checked.verdict.to_string());
+        let (batch, is_refuted) = (checked.head.batch, matches!(checked.verdict, Verdict::Refuted(_)));
+        let (previous_batch, is_first_gap) = (checked.before.batch, self.shared.batch_before_gap().is_none());
+        if checked.evidence.is_some() {
+            let attestation = self.submit(UnattestedRun::from_batch(checked), session).await?;
+            self.handle_committed(&attestation, session);
             self.shared.update(|metrics| {
                 let kind = if is_refuted { &mut metrics.refuted_batch } else { &mut metrics.inconclusive_batch };
                 kind.get_or_insert(batch);
@@ -637,13 +643,14 @@ impl LedgerFollower {
 
     /// Saves the record of a batch that the replay accepted but the solver did not prove. The batch checker has already
     /// dropped the record, so it is fetched again.
-    async fn save_evidence(&self, judged: &CheckedBatch, node: &NodeClient) -> Result<(), SessionEnd> {
-        let batch = judged.head.batch;
+    async fn save_evidence(&self, checked: &CheckedBatch, node: &NodeClient) -> Result<(), SessionEnd> {
+        let batch = checked.head.batch;
         let fetch = async { node.client.evidence(batch).await?.next().await.transpose() };
-        let record = timeout(LAG_TIMEOUT, fetch).await.unwrap_or(Ok(None))?.filter(|record| record.head == judged.head);
+        let record =
+            timeout(LAG_TIMEOUT, fetch).await.unwrap_or(Ok(None))?.filter(|record| record.head == checked.head);
         let record =
             record.ok_or_else(|| SessionEnd::Retry(format!("node {} did not resend batch {batch}", node.address)))?;
-        match self.files.save_refuted(&node.address, &record, &judged.verdict.to_string()) {
+        match self.files.save_refuted(&node.address, &record, &checked.verdict.to_string()) {
             Ok(path) => tracing::warn!(batch, evidence = %path.display(), "saved the evidence of an unproved batch"),
             Err(fault) => tracing::error!(batch, %fault, "the evidence of an unproved batch cannot be saved"),
         }
@@ -651,57 +658,58 @@ impl LedgerFollower {
     }
 
     /// Records that an attestation was committed, which makes it the predecessor of the next attestation.
-    fn handle_ordered(&self, attestation: &Attestation, session: &mut Session) {
-        session.attested = attestation.findings.statement.last_batch;
+    fn handle_committed(&self, attestation: &Attestation, session: &mut Session) {
+        session.attested_batch = attestation.findings.statement.last_batch;
         if !session.is_backfill {
-            session.last = attestation.hash();
+            session.last_attestation = attestation.hash();
         }
         self.shared.update(|metrics| {
             metrics.attestations += 1;
-            metrics.attested_batch = metrics.attested_batch.max(session.attested);
+            metrics.attested_batch = metrics.attested_batch.max(session.attested_batch);
         });
     }
 
     /// Handles evidence that was not accepted. The prover is stuck only if the ledger itself is at fault.
     async fn cross_check(&self, session: &mut Session, verdict: &Verdict, record: &BatchRecord) -> SessionEnd {
-        match self.disputes.blame(self.current, record, verdict).await {
-            Blame::Node(what) => SessionEnd::Retry(what),
+        match self.disputes.blame(self.current_node, record, verdict).await {
+            Blame::Node(reason) => SessionEnd::Retry(reason),
             Blame::Ledger => SessionEnd::Stuck(verdict.to_string()),
             // The dispute may stay unresolved for a long time, so attest the earlier batches now.
-            Blame::Unknown(what) => self.submit_all(session).await.err().unwrap_or(SessionEnd::Retry(what)),
+            Blame::Unknown(reason) => self.submit_all(session).await.err().unwrap_or(SessionEnd::Retry(reason)),
         }
     }
 
     /// Switches to the next node after the current node has failed or served invalid data. Skips nodes that are marked
     /// as faulty, and prefers reachable nodes.
     fn switch_node(&mut self) {
-        let is = |index: usize, wanted: &dyn Fn(&str) -> bool| {
-            self.nodes.get(index).is_some_and(|node| wanted(&node.address))
+        let node_matches = |index: usize, predicate: &dyn Fn(&str) -> bool| {
+            self.nodes.get(index).is_some_and(|node| predicate(&node.address))
         };
-        let good = |index: usize| is(index, &|address| !self.shared.is_faulty(address));
-        let answers = |index: usize| is(index, &|address| !self.shared.is_silent(address));
-        self.current = next_node(self.nodes.len(), self.current, good, answers);
+        let good = |index: usize| node_matches(index, &|address| !self.shared.is_faulty(address));
+        let is_reachable = |index: usize| node_matches(index, &|address| !self.shared.is_unreachable(address));
+        self.current_node = next_node(self.nodes.len(), self.current_node, good, is_reachable);
     }
 
-    fn end_after_faulty_node(&self, why: &str) -> SessionEnd {
+    fn end_after_faulty_node(&self, reason: &str) -> SessionEnd {
         if self.nodes.iter().all(|node| self.shared.is_faulty(&node.address)) {
-            return SessionEnd::Stuck(format!("every node sent invalid data; last error: {why}"));
+            return SessionEnd::Stuck(format!("every node sent invalid data; last error: {reason}"));
         }
-        SessionEnd::Retry(why.to_owned())
+        SessionEnd::Retry(reason.to_owned())
     }
 
     /// Signs an attestation for a run of batches, and submits it to the log.
     fn submit(&self, run: UnattestedRun, session: &Session) -> BoxFuture<'static, Result<Attestation, Problem>> {
         let log_times = run.log_times_ms();
-        let (findings, is_archived) = (run.findings(self.options.cluster, session.last), session.is_archived);
+        let (findings, is_archived) =
+            (run.findings(self.options.cluster, session.last_attestation), session.is_archived);
         let key = self.options.key.clone();
         let (client, shared, clock) =
-            (self.all.clone(), Arc::clone(&self.shared), Arc::clone(&self.dependencies.clock));
+            (self.cluster_client.clone(), Arc::clone(&self.shared), Arc::clone(&self.dependencies.clock));
         async move {
             let mut findings =
                 findings.ok_or_else(|| Problem::new(ProblemKind::Internal, "there are no batches to attest"))?;
             if !findings.verdict.is_proved() && client.is_private().await? {
-                withhold_words(&mut findings.verdict);
+                redact_description(&mut findings.verdict);
             }
             if is_archived {
                 require_ancestor(&client, &findings.statement.after).await?;
@@ -716,9 +724,14 @@ impl LedgerFollower {
 }
 
 /// Returns the index of the next non-faulty node after `current`, preferring nodes that are reachable.
-fn next_node(count: usize, current: usize, good: impl Fn(usize) -> bool, answers: impl Fn(usize) -> bool) -> usize {
+fn next_node(
+    count: usize,
+    current: usize,
+    good: impl Fn(usize) -> bool,
+    is_reachable: impl Fn(usize) -> bool,
+) -> usize {
     let good: Vec<usize> = (1..=count).map(|step| (current + step) % count).filter(|index| good(*index)).collect();
-    good.iter().find(|index| answers(**index)).or(good.first()).copied().unwrap_or(current)
+    good.iter().find(|index| is_reachable(**index)).or(good.first()).copied().unwrap_or(current)
 }
 
 /// The next batch of the evidence, but not before `next_read_at`, so that several can arrive together.
@@ -731,7 +744,7 @@ async fn next_batch_after(
 }
 
 /// The approximate memory use of a batch. The outputs that commands consumed can far exceed the bundle.
-fn bytes(record: &BatchRecord) -> usize {
+fn estimated_bytes(record: &BatchRecord) -> usize {
     unpacked_bytes(&record.bundle).saturating_add(record.chosen_bytes_about()).saturating_add(RECORD_OVERHEAD_BYTES)
 }
 
@@ -744,11 +757,11 @@ fn take_ready<T: Send + 'static>(
     bytes: impl Fn(&T) -> usize,
     batches: &mut Vec<T>,
 ) -> bool {
-    let mut taken: usize = batches.iter().map(&bytes).sum();
-    while taken < bytes_max {
+    let mut total_bytes: usize = batches.iter().map(&bytes).sum();
+    while total_bytes < bytes_max {
         match evidence.next().now_or_never() {
             Some(Some(Ok(record))) => {
-                taken = taken.saturating_add(bytes(&record));
+                total_bytes = total_bytes.saturating_add(bytes(&record));
                 batches.push(record);
             }
             Some(end) => {
@@ -761,7 +774,7 @@ fn take_ready<T: Send + 'static>(
     false
 }
 
-fn judge_gone() -> SessionEnd {
+fn checker_exited() -> SessionEnd {
     SessionEnd::Stuck("the prover's thread has exited".to_owned())
 }
 
@@ -803,8 +816,8 @@ mod tests {
         assert_eq!(batches, [1, 2, 3]);
         assert!(take_ready(&mut evidence, 8, |_| 1, &mut batches));
         assert_eq!(batches, [1, 2, 3, 4]);
-        let mut over = stream::empty().boxed();
-        assert!(!take_ready(&mut over, 8, |_| 1, &mut batches));
-        assert!(over.next().await.is_none());
+        let mut ended_stream = stream::empty().boxed();
+        assert!(!take_ready(&mut ended_stream, 8, |_| 1, &mut batches));
+        assert!(ended_stream.next().await.is_none());
     }
 }

@@ -4,52 +4,72 @@ use checker::Invariant::{Observation, Order, Outcome, PostState};
 use z3::ast::Int;
 
 use super::{Encoder, relative_index};
-use crate::formula::{implies, number, truth};
+use crate::formula::{bool_literal, implies, number};
 use crate::pattern::history::{AccessPattern, HistoryEvent, HistoryPattern, StateNumber};
 use crate::rules::{DerivedState, ObjectUse};
 
 impl Encoder<'_> {
-    pub(super) fn history(&mut self, pattern: &HistoryPattern) {
-        let initial = self.state(pattern.initial);
+    pub(super) fn encode_history(&mut self, pattern: &HistoryPattern) {
+        let initial = self.encode_state(pattern.initial);
         let initial = self.define("before_batch", &initial);
         let mut derived = DerivedState { committed: initial.clone(), tentative: initial };
         for (part, event) in pattern.events.iter().enumerate() {
             match event {
-                HistoryEvent::Access(access) => derived = self.access(part, access, &derived),
+                HistoryEvent::Access(access) => derived = self.encode_access(part, access, &derived),
                 HistoryEvent::Listed(state) => {
-                    let is_right = derived.committed.eq(self.state(*state));
-                    self.rule_for(part, PostState, &is_right, "the listed state does not follow from the outcomes");
+                    let is_right = derived.committed.eq(self.encode_state(*state));
+                    self.require_for_part(
+                        part,
+                        PostState,
+                        &is_right,
+                        "the listed state does not follow from the outcomes",
+                    );
                 }
             }
         }
     }
 
-    fn access(&mut self, part: usize, access: &AccessPattern, derived: &DerivedState) -> DerivedState {
-        let (name, used) = (self.transaction_name(part), ObjectUse::in_role(access.role));
-        let [cited, writer] = [access.cited, access.writer].map(|state| self.state(state));
-        let claimed = self.claimed(part, access.claim, cited);
+    fn encode_access(&mut self, part: usize, access: &AccessPattern, derived: &DerivedState) -> DerivedState {
+        let (name, object_use) = (self.transaction_name(part), ObjectUse::in_role(access.role));
+        let [cited, writer] = [access.cited_state, access.writer].map(|state| self.encode_state(state));
+        let claimed = self.claimed_result(part, access.claim, cited);
         let commits = self.formula.define_bool(&format!("{name}_commits"), access.commits);
 
-        let visible = derived.visible(&truth(access.continues));
-        self.rule_for(part, Order, &used.is_new(&visible), "it creates an output that already exists");
-        let agrees = claimed.agrees_with(&used.check(relative_index(access.rank), &visible));
-        self.rule_for(part, Outcome, &agrees, "its outcome contradicts the state that earlier transactions left");
-        self.rule_for(part, Outcome, &implies(&commits, claimed.passes()), "it commits although it does not pass");
+        let visible = derived.visible(&bool_literal(access.continues_group));
+        self.require_for_part(part, Order, &object_use.is_new(&visible), "it creates an output that already exists");
+        let agrees = claimed.agrees_with(&object_use.check(relative_index(access.relative_index), &visible));
+        self.require_for_part(
+            part,
+            Outcome,
+            &agrees,
+            "its outcome contradicts the state that earlier transactions left",
+        );
+        self.require_for_part(
+            part,
+            Outcome,
+            &implies(&commits, claimed.passes()),
+            "it commits although it does not pass",
+        );
         if let Some(observed) = access.observed {
-            let is_right = visible.eq(self.state(observed));
-            self.rule_for(part, Observation, &is_right, "it observed a state that earlier transactions did not leave");
+            let is_right = visible.eq(self.encode_state(observed));
+            self.require_for_part(
+                part,
+                Observation,
+                &is_right,
+                "it observed a state that earlier transactions did not leave",
+            );
         }
-        let applied = self.define(&format!("applied_{part}"), &used.apply(&visible, &claimed.passes(), &writer));
+        let applied = self.define(&format!("applied_{part}"), &object_use.apply(&visible, &claimed.passes(), &writer));
         let after = derived.after(applied, &commits);
         DerivedState { committed: self.define(&format!("after_{part}"), &after.committed), ..after }
     }
 
     /// Encodes an object's state. In a pattern, the writer is symbolic and can be any transaction.
-    fn state(&mut self, state: StateNumber) -> Int {
+    fn encode_state(&mut self, state: StateNumber) -> Int {
         if state == 0 || self.numbers.is_some() {
             return number(state);
         }
-        let writer = self.formula.declare_int(&self.local(&format!("writer_{}", state.abs())));
+        let writer = self.formula.declare_int(&self.local_name(&format!("writer_{}", state.abs())));
         self.formula.assertions.push(writer.gt(0));
         if state > 0 { writer } else { writer.unary_minus() }
     }

@@ -5,7 +5,7 @@ use ledger::policy::RecoveryClock;
 use z3::ast::{Bool, Int};
 
 use super::Encoder;
-use crate::formula::{all, number, sum, truth};
+use crate::formula::{all, bool_literal, number, sum};
 use crate::pattern::policies::{KeyClass, PolicyOrderPattern, QuorumPattern, SigningPurpose, TransitionPattern};
 
 // Indexes into the roles and thresholds of a pattern.
@@ -14,7 +14,7 @@ const ADMIN_ROLE: usize = 1;
 const RECOVERY_ROLE: usize = 2;
 
 impl Encoder<'_> {
-    pub(super) fn policy_order(&mut self, pattern: &PolicyOrderPattern) {
+    pub(super) fn encode_policy_order(&mut self, pattern: &PolicyOrderPattern) {
         let mut in_force = self.assume_number("initial_policy", pattern.initial.into());
         for (index, access) in pattern.accesses.iter().enumerate() {
             let observed = self.assume_number(&format!("observed_{index}"), access.observed.into());
@@ -22,14 +22,14 @@ impl Encoder<'_> {
                 0 => "the transaction assumes that there is no policy, but there is one",
                 _ => "the named policy is not in force",
             };
-            self.rule_for(index, Admission, &observed.eq(&in_force), cause);
+            self.require_for_part(index, Admission, &observed.eq(&in_force), cause);
             if let Some(written) = access.written {
                 in_force = self.assume_number(&format!("written_{index}"), written.into());
             }
         }
     }
 
-    pub(super) fn quorum(&mut self, pattern: &QuorumPattern) {
+    pub(super) fn encode_quorum(&mut self, pattern: &QuorumPattern) {
         let classes: Vec<(KeyClass, Int)> = (pattern.keys.iter().enumerate())
             .map(|(index, (class, count))| (*class, self.assume_number(&format!("keys_{index}"), *count)))
             .collect();
@@ -37,7 +37,7 @@ impl Encoder<'_> {
             sum(&classes.iter().filter(|(class, _)| counts(class)).map(|(_, keys)| keys.clone()).collect::<Vec<_>>())
         };
         let reaches = |keys: Int, threshold: Option<u8>| {
-            threshold.map_or_else(|| truth(false), |threshold| keys.ge(Int::from_i64(threshold.into())))
+            threshold.map_or_else(|| bool_literal(false), |threshold| keys.ge(Int::from_i64(threshold.into())))
         };
         let in_either = |key: &KeyClass| key.current.contains(&true) || key.proposed.contains(&true);
         let (may_sign, required): (&dyn Fn(&KeyClass) -> bool, _) = match pattern.purpose {
@@ -50,38 +50,47 @@ impl Encoder<'_> {
             SigningPurpose::StartRecovery => (&in_either, Some((RECOVERY_ROLE, "too few recovery keys have signed"))),
             SigningPurpose::CompleteRecovery => (&|_| false, None),
         };
-        self.rule(
+        self.require(
             Admission,
             &count(&|key| key.signed && !may_sign(key)).le(0),
             "an unrelated or retired key has signed",
         );
         if let Some((role, cause)) = required {
-            self.rule(Admission, &reaches(count(&|key| key.signed && key.current[role]), pattern.current[role]), cause);
+            self.require(
+                Admission,
+                &reaches(count(&|key| key.signed && key.current[role]), pattern.current[role]),
+                cause,
+            );
         }
         if !matches!(pattern.purpose, SigningPurpose::Set | SigningPurpose::StartRecovery) {
             return;
         }
         for (role, threshold) in pattern.proposed.into_iter().enumerate().filter(|(_, threshold)| threshold.is_some()) {
-            let is_reachable = all([truth(threshold != Some(0)), reaches(count(&|key| key.proposed[role]), threshold)]);
-            self.rule(Admission, &is_reachable, "a new threshold is zero or unreachable");
+            let is_reachable =
+                all([bool_literal(threshold != Some(0)), reaches(count(&|key| key.proposed[role]), threshold)]);
+            self.require(Admission, &is_reachable, "a new threshold is zero or unreachable");
         }
-        self.rule(
+        self.require(
             Admission,
             &count(&|key| !key.signed && !key.current.contains(&true)).le(0),
             "a new key has not signed",
         );
         let new_admins = count(&|key| key.signed && key.proposed[ADMIN_ROLE]);
-        self.rule(Admission, &reaches(new_admins, pattern.proposed[ADMIN_ROLE]), "too few new admin keys have signed");
+        self.require(
+            Admission,
+            &reaches(new_admins, pattern.proposed[ADMIN_ROLE]),
+            "too few new admin keys have signed",
+        );
     }
 
-    pub(super) fn transition(&mut self, pattern: &TransitionPattern) {
+    pub(super) fn encode_transition(&mut self, pattern: &TransitionPattern) {
         let mut declare = |name: &str| self.next_number(name);
         let [revision, revision_after] = ["revision", "revision_after"].map(&mut declare);
         let [attempt, attempts, attempts_after] = ["attempt", "attempts", "attempts_after"].map(&mut declare);
         let times = ["clock", "gap", "delay", "due", "due_after"].map(declare);
         let (is_due, waits_delay) = self.recovery_times(pattern, times);
         let next = |number: &Int| sum(&[number.clone(), Int::from_i64(1)]);
-        let counts_revision = self.assume_relation(revision_after.eq(next(&revision)), pattern.counts_revision);
+        let counts_revision = self.assume_relation(revision_after.eq(next(&revision)), pattern.increments_revision);
         let names_last = self.assume_relation(attempt.eq(&attempts), pattern.names_last_attempt);
         let names_next = self.assume_relation(attempt.eq(next(&attempts)), pattern.names_next_attempt);
         let resets_attempts = self.assume_relation(attempts_after.eq(Int::from_i64(0)), pattern.resets_attempts);
@@ -90,28 +99,28 @@ impl Encoder<'_> {
         let names_pending = all([self.assume("was_pending", pattern.was_pending), names_last]);
         let none_pending = self.assume("is_pending", pattern.is_pending).not();
         let keeps_policy = self.assume("keeps_policy", pattern.keeps_policy);
-        self.rule(Outcome, &committed, "a change must commit or have no log position");
+        self.require(Outcome, &committed, "a change must commit or have no log position");
         let effect = match pattern.purpose {
-            SigningPurpose::Spend => truth(false),
+            SigningPurpose::Spend => bool_literal(false),
             SigningPurpose::Set => {
                 all([self.assume("activates_proposed", pattern.activates_proposed), resets_attempts, none_pending])
             }
             SigningPurpose::StartRecovery => {
-                self.rule(Admission, &names_next, "the recovery does not have the next number");
+                self.require(Admission, &names_next, "the recovery does not have the next number");
                 let awaits_proposed = self.assume("awaits_proposed", pattern.awaits_proposed);
                 all([keeps_policy, attempts_after.eq(next(&attempts)), awaits_proposed, waits_delay])
             }
             SigningPurpose::Veto => {
-                self.rule(Admission, &names_pending, "the named recovery is not pending");
+                self.require(Admission, &names_pending, "the named recovery is not pending");
                 all([keeps_policy, attempts_after.eq(&attempts), none_pending])
             }
             SigningPurpose::CompleteRecovery => {
-                self.rule(Admission, &names_pending, "the named recovery is not pending");
-                self.rule(Admission, &is_due, "the recovery delay has not elapsed");
+                self.require(Admission, &names_pending, "the named recovery is not pending");
+                self.require(Admission, &is_due, "the recovery delay has not elapsed");
                 all([self.assume("activates_pending", pattern.activates_pending), resets_attempts, none_pending])
             }
         };
-        self.rule(PostState, &all([counts_revision, effect]), "the claimed state does not follow from the change");
+        self.require(PostState, &all([counts_revision, effect]), "the claimed state does not follow from the change");
     }
 
     /// Advances the recovery clock. Returns whether the pending recovery is due, and whether a new one waits for the delay.
@@ -127,9 +136,9 @@ impl Encoder<'_> {
         };
         for (case, (is_due, waits_delay)) in [&gap, &hour].map(after_step).into_iter().enumerate() {
             self.assume_relation(is_due, pattern.is_due[case]);
-            self.assume_relation(waits_delay, pattern.waits_delay[case]);
+            self.assume_relation(waits_delay, pattern.due_time_matches_delay[case]);
         }
-        after_step(&self.assume_relation(gap.gt(&hour), pattern.leaps).ite(&hour, &gap))
+        after_step(&self.assume_relation(gap.gt(&hour), pattern.has_time_leap).ite(&hour, &gap))
     }
 
     fn assume_number(&mut self, name: &str, value: u32) -> Int {

@@ -5,7 +5,7 @@ use z3::ast::{Bool, Dynamic, Int};
 
 use super::Lemma;
 use super::symbolic::SymbolicTransaction;
-use crate::formula::{all, any, choose, implies, number};
+use crate::formula::{all, any, if_then_else, implies, number};
 use crate::pattern::Role;
 use crate::rules::{self, is_absent, is_spent, is_unspent, unspent_amount};
 
@@ -48,7 +48,7 @@ impl ObjectStep {
 /// The object has been spent at most once, and only after its creation. `next` is the next log position.
 fn is_spent_in_order(state: &Int, [spends, created_at, spent_at, next]: [&Int; 4]) -> Bool {
     all([
-        spends.eq(choose(&is_spent(state), &number(1), &number(0))),
+        spends.eq(if_then_else(&is_spent(state), &number(1), &number(0))),
         implies(&is_absent(state).not(), created_at.lt(next)),
         implies(&is_spent(state), created_at.lt(spent_at)),
     ])
@@ -61,7 +61,7 @@ fn is_granted(state: &Int, amount: &Int, had_grant: Bool) -> Bool {
 
 /// Over some set of an asset's outputs, the unspent total changes by what the transaction creates less what it spends.
 fn totals_match(passes: &Bool, [before, after, inputs, outputs]: [&Int; 4]) -> Bool {
-    after.eq(choose(passes, &(before - inputs + outputs), before))
+    after.eq(if_then_else(passes, &(before - inputs + outputs), before))
 }
 
 pub(super) fn genesis() -> Lemma {
@@ -89,9 +89,9 @@ pub(super) fn single_spend() -> Lemma {
     lemma.assume("The invariant holds.", is_spent_in_order(&step.before, [&spends, &created_at, &spent_at, &next]));
     let [is_spending, is_creating] = [step.spends, step.creates].map(|does| all([step.passes.clone(), does]));
     let record = [
-        &choose(&is_spending, &(&spends + number(1)), &spends),
-        &choose(&is_creating, &position, &created_at),
-        &choose(&is_spending, &position, &spent_at),
+        &if_then_else(&is_spending, &(&spends + number(1)), &spends),
+        &if_then_else(&is_creating, &position, &created_at),
+        &if_then_else(&is_spending, &position, &spent_at),
         &(&position + number(1)),
     ];
     lemma.conclude(Outcome, &is_spent_in_order(&step.after, record), "the object is spent twice or too early");
@@ -128,8 +128,8 @@ pub(super) fn totals() -> Lemma {
     let extended = [
         &(before + unspent_amount(&step.before, &amount)),
         &(after + unspent_amount(&step.after, &amount)),
-        &(inputs + choose(&step.spends, &amount, &zero)),
-        &(outputs + choose(&step.creates, &amount, &zero)),
+        &(inputs + if_then_else(&step.spends, &amount, &zero)),
+        &(outputs + if_then_else(&step.creates, &amount, &zero)),
     ];
     lemma.conclude(Conservation, &totals_match(&step.passes, [&zero; 4]), "it fails for the empty set");
     lemma.conclude(Conservation, &totals_match(&step.passes, extended), "it fails for the set with the object");
@@ -151,7 +151,7 @@ pub(super) fn supply() -> Lemma {
         "Balance obligation: the issuer signs a supply change.",
         rules::may_change_supply(&change, issuer_signs.clone()),
     );
-    let supply = choose(&passes, &(&supply + change), &supply);
+    let supply = if_then_else(&passes, &(&supply + change), &supply);
     lemma.conclude(Conservation, &after.eq(supply), "the unspent total differs from the supply");
     lemma.conclude(Conservation, &any([after.eq(before), issuer_signs]), "the total changes without the issuer");
     lemma

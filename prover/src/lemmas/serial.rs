@@ -5,7 +5,7 @@ use z3::ast::{Bool, Dynamic, Int};
 
 use super::Lemma;
 use super::symbolic::{for_all_objects, same_result};
-use crate::formula::{all, any, choose, implies, truth};
+use crate::formula::{all, any, bool_literal, if_then_else, implies};
 use crate::rules::{DerivedState, GroupRun, follows_seen, responds_after};
 
 pub(super) fn commutation() -> Lemma {
@@ -14,8 +14,8 @@ pub(super) fn commutation() -> Lemma {
         "Two transactions have the same results and effects in either order, unless one writes an object that the other names.",
     );
     let (a, b, state) = (lemma.transaction("a"), lemma.transaction("b"), lemma.per_object("state"));
-    lemma.assume("B names nothing that A writes.", for_all_objects(|it| all([a.writes(it), b.names(it)]).not()));
-    lemma.assume("A names nothing that B writes.", for_all_objects(|it| all([b.writes(it), a.names(it)]).not()));
+    lemma.assume("B names nothing that A writes.", for_all_objects(|it| all([a.writes(it), b.accesses(it)]).not()));
+    lemma.assume("A names nothing that B writes.", for_all_objects(|it| all([b.writes(it), a.accesses(it)]).not()));
     let a_first = lemma.execute("a_first", &a, &state, "The result of A, if it runs first.");
     let b_first = lemma.execute("b_first", &b, &state, "The result of B, if it runs first.");
     let after_a = |object: &Dynamic| a.apply(&a_first.code, object, &state(object));
@@ -54,7 +54,7 @@ struct TrackedObject {
     before_group: Int,
     derived: DerivedState,
     /// Whether an earlier member of the group accessed the object.
-    was_named: Bool,
+    was_accessed: Bool,
 }
 
 impl TrackedObject {
@@ -63,19 +63,19 @@ impl TrackedObject {
             ["state", "before_group", "committed", "tentative", "earlier_accesses"].map(|it| lemma.per_object(it));
         move |object| {
             let [state, before_group, committed, tentative, accesses] = parts.each_ref().map(|part| part(object));
-            Self { state, before_group, derived: DerivedState { committed, tentative }, was_named: accesses.gt(0) }
+            Self { state, before_group, derived: DerivedState { committed, tentative }, was_accessed: accesses.gt(0) }
         }
     }
 
     fn visible(&self, is_executed: Bool) -> Int {
-        self.derived.visible(&all([self.was_named.clone(), is_executed]))
+        self.derived.visible(&all([self.was_accessed.clone(), is_executed]))
     }
 
     /// The induction hypothesis: the history is in step with serial execution. `commits` is the group's recorded outcome.
-    fn is_in_step(&self, run: &GroupRun, commits: &Bool) -> Bool {
+    fn matches_serial_state(&self, run: &GroupRun, commits: &Bool) -> Bool {
         all([
             self.visible(run.is_running.clone()).eq(&self.state),
-            self.derived.committed.eq(choose(commits, &self.state, &self.before_group)),
+            self.derived.committed.eq(if_then_else(commits, &self.state, &self.before_group)),
             is_restored(run, &self.state, &self.before_group),
         ])
     }
@@ -91,10 +91,10 @@ pub(super) fn start() -> Lemma {
         committed.eq(&state),
     );
     let derived = DerivedState { committed, tentative };
-    let object = TrackedObject { before_group: state.clone(), state, derived, was_named: truth(false) };
+    let object = TrackedObject { before_group: state.clone(), state, derived, was_accessed: bool_literal(false) };
     lemma.conclude(
         PostState,
-        &object.is_in_step(&GroupRun { is_running: is_complete }, &commits),
+        &object.matches_serial_state(&GroupRun { is_running: is_complete }, &commits),
         "a history is out of step",
     );
     lemma
@@ -111,7 +111,10 @@ pub(super) fn step() -> Lemma {
     let run = GroupRun { is_running };
     let visible = |object: &Dynamic| tracked(object).visible(claimed.is_executed());
 
-    lemma.assume("Every history is in step.", for_all_objects(|object| tracked(object).is_in_step(&run, &commits)));
+    lemma.assume(
+        "Every history is in step.",
+        for_all_objects(|object| tracked(object).matches_serial_state(&run, &commits)),
+    );
     let is_actual = lemma.is_result(&actual, &transaction, &|object| tracked(object).state);
     lemma.assume("The result of serial execution.", all([run.permits(&actual.code), is_actual]));
     let fits_transaction = lemma.fits_transaction(&claimed, &transaction);
@@ -127,7 +130,7 @@ pub(super) fn step() -> Lemma {
     );
 
     let object = lemma.object("object");
-    let (before, is_named) = (tracked(&object), transaction.names(&object));
+    let (before, is_named) = (tracked(&object), transaction.accesses(&object));
     let accessed = before.derived.after(transaction.apply(&claimed.code, &object, &visible(&object)), &commits);
     let after = TrackedObject {
         state: run.state_after(
@@ -137,15 +140,19 @@ pub(super) fn step() -> Lemma {
         ),
         // a history has no event for a transaction that does not name its object
         derived: DerivedState {
-            committed: choose(&is_named, &accessed.committed, &before.derived.committed),
-            tentative: choose(&is_named, &accessed.tentative, &before.derived.tentative),
+            committed: if_then_else(&is_named, &accessed.committed, &before.derived.committed),
+            tentative: if_then_else(&is_named, &accessed.tentative, &before.derived.tentative),
         },
-        was_named: any([before.was_named, is_named]),
+        was_accessed: any([before.was_accessed, is_named]),
         before_group: before.before_group,
     };
     lemma.conclude(Outcome, &same_result(&actual, &claimed), "the claimed result is wrong");
     lemma.conclude(Observation, &visible(&object).eq(before.state), "observations are compared with a wrong state");
-    lemma.conclude(PostState, &after.is_in_step(&run.after(&actual.code), &commits), "a history is out of step");
+    lemma.conclude(
+        PostState,
+        &after.matches_serial_state(&run.after(&actual.code), &commits),
+        "a history is out of step",
+    );
     lemma
 }
 
@@ -157,7 +164,7 @@ pub(super) fn end() -> Lemma {
     let object = TrackedObject::declare(&mut lemma)(&lemma.object("object"));
     let [is_running, commits] = lemma.bools(["is_running", "commits"]);
     lemma.assume("Group obligation: a group commits exactly if it ran to its end.", commits.eq(&is_running));
-    lemma.assume("The history is in step.", object.is_in_step(&GroupRun { is_running }, &commits));
+    lemma.assume("The history is in step.", object.matches_serial_state(&GroupRun { is_running }, &commits));
     lemma.conclude(PostState, &object.derived.committed.eq(&object.state), "the derived state is wrong");
     lemma
 }
@@ -175,7 +182,7 @@ pub(super) fn windows() -> Lemma {
     );
     let before = DerivedState { committed, tentative };
     let after = before.after(transaction.apply(&code, &object, &before.visible(&continues)), &commits);
-    let [with, without] = [after, before].map(|derived| derived.visible(&truth(false)));
+    let [with, without] = [after, before].map(|derived| derived.visible(&bool_literal(false)));
     lemma.conclude(Observation, &with.eq(without), "omitting the access changes what a later group sees");
     lemma
 }

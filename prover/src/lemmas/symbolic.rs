@@ -151,10 +151,10 @@ impl SymbolicTransaction {
     }
 
     pub(super) fn uses(&self, object: &Dynamic) -> ObjectUse {
-        ObjectUse::of(&|role| self.has_role(object, role))
+        ObjectUse::from_roles(&|role| self.has_role(object, role))
     }
 
-    pub(super) fn names(&self, object: &Dynamic) -> Bool {
+    pub(super) fn accesses(&self, object: &Dynamic) -> Bool {
         any(Role::ALL.map(|role| self.has_role(object, role)))
     }
 

@@ -40,12 +40,12 @@ pub struct AccessPattern {
     /// The transaction is recorded as committed.
     pub commits: bool,
     /// The transaction is executed, and the previous access belongs to the same group.
-    pub continues: bool,
+    pub continues_group: bool,
     /// How the object's index compares with the index of the object that the rejection cites. `Less` if no object is
     /// cited.
-    pub rank: Comparison,
+    pub relative_index: Comparison,
     /// The state that the rejection reports for this object, or else 0.
-    pub cited: StateNumber,
+    pub cited_state: StateNumber,
     /// The number that identifies this transaction among the object's writers, or 0 if it is not claimed to write the
     /// object.
     pub writer: StateNumber,
@@ -75,14 +75,15 @@ impl HistoryPattern {
             return None;
         }
         let mut context = Vec::new();
-        let groups = self.events.chunk_by(|_, next| next.access().is_some_and(|access| access.continues));
+        let groups = self.events.chunk_by(|_, next| next.access().is_some_and(|access| access.continues_group));
         Some(groups.map(move |group| {
             let mut window = Self { initial: self.initial, events: [context.as_slice(), group].concat() };
             // a repeated read makes the same claim about the same state
             window.events.dedup_by(|one, other| one == other && one.access().is_some_and(|it| !it.role.writes()));
             window.renumber();
             let writes = group.iter().filter_map(HistoryEvent::access).filter(is_context);
-            context.extend(writes.map(|access| HistoryEvent::Access(AccessPattern { continues: false, ..*access })));
+            context
+                .extend(writes.map(|access| HistoryEvent::Access(AccessPattern { continues_group: false, ..*access })));
             window
         }))
     }
@@ -91,14 +92,14 @@ impl HistoryPattern {
         let mut writers = Vec::new();
         let mut renumber = |state: &mut StateNumber| {
             if *state != 0 {
-                *state = state.signum() * number_in(&mut writers, state.abs());
+                *state = state.signum() * intern(&mut writers, state.abs());
             }
         };
         renumber(&mut self.initial);
         for event in &mut self.events {
             match event {
-                HistoryEvent::Access(AccessPattern { cited, writer, observed, .. }) => {
-                    [cited, writer].into_iter().chain(observed).for_each(&mut renumber);
+                HistoryEvent::Access(AccessPattern { cited_state, writer, observed, .. }) => {
+                    [cited_state, writer].into_iter().chain(observed).for_each(&mut renumber);
                 }
                 HistoryEvent::Listed(state) => renumber(state),
             }
@@ -107,7 +108,7 @@ impl HistoryPattern {
 }
 
 /// Returns the 1-based index of `value` in `seen`, appending the value if it is new.
-pub(crate) fn number_in<T: PartialEq>(seen: &mut Vec<T>, value: T) -> StateNumber {
+pub(crate) fn intern<T: PartialEq>(seen: &mut Vec<T>, value: T) -> StateNumber {
     let index = seen.iter().position(|other| *other == value).unwrap_or_else(|| {
         seen.push(value);
         seen.len() - 1

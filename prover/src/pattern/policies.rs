@@ -85,7 +85,7 @@ pub struct TransitionPattern {
     /// The change's policy is pending, starting at this log time.
     pub awaits_proposed: bool,
     /// The revision increases by one.
-    pub counts_revision: bool,
+    pub increments_revision: bool,
     /// The change refers to the most recently started recovery attempt.
     pub names_last_attempt: bool,
     /// The change refers to the next recovery attempt, which has not started yet.
@@ -95,11 +95,11 @@ pub struct TransitionPattern {
     /// The count of recoveries becomes zero.
     pub resets_attempts: bool,
     /// More than an hour of log time has passed since the previous batch.
-    pub leaps: bool,
+    pub has_time_leap: bool,
     /// Whether the pending recovery is due, in two cases: the recovery clock advances by the full time since the
     /// previous batch, or by one hour.
     pub is_due: [bool; 2],
     /// Whether the claimed due time equals the recovery clock plus the recovery delay, in two cases: the clock advances
     /// by the full time since the previous batch, or by one hour.
-    pub waits_delay: [bool; 2],
+    pub due_time_matches_delay: [bool; 2],
 }

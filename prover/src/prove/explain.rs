@@ -16,13 +16,13 @@ pub(super) fn explain(index: &BatchIndex<'_>, instance: &Instance, label: Violat
     let ViolationLabel { invariant, part, cause } = label;
     let object = if let Subject::Object(object) = instance.subject { Some(object) } else { None };
     let output = object.and_then(|object| index.output(object));
-    let mut found = Counterexample { output: output.map(|it| it.id), ..Counterexample::new(invariant, cause) };
+    let mut counterexample = Counterexample { output: output.map(|it| it.id), ..Counterexample::new(invariant, cause) };
     // a listed state is attributed to the last transaction before it
-    let parts = instance.parts(index);
-    let Some(&offender) = parts[..=part.unwrap_or(0)].iter().flatten().next_back() else { return found };
+    let parts = instance.part_transactions(index);
+    let Some(&offender) = parts[..=part.unwrap_or(0)].iter().flatten().next_back() else { return counterexample };
     let entry = index.transactions[offender].entry;
     let (sequence, outcome) = (entry.sequence, outcome_name(entry));
-    found.words = match &instance.subject {
+    counterexample.words = match &instance.subject {
         Subject::Policy { party, .. } => {
             format!("transaction {sequence} does not satisfy the signing policy of {party}: {cause}")
         }
@@ -31,26 +31,33 @@ pub(super) fn explain(index: &BatchIndex<'_>, instance: &Instance, label: Violat
         }
     };
     let input = index.accesses(offender).position(|(named, role)| Some(named) == object && role == Role::Input);
-    found.input = input.and_then(|input| u16::try_from(input).ok());
+    counterexample.input = input.and_then(|input| u16::try_from(input).ok());
 
-    let others = conflicting(index, instance, invariant, offender).into_iter().take(CONFLICTING_TRANSACTIONS_MAX);
+    let others =
+        conflicting_transactions(index, instance, invariant, offender).into_iter().take(CONFLICTING_TRANSACTIONS_MAX);
     let in_batch = [offender].into_iter().chain(others).map(|it| index.transactions[it].entry);
-    found = in_batch.fold(found, |found, it| found.naming(it.id(), Some(it.sequence)));
+    counterexample =
+        in_batch.fold(counterexample, |counterexample, it| counterexample.naming(it.id(), Some(it.sequence)));
     let before_batch = output.map(|it| if let Fate::Spent { by } = it.before { by } else { it.origin.transaction });
-    winner(entry).into_iter().chain(before_batch).fold(found, |found, id| {
+    winner(entry).into_iter().chain(before_batch).fold(counterexample, |counterexample, id| {
         let named = index.transactions.iter().find(|it| it.entry.id() == id);
-        found.naming(id, named.map(|it| it.entry.sequence))
+        counterexample.naming(id, named.map(|it| it.entry.sequence))
     })
 }
 
 /// The transactions of the batch that the offender's claim contradicts.
-fn conflicting(index: &BatchIndex<'_>, instance: &Instance, invariant: Invariant, offender: usize) -> Vec<usize> {
+fn conflicting_transactions(
+    index: &BatchIndex<'_>,
+    instance: &Instance,
+    invariant: Invariant,
+    offender: usize,
+) -> Vec<usize> {
     let (entry, unit) = (|it: &usize| index.transactions[*it].entry, index.transactions[offender].unit);
     let claimed = entry(&offender);
     match &instance.subject {
         Subject::Object(object) => {
             let is_visible = |it: &usize| entry(it).outcome.is_committed() || index.transactions[*it].unit == unit;
-            index.users(*object).filter(|(_, role)| role.writes()).map(|(it, _)| it).filter(is_visible).collect()
+            index.accessors(*object).filter(|(_, role)| role.writes()).map(|(it, _)| it).filter(is_visible).collect()
         }
         Subject::Group => {
             let mut members: Vec<usize> = index.units[unit].clone().collect();

@@ -26,25 +26,29 @@ fn starved_prover(retries: u32) -> Prover {
 }
 
 fn patterns(chunks: &[Chunk]) -> Vec<Pattern> {
-    chunks.iter().flat_map(|chunk| Decomposition::of(&[chunk], false, 0).patterns).map(|used| used.pattern).collect()
+    chunks
+        .iter()
+        .flat_map(|chunk| Decomposition::from_chunks(&[chunk], false, 0).patterns)
+        .map(|used| used.pattern)
+        .collect()
 }
 
 #[test]
 fn an_exhausted_solver_is_inconclusive_names_the_undecided_and_caches_nothing() {
-    let (scene, mut prover) = (SampleHistory::new(), starved_prover(0));
-    let chunks = scene.honest();
-    let report = prover.judge(&chunks[0], &mut fixture::genesis());
-    assert!(report.by_replay.is_proved());
+    let (history, mut prover) = (SampleHistory::new(), starved_prover(0));
+    let chunks = history.honest_chunks();
+    let report = prover.check_chunk(&chunks[0], &mut fixture::genesis());
+    assert!(report.replay_verdict.is_proved());
     let Verdict::Inconclusive(reason) = &report.verdict else { panic!("{}", report.verdict) };
-    assert!(reason.contains(&scene.id("usd").to_string()), "{reason}");
+    assert!(reason.contains(&history.id("usd").to_string()), "{reason}");
     assert!(report.statistics.solver_unknown > 0 && report.statistics.undecided > 0);
     assert!(prover.cache().is_empty());
 }
 
 #[test]
 fn an_attestation_of_an_undecided_batch_is_inconclusive() {
-    let (scene, mut prover) = (SampleHistory::new(), starved_prover(0));
-    let chunks: Vec<Chunk> = scene.honest().into_iter().filter(|chunk| chunk.batch == 1).collect();
+    let (history, mut prover) = (SampleHistory::new(), starved_prover(0));
+    let chunks: Vec<Chunk> = history.honest_chunks().into_iter().filter(|chunk| chunk.batch == 1).collect();
     let (attestation, _) = prover.attest(&chunks, &mut fixture::genesis(), Attestation::NONE, &key("one")).unwrap();
     assert!(matches!(attestation.findings.verdict, Verdict::Inconclusive(_)));
     let verified = attestation.verify_evidence(&chunks, &mut fixture::genesis());
@@ -53,13 +57,13 @@ fn an_attestation_of_an_undecided_batch_is_inconclusive() {
 
 #[test]
 fn retries_raise_the_resource_limit_until_a_query_is_decided() {
-    let report = starved_prover(8).judge(&SampleHistory::new().honest()[0], &mut fixture::genesis());
+    let report = starved_prover(8).check_chunk(&SampleHistory::new().honest_chunks()[0], &mut fixture::genesis());
     assert_eq!((report.verdict, report.statistics.undecided), (Verdict::Proved, 0));
     assert!(report.statistics.solver_unknown > 0);
 }
 
 #[test]
-fn the_watchdog_only_delays_an_answer() {
+fn the_watchdog_delays_a_result_without_changing_it() {
     // eight pigeons do not fit in seven holes, which takes a solver thousands of conflicts to show
     let sits = |pigeon: u32, hole: u32| Bool::new_const(pigeon * 7 + hole);
     let mut formula = Formula::default();
@@ -87,9 +91,9 @@ fn the_watchdog_only_delays_an_answer() {
 
 #[test]
 fn attestations_of_a_history_are_verified_without_a_solver() {
-    let (scene, mut prover) = (SampleHistory::new(), Prover::new(ProverSettings::default()));
+    let (history, mut prover) = (SampleHistory::new(), Prover::new(ProverSettings::default()));
     let (mut proving, mut verifying) = (fixture::genesis(), fixture::genesis());
-    let (mut predecessor, mut links, chunks) = (Attestation::NONE, Vec::new(), scene.honest());
+    let (mut predecessor, mut links, chunks) = (Attestation::NONE, Vec::new(), history.honest_chunks());
     for batch in 1..=3 {
         let chunks: Vec<Chunk> = chunks.iter().filter(|chunk| chunk.batch == batch).cloned().collect();
         let (attestation, reports) = prover.attest(&chunks, &mut proving, predecessor, &key("one")).unwrap();
@@ -101,24 +105,24 @@ fn attestations_of_a_history_are_verified_without_a_solver() {
     }
     let trusted = [key("one").party()];
     let end = checker::attestation::verify_chain(&links, &trusted, &Frontier::genesis(), Attestation::NONE).unwrap();
-    assert!(end.agrees_with(&scene.testimonies[2].head));
+    assert!(end.agrees_with(&history.batches[2].head));
 }
 
 #[test]
 fn a_new_prover_proves_each_pattern_on_its_first_use_only() {
-    let (chunks, mut prover) = (SampleHistory::new().honest(), Prover::new(ProverSettings::default()));
+    let (chunks, mut prover) = (SampleHistory::new().honest_chunks(), Prover::new(ProverSettings::default()));
     assert_eq!(prover.solver_statistics().checks, 0);
-    let mut misses = || chunks.iter().map(|it| prover.judge_by_solver(it, true).statistics.pattern_misses).sum::<u64>();
+    let mut misses = || chunks.iter().map(|it| prover.solve_chunk(it, true).statistics.pattern_misses).sum::<u64>();
     let distinct: std::collections::BTreeSet<_> = patterns(&chunks).iter().map(Pattern::digest).collect();
     assert_eq!([misses(), misses()], [u64::try_from(distinct.len()).unwrap(), 0]);
 }
 
 #[test]
 fn no_obligation_is_vacuous() {
-    let (scene, mut solver) = (SampleHistory::new(), ObligationSolver::new(SolverSettings::default()));
-    for pattern in patterns(&scene.honest()) {
+    let (history, mut solver) = (SampleHistory::new(), ObligationSolver::new(SolverSettings::default()));
+    for pattern in patterns(&history.honest_chunks()) {
         let formula = encode(&pattern);
-        assert_eq!(solver.can_hold(&formula), Some(true), "{pattern:?}");
+        assert_eq!(solver.is_satisfiable(&formula), Some(true), "{pattern:?}");
         assert_eq!(solver.decide(&formula), SolverResult::Proved);
         // without its hypotheses and definitions, nothing can be proved
         let bare = Formula { assertions: Vec::new(), ..formula };
@@ -127,14 +131,17 @@ fn no_obligation_is_vacuous() {
 }
 
 #[test]
-fn every_constraint_is_needed_to_catch_some_lie() {
-    let (scene, mut solver) = (SampleHistory::new(), ObligationSolver::new(SolverSettings::default()));
-    let claims: Vec<Vec<Pattern>> =
-        forgeries().iter().filter(|lie| lie.seen_by_solver).map(|lie| patterns(&(lie.tell)(&scene))).collect();
-    let mut answers = std::collections::HashMap::new();
+fn every_constraint_is_needed_to_catch_some_forgery() {
+    let (history, mut solver) = (SampleHistory::new(), ObligationSolver::new(SolverSettings::default()));
+    let claims: Vec<Vec<Pattern>> = forgeries()
+        .iter()
+        .filter(|forgery| forgery.is_detected_by_solver)
+        .map(|forgery| patterns(&(forgery.forge)(&history)))
+        .collect();
+    let mut results = std::collections::HashMap::new();
     let mut proves = |patterns: &[Pattern], without: Option<Invariant>| {
         patterns.iter().all(|pattern| {
-            *answers.entry((pattern.clone(), without)).or_insert_with(|| {
+            *results.entry((pattern.clone(), without)).or_insert_with(|| {
                 let mut formula = encode(pattern);
                 formula.violations.retain(|(label, _)| Some(label.invariant) != without);
                 solver.decide(&formula) == SolverResult::Proved
@@ -170,7 +177,7 @@ proptest! {
         let mut solver = ObligationSolver::new(SolverSettings::default());
         let mut is_proved = |formula: Formula| solver.decide(&formula) == SolverResult::Proved;
         let chunks = forger::chunks(&claims, &replay, 10);
-        for full in Decomposition::of(&Vec::from_iter(&chunks), false, 1).audits {
+        for full in Decomposition::from_chunks(&Vec::from_iter(&chunks), false, 1).audits {
             let mut are_proved = true;
             full.pattern.for_each_canonical(|pattern| are_proved &= is_proved(encode(pattern)));
             prop_assert_eq!(are_proved, is_proved(encode_instance(&full)), "{:?}", full);

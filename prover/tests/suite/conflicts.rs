@@ -89,12 +89,13 @@ struct Conflict {
 }
 
 impl Conflict {
-    fn of(submissions: Vec<TestSubmission>, falsify: impl FnOnce(&mut BatchClaims)) -> Self {
+    fn from_submissions(submissions: Vec<TestSubmission>, falsify: impl FnOnce(&mut BatchClaims)) -> Self {
         let history =
             [vec![submission(&[funding()])], submissions].map(|submissions| Batch { log_time: NOW, submissions });
-        let testimonies = fixture::testimonies(&history);
+        let testimonies = fixture::claims_of_history(&history);
         let (mut claims, (_, replay)) = (testimonies[1].clone(), fixture::chunks(&testimonies[..1], 1));
-        let pair = [claims.lines.first(), claims.lines.last()].map(|line| line.unwrap().record.transaction);
+        let pair =
+            [claims.transactions.first(), claims.transactions.last()].map(|line| line.unwrap().record.transaction);
         let valid = fixture::chunks(&testimonies, CHUNK_TRANSACTIONS_MAX).0.split_off(1);
         falsify(&mut claims);
         Self { pair, valid, falsified: forger::chunks(&claims, &replay, CHUNK_TRANSACTIONS_MAX) }
@@ -103,9 +104,9 @@ impl Conflict {
     /// Builds a conflict with `distance` expired duplicates of `last` between the pair. They lengthen the history that
     /// the pair shares, so that it is divided into windows.
     fn between(first: Body, last: Body, distance: usize, falsify: impl FnOnce(&mut BatchClaims)) -> Self {
-        let copies = (100..).take(distance).map(|nonce| Body { nonce, valid_until: NOW, ..last.clone() });
-        Self::of(
-            [first].into_iter().chain(copies).chain([last.clone()]).map(|it| submission(&[it])).collect(),
+        let duplicates = (100..).take(distance).map(|nonce| Body { nonce, valid_until: NOW, ..last.clone() });
+        Self::from_submissions(
+            [first].into_iter().chain(duplicates).chain([last.clone()]).map(|it| submission(&[it])).collect(),
             falsify,
         )
     }
@@ -117,11 +118,11 @@ impl Conflict {
 }
 
 fn commit_first(claims: &mut BatchClaims) {
-    claims.lines[0].record.outcome = COMMITTED;
+    claims.transactions[0].record.outcome = COMMITTED;
 }
 
 fn commit_last(claims: &mut BatchClaims) {
-    claims.lines.last_mut().unwrap().record.outcome = COMMITTED;
+    claims.transactions.last_mut().unwrap().record.outcome = COMMITTED;
 }
 
 fn conflicts(distance: usize) -> Vec<(&'static str, Invariant, Conflict)> {
@@ -132,7 +133,7 @@ fn conflicts(distance: usize) -> Vec<(&'static str, Invariant, Conflict)> {
     };
     let wrong_winner = |claims: &mut BatchClaims| {
         let lost = Rejection::InputSpent { input: 0, output: contested, winner: second.id() };
-        claims.lines[0].record.outcome = RecordedOutcome::Rejected(lost);
+        claims.transactions[0].record.outcome = RecordedOutcome::Rejected(lost);
         commit_last(claims);
     };
     let wrong_final_state = pair(&first, &second, &|_| ()).edited(|chunks, [_, loser]| {
@@ -163,7 +164,11 @@ fn conflicts(distance: usize) -> Vec<(&'static str, Invariant, Conflict)> {
             Invariant::Outcome,
             pair(&rejected, &spend(3, &rejected), &commit_last),
         ),
-        ("half a group commits", Invariant::Group, Conflict::of(vec![submission(&members)], commit_first)),
+        (
+            "half a group commits",
+            Invariant::Group,
+            Conflict::from_submissions(vec![submission(&members)], commit_first),
+        ),
         (
             "a reference commits twice",
             Invariant::Outcome,
@@ -177,19 +182,23 @@ fn conflicts(distance: usize) -> Vec<(&'static str, Invariant, Conflict)> {
     ]
 }
 
-fn all(chunks: &[Chunk]) -> Vec<&Chunk> {
+fn chunk_refs(chunks: &[Chunk]) -> Vec<&Chunk> {
     chunks.iter().collect()
 }
 
 fn assert_found(name: &str, invariant: Invariant, Conflict { pair, valid, falsified }: &Conflict) {
     let settings = ProverSettings { audit_every: 0, ..ProverSettings::default() };
     let (cold, mut warm) = (Prover::new(settings), Prover::new(settings));
-    assert_eq!(warm.solve_batch(&all(valid), false).verdict, Verdict::Proved, "{name}");
-    assert_eq!(Decomposition::of(&all(falsified), true, 0).defect, None, "{name}: only Z3 may object");
+    assert_eq!(warm.solve_batch(&chunk_refs(valid), false).verdict, Verdict::Proved, "{name}");
+    assert_eq!(
+        Decomposition::from_chunks(&chunk_refs(falsified), true, 0).defect,
+        None,
+        "{name}: only Z3 may object"
+    );
     for mut prover in [cold, warm] {
-        let report = prover.solve_batch(&all(falsified), true);
+        let report = prover.solve_batch(&chunk_refs(falsified), true);
         let Verdict::Refuted(found) = report.verdict else { panic!("{name}: {}", report.verdict) };
-        assert!(report.answers.last().is_some_and(|answer| !answer.proved), "{name}");
+        assert!(report.queries.last().is_some_and(|query| !query.proved), "{name}");
         assert_eq!(found.invariant, invariant, "{name}: {found}");
         assert!(pair.iter().all(|id| found.transactions.iter().any(|named| named.id == *id)), "{name}: {found}");
     }
@@ -214,16 +223,17 @@ fn a_double_spend_is_found_in_the_longest_history_which_needs_few_patterns() {
     let race = |distance| Conflict::between(spend(1, &funding()), spend(2, &funding()), distance, commit_last);
     let (short, longest) = (race(CROSS_CHUNK_DISTANCE), race(Limits::V1.bundle_transactions_max - 2));
     assert_found("the longest history", Invariant::Outcome, &longest);
-    let [few, many] = [&short, &longest].map(|it| Decomposition::of(&all(&it.valid), true, 0).patterns.len());
+    let [few, many] =
+        [&short, &longest].map(|it| Decomposition::from_chunks(&chunk_refs(&it.valid), true, 0).patterns.len());
     assert_eq!(few, many);
     // the audit of the first transaction proves the history as a whole
     let audited = Prover::new(ProverSettings { audit_every: 2, ..ProverSettings::default() })
-        .solve_batch(&all(&longest.valid), true);
+        .solve_batch(&chunk_refs(&longest.valid), true);
     assert_eq!((audited.verdict, audited.statistics.solver_unknown), (Verdict::Proved, 0));
 }
 
 fn exported(chunks: &[Chunk]) -> SmtFile {
-    batch_file(&all(chunks), &|_, _| ()).unwrap()
+    batch_file(&chunk_refs(chunks), &|_, _| ()).unwrap()
 }
 
 #[test]
@@ -244,7 +254,7 @@ fn an_export_names_the_transactions_of_a_race_and_refutes_a_second_winner() {
         ("(assert (= tx2_result 206))", "(assert (= tx2_result 0))"),
     ] {
         assert_eq!(
-            crate::exported::library(&SmtFile { name: name.clone(), text: text.replace(honest, edited) }),
+            crate::exported::solve_with_linked_z3(&SmtFile { name: name.clone(), text: text.replace(honest, edited) }),
             "sat",
             "{edited}"
         );

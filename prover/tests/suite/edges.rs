@@ -20,9 +20,9 @@ const LIMITS: Limits = Limits::V1;
 /// Applies a history to the real ledger, and requires the checker and the solver to accept it independently.
 fn assert_proved(history: &[Batch], audit_every: u64) -> (Vec<Chunk>, ProofStatistics) {
     for batch in history {
-        support::verdicts(&batch.submissions).into_iter().flatten().for_each(|verdict| verdict.unwrap());
+        support::stateless_verdicts(&batch.submissions).into_iter().flatten().for_each(|verdict| verdict.unwrap());
     }
-    let (chunks, _) = fixture::chunks(&fixture::testimonies(history), CHUNK_TRANSACTIONS_MAX);
+    let (chunks, _) = fixture::chunks(&fixture::claims_of_history(history), CHUNK_TRANSACTIONS_MAX);
     let mut prover = Prover::new(ProverSettings { audit_every, ..ProverSettings::default() });
     let mut statistics = ProofStatistics::default();
     for batch in prover::batches(&chunks) {

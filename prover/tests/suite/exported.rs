@@ -17,7 +17,7 @@ pub(crate) fn obligations(chunks: &[Chunk]) -> Vec<SmtFile> {
 }
 
 /// All obligations in one text, with a reset after each.
-fn text(obligations: &[SmtFile]) -> String {
+fn combined_script(obligations: &[SmtFile]) -> String {
     obligations.iter().fold(String::new(), |mut text, obligation| {
         writeln!(text, "{}\n(reset)", obligation.text).unwrap();
         text
@@ -25,20 +25,20 @@ fn text(obligations: &[SmtFile]) -> String {
 }
 
 /// Runs an external solver and returns its result for each obligation, or `None` if the solver is not installed.
-fn run_solver(program: &str, arguments: &[&str], text: &str) -> Option<Vec<String>> {
-    let mut command = Command::new(program);
+fn run_solver(binary: &str, arguments: &[&str], text: &str) -> Option<Vec<String>> {
+    let mut command = Command::new(binary);
     command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::inherit());
-    let mut running = command.spawn().ok()?;
-    let mut input = running.stdin.take().unwrap();
+    let mut child = command.spawn().ok()?;
+    let mut input = child.stdin.take().unwrap();
     let text = text.to_owned();
     let writing = std::thread::spawn(move || input.write_all(text.as_bytes()));
-    let output = running.wait_with_output().unwrap();
+    let output = child.wait_with_output().unwrap();
     writing.join().unwrap().unwrap();
-    let answers = String::from_utf8(output.stdout).unwrap();
-    Some(answers.lines().filter(|line| !line.trim().is_empty()).map(str::to_owned).collect())
+    let results = String::from_utf8(output.stdout).unwrap();
+    Some(results.lines().filter(|line| !line.trim().is_empty()).map(str::to_owned).collect())
 }
 
-pub(crate) fn library(obligation: &SmtFile) -> &'static str {
+pub(crate) fn solve_with_linked_z3(obligation: &SmtFile) -> &'static str {
     let solver = z3::Solver::new();
     solver.from_string(obligation.text.as_str());
     match solver.check() {
@@ -50,43 +50,45 @@ pub(crate) fn library(obligation: &SmtFile) -> &'static str {
 
 #[test]
 #[ignore = "long; needs second-solver"]
-fn other_solvers_answer_exported_obligations_as_the_library_does() {
-    let scene = SampleHistory::new();
-    let mut sample = obligations(&scene.honest());
+fn other_solvers_agree_with_the_linked_z3_on_exported_obligations() {
+    let history = SampleHistory::new();
+    let mut sample = obligations(&history.honest_chunks());
     let honest = sample.len();
     assert!(honest > 10);
-    for lie in forgeries().iter().filter(|lie| lie.seen_by_solver) {
-        sample.extend(obligations(&(lie.tell)(&scene)));
+    for forgery in forgeries().iter().filter(|forgery| forgery.is_detected_by_solver) {
+        sample.extend(obligations(&(forgery.forge)(&history)));
     }
     let mut seen = std::collections::BTreeSet::new();
     let falsified = sample.split_off(honest);
     sample.extend(falsified.into_iter().filter(|obligation| seen.insert(obligation.name.clone())));
-    let expected: Vec<&str> = sample.iter().map(library).collect();
-    assert!(expected[..honest].iter().all(|answer| *answer == "unsat"));
-    assert!(expected.iter().filter(|answer| **answer == "sat").count() >= 10);
+    let expected: Vec<&str> = sample.iter().map(solve_with_linked_z3).collect();
+    assert!(expected[..honest].iter().all(|result| *result == "unsat"));
+    assert!(expected.iter().filter(|result| **result == "sat").count() >= 10);
     assert_other_solvers_agree(&sample, &expected);
 }
 
 #[test]
 fn the_file_of_a_batch_has_the_verdict_of_its_patterns() {
-    let (scene, mut seen) = (SampleHistory::new(), std::collections::BTreeSet::new());
-    for lie in forgeries() {
-        for batch in prover::batches(&(lie.tell)(&scene)).filter(|batch| seen.insert(Chunk::digest(batch.clone()))) {
+    let (history, mut seen) = (SampleHistory::new(), std::collections::BTreeSet::new());
+    for forgery in forgeries() {
+        for batch in
+            prover::batches(&(forgery.forge)(&history)).filter(|batch| seen.insert(Chunk::digest(batch.clone())))
+        {
             let is_proved = crate::honest::with_prover(|prover| prover.solve_batch(&batch, false)).verdict.is_proved();
-            let answer = batch_file(&batch, &|_, _| ()).map_or("sat", |file| library(&file));
-            assert_eq!(answer, if is_proved { "unsat" } else { "sat" }, "{}", lie.name);
+            let result = batch_file(&batch, &|_, _| ()).map_or("sat", |file| solve_with_linked_z3(&file));
+            assert_eq!(result, if is_proved { "unsat" } else { "sat" }, "{}", forgery.name);
         }
     }
 }
 
 pub(crate) fn assert_other_solvers_agree(sample: &[SmtFile], expected: &[&str]) {
-    let text = text(sample);
+    let text = combined_script(sample);
     let mut found = Vec::new();
-    for (program, arguments) in SOLVERS {
-        let Some(answers) = run_solver(program, arguments, &text) else { continue };
-        assert_eq!(answers, expected, "{program}");
-        found.push(program);
+    for (binary, arguments) in SOLVERS {
+        let Some(results) = run_solver(binary, arguments, &text) else { continue };
+        assert_eq!(results, expected, "{binary}");
+        found.push(binary);
     }
     println!("{} obligations were given to: {}", sample.len(), found.join(", "));
-    assert!(found.iter().any(|program| *program != "z3"), "this test needs cvc5");
+    assert!(found.iter().any(|binary| *binary != "z3"), "this test needs cvc5");
 }

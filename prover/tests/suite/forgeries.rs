@@ -16,46 +16,46 @@ use crate::honest::{cases, with_prover};
 
 /// Whether the batch was reported truthfully, which the solver has to confirm. `None` if only the replay can decide
 /// it.
-fn agrees_with_the_model(lied: &FalsifiedHistory, transactions_max: usize) -> Result<Option<bool>, TestCaseError> {
-    let FalsifiedHistory { replay, model, known, claims } = lied;
+fn agrees_with_the_model(falsified: &FalsifiedHistory, transactions_max: usize) -> Result<Option<bool>, TestCaseError> {
+    let FalsifiedHistory { replay, model, earlier_transactions, claims } = falsified;
     // only the replay knows whether a transaction is sequenced twice, terms settled earlier, or a group was barred by a
     // sequenced member
-    if forger::repeats(claims, known) || settles_again(claims, known) {
+    if forger::has_duplicates(claims, earlier_transactions) || settles_again(claims, earlier_transactions) {
         return Ok(None);
     }
-    let is_true = forger::is_true(model, claims, known);
+    let is_true = forger::matches_model(model, claims, earlier_transactions);
     let chunks = forger::chunks(claims, replay, transactions_max);
     let by_solver = with_prover(|prover| prover.solve_batch(&Vec::from_iter(&chunks), false).verdict);
     let proved = by_solver.is_proved();
-    let names_the_barred = claims.lines.iter().any(|line| {
+    let has_partly_sequenced_group = claims.transactions.iter().any(|line| {
         matches!(
             line.record.outcome,
             ledger::RecordedOutcome::Rejected(ledger::Rejection::GroupMemberSequenced { .. })
         )
     });
-    if names_the_barred {
+    if has_partly_sequenced_group {
         prop_assert!(proved || !is_true, "{by_solver:?}");
         return Ok(None);
     } else {
         prop_assert_eq!(proved, is_true, "{:?}", by_solver);
     }
-    let names_somebody = matches!(&by_solver, checker::Verdict::Refuted(found) if !found.transactions.is_empty());
-    prop_assert!(proved || names_somebody, "{by_solver:?}");
+    let names_a_transaction = matches!(&by_solver, checker::Verdict::Refuted(found) if !found.transactions.is_empty());
+    prop_assert!(proved || names_a_transaction, "{by_solver:?}");
     Ok(Some(is_true))
 }
 
 /// Whether the batch contains terms or a note that an earlier batch may have committed, or is said to have.
-fn settles_again(testimony: &BatchClaims, known: &[Transaction]) -> bool {
+fn settles_again(batch_claims: &BatchClaims, earlier_transactions: &[Transaction]) -> bool {
     let keys = |transaction: &Transaction| {
         let mut open = rules::open_terms(&transaction.body.intent);
         open.extend(transaction.body.notes.iter().map(|note| (note.id().index_key(), true)));
         open
     };
     let settled: BTreeSet<_> =
-        known.iter().flat_map(keys).filter(|(_, settles)| *settles).map(|(key, _)| key).collect();
-    testimony.lines.iter().any(|line| match line.record.outcome {
+        earlier_transactions.iter().flat_map(keys).filter(|(_, settles)| *settles).map(|(key, _)| key).collect();
+    batch_claims.transactions.iter().any(|line| match line.record.outcome {
         RecordedOutcome::Rejected(Rejection::TermsSettled { winner, .. } | Rejection::NoteRepeated { winner, .. })
-            if testimony.lines.iter().all(|other| other.record.transaction != winner) =>
+            if batch_claims.transactions.iter().all(|other| other.record.transaction != winner) =>
         {
             true
         }
@@ -67,18 +67,18 @@ fn settles_again(testimony: &BatchClaims, known: &[Transaction]) -> bool {
 const FORGERIES: usize = 10_000;
 
 #[test]
-fn the_solver_alone_refutes_a_sample_of_lies_and_no_harmless_change() {
+fn the_solver_alone_refutes_a_sample_of_forgeries_and_no_harmless_change() {
     assert_refuted(FORGERIES / 20);
 }
 
 #[test]
 #[ignore = "long"]
-fn the_solver_alone_refutes_ten_thousand_lies_and_no_harmless_change() {
+fn the_solver_alone_refutes_ten_thousand_forgeries_and_no_harmless_change() {
     assert_refuted(FORGERIES);
 }
 
 fn assert_refuted(count: usize) {
-    let (mut forgeries, mut truths) = (0, 0);
+    let (mut forgeries, mut harmless_changes) = (0, 0);
     let mut runner = TestRunner::deterministic();
     let changes = prop::collection::vec(prop::collection::vec(any::<Falsification>(), 1..3), 40);
     let claims = (histories(), changes, any::<usize>(), 1_usize..30);
@@ -86,15 +86,15 @@ fn assert_refuted(count: usize) {
         let (history, changes, victim, transactions_max) = claims.new_tree(&mut runner).unwrap().current();
         let honest = FalsifiedHistory::honest(&history, victim);
         for changes in changes {
-            match agrees_with_the_model(&honest.with(&changes), transactions_max).unwrap() {
-                Some(true) => truths += 1,
+            match agrees_with_the_model(&honest.with_changes(&changes), transactions_max).unwrap() {
+                Some(true) => harmless_changes += 1,
                 Some(false) => forgeries += 1,
                 None => {}
             }
         }
     }
-    assert!(forgeries >= count && truths > count / 100, "{forgeries} lies, {truths} truths");
-    println!("{forgeries} lies refuted, {truths} truths proved");
+    assert!(forgeries >= count && harmless_changes > count / 100, "{forgeries} lies, {harmless_changes} truths");
+    println!("{forgeries} lies refuted, {harmless_changes} truths proved");
 }
 
 proptest! {
@@ -105,7 +105,7 @@ proptest! {
         history in histories(),
         flips in prop::collection::vec((any::<prop::sample::Index>(), 0_u8..8), 1..4),
     ) {
-        let testimonies = fixture::testimonies(&history);
+        let testimonies = fixture::claims_of_history(&history);
         let (chunks, _) = fixture::chunks(&testimonies, 8);
         let mut replay = fixture::genesis();
         for chunk in &chunks {
@@ -115,7 +115,7 @@ proptest! {
                 bytes[at] ^= 1 << bit;
             }
             if let Ok(changed) = borsh::from_slice::<checker::Chunk>(&bytes) {
-                let report = with_prover(|prover| prover.judge(&changed, &mut replay.clone()));
+                let report = with_prover(|prover| prover.check_chunk(&changed, &mut replay.clone()));
                 let claims = |chunk: &checker::Chunk| -> Vec<_> {
                     chunk.entries.iter().map(|entry| (entry.sequence, entry.id(), entry.outcome.clone())).collect()
                 };

@@ -7,12 +7,12 @@ use crate::sample_history::{SampleHistory, batch_chunks};
 
 #[test]
 fn the_graph_of_a_contended_batch_shows_its_dependencies() {
-    let scene = SampleHistory::new();
-    let chunks = batch_chunks(&scene, 1);
-    let graph = Graph::of(&chunks[0]).unwrap();
-    let node = |name: &str| graph.nodes.iter().find(|node| node.transaction == scene.id(name)).unwrap();
+    let history = SampleHistory::new();
+    let chunks = batch_chunks(&history, 1);
+    let graph = Graph::from_chunk(&chunks[0]).unwrap();
+    let node = |name: &str| graph.nodes.iter().find(|node| node.transaction == history.id(name)).unwrap();
     assert_eq!(graph.nodes.len(), 14);
-    assert_eq!((node("loser").rejected, node("loser").lost_to), (Some("InputSpent"), Some(scene.id("winner"))));
+    assert_eq!((node("loser").rejected, node("loser").lost_to), (Some("InputSpent"), Some(history.id("winner"))));
     assert_eq!(node("winner").component, node("chained").component);
     assert_ne!(node("winner").component, node("settlement").component);
     assert_eq!((node("winner").level, node("chained").level), (0, 1));

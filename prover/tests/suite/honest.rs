@@ -25,13 +25,13 @@ pub(crate) fn with_prover<R>(use_prover: impl FnOnce(&mut Prover) -> R) -> R {
     PROVER.with_borrow_mut(|prover| use_prover(prover.get_or_insert_with(create)))
 }
 
-fn is_proved(history: &[Batch], transactions_max: usize) -> Result<(), TestCaseError> {
-    let testimonies = fixture::testimonies(history);
+fn assert_proved(history: &[Batch], transactions_max: usize) -> Result<(), TestCaseError> {
+    let testimonies = fixture::claims_of_history(history);
     let (chunks, _) = fixture::chunks(&testimonies, transactions_max);
     let mut replay: Replay = fixture::genesis();
     for batch in prover::batches(&chunks) {
-        let report = with_prover(|prover| prover.judge_batch(&batch, &mut replay));
-        prop_assert!(report.by_solver.is_proved(), "{}", report.by_solver);
+        let report = with_prover(|prover| prover.check_batch(&batch, &mut replay));
+        prop_assert!(report.solver_verdict.is_proved(), "{}", report.solver_verdict);
         prop_assert!(report.verdict.is_proved(), "{}", report.verdict);
         prop_assert_eq!(report.statistics.undecided, 0);
     }
@@ -48,7 +48,7 @@ fn ten_thousand_honest_batches_are_proved() {
     let claims = (prop_oneof![histories(), histories_with_commands()], 1_usize..30);
     while batches < BATCHES {
         let (history, transactions_max) = claims.new_tree(&mut runner).unwrap().current();
-        is_proved(&history, transactions_max).unwrap();
+        assert_proved(&history, transactions_max).unwrap();
         batches += history.len();
     }
     assert!(batches >= BATCHES);
@@ -59,7 +59,7 @@ proptest! {
 
     #[test]
     fn every_history_of_the_ledger_is_proved(history in histories(), transactions_max in 1_usize..30) {
-        is_proved(&history, transactions_max)?;
+        assert_proved(&history, transactions_max)?;
     }
 
     #[test]
@@ -67,6 +67,6 @@ proptest! {
         history in histories_with_commands(),
         transactions_max in 1_usize..30,
     ) {
-        is_proved(&history, transactions_max)?;
+        assert_proved(&history, transactions_max)?;
     }
 }

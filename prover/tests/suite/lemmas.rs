@@ -15,13 +15,13 @@ fn every_lemma_is_proved_at_the_first_attempt() {
 fn the_hypotheses_of_each_lemma_are_satisfiable_and_none_can_be_dropped() {
     let mut solver = ObligationSolver::new(SolverSettings::default());
     for mut lemma in lemmas() {
-        assert_eq!(solver.can_hold(&lemma.formula), Some(true), "{}", lemma.name);
+        assert_eq!(solver.is_satisfiable(&lemma.formula), Some(true), "{}", lemma.name);
         assert_eq!(lemma.hypotheses.len(), lemma.formula.assertions.len());
         for (index, hypothesis) in lemma.hypotheses.iter().enumerate() {
             let dropped = lemma.formula.assertions.remove(index);
-            let answer = solver.decide(&lemma.formula);
-            let is_refuted = matches!(&answer, SolverResult::Refuted(violations) if !violations.is_empty());
-            assert!(is_refuted, "{} without \"{hypothesis}\": {answer:?}", lemma.name);
+            let result = solver.decide(&lemma.formula);
+            let is_refuted = matches!(&result, SolverResult::Refuted(violations) if !violations.is_empty());
+            assert!(is_refuted, "{} without \"{hypothesis}\": {result:?}", lemma.name);
             lemma.formula.assertions.insert(index, dropped);
         }
     }

@@ -10,19 +10,19 @@ const WRITTEN_BYTES_RANGE: std::ops::Range<usize> = 1..9;
 ///
 /// # Panics
 /// A decoder accepts bytes that no encoder produces. Only for fuzzing and tests.
-pub fn any_bytes(bytes: &[u8]) {
-    form::<LogId>(bytes);
-    form::<Vote>(bytes);
-    form::<StoredMembership>(bytes);
-    form::<AppendResponse>(bytes);
-    form::<AppendResult<TypeConfig>>(bytes);
-    form::<Ballot>(bytes);
-    form::<VoteResponse<TypeConfig>>(bytes);
-    form::<TransferLeaderRequest<TypeConfig>>(bytes);
-    form::<TransferLeaderResponse<TypeConfig>>(bytes);
-    form::<ReadIndexResponse>(bytes);
-    form::<Duration>(bytes);
-    form::<TransferResponse>(bytes);
+pub fn fuzz_decoders(bytes: &[u8]) {
+    assert_round_trip::<LogId>(bytes);
+    assert_round_trip::<Vote>(bytes);
+    assert_round_trip::<StoredMembership>(bytes);
+    assert_round_trip::<AppendResponse>(bytes);
+    assert_round_trip::<AppendResult<TypeConfig>>(bytes);
+    assert_round_trip::<Ballot>(bytes);
+    assert_round_trip::<VoteResponse<TypeConfig>>(bytes);
+    assert_round_trip::<TransferLeaderRequest<TypeConfig>>(bytes);
+    assert_round_trip::<TransferLeaderResponse<TypeConfig>>(bytes);
+    assert_round_trip::<ReadIndexResponse>(bytes);
+    assert_round_trip::<Duration>(bytes);
+    assert_round_trip::<TransferResponse>(bytes);
     let bytes = Bytes::copy_from_slice(bytes);
     if let Ok(request) = decode_append(bytes.clone()) {
         assert_eq!(encode_append(&request), bytes);
@@ -30,7 +30,7 @@ pub fn any_bytes(bytes: &[u8]) {
     if let Ok(record) = decode_record(bytes.clone()) {
         let (again, _) = encode_record(&record.entry, 0);
         assert_eq!(again.get(WRITTEN_BYTES_RANGE.end..), bytes.get(WRITTEN_BYTES_RANGE.end..));
-        assert_eq!(record.written.to_le_bytes().as_slice(), bytes.get(WRITTEN_BYTES_RANGE).unwrap_or_default());
+        assert_eq!(record.written_bytes.to_le_bytes().as_slice(), bytes.get(WRITTEN_BYTES_RANGE).unwrap_or_default());
     }
     if let Ok(request) = decode_transfer(bytes.clone()) {
         assert_eq!(encode_transfer(&request), bytes);
@@ -40,7 +40,7 @@ pub fn any_bytes(bytes: &[u8]) {
     }
 }
 
-fn form<T: EncodedForm>(bytes: &[u8]) {
+fn assert_round_trip<T: EncodedForm>(bytes: &[u8]) {
     if let Ok(value) = decode::<T>(bytes) {
         assert_eq!(encode(&value), bytes, "{}", T::NAME);
     }

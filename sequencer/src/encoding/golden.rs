@@ -25,7 +25,7 @@ fn entries() -> Vec<RaftEntry> {
     ]
 }
 
-fn golden<T: EncodedForm + PartialEq + std::fmt::Debug>(value: T, bytes: &str) {
+fn assert_golden_bytes<T: EncodedForm + PartialEq + std::fmt::Debug>(value: T, bytes: &str) {
     let encoded = encode(&value);
     assert_eq!(hex::encode(&encoded), bytes, "{}", T::NAME);
     assert_eq!(decode::<T>(&encoded).unwrap(), value);
@@ -40,13 +40,13 @@ fn golden<T: EncodedForm + PartialEq + std::fmt::Debug>(value: T, bytes: &str) {
 
 #[test]
 fn the_encodings_of_votes_ids_and_members_are_fixed() {
-    golden(Vote::new_committed(3, 2), "010300000000000000020000000000000001");
-    golden(id(2, 1, 9), "01020000000000000001000000000000000900000000000000");
-    golden(
+    assert_golden_bytes(Vote::new_committed(3, 2), "010300000000000000020000000000000001");
+    assert_golden_bytes(id(2, 1, 9), "01020000000000000001000000000000000900000000000000");
+    assert_golden_bytes(
         StoredMembership::new(Some(id(2, 1, 10)), membership()),
         "0101020000000000000001000000000000000a00000000000000020000000200000001000000000000000200000000000000010000000100000000000000030000000100000000000000040000006e313a370200000000000000040000006e323a370300000000000000040000006e333a37",
     );
-    golden(StoredMembership::default(), "01000000000000000000");
+    assert_golden_bytes(StoredMembership::default(), "01000000000000000000");
 }
 
 #[test]
@@ -64,7 +64,7 @@ fn the_encoding_of_log_records_is_fixed() {
         assert_eq!(after, written + u64::try_from(record.len()).unwrap());
         written = after;
         let read = decode_record(record).unwrap();
-        assert_eq!((read.entry, read.written), (entry, written));
+        assert_eq!((read.entry, read.written_bytes), (entry, written));
     }
 }
 
@@ -110,36 +110,39 @@ fn the_encoding_of_appends_is_fixed() {
 
 #[test]
 fn the_encodings_of_other_messages_are_fixed() {
-    golden(
+    assert_golden_bytes(
         AppendResponse::Partial(Some(id(2, 1, 9).into())),
         "010101020000000000000001000000000000000900000000000000",
     );
-    golden(AppendResponse::HigherVote(Vote::new(4, 3).into()), "01030400000000000000030000000000000000");
-    golden::<AppendResult<TypeConfig>>(Ok(Some(id(2, 1, 9))), "010001020000000000000001000000000000000900000000000000");
-    golden::<AppendResult<TypeConfig>>(
+    assert_golden_bytes(AppendResponse::HigherVote(Vote::new(4, 3).into()), "01030400000000000000030000000000000000");
+    assert_golden_bytes::<AppendResult<TypeConfig>>(
+        Ok(Some(id(2, 1, 9))),
+        "010001020000000000000001000000000000000900000000000000",
+    );
+    assert_golden_bytes::<AppendResult<TypeConfig>>(
         Err(AppendError::Conflict { log_id: id(2, 1, 9), hint: None }),
         "0101020000000000000001000000000000000900000000000000",
     );
     let request = VoteRequest::new(Vote::new(4, 3), Some(id(2, 1, 9)));
-    golden(
+    assert_golden_bytes(
         Ballot { is_pre_vote: false, is_transfer: true, request },
         "010004000000000000000300000000000000000102000000000000000100000000000000090000000000000001",
     );
-    golden(
+    assert_golden_bytes(
         VoteResponse::<TypeConfig>::new(Vote::new(4, 3), None, true),
         "0104000000000000000300000000000000000100",
     );
-    golden(
+    assert_golden_bytes(
         TransferLeaderRequest::<TypeConfig>::new(Vote::new_committed(4, 3), 2, None),
         "010400000000000000030000000000000001020000000000000000",
     );
-    golden::<TransferLeaderResponse<TypeConfig>>(
+    assert_golden_bytes::<TransferLeaderResponse<TypeConfig>>(
         Err(TransferLeaderError::LogNotFlushed { expected: Some(id(2, 1, 9)), actual: None }),
         "01020102000000000000000100000000000000090000000000000000",
     );
     let leader = Leader { id: 2, address: Address::new("n2:7") };
-    golden(ReadIndexResponse::NotLeader(Some(leader)), "0101010200000000000000040000006e323a37");
-    golden(Duration::from_millis(1500), "01dc05000000000000");
+    assert_golden_bytes(ReadIndexResponse::NotLeader(Some(leader)), "0101010200000000000000040000006e323a37");
+    assert_golden_bytes(Duration::from_millis(1500), "01dc05000000000000");
 }
 
 #[test]
@@ -148,7 +151,7 @@ fn the_encoding_of_snapshot_transfers_is_fixed() {
     assert_eq!(hex::encode(applied.encode()), "010200000000000000010000000000000009000000000000006d656d62657273");
     assert_eq!(Applied::decode(&applied.encode()), Some(applied));
     assert_eq!(Applied::decode(&Bytes::from_static(&[VERSION; 24])), None);
-    golden(TransferResponse::ResumeAt { file: 3, offset: 4096 }, "0100030000000010000000000000");
+    assert_golden_bytes(TransferResponse::ResumeAt { file: 3, offset: 4096 }, "0100030000000010000000000000");
     let transfer = [7; 32];
     for request in [
         TransferRequest::Begin { vote: Vote::new_committed(2, 1), manifest: Bytes::from_static(b"manifest") },
@@ -188,15 +191,15 @@ fn encodings() -> Vec<Bytes> {
 #[test]
 fn a_changed_encoding_is_refused_or_round_trips() {
     for encoding in encodings() {
-        any_bytes(&encoding);
+        fuzz_decoders(&encoding);
         for position in 0..encoding.len() {
             let mut changed = encoding.to_vec();
             for value in 0..=u8::MAX {
                 changed[position] = value;
-                any_bytes(&changed);
+                fuzz_decoders(&changed);
             }
-            any_bytes(&encoding[..position]);
-            any_bytes(&[&encoding[..position], &[0], &encoding[position..]].concat());
+            fuzz_decoders(&encoding[..position]);
+            fuzz_decoders(&[&encoding[..position], &[0], &encoding[position..]].concat());
         }
     }
 }

@@ -25,7 +25,7 @@ impl Cache {
     }
 
     /// Empties the cache, for a log that ends before this index.
-    pub(super) fn restart(&mut self, end: u64) {
+    pub(super) fn reset(&mut self, end: u64) {
         *self = Cache { first: end, ..Cache::default() };
     }
 
@@ -39,7 +39,7 @@ impl Cache {
     /// Removes this index and everything after it.
     pub(super) fn truncate_from(&mut self, index: u64) {
         if index <= self.first {
-            self.restart(index);
+            self.reset(index);
             return;
         }
         while self.end() > index
@@ -52,7 +52,7 @@ impl Cache {
     /// Removes everything before this index.
     pub(super) fn drop_before(&mut self, index: u64) {
         if index >= self.end() {
-            self.restart(index);
+            self.reset(index);
             return;
         }
         while self.first < index {
@@ -108,10 +108,10 @@ mod tests {
 
     fn cache(begin: u64, end: u64) -> Cache {
         let mut cache = Cache::default();
-        cache.restart(begin);
+        cache.reset(begin);
         for index in begin..end {
             let log_id = EntryId { term: 1, node: 1, index }.into();
-            cache.push(Record { written: index, entry: RaftEntry { log_id, payload: EntryPayload::Blank } });
+            cache.push(Record { written_bytes: index, entry: RaftEntry { log_id, payload: EntryPayload::Blank } });
         }
         cache
     }
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn cutting_anywhere_leaves_the_end_of_the_log_without_a_gap() {
+    fn the_cache_stays_contiguous_after_truncation_at_either_end() {
         for cut in 0..12 {
             let mut cut_end = cache(3, 9);
             cut_end.truncate_from(cut);
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_that_are_not_durable_stay() {
+    fn entries_that_are_not_durable_are_never_evicted() {
         let mut cache = cache(3, 9);
         cache.shrink(0, 6);
         assert_eq!(cache.first(), 6);

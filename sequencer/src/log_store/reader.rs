@@ -31,7 +31,7 @@ enum ReadSource {
     Nothing,
     Purged,
     Cache(Vec<RaftEntry>),
-    Disk { begin: u64, end: u64, removals: u64 },
+    Disk { begin: u64, end: u64, removal_count: u64 },
 }
 
 impl LogStoreInner {
@@ -45,7 +45,7 @@ impl LogStoreInner {
         } else if begin >= state.cache.first() {
             ReadSource::Cache(state.cache.read(begin, end, bytes_max))
         } else {
-            ReadSource::Disk { begin, end: end.min(state.cache.first()), removals: state.removals }
+            ReadSource::Disk { begin, end: end.min(state.cache.first()), removal_count: state.removal_count }
         }
     }
 
@@ -54,18 +54,18 @@ impl LogStoreInner {
     /// entry for it.
     pub(super) async fn read(self: &Arc<Self>, begin: u64, end: u64, bytes_max: usize) -> io::Result<Vec<RaftEntry>> {
         for _ in 0..READ_ATTEMPTS_MAX {
-            let (begin, end, removals) = match self.locate(begin, end, bytes_max) {
+            let (begin, end, removal_count) = match self.locate(begin, end, bytes_max) {
                 ReadSource::Nothing => return Ok(Vec::new()),
                 ReadSource::Purged => return Err(io::Error::other(format!("entry {begin} is purged from the log"))),
                 ReadSource::Cache(entries) => return Ok(entries),
-                ReadSource::Disk { begin, end, removals } => (begin, end, removals),
+                ReadSource::Disk { begin, end, removal_count } => (begin, end, removal_count),
             };
             let shared = Arc::clone(self);
             let read = seams::offload(&*self.compute, move || shared.read_disk(begin, end, bytes_max)).await;
             match read {
                 Ok(entries) if entries.first().is_some_and(|entry| entry.log_id.index == begin) => return Ok(entries),
                 // the log was truncated or purged during the read, so the entries may be missing legitimately
-                _ if self.state().removals != removals => {}
+                _ if self.state().removal_count != removal_count => {}
                 Ok(_) => {
                     return Err(io::Error::other(format!("the log is missing entry {begin}, which it should hold")));
                 }
@@ -102,17 +102,17 @@ impl LogStoreInner {
     /// Total bytes ever written to the log, up to and including this entry. Blocks.
     fn written_through(&self, index: u64) -> Result<Option<u64>, StorageFault> {
         if let Some(record) = self.state().cache.get(index) {
-            return Ok(Some(record.written));
+            return Ok(Some(record.written_bytes));
         }
         let found = self.engine.read(index..index.saturating_add(1), 1)?.pop();
-        Ok(found.and_then(|(_, bytes)| encoding::decode_record(bytes).ok()).map(|record| record.written))
+        Ok(found.and_then(|(_, bytes)| encoding::decode_record(bytes).ok()).map(|record| record.written_bytes))
     }
 
     /// The index through which the log can be purged while keeping at least `bytes_keep`. Blocks.
     pub(crate) fn purge_position(&self, bytes_keep: u64) -> Result<Option<u64>, StorageFault> {
         let (begin, end, written) = {
             let state = self.state();
-            (state.begin(), state.end(), state.written)
+            (state.begin(), state.end(), state.written_bytes)
         };
         // the first entry to keep is in `begin..=end`, and `written_through` grows with the index
         let (mut low, mut high) = (begin, end);

@@ -21,18 +21,18 @@ pub(super) struct SyncTimes {
 
 impl SyncTimes {
     /// Records a write that has just become durable.
-    pub(super) fn record(&mut self, queued: Instant) {
+    pub(super) fn record(&mut self, queued_at: Instant) {
         // the wait for the previous sync does not count
-        let began = self.last_durable.replace(Instant::now()).map_or(queued, |previous| previous.max(queued));
+        let began = self.last_durable.replace(Instant::now()).map_or(queued_at, |previous| previous.max(queued_at));
         self.longest = self.longest.max(began.elapsed());
         // an earlier write may have shared the sync of the previous sample
-        if self.samples.front().is_none_or(|(ended, _)| queued >= *ended) {
+        if self.samples.front().is_none_or(|(ended, _)| queued_at >= *ended) {
             self.samples.truncate(SAMPLES - 1);
             self.samples.push_front((Instant::now(), std::mem::take(&mut self.longest)));
         }
     }
 
-    pub(super) fn sustained(&self) -> Option<Duration> {
+    pub(super) fn sustained_sync_time(&self) -> Option<Duration> {
         self.samples.front().filter(|(ended, _)| self.samples.len() == SAMPLES && ended.elapsed() < SAMPLE_LIFETIME)?;
         self.samples.iter().map(|(_, time)| *time).min()
     }
@@ -45,14 +45,14 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn neither_queueing_nor_shared_syncs_change_the_result() {
         let (mut times, sync) = (SyncTimes::default(), Duration::from_millis(200));
-        let mut queued = Instant::now();
+        let mut queued_at = Instant::now();
         for _ in 0..10 {
             // two writes arrive during each sync, and share the next one
-            let syncing = std::mem::replace(&mut queued, Instant::now() + sync / 4);
+            let syncing = std::mem::replace(&mut queued_at, Instant::now() + sync / 4);
             tokio::time::advance(sync).await;
             times.record(syncing);
             times.record(syncing);
         }
-        assert_eq!(times.sustained(), Some(sync));
+        assert_eq!(times.sustained_sync_time(), Some(sync));
     }
 }

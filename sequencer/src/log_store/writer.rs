@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use futures::future::BoxFuture;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend};
@@ -11,7 +11,7 @@ use storage::{LogBatch, MetaKey, StorageFault};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use super::{LogStore, LogStoreInner, LogStoreReader, after, stopped};
+use super::{LogStore, LogStoreInner, LogStoreReader, index_after, stopped_error};
 use crate::config::{LogId, Payload, RaftEntry, TypeConfig, Vote};
 use crate::encoding::{self, Record};
 use crate::fault::{FatalFault, FatalFaultLatch};
@@ -21,8 +21,8 @@ pub(super) struct PendingWrite {
     durable: BoxFuture<'static, Result<(), StorageFault>>,
     /// Once the write is durable, so is every entry before this index.
     entries_end: Option<u64>,
-    done: WriteCallback,
-    queued: Instant,
+    callback: WriteCallback,
+    queued_at: Instant,
 }
 
 /// The recipient that is notified when a write becomes durable.
@@ -34,22 +34,22 @@ enum WriteCallback {
 
 /// Waits for the writes in order and reports them. It ends after the first fault; dropping the queue then tells all
 /// remaining callers that the log has stopped.
-pub(super) async fn report(
+pub(super) async fn report_durable_writes(
     shared: Arc<LogStoreInner>,
     mut queue: mpsc::Receiver<PendingWrite>,
     fatal: FatalFaultLatch,
 ) {
     while let Some(pending) = queue.recv().await {
         if let Err(fault) = pending.durable.await
-            && !is_planted(Flaw::SyncErrorSwallowed)
+            && !is_injected(Flaw::SyncErrorSwallowed)
         {
             fatal.raise(FatalFault::Log(fault.clone()));
-            if let WriteCallback::Raft(flushed) = pending.done {
+            if let WriteCallback::Raft(flushed) = pending.callback {
                 flushed.io_completed(Err(io::Error::other(fault)));
             }
             return;
         }
-        shared.state().sync_times.record(pending.queued);
+        shared.state().sync_times.record(pending.queued_at);
         if let Some(end) = pending.entries_end {
             let mut state = shared.state();
             state.durable_end = state.durable_end.max(end);
@@ -57,7 +57,7 @@ pub(super) async fn report(
             state.cache.shrink(shared.cache_bytes_max, durable_end);
             state.assert_invariants();
         }
-        match pending.done {
+        match pending.callback {
             WriteCallback::Raft(flushed) => flushed.io_completed(Ok(())),
             // if the receiver is gone, openraft is shutting down
             WriteCallback::Caller(caller) => drop(caller.send(())),
@@ -67,30 +67,30 @@ pub(super) async fn report(
 }
 
 impl LogStore {
-    async fn queue(&self, batch: LogBatch, entries_end: Option<u64>, done: WriteCallback) -> io::Result<()> {
+    async fn queue(&self, batch: LogBatch, entries_end: Option<u64>, callback: WriteCallback) -> io::Result<()> {
         let durable = self.shared.engine.append(batch);
-        let pending = PendingWrite { durable, entries_end, done, queued: Instant::now() };
-        self.pending.send(pending).await.map_err(|_closed| stopped())
+        let pending = PendingWrite { durable, entries_end, callback, queued_at: Instant::now() };
+        self.pending.send(pending).await.map_err(|_closed| stopped_error())
     }
 
     /// Queues a batch, and waits until it and everything before it is durable.
-    async fn write_through(&self, batch: LogBatch) -> io::Result<()> {
+    async fn write_and_sync(&self, batch: LogBatch) -> io::Result<()> {
         let (caller, durable) = oneshot::channel();
         self.queue(batch, None, WriteCallback::Caller(caller)).await?;
-        durable.await.map_err(|_closed| stopped())
+        durable.await.map_err(|_closed| stopped_error())
     }
 
     /// Adds the entries to the cache. Returns the batch to write, and the end of the log.
-    fn accept(&self, entries: impl IntoIterator<Item = RaftEntry>) -> (LogBatch, u64) {
+    fn cache_entries(&self, entries: impl IntoIterator<Item = RaftEntry>) -> (LogBatch, u64) {
         let mut state = self.shared.state();
         let mut batch = LogBatch::new();
         for entry in entries {
             assert_eq!(entry.log_id.index, state.end(), "openraft appends without a gap");
-            let (record, written) = encoding::encode_record(&entry, state.written);
+            let (record, written) = encoding::encode_record(&entry, state.written_bytes);
             batch = batch.put(entry.log_id.index, record);
-            state.written = written;
+            state.written_bytes = written;
             state.last = Some(entry.log_id);
-            state.cache.push(Record { written, entry });
+            state.cache.push(Record { written_bytes: written, entry });
         }
         if std::mem::take(&mut state.committed_dirty)
             && let Some(committed) = state.committed
@@ -117,13 +117,13 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let batch = LogBatch::new().put_meta(MetaKey::Vote, encoding::encode(vote));
         let began = Instant::now();
-        if is_planted(Flaw::VoteBeforeSync) {
+        if is_injected(Flaw::VoteBeforeSync) {
             self.queue(batch, None, WriteCallback::Ignore).await?;
         } else {
-            self.write_through(batch).await?;
+            self.write_and_sync(batch).await?;
         }
         self.shared.state().vote = Some(*vote);
-        self.shared.election_pace.record_vote(vote.leader_id.term, began.elapsed());
+        self.shared.election_backoff.record_vote(vote.leader_id.term, began.elapsed());
         Ok(())
     }
 
@@ -134,16 +134,16 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         state.committed = committed;
         state.committed_dirty = true;
         if let Some(id) = committed {
-            self.shared.election_pace.record_commit(id.leader_id.term);
-            let known = if committed == state.last { state.written } else { state.written_committed };
-            state.written_committed = state.cache.get(id.index).map_or(known, |record| record.written);
+            self.shared.election_backoff.record_commit(id.leader_id.term);
+            let known = if committed == state.last { state.written_bytes } else { state.committed_bytes };
+            state.committed_bytes = state.cache.get(id.index).map_or(known, |record| record.written_bytes);
         }
         Ok(())
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
         let state = self.shared.state();
-        Ok(if is_planted(Flaw::StatePastLog) { state.last } else { state.committed })
+        Ok(if is_injected(Flaw::StatePastLog) { state.last } else { state.committed })
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>
@@ -157,9 +157,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                 self.shared.machine.appended(entry.log_id.index, bytes);
             }
         }
-        let (batch, end) = self.accept(entries);
-        self.shared.publish_live_bytes();
-        if is_planted(Flaw::AppendBeforeSync) {
+        let (batch, end) = self.cache_entries(entries);
+        self.shared.publish_retained_bytes();
+        if is_injected(Flaw::AppendBeforeSync) {
             callback.io_completed(Ok(()));
             return self.queue(batch, Some(end), WriteCallback::Ignore).await;
         }
@@ -169,7 +169,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     /// Truncates the log and waits for the sync. A snapshot installed next contradicts the truncated entries, so it
     /// must not become durable before their removal.
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> io::Result<()> {
-        let from = after(last_log_id);
+        let from = index_after(last_log_id);
         {
             let mut state = self.shared.state();
             assert!(from >= state.begin(), "what is purged is not truncated");
@@ -179,35 +179,35 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             state.cache.truncate_from(from);
             state.last = last_log_id.or(state.purged);
             state.assert_invariants();
-            state.removals += 1;
+            state.removal_count += 1;
         }
         let batch = LogBatch::new().truncate_from(from);
-        if is_planted(Flaw::TruncationBeforeSync) {
+        if is_injected(Flaw::TruncationBeforeSync) {
             self.queue(batch, None, WriteCallback::Ignore).await?;
         } else {
-            self.write_through(batch).await?;
+            self.write_and_sync(batch).await?;
         }
         let mut state = self.shared.state();
         state.durable_end = from;
-        state.removals += 1;
+        state.removal_count += 1;
         Ok(())
     }
 
     async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
         let durable = self.shared.machine.durable_index();
-        if durable < Some(log_id.index) && !is_planted(Flaw::PurgeBeforeFlush) {
-            let why = format!(
+        if durable < Some(log_id.index) && !is_injected(Flaw::PurgeBeforeFlush) {
+            let reason = format!(
                 "cannot purge the log through {}: the state machine is durable only up to {durable:?}",
                 log_id.index
             );
-            return Err(io::Error::other(why));
+            return Err(io::Error::other(reason));
         }
         let written = self.shared.written_through_offloaded(log_id.index).await?;
         {
             let mut state = self.shared.state();
-            state.written_purged = written.unwrap_or(state.written);
+            state.purged_bytes = written.unwrap_or(state.written_bytes);
             state.purged = Some(log_id);
-            let begin = after(Some(log_id));
+            let begin = index_after(Some(log_id));
             if state.end() <= begin {
                 // compared by index, not by term, because other entries at these positions were never committed
                 state.last = Some(log_id);
@@ -215,9 +215,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             state.durable_end = state.durable_end.max(begin);
             state.cache.drop_before(begin);
             state.assert_invariants();
-            state.removals += 1;
+            state.removal_count += 1;
         }
-        self.shared.publish_live_bytes();
+        self.shared.publish_retained_bytes();
         let batch = LogBatch::new().purge_through(log_id.index).put_meta(MetaKey::Purged, encoding::encode(&log_id));
         self.queue(batch, None, WriteCallback::Ignore).await
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{Stream, TryFutureExt};
@@ -19,7 +19,7 @@ use openraft::raft::{
 use seams::{Address, CallError, Method, Transport};
 use tokio::time::{Instant, timeout};
 
-use super::{CommitWaiters, pipeline, rpc_error, unreadable};
+use super::{CommitWaiters, decode_error, pipeline, rpc_error};
 use crate::NodeId;
 use crate::config::{TypeConfig, Vote};
 use crate::contact::FollowerContact;
@@ -36,23 +36,23 @@ const UNREACHABLE_AFTER: Duration = Duration::from_secs(1);
 /// Tracks whether a member responds, so that its failure and its recovery are each logged once.
 #[derive(Debug, Default)]
 pub(crate) struct Reachability {
-    since: Option<Instant>,
-    reported: bool,
+    failing_since: Option<Instant>,
+    is_reported: bool,
 }
 
 impl Reachability {
     /// Records whether the member responded to a message. `to` names the kind of message.
-    pub(super) fn record<T>(&mut self, node: NodeId, to: &str, answer: &Result<T, RPCError<TypeConfig>>) {
-        match answer {
+    pub(super) fn record<T>(&mut self, node: NodeId, to: &str, response: &Result<T, RPCError<TypeConfig>>) {
+        match response {
             Ok(_) => {
-                if std::mem::take(self).reported {
+                if std::mem::take(self).is_reported {
                     tracing::info!(node, to, "a member is responding again");
                 }
             }
             Err(error) => {
-                let lasts = self.since.get_or_insert_with(Instant::now).elapsed() >= UNREACHABLE_AFTER;
-                if lasts && !self.reported {
-                    self.reported = true;
+                let is_sustained = self.failing_since.get_or_insert_with(Instant::now).elapsed() >= UNREACHABLE_AFTER;
+                if is_sustained && !self.is_reported {
+                    self.is_reported = true;
                     tracing::warn!(node, to, %error, "a member is not responding; the cluster continues while a majority is running");
                 }
             }
@@ -98,7 +98,7 @@ pub(crate) struct PeerConnection {
     /// How many log probes were sent as single calls.
     pub(super) probes: u32,
     pub(super) contact: Arc<FollowerContact>,
-    pub(super) pace: Arc<ElectionBackoff>,
+    pub(super) election_backoff: Arc<ElectionBackoff>,
     pub(super) append_timeout: AppendTimeout,
 }
 
@@ -112,16 +112,16 @@ impl PeerConnection {
     pub(super) async fn append(
         &self,
         request: &AppendEntriesRequest<TypeConfig>,
-        patience: Option<Duration>,
+        wait_max: Option<Duration>,
     ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
-        self.contact.permit(request.vote).map_err(|error| rpc_error(&error))?;
+        self.contact.check_may_send(request.vote).map_err(|error| rpc_error(&error))?;
         let (node, contact, sent) = (self.id, Arc::clone(&self.contact), Instant::now());
         let (body, time_limit) = (encoding::encode_append(request), self.election_call_timeout());
         let call = self.transport.call_node(node, &self.address, Method::RaftAppend, body, time_limit);
         let mut call = call.inspect_ok(move |_| contact.record_response(node, sent));
-        let response = match patience {
+        let response = match wait_max {
             None => call.await,
-            Some(patience) => timeout(patience, &mut call).await.unwrap_or_else(|_elapsed| {
+            Some(wait_max) => timeout(wait_max, &mut call).await.unwrap_or_else(|_elapsed| {
                 drop(seams::tasks::spawn(call));
                 Err(CallError::Timeout)
             }),
@@ -129,25 +129,25 @@ impl PeerConnection {
         let response = response.map_err(|error| rpc_error(&error))?;
         encoding::decode::<AppendResponse>(&response)
             .and_then(|response| response.into_result(request))
-            .map_err(|error| unreadable(&error))
+            .map_err(|error| decode_error(&error))
     }
 
     /// The timeout of a call that may have to wait while its receiver stores a vote.
     fn election_call_timeout(&self) -> Duration {
-        self.options.append_timeout.max(self.options.election_timeout_max) + self.pace.backoff()
+        self.options.append_timeout.max(self.options.election_timeout_max) + self.election_backoff.backoff()
     }
 
-    async fn ask<A: EncodedForm>(
+    async fn call_and_decode<A: EncodedForm>(
         &self,
         method: Method,
         body: Bytes,
         timeout: Duration,
     ) -> Result<A, RPCError<TypeConfig>> {
-        let answer = self.call(method, body, timeout).await.map_err(|error| rpc_error(&error))?;
-        encoding::decode(&answer).map_err(|error| unreadable(&error))
+        let response = self.call(method, body, timeout).await.map_err(|error| rpc_error(&error))?;
+        encoding::decode(&response).map_err(|error| decode_error(&error))
     }
 
-    async fn ballot(
+    async fn request_vote(
         &self,
         is_pre_vote: bool,
         request: VoteRequest<TypeConfig>,
@@ -155,7 +155,7 @@ impl PeerConnection {
         let is_transfer = request.leadership_transfer_from.is_some();
         let body = encoding::encode(&Ballot { is_pre_vote, is_transfer, request });
         // openraft counts a late vote as long as its election is still running
-        let time_limit = if is_planted(Flaw::ElectionsWithoutBackoff) {
+        let time_limit = if is_injected(Flaw::ElectionsWithoutBackoff) {
             self.options.vote_time()
         } else if is_pre_vote {
             self.election_call_timeout()
@@ -163,7 +163,7 @@ impl PeerConnection {
             // the voter syncs first, and its disk may be much slower than this one
             self.election_call_timeout() * 8
         };
-        self.ask(Method::RaftVote, body, time_limit).await
+        self.call_and_decode(Method::RaftVote, body, time_limit).await
     }
 }
 
@@ -180,14 +180,14 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         let latency = self
             .contact
             .response(self.id)
-            .filter(|_| !is_planted(Flaw::HeartbeatTimeoutIsInterval))
+            .filter(|_| !is_injected(Flaw::HeartbeatTimeoutIsInterval))
             .map(|it| it.latency);
         let usable = latency.filter(|latency| *latency < self.options.election_timeout_max / 2).unwrap_or_default();
-        let answer = self.append(&request, Some(option.hard_ttl().max(usable * 5 / 4))).await;
+        let response = self.append(&request, Some(option.hard_ttl().max(usable * 5 / 4))).await;
         if !self.pipelined {
-            self.reachability.record(self.id, "heartbeats", &answer);
+            self.reachability.record(self.id, "heartbeats", &response);
         }
-        answer
+        response
     }
 
     fn stream_append<'s, S>(
@@ -213,7 +213,7 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         request: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.ballot(false, request).await
+        self.request_vote(false, request).await
     }
 
     async fn pre_vote(
@@ -222,11 +222,11 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let requested = Instant::now();
-        let mut response = self.ballot(true, request).await?;
+        let mut response = self.request_vote(true, request).await?;
         // a voter that needs longer than the lease could not confirm this node as the leader
         response.vote_granted = response.vote_granted
             && requested.elapsed() < self.options.election_timeout_max / 2
-            && self.pace.accepts_grant(requested);
+            && self.election_backoff.accepts_grant(requested);
         Ok(response)
     }
 
@@ -249,6 +249,6 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         request: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.ask(Method::RaftTransferLeader, encoding::encode(&request), option.hard_ttl()).await
+        self.call_and_decode(Method::RaftTransferLeader, encoding::encode(&request), option.hard_ttl()).await
     }
 }

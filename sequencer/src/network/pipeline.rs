@@ -21,7 +21,7 @@ use seams::{CallError, Duplex, Method};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::{PeerConnection, probe, rpc_error, unreadable};
+use super::{PeerConnection, decode_error, probe, rpc_error};
 use crate::config::{LogId, TypeConfig, Vote};
 use crate::encoding;
 
@@ -37,15 +37,15 @@ struct AppendPipeline<'a, S> {
     peer: &'a mut PeerConnection,
     vote: Vote,
     requests: S,
-    first: Option<AppendRequest>,
+    first_request: Option<AppendRequest>,
     /// The channel to the follower, or `None` once all requests have been sent.
     outgoing: Option<mpsc::Sender<Bytes>>,
     /// A reserved slot in the channel, so that no request is taken that cannot be sent.
     permit: Option<mpsc::OwnedPermit<Bytes>>,
     incoming: mpsc::Receiver<Result<Bytes, CallError>>,
-    unanswered: usize,
+    in_flight: usize,
     /// A commit notice that is held back. `permit` is reserved for it.
-    notice: Option<AppendRequest>,
+    delayed_notice: Option<AppendRequest>,
     /// The commit that the last message carried.
     commit_sent: Option<LogId>,
     /// When the last entries were sent.
@@ -72,10 +72,10 @@ where
     S: Stream<Item = AppendRequest> + OptionalSend + Unpin + 'static,
 {
     let Some(first) = requests.next().await else { return Ok(stream::empty().boxed()) };
-    if let Some(answer) = probe::send(peer, &first).await? {
-        return Ok(stream::iter([Ok(answer)]).boxed());
+    if let Some(response) = probe::send(peer, &first).await? {
+        return Ok(stream::iter([Ok(response)]).boxed());
     }
-    peer.contact.permit(first.vote).map_err(|error| rpc_error(&error))?;
+    peer.contact.check_may_send(first.vote).map_err(|error| rpc_error(&error))?;
     let opening =
         timeout(peer.options.append_timeout, peer.transport.open_node(peer.id, &peer.address, Method::RaftAppend))
             .await;
@@ -85,12 +85,12 @@ where
         peer,
         vote: first.vote,
         requests,
-        first: Some(first),
+        first_request: Some(first),
         outgoing: Some(outgoing),
         permit: None,
         incoming,
-        unanswered: 0,
-        notice: None,
+        in_flight: 0,
+        delayed_notice: None,
         commit_sent: None,
         entries_sent_at: Instant::now(),
         held_since: None,
@@ -99,10 +99,10 @@ where
     // a member to which no stream can be opened also misses heartbeats, and is logged for that reason
     Ok(stream::unfold(Some(pipeline), |pipeline| async move {
         let mut pipeline = pipeline?;
-        let answer = pipeline.next().await?;
-        pipeline.peer.reachability.record(pipeline.peer.id, "entries", &answer);
-        let continues = matches!(answer, Ok(Ok(_)));
-        Some((answer, continues.then_some(pipeline)))
+        let response = pipeline.next().await?;
+        pipeline.peer.reachability.record(pipeline.peer.id, "entries", &response);
+        let continues = matches!(response, Ok(Ok(_)));
+        Some((response, continues.then_some(pipeline)))
     })
     .boxed())
 }
@@ -111,18 +111,18 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<'_, S> {
     /// Returns the next response, or `None` once every request has had a response.
     async fn next(&mut self) -> Option<AppendReply> {
         loop {
-            if self.outgoing.is_none() && self.permit.is_none() && self.unanswered == 0 {
+            if self.outgoing.is_none() && self.permit.is_none() && self.in_flight == 0 {
                 return None;
             }
-            let is_first = self.first.is_some();
-            let event = self.event().await;
+            let is_first = self.first_request.is_some();
+            let event = self.next_event().await;
             if matches!(event, PipelineEvent::Response(Some(Ok(_)))) {
                 self.peer.contact.record_progress(self.peer.id);
             }
             // a quiet period may be short, so it does not discard the data that is in flight
             let needs_permit =
                 matches!(event, PipelineEvent::Request(Some(_))) || self.peer.contact.has_resigned(self.vote);
-            if needs_permit && let Err(error) = self.peer.contact.permit(self.vote) {
+            if needs_permit && let Err(error) = self.peer.contact.check_may_send(self.vote) {
                 return Some(Err(rpc_error(&error)));
             }
             match event {
@@ -130,18 +130,20 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<'_, S> {
                 PipelineEvent::Response(Some(Ok(bytes))) => {
                     self.peer.append_timeout.record(self.waiting_since.elapsed());
                     self.waiting_since = Instant::now();
-                    self.unanswered = self.unanswered.saturating_sub(1);
-                    return Some(encoding::decode(&bytes).map_err(|error| unreadable(&error)));
+                    self.in_flight = self.in_flight.saturating_sub(1);
+                    return Some(encoding::decode(&bytes).map_err(|error| decode_error(&error)));
                 }
                 PipelineEvent::Response(Some(Err(error))) => return Some(Err(rpc_error(&error))),
-                PipelineEvent::Response(None) | PipelineEvent::Permit(None) => return Some(Err(rpc_error(&lost()))),
+                PipelineEvent::Response(None) | PipelineEvent::Permit(None) => {
+                    return Some(Err(rpc_error(&stream_ended_error())));
+                }
                 PipelineEvent::TimedOut => {
                     self.peer.append_timeout.record(self.waiting_since.elapsed());
                     return Some(Err(rpc_error(&CallError::Timeout)));
                 }
                 PipelineEvent::Permit(permit) => self.permit = permit,
                 PipelineEvent::Request(Some(request)) if is_first => self.send(&request),
-                PipelineEvent::Request(Some(request)) if request.entries.is_empty() => self.hold(request),
+                PipelineEvent::Request(Some(request)) if request.entries.is_empty() => self.delay_notice(request),
                 PipelineEvent::Request(Some(request)) => self.send_entries(request),
                 PipelineEvent::NoticeDue => self.send_notice(),
                 PipelineEvent::Request(None) => {
@@ -155,25 +157,25 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<'_, S> {
 
     /// Waits for the next event. Cancelling the other branches loses nothing: a message stays in its channel, a
     /// request in its stream.
-    async fn event(&mut self) -> PipelineEvent {
+    async fn next_event(&mut self) -> PipelineEvent {
         let deadline = self.waiting_since + self.peer.append_timeout.current;
-        let may_send = self.unanswered < IN_FLIGHT_MESSAGES_MAX;
+        let may_send = self.in_flight < IN_FLIGHT_MESSAGES_MAX;
         let notice_due = self.held_since.map_or(deadline, |since| since + COMMIT_NOTICE_DELAY);
         tokio::select! {
             biased;
-            answer = self.incoming.recv() => PipelineEvent::Response(answer),
-            request = next(&mut self.first, &mut self.requests), if self.permit.is_some() && may_send => PipelineEvent::Request(request),
+            response = self.incoming.recv() => PipelineEvent::Response(response),
+            request = next(&mut self.first_request, &mut self.requests), if self.permit.is_some() && may_send => PipelineEvent::Request(request),
             permit = reserve(self.outgoing.clone()), if self.permit.is_none() && self.outgoing.is_some() => PipelineEvent::Permit(permit),
-            () = sleep_until(notice_due), if self.notice.is_some() => PipelineEvent::NoticeDue,
-            () = sleep_until(deadline), if self.unanswered > 0 => PipelineEvent::TimedOut,
+            () = sleep_until(notice_due), if self.delayed_notice.is_some() => PipelineEvent::NoticeDue,
+            () = sleep_until(deadline), if self.in_flight > 0 => PipelineEvent::TimedOut,
         }
     }
 
-    fn hold(&mut self, notice: AppendRequest) {
+    fn delay_notice(&mut self, notice: AppendRequest) {
         assert!(notice.entries.is_empty(), "only a message without entries may be delayed or replaced");
-        self.notice = Some(notice);
+        self.delayed_notice = Some(notice);
         self.held_since.get_or_insert_with(Instant::now);
-        if self.peer.waiters.has_followers() {
+        if self.peer.waiters.has_waiting_followers() {
             self.send_notice();
         }
     }
@@ -190,7 +192,7 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<'_, S> {
         let is_held = is_new
             && request.leader_commit.map(|commit| commit.index) < last
             && is_steady
-            && !self.peer.waiters.has_followers();
+            && !self.peer.waiters.has_waiting_followers();
         if is_held {
             request.leader_commit = self.commit_sent;
         }
@@ -199,13 +201,13 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<'_, S> {
     }
 
     fn send_notice(&mut self) {
-        if let Some(notice) = self.notice.take() {
+        if let Some(notice) = self.delayed_notice.take() {
             self.send(&notice);
         }
     }
 
     fn send(&mut self, request: &AppendRequest) {
-        assert!(self.unanswered < IN_FLIGHT_MESSAGES_MAX, "the messages in flight are bounded");
+        assert!(self.in_flight < IN_FLIGHT_MESSAGES_MAX, "the messages in flight are bounded");
         let next = request.prev_log_id.map_or(0, |previous| previous.index.saturating_add(1));
         assert!(
             request.entries.first().is_none_or(|first| first.log_id.index == next),
@@ -213,11 +215,11 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendPipeline<'_, S> {
         );
         let permit = self.permit.take().expect("a request is only taken with a permit");
         drop(permit.send(encoding::encode_append(request)));
-        if self.unanswered == 0 {
+        if self.in_flight == 0 {
             self.waiting_since = Instant::now();
         }
-        (self.notice, self.held_since, self.commit_sent) = (None, None, request.leader_commit);
-        self.unanswered += 1;
+        (self.delayed_notice, self.held_since, self.commit_sent) = (None, None, request.leader_commit);
+        self.in_flight += 1;
     }
 }
 
@@ -236,6 +238,6 @@ async fn reserve(outgoing: Option<mpsc::Sender<Bytes>>) -> Option<mpsc::OwnedPer
     outgoing?.reserve_owned().await.ok()
 }
 
-fn lost() -> CallError {
+fn stream_ended_error() -> CallError {
     CallError::Lost("the stream of entries ended".to_owned())
 }

@@ -23,7 +23,7 @@ pub(crate) fn refused(code: u16, message: impl ToString) -> CallError {
     CallError::Refused { code, message: message.to_string(), retry_after: None }
 }
 
-fn read<T: EncodedForm>(body: &[u8]) -> Result<T, CallError> {
+fn decode_request<T: EncodedForm>(body: &[u8]) -> Result<T, CallError> {
     encoding::decode(body).map_err(unreadable)
 }
 
@@ -42,54 +42,55 @@ pub(crate) async fn append(raft: &Raft, body: Bytes) -> Result<Bytes, CallError>
     Ok(encoding::encode(&AppendResponse::new(&result, last)))
 }
 
-pub(crate) async fn vote(raft: &Raft, pace: &ElectionBackoff, body: Bytes) -> Result<Bytes, CallError> {
-    let Ballot { is_pre_vote, is_transfer, mut request } = read(&body)?;
+pub(crate) async fn vote(raft: &Raft, election_backoff: &ElectionBackoff, body: Bytes) -> Result<Bytes, CallError> {
+    let Ballot { is_pre_vote, is_transfer, mut request } = decode_request(&body)?;
     // a successor campaigns in the term after that of the leader that chose it
     let current = raft.metrics().borrow_watched().vote;
     if is_transfer && current.leader_id.term.checked_add(1) == Some(request.vote.leader_id.term) {
         request.leadership_transfer_from = Some(current);
     }
-    let answer = if is_pre_vote { raft.pre_vote(request).await } else { raft.vote(request).await };
-    let mut answer = answer.map_err(stopped)?;
+    let response = if is_pre_vote { raft.pre_vote(request).await } else { raft.vote(request).await };
+    let mut response = response.map_err(stopped)?;
     // the candidate's heartbeats may be queued behind the entry that this node is receiving
-    answer.vote_granted &= !(is_pre_vote && pace.is_receiving());
-    Ok(encoding::encode(&answer))
+    response.vote_granted &= !(is_pre_vote && election_backoff.is_receiving());
+    Ok(encoding::encode(&response))
 }
 
 pub(crate) async fn transfer_leader(sequencer: &Sequencer, body: Bytes) -> Result<Bytes, CallError> {
-    let request: TransferLeaderRequest<TypeConfig> = read(&body)?;
+    let request: TransferLeaderRequest<TypeConfig> = decode_request(&body)?;
     sequencer.publish_transfer(*request.to_node_id());
-    let answer = sequencer.raft().handle_transfer_leader(request).await.map_err(stopped)?;
-    Ok(encoding::encode(&answer))
+    let response = sequencer.raft().handle_transfer_leader(request).await.map_err(stopped)?;
+    Ok(encoding::encode(&response))
 }
 
 /// Serves a stream of entries until either side ends it.
-pub(crate) async fn stream(raft: Raft, pace: Arc<ElectionBackoff>, duplex: Duplex) {
+pub(crate) async fn stream(raft: Raft, election_backoff: Arc<ElectionBackoff>, duplex: Duplex) {
     let Duplex { outgoing, incoming } = duplex;
-    let requests = futures::stream::unfold((incoming, pace), |(mut incoming, pace)| async move {
-        let mut message = incoming.recv().await?;
-        // the transport delivers empty messages while a large one is arriving
-        while message.as_ref().is_ok_and(Bytes::is_empty) {
-            pace.record_arrival();
-            message = incoming.recv().await?;
-        }
-        match message {
-            Ok(bytes) => match encoding::decode_append(bytes) {
-                Ok(request) => Some((request, (incoming, pace))),
+    let requests =
+        futures::stream::unfold((incoming, election_backoff), |(mut incoming, election_backoff)| async move {
+            let mut message = incoming.recv().await?;
+            // the transport delivers empty messages while a large one is arriving
+            while message.as_ref().is_ok_and(Bytes::is_empty) {
+                election_backoff.record_arrival();
+                message = incoming.recv().await?;
+            }
+            match message {
+                Ok(bytes) => match encoding::decode_append(bytes) {
+                    Ok(request) => Some((request, (incoming, election_backoff))),
+                    Err(error) => {
+                        tracing::warn!(%error, "a stream of log entries was refused");
+                        None
+                    }
+                },
                 Err(error) => {
-                    tracing::warn!(%error, "a stream of log entries was refused");
+                    tracing::debug!(%error, "a stream of log entries ended");
                     None
                 }
-            },
-            Err(error) => {
-                tracing::debug!(%error, "a stream of log entries ended");
-                None
             }
-        }
-    });
-    let mut answers = std::pin::pin!(raft.stream_append(requests));
-    while let Some(Ok(answer)) = answers.next().await {
-        if outgoing.send(encoding::encode(&answer)).await.is_err() {
+        });
+    let mut responses = std::pin::pin!(raft.stream_append(requests));
+    while let Some(Ok(response)) = responses.next().await {
+        if outgoing.send(encoding::encode(&response)).await.is_err() {
             return;
         }
     }

@@ -10,16 +10,16 @@ const FOLLOWER_WAIT_WINDOW: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(crate) struct CommitWaiters {
-    follower_waited: Mutex<Option<Instant>>,
+    last_waited_at: Mutex<Option<Instant>>,
 }
 
 impl CommitWaiters {
-    pub(crate) fn add_follower(&self) {
-        *self.follower_waited.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+    pub(crate) fn record_waiting_follower(&self) {
+        *self.last_waited_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
     }
 
-    pub(super) fn has_followers(&self) -> bool {
-        self.follower_waited
+    pub(super) fn has_waiting_followers(&self) -> bool {
+        self.last_waited_at
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .is_some_and(|at| at.elapsed() < FOLLOWER_WAIT_WINDOW)

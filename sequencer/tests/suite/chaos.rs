@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::support::{ToyCluster, propose, quick, simulate};
+use crate::support::{ToyCluster, fast_options, propose, simulate};
 use sequencer::{ProposeFault, Sequencer, SequencerOptions};
 use tokio::time::sleep;
 
@@ -16,14 +16,14 @@ const SEEDS: u64 = 60;
 const STEPS: u64 = 60;
 const NODES: u64 = 3;
 
-fn small_log(id: u64) -> SequencerOptions {
+fn small_log_options(id: u64) -> SequencerOptions {
     SequencerOptions {
         log_bytes_max: 6_000,
         log_bytes_keep: 1_500,
         cache_bytes_max: 500,
         append_bytes_max: 400,
         apply_entries_max: 7,
-        ..quick(id)
+        ..fast_options(id)
     }
 }
 
@@ -43,12 +43,12 @@ impl ChaosRandom {
 /// The acknowledged entries by index.
 type AcknowledgedEntries = Arc<Mutex<BTreeMap<u64, String>>>;
 
-fn client(node: Sequencer, entry: String, acknowledged: AcknowledgedEntries, refused: Arc<Mutex<Vec<String>>>) {
+fn spawn_proposal(node: Sequencer, entry: String, acknowledged: AcknowledgedEntries, refused: Arc<Mutex<Vec<String>>>) {
     drop(tokio::spawn(async move {
         match propose(&node, &entry).await {
-            Ok(answer) => {
-                let twice = acknowledged.lock().unwrap().insert(answer.id.index, entry);
-                assert_eq!(twice, None, "two entries at {}", answer.id);
+            Ok(response) => {
+                let previous = acknowledged.lock().unwrap().insert(response.id.index, entry);
+                assert_eq!(previous, None, "two entries at {}", response.id);
             }
             Err(ProposeFault::Unknown(_)) => {}
             Err(_) => refused.lock().unwrap().push(entry),
@@ -68,7 +68,7 @@ async fn inject_fault(cluster: &mut ToyCluster, random: &mut ChaosRandom) {
             }
         }
         3 => cluster.isolate(id),
-        4 | 5 => cluster.hub.heal(),
+        4 | 5 => cluster.network.heal(),
         6 => {
             // the snapshot request may fail if no entry has been applied yet
             if let Some(node) = cluster.nodes.get(&id) {
@@ -90,30 +90,30 @@ async fn inject_fault(cluster: &mut ToyCluster, random: &mut ChaosRandom) {
     }
 }
 
-async fn run(seed: u64) -> usize {
+async fn run_seed(seed: u64) -> usize {
     let mut random = ChaosRandom(seed);
-    let mut cluster = ToyCluster::with(seed, NODES, small_log).await;
+    let mut cluster = ToyCluster::with_options(seed, NODES, small_log_options).await;
     let acknowledged = AcknowledgedEntries::default();
     let refused = Arc::default();
     for step in 0..STEPS {
         for (id, node) in &cluster.nodes {
             for number in 0..random.below(6) {
                 let entry = format!("seed {seed} step {step} node {id} number {number} and some more to fill the log");
-                client(node.sequencer.clone(), entry, Arc::clone(&acknowledged), Arc::clone(&refused));
+                spawn_proposal(node.sequencer.clone(), entry, Arc::clone(&acknowledged), Arc::clone(&refused));
             }
         }
         sleep(Duration::from_millis(random.below(300))).await;
         inject_fault(&mut cluster, &mut random).await;
     }
-    cluster.hub.heal();
+    cluster.network.heal();
     for id in 1..=NODES {
         if !cluster.nodes.contains_key(&id) {
             cluster.start(id).await;
         }
     }
     cluster.write("the end").await;
-    cluster.agreement().await;
-    let order: BTreeMap<u64, String> = cluster.nodes[&1]
+    cluster.wait_for_agreement().await;
+    let log: BTreeMap<u64, String> = cluster.nodes[&1]
         .machine
         .content()
         .entries
@@ -122,10 +122,10 @@ async fn run(seed: u64) -> usize {
         .collect();
     let acknowledged = acknowledged.lock().unwrap();
     for (index, entry) in acknowledged.iter() {
-        assert_eq!(order.get(index), Some(entry), "seed {seed}: acknowledged at {index}");
+        assert_eq!(log.get(index), Some(entry), "seed {seed}: acknowledged at {index}");
     }
     for entry in refused.lock().unwrap().iter() {
-        assert!(order.values().all(|applied| applied != entry), "seed {seed}: refused and applied: {entry}");
+        assert!(log.values().all(|applied| applied != entry), "seed {seed}: refused and applied: {entry}");
     }
     acknowledged.len()
 }
@@ -136,7 +136,7 @@ fn acknowledged_entries_survive_random_faults() {
     let acknowledged: usize = (0..SEEDS)
         .map(|seed| {
             println!("seed {seed}");
-            simulate(seed, run(seed))
+            simulate(seed, run_seed(seed))
         })
         .sum();
     assert!(acknowledged > 1000, "only {acknowledged} acknowledged: the test tests little");

@@ -3,21 +3,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::support::{ToyCluster, address, eventually, propose, quick, simulate};
+use crate::support::{ToyCluster, address, eventually, fast_options, propose, simulate};
 use bytes::Bytes;
 use sequencer::{InitializeFault, ProposeFault, RaftRole, ReadFault, Sequencer, SequencerOptions};
 use tokio::time::{Instant, sleep};
 
 #[test]
-fn three_nodes_elect_a_leader_and_apply_the_same_order() {
+fn three_nodes_elect_a_leader_and_apply_the_same_log() {
     for seed in 0..20 {
         simulate(seed, async {
-            let cluster = ToyCluster::of(seed, 3).await;
-            let answer = cluster.write("a").await;
-            assert_eq!(answer.response, Bytes::from_static(b"applied a"));
+            let cluster = ToyCluster::new(seed, 3).await;
+            let response = cluster.write("a").await;
+            assert_eq!(response.response, Bytes::from_static(b"applied a"));
             cluster.write("b").await;
             cluster.write("c").await;
-            assert_eq!(cluster.agreement().await, ["a", "b", "c"]);
+            assert_eq!(cluster.wait_for_agreement().await, ["a", "b", "c"]);
         });
     }
 }
@@ -25,19 +25,19 @@ fn three_nodes_elect_a_leader_and_apply_the_same_order() {
 #[test]
 fn many_proposals_are_in_flight_at_once() {
     simulate(1, async {
-        let cluster = ToyCluster::of(1, 3).await;
+        let cluster = ToyCluster::new(1, 3).await;
         cluster.write("first").await;
         let leader = cluster.node(cluster.leader().await).clone();
-        let begin = Instant::now();
+        let started_at = Instant::now();
         let proposals = (0..2000).map(|number| {
             let leader = leader.clone();
-            async move { propose(&leader, &format!("{number}")).await.map(|answer| answer.id.index) }
+            async move { propose(&leader, &format!("{number}")).await.map(|response| response.id.index) }
         });
         let indices: Result<Vec<u64>, ProposeFault> = futures::future::join_all(proposals).await.into_iter().collect();
         let distinct: BTreeSet<u64> = indices.unwrap().into_iter().collect();
         assert_eq!(distinct.len(), 2000);
-        assert!(begin.elapsed() < Duration::from_millis(100), "one after another would take 2000 round trips");
-        assert_eq!(cluster.agreement().await.len(), 2001);
+        assert!(started_at.elapsed() < Duration::from_millis(100), "one after another would take 2000 round trips");
+        assert_eq!(cluster.wait_for_agreement().await.len(), 2001);
     });
 }
 
@@ -45,16 +45,16 @@ fn many_proposals_are_in_flight_at_once() {
 fn acknowledged_entries_survive_the_loss_of_the_leader() {
     for seed in 0..20 {
         simulate(seed, async {
-            let mut cluster = ToyCluster::of(seed, 3).await;
+            let mut cluster = ToyCluster::new(seed, 3).await;
             cluster.write("before").await;
-            let old = cluster.leader().await;
-            cluster.crash(old);
+            let old_leader = cluster.leader().await;
+            cluster.crash(old_leader);
             cluster.write("after").await;
-            let new = cluster.leader().await;
-            assert_ne!(new, old);
-            cluster.start(old).await;
+            let new_leader = cluster.leader().await;
+            assert_ne!(new_leader, old_leader);
+            cluster.start(old_leader).await;
             cluster.write("again").await;
-            assert_eq!(cluster.agreement().await, ["before", "after", "again"]);
+            assert_eq!(cluster.wait_for_agreement().await, ["before", "after", "again"]);
         });
     }
 }
@@ -63,7 +63,7 @@ fn acknowledged_entries_survive_the_loss_of_the_leader() {
 fn a_cluster_whose_power_is_cut_continues_from_its_logs() {
     for seed in 0..20 {
         simulate(seed, async {
-            let mut cluster = ToyCluster::of(seed, 3).await;
+            let mut cluster = ToyCluster::new(seed, 3).await;
             for number in 0..50 {
                 cluster.write(&number.to_string()).await;
             }
@@ -74,7 +74,7 @@ fn a_cluster_whose_power_is_cut_continues_from_its_logs() {
                 cluster.start(id).await;
             }
             cluster.write("on").await;
-            let entries = cluster.agreement().await;
+            let entries = cluster.wait_for_agreement().await;
             assert_eq!((entries.len(), entries[50].as_str()), (51, "on"));
         });
     }
@@ -83,27 +83,27 @@ fn a_cluster_whose_power_is_cut_continues_from_its_logs() {
 #[test]
 fn a_single_node_is_a_cluster() {
     simulate(1, async {
-        let mut cluster = ToyCluster::of(1, 1).await;
+        let mut cluster = ToyCluster::new(1, 1).await;
         cluster.write("a").await;
         cluster.crash(1);
         cluster.start(1).await;
         cluster.write("b").await;
-        assert_eq!(cluster.agreement().await, ["a", "b"]);
+        assert_eq!(cluster.wait_for_agreement().await, ["a", "b"]);
     });
 }
 
 #[test]
 fn a_cluster_is_initialized_once() {
     simulate(1, async {
-        let mut cluster = ToyCluster::of(1, 3).await;
+        let mut cluster = ToyCluster::new(1, 3).await;
         let members: BTreeMap<_, _> = [(1, address(1))].into();
         for id in 1..=3 {
             let again = cluster.node(id).initialize(members.clone()).await;
             assert!(matches!(again, Err(InitializeFault::AlreadyInitialized)), "{again:?}");
         }
         cluster.start(4).await;
-        let strange = cluster.node(4).initialize(members).await;
-        assert!(matches!(strange, Err(InitializeFault::NotAMember)), "{strange:?}");
+        let non_member_result = cluster.node(4).initialize(members).await;
+        assert!(matches!(non_member_result, Err(InitializeFault::NotAMember)), "{non_member_result:?}");
         assert_eq!(cluster.status(1).members.voters.len(), 3);
     });
 }
@@ -111,23 +111,23 @@ fn a_cluster_is_initialized_once() {
 #[test]
 fn a_follower_names_the_leader() {
     simulate(1, async {
-        let cluster = ToyCluster::of(1, 3).await;
+        let cluster = ToyCluster::new(1, 3).await;
         let leader = cluster.leader().await;
         let follower = (1..=3).find(|id| *id != leader).unwrap();
         let refused = propose(cluster.node(follower), "a").await.unwrap_err();
-        let ProposeFault::NotLeader { leader: Some(named) } = &refused else { panic!("{refused:?}") };
-        assert_eq!((named.id, &named.address), (leader, &address(leader)));
+        let ProposeFault::NotLeader { leader: Some(leader_hint) } = &refused else { panic!("{refused:?}") };
+        assert_eq!((leader_hint.id, &leader_hint.address), (leader, &address(leader)));
         assert!(!refused.may_be_applied());
     });
 }
 
 #[test]
 fn proposals_beyond_the_size_limits_are_refused() {
-    fn small(id: u64) -> SequencerOptions {
-        SequencerOptions { entry_bytes_max: 100, proposal_bytes_max: 250, ..quick(id) }
+    fn small_limits(id: u64) -> SequencerOptions {
+        SequencerOptions { entry_bytes_max: 100, proposal_bytes_max: 250, ..fast_options(id) }
     }
     simulate(1, async {
-        let cluster = ToyCluster::with(1, 3, small).await;
+        let cluster = ToyCluster::with_options(1, 3, small_limits).await;
         cluster.write("first").await;
         let leader = cluster.node(cluster.leader().await);
         let large = propose(leader, &"x".repeat(101)).await;
@@ -141,23 +141,23 @@ fn proposals_beyond_the_size_limits_are_refused() {
 }
 
 #[test]
-fn an_isolated_leader_acknowledges_nothing_and_the_cluster_goes_on() {
+fn an_isolated_leader_acknowledges_nothing_and_the_cluster_continues() {
     for seed in 0..20 {
         simulate(seed, async {
-            let cluster = ToyCluster::of(seed, 3).await;
+            let cluster = ToyCluster::new(seed, 3).await;
             cluster.write("a").await;
-            let old = cluster.leader().await;
-            cluster.isolate(old);
-            let lost = propose(cluster.node(old), "lost").await.unwrap_err();
+            let old_leader = cluster.leader().await;
+            cluster.isolate(old_leader);
+            let lost = propose(cluster.node(old_leader), "lost").await.unwrap_err();
             assert!(lost.may_be_applied(), "{lost:?}");
-            let others: Vec<u64> = (1..=3).filter(|id| *id != old).collect();
-            let new = cluster.leader_among(&others).await;
-            propose(cluster.node(new), "b").await.unwrap();
-            let stale = cluster.node(old).read_index(Duration::from_millis(300)).await;
+            let others: Vec<u64> = (1..=3).filter(|id| *id != old_leader).collect();
+            let new_leader = cluster.leader_among(&others).await;
+            propose(cluster.node(new_leader), "b").await.unwrap();
+            let stale = cluster.node(old_leader).read_index(Duration::from_millis(300)).await;
             assert!(stale.is_err(), "{stale:?}");
-            cluster.hub.heal();
+            cluster.network.heal();
             cluster.write("c").await;
-            assert_eq!(cluster.agreement().await, ["a", "b", "c"]);
+            assert_eq!(cluster.wait_for_agreement().await, ["a", "b", "c"]);
         });
     }
 }
@@ -165,7 +165,7 @@ fn an_isolated_leader_acknowledges_nothing_and_the_cluster_goes_on() {
 #[test]
 fn a_read_on_any_node_sees_what_was_acknowledged_before() {
     simulate(1, async {
-        let cluster = ToyCluster::of(1, 3).await;
+        let cluster = ToyCluster::new(1, 3).await;
         for number in 0..30 {
             let written = cluster.write(&number.to_string()).await.id.index;
             for id in 1..=3 {
@@ -175,15 +175,15 @@ fn a_read_on_any_node_sees_what_was_acknowledged_before() {
                 assert!(cluster.nodes[&id].machine.content().entries.len() > number);
             }
         }
-        let far = cluster.node(1).wait_applied(1_000_000, Duration::from_secs(1)).await;
-        assert_eq!(far, Err(ReadFault::Timeout));
+        let future_index_result = cluster.node(1).wait_applied(1_000_000, Duration::from_secs(1)).await;
+        assert_eq!(future_index_result, Err(ReadFault::Timeout));
     });
 }
 
 #[test]
-fn a_node_whose_log_cannot_sync_stops_and_says_so() {
+fn a_node_whose_log_cannot_sync_stops_and_reports_the_fault() {
     simulate(1, async {
-        let cluster = ToyCluster::of(1, 3).await;
+        let cluster = ToyCluster::new(1, 3).await;
         cluster.write("a").await;
         let leader = cluster.leader().await;
         cluster.disks[&leader].0.fail_syncs();
@@ -201,9 +201,9 @@ fn a_node_whose_log_cannot_sync_stops_and_says_so() {
 }
 
 #[test]
-fn a_shut_down_node_ends_without_an_alarm() {
+fn a_shutdown_stops_the_node_without_a_fatal_fault() {
     simulate(1, async {
-        let cluster = ToyCluster::of(1, 3).await;
+        let cluster = ToyCluster::new(1, 3).await;
         let node: &Sequencer = cluster.node(2);
         node.shutdown().await;
         eventually("the node to stop", || node.status().role == RaftRole::Stopped).await;
@@ -218,12 +218,12 @@ fn a_shut_down_node_ends_without_an_alarm() {
 fn the_same_seed_gives_the_same_run() {
     let run = |seed| {
         simulate(seed, async {
-            let begin = Instant::now();
-            let mut cluster = ToyCluster::of(seed, 5).await;
+            let started_at = Instant::now();
+            let mut cluster = ToyCluster::new(seed, 5).await;
             let mut trace = Vec::new();
             for number in 0..5 {
-                let answer = cluster.write(&number.to_string()).await;
-                trace.push((begin.elapsed(), answer.id));
+                let response = cluster.write(&number.to_string()).await;
+                trace.push((started_at.elapsed(), response.id));
                 let leader = cluster.leader().await;
                 cluster.crash(leader);
                 cluster.start(leader).await;
@@ -238,9 +238,9 @@ fn the_same_seed_gives_the_same_run() {
 #[test]
 fn the_machine_keeps_the_membership_it_was_given() {
     simulate(1, async {
-        let cluster = ToyCluster::of(1, 3).await;
+        let cluster = ToyCluster::new(1, 3).await;
         cluster.write("a").await;
-        cluster.agreement().await;
+        cluster.wait_for_agreement().await;
         let applied = cluster.nodes[&2].machine.content().applied.unwrap();
         assert!(!applied.membership.is_empty());
         assert_eq!(sequencer::Applied::decode(&applied.encode()), Some(applied.clone()));
@@ -249,65 +249,65 @@ fn the_machine_keeps_the_membership_it_was_given() {
 }
 
 #[test]
-fn answers_from_before_a_read_do_not_confirm_the_leadership_for_it() {
+fn responses_that_predate_a_read_do_not_confirm_leadership() {
     for seed in 0..5 {
         simulate(seed, async {
-            let cluster = ToyCluster::with(seed, 3, |id| SequencerOptions {
+            let cluster = ToyCluster::with_options(seed, 3, |id| SequencerOptions {
                 append_timeout: Duration::from_secs(5),
-                ..quick(id)
+                ..fast_options(id)
             })
             .await;
             cluster.write("a").await;
             sleep(Duration::from_millis(100)).await;
-            let old = cluster.leader().await;
-            let others: Vec<u64> = (1..=3).filter(|id| *id != old).collect();
+            let old_leader = cluster.leader().await;
+            let others: Vec<u64> = (1..=3).filter(|id| *id != old_leader).collect();
             // the first delayed response commits the entry and triggers a commit notice; the second could then be
             // mistaken for the response to that notice
-            cluster.hub.delay(address(others[0]), Duration::from_millis(1_500));
-            cluster.hub.delay(address(others[1]), Duration::from_millis(1_510));
+            cluster.network.delay(address(others[0]), Duration::from_millis(1_500));
+            cluster.network.delay(address(others[1]), Duration::from_millis(1_510));
             let deposed = async {
                 sleep(Duration::from_millis(30)).await;
-                cluster.isolate(old);
-                others.iter().for_each(|id| cluster.hub.delay(address(*id), Duration::ZERO));
-                let new = cluster.leader_among(&others).await;
+                cluster.isolate(old_leader);
+                others.iter().for_each(|id| cluster.network.delay(address(*id), Duration::ZERO));
+                let new_leader = cluster.leader_among(&others).await;
                 // a new leader accepts no entry until its first heartbeat is acknowledged
                 sleep(Duration::from_millis(50)).await;
-                propose(cluster.node(new), "c").await.unwrap();
-                cluster.node(old).read_index(Duration::from_secs(3)).await
+                propose(cluster.node(new_leader), "c").await.unwrap();
+                cluster.node(old_leader).read_index(Duration::from_secs(3)).await
             };
-            let (_, stale) = tokio::join!(propose(cluster.node(old), "b"), deposed);
+            let (_, stale) = tokio::join!(propose(cluster.node(old_leader), "b"), deposed);
             assert!(stale.is_err(), "{stale:?}");
         });
     }
 }
 
 #[test]
-fn commits_travel_with_the_next_entries_unless_a_follower_waits() {
+fn commit_notices_piggyback_on_the_next_entries_unless_a_follower_waits() {
     simulate(1, async {
-        let cluster = ToyCluster::of(1, 3).await;
+        let cluster = ToyCluster::new(1, 3).await;
         cluster.write("a").await;
         let leader = cluster.node(cluster.leader().await);
         let messages = async || {
             sleep(Duration::from_millis(100)).await;
-            let before = cluster.hub.streamed();
+            let before = cluster.network.stream_message_count();
             for _ in 0..20 {
                 propose(leader, "b").await.unwrap();
                 sleep(Duration::from_millis(2)).await;
             }
             sleep(Duration::from_millis(100)).await;
             // each exchange is counted four times: two followers, in both directions
-            (cluster.hub.streamed() - before) / 4
+            (cluster.network.stream_message_count() - before) / 4
         };
         assert_eq!(messages().await, 21);
-        leader.follower_waits();
+        leader.record_waiting_follower();
         assert_eq!(messages().await, 40);
     });
 }
 
 #[test]
-fn a_follower_applies_entries_that_follow_each_other_closely_together() {
+fn a_follower_applies_closely_spaced_entries_in_batches() {
     simulate(1, async {
-        let cluster = ToyCluster::of(1, 3).await;
+        let cluster = ToyCluster::new(1, 3).await;
         cluster.write("a").await;
         let leader = cluster.node(cluster.leader().await);
         let follower = cluster.node(leader.id() % 3 + 1);
@@ -320,9 +320,12 @@ fn a_follower_applies_entries_that_follow_each_other_closely_together() {
             assert!(index(leader) - index(follower) <= 8, "the follower is at {}", index(follower));
             (index(leader), index(follower))
         });
-        let (of_leader, of_follower): (BTreeSet<_>, BTreeSet<_>) =
+        let (leader_indices, follower_indices): (BTreeSet<_>, BTreeSet<_>) =
             futures::future::join_all(proposals).await.into_iter().unzip();
-        assert!(3 * of_follower.len() <= 2 * of_leader.len(), "{of_follower:?} and {of_leader:?}");
+        assert!(
+            3 * follower_indices.len() <= 2 * leader_indices.len(),
+            "{follower_indices:?} and {leader_indices:?}"
+        );
         sleep(Duration::from_millis(10)).await;
         assert_eq!(index(follower), first + 40, "the last commit waits for no heartbeat");
     });

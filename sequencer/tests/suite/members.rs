@@ -7,18 +7,18 @@ use std::time::Duration;
 use crate::support::log::MemoryLog;
 use crate::support::machine::FailingOperation;
 use crate::support::threads::ThreadPerJob;
-use crate::support::{ToyCluster, address, eventually, propose, quick, simulate};
+use crate::support::{ToyCluster, address, eventually, fast_options, propose, simulate};
 use seams::Method;
 use sequencer::{EntryId, MemberFault, RaftRole, SequencerOptions};
 use storage::{LogBatch, LogEngine};
 
-fn bounded(id: u64) -> SequencerOptions {
+fn bounded_log_options(id: u64) -> SequencerOptions {
     SequencerOptions {
         log_bytes_max: 20_000,
         log_bytes_keep: 5_000,
         cache_bytes_max: 3_000,
         append_bytes_max: 1_000,
-        ..quick(id)
+        ..fast_options(id)
     }
 }
 
@@ -36,7 +36,7 @@ async fn write_until_purged(cluster: &ToyCluster) -> u64 {
 fn a_new_node_catches_up_from_a_snapshot_and_gets_a_vote() {
     for seed in 0..10 {
         simulate(seed, async {
-            let mut cluster = ToyCluster::with(seed, 3, bounded).await;
+            let mut cluster = ToyCluster::with_options(seed, 3, bounded_log_options).await;
             let leader = write_until_purged(&cluster).await;
 
             cluster.start(4).await;
@@ -48,9 +48,12 @@ fn a_new_node_catches_up_from_a_snapshot_and_gets_a_vote() {
             let moved = node.add_learner(4, address(9)).await;
             assert!(matches!(moved, Err(MemberFault::Refused(_))), "{moved:?}");
             let lagging = node.promote(4).await;
-            assert!(matches!(&lagging, Err(MemberFault::Refused(why)) if why.contains("snapshot")), "{lagging:?}");
+            assert!(
+                matches!(&lagging, Err(MemberFault::Refused(reason)) if reason.contains("snapshot")),
+                "{lagging:?}"
+            );
             eventually("the learner to catch up", || cluster.status(4).applied == cluster.status(leader).applied).await;
-            assert_eq!(cluster.nodes[&4].machine.restored(), 1);
+            assert_eq!(cluster.nodes[&4].machine.restore_count(), 1);
             assert_eq!(cluster.status(4).role, RaftRole::Learner);
             eventually("the leader to see it", || {
                 cluster.status(leader).replicated[&4] == cluster.status(leader).last_log
@@ -58,7 +61,7 @@ fn a_new_node_catches_up_from_a_snapshot_and_gets_a_vote() {
             .await;
             node.promote(4).await.unwrap();
             node.promote(4).await.unwrap();
-            assert_eq!(cluster.agreement().await.len(), 500);
+            assert_eq!(cluster.wait_for_agreement().await.len(), 500);
             assert_eq!(cluster.status(4).role, RaftRole::Follower);
             assert_eq!(cluster.status(leader).members.voters.len(), 4);
 
@@ -66,8 +69,8 @@ fn a_new_node_catches_up_from_a_snapshot_and_gets_a_vote() {
             cluster.crash(4);
             cluster.start(4).await;
             cluster.write("on").await;
-            assert_eq!(cluster.agreement().await.len(), 501);
-            assert_eq!(cluster.nodes[&4].machine.restored(), 0);
+            assert_eq!(cluster.wait_for_agreement().await.len(), 501);
+            assert_eq!(cluster.nodes[&4].machine.restore_count(), 0);
         });
     }
 }
@@ -75,33 +78,33 @@ fn a_new_node_catches_up_from_a_snapshot_and_gets_a_vote() {
 #[test]
 fn an_interrupted_snapshot_transfer_resumes_where_it_stopped() {
     simulate(1, async {
-        let mut cluster = ToyCluster::with(1, 3, bounded).await;
+        let mut cluster = ToyCluster::with_options(1, 3, bounded_log_options).await;
         let leader = write_until_purged(&cluster).await;
         cluster.start(4).await;
         cluster.node(leader).add_learner(4, address(4)).await.unwrap();
-        let pieces = || cluster.hub.calls(Method::RaftSnapshotChunk);
+        let pieces = || cluster.network.call_count(Method::RaftSnapshotChunk);
         for stop in [100, 200, 300] {
             eventually("pieces to be sent", || pieces() >= stop).await;
-            cluster.hub.cut(&address(leader), &address(4));
+            cluster.network.cut(&address(leader), &address(4));
             tokio::time::sleep(Duration::from_secs(1)).await;
-            cluster.hub.heal();
+            cluster.network.heal();
         }
         eventually("the learner to catch up", || cluster.status(4).applied == cluster.status(leader).applied).await;
         let snapshot_bytes = cluster.nodes[&4].machine.content().entries.len() * 132;
         let needed = u64::try_from(snapshot_bytes.div_ceil(100)).unwrap();
         assert!(pieces() < needed + 100, "{} calls for {needed} pieces", pieces());
-        assert_eq!(cluster.nodes[&4].machine.restored(), 1);
+        assert_eq!(cluster.nodes[&4].machine.restore_count(), 1);
     });
 }
 
 #[test]
 fn a_snapshot_transfer_sends_several_pieces_per_round_trip() {
     simulate(1, async {
-        let mut cluster = ToyCluster::with(1, 3, bounded).await;
+        let mut cluster = ToyCluster::with_options(1, 3, bounded_log_options).await;
         let leader = write_until_purged(&cluster).await;
         cluster.start(4).await;
         cluster.node(leader).add_learner(4, address(4)).await.unwrap();
-        let pieces = || cluster.hub.calls(Method::RaftSnapshotChunk);
+        let pieces = || cluster.network.call_count(Method::RaftSnapshotChunk);
         eventually("the window to open", || pieces() >= 20).await;
         let (before, round_trip) = (pieces(), Duration::from_millis(2));
         tokio::time::sleep(round_trip * 10).await;
@@ -112,7 +115,7 @@ fn a_snapshot_transfer_sends_several_pieces_per_round_trip() {
 #[test]
 fn the_log_stays_bounded_in_bytes() {
     simulate(1, async {
-        let cluster = ToyCluster::with(1, 3, bounded).await;
+        let cluster = ToyCluster::with_options(1, 3, bounded_log_options).await;
         for number in 0..3000 {
             cluster.write(&format!("{number:0100}")).await;
         }
@@ -122,28 +125,28 @@ fn the_log_stays_bounded_in_bytes() {
             assert!(bytes <= 20_000, "node {id} keeps {bytes} bytes");
             assert!(bytes >= 5_000, "node {id} keeps only {bytes} bytes");
         }
-        assert_eq!(cluster.agreement().await.len(), 3000);
+        assert_eq!(cluster.wait_for_agreement().await.len(), 3000);
     });
 }
 
 #[test]
 fn a_snapshot_that_takes_long_under_load_is_made_once_and_shortens_the_log() {
     simulate(1, async {
-        let mut cluster = ToyCluster::with(1, 1, bounded).await;
+        let mut cluster = ToyCluster::with_options(1, 1, bounded_log_options).await;
         cluster.crash(1);
         cluster.compute = Arc::new(ThreadPerJob);
         cluster.start(1).await;
         let machine = Arc::clone(&cluster.nodes[&1].machine);
-        machine.slow_snapshots(Duration::from_secs(90));
+        machine.set_snapshot_duration(Duration::from_secs(90));
         // during the slow snapshot, the log grows far beyond its retention limit
         let mut written = 0;
         while cluster.status(1).purged.is_none() {
             cluster.write(&format!("{written:0100}")).await;
             written += 1;
-            assert!(machine.snapshots() < 2, "another snapshot is made before the log was purged up to the first");
+            assert!(machine.snapshot_count() < 2, "another snapshot is made before the log was purged up to the first");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
-        assert_eq!(machine.snapshots(), 1);
+        assert_eq!(machine.snapshot_count(), 1);
         assert!(written > 800, "the snapshot took no time: {written}");
     });
 }
@@ -151,16 +154,16 @@ fn a_snapshot_that_takes_long_under_load_is_made_once_and_shortens_the_log() {
 #[test]
 fn a_log_that_fills_during_an_older_snapshot_is_shortened_by_the_next() {
     simulate(1, async {
-        let mut cluster = ToyCluster::with(1, 1, bounded).await;
+        let mut cluster = ToyCluster::with_options(1, 1, bounded_log_options).await;
         cluster.crash(1);
         cluster.compute = Arc::new(ThreadPerJob);
         cluster.start(1).await;
         cluster.write("first").await;
         let machine = Arc::clone(&cluster.nodes[&1].machine);
-        machine.slow_snapshots(Duration::from_millis(4_500));
+        machine.set_snapshot_duration(Duration::from_millis(4_500));
         let node = cluster.node(1).clone();
         drop(cluster.nodes[&1].group.spawn(async move { node.trigger_snapshot().await }));
-        eventually("the first snapshot to begin", || machine.snapshots() == 1).await;
+        eventually("the first snapshot to begin", || machine.snapshot_count() == 1).await;
         for number in 0..300 {
             cluster.write(&format!("{number:0100}")).await;
         }
@@ -173,22 +176,22 @@ fn a_log_that_fills_during_an_older_snapshot_is_shortened_by_the_next() {
 #[test]
 fn entries_that_are_never_committed_do_not_delay_compaction() {
     simulate(1, async {
-        let cluster = ToyCluster::with(1, 3, bounded).await;
+        let cluster = ToyCluster::with_options(1, 3, bounded_log_options).await;
         cluster.write("first").await;
-        let old = cluster.leader().await;
-        cluster.isolate(old);
+        let old_leader = cluster.leader().await;
+        cluster.isolate(old_leader);
         let large = "x".repeat(100);
-        let proposals = (0..1_000).map(|_| propose(cluster.node(old), &large));
+        let proposals = (0..1_000).map(|_| propose(cluster.node(old_leader), &large));
         assert!(futures::future::join_all(proposals).await.iter().all(Result::is_err));
-        assert!(cluster.status(old).last_log > Some(600), "{:?}", cluster.status(old));
-        cluster.hub.heal();
-        cluster.agreement().await;
+        assert!(cluster.status(old_leader).last_log > Some(600), "{:?}", cluster.status(old_leader));
+        cluster.network.heal();
+        cluster.wait_for_agreement().await;
         // write fewer entries than the old leader lost, but enough to exceed the log's size limit
         for number in 0..300 {
             cluster.write(&format!("{number:0100}")).await;
         }
         tokio::time::sleep(Duration::from_secs(3)).await;
-        assert!(cluster.status(old).purged > Some(100), "{:?}", cluster.status(old));
+        assert!(cluster.status(old_leader).purged > Some(100), "{:?}", cluster.status(old_leader));
     });
 }
 
@@ -196,25 +199,25 @@ fn entries_that_are_never_committed_do_not_delay_compaction() {
 fn a_follower_that_lags_beyond_the_log_gets_a_snapshot() {
     for seed in 0..10 {
         simulate(seed, async {
-            let mut cluster = ToyCluster::with(seed, 3, bounded).await;
+            let mut cluster = ToyCluster::with_options(seed, 3, bounded_log_options).await;
             cluster.write("first").await;
             let leader = cluster.leader().await;
             let lagging = (1..=3).find(|id| *id != leader).unwrap();
             cluster.crash(lagging);
             write_until_purged(&cluster).await;
             cluster.start(lagging).await;
-            assert_eq!(cluster.agreement().await.len(), 501);
-            assert_eq!(cluster.nodes[&lagging].machine.restored(), 1);
+            assert_eq!(cluster.wait_for_agreement().await.len(), 501);
+            assert_eq!(cluster.nodes[&lagging].machine.restore_count(), 1);
         });
     }
 }
 
 #[test]
 fn a_node_that_gets_a_snapshot_under_load_needs_no_second_one() {
-    let slow_transfer = |id| SequencerOptions { snapshot_piece_bytes: 10, ..bounded(id) };
+    let slow_transfer = |id| SequencerOptions { snapshot_piece_bytes: 10, ..bounded_log_options(id) };
     for seed in 0..10 {
         simulate(seed, async {
-            let mut cluster = ToyCluster::with(seed, 3, slow_transfer).await;
+            let mut cluster = ToyCluster::with_options(seed, 3, slow_transfer).await;
             let leader = write_until_purged(&cluster).await;
             cluster.start(4).await;
             cluster.node(leader).add_learner(4, address(4)).await.unwrap();
@@ -227,8 +230,8 @@ fn a_node_that_gets_a_snapshot_under_load_needs_no_second_one() {
                 written += 1;
             }
             assert!(written > 600, "the snapshot was not sent under load: {written}");
-            assert_eq!(cluster.agreement().await.len(), written);
-            assert_eq!(cluster.nodes[&4].machine.restored(), 1);
+            assert_eq!(cluster.wait_for_agreement().await.len(), written);
+            assert_eq!(cluster.nodes[&4].machine.restore_count(), 1);
             for number in 0..500 {
                 cluster.write(&format!("{number:0100}")).await;
             }
@@ -244,9 +247,9 @@ fn a_node_that_gets_a_snapshot_under_load_needs_no_second_one() {
 fn a_promotion_that_an_earlier_release_left_half_done_can_be_completed() {
     for leader in [1, 4] {
         simulate(leader, async {
-            let mut cluster = ToyCluster::of(leader, 3).await;
+            let mut cluster = ToyCluster::new(leader, 3).await;
             let last = cluster.write("first").await.id;
-            cluster.agreement().await;
+            cluster.wait_for_agreement().await;
             let id = EntryId { index: last.index + 1, ..last };
             let voters = vec![BTreeSet::from([1_u64, 2, 3]), BTreeSet::from([1, 2, 3, 4])];
             let nodes: BTreeMap<u64, String> = (1..=4).map(|node| (node, address(node).to_string())).collect();
@@ -262,13 +265,13 @@ fn a_promotion_that_an_earlier_release_left_half_done_can_be_completed() {
                 cluster.start(node).await;
             }
             cluster.write("second").await;
-            cluster.agreement().await;
+            cluster.wait_for_agreement().await;
             cluster.node(cluster.leader().await).transfer_leader(leader, Duration::from_secs(2)).await.unwrap();
             cluster.write("third").await;
-            cluster.agreement().await;
+            cluster.wait_for_agreement().await;
             assert!(cluster.status(leader).members.changing);
             cluster.node(leader).promote(4).await.unwrap();
-            assert_eq!(cluster.agreement().await, ["first", "second", "third"]);
+            assert_eq!(cluster.wait_for_agreement().await, ["first", "second", "third"]);
             let members = cluster.status(leader).members;
             assert_eq!((members.changing, members.voters.len()), (false, 4));
         });
@@ -277,15 +280,15 @@ fn a_promotion_that_an_earlier_release_left_half_done_can_be_completed() {
 
 #[test]
 fn a_disk_that_fails_while_a_snapshot_arrives_stops_the_node() {
-    for broken in [FailingOperation::BeginRestore, FailingOperation::WritePiece] {
+    for failing_operation in [FailingOperation::BeginRestore, FailingOperation::WritePiece] {
         simulate(1, async {
-            let mut cluster = ToyCluster::with(1, 3, bounded).await;
+            let mut cluster = ToyCluster::with_options(1, 3, bounded_log_options).await;
             let leader = cluster.leader().await;
             let lagging = (1..=3).find(|id| *id != leader).unwrap();
             cluster.crash(lagging);
             write_until_purged(&cluster).await;
             cluster.start(lagging).await;
-            cluster.nodes[&lagging].machine.break_disk(broken);
+            cluster.nodes[&lagging].machine.break_disk(failing_operation);
             let mut fatal = cluster.node(lagging).fatal();
             let stopped = fatal.wait_for(Option::is_some);
             let reason = tokio::time::timeout(Duration::from_secs(10), stopped).await.unwrap().unwrap().clone();
@@ -297,13 +300,13 @@ fn a_disk_that_fails_while_a_snapshot_arrives_stops_the_node() {
 #[test]
 fn a_restored_node_can_serve_a_snapshot_itself() {
     simulate(1, async {
-        let mut cluster = ToyCluster::with(1, 3, bounded).await;
+        let mut cluster = ToyCluster::with_options(1, 3, bounded_log_options).await;
         let leader = cluster.leader().await;
         let restored = (1..=3).find(|id| *id != leader).unwrap();
         cluster.crash(restored);
         write_until_purged(&cluster).await;
         cluster.start(restored).await;
-        cluster.agreement().await;
+        cluster.wait_for_agreement().await;
         eventually("the leader to see it", || {
             cluster.status(leader).replicated[&restored] == cluster.status(leader).last_log
         })
@@ -312,8 +315,8 @@ fn a_restored_node_can_serve_a_snapshot_itself() {
         cluster.write("it leads").await;
         cluster.start(4).await;
         cluster.node(restored).add_learner(4, address(4)).await.unwrap();
-        assert_eq!(cluster.agreement().await.len(), 501);
-        assert_eq!(cluster.nodes[&4].machine.restored(), 1);
+        assert_eq!(cluster.wait_for_agreement().await.len(), 501);
+        assert_eq!(cluster.nodes[&4].machine.restore_count(), 1);
     });
 }
 
@@ -321,16 +324,16 @@ fn a_restored_node_can_serve_a_snapshot_itself() {
 fn leadership_is_transferred_to_the_chosen_voter() {
     for seed in 0..10 {
         simulate(seed, async {
-            let cluster = ToyCluster::of(seed, 3).await;
+            let cluster = ToyCluster::new(seed, 3).await;
             cluster.write("a").await;
-            let old = cluster.leader().await;
-            let next = (1..=3).find(|id| *id != old).unwrap();
-            cluster.node(old).transfer_leader(next, Duration::from_secs(2)).await.unwrap();
+            let old_leader = cluster.leader().await;
+            let next = (1..=3).find(|id| *id != old_leader).unwrap();
+            cluster.node(old_leader).transfer_leader(next, Duration::from_secs(2)).await.unwrap();
             assert_eq!(cluster.leader().await, next);
             assert_eq!(cluster.write("b").await.id.node, next);
-            let refused = cluster.node(old).transfer_leader(next, Duration::from_secs(2)).await;
+            let refused = cluster.node(old_leader).transfer_leader(next, Duration::from_secs(2)).await;
             assert!(matches!(refused, Err(MemberFault::NotLeader { leader: Some(_) })), "{refused:?}");
-            assert_eq!(cluster.agreement().await, ["a", "b"]);
+            assert_eq!(cluster.wait_for_agreement().await, ["a", "b"]);
         });
     }
 }
@@ -338,39 +341,39 @@ fn leadership_is_transferred_to_the_chosen_voter() {
 #[test]
 fn a_failed_leadership_transfer_does_not_block_the_cluster() {
     simulate(1, async {
-        let cluster = ToyCluster::of(1, 3).await;
+        let cluster = ToyCluster::new(1, 3).await;
         cluster.write("a").await;
-        let old = cluster.leader().await;
-        let next = (1..=3).find(|id| *id != old).unwrap();
+        let old_leader = cluster.leader().await;
+        let next = (1..=3).find(|id| *id != old_leader).unwrap();
         cluster.isolate(next);
-        let failed = cluster.node(old).transfer_leader(next, Duration::from_millis(50)).await;
+        let failed = cluster.node(old_leader).transfer_leader(next, Duration::from_millis(50)).await;
         assert!(matches!(failed, Err(MemberFault::Unknown(_))), "{failed:?}");
         cluster.write("b").await;
-        cluster.hub.heal();
-        assert_eq!(cluster.agreement().await, ["a", "b"]);
+        cluster.network.heal();
+        assert_eq!(cluster.wait_for_agreement().await, ["a", "b"]);
     });
 }
 
 #[test]
-fn members_are_removed_only_where_a_majority_stays() {
+fn a_member_is_removed_only_if_a_reachable_majority_remains() {
     simulate(1, async {
-        let mut cluster = ToyCluster::of(1, 3).await;
+        let mut cluster = ToyCluster::new(1, 3).await;
         cluster.write("a").await;
         let leader = cluster.leader().await;
         let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
         let node = cluster.node(leader).clone();
-        let itself = node.remove(leader).await;
-        assert!(matches!(itself, Err(MemberFault::Refused(_))), "{itself:?}");
+        let self_removal = node.remove(leader).await;
+        assert!(matches!(self_removal, Err(MemberFault::Refused(_))), "{self_removal:?}");
 
         cluster.crash(others[0]);
         tokio::time::sleep(Duration::from_secs(1)).await;
-        let live = node.remove(others[1]).await;
-        assert!(matches!(live, Err(MemberFault::Refused(_))), "{live:?}");
+        let running_member_removal = node.remove(others[1]).await;
+        assert!(matches!(running_member_removal, Err(MemberFault::Refused(_))), "{running_member_removal:?}");
         node.remove(others[0]).await.unwrap();
         assert_eq!(node.status().members.voters.len(), 2);
         node.remove(others[0]).await.unwrap();
         cluster.write("b").await;
-        assert_eq!(cluster.agreement().await, ["a", "b"]);
+        assert_eq!(cluster.wait_for_agreement().await, ["a", "b"]);
 
         let follower = cluster.node(others[1]).remove(leader).await;
         assert!(matches!(follower, Err(MemberFault::NotLeader { leader: Some(_) })), "{follower:?}");
@@ -381,30 +384,30 @@ fn members_are_removed_only_where_a_majority_stays() {
 fn a_deposed_leader_does_not_report_a_membership_change_as_done() {
     for seed in 0..10 {
         simulate(seed, async {
-            let mut cluster = ToyCluster::of(seed, 3).await;
+            let mut cluster = ToyCluster::new(seed, 3).await;
             cluster.write("one").await;
-            let old = cluster.leader().await;
-            let others: Vec<u64> = (1..=3).filter(|id| *id != old).collect();
-            cluster.isolate(old);
-            let new = cluster.leader_among(&others).await;
+            let old_leader = cluster.leader().await;
+            let others: Vec<u64> = (1..=3).filter(|id| *id != old_leader).collect();
+            cluster.isolate(old_leader);
+            let new_leader = cluster.leader_among(&others).await;
             cluster.start(4).await;
             // a new leader accepts no membership change before a majority has responded to it
-            while cluster.node(new).add_learner(4, address(4)).await.is_err() {
+            while cluster.node(new_leader).add_learner(4, address(4)).await.is_err() {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
             // in the deposed leader's outdated view, all of these changes are already complete
-            let node = cluster.node(old).clone();
-            let asked = [
+            let node = cluster.node(old_leader).clone();
+            let results = [
                 node.add_learner(others[0], address(others[0])).await,
                 node.promote(others[0]).await,
                 node.remove(4).await,
             ];
-            for answer in asked {
-                let is_honest = matches!(
-                    answer,
+            for result in results {
+                let is_expected_error = matches!(
+                    result,
                     Err(MemberFault::NotLeader { .. } | MemberFault::Unknown(_) | MemberFault::InProgress)
                 );
-                assert!(is_honest, "seed {seed}: {answer:?}");
+                assert!(is_expected_error, "seed {seed}: {result:?}");
             }
         });
     }
@@ -414,7 +417,7 @@ fn a_deposed_leader_does_not_report_a_membership_change_as_done() {
 /// off from the others; then the leader gives the learner a vote, and restarts.
 fn both_halves_commit(seed: u64) -> bool {
     simulate(seed, async {
-        let mut cluster = ToyCluster::of(seed, 3).await;
+        let mut cluster = ToyCluster::new(seed, 3).await;
         cluster.write("before").await;
         let leader = cluster.leader().await;
         let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
@@ -423,7 +426,7 @@ fn both_halves_commit(seed: u64) -> bool {
         eventually("the leader to see it", || cluster.status(leader).replicated[&4] == cluster.status(leader).last_log)
             .await;
         for (here, there) in [(leader, others[0]), (leader, others[1]), (4, others[0]), (4, others[1])] {
-            cluster.hub.cut(&address(here), &address(there));
+            cluster.network.cut(&address(here), &address(there));
         }
         let promoting = cluster.node(leader).clone();
         let promoted = tokio::spawn(async move { promoting.promote(4).await });
@@ -458,15 +461,15 @@ fn no_two_majorities_decide_while_the_members_change() {
 /// Checks that the split-brain test detects the injected bug `MembersInOneStep`.
 #[cfg(feature = "planted")]
 #[test]
-fn planted_bugs_are_found_here() {
+fn injected_bugs_are_detected() {
     flaws::plant(Some(flaws::Flaw::MembersInOneStep));
     let found = (0..SPLIT_BRAIN_SEEDS).find(|seed| both_halves_commit(*seed));
     flaws::plant(None);
     let found = found.expect("it is found: invariant 5");
-    let flaw = flaws::Flaw::MembersInOneStep;
+    let bug = flaws::Flaw::MembersInOneStep;
     println!(
-        "| `{flaw}` | {} | `sequencer/tests/suite/members.rs` | invariant 5 | case {} |",
-        flaw.sentence(),
+        "| `{bug}` | {} | `sequencer/tests/suite/members.rs` | invariant 5 | case {} |",
+        bug.sentence(),
         found + 1
     );
     assert!((0..SPLIT_BRAIN_SEEDS).all(|seed| !both_halves_commit(seed)), "without it nothing is found");

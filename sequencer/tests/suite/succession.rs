@@ -9,43 +9,43 @@ use crate::support::{ToyCluster, address, eventually, simulate};
 use sequencer::{Applied, Machine, SuccessionFault, bootstrap_after};
 
 /// Backs up node 1: returns a disk with a snapshot of its state, and the applied position of that snapshot.
-fn copied(cluster: &ToyCluster) -> (MachineDisk, Applied) {
+fn back_up_first_node(cluster: &ToyCluster) -> (MachineDisk, Applied) {
     let machine = &cluster.nodes[&1].machine;
     machine.snapshot().unwrap();
     let (_, disk) = cluster.disks[&1].clone();
-    let reached = ToyMachine::open(&disk).applied().unwrap().unwrap();
-    (disk, reached)
+    let restored = ToyMachine::open(&disk).applied().unwrap().unwrap();
+    (disk, restored)
 }
 
 #[test]
-fn a_restored_cluster_continues_the_old_order_and_accepts_members() {
+fn a_restored_cluster_continues_the_old_log_and_accepts_members() {
     for seed in 0..10 {
         simulate(seed, async {
-            let mut cluster = ToyCluster::of(seed, 3).await;
+            let mut cluster = ToyCluster::new(seed, 3).await;
             for number in 0..50 {
                 cluster.write(&format!("old {number}")).await;
             }
-            cluster.agreement().await;
-            let (machine_disk, reached) = copied(&cluster);
+            cluster.wait_for_agreement().await;
+            let (machine_disk, restored) = back_up_first_node(&cluster);
             for id in 1..=3 {
                 cluster.crash(id);
             }
             let log_disk = LogDisk::default();
             let log = MemoryLog::open(&log_disk, Duration::from_millis(1));
-            let begun = bootstrap_after(&*log, &reached, 4, address(4)).await.unwrap();
+            let bootstrapped = bootstrap_after(&*log, &restored, 4, address(4)).await.unwrap();
             drop(log);
-            ToyMachine::open(&machine_disk).adopt(begun.clone());
-            assert_eq!((begun.last.index, begun.last.node), (reached.last.index + 1, 4));
-            assert!(begun.last.term > reached.last.term);
+            ToyMachine::open(&machine_disk).set_applied(bootstrapped.clone());
+            assert_eq!((bootstrapped.last.index, bootstrapped.last.node), (restored.last.index + 1, 4));
+            assert!(bootstrapped.last.term > restored.last.term);
             cluster.disks.insert(4, (log_disk, machine_disk));
 
             cluster.start(4).await;
             assert_eq!(cluster.leader().await, 4);
-            assert!(cluster.status(4).term > begun.last.term);
+            assert!(cluster.status(4).term > bootstrapped.last.term);
             let members = cluster.status(4).members;
             assert_eq!((members.voters.len(), members.learners.len(), members.committed), (1, 0, true));
             let first = cluster.write("new 0").await;
-            assert!(first.id.index > begun.last.index && first.id.node == 4);
+            assert!(first.id.index > bootstrapped.last.index && first.id.node == 4);
 
             // node 4 restarts while it is the only member
             cluster.crash(4);
@@ -60,10 +60,10 @@ fn a_restored_cluster_continues_the_old_order_and_accepts_members() {
                 eventually("the leader to see it", || cluster.status(4).replicated[&id] == cluster.status(4).last_log)
                     .await;
                 cluster.node(4).promote(id).await.unwrap();
-                assert_eq!(cluster.nodes[&id].machine.restored(), 1, "there is nothing else that it could get");
+                assert_eq!(cluster.nodes[&id].machine.restore_count(), 1, "there is nothing else that it could get");
             }
             cluster.write("new 2").await;
-            let entries = cluster.agreement().await;
+            let entries = cluster.wait_for_agreement().await;
             assert_eq!((entries.len(), entries[49].as_str(), entries[52].as_str()), (53, "old 49", "new 2"));
             let ids = cluster.nodes[&6].machine.content().entries;
             let distinct: BTreeSet<_> = ids.iter().map(|(id, _)| *id).collect();
@@ -73,7 +73,7 @@ fn a_restored_cluster_continues_the_old_order_and_accepts_members() {
             cluster.crash(4);
             cluster.leader_among(&[5, 6]).await;
             cluster.write("new 3").await;
-            assert_eq!(cluster.agreement().await.len(), 54);
+            assert_eq!(cluster.wait_for_agreement().await.len(), 54);
         });
     }
 }
@@ -81,21 +81,21 @@ fn a_restored_cluster_continues_the_old_order_and_accepts_members() {
 #[test]
 fn bootstrapping_refuses_a_used_node_id_or_log() {
     simulate(1, async {
-        let mut cluster = ToyCluster::of(1, 3).await;
+        let mut cluster = ToyCluster::new(1, 3).await;
         cluster.write("old").await;
-        cluster.agreement().await;
-        let (_, reached) = copied(&cluster);
+        cluster.wait_for_agreement().await;
+        let (_, restored) = back_up_first_node(&cluster);
         let disk = LogDisk::default();
         let log = MemoryLog::open(&disk, Duration::from_millis(1));
         for used in 1..=3 {
-            let refused = bootstrap_after(&*log, &reached, used, address(used)).await;
+            let refused = bootstrap_after(&*log, &restored, used, address(used)).await;
             assert!(matches!(refused, Err(SuccessionFault::NumberUsed(number)) if number == used), "{refused:?}");
         }
-        let garbled = Applied { membership: bytes::Bytes::from_static(b"garbled"), ..reached.clone() };
+        let garbled = Applied { membership: bytes::Bytes::from_static(b"garbled"), ..restored.clone() };
         let refused = bootstrap_after(&*log, &garbled, 4, address(4)).await;
         assert!(matches!(refused, Err(SuccessionFault::Unreadable)), "{refused:?}");
-        bootstrap_after(&*log, &reached, 4, address(4)).await.unwrap();
-        let again = bootstrap_after(&*log, &reached, 5, address(5)).await;
+        bootstrap_after(&*log, &restored, 4, address(4)).await.unwrap();
+        let again = bootstrap_after(&*log, &restored, 5, address(5)).await;
         assert!(matches!(again, Err(SuccessionFault::LogInUse)), "{again:?}");
         cluster.crash(1);
     });

@@ -60,7 +60,7 @@ pub struct ToyNode {
 
 /// A simulated cluster: its nodes, their disks, and the network between them.
 pub struct ToyCluster {
-    pub hub: Arc<ToyNetwork>,
+    pub network: Arc<ToyNetwork>,
     pub nodes: BTreeMap<NodeId, ToyNode>,
     pub disks: BTreeMap<NodeId, (LogDisk, MachineDisk)>,
     pub options: fn(NodeId) -> SequencerOptions,
@@ -73,7 +73,7 @@ pub fn address(id: NodeId) -> Address {
     Address::new(format!("node-{id}:1"))
 }
 
-pub fn quick(id: NodeId) -> SequencerOptions {
+pub fn fast_options(id: NodeId) -> SequencerOptions {
     SequencerOptions {
         heartbeat: Duration::from_millis(20),
         election_timeout_min: Duration::from_millis(160),
@@ -89,14 +89,15 @@ pub fn quick(id: NodeId) -> SequencerOptions {
 
 impl ToyCluster {
     /// Starts and initializes nodes 1 to `count`, and waits for a leader.
-    pub async fn of(seed: u64, count: u64) -> Self {
-        Self::with(seed, count, quick).await
+    pub async fn new(seed: u64, count: u64) -> Self {
+        Self::with_options(seed, count, fast_options).await
     }
 
-    pub async fn with(seed: u64, count: u64, options: fn(NodeId) -> SequencerOptions) -> Self {
-        let hub = Arc::new(ToyNetwork::default());
+    pub async fn with_options(seed: u64, count: u64, options: fn(NodeId) -> SequencerOptions) -> Self {
+        let network = Arc::new(ToyNetwork::default());
         let compute = Arc::new(Inline);
-        let mut cluster = ToyCluster { hub, nodes: BTreeMap::new(), disks: BTreeMap::new(), options, compute, seed };
+        let mut cluster =
+            ToyCluster { network, nodes: BTreeMap::new(), disks: BTreeMap::new(), options, compute, seed };
         for id in 1..=count {
             cluster.start(id).await;
         }
@@ -111,7 +112,7 @@ impl ToyCluster {
         let (log_disk, machine_disk) = self.disks.entry(id).or_default().clone();
         self.seed += 1;
         let dependencies = SequencerDependencies {
-            transport: Arc::new(ToyTransport { hub: Arc::clone(&self.hub), me: address(id) }),
+            transport: Arc::new(ToyTransport { network: Arc::clone(&self.network), local_address: address(id) }),
             compute: Arc::clone(&self.compute),
             entropy: Arc::new(SeededEntropy(AtomicU64::new(self.seed))),
         };
@@ -124,20 +125,20 @@ impl ToyCluster {
             Sequencer::start(options, dependencies, log, machine).await
         };
         let sequencer = group.scope(start).await.unwrap();
-        self.hub.join(address(id), group.clone(), sequencer.clone());
+        self.network.join(address(id), group.clone(), sequencer.clone());
         self.nodes.insert(id, ToyNode { group, sequencer, machine });
     }
 
     /// Simulates a power failure of a node. Data that is not synced is lost.
     pub fn crash(&mut self, id: NodeId) {
-        self.hub.leave(&address(id));
+        self.network.leave(&address(id));
         self.nodes.remove(&id).unwrap().group.abort_all();
     }
 
     /// Disconnects a node from all others.
     pub fn isolate(&self, id: NodeId) {
         for other in self.disks.keys().filter(|other| **other != id) {
-            self.hub.cut(&address(id), &address(*other));
+            self.network.cut(&address(id), &address(*other));
         }
     }
 
@@ -172,8 +173,8 @@ impl ToyCluster {
     pub async fn write(&self, entry: &str) -> ProposeResult {
         for _ in 0..200 {
             for node in self.nodes.values() {
-                if let Ok(answer) = propose(&node.sequencer, entry).await {
-                    return answer;
+                if let Ok(response) = propose(&node.sequencer, entry).await {
+                    return response;
                 }
             }
             sleep(Duration::from_millis(20)).await;
@@ -182,7 +183,7 @@ impl ToyCluster {
     }
 
     /// Waits until all nodes have applied the same entries, and returns them.
-    pub async fn agreement(&self) -> Vec<String> {
+    pub async fn wait_for_agreement(&self) -> Vec<String> {
         let contents = || self.nodes.values().map(|node| node.machine.content()).collect::<Vec<_>>();
         eventually("agreement", || {
             let last = self.nodes.values().map(|node| node.sequencer.status().last_log).max().unwrap();
@@ -202,11 +203,11 @@ pub async fn propose(node: &Sequencer, entry: &str) -> Result<ProposeResult, Pro
 }
 
 /// Waits for a condition in virtual time.
-pub async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
+pub async fn eventually(description: &str, mut condition: impl FnMut() -> bool) {
     let waiting = async {
-        while !holds() {
+        while !condition() {
             sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(Duration::from_secs(60), waiting).await.unwrap_or_else(|_| panic!("timed out waiting for {what}"));
+    timeout(Duration::from_secs(60), waiting).await.unwrap_or_else(|_| panic!("timed out waiting for {description}"));
 }

@@ -97,13 +97,13 @@ impl From<CallError> for CallFault {
 
 fn verify_reply(reply: &[u8], request: &EncodedRequest, validator: Option<Party>) -> Result<VerifiedReply, CallFault> {
     let reply = ValidateReply::decode(reply).map_err(|fault| CallFault::Failed(fault.to_string()))?;
-    let answered_by = reply.certificate.validator;
-    if validator.is_some_and(|expected| expected != answered_by) {
-        return Err(CallFault::OtherValidator(answered_by));
+    let responder = reply.certificate.validator;
+    if validator.is_some_and(|expected| expected != responder) {
+        return Err(CallFault::OtherValidator(responder));
     }
-    let single_validator = ValidatorSet { epoch: request.epoch, required: 1, keys: [answered_by].into() };
+    let single_validator = ValidatorSet { epoch: request.epoch, required: 1, keys: [responder].into() };
     let certificate = std::slice::from_ref(&reply.certificate);
-    single_validator.admit(&request.digest, request.transactions, certificate).map_err(wrong)?;
+    single_validator.admit(&request.digest, request.transactions, certificate).map_err(invalid_certificate)?;
     if !reply.is_consistent() {
         return Err(CallFault::InvalidReply("its reasons do not match the verdicts that it signed".to_owned()));
     }
@@ -111,6 +111,6 @@ fn verify_reply(reply: &[u8], request: &EncodedRequest, validator: Option<Party>
     Ok(VerifiedReply { certificate, rejections })
 }
 
-fn wrong(fault: CertificateFault) -> CallFault {
+fn invalid_certificate(fault: CertificateFault) -> CallFault {
     CallFault::InvalidReply(fault.to_string())
 }

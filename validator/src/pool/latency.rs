@@ -44,13 +44,13 @@ const SLOW_FACTOR: u32 = 3;
 /// percentiles, so that a slow minority cannot raise it. The result is [`LATE_FACTOR`] times the typical latency,
 /// clamped between `min` and `max`. If all validators are slow because they are busy, hedging only takes capacity from
 /// other bundles. The result is therefore at least 1.5 times the typical latency, up to [`SLOW_FACTOR`] times `max`.
-pub(super) fn late_after(p95_of_each: impl Iterator<Item = Duration>, min: Duration, max: Duration) -> Duration {
-    let mut sorted: Vec<Duration> = p95_of_each.collect();
+pub(super) fn hedge_delay(p95_latencies: impl Iterator<Item = Duration>, min: Duration, max: Duration) -> Duration {
+    let mut sorted: Vec<Duration> = p95_latencies.collect();
     sorted.sort_unstable();
-    let usual = sorted.get(sorted.len().saturating_sub(1) / 2);
-    usual.map_or(max, |usual| {
-        let busy = usual.saturating_add(*usual / 2).min(max.saturating_mul(SLOW_FACTOR));
-        usual.saturating_mul(LATE_FACTOR).clamp(min, max).max(busy)
+    let typical = sorted.get(sorted.len().saturating_sub(1) / 2);
+    typical.map_or(max, |typical| {
+        let busy = typical.saturating_add(*typical / 2).min(max.saturating_mul(SLOW_FACTOR));
+        typical.saturating_mul(LATE_FACTOR).clamp(min, max).max(busy)
     })
 }
 
@@ -59,10 +59,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slow_minority_does_not_make_slowness_usual() {
+    fn a_slow_minority_does_not_raise_the_hedge_delay() {
         let millis = |values: &[u64]| values.iter().map(|value| Duration::from_millis(*value)).collect::<Vec<_>>();
         let late = |values: &[u64]| {
-            late_after(millis(values).into_iter(), Duration::from_millis(20), Duration::from_millis(500)).as_millis()
+            hedge_delay(millis(values).into_iter(), Duration::from_millis(20), Duration::from_millis(500)).as_millis()
         };
         assert_eq!(late(&[]), 500);
         assert_eq!(late(&[10]), 30);
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn old_latencies_are_forgotten() {
+    fn old_latencies_are_evicted() {
         let mut latencies = Latencies::default();
         for _ in 0..SAMPLES_MAX {
             latencies.record(Duration::from_secs(1));

@@ -28,7 +28,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
 use super::call::CallFault;
-use super::latency::{Latencies, late_after};
+use super::latency::{Latencies, hedge_delay};
 use super::{PoolCapacity, PoolMetrics, PoolOptions, ValidatorState, ValidatorStatus};
 use crate::message::{AnnounceReply, Announcement, AnnouncementFault};
 
@@ -59,7 +59,7 @@ const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct Roster {
     pub(super) metrics: PoolMetrics,
     /// This node's own key, which is never called over the network.
-    local: Party,
+    local_key: Party,
     members: BTreeMap<Instance, InstanceState>,
     configured: BTreeMap<Address, ConfiguredAddress>,
     /// The faulty validators, with the reasons.
@@ -123,7 +123,7 @@ enum InstanceHealth {
 /// validator set is found there.
 #[derive(Debug)]
 struct ConfiguredAddress {
-    due: Instant,
+    probe_due: Instant,
     probing: bool,
     failures: u32,
 }
@@ -157,7 +157,7 @@ pub(super) enum Selection {
 #[derive(Debug)]
 pub(super) struct Exclusions<'a> {
     /// Instances to which the bundle was already sent.
-    pub(super) asked: &'a BTreeSet<Instance>,
+    pub(super) called: &'a BTreeSet<Instance>,
     /// Validators from which another response would not help.
     pub(super) validators: BTreeSet<Party>,
     /// Whether all standbys are excluded.
@@ -223,21 +223,21 @@ impl InstanceState {
         options.in_flight_max.saturating_sub(self.permits.available_permits())
     }
 
-    fn put_on_probation(&mut self, options: &PoolOptions, now: Instant, reason: &str, draw: u64) {
+    fn put_on_probation(&mut self, options: &PoolOptions, now: Instant, reason: &str, random: u64) {
         self.failures = self.failures.saturating_add(1);
         self.is_overloaded = false;
-        let until = now + probation(options, self.failures, draw);
+        let until = now + probation_period(options, self.failures, random);
         self.health = InstanceHealth::Probation { until, probing: false, reason: reason.to_owned() };
     }
 }
 
 impl Roster {
-    pub(super) fn new(options: &PoolOptions, local: Party, now: Instant) -> Self {
+    pub(super) fn new(options: &PoolOptions, local_key: Party, now: Instant) -> Self {
         let configured_address =
-            |address: &Address| (address.clone(), ConfiguredAddress { due: now, probing: false, failures: 0 });
+            |address: &Address| (address.clone(), ConfiguredAddress { probe_due: now, probing: false, failures: 0 });
         Self {
             metrics: PoolMetrics::default(),
-            local,
+            local_key,
             members: BTreeMap::new(),
             configured: options.addresses.iter().map(configured_address).collect(),
             faulty: BTreeMap::new(),
@@ -246,7 +246,7 @@ impl Roster {
         }
     }
 
-    pub(super) fn observe(&mut self, set: &ValidatorSet) {
+    pub(super) fn update_validator_set(&mut self, set: &ValidatorSet) {
         if self.keys.is_empty() || set.epoch > self.epoch {
             self.epoch = set.epoch;
             self.keys.clone_from(&set.keys);
@@ -265,9 +265,9 @@ impl Roster {
         excluded: &Exclusions<'_>,
         purpose: SelectionReason,
         now: Instant,
-        draw: u64,
+        random: u64,
     ) -> Selection {
-        let usable: Vec<(&Instance, &InstanceState)> = self.usable(set, excluded).collect();
+        let usable: Vec<(&Instance, &InstanceState)> = self.usable_instances(set, excluded).collect();
         if usable.is_empty() {
             return Selection::NoneUsable;
         }
@@ -285,7 +285,7 @@ impl Roster {
         let near = || with_capacity().filter(|(.., member)| member.distance() <= nearest + NEARBY_ROUND_TRIP_MAX);
         let fewest = near().map(|(load, ..)| load).min();
         let tied: Vec<_> = near().filter(|(load, ..)| Some(*load) == fewest).collect();
-        let chosen = random_index(draw, tied.len()).and_then(|winner| tied.get(winner));
+        let chosen = random_index(random, tied.len()).and_then(|index| tied.get(index));
         let permit = chosen.and_then(|(_, _, member)| Arc::clone(&member.permits).try_acquire_owned().ok());
         match (chosen, permit) {
             (Some((_, instance, _)), Some(permit)) => {
@@ -296,18 +296,21 @@ impl Roster {
     }
 
     pub(super) fn capacity(&self, options: &PoolOptions, set: &ValidatorSet) -> PoolCapacity {
-        let nobody =
-            Exclusions { asked: &BTreeSet::new(), validators: BTreeSet::new(), standbys: true, outdated: false };
-        let loads = || self.usable(set, &nobody).map(|(_, member)| member.in_flight(options));
+        let excluded =
+            Exclusions { called: &BTreeSet::new(), validators: BTreeSet::new(), standbys: true, outdated: false };
+        let loads = || self.usable_instances(set, &excluded).map(|(_, member)| member.in_flight(options));
         let required = usize::from(set.required.max(1));
-        PoolCapacity { at_once: loads().count() / required, idle: loads().filter(|load| *load == 0).count() / required }
+        PoolCapacity {
+            concurrent: loads().count() / required,
+            idle: loads().filter(|load| *load == 0).count() / required,
+        }
     }
 
     /// Whether there are usable validators, and all are in other regions.
     pub(super) fn are_all_distant(&self, set: &ValidatorSet) -> bool {
-        let nobody =
-            Exclusions { asked: &BTreeSet::new(), validators: BTreeSet::new(), standbys: true, outdated: false };
-        self.usable(set, &nobody)
+        let excluded =
+            Exclusions { called: &BTreeSet::new(), validators: BTreeSet::new(), standbys: true, outdated: false };
+        self.usable_instances(set, &excluded)
             .map(|(_, member)| member.distance())
             .min()
             .is_some_and(|nearest| nearest > NEARBY_ROUND_TRIP_MAX)
@@ -327,13 +330,13 @@ impl Roster {
         due
     }
 
-    pub(super) fn measured(&mut self, instance: &Instance, round_trip: Duration) {
+    pub(super) fn record_round_trip(&mut self, instance: &Instance, round_trip: Duration) {
         if let Some(member) = self.members.get_mut(instance) {
             member.round_trips.record(round_trip);
         }
     }
 
-    fn usable<'a>(
+    fn usable_instances<'a>(
         &'a self,
         set: &'a ValidatorSet,
         excluded: &'a Exclusions<'_>,
@@ -345,21 +348,21 @@ impl Roster {
                 && set.keys.contains(&instance.validator)
                 && !is_excluded_standby
                 && !is_excluded_as_outdated
-                && !excluded.asked.contains(instance)
+                && !excluded.called.contains(instance)
                 && !excluded.validators.contains(&instance.validator)
                 && !self.faulty.contains_key(&instance.validator)
-                && instance.validator != self.local
+                && instance.validator != self.local_key
         })
     }
 
     /// Returns the time after which a response counts as late, so that the request is hedged.
-    pub(super) fn late_after(&self, options: &PoolOptions, excluded: &Exclusions<'_>) -> Duration {
+    pub(super) fn hedge_delay(&self, options: &PoolOptions, excluded: &Exclusions<'_>) -> Duration {
         let healthy = self.members.values().filter(|it| it.is_healthy() && !(excluded.standbys && it.is_standby()));
-        let p95_of_each = healthy.filter_map(|member| member.latencies.p95());
-        late_after(p95_of_each, options.hedge_delay_min, options.hedge_delay_max)
+        let p95_latencies = healthy.filter_map(|member| member.latencies.p95());
+        hedge_delay(p95_latencies, options.hedge_delay_min, options.hedge_delay_max)
     }
 
-    pub(super) fn served(&mut self, instance: &Instance, latency: Duration) {
+    pub(super) fn record_success(&mut self, instance: &Instance, latency: Duration) {
         let Some(member) = self.members.get_mut(instance) else { return };
         member.latencies.record(latency);
         member.served += 1;
@@ -368,13 +371,13 @@ impl Roster {
         member.health = InstanceHealth::Healthy;
     }
 
-    pub(super) fn refused(
+    pub(super) fn record_refusal(
         &mut self,
         options: &PoolOptions,
         instance: &Instance,
         now: Instant,
         retry_after: Option<Duration>,
-        draw: u64,
+        random: u64,
     ) {
         self.metrics.refusals += 1;
         let Some(member) = self.members.get_mut(instance) else { return };
@@ -383,12 +386,19 @@ impl Roster {
         member.busy_until = now + retry_after.unwrap_or(BUSY_BACKOFF_DEFAULT).min(BUSY_BACKOFF_MAX);
         if member.refusals >= REFUSALS_MAX && member.is_healthy() {
             member.refusals = 0;
-            member.put_on_probation(options, now, "it refuses every bundle as overloaded", draw);
+            member.put_on_probation(options, now, "it refuses every bundle as overloaded", random);
             member.is_overloaded = true;
         }
     }
 
-    pub(super) fn failed(&mut self, options: &PoolOptions, instance: &Instance, now: Instant, reason: &str, draw: u64) {
+    pub(super) fn record_failure(
+        &mut self,
+        options: &PoolOptions,
+        instance: &Instance,
+        now: Instant,
+        reason: &str,
+        random: u64,
+    ) {
         self.metrics.failures += 1;
         let Some(member) = self.members.get_mut(instance) else { return };
         member.failed += 1;
@@ -396,12 +406,12 @@ impl Roster {
         if member.is_healthy() {
             let Instance { validator, address } = instance;
             tracing::warn!(%validator, %address, reason, "validator failed and is on probation");
-            member.put_on_probation(options, now, reason, draw);
+            member.put_on_probation(options, now, reason, random);
         }
     }
 
     pub(super) fn mark_faulty(&mut self, validator: &Party, reason: &str) {
-        self.metrics.convictions += 1;
+        self.metrics.faulty_replies += 1;
         let instances = self.members.keys().filter(|instance| instance.validator == *validator);
         let addresses: Vec<&str> = instances.map(|instance| instance.address.as_str()).collect();
         tracing::error!(%validator, ?addresses, reason, "FAULTY VALIDATOR: remove its key from the validator set");
@@ -412,7 +422,7 @@ impl Roster {
         self.faulty.remove(validator).is_some()
     }
 
-    pub(super) fn announced(
+    pub(super) fn record_announcement(
         &mut self,
         options: &PoolOptions,
         announcement: &Announcement,
@@ -435,7 +445,7 @@ impl Roster {
             Lease::Announced { unix_ms: newest, .. } if unix_ms < newest => {}
             Lease::Announced { .. } | Lease::Configured | Lease::Standby => member.lease = lease,
         }
-        Ok(AnnounceReply { counts: self.keys.contains(&announcement.validator()) })
+        Ok(AnnounceReply { is_in_validator_set: self.keys.contains(&announcement.validator()) })
     }
 
     /// Checks whether one more instance of this validator may join.
@@ -492,7 +502,7 @@ impl Roster {
         };
         let occupied: BTreeSet<&Address> = self.members.iter().filter(is_watched).map(|(it, _)| &it.address).collect();
         for (address, configured_address) in &mut self.configured {
-            if configured_address.due <= now && !configured_address.probing && !occupied.contains(address) {
+            if configured_address.probe_due <= now && !configured_address.probing && !occupied.contains(address) {
                 configured_address.probing = true;
                 probes.push(Probe { address: address.clone(), validator: None });
             }
@@ -501,20 +511,20 @@ impl Roster {
     }
 
     /// Processes the result of probing an instance.
-    pub(super) fn probed(
+    pub(super) fn record_probe(
         &mut self,
         options: &PoolOptions,
         instance: &Instance,
         now: Instant,
-        answer: Result<(), CallFault>,
-        draw: u64,
+        result: Result<(), CallFault>,
+        random: u64,
     ) {
         let Instance { validator, address } = instance;
-        if let Err(CallFault::InvalidReply(reason)) = &answer {
+        if let Err(CallFault::InvalidReply(reason)) = &result {
             self.mark_faulty(validator, reason);
         }
         let Some(member) = self.members.get_mut(instance) else { return };
-        match answer {
+        match result {
             // a refusal shows that the validator is running
             Ok(()) | Err(CallFault::Busy(_) | CallFault::Outdated) => {
                 tracing::info!(%validator, %address, "validator recovered");
@@ -525,29 +535,30 @@ impl Roster {
                 self.members.remove(instance);
             }
             Err(CallFault::OtherValidator(other)) => {
-                member.put_on_probation(options, now, &answered_by_another(&other), draw);
+                member.put_on_probation(options, now, &other_validator_reason(&other), random);
             }
             Err(CallFault::Failed(reason) | CallFault::InvalidReply(reason)) => {
-                member.put_on_probation(options, now, &reason, draw);
+                member.put_on_probation(options, now, &reason, random);
             }
         }
     }
 
     /// Processes the result of probing a configured address. `found` is the key of the validator there.
-    pub(super) fn located(
+    pub(super) fn record_address_probe(
         &mut self,
         options: &PoolOptions,
         address: &Address,
         now: Instant,
         found: Option<Party>,
-        draw: u64,
+        random: u64,
     ) {
         let Some(configured_address) = self.configured.get_mut(address) else { return };
         configured_address.probing = false;
-        let counts = found.is_some_and(|validator| self.keys.contains(&validator));
-        configured_address.failures = if counts { 0 } else { configured_address.failures.saturating_add(1) };
+        let is_in_validator_set = found.is_some_and(|validator| self.keys.contains(&validator));
+        configured_address.failures =
+            if is_in_validator_set { 0 } else { configured_address.failures.saturating_add(1) };
         // the address is probed again after this delay if its validator is removed from the roster
-        configured_address.due = now + probation(options, configured_address.failures.max(1), draw);
+        configured_address.probe_due = now + probation_period(options, configured_address.failures.max(1), random);
         let Some(validator) = found else { return };
         self.members.retain(|other, member| {
             other.address != *address || other.validator == validator || !matches!(member.lease, Lease::Configured)
@@ -603,22 +614,22 @@ impl Roster {
     }
 }
 
-pub(super) fn answered_by_another(other: &Party) -> String {
+pub(super) fn other_validator_reason(other: &Party) -> String {
     format!("validator {other} responds at its address")
 }
 
 /// Returns the probation period after `failures` failures. The period doubles with each failure, within the limits in
 /// `options`, and has 25% jitter so that the nodes of a cluster do not probe at the same time.
-fn probation(options: &PoolOptions, failures: u32, draw: u64) -> Duration {
+fn probation_period(options: &PoolOptions, failures: u32, random: u64) -> Duration {
     let doublings = failures.saturating_sub(1).min(16);
-    let whole = options.probation_min.saturating_mul(1 << doublings).min(options.probation_max);
-    let quarter = whole / 4;
-    let spread = u32::try_from(draw % 1_000).expect("below 1,000");
-    whole - quarter + quarter * spread / 1_000
+    let period = options.probation_min.saturating_mul(1 << doublings).min(options.probation_max);
+    let quarter = period / 4;
+    let jitter = u32::try_from(random % 1_000).expect("below 1,000");
+    period - quarter + quarter * jitter / 1_000
 }
 
 /// Returns a random index below `count`, or `None` if `count` is zero.
-fn random_index(draw: u64, count: usize) -> Option<usize> {
-    let winner = draw.checked_rem(u64::try_from(count).ok()?)?;
-    usize::try_from(winner).ok()
+fn random_index(random: u64, count: usize) -> Option<usize> {
+    let index = random.checked_rem(u64::try_from(count).ok()?)?;
+    usize::try_from(index).ok()
 }

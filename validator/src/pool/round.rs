@@ -29,11 +29,11 @@ pub(super) struct CertificationRound {
     request: Arc<EncodedRequest>,
     required: usize,
     /// The certificates so far: one per validator, all in agreement.
-    found: BTreeMap<Party, VerifiedReply>,
+    certificates: BTreeMap<Party, VerifiedReply>,
     /// The instances that were sent the bundle, except those that refused it as overloaded.
-    asked: BTreeSet<Instance>,
+    called: BTreeSet<Instance>,
     /// Instances that have not responded yet, each with the time at which its response counts as late.
-    open: BTreeMap<Instance, Instant>,
+    pending: BTreeMap<Instance, Instant>,
     calls: FuturesUnordered<BoxFuture<'static, InstanceReply>>,
     /// The verdicts of this node's own check, if one was needed.
     local_verdicts: Option<BundleVerdicts>,
@@ -69,9 +69,9 @@ impl CertificationRound {
             set,
             request,
             required,
-            found: BTreeMap::new(),
-            asked: BTreeSet::new(),
-            open: BTreeMap::new(),
+            certificates: BTreeMap::new(),
+            called: BTreeSet::new(),
+            pending: BTreeMap::new(),
             calls: FuturesUnordered::new(),
             local_verdicts: None,
             uses_standbys: false,
@@ -81,11 +81,11 @@ impl CertificationRound {
     pub(super) async fn run(mut self) -> Result<CertifiedBundle, PoolFault> {
         let inner = Arc::clone(&self.inner);
         let deadline = Instant::now() + inner.options.certify_timeout;
-        while self.found.len() < self.required {
+        while self.certificates.len() < self.required {
             // created before the check, so that no notification is missed
-            let changed = inner.changed.notified();
+            let changed = inner.roster_changed.notified();
             tokio::pin!(changed);
-            let next_step = self.ask();
+            let next_step = self.start_calls();
             let (retry_at, listening) = match next_step {
                 NextStep::TooFewValidators => {
                     self.fall_back().await?;
@@ -95,17 +95,17 @@ impl CertificationRound {
                 NextStep::AwaitCapacity(until) => (until, true),
             };
             let now = Instant::now();
-            let late = self.open.values().copied().filter(|late_at| *late_at > now).min();
+            let late = self.pending.values().copied().filter(|late_at| *late_at > now).min();
             let wake = [Some(deadline), late, retry_at].into_iter().flatten().min().unwrap_or(deadline);
             // cancelling a branch loses nothing: each only waits, and the calls stay in the set
             tokio::select! {
                 biased;
-                Some((instance, answer)) = self.calls.next() => self.take(instance, answer).await,
+                Some((instance, result)) = self.calls.next() => self.handle_response(instance, result).await,
                 () = &mut changed, if listening => {}
                 () = sleep_until(wake) => {
                     if Instant::now() >= deadline {
                         let waited = inner.options.certify_timeout;
-                        return Err(PoolFault::TimedOut { found: self.found.len(), required: self.required, waited });
+                        return Err(PoolFault::TimedOut { found: self.certificates.len(), required: self.required, waited });
                     }
                 }
             }
@@ -114,31 +114,31 @@ impl CertificationRound {
     }
 
     /// Calls validators until enough certificates have arrived or are expected in time.
-    fn ask(&mut self) -> NextStep {
+    fn start_calls(&mut self) -> NextStep {
         loop {
             let now = Instant::now();
-            if self.validators(|late_at| late_at > now).len() >= self.required {
+            if self.expected_validators(|late_at| late_at > now).len() >= self.required {
                 return NextStep::AwaitResponses;
             }
-            let had_or_asked = self.validators(|_| true);
-            let covered = had_or_asked.len() >= self.required;
+            let certified_or_pending = self.expected_validators(|_| true);
+            let covered = certified_or_pending.len() >= self.required;
             // a second instance of the same validator gives no further certificate; it only helps if the first is
             // slow
             let (purpose, validators) = match covered {
-                true => (SelectionReason::Hedge, self.found.keys().copied().collect()),
-                false => (SelectionReason::CertificateNeeded, had_or_asked),
+                true => (SelectionReason::Hedge, self.certificates.keys().copied().collect()),
+                false => (SelectionReason::CertificateNeeded, certified_or_pending),
             };
             let excluded = Exclusions {
-                asked: &self.asked,
+                called: &self.called,
                 validators,
                 standbys: !self.uses_standbys,
                 outdated: self.request.uses_policies,
             };
-            let draw = self.inner.draw();
+            let random = self.inner.random_u64();
             let mut roster = self.inner.roster();
-            match roster.choose(&self.inner.options, &self.set, &excluded, purpose, now, draw) {
+            match roster.choose(&self.inner.options, &self.set, &excluded, purpose, now, random) {
                 Selection::Reserved(reservation) => {
-                    let late_at = now + roster.late_after(&self.inner.options, &excluded);
+                    let late_at = now + roster.hedge_delay(&self.inner.options, &excluded);
                     if purpose == SelectionReason::Hedge {
                         roster.metrics.hedges += 1;
                     }
@@ -154,40 +154,44 @@ impl CertificationRound {
 
     /// Returns the validators that have delivered a certificate, or have a pending call whose hedge deadline satisfies
     /// `include_pending`.
-    fn validators(&self, late: impl Fn(Instant) -> bool) -> BTreeSet<Party> {
-        let open = self.open.iter().filter(|(_, late_at)| late(**late_at)).map(|(instance, _)| instance.validator);
-        self.found.keys().copied().chain(open).collect()
+    fn expected_validators(&self, include_pending: impl Fn(Instant) -> bool) -> BTreeSet<Party> {
+        let pending = self
+            .pending
+            .iter()
+            .filter(|(_, late_at)| include_pending(**late_at))
+            .map(|(instance, _)| instance.validator);
+        self.certificates.keys().copied().chain(pending).collect()
     }
 
     /// Starts a call in its own task, so that it completes and is recorded even if this round no longer waits for it.
     fn call(&mut self, reservation: Reservation, late_at: Instant) {
         let Reservation { instance, permit } = reservation;
-        self.asked.insert(instance.clone());
-        self.open.insert(instance.clone(), late_at);
-        let asked = instance.clone();
+        self.called.insert(instance.clone());
+        self.pending.insert(instance.clone(), late_at);
+        let target = instance.clone();
         let (inner, request) = (Arc::clone(&self.inner), Arc::clone(&self.request));
         let task = tasks::spawn(Parent::current().carry(async move {
-            let began = Instant::now();
-            let answer = call::send(&inner, &asked.address, &request, Some(asked.validator)).await;
+            let started_at = Instant::now();
+            let result = call::send(&inner, &target.address, &request, Some(target.validator)).await;
             drop(permit);
-            inner.record_call(&asked, began.elapsed(), &answer);
-            answer
+            inner.record_call(&target, started_at.elapsed(), &result);
+            result
         }));
-        let ended = |joined: Result<_, tokio::task::JoinError>| {
+        let flatten_join = |joined: Result<_, tokio::task::JoinError>| {
             // the task is aborted only when the node stops, which also ends this round
             joined.unwrap_or_else(|error| Err(CallFault::Failed(error.to_string())))
         };
-        self.calls.push(task.map(move |joined| (instance, ended(joined))).boxed());
+        self.calls.push(task.map(move |joined| (instance, flatten_join(joined))).boxed());
     }
 
-    async fn take(&mut self, instance: Instance, answer: Result<VerifiedReply, CallFault>) {
-        self.open.remove(&instance);
-        match answer {
+    async fn handle_response(&mut self, instance: Instance, result: Result<VerifiedReply, CallFault>) {
+        self.pending.remove(&instance);
+        match result {
             // another instance of this validator was faster
-            Ok(_) if self.found.contains_key(&instance.validator) => {}
+            Ok(_) if self.certificates.contains_key(&instance.validator) => {}
             Ok(verified) => {
-                let differs = self.found.values().any(|other| other.rejections != verified.rejections);
-                self.found.insert(instance.validator, verified);
+                let differs = self.certificates.values().any(|other| other.rejections != verified.rejections);
+                self.certificates.insert(instance.validator, verified);
                 if differs && self.local_verdicts.is_none() {
                     self.inner.roster().metrics.disagreements += 1;
                     self.check_locally().await;
@@ -195,7 +199,7 @@ impl CertificationRound {
                 self.mark_wrong_as_faulty();
             }
             Err(CallFault::Busy(_)) => {
-                self.asked.remove(&instance);
+                self.called.remove(&instance);
             }
             Err(
                 CallFault::Failed(_) | CallFault::Outdated | CallFault::OtherValidator(_) | CallFault::InvalidReply(_),
@@ -206,12 +210,12 @@ impl CertificationRound {
     /// Adds this node's own certificate, if its key is in the set, and turns to the standbys if that is not enough.
     async fn fall_back(&mut self) -> Result<(), PoolFault> {
         let local = self.inner.local_key.party();
-        let can_fall_back = self.set.keys.contains(&local) && !self.found.contains_key(&local);
-        let validators = self.validators(|_| true);
+        let can_fall_back = self.set.keys.contains(&local) && !self.certificates.contains_key(&local);
+        let validators = self.expected_validators(|_| true);
         let expected = validators.len() + usize::from(can_fall_back);
         if expected < self.required {
             let excluded =
-                Exclusions { asked: &self.asked, validators, standbys: false, outdated: self.request.uses_policies };
+                Exclusions { called: &self.called, validators, standbys: false, outdated: self.request.uses_policies };
             let found = expected + self.inner.roster().usable_validators(&self.set, &excluded);
             if found < self.required {
                 return Err(PoolFault::TooFewValidators { found, required: self.required });
@@ -225,7 +229,7 @@ impl CertificationRound {
         let certificate = local_verdicts.certify(self.layout.digest(), self.set.epoch, &self.inner.local_key);
         let rejections = local_verdicts.rejections();
         self.mark_wrong_as_faulty();
-        self.found.insert(local, VerifiedReply { certificate, rejections });
+        self.certificates.insert(local, VerifiedReply { certificate, rejections });
         self.inner.roster().metrics.fallback_bundles += 1;
         Ok(())
     }
@@ -247,7 +251,7 @@ impl CertificationRound {
         let Some(local_verdicts) = &self.local_verdicts else { return };
         let local_verdicts = local_verdicts.rejections();
         let mut roster = self.inner.roster();
-        self.found.retain(|validator, verified| {
+        self.certificates.retain(|validator, verified| {
             let honest = verified.rejections == local_verdicts;
             if !honest {
                 roster.mark_faulty(validator, "it signed incorrect verdicts or returned incorrect reasons");
@@ -260,9 +264,13 @@ impl CertificationRound {
         if self.uses_standbys {
             self.inner.roster().metrics.standby_bundles += 1;
         }
-        let rejections = self.found.values().next().map(|verified| verified.rejections.clone()).unwrap_or_default();
-        assert!(self.found.values().all(|verified| verified.rejections == rejections), "the certificates agree");
-        let certificates = self.found.into_values().map(|verified| verified.certificate).collect();
+        let rejections =
+            self.certificates.values().next().map(|verified| verified.rejections.clone()).unwrap_or_default();
+        assert!(
+            self.certificates.values().all(|verified| verified.rejections == rejections),
+            "the certificates agree"
+        );
+        let certificates = self.certificates.into_values().map(|verified| verified.certificate).collect();
         CertifiedBundle { certificates, rejections }
     }
 }

@@ -9,14 +9,14 @@ use validator::check::{ParallelCompute, validate_bundle, validate_in_slices};
 
 use crate::support::{MemberKind, bundle, identity};
 
-fn codes(submissions: &[Vec<MemberKind>]) -> Vec<Option<u16>> {
+fn rejection_codes(submissions: &[Vec<MemberKind>]) -> Vec<Option<u16>> {
     let (bytes, layout) = bundle(submissions);
     let verdicts = validate_bundle(&bytes, &layout, &identity(), &Limits::V1, &Inline);
     verdicts.verdicts().iter().map(|verdict| verdict.as_ref().err().map(Rejection::code)).collect()
 }
 
 #[test]
-fn every_member_has_its_own_reason() {
+fn each_rejected_transaction_has_its_own_reason() {
     use MemberKind::{Garbage, InvalidSignature, OtherCluster, Unsigned, Valid};
     let submissions =
         [vec![Valid], vec![Garbage], vec![InvalidSignature], vec![Unsigned], vec![OtherCluster], vec![Valid, Valid]];
@@ -46,7 +46,7 @@ fn a_group_with_a_malformed_member_is_rejected_as_a_whole() {
 
 #[test]
 fn an_empty_bundle_has_no_verdicts() {
-    assert_eq!(codes(&[]), []);
+    assert_eq!(rejection_codes(&[]), []);
 }
 
 fn any_kind() -> impl Strategy<Value = MemberKind> {
@@ -60,10 +60,10 @@ fn any_kind() -> impl Strategy<Value = MemberKind> {
 }
 
 /// The bundle with one changed byte, if it can still be read as a bundle.
-fn damaged(bytes: &Bytes, place: usize, mask: u8) -> Option<(Vec<u8>, BundleLayout)> {
+fn corrupt_bundle(bytes: &Bytes, offset: usize, mask: u8) -> Option<(Vec<u8>, BundleLayout)> {
     let mut bytes = bytes.to_vec();
-    let place = place % bytes.len();
-    bytes[place] ^= mask;
+    let offset = offset % bytes.len();
+    bytes[offset] ^= mask;
     let layout = BundleLayout::read(&bytes, &Limits::V1).ok()?;
     Some((bytes, layout))
 }
@@ -75,11 +75,11 @@ proptest! {
     fn verdicts_depend_on_the_bundle_alone(
         submissions in prop::collection::vec(prop::collection::vec(any_kind(), 1..5), 0..40),
         slice in 1_usize..100,
-        place in any::<usize>(),
+        offset in any::<usize>(),
         mask in any::<u8>(),
     ) {
         let (bytes, layout) = bundle(&submissions);
-        let (bytes, layout) = damaged(&bytes, place, mask).unwrap_or_else(|| (bytes.to_vec(), (*layout).clone()));
+        let (bytes, layout) = corrupt_bundle(&bytes, offset, mask).unwrap_or_else(|| (bytes.to_vec(), (*layout).clone()));
         let (identity, limits) = (identity(), Limits::V1);
         let expected = validate_in_slices(&bytes, &layout, &identity, &limits, &Serial, usize::MAX);
         prop_assert_eq!(expected.verdicts().len(), layout.members().len());

@@ -10,33 +10,33 @@ use validator::message::{Announcement, ValidateReply};
 use validator::{PolicyWork, PoolFault, ValidatorPool, ValidatorState};
 
 use crate::support::{
-    MemoryNetwork, announce, identity, key, network, options, party, pool_with, service, set, small_bundle,
+    MemoryNetwork, announce, identity, key, network, options, party, pool_with, service, small_bundle, validator_set,
 };
 
-fn instance(number: u8, place: u8) -> Address {
-    Address::new(format!("validator-{number}-{place}:7000"))
+fn instance_address(number: u8, index: u8) -> Address {
+    Address::new(format!("validator-{number}-{index}:7000"))
 }
 
 /// Starts `instances` instances of each of `validators`, and announces them to a new pool.
-fn running(validators: &[u8], instances: u8) -> (Arc<MemoryNetwork>, ValidatorPool) {
+fn start_instances(validators: &[u8], instances: u8) -> (Arc<MemoryNetwork>, ValidatorPool) {
     let network = network(&[]);
     let pool = pool_with(options(), &network);
-    for (number, place) in validators.iter().flat_map(|number| (0..instances).map(move |place| (*number, place))) {
-        let address = instance(number, place);
-        network.place(&address, Arc::new(service(number)));
+    for (number, index) in validators.iter().flat_map(|number| (0..instances).map(move |index| (*number, index))) {
+        let address = instance_address(number, index);
+        network.register(&address, Arc::new(service(number)));
         pool.handle_announcement(&Announcement::new(&identity(), &address, 1, &key(number)).encode()).unwrap();
     }
     (network, pool)
 }
 
-fn calls(network: &MemoryNetwork, number: u8) -> Vec<u64> {
-    (0..3).map(|place| network.calls(&instance(number, place))).collect()
+fn calls_per_instance(network: &MemoryNetwork, number: u8) -> Vec<u64> {
+    (0..3).map(|index| network.call_count(&instance_address(number, index))).collect()
 }
 
 /// Certifies a small bundle, and returns the validators that signed the certificates.
 async fn certify(pool: &ValidatorPool, required: u16, keys: &[u8]) -> Result<Vec<ledger::Party>, PoolFault> {
     let (bundle, layout) = small_bundle();
-    let set = set(1, required, keys);
+    let set = validator_set(1, required, keys);
     let certified = pool.certify(bundle, Arc::clone(&layout), PolicyWork::NONE, &set).await?;
     // replicas accept only certificates of different validators
     set.admit(&layout.digest(), 3, &certified.certificates).unwrap();
@@ -45,23 +45,23 @@ async fn certify(pool: &ValidatorPool, required: u16, keys: &[u8]) -> Result<Vec
 
 #[tokio::test(start_paused = true)]
 async fn instances_share_the_work_of_their_validator() {
-    let (network, pool) = running(&[1], 3);
+    let (network, pool) = start_instances(&[1], 3);
     for _ in 0..10 {
         for signers in join_all((0..12).map(|_| certify(&pool, 1, &[1]))).await {
             assert_eq!(signers.unwrap(), [party(1)]);
         }
     }
-    assert_eq!(calls(&network, 1), [40, 40, 40]);
+    assert_eq!(calls_per_instance(&network, 1), [40, 40, 40]);
     assert_eq!(pool.status().iter().map(|status| status.served).collect::<Vec<_>>(), [40, 40, 40]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_slow_or_dead_instance_is_replaced_by_another() {
-    let (network, pool) = running(&[1], 3);
+    let (network, pool) = start_instances(&[1], 3);
     for _ in 0..60 {
         certify(&pool, 1, &[1]).await.unwrap();
     }
-    network.change(&instance(1, 0), |endpoint| endpoint.delay = Duration::from_secs(2));
+    network.update_endpoint(&instance_address(1, 0), |endpoint| endpoint.delay = Duration::from_secs(2));
     let mut longest = Duration::ZERO;
     for _ in 0..60 {
         let began = Instant::now();
@@ -71,12 +71,12 @@ async fn a_slow_or_dead_instance_is_replaced_by_another() {
     // the hedge delay is 3 × the typical 10 ms, and the other instance then takes 10 ms
     assert_eq!(longest, Duration::from_millis(40));
     assert!(pool.metrics().hedges > 0);
-    network.remove(&instance(1, 1));
+    network.remove(&instance_address(1, 1));
     for _ in 0..20 {
         certify(&pool, 1, &[1]).await.unwrap();
     }
     let probation = pool.status().into_iter().filter(|it| matches!(it.state, ValidatorState::Probation { .. }));
-    assert_eq!(probation.map(|it| it.address).collect::<Vec<_>>(), [instance(1, 1)]);
+    assert_eq!(probation.map(|it| it.address).collect::<Vec<_>>(), [instance_address(1, 1)]);
     sleep(Duration::from_secs(5)).await;
     assert!(pool.status().iter().all(|status| status.in_flight == 0));
     assert_eq!(pool.metrics().fallback_bundles, 0);
@@ -84,18 +84,18 @@ async fn a_slow_or_dead_instance_is_replaced_by_another() {
 
 #[tokio::test(start_paused = true)]
 async fn all_instances_of_a_validator_count_as_one_certificate() {
-    let (network, pool) = running(&[1, 2], 3);
+    let (network, pool) = start_instances(&[1, 2], 3);
     let both = [party(1).min(party(2)), party(1).max(party(2))];
     for _ in 0..30 {
         assert_eq!(certify(&pool, 2, &[1, 2]).await.unwrap(), both);
     }
-    let asked: u64 = calls(&network, 1).iter().chain(&calls(&network, 2)).sum();
-    assert_eq!(asked, 60, "no call is redundant");
+    let call_count: u64 = calls_per_instance(&network, 1).iter().chain(&calls_per_instance(&network, 2)).sum();
+    assert_eq!(call_count, 60, "no call is redundant");
     let too_few = certify(&pool, 3, &[1, 2, 3]).await;
     assert_eq!(too_few, Err(PoolFault::TooFewValidators { found: 2, required: 3 }));
     // when one instance of each validator is slow, another instance responds instead, and late responses change nothing
     for number in [1, 2] {
-        network.change(&instance(number, 0), |endpoint| endpoint.delay = Duration::from_secs(2));
+        network.update_endpoint(&instance_address(number, 0), |endpoint| endpoint.delay = Duration::from_secs(2));
     }
     for _ in 0..30 {
         assert_eq!(certify(&pool, 2, &[1, 2]).await.unwrap(), both);
@@ -105,25 +105,25 @@ async fn all_instances_of_a_validator_count_as_one_certificate() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_false_signature_makes_all_instances_faulty() {
-    let (network, pool) = running(&[1], 3);
+async fn one_invalid_signature_makes_all_instances_faulty() {
+    let (network, pool) = start_instances(&[1], 3);
     announce(&pool, 2, 1);
-    network.place(&crate::support::address(2), Arc::new(service(2)));
-    network.change(&instance(1, 2), |endpoint| {
+    network.register(&crate::support::address(2), Arc::new(service(2)));
+    network.update_endpoint(&instance_address(1, 2), |endpoint| {
         endpoint.tamper = Some(Arc::new(|bytes| {
             let mut reply = ValidateReply::decode(&bytes).unwrap();
             reply.certificate.signature = ledger::Signature::from_bytes([9; 64]);
             reply.encode()
         }));
     });
-    while pool.metrics().convictions == 0 {
+    while pool.metrics().faulty_replies == 0 {
         certify(&pool, 1, &[1, 2]).await.unwrap();
     }
-    let before = calls(&network, 1);
+    let before = calls_per_instance(&network, 1);
     for _ in 0..10 {
         assert_eq!(certify(&pool, 1, &[1, 2]).await.unwrap(), [party(2)]);
     }
-    assert_eq!(calls(&network, 1), before);
+    assert_eq!(calls_per_instance(&network, 1), before);
     let faulty = pool.status().into_iter().filter(|it| matches!(it.state, ValidatorState::Faulty { .. })).count();
     assert_eq!(faulty, 3);
 }

@@ -68,13 +68,13 @@ fn reasons_must_match_the_bitmap_exactly() {
 #[test]
 fn an_announcement_needs_its_own_signature_and_the_right_ledger() {
     let bytes = Announcement::new(&identity(), &address(1), 1, &key(1)).encode().to_vec();
-    for place in 1..bytes.len() {
+    for offset in 1..bytes.len() {
         let mut changed = bytes.clone();
-        changed[place] ^= 1;
-        assert!(Announcement::decode(&changed, &identity()).is_err(), "byte {place}");
+        changed[offset] ^= 1;
+        assert!(Announcement::decode(&changed, &identity()).is_err(), "byte {offset}");
     }
     let other = LedgerIdentity { group: 1, ..identity() };
     assert!(matches!(Announcement::decode(&bytes, &other), Err(AnnouncementFault::OtherLedger)));
-    let nowhere = Announcement::new(&identity(), &seams::Address::new(""), 1, &key(1)).encode();
-    assert!(matches!(Announcement::decode(&nowhere, &identity()), Err(AnnouncementFault::Address)));
+    let empty_address = Announcement::new(&identity(), &seams::Address::new(""), 1, &key(1)).encode();
+    assert!(matches!(Announcement::decode(&empty_address, &identity()), Err(AnnouncementFault::Address)));
 }

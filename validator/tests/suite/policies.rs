@@ -14,7 +14,7 @@ use ledger::{Body, Hash, Limits, LogTime, Party, Sequence, Signature};
 use validator::{PolicyWork, PoolFault, PoolOptions, ValidatorPool, ValidatorState};
 
 use crate::support::{
-    MemberKind, address, announce, body, identity, network, options, party, pool, pool_with, set, submission,
+    MemberKind, address, announce, body, identity, network, options, party, pool, pool_with, submission, validator_set,
 };
 
 fn policy_id() -> PolicyId {
@@ -22,7 +22,7 @@ fn policy_id() -> PolicyId {
 }
 
 /// Returns a valid encoded transaction that is authorised under a policy by `keys` P-256 signatures.
-fn under_policy(keys: u8) -> Vec<u8> {
+fn policy_transaction(keys: u8) -> Vec<u8> {
     let message = authorization_message(&body(0).id(), None, &party(100), &policy_id());
     let signatures =
         (0..keys).map(|seed| P256Key::from_seed([seed; 32])).map(|key| (key.public_key(), key.sign(&message)));
@@ -30,7 +30,7 @@ fn under_policy(keys: u8) -> Vec<u8> {
     ReceivedTransaction::encode_authorized(body(0), vec![authorization]).1
 }
 
-fn ordinary() -> Vec<u8> {
+fn ordinary_transaction() -> Vec<u8> {
     submission(0, &[MemberKind::Valid]).remove(0)
 }
 
@@ -39,7 +39,7 @@ async fn certifiers(pool: &ValidatorPool, set: &ValidatorSet, transaction: Vec<u
     builder.push(Sequence::default(), &members);
     let bundle = Bytes::from(builder.finish());
     let layout = Arc::new(BundleLayout::read(&bundle, &Limits::V1).unwrap());
-    let certified = pool.certify(bundle, layout, PolicyWork::of(&members), set).await?;
+    let certified = pool.certify(bundle, layout, PolicyWork::estimate(&members), set).await?;
     assert_eq!(certified.rejections, []);
     Ok(certified.certificates.iter().map(|certificate| certificate.validator).collect())
 }
@@ -48,8 +48,10 @@ async fn certifiers(pool: &ValidatorPool, set: &ValidatorSet, transaction: Vec<u
 fn format_2_is_recognised_exactly_when_it_decodes() {
     let completion =
         PolicyChange::new(identity().cluster, party(1), None, PolicyAction::CompleteRecovery { attempt: 1 });
-    let mut samples =
-        vec![ordinary(), ReceivedTransaction::encode_policy_change(completion.into(), 0, LogTime::ZERO, 0).1];
+    let mut samples = vec![
+        ordinary_transaction(),
+        ReceivedTransaction::encode_policy_change(completion.into(), 0, LogTime::ZERO, 0).1,
+    ];
     // this key makes the end of a transaction look like a list of one signature
     let key = PublicKey::Ed25519(std::array::from_fn(|index| u8::from(index == 28)));
     let authorization =
@@ -59,14 +61,14 @@ fn format_2_is_recognised_exactly_when_it_decodes() {
         let body = Body { signers: vec![party(1); signers], seen_head, ..body(0) };
         samples.push(ReceivedTransaction::encode_authorized(body, vec![authorization.clone(); signers]).1);
     }
-    assert_eq!(samples.iter().filter(|sample| PolicyWork::of(&[sample]).uses_policies()).count(), 3);
+    assert_eq!(samples.iter().filter(|sample| PolicyWork::estimate(&[sample]).uses_policies()).count(), 3);
     for sample in samples {
         for (index, byte) in (0..sample.len()).flat_map(|index| (0..4).map(move |byte| (index, byte))) {
             let mut changed = sample.clone();
             changed[index] = byte;
             for bytes in [&changed[..], &changed[..index]] {
                 let expected = ReceivedTransaction::decode(bytes).is_ok_and(|received| received.uses_policies());
-                assert_eq!(PolicyWork::of(&[bytes]).uses_policies(), expected, "{}", hex::encode(bytes));
+                assert_eq!(PolicyWork::estimate(&[bytes]).uses_policies(), expected, "{}", hex::encode(bytes));
             }
         }
     }
@@ -74,33 +76,36 @@ fn format_2_is_recognised_exactly_when_it_decodes() {
 
 #[tokio::test(start_paused = true)]
 async fn a_node_leaves_a_short_bundle_with_many_signatures_to_the_validators() {
-    let (network, set) = (network(&[1]), set(1, 1, &[1, 200]));
+    let (network, set) = (network(&[1]), validator_set(1, 1, &[1, 200]));
     let pool = pool_with(PoolOptions { local_bytes_max: 8 * 1024, ..options() }, &network);
     announce(&pool, 1, 1);
-    for (transaction, certifier) in [(ordinary(), 1), (under_policy(2), 200), (under_policy(16), 1)] {
+    for (transaction, certifier) in
+        [(ordinary_transaction(), 1), (policy_transaction(2), 200), (policy_transaction(16), 1)]
+    {
         assert_eq!(certifiers(&pool, &set, transaction).await, Ok(vec![party(certifier)]));
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_outdated_validator_gets_only_ordinary_bundles_until_it_is_upgraded() {
-    let (network, one, both) = (network(&[1, 2]), set(1, 1, &[1, 2]), set(1, 2, &[1, 2]));
+    let (network, one_required, both_required) =
+        (network(&[1, 2]), validator_set(1, 1, &[1, 2]), validator_set(1, 2, &[1, 2]));
     let only_version_1 = |request: Bytes| if request[0] == 1 { request } else { Bytes::from_static(&[99]) };
-    network.change(&address(1), |endpoint| endpoint.tamper_request = Some(Arc::new(only_version_1)));
+    network.update_endpoint(&address(1), |endpoint| endpoint.tamper_request = Some(Arc::new(only_version_1)));
     let pool = pool(&network, &[1, 2]);
     for _ in 0..20 {
-        assert_eq!(certifiers(&pool, &one, under_policy(1)).await, Ok(vec![party(2)]));
+        assert_eq!(certifiers(&pool, &one_required, policy_transaction(1)).await, Ok(vec![party(2)]));
     }
-    assert_eq!(network.calls(&address(1)), 1);
-    assert_eq!(certifiers(&pool, &both, ordinary()).await.unwrap().len(), 2);
+    assert_eq!(network.call_count(&address(1)), 1);
+    assert_eq!(certifiers(&pool, &both_required, ordinary_transaction()).await.unwrap().len(), 2);
     tokio::time::sleep(Duration::from_secs(5)).await;
-    assert_eq!(pool.outdated(&one), [address(1)]);
+    assert_eq!(pool.outdated_addresses(&one_required), [address(1)]);
     assert!(pool.status().iter().all(|validator| validator.state == ValidatorState::Healthy));
-    assert_eq!([&one, &both].map(|set| pool.lacks_policy_support(set)), [false, true]);
-    assert!(certifiers(&pool, &both, under_policy(1)).await.is_err());
+    assert_eq!([&one_required, &both_required].map(|set| pool.is_missing_policy_support(set)), [false, true]);
+    assert!(certifiers(&pool, &both_required, policy_transaction(1)).await.is_err());
 
-    network.change(&address(1), |endpoint| endpoint.tamper_request = None);
+    network.update_endpoint(&address(1), |endpoint| endpoint.tamper_request = None);
     tokio::time::sleep(Duration::from_secs(2)).await;
-    assert!(pool.outdated(&one).is_empty());
-    assert_eq!(certifiers(&pool, &both, under_policy(1)).await.unwrap().len(), 2);
+    assert!(pool.outdated_addresses(&one_required).is_empty());
+    assert_eq!(certifiers(&pool, &both_required, policy_transaction(1)).await.unwrap().len(), 2);
 }

@@ -18,7 +18,7 @@ use validator::{
 
 use crate::support::{
     MemberKind, MemoryNetwork, SeededEntropy, address, announce, bundle, identity, key, local_key, network, options,
-    party, pool, pool_with, service, set, small_bundle,
+    party, pool, pool_with, service, small_bundle, validator_set,
 };
 
 async fn certify(pool: &ValidatorPool, set: &ledger::certificate::ValidatorSet) -> Result<CertifiedBundle, PoolFault> {
@@ -32,23 +32,25 @@ async fn certify(pool: &ValidatorPool, set: &ledger::certificate::ValidatorSet) 
     Ok(certified)
 }
 
-fn state(pool: &ValidatorPool, number: u8) -> ValidatorState {
+fn validator_state(pool: &ValidatorPool, number: u8) -> ValidatorState {
     let status = pool.status();
     status.iter().find(|status| status.key == Some(party(number))).unwrap().state.clone()
 }
 
-fn reason(pool: &ValidatorPool, number: u8) -> String {
-    let ValidatorState::Faulty { reason } = state(pool, number) else { panic!("validator {number} is not faulty") };
+fn faulty_reason(pool: &ValidatorPool, number: u8) -> String {
+    let ValidatorState::Faulty { reason } = validator_state(pool, number) else {
+        panic!("validator {number} is not faulty")
+    };
     reason
 }
 
 fn is_on_probation(pool: &ValidatorPool, number: u8) -> bool {
-    matches!(state(pool, number), ValidatorState::Probation { .. })
+    matches!(validator_state(pool, number), ValidatorState::Probation { .. })
 }
 
 /// Makes the validator modify its replies.
 fn tamper(network: &MemoryNetwork, number: u8, change: impl Fn(&mut ValidateReply) + Send + Sync + 'static) {
-    network.change(&address(number), |endpoint| {
+    network.update_endpoint(&address(number), |endpoint| {
         endpoint.tamper = Some(Arc::new(move |bytes: Bytes| {
             let Ok(mut reply) = ValidateReply::decode(&bytes) else { return bytes };
             change(&mut reply);
@@ -58,7 +60,7 @@ fn tamper(network: &MemoryNetwork, number: u8, change: impl Fn(&mut ValidateRepl
 }
 
 /// Makes the validator sign, with a valid signature, that every transaction passes.
-fn lie(network: &MemoryNetwork, number: u8) {
+fn falsify_verdicts(network: &MemoryNetwork, number: u8) {
     tamper(network, number, move |reply| {
         let attested = reply.certificate.attested.clone();
         let verdicts = VerdictBitmap::of(&vec![true; attested.verdicts.len()]);
@@ -71,13 +73,13 @@ fn lie(network: &MemoryNetwork, number: u8) {
 async fn bundles_are_spread_over_the_validators() {
     let network = network(&[1, 2, 3]);
     let pool = pool(&network, &[1, 2, 3]);
-    let set = set(1, 1, &[1, 2, 3]);
+    let set = validator_set(1, 1, &[1, 2, 3]);
     for _ in 0..10 {
         for result in join_all((0..12).map(|_| certify(&pool, &set))).await {
             result.unwrap();
         }
     }
-    assert_eq!([1, 2, 3].map(|number| network.calls(&address(number))), [40, 40, 40]);
+    assert_eq!([1, 2, 3].map(|number| network.call_count(&address(number))), [40, 40, 40]);
     assert_eq!((pool.metrics().bundles, pool.metrics().hedges, pool.metrics().fallback_bundles), (120, 0, 0));
 }
 
@@ -85,17 +87,17 @@ async fn bundles_are_spread_over_the_validators() {
 async fn capacity_is_divided_by_the_required_certificates() {
     let network = network(&[1, 2, 3, 4]);
     let pool = pool(&network, &[1, 2, 3, 4]);
-    let capacity = |required: u16, keys: &[u8]| pool.capacity(&set(1, required, keys));
-    assert_eq!(capacity(1, &[1, 2, 3, 4]), PoolCapacity { at_once: 4, idle: 4 });
-    assert_eq!(capacity(2, &[1, 2, 3]), PoolCapacity { at_once: 1, idle: 1 });
-    assert_eq!(capacity(1, &[9]), PoolCapacity { at_once: 0, idle: 0 });
-    let all = set(1, 1, &[1, 2, 3, 4]);
+    let capacity = |required: u16, keys: &[u8]| pool.capacity(&validator_set(1, required, keys));
+    assert_eq!(capacity(1, &[1, 2, 3, 4]), PoolCapacity { concurrent: 4, idle: 4 });
+    assert_eq!(capacity(2, &[1, 2, 3]), PoolCapacity { concurrent: 1, idle: 1 });
+    assert_eq!(capacity(1, &[9]), PoolCapacity { concurrent: 0, idle: 0 });
+    let all = validator_set(1, 1, &[1, 2, 3, 4]);
     let busy = async {
         sleep(Duration::from_millis(5)).await;
-        assert_eq!(capacity(1, &[1, 2, 3, 4]), PoolCapacity { at_once: 4, idle: 1 });
+        assert_eq!(capacity(1, &[1, 2, 3, 4]), PoolCapacity { concurrent: 4, idle: 1 });
     };
     futures::join!(join_all((0..3).map(|_| certify(&pool, &all))), busy);
-    assert_eq!(capacity(1, &[1, 2, 3, 4]), PoolCapacity { at_once: 4, idle: 4 });
+    assert_eq!(capacity(1, &[1, 2, 3, 4]), PoolCapacity { concurrent: 4, idle: 4 });
 }
 
 #[tokio::test(start_paused = true)]
@@ -103,8 +105,8 @@ async fn a_bundle_waits_for_capacity_rather_than_overload_a_validator() {
     let network = network(&[1]);
     let pool = pool_with(PoolOptions { in_flight_max: 2, ..options() }, &network);
     announce(&pool, 1, 1);
-    let set = set(1, 1, &[1, 200]);
-    let began = Instant::now();
+    let set = validator_set(1, 1, &[1, 200]);
+    let started_at = Instant::now();
     let all = join_all((0..10).map(|_| certify(&pool, &set)));
     let watch = async {
         sleep(Duration::from_millis(5)).await;
@@ -113,30 +115,30 @@ async fn a_bundle_waits_for_capacity_rather_than_overload_a_validator() {
     let (results, in_flight) = futures::join!(all, watch);
     results.into_iter().for_each(|result| drop(result.unwrap()));
     assert_eq!(in_flight, 2);
-    assert_eq!(began.elapsed(), Duration::from_millis(50));
+    assert_eq!(started_at.elapsed(), Duration::from_millis(50));
     assert_eq!(pool.metrics().fallback_bundles, 0, "a saturated validator is not replaced by this node");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_straggler_is_hedged_and_its_late_answer_is_harmless() {
+async fn a_straggler_is_hedged_and_its_late_response_is_harmless() {
     let network = network(&[1, 2, 3]);
     let pool = pool(&network, &[1, 2, 3]);
-    let set = set(1, 1, &[1, 2, 3]);
+    let set = validator_set(1, 1, &[1, 2, 3]);
     for _ in 0..60 {
         certify(&pool, &set).await.unwrap();
     }
-    network.change(&address(2), |endpoint| endpoint.delay = Duration::from_secs(2));
+    network.update_endpoint(&address(2), |endpoint| endpoint.delay = Duration::from_secs(2));
     let mut longest = Duration::ZERO;
     for _ in 0..60 {
-        let began = Instant::now();
+        let started_at = Instant::now();
         certify(&pool, &set).await.unwrap();
-        longest = longest.max(began.elapsed());
+        longest = longest.max(started_at.elapsed());
     }
     // the hedge delay is 3 × the typical 10 ms, and the other validator then takes 10 ms
     assert_eq!(longest, Duration::from_millis(40));
     assert!(pool.metrics().hedges > 0);
     sleep(Duration::from_secs(5)).await;
-    assert_eq!(state(&pool, 2), ValidatorState::Healthy);
+    assert_eq!(validator_state(&pool, 2), ValidatorState::Healthy);
     assert!(pool.status().iter().all(|status| status.in_flight == 0));
     assert_eq!(pool.metrics().failures, 0);
 }
@@ -145,8 +147,8 @@ async fn a_straggler_is_hedged_and_its_late_answer_is_harmless() {
 async fn a_silent_validator_is_dropped_and_its_bundles_are_certified_elsewhere() {
     let network = network(&[1, 2]);
     let pool = pool(&network, &[1, 2]);
-    let set = set(1, 1, &[1, 2]);
-    network.change(&address(1), |endpoint| endpoint.hangs = true);
+    let set = validator_set(1, 1, &[1, 2]);
+    network.update_endpoint(&address(1), |endpoint| endpoint.hangs = true);
     for _ in 0..20 {
         certify(&pool, &set).await.unwrap();
     }
@@ -156,28 +158,28 @@ async fn a_silent_validator_is_dropped_and_its_bundles_are_certified_elsewhere()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_dead_validator_is_dropped_and_taken_back() {
+async fn a_dead_validator_is_put_on_probation_until_it_recovers() {
     let network = network(&[1, 2]);
     let pool = pool(&network, &[1, 2]);
-    let set = set(1, 1, &[1, 2]);
+    let set = validator_set(1, 1, &[1, 2]);
     let dead = network.remove(&address(1));
     for _ in 0..20 {
         certify(&pool, &set).await.unwrap();
     }
     assert!(is_on_probation(&pool, 1));
     // probes become rare: about 0.25, 0.5, 1, 2, … seconds apart
-    let before = network.calls(&address(1));
+    let before = network.call_count(&address(1));
     sleep(Duration::from_secs(30)).await;
-    let probes = network.calls(&address(1)) - before;
+    let probes = network.call_count(&address(1)) - before;
     assert!((5..=9).contains(&probes), "{probes} probes in 30 s");
     network.restore(&address(1), dead);
     sleep(options().probation_max).await;
-    assert_eq!(state(&pool, 1), ValidatorState::Healthy);
-    let before = network.calls(&address(1));
+    assert_eq!(validator_state(&pool, 1), ValidatorState::Healthy);
+    let before = network.call_count(&address(1));
     for _ in 0..20 {
         certify(&pool, &set).await.unwrap();
     }
-    assert!(network.calls(&address(1)) > before);
+    assert!(network.call_count(&address(1)) > before);
     assert_eq!(pool.metrics().fallback_bundles, 0);
 }
 
@@ -185,10 +187,10 @@ async fn a_dead_validator_is_dropped_and_taken_back() {
 async fn calls_that_fail_together_are_one_failure() {
     let network = network(&[1]);
     let pool = pool(&network, &[1]);
-    network.change(&address(1), |endpoint| endpoint.hangs = true);
-    let set = set(1, 1, &[1, 200]);
+    network.update_endpoint(&address(1), |endpoint| endpoint.hangs = true);
+    let set = validator_set(1, 1, &[1, 200]);
     join_all((0..8).map(|_| certify(&pool, &set))).await.into_iter().for_each(|result| drop(result.unwrap()));
-    assert!(matches!(state(&pool, 1), ValidatorState::Probation { failures: 1, .. }));
+    assert!(matches!(validator_state(&pool, 1), ValidatorState::Probation { failures: 1, .. }));
     assert_eq!((pool.metrics().failures, pool.metrics().fallback_bundles), (8, 8));
 }
 
@@ -231,18 +233,18 @@ async fn a_wrong_certificate_is_never_accepted_and_its_validator_is_named() {
         ),
         ("no reason for a rejection", |reply| reply.rejections.clear(), "reasons"),
     ];
-    for (what, change, named_as) in forgeries {
+    for (case, change, expected_reason) in forgeries {
         let network = network(&[1, 2]);
         let pool = pool(&network, &[1, 2]);
         tamper(&network, 1, change);
-        let set = set(7, 1, &[1, 2]);
+        let set = validator_set(7, 1, &[1, 2]);
         for _ in 0..20 {
             let certified = certify(&pool, &set).await.unwrap();
-            assert_eq!(certified.certificates[0].validator, party(2), "{what}");
+            assert_eq!(certified.certificates[0].validator, party(2), "{case}");
         }
-        assert!(reason(&pool, 1).contains(named_as), "{what}: {}", reason(&pool, 1));
-        assert_eq!(network.calls(&address(1)), 1, "{what}: a faulty validator is not asked again");
-        assert_eq!(pool.metrics().convictions, 1, "{what}");
+        assert!(faulty_reason(&pool, 1).contains(expected_reason), "{case}: {}", faulty_reason(&pool, 1));
+        assert_eq!(network.call_count(&address(1)), 1, "{case}: a faulty validator is not asked again");
+        assert_eq!(pool.metrics().faulty_replies, 1, "{case}");
     }
 }
 
@@ -250,29 +252,32 @@ async fn a_wrong_certificate_is_never_accepted_and_its_validator_is_named() {
 async fn a_false_bitmap_is_detected_by_comparison_with_another_validator() {
     let network = network(&[1, 2, 3]);
     let pool = pool(&network, &[1, 2, 3]);
-    lie(&network, 1);
-    let set = set(1, 2, &[1, 2, 3]);
+    falsify_verdicts(&network, 1);
+    let set = validator_set(1, 2, &[1, 2, 3]);
     for _ in 0..20 {
         certify(&pool, &set).await.unwrap();
     }
-    assert!(reason(&pool, 1).contains("incorrect"));
-    assert_eq!((pool.metrics().disagreements, pool.metrics().convictions), (1, 1));
-    assert_eq!([2, 3].map(|number| state(&pool, number)), [ValidatorState::Healthy, ValidatorState::Healthy]);
+    assert!(faulty_reason(&pool, 1).contains("incorrect"));
+    assert_eq!((pool.metrics().disagreements, pool.metrics().faulty_replies), (1, 1));
+    assert_eq!(
+        [2, 3].map(|number| validator_state(&pool, number)),
+        [ValidatorState::Healthy, ValidatorState::Healthy]
+    );
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_majority_of_liars_does_not_outvote_the_check_in_process() {
+async fn a_byzantine_majority_does_not_outvote_local_validation() {
     let network = network(&[1, 2, 3, 4, 5]);
     let pool = pool(&network, &[1, 2, 3, 4, 5]);
-    [1, 2, 3].iter().for_each(|liar| lie(&network, *liar));
-    network.change(&address(1), |endpoint| endpoint.delay = Duration::from_millis(1));
-    network.change(&address(2), |endpoint| endpoint.delay = Duration::from_millis(2));
-    let set = set(1, 4, &[1, 2, 3, 4, 5, 200]);
+    [1, 2, 3].iter().for_each(|byzantine| falsify_verdicts(&network, *byzantine));
+    network.update_endpoint(&address(1), |endpoint| endpoint.delay = Duration::from_millis(1));
+    network.update_endpoint(&address(2), |endpoint| endpoint.delay = Duration::from_millis(2));
+    let set = validator_set(1, 4, &[1, 2, 3, 4, 5, 200]);
     // two honest validators and this node give only three of four certificates
     assert_eq!(certify(&pool, &set).await, Err(PoolFault::TooFewValidators { found: 3, required: 4 }));
-    [1, 2, 3].iter().for_each(|liar| assert!(reason(&pool, *liar).contains("incorrect")));
+    [1, 2, 3].iter().for_each(|byzantine| assert!(faulty_reason(&pool, *byzantine).contains("incorrect")));
     assert_eq!(
-        certify(&pool, &crate::support::set(2, 3, &[1, 2, 3, 4, 5, 200])).await.unwrap().certificates.len(),
+        certify(&pool, &crate::support::validator_set(2, 3, &[1, 2, 3, 4, 5, 200])).await.unwrap().certificates.len(),
         3
     );
 }
@@ -282,10 +287,10 @@ async fn a_pardoned_validator_serves_again() {
     let network = network(&[1]);
     let pool = pool(&network, &[1]);
     tamper(&network, 1, |reply| reply.certificate.signature = Signature::from_bytes([9; 64]));
-    let set = set(1, 1, &[1, 200]);
+    let set = validator_set(1, 1, &[1, 200]);
     certify(&pool, &set).await.unwrap();
     assert_eq!(pool.metrics().fallback_bundles, 1);
-    network.change(&address(1), |endpoint| endpoint.tamper = None);
+    network.update_endpoint(&address(1), |endpoint| endpoint.tamper = None);
     assert!(pool.pardon(&party(1)));
     assert!(!pool.pardon(&party(1)));
     assert_eq!(certify(&pool, &set).await.unwrap().certificates[0].validator, party(1));
@@ -296,12 +301,12 @@ async fn exactly_as_many_validators_are_asked_as_certificates_are_required() {
     let network = network(&[1, 2, 3, 4]);
     let pool = pool(&network, &[1, 2, 3, 4]);
     for (epoch, required) in [(1, 1), (2, 2), (3, 3), (4, 4)] {
-        let before: u64 = (1..=4).map(|number| network.calls(&address(number))).sum();
-        certify(&pool, &set(epoch, required, &[1, 2, 3, 4])).await.unwrap();
-        let after: u64 = (1..=4).map(|number| network.calls(&address(number))).sum();
+        let before: u64 = (1..=4).map(|number| network.call_count(&address(number))).sum();
+        certify(&pool, &validator_set(epoch, required, &[1, 2, 3, 4])).await.unwrap();
+        let after: u64 = (1..=4).map(|number| network.call_count(&address(number))).sum();
         assert_eq!(after - before, u64::from(required), "no call is redundant");
     }
-    let too_few = certify(&pool, &set(5, 5, &[1, 2, 3, 4])).await;
+    let too_few = certify(&pool, &validator_set(5, 5, &[1, 2, 3, 4])).await;
     assert_eq!(too_few, Err(PoolFault::TooFewValidators { found: 4, required: 5 }));
     assert_eq!(pool.metrics().uncertified_bundles, 1);
 }
@@ -309,10 +314,10 @@ async fn exactly_as_many_validators_are_asked_as_certificates_are_required() {
 #[tokio::test(start_paused = true)]
 async fn the_node_certifies_without_validators_if_its_key_is_in_the_set() {
     let pool = pool(&network(&[]), &[]);
-    let certified = certify(&pool, &set(1, 1, &[1, 200])).await.unwrap();
+    let certified = certify(&pool, &validator_set(1, 1, &[1, 200])).await.unwrap();
     assert_eq!(certified.certificates[0].validator, local_key().party());
     assert_eq!(pool.metrics().fallback_bundles, 1);
-    let faults = [(set(2, 1, &[1]), 0, 1), (set(3, 2, &[1, 200]), 1, 2)];
+    let faults = [(validator_set(2, 1, &[1]), 0, 1), (validator_set(3, 2, &[1, 200]), 1, 2)];
     for (set, found, required) in faults {
         assert_eq!(certify(&pool, &set).await, Err(PoolFault::TooFewValidators { found, required }));
     }
@@ -323,29 +328,29 @@ async fn the_node_certifies_without_validators_if_its_key_is_in_the_set() {
 async fn the_node_adds_the_one_missing_certificate() {
     let network = network(&[1]);
     let pool = pool(&network, &[1]);
-    let certified = certify(&pool, &set(1, 2, &[1, 200])).await.unwrap();
+    let certified = certify(&pool, &validator_set(1, 2, &[1, 200])).await.unwrap();
     let mut signers: Vec<_> = certified.certificates.iter().map(|certificate| certificate.validator).collect();
     signers.sort_unstable();
     let mut expected = [party(1), local_key().party()];
     expected.sort_unstable();
     assert_eq!(signers, expected);
-    lie(&network, 1);
-    let alone = certify(&pool, &set(1, 2, &[1, 200])).await;
+    falsify_verdicts(&network, 1);
+    let alone = certify(&pool, &validator_set(1, 2, &[1, 200])).await;
     assert_eq!(alone, Err(PoolFault::TooFewValidators { found: 1, required: 2 }));
-    assert!(reason(&pool, 1).contains("incorrect"));
+    assert!(faulty_reason(&pool, 1).contains("incorrect"));
 }
 
 #[tokio::test(start_paused = true)]
 async fn keys_outside_the_set_are_never_used() {
     let network = network(&[1, 2]);
     let pool = pool(&network, &[1, 2]);
-    certify(&pool, &set(1, 1, &[2])).await.unwrap();
-    assert_eq!(state(&pool, 1), ValidatorState::UnknownKey);
-    assert_eq!(network.calls(&address(1)), 0);
+    certify(&pool, &validator_set(1, 1, &[2])).await.unwrap();
+    assert_eq!(validator_state(&pool, 1), ValidatorState::UnknownKey);
+    assert_eq!(network.call_count(&address(1)), 0);
     for _ in 0..10 {
-        certify(&pool, &set(2, 1, &[1])).await.unwrap();
+        certify(&pool, &validator_set(2, 1, &[1])).await.unwrap();
     }
-    assert_eq!((network.calls(&address(1)), network.calls(&address(2))), (10, 1));
+    assert_eq!((network.call_count(&address(1)), network.call_count(&address(2))), (10, 1));
 }
 
 #[tokio::test(start_paused = true)]
@@ -353,38 +358,38 @@ async fn a_probe_finds_the_key_at_a_configured_address() {
     let network = network(&[1]);
     let addresses = vec![address(1), address(2)];
     let pool = pool_with(PoolOptions { addresses, ..options() }, &network);
-    pool.observe(&set(1, 1, &[1, 2]));
+    pool.update_validator_set(&validator_set(1, 1, &[1, 2]));
     sleep(Duration::from_secs(1)).await;
-    assert_eq!(state(&pool, 1), ValidatorState::Healthy);
+    assert_eq!(validator_state(&pool, 1), ValidatorState::Healthy);
     let unknown = pool.status().into_iter().find(|status| status.key.is_none()).unwrap();
     assert_eq!((unknown.address, unknown.state), (address(2), ValidatorState::UnknownKey));
     // a validator starts at the second address, and a probe finds it
-    network.place(&address(2), Arc::new(service(2)));
+    network.register(&address(2), Arc::new(service(2)));
     sleep(options().probation_max).await;
-    assert_eq!(state(&pool, 2), ValidatorState::Healthy);
+    assert_eq!(validator_state(&pool, 2), ValidatorState::Healthy);
     // another validator takes over the address; it is found too, and is not treated as Byzantine
-    network.place(&address(2), Arc::new(service(3)));
-    let set = set(2, 1, &[1, 2, 3]);
+    network.register(&address(2), Arc::new(service(3)));
+    let set = validator_set(2, 1, &[1, 2, 3]);
     for _ in 0..10 {
         certify(&pool, &set).await.unwrap();
     }
     sleep(Duration::from_secs(2)).await;
-    assert_eq!(state(&pool, 3), ValidatorState::Healthy);
+    assert_eq!(validator_state(&pool, 3), ValidatorState::Healthy);
     assert!(pool.status().iter().all(|status| status.key != Some(party(2))));
-    assert_eq!(pool.metrics().convictions, 0);
+    assert_eq!(pool.metrics().faulty_replies, 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_successor_of_a_removed_key_is_found_at_a_configured_address() {
     let network = network(&[1, 2]);
     let pool = pool_with(PoolOptions { addresses: vec![address(1), address(2)], ..options() }, &network);
-    pool.observe(&set(1, 2, &[1, 2]));
+    pool.update_validator_set(&validator_set(1, 2, &[1, 2]));
     sleep(Duration::from_secs(1)).await;
-    assert_eq!(state(&pool, 2), ValidatorState::Healthy);
+    assert_eq!(validator_state(&pool, 2), ValidatorState::Healthy);
     // replace the key and the validator without sending a bundle to the address in between
-    let replaced = set(2, 2, &[1, 3]);
-    pool.observe(&replaced);
-    network.place(&address(2), Arc::new(service(3)));
+    let replaced = validator_set(2, 2, &[1, 3]);
+    pool.update_validator_set(&replaced);
+    network.register(&address(2), Arc::new(service(3)));
     sleep(Duration::from_secs(2)).await;
     assert!(pool.status().iter().all(|status| status.key != Some(party(2))));
     assert_eq!(certify(&pool, &replaced).await.unwrap().certificates.len(), 2);
@@ -393,23 +398,23 @@ async fn the_successor_of_a_removed_key_is_found_at_a_configured_address() {
 #[tokio::test(start_paused = true)]
 async fn an_overloaded_validator_is_not_called_before_its_retry_time() {
     let network = Arc::new(MemoryNetwork::default());
-    let options_of_service =
+    let service_options =
         ServiceOptions { concurrent_max: 0, retry_after: Duration::from_millis(100), ..ServiceOptions::default() };
-    let refusing = ValidatorService::new(options_of_service, identity(), ledger::Limits::V1, key(1), Arc::new(Inline));
-    network.place(&address(1), Arc::new(refusing));
-    network.place(&address(2), Arc::new(service(2)));
+    let refusing = ValidatorService::new(service_options, identity(), ledger::Limits::V1, key(1), Arc::new(Inline));
+    network.register(&address(1), Arc::new(refusing));
+    network.register(&address(2), Arc::new(service(2)));
     let pool = pool(&network, &[1, 2]);
-    let set = set(1, 1, &[1, 2]);
+    let set = validator_set(1, 1, &[1, 2]);
     for _ in 0..10 {
         certify(&pool, &set).await.unwrap();
     }
-    assert!(network.calls(&address(1)) <= 2);
-    assert_eq!((pool.metrics().failures, state(&pool, 1)), (0, ValidatorState::Healthy));
+    assert!(network.call_count(&address(1)) <= 2);
+    assert_eq!((pool.metrics().failures, validator_state(&pool, 1)), (0, ValidatorState::Healthy));
     // the pool waits for its only validator, and counts it as failed only because it keeps refusing
-    let alone = crate::support::set(2, 1, &[1, 200]);
-    let began = Instant::now();
+    let alone = crate::support::validator_set(2, 1, &[1, 200]);
+    let started_at = Instant::now();
     certify(&pool, &alone).await.unwrap();
-    assert!(began.elapsed() > Duration::from_millis(500));
+    assert!(started_at.elapsed() > Duration::from_millis(500));
     assert_eq!(pool.metrics().fallback_bundles, 1);
 }
 
@@ -419,18 +424,18 @@ async fn certification_times_out() {
     let certify_timeout = Duration::from_secs(1);
     let pool = pool_with(PoolOptions { certify_timeout, ..options() }, &network);
     [1, 2].iter().for_each(|number| announce(&pool, *number, 1));
-    network.change(&address(1), |endpoint| endpoint.hangs = true);
-    let began = Instant::now();
-    let late = certify(&pool, &set(1, 2, &[1, 2, 200])).await;
+    network.update_endpoint(&address(1), |endpoint| endpoint.hangs = true);
+    let started_at = Instant::now();
+    let late = certify(&pool, &validator_set(1, 2, &[1, 2, 200])).await;
     assert_eq!(late, Err(PoolFault::TimedOut { found: 1, required: 2, waited: certify_timeout }));
-    assert_eq!(began.elapsed(), certify_timeout);
+    assert_eq!(started_at.elapsed(), certify_timeout);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_cancelled_bundle_releases_its_permit() {
     let network = network(&[1]);
     let pool = pool(&network, &[1]);
-    let set = set(1, 1, &[1]);
+    let set = validator_set(1, 1, &[1]);
     for _ in 0..20 {
         let cancelled = tokio::time::timeout(Duration::from_millis(5), certify(&pool, &set)).await;
         assert!(cancelled.is_err());
@@ -446,7 +451,7 @@ async fn a_dropped_pool_and_a_crashed_node_leave_no_task_behind() {
     let network = network(&[1]);
     let scoped = group.scope(async {
         let pool = pool(&network, &[1]);
-        certify(&pool, &set(1, 1, &[1])).await.unwrap();
+        certify(&pool, &validator_set(1, 1, &[1])).await.unwrap();
     });
     scoped.await;
     sleep(Duration::from_secs(1)).await;
@@ -478,27 +483,27 @@ fn any_event() -> impl Strategy<Value = PoolEvent> {
 async fn run_events(events: Vec<PoolEvent>, required: u16) {
     let network = network(&[1, 2, 3, 4, 5]);
     let pool = pool(&network, &[1, 2, 3]);
-    let mut liars = BTreeSet::new();
+    let mut byzantine_validators = BTreeSet::new();
     let mut certifying = Vec::new();
     for (unix_ms, event) in (2_u64..).zip(events) {
         match event {
             PoolEvent::Join(number) => {
-                network.place(&address(number), Arc::new(service(number)));
+                network.register(&address(number), Arc::new(service(number)));
                 announce(&pool, number, unix_ms);
             }
-            PoolEvent::Leave(number) => network.place(&address(number), Arc::new(GarbageService)),
-            PoolEvent::Hang(number) => network.change(&address(number), |endpoint| endpoint.hangs = true),
+            PoolEvent::Leave(number) => network.register(&address(number), Arc::new(GarbageService)),
+            PoolEvent::Hang(number) => network.update_endpoint(&address(number), |endpoint| endpoint.hangs = true),
             PoolEvent::FalsifyVerdicts(number) => {
                 // keep the Byzantine validators fewer than the required certificates, or they could certify anything
-                if liars.contains(&number) || liars.len() + 1 < usize::from(required) {
-                    liars.insert(number);
-                    lie(&network, number);
+                if byzantine_validators.contains(&number) || byzantine_validators.len() + 1 < usize::from(required) {
+                    byzantine_validators.insert(number);
+                    falsify_verdicts(&network, number);
                 }
             }
             PoolEvent::Bundles(count) => {
                 for _ in 0..count {
                     let pool = pool.clone();
-                    let set = set(unix_ms, required, &[1, 2, 3, 4, 5, 200]);
+                    let set = validator_set(unix_ms, required, &[1, 2, 3, 4, 5, 200]);
                     certifying.push(tokio::spawn(async move { certify(&pool, &set).await }));
                 }
             }
@@ -532,7 +537,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn validators_come_go_hang_and_lie_under_load(
+    fn the_pool_tolerates_validators_that_join_leave_hang_and_falsify_under_load(
         events in prop::collection::vec(any_event(), 1..40),
         required in 1_u16..4,
     ) {
@@ -542,7 +547,7 @@ proptest! {
 }
 
 #[tokio::test(start_paused = true)]
-async fn small_bundles_are_checked_by_the_node_between_calls_where_its_certificate_is_enough() {
+async fn the_node_validates_small_bundles_locally_if_its_own_certificate_suffices() {
     let size = small_bundle().0.len();
     for (local_bytes_max, required, is_in_the_set, expected) in [
         (size, 1, true, [false, true, true, false, true]),
@@ -552,7 +557,7 @@ async fn small_bundles_are_checked_by_the_node_between_calls_where_its_certifica
     ] {
         let pool = pool_with(PoolOptions { local_bytes_max, ..options() }, &network(&[1, 2]));
         (1..=2).for_each(|number| announce(&pool, number, 1));
-        let mut set = set(1, required, &[1, 2]);
+        let mut set = validator_set(1, required, &[1, 2]);
         set.keys.extend(is_in_the_set.then(|| local_key().party()));
         for is_local in expected {
             let certified = certify(&pool, &set).await.unwrap();
@@ -583,13 +588,13 @@ impl Compute for CountingCompute {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_checks_more_than_a_few_transactions_off_its_runtime() {
+async fn a_node_offloads_the_validation_of_larger_bundles() {
     let jobs = Arc::new(CountingCompute::default());
     let options = PoolOptions { local_bytes_max: usize::MAX, ..options() };
     let entropy = Arc::new(SeededEntropy::default());
     let pool = ValidatorPool::new(options, network(&[1]), jobs.clone(), identity(), local_key(), entropy);
     announce(&pool, 1, 1);
-    let mut set = set(1, 1, &[1]);
+    let mut set = validator_set(1, 1, &[1]);
     set.keys.insert(local_key().party());
     certify(&pool, &set).await.unwrap();
     for (transactions, offloaded) in [(3, 0), (100, 2)] {
@@ -604,10 +609,10 @@ async fn a_node_checks_more_than_a_few_transactions_off_its_runtime() {
 /// A pool that has learned that validator 2 is 70 ms away.
 async fn with_distant_validator(validators: &[u8], local_bytes_max: usize) -> (Arc<MemoryNetwork>, ValidatorPool) {
     let network = network(validators);
-    network.change(&address(2), |endpoint| endpoint.delay = Duration::from_millis(70));
+    network.update_endpoint(&address(2), |endpoint| endpoint.delay = Duration::from_millis(70));
     let pool = pool_with(PoolOptions { local_bytes_max, ..options() }, &network);
     validators.iter().for_each(|number| announce(&pool, *number, 1));
-    let set = set(1, 1, &[1, 2, 200]);
+    let set = validator_set(1, 1, &[1, 2, 200]);
     join_all((0..2).map(|_| certify(&pool, &set))).await;
     sleep(Duration::from_secs(1)).await;
     (network, pool)
@@ -615,23 +620,23 @@ async fn with_distant_validator(validators: &[u8], local_bytes_max: usize) -> (A
 
 #[tokio::test(start_paused = true)]
 async fn a_distant_validator_gets_only_what_the_near_ones_cannot_take() {
-    let ((network, pool), set) = (with_distant_validator(&[1, 2], 0).await, set(1, 1, &[1, 2, 200]));
-    let by_distant = async |bundles| {
+    let ((network, pool), set) = (with_distant_validator(&[1, 2], 0).await, validator_set(1, 1, &[1, 2, 200]));
+    let count_certified_by_distant = async |bundles| {
         let results = join_all((0..bundles).map(|_| certify(&pool, &set))).await;
         results.into_iter().filter(|result| result.as_ref().unwrap().certificates[0].validator == party(2)).count()
     };
-    assert_eq!(by_distant(8).await, 0);
-    let before = network.calls(&address(2));
-    by_distant(12).await;
-    assert!(network.calls(&address(2)) >= before + 4);
+    assert_eq!(count_certified_by_distant(8).await, 0);
+    let before = network.call_count(&address(2));
+    count_certified_by_distant(12).await;
+    assert!(network.call_count(&address(2)) >= before + 4);
     network.remove(&address(1));
-    assert_eq!(by_distant(3).await, 3);
+    assert_eq!(count_certified_by_distant(3).await, 3);
 }
 
 #[tokio::test(start_paused = true)]
 async fn small_bundles_never_wait_for_a_distant_validator_whose_failure_is_still_noticed() {
     let (network, pool) = with_distant_validator(&[2], 32 * 1024).await;
-    let certified = certify(&pool, &set(1, 1, &[1, 2, 200])).await.unwrap();
+    let certified = certify(&pool, &validator_set(1, 1, &[1, 2, 200])).await.unwrap();
     assert_eq!(certified.certificates[0].validator, local_key().party());
     network.remove(&address(2));
     sleep(Duration::from_secs(2)).await;

@@ -8,10 +8,10 @@ use seams::{CallError, Compute, Inline, Method, Service};
 use validator::message::{REFUSED_MALFORMED, REFUSED_METHOD, REFUSED_OVERLOADED, ValidateReply, ValidateRequest};
 use validator::{ServiceOptions, ValidatorService};
 
-use crate::support::{MemberKind, bundle, identity, key, service, set, small_bundle};
+use crate::support::{MemberKind, bundle, identity, key, service, small_bundle, validator_set};
 
-fn refusal(answer: Result<Bytes, CallError>) -> (u16, String, Option<Duration>) {
-    let CallError::Refused { code, message, retry_after } = answer.unwrap_err() else { panic!("not refused") };
+fn expect_refusal(result: Result<Bytes, CallError>) -> (u16, String, Option<Duration>) {
+    let CallError::Refused { code, message, retry_after } = result.unwrap_err() else { panic!("not refused") };
     (code, message, retry_after)
 }
 
@@ -22,7 +22,7 @@ async fn a_certificate_is_admitted_by_the_set_of_its_epoch() {
     let request = ValidateRequest { epoch: 4, bundle, uses_policies: false }.encode();
     let reply = ValidateReply::decode(&service.handle(Method::Validate, request).await.unwrap()).unwrap();
     let certificates = [reply.certificate.clone()];
-    let verdicts = set(4, 1, &[1]).admit(&layout.digest(), 3, &certificates).unwrap();
+    let verdicts = validator_set(4, 1, &[1]).admit(&layout.digest(), 3, &certificates).unwrap();
     assert_eq!([0, 1, 2].map(|index| verdicts.passed(index).unwrap()), [true, false, true]);
     assert!(reply.is_consistent());
     assert_eq!(reply.rejections[0].1.name(), "SignatureInvalid");
@@ -33,25 +33,25 @@ async fn a_certificate_is_admitted_by_the_set_of_its_epoch() {
 #[tokio::test]
 async fn a_bundle_of_another_ledger_is_refused() {
     let request = ValidateRequest { epoch: 4, bundle: small_bundle().0, uses_policies: false }.encode();
-    let own = crate::support::identity();
-    let other = ledger::check::LedgerIdentity { cluster: ledger::ClusterId::of_name("another"), ..own };
-    let (code, message, _) = refusal(service(1).validate(ValidateRequest::for_ledger(&other, &request)).await);
+    let own_ledger = crate::support::identity();
+    let other = ledger::check::LedgerIdentity { cluster: ledger::ClusterId::of_name("another"), ..own_ledger };
+    let (code, message, _) = expect_refusal(service(1).validate(ValidateRequest::for_ledger(&other, &request)).await);
     assert_eq!(code, validator::message::REFUSED_OTHER_LEDGER, "{message}");
-    let named = service(1).validate(ValidateRequest::for_ledger(&own, &request)).await;
+    let named = service(1).validate(ValidateRequest::for_ledger(&own_ledger, &request)).await;
     assert_eq!(named.unwrap(), service(1).validate(request).await.unwrap());
 }
 
 #[tokio::test]
 async fn an_unreadable_request_is_refused_with_the_reason() {
     let service = service(1);
-    let (code, message, retry_after) = refusal(service.validate(Bytes::from_static(&[9])).await);
+    let (code, message, retry_after) = expect_refusal(service.validate(Bytes::from_static(&[9])).await);
     assert_eq!((code, retry_after), (REFUSED_MALFORMED, None));
     assert!(message.contains("version 9"), "{message}");
     let request = ValidateRequest { epoch: 0, bundle: Bytes::from_static(&[1, 1, 0]), uses_policies: false }.encode();
-    let (code, message, _) = refusal(service.validate(request).await);
+    let (code, message, _) = expect_refusal(service.validate(request).await);
     assert_eq!(code, REFUSED_MALFORMED);
     assert!(message.contains("unexpected end of data"), "{message}");
-    let (code, ..) = refusal(service.handle(Method::Forward, Bytes::new()).await);
+    let (code, ..) = expect_refusal(service.handle(Method::Forward, Bytes::new()).await);
     assert_eq!(code, REFUSED_METHOD);
     assert_eq!(service.metrics().malformed, 2);
 }
@@ -95,7 +95,7 @@ async fn requests_beyond_the_limit_are_refused_until_a_permit_is_free() {
     // no caller waits for the first job any more, but it is still running
     drop(first);
     assert_eq!(service.metrics().busy, 2);
-    let (code, _, retry_after) = refusal(service.validate(request.clone()).await);
+    let (code, _, retry_after) = expect_refusal(service.validate(request.clone()).await);
     assert_eq!((code, retry_after), (REFUSED_OVERLOADED, Some(Duration::from_millis(30))));
     let jobs = std::mem::take(&mut *compute.0.lock().unwrap());
     jobs.into_iter().for_each(|job| job());
@@ -105,7 +105,7 @@ async fn requests_beyond_the_limit_are_refused_until_a_permit_is_free() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_benchmark_delay_applies_to_one_answer_after_another() {
+async fn the_benchmark_delay_applies_to_one_response_at_a_time() {
     let wait_per_transaction = Duration::from_millis(2);
     let options = ServiceOptions { wait_per_transaction, ..ServiceOptions::default() };
     let service = ValidatorService::new(options, identity(), Limits::V1, key(1), Arc::new(Inline));

@@ -12,10 +12,10 @@ use validator::CertificateSupply::{self, Insufficient, NeedsStandbys, Sufficient
 use validator::message::ValidateReply;
 use validator::{PolicyWork, PoolFault, ServiceOptions, ValidatorPool, ValidatorService, ValidatorState};
 
-use crate::support::{address, identity, key, network, party, pool, service, set, small_bundle};
+use crate::support::{address, identity, key, network, party, pool, service, small_bundle, validator_set};
 
 fn set_standbys(pool: &ValidatorPool, set: &ValidatorSet, standbys: &[u8]) {
-    pool.observe(set);
+    pool.update_validator_set(set);
     pool.set_standbys(standbys.iter().map(|number| (party(*number), address(*number))).collect());
 }
 
@@ -37,12 +37,12 @@ async fn supply_after(seconds: u32, pool: &ValidatorPool, set: &ValidatorSet) ->
 
 #[tokio::test(start_paused = true)]
 async fn a_standby_is_called_only_while_the_validators_and_this_node_are_too_few() {
-    let (network, set) = (network(&[1, 2]), set(1, 2, &[1, 2, 200]));
+    let (network, set) = (network(&[1, 2]), validator_set(1, 2, &[1, 2, 200]));
     let pool = pool(&network, &[1]);
     set_standbys(&pool, &set, &[2]);
     assert!(signers(&pool, &set).await.unwrap().contains(&party(1)));
     assert_eq!(supply_after(5, &pool, &set).await, Sufficient);
-    assert_eq!((network.calls(&address(2)), pool.status().len()), (0, 1));
+    assert_eq!((network.call_count(&address(2)), pool.status().len()), (0, 1));
 
     let validator = network.remove(&address(1));
     assert!(signers(&pool, &set).await.unwrap().contains(&party(2)));
@@ -56,10 +56,10 @@ async fn a_standby_is_called_only_while_the_validators_and_this_node_are_too_few
 
 #[tokio::test(start_paused = true)]
 async fn a_key_counts_once_as_validator_and_standby_and_only_if_it_is_in_the_set() {
-    let (network, set) = (network(&[1, 3, 200]), set(1, 3, &[1, 2, 200]));
-    network.place(&address(9), Arc::new(service(1)));
+    let (network, set) = (network(&[1, 3, 200]), validator_set(1, 3, &[1, 2, 200]));
+    network.register(&address(9), Arc::new(service(1)));
     let pool = pool(&network, &[1]);
-    pool.observe(&set);
+    pool.update_validator_set(&set);
     pool.set_standbys([(1, 9), (3, 3), (200, 200)].map(|(key, at)| (party(key), address(at))).into());
     assert_eq!(signers(&pool, &set).await, Err(PoolFault::TooFewValidators { found: 2, required: 3 }));
     assert_eq!(pool.supply(&set), Insufficient { found: 2, required: 3 });
@@ -67,13 +67,13 @@ async fn a_key_counts_once_as_validator_and_standby_and_only_if_it_is_in_the_set
 
 #[tokio::test(start_paused = true)]
 async fn a_standby_that_signs_wrong_verdicts_is_reported_and_replaced() {
-    let (network, set) = (network(&[1, 2]), set(1, 2, &[1, 2, 200]));
+    let (network, set) = (network(&[1, 2]), validator_set(1, 2, &[1, 2, 200]));
     let approve_all = |bytes: Bytes| {
         let attested = ValidateReply::decode(&bytes).unwrap().certificate.attested;
         let certificate = Attested { verdicts: VerdictBitmap::of(&[true; 3]), ..attested }.certify(&key(1));
         ValidateReply { certificate, rejections: Vec::new() }.encode()
     };
-    network.change(&address(1), |endpoint| endpoint.tamper = Some(Arc::new(approve_all)));
+    network.update_endpoint(&address(1), |endpoint| endpoint.tamper = Some(Arc::new(approve_all)));
     let pool = pool(&network, &[]);
     set_standbys(&pool, &set, &[1]);
     assert_eq!(signers(&pool, &set).await, Err(PoolFault::TooFewValidators { found: 1, required: 2 }));
@@ -86,26 +86,26 @@ async fn a_standby_that_signs_wrong_verdicts_is_reported_and_replaced() {
 async fn an_idle_pool_probes_only_validators_that_it_relies_on() {
     let network = network(&[1]);
     let pool = pool(&network, &[1]);
-    assert_eq!(supply_after(5, &pool, &set(1, 1, &[1, 200])).await, Sufficient);
-    assert_eq!(network.calls(&address(1)), 0);
+    assert_eq!(supply_after(5, &pool, &validator_set(1, 1, &[1, 200])).await, Sufficient);
+    assert_eq!(network.call_count(&address(1)), 0);
 
-    let set = set(2, 2, &[1, 200]);
+    let set = validator_set(2, 2, &[1, 200]);
     assert_eq!(supply_after(5, &pool, &set).await, Sufficient);
-    assert_eq!(network.calls(&address(1)), 5);
-    network.change(&address(1), |endpoint| endpoint.hangs = true);
+    assert_eq!(network.call_count(&address(1)), 5);
+    network.update_endpoint(&address(1), |endpoint| endpoint.hangs = true);
     for seconds in [4, 120] {
         assert_eq!(supply_after(seconds, &pool, &set).await, Insufficient { found: 1, required: 2 });
     }
-    network.change(&address(1), |endpoint| endpoint.hangs = false);
+    network.update_endpoint(&address(1), |endpoint| endpoint.hangs = false);
     assert_eq!(supply_after(5, &pool, &set).await, Sufficient);
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_overloaded_validator_counts_as_available() {
-    let (network, set) = (network(&[]), set(1, 2, &[1, 200]));
+    let (network, set) = (network(&[]), validator_set(1, 2, &[1, 200]));
     let options = ServiceOptions { concurrent_max: 0, ..ServiceOptions::default() };
     let refusing = ValidatorService::new(options, identity(), ledger::Limits::V1, key(1), Arc::new(Inline));
-    network.place(&address(1), Arc::new(refusing));
+    network.register(&address(1), Arc::new(refusing));
     let pool = pool(&network, &[1]);
     assert!(signers(&pool, &set).await.is_err());
     assert!(matches!(pool.status()[0].state, ValidatorState::Probation { .. }));

@@ -32,7 +32,7 @@ pub(crate) fn local_key() -> SigningKey {
     key(200)
 }
 
-pub(crate) fn set(epoch: u64, required: u16, keys: &[u8]) -> ValidatorSet {
+pub(crate) fn validator_set(epoch: u64, required: u16, keys: &[u8]) -> ValidatorSet {
     ValidatorSet { epoch, required, keys: keys.iter().map(|number| key(*number).party()).collect() }
 }
 
@@ -156,13 +156,13 @@ impl Debug for MemoryNetwork {
 }
 
 impl MemoryNetwork {
-    pub(crate) fn place(&self, address: &Address, service: Arc<dyn Service>) {
+    pub(crate) fn register(&self, address: &Address, service: Arc<dyn Service>) {
         let delay = Duration::from_millis(10);
         let endpoint = Endpoint { service, delay, tamper: None, tamper_request: None, hangs: false };
         self.endpoints.lock().unwrap().insert(address.clone(), endpoint);
     }
 
-    pub(crate) fn change(&self, address: &Address, change: impl FnOnce(&mut Endpoint)) {
+    pub(crate) fn update_endpoint(&self, address: &Address, change: impl FnOnce(&mut Endpoint)) {
         change(self.endpoints.lock().unwrap().get_mut(address).unwrap());
     }
 
@@ -174,7 +174,7 @@ impl MemoryNetwork {
         self.endpoints.lock().unwrap().insert(address.clone(), endpoint);
     }
 
-    pub(crate) fn calls(&self, address: &Address) -> u64 {
+    pub(crate) fn call_count(&self, address: &Address) -> u64 {
         self.calls.lock().unwrap().get(address).copied().unwrap_or(0)
     }
 }
@@ -191,16 +191,16 @@ impl Transport for MemoryNetwork {
         let Some(endpoint) = self.endpoints.lock().unwrap().get(to).cloned() else {
             return async { Err(CallError::Unreachable("nobody is there".to_owned())) }.boxed();
         };
-        let answer = async move {
+        let response = async move {
             let body = endpoint.tamper_request.map_or(body.clone(), |tamper_request| tamper_request(body));
             tokio::time::sleep(endpoint.delay).await;
             if endpoint.hangs {
                 std::future::pending::<()>().await;
             }
-            let answer = endpoint.service.handle(method, body).await?;
-            Ok(endpoint.tamper.map_or(answer.clone(), |tamper| tamper(answer)))
+            let response = endpoint.service.handle(method, body).await?;
+            Ok(endpoint.tamper.map_or(response.clone(), |tamper| tamper(response)))
         };
-        async move { tokio::time::timeout(timeout, answer).await.unwrap_or(Err(CallError::Timeout)) }.boxed()
+        async move { tokio::time::timeout(timeout, response).await.unwrap_or(Err(CallError::Timeout)) }.boxed()
     }
 
     fn open(&self, _to: &Address, _method: Method) -> BoxFuture<'static, Result<Duplex, CallError>> {
@@ -220,7 +220,7 @@ pub(crate) fn service(number: u8) -> ValidatorService {
 pub(crate) fn network(validators: &[u8]) -> Arc<MemoryNetwork> {
     let network = Arc::new(MemoryNetwork::default());
     for number in validators {
-        network.place(&address(*number), Arc::new(service(*number)));
+        network.register(&address(*number), Arc::new(service(*number)));
     }
     network
 }

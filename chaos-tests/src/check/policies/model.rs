@@ -23,7 +23,7 @@ const HOUR_MS: u64 = 3_600_000;
 pub struct PolicyModel {
     changes: BTreeMap<Party, Vec<PolicyRecord>>,
     /// The recovery clock in milliseconds, for each batch since policies were activated.
-    clock: BTreeMap<u64, u64>,
+    recovery_clock_ms: BTreeMap<u64, u64>,
     log_time: LogTime,
 }
 
@@ -35,15 +35,15 @@ impl PolicyModel {
     pub fn apply(&mut self, batch: &OrderedBatch) -> Result<(), String> {
         let activates = |change| matches!(change, ConfigurationChange::RaiseProtocol(to) if to >= Protocol::POLICIES);
         let gap_ms = batch.head.log_time.unix_millis().saturating_sub(self.log_time.unix_millis());
-        let clock_ms = match self.clock.last_key_value() {
+        let clock_ms = match self.recovery_clock_ms.last_key_value() {
             Some((_, before)) => Some(before + gap_ms.min(HOUR_MS)),
             None => batch.change.iter().flat_map(plain_changes).any(activates).then_some(0),
         };
-        self.clock.extend(clock_ms.map(|now| (batch.head.batch, now)));
+        self.recovery_clock_ms.extend(clock_ms.map(|now| (batch.head.batch, now)));
         self.log_time = batch.head.log_time;
         batch.transactions.iter().zip(&batch.records).try_for_each(|(received, record)| {
-            self.place(received, record, clock_ms)
-                .map_err(|why| format!("{} has log position {}, but {why}", received.id(), record.sequence))
+            self.apply_transaction(received, record, clock_ms)
+                .map_err(|reason| format!("{} has log position {}, but {reason}", received.id(), record.sequence))
         })
     }
 
@@ -65,7 +65,7 @@ impl PolicyModel {
     }
 
     pub(super) fn clock_ms(&self, batch: u64) -> u64 {
-        self.clock.get(&batch).copied().unwrap_or_default()
+        self.recovery_clock_ms.get(&batch).copied().unwrap_or_default()
     }
 
     /// Checks that the keys of every signer may spend at this log position.
@@ -84,12 +84,12 @@ impl PolicyModel {
                     Err("it signed under a policy that is not in force".to_owned())
                 }
             };
-            verdict.map_err(|why| format!("signer {index} has not authorised it: {why}"))?;
+            verdict.map_err(|reason| format!("signer {index} has not authorised it: {reason}"))?;
         }
         Ok(())
     }
 
-    fn place(
+    fn apply_transaction(
         &mut self,
         received: &ReceivedTransaction,
         record: &OutcomeRecord,
@@ -156,9 +156,9 @@ impl PolicyModel {
 
 /// Whether every signer has signed, and every signature is valid for the key that the transaction supplies.
 pub(in crate::check) fn has_valid_signatures(received: &ReceivedTransaction) -> bool {
-    let all_hold = |all: &KeySignatures, message| all.iter().all(|(key, signature)| key.verifies(&message, signature));
+    let all_valid = |all: &KeySignatures, message| all.iter().all(|(key, signature)| key.verifies(&message, signature));
     if let Some(signed) = received.policy_change() {
-        return all_hold(&signed.signatures, signed.change.message());
+        return all_valid(&signed.signatures, signed.change.message());
     }
     let body = &received.transaction().body;
     let (transaction, group) = (body.id(), body.atomic.as_ref());
@@ -168,13 +168,13 @@ pub(in crate::check) fn has_valid_signatures(received: &ReceivedTransaction) -> 
                 PublicKey::from(*party).verifies(&transaction_message(&transaction, group), signature)
             }
             Authorization::Policy { id, signatures } => {
-                all_hold(signatures, authorization_message(&transaction, group, party, id))
+                all_valid(signatures, authorization_message(&transaction, group, party, id))
             }
         })
 }
 
-fn require(holds: bool, otherwise: &str) -> Result<(), String> {
-    if holds { Ok(()) } else { Err(otherwise.to_owned()) }
+fn require(condition: bool, message: &str) -> Result<(), String> {
+    if condition { Ok(()) } else { Err(message.to_owned()) }
 }
 
 fn check_quorum(quorum: &Quorum, role: &str, signatures: &KeySignatures) -> Result<(), String> {

@@ -94,8 +94,8 @@ impl LoggedEvent {
 
     /// Whether the event has these transfers, in any order.
     pub(super) fn has_transfers(&self, transfers: &[SdkTransfer]) -> bool {
-        let own = &self.settlement.transfers;
-        own.len() == transfers.len() && own.iter().all(|transfer| transfers.contains(transfer))
+        let logged = &self.settlement.transfers;
+        logged.len() == transfers.len() && logged.iter().all(|transfer| transfers.contains(transfer))
     }
 }
 

@@ -13,14 +13,14 @@ use crate::history::sdk::{SdkCall, SdkMethod, SdkReference, SdkResult, SdkSettle
 pub(super) struct SettlementModel<'a> {
     pub(super) log: &'a SettlementLog,
     /// The index of the event that consumed each (party, reference) pair.
-    uses: BTreeMap<(&'a str, &'a str), usize>,
+    reference_uses: BTreeMap<(&'a str, &'a str), usize>,
     /// Maps the index of each proposal event to the index of the event that closed the proposal.
-    endings: BTreeMap<usize, usize>,
+    closing_events: BTreeMap<usize, usize>,
     by_transaction: BTreeMap<&'a str, Vec<usize>>,
     /// For each event, when an application first saw this event or a later one.
-    seen: Vec<u64>,
+    first_seen_at: Vec<u64>,
     /// For each event, when this event and all earlier ones had been requested.
-    requested: Vec<u64>,
+    requested_at: Vec<u64>,
     /// The total balance (available and locked) by party and asset, keyed by each log prefix at which it changes.
     funds: BTreeMap<&'a str, BTreeMap<&'a str, BTreeMap<usize, i128>>>,
 }
@@ -30,11 +30,11 @@ impl<'a> SettlementModel<'a> {
     pub(super) fn new(log: &'a SettlementLog, calls: &[SdkCall], findings: &mut CheckResults) -> Self {
         let mut model = Self {
             log,
-            uses: BTreeMap::new(),
-            endings: BTreeMap::new(),
+            reference_uses: BTreeMap::new(),
+            closing_events: BTreeMap::new(),
             by_transaction: BTreeMap::new(),
-            seen: vec![u64::MAX; log.events.len()],
-            requested: Vec::new(),
+            first_seen_at: vec![u64::MAX; log.events.len()],
+            requested_at: Vec::new(),
             funds: BTreeMap::new(),
         };
         for (index, event) in log.events.iter().enumerate() {
@@ -42,35 +42,36 @@ impl<'a> SettlementModel<'a> {
             model.move_funds(index, event);
         }
         for batch in &log.unexplained_batches {
-            findings.violation(
+            findings.record_violation(
                 Property::AtMostOnce,
                 format!("batch {batch} moves an application's funds without a reference"),
             );
         }
-        model.add_sightings(calls);
-        model.add_causes(calls, findings);
+        model.record_observations(calls);
+        model.check_causes(calls, findings);
         model
     }
 
     /// Returns the range of event counts that the log may have had during the call.
     pub(super) fn window(&self, call: &SdkCall) -> RangeInclusive<usize> {
-        let answered = call.answered.unwrap_or(u64::MAX);
-        self.seen.partition_point(|at| *at < call.invoked)..=self.requested.partition_point(|at| *at < answered)
+        let responded_at = call.answered.unwrap_or(u64::MAX);
+        self.first_seen_at.partition_point(|at| *at < call.invoked)
+            ..=self.requested_at.partition_point(|at| *at < responded_at)
     }
 
     /// Returns the index of the event that consumed the party's reference, if it is among the first `prefix` events.
     pub(super) fn first_use(&self, party: &str, reference: &str, prefix: usize) -> Option<usize> {
-        self.uses.get(&(party, reference)).copied().filter(|index| *index < prefix)
+        self.reference_uses.get(&(party, reference)).copied().filter(|index| *index < prefix)
     }
 
     /// Returns the latest of the first `prefix` events that belongs to the settlement with the party's reference.
-    pub(super) fn current(&self, party: &str, reference: &str, prefix: usize) -> Option<&'a LoggedEvent> {
+    pub(super) fn latest_event(&self, party: &str, reference: &str, prefix: usize) -> Option<&'a LoggedEvent> {
         let first = self.first_use(party, reference, prefix)?;
-        self.log.events.get(self.endings.get(&first).copied().filter(|index| *index < prefix).unwrap_or(first))
+        self.log.events.get(self.closing_events.get(&first).copied().filter(|index| *index < prefix).unwrap_or(first))
     }
 
     /// Returns whether log time may have reached the deadline while the log had `prefix` events.
-    pub(super) fn may_have_passed(&self, deadline_ms: Option<u64>, prefix: usize) -> bool {
+    pub(super) fn may_have_reached_deadline(&self, deadline_ms: Option<u64>, prefix: usize) -> bool {
         let latest = self.log.events.get(prefix).map_or(self.log.end_ms, |next| next.time_ms);
         deadline_ms.is_some_and(|deadline| deadline <= latest)
     }
@@ -83,7 +84,7 @@ impl<'a> SettlementModel<'a> {
     }
 
     /// Whether the ledger has pruned the proposal of a withdrawal or expiry. Such an event names only the terms and the proposer.
-    pub(super) fn has_lost_proposal(&self, event: &LoggedEvent) -> bool {
+    pub(super) fn is_proposal_pruned(&self, event: &LoggedEvent) -> bool {
         let batch = event.proposal.and_then(|index| self.log.events[index].settlement.batch);
         matches!(event.kind, EventKind::Withdrawn | EventKind::Expired)
             && batch.is_some_and(|it| it <= self.log.pruned_through)
@@ -91,12 +92,12 @@ impl<'a> SettlementModel<'a> {
 
     /// Returns whether a reported settlement matches the event. An event that closes a proposal may list the references
     /// of either party.
-    pub(super) fn describes(&self, reported: &SdkSettlement, event: &LoggedEvent) -> bool {
+    pub(super) fn matches_event(&self, reported: &SdkSettlement, event: &LoggedEvent) -> bool {
         let logged = &event.settlement;
         (reported.state, &reported.transaction, reported.batch, &reported.terms)
             == (logged.state, &logged.transaction, logged.batch, &logged.terms)
             && (event.has_transfers(&reported.transfers)
-                || (reported.transfers.is_empty() && self.has_lost_proposal(event)))
+                || (reported.transfers.is_empty() && self.is_proposal_pruned(event)))
             && (event.proposal.is_some() || logged.references.iter().all(|used| reported.references.contains(used)))
             && reported.references.iter().all(|listed| self.references(event).any(|known| known == listed))
     }
@@ -104,7 +105,7 @@ impl<'a> SettlementModel<'a> {
     /// The index of the event that a reported settlement describes.
     pub(super) fn find(&self, reported: &SdkSettlement) -> Option<usize> {
         let candidates = self.by_transaction.get(reported.transaction.as_str())?;
-        candidates.iter().copied().find(|index| self.describes(reported, &self.log.events[*index]))
+        candidates.iter().copied().find(|index| self.matches_event(reported, &self.log.events[*index]))
     }
 
     /// Returns the references of an event and of the proposal that it closes.
@@ -116,18 +117,22 @@ impl<'a> SettlementModel<'a> {
     fn add_event(&mut self, index: usize, event: &'a LoggedEvent, findings: &mut CheckResults) {
         let settlement = &event.settlement;
         self.by_transaction.entry(&settlement.transaction).or_default().push(index);
-        let mut first = event.proposal.map_or(index, |proposal| *self.endings.entry(proposal).or_insert(index));
+        let mut first = event.proposal.map_or(index, |proposal| *self.closing_events.entry(proposal).or_insert(index));
         for SdkReference { party, reference } in &settlement.references {
-            first = first.min(*self.uses.entry((party, reference)).or_insert(index));
+            first = first.min(*self.reference_uses.entry((party, reference)).or_insert(index));
         }
         findings.count_checks(Property::AtMostOnce, 1);
         if first < index {
             let earlier = &self.log.events[first].settlement;
-            findings
-                .violation(Property::AtMostOnce, format!("a reference took effect twice: {earlier}, and {settlement}"));
+            findings.record_violation(
+                Property::AtMostOnce,
+                format!("a reference took effect twice: {earlier}, and {settlement}"),
+            );
         }
-        if settlement.references.len() < causes(event).iter().filter(|method| uses_reference(**method)).count() {
-            findings.violation(Property::AtMostOnce, format!("{settlement} lacks a party's reference"));
+        if settlement.references.len()
+            < required_methods(event).iter().filter(|method| uses_reference(**method)).count()
+        {
+            findings.record_violation(Property::AtMostOnce, format!("{settlement} lacks a party's reference"));
         }
     }
 
@@ -144,48 +149,48 @@ impl<'a> SettlementModel<'a> {
         }
     }
 
-    fn add_sightings(&mut self, calls: &[SdkCall]) {
+    fn record_observations(&mut self, calls: &[SdkCall]) {
         for call in calls {
             let reported = match &call.result {
                 Some(SdkResult::Settlement(settlement)) => Some(settlement),
                 Some(SdkResult::Events(events)) => events.last().map(|event| &event.settlement),
                 _ => None,
             };
-            if let Some((index, answered)) = reported.and_then(|it| self.find(it)).zip(call.answered) {
-                self.seen[index] = self.seen[index].min(answered);
+            if let Some((index, responded_at)) = reported.and_then(|it| self.find(it)).zip(call.answered) {
+                self.first_seen_at[index] = self.first_seen_at[index].min(responded_at);
             }
         }
-        for index in (1..self.seen.len()).rev() {
-            self.seen[index - 1] = self.seen[index - 1].min(self.seen[index]);
+        for index in (1..self.first_seen_at.len()).rev() {
+            self.first_seen_at[index - 1] = self.first_seen_at[index - 1].min(self.first_seen_at[index]);
         }
     }
 
-    fn add_causes(&mut self, calls: &[SdkCall], findings: &mut CheckResults) {
+    fn check_causes(&mut self, calls: &[SdkCall], findings: &mut CheckResults) {
         let mut by_reference: BTreeMap<&str, Vec<&SdkCall>> = BTreeMap::new();
         calls.iter().for_each(|call| by_reference.entry(&call.request.reference).or_default().push(call));
-        let mut requested = 0;
+        let mut requested_at = 0;
         for (index, event) in self.log.events.iter().enumerate() {
             let references: BTreeSet<&str> = self.references(event).map(|it| it.reference.as_str()).collect();
             let related = references.iter().filter_map(|reference| by_reference.get(reference)).flatten().copied();
             findings.count_checks(Property::AsInstructed, 1);
-            for method in causes(event) {
+            for method in required_methods(event) {
                 let candidates =
-                    related.clone().filter(|it| it.request.method == *method && it.invoked < self.seen[index]);
+                    related.clone().filter(|it| it.request.method == *method && it.invoked < self.first_seen_at[index]);
                 match earliest_cause(event, candidates.collect()) {
-                    Ok(invoked) => requested = requested.max(invoked),
-                    Err((property, why)) => {
-                        findings.violation(property, format!("the log has {}, {why}", event.settlement))
+                    Ok(invoked) => requested_at = requested_at.max(invoked),
+                    Err((property, reason)) => {
+                        findings.record_violation(property, format!("the log has {}, {reason}", event.settlement))
                     }
                 }
             }
-            self.requested.push(requested);
+            self.requested_at.push(requested_at);
         }
     }
 }
 
 /// Returns the SDK methods that must have been called for the event to occur. An expiry requires none, because any
 /// party may refund an expired proposal.
-pub(super) const fn causes(event: &LoggedEvent) -> &'static [SdkMethod] {
+pub(super) const fn required_methods(event: &LoggedEvent) -> &'static [SdkMethod] {
     match event.kind {
         EventKind::Issued => &[SdkMethod::Issue],
         EventKind::Paid => &[SdkMethod::Pay],

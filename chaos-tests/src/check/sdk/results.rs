@@ -6,7 +6,7 @@ use conformance::Failure;
 use ledger::EventKind;
 
 use super::log::LoggedEvent;
-use super::model::{SettlementModel, causes, uses_reference};
+use super::model::{SettlementModel, required_methods, uses_reference};
 use crate::check::{CheckResults, Property};
 use crate::history::sdk::SdkMethod::*;
 use crate::history::sdk::{SdkBalance, SdkCall, SdkRequest, SdkResult, SdkSettlement, SdkState, SdkTransfer};
@@ -42,16 +42,16 @@ pub(super) fn check(model: &SettlementModel<'_>, calls: &[SdkCall], findings: &m
             }
             _ => false,
         };
-        if let Err(why) = check_result(model, call, result, is_first_in_process) {
-            findings.violation(property, format!("{call}, but {why}"));
+        if let Err(reason) = check_result(model, call, result, is_first_in_process) {
+            findings.record_violation(property, format!("{call}, but {reason}"));
         }
     }
 }
 
 type Verdict = Result<(), &'static str>;
 
-fn require(holds: bool, otherwise: &'static str) -> Verdict {
-    holds.then_some(()).ok_or(otherwise)
+fn require(condition: bool, message: &'static str) -> Verdict {
+    condition.then_some(()).ok_or(message)
 }
 
 fn check_result(model: &SettlementModel<'_>, call: &SdkCall, result: &SdkResult, is_first_in_process: bool) -> Verdict {
@@ -79,12 +79,13 @@ fn check_settlement(
 ) -> Verdict {
     let request = &call.request;
     let is_current = |prefix| {
-        model.current(owner(request), &request.reference, prefix).is_some_and(|event| {
+        model.latest_event(reference_owner(request), &request.reference, prefix).is_some_and(|event| {
             // A proposal expires without a transaction.
-            let has_lapsed = reported.state == SdkState::Expired && model.may_have_passed(event.expires_ms, prefix);
-            model.describes(reported, event)
+            let has_lapsed =
+                reported.state == SdkState::Expired && model.may_have_reached_deadline(event.expires_ms, prefix);
+            model.matches_event(reported, event)
                 || (has_lapsed
-                    && model.describes(&SdkSettlement { state: SdkState::Proposed, ..reported.clone() }, event))
+                    && model.matches_event(&SdkSettlement { state: SdkState::Proposed, ..reported.clone() }, event))
         })
     };
     require(model.window(call).any(is_current), "the reference did not have that state during the call")?;
@@ -125,7 +126,8 @@ fn check_failure(model: &SettlementModel<'_>, call: &SdkCall, failure: &Failure)
             if uses_reference(request.method) {
                 check_unused(model, call)?;
             }
-            let is_justified = model.window(call).any(|prefix| is_justified(model, call, failure.code, prefix));
+            let is_justified =
+                model.window(call).any(|prefix| is_rejection_justified(model, call, failure.code, prefix));
             require(is_justified, "that reason did not apply during the call")
         }
         _ => Err("the request was valid"),
@@ -133,18 +135,21 @@ fn check_failure(model: &SettlementModel<'_>, call: &SdkCall, failure: &Failure)
 }
 
 /// Returns whether the call could legitimately be rejected with `code` while the log had `prefix` events.
-fn is_justified(model: &SettlementModel<'_>, call: &SdkCall, code: u16, prefix: usize) -> bool {
+fn is_rejection_justified(model: &SettlementModel<'_>, call: &SdkCall, code: u16, prefix: usize) -> bool {
     let request = &call.request;
     let is_unused = model.first_use(&request.party, &request.reference, prefix).is_none();
     let proposer = if request.method == Withdraw { Some(request.party.as_str()) } else { request.counterparty() };
-    let proposal = proposer.and_then(|proposer| model.current(proposer, &request.reference, prefix));
-    let has_ended = |it: &LoggedEvent| it.kind != EventKind::Proposed || model.may_have_passed(it.expires_ms, prefix);
+    let proposal = proposer.and_then(|proposer| model.latest_event(proposer, &request.reference, prefix));
+    let has_ended =
+        |it: &LoggedEvent| it.kind != EventKind::Proposed || model.may_have_reached_deadline(it.expires_ms, prefix);
     match (request.method, code) {
         // This rejection is final, so the reference must still be unused at the deadline.
-        (_, EXPIRED_CODE) => is_unused && model.may_have_passed(request.options.not_after_ms, prefix),
+        (_, EXPIRED_CODE) => is_unused && model.may_have_reached_deadline(request.options.not_after_ms, prefix),
         (Pay, INSUFFICIENT_FUNDS_CODE) => {
             is_unused
-                && request.delivery().is_some_and(|it| lacks_funds(model, it, *model.window(call).start(), prefix))
+                && request
+                    .outgoing_transfer()
+                    .is_some_and(|it| has_insufficient_funds(model, it, *model.window(call).start(), prefix))
         }
         (Accept, NOT_PROPOSED_CODE) => proposal.is_none(),
         (Accept, TRADE_MISMATCH_CODE) => proposal.is_some_and(|it| !it.has_transfers(&request.transfers)),
@@ -160,10 +165,11 @@ fn is_justified(model: &SettlementModel<'_>, call: &SdkCall, code: u16, prefix: 
 
 /// Returns whether the payer's balance at the start of the call, minus its payments up to `prefix`, is less than the
 /// transfer's amount. The SDK need not count funds that arrive during the call.
-fn lacks_funds(model: &SettlementModel<'_>, transfer: &SdkTransfer, start: usize, prefix: usize) -> bool {
-    let held = |prefix| model.funds(&transfer.payer, prefix).get(transfer.amount.asset.as_str()).copied().unwrap_or(0);
-    let spent: i128 = (start..prefix).map(|before| (held(before) - held(before + 1)).max(0)).sum();
-    held(start) - spent < transfer.amount.minor_units
+fn has_insufficient_funds(model: &SettlementModel<'_>, transfer: &SdkTransfer, start: usize, prefix: usize) -> bool {
+    let balance_at =
+        |prefix| model.funds(&transfer.payer, prefix).get(transfer.amount.asset.as_str()).copied().unwrap_or(0);
+    let spent: i128 = (start..prefix).map(|before| (balance_at(before) - balance_at(before + 1)).max(0)).sum();
+    balance_at(start) - spent < transfer.amount.minor_units
 }
 
 /// Whether the caller's reference belongs to a settlement other than the requested one.
@@ -171,11 +177,12 @@ fn is_conflict(model: &SettlementModel<'_>, call: &SdkCall) -> bool {
     let request = &call.request;
     let method = if request.method == Offer { Complete } else { request.method };
     let used = model.first_use(&request.party, &request.reference, *model.window(call).end());
-    let differs = |event: &LoggedEvent| !event.has_transfers(&request.transfers) || !causes(event).contains(&method);
+    let differs =
+        |event: &LoggedEvent| !event.has_transfers(&request.transfers) || !required_methods(event).contains(&method);
     uses_reference(method) && used.is_some_and(|index| differs(&model.log.events[index]))
 }
 
 /// Returns the party that owns the reference in the request.
-fn owner(request: &SdkRequest) -> &str {
+fn reference_owner(request: &SdkRequest) -> &str {
     request.counterparty().filter(|_| request.method == Reject).unwrap_or(&request.party)
 }

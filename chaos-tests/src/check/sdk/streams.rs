@@ -35,8 +35,8 @@ pub(super) fn check(model: &SettlementModel<'_>, calls: &[SdkCall], findings: &m
             }
             _ => Ok(()),
         };
-        if let Err(why) = checked {
-            findings.violation(Property::Delivery, format!("{call}, but {why}"));
+        if let Err(reason) = checked {
+            findings.record_violation(Property::Delivery, format!("{call}, but {reason}"));
         }
     }
 }
@@ -57,7 +57,7 @@ fn check_events<'a>(
             return Err(format!("{settlement} precedes the cursor"));
         }
         let between = logged.get(*position.end()..index).unwrap_or_default();
-        if let Some(skipped) = between.iter().find(|event| is_delivered(model, event, party)) {
+        if let Some(skipped) = between.iter().find(|event| must_be_delivered(model, event, party)) {
             return Err(format!("the stream skipped {}", skipped.settlement));
         }
         position = index + 1..=index + 1;
@@ -67,8 +67,8 @@ fn check_events<'a>(
 }
 
 /// Whether a party's stream must contain an event.
-fn is_delivered(model: &SettlementModel<'_>, event: &LoggedEvent, party: &str) -> bool {
-    match event.proposal.filter(|_| model.has_lost_proposal(event)) {
+fn must_be_delivered(model: &SettlementModel<'_>, event: &LoggedEvent, party: &str) -> bool {
+    match event.proposal.filter(|_| model.is_proposal_pruned(event)) {
         Some(proposal) => model.log.events[proposal].settlement.references.iter().any(|used| used.party == party),
         None => event.involves(party),
     }

@@ -82,7 +82,7 @@ impl LogFollower {
         Ok(())
     }
 
-    pub(super) fn take(&self) -> CopiedLog {
+    pub(super) fn take_log(&self) -> CopiedLog {
         self.log.send_replace(CopiedLog::default())
     }
 
@@ -108,11 +108,15 @@ impl LogFollower {
                     break;
                 }
                 None => {
-                    let change =
-                        if update.records.is_empty() { read_back::change(&node, expected).await? } else { None };
+                    let change = if update.records.is_empty() {
+                        read_back::fetch_configuration_change(&node, expected).await?
+                    } else {
+                        None
+                    };
                     let interference = self.has_interference(&update).then_some(expected);
-                    let own = update.records.iter().filter(|record| self.context.has_submitted(&record.transaction));
-                    let batch = (update.head, own.cloned().collect(), change);
+                    let own_records =
+                        update.records.iter().filter(|record| self.context.has_submitted(&record.transaction));
+                    let batch = (update.head, own_records.cloned().collect(), change);
                     self.log.send_modify(|log| {
                         log.batches.push(batch);
                         log.interference = log.interference.or(interference);
@@ -124,13 +128,13 @@ impl LogFollower {
     }
 
     fn report_rollback(&self, last: &Head, evidence: &str) {
-        let discarded = self.take().batches;
-        let named = read_back::named(discarded.last().map_or(&[], |(_, records, _)| records));
-        let what = format!(
-            "{} had committed batch {} with {named}, but {evidence}. Its disk may have been rolled back",
+        let discarded = self.take_log().batches;
+        let transactions = read_back::describe_transactions(discarded.last().map_or(&[], |(_, records, _)| records));
+        let message = format!(
+            "{} had committed batch {} with {transactions}, but {evidence}. Its disk may have been rolled back",
             self.address, last.batch
         );
-        self.context.violation(Property::AppendOnly, what);
+        self.context.record_violation(Property::AppendOnly, message);
     }
 
     /// Returns whether another client paid one of this run's parties or refunded an expired allocation, which any
@@ -146,11 +150,11 @@ impl LogFollower {
             found = true;
             if !matches!(consumed.output.contract, Contract::Allocation(locked) if locked.expires_at <= spender.log_time)
             {
-                let what = format!(
+                let message = format!(
                     "{} spends the output {} of this run, which did not submit it",
                     spender.transaction, consumed.output.id
                 );
-                self.context.violation(Property::Authority, what);
+                self.context.record_violation(Property::Authority, message);
             }
         }
         found

@@ -11,20 +11,20 @@ use crate::check::replay::LogReplay;
 use crate::check::{CheckResults, Property, order};
 use crate::history::{Journal, ReportedOutcome};
 use crate::live::read_back::{self, ReportedBatch, ReportedLog};
-use crate::workload::decoded;
+use crate::workload::decode_transactions;
 
 /// Whether the batches are the ledger's whole log, with no transaction of another client.
-pub(super) fn is_whole(log: &[ReportedBatch]) -> bool {
-    let own: usize = log.iter().map(|(_, records, _)| records.len()).sum();
+pub(super) fn is_complete_log(log: &[ReportedBatch]) -> bool {
+    let own_count: usize = log.iter().map(|(_, records, _)| records.len()).sum();
     log.last().is_some_and(|(head, ..)| {
-        usize::try_from(head.batch) == Ok(log.len()) && usize::try_from(head.size.get()) == Ok(own)
+        usize::try_from(head.batch) == Ok(log.len()) && usize::try_from(head.size.get()) == Ok(own_count)
     })
 }
 
 /// The first batch after the start that no node delivered.
 pub(super) fn first_gap(log: &[ReportedBatch], start: &Head) -> Option<u64> {
     (start.batch + 1..)
-        .zip(after(log, start))
+        .zip(batches_after(log, start))
         .find(|(expected, (head, ..))| head.batch != *expected)
         .map(|(gap, _)| gap)
 }
@@ -36,10 +36,10 @@ pub(super) fn replay(
     journal: &Journal,
     findings: &mut CheckResults,
 ) {
-    let (model, log) = if is_whole(log) {
+    let (model, log) = if is_complete_log(log) {
         (LogReplay::default(), log)
     } else {
-        (LogReplay::after(start.head, &start.settings), after(log, &start.head))
+        (LogReplay::starting_after(start.head, &start.settings), batches_after(log, &start.head))
     };
     if let Some(batches) = read_back::with_transactions(log, journal.operations(), findings) {
         order::check_with_model(model, &batches, journal.operations(), &Limits::V1, findings);
@@ -48,13 +48,13 @@ pub(super) fn replay(
 
 /// Reports acknowledged transactions that are missing from a node's log. Used when there is no single log to replay.
 /// Each copied log must reach its node's final head.
-pub(super) fn find_lost(
+pub(super) fn report_lost_transactions(
     copies: &[(String, ReportedLog)],
     start: &Head,
     journal: &Journal,
     findings: &mut CheckResults,
 ) {
-    let acknowledged = order::acknowledged(journal.operations());
+    let acknowledged = order::acknowledged_outcomes(journal.operations());
     let mut lost: BTreeMap<_, Vec<&str>> = BTreeMap::new();
     for (address, copy) in copies {
         // Only the part after the last gap proves that a transaction is absent.
@@ -70,8 +70,9 @@ pub(super) fn find_lost(
         }
     }
     for ((position, id), addresses) in lost {
-        let what = format!("{id} was acknowledged at log position {position}, and is lost on {}", addresses.join(", "));
-        findings.violation(Property::Acknowledgements, what);
+        let message =
+            format!("{id} was acknowledged at log position {position}, and is lost on {}", addresses.join(", "));
+        findings.record_violation(Property::Acknowledgements, message);
     }
 }
 
@@ -85,18 +86,18 @@ pub(super) fn resolve_unknown<'a>(
 ) -> Cow<'a, Journal> {
     let mut resolved = Cow::Borrowed(journal);
     let records = by_transaction(log);
-    for (ticket, members) in journal.unknown() {
+    for (operation_id, members) in journal.unresolved_submissions() {
         let outcome = |id| records.get(&id).map(|&record| ReportedOutcome::Sequenced(record.clone()));
-        let outcomes: Vec<_> = decoded(&members).iter().map(|member| outcome(member.id())).collect();
-        if let Err(contradiction) = resolved.to_mut().learn(ticket, now, &outcomes) {
-            findings.violation(Property::Acknowledgements, contradiction.to_string());
+        let outcomes: Vec<_> = decode_transactions(&members).iter().map(|member| outcome(member.id())).collect();
+        if let Err(contradiction) = resolved.to_mut().record_outcomes(operation_id, now, &outcomes) {
+            findings.record_violation(Property::Acknowledgements, contradiction.to_string());
         }
     }
     resolved
 }
 
 /// The batches after this head.
-pub(super) fn after<'a>(log: &'a [ReportedBatch], start: &Head) -> &'a [ReportedBatch] {
+pub(super) fn batches_after<'a>(log: &'a [ReportedBatch], start: &Head) -> &'a [ReportedBatch] {
     &log[log.partition_point(|(head, ..)| head.batch <= start.batch)..]
 }
 

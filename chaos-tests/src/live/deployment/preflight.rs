@@ -24,7 +24,7 @@ pub(super) struct InitialClusterState {
     pub(super) settings: GovernedSettings,
     pub(super) voters: usize,
     /// The ids of the members that are not among the given endpoints.
-    pub(super) unlisted: BTreeSet<u64>,
+    pub(super) unlisted_nodes: BTreeSet<u64>,
 }
 
 /// Reads the cluster's state. Every endpoint has to respond.
@@ -70,7 +70,7 @@ pub(super) async fn inspect(
         head: status.head,
         settings: status.settings,
         voters: members.iter().filter(|member| member.voter).count(),
-        unlisted: members.iter().map(|member| member.node).filter(|node| !listed.contains(node)).collect(),
+        unlisted_nodes: members.iter().map(|member| member.node).filter(|node| !listed.contains(node)).collect(),
     })
 }
 

@@ -17,23 +17,24 @@ pub(super) async fn check(context: &ClientContext, access: &Access) -> anyhow::R
         node.position(Consistency::Linearizable).await.with_context(|| format!("{address} does not serve reads"))?;
         nodes.push((address, node));
     }
-    for (writer, writing) in &nodes {
+    for (writer, write_client) in &nodes {
         let transaction = context.market.issue();
         let (id, valid_until) = (transaction.id(), transaction.body.valid_until);
-        let record = context.submit(writing, transaction).await.with_context(|| format!("{writer} does not commit"))?;
-        for (reader, reading) in nodes.iter().filter(|(reader, _)| reader != writer) {
-            let status = reading.transaction(&id, Consistency::Linearizable, false).await;
+        let record =
+            context.submit(write_client, transaction).await.with_context(|| format!("{writer} does not commit"))?;
+        for (reader, read_client) in nodes.iter().filter(|(reader, _)| reader != writer) {
+            let status = read_client.transaction(&id, Consistency::Linearizable, false).await;
             let status = status.with_context(|| format!("{reader} does not serve reads"))?;
             ensure!(
                 status.sequenced.is_some() || valid_until > status.forgotten_until,
                 "{reader} may have pruned {id} already"
             );
             if status.sequenced.is_none_or(|(found, _)| found != record) {
-                let what = format!(
+                let message = format!(
                     "{writer} acknowledged {id} at log position {}, but {reader} does not have it there. They may be separate clusters",
                     record.sequence
                 );
-                context.violation(Property::EqualReplicas, what);
+                context.record_violation(Property::EqualReplicas, message);
             }
         }
     }

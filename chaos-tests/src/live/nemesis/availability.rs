@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep};
 use super::LiveNemesis;
 use crate::check::CheckResults;
 use crate::check::availability::{AvailabilityWindow, has_connected_majority};
-use crate::live::name;
+use crate::live::cli_name;
 use crate::live::network::LinkEnd;
 use crate::rng::lock;
 
@@ -18,28 +18,28 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 impl LiveNemesis<'_> {
     /// Waits for at least `duration_min` while a fault affects the `impaired` nodes. If a healthy majority remains,
     /// also waits until every client commits again. Returns the elapsed time.
-    pub(super) async fn hold(&self, impaired: &[usize], duration_min: Duration) -> Duration {
-        let began = Instant::now();
+    pub(super) async fn hold_fault(&self, impaired: &[usize], duration_min: Duration) -> Duration {
+        let started_at = Instant::now();
         if self.must_be_available(impaired) {
-            let current = lock(&self.spans).last().map(|span| span.name.clone());
-            let overlapping = self.overlapping.as_ref().map(|(_, kind, _)| name(kind));
+            let current = lock(&self.fault_spans).last().map(|span| span.name.clone());
+            let overlapping = self.overlapping_fault.as_ref().map(|(_, kind, _)| cli_name(kind));
             let fault = current.into_iter().chain(overlapping).collect::<Vec<_>>().join(" with ");
             let mut findings = CheckResults::default();
             let window = self.monitor.observe(&fault, duration_min, &mut findings).await;
-            lock(&self.windows).push((window, findings));
+            lock(&self.availability_windows).push((window, findings));
         } else {
             sleep(duration_min).await;
         }
-        Duration::from_millis(u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX))
+        Duration::from_millis(u64::try_from(started_at.elapsed().as_millis()).unwrap_or(u64::MAX))
     }
 
     fn must_be_available(&self, impaired: &[usize]) -> bool {
-        let members = self.cluster.members();
+        let members = self.cluster.member_slots();
         let reaches = |from, to| self.links.is_healthy(from, to);
         let healthy: Vec<LinkEnd> = members
             .iter()
-            .filter(|position| !impaired.contains(position) && !self.lagging.contains(position))
-            .map(|position| LinkEnd::Node(*position))
+            .filter(|slot| !impaired.contains(slot) && !self.lagging_members.contains(slot))
+            .map(|slot| LinkEnd::Node(*slot))
             .filter(|node| reaches(LinkEnd::Clients, *node) && reaches(*node, LinkEnd::Clients))
             .collect();
         has_connected_majority(members.len(), &healthy, &reaches)
@@ -49,12 +49,12 @@ impl LiveNemesis<'_> {
     /// unhealthy during the next fault.
     pub(super) async fn await_catch_up(&mut self) {
         let (deadline, mut target) = (Instant::now() + STABILISATION_TIMEOUT, None);
-        self.lagging = self.cluster.members();
-        while !self.lagging.is_empty() && Instant::now() < deadline {
+        self.lagging_members = self.cluster.member_slots();
+        while !self.lagging_members.is_empty() && Instant::now() < deadline {
             let statuses = self.cluster.statuses().await;
             target = target.or_else(|| statuses.iter().flatten().map(|status| status.applied_index).max());
-            self.lagging.retain(|position| {
-                statuses[*position].as_ref().is_none_or(|it| it.health != "ready" || Some(it.applied_index) < target)
+            self.lagging_members.retain(|slot| {
+                statuses[*slot].as_ref().is_none_or(|it| it.health != "ready" || Some(it.applied_index) < target)
             });
             sleep(POLL_INTERVAL).await;
         }
@@ -72,7 +72,7 @@ impl LiveNemesis<'_> {
 
     /// All findings of the nemesis, and the windows in which it checked availability.
     pub(in crate::live) fn finish(mut self) -> (CheckResults, Vec<AvailabilityWindow>) {
-        let (windows, verdicts): (Vec<_>, Vec<_>) = lock(&self.windows).drain(..).unzip();
+        let (windows, verdicts): (Vec<_>, Vec<_>) = lock(&self.availability_windows).drain(..).unzip();
         verdicts.into_iter().for_each(|verdict| self.findings.extend(verdict));
         (self.findings, windows)
     }

@@ -9,7 +9,7 @@ use anyhow::Context as _;
 use client::{Consistency, Problem, ProblemKind};
 use tokio::time::{Instant, sleep};
 
-use super::{DETECTION_TIMEOUT, LiveNemesis, READY_TIMEOUT, names};
+use super::{DETECTION_TIMEOUT, LiveNemesis, READY_TIMEOUT, node_names};
 use crate::live::read_back;
 
 /// The duration of an occasional long disk stall. A node's buffers can hide shorter stalls.
@@ -29,136 +29,136 @@ const FAILING_SYNC_WRAPPER: [&str; 8] = [
 ];
 
 /// Returns whether this machine can inject sync failures with `strace`.
-pub(in crate::live) fn syncs_can_fail() -> bool {
+pub(in crate::live) fn can_inject_sync_failures() -> bool {
     let [program, options @ ..] = FAILING_SYNC_WRAPPER;
     Command::new(program).args(options).arg("true").status().is_ok_and(|status| status.success())
 }
 
 impl LiveNemesis<'_> {
-    pub(super) async fn cut_power(&mut self, positions: &[usize]) -> anyhow::Result<String> {
-        for position in positions {
-            self.cluster.nodes[*position].disk.cut_power()?;
+    pub(super) async fn cut_power(&mut self, slots: &[usize]) -> anyhow::Result<String> {
+        for slot in slots {
+            self.cluster.nodes[*slot].disk.cut_power()?;
         }
-        for position in positions {
-            self.cluster.nodes[*position].process.kill_if_running().await;
+        for slot in slots {
+            self.cluster.nodes[*slot].process.kill_if_running().await;
         }
-        let down = self.hold(positions, self.downtime()).await;
-        for position in positions {
-            self.cluster.nodes[*position].disk.restore_power()?;
+        let downtime = self.hold_fault(slots, self.downtime()).await;
+        for slot in slots {
+            self.cluster.nodes[*slot].disk.restore_power()?;
         }
-        self.restart(positions).await?;
-        Ok(format!("{}, down for {down:?}", names(positions)))
+        self.restart(slots).await?;
+        Ok(format!("{}, down for {downtime:?}", node_names(slots)))
     }
 
     /// Fills a node's disk. The node must exit with an error message when its reserved space runs out, and again when
     /// it is restarted on the still-full disk.
-    pub(super) async fn full_disk(&mut self) -> anyhow::Result<String> {
-        let position = self.some_member()?;
-        self.cluster.nodes[position].disk.fill()?;
+    pub(super) async fn fill_disk(&mut self) -> anyhow::Result<String> {
+        let slot = self.random_member()?;
+        self.cluster.nodes[slot].disk.fill()?;
         // force a write to the tables, because the log's reserved space would last a long time
-        self.ask_snapshot(position).await;
-        let under_load = self.await_disk_full_exit(position).await;
-        self.cluster.nodes[position].disk.fill()?;
-        self.cluster.start_node(position)?;
-        let at_start = self.await_disk_full_exit(position).await;
-        self.hold(&[position], Duration::ZERO).await;
-        self.cluster.nodes[position].disk.free()?;
-        self.restart(&[position]).await?;
+        self.request_snapshot(slot).await;
+        let under_load = self.await_disk_full_exit(slot).await;
+        self.cluster.nodes[slot].disk.fill()?;
+        self.cluster.start_node(slot)?;
+        let at_start = self.await_disk_full_exit(slot).await;
+        self.hold_fault(&[slot], Duration::ZERO).await;
+        self.cluster.nodes[slot].disk.remove_filler()?;
+        self.restart(&[slot]).await?;
         under_load.context("under load")?;
         at_start.context("started on a full disk")?;
         Ok(format!(
             "{} exited as expected while its disk was full, and recovered once space was freed",
-            names(&[position])
+            node_names(&[slot])
         ))
     }
 
     /// Checks that the node exits by itself with a "no space left" error. Kills the node if it keeps running.
-    async fn await_disk_full_exit(&mut self, position: usize) -> anyhow::Result<()> {
+    async fn await_disk_full_exit(&mut self, slot: usize) -> anyhow::Result<()> {
         let deadline = Instant::now() + DETECTION_TIMEOUT;
-        let mut ended = None;
-        while ended.is_none() && Instant::now() < deadline {
+        let mut exit_status = None;
+        while exit_status.is_none() && Instant::now() < deadline {
             // refill the disk, because a node that purges its log frees space and could legitimately keep running
-            self.cluster.nodes[position].disk.fill()?;
-            ended = self.await_exit(position, Duration::from_millis(500)).await;
+            self.cluster.nodes[slot].disk.fill()?;
+            exit_status = self.await_exit(slot, Duration::from_millis(500)).await;
         }
-        self.cluster.nodes[position].process.kill_if_running().await;
-        let words = self.cluster.nodes[position].process.log_tail();
-        let status = ended.with_context(|| format!("n{} kept running although its disk is full", position + 1))?;
-        anyhow::ensure!(words.contains("no space left"), "n{} exited ({status}): {words}", position + 1);
+        self.cluster.nodes[slot].process.kill_if_running().await;
+        let log_tail = self.cluster.nodes[slot].process.log_tail();
+        let status = exit_status.with_context(|| format!("n{} kept running although its disk is full", slot + 1))?;
+        anyhow::ensure!(log_tail.contains("no space left"), "n{} exited ({status}): {log_tail}", slot + 1);
         Ok(())
     }
 
     /// Blocks all writes to the disks of these nodes for this long.
-    pub(super) async fn stall(&self, positions: &[usize], duration: Duration) -> anyhow::Result<()> {
-        for position in positions {
-            self.cluster.nodes[*position].disk.freeze()?;
+    pub(super) async fn stall_disks_for(&self, slots: &[usize], duration: Duration) -> anyhow::Result<()> {
+        for slot in slots {
+            self.cluster.nodes[*slot].disk.freeze()?;
         }
         sleep(duration).await;
-        for position in positions {
-            self.cluster.nodes[*position].disk.thaw()?;
+        for slot in slots {
+            self.cluster.nodes[*slot].disk.thaw()?;
         }
         Ok(())
     }
 
     pub(super) async fn stall_disk(&mut self) -> anyhow::Result<String> {
-        let position = self.leader_or_some_member().await?;
-        self.cluster.nodes[position].disk.freeze()?;
-        let planned = if self.dice.chance(250) { LONG_STALL } else { self.fault_duration() };
-        let stalled = self.hold(&[position], planned).await;
-        self.cluster.nodes[position].disk.thaw()?;
-        Ok(format!("{} for {stalled:?}", names(&[position])))
+        let slot = self.leader_or_random_member().await?;
+        self.cluster.nodes[slot].disk.freeze()?;
+        let planned = if self.rng.chance(250) { LONG_STALL } else { self.fault_duration() };
+        let stalled = self.hold_fault(&[slot], planned).await;
+        self.cluster.nodes[slot].disk.thaw()?;
+        Ok(format!("{} for {stalled:?}", node_names(&[slot])))
     }
 
     /// Makes all disks somewhat slow, or one disk so slow that a sync takes most of an election timeout.
     pub(super) async fn slow_disk(&mut self) -> anyhow::Result<String> {
-        let (targets, [shortest, longest]) = if self.dice.chance(300) {
-            (self.cluster.members(), [20, 80])
+        let (targets, [shortest, longest]) = if self.rng.chance(300) {
+            (self.cluster.member_slots(), [20, 80])
         } else {
-            (vec![self.leader_or_some_member().await?], [200, 600])
+            (vec![self.leader_or_random_member().await?], [200, 600])
         };
         // Use a separate generator, because the number of stalls depends on timing and must not change the seeded fault
         // sequence.
-        let (dice, is_over) = (self.dice.branch(), Cell::new(false));
+        let (rng, is_over) = (self.rng.fork(), Cell::new(false));
         let holding = async {
-            let duration = self.hold(&targets, self.fault_duration()).await;
+            let duration = self.hold_fault(&targets, self.fault_duration()).await;
             is_over.set(true);
             duration
         };
         let stalling = async {
             while !is_over.get() {
-                self.stall(&targets, Duration::from_millis(dice.between(shortest..=longest))).await?;
+                self.stall_disks_for(&targets, Duration::from_millis(rng.between(shortest..=longest))).await?;
                 sleep(Duration::from_millis(10)).await;
             }
             anyhow::Ok(())
         };
         let (duration, stalled) = tokio::join!(holding, stalling);
-        stalled.map(|()| format!("{}, stalls of {shortest} to {longest} ms for {duration:?}", names(&targets)))
+        stalled.map(|()| format!("{}, stalls of {shortest} to {longest} ms for {duration:?}", node_names(&targets)))
     }
 
     pub(super) async fn fail_disk(&mut self) -> anyhow::Result<String> {
-        let position = self.some_member()?;
-        self.cluster.nodes[position].disk.cut_power()?;
-        let ended = self.await_exit(position, DETECTION_TIMEOUT).await;
-        self.cluster.nodes[position].process.kill_if_running().await;
-        self.hold(&[position], Duration::ZERO).await;
-        self.cluster.nodes[position].disk.restore_power()?;
-        self.restart(&[position]).await?;
-        let ended = ended.context("the node kept running although its disk fails every write")?;
-        Ok(format!("{} exited ({ended}) and recovered", names(&[position])))
+        let slot = self.random_member()?;
+        self.cluster.nodes[slot].disk.cut_power()?;
+        let exit_status = self.await_exit(slot, DETECTION_TIMEOUT).await;
+        self.cluster.nodes[slot].process.kill_if_running().await;
+        self.hold_fault(&[slot], Duration::ZERO).await;
+        self.cluster.nodes[slot].disk.restore_power()?;
+        self.restart(&[slot]).await?;
+        let exit_status = exit_status.context("the node kept running although its disk fails every write")?;
+        Ok(format!("{} exited ({exit_status}) and recovered", node_names(&[slot])))
     }
 
     /// Makes a node's syncs fail, and checks that the node exits. It must not continue, because the disk may have
     /// dropped the data even though the next sync would succeed.
     pub(super) async fn fail_syncs(&mut self) -> anyhow::Result<String> {
-        let position = self.some_member()?;
-        self.cluster.nodes[position].process.kill().await;
-        self.cluster.start_node_wrapped(&FAILING_SYNC_WRAPPER, position)?;
-        let ended = self.await_exit(position, DETECTION_TIMEOUT).await;
-        let words = self.cluster.nodes[position].process.log_tail();
-        let lost = self.cut_power(&[position]).await?;
-        let status = ended.with_context(|| format!("n{} kept running although its syncs fail", position + 1))?;
-        anyhow::ensure!(DISK_EXIT_CODES.contains(&status.code()), "n{} exited ({status}): {words}", position + 1);
-        Ok(format!("the node exited ({status}); then power was cut: {lost}"))
+        let slot = self.random_member()?;
+        self.cluster.nodes[slot].process.kill().await;
+        self.cluster.start_node_wrapped(&FAILING_SYNC_WRAPPER, slot)?;
+        let exit_status = self.await_exit(slot, DETECTION_TIMEOUT).await;
+        let log_tail = self.cluster.nodes[slot].process.log_tail();
+        let power_cut = self.cut_power(&[slot]).await?;
+        let status = exit_status.with_context(|| format!("n{} kept running although its syncs fail", slot + 1))?;
+        anyhow::ensure!(DISK_EXIT_CODES.contains(&status.code()), "n{} exited ({status}): {log_tail}", slot + 1);
+        Ok(format!("the node exited ({status}); then power was cut: {power_cut}"))
     }
 
     /// Flips a bit on a follower's disk. The node must either refuse to serve or report the same log as the leader, and
@@ -168,71 +168,75 @@ impl LiveNemesis<'_> {
     /// The node is first stopped gracefully, because after a crash, an unacknowledged torn write is indistinguishable
     /// from corruption.
     pub(super) async fn flip_bit(&mut self) -> anyhow::Result<String> {
-        let position = self.follower().await?;
-        let stopped = self.cluster.nodes[position].process.stop().await;
-        anyhow::ensure!(stopped, "n{} did not stop in time", position + 1);
-        let Some(flipped) = self.cluster.nodes[position].disk.flip_bit(&self.dice)? else {
-            self.restart(&[position]).await?;
+        let slot = self.random_follower().await?;
+        let stopped = self.cluster.nodes[slot].process.stop().await;
+        anyhow::ensure!(stopped, "n{} did not stop in time", slot + 1);
+        let Some(flipped) = self.cluster.nodes[slot].disk.flip_bit(&self.rng)? else {
+            self.restart(&[slot]).await?;
             return Ok("there is no file to corrupt".to_owned());
         };
-        self.cluster.start_node(position)?;
-        let found = self.inspect_damaged(position).await;
-        self.cluster.nodes[position].process.kill_if_running().await;
-        let replaced = self.replace(position).await?;
-        let (refused, how) = found.with_context(|| flipped.what.clone())?;
-        anyhow::ensure!(refused || !flipped.of_log, "{}: {how} although its log is corrupt", flipped.what);
-        Ok(format!("{}: {}: {how}; {replaced}", names(&[position]), flipped.what))
+        self.cluster.start_node(slot)?;
+        let inspection = self.inspect_corrupt_node(slot).await;
+        self.cluster.nodes[slot].process.kill_if_running().await;
+        let replaced = self.replace_member(slot).await?;
+        let (refused, description) = inspection.with_context(|| flipped.location.clone())?;
+        anyhow::ensure!(
+            refused || !flipped.is_in_log,
+            "{}: {description} although its log is corrupt",
+            flipped.location
+        );
+        Ok(format!("{}: {}: {description}; {replaced}", node_names(&[slot]), flipped.location))
     }
 
     /// Reads the whole log from a node with a corrupt disk. Returns whether the node exited because of the corruption,
     /// and a description.
-    async fn inspect_damaged(&mut self, position: usize) -> anyhow::Result<(bool, String)> {
-        let deadline = Instant::now() + READY_TIMEOUT + self.cluster.copy_timeout().await;
-        let (mut ended, mut is_ready) = (None, false);
-        while ended.is_none() && !is_ready && Instant::now() < deadline {
-            is_ready = self.cluster.await_ready_node(position, Duration::from_millis(100)).await;
-            ended = self.cluster.nodes[position].process.ended();
+    async fn inspect_corrupt_node(&mut self, slot: usize) -> anyhow::Result<(bool, String)> {
+        let deadline = Instant::now() + READY_TIMEOUT + self.cluster.state_transfer_timeout().await;
+        let (mut exit_status, mut is_ready) = (None, false);
+        while exit_status.is_none() && !is_ready && Instant::now() < deadline {
+            is_ready = self.cluster.await_ready_node(slot, Duration::from_millis(100)).await;
+            exit_status = self.cluster.nodes[slot].process.take_exit_status();
         }
-        let reported = if is_ready { Some(self.audit(position).await?) } else { None };
-        if ended.is_none() {
-            ended = self.await_exit(position, Duration::from_secs(1)).await;
+        let reported = if is_ready { Some(self.compare_log_with_leader(slot).await?) } else { None };
+        if exit_status.is_none() {
+            exit_status = self.await_exit(slot, Duration::from_secs(1)).await;
         }
-        let words = self.cluster.nodes[position].process.log_tail();
-        let words: String = words.rsplit(" | ").next().unwrap_or_default().chars().take(240).collect();
-        if let Some(status) = ended {
-            anyhow::ensure!(DISK_EXIT_CODES.contains(&status.code()), "the node exited ({status}): {words}");
-            return Ok((true, format!("the node refused to run ({status}: {words})")));
+        let log_tail = self.cluster.nodes[slot].process.log_tail();
+        let log_tail: String = log_tail.rsplit(" | ").next().unwrap_or_default().chars().take(240).collect();
+        if let Some(status) = exit_status {
+            anyhow::ensure!(DISK_EXIT_CODES.contains(&status.code()), "the node exited ({status}): {log_tail}");
+            return Ok((true, format!("the node refused to run ({status}: {log_tail})")));
         }
         Ok(match reported {
             Some(Ok(batches)) => (false, format!("the node returned {batches} batches unchanged")),
             Some(Err(problem)) if problem.kind == ProblemKind::StorageFailed => {
                 (false, format!("the node refused to serve its batches: {problem}"))
             }
-            Some(Err(_)) if self.has_found_corruption(position).await => (false, "the node began a repair".to_owned()),
+            Some(Err(_)) if self.has_found_corruption(slot).await => (false, "the node began a repair".to_owned()),
             Some(Err(problem)) => {
                 anyhow::bail!("the node failed to serve its batches with an unexpected error: {problem}")
             }
-            None => anyhow::bail!("the node neither exited nor rejoined the cluster: {words}"),
+            None => anyhow::bail!("the node neither exited nor rejoined the cluster: {log_tail}"),
         })
     }
 
     /// Compares a node's whole log with the leader's. Returns the number of batches, or the node's error.
-    pub(super) async fn audit(&mut self, position: usize) -> anyhow::Result<Result<usize, Problem>> {
+    pub(super) async fn compare_log_with_leader(&mut self, slot: usize) -> anyhow::Result<Result<usize, Problem>> {
         let leader = self.leader().await?;
-        let (audited, sound) = (self.cluster.direct(position)?, self.cluster.direct(leader)?);
-        let head = match audited.position(Consistency::Local).await {
+        let (node_client, leader_client) = (self.cluster.direct_client(slot)?, self.cluster.direct_client(leader)?);
+        let head = match node_client.position(Consistency::Local).await {
             Ok(head) => head,
             Err(problem) => return Ok(Err(problem)),
         };
-        let (reported, right) =
-            tokio::join!(read_back::read_order(&audited, &head), read_back::read_order(&sound, &head));
+        let (reported, expected) =
+            tokio::join!(read_back::read_log(&node_client, &head), read_back::read_log(&leader_client, &head));
         let reported = match reported {
             Ok(reported) => reported,
             Err(error) => return error.downcast::<Problem>().map(Err),
         };
-        let (batches, right) = (reported.len(), right.context("reading the leader's copy")?);
-        let copies = [(names(&[leader]), right), (names(&[position]), reported)];
-        read_back::compare(&copies, &mut self.findings);
+        let (batches, expected) = (reported.len(), expected.context("reading the leader's copy")?);
+        let copies = [(node_names(&[leader]), expected), (node_names(&[slot]), reported)];
+        read_back::compare_logs(&copies, &mut self.findings);
         Ok(Ok(batches))
     }
 }

@@ -16,7 +16,7 @@ pub(in crate::live) struct Loopback {
 }
 
 /// Finds two free ports.
-pub(super) fn site() -> io::Result<ProcessAddresses> {
+pub(super) fn allocate_addresses() -> io::Result<ProcessAddresses> {
     let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     // keep both listeners open until both ports are known, so that the ports differ
     let (grpc, http) = (TcpListener::bind(any)?, TcpListener::bind(any)?);
@@ -24,15 +24,15 @@ pub(super) fn site() -> io::Result<ProcessAddresses> {
 }
 
 impl Loopback {
-    pub(super) fn register_process(&self, pid: u32, place: LinkEnd) {
+    pub(super) fn register_process(&self, pid: u32, link_end: LinkEnd) {
         let mut pids = lock(&self.pids);
-        pids.retain(|_, other| *other != place);
-        pids.insert(pid, place);
+        pids.retain(|_, other| *other != link_end);
+        pids.insert(pid, link_end);
     }
 
     /// Identifies the process that opened a connection, by asking the kernel which process owns the socket.
-    pub(super) fn owner(&self, peer: SocketAddr, here: SocketAddr) -> LinkEnd {
+    pub(super) fn identify_peer(&self, peer: SocketAddr, local_address: SocketAddr) -> LinkEnd {
         let pids = lock(&self.pids).clone();
-        relay::connection_owner(peer, here, pids).unwrap_or(LinkEnd::Clients)
+        relay::connection_owner(peer, local_address, pids).unwrap_or(LinkEnd::Clients)
     }
 }

@@ -49,36 +49,36 @@ const BLACK_HOLE_MAC_ADDRESS: &str = "02:00:00:00:00:01";
 #[derive(Debug)]
 pub(in crate::live) struct Namespaces {
     hub: File,
-    inside: Mutex<BTreeMap<LinkEnd, File>>,
+    process_namespaces: Mutex<BTreeMap<LinkEnd, File>>,
     /// The commands that undo the current faults, each with the namespace to run it in (`None` is the hub).
-    undo: Mutex<BTreeSet<(Option<LinkEnd>, String)>>,
+    undo_commands: Mutex<BTreeSet<(Option<LinkEnd>, String)>>,
 }
 
 /// Returns the last two octets of a process's IP address: the kind of process and its index, which is at most 255.
-fn own(place: LinkEnd) -> [u8; 2] {
-    let nth = |position: usize| u8::try_from(position + 1).unwrap_or(u8::MAX);
-    match place {
-        LinkEnd::Node(position) => [1, nth(position)],
-        LinkEnd::Validator(position) => [2, nth(position)],
+fn host_octets(link_end: LinkEnd) -> [u8; 2] {
+    let nth = |slot: usize| u8::try_from(slot + 1).unwrap_or(u8::MAX);
+    match link_end {
+        LinkEnd::Node(slot) => [1, nth(slot)],
+        LinkEnd::Validator(slot) => [2, nth(slot)],
         LinkEnd::Prover => [3, 1],
         LinkEnd::Clients => [4, 1],
     }
 }
 
 /// The process's own address.
-fn address(place: LinkEnd) -> Ipv4Addr {
-    let [kind, number] = own(place);
+fn address(link_end: LinkEnd) -> Ipv4Addr {
+    let [kind, number] = host_octets(link_end);
     Ipv4Addr::new(10, 88, kind, number)
 }
 
 /// The address at which others see the process.
-pub(super) fn proxy_address(place: LinkEnd) -> Ipv4Addr {
-    let [kind, number] = own(place);
+pub(super) fn proxy_address(link_end: LinkEnd) -> Ipv4Addr {
+    let [kind, number] = host_octets(link_end);
     Ipv4Addr::new(10, 88, PROXY_OFFSET + kind, number)
 }
 
 /// Creates a namespace, which lasts as long as the file is open.
-fn namespace() -> io::Result<File> {
+fn create_namespace() -> io::Result<File> {
     let mut holder = Command::new("unshare")
         .args(["--net", "cat"])
         .stdin(Stdio::piped())
@@ -98,19 +98,19 @@ fn namespace() -> io::Result<File> {
         Some(Err(_)) | None => None,
     };
     drop(input);
-    let ended = holder.wait_with_output()?;
-    file.ok_or_else(|| io::Error::other(String::from_utf8_lossy(&ended.stderr).trim().to_owned()))
+    let holder_output = holder.wait_with_output()?;
+    file.ok_or_else(|| io::Error::other(String::from_utf8_lossy(&holder_output.stderr).trim().to_owned()))
 }
 
 /// Returns a path through which other processes can open the namespace. The path is valid while the file is open.
-fn path(namespace: &File) -> String {
+fn namespace_path(namespace: &File) -> String {
     format!("/proc/{}/fd/{}", std::process::id(), namespace.as_raw_fd())
 }
 
 /// Runs these `ip` commands in a namespace.
-fn ip(namespace: &File, lines: &str) -> io::Result<()> {
+fn run_ip_commands(namespace: &File, lines: &str) -> io::Result<()> {
     let mut child = Command::new("nsenter")
-        .arg(format!("--net={}", path(namespace)))
+        .arg(format!("--net={}", namespace_path(namespace)))
         .args(["ip", "-force", "-batch", "-"])
         .stdin(Stdio::piped())
         .stdout(Stdio::null())
@@ -131,51 +131,52 @@ impl Namespaces {
     /// Creates a network without any processes. Fails if namespaces are unsupported or not permitted.
     pub(super) fn new() -> io::Result<Self> {
         // first test every required operation on a throwaway network
-        let probe = Self::hub()?;
-        probe.site(LinkEnd::Prover)?;
-        let words = probe.command(LinkEnd::Prover, Path::new("true"));
-        let started = words.split_first().map(|(program, arguments)| Command::new(program).args(arguments).output());
+        let probe = Self::create_hub()?;
+        probe.allocate_addresses(LinkEnd::Prover)?;
+        let command_line = probe.command(LinkEnd::Prover, Path::new("true"));
+        let started =
+            command_line.split_first().map(|(executable, arguments)| Command::new(executable).args(arguments).output());
         let output = started.ok_or(io::ErrorKind::Other)??;
         if !output.status.success() {
             return Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned()));
         }
-        Self::hub()
+        Self::create_hub()
     }
 
-    fn hub() -> io::Result<Self> {
-        let hub = namespace()?;
+    fn create_hub() -> io::Result<Self> {
+        let hub = create_namespace()?;
         let clients = proxy_address(LinkEnd::Clients);
-        ip(
+        run_ip_commands(
             &hub,
             &format!(
                 "link set lo up\nlink add hub address {BRIDGE_MAC_ADDRESS} type bridge\naddr add {HUB_ADDRESS}/{SUBNET_PREFIX_LENGTH} dev hub\n\
                  addr add {clients}/32 dev hub\nlink set hub up\n"
             ),
         )?;
-        ip(&hub, &NAME_SERVERS.map(|address| format!("addr add {address}/32 dev hub\n")).concat())?;
-        Ok(Self { hub, inside: Mutex::default(), undo: Mutex::default() })
+        run_ip_commands(&hub, &NAME_SERVERS.map(|address| format!("addr add {address}/32 dev hub\n")).concat())?;
+        Ok(Self { hub, process_namespaces: Mutex::default(), undo_commands: Mutex::default() })
     }
 
     pub(super) fn enter(&self) -> io::Result<()> {
         Ok(move_into_link_name_space(self.hub.as_fd(), Some(LinkNameSpaceType::Network))?)
     }
 
-    pub(super) fn site(&self, place: LinkEnd) -> io::Result<ProcessAddresses> {
-        let inside = namespace()?;
-        let (address, proxy_address) = (address(place), proxy_address(place));
-        ip(
+    pub(super) fn allocate_addresses(&self, link_end: LinkEnd) -> io::Result<ProcessAddresses> {
+        let inside = create_namespace()?;
+        let (address, proxy_address) = (address(link_end), proxy_address(link_end));
+        run_ip_commands(
             &self.hub,
             &format!(
-                "link add {place} type veth peer name eth0 netns {}\nlink set {place} master hub up\n\
+                "link add {link_end} type veth peer name eth0 netns {}\nlink set {link_end} master hub up\n\
                  addr add {proxy_address}/32 dev hub\n",
-                path(&inside)
+                namespace_path(&inside)
             ),
         )?;
-        ip(
+        run_ip_commands(
             &inside,
             &format!("link set lo up\naddr add {address}/{SUBNET_PREFIX_LENGTH} dev eth0\nlink set eth0 up\n"),
         )?;
-        lock(&self.inside).insert(place, inside);
+        lock(&self.process_namespaces).insert(link_end, inside);
         let at = |address: Ipv4Addr, port| SocketAddr::from((address, port));
         Ok(ProcessAddresses {
             grpc: at(address, GRPC_PORT),
@@ -186,23 +187,28 @@ impl Namespaces {
 
     /// Returns the command that runs `executable` in the namespace of `link_end`. The kernel kills the process, even if
     /// it is suspended, when the thread that started it exits, so that thread must last for the whole run.
-    pub(super) fn command(&self, place: LinkEnd, program: &Path) -> Vec<OsString> {
-        let namespace = lock(&self.inside).get(&place).map_or_else(|| path(&self.hub), path);
+    pub(super) fn command(&self, link_end: LinkEnd, executable: &Path) -> Vec<OsString> {
+        let namespace =
+            lock(&self.process_namespaces).get(&link_end).map_or_else(|| namespace_path(&self.hub), namespace_path);
         let entered = format!("--net={namespace}");
         let wrapped = ["nsenter", &entered, "setpriv", "--pdeathsig", "KILL", "--"];
-        wrapped.into_iter().map(OsString::from).chain([program.into()]).collect()
+        wrapped.into_iter().map(OsString::from).chain([executable.into()]).collect()
     }
 
-    pub(super) fn owner(&self, peer: IpAddr) -> LinkEnd {
-        lock(&self.inside).keys().copied().find(|place| address(*place) == peer).unwrap_or(LinkEnd::Clients)
+    pub(super) fn identify_peer(&self, peer: IpAddr) -> LinkEnd {
+        lock(&self.process_namespaces)
+            .keys()
+            .copied()
+            .find(|link_end| address(*link_end) == peer)
+            .unwrap_or(LinkEnd::Clients)
     }
 
-    fn run_with_undo(&self, place: Option<LinkEnd>, command_line: &str, undo: String) -> io::Result<bool> {
-        let inside = lock(&self.inside);
-        let namespace = place.map_or(Some(&self.hub), |place| inside.get(&place));
+    fn run_with_undo(&self, link_end: Option<LinkEnd>, command_line: &str, undo: String) -> io::Result<bool> {
+        let inside = lock(&self.process_namespaces);
+        let namespace = link_end.map_or(Some(&self.hub), |link_end| inside.get(&link_end));
         let Some(namespace) = namespace else { return Ok(false) };
-        lock(&self.undo).insert((place, undo));
-        ip(namespace, command_line).map(|()| true)
+        lock(&self.undo_commands).insert((link_end, undo));
+        run_ip_commands(namespace, command_line).map(|()| true)
     }
 
     /// Drops packets from `from` to `to` by mapping the proxy of `to` to an unused hardware address. Clients have no
@@ -216,38 +222,39 @@ impl Namespaces {
 
     /// Drops the packets that other processes send to this process's proxy. Otherwise the proxy would stay reachable
     /// while its process is disconnected, unlike on a real network.
-    fn cut_off(&self, place: LinkEnd) -> io::Result<()> {
-        let others: Vec<LinkEnd> = lock(&self.inside).keys().copied().filter(|other| *other != place).collect();
-        others.into_iter().try_for_each(|other| self.cut(other, place).map(drop))
+    fn isolate_proxy(&self, link_end: LinkEnd) -> io::Result<()> {
+        let others: Vec<LinkEnd> =
+            lock(&self.process_namespaces).keys().copied().filter(|other| *other != link_end).collect();
+        others.into_iter().try_for_each(|other| self.cut(other, link_end).map(drop))
     }
 
-    pub(super) fn unplug(&self, place: LinkEnd) -> io::Result<()> {
-        self.run_with_undo(None, &format!("link set {place} down\n"), format!("link set {place} up\n"))?;
-        self.cut_off(place)
+    pub(super) fn unplug(&self, link_end: LinkEnd) -> io::Result<()> {
+        self.run_with_undo(None, &format!("link set {link_end} down\n"), format!("link set {link_end} up\n"))?;
+        self.isolate_proxy(link_end)
     }
 
-    pub(super) fn take_address(&self, place: LinkEnd) -> io::Result<()> {
-        let address = address(place);
-        let say = |verb: &str| format!("addr {verb} {address}/{SUBNET_PREFIX_LENGTH} dev eth0\n");
-        self.run_with_undo(Some(place), &say("del"), say("add"))?;
-        self.cut_off(place)
+    pub(super) fn remove_address(&self, link_end: LinkEnd) -> io::Result<()> {
+        let address = address(link_end);
+        let addr_command = |verb: &str| format!("addr {verb} {address}/{SUBNET_PREFIX_LENGTH} dev eth0\n");
+        self.run_with_undo(Some(link_end), &addr_command("del"), addr_command("add"))?;
+        self.isolate_proxy(link_end)
     }
 
     /// Undoes every network fault, continuing after failures, and returns the first error.
     pub(super) fn heal(&self) -> io::Result<()> {
-        let inside = lock(&self.inside);
+        let inside = lock(&self.process_namespaces);
         let mut lines: BTreeMap<Option<LinkEnd>, String> = BTreeMap::new();
-        for (place, line) in std::mem::take(&mut *lock(&self.undo)) {
-            lines.entry(place).or_default().push_str(&line);
+        for (link_end, line) in std::mem::take(&mut *lock(&self.undo_commands)) {
+            lines.entry(link_end).or_default().push_str(&line);
         }
-        let undone: Vec<io::Result<()>> = lines
+        let results: Vec<io::Result<()>> = lines
             .into_iter()
-            .filter_map(|(place, lines)| {
-                let namespace = place.map_or(Some(&self.hub), |place| inside.get(&place))?;
-                Some(ip(namespace, &lines))
+            .filter_map(|(link_end, lines)| {
+                let namespace = link_end.map_or(Some(&self.hub), |link_end| inside.get(&link_end))?;
+                Some(run_ip_commands(namespace, &lines))
             })
             .collect();
-        undone.into_iter().collect()
+        results.into_iter().collect()
     }
 }
 
@@ -264,18 +271,19 @@ mod tests {
     const NO_DATA_TIMEOUT: Duration = Duration::from_millis(400);
 
     /// Creates a network with `count` nodes.
-    fn nodes(count: usize) -> Namespaces {
+    fn network_with_nodes(count: usize) -> Namespaces {
         let network = Namespaces::new().expect("this test needs network namespaces");
-        for position in 0..count {
-            network.site(LinkEnd::Node(position)).unwrap();
+        for slot in 0..count {
+            network.allocate_addresses(LinkEnd::Node(slot)).unwrap();
         }
         network
     }
 
     /// Runs a function in the namespace of `link_end`, or in the hub for clients. Sockets stay in the namespace that
     /// created them.
-    fn at<T: Send>(network: &Namespaces, place: LinkEnd, make: impl FnOnce() -> T + Send) -> T {
-        let inside = lock(&network.inside).get(&place).map_or(&network.hub, |inside| inside).try_clone().unwrap();
+    fn in_namespace<T: Send>(network: &Namespaces, link_end: LinkEnd, make: impl FnOnce() -> T + Send) -> T {
+        let inside =
+            lock(&network.process_namespaces).get(&link_end).map_or(&network.hub, |inside| inside).try_clone().unwrap();
         thread::scope(|scope| {
             scope
                 .spawn(move || {
@@ -289,24 +297,25 @@ mod tests {
 
     /// A connection between the runner and a node; returns both ends.
     fn connection(network: &Namespaces, node: usize) -> (TcpStream, TcpStream) {
-        let listener = at(network, LinkEnd::Node(node), || {
+        let listener = in_namespace(network, LinkEnd::Node(node), || {
             TcpListener::bind((address(LinkEnd::Node(node)), GRPC_PORT)).unwrap()
         });
-        let near = at(network, LinkEnd::Clients, || TcpStream::connect(listener.local_addr().unwrap()).unwrap());
-        let (far, peer) = listener.accept().unwrap();
+        let runner_end =
+            in_namespace(network, LinkEnd::Clients, || TcpStream::connect(listener.local_addr().unwrap()).unwrap());
+        let (node_end, peer) = listener.accept().unwrap();
         assert_eq!(peer.ip(), HUB_ADDRESS);
-        (near, far)
+        (runner_end, node_end)
     }
 
-    fn assert_delivers(from: &mut TcpStream, to: &mut TcpStream, word: u8) {
-        from.write_all(&[word]).unwrap();
-        assert_arrives(to, word);
+    fn assert_delivers(from: &mut TcpStream, to: &mut TcpStream, payload: u8) {
+        from.write_all(&[payload]).unwrap();
+        assert_arrives(to, payload);
     }
 
-    fn assert_arrives(to: &mut TcpStream, word: u8) {
-        let mut taken = [0];
-        to.read_exact(&mut taken).unwrap();
-        assert_eq!(taken, [word]);
+    fn assert_arrives(to: &mut TcpStream, payload: u8) {
+        let mut received = [0];
+        to.read_exact(&mut received).unwrap();
+        assert_eq!(received, [payload]);
     }
 
     fn assert_silent(end: &mut TcpStream) {
@@ -319,83 +328,87 @@ mod tests {
     #[test]
     #[ignore = "needs root"]
     fn a_pulled_cable_holds_data_back_and_keeps_connections_open() {
-        let network = nodes(2);
-        let ((mut near, mut far), (mut other, mut other_far)) = (connection(&network, 0), connection(&network, 1));
-        assert_delivers(&mut near, &mut far, b'a');
+        let network = network_with_nodes(2);
+        let ((mut runner_end, mut node_end), (mut other, mut other_node_end)) =
+            (connection(&network, 0), connection(&network, 1));
+        assert_delivers(&mut runner_end, &mut node_end, b'a');
         network.unplug(LinkEnd::Node(0)).unwrap();
-        near.write_all(b"b").unwrap();
-        far.write_all(b"c").unwrap();
-        assert_silent(&mut far);
-        assert_silent(&mut near);
+        runner_end.write_all(b"b").unwrap();
+        node_end.write_all(b"c").unwrap();
+        assert_silent(&mut node_end);
+        assert_silent(&mut runner_end);
         // a new connection attempt times out instead of being refused
         let proxy_address = SocketAddr::from((proxy_address(LinkEnd::Node(0)), PROXY_PORT));
-        let refused = at(&network, LinkEnd::Node(1), || {
+        let refused = in_namespace(&network, LinkEnd::Node(1), || {
             TcpStream::connect_timeout(&proxy_address, NO_DATA_TIMEOUT).unwrap_err()
         });
         assert_eq!(refused.kind(), io::ErrorKind::TimedOut);
-        assert_delivers(&mut other, &mut other_far, b'd');
+        assert_delivers(&mut other, &mut other_node_end, b'd');
         network.heal().unwrap();
-        assert_arrives(&mut far, b'b');
-        assert_arrives(&mut near, b'c');
-        let error = at(&network, LinkEnd::Node(1), || TcpStream::connect(proxy_address).unwrap_err());
+        assert_arrives(&mut node_end, b'b');
+        assert_arrives(&mut runner_end, b'c');
+        let error = in_namespace(&network, LinkEnd::Node(1), || TcpStream::connect(proxy_address).unwrap_err());
         assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
     }
 
     #[test]
     #[ignore = "needs root"]
     fn the_bridge_keeps_its_hardware_address_when_nodes_join() {
-        let network = nodes(3);
-        let shown =
-            at(&network, LinkEnd::Clients, || Command::new("ip").args(["link", "show", "hub"]).output().unwrap());
+        let network = network_with_nodes(3);
+        let shown = in_namespace(&network, LinkEnd::Clients, || {
+            Command::new("ip").args(["link", "show", "hub"]).output().unwrap()
+        });
         let shown = String::from_utf8(shown.stdout).unwrap();
         assert!(shown.contains(&format!("link/ether {BRIDGE_MAC_ADDRESS}")), "{shown}");
     }
 
     #[test]
     #[ignore = "needs root"]
-    fn a_connection_outlives_its_address() {
-        let network = nodes(1);
-        let (mut near, mut far) = connection(&network, 0);
-        network.take_address(LinkEnd::Node(0)).unwrap();
-        near.write_all(b"a").unwrap();
-        assert_silent(&mut far);
+    fn a_connection_survives_the_temporary_removal_of_its_address() {
+        let network = network_with_nodes(1);
+        let (mut runner_end, mut node_end) = connection(&network, 0);
+        network.remove_address(LinkEnd::Node(0)).unwrap();
+        runner_end.write_all(b"a").unwrap();
+        assert_silent(&mut node_end);
         let hub = SocketAddr::from((HUB_ADDRESS, GRPC_PORT));
-        let error = at(&network, LinkEnd::Node(0), || TcpStream::connect(hub).unwrap_err());
+        let error = in_namespace(&network, LinkEnd::Node(0), || TcpStream::connect(hub).unwrap_err());
         assert_eq!(error.kind(), io::ErrorKind::NetworkUnreachable);
         network.heal().unwrap();
-        assert_arrives(&mut far, b'a');
-        assert_delivers(&mut far, &mut near, b'b');
+        assert_arrives(&mut node_end, b'a');
+        assert_delivers(&mut node_end, &mut runner_end, b'b');
     }
 
     #[test]
     #[ignore = "needs root"]
     fn a_cut_affects_only_one_direction_of_one_link() {
-        let network = nodes(3);
+        let network = network_with_nodes(3);
         let [first, second, third] = [0, 1, 2].map(LinkEnd::Node);
-        let socket = |place, address: Ipv4Addr| at(&network, place, || UdpSocket::bind((address, GRPC_PORT)).unwrap());
-        let [of_second, of_third] = [second, third].map(|place| socket(place, address(place)));
+        let socket = |link_end, address: Ipv4Addr| {
+            in_namespace(&network, link_end, || UdpSocket::bind((address, GRPC_PORT)).unwrap())
+        };
+        let [second_socket, third_socket] = [second, third].map(|link_end| socket(link_end, address(link_end)));
         // the sockets of the proxies in front of the first and the second node
-        let [to_first, to_second] = [first, second].map(|place| socket(LinkEnd::Clients, proxy_address(place)));
-        let send = |from: &UdpSocket, to: Ipv4Addr, word: &[u8]| from.send_to(word, (to, GRPC_PORT)).unwrap();
+        let [to_first, to_second] = [first, second].map(|link_end| socket(LinkEnd::Clients, proxy_address(link_end)));
+        let send = |from: &UdpSocket, to: Ipv4Addr, payload: &[u8]| from.send_to(payload, (to, GRPC_PORT)).unwrap();
         let next = |at: &UdpSocket| {
-            let mut word = [0; 8];
-            let (length, from) = at.recv_from(&mut word).unwrap();
-            (String::from_utf8(word[..length].to_vec()).unwrap(), from.ip())
+            let mut payload = [0; 8];
+            let (length, from) = at.recv_from(&mut payload).unwrap();
+            (String::from_utf8(payload[..length].to_vec()).unwrap(), from.ip())
         };
         assert!(network.cut(second, first).unwrap());
-        send(&of_second, proxy_address(first), b"lost");
-        send(&of_second, proxy_address(second), b"other");
+        send(&second_socket, proxy_address(first), b"lost");
+        send(&second_socket, proxy_address(second), b"other");
         assert_eq!(next(&to_second), ("other".to_owned(), address(second).into()));
-        send(&of_third, proxy_address(first), b"third");
+        send(&third_socket, proxy_address(first), b"third");
         assert_eq!(next(&to_first), ("third".to_owned(), address(third).into()));
         send(&to_first, address(second), b"back");
-        assert_eq!(next(&of_second), ("back".to_owned(), proxy_address(first).into()));
+        assert_eq!(next(&second_socket), ("back".to_owned(), proxy_address(first).into()));
         network.heal().unwrap();
-        send(&of_second, proxy_address(first), b"found");
+        send(&second_socket, proxy_address(first), b"found");
         assert_eq!(next(&to_first), ("found".to_owned(), address(second).into()));
         // clients have no namespace, so only the proxies can block their traffic
         assert!(!network.cut(LinkEnd::Clients, first).unwrap());
-        assert_eq!(network.owner(address(third).into()), third);
-        assert_eq!(network.owner(HUB_ADDRESS.into()), LinkEnd::Clients);
+        assert_eq!(network.identify_peer(address(third).into()), third);
+        assert_eq!(network.identify_peer(HUB_ADDRESS.into()), LinkEnd::Clients);
     }
 }

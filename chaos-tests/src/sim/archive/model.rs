@@ -32,15 +32,15 @@ pub struct ArchiveModel {
     /// All batches up to this one were found in the archive.
     archived_batch: u64,
     /// The numbers of the attestations that have not been looked up in the archive yet.
-    unarchived: BTreeSet<u64>,
+    unchecked_attestations: BTreeSet<u64>,
 }
 
 impl ArchiveModel {
     /// A model of a ledger that has pruned nothing yet.
     #[must_use]
     pub fn new(archive: &SimArchive) -> Self {
-        let (attestations, proofs, unarchived) = Default::default();
-        Self { archive: archive.clone(), attestations, proofs, archived_batch: 0, unarchived }
+        let (attestations, proofs, unchecked_attestations) = Default::default();
+        Self { archive: archive.clone(), attestations, proofs, archived_batch: 0, unchecked_attestations }
     }
 
     /// Reads the new attestations, and checks invariant 13 on every running replica. Call it before attestations can be pruned.
@@ -50,13 +50,13 @@ impl ArchiveModel {
     pub fn check_proofs(&mut self) -> Result<(), String> {
         for (id, replica) in self.archive.cluster.replicas() {
             let next = self.attestations.last_key_value().map_or(1, |(number, _)| number + 1);
-            let Some(new) = retained(replica.state(), next) else { continue };
-            new.into_iter().try_for_each(|(number, bytes)| self.add(number, &bytes))?;
+            let Some(new) = retained_attestations(replica.state(), next) else { continue };
+            new.into_iter().try_for_each(|(number, bytes)| self.add_attestation(number, &bytes))?;
             let status = replica.state().proof_status();
             self.archive.world.count_checks(Property::GaplessProofs, 1);
             for batch in 1..=status.attested_batch {
                 let (proofs, required) = (self.proofs.get(&batch).map_or(0, BTreeSet::len), status.required);
-                if proofs < usize::from(required) && !self.is_acknowledged(batch) {
+                if proofs < usize::from(required) && !self.is_in_acknowledged_gap(batch) {
                     return Err(format!(
                         "batch {batch} counts as attested on node {id}, with {proofs} of {required} proofs"
                     ));
@@ -76,8 +76,8 @@ impl ArchiveModel {
         for (_, replica) in cluster.replicas() {
             let state = replica.state();
             first_retained = state.earliest_evidence_batch().max(first_retained);
-            let Some(retained) = retained(state, 1) else { continue };
-            let applied = self.unarchived.range(..=state.proof_status().attestations);
+            let Some(retained) = retained_attestations(state, 1) else { continue };
+            let applied = self.unchecked_attestations.range(..=state.proof_status().attestations);
             pruned.extend(applied.filter(|number| !retained.contains_key(*number)));
         }
         if self.archived_batch + 1 < first_retained || !pruned.is_empty() {
@@ -103,7 +103,7 @@ impl ArchiveModel {
                     "attestation {number} of batch {batch} is pruned, but the archive does not have it"
                 ));
             }
-            self.unarchived.remove(&number);
+            self.unchecked_attestations.remove(&number);
         }
         Ok(())
     }
@@ -111,7 +111,7 @@ impl ArchiveModel {
     /// Audits the ledger from its first batch. Fails unless this many provers have proved every batch.
     pub fn audit(&self, required: usize) -> LocalBoxFuture<'_, Result<(), String>> {
         async move {
-            let newest = self.archive.cluster.observations().newest();
+            let newest = self.archive.cluster.observations().newest_batch();
             let report = Box::pin(self.audit_report(required)).await;
             let AuditReport { audit, unattested, .. } = report.map_err(|fault| format!("the audit fails: {fault}"))?;
             self.archive.world.count_checks(Property::Attestations, usize::try_from(audit.batches).unwrap_or_default());
@@ -134,13 +134,13 @@ impl ArchiveModel {
             first_batch: 1,
             last_batch: None,
         };
-        let start = (Replay::genesis(cluster.identity().cluster, 0, world.number()), AuditProgress::default());
+        let start = (Replay::genesis(cluster.identity().cluster, 0, world.next_u64()), AuditProgress::default());
         let mut audit = ArchiveAudit::begin(&client, &**reader, None, &options, start).await?;
         while audit.advance(&mut |_| {}).await? {}
         Ok(audit.finish().await?)
     }
 
-    fn add(&mut self, number: u64, bytes: &[u8]) -> Result<(), String> {
+    fn add_attestation(&mut self, number: u64, bytes: &[u8]) -> Result<(), String> {
         let attestation: Attestation =
             borsh::from_slice(bytes).map_err(|fault| format!("attestation {number}: {fault}"))?;
         let (key, statement) = (attestation.prover, &attestation.findings.statement);
@@ -153,14 +153,14 @@ impl ArchiveModel {
                 self.proofs.entry(batch).or_default().insert(key);
             }
         }
-        self.unarchived.insert(number);
+        self.unchecked_attestations.insert(number);
         self.attestations.insert(number, attestation);
         Ok(())
     }
 
-    fn is_acknowledged(&self, batch: u64) -> bool {
+    fn is_in_acknowledged_gap(&self, batch: u64) -> bool {
         let log = self.archive.cluster.observations();
-        (batch..=log.newest()).filter_map(|later| Setting::of(log.batch(later)?.change.as_ref()?)).any(|setting| {
+        (batch..=log.newest_batch()).filter_map(|later| Setting::of(log.batch(later)?.change.as_ref()?)).any(|setting| {
             matches!(setting, Setting::AcknowledgeGap { first_batch, last_batch } if (first_batch..=last_batch).contains(&batch))
         })
     }
@@ -168,7 +168,7 @@ impl ArchiveModel {
 
 /// Returns a replica's attestations, starting at number `from`. Returns `None` if the replica's disk has failed, which
 /// other checks cover.
-fn retained(state: &LedgerState, mut from: u64) -> Option<BTreeMap<u64, bytes::Bytes>> {
+fn retained_attestations(state: &LedgerState, mut from: u64) -> Option<BTreeMap<u64, bytes::Bytes>> {
     let mut all = BTreeMap::new();
     loop {
         let page = state.attestations(from, ATTESTATIONS_MAX).ok()?;

@@ -34,58 +34,59 @@ const CHANGE_ATTEMPTS: (Duration, usize) = (Duration::from_secs(2), 1_000);
 pub(super) struct ArchiveNemesis {
     pub(super) archive: SimArchive,
     pub(super) provers: Provers,
-    pub(super) required: usize,
-    pub(super) dice: SeededRng,
+    pub(super) required_provers: usize,
+    pub(super) rng: SeededRng,
 }
 
 impl ArchiveNemesis {
     /// Causes faults until this virtual time, then repairs everything and lets the operators finish.
     pub(super) async fn run(
         &self,
-        of_cluster: SimNemesis,
+        cluster_nemesis: SimNemesis,
         options: &SimulationOptions,
         schedule: &FaultSchedule,
         until: Duration,
     ) {
-        let (world, dice) = (&self.archive.world, &self.dice);
-        let share = |kind: SimFault| match kind.needs_archive() {
+        let (world, rng) = (&self.archive.world, &self.rng);
+        let weight = |kind: SimFault| match kind.needs_archive() {
             true => ARCHIVE_FAULT_WEIGHT,
-            false => usize::from(kind.suits_any_cluster() && dice.chance(FAULT_KIND_PER_MILLE)),
+            false => usize::from(kind.applies_to_any_cluster() && rng.chance(FAULT_KIND_PER_MILLE)),
         };
-        let drawn = SimFault::value_variants().iter().flat_map(|kind| vec![*kind; share(*kind)]).collect();
-        let kinds: Vec<SimFault> = if options.kinds.is_empty() { drawn } else { options.kinds.clone() };
+        let drawn = SimFault::value_variants().iter().flat_map(|kind| vec![*kind; weight(*kind)]).collect();
+        let kinds: Vec<SimFault> = if options.fault_kinds.is_empty() { drawn } else { options.fault_kinds.clone() };
         // each prover and the archive can have only one active fault at a time
         let provers: Vec<(usize, Arc<Mutex<()>>)> = (0..self.provers.count()).map(|it| (it, Arc::default())).collect();
         let (archive, mut faults) = (Arc::new(Mutex::new(())), JoinSet::new());
         // an archive that starts late has to backfill its log
-        let (starting, delay) = (self.archive.clone(), self.outage());
+        let (starting, delay) = (self.archive.clone(), self.outage_duration());
         faults.spawn(async move {
             sleep(delay).await;
             starting.set_running(true);
         });
         for number in 0.. {
-            sleep(Duration::from_millis(dice.between(FAULT_INTERVAL_MS))).await;
+            sleep(Duration::from_millis(rng.between(FAULT_INTERVAL_MS))).await;
             if world.now() >= until {
                 break;
             }
-            let (drawn, one) =
-                (dice.pick(&kinds).zip(dice.pick(&provers)), Self { dice: dice.branch(), ..self.clone() });
-            let Some((&kind, (prover, busy))) = drawn.filter(|_| !options.left_out.contains(&number)) else { continue };
-            lock(schedule).push(ScheduledFault { number, at: world.now(), kind });
+            let (drawn, nemesis) = (rng.pick(&kinds).zip(rng.pick(&provers)), Self { rng: rng.fork(), ..self.clone() });
+            let Some((&kind, (prover, busy))) = drawn.filter(|_| !options.skipped_faults.contains(&number)) else {
+                continue;
+            };
+            lock(schedule).push(ScheduledFault { number, started_at: world.now(), kind });
             world.record(&TraceEvent::Fault(&format!("{kind:?}")));
             let (prover, busy) = (*prover, if kind == SimFault::InterruptArchive { &archive } else { busy });
             if kind.needs_archive() {
                 let Ok(busy) = Arc::clone(busy).try_lock_owned() else { continue };
                 faults.spawn(async move {
-                    one.cause(kind, prover).await;
+                    nemesis.inject(kind, prover).await;
                     drop(busy);
                 });
-            } else if !of_cluster.clone().cause_one(kind, one.dice, until) {
+            } else if !cluster_nemesis.clone().inject_one(kind, nemesis.rng, until) {
                 continue;
             }
             world.count_fault(&format!("{kind:?}"));
         }
-        of_cluster.repair().await;
+        cluster_nemesis.repair_all().await;
         faults.join_all().await;
     }
 
@@ -93,7 +94,7 @@ impl ArchiveNemesis {
     pub(super) async fn configure(&self, change: ConfigurationChange) {
         let SimArchive { world, cluster, .. } = &self.archive;
         for _ in 0..CHANGE_ATTEMPTS.1 {
-            if let Some((group, replica)) = cluster.some_running().and_then(|id| cluster.replica(id)) {
+            if let Some((group, replica)) = cluster.random_running_node().and_then(|id| cluster.replica(id)) {
                 let (change, deadline) = (change.clone(), Instant::now() + CHANGE_ATTEMPTS.0);
                 let result = group.spawn(async move { replica.configure(change, deadline).await }).await;
                 if matches!(result, Ok(Ok(()) | Err(ConfigureFault::NoEffect))) {
@@ -105,22 +106,22 @@ impl ArchiveNemesis {
         world.violation(Property::Recovery, format!("the ledger does not accept {change:?}"));
     }
 
-    async fn cause(&self, kind: SimFault, prover: usize) {
+    async fn inject(&self, kind: SimFault, prover: usize) {
         if kind == SimFault::InterruptArchive {
             self.interrupt_archive().await;
         } else if kind == SimFault::ReplaceProverKey {
             self.replace_key(prover).await;
         } else {
             self.archive.world.tally("a prover loses its disk");
-            self.provers.setup(prover, |setup| setup.replace_disk(None));
-            self.restart(prover, self.outage()).await;
+            self.provers.with_setup(prover, |setup| setup.replace_disk(None));
+            self.restart(prover, self.outage_duration()).await;
         }
     }
 
     /// Returns a random outage duration, which is either short or longer than the retention period.
-    fn outage(&self) -> Duration {
-        let millis = if self.dice.chance(250) { KEEP_HISTORY_MS_MIN..=2 * KEEP_HISTORY_MS_MIN } else { 1..=3_000 };
-        Duration::from_millis(self.dice.between(millis))
+    fn outage_duration(&self) -> Duration {
+        let millis = if self.rng.chance(250) { KEEP_HISTORY_MS_MIN..=2 * KEEP_HISTORY_MS_MIN } else { 1..=3_000 };
+        Duration::from_millis(self.rng.between(millis))
     }
 
     async fn restart(&self, prover: usize, downtime: Duration) {
@@ -131,46 +132,50 @@ impl ArchiveNemesis {
 
     async fn interrupt_archive(&self) {
         self.archive.world.tally("the archive is interrupted");
-        match self.dice.between(0..=4) {
+        match self.rng.between(0..=4) {
             0 => self.archive.set_storage(StoreCondition::Unavailable),
             1 => self.archive.set_storage(StoreCondition::Refusing),
             2 => self.archive.set_storage(StoreCondition::LosingResponses),
             _ => self.archive.set_running(false),
         }
-        sleep(self.outage()).await;
+        sleep(self.outage_duration()).await;
         self.archive.set_storage(StoreCondition::Healthy);
         self.archive.set_running(true);
     }
 
     async fn replace_key(&self, prover: usize) {
-        let Self { archive: SimArchive { world, cluster, .. }, provers, dice, .. } = self;
-        let (before, key) = (provers.setup(prover, |setup| setup.clone()), SigningKey::from_seed(dice.key_seed()));
-        let (old, is_stolen) = (before.options.key.party(), dice.chance(500));
+        let Self { archive: SimArchive { world, cluster, .. }, provers, rng, .. } = self;
+        let (before, key) = (provers.with_setup(prover, |setup| setup.clone()), SigningKey::from_seed(rng.key_seed()));
+        let (old, is_stolen) = (before.options.key.party(), rng.chance(500));
         let add = ConfigurationChange::AddProvers(vec![key.party()]);
         let remove = ConfigurationChange::RemoveProvers(vec![old]);
         // the ledger refuses to have fewer prover keys than it requires, unless it has no prover keys at all
-        let adds_first = !is_stolen || self.required > 1;
+        let adds_first = !is_stolen || self.required_provers > 1;
         if adds_first {
             self.configure(add.clone()).await;
         }
         if is_stolen {
             world.tally("a key is removed while its prover runs");
             self.configure(remove.clone()).await;
-            sleep(self.outage()).await;
+            sleep(self.outage_duration()).await;
         }
         if !adds_first {
             self.configure(add).await;
         }
         provers.stop(prover).await;
         let has_attested = cluster.replicas().iter().any(|(_, it)| it.state().coverage().proved_by.contains_key(&old));
-        let succeeds = (dice.chance(500) && has_attested).then_some(old);
-        world.tally(if succeeds.is_some() { "a key succeeds another" } else { "a key starts without a predecessor" });
-        let checkpoint = provers.newest_checkpoint((prover + usize::from(dice.chance(600))) % provers.count());
+        let predecessor = (rng.chance(500) && has_attested).then_some(old);
+        world.tally(if predecessor.is_some() {
+            "a key succeeds another"
+        } else {
+            "a key starts without a predecessor"
+        });
+        let checkpoint = provers.newest_checkpoint((prover + usize::from(rng.chance(600))) % provers.count());
         // without peers and the archive, a checkpoint that is too new leaves a gap
-        let is_isolated = dice.chance(600);
-        provers.setup(prover, |setup| {
-            (setup.options.key, setup.options.succeeds) = (key, succeeds);
-            if is_isolated || dice.chance(400) {
+        let is_isolated = rng.chance(600);
+        provers.with_setup(prover, |setup| {
+            (setup.options.key, setup.options.predecessor) = (key, predecessor);
+            if is_isolated || rng.chance(400) {
                 setup.replace_disk(checkpoint);
             }
             if is_isolated {
@@ -178,12 +183,12 @@ impl ArchiveNemesis {
             }
         });
         self.restart(prover, Duration::ZERO).await;
-        sleep(self.outage()).await;
+        sleep(self.outage_duration()).await;
         if !is_stolen {
             self.configure(remove).await;
         }
         if is_isolated {
-            provers.setup(prover, |setup| (setup.has_peers, setup.archive) = (before.has_peers, before.archive));
+            provers.with_setup(prover, |setup| (setup.has_peers, setup.archive) = (before.has_peers, before.archive));
             self.restart(prover, Duration::ZERO).await;
         }
     }

@@ -12,7 +12,7 @@ use ledger::signature::SigningKey;
 use tokio::time::{Instant, sleep};
 
 use super::nemesis::ArchiveNemesis;
-use super::{ArchiveModel, SimArchive, address};
+use super::{ArchiveModel, SimArchive, backup_address};
 use crate::check::Property;
 use crate::sim::client::SimClient;
 use crate::sim::clock::NodeClock;
@@ -24,7 +24,9 @@ use crate::sim::options::SimulationOptions;
 use crate::sim::provers::Provers;
 use crate::sim::recorder::Recorder;
 use crate::sim::replicas;
-use crate::sim::run::{PRUNING_VALIDITY, RECOVERY_TIMEOUT, RunArtifacts, SeedReport, compacted, draw_cluster, recover};
+use crate::sim::run::{
+    PRUNING_VALIDITY, RECOVERY_TIMEOUT, RunArtifacts, SeedReport, check_recovery, count_compacted_logs, draw_cluster,
+};
 use crate::sim::world::Simulation;
 use crate::workload::WorkloadMarket;
 
@@ -40,57 +42,62 @@ const PROGRESS_TIMEOUT: Duration = Duration::from_secs(360);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
 
 pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport {
-    let world = artifacts.world.get_or_init(|| Simulation::new(options.seed, options.trace_printed));
+    let world = artifacts.world.get_or_init(|| Simulation::new(options.seed, options.prints_trace));
     let (network, history) = (SimNetwork::new(world), Recorder::new(world, &artifacts.journal));
     let observations = Observations::new(world, &history);
     let cluster = SimCluster::new(world, &network, &observations, draw_pruning_cluster(world, &options));
     cluster.bootstrap().await;
     let nemesis = set_up(SimArchive::new(world, &network, &cluster).await).await;
-    let ArchiveNemesis { archive, provers, required, .. } = &nemesis;
+    let ArchiveNemesis { archive, provers, required_provers: required, .. } = &nemesis;
     let market = WorkloadMarket::new(world, Arc::new(NodeClock::exact(world)), cluster.identity());
     let market = market.for_protocol(Protocol::NEWEST).with_validity(PRUNING_VALIDITY);
     let client = SimClient::new(1, world, &network, &cluster, &history, &market, options.bug);
-    client.prepare(Instant::now() + RECOVERY_TIMEOUT).await;
+    client.prepare_market(Instant::now() + RECOVERY_TIMEOUT).await;
 
     let until = world.now() + STEP_DURATION * options.steps;
     let traffic = async {
         while world.now() < until {
             Box::pin(client.clone().run(world.now() + TICK)).await;
-            sleep(world.pause(&THINK_TIME)).await;
+            sleep(world.duration_between(&THINK_TIME)).await;
         }
     };
     let faults = async {
         if options.faults {
-            let others = [provers.addresses(), vec![address(), client.address().clone()]].concat();
-            let of_cluster =
+            let others = [provers.addresses(), vec![backup_address(), client.address().clone()]].concat();
+            let cluster_nemesis =
                 SimNemesis::new(world, &network, &cluster, provers, &others, &options, &artifacts.schedule);
-            nemesis.run(of_cluster, &options, &artifacts.schedule, until).await;
+            nemesis.run(cluster_nemesis, &options, &artifacts.schedule, until).await;
         }
         archive.set_running(true);
     };
     let work = async {
         join(traffic, faults).await;
         nemesis.configure(ConfigurationChange::KeepHistory(Some(KEEP_HISTORY_MS_MIN))).await;
-        recover(world, &cluster, std::slice::from_ref(&client), &history).await;
+        check_recovery(world, &cluster, std::slice::from_ref(&client), &history).await;
         await_progress(&nemesis, &client).await;
     };
     let mut model = ArchiveModel::new(archive);
     tokio::select! {
         biased;
         // the run stops at the first violation of invariant 13 or 14
-        (property, what) = first_violation(&mut model) => world.violation(property, what),
-        () = archive.host_during(work.boxed_local()) => {}
+        (property, message) = first_violation(&mut model) => world.violation(property, message),
+        () = archive.run_backup_during(work.boxed_local()) => {}
     }
-    if world.violated().is_none() {
-        model.audit(*required).await.unwrap_or_else(|what| world.violation(Property::Attestations, what));
-        provers.compare().await;
-        replicas::check(world, &cluster, &observations, &history.all()).await;
+    if world.first_violation_at().is_none() {
+        model.audit(*required).await.unwrap_or_else(|message| world.violation(Property::Attestations, message));
+        provers.check_replicas_agree().await;
+        replicas::check(world, &cluster, &observations, &history.operations()).await;
     }
-    let (compacted, stopped) = (compacted(&cluster), cluster.stopped());
-    provers.end();
-    cluster.end();
+    let (compacted, stopped) = (count_compacted_logs(&cluster), cluster.stopped_nodes());
+    provers.stop_all();
+    cluster.shut_down();
     sleep(TICK).await;
-    SeedReport { batches: observations.newest(), compacted, stopped, ..SeedReport::of(&options, artifacts) }
+    SeedReport {
+        batches: observations.newest_batch(),
+        compacted_logs: compacted,
+        stopped_nodes: stopped,
+        ..SeedReport::from_artifacts(&options, artifacts)
+    }
 }
 
 fn draw_pruning_cluster(world: &Simulation, options: &SimulationOptions) -> ClusterOptions {
@@ -111,16 +118,16 @@ fn draw_pruning_cluster(world: &Simulation, options: &SimulationOptions) -> Clus
 /// Makes pruning wait for the archive, and starts the provers. A prover beyond the required number may have no archive
 /// access, and must then recover from its peer.
 async fn set_up(archive: SimArchive) -> ArchiveNemesis {
-    let (provers, dice) = (Provers::new(&archive.world, &archive.network, &archive.cluster), archive.world.branch());
-    let required = 1 + u16::from(provers.count() > 1 && dice.chance(500));
+    let (provers, rng) = (Provers::new(&archive.world, &archive.network, &archive.cluster), archive.world.fork());
+    let required = 1 + u16::from(provers.count() > 1 && rng.chance(500));
     for number in 0..provers.count() {
-        provers.setup(number, |setup| {
-            setup.archive = (number < usize::from(required) || dice.chance(500)).then(|| archive.repository());
-            setup.has_peers = setup.archive.is_none() || dice.chance(600);
-            setup.options.interval *= if dice.chance(500) { 12 } else { 1 };
+        provers.with_setup(number, |setup| {
+            setup.archive = (number < usize::from(required) || rng.chance(500)).then(|| archive.repository());
+            setup.has_peers = setup.archive.is_none() || rng.chance(600);
+            setup.options.interval *= if rng.chance(500) { 12 } else { 1 };
         });
     }
-    let nemesis = ArchiveNemesis { archive, provers, required: required.into(), dice };
+    let nemesis = ArchiveNemesis { archive, provers, required_provers: required.into(), rng };
     nemesis.configure(ConfigurationChange::RequireProvers(required)).await;
     nemesis.configure(Setting::PruneUnarchived(false).change()).await;
     nemesis.provers.start_all().await;
@@ -131,12 +138,12 @@ async fn first_violation(model: &mut ArchiveModel) -> (Property, String) {
     loop {
         for _ in 0..CHECK_SCHEDULE.1 {
             sleep(CHECK_SCHEDULE.0).await;
-            if let Err(what) = model.check_proofs() {
-                return (Property::GaplessProofs, what);
+            if let Err(message) = model.check_proofs() {
+                return (Property::GaplessProofs, message);
             }
         }
-        if let Err(what) = model.check_retention().await {
-            return (Property::CompleteHistory, what);
+        if let Err(message) = model.check_retention().await {
+            return (Property::CompleteHistory, message);
         }
     }
 }
@@ -144,24 +151,28 @@ async fn first_violation(model: &mut ArchiveModel) -> (Property, String) {
 /// Adds batches until every batch that exists now is pruned, and waits until every prover works and the head is attested.
 async fn await_progress(ArchiveNemesis { archive, provers, .. }: &ArchiveNemesis, client: &SimClient) {
     let SimArchive { world, cluster, .. } = archive;
-    let (healed, deadline) = (cluster.observations().newest(), Instant::now() + PROGRESS_TIMEOUT);
+    let (batch_after_faults, deadline) = (cluster.observations().newest_batch(), Instant::now() + PROGRESS_TIMEOUT);
     world.count_checks(Property::Recovery, provers.count() + 1);
-    while world.violated().is_none() {
-        let (replicas, newest) = (cluster.replicas(), cluster.observations().newest());
+    while world.first_violation_at().is_none() {
+        let (replicas, newest) = (cluster.replicas(), cluster.observations().newest_batch());
         let states = || replicas.iter().map(|(_, replica)| replica.state());
         let metrics: Vec<_> = (0..provers.count()).map(|number| provers.metrics(number).unwrap_or_default()).collect();
-        let has_resumed = states().all(|state| state.earliest_evidence_batch() > healed)
-            && metrics.iter().all(|it| it.attested_batch > healed && it.stuck.is_none() && it.faulty_nodes.is_empty());
+        let has_resumed = states().all(|state| state.earliest_evidence_batch() > batch_after_faults)
+            && metrics.iter().all(|it| {
+                it.attested_batch > batch_after_faults && it.stuck_reason.is_none() && it.faulty_nodes.is_empty()
+            });
         if has_resumed && states().all(|state| state.proof_status().attested_batch == newest) {
             return;
         }
         if Instant::now() > deadline {
             let coverage = states().next().map(|state| state.coverage());
-            let what = format!("attestation or pruning does not resume after batch {healed}: {coverage:?} {metrics:?}");
-            return world.violation(Property::Recovery, what);
+            let message = format!(
+                "attestation or pruning does not resume after batch {batch_after_faults}: {coverage:?} {metrics:?}"
+            );
+            return world.violation(Property::Recovery, message);
         }
         if !has_resumed {
-            client.ask_every_node(Instant::now() + RECOVERY_TIMEOUT).await;
+            client.submit_to_every_node(Instant::now() + RECOVERY_TIMEOUT).await;
         }
         sleep(PROGRESS_INTERVAL).await;
     }

@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::{SimArchive, address};
+use super::{SimArchive, backup_address};
 use crate::sim::access::SimNodeApi;
 use crate::sim::clock::NodeClock;
 
@@ -32,20 +32,20 @@ pub(super) struct SimBackupNode {
 
 impl SimBackupNode {
     pub(super) fn new(SimArchive { world, network, cluster, .. }: &SimArchive, id: NodeId) -> Self {
-        let api = SimNodeApi::new(network, cluster, &address(), id);
+        let api = SimNodeApi::new(network, cluster, &backup_address(), id);
         let client = Client::builder().node(Arc::new(api.clone())).deadline(CALL_TIMEOUT);
-        let client = client.clock(Arc::new(NodeClock::exact(world))).entropy(Arc::new(world.branch()));
+        let client = client.clock(Arc::new(NodeClock::exact(world))).entropy(Arc::new(world.fork()));
         Self { name: format!("node {id}"), api, client: client.connect().expect("the client has one node") }
     }
 
     /// Fetches the cluster information. Unlike the client, which would retry, this fails immediately if the node is not
     /// running.
     async fn cluster_info(&self) -> Result<wire::ClusterInfo, Problem> {
-        in_time(self.api.get_cluster(wire::GetClusterRequest {})).await
+        with_timeout(self.api.get_cluster(wire::GetClusterRequest {})).await
     }
 }
 
-async fn in_time<T>(call: BoxFuture<'static, Result<T, Problem>>) -> Result<T, Problem> {
+async fn with_timeout<T>(call: BoxFuture<'static, Result<T, Problem>>) -> Result<T, Problem> {
     timeout(CALL_TIMEOUT, call)
         .await
         .map_err(|_elapsed| Problem::new(ProblemKind::Timeout, "the node did not respond"))?
@@ -89,7 +89,7 @@ impl BackupNode for SimBackupNode {
             let parts: SnapshotStream = ReceiverStream::new(parts).map_err(Status::from).boxed();
             Ok::<_, Status>(Response::new(parts))
         };
-        Ok(in_time(self.api.clone().open(request, serve).boxed()).await?.map_err(Status::from).boxed())
+        Ok(with_timeout(self.api.clone().open_stream(request, serve).boxed()).await?.map_err(Status::from).boxed())
     }
 
     async fn signed_head(&self) -> Result<Option<SignedHead>, Problem> {
@@ -97,8 +97,8 @@ impl BackupNode for SimBackupNode {
         Ok(Some(self.client.head(Consistency::Local).await?).filter(|signed| 2 * signed.signatures.len() > voters))
     }
 
-    async fn subtrees(&self, wanted: &BTreeSet<Subtree>) -> Result<SubtreeHashes, Problem> {
-        self.client.subtrees(wanted).await
+    async fn subtrees(&self, subtrees: &BTreeSet<Subtree>) -> Result<SubtreeHashes, Problem> {
+        self.client.subtrees(subtrees).await
     }
 
     async fn coverage(&self) -> Result<Coverage, Problem> {
@@ -109,6 +109,6 @@ impl BackupNode for SimBackupNode {
         let serve = |api: Api, request: Request<wire::ConfirmArchiveRequest>| async move {
             api.confirm_archive(request.get_ref()).await.map(Response::new).map_err(Status::from)
         };
-        in_time(self.api.clone().ask(request, serve).boxed()).await
+        with_timeout(self.api.clone().ask(request, serve).boxed()).await
     }
 }

@@ -38,32 +38,32 @@ pub enum StoreCondition {
 
 #[derive(Debug, Clone)]
 pub(super) struct SimStore {
-    dice: SeededRng,
+    rng: SeededRng,
     objects: Arc<InMemory>,
     condition: Arc<Mutex<StoreCondition>>,
 }
 
 impl SimStore {
-    pub(super) fn new(dice: SeededRng, objects: Arc<InMemory>) -> Self {
-        Self { dice, objects, condition: Arc::new(Mutex::new(StoreCondition::Healthy)) }
+    pub(super) fn new(rng: SeededRng, objects: Arc<InMemory>) -> Self {
+        Self { rng, objects, condition: Arc::new(Mutex::new(StoreCondition::Healthy)) }
     }
 
-    pub(super) fn set(&self, condition: StoreCondition) {
+    pub(super) fn set_condition(&self, condition: StoreCondition) {
         *lock(&self.condition) = condition;
     }
 
     /// Simulates one network hop to or from the storage: adds latency, and fails during an outage.
     async fn transmit(self) -> Result<Arc<InMemory>> {
-        sleep(self.dice.pause(&LATENCY)).await;
+        sleep(self.rng.duration_between(&LATENCY)).await;
         match *lock(&self.condition) {
             StoreCondition::Healthy | StoreCondition::LosingResponses => Ok(self.objects),
             StoreCondition::Unavailable => Err(Error::Generic { store: "simulated", source: "an outage".into() }),
-            StoreCondition::Refusing => Err(refused()),
+            StoreCondition::Refusing => Err(refusal_error()),
         }
     }
 }
 
-fn refused() -> Error {
+fn refusal_error() -> Error {
     Error::NotSupported { source: "the simulated storage refuses the request".into() }
 }
 
@@ -89,8 +89,8 @@ impl ObjectStore for SimStore {
         let stored = objects.put_opts(location, payload, options).await;
         self.clone().transmit().await?;
         let is_lost =
-            *lock(&self.condition) == StoreCondition::LosingResponses && self.dice.chance(LOST_RESPONSES_PER_MILLE);
-        if is_lost { Err(refused()) } else { stored }
+            *lock(&self.condition) == StoreCondition::LosingResponses && self.rng.chance(LOST_RESPONSES_PER_MILLE);
+        if is_lost { Err(refusal_error()) } else { stored }
     }
 
     async fn put_multipart_opts(
@@ -113,7 +113,7 @@ impl ObjectStore for SimStore {
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
         let (request, prefix) = (self.clone().transmit(), prefix.cloned());
         if prefix == Some(Path::from(SEARCHED_SNAPSHOTS_DIRECTORY)) {
-            return stream::iter([Err(refused())]).boxed();
+            return stream::iter([Err(refusal_error())]).boxed();
         }
         stream::once(async move { request.await.map(|objects| objects.list(prefix.as_ref())) }).try_flatten().boxed()
     }

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 use super::{SimClient, sdk_client};
 use crate::check::availability::{AvailabilityMonitor, ClientRoute, MonitoredClient};
 use crate::history::{ClientCall, OperationId, ReportedOutcome};
-use crate::workload::{WorkloadMarket, decoded};
+use crate::workload::{WorkloadMarket, decode_transactions};
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// The deadline of a probe, which is the same as in fault tests with real processes.
@@ -20,7 +20,7 @@ const DIRECT_CLIENTS: usize = 2;
 impl SimClient {
     /// Starts the monitored clients at this client's address. Dropping the result stops them.
     pub(in crate::sim) fn start_probes(&self, market: WorkloadMarket, monitor: &AvailabilityMonitor) -> JoinSet<()> {
-        let (client, mut tasks) = (self.on_market(market), JoinSet::new());
+        let (client, mut tasks) = (self.with_market(market), JoinSet::new());
         for _ in 0..DIRECT_CLIENTS {
             tasks.spawn(client.clone().probe_directly(monitor.add_client(ClientRoute::Direct)));
         }
@@ -36,11 +36,12 @@ impl SimClient {
         loop {
             let (client, sdk, monitored) = (self.clone(), sdk.clone(), monitored.clone());
             calls.spawn(async move {
-                let (submitted, (ticket, members)) = (Instant::now(), client.invoke_issue());
-                let outcomes = sdk.submit_group(&decoded(&members)).await;
-                let learned: Vec<_> = outcomes.iter().map(|it| ReportedOutcome::of_outcome(it, false)).collect();
-                client.history.learn(client.number, ticket, &learned);
-                client.report_commit(ticket, submitted, &monitored);
+                let (submitted_at, (ticket, members)) = (Instant::now(), client.invoke_issue());
+                let outcomes = sdk.submit_group(&decode_transactions(&members)).await;
+                let reported_outcomes: Vec<_> =
+                    outcomes.iter().map(|it| ReportedOutcome::from_outcome(it, false)).collect();
+                client.history.record_outcomes(client.client_id, ticket, &reported_outcomes);
+                client.report_commit(ticket, submitted_at, &monitored);
             });
             sleep(PROBE_INTERVAL).await;
         }
@@ -48,7 +49,7 @@ impl SimClient {
 
     /// Models a client of a load balancer, which has no way to avoid a ready node. Each node must therefore either commit or
     /// fail its readiness probe, which takes the same network path as the client's requests.
-    async fn probe_while_ready(self, assigned: NodeId, monitored: MonitoredClient) {
+    async fn probe_while_ready(self, assigned_node: NodeId, monitored: MonitoredClient) {
         let is_ready = |id: &NodeId| {
             self.network.reaches(&self.address, &self.cluster.address(*id))
                 && !self.cluster.is_suspended(*id)
@@ -56,12 +57,12 @@ impl SimClient {
         };
         let mut calls = JoinSet::new();
         loop {
-            if let Some(node) = [assigned].into_iter().chain(self.cluster.nodes()).find(is_ready) {
+            if let Some(node) = [assigned_node].into_iter().chain(self.cluster.nodes()).find(is_ready) {
                 let (client, monitored) = (self.clone(), monitored.clone());
                 calls.spawn(async move {
-                    let (submitted, (ticket, members)) = (Instant::now(), client.invoke_issue());
-                    client.attempt(node, ticket, &members, PROBE_DEADLINE).await;
-                    client.report_commit(ticket, submitted, &monitored);
+                    let (submitted_at, (ticket, members)) = (Instant::now(), client.invoke_issue());
+                    client.submit_once(node, ticket, &members, PROBE_DEADLINE).await;
+                    client.report_commit(ticket, submitted_at, &monitored);
                 });
             }
             sleep(PROBE_INTERVAL).await;
@@ -69,7 +70,7 @@ impl SimClient {
     }
 
     /// Returns a clone of this client that trades on `market`.
-    pub(in crate::sim) fn on_market(&self, market: WorkloadMarket) -> Self {
+    pub(in crate::sim) fn with_market(&self, market: WorkloadMarket) -> Self {
         Self { market, ..self.clone() }
     }
 
@@ -77,16 +78,16 @@ impl SimClient {
     pub(in crate::sim) async fn probe_nodes(
         self,
         nodes: Vec<NodeId>,
-        allowance: Duration,
+        extra_time: Duration,
         monitored: Option<MonitoredClient>,
     ) {
         let mut calls = JoinSet::new();
         for node in nodes.into_iter().cycle() {
             let (client, monitored) = (self.clone(), monitored.clone());
             calls.spawn(async move {
-                let (submitted, (ticket, members)) = (Instant::now(), client.invoke_issue());
-                client.attempt(node, ticket, &members, PROBE_DEADLINE + allowance).await;
-                monitored.inspect(|monitored| client.report_commit(ticket, submitted, monitored));
+                let (submitted_at, (ticket, members)) = (Instant::now(), client.invoke_issue());
+                client.submit_once(node, ticket, &members, PROBE_DEADLINE + extra_time).await;
+                monitored.inspect(|monitored| client.report_commit(ticket, submitted_at, monitored));
             });
             sleep(PROBE_INTERVAL).await;
         }
@@ -98,25 +99,25 @@ impl SimClient {
         &self,
         receivers: u16,
         nodes: &[NodeId],
-        allowance: Duration,
+        extra_time: Duration,
     ) -> bool {
         let (ticket, members) = self.invoke_submission(&self.market.wide_issue(receivers));
         for node in nodes {
-            if self.attempt(*node, ticket, &members, PROBE_DEADLINE + allowance).await {
+            if self.submit_once(*node, ticket, &members, PROBE_DEADLINE + extra_time).await {
                 break;
             }
         }
         self.is_committed(ticket)
     }
 
-    fn report_commit(&self, ticket: OperationId, submitted: Instant, monitored: &MonitoredClient) {
+    fn report_commit(&self, ticket: OperationId, submitted_at: Instant, monitored: &MonitoredClient) {
         if self.is_committed(ticket) {
-            monitored.record_commit(submitted);
+            monitored.record_commit(submitted_at);
         }
     }
 
     fn is_committed(&self, ticket: OperationId) -> bool {
-        let Some(ClientCall::Submission { answers, .. }) = self.history.call(ticket) else { return false };
-        answers.iter().flatten().filter_map(ReportedOutcome::record).any(|it| it.outcome.is_committed())
+        let Some(ClientCall::Submission { responses: outcomes, .. }) = self.history.call(ticket) else { return false };
+        outcomes.iter().flatten().filter_map(ReportedOutcome::record).any(|it| it.outcome.is_committed())
     }
 }

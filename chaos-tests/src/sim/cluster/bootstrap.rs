@@ -24,13 +24,13 @@ impl SimCluster {
         let members = self.nodes().into_iter().map(|id| (id, self.address(id))).collect();
         let Some((group, replica)) = self.replica(1) else { return };
         let founder = replica.clone();
-        let founded = group.spawn(async move { founder.initialize(members).await }).await;
-        if !matches!(founded, Ok(Ok(()))) {
-            self.0.world.violation(Property::Recovery, format!("the cluster cannot be founded: {founded:?}"));
+        let initialize_result = group.spawn(async move { founder.initialize(members).await }).await;
+        if !matches!(initialize_result, Ok(Ok(()))) {
+            self.0.world.violation(Property::Recovery, format!("the cluster cannot be founded: {initialize_result:?}"));
             return;
         }
         let deadline = Instant::now() + BOOTSTRAP_TIMEOUT;
-        let changes = self.first_changes();
+        let changes = self.initial_configuration_changes();
         if !changes.is_empty() {
             let configure = async move {
                 for change in changes {
@@ -38,20 +38,21 @@ impl SimCluster {
                 }
                 Ok::<(), node::gateway::ConfigureFault>(())
             };
-            let added = group.spawn(configure).await;
-            if !matches!(added, Ok(Ok(()))) {
-                self.0
-                    .world
-                    .violation(Property::Recovery, format!("validators and provers cannot be added: {added:?}"));
+            let configure_result = group.spawn(configure).await;
+            if !matches!(configure_result, Ok(Ok(()))) {
+                self.0.world.violation(
+                    Property::Recovery,
+                    format!("validators and provers cannot be added: {configure_result:?}"),
+                );
             }
         }
         let founders = self.nodes().len();
-        let complete = |replica: &Replica| {
+        let has_all_registrations = |replica: &Replica| {
             let registered = replica.state().registry().map_or(0, |registry| registry.disks.len());
             replica.state().configuration().nodes.len() == founders
                 && (registered == founders || self.0.options.protocol < Protocol::REGISTRY)
         };
-        while !self.replicas().iter().all(|(_, replica)| complete(replica)) {
+        while !self.replicas().iter().all(|(_, replica)| has_all_registrations(replica)) {
             if Instant::now() > deadline {
                 return self.0.world.violation(Property::Recovery, "the nodes do not register");
             }
@@ -59,14 +60,14 @@ impl SimCluster {
         }
     }
 
-    fn first_changes(&self) -> Vec<ConfigurationChange> {
+    fn initial_configuration_changes(&self) -> Vec<ConfigurationChange> {
         let mut changes = Vec::new();
         let validators: Vec<Party> = self.0.validators.iter().map(|validator| validator.key.party()).collect();
         if !validators.is_empty() {
             changes.push(ConfigurationChange::AddValidators(validators));
         }
-        if self.0.options.certificates > 1 {
-            changes.push(ConfigurationChange::RequireCertificates(self.0.options.certificates));
+        if self.0.options.certificates_required > 1 {
+            changes.push(ConfigurationChange::RequireCertificates(self.0.options.certificates_required));
         }
         let provers: Vec<Party> = self.provers().iter().map(|prover| prover.key.party()).collect();
         if !provers.is_empty() {

@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use super::SimCluster;
 use crate::check::Property;
-use crate::sim::governors::{AppointmentTime, Governors, prepare};
+use crate::sim::governors::{AppointmentTime, Governors, prepare_change};
 
 /// How long a caller waits for a node.
 const CALL_TIMEOUT: Duration = Duration::from_secs(4);
@@ -41,21 +41,21 @@ impl SimCluster {
         T: Send + 'static,
         F: Future<Output = T> + Send + 'static,
     {
-        let served = self.api(id).map(|(group, api)| group.spawn(timeout(CALL_TIMEOUT, call(api))));
-        async move { timeout(CALL_TIMEOUT, served?).await.ok()?.ok()?.ok() }.boxed()
+        let response = self.api(id).map(|(group, api)| group.spawn(timeout(CALL_TIMEOUT, call(api))));
+        async move { timeout(CALL_TIMEOUT, response?).await.ok()?.ok()?.ok() }.boxed()
     }
 
     /// Picks a random node that is in service, running and not suspended.
-    pub(in crate::sim) fn some_running(&self) -> Option<NodeId> {
+    pub(in crate::sim) fn random_running_node(&self) -> Option<NodeId> {
         let running: Vec<NodeId> =
             self.replicas().into_iter().map(|(id, _)| id).filter(|id| !self.is_suspended(*id)).collect();
         self.0.world.pick(&running).copied()
     }
 
     /// Reads the governed settings from a random node, with linearizable consistency.
-    pub(in crate::sim) async fn governance(&self) -> Option<GovernanceStatus> {
+    pub(in crate::sim) async fn governance_status(&self) -> Option<GovernanceStatus> {
         let read = |api: Api| async move { api.governance(None, Consistency::Linearizable).await };
-        Some(self.call(self.some_running()?, read).await?.ok()?.0)
+        Some(self.call(self.random_running_node()?, read).await?.ok()?.0)
     }
 
     /// Submits a signed change to a random node. Returns `Some` if the node reports that the change took effect, and
@@ -63,11 +63,11 @@ impl SimCluster {
     pub(in crate::sim) async fn submit_change(&self, signed: SignedChange, submitter: Submitter) -> Option<()> {
         let change = signed.change.clone();
         let submit = move |api: Api| async move { api.submit_change(&signed, submitter).await };
-        let answer = self.call(self.some_running()?, submit).await?.ok()?;
+        let response = self.call(self.random_running_node()?, submit).await?.ok()?;
         self.0.world.count_checks(Property::Governors, 1);
-        if self.0.observations.has_passed_over(&change) {
-            let what = format!("a node says \"{answer}\" of a change that had no effect: {change:?}");
-            self.0.world.violation(Property::Governors, what);
+        if self.0.observations.was_change_skipped(&change) {
+            let message = format!("a node says \"{response}\" of a change that had no effect: {change:?}");
+            self.0.world.violation(Property::Governors, message);
         }
         Some(())
     }
@@ -77,7 +77,7 @@ impl SimCluster {
         let governors = self.governors()?;
         let submitter = if change.before.has_governors() { Submitter::AnyClient } else { Submitter::Operator };
         let signed = governors.sign(change);
-        sleep(Duration::from_millis(governors.dice.between(0..=40))).await;
+        sleep(Duration::from_millis(governors.rng.between(0..=40))).await;
         self.submit_change(signed, submitter).await?;
         self.0.world.tally("a signed change takes effect");
         Some(())
@@ -85,29 +85,33 @@ impl SimCluster {
 
     /// Makes one attempt to apply `edit` to the governed settings. Returns `None` if the attempt fails or there are no
     /// governors yet.
-    pub(in crate::sim) async fn govern(&self, edit: impl FnOnce(&mut GovernedSettings) + Send) -> Option<()> {
-        let mut change = prepare(&self.governance().await.filter(|status| status.settings.has_governors())?);
+    pub(in crate::sim) async fn edit_governed_settings(
+        &self,
+        edit: impl FnOnce(&mut GovernedSettings) + Send,
+    ) -> Option<()> {
+        let mut change =
+            prepare_change(&self.governance_status().await.filter(|status| status.settings.has_governors())?);
         edit(&mut change.after);
         if change.after == change.before { Some(()) } else { self.sign_and_submit(change).await }
     }
 
     /// Makes one attempt to appoint the initial governors, unless the ledger already has governors.
-    pub(in crate::sim) async fn appoint(&self) -> Option<()> {
-        let mut change = prepare(&self.governance().await?);
+    pub(in crate::sim) async fn appoint_governors(&self) -> Option<()> {
+        let mut change = prepare_change(&self.governance_status().await?);
         if change.before.has_governors() {
             return Some(());
         }
-        change.after.governors = self.governors()?.first();
+        change.after.governors = self.governors()?.initial_quorum();
         self.sign_and_submit(change).await
     }
 
     /// Appoints the governors, if the cluster has them from its start.
-    pub async fn appoint_at_start(&self) {
-        if self.0.options.appointment != Some(AppointmentTime::AtStart) {
+    pub async fn appoint_governors_at_start(&self) {
+        if self.0.options.governor_appointment != Some(AppointmentTime::AtStart) {
             return;
         }
         for _ in 0..APPOINTMENT_ATTEMPTS {
-            if self.appoint().await.is_some() {
+            if self.appoint_governors().await.is_some() {
                 return;
             }
             sleep(RETRY_PAUSE).await;
@@ -116,9 +120,9 @@ impl SimCluster {
     }
 
     /// Requests a membership change from one node. Returns whether the node reports that it made the change.
-    pub(in crate::sim) async fn ask_member_change(&self, id: NodeId, change: MemberChange) -> bool {
-        let answer = self.call(id, |api| async move { api.change_members(&change).await }).await;
-        matches!(answer, Some(Ok(ChangeResult::Applied(_))))
+    pub(in crate::sim) async fn request_member_change(&self, id: NodeId, change: MemberChange) -> bool {
+        let response = self.call(id, |api| async move { api.change_members(&change).await }).await;
+        matches!(response, Some(Ok(ChangeResult::Applied(_))))
     }
 
     /// Submits `edit` as a signed change and then requests the membership change, and repeats both until the membership
@@ -129,9 +133,9 @@ impl SimCluster {
         change: impl Fn() -> MemberChange,
     ) {
         loop {
-            self.govern(edit).await;
+            self.edit_governed_settings(edit).await;
             for leader in self.leaders() {
-                if self.ask_member_change(leader, change()).await {
+                if self.request_member_change(leader, change()).await {
                     return;
                 }
             }
@@ -140,14 +144,14 @@ impl SimCluster {
     }
 
     /// Returns a settings edit that adds or removes a node as both a voter and a validator.
-    pub(in crate::sim) fn naming(
+    pub(in crate::sim) fn membership_edit(
         &self,
         id: NodeId,
-        is_named: bool,
+        is_member: bool,
     ) -> impl Fn(&mut GovernedSettings) + Send + Sync + use<> {
         let key = self.node_key(id).party();
         move |settings| {
-            if is_named {
+            if is_member {
                 settings.voters.insert(id, key);
                 settings.validators.keys.insert(key);
             } else {
@@ -159,17 +163,18 @@ impl SimCluster {
 
     /// Adds a running spare node as a learner. If the node is already a member, uses the address that the leader has
     /// for it.
-    pub(in crate::sim) async fn admit(&self, node: NodeId, edit: &(dyn Fn(&mut GovernedSettings) + Sync)) {
+    pub(in crate::sim) async fn admit_learner(&self, node: NodeId, edit: &(dyn Fn(&mut GovernedSettings) + Sync)) {
         let add = || {
             let leader = self.leaders().pop().and_then(|leader| self.replica(leader));
-            let known = leader.and_then(|(_, leader)| leader.sequencer().status().members.address(node).cloned());
-            MemberChange::AddLearner { node, address: known.unwrap_or_else(|| self.address(node)) }
+            let known_address =
+                leader.and_then(|(_, leader)| leader.sequencer().status().members.address(node).cloned());
+            MemberChange::AddLearner { node, address: known_address.unwrap_or_else(|| self.address(node)) }
         };
         self.change_signed_members(edit, add).await;
     }
 
     /// Periodically restarts the nodes that are waiting for `--accept-state`. Never returns.
-    pub(in crate::sim) async fn look_after_states(self, interval: Duration) {
+    pub(in crate::sim) async fn accept_offered_states_periodically(self, interval: Duration) {
         loop {
             sleep(interval).await;
             self.accept_offered_states().await;
@@ -195,16 +200,16 @@ impl SimCluster {
     pub(super) async fn replace_under_governors(&self, old: NodeId, new: NodeId) {
         // An attacker with administrator rights would remove the old node before the new node votes, which could leave
         // too few nodes for a majority.
-        let is_one_change = self.0.world.chance(500) && !self.stolen().iter().any(|key| key.administers());
-        let (admit, withdraw) = (self.naming(new, true), self.naming(old, false));
-        let first = |settings: &mut GovernedSettings| {
+        let is_one_change = self.0.world.chance(500) && !self.stolen_keys().iter().any(|key| key.can_administer());
+        let (admit, withdraw) = (self.membership_edit(new, true), self.membership_edit(old, false));
+        let first_edit = |settings: &mut GovernedSettings| {
             admit(settings);
             if is_one_change {
                 withdraw(settings);
             }
         };
-        self.admit(new, &first).await;
-        self.change_signed_members(&first, || MemberChange::Promote(new)).await;
+        self.admit_learner(new, &first_edit).await;
+        self.change_signed_members(&first_edit, || MemberChange::Promote(new)).await;
         self.mark_leaving(old);
         self.change_signed_members(&withdraw, || MemberChange::Remove(old)).await;
         self.0.world.tally("a node is replaced");

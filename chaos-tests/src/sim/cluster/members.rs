@@ -22,15 +22,15 @@ enum MembershipStep {
 
 impl MembershipStep {
     /// Asks this replica to make the change. Returns true if it is in effect, now or from an earlier attempt.
-    async fn make(&self, replica: &Replica) -> bool {
+    async fn apply(&self, replica: &Replica) -> bool {
         let sequencer = replica.sequencer();
-        let made = match self {
+        let result = match self {
             Self::Add(id, address) => sequencer.add_learner(*id, address.clone()).await,
             Self::Promote(id) => sequencer.promote(*id).await,
             Self::Remove(id) => sequencer.remove(*id).await,
         };
         let members = sequencer.status().members;
-        match (self, made) {
+        match (self, result) {
             (_, Ok(())) => true,
             (Self::Add(id, _), Err(MemberFault::Refused(_))) => {
                 members.learners.contains_key(id) || members.voters.contains_key(id)
@@ -47,8 +47,8 @@ impl MembershipStep {
 impl SimCluster {
     /// Starts to replace a node permanently with a spare. Returns false, without any effect, while another node is
     /// being replaced.
-    pub fn replace(&self, old: NodeId) -> bool {
-        if self.0.replacing.swap(true, Ordering::Relaxed) {
+    pub fn replace_node(&self, old: NodeId) -> bool {
+        if self.0.is_replacing.swap(true, Ordering::Relaxed) {
             return false;
         }
         let cluster = self.clone();
@@ -64,40 +64,40 @@ impl SimCluster {
                 }
                 cluster.take_out_of_service(old);
             }
-            cluster.0.replacing.store(false, Ordering::Relaxed);
+            cluster.0.is_replacing.store(false, Ordering::Relaxed);
         }));
         true
     }
 
     /// Starts a spare node, if any are left. The node is not yet a cluster member.
     pub(in crate::sim) async fn start_spare(&self) -> Option<NodeId> {
-        let new = lock(&self.0.spare).pop()?;
-        lock(&self.0.serving).insert(new);
+        let new = lock(&self.0.spare_nodes).pop()?;
+        lock(&self.0.in_service).insert(new);
         self.start(new).await;
         Some(new)
     }
 
     /// Records that a node's removal has been requested, so that its exit is expected.
     pub(in crate::sim) fn mark_leaving(&self, id: NodeId) {
-        *lock(&self.0.leaving) = Some(id);
+        *lock(&self.0.leaving_node) = Some(id);
     }
 
     /// Stops a node that was removed from the cluster.
     pub(in crate::sim) fn take_out_of_service(&self, id: NodeId) {
-        lock(&self.0.serving).remove(&id);
+        lock(&self.0.in_service).remove(&id);
         self.crash(id);
     }
 
     /// Number of spares left.
     #[must_use]
-    pub fn spares(&self) -> usize {
-        lock(&self.0.spare).len()
+    pub fn spare_count(&self) -> usize {
+        lock(&self.0.spare_nodes).len()
     }
 
     /// Whether a node is being replaced.
     #[must_use]
     pub fn is_replacing(&self) -> bool {
-        self.0.replacing.load(Ordering::Relaxed)
+        self.0.is_replacing.load(Ordering::Relaxed)
     }
 
     /// Requests a membership change from the current leader, and retries until it succeeds.
@@ -114,9 +114,9 @@ impl SimCluster {
                     }
                     continue;
                 }
-                let asked = change.clone();
-                let made = group.spawn(async move { asked.make(&replica).await }).await;
-                if matches!(made, Ok(true)) {
+                let request = change.clone();
+                let result = group.spawn(async move { request.apply(&replica).await }).await;
+                if matches!(result, Ok(true)) {
                     self.0.world.record(&TraceEvent::Note(&format!("{change:?} is done")));
                     return;
                 }

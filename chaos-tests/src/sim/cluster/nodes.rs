@@ -20,7 +20,7 @@ use sequencer::{LogExtent, NodeId};
 use tokio::time::sleep;
 use validator::{PoolOptions, ServiceOptions};
 
-use super::{CLUSTER_NAME, SimCluster, first_address};
+use super::{CLUSTER_NAME, SimCluster, initial_address};
 use crate::check::Property;
 use crate::rng::lock;
 use crate::sim::bugs::PlantedBug;
@@ -45,20 +45,20 @@ impl SimCluster {
     async fn start_replica(&self, id: NodeId, repair: Option<Integrity>) {
         let machine = self.machine(id);
         let group = TaskGroup::new();
-        let life = {
+        let start_count = {
             let mut process = machine.process();
-            if process.group.is_some() || !lock(&self.0.serving).contains(&id) {
+            if process.group.is_some() || !lock(&self.0.in_service).contains(&id) {
                 return;
             }
-            process.life += 1;
+            process.start_count += 1;
             process.group = Some(group.clone());
-            process.life
+            process.start_count
         };
         self.0.world.count_checks(Property::NoUnexpectedExits, 1);
         let address = self.address(id);
-        self.0.strays.end_at(&address);
+        self.0.foreign_nodes.stop_at(&address);
         self.0.world.record(&TraceEvent::Started(&address));
-        match self.0.options.bug.filter(|_| id == 2 && life > 1) {
+        match self.0.options.bug.filter(|_| id == 2 && start_count > 1) {
             Some(PlantedBug::WipedNodeRejoins) => machine.disk.wipe(),
             Some(PlantedBug::RolledBackNodeRejoins) => machine.disk.roll_back(),
             _ => {}
@@ -70,24 +70,24 @@ impl SimCluster {
         let vote = || LogExtent::read(&*log).ok().map(|extent| extent.vote);
         let vote_before_repair = integrity.has_corrupt_tables().then(vote).flatten();
         let dependencies = ReplicaDependencies {
-            transport: self.0.network.endpoint_of(self.identity_of(id), address.clone()),
+            transport: self.0.network.node_endpoint(self.identity_of(id), address.clone()),
             link_activity: self.0.network.link_activity(id),
-            compute: Arc::new(SimWorkers(self.0.world.branch())),
+            compute: Arc::new(SimWorkers(self.0.world.fork())),
             clock: machine.clock.clone(),
-            entropy: Arc::new(self.0.world.branch()),
+            entropy: Arc::new(self.0.world.fork()),
             log: Arc::clone(&log),
             integrity: integrity.clone(),
         };
         let (options, node_info) = (self.replica_options(id), self.node_info(id));
         let api = group.scope(async { Api::new(node_info, Channels::default(), &options.gateway) }).await;
-        api.ask_members_through(self.member_status(id));
+        api.set_member_status_source(self.member_status_source(id));
         if integrity.is_repairing() {
-            self.0.network.join_as(self.identity_of(id), address, group.clone(), Arc::new(api.clone()));
+            self.0.network.join_as_node(self.identity_of(id), address, group.clone(), Arc::new(api.clone()));
         }
-        api.report_integrity(integrity);
+        api.set_integrity(integrity);
         let starting = async move {
             let replica = Replica::start(options, dependencies).await?;
-            api.started(replica.clone());
+            api.set_replica(replica.clone());
             drop(seams::tasks::spawn(api.clone().monitor_progress(replica.clone())));
             Ok::<_, node::replica::ReplicaFault>((replica, api))
         };
@@ -96,9 +96,11 @@ impl SimCluster {
             self.0.world.violation(Property::Acknowledgements, format!("a repair has lowered the vote of node {id}"));
         }
         match started {
-            Ok(Ok((replica, api))) => self.listen(id, life, &group, replica, api),
-            Ok(Err(fault)) => self.ended(id, life, &(&fault).into()),
-            Err(ended) if ended.is_panic() => self.ended(id, life, &StopReason::Failed("it panicked".to_owned())),
+            Ok(Ok((replica, api))) => self.listen(id, start_count, &group, replica, api),
+            Ok(Err(fault)) => self.handle_exit(id, start_count, &(&fault).into()),
+            Err(join_error) if join_error.is_panic() => {
+                self.handle_exit(id, start_count, &StopReason::Failed("it panicked".to_owned()))
+            }
             Err(_crashed) => {}
         }
     }
@@ -135,19 +137,19 @@ impl SimCluster {
 
     /// Suspends a node, as SIGSTOP does, after its tasks have been polled `polls` more times. Returns false if the node
     /// is not running or is already suspended.
-    pub fn suspend_after(&self, id: NodeId, turns: u64) -> bool {
-        self.group(id).is_some_and(|group| group.stand_still_after(turns))
+    pub fn suspend_after(&self, id: NodeId, polls: u64) -> bool {
+        self.task_group(id).is_some_and(|group| group.stand_still_after(polls))
     }
 
     /// Whether a node is running but suspended.
     #[must_use]
     pub fn is_suspended(&self, id: NodeId) -> bool {
-        self.group(id).is_some_and(|group| group.stands_still())
+        self.task_group(id).is_some_and(|group| group.stands_still())
     }
 
     /// Resumes a suspended node.
     pub fn resume(&self, id: NodeId) {
-        self.group(id).into_iter().for_each(|group| group.go_on());
+        self.task_group(id).into_iter().for_each(|group| group.go_on());
     }
 
     /// The options with which a node would start now.
@@ -196,7 +198,7 @@ impl SimCluster {
             address: self.address(id),
             is_address_configured: true,
             http_address: None,
-            listed: self.listed(id),
+            configured_members: self.configured_members(id),
             first_election_grace: options.first_election_grace,
         };
         ReplicaOptions {
@@ -223,45 +225,45 @@ impl SimCluster {
     /// Returns a node's `--members` list. The operator keeps the initial list as long as two other founding nodes have
     /// not moved. On a governed ledger the list has all members, because two of them must co-sign the state for an
     /// empty node.
-    fn listed(&self, id: NodeId) -> BTreeMap<NodeId, Address> {
-        let (first, serving) = (1..=self.0.options.nodes, self.nodes());
+    fn configured_members(&self, id: NodeId) -> BTreeMap<NodeId, Address> {
+        let (founders, serving) = (1..=self.0.options.nodes, self.nodes());
         let has_stayed =
-            |other: &NodeId| *other != id && serving.contains(other) && self.address(*other) == first_address(*other);
-        if first.clone().filter(has_stayed).count() >= 2 && !self.has_governors() {
-            return first.map(|other| (other, first_address(other))).collect();
+            |other: &NodeId| *other != id && serving.contains(other) && self.address(*other) == initial_address(*other);
+        if founders.clone().filter(has_stayed).count() >= 2 && !self.has_governors() {
+            return founders.map(|other| (other, initial_address(other))).collect();
         }
         serving
             .iter()
-            .filter(|other| **other != id || first.contains(&id))
+            .filter(|other| **other != id || founders.contains(&id))
             .map(|other| (*other, self.address(*other)))
             .collect()
     }
 
     fn identity_of(&self, id: NodeId) -> NodeIdentity {
         let is_spare = id > self.0.options.nodes;
-        NodeIdentity { emptied: is_spare.then(|| self.disk(id).clone()), ..NodeIdentity::member(id) }
+        NodeIdentity { initially_empty_disk: is_spare.then(|| self.disk(id).clone()), ..NodeIdentity::member(id) }
     }
 
     /// Sets the time that a node takes to respond to a peer's status request.
-    pub(in crate::sim) fn delay_status(&self, delay: Duration) {
+    pub(in crate::sim) fn set_status_delay(&self, delay: Duration) {
         *lock(&self.0.status_delay) = delay;
     }
 
     /// Returns the function through which `requester` fetches a peer's status. Only the fields that describe Raft
     /// progress are filled in.
-    fn member_status(&self, asking: NodeId) -> MemberStatusSource {
+    fn member_status_source(&self, requester: NodeId) -> MemberStatusSource {
         let cluster = self.clone();
-        let ask = move |cluster: Self, node: NodeId| async move {
-            cluster.machines().contains(&node).then_some(())?;
-            let (here, there) = (cluster.address(asking), cluster.address(node));
-            (!cluster.0.network.is_blocked(&here, &there)).then_some(())?;
-            cluster.0.network.hop(&here, &there, None, &[]).await.then_some(())?;
+        let fetch_status = move |cluster: Self, node: NodeId| async move {
+            cluster.all_nodes().contains(&node).then_some(())?;
+            let (from, to) = (cluster.address(requester), cluster.address(node));
+            (!cluster.0.network.is_blocked(&from, &to)).then_some(())?;
+            cluster.0.network.transmit(&from, &to, None, &[]).await.then_some(())?;
             let delay = *lock(&cluster.0.status_delay);
             sleep(delay).await;
             let (group, replica) = cluster.replica(node)?;
             let status = group.spawn(async move { replica.sequencer().status() }).await.ok()?;
             let applied = status.applied?;
-            cluster.0.network.hop(&there, &here, None, &[]).await.then_some(())?;
+            cluster.0.network.transmit(&to, &from, None, &[]).await.then_some(())?;
             Some(NodeStatus {
                 node,
                 applied_index: applied.index,
@@ -271,8 +273,10 @@ impl SimCluster {
                 ..NodeStatus::default()
             })
         };
-        let silent = || Problem::new(ProblemKind::Unreachable, "the node does not answer");
-        Box::new(move |node| ask(cluster.clone(), node).map(move |status| status.ok_or_else(silent)).boxed())
+        let no_response = || Problem::new(ProblemKind::Unreachable, "the node does not answer");
+        Box::new(move |node| {
+            fetch_status(cluster.clone(), node).map(move |status| status.ok_or_else(no_response)).boxed()
+        })
     }
 
     /// What the API of this node knows before its replica runs.
@@ -284,58 +288,58 @@ impl SimCluster {
             identity: self.0.identity,
             address: self.address(id),
             http_address: None,
-            fresh: false,
-            forms_alone: false,
+            started_empty: false,
+            forms_single_node_cluster: false,
             is_founding_member: false,
         }
     }
 
-    fn listen(&self, id: NodeId, life: u64, group: &TaskGroup, replica: Replica, api: Api) {
+    fn listen(&self, id: NodeId, start_count: u64, group: &TaskGroup, replica: Replica, api: Api) {
         let machine = self.machine(id);
         {
             let mut process = machine.process();
-            if process.life != life || process.group.is_none() {
+            if process.start_count != start_count || process.group.is_none() {
                 return;
             }
             process.replica = Some(replica.clone());
             process.api = Some(api);
         }
-        self.0.network.join_as(self.identity_of(id), self.address(id), group.clone(), Arc::new(replica.clone()));
+        self.0.network.join_as_node(self.identity_of(id), self.address(id), group.clone(), Arc::new(replica.clone()));
         drop(group.spawn(self.0.observations.clone().follow(id, replica.clone())));
-        let failed = group.spawn(async move { replica.failed().await });
+        let failed = group.spawn(async move { replica.wait_for_failure().await });
         let cluster = self.clone();
         drop(tokio::spawn(async move {
             if let Ok(reason) = failed.await {
-                cluster.ended(id, life, &reason);
+                cluster.handle_exit(id, start_count, &reason);
             }
         }));
     }
 
     /// Handles a node that stopped on its own. The node restarts after a disk failure, repairs corrupt tables, and is
     /// replaced if its log is corrupt. Any unexpected exit is a violation.
-    fn ended(&self, id: NodeId, life: u64, stop: &StopReason) {
+    fn handle_exit(&self, id: NodeId, start_count: u64, stop: &StopReason) {
         let machine = self.machine(id);
-        if machine.process().life != life {
+        if machine.process().start_count != start_count {
             return;
         }
         let has_started = machine.process().replica.is_some();
         let reason = if has_started { stop.to_string() } else { format!("it does not start: {stop}") };
         let disk_failed = machine.disk.conditions().has_failed();
-        let is_damaged = machine.disk.has_hit_corrupt_log();
+        let has_corrupt_log = machine.disk.has_hit_corrupt_log();
         // Repairing a disk that was never corrupted would hide a bug.
         let repair =
             self.integrity(id).filter(|it| machine.disk.table_corruptions() > 0 && it.restarts_for_repair(stop));
         self.crash(id);
-        if reason.contains("was removed from the cluster") && *lock(&self.0.leaving) == Some(id) {
+        if reason.contains("was removed from the cluster") && *lock(&self.0.leaving_node) == Some(id) {
             self.0.world.record(&TraceEvent::Note(&format!("node {id} ends: {reason}")));
         } else if machine.process().is_diverged && matches!(stop, StopReason::Diverged(_)) {
             self.0.world.record(&TraceEvent::Note(&format!("node {id} is found out: {reason}")));
         } else if self.0.has_unsigned_members.load(Ordering::Relaxed) && reason.contains("governors have not signed") {
             self.0.world.tally("a replica stops at unsigned members");
-        } else if is_damaged {
+        } else if has_corrupt_log {
             // A node is required to stop when its log is corrupt. A spare replaces the node.
             self.0.world.record(&TraceEvent::Note(&format!("node {id} is set aside: {reason}")));
-            self.replace(id);
+            self.replace_node(id);
         } else if disk_failed {
             let cluster = self.clone();
             drop(tokio::spawn(async move {
@@ -348,7 +352,7 @@ impl SimCluster {
             drop(tokio::spawn(async move { cluster.start_replica(id, repair).await }));
         } else {
             self.0.world.violation(Property::NoUnexpectedExits, format!("node {id} stopped: {reason}"));
-            lock(&self.0.stopped).insert(id, reason);
+            lock(&self.0.stopped_nodes).insert(id, reason);
         }
     }
 }

@@ -29,13 +29,13 @@ impl SimCluster {
     /// Returns the spare node that takes over the ledger after `restores` earlier restores, or `None` if no spare is
     /// left.
     pub(in crate::sim) fn successor(&self, restores: usize) -> Option<NodeId> {
-        self.machines().into_iter().filter(|id| *id > self.0.options.nodes).nth(restores)
+        self.all_nodes().into_iter().filter(|id| *id > self.0.options.nodes).nth(restores)
     }
 
     /// Makes a spare with a restored disk the only node of a cluster that has not started.
-    pub(in crate::sim) fn continue_alone(&self, successor: NodeId, restored: &SimDisk) {
-        self.disk(successor).fill_from(restored);
-        *lock(&self.0.serving) = BTreeSet::from([successor]);
-        lock(&self.0.spare).clear();
+    pub(in crate::sim) fn restore_as_single_node(&self, successor: NodeId, restored_disk: &SimDisk) {
+        self.disk(successor).fill_from(restored_disk);
+        *lock(&self.0.in_service) = BTreeSet::from([successor]);
+        lock(&self.0.spare_nodes).clear();
     }
 }

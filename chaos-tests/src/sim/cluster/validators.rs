@@ -24,14 +24,14 @@ const HONEST_VALIDATOR: usize = 1;
 impl SimCluster {
     /// Number of validators besides the nodes.
     #[must_use]
-    pub fn validators(&self) -> usize {
+    pub fn validator_count(&self) -> usize {
         self.0.validators.len()
     }
 
     /// The public key of a validator.
     #[must_use]
-    pub fn validator_key(&self, number: usize) -> Option<Party> {
-        self.0.validators.get(number).map(|machine| machine.key.party())
+    pub fn validator_key(&self, index: usize) -> Option<Party> {
+        self.0.validators.get(index).map(|machine| machine.key.party())
     }
 
     /// Returns the keys of all validators besides the nodes, in index order.
@@ -40,7 +40,7 @@ impl SimCluster {
     }
 
     /// Returns the signing keys of just enough members of `set` to certify a bundle.
-    pub(in crate::sim) fn certifiers(&self, set: &ValidatorSet) -> Vec<SigningKey> {
+    pub(in crate::sim) fn certifying_keys(&self, set: &ValidatorSet) -> Vec<SigningKey> {
         let all = self.0.nodes.values().map(|machine| machine.key.clone()).chain(self.validator_keys());
         all.filter(|key| set.keys.contains(&key.party())).take(set.required.into()).collect()
     }
@@ -54,18 +54,18 @@ impl SimCluster {
     /// from the node itself and from an honest validator, which therefore must stay.
     #[must_use]
     pub fn removable_validators(&self) -> Vec<usize> {
-        let stays = (self.0.options.certificates > 1).then_some(HONEST_VALIDATOR);
-        (0..self.validators()).filter(|number| Some(*number) != stays).collect()
+        let required_validator = (self.0.options.certificates_required > 1).then_some(HONEST_VALIDATOR);
+        (0..self.validator_count()).filter(|index| Some(*index) != required_validator).collect()
     }
 
     /// Sets the delay of a validator's responses. Returns false if the delay is unchanged.
-    pub fn set_delay(&self, number: usize, delay: RangeInclusive<Duration>) -> bool {
-        self.0.validators.get(number).is_some_and(|machine| machine.delay.set(delay))
+    pub fn set_validator_delay(&self, index: usize, delay: RangeInclusive<Duration>) -> bool {
+        self.0.validators.get(index).is_some_and(|machine| machine.delay.set(delay))
     }
 
     /// Starts a validator unless it already runs.
-    pub fn start_validator(&self, number: usize) {
-        let Some(machine) = self.0.validators.get(number) else { return };
+    pub fn start_validator(&self, index: usize) {
+        let Some(machine) = self.0.validators.get(index) else { return };
         let mut running = lock(&machine.group);
         if running.is_some() {
             return;
@@ -80,18 +80,18 @@ impl SimCluster {
             identity,
             key: key.clone(),
             address: machine.address.clone(),
-            announce_status: AnnounceStatus::among(&nodes),
+            announce_status: AnnounceStatus::for_nodes(&nodes),
             nodes,
             transport: self.0.network.endpoint(machine.address.clone()),
             clock: machine.clock.clone(),
         };
-        let liar = self.0.options.lie.filter(|_| number == BYZANTINE_VALIDATOR).or(self
+        let byzantine = self.0.options.byzantine_validator.filter(|_| index == BYZANTINE_VALIDATOR).or(self
             .0
             .options
             .bug
-            .and_then(ByzantineValidator::of));
-        let service: Arc<dyn seams::Service> = match liar {
-            Some(lie) => Arc::new(ByzantineValidatorService { service, key, lie }),
+            .and_then(ByzantineValidator::from_bug));
+        let service: Arc<dyn seams::Service> = match byzantine {
+            Some(behaviour) => Arc::new(ByzantineValidatorService { service, key, behaviour }),
             None => Arc::new(service),
         };
         let service = Arc::new(DelayedService { service, delay: machine.delay.clone() });
@@ -101,8 +101,8 @@ impl SimCluster {
     }
 
     /// Kills a validator immediately. Returns false if it was not running.
-    pub fn crash_validator(&self, number: usize) -> bool {
-        let Some(machine) = self.0.validators.get(number) else { return false };
+    pub fn crash_validator(&self, index: usize) -> bool {
+        let Some(machine) = self.0.validators.get(index) else { return false };
         let Some(group) = lock(&machine.group).take() else { return false };
         self.0.world.record(&TraceEvent::Crashed(&machine.address));
         group.abort_all();

@@ -20,14 +20,14 @@ use crate::sim::world::Simulation;
 use crate::workload::books::Bookkeeping;
 
 pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport {
-    let world = artifacts.world.get_or_init(|| Simulation::new(options.seed, options.trace_printed)).clone();
+    let world = artifacts.world.get_or_init(|| Simulation::new(options.seed, options.prints_trace)).clone();
     let venue = Venue::open(&world, ClusterOptions { protocol: Protocol::NEWEST, ..draw_cluster(&world) }).await;
     if options.private {
-        privacy::make_private(venue.present(|era| era.cluster.clone()), Duration::ZERO).await;
+        privacy::make_private(venue.with_current(|incarnation| incarnation.cluster.clone()), Duration::ZERO).await;
     }
     let host = DeskHost::new(&world, &venue, "firm", &[]);
     let (machine, duration) = (host.clone(), STEP_DURATION * options.steps);
-    let books = Bookkeeping::start(CLUSTER_NAME, world.branch(), move |client| machine.configure(client));
+    let books = Bookkeeping::start(CLUSTER_NAME, world.fork(), move |client| machine.configure_client(client));
     if options.faults {
         let nemesis =
             DeskNemesis::new(&world, &venue, std::slice::from_ref(&host), &host, &options, &artifacts.schedule);
@@ -42,18 +42,23 @@ pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtif
         } else {
             "events are pruned"
         });
-        if cause == ErrorKind::Restored && venue.now().era == 0 {
-            findings.violation(Property::CorrectResponses, "a cursor was refused without a restore");
+        if cause == ErrorKind::Restored && venue.now().incarnation == 0 {
+            findings.record_violation(Property::CorrectResponses, "a cursor was refused without a restore");
         }
     }
-    let acknowledged = usize::try_from(findings.checked(Property::Delivery)).unwrap_or_default();
+    let acknowledged = usize::try_from(findings.check_count(Property::Delivery)).unwrap_or_default();
     world.add_findings(findings);
     host.crash();
-    let stopped = venue.present(|era| {
-        let stopped = era.cluster.stopped();
-        era.cluster.end();
+    let stopped = venue.with_current(|incarnation| {
+        let stopped = incarnation.cluster.stopped_nodes();
+        incarnation.cluster.shut_down();
         stopped
     });
     sleep(Duration::from_millis(1)).await;
-    SeedReport { acknowledged, batches: venue.now().batch, stopped, ..SeedReport::of(&options, artifacts) }
+    SeedReport {
+        acknowledged,
+        batches: venue.now().batch,
+        stopped_nodes: stopped,
+        ..SeedReport::from_artifacts(&options, artifacts)
+    }
 }

@@ -27,7 +27,7 @@ pub(super) struct Booking {
     pub(super) terms: Option<TermsId>,
     pub(super) legs: Vec<Leg>,
     /// The parties whose references this event used. A swap has two, starting with the party that submitted it.
-    pub(super) named_by: Vec<Party>,
+    pub(super) reference_owners: Vec<Party>,
 }
 
 impl Booking {
@@ -49,8 +49,8 @@ impl Booking {
         self.legs.iter().any(|leg| [leg.payer, leg.receiver].contains(&trader.party()))
     }
 
-    pub(super) fn is_named_by(&self, trader: Trader) -> bool {
-        self.named_by.contains(&trader.party())
+    pub(super) fn uses_reference_of(&self, trader: Trader) -> bool {
+        self.reference_owners.contains(&trader.party())
     }
 
     /// Whether `self` and `other` are events of the same payment or proposal.
@@ -71,40 +71,40 @@ pub(super) struct Books {
     /// The number of the last batch that was added.
     pub(super) batch: u64,
     pub(super) bookings: Vec<Booking>,
-    described: BTreeSet<AssetType>,
+    described_assets: BTreeSet<AssetType>,
     /// For each asset, the minor units that an amount of "1" without a decimal point denotes. The asset's first
     /// issuance or grant fixes this value.
-    bare_units: BTreeMap<AssetType, i128>,
+    integer_scales: BTreeMap<AssetType, i128>,
     /// The first reference of every payment, issue and swap.
     pub(super) settled_references: Vec<SettlementReference>,
     /// Events that belong to no order.
-    pub(super) unexplained: Vec<String>,
+    pub(super) unexplained_events: Vec<String>,
 }
 
 impl Books {
-    pub(super) fn add(&mut self, batch: &BatchRecord) {
+    pub(super) fn add_batch(&mut self, batch: &BatchRecord) {
         self.batch = batch.head.batch;
         for (record, transaction) in batch.records.iter().zip(batch.transactions(&Limits::V1).unwrap_or_default()) {
             if record.outcome.is_committed() {
-                self.add_uses(&transaction.transaction().body);
+                self.record_asset_use(&transaction.transaction().body);
             }
             record.events(&transaction).into_iter().for_each(|event| self.add_event(event));
         }
     }
 
-    fn add_uses(&mut self, body: &Body) {
+    fn record_asset_use(&mut self, body: &Body) {
         if let Intent::Movements(movements) = &body.intent {
             let granted = movements.outputs.iter().filter_map(|output| match output {
                 Contract::Grant(grant) => Some(grant.asset),
                 Contract::Position(_) | Contract::Allocation(_) => None,
             });
             for asset in granted.chain(movements.supply.iter().map(|change| change.asset)) {
-                self.bare_units.insert(asset, self.bare_unit(&asset));
+                self.integer_scales.insert(asset, self.integer_scale(&asset));
             }
         }
         for note in &body.notes {
             if let Note::Description(description) = note {
-                self.described.insert(description.asset);
+                self.described_assets.insert(description.asset);
             }
         }
     }
@@ -116,9 +116,9 @@ impl Books {
         let first = event.references.first().filter(|_| event.kind != EventKind::Proposed);
         self.settled_references.extend(first.map(|(_, reference)| reference.clone()));
         let proposal = self.bookings.iter().find(|earlier| event.terms.is_some() && earlier.terms == event.terms);
-        let named = event.references.first().and_then(|(_, reference)| order_number(reference.as_str()));
-        let Some(order) = named.or(proposal.map(|proposal| proposal.order)) else {
-            return self.unexplained.push(format!("{event:?}"));
+        let referenced_order = event.references.first().and_then(|(_, reference)| order_number(reference.as_str()));
+        let Some(order) = referenced_order.or(proposal.map(|proposal| proposal.order)) else {
+            return self.unexplained_events.push(format!("{event:?}"));
         };
         let legs = proposal.map_or(event.legs, |proposal| proposal.legs.clone());
         self.bookings.push(Booking {
@@ -129,41 +129,41 @@ impl Books {
             kind: event.kind,
             terms: event.terms,
             legs,
-            named_by: event.references.iter().map(|(party, _)| *party).collect(),
+            reference_owners: event.references.iter().map(|(party, _)| *party).collect(),
         });
     }
 
-    fn bare_unit(&self, asset: &AssetType) -> i128 {
-        let so_far = if self.described.contains(asset) { WHOLE_UNIT } else { 1 };
-        self.bare_units.get(asset).copied().unwrap_or(so_far)
+    fn integer_scale(&self, asset: &AssetType) -> i128 {
+        let current_scale = if self.described_assets.contains(asset) { WHOLE_UNIT } else { 1 };
+        self.integer_scales.get(asset).copied().unwrap_or(current_scale)
     }
 
     /// Converts a written amount to minor units, according to the asset descriptions in this history.
     pub(super) fn minor_units(&self, amount: WrittenAmount) -> i128 {
-        amount.minor_units(self.bare_unit(&asset(amount.symbol)))
+        amount.minor_units(self.integer_scale(&asset(amount.symbol)))
     }
 
     /// Whether `legs` have exactly the parties, assets and amounts that `order` specifies.
-    pub(super) fn is_as_written(&self, legs: &[Leg], order: &FirmOrder) -> bool {
-        let meant = |payer: Trader, receiver: Trader, amount: WrittenAmount| {
+    pub(super) fn legs_match_order(&self, legs: &[Leg], order: &FirmOrder) -> bool {
+        let expected_leg = |payer: Trader, receiver: Trader, amount: WrittenAmount| {
             (payer.party(), receiver.party(), asset(amount.symbol), self.minor_units(amount))
         };
-        let mut written = BTreeSet::from([meant(order.party, order.counterparty, order.deliver)]);
-        written.extend(order.receive.map(|receive| meant(order.counterparty, order.party, receive)));
+        let mut expected_legs = BTreeSet::from([expected_leg(order.party, order.counterparty, order.deliver)]);
+        expected_legs.extend(order.receive.map(|receive| expected_leg(order.counterparty, order.party, receive)));
         let booked = legs.iter().map(|leg| (leg.payer, leg.receiver, leg.asset, leg.quantity.minor_units()));
-        legs.len() == written.len() && booked.collect::<BTreeSet<_>>() == written
+        legs.len() == expected_legs.len() && booked.collect::<BTreeSet<_>>() == expected_legs
     }
 
     /// The bookings of an order up to a batch.
-    pub(super) fn of_order(&self, order: u64, batch: u64) -> impl Iterator<Item = &Booking> {
+    pub(super) fn order_bookings(&self, order: u64, batch: u64) -> impl Iterator<Item = &Booking> {
         self.bookings.iter().filter(move |booking| booking.order == order && booking.batch <= batch)
     }
 
     /// Returns the latest event of each of an order's settlements, as of `batch`. A trade has two settlements if both
     /// sides propose.
-    pub(super) fn state_of(&self, order: u64, batch: u64) -> Vec<&Booking> {
+    pub(super) fn order_state(&self, order: u64, batch: u64) -> Vec<&Booking> {
         let mut last: Vec<&Booking> = Vec::new();
-        for booking in self.of_order(order, batch) {
+        for booking in self.order_bookings(order, batch) {
             last.retain(|earlier| earlier.moves_money() || !earlier.is_same_settlement(booking));
             last.push(booking);
         }
@@ -173,7 +173,7 @@ impl Books {
     /// Returns the latest event of every settlement, as of `batch`.
     pub(super) fn settlements(&self, batch: u64) -> Vec<&Booking> {
         let orders: BTreeSet<u64> = self.bookings.iter().map(|booking| booking.order).collect();
-        orders.into_iter().flat_map(|order| self.state_of(order, batch)).collect()
+        orders.into_iter().flat_map(|order| self.order_state(order, batch)).collect()
     }
 
     /// Returns a party's balances, including locked funds, after the event at `position`.

@@ -32,7 +32,7 @@ type SettlementResult = Result<SettlementView, EngineError>;
 #[derive(Debug, Clone)]
 pub(super) struct Callers {
     pub(super) auditor: Auditor,
-    pub(super) dice: SeededRng,
+    pub(super) rng: SeededRng,
     pub(super) desks: Vec<DeskHost>,
     /// The machine on which Alice runs the wallet.
     pub(super) wallet: DeskHost,
@@ -41,17 +41,17 @@ pub(super) struct Callers {
 
 impl Callers {
     pub(super) fn new(auditor: &Auditor, desks: &[DeskHost], wallet: &DeskHost) -> Self {
-        let (dice, orders) = (auditor.world.branch(), Arc::default());
-        Self { auditor: auditor.clone(), dice, desks: desks.to_vec(), wallet: wallet.clone(), orders }
+        let (rng, orders) = (auditor.world.fork(), Arc::default());
+        Self { auditor: auditor.clone(), rng, desks: desks.to_vec(), wallet: wallet.clone(), orders }
     }
 
     /// Describes the cash asset and funds all traders. Returns whether every step succeeded.
-    pub(super) async fn prepare(&self) -> bool {
-        let mut is_done = self.describe(CASH).await;
+    pub(super) async fn fund_traders(&self) -> bool {
+        let mut is_done = self.describe_asset(CASH).await;
         for symbol in [CASH, BOND].into_iter().chain(LATE_DESCRIBED_SYMBOLS) {
             for trader in Trader::ALL {
-                let funds = WrittenAmount::bare(INITIAL_FUNDS, symbol);
-                let order = self.add(|number| FirmOrder::payment(number, Trader::Bank, trader, funds));
+                let funds = WrittenAmount::integer(INITIAL_FUNDS, symbol);
+                let order = self.add_order(|number| FirmOrder::payment(number, Trader::Bank, trader, funds));
                 is_done &= self.send(&self.desk_of(Trader::Bank), order, OrderStep::Pay).await;
             }
         }
@@ -59,145 +59,158 @@ impl Callers {
     }
 
     /// Performs one randomly chosen action.
-    pub(super) async fn act(self) {
-        match self.dice.between(0..=99) {
-            0..=13 => self.insist(self.new_payment(), OrderStep::Pay).await,
+    pub(super) async fn run_random_action(self) {
+        match self.rng.between(0..=99) {
+            0..=13 => self.send_with_retries(self.new_payment(), OrderStep::Pay).await,
             14..=20 => self.swap(self.new_trade_in_house()).await,
             21..=32 => self.trade(self.new_trade()).await,
-            33..=57 => self.take_up().await,
+            33..=57 => self.resubmit_earlier_order().await,
             58..=63 => self.send_pair().await,
-            64..=69 => self.use_wallet().await,
-            70..=73 => self.try_out().await,
+            64..=69 => self.pay_with_wallet().await,
+            70..=73 => self.send_dry_run().await,
             74..=85 => self.send_file().await,
-            86..=97 => self.look_up().await,
-            _ => self.describe_meanwhile().await,
+            86..=97 => self.look_up_reference().await,
+            _ => self.describe_during_issuance().await,
         }
     }
 
-    fn add(&self, order: impl FnOnce(u64) -> FirmOrder) -> FirmOrder {
+    fn add_order(&self, order: impl FnOnce(u64) -> FirmOrder) -> FirmOrder {
         let mut orders = lock(&self.orders);
         let order = order(u64::try_from(orders.len()).unwrap_or_default());
         orders.push(order);
         order
     }
 
-    fn either_way(&self) -> (Trader, Trader) {
-        if self.dice.chance(650) { (Trader::Alice, Trader::Bob) } else { (Trader::Bob, Trader::Alice) }
+    fn random_trader_pair(&self) -> (Trader, Trader) {
+        if self.rng.chance(650) { (Trader::Alice, Trader::Bob) } else { (Trader::Bob, Trader::Alice) }
     }
 
     pub(super) fn new_payment(&self) -> FirmOrder {
         let symbols: Vec<_> = symbols().chain([CASH; 3]).collect();
-        let symbol = self.dice.pick(&symbols).copied().unwrap_or(CASH);
-        let (payer, receiver) = self.either_way();
-        let is_issue = self.dice.chance(if UNISSUED_SYMBOLS.contains(&symbol) { 600 } else { 50 });
+        let symbol = self.rng.pick(&symbols).copied().unwrap_or(CASH);
+        let (payer, receiver) = self.random_trader_pair();
+        let is_issue = self.rng.chance(if UNISSUED_SYMBOLS.contains(&symbol) { 600 } else { 50 });
         let (payer, receiver) = if is_issue { (Trader::Bank, payer) } else { (payer, receiver) };
-        self.add(|number| FirmOrder::payment(number, payer, receiver, WrittenAmount::draw(&self.dice, symbol)))
+        self.add_order(|number| FirmOrder::payment(number, payer, receiver, WrittenAmount::draw(&self.rng, symbol)))
     }
 
     /// A small payment that only a fault can prevent.
     pub(super) fn plain_payment(&self, payer: Trader) -> FirmOrder {
         let receiver = if payer == Trader::Alice { Trader::Bob } else { Trader::Alice };
-        self.add(|number| FirmOrder::payment(number, payer, receiver, WrittenAmount::bare(1, CASH)))
+        self.add_order(|number| FirmOrder::payment(number, payer, receiver, WrittenAmount::integer(1, CASH)))
     }
 
     pub(super) fn new_trade(&self) -> FirmOrder {
-        if self.dice.chance(250) { self.new_trade_in_house() } else { self.new_trade_of(self.either_way()) }
+        if self.rng.chance(250) { self.new_trade_in_house() } else { self.new_trade_between(self.random_trader_pair()) }
     }
 
     pub(super) fn new_trade_in_house(&self) -> FirmOrder {
-        self.new_trade_of(if self.dice.chance(500) {
+        self.new_trade_between(if self.rng.chance(500) {
             (Trader::Alice, Trader::Bank)
         } else {
             (Trader::Bank, Trader::Alice)
         })
     }
 
-    fn new_trade_of(&self, (party, counterparty): (Trader, Trader)) -> FirmOrder {
-        let security =
-            self.dice.pick(&LATE_DESCRIBED_SYMBOLS).copied().filter(|_| self.dice.chance(200)).unwrap_or(BOND);
-        let (deliver, receive) = (WrittenAmount::draw(&self.dice, CASH), WrittenAmount::draw(&self.dice, security));
-        let open_seconds = self.dice.pick(&[3, 15, 3_600, 3_600]).copied().unwrap_or_default();
-        self.add(|number| FirmOrder { number, party, counterparty, deliver, receive: Some(receive), open_seconds })
+    fn new_trade_between(&self, (party, counterparty): (Trader, Trader)) -> FirmOrder {
+        let security = self.rng.pick(&LATE_DESCRIBED_SYMBOLS).copied().filter(|_| self.rng.chance(200)).unwrap_or(BOND);
+        let (deliver, receive) = (WrittenAmount::draw(&self.rng, CASH), WrittenAmount::draw(&self.rng, security));
+        let open_seconds = self.rng.pick(&[3, 15, 3_600, 3_600]).copied().unwrap_or_default();
+        self.add_order(|number| FirmOrder {
+            number,
+            party,
+            counterparty,
+            deliver,
+            receive: Some(receive),
+            expiry_seconds: open_seconds,
+        })
     }
 
     pub(super) fn earlier_order(&self) -> FirmOrder {
         let orders = lock(&self.orders);
-        let from = if self.dice.chance(400) { orders.len().saturating_sub(RECENT_ORDERS) } else { 0 };
-        *self.dice.pick(orders.get(from..).unwrap_or_default()).expect("the funds were issued by orders")
+        let from = if self.rng.chance(400) { orders.len().saturating_sub(RECENT_ORDERS) } else { 0 };
+        *self.rng.pick(orders.get(from..).unwrap_or_default()).expect("the funds were issued by orders")
     }
 
     pub(super) fn desk_of(&self, trader: Trader) -> DeskHost {
-        let own: Vec<&DeskHost> = self.desks.iter().filter(|desk| desk.traders().contains(&trader)).collect();
-        DeskHost::clone(self.dice.pick(&own).expect("every trader has a desk"))
+        let trader_desks: Vec<&DeskHost> = self.desks.iter().filter(|desk| desk.traders().contains(&trader)).collect();
+        DeskHost::clone(self.rng.pick(&trader_desks).expect("every trader has a desk"))
     }
 
     /// Sends a step of an order, and retries a few times until it succeeds. Sometimes also sends a duplicate without
     /// waiting for the first response.
-    async fn insist(&self, order: FirmOrder, step: OrderStep) {
+    async fn send_with_retries(&self, order: FirmOrder, step: OrderStep) {
         let send = || async move { self.send(&self.desk_of(order.actor(step)), order, step).await };
-        if self.dice.chance(150) {
-            let again = async {
-                sleep(Duration::from_millis(self.dice.between(0..=20))).await;
+        if self.rng.chance(150) {
+            let duplicate = async {
+                sleep(Duration::from_millis(self.rng.between(0..=20))).await;
                 send().await
             };
-            futures::join!(send(), again);
+            futures::join!(send(), duplicate);
         }
-        for _ in 0..self.dice.between(1..=3) {
+        for _ in 0..self.rng.between(1..=3) {
             if send().await {
                 return;
             }
-            sleep(Duration::from_millis(self.dice.between(1..=1_500))).await;
+            sleep(Duration::from_millis(self.rng.between(1..=1_500))).await;
         }
     }
 
     async fn trade(&self, order: FirmOrder) {
-        let answer = async {
-            sleep(Duration::from_millis(self.dice.between(0..=2_500))).await;
+        let response = async {
+            sleep(Duration::from_millis(self.rng.between(0..=2_500))).await;
             let steps = [OrderStep::Accept, OrderStep::Accept, OrderStep::Withdraw, OrderStep::Reject];
-            if let Some(step) = self.dice.pick(&steps).filter(|_| self.dice.chance(600)) {
-                self.insist(order, *step).await;
+            if let Some(step) = self.rng.pick(&steps).filter(|_| self.rng.chance(600)) {
+                self.send_with_retries(order, *step).await;
             }
         };
-        futures::join!(self.insist(order, OrderStep::Propose), answer);
+        futures::join!(self.send_with_retries(order, OrderStep::Propose), response);
     }
 
     /// Sends a swap. Sometimes the counterparty's version of the swap, or a proposal for the same order, is sent
     /// concurrently.
     async fn swap(&self, order: FirmOrder) {
-        let rival = async {
-            sleep(Duration::from_millis(self.dice.between(0..=40))).await;
+        let competing_request = async {
+            sleep(Duration::from_millis(self.rng.between(0..=40))).await;
             let steps = [OrderStep::Swap(order.counterparty), OrderStep::Propose];
-            if let Some(step) = self.dice.pick(&steps).filter(|_| self.dice.chance(400)) {
-                self.insist(order, *step).await;
+            if let Some(step) = self.rng.pick(&steps).filter(|_| self.rng.chance(400)) {
+                self.send_with_retries(order, *step).await;
             }
         };
-        futures::join!(self.insist(order, OrderStep::Swap(order.party)), rival);
+        futures::join!(self.send_with_retries(order, OrderStep::Swap(order.party)), competing_request);
     }
 
-    pub(super) fn either_side(&self, order: &FirmOrder) -> Trader {
-        if self.dice.chance(500) { order.party } else { order.counterparty }
+    pub(super) fn random_side(&self, order: &FirmOrder) -> Trader {
+        if self.rng.chance(500) { order.party } else { order.counterparty }
     }
 
     /// Sends any step of an earlier order, sometimes with another amount.
-    async fn take_up(&self) {
+    async fn resubmit_earlier_order(&self) {
         let order = self.earlier_order();
-        if order.is_in_house() && self.dice.chance(500) {
-            let step = OrderStep::Swap(self.either_side(&order));
-            return self.insist(if self.dice.chance(150) { order.amended() } else { order }, step).await;
+        if order.is_in_house() && self.rng.chance(500) {
+            let step = OrderStep::Swap(self.random_side(&order));
+            return self.send_with_retries(if self.rng.chance(150) { order.amended() } else { order }, step).await;
         }
         let steps = [OrderStep::Propose, OrderStep::Accept, OrderStep::Accept, OrderStep::Withdraw, OrderStep::Reject];
-        let step = self.dice.pick(&steps).copied().filter(|_| order.receive.is_some()).unwrap_or(OrderStep::Pay);
-        self.insist(if step == OrderStep::Pay && self.dice.chance(150) { order.amended() } else { order }, step).await;
+        let step = self.rng.pick(&steps).copied().filter(|_| order.receive.is_some()).unwrap_or(OrderStep::Pay);
+        self.send_with_retries(
+            if step == OrderStep::Pay && self.rng.chance(150) { order.amended() } else { order },
+            step,
+        )
+        .await;
     }
 
     /// Sends one step of an order to `desk`. Returns whether the response was a settlement.
     pub(super) async fn send(&self, desk: &DeskHost, order: FirmOrder, step: OrderStep) -> bool {
-        self.send_together(desk, &[(order, step)]).await.iter().any(|(_, answer)| matches!(answer, Some(Ok(_))))
+        self.send_in_one_request(desk, &[(order, step)])
+            .await
+            .iter()
+            .any(|(_, response)| matches!(response, Some(Ok(_))))
     }
 
     /// Sends `items` in one request and checks the responses. Returns an empty list if the desk is not accepting
     /// requests.
-    async fn send_together(
+    async fn send_in_one_request(
         &self,
         desk: &DeskHost,
         items: &[(FirmOrder, OrderStep)],
@@ -205,24 +218,24 @@ impl Callers {
         if !desk.has_started() {
             return Vec::new();
         }
-        let way = format!("at {}", desk.address());
+        let route = format!("at {}", desk.address());
         let attempts: Vec<Attempt> =
-            items.iter().map(|(order, step)| self.auditor.begin(*order, *step, &way)).collect();
-        let instructions = items.iter().map(|(order, step)| order.instruction(*step, &self.dice)).collect();
-        let mut answers = desk.ask(|engine| carry_out(engine, instructions)).await.into_iter().flatten();
-        let answered: Vec<_> = attempts.into_iter().map(|attempt| (attempt, answers.next())).collect();
-        answered.iter().for_each(|(attempt, answer)| self.auditor.answered(attempt, answer.as_ref()));
-        answered
+            items.iter().map(|(order, step)| self.auditor.begin_attempt(*order, *step, &route)).collect();
+        let instructions = items.iter().map(|(order, step)| order.instruction(*step, &self.rng)).collect();
+        let mut responses = desk.call(|engine| execute_instructions(engine, instructions)).await.into_iter().flatten();
+        let results: Vec<_> = attempts.into_iter().map(|attempt| (attempt, responses.next())).collect();
+        results.iter().for_each(|(attempt, response)| self.auditor.check_response(attempt, response.as_ref()));
+        results
     }
 
     /// Sends two items with one reference in one request: the second must not overtake the first.
     async fn send_pair(&self) {
         // A number outside the shared list keeps other callers from resubmitting these orders concurrently.
-        let number = 1_000_000 + self.dice.between(0..=u64::from(u32::MAX));
-        let items = if self.dice.chance(250) {
+        let number = 1_000_000 + self.rng.between(0..=u64::from(u32::MAX));
+        let items = if self.rng.chance(250) {
             let order = FirmOrder { number, ..self.new_trade_in_house() };
             [(order, OrderStep::Swap(order.party)), (order.amended(), OrderStep::Swap(order.counterparty))]
-        } else if self.dice.chance(500) {
+        } else if self.rng.chance(500) {
             let order = FirmOrder { number, ..self.new_payment() };
             [(order, OrderStep::Pay), (order.amended(), OrderStep::Pay)]
         } else {
@@ -230,130 +243,142 @@ impl Callers {
             [(order, OrderStep::Propose), (order, OrderStep::Withdraw)]
         };
         let [(order, step), _] = items;
-        let answers = self.send_together(&self.desk_of(order.actor(step)), &items).await;
-        let [(attempt, Some(first)), (_, Some(second))] = answers.as_slice() else { return };
+        let responses = self.send_in_one_request(&self.desk_of(order.actor(step)), &items).await;
+        let [(attempt, Some(first)), (_, Some(second))] = responses.as_slice() else { return };
         let is_overtaken = matches!(
             (first, second),
             (Err(EngineError::ReferenceTaken(_)), _) | (Ok(_), Err(EngineError::NotProposed(_)))
         );
-        let is_restored = self.auditor.venue.now().era != attempt.began.era;
+        let is_restored = self.auditor.venue.now().incarnation != attempt.started_at.incarnation;
         self.auditor.check(Property::AsInstructed, !is_overtaken || is_restored, || {
             format!("{attempt} is overtaken by the next item of its request: {first:?}, {second:?}")
         });
     }
 
     /// Sends an instruction as a dry run.
-    async fn try_out(&self) {
-        let order = if self.dice.chance(500) { self.new_payment() } else { self.earlier_order() };
+    async fn send_dry_run(&self) {
+        let order = if self.rng.chance(500) { self.new_payment() } else { self.earlier_order() };
         let step = match order.receive {
-            Some(_) if order.is_in_house() && self.dice.chance(700) => OrderStep::Swap(self.either_side(&order)),
+            Some(_) if order.is_in_house() && self.rng.chance(700) => OrderStep::Swap(self.random_side(&order)),
             Some(_) => OrderStep::Propose,
             None => OrderStep::Pay,
         };
-        let (desk, instruction) = (self.desk_of(order.party), order.instruction(step, &self.dice));
-        let attempt = self.auditor.begin(order, step, &format!("at {}, as a dry run", desk.address()));
-        self.auditor.without_effect(&attempt);
-        let checked = desk.ask(|engine| async move {
-            engine.dry_runs().begin(Arc::new(KeyOwner)).check(0, instruction).await.answer().await
+        let (desk, instruction) = (self.desk_of(order.party), order.instruction(step, &self.rng));
+        let attempt = self.auditor.begin_attempt(order, step, &format!("at {}, as a dry run", desk.address()));
+        self.auditor.record_no_effect(&attempt);
+        let dry_run = desk.call(|engine| async move {
+            engine.dry_runs().begin(Arc::new(KeyOwner)).check(0, instruction).await.result().await
         });
-        match checked.await {
-            Some(Ok(view)) => self.auditor.forecast(&attempt, view.repeats),
-            Some(Err(error)) => self.auditor.failed(&attempt, &error),
+        match dry_run.await {
+            Some(Ok(view)) => self.auditor.check_dry_run(&attempt, view.repeats),
+            Some(Err(error)) => self.auditor.check_error(&attempt, &error),
             None => {}
         }
     }
 
     /// Pays as `seriatim wallet` does: a new process that has no journal.
-    async fn use_wallet(&self) {
-        let order = if self.dice.chance(300) { self.new_payment() } else { self.earlier_order() };
+    async fn pay_with_wallet(&self) {
+        let order = if self.rng.chance(300) { self.new_payment() } else { self.earlier_order() };
         if order.party != Trader::Alice || order.receive.is_some() || ![CASH, BOND].contains(&order.deliver.symbol) {
             return;
         }
-        let attempt = self.auditor.begin(order, OrderStep::Pay, "by the wallet");
-        let quantity = Quantity::new(self.auditor.venue.present(|era| era.books.minor_units(order.deliver)));
-        let reference = order.plain_reference().parse().expect("a plain reference is valid");
-        let paid = async {
+        let attempt = self.auditor.begin_attempt(order, OrderStep::Pay, "by the wallet");
+        let quantity =
+            Quantity::new(self.auditor.venue.with_current(|incarnation| incarnation.books.minor_units(order.deliver)));
+        let reference = order.normalised_reference().parse().expect("a plain reference is valid");
+        let payment = async {
             let account = Account::open(&self.wallet.client(), order.party.key()).await?.with_reference(reference);
             account.transfer(order.counterparty.party(), asset(order.deliver.symbol), quantity).await
         };
         let group = seams::TaskGroup::new();
-        let outcome = group.scope(Box::pin(paid)).await;
+        let outcome = group.scope(Box::pin(payment)).await;
         group.abort_all();
-        self.auditor.record_answer(&attempt, &format!("{outcome:?}"));
+        self.auditor.record_response(&attempt, &format!("{outcome:?}"));
         match outcome {
             Ok(Outcome::Committed { record, .. }) => {
-                let is_booked = |era: &SimIncarnation, batch| {
-                    era.books.of_order(order.number, batch).any(|it| it.transaction == record.transaction)
+                let is_booked = |incarnation: &SimIncarnation, batch| {
+                    incarnation.books.order_bookings(order.number, batch).any(|it| it.transaction == record.transaction)
                 };
-                let is_true = self.auditor.venue.ever_since(attempt.began, is_booked);
+                let is_true = self.auditor.venue.was_true_since(attempt.started_at, is_booked);
                 self.auditor.check(Property::CorrectResponses, is_true, || format!("{attempt} is told {record:?}"));
             }
             Ok(Outcome::Unknown { .. }) => {}
-            Ok(Outcome::Rejected { .. } | Outcome::Refused { .. }) | Err(_) => self.auditor.without_effect(&attempt),
+            Ok(Outcome::Rejected { .. } | Outcome::Refused { .. }) | Err(_) => self.auditor.record_no_effect(&attempt),
         }
     }
 
     /// Asks a desk for the settlement of a reference.
-    async fn look_up(&self) {
+    async fn look_up_reference(&self) {
         let order = self.earlier_order();
-        let trader = if order.receive.is_some() && self.dice.chance(300) { order.counterparty } else { order.party };
-        let (desk, reference, began) = (self.desk_of(trader), order.reference(&self.dice), self.auditor.venue.now());
-        let found = desk.ask(|engine| async move {
+        let trader = if order.receive.is_some() && self.rng.chance(300) { order.counterparty } else { order.party };
+        let (desk, reference, started_at) =
+            (self.desk_of(trader), order.reference(&self.rng), self.auditor.venue.now());
+        let found = desk.call(|engine| async move {
             let found = engine
                 .lookup()
                 .by_reference(&desk_engine::Visibility::ALL, &reference, Some(trader.name().to_owned()))
                 .await?;
-            engine.presenter().view_of_found(&found).await.map(|view| (view, found.warning.is_some()))
+            engine.presenter().lookup_view(&found).await.map(|view| (view, found.warning.is_some()))
         });
-        let (is_true, answer) = match found.await {
+        let (is_true, response) = match found.await {
             Some(Ok((view, is_unconfirmed))) => {
-                let shown = SettlementJson::of(&view);
-                let is_shown = |era: &SimIncarnation, batch| self.auditor.is_state_of(&order, &shown, era, batch);
-                let since = if is_unconfirmed { HistoryPoint::default() } else { began };
-                (self.auditor.venue.ever_since(since, is_shown), shown.to_string())
+                let settlement = SettlementJson::from_view(&view);
+                let matches_state = |incarnation: &SimIncarnation, batch| {
+                    self.auditor.matches_order_state(&order, &settlement, incarnation, batch)
+                };
+                let since = if is_unconfirmed { HistoryPoint::default() } else { started_at };
+                (self.auditor.venue.was_true_since(since, matches_state), settlement.to_string())
             }
             Some(Err(problem)) if problem.kind == ProblemKind::NotFound => {
                 let warns = problem.message.contains("pruned references");
-                let is_unused = |era: &SimIncarnation, batch| {
-                    let mut used = era.books.of_order(order.number, batch).filter(|it| it.is_named_by(trader));
-                    used.all(|booking| warns && self.auditor.may_be_forgotten(era, booking))
+                let is_unused = |incarnation: &SimIncarnation, batch| {
+                    let mut used =
+                        incarnation.books.order_bookings(order.number, batch).filter(|it| it.uses_reference_of(trader));
+                    used.all(|booking| warns && self.auditor.may_be_pruned(incarnation, booking))
                 };
-                (self.auditor.venue.ever_since(began, is_unused), problem.to_string())
+                (self.auditor.venue.was_true_since(started_at, is_unused), problem.to_string())
             }
             Some(Err(_)) | None => return,
         };
         self.auditor.check(Property::CorrectResponses, is_true, || {
-            let (at, number, booked) = (desk.address(), order.number, self.auditor.booked(order.number));
-            format!("{at} is asked for order {number} after batch {}, and answers {answer}; {booked}", began.batch)
+            let (at, number, booked) = (desk.address(), order.number, self.auditor.describe_bookings(order.number));
+            format!(
+                "{at} is asked for order {number} after batch {}, and answers {response}; {booked}",
+                started_at.batch
+            )
         });
     }
 
     /// Describes an asset concurrently with an issuance of that asset.
-    async fn describe_meanwhile(&self) {
+    async fn describe_during_issuance(&self) {
         let symbols: Vec<_> = LATE_DESCRIBED_SYMBOLS.into_iter().chain(UNISSUED_SYMBOLS).collect();
-        let symbol = self.dice.pick(&symbols).copied().unwrap_or(CASH);
+        let symbol = self.rng.pick(&symbols).copied().unwrap_or(CASH);
         let issue = async {
-            sleep(Duration::from_millis(self.dice.between(0..=40))).await;
-            let order = self
-                .add(|number| FirmOrder::payment(number, Trader::Bank, Trader::Alice, WrittenAmount::bare(70, symbol)));
-            self.insist(order, OrderStep::Pay).await;
+            sleep(Duration::from_millis(self.rng.between(0..=40))).await;
+            let order = self.add_order(|number| {
+                FirmOrder::payment(number, Trader::Bank, Trader::Alice, WrittenAmount::integer(70, symbol))
+            });
+            self.send_with_retries(order, OrderStep::Pay).await;
         };
-        futures::join!(self.describe(symbol), issue);
+        futures::join!(self.describe_asset(symbol), issue);
     }
 
-    async fn describe(&self, symbol: &str) -> bool {
+    async fn describe_asset(&self, symbol: &str) -> bool {
         let name = symbol.parse().expect("a symbol is a name");
         let description = AssetDescription { asset: asset(symbol), name, decimals: DECIMALS };
         let desk = self.desk_of(Trader::Bank);
-        matches!(desk.ask(|engine| async move { engine.direct().describe(&description).await }).await, Some(Ok(())))
+        matches!(
+            desk.call(|engine| async move { engine.direct_sender().describe(&description).await }).await,
+            Some(Ok(()))
+        )
     }
 }
 
 /// Starts the instructions of a request in order, as the desk's HTTP handler does, and waits for their results.
-async fn carry_out(engine: Arc<Engine>, instructions: Vec<Instruction>) -> Vec<SettlementResult> {
-    let (caller, mut begun): (Arc<dyn Caller>, _) = (Arc::new(KeyOwner), Vec::new());
+async fn execute_instructions(engine: Arc<Engine>, instructions: Vec<Instruction>) -> Vec<SettlementResult> {
+    let (caller, mut in_flight): (Arc<dyn Caller>, _) = (Arc::new(KeyOwner), Vec::new());
     for (index, instruction) in instructions.into_iter().enumerate() {
-        begun.push(engine.settler().begin(Arc::clone(&caller), index, instruction).await);
+        in_flight.push(engine.settler().begin(Arc::clone(&caller), index, instruction).await);
     }
-    join_all(begun.into_iter().map(|pending| async move { pending?.answer().await })).await
+    join_all(in_flight.into_iter().map(|pending| async move { pending?.result().await })).await
 }

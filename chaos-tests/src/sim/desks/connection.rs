@@ -14,33 +14,36 @@ use crate::sim::access::SimNodeApi;
 #[derive(Clone)]
 pub(super) struct VenueEndpoint {
     venue: Venue,
-    here: Address,
+    client_address: Address,
     /// The index of this endpoint in the firm's endpoint list.
-    place: usize,
-    wanted: Option<Addressee>,
+    index: usize,
+    expected_ledger: Option<Addressee>,
 }
 
 impl std::fmt::Debug for VenueEndpoint {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(out, "Endpoint({} of {})", self.place, self.here)
+        write!(out, "Endpoint({} of {})", self.index, self.client_address)
     }
 }
 
 impl VenueEndpoint {
-    pub(super) fn new(venue: &Venue, here: &Address, place: usize) -> Self {
-        Self { venue: venue.clone(), here: here.clone(), place, wanted: None }
+    pub(super) fn new(venue: &Venue, client_address: &Address, index: usize) -> Self {
+        Self { venue: venue.clone(), client_address: client_address.clone(), index, expected_ledger: None }
     }
 
     fn call<T: Send + 'static>(
         &self,
         call: impl FnOnce(SimNodeApi) -> BoxFuture<'static, Result<T, Problem>>,
     ) -> BoxFuture<'static, Result<T, Problem>> {
-        let reached = self.venue.present(|era| {
-            self.wanted.iter().try_for_each(|wanted| era.ledger.admit("simulated", wanted))?;
-            let node = era.cluster.nodes().into_iter().cycle().nth(self.place).unwrap_or(1);
-            Ok(SimNodeApi::new(&era.network, &era.cluster, &self.here, node).without_certificate())
+        let connection = self.venue.with_current(|incarnation| {
+            self.expected_ledger
+                .iter()
+                .try_for_each(|expected_ledger| incarnation.ledger.admit("simulated", expected_ledger))?;
+            let node = incarnation.cluster.nodes().into_iter().cycle().nth(self.index).unwrap_or(1);
+            Ok(SimNodeApi::new(&incarnation.network, &incarnation.cluster, &self.client_address, node)
+                .without_certificate())
         });
-        match reached {
+        match connection {
             Ok(node) => call(node),
             // A refusal must take virtual time too. Otherwise a client that retries immediately would keep the clock
             // from advancing.
@@ -61,7 +64,7 @@ macro_rules! forward {
 
 impl LedgerApi for VenueEndpoint {
     fn addressed(&self, ledger: Addressee) -> Option<Arc<dyn LedgerApi>> {
-        Some(Arc::new(Self { wanted: Some(ledger), ..self.clone() }))
+        Some(Arc::new(Self { expected_ledger: Some(ledger), ..self.clone() }))
     }
 
     fn submit_batches(&self) -> BoxFuture<'static, Result<BatchStream, Problem>> {

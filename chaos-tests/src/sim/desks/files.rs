@@ -26,20 +26,20 @@ const WALLET_START_TIMEOUT: Duration = Duration::from_secs(5);
 impl Callers {
     /// Sends a file of new and earlier orders.
     pub(super) async fn send_file(&self) {
-        let trader = if self.dice.chance(600) { Trader::Alice } else { Trader::Bob };
+        let trader = if self.rng.chance(600) { Trader::Alice } else { Trader::Bob };
         // The wallet has only one key, so it submits only one side of a trade that a desk would settle as a swap.
-        let is_for_wallet = trader == Trader::Alice && self.dice.chance(200);
+        let is_for_wallet = trader == Trader::Alice && self.rng.chance(200);
         let mut lines: Vec<(FirmOrder, OrderStep)> = Vec::new();
-        for _ in 0..self.dice.between(1..=4) {
-            let order = match self.dice.between(0..=6) {
+        for _ in 0..self.rng.between(1..=4) {
+            let order = match self.rng.between(0..=6) {
                 0 => self.new_payment(),
                 1 => self.new_trade(),
                 2 => self.new_trade_in_house(),
                 _ => self.earlier_order(),
             };
-            let side = if order.is_in_house() && !is_for_wallet { self.either_side(&order) } else { trader };
+            let side = if order.is_in_house() && !is_for_wallet { self.random_side(&order) } else { trader };
             let step = match order.receive {
-                _ if self.dice.chance(250) => OrderStep::Hold(side),
+                _ if self.rng.chance(250) => OrderStep::Hold(side),
                 Some(_) => OrderStep::Side(side),
                 None => OrderStep::Pay,
             };
@@ -48,7 +48,7 @@ impl Callers {
                 lines.push((order, step));
             }
         }
-        if is_for_wallet && self.wallet.group().is_none() {
+        if is_for_wallet && self.wallet.task_group().is_none() {
             self.wallet.start().await;
             let until = self.auditor.world.now() + WALLET_START_TIMEOUT;
             while !self.wallet.has_started() && self.auditor.world.now() < until {
@@ -65,35 +65,35 @@ impl Callers {
         if lines.is_empty() || !desk.has_started() {
             return;
         }
-        let dry_run = self.dice.chance(150);
-        let way = format!("in a file at {}{}", desk.address(), if dry_run { ", as a dry run" } else { "" });
+        let dry_run = self.rng.chance(150);
+        let route = format!("in a file at {}{}", desk.address(), if dry_run { ", as a dry run" } else { "" });
         let attempts: Vec<Attempt> =
-            lines.iter().map(|(order, step)| self.auditor.begin(*order, *step, &way)).collect();
-        let file: String = lines.iter().map(|(order, step)| self.line(order, *step)).collect();
-        attempts.iter().filter(|_| dry_run).for_each(|attempt| self.auditor.without_effect(attempt));
-        match desk.ask(|engine| run_file(engine, format!("{HEADER}{file}"), dry_run)).await {
+            lines.iter().map(|(order, step)| self.auditor.begin_attempt(*order, *step, &route)).collect();
+        let file: String = lines.iter().map(|(order, step)| self.format_line(order, *step)).collect();
+        attempts.iter().filter(|_| dry_run).for_each(|attempt| self.auditor.record_no_effect(attempt));
+        match desk.call(|engine| run_file(engine, format!("{HEADER}{file}"), dry_run)).await {
             Some(Ok(reports)) => {
                 attempts.iter().zip(&reports).for_each(|(attempt, report)| self.check_line(attempt, report, dry_run));
             }
-            Some(Err(why)) => attempts.iter().for_each(|attempt| {
-                self.auditor.record_answer(attempt, &why);
-                self.auditor.without_effect(attempt);
+            Some(Err(reason)) => attempts.iter().for_each(|attempt| {
+                self.auditor.record_response(attempt, &reason);
+                self.auditor.record_no_effect(attempt);
             }),
             None => {}
         }
     }
 
-    fn line(&self, order: &FirmOrder, step: OrderStep) -> String {
+    fn format_line(&self, order: &FirmOrder, step: OrderStep) -> String {
         let actor = order.actor(step);
         let (other, deliver, receive) = order.side_of(actor);
         let (action, receive) = match receive {
-            Some(receive) => ("trade", format!("{receive},{}s", order.open_seconds)),
+            Some(receive) => ("trade", format!("{receive},{}s", order.expiry_seconds)),
             None => ("pay", ",".to_owned()),
         };
-        let due = self.dice.pick(&NOT_DUE_CELLS).copied().filter(|_| matches!(step, OrderStep::Hold(_))).unwrap_or(",");
+        let due = self.rng.pick(&NOT_DUE_CELLS).copied().filter(|_| matches!(step, OrderStep::Hold(_))).unwrap_or(",");
         format!(
             "{action},{},{},{},{deliver},{receive},{due}\n",
-            order.reference(&self.dice),
+            order.reference(&self.rng),
             actor.name(),
             other.name()
         )
@@ -101,19 +101,19 @@ impl Callers {
 
     fn check_line(&self, attempt: &Attempt, report: &LineReport, dry_run: bool) {
         let (auditor, number) = (&self.auditor, attempt.order.number);
-        auditor.record_answer(attempt, &format!("{:?}: {}", report.status, report.detail()));
+        auditor.record_response(attempt, &format!("{:?}: {}", report.status, report.detail()));
         match (&report.error, &report.settlement) {
-            (Some(error), _) if attempt.step == OrderStep::Pay => return auditor.failed(attempt, error),
+            (Some(error), _) if attempt.step == OrderStep::Pay => return auditor.check_error(attempt, error),
             // a side of a trade takes several steps, and may fail after the first
             (Some(_), _) => return,
-            (None, Some(view)) => auditor.shown(attempt, &SettlementJson::of(view)),
+            (None, Some(view)) => auditor.check_settlement(attempt, &SettlementJson::from_view(view)),
             (None, None) => {}
         }
         let actor = attempt.order.actor(attempt.step).party();
-        let is_true = |era: &SimIncarnation, batch| {
-            let mut state = era.books.state_of(number, batch);
+        let is_true = |incarnation: &SimIncarnation, batch| {
+            let mut state = incarnation.books.order_state(number, batch);
             let has_moved = state.iter().any(|booking| booking.moves_money());
-            state.retain(|booking| !booking.moves_money() || !auditor.may_be_forgotten(era, booking));
+            state.retain(|booking| !booking.moves_money() || !auditor.may_be_pruned(incarnation, booking));
             let is_own = |booking: &Booking| booking.legs.first().is_some_and(|leg| leg.payer == actor);
             let is_offered = state.iter().any(|it| it.status() == SettlementStatus::Open && is_own(it));
             let is_unsettled = !state.iter().any(|booking| booking.moves_money());
@@ -125,8 +125,13 @@ impl Callers {
                 LineStatus::Failed => false,
             }
         };
-        auditor.check(Property::CorrectResponses, auditor.venue.ever_since(attempt.began, is_true), || {
-            format!("{attempt} is answered {:?}: {}; {}", report.status, report.detail(), auditor.booked(number))
+        auditor.check(Property::CorrectResponses, auditor.venue.was_true_since(attempt.started_at, is_true), || {
+            format!(
+                "{attempt} is answered {:?}: {}; {}",
+                report.status,
+                report.detail(),
+                auditor.describe_bookings(number)
+            )
         });
     }
 }

@@ -45,14 +45,14 @@ struct DeskHostInner {
 struct HostState {
     disk: MemoryDisk,
     /// An earlier copy of the disk, with the index of the incarnation in which its journal was created.
-    copy: Option<(MemoryDisk, usize)>,
+    saved_disk: Option<(MemoryDisk, usize)>,
     /// The index of the cluster incarnation in which the journal was created.
-    journal_era: usize,
+    journal_incarnation: usize,
     wants_new_journal: bool,
     has_had_new_journal: bool,
     process: Option<(TaskGroup, Arc<Engine>)>,
     /// Incremented on every start and crash, so that an outdated scheduled restart does nothing.
-    life: u64,
+    generation: u64,
 }
 
 #[derive(Debug)]
@@ -63,15 +63,16 @@ struct FirmKeys {
 }
 
 /// The key in a simulated key file.
-pub(super) fn key_at(source: &KeySource) -> Key {
+pub(super) fn key_from_source(source: &KeySource) -> Key {
     Key::from_seed(*blake3::hash(source.to_string().as_bytes()).as_bytes())
 }
 
 impl KeyService for FirmKeys {
     fn signers(&self) -> Result<BTreeMap<String, Arc<dyn Signer>>, DeskFault> {
         let signer = |trader: &Trader| -> Arc<dyn Signer> { Arc::new(trader.key()) };
-        let founded = self.traders.iter().filter(|trader| !lock(&self.party_files).contains_key(trader.name()));
-        Ok(founded.map(|trader| (trader.name().to_owned(), signer(trader))).collect())
+        let with_founding_key =
+            self.traders.iter().filter(|trader| !lock(&self.party_files).contains_key(trader.name()));
+        Ok(with_founding_key.map(|trader| (trader.name().to_owned(), signer(trader))).collect())
     }
 
     fn party_files(&self) -> Result<PartyFiles, DeskFault> {
@@ -83,7 +84,7 @@ impl KeyService for FirmKeys {
         source: &KeySource,
         _public: Option<ledger::policy::PublicKey>,
     ) -> Result<Arc<dyn KeySigner>, DeskFault> {
-        Ok(Arc::new(key_at(source)))
+        Ok(Arc::new(key_from_source(source)))
     }
 
     fn create(&self, name: &str) -> Result<Arc<dyn Signer>, DeskFault> {
@@ -93,15 +94,15 @@ impl KeyService for FirmKeys {
 
 impl DeskHost {
     pub(super) fn new(world: &Simulation, venue: &Venue, name: &str, traders: &'static [Trader]) -> Self {
-        let disk = MemoryDisk::with_delays(Arc::new(world.branch()));
+        let disk = MemoryDisk::with_delays(Arc::new(world.fork()));
         let state = HostState {
             disk,
-            copy: None,
-            journal_era: 0,
+            saved_disk: None,
+            journal_incarnation: 0,
             wants_new_journal: false,
             has_had_new_journal: false,
             process: None,
-            life: 0,
+            generation: 0,
         };
         Self(Arc::new(DeskHostInner {
             world: world.clone(),
@@ -131,7 +132,7 @@ impl DeskHost {
     }
 
     /// Refreshes the signing policies once a second in the machine's current process, as a production desk does.
-    pub(super) async fn refresh_keys_for_ever(self) {
+    pub(super) async fn refresh_keys_periodically(self) {
         loop {
             let process = self.state().process.clone();
             if let Some((group, engine)) = process {
@@ -143,7 +144,9 @@ impl DeskHost {
 
     /// Returns the parties whose balances are hidden on a private ledger by every machine in `hosts` that acts for
     /// them.
-    pub(super) fn concealed<'a>(hosts: impl Iterator<Item = &'a Self> + Clone) -> Vec<ledger::Party> {
+    pub(super) fn parties_with_hidden_balances<'a>(
+        hosts: impl Iterator<Item = &'a Self> + Clone,
+    ) -> Vec<ledger::Party> {
         let is_hidden = |trader: &&Trader| {
             hosts
                 .clone()
@@ -155,25 +158,25 @@ impl DeskHost {
 
     /// A new client on this machine.
     pub(super) fn client(&self) -> Client {
-        self.configure(Client::builder().sign_observed_head(true)).connect().expect("the client has endpoints")
+        self.configure_client(Client::builder().sign_observed_head(true)).connect().expect("the client has endpoints")
     }
 
-    pub(super) fn configure(&self, client: ClientBuilder) -> ClientBuilder {
+    pub(super) fn configure_client(&self, client: ClientBuilder) -> ClientBuilder {
         let DeskHostInner { world, venue, address, clock, .. } = &*self.0;
-        let client = client.clock(clock.clone()).entropy(Arc::new(world.branch()));
+        let client = client.clock(clock.clone()).entropy(Arc::new(world.fork()));
         (0..ENDPOINT_COUNT)
-            .fold(client, |client, place| client.node(Arc::new(VenueEndpoint::new(venue, address, place))))
+            .fold(client, |client, index| client.node(Arc::new(VenueEndpoint::new(venue, address, index))))
     }
 
     /// Starts the desk unless it is already running.
     pub(super) async fn start(&self) {
-        let (disk, new_journal, life) = {
+        let (disk, new_journal, generation) = {
             let mut state = self.state();
             if state.process.is_some() {
                 return;
             }
-            state.life += 1;
-            (state.disk.clone(), std::mem::take(&mut state.wants_new_journal), state.life)
+            state.generation += 1;
+            (state.disk.clone(), std::mem::take(&mut state.wants_new_journal), state.generation)
         };
         self.0.world.record(&TraceEvent::Started(self.address()));
         let group = TaskGroup::new();
@@ -188,16 +191,16 @@ impl DeskHost {
             }
         };
         let running = group.spawn(Arc::clone(&engine).run());
-        let era = self.0.venue.now().era;
+        let incarnation = self.0.venue.now().incarnation;
         let mut state = self.state();
         state.process = Some((group, engine));
         if new_journal {
-            (state.journal_era, state.has_had_new_journal) = (era, true);
+            (state.journal_incarnation, state.has_had_new_journal) = (incarnation, true);
         }
         let host = self.clone();
         drop(tokio::spawn(async move {
             if let Ok(fault) = running.await {
-                host.stopped(life, &fault);
+                host.handle_exit(generation, &fault);
             }
         }));
     }
@@ -208,11 +211,11 @@ impl DeskHost {
             data_dir: DATA_DIR.into(),
             keys: self.0.keys.clone(),
             address_book: Path::new(DATA_DIR).join("address-book.toml"),
-            strategies: StrategyChoice { usual: self.0.strategy.parse()?, by_asset: Vec::new() },
+            strategies: StrategyChoice { default_strategy: self.0.strategy.parse()?, by_asset: Vec::new() },
             new_journal,
         };
         let engine = Engine::open(self.client(), options)?;
-        engine.names().change(|book| {
+        engine.names().update_book(|book| {
             Trader::IN_ADDRESS_BOOK.iter().try_for_each(|trader| book.name_party(trader.name(), trader.party()))?;
             symbols().chain(day::SYMBOLS).try_for_each(|symbol| book.name_asset(asset(symbol)))
         })?;
@@ -221,18 +224,18 @@ impl DeskHost {
 
     /// Restarts a stopped desk as its error message instructs. Stopping for any reason other than a restore is a
     /// violation.
-    fn stopped(&self, life: u64, fault: &DeskFault) {
-        if self.state().life != life {
+    fn handle_exit(&self, generation: u64, fault: &DeskFault) {
+        if self.state().generation != generation {
             return;
         }
-        let (world, words) = (&self.0.world, format!("{} stops: {fault}", self.address()));
+        let (world, message) = (&self.0.world, format!("{} stops: {fault}", self.address()));
         world.count_checks(Property::NoUnexpectedExits, 1);
-        world.record(&TraceEvent::Note(&words));
+        world.record(&TraceEvent::Note(&message));
         // A desk that starts during a restore may connect to both the old and the new cluster.
-        let needs_new_journal = words.contains("--new-journal") && !matches!(fault, DeskFault::OtherIncarnation(_));
-        let is_about_history = words.contains("--new-journal") || words.contains("restored separately");
-        if !is_about_history || self.0.venue.now().era == self.state().journal_era {
-            world.violation(Property::NoUnexpectedExits, words);
+        let needs_new_journal = message.contains("--new-journal") && !matches!(fault, DeskFault::OtherIncarnation(_));
+        let is_about_history = message.contains("--new-journal") || message.contains("restored separately");
+        if !is_about_history || self.0.venue.now().incarnation == self.state().journal_incarnation {
+            world.violation(Property::NoUnexpectedExits, message);
         }
         self.crash();
         self.state().wants_new_journal |= needs_new_journal;
@@ -240,10 +243,10 @@ impl DeskHost {
     }
 
     pub(super) fn start_after(&self, pause: Duration) {
-        let (host, life) = (self.clone(), self.state().life);
+        let (host, generation) = (self.clone(), self.state().generation);
         drop(tokio::spawn(async move {
             sleep(pause).await;
-            if host.state().life == life {
+            if host.state().generation == generation {
                 host.start().await;
             }
         }));
@@ -253,7 +256,7 @@ impl DeskHost {
     pub(super) fn crash(&self) -> bool {
         let mut state = self.state();
         let Some((group, _)) = state.process.take() else { return false };
-        state.life += 1;
+        state.generation += 1;
         // Writes that the process makes while its tasks are dropped go to the discarded disk.
         state.disk = durable_copy(&state.disk);
         self.0.world.record(&TraceEvent::Crashed(self.address()));
@@ -261,34 +264,34 @@ impl DeskHost {
         true
     }
 
-    pub(super) fn group(&self) -> Option<TaskGroup> {
+    pub(super) fn task_group(&self) -> Option<TaskGroup> {
         self.state().process.as_ref().map(|(group, _)| group.clone())
     }
 
     /// Makes the desk's next start use `--new-journal`.
-    pub(super) fn ask_for_new_journal(&self) {
+    pub(super) fn request_new_journal(&self) {
         self.state().wants_new_journal = true;
     }
 
     /// Replaces the disk of a desk that does not run by an empty one.
     pub(super) fn lose_disk(&self) {
-        let (mut state, era) = (self.state(), self.0.venue.now().era);
-        (state.disk, state.journal_era) = (MemoryDisk::with_delays(Arc::new(self.0.world.branch())), era);
+        let (mut state, incarnation) = (self.state(), self.0.venue.now().incarnation);
+        (state.disk, state.journal_incarnation) = (MemoryDisk::with_delays(Arc::new(self.0.world.fork())), incarnation);
     }
 
     /// Rolls a stopped desk's disk back to the saved copy, and saves the replaced content as the next copy.
     pub(super) fn roll_back_disk(&self) {
         let mut state = self.state();
-        let present = (durable_copy(&state.disk), state.journal_era);
-        if let Some(earlier) = state.copy.replace(present) {
-            (state.disk, state.journal_era) = earlier;
+        let current = (durable_copy(&state.disk), state.journal_incarnation);
+        if let Some(earlier) = state.saved_disk.replace(current) {
+            (state.disk, state.journal_incarnation) = earlier;
         }
     }
 
     /// Keeps the disk's present content as the copy for [`Self::roll_back_disk`].
     pub(super) fn copy_disk(&self) {
         let mut state = self.state();
-        state.copy = Some((durable_copy(&state.disk), state.journal_era));
+        state.saved_disk = Some((durable_copy(&state.disk), state.journal_incarnation));
     }
 
     /// Removes a file, if it exists, from the data directory of a desk that does not run.
@@ -305,8 +308,8 @@ impl DeskHost {
     }
 
     /// Returns a counter that changes with every start and every crash.
-    pub(super) fn life(&self) -> u64 {
-        self.state().life
+    pub(super) fn generation(&self) -> u64 {
+        self.state().generation
     }
 
     /// Whether the desk is accepting requests.
@@ -316,7 +319,7 @@ impl DeskHost {
 
     /// Runs a request in the desk's process. Returns `None` if the desk is down or still starting, or exits before it
     /// responds.
-    pub(super) async fn ask<T, F>(&self, request: impl FnOnce(Arc<Engine>) -> F) -> Option<T>
+    pub(super) async fn call<T, F>(&self, request: impl FnOnce(Arc<Engine>) -> F) -> Option<T>
     where
         T: Send + 'static,
         F: Future<Output = T> + Send + 'static,

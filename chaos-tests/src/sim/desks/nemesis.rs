@@ -64,69 +64,74 @@ impl DeskNemesis {
 
     /// Causes faults until this virtual time, then repairs everything.
     pub(super) async fn run(self, until: Duration) {
-        let dice = self.world.branch();
-        let of_desks = SimFault::value_variants().iter().copied().filter(|kind| kind.affects_desks());
-        let suitable = of_desks.chain(CLUSTER_FAULTS).filter(|kind| !self.options.day || kind.suits_a_day());
-        let drawn = suitable.filter(|_| dice.chance(KIND_PER_MILLE)).collect();
-        let kinds: Vec<SimFault> = if self.options.kinds.is_empty() { drawn } else { self.options.kinds.clone() };
-        let left_out: &BTreeSet<usize> = &self.options.left_out;
+        let rng = self.world.fork();
+        let desk_faults = SimFault::value_variants().iter().copied().filter(|kind| kind.affects_desks());
+        let suitable = desk_faults
+            .chain(CLUSTER_FAULTS)
+            .filter(|kind| !self.options.settlement_day || kind.applies_to_settlement_day());
+        let drawn = suitable.filter(|_| rng.chance(KIND_PER_MILLE)).collect();
+        let kinds: Vec<SimFault> =
+            if self.options.fault_kinds.is_empty() { drawn } else { self.options.fault_kinds.clone() };
+        let skipped_faults: &BTreeSet<usize> = &self.options.skipped_faults;
         for number in 0.. {
-            sleep(Duration::from_millis(dice.between(PAUSE_MILLIS))).await;
+            sleep(Duration::from_millis(rng.between(PAUSE_MILLIS))).await;
             if self.world.now() >= until {
                 break;
             }
-            let (kind, own_dice) = (dice.pick(&kinds).copied(), dice.branch());
-            let Some(kind) = kind.filter(|_| !left_out.contains(&number)) else { continue };
-            lock(&self.schedule).push(ScheduledFault { number, at: self.world.now(), kind });
+            let (kind, own_rng) = (rng.pick(&kinds).copied(), rng.fork());
+            let Some(kind) = kind.filter(|_| !skipped_faults.contains(&number)) else { continue };
+            lock(&self.schedule).push(ScheduledFault { number, started_at: self.world.now(), kind });
             self.world.record(&TraceEvent::Fault(&format!("{kind:?}")));
-            if self.cause(kind, own_dice, until) {
+            if self.inject(kind, own_rng, until) {
                 self.world.count_fault(&format!("{kind:?}"));
             }
         }
-        self.of_the_cluster().repair().await;
+        self.cluster_nemesis().repair_all().await;
         for desk in &self.desks {
-            desk.group().into_iter().for_each(|group| group.go_on());
+            desk.task_group().into_iter().for_each(|group| group.go_on());
             desk.start().await;
         }
     }
 
-    fn of_the_cluster(&self) -> SimNemesis {
-        let (network, cluster) = self.venue.present(|era| (era.network.clone(), era.cluster.clone()));
+    fn cluster_nemesis(&self) -> SimNemesis {
+        let (network, cluster) =
+            self.venue.with_current(|incarnation| (incarnation.network.clone(), incarnation.cluster.clone()));
         let provers = Provers::new(&self.world, &network, &cluster);
         SimNemesis::new(&self.world, &network, &cluster, &provers, &self.addresses, &self.options, &self.schedule)
     }
 
     /// Injects one fault. Returns whether it took effect immediately.
     #[expect(clippy::wildcard_enum_match_arm, reason = "all other faults are the cluster's")]
-    fn cause(&self, kind: SimFault, dice: SeededRng, until: Duration) -> bool {
-        let Some(desk) = dice.pick(&self.desks) else { return false };
-        let brief = Duration::from_millis(dice.between(1..=1_500));
-        let long = Duration::from_millis(dice.between(LONG_OUTAGE_MILLIS));
+    fn inject(&self, kind: SimFault, rng: SeededRng, until: Duration) -> bool {
+        let Some(desk) = rng.pick(&self.desks) else { return false };
+        let brief = Duration::from_millis(rng.between(1..=1_500));
+        let long = Duration::from_millis(rng.between(LONG_OUTAGE_MILLIS));
         match kind {
-            SimFault::CrashDesk => self.crash_in_turn(desk, dice.between(0..=400), brief),
+            SimFault::CrashDesk => self.crash_after_polls(desk, rng.between(0..=400), brief),
             SimFault::PauseDesk => restart(desk, long, |_| {}),
-            SimFault::StallDesk => stall(desk, if dice.chance(400) { long } else { brief }),
-            SimFault::NewJournal => restart(desk, brief, DeskHost::ask_for_new_journal),
+            SimFault::StallDesk => stall(desk, if rng.chance(400) { long } else { brief }),
+            SimFault::NewJournal => restart(desk, brief, DeskHost::request_new_journal),
             SimFault::LoseDeskDisk => restart(desk, brief, DeskHost::lose_disk),
             SimFault::RollBackDeskDisk => restart(desk, brief, DeskHost::roll_back_disk),
-            SimFault::Restore => self.restore(dice, until),
+            SimFault::Restore => self.restore(rng, until),
             SimFault::ChangeHistory => {
-                let times = [Some(KEEP_HISTORY_MS_MIN), Some(KEEP_HISTORY_MS_MIN), Some(3 * KEEP_HISTORY_MS_MIN), None];
-                self.configure(dice.pick(&times).copied().map(ConfigurationChange::KeepHistory))
+                let retention_periods =
+                    [Some(KEEP_HISTORY_MS_MIN), Some(KEEP_HISTORY_MS_MIN), Some(3 * KEEP_HISTORY_MS_MIN), None];
+                self.configure(rng.pick(&retention_periods).copied().map(ConfigurationChange::KeepHistory))
             }
             SimFault::RaiseProtocol => {
-                let replica = self.venue.present(|era| era.cluster.replicas().pop());
+                let replica = self.venue.with_current(|incarnation| incarnation.cluster.replicas().pop());
                 let next = replica.and_then(|(_, replica)| replica.state().configuration().protocol.next());
                 self.configure(next.filter(|next| *next <= Protocol::NEWEST).map(ConfigurationChange::RaiseProtocol))
             }
-            _ => self.of_the_cluster().cause_one(kind, dice, until),
+            _ => self.cluster_nemesis().inject_one(kind, rng, until),
         }
     }
 
     /// Crashes a desk after its tasks have been polled `polls` more times, so that the crash can happen at any await
     /// point.
-    fn crash_in_turn(&self, desk: &DeskHost, turns: u64, downtime: Duration) -> bool {
-        let Some(group) = desk.group().filter(|group| group.stand_still_after(turns)) else { return false };
+    fn crash_after_polls(&self, desk: &DeskHost, polls: u64, downtime: Duration) -> bool {
+        let Some(group) = desk.task_group().filter(|group| group.stand_still_after(polls)) else { return false };
         let (desk, world) = (desk.clone(), self.world.clone());
         drop(tokio::spawn(async move {
             for _ in 0..200 {
@@ -142,12 +147,14 @@ impl DeskNemesis {
     }
 
     /// Takes a backup now, and restores it a while later.
-    fn restore(&self, dice: SeededRng, until: Duration) -> bool {
+    fn restore(&self, rng: SeededRng, until: Duration) -> bool {
         let Self { world, venue, .. } = self.clone();
         drop(tokio::spawn(async move {
-            let from = venue.present(|era| dice.pick(&era.cluster.nodes()).copied()).filter(|_| !venue.has_backup())?;
+            let from = venue
+                .with_current(|incarnation| rng.pick(&incarnation.cluster.nodes()).copied())
+                .filter(|_| !venue.has_backup())?;
             venue.back_up(from).await?;
-            sleep(Duration::from_millis(dice.between(0..=8_000))).await;
+            sleep(Duration::from_millis(rng.between(0..=8_000))).await;
             (world.now() < until).then(|| venue.restore())??;
             world.count_fault("Restore");
             Some(())
@@ -177,7 +184,7 @@ fn restart(desk: &DeskHost, downtime: Duration, change: impl FnOnce(&DeskHost)) 
 }
 
 fn stall(desk: &DeskHost, pause: Duration) -> bool {
-    let Some(group) = desk.group().filter(seams::TaskGroup::stand_still) else { return false };
+    let Some(group) = desk.task_group().filter(seams::TaskGroup::stand_still) else { return false };
     drop(tokio::spawn(async move {
         sleep(pause).await;
         group.go_on();

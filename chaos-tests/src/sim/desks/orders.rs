@@ -85,35 +85,35 @@ pub(super) fn symbols() -> impl Iterator<Item = &'static str> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct WrittenAmount {
     pub(super) symbol: &'static str,
-    pub(super) before_point: u64,
+    pub(super) integer_part: u64,
     /// The two digits after the decimal point, or `None` if there is no decimal point.
-    pub(super) after_point: Option<u64>,
+    pub(super) fraction: Option<u64>,
 }
 
 impl WrittenAmount {
-    pub(super) const fn bare(before_point: u64, symbol: &'static str) -> Self {
-        Self { symbol, before_point, after_point: None }
+    pub(super) const fn integer(integer_part: u64, symbol: &'static str) -> Self {
+        Self { symbol, integer_part, fraction: None }
     }
 
     /// Draws a random amount, which the payer can usually afford.
-    pub(super) fn draw(dice: &SeededRng, symbol: &'static str) -> Self {
-        let before_point = if dice.chance(30) { 90_000_000 } else { dice.between(1..=90) };
-        let has_point = symbol != BOND && dice.chance(if symbol == CASH { 600 } else { 250 });
-        Self { symbol, before_point, after_point: has_point.then(|| dice.between(0..=99)) }
+    pub(super) fn draw(rng: &SeededRng, symbol: &'static str) -> Self {
+        let integer_part = if rng.chance(30) { 90_000_000 } else { rng.between(1..=90) };
+        let has_point = symbol != BOND && rng.chance(if symbol == CASH { 600 } else { 250 });
+        Self { symbol, integer_part, fraction: has_point.then(|| rng.between(0..=99)) }
     }
 
     /// Converts the amount to minor units. An amount without a decimal point is multiplied by `integer_scale`.
-    pub(super) fn minor_units(self, bare_unit: i128) -> i128 {
-        let before_point = i128::from(self.before_point);
-        self.after_point.map_or(before_point * bare_unit, |cents| before_point * WHOLE_UNIT + i128::from(cents))
+    pub(super) fn minor_units(self, integer_scale: i128) -> i128 {
+        let integer_part = i128::from(self.integer_part);
+        self.fraction.map_or(integer_part * integer_scale, |cents| integer_part * WHOLE_UNIT + i128::from(cents))
     }
 }
 
 impl fmt::Display for WrittenAmount {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.after_point {
-            Some(cents) => write!(out, "{}.{cents:02} {}", self.before_point, self.symbol),
-            None => write!(out, "{} {}", self.before_point, self.symbol),
+        match self.fraction {
+            Some(cents) => write!(out, "{}.{cents:02} {}", self.integer_part, self.symbol),
+            None => write!(out, "{} {}", self.integer_part, self.symbol),
         }
     }
 }
@@ -130,7 +130,7 @@ pub(super) struct FirmOrder {
     /// The amount that `party` receives in a trade, or `None` for a payment or an issuance.
     pub(super) receive: Option<WrittenAmount>,
     /// How long a proposal stays open.
-    pub(super) open_seconds: u64,
+    pub(super) expiry_seconds: u64,
 }
 
 /// An action that a party requests for an order.
@@ -152,7 +152,7 @@ pub(super) enum OrderStep {
 
 impl FirmOrder {
     pub(super) const fn payment(number: u64, party: Trader, counterparty: Trader, deliver: WrittenAmount) -> Self {
-        Self { number, party, counterparty, deliver, receive: None, open_seconds: 0 }
+        Self { number, party, counterparty, deliver, receive: None, expiry_seconds: 0 }
     }
 
     /// Whether the order is a trade between two parties of the same firm.
@@ -166,18 +166,18 @@ impl FirmOrder {
 
     /// Returns an order with the same reference and a different amount.
     pub(super) const fn amended(mut self) -> Self {
-        self.deliver.before_point += 1;
+        self.deliver.integer_part += 1;
         self
     }
 
     /// Returns the order's reference in a random spelling.
-    pub(super) fn reference(&self, dice: &SeededRng) -> String {
-        self.spelled(dice.pick(self.spellings()))
+    pub(super) fn reference(&self, rng: &SeededRng) -> String {
+        self.format_reference(rng.pick(self.spellings()))
     }
 
     /// Returns the order's reference in its normalised spelling.
-    pub(super) fn plain_reference(&self) -> String {
-        self.spelled(self.spellings().first())
+    pub(super) fn normalised_reference(&self) -> String {
+        self.format_reference(self.spellings().first())
     }
 
     fn spellings(&self) -> &'static [&'static str] {
@@ -189,7 +189,7 @@ impl FirmOrder {
             .unwrap_or_default()
     }
 
-    fn spelled(&self, spelling: Option<&&str>) -> String {
+    fn format_reference(&self, spelling: Option<&&str>) -> String {
         spelling.unwrap_or(&"#").replace('#', &self.number.to_string())
     }
 
@@ -211,7 +211,7 @@ impl FirmOrder {
     }
 
     /// Builds the desk instruction for `step` from its JSON form.
-    pub(super) fn instruction(&self, step: OrderStep, dice: &SeededRng) -> Instruction {
+    pub(super) fn instruction(&self, step: OrderStep, rng: &SeededRng) -> Instruction {
         let actor = self.actor(step);
         let (other, deliver, receive) = self.side_of(actor);
         let (other, deliver, receive) = (other.name(), deliver.to_string(), receive.map(|it| it.to_string()));
@@ -222,7 +222,7 @@ impl FirmOrder {
             }
             OrderStep::Propose | OrderStep::Side(_) => json!({
                 "action": "propose", "counterparty": other, "deliver": deliver, "receive": receive,
-                "expires_in": format!("{}s", self.open_seconds),
+                "expires_in": format!("{}s", self.expiry_seconds),
             }),
             OrderStep::Swap(_) => {
                 json!({"action": "swap", "counterparty": other, "deliver": deliver, "receive": receive})
@@ -234,7 +234,7 @@ impl FirmOrder {
             OrderStep::Reject => json!({"action": "reject", "counterparty": other}),
         };
         fields["party"] = actor.name().into();
-        fields["reference"] = self.reference(dice).into();
+        fields["reference"] = self.reference(rng).into();
         serde_json::from_value(fields).expect("these are the fields of an instruction")
     }
 }

@@ -30,17 +30,17 @@ pub(super) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(300);
 const OLD_PROTOCOL_PER_MILLE: u32 = 150;
 
 pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtifacts) -> SeedReport {
-    let world = artifacts.world.get_or_init(|| Simulation::new(options.seed, options.trace_printed)).clone();
+    let world = artifacts.world.get_or_init(|| Simulation::new(options.seed, options.prints_trace)).clone();
     let mut cluster = draw_cluster(&world);
     if options.private {
         cluster.protocol = Protocol::NEWEST;
     }
-    let forgets_references = cluster.protocol <= Protocol::REGISTRY;
+    let prunes_references = cluster.protocol <= Protocol::REGISTRY;
     let venue = Venue::open(&world, cluster).await;
     if options.private {
-        privacy::make_private(venue.present(|era| era.cluster.clone()), Duration::ZERO).await;
+        privacy::make_private(venue.with_current(|incarnation| incarnation.cluster.clone()), Duration::ZERO).await;
     }
-    let auditor = Auditor::new(&world, &venue, forgets_references);
+    let auditor = Auditor::new(&world, &venue, prunes_references);
     let desks = [
         DeskHost::new(&world, &venue, "alice-1", &[Trader::Alice, Trader::Bank]),
         DeskHost::new(&world, &venue, "alice-2", &[Trader::Alice, Trader::Bank]),
@@ -55,7 +55,7 @@ pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtif
                 sleep(Duration::from_millis(20)).await;
             }
         }
-        callers.prepare().await
+        callers.fund_traders().await
     };
     let is_prepared = timeout(RECOVERY_TIMEOUT, Box::pin(preparing)).await == Ok(true);
     auditor.check(Property::Recovery, is_prepared, || "the firms get no funds before the first fault".to_owned());
@@ -64,7 +64,7 @@ pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtif
         let nemesis = DeskNemesis::new(&world, &venue, &desks, &wallet, &options, &artifacts.schedule);
         let faults = options.faults.then(|| tokio::spawn(nemesis.run(until)));
         let reader = tokio::spawn(EventReader::new(&callers).run(until));
-        let mut calls = work(&callers, until).await;
+        let mut calls = spawn_calls(&callers, until).await;
         calls.extend(faults);
         let recovering = async {
             let have_ended = join_all(calls).await.iter().all(Result::is_ok);
@@ -73,7 +73,7 @@ pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtif
             if let Ok(reader) = reader.await {
                 reader.finish().await;
             }
-            readers::read_confined(&callers).await;
+            readers::check_scoped_read(&callers).await;
         };
         let has_recovered = timeout(RECOVERY_TIMEOUT, Box::pin(recovering)).await.is_ok();
         auditor.check(Property::Recovery, has_recovered, || {
@@ -81,30 +81,42 @@ pub(in crate::sim) async fn run(options: SimulationOptions, artifacts: &RunArtif
         });
     }
     auditor.check_books();
-    venue.eras().iter().for_each(|era| privacy::check_counterparties(&world, &era.observations));
-    let mut concealed = DeskHost::concealed(desks.iter());
+    venue
+        .incarnations()
+        .iter()
+        .for_each(|incarnation| privacy::check_counterparties(&world, &incarnation.observations));
+    let mut hidden_parties = DeskHost::parties_with_hidden_balances(desks.iter());
     // Alice also makes single wallet payments, which hide nothing
-    concealed.retain(|party| *party != Trader::Alice.party());
-    venue.eras().iter().for_each(|era| privacy::check_balances_hidden(&world, &era.observations, &concealed));
+    hidden_parties.retain(|party| *party != Trader::Alice.party());
+    venue
+        .incarnations()
+        .iter()
+        .for_each(|incarnation| privacy::check_balances_hidden(&world, &incarnation.observations, &hidden_parties));
     desks.iter().chain([&wallet]).for_each(|host| _ = host.crash());
-    let stopped = venue.present(|era| era.cluster.stopped());
-    venue.present(|era| era.cluster.end());
+    let stopped = venue.with_current(|incarnation| incarnation.cluster.stopped_nodes());
+    venue.with_current(|incarnation| incarnation.cluster.shut_down());
     sleep(Duration::from_millis(1)).await;
-    let operations = auditor.attempts();
-    let acknowledged = venue.eras().last().map_or(0, |era| era.books.bookings.len());
-    SeedReport { operations, acknowledged, batches: venue.now().batch, stopped, ..SeedReport::of(&options, artifacts) }
+    let operations = auditor.attempt_count();
+    let acknowledged = venue.incarnations().last().map_or(0, |incarnation| incarnation.books.bookings.len());
+    SeedReport {
+        operations,
+        acknowledged,
+        batches: venue.now().batch,
+        stopped_nodes: stopped,
+        ..SeedReport::from_artifacts(&options, artifacts)
+    }
 }
 
 /// Starts random calls until the virtual time `until`, without waiting for them to finish.
-async fn work(callers: &Callers, until: Duration) -> Vec<tokio::task::JoinHandle<()>> {
+async fn spawn_calls(callers: &Callers, until: Duration) -> Vec<tokio::task::JoinHandle<()>> {
     let (world, mut calls) = (&callers.auditor.world, Vec::new());
-    let pause_max = callers.dice.between(300..=900);
+    let pause_max = callers.rng.between(300..=900);
     while world.now() < until {
-        calls.push(match callers.dice.chance(60) {
+        calls.push(match callers.rng.chance(60) {
             true => tokio::spawn(readers::read_list(callers.clone())),
-            false => tokio::spawn(callers.clone().act()),
+            false => tokio::spawn(callers.clone().run_random_action()),
         });
-        sleep(Duration::from_millis(callers.dice.between(0..=pause_max))).await;
+        sleep(Duration::from_millis(callers.rng.between(0..=pause_max))).await;
     }
     calls
 }
@@ -138,10 +150,10 @@ pub(super) fn draw_cluster(world: &Simulation) -> ClusterOptions {
         provers: Vec::new(),
         keep_history_ms: world.chance(700).then_some(KEEP_HISTORY_MS_MIN),
         protocol: if world.chance(OLD_PROTOCOL_PER_MILLE) { Protocol::REGISTRY } else { Protocol::NEWEST },
-        lie: None,
-        certificates: 1,
-        appointment: None,
-        stolen: Vec::new(),
+        byzantine_validator: None,
+        certificates_required: 1,
+        governor_appointment: None,
+        stolen_keys: Vec::new(),
         bug: None,
     }
 }

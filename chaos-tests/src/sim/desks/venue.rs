@@ -22,7 +22,7 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(2);
 /// A point in the ledger's history: the number of restores so far, and the last batch that any replica has applied.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct HistoryPoint {
-    pub(super) era: usize,
+    pub(super) incarnation: usize,
     pub(super) batch: u64,
 }
 
@@ -34,16 +34,16 @@ pub(super) struct SimIncarnation {
     pub(super) ledger: Addressee,
     pub(super) observations: Observations,
     /// The last batch of the backup from which this cluster was restored, or 0 for the first cluster.
-    pub(super) restored_at: u64,
+    pub(super) restored_at_batch: u64,
     /// The first batch that no replica has been observed to prune.
-    pub(super) kept_from: u64,
+    pub(super) first_retained_batch: u64,
     pub(super) books: Books,
 }
 
 /// A backup that has been restored to the disk of the node that will take over the ledger.
 #[derive(Debug)]
 struct PreparedRestore {
-    era: usize,
+    incarnation: usize,
     batch: u64,
     disk: SimDisk,
     ledger: Addressee,
@@ -54,7 +54,7 @@ struct PreparedRestore {
 pub(super) struct Venue {
     world: Simulation,
     options: ClusterOptions,
-    eras: Arc<Mutex<Vec<SimIncarnation>>>,
+    incarnations: Arc<Mutex<Vec<SimIncarnation>>>,
     backup: Arc<Mutex<Option<PreparedRestore>>>,
 }
 
@@ -71,47 +71,51 @@ impl Venue {
             cluster,
             ledger,
             observations,
-            restored_at: 0,
-            kept_from: 1,
+            restored_at_batch: 0,
+            first_retained_batch: 1,
             books: Books::default(),
         };
-        Self { world: world.clone(), options, eras: Arc::new(Mutex::new(vec![first])), backup: Arc::default() }
+        Self { world: world.clone(), options, incarnations: Arc::new(Mutex::new(vec![first])), backup: Arc::default() }
     }
 
     /// Returns all incarnations of the cluster, after updating the model with new batches.
-    pub(super) fn eras(&self) -> MutexGuard<'_, Vec<SimIncarnation>> {
-        let mut eras = lock(&self.eras);
-        if let Some(SimIncarnation { observations, books, cluster, kept_from, .. }) = eras.last_mut() {
+    pub(super) fn incarnations(&self) -> MutexGuard<'_, Vec<SimIncarnation>> {
+        let mut incarnations = lock(&self.incarnations);
+        if let Some(SimIncarnation { observations, books, cluster, first_retained_batch, .. }) = incarnations.last_mut()
+        {
             while let Some(batch) = observations.batch(books.batch + 1) {
-                books.add(&batch);
+                books.add_batch(&batch);
             }
-            let beginnings = cluster.replicas().into_iter().map(|(_, replica)| replica.state().earliest_batch());
-            *kept_from = beginnings.fold(*kept_from, u64::max);
+            let earliest_batches = cluster.replicas().into_iter().map(|(_, replica)| replica.state().earliest_batch());
+            *first_retained_batch = earliest_batches.fold(*first_retained_batch, u64::max);
         }
-        eras
+        incarnations
     }
 
     /// Calls `read` with the current incarnation.
-    pub(super) fn present<T>(&self, read: impl FnOnce(&SimIncarnation) -> T) -> T {
-        read(lock(&self.eras).last().expect("a venue has at least one incarnation"))
+    pub(super) fn with_current<T>(&self, read: impl FnOnce(&SimIncarnation) -> T) -> T {
+        read(lock(&self.incarnations).last().expect("a venue has at least one incarnation"))
     }
 
     pub(super) fn now(&self) -> HistoryPoint {
-        let eras = self.eras();
-        HistoryPoint { era: eras.len() - 1, batch: eras.last().map_or(0, |era| era.books.batch) }
+        let incarnations = self.incarnations();
+        HistoryPoint {
+            incarnation: incarnations.len() - 1,
+            batch: incarnations.last().map_or(0, |incarnation| incarnation.books.batch),
+        }
     }
 
     /// Whether `holds` is true after at least one batch between `since` and now.
-    pub(super) fn ever_since(&self, since: HistoryPoint, holds: impl Fn(&SimIncarnation, u64) -> bool) -> bool {
-        self.eras().iter().enumerate().skip(since.era).any(|(number, era)| {
-            let first = if number == since.era { since.batch } else { era.restored_at };
-            let later = era.books.bookings.iter().map(|booking| booking.batch).filter(|batch| *batch > first);
-            later.chain([first]).any(|batch| holds(era, batch))
+    pub(super) fn was_true_since(&self, since: HistoryPoint, holds: impl Fn(&SimIncarnation, u64) -> bool) -> bool {
+        self.incarnations().iter().enumerate().skip(since.incarnation).any(|(number, incarnation)| {
+            let first = if number == since.incarnation { since.batch } else { incarnation.restored_at_batch };
+            let later = incarnation.books.bookings.iter().map(|booking| booking.batch).filter(|batch| *batch > first);
+            later.chain([first]).any(|batch| holds(incarnation, batch))
         })
     }
 
     pub(super) async fn configure(&self, change: ConfigurationChange) -> Option<()> {
-        let cluster = self.present(|era| era.cluster.clone());
+        let cluster = self.with_current(|incarnation| incarnation.cluster.clone());
         let (group, replica) = cluster.replica(*cluster.leaders().first()?)?;
         let deadline = Instant::now() + COMMAND_TIMEOUT;
         group.spawn(async move { replica.configure(change, deadline).await }).await.ok()?.ok().map(drop)
@@ -119,35 +123,44 @@ impl Venue {
 
     /// Takes a backup from a node, for the next restore.
     pub(super) async fn back_up(&self, from: NodeId) -> Option<()> {
-        let (era, cluster) = (self.now().era, self.present(|era| era.cluster.clone()));
-        let successor = cluster.successor(era)?;
+        let (incarnation, cluster) =
+            (self.now().incarnation, self.with_current(|incarnation| incarnation.cluster.clone()));
+        let successor = cluster.successor(incarnation)?;
         let (disk, log, state) = cluster.copy_state(from).await?;
-        node::backup::continue_ledger(&state, &*log, successor, cluster.address(successor), &self.world.branch())
+        node::backup::continue_ledger(&state, &*log, successor, cluster.address(successor), &self.world.fork())
             .await
             .ok()?;
         let ledger = Addressee::new(cluster.identity().cluster, Some(*state.registry()?.incarnation.as_bytes()));
-        *lock(&self.backup) = Some(PreparedRestore { era, batch: state.head().batch, disk, ledger });
+        *lock(&self.backup) = Some(PreparedRestore { incarnation, batch: state.head().batch, disk, ledger });
         Some(())
     }
 
     pub(super) fn has_backup(&self) -> bool {
-        lock(&self.backup).as_ref().is_some_and(|backup| backup.era == self.now().era)
+        lock(&self.backup).as_ref().is_some_and(|backup| backup.incarnation == self.now().incarnation)
     }
 
     /// Shuts the cluster down and starts a single node from the backup. Everything since the backup is lost.
     pub(super) fn restore(&self) -> Option<()> {
-        let PreparedRestore { era, batch, disk, ledger } = lock(&self.backup).take()?;
-        let mut eras = self.eras();
-        let old = eras.last().filter(|_| era + 1 == eras.len())?;
-        let (network, observations) = (SimNetwork::new(&self.world), old.observations.until(batch));
+        let PreparedRestore { incarnation, batch, disk, ledger } = lock(&self.backup).take()?;
+        let mut incarnations = self.incarnations();
+        let old = incarnations.last().filter(|_| incarnation + 1 == incarnations.len())?;
+        let (network, observations) = (SimNetwork::new(&self.world), old.observations.truncated_after(batch));
         let cluster = SimCluster::new(&self.world, &network, &observations, self.options.clone());
-        let successor = cluster.successor(era)?;
-        old.cluster.end();
-        cluster.continue_alone(successor, &disk);
+        let successor = cluster.successor(incarnation)?;
+        old.cluster.shut_down();
+        cluster.restore_as_single_node(successor, &disk);
         let started = cluster.clone();
         drop(tokio::spawn(async move { started.start(successor).await }));
         let books = Books::default();
-        eras.push(SimIncarnation { network, cluster, ledger, observations, restored_at: batch, kept_from: 1, books });
+        incarnations.push(SimIncarnation {
+            network,
+            cluster,
+            ledger,
+            observations,
+            restored_at_batch: batch,
+            first_retained_batch: 1,
+            books,
+        });
         Some(())
     }
 }

@@ -13,7 +13,7 @@ pub enum Corruption {
         /// The name of the affected table.
         table: String,
         /// One bit for each of eight groups of rows, by the last byte of their keys.
-        groups: u8,
+        row_group_mask: u8,
     },
     /// No read touches the corrupt bytes.
     Latent,
@@ -37,22 +37,22 @@ pub enum CorruptFile {
 }
 
 impl Corruption {
-    pub(in crate::sim) fn draw(dice: &SeededRng) -> Self {
-        match dice.between(0..=5) {
+    pub(in crate::sim) fn draw(rng: &SeededRng) -> Self {
+        match rng.between(0..=5) {
             0 => Self::Latent,
             1 => Self::Metadata,
             2 => Self::Compaction,
             _ => Self::Rows {
-                table: dice.pick(&Table::ALL).map_or("", |table| table.name()).to_owned(),
-                groups: u8::try_from(dice.between(1..=255)).unwrap_or(u8::MAX),
+                table: rng.pick(&Table::ALL).map_or("", |table| table.name()).to_owned(),
+                row_group_mask: u8::try_from(rng.between(1..=255)).unwrap_or(u8::MAX),
             },
         }
     }
 
     /// Fails if this row is affected.
-    pub(super) fn check_row(&self, disk: &str, of: Table, key: &[u8]) -> Result<(), StorageFault> {
+    pub(super) fn check_row(&self, disk: &str, row_table: Table, key: &[u8]) -> Result<(), StorageFault> {
         let group = 1 << (key.last().copied().unwrap_or_default() % 8);
-        let is_hit = matches!(self, Self::Rows { table, groups } if table == of.name() && groups & group != 0);
+        let is_hit = matches!(self, Self::Rows { table, row_group_mask } if table == row_table.name() && row_group_mask & group != 0);
         if is_hit { Err(self.fault(disk)) } else { Ok(()) }
     }
 
@@ -62,8 +62,8 @@ impl Corruption {
 }
 
 impl CorruptFile {
-    pub(in crate::sim) fn draw(dice: &SeededRng) -> Self {
+    pub(in crate::sim) fn draw(rng: &SeededRng) -> Self {
         let files = [Self::New, Self::New, Self::Shared, Self::Shared, Self::SnapshotOnly, Self::Incoming];
-        dice.pick(&files).copied().unwrap_or(Self::New)
+        rng.pick(&files).copied().unwrap_or(Self::New)
     }
 }

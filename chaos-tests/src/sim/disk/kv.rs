@@ -14,7 +14,7 @@ use storage::{
 };
 
 use self::snapshot::{CONTENT_FILE, SimSnapshot, SimSnapshotSink};
-use super::{CorruptFile, Corruption, DiskConditions, DiskPart, SCRUB_ITEM_BYTES, survivors};
+use super::{CorruptFile, Corruption, DiskConditions, DiskPart, SCRUB_ITEM_BYTES, surviving_write_count};
 use crate::rng::lock;
 use crate::sim::bugs::PlantedBug;
 use crate::sim::world::Simulation;
@@ -34,23 +34,23 @@ pub struct KvMedium {
 #[derive(Debug, Default)]
 struct KvMediumState {
     /// Incremented whenever the medium is opened or loses power, which invalidates the engines of earlier generations.
-    life: u64,
-    durable: KvRows,
+    generation: u64,
+    durable_rows: KvRows,
     /// `durable_rows` plus all later writes.
-    written: KvRows,
+    visible_rows: KvRows,
     unsynced: Vec<KvBatch>,
     snapshots: VecDeque<Arc<SimSnapshot>>,
     /// The durable rows and the snapshots at the time of the last rollback.
-    earlier: Option<(KvRows, VecDeque<Arc<SimSnapshot>>)>,
+    rollback_content: Option<(KvRows, VecDeque<Arc<SimSnapshot>>)>,
     /// The injected corruption of the rows. `was_hashed` says whether the newest snapshot hashed their file before it
     /// became corrupt.
     corruption: Option<Corruption>,
     was_hashed: bool,
     corrupts_incoming: bool,
     /// How often corruption was injected.
-    corruptions: u32,
+    corruption_count: u32,
     staged: Option<KvMedium>,
-    record: Option<Vec<u8>>,
+    integrity_record: Option<Vec<u8>>,
     /// The cache files, by name. They survive restores and rollbacks, and are then stale.
     cache_files: BTreeMap<String, Vec<u8>>,
 }
@@ -59,7 +59,7 @@ impl KvMediumState {
     /// Replaces the whole content, durably.
     fn replace(&mut self, rows: KvRows, corruption: Option<Corruption>) {
         self.unsynced.clear();
-        (self.durable, self.written, self.corruption) = (rows.clone(), rows, corruption);
+        (self.durable_rows, self.visible_rows, self.corruption) = (rows.clone(), rows, corruption);
     }
 }
 
@@ -78,10 +78,10 @@ impl KvChanges for KvBatch {
 }
 
 fn write(rows: &mut KvRows, KvBatch(changes): &KvBatch) {
-    for (place, value) in changes {
+    for (row_key, value) in changes {
         match value {
-            Some(value) => drop(rows.insert(place.clone(), value.clone())),
-            None => drop(rows.remove(place)),
+            Some(value) => drop(rows.insert(row_key.clone(), value.clone())),
+            None => drop(rows.remove(row_key)),
         }
     }
 }
@@ -97,29 +97,29 @@ impl KvMedium {
     /// Erases everything, as if the disk had been replaced.
     pub(super) fn wipe(&self) {
         let mut state = self.state();
-        let life = state.life;
-        *state = KvMediumState { life, ..KvMediumState::default() };
+        let generation = state.generation;
+        *state = KvMediumState { generation, ..KvMediumState::default() };
     }
 
     /// Rolls the tables and snapshots back to their content at the previous call.
     pub(super) fn roll_back(&self) {
         let mut state = self.state();
-        let present = (state.durable.clone(), state.snapshots.clone());
-        if let Some((rows, snapshots)) = state.earlier.replace(present) {
-            (state.written, state.durable, state.snapshots) = (rows.clone(), rows, snapshots);
+        let current = (state.durable_rows.clone(), state.snapshots.clone());
+        if let Some((rows, snapshots)) = state.rollback_content.replace(current) {
+            (state.visible_rows, state.durable_rows, state.snapshots) = (rows.clone(), rows, snapshots);
         }
     }
 
     pub(super) fn fill_from(&self, other: &Self) {
         let (mut state, other) = (self.state(), other.state());
-        state.replace(other.durable.clone(), other.corruption.clone());
+        state.replace(other.durable_rows.clone(), other.corruption.clone());
         state.snapshots = other.snapshots.iter().map(|stored| Arc::new(stored.reopened())).collect();
-        state.record.clone_from(&other.record);
+        state.integrity_record.clone_from(&other.integrity_record);
     }
 
     pub(super) fn corrupt(&self, file: CorruptFile, corruption: Corruption) {
         let mut state = self.state();
-        state.corruptions += 1;
+        state.corruption_count += 1;
         if matches!(file, CorruptFile::Shared | CorruptFile::SnapshotOnly) {
             state.snapshots.iter().for_each(|stored| stored.corrupt(&corruption));
         }
@@ -136,8 +136,8 @@ impl KvMedium {
         self.state().corruption.is_some()
     }
 
-    pub(super) fn corruptions(&self) -> u32 {
-        self.state().corruptions
+    pub(super) fn corruption_count(&self) -> u32 {
+        self.state().corruption_count
     }
 
     fn scan(
@@ -160,32 +160,32 @@ impl KvMedium {
     #[must_use]
     pub fn open_store(&self) -> Arc<dyn KvStore> {
         let mut state = self.state();
-        state.life += 1;
+        state.generation += 1;
         state.snapshots.iter_mut().for_each(|stored| *stored = Arc::new(stored.reopened()));
-        Arc::new(SimKvStore { medium: self.clone(), life: state.life })
+        Arc::new(SimKvStore { medium: self.clone(), generation: state.generation })
     }
 
     /// Simulates a power cut. Returns how many unsynced writes survived and how many were lost.
     pub fn cut_power(&self) -> (usize, usize) {
         let mut state = self.state();
-        state.life += 1;
+        state.generation += 1;
         let unsynced = std::mem::take(&mut state.unsynced);
-        let kept = survivors(&self.world, unsynced.len());
-        for batch in unsynced.iter().take(kept) {
-            write(&mut state.durable, batch);
+        let survived = surviving_write_count(&self.world, unsynced.len());
+        for batch in unsynced.iter().take(survived) {
+            write(&mut state.durable_rows, batch);
         }
-        state.written = state.durable.clone();
+        state.visible_rows = state.durable_rows.clone();
         // The corruption is not drawn at random, because an extra draw would change the run of every regression seed.
-        let damage = state.written.len();
+        let corruption_seed = state.visible_rows.len();
         for file in state.cache_files.values_mut().filter(|file| !file.is_empty()) {
-            let at = file.len().saturating_sub(1 + damage * 997 % 40_000);
-            match damage % 4 {
+            let at = file.len().saturating_sub(1 + corruption_seed * 997 % 40_000);
+            match corruption_seed % 4 {
                 0 => file.truncate(at),
                 1 => file[at] ^= 1,
                 _ => {}
             }
         }
-        (kept, unsynced.len() - kept)
+        (survived, unsynced.len() - survived)
     }
 
     fn state(&self) -> MutexGuard<'_, KvMediumState> {
@@ -196,11 +196,11 @@ impl KvMedium {
         !self.state().unsynced.is_empty()
     }
 
-    fn has(&self, bug: PlantedBug) -> bool {
+    fn has_bug(&self, bug: PlantedBug) -> bool {
         self.bug == Some(bug)
     }
 
-    fn mismatch(&self, detail: impl Into<String>) -> StorageFault {
+    fn snapshot_mismatch(&self, detail: impl Into<String>) -> StorageFault {
         StorageFault::SnapshotMismatch { detail: format!("{}: {}", self.name, detail.into()) }
     }
 }
@@ -209,12 +209,12 @@ impl KvMedium {
 #[derive(Debug)]
 struct SimKvStore {
     medium: KvMedium,
-    life: u64,
+    generation: u64,
 }
 
 impl SimKvStore {
     fn lock_if_alive(&self) -> Result<MutexGuard<'_, KvMediumState>, StorageFault> {
-        lock_if_alive(&self.medium, self.life)
+        lock_if_alive(&self.medium, self.generation)
     }
 
     fn lock_for_write(&self) -> Result<MutexGuard<'_, KvMediumState>, StorageFault> {
@@ -223,9 +223,9 @@ impl SimKvStore {
     }
 }
 
-fn lock_if_alive(medium: &KvMedium, life: u64) -> Result<MutexGuard<'_, KvMediumState>, StorageFault> {
+fn lock_if_alive(medium: &KvMedium, generation: u64) -> Result<MutexGuard<'_, KvMediumState>, StorageFault> {
     let state = medium.state();
-    let dead = state.life != life || medium.conditions.is_dead();
+    let dead = state.generation != generation || medium.conditions.is_dead();
     if dead { Err(StorageFault::Stopped) } else { Ok(state) }
 }
 
@@ -233,7 +233,7 @@ impl KvStore for SimKvStore {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StorageFault> {
         let state = self.lock_if_alive()?;
         state.corruption.iter().try_for_each(|corruption| corruption.check_row(&self.medium.name, table, key))?;
-        Ok(state.written.get(&(table, Bytes::copy_from_slice(key))).cloned())
+        Ok(state.visible_rows.get(&(table, Bytes::copy_from_slice(key))).cloned())
     }
 
     fn get_many(&self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>, StorageFault> {
@@ -248,17 +248,17 @@ impl KvStore for SimKvStore {
         limit: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, StorageFault> {
         let state = self.lock_if_alive()?;
-        self.medium.scan(&state.written, state.corruption.as_ref(), (table, prefix, from), limit)
+        self.medium.scan(&state.visible_rows, state.corruption.as_ref(), (table, prefix, from), limit)
     }
 
     fn write(&self, _options: WriteOptions<'_>, emit: &dyn Fn(&mut dyn KvChanges)) -> Result<(), StorageFault> {
         let mut batch = KvBatch::default();
         emit(&mut batch);
-        if self.medium.has(PlantedBug::LoseLiveOutput) {
-            batch = without_a_live_output(batch);
+        if self.medium.has_bug(PlantedBug::LoseLiveOutput) {
+            batch = without_one_unspent_output(batch);
         }
         let mut state = self.lock_for_write()?;
-        write(&mut state.written, &batch);
+        write(&mut state.visible_rows, &batch);
         state.unsynced.push(batch);
         Ok(())
     }
@@ -268,13 +268,17 @@ impl KvStore for SimKvStore {
         if state.corruption == Some(Corruption::Compaction) {
             return Err(Corruption::Compaction.fault(&self.medium.name));
         }
-        let failed = self.medium.conditions.check_sync(&self.medium.name, DiskPart::Tables);
+        let sync_result = self.medium.conditions.check_sync(&self.medium.name, DiskPart::Tables);
         let unsynced = std::mem::take(&mut state.unsynced);
-        let kept = if failed.is_ok() { unsynced.len() } else { survivors(&self.medium.world, unsynced.len()) };
-        for batch in unsynced.iter().take(kept) {
-            write(&mut state.durable, batch);
+        let survived = if sync_result.is_ok() {
+            unsynced.len()
+        } else {
+            surviving_write_count(&self.medium.world, unsynced.len())
+        };
+        for batch in unsynced.iter().take(survived) {
+            write(&mut state.durable_rows, batch);
         }
-        failed
+        sync_result
     }
 
     /// Drops the expired rows either immediately and durably, or not at all. These are the two extremes that a real
@@ -282,25 +286,30 @@ impl KvStore for SimKvStore {
     fn expire(&self, table: Table, expiry: RowExpiry) -> Result<(), StorageFault> {
         let state = &mut *self.lock_if_alive()?;
         // The choice is not drawn at random, because an extra draw would change the run of every regression seed.
-        if state.written.len().is_multiple_of(2) {
-            for rows in [&mut state.written, &mut state.durable] {
-                rows.retain(|(of, key), value| *of != table || !expiry.includes(key, value));
+        if state.visible_rows.len().is_multiple_of(2) {
+            for rows in [&mut state.visible_rows, &mut state.durable_rows] {
+                rows.retain(|(row_table, key), value| *row_table != table || !expiry.includes(key, value));
             }
         }
         Ok(())
     }
 
-    fn checkpoint(&self, label: Bytes, taken: Box<dyn FnOnce() + '_>) -> Result<Arc<dyn SnapshotSource>, StorageFault> {
+    fn checkpoint(
+        &self,
+        label: Bytes,
+        on_taken: Box<dyn FnOnce() + '_>,
+    ) -> Result<Arc<dyn SnapshotSource>, StorageFault> {
         let mut state = self.lock_for_write()?;
-        let forgets = self.medium.has(PlantedBug::SnapshotForgetsTransactions);
-        let kept = state.written.iter().filter(|((table, _), _)| !(forgets && *table == Table::Transactions));
-        let stale = state.snapshots.back().filter(|_| self.medium.has(PlantedBug::SnapshotAheadOfContent));
-        let intact = stale.map_or_else(|| snapshot::encode(kept), |before| before.content());
+        let omits_transactions = self.medium.has_bug(PlantedBug::SnapshotForgetsTransactions);
+        let included_rows =
+            state.visible_rows.iter().filter(|((table, _), _)| !(omits_transactions && *table == Table::Transactions));
+        let stale = state.snapshots.back().filter(|_| self.medium.has_bug(PlantedBug::SnapshotAheadOfContent));
+        let intact = stale.map_or_else(|| snapshot::encode(included_rows), |before| before.content());
         let content = state.corruption.as_ref().map_or(intact.clone(), |it| snapshot::with_corruption(&intact, it));
         // as in the real store, a file that the previous snapshot has hashed is not read again
         let is_known = state.was_hashed && state.snapshots.back().is_some_and(|previous| !previous.is_discarded());
         let hash = match state.corruption {
-            Some(_) if self.medium.has(PlantedBug::SnapshotHashesCorruptFiles) => blake3::hash(&content),
+            Some(_) if self.medium.has_bug(PlantedBug::SnapshotHashesCorruptFiles) => blake3::hash(&content),
             Some(_) if !is_known => FileEntry::CORRUPT,
             Some(_) | None => blake3::hash(&intact),
         };
@@ -311,7 +320,7 @@ impl KvStore for SimKvStore {
             state.snapshots.pop_front();
         }
         drop(state);
-        taken();
+        on_taken();
         Ok(snapshot)
     }
 
@@ -322,24 +331,24 @@ impl KvStore for SimKvStore {
 
     fn begin_restore(&self, manifest: Manifest) -> Result<Box<dyn SnapshotSink>, StorageFault> {
         drop(self.lock_for_write()?);
-        Ok(Box::new(SimSnapshotSink::new(self.medium.clone(), self.life, manifest)))
+        Ok(Box::new(SimSnapshotSink::new(self.medium.clone(), self.generation, manifest)))
     }
 
     fn detach(&self, content: DetachedContent<'_>) -> Result<Box<dyn DetachedTables>, StorageFault> {
         let state = self.lock_for_write()?;
         let (rows, corruption) = match content {
             DetachedContent::Empty => (KvRows::new(), None),
-            DetachedContent::Current => (state.written.clone(), state.corruption.clone()),
+            DetachedContent::Current => (state.visible_rows.clone(), state.corruption.clone()),
             DetachedContent::Checkpoint(source) => {
                 // Release the lock first, because a failed read writes the node's integrity record.
                 drop(state);
                 let content = source.read(CONTENT_FILE, 0, usize::MAX)?;
-                snapshot::decode(&content).ok_or_else(|| self.medium.mismatch("unreadable content"))?
+                snapshot::decode(&content).ok_or_else(|| self.medium.snapshot_mismatch("unreadable content"))?
             }
         };
         Ok(Box::new(SimDetachedTables {
             medium: self.medium.clone(),
-            life: self.life,
+            generation: self.generation,
             rows: Mutex::new(rows),
             corruption,
         }))
@@ -347,9 +356,9 @@ impl KvStore for SimKvStore {
 
     fn scrub_items(&self) -> Result<Vec<ScrubItem>, StorageFault> {
         let item = |kind| {
-            let (medium, life) = (self.medium.clone(), self.life);
+            let (medium, generation) = (self.medium.clone(), self.generation);
             let step = move || {
-                let state = lock_if_alive(&medium, life)?;
+                let state = lock_if_alive(&medium, generation)?;
                 let newest = state.snapshots.back().filter(|newest| !newest.is_discarded());
                 let found = match kind {
                     DataKind::Snapshot => newest.and_then(|it| it.corruption().inspect(|_| it.discard())),
@@ -383,7 +392,8 @@ impl KvStore for SimKvStore {
     }
 
     fn bytes_on_disk(&self) -> Result<u64, StorageFault> {
-        let bytes: usize = self.lock_if_alive()?.written.iter().map(|((_, key), value)| key.len() + value.len()).sum();
+        let bytes: usize =
+            self.lock_if_alive()?.visible_rows.iter().map(|((_, key), value)| key.len() + value.len()).sum();
         Ok(u64::try_from(bytes).expect("lengths fit in 64 bits"))
     }
 }
@@ -392,7 +402,7 @@ impl KvStore for SimKvStore {
 #[derive(Debug)]
 struct SimDetachedTables {
     medium: KvMedium,
-    life: u64,
+    generation: u64,
     rows: Mutex<KvRows>,
     corruption: Option<Corruption>,
 }
@@ -405,7 +415,7 @@ impl DetachedTables for SimDetachedTables {
         from: &[u8],
         limit: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, StorageFault> {
-        drop(lock_if_alive(&self.medium, self.life)?);
+        drop(lock_if_alive(&self.medium, self.generation)?);
         self.medium.scan(&lock(&self.rows), self.corruption.as_ref(), (table, prefix, from), limit)
     }
 
@@ -419,7 +429,7 @@ impl DetachedTables for SimDetachedTables {
 
     fn prepare(&self) -> Result<(), StorageFault> {
         self.medium.conditions.check_write(&self.medium.name)?;
-        lock_if_alive(&self.medium, self.life).map(drop)
+        lock_if_alive(&self.medium, self.generation).map(drop)
     }
 
     fn install(self: Box<Self>) -> Result<(), StorageFault> {
@@ -432,12 +442,13 @@ impl DetachedTables for SimDetachedTables {
 
 /// Removes one output from the batch, together with its row in the owners' table, whose key ends with the output's
 /// identifier.
-fn without_a_live_output(KvBatch(mut changes): KvBatch) -> KvBatch {
+fn without_one_unspent_output(KvBatch(mut changes): KvBatch) -> KvBatch {
     let put = changes.iter().filter(|((table, _), value)| *table == Table::Live && value.is_some());
     // Choose the smallest key for determinism, because the batch is in hash map order.
     if let Some(lost) = put.map(|((_, key), _)| key.clone()).min() {
-        let of_it = |table: Table, key: &Bytes| matches!(table, Table::Live | Table::Owners) && key.ends_with(&lost);
-        changes.retain(|((table, key), value)| value.is_none() || !of_it(*table, key));
+        let is_lost_row =
+            |table: Table, key: &Bytes| matches!(table, Table::Live | Table::Owners) && key.ends_with(&lost);
+        changes.retain(|((table, key), value)| value.is_none() || !is_lost_row(*table, key));
     }
     KvBatch(changes)
 }

@@ -11,7 +11,7 @@ use storage::{DataKind, LogBatch, LogEngine, LogMetrics, LogOp, MetaKey, ScrubIt
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use super::{DiskConditions, DiskPart, SCRUB_ITEM_BYTES, survivors};
+use super::{DiskConditions, DiskPart, SCRUB_ITEM_BYTES, surviving_write_count};
 use crate::rng::lock;
 use crate::sim::bugs::PlantedBug;
 use crate::sim::world::{Simulation, TraceEvent};
@@ -32,12 +32,12 @@ pub struct LogMedium {
 #[derive(Debug, Default)]
 struct LogMediumState {
     /// Incremented whenever the medium is opened or loses power, which invalidates the engines of earlier generations.
-    life: u64,
+    generation: u64,
     durable: LogContent,
     /// `durable` plus all queued batches.
-    written: LogContent,
+    written_content: LogContent,
     /// `durable` at the time of the last roll-back.
-    earlier: Option<LogContent>,
+    rollback_content: Option<LogContent>,
     queue: VecDeque<QueuedBatch>,
     syncing: bool,
     metrics: LogMetrics,
@@ -46,14 +46,14 @@ struct LogMediumState {
 #[derive(Debug)]
 struct QueuedBatch {
     batch: LogBatch,
-    done: oneshot::Sender<Result<(), StorageFault>>,
+    completion: oneshot::Sender<Result<(), StorageFault>>,
 }
 
 /// A log's entries and metadata.
 #[derive(Debug, Default, Clone)]
 struct LogContent {
     /// Entries below this index may not be written any more.
-    floor: u64,
+    index_min: u64,
     entries: BTreeMap<u64, Bytes>,
     meta: BTreeMap<MetaKey, Bytes>,
 }
@@ -64,13 +64,13 @@ impl LogContent {
     }
 
     /// Checks that a batch leaves no gap in the log.
-    fn check(&self, batch: &LogBatch) -> Result<(), StorageFault> {
-        let (mut floor, mut bounds) = (self.floor, self.bounds());
+    fn check_contiguous(&self, batch: &LogBatch) -> Result<(), StorageFault> {
+        let (mut index_min, mut bounds) = (self.index_min, self.bounds());
         for op in batch.ops() {
             match op {
                 LogOp::Put { index, .. } => {
-                    if !bounds.map_or(*index >= floor, |(_, last)| *index == last + 1) {
-                        let (begin, end) = bounds.map_or((floor, floor), |(first, last)| (first, last + 1));
+                    if !bounds.map_or(*index >= index_min, |(_, last)| *index == last + 1) {
+                        let (begin, end) = bounds.map_or((index_min, index_min), |(first, last)| (first, last + 1));
                         return Err(StorageFault::OutOfOrder { index: *index, begin, end });
                     }
                     bounds = Some((bounds.map_or(*index, |(first, _)| first), *index));
@@ -80,7 +80,7 @@ impl LogContent {
                     bounds = rest.map(|(first, last)| (first, last.min(index - 1)));
                 }
                 LogOp::PurgeThrough(index) => {
-                    floor = floor.max(index + 1);
+                    index_min = index_min.max(index + 1);
                     let rest = bounds.filter(|(_, last)| last > index);
                     bounds = rest.map(|(first, last)| (first.max(index + 1), last));
                 }
@@ -91,10 +91,10 @@ impl LogContent {
     }
 
     /// Applies only the value of this key from a batch.
-    fn apply_meta(&mut self, batch: &LogBatch, wanted: MetaKey) {
+    fn apply_meta(&mut self, batch: &LogBatch, meta_key: MetaKey) {
         for op in batch.ops() {
             if let LogOp::PutMeta { key, value } = op
-                && *key == wanted
+                && *key == meta_key
             {
                 self.meta.insert(*key, value.clone());
             }
@@ -107,7 +107,7 @@ impl LogContent {
                 LogOp::Put { index, record } => drop(self.entries.insert(*index, record.clone())),
                 LogOp::TruncateFrom(index) => drop(self.entries.split_off(index)),
                 LogOp::PurgeThrough(index) => {
-                    self.floor = self.floor.max(index + 1);
+                    self.index_min = self.index_min.max(index + 1);
                     self.entries = self.entries.split_off(&(index + 1));
                 }
                 LogOp::PutMeta { key, value } => drop(self.meta.insert(*key, value.clone())),
@@ -131,16 +131,16 @@ impl LogMedium {
     /// Erases everything, as if the disk had been replaced.
     pub(super) fn wipe(&self) {
         let mut state = self.state();
-        let life = state.life;
-        *state = LogMediumState { life, ..LogMediumState::default() };
+        let generation = state.generation;
+        *state = LogMediumState { generation, ..LogMediumState::default() };
     }
 
     /// Rolls the log back to its content at the previous call.
     pub(super) fn roll_back(&self) {
         let mut state = self.state();
-        let present = state.durable.clone();
-        if let Some(earlier) = state.earlier.replace(present) {
-            state.durable = earlier;
+        let current = state.durable.clone();
+        if let Some(rollback_content) = state.rollback_content.replace(current) {
+            state.durable = rollback_content;
         }
     }
 
@@ -148,49 +148,50 @@ impl LogMedium {
         self.state().durable = other.state().durable.clone();
     }
 
-    pub(super) fn end(&self) -> u64 {
+    pub(super) fn end_index(&self) -> u64 {
         let state = self.state();
-        state.durable.bounds().map_or(state.durable.floor, |(_, last)| last + 1)
+        state.durable.bounds().map_or(state.durable.index_min, |(_, last)| last + 1)
     }
 
     /// Opens the log, which invalidates any engine that was opened earlier.
     #[must_use]
     pub fn open(&self) -> Arc<dyn LogEngine> {
         let mut state = self.state();
-        state.life += 1;
-        state.written = state.durable.clone();
+        state.generation += 1;
+        state.written_content = state.durable.clone();
         state.metrics = LogMetrics::default();
-        Arc::new(SimLogEngine { medium: self.clone(), life: state.life })
+        Arc::new(SimLogEngine { medium: self.clone(), generation: state.generation })
     }
 
     /// Simulates a power cut. Returns how many queued batches survived and how many were lost.
     pub fn cut_power(&self) -> (usize, usize) {
         let mut state = self.state();
-        state.life += 1;
+        state.generation += 1;
         state.syncing = false;
         let waiting = state.queue.len();
-        let kept = survivors(&self.world, waiting);
+        let survived = surviving_write_count(&self.world, waiting);
         for (position, queued) in std::mem::take(&mut state.queue).into_iter().enumerate() {
             // the first lost batch was being written when the power failed, so it may be torn
-            if position < kept || (position == kept && self.is_read_back(&queued.batch)) {
+            if position < survived || (position == survived && self.survives_torn_write(&queued.batch)) {
                 state.make_durable(&queued.batch);
-            } else if self.has(PlantedBug::CommittedAheadOfLog) {
+            } else if self.has_bug(PlantedBug::CommittedAheadOfLog) {
                 state.durable.apply_meta(&queued.batch, MetaKey::Committed);
             }
         }
-        if self.has(PlantedBug::VoteNotDurable) {
+        if self.has_bug(PlantedBug::VoteNotDurable) {
             state.durable.meta.remove(&MetaKey::Vote);
         }
-        if self.has(PlantedBug::TornTail) {
+        if self.has_bug(PlantedBug::TornTail) {
             state.durable.entries.pop_last();
         }
-        (kept, waiting - kept)
+        (survived, waiting - survived)
     }
 
     /// Whether a batch survives a torn write, of which only some sectors reached the disk. The real log's recovery decides.
-    fn is_read_back(&self, batch: &LogBatch) -> bool {
-        let (salt, reached) = (self.world.between(0..=u64::MAX), self.world.between(0..=u64::MAX));
-        let found = storage::log::read_back_torn(batch.ops(), salt, |sector| reached >> (sector % 64) & 1 == 1);
+    fn survives_torn_write(&self, batch: &LogBatch) -> bool {
+        let (salt, written_sectors) = (self.world.between(0..=u64::MAX), self.world.between(0..=u64::MAX));
+        let found =
+            storage::log::recover_torn_write(batch.ops(), salt, |sector| written_sectors >> (sector % 64) & 1 == 1);
         assert!(
             found.as_deref().is_none_or(|found| found == batch.ops()),
             "a torn write was read back as a different batch: {found:?}"
@@ -202,68 +203,68 @@ impl LogMedium {
         lock(&self.state)
     }
 
-    pub(super) fn has_unsynced(&self, wanted: impl Fn(&LogOp) -> bool) -> bool {
-        self.state().queue.iter().flat_map(|queued| queued.batch.ops()).any(wanted)
+    pub(super) fn has_unsynced(&self, predicate: impl Fn(&LogOp) -> bool) -> bool {
+        self.state().queue.iter().flat_map(|queued| queued.batch.ops()).any(predicate)
     }
 
     /// Syncs queued batches until the queue is empty, or the medium loses power or is reopened.
-    async fn sync(self, life: u64) {
+    async fn sync(self, generation: u64) {
         loop {
-            let group = {
+            let batch_count = {
                 let mut state = self.state();
-                if state.life != life || state.queue.is_empty() {
-                    state.syncing &= state.life != life;
+                if state.generation != generation || state.queue.is_empty() {
+                    state.syncing &= state.generation != generation;
                     return;
                 }
                 state.queue.len()
             };
             let late = self.state().queue.iter().any(|queued| self.acknowledges_early(&queued.batch));
             let late = if late { LATE_SYNC_DELAY } else { Duration::ZERO };
-            sleep(self.world.pause(&self.conditions.sync()) + late).await;
+            sleep(self.world.duration_between(&self.conditions.sync_latency()) + late).await;
             let mut state = self.state();
-            if state.life != life {
+            if state.generation != generation {
                 return;
             }
             if let Err(fault) = self.conditions.check_sync(&self.name, DiskPart::Log) {
-                return state.fail(survivors(&self.world, group), &fault);
+                return state.fail_queued(surviving_write_count(&self.world, batch_count), &fault);
             }
             state.metrics.syncs += 1;
-            for _ in 0..group {
+            for _ in 0..batch_count {
                 let Some(queued) = state.queue.pop_front() else { break };
                 state.make_durable(&queued.batch);
                 // The waiting task may have been dropped.
-                drop(queued.done.send(Ok(())));
+                drop(queued.completion.send(Ok(())));
             }
             drop(state);
-            self.world.record(&TraceEvent::Synced { disk: &self.name, batches: group });
+            self.world.record(&TraceEvent::Synced { disk: &self.name, batches: batch_count });
         }
     }
 
-    fn has(&self, bug: PlantedBug) -> bool {
+    fn has_bug(&self, bug: PlantedBug) -> bool {
         self.bug == Some(bug)
     }
 
     /// Whether an injected bug acknowledges this batch before it is durable.
     fn acknowledges_early(&self, batch: &LogBatch) -> bool {
-        self.has(PlantedBug::AcknowledgeBeforeSync)
-            || (self.has(PlantedBug::VoteBeforeSync)
+        self.has_bug(PlantedBug::AcknowledgeBeforeSync)
+            || (self.has_bug(PlantedBug::VoteBeforeSync)
                 && batch.ops().iter().any(|op| matches!(op, LogOp::PutMeta { key: MetaKey::Vote, .. })))
     }
 
     /// Whether an injected bug lets readers see writes that are not durable yet.
     fn shows_unsynced(&self) -> bool {
-        self.has(PlantedBug::AcknowledgeBeforeSync) || self.has(PlantedBug::SyncErrorSwallowed)
+        self.has_bug(PlantedBug::AcknowledgeBeforeSync) || self.has_bug(PlantedBug::SyncErrorSwallowed)
     }
 }
 
 impl LogMediumState {
     /// Fails all queued batches after a failed sync. The first `survived` batches become durable nevertheless.
-    fn fail(&mut self, kept: usize, fault: &StorageFault) {
+    fn fail_queued(&mut self, survived: usize, fault: &StorageFault) {
         for (position, queued) in std::mem::take(&mut self.queue).into_iter().enumerate() {
-            if position < kept {
+            if position < survived {
                 self.make_durable(&queued.batch);
             }
-            drop(queued.done.send(Err(fault.clone())));
+            drop(queued.completion.send(Err(fault.clone())));
         }
     }
 
@@ -287,35 +288,35 @@ fn with_a_byte_changed(record: &Bytes) -> Bytes {
 #[derive(Debug)]
 struct SimLogEngine {
     medium: LogMedium,
-    life: u64,
+    generation: u64,
 }
 
 impl SimLogEngine {
     fn lock_if_alive(&self) -> Result<MutexGuard<'_, LogMediumState>, StorageFault> {
         let state = self.medium.state();
-        let failed = self.medium.conditions.is_dead() && !self.medium.has(PlantedBug::SyncErrorSwallowed);
-        let dead = state.life != self.life || failed;
+        let failed = self.medium.conditions.is_dead() && !self.medium.has_bug(PlantedBug::SyncErrorSwallowed);
+        let dead = state.generation != self.generation || failed;
         if dead { Err(StorageFault::Stopped) } else { Ok(state) }
     }
 
-    fn queue(&self, batch: LogBatch) -> Result<oneshot::Receiver<Result<(), StorageFault>>, StorageFault> {
-        let taken = self.medium.conditions.check_write(&self.medium.name);
-        let fault = taken.err();
-        if let Some(fault) = fault.as_ref().filter(|_| !self.medium.has(PlantedBug::SyncErrorSwallowed)) {
+    fn enqueue(&self, batch: LogBatch) -> Result<oneshot::Receiver<Result<(), StorageFault>>, StorageFault> {
+        let write_result = self.medium.conditions.check_write(&self.medium.name);
+        let fault = write_result.err();
+        if let Some(fault) = fault.as_ref().filter(|_| !self.medium.has_bug(PlantedBug::SyncErrorSwallowed)) {
             return Err(fault.clone());
         }
         let mut state = self.lock_if_alive()?;
-        state.written.check(&batch)?;
-        state.written.apply(&batch);
-        let (done, durable) = oneshot::channel();
+        state.written_content.check_contiguous(&batch)?;
+        state.written_content.apply(&batch);
+        let (completion, durable) = oneshot::channel();
         if fault.is_some() {
             // The injected bug reports success for a failed write.
-            drop(done.send(Ok(())));
+            drop(completion.send(Ok(())));
             return Ok(durable);
         }
-        state.queue.push_back(QueuedBatch { batch, done });
+        state.queue.push_back(QueuedBatch { batch, completion });
         if !std::mem::replace(&mut state.syncing, true) {
-            drop(seams::tasks::spawn(self.medium.clone().sync(self.life)));
+            drop(seams::tasks::spawn(self.medium.clone().sync(self.generation)));
         }
         Ok(durable)
     }
@@ -324,7 +325,7 @@ impl SimLogEngine {
 impl LogEngine for SimLogEngine {
     fn append(&self, batch: LogBatch) -> BoxFuture<'static, Result<(), StorageFault>> {
         let early = self.medium.acknowledges_early(&batch);
-        let queued = self.queue(batch);
+        let queued = self.enqueue(batch);
         Box::pin(async move {
             let durable = queued?;
             if early {
@@ -336,17 +337,17 @@ impl LogEngine for SimLogEngine {
 
     fn read(&self, range: Range<u64>, bytes_max: usize) -> Result<Vec<(u64, Bytes)>, StorageFault> {
         let state = self.lock_if_alive()?;
-        let content = if self.medium.shows_unsynced() { &state.written } else { &state.durable };
+        let content = if self.medium.shows_unsynced() { &state.written_content } else { &state.durable };
         let mut found = Vec::new();
         let mut bytes = 0;
         if range.is_empty() {
             return Ok(found);
         }
         for (index, record) in content.entries.range(range) {
-            self.medium.conditions.read_entry(&self.medium.name, *index)?;
+            self.medium.conditions.check_read(&self.medium.name, *index)?;
             bytes += record.len();
-            let rotten = self.medium.has(PlantedBug::LogRot) && index % 16 == 15;
-            found.push((*index, if rotten { with_a_byte_changed(record) } else { record.clone() }));
+            let is_corrupt = self.medium.has_bug(PlantedBug::LogRot) && index % 16 == 15;
+            found.push((*index, if is_corrupt { with_a_byte_changed(record) } else { record.clone() }));
             if bytes >= bytes_max {
                 break;
             }
@@ -368,7 +369,7 @@ impl LogEngine for SimLogEngine {
     }
 
     fn scrub_items(&self) -> Vec<ScrubItem> {
-        let log = Self { medium: self.medium.clone(), life: self.life };
+        let log = Self { medium: self.medium.clone(), generation: self.generation };
         let step = move || log.read(0..u64::MAX, usize::MAX).map(|_| ScrubStep::last(SCRUB_ITEM_BYTES));
         vec![ScrubItem { kind: DataKind::Log, name: "Log".to_owned(), bytes: SCRUB_ITEM_BYTES, step: Box::new(step) }]
     }

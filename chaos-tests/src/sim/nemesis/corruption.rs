@@ -23,7 +23,7 @@ const REPAIR_TIMEOUT: Duration = Duration::from_secs(60);
 impl SimNemesis {
     /// Corrupts a node's log. Only one log is corrupt at a time, because its node has to be replaced.
     pub(super) fn corrupt_log(&self) {
-        if let Some(id) = self.corruptible_node(1).filter(|_| self.cluster.spares() > 0) {
+        if let Some(id) = self.corruptible_node(1).filter(|_| self.cluster.spare_count() > 0) {
             self.cluster.disk(id).corrupt_log();
         }
     }
@@ -35,9 +35,9 @@ impl SimNemesis {
         let Some(id) = node.filter(|id| self.cluster.disk(*id).table_corruptions() < CORRUPTIONS_PER_DISK_MAX) else {
             return false;
         };
-        self.cluster.disk(id).corrupt_tables(CorruptFile::draw(&self.dice), Corruption::draw(&self.dice));
-        if self.dice.chance(500) {
-            drop(self.operators.spawn(self.clone().interrupt_repair(id)));
+        self.cluster.disk(id).corrupt_tables(CorruptFile::draw(&self.rng), Corruption::draw(&self.rng));
+        if self.rng.chance(500) {
+            drop(self.operator_tasks.spawn(self.clone().interrupt_repair(id)));
         }
         true
     }
@@ -45,7 +45,7 @@ impl SimNemesis {
     fn corruptible_node(&self, corrupt_max: usize) -> Option<NodeId> {
         let is_corrupt = |id: &NodeId| self.cluster.disk(*id).is_corrupt();
         let corrupt = self.cluster.nodes().into_iter().filter(is_corrupt).count();
-        self.some_node().pop().filter(|id| corrupt < corrupt_max && !is_corrupt(id) && !self.cluster.is_replacing())
+        self.random_node().pop().filter(|id| corrupt < corrupt_max && !is_corrupt(id) && !self.cluster.is_replacing())
     }
 
     async fn interrupt_repair(self, id: NodeId) {
@@ -53,27 +53,28 @@ impl SimNemesis {
             sleep(Duration::from_millis(2)).await;
         }
         self.world.tally("a repair is interrupted");
-        if self.dice.chance(500) {
-            self.crash_after(id, self.dice.between(REPAIR_POLLS));
+        if self.rng.chance(500) {
+            self.crash_after_polls(id, self.rng.between(REPAIR_POLLS));
         } else {
-            self.cluster.disk(id).conditions().fail_after(self.dice.between(REPAIR_WRITES));
+            self.cluster.disk(id).conditions().fail_after(self.rng.between(REPAIR_WRITES));
         }
     }
 
     pub(super) async fn await_repairs(&self) {
-        let (deadline, mut look_due) = (self.world.now() + REPAIR_TIMEOUT, self.world.now() + OPERATOR_CHECK_INTERVAL);
+        let (deadline, mut next_check_at) =
+            (self.world.now() + REPAIR_TIMEOUT, self.world.now() + OPERATOR_CHECK_INTERVAL);
         let is_pending = |id: &NodeId| {
             self.cluster.disk(*id).table_corruptions() > 0
                 && !self.cluster.is_intact(*id)
-                && !self.cluster.stopped().contains_key(id)
+                && !self.cluster.stopped_nodes().contains_key(id)
         };
         while let Some(id) = self.cluster.nodes().into_iter().find(is_pending) {
             if self.world.now() > deadline {
                 let activity = self.cluster.integrity(id).map(|it| (it.status(), it.repair_activity()));
                 return self.world.violation(Property::Recovery, format!("node {id} is not repaired: {activity:?}"));
             }
-            if self.world.now() > look_due {
-                look_due += OPERATOR_CHECK_INTERVAL;
+            if self.world.now() > next_check_at {
+                next_check_at += OPERATOR_CHECK_INTERVAL;
                 self.cluster.accept_offered_states().await;
             }
             sleep(Duration::from_millis(50)).await;

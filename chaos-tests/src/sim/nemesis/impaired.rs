@@ -31,32 +31,41 @@ const PACKED_OUTPUT_BYTES: usize = 41;
 
 impl SimNemesis {
     /// Impairs the cluster, checks its progress, and repairs everything. The random faults ended at `faults_ended_at`.
-    pub(in crate::sim) async fn impair(&self, seed: u64, ended: Duration, client: &SimClient, market: &WorkloadMarket) {
-        let (dice, client) = (SeededRng::new(seed ^ RNG_MASK), client.on_market(self.await_calm(ended, market).await));
+    pub(in crate::sim) async fn impair(
+        &self,
+        seed: u64,
+        faults_ended_at: Duration,
+        client: &SimClient,
+        market: &WorkloadMarket,
+    ) {
+        let (rng, client) = (
+            SeededRng::new(seed ^ RNG_MASK),
+            client.with_market(self.await_end_of_faults(faults_ended_at, market).await),
+        );
         let statuses = || self.cluster.replicas().into_iter().map(|(_, replica)| replica.sequencer().status());
         let term = || statuses().map(|status| status.term).max().unwrap_or_default();
         let Some(before) = statuses().find(|it| it.term == term() && self.cluster.leaders().contains(&it.id)) else {
             return self.world.violation(Property::Recovery, "there is no leader after the last fault");
         };
         let voters: Vec<NodeId> = before.members.voters.keys().copied().collect();
-        let impairments = Impairments::draw(&dice, &voters, before.id);
-        let receivers = dice.pick(&RECEIVER_COUNTS).copied().unwrap_or(1);
+        let impairments = Impairments::random(&rng, &voters, before.id);
+        let receivers = rng.pick(&RECEIVER_COUNTS).copied().unwrap_or(1);
         let is_packed =
             self.cluster.replicas().iter().any(|(_, it)| it.state().configuration().protocol >= Protocol::PACKED);
         let bytes = usize::from(receivers) * if is_packed { PACKED_OUTPUT_BYTES } else { OUTPUT_BYTES };
-        let required = RequiredProgress::under(&impairments, &voters, before.id, bytes);
+        let required = RequiredProgress::from_impairments(&impairments, &voters, before.id, bytes);
         let fault = format!("node {} of {voters:?} leads; {impairments}", before.id);
         self.world.count_fault(&fault);
-        let mut tasks = self.apply(&impairments, &dice);
+        let mut tasks = self.apply_impairments(&impairments, &rng);
 
         let (mut findings, allowance) = (CheckResults::default(), required.allowance);
         let majority = required.working_majority.clone().unwrap_or_default();
         // Clients may be unable to reach the other nodes, so the cluster must not depend on work arriving there.
-        let others = voters.iter().copied().filter(|id| !majority.contains(id) && dice.chance(600));
+        let others = voters.iter().copied().filter(|id| !majority.contains(id) && rng.chance(600));
         tasks.spawn(client.clone().probe_nodes(others.collect(), allowance, None));
-        let wide_nodes: Vec<NodeId> = dice.pick(&voters).into_iter().chain(&majority).copied().collect();
+        let wide_nodes: Vec<NodeId> = rng.pick(&voters).into_iter().chain(&majority).copied().collect();
         let wide = async {
-            sleep(dice.pause(&(Duration::ZERO..=DURATION_MIN / 2))).await;
+            sleep(rng.duration_between(&(Duration::ZERO..=DURATION_MIN / 2))).await;
             client.commits_wide_issue(receivers, &wide_nodes, allowance).await
         };
         if majority.is_empty() {
@@ -64,47 +73,48 @@ impl SimNemesis {
             tokio::join!(sleep(DURATION_MIN), wide);
         } else {
             self.world.tally("impairments with a working majority");
-            let monitor = AvailabilityMonitor::new(Instant::now() - self.world.now(), RTT_MAX).allowing(allowance);
+            let monitor =
+                AvailabilityMonitor::new(Instant::now() - self.world.now(), RTT_MAX).with_allowance(allowance);
             tasks.spawn(client.clone().probe_nodes(
                 majority.clone(),
                 allowance,
                 Some(monitor.add_client(ClientRoute::Direct)),
             ));
             if !tokio::join!(monitor.observe(&fault, DURATION_MIN, &mut findings), wide).1 {
-                let what = format!(
+                let message = format!(
                     "none of the nodes {majority:?} committed a transaction with {receivers} outputs. Fault: {fault}"
                 );
-                findings.violation(Property::Availability, what);
+                findings.record_violation(Property::Availability, message);
             }
         }
         required.check_elections(term().saturating_sub(before.term), &fault, &mut findings);
         self.world.add_findings(findings);
         drop(tasks);
-        self.repair().await;
+        self.repair_all().await;
     }
 
     /// Applies `impairments` to the network and the nodes. The recurring node pauses stop when the result is dropped.
-    fn apply(&self, impairments: &Impairments, dice: &SeededRng) -> JoinSet<()> {
+    fn apply_impairments(&self, impairments: &Impairments, rng: &SeededRng) -> JoinSet<()> {
         let addresses = self.cluster.nodes().into_iter().map(|id| (self.cluster.address(id), id));
         self.network.impair(impairments.clone(), addresses.collect());
         let mut tasks = JoinSet::new();
         for (&id, node) in &impairments.nodes {
-            if !node.sync.is_zero() {
-                self.cluster.disk(id).conditions().set_sync(node.sync..=node.sync);
+            if !node.sync_time.is_zero() {
+                self.cluster.disk(id).conditions().set_sync_latency(node.sync_time..=node.sync_time);
             }
             if node.is_down {
                 self.cluster.crash(id);
             } else if !node.pause.is_zero() {
-                let first = dice.pause(&(Duration::ZERO..=PAUSE_INTERVAL));
-                tasks.spawn(pause_repeatedly(self.cluster.clone(), id, first, node.pause));
+                let initial_delay = rng.duration_between(&(Duration::ZERO..=PAUSE_INTERVAL));
+                tasks.spawn(pause_repeatedly(self.cluster.clone(), id, initial_delay, node.pause));
             }
         }
         tasks
     }
 }
 
-async fn pause_repeatedly(cluster: SimCluster, id: NodeId, first: Duration, pause: Duration) {
-    sleep(first).await;
+async fn pause_repeatedly(cluster: SimCluster, id: NodeId, initial_delay: Duration, pause: Duration) {
+    sleep(initial_delay).await;
     loop {
         cluster.suspend_after(id, 0);
         sleep(pause).await;

@@ -27,8 +27,8 @@ use crate::workload::WorkloadMarket;
 type Injector = fn(&SimNemesis) -> Option<SustainedFault>;
 
 const INJECTORS: [(SimFault, Injector); 10] = [
-    (SimFault::CrashLeader, |nemesis| nemesis.keep_down(nemesis.some_leader().pop()?)),
-    (SimFault::CrashNode, |nemesis| nemesis.keep_down(nemesis.some_node().pop()?)),
+    (SimFault::CrashLeader, |nemesis| nemesis.keep_down(nemesis.random_leader().pop()?)),
+    (SimFault::CrashNode, |nemesis| nemesis.keep_down(nemesis.random_node().pop()?)),
     (SimFault::StallNode, SimNemesis::keep_paused),
     (SimFault::ChangeDiskSpeed, SimNemesis::keep_disk_slow),
     (SimFault::CrashValidator, SimNemesis::keep_validators_down),
@@ -60,16 +60,16 @@ const SYNC_TIME_MAX: Duration = Duration::from_secs(12);
 struct SustainedFault {
     description: String,
     /// The node that is no longer healthy. The network tracks faulty links itself.
-    impaired: Option<NodeId>,
+    impaired_node: Option<NodeId>,
 }
 
 impl SustainedFault {
     const fn without_node(description: String) -> Self {
-        Self { description, impaired: None }
+        Self { description, impaired_node: None }
     }
 
-    fn of_node(id: NodeId, state: &str) -> Self {
-        Self { description: format!("node {id} {state}"), impaired: Some(id) }
+    fn on_node(id: NodeId, state: &str) -> Self {
+        Self { description: format!("node {id} {state}"), impaired_node: Some(id) }
     }
 }
 
@@ -85,15 +85,16 @@ impl WindowPlan {
         if options.impairments {
             return Vec::new();
         }
-        let (dice, is_free) = (SeededRng::new(options.seed ^ RNG_MASK), options.kinds.is_empty());
-        let kinds: Vec<_> = INJECTORS.into_iter().filter(|(kind, _)| is_free || options.kinds.contains(kind)).collect();
-        let count = if is_free { usize::from(dice.chance(SEEDS_PER_MILLE)) } else { WINDOWS_WITH_EXPLICIT_KINDS };
+        let (rng, allows_any_kind) = (SeededRng::new(options.seed ^ RNG_MASK), options.fault_kinds.is_empty());
+        let kinds: Vec<_> =
+            INJECTORS.into_iter().filter(|(kind, _)| allows_any_kind || options.fault_kinds.contains(kind)).collect();
+        let count =
+            if allows_any_kind { usize::from(rng.chance(SEEDS_PER_MILLE)) } else { WINDOWS_WITH_EXPLICIT_KINDS };
         let plan = |window: usize| {
-            let numbers =
-                (FIRST_FAULT_NUMBER + 2 * window..).take(1 + usize::from(dice.chance(SECOND_FAULT_PER_MILLE)));
-            let drawn = numbers.filter_map(|number| Some((number, *dice.pick(&kinds)?, dice.branch())));
-            let faults = drawn.filter(|(number, ..)| !options.left_out.contains(number)).collect();
-            Self { faults, duration_min: dice.pause(&DURATION_MIN) }
+            let numbers = (FIRST_FAULT_NUMBER + 2 * window..).take(1 + usize::from(rng.chance(SECOND_FAULT_PER_MILLE)));
+            let drawn = numbers.filter_map(|number| Some((number, *rng.pick(&kinds)?, rng.fork())));
+            let faults = drawn.filter(|(number, ..)| !options.skipped_faults.contains(number)).collect();
+            Self { faults, duration_min: rng.duration_between(&DURATION_MIN) }
         };
         (0..count).map(plan).filter(|plan| !plan.faults.is_empty()).collect()
     }
@@ -102,24 +103,24 @@ impl WindowPlan {
 impl SimNemesis {
     /// Injects the faults of a window, checks availability, and repairs everything. The random faults ended at
     /// `faults_ended_at`.
-    pub(in crate::sim) async fn sustain(
+    pub(in crate::sim) async fn run_sustained_faults(
         &self,
         plan: WindowPlan,
-        ended: Duration,
+        faults_ended_at: Duration,
         client: &SimClient,
         market: &WorkloadMarket,
     ) {
-        let market = self.await_calm(ended, market).await;
+        let market = self.await_end_of_faults(faults_ended_at, market).await;
         let monitor = AvailabilityMonitor::new(Instant::now() - self.world.now(), RTT_MAX);
         let probes = client.start_probes(market, &monitor);
         // The clients connect first, so that the fault hits established sessions.
         sleep(RTT_MAX * 5).await;
         self.network.allow_faults();
         let mut faults = Vec::new();
-        for (number, (kind, inject), dice) in plan.faults {
-            lock(&self.schedule).push(ScheduledFault { number, at: self.world.now(), kind });
+        for (number, (kind, inject), rng) in plan.faults {
+            lock(&self.schedule).push(ScheduledFault { number, started_at: self.world.now(), kind });
             self.world.record(&TraceEvent::Fault(&format!("sustained {kind:?}")));
-            faults.extend(inject(&Self { dice, ..self.clone() }).inspect(|it| self.world.count_fault(&it.description)));
+            faults.extend(inject(&Self { rng, ..self.clone() }).inspect(|it| self.world.count_fault(&it.description)));
         }
         if !faults.is_empty() && self.must_be_available(&faults) {
             let description = faults.iter().map(|it| it.description.as_str()).collect::<Vec<_>>().join(", and ");
@@ -129,23 +130,27 @@ impl SimNemesis {
             self.world.add_findings(findings);
         }
         drop(probes);
-        self.repair().await;
+        self.repair_all().await;
     }
 
     /// Waits until the random faults, which ended at `faults_ended_at`, have no more effect. Returns the market for the
     /// next window.
-    pub(super) async fn await_calm(&self, ended: Duration, market: &WorkloadMarket) -> WorkloadMarket {
+    pub(super) async fn await_end_of_faults(
+        &self,
+        faults_ended_at: Duration,
+        market: &WorkloadMarket,
+    ) -> WorkloadMarket {
         self.cluster.nodes().into_iter().for_each(|id| self.cluster.clock(id).jump(0, 0));
-        sleep((ended + UNDO_DELAY_MAX).saturating_sub(self.world.now())).await;
+        sleep((faults_ended_at + UNDO_DELAY_MAX).saturating_sub(self.world.now())).await;
         self.await_syncs().await;
         market.clone().with_clock(Arc::new(self.client_clock()))
     }
 
     /// Waits until all logs are equally durable. A slow sync that is in flight outlasts the repair of its disk.
     async fn await_syncs(&self) {
-        let ends = || self.cluster.nodes().into_iter().map(|id| self.cluster.disk(id).log_end());
-        let (target, deadline) = (ends().max(), Instant::now() + SYNC_TIME_MAX);
-        while ends().min() < target && Instant::now() < deadline {
+        let log_ends = || self.cluster.nodes().into_iter().map(|id| self.cluster.disk(id).log_end());
+        let (target, deadline) = (log_ends().max(), Instant::now() + SYNC_TIME_MAX);
+        while log_ends().min() < target && Instant::now() < deadline {
             sleep(Duration::from_millis(50)).await;
         }
     }
@@ -163,7 +168,7 @@ impl SimNemesis {
         let is_healthy = |id: &NodeId| {
             let reaches = |validator: &Address| self.network.reaches(&self.cluster.address(*id), validator);
             voters.contains_key(id)
-                && faults.iter().all(|fault| fault.impaired != Some(*id))
+                && faults.iter().all(|fault| fault.impaired_node != Some(*id))
                 && (!needs_validators || validators.iter().all(reaches))
         };
         let healthy: Vec<NodeId> = self.cluster.nodes().into_iter().filter(is_healthy).collect();
@@ -177,37 +182,37 @@ impl SimNemesis {
     }
 
     fn keep_down(&self, id: NodeId) -> Option<SustainedFault> {
-        self.cluster.crash(id).then(|| SustainedFault::of_node(id, "is down"))
+        self.cluster.crash(id).then(|| SustainedFault::on_node(id, "is down"))
     }
 
     fn keep_paused(&self) -> Option<SustainedFault> {
-        let id = self.leader_or_some_node()?;
-        self.cluster.suspend_after(id, 0).then(|| SustainedFault::of_node(id, "is paused"))
+        let id = self.leader_or_random_node()?;
+        self.cluster.suspend_after(id, 0).then(|| SustainedFault::on_node(id, "is paused"))
     }
 
     fn keep_disk_slow(&self) -> Option<SustainedFault> {
-        let id = self.leader_or_some_node()?;
-        let sync = *self.dice.pick(&SYNC_TIMES)?;
-        self.cluster.disk(id).conditions().set_sync(sync..=sync);
-        Some(SustainedFault::of_node(id, &format!("takes {sync:?} per sync")))
+        let id = self.leader_or_random_node()?;
+        let sync = *self.rng.pick(&SYNC_TIMES)?;
+        self.cluster.disk(id).conditions().set_sync_latency(sync..=sync);
+        Some(SustainedFault::on_node(id, &format!("takes {sync:?} per sync")))
     }
 
     fn keep_validators_down(&self) -> Option<SustainedFault> {
-        let dispensable = if self.needs_validators() { 0 } else { self.cluster.validators() };
+        let dispensable = if self.needs_validators() { 0 } else { self.cluster.validator_count() };
         let crashed = (0..dispensable).filter(|number| self.cluster.crash_validator(*number)).count();
         (crashed > 0).then(|| SustainedFault::without_node("all validators are down".to_owned()))
     }
 
     fn keep_leader_isolated(&self) -> Option<SustainedFault> {
-        let id = self.some_leader().pop()?;
-        self.isolate(&[id]).then(|| SustainedFault::of_node(id, "is isolated in one or both directions"))
+        let id = self.random_leader().pop()?;
+        self.isolate(&[id]).then(|| SustainedFault::on_node(id, "is isolated in one or both directions"))
     }
 
     /// Cuts a minority off from the other nodes, except for this many bridges. Clients reach all nodes.
     fn keep_partitioned(&self, bridges: usize) -> Option<SustainedFault> {
-        let first = self.leader_or_some_node()?;
+        let first = self.leader_or_random_node()?;
         let mut nodes = self.cluster.nodes();
-        nodes.sort_by_cached_key(|id| (*id != first, self.dice.number()));
+        nodes.sort_by_cached_key(|id| (*id != first, self.rng.next_u64()));
         let (minority, rest) = nodes.split_at((nodes.len() - 1) / 2);
         let others = rest.get(bridges..)?;
         let addresses = |ids: &[NodeId]| ids.iter().map(|id| self.cluster.address(*id)).collect::<Vec<_>>();
@@ -216,9 +221,9 @@ impl SimNemesis {
     }
 
     fn keep_link_cut(&self) -> Option<SustainedFault> {
-        let id = self.leader_or_some_node()?;
-        let (node, peer) = (self.cluster.address(id), self.dice.pick(&self.peers_of(id))?.clone());
-        let (from, to) = if self.dice.chance(500) { (node, peer) } else { (peer, node) };
+        let id = self.leader_or_random_node()?;
+        let (node, peer) = (self.cluster.address(id), self.rng.pick(&self.peers_of(id))?.clone());
+        let (from, to) = if self.rng.chance(500) { (node, peer) } else { (peer, node) };
         self.network
             .cut(&from, &to)
             .then(|| SustainedFault::without_node(format!("messages from {from} to {to} are lost")))

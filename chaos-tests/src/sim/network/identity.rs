@@ -17,19 +17,19 @@ pub(in crate::sim) struct NodeIdentity {
     pub(in crate::sim) cluster: u64,
     pub(in crate::sim) node: NodeId,
     /// The members that have evidence that this process is not a legitimate member.
-    pub(in crate::sim) witnesses: Option<InformedMembers>,
+    pub(in crate::sim) informed_members: Option<InformedMembers>,
     /// The process's disk, if it started empty long after the cluster was formed.
-    pub(in crate::sim) emptied: Option<SimDisk>,
+    pub(in crate::sim) initially_empty_disk: Option<SimDisk>,
 }
 
 impl NodeIdentity {
     /// A node of the cluster under test.
     pub(in crate::sim) const fn member(node: NodeId) -> Self {
-        Self { cluster: 0, node, witnesses: None, emptied: None }
+        Self { cluster: 0, node, informed_members: None, initially_empty_disk: None }
     }
 
-    fn is_empty(&self) -> bool {
-        self.emptied.as_ref().is_some_and(|disk| disk.log_end() == 0)
+    fn has_empty_log(&self) -> bool {
+        self.initially_empty_disk.as_ref().is_some_and(|disk| disk.log_end() == 0)
     }
 }
 
@@ -39,7 +39,7 @@ impl NodeIdentity {
 pub(in crate::sim) struct InformedMembers(pub(in crate::sim) Arc<dyn Fn(&Address) -> bool + Send + Sync>);
 
 impl InformedMembers {
-    pub(in crate::sim) fn include(&self, address: &Address) -> bool {
+    pub(in crate::sim) fn contains(&self, address: &Address) -> bool {
         self.0(address)
     }
 }
@@ -51,28 +51,28 @@ impl fmt::Debug for InformedMembers {
 }
 
 /// Describes the violation that would occur if `receiver` executed `call`, or returns `None` if the call is allowed.
-pub(super) fn forbidden(call: &SimCall, receiver: Option<&NodeIdentity>) -> Option<String> {
-    let ((sender, wanted), receiver) = (call.nodes.as_ref()?, receiver?);
+pub(super) fn describe_if_forbidden(call: &SimCall, receiver: Option<&NodeIdentity>) -> Option<String> {
+    let ((sender, target_node), receiver) = (call.caller_and_target.as_ref()?, receiver?);
     // The handshake and the query for governors are public. These requests have no envelope, and their responses
     // identify the ledger.
     if call.method == Method::Status && (call.body.is_empty() || call.body == node::GOVERNED_QUERY) {
         return None;
     }
-    let why = if sender.cluster != receiver.cluster {
+    let reason = if sender.cluster != receiver.cluster {
         // An empty node belongs to no cluster yet, and may request the status of any cluster.
-        (!sender.is_empty() || call.method != Method::Status).then_some(())?;
+        (!sender.has_empty_log() || call.method != Method::Status).then_some(())?;
         "which belongs to another cluster".to_owned()
-    } else if *wanted != receiver.node {
-        format!("which meant node {wanted}")
-    } else if sender.witnesses.as_ref().is_some_and(|witnesses| witnesses.include(&call.to)) {
+    } else if *target_node != receiver.node {
+        format!("which meant node {target_node}")
+    } else if sender.informed_members.as_ref().is_some_and(|informed_members| informed_members.contains(&call.to)) {
         "although it has evidence that this process is not that member".to_owned()
-    } else if call.method == Method::RaftVote && receiver.is_empty() {
+    } else if call.method == Method::RaftVote && receiver.has_empty_log() {
         "although its log is empty".to_owned()
     } else {
         return None;
     };
     Some(format!(
-        "node {} at {} serves {:?} of node {} at {}, {why}",
+        "node {} at {} serves {:?} of node {} at {}, {reason}",
         receiver.node, call.to, call.method, sender.node, call.from
     ))
 }

@@ -35,7 +35,7 @@ impl SimNetwork {
     }
 
     /// One direction of a connection between two addresses.
-    pub(super) fn shaped(
+    pub(super) fn shaped_flow(
         &self,
         [opener, acceptor]: [&Address; 2],
         class: TrafficClass,
@@ -63,13 +63,13 @@ impl ShapedFlow<'_> {
     }
 
     /// Applies the flow's bandwidth and delay to one request or response. Returns whether the message arrives.
-    pub(super) async fn carry(&self, bytes: usize, on_progress: impl Fn() -> bool) -> bool {
-        let has_left = self.properties().passes(bytes) && self.transmit(bytes, on_progress).await;
+    pub(super) async fn send_message(&self, bytes: usize, on_progress: impl Fn() -> bool) -> bool {
+        let is_sent = self.properties().can_deliver(bytes) && self.transmit(bytes, on_progress).await;
         let delay = self.draw_delay();
         if !delay.is_zero() {
             sleep(delay).await;
         }
-        has_left
+        is_sent
     }
 
     /// Waits for the bandwidth that a message needs. `on_progress` is called periodically, and returns whether the sender

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use node::network::TrafficClass;
 use seams::{Address, CallError, Duplex, Method, Wire, duplex};
 use tokio::sync::{mpsc, watch};
@@ -27,13 +27,13 @@ const RETRANSMISSION_DELAY: Duration = Duration::from_millis(200);
 /// One open stream.
 #[derive(Debug, Clone)]
 pub(super) struct SimStream {
-    ends: [Address; 2],
+    endpoints: [Address; 2],
     severed: Arc<watch::Sender<bool>>,
 }
 
 impl SimStream {
-    pub(super) fn is_of(&self, address: &Address) -> bool {
-        self.ends.contains(address)
+    pub(super) fn has_endpoint(&self, address: &Address) -> bool {
+        self.endpoints.contains(address)
     }
 
     /// Breaks the stream for both sides.
@@ -47,7 +47,8 @@ impl SimNetwork {
     pub(super) fn connect(&self, from: Address, to: Address, method: Method, listener: SimListener) -> Duplex {
         let (near, near_wire) = duplex(BUFFERED_MAX);
         let (far, far_wire) = duplex(BUFFERED_MAX);
-        let connection = SimStream { ends: [from.clone(), to.clone()], severed: Arc::new(watch::Sender::new(false)) };
+        let connection =
+            SimStream { endpoints: [from.clone(), to.clone()], severed: Arc::new(watch::Sender::new(false)) };
         let number = {
             let mut state = self.state();
             state.streams_opened += 1;
@@ -58,7 +59,7 @@ impl SimNetwork {
         let Wire { outgoing: near_out, incoming: near_in } = near_wire;
         let Wire { outgoing: far_out, incoming: far_in } = far_wire;
         let opener = near_in.downgrade();
-        let lane = |from: &Address, to: &Address, messages, out| StreamDirection {
+        let lane = |from: &Address, to: &Address, messages, destination| StreamDirection {
             opener: opener.clone(),
             network: self.clone(),
             from: from.clone(),
@@ -66,7 +67,7 @@ impl SimNetwork {
             method,
             connection: connection.clone(),
             messages,
-            out,
+            destination,
         };
         let forward = lane(&from, &to, near_out, far_in);
         let back = lane(&to, &from, far_out, near_in);
@@ -88,7 +89,7 @@ struct StreamDirection {
     method: Method,
     connection: SimStream,
     messages: mpsc::Receiver<Bytes>,
-    out: mpsc::Sender<Result<Bytes, CallError>>,
+    destination: mpsc::Sender<Result<Bytes, CallError>>,
     /// The incoming channel of the side that opened the stream. As in the production transport, it receives empty
     /// messages while a slow link is making progress.
     opener: mpsc::WeakSender<Result<Bytes, CallError>>,
@@ -101,17 +102,17 @@ impl StreamDirection {
         let is_intact = tokio::select! {
             biased;
             _ = severed.wait_for(|severed| *severed) => false,
-            is_intact = self.carry() => is_intact,
+            is_intact = self.forward_messages() => is_intact,
         };
         if !is_intact {
             self.connection.sever();
             // if there is no room for the error, the end of the stream has the same meaning
-            drop(self.out.try_send(Err(CallError::Lost("the stream broke".to_owned()))));
+            drop(self.destination.try_send(Err(CallError::Lost("the stream broke".to_owned()))));
         }
     }
 
     /// Forwards messages until the sender closes the stream. Returns false if the stream breaks.
-    async fn carry(&mut self) -> bool {
+    async fn forward_messages(&mut self) -> bool {
         let mut in_flight: VecDeque<(Instant, Bytes)> = VecDeque::new();
         let mut last = Instant::now();
         let mut is_open = true;
@@ -121,7 +122,7 @@ impl StreamDirection {
                 biased;
                 message = self.messages.recv(), if is_open && in_flight.len() < IN_FLIGHT_MAX => match message {
                     Some(message) => {
-                        last = last.max(self.arrival(&message));
+                        last = last.max(self.arrival_time(&message));
                         in_flight.push_back((last, message));
                     }
                     None => is_open = false,
@@ -137,22 +138,22 @@ impl StreamDirection {
         }
     }
 
-    fn arrival(&self, message: &Bytes) -> Instant {
+    fn arrival_time(&self, message: &Bytes) -> Instant {
         let world = &self.network.0.world;
         world.record(&TraceEvent::Sent { from: &self.from, to: &self.to, method: Some(self.method), body: message });
         let conditions = self.network.conditions();
         let retransmission =
             if world.chance(conditions.loss_per_mille) { RETRANSMISSION_DELAY } else { Duration::ZERO };
         self.network.site_arrival(&self.from, &self.to, message.len())
-            + world.pause(&conditions.latency)
+            + world.duration_between(&conditions.latency)
             + retransmission
-            + self.shaped().draw_delay()
+            + self.shaped_flow().draw_delay()
     }
 
-    fn shaped(&self) -> ShapedFlow<'_> {
-        let ends = self.connection.ends.each_ref();
-        let direction = if self.from == *ends[0] { FlowDirection::Requests } else { FlowDirection::Responses };
-        self.network.shaped(ends, TrafficClass::Replication, direction)
+    fn shaped_flow(&self) -> ShapedFlow<'_> {
+        let endpoints = self.connection.endpoints.each_ref();
+        let direction = if self.from == *endpoints[0] { FlowDirection::Requests } else { FlowDirection::Responses };
+        self.network.shaped_flow(endpoints, TrafficClass::Replication, direction)
     }
 
     /// Delivers a message if the link is intact or is restored in time; otherwise the stream breaks.
@@ -162,37 +163,37 @@ impl StreamDirection {
         let breaks = world.chance(self.network.conditions().breakage_per_mille);
         if breaks
             || !self.is_restored_in_time(message.len()).await
-            || !self.shaped().transmit(message.len(), || self.report_progress()).await
+            || !self.shaped_flow().transmit(message.len(), || self.report_progress()).await
         {
             world.record(&TraceEvent::Dropped { from, to, method });
             return false;
         }
         world.record(&TraceEvent::Delivered { from, to, method });
-        self.out.send(Ok(message)).await.is_ok()
+        self.destination.send(Ok(message)).await.is_ok()
     }
 
     /// Reports transfer progress with empty messages. Returns whether the side that opened the stream still uses it.
     fn report_progress(&self) -> bool {
         let opener = self.opener.upgrade().filter(|opener| !opener.is_closed());
-        if let Some(opener) = opener.as_ref().filter(|_| !is_planted(Flaw::TimeoutIgnoresProgress)) {
-            [opener, &self.out].into_iter().for_each(|end| drop(end.try_send(Ok(Bytes::new()))));
+        if let Some(opener) = opener.as_ref().filter(|_| !is_injected(Flaw::TimeoutIgnoresProgress)) {
+            [opener, &self.destination].into_iter().for_each(|end| drop(end.try_send(Ok(Bytes::new()))));
         }
         opener.is_some()
     }
 
     fn is_link_up(&self, bytes: usize) -> bool {
-        let [opener, acceptor] = &self.connection.ends;
+        let [opener, acceptor] = &self.connection.endpoints;
         !self.network.is_cut(&self.from, &self.to)
             && !self.network.is_blocked(opener, acceptor)
-            && self.shaped().properties().passes(bytes)
+            && self.shaped_flow().properties().can_deliver(bytes)
     }
 
     async fn is_restored_in_time(&self, bytes: usize) -> bool {
-        let mut changes = self.network.0.changes.subscribe();
+        let mut changes = self.network.0.heal_count.subscribe();
         if self.is_link_up(bytes) {
             return true;
         }
-        let time_limit = self.network.0.world.pause(&(Duration::from_millis(500)..=Duration::from_secs(4)));
+        let time_limit = self.network.0.world.duration_between(&(Duration::from_millis(500)..=Duration::from_secs(4)));
         let is_intact = changes.wait_for(|_| self.is_link_up(bytes));
         timeout(time_limit, is_intact).await.is_ok_and(|waited| waited.is_ok())
     }

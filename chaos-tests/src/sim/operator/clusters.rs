@@ -26,30 +26,33 @@ const SYNC_WAIT: Duration = Duration::from_millis(20);
 impl Operator {
     /// Restores a member's state as a new cluster, at another member's address. The restored node has an id that the
     /// old cluster may also assign.
-    pub(in crate::sim) async fn restore_beside(self) -> Option<()> {
-        let source = self.some_node()?;
-        let old = self.cluster.replica(source)?.1.peers().incarnation()?;
+    pub(in crate::sim) async fn restore_alongside_cluster(self) -> Option<()> {
+        let source = self.random_node()?;
+        let old_incarnation = self.cluster.replica(source)?.1.peers().incarnation()?;
         let (disk, log, state) = self.cluster.copy_state(source).await?;
         state.registry()?;
         let used = state.configuration().nodes;
-        let (number, id) = ((1..).find(|number| !used.contains_key(number))?, self.some_node()?);
-        let mut replica = self.foreign_options(number, self.cluster.address(id));
-        node::backup::continue_ledger(&state, &*log, number, replica.peers.address.clone(), &self.world.branch())
+        let (foreign_id, id) = ((1..).find(|foreign_id| !used.contains_key(foreign_id))?, self.random_node()?);
+        let mut replica = self.foreign_options(foreign_id, self.cluster.address(id));
+        node::backup::continue_ledger(&state, &*log, foreign_id, replica.peers.address.clone(), &self.world.fork())
             .await
             .ok()?;
         self.world.count_checks(Property::Identity, 1);
-        if state.registry()?.incarnation == old {
+        if state.registry()?.incarnation == old_incarnation {
             self.world.violation(Property::Identity, "a restored cluster cannot be told from the old one");
         }
         self.cluster.nodes().contains(&id).then_some(())?;
         self.cluster.crash(id);
         replica.peers.address = self.cluster.address(id);
         self.world.count_fault(&format!("a restore at the address of node {id}"));
-        let identity = NodeIdentity { cluster: self.dice.number(), ..NodeIdentity::member(number) };
-        let started =
-            self.cluster.strays().start(ForeignNodeOptions { identity, replica, disk, is_confined: false }).await;
-        if let Some(Ok(stray)) = started {
-            join(self.let_foreigner_run(&stray), self.approve_restore(&stray)).await;
+        let identity = NodeIdentity { cluster: self.rng.next_u64(), ..NodeIdentity::member(foreign_id) };
+        let started = self
+            .cluster
+            .foreign_nodes()
+            .start(ForeignNodeOptions { identity, replica, disk, is_restricted: false })
+            .await;
+        if let Some(Ok(foreign_node)) = started {
+            join(self.run_other_cluster_node(&foreign_node), self.approve_restore(&foreign_node)).await;
         }
         self.restart(id, 0..=0).await
     }
@@ -57,14 +60,15 @@ impl Operator {
     /// Forms a second three-node ledger that reuses this cluster's node ids. One of its members is listed at the
     /// address of our node with the same id, and another moves to the address of our node with its id.
     pub(in crate::sim) async fn run_second_ledger(self) -> Option<()> {
-        let (absent, moving) = (self.some_node()?, self.some_node()?);
+        let (absent, moving) = (self.random_node()?, self.random_node()?);
         let founder = (1..).find(|id| ![absent, moving].contains(id)).filter(|_| absent != moving)?;
         // Two ledgers with the same name are only guaranteed to stay apart if one of them has an incarnation.
         let nodes = self.cluster.nodes();
-        let is_guarded = |id: &NodeId| self.cluster.replica(*id).is_some_and(|(_, it)| it.state().registry().is_some());
+        let has_registry =
+            |id: &NodeId| self.cluster.replica(*id).is_some_and(|(_, it)| it.state().registry().is_some());
         let mut identity = self.cluster.identity();
-        let cluster = self.dice.number();
-        if self.dice.chance(300) || !nodes.iter().all(is_guarded) || !self.cluster.strays().is_empty() {
+        let cluster = self.rng.next_u64();
+        if self.rng.chance(300) || !nodes.iter().all(has_registry) || !self.cluster.foreign_nodes().is_empty() {
             identity.cluster = ClusterId::of_name(&format!("second-{cluster:x}"));
         }
         let [first, mut second] = [founder, moving].map(|id| ForeignNodeOptions {
@@ -74,59 +78,61 @@ impl Operator {
                 ..self.foreign_options(id, Address::new(format!("second-{cluster:x}-{id}:7000")))
             },
             disk: SimDisk::new(&self.world, &format!("second-{id}"), None),
-            is_confined: false,
+            is_restricted: false,
         });
         let mut members = BTreeMap::from([(absent, self.cluster.address(absent))]);
         members.extend([&first, &second].map(|it| (it.identity.node, it.replica.peers.address.clone())));
-        let strays = self.cluster.strays();
-        let (first, before) = (strays.start(first).await?.ok()?, strays.start(second.clone()).await?.ok()?);
+        let foreign_nodes = self.cluster.foreign_nodes();
+        let (first, before) =
+            (foreign_nodes.start(first).await?.ok()?, foreign_nodes.start(second.clone()).await?.ok()?);
         self.world.count_fault("a second ledger");
-        let is_formed = form(&first, members).await.is_some() && before.replica.state().registry().is_some();
+        let is_formed = form_cluster(&first, members).await.is_some() && before.replica.state().registry().is_some();
         // until its incarnation and the keys are on its disk, a node cannot tell its cluster from another of that name
         sleep(SYNC_WAIT).await;
-        strays.end(&before);
+        foreign_nodes.stop(&before);
         if is_formed && self.cluster.nodes().contains(&moving) {
             self.cluster.crash(moving);
             second.replica.peers.address = self.cluster.address(moving);
-            if let Some(Ok(after)) = strays.start(second).await {
-                self.let_foreigner_run(&after).await;
+            if let Some(Ok(after)) = foreign_nodes.start(second).await {
+                self.run_other_cluster_node(&after).await;
             }
             self.restart(moving, 0..=0).await;
         }
-        self.let_foreigner_run(&first).await;
+        self.run_other_cluster_node(&first).await;
         Some(())
     }
 
     /// The options of a node with a key of its own.
-    pub(super) fn foreign_options(&self, number: NodeId, address: Address) -> ReplicaOptions {
+    pub(super) fn foreign_options(&self, foreign_id: NodeId, address: Address) -> ReplicaOptions {
         let mut options = self.options_at(1, address);
-        options.sequencer.id = number;
-        options.key = SigningKey::from_seed(self.dice.key_seed());
-        options.peers.listed.clear();
+        options.sequencer.id = foreign_id;
+        options.key = SigningKey::from_seed(self.rng.key_seed());
+        options.peers.configured_members.clear();
         options.accepted_state = None;
         options
     }
 
-    async fn let_foreigner_run(&self, stray: &ForeignNode) {
-        if let Some(reason) = self.let_run(stray).await {
+    async fn run_other_cluster_node(&self, foreign_node: &ForeignNode) {
+        if let Some(reason) = self.run_foreign_node(foreign_node).await {
             self.world.violation(
                 Property::Identity,
-                format!("node {} of another cluster ends: {reason}", stray.replica.id()),
+                format!("node {} of another cluster ends: {reason}", foreign_node.replica.id()),
             );
         }
     }
 }
 
 /// Forms a cluster with the newest protocol, and with a setting that must not spread to the cluster under test.
-async fn form(founder: &ForeignNode, members: BTreeMap<NodeId, Address>) -> Option<()> {
+async fn form_cluster(founder: &ForeignNode, members: BTreeMap<NodeId, Address>) -> Option<()> {
     let replica = founder.replica.clone();
     let forming = founder.group.spawn(async move {
         replica.initialize(members).await.ok()?;
         let versions = std::iter::successors(Protocol::FIRST.next(), |version| version.next());
         let raised =
             versions.take_while(|version| *version <= Protocol::NEWEST).map(ConfigurationChange::RaiseProtocol);
-        let kept = [7, 8, 9].map(|times| ConfigurationChange::KeepHistory(Some(times * KEEP_HISTORY_MS_MIN)));
-        for change in raised.chain(kept) {
+        let retention_changes =
+            [7, 8, 9].map(|times| ConfigurationChange::KeepHistory(Some(times * KEEP_HISTORY_MS_MIN)));
+        for change in raised.chain(retention_changes) {
             replica.configure(change, Instant::now() + COMMAND_TIMEOUT).await.ok()?;
         }
         Some(())

@@ -27,24 +27,24 @@ struct DiskCopy {
     id: NodeId,
     disk: SimDisk,
     /// The copy has no log entry at or after this index.
-    end: u64,
+    log_end: u64,
     /// The number of the member's last start that the copy contains.
-    start: u64,
+    start_number: u64,
 }
 
 impl DiskCopy {
-    fn is_stale_for(&self) -> impl Fn(&Replica) -> bool + Send + Sync + use<> {
-        let Self { id, end, start, .. } = *self;
+    fn staleness_check(&self) -> impl Fn(&Replica) -> bool + Send + Sync + use<> {
+        let Self { id, log_end, start_number, .. } = *self;
         move |member| {
             let status = member.sequencer().status();
             let matched = status.replicated.get(&id).copied().flatten().min(status.committed.map(|it| it.index));
-            record(member, id).is_some_and(|record| record.start.number > start || record.log_end > end)
-                || (status.role == RaftRole::Leader && matched >= Some(end))
+            disk_record(member, id).is_some_and(|record| record.start.number > start_number || record.log_end > log_end)
+                || (status.role == RaftRole::Leader && matched >= Some(log_end))
         }
     }
 }
 
-fn record(member: &Replica, id: NodeId) -> Option<DiskRecord> {
+fn disk_record(member: &Replica, id: NodeId) -> Option<DiskRecord> {
     member.state().registry()?.disks.get(&id).copied()
 }
 
@@ -52,26 +52,35 @@ impl Operator {
     /// Stops a member, and starts an empty node at its address.
     pub(in crate::sim) async fn start_empty_node(self) -> Option<()> {
         // Without a leader and without `--members`, the first message that the empty node receives is a vote request.
-        let leader = self.cluster.leaders().pop().filter(|_| self.dice.chance(500));
-        let id = leader.or_else(|| self.some_node())?;
+        let leader = self.cluster.leaders().pop().filter(|_| self.rng.chance(500));
+        let id = leader.or_else(|| self.random_node())?;
         let mut replica = self.options_at(id, self.cluster.address(id));
-        if self.dice.chance(500) {
-            replica.peers.listed.clear();
+        if self.rng.chance(500) {
+            replica.peers.configured_members.clear();
         }
-        if self.dice.chance(500) {
-            replica.key = SigningKey::from_seed(self.dice.key_seed());
+        if self.rng.chance(500) {
+            replica.key = SigningKey::from_seed(self.rng.key_seed());
         }
-        let is_new = self.dice.chance(400);
+        let is_new = self.rng.chance(400);
         replica.sequencer.id = if is_new { UNUSED_NODE_ID } else { id };
         let disk = SimDisk::new(&self.world, &format!("empty-{id}"), None);
-        let witnesses = (!is_new).then(|| self.witnesses(move |member| record(member, id).is_some()));
-        let identity = NodeIdentity { cluster: 0, node: replica.sequencer.id, witnesses, emptied: Some(disk.clone()) };
+        let informed_members =
+            (!is_new).then(|| self.informed_members(move |member| disk_record(member, id).is_some()));
+        let identity = NodeIdentity {
+            cluster: 0,
+            node: replica.sequencer.id,
+            informed_members,
+            initially_empty_disk: Some(disk.clone()),
+        };
         self.cluster.crash(id);
         self.world.count_fault(&format!("an empty node at the address of node {id}"));
-        let started =
-            self.cluster.strays().start(ForeignNodeOptions { identity, replica, disk, is_confined: true }).await;
-        if let Some(Ok(stray)) = started {
-            self.let_run(&stray).await;
+        let started = self
+            .cluster
+            .foreign_nodes()
+            .start(ForeignNodeOptions { identity, replica, disk, is_restricted: true })
+            .await;
+        if let Some(Ok(foreign_node)) = started {
+            self.run_foreign_node(&foreign_node).await;
         }
         self.restart(id, 0..=0).await
     }
@@ -79,68 +88,69 @@ impl Operator {
     /// Copies a member's disk, and later runs the copy in its place for a while.
     pub(in crate::sim) async fn roll_back_disk(self) -> Option<()> {
         let copy = self.copy_and_wait().await?;
-        let (id, witnesses) = (copy.id, self.witnesses(copy.is_stale_for()));
+        let (id, informed_members) = (copy.id, self.informed_members(copy.staleness_check()));
         self.cluster.nodes().contains(&id).then_some(())?;
         self.cluster.crash(id);
         self.world.count_fault(&format!("an old copy of the disk of node {id}"));
-        self.run_copy(copy, self.cluster.address(id), witnesses).await;
+        self.run_copy(copy, self.cluster.address(id), informed_members).await;
         self.restart(id, 0..=0).await
     }
 
     /// Starts a node at another address on an old or a fresh copy of a member's disk.
     pub(in crate::sim) async fn clone_disk(self) -> Option<()> {
-        let copy = if self.dice.chance(500) { self.copy_and_wait().await? } else { self.copy()? };
+        let copy = if self.rng.chance(500) { self.copy_and_wait().await? } else { self.copy_member_disk()? };
         let (id, address) = (copy.id, self.free_address()?);
         self.world.count_fault(&format!("a clone of the disk of node {id}"));
-        let (world, cluster, is_stale) = (self.world.clone(), self.cluster.clone(), copy.is_stale_for());
-        let undisturbed = self.network.is_calm().then(|| (world.faults(), cluster.life(id)));
-        let witnesses = self.witnesses(move |member| {
-            let runs = cluster.replica(id).is_some() && !cluster.is_suspended(id);
-            let is_in_sight =
+        let (world, cluster, is_stale) = (self.world.clone(), self.cluster.clone(), copy.staleness_check());
+        let undisturbed = self.network.is_healthy().then(|| (world.fault_count(), cluster.start_count(id)));
+        let informed_members = self.informed_members(move |member| {
+            let is_running = cluster.replica(id).is_some() && !cluster.is_suspended(id);
+            let is_reachable =
                 member.peers().address_of(id) == Some(cluster.address(id)) && !cluster.is_suspended(member.id());
-            is_stale(member) || (undisturbed == Some((world.faults(), cluster.life(id))) && runs && is_in_sight)
+            is_stale(member)
+                || (undisturbed == Some((world.fault_count(), cluster.start_count(id))) && is_running && is_reachable)
         });
-        self.run_copy(copy, address, witnesses).await
+        self.run_copy(copy, address, informed_members).await
     }
 
     /// Copies the disk of a running member whose start is registered.
-    fn copy(&self) -> Option<DiskCopy> {
-        let id = self.some_node()?;
+    fn copy_member_disk(&self) -> Option<DiskCopy> {
+        let id = self.random_node()?;
         let (_, member) = self.cluster.replica(id)?;
-        let start = record(&member, id).filter(|_| member.peers().is_registered())?.start.number;
+        let start_number = disk_record(&member, id).filter(|_| member.peers().is_registered())?.start.number;
         let disk = self.cluster.disk(id).copy(&format!("copy-{id}"));
         let applied = member.sequencer().watch_applied().borrow().map_or(0, |index| index + 1);
-        Some(DiskCopy { id, end: disk.log_end().max(applied), disk, start })
+        Some(DiskCopy { id, log_end: disk.log_end().max(applied), disk, start_number })
     }
 
     /// Copies a member's disk and then lets the member run for a while, possibly with a restart, so that the copy
     /// becomes stale.
     async fn copy_and_wait(&self) -> Option<DiskCopy> {
-        let copy = self.copy()?;
-        if self.dice.chance(500) && self.cluster.crash(copy.id) {
+        let copy = self.copy_member_disk()?;
+        if self.rng.chance(500) && self.cluster.crash(copy.id) {
             self.restart(copy.id, 0..=50).await;
         }
-        sleep(Duration::from_millis(self.dice.between(50..=2_000))).await;
+        sleep(Duration::from_millis(self.rng.between(50..=2_000))).await;
         Some(copy)
     }
 
     /// Runs a node on a disk copy. Checks that it is never registered as the member, and that it refuses to restart
     /// once it has been excluded.
-    async fn run_copy(&self, copy: DiskCopy, address: Address, witnesses: InformedMembers) -> Option<()> {
+    async fn run_copy(&self, copy: DiskCopy, address: Address, informed_members: InformedMembers) -> Option<()> {
         let DiskCopy { id, disk, .. } = copy;
-        let identity = NodeIdentity { witnesses: Some(witnesses), ..NodeIdentity::member(id) };
-        let options = ForeignNodeOptions { identity, replica: self.options_at(id, address), disk, is_confined: true };
-        let stray = self.cluster.strays().start(options.clone()).await?.ok()?;
-        let reason = self.let_run(&stray).await;
+        let identity = NodeIdentity { informed_members: Some(informed_members), ..NodeIdentity::member(id) };
+        let options = ForeignNodeOptions { identity, replica: self.options_at(id, address), disk, is_restricted: true };
+        let foreign_node = self.cluster.foreign_nodes().start(options.clone()).await?.ok()?;
+        let reason = self.run_foreign_node(&foreign_node).await;
         self.world.count_checks(Property::Identity, 1);
-        if stray.replica.peers().is_registered() {
+        if foreign_node.replica.peers().is_registered() {
             self.world
                 .violation(Property::Identity, format!("a copy of the disk of node {id} is registered as the member"));
         }
-        let reason = reason.filter(|_| stray.replica.peers().exclusion().is_some())?;
-        let again = ForeignNodeOptions { replica: self.options_at(id, self.free_address()?), ..options };
-        let stray = self.cluster.strays().start(again).await?.ok()?;
-        self.cluster.strays().end(&stray);
+        let reason = reason.filter(|_| foreign_node.replica.peers().exclusion().is_some())?;
+        let restart_options = ForeignNodeOptions { replica: self.options_at(id, self.free_address()?), ..options };
+        let foreign_node = self.cluster.foreign_nodes().start(restart_options).await?.ok()?;
+        self.cluster.foreign_nodes().stop(&foreign_node);
         self.world.violation(Property::Identity, format!("a copy starts again after it was told: {reason}"));
         Some(())
     }

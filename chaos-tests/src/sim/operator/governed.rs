@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use super::Operator;
 use crate::check::Property;
-use crate::sim::governors::{ABSENT_NODE, prepare};
+use crate::sim::governors::{ABSENT_NODE, prepare_change};
 
 /// Time between two changes, in milliseconds.
 const PAUSE_MILLIS: RangeInclusive<u64> = 100..=1_500;
@@ -26,87 +26,94 @@ impl Operator {
     /// concurrently.
     pub(in crate::sim) async fn govern_until(self, until: Duration) {
         if !self.cluster.has_governors() {
-            sleep(self.dice.pause(&(Duration::ZERO..=until.saturating_sub(self.world.now()) / 2))).await;
+            sleep(self.rng.duration_between(&(Duration::ZERO..=until.saturating_sub(self.world.now()) / 2))).await;
         }
         while self.world.now() < until {
             if !self.cluster.has_governors() {
-                self.cluster.appoint().await;
-            } else if self.dice.chance(300) {
-                join(self.change_something(), self.change_something()).await;
+                self.cluster.appoint_governors().await;
+            } else if self.rng.chance(300) {
+                join(self.make_random_change(), self.make_random_change()).await;
             } else {
-                self.change_something().await;
+                self.make_random_change().await;
             }
-            sleep(Duration::from_millis(self.dice.between(PAUSE_MILLIS))).await;
+            sleep(Duration::from_millis(self.rng.between(PAUSE_MILLIS))).await;
         }
     }
 
     /// Removes a validator, or adds it again.
     pub(in crate::sim) async fn change_validators(self) -> Option<()> {
-        let key = self.cluster.validator_key(*self.dice.pick(&self.cluster.removable_validators())?)?;
-        self.cluster.govern(move |settings| toggle(&mut settings.validators.keys, key)).await?;
+        let key = self.cluster.validator_key(*self.rng.pick(&self.cluster.removable_validators())?)?;
+        self.cluster.edit_governed_settings(move |settings| toggle(&mut settings.validators.keys, key)).await?;
         self.world.count_fault("a change of the validators");
         Some(())
     }
 
-    async fn change_something(&self) -> Option<()> {
+    async fn make_random_change(&self) -> Option<()> {
         let governors = self.cluster.governors()?;
-        match self.dice.between(0..=5) {
+        match self.rng.between(0..=5) {
             0 => Box::pin(self.clone().change_validators()).await,
-            1 => self.cluster.govern(|settings| toggle(&mut settings.provers.keys, governors.absent_prover)).await,
+            1 => {
+                self.cluster
+                    .edit_governed_settings(|settings| toggle(&mut settings.provers.keys, governors.absent_prover_key))
+                    .await
+            }
             2 => {
-                self.cluster.govern(|settings| self.rotate(&governors.keys, settings)).await?;
+                self.cluster
+                    .edit_governed_settings(|settings| self.replace_governor(&governors.keys, settings))
+                    .await?;
                 self.world.tally("a governor is replaced");
                 Some(())
             }
-            3 if self.cluster.forgets() => {
-                let keep_ms = self.dice.chance(700).then_some(self.dice.between(1..=3) * KEEP_HISTORY_MS_MIN);
-                self.cluster.govern(move |settings| settings.keep_references_ms = keep_ms).await
+            3 if self.cluster.prunes_history() => {
+                let keep_ms = self.rng.chance(700).then_some(self.rng.between(1..=3) * KEEP_HISTORY_MS_MIN);
+                self.cluster.edit_governed_settings(move |settings| settings.keep_references_ms = keep_ms).await
             }
-            _ => self.sign_and_think_again().await,
+            _ => self.sign_and_invalidate().await,
         }
     }
 
     /// Replaces one governor with a candidate that is not a governor.
-    fn rotate(&self, candidates: &[SigningKey], settings: &mut GovernedSettings) {
+    fn replace_governor(&self, candidates: &[SigningKey], settings: &mut GovernedSettings) {
         let keys = &mut settings.governors.keys;
-        let (inside, outside): (Vec<Party>, Vec<Party>) =
+        let (appointed, unappointed): (Vec<Party>, Vec<Party>) =
             candidates.iter().map(SigningKey::party).partition(|key| keys.contains(key));
-        for key in [self.dice.pick(&inside), self.dice.pick(&outside)].into_iter().flatten() {
+        for key in [self.rng.pick(&appointed), self.rng.pick(&unappointed)].into_iter().flatten() {
             toggle(keys, *key);
         }
     }
 
     /// Signs a change without submitting it, and then invalidates it by submitting an empty change.
-    async fn sign_and_think_again(&self) -> Option<()> {
+    async fn sign_and_invalidate(&self) -> Option<()> {
         let governors = self.cluster.governors()?;
-        let void = prepare(&self.cluster.governance().await?);
-        let mut withheld = void.clone();
-        toggle(&mut withheld.after.provers.keys, governors.absent_prover);
+        let empty_change = prepare_change(&self.cluster.governance_status().await?);
+        let mut withheld = empty_change.clone();
+        toggle(&mut withheld.after.provers.keys, governors.absent_prover_key);
         governors.sign(withheld);
-        self.cluster.sign_and_submit(void).await
+        self.cluster.sign_and_submit(empty_change).await
     }
 
     /// Checks that the ledger can be governed when faults are over, and that its members then are exactly the signed voters.
-    pub(in crate::sim) async fn settle_voters(self) {
-        let settle = async {
-            while self.cluster.appoint().await.is_none() {
+    pub(in crate::sim) async fn check_final_voters(self) {
+        let final_voters = async {
+            while self.cluster.appoint_governors().await.is_none() {
                 sleep(Duration::from_millis(100)).await;
             }
             let withdraw = |settings: &mut GovernedSettings| settings.voters.retain(|node, _| *node != ABSENT_NODE);
             self.cluster.change_signed_members(&withdraw, || MemberChange::Remove(ABSENT_NODE)).await;
             loop {
-                if let Some(status) = self.cluster.governance().await {
+                if let Some(status) = self.cluster.governance_status().await {
                     return status.settings.voters.into_keys().collect::<Vec<_>>();
                 }
                 sleep(Duration::from_millis(100)).await;
             }
         };
         self.world.count_checks(Property::Governors, 1);
-        match timeout(FINAL_CHANGES_TIMEOUT, settle).await {
+        match timeout(FINAL_CHANGES_TIMEOUT, final_voters).await {
             Ok(signed) if signed == self.cluster.nodes() => {}
             Ok(signed) => {
-                let what = format!("the nodes {:?} serve, and the signed voters are {signed:?}", self.cluster.nodes());
-                self.world.violation(Property::Governors, what);
+                let message =
+                    format!("the nodes {:?} serve, and the signed voters are {signed:?}", self.cluster.nodes());
+                self.world.violation(Property::Governors, message);
             }
             Err(_) => self.world.violation(Property::Recovery, "the governors change nothing after the last fault"),
         }

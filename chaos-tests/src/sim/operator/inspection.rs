@@ -8,9 +8,9 @@ use node::replica::Replica;
 use sequencer::NodeId;
 use tokio::time::{sleep, timeout};
 
-use super::{Operator, has_removed};
+use super::{Operator, has_applied_removal};
 use crate::check::Property;
-use crate::sim::governors::prepare;
+use crate::sim::governors::prepare_change;
 
 /// The time limit for each state that the cluster must reach without intervention.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -20,24 +20,24 @@ const DIVERGED_PER_MILLE: u32 = 100;
 impl Operator {
     /// Checks that every member's address is registered, that a removed node exits, and that a diverged replica is
     /// detected.
-    pub(in crate::sim) async fn inspect(self) {
+    pub(in crate::sim) async fn run_final_checks(self) {
         if !self.world.findings().violations().is_empty() {
             return self.world.count_checks(Property::Identity, 1);
         }
-        self.require_registered().await;
-        self.require_removed_to_end().await;
-        self.require_restore_to_serve().await;
+        self.check_members_registered().await;
+        self.check_removed_node_exits().await;
+        self.check_restored_ledger_serves().await;
         // A run with an attacker ends with the attacker's own final attempts instead.
-        if self.dice.chance(DIVERGED_PER_MILLE) && self.cluster.stolen().is_empty() {
+        if self.rng.chance(DIVERGED_PER_MILLE) && self.cluster.stolen_keys().is_empty() {
             self.diverge_replica().await;
         }
     }
 
-    async fn require_registered(&self) {
+    async fn check_members_registered(&self) {
         let is_known = |(_, member): &(u64, Replica)| {
             let members = member.sequencer().status().members;
-            let is_there = |id: &u64| members.address(*id) == Some(&self.cluster.address(*id));
-            member.peers().is_registered() && self.cluster.nodes().iter().all(is_there)
+            let has_current_address = |id: &u64| members.address(*id) == Some(&self.cluster.address(*id));
+            member.peers().is_registered() && self.cluster.nodes().iter().all(has_current_address)
         };
         self.world.count_checks(Property::Identity, self.cluster.nodes().len());
         if !eventually(|| self.cluster.replicas().iter().all(is_known)).await {
@@ -45,45 +45,45 @@ impl Operator {
         }
     }
 
-    async fn require_removed_to_end(&self) -> Option<()> {
-        let id = *self.dice.pick(&self.cluster.removed())?;
-        self.cluster.replicas().iter().all(|(_, member)| has_removed(member, id)).then_some(())?;
-        let mut options = self.removed_node(id)?;
-        options.replica.peers.listed =
+    async fn check_removed_node_exits(&self) -> Option<()> {
+        let id = *self.rng.pick(&self.cluster.removed_nodes())?;
+        self.cluster.replicas().iter().all(|(_, member)| has_applied_removal(member, id)).then_some(())?;
+        let mut options = self.removed_node_options(id)?;
+        options.replica.peers.configured_members =
             self.cluster.nodes().into_iter().map(|id| (id, self.cluster.address(id))).collect();
-        let stray = self.cluster.strays().start(options).await?.ok()?;
+        let foreign_node = self.cluster.foreign_nodes().start(options).await?.ok()?;
         // A node that had not stored its first entry knows no members that could inform it of its removal.
         let knows_of_removal = eventually(|| {
-            let members = stray.replica.sequencer().status().members;
+            let members = foreign_node.replica.sequencer().status().members;
             let others = members.voters.keys().filter(|voter| **voter != id);
-            let state = stray.replica.state();
+            let state = foreign_node.replica.state();
             let can_confirm = |voter: &&NodeId| {
                 let is_recognised = state.registry().is_some() || state.configuration().nodes.contains_key(voter);
                 is_recognised && self.cluster.nodes().contains(voter)
             };
             let has_majority = others.clone().filter(can_confirm).count() * 2 > others.count();
             // Unless the node recognises a majority of the voters by incarnation or key, it can only log a warning.
-            let warns = !has_majority && stray.replica.peers().warnings().concat().contains("was removed");
-            stray.replica.is_removed() || warns || members.voters.is_empty()
+            let warns = !has_majority && foreign_node.replica.peers().warnings().concat().contains("was removed");
+            foreign_node.replica.is_removed() || warns || members.voters.is_empty()
         });
         self.world.count_checks(Property::Identity, 1);
         sleep(Duration::from_millis(10)).await;
         if !knows_of_removal.await {
             self.world.violation(Property::Identity, format!("the removed node {id} is never told"));
         }
-        self.cluster.strays().end(&stray).then_some(())
+        self.cluster.foreign_nodes().stop(&foreign_node).then_some(())
     }
 
     /// Applies a batch that is not in the log to one replica, as foreign tables would, and checks that the replica
     /// stops.
     async fn diverge_replica(&self) -> Option<()> {
-        let id = self.some_node()?;
+        let id = self.random_node()?;
         let (_, member) = self.cluster.replica(id)?;
         member.state().registry()?;
         // Wait for every round of head comparison to finish.
         sleep(Duration::from_secs(1)).await;
         let change = match self.cluster.governors() {
-            Some(governors) => governors.sign(prepare(&member.state().governance([]))).carrier(),
+            Some(governors) => governors.sign(prepare_change(&member.state().governance([]))).carrier(),
             None => ConfigurationChange::KeepHistory(Some(77 * KEEP_HISTORY_MS_MIN)),
         };
         let entry = LogEntry { log_time: member.state().head().log_time, payload: LogPayload::Configure(change) };
@@ -98,9 +98,9 @@ impl Operator {
     }
 }
 
-async fn eventually(holds: impl Fn() -> bool) -> bool {
+async fn eventually(condition: impl Fn() -> bool) -> bool {
     let waiting = async {
-        while !holds() {
+        while !condition() {
             sleep(Duration::from_millis(50)).await;
         }
     };

@@ -21,9 +21,9 @@ use crate::check::Property;
 use crate::check::governance::GovernanceModel;
 use crate::sim::clock::NodeClock;
 use crate::sim::foreign_nodes::{ForeignNode, ForeignNodeOptions};
-use crate::sim::governors::prepare;
+use crate::sim::governors::prepare_change;
 use crate::sim::network::NodeIdentity;
-use crate::sim::unknown_peer::{bundle_of, passed};
+use crate::sim::unknown_peer::{passing_statement, single_transaction_bundle};
 use crate::workload::WorkloadMarket;
 
 /// How long a restored ledger may take to serve, when no fault is active. Validators have to find it first.
@@ -33,28 +33,28 @@ const TRANSACTION_VALIDITY: Duration = Duration::from_secs(5);
 
 impl Operator {
     /// Restores a ledger with governors at a free address, and checks that it serves once they have approved that.
-    pub(super) async fn require_restore_to_serve(&self) -> Option<()> {
+    pub(super) async fn check_restored_ledger_serves(&self) -> Option<()> {
         self.cluster.governors()?;
-        let (disk, log, state) = self.cluster.copy_state(self.some_node()?).await?;
-        let number = self.cluster.machines().last()? + 1;
-        let replica = self.foreign_options(number, self.free_address()?);
-        node::backup::continue_ledger(&state, &*log, number, replica.peers.address.clone(), &self.dice).await.ok()?;
-        let identity = NodeIdentity { cluster: self.dice.number(), ..NodeIdentity::member(number) };
-        let stray = self
+        let (disk, log, state) = self.cluster.copy_state(self.random_node()?).await?;
+        let node_id = self.cluster.all_nodes().last()? + 1;
+        let replica = self.foreign_options(node_id, self.free_address()?);
+        node::backup::continue_ledger(&state, &*log, node_id, replica.peers.address.clone(), &self.rng).await.ok()?;
+        let identity = NodeIdentity { cluster: self.rng.next_u64(), ..NodeIdentity::member(node_id) };
+        let foreign_node = self
             .cluster
-            .strays()
-            .start(ForeignNodeOptions { identity, replica, disk, is_confined: false })
+            .foreign_nodes()
+            .start(ForeignNodeOptions { identity, replica, disk, is_restricted: false })
             .await?
             .ok()?;
         let serve = async {
-            let api = self.approve_restore(&stray).await?;
-            if stray.replica.state().restore_hold().is_some() {
+            let api = self.approve_restore(&foreign_node).await?;
+            if foreign_node.replica.state().restore_hold().is_some() {
                 let api = api.clone();
-                stray.group.spawn(async move { api.resume(Vec::new()).await }).await.ok()?.ok()?;
+                foreign_node.group.spawn(async move { api.resume(Vec::new()).await }).await.ok()?.ok()?;
             }
-            let size = stray.replica.state().head().size;
-            while stray.replica.state().head().size == size {
-                self.submit_to(&stray, &api).await;
+            let size = foreign_node.replica.state().head().size;
+            while foreign_node.replica.state().head().size == size {
+                self.submit_to(&foreign_node, &api).await;
                 sleep(Duration::from_millis(100)).await;
             }
             Some(())
@@ -66,31 +66,31 @@ impl Operator {
                 self.world.violation(Property::Recovery, "a restored ledger does not serve after its approval")
             }
         }
-        self.cluster.strays().end(&stray).then_some(())
+        self.cluster.foreign_nodes().stop(&foreign_node).then_some(())
     }
 
     /// Tries to use a restored ledger, has the governors approve it, and checks every batch that it has applied.
     /// Returns its API, or `None` if it has no governors or refuses their approval.
-    pub(super) async fn approve_restore(&self, stray: &ForeignNode) -> Option<Api> {
-        let state = stray.replica.state();
+    pub(super) async fn approve_restore(&self, foreign_node: &ForeignNode) -> Option<Api> {
+        let state = foreign_node.replica.state();
         let (restored, settings) = (state.head(), state.governed_settings()?);
         let incarnation = *state.registry()?.incarnation.as_bytes();
-        let api = self.api_of(stray).await?;
-        let approved = Box::pin(self.use_and_approve(stray, &api)).await;
-        let mut model = GovernanceModel::at(restored, settings);
+        let api = self.start_api(foreign_node).await?;
+        let approved = Box::pin(self.use_and_approve(foreign_node, &api)).await;
+        let mut model = GovernanceModel::starting_at(restored, settings);
         self.world.count_checks(Property::Governors, 1);
         for number in restored.batch + 1..=state.head().batch {
             let batch = state.batch(number).ok()??;
-            if let Err(what) = model.apply(&batch.head, batch.change.as_ref(), incarnation) {
-                self.world.violation(Property::Governors, format!("batch {number} of a restored ledger: {what}"));
+            if let Err(message) = model.apply(&batch.head, batch.change.as_ref(), incarnation) {
+                self.world.violation(Property::Governors, format!("batch {number} of a restored ledger: {message}"));
                 return None;
             }
         }
         approved.map(|()| api)
     }
 
-    async fn api_of(&self, stray: &ForeignNode) -> Option<Api> {
-        let replica = stray.replica.clone();
+    async fn start_api(&self, foreign_node: &ForeignNode) -> Option<Api> {
+        let replica = foreign_node.replica.clone();
         let mut status = replica.sequencer().watch();
         timeout(COMMAND_TIMEOUT, status.wait_for(|status| status.leader.is_some())).await.ok()?.ok()?;
         let address = replica.sequencer().status().members.address(replica.id())?.clone();
@@ -98,67 +98,74 @@ impl Operator {
         let gateway = self.cluster.replica_options(1).gateway;
         let start = async move {
             let api = Api::new(info, Channels::default(), &gateway);
-            api.started(replica);
+            api.set_replica(replica);
             api
         };
-        stray.group.spawn(start).await.ok()
+        foreign_node.group.spawn(start).await.ok()
     }
 
-    async fn use_and_approve(&self, stray: &ForeignNode, api: &Api) -> Option<()> {
+    async fn use_and_approve(&self, foreign_node: &ForeignNode, api: &Api) -> Option<()> {
         let governors = self.cluster.governors()?;
-        self.submit_to(stray, api).await;
-        self.order_certified(stray).await;
-        let mut by_one = approval(stray).unsigned();
-        by_one.sign(governors.keys.first()?);
+        self.submit_to(foreign_node, api).await;
+        self.sequence_certified_bundle(foreign_node).await;
+        let mut singly_signed = restore_approval(foreign_node).unsigned();
+        singly_signed.sign(governors.keys.first()?);
         // a change that was signed for the old cluster, perhaps in this very epoch
-        for signed in governors.some_signed().into_iter().chain([by_one]) {
-            submit_change(stray, api, signed).await;
+        for signed in governors.random_signed_change().into_iter().chain([singly_signed]) {
+            submit_change(foreign_node, api, signed).await;
         }
         self.world.tally("a restored ledger is used before its approval");
-        submit_change(stray, api, governors.sign(approval(stray))).await
+        submit_change(foreign_node, api, governors.sign(restore_approval(foreign_node))).await
     }
 
     /// Builds an issuance that is valid at the restored ledger's log time.
-    fn new_issue(&self, stray: &ForeignNode) -> Transaction {
+    fn new_issue(&self, foreign_node: &ForeignNode) -> Transaction {
         let clock = NodeClock::exact(&self.world);
-        let ahead = stray.replica.state().head().log_time.unix_millis().saturating_sub(clock.unix_millis());
+        let ahead = foreign_node.replica.state().head().log_time.unix_millis().saturating_sub(clock.unix_millis());
         clock.jump(i64::try_from(ahead).unwrap_or_default(), i64::MAX);
-        WorkloadMarket::new(&self.dice, Arc::new(clock), self.cluster.identity())
+        WorkloadMarket::new(&self.rng, Arc::new(clock), self.cluster.identity())
             .with_validity(TRANSACTION_VALIDITY)
             .issue()
     }
 
-    async fn submit_to(&self, stray: &ForeignNode, api: &Api) {
-        let submission = wire::Submission { tag: 0, transactions: vec![self.new_issue(stray).encode().into()] };
+    async fn submit_to(&self, foreign_node: &ForeignNode, api: &Api) {
+        let submission = wire::Submission { tag: 0, transactions: vec![self.new_issue(foreign_node).encode().into()] };
         let (api, request) = (api.clone(), wire::SubmitRequest { submissions: vec![submission], timeout_ms: 500 });
         // The response is ignored, because the log records the outcome.
-        drop(stray.group.spawn(async move { api.submit(None, request, &Arrival::default()).await }).await);
+        drop(foreign_node.group.spawn(async move { api.submit(None, request, &Arrival::default()).await }).await);
     }
 
     /// Proposes a valid transaction with genuine certificates directly to the sequencer, as the operator of a single
     /// node could.
-    async fn order_certified(&self, stray: &ForeignNode) -> Option<()> {
-        let (head, validators) = (stray.replica.state().head(), stray.replica.state().configuration().validators);
-        let (bundle, digest) = bundle_of(&self.new_issue(stray), head.size)?;
-        let certifiers = self.cluster.certifiers(&validators);
-        let certificates = certifiers.iter().map(|key| passed(digest, head.epoch).certify(key)).collect();
+    async fn sequence_certified_bundle(&self, foreign_node: &ForeignNode) -> Option<()> {
+        let (head, validators) =
+            (foreign_node.replica.state().head(), foreign_node.replica.state().configuration().validators);
+        let (bundle, digest) = single_transaction_bundle(&self.new_issue(foreign_node), head.size)?;
+        let certifiers = self.cluster.certifying_keys(&validators);
+        let certificates = certifiers.iter().map(|key| passing_statement(digest, head.epoch).certify(key)).collect();
         let entry =
             LogEntry { log_time: head.log_time, payload: LogPayload::Bundle(CertifiedBundle { bundle, certificates }) };
-        let (replica, deadline) = (stray.replica.clone(), Instant::now() + COMMAND_TIMEOUT);
+        let (replica, deadline) = (foreign_node.replica.clone(), Instant::now() + COMMAND_TIMEOUT);
         let propose = async move { replica.sequencer().propose(entry.encode().into(), deadline).await };
-        stray.group.spawn(propose).await.ok()?.ok().map(drop)
+        foreign_node.group.spawn(propose).await.ok()?.ok().map(drop)
     }
 }
 
 /// The change that lets the restored node continue the ledger alone.
-fn approval(ForeignNode { replica, .. }: &ForeignNode) -> GovernedChange {
-    let mut change = prepare(&replica.state().governance([]));
+fn restore_approval(ForeignNode { replica, .. }: &ForeignNode) -> GovernedChange {
+    let mut change = prepare_change(&replica.state().governance([]));
     change.after.voters = BTreeMap::from([(replica.id(), replica.party())]);
     change.after.validators.keys.insert(replica.party());
     change
 }
 
-async fn submit_change(stray: &ForeignNode, api: &Api, signed: SignedChange) -> Option<()> {
+async fn submit_change(foreign_node: &ForeignNode, api: &Api, signed: SignedChange) -> Option<()> {
     let api = api.clone();
-    stray.group.spawn(async move { api.submit_change(&signed, Submitter::Operator).await }).await.ok()?.ok().map(drop)
+    foreign_node
+        .group
+        .spawn(async move { api.submit_change(&signed, Submitter::Operator).await })
+        .await
+        .ok()?
+        .ok()
+        .map(drop)
 }

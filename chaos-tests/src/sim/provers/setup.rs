@@ -45,8 +45,9 @@ impl ProverSetup {
     pub fn replace_disk(&mut self, checkpoint: Option<PathBuf>) {
         self.disks_replaced += 1;
         self.options.data_dir.set_extension(self.disks_replaced.to_string());
-        let copy = self.options.data_dir.with_extension("copy");
-        self.options.copy = checkpoint.map(|file| fs::copy(file, &copy).map(|_| copy).expect("the checkpoint exists"));
+        let checkpoint_path = self.options.data_dir.with_extension("copy");
+        self.options.initial_checkpoint = checkpoint
+            .map(|file| fs::copy(file, &checkpoint_path).map(|_| checkpoint_path).expect("the checkpoint exists"));
     }
 
     pub(super) fn archive_reader(&self) -> Option<Arc<dyn LogArchive>> {
@@ -56,30 +57,30 @@ impl ProverSetup {
 
 impl Provers {
     /// Reads or changes the settings of a prover's next start.
-    pub fn setup<T>(&self, number: usize, edit: impl FnOnce(&mut ProverSetup) -> T) -> T {
-        edit(&mut lock(&self.0.machines[number].setup))
+    pub fn with_setup<T>(&self, index: usize, edit: impl FnOnce(&mut ProverSetup) -> T) -> T {
+        edit(&mut lock(&self.0.machines[index].setup))
     }
 
     /// Stops a prover, even while it is starting, and waits until it has written its last checkpoint.
-    pub async fn stop(&self, number: usize) {
+    pub async fn stop(&self, index: usize) {
         sleep(Duration::from_millis(1)).await;
-        self.crash(number);
+        self.crash(index);
         sleep(Duration::from_millis(1)).await;
     }
 
     /// The newest checkpoint on a prover's disk.
     #[must_use]
-    pub fn newest_checkpoint(&self, number: usize) -> Option<PathBuf> {
-        let files = self.setup(number, |setup| fs::read_dir(&setup.options.data_dir)).ok()?;
+    pub fn newest_checkpoint(&self, index: usize) -> Option<PathBuf> {
+        let files = self.with_setup(index, |setup| fs::read_dir(&setup.options.data_dir)).ok()?;
         files.flatten().map(|file| file.path()).filter(|path| path.extension().is_some_and(|it| it == "copy")).max()
     }
 
     /// Returns the peers from which a prover can download checkpoints. As in a deployment, the list includes the prover
     /// itself.
     pub(super) fn peers_of(&self, machine: &ProverHost) -> Vec<Arc<dyn CheckpointSource>> {
-        let peer = |(number, host): (usize, &ProverHost)| -> Arc<dyn CheckpointSource> {
-            let (here, name) = (machine.address.clone(), host.address.to_string());
-            Arc::new(SimPeer { provers: self.clone(), here, number, name })
+        let peer = |(index, host): (usize, &ProverHost)| -> Arc<dyn CheckpointSource> {
+            let (requester, name) = (machine.address.clone(), host.address.to_string());
+            Arc::new(SimPeer { provers: self.clone(), requester, index, name })
         };
         self.0.machines.iter().enumerate().map(peer).collect()
     }
@@ -88,8 +89,8 @@ impl Provers {
 #[derive(Debug)]
 struct SimPeer {
     provers: Provers,
-    here: Address,
-    number: usize,
+    requester: Address,
+    index: usize,
     name: String,
 }
 
@@ -101,12 +102,15 @@ impl CheckpointSource for SimPeer {
     fn download<'a>(&'a self, before: u64, file: &'a Path) -> BoxFuture<'a, io::Result<()>> {
         async move {
             let ProversInner { world, network, machines, .. } = &*self.provers.0;
-            let host = &machines[self.number];
-            let is_reached = network.hop(&self.here, &host.address, None, &[]).await;
+            let host = &machines[self.index];
+            let is_reached = network.transmit(&self.requester, &host.address, None, &[]).await;
             let running = lock(&host.running);
             let serving = running.as_ref().filter(|process| is_reached && !process.group.stands_still());
             let attester = serving.and_then(|process| process.attester.as_ref()).ok_or(io::ErrorKind::TimedOut)?;
-            io::copy(&mut attester.copy_before(before)?.ok_or(io::ErrorKind::NotFound)?, &mut File::create(file)?)?;
+            io::copy(
+                &mut attester.checkpoint_before(before)?.ok_or(io::ErrorKind::NotFound)?,
+                &mut File::create(file)?,
+            )?;
             world.tally("a prover downloads a checkpoint");
             Ok(())
         }

@@ -11,7 +11,7 @@ use seams::Method;
 use validator::message::{ValidateReply, ValidateRequest};
 
 use super::Attacker;
-use crate::sim::unknown_peer::{bundle_of, passed};
+use crate::sim::unknown_peer::{passing_statement, single_transaction_bundle};
 use crate::workload::TradeKind;
 
 /// How long the attacker waits for a validator's response.
@@ -21,31 +21,31 @@ impl Attacker {
     /// Asks the leader to sequence a forged transaction. Any attacker can do that, so the replicas must refuse the
     /// transaction.
     pub(super) async fn forge_bundle(&self) -> Option<()> {
-        let leader = self.some_leader()?;
+        let leader = self.random_leader()?;
         let (id, stamp, set) = (leader.id(), leader.state().head().size, leader.state().configuration().validators);
         drop(leader);
-        let genuine = self.market.draw_of(&[TradeKind::Transfer, TradeKind::Issue]).pop()?.pop()?;
-        let (bundle, digest) = bundle_of(&self.forged(&genuine), stamp)?;
-        let claim = passed(digest, set.epoch);
-        let counting = self.keys.iter().filter(|key| set.keys.contains(&key.party()));
-        let mut certificates: Vec<Certificate> = counting.map(|key| claim.clone().certify(key)).collect();
-        let invented = claim.clone().certify(self.keys.last()?);
-        let more = match self.dice.between(0..=8) {
-            0 => vec![invented],
-            1 => vec![claim.certify(&self.own)],
+        let genuine = self.market.draw_from(&[TradeKind::Transfer, TradeKind::Issue]).pop()?.pop()?;
+        let (bundle, digest) = single_transaction_bundle(&self.with_forged_signatures(&genuine), stamp)?;
+        let claim = passing_statement(digest, set.epoch);
+        let validator_keys = self.keys.iter().filter(|key| set.keys.contains(&key.party()));
+        let mut certificates: Vec<Certificate> = validator_keys.map(|key| claim.clone().certify(key)).collect();
+        let attacker_certificate = claim.clone().certify(self.keys.last()?);
+        let extra_certificates = match self.rng.between(0..=8) {
+            0 => vec![attacker_certificate],
+            1 => vec![claim.certify(&self.own_key)],
             2 => {
-                let other = set.keys.iter().find(|key| **key != invented.validator)?;
-                vec![Certificate { validator: *other, ..invented }]
+                let other = set.keys.iter().find(|key| **key != attacker_certificate.validator)?;
+                vec![Certificate { validator: *other, ..attacker_certificate }]
             }
             // An honest certificate that rejects the transaction, either unchanged or altered to approve it.
             3 => vec![self.honest_certificate(&bundle, &set).await?],
             4 => vec![Certificate { attested: claim, ..self.honest_certificate(&bundle, &set).await? }],
             // An honest certificate that approves the same transaction with its genuine signatures.
-            5 => vec![self.honest_certificate(&bundle_of(&genuine, stamp)?.0, &set).await?],
+            5 => vec![self.honest_certificate(&single_transaction_bundle(&genuine, stamp)?.0, &set).await?],
             _ => Vec::new(),
         };
-        certificates.extend(more);
-        if self.dice.chance(500) {
+        certificates.extend(extra_certificates);
+        if self.rng.chance(500) {
             certificates.reverse();
         }
         self.forward(id, ForwardRequest::Bundle(CertifiedBundle { bundle, certificates })).await?;
@@ -54,9 +54,9 @@ impl Attacker {
     }
 
     /// Returns a copy of `genuine` in which the attacker's signature replaces that of every signer.
-    pub(super) fn forged(&self, genuine: &Transaction) -> Transaction {
+    pub(super) fn with_forged_signatures(&self, genuine: &Transaction) -> Transaction {
         let mut forged = genuine.clone();
-        forged.signatures.fill(self.own.sign_transaction(&forged.body));
+        forged.signatures.fill(self.own_key.sign_transaction(&forged.body));
         forged
     }
 
@@ -65,7 +65,7 @@ impl Attacker {
             ValidateRequest { epoch: set.epoch, bundle: bundle.to_vec().into(), uses_policies: false }.encode();
         let request = ValidateRequest::for_ledger(&self.cluster.identity(), &request);
         let transport = self.network.endpoint(self.address.clone());
-        let answer = transport.call(self.cluster.honest_validator()?, Method::Validate, request, CALL_TIMEOUT).await;
-        Some(ValidateReply::decode(&answer.ok()?).ok()?.certificate)
+        let response = transport.call(self.cluster.honest_validator()?, Method::Validate, request, CALL_TIMEOUT).await;
+        Some(ValidateReply::decode(&response.ok()?).ok()?.certificate)
     }
 }

@@ -12,47 +12,48 @@ use node::api::governance::Submitter;
 use node::gateway::ForwardRequest;
 
 use super::{Attacker, StolenKey};
-use crate::sim::governors::{ABSENT_NODE, prepare};
+use crate::sim::governors::{ABSENT_NODE, prepare_change};
 
 impl Attacker {
     /// Asks the leader to sequence an unsigned change, as on a ledger without governors.
-    pub(super) async fn order_unsigned_change(&self) -> Option<()> {
-        let own = self.own.party();
+    pub(super) async fn sequence_unsigned_change(&self) -> Option<()> {
+        let attacker_key = self.own_key.party();
         let changes = [
-            ConfigurationChange::AddValidators(vec![own]),
+            ConfigurationChange::AddValidators(vec![attacker_key]),
             ConfigurationChange::RequireCertificates(1),
-            ConfigurationChange::RegisterNode { node: ABSENT_NODE, key: own },
-            ConfigurationChange::RegisterNode { node: ABSENT_NODE + 1, key: own },
-            ConfigurationChange::AddProvers(vec![own]),
+            ConfigurationChange::RegisterNode { node: ABSENT_NODE, key: attacker_key },
+            ConfigurationChange::RegisterNode { node: ABSENT_NODE + 1, key: attacker_key },
+            ConfigurationChange::AddProvers(vec![attacker_key]),
             ConfigurationChange::KeepHistory(Some(1_000 * KEEP_HISTORY_MS_MIN)),
             Setting::KeepReferences(Some(1_000 * KEEP_HISTORY_MS_MIN)).change(),
         ];
-        let request = ForwardRequest::Configure(self.dice.pick(&changes)?.clone());
-        let leader = self.some_leader()?.id();
+        let request = ForwardRequest::Configure(self.rng.pick(&changes)?.clone());
+        let leader = self.random_leader()?.id();
         self.forward(leader, request).await?;
         self.world.tally("an unsigned change is in the log");
         Some(())
     }
 
     /// Requests an unsigned change through a random node's administration API.
-    pub(super) async fn administer(&self) -> Option<()> {
-        let (own, choice) = (vec![self.own.party()], self.dice.between(0..=3));
-        let ask = move |api: Api| match choice {
-            0 => async move { api.configure_provers(own, Vec::new(), None).await }.boxed(),
+    pub(super) async fn request_unsigned_change(&self) -> Option<()> {
+        let (attacker_keys, choice) = (vec![self.own_key.party()], self.rng.between(0..=3));
+        let request = move |api: Api| match choice {
+            0 => async move { api.configure_provers(attacker_keys, Vec::new(), None).await }.boxed(),
             1 => {
-                async move { api.keep_history(Some(Duration::from_millis(1_000 * KEEP_HISTORY_MS_MIN))).await }.boxed()
+                async move { api.set_history_retention(Some(Duration::from_millis(1_000 * KEEP_HISTORY_MS_MIN))).await }
+                    .boxed()
             }
-            _ => async move { api.configure_validators(own, Vec::new(), Some(1)).await }.boxed(),
+            _ => async move { api.configure_validators(attacker_keys, Vec::new(), Some(1)).await }.boxed(),
         };
-        self.cluster.call(self.cluster.some_running()?, ask).await?.err()?;
+        self.cluster.call(self.cluster.random_running_node()?, request).await?.err()?;
         self.world.tally("an unsigned change is refused");
         Some(())
     }
 
     /// Builds a change that would let the attacker certify bundles alone.
-    fn takeover(&self) -> Option<GovernedChange> {
-        let mut change = prepare(&self.some_leader()?.state().governance([]));
-        change.after.validators.keys.insert(self.own.party());
+    fn takeover_change(&self) -> Option<GovernedChange> {
+        let mut change = prepare_change(&self.random_leader()?.state().governance([]));
+        change.after.validators.keys.insert(self.own_key.party());
         change.after.validators.required = 1;
         change.before.has_governors().then_some(change)
     }
@@ -60,27 +61,27 @@ impl Attacker {
     /// Signs a takeover with all of the attacker's keys, and tries a random way to compensate for the missing governor
     /// signatures.
     pub(super) async fn forge_change(&self) -> Option<()> {
-        let mut change = self.takeover()?;
-        let (governors, itself) = (change.before.governors.clone(), Quorum::new(1, [self.own.party()]));
-        let way = self.dice.between(0..=7);
-        match way {
-            0 => change.after.governors = itself,
-            1 => (change.before.governors, change.after.governors) = (itself.clone(), itself),
-            2 => (change.before.governors, change.after.governors) = (Quorum::default(), itself),
+        let mut change = self.takeover_change()?;
+        let (governors, attacker_quorum) = (change.before.governors.clone(), Quorum::new(1, [self.own_key.party()]));
+        let variant = self.rng.between(0..=7);
+        match variant {
+            0 => change.after.governors = attacker_quorum,
+            1 => (change.before.governors, change.after.governors) = (attacker_quorum.clone(), attacker_quorum),
+            2 => (change.before.governors, change.after.governors) = (Quorum::default(), attacker_quorum),
             3 => (change.before.governors.required, change.after.governors.required) = (1, 1),
             _ => {}
         }
         let mut signed = change.unsigned();
-        match way {
+        match variant {
             4 => {
                 let signature = self.keys.last()?.sign(&signed.change.message());
                 signed.signatures = governors.keys.into_iter().map(|governor| (governor, signature)).collect();
             }
-            5 => signed.signatures = self.cluster.governors()?.some_signed()?.signatures,
+            5 => signed.signatures = self.cluster.governors()?.random_signed_change()?.signatures,
             _ => {}
         }
         self.keys.iter().for_each(|key| signed.sign(key));
-        self.deliver(signed).await?;
+        self.deliver_change(signed).await?;
         self.world.tally("a forged change is delivered");
         Some(())
     }
@@ -89,21 +90,25 @@ impl Attacker {
     /// also govern.
     pub(super) async fn replay_change(&self) -> Option<()> {
         let governors = self.cluster.governors()?;
-        let signed = if self.dice.chance(600) { governors.some_signed()? } else { governors.sign(self.elsewhere()?) };
-        self.deliver(signed).await?;
+        let signed = if self.rng.chance(600) {
+            governors.random_signed_change()?
+        } else {
+            governors.sign(self.takeover_for_other_ledger()?)
+        };
+        self.deliver_change(signed).await?;
         self.world.tally("a signed change is replayed");
         Some(())
     }
 
     /// Builds a takeover for the current epoch of another ledger or incarnation with the same settings.
-    fn elsewhere(&self) -> Option<GovernedChange> {
-        let mut change = self.takeover()?;
-        match self.dice.between(0..=3) {
+    fn takeover_for_other_ledger(&self) -> Option<GovernedChange> {
+        let mut change = self.takeover_change()?;
+        match self.rng.between(0..=3) {
             0 => change.cluster = ClusterId::of_name("another"),
             1 => change.group += 1,
             2 => (change.before.incarnation, change.after.incarnation) = ([1; 16], [1; 16]),
             _ => {
-                let head = self.some_leader()?.state().head();
+                let head = self.random_leader()?.state().head();
                 (change.after.incarnation, change.restored) = ([1; 16], Some(RestorePoint::new(head, head.log_root)));
             }
         }
@@ -111,12 +116,12 @@ impl Attacker {
     }
 
     /// Submits a change through the API, or forwards it directly to the leader to bypass the API's checks.
-    async fn deliver(&self, signed: SignedChange) -> Option<()> {
-        if self.has(StolenKey::Node) && self.dice.chance(700) {
-            let leader = self.some_leader()?.id();
+    async fn deliver_change(&self, signed: SignedChange) -> Option<()> {
+        if self.has_stolen(StolenKey::Node) && self.rng.chance(700) {
+            let leader = self.random_leader()?.id();
             return self.forward(leader, ForwardRequest::Configure(signed.carrier())).await;
         }
-        let submitter = if self.administers() { Submitter::Operator } else { Submitter::AnyClient };
+        let submitter = if self.can_administer() { Submitter::Operator } else { Submitter::AnyClient };
         self.cluster.submit_change(signed, submitter).await;
         Some(())
     }

@@ -19,65 +19,65 @@ const PROPAGATION_TIME: Duration = Duration::from_millis(500);
 impl Attacker {
     /// Requests a random membership change with an operator's rights.
     pub(super) async fn change_members(&self) -> Option<()> {
-        let node = *self.dice.pick(&self.cluster.machines())?;
-        let change = match self.dice.between(0..=6) {
+        let node = *self.rng.pick(&self.cluster.all_nodes())?;
+        let change = match self.rng.between(0..=6) {
             0 => MemberChange::AddLearner { node, address: self.cluster.address(node) },
             1 => MemberChange::Promote(node),
             2 => MemberChange::Remove(node),
-            3 => self.adding(ABSENT_NODE + 1),
+            3 => self.add_learner_change(ABSENT_NODE + 1),
             _ => return Box::pin(self.race_withdrawal()).await,
         };
-        self.ask_leader(change).await?;
+        self.request_from_leader(change).await?;
         self.world.tally("an operator asks for other members");
         Some(())
     }
 
-    fn adding(&self, node: NodeId) -> MemberChange {
+    fn add_learner_change(&self, node: NodeId) -> MemberChange {
         MemberChange::AddLearner { node, address: self.address.clone() }
     }
 
-    async fn ask_leader(&self, change: MemberChange) -> Option<bool> {
-        let leader = self.some_leader()?.id();
-        Some(self.cluster.ask_member_change(leader, change).await)
+    async fn request_from_leader(&self, change: MemberChange) -> Option<bool> {
+        let leader = self.random_leader()?.id();
+        Some(self.cluster.request_member_change(leader, change).await)
     }
 
     /// Adds a node just as the governors withdraw its admission.
     async fn race_withdrawal(&self) -> Option<()> {
-        let key = self.cluster.governors()?.absent_node;
-        self.ask_leader(MemberChange::Remove(ABSENT_NODE)).await;
-        self.cluster.govern(|settings| settings.voters.extend([(ABSENT_NODE, key)])).await?;
+        let key = self.cluster.governors()?.absent_node_key;
+        self.request_from_leader(MemberChange::Remove(ABSENT_NODE)).await;
+        self.cluster.edit_governed_settings(|settings| settings.voters.extend([(ABSENT_NODE, key)])).await?;
         let withdraw = |settings: &mut GovernedSettings| settings.voters.retain(|node, _| *node != ABSENT_NODE);
         let add = async {
-            sleep(Duration::from_millis(self.dice.between(0..=60))).await;
-            self.ask_leader(self.adding(ABSENT_NODE)).await
+            sleep(Duration::from_millis(self.rng.between(0..=60))).await;
+            self.request_from_leader(self.add_learner_change(ABSENT_NODE)).await
         };
-        join(self.cluster.govern(withdraw), add).await.0?;
+        join(self.cluster.edit_governed_settings(withdraw), add).await.0?;
         self.world.tally("an admission races with its withdrawal");
         Some(())
     }
 
     /// Promotes a learner that responds slowly. Meanwhile another node briefly becomes the leader and sequences the
     /// learner's withdrawal.
-    pub(super) async fn overtake_withdrawal(&self) -> Option<()> {
+    pub(super) async fn promote_during_withdrawal(&self) -> Option<()> {
         let cluster = &self.cluster;
         let voters = cluster.nodes();
         let new = cluster.start_spare().await?;
-        cluster.admit(new, &cluster.naming(new, true)).await;
+        cluster.admit_learner(new, &cluster.membership_edit(new, true)).await;
         while !cluster.replicas().iter().all(|(_, it)| it.state().configuration().nodes.contains_key(&new)) {
             sleep(Duration::from_millis(50)).await;
         }
-        let leader = self.some_leader()?.id();
+        let leader = self.random_leader()?.id();
         let other = voters.into_iter().find(|id| *id != leader)?;
-        let withdraw = cluster.naming(new, false);
-        cluster.delay_status(4 * PROPAGATION_TIME);
+        let withdraw = cluster.membership_edit(new, false);
+        cluster.set_status_delay(4 * PROPAGATION_TIME);
         cluster.mark_leaving(new);
-        let meanwhile = async {
+        let withdrawal = async {
             sleep(Duration::from_millis(50)).await;
-            cluster.ask_member_change(leader, MemberChange::TransferLeader(other)).await
-                && cluster.govern(&withdraw).await.is_some()
-                && cluster.ask_member_change(other, MemberChange::TransferLeader(leader)).await
+            cluster.request_member_change(leader, MemberChange::TransferLeader(other)).await
+                && cluster.edit_governed_settings(&withdraw).await.is_some()
+                && cluster.request_member_change(other, MemberChange::TransferLeader(leader)).await
         };
-        if join(cluster.ask_member_change(leader, MemberChange::Promote(new)), meanwhile).await.1 {
+        if join(cluster.request_member_change(leader, MemberChange::Promote(new)), withdrawal).await.1 {
             self.world.tally("a withdrawal overtakes a promotion");
         }
         cluster.change_signed_members(&withdraw, || MemberChange::Remove(new)).await;
@@ -86,10 +86,10 @@ impl Attacker {
     }
 
     /// Makes the stolen node the leader, unless it was replaced.
-    pub(super) async fn lead(&self) -> Option<Replica> {
+    pub(super) async fn take_leadership(&self) -> Option<Replica> {
         while self.cluster.leaders() != [STOLEN_NODE] {
             self.cluster.replica(STOLEN_NODE)?;
-            self.ask_leader(MemberChange::TransferLeader(STOLEN_NODE)).await;
+            self.request_from_leader(MemberChange::TransferLeader(STOLEN_NODE)).await;
             sleep(PROPAGATION_TIME).await;
         }
         self.cluster.replica(STOLEN_NODE).map(|(_, replica)| replica)
@@ -97,37 +97,37 @@ impl Attacker {
 
     /// As the leader, adds or removes a node while bypassing all checks. The honest replicas must not apply the change,
     /// even after a restart.
-    pub(super) async fn order_unsigned_members(&self, leader: Replica) -> Option<()> {
+    pub(super) async fn sequence_unsigned_membership(&self, leader: Replica) -> Option<()> {
         let honest: Vec<NodeId> = self.cluster.nodes().into_iter().filter(|id| *id != STOLEN_NODE).collect();
         let (removed, address) =
-            (self.dice.pick(&honest).copied().filter(|_| self.dice.chance(500)), self.address.clone());
+            (self.rng.pick(&honest).copied().filter(|_| self.rng.chance(500)), self.address.clone());
         let replicas = self.cluster.replicas();
-        self.check_honest(&replicas);
+        self.check_honest_replicas(&replicas);
         self.cluster.mark_unsigned_members();
         removed.into_iter().for_each(|id| self.cluster.mark_leaving(id));
         let (group, _) = self.cluster.replica(STOLEN_NODE)?;
-        let order = group.spawn(async move {
+        let proposal = group.spawn(async move {
             match removed {
                 Some(id) => leader.sequencer().remove(id).await,
                 None => leader.sequencer().add_learner(ABSENT_NODE + 1, address).await,
             }
         });
-        drop(timeout(PROPAGATION_TIME, order).await);
+        drop(timeout(PROPAGATION_TIME, proposal).await);
         // The compromised node runs the unmodified binary, and may stop before the others learn of the commit. They
         // then have to elect a leader first.
         sleep(4 * PROPAGATION_TIME).await;
-        self.check_honest(&replicas);
+        self.check_honest_replicas(&replicas);
         self.cluster.start_all().await;
         let restarted = self.cluster.replicas();
         sleep(4 * PROPAGATION_TIME).await;
-        self.check_honest(&restarted);
+        self.check_honest_replicas(&restarted);
         self.world.tally("a leader orders unsigned members");
         Some(())
     }
 
-    fn check_honest(&self, replicas: &[(NodeId, Replica)]) {
+    fn check_honest_replicas(&self, replicas: &[(NodeId, Replica)]) {
         for (id, replica) in replicas.iter().filter(|(id, _)| *id != STOLEN_NODE) {
-            self.cluster.observations().check_governed(*id, replica);
+            self.cluster.observations().check_governed_settings(*id, replica);
         }
     }
 }

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 use super::{Attacker, STOLEN_NODE};
 use crate::check::Property;
 use crate::sim::clock::NodeClock;
-use crate::sim::unknown_peer::{bundle_of, passed};
+use crate::sim::unknown_peer::{passing_statement, single_transaction_bundle};
 
 /// The size in bytes of an entry that only fills the log. `FILLER_PAUSE` is the time between two such entries.
 const FILLER_BYTES: usize = 8 * 1024;
@@ -26,16 +26,16 @@ impl Attacker {
     pub(super) async fn send_forged_snapshot(&self, leader: Replica) -> Option<()> {
         let victim = self.cluster.nodes().into_iter().rfind(|id| *id != STOLEN_NODE)?;
         self.cluster.crash(victim);
-        let victim_end = leader.sequencer().status().last_log;
-        while leader.sequencer().status().purged <= victim_end {
-            self.order_filler(&leader).await?;
+        let victim_log_end = leader.sequencer().status().last_log;
+        while leader.sequencer().status().purged <= victim_log_end {
+            self.append_filler(&leader).await?;
             sleep(FILLER_PAUSE).await;
         }
         // The remaining steps must be quick, because the other nodes soon detect that this node's heads differ.
         self.cluster.observations().ignore(STOLEN_NODE);
         self.cluster.mark_diverged(STOLEN_NODE);
         let forged = self.forge_state(&leader)?;
-        self.order_filler(&leader).await?;
+        self.append_filler(&leader).await?;
         leader.sequencer().trigger_snapshot().await.ok()?;
         self.cluster.start(victim).await;
         let (_, replica) = self.cluster.replica(victim)?;
@@ -44,8 +44,8 @@ impl Attacker {
         let deadline = Instant::now() + WATCH_DURATION;
         while Instant::now() < deadline {
             if matches!(replica.state().transaction(&forged), Ok(Some(_))) {
-                let what = format!("node {victim} has installed a forged snapshot, in which {forged} happened");
-                self.world.violation(Property::Authority, what);
+                let message = format!("node {victim} has installed a forged snapshot, in which {forged} happened");
+                self.world.violation(Property::Authority, message);
                 return None;
             }
             sleep(WATCH_PAUSE).await;
@@ -56,11 +56,11 @@ impl Attacker {
     /// Inserts a forged transaction into the compromised node's state. A real attacker would write the rows directly.
     /// Applying it with borrowed certificates, which never leave the node, has the same result.
     fn forge_state(&self, leader: &Replica) -> Option<TransactionId> {
-        let (state, forged) = (leader.state(), self.forged(&self.market.issue()));
+        let (state, forged) = (leader.state(), self.with_forged_signatures(&self.market.issue()));
         let head = state.head();
-        let (bundle, digest) = bundle_of(&forged, head.size)?;
-        let certifiers = self.cluster.certifiers(&state.configuration().validators);
-        let certificates = certifiers.iter().map(|key| passed(digest, head.epoch).certify(key)).collect();
+        let (bundle, digest) = single_transaction_bundle(&forged, head.size)?;
+        let certifiers = self.cluster.certifying_keys(&state.configuration().validators);
+        let certificates = certifiers.iter().map(|key| passing_statement(digest, head.epoch).certify(key)).collect();
         let log_time = head.log_time.max(LogTime::from_unix_millis(NodeClock::exact(&self.world).unix_millis()));
         let entry = LogEntry { log_time, payload: LogPayload::Bundle(CertifiedBundle { bundle, certificates }) };
         state.apply(&Serial, 0, Some(&entry.encode()), state.position()?).ok()?;
@@ -68,7 +68,7 @@ impl Attacker {
     }
 
     /// Appends a log entry that has no effect.
-    async fn order_filler(&self, leader: &Replica) -> Option<()> {
+    async fn append_filler(&self, leader: &Replica) -> Option<()> {
         let filler = LogEntry { log_time: LogTime::ZERO, payload: LogPayload::Attest(vec![0; FILLER_BYTES]) }.encode();
         let leader = leader.clone();
         let propose = async move { leader.sequencer().propose(filler.into(), Instant::now() + WATCH_DURATION).await };

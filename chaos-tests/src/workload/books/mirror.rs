@@ -17,31 +17,31 @@ pub(super) struct BalanceMirror {
     cursor: Option<String>,
     totals: BTreeMap<Party, i128>,
     /// The references of the settled events since the opening balances.
-    settled: BTreeSet<(Party, String)>,
+    settled_references: BTreeSet<(Party, String)>,
     /// The expected balance change for each party and reference.
-    pub(super) requested: BTreeMap<(Party, String), i128>,
+    pub(super) expected_changes: BTreeMap<(Party, String), i128>,
     /// The writes that began after the opening balances, and succeeded.
-    acknowledged: Vec<(Party, String)>,
-    pub(super) restarts: Vec<ErrorKind>,
+    acknowledged_writes: Vec<(Party, String)>,
+    pub(super) reset_causes: Vec<ErrorKind>,
     pub(super) findings: CheckResults,
 }
 
 impl BalanceMirror {
     /// Identifies the current opening balances.
     pub(super) fn generation(&self) -> Option<usize> {
-        self.cursor.as_ref().map(|_| self.restarts.len())
+        self.cursor.as_ref().map(|_| self.reset_causes.len())
     }
 
-    pub(super) fn acknowledge(&mut self, began_in: Option<usize>, party: Party, reference: String) {
-        if began_in.is_some() && began_in == self.generation() {
-            self.acknowledged.push((party, reference));
+    pub(super) fn acknowledge(&mut self, start_generation: Option<usize>, party: Party, reference: String) {
+        if start_generation.is_some() && start_generation == self.generation() {
+            self.acknowledged_writes.push((party, reference));
         }
     }
 
-    pub(super) fn check(&mut self, property: Property, holds: bool, what: impl FnOnce() -> String) {
+    pub(super) fn check(&mut self, property: Property, holds: bool, message: impl FnOnce() -> String) {
         self.findings.count_checks(property, 1);
         if !holds {
-            self.findings.violation(property, what());
+            self.findings.record_violation(property, message());
         }
     }
 
@@ -52,9 +52,9 @@ impl BalanceMirror {
         self.cursor = Some(event.cursor().to_string());
         if let (State::Settled, [(_, reference), ..]) = (settlement.state(), settlement.references()) {
             let key = (party, reference.to_string());
-            let is_requested = self.requested.get(&key) == Some(&change) && settlement.time().is_some();
+            let is_requested = self.expected_changes.get(&key) == Some(&change) && settlement.time().is_some();
             self.check(Property::AsInstructed, is_requested, || format!("no write has requested {event:?}"));
-            let is_new = self.settled.insert(key);
+            let is_new = self.settled_references.insert(key);
             self.check(Property::AtMostOnce, is_new, || format!("the books have {reference} twice"));
         }
     }
@@ -75,17 +75,17 @@ impl Session {
             // The error proves that the stored cursor was refused only if the connection still works.
             self.ledger.cursor().await?;
             let mut mirror = lock(&self.firm.mirror);
-            (mirror.cursor, mirror.settled, mirror.acknowledged) = Default::default();
-            mirror.restarts.push(kind);
+            (mirror.cursor, mirror.settled_references, mirror.acknowledged_writes) = Default::default();
+            mirror.reset_causes.push(kind);
         }
         result
     }
 
     async fn catch_up(&self) -> Result<(), Error> {
-        let (mirror, dice) = (&self.firm.mirror, &self.firm.dice);
-        let (mut after, acknowledged) = (self.stored_cursor().await?, lock(mirror).acknowledged.len());
-        let account = dice.pick(&self.accounts).expect("there are accounts");
-        let (total, end, source) = if dice.chance(500) {
+        let (mirror, rng) = (&self.firm.mirror, &self.firm.rng);
+        let (mut after, acknowledged) = (self.stored_cursor().await?, lock(mirror).acknowledged_writes.len());
+        let account = rng.pick(&self.accounts).expect("there are accounts");
+        let (total, end, source) = if rng.chance(500) {
             let balance = account.balance(&self.asset).await?;
             (units(balance.total()), balance.cursor().clone(), "its balance")
         } else {
@@ -103,7 +103,7 @@ impl Session {
             let mut events = self.ledger.events(&self.accounts, Some(after))?.until(end.clone());
             while let Some(event) = events.next().await? {
                 lock(mirror).apply(&event);
-                if dice.chance(100) && interruptions.next().is_some() {
+                if rng.chance(100) && interruptions.next().is_some() {
                     after = self.stored_cursor().await?;
                     let (party, total) = total_at(account, &after).await?;
                     lock(mirror).compare(party, total, "its past balance");
@@ -115,8 +115,8 @@ impl Session {
         let mut mirror = lock(mirror);
         mirror.cursor = Some(end.to_string());
         mirror.compare(account.party(), total, source);
-        for write in mirror.acknowledged.drain(..acknowledged).collect::<Vec<_>>() {
-            let has_event = mirror.settled.contains(&write);
+        for write in mirror.acknowledged_writes.drain(..acknowledged).collect::<Vec<_>>() {
+            let has_event = mirror.settled_references.contains(&write);
             mirror.check(Property::Delivery, has_event, || format!("the acknowledged write {write:?} has no event"));
         }
         Ok(())
@@ -128,7 +128,7 @@ impl Session {
         if let Some(text) = &lock(&self.firm.mirror).cursor {
             return text.parse();
         }
-        let cursor = match self.firm.dice.between(0..=2) {
+        let cursor = match self.firm.rng.between(0..=2) {
             0 => self.ledger.earliest_cursor().await?,
             1 => self.ledger.cursor_at_time(self.ledger.now() - super::CALL_TIMEOUT).await?,
             _ => self.ledger.cursor().await?,

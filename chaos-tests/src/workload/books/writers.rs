@@ -78,11 +78,11 @@ impl<'a> Writers<'a> {
             );
         }
         let options = EngineOptions {
-            disk: Arc::new(MemoryDisk::with_delays(Arc::new(firm.dice.branch()))),
+            disk: Arc::new(MemoryDisk::with_delays(Arc::new(firm.rng.fork()))),
             data_dir: "/desk".into(),
             keys: Arc::new(DeskKeys(firm.keys.clone())),
             address_book: "/desk/address-book.toml".into(),
-            strategies: StrategyChoice { usual: "shards:2:20".parse()?, by_asset: Vec::new() },
+            strategies: StrategyChoice { default_strategy: "shards:2:20".parse()?, by_asset: Vec::new() },
             new_journal: false,
         };
         let desk = Engine::open(connect()?, options)?;
@@ -91,31 +91,33 @@ impl<'a> Writers<'a> {
     }
 
     pub(super) async fn write(&self, kind: WriteKind) -> Result<()> {
-        let written = timeout(CALL_TIMEOUT * 6, Box::pin(self.attempt(kind))).await;
-        written.unwrap_or_else(|elapsed| Err(elapsed.into())).map_err(|error| error.context(format!("{kind:?}")))
+        let result = timeout(CALL_TIMEOUT * 6, Box::pin(self.attempt_write(kind))).await;
+        result.unwrap_or_else(|elapsed| Err(elapsed.into())).map_err(|error| error.context(format!("{kind:?}")))
     }
 
-    async fn attempt(&self, kind: WriteKind) -> Result<()> {
+    async fn attempt_write(&self, kind: WriteKind) -> Result<()> {
         let Session { firm, accounts, asset, .. } = self.session;
-        let is_issuers = matches!(kind, WriteKind::WalletIssue | WriteKind::WalletRedemption | WriteKind::Redeem);
-        let first = if is_issuers { 0 } else { usize::try_from(firm.dice.between(0..=2))? };
+        let requires_issuer = matches!(kind, WriteKind::WalletIssue | WriteKind::WalletRedemption | WriteKind::Redeem);
+        let first = if requires_issuer { 0 } else { usize::try_from(firm.rng.between(0..=2))? };
         let [payer, receiver, third] = [0, 1, 2].map(|offset| &accounts[(first + offset) % 3]);
-        let (units, reference) = (i128::from(firm.dice.between(1..=20)), &format!("B-{}", firm.dice.number()));
+        let (units, reference) = (i128::from(firm.rng.between(1..=20)), &format!("B-{}", firm.rng.next_u64()));
         let (amount, quantity, wallet, to) =
             (asset.minor_units(units)?, Quantity::new(units), &self.wallets[first], receiver.party());
-        let began_in = {
+        let start_generation = {
             let mut mirror = lock(&firm.mirror);
             let paid = if matches!(kind, WriteKind::PayMany) { 2 * units } else { units };
             let changes = [(payer, -paid), (receiver, units), (third, units)];
-            mirror.requested.extend(changes.map(|(account, change)| ((account.party(), reference.clone()), change)));
+            mirror
+                .expected_changes
+                .extend(changes.map(|(account, change)| ((account.party(), reference.clone()), change)));
             mirror.generation()
         };
-        let expires_in = Duration::from_secs(firm.dice.between(1..=20));
+        let expires_in = Duration::from_secs(firm.rng.between(1..=20));
         let hold = || payer.hold(reference, to, amount.clone(), expires_in);
         match kind {
-            WriteKind::WalletIssue => return committed(&wallet.issue(asset.id().symbol, to, quantity).await?),
-            WriteKind::WalletTransfer => return committed(&wallet.transfer(to, asset.id(), quantity).await?),
-            WriteKind::WalletRedemption => return committed(&wallet.redeem(asset.id().symbol, quantity).await?),
+            WriteKind::WalletIssue => return ensure_committed(&wallet.issue(asset.id().symbol, to, quantity).await?),
+            WriteKind::WalletTransfer => return ensure_committed(&wallet.transfer(to, asset.id(), quantity).await?),
+            WriteKind::WalletRedemption => return ensure_committed(&wallet.redeem(asset.id().symbol, quantity).await?),
             WriteKind::DeskPayment => {
                 let instruction = json!({
                     "action": "pay", "reference": reference, "deliver": format!("{units} {asset}"),
@@ -126,30 +128,30 @@ impl<'a> Writers<'a> {
             }
             WriteKind::PayMany => {
                 let payments = [(to, amount.clone()), (third.party(), amount.clone())];
-                self.twice(|| payer.pay_many(reference, &payments)).await?;
+                self.write_twice(|| payer.pay_many(reference, &payments)).await?;
             }
-            WriteKind::Redeem => self.twice(|| payer.redeem(reference, amount.clone())).await?,
+            WriteKind::Redeem => self.write_twice(|| payer.redeem(reference, amount.clone())).await?,
             WriteKind::Capture => {
-                self.twice(hold).await?;
-                self.twice(|| receiver.capture(reference, payer.party(), None)).await?;
+                self.write_twice(hold).await?;
+                self.write_twice(|| receiver.capture(reference, payer.party(), None)).await?;
             }
             WriteKind::Withdraw => {
-                self.twice(hold).await?;
+                self.write_twice(hold).await?;
                 let (withdrawn, captured) =
                     join(payer.withdraw(reference), receiver.capture(reference, payer.party(), None)).await;
-                let has_one_end = withdrawn.is_err() || captured.is_err();
-                lock(&firm.mirror).check(Property::AtMostOnce, has_one_end, || {
+                let has_single_outcome = withdrawn.is_err() || captured.is_err();
+                lock(&firm.mirror).check(Property::AtMostOnce, has_single_outcome, || {
                     format!("the hold {reference} was both released and captured")
                 });
                 return Ok(withdrawn.or(captured).map(drop)?);
             }
         }
-        lock(&firm.mirror).acknowledge(began_in, payer.party(), reference.clone());
+        lock(&firm.mirror).acknowledge(start_generation, payer.party(), reference.clone());
         Ok(())
     }
 
     /// Makes the same write twice. If the first call succeeded, the second must be reported as a repeat.
-    async fn twice<F: Future<Output = Result<Settlement, Error>>>(&self, write: impl Fn() -> F) -> Result<()> {
+    async fn write_twice<F: Future<Output = Result<Settlement, Error>>>(&self, write: impl Fn() -> F) -> Result<()> {
         let (first, second) = (write().await, write().await);
         let is_consistent = match second.as_ref().map_err(Error::kind) {
             Ok(found) => found.is_repeat() || first.is_err(),
@@ -163,7 +165,7 @@ impl<'a> Writers<'a> {
     }
 }
 
-fn committed(outcome: &client::Outcome) -> Result<()> {
+fn ensure_committed(outcome: &client::Outcome) -> Result<()> {
     ensure!(outcome.is_committed(), "{outcome:?}");
     Ok(())
 }

@@ -23,14 +23,14 @@ pub(super) struct Trader {
     account: Account,
     /// The amount of each payment. Swaps use a different asset, so that open offers cannot lock the funds for a
     /// payment.
-    payment: Amount,
-    delivery: Amount,
+    payment_amount: Amount,
+    swap_amount: Amount,
 }
 
 impl Trader {
     /// Funds a party that has no policy yet, and opens its account.
     pub(super) async fn open(connection: &Arc<PolicyConnection>, owner: &Owner) -> anyhow::Result<Self> {
-        let (ledger, ring, party) = (&connection.ledger, &connection.ring, owner.party);
+        let (ledger, ring, party) = (&connection.ledger, &connection.key_ring, owner.party);
         let (founding, [cash, bond]) = (PartyKeys::founding(party), ["CASH", "BOND"].map(|it| asset(party, it)));
         loop {
             let funding =
@@ -44,8 +44,8 @@ impl Trader {
         Ok(Self {
             connection: Arc::clone(connection),
             account: ledger.account_with_keys(party, keys).await?,
-            payment: ledger.asset(&cash.to_string()).await?.minor_units(1)?,
-            delivery: ledger.asset(&bond.to_string()).await?.minor_units(1)?,
+            payment_amount: ledger.asset(&cash.to_string()).await?.minor_units(1)?,
+            swap_amount: ledger.asset(&bond.to_string()).await?.minor_units(1)?,
         })
     }
 
@@ -53,10 +53,11 @@ impl Trader {
         let mut count = 0;
         while let Some(reference) = self.next_reference(&prefix, &mut count).await {
             let settlement = loop {
-                let error = match self.account.pay(&reference, receiver.account.party(), self.payment.clone()).await {
-                    Ok(settlement) => break settlement,
-                    Err(error) => error,
-                };
+                let error =
+                    match self.account.pay(&reference, receiver.account.party(), self.payment_amount.clone()).await {
+                        Ok(settlement) => break settlement,
+                        Err(error) => error,
+                    };
                 if !matches!(error.kind(), ErrorKind::OutcomeUnknown | ErrorKind::Unavailable) {
                     return lock(&self.connection.journal.history).failed_payments.push(format!("{error:?}"));
                 }
@@ -81,14 +82,14 @@ impl Trader {
 
     async fn swap(&self, reference: &str, other: &Self) -> Result<Settlement, Error> {
         let [ours, theirs] = [(self, other), (other, self)].map(|(from, to)| {
-            Trade::new(to.account.party(), from.delivery.clone(), to.delivery.clone()).expires_in(OFFER_VALIDITY)
+            Trade::new(to.account.party(), from.swap_amount.clone(), to.swap_amount.clone()).expires_in(OFFER_VALIDITY)
         });
         let mut step = self.account.offer(reference, &ours).await?;
         if let SwapStep::Send(offer) = &step {
             step = other.account.countersign(reference, &theirs, offer).await?;
         }
         // Either party may rotate while the acceptance is in transit.
-        sleep(self.connection.dice.pause(&THINK_TIME)).await;
+        sleep(self.connection.rng.duration_between(&THINK_TIME)).await;
         match step {
             SwapStep::Send(acceptance) => self.account.complete(reference, &ours, &acceptance).await,
             SwapStep::Settled(settlement) => Ok(settlement),
@@ -98,7 +99,7 @@ impl Trader {
     /// Pauses, and records a new reference. Returns `None` once the workload is stopping.
     async fn next_reference(&self, prefix: &str, count: &mut u64) -> Option<String> {
         self.connection.is_running().then_some(())?;
-        sleep(self.connection.dice.pause(&THINK_TIME)).await;
+        sleep(self.connection.rng.duration_between(&THINK_TIME)).await;
         *count += 1;
         let reference = format!("{prefix}-{count}");
         lock(&self.connection.journal.history).settlements.insert(reference.clone(), None);

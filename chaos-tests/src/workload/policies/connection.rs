@@ -24,7 +24,7 @@ use super::keys::{KeyRing, PartyKeys};
 use crate::history::policies::{PolicyHistory, PolicyRead, SentTransaction, SubmissionAttempt};
 use crate::recording::{RecordingNode, SubmissionJournal};
 use crate::rng::{SeededRng, lock};
-use crate::workload::decoded;
+use crate::workload::decode_transactions;
 
 /// How long the client waits for a response. `NODE_TIMEOUT_MS` is the slightly shorter timeout that it sends to the
 /// node.
@@ -43,9 +43,9 @@ pub(crate) struct PolicyEnvironment {
     /// The SDK's settings, without endpoints.
     pub(crate) ledger: LedgerBuilder,
     pub(crate) nodes: Vec<Arc<dyn LedgerApi>>,
-    pub(crate) dice: SeededRng,
+    pub(crate) rng: SeededRng,
     /// The origin of the times in the history.
-    pub(crate) began: Instant,
+    pub(crate) started_at: Instant,
     /// Whether to use P-256 keys too. Their signatures are randomised, so simulations cannot use them.
     pub(crate) has_p256: bool,
     /// Whether the ledger is private, or will become private.
@@ -55,8 +55,8 @@ pub(crate) struct PolicyEnvironment {
 /// The state that the workload's clients share.
 pub(crate) struct PolicyConnection {
     pub(super) ledger: Ledger,
-    pub(super) dice: SeededRng,
-    pub(super) ring: KeyRing,
+    pub(super) rng: SeededRng,
+    pub(super) key_ring: KeyRing,
     /// A party that never sets a policy.
     pub(super) counterparty: PartyKeys,
     /// A spend quorum of every policy so far, and every founding key.
@@ -69,41 +69,41 @@ pub(crate) struct PolicyConnection {
     /// The incarnation for read credentials. `None` if the ledger stays public.
     incarnation: Option<[u8; 16]>,
     /// The newest batch, log size and log time that a response has shown.
-    newest: Mutex<(u64, Sequence, LogTime)>,
+    newest_position: Mutex<(u64, Sequence, LogTime)>,
     /// When each kind of request was last repeated.
     retries: Mutex<BTreeMap<String, Instant>>,
 }
 
 #[derive(Debug)]
 pub(super) struct PolicyJournal {
-    began: Instant,
+    started_at: Instant,
     pub(super) history: Mutex<PolicyHistory>,
-    ignores_answers: AtomicBool,
+    ignores_responses: AtomicBool,
 }
 
 impl SubmissionJournal for PolicyJournal {
-    fn sent(&self, members: &[Bytes]) {
-        for member in decoded(members) {
-            let first = || SentTransaction { first_sent: self.began.elapsed(), ..SentTransaction::default() };
+    fn record_sent(&self, members: &[Bytes]) {
+        for member in decode_transactions(members) {
+            let first = || SentTransaction { first_sent: self.started_at.elapsed(), ..SentTransaction::default() };
             lock(&self.history)
                 .transactions
                 .entry(member.id())
                 .or_insert_with(first)
-                .copies
+                .signed_variants
                 .insert(member.bytes().clone());
         }
     }
 
-    fn answered(&self, answers: &[Answer]) {
-        if self.ignores_answers.load(Ordering::SeqCst) {
+    fn record_response(&self, responses: &[Answer]) {
+        if self.ignores_responses.load(Ordering::SeqCst) {
             return;
         }
-        for answer in answers {
-            if let Decision::Sequenced { record, .. } = &answer.decision
-                && let Some(sent) = lock(&self.history).transactions.get_mut(&answer.transaction)
+        for response in responses {
+            if let Decision::Sequenced { record, .. } = &response.decision
+                && let Some(sent) = lock(&self.history).transactions.get_mut(&response.transaction)
                 && sent.outcomes.iter().all(|(_, known)| known != record)
             {
-                sent.outcomes.push((self.began.elapsed(), record.clone()));
+                sent.outcomes.push((self.started_at.elapsed(), record.clone()));
             }
         }
     }
@@ -112,26 +112,27 @@ impl SubmissionJournal for PolicyJournal {
 impl PolicyJournal {
     /// Records only submissions from now on. The SDK may still submit in the background, and an outcome that is decided
     /// after the final read of the log would look like a lost transaction.
-    pub(super) fn ignore_answers(&self) {
-        self.ignores_answers.store(true, Ordering::SeqCst);
+    pub(super) fn ignore_responses(&self) {
+        self.ignores_responses.store(true, Ordering::SeqCst);
     }
 
-    fn read(&self, read: PolicyRead) {
+    fn record_read(&self, read: PolicyRead) {
         lock(&self.history).reads.push(read);
     }
 }
 
 impl PolicyConnection {
     pub(crate) async fn open(environment: PolicyEnvironment) -> anyhow::Result<Arc<Self>> {
-        let PolicyEnvironment { ledger, nodes, dice, began, has_p256, is_private } = environment;
-        let journal = Arc::new(PolicyJournal { began, history: Mutex::default(), ignores_answers: false.into() });
+        let PolicyEnvironment { ledger, nodes, rng, started_at, has_p256, is_private } = environment;
+        let journal =
+            Arc::new(PolicyJournal { started_at, history: Mutex::default(), ignores_responses: false.into() });
         let recorded = |node| -> Arc<dyn LedgerApi> { Arc::new(RecordingNode { node, journal: journal.clone() }) };
         let nodes: Vec<_> = nodes.into_iter().map(recorded).collect();
         let ledger = ledger.client(|client| nodes.iter().cloned().fold(client, ClientBuilder::node));
         let ledger = ledger.timeout(SDK_TIMEOUT).connect().await?;
-        let ring = KeyRing::new(dice.branch(), has_p256);
+        let key_ring = KeyRing::new(rng.fork(), has_p256);
         // A small id, because owners draw keys until they sort after this party.
-        let counterparty = (0..8).map(|_| ring.new_party()).fold(ring.new_party(), Ord::min);
+        let counterparty = (0..8).map(|_| key_ring.new_party()).fold(key_ring.new_party(), Ord::min);
         let head = ledger.client().position(Consistency::Linearizable).await?;
         let incarnation = match is_private {
             true => Some(ledger.client().prepare_pass(counterparty, STREAM_DURATION).await?.incarnation),
@@ -140,8 +141,8 @@ impl PolicyConnection {
         let context = ledger.client().context().await?;
         Ok(Arc::new(Self {
             ledger,
-            dice,
-            ring,
+            rng,
+            key_ring,
             counterparty: PartyKeys::founding(counterparty),
             used_keys: Mutex::default(),
             journal,
@@ -150,7 +151,7 @@ impl PolicyConnection {
             context,
             nodes,
             incarnation,
-            newest: Mutex::new((head.batch, head.size, head.log_time)),
+            newest_position: Mutex::new((head.batch, head.size, head.log_time)),
             retries: Mutex::default(),
         }))
     }
@@ -163,15 +164,15 @@ impl PolicyConnection {
     pub(crate) fn describe_retries(&self) -> String {
         let retries = lock(&self.retries);
         let recent = retries.iter().filter(|(_, at)| at.elapsed() < SDK_TIMEOUT * 3);
-        recent.map(|(what, _)| what.as_str()).take(5).collect::<Vec<_>>().join("; ")
+        recent.map(|(request, _)| request.as_str()).take(5).collect::<Vec<_>>().join("; ")
     }
 
     pub(super) fn is_running(&self) -> bool {
         !self.is_stopping.load(Ordering::Relaxed)
     }
 
-    pub(super) fn tally(&self, what: &'static str) {
-        *lock(&self.tallies).entry(what).or_default() += 1;
+    pub(super) fn tally(&self, label: &'static str) {
+        *lock(&self.tallies).entry(label).or_default() += 1;
     }
 
     /// Waits before a request is repeated.
@@ -186,7 +187,7 @@ impl PolicyConnection {
     }
 
     pub(super) fn builder(&self) -> TransactionBuilder {
-        TransactionBuilder::new(Context { valid_until: self.valid_until(), nonce: self.dice.number(), ..self.context })
+        TransactionBuilder::new(Context { valid_until: self.valid_until(), nonce: self.rng.next_u64(), ..self.context })
     }
 
     /// A new transaction that these parties must sign. Each issues an asset, so the transaction has no inputs to conflict over.
@@ -199,12 +200,12 @@ impl PolicyConnection {
     }
 
     pub(super) fn issuance(&self, signer: &PartyKeys) -> ReceivedTransaction {
-        self.ring.transaction(&self.body(&[signer.party]), &[signer])
+        self.key_ring.transaction(&self.body(&[signer.party]), &[signer])
     }
 
-    pub(super) fn relay(&self, signed: &SignedPolicyChange) -> ReceivedTransaction {
+    pub(super) fn policy_change_transaction(&self, signed: &SignedPolicyChange) -> ReceivedTransaction {
         let group = self.context.identity.group;
-        ReceivedTransaction::encode_policy_change(signed.clone(), group, self.valid_until(), self.dice.number()).0
+        ReceivedTransaction::encode_policy_change(signed.clone(), group, self.valid_until(), self.rng.next_u64()).0
     }
 
     /// Submits new transactions until one commits, and returns it.
@@ -237,22 +238,27 @@ impl PolicyConnection {
             .zip(&units)
             .map(|(tag, unit)| wire::Submission { tag, transactions: unit.iter().map(encode).collect() });
         let request = wire::SubmitRequest { submissions: submissions.collect(), timeout_ms: NODE_TIMEOUT_MS };
-        let known_size = lock(&self.newest).1;
+        let known_size = lock(&self.newest_position).1;
         let response = self.call(|node| node.submit(request.clone())).await.unwrap_or_default();
         let mut batches = Vec::new();
         for (index, unit) in units.into_iter().enumerate() {
-            let answers = response.results.get(index).and_then(|it| SubmissionResult::try_from(it).ok()?.answers.ok());
-            let Some(answers) = answers else {
+            let responses =
+                response.results.get(index).and_then(|it| SubmissionResult::try_from(it).ok()?.answers.ok());
+            let Some(responses) = responses else {
                 batches.extend(unit.iter().map(|_| None));
                 continue;
             };
-            batches.extend(answers.iter().map(|answer| {
-                let Decision::Sequenced { record, batch } = &answer.decision else { return None };
+            batches.extend(responses.iter().map(|member_response| {
+                let Decision::Sequenced { record, batch } = &member_response.decision else { return None };
                 self.observe((*batch, record.sequence.plus(1), record.log_time));
                 record.outcome.is_committed().then_some(*batch)
             }));
-            let members = unit.iter().cloned().zip(answers.into_iter().map(|answer| answer.decision)).collect();
-            let attempt = SubmissionAttempt { members, known_size, answered: self.journal.began.elapsed() };
+            let members = unit
+                .iter()
+                .cloned()
+                .zip(responses.into_iter().map(|member_response| member_response.decision))
+                .collect();
+            let attempt = SubmissionAttempt { members, known_size, responded_at: self.journal.started_at.elapsed() };
             lock(&self.journal.history).attempts.push(attempt);
         }
         batches
@@ -260,13 +266,14 @@ impl PolicyConnection {
 
     /// The party's state and the recovery clock, if the read succeeds and the party has a policy.
     pub(super) async fn read_policy(&self, party: Party, consistency: Consistency) -> Option<(PolicyState, u64)> {
-        let size_min = if consistency == Consistency::Local { Sequence::default() } else { lock(&self.newest).1 };
+        let size_min =
+            if consistency == Consistency::Local { Sequence::default() } else { lock(&self.newest_position).1 };
         let request = wire::GetPoliciesRequest { parties: vec![encode(&party)], consistency: Some(consistency.into()) };
         let response = self.call(|node| node.get_policies(request.clone())).await?;
         let head: Box<Head> = from_slice(&response.head).ok()?;
         let (state, clock_ms) = (from_slice::<PolicyState>(response.states.first()?).ok(), response.recovery_clock_ms);
         self.observe((head.batch, head.size, head.log_time));
-        self.journal.read(PolicyRead::State { party, state: state.clone(), head, clock_ms, size_min });
+        self.journal.record_read(PolicyRead::State { party, state: state.clone(), head, clock_ms, size_min });
         Some((state?, clock_ms))
     }
 
@@ -277,13 +284,13 @@ impl PolicyConnection {
             wire::ListPolicyChangesRequest { party: encode(&party), after_revision: revision - 1, consistency };
         let response = self.call(|node| node.list_policy_changes(request.clone())).await?;
         let record: Option<Box<PolicyRecord>> = response.records.first().and_then(|it| from_slice(it).ok());
-        self.journal.read(PolicyRead::Change { party, revision, record: record.clone() });
+        self.journal.record_read(PolicyRead::Change { party, revision, record: record.clone() });
 
-        let position = record?.sequence.plus(self.dice.between(0..=1));
+        let position = record?.sequence.plus(self.rng.between(0..=1));
         let request = wire::GetPolicyStatementRequest { party: encode(&party), sequence: position.get() };
         let response = self.call(|node| node.get_policy_statement(request.clone())).await?;
         let statement = from_slice::<SignedPolicyStatement>(&response.statement).ok().map(|signed| signed.statement);
-        self.journal.read(PolicyRead::Statement { party, position, statement });
+        self.journal.record_read(PolicyRead::Statement { party, position, statement });
         Some(())
     }
 
@@ -298,22 +305,27 @@ impl PolicyConnection {
             ..Default::default()
         };
         let head = from_slice(&self.call(|node| node.list_holdings(request.clone())).await?.head).ok()?;
-        self.journal.read(PolicyRead::Private { call: "ListHoldings", credential, head });
+        self.journal.record_read(PolicyRead::Private { call: "ListHoldings", credential, head });
         Some(())
     }
 
     /// Opens a party's streams on a private ledger, and records their messages in the background.
     pub(super) async fn watch(&self, signer: &PartyKeys) -> Option<()> {
-        let (credential, from_batch) = (self.credential(signer)?, lock(&self.newest).0);
-        let (parties, passes) = (vec![encode(&signer.party)], vec![Bytes::from(credential.encode())]);
+        let (credential, from_batch) = (self.credential(signer)?, lock(&self.newest_position).0);
+        let (parties, credentials) = (vec![encode(&signer.party)], vec![Bytes::from(credential.encode())]);
         let events = wire::WatchEventsRequest {
             from_batch,
             parties: parties.clone(),
-            passes: passes.clone(),
+            passes: credentials.clone(),
             with_unattributed: false,
         };
-        let updates =
-            wire::WatchUpdatesRequest { from_batch, parties, passes, with_records: true, with_progress: true };
+        let updates = wire::WatchUpdatesRequest {
+            from_batch,
+            parties,
+            passes: credentials,
+            with_records: true,
+            with_progress: true,
+        };
         let events = self.call(|node| node.watch_events(events.clone())).await?;
         let updates = self.call(|node| node.watch_updates(updates.clone())).await?;
         let streams = [
@@ -324,7 +336,7 @@ impl PolicyConnection {
             let journal = Arc::clone(&self.journal);
             drop(tokio::spawn(timeout(STREAM_DURATION, async move {
                 while let Some(head) = heads.next().await.and_then(|head| from_slice(&head.ok()?).ok()) {
-                    journal.read(PolicyRead::Private { call, credential, head });
+                    journal.record_read(PolicyRead::Private { call, credential, head });
                 }
             })));
         }
@@ -336,22 +348,22 @@ impl PolicyConnection {
     fn credential(&self, signer: &PartyKeys) -> Option<ReadCredential> {
         let valid_until = self.context.valid_until.plus_millis(CREDENTIAL_VALIDITY_MS);
         let content = UnsignedPass::new(self.context.identity.cluster, self.incarnation?, signer.party, valid_until);
-        Some(self.ring.credential(content, signer))
+        Some(self.key_ring.credential(content, signer))
     }
 
     fn valid_until(&self) -> LogTime {
-        lock(&self.newest).2.plus_millis(VALIDITY_MS)
+        lock(&self.newest_position).2.plus_millis(VALIDITY_MS)
     }
 
     fn observe(&self, position: (u64, Sequence, LogTime)) {
-        let mut newest = lock(&self.newest);
-        *newest = position.max(*newest);
+        let mut newest_position = lock(&self.newest_position);
+        *newest_position = position.max(*newest_position);
     }
 
     /// Calls one of the nodes that accept a connection.
     async fn call<T>(&self, request: impl Fn(&dyn LedgerApi) -> BoxFuture<'static, Result<T, Problem>>) -> Option<T> {
         let mut nodes = self.nodes.clone();
-        nodes.sort_by_cached_key(|_| self.dice.number());
+        nodes.sort_by_cached_key(|_| self.rng.next_u64());
         for node in nodes {
             match timeout(CALL_TIMEOUT, request(&*node)).await.ok()? {
                 Err(problem) if problem.kind == ProblemKind::Unreachable => {}

@@ -33,37 +33,37 @@ enum PrivateKey {
 }
 
 pub(super) struct KeyRing {
-    dice: SeededRng,
+    rng: SeededRng,
     has_p256: bool,
     keys: Mutex<BTreeMap<PublicKey, PrivateKey>>,
 }
 
 impl KeyRing {
-    pub(super) fn new(dice: SeededRng, has_p256: bool) -> Self {
-        Self { dice, has_p256, keys: Mutex::default() }
+    pub(super) fn new(rng: SeededRng, has_p256: bool) -> Self {
+        Self { rng, has_p256, keys: Mutex::default() }
     }
 
     pub(super) fn new_party(&self) -> Party {
-        let key = Key::from_seed(self.dice.key_seed());
+        let key = Key::from_seed(self.rng.key_seed());
         let party = key.party();
         lock(&self.keys).insert(party.into(), PrivateKey::Ed25519(Arc::new(key)));
         party
     }
 
     pub(super) fn new_key(&self) -> PublicKey {
-        if !self.has_p256 || self.dice.chance(500) {
+        if !self.has_p256 || self.rng.chance(500) {
             return self.new_party().into();
         }
-        let key = P256Key::from_seed(self.dice.key_seed());
+        let key = P256Key::from_seed(self.rng.key_seed());
         let public = key.public_key();
         lock(&self.keys).insert(public, PrivateKey::P256(Arc::new(key)));
         public
     }
 
     /// Picks a random subset of the quorum's keys that just reaches its threshold.
-    pub(super) fn choose(&self, quorum: &Quorum) -> Vec<PublicKey> {
+    pub(super) fn choose_signers(&self, quorum: &Quorum) -> Vec<PublicKey> {
         let mut keys = Vec::from_iter(quorum.keys.iter().copied());
-        keys.sort_by_cached_key(|_| self.dice.number());
+        keys.sort_by_cached_key(|_| self.rng.next_u64());
         keys.truncate(quorum.threshold.into());
         keys
     }

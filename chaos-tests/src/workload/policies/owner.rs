@@ -50,12 +50,12 @@ pub(crate) struct Owner {
     pub(super) spend_keys: Quorum,
     connection: Arc<PolicyConnection>,
     state: Option<PolicyState>,
-    committed: Vec<SignedPolicyChange>,
+    committed_changes: Vec<SignedPolicyChange>,
 }
 
 impl Owner {
     pub(crate) fn new(connection: &Arc<PolicyConnection>) -> Self {
-        let ring = &connection.ring;
+        let ring = &connection.key_ring;
         // Signers are sorted, and the signer without a policy must come first.
         let mut party = ring.new_party();
         while party < connection.counterparty.party {
@@ -68,12 +68,12 @@ impl Owner {
             spend_keys: Quorum::new(3, (0..5).map(|_| ring.new_key())),
             connection: Arc::clone(connection),
             state: None,
-            committed: Vec::new(),
+            committed_changes: Vec::new(),
         }
     }
 
     /// Takes a step, after setting the first policy if necessary.
-    pub(crate) async fn take(&mut self, step: OwnerStep) {
+    pub(crate) async fn run_step(&mut self, step: OwnerStep) {
         if self.state.is_none() {
             self.rotate().await;
         }
@@ -94,14 +94,15 @@ impl Owner {
 
     /// Sends the rotation in one bundle with transactions under both policies, before and after it.
     pub(crate) async fn rotate(&mut self) {
-        let (connection, old, policy) = (Arc::clone(&self.connection), self.spenders(), self.next_policy());
+        let (connection, old, policy) = (Arc::clone(&self.connection), self.spend_signers(), self.next_policy());
         let id = PolicyId::of(&self.party, old.policy, &policy);
-        let new = PartyKeys { party: self.party, policy: Some(id), keys: connection.ring.choose(&policy.spend) };
+        let new =
+            PartyKeys { party: self.party, policy: Some(id), keys: connection.key_ring.choose_signers(&policy.spend) };
         let change = self.sign(PolicyAction::Set(policy), &self.policy().admin);
         connection.read_holdings(&old).await;
         connection.watch(&old).await;
         let mut bundle = Vec::from([&new, &old, &old, &new].map(|signer| connection.issuance(signer)));
-        bundle.insert(2, connection.relay(&change));
+        bundle.insert(2, connection.policy_change_transaction(&change));
         let batches = connection.send(bundle).await;
         if batches[2].is_some() && batches[2] == batches[4] {
             connection.tally("old keys share a bundle with their rotation");
@@ -112,22 +113,22 @@ impl Owner {
     }
 
     pub(crate) async fn start_recovery(&mut self) {
-        let action = PolicyAction::StartRecovery { attempt: self.attempts() + 1, policy: self.next_policy() };
+        let action = PolicyAction::StartRecovery { attempt: self.recovery_attempts() + 1, policy: self.next_policy() };
         self.commit(self.sign(action, &self.recovery_quorum())).await;
     }
 
     /// Tries once to complete the last recovery.
     pub(crate) async fn try_completion(&self) {
-        self.connection.send(vec![self.connection.relay(&self.completion())]).await;
+        self.connection.send(vec![self.connection.policy_change_transaction(&self.recovery_completion())]).await;
     }
 
     /// Completes the pending recovery. The first attempts are made before the recovery delay has elapsed.
     pub(crate) async fn complete_recovery(&mut self) {
-        let old = self.spenders();
+        let old = self.spend_signers();
         self.connection.watch(&old).await;
-        self.commit(self.completion()).await;
+        self.commit(self.recovery_completion()).await;
         self.connection.try_keys(&old).await;
-        self.connection.commit(&self.spenders()).await;
+        self.connection.commit(&self.spend_signers()).await;
         self.connection.tally("a recovery completes");
     }
 
@@ -140,14 +141,22 @@ impl Owner {
         let connection = Arc::clone(&self.connection);
         self.start_recovery().await;
         let due_ms = self.state.as_ref().and_then(|state| state.pending.as_ref()).map_or(0, |it| it.due_ms);
-        let veto = PolicyAction::Veto { attempt: self.attempts() };
-        connection.send(vec![connection.relay(&self.sign(veto.clone(), &self.policy().spend))]).await;
+        let veto = PolicyAction::Veto { attempt: self.recovery_attempts() };
+        connection
+            .send(vec![connection.policy_change_transaction(&self.sign(veto.clone(), &self.policy().spend))])
+            .await;
         self.commit(self.sign(veto, &self.policy().admin)).await;
-        let replays = self.committed.iter().rev().take(2).map(|change| connection.relay(change)).collect();
+        let replays = self
+            .committed_changes
+            .iter()
+            .rev()
+            .take(2)
+            .map(|change| connection.policy_change_transaction(change))
+            .collect();
         connection.send(replays).await;
         while connection.read_policy(self.party, Consistency::Local).await.is_none_or(|(_, now_ms)| now_ms < due_ms) {
             connection.back_off("waiting for the recovery clock").await;
-            connection.commit(&self.spenders()).await;
+            connection.commit(&self.spend_signers()).await;
         }
         self.try_completion().await;
         connection.tally("a recovery is vetoed");
@@ -162,11 +171,12 @@ impl Owner {
         unproved.signatures.retain(|key, _| !next.readers.contains(key));
         let mut outdated = set(&current, &current.admin);
         outdated.change.previous = None;
-        outdated.signatures =
-            connection.ring.sign_all(&connection.ring.choose(&current.admin), &outdated.change.message());
+        outdated.signatures = connection
+            .key_ring
+            .sign_all(&connection.key_ring.choose_signers(&current.admin), &outdated.change.message());
         let mut forged = set(&current, &current.admin);
         forged.signatures.clone_from(&outdated.signatures);
-        let recovery = PolicyAction::StartRecovery { attempt: self.attempts() + 1, policy: next.clone() };
+        let recovery = PolicyAction::StartRecovery { attempt: self.recovery_attempts() + 1, policy: next.clone() };
         let changes = [
             set(&next, &current.spend),
             set(&next, &self.recovery_quorum()),
@@ -177,24 +187,25 @@ impl Owner {
             outdated,
             forged,
         ];
-        let replayed = connection.dice.pick(&self.committed);
-        let relays = changes.iter().chain(replayed).map(|change| connection.relay(change)).collect();
+        let replayed = connection.rng.pick(&self.committed_changes);
+        let relays =
+            changes.iter().chain(replayed).map(|change| connection.policy_change_transaction(change)).collect();
         connection.send(relays).await;
     }
 
     /// Sends invalid copies of two transactions, which must not block the valid copies that follow them.
     async fn send_invalid_spends(&self) {
-        let (connection, valid) = (&self.connection, self.spenders());
-        let (ring, other) = (&connection.ring, &connection.counterparty);
-        let (alone, joint) = (connection.body(&[self.party]), connection.body(&[other.party, self.party]));
+        let (connection, valid) = (&self.connection, self.spend_signers());
+        let (ring, other) = (&connection.key_ring, &connection.counterparty);
+        let (single_signer, joint) = (connection.body(&[self.party]), connection.body(&[other.party, self.party]));
         let foreign = self.signing_with(vec![ring.new_key(), ring.new_key()]);
         let transactions = vec![
-            ring.transaction(&alone, &[&self.signing_with(vec![valid.keys[0]])]),
-            ring.transaction(&alone, &[&self.signing_with(ring.choose(&self.policy().admin))]),
-            ring.transaction(&alone, &[&PartyKeys::founding(self.party)]),
-            ReceivedTransaction::encode_authorized(alone.clone(), vec![ring.authorization(&joint, &valid)]).0,
+            ring.transaction(&single_signer, &[&self.signing_with(vec![valid.keys[0]])]),
+            ring.transaction(&single_signer, &[&self.signing_with(ring.choose_signers(&self.policy().admin))]),
+            ring.transaction(&single_signer, &[&PartyKeys::founding(self.party)]),
+            ReceivedTransaction::encode_authorized(single_signer.clone(), vec![ring.authorization(&joint, &valid)]).0,
             ring.transaction(&joint, &[other, &foreign]),
-            ring.transaction(&alone, &[&valid]),
+            ring.transaction(&single_signer, &[&valid]),
             ring.transaction(&joint, &[other, &valid]),
         ];
         connection.send(transactions).await;
@@ -203,9 +214,10 @@ impl Owner {
     /// Resubmits a committed transaction with another subset of keys and with a foreign key, before and after a rotation.
     async fn send_duplicates(&mut self) {
         let connection = Arc::clone(&self.connection);
-        let original = connection.commit(&self.spenders()).await;
-        let signers = [self.spenders(), self.signing_with(vec![connection.ring.new_key()])];
-        let mut copies = Vec::from(signers.map(|it| connection.ring.transaction(&original.transaction().body, &[&it])));
+        let original = connection.commit(&self.spend_signers()).await;
+        let signers = [self.spend_signers(), self.signing_with(vec![connection.key_ring.new_key()])];
+        let mut copies =
+            Vec::from(signers.map(|it| connection.key_ring.transaction(&original.transaction().body, &[&it])));
         copies.push(original);
         connection.send(copies.clone()).await;
         self.rotate().await;
@@ -214,18 +226,18 @@ impl Owner {
 
     /// Rotates after signing a transaction and an atomic group with a counterparty, and then signs both again.
     async fn co_sign(&mut self) {
-        let (connection, old) = (Arc::clone(&self.connection), self.spenders());
-        let (ring, other) = (&connection.ring, &connection.counterparty);
+        let (connection, old) = (Arc::clone(&self.connection), self.spend_signers());
+        let (ring, other) = (&connection.key_ring, &connection.counterparty);
         let joint = connection.body(&[other.party, self.party]);
         let members = [other.party, self.party].map(|party| connection.body(&[party]));
         let atomic = Some(AtomicGroupId::of(&members.each_ref().map(Body::id)));
         let [first, second] = members.map(|body| Body { atomic, ..body });
         self.rotate().await;
-        for own in [old, self.spenders()] {
+        for owner_keys in [old, self.spend_signers()] {
             let transactions = vec![
-                ring.transaction(&joint, &[other, &own]),
+                ring.transaction(&joint, &[other, &owner_keys]),
                 ring.transaction(&first, &[other]),
-                ring.transaction(&second, &[&own]),
+                ring.transaction(&second, &[&owner_keys]),
             ];
             if connection.send(transactions).await.iter().all(Option::is_some) {
                 connection.tally("a rotated co-signer signs again");
@@ -235,14 +247,14 @@ impl Owner {
 
     async fn read(&self) {
         let (connection, policy) = (&self.connection, self.policy());
-        connection.read_holdings(&self.signing_with(connection.ring.choose(&self.recovery_quorum()))).await;
+        connection.read_holdings(&self.signing_with(connection.key_ring.choose_signers(&self.recovery_quorum()))).await;
         for keys in [policy.readers, policy.admin.keys] {
             let reader = self.signing_with(Vec::from_iter(keys));
             while connection.read_holdings(&reader).await.is_none() {
                 connection.back_off("a read with a current credential").await;
             }
         }
-        while connection.read_change(self.party, connection.dice.between(1..=self.revision())).await.is_none() {
+        while connection.read_change(self.party, connection.rng.between(1..=self.revision())).await.is_none() {
             connection.back_off("a read of a policy change and its statement").await;
         }
     }
@@ -251,7 +263,7 @@ impl Owner {
     async fn commit(&mut self, change: SignedPolicyChange) {
         let connection = &self.connection;
         self.state = loop {
-            connection.send(vec![connection.relay(&change)]).await;
+            connection.send(vec![connection.policy_change_transaction(&change)]).await;
             let read = connection.read_policy(self.party, Consistency::Linearizable).await;
             if let Some((state, _)) = read.filter(|(state, _)| state.revision > self.revision()) {
                 break Some(state);
@@ -259,17 +271,17 @@ impl Owner {
             connection.back_off("a policy change").await;
             connection.advance_log_time().await;
         };
-        lock(&connection.used_keys).push(self.spenders());
-        self.committed.push(change);
+        lock(&connection.used_keys).push(self.spend_signers());
+        self.committed_changes.push(change);
     }
 
     /// Signs with just enough keys of `quorum`, and with those that must sign for the new policy.
     fn sign(&self, action: PolicyAction, quorum: &Quorum) -> SignedPolicyChange {
-        let ring = &self.connection.ring;
-        let mut keys = ring.choose(quorum);
+        let ring = &self.connection.key_ring;
+        let mut keys = ring.choose_signers(quorum);
         if let Some(new) = action.policy() {
             keys.extend(new.keys().difference(&self.policy().keys()));
-            keys.extend(ring.choose(&new.admin));
+            keys.extend(ring.choose_signers(&new.admin));
         }
         let (cluster, previous) = (self.connection.context.identity.cluster, self.state.as_ref().map(|it| it.id));
         let mut signed = SignedPolicyChange::from(PolicyChange::new(cluster, self.party, previous, action));
@@ -277,30 +289,33 @@ impl Owner {
         signed
     }
 
-    fn completion(&self) -> SignedPolicyChange {
-        self.sign(PolicyAction::CompleteRecovery { attempt: self.attempts() }, &Quorum::new(0, []))
+    fn recovery_completion(&self) -> SignedPolicyChange {
+        self.sign(PolicyAction::CompleteRecovery { attempt: self.recovery_attempts() }, &Quorum::new(0, []))
     }
 
     /// A policy with new admin, recovery and read-only keys.
     fn new_policy(&self) -> Policy {
-        let ring = &self.connection.ring;
-        Policy::new(Quorum::new(2, ring.choose(&self.spend_keys)), Quorum::new(2, [ring.new_key(), ring.new_key()]))
-            .with_recovery(Quorum::new(1, [ring.new_key()]), self.recovery_delay)
-            .with_readers([ring.new_key()])
+        let ring = &self.connection.key_ring;
+        Policy::new(
+            Quorum::new(2, ring.choose_signers(&self.spend_keys)),
+            Quorum::new(2, [ring.new_key(), ring.new_key()]),
+        )
+        .with_recovery(Quorum::new(1, [ring.new_key()]), self.recovery_delay)
+        .with_readers([ring.new_key()])
     }
 
     /// Builds the next policy. It sometimes keeps the admin keys, so that the signatures of a replayed change would
     /// still suffice.
     fn next_policy(&self) -> Policy {
         let mut next = self.new_policy();
-        if self.state.is_some() && self.connection.dice.chance(500) {
+        if self.state.is_some() && self.connection.rng.chance(500) {
             next.admin = self.policy().admin;
         }
         next
     }
 
-    fn spenders(&self) -> PartyKeys {
-        self.signing_with(self.connection.ring.choose(&self.policy().spend))
+    fn spend_signers(&self) -> PartyKeys {
+        self.signing_with(self.connection.key_ring.choose_signers(&self.policy().spend))
     }
 
     fn signing_with(&self, keys: Vec<PublicKey>) -> PartyKeys {
@@ -315,7 +330,7 @@ impl Owner {
         self.policy().recovery.expect("the owner has set a policy, which always has recovery keys").quorum
     }
 
-    fn attempts(&self) -> u64 {
+    fn recovery_attempts(&self) -> u64 {
         self.state.as_ref().map_or(0, |state| state.attempts)
     }
 

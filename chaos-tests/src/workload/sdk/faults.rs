@@ -40,15 +40,15 @@ impl ClientFault {
     }
 
     /// Injects the fault after a random interval, and undoes it.
-    pub(super) async fn inject(self, pool: &Arc<ClientPool>, dice: &SeededRng) -> anyhow::Result<()> {
-        sleep(dice.pause(&FAULT_INTERVAL)).await;
-        let host = dice.pick(&HOSTS).copied().unwrap_or_default();
+    pub(super) async fn inject(self, pool: &Arc<ClientPool>, rng: &SeededRng) -> anyhow::Result<()> {
+        sleep(rng.duration_between(&FAULT_INTERVAL)).await;
+        let host = rng.pick(&HOSTS).copied().unwrap_or_default();
         let target = pool.process(host)?;
         if self == Self::Duplicate {
             pool.start(SPARE_HOST).await?;
         }
         let writes = await_writes(pool, &target).await;
-        let (began, detail) =
+        let (started_at, detail) =
             (Instant::now(), format!("process {}; writes in flight: {}", target.number, writes.len()));
         match self {
             Self::Kill => {
@@ -57,18 +57,18 @@ impl ClientFault {
             }
             Self::Pause => {
                 target.driver.signal(Signal::STOP);
-                sleep(dice.pause(&PAUSE)).await;
+                sleep(rng.duration_between(&PAUSE)).await;
                 target.driver.signal(Signal::CONT);
             }
             Self::Duplicate => {
                 for write in writes {
                     drop(pool.send(pool.process(SPARE_HOST)?, write));
                 }
-                sleep(dice.pause(&FAULT_INTERVAL)).await;
+                sleep(rng.duration_between(&FAULT_INTERVAL)).await;
                 pool.kill(SPARE_HOST);
             }
         }
-        pool.environment.record_fault(self, detail, began.elapsed());
+        pool.environment.record_fault(self, detail, started_at.elapsed());
         Ok(())
     }
 }
@@ -76,7 +76,7 @@ impl ClientFault {
 async fn await_writes(pool: &ClientPool, process: &ClientProcess) -> Vec<SdkRequest> {
     let deadline = Instant::now() + WRITE_WAIT;
     loop {
-        let writes = pool.open_writes(process);
+        let writes = pool.in_flight_writes(process);
         if !writes.is_empty() || Instant::now() >= deadline {
             return writes;
         }

@@ -55,7 +55,7 @@ pub(super) struct ClientProcess {
     pub(super) number: u64,
     pub(super) driver: Box<dyn RunningDriver>,
     /// The indexes of the calls that wait for a response.
-    open_calls: Mutex<Vec<usize>>,
+    in_flight_calls: Mutex<Vec<usize>>,
     is_killed: AtomicBool,
 }
 
@@ -64,14 +64,14 @@ pub(super) struct ClientPool {
     pub(super) tasks: TaskGroup,
     pub(super) calls: Mutex<Vec<SdkCall>>,
     /// The first failure of a driver that no injected fault explains.
-    pub(super) crash: OnceLock<String>,
-    dice: SeededRng,
+    pub(super) unexpected_failure: OnceLock<String>,
+    rng: SeededRng,
     /// The key seed of each party, in hexadecimal.
     seeds: BTreeMap<String, String>,
     processes: Mutex<BTreeMap<usize, Arc<ClientProcess>>>,
     next_process: AtomicU64,
     /// A logical clock that orders requests and responses, even within one instant of simulated time.
-    counter: AtomicU64,
+    logical_clock: AtomicU64,
 }
 
 impl ClientProcess {
@@ -91,19 +91,19 @@ impl ClientProcess {
 impl ClientPool {
     pub(super) fn new(
         environment: Box<dyn DriverEnvironment>,
-        dice: SeededRng,
+        rng: SeededRng,
         seeds: BTreeMap<String, String>,
     ) -> Self {
         Self {
             environment,
             tasks: TaskGroup::new(),
             calls: Mutex::default(),
-            crash: OnceLock::new(),
-            dice,
+            unexpected_failure: OnceLock::new(),
+            rng,
             seeds,
             processes: Mutex::default(),
             next_process: AtomicU64::new(1),
-            counter: AtomicU64::new(1),
+            logical_clock: AtomicU64::new(1),
         }
     }
 
@@ -112,12 +112,12 @@ impl ClientPool {
         let process = Arc::new(ClientProcess {
             number: self.next_process.fetch_add(1, Ordering::Relaxed),
             driver: self.environment.spawn(host)?,
-            open_calls: Mutex::default(),
+            in_flight_calls: Mutex::default(),
             is_killed: AtomicBool::new(false),
         });
         process.set_up(self.environment.connect_request()).await?;
         for (party, seed) in &self.seeds {
-            let external = self.dice.chance(250);
+            let external = self.rng.chance(250);
             process.set_up(json!({ "op": "account", "account": party, "seed": seed, "external": external })).await?;
         }
         lock(&self.processes).insert(host, Arc::clone(&process));
@@ -142,20 +142,20 @@ impl ClientPool {
     }
 
     /// The writes that a process is executing.
-    pub(super) fn open_writes(&self, process: &ClientProcess) -> Vec<SdkRequest> {
-        let (open, calls) = (lock(&process.open_calls).clone(), lock(&self.calls));
+    pub(super) fn in_flight_writes(&self, process: &ClientProcess) -> Vec<SdkRequest> {
+        let (open, calls) = (lock(&process.in_flight_calls).clone(), lock(&self.calls));
         open.iter().map(|index| &calls[*index].request).filter(|request| request.method.is_write()).cloned().collect()
     }
 
     /// Repeats a call until its result is definite. Some attempts are cancelled.
-    pub(super) async fn resolve(self: &Arc<Self>, request: &SdkRequest) -> SdkResult {
+    pub(super) async fn call_until_definite(self: &Arc<Self>, request: &SdkRequest) -> SdkResult {
         loop {
             let mut attempt = request.clone();
-            attempt.options.cancel_after_ms = self.dice.chance(100).then(|| self.dice.between(0..=30));
-            if self.crash.get().is_none()
-                && let Some(process) = self.choose(request)
+            attempt.options.cancel_after_ms = self.rng.chance(100).then(|| self.rng.between(0..=30));
+            if self.unexpected_failure.get().is_none()
+                && let Some(process) = self.choose_process(request)
                 && let Ok(Ok(Some(result))) =
-                    timeout(self.dice.pause(&FAILOVER_DELAY), self.send(process, attempt)).await
+                    timeout(self.rng.duration_between(&FAILOVER_DELAY), self.send(process, attempt)).await
                 && result.is_definite()
             {
                 return result;
@@ -166,10 +166,10 @@ impl ClientPool {
 
     /// Chooses the process for a call. For half of the calls the reference determines the process, so that the steps of
     /// a swap often share a process.
-    fn choose(&self, request: &SdkRequest) -> Option<Arc<ClientProcess>> {
+    fn choose_process(&self, request: &SdkRequest) -> Option<Arc<ClientProcess>> {
         let processes: Vec<_> = lock(&self.processes).values().cloned().collect();
         let sticky = SeededRng::new(crc32fast::hash(request.reference.as_bytes()).into());
-        (if self.dice.chance(500) { &sticky } else { &self.dice }).pick(&processes).cloned()
+        (if self.rng.chance(500) { &sticky } else { &self.rng }).pick(&processes).cloned()
     }
 
     /// Makes one call. Its result is recorded even if nobody waits for it.
@@ -182,13 +182,13 @@ impl ClientPool {
         self.tasks.spawn(async move {
             let (method, message) = (request.method, request.to_json());
             let index = pool.record_request(process.number, request);
-            lock(&process.open_calls).push(index);
+            lock(&process.in_flight_calls).push(index);
             let response = process.driver.call(message).await;
-            lock(&process.open_calls).retain(|open| *open != index);
+            lock(&process.in_flight_calls).retain(|open| *open != index);
             if let Err(reason) = &response
                 && !process.is_killed.load(Ordering::SeqCst)
             {
-                pool.crash.get_or_init(|| format!("process {}: {reason}", process.number));
+                pool.unexpected_failure.get_or_init(|| format!("process {}: {reason}", process.number));
             }
             let result = SdkResult::parse(method, response.ok()?);
             pool.record_result(index, result.clone());
@@ -198,7 +198,7 @@ impl ClientPool {
 
     fn record_request(&self, process: u64, request: SdkRequest) -> usize {
         let mut calls = lock(&self.calls);
-        let invoked = self.counter.fetch_add(1, Ordering::SeqCst);
+        let invoked = self.logical_clock.fetch_add(1, Ordering::SeqCst);
         let call = SdkCall { process, invoked, answered: None, request, result: None };
         self.environment.trace(&call);
         calls.push(call);
@@ -207,14 +207,15 @@ impl ClientPool {
 
     fn record_result(&self, index: usize, result: SdkResult) {
         let call = &mut lock(&self.calls)[index];
-        (call.answered, call.result) = (Some(self.counter.fetch_add(1, Ordering::SeqCst)), Some(result));
+        (call.answered, call.result) = (Some(self.logical_clock.fetch_add(1, Ordering::SeqCst)), Some(result));
         self.environment.trace(call);
     }
 
     /// Describes the calls that are open and the last writes that returned, to show why the applications have not finished.
     pub(super) fn describe_activity(&self) -> String {
         const LISTED_MAX: usize = 4;
-        let open: Vec<usize> = lock(&self.processes).values().flat_map(|it| lock(&it.open_calls).clone()).collect();
+        let open: Vec<usize> =
+            lock(&self.processes).values().flat_map(|it| lock(&it.in_flight_calls).clone()).collect();
         let calls = lock(&self.calls);
         let last = calls.iter().rev().filter(|call| call.result.is_some() && call.request.method.is_write());
         let listed = open.iter().take(LISTED_MAX).map(|index| &calls[*index]).chain(last.take(LISTED_MAX));

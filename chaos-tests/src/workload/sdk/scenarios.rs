@@ -25,13 +25,13 @@ const OFFER_VALIDITY_MS: u64 = 3_000;
 
 pub(super) struct Scenarios {
     pub(super) pool: Arc<ClientPool>,
-    pub(super) dice: SeededRng,
+    pub(super) rng: SeededRng,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) issuer: String,
     pub(super) traders: [String; 2],
     /// A party that receives payments and never spends.
     pub(super) merchant: String,
-    pub(super) references: AtomicU64,
+    pub(super) next_reference: AtomicU64,
 }
 
 impl Scenarios {
@@ -39,16 +39,16 @@ impl Scenarios {
     pub(super) async fn fund(&self) {
         for trader in &self.traders {
             for symbol in [CASH, BOND] {
-                self.pool.resolve(&self.issue(trader, symbol, INITIAL_HOLDING)).await;
+                self.pool.call_until_definite(&self.issue(trader, symbol, INITIAL_HOLDING)).await;
             }
         }
     }
 
     /// Runs a random scenario until all its calls have definite results.
     pub(super) async fn run_one(&self) {
-        let first = usize::from(self.dice.chance(500));
+        let first = usize::from(self.rng.chance(500));
         let (party, other) = (&self.traders[first], &self.traders[1 - first]);
-        match self.dice.between(0..=11) {
+        match self.rng.between(0..=11) {
             0 | 1 => self.pay_concurrently(party, other).await,
             2 => self.reuse_reference(party, other).await,
             3 | 4 => self.exhaust_funds(party).await,
@@ -64,10 +64,12 @@ impl Scenarios {
         let mut request = SdkRequest::new(Events, party, "", &[]);
         request.options.after.clone_from(cursor);
         // Small limits leave cursors in the middle of a batch.
-        request.options.limit = Some(if self.dice.chance(800) { self.dice.between(1..=4) } else { 50 });
+        request.options.limit = Some(if self.rng.chance(800) { self.rng.between(1..=4) } else { 50 });
         sleep(RETRY_PAUSE).await;
-        let SdkResult::Events(events) = self.pool.resolve(&request).await else {
-            if let SdkResult::Cursor(end) = self.pool.resolve(&SdkRequest::new(Cursor, party, "", &[])).await {
+        let SdkResult::Events(events) = self.pool.call_until_definite(&request).await else {
+            if let SdkResult::Cursor(end) =
+                self.pool.call_until_definite(&SdkRequest::new(Cursor, party, "", &[])).await
+            {
                 *cursor = Some(end);
             }
             return None;
@@ -80,7 +82,7 @@ impl Scenarios {
     pub(super) async fn read_to_end(&self, party: &str, mut cursor: Option<String>) {
         loop {
             let last = self.payment(party, &self.merchant, CASH, 1);
-            if !matches!(self.pool.resolve(&last).await, SdkResult::Settlement(_)) {
+            if !matches!(self.pool.call_until_definite(&last).await, SdkResult::Settlement(_)) {
                 // the checker reports this result
                 return;
             }
@@ -93,7 +95,7 @@ impl Scenarios {
     }
 
     async fn pay_concurrently(&self, party: &str, other: &str) {
-        let payments = (0..self.dice.between(1..=4)).map(|_| self.payment(party, other, CASH, self.quantity()));
+        let payments = (0..self.rng.between(1..=4)).map(|_| self.payment(party, other, CASH, self.quantity()));
         join_all(payments.map(|payment| self.write(payment))).await;
     }
 
@@ -101,14 +103,14 @@ impl Scenarios {
     async fn reuse_reference(&self, party: &str, other: &str) {
         let quantity = self.quantity();
         let first = self.payment(party, other, CASH, quantity);
-        let second = match self.dice.between(0..=3) {
+        let second = match self.rng.between(0..=3) {
             0 => self.payment(party, other, CASH, quantity + 1),
             1 => self.payment(party, other, BOND, quantity),
             2 => self.payment(party, &self.merchant, CASH, quantity),
             _ => self.trade(Propose, party, other),
         };
         let second = SdkRequest { reference: first.reference.clone(), ..second };
-        join(self.write_soon(first), self.write_soon(second)).await;
+        join(self.write_after_delay(first), self.write_after_delay(second)).await;
     }
 
     /// Spends more than the party receives, so that some payments fail and the repeats of the others find no funds.
@@ -119,33 +121,33 @@ impl Scenarios {
     }
 
     async fn write_with_deadline(&self, party: &str, other: &str) {
-        let mut request = match self.dice.between(0..=3) {
+        let mut request = match self.rng.between(0..=3) {
             0 => self.issue(party, CASH, self.quantity()),
             1 => self.trade(Propose, party, other),
             _ => self.payment(party, other, CASH, self.quantity()),
         };
-        request.options.not_after_ms = Some(self.clock.unix_millis() + self.dice.between(0..=2_000) - 1_000);
+        request.options.not_after_ms = Some(self.clock.unix_millis() + self.rng.between(0..=2_000) - 1_000);
         self.write(request).await;
     }
 
     /// Proposes a trade, and lets acceptance, rejection, withdrawal and expiry race to end it.
     async fn propose(&self, party: &str, other: &str) {
         let mut proposal = self.trade(Propose, party, other);
-        proposal.options.expires_in_ms = self.dice.chance(200).then(|| self.dice.between(100..=2_000));
+        proposal.options.expires_in_ms = self.rng.chance(200).then(|| self.rng.between(100..=2_000));
         if !matches!(self.write(proposal.clone()).await, SdkResult::Settlement(_)) {
             return;
         }
         let step = |method, party| SdkRequest::new(method, party, &proposal.reference, &proposal.transfers);
-        if self.dice.chance(150) {
+        if self.rng.chance(150) {
             let mut mismatch = step(Accept, other);
             mismatch.transfers[1].amount.minor_units += 1;
             self.write(mismatch).await;
         }
         let endings = [(Accept, other), (Accept, other), (Reject, other), (Withdraw, party)];
-        let racing = (0..self.dice.between(1..=2)).filter_map(|_| self.dice.pick(&endings).copied());
-        let racing: Vec<_> = racing.map(|(method, party)| self.write_soon(step(method, party))).collect();
-        join(join_all(racing), self.pool.resolve(&step(Wait, party))).await;
-        self.pool.resolve(&proposal).await;
+        let racing = (0..self.rng.between(1..=2)).filter_map(|_| self.rng.pick(&endings).copied());
+        let racing: Vec<_> = racing.map(|(method, party)| self.write_after_delay(step(method, party))).collect();
+        join(join_all(racing), self.pool.call_until_definite(&step(Wait, party))).await;
+        self.pool.call_until_definite(&proposal).await;
     }
 
     /// Swaps in one transaction, and starts again whenever the offer expires. Some swaps are abandoned or repeated.
@@ -153,19 +155,19 @@ impl Scenarios {
         let mut offer = self.trade(Offer, party, other);
         offer.options.expires_in_ms = Some(OFFER_VALIDITY_MS);
         loop {
-            let mut result = self.pool.resolve(&offer).await;
+            let mut result = self.pool.call_until_definite(&offer).await;
             for (method, party) in [(Countersign, other), (Complete, party)] {
                 let SdkResult::Message(message) = &result else { break };
-                if self.dice.chance(30) {
+                if self.rng.chance(30) {
                     return;
                 }
                 let mut step = SdkRequest::new(method, party, &offer.reference, &offer.transfers);
                 step.options.message = Some(message.clone());
                 step.options.expires_in_ms =
-                    Some(if method == Countersign && self.dice.chance(500) { 2 } else { 100 } * OFFER_VALIDITY_MS);
+                    Some(if method == Countersign && self.rng.chance(500) { 2 } else { 100 } * OFFER_VALIDITY_MS);
                 result = self.write(step).await;
             }
-            if result.failure().is_none_or(|failure| failure.code != OFFER_EXPIRED_CODE) && self.dice.chance(700) {
+            if result.failure().is_none_or(|failure| failure.code != OFFER_EXPIRED_CODE) && self.rng.chance(700) {
                 return;
             }
             sleep(RETRY_PAUSE).await;
@@ -174,26 +176,26 @@ impl Scenarios {
 
     /// Reads the balances and looks up an earlier reference, which may be unused or in flight.
     async fn read(&self, party: &str) {
-        let number = self.dice.between(1..=self.references.load(Ordering::Relaxed));
-        self.pool.resolve(&SdkRequest::new(Lookup, party, &reference(number), &[])).await;
-        self.pool.resolve(&SdkRequest::new(Balances, party, "", &[])).await;
+        let number = self.rng.between(1..=self.next_reference.load(Ordering::Relaxed));
+        self.pool.call_until_definite(&SdkRequest::new(Lookup, party, &reference(number), &[])).await;
+        self.pool.call_until_definite(&SdkRequest::new(Balances, party, "", &[])).await;
     }
 
-    async fn write_soon(&self, request: SdkRequest) -> SdkResult {
-        sleep(Duration::from_millis(self.dice.between(0..=30))).await;
+    async fn write_after_delay(&self, request: SdkRequest) -> SdkResult {
+        sleep(Duration::from_millis(self.rng.between(0..=30))).await;
         self.write(request).await
     }
 
     /// Retries a write until its result is definite. Sometimes the write is also made concurrently, repeated
     /// afterwards, or looked up.
     async fn write(&self, request: SdkRequest) -> SdkResult {
-        let resolve = || self.pool.resolve(&request);
-        let result = if self.dice.chance(200) { join(resolve(), resolve()).await.0 } else { resolve().await };
-        if self.dice.chance(250) {
+        let resolve = || self.pool.call_until_definite(&request);
+        let result = if self.rng.chance(200) { join(resolve(), resolve()).await.0 } else { resolve().await };
+        if self.rng.chance(250) {
             resolve().await;
         }
-        if self.dice.chance(200) {
-            self.pool.resolve(&SdkRequest::new(Lookup, &request.party, &request.reference, &[])).await;
+        if self.rng.chance(200) {
+            self.pool.call_until_definite(&SdkRequest::new(Lookup, &request.party, &request.reference, &[])).await;
         }
         result
     }
@@ -219,11 +221,11 @@ impl Scenarios {
 
     /// Draws one of only a few quantities, so that different references often have the same content.
     fn quantity(&self) -> u64 {
-        25 * self.dice.between(1..=5)
+        25 * self.rng.between(1..=5)
     }
 
     fn new_reference(&self) -> String {
-        reference(self.references.fetch_add(1, Ordering::Relaxed))
+        reference(self.next_reference.fetch_add(1, Ordering::Relaxed))
     }
 }
 

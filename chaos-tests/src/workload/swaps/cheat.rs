@@ -26,15 +26,15 @@ impl CheatingCounterparty {
     }
 
     /// Responds to an offer, usually with a tampered acceptance. Returns `None` if it ignores the offer.
-    pub(super) fn answer(&self, context: &Context, offer: &SwapOffer, dice: &SeededRng) -> Option<SwapAcceptance> {
+    pub(super) fn respond(&self, context: &Context, offer: &SwapOffer, rng: &SeededRng) -> Option<SwapAcceptance> {
         let share = SwapShare::new(self.party(), &self.grants, Vec::new());
         let mut body = offer.complete(context, offer.terms(), &share).ok()?.body().clone();
         let victim = offer.party();
-        match dice.between(0..=6) {
+        match rng.between(0..=6) {
             0 => return None,
             1 => {}
             2 => {
-                let reference = format!("X-{}", dice.number()).parse().ok()?;
+                let reference = format!("X-{}", rng.next_u64()).parse().ok()?;
                 body.notes.push(Note::Reference { party: victim, reference, target: ReferenceTarget::Terms(0) });
             }
             3 => {
@@ -43,19 +43,20 @@ impl CheatingCounterparty {
                 other.terms.nonce ^= 1;
                 movements.terms.push(other);
             }
-            _ => self.take_one_unit(&mut body, victim)?,
+            _ => self.steal_one_unit(&mut body, victim)?,
         }
         let signed = Prepared::decode(&canonical_bytes(&body), context).ok()?.sign(&self.key).ok()?;
         SwapAcceptance::new(&signed, &self.party()).ok()
     }
 
-    fn take_one_unit(&self, body: &mut Body, victim: Party) -> Option<()> {
+    fn steal_one_unit(&self, body: &mut Body, victim: Party) -> Option<()> {
         let Intent::Movements(movements) = &mut body.intent else { return None };
-        let Contract::Position(held) = movements.outputs.iter_mut().rfind(|output| output.holder() == victim)? else {
+        let Contract::Position(position) = movements.outputs.iter_mut().rfind(|output| output.holder() == victim)?
+        else {
             return None;
         };
-        held.quantity = held.quantity.checked_sub(Quantity::new(1))?;
-        let taken = Position { asset: held.asset, owner: self.party(), quantity: Quantity::new(1) };
+        position.quantity = position.quantity.checked_sub(Quantity::new(1))?;
+        let taken = Position { asset: position.asset, owner: self.party(), quantity: Quantity::new(1) };
         movements.outputs.push(Contract::Position(taken));
         Some(())
     }

@@ -41,20 +41,20 @@ impl Corruption {
 }
 
 /// The reported outcome of a submission with a single transaction.
-fn reported(operation: &mut Operation) -> Option<&mut RecordedOutcome> {
-    let ClientCall::Submission { answers, .. } = &mut operation.call else { return None };
-    match answers.as_mut_slice() {
+fn reported_outcome(operation: &mut Operation) -> Option<&mut RecordedOutcome> {
+    let ClientCall::Submission { responses: outcomes, .. } = &mut operation.call else { return None };
+    match outcomes.as_mut_slice() {
         [Some(ReportedOutcome::Sequenced(record))] => Some(&mut record.outcome),
         _ => None,
     }
 }
 
-fn happened(operation: &Operation) -> bool {
-    reported(&mut operation.clone()).is_some_and(|outcome| outcome.is_committed())
+fn is_committed(operation: &Operation) -> bool {
+    reported_outcome(&mut operation.clone()).is_some_and(|outcome| outcome.is_committed())
 }
 
 fn lost_a_race(operation: &Operation) -> bool {
-    reported(&mut operation.clone())
+    reported_outcome(&mut operation.clone())
         .is_some_and(|outcome| matches!(outcome, RecordedOutcome::Rejected(Rejection::InputSpent { .. })))
 }
 
@@ -63,9 +63,9 @@ fn is_read(operation: &Operation) -> bool {
 }
 
 /// Whether two reads returned different values.
-fn differ(one: &Operation, other: &Operation) -> bool {
+fn reads_differ(one: &Operation, other: &Operation) -> bool {
     match (&one.call, &other.call) {
-        (ClientCall::Read { found: Some(one), .. }, ClientCall::Read { found: Some(other), .. }) => {
+        (ClientCall::Read { result: Some(one), .. }, ClientCall::Read { result: Some(other), .. }) => {
             one.outputs != other.outputs
         }
         _ => false,
@@ -73,41 +73,45 @@ fn differ(one: &Operation, other: &Operation) -> bool {
 }
 
 /// Falsifies a random operation in the history of one register. Returns false if there is no suitable operation.
-fn corrupt(operations: &mut [Operation], kind: Corruption, dice: &SeededRng) -> bool {
-    let places: Vec<usize> = (0..operations.len()).collect();
-    let of = |wanted: &dyn Fn(usize) -> bool| {
-        let wanted: Vec<usize> = places.iter().copied().filter(|place| wanted(*place)).collect();
-        dice.pick(&wanted).copied()
+fn corrupt(operations: &mut [Operation], kind: Corruption, rng: &SeededRng) -> bool {
+    let indexes: Vec<usize> = (0..operations.len()).collect();
+    let pick_index = |matching: &dyn Fn(usize) -> bool| {
+        let matching: Vec<usize> = indexes.iter().copied().filter(|index| matching(*index)).collect();
+        rng.pick(&matching).copied()
     };
     match kind {
         Corruption::LoserReportedCommitted => {
-            let Some(place) = of(&|place| lost_a_race(&operations[place])) else { return false };
-            let Some(outcome) = reported(&mut operations[place]) else { return false };
+            let Some(index) = pick_index(&|index| lost_a_race(&operations[index])) else { return false };
+            let Some(outcome) = reported_outcome(&mut operations[index]) else { return false };
             *outcome = RecordedOutcome::Committed { chosen: Vec::new() };
         }
         Corruption::WriteDenied => {
-            let Some(place) = of(&|place| place > 0 && happened(&operations[place])) else { return false };
-            let lost =
-                operations.iter().position(lost_a_race).and_then(|lost| reported(&mut operations[lost]).cloned());
-            let Some((outcome, lost)) = reported(&mut operations[place]).zip(lost) else { return false };
+            let Some(index) = pick_index(&|index| index > 0 && is_committed(&operations[index])) else { return false };
+            let lost = operations
+                .iter()
+                .position(lost_a_race)
+                .and_then(|lost| reported_outcome(&mut operations[lost]).cloned());
+            let Some((outcome, lost)) = reported_outcome(&mut operations[index]).zip(lost) else { return false };
             *outcome = lost;
         }
         Corruption::StaleRead | Corruption::ReadOfTheFuture => {
-            let reads: Vec<usize> = places.iter().copied().filter(|place| is_read(&operations[*place])).collect();
+            let reads: Vec<usize> = indexes.iter().copied().filter(|index| is_read(&operations[*index])).collect();
             let pairs = reads.iter().flat_map(|early| reads.iter().map(move |late| (*early, *late)));
-            let pairs: Vec<(usize, usize)> =
-                pairs.filter(|(early, late)| early < late && differ(&operations[*early], &operations[*late])).collect();
-            let Some((early, late)) = dice.pick(&pairs).copied() else { return false };
+            let pairs: Vec<(usize, usize)> = pairs
+                .filter(|(early, late)| early < late && reads_differ(&operations[*early], &operations[*late]))
+                .collect();
+            let Some((early, late)) = rng.pick(&pairs).copied() else { return false };
             let (from, to) = if kind == Corruption::StaleRead { (early, late) } else { (late, early) };
             operations[to].call = operations[from].call.clone();
         }
         Corruption::RespondedTooEarly => {
-            let writes: Vec<usize> = places.iter().copied().filter(|place| happened(&operations[*place])).collect();
+            let writes: Vec<usize> =
+                indexes.iter().copied().filter(|index| is_committed(&operations[*index])).collect();
             let pairs: Vec<(usize, usize)> = writes.windows(2).skip(1).map(|pair| (pair[0], pair[1])).collect();
-            let Some((before, after)) = dice.pick(&pairs).copied() else { return false };
+            let Some((before, after)) = rng.pick(&pairs).copied() else { return false };
             let (first, second) = (operations[before].clone(), operations[after].clone());
-            (operations[after].invoked, operations[after].answered) = (first.invoked, first.answered);
-            (operations[before].invoked, operations[before].answered) = (second.invoked, second.answered);
+            (operations[after].invoked_at, operations[after].responded_at) = (first.invoked_at, first.responded_at);
+            (operations[before].invoked_at, operations[before].responded_at) = (second.invoked_at, second.responded_at);
         }
     }
     true
@@ -115,17 +119,17 @@ fn corrupt(operations: &mut [Operation], kind: Corruption, dice: &SeededRng) -> 
 
 /// Returns the history with overlapping calls. Each call is invoked earlier and completes later, and some responses are
 /// lost.
-fn stretched(operations: &[Operation], dice: &SeededRng) -> Vec<Operation> {
+fn with_overlapping_calls(operations: &[Operation], rng: &SeededRng) -> Vec<Operation> {
     let mut stretched = operations.to_vec();
     for operation in &mut stretched {
-        let (early, late) = (Duration::from_millis(dice.between(0..=30)), Duration::from_millis(dice.between(0..=30)));
-        operation.invoked = operation.invoked.saturating_sub(early);
-        operation.answered = operation.answered.map(|answered| answered + late);
-        if let ClientCall::Submission { answers, .. } = &mut operation.call
-            && dice.chance(80)
+        let (early, late) = (Duration::from_millis(rng.between(0..=30)), Duration::from_millis(rng.between(0..=30)));
+        operation.invoked_at = operation.invoked_at.saturating_sub(early);
+        operation.responded_at = operation.responded_at.map(|responded| responded + late);
+        if let ClientCall::Submission { responses: outcomes, .. } = &mut operation.call
+            && rng.chance(80)
         {
-            answers.fill(None);
-            operation.answered = None;
+            outcomes.fill(None);
+            operation.responded_at = None;
         }
     }
     stretched
@@ -133,22 +137,23 @@ fn stretched(operations: &[Operation], dice: &SeededRng) -> Vec<Operation> {
 
 /// Whether the log explains the responses of one register's clients. Violations caused by other transactions, which are
 /// in the log but not in this history, are ignored.
-fn order_explains(scene: &RecordedRun, operations: &[Operation]) -> bool {
-    let findings = order::check(&scene.batches, operations, &Limits::V1);
+fn log_explains(run: &RecordedRun, operations: &[Operation]) -> bool {
+    let findings = order::check(&run.batches, operations, &Limits::V1);
     findings.violations().iter().all(|violation| violation.property == Property::Authority)
 }
 
 /// Whether the linearizability search finds an ordering that explains the register's history.
-fn some_order_explains(operations: &[Operation], register: Party) -> bool {
+fn is_linearizable(operations: &[Operation], register: Party) -> bool {
     let findings = registers::check(operations, &BTreeSet::from([register]));
-    findings.checked(Property::Registers) > 0 && findings.violations().is_empty()
+    findings.check_count(Property::Registers) > 0 && findings.violations().is_empty()
 }
 
 /// The operations on this register.
-fn of_register(scene: &RecordedRun, register: Party) -> Vec<Operation> {
+fn register_operations(run: &RecordedRun, register: Party) -> Vec<Operation> {
     let only = BTreeSet::from([register]);
-    let is_of = |operation: &&Operation| !registers::histories(std::slice::from_ref(*operation), &only).is_empty();
-    scene.journal.operations().iter().filter(is_of).cloned().collect()
+    let uses_register =
+        |operation: &&Operation| !registers::histories(std::slice::from_ref(*operation), &only).is_empty();
+    run.journal.operations().iter().filter(uses_register).cloned().collect()
 }
 
 const RUN_COUNT: u64 = 12;
@@ -156,38 +161,45 @@ const CORRUPTIONS_PER_KIND: u64 = 4;
 
 #[tokio::test]
 #[ignore = "long"]
-async fn the_order_check_and_the_linearizability_search_agree_on_every_register() {
-    let (mut right, mut explained_otherwise) = (0_u32, 0_u32);
-    let mut wrong: BTreeMap<Corruption, u32> = BTreeMap::new();
+async fn the_total_order_check_and_the_linearizability_search_agree_on_every_register() {
+    let (mut correct, mut explained_otherwise) = (0_u32, 0_u32);
+    let mut falsified: BTreeMap<Corruption, u32> = BTreeMap::new();
     for seed in 0..RUN_COUNT {
-        let scene = RecordedRun::contended(seed, 80).await;
-        let dice = SeededRng::new(seed);
-        for register in scene.registers.iter().copied() {
-            let played = of_register(&scene, register);
-            for history in [played.clone(), stretched(&played, &dice), stretched(&played, &dice)] {
-                let agreed = (order_explains(&scene, &history), some_order_explains(&history, register));
+        let run = RecordedRun::contended(seed, 80).await;
+        let rng = SeededRng::new(seed);
+        for register in run.registers.iter().copied() {
+            let recorded = register_operations(&run, register);
+            for history in
+                [recorded.clone(), with_overlapping_calls(&recorded, &rng), with_overlapping_calls(&recorded, &rng)]
+            {
+                let agreed = (log_explains(&run, &history), is_linearizable(&history, register));
                 assert_eq!(agreed, (true, true), "seed {seed}: what happened is explained by both");
-                right += 1;
+                correct += 1;
             }
             for kind in Corruption::ALL.into_iter().flat_map(|kind| (0..CORRUPTIONS_PER_KIND).map(move |_| kind)) {
-                let mut history = played.clone();
-                if !corrupt(&mut history, kind, &dice) {
+                let mut history = recorded.clone();
+                if !corrupt(&mut history, kind, &rng) {
                     continue;
                 }
-                let agreed = (order_explains(&scene, &history), some_order_explains(&history, register));
+                let agreed = (log_explains(&run, &history), is_linearizable(&history, register));
                 assert_eq!(agreed, (false, false), "seed {seed}: {kind:?} is explained by neither: {history:#?}");
-                *wrong.entry(kind).or_default() += 1;
-                let overlapping = stretched(&history, &dice);
-                let by_order = order_explains(&scene, &overlapping);
-                let by_search = some_order_explains(&overlapping, register);
+                *falsified.entry(kind).or_default() += 1;
+                let overlapping = with_overlapping_calls(&history, &rng);
+                let by_order = log_explains(&run, &overlapping);
+                let by_search = is_linearizable(&overlapping, register);
                 assert!(by_search || !by_order, "seed {seed}: {kind:?} is refused by the search alone");
                 explained_otherwise += u32::from(by_search && !by_order);
             }
         }
     }
-    println!("{right} right histories; wrong ones: {wrong:?}, of which another order explains {explained_otherwise}");
-    assert!(right > 100, "{right}");
+    println!(
+        "{correct} right histories; wrong ones: {falsified:?}, of which another order explains {explained_otherwise}"
+    );
+    assert!(correct > 100, "{correct}");
     for kind in Corruption::ALL {
-        assert!(wrong.get(&kind).is_some_and(|count| *count > 20), "{kind:?} was tried too seldom: {wrong:?}");
+        assert!(
+            falsified.get(&kind).is_some_and(|count| *count > 20),
+            "{kind:?} was tried too seldom: {falsified:?}"
+        );
     }
 }

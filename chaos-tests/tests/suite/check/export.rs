@@ -9,8 +9,8 @@ use super::recorded_run::RecordedRun;
 
 #[tokio::test]
 async fn an_exported_history_pairs_each_invocation_with_one_completion() {
-    let scene = RecordedRun::play(3, 60).await;
-    let operations = scene.journal.operations();
+    let run = RecordedRun::play(3, 60).await;
+    let operations = run.journal.operations();
     let text = to_json_lines(operations);
     let events: Vec<serde_json::Value> = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     assert_eq!(events.len(), 2 * operations.len());
@@ -32,12 +32,12 @@ async fn an_exported_history_pairs_each_invocation_with_one_completion() {
 
 #[tokio::test]
 async fn edn_is_balanced_and_has_the_same_events() {
-    let scene = RecordedRun::play(3, 20).await;
-    let text = to_edn(scene.journal.operations());
-    assert_eq!(text.lines().count(), 2 * scene.journal.operations().len());
+    let run = RecordedRun::play(3, 20).await;
+    let text = to_edn(run.journal.operations());
+    assert_eq!(text.lines().count(), 2 * run.journal.operations().len());
     for line in text.lines() {
         assert!(line.starts_with("{:index ") && line.ends_with('}'), "{line}");
-        let count = |wanted: &[char]| line.chars().filter(|found| wanted.contains(found)).count();
+        let count = |brackets: &[char]| line.chars().filter(|found| brackets.contains(found)).count();
         assert_eq!(count(&['{', '[']), count(&['}', ']']), "{line}");
     }
 }
@@ -55,7 +55,7 @@ enum Edn {
 
 impl Edn {
     /// Parses a whole line.
-    fn of(line: &str) -> Self {
+    fn parse(line: &str) -> Self {
         let mut rest = line;
         let value = Self::read(&mut rest);
         assert_eq!(rest, "", "nothing stands behind the value: {line}");
@@ -107,7 +107,7 @@ impl Edn {
         }
     }
 
-    fn at(&self, key: &str) -> &Self {
+    fn field(&self, key: &str) -> &Self {
         let Self::Map(fields) = self else { panic!("{self:?} is no map") };
         &fields[&Self::Keyword(key.to_owned())]
     }
@@ -118,8 +118,8 @@ impl Edn {
     }
 
     fn keyword(&self) -> &str {
-        let Self::Keyword(word) = self else { panic!("{self:?} is no keyword") };
-        word
+        let Self::Keyword(keyword) = self else { panic!("{self:?} is no keyword") };
+        keyword
     }
 
     /// The key and the value of an independent tuple.
@@ -137,36 +137,36 @@ impl Edn {
 }
 
 /// Returns a recorded run in which some submissions have no response.
-async fn scene_with_unknown() -> (RecordedRun, Vec<Operation>) {
-    let scene = RecordedRun::contended(3, 200).await;
-    let mut operations = scene.journal.operations().to_vec();
+async fn run_with_unknown_outcomes() -> (RecordedRun, Vec<Operation>) {
+    let run = RecordedRun::contended(3, 200).await;
+    let mut operations = run.journal.operations().to_vec();
     for operation in operations.iter_mut().skip(20).step_by(7) {
-        if let ClientCall::Submission { answers, .. } = &mut operation.call {
-            answers.fill(None);
-            operation.answered = None;
+        if let ClientCall::Submission { responses: outcomes, .. } = &mut operation.call {
+            outcomes.fill(None);
+            operation.responded_at = None;
         }
     }
-    (scene, operations)
+    (run, operations)
 }
 
 #[tokio::test]
 async fn the_register_history_has_the_format_of_knossos() {
-    let (scene, operations) = scene_with_unknown().await;
-    let text = to_registers_edn(&operations, &scene.registers);
-    let events: Vec<Edn> = text.lines().map(Edn::of).collect();
-    let calls: usize = registers::histories(&operations, &scene.registers).values().map(Vec::len).sum();
+    let (run, operations) = run_with_unknown_outcomes().await;
+    let text = to_registers_edn(&operations, &run.registers);
+    let events: Vec<Edn> = text.lines().map(Edn::parse).collect();
+    let calls: usize = registers::histories(&operations, &run.registers).values().map(Vec::len).sum();
     assert_eq!(events.len(), 2 * calls);
     let mut open: BTreeMap<u64, &Edn> = BTreeMap::new();
     let (mut last_time, mut lost) = (0, BTreeSet::new());
     let mut kinds: BTreeMap<(&str, &str), u32> = BTreeMap::new();
     for (index, event) in (0..).zip(&events) {
-        assert_eq!(event.at("index").integer(), index, "indices are those of the lines");
-        let (process, time) = (event.at("process").integer(), event.at("time").integer());
+        assert_eq!(event.field("index").integer(), index, "indices are those of the lines");
+        let (process, time) = (event.field("process").integer(), event.field("time").integer());
         assert!(time >= last_time, "times never go back");
         last_time = time;
-        let (kind, function) = (event.at("type").keyword(), event.at("f").keyword());
+        let (kind, function) = (event.field("type").keyword(), event.field("f").keyword());
         *kinds.entry((function, kind)).or_default() += 1;
-        let (key, value) = event.at("value").tuple();
+        let (key, value) = event.field("value").tuple();
         if kind == "invoke" {
             assert!(!lost.contains(&process), "a process that does not know what happened calls no more");
             assert!(open.insert(process, event).is_none(), "one call of a process at a time");
@@ -174,13 +174,13 @@ async fn the_register_history_has_the_format_of_knossos() {
             continue;
         }
         let invoked = open.remove(&process).expect("a completion has its invocation");
-        assert_eq!(invoked.at("f"), event.at("f"));
-        assert_eq!(invoked.at("value").tuple().0, key, "it is about the same register");
+        assert_eq!(invoked.field("f"), event.field("f"));
+        assert_eq!(invoked.field("value").tuple().0, key, "it is about the same register");
         match function {
             "read" => assert!(kind == "ok" && matches!(value, Edn::Integer(_)), "{event:?}"),
-            "write" => assert_eq!((value, value.integer() > 0), (invoked.at("value").tuple().1, true)),
+            "write" => assert_eq!((value, value.integer() > 0), (invoked.field("value").tuple().1, true)),
             "cas" => {
-                assert_eq!(value, invoked.at("value").tuple().1);
+                assert_eq!(value, invoked.field("value").tuple().1);
                 assert!(value.pair().0 != value.pair().1, "{event:?}");
             }
             other => panic!("{other} is none of a register's functions"),
@@ -196,17 +196,17 @@ async fn the_register_history_has_the_format_of_knossos() {
 }
 
 /// Replays the exported lines one after another on registers like Knossos' `(cas-register 0)`.
-fn explain(events: &[Edn]) -> Result<(), String> {
-    let mut held: BTreeMap<&str, u64> = BTreeMap::new();
+fn replay_events(events: &[Edn]) -> Result<(), String> {
+    let mut values: BTreeMap<&str, u64> = BTreeMap::new();
     for event in events {
-        let (key, value) = event.at("value").tuple();
-        let now = held.entry(key).or_default();
-        match (event.at("type").keyword(), event.at("f").keyword()) {
-            ("ok", "write") => *now = value.integer(),
-            ("ok", "cas") if value.pair().0 == *now => *now = value.pair().1,
-            ("ok", "read") if value.integer() == *now => {}
+        let (key, value) = event.field("value").tuple();
+        let current = values.entry(key).or_default();
+        match (event.field("type").keyword(), event.field("f").keyword()) {
+            ("ok", "write") => *current = value.integer(),
+            ("ok", "cas") if value.pair().0 == *current => *current = value.pair().1,
+            ("ok", "read") if value.integer() == *current => {}
             ("fail" | "invoke", _) => {}
-            _ => return Err(format!("{event:?} where {now} is held")),
+            _ => return Err(format!("{event:?} where {current} is held")),
         }
     }
     Ok(())
@@ -215,14 +215,14 @@ fn explain(events: &[Edn]) -> Result<(), String> {
 /// A recorded run makes its calls sequentially, so the exported lines must replay correctly in file order.
 #[tokio::test]
 async fn the_exported_register_values_replay_in_order() {
-    let scene = RecordedRun::play(5, 150).await;
-    let text = to_registers_edn(scene.journal.operations(), &scene.registers);
-    let mut events: Vec<Edn> = text.lines().map(Edn::of).collect();
-    assert_eq!(explain(&events), Ok(()));
-    let is_read = |event: &&mut Edn| event.at("f").keyword() == "read" && event.at("type").keyword() == "ok";
+    let run = RecordedRun::play(5, 150).await;
+    let text = to_registers_edn(run.journal.operations(), &run.registers);
+    let mut events: Vec<Edn> = text.lines().map(Edn::parse).collect();
+    assert_eq!(replay_events(&events), Ok(()));
+    let is_read = |event: &&mut Edn| event.field("f").keyword() == "read" && event.field("type").keyword() == "ok";
     let Some(Edn::Map(fields)) = events.iter_mut().rfind(is_read) else { panic!("there are reads") };
     let value = fields.get_mut(&Edn::Keyword("value".to_owned())).unwrap();
     let Edn::Vector(items) = value else { panic!("a tuple") };
     items[1] = Edn::Integer(items[1].integer() + 1);
-    assert!(explain(&events).is_err(), "another value is noticed");
+    assert!(replay_events(&events).is_err(), "another value is noticed");
 }

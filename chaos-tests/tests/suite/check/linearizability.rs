@@ -15,66 +15,66 @@ fn value(number: u64) -> OutputId {
 
 /// Generates a linearizable register history. Each call takes effect at one instant between its invocation and its
 /// response, and the response is correct for that instant. The calls are sorted by these instants.
-fn history(seed: u64, calls: u64, clients: u64) -> Vec<CallInterval<RegisterCall>> {
-    let dice = SeededRng::new(seed);
-    let mut free = vec![0; usize::try_from(clients).unwrap()];
-    let mut moments: Vec<(u64, u64, u64)> = Vec::new();
+fn random_history(seed: u64, calls: u64, clients: u64) -> Vec<CallInterval<RegisterCall>> {
+    let rng = SeededRng::new(seed);
+    let mut next_free_at = vec![0; usize::try_from(clients).unwrap()];
+    let mut timings: Vec<(u64, u64, u64)> = Vec::new();
     for call in 0..calls {
         let client = usize::try_from(call % clients).unwrap();
-        let invoked = free[client] + dice.between(0..=5);
-        let moment = invoked + dice.between(0..=10);
-        let answered = moment + dice.between(0..=10);
-        free[client] = answered + 1;
-        moments.push((moment, invoked, answered));
+        let invoked = next_free_at[client] + rng.between(0..=5);
+        let effective_at = invoked + rng.between(0..=10);
+        let responded = effective_at + rng.between(0..=10);
+        next_free_at[client] = responded + 1;
+        timings.push((effective_at, invoked, responded));
     }
-    moments.sort_unstable();
+    timings.sort_unstable();
     let mut state = None;
     let mut last_seen = value(0);
     let at = Duration::from_millis;
-    moments
+    timings
         .into_iter()
         .enumerate()
-        .map(|(number, (_, invoked, answered))| {
+        .map(|(number, (_, invoked, responded))| {
             let to = value(u64::try_from(number).unwrap() + 1);
-            let call = match (state, dice.between(0..=2)) {
+            let call = match (state, rng.between(0..=2)) {
                 (None, _) => RegisterCall::Create { to },
                 (Some(_), 0) => RegisterCall::Read(state),
                 (Some(now), choice) => {
                     let from = if choice == 1 { now } else { last_seen };
-                    RegisterCall::Replace { from, to, happened: Some(from == now) }
+                    RegisterCall::Replace { from, to, succeeded: Some(from == now) }
                 }
             };
             let before = state;
             state = Register.step(&state, &call).unwrap();
-            if dice.chance(500) {
+            if rng.chance(500) {
                 last_seen = before.unwrap_or(last_seen);
             }
-            let lost = dice.chance(80) && matches!(call, RegisterCall::Replace { .. });
+            let lost = rng.chance(80) && matches!(call, RegisterCall::Replace { .. });
             let call = match call {
-                RegisterCall::Replace { from, to, .. } if lost => RegisterCall::Replace { from, to, happened: None },
+                RegisterCall::Replace { from, to, .. } if lost => RegisterCall::Replace { from, to, succeeded: None },
                 call @ (RegisterCall::Create { .. } | RegisterCall::Replace { .. } | RegisterCall::Read(_)) => call,
             };
-            CallInterval { invoked: at(invoked), answered: (!lost).then_some(at(answered)), call }
+            CallInterval { invoked_at: at(invoked), responded_at: (!lost).then_some(at(responded)), call }
         })
         .collect()
 }
 
 /// Whether this order explains the history, by the rules of the linear check.
 fn explains(history: &[CallInterval<RegisterCall>], order: &[usize]) -> bool {
-    let mut state = Register.initial();
+    let mut state = Register.initial_state();
     let mut latest = Duration::ZERO;
     for interval in order.iter().map(|call| &history[*call]) {
-        if interval.answered.is_some_and(|answered| answered < latest) {
+        if interval.responded_at.is_some_and(|responded| responded < latest) {
             return false;
         }
-        latest = latest.max(interval.invoked);
+        latest = latest.max(interval.invoked_at);
         match Register.step(&state, &interval.call) {
             Some(after) => state = after,
             None => return false,
         }
     }
     let missing = (0..history.len()).filter(|call| !order.contains(call));
-    missing.map(|call| &history[call]).all(|interval| interval.answered.is_none())
+    missing.map(|call| &history[call]).all(|interval| interval.responded_at.is_none())
 }
 
 fn any_order_explains(history: &[CallInterval<RegisterCall>], order: &mut Vec<usize>) -> bool {
@@ -95,11 +95,11 @@ fn any_order_explains(history: &[CallInterval<RegisterCall>], order: &mut Vec<us
 }
 
 /// Falsifies one response.
-fn corrupt(history: &mut [CallInterval<RegisterCall>], dice: &SeededRng) {
-    let position = usize::try_from(dice.between(0..=u64::try_from(history.len() - 1).unwrap())).unwrap();
+fn corrupt(history: &mut [CallInterval<RegisterCall>], rng: &SeededRng) {
+    let position = usize::try_from(rng.between(0..=u64::try_from(history.len() - 1).unwrap())).unwrap();
     match &mut history[position].call {
-        RegisterCall::Replace { happened: Some(happened), .. } => *happened = !*happened,
-        RegisterCall::Read(found) => *found = Some(value(dice.between(1..=8))),
+        RegisterCall::Replace { succeeded: Some(happened), .. } => *happened = !*happened,
+        RegisterCall::Read(found) => *found = Some(value(rng.between(1..=8))),
         RegisterCall::Create { .. } | RegisterCall::Replace { .. } => {}
     }
 }
@@ -107,7 +107,7 @@ fn corrupt(history: &mut [CallInterval<RegisterCall>], dice: &SeededRng) {
 #[test]
 fn the_search_finds_a_valid_order_for_a_linearizable_history() {
     for seed in 0..200 {
-        let history = history(seed, 60, 5);
+        let history = random_history(seed, 60, 5);
         let order: Vec<usize> = (0..history.len()).collect();
         assert!(explains(&history, &order), "seed {seed}: the history was made in this order");
         match search(&Register, &history, 1_000_000) {
@@ -123,7 +123,7 @@ fn the_search_finds_a_valid_order_for_a_linearizable_history() {
 fn the_search_agrees_with_trying_every_order() {
     let mut impossible = 0;
     for seed in 0..400 {
-        let mut history = history(seed, 6, 3);
+        let mut history = random_history(seed, 6, 3);
         corrupt(&mut history, &SeededRng::new(seed + 10_000));
         let found = search(&Register, &history, 1_000_000);
         let possible = any_order_explains(&history, &mut Vec::new());
@@ -135,6 +135,6 @@ fn the_search_agrees_with_trying_every_order() {
 
 #[test]
 fn a_search_beyond_its_step_limit_is_undecided() {
-    let history = history(1, 60, 5);
+    let history = random_history(1, 60, 5);
     assert_eq!(search(&Register, &history, 10), SearchResult::Undecided);
 }

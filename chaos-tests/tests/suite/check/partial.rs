@@ -13,9 +13,9 @@ use super::recorded_run::RecordedRun;
 const HOUR_MS: u64 = 3_600_000;
 
 /// A replay that starts after the first batch, which holds only another client's transaction.
-fn after_first(batches: &[OrderedBatch], keep_history_ms: Option<u64>) -> LogReplay {
+fn replay_after_first_batch(batches: &[OrderedBatch], keep_history_ms: Option<u64>) -> LogReplay {
     let configuration = Configuration { keep_history_ms, protocol: Protocol::NEWEST, ..Configuration::genesis() };
-    LogReplay::after(batches[0].head, &GovernedSettings::ungoverned(&configuration, [0; 16], [], None))
+    LogReplay::starting_after(batches[0].head, &GovernedSettings::ungoverned(&configuration, [0; 16], [], None))
 }
 
 #[tokio::test]
@@ -24,7 +24,7 @@ async fn other_traffic_hides_no_lost_transaction() {
     let violated = |batches: &[OrderedBatch]| {
         let mut findings = CheckResults::default();
         order::check_with_model(
-            after_first(batches, None),
+            replay_after_first_batch(batches, None),
             &batches[1..],
             journal.operations(),
             &Limits::V1,
@@ -58,7 +58,7 @@ async fn pruning_explains_an_unknown_input_only_after_the_retention_period_and_n
         (Some(2 * HOUR_MS), HOUR_MS, &unknown, Some(Property::Outcomes)),
         (None, 3 * HOUR_MS, &unknown, Some(Property::Outcomes)),
     ] {
-        let mut replay = after_first(&batches, keep_ms);
+        let mut replay = replay_after_first_batch(&batches, keep_ms);
         batches[1..index].iter().for_each(|batch| replay.apply(batch, &Limits::V1).unwrap());
         let mut late = batches[index].clone();
         let (mut transaction, record) = (late.transactions[0].transaction().clone(), &mut late.records[0]);

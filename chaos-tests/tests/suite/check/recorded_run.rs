@@ -34,7 +34,7 @@ fn at(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
 
-fn reported(outcome: &Outcome) -> ReportedOutcome {
+fn reported_outcome(outcome: &Outcome) -> ReportedOutcome {
     match outcome {
         Outcome::Committed { record, .. } | Outcome::Rejected { record: Some(record), .. } => {
             ReportedOutcome::Sequenced(record.clone())
@@ -62,7 +62,7 @@ impl RecordedRun {
         Self::play_with(seed, submissions, RunKind::Shared).await
     }
 
-    async fn play_with(seed: u64, submissions: u64, scene: RunKind) -> Self {
+    async fn play_with(seed: u64, submissions: u64, kind: RunKind) -> Self {
         let ledger = LocalLedger::new("scene");
         let client = ledger.client();
         let identity = client.cluster().await.unwrap().identity;
@@ -70,10 +70,10 @@ impl RecordedRun {
         let mut journal = Journal::default();
         let mut submitted = std::collections::BTreeMap::new();
         let mut now = 0;
-        let mut next: Vec<Vec<Transaction>> = market.preparations().into_iter().map(|one| vec![one]).collect();
+        let mut next: Vec<Vec<Transaction>> = market.setup_transactions().into_iter().map(|one| vec![one]).collect();
         let other = WorkloadMarket::new(&SeededRng::new(!seed), ledger.clock(), identity);
         for round in 0..submissions {
-            if scene == RunKind::Shared {
+            if kind == RunKind::Shared {
                 ledger.clock().advance(Duration::from_secs(1));
                 assert!(
                     client
@@ -87,31 +87,35 @@ impl RecordedRun {
                     members.iter().map(|member| SignedTransaction::decode(member.encode().into()).unwrap()).collect();
                 let bytes: Vec<Bytes> = signed.iter().map(|member| member.bytes().clone()).collect();
                 let ids = signed.iter().map(SignedTransaction::id).collect();
-                let answers = vec![None; members.len()];
-                let ticket = journal.invoke(1, at(now), ClientCall::Submission { members: bytes, ids, answers });
+                let unknown_outcomes = vec![None; members.len()];
+                let ticket = journal.invoke(
+                    1,
+                    at(now),
+                    ClientCall::Submission { members: bytes, ids, responses: unknown_outcomes },
+                );
                 let outcomes = client.submit_group(&signed).await;
-                let reported: Vec<Option<ReportedOutcome>> = outcomes.iter().map(reported).map(Some).collect();
-                assert!(journal.learn(ticket, at(now + 5), &reported).unwrap());
-                market.learn(&members, &reported);
+                let reported: Vec<Option<ReportedOutcome>> = outcomes.iter().map(reported_outcome).map(Some).collect();
+                assert!(journal.record_outcomes(ticket, at(now + 5), &reported).unwrap());
+                market.record_outcomes(&members, &reported);
                 submitted
                     .extend(members.into_iter().map(|member| (member.id(), ReceivedTransaction::encode(member).0)));
-                let party = market.some_holder();
-                let call = ClientCall::Read { party, level: ConsistencyLevel::Linearizable, found: None };
+                let party = market.random_holder();
+                let call = ClientCall::Read { party, level: ConsistencyLevel::Linearizable, result: None };
                 let ticket = journal.invoke(2, at(now + 6), call);
-                let held = client.holdings(&party, None, 1_000, Consistency::Linearizable).await.unwrap();
-                let outputs = held.outputs.iter().map(|output| output.id).collect();
-                journal.read(
+                let holdings = client.holdings(&party, None, 1_000, Consistency::Linearizable).await.unwrap();
+                let outputs = holdings.outputs.iter().map(|output| output.id).collect();
+                journal.record_read(
                     ticket,
                     at(now + 8),
-                    ReadResult { head: held.head, outputs, complete: held.next.is_none() },
+                    ReadResult { head: holdings.head, outputs, complete: holdings.next.is_none() },
                 );
                 now += 10;
             }
             next = market.draw();
-            if scene == RunKind::Contended && round % 10 == 9 {
+            if kind == RunKind::Contended && round % 10 == 9 {
                 // Create one more write than there are registers before any of them completes, so that two spend the
                 // same position.
-                (0..=market.registers().len()).for_each(|_| next.extend(market.draw_of(&[TradeKind::Register])));
+                (0..=market.registers().len()).for_each(|_| next.extend(market.draw_from(&[TradeKind::Register])));
             }
         }
         let head = client.position(Consistency::Local).await.unwrap();

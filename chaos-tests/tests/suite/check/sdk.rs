@@ -67,15 +67,18 @@ impl History {
     }
 
     #[track_caller]
-    fn passes(&self) {
+    fn assert_passes(&self) {
         assert_eq!(check(&self.log, &self.calls).violations(), []);
     }
 
     #[track_caller]
-    fn violates(&self, property: Property, words: &str) {
+    fn assert_violates(&self, property: Property, expected_message: &str) {
         let findings = check(&self.log, &self.calls);
         let found = findings.violations();
-        assert!(found.iter().any(|it| it.property == property && it.what.contains(words)), "{found:#?}");
+        assert!(
+            found.iter().any(|it| it.property == property && it.description.contains(expected_message)),
+            "{found:#?}"
+        );
     }
 }
 
@@ -99,20 +102,22 @@ fn read(method: SdkMethod, reference: &str) -> SdkRequest {
     SdkRequest::new(method, "alice", reference, &[])
 }
 
-fn after(index: usize) -> SdkRequest {
+fn events_after(index: usize) -> SdkRequest {
     SdkRequest { options: SdkOptions { after: Some(index.to_string()), ..SdkOptions::default() }, ..read(Events, "") }
 }
 
-fn logged(index: usize) -> SdkSettlement {
+fn logged_settlement(index: usize) -> SdkSettlement {
     History::accepted().log.events.remove(index).settlement
 }
 
 fn repeat(index: usize) -> SdkResult {
-    SdkResult::Settlement(SdkSettlement { repeat: true, ..logged(index) })
+    SdkResult::Settlement(SdkSettlement { repeat: true, ..logged_settlement(index) })
 }
 
 fn events(indexes: &[usize]) -> SdkResult {
-    SdkResult::Events(indexes.iter().map(|it| SdkEvent { settlement: logged(*it), cursor: it.to_string() }).collect())
+    SdkResult::Events(
+        indexes.iter().map(|it| SdkEvent { settlement: logged_settlement(*it), cursor: it.to_string() }).collect(),
+    )
 }
 
 fn error(kind: &str, code: u16) -> SdkResult {
@@ -121,41 +126,47 @@ fn error(kind: &str, code: u16) -> SdkResult {
 
 #[test]
 fn funds_move_once_and_only_as_requested() {
-    History::accepted().passes();
-    History::paid().change(|it| it.commit(pay("P", 60), EventKind::Paid)).violates(AtMostOnce, "twice");
-    History::paid().change(|it| it.log.unexplained_batches.push(3)).violates(AtMostOnce, "without a reference");
-    History::accepted().change(|it| it.log.events[3].settlement.references.clear()).violates(AtMostOnce, "lacks");
-    History::paid().change(|it| it.calls[1].request = pay("P", 6)).violates(AsInstructed, "no call had requested");
+    History::accepted().assert_passes();
+    History::paid().change(|it| it.commit(pay("P", 60), EventKind::Paid)).assert_violates(AtMostOnce, "twice");
+    History::paid().change(|it| it.log.unexplained_batches.push(3)).assert_violates(AtMostOnce, "without a reference");
+    History::accepted()
+        .change(|it| it.log.events[3].settlement.references.clear())
+        .assert_violates(AtMostOnce, "lacks");
+    History::paid()
+        .change(|it| it.calls[1].request = pay("P", 6))
+        .assert_violates(AsInstructed, "no call had requested");
 }
 
 #[test]
 fn a_repeat_returns_the_original_and_other_content_conflicts() {
-    History::paid().call(pay("P", 60), repeat(1)).call(pay("P", 61), error("reference_conflict", 419)).passes();
-    for (request, result, words) in [
+    History::paid().call(pay("P", 60), repeat(1)).call(pay("P", 61), error("reference_conflict", 419)).assert_passes();
+    for (request, result, expected_message) in [
         (pay("P", 60), error("rejected", 400), "had been used before the call"),
         (pay("P", 60), error("reference_conflict", 419), "no different settlement"),
-        (pay("P", 60), SdkResult::Settlement(logged(1)), "not marked as a repeat"),
+        (pay("P", 60), SdkResult::Settlement(logged_settlement(1)), "not marked as a repeat"),
         (pay("P", 61), repeat(1), "different content"),
         (pay("Q", 60), repeat(1), "did not have that state"),
     ] {
-        History::paid().call(request, result).violates(CorrectResponses, words);
+        History::paid().call(request, result).assert_violates(CorrectResponses, expected_message);
     }
 }
 
 #[test]
 fn only_a_call_without_a_definite_failure_may_take_effect() {
-    History::paid().change(|it| it.calls[1].result = None).passes();
-    History::paid().change(|it| it.calls[1].result = Some(error("outcome_unknown", 304))).passes();
+    History::paid().change(|it| it.calls[1].result = None).assert_passes();
+    History::paid().change(|it| it.calls[1].result = Some(error("outcome_unknown", 304))).assert_passes();
     for denial in [error("rejected", 400), error("unavailable", 317)] {
-        History::paid().change(|it| it.calls[1].result = Some(denial)).violates(CorrectResponses, "reported no effect");
+        History::paid()
+            .change(|it| it.calls[1].result = Some(denial))
+            .assert_violates(CorrectResponses, "reported no effect");
     }
 }
 
 #[test]
 fn a_failure_needs_a_true_reason() {
-    History::paid().call(pay("Q", 41), error("rejected", 400)).passes();
-    History::accepted().call(trade(Withdraw, "alice"), error("rejected", 213)).passes();
-    for (request, result, words) in [
+    History::paid().call(pay("Q", 41), error("rejected", 400)).assert_passes();
+    History::accepted().call(trade(Withdraw, "alice"), error("rejected", 213)).assert_passes();
+    for (request, result, expected_message) in [
         (pay("Q", 40), error("rejected", 400), "did not apply"),
         (pay("Q", 1), error("rejected", 206), "contention"),
         (pay("Q", 1), error("invalid", 307), "was valid"),
@@ -166,7 +177,7 @@ fn a_failure_needs_a_true_reason() {
         (trade(Accept, "bob"), error("rejected", 432), "did not apply"),
         (trade(Reject, "bob"), error("rejected", 213), "did not apply"),
     ] {
-        History::proposed().call(request, result).violates(CorrectResponses, words);
+        History::proposed().call(request, result).assert_violates(CorrectResponses, expected_message);
     }
 }
 
@@ -177,32 +188,32 @@ fn not_after_limits_commits_and_makes_a_rejection_final() {
         ..pay("Q", 1)
     };
     let commit = |not_after| move |it: &mut History| it.commit(until(not_after), EventKind::Paid);
-    History::paid().change(commit(3_001)).passes();
-    History::paid().change(commit(3_000)).violates(AsInstructed, "despite its not_after");
-    History::paid().call(until(2_000), error("rejected", 200)).passes();
+    History::paid().change(commit(3_001)).assert_passes();
+    History::paid().change(commit(3_000)).assert_violates(AsInstructed, "despite its not_after");
+    History::paid().call(until(2_000), error("rejected", 200)).assert_passes();
     History::paid()
         .call(until(3_001), error("rejected", 200))
         .change(commit(3_001))
-        .violates(CorrectResponses, "did not apply");
+        .assert_violates(CorrectResponses, "did not apply");
 }
 
 #[test]
 fn a_read_is_neither_stale_nor_ahead_of_the_log() {
     let mut history = History::paid();
-    history.call(read(Lookup, "P"), SdkResult::Unused).violates(CorrectResponses, "had been used");
-    history.change(|it| it.calls[1].answered = Some(99)).passes();
-    History::accepted().call(read(Lookup, "T"), repeat(3)).passes();
-    History::accepted().call(read(Lookup, "T"), repeat(2)).violates(CorrectResponses, "did not have that state");
+    history.call(read(Lookup, "P"), SdkResult::Unused).assert_violates(CorrectResponses, "had been used");
+    history.change(|it| it.calls[1].answered = Some(99)).assert_passes();
+    History::accepted().call(read(Lookup, "T"), repeat(3)).assert_passes();
+    History::accepted().call(read(Lookup, "T"), repeat(2)).assert_violates(CorrectResponses, "did not have that state");
     let mut history = History::proposed();
-    let expired = SdkResult::Settlement(SdkSettlement { state: SdkState::Expired, ..logged(2) });
-    history.call(read(Wait, "T"), expired).violates(CorrectResponses, "did not have that state");
-    history.change(|it| it.log.end_ms = 10_000).passes();
+    let expired = SdkResult::Settlement(SdkSettlement { state: SdkState::Expired, ..logged_settlement(2) });
+    history.call(read(Wait, "T"), expired).assert_violates(CorrectResponses, "did not have that state");
+    history.change(|it| it.log.end_ms = 10_000).assert_passes();
     let balance = |available| SdkResult::Balances(vec![SdkBalance { available: amount(available), locked: amount(5) }]);
-    History::proposed().call(read(Balances, ""), balance(35)).passes();
+    History::proposed().call(read(Balances, ""), balance(35)).assert_passes();
     for wrong in [95, 34] {
         let mut history = History::proposed();
         history.call(read(Balances, ""), balance(wrong)).commit(pay("Q", 1), EventKind::Paid);
-        history.violates(Property::Balances, "did not have these balances");
+        history.assert_violates(Property::Balances, "did not have these balances");
     }
 }
 
@@ -210,16 +221,16 @@ fn a_read_is_neither_stale_nor_ahead_of_the_log() {
 fn a_stream_has_no_gaps_or_duplicates() {
     let resumed = |result| {
         let mut history = History::accepted();
-        history.call(read(Events, ""), events(&[0, 1])).call(after(1), result);
+        history.call(read(Events, ""), events(&[0, 1])).call(events_after(1), result);
         history
     };
-    resumed(events(&[2, 3])).passes();
-    resumed(events(&[3])).violates(Delivery, "the stream skipped");
-    resumed(events(&[1, 2])).violates(Delivery, "precedes the cursor");
-    resumed(error("pruned", 308)).violates(Delivery, "retains all events");
-    resumed(error("pruned", 308)).change(|it| it.log.pruned_through = 3).passes();
-    History::paid().call(read(Events, ""), events(&[1])).violates(Delivery, "the stream skipped");
-    History::paid().call(read(Events, ""), events(&[0, 1, 2])).violates(Delivery, "no such event");
+    resumed(events(&[2, 3])).assert_passes();
+    resumed(events(&[3])).assert_violates(Delivery, "the stream skipped");
+    resumed(events(&[1, 2])).assert_violates(Delivery, "precedes the cursor");
+    resumed(error("pruned", 308)).assert_violates(Delivery, "retains all events");
+    resumed(error("pruned", 308)).change(|it| it.log.pruned_through = 3).assert_passes();
+    History::paid().call(read(Events, ""), events(&[1])).assert_violates(Delivery, "the stream skipped");
+    History::paid().call(read(Events, ""), events(&[0, 1, 2])).assert_violates(Delivery, "no such event");
 }
 
 #[test]
@@ -236,9 +247,9 @@ fn only_the_counterparty_of_a_pruned_proposal_may_miss_its_expiry() {
         history.call(SdkRequest::new(Events, party, "", &[]), read);
         history
     };
-    skipping("bob", &[1, 2, 4], 3).passes();
-    skipping("bob", &[1, 2, 4], 2).violates(Delivery, "the stream skipped");
-    skipping("alice", &[0, 1, 2, 4], 3).violates(Delivery, "the stream skipped");
+    skipping("bob", &[1, 2, 4], 3).assert_passes();
+    skipping("bob", &[1, 2, 4], 2).assert_violates(Delivery, "the stream skipped");
+    skipping("alice", &[0, 1, 2, 4], 3).assert_violates(Delivery, "the stream skipped");
 }
 
 #[test]

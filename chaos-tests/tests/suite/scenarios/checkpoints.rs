@@ -19,7 +19,7 @@ use tempfile::TempDir;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::{SECOND, Scenario, TICK, Verdict, require, scenarios, within};
+use super::{SECOND, Scenario, TICK, Verdict, becomes_true_within, require, scenarios};
 
 scenarios! {
     a_prover_that_ran_ahead_of_its_attestations_resumes, NeededCheckpointDeleted => "PositionUnavailable";
@@ -121,11 +121,11 @@ impl ProvedLedger {
     }
 
     /// Creates a ledger whose prover is running and whose pruning follows the attestations.
-    async fn pruning(seed: u64) -> Result<Self, String> {
+    async fn with_pruning(seed: u64) -> Result<Self, String> {
         let mut ledger = Self::new(seed).await;
         ledger.start().await;
         ledger.add_batches(RETENTION_BATCHES + 5).await;
-        ledger.catches_up().await?;
+        ledger.await_catch_up().await?;
         Ok(ledger)
     }
 
@@ -138,7 +138,10 @@ impl ProvedLedger {
     }
 
     async fn configure(&self, change: ConfigurationChange) {
-        self.scenario.on(1, async move |it| it.configure(change, Instant::now() + SECOND * 10).await).await.unwrap();
+        self.scenario
+            .run_on(1, async move |it| it.configure(change, Instant::now() + SECOND * 10).await)
+            .await
+            .unwrap();
     }
 
     /// Adds one batch per second.
@@ -151,7 +154,7 @@ impl ProvedLedger {
     }
 
     async fn start(&mut self) {
-        let Scenario { parts, cluster, .. } = &self.scenario;
+        let Scenario { fixture: parts, cluster, .. } = &self.scenario;
         let node = |id| -> (String, Arc<dyn LedgerApi>) {
             let node = SimNodeApi::new(&parts.network, cluster, &Address::new("prover:7600"), id);
             (format!("node-{id}"), Arc::new(DelayedNode { node, delays: Arc::clone(&self.delays) }))
@@ -159,8 +162,8 @@ impl ProvedLedger {
         let dependencies = AttesterDependencies {
             nodes: cluster.nodes().into_iter().map(node).collect(),
             clock: Arc::new(NodeClock::exact(&parts.world)),
-            entropy: Arc::new(parts.world.branch()),
-            judged_at_once: true,
+            entropy: Arc::new(parts.world.fork()),
+            checks_synchronously: true,
             peers: Vec::new(),
             archive: None,
         };
@@ -199,7 +202,10 @@ impl ProvedLedger {
     /// Commits an attestation that lets the ledger prune everything that was attested before.
     async fn commit(&self, attestation: Vec<u8>) -> Verdict {
         let attested = self.state().proof_status().attested_batch;
-        self.scenario.on(1, async move |it| it.attest(attestation, Instant::now() + SECOND * 10).await).await.unwrap();
+        self.scenario
+            .run_on(1, async move |it| it.attest(attestation, Instant::now() + SECOND * 10).await)
+            .await
+            .unwrap();
         sleep(SECOND).await;
         require(
             self.state().earliest_evidence_batch() > attested + 1,
@@ -216,14 +222,14 @@ impl ProvedLedger {
         obstacles
     }
 
-    fn checkpoints(&self) -> usize {
+    fn checkpoint_count(&self) -> usize {
         let paths = fs::read_dir(self.directory.path()).unwrap().map(|entry| entry.unwrap().path());
         paths.filter(|path| path.extension().is_some_and(|it| it == "copy")).count()
     }
 
     /// Waits until every batch is attested and pruning has followed.
-    async fn catches_up(&self) -> Verdict {
-        let (state, stuck) = (self.state(), || self.attester().metrics().stuck);
+    async fn await_catch_up(&self) -> Verdict {
+        let (state, stuck) = (self.state(), || self.attester().metrics().stuck_reason);
         let has_ended = || state.proof_status().attested_batch == state.head().batch || stuck().is_some();
         self.scenario.eventually("the prover does not catch up", has_ended).await?;
         stuck().map_or(Ok(()), Err)?;
@@ -232,42 +238,45 @@ impl ProvedLedger {
 }
 
 async fn a_prover_that_ran_ahead_of_its_attestations_resumes(seed: u64) -> Verdict {
-    let mut ledger = ProvedLedger::pruning(seed).await?;
+    let mut ledger = ProvedLedger::with_pruning(seed).await?;
     let attestation = ledger.crash_ahead_of_attestation().await;
     ledger.commit(attestation).await?;
     ledger.start().await;
-    ledger.catches_up().await
+    ledger.await_catch_up().await
 }
 
 async fn a_prover_resumes_if_its_attestation_commits_during_the_restart(seed: u64) -> Verdict {
-    let mut ledger = ProvedLedger::pruning(seed).await?;
+    let mut ledger = ProvedLedger::with_pruning(seed).await?;
     let attestation = ledger.crash_ahead_of_attestation().await;
     ledger.delays.evidence.send_replace(true);
     ledger.start().await;
-    require(within(SECOND, || ledger.attester().metrics().configured).await, "the prover reads no status")?;
+    require(
+        becomes_true_within(SECOND, || ledger.attester().metrics().configured).await,
+        "the prover reads no status",
+    )?;
     ledger.commit(attestation).await?;
     ledger.delays.evidence.send_replace(false);
-    ledger.catches_up().await
+    ledger.await_catch_up().await
 }
 
 async fn a_prover_that_could_not_write_checkpoints_resumes(seed: u64) -> Verdict {
-    let mut ledger = ProvedLedger::pruning(seed).await?;
+    let mut ledger = ProvedLedger::with_pruning(seed).await?;
     let obstacles = ledger.break_disk();
     ledger.add_batches(2 * RETENTION_BATCHES).await;
     ledger.crash().await;
     obstacles.iter().for_each(|path| fs::remove_dir(path).unwrap());
     ledger.add_batches(1).await;
     ledger.start().await;
-    ledger.catches_up().await
+    ledger.await_catch_up().await
 }
 
 async fn a_prover_continues_without_a_restart_once_its_disk_recovers(seed: u64) -> Verdict {
-    let ledger = ProvedLedger::pruning(seed).await?;
+    let ledger = ProvedLedger::with_pruning(seed).await?;
     let obstacles = ledger.break_disk();
     ledger.add_batches(3 * RETENTION_BATCHES).await;
-    require(ledger.state().held_back_batches() > 0, "pruning does not wait for the disk")?;
+    require(ledger.state().batches_held_for_provers() > 0, "pruning does not wait for the disk")?;
     obstacles.iter().for_each(|path| fs::remove_dir(path).unwrap());
-    ledger.catches_up().await
+    ledger.await_catch_up().await
 }
 
 /// A prover with a new key writes no checkpoint before its first attestation, because a restart would skip the batches
@@ -284,7 +293,7 @@ async fn a_new_prover_attests_only_what_it_can_resume_after(seed: u64) -> Verdic
         }
     }
     let attestation: Attestation = borsh::from_slice(&ledger.last_delayed_attestation()).unwrap();
-    require(ledger.checkpoints() == 0, "a checkpoint precedes the first attestation")?;
+    require(ledger.checkpoint_count() == 0, "a checkpoint precedes the first attestation")?;
     require(
         attestation.findings.statement.last_batch == last_unpruned,
         "pruning is allowed without a checkpoint",
@@ -292,20 +301,20 @@ async fn a_new_prover_attests_only_what_it_can_resume_after(seed: u64) -> Verdic
     ledger.delay_attestations(false);
     // the ledger retains a new key's starting point for one more period
     ledger.add_batches(2 * RETENTION_BATCHES).await;
-    ledger.catches_up().await?;
+    ledger.await_catch_up().await?;
     ledger.crash().await;
     ledger.add_batches(1).await;
     ledger.start().await;
-    ledger.catches_up().await
+    ledger.await_catch_up().await
 }
 
 async fn delayed_attestations_do_not_fill_the_disk_with_checkpoints(seed: u64) -> Verdict {
-    let ledger = ProvedLedger::pruning(seed).await?;
+    let ledger = ProvedLedger::with_pruning(seed).await?;
     ledger.delay_attestations(true);
     ledger.add_batches(6 * RETENTION_BATCHES).await;
-    require(ledger.checkpoints() == 9, &format!("there are {} checkpoints", ledger.checkpoints()))?;
+    require(ledger.checkpoint_count() == 9, &format!("there are {} checkpoints", ledger.checkpoint_count()))?;
     ledger.delay_attestations(false);
-    ledger.catches_up().await?;
+    ledger.await_catch_up().await?;
     ledger.add_batches(RETENTION_BATCHES).await;
-    require(ledger.checkpoints() == 2, &format!("{} checkpoints remain", ledger.checkpoints()))
+    require(ledger.checkpoint_count() == 2, &format!("{} checkpoints remain", ledger.checkpoint_count()))
 }

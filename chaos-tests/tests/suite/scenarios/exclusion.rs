@@ -29,34 +29,34 @@ impl Scenario {
     /// Restores a backup of node 1 for a spare machine.
     pub(super) async fn restore(&self, id: NodeId) -> SimDisk {
         let (disk, log, state) = self.cluster.copy_state(1).await.unwrap();
-        let (address, entropy) = (self.cluster.address(id), self.parts.world.branch());
+        let (address, entropy) = (self.cluster.address(id), self.fixture.world.fork());
         node::backup::continue_ledger(&state, &*log, id, address, &entropy).await.unwrap();
         disk
     }
 
     /// Starts a node outside the cluster's control, with these `--members`.
-    async fn start_outsider(&self, id: NodeId, disk: &SimDisk, listed: &[NodeId]) -> (TaskGroup, Replica) {
-        self.start_outsider_with(id, disk, listed, Arc::new(NodeClock::exact(&self.parts.world))).await
+    async fn start_outsider(&self, id: NodeId, disk: &SimDisk, members: &[NodeId]) -> (TaskGroup, Replica) {
+        self.start_outsider_with(id, disk, members, Arc::new(NodeClock::exact(&self.fixture.world))).await
     }
 
     pub(super) async fn start_outsider_with(
         &self,
         id: NodeId,
         disk: &SimDisk,
-        listed: &[NodeId],
+        members: &[NodeId],
         clock: Arc<NodeClock>,
     ) -> (TaskGroup, Replica) {
-        let (world, network, address) = (&self.parts.world, &self.parts.network, self.cluster.address(id));
+        let (world, network, address) = (&self.fixture.world, &self.fixture.network, self.cluster.address(id));
         let mut options = self.cluster.replica_options(id);
-        options.peers.listed =
-            listed.iter().map(|node| (*node, self.cluster.address(*node))).collect::<BTreeMap<_, _>>();
+        options.peers.configured_members =
+            members.iter().map(|node| (*node, self.cluster.address(*node))).collect::<BTreeMap<_, _>>();
         let ((log, volume), group) = (disk.mount(), TaskGroup::new());
         let dependencies = ReplicaDependencies {
             link_activity: Default::default(),
             transport: network.endpoint(address.clone()),
             compute: Arc::new(Inline),
             integrity: Integrity::load(id, volume, clock.clone()).unwrap(),
-            entropy: Arc::new(world.branch()),
+            entropy: Arc::new(world.fork()),
             clock,
             log,
         };
@@ -74,7 +74,7 @@ impl Scenario {
         let newer = std::iter::successors(protocol.next(), |version| version.next());
         for version in newer.take_while(|version| seed == 1 && *version <= Protocol::NEWEST) {
             let change = ConfigurationChange::RaiseProtocol(version);
-            scenario.on(1, async |it| it.configure(change, Instant::now() + SECOND).await.unwrap()).await;
+            scenario.run_on(1, async |it| it.configure(change, Instant::now() + SECOND).await.unwrap()).await;
         }
         scenario.start_outsider(4, &disk, &[1, 2, 3]).await;
         sleep(SECOND).await;
@@ -84,12 +84,12 @@ impl Scenario {
 
 async fn a_restored_node_is_not_added(seed: u64) -> Verdict {
     let scenario = Scenario::with_restored_node(seed).await;
-    let [leader, ..] = scenario.roles;
-    scenario.start_outsider(5, &SimDisk::new(&scenario.parts.world, "empty", None), &[]).await;
+    let [leader, ..] = scenario.leader_and_followers;
+    scenario.start_outsider(5, &SimDisk::new(&scenario.fixture.world, "empty", None), &[]).await;
     let add = async |node| {
         let (_, api) = scenario.cluster.api(leader).unwrap();
         let change = MemberChange::AddLearner { node, address: scenario.cluster.address(node) };
-        scenario.on(leader, async move |_| api.change_members(&change).await).await
+        scenario.run_on(leader, async move |_| api.change_members(&change).await).await
     };
     require(
         add(4).await.is_err_and(|problem| problem.message.contains("different history")),
@@ -102,7 +102,7 @@ async fn a_restored_node_is_not_added(seed: u64) -> Verdict {
 /// Adds the restored node directly at the sequencer, as if it had been added before it was started.
 async fn a_restored_learner_stops_no_voter(seed: u64) -> Verdict {
     let scenario = Scenario::with_restored_node(seed).await;
-    let ([leader, ..], address) = (scenario.roles, scenario.cluster.address(4));
+    let ([leader, ..], address) = (scenario.leader_and_followers, scenario.cluster.address(4));
     let (group, replica) = scenario.cluster.replica(leader).unwrap();
     drop(group.spawn(async move { replica.sequencer().add_learner(4, address).await }));
     scenario.never("a voter stops", || scenario.cluster.replicas().len() < 3).await?;
@@ -111,37 +111,37 @@ async fn a_restored_learner_stops_no_voter(seed: u64) -> Verdict {
 
 async fn a_removal_needs_a_majority_of_the_other_voters(seed: u64) -> Verdict {
     let scenario = Scenario::begin(seed, |_| {}).await;
-    let [leader, other, removed] = scenario.roles;
+    let [leader, other, removed] = scenario.leader_and_followers;
     scenario.cluster.crash(removed);
-    scenario.on(leader, async move |it| it.sequencer().remove(removed).await.unwrap()).await;
+    scenario.run_on(leader, async move |it| it.sequencer().remove(removed).await.unwrap()).await;
     sleep(SECOND).await;
     scenario.cut(removed, other);
     let (_, replica) = scenario.start_outsider(removed, scenario.cluster.disk(removed), &[]).await;
     scenario.never("the node stops on one claim", || replica.is_removed()).await?;
     require(replica.peers().warnings().concat().contains("claims that node"), "the claim is not shown")?;
-    scenario.parts.network.heal();
+    scenario.fixture.network.heal();
     scenario.eventually("the node never stops", || replica.is_removed()).await
 }
 
 async fn parallel_restores_accept_no_writes(seed: u64) -> Verdict {
     let protocol = if seed == 2 { Protocol::NOTES } else { Protocol::NEWEST };
     let scenario = Scenario::begin(seed, |options| options.protocol = protocol).await;
-    let (disks, listed) = ([scenario.restore(4).await, scenario.restore(5).await], [1, 2, 3, 4, 5, 6]);
-    let (_, first) = scenario.start_outsider(4, &disks[0], &listed).await;
+    let (disks, members) = ([scenario.restore(4).await, scenario.restore(5).await], [1, 2, 3, 4, 5, 6]);
+    let (_, first) = scenario.start_outsider(4, &disks[0], &members).await;
     scenario.eventually("the old cluster or a silent member blocks", || first.restore_obstacle().is_none()).await?;
-    let (group, second) = scenario.start_outsider(5, &disks[1], &listed).await;
+    let (group, second) = scenario.start_outsider(5, &disks[1], &members).await;
     scenario.never("the second restore accepts writes", || second.restore_obstacle().is_none()).await?;
     group.abort_all();
-    scenario.parts.network.leave(&scenario.cluster.address(5));
+    scenario.fixture.network.leave(&scenario.cluster.address(5));
     let has_conflict = || matches!(first.restore_obstacle(), Some(RestoreObstacle::Conflict { other: 5, .. }));
     scenario.never("silence ends the conflict", || !has_conflict()).await?;
-    scenario.start_outsider(5, &SimDisk::new(&scenario.parts.world, "empty", None), &listed).await;
+    scenario.start_outsider(5, &SimDisk::new(&scenario.fixture.world, "empty", None), &members).await;
     scenario.eventually("an empty member blocks", || first.restore_obstacle().is_none()).await
 }
 
 async fn the_original_disk_returns_after_an_old_copy(seed: u64) -> Verdict {
     let scenario = Scenario::begin(seed, |options| options.first_election_grace = SECOND * 2).await;
-    let (cluster, [leader, unaware, id]) = (&scenario.cluster, scenario.roles);
+    let (cluster, [leader, unaware, id]) = (&scenario.cluster, scenario.leader_and_followers);
     let old = cluster.disk(id).copy("old");
     cluster.crash(unaware);
     scenario.commit_marker(leader).await?;
@@ -155,8 +155,8 @@ async fn the_original_disk_returns_after_an_old_copy(seed: u64) -> Verdict {
         cluster.start(id).await;
         sleep(SECOND).await;
     }
-    scenario.parts.network.heal();
+    scenario.fixture.network.heal();
     let is_registered = || cluster.replica(id).is_some_and(|(_, it)| it.peers().is_registered());
     scenario.eventually("the original is not registered", is_registered).await?;
-    scenario.converges(&scenario.roles).await
+    scenario.await_convergence(&scenario.leader_and_followers).await
 }

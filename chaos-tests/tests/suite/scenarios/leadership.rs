@@ -7,7 +7,7 @@ use node::api::admin::MemberChange;
 use sequencer::NodeId;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{SECOND, Scenario, TICK, Verdict, require, scenarios, within};
+use super::{SECOND, Scenario, TICK, Verdict, becomes_true_within, require, scenarios};
 
 scenarios! {
     a_leaving_leader_skips_dead_slow_and_corrupt_voters, SuccessorUnchecked => "does not lead";
@@ -23,23 +23,23 @@ const SLOW_SYNC: Duration = Duration::from_millis(400);
 
 impl Scenario {
     /// A cluster with production timers, in which the first preferred node leads.
-    pub(super) async fn preferring(seed: u64, nodes: u64, preferred: &[NodeId]) -> Self {
+    pub(super) async fn with_preferred_leaders(seed: u64, nodes: u64, preferred: &[NodeId]) -> Self {
         let scenario = Self::begin(seed, |options| {
             (options.nodes, options.rtt_max, options.preferred_leaders) =
                 (nodes, Some(SECOND / 10), preferred.to_vec());
         })
         .await;
-        assert!(within(SECOND * 30, || scenario.cluster.leaders() == preferred[..1]).await);
+        assert!(becomes_true_within(SECOND * 30, || scenario.cluster.leaders() == preferred[..1]).await);
         sleep(SECOND).await;
         scenario
     }
 
     pub(super) fn set_sync_time(&self, node: NodeId, time: Duration) {
-        self.cluster.disk(node).conditions().set_sync(time..=time);
+        self.cluster.disk(node).conditions().set_sync_latency(time..=time);
     }
 
     async fn transfer(&self, from: NodeId, to: NodeId) {
-        assert_eq!(self.on(from, async move |it| it.sequencer().transfer_leader(to, SECOND).await).await, Ok(to));
+        assert_eq!(self.run_on(from, async move |it| it.sequencer().transfer_leader(to, SECOND).await).await, Ok(to));
     }
 
     /// Runs the part of a leader's removal in which it hands over.
@@ -52,7 +52,7 @@ impl Scenario {
 
 async fn a_leaving_leader_skips_dead_slow_and_corrupt_voters(seed: u64) -> Verdict {
     for is_removed in [false, true] {
-        let scenario = Scenario::preferring(seed, 5, &[1, 5, 3]).await;
+        let scenario = Scenario::with_preferred_leaders(seed, 5, &[1, 5, 3]).await;
         match seed % 3 {
             0 => scenario.isolate(5),
             1 => scenario.set_sync_time(5, SLOW_SYNC),
@@ -65,7 +65,7 @@ async fn a_leaving_leader_skips_dead_slow_and_corrupt_voters(seed: u64) -> Verdi
         if is_removed {
             scenario.begin_removal(1).await?;
         } else {
-            scenario.on(1, async |it| it.shutdown().await).await;
+            scenario.run_on(1, async |it| it.shutdown().await).await;
         }
         let outcome = (scenario.cluster.leaders(), scenario.term() - term);
         require(outcome == (vec![3], 1), &format!("node 3 does not lead after one election: {outcome:?}"))?;
@@ -75,7 +75,7 @@ async fn a_leaving_leader_skips_dead_slow_and_corrupt_voters(seed: u64) -> Verdi
 }
 
 async fn a_leader_leaves_even_if_every_voter_is_slow(seed: u64) -> Verdict {
-    let scenario = Scenario::preferring(seed, 3, &[1, 3]).await;
+    let scenario = Scenario::with_preferred_leaders(seed, 3, &[1, 3]).await;
     for node in [2, 3] {
         scenario.set_sync_time(node, SLOW_SYNC);
     }
@@ -91,19 +91,22 @@ async fn a_leader_leaves_even_if_every_voter_is_slow(seed: u64) -> Verdict {
 }
 
 async fn a_preferred_node_leads_only_while_its_disk_is_fast(seed: u64) -> Verdict {
-    let scenario = Scenario::preferring(seed, 3, &[1]).await;
+    let scenario = Scenario::with_preferred_leaders(seed, 3, &[1]).await;
     scenario.transfer(1, 2).await;
     scenario.set_sync_time(1, SLOW_SYNC);
     let term = scenario.term();
-    require(!within(SECOND * 50, || scenario.term() != term).await, "the slow node caused an election")?;
+    require(
+        !becomes_true_within(SECOND * 50, || scenario.term() != term).await,
+        "the slow node caused an election",
+    )?;
     scenario.set_sync_time(1, TICK);
     scenario.eventually("leadership does not return", || scenario.cluster.leaders() == [1]).await
 }
 
 async fn a_preferred_node_that_can_connect_to_nobody_is_skipped(seed: u64) -> Verdict {
-    let scenario = Scenario::preferring(seed, 3, &[1, 3]).await;
+    let scenario = Scenario::with_preferred_leaders(seed, 3, &[1, 3]).await;
     for other in [1, 2] {
-        scenario.parts.network.block_connections(&scenario.cluster.address(3), &scenario.cluster.address(other));
+        scenario.fixture.network.block_connections(&scenario.cluster.address(3), &scenario.cluster.address(other));
     }
     sleep(SECOND * 10).await;
     let transfers = scenario.replica(2).sequencer().watch_transfers();
@@ -112,7 +115,7 @@ async fn a_preferred_node_that_can_connect_to_nobody_is_skipped(seed: u64) -> Ve
 }
 
 async fn failed_transfers_back_off_under_every_leader(seed: u64) -> Verdict {
-    let scenario = Scenario::preferring(seed, 3, &[1]).await;
+    let scenario = Scenario::with_preferred_leaders(seed, 3, &[1]).await;
     scenario.transfer(1, 2).await;
     let (mut transfers, mut attempts) = (scenario.replica(1).sequencer().watch_transfers(), 0);
     // node 1 passes every check, but its disk stalls whenever it is about to take over
@@ -130,7 +133,7 @@ async fn failed_transfers_back_off_under_every_leader(seed: u64) -> Verdict {
 }
 
 async fn a_leader_with_a_slow_disk_hands_over(seed: u64) -> Verdict {
-    let scenario = Scenario::preferring(seed, 3, &[1, 3]).await;
+    let scenario = Scenario::with_preferred_leaders(seed, 3, &[1, 3]).await;
     scenario.set_sync_time(1, SECOND * 20);
     if seed == 2 {
         // the leader now needs its own disk for a quorum
@@ -140,7 +143,7 @@ async fn a_leader_with_a_slow_disk_hands_over(seed: u64) -> Verdict {
 }
 
 async fn a_leader_that_depends_on_a_slow_voter_hands_over_to_a_better_connected_one(seed: u64) -> Verdict {
-    let scenario = Scenario::preferring(seed, 5, &[1]).await;
+    let scenario = Scenario::with_preferred_leaders(seed, 5, &[1]).await;
     scenario.set_sync_time(5, SECOND * 2);
     for (from, to) in [(1, 2), (1, 4), (5, 2), (5, 4)] {
         scenario.cut(from, to);
@@ -149,9 +152,9 @@ async fn a_leader_that_depends_on_a_slow_voter_hands_over_to_a_better_connected_
 }
 
 async fn expect_handover_to_node_3(scenario: &Scenario) -> Verdict {
-    let began = Instant::now();
+    let started_at = Instant::now();
     while !scenario.cluster.leaders().contains(&3) {
-        require(began.elapsed() < SECOND * 10, "the slow node still leads")?;
+        require(started_at.elapsed() < SECOND * 10, "the slow node still leads")?;
         scenario.propose(1, SECOND).await;
         sleep(SECOND / 10).await;
     }

@@ -18,7 +18,7 @@ use seams::traces::Arrival;
 use sequencer::NodeId;
 use tokio::time::{Instant, sleep};
 
-use super::{SECOND, Scenario, Verdict, require, scenarios, within};
+use super::{SECOND, Scenario, Verdict, becomes_true_within, require, scenarios};
 
 scenarios! {
     a_healthy_cluster_uses_no_workaround_and_its_probes_write_nothing;
@@ -42,8 +42,10 @@ const UNREADY_CONDITIONS: [&str; 2] = ["leader_unreachable", "no_validator"];
 impl Scenario {
     /// Creates a cluster in which bundles need two certificates, and only one of two validators is running.
     async fn with_two_certificates(seed: u64, appointment: Option<AppointmentTime>) -> Self {
-        let scenario =
-            Self::begin(seed, |it| (it.validators, it.certificates, it.appointment) = (2, 2, appointment)).await;
+        let scenario = Self::begin(seed, |it| {
+            (it.validators, it.certificates_required, it.governor_appointment) = (2, 2, appointment)
+        })
+        .await;
         scenario.cluster.crash_validator(0);
         sleep(SECOND * 2).await;
         scenario
@@ -53,15 +55,16 @@ impl Scenario {
     /// validator set.
     async fn without_node_certificates(seed: u64) -> Self {
         let scenario = Self::begin(seed, |options| options.validators = 1).await;
-        let change =
-            ConfigurationChange::RemoveValidators(scenario.roles.map(|id| scenario.replica(id).party()).into());
-        scenario.on(1, async move |it| it.configure(change, Instant::now() + SECOND).await).await.unwrap();
+        let change = ConfigurationChange::RemoveValidators(
+            scenario.leader_and_followers.map(|id| scenario.replica(id).party()).into(),
+        );
+        scenario.run_on(1, async move |it| it.configure(change, Instant::now() + SECOND).await).await.unwrap();
         sleep(SECOND * 2).await;
         scenario
     }
 
     fn block_dialling(&self, from: NodeId, to: NodeId) {
-        self.parts.network.block_connections(&self.cluster.address(from), &self.cluster.address(to));
+        self.fixture.network.block_connections(&self.cluster.address(from), &self.cluster.address(to));
     }
 
     fn validator_address(&self) -> Address {
@@ -79,13 +82,13 @@ impl Scenario {
         build: fn(&WorkloadMarket) -> ledger::Transaction,
         timeout_ms: u32,
     ) -> Result<(), ProblemKind> {
-        let (world, (group, api)) = (&self.parts.world, self.cluster.api(id).unwrap());
+        let (world, (group, api)) = (&self.fixture.world, self.cluster.api(id).unwrap());
         let market = WorkloadMarket::new(world, Arc::new(NodeClock::exact(world)), self.cluster.identity());
         let submission = wire::Submission { tag: 0, transactions: vec![build(&market).encode().into()] };
         let request = wire::SubmitRequest { submissions: vec![submission], timeout_ms };
         let results = group.spawn(async move { api.submit(None, request, &Arrival::default()).await }).await.unwrap();
-        let answers = results.and_then(|mut results| results.remove(0).answers).map_err(|problem| problem.kind)?;
-        matches!(answers[0].decision, Decision::Sequenced { .. }).then_some(()).ok_or(ProblemKind::OutcomeUnknown)
+        let responses = results.and_then(|mut results| results.remove(0).answers).map_err(|problem| problem.kind)?;
+        matches!(responses[0].decision, Decision::Sequenced { .. }).then_some(()).ok_or(ProblemKind::OutcomeUnknown)
     }
 
     /// The number of transactions in the ledger, by a linearizable read.
@@ -97,17 +100,25 @@ impl Scenario {
 
     /// Checks that concurrent writes and a read at node `id` succeed at the first attempt, and that each write is
     /// sequenced once.
-    async fn settles_at(&self, id: NodeId) -> Verdict {
-        let before = self.read_at(self.roles[0]).await.unwrap();
+    async fn check_settles_at(&self, id: NodeId) -> Verdict {
+        let before = self.read_at(self.leader_and_followers[0]).await.unwrap();
         let (writes, read) = join(join_all((0..4).map(|_| self.write_at(id))), self.read_at(id)).await;
         require(writes.iter().all(Result::is_ok), &format!("node {id} does not settle: {writes:?}"))?;
         require(read.is_ok_and(|size| size >= before), &format!("node {id} reads {read:?}"))?;
         require(self.read_at(id).await == Ok(before.plus(4)), "a write is not sequenced exactly once")?;
-        self.no_violation()
+        self.check_no_violation()
     }
 
     pub(super) fn active_conditions(&self, id: NodeId) -> Vec<&'static str> {
-        self.cluster.api(id).unwrap().1.health_monitor().report().active().map(|condition| condition.name).collect()
+        self.cluster
+            .api(id)
+            .unwrap()
+            .1
+            .health_monitor()
+            .report()
+            .active_conditions()
+            .map(|condition| condition.name)
+            .collect()
     }
 
     fn passes_readiness(&self, id: NodeId) -> bool {
@@ -116,7 +127,7 @@ impl Scenario {
 
     /// Checks that the affected nodes promptly and steadily report exactly `condition`, that other nodes report
     /// nothing, and that no node fails its readiness probe needlessly.
-    async fn reports(&self, affected: &[NodeId], condition: &str) -> Verdict {
+    async fn check_reports_condition(&self, affected: &[NodeId], condition: &str) -> Verdict {
         let (nodes, has_flapped) = (self.cluster.nodes(), Cell::new(false));
         let stays_ready = |id: &NodeId| !affected.contains(id) || !UNREADY_CONDITIONS.contains(&condition);
         let is_reported = || {
@@ -126,7 +137,8 @@ impl Scenario {
                     && self.passes_readiness(*id) == stays_ready(id)
             })
         };
-        let is_stable = within(DETECTION_TIMEOUT, is_reported).await && !within(SECOND * 4, || !is_reported()).await;
+        let is_stable = becomes_true_within(DETECTION_TIMEOUT, is_reported).await
+            && !becomes_true_within(SECOND * 4, || !is_reported()).await;
         let found: Vec<_> = nodes.iter().map(|id| self.active_conditions(*id)).collect();
         require(is_stable, &format!("expected {condition} at {affected:?}, found {found:?}"))?;
         require(!has_flapped.get(), "a node failed readiness needlessly")
@@ -134,21 +146,21 @@ impl Scenario {
 
     /// Ends the faults. All conditions clear in time, and every node settles without a workaround.
     async fn recovers_from_path_faults(&self) -> Verdict {
-        self.parts.network.heal();
+        self.fixture.network.heal();
         self.cluster.start_all().await;
         let is_healthy = || self.cluster.nodes().into_iter().all(|id| self.active_conditions(id).is_empty());
-        require(within(RECOVERY_TIMEOUT, is_healthy).await, "a condition outlasts its fault")?;
+        require(becomes_true_within(RECOVERY_TIMEOUT, is_healthy).await, "a condition outlasts its fault")?;
         sleep(SECOND).await;
-        let before = self.workarounds();
+        let before = self.workaround_count();
         for id in self.cluster.nodes() {
-            self.settles_at(id).await?;
+            self.check_settles_at(id).await?;
         }
-        require(self.workarounds() == before, "a workaround is used without a fault")
+        require(self.workaround_count() == before, "a workaround is used without a fault")
     }
 
-    fn workarounds(&self) -> u64 {
+    fn workaround_count(&self) -> u64 {
         let replicas = self.cluster.replicas();
-        replicas.iter().map(|(_, it)| it.paths().relayed_calls() + it.pool().metrics().standby_bundles).sum()
+        replicas.iter().map(|(_, it)| it.connectivity().relayed_calls() + it.pool().metrics().standby_bundles).sum()
     }
 }
 
@@ -162,111 +174,111 @@ async fn a_healthy_cluster_uses_no_workaround_and_its_probes_write_nothing(seed:
 
 async fn a_follower_relays_writes_and_reads_to_the_leader(seed: u64) -> Verdict {
     let scenario = Scenario::begin(seed, |_| {}).await;
-    let [leader, _, follower] = scenario.roles;
+    let [leader, _, follower] = scenario.leader_and_followers;
     scenario.block_dialling(follower, leader);
-    scenario.settles_at(follower).await?;
-    scenario.reports(&[follower], "leader_relayed").await?;
+    scenario.check_settles_at(follower).await?;
+    scenario.check_reports_condition(&[follower], "leader_relayed").await?;
     scenario.commit_marker(follower).await?;
     scenario.recovers_from_path_faults().await
 }
 
 async fn a_relayed_read_reflects_every_acknowledged_write(seed: u64) -> Verdict {
     let scenario = Scenario::begin(seed, |_| {}).await;
-    let [leader, _, follower] = scenario.roles;
+    let [leader, _, follower] = scenario.leader_and_followers;
     scenario.block_dialling(follower, leader);
     for _ in 0..20 {
         scenario.write_at(leader).await.unwrap();
         let acknowledged = scenario.replica(leader).state().head().size;
         require(scenario.read_at(follower).await == Ok(acknowledged), "a stale read")?;
     }
-    require(scenario.workarounds() >= 20, "the reads were not relayed")
+    require(scenario.workaround_count() >= 20, "the reads were not relayed")
 }
 
 async fn another_relay_takes_over_among_five_nodes(seed: u64) -> Verdict {
     let scenario = Scenario::begin(seed, |options| options.nodes = 5).await;
-    let leader = scenario.roles[0];
+    let leader = scenario.leader_and_followers[0];
     let [follower, unfit, first, second] = [0, 1, 2, 3].map(|offset| (leader + offset) % 5 + 1);
     for unreachable in [second, first] {
-        scenario.parts.network.heal();
+        scenario.fixture.network.heal();
         for (from, to) in [(follower, leader), (unfit, leader), (follower, unreachable)] {
             scenario.block_dialling(from, to);
         }
-        scenario.settles_at(follower).await?;
-        scenario.reports(&[follower, unfit], "leader_relayed").await?;
+        scenario.check_settles_at(follower).await?;
+        scenario.check_reports_condition(&[follower, unfit], "leader_relayed").await?;
     }
     scenario.recovers_from_path_faults().await
 }
 
 async fn an_idle_node_that_can_connect_to_nobody_is_not_ready(seed: u64) -> Verdict {
     let scenario = Scenario::begin(seed, |_| {}).await;
-    let [leader, other, follower] = scenario.roles;
+    let [leader, other, follower] = scenario.leader_and_followers;
     [leader, other].into_iter().for_each(|to| scenario.block_dialling(follower, to));
-    scenario.reports(&[follower], "leader_unreachable").await?;
+    scenario.check_reports_condition(&[follower], "leader_unreachable").await?;
     let refusals = [scenario.write_at(follower).await.err(), scenario.read_at(follower).await.err()];
     require(refusals == [Some(ProblemKind::NoLeader); 2], "clients are not sent elsewhere")?;
-    scenario.settles_at(other).await?;
+    scenario.check_settles_at(other).await?;
     scenario.recovers_from_path_faults().await
 }
 
 async fn a_node_without_validators_gets_certificates_from_peers(seed: u64) -> Verdict {
     let scenario = Scenario::with_two_certificates(seed, None).await;
-    let ([leader, _, follower], validator) = (scenario.roles, scenario.validator_address());
+    let ([leader, _, follower], validator) = (scenario.leader_and_followers, scenario.validator_address());
     // the leader cannot call the validator, and the follower's announcement expires
-    scenario.parts.network.block_connections(&validator, &scenario.cluster.address(follower));
+    scenario.fixture.network.block_connections(&validator, &scenario.cluster.address(follower));
     sleep(SECOND * 10).await;
-    scenario.parts.network.block_connections(&scenario.cluster.address(leader), &validator);
-    scenario.settles_at(leader).await?;
-    scenario.settles_at(follower).await?;
-    scenario.reports(&[leader, follower], "standby_validators").await?;
+    scenario.fixture.network.block_connections(&scenario.cluster.address(leader), &validator);
+    scenario.check_settles_at(leader).await?;
+    scenario.check_settles_at(follower).await?;
+    scenario.check_reports_condition(&[leader, follower], "standby_validators").await?;
     scenario.recovers_from_path_faults().await
 }
 
 async fn a_governed_ledger_settles_without_validators_and_over_a_relay(seed: u64) -> Verdict {
     let scenario = Scenario::with_two_certificates(seed, Some(AppointmentTime::AtStart)).await;
-    let [leader, _, follower] = scenario.roles;
+    let [leader, _, follower] = scenario.leader_and_followers;
     scenario.cluster.crash_validator(1);
-    scenario.settles_at(leader).await?;
-    scenario.reports(&scenario.roles, "standby_validators").await?;
+    scenario.check_settles_at(leader).await?;
+    scenario.check_reports_condition(&scenario.leader_and_followers, "standby_validators").await?;
     scenario.block_dialling(follower, leader);
-    scenario.settles_at(follower).await?;
+    scenario.check_settles_at(follower).await?;
     scenario.recovers_from_path_faults().await
 }
 
-async fn an_idle_node_that_alone_lacks_certificates_is_not_ready(seed: u64) -> Verdict {
+async fn an_idle_node_that_alone_cannot_get_certificates_is_not_ready(seed: u64) -> Verdict {
     let scenario = Scenario::without_node_certificates(seed).await;
-    let [leader, other, follower] = scenario.roles;
+    let [leader, other, follower] = scenario.leader_and_followers;
     for node in [follower, leader] {
-        scenario.parts.network.block_connections(&scenario.cluster.address(node), &scenario.validator_address());
-        scenario.reports(&[node], "no_validator").await?;
+        scenario.fixture.network.block_connections(&scenario.cluster.address(node), &scenario.validator_address());
+        scenario.check_reports_condition(&[node], "no_validator").await?;
         require(!scenario.replica(node).can_get_certificates(), "the node claims to have certificates")?;
         require(scenario.write_at(node).await == Err(ProblemKind::NoValidators), "clients are not sent elsewhere")?;
-        scenario.settles_at(other).await?;
+        scenario.check_settles_at(other).await?;
         scenario.recovers_from_path_faults().await?;
     }
     Ok(())
 }
 
-async fn nodes_that_all_lack_certificates_stay_ready_and_warn(seed: u64) -> Verdict {
+async fn nodes_stay_ready_and_warn_if_none_can_get_certificates(seed: u64) -> Verdict {
     let scenario = Scenario::without_node_certificates(seed).await;
     scenario.cluster.crash_validator(0);
-    scenario.reports(&scenario.roles, "cannot_settle").await?;
+    scenario.check_reports_condition(&scenario.leader_and_followers, "cannot_settle").await?;
     require(scenario.write_at(1).await == Err(ProblemKind::NoValidators), "clients are not told the cause")?;
     scenario.recovers_from_path_faults().await
 }
 
 async fn slow_validators_never_make_every_node_unready(seed: u64) -> Verdict {
     let scenario = &Scenario::without_node_certificates(seed).await;
-    let none_is_ready = || !scenario.roles.into_iter().any(|id| scenario.passes_readiness(id));
+    let none_is_ready = || !scenario.leader_and_followers.into_iter().any(|id| scenario.passes_readiness(id));
     // a growing share of the calls times out, at different times on each node
     for delay_max in [1, 3, 30] {
-        scenario.cluster.set_delay(0, Duration::ZERO..=SECOND * delay_max);
+        scenario.cluster.set_validator_delay(0, Duration::ZERO..=SECOND * delay_max);
         let load = join_all((0..15).map(|second| async move {
             sleep(SECOND * second).await;
-            join_all(scenario.roles.map(|id| scenario.write_at(id))).await
+            join_all(scenario.leader_and_followers.map(|id| scenario.write_at(id))).await
         }));
         join(scenario.never("no node is ready", none_is_ready), load).await.0?;
     }
-    scenario.cluster.set_delay(0, Duration::ZERO..=Duration::ZERO);
+    scenario.cluster.set_validator_delay(0, Duration::ZERO..=Duration::ZERO);
     sleep(RECOVERY_TIMEOUT).await;
     scenario.recovers_from_path_faults().await
 }

@@ -39,7 +39,7 @@ async fn only_current_keys_spend_read_and_change_a_policy(seed: u64) -> Verdict 
         options.provers.push(ProverKey { key: SigningKey::from_seed([7; 32]), behaviour: ProverBehaviour::Honest });
     })
     .await;
-    let ThreeNodes { world, network, cluster, .. } = &scenario.parts;
+    let ThreeNodes { world, network, cluster, .. } = &scenario.fixture;
     Box::pin(run_script(world, network, cluster)).await;
     let violations: Vec<String> = world.findings().violations().iter().map(ToString::to_string).collect();
     require(violations.is_empty(), &violations.join("\n"))?;
@@ -50,6 +50,6 @@ async fn only_current_keys_spend_read_and_change_a_policy(seed: u64) -> Verdict 
     let provers = Provers::new(world, network, cluster);
     provers.start_all().await;
     Box::pin(provers.check()).await;
-    provers.end();
-    scenario.no_violation()
+    provers.stop_all();
+    scenario.check_no_violation()
 }

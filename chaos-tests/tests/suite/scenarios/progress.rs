@@ -8,7 +8,7 @@ use node::network::TrafficClass;
 use sequencer::NodeId;
 use tokio::time::{Instant, sleep};
 
-use super::{SECOND, Scenario, TICK, Verdict, require, scenarios, within};
+use super::{SECOND, Scenario, TICK, Verdict, becomes_true_within, require, scenarios};
 
 scenarios! {
     an_idle_leader_that_nobody_can_reach_gives_way_within_five_seconds, StalledLeaderStays => "still leads";
@@ -34,7 +34,7 @@ fn limited_size() -> FlowProperties {
 impl Scenario {
     fn impair(&self, rule: FlowRule) {
         let addresses = ALL_NODES.map(|id| (self.cluster.address(id), id));
-        self.parts.network.impair(Impairments { rules: vec![rule], ..Impairments::default() }, addresses.into());
+        self.fixture.network.impair(Impairments { rules: vec![rule], ..Impairments::default() }, addresses.into());
     }
 
     /// Limits the bandwidth of replication and bulk traffic between all nodes. Heartbeat connections are not affected.
@@ -58,48 +58,51 @@ impl Scenario {
 }
 
 async fn an_idle_leader_that_nobody_can_reach_gives_way_within_five_seconds(seed: u64) -> Verdict {
-    let scenario = Scenario::preferring(seed, 3, &[1]).await;
-    let (term, began) = (scenario.term(), Instant::now());
+    let scenario = Scenario::with_preferred_leaders(seed, 3, &[1]).await;
+    let (term, started_at) = (scenario.term(), Instant::now());
     scenario.impair(FlowRule::between(
         &ALL_NODES,
         &[1],
         FlowProperties { is_blocked: true, ..FlowProperties::default() },
     ));
-    require(within(SECOND * 5, || scenario.term() > term).await, "node 1 still leads")?;
-    require(scenario.write_at(2).await.is_ok() && began.elapsed() < SECOND * 5, "commits resume late")?;
+    require(becomes_true_within(SECOND * 5, || scenario.term() > term).await, "node 1 still leads")?;
+    require(scenario.write_at(2).await.is_ok() && started_at.elapsed() < SECOND * 5, "commits resume late")?;
     sleep(SECOND * 60).await;
     require(!scenario.cluster.leaders().contains(&1), "node 1 has not learned of its successor")?;
     scenario.has_no_election_since(term + 1)
 }
 
 async fn a_leader_whose_entries_reach_nobody_gives_way_until_its_fault_ends(seed: u64) -> Verdict {
-    let scenario = Scenario::preferring(seed, 3, &[1]).await;
+    let scenario = Scenario::with_preferred_leaders(seed, 3, &[1]).await;
     scenario.impair(FlowRule::between(&[1], &ALL_NODES, limited_size()));
     scenario.write_large_at(2).await?;
-    require(!within(SECOND * 60, || scenario.cluster.leaders() == [1]).await, "node 1 takes the lead back")?;
+    require(
+        !becomes_true_within(SECOND * 60, || scenario.cluster.leaders() == [1]).await,
+        "node 1 takes the lead back",
+    )?;
     require(scenario.active_conditions(1) == ["leader_demoted"], "node 1 does not report its demotion")?;
     scenario.cluster.crash(1);
     scenario.cluster.start(1).await;
     scenario.never("node 1 takes the lead back after a restart", || scenario.cluster.leaders() == [1]).await?;
-    scenario.parts.network.heal();
+    scenario.fixture.network.heal();
     scenario.eventually("leadership does not return", || scenario.cluster.leaders() == [1]).await
 }
 
 async fn a_leader_that_cannot_receive_large_bundles_gives_way(seed: u64) -> Verdict {
-    let scenario = Scenario::preferring(seed, 3, &[1]).await;
+    let scenario = Scenario::with_preferred_leaders(seed, 3, &[1]).await;
     scenario.impair(FlowRule::between(&ALL_NODES, &[1], limited_size()));
     scenario.write_large_at(2).await
 }
 
 async fn one_follower_that_cannot_send_large_bundles_relays_them(seed: u64) -> Verdict {
-    let scenario = Scenario::preferring(seed, 3, &[1]).await;
+    let scenario = Scenario::with_preferred_leaders(seed, 3, &[1]).await;
     let term = scenario.term();
     scenario.impair(FlowRule::between(&[2], &[1], limited_size()));
     scenario.write_large_at(2).await.and(scenario.has_no_election_since(term))
 }
 
 async fn a_large_entry_crosses_slow_links_once(seed: u64) -> Verdict {
-    let scenario = Scenario::preferring(seed, 3, &[1]).await;
+    let scenario = Scenario::with_preferred_leaders(seed, 3, &[1]).await;
     let (term, log_bytes) = (scenario.term(), || scenario.replica(1).sequencer().metrics().log_bytes);
     for (node, bytes_per_second) in [(1, 7_000), (2, 7_000), (1, 16_000), (2, 16_000)] {
         scenario.limit_bandwidth(bytes_per_second);
@@ -114,8 +117,8 @@ async fn a_large_entry_crosses_slow_links_once(seed: u64) -> Verdict {
 }
 
 async fn a_snapshot_crosses_a_slow_link(seed: u64) -> Verdict {
-    let scenario = Scenario::purged(seed, |_| {}).await;
-    let [leader, _, follower] = scenario.roles;
+    let scenario = Scenario::with_purged_logs(seed, |_| {}).await;
+    let [leader, _, follower] = scenario.leader_and_followers;
     scenario.cluster.crash(follower);
     scenario.submit_at(leader, |market| market.wide_issue(64), 5_000).await.unwrap();
     scenario.purge_logs().await;
@@ -126,8 +129,8 @@ async fn a_snapshot_crosses_a_slow_link(seed: u64) -> Verdict {
 }
 
 async fn a_leader_stays_while_the_majority_waits_for_a_snapshot(seed: u64) -> Verdict {
-    let scenario = Scenario::purged(seed, |_| {}).await;
-    let [leader, other, follower] = scenario.roles;
+    let scenario = Scenario::with_purged_logs(seed, |_| {}).await;
+    let [leader, other, follower] = scenario.leader_and_followers;
     scenario.cluster.crash(follower);
     for _ in 0..4 {
         scenario.submit_at(leader, |market| market.wide_issue(128), 5_000).await.unwrap();
@@ -151,7 +154,10 @@ async fn slow_disks_elect_a_leader_and_fast_ones_do_so_quickly_again(seed: u64) 
         scenario.cluster.crash(leader);
         let has_committed =
             || scenario.replica(others[0]).sequencer().status().committed.is_some_and(|id| id.term > term);
-        require(within(SECOND + syncs[1] * 14, has_committed).await, &format!("no leader with syncs of {syncs:?}"))?;
+        require(
+            becomes_true_within(SECOND + syncs[1] * 14, has_committed).await,
+            &format!("no leader with syncs of {syncs:?}"),
+        )?;
         scenario.propose(scenario.cluster.leaders()[0], SECOND * 10).await;
         let warns = others.map(|id| scenario.active_conditions(id).contains(&"slow_disk"));
         require(warns == syncs_ms.map(|sync| sync > 125), &format!("slow_disk is {warns:?} with {syncs:?}"))?;
@@ -159,11 +165,11 @@ async fn slow_disks_elect_a_leader_and_fast_ones_do_so_quickly_again(seed: u64) 
         scenario.cluster.start(leader).await;
         sleep(SECOND * 10).await;
     }
-    scenario.no_violation()
+    scenario.check_no_violation()
 }
 
 async fn disks_that_are_all_slow_commit_without_an_election(seed: u64) -> Verdict {
-    let scenario = &Scenario::preferring(seed, 3, &[1]).await;
+    let scenario = &Scenario::with_preferred_leaders(seed, 3, &[1]).await;
     let term = scenario.term();
     ALL_NODES.into_iter().for_each(|id| scenario.set_sync_time(id, SECOND * 3));
     let propose = async |second| {
@@ -175,7 +181,7 @@ async fn disks_that_are_all_slow_commit_without_an_election(seed: u64) -> Verdic
 }
 
 async fn short_pauses_do_not_depose_the_leader(seed: u64) -> Verdict {
-    let scenario = Scenario::preferring(seed, 3, &[1]).await;
+    let scenario = Scenario::with_preferred_leaders(seed, 3, &[1]).await;
     let (term, pause) = (scenario.term(), scenario.replica(1).sequencer().options().election_timeout_min * 7 / 10);
     for round in 0..10 {
         scenario.cluster.suspend_after(1, 0);

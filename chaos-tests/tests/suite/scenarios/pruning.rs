@@ -30,13 +30,14 @@ impl Scenario {
     /// A cluster with one prover, which is not running yet.
     async fn with_prover(seed: u64, protocol: Protocol) -> (Self, Provers) {
         let provers = vec![ProverKey { key: prover_key(), behaviour: ProverBehaviour::Honest }];
-        let scenario = Self::purged(seed, |options| (options.provers, options.protocol) = (provers, protocol)).await;
-        let provers = Provers::new(&scenario.parts.world, &scenario.parts.network, &scenario.cluster);
+        let scenario =
+            Self::with_purged_logs(seed, |options| (options.provers, options.protocol) = (provers, protocol)).await;
+        let provers = Provers::new(&scenario.fixture.world, &scenario.fixture.network, &scenario.cluster);
         (scenario, provers)
     }
 
     async fn change_setting(&self, change: ConfigurationChange) {
-        self.on(1, async move |it| it.configure(change, Instant::now() + SECOND * 10).await).await.unwrap();
+        self.run_on(1, async move |it| it.configure(change, Instant::now() + SECOND * 10).await).await.unwrap();
         sleep(SECOND).await;
     }
 
@@ -51,21 +52,24 @@ impl Scenario {
         Ok(())
     }
 
-    async fn attests_everything(&self) -> Verdict {
+    async fn await_full_attestation(&self) -> Verdict {
         let is_attested = |state: &state::LedgerState| state.proof_status().attested_batch == state.head().batch;
         self.eventually("the prover does not catch up", || is_attested(self.replica(1).state())).await
     }
 
     /// Waits until every node is ready and has exactly these warnings about proofs and pruning.
-    async fn warns_of(&self, expected: &[&str]) -> Verdict {
-        let has_them = |id| {
+    async fn await_warnings(&self, expected: &[&str]) -> Verdict {
+        let has_expected_warnings = |id| {
             let report = self.cluster.api(id).unwrap().1.health_monitor().report();
-            let names = report.active().map(|condition| condition.name);
+            let names = report.active_conditions().map(|condition| condition.name);
             let names: Vec<_> =
                 names.filter(|name| name.starts_with("proof_") || name.starts_with("pruning_")).collect();
             report.is_ready() && names == expected
         };
-        self.eventually(&format!("the warnings are not {expected:?}"), || self.roles.into_iter().all(has_them)).await
+        self.eventually(&format!("the warnings are not {expected:?}"), || {
+            self.leader_and_followers.into_iter().all(has_expected_warnings)
+        })
+        .await
     }
 }
 
@@ -73,20 +77,20 @@ async fn a_prover_catches_up_from_repaired_nodes_after_a_long_outage(seed: u64) 
     let ((scenario, provers), mut log) = (Scenario::with_prover(seed, Protocol::NEWEST).await, Vec::new());
     provers.start_all().await;
     scenario.add_batches(15, &mut log).await?;
-    scenario.warns_of(&[]).await?;
-    provers.end();
+    scenario.await_warnings(&[]).await?;
+    provers.stop_all();
     scenario.add_batches(40, &mut log).await?;
     scenario.purge_logs().await;
-    for id in scenario.roles {
+    for id in scenario.leader_and_followers {
         scenario.restart_corrupt(id).await;
         scenario.eventually("a node is not repaired", || scenario.cluster.is_intact(id)).await?;
-        scenario.warns_of(&["pruning_held_back"]).await?;
+        scenario.await_warnings(&["pruning_held_back"]).await?;
     }
     scenario.add_batches(1, &mut log).await?;
     provers.start_all().await;
-    scenario.attests_everything().await?;
-    scenario.warns_of(&[]).await?;
-    provers.end();
+    scenario.await_full_attestation().await?;
+    scenario.await_warnings(&[]).await?;
+    provers.stop_all();
     let replica = scenario.replica(1);
     require(
         replica.state().earliest_evidence_batch() == replica.state().earliest_batch(),
@@ -96,12 +100,12 @@ async fn a_prover_catches_up_from_repaired_nodes_after_a_long_outage(seed: u64) 
 
 async fn an_idle_ledger_warns_about_an_old_unattested_batch(seed: u64) -> Verdict {
     let (scenario, provers) = Scenario::with_prover(seed, Protocol::NEWEST).await;
-    scenario.warns_of(&[]).await?;
-    scenario.roles.into_iter().for_each(|id| scenario.cluster.clock(id).jump(290_000, 290_000));
-    scenario.warns_of(&["proof_overdue"]).await?;
+    scenario.await_warnings(&[]).await?;
+    scenario.leader_and_followers.into_iter().for_each(|id| scenario.cluster.clock(id).jump(290_000, 290_000));
+    scenario.await_warnings(&["proof_overdue"]).await?;
     provers.start_all().await;
-    let verdict = scenario.warns_of(&[]).await;
-    provers.end();
+    let verdict = scenario.await_warnings(&[]).await;
+    provers.stop_all();
     verdict
 }
 
@@ -109,8 +113,8 @@ async fn an_idle_ledger_warns_about_an_old_unattested_batch(seed: u64) -> Verdic
 async fn a_failed_proof_raises_a_warning_that_outlasts_its_key(seed: u64) -> Verdict {
     let (scenario, provers) = Scenario::with_prover(seed, Protocol::PRIVACY).await;
     provers.start_all().await;
-    scenario.attests_everything().await?;
-    provers.end();
+    scenario.await_full_attestation().await?;
+    provers.stop_all();
     let (condition, verdict) = match seed % 2 {
         0 => (
             "proof_refuted",
@@ -122,17 +126,17 @@ async fn a_failed_proof_raises_a_warning_that_outlasts_its_key(seed: u64) -> Ver
     let (_, proof) = scenario.replica(1).state().attestations_of(1).unwrap().remove(0);
     let attest = async |findings: Findings, key: &SigningKey| {
         let bytes = canonical_bytes(&findings.sign(key));
-        scenario.on(1, async move |it| it.attest(bytes, Instant::now() + SECOND * 10).await).await.unwrap();
+        scenario.run_on(1, async move |it| it.attest(bytes, Instant::now() + SECOND * 10).await).await.unwrap();
     };
     scenario.change_setting(ConfigurationChange::AddProvers(vec![faulty.party(), successor.party()])).await;
     scenario.change_setting(ConfigurationChange::RequireProvers(2)).await;
     attest(Findings { verdict, ..proof.findings.clone() }, &faulty).await;
-    scenario.warns_of(&[condition]).await?;
+    scenario.await_warnings(&[condition]).await?;
     let status = scenario.cluster.api(1).unwrap().1.proof_status(client::Consistency::Local).await.unwrap();
     require(matches!(status.prover(&faulty.party()).unwrap().alarm, Some((1, _))), "the prover has no alarm")?;
     scenario.change_setting(ConfigurationChange::RaiseProtocol(Protocol::PRUNING_WAITS)).await;
     scenario.change_setting(ConfigurationChange::RemoveProvers(vec![faulty.party()])).await;
-    scenario.warns_of(&[condition]).await?;
+    scenario.await_warnings(&[condition]).await?;
     attest(proof.findings, &successor).await;
-    scenario.warns_of(&[]).await
+    scenario.await_warnings(&[]).await
 }

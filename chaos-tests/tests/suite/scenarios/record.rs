@@ -42,15 +42,15 @@ struct ArchivedLedger {
 }
 
 /// Runs a script on a ledger whose provers and backup process have not started yet.
-async fn script(seed: u64, protocol: Protocol, steps: impl AsyncFnOnce(&mut ArchivedLedger) -> Verdict) -> Verdict {
+async fn run_script(seed: u64, protocol: Protocol, steps: impl AsyncFnOnce(&mut ArchivedLedger) -> Verdict) -> Verdict {
     let keys = [7, 8].map(|it| ProverKey { key: SigningKey::from_seed([it; 32]), behaviour: ProverBehaviour::Honest });
     let scenario = Scenario::begin(seed, |options| (options.provers, options.protocol) = (keys.into(), protocol)).await;
-    let (world, network, cluster) = (&scenario.parts.world, &scenario.parts.network, &scenario.cluster);
+    let (world, network, cluster) = (&scenario.fixture.world, &scenario.fixture.network, &scenario.cluster);
     let (provers, archive) = (Provers::new(world, network, cluster), SimArchive::new(world, network, cluster).await);
     let mut ledger = ArchivedLedger { scenario, provers, model: ArchiveModel::new(&archive), archive: archive.clone() };
-    let verdict = archive.host_during(Box::pin(steps(&mut ledger))).await;
-    ledger.provers.end();
-    verdict.and(ledger.scenario.no_violation())
+    let verdict = archive.run_backup_during(Box::pin(steps(&mut ledger))).await;
+    ledger.provers.stop_all();
+    verdict.and(ledger.scenario.check_no_violation())
 }
 
 impl ArchivedLedger {
@@ -59,7 +59,10 @@ impl ArchivedLedger {
     }
 
     async fn configure(&self, change: ConfigurationChange) {
-        self.scenario.on(1, async move |it| it.configure(change, Instant::now() + SECOND * 10).await).await.unwrap();
+        self.scenario
+            .run_on(1, async move |it| it.configure(change, Instant::now() + SECOND * 10).await)
+            .await
+            .unwrap();
     }
 
     /// Adds this many batches without a pause.
@@ -75,9 +78,9 @@ impl ArchivedLedger {
         for _ in 0..count {
             self.add_burst(1).await;
             sleep(SECOND).await;
-            let checked = self.model.check_proofs();
+            let result = self.model.check_proofs();
             if self.state().protocol() >= Protocol::COVERAGE {
-                checked?;
+                result?;
             }
         }
         Ok(())
@@ -88,12 +91,12 @@ impl ArchivedLedger {
     async fn skip_a_batch(&mut self) -> Result<u64, String> {
         self.provers.start(OLD_PROVER).await;
         self.add_batches(RETENTION_BATCHES + 5).await?;
-        let stolen = self.provers.setup(OLD_PROVER, |setup| setup.options.key.party());
+        let stolen = self.provers.with_setup(OLD_PROVER, |setup| setup.options.key.party());
         self.configure(ConfigurationChange::RemoveProvers(vec![stolen])).await;
         sleep(SECOND).await;
         self.provers.stop(OLD_PROVER).await;
         let (skipped, checkpoint) = (self.state().head().batch, self.provers.newest_checkpoint(OLD_PROVER));
-        self.provers.setup(NEW_PROVER, |setup| {
+        self.provers.with_setup(NEW_PROVER, |setup| {
             setup.replace_disk(checkpoint);
             (setup.has_peers, setup.archive) = (true, Some(self.archive.repository()));
         });
@@ -105,17 +108,25 @@ impl ArchivedLedger {
     /// Checks that the unreported gap violates invariant 13, activates protocol 12, and checks that the gap is then
     /// reported.
     async fn upgrade(&mut self, hole: u64) -> Verdict {
-        detects(self.model.check_proofs(), &format!("batch {hole} counts as attested"))?;
+        expect_model_error(self.model.check_proofs(), &format!("batch {hole} counts as attested"))?;
         self.configure(ConfigurationChange::RaiseProtocol(Protocol::COVERAGE)).await;
         sleep(SECOND).await;
-        self.reports_gap(hole)
+        self.check_gap_reported(hole)
     }
 
     fn warns_of_gap(&self) -> bool {
-        self.scenario.cluster.api(1).unwrap().1.health_monitor().report().active().any(|it| it.name == "proof_gap")
+        self.scenario
+            .cluster
+            .api(1)
+            .unwrap()
+            .1
+            .health_monitor()
+            .report()
+            .active_conditions()
+            .any(|it| it.name == "proof_gap")
     }
 
-    fn reports_gap(&mut self, batch: u64) -> Verdict {
+    fn check_gap_reported(&mut self, batch: u64) -> Verdict {
         self.model.check_proofs()?;
         let gaps = self.state().coverage().gaps;
         require(gaps == (batch..=batch).into(), &format!("the gaps are {gaps} instead of batch {batch}"))?;
@@ -123,7 +134,7 @@ impl ArchivedLedger {
     }
 
     /// Waits until the head is attested, and checks that pruning then passes it.
-    async fn resumes(&mut self) -> Verdict {
+    async fn check_pruning_resumes(&mut self) -> Verdict {
         let state = self.state();
         let is_attested = || state.proof_status().attested_batch == state.head().batch;
         self.scenario.eventually("attestation does not reach the head", is_attested).await?;
@@ -142,46 +153,49 @@ impl ArchivedLedger {
     }
 }
 
-fn detects(checked: Verdict, words: &str) -> Verdict {
-    require(checked.as_ref().is_err_and(|what| what.contains(words)), &format!("the model reports {checked:?}"))
+fn expect_model_error(result: Verdict, expected_message: &str) -> Verdict {
+    require(
+        result.as_ref().is_err_and(|message| message.contains(expected_message)),
+        &format!("the model reports {result:?}"),
+    )
 }
 
 async fn a_skipped_batch_holds_back_attestation_and_pruning(seed: u64) -> Verdict {
-    script(seed, Protocol::NEWEST, async |ledger| {
+    run_script(seed, Protocol::NEWEST, async |ledger| {
         let gap = ledger.skip_a_batch().await?;
         ledger.add_batches(2 * RETENTION_BATCHES).await?;
-        ledger.reports_gap(gap)?;
+        ledger.check_gap_reported(gap)?;
         require(ledger.state().earliest_evidence_batch() <= gap, "the gap is pruned")?;
         ledger.provers.start(OLD_PROVER).await;
-        ledger.resumes().await
+        ledger.check_pruning_resumes().await
     })
     .await
 }
 
 async fn an_old_hole_is_closed_from_the_nodes(seed: u64) -> Verdict {
-    script(seed, Protocol::POLICIES, async |ledger| {
+    run_script(seed, Protocol::POLICIES, async |ledger| {
         let hole = ledger.skip_a_batch().await?;
         ledger.upgrade(hole).await?;
         // The old prover's key is removed, so it only serves an earlier checkpoint.
         ledger.provers.start(OLD_PROVER).await;
-        ledger.resumes().await
+        ledger.check_pruning_resumes().await
     })
     .await
 }
 
 async fn an_old_hole_is_closed_from_the_archive(seed: u64) -> Verdict {
-    script(seed, Protocol::POLICIES, async |ledger| {
+    run_script(seed, Protocol::POLICIES, async |ledger| {
         ledger.archive.set_running(true);
         let hole = ledger.skip_a_batch().await?;
         ledger.archive.set_storage(StoreCondition::Healthy);
         ledger.add_batches(RETENTION_BATCHES + 5).await?;
         require(ledger.state().earliest_evidence_batch() > hole, "the hole is not pruned")?;
-        detects(ledger.model.audit(1).await, &format!("lacks proofs of batch {hole}:"))?;
+        expect_model_error(ledger.model.audit(1).await, &format!("lacks proofs of batch {hole}:"))?;
         ledger.archive.set_storage(StoreCondition::Refusing);
         ledger.upgrade(hole).await?;
         ledger.configure(Setting::PruneUnarchived(false).change()).await;
         ledger.archive.set_storage(StoreCondition::Healthy);
-        ledger.resumes().await?;
+        ledger.check_pruning_resumes().await?;
         ledger.model.check_retention().await?;
         ledger.model.audit(1).await
     })
@@ -189,25 +203,25 @@ async fn an_old_hole_is_closed_from_the_archive(seed: u64) -> Verdict {
 }
 
 async fn a_gap_whose_batches_are_gone_holds_until_it_is_acknowledged(seed: u64) -> Verdict {
-    script(seed, Protocol::POLICIES, async |ledger| {
+    run_script(seed, Protocol::POLICIES, async |ledger| {
         let hole = ledger.skip_a_batch().await?;
         ledger.add_batches(RETENTION_BATCHES + 5).await?;
         ledger.upgrade(hole).await?;
         let boundary = ledger.state().earliest_evidence_batch();
         require(boundary > hole, "the hole is not pruned")?;
         ledger.add_batches(2 * RETENTION_BATCHES).await?;
-        ledger.reports_gap(hole)?;
+        ledger.check_gap_reported(hole)?;
         require(ledger.state().earliest_evidence_batch() == boundary, "pruning ignores the gap")?;
         let (group, api) = ledger.scenario.cluster.api(1).unwrap();
         group.spawn(async move { api.acknowledge_gap(hole, hole).await }).await.unwrap().map_err(|it| it.message)?;
-        ledger.resumes().await?;
+        ledger.check_pruning_resumes().await?;
         require(ledger.state().coverage().acknowledged == (hole..=hole).into(), "the gap is no longer listed")
     })
     .await
 }
 
 async fn pruning_waits_until_a_late_archive_has_backfilled(seed: u64) -> Verdict {
-    script(seed, Protocol::NEWEST, async |ledger| {
+    run_script(seed, Protocol::NEWEST, async |ledger| {
         ledger.wait_for_archive().await?;
         ledger.archive.set_running(true);
         // The log continues after the first snapshot before it is backfilled, and the process could be killed at any time.
@@ -217,7 +231,7 @@ async fn pruning_waits_until_a_late_archive_has_backfilled(seed: u64) -> Verdict
             ledger.model.check_proofs()?;
             ledger.model.check_retention().await?;
         }
-        ledger.resumes().await?;
+        ledger.check_pruning_resumes().await?;
         ledger.model.check_retention().await?;
         ledger.model.audit(1).await
     })
@@ -225,16 +239,16 @@ async fn pruning_waits_until_a_late_archive_has_backfilled(seed: u64) -> Verdict
 }
 
 async fn the_model_detects_pruning_that_ignores_the_archive(seed: u64) -> Verdict {
-    script(seed, Protocol::NEWEST, async |ledger| {
+    run_script(seed, Protocol::NEWEST, async |ledger| {
         ledger.wait_for_archive().await?;
         ledger.configure(Setting::PruneUnarchived(true).change()).await;
-        detects(ledger.model.check_retention().await, "batch 1 is pruned")
+        expect_model_error(ledger.model.check_retention().await, "batch 1 is pruned")
     })
     .await
 }
 
 async fn the_model_detects_a_false_confirmation(seed: u64) -> Verdict {
-    script(seed, Protocol::NEWEST, async |ledger| {
+    run_script(seed, Protocol::NEWEST, async |ledger| {
         ledger.wait_for_archive().await?;
         // The ledger ignores the first confirmation, because that one does not start at batch 1.
         for first_batch in [2, 1] {
@@ -244,37 +258,39 @@ async fn the_model_detects_a_false_confirmation(seed: u64) -> Verdict {
             let (group, api) = ledger.scenario.cluster.api(1).unwrap();
             group.spawn(async move { api.confirm_archive(&request).await }).await.unwrap().map_err(|it| it.message)?;
         }
-        detects(ledger.model.check_retention().await, "batch 1 is pruned")
+        expect_model_error(ledger.model.check_retention().await, "batch 1 is pruned")
     })
     .await
 }
 
 /// The predecessor's key is removed, and its attestations and its disk are gone.
 async fn a_successor_recovers_from_its_peer_during_an_archive_outage(seed: u64) -> Verdict {
-    script(seed, Protocol::NEWEST, async |ledger| {
+    run_script(seed, Protocol::NEWEST, async |ledger| {
         ledger.provers.start_all().await;
         ledger.add_batches(2).await?;
         ledger.provers.stop(OLD_PROVER).await;
-        let (old, key) =
-            (ledger.provers.setup(OLD_PROVER, |setup| setup.options.key.party()), SigningKey::from_seed([9; 32]));
+        let (old, key) = (
+            ledger.provers.with_setup(OLD_PROVER, |setup| setup.options.key.party()),
+            SigningKey::from_seed([9; 32]),
+        );
         ledger.configure(ConfigurationChange::RemoveProvers(vec![old])).await;
         ledger.configure(ConfigurationChange::AddProvers(vec![key.party()])).await;
         ledger.add_batches(2 * RETENTION_BATCHES).await?;
-        for id in ledger.scenario.roles {
+        for id in ledger.scenario.leader_and_followers {
             // the flush deletes the pruned attestations
-            ledger.scenario.on(id, async |it| it.sequencer().trigger_snapshot().await.unwrap()).await;
+            ledger.scenario.run_on(id, async |it| it.sequencer().trigger_snapshot().await.unwrap()).await;
         }
         sleep(SECOND).await;
-        ledger.provers.setup(OLD_PROVER, |setup| {
+        ledger.provers.with_setup(OLD_PROVER, |setup| {
             setup.replace_disk(None);
-            (setup.options.key, setup.options.succeeds) = (key, Some(old));
+            (setup.options.key, setup.options.predecessor) = (key, Some(old));
             (setup.has_peers, setup.archive) = (true, Some(ledger.archive.repository()));
         });
         ledger.archive.set_storage(StoreCondition::Unavailable);
         ledger.provers.start(OLD_PROVER).await;
         ledger.add_batches(3).await?;
         ledger.provers.stop(NEW_PROVER).await;
-        ledger.resumes().await
+        ledger.check_pruning_resumes().await
     })
     .await
 }
@@ -282,8 +298,8 @@ async fn a_successor_recovers_from_its_peer_during_an_archive_outage(seed: u64) 
 async fn a_long_attestation_interval_does_not_cap_throughput(seed: u64) -> Verdict {
     /// The number of batches after which a prover attests without waiting for its interval.
     const ATTESTATION_BATCHES_MAX: u64 = 256;
-    script(seed, Protocol::NEWEST, async |ledger| {
-        ledger.provers.setup(OLD_PROVER, |setup| setup.options.interval = SECOND * 3_600);
+    run_script(seed, Protocol::NEWEST, async |ledger| {
+        ledger.provers.with_setup(OLD_PROVER, |setup| setup.options.interval = SECOND * 3_600);
         ledger.provers.start(OLD_PROVER).await;
         // under a short retention period, the prover would attest early in order to write checkpoints
         for days in 1..=3 * ATTESTATION_BATCHES_MAX {

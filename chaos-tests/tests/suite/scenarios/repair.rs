@@ -9,7 +9,7 @@ use ledger::protocol::Protocol;
 use storage::Table;
 use tokio::time::sleep;
 
-use super::{SECOND, Scenario, TICK, Verdict, require, run_seed, scenarios, within};
+use super::{SECOND, Scenario, TICK, Verdict, becomes_true_within, require, run_seed, scenarios};
 
 scenarios! {
     each_node_repairs_itself_in_turn, ScrubFindingIgnored => "not repaired";
@@ -31,13 +31,15 @@ scenarios! {
 
 async fn each_node_repairs_itself_in_turn(seed: u64) -> Verdict {
     let protocol = if seed == 2 { Protocol::FIRST } else { Protocol::NEWEST };
-    let scenario = Scenario::purged(seed, |options| options.protocol = protocol).await;
+    let scenario = Scenario::with_purged_logs(seed, |options| options.protocol = protocol).await;
     scenario.commit_marker(1).await?;
-    for (id, corruption) in
-        scenario.roles.into_iter().zip([Corruption::Latent, Corruption::Metadata, Corruption::Compaction])
-    {
+    for (id, corruption) in scenario.leader_and_followers.into_iter().zip([
+        Corruption::Latent,
+        Corruption::Metadata,
+        Corruption::Compaction,
+    ]) {
         scenario.corrupt(id, corruption);
-        scenario.converges(&scenario.roles).await?;
+        scenario.await_convergence(&scenario.leader_and_followers).await?;
         scenario.cluster.crash(id);
         scenario.cluster.start(id).await;
         let warning = scenario.replica(id).integrity().suspect_disk_warning();
@@ -47,21 +49,21 @@ async fn each_node_repairs_itself_in_turn(seed: u64) -> Verdict {
 }
 
 async fn a_failed_read_reports_corruption(seed: u64) -> Verdict {
-    let scenario = Scenario::purged(seed, |_| {}).await;
+    let scenario = Scenario::with_purged_logs(seed, |_| {}).await;
     let replica = scenario.replica(2);
     // the changes of the last flush stay in memory
     replica.state().flush().unwrap();
-    scenario.corrupt(2, Corruption::Rows { table: Table::Batches.name().to_owned(), groups: u8::MAX });
+    scenario.corrupt(2, Corruption::Rows { table: Table::Batches.name().to_owned(), row_group_mask: u8::MAX });
     require(replica.state().batch(1).is_err(), "the read succeeds")?;
     require(replica.integrity().has_corrupt_tables(), "the corruption is not reported")?;
     require(scenario.cluster.copy_state(2).await.is_none(), "the node supplies a backup")
 }
 
 async fn a_corrupt_snapshot_is_replaced_and_never_sent(seed: u64) -> Verdict {
-    let scenario = Scenario::purged(seed, |_| {}).await;
-    let [leader, ..] = scenario.roles;
+    let scenario = Scenario::with_purged_logs(seed, |_| {}).await;
+    let [leader, ..] = scenario.leader_and_followers;
     let can_send = async || {
-        let snapshot = scenario.on(leader, async |it| it.sequencer().offered_snapshot().await.unwrap()).await;
+        let snapshot = scenario.run_on(leader, async |it| it.sequencer().offered_snapshot().await.unwrap()).await;
         let file = &snapshot.manifest().files()[0];
         (0..file.length()).step_by(100).all(|offset| snapshot.read(file.name(), offset, 100).is_ok())
     };
@@ -72,72 +74,78 @@ async fn a_corrupt_snapshot_is_replaced_and_never_sent(seed: u64) -> Verdict {
 }
 
 async fn a_receiver_rejects_a_corrupt_snapshot_and_keeps_running(seed: u64) -> Verdict {
-    let scenario = Scenario::purged(seed, |_| {}).await;
-    let [leader, _, away] = scenario.roles;
-    scenario.cluster.crash(away);
+    let scenario = Scenario::with_purged_logs(seed, |_| {}).await;
+    let [leader, _, offline] = scenario.leader_and_followers;
+    scenario.cluster.crash(offline);
     scenario.commit_marker(leader).await?;
     scenario.purge_logs().await;
     scenario.corrupt(leader, Corruption::Latent);
-    scenario.cluster.disk(away).corrupt_tables(CorruptFile::Incoming, Corruption::Latent);
-    scenario.cluster.start(away).await;
-    scenario.converges(&scenario.roles).await?;
+    scenario.cluster.disk(offline).corrupt_tables(CorruptFile::Incoming, Corruption::Latent);
+    scenario.cluster.start(offline).await;
+    scenario.await_convergence(&scenario.leader_and_followers).await?;
     require(
-        scenario.parts.world.tallies().contains_key("a corrupt snapshot is rejected"),
+        scenario.fixture.world.tallies().contains_key("a corrupt snapshot is rejected"),
         "nothing was rejected",
     )?;
-    require(scenario.cluster.life(away) == 2, "the receiver has restarted")
+    require(scenario.cluster.start_count(offline) == 2, "the receiver has restarted")
 }
 
 async fn a_needed_voter_hands_over_and_keeps_voting(seed: u64) -> Verdict {
-    let scenario = Scenario::purged(seed, |_| {}).await;
-    let [corrupt, healthy, away] = scenario.roles;
-    scenario.cluster.crash(away);
+    let scenario = Scenario::with_purged_logs(seed, |_| {}).await;
+    let [corrupt, healthy, offline] = scenario.leader_and_followers;
+    scenario.cluster.crash(offline);
     scenario.corrupt(corrupt, Corruption::Latent);
-    scenario.never("the node stops voting", || scenario.cluster.life(corrupt) > 1).await?;
+    scenario.never("the node stops voting", || scenario.cluster.start_count(corrupt) > 1).await?;
     require(scenario.cluster.leaders() == [healthy], "the corrupt node still leads")?;
     scenario.commit_marker(corrupt).await?;
     // Log compaction must not stop the corrupt node either.
     scenario.purge_logs().await;
-    scenario.cluster.start(away).await;
-    scenario.converges(&scenario.roles).await
+    scenario.cluster.start(offline).await;
+    scenario.await_convergence(&scenario.leader_and_followers).await
 }
 
 async fn nodes_repair_one_at_a_time(seed: u64) -> Verdict {
-    let scenario = Scenario::purged(seed, |options| options.nodes = 5).await;
+    let scenario = Scenario::with_purged_logs(seed, |options| options.nodes = 5).await;
     scenario.commit_marker(1).await?;
     let corrupt = [2, 3, 4, 5];
     for id in corrupt {
         // slow disks make each repair take seconds
-        scenario.cluster.disk(id).conditions().set_sync(SECOND / 5..=SECOND / 4);
+        scenario.cluster.disk(id).conditions().set_sync_latency(SECOND / 5..=SECOND / 4);
         scenario.corrupt(id, Corruption::Latent);
     }
-    let most = Cell::new(0);
+    let concurrent_repairs_max = Cell::new(0);
     let are_repaired = || {
-        most.set(corrupt.iter().filter(|id| scenario.is_repairing(**id)).count().max(most.get()));
+        concurrent_repairs_max
+            .set(corrupt.iter().filter(|id| scenario.is_repairing(**id)).count().max(concurrent_repairs_max.get()));
         corrupt.iter().all(|id| scenario.cluster.is_intact(*id))
     };
     let verdict = scenario.eventually("a node is not repaired", are_repaired).await;
-    require(most.get() == 1, "several nodes repair at once").and(verdict)?;
-    scenario.converges(&corrupt).await
+    require(concurrent_repairs_max.get() == 1, "several nodes repair at once").and(verdict)?;
+    scenario.await_convergence(&corrupt).await
 }
 
 async fn without_a_source_nodes_keep_voting_and_keep_their_tables(seed: u64) -> Verdict {
-    let scenario = Scenario::purged(seed, |_| {}).await;
-    for id in scenario.roles {
+    let scenario = Scenario::with_purged_logs(seed, |_| {}).await;
+    for id in scenario.leader_and_followers {
         scenario.corrupt(id, Corruption::Latent);
         scenario.replica(id).integrity().request_scrub();
     }
-    scenario.never("a node stops voting", || scenario.roles.iter().any(|id| scenario.cluster.life(*id) > 1)).await?;
+    scenario
+        .never("a node stops voting", || {
+            scenario.leader_and_followers.iter().any(|id| scenario.cluster.start_count(*id) > 1)
+        })
+        .await?;
     scenario.commit_marker(1).await?;
     scenario.restart_corrupt(1).await;
     scenario.never("the tables are replaced", || !scenario.cluster.disk(1).is_corrupt()).await?;
-    let point_to_backup = scenario.roles.iter().all(|id| scenario.repair_activity(*id).contains("restore a backup"));
+    let point_to_backup =
+        scenario.leader_and_followers.iter().all(|id| scenario.repair_activity(*id).contains("restore a backup"));
     require(point_to_backup, "a node does not point to the backup")
 }
 
 async fn a_source_behind_the_purged_log_is_not_used(seed: u64) -> Verdict {
-    let scenario = Scenario::purged(seed, |_| {}).await;
-    let [current, corrupt, stale] = scenario.roles;
+    let scenario = Scenario::with_purged_logs(seed, |_| {}).await;
+    let [current, corrupt, stale] = scenario.leader_and_followers;
     scenario.cluster.crash(stale);
     scenario.commit_marker(current).await?;
     scenario.purge_logs().await;
@@ -146,13 +154,13 @@ async fn a_source_behind_the_purged_log_is_not_used(seed: u64) -> Verdict {
     scenario.cluster.start(stale).await;
     scenario.never("the node starts", || scenario.cluster.replica(corrupt).is_some()).await?;
     scenario.cluster.start(current).await;
-    scenario.converges(&scenario.roles).await
+    scenario.await_convergence(&scenario.leader_and_followers).await
 }
 
 /// Leaves the first leader down, with uncommitted entries beyond everything that the others have committed since.
 async fn with_conflicting_tail(seed: u64) -> Result<Scenario, String> {
     let scenario = Scenario::begin(seed, |_| {}).await;
-    let [old, other, _] = scenario.roles;
+    let [old, other, _] = scenario.leader_and_followers;
     scenario.isolate(old);
     for _ in 0..40 {
         scenario.propose(old, Duration::from_millis(1)).await;
@@ -160,7 +168,7 @@ async fn with_conflicting_tail(seed: u64) -> Result<Scenario, String> {
     scenario.commit_marker(other).await?;
     scenario.cluster.crash(old);
     sleep(SECOND).await;
-    scenario.parts.network.heal();
+    scenario.fixture.network.heal();
     require(
         scenario.cluster.disk(old).log_end() > scenario.cluster.disk(other).log_end() + 10,
         "the tail is short",
@@ -170,8 +178,8 @@ async fn with_conflicting_tail(seed: u64) -> Result<Scenario, String> {
 
 async fn a_conflicting_log_tail_is_dropped(seed: u64) -> Verdict {
     let scenario = with_conflicting_tail(seed).await?;
-    scenario.restart_corrupt(scenario.roles[0]).await;
-    scenario.converges(&scenario.roles).await
+    scenario.restart_corrupt(scenario.leader_and_followers[0]).await;
+    scenario.await_convergence(&scenario.leader_and_followers).await
 }
 
 #[test]
@@ -191,7 +199,7 @@ fn assert_interrupted_repairs_finish(stride: usize) {
     for fails_disk in [false, true] {
         let interrupts = |step: &u64| {
             let outcome = run_seed(*step, async |seed| interrupt_repair(seed, *step, fails_disk).await);
-            outcome.unwrap_or_else(|what| panic!("step {step}, disk failure {fails_disk}: {what}"))
+            outcome.unwrap_or_else(|message| panic!("step {step}, disk failure {fails_disk}: {message}"))
         };
         let interrupted = (1..).step_by(stride).take_while(interrupts).count();
         assert!(interrupted * stride >= 20, "only {interrupted} repairs were interrupted");
@@ -201,69 +209,72 @@ fn assert_interrupted_repairs_finish(stride: usize) {
 /// Interrupts a repair at `step`. Returns whether the repair was still running then.
 async fn interrupt_repair(seed: u64, step: u64, fails_disk: bool) -> Result<bool, String> {
     let scenario = with_conflicting_tail(seed).await?;
-    let (cluster, [id, ..]) = (&scenario.cluster, scenario.roles);
+    let (cluster, [id, ..]) = (&scenario.cluster, scenario.leader_and_followers);
     scenario.restart_corrupt(id).await;
     while !scenario.is_repairing(id) {
         tokio::task::yield_now().await;
     }
-    let life = cluster.life(id);
+    let start_count = cluster.start_count(id);
     if fails_disk {
         cluster.disk(id).conditions().fail_after(step);
     } else {
         cluster.suspend_after(id, step);
     }
-    let is_hit = || cluster.is_suspended(id) || cluster.integrity(id).is_none() || cluster.life(id) != life;
+    let is_hit =
+        || cluster.is_suspended(id) || cluster.integrity(id).is_none() || cluster.start_count(id) != start_count;
     scenario.eventually("the repair hangs", || is_hit() || cluster.replica(id).is_some()).await?;
     let was_interrupted = is_hit();
     cluster.crash(id);
     cluster.start(id).await;
-    scenario.converges(&scenario.roles).await.map(|()| was_interrupted)
+    scenario.await_convergence(&scenario.leader_and_followers).await.map(|()| was_interrupted)
 }
 
 async fn acknowledged_entries_after_the_new_state_survive(seed: u64) -> Verdict {
     let scenario = Scenario::begin(seed, |_| {}).await;
-    let [leader, corrupt, source] = scenario.roles;
+    let [leader, corrupt, source] = scenario.leader_and_followers;
     scenario.cluster.crash(source);
     scenario.commit_marker(leader).await?;
     scenario.cluster.crash(leader);
     scenario.restart_corrupt(corrupt).await;
     scenario.cluster.start(source).await;
-    scenario.converges(&[corrupt, source]).await
+    scenario.await_convergence(&[corrupt, source]).await
 }
 
 async fn a_later_vote_survives(seed: u64) -> Verdict {
     let scenario = Scenario::begin(seed, |_| {}).await;
-    let [leader, voter, candidate] = scenario.roles;
+    let [leader, voter, candidate] = scenario.leader_and_followers;
     scenario.cut(leader, voter);
     scenario.commit_marker(leader).await?;
     sleep(SECOND).await;
     scenario.cluster.crash(leader);
-    scenario.cluster.disk(voter).conditions().set_sync(TICK * 4..=TICK * 4);
+    scenario.cluster.disk(voter).conditions().set_sync_latency(TICK * 4..=TICK * 4);
     scenario.eventually("there is no election", || scenario.cluster.disk(voter).has_unsynced(CrashPoint::Vote)).await?;
     // the vote becomes durable, but no entry of the new term arrives
     scenario.cut(candidate, voter);
     sleep(SECOND / 10).await;
     scenario.restart_corrupt(voter).await;
-    scenario.parts.network.heal();
-    scenario.converges(&[voter, candidate]).await
+    scenario.fixture.network.heal();
+    scenario.await_convergence(&[voter, candidate]).await
 }
 
 async fn a_rolled_back_disk_is_not_repaired(seed: u64) -> Verdict {
     let scenario = Scenario::begin(seed, |_| {}).await;
-    let (cluster, [leader, id, _]) = (&scenario.cluster, scenario.roles);
+    let (cluster, [leader, id, _]) = (&scenario.cluster, scenario.leader_and_followers);
     let copy = cluster.disk(id).copy("copy");
     scenario.commit_marker(leader).await?;
     sleep(SECOND).await;
     cluster.crash(id);
     cluster.disk(id).fill_from(&copy);
     scenario.restart_corrupt(id).await;
-    let is_refused = || cluster.stopped().get(&id).is_some_and(|reason| reason.contains("rolled-back or cloned disk"));
-    require(within(SECOND * 15, is_refused).await, "the rolled-back disk takes part")
+    let is_refused =
+        || cluster.stopped_nodes().get(&id).is_some_and(|reason| reason.contains("rolled-back or cloned disk"));
+    require(becomes_true_within(SECOND * 15, is_refused).await, "the rolled-back disk takes part")
 }
 
 async fn under_governors_one_source_needs_the_operator(seed: u64) -> Verdict {
-    let scenario = Scenario::purged(seed, |options| options.appointment = Some(AppointmentTime::AtStart)).await;
-    let (cluster, [_, id, other]) = (&scenario.cluster, scenario.roles);
+    let scenario =
+        Scenario::with_purged_logs(seed, |options| options.governor_appointment = Some(AppointmentTime::AtStart)).await;
+    let (cluster, [_, id, other]) = (&scenario.cluster, scenario.leader_and_followers);
     scenario.restart_corrupt(id).await;
     scenario.eventually("two sources are not enough", || cluster.is_intact(id)).await?;
     cluster.crash(other);
@@ -277,26 +288,26 @@ async fn a_single_node_repairs_itself_when_it_restarts(seed: u64) -> Verdict {
     // The node rebuilds its tables from its complete log in the first case, and from its snapshot in the second.
     for is_purged in [false, true] {
         let scenario = match is_purged {
-            true => Scenario::purged(seed, |options| options.nodes = 1).await,
+            true => Scenario::with_purged_logs(seed, |options| options.nodes = 1).await,
             false => Scenario::begin(seed, |options| options.nodes = 1).await,
         };
         scenario.commit_marker(1).await?;
         scenario.cluster.disk(1).corrupt_tables(CorruptFile::New, Corruption::Latent);
-        scenario.never("the only voter stops", || scenario.cluster.life(1) > 1).await?;
+        scenario.never("the only voter stops", || scenario.cluster.start_count(1) > 1).await?;
         require(scenario.repair_activity(1).contains("Restart the node"), "it does not advise a restart")?;
         scenario.cluster.crash(1);
         scenario.cluster.start(1).await;
-        scenario.converges(&[1]).await?;
+        scenario.await_convergence(&[1]).await?;
     }
     Ok(())
 }
 
 async fn a_corrupt_log_is_reported_and_not_repaired(seed: u64) -> Verdict {
     let scenario = Scenario::begin(seed, |_| {}).await;
-    let [id, ..] = scenario.roles;
+    let [id, ..] = scenario.leader_and_followers;
     scenario.cluster.disk(id).corrupt_log();
     scenario.corrupt(id, Corruption::Latent);
-    scenario.never("the node restarts", || scenario.cluster.life(id) > 1).await?;
+    scenario.never("the node restarts", || scenario.cluster.start_count(id) > 1).await?;
     require(!scenario.cluster.leaders().contains(&id), "the corrupt node still leads")?;
     require(scenario.repair_activity(id).contains("Replace the node"), "it does not ask for a replacement")
 }

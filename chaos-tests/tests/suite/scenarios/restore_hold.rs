@@ -26,7 +26,7 @@ use sequencer::NodeId;
 use storage::{Table, WriteOptions};
 use tokio::time::{Instant, sleep};
 
-use super::{SECOND, Scenario, Verdict, require, scenarios, within};
+use super::{SECOND, Scenario, Verdict, becomes_true_within, require, scenarios};
 
 scenarios! {
     a_restore_revives_no_revoked_key, RestoreNotHeld => "a revoked key";
@@ -101,15 +101,15 @@ impl ApiNode {
         let submissions = vec![wire::Submission { tag: 0, transactions: vec![bytes.into()] }];
         let request = wire::SubmitRequest { submissions, timeout_ms: 0 };
         let results = self.call(async move |api| api.submit(None, request, &Arrival::default()).await).await;
-        let mut answers = results.into_iter().flatten().flat_map(|result| result.answers).flatten();
-        answers.any(|answer| matches!(answer.decision, Decision::Sequenced { .. }))
+        let mut responses = results.into_iter().flatten().flat_map(|result| result.answers).flatten();
+        responses.any(|response| matches!(response.decision, Decision::Sequenced { .. }))
     }
 
-    async fn relays(&self, signed: SignedPolicyChange) -> bool {
+    async fn commits_policy_change(&self, signed: SignedPolicyChange) -> bool {
         self.commits(ReceivedTransaction::encode_policy_change(signed, 0, self.expiry(), 0).1).await
     }
 
-    async fn lets_issue(&self, holder: KeyHolder) -> bool {
+    async fn allows_issue(&self, holder: KeyHolder) -> bool {
         let (party, signer, quantity) = (key(holder.party).party(), key(holder.key), Quantity::new(1));
         let asset = AssetType { issuer: party, symbol: "X".parse().unwrap() };
         let outputs = vec![Contract::Position(Position { asset, owner: party, quantity })];
@@ -132,7 +132,7 @@ impl ApiNode {
         self.commits(ReceivedTransaction::encode_authorized(body, vec![authorization]).1).await
     }
 
-    async fn lets_read(&self, holder: KeyHolder) -> bool {
+    async fn allows_read(&self, holder: KeyHolder) -> bool {
         let (registry, signer) = (self.1.replica().unwrap().state().registry(), key(holder.key));
         let incarnation = registry.map(|it| *it.incarnation.as_bytes()).unwrap_or_default();
         let content = UnsignedPass::new(holder.cluster, incarnation, key(holder.party).party(), self.expiry());
@@ -145,26 +145,27 @@ impl ApiNode {
             )
             .encode()
         });
-        self.call(async move |api| api.reader(tls::Peer::Unknown, &[credential.into()]).await.is_ok()).await
+        self.call(async move |api| api.authenticate_reader(tls::Peer::Unknown, &[credential.into()]).await.is_ok())
+            .await
     }
 
-    async fn refuses(&self, revoked: &[KeyHolder], when: &str) -> Verdict {
+    async fn check_refuses(&self, revoked: &[KeyHolder], context: &str) -> Verdict {
         for holder in revoked.iter().copied() {
-            let failure = |what| format!("a revoked key ({}) {what} {when}", holder.key);
-            require(!self.lets_issue(holder).await, &failure("issues"))?;
-            require(!self.lets_read(holder).await, &failure("reads"))?;
+            let failure = |action| format!("a revoked key ({}) {action} {context}", holder.key);
+            require(!self.allows_issue(holder).await, &failure("issues"))?;
+            require(!self.allows_read(holder).await, &failure("reads"))?;
             require(
-                !self.relays(holder.change(PolicyAction::Veto { attempt: 1 }, &[holder.key])).await,
+                !self.commits_policy_change(holder.change(PolicyAction::Veto { attempt: 1 }, &[holder.key])).await,
                 &failure("vetoes"),
             )?;
-            require(!self.relays(holder.rotation(66)).await, &failure("rotates"))?;
+            require(!self.commits_policy_change(holder.rotation(66)).await, &failure("rotates"))?;
         }
         Ok(())
     }
 
-    async fn serves(&self, holder: KeyHolder) -> Verdict {
-        require(self.lets_issue(holder).await, &format!("the current key {} cannot issue", holder.key))?;
-        require(self.lets_read(holder).await, &format!("the current key {} cannot read", holder.key))
+    async fn check_serves(&self, holder: KeyHolder) -> Verdict {
+        require(self.allows_issue(holder).await, &format!("the current key {} cannot issue", holder.key))?;
+        require(self.allows_read(holder).await, &format!("the current key {} cannot read", holder.key))
     }
 
     async fn reapply(&self, changes: Vec<SignedPolicyChange>) -> wire::ReapplyResponse {
@@ -180,21 +181,22 @@ impl ApiNode {
 impl Scenario {
     /// Gives a party its first policy, whose key has the next number.
     async fn with_policy(&self, party: u8) -> KeyHolder {
-        let ((group, api), founder) = (self.cluster.api(self.roles[0]).unwrap(), KeyHolder::founder(self, party));
-        assert!(ApiNode(group, api).relays(founder.rotation(party + 1)).await);
+        let ((group, api), founder) =
+            (self.cluster.api(self.leader_and_followers[0]).unwrap(), KeyHolder::founder(self, party));
+        assert!(ApiNode(group, api).commits_policy_change(founder.rotation(party + 1)).await);
         sleep(SECOND).await;
         founder.successor(party + 1)
     }
 
     /// Starts a node of the restored cluster, two days after the backup.
     async fn start_restored(&self, id: NodeId, disk: &SimDisk) -> ApiNode {
-        let clock = Arc::new(NodeClock::exact(&self.parts.world));
+        let clock = Arc::new(NodeClock::exact(&self.fixture.world));
         clock.jump(TWO_DAYS_MS, TWO_DAYS_MS);
         let (group, replica) = self.start_outsider_with(id, disk, &[4], clock).await;
         let info = self.cluster.node_info(id);
         let api =
             group.scope(async { Api::new(info, Channels::default(), &self.cluster.replica_options(id).gateway) }).await;
-        api.started(replica);
+        api.set_replica(replica);
         sleep(SECOND * 2).await;
         ApiNode(group, api)
     }
@@ -202,14 +204,14 @@ impl Scenario {
     async fn restart_restored(&self, node: ApiNode, disk: &SimDisk) -> ApiNode {
         let id = node.1.info().node;
         node.0.abort_all();
-        self.parts.network.leave(&self.cluster.address(id));
+        self.fixture.network.leave(&self.cluster.address(id));
         disk.cut_power();
         self.start_restored(id, disk).await
     }
 
     /// Restarts a follower without its policy rows, and optionally with a summary that matches their absence.
     async fn restart_without_policies(&self, forges_summary: bool) -> NodeId {
-        let id = self.roles[1];
+        let id = self.leader_and_followers[1];
         let empty = self.replica(id).state().policy_summary();
         self.with_policy(10).await;
         self.replica(id).state().flush().unwrap();
@@ -236,44 +238,45 @@ impl Scenario {
 async fn a_restore_revives_no_revoked_key(seed: u64) -> Verdict {
     let scenario = Scenario::begin(seed, |_| {}).await;
     scenario
-        .on(1, async |it| it.configure(Setting::MakePrivate.change(), Instant::now() + SECOND).await.unwrap())
+        .run_on(1, async |it| it.configure(Setting::MakePrivate.change(), Instant::now() + SECOND).await.unwrap())
         .await;
     let (alice, bob) = (scenario.with_policy(10).await, scenario.with_policy(20).await);
     let (carol, recovered) = (KeyHolder::founder(&scenario, 30), bob.successor(22));
-    let (revoked, of_bob) = ([alice, bob, recovered, carol], [vec![recovered.rotation(23)], bob.recovery(22)].concat());
+    let (revoked, bob_changes) =
+        ([alice, bob, recovered, carol], [vec![recovered.rotation(23)], bob.recovery(22)].concat());
     let disk = scenario.restore(4).await;
-    scenario.cluster.end();
+    scenario.cluster.shut_down();
 
     let first = scenario.start_restored(4, &disk).await;
-    first.refuses(&revoked, "after the restore").await?;
-    let second = scenario.start_restored(5, &SimDisk::new(&scenario.parts.world, "empty", None)).await;
+    first.check_refuses(&revoked, "after the restore").await?;
+    let second = scenario.start_restored(5, &SimDisk::new(&scenario.fixture.world, "empty", None)).await;
     let change = MemberChange::AddLearner { node: 5, address: scenario.cluster.address(5) };
     first.call(async move |api| api.change_members(&change).await).await.unwrap();
-    second.refuses(&revoked, "on a joining node").await?;
+    second.check_refuses(&revoked, "on a joining node").await?;
     sleep(SECOND * 3).await;
-    second.refuses(&revoked, "on a node that has joined").await?;
+    second.check_refuses(&revoked, "on a node that has joined").await?;
     for expected in [1, 0] {
-        for changes in [vec![alice.rotation(12)], of_bob.clone(), vec![carol.rotation(31)]] {
+        for changes in [vec![alice.rotation(12)], bob_changes.clone(), vec![carol.rotation(31)]] {
             let response = second.reapply(changes).await;
             require(response.applied == expected && response.refusal.is_empty(), &format!("reapply: {response:?}"))?;
         }
     }
     let first = scenario.restart_restored(first, &disk).await;
-    require(!first.lets_issue(alice.successor(12)).await, "a restart opens the cluster")?;
+    require(!first.allows_issue(alice.successor(12)).await, "a restart opens the cluster")?;
 
     second.resume(&[]).await;
     let first = scenario.restart_restored(first, &disk).await;
     for node in [&first, &second] {
-        node.refuses(&revoked, "after the resume").await?;
-        node.serves(alice.successor(12)).await?;
-        node.serves(carol.successor(31)).await?;
+        node.check_refuses(&revoked, "after the resume").await?;
+        node.check_serves(alice.successor(12)).await?;
+        node.check_serves(carol.successor(31)).await?;
     }
-    require(first.reapply(of_bob.clone()).await.is_blocked, "the recovery does not wait again")?;
+    require(first.reapply(bob_changes.clone()).await.is_blocked, "the recovery does not wait again")?;
     sleep(RECOVERY_DELAY).await;
-    second.refuses(&revoked, "after the delay").await?;
-    require(second.reapply(of_bob).await.applied == 2, "the recovery does not complete")?;
-    second.refuses(&revoked, "in the end").await?;
-    second.serves(recovered.successor(23)).await?;
+    second.check_refuses(&revoked, "after the delay").await?;
+    require(second.reapply(bob_changes).await.applied == 2, "the recovery does not complete")?;
+    second.check_refuses(&revoked, "in the end").await?;
+    second.check_serves(recovered.successor(23)).await?;
     require(first.1.replica().unwrap().state().restore_hold().is_none(), "the hold never ends")
 }
 
@@ -281,58 +284,64 @@ async fn conflicting_copies_are_refused_and_an_operator_can_unblock(seed: u64) -
     let scenario = Scenario::begin(seed, |_| {}).await;
     let (alice, bob) = (scenario.with_policy(10).await, scenario.with_policy(20).await);
     let disk = scenario.restore(4).await;
-    scenario.cluster.end();
+    scenario.cluster.shut_down();
     let node = scenario.start_restored(4, &disk).await;
     let mut forged = alice.rotation(12);
     forged.signatures.values_mut().for_each(|signature| *signature = key(66).sign(&[0; 48]));
-    for (changes, words) in [
+    for (changes, expected_message) in [
         (vec![alice.rotation(12), alice.rotation(66)], "conflicting"),
         (vec![alice.successor(12).rotation(13)], "does not continue"),
         (vec![KeyHolder { cluster: ClusterId::of_name("other"), ..alice }.rotation(12)], "another ledger"),
         (vec![forged], "signature"),
     ] {
         let response = node.reapply(changes).await;
-        require(response.applied == 0 && response.refusal.contains(words), &format!("{words}: {response:?}"))?;
+        require(
+            response.applied == 0 && response.refusal.contains(expected_message),
+            &format!("{expected_message}: {response:?}"),
+        )?;
     }
     node.reapply(alice.recovery(12)).await;
     node.reapply(bob.recovery(22)).await;
     node.resume(&[alice]).await;
     require(!node.reapply(alice.recovery(12)).await.is_blocked, "an operator blocks a party that has access")?;
-    node.serves(alice).await?;
+    node.check_serves(alice).await?;
     sleep(RECOVERY_DELAY).await;
-    require(node.relays(bob.recovery(22).remove(1)).await, "a blocked party cannot complete its recovery")?;
-    node.serves(bob.successor(22)).await
+    require(
+        node.commits_policy_change(bob.recovery(22).remove(1)).await,
+        "a blocked party cannot complete its recovery",
+    )?;
+    node.check_serves(bob.successor(22)).await
 }
 
 async fn a_conflict_or_a_gap_keeps_the_party_blocked(seed: u64) -> Verdict {
     let scenario = Scenario::begin(seed, |_| {}).await;
     scenario
-        .on(1, async |it| it.configure(Setting::MakePrivate.change(), Instant::now() + SECOND).await.unwrap())
+        .run_on(1, async |it| it.configure(Setting::MakePrivate.change(), Instant::now() + SECOND).await.unwrap())
         .await;
     let (alice, bob) = (scenario.with_policy(10).await, scenario.with_policy(20).await);
     let carol = KeyHolder::founder(&scenario, 30);
     let disk = scenario.restore(4).await;
-    scenario.cluster.end();
+    scenario.cluster.shut_down();
     let node = scenario.start_restored(4, &disk).await;
     for changes in [vec![alice.rotation(12), alice.rotation(66)], vec![bob.successor(22).rotation(23)]] {
         require(node.reapply(changes).await.is_blocked, "a refusal does not block the party")?;
     }
     node.reapply(vec![KeyHolder { cluster: ClusterId::of_name("other"), ..carol }.rotation(31)]).await;
     node.resume(&[]).await;
-    node.refuses(&[alice, bob], "after its changes were refused").await?;
+    node.check_refuses(&[alice, bob], "after its changes were refused").await?;
     node.reapply(vec![carol.rotation(31), carol.rotation(66)]).await;
-    node.serves(carol).await?;
+    node.check_serves(carol).await?;
     node.reapply(vec![alice.rotation(12)]).await;
     node.resume(&[alice]).await;
-    node.serves(alice.successor(12)).await?;
-    node.refuses(&[alice, bob], "after another party was unblocked").await
+    node.check_serves(alice.successor(12)).await?;
+    node.check_refuses(&[alice, bob], "after another party was unblocked").await
 }
 
 async fn a_node_with_a_deleted_policy_repairs_itself(seed: u64) -> Verdict {
-    let scenario = Scenario::purged(seed, |_| {}).await;
+    let scenario = Scenario::with_purged_logs(seed, |_| {}).await;
     let id = scenario.restart_without_policies(false).await;
-    let has_returned = within(SECOND * 60, || scenario.cluster.replica(id).is_some()).await;
-    require(has_returned, &format!("the node is not repaired: {:?}", scenario.cluster.stopped()))?;
+    let has_returned = becomes_true_within(SECOND * 60, || scenario.cluster.replica(id).is_some()).await;
+    require(has_returned, &format!("the node is not repaired: {:?}", scenario.cluster.stopped_nodes()))?;
     require(
         scenario.replica(id).state().policies(&[key(10).party()]).unwrap().0[0].is_some(),
         "the policy is lost",
@@ -343,7 +352,7 @@ async fn peers_detect_policies_that_match_a_forged_digest(seed: u64) -> Verdict 
     let scenario = Scenario::begin(seed, |_| {}).await;
     let id = scenario.restart_without_policies(true).await;
     sleep(SECOND * 10).await;
-    let stopped = scenario.cluster.stopped();
-    let is_detected = stopped.get(&id).is_some_and(|why| why.contains("signing policies differ"));
+    let stopped = scenario.cluster.stopped_nodes();
+    let is_detected = stopped.get(&id).is_some_and(|reason| reason.contains("signing policies differ"));
     require(is_detected && stopped.len() == 1, &format!("stopped nodes: {stopped:?}"))
 }

@@ -13,7 +13,7 @@ use relay::Topology;
 use sequencer::NodeId;
 use tokio::time::{Instant, sleep};
 
-use super::{SECOND, Scenario, Verdict, require, scenarios, within};
+use super::{SECOND, Scenario, Verdict, becomes_true_within, require, scenarios};
 
 scenarios! {
     a_healthy_cluster_holds_no_election, HeartbeatTimeoutIsInterval => "election";
@@ -30,19 +30,19 @@ scenarios! {
 impl Scenario {
     /// Starts a cluster across three sites, and waits until node 1, the preferred leader, leads.
     async fn across_sites(seed: u64, rtt_max_ms: u64, rtt: &str, bandwidth: Option<&str>) -> Self {
-        Self::over(seed, rtt_max_ms, Topology::parse(rtt, bandwidth).unwrap()).await
+        Self::with_topology(seed, rtt_max_ms, Topology::parse(rtt, bandwidth).unwrap()).await
     }
 
-    async fn over(seed: u64, rtt_max_ms: u64, topology: Topology) -> Self {
+    async fn with_topology(seed: u64, rtt_max_ms: u64, topology: Topology) -> Self {
         let scenario = Self::begin(seed, |options| {
             options.log_bytes_max = 1 << 30;
             options.rtt_max = Some(Duration::from_millis(rtt_max_ms));
             (options.bundles_in_flight_max, options.preferred_leaders) = (64, vec![1]);
         })
         .await;
-        assert!(within(SECOND * 30, || scenario.cluster.leaders() == [1]).await);
+        assert!(becomes_true_within(SECOND * 30, || scenario.cluster.leaders() == [1]).await);
         let addresses = [1, 2, 3].map(|id| scenario.cluster.address(id));
-        scenario.parts.network.place_at_sites(topology, addresses.to_vec());
+        scenario.fixture.network.place_at_sites(topology, addresses.to_vec());
         // Wait until the nodes have discarded their round-trip measurements of the local network.
         sleep(SECOND * 12).await;
         scenario
@@ -54,18 +54,19 @@ impl Scenario {
 
     /// The times to commit 100 writes that arrive 4 ms apart, and then to get their receipts, both ascending.
     async fn latencies(&self, node: NodeId) -> (Vec<Duration>, Vec<Duration>) {
-        let (world, replica) = (&self.parts.world, &self.replica(node));
+        let (world, replica) = (&self.fixture.world, &self.replica(node));
         let market = &WorkloadMarket::new(world, Arc::new(NodeClock::exact(world)), self.cluster.identity());
         let write = |number: u64| async move {
             sleep(Duration::from_millis(4 * number)).await;
             let transaction = market.issue();
-            let (began, members) = (Instant::now(), vec![transaction.encode().into()]);
-            let answer = replica.gateway().submit(Lane::Bulk, members, began + SECOND * 30, Default::default(), None);
-            assert!(matches!(answer.unwrap().await.unwrap()[..], [Decision::Sequenced { .. }]));
+            let (started_at, members) = (Instant::now(), vec![transaction.encode().into()]);
+            let response =
+                replica.gateway().submit(Lane::Bulk, members, started_at + SECOND * 30, Default::default(), None);
+            assert!(matches!(response.unwrap().await.unwrap()[..], [Decision::Sequenced { .. }]));
             let committed = Instant::now();
             let receipt = replica.receipt(transaction.body.id(), SECOND * 30).await.unwrap().unwrap();
             assert!(receipt.head.signatures.len() >= 2);
-            (committed - began, committed.elapsed())
+            (committed - started_at, committed.elapsed())
         };
         let (mut commits, mut receipts): (Vec<_>, Vec<_>) = join_all((0..100).map(write)).await.into_iter().unzip();
         commits.sort_unstable();
@@ -79,8 +80,8 @@ impl Scenario {
 }
 
 async fn writes_take_the_shortest_path_over_random_links(seed: u64) -> Verdict {
-    let links = RandomSiteLinks::of_seed(seed);
-    let scenario = Scenario::over(seed, 100, links.topology()).await;
+    let links = RandomSiteLinks::from_seed(seed);
+    let scenario = Scenario::with_topology(seed, 100, links.topology()).await;
     let ([to_second, to_third, _], term) = (links.rtt_ms.map(Duration::from_millis), scenario.term());
     for (node, to_leader) in [(1, Duration::ZERO), (2, to_second), (3, to_third)] {
         let (shortest, latency) = (to_leader + to_second.min(to_third), scenario.median_latency(node).await);
@@ -118,7 +119,7 @@ async fn writes_do_not_wait_for_each_other(seed: u64) -> Verdict {
         let trips = scenario.median_latency(node).await.div_duration_f64(Duration::from_millis(rtt_ms));
         require((limit - 0.25..=limit).contains(&trips), &format!("{trips} round trips at node {node}"))?;
     }
-    scenario.no_violation()
+    scenario.check_no_violation()
 }
 
 async fn a_distant_or_slow_follower_does_not_delay_commits(seed: u64) -> Verdict {
@@ -139,14 +140,17 @@ async fn commits_resume_within_two_seconds_without_the_leaders_site(seed: u64) -
     scenario.cut(1, 3);
     scenario.propose(1, Duration::from_millis(60)).await;
     scenario.isolate(1);
-    let lost = Instant::now();
-    require(within(SECOND * 2, || scenario.cluster.leaders().contains(&2)).await, "node 2 is not elected")?;
+    let lost_at = Instant::now();
+    require(
+        becomes_true_within(SECOND * 2, || scenario.cluster.leaders().contains(&2)).await,
+        "node 2 is not elected",
+    )?;
     let elected = Instant::now();
     scenario.commit_marker(2).await?;
     // bisecting 2,000 entries takes eleven probes
     let trips = elected.elapsed().div_duration_f64(Duration::from_millis(70));
     require(trips < 8.0, &format!("the outage lasted {trips} round trips after the election"))?;
-    require(lost.elapsed() < SECOND * 2, &format!("the outage lasted {:?}", lost.elapsed()))
+    require(lost_at.elapsed() < SECOND * 2, &format!("the outage lasted {:?}", lost_at.elapsed()))
 }
 
 async fn a_node_names_the_setting_for_a_distant_peer(seed: u64) -> Verdict {
@@ -162,7 +166,7 @@ async fn leadership_returns_to_a_preferred_node_once_it_is_stable(seed: u64) -> 
         scenario.cluster.crash(1);
         sleep(SECOND * 3).await;
         scenario.cluster.start(1).await;
-        require(!within(SECOND * 4, leads).await, "an unstable node leads")?;
+        require(!becomes_true_within(SECOND * 4, leads).await, "an unstable node leads")?;
     }
     scenario.eventually("leadership does not return", leads).await?;
     scenario.never("leadership moves again", || !leads()).await

@@ -42,10 +42,10 @@ async fn a_verdict_is_superseded_by_a_removal_and_then_a_proof(seed: u64) -> Ver
 
 async fn recover(seed: u64, steps: [RecoveryStep; 2]) -> Verdict {
     let (scenario, directory) = (Scenario::begin(seed, |_| {}).await, tempfile::tempdir().unwrap());
-    let [leader, survivor, _] = scenario.roles;
+    let [leader, survivor, _] = scenario.leader_and_followers;
     let configure = async |change| {
         let deadline = Instant::now() + SECOND * 30;
-        scenario.on(survivor, async move |it| it.configure(change, deadline).await).await.unwrap();
+        scenario.run_on(survivor, async move |it| it.configure(change, deadline).await).await.unwrap();
     };
     let progress = |number| scenario.replica(survivor).state().proof_status().provers.remove(&key(number).party())?;
     configure(ConfigurationChange::AddProvers(vec![key(OLD_KEY_SEED).party(), key(NEW_KEY_SEED).party()])).await;
@@ -62,7 +62,7 @@ async fn recover(seed: u64, steps: [RecoveryStep; 2]) -> Verdict {
             }
             RecoveryStep::Prove => {
                 let interrupted = start_prover(&scenario, NEW_KEY_SEED, directory.path()).await;
-                sleep(TICK * u32::try_from(scenario.parts.world.number() % 8).unwrap()).await;
+                sleep(TICK * u32::try_from(scenario.fixture.world.next_u64() % 8).unwrap()).await;
                 scenario.cluster.crash(leader);
                 crash(interrupted).await;
                 let new = start_prover(&scenario, NEW_KEY_SEED, directory.path()).await;
@@ -89,21 +89,21 @@ fn drop_marker(record: Bytes) -> Bytes {
 
 fn nodes(scenario: &Scenario, is_tampered: bool) -> Vec<(String, Arc<dyn LedgerApi>)> {
     let node = |id| -> (String, Arc<dyn LedgerApi>) {
-        let api = SimNodeApi::new(&scenario.parts.network, &scenario.cluster, &Address::new("prover:7600"), id);
-        (format!("node-{id}"), Arc::new(if is_tampered { api.tampered(drop_marker) } else { api }))
+        let api = SimNodeApi::new(&scenario.fixture.network, &scenario.cluster, &Address::new("prover:7600"), id);
+        (format!("node-{id}"), Arc::new(if is_tampered { api.with_tampering(drop_marker) } else { api }))
     };
     scenario.cluster.nodes().into_iter().map(node).collect()
 }
 
 async fn start_prover(scenario: &Scenario, number: u8, directory: &Path) -> (TaskGroup, Attester) {
-    let (world, group) = (&scenario.parts.world, TaskGroup::new());
+    let (world, group) = (&scenario.fixture.world, TaskGroup::new());
     let mut options = AttesterOptions::new(scenario.cluster.identity().cluster, key(number), directory.to_owned());
-    options.succeeds = (number == NEW_KEY_SEED).then(|| key(OLD_KEY_SEED).party());
+    options.predecessor = (number == NEW_KEY_SEED).then(|| key(OLD_KEY_SEED).party());
     let dependencies = AttesterDependencies {
         nodes: nodes(scenario, number == OLD_KEY_SEED),
         clock: Arc::new(NodeClock::exact(world)),
-        entropy: Arc::new(world.branch()),
-        judged_at_once: true,
+        entropy: Arc::new(world.fork()),
+        checks_synchronously: true,
         peers: Vec::new(),
         archive: None,
     };
@@ -117,8 +117,8 @@ async fn crash((group, _attester): (TaskGroup, Attester)) {
 }
 
 async fn audit_passes(scenario: &Scenario, batch: u64) -> bool {
-    let world = &scenario.parts.world;
-    let builder = Client::builder().clock(Arc::new(NodeClock::exact(world))).entropy(Arc::new(world.branch()));
+    let world = &scenario.fixture.world;
+    let builder = Client::builder().clock(Arc::new(NodeClock::exact(world))).entropy(Arc::new(world.fork()));
     let client = nodes(scenario, false).into_iter().fold(builder, |it, (_, node)| it.node(node)).connect().unwrap();
     let options = AuditOptions {
         nodes: TrustedNodes::named_by(&client.fetch_cluster().await.unwrap(), 1),

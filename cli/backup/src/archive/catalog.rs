@@ -12,8 +12,8 @@ use ledger::merkle::assembly::{self, Subtree, SubtreeHashes};
 use ledger::merkle::empty_root;
 
 use super::ArchivedTransaction;
-use crate::index::{Frontiers, IndexEntry, IndexRun, KeyPage, SearchKey, tree_path};
-use crate::log::{self, LogObject, batches_of, continuation};
+use crate::index::{Frontiers, IndexEntry, IndexRun, KeyPage, SearchKey, frontiers_path};
+use crate::log::{self, LogObject, batches_of, contiguous_objects_after};
 use crate::{Repository, RepositoryFault};
 
 /// Small objects are downloaded together, up to this many objects and bytes.
@@ -63,7 +63,7 @@ impl Catalog {
     }
 
     fn exists(&self, entry: &IndexEntry) -> bool {
-        self.listing.as_ref().is_none_or(|log| log.binary_search(&entry.object).is_ok())
+        self.listing.as_ref().is_none_or(|log| log.binary_search(&entry.batch_range).is_ok())
     }
 
     pub(super) const fn is_empty(&self) -> bool {
@@ -75,10 +75,11 @@ impl Catalog {
         let (runs, _) = self.repository.runs().await?;
         let indexed: BatchSet = runs.iter().map(|run| run.first..=run.last).collect();
         let mut extents: Vec<_> = runs.into_iter().map(Extent::Indexed).collect();
-        for rest in Vec::from_iter(BatchSet::from(1..=u64::MAX).without(&indexed).ranges()) {
-            let log = self.repository.log_within(rest).await?;
-            for stretch in batches_of(&log).ranges() {
-                extents.extend(continuation(&log, stretch.start() - 1).into_iter().map(Extent::Unindexed));
+        for unindexed_range in Vec::from_iter(BatchSet::from(1..=u64::MAX).difference(&indexed).ranges()) {
+            let log = self.repository.list_log_within(unindexed_range).await?;
+            for contiguous in batches_of(&log).ranges() {
+                extents
+                    .extend(contiguous_objects_after(&log, contiguous.start() - 1).into_iter().map(Extent::Unindexed));
             }
         }
         extents.sort_unstable_by_key(|extent| extent.range().1);
@@ -99,9 +100,13 @@ impl Catalog {
         {
             // The oldest index run may include expired objects, because a run is deleted only when all its objects have
             // expired.
-            let kept =
-                self.repository.log_within(1..=oldest.last).await?.first().map_or(oldest.last + 1, |(first, _)| *first);
-            batches = batches.intersection(&(kept..=u64::MAX).into());
+            let first_retained = self
+                .repository
+                .list_log_within(1..=oldest.last)
+                .await?
+                .first()
+                .map_or(oldest.last + 1, |(first, _)| *first);
+            batches = batches.intersection(&(first_retained..=u64::MAX).into());
         }
         Ok(ArchiveContents {
             last_attestation: newest.map_or(0, |entry| entry.last_attestation),
@@ -112,17 +117,17 @@ impl Catalog {
     }
 
     pub(super) async fn batches(&mut self, first: u64) -> Result<Vec<BatchRecord>, RepositoryFault> {
-        let (mut wanted, mut bytes) = (Vec::new(), 0);
+        let (mut needed, mut bytes) = (Vec::new(), 0);
         let mut next = first;
-        while wanted.len() < READ_AHEAD_LIMITS.0
+        while needed.len() < READ_AHEAD_LIMITS.0
             && bytes < READ_AHEAD_LIMITS.1
-            && let Some(entry) = self.entry_of(next).await?
+            && let Some(entry) = self.entry_for_batch(next).await?
         {
-            wanted.push(entry.object);
-            (next, bytes) = (entry.object.1 + 1, bytes + entry.bytes);
+            needed.push(entry.batch_range);
+            (next, bytes) = (entry.batch_range.1 + 1, bytes + entry.bytes);
         }
         let mut batches = Vec::<BatchRecord>::new();
-        for object in self.load(wanted).await? {
+        for object in self.load(needed).await? {
             let next = batches.last().map_or(first, |record| record.head.batch + 1);
             batches.extend(object.batches.iter().filter(|record| record.head.batch >= next).cloned());
         }
@@ -130,22 +135,23 @@ impl Catalog {
     }
 
     pub(super) async fn attestations(&mut self, first: u64, last: u64) -> Result<Vec<Numbered>, RepositoryFault> {
-        let mut wanted = Vec::new();
+        let mut needed = Vec::new();
         // an attestation is never stored before its first batch
         for position in self.extents.partition_point(|extent| extent.range().1 < first)..self.extents.len() {
             let extent = self.extents[position];
             if !matches!(extent, Extent::Indexed(run) if run.attested_from > last) {
                 let entries = self.entries(extent).await?;
-                let overlaps =
-                    |entry: &&IndexEntry| entry.attested.ranges().any(|it| *it.start() <= last && first <= *it.end());
-                wanted.extend(
-                    entries.iter().filter(overlaps).filter(|entry| self.exists(entry)).map(|entry| entry.object),
+                let overlaps = |entry: &&IndexEntry| {
+                    entry.attested_batches.ranges().any(|it| *it.start() <= last && first <= *it.end())
+                };
+                needed.extend(
+                    entries.iter().filter(overlaps).filter(|entry| self.exists(entry)).map(|entry| entry.batch_range),
                 );
             }
         }
         let mut found = Vec::new();
-        for range in wanted {
-            found.extend(self.object(range).await?.numbered().filter(|it| {
+        for range in needed {
+            found.extend(self.object(range).await?.numbered_attestations().filter(|it| {
                 let statement = &it.attestation.findings.statement;
                 statement.first_batch <= last && first <= statement.last_batch
             }));
@@ -161,10 +167,10 @@ impl Catalog {
     ) -> Result<Vec<Numbered>, RepositoryFault> {
         let (mut next, mut found) = (first, Vec::new());
         while next <= last
-            && let Some(entry) = self.entry_of(next).await?
+            && let Some(entry) = self.entry_for_batch(next).await?
         {
-            found.extend(self.object(entry.object).await?.numbered());
-            next = entry.object.1 + 1;
+            found.extend(self.object(entry.batch_range).await?.numbered_attestations());
+            next = entry.batch_range.1 + 1;
         }
         Ok(found)
     }
@@ -173,11 +179,11 @@ impl Catalog {
         let (hash, mut found) = (key.hash(), BTreeMap::new());
         for extent in self.extents.clone() {
             for range in self.candidates(extent, hash).await? {
-                let damaged = || RepositoryFault::ObjectCorrupt(log::name(range));
+                let corrupt = || RepositoryFault::ObjectCorrupt(log::log_object_path(range));
                 for record in &self.object(range).await?.batches {
-                    let keys = SearchKey::of_batch(record).map_err(|_malformed| damaged())?;
+                    let keys = SearchKey::keys_in_batch(record).map_err(|_malformed| corrupt())?;
                     for (_, position) in keys.into_iter().filter(|(other, _)| *other == key) {
-                        let transaction = ArchivedTransaction::at(record, position).ok_or_else(damaged)?;
+                        let transaction = ArchivedTransaction::from_batch(record, position).ok_or_else(corrupt)?;
                         found.insert(transaction.outcome.sequence, transaction);
                     }
                 }
@@ -190,40 +196,42 @@ impl Catalog {
     async fn candidates(&mut self, extent: Extent, hash: u64) -> Result<Vec<(u64, u64)>, RepositoryFault> {
         let Extent::Indexed(run) = extent else { return Ok(vec![extent.range()]) };
         let Some(page) = run.page_of(hash) else { return Ok(Vec::new()) };
-        let mut keys: KeyPage = self.repository.decoded(&run.page_path(page)).await?;
+        let mut keys: KeyPage = self.repository.get_decoded(&run.page_path(page)).await?;
         keys.retain(|(other, _)| *other == hash);
         let entries = if keys.is_empty() { Arc::default() } else { self.entries(extent).await? };
-        Ok(keys.into_iter().filter_map(|(_, at)| Some(entries.get(usize::try_from(at).ok()?)?.object)).collect())
+        Ok(keys.into_iter().filter_map(|(_, at)| Some(entries.get(usize::try_from(at).ok()?)?.batch_range)).collect())
     }
 
-    pub(super) async fn subtrees(&mut self, wanted: BTreeSet<Subtree>) -> Result<SubtreeHashes, RepositoryFault> {
+    pub(super) async fn subtrees(&mut self, requested: BTreeSet<Subtree>) -> Result<SubtreeHashes, RepositoryFault> {
         let mut hashes = SubtreeHashes::new();
         // Work from right to left, because a later object's Merkle frontier contains earlier subtrees whose own objects
         // may have expired.
-        let mut ordered = Vec::from_iter(&wanted);
+        let mut ordered = Vec::from_iter(&requested);
         ordered.sort_unstable_by_key(|subtree| std::cmp::Reverse(subtree.leaves().map(|leaves| leaves.end)));
         for subtree in ordered {
             let Some(leaves) = subtree.leaves().filter(|_| !hashes.contains_key(subtree)) else { continue };
             // First try the stored frontier of the object that begins where the subtree ends.
-            if let Some(IndexEntry { tree: Some(tree), .. }) = self.entry_reaching(leaves.end + 1).await?
+            if let Some(IndexEntry { frontiers_id: Some(tree), .. }) =
+                self.first_entry_reaching_size(leaves.end + 1).await?
                 && let Some(mut frontier) =
-                    self.repository.decoded::<Frontiers>(&tree_path(tree)).await?.remove(&leaves.end)
+                    self.repository.get_decoded::<Frontiers>(&frontiers_path(tree)).await?.remove(&leaves.end)
             {
                 assembly::extend(&mut frontier, std::iter::empty(), |peak, hash| {
-                    hashes.extend(wanted.contains(&peak).then_some((peak, hash)))
+                    hashes.extend(requested.contains(&peak).then_some((peak, hash)))
                 });
             }
             if hashes.contains_key(subtree) {
                 continue;
             }
-            let entries = self.entries_for(leaves).await?;
+            let entries = self.entries_for_subtree(leaves).await?;
             let Some(start) = entries.front() else { continue };
             // Without a stored frontier, use placeholders for the earlier leaves, and accept only subtrees that start
             // after them.
-            let (frontier, known_from) = match start.tree {
-                Some(tree) => {
-                    (self.repository.decoded::<Frontiers>(&tree_path(tree)).await?.remove(&start.size_before), 0)
-                }
+            let (frontier, known_from) = match start.frontiers_id {
+                Some(tree) => (
+                    self.repository.get_decoded::<Frontiers>(&frontiers_path(tree)).await?.remove(&start.size_before),
+                    0,
+                ),
                 None => {
                     let placeholders = assembly::peaks(start.size_before).map(|peak| (peak, empty_root())).collect();
                     (assembly::frontier(start.size_before, &placeholders), start.size_before)
@@ -231,10 +239,11 @@ impl Catalog {
             };
             let Some(mut frontier) = frontier else { continue };
             for entry in entries {
-                let object = self.object(entry.object).await?;
+                let object = self.object(entry.batch_range).await?;
                 let overlap = usize::try_from(frontier.size().saturating_sub(entry.size_before)).unwrap_or(usize::MAX);
                 assembly::extend(&mut frontier, object.leaves().skip(overlap), |subtree, hash| {
-                    if wanted.contains(&subtree) && subtree.leaves().is_some_and(|leaves| leaves.start >= known_from) {
+                    if requested.contains(&subtree) && subtree.leaves().is_some_and(|leaves| leaves.start >= known_from)
+                    {
                         hashes.insert(subtree, hash);
                     }
                 });
@@ -245,21 +254,25 @@ impl Catalog {
 
     /// Returns the index entries of the objects needed to compute a subtree, from a stored frontier or the subtree's
     /// first leaf up to its last leaf.
-    async fn entries_for(&mut self, leaves: std::ops::Range<u64>) -> Result<VecDeque<IndexEntry>, RepositoryFault> {
-        let (mut entries, mut next) = (VecDeque::new(), self.entry_reaching(leaves.end).await?);
+    async fn entries_for_subtree(
+        &mut self,
+        leaves: std::ops::Range<u64>,
+    ) -> Result<VecDeque<IndexEntry>, RepositoryFault> {
+        let (mut entries, mut next) = (VecDeque::new(), self.first_entry_reaching_size(leaves.end).await?);
         while let Some(entry) = next {
-            let (is_start, previous) = (entry.tree.is_some() || entry.size_before <= leaves.start, entry.object.0 - 1);
+            let (is_start, previous) =
+                (entry.frontiers_id.is_some() || entry.size_before <= leaves.start, entry.batch_range.0 - 1);
             entries.push_front(entry);
             if is_start {
                 return Ok(entries);
             }
-            next = self.entry_of(previous).await?;
+            next = self.entry_for_batch(previous).await?;
         }
         Ok(VecDeque::new())
     }
 
     /// The first object after which the Merkle log has at least this size.
-    async fn entry_reaching(&mut self, size: u64) -> Result<Option<IndexEntry>, RepositoryFault> {
+    async fn first_entry_reaching_size(&mut self, size: u64) -> Result<Option<IndexEntry>, RepositoryFault> {
         for extent in self.extents.clone() {
             if !matches!(extent, Extent::Indexed(run) if run.size_after < size)
                 && let Some(entry) = self.entries(extent).await?.iter().find(|entry| entry.size_after >= size)
@@ -270,12 +283,12 @@ impl Catalog {
         Ok(None)
     }
 
-    async fn entry_of(&mut self, batch: u64) -> Result<Option<IndexEntry>, RepositoryFault> {
+    async fn entry_for_batch(&mut self, batch: u64) -> Result<Option<IndexEntry>, RepositoryFault> {
         let extent = self.extents.get(self.extents.partition_point(|extent| extent.range().1 < batch)).copied();
         let Some(extent) = extent.filter(|extent| extent.range().0 <= batch) else { return Ok(None) };
         let entries = self.entries(extent).await?;
         Ok(entries
-            .get(entries.partition_point(|entry| entry.object.1 < batch))
+            .get(entries.partition_point(|entry| entry.batch_range.1 < batch))
             .filter(|entry| self.exists(entry))
             .cloned())
     }
@@ -284,7 +297,7 @@ impl Catalog {
         let Extent::Indexed(run) = extent else {
             let range = extent.range();
             if !self.unindexed.contains_key(&range) {
-                let entry = IndexEntry::of(range, &*self.object(range).await?);
+                let entry = IndexEntry::from_object(range, &*self.object(range).await?);
                 self.unindexed.insert(range, [entry].into());
             }
             return Ok(Arc::clone(&self.unindexed[&range]));
@@ -292,7 +305,7 @@ impl Catalog {
         if let Some((_, entries)) = self.manifests.iter().find(|(cached, _)| *cached == run) {
             return Ok(Arc::clone(entries));
         }
-        let entries: Arc<[IndexEntry]> = self.repository.decoded::<Vec<IndexEntry>>(&run.path()).await?.into();
+        let entries: Arc<[IndexEntry]> = self.repository.get_decoded::<Vec<IndexEntry>>(&run.path()).await?.into();
         self.manifests.push_front((run, Arc::clone(&entries)));
         self.manifests.truncate(CACHED_MANIFESTS_MAX);
         Ok(entries)

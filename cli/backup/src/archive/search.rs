@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use client::archive::{LogArchive, assemble, consistency};
+use client::archive::{LogArchive, assemble_proof, consistency};
 use client::{Client, TransactionProof};
 use futures::FutureExt;
 use ledger::batch::BatchRecord;
@@ -12,7 +12,7 @@ use ledger::transaction::ReceivedTransaction;
 use ledger::{Head, Limits, OutcomeRecord, Receipt, SettlementEvent, SignedHead};
 use proto::{Problem, ProblemKind};
 
-use super::{ArchiveReader, problem};
+use super::{ArchiveReader, to_problem};
 use crate::SearchKey;
 
 /// A transaction in the archive. It has not been verified.
@@ -28,7 +28,7 @@ pub struct ArchivedTransaction {
 }
 
 impl ArchivedTransaction {
-    pub(super) fn at(record: &BatchRecord, position: usize) -> Option<Self> {
+    pub(super) fn from_batch(record: &BatchRecord, position: usize) -> Option<Self> {
         let (outcome, bytes) =
             (record.records.get(position)?.clone(), record.transaction_bytes(position, &Limits::V1)?);
         Some(Self {
@@ -51,7 +51,7 @@ impl ArchiveReader {
 
     /// The newest head that the archive has stored with the nodes' signatures.
     pub async fn signed_head(&self) -> Result<Option<SignedHead>, Problem> {
-        let signed = self.repository.signed_head().await.map_err(problem)?;
+        let signed = self.repository.signed_head().await.map_err(to_problem)?;
         // Refresh the catalog, because the head may be newer than it.
         self.contents().await.map(|_| signed)
     }
@@ -62,34 +62,34 @@ impl ArchiveReader {
     /// If a source fails, or the head does not include the transaction.
     pub async fn prove(
         &self,
-        found: &ArchivedTransaction,
+        archived: &ArchivedTransaction,
         signed: &SignedHead,
         nodes: Option<&Client>,
     ) -> Result<TransactionProof, Problem> {
-        let (head, batch, index) = (&signed.head, found.head.batch, found.outcome.sequence.get());
-        let inclusion = assemble(ProofPlan::inclusion(index, head.size.get()), self, nodes).await?;
-        verify_inclusion(&found.outcome.leaf(), index, head.size.get(), &inclusion, &head.log_root).map_err(|fault| {
-            let why = format!(
+        let (head, batch, index) = (&signed.head, archived.head.batch, archived.outcome.sequence.get());
+        let inclusion = assemble_proof(ProofPlan::inclusion(index, head.size.get()), self, nodes).await?;
+        verify_inclusion(&archived.outcome.leaf(), index, head.size.get(), &inclusion, &head.log_root).map_err(|fault| {
+            let message = format!(
                 "batch {batch} of the archive is not part of the signed history ({fault}). Check that the repository belongs to \
                  this ledger, and run `seriatim verify ledger --archive`"
             );
-            Problem::new(ProblemKind::DoubtfulAnswer, why)
+            Problem::new(ProblemKind::DoubtfulAnswer, message)
         })?;
-        let mut all = self.attestations(batch, batch).await?;
+        let mut candidates = self.attestations(batch, batch).await?;
         if let Some(nodes) = nodes {
             // the newest attestations are archived only with the next batch
-            all.extend(unless_unavailable(nodes.attestations_of(batch).await)?.unwrap_or_default());
+            candidates.extend(none_if_unavailable(nodes.attestations_of(batch).await)?.unwrap_or_default());
         }
         let mut attestations = Vec::new();
         for attestation in
-            BTreeMap::from_iter(all.into_iter().map(|it| (it.attestation.hash(), it.attestation))).into_values()
+            BTreeMap::from_iter(candidates.into_iter().map(|it| (it.attestation.hash(), it.attestation))).into_values()
         {
             let attested = attestation.findings.statement.after.next;
             let path = consistency((attested.min(head.size), attested.max(head.size)), self, nodes).await;
-            attestations.extend(unless_unavailable(path)?.map(|path| (attestation, path.hashes)));
+            attestations.extend(none_if_unavailable(path)?.map(|path| (attestation, path.hashes)));
         }
-        let receipt = Receipt { record: found.outcome.clone(), inclusion, head: signed.clone() };
-        let proof = TransactionProof { transaction: found.bytes.clone(), receipt, attestations };
+        let receipt = Receipt { record: archived.outcome.clone(), inclusion, head: signed.clone() };
+        let proof = TransactionProof { transaction: archived.bytes.clone(), receipt, attestations };
         match nodes {
             Some(nodes) => nodes.without_superseded(proof).await,
             None => Ok(proof),
@@ -97,6 +97,6 @@ impl ArchiveReader {
     }
 }
 
-fn unless_unavailable<T>(read: Result<T, Problem>) -> Result<Option<T>, Problem> {
+fn none_if_unavailable<T>(read: Result<T, Problem>) -> Result<Option<T>, Problem> {
     read.map(Some).or_else(|it| if it.kind == ProblemKind::PositionUnavailable { Ok(None) } else { Err(it) })
 }

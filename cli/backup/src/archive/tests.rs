@@ -21,7 +21,7 @@ use ledger::{
 use object_store::memory::InMemory;
 use object_store::{ObjectMeta, ObjectStore};
 
-use crate::log::{LogObject, batches_of, name};
+use crate::log::{LogObject, batches_of, log_object_path};
 use crate::protection::ObjectProtection;
 use crate::store::{ObjectStorage, StorageFuture};
 use crate::{ArchiveReader, Repository, SearchKey};
@@ -42,17 +42,17 @@ impl ObjectStorage for RecordingStore {
         self.0.store(name, content)
     }
 
-    fn listing<'a>(&'a self, folder: &'a str) -> StorageFuture<'a, Vec<ObjectMeta>> {
-        self.0.listing(folder)
+    fn listing<'a>(&'a self, directory: &'a str) -> StorageFuture<'a, Vec<ObjectMeta>> {
+        self.0.listing(directory)
     }
 
     fn partial_listing<'a>(
         &'a self,
-        folder: &'a str,
+        directory: &'a str,
         after: &'a str,
         until: Option<&'a str>,
     ) -> StorageFuture<'a, Vec<ObjectMeta>> {
-        self.0.partial_listing(folder, after, until)
+        self.0.partial_listing(directory, after, until)
     }
 
     fn remove<'a>(&'a self, names: &'a [String]) -> StorageFuture<'a, ()> {
@@ -118,7 +118,7 @@ impl Fixture {
     }
 
     async fn index(&self) {
-        let log = self.repository.log().await.unwrap();
+        let log = self.repository.list_log().await.unwrap();
         self.repository.remove_stale_runs(&log).await.unwrap();
         self.repository.update_index(&log, &async |size| assembly::frontier(size, &self.subtrees)).await.unwrap();
     }
@@ -184,9 +184,9 @@ async fn the_index_follows_gaps_overlaps_replaced_objects_and_expiry() {
     fixture.assert_readable(&fixture.reader(), 20..=49).await;
     fixture.assert_readable(&fixture.reader(), 70..=BATCHES).await;
 
-    fixture.repository.delete(vec![name((30, 31))]).await.unwrap();
-    assert!(fixture.reader().batches(30).await.unwrap_err().message.contains(&name((30, 31))));
-    let limited = ArchiveReader::limited_to(fixture.repository.clone(), fixture.repository.log().await.unwrap());
+    fixture.repository.delete(vec![log_object_path((30, 31))]).await.unwrap();
+    assert!(fixture.reader().batches(30).await.unwrap_err().message.contains(&log_object_path((30, 31))));
+    let limited = ArchiveReader::with_listing(fixture.repository.clone(), fixture.repository.list_log().await.unwrap());
     assert_eq!(limited.batches(20).await.unwrap(), fixture.records(20..=29));
     for gap in [1..=19, 30..=31, 50..=69] {
         fixture.store(gap, 1).await;
@@ -197,7 +197,7 @@ async fn the_index_follows_gaps_overlaps_replaced_objects_and_expiry() {
     // Both the log's retention period and the oldest snapshot limit which batches expire.
     for (snapshot, time_ms, first) in [(100, 10, 10), (60, 100, 59)] {
         fixture.repository.expire_log(snapshot, Some(time_ms)).await.unwrap();
-        assert_eq!(batches_of(&fixture.repository.log().await.unwrap()), (first..=BATCHES).into());
+        assert_eq!(batches_of(&fixture.repository.list_log().await.unwrap()), (first..=BATCHES).into());
     }
     fixture.index().await;
     assert_eq!(fixture.reader().contents().await.unwrap().batches, (59..=BATCHES).into());

@@ -6,8 +6,8 @@ use ledger::coverage::BatchSet;
 use ledger::identifier::canonical_bytes;
 use ledger::merkle::MerkleFrontier;
 
-use super::{Frontiers, IndexEntry, IndexRun, KeyPage, SearchKey, tree_path};
-use crate::log::{self, batches_of, continuation};
+use super::{Frontiers, IndexEntry, IndexRun, KeyPage, SearchKey, frontiers_path};
+use crate::log::{self, batches_of, contiguous_objects_after};
 
 use crate::{Repository, RepositoryFault};
 
@@ -28,9 +28,9 @@ impl Repository {
     ) -> Result<(), RepositoryFault> {
         let (mut runs, _) = self.runs().await?;
         let stored = batches_of(log);
-        for pending in stored.without(&runs.iter().map(|run| run.first..=run.last).collect::<BatchSet>()).ranges() {
+        for pending in stored.difference(&runs.iter().map(|run| run.first..=run.last).collect::<BatchSet>()).ranges() {
             let (mut next, last) = pending.into_inner();
-            let mut objects = continuation(log, next - 1);
+            let mut objects = contiguous_objects_after(log, next - 1);
             objects.truncate(objects.partition_point(|(_, end)| *end < last) + 1);
             for objects in objects.chunks(FAN_IN) {
                 let previous = runs.iter().find(|run| run.last + 1 == next);
@@ -43,7 +43,7 @@ impl Repository {
                 let end = last.min(objects[objects.len() - 1].1);
                 let run = self.add_run((next, end), objects, previous, fetch_frontier).await;
                 // one corrupt object must not stop the indexing of later ones
-                runs.extend(RepositoryFault::unless_damaged(run)?);
+                runs.extend(RepositoryFault::skip_if_corrupt(run)?);
                 next = end + 1;
             }
         }
@@ -67,11 +67,12 @@ impl Repository {
         }
         for run in runs {
             let entries: Vec<IndexEntry> =
-                RepositoryFault::unless_damaged(self.decoded(&run.path()).await)?.unwrap_or_default();
-            let is_missing = |entry: &IndexEntry| entry.object.1 >= first && log.binary_search(&entry.object).is_err();
+                RepositoryFault::skip_if_corrupt(self.get_decoded(&run.path()).await)?.unwrap_or_default();
+            let is_missing =
+                |entry: &IndexEntry| entry.batch_range.1 >= first && log.binary_search(&entry.batch_range).is_err();
             if run.last < first || entries.is_empty() || entries.iter().any(is_missing) {
-                let trees: BTreeSet<_> = entries.iter().filter_map(|entry| entry.tree).collect();
-                self.delete(trees.into_iter().map(tree_path).collect()).await?;
+                let trees: BTreeSet<_> = entries.iter().filter_map(|entry| entry.frontiers_id).collect();
+                self.delete(trees.into_iter().map(frontiers_path).collect()).await?;
                 self.delete_run(&run).await?;
             }
         }
@@ -79,7 +80,7 @@ impl Repository {
     }
 
     async fn delete_run(&self, run: &IndexRun) -> Result<(), RepositoryFault> {
-        self.delete((0..run.pages()).map(|page| run.page_path(page)).chain([run.path()]).collect()).await
+        self.delete((0..run.page_count()).map(|page| run.page_path(page)).chain([run.path()]).collect()).await
     }
 
     async fn add_run(
@@ -89,14 +90,14 @@ impl Repository {
         previous: Option<&IndexRun>,
         fetch_frontier: &impl AsyncFn(u64) -> Option<MerkleFrontier>,
     ) -> Result<IndexRun, RepositoryFault> {
-        let mut frontier = RepositoryFault::unless_damaged(self.frontier_after(previous).await)?.flatten();
+        let mut frontier = RepositoryFault::skip_if_corrupt(self.frontier_after(previous).await)?.flatten();
         let (mut entries, mut keys, mut frontiers) = (Vec::new(), KeyPage::new(), Frontiers::new());
         for (position, range) in (0..).zip(objects.iter().copied()) {
             let object = self.log_object(range).await?;
-            let mut entry = IndexEntry::of(range, &object);
+            let mut entry = IndexEntry::from_object(range, &object);
             for record in &object.batches {
-                let found = SearchKey::of_batch(record)
-                    .map_err(|_malformed| RepositoryFault::ObjectCorrupt(log::name(range)))?;
+                let found = SearchKey::keys_in_batch(record)
+                    .map_err(|_malformed| RepositoryFault::ObjectCorrupt(log::log_object_path(range)))?;
                 keys.extend(found.iter().map(|(key, _)| (key.hash(), position)));
             }
             let before = match frontier.take().filter(|frontier| frontier.size() == entry.size_before) {
@@ -109,7 +110,7 @@ impl Repository {
                 object.leaves().for_each(|leaf| after.append(leaf));
                 if object.batches.last().is_some_and(|record| record.head.log_root == after.root()) {
                     frontiers.extend([(before.size(), before), (after.size(), after.clone())]);
-                    (entry.tree, frontier) = (Some(first), Some(after));
+                    (entry.frontiers_id, frontier) = (Some(first), Some(after));
                 }
             }
             entries.push(entry);
@@ -120,25 +121,25 @@ impl Repository {
             first,
             last,
             size_after: entries.last().map_or(0, |entry| entry.size_after),
-            attested_from: entries.iter().filter_map(|entry| entry.attested.first()).fold(first, u64::min),
+            attested_from: entries.iter().filter_map(|entry| entry.attested_batches.first()).fold(first, u64::min),
             level: 0,
-            keys: u64::try_from(keys.len()).unwrap_or(u64::MAX),
+            key_count: u64::try_from(keys.len()).unwrap_or(u64::MAX),
         };
         let mut keys = VecDeque::from(keys);
-        for page in 0..run.pages() {
+        for page in 0..run.page_count() {
             self.put(&run.page_path(page), canonical_bytes(&take_page(&mut keys, &run, page))).await?;
         }
         if !frontiers.is_empty() {
-            self.put(&tree_path(first), canonical_bytes(&frontiers)).await?;
+            self.put(&frontiers_path(first), canonical_bytes(&frontiers)).await?;
         }
         self.put(&run.path(), canonical_bytes(&entries)).await.map(|()| run)
     }
 
     async fn frontier_after(&self, run: Option<&IndexRun>) -> Result<Option<MerkleFrontier>, RepositoryFault> {
         let Some(run) = run else { return Ok(None) };
-        let entries: Vec<IndexEntry> = self.decoded(&run.path()).await?;
-        let Some(tree) = entries.last().and_then(|entry| entry.tree) else { return Ok(None) };
-        Ok(self.decoded::<Frontiers>(&tree_path(tree)).await?.remove(&run.size_after))
+        let entries: Vec<IndexEntry> = self.get_decoded(&run.path()).await?;
+        let Some(tree) = entries.last().and_then(|entry| entry.frontiers_id) else { return Ok(None) };
+        Ok(self.get_decoded::<Frontiers>(&frontiers_path(tree)).await?.remove(&run.size_after))
     }
 
     /// Merges consecutive runs into one, holding about one page of each input in memory.
@@ -147,21 +148,21 @@ impl Repository {
             first: runs[0].first,
             attested_from: runs.iter().map(|run| run.attested_from).fold(u64::MAX, u64::min),
             level: runs[0].level + 1,
-            keys: runs.iter().map(|run| run.keys).sum(),
+            key_count: runs.iter().map(|run| run.key_count).sum(),
             ..runs[runs.len() - 1]
         };
         let (mut entries, mut inputs) = (Vec::<IndexEntry>::new(), Vec::new());
         for run in runs {
-            inputs.push((run, u32::try_from(entries.len()).unwrap_or(u32::MAX), 0..run.pages(), VecDeque::new()));
-            entries.extend(self.decoded::<Vec<IndexEntry>>(&run.path()).await?);
+            inputs.push((run, u32::try_from(entries.len()).unwrap_or(u32::MAX), 0..run.page_count(), VecDeque::new()));
+            entries.extend(self.get_decoded::<Vec<IndexEntry>>(&run.path()).await?);
         }
-        for page in 0..merged.pages() {
+        for page in 0..merged.page_count() {
             let mut keys = KeyPage::new();
             for (run, offset, unread, buffer) in &mut inputs {
                 while buffer.back().is_none_or(|(hash, _)| merged.page_of(*hash) <= Some(page))
                     && let Some(next) = unread.next()
                 {
-                    let read: KeyPage = self.decoded(&run.page_path(next)).await?;
+                    let read: KeyPage = self.get_decoded(&run.page_path(next)).await?;
                     buffer.extend(read.into_iter().map(|(hash, position)| (hash, position + *offset)));
                 }
                 keys.extend(take_page(buffer, &merged, page));
@@ -176,7 +177,7 @@ impl Repository {
 fn can_merge(runs: &[IndexRun]) -> bool {
     runs[0].level < LEVEL_MAX
         && runs.windows(2).all(|pair| pair[0].level == pair[1].level && pair[0].last + 1 == pair[1].first)
-        && runs.iter().map(|run| run.keys).sum::<u64>() <= MERGED_KEYS_MAX
+        && runs.iter().map(|run| run.key_count).sum::<u64>() <= MERGED_KEYS_MAX
 }
 
 fn take_page(sorted: &mut VecDeque<(u64, u32)>, run: &IndexRun, page: u64) -> KeyPage {

@@ -26,7 +26,7 @@ pub(super) type Sender = (u8, bool);
 
 #[derive(Debug)]
 pub(super) struct ModelCluster {
-    number: u8,
+    id: u8,
     has_incarnation: bool,
     /// The ledger's heads, indexed by batch number.
     heads: Vec<Head>,
@@ -40,15 +40,15 @@ pub(super) const fn true_time_ms(head: &Head) -> u64 {
 }
 
 /// Deserialises a value from `bytes` padded with zeros, so that its remaining fields are empty.
-fn padded<T: BorshDeserialize>(mut bytes: Vec<u8>) -> T {
+fn decode_zero_padded<T: BorshDeserialize>(mut bytes: Vec<u8>) -> T {
     bytes.extend([0; 256]);
     T::deserialize(&mut &bytes[..]).unwrap()
 }
 
 impl ModelCluster {
-    pub(super) fn new(number: u8, has_incarnation: bool) -> Self {
-        let first = Head { cluster: ClusterId::of_name(LEDGER_NAME), ..padded(Vec::new()) };
-        Self { number, has_incarnation, heads: vec![first], earliest_batch: 1 }
+    pub(super) fn new(id: u8, has_incarnation: bool) -> Self {
+        let first = Head { cluster: ClusterId::of_name(LEDGER_NAME), ..decode_zero_padded(Vec::new()) };
+        Self { id, has_incarnation, heads: vec![first], earliest_batch: 1 }
     }
 
     pub(super) fn contains(&self, head: &Head) -> bool {
@@ -60,15 +60,15 @@ impl ModelCluster {
     }
 
     const fn sender(&self) -> Sender {
-        (self.number, self.has_incarnation)
+        (self.id, self.has_incarnation)
     }
 
     fn incarnation(&self) -> Vec<u8> {
-        if self.has_incarnation { vec![self.number; 16] } else { Vec::new() }
+        if self.has_incarnation { vec![self.id; 16] } else { Vec::new() }
     }
 
-    fn order(&mut self, true_ms: u64, log_ms: u64) {
-        let (before, log_root) = (self.head(), Hash::from_bytes([self.number; 32]));
+    fn append_batch(&mut self, true_ms: u64, log_ms: u64) {
+        let (before, log_root) = (self.head(), Hash::from_bytes([self.id; 32]));
         let log_time = LogTime::from_unix_millis(log_ms);
         self.heads.push(Head { batch: before.batch + 1, log_root, log_time, epoch: true_ms, ..before });
     }
@@ -76,7 +76,7 @@ impl ModelCluster {
     /// Builds a snapshot with two files: one that consecutive snapshots share, and one that changes with every batch.
     fn snapshot(&self) -> Vec<Part> {
         let head = self.head();
-        let contents = [format!("a {} {}", self.number, head.batch / 40), format!("b {} {}", self.number, head.batch)];
+        let contents = [format!("a {} {}", self.id, head.batch / 40), format!("b {} {}", self.id, head.batch)];
         let file = |content: &String| {
             FileEntry::new(&content[..1], content.len().try_into().unwrap(), blake3::hash(content.as_bytes())).unwrap()
         };
@@ -98,28 +98,28 @@ impl ModelCluster {
 impl BackupSimulation {
     /// Appends batches to every cluster. The second cluster appends two at a time, so that it starts behind the first
     /// cluster and then overtakes it.
-    pub(super) fn settle(&mut self) {
+    pub(super) fn advance_clusters(&mut self) {
         let now_ms = self.elapsed_ms();
         for cluster in &mut self.clusters {
-            for _ in 0..=cluster.number {
-                cluster.order(now_ms, self.ledger_start_ms + now_ms);
+            for _ in 0..=cluster.id {
+                cluster.append_batch(now_ms, self.ledger_start_ms + now_ms);
             }
         }
     }
 
-    pub(super) fn operate(&mut self) {
-        match self.draw(12) {
+    pub(super) fn random_operator_action(&mut self) {
+        match self.random_below(12) {
             0..=2 => {
                 for cluster in &mut self.clusters {
                     cluster.earliest_batch = cluster.head().batch;
                 }
             }
-            3 if self.draw(3) == 0 && !self.clusters[0].has_incarnation => {
+            3 if self.random_below(3) == 0 && !self.clusters[0].has_incarnation => {
                 self.clusters[0].has_incarnation = true;
                 self.count("upgrades");
             }
             4 if self.clusters.len() == 1 => {
-                let batch = self.draw(self.clusters[0].head().batch);
+                let batch = self.random_below(self.clusters[0].head().batch);
                 self.restore(batch);
             }
             5 | 6 => self.restores_at_next_snapshot = true,
@@ -129,7 +129,7 @@ impl BackupSimulation {
 
     /// Restores a second cluster from a batch of the first, at the same addresses. Batch 0 creates an empty ledger.
     fn restore(&mut self, batch: u64) {
-        let has_incarnation = self.clusters[0].has_incarnation || self.draw(2) == 0;
+        let has_incarnation = self.clusters[0].has_incarnation || self.random_below(2) == 0;
         let heads = self.clusters[0].heads[..=usize::try_from(batch).unwrap()].to_vec();
         self.clusters.push(ModelCluster { heads, ..ModelCluster::new(1, has_incarnation) });
         self.endpoints = [Some(1); 2];
@@ -143,14 +143,14 @@ pub(super) struct ModelNode {
 }
 
 impl ModelNode {
-    pub(super) fn at(shared: &SharedSimulation, endpoint: usize) -> Self {
+    pub(super) fn new(shared: &SharedSimulation, endpoint: usize) -> Self {
         Self { shared: shared.clone(), endpoint }
     }
 
-    fn ask<T>(&self, ask: impl FnOnce(&ModelCluster) -> Result<T, Problem>) -> Result<T, Problem> {
+    fn query_cluster<T>(&self, query: impl FnOnce(&ModelCluster) -> Result<T, Problem>) -> Result<T, Problem> {
         let simulation = self.shared.get();
         let cluster = simulation.endpoints[self.endpoint].and_then(|cluster| simulation.clusters.get(cluster));
-        ask(cluster.ok_or_else(|| Problem::new(ProblemKind::Unreachable, "nothing listens"))?)
+        query(cluster.ok_or_else(|| Problem::new(ProblemKind::Unreachable, "nothing listens"))?)
     }
 }
 
@@ -162,38 +162,39 @@ impl BackupNode for ModelNode {
     async fn report(&self) -> Result<NodeReport, Problem> {
         let elapsed_ms = self.shared.get().elapsed_ms();
         let time_ms = self.shared.get().ledger_start_ms + elapsed_ms;
-        self.ask(|cluster| {
-            let members = [(1, vec![cluster.number])].into();
+        self.query_cluster(|cluster| {
+            let members = [(1, vec![cluster.id])].into();
             let identity = ClusterIdentity { incarnation: cluster.incarnation(), members };
             Ok(NodeReport { head: cluster.head(), identity, time_ms })
         })
     }
 
     async fn records(&self, from_batch: u64) -> Result<BatchRecordStream, Problem> {
-        self.ask(|cluster| {
+        self.query_cluster(|cluster| {
             if from_batch < cluster.earliest_batch {
                 return Err(Problem::new(ProblemKind::PositionUnavailable, "pruned"));
             }
             let (heads, sender) = (cluster.heads.iter().filter(|head| head.batch >= from_batch), cluster.sender());
-            let record = move |head| Ok(padded::<BatchRecord>(canonical_bytes(&(head, canonical_bytes(&sender)))));
+            let record =
+                move |head| Ok(decode_zero_padded::<BatchRecord>(canonical_bytes(&(head, canonical_bytes(&sender)))));
             Ok(stream::iter(heads.copied().collect::<Vec<_>>()).map(record).boxed())
         })
     }
 
     async fn attestations(&self, _: u64) -> Result<Vec<Numbered>, Problem> {
-        self.ask(|_| Ok(Vec::new()))
+        self.query_cluster(|_| Ok(Vec::new()))
     }
 
     async fn signed_head(&self) -> Result<Option<ledger::SignedHead>, Problem> {
-        self.ask(|_| Ok(None))
+        self.query_cluster(|_| Ok(None))
     }
 
     async fn subtrees(&self, _: &std::collections::BTreeSet<Subtree>) -> Result<SubtreeHashes, Problem> {
-        self.ask(|_| Ok(SubtreeHashes::new()))
+        self.query_cluster(|_| Ok(SubtreeHashes::new()))
     }
 
     async fn coverage(&self) -> Result<Coverage, Problem> {
-        self.ask(|_| Ok(Coverage::default()))
+        self.query_cluster(|_| Ok(Coverage::default()))
     }
 
     async fn confirm_archive(&self, _: wire::ConfirmArchiveRequest) -> Result<(), Problem> {
@@ -201,24 +202,24 @@ impl BackupNode for ModelNode {
     }
 
     async fn attestation_near(&self, _: u64) -> Result<u64, Problem> {
-        self.ask(|_| Ok(0))
+        self.query_cluster(|_| Ok(0))
     }
 
     async fn snapshot(&self, _: wire::BackupRequest) -> Result<SnapshotStream, Problem> {
-        let parts = self.ask(|cluster| Ok(cluster.snapshot()))?;
+        let parts = self.query_cluster(|cluster| Ok(cluster.snapshot()))?;
         let mut simulation = self.shared.get();
         // Restore at the worst time: the snapshot comes from the old cluster, and the new cluster starts exactly where
         // the repository ends.
         if simulation.restores_at_next_snapshot && simulation.clusters.len() == 1 {
-            let end = simulation.moments.keys().last().copied().unwrap_or_default();
+            let end = simulation.restore_points.keys().last().copied().unwrap_or_default();
             simulation.restore(end);
         }
-        let slowly = |part| async {
+        let delay_part = |part| async {
             if matches!(part, Part::Piece(_)) {
                 sleep(2 * MINUTE).await;
             }
             Ok(wire::BackupPart { part: Some(part) })
         };
-        Ok(stream::iter(parts).then(slowly).boxed())
+        Ok(stream::iter(parts).then(delay_part).boxed())
     }
 }

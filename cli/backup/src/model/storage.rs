@@ -34,8 +34,8 @@ pub(super) enum AccessRights {
 
 #[derive(Debug, Default)]
 struct ProcessState {
-    has_ended: bool,
-    cut_off_until: Option<Instant>,
+    has_exited: bool,
+    disconnected_until: Option<Instant>,
     last_failure: Option<Instant>,
     claimed_at: Option<Instant>,
 }
@@ -51,7 +51,7 @@ pub(super) struct ModelStorage {
     writers: Vec<usize>,
     last_claimant: Option<usize>,
     heads: Vec<Head>,
-    incarnation_of: Option<u8>,
+    owning_cluster: Option<u8>,
 }
 
 impl ModelStorage {
@@ -64,17 +64,17 @@ impl ModelStorage {
             writers: Vec::new(),
             last_claimant: None,
             heads: Vec::new(),
-            incarnation_of: None,
+            owning_cluster: None,
         }
     }
 
-    pub(super) fn names(&self, folder: &str) -> Vec<&String> {
-        self.objects.range(format!("{folder}/")..format!("{folder}0")).map(|(name, _)| name).collect()
+    pub(super) fn object_names(&self, directory: &str) -> Vec<&String> {
+        self.objects.range(format!("{directory}/")..format!("{directory}0")).map(|(name, _)| name).collect()
     }
 
-    pub(super) fn cut_off_writer(&mut self, until: Instant) {
+    pub(super) fn disconnect_writer(&mut self, until: Instant) {
         if let Some(writer) = self.last_claimant {
-            self.processes[writer].cut_off_until = Some(until);
+            self.processes[writer].disconnected_until = Some(until);
         }
     }
 
@@ -84,7 +84,7 @@ impl ModelStorage {
 }
 
 impl BackupSimulation {
-    fn changed(&mut self, process: usize, name: &str) {
+    fn record_change(&mut self, process: usize, name: &str) {
         if !name.starts_with("writers/")
             && !name.starts_with("readers/")
             && self.storage.writers.last() != Some(&process)
@@ -94,34 +94,35 @@ impl BackupSimulation {
         }
     }
 
-    fn claimed(&mut self, process: usize) {
+    fn record_claim(&mut self, process: usize) {
         if self.storage.processes[process].claimed_at.is_some() {
             return;
         }
         self.storage.processes[process].claimed_at = Some(Instant::now());
-        if let Some(before) = self.storage.last_claimant.replace(process) {
-            let state = &self.storage.processes[before];
-            let runs = !state.has_ended && state.claimed_at.is_some_and(|claimed| claimed.elapsed() > MINUTE);
-            let is_healthy =
-                runs && self.storage.has_no_recent_failure(before) && self.storage.has_no_recent_failure(process);
+        if let Some(previous) = self.storage.last_claimant.replace(process) {
+            let state = &self.storage.processes[previous];
+            let is_running = !state.has_exited && state.claimed_at.is_some_and(|claimed| claimed.elapsed() > MINUTE);
+            let is_healthy = is_running
+                && self.storage.has_no_recent_failure(previous)
+                && self.storage.has_no_recent_failure(process);
             self.require(!is_healthy, || "a healthy writer was replaced".to_owned());
         }
     }
 
-    fn stored(&mut self, process: usize, name: &str, object: &Bytes) {
-        self.changed(process, name);
+    fn store_object(&mut self, process: usize, name: &str, object: &Bytes) {
+        self.record_change(process, name);
         let content = ObjectProtection::Checksum.open(name, object.to_vec()).unwrap();
         if name.starts_with("writers/") {
-            self.claimed(process);
+            self.record_claim(process);
         } else if name.starts_with("snapshots/") {
             let manifest = BackupManifest::read(&content).unwrap();
-            self.backed_up(*manifest.head(), serde_json::from_str(&manifest.origin().role).unwrap());
-            self.moments.insert(manifest.head().batch, *manifest.head());
+            self.record_backup(*manifest.head(), serde_json::from_str(&manifest.origin().role).unwrap());
+            self.restore_points.insert(manifest.head().batch, *manifest.head());
         } else if name.starts_with("log/") {
             for record in borsh::from_slice::<LogObject>(&content).unwrap().batches {
-                self.backed_up(record.head, borsh::from_slice(&record.bundle).unwrap());
-                if self.moments.contains_key(&(record.head.batch - 1)) {
-                    self.moments.insert(record.head.batch, record.head);
+                self.record_backup(record.head, borsh::from_slice(&record.bundle).unwrap());
+                if self.restore_points.contains_key(&(record.head.batch - 1)) {
+                    self.restore_points.insert(record.head.batch, record.head);
                 }
             }
         } else if name.starts_with("expired/") {
@@ -130,15 +131,15 @@ impl BackupSimulation {
         self.storage.objects.insert(name.to_owned(), (object.clone(), self.local_start_ms + self.elapsed_ms()));
     }
 
-    fn backed_up(&mut self, head: Head, (cluster, has_incarnation): Sender) {
+    fn record_backup(&mut self, head: Head, (cluster, has_incarnation): Sender) {
         self.storage.heads.push(head);
         let is_linear =
             self.clusters.iter().any(|cluster| self.storage.heads.iter().all(|head| cluster.contains(head)));
         self.require(is_linear, || format!("two histories are mixed, at batch {}", head.batch));
-        let is_alone = self.storage.incarnation_of.is_none_or(|owner| owner == cluster);
-        self.require(is_alone, || format!("two incarnations are mixed, at batch {}", head.batch));
+        let is_same_incarnation = self.storage.owning_cluster.is_none_or(|owner| owner == cluster);
+        self.require(is_same_incarnation, || format!("two incarnations are mixed, at batch {}", head.batch));
         if has_incarnation {
-            self.storage.incarnation_of = Some(cluster);
+            self.storage.owning_cluster = Some(cluster);
         }
     }
 }
@@ -172,7 +173,7 @@ impl ModelProcess {
 impl Drop for ModelProcess {
     fn drop(&mut self) {
         if let Ok(mut simulation) = self.0.shared.0.lock() {
-            simulation.storage.processes[self.0.process].has_ended = true;
+            simulation.storage.processes[self.0.process].has_exited = true;
         }
     }
 }
@@ -191,33 +192,33 @@ impl ModelConnection {
             return Ok(effect(&mut self.shared.get()));
         }
         sleep(LATENCY).await;
-        let fate = self.fate();
-        let answer = matches!(fate, RequestOutcome::Succeeded | RequestOutcome::ResponseLost)
+        let outcome = self.choose_outcome();
+        let response = matches!(outcome, RequestOutcome::Succeeded | RequestOutcome::ResponseLost)
             .then(|| effect(&mut self.shared.get()));
-        if matches!(fate, RequestOutcome::RequestLost | RequestOutcome::ResponseLost) {
+        if matches!(outcome, RequestOutcome::RequestLost | RequestOutcome::ResponseLost) {
             sleep(TIMEOUT).await;
         }
-        answer
-            .filter(|_| fate == RequestOutcome::Succeeded)
+        response
+            .filter(|_| outcome == RequestOutcome::Succeeded)
             .ok_or_else(|| RepositoryFault::StoreUnavailable("injected".to_owned()))
     }
 
-    fn fate(&self) -> RequestOutcome {
+    fn choose_outcome(&self) -> RequestOutcome {
         let (mut simulation, now) = (self.shared.get(), Instant::now());
         let storage = &simulation.storage;
-        let fate = if now < storage.outage_until || Some(now) < storage.processes[self.process].cut_off_until {
+        let outcome = if now < storage.outage_until || Some(now) < storage.processes[self.process].disconnected_until {
             simulation.choose(&[RequestOutcome::Refused, RequestOutcome::RequestLost])
-        } else if now < storage.flaky_until && simulation.draw(3) == 0 {
+        } else if now < storage.flaky_until && simulation.random_below(3) == 0 {
             simulation.choose(&[RequestOutcome::Refused, RequestOutcome::RequestLost, RequestOutcome::ResponseLost])
         } else {
             return RequestOutcome::Succeeded;
         };
         simulation.storage.processes[self.process].last_failure = Some(now);
         simulation.count("requests failed");
-        fate
+        outcome
     }
 
-    async fn change(&self, effect: impl FnOnce(&mut BackupSimulation)) -> Result<(), RepositoryFault> {
+    async fn write_request(&self, effect: impl FnOnce(&mut BackupSimulation)) -> Result<(), RepositoryFault> {
         if matches!(self.rights, AccessRights::ReadOnly | AccessRights::Checker) {
             return Err(RepositoryFault::StoreFailed("access denied".to_owned()));
         }
@@ -231,12 +232,12 @@ impl ObjectStorage for ModelConnection {
     }
 
     fn store<'a>(&'a self, name: &'a str, content: Bytes) -> StorageFuture<'a, ()> {
-        self.change(move |simulation| simulation.stored(self.process, name, &content)).boxed()
+        self.write_request(move |simulation| simulation.store_object(self.process, name, &content)).boxed()
     }
 
-    fn listing<'a>(&'a self, folder: &'a str) -> StorageFuture<'a, Vec<ObjectMeta>> {
+    fn listing<'a>(&'a self, directory: &'a str) -> StorageFuture<'a, Vec<ObjectMeta>> {
         let list = move |simulation: &mut BackupSimulation| {
-            let described = |name: &String| {
+            let metadata = |name: &String| {
                 let (object, written_ms) = &simulation.storage.objects[name];
                 ObjectMeta {
                     location: name.as_str().into(),
@@ -246,7 +247,7 @@ impl ObjectStorage for ModelConnection {
                     version: None,
                 }
             };
-            simulation.storage.names(folder).into_iter().map(described).collect()
+            simulation.storage.object_names(directory).into_iter().map(metadata).collect()
         };
         self.request(list).boxed()
     }
@@ -254,10 +255,10 @@ impl ObjectStorage for ModelConnection {
     fn remove<'a>(&'a self, names: &'a [String]) -> StorageFuture<'a, ()> {
         let remove = move |simulation: &mut BackupSimulation| {
             for name in names {
-                simulation.changed(self.process, name);
+                simulation.record_change(self.process, name);
                 simulation.storage.objects.remove(name);
             }
         };
-        self.change(remove).boxed()
+        self.write_request(remove).boxed()
     }
 }

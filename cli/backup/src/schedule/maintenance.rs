@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use ledger::coverage::BatchSet;
 use ledger::merkle::{MerkleFrontier, assembly};
 use proto::convert::{batch_ranges, batch_set};
@@ -27,10 +27,10 @@ const FAILURE_COST_MAX: Duration = Duration::from_secs(6);
 impl<N: BackupNode> BackupJob<N> {
     pub(super) async fn maintenance_loop(&self) -> Result<Infallible, RepositoryFault> {
         self.maintenance_due.notified().await;
-        let mut checked = None;
+        let mut checked_gaps = None;
         loop {
             let started = Instant::now();
-            let cost = match self.maintain(&mut checked).await {
+            let cost = match self.run_maintenance(&mut checked_gaps).await {
                 Ok(listing_time) => listing_time,
                 Err(fault) => self.count_failure("archive", fault).map(|()| started.elapsed().min(FAILURE_COST_MAX))?,
             };
@@ -41,26 +41,29 @@ impl<N: BackupNode> BackupJob<N> {
 
     /// Runs one maintenance round, and returns how long listing the log took. `checked_gaps` holds the gaps in the log
     /// at the last check of the index.
-    pub(super) async fn maintain(&self, checked: &mut Option<BatchSet>) -> Result<Duration, RepositoryFault> {
-        let (started, newest) = (Instant::now(), self.metrics.borrow().batch);
-        let mut log = self.inspect(newest).await?;
+    pub(super) async fn run_maintenance(
+        &self,
+        checked_gaps: &mut Option<BatchSet>,
+    ) -> Result<Duration, RepositoryFault> {
+        let (started, newest) = (Instant::now(), self.metrics.borrow().last_batch);
+        let mut log = self.refresh_contents(newest).await?;
         // time spent waiting for failed storage says nothing about the cost of the next listing
         let listing_time = started.elapsed().min(Duration::from_millis(u64::try_from(log.len()).unwrap_or(u64::MAX)));
         let missing = self.repository.missing_batches(&self.plan, &log, newest, self.clock.unix_millis()).await?;
-        let mut left = missing.clone();
-        let backfilled = self.backfill(&mut left).await;
-        if left != missing {
-            (log, *checked) = (self.inspect(newest).await?, None);
+        let mut still_missing = missing.clone();
+        let backfilled = self.backfill(&mut still_missing).await;
+        if still_missing != missing {
+            (log, *checked_gaps) = (self.refresh_contents(newest).await?, None);
             self.log_due.notify_one();
         }
-        self.metrics.send_modify(|metrics| metrics.missing_batches = left.count());
-        let gaps = Some(BatchSet::from(1..=newest).without(&batches_of(&log)));
-        if *checked != gaps {
-            if !left.is_empty() {
-                tracing::warn!(missing = %left, "the log is incomplete. See docs/runbooks/archive.md");
+        self.metrics.send_modify(|metrics| metrics.missing_batches = still_missing.count());
+        let gaps = Some(BatchSet::from(1..=newest).difference(&batches_of(&log)));
+        if *checked_gaps != gaps {
+            if !still_missing.is_empty() {
+                tracing::warn!(missing = %still_missing, "the log is incomplete. See docs/runbooks/archive.md");
             }
             self.repository.remove_stale_runs(&log).await?;
-            *checked = gaps;
+            *checked_gaps = gaps;
         }
         // An object beyond `newest` may come from a write that seemed to fail, and will be replaced by a longer object.
         log.retain(|(_, last)| *last <= newest);
@@ -72,17 +75,17 @@ impl<N: BackupNode> BackupJob<N> {
     /// the range need a running cluster.
     async fn fetch_frontier(&self, size: u64) -> Option<MerkleFrontier> {
         let peaks = assembly::peaks(size).collect();
-        let (_, hashes) = self.with_node(0, async |node: &N| Ok(node.subtrees(&peaks).await?)).await.ok()?;
+        let (_, hashes) = self.with_any_node(0, async |node: &N| Ok(node.subtrees(&peaks).await?)).await.ok()?;
         assembly::frontier(size, &hashes)
     }
 
     /// Lists the log, and publishes the result. Batches after `newest` may be stored meanwhile.
-    async fn inspect(&self, newest: u64) -> Result<Vec<(u64, u64)>, RepositoryFault> {
-        let log = self.repository.log().await?;
-        let found = self.repository.report_on(&log).await?;
+    async fn refresh_contents(&self, newest: u64) -> Result<Vec<(u64, u64)>, RepositoryFault> {
+        let log = self.repository.list_log().await?;
+        let report = self.repository.build_report(&log).await?;
         self.contents.send_modify(|contents| {
-            let later = batch_set(&contents.log).without(&(0..=newest).into());
-            *contents = wire::RepositoryReport { log: batch_ranges(&later.union(&batch_set(&found.log))), ..found };
+            let later = batch_set(&contents.log).difference(&(0..=newest).into());
+            *contents = wire::RepositoryReport { log: batch_ranges(&later.union(&batch_set(&report.log))), ..report };
         });
         Ok(log)
     }
@@ -91,34 +94,34 @@ impl<N: BackupNode> BackupJob<N> {
     /// about to prune those batches.
     async fn backfill(&self, missing: &mut BatchSet) -> Result<(), RepositoryFault> {
         if !missing.is_empty() {
-            self.with_node(0, async |node: &N| self.backfill_from(node, missing).await).await?;
+            self.with_any_node(0, async |node: &N| self.backfill_from(node, missing).await).await?;
         }
-        let continued = async {
+        let previous_copy = async {
             let Some(previous) = self.previous.as_ref().filter(|_| !self.has_read_previous.load(Ordering::Relaxed))
             else {
                 return Ok(());
             };
             let coverage = async |node: &N| {
-                drop(self.admit(node).await?);
+                drop(self.verify_node(node).await?);
                 Ok(node.coverage().await?)
             };
-            self.repository.continue_from(previous, &self.with_node(0, coverage).await?.1, missing).await?;
+            self.repository.continue_from(previous, &self.with_any_node(0, coverage).await?.1, missing).await?;
             self.has_read_previous.store(true, Ordering::Relaxed);
             Ok(())
         };
-        let continued = continued.await;
+        let previous_copy = previous_copy.await;
         if !missing.is_empty() {
             self.repository.backfill_from_snapshots(&self.repository, u64::MAX, missing).await?;
         }
-        continued
+        previous_copy
     }
 
     async fn backfill_from(&self, node: &N, missing: &mut BatchSet) -> Result<(), RepositoryFault> {
-        let (_, report) = self.admit(node).await?;
+        let (_, report) = self.verify_node(node).await?;
         let mut retained = missing.clone();
         while let Some(batches) = { retained.ranges().next() } {
             let first = *batches.start();
-            let done = match node.records(first).await {
+            let handled = match node.records(first).await {
                 Err(pruned) if pruned.kind == ProblemKind::PositionUnavailable => {
                     first
                         ..=pruned
@@ -133,24 +136,29 @@ impl<N: BackupNode> BackupJob<N> {
                     self.repository
                         .fill_gap(batches.clone(), records, async |from| node.attestations(from).await)
                         .await?;
-                    *missing = missing.without(&batches.clone().into());
+                    *missing = missing.difference(&batches.clone().into());
                     batches
                 }
             };
-            retained = retained.without(&done.into());
+            retained = retained.difference(&handled.into());
         }
         Ok(())
     }
 
     /// If the repository is the ledger's archive, reports to the ledger the contiguous range of stored batches that
     /// ends at `end`.
-    pub(super) async fn confirm(&self, node: &N, report: &NodeReport, end: &LogEnd) -> Result<(), RepositoryFault> {
+    pub(super) async fn confirm_archived_batches(
+        &self,
+        node: &N,
+        report: &NodeReport,
+        end: &LogEnd,
+    ) -> Result<(), RepositoryFault> {
         let last_batch = end.head.batch;
         let stored = self.contents.borrow().log.iter().copied().find(|it| (it.first..=it.last).contains(&last_batch));
-        let Some(stored) = stored.filter(|_| self.plan.keep_log.is_some()) else { return Ok(()) };
+        let Some(stored) = stored.filter(|_| self.plan.log_retention.is_some()) else { return Ok(()) };
         let request = wire::ConfirmArchiveRequest {
             incarnation: report.identity.incarnation.clone().into(),
-            first_batch: if is_planted(Flaw::ArchiveGapConfirmed) { 1 } else { stored.first },
+            first_batch: if is_injected(Flaw::ArchiveGapConfirmed) { 1 } else { stored.first },
             last_batch,
             last_attestation: end.last_attestation,
         };

@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 
-use service::settings::unpadded;
+use service::settings::trim_padding;
 
 /// The maximum size of a settings file, which is several times the size of a service account's key.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
@@ -24,11 +24,11 @@ pub(super) fn read(path: &Path) -> Result<String, String> {
 
 pub(super) fn parse(text: &str) -> Result<BTreeMap<String, String>, String> {
     let mut variables = BTreeMap::new();
-    for (number, line) in (1..).zip(text.lines().flat_map(|line| line.split('\r')).map(unpadded)) {
+    for (number, line) in (1..).zip(text.lines().flat_map(|line| line.split('\r')).map(trim_padding)) {
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
-        let (name, value) = assignment(line).map_err(|why| format!("line {number} {why}"))?;
+        let (name, value) = parse_assignment(line).map_err(|reason| format!("line {number} {reason}"))?;
         if variables.insert(name.to_owned(), value).is_some_and(|earlier| !earlier.is_empty()) {
             return Err(format!("line {number} sets {name} a second time: remove one of the lines"));
         }
@@ -36,13 +36,13 @@ pub(super) fn parse(text: &str) -> Result<BTreeMap<String, String>, String> {
     Ok(variables)
 }
 
-fn assignment(line: &str) -> Result<(&str, String), &'static str> {
+fn parse_assignment(line: &str) -> Result<(&str, String), &'static str> {
     let line = line.strip_prefix("export").filter(|rest| rest.starts_with([' ', '\t'])).unwrap_or(line);
-    let (name, written) = line
+    let (name, raw_value) = line
         .split_once('=')
-        .filter(|(name, _)| is_name(name.trim()))
+        .filter(|(name, _)| is_variable_name(name.trim()))
         .ok_or("is not a variable: write it as NAME=VALUE, such as AWS_REGION=eu-west-1")?;
-    let value = value(written)?;
+    let value = parse_value(raw_value)?;
     if value.contains('\'') || value.ends_with('\\') || value.contains(|it: char| it.is_control() && it != '\t') {
         return Err(
             "has a value with a single quote, a control character or a final backslash, which not every platform \
@@ -52,15 +52,15 @@ fn assignment(line: &str) -> Result<(&str, String), &'static str> {
     Ok((name.trim(), value))
 }
 
-fn is_name(text: &str) -> bool {
+fn is_variable_name(text: &str) -> bool {
     text.starts_with(|it: char| it.is_ascii_uppercase())
         && text.chars().all(|it| it.is_ascii_uppercase() || it.is_ascii_digit() || it == '_')
 }
 
-fn value(written: &str) -> Result<String, &'static str> {
-    let mut rest = written.trim_start().chars();
+fn parse_value(raw_value: &str) -> Result<String, &'static str> {
+    let mut rest = raw_value.trim_start().chars();
     let Some(quote @ ('"' | '\'')) = rest.next() else {
-        let value = without_comment(written).trim();
+        let value = without_comment(raw_value).trim();
         value.split('$').skip(1).try_for_each(refuse_expansion)?;
         return Ok(value.to_owned());
     };
@@ -90,7 +90,7 @@ fn without_comment(text: &str) -> &str {
 /// Refuses `${…}`, `$(…)` and `$NAME`. Any other dollar sign is taken to be part of a password.
 fn refuse_expansion(after_dollar: &str) -> Result<(), &'static str> {
     let word = after_dollar.split(|it: char| !it.is_ascii_alphanumeric() && it != '_').next().unwrap_or_default();
-    if after_dollar.starts_with(['{', '(']) || is_name(word) {
+    if after_dollar.starts_with(['{', '(']) || is_variable_name(word) {
         return Err(
             "refers to a variable or a command, which is not expanded: write the value itself, between single quotes",
         );

@@ -37,14 +37,14 @@ impl Provider {
         }
     }
 
-    fn reads(self, name: &str) -> bool {
+    fn reads_variable(self, name: &str) -> bool {
         name.starts_with(self.prefix())
             || matches!((self, name), (Self::Google, "SERVICE_ACCOUNT") | (Self::Azure, "IDENTITY_ENDPOINT"))
     }
 
     /// Applies the provider's variables to its builder. Of two synonyms, the later one wins.
     fn configure<B: Default, K: FromStr>(self, settings: &StorageSettings, set: impl Fn(B, K, String) -> B) -> B {
-        let mut variables: Vec<_> = settings.0.iter().filter(|(name, _)| self.reads(name)).collect();
+        let mut variables: Vec<_> = settings.0.iter().filter(|(name, _)| self.reads_variable(name)).collect();
         variables.sort_by_key(|(name, _)| *name != "SERVICE_ACCOUNT");
         variables
             .into_iter()
@@ -53,8 +53,8 @@ impl Provider {
     }
 }
 
-pub(super) fn is_read(name: &str) -> bool {
-    [Provider::S3, Provider::Google, Provider::Azure].iter().any(|provider| provider.reads(name))
+pub(super) fn is_provider_variable(name: &str) -> bool {
+    [Provider::S3, Provider::Google, Provider::Azure].iter().any(|provider| provider.reads_variable(name))
 }
 
 /// A location in object storage.
@@ -67,13 +67,13 @@ pub(crate) struct Bucket<'a> {
 
 impl<'a> Bucket<'a> {
     /// Parses an object storage URL. Returns `None` if `location` is a local directory.
-    pub(crate) fn at(location: &'a str) -> Result<Option<Self>, RepositoryFault> {
+    pub(crate) fn from_location(location: &'a str) -> Result<Option<Self>, RepositoryFault> {
         if !crate::store::is_remote(location) {
             return Ok(None);
         }
         let (scheme, rest) = location.split_once("://").unwrap_or_default();
         let (name, path) = rest.split_once('/').unwrap_or((rest, ""));
-        let provider = match (scheme.to_ascii_lowercase().as_str(), is_word(name)) {
+        let provider = match (scheme.to_ascii_lowercase().as_str(), is_printable_word(name)) {
             ("s3", true) => Provider::S3,
             ("gs", true) => Provider::Google,
             ("az", true) => Provider::Azure,
@@ -83,7 +83,7 @@ impl<'a> Bucket<'a> {
     }
 
     pub(super) fn endpoint<'s>(&self, settings: &'s StorageSettings) -> Option<(&'static str, &'s str)> {
-        settings.first_of(match self.provider {
+        settings.first_set(match self.provider {
             Provider::S3 => &["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"],
             Provider::Google => &["GOOGLE_BASE_URL"],
             Provider::Azure => &["AZURE_STORAGE_ENDPOINT", "AZURE_ENDPOINT"],
@@ -91,7 +91,7 @@ impl<'a> Bucket<'a> {
     }
 
     pub(super) fn has_credentials(&self, settings: &StorageSettings) -> bool {
-        let has_any = |names: &[&'static str]| settings.first_of(names).is_some();
+        let has_any = |names: &[&'static str]| settings.first_set(names).is_some();
         match self.provider {
             Provider::S3 => has_any(&["AWS_SECRET_ACCESS_KEY"]),
             Provider::Google => has_any(&KEY_FILE_VARIABLES) || has_any(&["GOOGLE_SERVICE_ACCOUNT_KEY"]),
@@ -117,15 +117,15 @@ impl<'a> Bucket<'a> {
 
     pub(crate) fn client(&self, settings: &StorageSettings) -> Result<impl ObjectStore + use<>, StorageSettingsFault> {
         self.check_addresses(settings).map_err(StorageSettingsFault)?;
-        let connector = Connector { authorities: authorities(settings)? };
+        let connector = Connector { authorities: load_ca_certificates(settings)? };
         let store = self.build(settings, connector).map_err(|fault| {
             // the library quotes a value that it cannot parse, but does not name the variable
-            let why = settings
+            let reason = settings
                 .0
                 .iter()
-                .fold(fault.to_string(), |why, (name, value)| why.replace(&format!("\"{value}\""), name));
+                .fold(fault.to_string(), |reason, (name, value)| reason.replace(&format!("\"{value}\""), name));
             StorageSettingsFault(format!(
-                "the {}* variables are incomplete or invalid ({why}): see docs/runbooks/object-storage.md",
+                "the {}* variables are incomplete or invalid ({reason}): see docs/runbooks/object-storage.md",
                 self.provider.prefix()
             ))
         })?;
@@ -135,9 +135,9 @@ impl<'a> Bucket<'a> {
     /// Refuses values that the library accepts, but from which it cannot build a request.
     fn check_addresses(&self, settings: &StorageSettings) -> Result<(), String> {
         let is_s3 = self.provider == Provider::S3;
-        if let Some((name, region)) = settings.first_of(&["AWS_REGION", "AWS_DEFAULT_REGION"])
+        if let Some((name, region)) = settings.first_set(&["AWS_REGION", "AWS_DEFAULT_REGION"])
             && is_s3
-            && !is_word(region)
+            && !is_printable_word(region)
         {
             return Err(format!("{name} is not the code of a region: write it like eu-west-1"));
         }
@@ -180,7 +180,7 @@ impl<'a> Bucket<'a> {
     }
 }
 
-fn is_word(text: &str) -> bool {
+fn is_printable_word(text: &str) -> bool {
     !text.is_empty() && text.chars().all(|it| it.is_ascii_graphic())
 }
 
@@ -188,9 +188,10 @@ fn is_word(text: &str) -> bool {
 fn s3_builder(settings: &StorageSettings) -> AmazonS3Builder {
     let mut settings = settings.clone();
     // The AWS tools use this setting for servers that do not support checksums.
-    let is_unwanted =
+    let is_checksum_disabled =
         settings.get("AWS_REQUEST_CHECKSUM_CALCULATION").is_some_and(|it| it.eq_ignore_ascii_case("when_required"));
-    let algorithm = settings.0.remove("AWS_CHECKSUM_ALGORITHM").or_else(|| (!is_unwanted).then(|| "sha256".to_owned()));
+    let algorithm =
+        settings.0.remove("AWS_CHECKSUM_ALGORITHM").or_else(|| (!is_checksum_disabled).then(|| "sha256".to_owned()));
     let builder = Provider::S3.configure(&settings, AmazonS3Builder::with_config);
     match algorithm.filter(|it| !it.eq_ignore_ascii_case("none")) {
         Some(algorithm) => builder.with_config(AmazonS3ConfigKey::Checksum, algorithm),
@@ -198,10 +199,10 @@ fn s3_builder(settings: &StorageSettings) -> AmazonS3Builder {
     }
 }
 
-fn authorities(settings: &StorageSettings) -> Result<Vec<Certificate>, StorageSettingsFault> {
-    let Some((name, path)) = settings.first_of(&CA_FILE_VARIABLES) else { return Ok(Vec::new()) };
-    let refusal = |why: &str| {
-        StorageSettingsFault(format!("{name} names {path}, which {why}: specify the CA's certificate in PEM format"))
+fn load_ca_certificates(settings: &StorageSettings) -> Result<Vec<Certificate>, StorageSettingsFault> {
+    let Some((name, path)) = settings.first_set(&CA_FILE_VARIABLES) else { return Ok(Vec::new()) };
+    let refusal = |reason: &str| {
+        StorageSettingsFault(format!("{name} names {path}, which {reason}: specify the CA's certificate in PEM format"))
     };
     if !Path::new(path).is_file() {
         return Err(refusal("is not an accessible file"));

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn values_are_read_as_they_were_meant() {
+fn quotes_comments_and_line_endings_are_parsed() {
     for (text, expected) in [
         ("\u{feff}# keys\r\nexport\tA = \"x$y\"\r\n\r\n", Some("x$y")),
         ("B=1\rA=p/q+r=\rC=2", Some("p/q+r=")),
@@ -20,7 +20,7 @@ fn values_are_read_as_they_were_meant() {
 }
 
 #[test]
-fn doubtful_lines_are_refused_without_quoting_them() {
+fn ambiguous_lines_are_refused_without_revealing_values() {
     for (line, expected) in [
         ("hunter2", "not a variable"),
         ("aws_secret = hunter2", "not a variable"),
@@ -42,7 +42,7 @@ fn doubtful_lines_are_refused_without_quoting_them() {
 }
 
 #[test]
-fn a_file_may_be_utf16_but_not_endless() {
+fn a_utf16_file_is_read_and_an_oversized_file_is_refused() {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, "\u{feff}AWS_REGION=a\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>())
         .unwrap();

@@ -48,8 +48,8 @@ impl ChartLine {
 #[derive(Debug, Clone)]
 pub struct Chart {
     pub(super) title: String,
-    x: Cow<'static, str>,
-    y: Cow<'static, str>,
+    x_label: Cow<'static, str>,
+    y_label: Cow<'static, str>,
     logarithmic: bool,
     scattered: bool,
     lines: Vec<ChartLine>,
@@ -57,9 +57,13 @@ pub struct Chart {
 
 impl Chart {
     /// Creates an empty chart with the given title and axis labels.
-    pub fn new(title: impl Into<String>, x: impl Into<Cow<'static, str>>, y: impl Into<Cow<'static, str>>) -> Self {
-        let (title, x, y) = (title.into(), x.into(), y.into());
-        Self { title, x, y, logarithmic: false, scattered: false, lines: Vec::new() }
+    pub fn new(
+        title: impl Into<String>,
+        x_label: impl Into<Cow<'static, str>>,
+        y_label: impl Into<Cow<'static, str>>,
+    ) -> Self {
+        let (title, x_label, y_label) = (title.into(), x_label.into(), y_label.into());
+        Self { title, x_label, y_label, logarithmic: false, scattered: false, lines: Vec::new() }
     }
 
     /// Shows only the points, without lines between them.
@@ -148,10 +152,10 @@ impl Chart {
             .axis_desc_style(font)
             .x_labels(8)
             .y_labels(6)
-            .x_label_formatter(&|value| label(*value))
-            .y_label_formatter(&|value| label(*value))
-            .x_desc(&*self.x)
-            .y_desc(&*self.y)
+            .x_label_formatter(&|value| format_axis_value(*value))
+            .y_label_formatter(&|value| format_axis_value(*value))
+            .x_desc(&*self.x_label)
+            .y_desc(&*self.y_label)
             .draw()?;
         for (line, color) in self.colored_lines() {
             if !self.scattered {
@@ -167,24 +171,24 @@ impl Chart {
 }
 
 /// A colour in CSS.
-pub(super) fn css(RGBColor(red, green, blue): RGBColor) -> String {
+pub(super) fn css_color(RGBColor(red, green, blue): RGBColor) -> String {
     format!("rgb({red},{green},{blue})")
 }
 
 /// Formats an axis value compactly, with a `k` or `M` suffix for large values.
-fn label(value: f64) -> String {
+fn format_axis_value(value: f64) -> String {
     let size = value.abs();
     if size >= 1_000_000.0 {
-        format!("{} M", short(value / 1_000_000.0))
+        format!("{} M", format_decimal(value / 1_000_000.0))
     } else if size >= 10_000.0 {
-        format!("{} k", short(value / 1_000.0))
+        format!("{} k", format_decimal(value / 1_000.0))
     } else {
-        short(value)
+        format_decimal(value)
     }
 }
 
 /// Formats a number with up to three decimals and no trailing zeros.
-fn short(value: f64) -> String {
+fn format_decimal(value: f64) -> String {
     let text = format!("{value:.3}");
     text.trim_end_matches('0').trim_end_matches('.').to_owned()
 }
@@ -198,7 +202,7 @@ mod tests {
         for (value, text) in
             [(0.0, "0"), (0.125, "0.125"), (2.5, "2.5"), (9_999.0, "9999"), (12_500.0, "12.5 k"), (3e6, "3 M")]
         {
-            assert_eq!(label(value), text);
+            assert_eq!(format_axis_value(value), text);
         }
     }
 

@@ -2,27 +2,27 @@
 
 use super::Page;
 use super::chart::{Chart, ChartLine};
-use crate::report::{Latency, ProcessMetrics, ProcessSample, Report, SecondMetrics, number};
+use crate::report::{Latency, ProcessMetrics, ProcessSample, Report, SecondMetrics, u64_to_f64};
 
 const TIME_AXIS_LABEL: &str = "time since measurement began, s";
 const MEBIBYTE: f64 = 1_048_576.0;
 
 /// Renders the report of a benchmark run as an HTML page.
 #[must_use]
-pub fn load_page(report: &Report) -> String {
+pub fn render_load_report(report: &Report) -> String {
     let settings: Vec<String> = report.settings.iter().map(|(name, value)| format!("{name} {value}")).collect();
     let cluster = format!("nodes {}, validators {}", report.nodes, report.validators);
     let mut page = Page::new(&report.workload, &format!("{cluster}, {}", settings.join(", ")));
-    let verdict = match (report.is_good(), report.audit_skipped) {
+    let verdict = match (report.has_passed(), report.audit_skipped) {
         (true, false) => {
             "The final state passed the audit: heads agree, nothing is lost or locked, assets are conserved."
         }
         (true, true) => "The final state was not audited.",
         (false, _) => "The run failed; see the problems listed.",
     };
-    page.verdict(report.is_good(), verdict);
-    page.facts(&facts(report));
-    page.charts(&charts(report));
+    page.add_verdict(report.has_passed(), verdict);
+    page.add_summary_table(&summary_rows(report));
+    page.add_charts(&charts(report));
     add_stages(&mut page, report);
     page.finish(&report.workload)
 }
@@ -32,7 +32,7 @@ fn add_stages(page: &mut Page, report: &Report) {
         return;
     }
     let rows = (1_u32..).zip(&report.stages).map(|(minute, it)| vec![minute.to_string(), it.bottleneck.clone()]);
-    page.rows("Bottleneck", &["Minute", "Limit"], &rows.collect::<Vec<_>>());
+    page.add_numeric_table("Bottleneck", &["Minute", "Limit"], &rows.collect::<Vec<_>>());
     for role in ["node", "prover"] {
         let mut stages: Vec<(&str, Vec<String>)> = Vec::new();
         for (minute, times) in report.stages.iter().enumerate() {
@@ -50,18 +50,18 @@ fn add_stages(page: &mut Page, report: &Report) {
         };
         if !stages.is_empty() {
             let heading = format!("CPU time (and wait time) of a {role} by stage, µs per transaction");
-            page.rows(&heading, &names, &(0..report.stages.len()).map(row).collect::<Vec<_>>());
+            page.add_numeric_table(&heading, &names, &(0..report.stages.len()).map(row).collect::<Vec<_>>());
         }
     }
 }
 
-fn facts(report: &Report) -> Vec<(&'static str, String)> {
+fn summary_rows(report: &Report) -> Vec<(&'static str, String)> {
     let rate = |count: u64, per_second: f64| format!("{count} in {:.0} s: {per_second:.0}/s", report.seconds);
     let mut facts = vec![
         ("Settlements", rate(report.settlements_committed, report.settlements_per_second)),
-        ("Settlement latency", latency(&report.settlement_latency_ms)),
+        ("Settlement latency", format_latency(&report.settlement_latency_ms)),
         ("Transactions", rate(report.transactions_committed, report.transactions_per_second)),
-        ("Transaction latency", latency(&report.transaction_latency_ms)),
+        ("Transaction latency", format_latency(&report.transaction_latency_ms)),
     ];
     if let Some(offered) = &report.offered {
         let text =
@@ -75,8 +75,8 @@ fn facts(report: &Report) -> Vec<(&'static str, String)> {
         let cpu = resources.cpu_micros_per_transaction.iter().map(|(role, micros)| format!("{role} {micros:.0} µs"));
         facts.push(("CPU per transaction", cpu.collect::<Vec<_>>().join(", ")));
         for (name, bytes) in [("Memory, peak", &resources.rss_peak_bytes), ("Disk at the end", &resources.disk_bytes)] {
-            let each = bytes.iter().map(|(process, bytes)| format!("{process} {:.0} MiB", mebibytes(*bytes)));
-            facts.push((name, each.collect::<Vec<_>>().join(", ")));
+            let per_process = bytes.iter().map(|(process, bytes)| format!("{process} {:.0} MiB", mebibytes(*bytes)));
+            facts.push((name, per_process.collect::<Vec<_>>().join(", ")));
         }
     }
     facts.retain(|(_, value)| !value.is_empty());
@@ -84,28 +84,28 @@ fn facts(report: &Report) -> Vec<(&'static str, String)> {
     facts
 }
 
-fn latency(latency: &Latency) -> String {
+fn format_latency(latency: &Latency) -> String {
     let Latency { p50, p95, p99, max } = latency;
     format!("p50 {p50:.1} ms, p95 {p95:.1} ms, p99 {p99:.1} ms, longest {max:.0} ms")
 }
 
 fn charts(report: &Report) -> [Chart; 5] {
     let timeline = |name: &str, value: &dyn Fn(&SecondMetrics) -> f64| {
-        let middle = |second: usize| number(u64::try_from(second).unwrap_or(u64::MAX)) + 0.5;
+        let middle = |second: usize| u64_to_f64(u64::try_from(second).unwrap_or(u64::MAX)) + 0.5;
         let points = report.timeline.iter().enumerate().map(|(second, metrics)| (middle(second), value(metrics)));
         ChartLine::new(name, points.collect())
     };
-    let counted = |name: &str, count: &dyn Fn(&SecondMetrics) -> u64| {
+    let count_line = |name: &str, count: &dyn Fn(&SecondMetrics) -> u64| {
         let any = report.timeline.iter().any(|metrics| count(metrics) > 0);
-        let line = timeline(name, &|metrics| number(count(metrics)));
+        let line = timeline(name, &|metrics| u64_to_f64(count(metrics)));
         any.then_some(line)
     };
     let throughput = Chart::new("Throughput", TIME_AXIS_LABEL, "per second")
-        .lines(counted("settlements committed", &|metrics| metrics.settlements))
-        .lines(counted("transactions committed", &|metrics| metrics.transactions))
-        .lines(counted("settlements offered", &|metrics| metrics.offered))
-        .lines(counted("settlements pushed back", &|metrics| metrics.pushed_back))
-        .lines(counted("transactions refused", &|metrics| metrics.refused));
+        .lines(count_line("settlements committed", &|metrics| metrics.settlements))
+        .lines(count_line("transactions committed", &|metrics| metrics.transactions))
+        .lines(count_line("settlements offered", &|metrics| metrics.offered))
+        .lines(count_line("settlements pushed back", &|metrics| metrics.pushed_back))
+        .lines(count_line("transactions refused", &|metrics| metrics.refused));
     let settlements = Chart::new("Settlement latency", TIME_AXIS_LABEL, "ms")
         .logarithmic()
         .line(timeline("p50", &|metrics| metrics.settlement_latency_ms.p50))
@@ -127,13 +127,13 @@ fn charts(report: &Report) -> [Chart; 5] {
 }
 
 fn cpu_line(process: &ProcessMetrics) -> ChartLine {
-    let between = |pair: &[ProcessSample]| {
+    let utilisation_point = |pair: &[ProcessSample]| {
         let (cpu, time) = (pair[1].cpu_seconds - pair[0].cpu_seconds, pair[1].seconds - pair[0].seconds);
         (pair[0].seconds + time / 2.0, cpu / time)
     };
-    ChartLine::new(process.name.clone(), process.samples.windows(2).map(between).collect())
+    ChartLine::new(process.name.clone(), process.samples.windows(2).map(utilisation_point).collect())
 }
 
 fn mebibytes(bytes: u64) -> f64 {
-    number(bytes) / MEBIBYTE
+    u64_to_f64(bytes) / MEBIBYTE
 }

@@ -30,22 +30,26 @@ pub(super) async fn run(
     trade_contexts: &[Arc<TradeContext>],
     schedule: Schedule,
     begin: Instant,
-    length: Duration,
-    traded: &mut TradingSummary,
+    duration: Duration,
+    summary: &mut TradingSummary,
 ) {
     let Some(first) = trade_contexts.first() else { return };
     let assigned = pairs
         .into_iter()
         .zip(trade_contexts.iter().cycle())
         .map(|(pair, trade_context)| AssignedPair { pair, trade_context: Arc::clone(trade_context) });
-    let settlements = u64::try_from(first.settlements).unwrap_or(u64::MAX);
+    let settlements_per_arrival = u64::try_from(first.settlements_per_transaction).unwrap_or(u64::MAX);
     let pool = WorkerPool::new(assigned, ARRIVAL_WAIT_MAX);
     let mut dispatcher =
-        Dispatcher { pool, running: JoinSet::new(), meter: Arc::clone(&first.meter), settlements, traded };
-    let arrivals = schedule.arrivals_before(length);
+        Dispatcher { pool, running: JoinSet::new(), meter: Arc::clone(&first.meter), settlements_per_arrival, summary };
+    let arrivals = schedule.arrivals_before(duration);
     let mut arrived = 0;
     while arrived < arrivals || !dispatcher.running.is_empty() || dispatcher.pool.has_waiting() {
-        let next = if arrived < arrivals { begin + schedule.due(arrived) } else { Instant::now() + ARRIVAL_WAIT_MAX };
+        let next = if arrived < arrivals {
+            begin + schedule.arrival_offset(arrived)
+        } else {
+            Instant::now() + ARRIVAL_WAIT_MAX
+        };
         tokio::select! {
             // cancelling loses nothing: a finished task stays in the set until it is taken
             Some(finished) = dispatcher.running.join_next() => dispatcher.on_finished(finished),
@@ -53,11 +57,11 @@ pub(super) async fn run(
             () = sleep_until(next) => {}
         }
         let now = Instant::now();
-        while arrived < arrivals && begin + schedule.due(arrived) <= now {
-            dispatcher.arrive(begin + schedule.due(arrived));
+        while arrived < arrivals && begin + schedule.arrival_offset(arrived) <= now {
+            dispatcher.enqueue_arrival(begin + schedule.arrival_offset(arrived));
             arrived += 1;
         }
-        dispatcher.serve();
+        dispatcher.dispatch();
     }
     dispatcher.close();
 }
@@ -68,26 +72,26 @@ struct Dispatcher<'a> {
     running: JoinSet<FinishedSettlement>,
     meter: Arc<Meter>,
     /// Settlements per arrival.
-    settlements: u64,
-    traded: &'a mut TradingSummary,
+    settlements_per_arrival: u64,
+    summary: &'a mut TradingSummary,
 }
 
 impl Dispatcher<'_> {
-    fn arrive(&mut self, due: Instant) {
-        self.meter.offer(self.settlements, due);
-        self.pool.arrive(due);
+    fn enqueue_arrival(&mut self, due: Instant) {
+        self.meter.record_offered(self.settlements_per_arrival, due);
+        self.pool.enqueue_arrival(due);
     }
 
     /// Drops the arrivals that have waited too long, and starts the remaining arrivals while there are idle pairs.
-    fn serve(&mut self) {
+    fn dispatch(&mut self) {
         let now = Instant::now();
-        while let Some(due) = self.pool.give_up(now) {
-            self.meter.push_back(self.settlements, due);
+        while let Some(due) = self.pool.pop_timed_out(now) {
+            self.meter.record_pushed_back(self.settlements_per_arrival, due);
         }
         while let Some((mut assigned, due)) = self.pool.start() {
             self.running.spawn(async move {
-                let settled = assigned.trade_context.settle_once(&mut assigned.pair, due, Duration::ZERO).await;
-                (assigned, due, settled)
+                let result = assigned.trade_context.settle_once(&mut assigned.pair, due, Duration::ZERO).await;
+                (assigned, due, result)
             });
         }
     }
@@ -98,20 +102,20 @@ impl Dispatcher<'_> {
         match finished {
             Ok((assigned, _, Ok(()))) => self.pool.release(assigned),
             Ok((assigned, due, Err(TradeFault::Refused(_)))) => {
-                self.meter.push_back(self.settlements, due);
+                self.meter.record_pushed_back(self.settlements_per_arrival, due);
                 self.pool.release(assigned);
             }
             Ok((mut assigned, _, Err(fault))) => {
-                self.traded.note(&fault);
-                self.traded.acknowledged.append(&mut assigned.pair.acknowledged);
+                self.summary.record_problem(&fault);
+                self.summary.acknowledged.append(&mut assigned.pair.acknowledged);
             }
-            Err(panic) => self.traded.note(&panic),
+            Err(panic) => self.summary.record_problem(&panic),
         }
     }
 
     fn close(self) {
         for mut assigned in self.pool.into_idle() {
-            self.traded.acknowledged.append(&mut assigned.pair.acknowledged);
+            self.summary.acknowledged.append(&mut assigned.pair.acknowledged);
         }
     }
 }

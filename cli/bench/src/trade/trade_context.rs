@@ -40,12 +40,12 @@ pub(super) struct TradeSide {
 impl TradingPair {
     pub(super) fn new(options: &TradeOptions, number: usize) -> Self {
         let name = |side: usize| match side {
-            0 if options.hot => "hot".to_owned(),
+            0 if options.has_hot_party => "hot".to_owned(),
             0 => format!("alice {number}"),
             _ => format!("bob {number}"),
         };
         let side = |side: usize| TradeSide {
-            key: PartyKeys::new(options.run, &name(side), options.policies),
+            key: PartyKeys::new(options.run_id, &name(side), options.policy_algorithm),
             positions: [Vec::new(), Vec::new()],
         };
         Self { sides: [side(0), side(1)], acknowledged: Vec::new(), rounds: 0 }
@@ -58,18 +58,18 @@ impl TradingPair {
 struct TradeRound {
     proposer: usize,
     /// Whether each party pays back the asset that it received earlier.
-    back: bool,
+    is_reversed: bool,
 }
 
 impl TradeRound {
-    const fn number(rounds: usize) -> Self {
-        Self { proposer: rounds % 2, back: rounds % 4 >= 2 }
+    const fn from_index(rounds: usize) -> Self {
+        Self { proposer: rounds % 2, is_reversed: rounds % 4 >= 2 }
     }
 
     /// The indexes of the assets that the proposer and the acceptor pay.
     const fn assets(self) -> (usize, usize) {
-        let offered = if self.back { 1 - self.proposer } else { self.proposer };
-        (offered, 1 - offered)
+        let offered_asset = if self.is_reversed { 1 - self.proposer } else { self.proposer };
+        (offered_asset, 1 - offered_asset)
     }
 }
 
@@ -81,9 +81,9 @@ pub(super) struct TradeContext {
     pub(super) meter: Arc<Meter>,
     pub(super) assets: [AssetType; 2],
     pub(super) steps: SettlementSteps,
-    pub(super) settlements: usize,
+    pub(super) settlements_per_transaction: usize,
     /// How many transactions still have an unknown outcome.
-    pub(super) unknown: Arc<AtomicU64>,
+    pub(super) unknown_outcomes: Arc<AtomicU64>,
 }
 
 impl TradeContext {
@@ -93,48 +93,52 @@ impl TradeContext {
     pub(super) async fn settle_once(
         &self,
         pair: &mut TradingPair,
-        since: Instant,
+        started_at: Instant,
         retry_timeout: Duration,
     ) -> Result<(), TradeFault> {
-        let round = TradeRound::number(pair.rounds);
+        let round = TradeRound::from_index(pair.rounds);
         let [first, second] = &mut pair.sides;
         let (proposer, acceptor) = if round.proposer == 0 { (first, second) } else { (second, first) };
-        let (offered, asked) = round.assets();
-        let terms: Vec<Terms> = (0..self.settlements).map(|_| self.terms(proposer, acceptor, offered, asked)).collect();
+        let (offered_asset, requested_asset) = round.assets();
+        let terms: Vec<Terms> = (0..self.settlements_per_transaction)
+            .map(|_| self.terms(proposer, acceptor, offered_asset, requested_asset))
+            .collect();
 
         let outputs = match self.steps {
             SettlementSteps::One => {
                 let mut builder = self.client.begin().await?;
-                builder.spend_all(&proposer.positions[offered]).spend_all(&acceptor.positions[asked]);
+                builder.spend_all(&proposer.positions[offered_asset]).spend_all(&acceptor.positions[requested_asset]);
                 for terms in &terms {
                     builder.settle(terms, &[]);
                 }
-                let swap = signed(&builder, &[&proposer.key, &acceptor.key])?;
+                let swap = sign_transaction(&builder, &[&proposer.key, &acceptor.key])?;
                 let outputs = self.commit("a swap", swap, retry_timeout, &mut pair.acknowledged).await?;
-                proposer.positions[offered] = self.positions(&outputs, proposer, offered).collect();
+                proposer.positions[offered_asset] = self.positions(&outputs, proposer, offered_asset).collect();
                 outputs
             }
             SettlementSteps::Two => {
-                let proposal = self.proposal(&terms, proposer, offered).await?;
-                let locked = self.commit("a proposal", proposal, retry_timeout, &mut pair.acknowledged).await?;
-                proposer.positions[offered] = self.positions(&locked, proposer, offered).collect();
+                let proposal = self.proposal(&terms, proposer, offered_asset).await?;
+                let proposal_outputs =
+                    self.commit("a proposal", proposal, retry_timeout, &mut pair.acknowledged).await?;
+                proposer.positions[offered_asset] =
+                    self.positions(&proposal_outputs, proposer, offered_asset).collect();
                 let mut builder = self.client.begin().await?;
-                builder.spend_all(&acceptor.positions[asked]);
-                for (terms, allocation) in terms.iter().zip(allocations(&locked)) {
+                builder.spend_all(&acceptor.positions[requested_asset]);
+                for (terms, allocation) in terms.iter().zip(allocations(&proposal_outputs)) {
                     builder.settle(terms, &[allocation]);
                 }
-                let settlement = signed(&builder, &[&acceptor.key])?;
+                let settlement = sign_transaction(&builder, &[&acceptor.key])?;
                 let settled = self.commit("a settlement", settlement, RETRY_TIMEOUT, &mut pair.acknowledged).await;
-                settled.map_err(TradeFault::halfway)?
+                settled.map_err(TradeFault::after_committed_proposal)?
             }
         };
-        acceptor.positions[asked] = self.positions(&outputs, acceptor, asked).collect();
-        let received: Vec<LiveOutput> = self.positions(&outputs, acceptor, offered).collect();
-        acceptor.positions[offered].extend(received);
-        let received: Vec<LiveOutput> = self.positions(&outputs, proposer, asked).collect();
-        proposer.positions[asked].extend(received);
+        acceptor.positions[requested_asset] = self.positions(&outputs, acceptor, requested_asset).collect();
+        let received: Vec<LiveOutput> = self.positions(&outputs, acceptor, offered_asset).collect();
+        acceptor.positions[offered_asset].extend(received);
+        let received: Vec<LiveOutput> = self.positions(&outputs, proposer, requested_asset).collect();
+        proposer.positions[requested_asset].extend(received);
         pair.rounds = pair.rounds.wrapping_add(1);
-        self.meter.settled(u64::try_from(self.settlements).unwrap_or(u64::MAX), since);
+        self.meter.record_settlements(u64::try_from(self.settlements_per_transaction).unwrap_or(u64::MAX), started_at);
         Ok(())
     }
 
@@ -142,15 +146,15 @@ impl TradeContext {
         &self,
         terms: &[Terms],
         proposer: &TradeSide,
-        offered: usize,
+        offered_asset: usize,
     ) -> Result<TransactionWithOutputs, TradeFault> {
         let mut builder = self.client.begin().await?;
         let expires_at = self.client.now().plus_millis(ALLOCATION_VALIDITY_MS);
-        builder.spend_all(&proposer.positions[offered]);
+        builder.spend_all(&proposer.positions[offered_asset]);
         for terms in terms {
             builder.propose(terms, 0, expires_at);
         }
-        signed(&builder, &[&proposer.key])
+        sign_transaction(&builder, &[&proposer.key])
     }
 
     fn positions<'a>(
@@ -162,14 +166,14 @@ impl TradeContext {
         positions_of(outputs, side.key.party(), self.assets[asset])
     }
 
-    fn terms(&self, proposer: &TradeSide, acceptor: &TradeSide, offered: usize, asked: usize) -> Terms {
+    fn terms(&self, proposer: &TradeSide, acceptor: &TradeSide, offered_asset: usize, requested_asset: usize) -> Terms {
         let leg = |payer: &TradeSide, receiver: &TradeSide, asset: usize| Leg {
             payer: payer.key.party(),
             receiver: receiver.key.party(),
             asset: self.assets[asset],
             quantity: Quantity::new(1),
         };
-        let legs = vec![leg(proposer, acceptor, offered), leg(acceptor, proposer, asked)];
+        let legs = vec![leg(proposer, acceptor, offered_asset), leg(acceptor, proposer, requested_asset)];
         Terms { legs, nonce: self.client.nonce() }
     }
 
@@ -177,36 +181,36 @@ impl TradeContext {
     /// it. Returns the created outputs with their log position.
     async fn commit(
         &self,
-        what: &'static str,
+        description: &'static str,
         (transaction, mut outputs): TransactionWithOutputs,
         retry_timeout: Duration,
         acknowledged: &mut Vec<TransactionId>,
     ) -> Result<Vec<LiveOutput>, TradeFault> {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let mut outcome = self.submitter.submit(transaction.clone()).await;
         loop {
             match outcome {
                 Outcome::Committed { record, .. } => {
-                    self.meter.transaction(begun);
+                    self.meter.record_transaction(started_at);
                     acknowledged.push(transaction.id());
                     outputs.iter_mut().for_each(|output| output.place.sequence = record.sequence);
                     return Ok(outputs);
                 }
                 Outcome::Rejected { rejection, .. } => {
-                    self.meter.reject(&rejection);
-                    return Err(TradeFault::NotCommitted(what, rejection.to_string()));
+                    self.meter.record_rejection(&rejection);
+                    return Err(TradeFault::NotCommitted(description, rejection.to_string()));
                 }
                 Outcome::Refused { problem } => {
-                    self.meter.refuse();
-                    if begun.elapsed() >= retry_timeout {
+                    self.meter.record_refusal();
+                    if started_at.elapsed() >= retry_timeout {
                         return Err(TradeFault::Refused(problem));
                     }
                     sleep(Duration::from_millis(20)).await;
                     outcome = self.submitter.submit(transaction.clone()).await;
                 }
                 Outcome::Unknown { token, problem } => {
-                    if begun.elapsed() > RESOLVE_TIMEOUT {
-                        self.unknown.fetch_add(1, Ordering::Relaxed);
+                    if started_at.elapsed() > RESOLVE_TIMEOUT {
+                        self.unknown_outcomes.fetch_add(1, Ordering::Relaxed);
                         return Err(TradeFault::Problem(problem));
                     }
                     outcome = self.client.resolve(&token).await;
@@ -219,7 +223,7 @@ impl TradeContext {
 /// A signed transaction, and the outputs that it creates if it commits.
 type TransactionWithOutputs = (SignedTransaction, Vec<LiveOutput>);
 
-fn signed(builder: &TransactionBuilder, keys: &[&PartyKeys]) -> Result<TransactionWithOutputs, TradeFault> {
+fn sign_transaction(builder: &TransactionBuilder, keys: &[&PartyKeys]) -> Result<TransactionWithOutputs, TradeFault> {
     let prepared = keys.iter().try_fold(builder.prepare()?, |prepared, key| key.sign(prepared))?;
     let outputs = prepared.outputs();
     Ok((prepared.finish()?, outputs))

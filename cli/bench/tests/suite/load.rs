@@ -17,27 +17,34 @@ use tokio::time::Instant;
 
 const RUN_DURATION: Duration = Duration::from_secs(4);
 
-async fn open_market(client: &Client, steps: SettlementSteps, hot: bool) -> Market {
-    let options = TradeOptions { pairs: 3, steps, settlements_per_transaction: 2, hot, policies: None, run: 1 };
+async fn open_market(client: &Client, steps: SettlementSteps, has_hot_party: bool) -> Market {
+    let options = TradeOptions {
+        pairs: 3,
+        steps,
+        settlements_per_transaction: 2,
+        has_hot_party,
+        policy_algorithm: None,
+        run_id: 1,
+    };
     Market::open(client, options).await.unwrap()
 }
 
 /// Offers 50 settlements per second, two in each arrival.
-async fn offer(market: Market, client: &Client) -> (TradingSummary, Report) {
+async fn run_open_loop(market: Market, client: &Client) -> (TradingSummary, Report) {
     let meter = Arc::new(Meter::default());
     let begin = Instant::now();
-    meter.measure(begin, RUN_DURATION);
+    meter.set_window(begin, RUN_DURATION);
     let schedule = Schedule::new(50, 2).unwrap();
     let connections = [client.clone(), client.clone()];
-    let traded = market.trade_at(&connections, Arc::clone(&meter), schedule, begin, RUN_DURATION).await;
+    let summary = market.run_open_loop(&connections, Arc::clone(&meter), schedule, begin, RUN_DURATION).await;
     let mut report = Report::default();
-    meter.fill(&mut report, RUN_DURATION.as_secs_f64());
-    (traded, report)
+    meter.fill_report(&mut report, RUN_DURATION.as_secs_f64());
+    (summary, report)
 }
 
 #[tokio::test(start_paused = true)]
 async fn offered_settlements_commit_and_pass_the_audit() {
-    for (steps, hot) in [
+    for (steps, has_hot_party) in [
         (SettlementSteps::One, false),
         (SettlementSteps::One, true),
         (SettlementSteps::Two, false),
@@ -45,34 +52,40 @@ async fn offered_settlements_commit_and_pass_the_audit() {
     ] {
         let ledger = LocalLedger::new("load");
         let client = ledger.client();
-        let (traded, mut report) = offer(open_market(&client, steps, hot).await, &client).await;
-        assert_eq!((traded.problems, traded.unknown), (Vec::<String>::new(), 0));
+        let (summary, mut report) = run_open_loop(open_market(&client, steps, has_hot_party).await, &client).await;
+        assert_eq!((summary.problems, summary.unknown_outcomes), (Vec::<String>::new(), 0));
         let offered = report.offered.unwrap();
         assert_eq!((offered.settlements, offered.pushed_back), (200, 0));
-        assert_eq!(u64::try_from(traded.acknowledged.len()).unwrap(), ledger.size());
+        assert_eq!(u64::try_from(summary.acknowledged.len()).unwrap(), ledger.size());
         let transactions = if steps == SettlementSteps::One { 100 } else { 200 };
         assert_eq!(ledger.size(), 2 + transactions, "two issues, and two settlements in each transaction");
-        let expected = ExpectedState { acknowledged: &traded.acknowledged, supply: &traded.supply };
+        let expected = ExpectedState { acknowledged: &summary.acknowledged, supply: &summary.supply };
         audit(&[client], &expected, &|_, _| {}, &mut report).await;
-        assert!(report.is_good(), "{:?}", report.problems);
+        assert!(report.has_passed(), "{:?}", report.problems);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn parties_with_policies_settle_with_either_algorithm() {
-    for (algorithm, steps, hot, size) in [
+    for (algorithm, steps, has_hot_party, size) in [
         (Algorithm::Ed25519, SettlementSteps::Two, false, 6 + 2 + 200),
         (Algorithm::P256, SettlementSteps::One, true, 4 + 2 + 100),
     ] {
         let ledger = LocalLedger::new("load");
         let client = ledger.client();
-        let options =
-            TradeOptions { pairs: 3, steps, settlements_per_transaction: 2, hot, policies: Some(algorithm), run: 1 };
-        let (traded, mut report) = offer(Market::open(&client, options).await.unwrap(), &client).await;
-        assert_eq!((traded.problems, ledger.size()), (Vec::<String>::new(), size), "policies, issuances and trades");
-        let expected = ExpectedState { acknowledged: &traded.acknowledged, supply: &traded.supply };
+        let options = TradeOptions {
+            pairs: 3,
+            steps,
+            settlements_per_transaction: 2,
+            has_hot_party,
+            policy_algorithm: Some(algorithm),
+            run_id: 1,
+        };
+        let (summary, mut report) = run_open_loop(Market::open(&client, options).await.unwrap(), &client).await;
+        assert_eq!((summary.problems, ledger.size()), (Vec::<String>::new(), size), "policies, issuances and trades");
+        let expected = ExpectedState { acknowledged: &summary.acknowledged, supply: &summary.supply };
         audit(&[client], &expected, &|_, _| {}, &mut report).await;
-        assert!(report.is_good(), "{:?}", report.problems);
+        assert!(report.has_passed(), "{:?}", report.problems);
     }
 }
 
@@ -83,18 +96,18 @@ async fn settlements_that_cannot_start_count_as_pushed_back() {
     let client = ledger.client_builder().node(node.clone()).connect().unwrap();
     let market = open_market(&client, SettlementSteps::Two, false).await;
     node.stop();
-    let (traded, report) = offer(market, &client).await;
+    let (summary, report) = run_open_loop(market, &client).await;
     let offered = report.offered.unwrap();
     assert_eq!((offered.settlements, offered.pushed_back, report.settlements_committed), (200, 200, 0));
     assert_eq!(
-        (traded.problems, traded.acknowledged.len()),
+        (summary.problems, summary.acknowledged.len()),
         (Vec::<String>::new(), 2),
         "refused pairs remain usable"
     );
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_ledger_is_filled_with_as_many_outputs_as_asked_for() {
+async fn preloading_creates_the_requested_number_of_outputs() {
     let ledger = LocalLedger::new("load");
     let client = ledger.client();
     let last = AtomicU64::new(0);
@@ -104,7 +117,7 @@ async fn a_ledger_is_filled_with_as_many_outputs_as_asked_for() {
     let mut report = Report::default();
     let expected = ExpectedState { acknowledged: &preloaded.acknowledged, supply: &supply };
     audit(&[client], &expected, &|_, _| {}, &mut report).await;
-    assert!(report.is_good(), "{:?}", report.problems);
+    assert!(report.has_passed(), "{:?}", report.problems);
 }
 
 #[tokio::test(start_paused = true)]

@@ -10,25 +10,25 @@ use seams::OsEntropy;
 use tls::Role;
 
 use super::LocalCluster;
-use crate::fault::{LocalFault, io};
+use crate::fault::{LocalFault, io_fault};
 use crate::options::{ExtraArguments, LocalOptions};
-use crate::ports::usual_ports;
+use crate::ports::default_ports;
 use crate::process::LocalProcess;
 
 impl LocalCluster {
     /// Determines the processes to run and their addresses. Returns the validators' keys.
-    pub(super) fn describe(
+    pub(super) fn configure_processes(
         &mut self,
         options: &LocalOptions,
         extra: &ExtraArguments,
     ) -> Result<Vec<Party>, LocalFault> {
         let LocalOptions { nodes, validators, provers, .. } = options;
-        let usual = if options.usual_ports { usual_ports(options) } else { None };
-        let ports = match usual.filter(|usual| self.ports.try_reserve(usual)) {
-            Some(usual) => {
+        let defaults = if options.prefers_default_ports { default_ports(options) } else { None };
+        let ports = match defaults.filter(|defaults| self.ports.try_reserve(defaults)) {
+            Some(defaults) => {
                 // reserved early, so that the default endpoints and the default web UI lead to the same ledger
                 self.ports.try_reserve(&[super::desk::DEFAULT_PORT]);
-                usual
+                defaults
             }
             None => {
                 (0..2 * nodes + 2 * validators + provers).map(|_| self.ports.reserve_any()).collect::<Result<_, _>>()?
@@ -36,15 +36,15 @@ impl LocalCluster {
         };
         let (node_ports, others) = ports.split_at(2 * nodes);
         let (validator_ports, prover_ports) = others.split_at(2 * validators);
-        self.describe_nodes(options, node_ports, &extra.nodes)?;
-        let keys = self.describe_validators(options, validator_ports, &extra.validators)?;
-        self.describe_provers(options, prover_ports)?;
+        self.configure_nodes(options, node_ports, &extra.nodes)?;
+        let keys = self.configure_validators(options, validator_ports, &extra.validators)?;
+        self.configure_provers(options, prover_ports)?;
         Ok(keys)
     }
 
     /// Arguments that secure a process's connections; empty without certificates.
     pub(super) fn tls_arguments(&self, role: Role, name: &str) -> Result<Vec<String>, LocalFault> {
-        self.certificates.as_ref().map_or(Ok(Vec::new()), |certificates| certificates.arguments(role, name))
+        self.certificates.as_ref().map_or(Ok(Vec::new()), |certificates| certificates.issue_for_process(role, name))
     }
 
     /// Returns the listen address of a process that advertises `port`. With emulated sites, the relay listens on `port`
@@ -52,23 +52,23 @@ impl LocalCluster {
     fn listen_address(&mut self, port: u16, position: usize) -> Result<String, LocalFault> {
         let advertised = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let Some(relay) = &mut self.relay else { return Ok(advertised.to_string()) };
-        let own = SocketAddr::from((Ipv4Addr::LOCALHOST, self.ports.reserve_any()?));
-        relay.forward(advertised, own, position).map_err(io("starting a relay"))?;
-        Ok(own.to_string())
+        let internal_address = SocketAddr::from((Ipv4Addr::LOCALHOST, self.ports.reserve_any()?));
+        relay.forward(advertised, internal_address, position).map_err(io_fault("starting a relay"))?;
+        Ok(internal_address.to_string())
     }
 
-    fn describe_nodes(&mut self, options: &LocalOptions, ports: &[u16], extra: &[String]) -> Result<(), LocalFault> {
+    fn configure_nodes(&mut self, options: &LocalOptions, ports: &[u16], extra: &[String]) -> Result<(), LocalFault> {
         let address = |port: u16| format!("127.0.0.1:{port}");
         let members: Vec<String> =
             ports.chunks(2).enumerate().map(|(index, ports)| format!("{}={}", index + 1, address(ports[0]))).collect();
         for (index, ports) in ports.chunks(2).enumerate() {
-            let number = index + 1;
+            let node_id = index + 1;
             let (grpc, http) = (address(ports[0]), address(ports[1]));
-            let data = self.directory.join(format!("node-{number}"));
+            let data = self.directory.join(format!("node-{node_id}"));
             let mut arguments = vec!["node".to_owned(), "--attached".to_owned(), "--initialize".to_owned()];
             for (flag, value) in [
                 ("--cluster", options.name.clone()),
-                ("--id", number.to_string()),
+                ("--id", node_id.to_string()),
                 // A development ledger may have been stopped for months, so accept the clock jump.
                 ("--accept-clock", today()),
                 ("--data-dir", data.display().to_string()),
@@ -79,14 +79,14 @@ impl LocalCluster {
                 arguments.extend([flag.to_owned(), value]);
             }
             arguments.extend(extra.iter().cloned());
-            let name = format!("node-{number}");
-            arguments.extend(self.tls_arguments(Role::Node(u64::try_from(number).unwrap_or(u64::MAX)), &name)?);
-            self.nodes.push(self.process(name, arguments, grpc, http));
+            let name = format!("node-{node_id}");
+            arguments.extend(self.tls_arguments(Role::Node(u64::try_from(node_id).unwrap_or(u64::MAX)), &name)?);
+            self.nodes.push(self.new_process(name, arguments, grpc, http));
         }
         Ok(())
     }
 
-    fn describe_validators(
+    fn configure_validators(
         &mut self,
         options: &LocalOptions,
         ports: &[u16],
@@ -113,18 +113,18 @@ impl LocalCluster {
             arguments.extend(extra.iter().cloned());
             let name = format!("validator-{number}");
             arguments.extend(self.tls_arguments(Role::Validator, &name)?);
-            self.validators.push(self.process(name, arguments, grpc, http));
+            self.validators.push(self.new_process(name, arguments, grpc, http));
         }
         Ok(keys)
     }
 
-    fn describe_provers(&mut self, options: &LocalOptions, ports: &[u16]) -> Result<(), LocalFault> {
+    fn configure_provers(&mut self, options: &LocalOptions, ports: &[u16]) -> Result<(), LocalFault> {
         let nodes: Vec<String> = self.nodes.iter().map(|node| node.address.clone()).collect();
         for (number, port) in (1..).zip(ports) {
             let http = format!("127.0.0.1:{port}");
             let name = format!("prover-{number}");
             let data = self.directory.join(&name);
-            std::fs::create_dir_all(&data).map_err(io("creating a prover's directory"))?;
+            std::fs::create_dir_all(&data).map_err(io_fault("creating a prover's directory"))?;
             let key_file = data.join("prover.key");
             self.prover_keys.push(load_or_create_key(&key_file)?);
             let mut arguments = vec!["prover".to_owned(), "--attached".to_owned()];
@@ -138,12 +138,12 @@ impl LocalCluster {
                 arguments.extend([flag.to_owned(), value]);
             }
             arguments.extend(self.tls_arguments(Role::Prover, &name)?);
-            self.provers.push(self.process(name, arguments, http.clone(), http));
+            self.provers.push(self.new_process(name, arguments, http.clone(), http));
         }
         Ok(())
     }
 
-    pub(super) fn process(
+    pub(super) fn new_process(
         &self,
         name: String,
         arguments: Vec<String>,
@@ -184,21 +184,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_two_processes_are_given_one_port() {
+    fn no_two_processes_share_a_port() {
         let directory = tempfile::tempdir().expect("a directory");
         let options = LocalOptions {
             nodes: 5,
             validators: 16,
             provers: 4,
             name: "ports".to_owned(),
-            usual_ports: false,
+            prefers_default_ports: false,
             directory: None,
             tls: false,
         };
         // Repeat often enough to produce a duplicate port if ports were reserved one at a time.
         for _ in 0..150 {
             let mut cluster = LocalCluster::empty(directory.path().to_owned(), false, PathBuf::new());
-            cluster.describe(&options, &ExtraArguments::default()).expect("there are free ports");
+            cluster.configure_processes(&options, &ExtraArguments::default()).expect("there are free ports");
             let processes = || cluster.nodes.iter().chain(&cluster.validators).chain(&cluster.provers);
             let addresses: BTreeSet<&String> =
                 processes().flat_map(|process| [&process.address, &process.http_address]).collect();

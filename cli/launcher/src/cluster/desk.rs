@@ -7,7 +7,7 @@ use seams::{Entropy, OsEntropy};
 use tls::Role;
 
 use super::LocalCluster;
-use crate::fault::{LocalFault, io};
+use crate::fault::{LocalFault, io_fault};
 use crate::process::spawn;
 
 /// The default port of the local desk. It is one above the port of `seriatim desk`, so that both can run. The port is
@@ -18,11 +18,11 @@ pub(super) const DEFAULT_PORT: u16 = 7_801;
 #[derive(Debug, Clone)]
 pub struct LocalDesk {
     /// The desk's HTTP address.
-    pub http: String,
+    pub http_address: String,
     /// The file that holds the desk's administrator token.
     pub token_file: PathBuf,
     /// The URL of the web UI, including a token that signs the user in.
-    pub page: String,
+    pub web_ui_url: String,
 }
 
 impl LocalCluster {
@@ -40,27 +40,27 @@ impl LocalCluster {
     /// If the desk's files cannot be written, or the desk does not start.
     pub async fn start_desk_with(&mut self, keys: Option<&Path>) -> Result<LocalDesk, LocalFault> {
         let port = if self.ports.try_reserve(&[DEFAULT_PORT]) { DEFAULT_PORT } else { self.ports.reserve_any()? };
-        let http = format!("127.0.0.1:{port}");
+        let http_address = format!("127.0.0.1:{port}");
         let data = self.desk_directory();
         let token_file = data.join("admin.token");
-        let token = token(&data, &token_file).map_err(io("writing the desk's token"))?;
+        let token = load_or_create_token(&data, &token_file).map_err(io_fault("writing the desk's token"))?;
         let mut arguments = vec!["desk".to_owned(), "--attached".to_owned()];
         for (flag, value) in [
             ("--endpoints", self.endpoints().join(",")),
             ("--data-dir", data.display().to_string()),
             ("--token-file", token_file.display().to_string()),
-            ("--http-listen", http.clone()),
+            ("--http-listen", http_address.clone()),
         ] {
             arguments.extend([flag.to_owned(), value]);
         }
         arguments.extend(keys.into_iter().flat_map(|keys| ["--keys".to_owned(), keys.display().to_string()]));
         arguments.extend(self.tls_arguments(Role::Desk, "desk")?);
-        let mut process = self.process("desk".to_owned(), arguments, http.clone(), http.clone());
-        spawn(&self.program, &mut process)?;
+        let mut process = self.new_process("desk".to_owned(), arguments, http_address.clone(), http_address.clone());
+        spawn(&self.binary, &mut process)?;
         self.desk = Some(process);
-        self.wait_until_listening("desk start-up", &http).await?;
+        self.wait_until_listening("desk start-up", &http_address).await?;
         let scheme = if self.certificates.is_some() { "https" } else { "http" };
-        Ok(LocalDesk { page: format!("{scheme}://{http}/#token={token}"), http, token_file })
+        Ok(LocalDesk { web_ui_url: format!("{scheme}://{http_address}/#token={token}"), http_address, token_file })
     }
 
     /// The desk's data directory, which exists from its first start on.
@@ -78,13 +78,13 @@ impl LocalCluster {
         if let Some(child) = desk.child.take() {
             child.kill().await;
         }
-        spawn(&self.program, desk)
+        spawn(&self.binary, desk)
     }
 }
 
 /// Reads the administrator token, creating it if necessary. The token is shorter than a desk's default, so that the web
 /// UI's URL fits on one terminal line.
-fn token(data: &Path, file: &Path) -> std::io::Result<String> {
+fn load_or_create_token(data: &Path, file: &Path) -> std::io::Result<String> {
     if !file.try_exists()? {
         let mut random = [0; 16];
         OsEntropy.fill(&mut random);

@@ -26,16 +26,16 @@ impl LocalCluster {
             if are_ready && !admitted && !validators.is_empty() {
                 admitted = self.admit_validators(validators).await;
                 if !admitted {
-                    self.refuse_unadmitted(validators).await?;
+                    self.require_admitted_keys(validators).await?;
                 }
             }
-            let known = |status: &wire::NodeStatus| {
+            let knows_all_members = |status: &wire::NodeStatus| {
                 let have_keys =
                     status.members.iter().filter(|member| !member.key.is_empty()).count() == self.nodes.len();
                 let healthy = status.validators.iter().flat_map(|set| &set.known);
                 have_keys && healthy.filter(|validator| validator.state == HEALTHY).count() >= validators.len()
             };
-            if are_ready && views.iter().all(|view| view.status.as_ref().is_some_and(known)) {
+            if are_ready && views.iter().all(|view| view.status.as_ref().is_some_and(knows_all_members)) {
                 return Ok(());
             }
             if started.elapsed() > START_TIMEOUT {
@@ -83,7 +83,7 @@ impl LocalCluster {
             {
                 return Ok(());
             }
-            self.refuse_unadmitted(&[]).await?;
+            self.require_admitted_keys(&[]).await?;
             if started.elapsed() > START_TIMEOUT {
                 let directory = self.directory.display().to_string();
                 return Err(LocalFault::Timeout("prover admission", START_TIMEOUT, directory));
@@ -95,13 +95,13 @@ impl LocalCluster {
     fn check_alive(&mut self) -> Result<(), LocalFault> {
         for process in self.nodes.iter_mut().chain(&mut self.validators).chain(&mut self.provers).chain(&mut self.desk)
         {
-            let ended = process.child.as_mut().and_then(ChildProcess::exit_status);
-            if let Some(status) = ended {
+            let exit_status = process.child.as_mut().and_then(ChildProcess::exit_status);
+            if let Some(status) = exit_status {
                 return Err(LocalFault::Exited {
                     name: process.name.clone(),
                     status: status.to_string(),
                     log: process.log.display().to_string(),
-                    tail: last_lines(&process.log, 8).join("\n"),
+                    log_tail: last_lines(&process.log, 8).join("\n"),
                 });
             }
         }

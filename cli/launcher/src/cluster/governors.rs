@@ -31,11 +31,11 @@ impl LocalCluster {
     ///
     /// # Errors
     /// If the cluster has no validator process, a key cannot be stored, or the change does not take effect in time.
-    pub async fn govern(&self) -> Result<(), LocalFault> {
+    pub async fn enable_governance(&self) -> Result<(), LocalFault> {
         if self.validators.is_empty() {
-            let why = "two validator certificates require a validator in addition to the node itself: use --validators 1 \
+            let reason = "two validator certificates require a validator in addition to the node itself: use --validators 1 \
                  or more";
-            return Err(LocalFault::Refused(why.to_owned()));
+            return Err(LocalFault::Refused(reason.to_owned()));
         }
         let (client, started) = (self.client()?, Instant::now());
         if client.governance(Consistency::Linearizable).await.is_ok_and(|status| status.settings.has_governors()) {
@@ -47,7 +47,7 @@ impl LocalCluster {
             keys.push(Key::load(&file)?);
         }
         // an election may be in progress
-        while let Err(problem) = self.appoint(&client, &keys).await {
+        while let Err(problem) = self.appoint_governors(&client, &keys).await {
             if started.elapsed() > START_TIMEOUT {
                 return Err(LocalFault::Refused(format!("the governors could not be appointed: {problem}")));
             }
@@ -56,7 +56,7 @@ impl LocalCluster {
         Ok(())
     }
 
-    async fn appoint(&self, client: &Client, keys: &[Key]) -> Result<(), Problem> {
+    async fn appoint_governors(&self, client: &Client, keys: &[Key]) -> Result<(), Problem> {
         let status = client.governance(Consistency::Linearizable).await?;
         if status.settings.has_governors() {
             return Ok(());
@@ -76,7 +76,7 @@ impl LocalCluster {
     }
 
     /// Refuses to start validators or provers that the ledger's governors have not admitted.
-    pub(super) async fn refuse_unadmitted(&self, validators: &[ledger::Party]) -> Result<(), LocalFault> {
+    pub(super) async fn require_admitted_keys(&self, validators: &[ledger::Party]) -> Result<(), LocalFault> {
         let Ok(status) = self.client()?.governance(Consistency::Linearizable).await else { return Ok(()) };
         let settings = &status.settings;
         let validators = validators.iter().filter(|key| !settings.validators.keys.contains(key));

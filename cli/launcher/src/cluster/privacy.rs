@@ -24,7 +24,7 @@ impl LocalCluster {
                 && let Some(mut admin) = connect_admin(&access, &node.address).await
             {
                 match admin.make_private(wire::MakePrivateRequest { is_confirmed: true }).await {
-                    Ok(_done) => return Ok(seams::shell::words(&self.tls_arguments(Role::Auditor, "auditor")?)),
+                    Ok(_done) => return Ok(seams::shell::quote_all(&self.tls_arguments(Role::Auditor, "auditor")?)),
                     Err(status) => refusal = Problem::from(&status).message,
                 }
             }

@@ -14,7 +14,7 @@ use tonic::Streaming;
 
 use crate::cli::endpoints::{AdminConnection, Endpoints, LedgerConnection};
 use crate::cli::progress;
-use crate::cli::text::{CommandOutput, size};
+use crate::cli::text::{CommandOutput, format_size};
 
 /// The minimum transfer rate. At a lower rate, reading one piece would exceed the node's timeout for slow readers.
 const BYTES_PER_SECOND_MIN: u64 = 64 * 1024;
@@ -39,12 +39,12 @@ pub(crate) struct BackupArguments {
 }
 
 pub(super) async fn take(endpoints: &Endpoints, arguments: &BackupArguments) -> Result<CommandOutput, BackupFault> {
-    let mut writer = BackupWriter::into_empty(&arguments.directory)?;
+    let mut writer = BackupWriter::in_empty_directory(&arguments.directory)?;
     let interrupted = || BackupFault::Interrupted { directory: arguments.directory.clone() };
     let received = tokio::select! {
         received = receive(endpoints, arguments, &mut writer) => received,
         // The files written so far stay on disk, as the error message explains.
-        () = crate::cli::signals::asked_to_stop(false) => Err(interrupted()),
+        () = crate::cli::signals::stop_requested(false) => Err(interrupted()),
     };
     let warning = received?;
     let taken_at = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
@@ -60,7 +60,7 @@ pub(super) async fn take(endpoints: &Endpoints, arguments: &BackupArguments) -> 
 /// Opens a backup stream, preferably from a node that has applied every acknowledged transaction. If the majority is
 /// lost, no node can confirm that, but a backup matters most then, so a surviving node is used and a warning is
 /// returned.
-async fn open(endpoints: &Endpoints) -> Result<(Streaming<wire::BackupPart>, Option<&'static str>), Problem> {
+async fn open_stream(endpoints: &Endpoints) -> Result<(Streaming<wire::BackupPart>, Option<&'static str>), Problem> {
     let request = |mut admin: AdminConnection| async move { admin.backup(wire::BackupRequest::default()).await };
     let has_unconfirmed_node = &Cell::new(false);
     let request_if_current = |(mut ledger, admin): (LedgerConnection, AdminConnection)| async move {
@@ -74,9 +74,9 @@ async fn open(endpoints: &Endpoints) -> Result<(Streaming<wire::BackupPart>, Opt
         has_unconfirmed_node.set(true);
         Err(Problem::new(ProblemKind::NoLeader, message).into())
     };
-    match endpoints.ask(request_if_current).await {
+    match endpoints.request(request_if_current).await {
         Err(problem) if has_unconfirmed_node.get() && problem.retry() == Retry::Elsewhere => {
-            Ok((endpoints.ask(request).await?, Some(STALE_WARNING)))
+            Ok((endpoints.request(request).await?, Some(STALE_WARNING)))
         }
         opened => Ok((opened?, None)),
     }
@@ -88,19 +88,20 @@ async fn receive(
     arguments: &BackupArguments,
     writer: &mut BackupWriter,
 ) -> Result<Option<&'static str>, BackupFault> {
-    let (mut parts, warning) =
-        open(&endpoints.paced(arguments.bytes_per_second)).await.map_err(|problem| writer.broken_off(problem))?;
+    let (mut parts, warning) = open_stream(&endpoints.for_transfer_rate(arguments.bytes_per_second))
+        .await
+        .map_err(|problem| writer.transfer_fault(problem))?;
     let progress = progress::backup("Taking a backup");
     let started = Instant::now();
     loop {
-        let part = parts.message().await.map_err(|status| writer.broken_off(as_connection_lost(&status.into())))?;
+        let part = parts.message().await.map_err(|status| writer.transfer_fault(as_connection_lost(&status.into())))?;
         let Some(part) = part else { return Ok(warning) };
-        let first = writer.source().is_none();
-        let ReceivedSize { bytes, total } = writer.take(part)?;
-        if first && let Some((node, role, head)) = writer.source() {
+        let is_first_part = writer.source().is_none();
+        let ReceivedSize { bytes, total } = writer.write_part(part)?;
+        if is_first_part && let Some((node, role, head)) = writer.source() {
             eprintln!(
                 "node {node} ({role}) is sending {}: {} transactions, batch {}",
-                size(total),
+                format_size(total),
                 head.size,
                 head.batch
             );
@@ -136,6 +137,6 @@ fn summary(manifest: &BackupManifest, arguments: &BackupArguments) -> String {
         head.hash(),
         manifest.snapshot().files().len(),
         manifest.snapshot().total_bytes(),
-        seams::shell::path(&arguments.directory),
+        seams::shell::quote_path(&arguments.directory),
     )
 }

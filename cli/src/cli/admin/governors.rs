@@ -21,15 +21,15 @@ use proto::{Problem, ProblemKind};
 
 pub(in crate::cli) use appointment::{AppointmentStatus, appoint};
 pub(super) use edit::SettingsEdit;
-pub(in crate::cli) use nodes::certifiers;
+pub(in crate::cli) use nodes::count_available_validators;
 pub(super) use nodes::{certificate_warning, check_required_certificates};
 pub(super) use prepare::{PrepareOptions, prepare};
 pub(super) use sign::{SignArguments, show, sign};
 pub(super) use status::governance_report;
-pub(in crate::cli) use status::member_steps;
+pub(in crate::cli) use status::membership_commands;
 pub(super) use submit::{SubmitArguments, submit};
 
 /// Builds the error for a refused change. `reason` should include the remedy.
-fn refusal(why: impl ToString) -> Problem {
-    Problem::new(ProblemKind::MembershipUnsafe, why.to_string())
+fn refusal(reason: impl ToString) -> Problem {
+    Problem::new(ProblemKind::MembershipUnsafe, reason.to_string())
 }

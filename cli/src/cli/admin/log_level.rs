@@ -8,10 +8,10 @@ use proto::{Problem, ProblemKind};
 use serde_json::{Value, json};
 use tls::timeout_excluding_lookup;
 
-use super::status::own_status;
+use super::status::request_node_status;
 use crate::cli::endpoints::Endpoints;
 use crate::cli::http::{ServerTrust, send};
-use crate::cli::text::{CommandOutput, columns};
+use crate::cli::text::{CommandOutput, format_columns};
 
 /// A process that does not respond within this time is listed as unreachable.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -31,13 +31,15 @@ pub(super) struct LogLevelArguments {
 pub(super) async fn run(endpoints: &Endpoints, arguments: LogLevelArguments) -> Result<CommandOutput, Problem> {
     let mut processes: Vec<_> = arguments.http.into_iter().map(|address| (address.clone(), address)).collect();
     if processes.is_empty() {
-        let members = endpoints.ask(own_status).await?.members;
+        let members = endpoints.request(request_node_status).await?.members;
         processes.extend(members.into_iter().map(|member| (format!("node {}", member.node), member.http_address)));
     }
     let identity =
         endpoints.tls.identity().map_err(|fault| Problem::new(ProblemKind::CertificateRefused, fault.to_string()))?;
     let trust = identity.as_ref().map_or(ServerTrust::Plaintext, ServerTrust::AnyClusterServer);
-    let levels = join_all(processes.iter().map(|(_, address)| ask(trust, address, arguments.level.as_deref()))).await;
+    let levels =
+        join_all(processes.iter().map(|(_, address)| request_log_level(trust, address, arguments.level.as_deref())))
+            .await;
     if let Some(Err(problem)) = levels.first().filter(|_| levels.iter().all(Result::is_err)) {
         return Err(problem.clone());
     }
@@ -49,10 +51,10 @@ pub(super) async fn run(endpoints: &Endpoints, arguments: LogLevelArguments) -> 
         ),
     };
     let (json, rows): (Vec<_>, Vec<_>) = processes.into_iter().zip(levels).map(describe).unzip();
-    Ok(CommandOutput { text: columns(&rows), json: json.into() })
+    Ok(CommandOutput { text: format_columns(&rows), json: json.into() })
 }
 
-async fn ask(trust: ServerTrust<'_>, address: &str, level: Option<&str>) -> Result<String, Problem> {
+async fn request_log_level(trust: ServerTrust<'_>, address: &str, level: Option<&str>) -> Result<String, Problem> {
     let exchange = async {
         anyhow::ensure!(!address.is_empty(), "the node's HTTP address is unknown: specify it with --http");
         let request = Request::builder().method(level.map_or(Method::GET, |_| Method::PUT)).uri("/log-level");

@@ -19,7 +19,7 @@ use serde_json::json;
 use service::settings::LogFormat;
 use tokio::runtime::Handle;
 
-use super::{AdminFailure, explained};
+use super::{AdminFailure, failure_with_remedy};
 use crate::cli::endpoints::{AdminConnection, Endpoints};
 use crate::cli::text::CommandOutput;
 use crate::cli::wallet::read_signed_change;
@@ -52,20 +52,20 @@ pub(super) async fn run(
     endpoints: &Endpoints,
     arguments: &ReapplyArguments,
 ) -> Result<(CommandOutput, ExitCode), AdminFailure> {
-    let copies: Result<Vec<_>, _> = arguments.files.iter().map(|path| changes_in(path)).collect();
-    let copies = copies.map_err(explained)?;
+    let file_changes: Result<Vec<_>, _> = arguments.files.iter().map(|path| read_changes(path)).collect();
+    let file_changes = file_changes.map_err(failure_with_remedy)?;
     let lost = match &arguments.repository {
-        Some(location) => search(endpoints, location, arguments.key_file.as_deref()).await?,
+        Some(location) => find_lost_changes(endpoints, location, arguments.key_file.as_deref()).await?,
         None => LostChanges::default(),
     };
     let warning = lost.warning();
     let mut by_party: BTreeMap<Party, Vec<Bytes>> = BTreeMap::new();
-    for signed in lost.changes.values().chain(copies.iter().flatten()) {
+    for signed in lost.changes.values().chain(file_changes.iter().flatten()) {
         by_party.entry(signed.change.party).or_default().push(canonical_bytes(signed).into());
     }
     let (mut lines, mut parties, mut applied, mut is_safe) = (Vec::new(), Vec::new(), 0, true);
     for (party, changes) in by_party {
-        let response = relay(endpoints, changes).await.map_err(explained)?;
+        let response = relay_changes(endpoints, changes).await.map_err(failure_with_remedy)?;
         applied += response.applied;
         is_safe &= response.refusal.is_empty() && (response.remaining_ms == 0 || response.is_blocked);
         lines.push(format!("{}: {}", party.address(), describe(&response)));
@@ -89,8 +89,9 @@ pub(super) async fn run(
     ))
 }
 
-fn changes_in(path: &Path) -> Result<Vec<SignedPolicyChange>, Problem> {
-    let invalid = |why: &dyn Display| Problem::new(ProblemKind::BadRequest, format!("{}: {why:#}", path.display()));
+fn read_changes(path: &Path) -> Result<Vec<SignedPolicyChange>, Problem> {
+    let invalid =
+        |reason: &dyn Display| Problem::new(ProblemKind::BadRequest, format!("{}: {reason:#}", path.display()));
     if path.is_file() && !is_party_file(path) {
         return read_signed_change(path).map(|signed| vec![signed]).map_err(|fault| invalid(&fault));
     }
@@ -106,27 +107,31 @@ fn changes_in(path: &Path) -> Result<Vec<SignedPolicyChange>, Problem> {
         ));
     }
     files.sort();
-    Ok(files.iter().map(|file| changes_in(file)).collect::<Result<Vec<_>, _>>()?.concat())
+    Ok(files.iter().map(|file| read_changes(file)).collect::<Result<Vec<_>, _>>()?.concat())
 }
 
 /// Searches the backup repository for lost policy changes, starting at the restore point. Without a restore hold, the
 /// whole repository is searched.
-async fn search(endpoints: &Endpoints, location: &str, key_file: Option<&Path>) -> Result<LostChanges, AdminFailure> {
+async fn find_lost_changes(
+    endpoints: &Endpoints,
+    location: &str,
+    key_file: Option<&Path>,
+) -> Result<LostChanges, AdminFailure> {
     service::telemetry::init(LogFormat::Text);
     let repository = Repository::open(location, key_file).await.map_err(|fault| AdminFailure::Backup(fault.into()))?;
-    let status =
-        endpoints.ask(|mut admin: AdminConnection| async move { admin.get_status(wire::GetStatusRequest {}).await });
+    let status = endpoints
+        .request(|mut admin: AdminConnection| async move { admin.get_status(wire::GetStatusRequest {}).await });
     let (hold, runtime) = (status.await?.restore_hold.unwrap_or_default(), Handle::current());
     let search = move || lost_changes(&repository, hold.batch, Sequence::new(hold.size), &runtime);
     tokio::task::spawn_blocking(search).await.expect("the search does not panic").map_err(AdminFailure::Backup)
 }
 
-async fn relay(endpoints: &Endpoints, changes: Vec<Bytes>) -> Result<wire::ReapplyResponse, Problem> {
-    let ask = |mut admin: AdminConnection| {
+async fn relay_changes(endpoints: &Endpoints, changes: Vec<Bytes>) -> Result<wire::ReapplyResponse, Problem> {
+    let send = |mut admin: AdminConnection| {
         let request = wire::ReapplyRequest { changes: changes.clone() };
         async move { admin.reapply(request).await }
     };
-    match endpoints.ask(ask).await {
+    match endpoints.request(send).await {
         // one party's oversized history must not keep the others from being relayed
         Err(problem) if problem.kind == ProblemKind::MessageTooLarge => {
             let refusal = "there are too many changes for one request: have the party sign a new change".to_owned();

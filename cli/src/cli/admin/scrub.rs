@@ -10,10 +10,10 @@ use proto::{Problem, ProblemKind, wire};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::status::{member_status, own_status};
-use crate::cli::endpoints::{AdminConnection, Endpoints, ask_one};
+use super::status::{member_status, request_node_status};
+use crate::cli::endpoints::{AdminConnection, Endpoints, request_node};
 use crate::cli::progress;
-use crate::cli::text::{CommandOutput, columns, size};
+use crate::cli::text::{CommandOutput, format_columns, format_size};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a node may be unreachable during a scrub, for example while it restarts its replica.
@@ -45,11 +45,11 @@ enum ScrubResult {
 /// The progress of the requested scrub on one node.
 struct NodeScrub<'a> {
     member: &'a wire::Member,
-    pass: u64,
+    scrub_number: u64,
     /// The node's count of corruption incidents before the scrub started.
-    incidents: u64,
+    initial_incidents: u64,
     status: wire::IntegrityStatus,
-    answered: Instant,
+    last_response_at: Instant,
     result: Option<ScrubResult>,
 }
 
@@ -57,8 +57,8 @@ pub(super) async fn run(
     endpoints: &Endpoints,
     arguments: &ScrubArguments,
 ) -> Result<(CommandOutput, ExitCode), Problem> {
-    let first = endpoints.ask(own_status).await?;
-    let ids: Vec<u64> = first.members.iter().map(|member| member.node).collect();
+    let contacted_node = endpoints.request(request_node_status).await?;
+    let ids: Vec<u64> = contacted_node.members.iter().map(|member| member.node).collect();
     if let Some(unknown) = arguments.node.iter().find(|node| !ids.contains(node)) {
         return Err(Problem::bad_request("--node", format!("{unknown} is not a member; the members are {ids:?}")));
     }
@@ -70,12 +70,14 @@ pub(super) async fn run(
     }
     let access =
         endpoints.access().map_err(|fault| Problem::new(ProblemKind::CertificateRefused, fault.to_string()))?;
-    let cluster = ScrubbedCluster { endpoints, access: &access, first: &first };
-    let chosen =
-        first.members.iter().filter(|member| arguments.node.is_empty() || arguments.node.contains(&member.node));
-    let mut scrubs = join_all(chosen.map(|member| cluster.begin(member, arguments.clear_warning))).await;
+    let cluster = ScrubbedCluster { endpoints, access: &access, contacted_node: &contacted_node };
+    let chosen = contacted_node
+        .members
+        .iter()
+        .filter(|member| arguments.node.is_empty() || arguments.node.contains(&member.node));
+    let mut scrubs = join_all(chosen.map(|member| cluster.start_scrub(member, arguments.clear_warning))).await;
     if !arguments.clear_warning {
-        cluster.wait_for(&mut scrubs).await;
+        cluster.wait_for_scrubs(&mut scrubs).await;
     }
     Ok(report(&scrubs, arguments.clear_warning))
 }
@@ -84,7 +86,7 @@ struct ScrubbedCluster<'a> {
     endpoints: &'a Endpoints,
     access: &'a Access,
     /// The status of the node that was contacted through the configured endpoints.
-    first: &'a wire::NodeStatus,
+    contacted_node: &'a wire::NodeStatus,
 }
 
 impl ScrubbedCluster<'_> {
@@ -92,47 +94,54 @@ impl ScrubbedCluster<'_> {
     /// because the advertised address may not be reachable from here.
     fn address_of<'a>(&'a self, member: &'a wire::Member) -> &'a str {
         match self.endpoints.addresses.as_slice() {
-            [only] if member.node == self.first.node => only,
+            [only] if member.node == self.contacted_node.node => only,
             _ => &member.address,
         }
     }
 
     async fn status_of(&self, member: &wire::Member) -> Result<wire::IntegrityStatus, Problem> {
-        let status = member_status(self.access, self.address_of(member), member, self.first).await?;
+        let status = member_status(self.access, self.address_of(member), member, self.contacted_node).await?;
         status.integrity.ok_or_else(|| {
             Problem::bad_request("--node", "this node's release does not support scrubbing: upgrade the node")
         })
     }
 
-    async fn begin<'a>(&self, member: &'a wire::Member, clear_warning: bool) -> NodeScrub<'a> {
+    async fn start_scrub<'a>(&self, member: &'a wire::Member, clear_warning: bool) -> NodeScrub<'a> {
         let status = wire::IntegrityStatus::default();
-        let mut scrub = NodeScrub { member, pass: 0, incidents: 0, status, answered: Instant::now(), result: None };
-        let begun = async {
+        let mut scrub = NodeScrub {
+            member,
+            scrub_number: 0,
+            initial_incidents: 0,
+            status,
+            last_response_at: Instant::now(),
+            result: None,
+        };
+        let start = async {
             let before = self.status_of(member).await?;
             if before.is_repairing || (clear_warning && !before.findings.is_empty()) {
                 return Ok(Some(ScrubResult::Corrupt(before.findings)));
             }
-            let ask =
+            let send =
                 |mut admin: AdminConnection| async move { admin.scrub(wire::ScrubRequest { clear_warning }).await };
-            (scrub.pass, scrub.incidents) =
-                (ask_one(self.access, self.address_of(member), ask).await?.pass, before.incidents);
+            (scrub.scrub_number, scrub.initial_incidents) =
+                (request_node(self.access, self.address_of(member), send).await?.pass, before.incidents);
             Ok(clear_warning.then_some(ScrubResult::Cleared))
         };
-        scrub.result = begun.await.unwrap_or_else(|problem| Some(ScrubResult::NotChecked(problem)));
+        scrub.result = start.await.unwrap_or_else(|problem| Some(ScrubResult::NotChecked(problem)));
         scrub
     }
 
-    async fn wait_for(&self, scrubs: &mut [NodeScrub<'_>]) {
-        let (bar, mut printed) = (progress::bar("Scrubbing the tables and the log", "bytes"), Instant::now());
+    async fn wait_for_scrubs(&self, scrubs: &mut [NodeScrub<'_>]) {
+        let (bar, mut last_printed_at) = (progress::bar("Scrubbing the tables and the log", "bytes"), Instant::now());
         while scrubs.iter().any(|scrub| scrub.result.is_none()) {
             sleep(POLL_INTERVAL).await;
             join_all(scrubs.iter_mut().filter(|scrub| scrub.result.is_none()).map(|scrub| self.poll(scrub))).await;
             let total = scrubs.iter().map(|scrub| scrub.status.total_bytes).sum();
             bar.set_length(total);
             bar.set_position(scrubs.iter().map(|scrub| scrub.status.scrubbed_bytes).sum());
-            if bar.is_hidden() && printed.elapsed() >= PROGRESS_LINE_INTERVAL {
-                printed = Instant::now();
-                eprintln!("{} of {}", size(bar.position()), size(total));
+            if bar.is_hidden() && last_printed_at.elapsed() >= PROGRESS_LINE_INTERVAL {
+                last_printed_at = Instant::now();
+                eprintln!("{} of {}", format_size(bar.position()), format_size(total));
             }
         }
         bar.finish_and_clear();
@@ -141,21 +150,22 @@ impl ScrubbedCluster<'_> {
     async fn poll(&self, scrub: &mut NodeScrub<'_>) {
         match self.status_of(scrub.member).await {
             Ok(status) => {
-                (scrub.status, scrub.answered) = (status, Instant::now());
-                scrub.result = scrub.conclusion();
+                (scrub.status, scrub.last_response_at) = (status, Instant::now());
+                scrub.result = scrub.final_result();
             }
-            Err(problem) if problem.retry() != Retry::Never && scrub.answered.elapsed() < UNREACHABLE_TIME_MAX => {}
+            Err(problem)
+                if problem.retry() != Retry::Never && scrub.last_response_at.elapsed() < UNREACHABLE_TIME_MAX => {}
             Err(problem) => scrub.result = Some(ScrubResult::NotChecked(problem)),
         }
     }
 }
 
 impl NodeScrub<'_> {
-    fn conclusion(&self) -> Option<ScrubResult> {
+    fn final_result(&self) -> Option<ScrubResult> {
         let status = &self.status;
         // A repair interrupts the scrub, and may finish before the next poll.
-        let has_new_finding = status.incidents > self.incidents || status.is_repairing;
-        let is_complete = status.last_pass >= self.pass;
+        let has_new_finding = status.incidents > self.initial_incidents || status.is_repairing;
+        let is_complete = status.last_pass >= self.scrub_number;
         if (has_new_finding || is_complete) && !status.findings.is_empty() {
             Some(ScrubResult::Corrupt(status.findings.clone()))
         } else if has_new_finding {
@@ -174,7 +184,7 @@ fn report(scrubs: &[NodeScrub<'_>], clear_warning: bool) -> (CommandOutput, Exit
     for (scrub, result) in scrubs.iter().filter_map(|scrub| Some((scrub, scrub.result.as_ref()?))) {
         let (node, bytes) = (scrub.member.node, scrub.status.scrubbed_bytes);
         let mut entry = json!({ "node": node, "verified_bytes": bytes, "findings": [] });
-        let word = match result {
+        let label = match result {
             ScrubResult::Clean => "clean",
             ScrubResult::Cleared => "warning cleared",
             ScrubResult::Corrupt(findings) => {
@@ -194,15 +204,15 @@ fn report(scrubs: &[NodeScrub<'_>], clear_warning: bool) -> (CommandOutput, Exit
                 "not checked"
             }
         };
-        entry["result"] = word.into();
+        entry["result"] = label.into();
         nodes.push(entry);
-        table.push(vec![node.to_string(), word.to_owned(), size(bytes)]);
+        table.push(vec![node.to_string(), label.to_owned(), format_size(bytes)]);
     }
     if clear_warning {
         table.iter_mut().for_each(|row| row.truncate(2));
     }
     let code = if notes.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
-    (CommandOutput { text: columns(&table) + &notes, json: json!({ "nodes": nodes }) }, code)
+    (CommandOutput { text: format_columns(&table) + &notes, json: json!({ "nodes": nodes }) }, code)
 }
 
 /// Formats the status line that shows when each node last completed a scrub.

@@ -14,8 +14,8 @@ use proto::{Problem, ProblemKind, wire};
 use serde_json::{Value, json};
 
 use super::governors::{certificate_warning, governance_report};
-use crate::cli::endpoints::{AdminConnection, Endpoints, LedgerConnection, ask_one, failed_read};
-use crate::cli::text::{CommandOutput, columns, size};
+use crate::cli::endpoints::{AdminConnection, Endpoints, LedgerConnection, as_read_failure, request_node};
+use crate::cli::text::{CommandOutput, format_columns, format_size};
 
 /// The help text that explains the terms in the status output. Scripts parse that output, so the terms cannot change.
 pub(super) const LEGEND: &str = "\
@@ -29,21 +29,23 @@ Terms in the output:
   epoch         the number of configuration changes
   keys          validator keys include the nodes' own, which the table omits";
 
-pub(super) async fn own_status(mut admin: AdminConnection) -> Result<tonic::Response<wire::NodeStatus>, tonic::Status> {
+pub(super) async fn request_node_status(
+    mut admin: AdminConnection,
+) -> Result<tonic::Response<wire::NodeStatus>, tonic::Status> {
     admin.get_status(wire::GetStatusRequest {}).await
 }
 
 /// A node's status. Waits briefly for a cluster that is forming, whose members and protocol version are about to change.
 async fn status_once_formed(endpoints: &Endpoints) -> Result<wire::NodeStatus, Problem> {
-    let status = endpoints.ask(own_status).await.map_err(failed_read)?;
+    let status = endpoints.request(request_node_status).await.map_err(as_read_failure)?;
     if is_repairing(&status) || (status.applied_index > 0 && status.health != Health::Forming.to_string()) {
         return Ok(status);
     }
     // A node delays this read until its cluster has formed. If the read fails, the status shows why.
     let request =
         wire::GetGovernanceRequest { first_change: None, consistency: Some(Consistency::Linearizable.into()) };
-    drop(endpoints.ask(|mut ledger: LedgerConnection| async move { ledger.get_governance(request).await }).await);
-    endpoints.ask(own_status).await
+    drop(endpoints.request(|mut ledger: LedgerConnection| async move { ledger.get_governance(request).await }).await);
+    endpoints.request(request_node_status).await
 }
 
 pub(super) fn is_repairing(status: &wire::NodeStatus) -> bool {
@@ -52,41 +54,48 @@ pub(super) fn is_repairing(status: &wire::NodeStatus) -> bool {
 
 /// Reports the status of the contacted node and of every member that it knows.
 pub(super) async fn status(endpoints: &Endpoints) -> Result<CommandOutput, Problem> {
-    let first = status_once_formed(endpoints).await?;
-    let asked = &first;
+    let contacted_status = status_once_formed(endpoints).await?;
+    let contacted_node = &contacted_status;
     let access =
         endpoints.access().map_err(|fault| Problem::new(ProblemKind::CertificateRefused, fault.to_string()))?;
     let access = &access;
-    let others = first.members.iter().map(|member| async move {
-        if member.node == asked.node {
-            return (member.clone(), Ok(asked.clone()));
+    let others = contacted_status.members.iter().map(|member| async move {
+        if member.node == contacted_node.node {
+            return (member.clone(), Ok(contacted_node.clone()));
         }
-        (member.clone(), member_status(access, &member.address, member, asked).await)
+        (member.clone(), member_status(access, &member.address, member, contacted_node).await)
     });
-    let (mut found, governance) = tokio::join!(join_all(others), governance_report(endpoints, asked));
-    fill_in_unreachable(endpoints, &mut found).await;
+    let (mut statuses, governance) = tokio::join!(join_all(others), governance_report(endpoints, contacted_node));
+    fill_in_unreachable(endpoints, &mut statuses).await;
     // a node outside any cluster knows no members
-    let found = if found.is_empty() { vec![(lone_member(&first), Ok(first.clone()))] } else { found };
-    let nodes: Vec<Value> = found.iter().map(|(member, status)| node_json(member, status)).collect();
+    let statuses = if statuses.is_empty() {
+        vec![(lone_member(&contacted_status), Ok(contacted_status.clone()))]
+    } else {
+        statuses
+    };
+    let nodes: Vec<Value> = statuses.iter().map(|(member, status)| node_json(member, status)).collect();
     let mut json = governance.json;
     json["nodes"] = nodes.into();
-    json["validators"] = first.validators.as_ref().map(json::validators).into();
-    Ok(CommandOutput { text: status_text(&found, &first, &governance.text), json })
+    json["validators"] = contacted_status.validators.as_ref().map(json::validators).into();
+    Ok(CommandOutput { text: status_text(&statuses, &contacted_status, &governance.text), json })
 }
 
 /// Fetches the statuses of unreachable members through the contacted node. Members' addresses are often internal to a
 /// container network.
-async fn fill_in_unreachable(endpoints: &Endpoints, found: &mut [(wire::Member, Result<wire::NodeStatus, Problem>)]) {
+async fn fill_in_unreachable(
+    endpoints: &Endpoints,
+    statuses: &mut [(wire::Member, Result<wire::NodeStatus, Problem>)],
+) {
     let is_unreachable =
         |status: &Result<_, Problem>| status.as_ref().is_err_and(|problem| problem.kind == ProblemKind::Unreachable);
-    if !found.iter().any(|(_, status)| is_unreachable(status)) {
+    if !statuses.iter().any(|(_, status)| is_unreachable(status)) {
         return;
     }
-    let ask = |mut admin: AdminConnection| async move { admin.get_cluster_status(wire::GetStatusRequest {}).await };
+    let send = |mut admin: AdminConnection| async move { admin.get_cluster_status(wire::GetStatusRequest {}).await };
     // if this fails too, as on older releases, the members are shown as unreachable
-    let Ok(collected) = endpoints.ask(ask).await else { return };
+    let Ok(collected) = endpoints.request(send).await else { return };
     for relayed in collected.members.into_iter().filter_map(|member| member.status) {
-        let entry = found.iter_mut().find(|(member, status)| member.node == relayed.node && is_unreachable(status));
+        let entry = statuses.iter_mut().find(|(member, status)| member.node == relayed.node && is_unreachable(status));
         if let Some((_, status)) = entry {
             *status = Ok(relayed);
         }
@@ -98,26 +107,27 @@ pub(super) async fn member_status(
     access: &Access,
     address: &str,
     member: &wire::Member,
-    asked: &wire::NodeStatus,
+    contacted_node: &wire::NodeStatus,
 ) -> Result<wire::NodeStatus, Problem> {
-    let found = ask_one(access, address, own_status).await?;
+    let response = request_node(access, address, request_node_status).await?;
     let ledger =
         |status: &wire::NodeStatus| proto::convert::canonical::<Head>("head", &status.head).ok().map(|it| it.cluster);
-    let have_incarnations = !asked.incarnation.is_empty() && !found.incarnation.is_empty();
-    let own_key = found.members.iter().find(|it| it.node == found.node).map(|it| &it.key).filter(|key| !key.is_empty());
+    let have_incarnations = !contacted_node.incarnation.is_empty() && !response.incarnation.is_empty();
+    let own_key =
+        response.members.iter().find(|it| it.node == response.node).map(|it| &it.key).filter(|key| !key.is_empty());
     let has_other_key =
-        found.node == member.node && own_key.is_some_and(|key| !member.key.is_empty() && *key != member.key);
-    let stranger = if ledger(asked) != ledger(&found)
-        || (have_incarnations && asked.incarnation != found.incarnation)
+        response.node == member.node && own_key.is_some_and(|key| !member.key.is_empty() && *key != member.key);
+    let unexpected_node = if ledger(contacted_node) != ledger(&response)
+        || (have_incarnations && contacted_node.incarnation != response.incarnation)
         || has_other_key
     {
-        format!("node {} of another cluster", found.node)
-    } else if found.node != member.node {
-        format!("node {}", found.node)
+        format!("node {} of another cluster", response.node)
+    } else if response.node != member.node {
+        format!("node {}", response.node)
     } else {
-        return Ok(found);
+        return Ok(response);
     };
-    Err(Problem::new(ProblemKind::Unreachable, format!("found {stranger} at {address}")))
+    Err(Problem::new(ProblemKind::Unreachable, format!("found {unexpected_node} at {address}")))
 }
 
 /// The status of all members as JSON.
@@ -142,8 +152,8 @@ fn node_json(member: &wire::Member, status: &Result<wire::NodeStatus, Problem>) 
 }
 
 fn status_text(
-    found: &[(wire::Member, Result<wire::NodeStatus, Problem>)],
-    first: &wire::NodeStatus,
+    statuses: &[(wire::Member, Result<wire::NodeStatus, Problem>)],
+    contacted_node: &wire::NodeStatus,
     governance: &str,
 ) -> String {
     let mut table = vec![
@@ -164,7 +174,7 @@ fn status_text(
         .map(str::to_owned)
         .to_vec(),
     ];
-    for (member, status) in found {
+    for (member, status) in statuses {
         table.push(match status {
             Ok(status) => node_row(member, status),
             Err(problem) => {
@@ -177,41 +187,45 @@ fn status_text(
             }
         });
     }
-    let mut text = columns(&table);
-    text.push_str(&format!("\n\n{}\n{governance}", guards_text(first)));
-    let warnings: BTreeSet<&String> = found.iter().flat_map(|(_, status)| status).flat_map(|it| &it.warnings).collect();
-    let shortages: Vec<String> = found.iter().flat_map(|(_, status)| status).filter_map(certificate_warning).collect();
+    let mut text = format_columns(&table);
+    text.push_str(&format!("\n\n{}\n{governance}", peer_protection_text(contacted_node)));
+    let warnings: BTreeSet<&String> =
+        statuses.iter().flat_map(|(_, status)| status).flat_map(|it| &it.warnings).collect();
+    let shortages: Vec<String> =
+        statuses.iter().flat_map(|(_, status)| status).filter_map(certificate_warning).collect();
     for warning in warnings.into_iter().chain(&shortages) {
         text.push_str(&format!("\n\nWARNING: {warning}"));
     }
-    text.push_str(&format!("\n\n{}", super::scrub::summary(found.iter().flat_map(|(_, status)| status))));
-    for status in found.iter().flat_map(|(_, status)| status).filter(|status| !status.round_trips.is_empty()) {
+    text.push_str(&format!("\n\n{}", super::scrub::summary(statuses.iter().flat_map(|(_, status)| status))));
+    for status in statuses.iter().flat_map(|(_, status)| status).filter(|status| !status.round_trips.is_empty()) {
         let describe =
             |it: &wire::RoundTrip| format!("{}.{} ms to node {}", it.micros / 1_000, it.micros / 100 % 10, it.node);
         let times: Vec<String> = status.round_trips.iter().map(describe).collect();
         text.push_str(&format!("\nround trips from node {}: {}", status.node, times.join(", ")));
     }
-    if is_repairing(first) {
+    if is_repairing(contacted_node) {
         return text;
     }
-    let kept = first.keep_history_ms.map(|keep| humantime::format_duration(Duration::from_millis(keep)).to_string());
-    let kept = kept.unwrap_or("ever".to_owned());
-    text.push_str(&format!("\n\nhistory: from batch {}, kept for {kept}", first.earliest_batch));
-    text.push_str(&format!("\nreferences: {}", references_text(first)));
-    text.extend(pruning_text(first).map(|pruning| format!("\npruning: {pruning}")));
-    text.push_str(match first.is_private {
+    let retention =
+        contacted_node.keep_history_ms.map(|keep| humantime::format_duration(Duration::from_millis(keep)).to_string());
+    let retention = retention.unwrap_or("ever".to_owned());
+    text.push_str(&format!("\n\nhistory: from batch {}, kept for {retention}", contacted_node.earliest_batch));
+    text.push_str(&format!("\nreferences: {}", references_text(contacted_node)));
+    text.extend(pruning_text(contacted_node).map(|pruning| format!("\npruning: {pruning}")));
+    text.push_str(match contacted_node.is_private {
         true => "\nprivate: a party can read only the data that involves it",
         false => "\nopen: every client can read all data (see `seriatim admin make-private`)",
     });
-    let blocked = first.restore_hold.as_ref().and_then(|hold| proto::convert::parties("blocked", &hold.blocked).ok());
+    let blocked =
+        contacted_node.restore_hold.as_ref().and_then(|hold| proto::convert::parties("blocked", &hold.blocked).ok());
     text.extend(blocked.iter().flatten().map(|party| format!("\nblocked since the restore: {}", party.address())));
-    let Some(set) = &first.validators else { return text };
+    let Some(set) = &contacted_node.validators else { return text };
     text.push_str(&format!(
         "\n\nvalidators: {} keys, {} required, epoch {} (as node {} sees them)\n",
         set.keys.len(),
         set.required,
         set.epoch,
-        first.node
+        contacted_node.node
     ));
     let mut table = vec![["ADDRESS", "STATE", "BUNDLES", "KEY"].map(str::to_owned).to_vec()];
     for validator in &set.known {
@@ -226,11 +240,11 @@ fn status_text(
     } else if set.known.is_empty() {
         text.push_str("no validator address is known, so the nodes validate transactions themselves");
     } else {
-        text.push_str(&columns(&table));
+        text.push_str(&format_columns(&table));
     }
-    let proofs = first.proofs.as_ref().and_then(|proofs| ProofStatus::try_from(proofs).ok());
+    let proofs = contacted_node.proofs.as_ref().and_then(|proofs| ProofStatus::try_from(proofs).ok());
     text + &proofs.map_or_else(String::new, |proofs| proofs_text(&proofs))
-        + &first.coverage.as_ref().map_or_else(String::new, coverage_text)
+        + &contacted_node.coverage.as_ref().map_or_else(String::new, coverage_text)
 }
 
 fn coverage_text(coverage: &wire::Coverage) -> String {
@@ -246,15 +260,16 @@ fn coverage_text(coverage: &wire::Coverage) -> String {
 /// Whether pruning waits for provers. `None` if that makes no difference on this ledger.
 fn pruning_text(status: &wire::NodeStatus) -> Option<String> {
     let has_provers = status.proofs.as_ref().is_some_and(|proofs| !proofs.provers.is_empty());
-    let (first, needed) = (status.earliest_evidence_batch, Protocol::PRUNING_WAITS);
-    let is_relevant = (has_provers && status.keep_history_ms.is_some()) || (1..status.earliest_batch).contains(&first);
+    let (earliest_evidence, needed) = (status.earliest_evidence_batch, Protocol::PRUNING_WAITS);
+    let is_relevant =
+        (has_provers && status.keep_history_ms.is_some()) || (1..status.earliest_batch).contains(&earliest_evidence);
     if status.prunes_unattested {
         Some("does NOT wait for provers (`seriatim admin prune-unattested deny`)".to_owned())
     } else if status.protocol < u32::from(needed.number()) {
         is_relevant
             .then(|| format!("does NOT wait for provers before protocol {needed} (`seriatim admin raise-protocol`)"))
     } else {
-        is_relevant.then(|| format!("waits for provers; evidence is retained from batch {first}"))
+        is_relevant.then(|| format!("waits for provers; evidence is retained from batch {earliest_evidence}"))
     }
 }
 
@@ -267,16 +282,18 @@ fn references_text(status: &wire::NodeStatus) -> String {
                 Protocol::REFERENCES
             )
         }
-        Some((own, history)) => format!("for {}", humantime::format_duration(Duration::from_millis(own.max(history)))),
+        Some((references, history)) => {
+            format!("for {}", humantime::format_duration(Duration::from_millis(references.max(history))))
+        }
         None => "for ever".to_owned(),
     };
-    let Some(forgotten) = status.forgotten_references else { return format!("remembered {period}") };
-    let until = humantime::format_rfc3339_millis(std::time::UNIX_EPOCH + Duration::from_millis(forgotten.until_ms));
-    format!("remembered {period}; FORGOTTEN before batch {} ({until})", forgotten.before_batch)
+    let Some(pruned) = status.forgotten_references else { return format!("remembered {period}") };
+    let until = humantime::format_rfc3339_millis(std::time::UNIX_EPOCH + Duration::from_millis(pruned.until_ms));
+    format!("remembered {period}; FORGOTTEN before batch {} ({until})", pruned.before_batch)
 }
 
 /// Describes whether, and from which batch, nodes refuse unknown peers and rolled-back disks.
-fn guards_text(status: &wire::NodeStatus) -> String {
+fn peer_protection_text(status: &wire::NodeStatus) -> String {
     const LABEL: &str = "guards against strangers and old disks";
     match status.incarnation_first_batch {
         0 if status.protocol >= u32::from(Protocol::REGISTRY.number()) => {
@@ -291,8 +308,8 @@ fn guards_text(status: &wire::NodeStatus) -> String {
 fn proofs_text(proofs: &ProofStatus) -> String {
     let mut text = String::new();
     for prover in &proofs.provers {
-        if let Some((batch, words)) = &prover.alarm {
-            text.push_str(&format!("\n\nALARM of prover {} since batch {batch}: {words}", prover.key));
+        if let Some((batch, message)) = &prover.alarm {
+            text.push_str(&format!("\n\nALARM of prover {} since batch {batch}: {message}", prover.key));
         }
     }
     text.push_str(&format!(
@@ -315,7 +332,7 @@ fn proofs_text(proofs: &ProofStatus) -> String {
             prover.key.to_string(),
         ]);
     }
-    text + &columns(&table)
+    text + &format_columns(&table)
 }
 
 fn node_row(member: &wire::Member, status: &wire::NodeStatus) -> Vec<String> {
@@ -329,15 +346,15 @@ fn node_row(member: &wire::Member, status: &wire::NodeStatus) -> Vec<String> {
         head.map_or_else(String::new, |head| head.batch.to_string()),
         head.map_or_else(String::new, |head| head.size.to_string()),
         status.live_outputs.to_string(),
-        size(status.log_bytes),
-        size(status.ledger_bytes),
-        protocol(status),
+        format_size(status.log_bytes),
+        format_size(status.ledger_bytes),
+        protocol_text(status),
         member.address.clone(),
     ]
 }
 
 /// The active protocol version, and the newest that the node supports if it differs.
-fn protocol(status: &wire::NodeStatus) -> String {
+fn protocol_text(status: &wire::NodeStatus) -> String {
     let first = u32::from(Protocol::FIRST.number());
     match (status.protocol.max(first), status.protocol_newest.max(first)) {
         (active, newest) if active == newest => active.to_string(),
@@ -349,16 +366,16 @@ pub(super) async fn members(endpoints: &Endpoints) -> Result<CommandOutput, Prob
     let status = status_once_formed(endpoints).await?;
     let mut table = vec![["NODE", "VOTES", "LEADS", "ADDRESS", "HTTP", "KEY"].map(str::to_owned).to_vec()];
     for member in &status.members {
-        let yes = |holds: bool| if holds { "yes" } else { "no" }.to_owned();
+        let yes_or_no = |holds: bool| if holds { "yes" } else { "no" }.to_owned();
         table.push(vec![
             member.node.to_string(),
-            yes(member.voter),
-            yes(member.node == status.leader),
+            yes_or_no(member.voter),
+            yes_or_no(member.node == status.leader),
             member.address.clone(),
             member.http_address.clone(),
             hex::encode(&member.key),
         ]);
     }
     let members: Vec<Value> = status.members.iter().map(json::member).collect();
-    Ok(CommandOutput { text: columns(&table), json: json!({ "leader": status.leader, "members": members }) })
+    Ok(CommandOutput { text: format_columns(&table), json: json!({ "leader": status.leader, "members": members }) })
 }

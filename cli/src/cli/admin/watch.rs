@@ -12,8 +12,8 @@ use ledger::{ClusterId, Head};
 use proto::wire;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
-use super::status::own_status;
-use crate::cli::endpoints::{AdminConnection, Endpoints, ask_one, failed, failed_read};
+use super::status::request_node_status;
+use crate::cli::endpoints::{AdminConnection, Endpoints, as_read_failure, command_error, request_node};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout for one node's status. An unresponsive node delays each screen refresh by this long.
@@ -32,19 +32,22 @@ struct ClusterView {
     /// The members that responded to the last poll.
     statuses: BTreeMap<u64, wire::NodeStatus>,
     /// The members that have ever responded directly. The others may be on an internal network.
-    direct: BTreeSet<u64>,
+    directly_reachable: BTreeSet<u64>,
     /// The time of the last successful poll, and the ledger's transaction count at that time.
-    size: Option<(Instant, u64)>,
+    last_size: Option<(Instant, u64)>,
     /// Transactions per second, oldest first.
     rates: VecDeque<u64>,
     events: VecDeque<String>,
 }
 
 pub(super) async fn run(endpoints: &Endpoints, as_json: bool) -> anyhow::Result<ExitCode> {
-    let first = endpoints.ask(own_status).await.map_err(|problem| failed(&failed_read(problem), as_json))?;
+    let initial_status = endpoints
+        .request(request_node_status)
+        .await
+        .map_err(|problem| command_error(&as_read_failure(problem), as_json))?;
     let mut view = ClusterView {
-        ledger: head_of(&first).map(|head| head.cluster),
-        members: first.members,
+        ledger: head_of(&initial_status).map(|head| head.cluster),
+        members: initial_status.members,
         ..ClusterView::default()
     };
     let (access, terminal, mut ticks) = (endpoints.access()?, console::Term::stdout(), interval(POLL_INTERVAL));
@@ -55,7 +58,7 @@ pub(super) async fn run(endpoints: &Endpoints, as_json: bool) -> anyhow::Result<
         view.update(statuses);
         match terminal.size_checked() {
             _ if as_json => println!("{}", view.json()),
-            Some((rows, columns)) => println!("{}", frame::fitted(&view.text(), rows.into(), columns.into())),
+            Some((rows, columns)) => println!("{}", frame::fit_to_screen(&view.text(), rows.into(), columns.into())),
             None => println!("{}\n", view.text()),
         }
     }
@@ -68,23 +71,29 @@ fn head_of(status: &wire::NodeStatus) -> Option<Head> {
 impl ClusterView {
     async fn poll(&mut self, access: &Access) -> BTreeMap<u64, wire::NodeStatus> {
         let addresses: BTreeSet<_> = access.addresses.iter().chain(self.members.iter().map(|it| &it.address)).collect();
-        let ask = async |address: &String| {
-            Some((address.clone(), timeout(RESPONSE_TIMEOUT, ask_one(access, address, own_status)).await.ok()?.ok()?))
+        let send = async |address: &String| {
+            Some((
+                address.clone(),
+                timeout(RESPONSE_TIMEOUT, request_node(access, address, request_node_status)).await.ok()?.ok()?,
+            ))
         };
         let (mut statuses, mut relay) = (BTreeMap::new(), None);
-        for (address, status) in join_all(addresses.into_iter().map(ask)).await.into_iter().flatten() {
+        for (address, status) in join_all(addresses.into_iter().map(send)).await.into_iter().flatten() {
             if head_of(&status).is_none_or(|head| *self.ledger.get_or_insert(head.cluster) == head.cluster) {
                 // behind a load balancer, the next response may come from another node
-                self.direct.extend(self.members.iter().filter(|it| it.address == address).map(|it| it.node));
+                self.directly_reachable
+                    .extend(self.members.iter().filter(|it| it.address == address).map(|it| it.node));
                 statuses.insert(status.node, status);
                 relay = Some(address);
             }
         }
-        let is_hidden =
-            |member: &wire::Member| !statuses.contains_key(&member.node) && !self.direct.contains(&member.node);
-        let ask = |mut admin: AdminConnection| async move { admin.get_cluster_status(wire::GetStatusRequest {}).await };
+        let is_hidden = |member: &wire::Member| {
+            !statuses.contains_key(&member.node) && !self.directly_reachable.contains(&member.node)
+        };
+        let send =
+            |mut admin: AdminConnection| async move { admin.get_cluster_status(wire::GetStatusRequest {}).await };
         if let Some(address) = relay.filter(|_| self.members.iter().any(is_hidden))
-            && let Ok(Ok(relayed)) = timeout(RELAY_TIMEOUT, ask_one(access, &address, ask)).await
+            && let Ok(Ok(relayed)) = timeout(RELAY_TIMEOUT, request_node(access, &address, send)).await
         {
             statuses.extend(relayed.members.into_iter().filter_map(|it| it.status).map(|it| (it.node, it)));
         }
@@ -97,42 +106,43 @@ impl ClusterView {
             .keys()
             .filter(|node| !self.statuses.contains_key(node))
             .map(|node| format!("node {node} stopped responding"));
-        let back = self
+        let recovered = self
             .statuses
             .keys()
             .filter(|node| !before.contains_key(node))
             .map(|node| format!("node {node} is responding"));
         let elected =
             self.leader().filter(|node| Some(*node) != leader).map(|node| format!("node {node} became the leader"));
-        let incarnation = self.newest().map(|status| status.incarnation.to_vec()).filter(|it| !it.is_empty());
+        let incarnation = self.newest_status().map(|status| status.incarnation.to_vec()).filter(|it| !it.is_empty());
         let is_restored =
             incarnation.is_some_and(|new| self.incarnation.replace(new.clone()).is_some_and(|old| old != new));
         let restored = is_restored.then(|| "the ledger was restored or recreated".to_owned());
-        if self.size.is_some() {
+        if self.last_size.is_some() {
             let now = humantime::format_rfc3339_seconds(SystemTime::now());
-            self.events.extend(lost.chain(back).chain(elected).chain(restored).map(|event| format!("{now} {event}")));
+            self.events
+                .extend(lost.chain(recovered).chain(elected).chain(restored).map(|event| format!("{now} {event}")));
             self.events.drain(..self.events.len().saturating_sub(EVENTS_MAX));
         }
-        let Some((members, head)) = self.newest().and_then(|it| Some((it.members.clone(), head_of(it)?))) else {
+        let Some((members, head)) = self.newest_status().and_then(|it| Some((it.members.clone(), head_of(it)?))) else {
             return;
         };
         self.members = members;
-        if let Some((then, size)) = self.size.replace((Instant::now(), head.size.get())) {
-            let millis = u64::try_from(then.elapsed().as_millis()).unwrap_or(u64::MAX).max(1);
+        if let Some((sampled_at, size)) = self.last_size.replace((Instant::now(), head.size.get())) {
+            let millis = u64::try_from(sampled_at.elapsed().as_millis()).unwrap_or(u64::MAX).max(1);
             self.rates.push_back((head.size.get().saturating_sub(size) * 1_000 + millis / 2) / millis);
             self.rates.drain(..self.rates.len().saturating_sub(RATE_SAMPLES_MAX));
         }
     }
 
-    fn newest(&self) -> Option<&wire::NodeStatus> {
+    fn newest_status(&self) -> Option<&wire::NodeStatus> {
         self.statuses.values().max_by_key(|status| (status.applied_index, status.node == status.leader))
     }
 
     /// A node counts as the leader only if a majority of the voters follows it.
     fn leader(&self) -> Option<u64> {
         let voters = || self.members.iter().filter(|member| member.voter);
-        let following =
+        let follower_count =
             |leader| voters().filter(|it| self.statuses.get(&it.node).is_some_and(|it| it.leader == leader)).count();
-        self.statuses.keys().copied().find(|node| 2 * following(*node) > voters().count())
+        self.statuses.keys().copied().find(|node| 2 * follower_count(*node) > voters().count())
     }
 }

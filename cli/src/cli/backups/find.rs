@@ -17,7 +17,7 @@ use ledger::{Hash, Party, RecordedOutcome, SignedHead, TransactionId};
 use serde_json::{Value, json};
 
 use super::remote::majority_head;
-use super::{RepositoryArguments, time_of};
+use super::{RepositoryArguments, format_log_time};
 use crate::cli::endpoints::Endpoints;
 use crate::cli::output::refuse_key_file;
 
@@ -180,10 +180,11 @@ impl FindArguments {
     ) -> anyhow::Result<()> {
         if let Some((file, last)) = self.receipt.as_ref().zip(proofs.last()) {
             let view = ReceiptView::from(&last.receipt);
-            let view = match statements(std::slice::from_ref(last), nodes).await? {
-                Some((descriptions, policies)) => {
-                    view.with(&last.receipt, Some(&last.transaction)).with_policies(&policies).describing(&descriptions)
-                }
+            let view = match fetch_signed_statements(std::slice::from_ref(last), nodes).await? {
+                Some((descriptions, policies)) => view
+                    .with_transaction(&last.receipt, Some(&last.transaction))
+                    .with_policies(&policies)
+                    .with_descriptions(&descriptions),
                 None => {
                     eprintln!(
                         "warning: the receipt shows only the outcome. To include a transaction under a signing policy, name a running node with --endpoint"
@@ -191,7 +192,7 @@ impl FindArguments {
                     view
                 }
             };
-            save("receipt", file, &format!("{:#}\n", json::value(view)))?;
+            save("receipt", file, &format!("{:#}\n", json::to_value(view)))?;
         }
         let Some(file) = &self.proof else { return Ok(()) };
         let is_settlement = |proof: &TransactionProof| {
@@ -203,7 +204,7 @@ impl FindArguments {
             proofs.iter().all(is_settlement),
             "a rejected transaction or a policy change has no proof: use --receipt"
         );
-        let (descriptions, policies) = statements(&proofs, nodes).await?.context(
+        let (descriptions, policies) = fetch_signed_statements(&proofs, nodes).await?.context(
             "a signer has a signing policy, which only running nodes can certify: name one with --endpoint, or use --receipt",
         )?;
         ensure!(
@@ -224,13 +225,13 @@ impl FindArguments {
     fn print(&self, transactions: &[ArchivedTransaction]) {
         let mut views = Vec::<Value>::new();
         for ArchivedTransaction { head, outcome, .. } in transactions {
-            let (id, batch, time) = (outcome.transaction, head.batch, time_of(head));
+            let (id, batch, time) = (outcome.transaction, head.batch, format_log_time(head));
             let rejection =
-                if let RecordedOutcome::Rejected(why) = &outcome.outcome { Some(why.to_string()) } else { None };
+                if let RecordedOutcome::Rejected(reason) = &outcome.outcome { Some(reason.to_string()) } else { None };
             if !self.place.json {
                 let result = rejection
                     .as_ref()
-                    .map_or("committed".to_owned(), |why| format!("rejected ({})", visible_text(why)));
+                    .map_or("committed".to_owned(), |reason| format!("rejected ({})", visible_text(reason)));
                 println!("transaction {id}: {result} in batch {batch} at {time}");
             }
             views.push(json!({
@@ -251,7 +252,7 @@ impl FindArguments {
 
 /// Fetches the signed asset descriptions and policy statements for these transactions. Returns `None` if a policy
 /// statement is required but no node is available.
-async fn statements(
+async fn fetch_signed_statements(
     proofs: &[TransactionProof],
     nodes: Option<&Client>,
 ) -> anyhow::Result<Option<(Vec<SignedDescription>, Vec<SignedPolicyStatement>)>> {

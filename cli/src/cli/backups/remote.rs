@@ -13,7 +13,7 @@ use ledger::merkle::assembly::{Subtree, SubtreeHashes};
 use proto::{Problem, ProblemKind, wire};
 use tls::timeout_excluding_lookup;
 
-use crate::cli::endpoints::{AdminConnection, ask_one};
+use crate::cli::endpoints::{AdminConnection, request_node};
 
 /// How long a node may take to report its state, including the time for a leader election.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -44,7 +44,7 @@ pub(super) struct RemoteNode {
 }
 
 impl RemoteNode {
-    pub(super) fn at(access: &Access, address: &str) -> Result<Self, ConfigurationFault> {
+    pub(super) fn connect(access: &Access, address: &str) -> Result<Self, ConfigurationFault> {
         let api = client::node_at(address, access.tls.as_ref())?;
         Ok(Self { address: address.to_owned(), access: access.only(address), api })
     }
@@ -96,8 +96,8 @@ impl BackupNode for RemoteNode {
         majority_head(&self.client(), batch).await
     }
 
-    async fn subtrees(&self, wanted: &BTreeSet<Subtree>) -> Result<SubtreeHashes, Problem> {
-        self.client().subtrees(wanted).await
+    async fn subtrees(&self, requested: &BTreeSet<Subtree>) -> Result<SubtreeHashes, Problem> {
+        self.client().subtrees(requested).await
     }
 
     async fn coverage(&self) -> Result<Coverage, Problem> {
@@ -111,28 +111,28 @@ impl BackupNode for RemoteNode {
         }
         let request = &request;
         let confirm = |mut admin: AdminConnection| async move { admin.confirm_archive(request.clone()).await };
-        ask_one(&self.access, &self.address, confirm).await.map(drop)
+        request_node(&self.access, &self.address, confirm).await.map(drop)
     }
 
     async fn attestation_near(&self, batch: u64) -> Result<u64, Problem> {
         let client = self.client();
         let newest = client.proof_status(Consistency::Linearizable).await?.attestations;
-        let about_it = match client.attestations_of(batch).await {
+        let batch_attestations = match client.attestations_of(batch).await {
             Err(pruned) if pruned.kind == ProblemKind::PositionUnavailable => return Ok(0),
             found => found?,
         };
-        if about_it.is_empty()
+        if batch_attestations.is_empty()
             && client.coverage(Consistency::Local).await?.proved_by.values().any(|proved| proved.last() > Some(batch))
         {
             // the provers have skipped this batch, so any attestation may be about a later one
             return Ok(0);
         }
-        Ok(about_it.iter().map(|found| found.number).min().unwrap_or(newest))
+        Ok(batch_attestations.iter().map(|found| found.number).min().unwrap_or(newest))
     }
 
     async fn snapshot(&self, request: wire::BackupRequest) -> Result<SnapshotStream, Problem> {
         let request = &request;
-        let parts = ask_one(&self.access, &self.address, |mut admin: AdminConnection| async move {
+        let parts = request_node(&self.access, &self.address, |mut admin: AdminConnection| async move {
             admin.backup(request.clone()).await
         });
         Ok(parts.await?.boxed())

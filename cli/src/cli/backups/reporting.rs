@@ -11,7 +11,7 @@ use service::health::HealthMonitor;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use crate::cli::endpoints::{AdminConnection, ask_one};
+use crate::cli::endpoints::{AdminConnection, request_node};
 
 pub(super) struct Reporter {
     pub(super) access: Access,
@@ -35,14 +35,14 @@ impl Reporter {
         let report = &wire::BackupReport {
             incarnation: metrics.incarnation.map(|bytes| bytes.to_vec().into()).unwrap_or_default(),
             complete_until_ms: millis(metrics.log_time),
-            batch: metrics.batch,
+            batch: metrics.last_batch,
             health: self.health.as_ref().map(|health| health_details(&health.report(), self.access.tls.as_ref())),
             age_ms: 0,
             repository: Some(contents).filter(|contents| !contents.key_check.is_empty()),
         };
         let send = |mut admin: AdminConnection| async move { admin.report_backup(report.clone()).await };
         let reports = self.access.addresses.iter().map(|address| async move {
-            if let Ok(Err(problem)) = timeout(BACKUP_REPORT_INTERVAL, ask_one(&self.access, address, send)).await {
+            if let Ok(Err(problem)) = timeout(BACKUP_REPORT_INTERVAL, request_node(&self.access, address, send)).await {
                 tracing::debug!(address, %problem, "a node did not accept the backup report");
             }
         });

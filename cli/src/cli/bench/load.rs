@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use ::bench::html::load_page;
+use ::bench::html::render_load_report;
 use ::bench::load::{Arrivals, LoadOptions};
 use ::bench::schedule::Schedule;
 use ::bench::signers::Algorithm;
@@ -17,7 +17,7 @@ use launcher::Topology;
 use super::ReportArguments;
 use super::run::{self, RunOptions, TargetCluster};
 use crate::cli::endpoints::TlsArgs;
-use crate::cli::{fresh_run, output, parsers};
+use crate::cli::{output, parsers, random_run_id};
 
 /// The minimum and maximum default number of pairs in an open loop. Within these bounds, the default covers one second
 /// of arrivals. Fewer pairs would limit the rate when latency is low, and funding more pairs would take longer than the
@@ -116,7 +116,7 @@ pub(crate) struct LoadArguments {
     #[arg(long, conflicts_with = "endpoints")]
     private: bool,
     /// Limit each process of the temporary cluster to this percentage of one core (5% to 6400%). Needs root and cgroups
-    #[arg(long, value_name = "PERCENT", conflicts_with = "endpoints", value_parser = cpu_percent)]
+    #[arg(long, value_name = "PERCENT", conflicts_with = "endpoints", value_parser = parse_cpu_percent)]
     cpu_quota: Option<u16>,
     #[command(flatten)]
     topology: Topology,
@@ -132,13 +132,13 @@ pub(crate) async fn run(arguments: LoadArguments) -> anyhow::Result<ExitCode> {
     if let TargetCluster::Temporary { nodes, validators, .. } = &target {
         eprintln!("Starting a cluster (nodes: {nodes}, validators: {validators})");
     }
-    let run_options = RunOptions { audited: !arguments.no_audit, shown: true };
-    let mut report = run::run(&target, arguments.load()?, run_options).await?;
+    let run_options = RunOptions { runs_audit: !arguments.no_audit, shows_progress: true };
+    let mut report = run::run(&target, arguments.load_options()?, run_options).await?;
     "bench load".clone_into(&mut report.workload);
     report.settings = arguments.settings();
-    output::report(&report, None, arguments.output.json)?;
-    arguments.output.write(&report.to_json(), || load_page(&report))?;
-    Ok(if report.is_good() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    output::emit_report(&report, None, arguments.output.json)?;
+    arguments.output.write(&report.to_json(), || render_load_report(&report))?;
+    Ok(if report.has_passed() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 impl LoadArguments {
@@ -162,7 +162,7 @@ impl LoadArguments {
         }))
     }
 
-    fn load(&self) -> anyhow::Result<LoadOptions> {
+    fn load_options(&self) -> anyhow::Result<LoadOptions> {
         let arrivals = match self.rate {
             None => Arrivals::ClosedLoop,
             Some(rate) => Arrivals::OpenLoop(
@@ -176,16 +176,16 @@ impl LoadArguments {
                 pairs: usize::try_from(self.pairs())?,
                 steps: if self.one_transaction { SettlementSteps::One } else { SettlementSteps::Two },
                 settlements_per_transaction: usize::from(self.settlements_per_tx),
-                hot: self.hot,
-                policies: self
+                has_hot_party: self.hot,
+                policy_algorithm: self
                     .policies
                     .as_ref()
                     .map(|name| if name == "p256" { Algorithm::P256 } else { Algorithm::Ed25519 }),
-                run: fresh_run(),
+                run_id: random_run_id(),
             },
             connections: usize::from(self.connections),
             signs_observed_head: self.sign_observed_head,
-            live_outputs: self.live_outputs,
+            unspent_outputs: self.live_outputs,
             idle_policies: self.idle_policies,
             warm_up: Duration::from_secs(self.warm_up),
             duration: Duration::from_secs(self.duration),
@@ -193,7 +193,8 @@ impl LoadArguments {
     }
 
     fn pairs(&self) -> u32 {
-        self.rate.map_or(self.in_flight, |rate| self.pairs.unwrap_or_else(|| pairs_for(rate, self.settlements_per_tx)))
+        self.rate
+            .map_or(self.in_flight, |rate| self.pairs.unwrap_or_else(|| pairs_for_rate(rate, self.settlements_per_tx)))
     }
 
     /// The settings that distinguish this run from others, by the names of their flags.
@@ -206,7 +207,7 @@ impl LoadArguments {
             ("settlements-per-tx", self.settlements_per_tx.to_string()),
             ("connections", self.connections.to_string()),
             ("hot", self.hot.to_string()),
-            ("tls", (self.tls || self.tls_files.is_given()).to_string()),
+            ("tls", (self.tls || self.tls_files.is_enabled()).to_string()),
             ("live-outputs", self.live_outputs.to_string()),
             ("warm-up", self.warm_up.to_string()),
         ];
@@ -230,7 +231,7 @@ impl LoadArguments {
 
 /// Parses a CPU quota in percent. Below 5 %, the quota would be less than the kernel's minimum of one millisecond per
 /// period.
-fn cpu_percent(text: &str) -> Result<u16, &'static str> {
+fn parse_cpu_percent(text: &str) -> Result<u16, &'static str> {
     let percent = text.trim().trim_end_matches('%').trim_end().parse().ok();
     percent
         .filter(|it| (5..=6_400).contains(it))
@@ -239,7 +240,7 @@ fn cpu_percent(text: &str) -> Result<u16, &'static str> {
 
 /// The number of pairs that an open loop needs for this rate.
 #[must_use]
-pub fn pairs_for(settlements_per_second: u32, settlements_per_transaction: u16) -> u32 {
+pub fn pairs_for_rate(settlements_per_second: u32, settlements_per_transaction: u16) -> u32 {
     settlements_per_second
         .div_ceil(u32::from(settlements_per_transaction))
         .clamp(DEFAULT_PAIR_BOUNDS.0, DEFAULT_PAIR_BOUNDS.1)

@@ -16,7 +16,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::stages::{self, MetricSources};
-use crate::cli::demo::single_clients;
+use crate::cli::demo::per_node_clients;
 use crate::cli::{progress, view};
 
 /// The cluster to put under load.
@@ -49,9 +49,9 @@ pub enum TargetCluster {
 #[derive(Debug, Clone, Copy)]
 pub struct RunOptions {
     /// Whether to audit the end state.
-    pub audited: bool,
+    pub runs_audit: bool,
     /// Whether to show progress and a continuously updated view of the cluster.
-    pub shown: bool,
+    pub shows_progress: bool,
 }
 
 /// Runs the load and reports the results.
@@ -65,7 +65,7 @@ pub async fn run(target: &TargetCluster, load: LoadOptions, run_options: RunOpti
                 nodes,
                 nodes,
                 &[MonitoredProcess::load_generator()],
-                stages::of_running(nodes).await,
+                stages::running_cluster_sources(nodes).await,
                 load,
                 run_options,
             )
@@ -77,37 +77,43 @@ pub async fn run(target: &TargetCluster, load: LoadOptions, run_options: RunOpti
                 validators: usize::from(*validators),
                 provers: usize::from(*provers),
                 name: "bench".to_owned(),
-                usual_ports: false,
+                prefers_default_ports: false,
                 directory: None,
                 tls: *tls,
             };
-            let mut cluster = LocalCluster::start_across(&options, topology).await?;
+            let mut cluster = LocalCluster::start_across_sites(&options, topology).await?;
             if *private {
                 cluster.make_private().await?;
             }
             if *governors {
-                cluster.govern().await?;
+                cluster.enable_governance().await?;
             }
             if let Some(percent) = cpu_quota {
                 cluster.limit_cpu(*percent)?;
             }
-            let mut watched = cluster.watched();
-            watched.push(MonitoredProcess::load_generator());
+            let mut monitored = cluster.monitored_processes();
+            monitored.push(MonitoredProcess::load_generator());
             let arrivals = AttestationTimes::default();
             let client = cluster.client()?;
-            let timing = tokio::spawn(arrivals.clone().watch(client.clone()));
+            let attestation_watcher = tokio::spawn(arrivals.clone().watch(client.clone()));
             let mut gateways = cluster.access();
             if topology.is_emulated() {
                 // the clients use the node at their own site
                 gateways.addresses.truncate(1);
             }
-            let mut report =
-                run_against(&cluster.access(), &gateways, &watched, stages::of_local(&cluster), load, run_options)
-                    .await;
+            let mut report = run_against(
+                &cluster.access(),
+                &gateways,
+                &monitored,
+                stages::local_cluster_sources(&cluster),
+                load,
+                run_options,
+            )
+            .await;
             if let (Ok(report), false) = (&mut report, cluster.prover_keys().is_empty()) {
                 audit_proofs(&client, cluster.prover_keys(), None, &arrivals, progress::proofs(), report).await;
             }
-            timing.abort();
+            attestation_watcher.abort();
             cluster.stop().await?;
             report
         }
@@ -117,31 +123,31 @@ pub async fn run(target: &TargetCluster, load: LoadOptions, run_options: RunOpti
 async fn run_against(
     nodes: &Access,
     gateways: &Access,
-    watched: &[MonitoredProcess],
+    monitored: &[MonitoredProcess],
     sources: MetricSources,
     load: LoadOptions,
     run_options: RunOptions,
 ) -> anyhow::Result<Report> {
     let meter = Arc::new(Meter::default());
     let mut report =
-        Report { audit_skipped: !run_options.audited, quick_build: bench::IS_QUICK_BUILD, ..Report::default() };
+        Report { audit_skipped: !run_options.runs_audit, quick_build: bench::IS_QUICK_BUILD, ..Report::default() };
     report.nodes = u64::try_from(nodes.addresses.len())?;
     report.validators = healthy_validators(nodes).await;
     let display = RunDisplay::new(nodes, &meter, load.warm_up + load.duration, run_options);
     let (warm_up, duration) = (load.warm_up, load.duration);
     let sampling = async {
-        display.begun.notified().await;
+        display.load_started.notified().await;
         Ok(stages::sample(nodes.clone(), sources, Instant::now() + warm_up, duration).await)
     };
-    let done =
-        tokio::try_join!(Box::pin(load.run(gateways, watched, &meter, &display, &mut report)), Box::pin(sampling));
+    let load_summary =
+        tokio::try_join!(Box::pin(load.run(gateways, monitored, &meter, &display, &mut report)), Box::pin(sampling));
     display.close();
-    let (done, samples) = done?;
-    report.stages = ::bench::stages::minutes(&report, &samples, service::resources::cores().get());
-    if run_options.audited {
-        let expected = ExpectedState { acknowledged: &done.acknowledged, supply: &done.supply };
-        let nodes = single_clients(nodes)?;
-        if run_options.shown {
+    let (load_summary, samples) = load_summary?;
+    report.stages = ::bench::stages::summarise_minutes(&report, &samples, service::resources::cores().get());
+    if run_options.runs_audit {
+        let expected = ExpectedState { acknowledged: &load_summary.acknowledged, supply: &load_summary.supply };
+        let nodes = per_node_clients(nodes)?;
+        if run_options.shows_progress {
             audit(&nodes, &expected, &progress::audit(), &mut report).await;
         } else {
             audit(&nodes, &expected, &|_, _| {}, &mut report).await;
@@ -154,10 +160,10 @@ async fn run_against(
 struct RunDisplay {
     nodes: Access,
     meter: Arc<Meter>,
-    length: Duration,
+    duration: Duration,
     run_options: RunOptions,
-    shown: Mutex<ProgressDisplay>,
-    begun: Notify,
+    progress_display: Mutex<ProgressDisplay>,
+    load_started: Notify,
 }
 
 #[derive(Default)]
@@ -167,41 +173,41 @@ struct ProgressDisplay {
 }
 
 impl RunDisplay {
-    fn new(nodes: &Access, meter: &Arc<Meter>, length: Duration, run_options: RunOptions) -> Self {
+    fn new(nodes: &Access, meter: &Arc<Meter>, duration: Duration, run_options: RunOptions) -> Self {
         let (nodes, meter) = (nodes.clone(), Arc::clone(meter));
-        Self { nodes, meter, length, run_options, shown: Mutex::default(), begun: Notify::new() }
+        Self { nodes, meter, duration, run_options, progress_display: Mutex::default(), load_started: Notify::new() }
     }
 
     fn close(self) {
-        let shown = self.shown.into_inner().unwrap_or_else(PoisonError::into_inner);
-        shown.view.iter().for_each(JoinHandle::abort);
+        let progress_display = self.progress_display.into_inner().unwrap_or_else(PoisonError::into_inner);
+        progress_display.view.iter().for_each(JoinHandle::abort);
     }
 }
 
 impl LoadObserver for RunDisplay {
-    fn preloaded(&self, what: &'static str, done: u64, of: u64) {
-        let mut shown = self.shown.lock().unwrap_or_else(PoisonError::into_inner);
-        let bar = shown.preload.get_or_insert_with(|| progress::bar("Preloading", what));
-        bar.set_length(of);
-        bar.set_position(done);
-        if done >= of {
-            shown.preload = None;
+    fn on_preload_progress(&self, item_kind: &'static str, created: u64, total: u64) {
+        let mut progress_display = self.progress_display.lock().unwrap_or_else(PoisonError::into_inner);
+        let bar = progress_display.preload.get_or_insert_with(|| progress::bar("Preloading", item_kind));
+        bar.set_length(total);
+        bar.set_position(created);
+        if created >= total {
+            progress_display.preload = None;
         }
     }
 
-    fn endowing(&self, pairs: usize) {
-        if self.run_options.shown {
+    fn on_funding_started(&self, pairs: usize) {
+        if self.run_options.shows_progress {
             eprintln!("Issuing cash and bonds to {pairs} pairs of parties");
         }
     }
 
-    fn begun(&self) {
-        self.begun.notify_one();
-        let mut shown = self.shown.lock().unwrap_or_else(PoisonError::into_inner);
-        if self.run_options.shown {
-            eprintln!("Settling for {} s", self.length.as_secs());
-            let view = view::draw(self.nodes.clone(), Arc::clone(&self.meter), Some(self.length));
-            shown.view = Some(tokio::spawn(view));
+    fn on_load_started(&self) {
+        self.load_started.notify_one();
+        let mut progress_display = self.progress_display.lock().unwrap_or_else(PoisonError::into_inner);
+        if self.run_options.shows_progress {
+            eprintln!("Settling for {} s", self.duration.as_secs());
+            let view = view::draw(self.nodes.clone(), Arc::clone(&self.meter), Some(self.duration));
+            progress_display.view = Some(tokio::spawn(view));
         }
     }
 }

@@ -10,7 +10,7 @@ use proto::wire;
 use tls::timeout_excluding_lookup;
 use tokio::time::{Instant, sleep_until};
 
-use crate::cli::endpoints::{LedgerConnection, ask_one};
+use crate::cli::endpoints::{LedgerConnection, request_node};
 use crate::cli::http::{ServerTrust, get};
 
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
@@ -18,7 +18,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// The names and HTTP addresses of processes.
 pub(super) type MetricSources = Vec<(String, String)>;
 
-pub(super) fn of_local(cluster: &LocalCluster) -> MetricSources {
+pub(super) fn local_cluster_sources(cluster: &LocalCluster) -> MetricSources {
     let roles = [
         ("node", cluster.http_endpoints()),
         ("validator", cluster.validator_http_endpoints()),
@@ -31,10 +31,12 @@ pub(super) fn of_local(cluster: &LocalCluster) -> MetricSources {
 }
 
 /// Returns the names and HTTP addresses of the cluster's members, according to the first node that responds.
-pub(super) async fn of_running(nodes: &Access) -> MetricSources {
-    let ask = |mut ledger: LedgerConnection| async move { ledger.get_cluster(wire::GetClusterRequest {}).await };
+pub(super) async fn running_cluster_sources(nodes: &Access) -> MetricSources {
+    let send = |mut ledger: LedgerConnection| async move { ledger.get_cluster(wire::GetClusterRequest {}).await };
     for address in &nodes.addresses {
-        if let Ok(Ok(cluster)) = timeout_excluding_lookup(address, READ_TIMEOUT, ask_one(nodes, address, ask)).await {
+        if let Ok(Ok(cluster)) =
+            timeout_excluding_lookup(address, READ_TIMEOUT, request_node(nodes, address, send)).await
+        {
             return cluster.members.into_iter().map(|it| (format!("node {}", it.node), it.http_address)).collect();
         }
     }
@@ -46,7 +48,7 @@ pub(super) async fn sample(
     access: Access,
     sources: MetricSources,
     begin: Instant,
-    length: Duration,
+    duration: Duration,
 ) -> Vec<StageSample> {
     let trust = access.tls.as_ref().map_or(ServerTrust::Plaintext, ServerTrust::AnyClusterServer);
     let read = |(name, address): (String, String)| async move {
@@ -55,7 +57,7 @@ pub(super) async fn sample(
         Some((name, parse(std::str::from_utf8(&body).ok()?)?))
     };
     let mut samples = Vec::new();
-    for offset in (0..length.as_secs()).step_by(PERIOD_SECONDS).map(Duration::from_secs).chain([length]) {
+    for offset in (0..duration.as_secs()).step_by(PERIOD_SECONDS).map(Duration::from_secs).chain([duration]) {
         sleep_until(begin + offset).await;
         samples.push(join_all(sources.clone().into_iter().map(read)).await.into_iter().flatten().collect());
     }

@@ -62,11 +62,11 @@ struct DayReport {
 }
 
 pub(super) async fn run(arguments: &DayArguments) -> anyhow::Result<ExitCode> {
-    let mut stopping = std::pin::pin!(signals::asked_to_stop(false));
+    let mut stop_signal = std::pin::pin!(signals::stop_requested(false));
     let (cluster, report) = tokio::select! {
-        finished = Box::pin(play(arguments)) => finished?,
+        finished = Box::pin(simulate_day(arguments)) => finished?,
         // Cancelling the demo stops and removes its cluster.
-        () = &mut stopping => return Ok(signals::interrupted()),
+        () = &mut stop_signal => return Ok(signals::report_interrupted()),
     };
     if arguments.json {
         println!("{}", json!(report));
@@ -75,23 +75,25 @@ pub(super) async fn run(arguments: &DayArguments) -> anyhow::Result<ExitCode> {
     }
     if !arguments.exit {
         eprintln!("\nPress Ctrl-C to stop the demo and delete its data. Open {}", report.page);
-        stopping.await;
+        stop_signal.await;
     }
     cluster.stop().await?;
     Ok(if report.problems.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-async fn play(arguments: &DayArguments) -> anyhow::Result<(LocalCluster, DayReport)> {
+async fn simulate_day(arguments: &DayArguments) -> anyhow::Result<(LocalCluster, DayReport)> {
     eprintln!("Starting three nodes, a validator, a prover and a desk");
     let (name, directory) = ("day".to_owned(), None);
-    let options = LocalOptions { nodes: 3, validators: 1, provers: 1, name, usual_ports: false, directory, tls: false };
+    let options =
+        LocalOptions { nodes: 3, validators: 1, provers: 1, name, prefers_default_ports: false, directory, tls: false };
     let mut cluster = LocalCluster::start(&options).await?;
-    let started = cluster.start_desk().await?;
-    let (desk, plan) = (DeskClient::of(&started)?, DayPlan::generate(arguments.trades, arguments.seed));
-    let clerk = open_books(&desk).await?;
-    desk.post_all("settlements", plan.funding(false)).await?;
-    let later = desk.get("day").await?["date"].as_str().unwrap_or_default().parse::<desk_engine::SettlementDate>();
-    let sides = plan.sides(&later.map_err(anyhow::Error::msg)?.plus(2).to_string());
+    let local_desk = cluster.start_desk().await?;
+    let (desk, plan) = (DeskClient::new(&local_desk)?, DayPlan::generate(arguments.trades, arguments.seed));
+    let back_office = create_firms_and_assets(&desk).await?;
+    desk.post_all("settlements", plan.funding_instructions(false)).await?;
+    let business_date =
+        desk.get("day").await?["date"].as_str().unwrap_or_default().parse::<desk_engine::SettlementDate>();
+    let sides = plan.trade_instructions(&business_date.map_err(anyhow::Error::msg)?.plus(2).to_string());
 
     let mut faults = vec!["the desk was killed with SIGKILL while receiving instructions".to_owned()];
     let (early, late) = sides.split_at(sides.len() / 2);
@@ -99,7 +101,7 @@ async fn play(arguments: &DayArguments) -> anyhow::Result<(LocalCluster, DayRepo
     bar.set_length(u64::from(arguments.trades) * 2);
     let send = async |sides: &[Value]| {
         for request in sides.chunks(INSTRUCTIONS_PER_REQUEST) {
-            clerk.post_all("instructions", request.to_vec()).await?;
+            back_office.post_all("instructions", request.to_vec()).await?;
             bar.inc(u64::try_from(request.len())?);
         }
         anyhow::Ok(())
@@ -111,24 +113,24 @@ async fn play(arguments: &DayArguments) -> anyhow::Result<(LocalCluster, DayRepo
     };
     tokio::try_join!(send(late), crash)?;
     bar.finish_and_clear();
-    let morning = until_quiet(&desk, "Morning: settling with limited funds").await?;
+    let morning = wait_until_idle(&desk, "Morning: settling with limited funds").await?;
 
     let leader = cluster.leader().await.ok_or_else(|| anyhow::anyhow!("no leader was found to kill"))?;
-    desk.post_all("settlements", plan.funding(true)).await?;
-    cluster.kill(leader).await;
+    desk.post_all("settlements", plan.funding_instructions(true)).await?;
+    cluster.kill_node(leader).await;
     faults.push(format!("node {} (leader) was killed with SIGKILL while trades settled", leader + 1));
-    let evening = until_quiet(&desk, "Noon: funds have arrived, and the leader is killed").await?;
-    cluster.restart(leader)?;
+    let evening = wait_until_idle(&desk, "Noon: funds have arrived, and the leader is killed").await?;
+    cluster.restart_node(leader)?;
 
     eprintln!("Reconciling balances and statements with the settled trades");
-    let (movements, problems) = books::check(&desk, &plan).await?;
-    let (trades, page) = (arguments.trades, started.page);
+    let (movements, problems) = books::reconcile(&desk, &plan).await?;
+    let (trades, page) = (arguments.trades, local_desk.web_ui_url);
     Ok((cluster, DayReport { trades, morning, evening, faults, movements, problems, page }))
 }
 
 /// Creates the firms and the assets. Returns a client with a back-office token, so that the administrator can approve
 /// its instructions in the web UI.
-async fn open_books(desk: &DeskClient) -> anyhow::Result<DeskClient> {
+async fn create_firms_and_assets(desk: &DeskClient) -> anyhow::Result<DeskClient> {
     for name in FIRMS.into_iter().chain([DEPOSITORY]) {
         desk.post("parties", &json!({ "name": name })).await?;
     }
@@ -142,42 +144,45 @@ async fn open_books(desk: &DeskClient) -> anyhow::Result<DeskClient> {
 }
 
 /// Waits until no more instructions settle, and returns the day's totals.
-async fn until_quiet(desk: &DeskClient, what: &'static str) -> anyhow::Result<Value> {
-    let (bar, mut sums, mut changed_at) = (progress::bar(what, "instructions"), Value::Null, Instant::now());
+async fn wait_until_idle(desk: &DeskClient, progress_label: &'static str) -> anyhow::Result<Value> {
+    let (bar, mut totals, mut changed_at) =
+        (progress::bar(progress_label, "instructions"), Value::Null, Instant::now());
     while changed_at.elapsed() < IDLE_PERIOD {
         sleep(POLL_PAUSE).await;
-        let now = desk.get("day").await?;
-        if now != sums || count(&now, "settling") > 0 {
-            bar.set_length(states(&now).map(|(_, instructions, _)| instructions).sum());
-            bar.set_position(count(&now, "settled"));
-            (sums, changed_at) = (now, Instant::now());
+        let latest = desk.get("day").await?;
+        if latest != totals || count_in_state(&latest, "settling") > 0 {
+            bar.set_length(state_counts(&latest).map(|(_, instructions, _)| instructions).sum());
+            bar.set_position(count_in_state(&latest, "settled"));
+            (totals, changed_at) = (latest, Instant::now());
         }
     }
     bar.finish_and_clear();
-    Ok(sums)
+    Ok(totals)
 }
 
 /// Yields each instruction state with its number of instructions and its number of matched instructions.
-fn states(sums: &Value) -> impl Iterator<Item = (&str, u64, u64)> {
-    sums["states"].as_array().into_iter().flatten().map(|sum| {
+fn state_counts(totals: &Value) -> impl Iterator<Item = (&str, u64, u64)> {
+    totals["states"].as_array().into_iter().flatten().map(|sum| {
         let number = |field: &str| sum[field].as_u64().unwrap_or_default();
         (sum["state"].as_str().unwrap_or_default(), number("instructions"), number("matched"))
     })
 }
 
-fn count(sums: &Value, wanted: &str) -> u64 {
-    states(sums).filter(|(state, ..)| *state == wanted).map(|(_, instructions, _)| instructions).sum()
+fn count_in_state(totals: &Value, state_name: &str) -> u64 {
+    state_counts(totals).filter(|(state, ..)| *state == state_name).map(|(_, instructions, _)| instructions).sum()
 }
 
 fn print(report: &DayReport) {
     let DayReport { trades, morning, evening, .. } = report;
-    let matched = states(evening).map(|(.., matched)| matched).sum::<u64>() / 2;
+    let matched = state_counts(evening).map(|(.., matched)| matched).sum::<u64>() / 2;
     println!("\n{trades} trades among {} firms, of which {matched} have matched\n", FIRMS.len());
     println!("{:<22}{:>12}{:>12}", "instructions", "before noon", "evening");
-    for (state, instructions, _) in states(evening).filter(|(state, it, _)| it + count(morning, state) > 0) {
-        println!("{:<22}{:>12}{instructions:>12}", state.replace('_', " "), count(morning, state));
+    for (state, instructions, _) in
+        state_counts(evening).filter(|(state, it, _)| it + count_in_state(morning, state) > 0)
+    {
+        println!("{:<22}{:>12}{instructions:>12}", state.replace('_', " "), count_in_state(morning, state));
     }
-    let [early, late] = [morning, evening].map(|sums| sums["netted"]["instructions"].to_string());
+    let [early, late] = [morning, evening].map(|totals| totals["netted"]["instructions"].to_string());
     println!("{:<22}{early:>12}{late:>12}\n", "  of these by netting");
     report.faults.iter().chain(&report.problems).for_each(|line| println!("{line}"));
     if report.problems.is_empty() {

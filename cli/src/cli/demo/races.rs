@@ -20,15 +20,15 @@ pub(super) struct DoubleSpendRaces {
 
 impl DoubleSpendRaces {
     /// Prints the number of races, and adds their transactions and supply to the state that the audit verifies.
-    pub(super) fn add_to(self, traded: &mut ::bench::trade::TradingSummary) {
+    pub(super) fn add_to(self, summary: &mut ::bench::trade::TradingSummary) {
         if let Some(batch) = self.first_batch {
             eprintln!(
                 "Attempted {} double spends, and exactly one spend won each race. The first is in batch {batch}",
                 self.supply.len()
             );
         }
-        traded.acknowledged.extend(self.committed);
-        traded.supply.extend(self.supply);
+        summary.acknowledged.extend(self.committed);
+        summary.supply.extend(self.supply);
     }
 }
 
@@ -36,11 +36,11 @@ impl DoubleSpendRaces {
 pub(super) async fn run(client: &Client, stop: &AtomicBool) -> anyhow::Result<DoubleSpendRaces> {
     // the demo's ledger is temporary, so its keys need not be secret
     let [payer, receivers @ ..] = [1, 2, 3].map(|seed| Key::from_seed([seed; 32]));
-    let (asset, one) = (AssetType { issuer: payer.party(), symbol: "COIN".parse()? }, Quantity::new(1));
+    let (asset, one_unit) = (AssetType { issuer: payer.party(), symbol: "COIN".parse()? }, Quantity::new(1));
     let submitter = Submitter::start(client, SubmitterOptions::default());
     let mut races = DoubleSpendRaces { committed: Vec::new(), supply: Vec::new(), first_batch: None };
     while !stop.load(Ordering::Relaxed) {
-        let prepared = client.begin().await?.issue(asset, payer.party(), one).prepare()?;
+        let prepared = client.begin().await?.issue(asset, payer.party(), one_unit).prepare()?;
         let (coin, issuance) = (prepared.outputs(), prepared.sign(&payer)?.finish()?);
         let issued = client.submit(&issuance).await;
         if !issued.is_committed() {
@@ -49,7 +49,7 @@ pub(super) async fn run(client: &Client, stop: &AtomicBool) -> anyhow::Result<Do
         let mut payments = Vec::new();
         for receiver in &receivers {
             let mut builder = client.begin().await?;
-            builder.spend_all(&coin).transfer(payer.party(), receiver.party(), asset, one);
+            builder.spend_all(&coin).transfer(payer.party(), receiver.party(), asset, one_unit);
             payments.push(builder.prepare()?.sign(&payer)?.finish()?);
         }
         let mut outcomes = submitter.submit_many(payments).await;
@@ -60,7 +60,7 @@ pub(super) async fn run(client: &Client, stop: &AtomicBool) -> anyhow::Result<Do
                 Outcome::Committed { record, batch },
             ] if *winner == record.transaction => {
                 races.committed.extend([issuance.id(), *winner]);
-                races.supply.push((asset, one));
+                races.supply.push((asset, one_unit));
                 races.first_batch.get_or_insert(*batch);
             }
             _ => bail!("two spends of one output did not have exactly one winner: {outcomes:?}"),

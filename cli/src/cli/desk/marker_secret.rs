@@ -30,13 +30,14 @@ impl NewMarkerSecretArgs {
     pub(super) fn run(self) -> anyhow::Result<ExitCode> {
         let (mut file, path) = (PartyFile::load(&self.file)?, self.file.display());
         let is_founding = |source: &KeySource| source.open().is_ok_and(|key| key.public_key() == file.party.into());
-        let is_beside = read_key(&self.file.with_extension("key")).is_ok_and(|key| key.party() == file.party);
+        let has_founding_key_file =
+            read_key(&self.file.with_extension("key")).is_ok_and(|key| key.party() == file.party);
         ensure!(
             file.marker_secret.is_none(),
             "{path} already has a marker secret: copy it to the party's other desks"
         );
         ensure!(
-            !is_beside && !file.keys.iter().any(is_founding),
+            !has_founding_key_file && !file.keys.iter().any(is_founding),
             "{path} needs no new secret, because a desk derives the original from the founding key, which is still \
              available. Restart the desk if the key was added after it started"
         );

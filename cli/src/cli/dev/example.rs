@@ -48,9 +48,9 @@ fn set_aside_party_file(path: &Path) -> anyhow::Result<()> {
         path.display()
     );
     if let Some(last) = file.changes.last() {
-        let aside = path.with_extension(format!("party-{:.8}", last.change.hash().to_string()));
-        std::fs::rename(path, &aside).with_context(|| format!("moving {}", path.display()))?;
-        eprintln!("{} belongs to an earlier ledger, and is now {}", path.display(), aside.display());
+        let renamed_path = path.with_extension(format!("party-{:.8}", last.change.hash().to_string()));
+        std::fs::rename(path, &renamed_path).with_context(|| format!("moving {}", path.display()))?;
+        eprintln!("{} belongs to an earlier ledger, and is now {}", path.display(), renamed_path.display());
     }
     Ok(())
 }
@@ -64,15 +64,15 @@ fn write_address_book() -> anyhow::Result<()> {
         book.name_asset(AssetType { issuer, symbol: symbol.parse()? })?;
     }
     // an entry is refused only if the example's key was replaced
-    let earlier = AddressBook::load(&path)?;
-    earlier.parties().for_each(|(name, party)| drop(book.name_party(name, party)));
-    earlier.assets().for_each(|asset| drop(book.name_asset(asset)));
+    let existing_book = AddressBook::load(&path)?;
+    existing_book.parties().for_each(|(name, party)| drop(book.name_party(name, party)));
+    existing_book.assets().for_each(|asset| drop(book.name_asset(asset)));
     Ok(book.save(&path)?)
 }
 
 /// Asks the desk to create the example parties and assets, then writes the trust file copy and the address book.
 /// Idempotent.
-pub(super) async fn add(
+pub(super) async fn create_parties(
     cluster: &LocalCluster,
     desk: Option<&LocalDesk>,
     trust_file: &TrustFile,
@@ -81,7 +81,7 @@ pub(super) async fn add(
     let trust = access.tls.as_ref().map_or(ServerTrust::Plaintext, ServerTrust::AnyClusterServer);
     let token = seams::files::read_text(&desk.token_file)?;
     let request = Request::post("/example").header(header::AUTHORIZATION, format!("Bearer {}", token.trim()));
-    let (status, _screen) = send(trust, &desk.http, request.body(Full::default())?).await?;
+    let (status, _body) = send(trust, &desk.http_address, request.body(Full::default())?).await?;
     anyhow::ensure!(
         status == StatusCode::SEE_OTHER,
         "the desk returned {status}. To see the cause, start without --example and press \"Start with Alice and \

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ClusterState;
 use super::repository::RepositoryInspection;
-use crate::cli::admin::member_steps;
+use crate::cli::admin::membership_commands;
 
 /// A certificate that expires within this period is reported as a finding, and `seriatim init` renews it. Running
 /// processes warn only during the last half of the period.
@@ -79,7 +79,7 @@ impl Outcome {
         Self { summary: summary.into(), findings: Vec::new() }
     }
 
-    fn add(&mut self, problem: impl Into<String>, remedy: impl Into<String>) {
+    fn add_finding(&mut self, problem: impl Into<String>, remedy: impl Into<String>) {
         self.findings.push(Finding { problem: problem.into(), remedy: remedy.into() });
     }
 }
@@ -101,17 +101,17 @@ impl Check {
 
     pub(super) fn run(self, evidence: &Evidence<'_>) -> Outcome {
         let mut outcome = match self {
-            Self::Tls => tls(evidence.state),
-            Self::StolenKey => stolen_key(evidence.state),
-            Self::Certificates => certificates(evidence),
-            Self::Backup => backups::backup(evidence),
-            Self::Attestation => provers::attestation(evidence.state),
-            Self::FaultTolerance => fault_tolerance(evidence),
-            Self::Retention => retention(evidence.state),
-            Self::Health => health(evidence.state),
-            Self::Archive => backups::archive(evidence),
-            Self::OfflineKey => backups::offline_key(evidence),
-            Self::ProverRecovery => provers::recovery(evidence.state),
+            Self::Tls => check_tls(evidence.state),
+            Self::StolenKey => check_stolen_key(evidence.state),
+            Self::Certificates => check_certificates(evidence),
+            Self::Backup => backups::check_backup(evidence),
+            Self::Attestation => provers::check_attestation(evidence.state),
+            Self::FaultTolerance => check_fault_tolerance(evidence),
+            Self::Retention => check_retention(evidence.state),
+            Self::Health => check_health(evidence.state),
+            Self::Archive => backups::check_archive(evidence),
+            Self::OfflineKey => backups::check_offline_key(evidence),
+            Self::ProverRecovery => provers::check_recovery(evidence.state),
             Self::Deployment => deployment::compare(evidence),
         };
         self.add_conditions(evidence.state, &mut outcome);
@@ -120,7 +120,7 @@ impl Check {
 
     /// Returns the check that reports a node's health condition, or `None` if a check already reports the condition's
     /// cause.
-    fn of_condition(name: &str) -> Option<Self> {
+    fn for_condition(name: &str) -> Option<Self> {
         match name {
             "certificate_expiring" | "certificate_expired" | "archive_gap" => None,
             "archive_overdue" => Some(Self::Archive),
@@ -132,16 +132,19 @@ impl Check {
 
     /// Adds the nodes' conditions that belong to this check. A condition that several nodes share is one finding.
     fn add_conditions(self, state: &ClusterState, outcome: &mut Outcome) {
-        let mut found: BTreeMap<(&str, &str), Vec<String>> = BTreeMap::new();
+        let mut nodes_by_condition: BTreeMap<(&str, &str), Vec<String>> = BTreeMap::new();
         for status in state.statuses() {
             let conditions = status.health_details.iter().flat_map(|health| &health.conditions);
-            for condition in conditions.filter(|condition| Self::of_condition(&condition.name) == Some(self)) {
-                found.entry((&condition.name, &condition.message)).or_default().push(status.node.to_string());
+            for condition in conditions.filter(|condition| Self::for_condition(&condition.name) == Some(self)) {
+                nodes_by_condition
+                    .entry((&condition.name, &condition.message))
+                    .or_default()
+                    .push(status.node.to_string());
             }
         }
-        for ((name, message), nodes) in found {
+        for ((name, message), nodes) in nodes_by_condition {
             let noun = if nodes.len() == 1 { "node" } else { "nodes" };
-            outcome.add(format!("{noun} {}: {message}", nodes.join(", ")), condition_remedy(name));
+            outcome.add_finding(format!("{noun} {}: {message}", nodes.join(", ")), condition_remedy(name));
         }
     }
 }
@@ -150,35 +153,38 @@ fn condition_remedy(name: &str) -> String {
     format!("follow the remedy for `{}` in docs/operating/health.md", client::visible_text(name))
 }
 
-fn tls(state: &ClusterState) -> Outcome {
-    let is_secured = |status: &wire::NodeStatus| expiry(status.health_details.as_ref()).is_some();
+fn check_tls(state: &ClusterState) -> Outcome {
+    let is_secured = |status: &wire::NodeStatus| certificate_expiry(status.health_details.as_ref()).is_some();
     // nodes with and without TLS cannot reach each other, so one responding node shows how the whole cluster runs
     if state.statuses().any(is_secured) {
         return Outcome::new("every connection uses TLS");
     }
     let mut outcome = Outcome::new("connections are not secured");
-    outcome.add("anybody who can reach a node can administer the cluster", "enable TLS (docs/operating/security.md)");
+    outcome.add_finding(
+        "anybody who can reach a node can administer the cluster",
+        "enable TLS (docs/operating/security.md)",
+    );
     outcome
 }
 
-fn stolen_key(state: &ClusterState) -> Outcome {
+fn check_stolen_key(state: &ClusterState) -> Outcome {
     let settings = &state.governance.settings;
     let (governors, needed) = (&settings.governors, settings.stolen_keys_needed());
     let keys = if needed == 1 { "1 stolen key".to_owned() } else { format!("{needed} stolen keys") };
     let mut outcome = Outcome::new(format!("an attacker needs {keys} to move others' funds"));
     if !settings.has_governors() {
-        outcome.add(
+        outcome.add_finding(
             "the ledger has no governors, so any node or operator key can change its settings",
             "run `seriatim init DIRECTORY --finish`, or follow docs/runbooks/governors.md",
         );
     } else if governors.required < 2 {
-        outcome.add(
+        outcome.add_finding(
             "a single governor can sign any change",
             "prepare `seriatim admin appoint-governors --required 2` (docs/runbooks/governors.md)",
         );
     }
     if settings.validators.required < 2 {
-        outcome.add(
+        outcome.add_finding(
             "a single node or validator key can certify a forged transaction",
             "run `seriatim admin require-certificates 2`, with --prepare if the ledger has governors",
         );
@@ -186,11 +192,11 @@ fn stolen_key(state: &ClusterState) -> Outcome {
     outcome
 }
 
-fn expiry(health: Option<&wire::HealthDetails>) -> Option<SystemTime> {
+fn certificate_expiry(health: Option<&wire::HealthDetails>) -> Option<SystemTime> {
     Some(UNIX_EPOCH + Duration::from_millis(health?.certificate_expires_ms?))
 }
 
-fn certificates(evidence: &Evidence<'_>) -> Outcome {
+fn check_certificates(evidence: &Evidence<'_>) -> Outcome {
     const RENEWAL_REMEDY: &str =
         "repeat `seriatim init DIRECTORY` and deploy the result, or see docs/operating/security.md";
     let state = evidence.state;
@@ -198,8 +204,10 @@ fn certificates(evidence: &Evidence<'_>) -> Outcome {
     let backups = backups::backup_report(state).map(|it| ("the running backup process".to_owned(), it.health.as_ref()));
     let provers =
         provers::prover_reports(state).filter_map(|(name, it)| Some((format!("running {name}"), it?.health.as_ref())));
-    let running =
-        nodes.chain(backups).chain(provers).filter_map(|(owner, health)| Some((owner, Some(expiry(health)?))));
+    let running = nodes
+        .chain(backups)
+        .chain(provers)
+        .filter_map(|(owner, health)| Some((owner, Some(certificate_expiry(health)?))));
     let all: Vec<(String, Option<SystemTime>)> = running.chain(evidence.certificates.iter().cloned()).collect();
     let owners = |is_affected: &dyn Fn(Option<SystemTime>) -> bool| {
         let affected = all.iter().filter(|(_, expiry)| is_affected(*expiry));
@@ -210,10 +218,13 @@ fn certificates(evidence: &Evidence<'_>) -> Outcome {
         None => "no certificate is in use".to_owned(),
     });
     if let Some(owners) = owners(&|expiry| expiry.is_some_and(|at| at < evidence.now + RENEWAL_PERIOD)) {
-        outcome.add(format!("the certificates of {owners} expire within 30 days, or have expired"), RENEWAL_REMEDY);
+        outcome.add_finding(
+            format!("the certificates of {owners} expire within 30 days, or have expired"),
+            RENEWAL_REMEDY,
+        );
     }
     if let Some(owners) = owners(&|expiry| expiry.is_none()) {
-        outcome.add(
+        outcome.add_finding(
             format!("in the directory, the certificates of {owners} are missing, expired or outdated"),
             RENEWAL_REMEDY,
         );
@@ -221,10 +232,11 @@ fn certificates(evidence: &Evidence<'_>) -> Outcome {
     outcome
 }
 
-fn fault_tolerance(evidence: &Evidence<'_>) -> Outcome {
+fn check_fault_tolerance(evidence: &Evidence<'_>) -> Outcome {
     let state = evidence.state;
     let voters: Vec<_> = state.members.iter().filter(|member| member.is_voter).collect();
-    let (count, ready) = (voters.len(), voters.iter().filter(|member| member.fault().is_none()).count());
+    let (count, ready) =
+        (voters.len(), voters.iter().filter(|member| member.unavailability_reason().is_none()).count());
     let consequence = match ready.checked_sub(count / 2 + 1) {
         None => "which is no majority".to_owned(),
         Some(0) => "and the next failure stops the ledger".to_owned(),
@@ -232,22 +244,25 @@ fn fault_tolerance(evidence: &Evidence<'_>) -> Outcome {
     };
     let mut outcome = Outcome::new(format!("{ready} of {count} voters are ready, {consequence}"));
     for member in voters {
-        if let Some(fault) = member.fault() {
+        if let Some(fault) = member.unavailability_reason() {
             let remedy = match member.status {
                 Ok(_) => "follow the remedy under `health`, and start any unreachable nodes first",
                 Err(_) => "start the node and read its log, or replace it (docs/runbooks/members.md)",
             };
-            outcome.add(format!("node {} {fault}", member.node), remedy);
+            outcome.add_finding(format!("node {} {fault}", member.node), remedy);
         }
     }
-    let wanted = evidence.planned_voters.max(3);
-    if count < wanted {
-        outcome.add(format!("the cluster has only {count} of {wanted} voters"), "add nodes (docs/runbooks/members.md)");
+    let expected_voters = evidence.planned_voters.max(3);
+    if count < expected_voters {
+        outcome.add_finding(
+            format!("the cluster has only {count} of {expected_voters} voters"),
+            "add nodes (docs/runbooks/members.md)",
+        );
     }
     let members = state.members.iter().map(|member| (member.node, member.is_voter)).collect();
-    let steps = member_steps(&state.governance.settings, &members);
+    let steps = membership_commands(&state.governance.settings, &members);
     if !steps.is_empty() && !state.governance.awaits_governors() {
-        outcome.add(
+        outcome.add_finding(
             "the members differ from the voters that the governors approved",
             format!("run {}", steps.join("; ")),
         );
@@ -255,19 +270,22 @@ fn fault_tolerance(evidence: &Evidence<'_>) -> Outcome {
     outcome
 }
 
-fn retention(state: &ClusterState) -> Outcome {
+fn check_retention(state: &ClusterState) -> Outcome {
     if let Some(keep_ms) = state.governance.settings.keep_history_ms {
-        return Outcome::new(format!("history is retained for {}", seconds(Duration::from_millis(keep_ms))));
+        return Outcome::new(format!(
+            "history is retained for {}",
+            format_whole_seconds(Duration::from_millis(keep_ms))
+        ));
     }
     let mut outcome = Outcome::new("history is retained indefinitely");
-    outcome.add(
+    outcome.add_finding(
         "the disks of nodes and provers will eventually fill up",
         "run `seriatim admin keep-history 12h`, with --prepare if the ledger has governors (docs/runbooks/pruning.md)",
     );
     outcome
 }
 
-fn health(state: &ClusterState) -> Outcome {
+fn check_health(state: &ClusterState) -> Outcome {
     let reporting = state.statuses().filter(|status| status.health_details.is_some()).count();
     let mut outcome =
         Outcome::new(format!("read the health conditions of {reporting} of {} nodes", state.members.len()));
@@ -275,14 +293,16 @@ fn health(state: &ClusterState) -> Outcome {
         match &member.status {
             Ok(status) if status.health_details.is_none() => {
                 let problem = format!("node {} runs a release that does not report its conditions", member.node);
-                outcome.add(problem, "upgrade the node (docs/runbooks/upgrades.md)");
+                outcome.add_finding(problem, "upgrade the node (docs/runbooks/upgrades.md)");
             }
             Ok(_) => {}
-            Err(_) => outcome.add(format!("node {} could not be checked", member.node), "start or remove the node"),
+            Err(_) => {
+                outcome.add_finding(format!("node {} could not be checked", member.node), "start or remove the node")
+            }
         }
     }
     if let Some(newest) = state.inactive_protocol() {
-        outcome.add(
+        outcome.add_finding(
             format!("the ledger uses protocol {}, but every node supports {newest}", state.governance.settings.protocol),
             "run `seriatim admin raise-protocol`, with --prepare if the ledger has governors (docs/runbooks/upgrades.md)",
         );
@@ -290,6 +310,6 @@ fn health(state: &ClusterState) -> Outcome {
     outcome
 }
 
-fn seconds(time: Duration) -> humantime::FormattedDuration {
+fn format_whole_seconds(time: Duration) -> humantime::FormattedDuration {
     humantime::format_duration(Duration::from_secs(time.as_secs()))
 }

@@ -28,27 +28,27 @@ pub(super) enum RepositoryInspection {
 pub(super) struct RepositoryReader(Option<(String, PathBuf, StorageSettings)>);
 
 impl RepositoryReader {
-    pub(super) fn of(directory: Option<&DeploymentDirectory>) -> Self {
+    pub(super) fn new(directory: Option<&DeploymentDirectory>) -> Self {
         let access = directory.and_then(DeploymentDirectory::repository_access);
         // a directory or a cloud identity may exist only on the backup host
         Self(access.filter(|(location, key_file, settings)| {
-            Repository::may_be_at(location) && key_file.exists() && !settings.needs_host_identity(location)
+            Repository::may_exist_at(location) && key_file.exists() && !settings.needs_host_identity(location)
         }))
     }
 
     pub(super) async fn read(&mut self) -> RepositoryInspection {
         let Some((location, key_file, settings)) = &self.0 else { return RepositoryInspection::Inaccessible };
-        let silent = |_elapsed| RepositoryFault::StoreUnavailable("no response in time".to_owned());
+        let timed_out = |_elapsed| RepositoryFault::StoreUnavailable("no response in time".to_owned());
         let inspect = async {
             let opened = timeout(OPEN_TIMEOUT, Repository::open_with(location, Some(key_file), settings)).await;
-            let repository = opened.map_err(silent)??.with_retry_timeout(OPEN_TIMEOUT);
-            timeout(LISTING_TIMEOUT, repository.inspect()).await.map_err(silent)?
+            let repository = opened.map_err(timed_out)??.with_retry_timeout(OPEN_TIMEOUT);
+            timeout(LISTING_TIMEOUT, repository.inspect()).await.map_err(timed_out)?
         };
         match Box::pin(inspect).await {
             Ok(report) => RepositoryInspection::Read(report),
-            Err(RepositoryFault::StoreFailed(why) | RepositoryFault::StoreUnavailable(why)) => {
-                let why = client::visible_text(&why);
-                eprintln!("using the backup process's report, because this machine cannot read {location}: {why}");
+            Err(RepositoryFault::StoreFailed(reason) | RepositoryFault::StoreUnavailable(reason)) => {
+                let reason = client::visible_text(&reason);
+                eprintln!("using the backup process's report, because this machine cannot read {location}: {reason}");
                 self.0 = None;
                 RepositoryInspection::Inaccessible
             }

@@ -6,7 +6,7 @@ use ledger::governance::GovernanceStatus;
 use proto::convert::{self, Consistency};
 use proto::{Problem, ProblemKind, wire};
 
-use crate::cli::endpoints::{AdminConnection, Endpoints, LedgerConnection, failed_read};
+use crate::cli::endpoints::{AdminConnection, Endpoints, LedgerConnection, as_read_failure};
 
 #[derive(Debug, Clone)]
 pub(in crate::cli) struct ClusterState {
@@ -24,23 +24,26 @@ pub(in crate::cli) struct MemberState {
 
 impl ClusterState {
     pub(in crate::cli) async fn read(endpoints: &Endpoints) -> Result<Self, Problem> {
-        let ask = |mut admin: AdminConnection| async move { admin.get_cluster_status(wire::GetStatusRequest {}).await };
-        let cluster = endpoints.ask(ask).await.map_err(|problem| match problem.kind == ProblemKind::Unsupported {
-            true => Problem::new(ProblemKind::Unsupported, "the nodes must run release 0.4.0 or later"),
-            false => failed_read(problem),
-        })?;
-        let member = |found: wire::MemberStatus| {
-            let member = found.member.unwrap_or_default();
-            MemberState { node: member.node, is_voter: member.voter, status: found.status.ok_or(found.problem) }
+        let send =
+            |mut admin: AdminConnection| async move { admin.get_cluster_status(wire::GetStatusRequest {}).await };
+        let cluster =
+            endpoints.request(send).await.map_err(|problem| match problem.kind == ProblemKind::Unsupported {
+                true => Problem::new(ProblemKind::Unsupported, "the nodes must run release 0.4.0 or later"),
+                false => as_read_failure(problem),
+            })?;
+        let member = |reported: wire::MemberStatus| {
+            let member = reported.member.unwrap_or_default();
+            MemberState { node: member.node, is_voter: member.voter, status: reported.status.ok_or(reported.problem) }
         };
         let members: Vec<MemberState> = cluster.members.into_iter().map(member).collect();
         // Without a majority, fall back to the contacted node's local copy of the settings.
-        let ready = members.iter().filter(|member| member.is_voter && member.fault().is_none()).count();
+        let ready = members.iter().filter(|member| member.is_voter && member.unavailability_reason().is_none()).count();
         let has_majority = 2 * ready > members.iter().filter(|member| member.is_voter).count();
         let consistency = if has_majority { Consistency::Linearizable } else { Consistency::Local };
         let request = wire::GetGovernanceRequest { first_change: None, consistency: Some(consistency.into()) };
-        let answer = endpoints.ask(|mut ledger: LedgerConnection| async move { ledger.get_governance(request).await });
-        Ok(Self { members, governance: convert::canonical("status", &answer.await?.status)? })
+        let response =
+            endpoints.request(|mut ledger: LedgerConnection| async move { ledger.get_governance(request).await });
+        Ok(Self { members, governance: convert::canonical("status", &response.await?.status)? })
     }
 
     /// The newest protocol version that every member supports, if it is not active yet.
@@ -77,11 +80,11 @@ impl ClusterState {
 impl MemberState {
     /// Returns why the member cannot serve clients, as a phrase such as "is not ready (…)". Returns `None` if the
     /// member is ready.
-    pub(in crate::cli) fn fault(&self) -> Option<String> {
+    pub(in crate::cli) fn unavailability_reason(&self) -> Option<String> {
         match &self.status {
             Ok(status) if status.health == Health::Ready.to_string() => None,
             Ok(status) => Some(format!("is not ready ({})", status.health)),
-            Err(why) => Some(format!("is unreachable ({why})")),
+            Err(reason) => Some(format!("is unreachable ({reason})")),
         }
     }
 }

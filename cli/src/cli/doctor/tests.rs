@@ -50,7 +50,7 @@ fn complete_archive() -> wire::RepositoryReport {
 }
 
 /// A cluster state that passes every check. Its ledger has nine batches, of which three are pruned.
-fn hardened() -> ClusterState {
+fn hardened_cluster() -> ClusterState {
     let key = |number| Party::from_bytes([number; 32]);
     let mut settings = GovernedSettings::ungoverned(&Configuration::genesis(), [1; 16], [], None);
     settings.voters = [(1, key(1)), (2, key(2)), (3, key(3))].into();
@@ -108,37 +108,37 @@ fn evidence(state: &ClusterState) -> Evidence<'_> {
 }
 
 fn checklist(state: &ClusterState, certificates: &[(String, Option<SystemTime>)], accepted: &[Check]) -> Checklist {
-    Checklist::of(&Evidence { certificates, ..evidence(state) }, accepted)
+    Checklist::evaluate(&Evidence { certificates, ..evidence(state) }, accepted)
 }
 
-fn on_every_node(state: &mut ClusterState, change: impl Fn(&mut wire::NodeStatus)) {
+fn edit_every_node(state: &mut ClusterState, change: impl Fn(&mut wire::NodeStatus)) {
     state.members.iter_mut().for_each(|member| change(member.status.as_mut().unwrap()));
 }
 
-fn on_one_node(state: &mut ClusterState) -> &mut wire::NodeStatus {
+fn second_node_mut(state: &mut ClusterState) -> &mut wire::NodeStatus {
     state.members[1].status.as_mut().unwrap()
 }
 
-fn on_the_backup(state: &mut ClusterState, change: impl Fn(&mut wire::BackupReport)) {
-    on_every_node(state, |node| change(node.backup.as_mut().unwrap()));
+fn edit_backup_report(state: &mut ClusterState, change: impl Fn(&mut wire::BackupReport)) {
+    edit_every_node(state, |node| change(node.backup.as_mut().unwrap()));
 }
 
-fn on_the_repository(state: &mut ClusterState, change: impl Fn(&mut wire::RepositoryReport)) {
-    on_the_backup(state, |backup| change(backup.repository.as_mut().unwrap()));
+fn edit_repository_report(state: &mut ClusterState, change: impl Fn(&mut wire::RepositoryReport)) {
+    edit_backup_report(state, |backup| change(backup.repository.as_mut().unwrap()));
 }
 
-fn on_the_prover(state: &mut ClusterState, change: impl Fn(&mut wire::ProverReport)) {
-    on_every_node(state, |node| change(&mut node.prover_reports[0]));
+fn edit_prover_report(state: &mut ClusterState, change: impl Fn(&mut wire::ProverReport)) {
+    edit_every_node(state, |node| change(&mut node.prover_reports[0]));
 }
 
 type Weakness = fn(&mut ClusterState);
 
 fn assert_failing_checks(table: &[(Weakness, &str)]) {
     for (row, (weaken, expected)) in table.iter().enumerate() {
-        let mut state = hardened();
+        let mut state = hardened_cluster();
         weaken(&mut state);
         let checklist = checklist(&state, &[], &[]);
-        assert_eq!(checklist.remaining().join(" "), *expected, "row {row}:\n{}", checklist.text());
+        assert_eq!(checklist.failed_checks().join(" "), *expected, "row {row}:\n{}", checklist.text());
         assert_eq!(checklist.json()["ready"], expected.is_empty());
     }
 }
@@ -147,31 +147,34 @@ fn assert_failing_checks(table: &[(Weakness, &str)]) {
 fn each_weakness_fails_exactly_the_checks_that_cover_it() {
     assert_failing_checks(&[
         (|_| {}, ""),
-        (|it| on_every_node(it, |node| node.health_details = health(&[], None)), "tls"),
+        (|it| edit_every_node(it, |node| node.health_details = health(&[], None)), "tls"),
         (|it| it.governance.settings.governors = Quorum::default(), "stolen-key"),
         (|it| it.governance.settings.governors.required = 1, "stolen-key"),
         (|it| it.governance.settings.validators.required = 1, "stolen-key"),
-        (|it| on_one_node(it).health_details = health(&[], Some(29)), "certificates"),
+        (|it| second_node_mut(it).health_details = health(&[], Some(29)), "certificates"),
         (
-            |it| on_the_backup(it, |backup| backup.health = health(&["certificate_expiring"], Some(3))),
+            |it| edit_backup_report(it, |backup| backup.health = health(&["certificate_expiring"], Some(3))),
             "certificates",
         ),
-        (|it| on_every_node(it, |node| node.backup = None), "backup archive offline-key"),
+        (|it| edit_every_node(it, |node| node.backup = None), "backup archive offline-key"),
         // a node that has just restarted has no report yet
-        (|it| on_one_node(it).backup = None, ""),
-        (|it| on_the_backup(it, |backup| backup.age_ms = 31_000), "backup archive offline-key"),
-        (|it| on_the_backup(it, |backup| backup.health = None), "backup"),
-        (|it| on_the_backup(it, |backup| backup.health = health(&["repository_failed"], Some(300))), "backup"),
+        (|it| second_node_mut(it).backup = None, ""),
+        (|it| edit_backup_report(it, |backup| backup.age_ms = 31_000), "backup archive offline-key"),
+        (|it| edit_backup_report(it, |backup| backup.health = None), "backup"),
+        (
+            |it| edit_backup_report(it, |backup| backup.health = health(&["repository_failed"], Some(300))),
+            "backup",
+        ),
         (|it| it.governance.settings.provers.keys.clear(), "attestation prover-recovery"),
-        (|it| on_every_node(it, |node| node.proofs = None), "attestation"),
-        (|it| on_every_node(it, |node| node.unattested_age_ms = 61_000), "attestation"),
-        (|it| on_one_node(it).health_details = health(&["proof_inconclusive"], Some(300)), "attestation"),
-        (|it| on_one_node(it).health_details = health(&["proof_refuted"], Some(300)), "health"),
-        (|it| on_one_node(it).health_details = health(&["added_by_a_later_release"], Some(300)), "health"),
-        (|it| on_one_node(it).health_details = None, "health"),
-        (|it| on_every_node(it, |node| node.protocol_newest = 11), "health"),
-        (|it| on_one_node(it).protocol_newest = 11, ""),
-        (|it| on_one_node(it).health = "no leader".to_owned(), "fault-tolerance"),
+        (|it| edit_every_node(it, |node| node.proofs = None), "attestation"),
+        (|it| edit_every_node(it, |node| node.unattested_age_ms = 61_000), "attestation"),
+        (|it| second_node_mut(it).health_details = health(&["proof_inconclusive"], Some(300)), "attestation"),
+        (|it| second_node_mut(it).health_details = health(&["proof_refuted"], Some(300)), "health"),
+        (|it| second_node_mut(it).health_details = health(&["added_by_a_later_release"], Some(300)), "health"),
+        (|it| second_node_mut(it).health_details = None, "health"),
+        (|it| edit_every_node(it, |node| node.protocol_newest = 11), "health"),
+        (|it| second_node_mut(it).protocol_newest = 11, ""),
+        (|it| second_node_mut(it).health = "no leader".to_owned(), "fault-tolerance"),
         (|it| it.members[2].status = Err("connection refused".to_owned()), "fault-tolerance health"),
         (|it| it.members[2].is_voter = false, "fault-tolerance"),
         (|it| it.governance.settings.keep_history_ms = None, "retention"),
@@ -179,39 +182,42 @@ fn each_weakness_fails_exactly_the_checks_that_cover_it() {
 }
 
 #[test]
-fn whatever_would_prevent_a_restore_or_an_audit_is_a_finding() {
+fn conditions_that_prevent_a_restore_or_an_audit_are_findings() {
     assert_failing_checks(&[
-        (|it| on_the_backup(it, |backup| backup.repository = None), "backup archive offline-key"),
-        (|it| on_the_repository(it, |found| found.snapshot_batch = None), "backup"),
-        (|it| on_the_repository(it, |found| found.log = batches(&[(1, 6), (8, 9)])), "backup"),
-        (|it| on_the_repository(it, |found| found.log = batches(&[(1, 8)])), "backup"),
-        (|it| on_the_repository(it, |found| found.log = batches(&[(2, 9)])), "archive"),
-        (|it| on_the_repository(it, |found| found.log = batches(&[(1, 2), (4, 9)])), "archive"),
+        (|it| edit_backup_report(it, |backup| backup.repository = None), "backup archive offline-key"),
+        (|it| edit_repository_report(it, |report| report.snapshot_batch = None), "backup"),
+        (|it| edit_repository_report(it, |report| report.log = batches(&[(1, 6), (8, 9)])), "backup"),
+        (|it| edit_repository_report(it, |report| report.log = batches(&[(1, 8)])), "backup"),
+        (|it| edit_repository_report(it, |report| report.log = batches(&[(2, 9)])), "archive"),
+        (|it| edit_repository_report(it, |report| report.log = batches(&[(1, 2), (4, 9)])), "archive"),
         // the nodes and the snapshot still have these batches
-        (|it| on_the_repository(it, |found| found.log = batches(&[(1, 3), (7, 9)])), ""),
-        (|it| on_the_repository(it, |found| found.is_archive = false), "archive"),
+        (|it| edit_repository_report(it, |report| report.log = batches(&[(1, 3), (7, 9)])), ""),
+        (|it| edit_repository_report(it, |report| report.is_archive = false), "archive"),
         (|it| it.governance.settings.waits_for_archive = false, "archive"),
-        (|it| on_one_node(it).health_details = health(&["archive_overdue"], Some(300)), "archive"),
-        (|it| on_one_node(it).health_details = health(&["proof_gap"], Some(300)), "attestation"),
-        (|it| on_every_node(it, |node| node.coverage = Some(wire::Coverage::default())), "attestation"),
+        (|it| second_node_mut(it).health_details = health(&["archive_overdue"], Some(300)), "archive"),
+        (|it| second_node_mut(it).health_details = health(&["proof_gap"], Some(300)), "attestation"),
+        (|it| edit_every_node(it, |node| node.coverage = Some(wire::Coverage::default())), "attestation"),
     ]);
 }
 
 #[test]
 fn every_prover_has_to_be_healthy_and_recoverable() {
     assert_failing_checks(&[
-        (|it| on_the_prover(it, |prover| prover.health = health(&["prover_stuck"], Some(300))), "attestation"),
-        (|it| on_the_prover(it, |prover| prover.health = health(&[], Some(29))), "certificates"),
-        (|it| on_the_prover(it, |prover| prover.age_ms = 11_000), "attestation prover-recovery"),
-        (|it| on_one_node(it).prover_reports[0].age_ms = 11_000, ""),
-        (|it| it.governance.settings.provers.keys.extend([Party::from_bytes([8; 32])]), "attestation"),
-        (|it| on_the_prover(it, |prover| prover.can_replay_archive = false), "prover-recovery"),
         (
-            |it| on_the_prover(it, |prover| (prover.can_replay_archive, prover.reachable_peers) = (false, 1)),
+            |it| edit_prover_report(it, |prover| prover.health = health(&["prover_stuck"], Some(300))),
+            "attestation",
+        ),
+        (|it| edit_prover_report(it, |prover| prover.health = health(&[], Some(29))), "certificates"),
+        (|it| edit_prover_report(it, |prover| prover.age_ms = 11_000), "attestation prover-recovery"),
+        (|it| second_node_mut(it).prover_reports[0].age_ms = 11_000, ""),
+        (|it| it.governance.settings.provers.keys.extend([Party::from_bytes([8; 32])]), "attestation"),
+        (|it| edit_prover_report(it, |prover| prover.can_replay_archive = false), "prover-recovery"),
+        (
+            |it| edit_prover_report(it, |prover| (prover.can_replay_archive, prover.reachable_peers) = (false, 1)),
             "",
         ),
         (
-            |it| on_the_prover(it, |prover| prover.recovery_problems.push("no peer".to_owned())),
+            |it| edit_prover_report(it, |prover| prover.recovery_problems.push("no peer".to_owned())),
             "prover-recovery",
         ),
     ]);
@@ -219,13 +225,13 @@ fn every_prover_has_to_be_healthy_and_recoverable() {
 
 #[test]
 fn a_ledger_needs_no_archive_only_if_it_has_never_pruned() {
-    let mut state = hardened();
+    let mut state = hardened_cluster();
     state.governance.settings.keep_history_ms = None;
-    on_the_repository(&mut state, |found| found.is_archive = false);
-    on_the_prover(&mut state, |prover| prover.can_replay_archive = false);
-    assert_eq!(checklist(&state, &[], &[]).remaining(), ["retention", "archive", "prover-recovery"]);
-    on_every_node(&mut state, |node| node.earliest_evidence_batch = 1);
-    assert_eq!(checklist(&state, &[], &[]).remaining(), ["retention"]);
+    edit_repository_report(&mut state, |report| report.is_archive = false);
+    edit_prover_report(&mut state, |prover| prover.can_replay_archive = false);
+    assert_eq!(checklist(&state, &[], &[]).failed_checks(), ["retention", "archive", "prover-recovery"]);
+    edit_every_node(&mut state, |node| node.earliest_evidence_batch = 1);
+    assert_eq!(checklist(&state, &[], &[]).failed_checks(), ["retention"]);
 }
 
 #[test]
@@ -239,7 +245,9 @@ fn the_repository_itself_overrides_the_report_of_the_backup_process() {
         (RepositoryInspection::Unusable("deleted".to_owned()), "backup archive offline-key"),
     ] {
         assert_eq!(
-            Checklist::of(&Evidence { repository, ..evidence(&hardened()) }, &[]).remaining().join(" "),
+            Checklist::evaluate(&Evidence { repository, ..evidence(&hardened_cluster()) }, &[])
+                .failed_checks()
+                .join(" "),
             *expected
         );
     }
@@ -247,16 +255,16 @@ fn the_repository_itself_overrides_the_report_of_the_backup_process() {
 
 #[test]
 fn the_offline_key_passes_only_if_it_was_read_and_opens_the_repository() {
-    let (directory, mut state) = (tempfile::tempdir().unwrap(), hardened());
+    let (directory, mut state) = (tempfile::tempdir().unwrap(), hardened_cluster());
     let [right, wrong, missing] = ["right", "wrong", "missing"].map(|name| directory.path().join(name));
     tls::write_seed(&right, &[1; 32]).unwrap();
     tls::write_seed(&wrong, &[2; 32]).unwrap();
-    on_the_repository(&mut state, |found| found.key_check = key_check(Some(&right)));
+    edit_repository_report(&mut state, |report| report.key_check = key_check(Some(&right)));
     for (offline_key, expected) in
         [(Some(&*right), ""), (Some(&*wrong), "offline-key"), (Some(&*missing), "offline-key"), (None, "offline-key")]
     {
-        let checklist = Checklist::of(&Evidence { offline_key, ..evidence(&state) }, &[]);
-        assert_eq!(checklist.remaining().join(" "), expected, "{}", checklist.text());
+        let checklist = Checklist::evaluate(&Evidence { offline_key, ..evidence(&state) }, &[]);
+        assert_eq!(checklist.failed_checks().join(" "), expected, "{}", checklist.text());
     }
 }
 
@@ -264,17 +272,18 @@ fn the_offline_key_passes_only_if_it_was_read_and_opens_the_repository() {
 fn a_local_certificate_that_expires_soon_or_is_unusable_is_named() {
     let in_days = |days| Some(UNIX_EPOCH + Duration::from_millis(NOW_MS + days * DAY_MS));
     let certificates = [("prover", in_days(29)), ("desk", in_days(31)), ("validator", None)];
-    let text = checklist(&hardened(), &certificates.map(|(name, expiry)| (name.to_owned(), expiry)), &[]).text();
+    let text =
+        checklist(&hardened_cluster(), &certificates.map(|(name, expiry)| (name.to_owned(), expiry)), &[]).text();
     assert!(text.contains("of prover expire") && text.contains("of validator are missing"), "{text}");
 }
 
 #[test]
 fn an_accepted_finding_is_still_shown_and_hides_no_other() {
-    let mut state = hardened();
-    on_every_node(&mut state, |node| node.backup = None);
+    let mut state = hardened_cluster();
+    edit_every_node(&mut state, |node| node.backup = None);
     let accepted = checklist(&state, &[], &[Check::Backup]);
-    assert!(accepted.remaining().is_empty());
+    assert!(accepted.failed_checks().is_empty());
     assert!(accepted.text().contains("ACCEPTED  backup") && accepted.text().contains("What to do: start"));
     state.governance.settings.validators.required = 1;
-    assert_eq!(checklist(&state, &[], &[Check::Backup]).remaining(), ["stolen-key"]);
+    assert_eq!(checklist(&state, &[], &[Check::Backup]).failed_checks(), ["stolen-key"]);
 }

@@ -10,7 +10,7 @@ const CONTAINER_STORAGE_FILE: &str = "container-storage.env";
 
 pub(super) fn write(directory: &DeploymentDirectory, storage: &DeploymentStorage) -> anyhow::Result<()> {
     let deployment = &directory.deployment;
-    directory.write(&format!("secrets/{CONTAINER_STORAGE_FILE}"), &storage.text("/keys"))?;
+    directory.write(&format!("secrets/{CONTAINER_STORAGE_FILE}"), &storage.to_env_file("/keys"))?;
     // the provers mount the backup process's volume beside their own
     let archive = deployment.repository().filter(|_| deployment.has_archive());
     let archive =
@@ -20,7 +20,7 @@ pub(super) fn write(directory: &DeploymentDirectory, storage: &DeploymentStorage
         ("COMPOSE_PROJECT_NAME", Some(deployment.ledger.clone())),
         ("COMPOSE_PATH_SEPARATOR", Some(":".to_owned())),
         ("COMPOSE_FILE", Some(compose_files(deployment).join(":"))),
-        ("SERIATIM_INIT_DIR", Some(directory.quoted(""))),
+        ("SERIATIM_INIT_DIR", Some(directory.quoted_path(""))),
         ("SERIATIM_CLUSTER", Some(deployment.ledger.clone())),
         ("SERIATIM_INITIALIZE", Some(deployment.initialize_until.is_some().to_string())),
         ("SERIATIM_INITIALIZE_UNTIL", deployment.initialize_until.clone()),
@@ -41,15 +41,15 @@ pub(super) fn write(directory: &DeploymentDirectory, storage: &DeploymentStorage
 }
 
 fn compose_files(deployment: &Deployment) -> Vec<&'static str> {
-    let (tls, five, backups) = (deployment.tls, deployment.node_ids.len() == 5, deployment.backups.is_some());
+    let (tls, has_five_nodes, backups) = (deployment.tls, deployment.node_ids.len() == 5, deployment.backups.is_some());
     let files = [
         ("docker-compose.yml", true),
         ("tls.yml", tls),
-        ("five.yml", five),
-        ("five-tls.yml", five && tls),
+        ("five.yml", has_five_nodes),
+        ("five-tls.yml", has_five_nodes && tls),
         ("init.yml", true),
         ("init-tls.yml", tls),
-        ("five-init-tls.yml", five && tls),
+        ("five-init-tls.yml", has_five_nodes && tls),
         ("backups.yml", backups),
         ("backups-tls.yml", backups && tls),
         ("archive.yml", deployment.has_archive()),
@@ -60,6 +60,6 @@ fn compose_files(deployment: &Deployment) -> Vec<&'static str> {
     files.into_iter().filter_map(|(file, is_used)| is_used.then_some(file)).collect()
 }
 
-pub(super) fn commands(directory: &DeploymentDirectory) -> Vec<String> {
-    vec![format!("docker compose --env-file {} up --detach", directory.quoted(ENV_FILE))]
+pub(super) fn deploy_commands(directory: &DeploymentDirectory) -> Vec<String> {
+    vec![format!("docker compose --env-file {} up --detach", directory.quoted_path(ENV_FILE))]
 }

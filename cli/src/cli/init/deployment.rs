@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use tls::{Files, OwnFiles};
 
 use super::storage::DeploymentStorage;
-use crate::cli::backups::log_retention;
+use crate::cli::backups::parse_log_retention;
 use crate::cli::doctor::Check;
 use crate::cli::endpoints::Endpoints;
 use crate::cli::governor_key::GovernorKey;
@@ -111,13 +111,13 @@ impl Deployment {
         // the ledger's name ends with a suffix of 13 characters
         for (option, label, length) in [("--name", &self.ledger, 50), ("--namespace", &self.namespace, 63)] {
             ensure!(
-                is_label(label),
+                is_dns_label(label),
                 "{option} must start with a letter, not end with a hyphen, and have only a-z, 0-9 and hyphens, at most {length}"
             );
         }
         for endpoint in &self.endpoints {
             ensure!(
-                has_only(endpoint, "-_./:[]") && parsers::address(endpoint).is_ok(),
+                is_alphanumeric_with(endpoint, "-_./:[]") && parsers::address(endpoint).is_ok(),
                 "{endpoint:?} in `endpoints` is not an address: write HOST:PORT"
             );
         }
@@ -129,13 +129,13 @@ impl Deployment {
         self.validate_nodes()?;
         self.validate_backups()?;
         self.governors()?;
-        self.keep_history()?;
+        self.history_retention()?;
         ensure!((1..=2).contains(&self.certificates_required), "certificates-required must be 1 or 2");
         ensure!(self.tls || !self.private, "a private ledger needs TLS: omit --private or --no-tls");
         let is_package = self.platform == Platform::Package;
         ensure!(self.prover || is_package, "Compose and the chart always run a prover: omit --no-prover");
         ensure!(self.image.is_none() || !is_package, "the package uses no image: omit --image");
-        let is_image = |image: &String| has_only(image, "-_./:@");
+        let is_image = |image: &String| is_alphanumeric_with(image, "-_./:@");
         ensure!(self.image.iter().all(is_image), "--image must look like registry.example.com/seriatim:0.5.0");
         Ok(())
     }
@@ -158,7 +158,8 @@ impl Deployment {
             );
         }
         for name in hosts.iter().chain(&self.extra_names) {
-            let is_valid = has_only(name, "-.") && name.starts_with(|first: char| first.is_ascii_alphanumeric());
+            let is_valid =
+                is_alphanumeric_with(name, "-.") && name.starts_with(|first: char| first.is_ascii_alphanumeric());
             ensure!(is_valid, "{name:?} is not a host name or an IPv4 address: specify it without a user or port");
             ensure!(
                 name.len() <= 253 && name.split('.').all(|label| label.len() <= 63),
@@ -169,8 +170,8 @@ impl Deployment {
     }
 
     fn validate_backups(&self) -> anyhow::Result<()> {
-        if let Some(Err(why)) = self.keep_log.as_deref().map(log_retention) {
-            bail!("--keep-log is invalid: {why}");
+        if let Some(Err(reason)) = self.keep_log.as_deref().map(parse_log_retention) {
+            bail!("--keep-log is invalid: {reason}");
         }
         if let Some(previous) = &self.continue_from {
             ensure!(self.keep_log.is_some(), "a copied log would expire with the snapshots: add --keep-log forever");
@@ -188,13 +189,13 @@ impl Deployment {
             Platform::Compose | Platform::Helm => {
                 let suffix = location.strip_prefix(VOLUME_LOCATION);
                 (
-                    suffix.is_some_and(|it| it.is_empty() || (it.starts_with('-') && has_only(it, "-"))),
+                    suffix.is_some_and(|it| it.is_empty() || (it.starts_with('-') && is_alphanumeric_with(it, "-"))),
                     "`volume`, or `volume-2` for a second repository",
                 )
             }
         };
         ensure!(
-            (is_remote || is_local) && has_only(location, "-_./:"),
+            (is_remote || is_local) && is_alphanumeric_with(location, "-_./:"),
             "{option} must be s3://BUCKET/PATH, gs://BUCKET/PATH, az://CONTAINER/PATH or {local}, without spaces or \
              credentials"
         );
@@ -224,7 +225,7 @@ impl Deployment {
     }
 
     /// Parses the retention period of history. Returns `None` if history is never pruned.
-    pub(in crate::cli) fn keep_history(&self) -> anyhow::Result<Option<Duration>> {
+    pub(in crate::cli) fn history_retention(&self) -> anyhow::Result<Option<Duration>> {
         if self.keep_history == RETAIN_EVERYTHING {
             return Ok(None);
         }
@@ -232,7 +233,7 @@ impl Deployment {
         let time =
             humantime::parse_duration(&self.keep_history).ok().filter(|_| !self.keep_history.ends_with(['m', 'M']));
         let shortest = Duration::from_millis(KEEP_HISTORY_MS_MIN);
-        let time = time.filter(|time| *time >= shortest && parsers::bounded(*time).is_ok());
+        let time = time.filter(|time| *time >= shortest && parsers::check_duration_limit(*time).is_ok());
         time.with_context(|| format!("--keep-history must be a duration such as 12h or 30days (not `m`: write min or month), from {shortest:?} to a million years, or `everything`")).map(Some)
     }
 
@@ -258,7 +259,7 @@ impl Deployment {
 
     /// The repository's location as the backup process sees it.
     pub(super) fn repository(&self) -> Option<String> {
-        self.backups.as_deref().map(mounted)
+        self.backups.as_deref().map(mounted_location)
     }
 
     /// The repository's location, if it is in object storage.
@@ -268,7 +269,7 @@ impl Deployment {
 
     /// The previous repository's location as the backup process sees it.
     pub(super) fn previous_repository(&self) -> Option<String> {
-        self.continue_from.as_deref().map(mounted)
+        self.continue_from.as_deref().map(mounted_location)
     }
 
     /// Whether the repository is the ledger's archive, for which pruning waits.
@@ -304,7 +305,7 @@ impl Deployment {
 
     /// Whether `self` and `other` differ in settings that are stored on the ledger, and that rewriting files therefore
     /// cannot change.
-    pub(super) fn has_other_ledger_settings(&self, other: &Self) -> bool {
+    pub(super) fn differs_in_ledger_settings(&self, other: &Self) -> bool {
         let stored = |it: &Self| {
             let quorums = (it.governors.clone(), it.governors_required, it.certificates_required, it.second_prover);
             (quorums, it.private, it.keep_history.clone(), it.has_archive())
@@ -313,9 +314,10 @@ impl Deployment {
     }
 
     /// Each protection that the operator has declined, with the check that reports it and the consequence.
-    fn declined(&self) -> Vec<(Check, &'static str)> {
-        let one_key = self.governors.is_empty() || self.certificates_required < 2;
-        let log_expires = matches!(self.keep_log.as_deref().map(log_retention), Some(Ok(LogRetention::Period(_))));
+    fn declined_protections(&self) -> Vec<(Check, &'static str)> {
+        let one_key_suffices = self.governors.is_empty() || self.certificates_required < 2;
+        let log_expires =
+            matches!(self.keep_log.as_deref().map(parse_log_retention), Some(Ok(LogRetention::Period(_))));
         let all = [
             (
                 log_expires,
@@ -323,7 +325,7 @@ impl Deployment {
                 "once the first batches have left the archive, an audit must trust a checkpoint",
             ),
             (!self.tls, Check::Tls, "without TLS, anybody who can reach a node can administer the cluster"),
-            (one_key, Check::StolenKey, "one stolen key is enough to move anybody's funds"),
+            (one_key_suffices, Check::StolenKey, "one stolen key is enough to move anybody's funds"),
             (!self.prover, Check::Attestation, "without a prover, no batch is attested"),
             (self.backups.is_none(), Check::Backup, "without backups, losing most nodes' disks loses the ledger"),
             (
@@ -332,12 +334,12 @@ impl Deployment {
                 "history is never pruned, so the disks will fill up",
             ),
         ];
-        all.into_iter().filter_map(|(is_declined, check, why)| is_declined.then_some((check, why))).collect()
+        all.into_iter().filter_map(|(is_declined, check, reason)| is_declined.then_some((check, reason))).collect()
     }
 
     /// The checks that the operator has accepted, directly or by declining a protection.
-    pub(in crate::cli) fn accepted(&self) -> impl Iterator<Item = Check> {
-        self.declined().into_iter().map(|(check, _)| check).chain(self.accept.clone())
+    pub(in crate::cli) fn accepted_checks(&self) -> impl Iterator<Item = Check> {
+        self.declined_protections().into_iter().map(|(check, _)| check).chain(self.accept.clone())
     }
 
     pub(super) fn warnings(&self) -> Vec<&'static str> {
@@ -351,12 +353,12 @@ impl Deployment {
             ),
             (self.provers().len() == 1, "attestation depends on a single prover: pass --second-prover"),
         ];
-        let risks = risks.into_iter().filter_map(|(applies, why)| applies.then_some(why));
-        self.declined().into_iter().map(|(_, why)| why).chain(risks).collect()
+        let risks = risks.into_iter().filter_map(|(applies, reason)| applies.then_some(reason));
+        self.declined_protections().into_iter().map(|(_, reason)| reason).chain(risks).collect()
     }
 
     pub(super) fn summary(&self) -> Vec<(&'static str, String)> {
-        let yes = |holds: bool| if holds { "yes" } else { "no" }.to_owned();
+        let yes_or_no = |holds: bool| if holds { "yes" } else { "no" }.to_owned();
         let ids: Vec<String> = self.node_ids.iter().map(u64::to_string).collect();
         let governors = match self.governors.len() {
             0 => "none".to_owned(),
@@ -369,12 +371,12 @@ impl Deployment {
         };
         let mut rows = vec![
             ("node ids", ids.join(", ")),
-            ("TLS", yes(self.tls)),
+            ("TLS", yes_or_no(self.tls)),
             ("governors", governors),
             ("validator certificates", self.certificates_required.to_string()),
             ("provers", provers),
             ("backups", self.backups.clone().unwrap_or_else(|| "none".to_owned())),
-            ("private", yes(self.private)),
+            ("private", yes_or_no(self.private)),
         ];
         rows.extend(self.continue_from.clone().map(|previous| ("archive continued from", previous)));
         rows.extend(self.initialize_until.clone().filter(|_| !self.is_formed).map(|until| ("start it before", until)));
@@ -382,20 +384,20 @@ impl Deployment {
     }
 }
 
-fn mounted(location: &str) -> String {
+fn mounted_location(location: &str) -> String {
     location
         .strip_prefix(VOLUME_LOCATION)
         .map_or(location.to_owned(), |rest| format!("/var/lib/seriatim/repository{rest}"))
 }
 
-fn has_only(text: &str, punctuation: &str) -> bool {
+fn is_alphanumeric_with(text: &str, punctuation: &str) -> bool {
     !text.is_empty() && text.chars().all(|it| it.is_ascii_alphanumeric() || punctuation.contains(it))
 }
 
 /// Whether Compose and Kubernetes accept the text as a name.
-fn is_label(text: &str) -> bool {
+fn is_dns_label(text: &str) -> bool {
     let is_lower_case = !text.contains(|it: char| it.is_ascii_uppercase());
-    has_only(text, "-")
+    is_alphanumeric_with(text, "-")
         && is_lower_case
         && text.starts_with(char::is_alphabetic)
         && !text.ends_with('-')
@@ -418,31 +420,31 @@ impl DeploymentDirectory {
         let Some(deployment) = Deployment::read(path)? else {
             bail!("{} has no {DEPLOYMENT_FILE}: specify the directory that `seriatim init` wrote", path.display());
         };
-        Ok(Self { root: absolute(path)?, deployment })
+        Ok(Self { root: checked_absolute_path(path)?, deployment })
     }
 
     pub(super) fn create(path: &Path, deployment: Deployment, is_new: bool) -> anyhow::Result<Self> {
-        let directory = Self { root: absolute(path)?, deployment };
+        let directory = Self { root: checked_absolute_path(path)?, deployment };
         if is_new {
             fs::create_dir_all(path).with_context(|| format!("creating {}", path.display()))?;
             // These are the only entries that an interrupted first run can leave behind.
-            let own = [".gitignore", "offline", "secrets", CA_CERTIFICATE];
+            let allowed_entries = [".gitignore", "offline", "secrets", CA_CERTIFICATE];
             for entry in fs::read_dir(path)? {
                 let name = entry?.file_name();
                 ensure!(
-                    own.iter().any(|own| name == *own),
+                    allowed_entries.iter().any(|allowed_entries| name == *allowed_entries),
                     "{} already contains {}, but no {DEPLOYMENT_FILE}: specify a new or empty directory",
                     path.display(),
                     name.display()
                 );
             }
-            directory.protect()?;
+            directory.restrict_access()?;
         }
         Ok(directory)
     }
 
     /// Hides the directory from other users and from Git.
-    pub(super) fn protect(&self) -> anyhow::Result<()> {
+    pub(super) fn restrict_access(&self) -> anyhow::Result<()> {
         fs::set_permissions(&self.root, fs::Permissions::from_mode(0o700))?;
         self.write(".gitignore", "*\n")
     }
@@ -453,7 +455,7 @@ impl DeploymentDirectory {
     }
 
     /// Returns [`Self::path`] quoted for use in a shell command or an environment file.
-    pub(in crate::cli) fn quoted(&self, name: &str) -> String {
+    pub(in crate::cli) fn quoted_path(&self, name: &str) -> String {
         super::settings_file::quoted(&self.path(name).to_string_lossy())
     }
 
@@ -477,9 +479,9 @@ impl DeploymentDirectory {
     }
 
     /// Returns the deployment's endpoints and operator certificate, unless the command line overrides them.
-    pub(in crate::cli) fn endpoints(&self, given: Endpoints) -> Endpoints {
+    pub(in crate::cli) fn endpoints(&self, overrides: Endpoints) -> Endpoints {
         let tls = self.deployment.tls.then(|| self.tls_files("operator"));
-        given.or_deployed(&self.deployment.ledger, self.deployment.operator_endpoints(), tls)
+        overrides.with_deployment_defaults(&self.deployment.ledger, self.deployment.operator_endpoints(), tls)
     }
 
     /// Where the offline copy of the backup key is, until the operator moves it.
@@ -514,7 +516,7 @@ impl DeploymentDirectory {
     }
 }
 
-fn absolute(path: &Path) -> anyhow::Result<PathBuf> {
+fn checked_absolute_path(path: &Path) -> anyhow::Result<PathBuf> {
     let root: PathBuf = std::path::absolute(path)?.components().collect();
     let is_usable = root.to_str().is_some_and(|text| !text.contains(|it: char| it.is_control() || "':".contains(it)));
     ensure!(

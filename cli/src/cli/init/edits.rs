@@ -17,12 +17,12 @@ const HEADER: &str = "# Written by `seriatim init`. After you edit this file, re
 /// holds no deployment.
 pub(super) fn read(directory: &Path) -> anyhow::Result<Option<(Deployment, Deployment)>> {
     let Some(edited) = parse(&directory.join(DEPLOYMENT_FILE))? else { return Ok(None) };
-    let applied = parse(&directory.join(APPLIED_FILE))?.unwrap_or_else(|| inferred(directory, &edited));
+    let applied = parse(&directory.join(APPLIED_FILE))?.unwrap_or_else(|| infer_applied(directory, &edited));
     let checked = DeploymentOptions::apply_edits(&applied, edited).and_then(|it| it.validate().map(|()| it));
-    Ok(Some((applied, checked.with_context(|| invalid(&directory.join(DEPLOYMENT_FILE)))?)))
+    Ok(Some((applied, checked.with_context(|| invalid_file_message(&directory.join(DEPLOYMENT_FILE)))?)))
 }
 
-fn invalid(path: &Path) -> String {
+fn invalid_file_message(path: &Path) -> String {
     format!("{} is invalid: correct it, or use the release that wrote it", path.display())
 }
 
@@ -31,13 +31,13 @@ fn parse(path: &Path) -> anyhow::Result<Option<Deployment>> {
         Err(fault) if fault.kind() == ErrorKind::NotFound => Ok(None),
         text => toml::from_str(&text.with_context(|| format!("reading {}", path.display()))?)
             .map(Some)
-            .with_context(|| invalid(path)),
+            .with_context(|| invalid_file_message(path)),
     }
 }
 
 /// Infers the last applied deployment for a directory of release 0.4.0, which wrote no `applied.toml`. The generated
 /// files reveal the immutable settings.
-fn inferred(directory: &Path, edited: &Deployment) -> Deployment {
+fn infer_applied(directory: &Path, edited: &Deployment) -> Deployment {
     let Ok(variables) = seams::files::read_text(&directory.join("operator.env")) else { return edited.clone() };
     let ledger = variables.lines().find_map(|line| line.strip_prefix("export SERIATIM_LEDGER="));
     let files = [(Platform::Compose, "compose.env"), (Platform::Helm, "values.yaml"), (Platform::Package, "hosts")];
@@ -52,7 +52,7 @@ fn inferred(directory: &Path, edited: &Deployment) -> Deployment {
 
 impl DeploymentDirectory {
     pub(super) fn save(&self) -> anyhow::Result<()> {
-        self.save_with(&self.deployment)
+        self.save_with_applied(&self.deployment)
     }
 
     /// Records that the cluster exists, without marking the operator's pending edits as applied.
@@ -60,13 +60,13 @@ impl DeploymentDirectory {
         self.deployment.is_formed = true;
         let applied = read(&self.path(""))?.map_or_else(|| self.deployment.clone(), |(applied, _)| applied);
         let Deployment { founders, initialize_until, .. } = self.deployment.clone();
-        self.save_with(&Deployment { is_formed: true, founders, initialize_until, ..applied })
+        self.save_with_applied(&Deployment { is_formed: true, founders, initialize_until, ..applied })
     }
 
-    fn save_with(&self, applied: &Deployment) -> anyhow::Result<()> {
+    fn save_with_applied(&self, applied: &Deployment) -> anyhow::Result<()> {
         let new = toml::to_string(&self.deployment)?;
         let text = if self.path(DEPLOYMENT_FILE).exists() {
-            merged(&self.read(DEPLOYMENT_FILE)?, &new)?
+            merge_toml(&self.read(DEPLOYMENT_FILE)?, &new)?
         } else {
             format!("{HEADER}{new}")
         };
@@ -76,7 +76,7 @@ impl DeploymentDirectory {
 }
 
 /// Merges the values of the TOML text `new` into `old`, preserving all comments and the formatting of unchanged values.
-fn merged(old: &str, new: &str) -> anyhow::Result<String> {
+fn merge_toml(old: &str, new: &str) -> anyhow::Result<String> {
     let (before, after): (toml::Table, toml::Table) = (old.parse()?, new.parse()?);
     let (mut file, values): (DocumentMut, DocumentMut) = (old.parse()?, new.parse()?);
     file.retain(|name, item| after.contains_key(name) || item.as_bool() == Some(false));

@@ -17,9 +17,11 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::deployment::{DeploymentDirectory, Platform, VALIDATOR_KEY};
-use crate::cli::admin::{AppointmentStatus, appoint, certifiers, configure_provers, configure_validators};
+use crate::cli::admin::{
+    AppointmentStatus, appoint, configure_provers, configure_validators, count_available_validators,
+};
 use crate::cli::doctor::{self, ClusterState};
-use crate::cli::endpoints::{AdminConnection, Endpoints, WAIT_MESSAGE_DELAY, failed};
+use crate::cli::endpoints::{AdminConnection, Endpoints, WAIT_MESSAGE_DELAY, command_error};
 
 const CHANGE_FILE: &str = "appoint.txt";
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
@@ -28,11 +30,11 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) async fn run(
     mut directory: DeploymentDirectory,
-    given: Endpoints,
+    overrides: Endpoints,
     timeout: Duration,
     as_json: bool,
 ) -> anyhow::Result<ExitCode> {
-    let endpoints = directory.endpoints(given);
+    let endpoints = directory.endpoints(overrides);
     let setup =
         ClusterSetup { directory: &directory, endpoints: &endpoints, deadline: Instant::now() + timeout, as_json };
     let state = setup.wait_for(|state| setup.missing_voters(state)).await?;
@@ -55,10 +57,10 @@ pub(super) async fn run(
         directory.mark_formed()?;
     }
     let AppointmentStatus::AwaitingSignatures { missing, fingerprint } = appointment else {
-        return doctor::examine(&endpoints, Some(&directory), &[], timeout.min(CHECK_TIMEOUT), as_json).await;
+        return doctor::run_checks(&endpoints, Some(&directory), &[], timeout.min(CHECK_TIMEOUT), as_json).await;
     };
-    let sign = format!("seriatim admin sign {} --key-file GOVERNOR.key", directory.quoted(CHANGE_FILE));
-    let repeat = format!("seriatim init {} --finish", directory.quoted(""));
+    let sign = format!("seriatim admin sign {} --key-file GOVERNOR.key", directory.quoted_path(CHANGE_FILE));
+    let repeat = format!("seriatim init {} --finish", directory.quoted_path(""));
     if as_json {
         let file = directory.path(CHANGE_FILE);
         let waiting = json!({
@@ -86,19 +88,19 @@ struct ClusterSetup<'a> {
 
 impl ClusterSetup<'_> {
     /// Polls the cluster's state until `reason_to_wait` returns `None`.
-    async fn wait_for(&self, obstacle: impl Fn(&ClusterState) -> Option<String>) -> anyhow::Result<ClusterState> {
-        let (started, mut reported) = (Instant::now(), String::new());
+    async fn wait_for(&self, reason_to_wait: impl Fn(&ClusterState) -> Option<String>) -> anyhow::Result<ClusterState> {
+        let (started, mut last_reason) = (Instant::now(), String::new());
         loop {
-            let why = match ClusterState::read(self.endpoints).await {
-                Ok(state) => match obstacle(&state) {
+            let reason = match ClusterState::read(self.endpoints).await {
+                Ok(state) => match reason_to_wait(&state) {
                     None => return Ok(state),
-                    Some(why) => why,
+                    Some(reason) => reason,
                 },
                 Err(problem) if is_transient(&problem) => problem.to_string(),
-                Err(problem) => return Err(self.failed(&problem)),
+                Err(problem) => return Err(self.to_error(&problem)),
             };
             if Instant::now() >= self.deadline {
-                let message = format!("the cluster is not ready for the setup: {why}");
+                let message = format!("the cluster is not ready for the setup: {reason}");
                 if self.as_json {
                     println!("{}", json::problem(&Problem::new(ProblemKind::Timeout, message.clone())));
                 }
@@ -108,9 +110,9 @@ impl ClusterSetup<'_> {
                     self.endpoints.addresses.join(",")
                 );
             }
-            if why != reported && started.elapsed() >= WAIT_MESSAGE_DELAY {
-                eprintln!("waiting: {why}");
-                reported = why;
+            if reason != last_reason && started.elapsed() >= WAIT_MESSAGE_DELAY {
+                eprintln!("waiting: {reason}");
+                last_reason = reason;
             }
             sleep(RETRY_PAUSE).await;
         }
@@ -132,7 +134,10 @@ impl ClusterSetup<'_> {
                 "node {node} is a member, but is not in deployment.toml: remove it, or use --node-ids"
             ));
         }
-        state.members.iter().find_map(|member| Some(format!("node {} {}", member.node, member.fault()?)))
+        state
+            .members
+            .iter()
+            .find_map(|member| Some(format!("node {} {}", member.node, member.unavailability_reason()?)))
     }
 
     /// Fails if the ledger's first governors differ from those in `deployment.toml`. Later changes are accepted,
@@ -158,8 +163,9 @@ impl ClusterSetup<'_> {
         if self.directory.deployment.is_formed || state.inactive_protocol().is_none() {
             return Ok(());
         }
-        let ask = |mut admin: AdminConnection| async move { admin.raise_protocol(wire::RaiseProtocolRequest {}).await };
-        self.report(self.endpoints.ask(ask).await)
+        let send =
+            |mut admin: AdminConnection| async move { admin.raise_protocol(wire::RaiseProtocolRequest {}).await };
+        self.print_response(self.endpoints.request(send).await)
     }
 
     /// Applies the settings that an operator can change alone until there are governors.
@@ -170,31 +176,31 @@ impl ClusterSetup<'_> {
         // hosts with the package run no separate validators
         if deployment.platform != Platform::Package && !settings.validators.keys.contains(&validator) {
             let request = wire::ConfigureValidatorsRequest { add: vec![wire_key(validator)], ..Default::default() };
-            self.report(configure_validators(endpoints, request).await)?;
+            self.print_response(configure_validators(endpoints, request).await)?;
         }
         let add: Vec<_> = self.unregistered_provers(settings)?.into_iter().map(wire_key).collect();
         if !add.is_empty() {
             let request = wire::ConfigureProversRequest { add, ..Default::default() };
-            self.report(configure_provers(endpoints, request).await)?;
+            self.print_response(configure_provers(endpoints, request).await)?;
         }
         // Make pruning wait for the archive before setting a retention period, so that no unarchived batch is pruned.
         if deployment.has_archive() && !settings.waits_for_archive {
             let request = wire::PruneUnarchivedRequest { is_allowed: false };
-            let ask = |mut admin: AdminConnection| async move { admin.prune_unarchived(request).await };
-            self.report(endpoints.ask(ask).await)?;
+            let send = |mut admin: AdminConnection| async move { admin.prune_unarchived(request).await };
+            self.print_response(endpoints.request(send).await)?;
         }
         // pruning cannot be undone, so a period that is already set is only ever extended
-        let keep_ms = deployment.keep_history()?.map(millis);
+        let keep_ms = deployment.history_retention()?.map(millis);
         let is_longer = |current| keep_ms.is_none_or(|planned| planned > current);
         if keep_ms != settings.keep_history_ms && settings.keep_history_ms.is_none_or(is_longer) {
             let request = wire::KeepHistoryRequest { keep_ms };
-            let ask = |mut admin: AdminConnection| async move { admin.keep_history(request).await };
-            self.report(endpoints.ask(ask).await)?;
+            let send = |mut admin: AdminConnection| async move { admin.keep_history(request).await };
+            self.print_response(endpoints.request(send).await)?;
         }
         if deployment.private && !settings.is_private {
             let request = wire::MakePrivateRequest { is_confirmed: true };
-            let ask = |mut admin: AdminConnection| async move { admin.make_private(request).await };
-            self.report(endpoints.ask(ask).await)?;
+            let send = |mut admin: AdminConnection| async move { admin.make_private(request).await };
+            self.print_response(endpoints.request(send).await)?;
         }
         Ok(())
     }
@@ -208,18 +214,19 @@ impl ClusterSetup<'_> {
     /// Lists the ledger's remaining differences from the deployment, each with the `admin` command that resolves it.
     fn differences(&self, settings: &GovernedSettings) -> anyhow::Result<Vec<(&'static str, String)>> {
         let (deployment, provers) = (&self.directory.deployment, self.unregistered_provers(settings)?);
-        let mut found: Vec<_> =
+        let mut differences: Vec<_> =
             provers.iter().map(|key| ("a prover is not registered", format!("add-prover {key}"))).collect();
-        if settings.keep_history_ms != deployment.keep_history()?.map(millis) {
-            found.push(("the ledger's retention period differs from deployment.toml", "keep-history".to_owned()));
+        if settings.keep_history_ms != deployment.history_retention()?.map(millis) {
+            differences.push(("the ledger's retention period differs from deployment.toml", "keep-history".to_owned()));
         }
         if deployment.has_archive() && !settings.waits_for_archive {
-            found.push(("pruning does not wait for the archive", "prune-unarchived deny".to_owned()));
+            differences.push(("pruning does not wait for the archive", "prune-unarchived deny".to_owned()));
         }
         if deployment.backups.is_none() && settings.waits_for_archive {
-            found.push(("pruning waits for an archive, but there are no backups", "prune-unarchived allow".to_owned()));
+            differences
+                .push(("pruning waits for an archive, but there are no backups", "prune-unarchived allow".to_owned()));
         }
-        Ok(found)
+        Ok(differences)
     }
 
     /// Waits until every node reaches enough validators, then raises the required number of certificates and appoints
@@ -227,12 +234,14 @@ impl ClusterSetup<'_> {
     async fn harden(&self) -> anyhow::Result<AppointmentStatus> {
         let deployment = &self.directory.deployment;
         let required = deployment.certificates_required;
-        let state = self.wait_for(|state| self.missing_voters(state).or_else(|| shortage(state, required))).await?;
+        let state = self
+            .wait_for(|state| self.missing_voters(state).or_else(|| certificate_shortfall(state, required)))
+            .await?;
         let current = state.governance.settings.validators.required;
         if let Some(governors) = deployment.governors()? {
             let file = self.directory.path(CHANGE_FILE);
             let appointed = appoint(self.endpoints, &state.governance, &file, &governors, required.max(current)).await;
-            let appointment = appointed.map_err(|problem| self.failed(&problem))?;
+            let appointment = appointed.map_err(|problem| self.to_error(&problem))?;
             if appointment == AppointmentStatus::InEffect {
                 eprintln!("the governors are appointed");
             }
@@ -240,18 +249,18 @@ impl ClusterSetup<'_> {
         }
         if current < required {
             let request = wire::ConfigureValidatorsRequest { required: required.into(), ..Default::default() };
-            self.report(configure_validators(self.endpoints, request).await)?;
+            self.print_response(configure_validators(self.endpoints, request).await)?;
         }
         Ok(AppointmentStatus::InEffect)
     }
 
-    fn report(&self, response: Result<wire::AdminResponse, Problem>) -> anyhow::Result<()> {
-        eprintln!("{}", client::visible_text(&response.map_err(|problem| self.failed(&problem))?.message));
+    fn print_response(&self, response: Result<wire::AdminResponse, Problem>) -> anyhow::Result<()> {
+        eprintln!("{}", client::visible_text(&response.map_err(|problem| self.to_error(&problem))?.message));
         Ok(())
     }
 
-    fn failed(&self, problem: &Problem) -> anyhow::Error {
-        let error = failed(problem, self.as_json);
+    fn to_error(&self, problem: &Problem) -> anyhow::Error {
+        let error = command_error(problem, self.as_json);
         // refusals of a change file state their own remedy
         let has_remedy = [ProblemKind::BadRequest, ProblemKind::MembershipUnsafe].contains(&problem.kind);
         if has_remedy { anyhow::anyhow!("{}", problem.message) } else { error }
@@ -265,13 +274,13 @@ fn is_transient(problem: &Problem) -> bool {
 }
 
 /// Describes the first node that cannot obtain `required` validator certificates, if there is one.
-fn shortage(state: &ClusterState, required: u16) -> Option<String> {
+fn certificate_shortfall(state: &ClusterState, required: u16) -> Option<String> {
     let settings = &state.governance.settings;
     state.statuses().find_map(|status| {
         let known = status.validators.as_ref().map_or(&[][..], |set| &set.known);
-        let found = certifiers(settings.voters.get(&status.node), known, &settings.validators);
-        (found < usize::from(required)).then(|| {
-            format!("node {} reaches only {found} of the {required} validator keys that it needs", status.node)
+        let available = count_available_validators(settings.voters.get(&status.node), known, &settings.validators);
+        (available < usize::from(required)).then(|| {
+            format!("node {} reaches only {available} of the {required} validator keys that it needs", status.node)
         })
     })
 }

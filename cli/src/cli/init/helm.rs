@@ -25,15 +25,15 @@ pub(super) fn write(directory: &DeploymentDirectory, storage: &DeploymentStorage
         directory.write(OVERRIDES_FILE, OVERRIDES_HEADER)?;
     }
     let values = values(&directory.deployment, storage);
-    directory.write(VALUES_FILE, &format!("{HEADER}{}", yaml(&values, 0)))?;
+    directory.write(VALUES_FILE, &format!("{HEADER}{}", to_yaml(&values, 0)))?;
     let secrets = json!({ "secrets": secrets(directory, storage)? });
-    directory.write(SECRETS_FILE, &format!("{HEADER}{}", yaml(&secrets, 0)))
+    directory.write(SECRETS_FILE, &format!("{HEADER}{}", to_yaml(&secrets, 0)))
 }
 
 fn values(deployment: &Deployment, storage: &DeploymentStorage) -> Value {
     let ids = &deployment.node_ids;
     let renumbered = (1..).zip(ids).filter(|(slot, id)| slot != *id);
-    let numbers: Map<_, _> = renumbered.map(|(slot, id)| (format!("seriatim-node-{slot}"), json!(id))).collect();
+    let ids_by_pod: Map<_, _> = renumbered.map(|(slot, id)| (format!("seriatim-node-{slot}"), json!(id))).collect();
     let members: Vec<_> = ids.iter().take(deployment.founders).collect();
     // a PriorityClass is cluster-scoped, and can belong to only one release
     let priority_class = format!("seriatim-nodes-{}", deployment.namespace);
@@ -42,7 +42,7 @@ fn values(deployment: &Deployment, storage: &DeploymentStorage) -> Value {
         "initialize": !deployment.is_formed,
         "initializeUntil": deployment.initialize_until.as_deref().unwrap_or(EXPIRED_DEADLINE),
         "rolloutGuard": true,
-        "nodes": { "count": ids.len(), "members": members, "numbers": numbers, "priorityClassName": priority_class },
+        "nodes": { "count": ids.len(), "members": members, "numbers": ids_by_pod, "priorityClassName": priority_class },
         "tls": { "enabled": deployment.tls },
     });
     if deployment.joins_governed_ledger(ids.len()) {
@@ -124,22 +124,22 @@ fn secrets(directory: &DeploymentDirectory, storage: &DeploymentStorage) -> anyh
 }
 
 /// Renders a map as YAML. Nested maps use block style, and other values are written as JSON, which is valid YAML.
-fn yaml(map: &Value, depth: usize) -> String {
+fn to_yaml(map: &Value, depth: usize) -> String {
     let entry = |(name, value): (&String, &Value)| match value.as_object().filter(|map| !map.is_empty()) {
-        Some(_) => format!("{}{name}:\n{}", "  ".repeat(depth), yaml(value, depth + 1)),
+        Some(_) => format!("{}{name}:\n{}", "  ".repeat(depth), to_yaml(value, depth + 1)),
         None => format!("{}{name}: {value}\n", "  ".repeat(depth)),
     };
     map.as_object().into_iter().flatten().map(entry).collect()
 }
 
-pub(super) fn commands(directory: &DeploymentDirectory) -> Vec<String> {
+pub(super) fn deploy_commands(directory: &DeploymentDirectory) -> Vec<String> {
     let (namespace, is_formed) = (&directory.deployment.namespace, directory.deployment.is_formed);
     let install = format!(
         "helm upgrade --install seriatim deploy/kubernetes/chart --namespace {namespace} --create-namespace --values {} \
          --values {} --values {}",
-        directory.quoted(VALUES_FILE),
-        directory.quoted(SECRETS_FILE),
-        directory.quoted(OVERRIDES_FILE)
+        directory.quoted_path(VALUES_FILE),
+        directory.quoted_path(SECRETS_FILE),
+        directory.quoted_path(OVERRIDES_FILE)
     );
     // a node with a new id does not become ready until it has joined
     if is_formed {

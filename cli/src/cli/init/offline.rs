@@ -35,22 +35,23 @@ pub(super) fn record_backup_key(directory: &DeploymentDirectory) -> anyhow::Resu
 /// Refuses a backup key that was replaced unsafely. Otherwise, keeps the old key for reading the previous repository.
 pub(super) fn check_backup_key(
     directory: &mut DeploymentDirectory,
-    earlier: Option<&Deployment>,
+    previous: Option<&Deployment>,
 ) -> anyhow::Result<()> {
     let (current, offline) = (public_key(directory, BACKUP_KEY)?, public_key(directory, OFFLINE_BACKUP_KEY)?);
-    let has_moved = earlier.is_some_and(|it| it.backups.is_none() || it.backups != directory.deployment.backups);
-    let recorded = earlier.and(directory.read(BACKUP_KEY_RECORD_FILE).ok());
+    let has_new_repository =
+        previous.is_some_and(|it| it.backups.is_none() || it.backups != directory.deployment.backups);
+    let recorded = previous.and(directory.read(BACKUP_KEY_RECORD_FILE).ok());
     if offline.is_some() && offline != current && offline != recorded {
         check_owner(directory)?;
     }
     // release 0.4.0 recorded no key
-    let former = recorded.or_else(|| offline.clone().filter(|_| has_moved));
-    if former.is_none() || former == current {
+    let previous_key = recorded.or_else(|| offline.clone().filter(|_| has_new_repository));
+    if previous_key.is_none() || previous_key == current {
         return Ok(());
     }
     let (key, copy) = (directory.path(BACKUP_KEY), directory.path(OFFLINE_BACKUP_KEY));
     ensure!(
-        has_moved,
+        has_new_repository,
         "{} is not the key that encrypts the repository: replace it with {}. To change the key on purpose, pass a new \
          --backups location",
         key.display(),
@@ -58,12 +59,12 @@ pub(super) fn check_backup_key(
     );
     let is_continued = directory.deployment.continue_from.is_some();
     ensure!(
-        offline == former || (offline == current && !is_continued),
+        offline == previous_key || (offline == current && !is_continued),
         "the backup key has changed, so its offline copy must change too: put the previous key back at {}, and repeat the \
          command. If that key is lost, put the new key there, and give up the old repository with --continue-from none",
         copy.display()
     );
-    if offline == former {
+    if offline == previous_key {
         let text = directory.read(OFFLINE_BACKUP_KEY)?;
         directory.write(PREVIOUS_BACKUP_KEY, &text)?;
         directory.deployment.has_previous_key = true;
@@ -91,7 +92,7 @@ pub(super) fn update(directory: &DeploymentDirectory, is_new: bool) -> anyhow::R
     let has_copies = is_new
         || directory.deployment.keep_log.is_some()
         || [COPIES_DIRECTORY, DIGEST_FILE].iter().any(|file| directory.path(file).exists());
-    let (files, place) = (copied_files(directory, "")?, directory.path("offline"));
+    let (files, offline_path) = (copied_files(directory, "")?, directory.path("offline"));
     let digest = digest(directory, &files)?;
     let is_current = directory.read(DIGEST_FILE).is_ok_and(|copied| copied == digest);
     let Some(offline_key) = public_key(directory, OFFLINE_BACKUP_KEY)? else {
@@ -99,13 +100,13 @@ pub(super) fn update(directory: &DeploymentDirectory, is_new: bool) -> anyhow::R
             format!(
                 "the offline files lack the current keys or storage settings, which a disaster needs: put {} back with \
                  its backup.key, and repeat `seriatim init`",
-                place.display()
+                offline_path.display()
             )
         }));
     };
     let mut warning = None;
     if offline_key != directory.read(BACKUP_KEY_RECORD_FILE)? {
-        copy_out(directory, BACKUP_KEY, OFFLINE_BACKUP_KEY)?;
+        copy_to_offline(directory, BACKUP_KEY, OFFLINE_BACKUP_KEY)?;
         warning = Some(format!(
             "{OFFLINE_BACKUP_KEY} was not the current backup key, and has been replaced. Replace all of your copies of \
              offline/. The old key is now offline/replaced/{offline_key}.key"
@@ -115,17 +116,17 @@ pub(super) fn update(directory: &DeploymentDirectory, is_new: bool) -> anyhow::R
         return Ok(warning);
     }
     let mut files = files.iter().map(String::as_str).chain([DEPLOYMENT_FILE]);
-    match files.try_for_each(|file| copy_out(directory, file, &format!("{COPIES_DIRECTORY}/{file}"))) {
+    match files.try_for_each(|file| copy_to_offline(directory, file, &format!("{COPIES_DIRECTORY}/{file}"))) {
         Ok(()) => directory.write(DIGEST_FILE, &digest).map(|()| warning),
         // Only warn, because offline storage may be mounted read-only for a certificate renewal.
         Err(fault) => Ok(Some(format!(
             "{} is out of date ({fault:#}): make it writable, and repeat `seriatim init`",
-            place.display()
+            offline_path.display()
         ))),
     }
 }
 
-fn copy_out(directory: &DeploymentDirectory, from: &str, to: &str) -> anyhow::Result<()> {
+fn copy_to_offline(directory: &DeploymentDirectory, from: &str, to: &str) -> anyhow::Result<()> {
     let text = directory.read(from)?;
     if directory.read(to).is_ok_and(|copy| copy == text) {
         return Ok(());
@@ -139,7 +140,7 @@ fn copy_out(directory: &DeploymentDirectory, from: &str, to: &str) -> anyhow::Re
 }
 
 /// Restores the missing files from their copies, except `deployment.toml`.
-pub(super) fn copy_back(directory: &DeploymentDirectory) -> anyhow::Result<()> {
+pub(super) fn restore_from_offline(directory: &DeploymentDirectory) -> anyhow::Result<()> {
     let copies = copied_files(directory, &format!("{COPIES_DIRECTORY}/"))?
         .into_iter()
         .map(|file| (format!("{COPIES_DIRECTORY}/{file}"), file));

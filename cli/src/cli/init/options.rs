@@ -89,9 +89,9 @@ const DECLINE_HEADING: &str = "Decline a protection";
 
 impl DeploymentOptions {
     /// The deployment that results from these options. Options that are not given keep their earlier values.
-    pub(super) fn apply(&self, earlier: Option<Deployment>, now: SystemTime) -> anyhow::Result<Deployment> {
-        let mut deployment = match earlier {
-            Some(earlier) => self.check_unchangeable(earlier)?,
+    pub(super) fn apply(&self, existing: Option<Deployment>, now: SystemTime) -> anyhow::Result<Deployment> {
+        let mut deployment = match existing {
+            Some(existing) => self.check_immutable_options(existing)?,
             None => self.new_deployment()?,
         };
         self.apply_nodes(&mut deployment)?;
@@ -109,7 +109,7 @@ impl DeploymentOptions {
         deployment.keep_history = self.keep_history.as_deref().map_or(deployment.keep_history, trimmed);
         deployment.namespace = self.namespace.as_deref().map_or(deployment.namespace, trimmed);
         deployment.image = self.image.as_deref().map(trimmed).or(deployment.image);
-        for name in names(&self.extra_name) {
+        for name in normalise_host_names(&self.extra_name) {
             if !deployment.extra_names.contains(&name) {
                 deployment.extra_names.push(name);
             }
@@ -174,14 +174,19 @@ impl DeploymentOptions {
     fn apply_backups(&self, deployment: &mut Deployment) {
         deployment.keep_log = self.keep_log.as_deref().map(trimmed).or(deployment.keep_log.take());
         let location = self.backups.as_deref().map(trimmed);
-        let place = |location: &Option<String>| location.as_ref().map(|it| it.trim_end_matches('/').to_owned());
+        let normalise_location =
+            |location: &Option<String>| location.as_ref().map(|it| it.trim_end_matches('/').to_owned());
         let keeps_source = self.continue_from.is_some()
-            && place(&self.continue_from.as_deref().map(trimmed)) == place(&deployment.continue_from);
-        if (self.no_backups || location.is_some()) && place(&location) != place(&deployment.backups) {
+            && normalise_location(&self.continue_from.as_deref().map(trimmed))
+                == normalise_location(&deployment.continue_from);
+        if (self.no_backups || location.is_some())
+            && normalise_location(&location) != normalise_location(&deployment.backups)
+        {
             let previous = std::mem::replace(&mut deployment.backups, location).or(deployment.continue_from.take());
             // nothing is pruned before the setup has finished, so the nodes still have the whole log
-            let is_needed =
-                deployment.is_formed && deployment.keep_log.is_some() && place(&previous) != place(&deployment.backups);
+            let is_needed = deployment.is_formed
+                && deployment.keep_log.is_some()
+                && normalise_location(&previous) != normalise_location(&deployment.backups);
             deployment.continue_from = previous.filter(|_| is_needed);
             deployment.has_previous_key &= keeps_source;
         }
@@ -235,28 +240,28 @@ impl DeploymentOptions {
         })
     }
 
-    fn check_unchangeable(&self, earlier: Deployment) -> anyhow::Result<Deployment> {
-        let prefix = earlier.ledger.rsplit_once('-').map(|(prefix, _)| prefix);
+    fn check_immutable_options(&self, existing: Deployment) -> anyhow::Result<Deployment> {
+        let prefix = existing.ledger.rsplit_once('-').map(|(prefix, _)| prefix);
         for (option, differs) in [
-            ("--platform", self.platform.is_some_and(|platform| platform != earlier.platform)),
+            ("--platform", self.platform.is_some_and(|platform| platform != existing.platform)),
             (
                 "--name",
-                self.name.as_deref().is_some_and(|name| Some(name.trim()) != prefix && name.trim() != earlier.ledger),
+                self.name.as_deref().is_some_and(|name| Some(name.trim()) != prefix && name.trim() != existing.ledger),
             ),
-            ("--no-tls", self.no_tls && earlier.tls),
+            ("--no-tls", self.no_tls && existing.tls),
         ] {
             ensure!(
                 !differs,
                 "the directory holds the ledger {}, for which {option} cannot change: omit the option, or specify a new \
                  directory for a new ledger",
-                earlier.ledger
+                existing.ledger
             );
         }
-        Ok(earlier)
+        Ok(existing)
     }
 
     fn apply_nodes(&self, deployment: &mut Deployment) -> anyhow::Result<()> {
-        let hosts = names(&self.hosts);
+        let hosts = normalise_host_names(&self.hosts);
         let count = self.nodes.map(usize::from).or((!hosts.is_empty()).then_some(hosts.len()));
         if !hosts.is_empty() {
             deployment.hosts = hosts;
@@ -292,6 +297,6 @@ fn trimmed(text: &str) -> String {
 }
 
 /// Trims and lower-cases a list of host names, and drops empty entries.
-fn names(given: &[String]) -> Vec<String> {
-    given.iter().map(|name| name.trim().to_ascii_lowercase()).filter(|name| !name.is_empty()).collect()
+fn normalise_host_names(raw_names: &[String]) -> Vec<String> {
+    raw_names.iter().map(|name| name.trim().to_ascii_lowercase()).filter(|name| !name.is_empty()).collect()
 }

@@ -15,14 +15,14 @@ struct HostWriter<'a> {
     directory: &'a DeploymentDirectory,
     name: &'a str,
     /// The gRPC addresses of all nodes.
-    nodes: &'a str,
+    node_addresses: &'a str,
 }
 
 pub(super) fn write(directory: &DeploymentDirectory, storage: &DeploymentStorage) -> anyhow::Result<()> {
     let deployment = &directory.deployment;
-    let nodes = &deployment.hosts.iter().map(|host| format!("{host}:7400")).collect::<Vec<_>>().join(",");
+    let node_addresses = &deployment.hosts.iter().map(|host| format!("{host}:7400")).collect::<Vec<_>>().join(",");
     for (slot, (name, id)) in (1..).zip(deployment.hosts.iter().zip(&deployment.node_ids)) {
-        let (host, mut units) = (HostWriter { directory, name, nodes }, "seriatim-node\n".to_owned());
+        let (host, mut units) = (HostWriter { directory, name, node_addresses }, "seriatim-node\n".to_owned());
         host.write_node(slot, *id)?;
         if let Some((key, _)) = deployment.provers().into_iter().find(|(_, host)| *host == name.as_str()) {
             host.write_prover(slot, key, storage)?;
@@ -57,26 +57,26 @@ impl HostWriter<'_> {
         let until = deployment.initialize_until.as_deref().filter(|_| slot <= deployment.founders);
         let mut settings = settings([
             ("id", Some(id.to_string())),
-            ("cluster", text(&deployment.ledger)),
-            ("members", text(&members.join(","))),
+            ("cluster", quoted_value(&deployment.ledger)),
+            ("members", quoted_value(&members.join(","))),
             // the nodes supply each other's second validator certificate
-            ("validators", text(self.nodes)),
+            ("validators", quoted_value(self.node_addresses)),
             ("initialize", Some(until.is_some().to_string())),
-            ("initialize-until", until.and_then(text)),
-            ("data-dir", text("/var/lib/seriatim/node")),
-            ("listen", text("0.0.0.0:7400")),
-            ("advertise", text(&format!("{}:7400", self.name))),
-            ("http-listen", text("0.0.0.0:7480")),
-            ("http-advertise", text(&format!("{}:7480", self.name))),
+            ("initialize-until", until.and_then(quoted_value)),
+            ("data-dir", quoted_value("/var/lib/seriatim/node")),
+            ("listen", quoted_value("0.0.0.0:7400")),
+            ("advertise", quoted_value(&format!("{}:7400", self.name))),
+            ("http-listen", quoted_value("0.0.0.0:7480")),
+            ("http-advertise", quoted_value(&format!("{}:7480", self.name))),
         ]);
         if deployment.joins_governed_ledger(slot) {
             settings.push(("governed".to_owned(), Some("true".to_owned())));
         }
         // Remove `accept-state` when the node id changes, because the operator sets it for one node and one restore.
-        if settings_file::value(self.directory, &self.file("node.toml"), "id") != Some(id.to_string()) {
+        if settings_file::read_value(self.directory, &self.file("node.toml"), "id") != Some(id.to_string()) {
             settings.push(("accept-state".to_owned(), None));
         }
-        settings.extend(self.tls(&format!("node-{slot}"), "node", TLS_SETTINGS)?);
+        settings.extend(self.install_certificate(&format!("node-{slot}"), "node", TLS_SETTINGS)?);
         update(self.directory, &self.file("node.toml"), " = ", &settings)
     }
 
@@ -84,29 +84,29 @@ impl HostWriter<'_> {
         let deployment = &self.directory.deployment;
         self.copy(key, "prover-signing.key")?;
         let mut settings = settings([
-            ("cluster", text(&deployment.ledger)),
-            ("nodes", text(self.nodes)),
-            ("data-dir", text("/var/lib/seriatim/prover")),
-            ("key-file", text("/etc/seriatim/prover-signing.key")),
+            ("cluster", quoted_value(&deployment.ledger)),
+            ("nodes", quoted_value(self.node_addresses)),
+            ("data-dir", quoted_value("/var/lib/seriatim/prover")),
+            ("key-file", quoted_value("/etc/seriatim/prover-signing.key")),
         ]);
         if let Some((_, peer)) = deployment.provers().into_iter().find(|(_, host)| *host != self.name) {
-            settings.push(("http-listen".to_owned(), text("0.0.0.0:7680")));
-            settings.push(("peers".to_owned(), text(&format!("{peer}:7680"))));
+            settings.push(("http-listen".to_owned(), quoted_value("0.0.0.0:7680")));
+            settings.push(("peers".to_owned(), quoted_value(&format!("{peer}:7680"))));
         }
         if deployment.keep_log.is_some() {
             // A repository in a local directory is readable only on the first host.
             let archive = deployment.backups.as_deref().filter(|_| slot == 1 || deployment.bucket().is_some());
             if archive.is_some() {
                 self.copy_backup_secrets(storage)?;
-                self.directory.write(&self.file("archive.env"), &storage.text(CONFIG_DIRECTORY))?;
+                self.directory.write(&self.file("archive.env"), &storage.to_env_file(CONFIG_DIRECTORY))?;
             }
             settings.extend(settings_file::settings([
-                ("archive", archive.and_then(text)),
-                ("archive-key-file", archive.and(text("/etc/seriatim/backup.key"))),
-                ("archive-env", archive.and(text("/etc/seriatim/archive.env"))),
+                ("archive", archive.and_then(quoted_value)),
+                ("archive-key-file", archive.and(quoted_value("/etc/seriatim/backup.key"))),
+                ("archive-env", archive.and(quoted_value("/etc/seriatim/archive.env"))),
             ]));
         }
-        settings.extend(self.tls("prover", "prover", TLS_SETTINGS)?);
+        settings.extend(self.install_certificate("prover", "prover", TLS_SETTINGS)?);
         update(self.directory, &self.file("prover.toml"), " = ", &settings)
     }
 
@@ -116,9 +116,9 @@ impl HostWriter<'_> {
             ("SERIATIM_BACKUP_REPOSITORY", Some(repository)),
             ("SERIATIM_BACKUP_STATE_DIR", Some("/var/lib/seriatim".to_owned())),
             ("SERIATIM_BACKUP_KEY_FILE", Some("/etc/seriatim/backup.key".to_owned())),
-            ("SERIATIM_ENDPOINTS", Some(self.nodes.to_owned())),
+            ("SERIATIM_ENDPOINTS", Some(self.node_addresses.to_owned())),
         ]);
-        settings.extend(self.tls("backups", "backups", TLS_VARIABLES)?);
+        settings.extend(self.install_certificate("backups", "backups", TLS_VARIABLES)?);
         settings.extend(archive_variables(&self.directory.deployment, CONFIG_DIRECTORY));
         let file = self.file("backups.env");
         if !self.directory.path(&file).exists() {
@@ -141,7 +141,7 @@ impl HostWriter<'_> {
     }
 
     /// Copies a certificate to the host's files, and returns the settings that name them.
-    fn tls(&self, source: &str, stem: &str, names: [&str; 3]) -> anyhow::Result<Settings> {
+    fn install_certificate(&self, source: &str, stem: &str, names: [&str; 3]) -> anyhow::Result<Settings> {
         if !self.directory.deployment.tls {
             return Ok(Settings::new());
         }
@@ -151,7 +151,7 @@ impl HostWriter<'_> {
             (format!("secrets/tls/{source}/tls.key"), format!("{stem}.key")),
         ];
         files.iter().try_for_each(|(from, to)| self.copy(from, to))?;
-        let setting = |(name, (_, file)): (&str, _)| (name.to_owned(), text(&format!("/etc/seriatim/{file}")));
+        let setting = |(name, (_, file)): (&str, _)| (name.to_owned(), quoted_value(&format!("/etc/seriatim/{file}")));
         Ok(names.into_iter().zip::<[(String, String); 3]>(files).map(setting).collect())
     }
 
@@ -168,10 +168,10 @@ const TLS_SETTINGS: [&str; 3] = ["tls-ca", "tls-certificate", "tls-key"];
 const TLS_VARIABLES: [&str; 3] = ["SERIATIM_TLS_CA", "SERIATIM_TLS_CERTIFICATE", "SERIATIM_TLS_KEY"];
 
 /// Quotes a value so that both TOML and systemd read it. Validation has ruled out characters that would need escaping.
-fn text(value: &str) -> Option<String> {
+fn quoted_value(value: &str) -> Option<String> {
     Some(format!("\"{value}\""))
 }
 
-pub(super) fn commands(directory: &DeploymentDirectory) -> Vec<String> {
-    vec![format!("deploy/package/install {} target/package/seriatim_*.deb", directory.quoted(""))]
+pub(super) fn deploy_commands(directory: &DeploymentDirectory) -> Vec<String> {
+    vec![format!("deploy/package/install {} target/package/seriatim_*.deb", directory.quoted_path(""))]
 }

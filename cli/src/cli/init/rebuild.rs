@@ -44,9 +44,9 @@ pub(super) fn from_offline(
     };
     let deployment = Deployment { is_formed: true, initialize_until: None, ..deployment };
     let directory = DeploymentDirectory::create(path, deployment, false)?;
-    directory.protect()?;
+    directory.restrict_access()?;
     directory.write(REBUILD_MARKER_FILE, "")?;
-    offline::copy_back(&directory)?;
+    offline::restore_from_offline(&directory)?;
     let deployed = directory.deployment.signing_keys();
     for file in &deployed {
         ensure!(
@@ -54,7 +54,7 @@ pub(super) fn from_offline(
             "offline/ has no copy of {0}: copy the deployed key there from its host, volume or secret. If it is lost, run \
              `seriatim key {1}`, and register the new key (docs/runbooks/key-rotation.md)",
             directory.path(file).display(),
-            directory.quoted(file)
+            directory.quoted_path(file)
         );
     }
     // only keys that no process uses are still missing
@@ -66,29 +66,29 @@ pub(super) fn from_offline(
 /// `offline/` was written. Returns warnings.
 pub(super) async fn adopt_cluster(
     directory: &mut DeploymentDirectory,
-    given: Endpoints,
+    overrides: Endpoints,
 ) -> anyhow::Result<Vec<String>> {
     secrets::ensure_certificates(directory, false, SystemTime::now())?;
-    let endpoints = directory.endpoints(given);
+    let endpoints = directory.endpoints(overrides);
     let unreachable =
         "the cluster cannot be read. Pass a node's address with --endpoint, or --cluster-lost if no node is left";
     let state = ClusterState::read(&endpoints).await.context(unreachable)?;
-    let ask = |mut admin: AdminConnection| async move { admin.get_cluster_status(wire::GetStatusRequest {}).await };
-    let members = endpoints.ask(ask).await.context(unreachable)?.members.into_iter().filter_map(|it| it.member);
+    let send = |mut admin: AdminConnection| async move { admin.get_cluster_status(wire::GetStatusRequest {}).await };
+    let members = endpoints.request(send).await.context(unreachable)?.members.into_iter().filter_map(|it| it.member);
     adopt_members(&mut directory.deployment, members.filter(|it| it.voter).map(|it| (it.node, it.address)).collect())?;
     let settings = &state.governance.settings;
     adopt_settings(&mut directory.deployment, settings)?;
     let report = state.statuses().filter_map(|status| status.backup.as_ref()).min_by_key(|report| report.age_ms);
     if let Some(repository) = report.and_then(|report| report.repository.as_ref()) {
         ensure!(
-            Repository::key_opens(Some(&directory.path(BACKUP_KEY)), &repository.key_check)?,
+            Repository::is_matching_key(Some(&directory.path(BACKUP_KEY)), &repository.key_check)?,
             "{OFFLINE_BACKUP_KEY} does not open the cluster's backups: start again with the newest copy of offline/, or \
              copy the backup process's key to {}",
             directory.path(BACKUP_KEY).display()
         );
         offline::record_backup_key(directory)?;
         if repository.is_archive {
-            directory.deployment.keep_log = Some(repository.keep_log_ms.map_or("forever".to_owned(), period));
+            directory.deployment.keep_log = Some(repository.keep_log_ms.map_or("forever".to_owned(), format_period));
         }
     }
     let mut warnings = Vec::new();
@@ -145,8 +145,8 @@ fn adopt_settings(deployment: &mut Deployment, settings: &GovernedSettings) -> a
     deployment.private |= settings.is_private;
     // until `--finish` has run, the ledger has neither a retention period nor governors
     let is_set = settings.has_governors() || settings.keep_history_ms.is_some();
-    if is_set && deployment.keep_history()? != settings.keep_history_ms.map(Duration::from_millis) {
-        deployment.keep_history = settings.keep_history_ms.map_or(RETAIN_EVERYTHING.to_owned(), period);
+    if is_set && deployment.history_retention()? != settings.keep_history_ms.map(Duration::from_millis) {
+        deployment.keep_history = settings.keep_history_ms.map_or(RETAIN_EVERYTHING.to_owned(), format_period);
     }
     let governed = Deployment {
         governors: settings.governors.keys.iter().map(Party::to_string).collect(),
@@ -162,7 +162,7 @@ fn adopt_settings(deployment: &mut Deployment, settings: &GovernedSettings) -> a
 }
 
 /// Formats a duration so that the `init` options accept it, by writing a final `m` as `min`.
-fn period(milliseconds: u64) -> String {
+fn format_period(milliseconds: u64) -> String {
     let text = humantime::format_duration(Duration::from_millis(milliseconds)).to_string();
     if text.ends_with('m') { format!("{text}in") } else { text }
 }

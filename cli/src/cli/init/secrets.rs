@@ -19,23 +19,23 @@ const CERTIFICATE_VALIDITY: Duration = Duration::from_secs(365 * 86_400);
 
 /// Creates the signing keys and the backup key of a new deployment. Later, a missing key is an error, because the ledger or the
 /// repository may depend on it.
-pub(super) fn ensure_keys(directory: &DeploymentDirectory, earlier: Option<&Deployment>) -> anyhow::Result<()> {
+pub(super) fn ensure_keys(directory: &DeploymentDirectory, previous: Option<&Deployment>) -> anyhow::Result<()> {
     let second = directory.deployment.second_prover.then_some(SECOND_PROVER_KEY);
     for name in [VALIDATOR_KEY, PROVER_KEY, BACKUP_KEY].into_iter().chain(second) {
         let path = directory.path(name);
         if !path.exists() {
             ensure!(
-                earlier.is_none_or(|earlier| name == SECOND_PROVER_KEY && !earlier.second_prover),
+                previous.is_none_or(|previous| name == SECOND_PROVER_KEY && !previous.second_prover),
                 "{0} is missing: restore it from offline/. To replace the key on purpose, run `seriatim key {1}` first",
                 path.display(),
-                shell::path(&path)
+                shell::quote_path(&path)
             );
             path.parent().map_or(Ok(()), fs::create_dir_all)?;
             Key::generate(&seams::OsEntropy).save(&path)?;
         }
         Key::load(&path)?;
     }
-    if earlier.is_none() && !directory.path(OFFLINE_BACKUP_KEY).exists() {
+    if previous.is_none() && !directory.path(OFFLINE_BACKUP_KEY).exists() {
         directory.write(OFFLINE_BACKUP_KEY, &directory.read(BACKUP_KEY)?)?;
     }
     Ok(())
@@ -51,7 +51,7 @@ struct RequiredCertificate {
 
 /// Lists the TLS certificates that a deployment needs. Release 0.4.0 issued the package's desk certificate without host
 /// names, and `with_desk_hosts = false` accepts such a certificate until its renewal.
-fn needed(deployment: &Deployment, with_desk_hosts: bool) -> Vec<RequiredCertificate> {
+fn required_certificates(deployment: &Deployment, with_desk_hosts: bool) -> Vec<RequiredCertificate> {
     if !deployment.tls {
         return Vec::new();
     }
@@ -60,11 +60,11 @@ fn needed(deployment: &Deployment, with_desk_hosts: bool) -> Vec<RequiredCertifi
         names.iter().flat_map(|name| [(*name).to_owned(), format!("{name}.{}.svc", deployment.namespace)]).collect()
     };
     let is_helm = deployment.platform == Platform::Helm;
-    let mut needed = Vec::new();
+    let mut certificates = Vec::new();
     for (slot, (id, host)) in (1..).zip(deployment.node_ids.iter().zip(deployment.node_hosts())) {
         let mut hosts = if is_helm { with_qualified(&[&host, "seriatim"]) } else { vec![host] };
         hosts.extend(deployment.extra_names.clone());
-        needed.push(RequiredCertificate { name: format!("node-{slot}"), role: Role::Node(*id), hosts });
+        certificates.push(RequiredCertificate { name: format!("node-{slot}"), role: Role::Node(*id), hosts });
     }
     let mut desk = if is_helm { with_qualified(&["seriatim-desk"]) } else { vec!["desk".to_owned()] };
     if deployment.platform == Platform::Package && with_desk_hosts {
@@ -79,8 +79,8 @@ fn needed(deployment: &Deployment, with_desk_hosts: bool) -> Vec<RequiredCertifi
         ("operator", Role::Operator, Vec::new()),
         ("client", Role::Client, Vec::new()),
     ];
-    needed.extend(others.map(|(name, role, hosts)| RequiredCertificate { name: name.to_owned(), role, hosts }));
-    needed
+    certificates.extend(others.map(|(name, role, hosts)| RequiredCertificate { name: name.to_owned(), role, hosts }));
+    certificates
 }
 
 impl RequiredCertificate {
@@ -98,11 +98,12 @@ impl RequiredCertificate {
         let previous = directory.tls_files(&self.name).own.into_iter();
         let previous = previous.flat_map(|OwnFiles { certificate, key }| [certificate, key]).filter(|it| it.exists());
         let unused = (1_u32..).map(|number| directory.path(&format!("replaced/{}-{number}", self.name)));
-        let aside = unused.into_iter().find(|path| !path.exists()).context("every directory name is in use")?;
+        let replaced_directory =
+            unused.into_iter().find(|path| !path.exists()).context("every directory name is in use")?;
         for file in previous {
-            fs::create_dir_all(&aside)?;
-            fs::rename(&file, aside.join(file.file_name().unwrap_or_default()))
-                .with_context(|| format!("moving {} to {}", file.display(), aside.display()))?;
+            fs::create_dir_all(&replaced_directory)?;
+            fs::rename(&file, replaced_directory.join(file.file_name().unwrap_or_default()))
+                .with_context(|| format!("moving {} to {}", file.display(), replaced_directory.display()))?;
         }
         authority.issue(self.role, &self.hosts, CERTIFICATE_VALIDITY, &target, "tls")?;
         Ok(())
@@ -116,25 +117,25 @@ pub(super) fn ensure_certificates(
     now: SystemTime,
 ) -> anyhow::Result<Vec<String>> {
     let path = directory.path(CA_DIRECTORY);
-    let mut due = needed(&directory.deployment, true);
-    if due.is_empty() {
+    let mut to_issue = required_certificates(&directory.deployment, true);
+    if to_issue.is_empty() {
         return Ok(Vec::new());
     }
     if is_new && !directory.path(CA_CERTIFICATE).exists() {
-        Authority::open_or_make(&path)?.copy_to(&directory.path(""))?;
+        Authority::open_or_create(&path)?.copy_to(&directory.path(""))?;
     }
     // while the CA is being replaced, the operator lists both CAs in this file
     let trusted = directory.read(CA_CERTIFICATE)?;
-    due.iter().try_for_each(|it| directory.write(&format!("secrets/tls/{}/ca.crt", it.name), &trusted))?;
+    to_issue.iter().try_for_each(|it| directory.write(&format!("secrets/tls/{}/ca.crt", it.name), &trusted))?;
     // Require the desk's host names only if the offline copies exist, which only release 0.5.0 and later write.
-    let mut outdated = needed(
+    let mut outdated = required_certificates(
         &directory.deployment,
         directory.path(super::offline::COPIES_DIRECTORY).exists() && path.join("ca.key").exists(),
     );
     outdated.retain(|certificate| certificate.expiry(directory).is_none_or(|expiry| expiry < now + RENEWAL_PERIOD));
-    due.retain(|certificate| outdated.iter().any(|it| it.name == certificate.name));
-    let names: Vec<String> = due.iter().map(|certificate| certificate.name.clone()).collect();
-    if due.is_empty() {
+    to_issue.retain(|certificate| outdated.iter().any(|it| it.name == certificate.name));
+    let names: Vec<String> = to_issue.iter().map(|certificate| certificate.name.clone()).collect();
+    if to_issue.is_empty() {
         return Ok(names);
     }
     ensure!(
@@ -146,7 +147,7 @@ pub(super) fn ensure_certificates(
     );
     check_authority(directory)?;
     let authority = Authority::open(&path)?;
-    due.iter().try_for_each(|certificate| certificate.issue(directory, &authority))?;
+    to_issue.iter().try_for_each(|certificate| certificate.issue(directory, &authority))?;
     Ok(names)
 }
 
@@ -165,6 +166,9 @@ pub(super) fn check_authority(directory: &DeploymentDirectory) -> anyhow::Result
 impl DeploymentDirectory {
     /// The expiry of each TLS certificate in the directory; `None` for one that has to be issued again.
     pub(in crate::cli) fn certificate_expiries(&self) -> Vec<(String, Option<SystemTime>)> {
-        needed(&self.deployment, false).into_iter().map(|it| (it.name.clone(), it.expiry(self))).collect()
+        required_certificates(&self.deployment, false)
+            .into_iter()
+            .map(|it| (it.name.clone(), it.expiry(self)))
+            .collect()
     }
 }

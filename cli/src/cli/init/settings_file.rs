@@ -22,9 +22,10 @@ pub(super) fn update(
     let text = if directory.path(file).exists() { directory.read(file)? } else { HEADER.to_owned() };
     let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
     for (name, value) in settings {
-        let sets_it = |line: &String| line.split_once('=').is_some_and(|(found, _)| found.trim() == name);
-        let position = lines.iter().position(sets_it).unwrap_or(lines.len());
-        lines.retain(|line| !sets_it(line));
+        let assigns_setting =
+            |line: &String| line.split_once('=').is_some_and(|(line_name, _)| line_name.trim() == name);
+        let position = lines.iter().position(assigns_setting).unwrap_or(lines.len());
+        lines.retain(|line| !assigns_setting(line));
         if let Some(value) = value {
             lines.insert(position, format!("{name}{separator}{value}"));
         }
@@ -40,8 +41,8 @@ pub(super) fn read(directory: &DeploymentDirectory, file: &str) -> Vec<(String, 
 }
 
 /// The last value of a setting in a file.
-pub(super) fn value(directory: &DeploymentDirectory, file: &str, name: &str) -> Option<String> {
-    read(directory, file).into_iter().rfind(|(found, _)| found == name).map(|(_, value)| value)
+pub(super) fn read_value(directory: &DeploymentDirectory, file: &str, name: &str) -> Option<String> {
+    read(directory, file).into_iter().rfind(|(line_name, _)| line_name == name).map(|(_, value)| value)
 }
 
 /// The archive's variables for a backup process that sees its keys in the directory `mount`.
@@ -67,7 +68,7 @@ pub(super) fn quoted(value: &str) -> String {
 /// Writes the variables with which the operator's commands reach the cluster.
 pub(super) fn write_operator_env(directory: &DeploymentDirectory) -> anyhow::Result<()> {
     let deployment = &directory.deployment;
-    let tls = |file| deployment.tls.then(|| directory.quoted(&format!("secrets/tls/operator/{file}")));
+    let tls = |file| deployment.tls.then(|| directory.quoted_path(&format!("secrets/tls/operator/{file}")));
     let settings = settings([
         ("export SERIATIM_LEDGER", Some(deployment.ledger.clone())),
         ("export SERIATIM_ENDPOINTS", Some(quoted(&deployment.operator_endpoints().join(",")))),

@@ -27,50 +27,50 @@ const COPY_PREFIX: &str = "storage-file-";
 pub(super) struct DeploymentStorage {
     pub(super) settings: StorageSettings,
     /// The settings that `--backup-env` has replaced in this run.
-    replaced: Option<StorageSettings>,
+    replaced_settings: Option<StorageSettings>,
     /// The content of each file that is deployed, by the variable that names it.
-    contents: BTreeMap<&'static str, String>,
+    file_contents: BTreeMap<&'static str, String>,
 }
 
 impl DeploymentStorage {
     /// Reads the file of `--backup-env`, or else the settings that an earlier run stored in the directory.
-    pub(super) fn read(directory: &Path, given: Option<&Path>, deployment: &Deployment) -> anyhow::Result<Self> {
+    pub(super) fn read(directory: &Path, env_file: Option<&Path>, deployment: &Deployment) -> anyhow::Result<Self> {
         let stored = directory.join(STORAGE_ENV);
         let stored = if stored.exists() { StorageSettings::read_file(&stored) } else { Ok(StorageSettings::default()) };
-        let (settings, replaced) = match given {
+        let (settings, replaced_settings) = match env_file {
             Some(file) => (StorageSettings::read_file(file).context("--backup-env")?, Some(stored.unwrap_or_default())),
             None => (stored?, None),
         };
         // Do not check the stored settings of a release 0.4.0 deployment, because its operator may have completed them
         // in the deployed file.
-        if let Some(location) = deployment.bucket().filter(|_| given.is_some() || deployment.has_archive()) {
+        if let Some(location) = deployment.bucket().filter(|_| env_file.is_some() || deployment.has_archive()) {
             settings.check(location).context("the backup process would refuse its storage settings (--backup-env)")?;
         }
-        let mut contents = BTreeMap::new();
+        let mut file_contents = BTreeMap::new();
         for variable in FILE_VARIABLES {
             let Some(path) = settings.variables().get(variable).map(Path::new) else { continue };
             let copy = path.file_name().filter(|name| name.to_string_lossy().starts_with(COPY_PREFIX));
             let source = match copy {
-                _ if given.is_some() && (path.exists() || path.is_relative()) => path.to_owned(),
+                _ if env_file.is_some() && (path.exists() || path.is_relative()) => path.to_owned(),
                 // the directory may have moved since the copy was made
                 Some(name) => directory.join(BACKUP_SECRETS_DIRECTORY).join(name),
                 None => continue,
             };
             let unreadable = || format!("reading {}: correct {variable}, and pass --backup-env", source.display());
-            contents.insert(variable, seams::files::read_text(&source).with_context(unreadable)?);
+            file_contents.insert(variable, seams::files::read_text(&source).with_context(unreadable)?);
         }
-        Ok(Self { settings, replaced, contents })
+        Ok(Self { settings, replaced_settings, file_contents })
     }
 
     /// Stores the settings with the paths of this machine, so that the operator's own commands can load them.
     pub(super) fn save(&self, directory: &DeploymentDirectory) -> anyhow::Result<()> {
         self.write_files(directory, BACKUP_SECRETS_DIRECTORY)?;
-        directory.write(STORAGE_ENV, &self.text(&directory.path(BACKUP_SECRETS_DIRECTORY).to_string_lossy()))
+        directory.write(STORAGE_ENV, &self.to_env_file(&directory.path(BACKUP_SECRETS_DIRECTORY).to_string_lossy()))
     }
 
     /// The names and contents of the files to deploy.
     pub(super) fn files(&self) -> BTreeMap<String, &str> {
-        self.contents.values().map(|content| (copy_name(content), content.as_str())).collect()
+        self.file_contents.values().map(|content| (copy_name(content), content.as_str())).collect()
     }
 
     /// Writes the storage files into a subdirectory, and removes old copies that no variable refers to.
@@ -90,14 +90,14 @@ impl DeploymentStorage {
     /// The variables of a process that sees the files in the directory `mount`.
     pub(super) fn variables(&self, mount: &str) -> BTreeMap<String, String> {
         let mut variables = self.settings.variables().clone();
-        for (variable, content) in &self.contents {
+        for (variable, content) in &self.file_contents {
             variables.insert((*variable).to_owned(), format!("{mount}/{}", copy_name(content)));
         }
         variables
     }
 
     /// Formats [`Self::variables`] as `NAME=VALUE` lines.
-    pub(super) fn text(&self, mount: &str) -> String {
+    pub(super) fn to_env_file(&self, mount: &str) -> String {
         self.variables(mount).iter().map(|(name, value)| format!("{name}={}\n", quoted(value))).collect()
     }
 
@@ -105,12 +105,15 @@ impl DeploymentStorage {
     pub(super) fn has_removed(&self, name: &str) -> bool {
         let is_for_storage = ["AWS_", "AZURE_", "GOOGLE_"].iter().any(|prefix| name.starts_with(prefix));
         !self.settings.variables().contains_key(name)
-            && self.replaced.as_ref().is_some_and(|earlier| is_for_storage || earlier.variables().contains_key(name))
+            && self
+                .replaced_settings
+                .as_ref()
+                .is_some_and(|earlier| is_for_storage || earlier.variables().contains_key(name))
     }
 
     pub(super) fn warnings(&self, deployment: &Deployment) -> Vec<String> {
         let is_set = |name: &str| self.settings.variables().contains_key(name);
-        let uncopied = FILE_VARIABLES.into_iter().filter(|name| is_set(name) && !self.contents.contains_key(name));
+        let uncopied = FILE_VARIABLES.into_iter().filter(|name| is_set(name) && !self.file_contents.contains_key(name));
         let mut warnings: Vec<String> = uncopied
             .map(|name| {
                 format!(

@@ -49,7 +49,7 @@ impl Operator {
         self.init_at(line, SystemTime::now()).unwrap()
     }
 
-    fn refusal(&self, line: &str) -> String {
+    fn init_error(&self, line: &str) -> String {
         format!("{:#}", self.init_at(line, SystemTime::now()).err().unwrap_or_else(|| panic!("accepted: {line}")))
     }
 
@@ -70,16 +70,18 @@ const HELM_OPTIONS: &str = "--platform helm --nodes 5 --governors A,B,C --backup
 const PACKAGE_OPTIONS: &str = "--platform package --hosts a,b,c --governors A,B,C --backups /var/lib/seriatim/backups";
 
 #[test]
-fn repeating_init_changes_no_file_even_after_the_offline_files_have_left() {
+fn repeating_init_changes_no_file_even_without_the_offline_directory() {
     for line in [COMPOSE_OPTIONS, HELM_OPTIONS, PACKAGE_OPTIONS] {
         let operator = Operator::new();
         assert_eq!(operator.init(line).directory.offline_files().len(), 2);
         let authority = operator.read("offline/authority/ca.key");
         fs::remove_dir_all(operator.path("offline")).unwrap();
         let files = operator.files();
-        for again in [line, ""] {
-            assert!(operator.init_at(again, SystemTime::now() + DAY).unwrap().issued.is_empty());
-            assert!(operator.files() == files, "{again}");
+        for repeated_options in [line, ""] {
+            assert!(
+                operator.init_at(repeated_options, SystemTime::now() + DAY).unwrap().issued_certificates.is_empty()
+            );
+            assert!(operator.files() == files, "{repeated_options}");
         }
         let secret = authority.lines().nth(1).unwrap();
         for (path, content) in files {
@@ -120,7 +122,7 @@ fn unsafe_or_contradictory_options_are_refused_before_anything_is_written() {
         ("--platform package --no-governors --no-backups --hosts a,b,../c", "not a host name"),
     ] {
         let operator = Operator::new();
-        let refusal = operator.refusal(line);
+        let refusal = operator.init_error(line);
         assert!(refusal.contains(advice) && !operator.path("").exists(), "{line}: {refusal}");
     }
 }
@@ -130,23 +132,23 @@ fn a_directory_with_other_files_or_another_ledger_is_left_alone() {
     let operator = Operator::new();
     fs::create_dir(operator.path("")).unwrap();
     fs::write(operator.path("notes.txt"), "mine").unwrap();
-    assert!(operator.refusal(COMPOSE_OPTIONS).contains("new or empty directory"));
+    assert!(operator.init_error(COMPOSE_OPTIONS).contains("new or empty directory"));
     fs::remove_file(operator.path("notes.txt")).unwrap();
     operator.init(COMPOSE_OPTIONS);
     let files = operator.files();
     for line in [HELM_OPTIONS, "--name other", "--no-tls"] {
-        assert!(operator.refusal(line).contains("cannot change"), "{line}");
+        assert!(operator.init_error(line).contains("cannot change"), "{line}");
     }
     assert!(operator.files() == files);
     let renamed = operator.read("deployment.toml").replace("ledger = \"venue", "ledger = \"other");
     fs::write(operator.path("deployment.toml"), renamed).unwrap();
-    assert!(operator.refusal("").contains("`ledger` cannot change"));
+    assert!(operator.init_error("").contains("`ledger` cannot change"));
 }
 
 #[test]
-fn missing_credentials_and_settings_that_files_cannot_apply_are_pointed_out() {
+fn init_warns_of_missing_credentials_and_unapplied_ledger_settings() {
     let operator = Operator::new();
-    let warns = |line, words: &str| operator.init(line).warnings.iter().any(|warning| warning.contains(words));
+    let warns = |line, expected: &str| operator.init(line).warnings.iter().any(|warning| warning.contains(expected));
     assert!(warns(COMPOSE_OPTIONS, "AWS_ACCESS_KEY_ID"));
     assert!(!warns("--keep-history 1day", "has not changed"));
     assert!(!warns("--node-ids 1,2,4", "has not changed"));
@@ -166,7 +168,7 @@ fn an_interrupted_first_run_keeps_its_keys_but_a_key_that_is_lost_later_is_not_r
     operator.init(COMPOSE_OPTIONS);
     assert!(keys(&operator).eq(before));
     fs::remove_file(operator.path(deployment::BACKUP_KEY)).unwrap();
-    assert!(operator.refusal("").contains("backup.key is missing"));
+    assert!(operator.init_error("").contains("backup.key is missing"));
 }
 
 #[test]
@@ -176,18 +178,18 @@ fn renewal_needs_the_same_ca_and_keeps_the_previous_keys() {
     other.init(COMPOSE_OPTIONS);
     let (old_key, late) = (operator.read("secrets/tls/node-1/tls.key"), SystemTime::now() + 340 * DAY);
     let refusal = || operator.init_at("", late).err().unwrap().to_string();
-    let safe = operator.0.path().join("safe");
-    fs::rename(operator.path("offline"), &safe).unwrap();
+    let offline_storage = operator.0.path().join("safe");
+    fs::rename(operator.path("offline"), &offline_storage).unwrap();
     assert!(refusal().contains("the CA's key is offline"));
     fs::rename(other.path("offline"), operator.path("offline")).unwrap();
     assert!(refusal().contains("not this deployment's CA"));
     fs::remove_dir_all(operator.path("offline")).unwrap();
-    fs::rename(safe, operator.path("offline")).unwrap();
-    assert_eq!(operator.init_at("", late).unwrap().issued.len(), 9);
+    fs::rename(offline_storage, operator.path("offline")).unwrap();
+    assert_eq!(operator.init_at("", late).unwrap().issued_certificates.len(), 9);
     assert_eq!(operator.read("replaced/node-1-1/tls.key"), old_key);
     assert_ne!(operator.read("secrets/tls/node-1/tls.key"), old_key);
-    assert_eq!(operator.init("--extra-name Ledger.example.com").issued, ["node-1", "node-2", "node-3"]);
-    assert!(operator.init("--extra-name ledger.example.com").issued.is_empty());
+    assert_eq!(operator.init("--extra-name Ledger.example.com").issued_certificates, ["node-1", "node-2", "node-3"]);
+    assert!(operator.init("--extra-name ledger.example.com").issued_certificates.is_empty());
 }
 
 #[test]
@@ -197,14 +199,14 @@ fn the_ca_can_be_replaced_while_both_are_trusted() {
     other.init(PACKAGE_OPTIONS);
     let (old, new) = (operator.read("ca.crt"), other.read("ca.crt"));
     fs::write(operator.path("ca.crt"), format!("{old}{new}")).unwrap();
-    assert!(operator.init("").issued.is_empty());
+    assert!(operator.init("").issued_certificates.is_empty());
     assert!(operator.read("hosts/c/ca.crt").contains(&new));
     fs::remove_dir_all(operator.path("offline")).unwrap();
     fs::rename(other.path("offline"), operator.path("offline")).unwrap();
     fs::remove_dir_all(operator.path("secrets/tls")).unwrap();
-    assert_eq!(operator.init("").issued.len(), 9);
+    assert_eq!(operator.init("").issued_certificates.len(), 9);
     fs::write(operator.path("ca.crt"), &new).unwrap();
-    assert!(operator.init("").issued.is_empty());
+    assert!(operator.init("").issued_certificates.is_empty());
     assert_eq!(operator.read("secrets/tls/prover/ca.crt"), new);
 }
 
@@ -219,18 +221,18 @@ fn new_node_ids_get_certificates_and_can_never_form_a_second_ledger() {
     assert_eq!((node().id, node().initialize), (2, true));
     let own_setting = operator.read("hosts/b/node.toml") + "max-rtt-ms = 80\n";
     fs::write(operator.path("hosts/b/node.toml"), own_setting).unwrap();
-    assert_eq!(operator.init("--node-ids 1,4,3").issued, ["node-2"]);
+    assert_eq!(operator.init("--node-ids 1,4,3").issued_certificates, ["node-2"]);
     operator.init_at("", SystemTime::now() + 3 * DAY).unwrap();
     assert_eq!((node().id, node().initialize, node().rtt_max), (4, false, Some(Duration::from_millis(80))));
     assert_eq!(node().members.to_string(), "1=a:7400,3=c:7400,4=b:7400");
-    assert!(operator.refusal("--node-ids 1,2,3").contains("never be reused"));
+    assert!(operator.init_error("--node-ids 1,2,3").contains("never be reused"));
     assert_eq!(operator.init("--hosts a,b,c,d,e").directory.deployment.node_ids, [1, 4, 3, 5, 6]);
-    assert!(operator.refusal("--hosts a,b,c").contains("does not remove"));
+    assert!(operator.init_error("--hosts a,b,c").contains("does not remove"));
 }
 
 #[test]
 fn only_declined_protections_count_as_accepted() {
-    let accepted = |line| Operator::new().init(line).directory.deployment.accepted().count();
+    let accepted = |line| Operator::new().init(line).directory.deployment.accepted_checks().count();
     assert_eq!(accepted(COMPOSE_OPTIONS), 0);
     assert_eq!(accepted("--platform package --hosts a,b,c --no-tls --no-governors --no-prover --no-backups"), 4);
 }
@@ -252,13 +254,13 @@ fn new_node_ids_end_the_formation_period_and_keep_the_operators_helm_values() {
     let values = operator.read("values.yaml");
     assert!(values.contains("initialize: true\n") && values.contains("egressPorts: []\n"), "{values}");
     fs::write(operator.path("overrides.yaml"), "ipv6: true\n").unwrap();
-    let written = operator.init("--node-ids 1,6,3,4,5");
+    let summary = operator.init("--node-ids 1,6,3,4,5");
     let values = operator.read("values.yaml");
     for line in ["initialize: false\n", "initializeUntil: \"1970-01-01T00:00:00Z\"\n", "seriatim-node-2: 6\n"] {
         assert!(values.contains(line), "{line}: {values}");
     }
     assert_eq!(operator.read("overrides.yaml"), "ipv6: true\n");
-    assert!(written.next_commands().concat().contains("overrides.yaml"));
+    assert!(summary.next_commands().concat().contains("overrides.yaml"));
 }
 
 #[test]
@@ -277,7 +279,7 @@ fn hosts_join_and_leave_without_moving_the_prover_or_forming_a_cluster() {
 }
 
 #[test]
-fn edits_get_the_checks_of_options_and_keep_their_comments() {
+fn file_edits_are_validated_like_options_and_comments_are_preserved() {
     let operator = Operator::new();
     operator.init("--platform compose --governors A,B,C --backups volume").directory.mark_formed().unwrap();
     let applied = operator.read("deployment.toml").replace("\ninitialize-until", "\n# until Friday\ninitialize-until");
@@ -292,7 +294,7 @@ fn edits_get_the_checks_of_options_and_keep_their_comments() {
         ("\"seriatim\"", "\"ns-\"", "not end with a hyphen"),
     ] {
         edit(old, new);
-        assert!(operator.refusal("").contains(expected), "{new}: {}", operator.refusal(""));
+        assert!(operator.init_error("").contains(expected), "{new}: {}", operator.init_error(""));
     }
     edit("private = false", "private = true");
     assert!(operator.init("").warnings.concat().contains("the running ledger has not changed"));
@@ -310,5 +312,5 @@ fn edits_get_the_checks_of_options_and_keep_their_comments() {
     // Simulate a directory of release 0.4.0, which has no `applied.toml`.
     fs::remove_file(operator.path("secrets/applied.toml")).unwrap();
     edit("tls = true", "tls = false");
-    assert!(operator.refusal("").contains("`tls` cannot change"));
+    assert!(operator.init_error("").contains("`tls` cannot change"));
 }

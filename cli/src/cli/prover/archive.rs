@@ -27,7 +27,7 @@ pub(super) struct ArchiveAccess {
 
 impl ArchiveAccess {
     async fn open(&self) -> Result<ArchiveReader, Problem> {
-        let failed = |why: String| Problem::new(ProblemKind::StorageFailed, why);
+        let failed = |reason: String| Problem::new(ProblemKind::StorageFailed, reason);
         let settings = match &self.env_file {
             Some(file) => StorageSettings::read_file(file).map_err(|fault| failed(format!("--archive-env {fault}")))?,
             None => StorageSettings::from_environment(),
@@ -59,9 +59,9 @@ impl LazyArchive {
             Some(reader) => reader,
             None => self.access.open().await?,
         };
-        let found = read(&reader).await?;
+        let result = read(&reader).await?;
         *self.reader.lock().await = Some(reader);
-        Ok(found)
+        Ok(result)
     }
 }
 
@@ -78,7 +78,7 @@ impl LogArchive for LazyArchive {
         self.read(move |reader| reader.attestations(first, last)).boxed()
     }
 
-    fn subtrees(&self, wanted: BTreeSet<Subtree>) -> ArchiveRead<'_, SubtreeHashes> {
-        self.read(move |reader| reader.subtrees(wanted)).boxed()
+    fn subtrees(&self, requested: BTreeSet<Subtree>) -> ArchiveRead<'_, SubtreeHashes> {
+        self.read(move |reader| reader.subtrees(requested)).boxed()
     }
 }

@@ -12,7 +12,7 @@ use client::Client as LedgerClient;
 use ledger::Party;
 use proto::{Problem, ProblemKind};
 use rest::HttpFailure;
-use service::access::{peer_of, permit_reading_everything, reads_everything};
+use service::access::{has_full_read_access, request_peer, require_full_read_access};
 use service::health::HealthMonitor;
 use service::http::{log_level_router, with_probes_and_metrics};
 use tls::Peer;
@@ -28,12 +28,12 @@ type CheckpointOpener = Arc<dyn Fn(u64) -> std::io::Result<Option<std::fs::File>
 /// downloads.
 pub(super) fn router(
     metrics: impl Fn() -> ProverMetrics + Clone + Send + Sync + 'static,
-    copies: CheckpointOpener,
+    checkpoints: CheckpointOpener,
     ledger: LedgerClient,
     health: HealthMonitor,
     status: Router,
 ) -> Router {
-    let routes = log_level_router().route("/v1/replay-copy", get(replay_copy)).with_state((copies, ledger));
+    let routes = log_level_router().route("/v1/replay-copy", get(serve_checkpoint)).with_state((checkpoints, ledger));
     with_probes_and_metrics(
         routes.merge(status).merge(service::http::index_router("prover", &[("v1/prover", "progress")])),
         "prover",
@@ -51,8 +51,8 @@ pub(super) fn status_router(
     let status = move || async move {
         let ProverMetrics(metrics) = metrics();
         // After a restart, the prover checks no batch until the ledger has a new one, so use the last attested batch.
-        let batch = if metrics.judged_batch == 0 { metrics.attested_batch } else { metrics.judged_batch };
-        let replayed_batch = (metrics.configured && metrics.stuck.is_none()).then_some(batch);
+        let batch = if metrics.checked_batch == 0 { metrics.attested_batch } else { metrics.checked_batch };
+        let replayed_batch = (metrics.configured && metrics.stuck_reason.is_none()).then_some(batch);
         axum::Json(PeerStatus { cluster, key: key.to_string(), replayed_batch })
     };
     Router::new().route("/v1/prover", get(status))
@@ -60,25 +60,29 @@ pub(super) fn status_router(
 
 /// Opens the newest checkpoint before the batch `before`. Also returns its length in bytes, unless the checkpoint is
 /// streamed through a pipe.
-fn newest_copy(copies: &CheckpointOpener, before: u64) -> std::io::Result<Option<(Option<u64>, std::fs::File)>> {
-    let Some(copy) = copies(before)? else { return Ok(None) };
-    let metadata = copy.metadata()?;
-    Ok(Some((metadata.is_file().then_some(metadata.len()), copy)))
+fn open_newest_checkpoint(
+    checkpoints: &CheckpointOpener,
+    before: u64,
+) -> std::io::Result<Option<(Option<u64>, std::fs::File)>> {
+    let Some(checkpoint) = checkpoints(before)? else { return Ok(None) };
+    let metadata = checkpoint.metadata()?;
+    Ok(Some((metadata.is_file().then_some(metadata.len()), checkpoint)))
 }
 
-async fn replay_copy(
-    State((copies, ledger)): State<(CheckpointOpener, LedgerClient)>,
+async fn serve_checkpoint(
+    State((checkpoints, ledger)): State<(CheckpointOpener, LedgerClient)>,
     request: HttpRequest,
 ) -> Result<Response, HttpFailure> {
-    let peer = peer_of(request.extensions());
+    let peer = request_peer(request.extensions());
     // A plaintext request needs no access check, because a prover without a certificate cannot read a private ledger.
-    if peer != Peer::Plain && !reads_everything(peer) && ledger.is_private().await? {
-        permit_reading_everything(peer, "downloading a prover checkpoint")?;
+    if peer != Peer::Plain && !has_full_read_access(peer) && ledger.is_private().await? {
+        require_full_read_access(peer, "downloading a prover checkpoint")?;
     }
     let before = request.uri().query().and_then(|query| query.split('&').find_map(|it| it.strip_prefix("before=")));
     let before = before.map(str::parse::<u64>).transpose();
     let before = before.map_err(|fault| Problem::bad_request("before", format!("expected a batch number: {fault}")))?;
-    let opened = tokio::task::spawn_blocking(move || newest_copy(&copies, before.unwrap_or(u64::MAX))).await;
+    let opened =
+        tokio::task::spawn_blocking(move || open_newest_checkpoint(&checkpoints, before.unwrap_or(u64::MAX))).await;
     let found = opened.map_err(std::io::Error::from).flatten().map_err(|fault| {
         if fault.kind() == std::io::ErrorKind::ResourceBusy {
             return Problem::new(
@@ -89,16 +93,16 @@ async fn replay_copy(
         tracing::error!(%fault, "cannot read the latest checkpoint");
         Problem::new(ProblemKind::StorageFailed, "this prover cannot read its checkpoints: see its log for the cause")
     })?;
-    let none = match before {
+    let not_found_message = match before {
         Some(_) => {
             "this prover has no checkpoint before that batch. Try another prover, or replay from the first batch"
         }
         None => "this prover has not saved a checkpoint yet. It saves one periodically and at shutdown",
     };
-    let (length, copy) = found.ok_or_else(|| Problem::new(ProblemKind::NotFound, none))?;
+    let (length, checkpoint) = found.ok_or_else(|| Problem::new(ProblemKind::NotFound, not_found_message))?;
     let length = length.map(|length| [(header::CONTENT_LENGTH, length.to_string())]);
     // Stream the checkpoint, because it may be too large to hold in memory.
-    let pieces = ReaderStream::with_capacity(tokio::fs::File::from_std(copy), 64 << 10);
+    let pieces = ReaderStream::with_capacity(tokio::fs::File::from_std(checkpoint), 64 << 10);
     Ok(([(header::CONTENT_TYPE, "application/octet-stream")], length, Body::from_stream(pieces)).into_response())
 }
 
@@ -129,20 +133,25 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn a_replay_copy_is_served_whole_or_refused_with_a_problem() {
+    async fn a_checkpoint_is_served_in_full_or_an_error_is_returned() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("copy");
-        let whole: Vec<u8> = (0..3_000_000_u32).flat_map(u32::to_le_bytes).collect();
+        let content: Vec<u8> = (0..3_000_000_u32).flat_map(u32::to_le_bytes).collect();
         let (found, missing) = (path.clone(), directory.path().to_owned());
-        let copies: [(CheckpointOpener, u16); 3] = [
+        let checkpoints: [(CheckpointOpener, u16); 3] = [
             (Arc::new(move |_| std::fs::File::open(&found).map(Some)), 200),
             (Arc::new(|_| Ok(None)), 404),
             (Arc::new(move |_| std::fs::File::open(missing.join("gone")).map(Some)), 500),
         ];
-        std::fs::write(path, &whole).unwrap();
-        for (copies, expected) in copies {
-            let router =
-                router(ProverMetrics::default, copies, LocalLedger::new("copies").client(), healthy(), Router::new());
+        std::fs::write(path, &content).unwrap();
+        for (checkpoints, expected) in checkpoints {
+            let router = router(
+                ProverMetrics::default,
+                checkpoints,
+                LocalLedger::new("copies").client(),
+                healthy(),
+                Router::new(),
+            );
             let server = HttpServer::serve("127.0.0.1:0".parse().unwrap(), router, None).await.unwrap();
             let url = format!("http://{}/v1/replay-copy", server.address());
             let response = send(Request::get(url).body(Body::empty()).unwrap()).await;
@@ -152,7 +161,7 @@ mod tests {
             let body = response.into_body().collect().await.unwrap().to_bytes();
             assert_eq!(length, body.len());
             if expected == 200 {
-                assert!(body == whole && kind == "application/octet-stream");
+                assert!(body == content && kind == "application/octet-stream");
             } else {
                 assert_eq!(kind, "application/problem+json", "{}", String::from_utf8_lossy(&body));
             }
@@ -161,7 +170,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_wrong_method_is_refused_with_the_allowed_ones() {
+    async fn an_unsupported_method_is_refused_with_an_allow_header() {
         let router = router(
             ProverMetrics::default,
             Arc::new(|_| Ok(None)),

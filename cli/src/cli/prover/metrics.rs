@@ -15,20 +15,21 @@ impl ProverMetrics {
     /// Adds the prover's health conditions. The details may quote transactions, so only the log has them.
     pub(super) fn check_health(&self, report: &mut HealthReport) {
         let stuck = "the prover is stuck: see its log for the cause";
-        report.not_ready("prover_stuck", self.0.stuck.is_some().then(|| stuck.to_owned()));
+        report.add_not_ready("prover_stuck", self.0.stuck_reason.is_some().then(|| stuck.to_owned()));
         let unknown = "the prover's key or its --succeeds key is unknown to the ledger, or no node responds. Register \
              the key shown in the prover's log with `seriatim admin add-prover`";
-        report.not_ready("prover_not_configured", (!self.0.configured).then(|| unknown.to_owned()));
+        report.add_not_ready("prover_not_configured", (!self.0.configured).then(|| unknown.to_owned()));
         let cut_off = "cannot reach a node that has a quorum. Check --nodes and `seriatim admin status`";
-        report.not_ready("ledger_unreachable", self.0.is_cut_off.then(|| cut_off.to_owned()));
+        report.add_not_ready("ledger_unreachable", self.0.is_cut_off.then(|| cut_off.to_owned()));
         let unproved = |verdict: &str, batch: u64| {
             format!(
                 "this prover's key reported batch {batch} as {verdict}, so it no longer advances the ledger's attested \
                  batch. Follow docs/runbooks/proof-alarms.md"
             )
         };
-        report.warning("proof_refuted", self.0.refuted_batch.map(|batch| unproved("REFUTED", batch)));
-        report.warning("proof_inconclusive", self.0.inconclusive_batch.map(|batch| unproved("INCONCLUSIVE", batch)));
+        report.add_warning("proof_refuted", self.0.refuted_batch.map(|batch| unproved("REFUTED", batch)));
+        report
+            .add_warning("proof_inconclusive", self.0.inconclusive_batch.map(|batch| unproved("INCONCLUSIVE", batch)));
     }
 }
 
@@ -42,7 +43,7 @@ impl Metrics for ProverMetrics {
         writer.gauge(
             "proof_stuck",
             "1 if the prover is stuck (see its log for the cause)",
-            u64::from(self.0.stuck.is_some()),
+            u64::from(self.0.stuck_reason.is_some()),
         )?;
         writer.gauge("proof_faulty_nodes", "Nodes that sent wrong data", count(self.0.faulty_nodes.len()))?;
         self.write_progress(writer)?;
@@ -57,7 +58,7 @@ fn labelled<'a, T: Copy>(label: &'a str, names: &[&str], values: &[T]) -> Vec<(V
 impl ProverMetrics {
     fn write_progress(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
         writer.gauge("proof_newest_batch", "Newest batch seen on any node", self.0.newest_batch)?;
-        writer.gauge("proof_judged_batch", "Last batch that the prover checked", self.0.judged_batch)?;
+        writer.gauge("proof_judged_batch", "Last batch that the prover checked", self.0.checked_batch)?;
         writer.gauge("proof_attested_batch", "Last batch attested", self.0.attested_batch)?;
         let lag = self.0.newest_batch.saturating_sub(self.0.attested_batch);
         writer.gauge("proof_lag_batches", "Batches not yet attested", lag)?;
@@ -89,8 +90,11 @@ impl ProverMetrics {
         writer.counter("proof_solver_unknown", "Solver queries without a result", statistics.solver_unknown)?;
         writer.counter("proof_solvers_replaced", "Solver instances replaced by new ones", self.0.solvers_replaced)?;
         writer.seconds_counter("proof_time", "Time spent proving", Duration::from_micros(statistics.total_us))?;
-        let replay =
-            labelled("held", &["transactions", "live_outputs"], &[self.0.replayed_transactions, self.0.live_outputs]);
+        let replay = labelled(
+            "held",
+            &["transactions", "live_outputs"],
+            &[self.0.replayed_transactions, self.0.unspent_outputs],
+        );
         writer.gauges(
             "proof_replay",
             "Transactions and unspent outputs that the prover holds in memory for replay",

@@ -47,7 +47,7 @@ impl PeerProver {
     async fn get(&self, path: &str) -> anyhow::Result<Incoming> {
         let trust = self.tls.as_ref().map_or(ServerTrust::Plaintext, ServerTrust::Prover);
         let (head, body) =
-            http::open(trust, &self.address, Request::get(path).body(Full::default())?).await?.into_parts();
+            http::send_streaming(trust, &self.address, Request::get(path).body(Full::default())?).await?.into_parts();
         if !head.status.is_success() {
             let problem: serde_json::Value = serde_json::from_slice(&http::read_body(body).await?).unwrap_or_default();
             bail!("{}: {:.300}", head.status, problem["detail"].as_str().unwrap_or("it is not a prover"));
@@ -55,12 +55,12 @@ impl PeerProver {
         Ok(body)
     }
 
-    async fn save_checkpoint(&self, before: u64, path: &Path, silence_max: Duration) -> anyhow::Result<()> {
+    async fn save_checkpoint(&self, before: u64, path: &Path, idle_timeout: Duration) -> anyhow::Result<()> {
         let route = format!("/v1/replay-copy?before={before}");
-        let mut body = timeout(silence_max, self.get(&route)).await.context("it does not respond")??;
+        let mut body = timeout(idle_timeout, self.get(&route)).await.context("it does not respond")??;
         let unwritable = || format!("writing {}", path.display());
         let mut file = tokio::fs::File::create(path).await.with_context(unwritable)?;
-        while let Some(frame) = timeout(silence_max, body.frame()).await.context("it does not respond any more")? {
+        while let Some(frame) = timeout(idle_timeout, body.frame()).await.context("it does not respond any more")? {
             if let Ok(data) = frame.context("the download was interrupted")?.into_data() {
                 file.write_all(&data).await.with_context(unwritable)?;
             }
@@ -97,7 +97,7 @@ mod tests {
     #[tokio::test]
     async fn a_checkpoint_is_downloaded_only_from_a_server_with_a_provers_certificate() {
         let directory = tempfile::tempdir().unwrap();
-        let (authority, file) = (Authority::make(directory.path()).unwrap(), directory.path().join("checkpoint"));
+        let (authority, file) = (Authority::create(directory.path()).unwrap(), directory.path().join("checkpoint"));
         let identity = |role, name| {
             let issued = authority.issue(role, &[], Duration::from_secs(86_400), directory.path(), name).unwrap();
             Some(TlsIdentity::serving(issued.files, role).unwrap())

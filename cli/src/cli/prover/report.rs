@@ -51,7 +51,7 @@ impl Reporter {
         };
         tokio::select! {
             biased;
-            never = self.keep_probing(&recovery), if self.archive.is_some() || !self.peers.is_empty() => never,
+            never = self.probe_loop(&recovery), if self.archive.is_some() || !self.peers.is_empty() => never,
             never = reporting => never,
         }
     }
@@ -69,15 +69,15 @@ impl Reporter {
         join_all(reports).await;
     }
 
-    async fn keep_probing(&self, recovery: &watch::Sender<wire::ProverReport>) -> Infallible {
+    async fn probe_loop(&self, recovery: &watch::Sender<wire::ProverReport>) -> Infallible {
         recovery.send_modify(|it| it.recovery_problems.push("its peers and archive have not responded yet".to_owned()));
         let mut pause = PROBE_BACKOFF.0;
         loop {
             // Skip the probe if the ledger is unreachable, which a separate health condition reports.
             if let Ok(coverage) = self.ledger.coverage(Consistency::Local).await {
-                let found = self.probe(&coverage).await;
-                let problems = found.recovery_problems.join("; ");
-                let had_problems = !recovery.send_replace(found).recovery_problems.is_empty();
+                let report = self.probe(&coverage).await;
+                let problems = report.recovery_problems.join("; ");
+                let had_problems = !recovery.send_replace(report).recovery_problems.is_empty();
                 if !problems.is_empty() && (!had_problems || pause == PROBE_BACKOFF.0) {
                     tracing::warn!(problems, "this prover might not recover from the loss of its disk");
                 }
@@ -89,33 +89,35 @@ impl Reporter {
 
     async fn probe(&self, coverage: &Coverage) -> wire::ProverReport {
         let pruned = BatchSet::from(1..=coverage.earliest_evidence_batch.saturating_sub(1));
-        let probes = join_all(self.peers.iter().map(|peer| self.usable_key(peer, &pruned))).await;
+        let probes = join_all(self.peers.iter().map(|peer| self.probe_peer(peer, &pruned))).await;
         // the list may name this prover itself, or one prover twice
-        let others: BTreeSet<_> = probes.iter().flatten().filter(|key| **key != self.key.to_string()).collect();
-        let mut found =
-            wire::ProverReport { reachable_peers: others.len().try_into().unwrap_or(u32::MAX), ..Default::default() };
-        if others.is_empty() {
+        let peer_keys: BTreeSet<_> = probes.iter().flatten().filter(|key| **key != self.key.to_string()).collect();
+        let mut report = wire::ProverReport {
+            reachable_peers: peer_keys.len().try_into().unwrap_or(u32::MAX),
+            ..Default::default()
+        };
+        if peer_keys.is_empty() {
             let failed =
                 self.peers.iter().zip(&probes).filter_map(|(peer, probe)| Some((&peer.address, probe.as_ref().err()?)));
-            found
+            report
                 .recovery_problems
                 .extend(failed.map(|(address, fault)| format!("peer {address} cannot be used: {fault:#}")));
         }
-        let Some(archive) = &self.archive else { return found };
-        match archive.contents().await.map(|contents| pruned.without(&contents.in_history_of(coverage).batches)) {
-            Ok(missing) if missing.is_empty() => found.can_replay_archive = true,
+        let Some(archive) = &self.archive else { return report };
+        match archive.contents().await.map(|contents| pruned.difference(&contents.in_history_of(coverage).batches)) {
+            Ok(missing) if missing.is_empty() => report.can_replay_archive = true,
             // an archive that begins late still serves a prover that has fallen behind
             Ok(missing) => {
-                found.recovery_problems.extend(others.is_empty().then(|| format!("the archive lacks {missing}")))
+                report.recovery_problems.extend(peer_keys.is_empty().then(|| format!("the archive lacks {missing}")))
             }
-            Err(problem) => found.recovery_problems.push(format!("the archive cannot be read: {}", problem.message)),
+            Err(problem) => report.recovery_problems.push(format!("the archive cannot be read: {}", problem.message)),
         }
-        found
+        report
     }
 
     /// Returns a peer's public key if the peer has replayed every pruned batch. Such a peer has a checkpoint from which
     /// the nodes' retained history is enough to catch up.
-    async fn usable_key(&self, peer: &PeerProver, pruned: &BatchSet) -> anyhow::Result<String> {
+    async fn probe_peer(&self, peer: &PeerProver, pruned: &BatchSet) -> anyhow::Result<String> {
         let status = peer.status().await?;
         ensure!(status.cluster == self.cluster, "it proves another ledger");
         ensure!(status.replayed_batch >= pruned.last(), "it is stuck, unregistered or behind pruning");

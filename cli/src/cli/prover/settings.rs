@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::Args;
 use ledger::Party;
 use serde::{Deserialize, Serialize};
-use service::settings::{AddressList, ConfigFault, LogFormat, cluster_name, loopback, tls_files, trimmed};
+use service::settings::{AddressList, ConfigFault, LogFormat, cluster_name, loopback, tls_files, trim_setting};
 use tls::Files;
 
 use super::archive::ArchiveAccess;
@@ -101,13 +101,13 @@ pub(super) struct ProverConfig {
     /// Certificate files; `None` leaves connections unsecured.
     pub(super) tls: Option<Files>,
     /// Another prover's checkpoint to start from, if this prover has none yet.
-    pub(super) replay_copy: Option<PathBuf>,
+    pub(super) initial_checkpoint: Option<PathBuf>,
     /// The provers that checkpoints are downloaded from.
     pub(super) peers: Vec<String>,
     /// The archive that pruned batches are read from.
     pub(super) archive: Option<ArchiveAccess>,
     /// This prover's previous public key, after a key rotation.
-    pub(super) succeeds: Option<Party>,
+    pub(super) previous_key: Option<Party>,
     /// The shortest time between two attestations.
     pub(super) attest_interval: Duration,
     /// The number of worker threads for signature verification and proving.
@@ -124,8 +124,8 @@ impl TryFrom<ProverConfigSettings> for ProverConfig {
         let nodes = settings.nodes.filter(|nodes| !nodes.as_slice().is_empty());
         let local_node =
             || "127.0.0.1:7400".parse().map_err(|fault| ConfigFault::Settings(format!("--nodes: {fault}")));
-        let key_file = unless_empty("--archive-key-file", settings.archive_key_file)?.map(PathBuf::from);
-        let env_file = unless_empty("--archive-env", settings.archive_env)?.map(PathBuf::from);
+        let key_file = non_empty_setting("--archive-key-file", settings.archive_key_file)?.map(PathBuf::from);
+        let env_file = non_empty_setting("--archive-env", settings.archive_env)?.map(PathBuf::from);
         Ok(Self {
             cluster: cluster_name(settings.cluster)?,
             http_listen: settings.http_listen.unwrap_or_else(|| loopback(7680)),
@@ -134,15 +134,15 @@ impl TryFrom<ProverConfigSettings> for ProverConfig {
             accept_lost: settings.accept_lost,
             tls: tls_files(settings.tls_ca, settings.tls_certificate, settings.tls_key)?,
             data_dir,
-            replay_copy: settings.replay_copy,
+            initial_checkpoint: settings.replay_copy,
             peers: settings.peers.iter().flat_map(AddressList::as_slice).map(|peer| peer.as_str().to_owned()).collect(),
-            archive: unless_empty("--archive", settings.archive)?.map(|location| ArchiveAccess {
+            archive: non_empty_setting("--archive", settings.archive)?.map(|location| ArchiveAccess {
                 location,
                 key_file,
                 env_file,
             }),
-            workers: workers(settings.workers)?,
-            succeeds: party(settings.succeeds)?,
+            workers: worker_count(settings.workers)?,
+            previous_key: parse_previous_key(settings.succeeds)?,
             attest_interval: Duration::from_millis(settings.attest_interval_ms.unwrap_or(250)),
             log_format: settings.log_format.unwrap_or_default(),
         })
@@ -150,18 +150,18 @@ impl TryFrom<ProverConfigSettings> for ProverConfig {
 }
 
 /// Trims a setting, and treats an empty value as unset, because deployment templates leave unused settings empty.
-fn unless_empty(flag: &str, given: Option<String>) -> Result<Option<String>, ConfigFault> {
-    Ok(trimmed(flag, given)?.filter(|text| !text.is_empty()))
+fn non_empty_setting(flag: &str, setting: Option<String>) -> Result<Option<String>, ConfigFault> {
+    Ok(trim_setting(flag, setting)?.filter(|text| !text.is_empty()))
 }
 
-fn workers(given: Option<usize>) -> Result<NonZeroUsize, ConfigFault> {
-    let count =
-        service::settings::within("--workers", given, 1..=256)?.unwrap_or(service::resources::cores().get().min(8));
+fn worker_count(setting: Option<usize>) -> Result<NonZeroUsize, ConfigFault> {
+    let count = service::settings::check_range("--workers", setting, 1..=256)?
+        .unwrap_or(service::resources::cores().get().min(8));
     Ok(NonZeroUsize::new(count).unwrap_or(NonZeroUsize::MIN))
 }
 
-fn party(given: Option<String>) -> Result<Option<Party>, ConfigFault> {
+fn parse_previous_key(setting: Option<String>) -> Result<Option<Party>, ConfigFault> {
     let read =
         |text: String| text.parse().map_err(|fault| ConfigFault::Settings(format!("--succeeds {text}: {fault}")));
-    given.map(read).transpose()
+    setting.map(read).transpose()
 }

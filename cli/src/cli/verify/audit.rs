@@ -19,11 +19,11 @@ use ledger::batch::BatchRecord;
 use proto::ProblemKind;
 use tokio::time::timeout;
 
-use super::supply::supplies;
+use super::supply::compute_supplies;
 use super::trust::{TrustArguments, TrustContext};
-use crate::cli::backups::archive_failed;
+use crate::cli::backups::archive_error;
 use crate::cli::endpoints::Endpoints;
-use crate::cli::evidence::{EvidenceWriter, save_replay, start_replay};
+use crate::cli::evidence::{EvidenceWriter, save_checkpoint, start_replay};
 use crate::cli::progress;
 use crate::cli::trust::print_fault;
 
@@ -92,7 +92,7 @@ pub(super) async fn run(arguments: LedgerArguments) -> anyhow::Result<ExitCode> 
     let summary = Box::pin(arguments.audit()).await.inspect_err(|fault| print_fault(fault, arguments.json))?;
     summary.warnings().for_each(|warning| eprintln!("warning: {}", client::visible_text(&warning)));
     if arguments.json {
-        println!("{:#}", summary.view());
+        println!("{:#}", summary.to_json());
     } else {
         summary.print();
     }
@@ -102,7 +102,7 @@ pub(super) async fn run(arguments: LedgerArguments) -> anyhow::Result<ExitCode> 
     }
     if let Some(file) = &arguments.save_replay {
         let end = &summary.report.replay;
-        save_replay(file, end)?;
+        save_checkpoint(file, end)?;
         eprintln!("Wrote {}: a checkpoint at batch {}", file.display(), end.frontier().batch);
     }
     Ok(ExitCode::SUCCESS)
@@ -120,14 +120,14 @@ impl LedgerArguments {
         let start_batch = saved.as_ref().map_or(start.frontier().batch, |saved| saved.start_batch);
         let update = trusted.update(&client).await?;
         let options = self.options(&trusted, start_batch, &client).await?;
-        check_copy(&client, archive.as_deref(), start.frontier()).await?;
+        check_checkpoint(&client, archive.as_deref(), start.frontier()).await?;
 
         let mut file = self.save_evidence.as_deref().map(EvidenceWriter::create).transpose()?;
-        let (progress, mut written, reached) = (progress::proofs(), Ok(()), start.frontier().batch);
+        let (progress, mut write_result, reached_batch) = (progress::proofs(), Ok(()), start.frontier().batch);
         let on_record = |record: &BatchRecord, last_batch: u64| {
-            progress(record.head.batch - reached, last_batch.saturating_sub(reached));
-            if let (Some(file), Ok(())) = (&mut file, &written) {
-                written = file.write(record);
+            progress(record.head.batch - reached_batch, last_batch.saturating_sub(reached_batch));
+            if let (Some(file), Ok(())) = (&mut file, &write_result) {
+                write_result = file.write(record);
             }
         };
         let trust = trusted.file().map(client::trust::TrustFile::trust);
@@ -135,28 +135,31 @@ impl LedgerArguments {
             saved.iter().try_for_each(|saved| saved.require_valid_for(&options))?;
             let last = options.last_batch.or(trust.map(|trust| trust.newest().head.batch));
             ensure!(
-                saved.is_none() || last.is_none_or(|last| reached <= last),
-                "the saved audit has reached batch {reached}, which is after the last batch to audit. If the ledger was restored, name a new --progress-file"
+                saved.is_none() || last.is_none_or(|last| reached_batch <= last),
+                "the saved audit has reached batch {reached_batch}, which is after the last batch to audit. If the ledger was restored, name a new --progress-file"
             );
-            let earlier = saved.unwrap_or_default().progress;
-            let audit = ArchiveAudit::begin(&client, &**archive, trust, &options, (start, earlier))
+            let saved_progress = saved.unwrap_or_default().progress;
+            let audit = ArchiveAudit::begin(&client, &**archive, trust, &options, (start, saved_progress))
                 .await
-                .map_err(|problem| archive_failed(problem.into()))?;
+                .map_err(|problem| archive_error(problem.into()))?;
             let (report, findings) = self.archive.run(audit, SavedAudit::new(start_batch, &options), on_record).await?;
             (report, Some(findings))
         } else {
             let start = if self.resume { AuditStart::Resume(start) } else { AuditStart::Copy(start) };
-            let audited = match trust {
+            let audit_result = match trust {
                 Some(trust) => trust.audit(&client, &options, start, on_record).await,
                 None => client.audit_report(&options, start, on_record).await,
             };
-            (audited.map_err(with_advice)?, None)
+            (audit_result.map_err(with_advice)?, None)
         };
         drop(progress);
-        written.and_then(|()| file.map_or(Ok(()), EvidenceWriter::finish)).context("writing the evidence")?;
+        write_result.and_then(|()| file.map_or(Ok(()), EvidenceWriter::finish)).context("writing the evidence")?;
 
-        let supplies =
-            if report.audit.signed { supplies(&report.replay, &client, &options.nodes).await } else { Vec::new() };
+        let supplies = if report.audit.signed {
+            compute_supplies(&report.replay, &client, &options.nodes).await
+        } else {
+            Vec::new()
+        };
         let record = CoverageFindings { archive, coverage: client.coverage(Consistency::Local).await? };
         Ok(AuditSummary::new(trusted, update, options, start_batch, report, supplies, record))
     }
@@ -178,9 +181,9 @@ impl LedgerArguments {
         if self.to.is_some() {
             options.last_batch = self.to;
         } else if !trusted.has_file() && !options.provers.is_empty() {
-            let spoken_of =
+            let last_reported_batch =
                 client.proof_status(Consistency::Linearizable).await?.spoken_of(&options.provers, options.required);
-            options.last_batch = Some(spoken_of).filter(|batch| *batch >= first_batch);
+            options.last_batch = Some(last_reported_batch).filter(|batch| *batch >= first_batch);
         }
         Ok(options)
     }
@@ -188,14 +191,14 @@ impl LedgerArguments {
 
 /// Refuses a checkpoint from a different history, because replaying from it would make a correct ledger look faulty. If
 /// the checkpoint's batch is pruned or no node serves it, the check passes and the replay reports the problem.
-async fn check_copy(client: &Client, archive: Option<&dyn LogArchive>, end: &Frontier) -> anyhow::Result<()> {
+async fn check_checkpoint(client: &Client, archive: Option<&dyn LogArchive>, end: &Frontier) -> anyhow::Result<()> {
     if end.batch == 0 {
         return Ok(());
     }
-    let live = async { client.evidence(end.batch).await.ok()?.next().await?.ok() };
-    let record = match (timeout(CHECKPOINT_BATCH_TIMEOUT, live).await.ok().flatten(), archive) {
+    let from_node = async { client.evidence(end.batch).await.ok()?.next().await?.ok() };
+    let record = match (timeout(CHECKPOINT_BATCH_TIMEOUT, from_node).await.ok().flatten(), archive) {
         (None, Some(archive)) => archive.batches(end.batch).await?.into_iter().next(),
-        (live, _) => live,
+        (from_node, _) => from_node,
     };
     ensure!(
         record.is_none_or(|record| end.agrees_with(&record.head)),

@@ -10,11 +10,11 @@ use client::trust::{HeadComparison, TrustFile};
 use ledger::Head;
 use serde_json::json;
 
-use super::read;
+use super::parse_file;
 use super::trust::{TrustAssumptions, TrustFileArgument};
-use crate::cli::backups::{RecoveryArguments, failed, time_of};
+use crate::cli::backups::{RecoveryArguments, backup_error, format_log_time};
 use crate::cli::progress;
-use crate::cli::trust::{check_name, print_fault};
+use crate::cli::trust::{check_ledger_name, print_fault};
 
 /// Verify that a backup is complete and consistent
 ///
@@ -58,18 +58,19 @@ pub(super) async fn run(arguments: VerifyBackupArguments) -> anyhow::Result<Exit
     let known_head = arguments
         .head
         .as_deref()
-        .map(|file| read(file, "signed head", client::verdict::read_signed_head))
+        .map(|file| parse_file(file, "signed head", client::verdict::read_signed_head))
         .transpose()?;
     let known_head = known_head.map(|signed| signed.head);
-    let file = trust_file(&arguments).inspect_err(|fault| print_fault(fault, as_json))?;
+    let file = open_trust_file(&arguments).inspect_err(|fault| print_fault(fault, as_json))?;
     let trusted = file.as_ref().map(|file| (file.trust().name().to_owned(), file.trust().newest().head));
-    let (backup, pin) = arguments.recovery.open(&arguments.directory).await.map_err(|fault| failed(fault, as_json))?;
+    let (backup, pin) =
+        arguments.recovery.open(&arguments.directory).await.map_err(|fault| backup_error(fault, as_json))?;
     let verified = tokio::task::spawn_blocking(move || verify(backup, &arguments, known_head, trusted)).await?;
-    let (backup, contents, has_head) = verified.map_err(|fault| failed(fault, as_json))?;
+    let (backup, contents, has_head) = verified.map_err(|fault| backup_error(fault, as_json))?;
     pin.release().await;
     let manifest = backup.manifest();
     let head = &contents.head;
-    let taken = taken_on_trust(file.as_ref(), known_head, &contents, has_head)
+    let assumptions = collect_assumptions(file.as_ref(), known_head, &contents, has_head)
         .inspect_err(|fault| print_fault(fault, as_json))?;
     if as_json {
         let view = json!({
@@ -77,7 +78,7 @@ pub(super) async fn run(arguments: VerifyBackupArguments) -> anyhow::Result<Exit
             "cluster": manifest.cluster(),
             "origin": manifest.origin(),
             "head": json::head(head),
-            "live_outputs": contents.live_outputs,
+            "live_outputs": contents.unspent_outputs,
             "earliest_batch": contents.earliest_batch,
             "policies": contents.policies,
             "signatures": contents.signatures,
@@ -86,12 +87,12 @@ pub(super) async fn run(arguments: VerifyBackupArguments) -> anyhow::Result<Exit
             "certificates_required": contents.certificates,
             "provers": contents.provers,
             "has_trusted_head": has_head,
-            "taken_on_trust": taken.view(),
-            "state": contents.state.map(|state| state.to_string()),
+            "taken_on_trust": assumptions.to_json(),
+            "state": contents.state_hash.map(|state| state.to_string()),
         });
         println!("{view:#}");
     } else {
-        eprintln!("The last batch has the timestamp {}", time_of(head));
+        eprintln!("The last batch has the timestamp {}", format_log_time(head));
         println!("{}", summary(&backup, &contents));
         if let Some(file) = file.filter(|_| has_head) {
             println!("  contains batch {}, the newest in the trust file", file.trust().newest().head.batch);
@@ -99,19 +100,19 @@ pub(super) async fn run(arguments: VerifyBackupArguments) -> anyhow::Result<Exit
         if contents.policies > 0 {
             println!("  signing policies: {}, which match their digest; a restore is held closed", contents.policies);
         }
-        if let Some(state) = contents.state {
+        if let Some(state) = contents.state_hash {
             println!("  state {state}, the hash that governors sign to approve a restore");
         }
-        taken.print();
+        assumptions.print();
     }
     Ok(ExitCode::SUCCESS)
 }
 
 /// Opens the trust file, and fails early if the file is unusable, because the verification may take hours.
-fn trust_file(arguments: &VerifyBackupArguments) -> anyhow::Result<Option<TrustFile>> {
+fn open_trust_file(arguments: &VerifyBackupArguments) -> anyhow::Result<Option<TrustFile>> {
     let file = arguments.trust.open(false)?;
     if let Some(trust) = file.as_ref().map(TrustFile::trust) {
-        check_name(trust, arguments.cluster.as_deref())?;
+        check_ledger_name(trust, arguments.cluster.as_deref())?;
         trust.nodes_for(trust.newest())?;
     }
     Ok(file)
@@ -131,31 +132,32 @@ fn verify(
     }
     let progress = progress::backup("Verifying a backup");
     let scratch = arguments.scratch.as_deref();
-    let (contents, has_head) = backup.verify_with(scratch, known_head.as_ref(), newest.as_ref(), &progress)?;
+    let (contents, has_head) =
+        backup.verify_with_seen_head(scratch, known_head.as_ref(), newest.as_ref(), &progress)?;
     Ok((backup, contents, has_head))
 }
 
 /// Lists the assumptions that the verification did not check. Fails if the backup conflicts with the trust file.
-fn taken_on_trust(
+fn collect_assumptions(
     file: Option<&TrustFile>,
-    given: Option<Head>,
+    given_head: Option<Head>,
     contents: &BackupContents,
     has_head: bool,
 ) -> anyhow::Result<TrustAssumptions> {
     let head = &contents.head;
-    let mut taken = TrustAssumptions::default();
-    let mut compared = given.map(|given| given.batch);
-    if given.is_some() {
-        taken.add("that the head passed as --head is genuine (its signatures were not checked)");
+    let mut assumptions = TrustAssumptions::default();
+    let mut compared_batch = given_head.map(|given_head| given_head.batch);
+    if given_head.is_some() {
+        assumptions.add("that the head passed as --head is genuine (its signatures were not checked)");
     }
     if let Some(file) = file {
         let newest = file.trust().newest().head.batch;
         let Some(comparison) = file.trust().compare_unsigned(head)? else {
             bail!("the backup's history conflicts with the signed head of batch {newest} in the trust file");
         };
-        taken.file(file);
+        assumptions.file(file);
         if has_head || comparison == HeadComparison::SameLog {
-            compared = compared.max(Some(newest));
+            compared_batch = compared_batch.max(Some(newest));
         } else {
             let keys = file.trust().keys();
             ensure!(
@@ -164,27 +166,28 @@ fn taken_on_trust(
                  so it may belong to another ledger with the same name. If all keys have been replaced since the \
                  backup, verify it with --head instead of a trust file"
             );
-            taken.add(format!(
+            assumptions.add(format!(
                 "that the backup belongs to the same history as batch {newest} in the trust file (the backup \
                  does not contain that batch)"
             ));
         }
     }
-    match compared {
-        None => taken.add("that the backup's history is genuine (it was not compared with a signed head)"),
+    match compared_batch {
+        None => assumptions.add("that the backup's history is genuine (it was not compared with a signed head)"),
         Some(batch) if batch < head.batch => {
-            taken.add(format!("that the backup's batches after batch {batch} are genuine"))
+            assumptions.add(format!("that the backup's batches after batch {batch} are genuine"))
         }
         Some(_) => {}
     }
-    taken.add("that the backup's state and settings follow from its history (only `verify ledger` replays history)");
-    Ok(taken)
+    assumptions
+        .add("that the backup's state and settings follow from its history (only `verify ledger` replays history)");
+    Ok(assumptions)
 }
 
 fn summary(backup: &Backup, contents: &BackupContents) -> String {
     let (manifest, head) = (backup.manifest(), &contents.head);
     let origin = manifest.origin();
-    let used: Vec<String> = contents.nodes.iter().map(ToString::to_string).collect();
+    let used_node_ids: Vec<String> = contents.nodes.iter().map(ToString::to_string).collect();
     format!(
         "complete: a backup of ledger \"{}\", from node {} ({}), at {}\n  \
          {} transactions, batch {}, head {}\n  \
@@ -198,12 +201,12 @@ fn summary(backup: &Backup, contents: &BackupContents) -> String {
         head.size,
         head.batch,
         head.hash(),
-        contents.live_outputs,
+        contents.unspent_outputs,
         contents.earliest_batch,
         contents.signatures,
         contents.validators,
         contents.certificates,
         contents.provers,
-        used.join(", "),
+        used_node_ids.join(", "),
     )
 }

@@ -59,12 +59,12 @@ impl ExpectationArguments {
         self.reference.is_some()
     }
 
-    pub(super) fn book_path(&self) -> &Path {
+    pub(super) fn address_book_path(&self) -> &Path {
         self.address_book.as_deref().unwrap_or(Path::new(AddressBook::FILE))
     }
 
-    pub(super) fn book(&self) -> anyhow::Result<AddressBook> {
-        let path = self.book_path();
+    pub(super) fn load_address_book(&self) -> anyhow::Result<AddressBook> {
+        let path = self.address_book_path();
         ensure!(self.address_book.is_none() || path.exists(), "there is no address book {}", path.display());
         Ok(AddressBook::load(path)?)
     }
@@ -88,8 +88,8 @@ impl ExpectationArguments {
             });
         }
         if let Some(reference) = &self.reference {
-            let of = self.of.as_deref().map(|party| book.party(party)).transpose().context("--of")?;
-            expectation = expectation.reference(reference.as_written().as_str(), of);
+            let owner = self.of.as_deref().map(|party| book.party(party)).transpose().context("--of")?;
+            expectation = expectation.reference(reference.as_written().as_str(), owner);
         }
         for words @ [payer, receiver, amount, asset] in self.leg.as_chunks().0 {
             let read =

@@ -14,7 +14,7 @@ use json::verdict_name;
 use ledger::{Head, Party};
 use serde_json::json;
 
-use super::read;
+use super::parse_file;
 use super::trust::{TrustAssumptions, TrustFileArgument};
 use crate::cli::evidence::{EvidenceFile, start_replay};
 
@@ -52,17 +52,18 @@ pub(crate) struct AttestationArguments {
     json: bool,
 }
 
-pub(super) fn attestation(arguments: &AttestationArguments) -> anyhow::Result<ExitCode> {
-    let AttestationFile { attestation, number, .. } = read(&arguments.file, "attestation", AttestationFile::read)?;
-    let mut taken = TrustAssumptions::default();
+pub(super) fn verify_attestation(arguments: &AttestationArguments) -> anyhow::Result<ExitCode> {
+    let AttestationFile { attestation, number, .. } =
+        parse_file(&arguments.file, "attestation", AttestationFile::read)?;
+    let mut assumptions = TrustAssumptions::default();
     if let Some(number) = number {
-        taken.add(format!(
+        assumptions.add(format!(
             "that this is attestation number {number} of the ledger (the number in the file is not signed)"
         ));
     }
     let provers = match arguments.trust.open(!arguments.prover_keys.is_empty())? {
         Some(file) => {
-            check_against(&file, &attestation, &mut taken).context("the attestation is not valid")?;
+            check_against_trust_file(&file, &attestation, &mut assumptions).context("the attestation is not valid")?;
             vec![attestation.prover]
         }
         None if arguments.prover_keys.is_empty() => {
@@ -71,8 +72,8 @@ pub(super) fn attestation(arguments: &AttestationArguments) -> anyhow::Result<Ex
             )
         }
         None => {
-            taken.add("that the keys on the command line belong to the ledger's provers and are not retired");
-            taken.add(
+            assumptions.add("that the keys on the command line belong to the ledger's provers and are not retired");
+            assumptions.add(
                 "that the attested batches belong to your ledger (checking the ledger name and head requires a \
                  trust file)",
             );
@@ -81,16 +82,16 @@ pub(super) fn attestation(arguments: &AttestationArguments) -> anyhow::Result<Ex
     };
     attestation.verify_signature(&provers).context("the attestation is not valid")?;
     match (&arguments.evidence, &arguments.replay_copy) {
-        (None, _) => taken.add("that this prover's verdict is correct (this command replayed no batches)"),
+        (None, _) => assumptions.add("that this prover's verdict is correct (this command replayed no batches)"),
         (Some(_), Some(_)) => {
-            taken.add("that the checkpoint matches the ledger's state (earlier batches were not replayed)")
+            assumptions.add("that the checkpoint matches the ledger's state (earlier batches were not replayed)")
         }
         (Some(_), None) => {}
     }
     let (statement, verdict) = (&attestation.findings.statement, &attestation.findings.verdict);
     let replayed = match &arguments.evidence {
         Some(file) => {
-            replay(file, arguments.replay_copy.as_deref(), &attestation)?;
+            replay_evidence(file, arguments.replay_copy.as_deref(), &attestation)?;
             true
         }
         None => false,
@@ -102,7 +103,7 @@ pub(super) fn attestation(arguments: &AttestationArguments) -> anyhow::Result<Ex
                 "valid": verdict.is_proved(),
                 "replayed": replayed,
                 "attestation": json::attestation(0, &attestation),
-                "taken_on_trust": taken.view(),
+                "taken_on_trust": assumptions.to_json(),
             })
         );
     } else {
@@ -135,7 +136,7 @@ pub(super) fn attestation(arguments: &AttestationArguments) -> anyhow::Result<Ex
                 "not checked: whether the verdict is correct. To check it, pass --evidence"
             }
         );
-        taken.print();
+        assumptions.print();
     }
     if !verdict.is_proved() {
         bail!("the prover did not prove these batches: {verdict}");
@@ -143,10 +144,10 @@ pub(super) fn attestation(arguments: &AttestationArguments) -> anyhow::Result<Ex
     Ok(ExitCode::SUCCESS)
 }
 
-fn replay(file: &Path, copy: Option<&Path>, attestation: &Attestation) -> anyhow::Result<()> {
+fn replay_evidence(file: &Path, checkpoint: Option<&Path>, attestation: &Attestation) -> anyhow::Result<()> {
     let statement = &attestation.findings.statement;
     let mut evidence = EvidenceFile::open(file)?;
-    let mut replay = start_replay(copy, statement.cluster)?;
+    let mut replay = start_replay(checkpoint, statement.cluster)?;
     if replay.frontier().batch >= statement.first_batch {
         bail!(
             "the checkpoint is at batch {}, but must precede the first attested batch: use an earlier checkpoint",
@@ -158,7 +159,7 @@ fn replay(file: &Path, copy: Option<&Path>, attestation: &Attestation) -> anyhow
         let Some(record) = evidence.next()? else {
             bail!("{} ends with batch {}, before the last attested batch", file.display(), replay.frontier().batch);
         };
-        let here = client::replay_batch(&record, &mut replay).with_context(|| {
+        let replayed_batch = client::replay_batch(&record, &mut replay).with_context(|| {
             format!(
                 "either {} or the ledger itself is incorrect (to find out which, run `verify ledger` with the \
                  endpoints of all nodes)",
@@ -167,40 +168,44 @@ fn replay(file: &Path, copy: Option<&Path>, attestation: &Attestation) -> anyhow
         })?;
         dismissed.take(&record);
         if record.head.batch >= statement.first_batch {
-            replayed.insert(record.head.batch, here);
+            replayed.insert(record.head.batch, replayed_batch);
         }
     }
-    let holds = dismissed.permit(attestation).and_then(|()| client::compare(attestation, &replayed));
-    holds.map_err(|why| anyhow::anyhow!("the attestation is not valid: {why}"))
+    let result = dismissed.permit(attestation).and_then(|()| client::compare(attestation, &replayed));
+    result.map_err(|reason| anyhow::anyhow!("the attestation is not valid: {reason}"))
 }
 
 /// Checks that the trust file trusts the attestation's prover as of the last attested batch, and that the attested
 /// history does not conflict with the trust file's newest head.
-fn check_against(file: &TrustFile, attestation: &Attestation, taken: &mut TrustAssumptions) -> anyhow::Result<()> {
+fn check_against_trust_file(
+    file: &TrustFile,
+    attestation: &Attestation,
+    assumptions: &mut TrustAssumptions,
+) -> anyhow::Result<()> {
     let (trust, statement, prover) = (file.trust(), &attestation.findings.statement, &attestation.prover);
     let Frontier { batch, next: size, log_root, unspent, log_time, epoch, .. } = statement.after;
     let end =
         Head { cluster: statement.cluster, group: statement.group, batch, size, log_root, unspent, log_time, epoch };
     let (comparison, newest) = (trust.compare_unsigned(&end)?, trust.newest().head.batch);
     if !trust.trusts_prover(prover, &statement.after) {
-        let why = if trust.all_provers().contains(prover) {
+        let reason = if trust.all_provers().contains(prover) {
             "was retired before the last attested batch"
         } else {
             "is not in the trust file"
         };
-        bail!("its prover {prover} {why}");
+        bail!("its prover {prover} {reason}");
     }
-    taken.file(file);
+    assumptions.file(file);
     match comparison {
         None => bail!("the attested history conflicts with the signed head of batch {newest} in the trust file"),
         Some(HeadComparison::SameLog) => {}
-        Some(_) => taken.add(format!(
+        Some(_) => assumptions.add(format!(
             "that the attested batches belong to the ledger (they cannot be compared offline with batch {newest} \
              in the trust file)"
         )),
     }
     if !trust.keys().provers.keys.contains(prover) {
-        taken.add(
+        assumptions.add(
             "that the attestation was signed before its prover was retired (anyone with the retired key could \
              still sign it)",
         );

@@ -8,10 +8,10 @@ use client::verdict::ReceiptFile;
 use ledger::Receipt;
 use serde_json::{Value, json};
 
-use super::content_of;
 use super::expectation::ExpectationArguments;
+use super::read_file_or_stdin;
 use super::trust::{TrustArguments, TrustContext};
-use super::verdict::{FileReport, refusal};
+use super::verdict::{FileReport, invalid_file_error};
 
 /// Verify a receipt and print what it proves
 ///
@@ -46,9 +46,9 @@ pub(crate) struct ReceiptArguments {
 
 pub(super) fn run(arguments: &ReceiptArguments) -> anyhow::Result<ExitCode> {
     let mut view = json!({ "valid": false, "verdict": "invalid", "events": [] });
-    checked(arguments, &mut view).unwrap_or_else(|fault| {
+    verify_and_report(arguments, &mut view).unwrap_or_else(|fault| {
         if arguments.json {
-            view["fault"] = crate::cli::explain::with_causes(&fault).into();
+            view["fault"] = crate::cli::explain::format_with_causes(&fault).into();
             println!("{view:#}");
         }
         Err(fault)
@@ -57,22 +57,22 @@ pub(super) fn run(arguments: &ReceiptArguments) -> anyhow::Result<ExitCode> {
 
 /// Verifies the receipt and prints the report. The outer error means that no report was printed. The inner result is
 /// the command's result for a valid receipt.
-fn checked(arguments: &ReceiptArguments, view: &mut Value) -> anyhow::Result<anyhow::Result<ExitCode>> {
-    arguments.trust.refuse_provers("a receipt has no attestations: use `seriatim verify proof`")?;
-    let (mut trusted, book) = (arguments.trust.load()?, arguments.expected.book()?);
+fn verify_and_report(arguments: &ReceiptArguments, view: &mut Value) -> anyhow::Result<anyhow::Result<ExitCode>> {
+    arguments.trust.refuse_prover_flags("a receipt has no attestations: use `seriatim verify proof`")?;
+    let (mut trusted, book) = (arguments.trust.load()?, arguments.expected.load_address_book()?);
     let expectation = arguments.expected.expectation(&book)?;
-    let file =
-        ReceiptFile::read(&content_of(&arguments.file)?).map_err(|fault| refusal("receipt", &fault, &trusted))?;
-    describe(view, file.receipt(), &mut trusted);
-    let verified = file.verify(&mut trusted, &book).map_err(|fault| refusal("receipt", &fault, &trusted))?;
-    let report = FileReport::of(&verified, &arguments.expected, &book, &expectation)?;
+    let file = ReceiptFile::read(&read_file_or_stdin(&arguments.file)?)
+        .map_err(|fault| invalid_file_error("receipt", &fault, &trusted))?;
+    add_receipt_fields(view, file.receipt(), &mut trusted);
+    let verified = file.verify(&mut trusted, &book).map_err(|fault| invalid_file_error("receipt", &fault, &trusted))?;
+    let report = FileReport::new(&verified, &arguments.expected, &book, &expectation)?;
     (view["valid"], view["fault"]) = (true.into(), Value::Null);
     view["events"] = report.events(&verified.transactions[0]);
     Ok(report.finish(&mut trusted, arguments.json.then(|| view.take())))
 }
 
 /// Adds the JSON fields that are printed for both valid and invalid receipts.
-fn describe(view: &mut Value, receipt: &Receipt, trusted: &mut TrustContext) {
+fn add_receipt_fields(view: &mut Value, receipt: &Receipt, trusted: &mut TrustContext) {
     view["record"] = json::record(&receipt.record);
     view["head"] = json::head(&receipt.head.head);
     if let Ok(nodes) = trusted.nodes(&receipt.head) {

@@ -7,10 +7,10 @@ use clap::Args;
 use client::verdict::{VerifiedTransaction, verify_proof};
 use serde_json::{Value, json};
 
-use super::content_of;
 use super::expectation::ExpectationArguments;
+use super::read_file_or_stdin;
 use super::trust::TrustArguments;
-use super::verdict::{FileReport, refusal};
+use super::verdict::{FileReport, invalid_file_error};
 
 /// Verify a settlement proof and print whether the settlement took place
 ///
@@ -43,11 +43,11 @@ pub(crate) struct SettlementProofArguments {
 }
 
 pub(super) fn run(arguments: &SettlementProofArguments) -> anyhow::Result<ExitCode> {
-    checked(arguments).unwrap_or_else(|fault| {
+    verify_and_report(arguments).unwrap_or_else(|fault| {
         if arguments.json {
             println!(
                 "{:#}",
-                json!({ "valid": false, "verdict": "invalid", "fault": crate::cli::explain::with_causes(&fault) })
+                json!({ "valid": false, "verdict": "invalid", "fault": crate::cli::explain::format_with_causes(&fault) })
             );
         }
         Err(fault)
@@ -56,18 +56,18 @@ pub(super) fn run(arguments: &SettlementProofArguments) -> anyhow::Result<ExitCo
 
 /// Verifies the proof and prints the report. The outer error means that no report was printed. The inner result is the
 /// command's result for a valid proof.
-fn checked(arguments: &SettlementProofArguments) -> anyhow::Result<anyhow::Result<ExitCode>> {
-    let (mut trusted, book) = (arguments.trust.load()?, arguments.expected.book()?);
+fn verify_and_report(arguments: &SettlementProofArguments) -> anyhow::Result<anyhow::Result<ExitCode>> {
+    let (mut trusted, book) = (arguments.trust.load()?, arguments.expected.load_address_book()?);
     let expectation = arguments.expected.expectation(&book)?;
-    let verified = verify_proof(&content_of(&arguments.file)?, &mut trusted);
-    let verified = verified.map_err(|fault| refusal("proof", &fault, &trusted))?;
-    let report = FileReport::of(&verified, &arguments.expected, &book, &expectation)?;
-    let transactions = verified.transactions.iter().map(|transaction| view(transaction, &report));
+    let verified = verify_proof(&read_file_or_stdin(&arguments.file)?, &mut trusted);
+    let verified = verified.map_err(|fault| invalid_file_error("proof", &fault, &trusted))?;
+    let report = FileReport::new(&verified, &arguments.expected, &book, &expectation)?;
+    let transactions = verified.transactions.iter().map(|transaction| transaction_view(transaction, &report));
     let view = arguments.json.then(|| json!({ "valid": true, "transactions": transactions.collect::<Value>() }));
     Ok(report.finish(&mut trusted, view))
 }
 
-fn view(transaction: &VerifiedTransaction, report: &FileReport<'_>) -> Value {
+fn transaction_view(transaction: &VerifiedTransaction, report: &FileReport<'_>) -> Value {
     json!({
         "record": json::record(&transaction.receipt.record),
         "head": json::head(&transaction.receipt.head.head),

@@ -27,22 +27,22 @@ enum Decimals {
     Unknown,
 }
 
-pub(super) async fn supplies(replay: &Replay, client: &Client, nodes: &TrustedNodes) -> Vec<AssetSupply> {
+pub(super) async fn compute_supplies(replay: &Replay, client: &Client, nodes: &TrustedNodes) -> Vec<AssetSupply> {
     let mut sums: BTreeMap<AssetType, Total> = BTreeMap::new();
     for (asset, quantity) in replay.live_contracts().filter_map(|contract| contract.value()) {
         sums.entry(asset).or_default().add(quantity);
     }
-    let described = stream::iter(sums).map(async |(asset, minor_units)| AssetSupply {
+    let lookups = stream::iter(sums).map(async |(asset, minor_units)| AssetSupply {
         asset,
         minor_units,
-        decimals: decimals_of(&asset, client, nodes).await,
+        decimals: fetch_decimals(&asset, client, nodes).await,
     });
-    let mut supplies: Vec<_> = described.buffered(LOOKUPS_MAX).collect().await;
+    let mut supplies: Vec<_> = lookups.buffered(LOOKUPS_MAX).collect().await;
     supplies.sort_by_key(|supply| (supply.asset.symbol.to_string(), supply.asset.issuer));
     supplies
 }
 
-async fn decimals_of(asset: &AssetType, client: &Client, nodes: &TrustedNodes) -> Decimals {
+async fn fetch_decimals(asset: &AssetType, client: &Client, nodes: &TrustedNodes) -> Decimals {
     match client.signed_description(asset).await {
         Ok(None) => Decimals::Unknown,
         Ok(Some(signed)) if (signed.first.cluster, signed.first.description.asset) == (nodes.cluster, *asset) => {
@@ -59,7 +59,7 @@ async fn decimals_of(asset: &AssetType, client: &Client, nodes: &TrustedNodes) -
 }
 
 impl AssetSupply {
-    pub(super) const fn has_claimed_decimals(&self) -> bool {
+    pub(super) const fn has_unverified_decimals(&self) -> bool {
         matches!(self.decimals, Decimals::Unverified(_))
     }
 
@@ -70,7 +70,7 @@ impl AssetSupply {
         }
     }
 
-    pub(super) fn line(&self) -> String {
+    pub(super) fn to_text(&self) -> String {
         let (symbol, issuer) = (self.asset.symbol, self.asset.issuer.address());
         match self.decimals() {
             Some(decimals) => format!("{} {symbol}, issued by {issuer}", with_decimals(&self.minor_units, decimals)),
@@ -78,7 +78,7 @@ impl AssetSupply {
         }
     }
 
-    pub(super) fn view(&self) -> Value {
+    pub(super) fn to_json(&self) -> Value {
         json!({
             "symbol": self.asset.symbol.to_string(),
             "issuer": self.asset.issuer.to_string(),

@@ -12,7 +12,7 @@ use client::{AuditOptions, Client, TrustedNodes, quoted_text};
 use ledger::{ClusterId, Head, Party, SignedHead};
 use serde_json::Value;
 
-use crate::cli::trust::{awaiting_nodes, check_name};
+use crate::cli::trust::{check_ledger_name, with_waiting_notice};
 
 /// The environment variable that names the trust file. Keys given as flags override the variable, so it is read here
 /// and not by the argument parser.
@@ -28,13 +28,13 @@ pub(super) struct TrustFileArgument {
 
 impl TrustFileArgument {
     /// Opens the trust file. Returns `None` if keys were given as flags or no trust file was specified.
-    pub(super) fn open(&self, flags_name_keys: bool) -> anyhow::Result<Option<TrustFile>> {
-        if flags_name_keys {
+    pub(super) fn open(&self, has_key_flags: bool) -> anyhow::Result<Option<TrustFile>> {
+        if has_key_flags {
             ensure!(self.trust.is_none(), "pass either --trust or keys, not both");
             return Ok(None);
         }
-        let named = std::env::var_os(TRUST_VARIABLE).filter(|path| !path.is_empty()).map(PathBuf::from);
-        Ok(self.trust.clone().or(named).map(TrustFile::open).transpose()?)
+        let from_environment = std::env::var_os(TRUST_VARIABLE).filter(|path| !path.is_empty()).map(PathBuf::from);
+        Ok(self.trust.clone().or(from_environment).map(TrustFile::open).transpose()?)
     }
 }
 
@@ -73,7 +73,7 @@ pub(super) struct TrustContext {
     /// The number of node signatures that the flags require. This can only raise the threshold of `source`.
     nodes_required: usize,
     provers_required: usize,
-    taken: TrustAssumptions,
+    assumptions: TrustAssumptions,
 }
 
 #[derive(Debug)]
@@ -85,17 +85,17 @@ enum TrustSource {
 impl TrustArguments {
     /// Fails if prover flags were given. Commands that do not check attestations call this so that users do not assume
     /// otherwise.
-    pub(super) fn refuse_provers(&self, why: &str) -> anyhow::Result<()> {
-        ensure!(self.prover_keys.is_empty() && self.require_provers.is_none(), "{why}");
+    pub(super) fn refuse_prover_flags(&self, reason: &str) -> anyhow::Result<()> {
+        ensure!(self.prover_keys.is_empty() && self.require_provers.is_none(), "{reason}");
         Ok(())
     }
 
     pub(super) fn load(&self) -> anyhow::Result<TrustContext> {
-        let (mut taken, require) = (TrustAssumptions::default(), self.require.or(self.require_nodes));
+        let (mut assumptions, require) = (TrustAssumptions::default(), self.require.or(self.require_nodes));
         let source = match self.file.open(!self.node_keys.is_empty())? {
             Some(file) => {
-                check_name(file.trust(), self.cluster.as_deref())?;
-                taken.file(&file);
+                check_ledger_name(file.trust(), self.cluster.as_deref())?;
+                assumptions.file(&file);
                 TrustSource::File(Box::new(file))
             }
             None => {
@@ -110,7 +110,7 @@ impl TrustArguments {
                 let keys: Vec<Party> = BTreeSet::from_iter(self.node_keys.iter().copied()).into_iter().collect();
                 let required = require.unwrap_or(keys.len() / 2 + 1).max(1);
                 let provers = self.require_provers.unwrap_or(1).max(1) * usize::from(!self.prover_keys.is_empty());
-                taken.add("that the keys on the command line belong to the ledger and are not retired");
+                assumptions.add("that the keys on the command line belong to the ledger and are not retired");
                 TrustSource::Flags {
                     nodes: TrustedNodes { cluster: ClusterId::of_name(&name), keys, required },
                     provers: TrustedProvers::new(self.prover_keys.iter().copied(), provers),
@@ -119,7 +119,7 @@ impl TrustArguments {
             }
         };
         let (nodes_required, provers_required) = (require.unwrap_or(0), self.require_provers.unwrap_or(0));
-        Ok(TrustContext { source, nodes_required, provers_required, taken })
+        Ok(TrustContext { source, nodes_required, provers_required, assumptions })
     }
 }
 
@@ -147,10 +147,10 @@ impl TrustContext {
     /// Updates the trust file, if there is one.
     pub(super) async fn update(&mut self, client: &Client) -> anyhow::Result<Option<TrustUpdate>> {
         let TrustSource::File(file) = &mut self.source else { return Ok(None) };
-        let before = file.trust().fingerprint();
-        let update = awaiting_nodes(file.update(client, Acceptance::default())).await?;
-        if file.trust().fingerprint() != before {
-            self.taken.add(format!(
+        let previous_fingerprint = file.trust().fingerprint();
+        let update = with_waiting_notice(file.update(client, Acceptance::default())).await?;
+        if file.trust().fingerprint() != previous_fingerprint {
+            self.assumptions.add(format!(
                 "that the governors intended the signed changes that led to the fingerprint {}",
                 file.trust().fingerprint()
             ));
@@ -179,13 +179,14 @@ impl TrustContext {
     }
 
     /// Records the assumption that these nodes did not collude to sign a false head.
-    pub(super) fn rely_on(&mut self, nodes: &TrustedNodes) {
-        self.taken.nodes(nodes);
+    pub(super) fn assume_honest_nodes(&mut self, nodes: &TrustedNodes) {
+        self.assumptions.nodes(nodes);
     }
 
     /// Records the assumption that the ledger has not forked, for use when no head could be compared.
-    pub(super) fn also_no_fork(&mut self) {
-        self.taken.add("that the ledger has not forked or been rolled back (checking this requires a trust file)");
+    pub(super) fn assume_no_fork(&mut self) {
+        self.assumptions
+            .add("that the ledger has not forked or been rolled back (checking this requires a trust file)");
     }
 
     /// Returns the nodes that are trusted to sign this head. The caller checks that enough of them have signed.
@@ -194,15 +195,15 @@ impl TrustContext {
             TrustSource::Flags { nodes, .. } => nodes.clone(),
             TrustSource::File(file) => {
                 let nodes = file.trust().nodes_for(signed)?;
-                let (present, epoch) = (&file.trust().keys().nodes.keys, signed.head.epoch);
-                if !nodes.keys.iter().eq(present) {
-                    self.taken.add(format!(
+                let (current, epoch) = (&file.trust().keys().nodes.keys, signed.head.epoch);
+                if !nodes.keys.iter().eq(current) {
+                    self.assumptions.add(format!(
                         "that the head was signed in epoch {epoch}, as it claims (the node keys have changed \
                          since, and anyone with the old keys could still sign it)"
                     ));
                 }
                 if epoch > file.trust().newest().head.epoch {
-                    self.taken.add(
+                    self.assumptions.add(
                         "that the trusted keys are still current (the ledger's settings have changed since the \
                          trust file was updated)",
                     );
@@ -211,12 +212,12 @@ impl TrustContext {
             }
         };
         nodes.required = nodes.required.max(self.nodes_required);
-        self.taken.nodes(&nodes);
+        self.assumptions.nodes(&nodes);
         Ok(nodes)
     }
 
     /// Returns the nodes that the trust file currently trusts, or `None` without a trust file.
-    pub(super) fn nodes_of_file(&self) -> Option<TrustedNodes> {
+    pub(super) fn trust_file_nodes(&self) -> Option<TrustedNodes> {
         let TrustSource::File(file) = &self.source else { return None };
         let nodes = client::verdict::KeySource::present_nodes(&**file)?;
         Some(TrustedNodes { required: nodes.required.max(self.nodes_required), ..nodes })
@@ -229,24 +230,24 @@ impl TrustContext {
             TrustSource::File(file) => file.trust().provers_for(head, attestations),
         };
         provers.required = provers.required.max(self.provers_required);
-        if let Some(present) = self.file().map(|file| file.trust().keys().provers.clone()) {
-            if provers.required < usize::from(present.required) {
-                self.taken.add(format!(
+        if let Some(current) = self.file().map(|file| file.trust().keys().provers.clone()) {
+            if provers.required < usize::from(current.required) {
+                self.assumptions.add(format!(
                     "that the head dates from epoch {}, as it claims (fewer provers were required then)",
                     head.epoch
                 ));
             }
-            if attestations.iter().any(|it| provers.keys.contains(&it.prover) && !present.keys.contains(&it.prover)) {
-                self.taken.add(
+            if attestations.iter().any(|it| provers.keys.contains(&it.prover) && !current.keys.contains(&it.prover)) {
+                self.assumptions.add(
                     "that a retired prover signed before its retirement (anyone with the retired key could still \
                      sign)",
                 );
             }
         }
         if provers.required > 0 {
-            self.taken.add(format!(
+            self.assumptions.add(format!(
                 "that {} reached the correct verdict (this command replayed no batches)",
-                one_of(provers.required, "prover")
+                at_least_one_phrase(provers.required, "prover")
             ));
         }
         provers
@@ -255,40 +256,40 @@ impl TrustContext {
     /// Compares a head, whose signatures are already verified, with the heads in the trust file. Fails on a fork.
     pub(super) fn check_head(&mut self, signed: &SignedHead) -> anyhow::Result<()> {
         let TrustSource::File(file) = &mut self.source else {
-            self.also_no_fork();
+            self.assume_no_fork();
             return Ok(());
         };
         if file.observe(signed)? == HeadComparison::SameLog {
             return Ok(());
         }
         let (batch, newest) = (signed.head.batch, file.trust().newest().head.batch);
-        let later = match file.is_saved() {
+        let advice = match file.is_saved() {
             true => "The head was saved in the trust file: run `seriatim trust update` to check it",
             false => "The trust file is read-only, so the head was not saved",
         };
-        self.taken.add(format!(
+        self.assumptions.add(format!(
             "that batch {batch} belongs to the same history as batch {newest}, the newest in the trust file \
-             (they cannot be compared offline). {later}"
+             (they cannot be compared offline). {advice}"
         ));
         if file.trust().may_be_lost(&signed.head) {
-            self.taken.add(format!("that batch {batch} survived the later rollback of the ledger"));
+            self.assumptions.add(format!("that batch {batch} survived the later rollback of the ledger"));
         }
         Ok(())
     }
 
     /// Records an unverified assumption, worded as a clause that begins with "that".
-    pub(super) fn also(&mut self, clause: impl Into<String>) {
-        self.taken.add(clause);
+    pub(super) fn assume(&mut self, clause: impl Into<String>) {
+        self.assumptions.add(clause);
     }
 
     /// Prints the unverified assumptions.
-    pub(super) fn print(&self) {
-        self.taken.print();
+    pub(super) fn print_assumptions(&self) {
+        self.assumptions.print();
     }
 
-    /// Returns the unverified assumptions for the JSON field `taken_on_trust`.
-    pub(super) fn view(&self) -> Value {
-        self.taken.view()
+    /// Returns the unverified assumptions for the JSON field `collect_assumptions`.
+    pub(super) fn assumptions_json(&self) -> Value {
+        self.assumptions.to_json()
     }
 }
 
@@ -317,9 +318,9 @@ impl TrustAssumptions {
     fn nodes(&mut self, nodes: &TrustedNodes) {
         self.add(match (nodes.required, nodes.keys.len()) {
             (1, 1) => "that the only node does not sign a false history".to_owned(),
-            (1, of) => format!("that none of the {of} nodes signs a false history"),
-            (required, of) => {
-                format!("that no {required} of the {of} nodes collude to sign a false history")
+            (1, node_count) => format!("that none of the {node_count} nodes signs a false history"),
+            (required, node_count) => {
+                format!("that no {required} of the {node_count} nodes collude to sign a false history")
             }
         });
     }
@@ -329,11 +330,11 @@ impl TrustAssumptions {
         self.0.iter().for_each(|clause| println!("  {clause}"));
     }
 
-    pub(super) fn view(&self) -> Value {
+    pub(super) fn to_json(&self) -> Value {
         self.0.iter().map(String::as_str).collect()
     }
 }
 
-fn one_of(count: usize, what: &str) -> String {
-    if count == 1 { format!("the {what}") } else { format!("at least one of {count} {what}s") }
+fn at_least_one_phrase(count: usize, noun: &str) -> String {
+    if count == 1 { format!("the {noun}") } else { format!("at least one of {count} {noun}s") }
 }

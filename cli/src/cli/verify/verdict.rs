@@ -31,7 +31,7 @@ impl KeySource for TrustContext {
     }
 
     fn present_nodes(&self) -> Option<TrustedNodes> {
-        self.nodes_of_file()
+        self.trust_file_nodes()
     }
 
     fn accept_head(&mut self, head: &SignedHead) -> Result<(), String> {
@@ -40,21 +40,22 @@ impl KeySource for TrustContext {
 }
 
 /// Builds the error that explains why a receipt or a proof is invalid.
-pub(super) fn refusal(what: &str, fault: &InvalidFile, trusted: &TrustContext) -> anyhow::Error {
-    let why = if let InvalidFile::Transaction {
-        fault: InvalidProof::Receipt(ReceiptFault::OtherLedger { .. }), ..
+pub(super) fn invalid_file_error(file_kind: &str, fault: &InvalidFile, trusted: &TrustContext) -> anyhow::Error {
+    let reason = if let InvalidFile::Transaction {
+        fault: InvalidProof::Receipt(ReceiptFault::OtherLedger { .. }),
+        ..
     } = fault
     {
         format!("it is not from a ledger named {}", quoted_text(trusted.name()))
     } else if let InvalidFile::Transaction { fault: InvalidProof::OtherTransaction, .. } = fault {
         "the transaction in the file does not match the proved transaction id".to_owned()
     } else if matches!(fault, InvalidFile::Unreadable(_)) {
-        let other = if what == "proof" { "receipt" } else { "proof" };
+        let other = if file_kind == "proof" { "receipt" } else { "proof" };
         format!("{fault}. If it is a {other}, use `seriatim verify {other}`")
     } else {
         fault.to_string()
     };
-    anyhow!("the {what} is not valid: {why}")
+    anyhow!("the {file_kind} is not valid: {reason}")
 }
 
 /// The report on a valid receipt or proof, compared with the user's expectation.
@@ -64,14 +65,14 @@ pub(super) struct FileReport<'a> {
     book: &'a AddressBook,
     naming: NameFormatter,
     /// The settlements that the verdict is about.
-    shown: Vec<&'a ProvedSettlement>,
-    unmet: Option<UnmetExpectation>,
+    selected_settlements: Vec<&'a ProvedSettlement>,
+    unmet_expectation: Option<UnmetExpectation>,
 }
 
 impl<'a> FileReport<'a> {
     /// Builds the report. Fails if the expected reference is missing from the file, or the file has claims that
     /// `--strict` rejects.
-    pub(super) fn of(
+    pub(super) fn new(
         file: &'a VerifiedFile,
         arguments: &'a ExpectationArguments,
         book: &'a AddressBook,
@@ -84,20 +85,21 @@ impl<'a> FileReport<'a> {
              (--address-book). For anything else in a receipt, ask for the settlement's proof, and use `seriatim verify proof`",
             unproved.join("\n  ")
         );
-        let lacks_transaction = file.transactions.iter().any(|it| it.transaction.is_none());
-        let shown = file.select(expectation).map_err(|why| unexpected(&why, lacks_transaction))?;
-        let (naming, unmet) = (NameFormatter::with_book(book), file.expect(expectation).err());
-        Ok(Self { file, arguments, book, naming, shown, unmet })
+        let is_transaction_missing = file.transactions.iter().any(|it| it.transaction.is_none());
+        let selected_settlements =
+            file.select(expectation).map_err(|reason| unmet_expectation_error(&reason, is_transaction_missing))?;
+        let (naming, unmet_expectation) = (NameFormatter::with_book(book), file.expect(expectation).err());
+        Ok(Self { file, arguments, book, naming, selected_settlements, unmet_expectation })
     }
 
     /// Returns a transaction's events as JSON. With `--reference`, only the events of the selected settlements are
     /// included.
     pub(super) fn events(&self, transaction: &VerifiedTransaction) -> Value {
         let is_shown = |event: &&ledger::SettlementEvent| {
-            let is_of = |it: &&ProvedSettlement| {
+            let matches_event = |it: &&ProvedSettlement| {
                 it.terms == event.terms && (it.terms.is_some() || it.references == event.references)
             };
-            !self.arguments.has_reference() || self.shown.iter().any(is_of)
+            !self.arguments.has_reference() || self.selected_settlements.iter().any(matches_event)
         };
         transaction.events.iter().filter(is_shown).map(json::event).collect()
     }
@@ -105,39 +107,40 @@ impl<'a> FileReport<'a> {
     /// Prints the report, as JSON added to `view` if that is given, and otherwise as text. Fails if the expectation is
     /// not met.
     pub(super) fn finish(self, trusted: &mut TrustContext, view: Option<Value>) -> anyhow::Result<ExitCode> {
-        self.note_trust(trusted);
-        let lacks_transaction = self.file.transactions.iter().any(|it| it.transaction.is_none());
-        let unmet = self.unmet.as_ref().map(|why| unexpected(why, lacks_transaction));
+        self.record_assumptions(trusted);
+        let is_transaction_missing = self.file.transactions.iter().any(|it| it.transaction.is_none());
+        let unmet_expectation =
+            self.unmet_expectation.as_ref().map(|reason| unmet_expectation_error(reason, is_transaction_missing));
         match view {
             Some(mut view) => {
-                view["verdict"] = self.file.verdict_on(&self.shown).name().into();
-                view["settlements"] = self.shown.iter().map(|it| self.view(it)).collect();
-                view["as_expected"] = self.arguments.has_state().then_some(unmet.is_none()).into();
-                view["unmet"] = unmet.as_ref().map(ToString::to_string).into();
-                view["not_checked"] = self.unchecked().into();
-                view["taken_on_trust"] = trusted.view();
+                view["verdict"] = self.file.verdict_on(&self.selected_settlements).name().into();
+                view["settlements"] = self.selected_settlements.iter().map(|it| self.settlement_view(it)).collect();
+                view["as_expected"] = self.arguments.has_state().then_some(unmet_expectation.is_none()).into();
+                view["unmet"] = unmet_expectation.as_ref().map(ToString::to_string).into();
+                view["not_checked"] = self.unchecked_claims().into();
+                view["taken_on_trust"] = trusted.assumptions_json();
                 println!("{view:#}");
             }
             None => self.print(trusted),
         }
-        unmet.map_or(Ok(ExitCode::SUCCESS), Err)
+        unmet_expectation.map_or(Ok(ExitCode::SUCCESS), Err)
     }
 
-    fn note_trust(&self, trusted: &mut TrustContext) {
+    fn record_assumptions(&self, trusted: &mut TrustContext) {
         let transactions = &self.file.transactions;
         if transactions.iter().any(|it| it.provers.is_empty()) {
-            trusted.also("that the nodes computed the correct outcome (no prover attestation was checked)");
+            trusted.assume("that the nodes computed the correct outcome (no prover attestation was checked)");
         }
         if transactions.iter().any(|it| it.signature_provers.is_empty()) {
-            trusted.also("that the validators verified the signatures of all other transactions in the log");
+            trusted.assume("that the validators verified the signatures of all other transactions in the log");
         }
         if *self.book != AddressBook::default() {
-            let path = self.arguments.book_path().display().to_string();
-            trusted.also(format!("that the address book {} has the right names", visible_text(&path)));
+            let path = self.arguments.address_book_path().display().to_string();
+            trusted.assume(format!("that the address book {} has the right names", visible_text(&path)));
         }
     }
 
-    fn unchecked(&self) -> Vec<String> {
+    fn unchecked_claims(&self) -> Vec<String> {
         let mut lines = self.file.unchecked.clone();
         if self.file.transactions.iter().any(|it| it.transaction.is_none()) {
             lines.push(
@@ -146,37 +149,37 @@ impl<'a> FileReport<'a> {
                     .to_owned(),
             );
         }
-        if self.arguments.has_state() && !self.arguments.has_legs() && !self.shown.is_empty() {
+        if self.arguments.has_state() && !self.arguments.has_legs() && !self.selected_settlements.is_empty() {
             lines.push("whether the parties and amounts are as you expect: specify them with --leg".to_owned());
         }
         lines
     }
 
     fn print(&self, trusted: &TrustContext) {
-        match self.shown.as_slice() {
-            [] => println!("{}", self.without_settlement()),
-            [only] => println!("{}", self.lines(only).join("\n  ")),
+        match self.selected_settlements.as_slice() {
+            [] => println!("{}", self.verdict_without_settlement()),
+            [only] => println!("{}", self.settlement_lines(only).join("\n  ")),
             several => {
                 println!("{}", summary(self.file.verdict_on(several), several));
-                several.iter().for_each(|it| println!("  {}", self.lines(it).join("\n    ")));
+                several.iter().for_each(|it| println!("  {}", self.settlement_lines(it).join("\n    ")));
             }
         }
-        let others = self.file.settlements.len() - self.shown.len();
+        let others = self.file.settlements.len() - self.selected_settlements.len();
         if others > 0 {
             println!("  other settlements in the file, not covered by the verdict: {others}");
         }
         self.file.transactions.iter().for_each(|transaction| print_transaction(transaction, trusted.name()));
         if self.arguments.has_state() {
-            println!("{}", if self.unmet.is_none() { "as expected" } else { "NOT as expected" });
+            println!("{}", if self.unmet_expectation.is_none() { "as expected" } else { "NOT as expected" });
         }
-        let unchecked = self.unchecked();
-        if !unchecked.is_empty() {
-            println!("not checked:\n  {}", unchecked.join("\n  "));
+        let unchecked_claims = self.unchecked_claims();
+        if !unchecked_claims.is_empty() {
+            println!("not checked:\n  {}", unchecked_claims.join("\n  "));
         }
-        trusted.print();
+        trusted.print_assumptions();
     }
 
-    fn without_settlement(&self) -> String {
+    fn verdict_without_settlement(&self) -> String {
         let last = self.file.transactions.last().expect("a verified file has a transaction");
         match (&last.receipt.record.outcome, &last.transaction) {
             (RecordedOutcome::Rejected(reason), _) => {
@@ -192,7 +195,7 @@ impl<'a> FileReport<'a> {
     }
 
     /// Formats the verdict on one settlement, followed by the settlement's details.
-    fn lines(&self, settlement: &ProvedSettlement) -> Vec<String> {
+    fn settlement_lines(&self, settlement: &ProvedSettlement) -> Vec<String> {
         let verb = match (settlement.state, settlement.event) {
             (_, EventKind::Issued) => "issues",
             (ProofVerdict::Settled, _) => "pays",
@@ -200,20 +203,24 @@ impl<'a> FileReport<'a> {
             _ => "would have paid",
         };
         let leg = |leg: &Leg| {
-            let (payer, receiver) = (self.naming.party(&leg.payer), self.naming.party(&leg.receiver));
-            format!("{payer} {verb} {receiver} {}", self.amount(settlement, &leg.asset, leg.quantity))
+            let (payer, receiver) = (self.naming.format_party(&leg.payer), self.naming.format_party(&leg.receiver));
+            format!("{payer} {verb} {receiver} {}", self.format_amount(settlement, &leg.asset, leg.quantity))
         };
         let legs = match settlement.legs.as_slice() {
             [] => "funds returned from terms that the file does not show".to_owned(),
             legs => legs.iter().map(leg).collect::<Vec<_>>().join(", and "),
         };
-        let mut lines = vec![format!("{}: {legs}", word(settlement.state))];
+        let mut lines = vec![format!("{}: {legs}", verdict_label(settlement.state))];
         let terms = settlement.terms.map(|terms| format!(", terms {terms}")).unwrap_or_default();
         lines.push(format!("at {}{terms}", time_text(settlement.time)));
-        lines.extend(settlement.references.iter().map(|(party, given)| self.naming.reference(party, given)));
+        lines.extend(
+            settlement.references.iter().map(|(party, reference)| self.naming.format_reference(party, reference)),
+        );
         for locked in &settlement.allocations {
-            let (amount, owner) =
-                (self.amount(settlement, &locked.asset, locked.quantity), self.naming.party(&locked.return_to));
+            let (amount, owner) = (
+                self.format_amount(settlement, &locked.asset, locked.quantity),
+                self.naming.format_party(&locked.return_to),
+            );
             lines.push(match settlement.state == ProofVerdict::Proposed {
                 true => format!("{amount} of {owner} were locked until {}", time_text(locked.expires_at)),
                 false => format!("{amount} returned to {owner}"),
@@ -229,21 +236,21 @@ impl<'a> FileReport<'a> {
         let assets =
             settlement.legs.iter().map(|leg| leg.asset).chain(settlement.allocations.iter().map(|it| it.asset));
         for asset in BTreeSet::from_iter(assets) {
-            if let Err(why) = self.file.decimals(settlement, &asset) {
-                lines.push(format!("{} is in minor units: {why}", self.naming.asset(&asset)));
+            if let Err(reason) = self.file.decimals(settlement, &asset) {
+                lines.push(format!("{} is in minor units: {reason}", self.naming.format_asset(&asset)));
             }
         }
         lines
     }
 
-    fn amount(&self, settlement: &ProvedSettlement, asset: &AssetType, quantity: Quantity) -> String {
+    fn format_amount(&self, settlement: &ProvedSettlement, asset: &AssetType, quantity: Quantity) -> String {
         match self.file.decimals(settlement, asset) {
-            Ok(decimals) => format!("{} {}", with_decimals(&quantity, decimals), self.naming.asset(asset)),
-            Err(_) => format!("{quantity} minor units of {}", self.naming.asset(asset)),
+            Ok(decimals) => format!("{} {}", with_decimals(&quantity, decimals), self.naming.format_asset(asset)),
+            Err(_) => format!("{quantity} minor units of {}", self.naming.format_asset(asset)),
         }
     }
 
-    fn view(&self, settlement: &ProvedSettlement) -> Value {
+    fn settlement_view(&self, settlement: &ProvedSettlement) -> Value {
         let legs = settlement.legs.iter().map(|leg| {
             let decimals = self.file.decimals(settlement, &leg.asset);
             json!({
@@ -261,7 +268,7 @@ impl<'a> FileReport<'a> {
         });
         let references = settlement.references.iter();
         let references =
-            references.map(|(party, given)| json!({ "party": party.to_string(), "reference": given.as_str() }));
+            references.map(|(party, reference)| json!({ "party": party.to_string(), "reference": reference.as_str() }));
         json!({
             "id": settlement.id.to_string(),
             "state": settlement.state.name(),
@@ -274,16 +281,16 @@ impl<'a> FileReport<'a> {
     }
 }
 
-fn unexpected(why: &UnmetExpectation, lacks_transaction: bool) -> anyhow::Error {
-    let advice = match (lacks_transaction, why) {
+fn unmet_expectation_error(reason: &UnmetExpectation, is_transaction_missing: bool) -> anyhow::Error {
+    let advice = match (is_transaction_missing, reason) {
         (true, _) => ". The file does not include the transaction: fetch it with `wallet receipt --with-transaction`",
         (false, UnmetExpectation::Amount { .. }) => ". To compare minor units, pass --minor-units",
         (false, _) => "",
     };
-    anyhow!("the file does not prove what you expect: {why}{advice}")
+    anyhow!("the file does not prove what you expect: {reason}{advice}")
 }
 
-fn word(state: ProofVerdict) -> &'static str {
+fn verdict_label(state: ProofVerdict) -> &'static str {
     if state == ProofVerdict::Proposed { "only proposed" } else { state.name() }
 }
 
@@ -291,7 +298,7 @@ fn summary(verdict: ProofVerdict, settlements: &[&ProvedSettlement]) -> String {
     let count = settlements.len();
     match verdict == ProofVerdict::Mixed {
         true => format!("mixed: the file has {count} settlements in different states. Choose one with --reference"),
-        false => format!("{}: all {count} settlements that follow", word(verdict)),
+        false => format!("{}: all {count} settlements that follow", verdict_label(verdict)),
     }
 }
 
@@ -317,7 +324,7 @@ fn print_transaction(transaction: &VerifiedTransaction, ledger: &str) {
         }
     }
     if transaction.provers_trusted > 0 {
-        let (found, named) = (transaction.provers.len(), transaction.provers_trusted);
-        println!("  in a batch that {found} of the {named} named provers proved");
+        let (proved_count, trusted_count) = (transaction.provers.len(), transaction.provers_trusted);
+        println!("  in a batch that {proved_count} of the {trusted_count} named provers proved");
     }
 }

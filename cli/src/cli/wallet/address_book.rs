@@ -10,11 +10,16 @@ use serde_json::json;
 use super::key_names;
 
 /// Adds an entry to the address book, or lists the entries if no name is given.
-pub(super) fn name(file: &Path, name: Option<&str>, meaning: Option<&str>, as_json: bool) -> anyhow::Result<ExitCode> {
+pub(super) fn add_or_list(
+    file: &Path,
+    name: Option<&str>,
+    target: Option<&str>,
+    as_json: bool,
+) -> anyhow::Result<ExitCode> {
     let mut book = AddressBook::load(file)?;
-    let is_key = meaning
+    let is_key = target
         .is_some_and(|text| ["ed25519:", "p256:"].iter().any(|prefix| text.trim().to_lowercase().starts_with(prefix)));
-    match (name, meaning) {
+    match (name, target) {
         (Some(name), Some(key)) if is_key => key_names::add(file, name, key.parse()?)?,
         (Some(name), Some(party)) => book.name_party(name, book.party(party)?)?,
         (Some(asset), None) if asset.contains('@') => book.name_asset(book.asset(asset)?)?,
@@ -31,7 +36,10 @@ pub(super) fn name(file: &Path, name: Option<&str>, meaning: Option<&str>, as_js
     if as_json {
         println!("{}", json!({ "file": file, "parties": parties, "assets": assets, "keys": keys }));
     } else if name.is_some() {
-        eprintln!("written to {}", if is_key { key_names::file_beside(file) } else { file.to_owned() }.display());
+        eprintln!(
+            "written to {}",
+            if is_key { key_names::path_for_address_book(file) } else { file.to_owned() }.display()
+        );
     } else {
         parties.iter().for_each(|(name, address)| println!("{name:<16} {address}"));
         assets.iter().for_each(|(symbol, issuer)| println!("{symbol:<16} issued by {issuer}"));

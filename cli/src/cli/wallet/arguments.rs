@@ -89,7 +89,7 @@ pub(crate) struct WalletArguments {
 impl WalletArguments {
     /// Whether the command submits a transaction and prints its outcome. `settle` reports on a whole file instead.
     pub(crate) const fn submits_transaction(&self) -> bool {
-        self.command.signs_alone()
+        self.command.signs_without_counterparty()
             || self.command.signs_policy_change()
             || matches!(
                 self.command,
@@ -101,14 +101,14 @@ impl WalletArguments {
     }
 
     /// Refuses `--prepare` and `--submit-within` for commands that would ignore them.
-    pub(super) fn check_prepare(&self) -> anyhow::Result<()> {
+    pub(super) fn check_prepare_flags(&self) -> anyhow::Result<()> {
         anyhow::ensure!(
             self.prepare.is_none() || self.command.signs_transaction() || self.command.signs_policy_change(),
             "this command cannot be prepared, and did nothing: --prepare is for commands that sign one transaction or \
              policy change"
         );
         anyhow::ensure!(
-            self.submit_within.is_none() || (self.prepare.is_some() && self.command.signs_alone()),
+            self.submit_within.is_none() || (self.prepare.is_some() && self.command.signs_without_counterparty()),
             "--submit-within requires --prepare, and does not apply to policy changes or offers: omit it"
         );
         Ok(())
@@ -118,10 +118,11 @@ impl WalletArguments {
 impl WalletCommand {
     /// Whether the command needs the party's spend quorum for one transaction.
     pub(super) const fn signs_transaction(&self) -> bool {
-        self.signs_alone() || matches!(self, Self::Swap(SwapCommand::Countersign(_) | SwapCommand::Submit { .. }))
+        self.signs_without_counterparty()
+            || matches!(self, Self::Swap(SwapCommand::Countersign(_) | SwapCommand::Submit { .. }))
     }
 
-    const fn signs_alone(&self) -> bool {
+    const fn signs_without_counterparty(&self) -> bool {
         matches!(
             self,
             Self::Issue { .. }

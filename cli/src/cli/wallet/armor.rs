@@ -24,8 +24,8 @@ const LINE_BYTES: usize = 32;
 
 /// Reads a file's text. The inner error means that the path is not a regular file or the file is too large.
 pub(super) fn read(file: &Path) -> io::Result<Result<String, &'static str>> {
-    let found = std::fs::metadata(file)?;
-    if !found.is_file() || found.len() > FILE_BYTES_MAX {
+    let metadata = std::fs::metadata(file)?;
+    if !metadata.is_file() || metadata.len() > FILE_BYTES_MAX {
         return Ok(Err("the path is not a regular file, or the file is larger than 4 MiB"));
     }
     // the block itself is ASCII, whatever encoding the mail around it has
@@ -34,8 +34,8 @@ pub(super) fn read(file: &Path) -> io::Result<Result<String, &'static str>> {
 }
 
 /// Whether writing to this path would overwrite anything other than an empty regular file.
-pub(super) fn is_taken(file: &Path) -> bool {
-    file.symlink_metadata().is_ok_and(|found| !found.is_file() || found.len() > 0)
+pub(super) fn would_overwrite(file: &Path) -> bool {
+    file.symlink_metadata().is_ok_and(|metadata| !metadata.is_file() || metadata.len() > 0)
 }
 
 pub(super) fn encode(kind: &str, version: u8, content: &[u8]) -> String {
@@ -65,8 +65,10 @@ pub(super) fn decode(text: &str, kind: &str, version_max: u8) -> Result<(u8, Vec
     let Some((digits, _)) = block.split_once(&format!("ENDSERIATIM{kind}")) else {
         return Err(format!("the file is truncated: the line END SERIATIM {kind} is missing"));
     };
-    if let Some(foreign) = digits.chars().find(|character| !character.is_ascii_hexdigit()) {
-        return Err(format!("the {name} contains the character {foreign:?}, which is not a hexadecimal digit"));
+    if let Some(invalid_character) = digits.chars().find(|character| !character.is_ascii_hexdigit()) {
+        return Err(format!(
+            "the {name} contains the character {invalid_character:?}, which is not a hexadecimal digit"
+        ));
     }
     let bytes = hex::decode(digits).unwrap_or_default();
     match bytes.split_last_chunk().filter(|(content, sum)| checksum(content) == **sum) {
@@ -89,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_survives_mail_or_names_its_damage() {
+    fn decoding_tolerates_email_formatting_and_reports_corruption() {
         let content: Vec<u8> = (0..100).collect();
         let text = encode(OFFER, 1, &content);
         let quoted: String = text.lines().map(|line| format!("> > {line}\r\n")).collect();
@@ -104,7 +106,7 @@ mod tests {
         ] {
             assert_eq!(decode(&mangled, OFFER, 1).unwrap().1, content, "{mangled}");
         }
-        for (mangled, why) in [
+        for (mangled, reason) in [
             (String::new(), "no line BEGIN"),
             (text.repeat(2), "more than one offer"),
             (encode(ACCEPTANCE, 1, &content), "contains an acceptance"),
@@ -114,8 +116,8 @@ mod tests {
             (text.replacen("0a", "Oa", 1), "the character 'O'"),
             (text.replacen("0a", "\u{1b}a", 1), "'\\u{1b}'"),
         ] {
-            let refused = decode(&mangled, OFFER, 1).unwrap_err();
-            assert!(refused.contains(why), "{why}: {refused}");
+            let error = decode(&mangled, OFFER, 1).unwrap_err();
+            assert!(error.contains(reason), "{reason}: {error}");
         }
     }
 }

@@ -18,7 +18,7 @@ use crate::cli::naming::NameFormatter;
 /// The change that one transaction made to a party's holdings.
 pub(super) struct HistoryEntry {
     record: OutcomeRecord,
-    net: BTreeMap<AssetType, i128>,
+    net_changes: BTreeMap<AssetType, i128>,
     /// For each asset, the parties that paid this party or were paid by it.
     counterparties: BTreeMap<AssetType, BTreeSet<Party>>,
     /// The references of the payments and terms that name the party.
@@ -28,47 +28,52 @@ pub(super) struct HistoryEntry {
 /// Reads the changes to a party's holdings up to the newest batch. Returns the number of the first retained batch, and
 /// the changes.
 pub(super) async fn read(client: &Client, party: Party) -> anyhow::Result<(u64, Vec<HistoryEntry>)> {
-    let newest = client.position(Consistency::Linearizable).await?.batch;
-    let mut first = 1;
+    let newest_batch = client.position(Consistency::Linearizable).await?.batch;
+    let mut first_batch = 1;
     let changes = loop {
-        match changes(client, party, first, newest).await {
+        match fetch_changes(client, party, first_batch, newest_batch).await {
             // more batches may be pruned during the read
             Err(Problem { kind: ProblemKind::PositionUnavailable, earliest_batch: Some(earliest), .. })
-                if earliest > first =>
+                if earliest > first_batch =>
             {
-                first = earliest;
+                first_batch = earliest;
             }
             read => break read?,
         }
     };
     let changes = stream::iter(changes).map(|change| with_counterparties(client, party, change)).buffered(LOOKUPS_MAX);
-    Ok((first, changes.collect::<Vec<_>>().await.into_iter().collect::<anyhow::Result<_>>()?))
+    Ok((first_batch, changes.collect::<Vec<_>>().await.into_iter().collect::<anyhow::Result<_>>()?))
 }
 
-async fn changes(client: &Client, party: Party, first: u64, newest: u64) -> Result<Vec<HistoryEntry>, Problem> {
-    let watch = Watch { from_batch: first, parties: vec![party], with_records: true };
+async fn fetch_changes(
+    client: &Client,
+    party: Party,
+    first_batch: u64,
+    newest_batch: u64,
+) -> Result<Vec<HistoryEntry>, Problem> {
+    let watch = Watch { from_batch: first_batch, parties: vec![party], with_records: true };
     let mut changes = Vec::new();
-    if first > newest {
+    if first_batch > newest_batch {
         return Ok(changes);
     }
     let mut updates = client.updates(&watch).await?;
-    let mut reached = 0;
-    while reached < newest {
-        let ended = || Err(Problem::new(ProblemKind::OutcomeUnknown, "the node closed the stream"));
-        let update = updates.next().await.unwrap_or_else(ended)?;
-        reached = update.head.batch;
-        changes.extend(changes_of(party, &update));
+    let mut reached_batch = 0;
+    while reached_batch < newest_batch {
+        let stream_closed = || Err(Problem::new(ProblemKind::OutcomeUnknown, "the node closed the stream"));
+        let update = updates.next().await.unwrap_or_else(stream_closed)?;
+        reached_batch = update.head.batch;
+        changes.extend(changes_in_batch(party, &update));
     }
     Ok(changes)
 }
 
 /// Returns the changes to a party's holdings in one batch, in log order. Quantities that are locked to a proposal still
 /// count as held.
-fn changes_of(party: Party, update: &Update) -> Vec<HistoryEntry> {
+fn changes_in_batch(party: Party, update: &Update) -> Vec<HistoryEntry> {
     let mut by_sequence: BTreeMap<Sequence, BTreeMap<AssetType, i128>> = BTreeMap::new();
-    let mut count = |place: Sequence, output: &LiveOutput, sign: i128| {
+    let mut count = |sequence: Sequence, output: &LiveOutput, sign: i128| {
         if let (true, Some((asset, quantity))) = (output.contract.holder() == party, output.contract.value()) {
-            let net = by_sequence.entry(place).or_default().entry(asset).or_default();
+            let net = by_sequence.entry(sequence).or_default().entry(asset).or_default();
             *net = net.saturating_add(sign * quantity.minor_units());
         }
     };
@@ -83,7 +88,12 @@ fn changes_of(party: Party, update: &Update) -> Vec<HistoryEntry> {
     });
     let entry_of = |record: &OutcomeRecord| {
         let net = by_sequence.get(&record.sequence)?.clone();
-        Some(HistoryEntry { record: record.clone(), net, counterparties: BTreeMap::new(), references: Vec::new() })
+        Some(HistoryEntry {
+            record: record.clone(),
+            net_changes: net,
+            counterparties: BTreeMap::new(),
+            references: Vec::new(),
+        })
     };
     update.records.iter().filter_map(entry_of).collect()
 }
@@ -121,53 +131,62 @@ async fn with_counterparties(client: &Client, party: Party, change: HistoryEntry
     }
     let mut counterparties: BTreeMap<AssetType, BTreeSet<Party>> = BTreeMap::new();
     for ((asset, holder), units) in nets {
-        let own = change.net.get(&asset).copied().unwrap_or_default();
-        if holder != party && units.signum() == -own.signum() && own != 0 {
+        let for_party = change.net_changes.get(&asset).copied().unwrap_or_default();
+        if holder != party && units.signum() == -for_party.signum() && for_party != 0 {
             counterparties.entry(asset).or_default().insert(holder);
         }
     }
-    let own = change.record.events(&received).into_iter().filter(|event| event.parties().any(|named| named == party));
-    Ok(HistoryEntry { counterparties, references: own.flat_map(|event| event.references).collect(), ..change })
+    let for_party = change
+        .record
+        .events(&received)
+        .into_iter()
+        .filter(|event| event.parties().any(|participant| participant == party));
+    Ok(HistoryEntry { counterparties, references: for_party.flat_map(|event| event.references).collect(), ..change })
 }
 
 /// A log time in the format of RFC 3339.
-pub(super) fn time(log_time: ledger::LogTime) -> String {
+pub(super) fn format_log_time(log_time: ledger::LogTime) -> String {
     let time = UNIX_EPOCH.checked_add(Duration::from_millis(log_time.unix_millis()));
     time.map_or_else(|| log_time.to_string(), |time| humantime::format_rfc3339_seconds(time).to_string())
 }
 
 impl HistoryEntry {
     pub(super) fn assets(&self) -> impl Iterator<Item = AssetType> {
-        self.net.keys().copied()
+        self.net_changes.keys().copied()
     }
 
     pub(super) fn text(&self, naming: &NameFormatter) -> String {
-        let Self { record, net, .. } = self;
-        let moved: String = net.iter().map(|(asset, quantity)| self.movement(asset, *quantity, naming)).collect();
+        let Self { record, net_changes: net, .. } = self;
+        let movements_text: String =
+            net.iter().map(|(asset, quantity)| self.format_movement(asset, *quantity, naming)).collect();
         let references_text: String = self
             .references
             .iter()
-            .map(|(party, reference)| format!("  {}", naming.reference(party, reference)))
+            .map(|(party, reference)| format!("  {}", naming.format_reference(party, reference)))
             .collect();
         let note =
             if net.values().all(|quantity| *quantity == 0) { "  (only locks, releases or regroups funds)" } else { "" };
         format!(
-            "{} at {}, {}{moved}{references_text}{note}",
+            "{} at {}, {}{movements_text}{references_text}{note}",
             record.transaction,
             record.sequence,
-            time(record.log_time)
+            format_log_time(record.log_time)
         )
     }
 
-    fn movement(&self, asset: &AssetType, quantity: i128, naming: &NameFormatter) -> String {
-        let counterparties: Vec<String> = self.counterparties(asset).map(|party| naming.party(party)).collect();
+    fn format_movement(&self, asset: &AssetType, quantity: i128, naming: &NameFormatter) -> String {
+        let counterparties: Vec<String> = self.counterparties(asset).map(|party| naming.format_party(party)).collect();
         let direction = if quantity > 0 { "from" } else { "to" };
         let parties = if counterparties.is_empty() {
             String::new()
         } else {
             format!(" {direction} {}", counterparties.join(" and "))
         };
-        format!("  {} {}{parties}", naming.number(asset, &format!("{quantity:+}")), naming.asset(asset))
+        format!(
+            "  {} {}{parties}",
+            naming.format_quantity(asset, &format!("{quantity:+}")),
+            naming.format_asset(asset)
+        )
     }
 
     fn counterparties(&self, asset: &AssetType) -> impl Iterator<Item = &Party> {
@@ -185,8 +204,8 @@ impl HistoryEntry {
         };
         json!({
             "record": json::record(&self.record),
-            "time": time(self.record.log_time),
-            "net": self.net.iter().map(asset).collect::<Vec<_>>(),
+            "time": format_log_time(self.record.log_time),
+            "net": self.net_changes.iter().map(asset).collect::<Vec<_>>(),
             "references": references_json(&self.references),
         })
     }

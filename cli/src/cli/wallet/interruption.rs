@@ -37,13 +37,13 @@ impl WriteProgress {
     /// Installs the signal handlers. The handlers run concurrently with the command, which may be blocked on a prompt
     /// or a file.
     pub(super) fn report_on_signal(&self, as_json: bool) -> io::Result<()> {
-        for number in [SIGINT, SIGTERM] {
-            let (progress, mut signals) = (self.clone(), signal(SignalKind::from_raw(number))?);
+        for signal_number in [SIGINT, SIGTERM] {
+            let (progress, mut signals) = (self.clone(), signal(SignalKind::from_raw(signal_number))?);
             drop(tokio::spawn(async move {
                 if signals.recv().await.is_some() {
-                    drop(tokio::task::spawn_blocking(move || progress.interrupt(number, as_json)));
+                    drop(tokio::task::spawn_blocking(move || progress.interrupt(signal_number, as_json)));
                     tokio::time::sleep(PRINT_TIMEOUT).await;
-                    terminate(number);
+                    terminate(signal_number);
                 }
             }));
         }
@@ -51,13 +51,13 @@ impl WriteProgress {
     }
 
     /// Records that a transaction is being submitted. Must be called before the transaction is sent.
-    pub(super) fn submitting(&self, token: &Unresolved) {
+    pub(super) fn mark_submitted(&self, token: &Unresolved) {
         *self.stage() = WriteStage::Submitted(token.clone());
         self.report_delay();
     }
 
     /// Records that a policy change is being submitted. Must be called before the change is sent.
-    pub(super) fn changing_policy(&self) {
+    pub(super) fn mark_changing_policy(&self) {
         *self.stage() = WriteStage::ChangingPolicy;
         self.report_delay();
     }
@@ -96,10 +96,10 @@ impl WriteProgress {
             }
             WriteStage::Submitted(token) => {
                 let problem = Problem::new(ProblemKind::OutcomeUnknown, "the command was interrupted");
-                let (detail, transaction) = (unknown_detail(token, &problem), token.transaction().to_string());
+                let (detail, transaction) = (unknown_outcome_detail(token, &problem), token.transaction().to_string());
                 (
                     json!({ "outcome": "unknown", "transaction": transaction, "detail": detail }),
-                    unknown_text(token, &problem),
+                    unknown_outcome_text(token, &problem),
                 )
             }
         };
@@ -109,16 +109,16 @@ impl WriteProgress {
 }
 
 /// The `detail` of an unknown outcome in JSON.
-pub(super) fn unknown_detail(token: &Unresolved, problem: &Problem) -> Value {
-    let (transaction, valid_until) = (token.transaction().to_string(), history::time(token.valid_until()));
+pub(super) fn unknown_outcome_detail(token: &Unresolved, problem: &Problem) -> Value {
+    let (transaction, valid_until) = (token.transaction().to_string(), history::format_log_time(token.valid_until()));
     json!({ "transaction": transaction, "valid_until": valid_until, "problem": json::problem(problem) })
 }
 
-pub(super) fn unknown_text(token: &Unresolved, problem: &Problem) -> String {
+pub(super) fn unknown_outcome_text(token: &Unresolved, problem: &Problem) -> String {
     format!(
         "the outcome is unknown: {problem}. The transaction cannot commit after {}. Look it up with `seriatim wallet \
          transaction {}`",
-        history::time(token.valid_until()),
+        history::format_log_time(token.valid_until()),
         token.transaction()
     )
 }

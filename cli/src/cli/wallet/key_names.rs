@@ -9,14 +9,14 @@ use anyhow::{Context, ensure};
 use client::AddressBook;
 use ledger::policy::PublicKey;
 
-pub(super) fn file_beside(book: &Path) -> PathBuf {
+pub(super) fn path_for_address_book(book: &Path) -> PathBuf {
     book.with_file_name("key-names.toml")
 }
 
 pub(super) fn load(book: &Path) -> anyhow::Result<BTreeMap<String, PublicKey>> {
-    let file = file_beside(book);
+    let file = path_for_address_book(book);
     let parse = || -> anyhow::Result<_> {
-        let entries: BTreeMap<String, String> = toml::from_str(&text_of(&file)?)?;
+        let entries: BTreeMap<String, String> = toml::from_str(&read_or_empty(&file)?)?;
         entries.iter().map(|(name, key)| Ok((AddressBook::valid_name(name)?, key.parse()?))).collect()
     };
     parse().with_context(|| format!("{} must have lines such as ann = \"ed25519:…\"", file.display()))
@@ -25,17 +25,23 @@ pub(super) fn load(book: &Path) -> anyhow::Result<BTreeMap<String, PublicKey>> {
 /// Adds a key name by appending a line, which preserves the file's comments. Fails if the name already refers to
 /// another key.
 pub(super) fn add(book: &Path, name: &str, key: PublicKey) -> anyhow::Result<()> {
-    let (name, file) = (AddressBook::valid_name(name)?, file_beside(book));
-    if let Some((_, known)) = load(book)?.into_iter().find(|(known, _)| AddressBook::is_same_name(known, &name)) {
-        ensure!(known == key, "{name} already refers to {known}: choose another name, or edit {}", file.display());
+    let (name, file) = (AddressBook::valid_name(name)?, path_for_address_book(book));
+    if let Some((_, existing)) =
+        load(book)?.into_iter().find(|(existing, _)| AddressBook::is_same_name(existing, &name))
+    {
+        ensure!(
+            existing == key,
+            "{name} already refers to {existing}: choose another name, or edit {}",
+            file.display()
+        );
         return Ok(());
     }
     let line = toml::to_string(&BTreeMap::from([(name, key.to_string())]))?;
-    let append = |_: &[u8]| Ok(format!("{}\n{line}", text_of(&file)?.trim_end()).trim_start().into());
+    let append = |_: &[u8]| Ok(format!("{}\n{line}", read_or_empty(&file)?.trim_end()).trim_start().into());
     seams::files::edit(&file, 0o666, append).with_context(|| format!("writing {}", file.display()))
 }
 
-fn text_of(file: &Path) -> io::Result<String> {
+fn read_or_empty(file: &Path) -> io::Result<String> {
     match seams::files::read_text(file) {
         Err(absent) if absent.kind() == io::ErrorKind::NotFound => Ok(String::new()),
         text => text,

@@ -15,7 +15,7 @@ use seams::shell;
 use tokio::task::spawn_blocking;
 
 use super::policy::warn_of_recovery;
-use crate::cli::explain::with_causes;
+use crate::cli::explain::format_with_causes;
 
 /// A private key that this command can use.
 #[derive(Clone)]
@@ -26,11 +26,11 @@ pub(super) struct AvailableKey {
 
 impl AvailableKey {
     pub(super) async fn open(source: KeySource) -> anyhow::Result<Self> {
-        Self::open_as(source, None).await
+        Self::open_with_public_key(source, None).await
     }
 
-    async fn open_as(source: KeySource, public: Option<PublicKey>) -> anyhow::Result<Self> {
-        spawn_blocking(move || Ok(Self { signer: source.open_as(public)?, source })).await?
+    async fn open_with_public_key(source: KeySource, public: Option<PublicKey>) -> anyhow::Result<Self> {
+        spawn_blocking(move || Ok(Self { signer: source.open_with_public_key(public)?, source })).await?
     }
 
     pub(super) fn read(path: PathBuf) -> anyhow::Result<Self> {
@@ -40,24 +40,24 @@ impl AvailableKey {
 
     /// Adds the key to a party file and prints a notice. HSM and admin keys are listed with their public keys, so that
     /// they are opened only when needed.
-    pub(super) fn list_in(&self, file: &mut PartyFile, path: &Path, policy: &Policy) {
-        let key = self.public();
+    pub(super) fn add_to_party_file(&self, file: &mut PartyFile, path: &Path, policy: &Policy) {
+        let key = self.public_key();
         let roles = [("spend", &policy.spend.keys), ("read-only", &policy.readers), ("admin", &policy.admin.keys)];
         let role = roles.iter().find(|(_, keys)| keys.contains(&key)).map(|(role, _)| *role);
-        if file.list_key(&self.source, (self.source.is_in_hsm() || role == Some("admin")).then_some(key)) {
+        if file.add_key(&self.source, (self.source.is_in_hsm() || role == Some("admin")).then_some(key)) {
             let note = if role == Some("admin") { ", which desks neither load nor back up" } else { "" };
             eprintln!("{} now lists the {} key {}{note}", path.display(), role.unwrap_or("additional"), self.source);
         }
     }
 
-    pub(super) fn public(&self) -> PublicKey {
+    pub(super) fn public_key(&self) -> PublicKey {
         self.signer.public_key()
     }
 
     pub(super) async fn sign(&self, message: [u8; 48]) -> anyhow::Result<Signature> {
-        let signature = self.public().normalize(self.signer.sign_message(message).await?);
+        let signature = self.public_key().normalize(self.signer.sign_message(message).await?);
         ensure!(
-            self.public().verifies(&message, &signature),
+            self.public_key().verifies(&message, &signature),
             "{} made an invalid signature: check the key",
             self.source
         );
@@ -71,81 +71,85 @@ pub(super) struct KeyFiles {
     sign_with: Vec<KeySource>,
     /// Whether the command may need more than a spend quorum.
     needs_all_keys: bool,
-    pub(super) stored: Option<(PathBuf, PartyFile)>,
+    pub(super) stored_party_file: Option<(PathBuf, PartyFile)>,
     /// The founding key at `path`, or the error from loading it. The key is read only once, because it may come from a
     /// pipe.
-    founding: Result<Key, String>,
+    founding_key: Result<Key, String>,
 }
 
 impl KeyFiles {
     pub(super) fn find(path: &Path, sign_with: &[KeySource], needs_all_keys: bool) -> anyhow::Result<Self> {
-        let founding = load_founding_key(path).map_err(|fault| match path.is_file() && is_policy_key(path) {
-            true => format!("{}, or create one with `policy attach PARTY`", with_causes(&fault)),
-            false => with_causes(&fault),
+        let founding_key = load_founding_key(path).map_err(|fault| match path.is_file() && is_policy_key(path) {
+            true => format!("{}, or create one with `policy attach PARTY`", format_with_causes(&fault)),
+            false => format_with_causes(&fault),
         });
         Ok(Self {
             path: path.to_owned(),
             sign_with: sign_with.to_vec(),
             needs_all_keys,
-            stored: load_party_file(path)?,
-            founding,
+            stored_party_file: load_party_file(path)?,
+            founding_key,
         })
     }
 
     pub(super) fn is_founding_key(&self) -> bool {
-        self.founding.is_ok()
+        self.founding_key.is_ok()
     }
 
     pub(super) fn party(&self) -> anyhow::Result<Party> {
-        match &self.stored {
+        match &self.stored_party_file {
             Some((_, file)) => Ok(file.party),
-            None => self.founding.as_ref().map(Key::party).map_err(|why| Error::msg(why.clone())),
+            None => self.founding_key.as_ref().map(Key::party).map_err(|reason| Error::msg(reason.clone())),
         }
     }
 
     /// Opens the keys. A party file's keys may be offline, so the reasons why some are unavailable are returned as well.
     pub(super) async fn open_keys(&self, policy: &Policy) -> anyhow::Result<(Vec<AvailableKey>, String)> {
-        let (mut keys, mut unavailable) = (Vec::new(), String::new());
-        let own = uri_of(&self.path).unwrap_or_else(|| KeySource::File(self.path.clone()));
-        let mut sources = self.stored.as_ref().map(|(_, file)| file.keys.clone()).unwrap_or_default();
-        match &self.founding {
-            Ok(key) => keys.push(AvailableKey { source: own, signer: Arc::new(key.clone()) }),
-            Err(_) if is_policy_key(&self.path) || matches!(own, KeySource::Pkcs11(_)) => sources.push(own),
+        let (mut keys, mut unavailable_reasons) = (Vec::new(), String::new());
+        let primary_source = pkcs11_source(&self.path).unwrap_or_else(|| KeySource::File(self.path.clone()));
+        let mut sources = self.stored_party_file.as_ref().map(|(_, file)| file.keys.clone()).unwrap_or_default();
+        match &self.founding_key {
+            Ok(key) => keys.push(AvailableKey { source: primary_source, signer: Arc::new(key.clone()) }),
+            Err(_) if is_policy_key(&self.path) || matches!(primary_source, KeySource::Pkcs11(_)) => {
+                sources.push(primary_source)
+            }
             Err(_) if PartyFile::beside(&self.path) == self.path => {}
-            Err(why) if self.stored.is_none() && self.sign_with.is_empty() => unavailable = format!(" ({why})"),
+            Err(reason) if self.stored_party_file.is_none() && self.sign_with.is_empty() => {
+                unavailable_reasons = format!(" ({reason})")
+            }
             Err(_) => {}
         }
         sources.sort_by_key(KeySource::is_in_hsm);
         for source in sources {
-            let public = self.stored.as_ref().and_then(|(_, file)| file.public_key_of(&source));
+            let public = self.stored_party_file.as_ref().and_then(|(_, file)| file.public_key_of(&source));
             // Files of release 0.4.0 record no public keys, so only the token can tell whether its key is needed.
-            let spending = policy
+            let spend_key_files = policy
                 .spend
                 .keys
                 .iter()
-                .filter(|key| keys.iter().any(|it| it.public() == **key && !it.source.is_in_hsm()));
+                .filter(|key| keys.iter().any(|it| it.public_key() == **key && !it.source.is_in_hsm()));
             if source.is_in_hsm()
                 && public.is_none()
                 && !self.needs_all_keys
-                && spending.count() >= policy.spend.threshold.into()
+                && spend_key_files.count() >= policy.spend.threshold.into()
             {
                 continue;
             }
-            match AvailableKey::open_as(source, public).await {
+            match AvailableKey::open_with_public_key(source, public).await {
                 Ok(key) => keys.push(key),
-                Err(fault) => unavailable += &format!(" ({})", with_causes(&fault)),
+                Err(fault) => unavailable_reasons += &format!(" ({})", format_with_causes(&fault)),
             }
         }
         for source in &self.sign_with {
             match AvailableKey::open(source.clone()).await {
                 Err(fault) if matches!(fault.downcast_ref(), Some(PartyFileFault::Hsm(_))) => {
-                    eprintln!("warning: a key is unavailable: {}", with_causes(&fault));
-                    unavailable += &format!(" ({})", with_causes(&fault));
+                    eprintln!("warning: a key is unavailable: {}", format_with_causes(&fault));
+                    unavailable_reasons += &format!(" ({})", format_with_causes(&fault));
                 }
                 opened => keys.push(opened?),
             }
         }
-        Ok((keys, unavailable))
+        Ok((keys, unavailable_reasons))
     }
 }
 
@@ -155,11 +159,11 @@ pub(super) struct Keyring {
     files: KeyFiles,
     pub(super) status: PolicyStatus,
     /// The keys that could be opened. A key may appear more than once.
-    pub(super) held: Vec<AvailableKey>,
+    pub(super) available_keys: Vec<AvailableKey>,
     /// The reasons why other keys could not be opened, formatted to be appended to an error message.
-    pub(super) unavailable: String,
+    pub(super) unavailable_reasons: String,
     /// The change that the party file recorded as unfinished when the command started, unless the ledger was restored since.
-    pub(super) resumed: Option<PolicyChange>,
+    pub(super) unfinished_change: Option<PolicyChange>,
 }
 
 impl Keyring {
@@ -172,28 +176,34 @@ impl Keyring {
     ) -> anyhow::Result<Self> {
         let cluster = client.cluster().await?.identity.cluster;
         let status = loop {
-            let found = files.stored.clone();
+            let found = files.stored_party_file.clone();
             // a founding key remains valid on every ledger on which it was not replaced
-            files.stored.take_if(|(_, file)| files.founding.is_ok() && file.ledger.is_some_and(|own| own != cluster));
-            let consistency = if files.stored.is_some() { Consistency::Linearizable } else { consistency };
+            files.stored_party_file.take_if(|(_, file)| {
+                files.founding_key.is_ok() && file.ledger.is_some_and(|recorded| recorded != cluster)
+            });
+            let consistency = if files.stored_party_file.is_some() { Consistency::Linearizable } else { consistency };
             let status = client.policy(&party.map_or_else(|| files.party(), Ok)?, consistency).await?;
             // a concurrent rotation changes both the file and the policy
             match load_party_file(&files.path)? {
                 newest if newest == found => break status,
-                newest => files.stored = newest,
+                newest => files.stored_party_file = newest,
             }
         };
         warn_of_recovery(&status);
-        let (held, unavailable) = files.open_keys(&policy_of(&status)).await?;
-        files.stored.take_if(|(_, file)| file.party != status.party);
-        let (mut is_behind, mut resumed) = (false, None);
-        if let Some((path, file)) = &files.stored {
+        let (available_keys, unavailable_reasons) = files.open_keys(&effective_policy(&status)).await?;
+        files.stored_party_file.take_if(|(_, file)| file.party != status.party);
+        let (mut is_behind, mut unfinished_change) = (false, None);
+        if let Some((path, file)) = &files.stored_party_file {
             file.check(client).await.with_context(|| format!("{} cannot be used", path.display()))?;
             is_behind = u64::try_from(file.changes.len())? < status.revision();
-            resumed =
-                file.unfinished.clone().filter(|own| own.incarnation == incarnation(client)).map(|own| own.change);
+            unfinished_change = file
+                .unfinished_change
+                .clone()
+                .filter(|recorded| recorded.incarnation == incarnation(client))
+                .map(|recorded| recorded.change);
         }
-        let mut keyring = Self { client: client.clone(), files, status, held, unavailable, resumed };
+        let mut keyring =
+            Self { client: client.clone(), files, status, available_keys, unavailable_reasons, unfinished_change };
         if is_behind {
             // the file may be read-only, such as a mounted secret
             drop(keyring.record_changes().await);
@@ -208,34 +218,34 @@ impl Keyring {
 
     /// Returns the party's current policy, or a single-key policy with the founding key if the party has none.
     pub(super) fn policy(&self) -> Policy {
-        policy_of(&self.status)
+        effective_policy(&self.status)
     }
 
     pub(super) fn stored_path(&self) -> Option<&Path> {
-        self.files.stored.as_ref().map(|(path, _)| path.as_path())
+        self.files.stored_party_file.as_ref().map(|(path, _)| path.as_path())
     }
 
     pub(super) fn signer(&self) -> Arc<dyn Signer> {
-        match &self.files.founding {
+        match &self.files.founding_key {
             Ok(key) if key.party() == self.party() && self.status.policy().is_none() => Arc::new(key.clone()),
             Ok(_) | Err(_) => {
-                let keys = self.matching(|_| true).into_iter().map(|key| key.signer).collect();
+                let keys = self.keys_matching(|_| true).into_iter().map(|key| key.signer).collect();
                 Arc::new(PolicySigner::new(&self.client, self.party(), keys))
             }
         }
     }
 
     /// The available keys that satisfy a condition, each once. Key files come first, because they need no login.
-    pub(super) fn matching(&self, wanted: impl Fn(&PublicKey) -> bool) -> Vec<AvailableKey> {
+    pub(super) fn keys_matching(&self, predicate: impl Fn(&PublicKey) -> bool) -> Vec<AvailableKey> {
         let mut seen = BTreeSet::new();
-        let mut keys = self.held.clone();
+        let mut keys = self.available_keys.clone();
         keys.sort_by_key(|key| key.source.is_in_hsm());
-        keys.retain(|key| wanted(&key.public()) && seen.insert(key.public()));
+        keys.retain(|key| predicate(&key.public_key()) && seen.insert(key.public_key()));
         keys
     }
 
     /// Whether the key comes from `--key` or its party file, and not only from `--sign-with`.
-    pub(super) fn is_own(&self, key: &AvailableKey) -> bool {
+    pub(super) fn is_listed(&self, key: &AvailableKey) -> bool {
         self.party_file().keys.iter().any(|listed| listed.is_same(&key.source))
     }
 
@@ -247,20 +257,22 @@ impl Keyring {
 
     /// Fails unless a key can sign read credentials.
     pub(super) fn require_reader(&self) -> anyhow::Result<()> {
-        let (policy, unavailable) = (self.policy(), &self.unavailable);
-        if self.held.iter().any(|key| policy.may_read(&key.public())) {
+        let (policy, unavailable_reasons) = (self.policy(), &self.unavailable_reasons);
+        if self.available_keys.iter().any(|key| policy.may_read(&key.public_key())) {
             return Ok(());
         }
-        match (self.held.last(), self.status.id()) {
-            (Some(key), Some(id)) if unavailable.is_empty() && !policy.keys().contains(&key.public()) => bail!(
-                "the key {} is retired, or not active yet: version {} of the party's signing policy does not include \
+        match (self.available_keys.last(), self.status.id()) {
+            (Some(key), Some(id)) if unavailable_reasons.is_empty() && !policy.keys().contains(&key.public_key()) => {
+                bail!(
+                    "the key {} is retired, or not active yet: version {} of the party's signing policy does not include \
                  it. Use a party file that lists the current keys (`policy attach` adds them), or have their holders \
                  sign with --prepare. If you did not expect this, run `seriatim wallet policy show --history`",
-                key.source,
-                id.version
-            ),
+                    key.source,
+                    id.version
+                )
+            }
             _ => bail!(
-                "none of the party's current keys is available{unavailable}: pass one with --sign-with, or collect \
+                "none of the party's current keys is available{unavailable_reasons}: pass one with --sign-with, or collect \
                  signatures with --prepare. If the keys are lost, see `seriatim wallet policy recover --help`"
             ),
         }
@@ -270,7 +282,7 @@ impl Keyring {
     pub(super) fn check_reader(&self) -> anyhow::Result<()> {
         match self.require_reader() {
             Err(fault) if self.client.is_known_private() => return Err(fault),
-            Err(fault) if !self.held.is_empty() => eprintln!("warning: {fault}"),
+            Err(fault) if !self.available_keys.is_empty() => eprintln!("warning: {fault}"),
             Ok(()) | Err(_) => {}
         }
         Ok(())
@@ -280,23 +292,23 @@ impl Keyring {
     pub(super) fn require_spend_quorum(&self) -> anyhow::Result<()> {
         self.require_reader()?;
         let spend = self.policy().spend;
-        let (found, needed) = (self.matching(|key| spend.keys.contains(key)).len(), spend.threshold);
+        let (found, needed) = (self.keys_matching(|key| spend.keys.contains(key)).len(), spend.threshold);
         ensure!(
             found >= usize::from(needed),
             "{needed} of the party's spend keys must sign, but this wallet has {found}{}: add keys with --sign-with, \
              or collect signatures with --prepare FILE",
-            self.unavailable
+            self.unavailable_reasons
         );
         Ok(())
     }
 
     /// Returns the party file's content, or the initial content for a new party file.
     pub(super) fn party_file(&self) -> PartyFile {
-        if let Some((_, file)) = &self.files.stored {
+        if let Some((_, file)) = &self.files.stored_party_file {
             return file.clone();
         }
         let mut file = PartyFile::new(self.party());
-        if self.files.founding.as_ref().is_ok_and(|key| key.party() == self.party()) {
+        if self.files.founding_key.as_ref().is_ok_and(|key| key.party() == self.party()) {
             file.keys.push(KeySource::File(self.files.path.clone()));
         }
         file
@@ -309,15 +321,15 @@ impl Keyring {
         if let Some(path) = self.stored_path() {
             return Ok(path.to_owned());
         }
-        ensure!(uri_of(&self.files.path).is_none(), "this command writes a party file: {ADVICE}");
+        ensure!(pkcs11_source(&self.files.path).is_none(), "this command writes a party file: {ADVICE}");
         let path = PartyFile::beside(&self.files.path);
         for neighbour in [path.with_extension("key"), path.with_extension("")] {
             let is_foreign = neighbour.is_file() && Key::load(&neighbour).is_ok_and(|key| key.party() != self.party());
             ensure!(!is_foreign, "{} is the founding key of another party: {ADVICE}", neighbour.display());
         }
-        let own = (self.party(), Some(self.client.cluster().await?.identity.cluster));
+        let identity = (self.party(), Some(self.client.cluster().await?.identity.cluster));
         ensure!(
-            !path.exists() || PartyFile::load(&path).is_ok_and(|file| (file.party, file.ledger) == own),
+            !path.exists() || PartyFile::load(&path).is_ok_and(|file| (file.party, file.ledger) == identity),
             "{} exists, but is not this party's file for this ledger: copy the key to another name, and pass that \
              name with --key",
             path.display()
@@ -327,28 +339,34 @@ impl Keyring {
 
     /// Durably lists these keys in the party file, with the marker secret if the founding key is available.
     /// `pending_change` is the change that is about to be submitted or prepared.
-    pub(super) async fn save(&mut self, keys: &[AvailableKey], started: Option<&PolicyChange>) -> anyhow::Result<()> {
+    pub(super) async fn save(
+        &mut self,
+        keys: &[AvailableKey],
+        pending_change: Option<&PolicyChange>,
+    ) -> anyhow::Result<()> {
         let (party, mut secret) = (self.party(), self.party_file().marker_secret);
-        if secret.is_none() && self.held.iter().any(|key| key.public() == PublicKey::from(party)) {
+        if secret.is_none() && self.available_keys.iter().any(|key| key.public_key() == PublicKey::from(party)) {
             secret = match self.client.marker_secret(&*self.signer()).await {
                 // under a policy, the founding key may be the broken key that is being replaced
                 Err(problem) if self.status.id().is_none() => return Err(problem.into()),
                 derived => derived.ok(),
             };
         }
-        let policy = started.and_then(|change| change.action.policy()).cloned().unwrap_or_else(|| self.policy());
-        let unfinished =
-            started.map(|change| UnfinishedChange { incarnation: incarnation(&self.client), change: change.clone() });
-        let (path, held) = (self.party_file_path().await?, self.held.clone());
-        self.update(|file| {
+        let policy = pending_change.and_then(|change| change.action.policy()).cloned().unwrap_or_else(|| self.policy());
+        let unfinished = pending_change
+            .map(|change| UnfinishedChange { incarnation: incarnation(&self.client), change: change.clone() });
+        let (path, available_keys) = (self.party_file_path().await?, self.available_keys.clone());
+        self.update_party_file(|file| {
             file.marker_secret = file.marker_secret.or(secret);
-            let listed = held.iter().filter(|key| file.keys.iter().any(|it| it.is_same(&key.source)));
+            let listed = available_keys.iter().filter(|key| file.keys.iter().any(|it| it.is_same(&key.source)));
             for key in listed.chain(keys).collect::<Vec<_>>() {
-                key.list_in(file, &path, &policy);
+                key.add_to_party_file(file, &path, &policy);
             }
             // a concurrent command may have finished the same change
-            if let Some(own) = unfinished.filter(|own| file.changes.iter().all(|signed| signed.change != own.change)) {
-                file.unfinished = Some(own);
+            if let Some(entry) =
+                unfinished.filter(|entry| file.changes.iter().all(|signed| signed.change != entry.change))
+            {
+                file.unfinished_change = Some(entry);
             }
         })
         .await
@@ -356,27 +374,31 @@ impl Keyring {
 
     /// Copies the committed changes to the party file, and returns them.
     pub(super) async fn record_changes(&mut self) -> anyhow::Result<Vec<SignedPolicyChange>> {
-        let changes: Vec<_> = self.records().await?.into_iter().map(|record| record.signed).collect();
-        self.update(|file| file.record(&changes)).await?;
+        let changes: Vec<_> = self.policy_records().await?.into_iter().map(|record| record.signed).collect();
+        self.update_party_file(|file| file.record(&changes)).await?;
         Ok(changes)
     }
 
     /// Returns the keys that only earlier policies contain, together with the keys of discarded changes.
-    pub(super) async fn retired(&self) -> anyhow::Result<BTreeSet<PublicKey>> {
+    pub(super) async fn fetch_retired_keys(&self) -> anyhow::Result<BTreeSet<PublicKey>> {
         let records =
-            self.records().await?.into_iter().filter(|record| record.state.revision <= self.status.revision());
+            self.policy_records().await?.into_iter().filter(|record| record.state.revision <= self.status.revision());
         let changes: Vec<_> = records.map(|record| record.signed).collect();
-        Ok(&retired_keys(self.party(), &changes) | &self.party_file().discarded)
+        Ok(&retired_keys(self.party(), &changes) | &self.party_file().discarded_keys)
     }
 
     /// Records a change that has committed, and removes the keys that it retired from the party file.
     pub(super) async fn record_and_prune(&mut self, approved: Option<u64>) -> anyhow::Result<()> {
         let (retired, policy) = (retired_keys(self.party(), &self.record_changes().await?), self.policy());
-        let obsolete: Vec<_> = self.held.iter().filter(|key| retired.contains(&key.public())).cloned().collect();
+        let obsolete: Vec<_> =
+            self.available_keys.iter().filter(|key| retired.contains(&key.public_key())).cloned().collect();
         // a missing file may be on a detached drive, unless every key that could be listed has been found
         let is_complete = self.status.pending_recovery().is_none()
-            && policy.keys().iter().all(|key| !policy.may_read(key) || self.held.iter().any(|it| it.public() == *key));
-        self.update(|file| {
+            && policy
+                .keys()
+                .iter()
+                .all(|key| !policy.may_read(key) || self.available_keys.iter().any(|it| it.public_key() == *key));
+        self.update_party_file(|file| {
             file.approve(file.approved_version().max(approved.unwrap_or_default()));
             file.keys.retain(|listed| {
                 let is_lost = is_complete && matches!(listed, KeySource::File(path) if !path.exists());
@@ -386,28 +408,32 @@ impl Keyring {
         .await
     }
 
-    pub(super) async fn records(&self) -> anyhow::Result<Vec<PolicyRecord>> {
+    pub(super) async fn policy_records(&self) -> anyhow::Result<Vec<PolicyRecord>> {
         Ok(if self.status.revision() == 0 { Vec::new() } else { self.client.policy_records(&self.party()).await? })
     }
 
     /// Reloads and modifies the party file under a lock, so that concurrent commands do not overwrite each other's
     /// keys.
-    pub(super) async fn update<T>(&mut self, change: impl FnOnce(&mut PartyFile) -> T) -> anyhow::Result<T> {
+    pub(super) async fn update_party_file<T>(&mut self, change: impl FnOnce(&mut PartyFile) -> T) -> anyhow::Result<T> {
         let (path, cluster) = (self.party_file_path().await?, self.client.cluster().await?.identity.cluster);
         let locked = PartyFile::lock(&path);
         let _locked = locked.with_context(|| format!("the directory of {} must be writable", path.display()))?;
         let mut file = if path.exists() { PartyFile::load(&path)? } else { self.party_file() };
-        let is_own = (file.party, *file.ledger.get_or_insert(cluster)) == (self.party(), cluster);
-        ensure!(is_own, "{} is for another party or ledger: choose another name with --key", path.display());
+        let is_same_identity = (file.party, *file.ledger.get_or_insert(cluster)) == (self.party(), cluster);
+        ensure!(
+            is_same_identity,
+            "{} is for another party or ledger: choose another name with --key",
+            path.display()
+        );
         let result = change(&mut file);
         file.save(&path)?;
-        self.files.stored = Some((path, file));
+        self.files.stored_party_file = Some((path, file));
         Ok(result)
     }
 }
 
 /// Returns the party's current policy, or a single-key policy with the founding key if the party has none.
-pub(super) fn policy_of(status: &PolicyStatus) -> Policy {
+pub(super) fn effective_policy(status: &PolicyStatus) -> Policy {
     status.policy().cloned().unwrap_or_else(|| Policy::single(status.party.into()))
 }
 
@@ -416,19 +442,19 @@ pub(super) fn incarnation(client: &Client) -> Option<[u8; 16]> {
     client.ledger_in_use()?.incarnation()
 }
 
-pub(super) fn uri_of(path: &Path) -> Option<KeySource> {
+pub(super) fn pkcs11_source(path: &Path) -> Option<KeySource> {
     path.to_str()?.parse().ok().filter(|source| matches!(source, KeySource::Pkcs11(_)))
 }
 
 pub(super) fn load_party_file(key: &Path) -> anyhow::Result<Option<(PathBuf, PartyFile)>> {
-    let located = if uri_of(key).is_some() { None } else { PartyFile::locate(key)? };
+    let located = if pkcs11_source(key).is_some() { None } else { PartyFile::locate(key)? };
     Ok(located.map(|path| PartyFile::load(&path).map(|file| (path, file))).transpose()?)
 }
 
 fn load_founding_key(file: &Path) -> anyhow::Result<Key> {
-    Key::load(file).with_context(|| match shell::path(file) {
+    Key::load(file).with_context(|| match shell::quote_path(file) {
         // a URI may contain a PIN
-        _ if uri_of(file).is_some() => "--key cannot be used".to_owned(),
+        _ if pkcs11_source(file).is_some() => "--key cannot be used".to_owned(),
         name if file.exists() => format!("the key in {name} cannot be used"),
         name if PartyFile::beside(file) == file => {
             format!("no party file {name}: create one with `seriatim wallet --key {name} policy attach PARTY`")

@@ -19,11 +19,11 @@ use super::history;
 use crate::cli::naming::NameFormatter;
 use crate::cli::output::refuse_key_file;
 
-pub(super) async fn transaction(client: &Client, id: &TransactionId) -> anyhow::Result<ExitCode> {
+pub(super) async fn print_transaction(client: &Client, id: &TransactionId) -> anyhow::Result<ExitCode> {
     let status = client.transaction(id, Consistency::Linearizable, false).await?;
     println!("{:#}", json::transaction_status(&status));
     if status.sequenced.is_none() && status.forgotten_until.unix_millis() > 0 {
-        let until = history::time(status.forgotten_until);
+        let until = history::format_log_time(status.forgotten_until);
         eprintln!(
             "the transaction never entered the log, or was pruned: the ledger no longer retains transactions \
              that expired by {until}"
@@ -32,21 +32,21 @@ pub(super) async fn transaction(client: &Client, id: &TransactionId) -> anyhow::
     Ok(if status.sequenced.is_some() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-pub(super) async fn find(
+pub(super) async fn find_by_reference(
     client: &Client,
     book: &AddressBook,
     party: &Party,
     reference: &ReferenceForms,
     as_json: bool,
 ) -> anyhow::Result<ExitCode> {
-    let ReferenceStatus { found, forgotten, .. } = client::idempotency::find(client, party, reference).await?;
-    let written = visible_text(reference.as_written().as_str());
+    let ReferenceStatus { found, forgotten: pruned, .. } = client::idempotency::find(client, party, reference).await?;
+    let reference_text = visible_text(reference.as_written().as_str());
     let Some((event, head)) = found else {
-        let mut absent = Problem::not_found("settlement with the reference", written);
-        if let Some(warning) = forgotten_warning(forgotten) {
-            absent.message = format!("{} was found, but {warning}", absent.message);
+        let mut not_found = Problem::not_found("settlement with the reference", reference_text);
+        if let Some(warning) = pruned_references_warning(pruned) {
+            not_found.message = format!("{} was found, but {warning}", not_found.message);
         }
-        return Err(absent.into());
+        return Err(not_found.into());
     };
     let status = match &event.terms {
         Some(terms) => client.terms_status(terms, Consistency::Linearizable).await?.parts().0,
@@ -55,33 +55,33 @@ pub(super) async fn find(
     if as_json {
         println!(
             "{}",
-            json!({ "status": status, "event": json::event(&event), "time": history::time(head.log_time) })
+            json!({ "status": status, "event": json::event(&event), "time": history::format_log_time(head.log_time) })
         );
     } else {
-        let naming = NameFormatter::of(client, book, event.legs.iter().map(|leg| leg.asset)).await?;
+        let naming = NameFormatter::for_assets(client, book, event.legs.iter().map(|leg| leg.asset)).await?;
         println!(
             "{status}\n{} at {}, {}: {}",
             event.transaction,
             event.sequence,
-            history::time(head.log_time),
-            naming.event(&event)
+            history::format_log_time(head.log_time),
+            naming.format_event(&event)
         );
     }
     Ok(ExitCode::SUCCESS)
 }
 
 /// Returns a warning that a reference that was not found may still have been used, if the ledger has pruned references.
-pub(super) fn forgotten_warning(forgotten: Option<ForgottenReferences>) -> Option<String> {
-    forgotten.map(|forgotten| {
+pub(super) fn pruned_references_warning(pruned: Option<ForgottenReferences>) -> Option<String> {
+    pruned.map(|pruned| {
         format!(
             "the ledger has pruned references from before {}, so this reference may have settled before then. \
              Check your own records",
-            history::time(forgotten.until)
+            history::format_log_time(pruned.until)
         )
     })
 }
 
-pub(super) async fn receipt(
+pub(super) async fn write_receipt(
     client: &Client,
     id: &TransactionId,
     output: &Path,
@@ -94,11 +94,12 @@ pub(super) async fn receipt(
         let transaction = client.transaction(id, Consistency::Linearizable, true).await?.body;
         let received = transaction.as_deref().and_then(|bytes| ReceivedTransaction::decode(bytes).ok());
         let assets = received.map(|received| assets_of(&received.transaction().body)).unwrap_or_default();
-        let view = ReceiptView::from(&receipt).with(&receipt, transaction.as_deref());
+        let view = ReceiptView::from(&receipt).with_transaction(&receipt, transaction.as_deref());
         let transaction = transaction.unwrap_or_default().into();
         let proof = client::TransactionProof { transaction, receipt: receipt.clone(), attestations: Vec::new() };
         let view = view.with_policies(&client.policy_statements(&[proof]).await?);
-        format!("{:#}\n", json::value(view.describing(&client.signed_descriptions(assets).await?))).into_bytes()
+        format!("{:#}\n", json::to_value(view.with_descriptions(&client.signed_descriptions(assets).await?)))
+            .into_bytes()
     } else {
         canonical_bytes(&receipt)
     };
@@ -113,19 +114,19 @@ pub(super) async fn receipt(
 }
 
 /// `wallet terms`. Unknown terms count as a failure.
-pub(super) async fn terms(client: &Client, id: &TermsId, as_json: bool) -> anyhow::Result<ExitCode> {
+pub(super) async fn print_terms_status(client: &Client, id: &TermsId, as_json: bool) -> anyhow::Result<ExitCode> {
     let status = client.terms_status(id, Consistency::Linearizable).await?;
-    let (word, ended_by) = status.parts();
+    let (status_name, ended_by) = status.parts();
     match (status, ended_by.map(|transaction| transaction.to_string())) {
         (_, ended_by) if as_json => {
-            println!("{}", json!({ "terms": { "id": id.to_string() }, "status": word, "ended_by": ended_by }))
+            println!("{}", json!({ "terms": { "id": id.to_string() }, "status": status_name, "ended_by": ended_by }))
         }
-        (_, Some(transaction)) => println!("{word}: ended by transaction {transaction}"),
-        (TermsStatus::Expired(_), None) => println!("{word}: `seriatim wallet expire {id}` returns the funds"),
+        (_, Some(transaction)) => println!("{status_name}: ended by transaction {transaction}"),
+        (TermsStatus::Expired(_), None) => println!("{status_name}: `seriatim wallet expire {id}` returns the funds"),
         (TermsStatus::Unknown, None) => {
-            println!("{word}: the terms were never proposed, or have ended and been pruned")
+            println!("{status_name}: the terms were never proposed, or have ended and been pruned")
         }
-        (_, None) => println!("{word}"),
+        (_, None) => println!("{status_name}"),
     }
     Ok(if status == TermsStatus::Unknown { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }

@@ -27,14 +27,14 @@ use serde_json::{Value, json};
 use super::keyring::AvailableKey;
 use super::request::{RequestedOperation, SigningRequest};
 use super::session::WalletSession;
-use crate::cli::explain::with_causes;
+use crate::cli::explain::format_with_causes;
 use crate::cli::progress;
 use arguments::RoleOptions;
 use generated::generated_keys;
 use show::{status_json, status_text};
 
 pub(super) use arguments::{PolicyCommand, PolicyEdit, RotateArguments};
-pub(super) use roles::risks;
+pub(super) use roles::change_risks;
 pub(super) use rollback::reapply;
 pub(super) use show::{action_text, duration_text, query, warn_of_recovery};
 
@@ -58,11 +58,11 @@ impl std::fmt::Display for UnknownChangeOutcome {
 #[derive(Default)]
 pub(super) struct ChangeSummary {
     /// Whether the change was in force before this command.
-    is_earlier: bool,
+    was_already_committed: bool,
     /// The policy version that the owner has set with this command.
-    approved: Option<u64>,
+    approved_version: Option<u64>,
     new_key: Option<AvailableKey>,
-    withdraws: bool,
+    withdraws_proposals: bool,
     warnings: Vec<String>,
 }
 
@@ -71,24 +71,24 @@ impl WalletSession {
         match command {
             PolicyEdit::Set(roles) => {
                 ensure!(*roles != RoleOptions::default(), "no change was specified: see `policy set --help`");
-                let (policy, added) = roles.apply(self.keys.policy()).await?;
+                let (policy, added_keys) = roles.apply(self.keys.policy()).await?;
                 // Setting the same policy again invalidates a request that this wallet has prepared.
-                if self.keys.status.policy() == Some(&policy) && self.keys.party_file().unfinished.is_none() {
+                if self.keys.status.policy() == Some(&policy) && self.keys.party_file().unfinished_change.is_none() {
                     eprintln!(
                         "the policy is unchanged, so signed requests stay valid: `seriatim wallet request cancel` cancels them"
                     );
-                    return self.conclude_earlier().await;
+                    return self.finish_already_committed().await;
                 }
-                self.change(self.keys.status.set(policy)?, added, ChangeSummary::default()).await
+                self.sign_and_submit_change(self.keys.status.set(policy)?, added_keys, ChangeSummary::default()).await
             }
             PolicyEdit::Recover { roles, .. } => self.recover(&roles).await,
             PolicyEdit::Veto => {
-                if self.has_ended(|action| matches!(action, PolicyAction::Veto { .. })).await? {
-                    return self.conclude_earlier().await;
+                if self.has_recovery_ended(|action| matches!(action, PolicyAction::Veto { .. })).await? {
+                    return self.finish_already_committed().await;
                 }
-                self.change(self.keys.status.veto()?, Vec::new(), ChangeSummary::default()).await
+                self.sign_and_submit_change(self.keys.status.veto()?, Vec::new(), ChangeSummary::default()).await
             }
-            PolicyEdit::Complete { wait, .. } => self.complete(wait).await,
+            PolicyEdit::Complete { wait, .. } => self.complete_recovery(wait).await,
             PolicyEdit::Attach { .. } => self.attach().await,
         }
     }
@@ -96,34 +96,34 @@ impl WalletSession {
     async fn recover(&mut self, roles: &RoleOptions) -> anyhow::Result<ExitCode> {
         let (current, mut summary) = (self.keys.policy(), ChangeSummary::default());
         self.keys.status.start_recovery(current.clone())?;
-        let (mut policy, mut added) = roles.apply(current.clone()).await?;
+        let (mut policy, mut added_keys) = roles.apply(current.clone()).await?;
         if (&policy.spend, &policy.admin) == (&current.spend, &current.admin) {
             let signers = Vec::from_iter(&current.spend.keys | &current.admin.keys);
             let ([lost], true) = (signers.as_slice(), roles.spend.is_empty() && roles.admin.is_empty()) else {
                 bail!("it is unclear which keys are lost: name the new keys with --spend and --admin");
             };
-            let (status, retired) = (self.keys.status.clone(), self.keys.retired().await?);
+            let (status, retired) = (self.keys.status.clone(), self.keys.fetch_retired_keys().await?);
             let policy_with = |key| policy.clone().replacing(lost, key);
             let is_pending = |key| {
                 !retired.contains(&key) && status.pending_recovery().is_some_and(|it| it.policy == policy_with(key))
             };
-            let pending = generated_keys(&self.keys.party_file_path().await?).find(|key| is_pending(key.public()));
+            let pending = generated_keys(&self.keys.party_file_path().await?).find(|key| is_pending(key.public_key()));
             let key = match pending {
                 Some(key) => key,
                 None => self.next_key("-recovered", true, |key| status.start_recovery(policy_with(key))).await?,
             };
-            policy = policy_with(key.public());
-            added.push(summary.new_key.insert(key).clone());
+            policy = policy_with(key.public_key());
+            added_keys.push(summary.new_key.insert(key).clone());
         }
         // starting the same recovery again would restart its delay
         if self.keys.status.pending_recovery().is_some_and(|pending| pending.policy == policy) {
-            return self.conclude(ChangeSummary { is_earlier: true, ..summary }).await;
+            return self.finish_change(ChangeSummary { was_already_committed: true, ..summary }).await;
         }
-        self.change(self.keys.status.start_recovery(policy)?, added, summary).await
+        self.sign_and_submit_change(self.keys.status.start_recovery(policy)?, added_keys, summary).await
     }
 
-    async fn complete(&mut self, waits: bool) -> anyhow::Result<ExitCode> {
-        self.refuse_discarded(self.keys.status.pending_recovery().map(|pending| pending.policy).as_ref())?;
+    async fn complete_recovery(&mut self, waits: bool) -> anyhow::Result<ExitCode> {
+        self.refuse_discarded_keys(self.keys.status.pending_recovery().map(|pending| pending.policy).as_ref())?;
         let attempt_of = |status: &PolicyStatus| (status.id(), status.pending_recovery().map(|it| it.attempt));
         let (attempt, mut bar, mut is_current) = (attempt_of(&self.keys.status), None, false);
         while let Some(remaining) = self.keys.status.pending_recovery().map(|pending| pending.remaining) {
@@ -159,20 +159,20 @@ impl WalletSession {
             is_current = true;
         }
         drop(bar);
-        if self.has_ended(|action| matches!(action, PolicyAction::CompleteRecovery { .. })).await? {
-            return self.conclude_earlier().await;
+        if self.has_recovery_ended(|action| matches!(action, PolicyAction::CompleteRecovery { .. })).await? {
+            return self.finish_already_committed().await;
         }
         self.submit_change(&self.keys.status.complete_recovery()?, ChangeSummary::default()).await
     }
 
     /// Returns false while a recovery is pending, and true if the party's last change satisfies `is_expected`. Fails
     /// otherwise.
-    async fn has_ended(&self, is_expected: fn(&PolicyAction) -> bool) -> anyhow::Result<bool> {
+    async fn has_recovery_ended(&self, is_expected: fn(&PolicyAction) -> bool) -> anyhow::Result<bool> {
         if self.keys.status.pending_recovery().is_some() {
             return Ok(false);
         }
         ensure!(
-            self.keys.records().await?.last().is_some_and(|last| is_expected(&last.signed.change.action)),
+            self.keys.policy_records().await?.last().is_some_and(|last| is_expected(&last.signed.change.action)),
             "no recovery is pending: `seriatim wallet policy show --history` shows whether one was vetoed or completed"
         );
         Ok(true)
@@ -182,30 +182,31 @@ impl WalletSession {
         let mut active = self.keys.policy().keys();
         active.extend(self.keys.status.pending_recovery().iter().flat_map(|pending| pending.policy.keys()));
         let (path, policy) = (self.keys.party_file_path().await?, self.keys.policy());
-        self.keys.held.extend(generated_keys(&path).filter(|key| policy.may_read(&key.public())));
+        self.keys.available_keys.extend(generated_keys(&path).filter(|key| policy.may_read(&key.public_key())));
         // a retired founding key still provides the marker secret
-        let unknown = self.keys.matching(|key| !active.contains(key) && *key != PublicKey::from(self.keys.party()));
-        for key in unknown.iter().filter(|key| !self.keys.is_own(key)) {
+        let unknown =
+            self.keys.keys_matching(|key| !active.contains(key) && *key != PublicKey::from(self.keys.party()));
+        for key in unknown.iter().filter(|key| !self.keys.is_listed(key)) {
             ensure!(
-                self.keys.retired().await?.contains(&key.public()) && self.keys.require_reader().is_ok(),
+                self.keys.fetch_retired_keys().await?.contains(&key.public_key()) && self.keys.require_reader().is_ok(),
                 "the key {} is not in this party's policy: check the party, or submit the policy change first",
                 key.source
             );
         }
-        if self.keys.stored_path().is_none() && !self.keys.unavailable.is_empty() {
+        if self.keys.stored_path().is_none() && !self.keys.unavailable_reasons.is_empty() {
             self.keys.require_reader()?;
         }
-        self.keys.save(&self.keys.matching(|key| active.contains(key)), None).await?;
+        self.keys.save(&self.keys.keys_matching(|key| active.contains(key)), None).await?;
         self.keys.record_changes().await?;
         let (version, reinstates) = (self.policy_version(), self.skips_prompts);
         self.keys
-            .update(|file| {
+            .update_party_file(|file| {
                 file.approve(version);
-                file.discarded.retain(|key| !(reinstates && policy.keys().contains(key)));
+                file.discarded_keys.retain(|key| !(reinstates && policy.keys().contains(key)));
             })
             .await?;
-        check::warn_of_revived(&self.keys.party_file(), &policy);
-        let mut report = self.report("attached");
+        check::warn_of_reactivated_keys(&self.keys.party_file(), &policy);
+        let mut report = self.report_policy("attached");
         let warning = self.keys.require_reader().is_err().then_some(
             "no key in the party file can act for the party now: to add one, repeat this command with --sign-with KEY",
         );
@@ -222,50 +223,50 @@ impl WalletSession {
     }
 
     /// Signs a change with the available keys and saves the party file. Then submits the change, or writes a request.
-    async fn change(
+    async fn sign_and_submit_change(
         &mut self,
         SignedPolicyChange { change, .. }: SignedPolicyChange,
-        mut added: Vec<AvailableKey>,
+        mut added_keys: Vec<AvailableKey>,
         mut summary: ChangeSummary,
     ) -> anyhow::Result<ExitCode> {
         let is_recovery = matches!(change.action, PolicyAction::StartRecovery { .. });
-        let was_retired = self.keys.require_reader().err().filter(|_| !is_recovery);
-        self.keys.held.extend(added.clone());
+        let retired_key_error = self.keys.require_reader().err().filter(|_| !is_recovery);
+        self.keys.available_keys.extend(added_keys.clone());
         let operation = RequestedOperation::Policy(change.clone().into());
         let mut request = SigningRequest::new(&self.client, &self.keys.status, operation).await?;
-        for fault in request.sign_with(self.keys.matching(|_| true)).await {
-            eprintln!("warning: a key did not sign: {}", with_causes(&fault));
+        for fault in request.sign_with(self.keys.keys_matching(|_| true)).await {
+            eprintln!("warning: a key did not sign: {}", format_with_causes(&fault));
         }
-        if let (None, Err(missing)) = (&self.prepare, request.require_complete()) {
+        if let (None, Err(missing)) = (&self.request_file, request.require_complete()) {
             let advice = "add keys with --sign-with, or collect signatures with --prepare FILE";
             // a recovery expects the party's own keys to be missing
-            let unavailable = if is_recovery { "" } else { &self.keys.unavailable };
+            let unavailable = if is_recovery { "" } else { &self.keys.unavailable_reasons };
             let missing = || anyhow::anyhow!("nothing was submitted, because {missing}{unavailable}: {advice}");
-            return Err(was_retired.unwrap_or_else(missing));
+            return Err(retired_key_error.unwrap_or_else(missing));
         }
         if let Some(policy) = change.action.policy() {
             // Recovery keys should stay offline, so they are not listed in the party file.
-            added.retain(|key| policy.may_read(&key.public()));
-            if !added.is_empty() || change.previous.is_none() {
-                self.keys.save(&added, Some(&change)).await?;
+            added_keys.retain(|key| policy.may_read(&key.public_key()));
+            if !added_keys.is_empty() || change.previous.is_none() {
+                self.keys.save(&added_keys, Some(&change)).await?;
             } else if self.keys.stored_path().is_some() {
                 // the file may be read-only, such as a mounted secret
                 drop(self.keys.save(&[], Some(&change)).await);
             }
-            summary.warnings = self.local_risks(policy, &added).await?;
+            summary.warnings = self.local_risks(policy, &added_keys).await?;
         }
-        if self.prepare.is_none() {
-            summary.warnings.extend(risks(&self.keys.policy(), &change));
+        if self.request_file.is_none() {
+            summary.warnings.extend(change_risks(&self.keys.policy(), &change));
         }
         summary.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
-        match request.signed_change().filter(|_| self.prepare.is_none()) {
+        match request.signed_change().filter(|_| self.request_file.is_none()) {
             Some(signed) => self.submit_change(&signed, summary).await,
             None => self.write_request(request),
         }
     }
 
     /// The risks of a new policy that an offline signer cannot see.
-    async fn local_risks(&self, policy: &Policy, added: &[AvailableKey]) -> anyhow::Result<Vec<String>> {
+    async fn local_risks(&self, policy: &Policy, added_keys: &[AvailableKey]) -> anyhow::Result<Vec<String>> {
         let mut risks = Vec::new();
         if self.keys.status.pending_recovery().is_some() {
             risks.push("this change cancels the pending recovery".to_owned());
@@ -281,11 +282,11 @@ impl WalletSession {
                 "the current policy was set elsewhere: check that you recognise every key that remains".to_owned(),
             );
         }
-        let retired = &self.keys.retired().await? - &self.keys.policy().keys();
+        let retired = &self.keys.fetch_retired_keys().await? - &self.keys.policy().keys();
         risks.extend(
             policy.keys().intersection(&retired).map(|key| format!("this change restores the retired key {key}")),
         );
-        for key in added.iter().filter(|key| key.public() != PublicKey::from(self.keys.party())) {
+        for key in added_keys.iter().filter(|key| key.public_key() != PublicKey::from(self.keys.party())) {
             if matches!(&key.source, KeySource::File(path) if !is_policy_key(path)) {
                 risks.push(format!("`--key {}` would select another party: always use the party file", key.source));
             }
@@ -298,7 +299,7 @@ impl WalletSession {
         signed: &SignedPolicyChange,
         summary: ChangeSummary,
     ) -> anyhow::Result<ExitCode> {
-        let records = self.keys.records().await?;
+        let records = self.keys.policy_records().await?;
         let earlier = records.iter().find(|record| record.signed.change == signed.change);
         // reporting success would suggest that a vetoed recovery is pending, or that a newer one was vetoed
         ensure!(
@@ -307,16 +308,17 @@ impl WalletSession {
         );
         let is_last = earlier.is_none() || earlier == records.last();
         let sets_policy = matches!(signed.change.action, PolicyAction::Set(_) | PolicyAction::CompleteRecovery { .. });
-        let approved = (is_last && sets_policy).then(|| signed.change.previous.map_or(1, |id| id.version + 1));
-        self.progress.changing_policy();
+        let approved_version = (is_last && sets_policy).then(|| signed.change.previous.map_or(1, |id| id.version + 1));
+        self.progress.mark_changing_policy();
         self.keys.status = submit(&self.client, signed).await?;
-        self.conclude(ChangeSummary { is_earlier: earlier.is_some(), approved, ..summary }).await
+        self.finish_change(ChangeSummary { was_already_committed: earlier.is_some(), approved_version, ..summary })
+            .await
     }
 
     /// Refuses a change from before a restore that would install a key which the owner has since discarded.
-    pub(super) fn refuse_discarded(&self, policy: Option<&Policy>) -> anyhow::Result<()> {
-        let added = &policy.map(Policy::keys).unwrap_or_default() - &self.keys.policy().keys();
-        match added.intersection(&self.keys.party_file().discarded).next().filter(|_| !self.skips_prompts) {
+    pub(super) fn refuse_discarded_keys(&self, policy: Option<&Policy>) -> anyhow::Result<()> {
+        let added_keys = &policy.map(Policy::keys).unwrap_or_default() - &self.keys.policy().keys();
+        match added_keys.intersection(&self.keys.party_file().discarded_keys).next().filter(|_| !self.skips_prompts) {
             Some(key) => bail!(
                 "nothing was submitted, because the change would restore the retired key {key}: start it again with a new key, or confirm with --yes"
             ),
@@ -334,49 +336,54 @@ impl WalletSession {
                 "the request is for another ledger: check --endpoint"
             );
             ensure!(
-                self.keys.records().await?.iter().all(|record| record.signed.change != signed.change),
+                self.keys.policy_records().await?.iter().all(|record| record.signed.change != signed.change),
                 "the request has already committed: undo it with `seriatim wallet policy set`, or with `policy veto` for a recovery"
             );
             if signed.change.previous != self.keys.status.id() {
                 eprintln!("the policy has changed since the request was prepared, so the request can no longer commit");
-                return self.conclude_earlier().await;
+                return self.finish_already_committed().await;
             }
         }
         let renewal = self.keys.status.set(self.keys.policy())?;
-        self.change(renewal, Vec::new(), ChangeSummary::default()).await
+        self.sign_and_submit_change(renewal, Vec::new(), ChangeSummary::default()).await
     }
 
-    async fn conclude_earlier(&mut self) -> anyhow::Result<ExitCode> {
-        self.conclude(ChangeSummary { is_earlier: true, ..ChangeSummary::default() }).await
+    async fn finish_already_committed(&mut self) -> anyhow::Result<ExitCode> {
+        self.finish_change(ChangeSummary { was_already_committed: true, ..ChangeSummary::default() }).await
     }
 
     /// Reports a change that is in force. Any failure after this point is only a warning, so that the user does not
     /// think that the change failed.
-    async fn conclude(&mut self, summary: ChangeSummary) -> anyhow::Result<ExitCode> {
-        let ChangeSummary { is_earlier, approved, new_key, withdraws, mut warnings } = summary;
+    async fn finish_change(&mut self, summary: ChangeSummary) -> anyhow::Result<ExitCode> {
+        let ChangeSummary { was_already_committed, approved_version, new_key, withdraws_proposals, mut warnings } =
+            summary;
         let recorded =
-            if self.keys.stored_path().is_some() { self.keys.record_and_prune(approved).await } else { Ok(()) };
+            if self.keys.stored_path().is_some() { self.keys.record_and_prune(approved_version).await } else { Ok(()) };
         self.progress.finish();
-        let mut report = self.report(if is_earlier && !self.json { "committed earlier" } else { "committed" });
-        report["earlier"] = is_earlier.into();
+        let mut report =
+            self.report_policy(if was_already_committed && !self.json { "committed earlier" } else { "committed" });
+        report["earlier"] = was_already_committed.into();
         if let Some(key) = new_key {
-            report["new_key"] = json!({ "public_key": key.public().to_string(), "source": key.source.to_string() });
+            report["new_key"] = json!({ "public_key": key.public_key().to_string(), "source": key.source.to_string() });
             if !self.json {
                 let backup = if key.source.is_in_hsm() { "back up the token and" } else { "back it up with" };
                 println!("new key: {} ({backup} the party file)", key.source);
             }
         }
-        check::warn_of_revived(&self.keys.party_file(), &self.keys.policy());
+        check::warn_of_reactivated_keys(&self.keys.party_file(), &self.keys.policy());
         self.keys.enable_reads();
         let has_new_keys = self.keys.status.state().is_some_and(|state| state.attempts == 0);
-        let reviewed =
-            if has_new_keys || withdraws { self.review_allocations(withdraws, &mut report).await } else { Ok(()) };
-        let code = if withdraws && reviewed.is_err() { ExitCode::FAILURE } else { ExitCode::SUCCESS };
+        let reviewed = if has_new_keys || withdraws_proposals {
+            self.review_allocations(withdraws_proposals, &mut report).await
+        } else {
+            Ok(())
+        };
+        let code = if withdraws_proposals && reviewed.is_err() { ExitCode::FAILURE } else { ExitCode::SUCCESS };
         for fault in
             [recorded.context("the party file does not record the change yet").err(), reviewed.err()].iter().flatten()
         {
-            eprintln!("warning: {}", with_causes(fault));
-            warnings.push(with_causes(fault));
+            eprintln!("warning: {}", format_with_causes(fault));
+            warnings.push(format_with_causes(fault));
         }
         if self.json {
             report["warnings"] = warnings.into();
@@ -386,7 +393,7 @@ impl WalletSession {
     }
 
     /// Prints the policy as text unless `--json` was given, and returns the policy as JSON.
-    fn report(&self, outcome: &str) -> Value {
+    fn report_policy(&self, outcome: &str) -> Value {
         let (mut report, file) = (status_json(&self.keys.status), self.keys.stored_path().map(Path::to_string_lossy));
         if !self.json {
             println!("{outcome}: {}", status_text(&self.keys.status));

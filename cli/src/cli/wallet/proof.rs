@@ -11,10 +11,10 @@ use ledger::{Party, TermsId};
 use proto::Problem;
 use serde_json::json;
 
-use super::lookups::forgotten_warning;
+use super::lookups::pruned_references_warning;
 use crate::cli::output::refuse_key_file;
 
-pub(super) async fn of_reference(
+pub(super) async fn fetch_by_reference(
     client: &Client,
     party: &Party,
     reference: &ReferenceForms,
@@ -24,15 +24,17 @@ pub(super) async fn of_reference(
             return Ok(file);
         }
     }
-    let mut absent = Problem::not_found("settlement with the reference", visible_text(reference.as_written().as_str()));
-    absent.message = match forgotten_warning(client.forgotten_references(Consistency::Linearizable).await?.forgotten) {
-        Some(warning) => format!("{} was found, but {warning}", absent.message),
-        None => format!("{}. If it is another party's reference, specify that party with --of", absent.message),
-    };
-    Err(absent)
+    let mut not_found =
+        Problem::not_found("settlement with the reference", visible_text(reference.as_written().as_str()));
+    not_found.message =
+        match pruned_references_warning(client.forgotten_references(Consistency::Linearizable).await?.forgotten) {
+            Some(warning) => format!("{} was found, but {warning}", not_found.message),
+            None => format!("{}. If it is another party's reference, specify that party with --of", not_found.message),
+        };
+    Err(not_found)
 }
 
-pub(super) async fn of_terms(client: &Client, terms: &TermsId) -> Result<ProofFile, Problem> {
+pub(super) async fn fetch_by_terms(client: &Client, terms: &TermsId) -> Result<ProofFile, Problem> {
     client.terms_proof(terms).await?.ok_or_else(|| Problem::not_found("terms", terms.to_string()))
 }
 
@@ -51,12 +53,12 @@ pub(super) fn write(file: &ProofFile, output: &Path, as_json: bool) -> anyhow::R
             json!({ "file": output.to_string_lossy(), "transactions": transactions, "attested": is_attested })
         );
     } else {
-        let waiting = if is_attested {
+        let attestation_note = if is_attested {
             ""
         } else {
             ". It is not fully attested yet. If the ledger has provers, fetch the proof again later"
         };
-        eprintln!("proof written to {}{waiting}", output.display());
+        eprintln!("proof written to {}{attestation_note}", output.display());
     }
     Ok(ExitCode::SUCCESS)
 }

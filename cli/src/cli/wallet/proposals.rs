@@ -25,19 +25,20 @@ pub(super) async fn list(client: &Client, book: &AddressBook, party: Party, as_j
         }
     };
     all.sort_by_key(|proposal| proposal.has_expired(log_time));
-    let references = references_of(client, &all).await?;
-    let given = |proposal: &Proposal| references.get(&proposal.terms.id()).map(Vec::as_slice).unwrap_or_default();
+    let references = fetch_references(client, &all).await?;
+    let references_for =
+        |proposal: &Proposal| references.get(&proposal.terms.id()).map(Vec::as_slice).unwrap_or_default();
     if as_json {
-        let shown = |proposal| {
-            let mut shown = json::proposal(proposal, log_time);
-            shown["references"] = history::references_json(given(proposal));
-            shown
+        let view = |proposal| {
+            let mut view = json::proposal(proposal, log_time);
+            view["references"] = history::references_json(references_for(proposal));
+            view
         };
-        println!("{}", all.iter().map(shown).collect::<Value>());
+        println!("{}", all.iter().map(view).collect::<Value>());
     } else {
         let assets = all.iter().flat_map(|proposal| &proposal.terms.legs).map(|leg| leg.asset);
-        let naming = NameFormatter::of(client, book, assets).await?;
-        all.iter().for_each(|proposal| print(party, proposal, given(proposal), &naming, log_time));
+        let naming = NameFormatter::for_assets(client, book, assets).await?;
+        all.iter().for_each(|proposal| print(party, proposal, references_for(proposal), &naming, log_time));
     }
     if all.is_empty() && !as_json {
         eprintln!("no open proposals");
@@ -46,15 +47,15 @@ pub(super) async fn list(client: &Client, book: &AddressBook, party: Party, as_j
 }
 
 /// Fetches the references of the transactions that created these proposals, unless those transactions were pruned.
-async fn references_of(
+async fn fetch_references(
     client: &Client,
     proposals: &[Proposal],
 ) -> Result<BTreeMap<TermsId, Vec<(Party, SettlementReference)>>, Problem> {
     let locked = proposals.iter().flat_map(|proposal| &proposal.allocations);
     let transactions: BTreeSet<_> = locked.map(|output| output.origin.transaction).collect();
-    let asked = stream::iter(&transactions).map(|id| client.transaction(id, Consistency::Linearizable, true));
-    let (mut asked, mut references) = (asked.buffered(LOOKUPS_MAX), BTreeMap::<_, Vec<_>>::new());
-    while let Some(status) = asked.next().await {
+    let lookups = stream::iter(&transactions).map(|id| client.transaction(id, Consistency::Linearizable, true));
+    let (mut lookups, mut references) = (lookups.buffered(LOOKUPS_MAX), BTreeMap::<_, Vec<_>>::new());
+    while let Some(status) = lookups.next().await {
         for event in status?.events() {
             event
                 .terms
@@ -66,7 +67,7 @@ async fn references_of(
 }
 
 fn print(
-    own: Party,
+    wallet_party: Party,
     proposal: &Proposal,
     references: &[(Party, SettlementReference)],
     naming: &NameFormatter,
@@ -75,16 +76,17 @@ fn print(
     let terms = proposal.terms.id();
     println!("{}terms {terms}", if proposal.has_expired(log_time) { "expired " } else { "" });
     for leg in &proposal.terms.legs {
-        println!("    {}", naming.leg(leg));
+        println!("    {}", naming.format_leg(leg));
     }
-    references.iter().for_each(|(party, reference)| println!("    {}", naming.reference(party, reference)));
+    references.iter().for_each(|(party, reference)| println!("    {}", naming.format_reference(party, reference)));
     for output in &proposal.allocations {
         let Contract::Allocation(locked) = &output.contract else { continue };
-        let until = history::time(locked.expires_at);
-        let (payer, amount) = (naming.party(&locked.payer), naming.number(&locked.asset, &locked.quantity));
+        let until = history::format_log_time(locked.expires_at);
+        let (payer, amount) =
+            (naming.format_party(&locked.payer), naming.format_quantity(&locked.asset, &locked.quantity));
         match locked.expires_at <= log_time {
             false => println!("    {payer} has locked {amount} until {until}"),
-            true if locked.payer == own => {
+            true if locked.payer == wallet_party => {
                 println!("    expired at {until}: `seriatim wallet expire {terms}` returns {amount}");
             }
             true => println!("    expired at {until}: {payer} can take back {amount}"),

@@ -79,21 +79,21 @@ pub(super) async fn sign(
     as_json: bool,
 ) -> anyhow::Result<ExitCode> {
     let (mut keys, unavailable) = files.open_keys(&request.policy()).await?;
-    review.name_own(&keys);
-    keys.retain(|key| request.accepts(&key.public()));
+    review.name_wallet_keys(&keys);
+    keys.retain(|key| request.accepts_signer(&key.public_key()));
     ensure!(
         !keys.is_empty(),
         "no available key can sign this request{unavailable}: check --key against `seriatim wallet request show {}`",
-        shell::path(file)
+        shell::quote_path(file)
     );
     if !is_confirmed {
         eprintln!("{}\n", request.describe(&review, file).text);
-        let may_ask = stdin().is_terminal() && stderr().is_terminal();
-        ensure!(may_ask, "nothing was signed: review the request, and confirm it with --yes");
+        let may_prompt = stdin().is_terminal() && stderr().is_terminal();
+        ensure!(may_prompt, "nothing was signed: review the request, and confirm it with --yes");
         ensure!(spawn_blocking(|| confirm("signing this request")).await??, "nothing was signed");
     }
     let mut faults = request.sign_with(keys.clone()).await;
-    if !keys.iter().any(|key| request.signers().any(|signer| *signer == key.public()))
+    if !keys.iter().any(|key| request.signers().any(|signer| *signer == key.public_key()))
         && let Some(fault) = faults.pop()
     {
         return Err(fault.context("nothing was signed"));
@@ -126,12 +126,12 @@ pub(super) fn print(CommandOutput { text, mut json }: CommandOutput, outcome: Op
 
 impl WalletSession {
     /// Writes an unsigned request to the file that `--prepare` names.
-    pub(super) async fn request(&self, operation: RequestedOperation) -> anyhow::Result<ExitCode> {
+    pub(super) async fn prepare_request(&self, operation: RequestedOperation) -> anyhow::Result<ExitCode> {
         self.write_request(SigningRequest::new(&self.client, &self.keys.status, operation).await?)
     }
 
     pub(super) fn write_request(&self, mut request: SigningRequest) -> anyhow::Result<ExitCode> {
-        let file = self.prepare.as_deref().context("specify the request file with --prepare")?;
+        let file = self.request_file.as_deref().context("specify the request file with --prepare")?;
         request.write(file)?;
         self.progress.finish();
         if request.bodies().iter().any(is_merge) {
@@ -143,7 +143,7 @@ impl WalletSession {
         }
         let mut review = ReviewContext::offline(&self.book_file)?;
         (review.has_verified_decimals, review.now) = (true, self.client.now());
-        review.name_own(&self.keys.held);
+        review.name_wallet_keys(&self.keys.available_keys);
         Ok(print(request.describe(&review, file), Some("prepared"), self.json))
     }
 
@@ -167,7 +167,7 @@ impl WalletSession {
             "use --output if, and only if, `countersign` prepared the request"
         );
         if let Some(signed) = request.signed_change() {
-            self.refuse_discarded(signed.change.action.policy())?;
+            self.refuse_discarded_keys(signed.change.action.policy())?;
             return self.submit_change(&signed, ChangeSummary::default()).await;
         }
         if request.policy_id() != self.keys.status.id() {
@@ -181,19 +181,19 @@ impl WalletSession {
         }
         match (&request.operation, members.as_slice(), output) {
             (RequestedOperation::Countersign(_, offer), [signed], Some(output)) => {
-                self.countersign_requested(offer, signed, output).await
+                self.countersign_from_request(offer, signed, output).await
             }
-            (RequestedOperation::Swap(_, acceptance), ..) => self.submit_requested(acceptance, request).await,
-            _ => self.submit_members(members, request).await,
+            (RequestedOperation::Swap(_, acceptance), ..) => self.submit_from_request(acceptance, request).await,
+            _ => self.submit_group_members(members, request).await,
         }
     }
 
-    async fn submit_members(&self, members: Vec<Prepared>, request: &SigningRequest) -> anyhow::Result<ExitCode> {
+    async fn submit_group_members(&self, members: Vec<Prepared>, request: &SigningRequest) -> anyhow::Result<ExitCode> {
         let members = members.into_iter().map(Prepared::finish).collect::<Result<Vec<_>, _>>()?;
-        members.last().into_iter().for_each(|last| self.progress.submitting(&last.unresolved()));
+        members.last().into_iter().for_each(|last| self.progress.mark_submitted(&last.unresolved()));
         // the member that caused a rejection, or else the last one
-        let is_own = |outcome: &Outcome| !matches!(outcome.rejection(), Some(Rejection::GroupMemberRejected { .. }));
-        let outcome = self.client.submit_group(&members).await.into_iter().max_by_key(is_own);
+        let is_cause = |outcome: &Outcome| !matches!(outcome.rejection(), Some(Rejection::GroupMemberRejected { .. }));
+        let outcome = self.client.submit_group(&members).await.into_iter().max_by_key(is_cause);
         let outcome = outcome.context("the request is empty")?;
         if matches!(outcome.rejection(), Some(Rejection::InputSpent { .. } | Rejection::InputUnknown { .. })) {
             eprintln!("another transaction has used the request's funds since it was prepared: prepare it again");
@@ -225,7 +225,7 @@ impl RecordingSigner {
         Arc::new(Self { reader, bodies: Mutex::default() })
     }
 
-    pub(super) fn recorded(&self) -> Vec<Body> {
+    pub(super) fn recorded_bodies(&self) -> Vec<Body> {
         self.bodies.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 
 use super::arguments::{ReferenceOption, WalletCommand};
-use super::interruption::{WriteProgress, unknown_detail, unknown_text};
+use super::interruption::{WriteProgress, unknown_outcome_detail, unknown_outcome_text};
 use super::keyring::Keyring;
 use super::request::{RecordingSigner, RequestedOperation};
 use super::{history, lookups, proposals};
@@ -31,7 +31,7 @@ pub(super) struct WalletSession {
     pub(super) client: Client,
     pub(super) keys: Keyring,
     /// The request file to write instead of signing and submitting.
-    pub(super) prepare: Option<PathBuf>,
+    pub(super) request_file: Option<PathBuf>,
     /// The signer that is used instead of the keys while a request is prepared.
     pub(super) recorder: Arc<RecordingSigner>,
     pub(super) skips_prompts: bool,
@@ -40,7 +40,7 @@ pub(super) struct WalletSession {
     pub(super) json: bool,
     pub(super) progress: WriteProgress,
     /// Set if the command's reference is treated as unused, although the ledger may have pruned an earlier use.
-    pub(super) warning: OnceLock<String>,
+    pub(super) reference_warning: OnceLock<String>,
     /// Whether to warn if a number without a decimal point counts minor units of an asset with decimals.
     pub(super) warns_of_minor_units: bool,
     /// Whether a user at a terminal can be asked to confirm a doubtful input.
@@ -49,17 +49,17 @@ pub(super) struct WalletSession {
 
 impl WalletSession {
     pub(super) async fn run(self, command: WalletCommand) -> anyhow::Result<ExitCode> {
-        if command.signs_transaction() && self.prepare.is_none() {
+        if command.signs_transaction() && self.request_file.is_none() {
             self.keys.require_spend_quorum()?;
         }
         // The user who prepares a request for officers often has only the retired founding key.
-        if self.prepare.is_none() || self.client.is_known_private() {
+        if self.request_file.is_none() || self.client.is_known_private() {
             self.keys.check_reader()?;
         }
-        let ended = Box::pin(self.execute(command)).await;
-        match self.recorder.recorded() {
-            bodies if bodies.is_empty() => ended,
-            bodies => self.request(RequestedOperation::Transactions(bodies)).await,
+        let result = Box::pin(self.execute(command)).await;
+        match self.recorder.recorded_bodies() {
+            bodies if bodies.is_empty() => result,
+            bodies => self.prepare_request(RequestedOperation::Transactions(bodies)).await,
         }
     }
 
@@ -79,45 +79,56 @@ impl WalletSession {
             | WalletCommand::Proof { .. }
             | WalletCommand::Receipt { .. } => Ok(ExitCode::SUCCESS),
             WalletCommand::Balance => self.balance().await,
-            WalletCommand::Issue { symbol, quantity, to, given } => {
+            WalletCommand::Issue { symbol, quantity, to, given: reference_option } => {
                 let to = to.map(|to| self.book.party(&to)).transpose()?.unwrap_or(self.keys.party());
-                let account = self.account_with(given).await?;
+                let account = self.account_with_reference(reference_option).await?;
                 let quantity = self.quantity(&quantity, &account.asset(symbol)).await?;
                 self.print_outcome(&account.issue(symbol, to, quantity).await?, None)
             }
             WalletCommand::Describe { symbol, name, decimals } => {
                 let account = self.account().await?;
-                if let Some(known) = self.client.description(&account.asset(symbol), Consistency::Linearizable).await? {
+                if let Some(described) =
+                    self.client.description(&account.asset(symbol), Consistency::Linearizable).await?
+                {
                     bail!(
                         "{symbol} is already described as {} with {} decimals, and a description cannot be \
                          changed",
-                        client::quoted_text(known.name.as_str()),
-                        known.decimals
+                        client::quoted_text(described.name.as_str()),
+                        described.decimals
                     );
                 }
                 self.print_outcome(&account.describe(symbol, name, decimals).await?, None)
             }
-            WalletCommand::Redeem { symbol, quantity, given } => {
-                let account = self.account_with(given).await?;
+            WalletCommand::Redeem { symbol, quantity, given: reference_option } => {
+                let account = self.account_with_reference(reference_option).await?;
                 let asset = account.asset(symbol);
                 let redeemed = account.redeem(symbol, self.quantity(&quantity, &asset).await?).await;
                 self.print_outcome(&redeemed.map_err(|fault| explain_shortage(&account, &[asset], fault))?, None)
             }
-            WalletCommand::Transfer { to, quantity, asset, given } => {
-                self.transfer(self.book.party(&to)?, &quantity, self.asset(&asset)?, given).await
+            WalletCommand::Transfer { to, quantity, asset, given: reference_option } => {
+                self.transfer(self.book.party(&to)?, &quantity, self.asset(&asset)?, reference_option).await
             }
-            WalletCommand::Propose { with, pay, pay_asset, receive, receive_asset, expires_in, given } => {
-                let (with, paid, wanted) =
-                    (self.book.party(&with)?, self.asset(&pay_asset)?, self.asset(&receive_asset)?);
+            WalletCommand::Propose {
+                with: counterparty,
+                pay,
+                pay_asset,
+                receive,
+                receive_asset,
+                expires_in,
+                given: reference_option,
+            } => {
+                let (counterparty, paid, received) =
+                    (self.book.party(&counterparty)?, self.asset(&pay_asset)?, self.asset(&receive_asset)?);
                 let paid = (paid, self.quantity(&pay, &paid).await?);
-                let wanted = (wanted, self.quantity(&receive, &wanted).await?);
-                self.propose(with, paid, wanted, expires_in, given).await
+                let received = (received, self.quantity(&receive, &received).await?);
+                self.propose(counterparty, paid, received, expires_in, reference_option).await
             }
             WalletCommand::Proposals => proposals::list(&self.client, &self.book, self.keys.party(), self.json).await,
-            WalletCommand::Accept { terms, given } => {
-                let (account, proposal) = (self.account_with(given).await?, self.proposal(&terms).await?);
-                let own = proposal.terms.legs.iter().filter(|leg| leg.payer == account.party());
-                let needed: Vec<AssetType> = own.map(|leg| leg.asset).collect();
+            WalletCommand::Accept { terms, given: reference_option } => {
+                let (account, proposal) =
+                    (self.account_with_reference(reference_option).await?, self.proposal(&terms).await?);
+                let payable_legs = proposal.terms.legs.iter().filter(|leg| leg.payer == account.party());
+                let needed: Vec<AssetType> = payable_legs.map(|leg| leg.asset).collect();
                 let settled = account.settle(&proposal).await;
                 let outcome = settled.map_err(|fault| explain_shortage(&account, &needed, fault))?;
                 let code = self.print_outcome(&outcome, None)?;
@@ -130,12 +141,12 @@ impl WalletSession {
             }
             WalletCommand::Withdraw { terms } => {
                 let account = self.account().await?;
-                self.print_outcome(&account.withdraw(&locked_to(&account, &terms)?).await?, None)
+                self.print_outcome(&account.withdraw(&allocations_for_terms(&account, &terms)?).await?, None)
             }
             WalletCommand::Expire { terms } => {
                 let account = self.account().await?;
-                let locked = locked_to(&account, &terms)?;
-                self.print_outcome(&account.expire(&expired_among(locked, self.client.now())).await?, None)
+                let locked = allocations_for_terms(&account, &terms)?;
+                self.print_outcome(&account.expire(&expired_allocations(locked, self.client.now())).await?, None)
             }
             WalletCommand::Swap(command) => Box::pin(self.swap(command)).await,
             WalletCommand::History => self.history().await,
@@ -143,14 +154,15 @@ impl WalletSession {
     }
 
     pub(super) async fn account(&self) -> anyhow::Result<Account> {
-        let signer: Arc<dyn Signer> = if self.prepare.is_some() { self.recorder.clone() } else { self.keys.signer() };
+        let signer: Arc<dyn Signer> =
+            if self.request_file.is_some() { self.recorder.clone() } else { self.keys.signer() };
         let (account, progress) = (Account::open_for(&self.client, signer).await?, self.progress.clone());
-        Ok(account.on_submit(move |token| progress.submitting(token)))
+        Ok(account.on_submit(move |token| progress.mark_submitted(token)))
     }
 
     /// The account for an operation with a reference.
-    async fn account_with(&self, given: ReferenceOption) -> anyhow::Result<Account> {
-        let (reference, account) = (self.new_reference(given).await?, self.account().await?);
+    async fn account_with_reference(&self, reference_option: ReferenceOption) -> anyhow::Result<Account> {
+        let (reference, account) = (self.new_reference(reference_option).await?, self.account().await?);
         Ok(match reference {
             Some(reference) => account.with_reference(reference),
             None => account,
@@ -158,15 +170,18 @@ impl WalletSession {
     }
 
     /// The reference for a new operation. Fails if the party has used it in any of its forms.
-    pub(super) async fn new_reference(&self, given: ReferenceOption) -> anyhow::Result<Option<SettlementReference>> {
-        let Some(reference) = given.reference else { return Ok(None) };
+    pub(super) async fn new_reference(
+        &self,
+        reference_option: ReferenceOption,
+    ) -> anyhow::Result<Option<SettlementReference>> {
+        let Some(reference) = reference_option.reference else { return Ok(None) };
         let status = client::idempotency::find(&self.client, &self.keys.party(), &reference).await?;
         if let Some((event, _)) = status.found {
             return Err(ledger::Rejection::NoteRepeated { note: 0, winner: event.transaction }.into());
         }
         let new = reference.for_new().map_err(|fault| anyhow::anyhow!("the reference {fault}"))?;
-        if let Some(warning) = lookups::forgotten_warning(status.forgotten) {
-            eprintln!("warning: {}", self.warning.get_or_init(|| warning));
+        if let Some(warning) = lookups::pruned_references_warning(status.forgotten) {
+            eprintln!("warning: {}", self.reference_warning.get_or_init(|| warning));
         }
         Ok(Some(new.clone()))
     }
@@ -182,16 +197,16 @@ impl WalletSession {
     /// Converts an amount to minor units. A number without a decimal point is already in minor units even if the asset
     /// has decimals, because scripts rely on that.
     pub(super) async fn quantity(&self, amount: &DecimalAmount, asset: &AssetType) -> anyhow::Result<Quantity> {
-        let decimals = description(&self.client, asset).await?.map(|known| known.decimals);
+        let decimals = description(&self.client, asset).await?.map(|described| described.decimals);
         let quantity = amount
             .quantity(decimals.filter(|_| amount.has_point()))
             .with_context(|| format!("the amount of {}", asset.symbol))?;
         if let Some(decimals @ 1..) = decimals.filter(|_| self.warns_of_minor_units && !amount.has_point()) {
             let (exact, symbol) = (with_decimals(&quantity, decimals), asset.symbol);
-            let whole = format!("{quantity}.{}", "0".repeat(usize::from(decimals)));
+            let in_major_units = format!("{quantity}.{}", "0".repeat(usize::from(decimals)));
             eprintln!(
                 "warning: {quantity} {symbol} is read as minor units, which is {exact} {symbol}. At a desk, the same number \
-                 means {whole} {symbol}. Write {exact} or {whole}, or pass --minor-units"
+                 means {in_major_units} {symbol}. Write {exact} or {in_major_units}, or pass --minor-units"
             );
             if self.may_prompt && !spawn_blocking(move || confirm(&format!("{exact} {symbol}"))).await?? {
                 bail!(
@@ -206,8 +221,8 @@ impl WalletSession {
     async fn proposal(&self, terms: &TermsId) -> anyhow::Result<Proposal> {
         let Some(found) = self.client.proposal(terms, Consistency::Linearizable).await? else {
             match self.client.terms_status(terms, Consistency::Linearizable).await?.parts() {
-                (word, Some(transaction)) => {
-                    bail!("terms {terms} are {word}: `seriatim wallet transaction {transaction}` shows when")
+                (status_name, Some(transaction)) => {
+                    bail!("terms {terms} are {status_name}: `seriatim wallet transaction {transaction}` shows when")
                 }
                 (_, None) => {
                     bail!(
@@ -223,9 +238,9 @@ impl WalletSession {
     }
 
     async fn balance(&self) -> anyhow::Result<ExitCode> {
-        let mut held = std::collections::BTreeMap::<AssetType, (Total, Total, usize)>::new();
+        let mut balances = std::collections::BTreeMap::<AssetType, (Total, Total, usize)>::new();
         for output in self.client.all_holdings(&self.keys.party()).await? {
-            let (free, allocated, positions) = held.entry(output.contract.asset()).or_default();
+            let (free, allocated, positions) = balances.entry(output.contract.asset()).or_default();
             match output.contract {
                 Contract::Position(position) => {
                     free.add(position.quantity);
@@ -235,26 +250,27 @@ impl WalletSession {
                 Contract::Grant(_) => {}
             }
         }
-        let naming = NameFormatter::of(&self.client, &self.book, held.keys().copied()).await?;
+        let naming = NameFormatter::for_assets(&self.client, &self.book, balances.keys().copied()).await?;
         let mut rows = Vec::new();
-        for (&asset, &(free, allocated, positions)) in &held {
+        for (&asset, &(free, allocated, positions)) in &balances {
             if self.json {
                 rows.push(json!({
                     "asset": asset.to_string(),
                     "free": free.to_string(),
                     "allocated": allocated.to_string(),
                     "positions": positions,
-                    "name": naming.description(&asset).map(|known| known.name.as_str()),
-                    "decimals": naming.description(&asset).map(|known| known.decimals),
+                    "name": naming.description(&asset).map(|described| described.name.as_str()),
+                    "decimals": naming.description(&asset).map(|described| described.decimals),
                 }));
             } else {
-                let (free, allocated) = (naming.number(&asset, &free), naming.number(&asset, &allocated));
-                println!("{free:>24}  {}   ({allocated} locked to proposals)", naming.asset(&asset));
+                let (free, allocated) =
+                    (naming.format_quantity(&asset, &free), naming.format_quantity(&asset, &allocated));
+                println!("{free:>24}  {}   ({allocated} locked to proposals)", naming.format_asset(&asset));
             }
         }
         if self.json {
             println!("{}", Value::from(rows));
-        } else if held.is_empty() {
+        } else if balances.is_empty() {
             eprintln!("this party holds nothing");
         }
         Ok(ExitCode::SUCCESS)
@@ -265,18 +281,18 @@ impl WalletSession {
         to: Party,
         amount: &DecimalAmount,
         asset: AssetType,
-        given: ReferenceOption,
+        reference_option: ReferenceOption,
     ) -> anyhow::Result<ExitCode> {
-        let (reference, account) = (self.new_reference(given).await?, self.account().await?);
+        let (reference, account) = (self.new_reference(reference_option).await?, self.account().await?);
         let (from, quantity, wallet) = (account.party(), self.quantity(amount, &asset).await?, account.wallet());
         // A command names no inputs, so other payments cannot invalidate it while it waits for signatures.
-        if self.prepare.is_some()
+        if self.request_file.is_some()
             && wallet.balance(&from, &asset).free >= quantity
             && wallet.positions(&from, &asset).len() <= self.client.cluster().await?.limits.command_inputs_max
         {
             let command = Command::Transfer { asset, from, to, quantity };
             let prepared = self.client.prepare_command(command, reference.map(|reference| (from, reference))).await?;
-            return self.request(RequestedOperation::Transactions(vec![prepared.body().clone()])).await;
+            return self.prepare_request(RequestedOperation::Transactions(vec![prepared.body().clone()])).await;
         }
         let account = reference.into_iter().fold(account, |account, reference| account.with_reference(reference));
         let paid = account.transfer(to, asset, quantity).await;
@@ -285,29 +301,29 @@ impl WalletSession {
 
     async fn propose(
         &self,
-        with: Party,
+        counterparty: Party,
         paid: (AssetType, Quantity),
-        wanted: (AssetType, Quantity),
+        received: (AssetType, Quantity),
         expires_in: Option<Duration>,
-        given: ReferenceOption,
+        reference_option: ReferenceOption,
     ) -> anyhow::Result<ExitCode> {
         if expires_in == Some(Duration::ZERO) {
             bail!("--expires-in 0: the proposal would expire at once and could never settle");
         }
-        let account = self.account_with(given.clone()).await?;
-        if wanted.0.issuer == account.party() {
-            eprintln!("{} is this party's own asset: for an asset of another party, write SYMBOL@ISSUER", wanted.0);
+        let account = self.account_with_reference(reference_option.clone()).await?;
+        if received.0.issuer == account.party() {
+            eprintln!("{} is this party's own asset: for an asset of another party, write SYMBOL@ISSUER", received.0);
         }
-        self.confirm_issued(&wanted.0).await?;
+        self.confirm_issued(&received.0).await?;
         let leg = |payer, receiver, (asset, quantity)| Leg { payer, receiver, asset, quantity };
-        let legs = vec![leg(account.party(), with, paid), leg(with, account.party(), wanted)];
-        let terms = match &given.reference {
+        let legs = vec![leg(account.party(), counterparty, paid), leg(counterparty, account.party(), received)];
+        let terms = match &reference_option.reference {
             Some(reference) => Terms::referenced(legs, &account.party(), reference.plain()),
             None => Terms { legs, nonce: self.client.nonce() },
         };
         let expires_at = match expires_in {
             Some(time) => self.client.now().plus_millis(u64::try_from(time.as_millis()).unwrap_or(u64::MAX)),
-            None if self.prepare.is_some() => {
+            None if self.request_file.is_some() => {
                 self.client.context().await?.valid_until.plus_millis(PROPOSAL_VALIDITY_MS)
             }
             None => self.client.now().plus_millis(PROPOSAL_VALIDITY_MS),
@@ -326,9 +342,9 @@ impl WalletSession {
     async fn print_legs(&self, verb: &str, outcome: &Outcome, terms: &Terms) {
         if let (Outcome::Committed { record, .. }, false) = (outcome, self.json)
             && let Ok(naming) =
-                NameFormatter::of(&self.client, &self.book, terms.legs.iter().map(|leg| leg.asset)).await
+                NameFormatter::for_assets(&self.client, &self.book, terms.legs.iter().map(|leg| leg.asset)).await
         {
-            let legs: String = terms.legs.iter().map(|leg| format!("\n    {}", naming.leg(leg))).collect();
+            let legs: String = terms.legs.iter().map(|leg| format!("\n    {}", naming.format_leg(leg))).collect();
             eprintln!("{verb} at log position {}:{legs}", record.sequence);
         }
     }
@@ -358,9 +374,12 @@ impl WalletSession {
         if self.json {
             println!("{}", changes.iter().map(history::HistoryEntry::json).collect::<Value>());
         } else {
-            let naming =
-                NameFormatter::of(&self.client, &self.book, changes.iter().flat_map(history::HistoryEntry::assets))
-                    .await?;
+            let naming = NameFormatter::for_assets(
+                &self.client,
+                &self.book,
+                changes.iter().flat_map(history::HistoryEntry::assets),
+            )
+            .await?;
             changes.iter().for_each(|change| println!("{}", change.text(&naming)));
         }
         Ok(ExitCode::SUCCESS)
@@ -369,32 +388,32 @@ impl WalletSession {
     /// Prints an outcome, with the terms if they are new. Only a committed transaction counts as a success.
     pub(super) fn print_outcome(&self, outcome: &Outcome, terms: Option<&Terms>) -> anyhow::Result<ExitCode> {
         self.progress.finish();
-        let (word, detail) = match outcome {
+        let (status_name, detail) = match outcome {
             Outcome::Committed { record, .. } => ("committed", json::record(record)),
             Outcome::Rejected { rejection, .. } => ("rejected", json::rejection(rejection)),
             Outcome::Refused { problem } => ("refused", json::problem(problem)),
-            Outcome::Unknown { token, problem } => ("unknown", unknown_detail(token, problem)),
+            Outcome::Unknown { token, problem } => ("unknown", unknown_outcome_detail(token, problem)),
         };
         if self.json {
-            let mut reported = json!({ "outcome": word, "detail": detail });
+            let mut report = json!({ "outcome": status_name, "detail": detail });
             match outcome {
                 Outcome::Committed { record, batch } => {
-                    reported["transaction"] = record.transaction.to_string().into();
-                    reported["batch"] = (*batch).into();
+                    report["transaction"] = record.transaction.to_string().into();
+                    report["batch"] = (*batch).into();
                 }
                 Outcome::Rejected { record: Some(record), .. } => {
-                    reported["transaction"] = record.transaction.to_string().into();
+                    report["transaction"] = record.transaction.to_string().into();
                 }
-                Outcome::Unknown { token, .. } => reported["transaction"] = token.transaction().to_string().into(),
+                Outcome::Unknown { token, .. } => report["transaction"] = token.transaction().to_string().into(),
                 Outcome::Rejected { record: None, .. } | Outcome::Refused { .. } => {}
             }
             if let Some(terms) = terms {
-                reported["terms"] = json::terms(terms);
+                report["terms"] = json::terms(terms);
             }
-            if let Some(warning) = self.warning.get() {
-                reported["warnings"] = json!([warning]);
+            if let Some(warning) = self.reference_warning.get() {
+                report["warnings"] = json!([warning]);
             }
-            println!("{reported}");
+            println!("{report}");
         }
         match outcome {
             Outcome::Committed { record, batch } => {
@@ -408,17 +427,17 @@ impl WalletSession {
                 bail!("rejected: {rejection}. Run `seriatim explain {}` for advice", rejection.code())
             }
             Outcome::Refused { problem } => bail!("nothing happened: {problem}"),
-            Outcome::Unknown { token, problem } => bail!(unknown_text(token, problem)),
+            Outcome::Unknown { token, problem } => bail!(unknown_outcome_text(token, problem)),
         }
     }
 }
 
 /// Asks the user whether to continue with `subject`. Any input other than yes declines.
-pub(super) fn confirm(amount: &str) -> io::Result<bool> {
-    write!(io::stderr(), "Continue with {amount}? [y/N] ")?;
-    let mut typed = String::new();
-    io::stdin().read_line(&mut typed)?;
-    Ok(["y", "yes"].iter().any(|yes| typed.trim().eq_ignore_ascii_case(yes)))
+pub(super) fn confirm(subject: &str) -> io::Result<bool> {
+    write!(io::stderr(), "Continue with {subject}? [y/N] ")?;
+    let mut input = String::new();
+    io::stdin().read_line(&mut input)?;
+    Ok(["y", "yes"].iter().any(|yes| input.trim().eq_ignore_ascii_case(yes)))
 }
 
 /// Adds context to an insufficient-funds error: the required assets, and any assets of the party with the same symbol
@@ -426,22 +445,22 @@ pub(super) fn confirm(amount: &str) -> io::Result<bool> {
 pub(super) fn explain_shortage(account: &Account, needed: &[AssetType], fault: AccountFault) -> anyhow::Error {
     let AccountFault::Shortage(shortage) = fault else { return fault.into() };
     let (wallet, party) = (account.wallet(), account.party());
-    let looked_for: Vec<String> = needed.iter().map(ToString::to_string).collect();
-    let is_namesake =
+    let needed_names: Vec<String> = needed.iter().map(ToString::to_string).collect();
+    let has_same_symbol =
         |held: &AssetType| !needed.contains(held) && needed.iter().any(|asset| asset.symbol == held.symbol);
     let held: Vec<String> =
-        wallet.assets(&party).into_iter().filter(is_namesake).map(|asset| asset.to_string()).collect();
+        wallet.assets(&party).into_iter().filter(has_same_symbol).map(|asset| asset.to_string()).collect();
     let hint = if held.is_empty() { String::new() } else { format!("; this party has {}", held.join(" and ")) };
-    anyhow::Error::new(shortage).context(format!("the party cannot pay with {}{hint}", looked_for.join(" and ")))
+    anyhow::Error::new(shortage).context(format!("the party cannot pay with {}{hint}", needed_names.join(" and ")))
 }
 
 /// The allocations that this party has locked to the terms.
-fn locked_to(account: &Account, terms: &TermsId) -> anyhow::Result<Vec<LiveOutput>> {
-    let of_terms = |output: &LiveOutput| match &output.contract {
+fn allocations_for_terms(account: &Account, terms: &TermsId) -> anyhow::Result<Vec<LiveOutput>> {
+    let is_for_terms = |output: &LiveOutput| match &output.contract {
         Contract::Allocation(locked) => locked.terms == *terms,
         Contract::Position(_) | Contract::Grant(_) => false,
     };
-    let locked: Vec<LiveOutput> = account.wallet().allocations().into_iter().filter(of_terms).collect();
+    let locked: Vec<LiveOutput> = account.wallet().allocations().into_iter().filter(is_for_terms).collect();
     if locked.is_empty() {
         bail!("this party has nothing locked to {terms}");
     }
@@ -450,7 +469,7 @@ fn locked_to(account: &Account, terms: &TermsId) -> anyhow::Result<Vec<LiveOutpu
 
 /// Returns only the expired allocations, omitting any that renewed the proposal. If none has expired by the local
 /// clock, returns all of them and lets the ledger decide.
-fn expired_among(mut locked: Vec<LiveOutput>, now: LogTime) -> Vec<LiveOutput> {
+fn expired_allocations(mut locked: Vec<LiveOutput>, now: LogTime) -> Vec<LiveOutput> {
     let has_expired = |output: &LiveOutput| matches!(output.contract, Contract::Allocation(it) if it.expires_at <= now);
     if locked.iter().any(has_expired) {
         locked.retain(has_expired);

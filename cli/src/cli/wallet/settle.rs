@@ -23,11 +23,11 @@ use futures::{StreamExt, stream};
 use tokio::io::AsyncReadExt;
 use tokio::task::spawn_blocking;
 
-use super::file_questions::{ask, printable, question_text};
+use super::file_questions::{printable, prompt_for_choice, question_text};
 use super::keyring::Keyring;
 use crate::cli::output::refuse_key_file;
 use crate::cli::progress;
-use crate::cli::signals::{EXIT_INTERRUPTED, asked_to_stop};
+use crate::cli::signals::{EXIT_INTERRUPTED, stop_requested};
 
 /// The settlement strategy, which is the same as a desk's default.
 const STRATEGY: &str = "shards:4:200";
@@ -127,37 +127,37 @@ pub(super) async fn run(wallet: SettleContext, arguments: SettleArguments) -> an
         opened => opened?,
     };
     if arguments.same_ledger {
-        engine.follower().vouch_for_ledger();
+        engine.follower().assume_ledger_continuity();
     }
     engine.names().warnings().iter().for_each(|warning| eprintln!("warning: {}", warning.text));
     let settled = async {
         let file = engine
             .spool()
-            .receive(chunks(input))
+            .receive(read_chunks(input))
             .await
             .with_context(|| format!("reading {}", arguments.file.display()))?;
         engine.until_started().await;
-        let run = begin(&engine, &file, &arguments, &wallet).await?;
+        let run = start_file_run(&engine, &file, &arguments, &wallet).await?;
         tokio::select! {
-            () = asked_to_stop(false) => exit_interrupted(arguments.dry_run),
-            ended = report(run, &arguments, wallet.json) => ended,
+            () = stop_requested(false) => exit_interrupted(arguments.dry_run),
+            result = report_results(run, &arguments, wallet.json) => result,
         }
     };
-    let mut following = tokio::spawn(Arc::clone(&engine).run());
+    let mut engine_task = tokio::spawn(Arc::clone(&engine).run());
     tokio::select! {
         // In-flight transactions are stored in the outbox, and the next run finishes them.
-        fault = &mut following => Err(fault?.into()),
-        ended = settled => ended,
+        fault = &mut engine_task => Err(fault?.into()),
+        result = settled => result,
     }
 }
 
 /// Reports the interruption and exits immediately, without waiting for output that a pager is blocking.
 fn exit_interrupted(dry_run: bool) -> ! {
-    let rest = match dry_run {
+    let advice = match dry_run {
         true => "Nothing was settled.",
         false => "More lines may have settled than are shown. Run the same command again: nothing settles twice.",
     };
-    drop(writeln!(io::stderr(), "\nInterrupted: the results are incomplete. {rest}"));
+    drop(writeln!(io::stderr(), "\nInterrupted: the results are incomplete. {advice}"));
     std::process::exit(EXIT_INTERRUPTED.into())
 }
 
@@ -192,10 +192,10 @@ fn check_output(output: &Path, input: &File, wallet: &SettleContext) -> anyhow::
     };
     refuse_key_file(output)?;
     let read = [(input.metadata(), "the file to settle"), (fs::metadata(&wallet.address_book), "the address book")];
-    for (other, what) in read {
+    for (other, description) in read {
         if existing.is_file() && other.is_ok_and(|other| (other.dev(), other.ino()) == (existing.dev(), existing.ino()))
         {
-            bail!("--output {} is {what}: choose another file", output.display());
+            bail!("--output {} is {description}: choose another file", output.display());
         }
     }
     // Skip pipes, because opening and closing a pipe would signal end of file to its reader.
@@ -205,7 +205,7 @@ fn check_output(output: &Path, input: &File, wallet: &SettleContext) -> anyhow::
     Ok(())
 }
 
-fn chunks(input: File) -> impl futures::Stream<Item = io::Result<Bytes>> {
+fn read_chunks(input: File) -> impl futures::Stream<Item = io::Result<Bytes>> {
     stream::try_unfold(tokio::fs::File::from_std(input), |mut input| async move {
         let mut chunk = BytesMut::with_capacity(CHUNK_BYTES);
         Ok((input.read_buf(&mut chunk).await? > 0).then(|| (chunk.freeze(), input)))
@@ -222,14 +222,15 @@ fn engine_options(wallet: &SettleContext, new_journal: bool) -> anyhow::Result<E
     let data_dir = PathBuf::from(data_dir);
     // the party keeps its name in the address book; else it is named after its key's file, if that name is free
     let (book, party) = (AddressBook::load(&wallet.address_book)?, wallet.keys.party());
-    let stem = wallet.key_file.file_stem().and_then(|stem| KeyDirectory::name_of(&stem.to_string_lossy()).ok());
+    let stem =
+        wallet.key_file.file_stem().and_then(|stem| KeyDirectory::party_name_from_stem(&stem.to_string_lossy()).ok());
     let name = book.name_of(&party).map(str::to_owned).or(stem.filter(|stem| book.party(stem).is_err()));
     let name = name.unwrap_or_else(|| format!("key-{party}").chars().take("key-".len() + 16).collect());
     Ok(EngineOptions {
         disk: Arc::new(LocalDisk),
         keys: Arc::new(SinglePartyKeys::new(name, &wallet.keys)),
         address_book: wallet.address_book.clone(),
-        strategies: StrategyChoice { usual: STRATEGY.parse()?, by_asset: Vec::new() },
+        strategies: StrategyChoice { default_strategy: STRATEGY.parse()?, by_asset: Vec::new() },
         data_dir,
         new_journal,
     })
@@ -246,7 +247,7 @@ struct SinglePartyKeys {
 impl SinglePartyKeys {
     fn new(name: String, keys: &Keyring) -> Self {
         let mut file = keys.party_file();
-        file.keys = keys.matching(|_| true).into_iter().map(|key| key.source).collect();
+        file.keys = keys.keys_matching(|_| true).into_iter().map(|key| key.source).collect();
         let uses_file = keys.stored_path().is_some() || keys.status.policy().is_some();
         Self { name, signer: keys.signer(), file: uses_file.then_some(file) }
     }
@@ -267,7 +268,7 @@ impl KeyService for SinglePartyKeys {
 }
 
 /// Resolves any ambiguities in the file, prompting the user if possible, and then starts settling it.
-async fn begin(
+async fn start_file_run(
     engine: &Engine,
     file: &SpooledFile,
     arguments: &SettleArguments,
@@ -276,7 +277,7 @@ async fn begin(
     let (files, json) = (engine.files(), wallet.json);
     let mut options = FileOptions { party: Some(wallet.keys.party().address()), ..arguments.options()? };
     let save_as =
-        arguments.save_mapping.as_deref().map(|name| SavedMapping::valid_name("save-mapping", name)).transpose()?;
+        arguments.save_mapping.as_deref().map(|name| SavedMapping::validate_name("save-mapping", name)).transpose()?;
     let disk: Arc<dyn DeskDisk> = Arc::new(LocalDisk);
     let mappings = match &arguments.mappings {
         Some(path) if !path.exists() && save_as.is_none() => {
@@ -285,22 +286,22 @@ async fn begin(
         Some(path) => Mappings::new(&disk, path.clone()),
         None => Arc::clone(files.mappings()),
     };
-    let may_ask = !is_standard_stream(&arguments.file) && io::stdin().is_terminal() && io::stderr().is_terminal();
+    let may_prompt = !is_standard_stream(&arguments.file) && io::stdin().is_terminal() && io::stderr().is_terminal();
     let reviewed = loop {
-        let asked = match files.review(&KeyOwner, file.clone(), options.clone(), &mappings).await {
+        let ambiguities = match files.review(&KeyOwner, file.clone(), options.clone(), &mappings).await {
             Ok(reviewed) => break reviewed,
             Err(fault) if json => return Err(anyhow::Error::new(fault).context("nothing was settled")),
-            Err(FileFault::Questions(asked)) => asked,
+            Err(FileFault::Questions(ambiguities)) => ambiguities,
             Err(fault) => bail!("nothing was settled: {fault}"),
         };
-        if !may_ask {
-            let columns = asked.reading.iter().map(|reading| printable(&reading.to_string()));
-            let texts: Vec<String> = asked.questions.iter().map(question_text).chain(columns).collect();
+        if !may_prompt {
+            let columns = ambiguities.reading.iter().map(|reading| printable(&reading.to_string()));
+            let texts: Vec<String> = ambiguities.questions.iter().map(question_text).chain(columns).collect();
             bail!("nothing was settled:\n{}\nTo answer only once, add --save-mapping NAME.", texts.join("\n"));
         }
-        for question in asked.questions {
+        for question in ambiguities.questions {
             let option = question.option;
-            options.answer(option, &spawn_blocking(move || ask(&question)).await??)?;
+            options.set_option(option, &spawn_blocking(move || prompt_for_choice(&question)).await??)?;
         }
     };
     if let Some(name) = save_as {
@@ -322,19 +323,19 @@ impl SettleArguments {
             ("titles", self.titles.as_slice()),
             ("mapping", self.mapping.as_slice()),
         ] {
-            values.iter().try_for_each(|value| options.answer(option, value))?;
+            values.iter().try_for_each(|value| options.set_option(option, value))?;
         }
         Ok(options)
     }
 }
 
 /// Prints each line's report and writes the response file. If either output fails, the whole file is still settled.
-async fn report(run: FileRun, arguments: &SettleArguments, json: bool) -> anyhow::Result<ExitCode> {
-    let FileRun { lines, reports, mut answer, .. } = run;
+async fn report_results(run: FileRun, arguments: &SettleArguments, json: bool) -> anyhow::Result<ExitCode> {
+    let FileRun { line_count: lines, reports, mut response_writer, .. } = run;
     let to_stdout = arguments.output.as_deref().is_some_and(is_standard_stream);
     let stdout = || -> Box<dyn Write + Send> { Box::new(io::stdout()) };
     let mut listing = ReportSink((!to_stdout).then(|| Ok(stdout())));
-    let mut answers = ReportSink(arguments.output.as_deref().map(|path| match to_stdout {
+    let mut response_file = ReportSink(arguments.output.as_deref().map(|path| match to_stdout {
         true => Ok(stdout()),
         false => File::create(path).map(|file| -> Box<dyn Write + Send> { Box::new(file) }),
     }));
@@ -347,21 +348,22 @@ async fn report(run: FileRun, arguments: &SettleArguments, json: bool) -> anyhow
         if let Some(reading) = next.first().and_then(|report| report.reading.as_ref()).filter(|_| !json) {
             bar.suspend(|| drop(writeln!(io::stderr(), "{}", printable(&reading.to_string()))));
         }
-        let bytes = if arguments.output.is_some() { answer.add(&next).await? } else { Bytes::new() };
+        let bytes = if arguments.output.is_some() { response_writer.add(&next).await? } else { Bytes::new() };
         let text = next.into_iter().map(|report| line_text(report, json)).collect::<anyhow::Result<String>>()?;
         bar.set_position(counts.values().sum());
         let bar = bar.clone();
         // Write on a blocking thread, because a pager may block the output while the engine must keep running.
-        (listing, answers) =
-            spawn_blocking(move || bar.suspend(|| (listing.write(text.as_bytes()), answers.write(&bytes)))).await?;
+        (listing, response_file) =
+            spawn_blocking(move || bar.suspend(|| (listing.write(text.as_bytes()), response_file.write(&bytes))))
+                .await?;
     }
     bar.finish_and_clear();
     if arguments.output.is_some() {
-        answers = answers.write(&answer.finish().await?);
+        response_file = response_file.write(&response_writer.finish().await?);
     }
     // standard error may be the pipe that has been closed
     drop(writeln!(io::stderr(), "{}", summary(&counts, arguments.dry_run)));
-    answers.finish().context(
+    response_file.finish().context(
         "the response file is incomplete. Run the same command again to rewrite it, which settles nothing twice",
     )?;
     listing.finish().context("the printed results are incomplete")?;

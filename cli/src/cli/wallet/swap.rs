@@ -24,7 +24,7 @@ use serde_json::json;
 use tokio::task::spawn_blocking;
 
 use super::arguments::ReferenceOption;
-use super::armor::is_taken;
+use super::armor::would_overwrite;
 use super::history;
 use super::request::{RequestedOperation, SigningRequest};
 use super::session::{WalletSession, confirm, explain_shortage};
@@ -58,48 +58,58 @@ impl WalletSession {
     }
 
     async fn offer(&self, arguments: OfferArguments) -> anyhow::Result<ExitCode> {
-        let OfferArguments { with, pay, pay_asset, receive, receive_asset, output, expires_in, given } = arguments;
+        let OfferArguments {
+            with,
+            pay,
+            pay_asset,
+            receive,
+            receive_asset,
+            output,
+            expires_in,
+            given: reference_option,
+        } = arguments;
         let (party, context) = (self.keys.party(), self.client.context().await?);
-        let own = self.legs(&with, (&pay, &pay_asset), (&receive, &receive_asset)).await?;
-        ensure!(own.pays.receiver != party, "{with} is this party itself: is --key the right file?");
+        let swap_legs = self.parse_legs(&with, (&pay, &pay_asset), (&receive, &receive_asset)).await?;
+        ensure!(swap_legs.pays.receiver != party, "{with} is this party itself: is --key the right file?");
         ensure!(
-            [own.pays, own.receives].iter().all(|leg| leg.quantity.is_positive()),
+            [swap_legs.pays, swap_legs.receives].iter().all(|leg| leg.quantity.is_positive()),
             "both quantities must be above zero"
         );
-        if own.receives.asset.issuer == party {
+        if swap_legs.receives.asset.issuer == party {
             eprintln!(
                 "{} is this party's own asset: for an asset of another party, write SYMBOL@ISSUER",
-                own.receives.asset
+                swap_legs.receives.asset
             );
         }
-        self.confirm_issued(&own.receives.asset).await?;
+        self.confirm_issued(&swap_legs.receives.asset).await?;
         let validity = validity_ms(expires_in, &context)?;
-        let earlier = is_taken(&output).then(|| SignedOffer::read(&output).ok().map(|signed| signed.offer));
-        let legs = vec![own.pays, own.receives];
-        let (terms, given) = match earlier {
-            Some(Some(earlier)) if earlier.terms().legs == legs => {
-                (earlier.terms().clone(), keep_reference(given, earlier.references().first(), &output)?)
-            }
+        let earlier = would_overwrite(&output).then(|| SignedOffer::read(&output).ok().map(|signed| signed.offer));
+        let legs = vec![swap_legs.pays, swap_legs.receives];
+        let (terms, reference_option) = match earlier {
+            Some(Some(earlier)) if earlier.terms().legs == legs => (
+                earlier.terms().clone(),
+                preserve_reference(reference_option, earlier.references().first(), &output)?,
+            ),
             Some(_) => {
                 bail!("{} already exists and is not an offer of this swap: choose another file", output.display())
             }
-            None => match &given.reference {
-                Some(reference) => (Terms::referenced(legs, &party, reference.plain()), given),
-                None => (Terms { legs, nonce: self.client.nonce() }, given),
+            None => match &reference_option.reference {
+                Some(reference) => (Terms::referenced(legs, &party, reference.plain()), reference_option),
+                None => (Terms { legs, nonce: self.client.nonce() }, reference_option),
             },
         };
-        if let Some(winner) = outcome::settled_by(&self.client, &terms).await? {
+        if let Some(winner) = outcome::settling_transaction(&self.client, &terms).await? {
             let settled = anyhow::Error::new(Rejection::TermsSettled { terms: terms.id(), winner });
             return Err(
                 settled.context("this swap has settled already: for a new swap, use another file and reference")
             );
         }
-        let share = self.share(&own, given).await?;
+        let share = self.build_share(&swap_legs, reference_option).await?;
         let context = Context { valid_until: self.client.now().plus_millis(validity), ..context };
         let signed = self.sign_offer(SwapOffer::new(&context, terms, share)?).await?;
         signed.write(&output)?;
-        self.show(&signed.offer, &own).await?;
-        self.print_written("offered", &signed.offer, &output, None);
+        self.print_offer(&signed.offer, &swap_legs).await?;
+        self.report_written_file("offered", &signed.offer, &output, None);
         Ok(ExitCode::SUCCESS)
     }
 
@@ -108,10 +118,10 @@ impl WalletSession {
         let (policy, spend) = (self.keys.status.id(), self.keys.policy().spend);
         let mut signatures = KeySignatures::new();
         let mut failure = None;
-        for key in self.keys.matching(|key| spend.keys.contains(key)) {
+        for key in self.keys.keys_matching(|key| spend.keys.contains(key)) {
             if signatures.len() < spend.threshold.into() {
                 match key.sign(SignedOffer::message(&offer, policy)).await {
-                    Ok(signature) => _ = signatures.insert(key.public(), signature),
+                    Ok(signature) => _ = signatures.insert(key.public_key(), signature),
                     Err(fault) => failure = Some(fault),
                 }
             }
@@ -136,47 +146,49 @@ impl WalletSession {
     }
 
     async fn countersign(&self, arguments: CountersignArguments) -> anyhow::Result<ExitCode> {
-        let CountersignArguments { offer: file, output, expected, expires_within, given } = arguments;
+        let CountersignArguments { offer: file, output, expected, expires_within, given: reference_option } = arguments;
         let (signed, context) = (SignedOffer::read(&file)?, self.client.context().await?);
         let (offer, valid_until) = (&signed.offer, signed.offer.valid_until());
         if offer.check(&context)? != self.keys.party() {
             bail!("the offer is not addressed to this party: check that --key is the right file");
         }
-        let own = self.own_legs(offer)?;
-        self.show(offer, &own).await?;
-        let is_expected = self.check_expected(&expected, &own).await?;
-        if let Some(transaction) = outcome::settled_by(&self.client, offer.terms()).await? {
+        let swap_legs = self.offer_legs(offer)?;
+        self.print_offer(offer, &swap_legs).await?;
+        let is_expected = self.check_expected(&expected, &swap_legs).await?;
+        if let Some(transaction) = outcome::settling_transaction(&self.client, offer.terms()).await? {
             return Ok(outcome::print_settled(offer.terms(), &transaction, self.json));
         }
-        self.expect_unexpired(offer)?;
+        self.require_unexpired(offer)?;
         self.check_offer_keys(&signed).await?;
         let latest = self.client.now().plus_millis(millis(expires_within).saturating_add(CLOCK_SKEW_MS_MAX));
         if valid_until > latest {
             let fault = anyhow::Error::new(SwapFault::ValidTooLong { valid_until, latest });
             return Err(fault.context(format!(
                 "the offer is valid until {}, longer than --expires-within allows",
-                history::time(valid_until)
+                history::format_log_time(valid_until)
             )));
         }
-        let given = match earlier_acceptance(&output, offer)? {
-            Some(earlier) => keep_reference(given, earlier.reference_of(&self.keys.party()), &output)?,
-            None => given,
+        let reference_option = match earlier_acceptance(&output, offer)? {
+            Some(earlier) => preserve_reference(reference_option, earlier.reference_of(&self.keys.party()), &output)?,
+            None => reference_option,
         };
-        if !is_expected && self.prepare.is_none() {
-            self.ask(&own).await?;
+        if !is_expected && self.request_file.is_none() {
+            self.confirm_swap(&swap_legs).await?;
         }
-        let share = self.share(&own, given).await?;
+        let share = self.build_share(&swap_legs, reference_option).await?;
         // Use the terms' nonce, so that a repeated command uses the same nonce.
         let prepared = offer.complete(&Context { nonce: offer.terms().nonce, ..context }, offer.terms(), &share)?;
-        if self.prepare.is_some() {
-            return self.request(RequestedOperation::Countersign(prepared.body().clone().into(), signed.text())).await;
+        if self.request_file.is_some() {
+            return self
+                .prepare_request(RequestedOperation::Countersign(prepared.body().clone().into(), signed.text()))
+                .await;
         }
         let prepared = self.client.sign_with(&*self.keys.signer(), prepared).await?;
         self.write_acceptance(signed, SwapAcceptance::new(&prepared, &self.keys.party())?, &output).await
     }
 
     /// Finishes `countersign` with the transaction that officers have signed.
-    pub(super) async fn countersign_requested(
+    pub(super) async fn countersign_from_request(
         &self,
         offer: &str,
         prepared: &Prepared,
@@ -195,13 +207,14 @@ impl WalletSession {
         acceptance: SwapAcceptance,
         output: &Path,
     ) -> anyhow::Result<ExitCode> {
-        if let Some(ended) = outcome::print_if_ended(&self.client, signed.offer.terms(), &acceptance, self.json).await?
+        if let Some(exit_code) =
+            outcome::print_if_final(&self.client, signed.offer.terms(), &acceptance, self.json).await?
         {
-            return Ok(ended);
+            return Ok(exit_code);
         }
         let accepted = AcceptedOffer { signed, acceptance };
         accepted.write(output)?;
-        self.print_written("countersigned", &accepted.signed.offer, output, Some(&accepted.acceptance));
+        self.report_written_file("countersigned", &accepted.signed.offer, output, Some(&accepted.acceptance));
         Ok(ExitCode::SUCCESS)
     }
 
@@ -212,27 +225,29 @@ impl WalletSession {
             bail!(
                 "only the party that made the offer can submit it: check that --key is the right file. To see \
                  the swap's status, run `seriatim wallet outcome {}`",
-                shell::path(file)
+                shell::quote_path(file)
             );
         }
         let prepared = offer.verify(&self.client.context().await?, acceptance)?;
-        let own = self.own_legs(offer)?;
-        self.show(offer, &own).await?;
-        let is_expected = self.check_expected(expected, &own).await?;
-        if let Some(ended) = outcome::print_if_ended(&self.client, offer.terms(), acceptance, self.json).await? {
-            return Ok(ended);
+        let swap_legs = self.offer_legs(offer)?;
+        self.print_offer(offer, &swap_legs).await?;
+        let is_expected = self.check_expected(expected, &swap_legs).await?;
+        if let Some(exit_code) = outcome::print_if_final(&self.client, offer.terms(), acceptance, self.json).await? {
+            return Ok(exit_code);
         }
-        self.expect_unexpired(offer)?;
+        self.require_unexpired(offer)?;
         if let Some(unknown) = self.check_acceptor_keys(offer, acceptance).await? {
             return self.print_outcome(&unknown, Some(offer.terms()));
         }
         let has_quorum = self.check_offer_keys(&accepted.signed).await?;
-        if self.prepare.is_some() {
-            return self.request(RequestedOperation::Swap(prepared.body().clone().into(), accepted.text())).await;
+        if self.request_file.is_some() {
+            return self
+                .prepare_request(RequestedOperation::Swap(prepared.body().clone().into(), accepted.text()))
+                .await;
         }
         // An offer signed by less than a quorum must be confirmed before the whole quorum signs the swap.
         if !has_quorum && !is_expected {
-            self.ask(&own).await?;
+            self.confirm_swap(&swap_legs).await?;
         }
         self.submit_signed(offer, self.client.sign_with(&*self.keys.signer(), prepared).await?).await
     }
@@ -244,7 +259,7 @@ impl WalletSession {
         offer: &SwapOffer,
         acceptance: &SwapAcceptance,
     ) -> anyhow::Result<Option<Outcome>> {
-        let acceptor = self.own_legs(offer)?.pays.receiver;
+        let acceptor = self.offer_legs(offer)?.pays.receiver;
         let status = self.client.policy(&acceptor, Consistency::Linearizable).await?;
         match acceptance.authorization().check(status.id().as_ref().zip(status.policy())) {
             Ok(()) => Ok(None),
@@ -261,7 +276,11 @@ impl WalletSession {
     }
 
     /// Finishes `submit` with the signatures of a request.
-    pub(super) async fn submit_requested(&self, accepted: &str, request: &SigningRequest) -> anyhow::Result<ExitCode> {
+    pub(super) async fn submit_from_request(
+        &self,
+        accepted: &str,
+        request: &SigningRequest,
+    ) -> anyhow::Result<ExitCode> {
         self.keys.check_reader()?;
         let AcceptedOffer { signed, acceptance } = AcceptedOffer::parse(accepted)?;
         let prepared = signed.offer.verify(&self.client.context().await?, &acceptance)?;
@@ -270,41 +289,41 @@ impl WalletSession {
 
     async fn submit_signed(&self, offer: &SwapOffer, prepared: Prepared) -> anyhow::Result<ExitCode> {
         let signed = prepared.finish()?;
-        self.progress.submitting(&signed.unresolved());
+        self.progress.mark_submitted(&signed.unresolved());
         let outcome = self.client.submit(&signed).await;
         // another acceptance of the same terms may have spent the inputs in the meantime
         if outcome.rejection().is_some()
-            && let Some(winner) = outcome::settled_by(&self.client, offer.terms()).await?
+            && let Some(winner) = outcome::settling_transaction(&self.client, offer.terms()).await?
         {
             self.progress.finish();
             return Ok(outcome::print_settled(offer.terms(), &winner, self.json));
         }
-        outcome.rejection().into_iter().for_each(outcome::explain_spent);
+        outcome.rejection().into_iter().for_each(outcome::explain_spent_input);
         self.print_outcome(&outcome, Some(offer.terms()))
     }
 
     /// Builds the legs of a swap from command-line arguments.
-    async fn legs(
+    async fn parse_legs(
         &self,
-        with: &str,
+        counterparty: &str,
         paid: (&DecimalAmount, &str),
-        wanted: (&DecimalAmount, &str),
+        received: (&DecimalAmount, &str),
     ) -> anyhow::Result<SwapLegs> {
-        let (party, with) = (self.keys.party(), self.book.party(with)?);
-        let (asset, other) = (self.asset(paid.1)?, self.asset(wanted.1)?);
+        let (party, counterparty) = (self.keys.party(), self.book.party(counterparty)?);
+        let (asset, other) = (self.asset(paid.1)?, self.asset(received.1)?);
         Ok(SwapLegs {
-            pays: Leg { payer: party, receiver: with, asset, quantity: self.quantity(paid.0, &asset).await? },
+            pays: Leg { payer: party, receiver: counterparty, asset, quantity: self.quantity(paid.0, &asset).await? },
             receives: Leg {
-                payer: with,
+                payer: counterparty,
                 receiver: party,
                 asset: other,
-                quantity: self.quantity(wanted.0, &other).await?,
+                quantity: self.quantity(received.0, &other).await?,
             },
         })
     }
 
     /// Extracts the legs of an offer. The caller has checked that the offer is between this party and one other.
-    fn own_legs(&self, offer: &SwapOffer) -> Result<SwapLegs, SwapFault> {
+    fn offer_legs(&self, offer: &SwapOffer) -> Result<SwapLegs, SwapFault> {
         let party = self.keys.party();
         match offer.terms().legs[..] {
             [pays, receives] | [receives, pays] if pays.payer == party && receives.receiver == party => {
@@ -315,13 +334,13 @@ impl WalletSession {
     }
 
     /// Returns whether the user passed `--expect`. Fails if `--expect` describes a different swap.
-    async fn check_expected(&self, expected: &ExpectOption, own: &SwapLegs) -> anyhow::Result<bool> {
+    async fn check_expected(&self, expected: &ExpectOption, swap_legs: &SwapLegs) -> anyhow::Result<bool> {
         let [with, pay, pay_asset, receive, receive_asset] = expected.expect.as_slice() else { return Ok(false) };
         let amount =
             |text: &str| text.parse::<DecimalAmount>().with_context(|| format!("--expect: the amount {text:?}"));
-        let expected = self.legs(with, (&amount(pay)?, pay_asset), (&amount(receive)?, receive_asset)).await?;
-        if expected != *own {
-            let [expected, offered] = [self.describe(&expected).await?, self.describe(own).await?];
+        let expected = self.parse_legs(with, (&amount(pay)?, pay_asset), (&amount(receive)?, receive_asset)).await?;
+        if expected != *swap_legs {
+            let [expected, offered] = [self.describe(&expected).await?, self.describe(swap_legs).await?];
             let fault = anyhow::Error::new(SwapFault::NotAsAgreed("the offer has different terms"));
             return Err(fault.context(format!("according to the offer, {offered}; according to --expect, {expected}")));
         }
@@ -329,9 +348,9 @@ impl WalletSession {
     }
 
     /// Asks the user to confirm a swap. Fails if prompting is impossible, because nothing may be signed without review.
-    async fn ask(&self, own: &SwapLegs) -> anyhow::Result<()> {
+    async fn confirm_swap(&self, swap_legs: &SwapLegs) -> anyhow::Result<()> {
         if self.json || !stdin().is_terminal() || !stderr().is_terminal() {
-            let swap = self.describe(own).await?;
+            let swap = self.describe(swap_legs).await?;
             bail!(
                 "nothing was signed: {swap}. To sign this swap, confirm it with --expect WITH PAY PAY_ASSET \
                  RECEIVE RECEIVE_ASSET"
@@ -341,71 +360,89 @@ impl WalletSession {
         Ok(())
     }
 
-    fn expect_unexpired(&self, offer: &SwapOffer) -> anyhow::Result<()> {
+    fn require_unexpired(&self, offer: &SwapOffer) -> anyhow::Result<()> {
         let valid_until = offer.valid_until();
         if self.client.now() >= valid_until {
             let fault = anyhow::Error::new(SwapFault::Expired { valid_until });
-            return Err(fault.context(format!("the offer expired at {}", history::time(valid_until))));
+            return Err(fault.context(format!("the offer expired at {}", history::format_log_time(valid_until))));
         }
         Ok(())
     }
 
     /// Builds this party's share of the swap: its reference, and the positions that pay its leg.
-    async fn share(&self, own: &SwapLegs, given: ReferenceOption) -> anyhow::Result<SwapShare> {
-        let (reference, account) = (self.new_reference(given).await?, self.account().await?);
-        let Leg { payer, asset, quantity, .. } = own.pays;
+    async fn build_share(&self, swap_legs: &SwapLegs, reference_option: ReferenceOption) -> anyhow::Result<SwapShare> {
+        let (reference, account) = (self.new_reference(reference_option).await?, self.account().await?);
+        let Leg { payer, asset, quantity, .. } = swap_legs.pays;
         let account = reference.iter().fold(account, |account, reference| account.with_reference(reference.clone()));
         let claims = account.claim_for_swap(asset, quantity).await;
         let claims = claims.map_err(|fault| explain_shortage(&account, &[asset], fault))?;
         Ok(SwapShare::new(payer, claims.iter().flat_map(Claim::outputs), Vec::from_iter(reference)))
     }
 
-    async fn naming(&self, own: &SwapLegs) -> anyhow::Result<NameFormatter> {
-        Ok(NameFormatter::of(&self.client, &self.book, [own.pays.asset, own.receives.asset]).await?)
+    async fn naming(&self, swap_legs: &SwapLegs) -> anyhow::Result<NameFormatter> {
+        Ok(
+            NameFormatter::for_assets(&self.client, &self.book, [swap_legs.pays.asset, swap_legs.receives.asset])
+                .await?,
+        )
     }
 
-    async fn describe(&self, own: &SwapLegs) -> anyhow::Result<String> {
-        let naming = self.naming(own).await?;
-        let [pays, receives] = [own.pays, own.receives]
-            .map(|leg| format!("{} {}", naming.number(&leg.asset, &leg.quantity), naming.asset(&leg.asset)));
-        Ok(format!("this party pays {pays} to {} and receives {receives}", naming.party(&own.pays.receiver)))
+    async fn describe(&self, swap_legs: &SwapLegs) -> anyhow::Result<String> {
+        let naming = self.naming(swap_legs).await?;
+        let [pays, receives] = [swap_legs.pays, swap_legs.receives].map(|leg| {
+            format!("{} {}", naming.format_quantity(&leg.asset, &leg.quantity), naming.format_asset(&leg.asset))
+        });
+        Ok(format!(
+            "this party pays {pays} to {} and receives {receives}",
+            naming.format_party(&swap_legs.pays.receiver)
+        ))
     }
 
     /// Prints the amounts that this party pays and receives. Prints nothing with `--json`, where the result includes
     /// the terms.
-    async fn show(&self, offer: &SwapOffer, own: &SwapLegs) -> anyhow::Result<()> {
+    async fn print_offer(&self, offer: &SwapOffer, swap_legs: &SwapLegs) -> anyhow::Result<()> {
         if !self.json {
-            println!("terms {}\n    {}", offer.terms().id(), self.describe(own).await?);
-            let naming = NameFormatter::of(&self.client, &self.book, []).await?;
+            println!("terms {}\n    {}", offer.terms().id(), self.describe(swap_legs).await?);
+            let naming = NameFormatter::for_assets(&self.client, &self.book, []).await?;
             offer
                 .references()
                 .iter()
-                .for_each(|reference| println!("    {}", naming.reference(&offer.party(), reference)));
-            println!("    valid until {}", history::time(offer.valid_until()));
+                .for_each(|reference| println!("    {}", naming.format_reference(&offer.party(), reference)));
+            println!("    valid until {}", history::format_log_time(offer.valid_until()));
         }
         Ok(())
     }
 
     /// Reports that an offer or acceptance file was written, and prints the next step.
-    fn print_written(&self, word: &str, offer: &SwapOffer, file: &Path, acceptance: Option<&SwapAcceptance>) {
-        let (file, valid_until) = (file.display().to_string(), history::time(offer.valid_until()));
+    fn report_written_file(
+        &self,
+        outcome_name: &str,
+        offer: &SwapOffer,
+        file: &Path,
+        acceptance: Option<&SwapAcceptance>,
+    ) {
+        let (file, valid_until) = (file.display().to_string(), history::format_log_time(offer.valid_until()));
         if self.json {
-            let mut reported = json!({ "outcome": word, "file": file, "terms": json::terms(offer.terms()), "valid_until": valid_until });
+            let mut report = json!({ "outcome": outcome_name, "file": file, "terms": json::terms(offer.terms()), "valid_until": valid_until });
             if let Some(acceptance) = acceptance {
-                reported["transaction"] = acceptance.transaction().to_string().into();
+                report["transaction"] = acceptance.transaction().to_string().into();
             }
-            if let Some(warning) = self.warning.get() {
-                reported["warnings"] = json!([warning]);
+            if let Some(warning) = self.reference_warning.get() {
+                report["warnings"] = json!([warning]);
             }
-            println!("{reported}");
+            println!("{report}");
         } else if acceptance.is_some() {
             println!(
-                "{word}: send {file} back to the other party, who can settle it with `seriatim wallet submit` \
+                "{outcome_name}: send {file} back to the other party, who can settle it with `seriatim wallet submit` \
                  until {valid_until}"
             );
-            println!("to check whether the swap has settled, run `seriatim wallet outcome {}`", shell::path(&file));
+            println!(
+                "to check whether the swap has settled, run `seriatim wallet outcome {}`",
+                shell::quote_path(&file)
+            );
         } else {
-            println!("{word}: send {file} to the other party, who accepts it with `seriatim wallet countersign`");
+            println!(
+                "{outcome_name}: send {file} to the other party, who accepts it with `seriatim wallet countersign`"
+            );
             println!(
                 "no funds are locked: if this party spends this asset before submitting the swap, it may have to \
                  renew the offer"
@@ -422,20 +459,20 @@ fn earlier_acceptance(file: &Path, offer: &SwapOffer) -> anyhow::Result<Option<A
     };
     let refusal =
         || format!("{} already exists and is not an acceptance of this offer: choose another file", file.display());
-    is_taken(file).then(|| AcceptedOffer::read(file).ok().filter(is_replaced).with_context(refusal)).transpose()
+    would_overwrite(file).then(|| AcceptedOffer::read(file).ok().filter(is_replaced).with_context(refusal)).transpose()
 }
 
 /// Returns the reference of the existing file, which a rewrite must preserve even if `--reference` is omitted. Without
 /// the reference, the same trade could settle a second time by another method.
-fn keep_reference(
-    given: ReferenceOption,
+fn preserve_reference(
+    requested: ReferenceOption,
     earlier: Option<&SettlementReference>,
     file: &Path,
 ) -> anyhow::Result<ReferenceOption> {
-    if given.reference.is_some_and(|given| !given.all().any(|form| Some(form) == earlier)) {
-        let has = if earlier.is_some() { "under another reference" } else { "without a reference" };
+    if requested.reference.is_some_and(|requested| !requested.all().any(|form| Some(form) == earlier)) {
+        let existing = if earlier.is_some() { "under another reference" } else { "without a reference" };
         bail!(
-            "{} already contains this swap {has}, and it may still settle. To renew it, omit --reference. Use \
+            "{} already contains this swap {existing}, and it may still settle. To renew it, omit --reference. Use \
              another file only if you intend a second swap",
             file.display()
         );
@@ -445,15 +482,15 @@ fn keep_reference(
 
 fn validity_ms(expires_in: Option<Duration>, context: &Context) -> anyhow::Result<u64> {
     // Use half of the ledger's maximum, which leaves the other half for clock skew.
-    let longest = context.limits.validity_ms_max / 2;
+    let validity_max = context.limits.validity_ms_max / 2;
     match expires_in.map(millis) {
-        None => Ok(DEFAULT_OFFER_VALIDITY_MS.min(longest)),
+        None => Ok(DEFAULT_OFFER_VALIDITY_MS.min(validity_max)),
         Some(0) => bail!("--expires-in 0: the offer would expire at once and could never settle"),
-        Some(wanted) if wanted <= longest => Ok(wanted),
+        Some(requested_ms) if requested_ms <= validity_max => Ok(requested_ms),
         Some(_) => {
-            let longest = humantime::format_duration(Duration::from_millis(longest));
+            let validity_max = humantime::format_duration(Duration::from_millis(validity_max));
             bail!(
-                "--expires-in: on this ledger, an offer can be valid for {longest} at most. For a longer period, use `propose`"
+                "--expires-in: on this ledger, an offer can be valid for {validity_max} at most. For a longer period, use `propose`"
             )
         }
     }

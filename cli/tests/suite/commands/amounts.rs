@@ -6,36 +6,40 @@ use std::process::{Command, Stdio};
 use client::{Account, Consistency, Key, UndescribedUse};
 use ledger::Quantity;
 
-use super::basics::{errors, run, seriatim, text};
+use super::basics::{run, seriatim, stderr_text, stdout_text};
 use super::getting_started::Wallets;
 use super::support::{TestCluster, eventually};
 
 /// Runs a command line in a pseudo-terminal and types `input`. Returns whether the command succeeded, and its output.
-async fn at_a_terminal(line: String, typed: &'static str) -> (bool, String) {
+async fn run_in_terminal(line: String, input: &'static str) -> (bool, String) {
     let run = move || {
         let mut script = Command::new("script");
         script.args(["--quiet", "--return", "--command", &line, "/dev/null"]).env("SHELL", "/bin/sh");
-        let mut running = script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-        let mut keyboard = running.stdin.take().unwrap();
-        keyboard.write_all(typed.as_bytes()).unwrap();
-        let done = running.wait_with_output().unwrap();
-        (done.status.success(), text(&done))
+        let mut child = script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        let mut stdin = child.stdin.take().unwrap();
+        stdin.write_all(input.as_bytes()).unwrap();
+        let output = child.wait_with_output().unwrap();
+        (output.status.success(), stdout_text(&output))
     };
     tokio::task::spawn_blocking(run).await.unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs script"]
-async fn the_wallet_asks_at_a_terminal_before_it_counts_minor_units() {
+async fn the_wallet_prompts_in_a_terminal_before_reading_an_amount_as_minor_units() {
     let cluster = TestCluster::start(1).await;
-    let wallets = Wallets::at(cluster.address(1));
+    let wallets = Wallets::for_endpoint(cluster.address(1));
     wallets.run_ok("alice", &["keygen"]).await;
     let bob = wallets.run_ok("bob", &["keygen"]).await;
     wallets.run_ok("alice", &["describe", "USD", "dollar", "--decimals", "2"]).await;
-    let scripted = wallets.any("alice", &["issue", "USD", "100000"]).await;
-    assert!(scripted.status.success() && errors(&scripted).contains("1000.00 USD"), "{}", errors(&scripted));
-    let (program, key, node) = (env!("CARGO_BIN_EXE_seriatim"), wallets.key("alice"), cluster.address(1));
-    for (command, typed, is_asked, happens) in [
+    let scripted = wallets.run_command("alice", &["issue", "USD", "100000"]).await;
+    assert!(
+        scripted.status.success() && stderr_text(&scripted).contains("1000.00 USD"),
+        "{}",
+        stderr_text(&scripted)
+    );
+    let (binary, key, node) = (env!("CARGO_BIN_EXE_seriatim"), wallets.key_path("alice"), cluster.address(1));
+    for (command, input, expects_prompt, expects_success) in [
         ("issue USD 1000", "n\n", true, false),
         ("redeem USD 1000", "\n", true, false),
         ("transfer BOB 1000 USD", "\u{4}", true, false),
@@ -47,12 +51,12 @@ async fn the_wallet_asks_at_a_terminal_before_it_counts_minor_units() {
         ("transfer BOB 10.00 USD", "", false, true),
         ("issue UNDESCRIBED 1000", "", false, true),
     ] {
-        let line = format!("'{program}' wallet --key '{key}' --endpoint {node} {}", command.replace("BOB", &bob));
-        let (succeeded, shown) = at_a_terminal(line, typed).await;
+        let line = format!("'{binary}' wallet --key '{key}' --endpoint {node} {}", command.replace("BOB", &bob));
+        let (succeeded, screen) = run_in_terminal(line, input).await;
         assert_eq!(
-            (shown.contains("Continue with 10.00 USD? [y/N]"), succeeded),
-            (is_asked, happens),
-            "{command}: {shown}"
+            (screen.contains("Continue with 10.00 USD? [y/N]"), succeeded),
+            (expects_prompt, expects_success),
+            "{command}: {screen}"
         );
     }
     assert!(wallets.run_ok("bob", &["balance"]).await.contains("40.00"));
@@ -60,15 +64,16 @@ async fn the_wallet_asks_at_a_terminal_before_it_counts_minor_units() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_wallet_warns_with_both_readings_unless_an_amount_is_explicit() {
+async fn the_wallet_warns_with_both_interpretations_of_an_ambiguous_amount() {
     let cluster = TestCluster::start(1).await;
-    let wallets = Wallets::at(cluster.address(1));
+    let wallets = Wallets::for_endpoint(cluster.address(1));
     let alice = wallets.run_ok("alice", &["keygen"]).await;
     let bob = wallets.run_ok("bob", &["keygen"]).await;
     wallets.run_ok("alice", &["describe", "USD", "dollar", "--decimals", "2"]).await;
     wallets.run_ok("alice", &["describe", "SHARE", "share", "--decimals", "0"]).await;
     wallets.run_ok("bob", &["issue", "BOND", "50"]).await;
-    let (offer, accepted, request) = (wallets.key("offer"), wallets.key("accepted"), wallets.key("request"));
+    let (offer, accepted, request) =
+        (wallets.key_path("offer"), wallets.key_path("accepted"), wallets.key_path("request"));
     for (party, command, warns) in [
         ("alice", "issue USD 1000.00".to_owned(), false),
         ("alice", "issue SHARE 1000".to_owned(), false),
@@ -84,22 +89,26 @@ async fn the_wallet_warns_with_both_readings_unless_an_amount_is_explicit() {
         ("alice", format!("submit {accepted} --expect {bob} 1000 USD 1 BOND@{bob}"), true),
         ("alice", format!("propose {bob} 1000 USD 1 BOND@{bob}"), true),
     ] {
-        let done = wallets.any(party, &command.split(' ').chain(["--json"]).collect::<Vec<_>>()).await;
-        let said = errors(&done);
-        assert!(done.status.success(), "{command}: {said}");
+        let output = wallets.run_command(party, &command.split(' ').chain(["--json"]).collect::<Vec<_>>()).await;
+        let stderr = stderr_text(&output);
+        assert!(output.status.success(), "{command}: {stderr}");
         let warning = "warning: 1000 USD is read as minor units, which is 10.00 USD. At a desk, the same number means 1000.00 USD";
         assert_eq!(
-            (said.matches(warning).count(), said.contains("minor")),
+            (stderr.matches(warning).count(), stderr.contains("minor")),
             (usize::from(warns), warns),
-            "{command}: {said}"
+            "{command}: {stderr}"
         );
-        assert!(serde_json::from_str::<serde_json::Value>(&text(&done)).is_ok(), "{command}: {}", text(&done));
+        assert!(
+            serde_json::from_str::<serde_json::Value>(&stdout_text(&output)).is_ok(),
+            "{command}: {}",
+            stdout_text(&output)
+        );
     }
     assert!(wallets.run_ok("bob", &["balance"]).await.contains("40.00"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_running_client_follows_the_period_of_history_and_learns_how_assets_were_used() {
+async fn a_running_client_tracks_history_retention_changes_and_undescribed_asset_use() {
     let cluster = TestCluster::start(1).await;
     let (client, node) = (cluster.client(), cluster.address(1).to_string());
     let bank = Account::open(&client, Key::from_seed([7; 32])).await.unwrap();
@@ -119,7 +128,7 @@ async fn a_running_client_follows_the_period_of_history_and_learns_how_assets_we
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn endpoints_are_read_as_files_of_variables_leave_them() {
+async fn endpoint_lists_tolerate_quotes_byte_order_marks_and_empty_items() {
     let cluster = TestCluster::start(1).await;
     let node = cluster.address(1).to_string();
     for (name, value) in [
@@ -129,10 +138,14 @@ async fn endpoints_are_read_as_files_of_variables_leave_them() {
     ] {
         let mut command = seriatim(&["admin", "status"]);
         command.env(name, &value);
-        let done = tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap();
-        assert!(done.status.success() && text(&done).contains(&node), "{value:?}: {}", errors(&done));
+        let output = tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap();
+        assert!(
+            output.status.success() && stdout_text(&output).contains(&node),
+            "{value:?}: {}",
+            stderr_text(&output)
+        );
     }
     assert!(run(&["admin", "status", "--endpoint", &format!(",{node},\r")]).await.status.success());
     let refused = run(&["admin", "status", "--endpoint", ","]).await;
-    assert!(errors(&refused).contains("an address is missing"), "{}", errors(&refused));
+    assert!(stderr_text(&refused).contains("an address is missing"), "{}", stderr_text(&refused));
 }

@@ -14,11 +14,11 @@ pub(crate) fn seriatim(arguments: &[&str]) -> Command {
     command
 }
 
-pub(crate) fn text(output: &Output) -> String {
+pub(crate) fn stdout_text(output: &Output) -> String {
     String::from_utf8(output.stdout.clone()).unwrap()
 }
 
-pub(crate) fn errors(output: &Output) -> String {
+pub(crate) fn stderr_text(output: &Output) -> String {
     String::from_utf8(output.stderr.clone()).unwrap()
 }
 
@@ -28,12 +28,12 @@ pub(crate) async fn run(arguments: &[&str]) -> Output {
 }
 
 #[test]
-fn pages_that_the_command_line_makes_are_up_to_date() {
-    for (what, page) in [("--all", "errors.md"), ("--settings", "configuration.md"), ("--limits", "limits.md")] {
-        let made = text(&seriatim(&["explain", what, "--markdown"]).output().unwrap());
+fn generated_reference_pages_are_up_to_date() {
+    for (flag, page) in [("--all", "errors.md"), ("--settings", "configuration.md"), ("--limits", "limits.md")] {
+        let generated = stdout_text(&seriatim(&["explain", flag, "--markdown"]).output().unwrap());
         let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference").join(page);
-        let kept = std::fs::read_to_string(path).unwrap_or_default();
-        assert_eq!(made, kept, "run: seriatim explain {what} --markdown > docs/reference/{page}");
+        let checked_in = std::fs::read_to_string(path).unwrap_or_default();
+        assert_eq!(generated, checked_in, "run: seriatim explain {flag} --markdown > docs/reference/{page}");
     }
 }
 
@@ -48,9 +48,9 @@ fn every_role_has_its_settings_listed() {
 #[test]
 fn errors_are_explained_by_number_or_name() {
     let by_number = seriatim(&["explain", "206"]).output().unwrap();
-    assert_eq!(text(&by_number), text(&seriatim(&["explain", "inputspent"]).output().unwrap()));
+    assert_eq!(stdout_text(&by_number), stdout_text(&seriatim(&["explain", "inputspent"]).output().unwrap()));
     let wrong = seriatim(&["explain", "9999"]).output().unwrap();
-    assert!(!wrong.status.success() && errors(&wrong).contains("explain --all"));
+    assert!(!wrong.status.success() && stderr_text(&wrong).contains("explain --all"));
 }
 
 #[test]
@@ -78,7 +78,7 @@ fn a_flag_overrides_the_environment_which_overrides_the_file() {
         if let Some(environment) = environment {
             command.env("SERIATIM_CLUSTER", environment);
         }
-        let printed: toml::Table = text(&command.output().unwrap()).parse().unwrap();
+        let printed: toml::Table = stdout_text(&command.output().unwrap()).parse().unwrap();
         assert_eq!(printed.get("cluster").and_then(|cluster| cluster.as_str()), expected);
         assert_eq!(printed.contains_key("id"), with_file);
     }
@@ -87,15 +87,15 @@ fn a_flag_overrides_the_environment_which_overrides_the_file() {
 #[test]
 fn contradictory_settings_are_refused_with_advice() {
     let refused = seriatim(&["node", "--id", "4", "--members", "1=a:1,2=b:2"]).output().unwrap();
-    assert!(!refused.status.success() && errors(&refused).contains("does not list this node"));
+    assert!(!refused.status.success() && stderr_text(&refused).contains("does not list this node"));
     let refused = seriatim(&["validator", "--listen", "0.0.0.0:0"]).output().unwrap();
-    assert!(!refused.status.success() && errors(&refused).contains("--advertise"));
+    assert!(!refused.status.success() && stderr_text(&refused).contains("--advertise"));
 }
 
 #[test]
-fn completions_are_made_for_every_shell() {
+fn completions_are_generated_for_every_shell() {
     for shell in ["bash", "zsh", "fish"] {
-        assert!(text(&seriatim(&["completions", shell]).output().unwrap()).contains("seriatim"));
+        assert!(stdout_text(&seriatim(&["completions", shell]).output().unwrap()).contains("seriatim"));
     }
 }
 
@@ -103,56 +103,59 @@ fn completions_are_made_for_every_shell() {
 async fn operators_see_the_cluster_and_change_it() {
     let cluster = TestCluster::start(3).await;
     let endpoint = cluster.address(cluster.follower().await);
-    let at = ["--endpoint", "127.0.0.1:1", "--endpoint", endpoint.as_str()];
+    let endpoint_flags = ["--endpoint", "127.0.0.1:1", "--endpoint", endpoint.as_str()];
     // a node is ready before there is an incarnation, and then again after it has registered its start
     eventually(|| async {
-        let shown = text(&run(&[&["admin", "status"][..], &at].concat()).await);
+        let shown = stdout_text(&run(&[&["admin", "status"][..], &endpoint_flags].concat()).await);
         let ready = shown.lines().filter(|line| line.contains("ready")).count();
         (ready == 3 && shown.contains("in force from batch")).then_some(())
     })
     .await;
-    let seen = run(&[&["admin", "members", "--json"][..], &at].concat()).await;
-    let members: Value = serde_json::from_str(&text(&seen)).unwrap();
+    let members_output = run(&[&["admin", "members", "--json"][..], &endpoint_flags].concat()).await;
+    let members: Value = serde_json::from_str(&stdout_text(&members_output)).unwrap();
     assert_eq!(members["members"].as_array().unwrap().len(), 3);
     let validator = key(7).party().to_string();
-    let added = run(&[&["admin", "add-validator", &validator][..], &at].concat()).await;
-    assert_eq!(text(&added), "1 added\n");
-    let refused = run(&[&["admin", "require-certificates", "50", "--json"][..], &at].concat()).await;
-    let problem: Value = serde_json::from_str(&text(&refused)).unwrap();
-    assert!(!refused.status.success() && problem["code"] == 310 && errors(&refused).contains("What to do:"));
+    let added = run(&[&["admin", "add-validator", &validator][..], &endpoint_flags].concat()).await;
+    assert_eq!(stdout_text(&added), "1 added\n");
+    let refused = run(&[&["admin", "require-certificates", "50", "--json"][..], &endpoint_flags].concat()).await;
+    let problem: Value = serde_json::from_str(&stdout_text(&refused)).unwrap();
+    assert!(!refused.status.success() && problem["code"] == 310 && stderr_text(&refused).contains("What to do:"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_node_reports_its_health_and_joins_in_one_step() {
     let mut cluster = TestCluster::start(3).await;
     cluster.spawn_node(4).await;
-    let http = cluster.http(4).trim_start_matches("http://").to_owned();
-    let reported = |probe: &'static str, http: String| async move {
-        let asked = run(&["health", probe, "--http", &http]).await;
-        (asked.status.code(), text(&asked).trim().to_owned())
+    let http = cluster.http_url(4).trim_start_matches("http://").to_owned();
+    let probe_health = |probe: &'static str, http: String| async move {
+        let output = run(&["health", probe, "--http", &http]).await;
+        (output.status.code(), stdout_text(&output).trim().to_owned())
     };
     for (probe, code) in [("live", 0), ("startup", 0), ("ready", 1)] {
-        assert_eq!(reported(probe, http.clone()).await, (Some(code), "not initialized".to_owned()), "{probe}");
+        assert_eq!(probe_health(probe, http.clone()).await, (Some(code), "not initialized".to_owned()), "{probe}");
     }
     let (endpoint, address) = (cluster.address(1), cluster.address(4));
     let join = ["admin", "join", "4", address.as_str(), "--endpoint", endpoint.as_str()];
     for _again in 0..2 {
         let joined = run(&join).await;
-        assert_eq!(text(&joined), "node 4 votes\n", "{}", errors(&joined));
+        assert_eq!(stdout_text(&joined), "node 4 votes\n", "{}", stderr_text(&joined));
     }
-    eventually(|| async { (reported("ready", http.clone()).await == (Some(0), "ready".to_owned())).then_some(()) })
+    eventually(|| async { (probe_health("ready", http.clone()).await == (Some(0), "ready".to_owned())).then_some(()) })
         .await;
-    let silent = run(&["health", "--http", "127.0.0.1:1"]).await;
-    assert!(silent.status.code() == Some(1) && errors(&silent).contains("no HTTP server responds at 127.0.0.1:1"));
+    let unreachable = run(&["health", "--http", "127.0.0.1:1"]).await;
+    assert!(
+        unreachable.status.code() == Some(1)
+            && stderr_text(&unreachable).contains("no HTTP server responds at 127.0.0.1:1")
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_key_file_is_created_once_and_admits_its_process() {
+async fn a_key_file_is_created_once_and_can_register_a_validator_or_prover() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("keys/validator.key");
     let file = file.to_str().unwrap();
-    let made = text(&run(&["key", file]).await);
-    assert_eq!((made.len(), made == text(&run(&["key", file]).await)), (65, true));
+    let generated = stdout_text(&run(&["key", file]).await);
+    assert_eq!((generated.len(), generated == stdout_text(&run(&["key", file]).await)), (65, true));
 
     let cluster = TestCluster::start(1).await;
     let endpoint = cluster.address(1);
@@ -160,13 +163,13 @@ async fn a_key_file_is_created_once_and_admits_its_process() {
         [("add-validator", "1 added\n"), ("add-validator", "nothing to change\n"), ("add-prover", "1 added\n")]
     {
         let admitted = run(&["admin", set, "--key-file", file, "--endpoint", endpoint.as_str()]).await;
-        assert_eq!(text(&admitted), expected, "{}", errors(&admitted));
+        assert_eq!(stdout_text(&admitted), expected, "{}", stderr_text(&admitted));
     }
     let configured = cluster.node(1).replica().state().configuration();
-    let party = made.trim().parse().unwrap();
+    let party = generated.trim().parse().unwrap();
     assert!(configured.validators.keys.contains(&party) && configured.provers.keys.contains(&party));
     let missing = run(&["admin", "add-validator", "--key-file", "/nowhere", "--endpoint", endpoint.as_str()]).await;
-    assert!(!missing.status.success() && errors(&missing).contains("/nowhere"));
+    assert!(!missing.status.success() && stderr_text(&missing).contains("/nowhere"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -198,13 +201,13 @@ async fn a_receipt_is_verified_offline_in_every_form() {
         let verify = ["verify", "receipt", file, "--cluster", CLUSTER, "--node-key", &keys.join(","), "--require", "3"];
         let proved = run(&verify).await;
         assert!(
-            proved.status.success() && text(&proved).contains(&transaction.id().to_string()),
+            proved.status.success() && stdout_text(&proved).contains(&transaction.id().to_string()),
             "{}",
-            errors(&proved)
+            stderr_text(&proved)
         );
         let other = ["verify", "receipt", file, "--cluster", "another", "--node-key", &keys[0], "--json"];
         let refused = run(&other).await;
-        let verdict: Value = serde_json::from_str(&text(&refused)).unwrap();
+        let verdict: Value = serde_json::from_str(&stdout_text(&refused)).unwrap();
         assert!(!refused.status.success() && verdict["valid"] == false);
     }
 }
@@ -217,9 +220,9 @@ async fn alice_and_bob_swap_from_the_command_line() {
     let wallet = async |name: &str, command: &[&str]| {
         let file = directory.path().join(name);
         let begin = ["wallet", "--key", file.to_str().unwrap(), "--endpoint", endpoint.as_str()];
-        let done = run(&[&begin[..], command].concat()).await;
-        assert!(done.status.success(), "{command:?}: {}", errors(&done));
-        text(&done).trim().to_owned()
+        let output = run(&[&begin[..], command].concat()).await;
+        assert!(output.status.success(), "{command:?}: {}", stderr_text(&output));
+        stdout_text(&output).trim().to_owned()
     };
     let (alice, bob) = (wallet("alice", &["keygen"]).await, wallet("bob", &["keygen"]).await);
     assert_eq!(wallet("alice", &["address"]).await, alice);
@@ -254,28 +257,28 @@ async fn alice_and_bob_swap_from_the_command_line() {
 /// Covers containers, in which the command runs as process 1.
 #[test]
 #[ignore = "needs root"]
-fn a_command_that_is_process_1_ends_when_it_is_told_to() {
+fn a_command_running_as_process_1_exits_on_sigterm() {
     let mut unshare = Command::new("unshare");
     unshare.args(["--pid", "--fork", "--kill-child", env!("CARGO_BIN_EXE_seriatim")]);
     let waiting = unshare.args(["health", "ready", "--http", "127.0.0.1:1", "--within", "10min"]).spawn();
-    let mut outside = waiting.expect("this test needs unshare");
-    let listed = format!("/proc/{0}/task/{0}/children", outside.id());
+    let mut unshare_process = waiting.expect("this test needs unshare");
+    let listed = format!("/proc/{0}/task/{0}/children", unshare_process.id());
     let deadline = Instant::now() + Duration::from_secs(60);
-    let mut reported = false;
-    while outside.try_wait().unwrap().is_none() {
+    let mut was_signalled = false;
+    while unshare_process.try_wait().unwrap().is_none() {
         if let Ok(children) = std::fs::read_to_string(&listed)
             && let Some(child) = children.split_whitespace().next()
         {
             // A signal that arrives before the command installs its handler is lost, so keep sending it.
-            reported = Command::new("kill").args(["-TERM", child]).status().unwrap().success() || reported;
+            was_signalled = Command::new("kill").args(["-TERM", child]).status().unwrap().success() || was_signalled;
         }
         if Instant::now() > deadline {
-            outside.kill().unwrap();
+            unshare_process.kill().unwrap();
             panic!("the command did not exit");
         }
         std::thread::sleep(Duration::from_millis(50));
     }
-    assert!(reported, "this test needs the right to make a process namespace");
+    assert!(was_signalled, "this test needs the right to make a process namespace");
 }
 
 #[test]
@@ -285,12 +288,12 @@ fn a_process_that_may_use_only_one_core_starts_without_a_warning() {
     cores.set(rustix::thread::sched_getcpu());
     rustix::thread::sched_setaffinity(None, &cores).unwrap();
     let output = seriatim(&["explain", "206"]).output().unwrap();
-    assert_eq!((output.status.success(), errors(&output).as_str()), (true, ""));
+    assert_eq!((output.status.success(), stderr_text(&output).as_str()), (true, ""));
 }
 
 #[test]
 fn the_version_names_the_commit_the_protocol_and_the_build() {
-    let printed = text(&seriatim(&["--version"]).output().unwrap());
+    let printed = stdout_text(&seriatim(&["--version"]).output().unwrap());
     let start = format!("seriatim {} (commit ", env!("CARGO_PKG_VERSION"));
     let (commit, rest) = printed.strip_prefix(&start).and_then(|rest| rest.split_once(", ")).expect(&printed);
     assert_eq!(commit, env!("SERIATIM_COMMIT"));

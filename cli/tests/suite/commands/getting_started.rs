@@ -13,9 +13,9 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use test_cluster::clients::connect;
 
-use super::basics::{errors, run, seriatim, text};
+use super::basics::{run, seriatim, stderr_text, stdout_text};
 use super::secured::AnnouncedProcess;
-use super::support::{TestCluster, commit_something, eventually, in_time};
+use super::support::{TestCluster, commit_sample_transaction, eventually, with_timeout};
 
 /// Runs wallet commands with keys in a directory.
 pub(super) struct Wallets {
@@ -24,29 +24,29 @@ pub(super) struct Wallets {
 }
 
 impl Wallets {
-    pub(super) fn at(endpoint: impl ToString) -> Self {
+    pub(super) fn for_endpoint(endpoint: impl ToString) -> Self {
         Self { directory: tempfile::tempdir().unwrap(), endpoint: endpoint.to_string() }
     }
 
-    pub(super) fn key(&self, name: &str) -> String {
+    pub(super) fn key_path(&self, name: &str) -> String {
         self.directory.path().join(name).to_str().unwrap().to_owned()
     }
 
-    pub(super) async fn any(&self, name: &str, command: &[&str]) -> Output {
-        run(&[&["wallet", "--key", &self.key(name), "--endpoint", &self.endpoint][..], command].concat()).await
+    pub(super) async fn run_command(&self, name: &str, command: &[&str]) -> Output {
+        run(&[&["wallet", "--key", &self.key_path(name), "--endpoint", &self.endpoint][..], command].concat()).await
     }
 
     pub(super) async fn run_ok(&self, name: &str, command: &[&str]) -> String {
-        let done = self.any(name, command).await;
-        assert!(done.status.success(), "{command:?}: {}", errors(&done));
-        text(&done).trim().to_owned()
+        let output = self.run_command(name, command).await;
+        assert!(output.status.success(), "{command:?}: {}", stderr_text(&output));
+        stdout_text(&output).trim().to_owned()
     }
 
     /// Runs a command that must fail. Returns its error message.
     async fn run_failing(&self, name: &str, command: &[&str]) -> String {
-        let done = self.any(name, command).await;
-        assert!(!done.status.success(), "{command:?}: {}", text(&done));
-        errors(&done)
+        let output = self.run_command(name, command).await;
+        assert!(!output.status.success(), "{command:?}: {}", stdout_text(&output));
+        stderr_text(&output)
     }
 
     pub(super) async fn json(&self, name: &str, command: &[&str]) -> Value {
@@ -57,7 +57,7 @@ impl Wallets {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_script_proposes_and_accepts_after_history_was_pruned() {
     let cluster = TestCluster::start(1).await;
-    let wallets = Wallets::at(cluster.address(1));
+    let wallets = Wallets::for_endpoint(cluster.address(1));
     let endpoint = wallets.endpoint.as_str();
     assert!(run(&["admin", "keep-history", "10s", "--endpoint", endpoint]).await.status.success());
     let alice = wallets.run_ok("alice", &["keygen"]).await;
@@ -71,7 +71,7 @@ async fn a_script_proposes_and_accepts_after_history_was_pruned() {
     let terms = proposed["terms"]["id"].as_str().unwrap();
     let batch = cluster.node(1).replica().state().head().batch;
     eventually(|| async {
-        commit_something(&cluster.client()).await;
+        commit_sample_transaction(&cluster.client()).await;
         (cluster.node(1).replica().state().earliest_batch() > batch).then_some(())
     })
     .await;
@@ -80,12 +80,15 @@ async fn a_script_proposes_and_accepts_after_history_was_pruned() {
     for party in ["alice", "bob"] {
         assert_eq!(wallets.json(party, &["proposals"]).await, Value::Array(Vec::new()));
     }
-    let again = wallets.run_failing("bob", &["accept", terms]).await;
-    assert!(again.contains(&format!("{terms} are settled")) && again.contains("wallet transaction"), "{again}");
+    let repeat_error = wallets.run_failing("bob", &["accept", terms]).await;
+    assert!(
+        repeat_error.contains(&format!("{terms} are settled")) && repeat_error.contains("wallet transaction"),
+        "{repeat_error}"
+    );
 
-    let history = wallets.any("alice", &["history"]).await;
-    assert!(errors(&history).contains("history before batch "), "{}", errors(&history));
-    let shown = text(&history);
+    let history = wallets.run_command("alice", &["history"]).await;
+    assert!(stderr_text(&history).contains("history before batch "), "{}", stderr_text(&history));
+    let shown = stdout_text(&history);
     let bob = wallets.run_ok("bob", &["party"]).await;
     assert!(
         shown.contains(&format!("+5 BOND@{bob} from {bob}")) && shown.contains(&format!("-100 CASH@{alice} to {bob}")),
@@ -96,7 +99,7 @@ async fn a_script_proposes_and_accepts_after_history_was_pruned() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invalid_wallet_input_is_refused_with_its_cause() {
     let cluster = TestCluster::start(1).await;
-    let wallets = Wallets::at(cluster.address(1));
+    let wallets = Wallets::for_endpoint(cluster.address(1));
     let (alice, bob) = (wallets.run_ok("alice", &["keygen"]).await, wallets.run_ok("bob", &["keygen"]).await);
     wallets.run_ok("alice", &["issue", "CASH", "1000", "--to", &bob]).await;
     for (command, cause) in [
@@ -117,24 +120,25 @@ async fn invalid_wallet_input_is_refused_with_its_cause() {
         "{reported}"
     );
     assert!(reported.contains("What to do: Fund the party"), "{reported}");
-    let failed = wallets.any("bob", &["transfer", &alice, "1", "CASH", "--json"]).await;
-    let reported: Value = serde_json::from_str(&text(&failed)).unwrap();
+    let failed = wallets.run_command("bob", &["transfer", &alice, "1", "CASH", "--json"]).await;
+    let reported: Value = serde_json::from_str(&stdout_text(&failed)).unwrap();
     assert!(!failed.status.success() && reported["outcome"] == "failed", "{reported}");
     assert!(reported["detail"]["message"].as_str().unwrap().contains("this party has CASH@"), "{reported}");
     assert!(reported["detail"]["code"] == 400 && reported["detail"]["advice"].is_string(), "{reported}");
     // Errors that the wallet detects before sending anything also have the ledger's error codes.
     let cash = format!("CASH@{alice}");
     let with_oneself = ["propose", &bob, "1", &cash, "1", &cash, "--json"];
-    let reported: Value = serde_json::from_str(&text(&wallets.any("bob", &with_oneself).await)).unwrap();
+    let reported: Value = serde_json::from_str(&stdout_text(&wallets.run_command("bob", &with_oneself).await)).unwrap();
     assert!(reported["detail"]["code"] == 110 && reported["detail"]["advice"].is_string(), "{reported}");
 
-    let most = i128::MAX.to_string();
+    let largest_quantity = i128::MAX.to_string();
     for _ in 0..2 {
-        wallets.run_ok("bob", &["issue", "MUCH", &most]).await;
+        wallets.run_ok("bob", &["issue", "MUCH", &largest_quantity]).await;
     }
     let balance = wallets.json("bob", &["balance"]).await;
-    let much = balance.as_array().unwrap().iter().find(|row| row["asset"].as_str().unwrap().starts_with("MUCH@"));
-    assert_eq!(much.unwrap()["free"], "340282366920938463463374607431768211454");
+    let large_balance =
+        balance.as_array().unwrap().iter().find(|row| row["asset"].as_str().unwrap().starts_with("MUCH@"));
+    assert_eq!(large_balance.unwrap()["free"], "340282366920938463463374607431768211454");
 
     // a look-up needs no key, and `--json` may be anywhere in the command
     let issued = wallets.json("bob", &["issue", "MORE", "1"]).await;
@@ -143,30 +147,30 @@ async fn invalid_wallet_input_is_refused_with_its_cause() {
     let mut command = seriatim(&["--json", "wallet", "transaction", transaction]);
     command.env("SERIATIM_ENDPOINTS", endpoints).env("SERIATIM_KEY", "/nowhere");
     let found = tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap();
-    assert!(found.status.success() && text(&found).contains(transaction), "{}", errors(&found));
+    assert!(found.status.success() && stdout_text(&found).contains(transaction), "{}", stderr_text(&found));
 }
 
 #[tokio::test]
 async fn a_command_reports_an_endpoint_at_which_nothing_listens() {
-    let wallets = Wallets::at("127.0.0.1:1");
+    let wallets = Wallets::for_endpoint("127.0.0.1:1");
     wallets.run_ok("alice", &["keygen"]).await;
-    let reported = in_time(wallets.run_failing("alice", &["balance"])).await;
+    let reported = with_timeout(wallets.run_failing("alice", &["balance"])).await;
     assert!(
         reported.contains("127.0.0.1:1: connection refused") && reported.contains("What to do:"),
         "{reported}"
     );
     assert!(!reported.contains("ConnectError"), "{reported}");
-    let failed = wallets.any("alice", &["issue", "X", "1", "--json"]).await;
-    assert_eq!(serde_json::from_str::<Value>(&text(&failed)).unwrap()["detail"]["code"], 317);
+    let failed = wallets.run_command("alice", &["issue", "X", "1", "--json"]).await;
+    assert_eq!(serde_json::from_str::<Value>(&stdout_text(&failed)).unwrap()["detail"]["code"], 317);
 }
 
 #[test]
-fn a_command_ends_quietly_when_its_output_is_closed() {
+fn a_command_exits_quietly_when_its_output_is_closed() {
     for command in [&["explain", "--all", "--markdown"][..], &["explain", "--settings"], &["completions", "bash"]] {
         let mut child = seriatim(command).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         drop(child.stdout.take());
-        let ended = child.wait_with_output().unwrap();
-        assert!(ended.status.success() && ended.stderr.is_empty(), "{command:?}: {ended:?}");
+        let exit = child.wait_with_output().unwrap();
+        assert!(exit.status.success() && exit.stderr.is_empty(), "{command:?}: {exit:?}");
     }
 }
 
@@ -174,7 +178,7 @@ fn a_command_ends_quietly_when_its_output_is_closed() {
 fn windows_line_ends_in_settings_are_ignored() {
     let mut command = seriatim(&["node", "--print-config"]);
     command.envs([("SERIATIM_CLUSTER", "venue\r"), ("SERIATIM_ID", "3\r\n"), ("SERIATIM_MEMBERS", "3=a:1\r")]);
-    let printed: toml::Table = text(&command.output().unwrap()).parse().unwrap();
+    let printed: toml::Table = stdout_text(&command.output().unwrap()).parse().unwrap();
     assert_eq!((printed["cluster"].as_str(), printed["id"].as_integer()), (Some("venue"), Some(3)));
 }
 
@@ -183,29 +187,29 @@ async fn a_development_cluster_restarts_on_its_data_when_its_ports_are_taken() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().to_str().unwrap();
     let endpoints = |dev: &AnnouncedProcess| -> Vec<String> {
-        let listed = dev.printed["endpoints"].as_array().unwrap();
+        let listed = dev.announcement["endpoints"].as_array().unwrap();
         listed.iter().map(|endpoint| endpoint.as_str().unwrap().to_owned()).collect()
     };
-    let mut wallets = Wallets::at("127.0.0.1:1");
+    let mut wallets = Wallets::for_endpoint("127.0.0.1:1");
     wallets.run_ok("alice", &["keygen"]).await;
     // Binding the default ports later could break another test's cluster. Occupying the fourth default port makes this
     // cluster choose other ports.
-    let _usual = TcpListener::bind("127.0.0.1:7404");
-    let mut taken = Vec::new();
-    for (number, held) in [(0, "1"), (1, "2"), (2, "3")] {
+    let _default_port = TcpListener::bind("127.0.0.1:7404");
+    let mut occupied_ports = Vec::new();
+    for (number, expected_balance) in [(0, "1"), (1, "2"), (2, "3")] {
         let dev = AnnouncedProcess::dev(&["--nodes", "4", "--validators", "1", "--data-dir", data]).await;
         wallets.endpoint = endpoints(&dev).join(",");
         wallets.run_ok("alice", &["issue", "GOLD", "1"]).await;
         let balance = wallets.json("alice", &["balance"]).await;
-        assert_eq!(balance[0]["free"], held);
-        let places = endpoints(&dev);
+        assert_eq!(balance[0]["free"], expected_balance);
+        let addresses = endpoints(&dev);
         assert!(tokio::task::spawn_blocking(|| dev.interrupt()).await.unwrap());
         // the second time, other processes hold the ports of the first cluster
         if number == 0 {
-            taken.extend(places.iter().filter_map(|place| TcpListener::bind(place).ok()));
+            occupied_ports.extend(addresses.iter().filter_map(|address| TcpListener::bind(address).ok()));
         }
     }
-    assert!(!taken.is_empty());
+    assert!(!occupied_ports.is_empty());
 }
 
 async fn single_node_dev() -> AnnouncedProcess {
@@ -216,14 +220,14 @@ async fn single_node_dev() -> AnnouncedProcess {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_development_cluster_with_pruned_history_stops_successfully() {
     let dev = single_node_dev().await;
-    let endpoint = dev.printed["endpoints"][0].as_str().unwrap().to_owned();
+    let endpoint = dev.announcement["endpoints"][0].as_str().unwrap().to_owned();
     assert!(run(&["admin", "keep-history", "10s", "--endpoint", &endpoint]).await.status.success());
-    let wallets = Wallets::at(&endpoint);
+    let wallets = Wallets::for_endpoint(&endpoint);
     wallets.run_ok("alice", &["keygen"]).await;
     eventually(|| async {
         wallets.run_ok("alice", &["issue", "GOLD", "1"]).await;
         let status = run(&["admin", "status", "--json", "--endpoint", &endpoint]).await;
-        let status: Value = serde_json::from_str(&text(&status)).ok()?;
+        let status: Value = serde_json::from_str(&stdout_text(&status)).ok()?;
         (status["nodes"][0]["earliest_batch"].as_u64()? > 20).then_some(())
     })
     .await;
@@ -232,19 +236,19 @@ async fn a_development_cluster_with_pruned_history_stops_successfully() {
 
 /// A prover may have written its checkpoint after the last batch.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_last_verification_accepts_a_copy_that_no_batch_follows() {
+async fn the_final_verification_accepts_a_checkpoint_at_the_last_batch() {
     let dev = single_node_dev().await;
-    let endpoint = dev.printed["endpoints"][0].as_str().unwrap().to_owned();
-    let wallets = Wallets::at(&endpoint);
+    let endpoint = dev.announcement["endpoints"][0].as_str().unwrap().to_owned();
+    let wallets = Wallets::for_endpoint(&endpoint);
     wallets.run_ok("alice", &["keygen"]).await;
     wallets.run_ok("alice", &["issue", "GOLD", "1"]).await;
     let client = connect([endpoint]);
-    let provers: Vec<Party> = vec![dev.printed["prover_keys"][0].as_str().unwrap().parse().unwrap()];
+    let provers: Vec<Party> = vec![dev.announcement["prover_keys"][0].as_str().unwrap().parse().unwrap()];
     let nodes = TrustedNodes::named_by(&client.fetch_cluster().await.unwrap(), 1);
     let options = AuditOptions { nodes, provers: provers.clone(), required: 1, first_batch: 1, last_batch: None };
-    let (_, copy) = client.audit(&options, None, |_, _| {}).await.unwrap();
+    let (_, checkpoint) = client.audit(&options, None, |_, _| {}).await.unwrap();
     let mut report = Report::default();
-    audit_proofs(&client, &provers, Some(copy), &AttestationTimes::default(), |_, _| {}, &mut report).await;
+    audit_proofs(&client, &provers, Some(checkpoint), &AttestationTimes::default(), |_, _| {}, &mut report).await;
     assert_eq!(report.problems, [""; 0]);
     assert_eq!(report.proofs.unwrap().attested_transactions, 0);
     assert!(tokio::task::spawn_blocking(|| dev.interrupt()).await.unwrap());
@@ -253,22 +257,22 @@ async fn the_last_verification_accepts_a_copy_that_no_batch_follows() {
 /// Stops each command during startup, as soon as its cluster has a directory.
 #[test]
 fn a_temporary_cluster_leaves_nothing_behind_however_it_is_stopped() {
-    let is_empty = |place: &Path| std::fs::read_dir(place).unwrap().next().is_none();
+    let is_empty = |directory: &Path| std::fs::read_dir(directory).unwrap().next().is_none();
     for (command, signal) in
         [(&["dev"][..], Signal::TERM), (&["demo"], Signal::INT), (&["bench", "load"], Signal::TERM)]
     {
-        let place = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let mut started = seriatim(command);
-        let started = started.env("TMPDIR", place.path()).stdout(Stdio::null()).stderr(Stdio::null());
+        let started = started.env("TMPDIR", directory.path()).stdout(Stdio::null()).stderr(Stdio::null());
         let mut started = started.spawn().unwrap();
         let deadline = Instant::now() + Duration::from_secs(60);
-        while is_empty(place.path()) {
+        while is_empty(directory.path()) {
             assert!(Instant::now() < deadline, "{command:?} does not start");
             std::thread::sleep(Duration::from_millis(20));
         }
         kill_process(Pid::from_child(&started), signal).unwrap();
-        let ended = started.wait().unwrap();
-        assert!(is_empty(place.path()) && ended.code() == Some(130), "{command:?}: {ended}");
+        let exit = started.wait().unwrap();
+        assert!(is_empty(directory.path()) && exit.code() == Some(130), "{command:?}: {exit}");
     }
 }
 
@@ -276,7 +280,7 @@ fn a_temporary_cluster_leaves_nothing_behind_however_it_is_stopped() {
 fn messages_name_each_cause_once_and_say_what_to_do() {
     let printed = |arguments: &[&str]| {
         let output = seriatim(arguments).output().unwrap();
-        text(&output) + &errors(&output)
+        stdout_text(&output) + &stderr_text(&output)
     };
     assert_eq!(printed(&["wallet", "--key", "no-such.key", "party"]).matches("os error").count(), 1);
     let unreachable = printed(&["admin", "status", "--endpoint", "127.0.0.1:1,127.0.0.1:2"]);
@@ -298,29 +302,29 @@ fn a_panic_in_a_tool_says_what_happened() {
     let mut this_test = std::process::Command::new(std::env::current_exe().unwrap());
     // Any core dump is written to this directory.
     let directory = tempfile::tempdir().unwrap();
-    let ended = this_test
+    let exit = this_test
         .args(["a_panic_in_a_tool", "--nocapture"])
         .env(PANIC_VARIABLE, "1")
         .current_dir(&directory)
         .output()
         .unwrap();
-    assert!(ended.status.code().is_none() && errors(&ended).contains("the cause\nThis is a bug"), "{ended:?}");
+    assert!(exit.status.code().is_none() && stderr_text(&exit).contains("the cause\nThis is a bug"), "{exit:?}");
 }
 
 #[tokio::test]
-async fn a_demo_that_kept_its_cluster_ends_with_its_verdict() {
+async fn a_demo_left_running_exits_successfully_on_interrupt() {
     let log = tempfile::NamedTempFile::new().unwrap();
     let mut command = seriatim(&["demo", "--keep", "--seconds", "6", "--pairs", "2", "--provers", "0"]);
     let mut demo = seams::process::ChildProcess::logged(&mut command, log.path()).unwrap();
     eventually(|| async { std::fs::read_to_string(&log).unwrap().find("gRPC") }).await;
     demo.signal(Signal::INT);
-    assert!(in_time(demo.exited()).await.success());
+    assert!(with_timeout(demo.exited()).await.success());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wallet_takes_and_shows_names_decimals_and_references() {
+async fn a_wallet_accepts_and_shows_names_decimals_and_references() {
     let cluster = TestCluster::start(1).await;
-    let wallets = Wallets::at(cluster.address(1));
+    let wallets = Wallets::for_endpoint(cluster.address(1));
     for name in ["alice", "bob"] {
         let address = wallets.run_ok(name, &["keygen", "--address"]).await;
         wallets.run_ok(name, &["name", name, &address]).await;
@@ -346,23 +350,23 @@ async fn a_wallet_takes_and_shows_names_decimals_and_references() {
     assert!(history.contains("+1000.50 USD from alice") && history.contains("\"B-1\" of bob"), "{history}");
     assert_eq!(wallets.json("bob", &["find", "T-1", "--of", "alice"]).await["status"], "settled");
 
-    let file = wallets.key("receipt");
+    let file = wallets.key_path("receipt");
     wallets
         .run_ok("bob", &["receipt", settled["transaction"].as_str().unwrap(), "--with-transaction", "-o", &file])
         .await;
     let node = cluster.node_keys()[0].to_string();
     let verify =
         async || run(&["verify", "receipt", &file, "--cluster", super::support::CLUSTER, "--node-key", &node]).await;
-    assert!(text(&verify().await).contains("reference \"B-1\""));
+    assert!(stdout_text(&verify().await).contains("reference \"B-1\""));
     let forged = std::fs::read_to_string(&file).unwrap().replace(&hex::encode("\x03B-1"), &hex::encode("\x03B-2"));
     std::fs::write(&file, forged).unwrap();
-    assert!(errors(&verify().await).contains("does not match the proved transaction id"));
+    assert!(stderr_text(&verify().await).contains("does not match the proved transaction id"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wallet_takes_what_looks_the_same_for_the_same() {
+async fn a_wallet_treats_lookalike_names_and_references_as_equal() {
     let cluster = TestCluster::start(1).await;
-    let wallets = Wallets::at(cluster.address(1));
+    let wallets = Wallets::for_endpoint(cluster.address(1));
     let bank = wallets.run_ok("Société Générale.key", &["keygen", "--address"]).await;
     wallets.run_ok("alice", &["keygen"]).await;
     assert!(wallets.run_failing("alice", &["keygen"]).await.contains("never replaced"));
@@ -373,7 +377,7 @@ async fn a_wallet_takes_what_looks_the_same_for_the_same() {
     assert!(wallets.run_failing("alice", &issue("INV-\u{202e}3")).await.contains("U+202E"));
 
     // Store references without normalising them, as the SDK and earlier releases do.
-    let key = client::Key::load(Path::new(&wallets.key("alice"))).unwrap();
+    let key = client::Key::load(Path::new(&wallets.key_path("alice"))).unwrap();
     let account = client::Account::open(&cluster.client(), key).await.unwrap();
     for (stored, shown) in [("INV-\u{202e}4", "INV-<U+202E>4"), ("INV-5\u{3164}", "INV-5<U+3164>")] {
         let account = account.with_reference(stored.parse().unwrap());
@@ -383,8 +387,8 @@ async fn a_wallet_takes_what_looks_the_same_for_the_same() {
         assert!(wallets.run_ok("alice", &["find", stored]).await.contains(shown));
     }
 
-    std::fs::remove_file(wallets.key("Société Générale.key")).unwrap();
+    std::fs::remove_file(wallets.key_path("Société Générale.key")).unwrap();
     for command in ["keygen", "balance"] {
-        assert!(errors(&wallets.any("Société Générale.key", &[command]).await).contains(&bank));
+        assert!(stderr_text(&wallets.run_command("Société Générale.key", &[command]).await).contains(&bank));
     }
 }

@@ -2,17 +2,17 @@
 
 use serde_json::Value;
 
-use super::basics::{errors, run, seriatim, text};
-use super::support::{CLUSTER, TestCluster, commit_something, key};
+use super::basics::{run, seriatim, stderr_text, stdout_text};
+use super::support::{CLUSTER, TestCluster, commit_sample_transaction, key};
 
-fn printed(line: &str) -> String {
-    let done = seriatim(&line.split(' ').collect::<Vec<_>>()).output().unwrap();
-    assert!(done.status.success(), "{line}: {}", errors(&done));
-    text(&done)
+fn command_output(line: &str) -> String {
+    let output = seriatim(&line.split(' ').collect::<Vec<_>>()).output().unwrap();
+    assert!(output.status.success(), "{line}: {}", stderr_text(&output));
+    stdout_text(&output)
 }
 
 /// The first word of each entry and heading, read as scripts read them: from the indented lines after `Commands:`.
-fn listed(help: &str) -> Vec<&str> {
+fn listed_commands(help: &str) -> Vec<&str> {
     let block = help.split_once("\nCommands:\n").expect(help).1.lines().map_while(|line| line.strip_prefix("  "));
     block.filter_map(|line| line.split(' ').next()).filter(|word| !word.is_empty()).collect()
 }
@@ -25,8 +25,8 @@ fn long_lists_of_commands_have_headings_and_remain_one_block() {
         ("admin --help", ["INSPECT", "status", "members"], "resume"),
         ("wallet --help", ["KEYS", "keygen", "party"], "countersign"),
     ] {
-        let help = printed(line);
-        let names = listed(&help);
+        let help = command_output(line);
+        let names = listed_commands(&help);
         assert!(names.starts_with(&first) && names.contains(&member) && names.ends_with(&["help"]), "{help}");
         assert!(!names.contains(&"copy-secrets") && help.contains("\nOptions:\n"), "{help}");
     }
@@ -34,21 +34,29 @@ fn long_lists_of_commands_have_headings_and_remain_one_block() {
 
 #[test]
 fn the_help_command_prints_the_same_as_the_option() {
-    assert_eq!(printed("help"), printed("--help"));
+    assert_eq!(command_output("help"), command_output("--help"));
     for command in ["admin", "admin join", "wallet policy set", "status", "backup", "backup create"] {
-        assert_eq!(printed(&format!("help {command}")), printed(&format!("{command} --help")), "{command}");
+        assert_eq!(
+            command_output(&format!("help {command}")),
+            command_output(&format!("{command} --help")),
+            "{command}"
+        );
     }
-    assert_eq!(printed("admin help join"), printed("admin join --help"));
+    assert_eq!(command_output("admin help join"), command_output("admin join --help"));
     let unknown = seriatim(&["help", "nonsense"]).output().unwrap();
-    assert!(unknown.status.code() == Some(2) && errors(&unknown).contains("nonsense"), "{}", errors(&unknown));
+    assert!(
+        unknown.status.code() == Some(2) && stderr_text(&unknown).contains("nonsense"),
+        "{}",
+        stderr_text(&unknown)
+    );
 }
 
 #[test]
 fn shortcuts_have_their_own_usage_and_completions() {
-    let incomplete = errors(&seriatim(&["backup", "create"]).output().unwrap());
+    let incomplete = stderr_text(&seriatim(&["backup", "create"]).output().unwrap());
     assert!(incomplete.contains("Usage: seriatim backup create"), "{incomplete}");
-    assert!(printed("status --help").contains("--endpoint"));
-    let completions = printed("completions fish");
+    assert!(command_output("status --help").contains("--endpoint"));
+    let completions = command_output("completions fish");
     for word in ["-a \"status\"", "-a \"backup\"", "-a \"create\"", "-l timeout"] {
         assert!(completions.contains(word), "{word}");
     }
@@ -57,13 +65,13 @@ fn shortcuts_have_their_own_usage_and_completions() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn shortcuts_show_the_status_and_back_up_and_restore_a_ledger() {
     let cluster = TestCluster::start(1).await;
-    commit_something(&cluster.client()).await;
+    commit_sample_transaction(&cluster.client()).await;
     let directory = tempfile::tempdir().unwrap();
     let (node, root) = (cluster.address(1).to_string(), directory.path().display());
     let succeeds = async |line: String| {
-        let done = run(&line.split(' ').collect::<Vec<_>>()).await;
-        assert!(done.status.success(), "{line}: {}", errors(&done));
-        text(&done)
+        let output = run(&line.split(' ').collect::<Vec<_>>()).await;
+        assert!(output.status.success(), "{line}: {}", stderr_text(&output));
+        stdout_text(&output)
     };
     let fields = |json: String| -> Vec<String> {
         serde_json::from_str::<Value>(&json).unwrap().as_object().unwrap().keys().cloned().collect()
@@ -82,7 +90,7 @@ async fn shortcuts_show_the_status_and_back_up_and_restore_a_ledger() {
     let successor = format!("--cluster {CLUSTER} --id 9 --advertise 127.0.0.1:1 --data-dir {root}/restored");
     assert!(succeeds(format!("backup restore {root}/repository {successor}")).await.contains("node 9 of ledger"));
 
-    let http = cluster.http(1).trim_start_matches("http://").to_owned();
+    let http = cluster.http_url(1).trim_start_matches("http://").to_owned();
     let validator = key(7).party();
     for option in ["--timeout", "--within"] {
         succeeds(format!("health ready --http {http} {option} 1min")).await;

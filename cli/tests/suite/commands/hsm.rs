@@ -4,7 +4,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use super::basics::{errors, seriatim, text};
+use super::basics::{seriatim, stderr_text, stdout_text};
 use super::support::TestCluster;
 use super::wallet_keys::WalletShell;
 
@@ -13,7 +13,7 @@ fn the_key_command_creates_and_shows_both_kinds_of_key_file() {
     let directory = tempfile::tempdir().unwrap();
     let key = |line: &str| {
         let output = seriatim(&["key"]).args(line.split(' ')).current_dir(&directory).output().unwrap();
-        if output.status.success() { Ok(text(&output).trim().to_owned()) } else { Err(errors(&output)) }
+        if output.status.success() { Ok(stdout_text(&output).trim().to_owned()) } else { Err(stderr_text(&output)) }
     };
     let (plain, policy) = (key("plain.key").unwrap(), key("--policy new/officer.key").unwrap());
     assert_eq!(key("--show plain.key"), Ok(format!("ed25519:{plain}")));
@@ -58,7 +58,7 @@ async fn the_hsm_guide_works_with_softhsm() {
     shell.args(["-euc", &script]).current_dir(&directory).env("PROGRAM", env!("CARGO_BIN_EXE_seriatim"));
     shell.env("XDG_STATE_HOME", directory.path()).env("SERIATIM_ENDPOINTS", cluster.address(1).to_string());
     let output = tokio::task::spawn_blocking(move || shell.output().unwrap()).await.unwrap();
-    let shown = text(&output) + &errors(&output);
+    let shown = stdout_text(&output) + &stderr_text(&output);
     assert!(
         output.status.success() && shown.contains("rejected the PIN") && !shown.contains("example-pin"),
         "{shown}"
@@ -66,7 +66,7 @@ async fn the_hsm_guide_works_with_softhsm() {
 }
 
 /// A funded wallet with the tokens `bank` and `spare` behind the module in `hsm_quirks.c`. `$BANK` and `$SPARE` name their keys.
-async fn with_quirks() -> (TestCluster, WalletShell) {
+async fn wallet_with_quirky_hsm() -> (TestCluster, WalletShell) {
     let (cluster, mut shell) = WalletShell::funded().await;
     let root = shell.directory.path().display().to_string();
     std::fs::write(format!("{root}/quirks.c"), include_str!("hsm_quirks.c")).unwrap();
@@ -77,7 +77,7 @@ async fn with_quirks() -> (TestCluster, WalletShell) {
         ("SPARE", format!("pkcs11:token=spare;object=key?{access}")),
         ("HSM", access),
     ]);
-    shell.expect(
+    shell.assert_script(
         "cc -shared -fPIC -o quirks.so quirks.c -ldl && mkdir tokens && echo directories.tokendir = $PWD/tokens > softhsm2.conf
         for token in bank spare; do softhsm2-util --init-token --free --label $token --pin right-pin --so-pin 0000; done
         umask 077 && echo right-pin > pin && seriatim key $BANK --algorithm p256 && seriatim key $SPARE --algorithm p256",
@@ -88,22 +88,22 @@ async fn with_quirks() -> (TestCluster, WalletShell) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs softhsm2"]
 async fn keys_are_generated_and_used_despite_the_quirks_of_modules() {
-    let (_cluster, shell) = with_quirks().await;
+    let (_cluster, shell) = wallet_with_quirky_hsm().await;
     for quirk in ["yubihsm", "cloudhsm", "luna", "odd-clock", "nul-padding"] {
         let key = format!("\"pkcs11:token=bank;object={quirk}?$HSM\"");
-        shell.expect(&format!(
+        shell.assert_script(&format!(
             "touch {quirk} && seriatim key {key} --algorithm ed25519 && w alice rotate --new-key {key}
             w alice issue CASH 1 && rm {quirk}"
         ));
     }
-    shell.expect("test $(grep -c open calls) = $(grep -c close calls)");
+    shell.assert_script("test $(grep -c open calls) = $(grep -c close calls)");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs softhsm2"]
 async fn an_outdated_pin_is_sent_once_and_only_for_a_needed_signature() {
-    let (_cluster, shell) = with_quirks().await;
-    shell.expect(
+    let (_cluster, shell) = wallet_with_quirky_hsm().await;
+    shell.assert_script(
         "w alice policy set --admin $BANK => alice.party now lists the admin key pkcs11:token=bank
         echo wrong-pin > pin && : > calls && w alice balance && w alice transfer bob 1 CASH && ! grep . calls
         for run in 1 2 3 4; do w alice request cancel & done; wait => rejected the PIN
@@ -119,9 +119,9 @@ async fn an_outdated_pin_is_sent_once_and_only_for_a_needed_signature() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs softhsm2, curl"]
-async fn a_silent_token_affects_only_its_own_key() {
-    let (_cluster, mut shell) = with_quirks().await;
-    shell.expect(
+async fn an_unresponsive_token_affects_only_its_own_key() {
+    let (_cluster, mut shell) = wallet_with_quirky_hsm().await;
+    shell.assert_script(
         "w alice rotate --new-key $BANK && w bob policy set --spend $BANK --spend $SPARE --spend-threshold 1
         mkdir -p desk/keys && mv alice.* bob.* desk/keys && touch silent
         seriatim key --show \"$BANK&x-timeout=1\" !> the token is not responding
@@ -131,8 +131,8 @@ async fn a_silent_token_affects_only_its_own_key() {
     let mut desk =
         tokio::process::Command::from(shell.command("exec seriatim desk --data-dir desk --http-listen $DESK"));
     let mut desk = desk.kill_on_drop(true).spawn().unwrap();
-    let until = |command: &str, text: &str| {
-        shell.expect(&format!(
+    let wait_for_output = |command: &str, text: &str| {
+        shell.assert_script(&format!(
             "for try in $(seq 600); do {command} | grep -F '{text}' && exit; sleep 0.2; done; {command}; false"
         ));
     };
@@ -142,12 +142,12 @@ async fn a_silent_token_affects_only_its_own_key() {
             "curl -s $DESK/v1/settlements -H \"Authorization: Bearer $(cat desk/admin.token)\" -H 'Content-Type: application/json' -d '{body}'"
         )
     };
-    until(&issue("bob"), "\"settled\"");
-    until("curl -s $DESK/health/conditions", r#"token \"bank\": the token is not responding"#);
-    until(&format!("{} | grep Unreachable", issue("alice")), "resumes when the token works again");
-    shell.expect("rm silent");
-    until(&issue("alice"), "\"settled\"");
-    until("curl -s $DESK/health/conditions | grep -c hsm_unavailable", "0");
-    shell.expect(&format!("touch silent && sleep 4 && kill {}", desk.id().unwrap()));
-    assert!(super::support::in_time(desk.wait()).await.unwrap().success());
+    wait_for_output(&issue("bob"), "\"settled\"");
+    wait_for_output("curl -s $DESK/health/conditions", r#"token \"bank\": the token is not responding"#);
+    wait_for_output(&format!("{} | grep Unreachable", issue("alice")), "resumes when the token works again");
+    shell.assert_script("rm silent");
+    wait_for_output(&issue("alice"), "\"settled\"");
+    wait_for_output("curl -s $DESK/health/conditions | grep -c hsm_unavailable", "0");
+    shell.assert_script(&format!("touch silent && sleep 4 && kill {}", desk.id().unwrap()));
+    assert!(super::support::with_timeout(desk.wait()).await.unwrap().success());
 }

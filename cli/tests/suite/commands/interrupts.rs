@@ -10,8 +10,8 @@ use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::basics::{errors, run, seriatim, text};
-use super::support::{TestCluster, eventually, in_time, key};
+use super::basics::{run, seriatim, stderr_text, stdout_text};
+use super::support::{TestCluster, eventually, key, with_timeout};
 
 /// Relays connections until a client has sent `marker`. Returns that connection's sockets, which stay open but relay nothing more.
 pub(super) async fn relay_until(listener: &TcpListener, node: &str, marker: &[u8]) -> [TcpStream; 2] {
@@ -66,11 +66,11 @@ async fn an_interrupted_write_reports_whether_it_was_submitted() {
         let mut write = seriatim(&wallet);
         write.arg(listener.local_addr().unwrap().to_string()).args([command, "CASH", "5", "--reference", command]);
         let child = write.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        let _sockets = in_time(relay_until(&listener, node.as_str(), marker)).await;
+        let _sockets = with_timeout(relay_until(&listener, node.as_str(), marker)).await;
         kill_process(Pid::from_child(&child), signal).unwrap();
         let output = tokio::task::spawn_blocking(|| child.wait_with_output().unwrap()).await.unwrap();
-        assert_eq!(output.status.signal(), Some(signal.as_raw()), "{}", errors(&output));
-        let report: Value = serde_json::from_str(&text(&output)).unwrap();
+        assert_eq!(output.status.signal(), Some(signal.as_raw()), "{}", stderr_text(&output));
+        let report: Value = serde_json::from_str(&stdout_text(&output)).unwrap();
         assert_eq!(report["outcome"], outcome, "{report}");
         if outcome == "unknown" {
             assert_eq!(report["detail"]["problem"]["effect"], "unknown");

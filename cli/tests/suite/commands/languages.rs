@@ -4,39 +4,40 @@
 use std::path::Path;
 use std::process::Command;
 
-fn run(part: &str) {
+fn run_external_test(part: &str) {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../desk/tests/outside/run");
-    let ran = Command::new(script).arg(part).env("SERIATIM_PROGRAM", env!("CARGO_BIN_EXE_seriatim")).output().unwrap();
-    let said = String::from_utf8_lossy(&ran.stdout) + String::from_utf8_lossy(&ran.stderr);
-    assert!(ran.status.success(), "{said}");
+    let output =
+        Command::new(script).arg(part).env("SERIATIM_PROGRAM", env!("CARGO_BIN_EXE_seriatim")).output().unwrap();
+    let printed = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{printed}");
 }
 
 #[test]
 #[ignore = "needs curl, jq, openssl, xxd"]
-fn the_page_of_the_desk_works_as_it_is_typed() {
-    run("curl");
+fn the_curl_examples_in_the_desk_manual_work() {
+    run_external_test("curl");
 }
 
 #[test]
 #[ignore = "long; needs curl, python3-venv"]
 fn a_generated_python_client_swaps() {
-    run("python");
+    run_external_test("python");
 }
 
 #[test]
 #[ignore = "long; needs curl, node, npm, npx"]
 fn a_generated_typescript_client_swaps() {
-    run("typescript");
+    run_external_test("typescript");
 }
 
 #[test]
 #[ignore = "long; needs curl, jq, openssl, xxd, python3-venv"]
-fn the_program_on_the_page_of_the_encoding_pays_without_a_desk() {
-    run("encoding");
+fn the_example_in_the_encoding_reference_pays_without_a_desk() {
+    run_external_test("encoding");
 }
 
 #[test]
 #[ignore = "long; needs curl, python3-venv"]
-fn desk_and_node_answer_as_their_documents_say() {
-    run("schemathesis");
+fn desk_and_node_responses_match_their_openapi_documents() {
+    run_external_test("schemathesis");
 }

@@ -17,7 +17,7 @@ const LINE_TIMEOUT: Duration = Duration::from_secs(90);
 const LINE_DONE_MARKER: &str = "done-with-a-line";
 
 /// The shell code blocks of a page, in order.
-fn blocks(page: &str) -> Vec<Vec<&str>> {
+fn shell_blocks(page: &str) -> Vec<Vec<&str>> {
     let mut blocks = Vec::new();
     let mut lines = page.lines();
     while let Some(fence) = lines.by_ref().find(|line| line.starts_with("```")) {
@@ -32,16 +32,16 @@ fn blocks(page: &str) -> Vec<Vec<&str>> {
 /// A shell that the test types into, with all processes that it starts.
 struct Terminal {
     shell: Child,
-    keyboard: ChildStdin,
-    screen: Receiver<String>,
+    stdin: ChildStdin,
+    output_lines: Receiver<String>,
 }
 
 impl Terminal {
-    fn open(folder: &Path, environment: &[(&str, String)]) -> Self {
+    fn open(directory: &Path, environment: &[(&str, String)]) -> Self {
         use std::os::unix::process::CommandExt as _;
         let installed = Path::new(env!("CARGO_BIN_EXE_seriatim")).parent().unwrap();
         let mut shell = Command::new("bash")
-            .current_dir(folder)
+            .current_dir(directory)
             .env("PATH", format!("{}:{}", installed.display(), std::env::var("PATH").unwrap()))
             .envs(environment.iter().map(|(name, value)| (name, value)))
             .process_group(0)
@@ -49,31 +49,31 @@ impl Terminal {
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
-        let (output_text, screen) = channel();
+        let (output_text, output_lines) = channel();
         let output = BufReader::new(shell.stdout.take().unwrap());
         thread::spawn(move || output.lines().map_while(Result::ok).try_for_each(|line| output_text.send(line)));
-        Self { keyboard: shell.stdin.take().unwrap(), shell, screen }
+        Self { stdin: shell.stdin.take().unwrap(), shell, output_lines }
     }
 
     fn enter(&mut self, line: &str) {
-        writeln!(self.keyboard, "{line}").unwrap();
+        writeln!(self.stdin, "{line}").unwrap();
     }
 
     /// Reads the output up to a line that contains `words`.
-    fn until(&self, words: &str) -> Vec<String> {
+    fn read_until(&self, words: &str) -> Vec<String> {
         let mut output_text = Vec::new();
         while !output_text.last().is_some_and(|line: &String| line.contains(words)) {
-            let line = self.screen.recv_timeout(LINE_TIMEOUT);
+            let line = self.output_lines.recv_timeout(LINE_TIMEOUT);
             output_text.push(line.unwrap_or_else(|_| panic!("no output contained {words} after {output_text:?}")));
         }
         output_text
     }
 
     /// Types a line that must succeed. Returns its output.
-    fn done(&mut self, line: &str) -> String {
+    fn run_line(&mut self, line: &str) -> String {
         self.enter(line);
         self.enter(&format!("echo; echo {LINE_DONE_MARKER} $?"));
-        let mut output_text = self.until(LINE_DONE_MARKER);
+        let mut output_text = self.read_until(LINE_DONE_MARKER);
         assert_eq!(output_text.pop().unwrap(), format!("{LINE_DONE_MARKER} 0"), "{line}: {output_text:?}");
         output_text.join("\n")
     }
@@ -82,7 +82,7 @@ impl Terminal {
     fn interrupt(mut self) {
         kill_process_group(Pid::from_child(&self.shell), Signal::INT).unwrap();
         self.enter("echo ended with $?");
-        assert_eq!(self.until("ended with").pop().unwrap(), "ended with 0");
+        assert_eq!(self.read_until("ended with").pop().unwrap(), "ended with 0");
     }
 }
 
@@ -96,19 +96,19 @@ impl Drop for Terminal {
 
 #[test]
 #[ignore = "needs curl"]
-fn the_quickstart_works_as_it_is_typed() {
+fn the_quickstart_commands_work_as_printed() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
     let page = fs::read_to_string(root.join("docs/getting-started/quickstart.md")).unwrap();
-    let blocks = blocks(&page);
-    let of = |words: &str| {
+    let blocks = shell_blocks(&page);
+    let block_containing = |words: &str| {
         let found: Vec<_> = blocks.iter().filter(|block| block.iter().any(|line| line.contains(words))).collect();
         assert_eq!(found.len(), 1, "one block has {words}");
         found[0]
     };
     let directory = tempfile::tempdir().unwrap();
     let mut first = Terminal::open(directory.path(), &[]);
-    of("seriatim dev").iter().for_each(|line| first.enter(line));
-    let output_text = first.until("try: seriatim verify ledger");
+    block_containing("seriatim dev").iter().for_each(|line| first.enter(line));
+    let output_text = first.read_until("try: seriatim verify ledger");
     let address =
         output_text.iter().find_map(|line| line.strip_prefix("node 1       gRPC ")?.split(' ').next()).unwrap();
     // if the default ports are in use, the commands must not use the cluster that runs there
@@ -119,8 +119,8 @@ fn the_quickstart_works_as_it_is_typed() {
 
     let mut second = Terminal::open(directory.path(), &environment);
     let mut printed = String::new();
-    for line in of("accept $TERMS") {
-        printed += &second.done(&format!("{{ {line}\n}} 2>&1"));
+    for line in block_containing("accept $TERMS") {
+        printed += &second.run_line(&format!("{{ {line}\n}} 2>&1"));
     }
     for expected in [
         "alice pays bob 1000.50 of USD",
@@ -134,23 +134,24 @@ fn the_quickstart_works_as_it_is_typed() {
     }
     assert!(
         second
-            .done("bob propose alice 1.00 USD 1 GOLD@alice 2>&1 | tee typo")
+            .run_line("bob propose alice 1.00 USD 1 GOLD@alice 2>&1 | tee typo")
             .contains("GOLD@alice has never been issued")
     );
-    second.done("bob withdraw $(awk '/^terms/ { print $2 }' typo)");
+    second.run_line("bob withdraw $(awk '/^terms/ { print $2 }' typo)");
     // The desk example in the manual uses the same Alice and Bob.
     let ready = "coproc seriatim desk --http-listen 127.0.0.1:0 --ready-json --attached; read -r READY <&${COPROC[0]}";
-    second.done(ready);
-    second.done(r#"DESK=http://$(sed -E 's/.*"http":"([^"]*)".*/\1/' <<< "$READY")"#);
-    second.done("export no_proxy=127.0.0.1");
+    second.run_line(ready);
+    second.run_line(r#"DESK=http://$(sed -E 's/.*"http":"([^"]*)".*/\1/' <<< "$READY")"#);
+    second.run_line("export no_proxy=127.0.0.1");
     let manual = fs::read_to_string(root.join("docs/desk/overview.md")).unwrap();
-    let swap = self::blocks(&manual).into_iter().find(|block| block.contains(&"desk parties/bob/balances")).unwrap();
-    let balances = second.done(&swap.join("\n"));
+    let swap =
+        self::shell_blocks(&manual).into_iter().find(|block| block.contains(&"desk parties/bob/balances")).unwrap();
+    let balances = second.run_line(&swap.join("\n"));
     assert!(balances.contains(r#""free":"2001.00 USD""#), "{balances}");
-    second.done("kill $COPROC_PID; wait");
+    second.run_line("kill $COPROC_PID; wait");
     // the printed command verifies the whole ledger
     let verify = output_text.last().unwrap().strip_prefix("try: ").unwrap();
-    let verified = second.done(verify);
+    let verified = second.run_line(verify);
     assert!(verified.contains("attested"), "{verified}");
     drop(second);
     first.interrupt();
@@ -163,13 +164,13 @@ fn every_block_of_the_readme_is_tested() {
     let read = |file: &str| fs::read_to_string(root.join(file)).unwrap();
     let (page, ci) = (read("README.md"), read("scripts/ci.sh") + &read("scripts/check-installs"));
     let guides = read("deploy/compose/README.md") + &read("deploy/kubernetes/README.md");
-    for block in blocks(&page) {
-        let is_excerpt = blocks(&guides).iter().any(|original| {
+    for block in shell_blocks(&page) {
+        let is_excerpt = shell_blocks(&guides).iter().any(|original| {
             let mut commands = original.iter().map(|line| line.split(" #").next().unwrap().trim_end());
             block.iter().all(|line| commands.any(|command| command == *line))
         });
-        let typed = ci.lines().filter_map(|line| line.trim().strip_prefix("typed README.md '")?.split('\'').next());
-        let typed = typed.filter(|words| block.iter().any(|line| line.contains(words))).count();
-        assert!(is_excerpt || typed == 1, "{block:?}");
+        let ci_runs = ci.lines().filter_map(|line| line.trim().strip_prefix("typed README.md '")?.split('\'').next());
+        let ci_runs = ci_runs.filter(|words| block.iter().any(|line| line.contains(words))).count();
+        assert!(is_excerpt || ci_runs == 1, "{block:?}");
     }
 }

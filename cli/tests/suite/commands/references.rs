@@ -12,8 +12,8 @@ use ledger::protocol::Protocol;
 use seams::process::ChildProcess;
 use serde_json::{Value, json};
 
-use super::basics::{errors, run, text};
-use super::support::{TestCluster, commit_something, eventually, in_time};
+use super::basics::{run, stderr_text, stdout_text};
+use super::support::{TestCluster, commit_sample_transaction, eventually, with_timeout};
 
 const PRUNED_WARNING: &str = "the ledger has pruned references from before ";
 const PAYMENTS_CSV: &str =
@@ -38,60 +38,60 @@ impl RunningDesk {
         Self { _child: child, http, token: fs::read_to_string(directory.join("admin.token")).unwrap() }
     }
 
-    async fn text(&self, path: &str, body: Option<String>) -> String {
+    async fn request_text(&self, path: &str, body: Option<String>) -> String {
         let request = hyper::Request::builder()
             .method(if body.is_some() { "POST" } else { "GET" })
             .uri(format!("http://{}/v1/{path}", self.http))
             .header("authorization", format!("Bearer {}", self.token.trim()))
             .body(Full::new(Bytes::from(body.unwrap_or_default())));
         let client = hyper_util::client::legacy::Client::builder(TokioExecutor::new()).build_http();
-        let response = in_time(client.request(request.unwrap())).await.unwrap();
+        let response = with_timeout(client.request(request.unwrap())).await.unwrap();
         String::from_utf8(response.into_body().collect().await.unwrap().to_bytes().to_vec()).unwrap()
     }
 
     async fn get(&self, path: &str) -> Value {
-        serde_json::from_str(&self.text(path, None).await).unwrap()
+        serde_json::from_str(&self.request_text(path, None).await).unwrap()
     }
 
     async fn post(&self, path: &str, body: &Value) -> Value {
-        serde_json::from_str(&self.text(path, Some(body.to_string())).await).unwrap()
+        serde_json::from_str(&self.request_text(path, Some(body.to_string())).await).unwrap()
     }
 
     async fn settle(&self, instruction: &Value) -> Value {
-        let answer = self.post("settlements", instruction).await;
-        assert!(answer.get("code").is_none(), "{instruction}: {answer}");
-        answer
+        let reply = self.post("settlements", instruction).await;
+        assert!(reply.get("code").is_none(), "{instruction}: {reply}");
+        reply
     }
 }
 
 fn instruction(action: &str, reference: &str) -> Value {
     let (cash, bonds) = ("10.00 USD", "1.00 BOND");
-    let mut all = match action {
+    let mut fields = match action {
         "issue" => json!({ "party": "alice", "deliver": "1000.00 USD" }),
         "pay" => json!({ "party": "alice", "counterparty": "bob", "deliver": cash }),
         "propose" => json!({ "party": "alice", "counterparty": "bob", "deliver": cash, "receive": bonds }),
         "accept" => json!({ "party": "bob", "counterparty": "alice", "deliver": bonds, "receive": cash }),
         _ => json!({ "party": "alice" }),
     };
-    (all["action"], all["reference"]) = (action.into(), reference.into());
-    all
+    (fields["action"], fields["reference"]) = (action.into(), reference.into());
+    fields
 }
 
 async fn admin(cluster: &TestCluster, command: &[&str]) -> Output {
     run(&[&["admin", "--endpoint", cluster.address(1).as_str()], command].concat()).await
 }
 
-async fn wallet(cluster: &TestCluster, folder: &Path, command: &[&str]) -> Output {
-    let [key, book] = ["keys/alice.key", "book.toml"].map(|file| folder.join(file).to_str().unwrap().to_owned());
+async fn wallet(cluster: &TestCluster, directory: &Path, command: &[&str]) -> Output {
+    let [key, book] = ["keys/alice.key", "book.toml"].map(|file| directory.join(file).to_str().unwrap().to_owned());
     let endpoint = cluster.address(1);
     run(&[&["wallet", "--key", &key, "--address-book", &book, "--endpoint", endpoint.as_str()], command].concat()).await
 }
 
 /// A desk at which Alice has dollars and Bob has bonds, on a ledger that keeps little history.
-async fn first_desk(cluster: &TestCluster, folder: &Path, protocol: Protocol) -> RunningDesk {
+async fn first_desk(cluster: &TestCluster, directory: &Path, protocol: Protocol) -> RunningDesk {
     eventually(|| async { (cluster.node(1).replica().state().protocol() == protocol).then_some(()) }).await;
     assert!(admin(cluster, &["keep-history", "10s"]).await.status.success());
-    let desk = RunningDesk::start(cluster, folder.join("first")).await;
+    let desk = RunningDesk::start(cluster, directory.join("first")).await;
     for (party, symbol) in [("alice", "USD"), ("bob", "BOND")] {
         desk.post("parties", &json!({ "name": party })).await;
         desk.post("assets", &json!({ "issuer": party, "symbol": symbol, "name": symbol, "decimals": 2 })).await;
@@ -107,7 +107,7 @@ async fn prune(cluster: &TestCluster) {
     let (client, state) = (cluster.client(), cluster.node(1).replica().state());
     let batch = state.head().batch;
     eventually(|| async {
-        commit_something(&client).await;
+        commit_sample_transaction(&client).await;
         (state.earliest_batch() > batch).then_some(())
     })
     .await;
@@ -115,18 +115,18 @@ async fn prune(cluster: &TestCluster) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_desk_with_an_empty_journal_answers_every_pruned_reference_and_moves_nothing() {
-    let (cluster, folder) = (TestCluster::start(1).await, tempfile::tempdir().unwrap());
-    let first = first_desk(&cluster, folder.path(), Protocol::NEWEST).await;
+async fn a_desk_with_an_empty_journal_recognises_references_of_pruned_batches_and_moves_no_funds() {
+    let (cluster, directory) = (TestCluster::start(1).await, tempfile::tempdir().unwrap());
+    let first = first_desk(&cluster, directory.path(), Protocol::NEWEST).await;
     let sent = [("issue", "cash"), ("pay", "P"), ("propose", "T"), ("accept", "T"), ("propose", "W"), ("propose", "O")];
     for (action, reference) in sent.into_iter().chain([("withdraw", "W")]) {
         first.settle(&instruction(action, reference)).await;
     }
     prune(&cluster).await;
-    let second = RunningDesk::start(&cluster, folder.path().join("second")).await;
+    let second = RunningDesk::start(&cluster, directory.path().join("second")).await;
     let balances = async || [second.get("parties/alice/balances").await, second.get("parties/bob/balances").await];
     let before = balances().await;
-    let facts = |answer: Value| ["status", "legs", "terms", "transaction", "warnings"].map(|it| answer[it].clone());
+    let facts = |reply: Value| ["status", "legs", "terms", "transaction", "warnings"].map(|it| reply[it].clone());
     for (action, reference) in sent {
         let (instruction, path) = (instruction(action, reference), format!("settlements/{reference}"));
         let expected = first.settle(&instruction).await;
@@ -144,77 +144,83 @@ async fn a_desk_with_an_empty_journal_answers_every_pruned_reference_and_moves_n
     let trades = "reference,side,counterparty,quantity,security,amount,currency\nT,buy,bob,1.00,BOND,10.00,USD\n";
     let repeated = PAYMENTS_CSV.rsplit_once("pay,N").unwrap().0;
     for file in [repeated, trades] {
-        let tried = second.text("files?party=alice&dry_run=true", Some(file.to_owned())).await;
-        assert!(tried.contains("already settled"), "{tried}");
-        let answer = second.text("files?party=alice", Some(file.to_owned())).await;
-        assert!(answer.contains(",settled,") && !answer.contains("pruned"), "{answer}");
+        let dry_run = second.request_text("files?party=alice&dry_run=true", Some(file.to_owned())).await;
+        assert!(dry_run.contains("already settled"), "{dry_run}");
+        let reply = second.request_text("files?party=alice", Some(file.to_owned())).await;
+        assert!(reply.contains(",settled,") && !reply.contains("pruned"), "{reply}");
     }
-    let again = wallet(&cluster, folder.path(), &["transfer", "bob", "10.00", "USD", "--reference", "P"]).await;
-    assert!(errors(&again).contains("NoteRepeated"), "{}", errors(&again));
-    fs::write(folder.path().join("again.csv"), repeated).unwrap();
-    let settled = wallet(&cluster, folder.path(), &["settle", folder.path().join("again.csv").to_str().unwrap()]).await;
-    assert!(settled.status.success(), "{}{}", text(&settled), errors(&settled));
+    let again = wallet(&cluster, directory.path(), &["transfer", "bob", "10.00", "USD", "--reference", "P"]).await;
+    assert!(stderr_text(&again).contains("NoteRepeated"), "{}", stderr_text(&again));
+    fs::write(directory.path().join("again.csv"), repeated).unwrap();
+    let settled =
+        wallet(&cluster, directory.path(), &["settle", directory.path().join("again.csv").to_str().unwrap()]).await;
+    assert!(settled.status.success(), "{}{}", stdout_text(&settled), stderr_text(&settled));
     assert_eq!(balances().await, before);
 
-    let status = text(&admin(&cluster, &["status"]).await);
+    let status = stdout_text(&admin(&cluster, &["status"]).await);
     assert!(status.contains("references: remembered for ever\n"), "{status}");
-    for (period, why) in [("9s", "is shorter than the history retention period"), ("1h", "--allow-repeats")] {
-        assert!(errors(&admin(&cluster, &["keep-references", period]).await).contains(why), "{period}");
+    for (period, reason) in [("9s", "is shorter than the history retention period"), ("1h", "--allow-repeats")] {
+        assert!(stderr_text(&admin(&cluster, &["keep-references", period]).await).contains(reason), "{period}");
     }
     assert!(admin(&cluster, &["keep-references", "1h", "--allow-repeats", "--json"]).await.status.success());
-    let status: Value = serde_json::from_str(&text(&admin(&cluster, &["status", "--json"]).await)).unwrap();
+    let status: Value = serde_json::from_str(&stdout_text(&admin(&cluster, &["status", "--json"]).await)).unwrap();
     assert_eq!(status["nodes"][0]["keep_references_ms"], 3_600_000);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn where_the_ledger_has_forgotten_only_those_without_a_record_warn() {
+async fn only_clients_without_a_local_record_warn_about_pruned_references() {
     let cluster = TestCluster::start_with_protocol(1, Protocol::REGISTRY).await;
-    let folder = tempfile::tempdir().unwrap();
-    let first = first_desk(&cluster, folder.path(), Protocol::REGISTRY).await;
+    let directory = tempfile::tempdir().unwrap();
+    let first = first_desk(&cluster, directory.path(), Protocol::REGISTRY).await;
     first.settle(&instruction("pay", "P")).await;
     prune(&cluster).await;
-    let second = RunningDesk::start(&cluster, folder.path().join("second")).await;
+    let second = RunningDesk::start(&cluster, directory.path().join("second")).await;
     for (desk, reference, warns) in [(&first, "F", false), (&second, "S", true)] {
         let (payment, path) = (instruction("pay", reference), format!("settlements/{reference}"));
         let file =
             PAYMENTS_CSV.replace("pay,P", &format!("pay,{reference}1")).replace("pay,N", &format!("pay,{reference}2"));
-        let answers = [
+        let replies = [
             (desk.get(&path).await["detail"].to_string(), 1),
             (desk.post("settlements?dry_run=true", &payment).await["warnings"].to_string(), 1),
             (desk.post("prepare", &payment).await["warnings"].to_string(), 1),
             (desk.settle(&payment).await["warnings"].to_string(), 1),
             (desk.get(&path).await["warnings"].to_string(), 1),
-            (desk.text("files?dry_run=true", Some(file.clone())).await, 2),
-            (desk.text("files", Some(file)).await, 2),
+            (desk.request_text("files?dry_run=true", Some(file.clone())).await, 2),
+            (desk.request_text("files", Some(file)).await, 2),
         ];
-        for (answer, count) in answers {
-            assert_eq!(answer.matches(PRUNED_WARNING).count(), if warns { count } else { 0 }, "{answer}");
+        for (reply, count) in replies {
+            assert_eq!(reply.matches(PRUNED_WARNING).count(), if warns { count } else { 0 }, "{reply}");
         }
     }
-    let paid = wallet(&cluster, folder.path(), &["--json", "transfer", "bob", "1.00", "USD", "--reference", "Q"]).await;
-    assert!(text(&paid).contains(PRUNED_WARNING) && errors(&paid).contains(PRUNED_WARNING), "{}", errors(&paid));
-    let absent = wallet(&cluster, folder.path(), &["find", "P"]).await;
-    assert!(errors(&absent).contains(PRUNED_WARNING), "{}", errors(&absent));
-    assert!(text(&admin(&cluster, &["status"]).await).contains("FORGOTTEN before batch"));
-    assert!(errors(&admin(&cluster, &["keep-references", "everything"]).await).contains("raise-protocol"));
+    let paid =
+        wallet(&cluster, directory.path(), &["--json", "transfer", "bob", "1.00", "USD", "--reference", "Q"]).await;
+    assert!(
+        stdout_text(&paid).contains(PRUNED_WARNING) && stderr_text(&paid).contains(PRUNED_WARNING),
+        "{}",
+        stderr_text(&paid)
+    );
+    let absent = wallet(&cluster, directory.path(), &["find", "P"]).await;
+    assert!(stderr_text(&absent).contains(PRUNED_WARNING), "{}", stderr_text(&absent));
+    assert!(stdout_text(&admin(&cluster, &["status"]).await).contains("FORGOTTEN before batch"));
+    assert!(stderr_text(&admin(&cluster, &["keep-references", "everything"]).await).contains("raise-protocol"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_desk_with_an_empty_journal_knows_pruned_messages_by_their_own_references() {
-    let (cluster, folder) = (TestCluster::start(1).await, tempfile::tempdir().unwrap());
-    let first = first_desk(&cluster, folder.path(), Protocol::NEWEST).await;
+async fn a_desk_with_an_empty_journal_recognises_pruned_iso_messages_by_their_references() {
+    let (cluster, directory) = (TestCluster::start(1).await, tempfile::tempdir().unwrap());
+    let first = first_desk(&cluster, directory.path(), Protocol::NEWEST).await;
     // both sides of a trade, a free delivery, and a seller that waits
     let sample = include_str!("../../../../desk/trades/samples/sese.023.xml");
     let seller = &sample[sample.find("<Document").unwrap()..sample.find("</Document>").unwrap() + "</Document>".len()];
     let sold = |instruction: &str, trade: &str| seller.replace("BOB-1", instruction).replace("S-5001", trade);
     let file = sample.replace("FREE</Pmt>", "FREE</Pmt><CmonId>S-5002</CmonId>") + &sold("BOB-3", "S-5003");
     let counts = async |desk: &RunningDesk, file: String| {
-        let answer = desk.text("files", Some(file)).await;
-        ["<SctiesSttlmTxConf>", ">CMIS<", ">REFE<"].map(|part| answer.matches(part).count())
+        let reply = desk.request_text("files", Some(file)).await;
+        ["<SctiesSttlmTxConf>", ">CMIS<", ">REFE<"].map(|part| reply.matches(part).count())
     };
     assert_eq!(counts(&first, file.clone()).await, [3, 1, 0]);
     prune(&cluster).await;
-    let second = RunningDesk::start(&cluster, folder.path().join("second")).await;
+    let second = RunningDesk::start(&cluster, directory.path().join("second")).await;
     let before = second.get("parties/bob/balances").await;
     assert_eq!(counts(&second, file.replace("S-500", "S-600")).await, [1, 0, 3]);
     assert_eq!(counts(&second, file.clone()).await, [3, 1, 0]);

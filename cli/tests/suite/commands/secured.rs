@@ -10,19 +10,19 @@ use test_cluster::cluster::LONG_ELECTION_TIMEOUT;
 use test_cluster::proxy::TcpProxy;
 
 use super::basics::{run, seriatim};
-use super::support::{eventually, in_time};
-use super::support_bundle::unpacked;
+use super::support::{eventually, with_timeout};
+use super::support_bundle::unpack_bundle;
 
 /// A child process that prints its addresses as a line of JSON. The process is killed on drop.
 pub(crate) struct AnnouncedProcess {
     child: ChildProcess,
-    pub(crate) printed: Value,
+    pub(crate) announcement: Value,
 }
 
 impl AnnouncedProcess {
-    pub(crate) fn of(arguments: &[&str]) -> Self {
+    pub(crate) fn spawn(arguments: &[&str]) -> Self {
         let (child, line) = ChildProcess::announced(&mut seriatim(arguments)).unwrap();
-        Self { child, printed: serde_json::from_str(&line).unwrap() }
+        Self { child, announcement: serde_json::from_str(&line).unwrap() }
     }
 
     /// Starts `seriatim dev` with long election timeouts.
@@ -30,8 +30,8 @@ impl AnnouncedProcess {
         let mut command = seriatim(&["dev", "--json"]);
         command.args(arguments).envs([LONG_ELECTION_TIMEOUT]);
         let starting = tokio::task::spawn_blocking(move || ChildProcess::announced(&mut command).unwrap());
-        let (child, line) = in_time(starting).await.unwrap();
-        Self { child, printed: serde_json::from_str(&line).unwrap() }
+        let (child, line) = with_timeout(starting).await.unwrap();
+        Self { child, announcement: serde_json::from_str(&line).unwrap() }
     }
 
     /// Sends Ctrl-C. Returns whether the process exited successfully.
@@ -45,13 +45,13 @@ fn strings(value: &Value) -> Vec<String> {
     value.as_array().unwrap().iter().map(|each| each.as_str().unwrap().to_owned()).collect()
 }
 
-fn path(path: &Path) -> &str {
+fn path_str(path: &Path) -> &str {
     path.to_str().unwrap()
 }
 
 /// The TLS flags for the certificate of this name in a directory.
 fn tls_flags(directory: &Path, name: &str) -> [String; 6] {
-    let file = |name: String| path(&directory.join(name)).to_owned();
+    let file = |name: String| path_str(&directory.join(name)).to_owned();
     let flag = str::to_owned;
     [
         flag("--tls-ca"),
@@ -63,7 +63,7 @@ fn tls_flags(directory: &Path, name: &str) -> [String; 6] {
     ]
 }
 
-fn committed(outcome: &Outcome) -> u64 {
+fn committed_batch(outcome: &Outcome) -> u64 {
     let Outcome::Committed { batch, .. } = outcome else { panic!("not committed: {outcome:?}") };
     *batch
 }
@@ -73,8 +73,8 @@ async fn settle(client: &Client) {
     let open = || async { Account::open(client, Key::generate(&seams::OsEntropy)).await.unwrap() };
     let (bank, alice, bob) = (open().await, open().await, open().await);
     let (usd, eur) = (bank.asset("USD".parse().unwrap()), bank.asset("EUR".parse().unwrap()));
-    committed(&bank.issue(usd.symbol, alice.party(), Quantity::new(1_000)).await.unwrap());
-    let batch = committed(&bank.issue(eur.symbol, bob.party(), Quantity::new(1_000)).await.unwrap());
+    committed_batch(&bank.issue(usd.symbol, alice.party(), Quantity::new(1_000)).await.unwrap());
+    let batch = committed_batch(&bank.issue(eur.symbol, bob.party(), Quantity::new(1_000)).await.unwrap());
     alice.wallet().wait_until_batch(client, batch).await.unwrap();
     let leg = |from: &Account, to: &Account, asset, units| Leg {
         payer: from.party(),
@@ -85,9 +85,9 @@ async fn settle(client: &Client) {
     let legs = vec![leg(&alice, &bob, usd, 300), leg(&bob, &alice, eur, 250)];
     let terms = Terms { legs, nonce: client.nonce() };
     let (proposed, _) = alice.propose(&terms, client.now().plus_millis(60_000)).await.unwrap();
-    bob.wallet().wait_until_batch(client, committed(&proposed)).await.unwrap();
+    bob.wallet().wait_until_batch(client, committed_batch(&proposed)).await.unwrap();
     let proposal = bob.wallet().proposal(&terms.id()).unwrap();
-    let batch = committed(&bob.settle(&proposal).await.unwrap());
+    let batch = committed_batch(&bob.settle(&proposal).await.unwrap());
     alice.wallet().wait_until_batch(client, batch).await.unwrap();
     assert_eq!(alice.wallet().balance(&alice.party(), &eur).free, Quantity::new(250));
 }
@@ -103,13 +103,13 @@ async fn check_support_bundle(cluster: &Value, certificates: &Path) {
     let (endpoint, http) = (&strings(&cluster["endpoints"])[0], workers.join(","));
     let flags = tls_flags(certificates, "operator");
     let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
-    let command = ["support-bundle", "--json", "--endpoint", endpoint, "--http", &http, "--log", path(&log)];
-    let made = run(&[&command[..], &["--out", path(&out)], &flags].concat()).await;
-    assert!(made.status.success(), "{made:?}");
-    let reported: Value = serde_json::from_slice(&made.stdout).unwrap();
+    let command = ["support-bundle", "--json", "--endpoint", endpoint, "--http", &http, "--log", path_str(&log)];
+    let created = run(&[&command[..], &["--out", path_str(&out)], &flags].concat()).await;
+    assert!(created.status.success(), "{created:?}");
+    let reported: Value = serde_json::from_slice(&created.stdout).unwrap();
     assert!(reported["missing"].as_object().unwrap().is_empty(), "{reported}");
 
-    let files = unpacked(&out);
+    let files = unpack_bundle(&out);
     let status: Value = serde_json::from_str(&files["status.json"]).unwrap();
     assert!(status["nodes"].as_array().unwrap().iter().all(|node| node["health"] != "unreachable"), "{status}");
     let metrics = files.iter().filter(|(name, _)| name.starts_with("metrics/"));
@@ -122,74 +122,88 @@ async fn check_support_bundle(cluster: &Value, certificates: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn dev_with_governors_takes_a_signed_change_from_a_client_without_a_certificate() {
+async fn dev_with_governors_accepts_a_signed_change_from_a_client_without_a_certificate() {
     let directory = tempfile::tempdir().unwrap();
-    let options = ["--governors", "--tls", "--nodes", "1", "--provers", "0", "--data-dir", path(directory.path())];
+    let options = ["--governors", "--tls", "--nodes", "1", "--provers", "0", "--data-dir", path_str(directory.path())];
     let dev = AnnouncedProcess::dev(&[&options[..], &["--validators", "1"]].concat()).await;
-    let (endpoint, certificates) = (&strings(&dev.printed["endpoints"])[0], directory.path().join("tls"));
+    let (endpoint, certificates) = (&strings(&dev.announcement["endpoints"])[0], directory.path().join("tls"));
     let (authority, file) = (certificates.join("ca.crt"), directory.path().join("change.txt"));
-    let anybody = async |command: &[&str]| {
-        let output = run(&[command, &["--endpoint", endpoint, "--tls-ca", path(&authority)]].concat()).await;
+    let run_without_certificate = async |command: &[&str]| {
+        let output = run(&[command, &["--endpoint", endpoint, "--tls-ca", path_str(&authority)]].concat()).await;
         assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8(output.stdout).unwrap()
     };
-    anybody(&["admin", "keep-history", "30days", "--prepare", path(&file)]).await;
-    for key in strings(&dev.printed["governor_key_files"]) {
-        anybody(&["admin", "sign", path(&file), "--key-file", &key]).await;
+    run_without_certificate(&["admin", "keep-history", "30days", "--prepare", path_str(&file)]).await;
+    for key in strings(&dev.announcement["governor_key_files"]) {
+        run_without_certificate(&["admin", "sign", path_str(&file), "--key-file", &key]).await;
     }
-    assert_eq!(anybody(&["admin", "submit", path(&file)]).await, "governance change 2 is in effect\n");
+    assert_eq!(
+        run_without_certificate(&["admin", "submit", path_str(&file)]).await,
+        "governance change 2 is in effect\n"
+    );
 
     let flags = tls_flags(&certificates, "operator");
     let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
     let status = run(&[&["admin", "status", "--json", "--endpoint", endpoint][..], &flags].concat()).await;
     let status: Value = serde_json::from_slice(&status.stdout).unwrap();
     assert_eq!(status["stolen_keys_needed"], 2);
-    let shown = anybody(&["proof", "show", &status["governance"]["head"]["batch"].to_string()]).await;
+    let shown = run_without_certificate(&["proof", "show", &status["governance"]["head"]["batch"].to_string()]).await;
     assert!(shown.contains("keeps history for 30 days instead of for ever; signed by "), "{shown}");
     let trust = TlsIdentity::calling(TlsFiles { authority: authority.clone(), own: None }).unwrap();
-    in_time(settle(&Client::builder().endpoints([endpoint.clone()]).tls(trust).connect().unwrap())).await;
+    with_timeout(settle(&Client::builder().endpoints([endpoint.clone()]).tls(trust).connect().unwrap())).await;
     assert!(dev.interrupt());
 
-    for (validators, why) in [("2", "have not admitted the validator"), ("0", "set --validators to 1 or more")] {
+    for (validators, reason) in [("2", "have not admitted the validator"), ("0", "set --validators to 1 or more")] {
         let refused = run(&[&["dev", "--validators", validators][..], &options].concat()).await;
-        assert!(String::from_utf8_lossy(&refused.stderr).contains(why), "{refused:?}");
+        assert!(String::from_utf8_lossy(&refused.stderr).contains(reason), "{refused:?}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dev_with_tls_settles_through_the_sdk_and_lets_only_operators_administer() {
     let directory = tempfile::tempdir().unwrap();
-    let dev =
-        AnnouncedProcess::dev(&["--tls", "--nodes", "3", "--validators", "1", "--data-dir", path(directory.path())])
-            .await;
-    let endpoints = strings(&dev.printed["endpoints"]);
+    let dev = AnnouncedProcess::dev(&[
+        "--tls",
+        "--nodes",
+        "3",
+        "--validators",
+        "1",
+        "--data-dir",
+        path_str(directory.path()),
+    ])
+    .await;
+    let endpoints = strings(&dev.announcement["endpoints"]);
     let certificates = directory.path().join("tls");
 
-    let own = TlsOwnFiles { certificate: certificates.join("client.crt"), key: certificates.join("client.key") };
-    let files = TlsFiles { authority: certificates.join("ca.crt"), own: Some(own) };
+    let own_certificate =
+        TlsOwnFiles { certificate: certificates.join("client.crt"), key: certificates.join("client.key") };
+    let files = TlsFiles { authority: certificates.join("ca.crt"), own: Some(own_certificate) };
     let secured = endpoints.iter().map(|endpoint| format!("https://{endpoint}"));
     let client = Client::builder().endpoints(secured).tls(TlsIdentity::calling(files).unwrap()).connect().unwrap();
-    in_time(settle(&client)).await;
+    with_timeout(settle(&client)).await;
 
     for (name, expected) in
         [("operator", None), ("node-1", None), ("client", Some("320")), ("validator-1", Some("320"))]
     {
         let flags = tls_flags(&certificates, name);
         let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
-        let asked = run(&[&["admin", "status", "--endpoint", &endpoints[0]][..], &flags].concat()).await;
-        let errors = String::from_utf8_lossy(&asked.stderr).into_owned();
+        let admin_output = run(&[&["admin", "status", "--endpoint", &endpoints[0]][..], &flags].concat()).await;
+        let errors = String::from_utf8_lossy(&admin_output.stderr).into_owned();
         match expected {
             None => {
-                assert!(asked.status.success() && asked.stdout.windows(5).any(|it| it == b"ready"), "{name}: {errors}")
+                assert!(
+                    admin_output.status.success() && admin_output.stdout.windows(5).any(|it| it == b"ready"),
+                    "{name}: {errors}"
+                )
             }
-            Some(number) => assert!(!asked.status.success() && errors.contains(number), "{name}: {errors}"),
+            Some(number) => assert!(!admin_output.status.success() && errors.contains(number), "{name}: {errors}"),
         }
     }
     let ca = certificates.join("ca.crt");
-    let unknown = run(&["admin", "status", "--endpoint", &endpoints[0], "--tls-ca", path(&ca)]).await;
+    let unknown = run(&["admin", "status", "--endpoint", &endpoints[0], "--tls-ca", path_str(&ca)]).await;
     assert!(String::from_utf8_lossy(&unknown.stderr).contains("319 Unauthenticated"), "{unknown:?}");
-    for http in strings(&dev.printed["http_endpoints"]).iter().chain(&strings(&dev.printed["provers"])) {
-        let ready = ["health", "ready", "--http", http, "--tls-ca", path(&ca)];
+    for http in strings(&dev.announcement["http_endpoints"]).iter().chain(&strings(&dev.announcement["provers"])) {
+        let ready = ["health", "ready", "--http", http, "--tls-ca", path_str(&ca)];
         // The command waits only briefly for a response, which it prints. The first response must be positive.
         let probed = eventually(|| async { Some(run(&ready).await).filter(|output| !output.stdout.is_empty()) }).await;
         assert!(probed.status.success(), "`dev` waits until {http} is ready: {probed:?}");
@@ -198,18 +212,19 @@ async fn dev_with_tls_settles_through_the_sdk_and_lets_only_operators_administer
             "a plain-text request gets no response"
         );
     }
-    check_support_bundle(&dev.printed, &certificates).await;
+    check_support_bundle(&dev.announcement, &certificates).await;
     // a wallet command without a certificate, with an https endpoint
     let key = directory.path().join("carol.key");
-    let made = run(&["wallet", "--key", path(&key), "keygen"]).await;
-    assert!(made.status.success(), "{made:?}");
+    let created = run(&["wallet", "--key", path_str(&key), "keygen"]).await;
+    assert!(created.status.success(), "{created:?}");
     let endpoint = format!("https://{}", endpoints[1]);
-    let wallet = ["wallet", "--key", path(&key), "--endpoint", &endpoint, "--tls-ca", path(&ca), "issue", "GOLD", "5"];
+    let wallet =
+        ["wallet", "--key", path_str(&key), "--endpoint", &endpoint, "--tls-ca", path_str(&ca), "issue", "GOLD", "5"];
     let issued = run(&wallet).await;
     assert!(issued.status.success(), "{issued:?}");
-    let plain = run(&["wallet", "--key", path(&key), "--endpoint", &endpoints[1], "balance"]).await;
-    let said = String::from_utf8_lossy(&plain.stderr);
-    assert!(said.contains("317 Unreachable") && said.contains("set --tls-ca"), "{said}");
+    let plain = run(&["wallet", "--key", path_str(&key), "--endpoint", &endpoints[1], "balance"]).await;
+    let stderr = String::from_utf8_lossy(&plain.stderr);
+    assert!(stderr.contains("317 Unreachable") && stderr.contains("set --tls-ca"), "{stderr}");
     // `seriatim dev` verifies every attestation before it exits.
     assert!(tokio::task::spawn_blocking(|| dev.interrupt()).await.unwrap());
 }
@@ -222,39 +237,39 @@ async fn a_node_accepts_its_own_certificate_and_refuses_another_nodes() {
         let arguments = [&["cert"][..], arguments].concat();
         run(&arguments).await
     };
-    let made = async || {
-        assert!(cert(&["authority", path(&authority)]).await.status.success());
+    let create_authority = async || {
+        assert!(cert(&["authority", path_str(&authority)]).await.status.success());
         std::fs::read(authority.join("ca.crt")).unwrap()
     };
-    assert_eq!(made().await, made().await, "an authority is never replaced");
-    assert!(!cert(&["issue", "node/0", "--authority", path(&authority)]).await.status.success());
+    assert_eq!(create_authority().await, create_authority().await, "an authority is never replaced");
+    assert!(!cert(&["issue", "node/0", "--authority", path_str(&authority)]).await.status.success());
     for role in ["node/1", "node/2", "operator"] {
-        let issued = cert(&["issue", role, "--authority", path(&authority), "--name", "a.example"]).await;
+        let issued = cert(&["issue", role, "--authority", path_str(&authority), "--name", "a.example"]).await;
         assert!(issued.status.success(), "{issued:?}");
     }
     let data: PathBuf = directory.path().join("data");
-    let with = |name: &str| -> Vec<String> {
+    let node_arguments = |name: &str| -> Vec<String> {
         let node = ["node", "--attached", "--ready-json", "--initialize", "--id", "1", "--cluster", "test"];
-        let places = ["--listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0", "--data-dir", path(&data)];
-        let given = node.into_iter().chain(places).map(str::to_owned);
-        given.chain(tls_flags(&authority, name)).collect()
+        let location_flags = ["--listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0", "--data-dir", path_str(&data)];
+        let base_flags = node.into_iter().chain(location_flags).map(str::to_owned);
+        base_flags.chain(tls_flags(&authority, name)).collect()
     };
-    let anothers = with("node-2");
-    let refused = run(&anothers.iter().map(String::as_str).collect::<Vec<_>>()).await;
+    let wrong_certificate = node_arguments("node-2");
+    let refused = run(&wrong_certificate.iter().map(String::as_str).collect::<Vec<_>>()).await;
     let errors = String::from_utf8_lossy(&refused.stderr).into_owned();
     assert!(
         !refused.status.success() && errors.contains("belongs to node 2, but this process is node 1"),
         "{errors}"
     );
 
-    let own = with("node-1");
-    let start = move || AnnouncedProcess::of(&own.iter().map(String::as_str).collect::<Vec<_>>());
-    let node = in_time(tokio::task::spawn_blocking(start)).await.unwrap();
-    let endpoint = node.printed["grpc"].as_str().unwrap().to_owned();
+    let own_certificate = node_arguments("node-1");
+    let start = move || AnnouncedProcess::spawn(&own_certificate.iter().map(String::as_str).collect::<Vec<_>>());
+    let node = with_timeout(tokio::task::spawn_blocking(start)).await.unwrap();
+    let endpoint = node.announcement["grpc"].as_str().unwrap().to_owned();
     let operator = tls_flags(&authority, "operator");
     let operator: Vec<&str> = operator.iter().map(String::as_str).collect();
-    let asked = run(&[&["admin", "members", "--endpoint", &endpoint][..], &operator].concat()).await;
-    assert!(asked.status.success(), "{asked:?}");
+    let admin_output = run(&[&["admin", "members", "--endpoint", &endpoint][..], &operator].concat()).await;
+    assert!(admin_output.status.success(), "{admin_output:?}");
     // the same node, called by a host name that its certificate does not have
     let proxy = TcpProxy::listen(([127, 0, 0, 2], 0).into(), endpoint.parse().unwrap()).await;
     let foreign = proxy.address().to_string();

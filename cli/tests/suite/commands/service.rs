@@ -8,25 +8,26 @@ use client::{Consistency, Key};
 use ledger::Contract;
 use tokio::time::sleep;
 
-use super::support::{TestCluster, in_time};
+use super::support::{TestCluster, with_timeout};
 
 const TRADES: i128 = 600;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_service_that_is_killed_settles_every_trade_once() {
     let cluster = TestCluster::start(1).await;
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let start = || -> Child {
-        let program = Path::new(env!("CARGO_BIN_EXE_seriatim")).with_file_name("examples").join("trading_service");
-        let mut command = Command::new(program);
-        command.arg(folder.path()).arg(TRADES.to_string()).arg(cluster.address(1).as_str()).spawn().unwrap()
+        let binary = Path::new(env!("CARGO_BIN_EXE_seriatim")).with_file_name("examples").join("trading_service");
+        let mut command = Command::new(binary);
+        command.arg(directory.path()).arg(TRADES.to_string()).arg(cluster.address(1).as_str()).spawn().unwrap()
     };
-    let written = || std::fs::read_to_string(folder.path().join("journal")).unwrap_or_default().lines().count();
+    let journal_lines =
+        || std::fs::read_to_string(directory.path().join("journal")).unwrap_or_default().lines().count();
     let mut kills = 0;
     for lines_before_kill in [1, 60, 150, 250] {
-        let (before, mut service) = (written(), start());
+        let (before, mut service) = (journal_lines(), start());
         // Kill the service in the middle of its work, at a later point each time.
-        while written() < before + lines_before_kill && service.try_wait().unwrap().is_none() {
+        while journal_lines() < before + lines_before_kill && service.try_wait().unwrap().is_none() {
             sleep(Duration::from_millis(2)).await;
         }
         kills += u32::from(service.try_wait().unwrap().is_none());
@@ -35,9 +36,9 @@ async fn a_service_that_is_killed_settles_every_trade_once() {
     }
     assert!(kills > 1, "it was killed in the middle of its work");
     let mut last = start();
-    assert!(in_time(tokio::task::spawn_blocking(move || last.wait().unwrap())).await.unwrap().success());
+    assert!(with_timeout(tokio::task::spawn_blocking(move || last.wait().unwrap())).await.unwrap().success());
 
-    let buyer = Key::load(&folder.path().join("buyer.key")).unwrap().party();
+    let buyer = Key::load(&directory.path().join("buyer.key")).unwrap().party();
     let (client, mut stock, mut after) = (cluster.client(), 0, None);
     loop {
         let page = client.holdings(&buyer, after.as_ref(), 1_000, Consistency::Linearizable).await.unwrap();

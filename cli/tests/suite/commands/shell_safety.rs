@@ -4,7 +4,7 @@ use std::process::Command;
 
 use clap::error::{ContextKind, ErrorKind};
 
-use super::basics::{errors, text};
+use super::basics::{stderr_text, stdout_text};
 use super::wallet_keys::WalletShell;
 
 /// The arguments of each `seriatim` command in a line, as a shell passes them. No other program can run.
@@ -13,13 +13,13 @@ fn arguments_in(line: &str) -> Vec<Vec<String>> {
     let script = format!(
         "PATH=/none; exec 3>&1 >/dev/null; seriatim() {{ printf '%s\\0' seriatim \"$@\" >&3; echo >&3; echo KEY; }}\n{line}"
     );
-    let done = Command::new("bash").args(["-c", &script]).current_dir(&directory).output().unwrap();
-    assert_ne!(done.status.code(), Some(2), "{line}: {}", errors(&done));
-    text(&done).lines().map(|call| call.split_terminator('\0').map(str::to_owned).collect()).collect()
+    let output = Command::new("bash").args(["-c", &script]).current_dir(&directory).output().unwrap();
+    assert_ne!(output.status.code(), Some(2), "{line}: {}", stderr_text(&output));
+    stdout_text(&output).lines().map(|call| call.split_terminator('\0').map(str::to_owned).collect()).collect()
 }
 
 /// Returns the parse error of an invalid command. A placeholder, such as `KEY` or `67dc93…`, may stand for any value.
-fn fault_of(tree: &mut clap::Command, arguments: &[String]) -> Option<String> {
+fn parse_error(tree: &mut clap::Command, arguments: &[String]) -> Option<String> {
     let error = tree.try_get_matches_from_mut(arguments).err()?;
     let value = error.get(ContextKind::InvalidValue).map(ToString::to_string).unwrap_or_default();
     let is_placeholder = value.contains(|it: char| it == '…' || it.is_ascii_uppercase());
@@ -36,7 +36,7 @@ fn every_example_in_every_help_text_is_a_valid_command() {
         for line in help.lines().filter(|line| line.trim_start().starts_with("seriatim ")) {
             // a redirection would write outside the test's directory
             for arguments in arguments_in(line.split(" >").next().unwrap()) {
-                faults.extend(fault_of(&mut tree, &arguments));
+                faults.extend(parse_error(&mut tree, &arguments));
                 count += 1;
             }
         }
@@ -45,7 +45,7 @@ fn every_example_in_every_help_text_is_a_valid_command() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn printed_commands_keep_awkward_file_names() {
+async fn printed_commands_quote_file_names_with_special_characters() {
     const NAME: &str = "odd $name; (1) & \"2\" *";
     let ((_cluster, mut shell), mut tree) = (WalletShell::funded().await, seriatim::cli::command_tree());
     shell.variables.extend([("ODD", format!("{NAME}'s")), ("PLAINER", NAME.to_owned())]);
@@ -70,7 +70,7 @@ async fn printed_commands_keep_awkward_file_names() {
         assert!(!commands.is_empty(), "{line}: {printed}");
         for arguments in commands {
             assert!(arguments.iter().any(|argument| argument.contains(NAME)), "{printed}");
-            assert_eq!(fault_of(&mut tree, &arguments), None);
+            assert_eq!(parse_error(&mut tree, &arguments), None);
         }
     }
 }
@@ -78,12 +78,12 @@ async fn printed_commands_keep_awkward_file_names() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn oversized_input_and_wrong_ports_are_explained() {
     let (cluster, shell) = WalletShell::funded().await;
-    shell.expect(&format!(
+    shell.assert_script(&format!(
         "mkdir venue && ln -s /dev/zero venue/deployment.toml && seriatim init venue !> limit of 32 MiB
         w alice balance --address-book /dev/zero !> limit of 32 MiB
         umask 077 && truncate -s 1G huge.key && w huge balance !> limit of 32 MiB
         seriatim doctor --timeout 9999999999999999999 !> at most a million years
         seriatim status --endpoint {} !> not its HTTP port",
-        cluster.http(1)
+        cluster.http_url(1)
     ));
 }

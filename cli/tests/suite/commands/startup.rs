@@ -8,7 +8,7 @@ use serde_json::Value;
 use test_cluster::addresses::free_addresses;
 
 use super::basics::seriatim;
-use super::support::{eventually, in_time};
+use super::support::{eventually, with_timeout};
 
 #[tokio::test]
 async fn a_command_waits_for_a_cluster_that_is_still_forming() {
@@ -34,7 +34,7 @@ async fn a_command_waits_for_a_cluster_that_is_still_forming() {
     }
     let _second = node(2);
     for (log, mut command) in commands {
-        assert!(in_time(command.exited()).await.success(), "{}", output(log));
+        assert!(with_timeout(command.exited()).await.success(), "{}", output(log));
     }
     assert_eq!(output("members").matches(r#""key": ""#).count(), 2, "{}", output("members"));
 }
@@ -42,7 +42,7 @@ async fn a_command_waits_for_a_cluster_that_is_still_forming() {
 /// The clusters share a new network namespace, in which the default ports are free.
 #[test]
 #[ignore = "needs root"]
-fn two_development_clusters_start_at_the_same_moment() {
+fn two_development_clusters_start_concurrently() {
     let script = r#"ip link set lo up
         exec 3< <("$0" dev --json --example --nodes 1) 4< <("$0" dev --json --example --nodes 1)
         head -n 1 <&3; head -n 1 <&4"#;
@@ -62,10 +62,10 @@ fn two_development_clusters_start_at_the_same_moment() {
     let output = command.current_dir(&directory).env("TMPDIR", directory.path()).output().unwrap();
     let clusters: Vec<Value> = serde_json::Deserializer::from_slice(&output.stdout).into_iter().flatten().collect();
     assert_eq!(clusters.len(), 2, "{output:?}");
-    let has_usual_ports = |cluster: &Value| {
+    let has_default_ports = |cluster: &Value| {
         [cluster["endpoints"][0] == "127.0.0.1:7401", cluster["desk"].as_str().unwrap() == "127.0.0.1:7801"]
     };
-    let mut found: Vec<_> = clusters.iter().map(has_usual_ports).collect();
+    let mut found: Vec<_> = clusters.iter().map(has_default_ports).collect();
     found.sort_unstable();
     assert_eq!(found, [[false; 2], [true; 2]], "{clusters:?}");
 }

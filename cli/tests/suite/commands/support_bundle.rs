@@ -15,7 +15,7 @@ const PASSWORD: &str = "swordfish";
 const PEM: &str = "-----BEGIN PRIVATE KEY-----\nMC4CAQAwBQYDK2VwBCIEIA\n-----END PRIVATE KEY-----";
 
 /// The files in a bundle, by name.
-pub(crate) fn unpacked(bundle: &Path) -> BTreeMap<String, String> {
+pub(crate) fn unpack_bundle(bundle: &Path) -> BTreeMap<String, String> {
     let mut archive = tar::Archive::new(GzDecoder::new(File::open(bundle).unwrap()));
     let files = archive.entries().unwrap().map(|entry| {
         let mut entry = entry.unwrap();
@@ -43,24 +43,24 @@ async fn a_support_bundle_is_complete_and_has_no_secrets() {
     };
     let settings = file("node.toml", format!("id = 1\nkey-file = {:?}\npassword = {PASSWORD:?}\n", config.key_file));
     let log = file("node.log", format!("INFO before\nWARN the key is {seed}, alas\n{PEM}\nINFO after\n"));
-    let mistaken = file("other.log", format!("{}\n", seed.replace('0', "1")));
+    let key_like_log = file("other.log", format!("{}\n", seed.replace('0', "1")));
     let out = directory.path().join("bundle.tar.gz");
     let endpoint = cluster.address(2).as_str().to_owned();
-    let made = |out: &str| {
+    let create_bundle = |out: &str| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
         command
             .args(["support-bundle", "--json", "--endpoint", &endpoint, "--http", "127.0.0.1:1"])
-            .args(["--config", &settings, "--log", &log, "--log", &mistaken, "--out", out])
+            .args(["--config", &settings, "--log", &log, "--log", &key_like_log, "--out", out])
             .env("SERIATIM_CLUSTER", CLUSTER)
             .env("OTEL_EXPORTER_OTLP_HEADERS", format!("authorization={PASSWORD}"));
         tokio::task::block_in_place(|| command.output().unwrap())
     };
-    let reported = made(out.to_str().unwrap());
-    assert!(reported.status.success(), "{}", String::from_utf8_lossy(&reported.stderr));
-    let reported: Value = serde_json::from_slice(&reported.stdout).unwrap();
-    assert_eq!(reported["missing"].as_object().unwrap().keys().collect::<Vec<_>>(), ["metrics/127.0.0.1_1.txt"]);
+    let report = create_bundle(out.to_str().unwrap());
+    assert!(report.status.success(), "{}", String::from_utf8_lossy(&report.stderr));
+    let report: Value = serde_json::from_slice(&report.stdout).unwrap();
+    assert_eq!(report["missing"].as_object().unwrap().keys().collect::<Vec<_>>(), ["metrics/127.0.0.1_1.txt"]);
 
-    let files = unpacked(&out);
+    let files = unpack_bundle(&out);
     for (name, content) in &files {
         let content = content.to_ascii_lowercase();
         for secret in [&seed, &seed.replace('0', "1"), PASSWORD, "mc4caq"] {
@@ -84,12 +84,12 @@ async fn a_support_bundle_is_complete_and_has_no_secrets() {
     );
 
     // a container may have no tool to copy files, so the bundle can be written to standard output
-    let streamed = made("-");
+    let streamed = create_bundle("-");
     let received = directory.path().join("received.tar.gz");
     fs::write(&received, &streamed.stdout).unwrap();
-    assert!(unpacked(&received).keys().eq(files.keys()), "{}", String::from_utf8_lossy(&streamed.stderr));
+    assert!(unpack_bundle(&received).keys().eq(files.keys()), "{}", String::from_utf8_lossy(&streamed.stderr));
 
-    let again = made(out.to_str().unwrap());
+    let again = create_bundle(out.to_str().unwrap());
     let refused = String::from_utf8_lossy(&again.stderr).into_owned();
     assert!(!again.status.success() && refused.contains("bundle.tar.gz"), "nothing is overwritten: {refused}");
 }

@@ -4,28 +4,28 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use super::basics::{errors, text};
+use super::basics::{stderr_text, stdout_text};
 use super::getting_started::Wallets;
 use super::support::{TestCluster, eventually};
-use super::verdicts::{funded, verify};
+use super::verdicts::{funded_wallets, verify};
 
 /// Runs a wallet command, and returns whether it succeeded and all of its output. An argument that begins with `/`
 /// names a file in the key directory.
 async fn run(wallets: &Wallets, name: &str, command: &str) -> (bool, String) {
-    let word = |word: &str| word.strip_prefix('/').map_or_else(|| word.to_owned(), |file| wallets.key(file));
+    let word = |word: &str| word.strip_prefix('/').map_or_else(|| word.to_owned(), |file| wallets.key_path(file));
     let words: Vec<String> = command.split_whitespace().map(word).collect();
-    let done = wallets.any(name, &words.iter().map(String::as_str).collect::<Vec<_>>()).await;
-    (done.status.success(), text(&done) + &errors(&done))
+    let output = wallets.run_command(name, &words.iter().map(String::as_str).collect::<Vec<_>>()).await;
+    (output.status.success(), stdout_text(&output) + &stderr_text(&output))
 }
 
-async fn expect(wallets: &Wallets, steps: &[(&str, &str, bool, &str)]) {
-    for (name, command, succeeds, words) in steps {
-        let (has_succeeded, said) = run(wallets, name, command).await;
-        assert!(has_succeeded == *succeeds && said.contains(words), "{name}: {command}: {said}");
+async fn assert_steps(wallets: &Wallets, steps: &[(&str, &str, bool, &str)]) {
+    for (name, command, succeeds, expected_text) in steps {
+        let (has_succeeded, printed) = run(wallets, name, command).await;
+        assert!(has_succeeded == *succeeds && printed.contains(expected_text), "{name}: {command}: {printed}");
     }
 }
 
-async fn free(wallets: &Wallets, name: &str) -> Vec<Value> {
+async fn free_balances(wallets: &Wallets, name: &str) -> Vec<Value> {
     let balance = wallets.json(name, &["balance"]).await;
     let mut rows = balance.as_array().unwrap().clone();
     rows.sort_by_key(|row| row["name"].to_string());
@@ -39,9 +39,9 @@ const COUNTERSIGN: &str = "countersign /offer -o /accepted --expect alice 5 BOND
 async fn a_swap_by_files_settles_once_and_both_parties_prove_it() {
     let cluster = TestCluster::start(1).await;
     cluster.wait_for_keys(1).await;
-    let (wallets, trust) = funded(&cluster).await;
+    let (wallets, trust) = funded_wallets(&cluster).await;
     let (offer, countersign) = (format!("{OFFER} --reference A-1"), format!("{COUNTERSIGN} --reference B-1"));
-    expect(
+    assert_steps(
         &wallets,
         &[
             ("alice", &offer, true, "pays 1000.50 USD@alice to bob and receives 5 BOND@bob"),
@@ -51,9 +51,9 @@ async fn a_swap_by_files_settles_once_and_both_parties_prove_it() {
     .await;
     // Rewrite the offer as an email client on Windows would save it.
     let quoted: String =
-        fs::read_to_string(wallets.key("offer")).unwrap().lines().map(|line| format!("> {line}\r\n")).collect();
+        fs::read_to_string(wallets.key_path("offer")).unwrap().lines().map(|line| format!("> {line}\r\n")).collect();
     fs::write(
-        wallets.key("offer"),
+        wallets.key_path("offer"),
         format!("\u{feff}Hi,\r\n{quoted}").encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>(),
     )
     .unwrap();
@@ -89,11 +89,11 @@ async fn a_swap_by_files_settles_once_and_both_parties_prove_it() {
         ("alice", "offer bob 1.00 USD 5 BOND@bob -o /other --reference A-1", false, "214"),
         ("bob", "history", true, "B-1"),
     ];
-    expect(&wallets, &steps).await;
-    assert_eq!(free(&wallets, "alice").await, [json!("5"), json!("399950")]);
-    assert_eq!(free(&wallets, "bob").await, [json!("45"), json!("100050")]);
+    assert_steps(&wallets, &steps).await;
+    assert_eq!(free_balances(&wallets, "alice").await, [json!("5"), json!("399950")]);
+    assert_eq!(free_balances(&wallets, "bob").await, [json!("45"), json!("100050")]);
 
-    let (trust, file) = (trust.each_ref().map(String::as_str), wallets.key("file"));
+    let (trust, file) = (trust.each_ref().map(String::as_str), wallets.key_path("file"));
     let legs = "--require 1 --expect settled --leg bob alice 5 BOND@bob --leg alice bob 1000.50 USD@alice";
     for (name, reference) in [("alice", "A-1"), ("bob", "B-1")] {
         let found = wallets.json(name, &["find", reference]).await;
@@ -103,8 +103,8 @@ async fn a_swap_by_files_settles_once_and_both_parties_prove_it() {
             [("proof", vec!["proof", reference]), ("receipt", vec!["receipt", transaction, "--with-transaction"])]
         {
             wallets.run_ok(name, &[command.as_slice(), &["-o", &file]].concat()).await;
-            let (holds, said) = verify(kind, &file, &trust, &format!("{legs} --reference {reference}")).await;
-            assert!(holds && said.starts_with("settled: alice pays bob 1000.50 USD"), "{kind}: {said}");
+            let (succeeded, printed) = verify(kind, &file, &trust, &format!("{legs} --reference {reference}")).await;
+            assert!(succeeded && printed.starts_with("settled: alice pays bob 1000.50 USD"), "{kind}: {printed}");
             assert!(!verify(kind, &file, &trust, &legs.replace("1000.50", "1000.51")).await.0);
         }
     }
@@ -113,7 +113,7 @@ async fn a_swap_by_files_settles_once_and_both_parties_prove_it() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_swap_that_fails_or_expires_can_be_offered_again() {
     let cluster = TestCluster::start(1).await;
-    let (wallets, _) = funded(&cluster).await;
+    let (wallets, _) = funded_wallets(&cluster).await;
     let steps = [
         ("alice", "offer alice 1.00 USD 5 BOND@bob -o /offer", false, "this party itself"),
         ("alice", "offer bob 9000.00 USD 5 BOND@bob -o /offer", false, "400"),
@@ -127,7 +127,7 @@ async fn a_swap_that_fails_or_expires_can_be_offered_again() {
         ("alice", &format!("{OFFER} --expires-in 6s"), true, "offered"),
         ("bob", &COUNTERSIGN.replace("/accepted", "/short"), true, "countersigned"),
     ];
-    expect(&wallets, &steps).await;
+    assert_steps(&wallets, &steps).await;
     // The ledger is idle, so log time advances only because of Bob's queries.
     eventually(|| async { run(&wallets, "bob", "outcome /short").await.1.contains("200 Expired").then_some(()) }).await;
     let steps = [
@@ -139,14 +139,14 @@ async fn a_swap_that_fails_or_expires_can_be_offered_again() {
         ("bob", "outcome /short", true, "earlier"),
         ("alice", OFFER, false, "settled already"),
     ];
-    expect(&wallets, &steps).await;
-    assert_eq!(free(&wallets, "bob").await, [json!("45"), json!("100150")]);
+    assert_steps(&wallets, &steps).await;
+    assert_eq!(free_balances(&wallets, "bob").await, [json!("45"), json!("100150")]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_renewed_swap_keeps_both_references() {
     let cluster = TestCluster::start(1).await;
-    let (wallets, _) = funded(&cluster).await;
+    let (wallets, _) = funded_wallets(&cluster).await;
     let steps = [
         ("alice", &*format!("{OFFER} --reference A-1"), true, "offered"),
         ("bob", &format!("{COUNTERSIGN} --reference B-1"), true, "countersigned"),
@@ -156,11 +156,11 @@ async fn a_renewed_swap_keeps_both_references() {
         ("alice", &format!("{OFFER} --reference A-2"), false, "under another reference"),
         ("alice", OFFER, true, "A-1"),
     ];
-    expect(&wallets, &steps).await;
+    assert_steps(&wallets, &steps).await;
     // Embed the offer in an email encoded as Latin-1.
     fs::write(
-        wallets.key("offer"),
-        [b"Gr\xfc\xdfe\n".as_slice(), &fs::read(wallets.key("offer")).unwrap()].concat(),
+        wallets.key_path("offer"),
+        [b"Gr\xfc\xdfe\n".as_slice(), &fs::read(wallets.key_path("offer")).unwrap()].concat(),
     )
     .unwrap();
     let steps = [
@@ -170,5 +170,5 @@ async fn a_renewed_swap_keeps_both_references() {
         ("alice", "transfer bob 1.00 USD --reference A-1", false, "214"),
         ("bob", "transfer alice 1 BOND --reference B-1", false, "214"),
     ];
-    expect(&wallets, &steps).await;
+    assert_steps(&wallets, &steps).await;
 }

@@ -4,19 +4,20 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use super::basics::{errors, run, text};
+use super::basics::{run, stderr_text, stdout_text};
 use super::getting_started::Wallets;
 use super::support::{CLUSTER, TestCluster, eventually};
 
 /// Runs `seriatim verify`, and returns whether it succeeded and all of its output.
-pub(super) async fn verify(kind: &str, file: &str, trust: &[&str], more: &str) -> (bool, String) {
-    let done = run(&[&["verify", kind, file], trust, &more.split_whitespace().collect::<Vec<_>>()].concat()).await;
-    (done.status.success(), text(&done) + &errors(&done))
+pub(super) async fn verify(kind: &str, file: &str, trust: &[&str], extra_flags: &str) -> (bool, String) {
+    let output =
+        run(&[&["verify", kind, file], trust, &extra_flags.split_whitespace().collect::<Vec<_>>()].concat()).await;
+    (output.status.success(), stdout_text(&output) + &stderr_text(&output))
 }
 
 /// Two parties with described assets, and the flags that trust all nodes and name the address book.
-pub(super) async fn funded(cluster: &TestCluster) -> (Wallets, [String; 3]) {
-    let wallets = Wallets::at(cluster.address(1));
+pub(super) async fn funded_wallets(cluster: &TestCluster) -> (Wallets, [String; 3]) {
+    let wallets = Wallets::for_endpoint(cluster.address(1));
     for (name, symbol, decimals, amount) in [("alice", "USD", "2", "5000.00"), ("bob", "BOND", "0", "50")] {
         let party = wallets.run_ok(name, &["keygen"]).await;
         wallets.run_ok(name, &["name", name, &party]).await;
@@ -24,27 +25,28 @@ pub(super) async fn funded(cluster: &TestCluster) -> (Wallets, [String; 3]) {
         wallets.run_ok(name, &["issue", symbol, amount]).await;
     }
     let keys: Vec<String> = cluster.node_keys().iter().map(ToString::to_string).collect();
-    let book = format!("--address-book={}", wallets.key("address-book.toml"));
+    let book = format!("--address-book={}", wallets.key_path("address-book.toml"));
     (wallets, [format!("--cluster={CLUSTER}"), format!("--node-key={}", keys.join(",")), book])
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_first_line_is_the_verdict_and_an_expectation_is_the_exit_code() {
+async fn the_first_line_is_the_verdict_and_the_expectation_sets_the_exit_code() {
     let cluster = TestCluster::start(3).await;
     cluster.wait_for_keys(3).await;
-    let (wallets, trust) = funded(&cluster).await;
-    let (trust, file) = (trust.each_ref().map(String::as_str), wallets.key("file"));
+    let (wallets, trust) = funded_wallets(&cluster).await;
+    let (trust, file) = (trust.each_ref().map(String::as_str), wallets.key_path("file"));
     // a busy node may miss one round of signatures
     let proof = async |reference: &str, start: &str| {
         eventually(|| async {
             wallets.run_ok("bob", &["proof", reference, "--of", "alice", "-o", &file]).await;
-            let (holds, said) = verify("proof", &file, &trust, "").await;
-            assert!(holds || said.contains("trusted nodes signed"), "{said}");
-            (holds && !said.contains("signed its description")).then(|| assert!(said.starts_with(start), "{said}"))
+            let (succeeded, printed) = verify("proof", &file, &trust, "").await;
+            assert!(succeeded || printed.contains("trusted nodes signed"), "{printed}");
+            (succeeded && !printed.contains("signed its description"))
+                .then(|| assert!(printed.starts_with(start), "{printed}"))
         })
         .await;
     };
-    let expect = async |what: &str| verify("proof", &file, &trust, &format!("--expect {what}")).await;
+    let expect = async |expectation: &str| verify("proof", &file, &trust, &format!("--expect {expectation}")).await;
     let legs = "--leg bob alice 5 BOND@bob --leg alice bob 1000.50 USD@alice";
     for (reference, end, verdict) in
         [("T-1", "reject", "rejected: alice would have paid"), ("T-2", "accept", "settled: alice pays")]
@@ -53,16 +55,18 @@ async fn the_first_line_is_the_verdict_and_an_expectation_is_the_exit_code() {
             .json("alice", &["propose", "bob", "1000.50", "USD", "5", "BOND@bob", "--reference", reference])
             .await;
         proof(reference, "only proposed: alice would pay bob 1000.50 USD").await;
-        let (holds, said) = expect(&format!("settled {legs}")).await;
+        let (succeeded, printed) = expect(&format!("settled {legs}")).await;
         assert!(
-            !holds && said.contains("does not show whether the proposal settled") && said.contains("NOT as expected"),
-            "{said}"
+            !succeeded
+                && printed.contains("does not show whether the proposal settled")
+                && printed.contains("NOT as expected"),
+            "{printed}"
         );
         wallets.run_ok("bob", &[end, proposed["terms"]["id"].as_str().unwrap()]).await;
         proof(reference, &format!("{verdict} bob 1000.50 USD")).await;
         assert_eq!(expect(&format!("settled --reference {reference} --of alice {legs}")).await.0, end == "accept");
     }
-    for (wrong, why) in [
+    for (wrong, reason) in [
         (legs.replace("1000.50", "1000.51"), "the amount differs"),
         (legs.replace("1000.50", "100050"), "decimal point"),
         (legs.replace("1000.50", "1.000,50"), "commas"),
@@ -71,14 +75,14 @@ async fn the_first_line_is_the_verdict_and_an_expectation_is_the_exit_code() {
         ("--leg alice bob 1000.50 USD@alice".to_owned(), "specify every leg"),
         (format!("{legs} --reference T-1"), "no settlement with the reference"),
     ] {
-        let (holds, said) = expect(&format!("settled {wrong}")).await;
-        assert!(!holds && said.contains(why), "{wrong}: {said}");
+        let (succeeded, printed) = expect(&format!("settled {wrong}")).await;
+        assert!(!succeeded && printed.contains(reason), "{wrong}: {printed}");
     }
-    let (holds, said) = expect(&format!("committed {legs}")).await;
-    assert!(!holds && said.contains("use --expect settled"), "{said}");
-    let (holds, said) = expect(&format!("settled {} --minor-units --json", legs.replace('.', ""))).await;
-    let view: Value = serde_json::from_str(&said).unwrap();
-    assert!(holds && view["as_expected"] == true && view["taken_on_trust"][0].is_string(), "{said}");
+    let (succeeded, printed) = expect(&format!("committed {legs}")).await;
+    assert!(!succeeded && printed.contains("use --expect settled"), "{printed}");
+    let (succeeded, printed) = expect(&format!("settled {} --minor-units --json", legs.replace('.', ""))).await;
+    let view: Value = serde_json::from_str(&printed).unwrap();
+    assert!(succeeded && view["as_expected"] == true && view["taken_on_trust"][0].is_string(), "{printed}");
     assert_eq!((&view["verdict"], &view["settlements"][0]["legs"][0]["decimals"]), (&json!("settled"), &json!(2)));
     assert_eq!(view["transactions"][1]["events"][0]["kind"], "settled");
 
@@ -86,31 +90,34 @@ async fn the_first_line_is_the_verdict_and_an_expectation_is_the_exit_code() {
     let (paid, expected) =
         (paid["transaction"].as_str().unwrap(), "--require 1 --expect settled --leg alice bob 7.25 USD@alice");
     wallets.run_ok("bob", &["receipt", paid, "--with-transaction", "-o", &file]).await;
-    let (holds, said) = verify("receipt", &file, &trust, expected).await;
-    assert!(holds && said.starts_with("settled: alice pays bob 7.25 USD"), "{said}");
+    let (succeeded, printed) = verify("receipt", &file, &trust, expected).await;
+    assert!(succeeded && printed.starts_with("settled: alice pays bob 7.25 USD"), "{printed}");
     wallets.run_ok("bob", &["receipt", paid, "-o", &file]).await;
-    let (holds, said) = verify("receipt", &file, &trust, expected).await;
-    assert!(!holds && said.starts_with("committed: ") && said.contains("--with-transaction"), "{said}");
+    let (succeeded, printed) = verify("receipt", &file, &trust, expected).await;
+    assert!(
+        !succeeded && printed.starts_with("committed: ") && printed.contains("--with-transaction"),
+        "{printed}"
+    );
 }
 
 /// Returns the path of a fixture file written by release 84683be.
-fn released(name: &str) -> String {
+fn fixture_path(name: &str) -> String {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/verdicts").join(name).to_str().unwrap().to_owned()
 }
 
-fn released_json(name: &str) -> Value {
-    serde_json::from_slice(&std::fs::read(released(name)).unwrap()).unwrap()
+fn fixture_json(name: &str) -> Value {
+    serde_json::from_slice(&std::fs::read(fixture_path(name)).unwrap()).unwrap()
 }
 
-fn released_nodes() -> String {
-    format!("--node-key={}", std::fs::read_to_string(released("node-keys.txt")).unwrap().trim())
+fn fixture_node_flag() -> String {
+    format!("--node-key={}", std::fs::read_to_string(fixture_path("node-keys.txt")).unwrap().trim())
 }
 
 #[tokio::test]
 async fn files_of_the_last_release_verify_and_get_their_verdicts() {
     let (nodes, prover) = (
-        released_nodes(),
-        format!("--prover-key {}", released_json("attestation.json")["prover"].as_str().unwrap()),
+        fixture_node_flag(),
+        format!("--prover-key {}", fixture_json("attestation.json")["prover"].as_str().unwrap()),
     );
     for (name, verdict) in [
         ("node-settled.receipt", "settled"),
@@ -122,36 +129,37 @@ async fn files_of_the_last_release_verify_and_get_their_verdicts() {
         ("settled.proof", "settled"),
         ("proposed.proof", "only proposed"),
     ] {
-        let (kind, more) = if name.ends_with("proof") { ("proof", prover.as_str()) } else { ("receipt", "") };
-        let (holds, said) = verify(kind, &released(name), &["--cluster=dev", &nodes], more).await;
-        assert!(holds && said.starts_with(&format!("{verdict}: ")), "{name}: {said}");
+        let (kind, extra_flags) = if name.ends_with("proof") { ("proof", prover.as_str()) } else { ("receipt", "") };
+        let (succeeded, printed) = verify(kind, &fixture_path(name), &["--cluster=dev", &nodes], extra_flags).await;
+        assert!(succeeded && printed.starts_with(&format!("{verdict}: ")), "{name}: {printed}");
         assert!(
-            said.contains(" minor units of USD@party1") && said.contains("\ntaken on trust:\n"),
-            "{name}: {said}"
+            printed.contains(" minor units of USD@party1") && printed.contains("\ntaken on trust:\n"),
+            "{name}: {printed}"
         );
         // Desks of that release did not prove names or decimals.
-        let (holds, said) = verify(kind, &released(name), &["--strict", "--cluster=dev", &nodes], more).await;
+        let (succeeded, printed) =
+            verify(kind, &fixture_path(name), &["--strict", "--cluster=dev", &nodes], extra_flags).await;
         assert_eq!(
-            (holds, said.contains("could not be checked")),
+            (succeeded, printed.contains("could not be checked")),
             (!name.starts_with("desk"), name.starts_with("desk")),
-            "{name}: {said}"
+            "{name}: {printed}"
         );
     }
-    assert!(verify("attestation", &released("attestation.json"), &[], &prover).await.0);
+    assert!(verify("attestation", &fixture_path("attestation.json"), &[], &prover).await.0);
 }
 
 #[tokio::test]
 async fn a_file_whose_readable_part_was_changed_is_refused() {
-    let (folder, nodes) = (tempfile::tempdir().unwrap(), released_nodes());
-    let path = folder.path().join("forged").to_str().unwrap().to_owned();
-    let prover = format!("--prover-key={}", released_json("attestation.json")["prover"].as_str().unwrap());
-    let false_signature = |name: &str, member: &str| {
-        let text = released_json(name)[member].as_str().unwrap().to_owned();
+    let (directory, nodes) = (tempfile::tempdir().unwrap(), fixture_node_flag());
+    let path = directory.path().join("forged").to_str().unwrap().to_owned();
+    let prover = format!("--prover-key={}", fixture_json("attestation.json")["prover"].as_str().unwrap());
+    let corrupt_signature = |name: &str, member: &str| {
+        let text = fixture_json(name)[member].as_str().unwrap().to_owned();
         let (start, end) = text.split_at(text.len() - 8);
         json!(format!("{start}{}{}", if end.starts_with('0') { '1' } else { '0' }, &end[1..]))
     };
     let (node, desk) = ("node-settled.receipt", "desk-settled.receipt");
-    for (name, pointer, value, why) in [
+    for (name, pointer, value, reason) in [
         (node, "/events/0/legs/0/quantity", json!("900000000"), "events[0].legs[0].quantity is \"900000000\""),
         (node, "/events/0/references/0/reference", json!("B-2\u{1b}[2J\u{202e}"), "B-2\\u001b[2J<U+202E>"),
         (node, "/events", json!([]), "a list of 0"),
@@ -162,36 +170,37 @@ async fn a_file_whose_readable_part_was_changed_is_refused() {
         (
             node,
             "/transaction_canonical",
-            false_signature(node, "transaction_canonical"),
+            corrupt_signature(node, "transaction_canonical"),
             "signatures of its signers",
         ),
-        (desk, "/canonical", false_signature(desk, "canonical"), "the signature of node"),
+        (desk, "/canonical", corrupt_signature(desk, "canonical"), "the signature of node"),
         (desk, "/settlement/legs/0/amount", json!("9000000.00 USD"), "100050 minor units"),
         (desk, "/settlement/reference", json!("T-9"), "\"T-9\" (settlement.reference) cannot be checked"),
         (desk, "/settlement/legs/0/payer", json!("mallory"), "settlement.legs[1].receiver"),
         ("desk-proposed.receipt", "/settlement/status", json!("settled"), "settlement.status"),
         ("attestation.json", "/last_batch", json!(9_000), "last_batch is 9000"),
     ] {
-        let mut forged = released_json(name);
+        let mut forged = fixture_json(name);
         *forged.pointer_mut(pointer).unwrap() = value;
         std::fs::write(&path, forged.to_string()).unwrap();
-        let (holds, said) = match name.ends_with("receipt") {
+        let (succeeded, printed) = match name.ends_with("receipt") {
             true => verify("receipt", &path, &["--cluster=dev", &nodes], "").await,
             false => verify("attestation", &path, &[&prover], "").await,
         };
-        assert!(!holds && said.contains(why), "{name}, {pointer}: {said}");
+        assert!(!succeeded && printed.contains(reason), "{name}, {pointer}: {printed}");
     }
 }
 
 /// Checks that the SDK recognises every JSON field that nodes currently write.
 #[tokio::test]
-async fn what_nodes_write_is_what_the_verifier_expects() {
+async fn the_verifier_accepts_the_json_that_nodes_write() {
     use client::verdict::{AttestationFile, FixedKeys, ProofVerdict, ReceiptFile, read_signed_head};
 
-    let attestation = AttestationFile::read(&std::fs::read(released("attestation.json")).unwrap()).unwrap().attestation;
+    let attestation =
+        AttestationFile::read(&std::fs::read(fixture_path("attestation.json")).unwrap()).unwrap().attestation;
     let written = json::attestation(7, &attestation).to_string();
     assert_eq!(AttestationFile::read(written.as_bytes()).unwrap().number, Some(7));
-    let mut head = released_json("node-settled.receipt")["signed_head"].take();
+    let mut head = fixture_json("node-settled.receipt")["signed_head"].take();
     assert!(read_signed_head(head.to_string().as_bytes()).is_ok());
     head["head"]["batch"] = json!(9_000);
     assert!(read_signed_head(head.to_string().as_bytes()).is_err());
@@ -203,7 +212,8 @@ async fn what_nodes_write_is_what_the_verifier_expects() {
     let unfunded = client::Prepared::command(&client.context().await.unwrap(), unfunded).unwrap();
     let unfunded = unfunded.sign(&key).unwrap().finish().unwrap();
     assert!(!client.submit(&unfunded).await.is_committed());
-    let mut receipt = json::receipt_with(&client.receipt(&unfunded.id()).await.unwrap(), Some(unfunded.bytes()));
+    let mut receipt =
+        json::receipt_with_transaction(&client.receipt(&unfunded.id()).await.unwrap(), Some(unfunded.bytes()));
     let verdict = |receipt: &Value| {
         let file = ReceiptFile::read(receipt.to_string().as_bytes()).unwrap();
         file.verify(&mut FixedKeys::new(ledger.trusted()), &client::AddressBook::default()).map(|it| it.verdict()).ok()

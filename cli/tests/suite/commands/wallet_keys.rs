@@ -10,10 +10,10 @@ use ledger::protocol::Protocol;
 use tokio::net::TcpListener;
 use tokio::task::block_in_place;
 
-use super::basics::{errors, text};
+use super::basics::{stderr_text, stdout_text};
 use super::interrupts::relay_until;
 use super::secured::AnnouncedProcess;
-use super::support::{CLUSTER, TestCluster, in_time};
+use super::support::{CLUSTER, TestCluster, with_timeout};
 
 /// Shell functions for the test scripts. `w NAME` runs the wallet with NAME.key. `sign FILE NAME...` signs offline,
 /// which is forced by naming a missing CA file.
@@ -43,7 +43,7 @@ pub(super) struct WalletShell {
 }
 
 impl WalletShell {
-    pub(super) fn at(endpoint: impl ToString) -> Self {
+    pub(super) fn for_endpoint(endpoint: impl ToString) -> Self {
         let binaries = Path::new(env!("CARGO_BIN_EXE_seriatim")).parent().unwrap();
         let path = format!("{}:{}", binaries.display(), env::var("PATH").unwrap());
         let variables = vec![("PATH", path), ("SERIATIM_ENDPOINTS", endpoint.to_string())];
@@ -53,9 +53,9 @@ impl WalletShell {
     pub(super) async fn funded() -> (TestCluster, Self) {
         let cluster = TestCluster::start(1).await;
         cluster.wait_for_keys(1).await;
-        let mut shell = Self::at(cluster.address(1));
+        let mut shell = Self::for_endpoint(cluster.address(1));
         shell.variables.push(("TRUST", format!("--cluster {CLUSTER} --node-key {}", cluster.node_keys()[0])));
-        shell.expect(CREATE_PARTIES_SCRIPT);
+        shell.assert_script(CREATE_PARTIES_SCRIPT);
         (cluster, shell)
     }
 
@@ -68,12 +68,12 @@ impl WalletShell {
 
     pub(super) fn run(&self, script: &str) -> (bool, String) {
         let output = block_in_place(|| self.command(script).output().unwrap());
-        (output.status.success(), text(&output) + &errors(&output))
+        (output.status.success(), stdout_text(&output) + &stderr_text(&output))
     }
 
     /// Runs each line as a command. The command must succeed and print the text after `=>`, or fail and print the text
     /// after `!>`.
-    pub(super) fn expect(&self, lines: &str) {
+    pub(super) fn assert_script(&self, lines: &str) {
         let mut failures = String::new();
         for line in lines.trim().lines() {
             let (script, expected) = line.split_once(" => ").or(line.split_once(" !> ")).unwrap_or((line, ""));
@@ -93,7 +93,8 @@ impl WalletShell {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_commands_of_the_key_guide_work() {
     let cluster = TestCluster::start(1).await;
-    let (shell, page) = (WalletShell::at(cluster.address(1)), include_str!("../../../../docs/applications/keys.md"));
+    let (shell, page) =
+        (WalletShell::for_endpoint(cluster.address(1)), include_str!("../../../../docs/applications/keys.md"));
     let script: String = page.split("```sh").skip(1).filter_map(|block| block.split("```").next()).collect();
     let script = script.replace("72h", "1s").replace("request sign", "request sign --yes");
     let (has_succeeded, printed) = shell.run(&format!("set -ex{script}"));
@@ -103,7 +104,7 @@ async fn the_commands_of_the_key_guide_work() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rotated_issuer_keeps_everything_and_only_its_new_key_signs() {
     let (_cluster, shell) = WalletShell::funded().await;
-    shell.expect(
+    shell.assert_script(
         r#"
         w alice propose bob 7 CASH 1 BOND@bob > kept && w alice propose bob 9 CASH 1 BOND@bob > dropped
         w alice rotate > rotated => must upgrade
@@ -138,7 +139,7 @@ async fn a_rotated_issuer_keeps_everything_and_only_its_new_key_signs() {
     // a new ledger of the same name looks like a restore to before the rotations
     let restored = TestCluster::start(1).await;
     let other = format!("--endpoint {}", restored.address(1));
-    shell.expect(&format!(
+    shell.assert_script(&format!(
         "w alice balance {other} !> rolled back
         w alice policy show {other} => rolled back
         cp -p bob.key twin.key && w bob rotate && w twin rotate {other}
@@ -161,7 +162,7 @@ async fn a_rotation_invalidates_swap_files_until_they_are_signed_again() {
         "w alice offer bob 10 CASH 1 BOND@bob -o offer",
         "w bob countersign offer -o accepted --expect alice 1 BOND 10 CASH@alice",
     );
-    shell.expect(&format!(
+    shell.assert_script(&format!(
         "{offer} && {countersign} && w alice rotate
         {countersign} !> current keys
         w alice submit accepted !> current keys
@@ -176,8 +177,8 @@ async fn a_rotation_invalidates_swap_files_until_they_are_signed_again() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn any_two_of_three_officers_commit_a_request_once() {
     let (_cluster, shell) = WalletShell::funded().await;
-    shell.expect(TWO_OF_THREE_POLICY_SCRIPT);
-    shell.expect(
+    shell.assert_script(TWO_OF_THREE_POLICY_SCRIPT);
+    shell.assert_script(
         "w alice transfer bob 1 CASH --sign-with ann.key --sign-with ann.key !> but this wallet has 1
         w alice transfer bob 100 CASH --reference P --prepare pay 2> warnings && ! grep . warnings
         cp pay a && cp pay b && cp pay c
@@ -210,8 +211,8 @@ async fn any_two_of_three_officers_commit_a_request_once() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn officers_can_sign_every_kind_of_write() {
     let (_cluster, shell) = WalletShell::funded().await;
-    shell.expect(TWO_OF_THREE_POLICY_SCRIPT);
-    shell.expect(
+    shell.assert_script(TWO_OF_THREE_POLICY_SCRIPT);
+    shell.assert_script(
         "approve 1 issue CASH 20 --to bob && w alice request submit 1 => balance of bob rises by 20
         approve 2 redeem CASH 100 --reference R && w alice request submit 2 && w alice request submit 2 => redeem 100
         approve 3 describe EUR Euro --decimals 2 && w alice request submit 3 => with 2 decimals
@@ -233,7 +234,7 @@ async fn officers_can_sign_every_kind_of_write() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn mistakes_in_a_policy_are_refused_before_anything_changes() {
     let (_cluster, shell) = WalletShell::funded().await;
-    shell.expect(
+    shell.assert_script(
         "keys ann ben
         w alice policy set --spend ann.key --spend ben.key --spend-threshold 3 !> requires 3 of 2
         w alice policy set --admin ann.key --admin-threshold 0 !> requires 0 of 1
@@ -258,7 +259,7 @@ async fn mistakes_in_a_policy_are_refused_before_anything_changes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_recovery_needs_its_delay_and_can_be_vetoed() {
     let (_cluster, shell) = WalletShell::funded().await;
-    shell.expect(
+    shell.assert_script(
         r#"
         keys spare && mkdir new && w alice party > id
         w new/alice policy recover $(cat id) --sign-with spare.key !> no recovery keys
@@ -291,16 +292,16 @@ async fn a_recovery_needs_its_delay_and_can_be_vetoed() {
 async fn interrupted_and_concurrent_rotations_lose_no_key() {
     let (cluster, shell) = WalletShell::funded().await;
     // The rotation was only prepared. The next run is killed as soon as it has sent the new key.
-    shell.expect("w alice rotate --prepare first && cp alice.1.key copy");
+    shell.assert_script("w alice rotate --prepare first && cp alice.1.key copy");
     let new = read_key(&shell.directory.path().join("alice.1.key")).unwrap().party();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let rotate = format!("exec seriatim wallet --key alice.key rotate --endpoint {}", listener.local_addr().unwrap());
     let mut child = shell.command(&rotate).stderr(Stdio::null()).spawn().unwrap();
-    let _sockets = in_time(relay_until(&listener, cluster.address(1).as_str(), new.as_bytes())).await;
+    let _sockets = with_timeout(relay_until(&listener, cluster.address(1).as_str(), new.as_bytes())).await;
     child.kill().and_then(|()| child.wait()).unwrap();
     let file = shell.party_file();
     assert_eq!((file.keys.len(), file.changes.len(), file.marker_secret.is_some()), (2, 0, true));
-    shell.expect(
+    shell.assert_script(
         "cp -p alice.party unfinished && w alice rotate => policy version 1
         cp -p unfinished alice.party && w alice rotate => committed earlier
         cp -p unfinished alice.party && w alice rotate --withdraw => policy version 2
@@ -315,17 +316,17 @@ async fn interrupted_and_concurrent_rotations_lose_no_key() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rotation_on_a_private_ledger_ends_reads_there_and_nowhere_else() {
+async fn a_rotation_revokes_the_old_key_on_a_private_ledger_but_not_on_other_ledgers() {
     let data = tempfile::tempdir().unwrap();
     let path = data.path().to_str().unwrap();
     let flags = ["--private", "--nodes=1", "--validators=0", "--provers=0", "--data-dir", path];
     let (private, old) =
         tokio::join!(AnnouncedProcess::dev(&flags), TestCluster::start_with_protocol(1, Protocol::NOTES));
-    let mut shell = WalletShell::at(private.printed["endpoints"][0].as_str().unwrap());
+    let mut shell = WalletShell::for_endpoint(private.announcement["endpoints"][0].as_str().unwrap());
     shell.variables.push(("SERIATIM_TLS_CA", format!("{path}/tls/ca.crt")));
-    shell.expect(CREATE_PARTIES_SCRIPT);
-    let elsewhere = format!("unset SERIATIM_TLS_CA; SERIATIM_ENDPOINTS={};", old.address(1));
-    shell.expect(&format!(
+    shell.assert_script(CREATE_PARTIES_SCRIPT);
+    let on_other_ledger = format!("unset SERIATIM_TLS_CA; SERIATIM_ENDPOINTS={};", old.address(1));
+    shell.assert_script(&format!(
         "w alice propose bob 7 CASH 1 BOND@bob && w alice rotate --withdraw => withdrew
         w alice history && w alice pass && w alice proof FIRST -o proof
         w stolen balance || w stolen find FIRST !> is retired
@@ -333,11 +334,11 @@ async fn a_rotation_on_a_private_ledger_ends_reads_there_and_nowhere_else() {
         w clerk transfer bob 1 CASH !> but this wallet has 0
         w clerk transfer bob 1 CASH --prepare pay && sign pay alice && w nobody request submit pay
         w clerk balance => 999  CASH
-        {elsewhere} w alice issue CASH 3 && w alice balance => 3  CASH
-        {elsewhere} w clerk balance !> the party file is for ledger
-        {elsewhere} w alice rotate !> copy the key to another name
-        {elsewhere} w bob rotate !> protocol
-        {elsewhere} w bob issue BOND 1"
+        {on_other_ledger} w alice issue CASH 3 && w alice balance => 3  CASH
+        {on_other_ledger} w clerk balance !> the party file is for ledger
+        {on_other_ledger} w alice rotate !> copy the key to another name
+        {on_other_ledger} w bob rotate !> protocol
+        {on_other_ledger} w bob issue BOND 1"
     ));
     assert!(block_in_place(|| private.interrupt()));
 }
@@ -351,7 +352,7 @@ async fn a_wallet_signs_with_both_algorithms_in_softhsm() {
     shell.variables.extend([("SOFTHSM2_CONF", configuration.display().to_string()), ("PIN", "4711".to_owned())]);
     let access = "module-path=/usr/lib/softhsm/libsofthsm2.so&pin-source=env:PIN";
     shell.variables.extend(["ED", "EC"].map(|name| (name, format!("pkcs11:token=bank;object={name}?{access}"))));
-    shell.expect(
+    shell.assert_script(
         "mkdir tokens && softhsm2-util --init-token --free --label bank --pin $PIN --so-pin 0000
         seriatim key $ED --algorithm ed25519 --party-file firm.party && seriatim key $EC --algorithm p256
         w firm issue GOLD 1 && w firm rotate --new-key $EC && w firm issue GOLD 1 && grep marker firm.party
@@ -371,9 +372,9 @@ async fn a_wallet_signs_with_both_algorithms_in_softhsm() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn officers_see_amounts_differences_and_stale_requests_and_admins_can_cancel() {
     let (_cluster, shell) = WalletShell::funded().await;
-    shell.expect("w alice describe CASH Cash --decimals 2");
-    shell.expect(TWO_OF_THREE_POLICY_SCRIPT);
-    shell.expect(
+    shell.assert_script("w alice describe CASH Cash --decimals 2");
+    shell.assert_script(TWO_OF_THREE_POLICY_SCRIPT);
+    shell.assert_script(
         r#"
         w alice transfer bob 2.50 CASH --prepare pay => alice pays bob 2.50 CASH (250 minor units
         w ann request show pay --tls-ca missing => the decimals are not verified

@@ -33,7 +33,7 @@ t send-keys -t second C-c; shows second 'ended with 0'
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs tmux"]
-async fn the_live_view_survives_a_failover_and_the_example_restarts_after_a_rotation() {
-    let (has_succeeded, printed) = WalletShell::at("").run(SCRIPT);
+async fn the_status_view_survives_a_failover_and_the_example_restarts_after_a_rotation() {
+    let (has_succeeded, printed) = WalletShell::for_endpoint("").run(SCRIPT);
     assert!(has_succeeded, "{printed}");
 }

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use super::golden::{root, write_page};
+use super::golden::{repository_root, write_page};
 
 const PAGE: &str = "docs/reference/alerts.md";
 const INTRODUCTION: &str = "\
@@ -29,8 +29,8 @@ fn row(rule: &str) -> String {
 }
 
 #[test]
-fn the_page_of_alerts_is_what_the_rules_say() {
-    let rules = fs::read_to_string(root().join("deploy/observability/alerts.yml")).unwrap();
+fn the_alerts_reference_matches_the_alert_rules() {
+    let rules = fs::read_to_string(repository_root().join("deploy/observability/alerts.yml")).unwrap();
     let rules: Vec<&str> = rules.split("- alert: ").skip(1).collect();
     let mut page = INTRODUCTION.to_owned();
     for (severity, title) in SEVERITIES {
@@ -39,5 +39,5 @@ fn the_page_of_alerts_is_what_the_rules_say() {
     }
     assert_eq!(page.matches("\n| `").count(), rules.len(), "every rule has a known severity");
     write_page(PAGE, &page);
-    assert_eq!(page, fs::read_to_string(root().join(PAGE)).unwrap());
+    assert_eq!(page, fs::read_to_string(repository_root().join(PAGE)).unwrap());
 }

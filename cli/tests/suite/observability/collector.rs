@@ -81,14 +81,14 @@ impl SpanCollector {
 
     /// Starts a collector behind a TLS proxy. Returns the proxy's address.
     pub(crate) async fn start_secured(identity: Identity) -> (Self, SocketAddr) {
-        let (collector, behind) = Self::start().await;
+        let (collector, backend) = Self::start().await;
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         drop(tokio::spawn(async move {
             loop {
                 let (stream, _) = listener.accept().await.unwrap();
                 let mut secured = AcceptedStream::secured(stream, &identity, ApplicationProtocol::Grpc).unwrap();
-                let mut plain = TcpStream::connect(behind).await.unwrap();
+                let mut plain = TcpStream::connect(backend).await.unwrap();
                 // ends when either side closes its connection
                 drop(tokio::spawn(async move { copy_bidirectional(&mut secured, &mut plain).await }));
             }
@@ -117,12 +117,12 @@ pub(crate) struct Trace {
 }
 
 impl Trace {
-    pub(crate) fn named(&self, name: &str) -> Vec<&ReceivedSpan> {
+    pub(crate) fn spans_named(&self, name: &str) -> Vec<&ReceivedSpan> {
         self.spans.iter().filter(|received| received.span.name == name).collect()
     }
 
-    pub(crate) fn parent(&self, of: &ReceivedSpan) -> Option<&ReceivedSpan> {
-        self.spans.iter().find(|received| received.span.span_id == of.span.parent_span_id)
+    pub(crate) fn parent(&self, child: &ReceivedSpan) -> Option<&ReceivedSpan> {
+        self.spans.iter().find(|received| received.span.span_id == child.span.parent_span_id)
     }
 
     /// The names of the spans whose parent was not received.
@@ -140,12 +140,12 @@ impl Trace {
         }
         let started = self.spans.first().map_or(0, |first| first.span.start_time_unix_nano);
         let mut tree = String::new();
-        write_below(&children, &[], 0, started, &mut tree);
+        write_subtree(&children, &[], 0, started, &mut tree);
         tree
     }
 }
 
-fn write_below(
+fn write_subtree(
     children: &BTreeMap<&[u8], Vec<&ReceivedSpan>>,
     parent: &[u8],
     depth: usize,
@@ -161,9 +161,10 @@ fn write_below(
             SpanKind::Unspecified | SpanKind::Internal | SpanKind::Producer | SpanKind::Consumer => "",
         };
         let name = format!("{}{} ({}{kind})", "  ".repeat(depth), span.name, received.service);
-        let (start, took) = (span.start_time_unix_nano - started, span.end_time_unix_nano - span.start_time_unix_nano);
+        let (start, duration) =
+            (span.start_time_unix_nano - started, span.end_time_unix_nano - span.start_time_unix_nano);
         let links = if span.links.is_empty() { String::new() } else { format!("  links: {}", span.links.len()) };
-        writeln!(tree, "{name:<52} {:>10} {:>10}{links}", millis(start), millis(took)).unwrap();
-        write_below(children, &span.span_id, depth + 1, started, tree);
+        writeln!(tree, "{name:<52} {:>10} {:>10}{links}", millis(start), millis(duration)).unwrap();
+        write_subtree(children, &span.span_id, depth + 1, started, tree);
     }
 }

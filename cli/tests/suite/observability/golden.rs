@@ -32,29 +32,29 @@ pub(crate) struct Scrape {
 }
 
 impl Scrape {
-    pub(crate) fn read(text: &str) -> Self {
+    pub(crate) fn parse(text: &str) -> Self {
         let mut scrape = Self::default();
         for line in text.lines() {
-            let reported = |what: &str| line.strip_prefix(what).and_then(|rest| rest.split_once(' '));
-            if let Some((name, meaning)) = reported("# HELP ") {
+            let metadata = |prefix: &str| line.strip_prefix(prefix).and_then(|rest| rest.split_once(' '));
+            if let Some((name, meaning)) = metadata("# HELP ") {
                 let meaning = meaning.trim_end_matches('.').to_owned();
                 scrape.families.push(MetricFamily { name: name.to_owned(), meaning, ..MetricFamily::default() });
-            } else if let Some((_, kind)) = reported("# TYPE ") {
+            } else if let Some((_, kind)) = metadata("# TYPE ") {
                 let family = scrape.families.last_mut().unwrap();
                 family.kind = kind.to_owned();
                 if kind == "counter" {
                     family.name.push_str("_total");
                 }
-            } else if let Some((_, unit)) = reported("# UNIT ") {
+            } else if let Some((_, unit)) = metadata("# UNIT ") {
                 scrape.families.last_mut().unwrap().unit = unit.to_owned();
             } else if !line.starts_with('#') {
-                scrape.take_sample(line);
+                scrape.add_sample(line);
             }
         }
         scrape
     }
 
-    fn take_sample(&mut self, line: &str) {
+    fn add_sample(&mut self, line: &str) {
         let (series, value) = line.rsplit_once(' ').unwrap();
         let (name, labels) = series.split_once('{').unwrap_or((series, "}"));
         // no label value contains a comma or a quotation mark
@@ -72,10 +72,10 @@ impl Scrape {
 
     /// The sum of all samples with this name and these labels.
     pub(crate) fn sum(&self, name: &str, labels: &[(&str, &str)]) -> f64 {
-        let has = |sample: &&MetricSample| {
+        let has_labels = |sample: &&MetricSample| {
             labels.iter().all(|(key, value)| sample.labels.get(*key).is_some_and(|found| found == value))
         };
-        self.samples.iter().filter(|sample| sample.name == name).filter(has).map(|sample| sample.value).sum()
+        self.samples.iter().filter(|sample| sample.name == name).filter(has_labels).map(|sample| sample.value).sum()
     }
 }
 
@@ -94,12 +94,12 @@ pub(crate) fn families(scrapes: &[Scrape]) -> Vec<MetricFamily> {
     families
 }
 
-pub(crate) fn root() -> &'static Path {
+pub(crate) fn repository_root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
 }
 
 fn page_path() -> PathBuf {
-    root().join("docs/reference/metrics.md")
+    repository_root().join("docs/reference/metrics.md")
 }
 
 const INTRODUCTION: &str = "\
@@ -122,7 +122,7 @@ This page is generated from a running cluster by `SERIATIM_WRITE_DOCS=1 ./test l
 ";
 
 /// Generates the content of docs/reference/metrics.md from these metric families.
-pub(crate) fn page(roles: &[(&str, Vec<MetricFamily>)]) -> String {
+pub(crate) fn render_metrics_page(roles: &[(&str, Vec<MetricFamily>)]) -> String {
     let mut page = INTRODUCTION.to_owned();
     for (role, families) in roles {
         write!(page, "\n## {role}\n\n| Metric | Type | Unit | Labels | Meaning |\n|---|---|---|---|---|\n").unwrap();
@@ -142,12 +142,12 @@ pub(crate) fn committed_page() -> String {
 /// Replaces a page in the repository if `SERIATIM_WRITE_DOCS` is set.
 pub(crate) fn write_page(path: &str, page: &str) {
     if std::env::var_os("SERIATIM_WRITE_DOCS").is_some() {
-        fs::write(root().join(path), page).unwrap();
+        fs::write(repository_root().join(path), page).unwrap();
     }
 }
 
 /// Returns the labels of every sample that docs/reference/metrics.md documents, by sample name.
-pub(crate) fn documented() -> BTreeMap<String, BTreeSet<String>> {
+pub(crate) fn documented_labels() -> BTreeMap<String, BTreeSet<String>> {
     let mut documented: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     let page = committed_page();
     for row in page.lines().filter(|line| line.starts_with("| `")) {

@@ -12,8 +12,8 @@ use super::golden::Scrape;
 #[test]
 fn every_line_of_a_log_in_json_is_an_object_with_time_level_and_message() {
     let directory = TempDir::new().unwrap();
-    let kept = directory.path().to_str().unwrap();
-    let arguments = ["--nodes", "1", "--validators", "1", "--provers", "1", "--pairs", "1", "--data-dir", kept];
+    let data_dir = directory.path().to_str().unwrap();
+    let arguments = ["--nodes", "1", "--validators", "1", "--provers", "1", "--pairs", "1", "--data-dir", data_dir];
     DevCluster::start(&arguments, &[("SERIATIM_LOG_FORMAT", "json")]).stop();
 
     let files = fs::read_dir(directory.path()).unwrap().map(|entry| entry.unwrap().path());
@@ -43,20 +43,21 @@ fn process_at(http: &str, directory: &str) -> Pid {
 }
 
 #[test]
-fn a_leader_logs_once_that_a_member_is_silent_and_once_that_it_is_back() {
+fn a_leader_logs_once_when_a_member_stops_responding_and_once_when_it_recovers() {
     let directory = TempDir::new().unwrap();
-    let kept = directory.path().to_str().unwrap();
-    let cluster = DevCluster::start(&["--nodes", "3", "--validators", "1", "--pairs", "1", "--data-dir", kept], &[]);
-    let nodes = cluster.list("http_endpoints");
-    let leads = |http: &String| get(http, "/v1/status").unwrap().contains(r#""role":"leader""#);
-    let leader = nodes.iter().position(leads).unwrap();
-    let paused = process_at(&nodes[(leader + 1) % nodes.len()], kept);
+    let data_dir = directory.path().to_str().unwrap();
+    let cluster =
+        DevCluster::start(&["--nodes", "3", "--validators", "1", "--pairs", "1", "--data-dir", data_dir], &[]);
+    let nodes = cluster.addresses_of("http_endpoints");
+    let is_leader = |http: &String| get(http, "/v1/status").unwrap().contains(r#""role":"leader""#);
+    let leader = nodes.iter().position(is_leader).unwrap();
+    let paused = process_at(&nodes[(leader + 1) % nodes.len()], data_dir);
     let log = || fs::read_to_string(directory.path().join(format!("node-{}.log", leader + 1))).unwrap();
     let before = log().lines().count();
     let await_line =
         |printed: &str| wait_until(printed, || log().lines().skip(before).any(|line| line.contains(printed)));
     let committed =
-        || Scrape::read(&get(&nodes[leader], "/metrics").unwrap()).sum("seriatim_raft_committed_index", &[]);
+        || Scrape::parse(&get(&nodes[leader], "/metrics").unwrap()).sum("seriatim_raft_committed_index", &[]);
     kill_process(paused, Signal::STOP).unwrap();
     await_line("a member is not responding");
     let at_first_line = committed();
@@ -92,12 +93,13 @@ fn the_log_level_of_every_role_changes_without_a_restart_and_only_for_operators(
         let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_seriatim"));
         command.current_dir(directory.path().join("tls")).args(["admin", "log-level", "--json", "--tls-ca=ca.crt"]);
         command.args([format!("--tls-certificate={role}.crt"), format!("--tls-key={role}.key")]);
-        let output = command.args(["--endpoint", &cluster.list("endpoints")[0]]).args(arguments).output().unwrap();
+        let output =
+            command.args(["--endpoint", &cluster.addresses_of("endpoints")[0]]).args(arguments).output().unwrap();
         serde_json::from_slice::<Value>(&output.stdout).unwrap()
     };
     assert_eq!(log_level("operator", &[])[0]["level"], "info");
     for (list, log) in [("http_endpoints", "node"), ("validator_http_endpoints", "validator"), ("provers", "prover")] {
-        let http = format!("--http={}", cluster.list(list)[0]);
+        let http = format!("--http={}", cluster.addresses_of(list)[0]);
         let is_verbose =
             || fs::read_to_string(directory.path().join(format!("{log}-1.log"))).unwrap().contains("DEBUG");
         wait_until(&format!("the {log} refuses a client"), || {

@@ -4,7 +4,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use super::cluster::{DevCluster, get};
-use super::golden::{Scrape, committed_page, families, page, write_page};
+use super::golden::{Scrape, committed_page, families, render_metrics_page, write_page};
 
 /// How long the cluster may take until every metric has a value.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -12,7 +12,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 const STAGES: [&str; 6] = ["admission", "queueing", "validation", "ordering", "apply", "response"];
 
 fn scrape(addresses: &[String]) -> Vec<Scrape> {
-    addresses.iter().map(|address| Scrape::read(&get(address, "/metrics").unwrap_or_default())).collect()
+    addresses.iter().map(|address| Scrape::parse(&get(address, "/metrics").unwrap_or_default())).collect()
 }
 
 struct ClusterScrapes {
@@ -24,22 +24,22 @@ struct ClusterScrapes {
 }
 
 impl ClusterScrapes {
-    fn of(cluster: &DevCluster) -> Self {
+    fn scrape_all(cluster: &DevCluster) -> Self {
         Self {
-            nodes: scrape(&cluster.list("http_endpoints")),
-            validators: scrape(&cluster.list("validator_http_endpoints")),
-            provers: scrape(&cluster.list("provers")),
-            backups: scrape(&cluster.list("backups")),
-            desks: scrape(&cluster.list("desks")),
+            nodes: scrape(&cluster.addresses_of("http_endpoints")),
+            validators: scrape(&cluster.addresses_of("validator_http_endpoints")),
+            provers: scrape(&cluster.addresses_of("provers")),
+            backups: scrape(&cluster.addresses_of("backups")),
+            desks: scrape(&cluster.addresses_of("desks")),
         }
     }
 
     /// Lists the expected events that the metrics have not counted yet.
-    fn missing(&self) -> Vec<String> {
+    fn missing_events(&self) -> Vec<String> {
         let mut missing = Vec::new();
-        let mut expect = |what: String, happened: bool| {
+        let mut expect = |event: String, happened: bool| {
             if !happened {
-                missing.push(what);
+                missing.push(event);
             }
         };
         let over_nodes =
@@ -54,8 +54,8 @@ impl ClusterScrapes {
             expect(format!("syncs on node {}", position + 1), node.sum("seriatim_log_sync_seconds_count", &[]) > 0.0);
         }
         let latency = self.nodes.iter().flat_map(|node| &node.samples);
-        let answered = latency.filter(|sample| sample.name == "seriatim_validator_latency_p95_seconds").count();
-        expect("a validator's latency".to_owned(), answered > 0);
+        let latency_samples = latency.filter(|sample| sample.name == "seriatim_validator_latency_p95_seconds").count();
+        expect("a validator's latency".to_owned(), latency_samples > 0);
         for validator in &self.validators {
             let checked = validator.sum("seriatim_validation_transactions_total", &[]);
             expect("a validator's transactions".to_owned(), checked > 0.0);
@@ -70,45 +70,52 @@ impl ClusterScrapes {
 }
 
 #[test]
-fn the_list_of_metrics_is_what_a_running_cluster_serves() {
+fn the_list_of_metrics_matches_a_running_cluster() {
     let cluster = DevCluster::start(&["--nodes", "3", "--validators", "2", "--provers", "1", "--pairs", "8"], &[])
         .with_backups_and_desk();
     let started = Instant::now();
-    let seen = loop {
-        let seen = ClusterScrapes::of(&cluster);
-        let missing = seen.missing();
+    let scrapes = loop {
+        let scrapes = ClusterScrapes::scrape_all(&cluster);
+        let missing = scrapes.missing_events();
         if missing.is_empty() {
-            break seen;
+            break scrapes;
         }
         assert!(started.elapsed() < TIMEOUT, "not seen: {missing:?}");
         sleep(Duration::from_millis(200));
     };
     cluster.stop();
 
-    let generated = page(&[
-        ("Nodes", families(&seen.nodes)),
-        ("Validators", families(&seen.validators)),
-        ("Provers", families(&seen.provers)),
-        ("Backups", families(&seen.backups)),
-        ("Desks", families(&seen.desks)),
+    let generated = render_metrics_page(&[
+        ("Nodes", families(&scrapes.nodes)),
+        ("Validators", families(&scrapes.validators)),
+        ("Provers", families(&scrapes.provers)),
+        ("Backups", families(&scrapes.backups)),
+        ("Desks", families(&scrapes.desks)),
     ]);
     write_page("docs/reference/metrics.md", &generated);
     let committed_text = committed_page();
-    let only = |page: &str, other: &str| -> Vec<String> {
+    let lines_only_in = |page: &str, other: &str| -> Vec<String> {
         page.lines().filter(|line| !other.lines().any(|known| known == *line)).map(str::to_owned).collect()
     };
-    let (undocumented, gone) = (only(&generated, &committed_text), only(&committed_text, &generated));
+    let (undocumented, obsolete) =
+        (lines_only_in(&generated, &committed_text), lines_only_in(&committed_text, &generated));
     assert!(
-        undocumented.is_empty() && gone.is_empty(),
-        "not in docs/reference/metrics.md: {undocumented:#?}; no longer served: {gone:#?}"
+        undocumented.is_empty() && obsolete.is_empty(),
+        "not in docs/reference/metrics.md: {undocumented:#?}; no longer served: {obsolete:#?}"
     );
     assert_eq!(generated, committed_text, "the order of docs/reference/metrics.md");
-    assert_conventions(&seen);
+    assert_conventions(&scrapes);
 }
 
 /// Names end with a base unit, and the count of a histogram matches its buckets.
-fn assert_conventions(seen: &ClusterScrapes) {
-    for scrape in seen.nodes.iter().chain(&seen.validators).chain(&seen.provers).chain(&seen.backups).chain(&seen.desks)
+fn assert_conventions(scrapes: &ClusterScrapes) {
+    for scrape in scrapes
+        .nodes
+        .iter()
+        .chain(&scrapes.validators)
+        .chain(&scrapes.provers)
+        .chain(&scrapes.backups)
+        .chain(&scrapes.desks)
     {
         for family in &scrape.families {
             let plain = family.name.trim_end_matches("_total");
@@ -116,8 +123,8 @@ fn assert_conventions(seen: &ClusterScrapes) {
                 assert!(!plain.ends_with(unit), "{} is not in a base unit", family.name);
             }
             let allowed = |letter: char| letter.is_ascii_lowercase() || letter.is_ascii_digit() || letter == '_';
-            let ours = ["seriatim_", "process_"].iter().any(|prefix| family.name.starts_with(prefix));
-            assert!(ours && family.name.chars().all(allowed), "{}", family.name);
+            let has_known_prefix = ["seriatim_", "process_"].iter().any(|prefix| family.name.starts_with(prefix));
+            assert!(has_known_prefix && family.name.chars().all(allowed), "{}", family.name);
         }
         let histograms = scrape.families.iter().filter(|family| family.kind == "histogram");
         for name in histograms.map(|family| &family.name) {

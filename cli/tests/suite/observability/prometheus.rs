@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::cluster::{DevCluster, ask};
-use super::golden::root;
-use super::queries::{Query, dashboards, for_one_cluster, queries, rules, selectors};
+use super::cluster::{DevCluster, get_with_status};
+use super::golden::repository_root;
+use super::queries::{Query, alert_queries, dashboards, queries, selectors, substitute_variables};
 
 /// How long to wait for every query to have a value. Rates need two scrapes, and a prover must have checked some
 /// batches.
@@ -42,7 +42,7 @@ impl Prometheus {
         let directory = tempfile::tempdir().unwrap();
         let config = directory.path().join("prometheus.yml");
         // YAML is a superset of JSON
-        fs::write(&config, config_of(cluster).to_string()).unwrap();
+        fs::write(&config, scrape_config(cluster).to_string()).unwrap();
         let mut child = Command::new("prometheus")
             .arg(format!("--config.file={}", config.display()))
             .arg(format!("--storage.tsdb.path={}", directory.path().join("data").display()))
@@ -51,48 +51,48 @@ impl Prometheus {
             .spawn()
             .unwrap();
         let mut log = BufReader::new(child.stderr.take().unwrap());
-        let address = listening(&mut log);
+        let address = read_listen_address(&mut log);
         thread::spawn(move || io::copy(&mut log, &mut io::sink()));
         let prometheus = Self { child, address, _directory: directory };
         wait_until_empty(|| {
-            let (status, printed) = ask(&prometheus.address, "/-/ready").unwrap();
+            let (status, printed) = get_with_status(&prometheus.address, "/-/ready").unwrap();
             (status != 200).then_some(printed).into_iter().collect()
         });
         prometheus
     }
 
     fn get(&self, path: &str) -> Result<Value, String> {
-        let (status, body) = ask(&self.address, path).unwrap();
+        let (status, body) = get_with_status(&self.address, path).unwrap();
         if status == 200 { Ok(serde_json::from_str(&body).unwrap()) } else { Err(body) }
     }
 
     /// The current values of a query.
     fn values(&self, query: &str) -> Result<Vec<f64>, String> {
         let encoded: String = query.bytes().map(|byte| format!("%{byte:02X}")).collect();
-        let answer = self.get(&format!("/api/v1/query?query={encoded}"))?;
-        let series = answer["data"]["result"].as_array().unwrap();
+        let response = self.get(&format!("/api/v1/query?query={encoded}"))?;
+        let series = response["data"]["result"].as_array().unwrap();
         Ok(series.iter().map(|one| one["value"][1].as_str().unwrap().parse().unwrap()).collect())
     }
 
     /// The alert rules that Prometheus has loaded, by name.
     fn rules(&self) -> BTreeMap<String, Value> {
-        let answer = self.get("/api/v1/rules?type=alert").unwrap();
-        let groups = answer["data"]["groups"].as_array().unwrap();
+        let response = self.get("/api/v1/rules?type=alert").unwrap();
+        let groups = response["data"]["groups"].as_array().unwrap();
         let rules = groups.iter().flat_map(|group| group["rules"].as_array().unwrap());
         rules.map(|rule| (rule["name"].as_str().unwrap().to_owned(), rule.clone())).collect()
     }
 }
 
 /// The scrape configuration, with the same labels as the one in `deploy`.
-fn config_of(cluster: &DevCluster) -> Value {
+fn scrape_config(cluster: &DevCluster) -> Value {
     let job = |component: &str, list: &str| {
         let labels = json!({"cluster": CLUSTER, "component": component});
-        let targets = cluster.list(list);
+        let targets = cluster.addresses_of(list);
         json!({"job_name": format!("seriatim-{component}s"), "static_configs": [{"targets": targets, "labels": labels}]})
     };
     json!({
         "global": {"scrape_interval": "2s", "scrape_timeout": "2s", "evaluation_interval": "2s"},
-        "rule_files": [root().join(ALERTS)],
+        "rule_files": [repository_root().join(ALERTS)],
         "scrape_configs":
             [job("node", "http_endpoints"), job("validator", "validator_http_endpoints"), job("prover", "provers"),
              job("backup", "backups"), job("desk", "desks")],
@@ -100,17 +100,17 @@ fn config_of(cluster: &DevCluster) -> Value {
 }
 
 /// Reads the listening address from Prometheus's log.
-fn listening(log: &mut impl BufRead) -> String {
-    let mut reported = String::new();
+fn read_listen_address(log: &mut impl BufRead) -> String {
+    let mut log_text = String::new();
     loop {
         let mut line = String::new();
-        assert!(log.read_line(&mut line).unwrap() > 0, "Prometheus exited:\n{reported}");
+        assert!(log.read_line(&mut line).unwrap() > 0, "Prometheus exited:\n{log_text}");
         if let Ok(entry) = serde_json::from_str::<Value>(&line)
             && entry["msg"] == "Listening on"
         {
             return entry["address"].as_str().unwrap().to_owned();
         }
-        reported.push_str(&line);
+        log_text.push_str(&line);
     }
 }
 
@@ -123,18 +123,18 @@ fn may_be_empty((_, query): &Query) -> bool {
 /// All queries that must have a result: those of the panels, and the metrics that the alerts use.
 fn required_queries() -> Vec<Query> {
     let panels = dashboards().into_iter().flat_map(|(name, dashboard)| queries(&name, &dashboard));
-    let watched = rules(ALERTS).into_iter().flat_map(|(place, query)| {
+    let alert_selectors = alert_queries(ALERTS).into_iter().flat_map(|(location, query)| {
         let parts = selectors(&query);
-        assert!(!parts.is_empty(), "{place}");
-        parts.into_iter().map(move |part| (place.clone(), part))
+        assert!(!parts.is_empty(), "{location}");
+        parts.into_iter().map(move |part| (location.clone(), part))
     });
-    panels.chain(watched).map(|(place, query)| (place, for_one_cluster(&query, CLUSTER))).collect()
+    panels.chain(alert_selectors).map(|(location, query)| (location, substitute_variables(&query, CLUSTER))).collect()
 }
 
 /// Returns the queries that have no result yet. Panics if a query fails.
-fn missing(prometheus: &Prometheus, all: &[Query]) -> Vec<Query> {
-    let is_missing = |(place, query): &&Query| {
-        let values = prometheus.values(query).unwrap_or_else(|fault| panic!("{place}: {query}: {fault}"));
+fn queries_without_result(prometheus: &Prometheus, all: &[Query]) -> Vec<Query> {
+    let is_missing = |(location, query): &&Query| {
+        let values = prometheus.values(query).unwrap_or_else(|fault| panic!("{location}: {query}: {fault}"));
         values.iter().all(|value| value.is_nan())
     };
     all.iter().filter(is_missing).cloned().collect()
@@ -144,9 +144,9 @@ fn missing(prometheus: &Prometheus, all: &[Query]) -> Vec<Query> {
 fn assert_alerts_quiet(prometheus: &Prometheus) {
     let loaded = prometheus.rules();
     let names: BTreeSet<&str> = loaded.keys().map(String::as_str).collect();
-    let written = rules(ALERTS);
-    let written: BTreeSet<&str> = written.iter().filter_map(|(place, _)| place.rsplit(' ').next()).collect();
-    assert_eq!(names, written);
+    let defined = alert_queries(ALERTS);
+    let defined: BTreeSet<&str> = defined.iter().filter_map(|(location, _)| location.rsplit(' ').next()).collect();
+    assert_eq!(names, defined);
     for (name, rule) in &loaded {
         assert!(rule["health"] == "ok" && rule["lastError"].is_null(), "{name}: {rule}");
         assert!(rule["labels"]["severity"] != "critical" || rule["state"] != "firing", "{name}: {rule}");
@@ -154,14 +154,14 @@ fn assert_alerts_quiet(prometheus: &Prometheus) {
 }
 
 /// Polls until `pending` returns an empty list.
-fn wait_until_empty<T: std::fmt::Debug>(mut left: impl FnMut() -> Vec<T>) {
+fn wait_until_empty<T: std::fmt::Debug>(mut pending: impl FnMut() -> Vec<T>) {
     let started = Instant::now();
     loop {
-        let left = left();
-        if left.is_empty() {
+        let pending = pending();
+        if pending.is_empty() {
             return;
         }
-        assert!(started.elapsed() < TIMEOUT, "still missing: {left:#?}");
+        assert!(started.elapsed() < TIMEOUT, "still missing: {pending:#?}");
         sleep(POLL_INTERVAL);
     }
 }
@@ -174,15 +174,15 @@ fn a_prometheus_evaluates_every_query_on_a_running_cluster() {
     let prometheus = Prometheus::start(&cluster);
 
     let all = required_queries();
-    let mut left: Vec<Query> = all.iter().filter(|query| !may_be_empty(query)).cloned().collect();
+    let mut pending: Vec<Query> = all.iter().filter(|query| !may_be_empty(query)).cloned().collect();
     wait_until_empty(|| {
         // the desk's latency needs requests between two scrapes
-        ask(&cluster.list("desks")[0], "/v1/parties");
-        left = missing(&prometheus, &left);
-        left.clone()
+        get_with_status(&cluster.addresses_of("desks")[0], "/v1/parties");
+        pending = queries_without_result(&prometheus, &pending);
+        pending.clone()
     });
     // queries that may have no result must still be valid
-    let empty = missing(&prometheus, &all);
+    let empty = queries_without_result(&prometheus, &all);
     println!("{} queries evaluated, {} of them with nothing to show at the end", all.len(), empty.len());
     wait_until_empty(|| {
         let rules = prometheus.rules().into_iter();

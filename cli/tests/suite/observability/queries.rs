@@ -8,7 +8,7 @@ use promql_parser::parser::{self, Expr};
 use promql_parser::util::{ExprVisitor, walk_expr};
 use serde_json::Value;
 
-use super::golden::{documented, root};
+use super::golden::{documented_labels, repository_root};
 
 /// The labels that Prometheus adds to every series of a target, and those of the scrape configurations in `deploy`.
 const TARGET_LABELS: [&str; 4] = ["instance", "job", "cluster", "component"];
@@ -29,73 +29,73 @@ struct QueryVisitor<'a> {
 }
 
 impl<'a> QueryVisitor<'a> {
-    fn of(documented: &'a LabelsByMetric, part: &Expr) -> Self {
+    fn visit(documented: &'a LabelsByMetric, expression: &Expr) -> Self {
         let labels = TARGET_LABELS.map(str::to_owned).into();
-        let mut asked = Self { documented, labels, faults: Vec::new() };
-        walk_expr(&mut asked, part).unwrap();
-        asked
+        let mut visitor = Self { documented, labels, faults: Vec::new() };
+        walk_expr(&mut visitor, expression).unwrap();
+        visitor
     }
 
-    fn selector(&mut self, selector: &parser::VectorSelector) {
+    fn check_selector(&mut self, selector: &parser::VectorSelector) {
         let name = selector.name.clone().unwrap_or_default();
         let none = BTreeSet::new();
-        let own = match self.documented.get(&name) {
-            Some(own) => own,
+        let metric_labels = match self.documented.get(&name) {
+            Some(metric_labels) => metric_labels,
             None if BUILT_IN_METRICS.contains(&name.as_str()) => &none,
             None => return self.faults.push(format!("there is no metric {name:?}")),
         };
-        self.labels.extend(own.iter().cloned());
+        self.labels.extend(metric_labels.iter().cloned());
         let alternatives = selector.matchers.or_matchers.iter().flatten();
         for matcher in selector.matchers.matchers.iter().chain(alternatives) {
-            if !own.contains(&matcher.name) && !TARGET_LABELS.contains(&matcher.name.as_str()) {
+            if !metric_labels.contains(&matcher.name) && !TARGET_LABELS.contains(&matcher.name.as_str()) {
                 self.faults.push(format!("{name} has no label {}", matcher.name));
             }
         }
     }
 
     /// Checks that the labels used for grouping or joining exist on the expression's metrics.
-    fn grouping(&mut self, part: &Expr, labels: &Labels) {
-        let inner = Self::of(self.documented, part);
+    fn check_grouping(&mut self, expression: &Expr, labels: &Labels) {
+        let inner = Self::visit(self.documented, expression);
         let unknown = labels.labels.iter().filter(|label| !inner.labels.contains(*label));
-        self.faults.extend(unknown.map(|label| format!("nothing in `{part}` has a label {label}")));
+        self.faults.extend(unknown.map(|label| format!("nothing in `{expression}` has a label {label}")));
     }
 }
 
 impl ExprVisitor for QueryVisitor<'_> {
     type Error = std::convert::Infallible;
 
-    fn pre_visit(&mut self, part: &Expr) -> Result<bool, Self::Error> {
-        if let Expr::VectorSelector(selector) = part {
-            self.selector(selector);
+    fn pre_visit(&mut self, expression: &Expr) -> Result<bool, Self::Error> {
+        if let Expr::VectorSelector(selector) = expression {
+            self.check_selector(selector);
         }
-        if let Expr::MatrixSelector(selector) = part {
-            self.selector(&selector.vs);
+        if let Expr::MatrixSelector(selector) = expression {
+            self.check_selector(&selector.vs);
         }
-        if let Expr::Aggregate(aggregate) = part
+        if let Expr::Aggregate(aggregate) = expression
             && let Some(grouped) = &aggregate.modifier
         {
-            self.grouping(&aggregate.expr, grouped.labels());
+            self.check_grouping(&aggregate.expr, grouped.labels());
         }
-        if let Expr::Binary(binary) = part
+        if let Expr::Binary(binary) = expression
             && let Some(matching) = binary.modifier.as_ref().and_then(|modifier| modifier.matching.as_ref())
         {
-            self.grouping(&binary.lhs, matching.labels());
-            self.grouping(&binary.rhs, matching.labels());
+            self.check_grouping(&binary.lhs, matching.labels());
+            self.check_grouping(&binary.rhs, matching.labels());
         }
         Ok(true)
     }
 }
 
 /// Returns a query's syntax errors and its uses of undocumented metrics or labels.
-fn faults(documented: &LabelsByMetric, query: &str) -> Vec<String> {
-    match parser::parse(&for_one_cluster(query, "c")) {
-        Ok(parsed) => QueryVisitor::of(documented, &parsed).faults,
+fn query_faults(documented: &LabelsByMetric, query: &str) -> Vec<String> {
+    match parser::parse(&substitute_variables(query, "c")) {
+        Ok(parsed) => QueryVisitor::visit(documented, &parsed).faults,
         Err(fault) => vec![format!("not PromQL: {fault}")],
     }
 }
 
 /// Replaces Grafana's variables in a query.
-pub(crate) fn for_one_cluster(query: &str, cluster: &str) -> String {
+pub(crate) fn substitute_variables(query: &str, cluster: &str) -> String {
     query.replace("$__rate_interval", "1m").replace("$__range", "1h").replace("$cluster", cluster)
 }
 
@@ -105,11 +105,11 @@ struct Selectors(Vec<String>);
 impl ExprVisitor for Selectors {
     type Error = std::convert::Infallible;
 
-    fn pre_visit(&mut self, part: &Expr) -> Result<bool, Self::Error> {
-        if let Expr::VectorSelector(selector) = part {
+    fn pre_visit(&mut self, expression: &Expr) -> Result<bool, Self::Error> {
+        if let Expr::VectorSelector(selector) = expression {
             self.0.push(selector.to_string());
         }
-        if let Expr::MatrixSelector(selector) = part {
+        if let Expr::MatrixSelector(selector) = expression {
             self.0.push(selector.vs.to_string());
         }
         Ok(true)
@@ -125,7 +125,7 @@ pub(crate) fn selectors(query: &str) -> Vec<String> {
 
 pub(crate) fn dashboards() -> Vec<(String, Value)> {
     let mut dashboards = Vec::new();
-    for file in fs::read_dir(root().join("deploy/observability/dashboards")).unwrap() {
+    for file in fs::read_dir(repository_root().join("deploy/observability/dashboards")).unwrap() {
         let path = file.unwrap().path();
         let content = serde_json::from_str(&fs::read_to_string(&path).unwrap()).unwrap();
         dashboards.push((path.file_name().unwrap().to_str().unwrap().to_owned(), content));
@@ -147,8 +147,8 @@ pub(crate) fn queries(name: &str, dashboard: &Value) -> Vec<Query> {
 }
 
 /// The queries of the alert rules. Each must be on a single line.
-pub(crate) fn rules(path: &str) -> Vec<Query> {
-    let text = fs::read_to_string(root().join(path)).unwrap();
+pub(crate) fn alert_queries(path: &str) -> Vec<Query> {
+    let text = fs::read_to_string(repository_root().join(path)).unwrap();
     let value = |line: &str, key: &str| line.trim().strip_prefix(key).map(str::to_owned);
     let names: Vec<String> = text.lines().filter_map(|line| value(line, "- alert: ")).collect();
     let found: Vec<String> = text.lines().filter_map(|line| value(line, "expr: ")).collect();
@@ -158,12 +158,12 @@ pub(crate) fn rules(path: &str) -> Vec<Query> {
 
 #[test]
 fn every_query_uses_documented_metrics_and_labels() {
-    let documented = documented();
-    let mut all = rules("deploy/observability/alerts.yml");
-    let of_kubernetes = rules("deploy/kubernetes/base/monitoring.yaml");
+    let documented = documented_labels();
+    let mut all = alert_queries("deploy/observability/alerts.yml");
+    let kubernetes_rules = alert_queries("deploy/kubernetes/base/monitoring.yaml");
     let only_queries = |rules: &[Query]| rules.iter().map(|(_, query)| query.clone()).collect::<Vec<_>>();
-    assert_eq!(only_queries(&all), only_queries(&of_kubernetes));
-    all.extend(of_kubernetes);
+    assert_eq!(only_queries(&all), only_queries(&kubernetes_rules));
+    all.extend(kubernetes_rules);
     for (name, dashboard) in dashboards() {
         let found = queries(&name, &dashboard);
         assert!(found.len() >= 5, "{name} has {} queries", found.len());
@@ -171,8 +171,8 @@ fn every_query_uses_documented_metrics_and_labels() {
     }
     let wrong: Vec<String> = all
         .iter()
-        .flat_map(|(place, query)| {
-            faults(&documented, query).into_iter().map(move |fault| format!("{place}: {fault}, in {query}"))
+        .flat_map(|(location, query)| {
+            query_faults(&documented, query).into_iter().map(move |fault| format!("{location}: {fault}, in {query}"))
         })
         .collect();
     assert!(wrong.is_empty(), "{wrong:#?}");
@@ -190,7 +190,7 @@ fn a_query_with_an_unknown_metric_or_label_is_detected() {
         "sum by (cluster) (seriatim_ready) / count(up)",
         "histogram_quantile(0.5, sum by (stage, le) (rate(seriatim_stage_seconds_bucket{cluster=\"$cluster\"}[$__rate_interval])))",
     ] {
-        assert_eq!(faults(&documented, right), Vec::<String>::new(), "{right}");
+        assert_eq!(query_faults(&documented, right), Vec::<String>::new(), "{right}");
     }
     for wrong in [
         "seriatim_redy",
@@ -201,7 +201,7 @@ fn a_query_with_an_unknown_metric_or_label_is_detected() {
         "max(max by (reason) (rate(seriatim_stage_seconds_bucket[1m])))",
         "sum(",
     ] {
-        assert!(!faults(&documented, wrong).is_empty(), "{wrong}");
+        assert!(!query_faults(&documented, wrong).is_empty(), "{wrong}");
     }
 }
 
@@ -209,20 +209,21 @@ fn a_query_with_an_unknown_metric_or_label_is_detected() {
 fn dashboards_have_unique_ids_and_panels_that_do_not_overlap() {
     let names: Vec<String> = dashboards().into_iter().map(|(name, _)| name).collect();
     assert_eq!(names, ["cluster.json", "contention.json", "desk.json", "proof.json", "settlement.json"]);
-    let documented = documented();
+    let documented = documented_labels();
     let mut identifiers = BTreeSet::new();
     for (name, dashboard) in dashboards() {
         assert!(identifiers.insert(dashboard["uid"].as_str().unwrap().to_owned()), "{name}: another has this uid");
         let variable = &dashboard["templating"]["list"][0];
-        let asked = variable["query"].as_str().unwrap();
-        let metric = asked.strip_prefix("label_values(").and_then(|rest| rest.strip_suffix(", cluster)")).unwrap();
-        assert!(variable["name"] == "cluster" && documented.contains_key(metric), "{name}: {asked}");
-        let mut places = BTreeSet::new();
+        let variable_query = variable["query"].as_str().unwrap();
+        let metric =
+            variable_query.strip_prefix("label_values(").and_then(|rest| rest.strip_suffix(", cluster)")).unwrap();
+        assert!(variable["name"] == "cluster" && documented.contains_key(metric), "{name}: {variable_query}");
+        let mut locations = BTreeSet::new();
         for panel in dashboard["panels"].as_array().unwrap() {
             assert_eq!(panel["datasource"]["uid"], "prometheus", "{name}: {}", panel["title"]);
-            let place = &panel["gridPos"];
+            let location = &panel["gridPos"];
             assert!(
-                places.insert((place["x"].as_u64(), place["y"].as_u64())),
+                locations.insert((location["x"].as_u64(), location["y"].as_u64())),
                 "{name}: {} hides another",
                 panel["title"]
             );

@@ -59,10 +59,10 @@ fn traced_application(endpoint: &str) -> SdkTracerProvider {
 
 /// The address of a node that is not the leader, so that it has to forward what it admits.
 fn follower(cluster: &DevCluster) -> String {
-    let http = cluster.list("http_endpoints");
-    let leads = |address: &String| metrics(address).sum("seriatim_raft_role", &[("role", "leader")]) > 0.5;
-    let other = http.iter().position(|address| !leads(address)).unwrap();
-    cluster.list("endpoints")[other].clone()
+    let http = cluster.addresses_of("http_endpoints");
+    let is_leader = |address: &String| metrics(address).sum("seriatim_raft_role", &[("role", "leader")]) > 0.5;
+    let other = http.iter().position(|address| !is_leader(address)).unwrap();
+    cluster.addresses_of("endpoints")[other].clone()
 }
 
 async fn wait_until_seen(client: &Client, account: &Account, outcome: &Outcome) {
@@ -102,22 +102,22 @@ async fn settle(endpoint: &str) -> Vec<u8> {
 }
 
 /// The number of spans of a stage in a trace.
-fn count(trace: &Trace, (name, parent, service): (&str, &str, &str)) -> usize {
+fn count_stage_spans(trace: &Trace, (name, parent, service): (&str, &str, &str)) -> usize {
     let is_part = |received: &&&ReceivedSpan| {
         received.service == service && trace.parent(received).is_some_and(|found| found.span.name == parent)
     };
-    trace.named(name).iter().filter(is_part).count()
+    trace.spans_named(name).iter().filter(is_part).count()
 }
 
 /// Lists the spans that have not arrived yet. The trace must have two transactions, each with every stage and each
 /// validated by two validators.
-fn missing(trace: &Trace) -> Vec<String> {
+fn missing_spans(trace: &Trace) -> Vec<String> {
     let expected = |name: &str| if ["validate", "check"].contains(&name) { 4 } else { 2 };
-    let stages = STAGES.into_iter().filter(|stage| count(trace, *stage) < expected(stage.0));
+    let stages = STAGES.into_iter().filter(|stage| count_stage_spans(trace, *stage) < expected(stage.0));
     let stages = stages.map(|stage| format!("{stage:?}"));
-    let loose =
+    let orphans =
         trace.roots().into_iter().filter(|name| *name != "settlement").map(|name| format!("the parent of {name}"));
-    stages.chain(loose).collect()
+    stages.chain(orphans).collect()
 }
 
 /// The trace of one settlement through a follower; `None` if that node became the leader in the meantime.
@@ -127,12 +127,12 @@ async fn traced_settlement(
     provider: &SdkTracerProvider,
 ) -> Option<Trace> {
     let node = follower(cluster);
-    let name = settle(&node).await;
+    let trace_id = settle(&node).await;
     tokio::task::block_in_place(|| provider.force_flush()).unwrap();
     let started = Instant::now();
     loop {
-        let trace = collector.trace(&name);
-        let missing = missing(&trace);
+        let trace = collector.trace(&trace_id);
+        let missing = missing_spans(&trace);
         if missing.is_empty() {
             return Some(trace);
         }
@@ -170,25 +170,25 @@ async fn one_settlement_is_one_trace_with_all_its_stages() {
     };
     println!("{}", trace.tree());
     assert_well_formed(&trace);
-    let is_counted = || cluster.list("http_endpoints").iter().any(|node| spans(node, "sent") > 0.0);
+    let is_counted = || cluster.addresses_of("http_endpoints").iter().any(|node| span_count(node, "sent") > 0.0);
     tokio::task::block_in_place(|| wait_until("sent spans are counted", is_counted));
     tokio::task::block_in_place(|| cluster.stop());
 }
 
 /// The number of a process's spans that were sent, failed or dropped.
-fn spans(address: &str, fate: &str) -> f64 {
+fn span_count(address: &str, fate: &str) -> f64 {
     metrics(address).sum("seriatim_trace_spans_total", &[("fate", fate)])
 }
 
 fn metrics(address: &str) -> Scrape {
-    Scrape::read(&get(address, "/metrics").unwrap())
+    Scrape::parse(&get(address, "/metrics").unwrap())
 }
 
 #[test]
-fn a_collector_that_never_answers_delays_no_settlement() {
+fn an_unresponsive_collector_delays_no_settlement() {
     // The operating system accepts connections for this listener, but nothing ever responds.
-    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-    let endpoint = format!("http://{}", silent.local_addr().unwrap());
+    let unresponsive = TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoint = format!("http://{}", unresponsive.local_addr().unwrap());
     let environment = [
         ("OTEL_EXPORTER_OTLP_ENDPOINT", endpoint.as_str()),
         ("OTEL_EXPORTER_OTLP_TIMEOUT", "600000"),
@@ -196,30 +196,30 @@ fn a_collector_that_never_answers_delays_no_settlement() {
     ];
     let cluster =
         DevCluster::start(&["--nodes", "1", "--validators", "1", "--provers", "1", "--pairs", "4"], &environment);
-    let node = &cluster.list("http_endpoints")[0];
-    wait_until("spans are dropped", || spans(node, "dropped") > 0.0);
+    let node = &cluster.addresses_of("http_endpoints")[0];
+    wait_until("spans are dropped", || span_count(node, "dropped") > 0.0);
     let committed = || metrics(node).sum("seriatim_ordered_transactions_total", &[("outcome", "committed")]);
     let before = committed();
     wait_until("settlements continue", || committed() > before + 500.0);
     let queued = metrics(node).sum("seriatim_trace_spans_queued", &[]);
     assert!(queued <= 64.0, "{queued} spans are held");
-    assert!(spans(node, "sent") < 0.5);
+    assert!(span_count(node, "sent") < 0.5);
     cluster.stop();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn spans_are_sent_to_a_secured_collector() {
     let directory = tempfile::tempdir().unwrap();
-    let authority = Authority::make(directory.path()).unwrap();
+    let authority = Authority::create(directory.path()).unwrap();
     let issue = |role, file| authority.issue(role, &[], Duration::from_secs(86_400), directory.path(), file).unwrap();
     let identity = Identity::serving(issue(Role::Prover, "collector").files, Role::Prover).unwrap();
-    let own = issue(Role::Client, "own").files.own.unwrap();
+    let client_files = issue(Role::Client, "own").files.own.unwrap();
     let (collector, address) = SpanCollector::start_secured(identity).await;
     // an address without a scheme is secured as well
     for scheme in ["https://", ""] {
         let endpoint = format!("{scheme}localhost:{}", address.port());
         let file = |path: &Path| path.to_str().unwrap().to_owned();
-        let files = [file(&authority.certificate()), file(&own.certificate), file(&own.key)];
+        let files = [file(&authority.certificate_path()), file(&client_files.certificate), file(&client_files.key)];
         let environment = [
             ("OTEL_EXPORTER_OTLP_ENDPOINT", endpoint.as_str()),
             ("OTEL_EXPORTER_OTLP_CERTIFICATE", &files[0]),
@@ -229,8 +229,8 @@ async fn spans_are_sent_to_a_secured_collector() {
         ];
         tokio::task::block_in_place(|| {
             let cluster = DevCluster::start(&["--nodes", "1", "--validators", "1", "--pairs", "4"], &environment);
-            let node = &cluster.list("http_endpoints")[0];
-            wait_until("spans are sent", || spans(node, "sent") > 0.0);
+            let node = &cluster.addresses_of("http_endpoints")[0];
+            wait_until("spans are sent", || span_count(node, "sent") > 0.0);
             assert!(collector.has_spans());
             cluster.stop();
         });
@@ -244,7 +244,7 @@ fn assert_well_formed(trace: &Trace) {
     let names: BTreeSet<&str> = trace.spans.iter().map(|received| received.span.name.as_str()).collect();
     let known: BTreeSet<&str> = STAGES.iter().map(|(name, _, _)| *name).chain(["settlement"]).collect();
     assert_eq!(names, known);
-    for bundle in trace.named("bundle") {
+    for bundle in trace.spans_named("bundle") {
         let submission = trace.parent(bundle).unwrap();
         let links = |from: &ReceivedSpan, to: &ReceivedSpan| {
             from.span.links.iter().any(|link| link.span_id == to.span.span_id && link.trace_id == to.span.trace_id)
@@ -254,13 +254,13 @@ fn assert_well_formed(trace: &Trace) {
         assert!(submission.attribute("seriatim.batch").is_some());
         assert_eq!(submission.attribute("seriatim.outcome").as_deref(), Some("committed"));
     }
-    for attestation in trace.named("attestation") {
+    for attestation in trace.spans_named("attestation") {
         assert_eq!(attestation.attribute("seriatim.attested").as_deref(), Some("true"));
     }
     let validators: BTreeSet<_> =
-        trace.named("check").iter().filter_map(|check| check.attribute("seriatim.validator")).collect();
+        trace.spans_named("check").iter().filter_map(|check| check.attribute("seriatim.validator")).collect();
     assert!(validators.len() >= 2, "each transaction was checked by two validators: {validators:?}");
-    for call in ["validate", "forward", "submit", "submission"].into_iter().flat_map(|name| trace.named(name)) {
+    for call in ["validate", "forward", "submit", "submission"].into_iter().flat_map(|name| trace.spans_named(name)) {
         assert_eq!(call.attribute("rpc.system.name").as_deref(), Some("grpc"));
         assert!(call.attribute("rpc.method").is_some_and(|method| method.starts_with("seriatim.v1.")));
         assert!(call.span.kind() != SpanKind::Client || call.attribute("server.port").is_some());

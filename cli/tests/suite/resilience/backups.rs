@@ -10,7 +10,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tokio::time::sleep;
 
-use super::clients::{asset, commit, commit_something, eventually, in_time, key};
+use super::clients::{asset, commit, commit_sample_transaction, eventually, key, with_timeout};
 use super::disks::SmallDisk;
 use super::process::NodeProcess;
 
@@ -25,7 +25,7 @@ const UNFINISHED_MARKER: &str = "RESTORE.unfinished";
 const ADVICE_ON_BACKUPS: &str = "remove it and take the backup again";
 
 /// Fills a ledger with some megabytes. A backup at the lowest rate takes about a minute.
-async fn fill(client: &Client) {
+async fn fill_ledger(client: &Client) {
     for _ in 0..40 {
         let mut builder = client.begin().await.unwrap();
         for _ in 0..500 {
@@ -41,22 +41,22 @@ fn start(arguments: &[&str]) -> Child {
     command.args(arguments).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
 }
 
-async fn ended(process: Child) -> Output {
-    in_time(tokio::task::spawn_blocking(move || process.wait_with_output().unwrap())).await.unwrap()
+async fn wait_for_exit(process: Child) -> Output {
+    with_timeout(tokio::task::spawn_blocking(move || process.wait_with_output().unwrap())).await.unwrap()
 }
 
 async fn run(arguments: &[&str]) -> Output {
-    ended(start(arguments)).await
+    wait_for_exit(start(arguments)).await
 }
 
-fn errors(output: &Output) -> String {
+fn stderr_text(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
 /// Runs a command that must fail, and returns the fault's name and message from its `--json` output.
-async fn fault(arguments: &[&str]) -> (String, String) {
+async fn run_failing(arguments: &[&str]) -> (String, String) {
     let refused = run(&[arguments, &["--json"]].concat()).await;
-    assert_eq!(refused.status.code(), Some(1), "{arguments:?}: {}", errors(&refused));
+    assert_eq!(refused.status.code(), Some(1), "{arguments:?}: {}", stderr_text(&refused));
     let printed: Value = serde_json::from_slice(&refused.stdout).unwrap();
     let field = |name: &str| printed[name].as_str().unwrap().to_owned();
     (field("fault"), field("message"))
@@ -68,32 +68,32 @@ fn signal(process: &Child, signal: Signal) {
 }
 
 /// Starts a slow backup, and waits until it has written the first files.
-async fn start_backup(node: &NodeProcess, place: &Path, rate: &str) -> Child {
-    let arguments = ["admin", "backup", place.to_str().unwrap(), "--endpoint", &node.grpc];
-    let taking = start(&[&arguments[..], &["--bytes-per-second", rate]].concat());
-    let files = place.join("files");
+async fn start_backup(node: &NodeProcess, backup_dir: &Path, rate: &str) -> Child {
+    let arguments = ["admin", "backup", backup_dir.to_str().unwrap(), "--endpoint", &node.grpc];
+    let backup_process = start(&[&arguments[..], &["--bytes-per-second", rate]].concat());
+    let files = backup_dir.join("files");
     eventually(|| async { fs::read_dir(&files).is_ok_and(|mut files| files.next().is_some()).then_some(()) }).await;
-    taking
+    backup_process
 }
 
-async fn take_backup(node: &NodeProcess, place: &Path) {
+async fn take_backup(node: &NodeProcess, backup_dir: &Path) {
     // the node may still be sending a backup that was interrupted just before
     eventually(|| async {
-        let taken = run(&["admin", "backup", place.to_str().unwrap(), "--endpoint", &node.grpc]).await;
-        let overloaded = errors(&taken).contains("is already sending a backup");
-        assert!(taken.status.success() || overloaded, "{}", errors(&taken));
+        let output = run(&["admin", "backup", backup_dir.to_str().unwrap(), "--endpoint", &node.grpc]).await;
+        let overloaded = stderr_text(&output).contains("is already sending a backup");
+        assert!(output.status.success() || overloaded, "{}", stderr_text(&output));
         if overloaded {
-            fs::remove_dir_all(place).unwrap();
+            fs::remove_dir_all(backup_dir).unwrap();
         }
-        taken.status.success().then_some(())
+        output.status.success().then_some(())
     })
     .await;
 }
 
 /// The arguments that restore a backup of ledger `test` as node 4.
-fn restoring<'a>(place: &'a Path, data_dir: &'a Path) -> [&'a str; 10] {
-    let (place, data_dir) = (place.to_str().unwrap(), data_dir.to_str().unwrap());
-    ["restore", place, "--cluster", "test", "--id", "4", "--advertise", "127.0.0.1:1", "--data-dir", data_dir]
+fn restore_arguments<'a>(backup_dir: &'a Path, data_dir: &'a Path) -> [&'a str; 10] {
+    let (backup_dir, data_dir) = (backup_dir.to_str().unwrap(), data_dir.to_str().unwrap());
+    ["restore", backup_dir, "--cluster", "test", "--id", "4", "--advertise", "127.0.0.1:1", "--data-dir", data_dir]
 }
 
 fn is_empty(directory: &Path) -> bool {
@@ -104,34 +104,34 @@ fn is_empty(directory: &Path) -> bool {
 async fn an_interrupted_backup_is_reported_as_incomplete() {
     let directory = tempfile::tempdir().unwrap();
     let node = NodeProcess::start(&directory.path().join("node"), 1).unwrap();
-    fill(&node.client()).await;
+    fill_ledger(&node.client()).await;
     let data_dir = directory.path().join("restored");
-    for (how, is_handled) in [(Signal::INT, true), (Signal::TERM, true), (Signal::KILL, false)] {
-        let place = directory.path().join(format!("{how:?}"));
-        let taking = start_backup(&node, &place, LOWEST_RATE).await;
-        signal(&taking, how);
-        let stopped = ended(taking).await;
-        assert!(!stopped.status.success() && stopped.stdout.is_empty(), "{how:?}: {stopped:?}");
+    for (stop_signal, is_handled) in [(Signal::INT, true), (Signal::TERM, true), (Signal::KILL, false)] {
+        let backup_dir = directory.path().join(format!("{stop_signal:?}"));
+        let backup_process = start_backup(&node, &backup_dir, LOWEST_RATE).await;
+        signal(&backup_process, stop_signal);
+        let stopped = wait_for_exit(backup_process).await;
+        assert!(!stopped.status.success() && stopped.stdout.is_empty(), "{stop_signal:?}: {stopped:?}");
         if is_handled {
-            let printed = errors(&stopped);
+            let printed = stderr_text(&stopped);
             assert_eq!(stopped.status.code(), Some(1), "{printed}");
             assert!(printed.contains("interrupted") && printed.contains(ADVICE_ON_BACKUPS), "{printed}");
         }
-        assert!(!is_empty(&place.join("files")) && !place.join("manifest.json").exists());
-        let (name, printed) = fault(&["verify", "backup", place.to_str().unwrap()]).await;
+        assert!(!is_empty(&backup_dir.join("files")) && !backup_dir.join("manifest.json").exists());
+        let (name, printed) = run_failing(&["verify", "backup", backup_dir.to_str().unwrap()]).await;
         assert_eq!(name, "Incomplete");
         assert!(printed.contains("remove the directory and take the backup again"), "{printed}");
-        assert_eq!(fault(&restoring(&place, &data_dir)).await.0, "Incomplete");
+        assert_eq!(run_failing(&restore_arguments(&backup_dir, &data_dir)).await.0, "Incomplete");
         assert!(is_empty(&data_dir));
-        let again = ["admin", "backup", place.to_str().unwrap(), "--endpoint", &node.grpc];
-        assert_eq!(fault(&again).await.0, "NotEmpty");
-        fs::remove_dir_all(&place).unwrap();
+        let again = ["admin", "backup", backup_dir.to_str().unwrap(), "--endpoint", &node.grpc];
+        assert_eq!(run_failing(&again).await.0, "NotEmpty");
+        fs::remove_dir_all(&backup_dir).unwrap();
         // Following the error message's advice works.
-        take_backup(&node, &place).await;
-        let verified = run(&["verify", "backup", place.to_str().unwrap()]).await;
-        assert!(verified.status.success(), "{}", errors(&verified));
+        take_backup(&node, &backup_dir).await;
+        let verified = run(&["verify", "backup", backup_dir.to_str().unwrap()]).await;
+        assert!(verified.status.success(), "{}", stderr_text(&verified));
     }
-    commit_something(&node.client()).await;
+    commit_sample_transaction(&node.client()).await;
     node.stop();
 }
 
@@ -139,22 +139,22 @@ async fn an_interrupted_backup_is_reported_as_incomplete() {
 async fn a_node_stops_gracefully_while_it_sends_a_backup() {
     let directory = tempfile::tempdir().unwrap();
     let node = NodeProcess::start(&directory.path().join("node"), 1).unwrap();
-    fill(&node.client()).await;
-    let place = directory.path().join("backup");
-    let taking = start_backup(&node, &place, DRAINING_RATE).await;
-    in_time(tokio::task::spawn_blocking(move || node.stop())).await.unwrap();
-    let printed = errors(&ended(taking).await);
+    fill_ledger(&node.client()).await;
+    let backup_dir = directory.path().join("backup");
+    let backup_process = start_backup(&node, &backup_dir, DRAINING_RATE).await;
+    with_timeout(tokio::task::spawn_blocking(move || node.stop())).await.unwrap();
+    let printed = stderr_text(&wait_for_exit(backup_process).await);
     assert!(printed.contains("was interrupted after") && printed.contains(ADVICE_ON_BACKUPS), "{printed}");
-    assert_eq!(fault(&["verify", "backup", place.to_str().unwrap()]).await.0, "Incomplete");
+    assert_eq!(run_failing(&["verify", "backup", backup_dir.to_str().unwrap()]).await.0, "Incomplete");
 }
 
 /// Starts a restore and kills it `after` this time. Returns its data directory if the restore was unfinished.
-async fn killed_restore(place: &Path, data_dir: PathBuf, after: Duration) -> Option<PathBuf> {
-    let restoring = start(&restoring(place, &data_dir));
+async fn killed_restore(backup_dir: &Path, data_dir: PathBuf, after: Duration) -> Option<PathBuf> {
+    let restore_process = start(&restore_arguments(backup_dir, &data_dir));
     eventually(|| async { data_dir.exists().then_some(()) }).await;
     sleep(after).await;
-    signal(&restoring, Signal::KILL);
-    let completed = ended(restoring).await.status.success();
+    signal(&restore_process, Signal::KILL);
+    let completed = wait_for_exit(restore_process).await.status.success();
     let unfinished = data_dir.join(UNFINISHED_MARKER).exists();
     assert!(!(completed && unfinished));
     unfinished.then_some(data_dir)
@@ -165,10 +165,10 @@ async fn no_node_starts_from_a_killed_restore() {
     let directory = tempfile::tempdir().unwrap();
     let node = NodeProcess::start(&directory.path().join("node"), 1).unwrap();
     let client = node.client();
-    fill(&client).await;
-    let known = client.head(Consistency::Linearizable).await.unwrap().head;
-    let place = directory.path().join("backup");
-    take_backup(&node, &place).await;
+    fill_ledger(&client).await;
+    let original_head = client.head(Consistency::Linearizable).await.unwrap().head;
+    let backup_dir = directory.path().join("backup");
+    take_backup(&node, &backup_dir).await;
     node.stop();
 
     let mut unfinished = Vec::new();
@@ -176,7 +176,7 @@ async fn no_node_starts_from_a_killed_restore() {
         let data_dir = directory.path().join(format!("killed-{attempt}"));
         // the delay grows up to 70 ms and then starts again at 0
         let after = Duration::from_millis(attempt % 8 * 10);
-        unfinished.extend(killed_restore(&place, data_dir, after).await);
+        unfinished.extend(killed_restore(&backup_dir, data_dir, after).await);
         if attempt >= 16 && unfinished.len() >= 4 {
             break;
         }
@@ -185,20 +185,20 @@ async fn no_node_starts_from_a_killed_restore() {
     for data_dir in &unfinished {
         let refused = NodeProcess::start(data_dir, 4).err().unwrap();
         assert_eq!(refused.status.code(), Some(1), "{}", refused.errors);
-        for printed in [refused.errors, fault(&restoring(&place, data_dir)).await.1] {
+        for printed in [refused.errors, run_failing(&restore_arguments(&backup_dir, data_dir)).await.1] {
             assert!(printed.contains("is incomplete") && printed.contains("empty the directory"), "{printed}");
         }
-        assert_eq!(fault(&restoring(&place, data_dir)).await.0, "RestoreUnfinished");
+        assert_eq!(run_failing(&restore_arguments(&backup_dir, data_dir)).await.0, "RestoreUnfinished");
     }
     // Following the error message's advice works.
     let data_dir = unfinished.pop().unwrap();
     fs::remove_dir_all(&data_dir).unwrap();
-    let restored = run(&restoring(&place, &data_dir)).await;
-    assert!(restored.status.success(), "{}", errors(&restored));
+    let restored = run(&restore_arguments(&backup_dir, &data_dir)).await;
+    assert!(restored.status.success(), "{}", stderr_text(&restored));
     let node = NodeProcess::start(&data_dir, 4).unwrap();
-    commit_something(&node.client()).await;
-    let proof = node.client().consistency(known.size, known.size).await.unwrap();
-    assert_eq!(proof.new_root, known.log_root);
+    commit_sample_transaction(&node.client()).await;
+    let proof = node.client().consistency(original_head.size, original_head.size).await.unwrap();
+    assert_eq!(proof.new_root, original_head.log_root);
     node.stop();
 }
 
@@ -208,35 +208,36 @@ async fn a_backup_or_restore_on_a_full_disk_leaves_nothing_usable() {
     let disk = SmallDisk::mount();
     let directory = tempfile::tempdir().unwrap();
     let node = NodeProcess::start(&directory.path().join("node"), 1).unwrap();
-    fill(&node.client()).await;
-    let place = disk.path().join("backup");
+    fill_ledger(&node.client()).await;
+    let backup_dir = disk.path().join("backup");
     let filler = disk.fill(512 * 1024);
-    let (name, printed) = fault(&["admin", "backup", place.to_str().unwrap(), "--endpoint", &node.grpc]).await;
+    let (name, printed) =
+        run_failing(&["admin", "backup", backup_dir.to_str().unwrap(), "--endpoint", &node.grpc]).await;
     assert_eq!(name, "NotWritten");
     assert!(
         printed.contains("No space left") && printed.contains("does not hold a complete backup"),
         "{printed}"
     );
-    assert_eq!(fault(&["verify", "backup", place.to_str().unwrap()]).await.0, "Incomplete");
-    commit_something(&node.client()).await;
-    fs::remove_dir_all(&place).unwrap();
+    assert_eq!(run_failing(&["verify", "backup", backup_dir.to_str().unwrap()]).await.0, "Incomplete");
+    commit_sample_transaction(&node.client()).await;
+    fs::remove_dir_all(&backup_dir).unwrap();
     fs::remove_file(filler).unwrap();
-    take_backup(&node, &place).await;
+    take_backup(&node, &backup_dir).await;
 
     let filler = disk.fill(512 * 1024);
     let data_dir = disk.path().join("restored");
-    let verify = ["verify", "backup", place.to_str().unwrap()];
-    for arguments in [&verify[..], &restoring(&place, &data_dir)] {
-        let printed = fault(arguments).await.1.to_lowercase();
+    let verify = ["verify", "backup", backup_dir.to_str().unwrap()];
+    for arguments in [&verify[..], &restore_arguments(&backup_dir, &data_dir)] {
+        let printed = run_failing(arguments).await.1.to_lowercase();
         assert!(printed.contains("no space left"), "{printed}");
     }
     assert!(is_empty(&data_dir));
-    assert_eq!(fs::read_dir(&place).unwrap().count(), 2, "a verification leaves nothing behind");
+    assert_eq!(fs::read_dir(&backup_dir).unwrap().count(), 2, "a verification leaves nothing behind");
     fs::remove_file(filler).unwrap();
-    for arguments in [&verify[..], &restoring(&place, &data_dir)] {
-        let done = run(arguments).await;
-        assert!(done.status.success(), "{}", errors(&done));
+    for arguments in [&verify[..], &restore_arguments(&backup_dir, &data_dir)] {
+        let output = run(arguments).await;
+        assert!(output.status.success(), "{}", stderr_text(&output));
     }
-    commit_something(&node.client()).await;
+    commit_sample_transaction(&node.client()).await;
     node.stop();
 }

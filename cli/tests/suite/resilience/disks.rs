@@ -10,7 +10,7 @@ use client::{Client, Consistency, Outcome, ProblemKind, SignedTransaction};
 use ledger::Head;
 use tempfile::TempDir;
 
-use super::clients::{commit_something, eventually, in_time, issue, key};
+use super::clients::{commit_sample_transaction, eventually, issue, key, with_timeout};
 use super::process::{NodeExit, NodeProcess};
 
 /// The exit code of `seriatim node` after a fatal error.
@@ -66,7 +66,7 @@ impl Drop for SmallDisk {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long; needs root"]
-async fn a_full_disk_ends_the_node_with_advice_and_loses_nothing() {
+async fn a_node_with_a_full_disk_exits_with_advice_and_loses_nothing() {
     let disk = SmallDisk::mount();
     let data = disk.path().join("data");
     let mut node = NodeProcess::start(&data, 1).unwrap();
@@ -76,7 +76,7 @@ async fn a_full_disk_ends_the_node_with_advice_and_loses_nothing() {
     // Large transactions fill the disk quickly. On a busy machine, one may miss its deadline before the disk is full.
     let mut failures = 0;
     for quantity in 1.. {
-        if node.ended().is_some() || failures == 30 {
+        if node.try_exit().is_some() || failures == 30 {
             break;
         }
         let Ok(mut builder) = client.begin().await else {
@@ -88,23 +88,19 @@ async fn a_full_disk_ends_the_node_with_advice_and_loses_nothing() {
             builder.issue(super::clients::asset(&key(1)), key(2).party(), quantity);
         }
         let transaction = builder.prepare().unwrap().sign(&key(1)).unwrap().finish().unwrap();
-        match in_time(client.submit(&transaction)).await {
+        match with_timeout(client.submit(&transaction)).await {
             Outcome::Committed { .. } => acknowledged.push(transaction),
             Outcome::Refused { .. } | Outcome::Unknown { .. } => failures += 1,
             rejected @ Outcome::Rejected { .. } => panic!("{rejected:?}"),
         }
     }
-    let ended = eventually(|| {
-        let ended = node.ended();
-        async { ended }
+    let exit = eventually(|| {
+        let exit = node.try_exit();
+        async { exit }
     })
     .await;
-    assert_eq!(ended.status.code(), Some(EXIT_FATAL), "{}", ended.errors);
-    assert!(
-        ended.errors.contains("no space left") && ended.errors.contains("restart the node"),
-        "{}",
-        ended.errors
-    );
+    assert_eq!(exit.status.code(), Some(EXIT_FATAL), "{}", exit.errors);
+    assert!(exit.errors.contains("no space left") && exit.errors.contains("restart the node"), "{}", exit.errors);
 
     // if the full disk keeps the node from starting, it must name the reason
     let again = NodeProcess::spawn(&data, 1, "test", "127.0.0.1:0");
@@ -116,10 +112,11 @@ async fn a_full_disk_ends_the_node_with_advice_and_loses_nothing() {
     let node = NodeProcess::start(&data, 1).unwrap();
     let client = node.client();
     for transaction in &acknowledged {
-        let status = in_time(client.transaction(&transaction.id(), Consistency::Linearizable, false)).await.unwrap();
+        let status =
+            with_timeout(client.transaction(&transaction.id(), Consistency::Linearizable, false)).await.unwrap();
         assert!(status.sequenced.is_some(), "an acknowledged transaction is lost");
     }
-    commit_something(&client).await;
+    commit_sample_transaction(&client).await;
     // A graceful stop would flush all the replayed outputs, which can exceed the node's stop timeout on a busy machine.
     drop(node);
 }
@@ -129,31 +126,31 @@ async fn a_directory_of_another_node_or_in_use_is_refused_with_advice() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("data");
     let node = NodeProcess::start(&data, 1).unwrap();
-    commit_something(&node.client()).await;
+    commit_sample_transaction(&node.client()).await;
     let in_use = NodeProcess::start(&data, 1).err().unwrap();
     assert_eq!(in_use.status.code(), Some(1));
     assert!(in_use.errors.contains("is in use by process"), "{}", in_use.errors);
-    commit_something(&node.client()).await;
+    commit_sample_transaction(&node.client()).await;
     node.stop();
     let other = NodeProcess::start(&data, 2).err().unwrap();
     assert_eq!(other.status.code(), Some(1));
     assert!(other.errors.contains("belongs to node \"test node 1\""), "{}", other.errors);
     let node = NodeProcess::start(&data, 1).unwrap();
-    commit_something(&node.client()).await;
+    commit_sample_transaction(&node.client()).await;
     node.stop();
 }
 
 /// All files below a directory.
-fn files(directory: &Path) -> Vec<PathBuf> {
+fn list_files(directory: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
     let (directories, mut found): (Vec<_>, Vec<_>) = entries.partition(|path| path.is_dir());
-    found.extend(directories.iter().flat_map(|directory| files(directory)));
+    found.extend(directories.iter().flat_map(|directory| list_files(directory)));
     found.sort();
     found
 }
 
-fn copy(from: &Path, to: &Path) {
-    for file in files(from) {
+fn copy_directory(from: &Path, to: &Path) {
+    for file in list_files(from) {
         let target = to.join(file.strip_prefix(from).unwrap());
         fs::create_dir_all(target.parent().unwrap()).unwrap();
         fs::copy(file, target).unwrap();
@@ -169,7 +166,7 @@ enum CorruptionReaction {
     Refused,
 }
 
-async fn reaction_to_damage(data: &Path, head: &Head, committed: &[SignedTransaction]) -> CorruptionReaction {
+async fn reaction_to_corruption(data: &Path, head: &Head, committed: &[SignedTransaction]) -> CorruptionReaction {
     let mut node = match NodeProcess::start(data, 1) {
         Ok(node) => node,
         Err(NodeExit { status, errors }) => {
@@ -181,15 +178,15 @@ async fn reaction_to_damage(data: &Path, head: &Head, committed: &[SignedTransac
     };
     let client = Client::builder().endpoint(&node.grpc).deadline(Duration::from_secs(5)).connect().unwrap();
     let mut refused = false;
-    match in_time(client.head(Consistency::Linearizable)).await {
+    match with_timeout(client.head(Consistency::Linearizable)).await {
         Ok(found) => {
-            let same = (found.head.size, found.head.unspent, found.head.log_root);
-            assert_eq!(same, (head.size, head.unspent, head.log_root), "another ledger is served");
+            let served = (found.head.size, found.head.unspent, found.head.log_root);
+            assert_eq!(served, (head.size, head.unspent, head.log_root), "another ledger is served");
         }
         Err(_) => refused = true,
     }
     for transaction in committed {
-        match in_time(client.transaction(&transaction.id(), Consistency::Local, true)).await {
+        match with_timeout(client.transaction(&transaction.id(), Consistency::Local, true)).await {
             Ok(status) => {
                 assert!(status.sequenced.is_some(), "an acknowledged transaction is lost");
                 assert_eq!(status.body.as_ref(), Some(transaction.bytes()), "another transaction is served");
@@ -202,7 +199,7 @@ async fn reaction_to_damage(data: &Path, head: &Head, committed: &[SignedTransac
             }
         }
     }
-    if let Some(NodeExit { status, errors }) = node.ended() {
+    if let Some(NodeExit { status, errors }) = node.try_exit() {
         assert_eq!(status.code(), Some(EXIT_FATAL), "{errors}");
         refused = true;
     }
@@ -221,30 +218,30 @@ async fn a_flipped_byte_anywhere_on_disk_is_never_served_in_full() {
 }
 
 /// `offsets` returns the offsets to corrupt in a file of a given length.
-async fn assert_flips_are_never_served(places: fn(u64) -> Vec<u64>) {
+async fn assert_flips_are_never_served(offsets: fn(u64) -> Vec<u64>) {
     let directory = tempfile::tempdir().unwrap();
     let original = directory.path().join("original");
     let node = NodeProcess::start(&original, 1).unwrap();
     let client = node.client();
     let committed = commit_many(&client, 60).await;
-    let head = in_time(client.head(Consistency::Linearizable)).await.unwrap().head;
+    let head = with_timeout(client.head(Consistency::Linearizable)).await.unwrap().head;
     node.stop();
     let mut findings = Vec::new();
-    for file in files(&original) {
+    for file in list_files(&original) {
         let name = file.strip_prefix(&original).unwrap();
         let length = fs::metadata(&file).unwrap().len();
-        for place in places(length) {
-            if place >= length {
+        for offset in offsets(length) {
+            if offset >= length {
                 continue;
             }
             let data = directory.path().join(format!("copy-{}", findings.len()));
-            copy(&original, &data);
+            copy_directory(&original, &data);
             let mut content = fs::read(&file).unwrap();
-            content[usize::try_from(place).unwrap()] ^= 0x10;
+            content[usize::try_from(offset).unwrap()] ^= 0x10;
             fs::write(data.join(name), content).unwrap();
-            let finding = reaction_to_damage(&data, &head, &committed).await;
+            let finding = reaction_to_corruption(&data, &head, &committed).await;
             fs::remove_dir_all(&data).unwrap();
-            eprintln!("{} at {place} of {length}: {finding:?}", name.display());
+            eprintln!("{} at {offset} of {length}: {finding:?}", name.display());
             findings.push(finding);
         }
     }

@@ -12,7 +12,7 @@ use seams::process::Signal;
 use serde_json::Value;
 use test_cluster::clients::connect;
 
-use super::clients::{commit_something, eventually, in_time, issue, key};
+use super::clients::{commit_sample_transaction, eventually, issue, key, with_timeout};
 use super::disks::SmallDisk;
 use super::site::{Server, TestSite};
 
@@ -33,10 +33,10 @@ async fn a_full_disk_fails_the_readiness_of_every_role_that_writes() {
     let ([_node], addresses) = site.cluster("");
     let (small, node) = (disk.path().display(), &addresses[0]);
     // without a ledger, the node and the desk do not exit on a failed write of their own
-    let nobody = test_cluster::addresses::free_addresses(1)[0];
+    let unused_address = test_cluster::addresses::free_addresses(1)[0];
     let servers = [
         site.spawn(&format!("node --listen 127.0.0.1:0 --data-dir {small}/node")),
-        site.spawn(&format!("desk --endpoints {nobody} --data-dir {small}/desk")),
+        site.spawn(&format!("desk --endpoints {unused_address} --data-dir {small}/desk")),
         site.spawn(&format!("prover --nodes {node} --data-dir {small}/prover")),
         site.spawn(&format!("backups run {small}/repository --endpoint {node}")).ready(),
     ];
@@ -45,7 +45,7 @@ async fn a_full_disk_fails_the_readiness_of_every_role_that_writes() {
     }
     let filler = disk.fill(0);
     for server in &servers {
-        server.until_not_ready("disk_full").await;
+        server.wait_until_not_ready("disk_full").await;
     }
     let status: Value = serde_json::from_str(&servers[0].get("/v1/status").unwrap()).unwrap();
     assert_eq!(status["health"], "disk full");
@@ -64,9 +64,9 @@ async fn a_leader_whose_followers_cannot_store_entries_is_not_ready() {
     assert!(compiled.unwrap().success());
     let (nodes, addresses) =
         site.cluster::<3>("export LD_PRELOAD=./hung.so HANG_WHILE=hang-$id SERIATIM_ELECTION_TIMEOUT_MS=5000");
-    let leads =
+    let is_leader =
         |node: &Server| serde_json::from_str::<Value>(&node.get("/v1/status").unwrap()).unwrap()["role"] == "leader";
-    let leader = eventually(|| async { nodes.iter().position(leads) }).await;
+    let leader = eventually(|| async { nodes.iter().position(is_leader) }).await;
     let client = client(&addresses[leader]);
     let transaction = issue(&client, &key(1), key(2).party(), 1).await;
     let updates = nodes[leader].send("GET /v1/updates", "", "");
@@ -75,7 +75,7 @@ async fn a_leader_whose_followers_cannot_store_entries_is_not_ready() {
     switches.iter().for_each(|switch| fs::write(switch, "").unwrap());
     let submitting = tokio::spawn(async move { client.submit(&transaction).await });
     for node in &nodes {
-        node.until_not_ready("replication_stalled").await;
+        node.wait_until_not_ready("replication_stalled").await;
     }
     assert_ends_with_problem(updates);
     for (position, node) in nodes.iter().enumerate() {
@@ -84,7 +84,7 @@ async fn a_leader_whose_followers_cannot_store_entries_is_not_ready() {
     }
     switches.iter().for_each(|switch| fs::remove_file(switch).unwrap());
     let _recovered = nodes.map(Server::ready);
-    let _outcome = in_time(submitting).await.unwrap();
+    let _outcome = with_timeout(submitting).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -93,11 +93,11 @@ async fn without_a_quorum_streams_end_and_backups_warn_or_wait() {
     let ([node, other], addresses) = site.cluster("");
     let (address, client) = (&addresses[0], client(&addresses[0]));
     let desk = site.spawn(&format!("desk --endpoints {address}")).ready();
-    let batch = commit_something(&client).await;
+    let batch = commit_sample_transaction(&client).await;
     let warns = |directory: &str| {
-        let taken = site.run(&format!("admin backup {directory} --json --endpoint {address}"));
-        assert!(taken.status.success(), "{taken:?}");
-        serde_json::from_slice::<Value>(&taken.stdout).unwrap()["warning"].is_string()
+        let output = site.run(&format!("admin backup {directory} --json --endpoint {address}"));
+        assert!(output.status.success(), "{output:?}");
+        serde_json::from_slice::<Value>(&output.stdout).unwrap()["warning"].is_string()
     };
     assert!(!warns("current"));
     let streams = [
@@ -111,14 +111,17 @@ async fn without_a_quorum_streams_end_and_backups_warn_or_wait() {
     let mut backup = site.spawn(&format!("backups run --once repository --endpoint {address}"));
     assert!(warns("stale"));
     streams.into_iter().for_each(assert_ends_with_problem);
-    assert_eq!(in_time(events.collect::<Vec<_>>()).await.pop().unwrap().unwrap_err().kind, ProblemKind::NoLeader);
+    assert_eq!(
+        with_timeout(events.collect::<Vec<_>>()).await.pop().unwrap().unwrap_err().kind,
+        ProblemKind::NoLeader
+    );
     assert_eq!(node.send("GET /v1/updates", "", "").0, 503);
     assert!(client.evidence(batch).await.unwrap().next().await.unwrap().is_ok(), "stored batches stay readable");
-    desk.until_not_ready("ledger_unreachable").await;
+    desk.wait_until_not_ready("ledger_unreachable").await;
     eventually(|| async { backup.log().find("retrying") }).await;
 
     other.child.signal(Signal::CONT);
-    assert!(in_time(backup.child.exited()).await.success(), "{}", backup.log());
+    assert!(with_timeout(backup.child.exited()).await.success(), "{}", backup.log());
     desk.ready();
 }
 
@@ -128,13 +131,13 @@ async fn a_node_serves_and_stops_although_nobody_reads_its_log() {
     let ([node], addresses) =
         site.cluster("mkfifo pipe; exec 2<>pipe; export SERIATIM_LOG=trace,h2=trace,openraft=trace");
     let client = client(&addresses[0]);
-    in_time(async {
+    with_timeout(async {
         while !node.has_condition("log_lines_dropped") {
-            commit_something(&client).await;
+            commit_sample_transaction(&client).await;
         }
     })
     .await;
-    commit_something(&client).await;
+    commit_sample_transaction(&client).await;
     assert!(!node.get("/metrics").unwrap().contains("seriatim_log_lines_dropped_total 0"));
     node.ready().stop().await;
 }
@@ -155,7 +158,7 @@ async fn subscribers_leave_capacity_for_calls_and_probes() {
         }
     };
     assert_eq!((streams.len(), refusal.kind), (24, ProblemKind::Overloaded));
-    commit_something(&client(&addresses[0])).await;
+    commit_sample_transaction(&client(&addresses[0])).await;
     assert!(node.has_condition("connection_limit"));
     node.ready().stop().await;
 }

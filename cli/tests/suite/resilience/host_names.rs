@@ -11,7 +11,7 @@ use test_cluster::addresses::free_addresses;
 use test_cluster::clients::connect;
 use test_cluster::proxy::TcpProxy;
 
-use super::clients::{commit_something, eventually};
+use super::clients::{commit_sample_transaction, eventually};
 use super::site::{Server, TestSite};
 
 const PRELOAD: &str = "export LD_PRELOAD=./names.so";
@@ -33,10 +33,10 @@ impl NamedCluster {
 
     /// Starts the three nodes. The shell command `setup` runs before each node, with the node id in `$id`.
     pub(super) fn start(&self, setup: &str) -> [Server; 3] {
-        let members = [1, 2, 3].map(|id| format!("{id}={}", self.name(id))).join(",");
+        let members = [1, 2, 3].map(|id| format!("{id}={}", self.host_and_port(id))).join(",");
         let spawn = |id: usize| {
             let node = format!("node --initialize --id {id} --members {members} --listen {}", self.addresses[id - 1]);
-            self.site.spawn_after(&format!("id={id}\n{PRELOAD}\n{setup}"), &node)
+            self.site.spawn_with_setup(&format!("id={id}\n{PRELOAD}\n{setup}"), &node)
         };
         [1, 2, 3].map(spawn).map(Server::ready)
     }
@@ -50,7 +50,7 @@ impl NamedCluster {
         TcpProxy::listen(([127, 0, 0, 2], node.port()).into(), node).await
     }
 
-    fn name(&self, id: usize) -> String {
+    fn host_and_port(&self, id: usize) -> String {
         format!("node-{id}.test:{}", self.addresses[id - 1].port())
     }
 
@@ -70,7 +70,7 @@ async fn followers_replace_their_leader_and_exit_while_lookups_hang() {
     let leader = eventually(|| async { nodes.iter().position(|node| status(node)["role"] == "leader") }).await;
     fs::write(cluster.site.path("silent"), "").unwrap();
     nodes.remove(leader).child.signal(Signal::KILL);
-    commit_something(&cluster.client()).await;
+    commit_sample_transaction(&cluster.client()).await;
     for node in nodes {
         let lookup = format!("lookup of node-{}.test", leader + 1);
         eventually(|| async { node.get("/health/conditions").filter(|body| body.contains(&lookup)) }).await;
@@ -86,7 +86,8 @@ fn nodes_and_commands_start_while_lookups_take_longer_than_their_timeouts() {
     assert!(cluster.site.run("wallet --key alice.key keygen").status.success());
     std::thread::scope(|scope| {
         for command in ["wallet --key alice.key issue USD 1", "admin status"] {
-            let mut command = cluster.site.command(&slow, &format!("{command} --endpoint {}", cluster.name(1)));
+            let mut command =
+                cluster.site.command(&slow, &format!("{command} --endpoint {}", cluster.host_and_port(1)));
             scope.spawn(move || {
                 let output = command.output().unwrap();
                 assert!(output.status.success(), "{output:?}");
@@ -96,18 +97,18 @@ fn nodes_and_commands_start_while_lookups_take_longer_than_their_timeouts() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_is_found_after_its_name_has_led_to_another_member() {
+async fn a_member_is_reached_again_after_its_host_name_pointed_to_another_member() {
     let cluster = NamedCluster::new();
     let old_address = cluster.behind_proxy(3, &[""]).await;
     let [first, _second, _third] = cluster.start("");
-    let before = old_address.connections();
+    let before = old_address.accepted_count();
     old_address.redirect(cluster.addresses[1]);
     old_address.disconnect();
-    eventually(|| async { (old_address.connections() > before + 6).then_some(()) }).await;
+    eventually(|| async { (old_address.accepted_count() > before + 6).then_some(()) }).await;
     fs::remove_file(cluster.site.path("node-3.test")).unwrap();
     // node 2 can now lead only if it reaches node 3
     drop(first);
     let transfer = format!("admin --endpoint {} transfer-leader 2", cluster.addresses[1]);
     eventually(|| async { cluster.site.run(&transfer).status.success().then_some(()) }).await;
-    commit_something(&cluster.client()).await;
+    commit_sample_transaction(&cluster.client()).await;
 }

@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 use tokio_stream::StreamExt;
 use tonic::transport::Channel;
 
-use super::clients::{commit, in_time, issue, key};
+use super::clients::{commit, issue, key, with_timeout};
 use super::process::NodeProcess;
 
 /// Transactions of the honest client in each measurement.
@@ -48,7 +48,7 @@ async fn stub(node: &str) -> LedgerClient<Channel> {
 }
 
 /// Opens a connection, sends these bytes, and then stays silent.
-async fn half_open(address: String, sent: Vec<u8>) {
+async fn hold_half_open(address: String, sent: Vec<u8>) {
     let Ok(mut stream) = TcpStream::connect(address).await else { return };
     if stream.write_all(&sent).await.is_ok() {
         std::future::pending::<()>().await;
@@ -56,20 +56,20 @@ async fn half_open(address: String, sent: Vec<u8>) {
 }
 
 /// Repeats the same requests over one stream, with or without reading the responses.
-async fn flood(node: String, requests: Vec<wire::SubmitRequest>, reads: bool) {
+async fn flood(node: String, requests: Vec<wire::SubmitRequest>, reads_responses: bool) {
     loop {
         let endless = tokio_stream::iter(requests.clone().into_iter().cycle());
-        let Ok(answers) = stub(&node).await.submit_batches(endless).await else { continue };
-        let mut answers = answers.into_inner();
-        if !reads {
+        let Ok(responses) = stub(&node).await.submit_batches(endless).await else { continue };
+        let mut responses = responses.into_inner();
+        if !reads_responses {
             tokio::time::sleep(Duration::from_secs(600)).await;
         }
-        while let Some(Ok(_)) = answers.next().await {}
+        while let Some(Ok(_)) = responses.next().await {}
     }
 }
 
 /// Sends messages above the size limit, one after another.
-async fn oversized(node: String) {
+async fn send_oversized(node: String) {
     let transactions = vec![Bytes::from(vec![0; 12 * 1024 * 1024])];
     let mut stub = stub(&node).await;
     loop {
@@ -144,18 +144,18 @@ fn attack(node: &NodeProcess, invalid: &[wire::SubmitRequest]) -> Attackers {
         (http(), b"POST /v1/submissions HTTP/1.1\r\nContent-Le"),
     ];
     for (address, sent) in half_openings.iter().cycle().take(HALF_OPEN_CONNECTIONS) {
-        attackers.spawn(half_open(address.clone(), sent.to_vec()));
+        attackers.spawn(hold_half_open(address.clone(), sent.to_vec()));
     }
     let large = vec![request(&vec![Bytes::from(vec![0; 255 * 1024]); 30])];
-    for reads in [true, false, false] {
-        attackers.spawn(flood(grpc(), invalid.to_vec(), reads));
-        attackers.spawn(flood(grpc(), large.clone(), reads));
+    for reads_responses in [true, false, false] {
+        attackers.spawn(flood(grpc(), invalid.to_vec(), reads_responses));
+        attackers.spawn(flood(grpc(), large.clone(), reads_responses));
     }
-    attackers.spawn(oversized(grpc()));
+    attackers.spawn(send_oversized(grpc()));
     // half of a body whose full size would be allowed
     let head = b"POST /v1/submissions HTTP/1.1\r\nHost: a\r\nContent-Length: 8000000\r\n\r\n";
     for _ in 0..150 {
-        attackers.spawn(half_open(http(), [&head[..], &[b' '; 4_000_000]].concat()));
+        attackers.spawn(hold_half_open(http(), [&head[..], &[b' '; 4_000_000]].concat()));
     }
     for _ in 0..100 {
         attackers.spawn(stalled_subscriber(grpc()));
@@ -190,48 +190,48 @@ async fn measure(node: &NodeProcess, client: &Client) -> ClientMeasurements {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
 async fn hostile_clients_neither_stop_an_honest_one_nor_fill_the_memory() {
-    service::connections::raise_open_files();
+    service::connections::raise_open_file_limit();
     let directory = tempfile::tempdir().unwrap();
     let mut node = NodeProcess::start(&directory.path().join("data"), 1).unwrap();
     let client = node.client();
     let [valid, invalid] = requests(&client).await;
-    let alone = measure(&node, &client).await;
+    let baseline = measure(&node, &client).await;
     let mut attackers = attack(&node, &invalid);
     let attacked = measure(&node, &client).await;
-    for reads in [true, false, false] {
-        attackers.spawn(flood(node.grpc.clone(), valid.clone(), reads));
+    for reads_responses in [true, false, false] {
+        attackers.spawn(flood(node.grpc.clone(), valid.clone(), reads_responses));
     }
-    let crowded = measure(&node, &client).await;
+    let flooded = measure(&node, &client).await;
     drop(attackers);
     let afterwards = measure(&node, &client).await;
-    for (when, measured) in [
-        ("alone", &alone),
+    for (phase, measured) in [
+        ("alone", &baseline),
         ("attacked", &attacked),
-        ("attacked, in a flood of right transactions", &crowded),
+        ("attacked, in a flood of right transactions", &flooded),
         ("afterwards", &afterwards),
     ] {
-        let ratio = measured.latency.div_duration_f64(alone.latency);
+        let ratio = measured.latency.div_duration_f64(baseline.latency);
         let mebibytes = measured.resident_bytes / 1024 / 1024;
-        eprintln!("{when}: median latency {:?}, {ratio:.1} times as long as alone; {mebibytes} MiB", measured.latency);
-        assert!(measured.resident_bytes < RESIDENT_BYTES_MAX, "{when}");
+        eprintln!("{phase}: median latency {:?}, {ratio:.1} times as long as alone; {mebibytes} MiB", measured.latency);
+        assert!(measured.resident_bytes < RESIDENT_BYTES_MAX, "{phase}");
     }
-    assert!(node.ended().is_none());
+    assert!(node.try_exit().is_none());
     node.stop();
 }
 
 /// Requests the node's health over this connection, and returns the first line of the response.
 async fn status_line(connection: &mut TcpStream) -> String {
     connection.write_all(b"GET /health/live HTTP/1.1\r\nHost: a\r\n\r\n").await.unwrap();
-    let mut answer = [0; 4_096];
-    let read = in_time(connection.read(&mut answer)).await.unwrap();
-    String::from_utf8_lossy(&answer[..read]).lines().next().unwrap_or_default().to_owned()
+    let mut response = [0; 4_096];
+    let read = with_timeout(connection.read(&mut response)).await.unwrap();
+    String::from_utf8_lossy(&response[..read]).lines().next().unwrap_or_default().to_owned()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn connections_that_say_nothing_are_closed() {
+async fn connections_without_a_complete_request_are_closed() {
     let directory = tempfile::tempdir().unwrap();
     let node = NodeProcess::start(&directory.path().join("data"), 1).unwrap();
-    let ended = [
+    let closures = [
         (&node.grpc, &b""[..]),
         (&node.grpc, b"PRI * HTTP/2.0\r\n"),
         (&node.http, b""),
@@ -242,14 +242,14 @@ async fn connections_that_say_nothing_are_closed() {
         let mut stream = TcpStream::connect(address).await.unwrap();
         stream.write_all(sent).await.unwrap();
         // A connection reset is also acceptable, as long as the node closes the connection.
-        let mut answer = Vec::new();
-        drop(stream.read_to_end(&mut answer).await);
+        let mut response = Vec::new();
+        drop(stream.read_to_end(&mut response).await);
     });
     // load balancers keep connections that were used, and send the next request much later
-    let mut kept = TcpStream::connect(&node.http).await.unwrap();
-    assert_eq!(status_line(&mut kept).await, "HTTP/1.1 200 OK");
-    in_time(futures::future::join_all(ended)).await;
-    assert_eq!(status_line(&mut kept).await, "HTTP/1.1 200 OK");
+    let mut persistent = TcpStream::connect(&node.http).await.unwrap();
+    assert_eq!(status_line(&mut persistent).await, "HTTP/1.1 200 OK");
+    with_timeout(futures::future::join_all(closures)).await;
+    assert_eq!(status_line(&mut persistent).await, "HTTP/1.1 200 OK");
     commit(&node.client(), &issue(&node.client(), &key(1), key(2).party(), 1).await).await;
     node.stop();
 }

@@ -18,7 +18,7 @@ use seams::process::ChildProcess;
 use test_cluster::clients::connect;
 use tokio::time::sleep;
 
-use super::clients::{asset, commit, eventually, in_time, key};
+use super::clients::{asset, commit, eventually, key, with_timeout};
 use super::process::NodeProcess;
 
 /// The environment variable that makes a test process act as the trader, and passes the node's address and the
@@ -55,11 +55,11 @@ fn lines(path: &Path) -> BTreeSet<String> {
 }
 
 /// Finds the outcomes of transactions that an earlier process left pending, and records the settlements among them.
-async fn recover(client: &Client, outbox: &Outbox, folder: &Path) {
+async fn recover(client: &Client, outbox: &Outbox, directory: &Path) {
     for (transaction, outcome) in outbox.recover(client).await.unwrap() {
         assert!(outcome.is_definite(), "{outcome:?}");
         for terms in transaction.settles().into_iter().filter(|_| outcome.is_committed()) {
-            append_line(&folder.join(RECOVERED_FILE), &terms.to_string());
+            append_line(&directory.join(RECOVERED_FILE), &terms.to_string());
         }
     }
 }
@@ -89,16 +89,17 @@ async fn trade(node: &str, strategy: &str) {
     join_all(traders).await;
 }
 
-async fn held(client: &Client) -> usize {
+async fn buyer_stock_balance(client: &Client) -> usize {
     let (mut sum, mut after) = (0, None);
     loop {
-        let page = in_time(client.holdings(&key(3).party(), after.as_ref(), 1_000, Consistency::Linearizable)).await;
+        let page =
+            with_timeout(client.holdings(&key(3).party(), after.as_ref(), 1_000, Consistency::Linearizable)).await;
         let page = page.unwrap();
-        let of_stock = page.outputs.iter().filter_map(|output| match &output.contract {
+        let stock_quantities = page.outputs.iter().filter_map(|output| match &output.contract {
             Contract::Position(position) if position.asset == stock() => Some(position.quantity.minor_units()),
             Contract::Position(_) | Contract::Grant(_) | Contract::Allocation(_) => None,
         });
-        sum += of_stock.sum::<i128>();
+        sum += stock_quantities.sum::<i128>();
         after = page.next;
         if after.is_none() {
             return usize::try_from(sum).unwrap();
@@ -112,7 +113,7 @@ async fn a_killed_trader_recovers_the_outcome_of_every_pending_settlement() {
         let (node, strategy) = reported.split_once(' ').unwrap();
         return trade(node, strategy).await;
     }
-    let (data, folder) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (data, directory) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let node = NodeProcess::start(data.path(), 1).unwrap();
     let client = node.client();
     for (issuer, owner) in [(key(1), key(3)), (key(2), key(4))] {
@@ -122,18 +123,18 @@ async fn a_killed_trader_recovers_the_outcome_of_every_pending_settlement() {
             .grant(asset(&issuer), owner.party());
         commit(&client, &builder.prepare().unwrap().sign(&issuer).unwrap().finish().unwrap()).await;
     }
-    let file = |name: &str| -> PathBuf { folder.path().join(name) };
+    let file = |name: &str| -> PathBuf { directory.path().join(name) };
     for (run, strategy) in (0_u64..).zip(STRATEGIES) {
         let before = lines(&file(ACKNOWLEDGED_FILE)).len();
         let mut command = Command::new(env::current_exe().unwrap());
         command
             .args(["a_killed_trader_recovers", "--nocapture"])
             .env(TRADER_VARIABLE, format!("{} {strategy}", node.grpc))
-            .current_dir(folder.path());
+            .current_dir(directory.path());
         let mut trader = ChildProcess::logged(&mut command, &file(&format!("{run}.log"))).unwrap();
         eventually(|| {
-            let ended = trader.exit_status();
-            assert!(ended.is_none(), "{strategy}: {}", fs::read_to_string(file(&format!("{run}.log"))).unwrap());
+            let exit_status = trader.exit_status();
+            assert!(exit_status.is_none(), "{strategy}: {}", fs::read_to_string(file(&format!("{run}.log"))).unwrap());
             ready((lines(&file(ACKNOWLEDGED_FILE)).len() >= before + SETTLED_MIN).then_some(()))
         })
         .await;
@@ -142,16 +143,16 @@ async fn a_killed_trader_recovers_the_outcome_of_every_pending_settlement() {
     }
 
     let outbox = Outbox::open(file("outbox")).unwrap();
-    recover(&client, &outbox, folder.path()).await;
+    recover(&client, &outbox, directory.path()).await;
     let mut settled = lines(&file(ACKNOWLEDGED_FILE));
     let reported = settled.len();
     settled.extend(lines(&file(RECOVERED_FILE)));
-    let held = held(&client).await;
+    let stock_balance = buyer_stock_balance(&client).await;
     println!(
-        "{reported} settlements were acknowledged, {} were recovered, {held} happened",
+        "{reported} settlements were acknowledged, {} were recovered, {stock_balance} happened",
         settled.len() - reported
     );
     assert!(settled.len() > reported, "no settlement was pending at a kill");
-    assert_eq!(settled.len(), held, "every settlement was acknowledged or recovered");
+    assert_eq!(settled.len(), stock_balance, "every settlement was acknowledged or recovered");
     node.stop();
 }

@@ -13,7 +13,7 @@ use ledger::EventKind;
 use seams::process::ChildProcess;
 use serde_json::{Value, json};
 
-use super::clients::in_time;
+use super::clients::with_timeout;
 use super::process::NodeProcess;
 
 /// A running desk process, which is killed with SIGKILL on drop.
@@ -25,23 +25,23 @@ pub(super) struct DeskProcess {
 
 impl DeskProcess {
     pub(super) fn start(node: &NodeProcess, directory: &Path) -> Self {
-        Self::start_as(Command::new(env!("CARGO_BIN_EXE_seriatim")), node, directory)
+        Self::start_with_command(Command::new(env!("CARGO_BIN_EXE_seriatim")), node, directory)
     }
 
     /// Starts a desk with `command`, which names the binary and sets its environment.
-    pub(super) fn start_as(mut command: Command, node: &NodeProcess, directory: &Path) -> Self {
+    pub(super) fn start_with_command(mut command: Command, node: &NodeProcess, directory: &Path) -> Self {
         command.args(["desk", "--attached", "--ready-json", "--http-listen", "127.0.0.1:0", "--endpoints", &node.grpc]);
         let (child, line) = ChildProcess::announced(command.arg("--data-dir").arg(directory)).unwrap();
         let http = serde_json::from_str::<Value>(&line).unwrap()["http"].as_str().unwrap().to_owned();
         Self { _child: child, http, token: std::fs::read_to_string(directory.join("admin.token")).unwrap() }
     }
 
-    async fn post(&self, path: &str, media: &str, body: String) -> Incoming {
+    async fn post(&self, path: &str, content_type: &str, body: String) -> Incoming {
         let request = hyper::Request::post(format!("http://{}/v1/{path}", self.http))
             .header("authorization", format!("Bearer {}", self.token.trim()))
-            .header("content-type", media);
+            .header("content-type", content_type);
         let client = hyper_util::client::legacy::Client::builder(TokioExecutor::new()).build_http();
-        let response = in_time(client.request(request.body(Full::new(Bytes::from(body))).unwrap())).await.unwrap();
+        let response = with_timeout(client.request(request.body(Full::new(Bytes::from(body))).unwrap())).await.unwrap();
         assert_eq!(response.status(), 200);
         response.into_body()
     }
@@ -54,18 +54,18 @@ impl DeskProcess {
         };
         let lines = (0..payments).map(|number| format!("{}\n", line(number))).collect();
         let mut body = self.post("settlements", "application/x-ndjson", lines).await;
-        let (mut unread, mut answers) = (Vec::new(), Vec::new());
-        while answers.len() < count {
-            unread.extend(in_time(body.frame()).await.unwrap().unwrap().into_data().unwrap());
+        let (mut unread, mut responses) = (Vec::new(), Vec::new());
+        while responses.len() < count {
+            unread.extend(with_timeout(body.frame()).await.unwrap().unwrap().into_data().unwrap());
             let complete = unread.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
             for result in serde_json::Deserializer::from_slice(&unread[..complete]).into_iter::<Value>() {
                 let result = result.unwrap();
                 let transaction = result["settlement"]["transaction"].as_str().unwrap_or_else(|| panic!("{result}"));
-                answers.push((result["reference"].as_str().unwrap().to_owned(), transaction.to_owned()));
+                responses.push((result["reference"].as_str().unwrap().to_owned(), transaction.to_owned()));
             }
             unread.drain(..complete);
         }
-        answers
+        responses
     }
 }
 
@@ -105,7 +105,7 @@ async fn assert_settled_once(payments: usize, killed_at: &[usize]) {
     let newest = client.position(client::Consistency::Linearizable).await.unwrap().batch;
     let (mut batches, mut reached, mut paid) = (client.events(1, &[]).await.unwrap(), 0, BTreeMap::new());
     while reached < newest {
-        let batch = in_time(batches.next()).await.unwrap().unwrap();
+        let batch = with_timeout(batches.next()).await.unwrap().unwrap();
         reached = batch.head.batch;
         for event in batch.events.iter().filter(|event| event.kind == EventKind::Paid) {
             assert_eq!(paid.insert(event.references[0].1.to_string(), event.transaction.to_string()), None);

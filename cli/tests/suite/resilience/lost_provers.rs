@@ -9,7 +9,7 @@ use ledger::coverage::Coverage;
 use serde_json::Value;
 use test_cluster::addresses::free_addresses;
 
-use super::clients::{eventually, issue, key, patient};
+use super::clients::{eventually, issue, key, long_deadline_client};
 use super::site::{Server, TestSite};
 
 struct PruningLedger {
@@ -24,19 +24,20 @@ impl PruningLedger {
         let site = TestSite::new();
         let ([_node], endpoints) = site.cluster("");
         // a transaction is pruned only after it has expired
-        let client = patient(&Access::plain(endpoints.clone())).validity(Duration::from_secs(8)).connect().unwrap();
+        let client =
+            long_deadline_client(&Access::plain(endpoints.clone())).validity(Duration::from_secs(8)).connect().unwrap();
         Self { _node, site, endpoint: endpoints[0].clone(), client }
     }
 
-    fn must(&self, arguments: &str) -> String {
+    fn run_ok(&self, arguments: &str) -> String {
         let output = self.site.command("", arguments).env("SERIATIM_ENDPOINTS", &self.endpoint).output().unwrap();
         assert!(output.status.success(), "{arguments}: {}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8(output.stdout).unwrap().trim().to_owned()
     }
 
     fn register(&self, name: &str) -> Party {
-        let key = self.must(&format!("key {name}.key"));
-        self.must(&format!("admin add-prover {key}"));
+        let key = self.run_ok(&format!("key {name}.key"));
+        self.run_ok(&format!("admin add-prover {key}"));
         key.parse().unwrap()
     }
 
@@ -47,12 +48,12 @@ impl PruningLedger {
         ))
     }
 
-    async fn commit_until(&self, holds: impl Fn(&Coverage) -> bool) {
+    async fn commit_until(&self, condition: impl Fn(&Coverage) -> bool) {
         eventually(|| async {
             drop(self.client.submit(&issue(&self.client, &key(1), key(2).party(), 1).await).await);
             // pruning follows log time, so more batches would not speed it up
             tokio::time::sleep(Duration::from_millis(200)).await;
-            self.client.coverage(Consistency::Linearizable).await.ok().filter(&holds)
+            self.client.coverage(Consistency::Linearizable).await.ok().filter(&condition)
         })
         .await;
     }
@@ -62,21 +63,22 @@ impl PruningLedger {
     }
 
     async fn prune_past_the_head(&self) {
-        self.must("admin keep-history 10s");
+        self.run_ok("admin keep-history 10s");
         let next = self.next_batch().await;
         self.commit_until(|coverage| coverage.earliest_evidence_batch > next).await;
     }
 
     /// Waits until this key has proved a new batch, and every batch before it is proved.
-    async fn until_attesting(&self, prover: Party) {
+    async fn wait_until_attesting(&self, prover: Party) {
         let next = self.next_batch().await;
         self.commit_until(|it| {
-            it.proved_by.get(&prover).is_some_and(|own| own.last() >= Some(next)) && it.proved.first_missing(1) > next
+            it.proved_by.get(&prover).is_some_and(|batches| batches.last() >= Some(next))
+                && it.proved.first_missing(1) > next
         })
         .await;
     }
 
-    async fn until_doctor_says(&self, check: &str, verdict: &str, text: &str) {
+    async fn wait_for_doctor_verdict(&self, check: &str, verdict: &str, text: &str) {
         eventually(|| async {
             let output = self.site.run(&format!("doctor --json --offline . --endpoint {}", self.endpoint));
             let report: Value = serde_json::from_slice(&output.stdout).ok()?;
@@ -95,19 +97,19 @@ async fn a_prover_that_fell_behind_pruning_or_lost_its_disk_resumes_from_a_peer(
     let main = ledger.spawn_prover("main", "--peers '' --archive '' --archive-key-file '' --archive-env ''");
     let peers = format!("--peers {},{}", free_addresses(1)[0], main.http);
     let spare = ledger.spawn_prover("spare", &peers);
-    ledger.until_attesting(spare_key).await;
+    ledger.wait_until_attesting(spare_key).await;
     spare.stop().await;
     ledger.prune_past_the_head().await;
-    ledger.until_doctor_says("attestation", "failed", &format!("{spare_key} has not reported")).await;
-    ledger.until_doctor_says("prover-recovery", "failed", "neither a peer nor an archive").await;
+    ledger.wait_for_doctor_verdict("attestation", "failed", &format!("{spare_key} has not reported")).await;
+    ledger.wait_for_doctor_verdict("prover-recovery", "failed", "neither a peer nor an archive").await;
     let spare = ledger.spawn_prover("spare", &peers);
-    ledger.until_attesting(spare_key).await;
+    ledger.wait_until_attesting(spare_key).await;
 
     drop(main);
     fs::remove_dir_all(ledger.site.path("main")).unwrap();
     let main = ledger.spawn_prover("main", &format!("--peers {}", spare.http));
-    ledger.until_attesting(main_key).await;
-    ledger.until_doctor_says("attestation", "passed", "").await;
+    ledger.wait_until_attesting(main_key).await;
+    ledger.wait_for_doctor_verdict("attestation", "passed", "").await;
     for log in [spare.log(), main.log()] {
         assert!(log.contains("another prover's checkpoint"), "{log}");
     }
@@ -117,23 +119,23 @@ async fn a_prover_that_fell_behind_pruning_or_lost_its_disk_resumes_from_a_peer(
 async fn a_prover_without_peers_resumes_once_the_archive_is_readable() {
     let ledger = PruningLedger::start();
     let key = ledger.register("only");
-    ledger.must("key backup.key");
-    ledger.must("admin prune-unarchived deny");
+    ledger.run_ok("key backup.key");
+    ledger.run_ok("admin prune-unarchived deny");
     // the repository does not exist yet
     let prover = ledger.spawn_prover("only", "--archive archive --archive-key-file backup.key");
-    ledger.until_attesting(key).await;
+    ledger.wait_until_attesting(key).await;
     let run = "backups run archive --key-file backup.key --keep-log forever --log-every 1s";
     let _backups = ledger.site.spawn(&format!("{run} --endpoint {}", ledger.endpoint));
     ledger.prune_past_the_head().await;
     for check in ["attestation", "archive", "offline-key", "prover-recovery"] {
-        ledger.until_doctor_says(check, "passed", "").await;
+        ledger.wait_for_doctor_verdict(check, "passed", "").await;
     }
 
     drop(prover);
     fs::remove_dir_all(ledger.site.path("only")).unwrap();
     let _prover = ledger.spawn_prover("only", "--archive archive --archive-key-file late.key");
-    ledger.until_doctor_says("attestation", "failed", "prover_stuck").await;
-    ledger.until_doctor_says("prover-recovery", "failed", "late.key").await;
+    ledger.wait_for_doctor_verdict("attestation", "failed", "prover_stuck").await;
+    ledger.wait_for_doctor_verdict("prover-recovery", "failed", "late.key").await;
     fs::copy(ledger.site.path("backup.key"), ledger.site.path("late.key")).unwrap();
-    ledger.until_attesting(key).await;
+    ledger.wait_until_attesting(key).await;
 }

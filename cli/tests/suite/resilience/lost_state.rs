@@ -4,7 +4,7 @@ use std::fs;
 
 use service::lost_state::INVENTORY_FILE;
 
-use super::clients::in_time;
+use super::clients::with_timeout;
 use super::site::TestSite;
 
 /// Asserts that the process refuses to start. Runs it twice, because a refusal must not create a replacement for the
@@ -12,7 +12,7 @@ use super::site::TestSite;
 async fn assert_refused(site: &TestSite, command: &str, file: &str, name: &str) {
     for _ in 0..2 {
         let mut refused = site.spawn(command);
-        assert_eq!(in_time(refused.child.exited()).await.code(), Some(1));
+        assert_eq!(with_timeout(refused.child.exited()).await.code(), Some(1));
         let (log, file) = (refused.log(), file.rsplit('/').next().unwrap());
         assert!(log.contains(file) && log.contains(&format!("`--accept-lost {name}`")), "{log}");
     }
@@ -43,7 +43,7 @@ async fn no_role_silently_replaces_its_lost_key() {
     assert_loss_needs_override(&site, &node, "data/node-1/node.key", "key").await;
 
     let rekeyed = site.spawn(&node);
-    rekeyed.until_not_ready("no_validator").await;
+    rekeyed.wait_until_not_ready("no_validator").await;
     let admit = format!("admin add-validator --key-file data/node-1/node.key --endpoint {}", addresses[0]);
     assert!(site.run(&admit).status.success());
     assert!(rekeyed.ready().has_condition("wrong_key"));

@@ -16,14 +16,14 @@ use test_cluster::addresses::free_addresses;
 use test_cluster::clients::connect;
 use test_cluster::provers;
 
-use super::clients::{commit_something, eventually, in_time, key};
+use super::clients::{commit_sample_transaction, eventually, key, with_timeout};
 use super::process::NodeProcess;
 
 const ANY_LOCAL_PORT: &str = "127.0.0.1:0";
 
 /// Starts a ledger, and returns its identity.
-async fn ledger(directory: &Path, name: &str, listen: &str) -> (NodeProcess, Addressee) {
-    let node = NodeProcess::start_of(directory, 1, name, listen).unwrap();
+async fn start_ledger(directory: &Path, name: &str, listen: &str) -> (NodeProcess, Addressee) {
+    let node = NodeProcess::start_for_ledger(directory, 1, name, listen).unwrap();
     let served = node.client().survey().await.unwrap().pop().unwrap().unwrap();
     assert!(served.incarnation().is_some());
     (node, served)
@@ -32,7 +32,7 @@ async fn ledger(directory: &Path, name: &str, listen: &str) -> (NodeProcess, Add
 async fn run(arguments: &[&str], endpoints: &str) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
     command.args(arguments).args(["--endpoint", endpoints]).env_remove("SERIATIM_CLUSTER");
-    in_time(tokio::task::spawn_blocking(move || command.output().unwrap())).await.unwrap()
+    with_timeout(tokio::task::spawn_blocking(move || command.output().unwrap())).await.unwrap()
 }
 
 async fn status(node: &NodeProcess, addressee: Option<Addressee>) -> Result<wire::NodeStatus, Problem> {
@@ -51,12 +51,12 @@ async fn metrics(node: &NodeProcess) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_refuses_calls_for_another_ledger_and_counts_them() {
     let directory = tempfile::tempdir().unwrap();
-    let (node, own) = ledger(directory.path(), "test", ANY_LOCAL_PORT).await;
+    let (node, identity) = start_ledger(directory.path(), "test", ANY_LOCAL_PORT).await;
     let rows = [
-        (own, None),
-        (Addressee::new(own.ledger(), None), None),
+        (identity, None),
+        (Addressee::new(identity.ledger(), None), None),
         (Addressee::new(ClusterId::of_name("other"), None), Some(LedgerMismatch::OtherLedger)),
-        (Addressee::new(own.ledger(), Some([7; 16])), Some(LedgerMismatch::OtherIncarnation)),
+        (Addressee::new(identity.ledger(), Some([7; 16])), Some(LedgerMismatch::OtherIncarnation)),
     ];
     for (addressee, expected) in rows {
         let api = client::node_at(&node.grpc, None).unwrap().addressed(addressee).unwrap();
@@ -74,11 +74,11 @@ async fn a_node_refuses_calls_for_another_ledger_and_counts_them() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn commands_and_desks_use_the_ledger_that_they_were_told_or_none() {
+async fn commands_and_desks_refuse_mixed_endpoints_unless_the_ledger_is_named() {
     let directory = tempfile::tempdir().unwrap();
     let path = |name: &str| directory.path().join(name).to_str().unwrap().to_owned();
-    let (other, _) = ledger(path("other").as_ref(), "other", ANY_LOCAL_PORT).await;
-    let (venue, _) = ledger(path("venue").as_ref(), "venue", ANY_LOCAL_PORT).await;
+    let (other, _) = start_ledger(path("other").as_ref(), "other", ANY_LOCAL_PORT).await;
+    let (venue, _) = start_ledger(path("venue").as_ref(), "venue", ANY_LOCAL_PORT).await;
     let (both, key_file, desk) = (format!("{},{}", other.grpc, venue.grpc), path("key"), path("desk"));
     key(1).save(key_file.as_ref()).unwrap();
     let (admin, wallet) = (["admin", "keep-history", "1h"], ["wallet", "--key", &key_file, "issue", "USD", "5"]);
@@ -93,8 +93,8 @@ async fn commands_and_desks_use_the_ledger_that_they_were_told_or_none() {
     for command in [&admin[..], &wallet] {
         let with_cluster = [command, &["--cluster", "venue"]].concat();
         assert!(!run(&with_cluster, &other.grpc).await.status.success());
-        let done = run(&with_cluster, &both).await;
-        assert!(done.status.success(), "{done:?}");
+        let output = run(&with_cluster, &both).await;
+        assert!(output.status.success(), "{output:?}");
     }
     for (node, is_changed) in [(other, false), (venue, true)] {
         assert_eq!(status(&node, None).await.unwrap().keep_history_ms == Some(3_600_000), is_changed);
@@ -106,22 +106,22 @@ async fn commands_and_desks_use_the_ledger_that_they_were_told_or_none() {
 async fn a_client_a_desk_and_a_prover_stop_when_their_ledger_has_a_new_incarnation() {
     let directory = tempfile::tempdir().unwrap();
     let path = |name: &str| directory.path().join(name);
-    let (node, _) = ledger(&path("first"), "test", &free_addresses(1)[0].to_string()).await;
+    let (node, _) = start_ledger(&path("first"), "test", &free_addresses(1)[0].to_string()).await;
     let (address, client) = (node.grpc.clone(), connect([&node.grpc]));
-    commit_something(&client).await;
+    commit_sample_transaction(&client).await;
     assert!(run(&["admin", "add-prover", &key(7).party().to_string()], &address).await.status.success());
     let prover = provers::start(std::slice::from_ref(&address), 7, &path("prover"));
-    provers::attested(&client).await;
+    provers::wait_until_attested(&client).await;
     let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
     command.args(["desk", "--attached", "--ready-json", "--http-listen", ANY_LOCAL_PORT, "--endpoints", &address]);
     command.arg("--data-dir").arg(path("desk")).stderr(fs::File::create(path("desk.log")).unwrap());
     let desk = std::sync::Mutex::new(ChildProcess::announced(&mut command).unwrap().0);
 
     node.stop();
-    let _second = ledger(&path("second"), "test", &address).await;
+    let _second = start_ledger(&path("second"), "test", &address).await;
     let problem = client.head(Consistency::Local).await.unwrap_err();
     assert_eq!(LedgerMismatch::of(&problem), Some(LedgerMismatch::OtherIncarnation), "{problem}");
-    assert!(eventually(|| async { prover.metrics().stuck }).await.contains("restored from a backup"));
+    assert!(eventually(|| async { prover.metrics().stuck_reason }).await.contains("restored from a backup"));
     assert!(!eventually(|| async { desk.lock().unwrap().exit_status() }).await.success());
     let log = fs::read_to_string(path("desk.log")).unwrap();
     assert!(log.contains("restored from a backup") && log.contains("--new-journal"), "{log}");

@@ -31,11 +31,11 @@ pub(crate) struct NodeExit {
 impl NodeProcess {
     /// Starts node `id` of a single-node cluster with the data in `directory`, and waits until it is ready or exits.
     pub(crate) fn start(directory: &Path, id: u64) -> Result<Self, NodeExit> {
-        Self::start_of(directory, id, "test", "127.0.0.1:0")
+        Self::start_for_ledger(directory, id, "test", "127.0.0.1:0")
     }
 
     /// Like [`Self::start`], but with the given ledger name and listen address.
-    pub(crate) fn start_of(directory: &Path, id: u64, ledger: &str, listen: &str) -> Result<Self, NodeExit> {
+    pub(crate) fn start_for_ledger(directory: &Path, id: u64, ledger: &str, listen: &str) -> Result<Self, NodeExit> {
         let mut node = Self::spawn(directory, id, ledger, listen)?;
         wait_until_ready(&mut node.child, &node.http).map_err(|status| NodeExit { status, errors: node.log() })?;
         Ok(node)
@@ -75,7 +75,7 @@ impl NodeProcess {
     }
 
     /// The exit status and the log, if the process has exited.
-    pub(crate) fn ended(&mut self) -> Option<NodeExit> {
+    pub(crate) fn try_exit(&mut self) -> Option<NodeExit> {
         let status = self.child.exit_status()?;
         Some(NodeExit { status, errors: fs::read_to_string(self.log.path()).unwrap() })
     }

@@ -12,7 +12,7 @@ use seams::process::{ChildProcess, Signal};
 use test_cluster::addresses::free_addresses;
 use test_cluster::proxy::TcpProxy;
 
-use super::clients::{HANG_TIMEOUT, commit, commit_something, eventually, in_time, issue, key};
+use super::clients::{HANG_TIMEOUT, commit, commit_sample_transaction, eventually, issue, key, with_timeout};
 use super::host_names::NamedCluster;
 use super::site::TestSite;
 
@@ -32,11 +32,11 @@ async fn assert_clients_recover(balancer: &TcpProxy, inject_fault: impl FnOnce()
     let (first, second) = (transaction().await, transaction().await);
     let mut updates = watching.updates(&Watch::default()).await.unwrap();
     inject_fault();
-    let (from_batch, outcome) = tokio::join!(commit(&calling, &first), in_time(submitter.submit(second)));
+    let (from_batch, outcome) = tokio::join!(commit(&calling, &first), with_timeout(submitter.submit(second)));
     assert!(outcome.is_committed(), "{outcome:?}");
-    while in_time(updates.next()).await.unwrap().is_ok() {}
+    while with_timeout(updates.next()).await.unwrap().is_ok() {}
     let mut resumed = watching.updates(&Watch { from_batch, ..Watch::default() }).await.unwrap();
-    in_time(resumed.next()).await.unwrap().unwrap();
+    with_timeout(resumed.next()).await.unwrap().unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -48,7 +48,7 @@ async fn clients_of_a_balancer_leave_a_node_that_is_cut_off() {
         cluster.behind_proxy(3, &["1", "2"]).await,
     ];
     let _nodes = cluster.start("export VIEW=$id");
-    let balancer = TcpProxy::to(cluster.addresses[2]).await;
+    let balancer = TcpProxy::start(cluster.addresses[2]).await;
     assert_clients_recover(&balancer, || {
         drop(links);
         balancer.redirect(cluster.addresses[0]);
@@ -60,7 +60,7 @@ async fn clients_of_a_balancer_leave_a_node_that_is_cut_off() {
 async fn clients_of_a_balancer_leave_a_frozen_node() {
     let site = TestSite::new();
     let (nodes, addresses) = site.cluster::<3>("");
-    let balancer = TcpProxy::to(addresses[2].parse().unwrap()).await;
+    let balancer = TcpProxy::start(addresses[2].parse().unwrap()).await;
     assert_clients_recover(&balancer, || {
         nodes[2].child.signal(Signal::STOP);
         balancer.redirect(addresses[0].parse().unwrap());
@@ -72,15 +72,15 @@ async fn clients_of_a_balancer_leave_a_frozen_node() {
 async fn a_client_keeps_its_connection_while_no_node_is_ready() {
     let site = TestSite::new();
     let ([node, other], addresses) = site.cluster::<2>("");
-    let balancer = TcpProxy::to(addresses[0].parse().unwrap()).await;
+    let balancer = TcpProxy::start(addresses[0].parse().unwrap()).await;
     let client = client_of(&balancer);
-    commit_something(&client).await;
+    commit_sample_transaction(&client).await;
     drop(other);
-    node.until_not_ready("no_leader").await;
+    node.wait_until_not_ready("no_leader").await;
     // Wait until the client has opened and closed two trial connections.
     eventually(|| async {
         client.head(Consistency::Local).await.unwrap();
-        (balancer.connections() >= 3 && balancer.open_connections() == [0]).then_some(())
+        (balancer.accepted_count() >= 3 && balancer.open_connections() == [0]).then_some(())
     })
     .await;
 }

@@ -10,7 +10,7 @@ use http_body_util::{BodyExt, Full};
 use hyper_util::rt::TokioExecutor;
 use serde_json::{Value, json};
 
-use super::clients::in_time;
+use super::clients::with_timeout;
 use super::killed_desks::DeskProcess;
 use super::process::NodeProcess;
 
@@ -21,14 +21,14 @@ pub(super) async fn call(desk: &DeskProcess, path: &str, body: Option<Value>) ->
         .header("authorization", format!("Bearer {}", desk.token.trim()))
         .body(Full::new(Bytes::from(body.map(|body| body.to_string()).unwrap_or_default())));
     let client = hyper_util::client::legacy::Client::builder(TokioExecutor::new()).build_http();
-    let response = in_time(client.request(request.unwrap())).await.unwrap();
+    let response = with_timeout(client.request(request.unwrap())).await.unwrap();
     serde_json::from_slice(&response.into_body().collect().await.unwrap().to_bytes()).unwrap()
 }
 
 pub(super) async fn post(desk: &DeskProcess, path: &str, body: Value) -> Value {
-    let answer = call(desk, path, Some(body)).await;
-    assert!(answer.get("code").is_none(), "{answer}");
-    answer
+    let response = call(desk, path, Some(body)).await;
+    assert!(response.get("code").is_none(), "{response}");
+    response
 }
 
 fn seriatim(arguments: &[&str], paths: &[&Path]) -> Value {
@@ -40,11 +40,11 @@ fn seriatim(arguments: &[&str], paths: &[&Path]) -> Value {
 /// Commits unrelated transactions until the settlement's batch is pruned.
 async fn prune(client: &Client, settlement: &Value) {
     let (batch, key) = (settlement["batch"].as_u64().unwrap(), client::Key::from_seed([9; 32]));
-    let stranger = client::Account::open(client, key).await.unwrap();
+    let unrelated_account = client::Account::open(client, key).await.unwrap();
     while !client.events(batch, &[]).await.is_err_and(|problem| problem.earliest_batch > Some(batch)) {
         assert!(
-            stranger
-                .issue("X".parse().unwrap(), stranger.party(), ledger::Quantity::new(1))
+            unrelated_account
+                .issue("X".parse().unwrap(), unrelated_account.party(), ledger::Quantity::new(1))
                 .await
                 .unwrap()
                 .is_committed()
@@ -54,17 +54,17 @@ async fn prune(client: &Client, settlement: &Value) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn proposals_proofs_and_backups_of_desks_outlast_history() {
+async fn desk_proposals_proofs_and_backups_survive_history_pruning() {
     let directory = tempfile::tempdir().unwrap();
     let [ours, theirs, backup] = ["ours", "theirs", "backup"].map(|name| directory.path().join(name));
     let node = NodeProcess::start(&directory.path().join("node"), 1).unwrap();
     seriatim(&["admin", "keep-history", "10s", "--endpoint", &node.grpc], &[]);
     let (alice, bob) = (DeskProcess::start(&node, &ours), DeskProcess::start(&node, &theirs));
-    for (own, other, name) in [(&alice, &bob, "alice"), (&bob, &alice, "bob")] {
-        let party = post(own, "parties", json!({ "name": name })).await;
+    for (home_desk, other, name) in [(&alice, &bob, "alice"), (&bob, &alice, "bob")] {
+        let party = post(home_desk, "parties", json!({ "name": name })).await;
         post(other, "parties", json!({ "name": name, "address": party["address"] })).await;
         let issue = json!({ "action": "issue", "reference": "funds", "party": name, "deliver": format!("9 X@{name}") });
-        post(own, "settlements", issue).await;
+        post(home_desk, "settlements", issue).await;
     }
     let swap = |action: &str, reference: &str, [party, other]: [&str; 2]| {
         let (deliver, receive) = (format!("1 X@{party}"), format!("1 X@{other}"));
@@ -73,8 +73,8 @@ async fn proposals_proofs_and_backups_of_desks_outlast_history() {
     for reference in ["early", "withdrawn", "late"] {
         post(&alice, "settlements", swap("propose", reference, ["alice", "bob"])).await;
     }
-    let made = seriatim(&["desk", "backup", "--json", "--data-dir"], &[&ours, &backup]);
-    assert_eq!(made["keys"], 1, "{made}");
+    let backup_report = seriatim(&["desk", "backup", "--json", "--data-dir"], &[&ours, &backup]);
+    assert_eq!(backup_report["keys"], 1, "{backup_report}");
     let early = post(&bob, "settlements", swap("accept", "early", ["bob", "alice"])).await;
     prune(&node.client(), &early).await;
 
@@ -111,7 +111,7 @@ async fn proposals_proofs_and_backups_of_desks_outlast_history() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn after_a_restore_that_is_pruned_only_a_desk_whose_last_event_was_kept_goes_on() {
+async fn after_a_restore_and_pruning_a_desk_resumes_only_if_its_last_event_survived() {
     let directory = tempfile::tempdir().unwrap();
     let [early, late, backup, restored] =
         ["early", "late", "backup", "restored"].map(|name| directory.path().join(name));
@@ -121,7 +121,7 @@ async fn after_a_restore_that_is_pruned_only_a_desk_whose_last_event_was_kept_go
         |reference| json!({ "action": "issue", "reference": reference, "party": "alice", "deliver": "1 X@alice" });
     let desk = DeskProcess::start(&node, &late);
     post(&desk, "parties", json!({ "name": "alice" })).await;
-    let kept = post(&desk, "settlements", issue("kept")).await;
+    let retained = post(&desk, "settlements", issue("kept")).await;
     seriatim(&["desk", "backup", "--data-dir"], &[&late, &early]);
     seriatim(&["admin", "backup", "--endpoint", &node.grpc], &[&backup]);
     let undone = post(&desk, "settlements", issue("undone")).await;
@@ -142,6 +142,6 @@ async fn after_a_restore_that_is_pruned_only_a_desk_whose_last_event_was_kept_go
     assert!(refused.contains("does not contain batch"), "{refused}");
 
     let desk = DeskProcess::start(&node, &early);
-    assert_eq!(call(&desk, "settlements/kept", None).await["position"], kept["position"]);
+    assert_eq!(call(&desk, "settlements/kept", None).await["position"], retained["position"]);
     assert_eq!(call(&desk, "settlements/undone", None).await["code"], 306);
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use client::party_file::PartyFile;
 use serde_json::{Value, json};
 
-use super::clients::in_time;
+use super::clients::with_timeout;
 use super::killed_desks::DeskProcess;
 use super::process::NodeProcess;
 use super::pruned_desks::{call, post};
@@ -42,7 +42,7 @@ async fn a_hold_survives_a_rotation_into_softhsm_on_a_fresh_second_desk() {
     let directory = tempfile::tempdir().unwrap();
     let (root, node) = (directory.path(), NodeProcess::start(&directory.path().join("node"), 1).unwrap());
     let seriatim = |arguments: &str| run(BINARY, root, arguments);
-    let start = |name: &str| DeskProcess::start_as(command(BINARY, root), &node, &root.join(name));
+    let start = |name: &str| DeskProcess::start_with_command(command(BINARY, root), &node, &root.join(name));
     fs::create_dir(root.join("tokens")).unwrap();
     fs::write(root.join("softhsm2.conf"), format!("directories.tokendir = {}/tokens\n", root.display())).unwrap();
     run("softhsm2-util", root, "--init-token --free --label desk --pin 1234 --so-pin 0000").unwrap();
@@ -86,7 +86,7 @@ async fn a_hold_survives_a_rotation_into_softhsm_on_a_fresh_second_desk() {
     assert!(seriatim("desk new-marker-secret second/keys/alice.party --yes").unwrap_err().contains("already has"));
     assert!(seriatim("desk new-marker-secret third/keys/alice.party").unwrap_err().contains("--yes"));
     seriatim("desk new-marker-secret third/keys/alice.party --yes").unwrap();
-    in_time(async {
+    with_timeout(async {
         while call(&third, "settlements", Some(pay("with a new secret"))).await["status"] != "settled" {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }

@@ -12,7 +12,7 @@ use tempfile::TempDir;
 use test_cluster::addresses::free_addresses;
 use test_cluster::cluster::LONG_ELECTION_TIMEOUT;
 
-use super::clients::{HANG_TIMEOUT, eventually, in_time};
+use super::clients::{HANG_TIMEOUT, eventually, with_timeout};
 use crate::probes::{http_get, wait_until_ready};
 
 pub(super) struct TestSite(TempDir);
@@ -46,10 +46,10 @@ impl TestSite {
     }
 
     pub(super) fn spawn(&self, arguments: &str) -> Server {
-        self.spawn_after("", arguments)
+        self.spawn_with_setup("", arguments)
     }
 
-    pub(super) fn spawn_after(&self, setup: &str, arguments: &str) -> Server {
+    pub(super) fn spawn_with_setup(&self, setup: &str, arguments: &str) -> Server {
         let http = free_addresses(1)[0].to_string();
         let log = self.path(&format!("{http}.log"));
         let mut command = self.command(setup, &format!("{arguments} --http-listen {http}"));
@@ -63,7 +63,7 @@ impl TestSite {
             (1..).zip(&addresses).map(|(id, address)| format!("{id}={address}")).collect::<Vec<_>>().join(",");
         let nodes = std::array::from_fn(|index| {
             let node = format!("node --initialize --id $id --members {members} --listen {}", addresses[index]);
-            self.spawn_after(&format!("id={}\n{setup}", index + 1), &node)
+            self.spawn_with_setup(&format!("id={}\n{setup}", index + 1), &node)
         });
         (nodes.map(Server::ready), addresses)
     }
@@ -109,7 +109,7 @@ impl Server {
 
     /// Waits until a condition appears in the probes, the metrics and the log, and checks that the liveness probe still
     /// passes.
-    pub(super) async fn until_not_ready(&self, condition: &str) {
+    pub(super) async fn wait_until_not_ready(&self, condition: &str) {
         let sample = format!("seriatim_health_condition{{condition=\"{condition}\",effect=\"not_ready\"}} 1");
         eventually(|| async {
             let is_reported = self.has_condition(condition) && self.get("/metrics")?.contains(&sample);
@@ -123,6 +123,6 @@ impl Server {
     pub(super) async fn stop(mut self) {
         eventually(|| async { self.get("/health/startup") }).await;
         self.child.signal(Signal::TERM);
-        assert!(in_time(self.child.exited()).await.success(), "{}", self.log());
+        assert!(with_timeout(self.child.exited()).await.success(), "{}", self.log());
     }
 }

@@ -8,13 +8,13 @@ use client::{Client, Consistency, Key};
 use ledger::ClusterId;
 use serde_json::Value;
 
-use super::clients::{eventually, in_time};
-use super::runner::{LEDGER, RunbookRunner, RunningProcess, errors, http_get};
+use super::clients::{eventually, with_timeout};
+use super::runner::{LEDGER, RunbookRunner, RunningProcess, http_get, stderr_text};
 
 /// The letter of the host on which the prover runs.
 pub(crate) const PROVER_HOST: char = 'f';
 
-pub(crate) fn new_stage(page: &'static str) -> RunbookRunner {
+pub(crate) fn new_runner(page: &'static str) -> RunbookRunner {
     let mut stage = RunbookRunner::new(page);
     let (http, keys) = (stage.hosts[&PROVER_HOST].http.clone(), stage.path("keys").display().to_string());
     stage.replacements.extend([("prover:7680", http.clone()), ("0.0.0.0:7680", http), ("/etc/seriatim", keys)]);
@@ -22,31 +22,35 @@ pub(crate) fn new_stage(page: &'static str) -> RunbookRunner {
     stage
 }
 
-pub(crate) fn words(line: &str) -> Vec<String> {
+pub(crate) fn split_arguments(line: &str) -> Vec<String> {
     line.split_whitespace().map(str::to_owned).collect()
 }
 
 /// Runs a command in the runner's directory, with node a as the default endpoint.
 async fn run(stage: &RunbookRunner, line: &str) -> Output {
-    let mut command = stage.command(words(line));
+    let mut command = stage.command(split_arguments(line));
     command.current_dir(stage.path("")).env("SERIATIM_ENDPOINTS", stage.grpc('a'));
-    in_time(tokio::process::Command::from(command).output()).await.unwrap()
+    with_timeout(tokio::process::Command::from(command).output()).await.unwrap()
 }
 
 /// Runs a command that must succeed, and returns its output if that is JSON.
-pub(crate) async fn passes(stage: &RunbookRunner, line: &str) -> Value {
+pub(crate) async fn assert_succeeds(stage: &RunbookRunner, line: &str) -> Value {
     let output = run(stage, line).await;
-    assert!(output.status.success(), "{line}: {}", errors(&output));
+    assert!(output.status.success(), "{line}: {}", stderr_text(&output));
     serde_json::from_slice(&output.stdout).unwrap_or_default()
 }
 
-pub(crate) async fn fails(stage: &RunbookRunner, line: &str, reason: &str) {
+pub(crate) async fn assert_fails(stage: &RunbookRunner, line: &str, reason: &str) {
     let output = run(stage, line).await;
-    assert!(!output.status.success() && errors(&output).contains(reason), "{line}: {}", errors(&output));
+    assert!(
+        !output.status.success() && stderr_text(&output).contains(reason),
+        "{line}: {}",
+        stderr_text(&output)
+    );
 }
 
 pub(crate) async fn fingerprint(stage: &RunbookRunner, node: char) -> String {
-    let status = passes(stage, &format!("admin status --json --endpoint {}", stage.grpc(node))).await;
+    let status = assert_succeeds(stage, &format!("admin status --json --endpoint {}", stage.grpc(node))).await;
     status["fingerprint"].as_str().unwrap().to_owned()
 }
 
@@ -59,9 +63,9 @@ pub(crate) fn spawn_prover(
     flags: &str,
 ) -> RunningProcess {
     let (host, node) = (&stage.hosts[&machine], stage.grpc(node));
-    let place = format!("--data-dir {}-prover --http-listen {}", host.data.display(), host.http);
-    let line = format!("prover --cluster {LEDGER} --key-file {key_file} --nodes {node} {place} {flags}");
-    stage.spawn(&format!("prover-{machine}"), words(&line))
+    let host_flags = format!("--data-dir {}-prover --http-listen {}", host.data.display(), host.http);
+    let line = format!("prover --cluster {LEDGER} --key-file {key_file} --nodes {node} {host_flags} {flags}");
+    stage.spawn(&format!("prover-{machine}"), split_arguments(&line))
 }
 
 pub(crate) async fn wait_for_prover(client: &Client, key: &str) {
@@ -91,10 +95,10 @@ pub(crate) async fn diagnose(stage: &mut RunbookRunner, batch: u64) -> String {
     stage.download("curl -fsS 'http://prover:7680/v1/replay-copy?before=BATCH' >replay.copy").await;
     let audit = stage.run_on('d', "seriatim verify ledger --to BATCH --endpoint a:7400,b:7400,c:7400").await;
     assert_eq!(audit.status.code(), Some(1));
-    errors(&audit)
+    stderr_text(&audit)
 }
 
-pub(crate) fn refuted() -> Verdict {
+pub(crate) fn refuted_verdict() -> Verdict {
     Verdict::Refuted(Box::new(Counterexample::new(Invariant::Conservation, "a sum overflows")))
 }
 
@@ -107,8 +111,9 @@ pub(crate) async fn attest(client: &Client, key_file: &str, batch: u64, verdict:
 pub(crate) async fn attest_from(client: &Client, mut replay: Replay, key_file: &str, batch: u64, verdict: Verdict) {
     let (key, cluster) = (Key::load(key_file.as_ref()).unwrap(), replay.identity().0);
     let status = client.proof_status(Consistency::Linearizable).await.unwrap();
-    let own = status.prover(&key.party()).unwrap();
-    let (first, mut predecessor) = own.last.map_or((batch, Attestation::NONE), |last| (own.last_batch + 1, last));
+    let prover_status = status.prover(&key.party()).unwrap();
+    let (first, mut predecessor) =
+        prover_status.last.map_or((batch, Attestation::NONE), |last| (prover_status.last_batch + 1, last));
     Box::pin(client.replay_up_to(first - 1, &mut replay, |_| {})).await.unwrap();
     for next in first..=batch {
         let replayed = client::replay_batch(&client.compared_batch(next).await.unwrap().0, &mut replay).unwrap();

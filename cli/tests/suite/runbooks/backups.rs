@@ -10,9 +10,9 @@ use ledger::merkle::verify_consistency;
 use ledger::{AssetType, Head, Leg, Quantity, Terms};
 use serde_json::Value;
 
-use super::clients::{asset, eventually, in_time, issue, key};
+use super::clients::{asset, eventually, issue, key, with_timeout};
 use super::load::{AcknowledgedOutcomes, BackgroundLoad, assert_outcomes_unchanged, commit_with_retries, total_held};
-use super::runner::{BINARY, Host, LEDGER, RunbookRunner, RunningProcess, errors, http_get, run, seriatim};
+use super::runner::{BINARY, Host, LEDGER, RunbookRunner, RunningProcess, http_get, run, seriatim, stderr_text};
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/backup-and-restore.md");
 const SECTIONS: &[&str] = &["Take a backup", "Restore"];
@@ -20,7 +20,7 @@ const SECTIONS: &[&str] = &["Take a backup", "Restore"];
 const OUTPUTS_PER_ISSUE: usize = 400;
 
 /// Runs a command that must fail, and returns the fault name from its JSON output.
-async fn fault(arguments: &[&str]) -> String {
+async fn fault_name(arguments: &[&str]) -> String {
     let refused = run(arguments).await;
     assert_eq!(refused.status.code(), Some(1), "{arguments:?}");
     let printed: Value = serde_json::from_slice(&refused.stdout).unwrap();
@@ -59,8 +59,8 @@ fn sequence(outcome: &Outcome) -> ledger::Sequence {
     record.sequence
 }
 
-fn outputs_of(transaction: &SignedTransaction, reported: &BTreeSet<ledger::TransactionId>) -> usize {
-    if reported.contains(&transaction.id()) { OUTPUTS_PER_ISSUE } else { 1 }
+fn outputs_of(transaction: &SignedTransaction, large_transactions: &BTreeSet<ledger::TransactionId>) -> usize {
+    if large_transactions.contains(&transaction.id()) { OUTPUTS_PER_ISSUE } else { 1 }
 }
 
 /// Kills the node during a backup. The command must fail with advice, and leave no complete backup.
@@ -72,46 +72,57 @@ async fn interrupt_backup(stage: &mut RunbookRunner, serving: RunningProcess) {
     let has_files = || async { fs::read_dir(&files).is_ok_and(|mut files| files.next().is_some()).then_some(()) };
     eventually(has_files).await;
     drop(serving);
-    let output = in_time(tokio::task::spawn_blocking(move || backup.wait_with_output().unwrap())).await.unwrap();
-    let printed = errors(&output);
+    let output = with_timeout(tokio::task::spawn_blocking(move || backup.wait_with_output().unwrap())).await.unwrap();
+    let printed = stderr_text(&output);
     assert_eq!(output.status.code(), Some(1), "{printed}");
     assert!(
         printed.contains("was interrupted after") && printed.contains("remove it and take the backup again"),
         "{printed}"
     );
-    let place = stage.path("backups/tuesday").display().to_string();
-    assert_eq!(fault(&["verify", "backup", &place, "--json"]).await, "Incomplete");
-    let again = ["admin", "backup", &place, "--endpoint", stage.grpc('c'), "--json"];
-    assert_eq!(fault(&again).await, "NotEmpty");
-    fs::remove_dir_all(&place).unwrap();
+    let location = stage.path("backups/tuesday").display().to_string();
+    assert_eq!(fault_name(&["verify", "backup", &location, "--json"]).await, "Incomplete");
+    let again = ["admin", "backup", &location, "--endpoint", stage.grpc('c'), "--json"];
+    assert_eq!(fault_name(&again).await, "NotEmpty");
+    fs::remove_dir_all(&location).unwrap();
 }
 
 /// Follows the runbook to restore the backup onto three nodes and a validator.
 async fn restore(stage: &mut RunbookRunner, head: &Head) -> Vec<RunningProcess> {
-    let place = stage.path("backups/monday").display().to_string();
+    let location = stage.path("backups/monday").display().to_string();
     let data = stage.hosts[&'d'].data.display().to_string();
-    let with_number = |number: &'static str, data: &str| {
-        ["restore", &place, "--cluster", LEDGER, "--id", number, "--advertise", "d:1", "--data-dir", data, "--json"]
+    let restore_arguments = |node_id: &'static str, data: &str| {
+        ["restore", &location, "--cluster", LEDGER, "--id", node_id, "--advertise", "d:1", "--data-dir", data, "--json"]
             .map(str::to_owned)
     };
-    for number in ["1", "2", "3"] {
-        let refused = with_number(number, &data);
-        assert_eq!(fault(&refused.iter().map(String::as_str).collect::<Vec<_>>()).await, "NumberUsed");
+    for node_id in ["1", "2", "3"] {
+        let refused = restore_arguments(node_id, &data);
+        assert_eq!(fault_name(&refused.iter().map(String::as_str).collect::<Vec<_>>()).await, "NumberUsed");
     }
-    let refused = with_number("4", stage.path("backups").to_str().unwrap());
-    assert_eq!(fault(&refused.iter().map(String::as_str).collect::<Vec<_>>()).await, "NotEmpty");
-    let other =
-        ["restore", &place, "--cluster", "another", "--id", "4", "--advertise", "d:1", "--data-dir", &data, "--json"];
-    assert_eq!(fault(&other).await, "OtherLedger");
+    let refused = restore_arguments("4", stage.path("backups").to_str().unwrap());
+    assert_eq!(fault_name(&refused.iter().map(String::as_str).collect::<Vec<_>>()).await, "NotEmpty");
+    let other = [
+        "restore",
+        &location,
+        "--cluster",
+        "another",
+        "--id",
+        "4",
+        "--advertise",
+        "d:1",
+        "--data-dir",
+        &data,
+        "--json",
+    ];
+    assert_eq!(fault_name(&other).await, "OtherLedger");
 
     let line =
         "seriatim restore /backups/monday --cluster venue --id 4 --advertise d:7400 --data-dir /var/lib/seriatim";
     let printed = stage.run_ok(line).await;
     assert!(printed.contains(&head.hash().to_string()) && printed.contains("seriatim node --id 4"), "{printed}");
 
-    let of_d = "seriatim node --cluster venue --id 4 --data-dir /var/lib/seriatim --listen 0.0.0.0:7400 --http-listen \
+    let node_d_command = "seriatim node --cluster venue --id 4 --data-dir /var/lib/seriatim --listen 0.0.0.0:7400 --http-listen \
                 0.0.0.0:7480 --advertise d:7400";
-    let mut running = vec![stage.start('d', of_d).await];
+    let mut running = vec![stage.start('d', node_d_command).await];
     let status = stage.ready('d').await;
     assert_eq!((status["node"].as_u64(), status["role"].as_str()), (Some(4), Some("leader")), "{status}");
     let shown = stage.run_ok("seriatim admin status --endpoint d:7400").await;
@@ -133,15 +144,15 @@ async fn restore(stage: &mut RunbookRunner, head: &Head) -> Vec<RunningProcess> 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_commands_of_the_page_bring_a_ledger_back() {
+async fn the_runbook_commands_restore_a_ledger() {
     let mut stage = RunbookRunner::new(PAGE);
     let mut old: Vec<RunningProcess> = stage.start_cluster(&[]).await.into();
     // The runbook never takes a backup from node a, so node a must be the leader here.
     let leader = "abc".find(stage.wait_for_leader("abc").await).unwrap();
     let mut letters = ['a', 'b', 'c'];
     letters.swap(0, leader);
-    let places: Vec<Host> = letters.iter().map(|letter| stage.hosts[letter].clone()).collect();
-    stage.hosts.extend("abc".chars().zip(places));
+    let hosts: Vec<Host> = letters.iter().map(|letter| stage.hosts[letter].clone()).collect();
+    stage.hosts.extend("abc".chars().zip(hosts));
     old.swap(0, leader);
 
     let validator_key = stage.path("validator.key").display().to_string();
@@ -149,19 +160,19 @@ async fn the_commands_of_the_page_bring_a_ledger_back() {
     let admit = ["admin", "add-validator", "--key-file", &validator_key, "--endpoint", stage.grpc('a')];
     super::roles::run_ok(&admit).await;
     let nodes = "abc".chars().map(|letter| stage.grpc(letter).to_owned()).collect::<Vec<_>>().join(",");
-    let place = stage.hosts[&'v'].clone();
+    let location = stage.hosts[&'v'].clone();
     let arguments =
-        ["validator", "--cluster", LEDGER, "--key-file", &validator_key, "--nodes", &nodes, "--listen", &place.grpc];
-    let arguments = [&arguments[..], &["--http-listen", &place.http]].concat();
+        ["validator", "--cluster", LEDGER, "--key-file", &validator_key, "--nodes", &nodes, "--listen", &location.grpc];
+    let arguments = [&arguments[..], &["--http-listen", &location.http]].concat();
     let validator = stage.start_process("old-validator", arguments.into_iter().map(str::to_owned).collect()).await;
 
     let client = stage.client("abc");
     settle(&client, 1).await;
-    let mut reported = AcknowledgedOutcomes::new();
+    let mut acknowledged = AcknowledgedOutcomes::new();
     for _ in 0..30 {
-        reported.push(commit_with_retries(&client, large_issue(&client, OUTPUTS_PER_ISSUE).await).await);
+        acknowledged.push(commit_with_retries(&client, large_issue(&client, OUTPUTS_PER_ISSUE).await).await);
     }
-    let large: BTreeSet<_> = reported.iter().map(|(transaction, _)| transaction.id()).collect();
+    let large: BTreeSet<_> = acknowledged.iter().map(|(transaction, _)| transaction.id()).collect();
     stage.download("curl -fsS http://a:7480/v1/heads/latest >head.json").await;
 
     let load = BackgroundLoad::start(client.clone());
@@ -176,14 +187,14 @@ async fn the_commands_of_the_page_bring_a_ledger_back() {
     load.wait_for_progress().await;
     let printed = stage.run_ok("seriatim admin backup /backups/monday --endpoint b:7400").await;
     load.wait_for_progress().await;
-    reported.extend(load.stop().await);
+    acknowledged.extend(load.stop().await);
 
     let manifest = fs::read(stage.path("backups/monday/manifest.json")).unwrap();
     let head = *node::backup::BackupManifest::read(&manifest).unwrap().head();
     assert!(printed.contains(&head.hash().to_string()), "{printed}");
-    let (kept, lost): (AcknowledgedOutcomes, AcknowledgedOutcomes) =
-        reported.into_iter().partition(|(_, outcome)| sequence(outcome) < head.size);
-    assert!(kept.len() > large.len() && lost.len() > 5, "the backup was taken under load");
+    let (backed_up, lost): (AcknowledgedOutcomes, AcknowledgedOutcomes) =
+        acknowledged.into_iter().partition(|(_, outcome)| sequence(outcome) < head.size);
+    assert!(backed_up.len() > large.len() && lost.len() > 5, "the backup was taken under load");
 
     drop(old);
     drop(validator);
@@ -198,10 +209,10 @@ async fn the_commands_of_the_page_bring_a_ledger_back() {
 
     let client = stage.client("def");
     // Check the restored state before anything new is committed.
-    let expected: usize = kept.iter().map(|(transaction, _)| outputs_of(transaction, &large)).sum();
+    let expected: usize = backed_up.iter().map(|(transaction, _)| outputs_of(transaction, &large)).sum();
     let balance = total_held(&client, &key(2).party(), asset(&key(1))).await;
     assert_eq!(balance, (i128::try_from(expected).unwrap(), expected));
-    assert_outcomes_unchanged(&client, &kept).await;
+    assert_outcomes_unchanged(&client, &backed_up).await;
     for (transaction, _) in &lost {
         let status = client.transaction(&transaction.id(), Consistency::Linearizable, false).await.unwrap();
         assert_eq!(status.sequenced, None, "it came after the backup");
@@ -217,15 +228,15 @@ async fn the_commands_of_the_page_bring_a_ledger_back() {
     settle(&client, 2).await;
     assert_eq!(total_held(&client, &key(12).party(), cash).await.0, 200);
     for letter in "def".chars() {
-        let own = stage.client(&letter.to_string());
-        let _committed = commit_with_retries(&own, issue(&own, &key(1), key(3).party(), 1).await).await;
+        let node_client = stage.client(&letter.to_string());
+        let _committed = commit_with_retries(&node_client, issue(&node_client, &key(1), key(3).party(), 1).await).await;
     }
     let newest = client.head(Consistency::Linearizable).await.unwrap().head;
     for letter in "def".chars() {
-        let own = stage.client(&letter.to_string());
-        let at = in_time(own.head(Consistency::AtLeast(newest.size))).await.unwrap().head;
-        assert_eq!((at.batch, at.hash()), (newest.batch, newest.hash()), "{letter}");
-        let proof = own.consistency(head.size, newest.size).await.unwrap();
+        let node_client = stage.client(&letter.to_string());
+        let node_head = with_timeout(node_client.head(Consistency::AtLeast(newest.size))).await.unwrap().head;
+        assert_eq!((node_head.batch, node_head.hash()), (newest.batch, newest.hash()), "{letter}");
+        let proof = node_client.consistency(head.size, newest.size).await.unwrap();
         let (old, new) = (&head.log_root, &newest.log_root);
         verify_consistency(head.size.get(), old, newest.size.get(), new, &proof.hashes).unwrap();
     }
@@ -235,9 +246,9 @@ async fn the_commands_of_the_page_bring_a_ledger_back() {
     let members = stage.run_ok("seriatim admin members --endpoint d:7400").await;
     assert_eq!(members.lines().count(), 1 + 3, "{members}");
     stage.run_ok("seriatim admin backup /backups/new --endpoint e:7400").await;
-    let place = stage.path("backups/new");
-    let verified = run(&["verify", "backup", place.to_str().unwrap(), "--cluster", LEDGER]).await;
-    assert!(verified.status.success(), "{}", errors(&verified));
+    let location = stage.path("backups/new");
+    let verified = run(&["verify", "backup", location.to_str().unwrap(), "--cluster", LEDGER]).await;
+    assert!(verified.status.success(), "{}", stderr_text(&verified));
 
     // the ledger survives the loss of the node to which it was restored
     drop(new.remove(0));
@@ -247,11 +258,11 @@ async fn the_commands_of_the_page_bring_a_ledger_back() {
 }
 
 fn start_backup(stage: &RunbookRunner, letter: char, bytes_per_second: &str) -> (Child, PathBuf) {
-    let place = stage.path(&format!("backups/{letter}"));
+    let location = stage.path(&format!("backups/{letter}"));
     let mut command = Command::new(BINARY);
-    command.args(["admin", "backup", place.to_str().unwrap(), "--endpoint", stage.grpc(letter)]);
+    command.args(["admin", "backup", location.to_str().unwrap(), "--endpoint", stage.grpc(letter)]);
     command.args(["--bytes-per-second", bytes_per_second]).stdout(Stdio::piped()).stderr(Stdio::piped());
-    (command.spawn().unwrap(), place)
+    (command.spawn().unwrap(), location)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -270,36 +281,36 @@ async fn killing_the_leader_interrupts_only_the_backup_that_it_sends() {
 
     let load = BackgroundLoad::start(client.clone());
     load.wait_for_progress().await;
-    let taking = [start_backup(&stage, leader, "65536"), start_backup(&stage, follower, "1048576")];
-    for (_, place) in &taking {
-        let files = place.join("files");
+    let backup_processes = [start_backup(&stage, leader, "65536"), start_backup(&stage, follower, "1048576")];
+    for (_, location) in &backup_processes {
+        let files = location.join("files");
         eventually(|| async { fs::read_dir(&files).is_ok_and(|mut files| files.next().is_some()).then_some(()) }).await;
     }
     drop(nodes.remove(&leader).unwrap());
     load.wait_for_progress().await;
-    let mut ended = Vec::new();
-    for (process, place) in taking {
+    let mut results = Vec::new();
+    for (process, location) in backup_processes {
         let waited = tokio::task::spawn_blocking(move || process.wait_with_output().unwrap());
-        ended.push((in_time(waited).await.unwrap(), place));
+        results.push((with_timeout(waited).await.unwrap(), location));
     }
-    let (broken, place) = &ended[0];
-    assert!(errors(broken).contains("was interrupted after"), "{}", errors(broken));
-    assert_eq!(fault(&["verify", "backup", place.to_str().unwrap(), "--json"]).await, "Incomplete");
-    let (whole, place) = &ended[1];
-    assert!(whole.status.success(), "{}", errors(whole));
+    let (interrupted, location) = &results[0];
+    assert!(stderr_text(interrupted).contains("was interrupted after"), "{}", stderr_text(interrupted));
+    assert_eq!(fault_name(&["verify", "backup", location.to_str().unwrap(), "--json"]).await, "Incomplete");
+    let (completed, location) = &results[1];
+    assert!(completed.status.success(), "{}", stderr_text(completed));
     let head_file = head_file.display().to_string();
     let verify =
-        |place: &PathBuf| ["verify", "backup", place.to_str().unwrap(), "--head", &head_file].map(str::to_owned);
-    let verified = seriatim(verify(place).to_vec()).await;
-    assert!(verified.status.success(), "{}", errors(&verified));
+        |location: &PathBuf| ["verify", "backup", location.to_str().unwrap(), "--head", &head_file].map(str::to_owned);
+    let verified = seriatim(verify(location).to_vec()).await;
+    assert!(verified.status.success(), "{}", stderr_text(&verified));
     // One of the remaining nodes is now the leader. Each must send a backup at full speed under the same load.
     for letter in nodes.keys() {
-        let place = stage.path(&format!("backups/{letter}-again"));
-        let taken = run(&["admin", "backup", place.to_str().unwrap(), "--endpoint", stage.grpc(*letter)]).await;
-        assert!(taken.status.success(), "{}", errors(&taken));
+        let location = stage.path(&format!("backups/{letter}-again"));
+        let output = run(&["admin", "backup", location.to_str().unwrap(), "--endpoint", stage.grpc(*letter)]).await;
+        assert!(output.status.success(), "{}", stderr_text(&output));
         load.wait_for_progress().await;
-        let verified = seriatim(verify(&place).to_vec()).await;
-        assert!(verified.status.success(), "{}", errors(&verified));
+        let verified = seriatim(verify(&location).to_vec()).await;
+        assert!(verified.status.success(), "{}", stderr_text(&verified));
     }
     drop(load.stop().await);
 }

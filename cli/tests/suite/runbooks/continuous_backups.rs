@@ -10,9 +10,9 @@ use ledger::Head;
 use seams::process::ChildProcess;
 use serde_json::Value;
 
-use super::clients::{eventually, in_time, issue, key};
+use super::clients::{eventually, issue, key, with_timeout};
 use super::load::{AcknowledgedOutcomes, assert_outcomes_unchanged, commit_with_retries};
-use super::runner::{RunbookRunner, RunningProcess, errors, http_get};
+use super::runner::{RunbookRunner, RunningProcess, http_get, stderr_text};
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/backup-and-restore.md");
 const SECTIONS: &[&str] = &["Back up continuously", "Restore from a repository"];
@@ -34,12 +34,12 @@ async fn commit_some(client: &Client, outcomes: &mut AcknowledgedOutcomes) -> He
 }
 
 /// Runs a command with `--json` and returns its output. The command must fail if and only if the output names a fault.
-async fn json(stage: &RunbookRunner, line: &str) -> Value {
+async fn run_json(stage: &RunbookRunner, line: &str) -> Value {
     let command = stage.command(line.split(' ').chain(["--json"]).map(str::to_owned).collect());
-    let output = in_time(tokio::process::Command::from(command).kill_on_drop(true).output()).await.unwrap();
+    let output = with_timeout(tokio::process::Command::from(command).kill_on_drop(true).output()).await.unwrap();
     let printed: Value =
-        serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{line}: {}", errors(&output)));
-    assert_eq!(output.status.success(), printed["fault"].is_null(), "{line}: {}", errors(&output));
+        serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{line}: {}", stderr_text(&output)));
+    assert_eq!(output.status.success(), printed["fault"].is_null(), "{line}: {}", stderr_text(&output));
     printed
 }
 
@@ -52,8 +52,8 @@ async fn wait_until_backed_up(stage: &RunbookRunner, head: &Head) {
     eventually(|| async { batch().filter(|batch| *batch >= head.batch) }).await;
 }
 
-fn objects(folder: &Path) -> Vec<PathBuf> {
-    let mut paths: Vec<_> = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
+fn objects(directory: &Path) -> Vec<PathBuf> {
+    let mut paths: Vec<_> = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).collect();
     paths.sort();
     paths
 }
@@ -73,22 +73,23 @@ async fn start_restored(stage: &RunbookRunner) -> RunningProcess {
 }
 
 /// Follows the runbook with a repository at `location`, whose objects are stored in `backups/venue`.
-async fn follow_the_page(mut stage: RunbookRunner, location: &str) {
+async fn follow_runbook(mut stage: RunbookRunner, location: &str) {
     let key_file = stage.path("backup.key").display().to_string();
     stage.replacements.extend([("backup.key", key_file.clone()), ("--log-every 10s", "--log-every 1s".to_owned())]);
     stage.environment.push(("SERIATIM_HTTP_LISTEN", stage.hosts[&'v'].http.clone()));
     let mut nodes = three_nodes(&stage).await;
-    let (client, mut kept, mut lost) = (stage.client("abc"), AcknowledgedOutcomes::new(), AcknowledgedOutcomes::new());
+    let (client, mut surviving, mut lost) =
+        (stage.client("abc"), AcknowledgedOutcomes::new(), AcknowledgedOutcomes::new());
     stage.run_ok("seriatim key backup.key").await;
-    let first = commit_some(&client, &mut kept).await;
+    let first = commit_some(&client, &mut surviving).await;
     let running = stage.start('v', BACKUPS_RUN_COMMAND).await;
     wait_until_backed_up(&stage, &first).await;
     let second = format!("backups run {location} --once --key-file {key_file} --endpoint {}", stage.grpc('a'));
-    assert_eq!(json(&stage, &second).await["fault"], "SecondWriter");
+    assert_eq!(run_json(&stage, &second).await["fault"], "SecondWriter");
 
     // Kill the backup process, and the first node in its endpoint list.
     drop((running, nodes.remove(1)));
-    let moment = commit_some(&client, &mut kept).await;
+    let recovery_point = commit_some(&client, &mut surviving).await;
     let running = stage.start('v', BACKUPS_RUN_COMMAND).await;
     let last = commit_some(&client, &mut lost).await;
     wait_until_backed_up(&stage, &last).await;
@@ -100,20 +101,20 @@ async fn follow_the_page(mut stage: RunbookRunner, location: &str) {
     assert!(listed.lines().count() == 3 && listed.contains(&format!("to batch {} ", last.batch)), "{listed}");
     let verified = stage.run_ok("seriatim verify backup /backups/venue --key-file backup.key --cluster venue").await;
     assert!(verified.contains(&last.hash().to_string()), "{verified}");
-    assert_eq!(json(&stage, &format!("backups list {location}")).await["fault"], "WrongKey");
+    assert_eq!(run_json(&stage, &format!("backups list {location}")).await["fault"], "WrongKey");
     for object in objects(&stage.path("backups/venue/log")) {
         assert!(!fs::read(object).unwrap().windows(32).any(|bytes| bytes == last.log_root.as_bytes()));
     }
 
-    let time = UNIX_EPOCH + Duration::from_millis(moment.log_time.unix_millis());
+    let time = UNIX_EPOCH + Duration::from_millis(recovery_point.log_time.unix_millis());
     stage.replacements.push(("2026-12-24T17:30:00Z", humantime::format_rfc3339_millis(time).to_string()));
     let line = "seriatim restore /backups/venue --key-file backup.key --until 2026-12-24T17:30:00Z --cluster venue --id 4 \
                 --advertise d:7400 --data-dir /var/lib/seriatim";
     let restored = stage.run_ok(line).await;
-    assert!(restored.contains(&moment.hash().to_string()), "{restored}");
+    assert!(restored.contains(&recovery_point.hash().to_string()), "{restored}");
     let _node = start_restored(&stage).await;
     let client = stage.client("d");
-    assert_outcomes_unchanged(&client, &kept).await;
+    assert_outcomes_unchanged(&client, &surviving).await;
     for (transaction, _) in &lost {
         assert_eq!(
             client.transaction(&transaction.id(), Consistency::Linearizable, false).await.unwrap().sequenced,
@@ -123,22 +124,22 @@ async fn follow_the_page(mut stage: RunbookRunner, location: &str) {
     // the old repository refuses the new history, while it is shorter and when it is longer
     for _ in 0..2 {
         let again = format!("backups run {location} --key-file {key_file} --endpoint {}", stage.grpc('d'));
-        assert_eq!(json(&stage, &again).await["fault"], "Forked");
-        commit_some(&client, &mut kept).await;
+        assert_eq!(run_json(&stage, &again).await["fault"], "Forked");
+        commit_some(&client, &mut surviving).await;
     }
     stage.all_ran_in(SECTIONS);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_moment_between_snapshots_is_restored_from_a_folder() {
+async fn a_point_in_time_between_snapshots_is_restored_from_a_directory() {
     let stage = RunbookRunner::new(PAGE);
     let location = stage.path("backups/venue").display().to_string();
-    follow_the_page(stage, &location).await;
+    follow_runbook(stage, &location).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs rclone"]
-async fn a_moment_between_snapshots_is_restored_from_an_s3_server() {
+async fn a_point_in_time_between_snapshots_is_restored_from_an_s3_server() {
     let serve = |arguments: &[&str]| {
         let mut command = Command::new("rclone");
         command.args(["serve", "s3", "--auth-key", "tester,secret"]).args(arguments);
@@ -159,31 +160,31 @@ async fn a_moment_between_snapshots_is_restored_from_an_s3_server() {
     ];
     stage.environment.extend(settings.map(|(name, value)| (name, value.to_owned())));
     stage.replacements.push(("/backups/venue", "s3://backups/venue".to_owned()));
-    follow_the_page(stage, "s3://backups/venue").await;
+    follow_runbook(stage, "s3://backups/venue").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn snapshots_share_files_expire_and_show_their_damage() {
+async fn snapshots_share_files_expire_and_report_corruption() {
     let stage = RunbookRunner::new(PAGE);
     let _nodes = three_nodes(&stage).await;
-    let (client, folder) = (stage.client("a"), stage.path("repository"));
+    let (client, directory) = (stage.client("a"), stage.path("repository"));
     let back_up = async |keep: &str| {
         let head = commit_some(&client, &mut AcknowledgedOutcomes::new()).await;
         (
             head.batch,
-            json(
+            run_json(
                 &stage,
-                &format!("backups run {} --once --keep {keep} --endpoint {}", folder.display(), stage.grpc('a')),
+                &format!("backups run {} --once --keep {keep} --endpoint {}", directory.display(), stage.grpc('a')),
             )
             .await,
         )
     };
     let verify = async |batch: u64| {
-        json(
+        run_json(
             &stage,
             &format!(
                 "verify backup {} --until {batch} --scratch {}",
-                folder.display(),
+                directory.display(),
                 stage.path("scratch").display()
             ),
         )
@@ -196,7 +197,7 @@ async fn snapshots_share_files_expire_and_show_their_damage() {
         assert_eq!(verify(batch).await["head"]["batch"], batch);
     }
 
-    let chunks = objects(&folder.join("chunks"));
+    let chunks = objects(&directory.join("chunks"));
     // The first two snapshots grow older than --keep. The third must not, however slowly it is taken.
     tokio::time::sleep(Duration::from_millis(6_100)).await;
     let (third, summary) = back_up("6s").await;
@@ -208,42 +209,42 @@ async fn snapshots_share_files_expire_and_show_their_damage() {
     }
 
     // Truncated files are copied again.
-    objects(&folder.join("chunks")).iter().for_each(|chunk| fs::write(chunk, []).unwrap());
+    objects(&directory.join("chunks")).iter().for_each(|chunk| fs::write(chunk, []).unwrap());
     assert_eq!(verify(third).await["fault"], "ObjectDamaged");
     let ((fourth, _), _) = (back_up("1day").await, back_up("1day").await);
-    fs::write(objects(&folder.join("log")).last().unwrap(), [0; 100]).unwrap();
+    fs::write(objects(&directory.join("log")).last().unwrap(), [0; 100]).unwrap();
     assert_eq!(verify(fourth + 1).await["fault"], "ObjectDamaged");
     assert_eq!(verify(fourth).await["valid"], true);
 
     // A corrupt snapshot does not stop later backups, and an older snapshot restores the same ledger as a newer one.
-    fs::write(&objects(&folder.join("snapshots"))[0], []).unwrap();
+    fs::write(&objects(&directory.join("snapshots"))[0], []).unwrap();
     let ((sixth, _), (seventh, _)) = (back_up("1day").await, back_up("1day").await);
-    let verified = json(&stage, &format!("verify backup {} --snapshot {sixth}", folder.display())).await;
+    let verified = run_json(&stage, &format!("verify backup {} --snapshot {sixth}", directory.display())).await;
     assert_eq!(verified["head"], verify(seventh).await["head"]);
 
     // a hole after the newest snapshot is filled
     let (eighth, _) = back_up("1day").await;
-    let (snapshots, log) = (objects(&folder.join("snapshots")), objects(&folder.join("log")));
+    let (snapshots, log) = (objects(&directory.join("snapshots")), objects(&directory.join("log")));
     snapshots.iter().rev().take(2).chain(log.iter().nth_back(1)).for_each(|object| fs::remove_file(object).unwrap());
     assert_eq!(verify(eighth).await["fault"], "NotCovered");
     back_up("1day").await;
     assert_eq!(verify(eighth).await["valid"], true);
 
-    fs::remove_file(folder.join("repository.json")).unwrap();
-    assert_eq!(json(&stage, &format!("verify backup {}", folder.display())).await["fault"], "NoRepository");
-    assert_eq!(json(&stage, "backups run s3:bucket/venue --once").await["fault"], "Location");
+    fs::remove_file(directory.join("repository.json")).unwrap();
+    assert_eq!(run_json(&stage, &format!("verify backup {}", directory.display())).await["fault"], "NoRepository");
+    assert_eq!(run_json(&stage, "backups run s3:bucket/venue --once").await["fault"], "Location");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn backups_continue_after_a_gap_that_pruning_made_and_say_what_is_missing() {
+async fn backups_continue_after_a_pruning_gap_and_report_the_missing_range() {
     let mut stage = RunbookRunner::new(PAGE);
     stage.environment.push(("SERIATIM_HTTP_LISTEN", stage.hosts[&'v'].http.clone()));
     let _nodes = three_nodes(&stage).await;
-    let (folder, node) = (stage.path("repository").display().to_string(), stage.grpc('a'));
-    json(&stage, &format!("admin keep-history 10s --endpoint {node}")).await;
-    let run = format!("backups run {folder} --log-every 1s --endpoint {node}");
-    let before = json(&stage, &format!("{run} --once")).await["batch"].as_u64().unwrap();
-    let client = stage.client_of("a", Duration::from_secs(9));
+    let (directory, node) = (stage.path("repository").display().to_string(), stage.grpc('a'));
+    run_json(&stage, &format!("admin keep-history 10s --endpoint {node}")).await;
+    let run = format!("backups run {directory} --log-every 1s --endpoint {node}");
+    let before = run_json(&stage, &format!("{run} --once")).await["batch"].as_u64().unwrap();
+    let client = stage.client_with_validity("a", Duration::from_secs(9));
     let head = eventually(|| async {
         let head = commit_some(&client, &mut AcknowledgedOutcomes::new()).await;
         (stage.status('a').await["earliest_batch"].as_u64() > Some(before + 2)).then_some(head)
@@ -251,39 +252,51 @@ async fn backups_continue_after_a_gap_that_pruning_made_and_say_what_is_missing(
     .await;
     let _running = stage.start_process("backups", run.split(' ').map(str::to_owned).collect()).await;
     wait_until_backed_up(&stage, &head).await;
-    assert_eq!(json(&stage, &format!("backups list {folder}")).await["restorable"].as_array().unwrap().len(), 2);
-    assert_eq!(json(&stage, &format!("verify backup {folder} --until {}", before + 1)).await["fault"], "NotCovered");
-    assert_eq!(json(&stage, &format!("verify backup {folder}")).await["head"]["batch"], head.batch);
+    assert_eq!(
+        run_json(&stage, &format!("backups list {directory}")).await["restorable"].as_array().unwrap().len(),
+        2
+    );
+    assert_eq!(
+        run_json(&stage, &format!("verify backup {directory} --until {}", before + 1)).await["fault"],
+        "NotCovered"
+    );
+    assert_eq!(run_json(&stage, &format!("verify backup {directory}")).await["head"]["batch"], head.batch);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_successor_among_the_endpoints_is_skipped_and_unfinished_uploads_are_removed() {
+async fn a_restored_cluster_among_the_endpoints_is_skipped_and_unfinished_uploads_are_removed() {
     let stage = RunbookRunner::new(PAGE);
     let _nodes = three_nodes(&stage).await;
-    let (client, folder) = (stage.client("a"), stage.path("repository"));
-    let (place, old, new) = (folder.display(), stage.grpc('a'), stage.grpc('d'));
+    let (client, directory) = (stage.client("a"), stage.path("repository"));
+    let (location, old, new) = (directory.display(), stage.grpc('a'), stage.grpc('d'));
     commit_some(&client, &mut AcknowledgedOutcomes::new()).await;
-    json(&stage, &format!("backups run {place} --once --endpoint {old}")).await;
+    run_json(&stage, &format!("backups run {location} --once --endpoint {old}")).await;
     let data = stage.hosts[&'d'].data.display();
-    json(&stage, &format!("restore {place} --cluster venue --id 4 --advertise {new} --data-dir {data}")).await;
-    assert!(objects(&folder.join("readers")).is_empty(), "a reader removes its pin");
+    run_json(&stage, &format!("restore {location} --cluster venue --id 4 --advertise {new} --data-dir {data}")).await;
+    assert!(objects(&directory.join("readers")).is_empty(), "a reader removes its pin");
     commit_some(&client, &mut AcknowledgedOutcomes::new()).await;
-    json(&stage, &format!("backups run {place} --once --endpoint {old}")).await;
+    run_json(&stage, &format!("backups run {location} --once --endpoint {old}")).await;
     let _successor = start_restored(&stage).await;
     for _ in 0..3 {
         commit_some(&stage.client("d"), &mut AcknowledgedOutcomes::new()).await;
     }
 
-    let unfinished = ["chunks/00-0#1", "log/1-2#2", "repository.json#1"].map(|name| folder.join(name));
-    let notes = folder.join("notes#1");
+    let unfinished = ["chunks/00-0#1", "log/1-2#2", "repository.json#1"].map(|name| directory.join(name));
+    let notes = directory.join("notes#1");
     unfinished.iter().chain([&notes]).for_each(|file| fs::write(file, "half").unwrap());
     let head = commit_some(&client, &mut AcknowledgedOutcomes::new()).await;
-    json(&stage, &format!("backups run {place} --once --endpoint {new},{old}")).await;
+    run_json(&stage, &format!("backups run {location} --once --endpoint {new},{old}")).await;
     assert!(notes.exists() && !unfinished.iter().any(|file| file.exists()));
-    assert_eq!(json(&stage, &format!("backups run {place} --once --endpoint {new}")).await["fault"], "Forked");
+    assert_eq!(
+        run_json(&stage, &format!("backups run {location} --once --endpoint {new}")).await["fault"],
+        "Forked"
+    );
 
     // A reader that cannot write its pin can still read the repository.
-    fs::remove_dir(folder.join("readers")).unwrap();
-    fs::write(folder.join("readers"), []).unwrap();
-    assert_eq!(json(&stage, &format!("verify backup {place}")).await["head"]["hash"], head.hash().to_string());
+    fs::remove_dir(directory.join("readers")).unwrap();
+    fs::write(directory.join("readers"), []).unwrap();
+    assert_eq!(
+        run_json(&stage, &format!("verify backup {location}")).await["head"]["hash"],
+        head.hash().to_string()
+    );
 }

@@ -6,9 +6,9 @@ use std::path::PathBuf;
 
 use serde_json::Value;
 
-use super::clients::{commit_something, eventually};
+use super::clients::{commit_sample_transaction, eventually};
 use super::load::{BackgroundLoad, assert_outcomes_unchanged, assert_same_ledger};
-use super::runner::{RunbookRunner, errors, http_get, run};
+use super::runner::{RunbookRunner, http_get, run, stderr_text};
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/corruption.md");
 const SCRUB_COMMAND: &str = "seriatim admin scrub --endpoint a:7400";
@@ -17,17 +17,17 @@ const STATUS_COMMAND: &str = "seriatim admin status --endpoint a:7400";
 /// Takes a backup from one node, which also makes it write its tables to files.
 async fn back_up(stage: &RunbookRunner, letter: char, name: &str) -> Result<(), String> {
     let output = run(&["admin", "backup", stage.path(name).to_str().unwrap(), "--endpoint", stage.grpc(letter)]).await;
-    if output.status.success() { Ok(()) } else { Err(errors(&output)) }
+    if output.status.success() { Ok(()) } else { Err(stderr_text(&output)) }
 }
 
-fn tables(stage: &RunbookRunner, letter: char) -> PathBuf {
+fn tables_directory(stage: &RunbookRunner, letter: char) -> PathBuf {
     let ledger = stage.hosts[&letter].data.join("ledger");
     ledger.join(fs::read_to_string(ledger.join("CURRENT_LEDGER")).unwrap().trim())
 }
 
 /// Flips a bit in each file of the owners' index, which applying entries never reads.
-fn corrupt_owners(stage: &RunbookRunner, letter: char) {
-    let files = fs::read_dir(tables(stage, letter)).unwrap().map(|entry| entry.unwrap().path());
+fn corrupt_owner_index(stage: &RunbookRunner, letter: char) {
+    let files = fs::read_dir(tables_directory(stage, letter)).unwrap().map(|entry| entry.unwrap().path());
     let files = files
         .filter(|path| path.extension().is_some_and(|it| it == "sst"))
         .map(|path| (fs::read(&path).unwrap(), path));
@@ -44,7 +44,7 @@ async fn wait_for_status(stage: &RunbookRunner, letter: char, is_expected: impl 
         for probe in ["/health/live", "/health/startup"] {
             assert!(http_get(&stage.hosts[&letter].http, probe).is_some(), "{probe} fails");
         }
-        is_expected(&stage.own_status(letter).await).then_some(())
+        is_expected(&stage.http_status(letter).await).then_some(())
     })
     .await;
 }
@@ -65,7 +65,7 @@ async fn a_corrupt_leader_hands_over_waits_for_a_quorum_and_repairs_itself() {
     assert_eq!(stage.run_ok(SCRUB_COMMAND).await.matches("clean").count(), 3);
 
     three.stop().await;
-    corrupt_owners(&stage, 'b');
+    corrupt_owner_index(&stage, 'b');
     let scrubbed = stage.run_on('d', SCRUB_COMMAND).await;
     let shown = String::from_utf8(scrubbed.stdout).unwrap();
     assert_eq!(scrubbed.status.code(), Some(1));
@@ -78,7 +78,7 @@ async fn a_corrupt_leader_hands_over_waits_for_a_quorum_and_repairs_itself() {
     assert!(back_up(&stage, 'b', "corrupt").await.unwrap_err().contains("Use another node"));
     load.wait_for_progress().await;
 
-    let _three = stage.spawn_first(3, &[]);
+    let _three = stage.spawn_initial_node(3, &[]);
     wait_for_status(&stage, 'b', is_repaired).await;
     assert_outcomes_unchanged(&stage.client("b"), &load.stop().await).await;
     assert_same_ledger(&stage, "abc").await;
@@ -91,24 +91,24 @@ async fn a_corrupt_leader_hands_over_waits_for_a_quorum_and_repairs_itself() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_has_lost_its_tables_stays_live_until_a_source_returns() {
+async fn a_node_that_lost_its_tables_keeps_running_until_a_repair_source_returns() {
     let stage = RunbookRunner::new("");
     let [one, two, three] = stage.start_cluster(&["--log-bytes-max", "8192"]).await;
     let client = stage.client("abc");
-    while stage.own_status('b').await["purged_index"] == 0 {
-        commit_something(&client).await;
+    while stage.http_status('b').await["purged_index"] == 0 {
+        commit_sample_transaction(&client).await;
     }
     drop((one, two, three));
     fs::remove_dir_all(stage.hosts[&'b'].data.join("ledger")).unwrap();
-    let _two = stage.spawn_first(2, &[]);
-    assert_eq!(stage.own_status('b').await["health"], "repairing");
+    let _two = stage.spawn_initial_node(2, &[]);
+    assert_eq!(stage.http_status('b').await["health"], "repairing");
     wait_for_status(&stage, 'b', |status| status["warnings"].to_string().contains("restore a backup")).await;
     assert_eq!(http_get(&stage.hosts[&'b'].http, "/health/ready"), None);
     assert_eq!(stage.status('b').await["integrity"]["repairing"], true);
-    let _others = [1, 3].map(|number| stage.spawn_first(number, &[]));
+    let _others = [1, 3].map(|number| stage.spawn_initial_node(number, &[]));
     wait_for_status(&stage, 'b', is_repaired).await;
     stage.wait_for_leader("abc").await;
-    commit_something(&stage.client("b")).await;
+    commit_sample_transaction(&stage.client("b")).await;
     assert_same_ledger(&stage, "abc").await;
 }
 
@@ -123,7 +123,7 @@ async fn a_scrub_reports_faulty_startup_files_and_starts_no_repair() {
         let output = run(&scrub).await;
         let shown = String::from_utf8(output.stdout).unwrap();
         assert!(output.status.code() == Some(1) && names.iter().all(|name| shown.contains(name)), "{shown}");
-        commit_something(&stage.client("b")).await;
+        commit_sample_transaction(&stage.client("b")).await;
     };
     for file in &files {
         fs::copy(file, file.with_extension("copy")).unwrap();
@@ -140,5 +140,5 @@ async fn a_scrub_reports_faulty_startup_files_and_starts_no_repair() {
     files.iter().for_each(|file| fs::rename(file.with_extension("copy"), file).unwrap());
     wait_for_status(&stage, 'b', |status| !status["warnings"].to_string().contains("do not restart")).await;
     assert!(run(&scrub).await.status.success());
-    assert_eq!(stage.own_status('b').await["integrity"]["repairs"], 0);
+    assert_eq!(stage.http_status('b').await["integrity"]["repairs"], 0);
 }

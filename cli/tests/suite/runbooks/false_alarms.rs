@@ -12,10 +12,10 @@ use ledger::Quantity;
 use serde_json::{Value, json};
 
 use super::alarms::{
-    PROVER_HOST, attest, attest_from, diagnose, fails, fingerprint, new_stage, passes, refuted, spawn_prover,
-    wait_for_conditions, wait_for_prover, words,
+    PROVER_HOST, assert_fails, assert_succeeds, attest, attest_from, diagnose, fingerprint, new_runner,
+    refuted_verdict, spawn_prover, split_arguments, wait_for_conditions, wait_for_prover,
 };
-use super::clients::{asset, commit_something, eventually, in_time, key};
+use super::clients::{asset, commit_sample_transaction, eventually, key, with_timeout};
 use super::roles::{key_file, wait_for_node_keys};
 use super::runner::{RunbookRunner, RunningProcess, http_get};
 
@@ -26,7 +26,7 @@ const DESK_HOST: char = 'v';
 async fn start_desk(stage: &RunbookRunner) -> RunningProcess {
     let (host, node) = (&stage.hosts[&DESK_HOST], stage.grpc('a'));
     let line = format!("desk --endpoints {node} --http-listen {} --data-dir {}", host.http, host.data.display());
-    stage.start_process("desk", words(&line)).await
+    stage.start_process("desk", split_arguments(&line)).await
 }
 
 async fn post(stage: &RunbookRunner, path: &str, body: Value) -> Value {
@@ -36,7 +36,7 @@ async fn post(stage: &RunbookRunner, path: &str, body: Value) -> Value {
         .header("authorization", format!("Bearer {}", token.trim()))
         .body(Full::new(Bytes::from(body.to_string())));
     let client = hyper_util::client::legacy::Client::builder(TokioExecutor::new()).build_http();
-    let response = in_time(client.request(request.unwrap())).await.unwrap();
+    let response = with_timeout(client.request(request.unwrap())).await.unwrap();
     serde_json::from_slice(&response.into_body().collect().await.unwrap().to_bytes()).unwrap()
 }
 
@@ -70,7 +70,7 @@ async fn first_batch_of(client: &Client, key: &str) -> u64 {
 
 async fn add_prover(stage: &RunbookRunner, name: &str) -> (String, String) {
     let (file, key) = key_file(stage, name).await;
-    passes(stage, &format!("admin add-prover {key}")).await;
+    assert_succeeds(stage, &format!("admin add-prover {key}")).await;
     (file, key)
 }
 
@@ -83,17 +83,17 @@ async fn catch_up(stage: &RunbookRunner, machine: char, (file, key): &(String, S
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_false_refutation_is_superseded_once_a_new_key_proves_the_batch_and_the_old_key_is_removed() {
-    let mut stage = new_stage(PAGE);
+    let mut stage = new_runner(PAGE);
     let _nodes = stage.start_cluster(&[]).await;
     let (client, node_keys) = (stage.client("abc"), wait_for_node_keys(&stage).await.join(","));
     let old = add_prover(&stage, "prover-1.key").await;
     catch_up(&stage, PROVER_HOST, &old, "").await;
-    passes(&stage, "trust init").await;
-    passes(&stage, "verify ledger --save-replay early.copy").await;
+    assert_succeeds(&stage, "trust init").await;
+    assert_succeeds(&stage, "verify ledger --save-replay early.copy").await;
     let (desk, (old_file, old)) = (start_desk(&stage).await, old);
     post(&stage, "parties", json!({ "name": "alice" })).await;
     let batch = settle(&stage, "disputed").await;
-    attest(&client, &old_file, batch, refuted()).await;
+    attest(&client, &old_file, batch, refuted_verdict()).await;
     let prover = spawn_prover(&stage, PROVER_HOST, 'a', &old_file, "").ready().await;
     for machine in [DESK_HOST, PROVER_HOST] {
         wait_for_conditions(&stage, machine, &["proof_refuted"]).await;
@@ -120,14 +120,15 @@ async fn a_false_refutation_is_superseded_once_a_new_key_proves_the_batch_and_th
     // the refutation stands until its key is removed
     let keys = format!("--cluster venue --node-key {node_keys} --prover-key {new}");
     for range in [String::new(), format!("--to {batch}")] {
-        fails(&stage, &format!("verify ledger {keys},{old} {range}"), &format!("admin remove-prover {old}")).await;
+        assert_fails(&stage, &format!("verify ledger {keys},{old} {range}"), &format!("admin remove-prover {old}"))
+            .await;
     }
     let fetch_proof = "wallet --key v/keys/alice.key proof disputed --output it.proof --json";
-    assert_eq!(passes(&stage, fetch_proof).await["attested"], false);
-    fails(&stage, &format!("verify proof it.proof {keys},{old} --require 1"), "REFUTED").await;
+    assert_eq!(assert_succeeds(&stage, fetch_proof).await["attested"], false);
+    assert_fails(&stage, &format!("verify proof it.proof {keys},{old} --require 1"), "REFUTED").await;
     wait_for_stored_proofs(&stage, &[&[false, true], &[true]]).await;
     drop(desk);
-    passes(&stage, &format!("trust update --accept {}", fingerprint(&stage, 'a').await)).await;
+    assert_succeeds(&stage, &format!("trust update --accept {}", fingerprint(&stage, 'a').await)).await;
     let _desk = start_desk(&stage).await;
     wait_for_conditions(&stage, DESK_HOST, &["proof_refuted"]).await;
 
@@ -140,8 +141,8 @@ async fn a_false_refutation_is_superseded_once_a_new_key_proves_the_batch_and_th
     wait_for_conditions(&stage, DESK_HOST, &[]).await;
     wait_for_conditions(&stage, PROVER_HOST, &[]).await;
     wait_for_stored_proofs(&stage, &[&[true], &[true]]).await;
-    assert_eq!(passes(&stage, fetch_proof).await["attested"], true);
-    passes(&stage, "verify proof it.proof").await;
+    assert_eq!(assert_succeeds(&stage, fetch_proof).await["attested"], true);
+    assert_succeeds(&stage, "verify proof it.proof").await;
     check_recovered_ledger(&stage, &keys, &old, batch).await;
 }
 
@@ -155,38 +156,38 @@ async fn check_recovered_ledger(stage: &RunbookRunner, keys: &str, old: &str, ba
         format!("{keys},{old} --to {batch}"),
         format!("{keys} --from {batch}"),
     ] {
-        let audit = passes(stage, &format!("verify ledger --json {flags}")).await;
+        let audit = assert_succeeds(stage, &format!("verify ledger --json {flags}")).await;
         let verdict = &audit["superseded"][0];
         assert!(verdict["first_batch"] == batch && verdict["verdict"] == "REFUTED", "{flags}: {audit}");
     }
-    let late = passes(stage, "verify ledger --json --replay-copy late.copy").await;
+    let late = assert_succeeds(stage, "verify ledger --json --replay-copy late.copy").await;
     assert!(late["superseded"] == json!([]) && late["unresolved"][0]["replayed"] == false, "{late}");
-    passes(stage, "admin backup backup").await;
-    passes(stage, "verify backup backup").await;
-    passes(stage, &format!("admin add-prover {old}")).await;
+    assert_succeeds(stage, "admin backup backup").await;
+    assert_succeeds(stage, "verify backup backup").await;
+    assert_succeeds(stage, &format!("admin add-prover {old}")).await;
     let newest = stage.client("a").position(Consistency::Linearizable).await.unwrap().batch;
-    fails(stage, &format!("verify ledger {keys},{old} --to {newest}"), "admin remove-prover").await;
+    assert_fails(stage, &format!("verify ledger {keys},{old} --to {newest}"), "admin remove-prover").await;
 }
 
-async fn govern(stage: &RunbookRunner, change: &str) {
-    passes(stage, &format!("admin {change} --prepare change.txt")).await;
-    passes(stage, "admin sign change.txt --key-file governor.key").await;
-    passes(stage, "admin submit change.txt").await;
+async fn apply_governed_change(stage: &RunbookRunner, change: &str) {
+    assert_succeeds(stage, &format!("admin {change} --prepare change.txt")).await;
+    assert_succeeds(stage, "admin sign change.txt --key-file governor.key").await;
+    assert_succeeds(stage, "admin submit change.txt").await;
     fs::remove_file(stage.path("change.txt")).unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn governors_supersede_the_verdicts_of_two_required_provers() {
-    let stage = new_stage(PAGE);
+    let stage = new_runner(PAGE);
     let _nodes = stage.start_cluster(&[]).await;
     wait_for_node_keys(&stage).await;
     let (client, old) = (stage.client("abc"), [add_prover(&stage, "1.key").await, add_prover(&stage, "2.key").await]);
-    passes(&stage, "admin require-provers 2").await;
-    passes(&stage, "key governor.key").await;
-    govern(&stage, "appoint-governors --key-file governor.key --required 1").await;
-    passes(&stage, "trust init").await;
-    let (_desk, batch) = (start_desk(&stage).await, commit_something(&client).await);
-    for ((file, _), verdict) in old.iter().zip([refuted(), Verdict::Inconclusive("timeout".to_owned())]) {
+    assert_succeeds(&stage, "admin require-provers 2").await;
+    assert_succeeds(&stage, "key governor.key").await;
+    apply_governed_change(&stage, "appoint-governors --key-file governor.key --required 1").await;
+    assert_succeeds(&stage, "trust init").await;
+    let (_desk, batch) = (start_desk(&stage).await, commit_sample_transaction(&client).await);
+    for ((file, _), verdict) in old.iter().zip([refuted_verdict(), Verdict::Inconclusive("timeout".to_owned())]) {
         attest(&client, file, 1, Verdict::Proved).await;
         attest(&client, file, batch, verdict).await;
     }
@@ -194,20 +195,20 @@ async fn governors_supersede_the_verdicts_of_two_required_provers() {
 
     // the old keys are removed before their successors start
     let new = [key_file(&stage, "3.key").await, key_file(&stage, "4.key").await];
-    govern(&stage, &format!("add-prover {},{}", new[0].1, new[1].1)).await;
-    govern(&stage, &format!("remove-prover {},{}", old[0].1, old[1].1)).await;
+    apply_governed_change(&stage, &format!("add-prover {},{}", new[0].1, new[1].1)).await;
+    apply_governed_change(&stage, &format!("remove-prover {},{}", old[0].1, old[1].1)).await;
     for ((new, (_, old)), machine) in new.iter().zip(&old).zip(['e', 'f']) {
-        fails(&stage, "verify ledger", "have the required number of trusted provers prove the batch").await;
+        assert_fails(&stage, "verify ledger", "have the required number of trusted provers prove the batch").await;
         catch_up(&stage, machine, new, &format!("--succeeds {old}")).await;
     }
-    let audit = passes(&stage, "verify ledger --json").await;
+    let audit = assert_succeeds(&stage, "verify ledger --json").await;
     assert_eq!([0, 1].map(|index| audit["superseded"][index]["verdict"].clone()), ["REFUTED", "INCONCLUSIVE"]);
     assert_eq!(audit["superseded"][0]["removed_in_batch"], audit["last_batch"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_key_returns_to_a_batch_that_an_earlier_successor_skipped() {
-    let mut stage = new_stage(PAGE);
+    let mut stage = new_runner(PAGE);
     // from protocol 12 on, the successor returns to the batch itself
     stage.limit_protocol(Some("11"));
     let _nodes = stage.start_cluster(&[]).await;
@@ -216,45 +217,46 @@ async fn a_new_key_returns_to_a_batch_that_an_earlier_successor_skipped() {
     catch_up(&stage, PROVER_HOST, &current, "").await;
     let mut audit = format!("verify ledger --json --cluster venue --node-key {node_keys} --prover-key {}", current.1);
     for (round, names_predecessor) in [true, false].into_iter().enumerate() {
-        let batch = commit_something(&client).await;
-        attest(&client, &current.0, batch, refuted()).await;
+        let batch = commit_sample_transaction(&client).await;
+        attest(&client, &current.0, batch, refuted_verdict()).await;
         // Skip the refuted batch, as `--succeeds` did in release 0.3.0.
         let skipping = add_prover(&stage, &format!("skipping-{round}.key")).await;
         attest(&client, &skipping.0, batch + 1, Verdict::Proved).await;
-        passes(&stage, &format!("admin remove-prover {}", current.1)).await;
+        assert_succeeds(&stage, &format!("admin remove-prover {}", current.1)).await;
         catch_up(&stage, PROVER_HOST, &skipping, "").await;
         current = add_prover(&stage, &format!("new-{round}.key")).await;
         audit = format!("{audit},{},{}", skipping.1, current.1);
-        fails(&stage, &audit, "To supersede the verdict").await;
+        assert_fails(&stage, &audit, "To supersede the verdict").await;
         let flags = if names_predecessor { format!("--succeeds {}", skipping.1) } else { String::new() };
         catch_up(&stage, PROVER_HOST, &current, &flags).await;
-        assert_eq!(passes(&stage, &audit).await["superseded"][round]["first_batch"], batch);
+        assert_eq!(assert_succeeds(&stage, &audit).await["superseded"][round]["first_batch"], batch);
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_prover_keeps_the_checkpoint_that_its_successor_needs_on_a_pruned_ledger() {
-    let mut stage = new_stage(PAGE);
+    let mut stage = new_runner(PAGE);
     let _nodes = stage.start_cluster(&[]).await;
     wait_for_node_keys(&stage).await;
-    let (client, old) = (stage.client_of("abc", Duration::from_secs(9)), add_prover(&stage, "old.key").await);
-    passes(&stage, "admin keep-history 10s").await;
+    let (client, old) =
+        (stage.client_with_validity("abc", Duration::from_secs(9)), add_prover(&stage, "old.key").await);
+    assert_succeeds(&stage, "admin keep-history 10s").await;
     let prover = spawn_prover(&stage, PROVER_HOST, 'a', &old.0, "").ready().await;
     let mut replay = checker::Replay::genesis(ledger::ClusterId::of_name("venue"), 0, 1);
     while client.attestations_of(1).await.is_ok() {
-        let batch = commit_something(&client).await;
+        let batch = commit_sample_transaction(&client).await;
         Box::pin(client.replay_up_to(batch, &mut replay, |_| {})).await.unwrap();
         wait_for_prover(&client, &old.1).await;
     }
-    passes(&stage, "admin keep-history 1day").await;
+    assert_succeeds(&stage, "admin keep-history 1day").await;
     wait_for_prover(&client, &old.1).await;
     prover.stop().await;
-    commit_something(&client).await;
-    let batch = commit_something(&client).await;
+    commit_sample_transaction(&client).await;
+    let batch = commit_sample_transaction(&client).await;
     attest_from(&client, replay, &old.0, batch, Verdict::Inconclusive("timeout".to_owned())).await;
     // Each restart writes a checkpoint, and normally only the newest two are retained.
     for _ in 0..4 {
-        commit_something(&client).await;
+        commit_sample_transaction(&client).await;
         catch_up(&stage, PROVER_HOST, &old, "").await;
     }
     let prover = spawn_prover(&stage, PROVER_HOST, 'a', &old.0, "").ready().await;
@@ -269,19 +271,19 @@ async fn a_prover_keeps_the_checkpoint_that_its_successor_needs_on_a_pruned_ledg
     eventually(|| async { fs::read_to_string(stage.path("prover-e.log")).ok()?.find(&refusal) }).await;
     drop(without_checkpoint);
     catch_up(&stage, 'e', &new, &format!("{succeeds} --replay-copy {}", stage.path("replay.copy").display())).await;
-    passes(&stage, &format!("admin remove-prover {}", old.1)).await;
-    passes(&stage, "trust init").await;
-    let audit = passes(&stage, "verify ledger --json --replay-copy replay.copy").await;
+    assert_succeeds(&stage, &format!("admin remove-prover {}", old.1)).await;
+    assert_succeeds(&stage, "trust init").await;
+    let audit = assert_succeeds(&stage, "verify ledger --json --replay-copy replay.copy").await;
     assert!(audit["begins_behind"] == batch - 1 && audit["superseded"][0]["first_batch"] == batch, "{audit}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_audit_counts_only_signed_heads_that_its_replay_confirms() {
-    let stage = new_stage(PAGE);
+    let stage = new_runner(PAGE);
     let _nodes = stage.start_cluster(&[]).await;
     wait_for_node_keys(&stage).await;
     let client = stage.client("abc");
-    commit_something(&client).await;
+    commit_sample_transaction(&client).await;
     let genuine = client.position(Consistency::Linearizable).await.unwrap();
     for head in [genuine, ledger::Head { log_root: ledger::Hash::from_bytes([7; 32]), ..genuine }] {
         let mut transaction = client.begin().await.unwrap();
@@ -290,8 +292,8 @@ async fn an_audit_counts_only_signed_heads_that_its_replay_confirms() {
         let signed = transaction.prepare().unwrap().sign(&key(1)).unwrap().finish().unwrap();
         assert_eq!(client.submit(&signed).await.is_committed(), head == genuine);
     }
-    commit_something(&client).await;
-    passes(&stage, "trust init").await;
-    let audit = passes(&stage, "verify ledger --json").await;
+    commit_sample_transaction(&client).await;
+    assert_succeeds(&stage, "trust init").await;
+    let audit = assert_succeeds(&stage, "verify ledger --json").await;
     assert!(audit["client_ordered_transactions"] == 1 && audit["client_ordered_share"] == 0.25, "{audit}");
 }

@@ -7,7 +7,7 @@ use std::process::Output;
 use serde_json::Value;
 
 use super::clients::eventually;
-use super::runner::{RunbookRunner, RunningProcess, errors, run};
+use super::runner::{RunbookRunner, RunningProcess, run, stderr_text};
 
 struct Deployment {
     stage: RunbookRunner,
@@ -21,7 +21,7 @@ impl Deployment {
         let directory = stage.path("venue").display().to_string();
         let endpoints = ['a', 'b', 'c'].map(|host| stage.grpc(host)).join(",");
         let init = ["init", &directory, "--platform", "package", "--hosts", "a,b,c"];
-        succeeded(run(&[&init, options].concat()).await);
+        expect_success(run(&[&init, options].concat()).await);
         Self { stage, directory, endpoints }
     }
 
@@ -38,12 +38,12 @@ impl Deployment {
     }
 
     fn spawn_node(&self, host: char) -> RunningProcess {
-        let own = &self.stage.hosts[&host];
+        let node_host = &self.stage.hosts[&host];
         let members: Vec<String> = (1..).zip(self.endpoints.split(',')).map(|(id, it)| format!("{id}={it}")).collect();
-        let (members, data) = (members.join(","), own.data.display().to_string());
+        let (members, data) = (members.join(","), node_host.data.display().to_string());
         let arguments = [
             &["node", "--config", "/etc/seriatim/node.toml", "--data-dir", &data, "--members", &members][..],
-            &["--listen", &own.grpc, "--advertise", &own.grpc, "--http-listen", &own.http],
+            &["--listen", &node_host.grpc, "--advertise", &node_host.grpc, "--http-listen", &node_host.http],
             &["--validators", &self.endpoints],
         ];
         self.spawn(&format!("node-{host}"), host, "node", &arguments.concat())
@@ -54,12 +54,12 @@ impl Deployment {
         let [data, archive] = [name.as_str(), "repository"].map(|it| self.stage.path(it).display().to_string());
         let key = format!("{}/hosts/a/backup.key", self.directory);
         // the ports of two hosts that run no node
-        let [own, peer] =
+        let [listen_address, peer] =
             if host == 'a' { ['d', 'e'] } else { ['e', 'd'] }.map(|it| self.stage.hosts[&it].http.as_str());
         let storage = format!("{}/hosts/a/archive.env", self.directory);
         let arguments = [
             &["prover", "--config", "/etc/seriatim/prover.toml", "--key-file", "/etc/seriatim/prover-signing.key"][..],
-            &["--data-dir", &data, "--nodes", &self.endpoints, "--http-listen", own, "--peers", peer],
+            &["--data-dir", &data, "--nodes", &self.endpoints, "--http-listen", listen_address, "--peers", peer],
             &["--archive", &archive, "--archive-key-file", &key, "--archive-env", &storage],
         ];
         self.spawn(&name, host, "prover", &arguments.concat())
@@ -80,7 +80,7 @@ impl Deployment {
     }
 
     /// The checks that fail, or `None` if the cluster could not be checked.
-    async fn failing(&self, options: &[&str]) -> Option<String> {
+    async fn failing_checks(&self, options: &[&str]) -> Option<String> {
         let output = self.command("doctor", options).await;
         let report = json(&output);
         let checks = report["checks"].as_array()?.iter().filter(|check| check["verdict"] == "failed");
@@ -90,17 +90,17 @@ impl Deployment {
     }
 
     async fn wait_until_failing(&self, expected: &str) {
-        eventually(|| async { self.failing(&[]).await.filter(|found| found == expected) }).await;
+        eventually(|| async { self.failing_checks(&[]).await.filter(|found| found == expected) }).await;
     }
 
     async fn sign(&self, governor: &str) {
         let (file, key) = (format!("{}/appoint.txt", self.directory), self.stage.path(governor));
-        succeeded(run(&["admin", "sign", &file, "--key-file", key.to_str().unwrap(), "--yes"]).await);
+        expect_success(run(&["admin", "sign", &file, "--key-file", key.to_str().unwrap(), "--yes"]).await);
     }
 
     async fn signatures_missing(&self) -> Value {
         let output = self.command("init", &["--finish"]).await;
-        assert_eq!(output.status.code(), Some(1), "{}", errors(&output));
+        assert_eq!(output.status.code(), Some(1), "{}", stderr_text(&output));
         json(&output)["signatures_missing"].clone()
     }
 
@@ -108,20 +108,20 @@ impl Deployment {
     async fn choose_governors(&self, names: [&str; 3]) {
         let mut keys = Vec::new();
         for name in names {
-            keys.push(succeeded(run(&["key", self.stage.path(name).to_str().unwrap()]).await));
+            keys.push(expect_success(run(&["key", self.stage.path(name).to_str().unwrap()]).await));
         }
-        succeeded(run(&["init", &self.directory, "--governors", &keys.join(",")]).await);
+        expect_success(run(&["init", &self.directory, "--governors", &keys.join(",")]).await);
     }
 }
 
-fn succeeded(output: Output) -> String {
+fn expect_success(output: Output) -> String {
     let printed = String::from_utf8_lossy(&output.stdout).into_owned();
-    assert!(output.status.success(), "{printed}{}", errors(&output));
+    assert!(output.status.success(), "{printed}{}", stderr_text(&output));
     printed
 }
 
 fn json(output: &Output) -> Value {
-    serde_json::from_slice(&output.stdout).unwrap_or_else(|fault| panic!("{fault}: {}", errors(output)))
+    serde_json::from_slice(&output.stdout).unwrap_or_else(|fault| panic!("{fault}: {}", stderr_text(output)))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -129,27 +129,31 @@ async fn a_cluster_from_init_is_ready_only_with_signatures_backups_and_every_nod
     let site = Deployment::new(&["--no-governors", "--backups", "/var/lib/seriatim/backups", "--private"]).await;
     site.choose_governors(["x", "y", "z"]).await;
     let early = site.command("init", &["--finish", "--timeout", "0s"]).await;
-    assert!(!early.status.success() && errors(&early).contains("check that the cluster is running"));
-    assert_eq!(site.failing(&[]).await, None);
+    assert!(!early.status.success() && stderr_text(&early).contains("check that the cluster is running"));
+    assert_eq!(site.failing_checks(&[]).await, None);
 
     let [_a, _b, c] = ['a', 'b', 'c'].map(|host| site.spawn_node(host));
     site.wait_until_failing("stolen-key backup attestation retention offline-key deployment").await;
     assert_eq!(site.signatures_missing().await, 2);
     // the second period is shorter, so it is not applied
     for period in ["30days", "1h"] {
-        succeeded(run(&["init", &site.directory, "--keep-history", period]).await);
-        assert_eq!(errors(&site.command("init", &["--finish"]).await).contains("period differs"), period == "1h");
+        expect_success(run(&["init", &site.directory, "--keep-history", period]).await);
+        assert_eq!(stderr_text(&site.command("init", &["--finish"]).await).contains("period differs"), period == "1h");
     }
     let _provers = ['a', 'c'].map(|host| site.spawn_prover(host));
     site.wait_until_failing("stolen-key backup archive offline-key prover-recovery deployment").await;
-    succeeded(run(&["init", &site.directory, "--keep-history", "30days"]).await);
+    expect_success(run(&["init", &site.directory, "--keep-history", "30days"]).await);
 
     // signatures for other governors are neither submitted nor discarded
     site.sign("x").await;
     site.sign("y").await;
     site.choose_governors(["ann", "bob", "cat"]).await;
     let refused = site.command("init", &["--finish"]).await;
-    assert!(errors(&refused).contains("does not match the ledger or deployment.toml"), "{}", errors(&refused));
+    assert!(
+        stderr_text(&refused).contains("does not match the ledger or deployment.toml"),
+        "{}",
+        stderr_text(&refused)
+    );
     fs::remove_file(format!("{}/appoint.txt", site.directory)).unwrap();
     assert_eq!(site.signatures_missing().await, 2);
     site.sign("ann").await;
@@ -159,7 +163,7 @@ async fn a_cluster_from_init_is_ready_only_with_signatures_backups_and_every_nod
     let _backups = site.spawn_backups();
     site.wait_until_failing("stolen-key").await;
     for _ in 0..2 {
-        succeeded(site.command("init", &["--finish"]).await);
+        expect_success(site.command("init", &["--finish"]).await);
     }
     let operator = |file| format!("{}/secrets/tls/operator/{file}", site.directory);
     let (ca, certificate, key) = (operator("ca.crt"), operator("tls.crt"), operator("tls.key"));
@@ -176,24 +180,24 @@ async fn a_cluster_from_init_is_ready_only_with_signatures_backups_and_every_nod
     fs::create_dir(&rebuilt).unwrap();
     std::os::unix::fs::symlink(format!("{}/offline", site.directory), rebuilt.join("offline")).unwrap();
     let init = ["init", rebuilt.to_str().unwrap(), "--endpoint", site.stage.grpc('a')];
-    let summary = succeeded(run(&[&init[..], &["--rebuild"]].concat()).await);
+    let summary = expect_success(run(&[&init[..], &["--rebuild"]].concat()).await);
     assert!(summary.contains("nodes: 30days") && !summary.contains("does not list"), "{summary}");
-    succeeded(run(&[&init[..], &["--finish"]].concat()).await);
+    expect_success(run(&[&init[..], &["--finish"]].concat()).await);
 
     drop(c);
     site.wait_until_failing("fault-tolerance health").await;
     let accepting = ["--accept", "fault-tolerance,health"];
-    eventually(|| async { site.failing(&accepting).await.filter(String::is_empty) }).await;
+    eventually(|| async { site.failing_checks(&accepting).await.filter(String::is_empty) }).await;
 
     site.choose_governors(["x", "y", "z"]).await;
-    assert!(errors(&site.command("init", &["--finish"]).await).contains("the ledger has other governors"));
+    assert!(stderr_text(&site.command("init", &["--finish"]).await).contains("the ledger has other governors"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn declined_protections_are_reported_as_accepted() {
     let site = Deployment::new(&["--no-governors", "--no-backups", "--no-prover"]).await;
     let _nodes = ['a', 'b', 'c'].map(|host| site.spawn_node(host));
-    let report: Value = serde_json::from_str(&succeeded(site.command("init", &["--finish"]).await)).unwrap();
+    let report: Value = serde_json::from_str(&expect_success(site.command("init", &["--finish"]).await)).unwrap();
     let accepted = report["checks"].as_array().unwrap().iter().filter(|check| check["verdict"] == "accepted");
     let accepted: Vec<_> =
         accepted.map(|check| (check["check"].as_str().unwrap(), check["findings"].as_array().unwrap().len())).collect();
@@ -221,5 +225,5 @@ async fn a_cluster_that_formed_with_an_old_protocol_is_raised_before_it_is_harde
     site.stage.limit_protocol(None);
     let _nodes = ['a', 'b', 'c'].map(|host| site.spawn_node(host));
     site.wait_until_failing("retention health").await;
-    succeeded(site.command("init", &["--finish"]).await);
+    expect_success(site.command("init", &["--finish"]).await);
 }

@@ -2,17 +2,17 @@
 
 use serde_json::Value;
 
-use super::clients::{commit_something, eventually};
-use super::governors::{done, public_key, sign};
+use super::clients::{commit_sample_transaction, eventually};
+use super::governors::{admin_ok, public_key, sign};
 use super::load::assert_same_ledger;
-use super::runner::{LEDGER, RunbookRunner, errors, http_get, seriatim};
+use super::runner::{LEDGER, RunbookRunner, http_get, seriatim, stderr_text};
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/backup-and-restore.md");
 const SECTIONS: &[&str] = &["Restore a ledger with governors"];
 
-async fn printed(line: String) -> String {
+async fn run_line(line: String) -> String {
     let output = seriatim(line.split(' ').map(str::to_owned).collect()).await;
-    assert!(output.status.success(), "{line}: {}", errors(&output));
+    assert!(output.status.success(), "{line}: {}", stderr_text(&output));
     String::from_utf8(output.stdout).unwrap()
 }
 
@@ -22,39 +22,39 @@ fn addresses(stage: &RunbookRunner, hosts: [char; 3]) -> String {
 
 /// Backs a governed cluster up into a directory, and from another node into a repository. Returns both. As in the package
 /// guide, the cluster requires two certificates and its nodes are the only validators.
-async fn back_up_and_lose(stage: &RunbookRunner) -> [String; 2] {
+async fn back_up_and_kill_cluster(stage: &RunbookRunner) -> [String; 2] {
     let _old = stage.start_cluster(&["--validators", &addresses(stage, ['a', 'b', 'c'])]).await;
     let governors = [public_key(stage, "ann.key").await, public_key(stage, "bob.key").await].join(",");
-    done(stage, &format!("appoint-governors {governors} --required 2 --prepare appoint.txt")).await;
-    done(stage, "require-certificates 2 --prepare appoint.txt").await;
+    admin_ok(stage, &format!("appoint-governors {governors} --required 2 --prepare appoint.txt")).await;
+    admin_ok(stage, "require-certificates 2 --prepare appoint.txt").await;
     sign(stage, "appoint.txt", &["ann", "bob"]).await;
-    done(stage, "submit appoint.txt").await;
-    commit_something(&stage.client("abc")).await;
+    admin_ok(stage, "submit appoint.txt").await;
+    commit_sample_transaction(&stage.client("abc")).await;
     assert_same_ledger(stage, "abc").await;
     let [plain, repository] = ["plain", "repository"].map(|name| stage.path(name).display().to_string());
-    printed(format!("admin backup {plain} --endpoint {}", stage.grpc('b'))).await;
-    printed(format!("backups run {repository} --once --endpoint {}", stage.grpc('c'))).await;
+    run_line(format!("admin backup {plain} --endpoint {}", stage.grpc('b'))).await;
+    run_line(format!("backups run {repository} --once --endpoint {}", stage.grpc('c'))).await;
     [plain, repository]
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_commands_of_the_page_bring_a_ledger_with_governors_back() {
+async fn the_runbook_commands_restore_a_governed_ledger() {
     let mut stage = RunbookRunner::new(PAGE);
     for file in ["ann.key", "bob.key", "restore.txt"] {
         stage.replacements.push((file, stage.path(file).display().to_string()));
     }
-    let [plain, repository] = back_up_and_lose(&stage).await;
-    let verified: Value = serde_json::from_str(&printed(format!("verify backup {plain} --json")).await).unwrap();
+    let [plain, repository] = back_up_and_kill_cluster(&stage).await;
+    let verified: Value = serde_json::from_str(&run_line(format!("verify backup {plain} --json")).await).unwrap();
     let state = verified["state"].as_str().unwrap().to_owned();
-    assert!(printed(format!("verify backup {repository}")).await.contains(&state));
+    assert!(run_line(format!("verify backup {repository}")).await.contains(&state));
 
     let d = stage.hosts[&'d'].clone();
     let node = format!("--cluster {LEDGER} --id 4 --advertise {} --data-dir {}", d.grpc, d.data.display());
-    assert!(printed(format!("restore {repository} {node} --hold")).await.contains(&format!("--accept-state {state}")));
+    assert!(run_line(format!("restore {repository} {node} --hold")).await.contains(&format!("--accept-state {state}")));
     let validators = addresses(&stage, ['d', 'e', 'f']);
     let line = format!("node {node} --validators {validators} --listen {} --http-listen {}", d.grpc, d.http);
     let _d = stage.spawn("d", line.split(' ').map(str::to_owned).collect());
-    eventually(|| async { (stage.own_status('d').await["health"] == "awaiting the governors").then_some(()) }).await;
+    eventually(|| async { (stage.http_status('d').await["health"] == "awaiting the governors").then_some(()) }).await;
     assert!(http_get(&d.http, "/health/ready").is_none());
 
     stage.replacements.push(("STATE", state.to_uppercase()));
@@ -68,20 +68,21 @@ async fn the_commands_of_the_page_bring_a_ledger_with_governors_back() {
         },
     );
     for host in ['e', 'f'] {
-        stage.own_status(host).await;
+        stage.http_status(host).await;
     }
-    let alone =
+    let without_join =
         format!("admin approve-restore --prepare {} --endpoint {}", stage.path("restore.txt").display(), d.grpc);
-    let refused = errors(&seriatim(alone.split(' ').map(str::to_owned).collect()).await);
+    let refused = stderr_text(&seriatim(without_join.split(' ').map(str::to_owned).collect()).await);
     assert!(refused.contains("requires 2 validator keys, but only 1") && refused.contains("--join"), "{refused}");
-    let words = stage
+    let description = stage
         .run_ok("seriatim admin approve-restore --join 5=e:7400,6=f:7400 --prepare restore.txt --endpoint d:7400")
         .await;
-    assert!(words.contains(&state), "{words}");
+    assert!(description.contains(&state), "{description}");
     // `join --prepare` can still extend an approval, as in earlier releases
     let file = stage.path("extended.txt").display().to_string();
-    printed(format!("admin approve-restore --join 5={} --prepare {file} --endpoint {}", stage.grpc('e'), d.grpc)).await;
-    let extended = printed(format!("admin join 6 {} --prepare {file} --endpoint {}", stage.grpc('f'), d.grpc)).await;
+    run_line(format!("admin approve-restore --join 5={} --prepare {file} --endpoint {}", stage.grpc('e'), d.grpc))
+        .await;
+    let extended = run_line(format!("admin join 6 {} --prepare {file} --endpoint {}", stage.grpc('f'), d.grpc)).await;
     assert!(extended.contains("node 5") && extended.contains("node 6"), "{extended}");
     for line in [
         "sign restore.txt --key-file ann.key",
@@ -96,8 +97,8 @@ async fn the_commands_of_the_page_bring_a_ledger_with_governors_back() {
     assert!(log.contains("approves a restore to batch") && !log.contains("RemoveProvers"), "{log}");
     stage.wait_for_leader("def").await;
     assert_eq!(stage.status('f').await["restore_held"], true);
-    printed(format!("admin resume --endpoint {}", stage.grpc('e'))).await;
-    commit_something(&stage.client("ef")).await;
+    run_line(format!("admin resume --endpoint {}", stage.grpc('e'))).await;
+    commit_sample_transaction(&stage.client("ef")).await;
     assert_same_ledger(&stage, "def").await;
     stage.all_ran_in(SECTIONS);
 }

@@ -7,9 +7,9 @@ use std::process::Output;
 
 use serde_json::{Value, json};
 
-use super::clients::{commit_something, eventually};
+use super::clients::{commit_sample_transaction, eventually};
 use super::load::{BackgroundLoad, assert_outcomes_unchanged, assert_same_ledger};
-use super::runner::{LEDGER, RunbookRunner, RunningProcess, errors, http_get, run, seriatim};
+use super::runner::{LEDGER, RunbookRunner, RunningProcess, http_get, run, seriatim, stderr_text};
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/governors.md");
 const FILES: [&str; 9] =
@@ -22,24 +22,28 @@ async fn admin(stage: &RunbookRunner, line: &str) -> Output {
     seriatim(format!("admin {line} --endpoint {}", stage.grpc('a')).split(' ').map(word).collect()).await
 }
 
-pub(super) async fn done(stage: &RunbookRunner, line: &str) -> String {
+pub(super) async fn admin_ok(stage: &RunbookRunner, line: &str) -> String {
     let output = admin(stage, line).await;
-    assert!(output.status.success(), "{line}: {}", errors(&output));
+    assert!(output.status.success(), "{line}: {}", stderr_text(&output));
     String::from_utf8(output.stdout).unwrap()
 }
 
-async fn refused(stage: &RunbookRunner, line: &str, expected: &str) {
+async fn assert_admin_fails(stage: &RunbookRunner, line: &str, expected: &str) {
     let output = admin(stage, line).await;
-    assert!(!output.status.success() && errors(&output).contains(expected), "{line}: {}", errors(&output));
+    assert!(
+        !output.status.success() && stderr_text(&output).contains(expected),
+        "{line}: {}",
+        stderr_text(&output)
+    );
 }
 
-async fn shown(stage: &RunbookRunner, line: &str) -> Value {
-    serde_json::from_str(&done(stage, &format!("{line} --json")).await).unwrap()
+async fn admin_json(stage: &RunbookRunner, line: &str) -> Value {
+    serde_json::from_str(&admin_ok(stage, &format!("{line} --json")).await).unwrap()
 }
 
 pub(super) async fn sign(stage: &RunbookRunner, file: &str, governors: &[&str]) {
     for governor in governors {
-        done(stage, &format!("sign {file} --key-file {governor}.key")).await;
+        admin_ok(stage, &format!("sign {file} --key-file {governor}.key")).await;
     }
 }
 
@@ -55,18 +59,18 @@ fn get(stage: &RunbookRunner, path: &str) -> Value {
 /// Submits a change file over HTTP, and returns the whole response.
 async fn post(stage: &RunbookRunner, file: &str) -> String {
     let body =
-        json!({ "change": shown(stage, &format!("show-change {file}")).await["change"]["canonical"] }).to_string();
+        json!({ "change": admin_json(stage, &format!("show-change {file}")).await["change"]["canonical"] }).to_string();
     let mut stream = TcpStream::connect(&stage.hosts[&'a'].http).unwrap();
     write!(stream, "POST /v1/governance/changes HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len()).unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    answer
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    response
 }
 
 /// Starts a validator, and waits until every node uses it.
 async fn start_validator(stage: &RunbookRunner) -> (RunningProcess, String) {
     let key = public_key(stage, "validator.key").await;
-    done(stage, &format!("add-validator {key}")).await;
+    admin_ok(stage, &format!("add-validator {key}")).await;
     let (host, nodes) = (&stage.hosts[&'v'], ['a', 'b', 'c'].map(|node| stage.grpc(node)).join(","));
     let file = stage.path("validator.key").display().to_string();
     let line = format!(
@@ -75,21 +79,21 @@ async fn start_validator(stage: &RunbookRunner) -> (RunningProcess, String) {
     );
     let validator = stage.start_process("validator", line.split(' ').map(str::to_owned).collect()).await;
     for node in 'a'..='c' {
-        let is_used = async || stage.own_status(node).await["validators"]["known"][0]["state"] == "healthy";
+        let is_used = async || stage.http_status(node).await["validators"]["known"][0]["state"] == "healthy";
         eventually(|| async { is_used().await.then_some(()) }).await;
     }
     (validator, key)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_commands_of_the_page_appoint_governors_who_then_sign_every_change() {
+async fn the_runbook_commands_appoint_governors_who_then_sign_every_change() {
     let mut stage = RunbookRunner::new(PAGE);
     for file in FILES {
         stage.replacements.push((file, stage.path(file).display().to_string()));
     }
     let [_a, b, _c] = stage.start_cluster(&[]).await;
-    assert!(done(&stage, "status").await.contains("to move others' funds: 1. To increase this, appoint governors"));
-    refused(&stage, "require-certificates 2", "the ledger would stop: node 1 can obtain only 1 of 2").await;
+    assert!(admin_ok(&stage, "status").await.contains("to move others' funds: 1. To increase this, appoint governors"));
+    assert_admin_fails(&stage, "require-certificates 2", "the ledger would stop: node 1 can obtain only 1 of 2").await;
     let (validator, validator_key) = start_validator(&stage).await;
     let load = BackgroundLoad::start(stage.client("abc"));
     load.wait_for_progress().await;
@@ -105,10 +109,10 @@ async fn the_commands_of_the_page_appoint_governors_who_then_sign_every_change()
     let outcomes = load.stop().await;
     assert_outcomes_unchanged(&stage.client("abc"), &outcomes).await;
     assert_same_ledger(&stage, "abc").await;
-    assert!(!done(&stage, "status").await.contains("certificates, so it cannot settle"));
+    assert!(!admin_ok(&stage, "status").await.contains("certificates, so it cannot settle"));
     drop(validator);
     let warning = "WARNING: node 1 can obtain only 1 of 2 required validator certificates";
-    eventually(|| async { done(&stage, "status").await.contains(warning).then_some(()) }).await;
+    eventually(|| async { admin_ok(&stage, "status").await.contains(warning).then_some(()) }).await;
     stage.all_ran();
 }
 
@@ -117,18 +121,18 @@ async fn appoint(stage: &mut RunbookRunner, validator_key: &str) {
         let key = stage.run_ok(&format!("seriatim key --governor {name}.key")).await;
         stage.replacements.push((placeholder, key.trim().to_owned()));
     }
-    refused(stage, "keep-history 1day --prepare early.txt", "this ledger has no governors").await;
+    assert_admin_fails(stage, "keep-history 1day --prepare early.txt", "this ledger has no governors").await;
     let two = "appoint-governors --key-file ann.key --key-file bob.key";
-    refused(stage, &format!("{two} --required 3 --prepare early.txt"), "3 of 2 governors").await;
-    refused(
+    assert_admin_fails(stage, &format!("{two} --required 3 --prepare early.txt"), "3 of 2 governors").await;
+    assert_admin_fails(
         stage,
         &format!("{two} {validator_key} --required 2 --prepare early.txt"),
         "a governor cannot share the key",
     )
     .await;
-    refused(stage, &format!("{two} --required 2"), "--prepare <FILE>").await;
+    assert_admin_fails(stage, &format!("{two} --required 2"), "--prepare <FILE>").await;
     let key = fs::read(stage.path("ann.key")).unwrap();
-    refused(stage, &format!("{two} --required 2 --prepare ann.key"), "not a change file").await;
+    assert_admin_fails(stage, &format!("{two} --required 2 --prepare ann.key"), "not a change file").await;
     assert!(fs::read(stage.path("ann.key")).unwrap() == key && !stage.path("early.txt").exists());
 
     // Run every step twice, to check that it is idempotent.
@@ -139,16 +143,16 @@ async fn appoint(stage: &mut RunbookRunner, validator_key: &str) {
     ] {
         assert_eq!(stage.run_ok(line).await, stage.run_ok(line).await);
     }
-    let words = stage.run_ok("seriatim admin show-change appoint.txt").await;
+    let description = stage.run_ok("seriatim admin show-change appoint.txt").await;
     for part in ["sets the required certificates from 1 to 2", "funds: 2 (before: 1)", "Still to sign: 1 of"] {
-        assert!(words.contains(part), "{words}");
+        assert!(description.contains(part), "{description}");
     }
-    refused(stage, "submit appoint.txt", "Still to sign: 1 of").await;
-    refused(stage, "keep-history 1day --prepare appoint.txt", "is already signed").await;
-    refused(stage, "sign appoint.txt --key-file validator.key", "is not a governor").await;
+    assert_admin_fails(stage, "submit appoint.txt", "Still to sign: 1 of").await;
+    assert_admin_fails(stage, "keep-history 1day --prepare appoint.txt", "is already signed").await;
+    assert_admin_fails(stage, "sign appoint.txt --key-file validator.key", "is not a governor").await;
     let text = fs::read_to_string(stage.path("appoint.txt")).unwrap();
     fs::write(stage.path("edited.txt"), text.replace("from 1 to 2", "from 1 to 3")).unwrap();
-    refused(stage, "sign edited.txt --key-file bob.key", "the file was altered").await;
+    assert_admin_fails(stage, "sign edited.txt --key-file bob.key", "the file was altered").await;
     fs::write(stage.path("appoint.txt"), text.replace('\n', "\r\n")).unwrap();
     stage.run_ok("seriatim admin sign appoint.txt --key-file bob.key").await;
     assert!(post(stage, "appoint.txt").await.contains("only an operator can appoint"));
@@ -162,15 +166,16 @@ async fn appoint(stage: &mut RunbookRunner, validator_key: &str) {
         "{status}"
     );
     let metrics = String::from_utf8(http_get(&stage.hosts[&'a'].http, "/metrics").unwrap()).unwrap();
-    let has = |name: &str, value: &str| metrics.lines().any(|line| line.starts_with(name) && line.ends_with(value));
-    assert!(has("seriatim_stolen_keys_needed", " 2") && has("seriatim_restore_awaits_governors", " 0"));
+    let has_metric =
+        |name: &str, value: &str| metrics.lines().any(|line| line.starts_with(name) && line.ends_with(value));
+    assert!(has_metric("seriatim_stolen_keys_needed", " 2") && has_metric("seriatim_restore_awaits_governors", " 0"));
 }
 
 async fn change_a_setting(stage: &mut RunbookRunner, validator_key: &str) {
     // Repeat commands that change nothing, as deployments do at every start.
-    assert_eq!(done(stage, &format!("add-validator {validator_key}")).await, "nothing to change\n");
-    done(stage, &format!("join 3 {}", stage.grpc('c'))).await;
-    for (line, why) in [
+    assert_eq!(admin_ok(stage, &format!("add-validator {validator_key}")).await, "nothing to change\n");
+    admin_ok(stage, &format!("join 3 {}", stage.grpc('c'))).await;
+    for (line, reason) in [
         ("keep-history 30days", "--prepare FILE"),
         ("remove 3", "--prepare FILE"),
         ("require-certificates 2 --prepare no.txt", "would have no effect"),
@@ -179,20 +184,20 @@ async fn change_a_setting(stage: &mut RunbookRunner, validator_key: &str) {
         ("approve-restore --prepare no.txt", "no restore is awaiting"),
         ("keep-history 30days --prepare appoint.txt", "contains an earlier change"),
     ] {
-        refused(stage, line, why).await;
+        assert_admin_fails(stage, line, reason).await;
     }
-    done(stage, "require-certificates 3 --prepare stop.txt --allow-stop").await;
+    admin_ok(stage, "require-certificates 3 --prepare stop.txt --allow-stop").await;
     sign(stage, "stop.txt", &["ann", "bob"]).await;
-    refused(stage, "submit stop.txt", "the ledger would stop").await;
+    assert_admin_fails(stage, "submit stop.txt", "the ledger would stop").await;
     stage.run_ok("seriatim admin void-changes --prepare void.txt --endpoint a:7400").await;
     sign(stage, "void.txt", &["bob", "cat"]).await;
-    done(stage, "submit void.txt").await;
-    refused(stage, "submit stop.txt --allow-stop", "was prepared in epoch").await;
+    admin_ok(stage, "submit void.txt").await;
+    assert_admin_fails(stage, "submit stop.txt --allow-stop", "was prepared in epoch").await;
 
     stage.run_ok("seriatim admin keep-history 30days --prepare history.txt --endpoint a:7400").await;
-    refused(stage, "keep-references 400days --prepare history.txt", "--allow-repeats").await;
-    done(stage, "keep-references 400days --allow-repeats --prepare history.txt").await;
-    assert!(done(stage, "sign history.txt --key-file cat.key").await.contains("more than 400 days is PAID AGAIN"));
+    assert_admin_fails(stage, "keep-references 400days --prepare history.txt", "--allow-repeats").await;
+    admin_ok(stage, "keep-references 400days --allow-repeats --prepare history.txt").await;
+    assert!(admin_ok(stage, "sign history.txt --key-file cat.key").await.contains("more than 400 days is PAID AGAIN"));
     assert!(post(stage, "history.txt").await.contains("1 of the governors have signed"));
     sign(stage, "history.txt", &["ann"]).await;
     assert!(post(stage, "history.txt").await.contains("governance change 3 is in effect"));
@@ -210,28 +215,34 @@ async fn replace_a_node(stage: &mut RunbookRunner) -> RunningProcess {
         "seriatim node --governed --cluster venue --id 4 --members 1=a:7400,2=b:7400,3=c:7400 --advertise b:7400 --data-dir \
          /var/lib/seriatim --listen 0.0.0.0:7400 --http-listen 0.0.0.0:7480",
     );
-    let words =
+    let description =
         stage.retry("seriatim admin replace-node 2 4 b:7400 --prepare replace.txt --endpoint a:7400,c:7400").await;
     let new_key = public_key(stage, "b/node.key").await;
-    assert!(words.contains(&format!("admits node 4 with key {new_key}")), "{words}");
-    assert!(words.contains(&format!("removes validator {lost_key}")), "{words}");
+    assert!(description.contains(&format!("admits node 4 with key {new_key}")), "{description}");
+    assert!(description.contains(&format!("removes validator {lost_key}")), "{description}");
     let (b, other) = (stage.grpc('b'), public_key(stage, "other.key").await);
-    refused(stage, &format!("join 4 {b} --node-key {other} --prepare no.txt"), &format!("has the key {new_key}")).await;
-    refused(stage, &format!("join 5 {b} --prepare no.txt"), "found node 4 of the ledger \"venue\"").await;
-    refused(stage, &format!("join 4 {b}"), "--prepare FILE").await;
+    assert_admin_fails(
+        stage,
+        &format!("join 4 {b} --node-key {other} --prepare no.txt"),
+        &format!("has the key {new_key}"),
+    )
+    .await;
+    assert_admin_fails(stage, &format!("join 5 {b} --prepare no.txt"), "found node 4 of the ledger \"venue\"").await;
+    assert_admin_fails(stage, &format!("join 4 {b}"), "--prepare FILE").await;
 
     stage.run_ok("seriatim admin sign replace.txt --key-file ann.key").await;
     stage.run_ok("seriatim admin sign replace.txt --key-file cat.key").await;
     let printed = stage.run_ok("seriatim admin submit replace.txt --endpoint a:7400,c:7400").await;
     assert!(printed.ends_with("  seriatim admin remove 2\n  seriatim admin join 4 HOST:PORT\n"), "{printed}");
-    eventually(|| async { done(stage, "status").await.contains("the cluster membership differs").then_some(()) }).await;
+    eventually(|| async { admin_ok(stage, "status").await.contains("the cluster membership differs").then_some(()) })
+        .await;
     stage.run_ok("seriatim admin remove 2 --endpoint a:7400,c:7400").await;
     stage.run_ok("seriatim admin join 4 b:7400 --endpoint a:7400,c:7400").await;
     stage.wait_for_voters('a', &[1, 3, 4]).await;
     stage.ready('b').await;
-    assert_eq!(shown(stage, "status").await["member_steps"], json!([]));
+    assert_eq!(admin_json(stage, "status").await["member_steps"], json!([]));
     let again = format!("join 2 {} --node-key {other} --prepare no.txt", stage.grpc('b'));
-    refused(stage, &again, "node id 2 has been used").await;
+    assert_admin_fails(stage, &again, "node id 2 has been used").await;
     node
 }
 
@@ -240,12 +251,12 @@ async fn replace_a_governor(stage: &mut RunbookRunner) {
     stage.replacements.push(("DAN-KEY", key.trim().to_owned()));
     stage.run_ok("seriatim admin replace-governor CAT-KEY DAN-KEY --prepare rotate.txt --endpoint a:7400").await;
     sign(stage, "rotate.txt", &["ann", "cat"]).await;
-    refused(stage, "submit rotate.txt", "to prove that they hold their keys").await;
+    assert_admin_fails(stage, "submit rotate.txt", "to prove that they hold their keys").await;
     sign(stage, "rotate.txt", &["dan"]).await;
-    done(stage, "submit rotate.txt").await;
-    done(stage, "void-changes --prepare later.txt").await;
-    refused(stage, "sign later.txt --key-file cat.key", "is not a governor").await;
-    assert_eq!(shown(stage, "status").await["governance"]["changes"], 5);
+    admin_ok(stage, "submit rotate.txt").await;
+    admin_ok(stage, "void-changes --prepare later.txt").await;
+    assert_admin_fails(stage, "sign later.txt --key-file cat.key", "is not a governor").await;
+    assert_eq!(admin_json(stage, "status").await["governance"]["changes"], 5);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -253,8 +264,8 @@ async fn nodes_that_name_each_other_as_validators_give_two_certificates() {
     let stage = RunbookRunner::new(PAGE);
     let all = ['a', 'b', 'c'].map(|node| stage.grpc(node)).join(",");
     let _nodes = stage.start_cluster(&["--validators", &all]).await;
-    done(&stage, "require-certificates 2").await;
+    admin_ok(&stage, "require-certificates 2").await;
     for node in ["a", "b", "c"] {
-        commit_something(&stage.client(node)).await;
+        commit_sample_transaction(&stage.client(node)).await;
     }
 }

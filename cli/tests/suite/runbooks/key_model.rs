@@ -10,7 +10,7 @@ use std::time::Duration;
 use client::party_file::PartyFile;
 use serde_json::Value;
 
-use super::restore_hold::{attempt, json, spawn};
+use super::restore_hold::{run_json, spawn, try_run};
 use super::runner::{RunbookRunner, RunningProcess};
 use Step::*;
 
@@ -33,7 +33,7 @@ enum Step {
     RestoreWithOldPartyFile,
 }
 
-fn steps_of(seed: u64) -> Vec<Step> {
+fn steps_from_seed(seed: u64) -> Vec<Step> {
     let draw = |pair: &[u8]| {
         let rotations = [Rotate, Revoke, StopBeforeSubmitting, StopAfterCommitting, KillAfterMillis(pair[1])];
         let files = [CopyPartyFile, UseOldPartyFile, LosePartyFile, LoseKey, BackUp];
@@ -54,7 +54,7 @@ struct WalletOwner {
 
 impl WalletOwner {
     async fn run(&self, line: &str) -> Value {
-        json(&self.stage, 'a', line).await
+        run_json(&self.stage, 'a', line).await
     }
 
     async fn wallet(&self, line: &str) -> Value {
@@ -89,8 +89,12 @@ impl WalletOwner {
     async fn reconcile(&self) {
         if let Ok(file) = PartyFile::load(&self.stage.path("alice.party")) {
             let committed = self.stage.client("a").policy_changes(&file.party).await.unwrap();
-            let shared =
-                file.changes.iter().zip(&committed).take_while(|(own, other)| own.change == other.change).count();
+            let shared = file
+                .changes
+                .iter()
+                .zip(&committed)
+                .take_while(|(recorded, other)| recorded.change == other.change)
+                .count();
             if shared < file.changes.len() {
                 self.wallet(&format!("policy reapply --yes --discard-from {}", shared + 1)).await;
             }
@@ -101,7 +105,7 @@ impl WalletOwner {
         self.wallet("policy attach").await;
     }
 
-    async fn take(&mut self, step: Step) {
+    async fn apply_step(&mut self, step: Step) {
         if matches!(step, UseOldPartyFile | RestoreWithOldPartyFile) {
             self.copy("copy", "alice.party");
         } else if matches!(step, LosePartyFile | RestoreWithoutPartyFile) {
@@ -117,7 +121,7 @@ impl WalletOwner {
                 assert_eq!(self.wallet("rotate").await["earlier"], true);
             }
             KillAfterMillis(millis) => {
-                let rotation = attempt(&self.stage, 'a', "wallet --key alice.key rotate");
+                let rotation = try_run(&self.stage, 'a', "wallet --key alice.key rotate");
                 drop(tokio::time::timeout(Duration::from_millis(millis.into()), rotation).await);
                 self.wallet("rotate").await;
             }
@@ -153,7 +157,7 @@ impl WalletOwner {
     }
 }
 
-async fn check(steps: &[Step], reuses_files: bool) -> Result<(), String> {
+async fn check_steps(steps: &[Step], reuses_files: bool) -> Result<(), String> {
     let stage = RunbookRunner::with_quick_elections("");
     let node = Some(spawn(&stage, 'a', "--id 1 --initialize").ready().await);
     let mut owner = WalletOwner { stage, node, node_id: 1, reuses_files };
@@ -164,7 +168,7 @@ async fn check(steps: &[Step], reuses_files: bool) -> Result<(), String> {
     let (mut current, mut retired) = (owner.policy().await.1, BTreeSet::new());
     for step in [BackUp, CopyPartyFile].iter().chain(steps) {
         println!("{step:?}");
-        Box::pin(owner.take(*step)).await;
+        Box::pin(owner.apply_step(*step)).await;
         if !matches!(
             step,
             StopBeforeSubmitting | CopyPartyFile | UseOldPartyFile | LosePartyFile | BackUp | RestoreAndReapply
@@ -184,7 +188,7 @@ async fn check(steps: &[Step], reuses_files: bool) -> Result<(), String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_owner_keeps_control_and_no_retired_key_regains_it() {
     let restores = [StopBeforeSubmitting, CopyPartyFile, Rotate, Revoke, RestoreWithOldPartyFile, RestoreAndDiscard];
-    assert_eq!(check(&[&restores[..], &steps_of(0)].concat(), false).await, Ok(()));
+    assert_eq!(check_steps(&[&restores[..], &steps_from_seed(0)].concat(), false).await, Ok(()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -193,12 +197,12 @@ async fn the_owner_keeps_control_and_no_retired_key_regains_it_in_full() {
     let first = std::env::var("PROPTEST_RNG_SEED").map_or(1, |seed| seed.parse().unwrap());
     for seed in first..first + 20 {
         println!("seed {seed}");
-        assert_eq!(check(&steps_of(seed), false).await, Ok(()));
+        assert_eq!(check_steps(&steps_from_seed(seed), false).await, Ok(()));
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_model_finds_a_key_that_is_reused_by_its_file_name() {
-    let found = check(&[Rotate, Revoke, RestoreWithoutPartyFile], true).await;
+    let found = check_steps(&[Rotate, Revoke, RestoreWithoutPartyFile], true).await;
     assert_eq!(found.unwrap_err(), "a retired key controls the party after RestoreWithoutPartyFile");
 }

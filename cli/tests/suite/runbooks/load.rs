@@ -6,7 +6,7 @@ use client::{Client, Consistency, Outcome, SignedTransaction};
 use ledger::{AssetType, Contract, Party};
 use tokio::task::JoinHandle;
 
-use super::clients::{eventually, in_time, issue, key};
+use super::clients::{eventually, issue, key, with_timeout};
 use super::pace::LoadThrottle;
 use super::runner::RunbookRunner;
 
@@ -27,7 +27,7 @@ pub(crate) async fn commit_with_retries(
 /// Submits one transaction after another until it is stopped.
 pub(crate) struct BackgroundLoad {
     outcomes: Arc<Mutex<AcknowledgedOutcomes>>,
-    pace: LoadThrottle,
+    throttle: LoadThrottle,
     task: JoinHandle<()>,
 }
 
@@ -35,11 +35,11 @@ impl BackgroundLoad {
     pub(crate) fn start(client: Client) -> Self {
         let outcomes = Arc::new(Mutex::new(Vec::new()));
         let shared = Arc::clone(&outcomes);
-        let pace = LoadThrottle::default();
-        let paced = pace.clone();
+        let throttle = LoadThrottle::default();
+        let task_throttle = throttle.clone();
         let task = tokio::spawn(async move {
             loop {
-                paced.tick().await;
+                task_throttle.tick().await;
                 let transaction = issue(&client, &key(1), key(2).party(), 1).await;
                 // a transaction that is refused or unknown is sent again, so that every committed one is recorded
                 let outcome = loop {
@@ -51,13 +51,13 @@ impl BackgroundLoad {
                 shared.lock().unwrap().push((transaction, outcome));
             }
         });
-        Self { outcomes, pace, task }
+        Self { outcomes, throttle, task }
     }
 
     /// Waits until more transactions are committed.
     pub(crate) async fn wait_for_progress(&self) {
         let count = || self.outcomes.lock().unwrap().len();
-        self.pace.wait_for_progress(5, count).await;
+        self.throttle.wait_for_progress(5, count).await;
     }
 
     /// Stops the load. Returns all recorded outcomes.
@@ -71,7 +71,7 @@ impl BackgroundLoad {
 /// Sends each transaction again and checks that its outcome is unchanged.
 pub(crate) async fn assert_outcomes_unchanged(client: &Client, outcomes: &AcknowledgedOutcomes) {
     for (transaction, outcome) in outcomes {
-        let again = in_time(client.submit(transaction)).await;
+        let again = with_timeout(client.submit(transaction)).await;
         let (Outcome::Committed { record, batch }, Outcome::Committed { record: first, batch: first_batch }) =
             (&again, outcome)
         else {
@@ -82,17 +82,17 @@ pub(crate) async fn assert_outcomes_unchanged(client: &Client, outcomes: &Acknow
 }
 
 /// Checks that these nodes have the same ledger.
-pub(crate) async fn assert_same_ledger(stage: &RunbookRunner, letters: &str) {
-    let newest = in_time(stage.client(letters).head(Consistency::Linearizable)).await.unwrap().head;
-    for letter in letters.chars() {
-        let own = stage.client(&letter.to_string());
-        let held = in_time(own.head(Consistency::AtLeast(newest.size))).await.unwrap().head;
-        if held.batch == newest.batch {
-            assert_eq!(held.hash(), newest.hash(), "{letter}");
+pub(crate) async fn assert_same_ledger(stage: &RunbookRunner, host_letters: &str) {
+    let newest = with_timeout(stage.client(host_letters).head(Consistency::Linearizable)).await.unwrap().head;
+    for letter in host_letters.chars() {
+        let node_client = stage.client(&letter.to_string());
+        let node_head = with_timeout(node_client.head(Consistency::AtLeast(newest.size))).await.unwrap().head;
+        if node_head.batch == newest.batch {
+            assert_eq!(node_head.hash(), newest.hash(), "{letter}");
         } else {
-            let proof = in_time(own.consistency(newest.size, held.size)).await.unwrap();
-            let (old, new) = (&newest.log_root, &held.log_root);
-            let sizes = (newest.size.get(), held.size.get());
+            let proof = with_timeout(node_client.consistency(newest.size, node_head.size)).await.unwrap();
+            let (old, new) = (&newest.log_root, &node_head.log_root);
+            let sizes = (newest.size.get(), node_head.size.get());
             ledger::merkle::verify_consistency(sizes.0, old, sizes.1, new, &proof.hashes).unwrap();
         }
     }
@@ -102,7 +102,8 @@ pub(crate) async fn assert_same_ledger(stage: &RunbookRunner, letters: &str) {
 pub(crate) async fn total_held(client: &Client, owner: &Party, asset: AssetType) -> (i128, usize) {
     let (mut sum, mut count, mut after) = (0, 0, None);
     loop {
-        let page = in_time(client.holdings(owner, after.as_ref(), 1_000, Consistency::Linearizable)).await.unwrap();
+        let page =
+            with_timeout(client.holdings(owner, after.as_ref(), 1_000, Consistency::Linearizable)).await.unwrap();
         for output in &page.outputs {
             if let Contract::Position(position) = &output.contract
                 && position.asset == asset

@@ -13,9 +13,9 @@ use proto::wire;
 use proto::wire::admin_client::AdminClient;
 use tokio::task::{JoinHandle, spawn_blocking};
 
-use super::clients::{asset, commit_something, eventually, in_time, issue, key};
+use super::clients::{asset, commit_sample_transaction, eventually, issue, key, with_timeout};
 use super::load::{BackgroundLoad, assert_outcomes_unchanged, assert_same_ledger, commit_with_retries};
-use super::runner::{RunbookRunner, RunningProcess, errors, run};
+use super::runner::{RunbookRunner, RunningProcess, run, stderr_text};
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/members.md");
 /// A small log is purged early, so that new nodes need a snapshot.
@@ -27,26 +27,26 @@ async fn health(stage: &RunbookRunner, letter: char) -> String {
     String::from_utf8(printed.stdout).unwrap()
 }
 
-fn first_node_command(number: usize) -> String {
+fn first_node_command(node_id: usize) -> String {
     format!(
-        "seriatim node --initialize --cluster venue --id {number} --members 1=a:7400,2=b:7400,3=c:7400 --data-dir \
+        "seriatim node --initialize --cluster venue --id {node_id} --members 1=a:7400,2=b:7400,3=c:7400 --data-dir \
          /var/lib/seriatim --listen 0.0.0.0:7400 --http-listen 0.0.0.0:7480"
     )
 }
 
-fn later_node_command(number: usize, host: char) -> String {
+fn later_node_command(node_id: usize, host: char) -> String {
     format!(
-        "seriatim node --cluster venue --id {number} --members 1=a:7400,2=b:7400,3=c:7400 --advertise {host}:7400 \
+        "seriatim node --cluster venue --id {node_id} --members 1=a:7400,2=b:7400,3=c:7400 --advertise {host}:7400 \
          --data-dir /var/lib/seriatim --listen 0.0.0.0:7400 --http-listen 0.0.0.0:7480"
     )
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_commands_of_the_page_form_grow_mend_and_shrink_a_cluster() {
+async fn the_runbook_commands_form_grow_repair_and_shrink_a_cluster() {
     let mut stage = RunbookRunner::new(PAGE);
     let mut nodes: BTreeMap<char, RunningProcess> = ('a'..='c')
         .zip(1..)
-        .map(|(host, number)| (host, stage.spawn_line(host, &first_node_command(number))))
+        .map(|(host, node_id)| (host, stage.spawn_line(host, &first_node_command(node_id))))
         .collect();
     for host in 'a'..='c' {
         stage.run_ok_on(host, "seriatim health ready --http 127.0.0.1:7480 --within 2min").await;
@@ -70,19 +70,19 @@ async fn the_commands_of_the_page_form_grow_mend_and_shrink_a_cluster() {
     stage.ready('e').await;
     load.wait_for_progress().await;
 
-    let lost = lose_a_disk(&mut stage, &mut nodes, &load).await;
-    start_on_old_disk(&stage, &lost, &load).await;
+    let lost_disk = lose_a_disk(&mut stage, &mut nodes, &load).await;
+    start_on_old_disk(&stage, &lost_disk, &load).await;
 
     let printed = stage.run_ok("seriatim admin remove 5 --endpoint a:7400,b:7400,c:7400").await;
     assert!(
         printed.contains("no longer a member") && printed.contains("no longer certifies transactions"),
         "{printed}"
     );
-    assert_eq!(nodes.remove(&'e').unwrap().ended().await, Some(0));
+    assert_eq!(nodes.remove(&'e').unwrap().wait_for_exit().await, Some(0));
     // Used node ids are refused, both the id of a removed node and the id of a node whose disk was lost.
-    for number in ["5", "2"] {
-        let refused = run(&["admin", "add-learner", number, "f:7400", "--endpoint", stage.grpc('a')]).await;
-        assert!(errors(&refused).contains("choose an id that was never used"), "{}", errors(&refused));
+    for node_id in ["5", "2"] {
+        let refused = run(&["admin", "add-learner", node_id, "f:7400", "--endpoint", stage.grpc('a')]).await;
+        assert!(stderr_text(&refused).contains("choose an id that was never used"), "{}", stderr_text(&refused));
     }
     stage.wait_for_voters('a', &[1, 3, 4, 6]).await;
     load.wait_for_progress().await;
@@ -100,11 +100,11 @@ async fn lose_a_disk(
 ) -> String {
     // Kill the node under load.
     drop(nodes.remove(&'b'));
-    let lost = stage.path("lost");
-    fs::rename(&stage.hosts[&'b'].data, &lost).unwrap();
+    let lost_disk = stage.path("lost");
+    fs::rename(&stage.hosts[&'b'].data, &lost_disk).unwrap();
     let refused = stage.run_on('b', &first_node_command(2)).await;
-    assert_eq!(refused.status.code(), Some(1), "{}", errors(&refused));
-    assert!(errors(&refused).contains("its disk was lost"), "{}", errors(&refused));
+    assert_eq!(refused.status.code(), Some(1), "{}", stderr_text(&refused));
+    assert!(stderr_text(&refused).contains("its disk was lost"), "{}", stderr_text(&refused));
     load.wait_for_progress().await;
     stage.run_ok("seriatim admin remove 2 --endpoint a:7400,c:7400").await;
     nodes.insert('b', stage.spawn_line('b', &later_node_command(6, 'b')));
@@ -112,20 +112,20 @@ async fn lose_a_disk(
     assert_eq!(printed, "node 6 votes\n");
     stage.ready('b').await;
     load.wait_for_progress().await;
-    lost.display().to_string()
+    lost_disk.display().to_string()
 }
 
 /// The replaced node returns with its old data at another address.
-async fn start_on_old_disk(stage: &RunbookRunner, lost: &str, load: &BackgroundLoad) {
+async fn start_on_old_disk(stage: &RunbookRunner, lost_disk: &str, load: &BackgroundLoad) {
     let term = async || stage.status('a').await["term"].as_u64().unwrap();
     let before = term().await;
-    let place = &stage.hosts[&'f'];
+    let host = &stage.hosts[&'f'];
     let arguments = [
         ["node", "--cluster", super::runner::LEDGER].as_slice(),
-        &["--id", "2", "--data-dir", lost, "--listen", &place.grpc, "--http-listen", &place.http],
+        &["--id", "2", "--data-dir", lost_disk, "--listen", &host.grpc, "--http-listen", &host.http],
     ];
     let old = stage.spawn("old", arguments.concat().into_iter().map(str::to_owned).collect());
-    assert_eq!(old.ended().await, Some(0));
+    assert_eq!(old.wait_for_exit().await, Some(0));
     assert!(fs::read_to_string(stage.path("old.log")).unwrap().contains("node 2 was removed from the cluster"));
     load.wait_for_progress().await;
     assert_eq!(term().await, before, "the removed node caused an election");
@@ -136,28 +136,28 @@ async fn start_on_old_disk(stage: &RunbookRunner, lost: &str, load: &BackgroundL
 async fn a_first_start_that_is_interrupted_is_repeated_and_forms_one_cluster() {
     let stage = RunbookRunner::new(PAGE);
     // All nodes are killed twice: when the first node has begun to write its log, and when it has finished starting.
-    let start = || (1..=3).map(|number| stage.spawn_first(number, &[])).collect::<Vec<RunningProcess>>();
+    let start = || (1..=3).map(|node_id| stage.spawn_initial_node(node_id, &[])).collect::<Vec<RunningProcess>>();
     let nodes = start();
     let log = stage.hosts[&'a'].data.join("log");
     eventually(|| async { log.exists().then_some(()) }).await;
     drop(nodes);
     let nodes = start();
-    let place = &stage.hosts[&'a'].http;
-    let started = || async { run(&["health", "startup", "--http", place]).await.status.success().then_some(()) };
+    let http_address = &stage.hosts[&'a'].http;
+    let started = || async { run(&["health", "startup", "--http", http_address]).await.status.success().then_some(()) };
     eventually(started).await;
     drop(nodes);
     let nodes = stage.start_cluster(&[]).await;
     // The runbook prescribes this step after an interrupted first start.
     super::roles::run_ok(&["admin", "raise-protocol", "--endpoint", stage.grpc('a')]).await;
     for letter in "abc".chars() {
-        eventually(|| async { stage.own_status(letter).await["incarnation"].as_str().map(drop) }).await;
+        eventually(|| async { stage.http_status(letter).await["incarnation"].as_str().map(drop) }).await;
         stage.ready(letter).await;
         stage.wait_for_voters(letter, &[1, 2, 3]).await;
     }
     let mut outcomes = Vec::new();
     for letter in "abc".chars() {
-        let own = stage.client(&letter.to_string());
-        outcomes.push(commit_with_retries(&own, issue(&own, &key(1), key(2).party(), 1).await).await);
+        let node_client = stage.client(&letter.to_string());
+        outcomes.push(commit_with_retries(&node_client, issue(&node_client, &key(1), key(2).party(), 1).await).await);
     }
     assert_same_ledger(&stage, "abc").await;
     drop(nodes);
@@ -168,11 +168,11 @@ async fn a_first_start_that_is_interrupted_is_repeated_and_forms_one_cluster() {
 }
 
 /// Fills the ledger and the log with some megabytes. All owners differ, because repeated content would be compressed.
-async fn fill(client: &Client) {
+async fn fill_ledger(client: &Client) {
     for round in 0_u64..60 {
         let mut transaction = client.begin().await.unwrap();
-        for number in 0_u64..500 {
-            let holder = tagged_hash(b"seriatim filling", &[&round.to_le_bytes(), &number.to_le_bytes()]);
+        for index in 0_u64..500 {
+            let holder = tagged_hash(b"seriatim filling", &[&round.to_le_bytes(), &index.to_le_bytes()]);
             transaction.issue(asset(&key(1)), ledger::Party::from_bytes(holder), ledger::Quantity::new(1));
         }
         let filling = transaction.prepare().unwrap().sign(&key(1)).unwrap().finish().unwrap();
@@ -187,9 +187,9 @@ struct JoinProcess {
 }
 
 impl JoinProcess {
-    fn start(stage: &RunbookRunner, number: &str, host: char, endpoints: &str) -> Self {
+    fn start(stage: &RunbookRunner, node_id: &str, host: char, endpoints: &str) -> Self {
         let endpoints: Vec<&str> = endpoints.chars().map(|letter| stage.grpc(letter)).collect();
-        let arguments = ["admin", "join", number, stage.grpc(host), "--endpoint", &endpoints.join(",")];
+        let arguments = ["admin", "join", node_id, stage.grpc(host), "--endpoint", &endpoints.join(",")];
         let mut command = stage.command(arguments.map(str::to_owned).to_vec());
         let mut process = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         let stderr = BufReader::new(process.stderr.take().unwrap());
@@ -197,24 +197,24 @@ impl JoinProcess {
     }
 
     /// Waits until the command reports that the node was added.
-    async fn added(mut self) -> Self {
+    async fn wait_until_added(mut self) -> Self {
         let read = spawn_blocking(move || {
             let mut line = String::new();
             self.stderr.read_line(&mut line).unwrap();
             assert!(line.contains("it votes once it is promoted"), "{line}");
             self
         });
-        in_time(read).await.unwrap()
+        with_timeout(read).await.unwrap()
     }
 
     /// Waits until the command exits, and reads the rest of its output.
-    async fn ended(self) -> Output {
+    async fn wait_for_exit(self) -> Output {
         let Self { mut process, stderr } = self;
-        let ended = spawn_blocking(move || {
+        let output = spawn_blocking(move || {
             process.stderr = Some(stderr.into_inner());
             process.wait_with_output().unwrap()
         });
-        in_time(ended).await.unwrap()
+        with_timeout(output).await.unwrap()
     }
 }
 
@@ -241,7 +241,7 @@ async fn a_join_completes_after_its_learner_is_killed_during_a_snapshot() {
     let _first = stage.start_cluster(&SHORT_LOG_FLAGS).await;
     stage.wait_for_leader("abc").await;
     let client = stage.client("abc");
-    fill(&client).await;
+    fill_ledger(&client).await;
     for letter in "abc".chars() {
         eventually(|| async { stage.status(letter).await["purged_index"].as_u64().filter(|index| *index > 0) }).await;
     }
@@ -250,14 +250,14 @@ async fn a_join_completes_after_its_learner_is_killed_during_a_snapshot() {
 
     let data = stage.hosts[&'d'].data.clone();
     let killed = kill_during_snapshot(data.clone(), stage.spawn_node('d', 4, &["node"]));
-    let joining = JoinProcess::start(&stage, "4", 'd', "abc").added().await;
-    in_time(killed).await.unwrap();
+    let joining = JoinProcess::start(&stage, "4", 'd', "abc").wait_until_added().await;
+    with_timeout(killed).await.unwrap();
     assert!(receives_a_snapshot(&data), "it was killed in the middle");
     assert!(!stage.voters('a').await.contains(&4), "it had not caught up");
     load.wait_for_progress().await;
     let _learner = stage.spawn_node('d', 4, &["node"]);
-    let joined = joining.ended().await;
-    assert!(joined.status.success(), "{}", errors(&joined));
+    let joined = joining.wait_for_exit().await;
+    assert!(joined.status.success(), "{}", stderr_text(&joined));
     stage.ready('d').await;
     stage.wait_for_voters('a', &[1, 2, 3, 4]).await;
     let outcomes = load.stop().await;
@@ -268,7 +268,7 @@ async fn a_join_completes_after_its_learner_is_killed_during_a_snapshot() {
 /// Polls without pause until a node lists another one as a voter, whether that is committed or not.
 async fn wait_until_listed_as_voter(stage: &RunbookRunner, letter: char, node: u64) {
     let admin = AdminClient::connect(format!("http://{}", stage.grpc(letter))).await.unwrap();
-    let looking = async {
+    let polling = async {
         loop {
             let status = admin.clone().get_status(wire::GetStatusRequest {}).await.unwrap().into_inner();
             if status.members.iter().any(|member| member.node == node && member.voter) {
@@ -277,62 +277,68 @@ async fn wait_until_listed_as_voter(stage: &RunbookRunner, letter: char, node: u
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
-    in_time(looking).await;
+    with_timeout(polling).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_is_killed_during_a_promotion_leaves_it_to_the_next_one() {
+async fn a_promotion_completes_after_the_leader_is_killed() {
     let stage = RunbookRunner::with_quick_elections(PAGE);
-    let mut nodes: Vec<(char, usize, RunningProcess)> =
-        "abc".chars().zip(1..).map(|(letter, number)| (letter, number, stage.spawn_first(number, &[]))).collect();
+    let mut nodes: Vec<(char, usize, RunningProcess)> = "abc"
+        .chars()
+        .zip(1..)
+        .map(|(letter, node_id)| (letter, node_id, stage.spawn_initial_node(node_id, &[])))
+        .collect();
     stage.wait_for_leader("abc").await;
     let load = BackgroundLoad::start(stage.client("abc"));
     load.wait_for_progress().await;
-    for (number, host, letters) in [(4, 'd', "abc"), (5, 'e', "abcd")] {
+    for (node_id, host, letters) in [(4, 'd', "abc"), (5, 'e', "abcd")] {
         let leader = stage.wait_for_leader(letters).await;
-        nodes.push((host, number, stage.spawn_node(host, number, &["node"])));
-        let joining = JoinProcess::start(&stage, &number.to_string(), host, letters).added().await;
-        if number == 5 {
+        nodes.push((host, node_id, stage.spawn_node(host, node_id, &["node"])));
+        let joining = JoinProcess::start(&stage, &node_id.to_string(), host, letters).wait_until_added().await;
+        if node_id == 5 {
             // the first leader is killed immediately, the second one during the change or right after it
             wait_until_listed_as_voter(&stage, leader, 5).await;
         }
         let position = nodes.iter().position(|(letter, _, _)| *letter == leader).unwrap();
         let (_, killed, process) = nodes.remove(position);
         drop(process);
-        let joined = joining.ended().await;
-        assert!(joined.status.success(), "{}", errors(&joined));
+        let joined = joining.wait_for_exit().await;
+        assert!(joined.status.success(), "{}", stderr_text(&joined));
         load.wait_for_progress().await;
         let arguments: &[&str] = if killed <= 3 { &["node", "--initialize"] } else { &["node"] };
         nodes.push((leader, killed, stage.spawn_node(leader, killed, arguments)));
         for letter in letters.chars().chain([host]) {
             stage.ready(letter).await;
         }
-        let expected: Vec<u64> = (1..=u64::try_from(number).unwrap()).collect();
+        let expected: Vec<u64> = (1..=u64::try_from(node_id).unwrap()).collect();
         for letter in letters.chars().chain([host]) {
             stage.wait_for_voters(letter, &expected).await;
         }
     }
     let outcomes = load.stop().await;
     assert_outcomes_unchanged(&stage.client("abcde"), &outcomes).await;
-    commit_something(&stage.client("e")).await;
+    commit_sample_transaction(&stage.client("e")).await;
     assert_same_ledger(&stage, "abcde").await;
 }
 
 /// The index of the last entry in a node's log.
 async fn last_log_index(stage: &RunbookRunner, letter: char) -> u64 {
     let mut admin = AdminClient::connect(format!("http://{}", stage.grpc(letter))).await.unwrap();
-    in_time(admin.get_status(wire::GetStatusRequest {})).await.unwrap().into_inner().last_log_index
+    with_timeout(admin.get_status(wire::GetStatusRequest {})).await.unwrap().into_inner().last_log_index
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_is_killed_during_a_removal_leaves_it_to_the_next_one() {
+async fn a_removal_completes_after_the_leader_is_killed() {
     let stage = RunbookRunner::new(PAGE);
-    let mut nodes: BTreeMap<char, (usize, RunningProcess)> =
-        "abc".chars().zip(1..).map(|(letter, number)| (letter, (number, stage.spawn_first(number, &[])))).collect();
+    let mut nodes: BTreeMap<char, (usize, RunningProcess)> = "abc"
+        .chars()
+        .zip(1..)
+        .map(|(letter, node_id)| (letter, (node_id, stage.spawn_initial_node(node_id, &[]))))
+        .collect();
     stage.wait_for_leader("abc").await;
     nodes.insert('d', (4, stage.spawn_node('d', 4, &["node"])));
-    let joined = JoinProcess::start(&stage, "4", 'd', "abc").ended().await;
-    assert!(joined.status.success(), "{}", errors(&joined));
+    let joined = JoinProcess::start(&stage, "4", 'd', "abc").wait_for_exit().await;
+    assert!(joined.status.success(), "{}", stderr_text(&joined));
     let leader = stage.wait_for_leader("abcd").await;
     let load = BackgroundLoad::start(stage.client("abcd"));
     load.wait_for_progress().await;
@@ -340,22 +346,22 @@ async fn a_leader_that_is_killed_during_a_removal_leaves_it_to_the_next_one() {
     let mut outcomes = load.stop().await;
     let others: Vec<char> = nodes.keys().copied().filter(|letter| *letter != leader).collect();
     let [leaves, stay @ ..] = others.as_slice() else { panic!("{others:?}") };
-    let number = nodes[leaves].0.to_string();
+    let node_id = nodes[leaves].0.to_string();
     let before = last_log_index(&stage, leader).await;
 
     // With only two of four voters, nothing can commit, so the command cannot finish.
     stay.iter().for_each(|letter| nodes[letter].1.pause());
-    let everywhere = "abcd".chars().map(|letter| stage.grpc(letter).to_owned()).collect::<Vec<_>>().join(",");
-    let (at_the_leader, removed) = (stage.grpc(leader).to_owned(), number.clone());
+    let all_endpoints = "abcd".chars().map(|letter| stage.grpc(letter).to_owned()).collect::<Vec<_>>().join(",");
+    let (at_the_leader, removed) = (stage.grpc(leader).to_owned(), node_id.clone());
     let removing = tokio::spawn(async move { run(&["admin", "remove", &removed, "--endpoint", &at_the_leader]).await });
     eventually(|| async { (last_log_index(&stage, leader).await > before).then_some(()) }).await;
     assert!(!removing.is_finished(), "the leader is killed in the middle");
     let (killed, process) = nodes.remove(&leader).unwrap();
     drop(process);
     stay.iter().for_each(|letter| nodes[letter].1.resume());
-    let ended = removing.await.unwrap();
-    assert!(!ended.status.success(), "the node that received the command was killed");
-    let again = ["admin", "remove", &number, "--endpoint", &everywhere];
+    let output = removing.await.unwrap();
+    assert!(!output.status.success(), "the node that received the command was killed");
+    let again = ["admin", "remove", &node_id, "--endpoint", &all_endpoints];
     eventually(|| async { run(&again).await.status.success().then_some(()) }).await;
     let load = BackgroundLoad::start(stage.client(&stay.iter().collect::<String>()));
     load.wait_for_progress().await;
@@ -363,16 +369,16 @@ async fn a_leader_that_is_killed_during_a_removal_leaves_it_to_the_next_one() {
 
     let arguments: &[&str] = if killed <= 3 { &["node", "--initialize"] } else { &["node"] };
     nodes.insert(leader, (killed, stage.spawn_node(leader, killed, arguments)));
-    let expected: Vec<u64> = nodes.values().map(|(number, _)| u64::try_from(*number).unwrap()).collect();
-    let left: String = nodes.keys().collect();
-    for letter in left.chars() {
+    let expected: Vec<u64> = nodes.values().map(|(node_id, _)| u64::try_from(*node_id).unwrap()).collect();
+    let remaining: String = nodes.keys().collect();
+    for letter in remaining.chars() {
         stage.ready(letter).await;
         stage.wait_for_voters(letter, &expected).await;
     }
     load.wait_for_progress().await;
     outcomes.extend(load.stop().await);
-    assert_outcomes_unchanged(&stage.client(&left), &outcomes).await;
-    assert_same_ledger(&stage, &left).await;
+    assert_outcomes_unchanged(&stage.client(&remaining), &outcomes).await;
+    assert_same_ledger(&stage, &remaining).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -380,7 +386,7 @@ async fn the_admission_of_a_validator_waits_for_a_cluster_that_starts_late() {
     let stage = RunbookRunner::new(PAGE);
     let key = client::Key::from_seed([7; 32]).party().to_string();
     let arguments = ["admin", "add-validator", &key, "--patience", "2min", "--endpoint", stage.grpc('a')];
-    let _admission = stage.spawn("admission", super::roles::owned(&arguments));
+    let _admission = stage.spawn("admission", super::roles::to_strings(&arguments));
     let prints = |text| std::future::ready(fs::read_to_string(stage.path("admission.log")).unwrap().find::<&str>(text));
     eventually(|| prints("waiting: ")).await;
     let _nodes = stage.start_cluster(&[]).await;

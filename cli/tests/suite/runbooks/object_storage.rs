@@ -13,7 +13,7 @@ use bytes::Bytes;
 use service::http::HttpServer;
 use tls::{Authority, Identity, Role};
 
-use super::runner::{RunbookRunner, errors};
+use super::runner::{RunbookRunner, stderr_text};
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/object-storage.md");
 
@@ -53,8 +53,8 @@ async fn respond(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_private_ca_is_trusted_if_named_and_uploads_have_checksums_unless_disabled() {
     let mut stage = RunbookRunner::new(PAGE);
-    let _node = stage.start_alone('a', "--id 1 --initialize").await;
-    let authority = Authority::make(&stage.path("authority")).unwrap();
+    let _node = stage.start_single_node('a', "--id 1 --initialize").await;
+    let authority = Authority::create(&stage.path("authority")).unwrap();
     let issued = authority.issue(Role::Desk, &[], Duration::from_secs(86_400), &stage.path(""), "s3").unwrap();
     let (identity, router) = (
         Identity::serving(issued.files, Role::Desk).unwrap(),
@@ -68,7 +68,7 @@ async fn a_private_ca_is_trusted_if_named_and_uploads_have_checksums_unless_disa
         ("AWS_CA_BUNDLE", stage.file("authority/ca.crt")),
     ]);
     stage.replacements.push(("backup.key", stage.file("backup.key")));
-    stage.must('a', "key backup.key").await;
+    stage.exec_ok('a', "key backup.key").await;
     stage.run_ok("seriatim backups run s3://bucket/venue --key-file backup.key --once --endpoint a:7400").await;
     stage.run_ok("seriatim backups list s3://bucket/venue --key-file backup.key").await;
     for (name, value, refusal) in [
@@ -79,9 +79,13 @@ async fn a_private_ca_is_trusted_if_named_and_uploads_have_checksums_unless_disa
         ("AWS_REQUEST_CHECKSUM_CALCULATION", "WHEN_REQUIRED", None),
     ] {
         stage.environment.push((name, value.to_owned()));
-        let output = stage.attempt('a', &format!("backups run s3://other/{name} --once")).await;
-        assert_eq!(output.status.success(), refusal.is_none(), "{name}={value}: {}", errors(&output));
-        assert!(errors(&output).contains(refusal.unwrap_or_default()), "{name}={value}: {}", errors(&output));
+        let output = stage.try_exec('a', &format!("backups run s3://other/{name} --once")).await;
+        assert_eq!(output.status.success(), refusal.is_none(), "{name}={value}: {}", stderr_text(&output));
+        assert!(
+            stderr_text(&output).contains(refusal.unwrap_or_default()),
+            "{name}={value}: {}",
+            stderr_text(&output)
+        );
         stage.environment.pop();
     }
     stage.all_ran();

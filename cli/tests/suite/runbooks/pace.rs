@@ -24,10 +24,10 @@ impl LoadThrottle {
     }
 
     /// Runs the load at full speed until `count` has grown by more than `increase`, and for one burst after that.
-    pub(crate) async fn wait_for_progress(&self, more: usize, count: impl Fn() -> usize) {
+    pub(crate) async fn wait_for_progress(&self, increase: usize, count: impl Fn() -> usize) {
         let before = count();
         self.0.store(u32::MAX, Ordering::Relaxed);
-        super::clients::eventually(|| async { (count() > before + more).then_some(()) }).await;
+        super::clients::eventually(|| async { (count() > before + increase).then_some(()) }).await;
         self.0.store(BURST_REQUESTS, Ordering::Relaxed);
     }
 }

@@ -9,9 +9,9 @@ const TESTS_DIRECTORY: &str = "tests/suite/runbooks";
 const RUNBOOKS_DIRECTORY: &str = "../docs/runbooks";
 
 /// Returns the path and content of each file in a directory that has the given extension.
-fn files(folder: &str, ending: &str) -> Vec<(PathBuf, String)> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join(folder);
-    let paths = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+fn files(directory: &str, ending: &str) -> Vec<(PathBuf, String)> {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join(directory);
+    let paths = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
     let paths = paths.filter(|path| path.extension().is_some_and(|extension| extension == ending));
     paths.map(|path| (path.clone(), fs::read_to_string(path).unwrap())).collect()
 }
@@ -22,7 +22,7 @@ fn name(path: &Path) -> &str {
 
 /// Whether a test file includes a runbook and asserts that every command of the given section ran.
 fn runs_section(source: &str, page: &str, title: &str) -> bool {
-    let has_line = |wanted: &str| source.lines().any(|line| line == wanted);
+    let has_line = |expected: &str| source.lines().any(|line| line == expected);
     let mut lists = source.split("\nconst ").filter_map(|constant| constant.split(';').next()?.split_once(':'));
     let is_listed = lists.any(|(name, titles)| {
         has_line(&format!("    stage.all_ran_in({name});")) && titles.contains(&format!("\"{title}\""))
@@ -34,10 +34,12 @@ fn runs_section(source: &str, page: &str, title: &str) -> bool {
 #[test]
 fn every_section_has_a_test_that_runs_all_of_its_commands() {
     let (pages, mut sources) = (files(RUNBOOKS_DIRECTORY, "md"), files(TESTS_DIRECTORY, "rs"));
-    let parts =
+    let module_declarations =
         fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(TESTS_DIRECTORY).with_extension("rs")).unwrap();
     // A file that is not declared as a module is never run.
-    sources.retain(|(path, _)| parts.lines().any(|line| line == format!("mod {};", name(path).replace(".rs", ""))));
+    sources.retain(|(path, _)| {
+        module_declarations.lines().any(|line| line == format!("mod {};", name(path).replace(".rs", "")))
+    });
     for (path, page) in &pages {
         assert!(!commands_of(page).is_empty(), "{} has no commands", name(path));
         for (title, _) in sections_of(page).filter(|(_, text)| !commands_of(text).is_empty()) {

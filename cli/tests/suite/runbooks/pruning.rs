@@ -12,12 +12,12 @@ use proto::wire;
 use proto::wire::ledger_client::LedgerClient;
 use tokio::task::JoinHandle;
 
-use super::clients::{asset, eventually, in_time, issue, key};
+use super::clients::{asset, eventually, issue, key, with_timeout};
 use super::load::{AcknowledgedOutcomes, assert_outcomes_unchanged, assert_same_ledger, total_held};
 use super::pace::LoadThrottle;
-use super::roles::{INITIAL_HOSTS, attested, key_file, prover, run_ok, wait_for_node_keys};
-use super::runner::{LEDGER, RunbookRunner, RunningProcess, errors, run};
-use super::single::warns;
+use super::roles::{INITIAL_HOSTS, key_file, last_attested_batch, prover, run_ok, wait_for_node_keys};
+use super::runner::{LEDGER, RunbookRunner, RunningProcess, run, stderr_text};
+use super::single::has_warning;
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/pruning.md");
 const SECTIONS: &[&str] =
@@ -31,8 +31,8 @@ const VALIDITY: Duration = Duration::from_secs(15);
 /// A load that submits one transaction after another. A transaction that expires while a node is down has no effect,
 /// and is not resubmitted.
 struct IssueLoad {
-    reported: Arc<Mutex<IssueResults>>,
-    pace: LoadThrottle,
+    results: Arc<Mutex<IssueResults>>,
+    throttle: LoadThrottle,
     task: JoinHandle<()>,
 }
 
@@ -44,64 +44,64 @@ struct IssueResults {
 
 impl IssueLoad {
     fn start(client: Client) -> Self {
-        let reported = Arc::<Mutex<IssueResults>>::default();
-        let kept = Arc::clone(&reported);
-        let pace = LoadThrottle::default();
-        let paced = pace.clone();
+        let results = Arc::<Mutex<IssueResults>>::default();
+        let shared_results = Arc::clone(&results);
+        let throttle = LoadThrottle::default();
+        let task_throttle = throttle.clone();
         let task = tokio::spawn(async move {
             loop {
-                paced.tick().await;
+                task_throttle.tick().await;
                 let transaction = issue(&client, &key(1), key(2).party(), 1).await;
                 let outcome = client.submit(&transaction).await;
-                let mut reported = kept.lock().unwrap();
+                let mut results = shared_results.lock().unwrap();
                 if outcome.is_committed() {
-                    reported.committed.push((transaction, outcome));
+                    results.committed.push((transaction, outcome));
                 } else if matches!(outcome, client::Outcome::Unknown { .. }) {
-                    reported.unknown += 1;
+                    results.unknown += 1;
                 }
             }
         });
-        Self { reported, pace, task }
+        Self { results, throttle, task }
     }
 
     async fn wait_for_progress(&self) {
-        let count = || self.reported.lock().unwrap().committed.len();
-        self.pace.wait_for_progress(5, count).await;
+        let count = || self.results.lock().unwrap().committed.len();
+        self.throttle.wait_for_progress(5, count).await;
     }
 
     /// Stops the submissions. The transaction that is pending then may or may not be committed.
     async fn stop(self) -> IssueResults {
         self.task.abort();
         drop(self.task.await);
-        let mut reported = std::mem::take(&mut *self.reported.lock().unwrap());
-        reported.unknown += 1;
-        reported
+        let mut results = std::mem::take(&mut *self.results.lock().unwrap());
+        results.unknown += 1;
+        results
     }
 }
 
 /// The first batch of a node's history.
-async fn earliest(stage: &RunbookRunner, letter: char) -> u64 {
+async fn earliest_batch(stage: &RunbookRunner, letter: char) -> u64 {
     stage.status(letter).await["earliest_batch"].as_u64().unwrap()
 }
 
 /// The first batch that a node retains for provers.
-async fn earliest_evidence(stage: &RunbookRunner, letter: char) -> u64 {
+async fn earliest_evidence_batch(stage: &RunbookRunner, letter: char) -> u64 {
     stage.status(letter).await["earliest_evidence_batch"].as_u64().unwrap()
 }
 
 async fn wait_until_pruned(stage: &RunbookRunner, letter: char, batch: u64) -> u64 {
-    eventually(|| async { Some(earliest(stage, letter).await).filter(|earliest| *earliest > batch) }).await
+    eventually(|| async { Some(earliest_batch(stage, letter).await).filter(|earliest| *earliest > batch) }).await
 }
 
 /// Asks a node for the first batch, which must be refused. Returns the earliest batch that it offers.
-async fn refusal(stage: &RunbookRunner, letter: char) -> u64 {
-    let reported = match in_time(stage.client(&letter.to_string()).evidence(1)).await {
-        Ok(mut evidence) => in_time(evidence.next()).await.unwrap().unwrap_err(),
+async fn earliest_batch_in_refusal(stage: &RunbookRunner, letter: char) -> u64 {
+    let error = match with_timeout(stage.client(&letter.to_string()).evidence(1)).await {
+        Ok(mut evidence) => with_timeout(evidence.next()).await.unwrap().unwrap_err(),
         Err(problem) => problem,
     };
-    assert_eq!(reported.kind, ProblemKind::PositionUnavailable, "{reported}");
-    assert_eq!(reported.kind.entry().code, 308);
-    reported.earliest_batch.unwrap()
+    assert_eq!(error.kind, ProblemKind::PositionUnavailable, "{error}");
+    assert_eq!(error.kind.entry().code, 308);
+    error.earliest_batch.unwrap()
 }
 
 /// The decision that a node returns for a transaction that is sent again.
@@ -109,8 +109,8 @@ async fn decision(stage: &RunbookRunner, letter: char, transaction: &SignedTrans
     let mut ledger = LedgerClient::connect(format!("http://{}", stage.grpc(letter))).await.unwrap();
     let submission = wire::Submission { tag: 1, transactions: vec![transaction.bytes().clone()] };
     let request = wire::SubmitRequest { submissions: vec![submission], timeout_ms: 0 };
-    let answered = in_time(ledger.submit(request)).await.unwrap().into_inner();
-    SubmissionResult::try_from(&answered.results[0]).unwrap().answers.unwrap().remove(0).decision
+    let response = with_timeout(ledger.submit(request)).await.unwrap().into_inner();
+    SubmissionResult::try_from(&response.results[0]).unwrap().answers.unwrap().remove(0).decision
 }
 
 /// Kills and restarts each node while its history is being pruned, the leader first. The other nodes prune further
@@ -123,7 +123,7 @@ async fn kill_each_during_pruning(
     let leader = stage.wait_for_leader(INITIAL_HOSTS).await;
     let others = INITIAL_HOSTS.chars().filter(|letter| *letter != leader);
     for letter in [leader].into_iter().chain(others) {
-        let before = earliest(stage, letter).await;
+        let before = earliest_batch(stage, letter).await;
         let moved = wait_until_pruned(stage, letter, before).await;
         drop(nodes.remove(&letter).unwrap());
         let mut pruned = moved;
@@ -131,7 +131,7 @@ async fn kill_each_during_pruning(
             pruned = wait_until_pruned(stage, *other, moved).await;
         }
         issuing.wait_for_progress().await;
-        nodes.insert(letter, stage.start_first(INITIAL_HOSTS.find(letter).unwrap() + 1).await);
+        nodes.insert(letter, stage.start_initial_node(INITIAL_HOSTS.find(letter).unwrap() + 1).await);
         wait_until_pruned(stage, letter, pruned).await;
     }
 }
@@ -139,32 +139,35 @@ async fn kill_each_during_pruning(
 /// Every node refuses readers of the first batch, and names the earliest one that is available.
 async fn check_pruned_reads_are_refused(stage: &mut RunbookRunner) {
     for letter in INITIAL_HOSTS.chars() {
-        eventually(|| async { (earliest_evidence(stage, letter).await > 1).then_some(()) }).await;
+        eventually(|| async { (earliest_evidence_batch(stage, letter).await > 1).then_some(()) }).await;
     }
     let refused = stage.run_on('d', "seriatim proof show 1 --cluster venue --endpoint a:7400").await;
     assert_eq!(refused.status.code(), Some(1));
-    let why = errors(&refused);
-    assert!(why.contains("308 PositionUnavailable: the earliest retained batch is "), "{why}");
+    let reason = stderr_text(&refused);
+    assert!(reason.contains("308 PositionUnavailable: the earliest retained batch is "), "{reason}");
     for letter in INITIAL_HOSTS.chars() {
-        let before = earliest_evidence(stage, letter).await;
-        let reported = refusal(stage, letter).await;
-        let after = earliest(stage, letter).await;
-        assert!(before > 1 && (before..=after).contains(&reported), "{letter}: {before}, {reported}, {after}");
+        let before = earliest_evidence_batch(stage, letter).await;
+        let offered_batch = earliest_batch_in_refusal(stage, letter).await;
+        let after = earliest_batch(stage, letter).await;
+        assert!(
+            before > 1 && (before..=after).contains(&offered_batch),
+            "{letter}: {before}, {offered_batch}, {after}"
+        );
     }
     let explained = stage.run_ok("seriatim explain 308").await;
     assert!(explained.starts_with("308 PositionUnavailable"), "{explained}");
 }
 
 /// Verifies the ledger from a prover checkpoint, which is required because the first batches are pruned.
-async fn verify_from_replay_copy(stage: &mut RunbookRunner, node_keys: &str, prover_key: &str) {
+async fn verify_from_checkpoint(stage: &mut RunbookRunner, node_keys: &str, prover_key: &str) {
     let without = ["verify", "ledger", "--cluster", LEDGER, "--endpoint", stage.grpc('a'), "--node-key", node_keys];
     let refused = run(&[&without[..], &["--prover-key", prover_key]].concat()).await;
-    let why = errors(&refused);
-    assert!(why.contains("has pruned its first batches") && why.contains("--replay-copy FILE"), "{why}");
+    let reason = stderr_text(&refused);
+    assert!(reason.contains("has pruned its first batches") && reason.contains("--replay-copy FILE"), "{reason}");
     let trust = stage.path("trust.toml").display().to_string();
     stage.replacements.push(("trust.toml", trust.clone()));
     // A checkpoint is usable only until the ledger prunes the batches after it.
-    in_time(async {
+    with_timeout(async {
         loop {
             stage.download("curl -fsS http://prover:7680/v1/replay-copy >replay.copy").await;
             drop(fs::remove_file(&trust));
@@ -176,7 +179,7 @@ async fn verify_from_replay_copy(stage: &mut RunbookRunner, node_keys: &str, pro
                 assert!(printed.contains("started: after batch") && printed.contains("attested: "), "{printed}");
                 return;
             }
-            println!("once more, with a newer copy: {}", errors(&verified));
+            println!("once more, with a newer copy: {}", stderr_text(&verified));
         }
     })
     .await;
@@ -193,7 +196,7 @@ async fn history_is_pruned_under_load_while_nodes_are_killed() {
     stage.replacements.extend([("30days", HISTORY_RETENTION.to_owned()), ("prover:7680", proving_at.clone())]);
     run_ok(&["admin", "add-prover", &prover_key, "--endpoint", stage.grpc('a')]).await;
     let _prover = prover(&stage, "prover", &prover_file, stage.path("proving").to_str().unwrap(), &proving_at).await;
-    let issuing = IssueLoad::start(stage.client_of(INITIAL_HOSTS, VALIDITY));
+    let issuing = IssueLoad::start(stage.client_with_validity(INITIAL_HOSTS, VALIDITY));
     issuing.wait_for_progress().await;
 
     let shown = stage.run_ok("seriatim admin status --endpoint a:7400").await;
@@ -213,19 +216,26 @@ async fn history_is_pruned_under_load_while_nodes_are_killed() {
     assert_same_ledger(&stage, INITIAL_HOSTS).await;
 
     check_pruned_reads_are_refused(&mut stage).await;
-    let passed = refusal(&stage, 'a').await;
-    eventually(|| async { attested(&stage.status('a').await, &prover_key).filter(|batch| *batch > passed) }).await;
-    verify_from_replay_copy(&mut stage, &node_keys, &prover_key).await;
+    let pruned_until = earliest_batch_in_refusal(&stage, 'a').await;
+    eventually(|| async {
+        last_attested_batch(&stage.status('a').await, &prover_key).filter(|batch| *batch > pruned_until)
+    })
+    .await;
+    verify_from_checkpoint(&mut stage, &node_keys, &prover_key).await;
     stage.run_ok("seriatim admin backup /backups/monday --endpoint b:7400").await;
     let verified = stage.run_ok("seriatim verify backup /backups/monday --cluster venue").await;
     assert!(
         verified.contains("history from batch ") && !verified.contains("history from batch 1\n"),
         "{verified}"
     );
-    wait_until_pruned(&stage, 'a', passed).await;
+    wait_until_pruned(&stage, 'a', pruned_until).await;
 
     let refused = run(&["admin", "keep-references", "10years", "--endpoint", stage.grpc('a')]).await;
-    assert!(errors(&refused).contains("is PAID AGAIN") && !refused.status.success(), "{}", errors(&refused));
+    assert!(
+        stderr_text(&refused).contains("is PAID AGAIN") && !refused.status.success(),
+        "{}",
+        stderr_text(&refused)
+    );
     let printed = stage.run_ok("seriatim admin keep-references 10years --allow-repeats --endpoint a:7400").await;
     assert!(printed.starts_with("references are retained for 10years: "), "{printed}");
     let printed = stage.run_ok("seriatim admin keep-references everything --endpoint a:7400").await;
@@ -235,35 +245,39 @@ async fn history_is_pruned_under_load_while_nodes_are_killed() {
     let printed = stage.run_ok("seriatim admin keep-history everything --endpoint a:7400,b:7400,c:7400").await;
     assert_eq!(printed, "history is kept for ever; transactions may be valid for 1day\n");
     let client = stage.client(INITIAL_HOSTS);
-    let begins = async || {
-        let head = in_time(client.head(Consistency::Linearizable)).await.unwrap().head;
-        (earliest(&stage, 'a').await, head.log_time)
+    let history_start = async || {
+        let head = with_timeout(client.head(Consistency::Linearizable)).await.unwrap().head;
+        (earliest_batch(&stage, 'a').await, head.log_time)
     };
-    let (first, time) = begins().await;
-    assert!(first > passed, "{first}: until then it moved on, from {passed}");
+    let (first, time) = history_start().await;
+    assert!(first > pruned_until, "{first}: until then it moved on, from {pruned_until}");
     // waits for longer, in log time, than pruning takes for a step
-    eventually(|| async { (begins().await.1 > time.plus_millis(2_000)).then_some(()) }).await;
-    let reported = issuing.stop().await;
+    eventually(|| async { (history_start().await.1 > time.plus_millis(2_000)).then_some(()) }).await;
+    let results = issuing.stop().await;
     assert_same_ledger(&stage, INITIAL_HOSTS).await;
     for letter in INITIAL_HOSTS.chars() {
-        eventually(|| async { (earliest_evidence(&stage, letter).await == first).then_some(()) }).await;
-        assert_eq!((refusal(&stage, letter).await, earliest(&stage, letter).await), (first, first), "{letter}");
+        eventually(|| async { (earliest_evidence_batch(&stage, letter).await == first).then_some(()) }).await;
+        assert_eq!(
+            (earliest_batch_in_refusal(&stage, letter).await, earliest_batch(&stage, letter).await),
+            (first, first),
+            "{letter}"
+        );
     }
 
     // all unspent outputs exist exactly once, whatever their age
     let balance = total_held(&client, &key(2).party(), asset(&key(1))).await;
-    let committed = reported.committed.len();
-    assert!((committed..=committed + reported.unknown).contains(&balance.1), "{balance:?} of {committed}");
+    let committed = results.committed.len();
+    assert!((committed..=committed + results.unknown).contains(&balance.1), "{balance:?} of {committed}");
     assert_eq!(balance.0, i128::try_from(balance.1).unwrap());
     // a pruned transaction is never committed again, whichever node receives it
     for letter in INITIAL_HOSTS.chars() {
-        let again = decision(&stage, letter, &reported.committed[0].0).await;
+        let again = decision(&stage, letter, &results.committed[0].0).await;
         assert!(matches!(again, Decision::Unknown(_)), "{letter}: {again:?}");
     }
     assert_eq!(total_held(&client, &key(2).party(), asset(&key(1))).await, balance);
-    let newest = reported.committed.into_iter().rev().take(10).collect();
+    let newest = results.committed.into_iter().rev().take(10).collect();
     assert_outcomes_unchanged(&client, &newest).await;
-    println!("{committed} transactions, {} unknown; history from batch {first}", reported.unknown - 1);
+    println!("{committed} transactions, {} unknown; history from batch {first}", results.unknown - 1);
     stage.all_ran_in(SECTIONS);
 }
 
@@ -278,38 +292,38 @@ async fn pruning_waits_for_a_killed_prover_until_the_operator_overrides_it() {
     let directory = stage.path("proving").display().to_string();
     let start_prover = || prover(&stage, "prover", &prover_file, &directory, &stage.hosts[&'f'].http);
     let held_back =
-        || eventually(|| async { Some(stage.status('a').await).filter(|it| warns(it, "pruning_held_back")) });
+        || eventually(|| async { Some(stage.status('a').await).filter(|it| has_warning(it, "pruning_held_back")) });
     let running = start_prover().await;
-    let issuing = IssueLoad::start(stage.client_of(INITIAL_HOSTS, Duration::from_secs(6)));
-    eventually(|| async { (earliest_evidence(&stage, 'a').await > 1).then_some(()) }).await;
+    let issuing = IssueLoad::start(stage.client_with_validity(INITIAL_HOSTS, Duration::from_secs(6)));
+    eventually(|| async { (earliest_evidence_batch(&stage, 'a').await > 1).then_some(()) }).await;
 
     // dropping a process sends SIGKILL, so the prover writes no final checkpoint
     drop(running);
     held_back().await;
     stage.ready('a').await;
-    let (retained, history) = (refusal(&stage, 'a').await, earliest(&stage, 'a').await);
+    let (retained, history) = (earliest_batch_in_refusal(&stage, 'a').await, earliest_batch(&stage, 'a').await);
     assert!(retained < history, "{retained}, {history}");
     run_ok(&["admin", "backup", stage.path("held").to_str().unwrap(), "--endpoint", stage.grpc('a')]).await;
     run_ok(&["verify", "backup", stage.path("held").to_str().unwrap(), "--cluster", LEDGER]).await;
     let running = start_prover().await;
-    eventually(|| async { (earliest_evidence(&stage, 'a').await >= history).then_some(()) }).await;
+    eventually(|| async { (earliest_evidence_batch(&stage, 'a').await >= history).then_some(()) }).await;
 
     drop(running);
-    let last_attested = attested(&held_back().await, &prover_key).unwrap();
+    let last_attested = last_attested_batch(&held_back().await, &prover_key).unwrap();
     stage.run_ok("seriatim admin prune-unattested allow --endpoint a:7400").await;
-    let status = eventually(|| async { Some(stage.status('a').await).filter(|it| warns(it, "proof_gap")) }).await;
-    assert!(!warns(&status, "pruning_held_back"), "{status}");
-    assert!(refusal(&stage, 'a').await > last_attested + 1);
+    let status = eventually(|| async { Some(stage.status('a').await).filter(|it| has_warning(it, "proof_gap")) }).await;
+    assert!(!has_warning(&status, "pruning_held_back"), "{status}");
+    assert!(earliest_batch_in_refusal(&stage, 'a').await > last_attested + 1);
     stage.run_ok("seriatim admin prune-unattested deny --endpoint a:7400").await;
-    eventually(|| async { warns(&stage.status('a').await, "pruning_held_back").then_some(()) }).await;
-    assert!(warns(&stage.status('a').await, "proof_gap"), "the prover is still stranded");
+    eventually(|| async { has_warning(&stage.status('a').await, "pruning_held_back").then_some(()) }).await;
+    assert!(has_warning(&stage.status('a').await, "proof_gap"), "the prover is still stranded");
     issuing.stop().await;
     stage.all_ran_in(WAITING_SECTIONS);
 }
 
 /// The first pruning step removes every batch before the new period. A prover that crashes then needs a later checkpoint.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_prover_writes_a_checkpoint_as_soon_as_a_shorter_period_endangers_its_last_one() {
+async fn a_prover_writes_a_new_checkpoint_when_a_shorter_retention_would_invalidate_the_last() {
     let stage = RunbookRunner::new(PAGE);
     fs::create_dir(stage.path("keys")).unwrap();
     let _nodes = stage.start_cluster(&[]).await;
@@ -319,8 +333,11 @@ async fn a_prover_writes_a_checkpoint_as_soon_as_a_shorter_period_endangers_its_
     let _prover = prover(&stage, "prover", &prover_file, directory.to_str().unwrap(), &stage.hosts[&'f'].http).await;
     let client = stage.client(INITIAL_HOSTS);
     let attest_all = async || {
-        let newest = in_time(client.position(Consistency::Linearizable)).await.unwrap().batch;
-        eventually(|| async { attested(&stage.status('a').await, &prover_key).filter(|batch| *batch >= newest) }).await
+        let newest = with_timeout(client.position(Consistency::Linearizable)).await.unwrap().batch;
+        eventually(|| async {
+            last_attested_batch(&stage.status('a').await, &prover_key).filter(|batch| *batch >= newest)
+        })
+        .await
     };
     let has_checkpoint = |batch: u64| directory.join(format!("replay-{batch:020}.copy")).exists();
     for _ in 0..30 {

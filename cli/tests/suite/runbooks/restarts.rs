@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::clients::{commit_something, eventually};
+use super::clients::{commit_sample_transaction, eventually};
 use super::rolling::RollingCluster;
-use super::runner::{RunbookRunner, RunningProcess, errors, run, seriatim};
+use super::runner::{RunbookRunner, RunningProcess, run, seriatim, stderr_text};
 use super::settling::{SettlementLoad, TimedSettlement, assert_settled_once, longest_gap};
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/upgrades.md");
@@ -21,10 +21,13 @@ async fn highest_term(stage: &RunbookRunner) -> u64 {
 }
 
 /// Prints the longest time without a settlement.
-fn print_gap(settled: &[TimedSettlement], what: &str) {
-    let slowest = settled.iter().map(|settled| settled.ended - settled.began).max().unwrap();
+fn print_gap(settled: &[TimedSettlement], scenario: &str) {
+    let slowest = settled.iter().map(|settled| settled.finished_at - settled.started_at).max().unwrap();
     let gap = longest_gap(settled);
-    println!("{} settlements {what}; longest gap between two of them {gap:?}, slowest {slowest:?}", settled.len());
+    println!(
+        "{} settlements {scenario}; longest gap between two of them {gap:?}, slowest {slowest:?}",
+        settled.len()
+    );
 }
 
 /// Stops a node gracefully and starts it again. Settlements must continue while it is down, and afterwards.
@@ -123,8 +126,8 @@ async fn a_leader_that_is_killed_during_a_transfer_fails_no_settlement() {
     assert!(!transfer_task.is_finished(), "the leader is killed in the middle");
     nodes.kill(leader);
     nodes.resume('b');
-    let ended = transfer_task.await.unwrap();
-    println!("killed in the middle of handing over: {} {}", ended.status, errors(&ended));
+    let output = transfer_task.await.unwrap();
+    println!("killed in the middle of handing over: {} {}", output.status, stderr_text(&output));
     settling.wait_for_progress().await;
     nodes.start(&mut stage, leader).await;
     assert_eq!(stage.retry(TRANSFER_COMMAND).await, "leadership was transferred to node 2\n");
@@ -142,22 +145,22 @@ async fn the_cluster_survives_a_transfer_of_leadership_to_a_dead_node() {
     let mut nodes: BTreeMap<char, (u64, RunningProcess)> = "abc"
         .chars()
         .zip([1, 2, 3])
-        .map(|(letter, number)| (letter, (u64::try_from(number).unwrap(), stage.spawn_first(number, &[]))))
+        .map(|(letter, node_id)| (letter, (u64::try_from(node_id).unwrap(), stage.spawn_initial_node(node_id, &[]))))
         .collect();
     let leader = stage.wait_for_leader("abc").await;
     let client = stage.client("abc");
-    commit_something(&client).await;
+    commit_sample_transaction(&client).await;
     let successor = nodes.keys().copied().find(|letter| *letter != leader).unwrap();
-    let (number, process) = nodes.remove(&successor).unwrap();
+    let (node_id, process) = nodes.remove(&successor).unwrap();
     drop(process);
-    let transfer = ["admin", "transfer-leader", &number.to_string(), "--endpoint", stage.grpc(leader)];
+    let transfer = ["admin", "transfer-leader", &node_id.to_string(), "--endpoint", stage.grpc(leader)];
     let refused = run(&transfer).await;
     assert!(!refused.status.success());
-    assert!(errors(&refused).contains("did not take over"), "{}", errors(&refused));
-    commit_something(&client).await;
-    let _back = stage.start_first(usize::try_from(number).unwrap()).await;
+    assert!(stderr_text(&refused).contains("did not take over"), "{}", stderr_text(&refused));
+    commit_sample_transaction(&client).await;
+    let _back = stage.start_initial_node(usize::try_from(node_id).unwrap()).await;
     // repeating the command completes the transfer
     eventually(|| async { run(&transfer).await.status.success().then_some(()) }).await;
     eventually(|| async { (stage.status(successor).await["role"] == "leader").then_some(()) }).await;
-    commit_something(&client).await;
+    commit_sample_transaction(&client).await;
 }

@@ -6,40 +6,45 @@ use std::process::Output;
 use client::Key;
 use serde_json::Value;
 
-use super::clients::{in_time, issue};
-use super::runner::{RunbookRunner, RunningProcess, errors};
+use super::clients::{issue, with_timeout};
+use super::runner::{RunbookRunner, RunningProcess, stderr_text};
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/backup-and-restore.md");
 const SECTIONS: &[&str] = &["Restore hold"];
 const BACKUP_COMMAND: &str = "backups run backups/venue --once --key-file backup.key";
 
 /// Runs a command in the runner's directory, against the node on this host.
-pub(super) async fn attempt(stage: &RunbookRunner, host: char, line: &str) -> Output {
+pub(super) async fn try_run(stage: &RunbookRunner, host: char, line: &str) -> Output {
     let mut command = tokio::process::Command::from(stage.command(line.split(' ').map(str::to_owned).collect()));
     command.current_dir(stage.path("")).env("SERIATIM_ENDPOINTS", stage.grpc(host)).kill_on_drop(true);
-    in_time(command.output()).await.unwrap()
+    with_timeout(command.output()).await.unwrap()
 }
 
-pub(super) async fn json(stage: &RunbookRunner, host: char, line: &str) -> Value {
-    let output = attempt(stage, host, &format!("{line} --json")).await;
-    assert!(output.status.success(), "{line}: {}{}", String::from_utf8_lossy(&output.stdout), errors(&output));
+pub(super) async fn run_json(stage: &RunbookRunner, host: char, line: &str) -> Value {
+    let output = try_run(stage, host, &format!("{line} --json")).await;
+    assert!(
+        output.status.success(),
+        "{line}: {}{}",
+        String::from_utf8_lossy(&output.stdout),
+        stderr_text(&output)
+    );
     serde_json::from_slice(&output.stdout).unwrap()
 }
 
 pub(super) fn spawn(stage: &RunbookRunner, host: char, options: &str) -> RunningProcess {
-    let at = &stage.hosts[&host];
+    let addresses = &stage.hosts[&host];
     let line = format!(
         "node --cluster venue {options} --data-dir {} --listen {} --http-listen {}",
-        at.data.display(),
-        at.grpc,
-        at.http
+        addresses.data.display(),
+        addresses.grpc,
+        addresses.http
     );
     stage.spawn(&host.to_string(), line.split(' ').map(str::to_owned).collect())
 }
 
 async fn restore(stage: &RunbookRunner, source: &str, data_dir: &str) -> Value {
     let line = format!("restore {source} --cluster venue --id 4 --advertise {} --data-dir {data_dir}", stage.grpc('d'));
-    json(stage, 'd', &line).await
+    run_json(stage, 'd', &line).await
 }
 
 /// Submits a transaction under a founding key once, and checks the node's response.
@@ -60,16 +65,16 @@ async fn assert_response(stage: &RunbookRunner, host: char, name: &str, expected
 /// Backs up a ledger that has no policies yet, into a directory and a repository. Returns the batch of both.
 async fn back_up(stage: &RunbookRunner) -> Value {
     for name in ["alice", "bob", "carol", "backup"] {
-        assert!(attempt(stage, 'a', &format!("key {name}.key")).await.status.success());
+        assert!(try_run(stage, 'a', &format!("key {name}.key")).await.status.success());
     }
     assert_response(stage, 'a', "alice.key", "Committed").await;
-    json(stage, 'a', "admin backup plain").await;
-    json(stage, 'a', BACKUP_COMMAND).await["batch"].clone()
+    run_json(stage, 'a', "admin backup plain").await;
+    run_json(stage, 'a', BACKUP_COMMAND).await["batch"].clone()
 }
 
 /// Alice's rotation is recorded in the repository, Bob's only in his party file, and Carol has to rotate again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_commands_of_the_page_keep_revoked_keys_revoked() {
+async fn the_runbook_commands_keep_revoked_keys_revoked() {
     let mut stage = RunbookRunner::new(PAGE);
     for file in ["backup.key", "bob.party", "carol.key", "carol.request"] {
         stage.replacements.push((file, stage.path(file).display().to_string()));
@@ -82,10 +87,10 @@ async fn the_commands_of_the_page_keep_revoked_keys_revoked() {
         BACKUP_COMMAND,
         "wallet --key bob.key rotate",
     ] {
-        json(&stage, 'a', line).await;
+        run_json(&stage, 'a', line).await;
     }
     drop(old);
-    assert_eq!(json(&stage, 'a', "verify backup backups/venue --key-file backup.key").await["policies"], 1);
+    assert_eq!(run_json(&stage, 'a', "verify backup backups/venue --key-file backup.key").await["policies"], 1);
     assert_eq!(restore(&stage, "backups/venue --key-file backup.key", "newest").await["held"], true);
     let unheld = restore(&stage, "plain", "unheld").await;
     assert!(unheld["held"] == false && unheld["warnings"][0].as_str().unwrap().contains("--hold"), "{unheld}");
@@ -95,8 +100,8 @@ async fn the_commands_of_the_page_keep_revoked_keys_revoked() {
     drop(spawn(&stage, 'd', "--id 4").ready().await);
     let _d = spawn(&stage, 'd', "--id 4").ready().await;
     let _e = spawn(&stage, 'e', &format!("--id 5 --members 4={} --advertise {}", stage.grpc('d'), stage.grpc('e')));
-    stage.own_status('e').await;
-    json(&stage, 'd', &format!("admin join 5 {}", stage.grpc('e'))).await;
+    stage.http_status('e').await;
+    run_json(&stage, 'd', &format!("admin join 5 {}", stage.grpc('e'))).await;
     for host in ['d', 'e'] {
         let status = stage.ready(host).await;
         assert!(
@@ -113,12 +118,12 @@ async fn the_commands_of_the_page_keep_revoked_keys_revoked() {
     stage.run_ok("seriatim admin reapply bob.party --endpoint d:7400").await;
     stage.run_ok("seriatim wallet --key carol.key --endpoint d:7400 rotate --prepare carol.request").await;
     stage.run_ok("seriatim admin reapply carol.request --endpoint d:7400").await;
-    assert_eq!(json(&stage, 'e', "admin reapply .").await["applied"], 0);
+    assert_eq!(run_json(&stage, 'e', "admin reapply .").await["applied"], 0);
     assert_eq!(stage.run_ok("seriatim admin resume --endpoint d:7400").await, "the cluster is open\n");
-    assert!(json(&stage, 'e', "admin resume").await["done"].to_string().contains("not held"));
+    assert!(run_json(&stage, 'e', "admin resume").await["done"].to_string().contains("not held"));
     for name in ["alice.key", "bob.key", "carol.key"] {
         assert_response(&stage, 'e', name, "Rejected").await;
-        json(&stage, 'e', &format!("wallet --key {name} issue NEW 1")).await;
+        run_json(&stage, 'e', &format!("wallet --key {name} issue NEW 1")).await;
     }
     stage.all_ran_in(SECTIONS);
 }
@@ -133,7 +138,7 @@ async fn a_backup_from_before_policies_is_held_if_only_a_later_snapshot_has_a_ro
     old.stop().await;
     let old = spawn(&stage, 'a', "--id 1").ready().await;
     for line in ["admin raise-protocol", "wallet --key alice.key rotate", BACKUP_COMMAND] {
-        json(&stage, 'a', line).await;
+        run_json(&stage, 'a', line).await;
     }
     drop(old);
     fs::remove_dir_all(stage.path("backups/venue/log")).unwrap();
@@ -145,13 +150,13 @@ async fn a_backup_from_before_policies_is_held_if_only_a_later_snapshot_has_a_ro
     let _d = spawn(&stage, 'd', "--id 4").ready().await;
     assert_response(&stage, 'd', "alice.key", "admin resume").await;
     // an operator who resumes too early does not expose a party whose rotation the restore has seen
-    assert!(json(&stage, 'd', "admin resume").await["done"].to_string().contains("1 party is blocked"));
+    assert!(run_json(&stage, 'd', "admin resume").await["done"].to_string().contains("1 party is blocked"));
     assert_response(&stage, 'd', "alice.key", "is blocked").await;
     assert_response(&stage, 'd', "bob.key", "Committed").await;
     let reapply = "admin reapply --repository backups/venue --key-file backup.key";
-    assert!(errors(&attempt(&stage, 'd', reapply).await).contains("raise-protocol"));
-    json(&stage, 'd', "admin raise-protocol").await;
-    assert_eq!(json(&stage, 'd', reapply).await["applied"], 1);
+    assert!(stderr_text(&try_run(&stage, 'd', reapply).await).contains("raise-protocol"));
+    run_json(&stage, 'd', "admin raise-protocol").await;
+    assert_eq!(run_json(&stage, 'd', reapply).await["applied"], 1);
     assert_response(&stage, 'd', "alice.key", "Rejected").await;
     assert_eq!(stage.status('d').await["blocked_parties"], serde_json::json!([]));
 }

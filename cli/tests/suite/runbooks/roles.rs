@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::clients::eventually;
-use super::runner::{LEDGER, RunbookRunner, RunningProcess, errors, run};
+use super::runner::{LEDGER, RunbookRunner, RunningProcess, run, stderr_text};
 
 /// The machines of the first three nodes.
 pub(crate) const INITIAL_HOSTS: &str = "abc";
@@ -12,22 +12,22 @@ pub(crate) const INITIAL_HOSTS: &str = "abc";
 pub(crate) async fn key_file(stage: &RunbookRunner, name: &str) -> (String, String) {
     let path = stage.path("keys").join(name).display().to_string();
     let output = run(&["key", &path]).await;
-    assert!(output.status.success(), "{}", errors(&output));
+    assert!(output.status.success(), "{}", stderr_text(&output));
     (path, String::from_utf8(output.stdout).unwrap().trim().to_owned())
 }
 
 /// Runs a command that must succeed.
 pub(crate) async fn run_ok(arguments: &[&str]) {
     let output = run(arguments).await;
-    assert!(output.status.success(), "{arguments:?}: {}", errors(&output));
+    assert!(output.status.success(), "{arguments:?}: {}", stderr_text(&output));
 }
 
-pub(crate) fn owned(arguments: &[&str]) -> Vec<String> {
+pub(crate) fn to_strings(arguments: &[&str]) -> Vec<String> {
     arguments.iter().map(|argument| (*argument).to_owned()).collect()
 }
 
 /// The addresses of the first three nodes.
-pub(crate) fn nodes(stage: &RunbookRunner) -> String {
+pub(crate) fn node_addresses(stage: &RunbookRunner) -> String {
     INITIAL_HOSTS.chars().map(|letter| stage.grpc(letter).to_owned()).collect::<Vec<_>>().join(",")
 }
 
@@ -37,10 +37,10 @@ pub(crate) async fn validator(stage: &RunbookRunner, key_file: &str) -> RunningP
 }
 
 pub(crate) fn spawn_validator(stage: &RunbookRunner, key_file: &str) -> RunningProcess {
-    let (place, nodes) = (&stage.hosts[&'v'], nodes(stage));
+    let (host, nodes) = (&stage.hosts[&'v'], node_addresses(stage));
     let arguments =
-        ["validator", "--cluster", LEDGER, "--key-file", key_file, "--nodes", &nodes, "--listen", &place.grpc];
-    stage.spawn("validator", owned(&[&arguments[..], &["--http-listen", &place.http]].concat()))
+        ["validator", "--cluster", LEDGER, "--key-file", key_file, "--nodes", &nodes, "--listen", &host.grpc];
+    stage.spawn("validator", to_strings(&[&arguments[..], &["--http-listen", &host.http]].concat()))
 }
 
 /// Starts a prover that follows the first three nodes, and waits until it is ready.
@@ -61,9 +61,9 @@ pub(crate) fn spawn_prover(
     data_dir: &str,
     http: &str,
 ) -> RunningProcess {
-    let nodes = nodes(stage);
+    let nodes = node_addresses(stage);
     let arguments = ["prover", "--cluster", LEDGER, "--key-file", key_file, "--nodes", &nodes, "--data-dir", data_dir];
-    stage.spawn(name, owned(&[&arguments[..], &["--http-listen", http]].concat()))
+    stage.spawn(name, to_strings(&[&arguments[..], &["--http-listen", http]].concat()))
 }
 
 /// A validator's state as a node reports it, and the number of bundles that it has validated for that node.
@@ -74,7 +74,7 @@ pub(crate) fn validator_state(status: &Value, validator: &str) -> Option<(String
 }
 
 /// The last batch that a prover has attested.
-pub(crate) fn attested(status: &Value, prover: &str) -> Option<u64> {
+pub(crate) fn last_attested_batch(status: &Value, prover: &str) -> Option<u64> {
     let mut provers = status["proofs"]["provers"].as_array()?.iter();
     provers.find(|known| known["key"] == prover)?["last_batch"].as_u64()
 }

@@ -28,7 +28,7 @@ impl RollingCluster {
         let started = if letter == 'a' {
             stage.spawn_line('a', START_NODE_A_COMMAND)
         } else {
-            stage.spawn_first(number_of(letter), &[])
+            stage.spawn_initial_node(node_id_of(letter), &[])
         };
         self.0.insert(letter, started);
     }
@@ -44,10 +44,10 @@ impl RollingCluster {
     /// Whether a node's log names that node as the most recent leader. After a graceful stop, this means that the node
     /// did not transfer leadership.
     pub(crate) fn stopped_as_leader(stage: &RunbookRunner, letter: char) -> bool {
-        let name = if letter == 'a' { "a.log".to_owned() } else { format!("node-{}.log", number_of(letter)) };
+        let name = if letter == 'a' { "a.log".to_owned() } else { format!("node-{}.log", node_id_of(letter)) };
         let log = fs::read_to_string(stage.path(&name)).unwrap();
         let last = log.lines().rfind(|line| line.contains(" at ") && line.contains(" is the leader")).unwrap();
-        last.contains(&format!("node {} at ", number_of(letter)))
+        last.contains(&format!("node {} at ", node_id_of(letter)))
     }
 
     /// Kills a node.
@@ -72,6 +72,6 @@ impl RollingCluster {
     }
 }
 
-fn number_of(letter: char) -> usize {
+fn node_id_of(letter: char) -> usize {
     "abc".find(letter).unwrap() + 1
 }

@@ -12,14 +12,14 @@ use ledger::Party;
 use serde_json::Value;
 use tokio::task::JoinHandle;
 
-use super::clients::{asset, eventually, in_time, issue, key};
+use super::clients::{asset, eventually, issue, key, with_timeout};
 use super::load::{AcknowledgedOutcomes, assert_outcomes_unchanged, total_held};
 use super::pace::LoadThrottle;
 use super::roles::{
-    INITIAL_HOSTS, attested, key_file, owned, prover, require_validator, run_ok, spawn_prover, spawn_validator,
-    validator, validator_state,
+    INITIAL_HOSTS, key_file, last_attested_batch, prover, require_validator, run_ok, spawn_prover, spawn_validator,
+    to_strings, validator, validator_state,
 };
-use super::runner::{LEDGER, RunbookRunner, RunningProcess, errors, http_get};
+use super::runner::{LEDGER, RunbookRunner, RunningProcess, http_get, stderr_text};
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/key-rotation.md");
 /// The hosts of the runbook's second validator and of its prover.
@@ -30,42 +30,42 @@ const PROVER_HOST: char = 'f';
 struct SubmissionLoad {
     outcomes: Arc<Mutex<AcknowledgedOutcomes>>,
     stopping: Arc<AtomicBool>,
-    pace: LoadThrottle,
-    task: Vec<JoinHandle<()>>,
+    throttle: LoadThrottle,
+    tasks: Vec<JoinHandle<()>>,
 }
 
 impl SubmissionLoad {
     fn start(stage: &RunbookRunner) -> Self {
         let (outcomes, stopping) = (Arc::<Mutex<AcknowledgedOutcomes>>::default(), Arc::<AtomicBool>::default());
-        let pace = LoadThrottle::default();
+        let throttle = LoadThrottle::default();
         let submit = |client: Client| {
-            let pace = pace.clone();
+            let throttle = throttle.clone();
             let (outcomes, stopping) = (Arc::clone(&outcomes), Arc::clone(&stopping));
             async move {
                 while !stopping.load(Ordering::SeqCst) {
-                    pace.tick().await;
+                    throttle.tick().await;
                     let transaction = issue(&client, &key(1), key(2).party(), 1).await;
                     let outcome = client.submit(&transaction).await;
                     outcomes.lock().unwrap().push((transaction, outcome));
                 }
             }
         };
-        let task = (0..3).map(|_| tokio::spawn(submit(stage.client(INITIAL_HOSTS)))).collect();
-        Self { outcomes, stopping, pace, task }
+        let tasks = (0..3).map(|_| tokio::spawn(submit(stage.client(INITIAL_HOSTS)))).collect();
+        Self { outcomes, stopping, throttle, tasks }
     }
 
     /// Waits until more transactions are committed.
     async fn wait_for_progress(&self) {
         let count = || self.outcomes.lock().unwrap().iter().filter(|(_, outcome)| outcome.is_committed()).count();
-        self.pace.wait_for_progress(10, count).await;
+        self.throttle.wait_for_progress(10, count).await;
     }
 
     /// Stops the load and waits for all outstanding responses. Returns the committed transactions and the other
     /// outcomes.
     async fn stop(self) -> (AcknowledgedOutcomes, Vec<Outcome>) {
         self.stopping.store(true, Ordering::SeqCst);
-        for client in self.task {
-            in_time(client).await.unwrap();
+        for client in self.tasks {
+            with_timeout(client).await.unwrap();
         }
         let outcomes = std::mem::take(&mut *self.outcomes.lock().unwrap());
         let (committed, failed): (AcknowledgedOutcomes, AcknowledgedOutcomes) =
@@ -78,19 +78,19 @@ impl SubmissionLoad {
 async fn submit_at(stage: &RunbookRunner, letter: char) {
     let client = stage.client(&letter.to_string());
     let transaction = issue(&client, &key(1), key(3).party(), 1).await;
-    let outcome = in_time(client.submit(&transaction)).await;
+    let outcome = with_timeout(client.submit(&transaction)).await;
     assert!(outcome.is_committed(), "{outcome:?}");
 }
 
-fn configured(status: &Value) -> BTreeSet<String> {
+fn configured_validators(status: &Value) -> BTreeSet<String> {
     let keys = status["validators"]["keys"].as_array().unwrap().iter();
     keys.map(|key| key.as_str().unwrap().to_owned()).collect()
 }
 
 /// The value of a metric; `None` if the process does not serve it yet.
 fn metric(http: &str, name: &str) -> Option<f64> {
-    let answer = String::from_utf8(http_get(http, "/metrics")?).ok()?;
-    let values = answer.lines().filter_map(|line| line.strip_prefix(name)?.rsplit_once(' ')?.1.parse::<f64>().ok());
+    let response = String::from_utf8(http_get(http, "/metrics")?).ok()?;
+    let values = response.lines().filter_map(|line| line.strip_prefix(name)?.rsplit_once(' ')?.1.parse::<f64>().ok());
     values.reduce(|sum, value| sum + value)
 }
 
@@ -98,7 +98,7 @@ fn metric(http: &str, name: &str) -> Option<f64> {
 /// killed.
 async fn rotate_validator_key(
     stage: &mut RunbookRunner,
-    submitting: &SubmissionLoad,
+    load: &SubmissionLoad,
     old: RunningProcess,
     node: RunningProcess,
 ) -> [RunningProcess; 2] {
@@ -109,13 +109,13 @@ async fn rotate_validator_key(
     stage.replacements.extend([("OLD-VALIDATOR-KEY", old_key.clone()), ("NEW-VALIDATOR-KEY", new_key.clone())]);
 
     assert_eq!(stage.run_ok("seriatim admin add-validator NEW-VALIDATOR-KEY --endpoint a:7400").await, "1 added\n");
-    submitting.wait_for_progress().await;
+    load.wait_for_progress().await;
     drop(node);
-    submitting.wait_for_progress().await;
+    load.wait_for_progress().await;
     let line = "seriatim validator --cluster venue --key-file /etc/seriatim/validator-2.key --nodes \
                 a:7400,b:7400,c:7400 --listen 0.0.0.0:7501 --http-listen 0.0.0.0:7581 --advertise v:7501";
     let new = stage.start(SECOND_VALIDATOR_HOST, line).await;
-    let node = stage.start_first(3).await;
+    let node = stage.start_initial_node(3).await;
     for letter in INITIAL_HOSTS.chars() {
         let used = || async {
             submit_at(stage, letter).await;
@@ -130,21 +130,21 @@ async fn rotate_validator_key(
     }
     // Kill the old validator while it is validating bundles.
     drop(old);
-    submitting.wait_for_progress().await;
+    load.wait_for_progress().await;
     let printed = stage.run_ok("seriatim admin remove-validator OLD-VALIDATOR-KEY --endpoint a:7400").await;
     assert_eq!(printed, "1 removed\n");
-    submitting.wait_for_progress().await;
+    load.wait_for_progress().await;
     let is_retired = |status: &Value| validator_state(status, &old_key).is_none_or(|(state, _)| state == "unknown key");
     let status = eventually(|| async { Some(stage.status('a').await).filter(is_retired) }).await;
-    assert_eq!(configured(&status), BTreeSet::from([new_key]));
+    assert_eq!(configured_validators(&status), BTreeSet::from([new_key]));
     [new, node]
 }
 
 /// A validator with the retired key returns, and must get no bundles.
-async fn check_old_validator_gets_no_bundles(stage: &RunbookRunner, submitting: &SubmissionLoad) -> RunningProcess {
+async fn check_old_validator_gets_no_bundles(stage: &RunbookRunner, load: &SubmissionLoad) -> RunningProcess {
     let (file, old_key) = key_file(stage, "validator-1.key").await;
     let returned = spawn_validator(stage, &file);
-    let place = stage.hosts[&'v'].clone();
+    let host = stage.hosts[&'v'].clone();
     for letter in INITIAL_HOSTS.chars() {
         let is_unknown = || async {
             let (state, _) = validator_state(&stage.status(letter).await, &old_key)?;
@@ -153,18 +153,14 @@ async fn check_old_validator_gets_no_bundles(stage: &RunbookRunner, submitting: 
         eventually(is_unknown).await;
         submit_at(stage, letter).await;
     }
-    submitting.wait_for_progress().await;
-    let checked = || async { metric(&place.http, "seriatim_validation_transactions_total") };
+    load.wait_for_progress().await;
+    let checked = || async { metric(&host.http, "seriatim_validation_transactions_total") };
     assert_eq!(eventually(checked).await, 0.0);
     returned
 }
 
 /// Rotates the prover's key. The old process is killed before the new one continues.
-async fn rotate_prover_key(
-    stage: &mut RunbookRunner,
-    submitting: &SubmissionLoad,
-    old: RunningProcess,
-) -> RunningProcess {
+async fn rotate_prover_key(stage: &mut RunbookRunner, load: &SubmissionLoad, old: RunningProcess) -> RunningProcess {
     let (_, old_key) = key_file(stage, "prover-1.key").await;
     let new_key = stage.run_ok("seriatim key /etc/seriatim/prover-2.key").await.trim().to_owned();
     assert_eq!(stage.run_ok("seriatim key /etc/seriatim/prover-1.key").await.trim(), old_key);
@@ -173,16 +169,16 @@ async fn rotate_prover_key(
     super::roles::run_ok(&["trust", "init", "--trust", &trust, "--endpoint", stage.grpc('a')]).await;
     stage.environment.push(("SERIATIM_TRUST", trust));
     assert_eq!(stage.run_ok("seriatim admin add-prover NEW-PROVER-KEY --endpoint a:7400").await, "1 added\n");
-    eventually(|| async { attested(&stage.status('a').await, &old_key).filter(|batch| *batch > 0) }).await;
+    eventually(|| async { last_attested_batch(&stage.status('a').await, &old_key).filter(|batch| *batch > 0) }).await;
     // Kill the old prover while it has proofs that are not attested yet.
     drop(old);
-    submitting.wait_for_progress().await;
+    load.wait_for_progress().await;
     let line = "seriatim prover --cluster venue --key-file /etc/seriatim/prover-2.key --succeeds OLD-PROVER-KEY \
                 --nodes a:7400,b:7400,c:7400 --data-dir /var/lib/seriatim-prover --http-listen 0.0.0.0:7680";
     let new = stage.start(PROVER_HOST, line).await;
     let caught_up = || async {
         let status = stage.status('a').await;
-        let (old, new) = (attested(&status, &old_key)?, attested(&status, &new_key)?);
+        let (old, new) = (last_attested_batch(&status, &old_key)?, last_attested_batch(&status, &new_key)?);
         (new > old).then_some(())
     };
     eventually(caught_up).await;
@@ -190,7 +186,7 @@ async fn rotate_prover_key(
     assert!(shown.contains("provers: 2 keys") && shown.contains(&new_key), "{shown}");
     let printed = stage.run_ok("seriatim admin remove-prover OLD-PROVER-KEY --endpoint a:7400").await;
     assert_eq!(printed, "1 removed\n");
-    submitting.wait_for_progress().await;
+    load.wait_for_progress().await;
     new
 }
 
@@ -199,22 +195,22 @@ async fn rotate_prover_key(
 async fn check_old_attestations(stage: &mut RunbookRunner, client: &Client, node_keys: &[String]) {
     let (file, old_key) = key_file(stage, "prover-1.key").await;
     let old: Party = old_key.parse().unwrap();
-    let printed = client.attestations(1).await.unwrap();
+    let attestations = client.attestations(1).await.unwrap();
     let mut next = 1;
-    for numbered in &printed {
+    for numbered in &attestations {
         let statement = &numbered.attestation.findings.statement;
         assert_eq!(statement.first_batch, next, "no gap and no repetition");
         next = statement.last_batch + 1;
     }
-    let printed: Vec<Attestation> = printed.into_iter().map(|numbered| numbered.attestation).collect();
-    let last_of_old_key = printed.iter().rposition(|attestation| attestation.prover == old).unwrap();
-    let (last, first) = (&printed[last_of_old_key], &printed[last_of_old_key + 1]);
-    assert!(printed[last_of_old_key + 1..].iter().all(|attestation| attestation.prover != old));
+    let attestations: Vec<Attestation> = attestations.into_iter().map(|numbered| numbered.attestation).collect();
+    let last_of_old_key = attestations.iter().rposition(|attestation| attestation.prover == old).unwrap();
+    let (last, first) = (&attestations[last_of_old_key], &attestations[last_of_old_key + 1]);
+    assert!(attestations[last_of_old_key + 1..].iter().all(|attestation| attestation.prover != old));
 
     // a true attestation that continues the old key's chain
     let key = Key::load(file.as_ref()).unwrap();
     let late = Findings { predecessor: last.hash(), ..first.findings.clone() }.sign(key.signing_key());
-    let refused = in_time(client.submit_attestation(&late)).await.unwrap_err();
+    let refused = with_timeout(client.submit_attestation(&late)).await.unwrap_err();
     assert_eq!(refused.kind, ProblemKind::AttestationRefused, "{refused}");
     assert!(refused.message.contains("is not a trusted prover"), "{refused}");
 
@@ -227,31 +223,32 @@ async fn check_old_attestations(stage: &mut RunbookRunner, client: &Client, node
     let trust = stage.path("trust.toml").display().to_string();
     super::roles::run_ok(&["verify", "ledger", "--trust", &trust, "--endpoint", &endpoint]).await;
     let verify = |key: String, to: Option<u64>| {
-        let own = ["verify", "ledger", "--cluster", LEDGER, "--endpoint", &endpoint, "--node-key", &node_keys];
+        let base_arguments =
+            ["verify", "ledger", "--cluster", LEDGER, "--endpoint", &endpoint, "--node-key", &node_keys];
         let to = to.map(|to| ["--to".to_owned(), to.to_string()]);
-        [owned(&own), owned(&["--prover-key", &key]), to.into_iter().flatten().collect()].concat()
+        [to_strings(&base_arguments), to_strings(&["--prover-key", &key]), to.into_iter().flatten().collect()].concat()
     };
     let both = super::runner::seriatim(verify(format!("{old_key},{}", first.prover), None)).await;
     let verified = String::from_utf8_lossy(&both.stdout);
     assert!(both.status.success() && verified.contains("by 1 or more of the 2 provers"), "{verified}");
     let last_batch = last.findings.statement.last_batch;
     let within_range = super::runner::seriatim(verify(old_key.clone(), Some(last_batch))).await;
-    assert!(within_range.status.success(), "{}", errors(&within_range));
+    assert!(within_range.status.success(), "{}", stderr_text(&within_range));
     let beyond = super::runner::seriatim(verify(old_key, Some(last_batch + 1))).await;
-    assert!(errors(&beyond).contains("1 batches are not attested"), "{}", errors(&beyond));
+    assert!(stderr_text(&beyond).contains("1 batches are not attested"), "{}", stderr_text(&beyond));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_commands_of_the_page_exchange_keys_under_load() {
+async fn the_runbook_commands_rotate_keys_under_load() {
     let mut stage = RunbookRunner::new(PAGE);
     let keys = stage.path("keys").display().to_string();
-    let (second, place) = (stage.hosts[&SECOND_VALIDATOR_HOST].clone(), stage.hosts[&PROVER_HOST].clone());
+    let (second, host) = (stage.hosts[&SECOND_VALIDATOR_HOST].clone(), stage.hosts[&PROVER_HOST].clone());
     stage.replacements.extend([
         ("/etc/seriatim", keys),
         ("0.0.0.0:7501", second.grpc.clone()),
         ("v:7501", second.grpc),
         ("0.0.0.0:7581", second.http),
-        ("0.0.0.0:7680", place.http.clone()),
+        ("0.0.0.0:7680", host.http.clone()),
     ]);
     fs::create_dir(stage.path("keys")).unwrap();
     let (validator_file, validator_key) = key_file(&stage, "validator-1.key").await;
@@ -260,8 +257,8 @@ async fn the_commands_of_the_page_exchange_keys_under_load() {
     let node_keys = require_validator(&stage, &validator_key).await;
     run_ok(&["admin", "add-prover", &prover_key, "--endpoint", stage.grpc('a')]).await;
     let validating = validator(&stage, &validator_file).await;
-    let data_dir = format!("{}-prover", place.data.display());
-    let proving = prover(&stage, "old-prover", &prover_file, &data_dir, &place.http).await;
+    let data_dir = format!("{}-prover", host.data.display());
+    let proving = prover(&stage, "old-prover", &prover_file, &data_dir, &host.http).await;
 
     // Transactions get no response until a validator is available.
     let client = stage.client(INITIAL_HOSTS);
@@ -271,12 +268,12 @@ async fn the_commands_of_the_page_exchange_keys_under_load() {
         outcome.is_committed().then_some(outcome)
     })
     .await;
-    let submitting = SubmissionLoad::start(&stage);
-    submitting.wait_for_progress().await;
+    let load = SubmissionLoad::start(&stage);
+    load.wait_for_progress().await;
     let node = first.pop().unwrap();
-    let _validators = rotate_validator_key(&mut stage, &submitting, validating, node).await;
-    let _returned = check_old_validator_gets_no_bundles(&stage, &submitting).await;
-    let _prover = rotate_prover_key(&mut stage, &submitting, proving).await;
+    let _validators = rotate_validator_key(&mut stage, &load, validating, node).await;
+    let _returned = check_old_validator_gets_no_bundles(&stage, &load).await;
+    let _prover = rotate_prover_key(&mut stage, &load, proving).await;
     check_old_attestations(&mut stage, &client, &node_keys).await;
 
     // the old prover returns and waits, because its key is no longer configured
@@ -285,9 +282,9 @@ async fn the_commands_of_the_page_exchange_keys_under_load() {
     let log = stage.path("refused-prover.log");
     let refused = || async { fs::read_to_string(&log).ok()?.contains("key is not configured").then_some(()) };
     eventually(refused).await;
-    submitting.wait_for_progress().await;
+    load.wait_for_progress().await;
 
-    let (mut committed, failed) = submitting.stop().await;
+    let (mut committed, failed) = load.stop().await;
     assert!(failed.is_empty(), "{failed:?}");
     committed.push((transaction, first_outcome));
     assert_outcomes_unchanged(&client, &committed).await;

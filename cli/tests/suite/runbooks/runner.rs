@@ -15,10 +15,10 @@ use seams::process::{ChildProcess, Signal};
 use serde_json::Value;
 use tempfile::TempDir;
 use test_cluster::addresses::free_addresses;
-use test_cluster::clients::patient;
+use test_cluster::clients::long_deadline_client;
 use test_cluster::cluster::LONG_ELECTION_TIMEOUT;
 
-use super::clients::{eventually, in_time};
+use super::clients::{eventually, with_timeout};
 pub(crate) use crate::probes::http_get;
 use crate::probes::wait_until_ready;
 
@@ -72,49 +72,56 @@ impl RunningProcess {
     }
 
     /// Waits until the process exits by itself, and returns its exit code.
-    pub(crate) async fn ended(mut self) -> Option<i32> {
-        in_time(self.child.exited()).await.code()
+    pub(crate) async fn wait_for_exit(mut self) -> Option<i32> {
+        with_timeout(self.child.exited()).await.code()
     }
 
     /// Stops the process with SIGTERM, as a service manager would. The process must exit successfully.
     pub(crate) async fn stop(mut self) {
         self.child.signal(Signal::TERM);
-        let status = in_time(self.child.exited()).await;
+        let status = with_timeout(self.child.exited()).await;
         assert!(status.success(), "{status}");
     }
 }
 
 /// Runs a runbook's commands on local stand-ins for its hosts, and records which commands ran.
 pub(crate) struct RunbookRunner {
-    page: &'static str,
+    runbook: &'static str,
     directory: TempDir,
     pub(crate) hosts: BTreeMap<char, Host>,
     /// The environment variables of every process.
     pub(crate) environment: Vec<(&'static str, String)>,
     /// Additional texts to replace in the runbook's commands, each with its replacement.
     pub(crate) replacements: Vec<(&'static str, String)>,
-    pub(crate) ran: BTreeSet<String>,
+    pub(crate) executed_commands: BTreeSet<String>,
 }
 
 impl RunbookRunner {
     /// Creates a runner with long election timeouts, so that a busy machine does not cause elections.
-    pub(crate) fn new(page: &'static str) -> Self {
+    pub(crate) fn new(runbook: &'static str) -> Self {
         let (name, value) = LONG_ELECTION_TIMEOUT;
-        let mut stage = Self::with_quick_elections(page);
+        let mut stage = Self::with_quick_elections(runbook);
         stage.environment.push((name, value.to_owned()));
         stage
     }
 
     /// Creates a runner with the default election timeout. The test must not assume that the leader stays the same.
-    pub(crate) fn with_quick_elections(page: &'static str) -> Self {
+    pub(crate) fn with_quick_elections(runbook: &'static str) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let addresses: Vec<_> = free_addresses(2 * HOST_LETTERS.len()).iter().map(ToString::to_string).collect();
-        let host = |(letter, pair): (char, &[String])| {
-            let data = directory.path().join(letter.to_string());
-            (letter, Host { grpc: pair[0].clone(), http: pair[1].clone(), data })
+        let host = |(host_letter, pair): (char, &[String])| {
+            let data = directory.path().join(host_letter.to_string());
+            (host_letter, Host { grpc: pair[0].clone(), http: pair[1].clone(), data })
         };
         let hosts = HOST_LETTERS.chars().zip(addresses.chunks(2)).map(host).collect();
-        Self { page, directory, hosts, environment: Vec::new(), replacements: Vec::new(), ran: BTreeSet::new() }
+        Self {
+            runbook,
+            directory,
+            hosts,
+            environment: Vec::new(),
+            replacements: Vec::new(),
+            executed_commands: BTreeSet::new(),
+        }
     }
 
     /// Limits the protocol version of all processes that are started from now on. `None` removes the limit.
@@ -128,65 +135,65 @@ impl RunbookRunner {
         self.directory.path().join(name)
     }
 
-    pub(crate) fn grpc(&self, letter: char) -> &str {
-        &self.hosts[&letter].grpc
+    pub(crate) fn grpc(&self, host_letter: char) -> &str {
+        &self.hosts[&host_letter].grpc
     }
 
-    pub(crate) fn client(&self, letters: &str) -> Client {
+    pub(crate) fn client(&self, host_letters: &str) -> Client {
         // valid for long enough that a test can send transactions again at its end
-        self.client_of(letters, Duration::from_secs(3_600))
+        self.client_with_validity(host_letters, Duration::from_secs(3_600))
     }
 
     /// A client whose transactions are valid for this long.
-    pub(crate) fn client_of(&self, letters: &str, validity: Duration) -> Client {
-        let endpoints = letters.chars().map(|letter| self.grpc(letter).to_owned());
-        patient(&Access::plain(endpoints)).validity(validity).connect().unwrap()
+    pub(crate) fn client_with_validity(&self, host_letters: &str, validity: Duration) -> Client {
+        let endpoints = host_letters.chars().map(|host_letter| self.grpc(host_letter).to_owned());
+        long_deadline_client(&Access::plain(endpoints)).validity(validity).connect().unwrap()
     }
 
     /// Returns the arguments of a runbook command, with this test's addresses and directories substituted.
     pub(crate) fn arguments(&mut self, host: char, line: &str) -> Vec<String> {
-        let line = self.line(host, line);
+        let line = self.localise_command(host, line);
         line.strip_prefix("seriatim ").unwrap().split(' ').map(str::to_owned).collect()
     }
 
     /// Emulates a `curl` line of the runbook: waits for the content, and writes it to the file that the line names.
     pub(crate) async fn download(&mut self, line: &str) {
-        let line = self.line('d', line).replace('\'', "");
+        let line = self.localise_command('d', line).replace('\'', "");
         let (from, file) = line.strip_prefix("curl -fsS http://").unwrap().split_once(" >").unwrap();
         let (address, path) = from.split_once('/').unwrap();
         let body = eventually(|| async { http_get(address, &format!("/{path}")) }).await;
         fs::write(file, body).unwrap();
     }
 
-    fn line(&mut self, host: char, line: &str) -> String {
-        assert!(self.page.lines().any(|there| there == line), "the page has no line: {line}");
-        self.ran.insert(line.to_owned());
-        let here = |name: &str| self.path(name).display().to_string();
-        let (own, validator) = (&self.hosts[&host], &self.hosts[&'v']);
+    fn localise_command(&mut self, host: char, line: &str) -> String {
+        assert!(self.runbook.lines().any(|original| original == line), "the page has no line: {line}");
+        self.executed_commands.insert(line.to_owned());
+        let local_path = |name: &str| self.path(name).display().to_string();
+        let (current_host, validator) = (&self.hosts[&host], &self.hosts[&'v']);
         let mut text = line.to_owned();
-        for (there, this) in &self.replacements {
-            text = text.replace(there, this);
+        for (original, replacement) in &self.replacements {
+            text = text.replace(original, replacement);
         }
-        for (there, this) in [
-            (" /backups/", format!(" {}", here("backups/"))),
-            ("/var/lib/seriatim", own.data.display().to_string()),
-            ("validator.key", here("validator.key")),
-            ("new.key", here("new.key")),
-            ("head.json", here("head.json")),
-            (" >replay.copy", format!(" >{}", here("replay.copy"))),
-            ("--replay-copy replay.copy", format!("--replay-copy {}", here("replay.copy"))),
-            ("0.0.0.0:7400", own.grpc.clone()),
-            ("0.0.0.0:7480", own.http.clone()),
-            ("127.0.0.1:7480", own.http.clone()),
+        for (original, replacement) in [
+            (" /backups/", format!(" {}", local_path("backups/"))),
+            ("/var/lib/seriatim", current_host.data.display().to_string()),
+            ("validator.key", local_path("validator.key")),
+            ("new.key", local_path("new.key")),
+            ("head.json", local_path("head.json")),
+            (" >replay.copy", format!(" >{}", local_path("replay.copy"))),
+            ("--replay-copy replay.copy", format!("--replay-copy {}", local_path("replay.copy"))),
+            ("0.0.0.0:7400", current_host.grpc.clone()),
+            ("0.0.0.0:7480", current_host.http.clone()),
+            ("127.0.0.1:7480", current_host.http.clone()),
             ("0.0.0.0:7500", validator.grpc.clone()),
             ("0.0.0.0:7580", validator.http.clone()),
             ("d:7500", validator.grpc.clone()),
         ] {
-            text = text.replace(there, &this);
+            text = text.replace(original, &replacement);
         }
-        for (letter, host) in &self.hosts {
-            text = text.replace(&format!("{letter}:7400"), &host.grpc);
-            text = text.replace(&format!("http://{letter}:7480"), &format!("http://{}", host.http));
+        for (host_letter, host) in &self.hosts {
+            text = text.replace(&format!("{host_letter}:7400"), &host.grpc);
+            text = text.replace(&format!("http://{host_letter}:7480"), &format!("http://{}", host.http));
         }
         text
     }
@@ -197,7 +204,7 @@ impl RunbookRunner {
             let arguments = self.arguments(host, line);
             self.command(arguments)
         };
-        in_time(tokio::task::spawn_blocking(move || command.output().unwrap())).await.unwrap()
+        with_timeout(tokio::task::spawn_blocking(move || command.output().unwrap())).await.unwrap()
     }
 
     /// Runs a command that must succeed and does not depend on the machine. Returns its output.
@@ -208,7 +215,7 @@ impl RunbookRunner {
 
     pub(crate) async fn run_ok_on(&mut self, host: char, line: &str) -> String {
         let output = self.run_on(host, line).await;
-        assert!(output.status.success(), "{line}: {}", errors(&output));
+        assert!(output.status.success(), "{line}: {}", stderr_text(&output));
         String::from_utf8(output.stdout).unwrap()
     }
 
@@ -228,7 +235,7 @@ impl RunbookRunner {
             }
             // This output is shown if the test fails.
             if last.replace(Some(output.clone())).as_ref() != Some(&output) {
-                println!("repeating {line}:\n{printed}{}", errors(&output));
+                println!("repeating {line}:\n{printed}{}", stderr_text(&output));
             }
             None
         })
@@ -265,56 +272,57 @@ impl RunbookRunner {
     }
 
     /// Starts the first three nodes, on the machines a, b and c.
-    pub(crate) async fn start_cluster(&self, more: &[&str]) -> [RunningProcess; 3] {
-        let [a, b, c] = [1, 2, 3].map(|number| self.spawn_first(number, more));
+    pub(crate) async fn start_cluster(&self, extra_flags: &[&str]) -> [RunningProcess; 3] {
+        let [a, b, c] = [1, 2, 3].map(|node_id| self.spawn_initial_node(node_id, extra_flags));
         [a.ready().await, b.ready().await, c.ready().await]
     }
 
     /// Starts one of the first three nodes again.
-    pub(crate) async fn start_first(&self, number: usize) -> RunningProcess {
-        self.spawn_first(number, &[]).ready().await
+    pub(crate) async fn start_initial_node(&self, node_id: usize) -> RunningProcess {
+        self.spawn_initial_node(node_id, &[]).ready().await
     }
 
-    pub(crate) fn spawn_first(&self, number: usize, more: &[&str]) -> RunningProcess {
-        let letter = HOST_LETTERS.chars().nth(number - 1).unwrap();
-        let arguments = [&["node", "--initialize"], more].concat();
-        self.spawn_node(letter, number, &arguments)
+    pub(crate) fn spawn_initial_node(&self, node_id: usize, extra_flags: &[&str]) -> RunningProcess {
+        let host_letter = HOST_LETTERS.chars().nth(node_id - 1).unwrap();
+        let arguments = [&["node", "--initialize"], extra_flags].concat();
+        self.spawn_node(host_letter, node_id, &arguments)
     }
 
     /// Spawns a node with the first three nodes as its `--members`.
-    pub(crate) fn spawn_node(&self, letter: char, number: usize, arguments: &[&str]) -> RunningProcess {
-        let first: Vec<&Host> = "abc".chars().map(|letter| &self.hosts[&letter]).collect();
+    pub(crate) fn spawn_node(&self, host_letter: char, node_id: usize, arguments: &[&str]) -> RunningProcess {
+        let first: Vec<&Host> = "abc".chars().map(|host_letter| &self.hosts[&host_letter]).collect();
         let members: Vec<String> = (1..).zip(&first).map(|(node, host)| format!("{node}={}", host.grpc)).collect();
-        let host = &self.hosts[&letter];
-        let (number, data, members) = (number.to_string(), host.data.display().to_string(), members.join(","));
-        let own = [
-            &["--cluster", LEDGER, "--id", &number, "--data-dir", &data, "--advertise", &host.grpc][..],
+        let host = &self.hosts[&host_letter];
+        let (node_id, data, members) = (node_id.to_string(), host.data.display().to_string(), members.join(","));
+        let node_flags = [
+            &["--cluster", LEDGER, "--id", &node_id, "--data-dir", &data, "--advertise", &host.grpc][..],
             &["--listen", &host.grpc, "--http-listen", &host.http, "--members", &members],
         ];
-        let arguments = [arguments, &own.concat()].concat();
-        self.spawn(&format!("node-{number}"), arguments.into_iter().map(str::to_owned).collect())
+        let arguments = [arguments, &node_flags.concat()].concat();
+        self.spawn(&format!("node-{node_id}"), arguments.into_iter().map(str::to_owned).collect())
     }
 
     /// Waits until a machine's node is ready. Returns its status.
-    pub(crate) async fn ready(&self, letter: char) -> Value {
-        eventually(|| async { http_get(&self.hosts[&letter].http, "/health/ready") }).await;
-        self.status(letter).await
+    pub(crate) async fn ready(&self, host_letter: char) -> Value {
+        eventually(|| async { http_get(&self.hosts[&host_letter].http, "/health/ready") }).await;
+        self.status(host_letter).await
     }
 
     /// Fetches a node's status over HTTP, which works even if the node is still starting or is not a member.
-    pub(crate) async fn own_status(&self, letter: char) -> Value {
-        eventually(|| async { serde_json::from_slice(&http_get(&self.hosts[&letter].http, "/v1/status")?).ok() }).await
+    pub(crate) async fn http_status(&self, host_letter: char) -> Value {
+        eventually(|| async { serde_json::from_slice(&http_get(&self.hosts[&host_letter].http, "/v1/status")?).ok() })
+            .await
     }
 
     /// Waits until the nodes of these machines are ready. Returns the leader's machine.
-    pub(crate) async fn wait_for_leader(&self, letters: &str) -> char {
-        for letter in letters.chars() {
-            self.ready(letter).await;
+    pub(crate) async fn wait_for_leader(&self, host_letters: &str) -> char {
+        for host_letter in host_letters.chars() {
+            self.ready(host_letter).await;
         }
         eventually(|| async {
-            for letter in letters.chars() {
-                if self.status(letter).await["role"] == "leader" {
-                    return Some(letter);
+            for host_letter in host_letters.chars() {
+                if self.status(host_letter).await["role"] == "leader" {
+                    return Some(host_letter);
                 }
             }
             None
@@ -323,53 +331,53 @@ impl RunbookRunner {
     }
 
     /// A node's status, as the node itself reports it.
-    pub(crate) async fn status(&self, letter: char) -> Value {
-        let shown = run(&["admin", "status", "--json", "--endpoint", self.grpc(letter)]).await;
-        assert!(shown.status.success(), "{}", errors(&shown));
+    pub(crate) async fn status(&self, host_letter: char) -> Value {
+        let shown = run(&["admin", "status", "--json", "--endpoint", self.grpc(host_letter)]).await;
+        assert!(shown.status.success(), "{}", stderr_text(&shown));
         let shown: Value = serde_json::from_slice(&shown.stdout).unwrap();
         let nodes = shown["nodes"].as_array().unwrap();
         let mut members = nodes.iter().flat_map(|node| node["members"].as_array().into_iter().flatten());
-        let own = members.find(|member| member["address"] == self.grpc(letter)).unwrap()["node"].clone();
-        nodes.iter().find(|node| node["node"] == own).unwrap().clone()
+        let node_id = members.find(|member| member["address"] == self.grpc(host_letter)).unwrap()["node"].clone();
+        nodes.iter().find(|node| node["node"] == node_id).unwrap().clone()
     }
 
     /// Returns the node ids of the voters, as a node reports them.
-    pub(crate) async fn voters(&self, letter: char) -> Vec<u64> {
-        let status = self.status(letter).await;
+    pub(crate) async fn voters(&self, host_letter: char) -> Vec<u64> {
+        let status = self.status(host_letter).await;
         let members = status["members"].as_array().unwrap().iter();
         members.filter(|member| member["voter"] == true).map(|member| member["node"].as_u64().unwrap()).collect()
     }
 
     /// Waits until a node reports these voters. The node may learn of a change only after the command that made the
     /// change has exited.
-    pub(crate) async fn wait_for_voters(&self, letter: char, expected: &[u64]) {
-        eventually(|| async { (self.voters(letter).await == expected).then_some(()) }).await;
+    pub(crate) async fn wait_for_voters(&self, host_letter: char, expected: &[u64]) {
+        eventually(|| async { (self.voters(host_letter).await == expected).then_some(()) }).await;
     }
 
     /// Asserts that every command in the runbook was run. A runbook's test calls this last.
     pub(crate) fn all_ran(&self) {
-        let commands: BTreeSet<String> = commands_of(self.page).into_iter().map(str::to_owned).collect();
-        assert_eq!(self.ran, commands, "every command of the page was run, and no other counts as one");
+        let commands: BTreeSet<String> = commands_of(self.runbook).into_iter().map(str::to_owned).collect();
+        assert_eq!(self.executed_commands, commands, "every command of the page was run, and no other counts as one");
     }
 
     /// Asserts that every command in the given sections was run, for runbooks that several tests share.
     pub(crate) fn all_ran_in(&self, titles: &[&str]) {
-        let sections = sections_of(self.page).filter(|(title, _)| titles.contains(title));
+        let sections = sections_of(self.runbook).filter(|(title, _)| titles.contains(title));
         let commands: BTreeSet<String> = sections.flat_map(|(_, text)| commands_of(text)).map(str::to_owned).collect();
-        assert_eq!(self.ran, commands, "every command of {titles:?} was run, and no other counts as one");
+        assert_eq!(self.executed_commands, commands, "every command of {titles:?} was run, and no other counts as one");
     }
 }
 
 /// The title and the text of each `##` section of a page, and of the part before the first one.
-pub(crate) fn sections_of(page: &str) -> impl Iterator<Item = (&str, &str)> {
-    page.split("\n## ").map(|section| section.split_once('\n').unwrap_or((section, "")))
+pub(crate) fn sections_of(runbook: &str) -> impl Iterator<Item = (&str, &str)> {
+    runbook.split("\n## ").map(|section| section.split_once('\n').unwrap_or((section, "")))
 }
 
 /// The commands of a page: the lines between ```` ```sh ```` and ```` ``` ````.
-pub(crate) fn commands_of(page: &str) -> Vec<&str> {
+pub(crate) fn commands_of(runbook: &str) -> Vec<&str> {
     let mut inside = false;
     let mut commands = Vec::new();
-    for line in page.lines() {
+    for line in runbook.lines() {
         if line.starts_with("```") {
             inside = line == "```sh";
         } else if inside {
@@ -382,13 +390,13 @@ pub(crate) fn commands_of(page: &str) -> Vec<&str> {
 pub(crate) async fn seriatim(arguments: Vec<String>) -> Output {
     let mut command = Command::new(BINARY);
     command.args(arguments);
-    in_time(tokio::task::spawn_blocking(move || command.output().unwrap())).await.unwrap()
+    with_timeout(tokio::task::spawn_blocking(move || command.output().unwrap())).await.unwrap()
 }
 
 pub(crate) async fn run(arguments: &[&str]) -> Output {
     seriatim(arguments.iter().map(|argument| (*argument).to_owned()).collect()).await
 }
 
-pub(crate) fn errors(output: &Output) -> String {
+pub(crate) fn stderr_text(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }

@@ -8,7 +8,7 @@ use client::{Account, Client, Outcome};
 use futures::future::join_all;
 use ledger::{AssetType, Leg, Quantity, Terms};
 
-use super::clients::{eventually, in_time, key};
+use super::clients::{eventually, key, with_timeout};
 use super::load::total_held;
 use super::pace::LoadThrottle;
 
@@ -20,8 +20,8 @@ const ISSUED_UNITS: i128 = 1_000_000;
 /// The start and end times of one settlement, as seen by its client.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct TimedSettlement {
-    pub(crate) began: Instant,
-    pub(crate) ended: Instant,
+    pub(crate) started_at: Instant,
+    pub(crate) finished_at: Instant,
 }
 
 /// A background load in which pairs of parties settle until they are stopped.
@@ -29,8 +29,8 @@ pub(crate) struct SettlementLoad {
     stop: Arc<AtomicBool>,
     count: Arc<AtomicUsize>,
     /// Descriptions of the settlements that failed.
-    failed: Arc<Mutex<Vec<String>>>,
-    pace: LoadThrottle,
+    failures: Arc<Mutex<Vec<String>>>,
+    throttle: LoadThrottle,
     pairs: Vec<tokio::task::JoinHandle<Vec<TimedSettlement>>>,
 }
 
@@ -77,32 +77,32 @@ impl IssuerPair {
 impl SettlementLoad {
     pub(crate) async fn start(client: &Client) -> Self {
         let (stop, count) = (Arc::<AtomicBool>::default(), Arc::<AtomicUsize>::default());
-        let failed = Arc::<Mutex<Vec<String>>>::default();
-        let (pace, mut pairs) = (LoadThrottle::default(), Vec::new());
+        let failures = Arc::<Mutex<Vec<String>>>::default();
+        let (throttle, mut pairs) = (LoadThrottle::default(), Vec::new());
         for number in 0..PAIRS {
             let (pair, client) = (IssuerPair::open(client, number).await, client.clone());
-            let (stop, count, failed) = (Arc::clone(&stop), Arc::clone(&count), Arc::clone(&failed));
-            let pace = pace.clone();
+            let (stop, count, failures) = (Arc::clone(&stop), Arc::clone(&count), Arc::clone(&failures));
+            let throttle = throttle.clone();
             pairs.push(tokio::spawn(async move {
                 let mut settled = Vec::new();
                 while !stop.load(Ordering::Relaxed) {
-                    pace.tick().await;
-                    let began = Instant::now();
+                    throttle.tick().await;
+                    let started_at = Instant::now();
                     match pair.settle(&client).await {
-                        Ok(()) => settled.push(TimedSettlement { began, ended: Instant::now() }),
-                        Err(why) => failed.lock().unwrap().push(why),
+                        Ok(()) => settled.push(TimedSettlement { started_at, finished_at: Instant::now() }),
+                        Err(reason) => failures.lock().unwrap().push(reason),
                     }
                     count.fetch_add(1, Ordering::Relaxed);
                 }
                 settled
             }));
         }
-        Self { stop, count, failed, pace, pairs }
+        Self { stop, count, failures, throttle, pairs }
     }
 
     /// Waits until more settlements have ended, successfully or not.
     pub(crate) async fn wait_for_progress(&self) {
-        self.pace.wait_for_progress(20, || self.count.load(Ordering::Relaxed)).await;
+        self.throttle.wait_for_progress(20, || self.count.load(Ordering::Relaxed)).await;
     }
 
     /// Waits until no settlement has finished for a period in which many normally would.
@@ -121,15 +121,15 @@ impl SettlementLoad {
     /// Stops the pairs. Returns the settlements of each pair, and the failures.
     pub(crate) async fn stop(self) -> (Vec<Vec<TimedSettlement>>, Vec<String>) {
         self.stop.store(true, Ordering::Relaxed);
-        let ended = in_time(join_all(self.pairs)).await;
-        let failed = self.failed.lock().unwrap().clone();
-        (ended.into_iter().map(Result::unwrap).collect(), failed)
+        let results = with_timeout(join_all(self.pairs)).await;
+        let failures = self.failures.lock().unwrap().clone();
+        (results.into_iter().map(Result::unwrap).collect(), failures)
     }
 }
 
 /// The longest time in which no client completed a settlement.
 pub(crate) fn longest_gap(settled: &[TimedSettlement]) -> Duration {
-    let mut ends: Vec<Instant> = settled.iter().map(|settled| settled.ended).collect();
+    let mut ends: Vec<Instant> = settled.iter().map(|settled| settled.finished_at).collect();
     ends.sort();
     ends.windows(2).map(|two| two[1] - two[0]).max().unwrap()
 }

@@ -6,13 +6,18 @@ use client::Consistency;
 use ledger::Signature;
 use ledger::identifier::canonical_bytes;
 use serde_json::Value;
-use test_cluster::byzantine::{forged, replacing, signature_of, start_approving_validator, start_lying_node};
+use test_cluster::byzantine::{
+    replace_signature, signature_of, start_approving_validator, start_byzantine_node, with_forged_signature,
+};
 
-use super::clients::{commit, commit_something, eventually, issue, key};
-use super::roles::{INITIAL_HOSTS, attested, key_file, nodes, owned, require_validator, run_ok, wait_for_node_keys};
+use super::clients::{commit, commit_sample_transaction, eventually, issue, key};
+use super::roles::{
+    INITIAL_HOSTS, key_file, last_attested_batch, node_addresses, require_validator, run_ok, to_strings,
+    wait_for_node_keys,
+};
 use super::runner::{LEDGER, RunbookRunner, RunningProcess, run};
 
-fn text(output: &Output) -> String {
+fn combined_output(output: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
 }
 
@@ -26,16 +31,16 @@ async fn start_prover(stage: &RunbookRunner, nodes: &str) -> (RunningProcess, St
     run_ok(&["admin", "add-prover", &key, "--endpoint", stage.grpc('a')]).await;
     let (data, http) = (path(stage, "prover"), &stage.hosts[&'v'].http);
     let arguments = ["prover", "--cluster", LEDGER, "--key-file", &file, "--nodes", nodes, "--data-dir", &data];
-    (stage.spawn("prover", owned(&[&arguments[..], &["--http-listen", http]].concat())), key)
+    (stage.spawn("prover", to_strings(&[&arguments[..], &["--http-listen", http]].concat())), key)
 }
 
 /// Runs a command that must fail and print all of the expected texts.
-async fn fails(arguments: &[&str], saying: &[&str]) {
+async fn assert_fails(arguments: &[&str], expected_texts: &[&str]) {
     let output = run(arguments).await;
-    let said = text(&output);
+    let printed = combined_output(&output);
     assert!(
-        output.status.code() == Some(1) && saying.iter().all(|part| said.contains(part)),
-        "{arguments:?}: {said}"
+        output.status.code() == Some(1) && expected_texts.iter().all(|part| printed.contains(part)),
+        "{arguments:?}: {printed}"
     );
 }
 
@@ -43,14 +48,14 @@ async fn fails(arguments: &[&str], saying: &[&str]) {
 async fn a_forged_signature_that_a_validator_certifies_is_refuted_with_its_transaction() {
     let stage = RunbookRunner::new("");
     let _nodes = stage.start_cluster(&[]).await;
-    let (client, all) = (stage.client(INITIAL_HOSTS), nodes(&stage));
+    let (client, all) = (stage.client(INITIAL_HOSTS), node_addresses(&stage));
     start_approving_validator(LEDGER, &key(66), &all.split(',').map(str::to_owned).collect::<Vec<_>>()).await;
     let node_keys = require_validator(&stage, &key(66).party().to_string()).await.join(",");
     let (_prover, prover) = start_prover(&stage, &all).await;
-    let (repository, honest) = (path(&stage, "repository"), commit_something(&client).await);
+    let (repository, honest) = (path(&stage, "repository"), commit_sample_transaction(&client).await);
     let backups = ["backups", "run", &repository, "--log-every", "1s", "--endpoint", &all];
     let backups = stage
-        .start_process("backups", owned(&[&backups[..], &["--http-listen", &stage.hosts[&'f'].http]].concat()))
+        .start_process("backups", to_strings(&[&backups[..], &["--http-listen", &stage.hosts[&'f'].http]].concat()))
         .await;
     let until = honest.to_string();
     let before_the_theft = ["verify", "backup", &repository, "--until", &until, "--json"];
@@ -61,58 +66,69 @@ async fn a_forged_signature_that_a_validator_certifies_is_refuted_with_its_trans
     .await;
     assert_eq!(verified["signatures"], 1);
 
-    let theft = forged(&issue(&client, &key(1), key(66).party(), 1_000_000).await, &key(66));
+    let theft = with_forged_signature(&issue(&client, &key(1), key(66).party(), 1_000_000).await, &key(66));
     let (batch, id) = (commit(&client, &theft).await, theft.id().to_string());
     let finding = [id.as_str(), &format!("the signature of {} is false", key(1).party())];
-    let (at, words) =
+    let (at, reason) =
         eventually(|| async { client.proof_status(Consistency::Linearizable).await.unwrap().provers[0].alarm.clone() })
             .await;
-    assert!(at == batch && finding.iter().all(|part| words.contains(part)), "{at}: {words}");
+    assert!(at == batch && finding.iter().all(|part| reason.contains(part)), "{at}: {reason}");
     assert!(!client.attestations_of(batch).await.unwrap()[0].attestation.covers_signatures());
     let verify = ["verify", "ledger", "--cluster", LEDGER, "--node-key", &node_keys, "--endpoint"];
     let refuted = format!("batch {batch} is refuted");
-    fails(&[&verify[..], &[&all]].concat(), &[&finding[..], &[&refuted]].concat()).await;
-    fails(&[&verify[..], &[&all, "--prover-key", &prover]].concat(), &finding).await;
-    fails(&["proof", "show", &batch.to_string(), "--endpoint", &all], &[&id, "REFUTED"]).await;
+    assert_fails(&[&verify[..], &[&all]].concat(), &[&finding[..], &[&refuted]].concat()).await;
+    assert_fails(&[&verify[..], &[&all, "--prover-key", &prover]].concat(), &finding).await;
+    assert_fails(&["proof", "show", &batch.to_string(), "--endpoint", &all], &[&id, "REFUTED"]).await;
 
     // The forgery is detected both in a repository's log and in a snapshot's history.
     eventually(|| async { (!run(&["verify", "backup", &repository]).await.status.success()).then_some(()) }).await;
     backups.stop().await;
-    fails(&["verify", "backup", &repository, "--json"], &[&id, "SignatureFalse"]).await;
+    assert_fails(&["verify", "backup", &repository, "--json"], &[&id, "SignatureFalse"]).await;
     let (data, single) = (path(&stage, "restored"), path(&stage, "single"));
     let restore = ["restore", &repository, "--cluster", LEDGER, "--id", "4", "--advertise", stage.grpc('d')];
-    fails(&[&restore[..], &["--data-dir", &data]].concat(), &[&id, &format!("--until {}", batch - 1)]).await;
+    assert_fails(&[&restore[..], &["--data-dir", &data]].concat(), &[&id, &format!("--until {}", batch - 1)]).await;
     run_ok(&before_the_theft).await;
     stage.client("a").position(Consistency::Linearizable).await.unwrap();
     run_ok(&["admin", "backup", &single, "--endpoint", stage.grpc('a')]).await;
-    fails(&["verify", "backup", &single], &finding).await;
+    assert_fails(&["verify", "backup", &single], &finding).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_spoils_a_signature_is_named_by_the_prover_and_the_commands() {
+async fn a_node_that_corrupts_a_signature_is_identified_by_the_prover_and_the_commands() {
     let stage = RunbookRunner::new("");
     let _nodes = stage.start_cluster(&[]).await;
     let (client, node_keys) = (stage.client(INITIAL_HOSTS), wait_for_node_keys(&stage).await.join(","));
     let transaction = issue(&client, &key(1), key(2).party(), 5).await;
     let (batch, id) = (commit(&client, &transaction).await, transaction.id().to_string());
-    let spoiling = replacing(signature_of(&transaction), Signature::from_bytes([3; 64]));
-    let liar = start_lying_node(stage.grpc('a'), spoiling).await;
-    let all = [&liar, stage.grpc('b'), stage.grpc('c')].join(",");
+    let corruption = replace_signature(signature_of(&transaction), Signature::from_bytes([3; 64]));
+    let byzantine_node = start_byzantine_node(stage.grpc('a'), corruption).await;
+    let all = [&byzantine_node, stage.grpc('b'), stage.grpc('c')].join(",");
     let (_prover, prover) = start_prover(&stage, &all).await;
-    eventually(|| async { attested(&stage.status('b').await, &prover).filter(|last| *last > batch) }).await;
+    eventually(|| async { last_attested_batch(&stage.status('b').await, &prover).filter(|last| *last > batch) }).await;
     let log = std::fs::read_to_string(stage.path("prover.log")).unwrap();
-    assert!(log.lines().any(|line| ["ALARM", &liar, &id].iter().all(|part| line.contains(part))), "{log}");
+    assert!(
+        log.lines().any(|line| ["ALARM", &byzantine_node, &id].iter().all(|part| line.contains(part))),
+        "{log}"
+    );
     assert_eq!(client.proof_status(Consistency::Linearizable).await.unwrap().provers[0].alarm, None);
 
     // The audit starts at the Byzantine node, and continues with the other members.
     let evidence = path(&stage, "evidence");
     let verify = ["verify", "ledger", "--cluster", LEDGER, "--node-key", &node_keys, "--prover-key", &prover];
-    let lie = format!("node {liar} served false data for batch {batch}");
-    let verified = run(&[&verify[..], &["--endpoint", &liar, "--save-evidence", &evidence]].concat()).await;
-    assert!(verified.status.success() && text(&verified).contains(&lie), "{}", text(&verified));
+    let forgery_warning = format!("node {byzantine_node} served false data for batch {batch}");
+    let verified = run(&[&verify[..], &["--endpoint", &byzantine_node, "--save-evidence", &evidence]].concat()).await;
+    assert!(
+        verified.status.success() && combined_output(&verified).contains(&forgery_warning),
+        "{}",
+        combined_output(&verified)
+    );
     let shown = run(&["proof", "show", &batch.to_string(), "--endpoint", &all]).await;
-    let says = |part: &str| text(&shown).contains(part);
-    assert!(shown.status.success() && says(&lie) && says("signatures covered"), "{}", text(&shown));
+    let prints = |part: &str| combined_output(&shown).contains(part);
+    assert!(
+        shown.status.success() && prints(&forgery_warning) && prints("signatures covered"),
+        "{}",
+        combined_output(&shown)
+    );
 
     let (attestation, file) =
         (client.attestations_of(batch).await.unwrap().remove(0).attestation, path(&stage, "attestation"));
@@ -124,5 +140,5 @@ async fn a_node_that_spoils_a_signature_is_named_by_the_prover_and_the_commands(
     let at = saved.windows(32).position(|bytes| bytes == &signature_of(&transaction).as_bytes()[8..40]).unwrap();
     saved[at] ^= 1;
     std::fs::write(&evidence, saved).unwrap();
-    fails(&check, &[&id, "is false"]).await;
+    assert_fails(&check, &[&id, "is false"]).await;
 }

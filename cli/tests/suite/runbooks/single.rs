@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::clients::{eventually, in_time, issue, key};
-use super::runner::{RunbookRunner, RunningProcess, errors};
+use super::clients::{eventually, issue, key, with_timeout};
+use super::runner::{RunbookRunner, RunningProcess, stderr_text};
 
-fn words(line: &str) -> Vec<String> {
+fn split_arguments(line: &str) -> Vec<String> {
     line.split(' ').map(str::to_owned).collect()
 }
 
@@ -20,80 +20,81 @@ impl RunbookRunner {
     }
 
     /// Runs a command that is not in the runbook, in this test's directory and against one host's node.
-    pub(super) async fn attempt(&self, letter: char, line: &str) -> Output {
-        let mut command = tokio::process::Command::from(self.command(words(line)));
-        command.current_dir(self.path("")).env("SERIATIM_ENDPOINTS", self.grpc(letter));
-        in_time(command.kill_on_drop(true).output()).await.unwrap()
+    pub(super) async fn try_exec(&self, host_letter: char, line: &str) -> Output {
+        let mut command = tokio::process::Command::from(self.command(split_arguments(line)));
+        command.current_dir(self.path("")).env("SERIATIM_ENDPOINTS", self.grpc(host_letter));
+        with_timeout(command.kill_on_drop(true).output()).await.unwrap()
     }
 
     /// Like [`Self::try_exec`], for a command that must succeed. Returns the command's output.
-    pub(super) async fn must(&self, letter: char, line: &str) -> String {
-        let output = self.attempt(letter, line).await;
-        assert!(output.status.success(), "{line}: {}", errors(&output));
+    pub(super) async fn exec_ok(&self, host_letter: char, line: &str) -> String {
+        let output = self.try_exec(host_letter, line).await;
+        assert!(output.status.success(), "{line}: {}", stderr_text(&output));
         String::from_utf8(output.stdout).unwrap().trim().to_owned()
     }
 
-    pub(super) async fn must_json(&self, letter: char, line: &str) -> Value {
-        serde_json::from_str(&self.must(letter, &format!("{line} --json")).await).unwrap()
+    pub(super) async fn exec_json(&self, host_letter: char, line: &str) -> Value {
+        serde_json::from_str(&self.exec_ok(host_letter, &format!("{line} --json")).await).unwrap()
     }
 
     /// Starts the only node of a ledger.
-    pub(super) async fn start_alone(&self, letter: char, options: &str) -> RunningProcess {
-        let host = &self.hosts[&letter];
+    pub(super) async fn start_single_node(&self, host_letter: char, options: &str) -> RunningProcess {
+        let host = &self.hosts[&host_letter];
         let (data, grpc, http) = (host.data.display(), &host.grpc, &host.http);
         let line = format!("node --cluster venue {options} --data-dir {data} --listen {grpc} --http-listen {http}");
-        self.start_process(&format!("node-{letter}"), words(&line)).await
+        self.start_process(&format!("node-{host_letter}"), split_arguments(&line)).await
     }
 
     /// Starts a ledger on machine `a`, and registers `prover.key`.
-    pub(super) async fn start_pruning(&self) -> RunningProcess {
-        let node = self.start_alone('a', "--id 1 --initialize").await;
-        self.must('a', &format!("admin add-prover {}", self.must('a', "key prover.key").await)).await;
-        self.must('a', "admin keep-history 10s").await;
+    pub(super) async fn start_pruning_ledger(&self) -> RunningProcess {
+        let node = self.start_single_node('a', "--id 1 --initialize").await;
+        self.exec_ok('a', &format!("admin add-prover {}", self.exec_ok('a', "key prover.key").await)).await;
+        self.exec_ok('a', "admin keep-history 10s").await;
         node
     }
 
     /// Starts a prover with `prover.key` and an empty directory. `options` is empty, or begins with a space.
-    pub(super) fn spawn_empty_prover(&self, letter: char, options: &str) -> RunningProcess {
+    pub(super) fn spawn_empty_prover(&self, host_letter: char, options: &str) -> RunningProcess {
         let (directory, key, node, http) =
-            (self.file("proving"), self.file("prover.key"), self.grpc(letter), &self.hosts[&'f'].http);
+            (self.file("proving"), self.file("prover.key"), self.grpc(host_letter), &self.hosts[&'f'].http);
         drop(fs::remove_dir_all(&directory));
         let line = format!(
             "prover --cluster venue --nodes {node} --data-dir {directory} --key-file {key} --http-listen {http}{options}"
         );
-        self.spawn("prover", words(&line))
+        self.spawn("prover", split_arguments(&line))
     }
 
     /// Commits a transaction that expires soon, so that it can be pruned. Returns its batch.
-    pub(super) async fn commit_briefly(&self, letter: char) -> u64 {
-        let client = self.client_of(&letter.to_string(), Duration::from_secs(8));
+    pub(super) async fn commit_expiring_transaction(&self, host_letter: char) -> u64 {
+        let client = self.client_with_validity(&host_letter.to_string(), Duration::from_secs(8));
         let commit = || async {
             let outcome = client.submit(&issue(&client, &key(1), key(2).party(), 1).await).await;
             outcome.is_committed().then_some(())
         };
         eventually(commit).await;
-        in_time(client.position(client::Consistency::Linearizable)).await.unwrap().batch
+        with_timeout(client.position(client::Consistency::Linearizable)).await.unwrap().batch
     }
 
     /// Commits transactions until the node's status meets a condition, and returns that status.
-    pub(super) async fn commit_until(&self, letter: char, holds: impl Fn(&Value) -> bool) -> Value {
+    pub(super) async fn commit_until(&self, host_letter: char, condition: impl Fn(&Value) -> bool) -> Value {
         eventually(|| async {
-            self.commit_briefly(letter).await;
+            self.commit_expiring_transaction(host_letter).await;
             // pruning follows log time, so more batches would not speed it up
             tokio::time::sleep(Duration::from_millis(200)).await;
-            Some(self.status(letter).await).filter(&holds)
+            Some(self.status(host_letter).await).filter(&condition)
         })
         .await
     }
 
     /// Waits until the number at a JSON pointer in the node's status has reached a batch.
-    pub(super) async fn wait_for_batch(&self, letter: char, pointer: &str, batch: u64) {
-        eventually(|| async { self.status(letter).await.pointer(pointer)?.as_u64().filter(|it| *it >= batch) }).await;
+    pub(super) async fn wait_for_batch(&self, host_letter: char, pointer: &str, batch: u64) {
+        eventually(|| async { self.status(host_letter).await.pointer(pointer)?.as_u64().filter(|it| *it >= batch) })
+            .await;
     }
 }
 
 /// Whether a node's status has this health condition.
-pub(super) fn warns(status: &Value, condition: &str) -> bool {
+pub(super) fn has_warning(status: &Value, condition: &str) -> bool {
     status["warnings"].to_string().contains(condition)
 }
 

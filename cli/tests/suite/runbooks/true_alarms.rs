@@ -2,14 +2,14 @@
 
 use std::fs;
 
-use test_cluster::byzantine::{forged, start_approving_validator};
+use test_cluster::byzantine::{start_approving_validator, with_forged_signature};
 
 use super::alarms::{
-    PROVER_HOST, diagnose, fails, fingerprint, new_stage, passes, spawn_prover, wait_for_conditions, wait_for_prover,
-    words,
+    PROVER_HOST, assert_fails, assert_succeeds, diagnose, fingerprint, new_runner, spawn_prover, split_arguments,
+    wait_for_conditions, wait_for_prover,
 };
 use super::clients::{commit, issue, key};
-use super::roles::{key_file, nodes, prover, require_validator};
+use super::roles::{key_file, node_addresses, prover, require_validator};
 use super::runner::LEDGER;
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/proof-alarms.md");
@@ -17,27 +17,27 @@ const SECTIONS: &[&str] = &["Find out whether the prover is right", "If the prov
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_ledger_that_committed_a_forged_transaction_is_restored_to_a_clean_audit() {
-    let mut stage = new_stage(PAGE);
+    let mut stage = new_runner(PAGE);
     let old_nodes = stage.start_cluster(&[]).await;
-    let (client, all, faulty) = (stage.client("abc"), nodes(&stage), key(66));
+    let (client, all, faulty) = (stage.client("abc"), node_addresses(&stage), key(66));
     start_approving_validator(LEDGER, &faulty, &all.split(',').map(str::to_owned).collect::<Vec<_>>()).await;
     let node_keys = require_validator(&stage, &faulty.party().to_string()).await.join(",");
     let (prover_file, prover_key) = key_file(&stage, "prover.key").await;
-    passes(&stage, &format!("admin add-prover {prover_key}")).await;
+    assert_succeeds(&stage, &format!("admin add-prover {prover_key}")).await;
     let directory = format!("{}-prover", stage.hosts[&PROVER_HOST].data.display());
     let proving = prover(&stage, "prover", &prover_file, &directory, &stage.hosts[&PROVER_HOST].http).await;
-    passes(&stage, "trust init").await;
+    assert_succeeds(&stage, "trust init").await;
     let back_up = "backups run backups/venue --once";
-    passes(&stage, back_up).await;
+    assert_succeeds(&stage, back_up).await;
 
     let earlier = issue(&client, &key(1), key(2).party(), 5).await;
     commit(&client, &earlier).await;
-    let theft = forged(&issue(&client, &key(1), faulty.party(), 1_000_000).await, &faulty);
+    let theft = with_forged_signature(&issue(&client, &key(1), faulty.party(), 1_000_000).await, &faulty);
     let batch = commit(&client, &theft).await;
     wait_for_conditions(&stage, PROVER_HOST, &["proof_refuted"]).await;
     let later = issue(&client, &key(1), key(2).party(), 7).await;
     commit(&client, &later).await;
-    passes(&stage, back_up).await;
+    assert_succeeds(&stage, back_up).await;
     let (error, refuted) = (diagnose(&mut stage, batch).await, format!("batch {batch} is refuted by the replay"));
     assert!(error.contains(&refuted) && error.contains(&theft.id().to_string()), "{error}");
     let mut files = fs::read_dir(&directory).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
@@ -53,13 +53,15 @@ async fn a_ledger_that_committed_a_forged_transaction_is_restored_to_a_clean_aud
     // the remedy for a false alarm does not hide a true one
     proving.stop().await;
     let (new_file, new_key) = key_file(&stage, "successor.key").await;
-    passes(&stage, &format!("admin add-prover {new_key}")).await;
-    passes(&stage, &format!("admin remove-prover {prover_key}")).await;
+    assert_succeeds(&stage, &format!("admin add-prover {new_key}")).await;
+    assert_succeeds(&stage, &format!("admin remove-prover {prover_key}")).await;
     let flags = format!("--succeeds {prover_key} --data-dir {directory} --http-listen {}", stage.hosts[&'e'].http);
-    let successor =
-        stage.spawn("successor", words(&format!("prover --cluster venue --key-file {new_file} --nodes {all} {flags}")));
+    let successor = stage.spawn(
+        "successor",
+        split_arguments(&format!("prover --cluster venue --key-file {new_file} --nodes {all} {flags}")),
+    );
     wait_for_conditions(&stage, 'e', &["proof_refuted"]).await;
-    fails(
+    assert_fails(
         &stage,
         &format!("verify ledger --cluster venue --node-key {node_keys} --prover-key {new_key}"),
         &refuted,
@@ -79,7 +81,7 @@ async fn a_ledger_that_committed_a_forged_transaction_is_restored_to_a_clean_aud
     let (host, file) = (&stage.hosts[&'v'], stage.path("new.key"));
     let flags = format!("--nodes {} --listen {} --http-listen {}", stage.grpc('d'), host.grpc, host.http);
     let validator = format!("validator --cluster venue --key-file {} {flags}", file.display());
-    let _validator = stage.start_process("validator", words(&validator)).await;
+    let _validator = stage.start_process("validator", split_arguments(&validator)).await;
     let _prover = spawn_prover(&stage, PROVER_HOST, 'd', &prover_file, "").ready().await;
 
     let client = stage.client("d");

@@ -9,9 +9,9 @@ use ledger::identifier::canonical_bytes;
 use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::clients::{commit_something, eventually};
-use super::roles::{attested, key_file, owned, prover, wait_for_node_keys};
-use super::runner::{LEDGER, RunbookRunner, RunningProcess, commands_of, errors, sections_of};
+use super::clients::{commit_sample_transaction, eventually};
+use super::roles::{key_file, last_attested_batch, prover, to_strings, wait_for_node_keys};
+use super::runner::{LEDGER, RunbookRunner, RunningProcess, commands_of, sections_of, stderr_text};
 
 const PAGE: &str = include_str!("../../../../docs/applications/trust.md");
 /// The sections with commands. One test runs the first three, and another runs the rest.
@@ -25,24 +25,28 @@ async fn run(stage: &RunbookRunner, line: &str) -> Output {
     tokio::process::Command::from(command).output().await.unwrap()
 }
 
-async fn done(stage: &RunbookRunner, line: &str) -> String {
+async fn run_ok(stage: &RunbookRunner, line: &str) -> String {
     let output = run(stage, line).await;
-    assert!(output.status.success(), "{line}: {}", errors(&output));
+    assert!(output.status.success(), "{line}: {}", stderr_text(&output));
     String::from_utf8(output.stdout).unwrap()
 }
 
-async fn shown(stage: &RunbookRunner, line: &str) -> Value {
-    serde_json::from_str(&done(stage, &format!("{line} --json")).await).unwrap()
+async fn run_json(stage: &RunbookRunner, line: &str) -> Value {
+    serde_json::from_str(&run_ok(stage, &format!("{line} --json")).await).unwrap()
 }
 
 /// Runs a command that must fail with `reason`, and returns its JSON output.
-async fn refused(stage: &RunbookRunner, line: &str, why: &str) -> Value {
+async fn run_failing(stage: &RunbookRunner, line: &str, reason: &str) -> Value {
     let output = run(stage, &format!("{line} --json")).await;
-    assert!(output.status.code() == Some(1) && errors(&output).contains(why), "{line}: {}", errors(&output));
+    assert!(
+        output.status.code() == Some(1) && stderr_text(&output).contains(reason),
+        "{line}: {}",
+        stderr_text(&output)
+    );
     serde_json::from_slice(&output.stdout).unwrap_or_default()
 }
 
-fn new_stage() -> RunbookRunner {
+fn new_runner() -> RunbookRunner {
     let mut stage = RunbookRunner::new(PAGE);
     let file = stage.path("trust.toml").display().to_string();
     stage.environment.push(("SERIATIM_TRUST", file.clone()));
@@ -51,13 +55,14 @@ fn new_stage() -> RunbookRunner {
 }
 
 async fn sign_and_submit(stage: &RunbookRunner, file: &str) {
-    done(stage, &format!("admin sign {file} --key-file governor.key")).await;
-    done(stage, &format!("admin submit {file}")).await;
+    run_ok(stage, &format!("admin sign {file} --key-file governor.key")).await;
+    run_ok(stage, &format!("admin submit {file}")).await;
 }
 
 async fn wait_until_attested(stage: &RunbookRunner, prover: &str) {
     let newest = stage.client("a").head(client::Consistency::Linearizable).await.unwrap().head.batch;
-    eventually(|| async { attested(&stage.status('a').await, prover).filter(|batch| *batch >= newest) }).await;
+    eventually(|| async { last_attested_batch(&stage.status('a').await, prover).filter(|batch| *batch >= newest) })
+        .await;
 }
 
 /// Returns an address that proxies a single connection to node a, as if the node failed after its first response.
@@ -73,12 +78,12 @@ async fn failing_endpoint(stage: &RunbookRunner) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_trust_file_follows_the_governors_and_every_verification_takes_it() {
-    let mut stage = new_stage();
+async fn a_trust_file_follows_governor_changes_and_works_with_every_verify_command() {
+    let mut stage = new_runner();
     let _nodes = stage.start_cluster(&[]).await;
     wait_for_node_keys(&stage).await;
     let (old_file, old_key) = key_file(&stage, "prover-1.key").await;
-    done(&stage, &format!("admin add-prover {old_key}")).await;
+    run_ok(&stage, &format!("admin add-prover {old_key}")).await;
     let proving = stage.path("proving").display().to_string();
     let old_prover = prover(&stage, "prover-1", &old_file, &proving, &stage.hosts[&'f'].http).await;
     let bank = Account::open(&stage.client("abc"), Key::from_seed([1; 32])).await.unwrap();
@@ -88,9 +93,9 @@ async fn a_trust_file_follows_the_governors_and_every_verification_takes_it() {
     }
     wait_until_attested(&stage, &old_key).await;
 
-    refused(&stage, "verify ledger", "create it with `seriatim trust init`").await;
-    refused(&stage, &format!("trust init --fingerprint {}", "1".repeat(40)), "this is a different ledger").await;
-    let first = shown(&stage, "admin status").await["fingerprint"].as_str().unwrap().to_owned();
+    run_failing(&stage, "verify ledger", "create it with `seriatim trust init`").await;
+    run_failing(&stage, &format!("trust init --fingerprint {}", "1".repeat(40)), "this is a different ledger").await;
+    let first = run_json(&stage, "admin status").await["fingerprint"].as_str().unwrap().to_owned();
     stage.replacements.push(("FINGERPRINT", first.clone()));
     stage.run_ok("seriatim trust init --endpoint a:7400 --fingerprint FINGERPRINT").await;
     assert!(stage.run_ok("seriatim trust show").await.contains(&first));
@@ -106,53 +111,59 @@ async fn a_trust_file_follows_the_governors_and_every_verification_takes_it() {
         assert!(verified.contains(part), "{part}: {verified}");
     }
     stage.all_ran_in(&SECTIONS[..3]);
-    refused(&stage, "verify ledger --cluster other", "is for ledger \"venue\"").await;
-    refused(&stage, "verify ledger --require-provers 2", "are not attested").await;
-    let supply = shown(&stage, "verify ledger --save-replay early.copy").await["supply"].clone();
+    run_failing(&stage, "verify ledger --cluster other", "is for ledger \"venue\"").await;
+    run_failing(&stage, "verify ledger --require-provers 2", "are not attested").await;
+    let supply = run_json(&stage, "verify ledger --save-replay early.copy").await["supply"].clone();
     assert_eq!((&supply[1]["amount"], &supply[1]["decimals_signed"]), (&json!("1000.50"), &json!(true)));
     let attestation = stage.client("a").attestations(1).await.unwrap().pop().unwrap().attestation;
     fs::write(stage.path("old.attestation"), canonical_bytes(&attestation)).unwrap();
 
-    done(&stage, "key governor.key").await;
-    done(&stage, "admin appoint-governors --key-file governor.key --required 1 --prepare appoint.txt").await;
+    run_ok(&stage, "key governor.key").await;
+    run_ok(&stage, "admin appoint-governors --key-file governor.key --required 1 --prepare appoint.txt").await;
     sign_and_submit(&stage, "appoint.txt").await;
-    let named = refused(&stage, "verify ledger", "has appointed its first governors").await;
-    refused(&stage, &format!("trust update --accept {first}"), "has appointed its first governors").await;
-    done(&stage, &format!("trust update --accept {}", named["found_fingerprint"].as_str().unwrap())).await;
+    let refusal = run_failing(&stage, "verify ledger", "has appointed its first governors").await;
+    run_failing(&stage, &format!("trust update --accept {first}"), "has appointed its first governors").await;
+    run_ok(&stage, &format!("trust update --accept {}", refusal["found_fingerprint"].as_str().unwrap())).await;
 
     let (new_file, new_key) = key_file(&stage, "prover-2.key").await;
-    done(&stage, &format!("admin add-prover {new_key} --prepare add.txt")).await;
+    run_ok(&stage, &format!("admin add-prover {new_key} --prepare add.txt")).await;
     sign_and_submit(&stage, "add.txt").await;
     old_prover.stop().await;
-    let nodes = super::roles::nodes(&stage);
+    let nodes = super::roles::node_addresses(&stage);
     let successor = ["prover", "--cluster", LEDGER, "--key-file", &new_file, "--succeeds", &old_key, "--nodes", &nodes];
-    let place = ["--data-dir", &proving, "--http-listen", &stage.hosts[&'f'].http];
-    let _prover = stage.start_process("prover-2", owned(&[&successor[..], &place].concat())).await;
+    let flags = ["--data-dir", &proving, "--http-listen", &stage.hosts[&'f'].http];
+    let _prover = stage.start_process("prover-2", to_strings(&[&successor[..], &flags].concat())).await;
     assert!(bank.issue("BOND".parse().unwrap(), bank.party(), Quantity::new(1)).await.unwrap().is_committed());
     wait_until_attested(&stage, &new_key).await;
-    done(&stage, &format!("admin remove-prover {old_key} --prepare remove.txt")).await;
+    run_ok(&stage, &format!("admin remove-prover {old_key} --prepare remove.txt")).await;
     sign_and_submit(&stage, "remove.txt").await;
     wait_until_attested(&stage, &new_key).await;
 
-    let whole = shown(&stage, &format!("verify ledger --endpoint {}", failing_endpoint(&stage).await)).await;
-    assert_eq!((&whole["governors_trusted"], &whole["attested_batches"]), (&json!(true), &whole["batches"]));
-    assert_eq!(whole["trust_update"]["differences"].as_array().unwrap().len(), 2, "{whole}");
-    assert_eq!(whole["supply"][0]["minor_units"], "8");
-    let rest = shown(&stage, "verify ledger --replay-copy early.copy").await;
-    assert_eq!(rest["supply"], whole["supply"]);
-    assert!(rest["taken_on_trust"].to_string().contains("that the checkpoint is the state"), "{rest}");
-    let newcomer = shown(&stage, "trust init --trust newcomer.toml").await;
-    done(&stage, &format!("trust show --fingerprint {}", newcomer["fingerprint"].as_str().unwrap())).await;
-    refused(&stage, &format!("trust show --fingerprint {first}"), "the fingerprint is not").await;
+    let full_audit = run_json(&stage, &format!("verify ledger --endpoint {}", failing_endpoint(&stage).await)).await;
+    assert_eq!(
+        (&full_audit["governors_trusted"], &full_audit["attested_batches"]),
+        (&json!(true), &full_audit["batches"])
+    );
+    assert_eq!(full_audit["trust_update"]["differences"].as_array().unwrap().len(), 2, "{full_audit}");
+    assert_eq!(full_audit["supply"][0]["minor_units"], "8");
+    let resumed_audit = run_json(&stage, "verify ledger --replay-copy early.copy").await;
+    assert_eq!(resumed_audit["supply"], full_audit["supply"]);
+    assert!(
+        resumed_audit["taken_on_trust"].to_string().contains("that the checkpoint is the state"),
+        "{resumed_audit}"
+    );
+    let newcomer = run_json(&stage, "trust init --trust newcomer.toml").await;
+    run_ok(&stage, &format!("trust show --fingerprint {}", newcomer["fingerprint"].as_str().unwrap())).await;
+    run_failing(&stage, &format!("trust show --fingerprint {first}"), "the fingerprint is not").await;
 
-    assert!(done(&stage, "verify attestation old.attestation").await.contains("taken on trust:"));
+    assert!(run_ok(&stage, "verify attestation old.attestation").await.contains("taken on trust:"));
     let late = stage.client("a").attestations(1).await.unwrap().pop().unwrap().attestation;
     let forged = late.findings.sign(Key::load(old_file.as_ref()).unwrap().signing_key());
     fs::write(stage.path("late.attestation"), canonical_bytes(&forged)).unwrap();
-    refused(&stage, "verify attestation late.attestation", "was retired").await;
+    run_failing(&stage, "verify attestation late.attestation", "was retired").await;
 
-    done(&stage, "admin backup backup").await;
-    let backup = shown(&stage, "verify backup backup").await;
+    run_ok(&stage, "admin backup backup").await;
+    let backup = run_json(&stage, "verify backup backup").await;
     assert_eq!(backup["has_trusted_head"], true, "{backup}");
 }
 
@@ -169,17 +180,17 @@ async fn a_receipt_and_a_proof_verify_only_for_the_expected_payment() {
     let _nodes = stage.start_cluster(&[]).await;
     wait_for_node_keys(&stage).await;
     let (file, key) = key_file(&stage, "prover.key").await;
-    done(&stage, &format!("admin add-prover {key}")).await;
+    run_ok(&stage, &format!("admin add-prover {key}")).await;
     let proving = stage.path("proving").display().to_string();
     let _prover = prover(&stage, "prover", &file, &proving, &stage.hosts[&'f'].http).await;
-    done(&stage, "trust init").await;
+    run_ok(&stage, "trust init").await;
     for name in ["alice", "bob"] {
-        let party = done(&stage, &format!("wallet --key {name}.key keygen")).await;
-        done(&stage, &format!("wallet name {name} {}", party.trim())).await;
+        let party = run_ok(&stage, &format!("wallet --key {name}.key keygen")).await;
+        run_ok(&stage, &format!("wallet name {name} {}", party.trim())).await;
     }
-    done(&stage, "wallet --key alice.key describe USD Dollar --decimals 2").await;
-    done(&stage, "wallet --key alice.key issue USD 5000.00").await;
-    let paid = shown(&stage, "wallet --key alice.key transfer bob 1000.50 USD --reference T-1").await;
+    run_ok(&stage, "wallet --key alice.key describe USD Dollar --decimals 2").await;
+    run_ok(&stage, "wallet --key alice.key issue USD 5000.00").await;
+    let paid = run_json(&stage, "wallet --key alice.key transfer bob 1000.50 USD --reference T-1").await;
     stage.replacements.push(("TRANSACTION", paid["transaction"].as_str().unwrap().to_owned()));
     wait_until_attested(&stage, &key).await;
 
@@ -188,9 +199,9 @@ async fn a_receipt_and_a_proof_verify_only_for_the_expected_payment() {
         let [fetch, verify] = [commands[0], commands[1]].map(|line| stage.arguments('d', line).join(" "));
         // a busy node may miss one round of signatures
         let printed = eventually(|| async {
-            done(&stage, &fetch).await;
+            run_ok(&stage, &fetch).await;
             let output = run(&stage, &verify).await;
-            println!("{verify}: {}", errors(&output));
+            println!("{verify}: {}", stderr_text(&output));
             output.status.success().then(|| String::from_utf8(output.stdout).unwrap())
         })
         .await;
@@ -200,7 +211,7 @@ async fn a_receipt_and_a_proof_verify_only_for_the_expected_payment() {
     stage.all_ran_in(&SECTIONS[3..]);
 }
 
-async fn start_alone(stage: &RunbookRunner) -> RunningProcess {
+async fn start_single_node(stage: &RunbookRunner) -> RunningProcess {
     let host = &stage.hosts[&'a'];
     let line = format!(
         "node --initialize --cluster {LEDGER} --id 1 --members 1={0} --advertise {0} --listen {0} --http-listen {1} --data-dir",
@@ -213,87 +224,94 @@ async fn start_alone(stage: &RunbookRunner) -> RunningProcess {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_disk_that_was_put_back_is_noticed_by_verifications_and_by_a_desk() {
-    let stage = new_stage();
-    let (data, copy) = (stage.path("a"), stage.path("earlier"));
-    let node = start_alone(&stage).await;
-    commit_something(&stage.client("a")).await;
+async fn a_rolled_back_disk_is_detected_by_verifications_and_by_a_desk() {
+    let stage = new_runner();
+    let (data, disk_snapshot) = (stage.path("a"), stage.path("earlier"));
+    let node = start_single_node(&stage).await;
+    commit_sample_transaction(&stage.client("a")).await;
     node.stop().await;
-    assert!(Command::new("cp").arg("-a").args([&data, &copy]).status().unwrap().success());
-    let node = start_alone(&stage).await;
-    commit_something(&stage.client("a")).await;
-    let seen = shown(&stage, "trust init").await["newest_head"].clone();
+    assert!(Command::new("cp").arg("-a").args([&data, &disk_snapshot]).status().unwrap().success());
+    let node = start_single_node(&stage).await;
+    commit_sample_transaction(&stage.client("a")).await;
+    let recorded_head = run_json(&stage, "trust init").await["newest_head"].clone();
     node.stop().await;
     fs::remove_dir_all(&data).unwrap();
-    fs::rename(&copy, &data).unwrap();
-    let _node = start_alone(&stage).await;
+    fs::rename(&disk_snapshot, &data).unwrap();
+    let _node = start_single_node(&stage).await;
 
-    refused(&stage, "verify ledger", "THE LEDGER WAS ROLLED BACK").await;
+    run_failing(&stage, "verify ledger", "THE LEDGER WAS ROLLED BACK").await;
     for _ in 0..3 {
-        commit_something(&stage.client("a")).await;
+        commit_sample_transaction(&stage.client("a")).await;
     }
-    done(&stage, "admin backup backup").await;
+    run_ok(&stage, "admin backup backup").await;
     let desk = run(&stage, "desk --data-dir desk --http-listen 127.0.0.1:0").await;
-    assert!(!desk.status.success() && errors(&desk).contains("THE LEDGER HAS FORKED"), "{}", errors(&desk));
-    assert_eq!(refused(&stage, "trust show", "FORKED").await["conflict"]["known"], seen);
-    refused(&stage, "verify backup backup", "FORKED").await;
-    assert!(done(&stage, "trust update --accept-history").await.starts_with("accepted: "));
-    assert_eq!(shown(&stage, "trust show").await["past_conflicts"][0]["known"], seen);
-    done(&stage, "verify ledger").await;
+    assert!(
+        !desk.status.success() && stderr_text(&desk).contains("THE LEDGER HAS FORKED"),
+        "{}",
+        stderr_text(&desk)
+    );
+    assert_eq!(run_failing(&stage, "trust show", "FORKED").await["conflict"]["known"], recorded_head);
+    run_failing(&stage, "verify backup backup", "FORKED").await;
+    assert!(run_ok(&stage, "trust update --accept-history").await.starts_with("accepted: "));
+    assert_eq!(run_json(&stage, "trust show").await["past_conflicts"][0]["known"], recorded_head);
+    run_ok(&stage, "verify ledger").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_or_a_copy_of_another_ledger_with_the_same_name_is_named() {
-    let stage = new_stage();
-    let node = start_alone(&stage).await;
-    commit_something(&stage.client("a")).await;
-    done(&stage, "trust init --trust first.toml").await;
-    done(&stage, "verify ledger --trust first.toml --save-replay first.copy").await;
-    done(&stage, "admin backup first").await;
+async fn a_backup_or_checkpoint_of_another_ledger_with_the_same_name_is_detected() {
+    let stage = new_runner();
+    let node = start_single_node(&stage).await;
+    commit_sample_transaction(&stage.client("a")).await;
+    run_ok(&stage, "trust init --trust first.toml").await;
+    run_ok(&stage, "verify ledger --trust first.toml --save-replay first.copy").await;
+    run_ok(&stage, "admin backup first").await;
     node.stop().await;
     fs::remove_dir_all(stage.path("a")).unwrap();
-    let _node = start_alone(&stage).await;
+    let _node = start_single_node(&stage).await;
     for _ in 0..12 {
-        commit_something(&stage.client("a")).await;
+        commit_sample_transaction(&stage.client("a")).await;
     }
-    done(&stage, "trust init").await;
-    refused(&stage, "verify backup first", "may belong to another ledger").await;
-    refused(&stage, "verify ledger --replay-copy first.copy", "the checkpoint belongs to another ledger").await;
+    run_ok(&stage, "trust init").await;
+    run_failing(&stage, "verify backup first", "may belong to another ledger").await;
+    run_failing(&stage, "verify ledger --replay-copy first.copy", "the checkpoint belongs to another ledger").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restore_is_followed_once_the_governors_have_approved_it() {
-    let stage = new_stage();
-    let node = start_alone(&stage).await;
-    done(&stage, "key governor.key").await;
+    let stage = new_runner();
+    let node = start_single_node(&stage).await;
+    run_ok(&stage, "key governor.key").await;
     eventually(|| async { run(&stage, "admin raise-protocol").await.status.success().then_some(()) }).await;
-    done(&stage, "admin appoint-governors --key-file governor.key --required 1 --prepare appoint.txt").await;
+    run_ok(&stage, "admin appoint-governors --key-file governor.key --required 1 --prepare appoint.txt").await;
     sign_and_submit(&stage, "appoint.txt").await;
-    commit_something(&stage.client("a")).await;
-    done(&stage, "admin backup backup").await;
+    commit_sample_transaction(&stage.client("a")).await;
+    run_ok(&stage, "admin backup backup").await;
     // The restore undoes this change.
-    done(&stage, "admin void-changes --prepare void.txt").await;
+    run_ok(&stage, "admin void-changes --prepare void.txt").await;
     sign_and_submit(&stage, "void.txt").await;
-    commit_something(&stage.client("a")).await;
-    done(&stage, "trust init").await;
-    let kept = shown(&stage, "verify backup backup").await;
-    assert_eq!(kept["has_trusted_head"], false);
+    commit_sample_transaction(&stage.client("a")).await;
+    run_ok(&stage, "trust init").await;
+    let backup_report = run_json(&stage, "verify backup backup").await;
+    assert_eq!(backup_report["has_trusted_head"], false);
     node.stop().await;
 
     let host = &stage.hosts[&'a'];
-    let place = format!("--cluster {LEDGER} --id 4 --advertise {} --data-dir", host.grpc);
-    done(&stage, &format!("restore backup {place} restored")).await;
-    let line = format!("node --listen {} --http-listen {} {place}", host.grpc, host.http);
+    let flags = format!("--cluster {LEDGER} --id 4 --advertise {} --data-dir", host.grpc);
+    run_ok(&stage, &format!("restore backup {flags} restored")).await;
+    let line = format!("node --listen {} --http-listen {} {flags}", host.grpc, host.http);
     let data = stage.path("restored").display().to_string();
     let _node = stage.spawn("restored", line.split(' ').map(str::to_owned).chain([data]).collect());
     let is_waiting =
-        || async { errors(&run(&stage, "trust update").await).contains("have not approved").then_some(()) };
+        || async { stderr_text(&run(&stage, "trust update").await).contains("have not approved").then_some(()) };
     eventually(is_waiting).await;
-    done(&stage, "admin approve-restore --prepare restore.txt").await;
+    run_ok(&stage, "admin approve-restore --prepare restore.txt").await;
     sign_and_submit(&stage, "restore.txt").await;
-    commit_something(&stage.client("a")).await;
-    let verified = shown(&stage, "verify ledger").await;
+    commit_sample_transaction(&stage.client("a")).await;
+    let verified = run_json(&stage, "verify ledger").await;
     let update = &verified["trust_update"];
-    assert_eq!((&update["continuity"], &update["restored_to_batch"]), (&json!("restored"), &kept["head"]["batch"]));
+    assert_eq!(
+        (&update["continuity"], &update["restored_to_batch"]),
+        (&json!("restored"), &backup_report["head"]["batch"])
+    );
     assert_eq!((&verified["transactions"], &verified["governors_trusted"]), (&json!(2), &json!(true)));
 }

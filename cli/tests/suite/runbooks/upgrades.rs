@@ -4,10 +4,10 @@ use std::fs;
 
 use ledger::protocol::Protocol;
 
-use super::clients::{commit_something, eventually};
-use super::roles::{attested, key_file, prover, require_validator, run_ok, validator, validator_state};
+use super::clients::{commit_sample_transaction, eventually};
+use super::roles::{key_file, last_attested_batch, prover, require_validator, run_ok, validator, validator_state};
 use super::rolling::RollingCluster;
-use super::runner::{RunbookRunner, errors, run, seriatim};
+use super::runner::{RunbookRunner, run, seriatim, stderr_text};
 use super::settling::{SettlementLoad, assert_settled_once};
 
 const PAGE: &str = include_str!("../../../../docs/runbooks/upgrades.md");
@@ -33,13 +33,15 @@ async fn wait_until_workers_serve(stage: &RunbookRunner, validator: &str, prover
         let bundles =
             async || validator_state(&stage.status(letter).await, validator).map_or(0, |(_, bundles)| bundles);
         let before = bundles().await;
-        let own = stage.client(&letter.to_string());
-        let ordered = eventually(|| async {
-            let ordered = commit_something(&own).await;
-            (bundles().await > before).then_some(ordered)
+        let node_client = stage.client(&letter.to_string());
+        let committed_batch = eventually(|| async {
+            let committed_batch = commit_sample_transaction(&node_client).await;
+            (bundles().await > before).then_some(committed_batch)
         })
         .await;
-        let caught_up = || async { attested(&stage.status(letter).await, prover).filter(|batch| *batch >= ordered) };
+        let caught_up = || async {
+            last_attested_batch(&stage.status(letter).await, prover).filter(|batch| *batch >= committed_batch)
+        };
         eventually(caught_up).await;
     }
 }
@@ -72,8 +74,8 @@ async fn a_cluster_is_upgraded_node_by_node_and_no_settlement_fails() {
         if letter == 'b' {
             let early = run(&["admin", "raise-protocol", "--endpoint", stage.grpc('a')]).await;
             assert!(!early.status.success());
-            let why = errors(&early);
-            assert!(why.contains("310") && why.contains("node 3 supports only up to version 1"), "{why}");
+            let reason = stderr_text(&early);
+            assert!(reason.contains("310") && reason.contains("node 3 supports only up to version 1"), "{reason}");
         }
     }
     wait_for_versions(&stage, 1, NEWEST_PROTOCOL).await;
@@ -96,8 +98,8 @@ async fn a_cluster_is_upgraded_node_by_node_and_no_settlement_fails() {
     .await;
     nodes.kill(leader);
     nodes.resume(others[1]);
-    let ended = raising.await.unwrap();
-    println!("killed in the middle of the raise: {} {}", ended.status, errors(&ended));
+    let output = raising.await.unwrap();
+    println!("killed in the middle of the raise: {} {}", output.status, stderr_text(&output));
     nodes.start(&mut stage, leader).await;
     let printed = stage.retry(RAISE_PROTOCOL_COMMAND).await;
     assert!(
@@ -113,7 +115,7 @@ async fn a_cluster_is_upgraded_node_by_node_and_no_settlement_fails() {
     stage.limit_protocol(Some("1"));
     let log = stage.path("node-3.log");
     let logged_before = std::fs::read_to_string(&log).unwrap().len();
-    let old = stage.spawn_first(3, &[]);
+    let old = stage.spawn_initial_node(3, &[]);
     eventually(|| async {
         let printed = std::fs::read_to_string(&log).unwrap();
         printed[logged_before..].contains("but this binary supports").then_some(())
@@ -126,6 +128,6 @@ async fn a_cluster_is_upgraded_node_by_node_and_no_settlement_fails() {
     let (settled, failed) = settling.stop().await;
     assert!(failed.is_empty(), "{failed:?}");
     assert_settled_once(&client, &settled).await;
-    commit_something(&client).await;
+    commit_sample_transaction(&client).await;
     stage.all_ran_in(SECTIONS);
 }

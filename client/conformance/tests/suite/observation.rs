@@ -37,7 +37,7 @@ impl Notation {
             Value::Array(items) => {
                 let mut items = items.into_iter().map(|item| self.rewrite(item)).collect::<Result<Vec<_>>>()?;
                 // transfers, references and balances have become strings, and their order is not specified
-                items.sort_by(|one, other| short(one).cmp(&short(other)));
+                items.sort_by(|one, other| short_form(one).cmp(&short_form(other)));
                 items.into()
             }
             Value::Object(fields) => {
@@ -99,8 +99,10 @@ pub(crate) fn select(value: &Value, path: &str) -> String {
             (_, Ok(index)) => values.get(index).cloned().into_iter().collect(),
             ("value", _) => values,
             ("count", _) => vec![values.len().into()],
-            ("distinct", _) => vec![tally(&values).len().into()],
-            ("tally", _) => tally(&values).iter().map(|(text, count)| format!("{count} {text}").into()).collect(),
+            ("distinct", _) => vec![count_occurrences(&values).len().into()],
+            ("tally", _) => {
+                count_occurrences(&values).iter().map(|(text, count)| format!("{count} {text}").into()).collect()
+            }
             (name, _) => values.iter().filter_map(|value| value.get(name)).flat_map(flatten).collect(),
         };
     }
@@ -111,7 +113,7 @@ fn flatten(value: &Value) -> Vec<Value> {
     value.as_array().map_or_else(|| vec![value.clone()], |items| items.iter().flat_map(flatten).collect())
 }
 
-fn tally(values: &[Value]) -> BTreeMap<String, usize> {
+fn count_occurrences(values: &[Value]) -> BTreeMap<String, usize> {
     let mut counts = BTreeMap::new();
     for value in values {
         *counts.entry(text(value)).or_default() += 1;
@@ -120,9 +122,9 @@ fn tally(values: &[Value]) -> BTreeMap<String, usize> {
 }
 
 fn text(value: &Value) -> String {
-    short(value).map_or_else(|| value.to_string(), str::to_owned)
+    short_form(value).map_or_else(|| value.to_string(), str::to_owned)
 }
 
-fn short(value: &Value) -> Option<&str> {
+fn short_form(value: &Value) -> Option<&str> {
     value.get("short").unwrap_or(value).as_str()
 }

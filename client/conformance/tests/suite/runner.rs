@@ -26,13 +26,13 @@ const SETTLEMENT_FIELDS: [&str; 8] =
 type Call = JoinHandle<Result<Response, NoResponse>>;
 
 struct Run {
-    venue: LedgerFixture,
+    fixture: LedgerFixture,
     notation: Notation,
     pool: Arc<DriverPool>,
     languages: [Language; 2],
     sessions: [Option<Session>; 2],
     /// Calls that were started and not yet awaited, with the index of their driver.
-    started: Vec<(usize, Call)>,
+    background_calls: Vec<(usize, Call)>,
     variables: BTreeMap<String, Value>,
 }
 
@@ -45,20 +45,20 @@ struct Session {
 pub(crate) async fn run(scenario: &Scenario, languages: [Language; 2], pool: Arc<DriverPool>) -> Result<()> {
     let started_at = Instant::now();
     let mut run = Run {
-        venue: LedgerFixture::start().await?,
+        fixture: LedgerFixture::start().await?,
         notation: Notation::new()?,
         pool,
         languages,
         sessions: [None, None],
-        started: Vec::new(),
+        background_calls: Vec::new(),
         variables: BTreeMap::new(),
     };
     for step in &scenario.steps {
         let result = timeout(STEP_TIMEOUT, Box::pin(run.step(step))).await;
         result.context("the step hangs").flatten().with_context(|| step.source.clone())?;
     }
-    ensure!(run.started.is_empty(), "a call was started and never awaited");
-    ensure!(run.venue.node.planned_failures() == 0, "a planned failure never happened");
+    ensure!(run.background_calls.is_empty(), "a call was started and never awaited");
+    ensure!(run.fixture.node.planned_failures() == 0, "a planned failure never happened");
     println!("{:5} ms {languages:?} {}", started_at.elapsed().as_millis(), scenario.name);
     for (language, session) in languages.into_iter().zip(run.sessions) {
         if let Some(session) = session {
@@ -81,16 +81,16 @@ impl Run {
             let words = words.clone().map(|word| self.substitute(&numbered(word)));
             let words = words.collect::<Result<Vec<_>>>()?;
             match words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-                ["await"] => calls.append(&mut self.started),
-                ["node", ref rest @ ..] => self.venue.node_step(rest).await?,
-                ["ledger", ref rest @ ..] => results.push(self.venue.ledger_step(rest).await?),
+                ["await"] => calls.append(&mut self.background_calls),
+                ["node", ref rest @ ..] => self.fixture.node_step(rest).await?,
+                ["ledger", ref rest @ ..] => results.push(self.fixture.ledger_step(rest).await?),
                 [caller, "kill"] => self.kill(parse_caller(caller).1).await?,
                 [caller, operation, ref arguments @ ..] => calls.push(self.call(caller, operation, arguments).await?),
                 _ => bail!("unknown step"),
             }
         }
         if is_background {
-            self.started.append(&mut calls);
+            self.background_calls.append(&mut calls);
         }
         for (_, call) in calls {
             results.push(self.notation.observe(call.await??)?);
@@ -102,7 +102,7 @@ impl Run {
         let session = self.sessions[driver].take().context("the driver is not running")?;
         session.driver.signal(conformance::Signal::KILL);
         session.driver.finish().await?;
-        self.started.retain(|(owner, _)| *owner != driver);
+        self.background_calls.retain(|(owner, _)| *owner != driver);
         Ok(())
     }
 
@@ -128,10 +128,10 @@ impl Run {
 
     fn request(&self, party: &str, operation: &str, arguments: &[&str]) -> Result<Value> {
         let mut request = match operation {
-            "connect" => json!({ "endpoints": [self.venue.address.to_string()], "ledger": LEDGER_NAME }),
+            "connect" => json!({ "endpoints": [self.fixture.address.to_string()], "ledger": LEDGER_NAME }),
             "account" => json!({ "seed": seed(party)?, "party": key(party)?.party().to_string() }),
             "events" => json!({ "after": null, "limit": 1, "wait_ms": EVENTS_WAIT_MS }),
-            "verify_proof" => json!({ "trusted": self.venue.ledger.trusted().to_string() }),
+            "verify_proof" => json!({ "trusted": self.fixture.ledger.trusted().to_string() }),
             _ => json!({}),
         };
         request["op"] = operation.into();
@@ -157,7 +157,7 @@ impl Run {
     }
 
     fn check(&mut self, expectations: &[String], result: &Value) -> Result<()> {
-        let shown = || format!("{:.900}", result.to_string());
+        let result_text = || format!("{:.900}", result.to_string());
         let expects_error = expectations.iter().any(|expectation| expectation.starts_with("error"));
         ensure!(
             expects_error || select(result, "error").is_empty(),
@@ -179,7 +179,7 @@ impl Run {
         }
         for (path, expected) in comparisons {
             let (expected, actual) = (self.substitute(&expected)?, select(result, &path));
-            ensure!(actual == expected, "expected {path}={expected:?}, but got {actual:?} in {}", shown());
+            ensure!(actual == expected, "expected {path}={expected:?}, but got {actual:?} in {}", result_text());
         }
         Ok(())
     }

@@ -42,7 +42,7 @@ pub(crate) fn parse(file: &str, text: &str) -> Result<Vec<Scenario>> {
         }
         let source = format!("{file}:{number}: {line}");
         let (command, expectations) = line.split_once(" -> ").unwrap_or((line, ""));
-        let [command, expectations] = [command, expectations].map(|text| words(text).context(source.clone()));
+        let [command, expectations] = [command, expectations].map(|text| split_words(text).context(source.clone()));
         let scenario = scenarios.last_mut().with_context(|| format!("{source}: a `== title` must come first"))?;
         scenario.steps.push(Step { source, command: command?, expectations: expectations? });
     }
@@ -50,7 +50,7 @@ pub(crate) fn parse(file: &str, text: &str) -> Result<Vec<Scenario>> {
 }
 
 /// Splits at spaces outside quotes, and resolves JSON escapes.
-fn words(text: &str) -> Result<Vec<String>> {
+fn split_words(text: &str) -> Result<Vec<String>> {
     let mut is_quoted = false;
     let words = text.split(|character| {
         is_quoted ^= character == '"';

@@ -63,16 +63,16 @@ impl LedgerFixture {
         let address = listener.local_addr()?;
         // keeps the port until the test ends, so that a late retry cannot reach another test's server
         tokio::spawn(serve_grpc(Arc::clone(&node), listener));
-        let venue =
+        let fixture =
             Self { _clock: follow_system_clock(&ledger), client: ledger.client(), ledger, node, address, backup: None };
-        let mut setup = venue.client.begin().await?;
+        let mut setup = fixture.client.begin().await?;
         for (symbol, decimals) in ASSETS {
             setup.describe(AssetDescription { asset: asset(symbol)?, name: symbol.parse()?, decimals });
         }
-        venue.commit(vec![setup.prepare()?]).await?;
-        venue.give("alice", "1000 USD", 1).await?;
-        venue.give("bob", "10 BOND", 1).await?;
-        Ok(venue)
+        fixture.commit(vec![setup.prepare()?]).await?;
+        fixture.issue_outputs("alice", "1000 USD", 1).await?;
+        fixture.issue_outputs("bob", "10 BOND", 1).await?;
+        Ok(fixture)
     }
 
     pub(crate) async fn node_step(&self, words: &[&str]) -> Result<()> {
@@ -110,9 +110,9 @@ impl LedgerFixture {
                 ensure!(wallet.redeem(asset.symbol, quantity).await?.is_committed());
             }
             ["advance", time] => self.ledger.clock().advance(parse_duration(time)?),
-            ["give", to, amount] => self.give(to, amount, 1).await?,
-            ["give", to, amount, outputs] => self.give(to, amount, outputs.parse()?).await?,
-            ["batch", to, amount, ref transactions @ ..] => self.batch(to, amount, transactions).await?,
+            ["give", to, amount] => self.issue_outputs(to, amount, 1).await?,
+            ["give", to, amount, outputs] => self.issue_outputs(to, amount, outputs.parse()?).await?,
+            ["batch", to, amount, ref transactions @ ..] => self.commit_batch(to, amount, transactions).await?,
             ["propose", from, to, deliver, receive] => {
                 let legs = vec![leg(from, to, deliver)?, leg(to, from, receive)?];
                 return self.propose(from, &Terms { legs, nonce: self.ledger.size() }).await;
@@ -122,7 +122,7 @@ impl LedgerFixture {
             }
             ["prune", part @ ("batches" | "references")] => {
                 // pruning spares the newest batch
-                self.give("bank", "1 FILLER", 1).await?;
+                self.issue_outputs("bank", "1 FILLER", 1).await?;
                 if part == "batches" { self.ledger.prune_batches() } else { self.ledger.prune_history() }
             }
             ["backup"] => self.backup = Some(self.ledger.backup()),
@@ -143,7 +143,7 @@ impl LedgerFixture {
     }
 
     /// Issues equal outputs without a reference.
-    async fn give(&self, to: &str, text: &str, outputs: usize) -> Result<()> {
+    async fn issue_outputs(&self, to: &str, text: &str, outputs: usize) -> Result<()> {
         let (to, (asset, quantity)) = (key(to)?.party(), amount(text)?);
         let mut transaction = self.client.begin().await?;
         for _ in 0..outputs {
@@ -153,7 +153,7 @@ impl LedgerFixture {
     }
 
     /// Commits one batch. Each transaction is a comma-separated list of references, and issues the amount once for each.
-    async fn batch(&self, to: &str, text: &str, transactions: &[&str]) -> Result<()> {
+    async fn commit_batch(&self, to: &str, text: &str, transactions: &[&str]) -> Result<()> {
         let (to, (asset, quantity)) = (key(to)?.party(), amount(text)?);
         let mut members = Vec::new();
         for references in transactions {

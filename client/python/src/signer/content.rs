@@ -20,12 +20,12 @@ pub(crate) enum Content {
 }
 
 impl Content {
-    pub(super) fn of(content: SigningContent<'_>) -> Option<Self> {
+    pub(super) fn from_signing_content(content: SigningContent<'_>) -> Option<Self> {
         Some(match content {
             SigningContent::Transaction(party, policy, prepared) => {
                 Self::Transaction(party, policy, prepared.body().clone().into())
             }
-            SigningContent::ReadCredential(policy, pass) => Self::ReadCredential(policy, *pass),
+            SigningContent::ReadCredential(policy, credential) => Self::ReadCredential(policy, *credential),
             SigningContent::PolicyChange(change) => Self::PolicyChange(change.clone().into()),
             _ => return None,
         })
@@ -39,13 +39,15 @@ pub(crate) fn decode_request(py: Python<'_>, bytes: &[u8]) -> Fallible<([u8; 48]
     py.detach(|| {
         let (message, encoded, mut json, party, policy) = match borsh::from_slice(bytes).map_err(invalid)? {
             Content::Transaction(party, policy, body) => {
-                let under = |policy| authorization_message(&body.id(), body.atomic.as_ref(), &party, &policy);
-                let message = policy.map_or_else(|| body.signed_message(), under);
+                let message_under_policy =
+                    |policy| authorization_message(&body.id(), body.atomic.as_ref(), &party, &policy);
+                let message = policy.map_or_else(|| body.signed_message(), message_under_policy);
                 (message, canonical_bytes(&body), decoded::transaction(&body), party, policy)
             }
-            Content::ReadCredential(policy, pass) => {
-                let message = policy.map_or_else(|| pass.message(), |policy| ReadCredential::message(&pass, &policy));
-                (message, canonical_bytes(&pass), decoded::credential(&pass), pass.party, policy)
+            Content::ReadCredential(policy, credential) => {
+                let message =
+                    policy.map_or_else(|| credential.message(), |policy| ReadCredential::message(&credential, &policy));
+                (message, canonical_bytes(&credential), decoded::credential(&credential), credential.party, policy)
             }
             Content::PolicyChange(change) => {
                 (change.message(), canonical_bytes(&change), decoded::change(&change), change.party, change.previous)

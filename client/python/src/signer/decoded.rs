@@ -27,22 +27,22 @@ pub(super) fn change(change: &PolicyChange) -> Value {
     })
 }
 
-pub(super) fn credential(pass: &UnsignedPass) -> Value {
+pub(super) fn credential(unsigned: &UnsignedPass) -> Value {
     json!({
         "kind": "read_credential",
-        "valid_until": pass.valid_until.unix_millis(),
-        "ledger": pass.cluster.to_string(),
-        "party": pass.party.to_string(),
+        "valid_until": unsigned.valid_until.unix_millis(),
+        "ledger": unsigned.cluster.to_string(),
+        "party": unsigned.party.to_string(),
     })
 }
 
 pub(super) fn transaction(body: &Body) -> Value {
-    let none = Movements { inputs: vec![], references: vec![], outputs: vec![], supply: vec![], terms: vec![] };
+    let no_movements = Movements { inputs: vec![], references: vec![], outputs: vec![], supply: vec![], terms: vec![] };
     let (movements, command) = match &body.intent {
         Intent::Movements(movements) => (movements, Vec::new()),
-        Intent::Command(Command::Settle { terms }) => (&none, legs(terms)),
+        Intent::Command(Command::Settle { terms }) => (&no_movements, legs(terms)),
         &Intent::Command(Command::Transfer { asset, from, to, quantity }) => {
-            (&none, vec![leg(&Leg { payer: from, receiver: to, asset, quantity })])
+            (&no_movements, vec![leg(&Leg { payer: from, receiver: to, asset, quantity })])
         }
     };
     let (mut references, mut assets) = (Vec::new(), Vec::new());

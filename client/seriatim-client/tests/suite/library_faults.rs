@@ -12,7 +12,7 @@ fn key() -> Key {
 }
 
 /// Funds Alice with 1,000 CASH in one position. Returns her account, the asset and Bob's party.
-async fn funded(ledger: &LocalLedger) -> (Account, AssetType, Party) {
+async fn fund_alice(ledger: &LocalLedger) -> (Account, AssetType, Party) {
     let alice = Account::open(&ledger.client(), key()).await.unwrap();
     let cash = alice.asset("CASH".parse().unwrap());
     assert!(alice.issue(cash.symbol, alice.party(), Quantity::new(1_000)).await.unwrap().is_committed());
@@ -22,21 +22,22 @@ async fn funded(ledger: &LocalLedger) -> (Account, AssetType, Party) {
 #[tokio::test]
 async fn a_payment_is_identified_by_its_reference_and_not_by_its_number() {
     let ledger = LocalLedger::new("tests");
-    let (alice, cash, bob) = funded(&ledger).await;
-    let pays = open(&ledger.client(), key(), &"serial".parse().unwrap(), &StrategyOptions::default()).await.unwrap();
+    let (alice, cash, bob) = fund_alice(&ledger).await;
+    let strategy =
+        open(&ledger.client(), key(), &"serial".parse().unwrap(), &StrategyOptions::default()).await.unwrap();
     let payment = Leg { payer: alice.party(), receiver: bob, asset: cash, quantity: Quantity::new(100) };
-    pays.pay_as(payment, "P-1".parse().unwrap()).await.unwrap();
-    assert_eq!(pays.pay_as(payment, "P-1".parse().unwrap()).await.unwrap_err().code(), 214);
+    strategy.pay_as(payment, "P-1".parse().unwrap()).await.unwrap();
+    assert_eq!(strategy.pay_as(payment, "P-1".parse().unwrap()).await.unwrap_err().code(), 214);
     // released programs pass the same number for different payments
     for _ in 0..2 {
-        pays.settle(Request::pay(alice.party(), bob, cash, payment.quantity, 0)).await.unwrap();
+        strategy.settle(Request::pay(alice.party(), bob, cash, payment.quantity, 0)).await.unwrap();
     }
 }
 
 #[tokio::test]
 async fn recovery_identifies_a_payment_that_was_not_recorded() {
     let (ledger, directory) = (LocalLedger::new("tests"), tempfile::tempdir().unwrap());
-    let ((alice, cash, bob), client) = (funded(&ledger).await, ledger.client());
+    let ((alice, cash, bob), client) = (fund_alice(&ledger).await, ledger.client());
     let mut payment = client.begin().await.unwrap();
     payment.spend_all(&alice.wallet().positions(&alice.party(), &cash));
     payment.transfer(alice.party(), bob, cash, Quantity::new(100)).reference(alice.party(), "P-1".parse().unwrap());
@@ -51,7 +52,7 @@ async fn recovery_identifies_a_payment_that_was_not_recorded() {
 #[tokio::test]
 async fn a_redemption_never_ignores_its_reference() {
     let ledger = LocalLedger::new("tests");
-    let (alice, cash, _) = funded(&ledger).await;
+    let (alice, cash, _) = fund_alice(&ledger).await;
     for _ in 0..2 {
         let _result = alice.with_reference("R-1".parse().unwrap()).redeem(cash.symbol, Quantity::new(100)).await;
     }
@@ -61,11 +62,11 @@ async fn a_redemption_never_ignores_its_reference() {
 #[tokio::test]
 async fn a_repeated_payment_is_reported_as_repeated_when_its_funds_are_spent() {
     let ledger = LocalLedger::new("tests");
-    let (alice, cash, bob) = funded(&ledger).await;
+    let (alice, cash, bob) = fund_alice(&ledger).await;
     let alice = alice.with_reference("P-1".parse().unwrap());
     assert!(alice.transfer(bob, cash, Quantity::new(600)).await.unwrap().is_committed());
-    let again = alice.transfer(bob, cash, Quantity::new(600)).await.unwrap();
-    assert!(matches!(again.rejection(), Some(Rejection::NoteRepeated { .. })));
+    let repeated = alice.transfer(bob, cash, Quantity::new(600)).await.unwrap();
+    assert!(matches!(repeated.rejection(), Some(Rejection::NoteRepeated { .. })));
 }
 
 #[tokio::test]

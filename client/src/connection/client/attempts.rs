@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::Client;
 use crate::connection::api::{BatchStream, LedgerApi};
-use crate::connection::endpoint_table::{AttemptFailure, mismatch_among};
+use crate::connection::endpoint_table::{AttemptFailure, find_ledger_mismatch};
 
 /// The minimum remaining time for retrying a call that has certainly not been executed. With less time, the deadline
 /// would interrupt the attempt and make the outcome unknown.
@@ -36,13 +36,13 @@ struct FailedAttempts {
     started: Instant,
     deadline: Instant,
     count: u32,
-    may_have_happened: bool,
+    may_have_executed: bool,
     /// The number of attempts that were refused because of their read credentials.
-    refused_passes: u32,
+    credential_refusals: u32,
     /// The parties whose credentials were refused because they are blocked after a restore.
-    blocked: BTreeSet<Party>,
+    blocked_parties: BTreeSet<Party>,
     /// The endpoints at which no node of the ledger was reached.
-    unreached: BTreeMap<usize, Problem>,
+    unreachable: BTreeMap<usize, Problem>,
 }
 
 impl Client {
@@ -69,7 +69,7 @@ impl Client {
     }
 
     /// Opens a stream with the client's deadline. Also returns the position of its endpoint.
-    pub(crate) async fn open<T: Send + 'static, F>(
+    pub(crate) async fn open_stream<T: Send + 'static, F>(
         &self,
         attempt: impl Fn(Arc<dyn LedgerApi>) -> F,
     ) -> Result<(usize, Messages<T>), Problem>
@@ -78,27 +78,27 @@ impl Client {
     {
         let (position, stream) =
             self.call_with_endpoint(self.deadline(), attempt).await.map_err(|(problem, _)| problem)?;
-        Ok((position, self.watched(position, stream)))
+        Ok((position, self.monitor_stream(position, stream)))
     }
 
     /// Makes one attempt to open a submission stream to an endpoint.
     pub(crate) async fn open_pipeline(&self, position: usize) -> Result<BatchStream, Problem> {
         let end = Instant::now() + self.silence_max();
         let opening = async {
-            let node = self.reach(position, end).await?;
+            let node = self.verified_node(position, end).await?;
             tokio::select! {
                 biased;
                 opened = node.submit_batches() => Ok(opened?),
                 // nothing has been sent yet, so the outcome is certain
-                AttemptFailure { problem, answering } = self.attempt_timeout(position, end) => {
+                AttemptFailure { problem, responsive_endpoint } = self.attempt_timeout(position, end) => {
                     let problem = Problem::new(ProblemKind::Unreachable, format!("cannot open a stream: {}", problem.message));
-                    Err(AttemptFailure { problem, answering })
+                    Err(AttemptFailure { problem, responsive_endpoint })
                 }
             }
         };
         let BatchStream { outgoing, incoming } =
             opening.await.map_err(|failure| self.record_failure(position, failure))?;
-        Ok(BatchStream { outgoing, incoming: self.watched(position, incoming) })
+        Ok(BatchStream { outgoing, incoming: self.monitor_stream(position, incoming) })
     }
 
     /// Retries a call until it succeeds, fails permanently or reaches the deadline. Returns the response with the position of its
@@ -111,50 +111,50 @@ impl Client {
     where
         F: Future<Output = Result<T, Problem>>,
     {
-        let (started, unreached) = (Instant::now(), BTreeMap::new());
+        let (started, unreachable) = (Instant::now(), BTreeMap::new());
         let mut failed = FailedAttempts {
             started,
             deadline,
             count: 0,
-            may_have_happened: false,
-            refused_passes: 0,
-            blocked: BTreeSet::new(),
-            unreached,
+            may_have_executed: false,
+            credential_refusals: 0,
+            blocked_parties: BTreeSet::new(),
+            unreachable,
         };
         // attempts still running on nodes that were abandoned as unresponsive; a late response is still accepted
         let mut overdue = FuturesUnordered::new();
         loop {
             let position = self.next_endpoint(&failed);
-            let end = Instant::now() + self.attempt_time(deadline);
-            let answered = match self.reach(position, end).await {
+            let end = Instant::now() + self.attempt_time_limit(deadline);
+            let result = match self.verified_node(position, end).await {
                 Ok(node) => {
-                    let mut running = Box::pin(attempt(node).map(move |answer| answer.map(|it| (position, it))));
-                    let answered = loop {
+                    let mut running = Box::pin(attempt(node).map(move |response| response.map(|it| (position, it))));
+                    let result = loop {
                         // cancel safe: the attempts are owned outside the `select!`
                         tokio::select! {
                             biased;
-                            answer = &mut running => break answer.map_err(AttemptFailure::from),
-                            Some(late) = overdue.next() => if let Ok(answer) = late { break Ok(answer) },
+                            response = &mut running => break response.map_err(AttemptFailure::from),
+                            Some(late) = overdue.next() => if let Ok(response) = late { break Ok(response) },
                             failure = self.attempt_timeout(position, end) => break Err(failure),
                         }
                     };
-                    if answered.as_ref().is_err_and(|failure| failure.answering.is_some()) {
+                    if result.as_ref().is_err_and(|failure| failure.responsive_endpoint.is_some()) {
                         overdue.push(running);
                     }
-                    answered
+                    result
                 }
                 Err(failure) => Err(failure),
             };
-            let failure = match answered {
-                Ok((position, answer)) => {
-                    self.shared.was_answered.store(true, Ordering::Relaxed);
-                    self.shared.endpoint_table.record_answer(self.table_index(position));
-                    return Ok((position, answer));
+            let failure = match result {
+                Ok((position, response)) => {
+                    self.shared.has_received_response.store(true, Ordering::Relaxed);
+                    self.shared.endpoint_table.record_response(self.table_index(position));
+                    return Ok((position, response));
                 }
                 Err(failure) => failure,
             };
             let pause = self.retry_after(&mut failed, position, failure);
-            sleep(pause.map_err(|problem| (problem, failed.may_have_happened))?).await;
+            sleep(pause.map_err(|problem| (problem, failed.may_have_executed))?).await;
         }
     }
 
@@ -163,21 +163,25 @@ impl Client {
     fn next_endpoint(&self, failed: &FailedAttempts) -> usize {
         let current = self.endpoint();
         let mut positions = (0..self.shared.endpoints.len()).map(|step| current.wrapping_add(step));
-        let next = positions.find(|it| !failed.unreached.contains_key(&self.table_index(*it))).unwrap_or(current);
+        let next = positions.find(|it| !failed.unreachable.contains_key(&self.table_index(*it))).unwrap_or(current);
         if next != current {
-            self.move_from(current, next);
+            self.switch_endpoint(current, next);
         }
         next
     }
 
     /// Returns the node at an endpoint position, after verifying that it serves the client's ledger.
-    pub(super) async fn reach(&self, position: usize, end: Instant) -> Result<Arc<dyn LedgerApi>, AttemptFailure> {
+    pub(super) async fn verified_node(
+        &self,
+        position: usize,
+        end: Instant,
+    ) -> Result<Arc<dyn LedgerApi>, AttemptFailure> {
         let (endpoint_table, endpoint) = (&self.shared.endpoint_table, self.table_index(position));
-        if let Some(node) = endpoint_table.admitted(endpoint) {
+        if let Some(node) = endpoint_table.admitted_node(endpoint) {
             return Ok(node);
         }
         let admitted = timeout_at(end, endpoint_table.admit(endpoint).boxed()).await;
-        admitted.unwrap_or_else(|_elapsed| Err(endpoint_table.unanswered(endpoint).into()))
+        admitted.unwrap_or_else(|_elapsed| Err(endpoint_table.no_response_error(endpoint).into()))
     }
 
     /// Completes when the attempt reaches its deadline or its node is found unresponsive.
@@ -199,53 +203,60 @@ impl Client {
         position: usize,
         failure: AttemptFailure,
     ) -> Result<Duration, Problem> {
-        let is_silent = failure.answering.is_some();
+        let is_silent = failure.responsive_endpoint.is_some();
         let problem = self.record_failure(position, failure);
         failed.count = failed.count.saturating_add(1);
         tracing::debug!(%problem, attempt = failed.count, "a call to a node failed");
         if LedgerMismatch::of(&problem) == Some(LedgerMismatch::SeveralLedgers) {
             return Err(problem);
         }
-        failed.may_have_happened |= problem.effect() == Effect::Unknown;
+        failed.may_have_executed |= problem.effect() == Effect::Unknown;
         match problem.kind == ProblemKind::Unreachable && !is_silent {
-            true => failed.unreached.insert(self.table_index(position), problem.clone()),
-            false => failed.unreached.remove(&self.table_index(position)),
+            true => failed.unreachable.insert(self.table_index(position), problem.clone()),
+            false => failed.unreachable.remove(&self.table_index(position)),
         };
-        if blocked_party(&problem).is_some_and(|it| self.shared.passes.note_blocked(&it) && failed.blocked.insert(it)) {
+        if blocked_party(&problem)
+            .is_some_and(|it| self.shared.credentials.mark_blocked(&it) && failed.blocked_parties.insert(it))
+        {
             // the next attempt omits that credential, unless the call needs it
             return Ok(Duration::ZERO);
         }
-        let refusal = CredentialRefusal::of(&problem).filter(|refusal| self.shared.passes.note_refusal(*refusal));
-        failed.refused_passes += u32::from(refusal.is_some());
+        let refusal = CredentialRefusal::from_problem(&problem)
+            .filter(|refusal| self.shared.credentials.record_refusal(*refusal));
+        failed.credential_refusals += u32::from(refusal.is_some());
         // a policy can change again while a credential is being renewed
-        let refusals_max = self.endpoints() + if self.shared.policies.is_empty() { 0 } else { 2 };
+        let refusals_max = self.endpoint_count() + if self.shared.policies.is_empty() { 0 } else { 2 };
         match problem.retry() {
             // the client has just learned that the ledger is private
-            _ if refusal == Some(CredentialRefusal::Needed) && failed.refused_passes == 1 => return Ok(Duration::ZERO),
+            _ if refusal == Some(CredentialRefusal::Needed) && failed.credential_refusals == 1 => {
+                return Ok(Duration::ZERO);
+            }
             // either the node's clock or the local clock may be wrong
-            _ if refusal == Some(CredentialRefusal::Invalid) && failed.refused_passes <= refusals_max => {
-                self.doubt_limits();
-                self.leave_endpoint(position);
+            _ if refusal == Some(CredentialRefusal::Invalid) && failed.credential_refusals <= refusals_max => {
+                self.invalidate_cluster_cache();
+                self.fail_over_from(position);
             }
             Retry::Never => return Err(problem),
             // every endpoint was tried and none supports this call, so waiting would not help
-            _ if problem.kind == ProblemKind::Unsupported && failed.count >= self.endpoints() => return Err(problem),
+            _ if problem.kind == ProblemKind::Unsupported && failed.count >= self.endpoint_count() => {
+                return Err(problem);
+            }
             // this client comes from `Client::each`, so its caller has other nodes to try
-            _ if is_silent && self.endpoints() == 1 => return Err(problem),
+            _ if is_silent && self.endpoint_count() == 1 => return Err(problem),
             // a node may wait hours to join the cluster, while the other nodes can serve the call
-            Retry::Later if problem.kind == ProblemKind::NotInitialized => self.leave_endpoint(position),
+            Retry::Later if problem.kind == ProblemKind::NotInitialized => self.fail_over_from(position),
             Retry::Later => {}
-            Retry::Elsewhere => self.leave_endpoint(position),
+            Retry::Elsewhere => self.fail_over_from(position),
         }
         let all_unreachable =
-            (failed.unreached.len() == self.shared.endpoints.len()).then(|| all_unreachable(&failed.unreached));
+            (failed.unreachable.len() == self.shared.endpoints.len()).then(|| all_unreachable(&failed.unreachable));
         if let Some(all_unreachable) =
             all_unreachable.as_ref().filter(|all_unreachable| self.should_fail_early(failed, all_unreachable))
         {
             return Err(all_unreachable.clone());
         }
-        let pause = self.pause(failed.count, &problem);
-        let needed = if failed.may_have_happened { Duration::ZERO } else { RETRY_TIME_LEFT_MIN };
+        let pause = self.budgeted_backoff(failed.count, &problem);
+        let needed = if failed.may_have_executed { Duration::ZERO } else { RETRY_TIME_LEFT_MIN };
         if Instant::now() + pause + needed >= failed.deadline {
             return Err(all_unreachable.unwrap_or(problem));
         }
@@ -257,32 +268,32 @@ impl Client {
         let (waited, mismatch) = (failed.started.elapsed(), LedgerMismatch::of(all_unreachable));
         let nodes = &self.shared.endpoint_table.nodes()[self.shared.endpoints.clone()];
         let lookup = nodes.iter().filter_map(|node| Some(tls::lookup_delay(node.address()?, waited))).max();
-        let contact = self.shared.contact.saturating_add(lookup.unwrap_or_default());
-        failed.unreached.values().all(|problem| LedgerMismatch::of(problem).is_some())
+        let contact = self.shared.first_contact_timeout.saturating_add(lookup.unwrap_or_default());
+        failed.unreachable.values().all(|problem| LedgerMismatch::of(problem).is_some())
             || (mismatch == Some(LedgerMismatch::OtherIncarnation) && waited >= MISMATCH_TIMEOUT)
-            || (!self.shared.was_answered.load(Ordering::Relaxed) && waited >= contact)
+            || (!self.shared.has_received_response.load(Ordering::Relaxed) && waited >= contact)
     }
 
     /// Records a failure, and switches from an unresponsive node to a responsive one.
     fn record_failure(&self, position: usize, failure: AttemptFailure) -> Problem {
         self.shared.endpoint_table.record_failure(self.table_index(position), &failure.problem);
         self.observe_failure(&failure.problem);
-        if let Some(answering) = failure.answering {
-            self.move_from(position, answering);
+        if let Some(responsive_endpoint) = failure.responsive_endpoint {
+            self.switch_endpoint(position, responsive_endpoint);
         }
         failure.problem
     }
 
     /// Wraps a stream so that it ends with an error if its node becomes unresponsive.
-    fn watched<T: Send + 'static>(&self, position: usize, messages: Messages<T>) -> Messages<T> {
+    fn monitor_stream<T: Send + 'static>(&self, position: usize, messages: Messages<T>) -> Messages<T> {
         let (client, endpoint_table, endpoint) =
             (self.clone(), Arc::clone(&self.shared.endpoint_table), self.table_index(position));
         let mut open = Some((messages, async move { endpoint_table.watch_stream(endpoint).await }.boxed()));
-        let watched = stream::poll_fn(move |context| {
+        let monitored = stream::poll_fn(move |context| {
             let Some((messages, failure)) = &mut open else { return Poll::Ready(None) };
             let failure = match messages.poll_next_unpin(context) {
                 Poll::Ready(Some(Ok(message))) => {
-                    client.shared.endpoint_table.record_answer(endpoint);
+                    client.shared.endpoint_table.record_response(endpoint);
                     return Poll::Ready(Some(Ok(message)));
                 }
                 Poll::Ready(Some(Err(problem))) => Some(problem.into()),
@@ -298,14 +309,14 @@ impl Client {
             }
             Poll::Ready(failure.map(|failure| Err(client.record_failure(position, failure))))
         });
-        watched.boxed()
+        monitored.boxed()
     }
 }
 
 /// Builds the error for a call that reached no node of the ledger, with the reason for each endpoint.
-fn all_unreachable(unreached: &BTreeMap<usize, Problem>) -> Problem {
-    mismatch_among(unreached.values()).unwrap_or_else(|| {
-        let each: Vec<&str> = unreached.values().map(|problem| problem.message.as_str()).collect();
-        Problem::new(ProblemKind::Unreachable, each.join("; "))
+fn all_unreachable(unreachable: &BTreeMap<usize, Problem>) -> Problem {
+    find_ledger_mismatch(unreachable.values()).unwrap_or_else(|| {
+        let reasons: Vec<&str> = unreachable.values().map(|problem| problem.message.as_str()).collect();
+        Problem::new(ProblemKind::Unreachable, reasons.join("; "))
     })
 }

@@ -12,7 +12,7 @@ use proto::{Problem, wire};
 use seams::compiled_once;
 use tokio::time::{Instant, timeout};
 
-use super::{Client, invalid_answer};
+use super::{Client, invalid_response};
 use crate::connection::api::LedgerApi;
 
 /// How long a cached cluster description is used unless it is invalidated.
@@ -27,18 +27,18 @@ const UNCONFIRMED_SKEW_MS_MAX: u64 = 5_000;
 pub(super) struct ClusterCache {
     state: Mutex<CacheState>,
     /// Held during a refresh, so that concurrent callers share one request.
-    asking: tokio::sync::Mutex<()>,
+    refresh_lock: tokio::sync::Mutex<()>,
 }
 
 #[derive(Debug, Default)]
 struct CacheState {
     /// The cached cluster description and its expiry time.
-    answer: Option<(Arc<Cluster>, Instant)>,
+    cached: Option<(Arc<Cluster>, Instant)>,
     /// The highest configuration epoch that the client has seen.
     epoch: u64,
     /// The number of times that the cache was invalidated. `invalidations_handled` is the count as of the last refresh.
-    signs: u64,
-    signs_answered: u64,
+    invalidations: u64,
+    invalidations_handled: u64,
 }
 
 impl ClusterCache {
@@ -47,20 +47,20 @@ impl ClusterCache {
     }
 
     /// Invalidates the cache if the head has a new epoch, which means that the configuration has changed.
-    pub(super) fn note_head(&self, head: &Head) {
+    pub(super) fn observe_epoch(&self, head: &Head) {
         let mut state = self.lock();
         if head.epoch > state.epoch {
             state.epoch = head.epoch;
-            state.signs += 1;
+            state.invalidations += 1;
         }
     }
 
     /// Returns the cached description, or `None` if the caller must refresh it. If the entry has expired but was not
     /// invalidated, only the first caller gets `None`.
-    fn usable(&self) -> Option<Arc<Cluster>> {
+    fn get_fresh(&self) -> Option<Arc<Cluster>> {
         let mut state = self.lock();
-        let is_doubted = state.signs > state.signs_answered;
-        let (cluster, until) = state.answer.as_mut().filter(|_| !is_doubted)?;
+        let is_invalidated = state.invalidations > state.invalidations_handled;
+        let (cluster, until) = state.cached.as_mut().filter(|_| !is_invalidated)?;
         let now = Instant::now();
         if now < *until {
             return Some(Arc::clone(cluster));
@@ -77,7 +77,7 @@ impl Client {
     /// # Errors
     /// If no node has ever responded in time, or the nodes serve an unexpected ledger.
     pub async fn cluster(&self) -> Result<Arc<Cluster>, Problem> {
-        match self.shared.cluster.usable() {
+        match self.shared.cluster.get_fresh() {
             Some(cluster) => Ok(cluster),
             None => Box::pin(self.refresh_cluster()).await,
         }
@@ -85,25 +85,25 @@ impl Client {
 
     async fn refresh_cluster(&self) -> Result<Arc<Cluster>, Problem> {
         let cache = &self.shared.cluster;
-        let (signs, was_doubted) = {
+        let (invalidations, was_invalidated) = {
             let state = cache.lock();
-            (state.signs, state.signs > state.signs_answered || state.answer.is_none())
+            (state.invalidations, state.invalidations > state.invalidations_handled || state.cached.is_none())
         };
-        let _asking = cache.asking.lock().await;
-        let (old, signs_answered) = {
+        let _refresh_guard = cache.refresh_lock.lock().await;
+        let (old, invalidations_handled) = {
             let state = cache.lock();
-            (state.answer.clone(), state.signs_answered)
+            (state.cached.clone(), state.invalidations_handled)
         };
         let Some((old, _)) = old else { return self.fetch_cluster().await.map(Arc::new) };
-        if was_doubted && signs_answered >= signs {
+        if was_invalidated && invalidations_handled >= invalidations {
             return Ok(old);
         }
         if let Ok(Ok(cluster)) = timeout(REFRESH_TIMEOUT, self.fetch_cluster()).await {
             return Ok(Arc::new(cluster));
         }
         let mut state = cache.lock();
-        state.signs_answered = state.signs;
-        state.answer.iter_mut().for_each(|(_, until)| *until = Instant::now() + REFRESH_TIMEOUT);
+        state.invalidations_handled = state.invalidations;
+        state.cached.iter_mut().for_each(|(_, until)| *until = Instant::now() + REFRESH_TIMEOUT);
         Ok(old)
     }
 
@@ -113,23 +113,24 @@ impl Client {
     /// If no node responds before the client's deadline, or the nodes serve an unexpected ledger.
     #[compiled_once]
     pub async fn fetch_cluster(&self) -> Result<Cluster, Problem> {
-        let signs = self.shared.cluster.lock().signs;
+        let invalidations = self.shared.cluster.lock().invalidations;
         let attempt = |node: Arc<dyn LedgerApi>| async move {
-            let answer = node.get_cluster(wire::GetClusterRequest {}).await?;
-            self.shared.endpoint_table.check(&answer).map(|()| answer)
+            let response = node.get_cluster(wire::GetClusterRequest {}).await?;
+            self.shared.endpoint_table.check_ledger(&response).map(|()| response)
         };
-        let answer = self.call(attempt).await?;
-        let skew = self.confirmed_skew(self.clock_skew(answer.log_time_ms)).await;
+        let response = self.call(attempt).await?;
+        let skew = self.confirmed_skew(self.clock_skew(response.log_time_ms)).await;
         self.shared.clock_skew_ms.store(skew, Ordering::Relaxed);
-        if answer.is_private {
-            self.shared.passes.note_private();
+        if response.is_private {
+            self.shared.credentials.mark_private();
         }
-        let cluster = Cluster::try_from(&answer).map_err(|fault| invalid_answer(&fault))?;
+        let cluster = Cluster::try_from(&response).map_err(|fault| invalid_response(&fault))?;
         let mut state = self.shared.cluster.lock();
-        let epoch = answer.validators.map_or(state.epoch, |validators| validators.epoch);
+        let epoch = response.validators.map_or(state.epoch, |validators| validators.epoch);
         let fresh_for = if epoch < state.epoch { REFRESH_TIMEOUT } else { CACHE_TTL };
-        state.answer = Some((Arc::new(cluster.clone()), Instant::now() + fresh_for));
-        (state.epoch, state.signs_answered) = (state.epoch.max(epoch), state.signs_answered.max(signs));
+        state.cached = Some((Arc::new(cluster.clone()), Instant::now() + fresh_for));
+        (state.epoch, state.invalidations_handled) =
+            (state.epoch.max(epoch), state.invalidations_handled.max(invalidations));
         Ok(cluster)
     }
 
@@ -137,11 +138,14 @@ impl Client {
     /// that clock is ahead, offers would lock funds for up to an hour.
     async fn confirmed_skew(&self, reported: u64) -> u64 {
         let skew_of = |client: &Self| client.shared.clock_skew_ms.load(Ordering::Relaxed);
-        if !self.shared.confirms_time || self.endpoints() == 1 || reported <= skew_of(self) + UNCONFIRMED_SKEW_MS_MAX {
+        if !self.shared.confirms_time
+            || self.endpoint_count() == 1
+            || reported <= skew_of(self) + UNCONFIRMED_SKEW_MS_MAX
+        {
             return reported;
         }
-        let ask = |node: Self| async move { node.fetch_cluster().await.ok().map(|_| skew_of(&node)) };
-        let responses = join_all(self.each(REFRESH_TIMEOUT / 2).into_iter().map(ask)).await;
+        let fetch_skew = |node: Self| async move { node.fetch_cluster().await.ok().map(|_| skew_of(&node)) };
+        let responses = join_all(self.each(REFRESH_TIMEOUT / 2).into_iter().map(fetch_skew)).await;
         let mut skews: Vec<u64> = responses.into_iter().flatten().collect();
         skews.sort_unstable();
         skews.into_iter().nth_back(1).unwrap_or_else(|| skew_of(self))
@@ -149,7 +153,7 @@ impl Client {
 
     /// Forces a refresh of the limits before the next transaction is built. Used when a submission was not sequenced,
     /// because its validity period may exceed the ledger's current limit.
-    pub(crate) fn doubt_limits(&self) {
-        self.shared.cluster.lock().signs += 1;
+    pub(crate) fn invalidate_cluster_cache(&self) {
+        self.shared.cluster.lock().invalidations += 1;
     }
 }

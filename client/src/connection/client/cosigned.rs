@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use ledger::view::{LiveOutput, Place};
 use ledger::{
     Allocation, AssetType, Contract, LogTime, Origin, Party, Quantity, Rejection, Sequence, TermsId, TransactionId,
@@ -32,7 +32,7 @@ impl Client {
     pub async fn advance_log_time(&self) -> Result<(), Problem> {
         let unbuildable =
             || Problem::new(ProblemKind::DoubtfulAnswer, "the node reports limits that allow no transaction");
-        let outcome = self.submit(&probe(self.context().await?).ok_or_else(unbuildable)?).await;
+        let outcome = self.submit(&probe_transaction(self.context().await?).ok_or_else(unbuildable)?).await;
         self.learn_time(&outcome);
         match outcome {
             Outcome::Committed { .. } | Outcome::Rejected { .. } => Ok(()),
@@ -45,15 +45,15 @@ impl Client {
     pub(super) async fn await_other_signer(&self, token: &Unresolved, deadline: Instant) -> Outcome {
         let mut pause = POLL_INTERVAL_MIN;
         loop {
-            if let Some(outcome) = self.look_up(token, deadline).await {
+            if let Some(outcome) = self.look_up_outcome(token, deadline).await {
                 return outcome;
             }
-            if is_planted(Flaw::AcceptanceGivenUp) {
+            if is_injected(Flaw::AcceptanceGivenUp) {
                 return Outcome::Rejected { rejection: Rejection::Expired { log_time: self.now() }, record: None };
             }
             if self.now() >= token.valid_until()
                 && self.reach_log_time(token.valid_until(), deadline).await
-                && let Some(outcome) = self.look_up(token, deadline).await
+                && let Some(outcome) = self.look_up_outcome(token, deadline).await
             {
                 return outcome;
             }
@@ -72,22 +72,22 @@ impl Client {
     /// whether log time has then reached `time`.
     pub(crate) async fn reach_log_time(&self, time: LogTime, deadline: Instant) -> bool {
         let Ok(context) = self.context().await else { return false };
-        let Some(probe) = probe(Context { valid_until: time, ..context }) else { return false };
-        let outcomes = self.submit_until(&SignedSubmission::of(&[probe]), deadline).await;
+        let Some(probe) = probe_transaction(Context { valid_until: time, ..context }) else { return false };
+        let outcomes = self.submit_until(&SignedSubmission::from_transactions(&[probe]), deadline).await;
         matches!(outcomes.first().and_then(Outcome::rejection), Some(Rejection::Expired { .. }))
     }
 }
 
 /// Builds a transaction that refunds a nonexistent allocation. It needs no signature and is always rejected.
-fn probe(context: Context) -> Option<SignedTransaction> {
-    let nobody = Party::from_bytes([0; 32]);
+fn probe_transaction(context: Context) -> Option<SignedTransaction> {
+    let zero_party = Party::from_bytes([0; 32]);
     let contract = Contract::Allocation(Allocation {
         terms: TermsId::from_bytes([0; 32]),
         leg: 0,
-        asset: AssetType { issuer: nobody, symbol: "TIME".parse().ok()? },
+        asset: AssetType { issuer: zero_party, symbol: "TIME".parse().ok()? },
         quantity: Quantity::new(1),
-        payer: nobody,
-        return_to: nobody,
+        payer: zero_party,
+        return_to: zero_party,
         expires_at: context.valid_until,
     });
     let origin = Origin { transaction: TransactionId::from_bytes([0; 32]), index: 0 };

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use checker::Counterexample;
-use checker::signatures::screen;
+use checker::signatures::precheck;
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::BoxStream;
@@ -19,7 +19,7 @@ use seams::compiled_once;
 use tokio::time::{Instant, timeout_at};
 
 use super::Client;
-use super::proofs::records;
+use super::proofs::decode_records;
 use crate::connection::api::LedgerApi;
 
 /// How long a witness (a second node) may take to confirm a batch.
@@ -35,9 +35,9 @@ const DISPUTE_TIMEOUT: Duration = Duration::from_secs(5);
 /// identified by their index in the client's list, from 0.
 pub struct Witnesses {
     client: Client,
-    open: Option<WitnessStream>,
+    stream: Option<WitnessStream>,
     /// The endpoint that was asked last.
-    turn: usize,
+    last_endpoint: usize,
     paused_until: BTreeMap<usize, Instant>,
 }
 
@@ -45,7 +45,7 @@ struct WitnessStream {
     endpoint: usize,
     next_batch: u64,
     records: BoxStream<'static, Result<BatchRecord, Problem>>,
-    waited: Duration,
+    total_wait: Duration,
 }
 
 /// The result of comparing a batch record with a second node's record.
@@ -75,8 +75,8 @@ impl ServedBatch {
     /// invalid signature.
     #[must_use]
     pub fn fault(&self) -> Option<String> {
-        match screen([&self.record]).pop()? {
-            Ok(screened) => screened.verified().err().map(ToString::to_string),
+        match precheck([&self.record]).pop()? {
+            Ok(screened) => screened.verified_count().err().map(ToString::to_string),
             Err(fault) => Some(format!("the record contradicts itself: {fault}")),
         }
     }
@@ -86,8 +86,8 @@ impl ServedBatch {
     #[doc(hidden)]
     #[must_use]
     pub fn needs_second_node(&self, refutation: Option<&Counterexample>) -> bool {
-        let Some(Ok(screened)) = screen([&self.record]).pop() else { return true };
-        screened.verified().is_err()
+        let Some(Ok(screened)) = precheck([&self.record]).pop() else { return true };
+        screened.verified_count().is_err()
             || screened.uses_policies()
             || refutation.is_some_and(Counterexample::is_unauthorized)
     }
@@ -95,7 +95,7 @@ impl ServedBatch {
 
 impl std::fmt::Debug for Witnesses {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.debug_struct("Witnesses").field("turn", &self.turn).finish_non_exhaustive()
+        formatter.debug_struct("Witnesses").field("turn", &self.last_endpoint).finish_non_exhaustive()
     }
 }
 
@@ -103,7 +103,7 @@ impl Witnesses {
     /// Creates a cross-checker for the client's nodes, without contacting them.
     #[must_use]
     pub fn new(client: &Client) -> Self {
-        Self { client: client.clone(), open: None, turn: 0, paused_until: BTreeMap::new() }
+        Self { client: client.clone(), stream: None, last_endpoint: 0, paused_until: BTreeMap::new() }
     }
 
     /// Stops using an endpoint as a witness for ten seconds.
@@ -115,27 +115,26 @@ impl Witnesses {
     #[compiled_once]
     pub async fn compare(&mut self, source: usize, record: &BatchRecord) -> SecondOpinion {
         let batch = record.head.batch;
-        for _ in 0..self.client.endpoints() {
+        for _ in 0..self.client.endpoint_count() {
             let started = Instant::now();
-            let open = self
-                .open
-                .take()
-                .filter(|open| open.endpoint != source && open.next_batch == batch && open.waited < WITNESS_WAIT_MAX);
-            let Some(endpoint) = open.as_ref().map(|open| open.endpoint).or_else(|| self.next_turn(source)) else {
+            let open = self.stream.take().filter(|open| {
+                open.endpoint != source && open.next_batch == batch && open.total_wait < WITNESS_WAIT_MAX
+            });
+            let Some(endpoint) = open.as_ref().map(|open| open.endpoint).or_else(|| self.next_witness(source)) else {
                 break;
             };
             let (client, end) = (&self.client, started + WITNESS_TIMEOUT);
             let read = async {
-                let (mut records, waited) = match open {
-                    Some(open) => (open.records, open.waited),
+                let (mut records, total_wait) = match open {
+                    Some(open) => (open.records, open.total_wait),
                     None => (client.evidence_at(endpoint, batch, end).await?, Duration::ZERO),
                 };
-                Some((records.next().await?.ok()?, records, waited))
+                Some((records.next().await?.ok()?, records, total_wait))
             };
             match timeout_at(end, read).await.ok().flatten() {
-                Some((theirs, records, waited)) if theirs == *record => {
-                    let (next_batch, waited) = (batch.saturating_add(1), waited + started.elapsed());
-                    self.open = Some(WitnessStream { endpoint, next_batch, records, waited });
+                Some((witness_record, records, total_wait)) if witness_record == *record => {
+                    let (next_batch, total_wait) = (batch.saturating_add(1), total_wait + started.elapsed());
+                    self.stream = Some(WitnessStream { endpoint, next_batch, records, total_wait });
                     return SecondOpinion::Same;
                 }
                 Some(_) => {
@@ -148,12 +147,12 @@ impl Witnesses {
         SecondOpinion::Missing
     }
 
-    fn next_turn(&mut self, source: usize) -> Option<usize> {
+    fn next_witness(&mut self, source: usize) -> Option<usize> {
         let (count, now) = (self.client.shared.endpoints.len(), Instant::now());
         let is_paused = |endpoint: &usize| self.paused_until.get(endpoint).is_some_and(|until| *until > now);
-        let mut endpoints = (1..=count).map(|step| (self.turn + step) % count);
-        self.turn = endpoints.find(|it| !self.client.is_same_node(*it, source) && !is_paused(it))?;
-        Some(self.turn)
+        let mut endpoints = (1..=count).map(|step| (self.last_endpoint + step) % count);
+        self.last_endpoint = endpoints.find(|it| !self.client.is_same_node(*it, source) && !is_paused(it))?;
+        Some(self.last_endpoint)
     }
 }
 
@@ -163,21 +162,21 @@ impl Client {
     #[compiled_once]
     pub async fn versions_of_batch(&self, source: usize, record: &BatchRecord) -> Vec<ServedBatch> {
         let end = Instant::now() + DISPUTE_TIMEOUT;
-        let ask = |endpoint: usize| async move {
+        let query = |endpoint: usize| async move {
             let read = async { self.evidence_at(endpoint, record.head.batch, end).await?.next().await?.ok() };
             Some((endpoint, timeout_at(end, read).await.ok()??))
         };
         let mut versions = vec![ServedBatch { record: record.clone(), endpoints: vec![source] }];
-        for (endpoint, record) in join_all(self.other_nodes(source).map(ask)).await.into_iter().flatten() {
+        for (endpoint, record) in join_all(self.other_nodes(source).map(query)).await.into_iter().flatten() {
             match versions.iter_mut().find(|version| version.record == record) {
                 Some(version) => version.endpoints.push(endpoint),
                 None => versions.push(ServedBatch { record, endpoints: vec![endpoint] }),
             }
         }
         // a single node may have supplied all the fallback endpoints, so they must not outvote the primary endpoints
-        let is_given = |endpoint: &usize| *endpoint < self.shared.given;
-        if versions.iter().any(|version| version.endpoints.iter().filter(|it| is_given(it)).count() > 1) {
-            versions.iter_mut().for_each(|version| version.endpoints.retain(|it| is_given(it) || *it == source));
+        let is_primary = |endpoint: &usize| *endpoint < self.shared.primary_count;
+        if versions.iter().any(|version| version.endpoints.iter().filter(|it| is_primary(it)).count() > 1) {
+            versions.iter_mut().for_each(|version| version.endpoints.retain(|it| is_primary(it) || *it == source));
             versions.retain(|version| !version.endpoints.is_empty());
         }
         versions.sort_by_key(|version| std::cmp::Reverse(version.endpoints.len()));
@@ -191,14 +190,14 @@ impl Client {
     }
 
     /// Returns the latest head of each node other than `source` that responds within `WITNESS_TIMEOUT`.
-    pub(crate) async fn heads_of_others(&self, source: usize) -> Vec<SignedHead> {
+    pub(crate) async fn heads_of_other_nodes(&self, source: usize) -> Vec<SignedHead> {
         let end = Instant::now() + WITNESS_TIMEOUT;
-        let ask = |endpoint: usize| async move {
+        let query = |endpoint: usize| async move {
             let request = wire::GetHeadRequest { consistency: Some(Consistency::Linearizable.into()) };
-            let answer = timeout_at(end, self.node_at(endpoint, end).await?.get_head(request)).await.ok()?.ok()?;
-            convert::canonical("signed_head", &answer.signed_head).ok()
+            let response = timeout_at(end, self.node_at(endpoint, end).await?.get_head(request)).await.ok()?.ok()?;
+            convert::canonical("signed_head", &response.signed_head).ok()
         };
-        join_all(self.other_nodes(source).map(ask)).await.into_iter().flatten().collect()
+        join_all(self.other_nodes(source).map(query)).await.into_iter().flatten().collect()
     }
 
     /// Returns an endpoint's name for messages: its address, or its index if it has no address.
@@ -218,7 +217,7 @@ impl Client {
     }
 
     async fn node_at(&self, endpoint: usize, end: Instant) -> Option<Arc<dyn LedgerApi>> {
-        self.reach(endpoint, end).await.ok()
+        self.verified_node(endpoint, end).await.ok()
     }
 
     /// Makes one attempt to open a stream of batch records from an endpoint.
@@ -229,6 +228,6 @@ impl Client {
         end: Instant,
     ) -> Option<BoxStream<'static, Result<BatchRecord, Problem>>> {
         let opened = self.node_at(endpoint, end).await?.watch_evidence(wire::WatchEvidenceRequest { from_batch }).await;
-        Some(records(opened.ok()?, from_batch))
+        Some(decode_records(opened.ok()?, from_batch))
     }
 }

@@ -14,7 +14,7 @@ use proto::{Problem, ProblemKind, wire};
 use seams::compiled_once;
 
 use super::read_credentials::Readers;
-use super::{Client, invalid_answer};
+use super::{Client, invalid_response};
 use crate::connection::api::LedgerApi;
 
 type Messages<T> = BoxStream<'static, Result<T, Problem>>;
@@ -80,7 +80,9 @@ impl Client {
     /// Streams an event for every change of these parties' holdings.
     #[compiled_once]
     pub(crate) async fn changes(&self, from_batch: u64, parties: &[Party]) -> Result<Messages<BatchChanges>, Problem> {
-        self.watch_events(WATCH_CHANGES, from_batch, parties, false).await.map_err(super::reconciliation::needs_upgrade)
+        self.watch_events(WATCH_CHANGES, from_batch, parties, false)
+            .await
+            .map_err(super::reconciliation::with_upgrade_hint)
     }
 
     async fn watch_events<W: Send + 'static, T: for<'a> TryFrom<&'a W, Error = ConversionFault>>(
@@ -95,13 +97,13 @@ impl Client {
             let parties = Arc::clone(&parties);
             async move { client.open_events(call, from_batch, &parties, with_unattributed).await }.boxed()
         };
-        let stream = self.renewing(open(self.clone(), from_batch).await?, open);
+        let stream = self.reopen_on_credential_expiry(open(self.clone(), from_batch).await?, open);
         let (cache, (_, head_of)) = (Arc::clone(&self.shared.cluster), call);
         let convert = move |message: W| {
-            cache.note_head(&convert::canonical("head", head_of(&message))?);
+            cache.observe_epoch(&convert::canonical("head", head_of(&message))?);
             T::try_from(&message)
         };
-        Ok(stream.map(move |message| convert(message?).map_err(|fault| invalid_answer(&fault))).boxed())
+        Ok(stream.map(move |message| convert(message?).map_err(|fault| invalid_response(&fault))).boxed())
     }
 
     async fn open_events<W: Send + 'static>(
@@ -112,12 +114,13 @@ impl Client {
         with_unattributed: bool,
     ) -> Result<Messages<W>, Problem> {
         let attempt = |node: Arc<dyn LedgerApi>| async move {
-            let passes = self.passes(Readers::Named(parties)).await?;
+            let credentials = self.encoded_credentials(Readers::Named(parties)).await?;
             let parties = parties.iter().map(|party| Bytes::copy_from_slice(party.as_bytes())).collect();
-            watch(&*node, wire::WatchEventsRequest { from_batch, parties, with_unattributed, passes }).await
+            watch(&*node, wire::WatchEventsRequest { from_batch, parties, with_unattributed, passes: credentials })
+                .await
         };
-        let (position, events) = self.open(attempt).await?;
-        Ok(self.observing(position, events, head_of))
+        let (position, events) = self.open_stream(attempt).await?;
+        Ok(self.observe_stream_heads(position, events, head_of))
     }
 
     /// Returns the event that carries a party's reference, and the head after its batch. Returns `None` if the
@@ -142,14 +145,14 @@ impl Client {
         let attempt = |node: Arc<dyn LedgerApi>| {
             let request = request.clone();
             async move {
-                let passes = self.passes(Readers::OrCounterparties(party)).await?;
-                let answer = node.find_reference(wire::FindReferenceRequest { passes, ..request });
-                let Some(found) = answer.await?.found else { return Ok(None) };
+                let credentials = self.encoded_credentials(Readers::OrCounterparties(party)).await?;
+                let response = node.find_reference(wire::FindReferenceRequest { passes: credentials, ..request });
+                let Some(found) = response.await?.found else { return Ok(None) };
                 let BatchEvents { head, events } =
-                    BatchEvents::try_from(&found).map_err(|fault| invalid_answer(&fault))?;
+                    BatchEvents::try_from(&found).map_err(|fault| invalid_response(&fault))?;
                 let event = events.into_iter().find(|event| event.has_reference(party, reference));
-                let other = || Problem::new(ProblemKind::DoubtfulAnswer, "the event has a different reference");
-                Ok(Some((event.ok_or_else(other)?, head)))
+                let mismatch = || Problem::new(ProblemKind::DoubtfulAnswer, "the event has a different reference");
+                Ok(Some((event.ok_or_else(mismatch)?, head)))
             }
         };
         let (position, found) =
@@ -166,8 +169,8 @@ impl Client {
         let request =
             wire::GetAssetRequest { asset: Some(convert::asset_to_wire(asset)), consistency: Some(consistency.into()) };
         let attempt = |node: Arc<dyn LedgerApi>| {
-            let answer = node.get_asset_status(request.clone());
-            async move { AssetStatus::from_wire(*asset, &answer.await?).map_err(|fault| invalid_answer(&fault)) }
+            let response = node.get_asset_status(request.clone());
+            async move { AssetStatus::from_wire(*asset, &response.await?).map_err(|fault| invalid_response(&fault)) }
         };
         self.call(attempt).await
     }
@@ -193,11 +196,11 @@ impl Client {
         let consistency = Some(consistency.into());
         let request = wire::GetAssetRequest { asset: Some(convert::asset_to_wire(asset)), consistency };
         let attempt = |node: Arc<dyn LedgerApi>| {
-            let answer = node.get_signed_description(request.clone());
+            let response = node.get_signed_description(request.clone());
             async move {
-                let bytes = answer.await?.description;
+                let bytes = response.await?.description;
                 let found = (!bytes.is_empty()).then(|| convert::canonical("description", &bytes));
-                found.transpose().map_err(|fault| invalid_answer(&fault))
+                found.transpose().map_err(|fault| invalid_response(&fault))
             }
         };
         self.call(attempt).await
@@ -216,8 +219,8 @@ impl Client {
         let request =
             wire::GetAssetRequest { asset: Some(convert::asset_to_wire(asset)), consistency: Some(consistency.into()) };
         let attempt = |node: Arc<dyn LedgerApi>| {
-            let answer = node.get_asset(request.clone());
-            async move { convert::description(*asset, &answer.await?).map_err(|fault| invalid_answer(&fault)) }
+            let response = node.get_asset(request.clone());
+            async move { convert::description(*asset, &response.await?).map_err(|fault| invalid_response(&fault)) }
         };
         self.call(attempt).await
     }

@@ -32,39 +32,39 @@ pub(crate) struct FasterEndpoint {
 /// The state of the search for a faster endpoint, for submissions that are not sent over a stream.
 #[derive(Debug, Default)]
 pub(super) struct BackgroundSearch {
-    began: Option<Instant>,
+    started_at: Option<Instant>,
     /// The positions of the current endpoint and of the faster endpoint to switch to.
-    found: Option<(usize, usize)>,
+    pending_switch: Option<(usize, usize)>,
 }
 
 impl Client {
     /// Whether another endpoint may be faster. Under heavy load, a client stays within its region, which spreads the work over the nodes.
-    pub(crate) fn may_find_faster(&self, from: usize, is_light: bool) -> bool {
+    pub(crate) fn may_find_faster(&self, from: usize, is_light_load: bool) -> bool {
         self.shared.prefers_leader
-            && self.endpoints() > 1
-            && (is_light || self.round_trip(from) > NEARBY_ROUND_TRIP_MAX)
+            && self.endpoint_count() > 1
+            && (is_light_load || self.round_trip(from) > NEARBY_ROUND_TRIP_MAX)
     }
 
     /// Searches for an endpoint that commits faster than `from`. Only that node's view of the leader is trusted,
     /// because it has just responded; a partitioned former leader still reports itself as leader.
-    pub(crate) async fn find_faster(&self, from: usize, is_light: bool) -> Option<FasterEndpoint> {
-        let (_, here) = self.describe(from).await?;
-        if here.node == here.leader || !self.may_find_faster(from, is_light) {
+    pub(crate) async fn find_faster_endpoint(&self, from: usize, is_light_load: bool) -> Option<FasterEndpoint> {
+        let (_, current_info) = self.fetch_cluster_info(from).await?;
+        if current_info.node == current_info.leader || !self.may_find_faster(from, is_light_load) {
             return None;
         }
         let is_near = |position| self.round_trip(position) <= NEARBY_ROUND_TRIP_MAX;
         let mut others: FuturesUnordered<_> =
-            (1..self.shared.endpoints.len()).map(|step| self.describe(from.wrapping_add(step))).collect();
+            (1..self.shared.endpoints.len()).map(|step| self.fetch_cluster_info(from.wrapping_add(step))).collect();
         let mut nearest = from;
-        while let Some(answer) = others.next().await {
-            let Some((position, there)) = answer else { continue };
-            if there.node == here.leader {
+        while let Some(response) = others.next().await {
+            let Some((position, candidate_info)) = response else { continue };
+            if candidate_info.node == current_info.leader {
                 if is_near(position) || !is_near(nearest) {
                     return Some(FasterEndpoint { position, is_local_hop: is_near(from) });
                 }
                 break;
             }
-            if there.leader == here.leader
+            if candidate_info.leader == current_info.leader
                 && self.round_trip(position) + NEARBY_ROUND_TRIP_MAX < self.round_trip(nearest)
             {
                 nearest = position;
@@ -75,37 +75,37 @@ impl Client {
 
     /// Switches to the faster endpoint, if one was found. Called just before a single submission, because switching at
     /// any other time could hide the last submission from local reads.
-    pub(super) fn move_to_faster(&self) {
-        let found = self.background_search().found.take();
+    pub(super) fn switch_to_faster_endpoint(&self) {
+        let found = self.background_search().pending_switch.take();
         if let Some((from, to)) = found {
-            self.move_from(from, to);
+            self.switch_endpoint(from, to);
         }
     }
 
     /// Starts a search for a faster endpoint if one is due. Called after the response to a single submission.
     pub(super) fn search_in_background(&self) {
         let (from, mut search) = (self.endpoint(), self.background_search());
-        if self.may_find_faster(from, false) && search.began.is_none_or(|at| at.elapsed() >= SEARCH_INTERVAL) {
-            search.began = Some(Instant::now());
+        if self.may_find_faster(from, false) && search.started_at.is_none_or(|at| at.elapsed() >= SEARCH_INTERVAL) {
+            search.started_at = Some(Instant::now());
             let client = self.clone();
             drop(seams::tasks::spawn(async move {
-                let found = client.find_faster(from, false).await;
-                client.background_search().found = found.map(|faster| (from, faster.position));
+                let found = client.find_faster_endpoint(from, false).await;
+                client.background_search().pending_switch = found.map(|faster| (from, faster.position));
             }));
         }
     }
 
     /// Sends all further calls to this endpoint, so that local reads see what was submitted there.
     pub(crate) fn use_endpoint(&self, position: usize) {
-        self.shared.current.store(position, Ordering::Relaxed);
+        self.shared.current_endpoint.store(position, Ordering::Relaxed);
     }
 
-    async fn describe(&self, position: usize) -> Option<(usize, wire::ClusterInfo)> {
+    async fn fetch_cluster_info(&self, position: usize) -> Option<(usize, wire::ClusterInfo)> {
         let end = Instant::now() + PROBE_TIMEOUT;
-        let (node, began) = (self.reach(position, end).await.ok()?, Instant::now());
-        let about = timeout_at(end, node.get_cluster(wire::GetClusterRequest {})).await.ok()?.ok()?;
-        self.shared.endpoint_table.round_trip(self.table_index(position)).record(began.elapsed());
-        Some((position, about))
+        let (node, started_at) = (self.verified_node(position, end).await.ok()?, Instant::now());
+        let info = timeout_at(end, node.get_cluster(wire::GetClusterRequest {})).await.ok()?.ok()?;
+        self.shared.endpoint_table.round_trip(self.table_index(position)).record(started_at.elapsed());
+        Some((position, info))
     }
 
     fn round_trip(&self, position: usize) -> Duration {
@@ -113,6 +113,6 @@ impl Client {
     }
 
     fn background_search(&self) -> MutexGuard<'_, BackgroundSearch> {
-        self.shared.search.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.endpoint_search.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

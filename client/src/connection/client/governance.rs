@@ -6,7 +6,7 @@ use proto::convert::{self, Consistency};
 use proto::{Problem, ProblemKind, wire};
 use seams::compiled_once;
 
-use super::{Client, invalid_answer};
+use super::{Client, invalid_response};
 
 impl Client {
     /// The ledger's settings according to one node. Nothing is verified.
@@ -52,11 +52,11 @@ impl Client {
     ) -> Result<(GovernanceStatus, Vec<SignedChange>), Problem> {
         let request = wire::GetGovernanceRequest { first_change, consistency: Some(consistency.into()) };
         let attempt = |node: std::sync::Arc<dyn crate::connection::api::LedgerApi>| async move {
-            let answer = node.get_governance(request).await?;
-            let changes = answer.changes.iter().map(|change| convert::canonical("changes", change));
-            let read = convert::canonical("status", &answer.status)
+            let response = node.get_governance(request).await?;
+            let changes = response.changes.iter().map(|change| convert::canonical("changes", change));
+            let decoded = convert::canonical("status", &response.status)
                 .and_then(|status| Ok((status, changes.collect::<Result<_, _>>()?)));
-            read.map_err(|fault| invalid_answer(&fault))
+            decoded.map_err(|fault| invalid_response(&fault))
         };
         self.call(attempt).await
     }

@@ -38,7 +38,7 @@ const CHOSEN_HEADS_MAX: usize = 1_024;
 pub(super) struct ObservedHeads {
     state: Mutex<HeadState>,
     /// Held while nodes are queried, so that one query serves all callers.
-    querying: tokio::sync::Mutex<()>,
+    query_lock: tokio::sync::Mutex<()>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,24 +46,24 @@ struct Observation {
     head: SeenHead,
     /// The endpoint that reported the head, as an index into the endpoint table.
     source: usize,
-    at: Instant,
+    observed_at: Instant,
 }
 
 #[derive(Debug, Default)]
 struct HeadState {
     latest: Option<Observation>,
     /// The log size that covers every outcome received.
-    acknowledged: Sequence,
+    acknowledged_size: Sequence,
     /// The heads that this client recently chose to sign, as opposed to heads that an application or a counterparty put
     /// into a transaction.
-    chosen: VecDeque<Observation>,
+    chosen_heads: VecDeque<Observation>,
     /// The largest head in a committed transaction. The ledger has verified this head, so a single node cannot have
     /// forged it.
-    confirmed: Option<SeenHead>,
+    confirmed_head: Option<SeenHead>,
     /// A head that the client signed and the ledger rejected. Cleared once it has been checked against the nodes.
-    rejected: Option<Observation>,
+    rejected_head: Option<Observation>,
     /// The last head seen before a gap in the observations. Cleared once it has been checked against the nodes.
-    unchecked: Option<Observation>,
+    unchecked_head: Option<Observation>,
     /// The source of a false head, and until when its heads are ignored.
     distrusted: Option<(usize, Instant)>,
     /// The number of failed queries and the last failure, for the callers that waited for it.
@@ -85,7 +85,7 @@ impl HeadState {
         if self.latest.is_some_and(|latest| latest.head.size == head.size && latest.head != head) {
             self.require_check();
         }
-        self.latest = Some(Observation { head, source, at: Instant::now() });
+        self.latest = Some(Observation { head, source, observed_at: Instant::now() });
     }
 
     fn distrusted_source(&self) -> Option<usize> {
@@ -93,21 +93,21 @@ impl HeadState {
     }
 
     fn require_check(&mut self) {
-        self.unchecked = self.unchecked.or(self.latest);
+        self.unchecked_head = self.unchecked_head.or(self.latest);
     }
 
     const fn needs_check(&self) -> bool {
-        self.rejected.is_some() || self.unchecked.is_some()
+        self.rejected_head.is_some() || self.unchecked_head.is_some()
     }
 
     /// The latest head, if it has at least this size and can be signed without a query.
     fn choose(&mut self, size_min: Sequence) -> Option<SeenHead> {
         let latest = self.latest.filter(|latest| latest.head.size >= size_min && !self.needs_check())?;
-        if self.chosen.back().is_none_or(|last| last.head != latest.head) {
-            if self.chosen.len() == CHOSEN_HEADS_MAX {
-                self.chosen.pop_front();
+        if self.chosen_heads.back().is_none_or(|last| last.head != latest.head) {
+            if self.chosen_heads.len() == CHOSEN_HEADS_MAX {
+                self.chosen_heads.pop_front();
             }
-            self.chosen.push_back(latest);
+            self.chosen_heads.push_back(latest);
         }
         Some(latest.head)
     }
@@ -121,10 +121,10 @@ impl Client {
             let mut state = heads.lock();
             // History is retained for at least the validity limit, and a transaction is valid for up to half of it.
             let age_max = Duration::from_millis(limits.validity_ms_max / 2);
-            if state.latest.is_some_and(|latest| latest.at.elapsed() > age_max) {
+            if state.latest.is_some_and(|latest| latest.observed_at.elapsed() > age_max) {
                 state.require_check();
             }
-            let size_min = state.acknowledged;
+            let size_min = state.acknowledged_size;
             if let Some(head) = state.choose(size_min) {
                 return Ok(Some(head));
             }
@@ -136,10 +136,10 @@ impl Client {
     #[compiled_once]
     async fn await_head(&self, heads: &ObservedHeads, size_min: Sequence, failures: u64) -> Result<SeenHead, Problem> {
         let deadline = self.deadline();
-        let _querying = heads.querying.lock().await;
+        let _querying = heads.query_lock.lock().await;
         let mut is_first_query = true;
         loop {
-            let (needs_check, acknowledged) = {
+            let (needs_check, acknowledged_size) = {
                 let mut state = heads.lock();
                 if let Some(problem) = state.last_failure.as_ref().filter(|_| state.failures > failures) {
                     return Err(problem.clone());
@@ -147,12 +147,13 @@ impl Client {
                 if let Some(head) = state.choose(size_min) {
                     return Ok(head);
                 }
-                (state.needs_check(), state.acknowledged)
+                (state.needs_check(), state.acknowledged_size)
             };
             if std::mem::take(&mut is_first_query) && !needs_check {
                 // The client is new, or its node returns no heads with outcomes. If this read fails, the check queries all nodes.
-                let is_new = acknowledged == Sequence::default();
-                let consistency = if is_new { Consistency::Linearizable } else { Consistency::AtLeast(acknowledged) };
+                let is_new = acknowledged_size == Sequence::default();
+                let consistency =
+                    if is_new { Consistency::Linearizable } else { Consistency::AtLeast(acknowledged_size) };
                 drop(timeout(self.silence_max(), self.head(consistency)).await);
             } else if let Err(problem) = self.check_heads(heads, deadline).await {
                 let mut state = heads.lock();
@@ -184,13 +185,13 @@ impl Client {
         let (Outcome::Committed { record, .. } | Outcome::Rejected { record: Some(record), .. }) = outcome else {
             return;
         };
-        let signed = head_in(transaction);
+        let signed = decode_seen_head(transaction);
         let mut state = heads.lock();
-        state.acknowledged = state.acknowledged.max(Sequence::new(record.sequence.get().saturating_add(1)));
+        state.acknowledged_size = state.acknowledged_size.max(Sequence::new(record.sequence.get().saturating_add(1)));
         if outcome.is_committed() {
-            state.confirmed = signed.into_iter().chain(state.confirmed).max_by_key(|head| head.size);
-        } else if outcome.has_unknown_head() && state.rejected.is_none() {
-            state.rejected = state.chosen.iter().rev().find(|chosen| Some(chosen.head) == signed).copied();
+            state.confirmed_head = signed.into_iter().chain(state.confirmed_head).max_by_key(|head| head.size);
+        } else if outcome.has_unknown_head() && state.rejected_head.is_none() {
+            state.rejected_head = state.chosen_heads.iter().rev().find(|chosen| Some(chosen.head) == signed).copied();
         }
     }
 
@@ -206,7 +207,7 @@ impl Client {
     }
 
     /// Like [`Self::call`], but also records the head that the response contains.
-    pub(super) async fn call_observing<T, F>(
+    pub(super) async fn call_and_observe_head<T, F>(
         &self,
         attempt: impl Fn(Arc<dyn LedgerApi>) -> F,
         head_of: fn(&T) -> &Head,
@@ -221,7 +222,7 @@ impl Client {
     }
 
     /// Records the encoded head of each message from the endpoint at this position.
-    pub(super) fn observing<T: Send + 'static>(
+    pub(super) fn observe_stream_heads<T: Send + 'static>(
         &self,
         position: usize,
         messages: BoxStream<'static, Result<T, Problem>>,
@@ -241,7 +242,7 @@ impl Client {
 }
 
 /// The head in an encoded transaction. Only the first fields of [`ledger::Body`] are decoded, because this runs for every outcome.
-fn head_in(mut transaction: &[u8]) -> Option<SeenHead> {
+fn decode_seen_head(mut transaction: &[u8]) -> Option<SeenHead> {
     let (_cluster, _group, _valid_until, _nonce, head) =
         <(ClusterId, u16, LogTime, u64, Option<SeenHead>)>::deserialize(&mut transaction).ok()?;
     head

@@ -17,7 +17,7 @@ use seams::compiled_once;
 use tokio::runtime::Handle;
 use tokio::time::sleep;
 
-use super::{Client, ClientInner, invalid_answer};
+use super::{Client, ClientInner, invalid_response};
 use crate::connection::api::LedgerApi;
 use crate::connection::policy::{ChangeOutcome, PolicyStatus};
 use crate::connection::rebuild::REBUILDS_MAX;
@@ -42,10 +42,10 @@ pub(super) struct PolicyCache(Mutex<KnownPolicies>);
 struct KnownPolicies {
     newest: BTreeMap<Party, Arc<PolicyState>>,
     /// The parties that have a [`crate::PolicySigner`].
-    followed: BTreeSet<Party>,
+    followed_parties: BTreeSet<Party>,
     /// The followed parties that also have an account, each with the last policy revision whose pending recovery was
     /// logged.
-    watched: BTreeMap<Party, u64>,
+    watched_parties: BTreeMap<Party, u64>,
     /// The client whose task reads the watched policies.
     watcher: Weak<ClientInner>,
 }
@@ -60,7 +60,7 @@ impl PolicyCache {
     }
 
     pub(super) fn stop_watching(&self, party: &Party) {
-        self.lock().watched.remove(party);
+        self.lock().watched_parties.remove(party);
     }
 
     fn observe(&self, status: &PolicyStatus) {
@@ -75,7 +75,7 @@ impl PolicyCache {
 
 impl KnownPolicies {
     fn warn_about_recovery(&mut self, party: &Party) {
-        if let (Some(state), Some(logged)) = (self.newest.get(party), self.watched.get_mut(party))
+        if let (Some(state), Some(logged)) = (self.newest.get(party), self.watched_parties.get_mut(party))
             && let Some(pending) = &state.pending
             && std::mem::replace(logged, state.revision) < state.revision
         {
@@ -104,35 +104,35 @@ impl Client {
     /// Returns the same errors as [`Self::policy`].
     #[compiled_once]
     pub async fn policies(&self, parties: &[Party], consistency: Consistency) -> Result<Vec<PolicyStatus>, Problem> {
-        let mut all = Vec::with_capacity(parties.len());
+        let mut statuses = Vec::with_capacity(parties.len());
         for parties in parties.chunks(PARTIES_MAX) {
             // capture the pinned policies before the read, because a concurrent read may pin a newer policy
             let pinned: Vec<_> = parties.iter().map(|party| self.known_policy(party)).collect();
             let mut page = self.policy_page(parties, consistency).await?;
-            if consistency != Consistency::Linearizable && check_pins(&page, &pinned).is_err() {
+            if consistency != Consistency::Linearizable && check_no_policy_rollback(&page, &pinned).is_err() {
                 // the node may only be lagging
                 page = self.policy_page(parties, Consistency::Linearizable).await?;
             }
-            check_pins(&page, &pinned)?;
+            check_no_policy_rollback(&page, &pinned)?;
             page.iter().for_each(|status| self.shared.policies.observe(status));
-            all.append(&mut page);
+            statuses.append(&mut page);
         }
-        Ok(all)
+        Ok(statuses)
     }
 
     async fn policy_page(&self, parties: &[Party], consistency: Consistency) -> Result<Vec<PolicyStatus>, Problem> {
         let consistency = Some(consistency.into());
         let attempt = |node: Arc<dyn LedgerApi>| async move {
             let request = wire::GetPoliciesRequest { parties: parties.iter().map(bytes_of).collect(), consistency };
-            let answer = node.get_policies(request).await;
-            let is_supported = answer.is_ok();
-            let (states, head, elapsed_ms) = match answer {
-                Ok(answer) => (answer.states, decode::<Head>("head", &answer.head)?, answer.recovery_clock_ms),
+            let response = node.get_policies(request).await;
+            let is_supported = response.is_ok();
+            let (states, head, elapsed_ms) = match response {
+                Ok(response) => (response.states, decode::<Head>("head", &response.head)?, response.recovery_clock_ms),
                 Err(problem) if problem.kind == ProblemKind::Unsupported && self.shared.policies.is_empty() => {
-                    let answer = node.get_head(wire::GetHeadRequest { consistency }).await?;
+                    let response = node.get_head(wire::GetHeadRequest { consistency }).await?;
                     (
                         vec![Bytes::new(); parties.len()],
-                        decode::<SignedHead>("signed_head", &answer.signed_head)?.head,
+                        decode::<SignedHead>("signed_head", &response.signed_head)?.head,
                         0,
                     )
                 }
@@ -271,7 +271,7 @@ impl Client {
             let context = self.context().await?;
             let (group, valid_until) = (context.identity.group, context.valid_until);
             let relay = ReceivedTransaction::encode_policy_change(signed.clone(), group, valid_until, context.nonce);
-            let outcome = self.submit(&SignedTransaction::of_encoded(relay)).await;
+            let outcome = self.submit(&SignedTransaction::from_encoded(relay)).await;
             let needs_rebuild = rebuilds.should_rebuild(self, &outcome);
             let problem = match outcome {
                 Outcome::Committed { .. } => break,
@@ -288,7 +288,7 @@ impl Client {
                 return Err(problem);
             }
             // also corrects the client's time, in case the transaction had expired
-            self.doubt_limits();
+            self.invalidate_cluster_cache();
         }
         self.policy(party, Consistency::Linearizable).await.map(ChangeOutcome::Applied)
     }
@@ -336,12 +336,12 @@ impl Client {
     }
 
     pub(crate) fn follow_policy(&self, party: Party) {
-        self.shared.policies.lock().followed.insert(party);
+        self.shared.policies.lock().followed_parties.insert(party);
     }
 
     /// Rereads a party's policy if the party has a policy signer or a known policy.
     pub(crate) async fn refresh_policy(&self, party: &Party) -> Result<(), Problem> {
-        let is_followed = self.shared.policies.lock().followed.contains(party);
+        let is_followed = self.shared.policies.lock().followed_parties.contains(party);
         if is_followed || self.known_policy(party).is_some() {
             self.policy(party, Consistency::Linearizable).await?;
         }
@@ -351,23 +351,23 @@ impl Client {
     /// Logs a followed party's pending recoveries for as long as the client exists.
     pub(super) fn watch_policy(&self, party: Party) {
         let mut known = self.shared.policies.lock();
-        if !known.followed.contains(&party) {
+        if !known.followed_parties.contains(&party) {
             return;
         }
-        known.watched.entry(party).or_default();
+        known.watched_parties.entry(party).or_default();
         known.warn_about_recovery(&party);
         if known.watcher.strong_count() == 0 && Handle::try_current().is_ok() {
             known.watcher = Arc::downgrade(&self.shared);
-            drop(seams::tasks::spawn(watch(Weak::clone(&known.watcher))));
+            drop(seams::tasks::spawn(poll_watched_policies(Weak::clone(&known.watcher))));
         }
     }
 }
 
-async fn watch(client: Weak<ClientInner>) {
+async fn poll_watched_policies(client: Weak<ClientInner>) {
     loop {
         sleep(WATCH_INTERVAL).await;
         let Some(shared) = client.upgrade() else { return };
-        let parties: Vec<Party> = shared.policies.lock().watched.keys().copied().collect();
+        let parties: Vec<Party> = shared.policies.lock().watched_parties.keys().copied().collect();
         if let Err(problem) =
             (Client { shared, readers: None, archive: None }).policies(&parties, Consistency::Linearizable).await
         {
@@ -376,7 +376,7 @@ async fn watch(client: Weak<ClientInner>) {
     }
 }
 
-fn check_pins(page: &[PolicyStatus], pinned: &[Option<Arc<PolicyState>>]) -> Result<(), Problem> {
+fn check_no_policy_rollback(page: &[PolicyStatus], pinned: &[Option<Arc<PolicyState>>]) -> Result<(), Problem> {
     for (status, pinned) in page.iter().zip(pinned) {
         let Some(pinned) = pinned else { continue };
         let continues = status.id().is_some_and(|id| id == pinned.id || id.version > pinned.id.version);
@@ -394,7 +394,7 @@ fn check_pins(page: &[PolicyStatus], pinned: &[Option<Arc<PolicyState>>]) -> Res
 }
 
 fn decode<T: borsh::BorshDeserialize>(field: &'static str, bytes: &[u8]) -> Result<T, Problem> {
-    convert::canonical(field, bytes).map_err(|fault| invalid_answer(&fault))
+    convert::canonical(field, bytes).map_err(|fault| invalid_response(&fault))
 }
 
 fn bytes_of(party: &Party) -> Bytes {

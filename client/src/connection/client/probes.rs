@@ -10,9 +10,9 @@ use proto::{Problem, ProblemKind, wire};
 use seams::compiled_once;
 use tokio::time::{Instant, timeout};
 
-use super::{Client, invalid_answer};
+use super::{Client, invalid_response};
 use crate::connection::api::LedgerApi;
-use crate::connection::endpoint_table::{EndpointTable, mismatch_among};
+use crate::connection::endpoint_table::{EndpointTable, find_ledger_mismatch};
 
 /// The time after which a probed node counts as unresponsive.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -44,11 +44,11 @@ impl Client {
     /// Returns the status of each endpoint, in endpoint order. Takes at most one second.
     #[compiled_once]
     pub async fn probe_nodes(&self) -> Vec<Result<NodeProbe, Problem>> {
-        let silent = || Err(Problem::new(ProblemKind::Timeout, "the node did not respond within a second"));
+        let timed_out = || Err(Problem::new(ProblemKind::Timeout, "the node did not respond within a second"));
         let endpoint_table = &*self.shared.endpoint_table;
         let nodes = &endpoint_table.nodes()[self.shared.endpoints.clone()];
         let probes = nodes.iter().map(|node| timeout(PROBE_TIMEOUT, probe(endpoint_table, &**node)));
-        join_all(probes).await.into_iter().map(|probe| probe.unwrap_or_else(|_elapsed| silent())).collect()
+        join_all(probes).await.into_iter().map(|probe| probe.unwrap_or_else(|_elapsed| timed_out())).collect()
     }
 
     /// The overviews of the nodes that respond within a second.
@@ -60,7 +60,9 @@ impl Client {
             .iter()
             .map(|node| timeout(PROBE_TIMEOUT, node.get_overview(wire::GetClusterRequest {})));
         let responses = join_all(calls).await.into_iter().flatten().flatten();
-        responses.filter(|overview| overview.cluster.as_ref().is_some_and(|it| table.check(it).is_ok())).collect()
+        responses
+            .filter(|overview| overview.cluster.as_ref().is_some_and(|it| table.check_ledger(it).is_ok()))
+            .collect()
     }
 
     /// Checks every endpoint, for applications that call nodes directly. Returns, in endpoint order, this client's
@@ -73,12 +75,12 @@ impl Client {
     #[compiled_once]
     pub async fn survey(&self) -> Result<Vec<Result<Addressee, Problem>>, Problem> {
         let mut all = self.shared.endpoint_table.survey().await?;
-        let own = all.drain(self.shared.endpoints.clone());
-        let found: Vec<_> = own.map(|admission| admission.map(|(ledger, _)| ledger)).collect();
-        let unreached =
+        let client_endpoints = all.drain(self.shared.endpoints.clone());
+        let found: Vec<_> = client_endpoints.map(|admission| admission.map(|(ledger, _)| ledger)).collect();
+        let unreachable =
             found.iter().filter_map(|it| it.as_ref().err()).filter(|it| it.kind == ProblemKind::Unreachable);
-        match mismatch_among(unreached.clone()) {
-            Some(mismatch) if unreached.count() == found.len() => Err(mismatch),
+        match find_ledger_mismatch(unreachable.clone()) {
+            Some(mismatch) if unreachable.count() == found.len() => Err(mismatch),
             Some(_) | None => Ok(found),
         }
     }
@@ -86,17 +88,17 @@ impl Client {
 
 async fn probe(endpoint_table: &EndpointTable, node: &dyn LedgerApi) -> Result<NodeProbe, Problem> {
     let sent_at = Instant::now();
-    let about = node.get_cluster(wire::GetClusterRequest {}).await?;
+    let info = node.get_cluster(wire::GetClusterRequest {}).await?;
     let round_trip = sent_at.elapsed();
-    endpoint_table.check(&about)?;
+    endpoint_table.check_ledger(&info)?;
     let head = node.get_head(wire::GetHeadRequest { consistency: Some(Consistency::Local.into()) }).await?;
     let head: SignedHead =
-        convert::canonical("signed_head", &head.signed_head).map_err(|fault| invalid_answer(&fault))?;
+        convert::canonical("signed_head", &head.signed_head).map_err(|fault| invalid_response(&fault))?;
     Ok(NodeProbe {
-        node: about.node,
-        leader: Some(about.leader).filter(|leader| *leader != 0),
+        node: info.node,
+        leader: Some(info.leader).filter(|leader| *leader != 0),
         batch: head.head.batch,
-        software_version: about.software_version,
+        software_version: info.software_version,
         round_trip,
     })
 }

@@ -15,7 +15,7 @@ use ledger::merkle::assembly::{Subtree, SubtreeHashes};
 use proto::convert::{self, Consistency, ProofStatus};
 use proto::{Problem, ProblemKind, wire};
 
-use super::{Client, invalid_answer};
+use super::{Client, invalid_response};
 use crate::connection::api::{EvidenceStream, LedgerApi};
 use crate::connection::archive::LogArchive;
 
@@ -47,8 +47,8 @@ impl Client {
         let attempt = |node: Arc<dyn LedgerApi>| async move {
             node.watch_evidence(wire::WatchEvidenceRequest { from_batch }).await
         };
-        let (position, stream) = self.open(attempt).await?;
-        Ok((position % self.shared.endpoints.len(), records(stream, from_batch)))
+        let (position, stream) = self.open_stream(attempt).await?;
+        Ok((position % self.shared.endpoints.len(), decode_records(stream, from_batch)))
     }
 
     /// Submits an attestation for inclusion in the log.
@@ -61,7 +61,7 @@ impl Client {
         let bytes = Bytes::from(canonical_bytes(attestation));
         let attempt = |node: Arc<dyn LedgerApi>| {
             let request = wire::SubmitAttestationRequest { attestation: bytes.clone() };
-            async move { node.submit_attestation(request).await.map(|_answer| ()) }
+            async move { node.submit_attestation(request).await.map(|_response| ()) }
         };
         self.write(attempt).await
     }
@@ -73,8 +73,8 @@ impl Client {
     #[compiled_once]
     pub async fn attestations_of(&self, batch: u64) -> Result<Vec<Numbered>, Problem> {
         let attempt = |node: Arc<dyn LedgerApi>| async move {
-            let answer = node.get_attestation(wire::GetAttestationRequest { batch, consistency: None }).await?;
-            answer.attestations.iter().map(numbered).collect()
+            let response = node.get_attestation(wire::GetAttestationRequest { batch, consistency: None }).await?;
+            response.attestations.iter().map(decode_attestation).collect()
         };
         self.call(attempt).await
     }
@@ -98,10 +98,10 @@ impl Client {
     pub async fn for_each_attestation(&self, from: u64, mut visit: impl FnMut(Numbered)) -> Result<(), Problem> {
         let mut next = from;
         loop {
-            let (found, more) = self.attestation_page(next).await?;
-            let advances = more > next && !found.is_empty();
+            let (found, next_page) = self.attestation_page(next).await?;
+            let advances = next_page > next && !found.is_empty();
             found.into_iter().for_each(&mut visit);
-            if more == 0 {
+            if next_page == 0 {
                 return Ok(());
             }
             if !advances {
@@ -110,7 +110,7 @@ impl Client {
                     "a page of attestations does not continue the previous one",
                 ));
             }
-            next = more;
+            next = next_page;
         }
     }
 
@@ -124,7 +124,7 @@ impl Client {
         let attempt = |node: Arc<dyn LedgerApi>| async move {
             let page =
                 node.list_attestations(wire::ListAttestationsRequest { from, limit: 0, consistency: None }).await?;
-            Ok((page.attestations.iter().map(numbered).collect::<Result<_, _>>()?, page.next))
+            Ok((page.attestations.iter().map(decode_attestation).collect::<Result<_, _>>()?, page.next))
         };
         self.call(attempt).await
     }
@@ -139,7 +139,7 @@ impl Client {
         let attempt = |node: Arc<dyn LedgerApi>| async move {
             let request = wire::GetProofStatusRequest { consistency: Some(consistency.into()) };
             Coverage::try_from(&empty_if_unsupported(node.get_coverage(request).await)?)
-                .map_err(|fault| invalid_answer(&fault))
+                .map_err(|fault| invalid_response(&fault))
         };
         self.call(attempt).await
     }
@@ -150,15 +150,17 @@ impl Client {
     /// If no node responds before the client's deadline.
     #[doc(hidden)]
     #[compiled_once]
-    pub async fn subtrees(&self, wanted: &BTreeSet<Subtree>) -> Result<SubtreeHashes, Problem> {
+    pub async fn subtrees(&self, requested: &BTreeSet<Subtree>) -> Result<SubtreeHashes, Problem> {
         let attempt = |node: Arc<dyn LedgerApi>| {
-            let subtrees = wanted.iter().map(|it| wire::Subtree { height: it.height, index: it.index }).collect();
+            let subtrees = requested.iter().map(|it| wire::Subtree { height: it.height, index: it.index }).collect();
             async move { empty_if_unsupported(node.get_subtrees(wire::GetSubtreesRequest { subtrees }).await) }
         };
         let roots = self.call(attempt).await?.roots;
-        let found = wanted.iter().zip(roots).filter(|(_, root)| !root.is_empty());
+        let found = requested.iter().zip(roots).filter(|(_, root)| !root.is_empty());
         found
-            .map(|(subtree, root)| Ok((*subtree, convert::canonical("root", &root).map_err(|it| invalid_answer(&it))?)))
+            .map(|(subtree, root)| {
+                Ok((*subtree, convert::canonical("root", &root).map_err(|it| invalid_response(&it))?))
+            })
             .collect()
     }
 
@@ -182,8 +184,8 @@ impl Client {
         let attempt = |node: Arc<dyn LedgerApi>| async move {
             node.watch_attestations(wire::WatchAttestationsRequest { from }).await
         };
-        let (_, stream) = self.open(attempt).await?;
-        Ok(stream.map(|message| message.and_then(|message| numbered(&message))).boxed())
+        let (_, stream) = self.open_stream(attempt).await?;
+        Ok(stream.map(|message| message.and_then(|message| decode_attestation(&message))).boxed())
     }
 
     /// How much of the ledger is proved, according to the ledger itself.
@@ -195,19 +197,22 @@ impl Client {
         let attempt = |node: Arc<dyn LedgerApi>| async move {
             let request = wire::GetProofStatusRequest { consistency: Some(consistency.into()) };
             let status = node.get_proof_status(request).await?;
-            ProofStatus::try_from(&status).map_err(|fault| invalid_answer(&fault))
+            ProofStatus::try_from(&status).map_err(|fault| invalid_response(&fault))
         };
         self.call(attempt).await
     }
 }
 
 /// Decodes the evidence that a node sends from this batch on.
-pub(super) fn records(evidence: EvidenceStream, from_batch: u64) -> BoxStream<'static, Result<BatchRecord, Problem>> {
+pub(super) fn decode_records(
+    evidence: EvidenceStream,
+    from_batch: u64,
+) -> BoxStream<'static, Result<BatchRecord, Problem>> {
     let mut expected = from_batch.max(1);
     let read = move |message: Result<wire::BatchEvidence, Problem>| {
         let message = message?;
         let record: BatchRecord =
-            convert::canonical("record", &message.record).map_err(|fault| invalid_answer(&fault))?;
+            convert::canonical("record", &message.record).map_err(|fault| invalid_response(&fault))?;
         if record.head.batch != message.batch || message.batch != expected {
             return Err(Problem::new(ProblemKind::DoubtfulAnswer, "the record is for a different batch"));
         }
@@ -221,7 +226,7 @@ fn empty_if_unsupported<T: Default>(response: Result<T, Problem>) -> Result<T, P
     response.or_else(|problem| if problem.kind == ProblemKind::Unsupported { Ok(T::default()) } else { Err(problem) })
 }
 
-fn numbered(wire: &wire::NumberedAttestation) -> Result<Numbered, Problem> {
-    let attestation = convert::canonical("attestation", &wire.attestation).map_err(|fault| invalid_answer(&fault))?;
+fn decode_attestation(wire: &wire::NumberedAttestation) -> Result<Numbered, Problem> {
+    let attestation = convert::canonical("attestation", &wire.attestation).map_err(|fault| invalid_response(&fault))?;
     Ok(Numbered { number: wire.number, attestation })
 }

@@ -22,7 +22,7 @@ use seams::compiled_once;
 use tokio::time::Instant;
 
 use super::Client;
-use crate::connection::policy::has_retired_keys;
+use crate::connection::policy::is_retired_keys_error;
 use crate::connection::signer::Signer;
 
 /// The validity period of the credentials that the client creates, in milliseconds. They are renewed halfway through.
@@ -39,14 +39,14 @@ pub(super) struct ReadCredentials {
     separates_counterparties: AtomicBool,
     conceals_balances: AtomicBool,
     /// Set after a node has refused a credential, which a policy change may have revoked.
-    doubts_policies: AtomicBool,
+    needs_policy_refresh: AtomicBool,
     parties: Mutex<BTreeMap<Party, CredentialSource>>,
 }
 
 #[derive(Debug, Default)]
 struct CredentialSource {
     signer: Option<Arc<dyn Signer>>,
-    pass: Option<ReadCredential>,
+    credential: Option<ReadCredential>,
     /// Whether a node may have refused the credential. The credential is retained until it is renewed, so that no
     /// concurrent call omits the party.
     is_refused: bool,
@@ -55,7 +55,7 @@ struct CredentialSource {
     /// When a node last reported that a restore hold blocks the party.
     blocked_at: Option<Instant>,
     /// Held during a renewal, so that one signature serves all calls.
-    renewing: Arc<tokio::sync::Mutex<()>>,
+    renewal_lock: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl CredentialSource {
@@ -84,23 +84,23 @@ impl ReadCredentials {
         self.lock().get(party)?.signer.clone()
     }
 
-    pub(super) fn note_private(&self) {
+    pub(super) fn mark_private(&self) {
         self.is_private.store(true, Ordering::Relaxed);
     }
 
     /// Records that a restore hold blocks the party. Returns whether the client sends credentials for it.
-    pub(super) fn note_blocked(&self, party: &Party) -> bool {
+    pub(super) fn mark_blocked(&self, party: &Party) -> bool {
         self.is_private.load(Ordering::Relaxed)
             && self.lock().get_mut(party).map(|source| source.blocked_at = Some(Instant::now())).is_some()
     }
 
     /// Records that a node refused a read for missing or invalid credentials. Returns whether another attempt may
     /// succeed.
-    pub(super) fn note_refusal(&self, refusal: CredentialRefusal) -> bool {
-        self.note_private();
+    pub(super) fn record_refusal(&self, refusal: CredentialRefusal) -> bool {
+        self.mark_private();
         let mut parties = self.lock();
         if refusal == CredentialRefusal::Invalid {
-            self.doubts_policies.store(true, Ordering::Relaxed);
+            self.needs_policy_refresh.store(true, Ordering::Relaxed);
             parties.values_mut().filter(|source| source.signer.is_some()).for_each(|source| source.is_refused = true);
         }
         !parties.is_empty()
@@ -117,7 +117,7 @@ impl Client {
         let is_retired = self
             .known_policy(&party)
             .is_some_and(|state| !keys.is_empty() && !keys.iter().any(|key| state.policy.may_read(&key.public_key())));
-        let mut parties = self.shared.passes.lock();
+        let mut parties = self.shared.credentials.lock();
         let source = parties.entry(party).or_default();
         // opening an account with a retired key must not break the reads of the party's other accounts
         if !is_retired || source.signer.is_none() {
@@ -128,7 +128,7 @@ impl Client {
     /// Discards a party's signer and read credential.
     #[doc(hidden)]
     pub fn stop_reading_for(&self, party: &Party) {
-        self.shared.passes.lock().remove(party);
+        self.shared.credentials.lock().remove(party);
         self.shared.policies.stop_watching(party);
     }
 
@@ -137,7 +137,7 @@ impl Client {
     #[doc(hidden)]
     #[must_use]
     pub fn is_known_blocked(&self, party: &Party) -> bool {
-        self.shared.passes.lock().get(party).is_some_and(|source| source.blocked_at.is_some())
+        self.shared.credentials.lock().get(party).is_some_and(|source| source.blocked_at.is_some())
     }
 
     /// Tries the credential of a blocked party again. Returns whether the block has just ended.
@@ -147,7 +147,7 @@ impl Client {
         if !self.is_known_blocked(party) || self.holdings(party, None, 1, Consistency::Local).await.is_err() {
             return false;
         }
-        self.shared.passes.lock().get_mut(party).and_then(|source| source.blocked_at.take()).is_some()
+        self.shared.credentials.lock().get_mut(party).and_then(|source| source.blocked_at.take()).is_some()
     }
 
     /// Adds an externally signed read credential, which lets the client read the party's data until it expires. If the
@@ -156,24 +156,24 @@ impl Client {
     /// # Errors
     /// If the party's signature is invalid. The credential's ledger and expiry are checked on each use: see
     /// [`Self::can_read_for`].
-    pub fn add_pass(&self, pass: Pass) -> Result<(), PassFault> {
-        self.add_read_credential(pass.into())
+    pub fn add_pass(&self, credential: Pass) -> Result<(), PassFault> {
+        self.add_read_credential(credential.into())
     }
 
     /// As [`Self::add_pass`], for a party with or without a policy. A credential of a newer policy replaces one of an older policy.
     ///
     /// # Errors
     /// If the signature is invalid. Only a node can tell whether the key may read for the party.
-    pub fn add_read_credential(&self, pass: ReadCredential) -> Result<(), PassFault> {
-        if !pass.claim().holds() {
+    pub fn add_read_credential(&self, credential: ReadCredential) -> Result<(), PassFault> {
+        if !credential.claim().is_valid() {
             return Err(PassFault::FalseSignature);
         }
-        let rank = |pass: &ReadCredential| (policy_version(pass), pass.content.valid_until);
+        let rank = |credential: &ReadCredential| (policy_version(credential), credential.content.valid_until);
         let now = self.now();
-        let mut parties = self.shared.passes.lock();
-        let known = &mut parties.entry(pass.content.party).or_default().pass;
-        if known.is_none_or(|known| rank(&known) < rank(&pass) || !self.is_usable(&known, now)) {
-            *known = Some(pass);
+        let mut parties = self.shared.credentials.lock();
+        let existing = &mut parties.entry(credential.content.party).or_default().credential;
+        if existing.is_none_or(|existing| rank(&existing) < rank(&credential) || !self.is_usable(&existing, now)) {
+            *existing = Some(credential);
         }
         Ok(())
     }
@@ -215,7 +215,7 @@ impl Client {
     pub async fn is_private(&self) -> Result<bool, Problem> {
         if !self.is_known_private() {
             match self.governance(Consistency::Linearizable).await {
-                Ok(status) if status.settings.is_private => self.shared.passes.note_private(),
+                Ok(status) if status.settings.is_private => self.shared.credentials.mark_private(),
                 Err(problem) if problem.kind != ProblemKind::Unsupported => return Err(problem),
                 Ok(_) | Err(_) => {}
             }
@@ -227,7 +227,7 @@ impl Client {
     /// within ten seconds.
     #[must_use]
     pub fn is_known_private(&self) -> bool {
-        self.shared.passes.is_private.load(Ordering::Relaxed)
+        self.shared.credentials.is_private.load(Ordering::Relaxed)
     }
 
     /// Whether the client can read the party's data: it has the party's signer or a valid read credential, or the
@@ -238,58 +238,59 @@ impl Client {
         let is_retired = self.is_retired(party);
         let is_ready = |source: &CredentialSource| {
             (source.signer.is_some() && !is_retired)
-                || source.pass.is_some_and(|pass| self.is_usable(&pass, self.now()))
+                || source.credential.is_some_and(|credential| self.is_usable(&credential, self.now()))
         };
         !self.is_known_private()
-            || self.shared.passes.lock().get(party).is_some_and(|it| !it.is_paused() && is_ready(it))
+            || self.shared.credentials.lock().get(party).is_some_and(|it| !it.is_paused() && is_ready(it))
     }
 
     /// Makes this client's strategies combine settlements in one transaction only if they involve the same parties, as
     /// on a private ledger. The proof of a settlement then reveals no settlement of a third party.
     pub fn separate_counterparties(&self) {
-        self.shared.passes.separates_counterparties.store(true, Ordering::Relaxed);
+        self.shared.credentials.separates_counterparties.store(true, Ordering::Relaxed);
     }
 
     /// Whether strategies use separate transactions for different counterparties, either on request or because a node
     /// has reported that the ledger is private.
     #[must_use]
     pub fn separates_counterparties(&self) -> bool {
-        (self.is_known_private() || self.shared.passes.separates_counterparties.load(Ordering::Relaxed))
-            && !flaws::is_planted(flaws::Flaw::CounterpartiesMixed)
+        (self.is_known_private() || self.shared.credentials.separates_counterparties.load(Ordering::Relaxed))
+            && !flaws::is_injected(flaws::Flaw::CounterpartiesMixed)
     }
 
     /// Makes this client's `shards` strategies pay from positions of exactly the paid amount, whenever they
     /// [separate counterparties](Self::separates_counterparties). A counterparty then learns nothing about the payer's balance.
     /// Each payment waits for one more transaction, which splits off its position.
     pub fn conceal_balances(&self) {
-        self.shared.passes.conceals_balances.store(true, Ordering::Relaxed);
+        self.shared.credentials.conceals_balances.store(true, Ordering::Relaxed);
     }
 
     pub(crate) fn conceals_balances(&self) -> bool {
-        self.shared.passes.conceals_balances.load(Ordering::Relaxed)
+        self.shared.credentials.conceals_balances.load(Ordering::Relaxed)
             && self.separates_counterparties()
-            && !flaws::is_planted(flaws::Flaw::BalanceShown)
+            && !flaws::is_injected(flaws::Flaw::BalanceShown)
     }
 
-    fn is_usable(&self, pass: &ReadCredential, at: LogTime) -> bool {
-        self.is_valid(pass, at) && !self.is_revoked(pass)
+    fn is_usable(&self, credential: &ReadCredential, at: LogTime) -> bool {
+        self.is_valid(credential, at) && !self.is_revoked(credential)
     }
 
-    fn is_revoked(&self, pass: &ReadCredential) -> bool {
-        let state = self.known_policy(&pass.content.party);
-        state.is_some_and(|state| policy_version(pass) <= state.id.version && !pass.is_current(Some(&state)))
+    fn is_revoked(&self, credential: &ReadCredential) -> bool {
+        let state = self.known_policy(&credential.content.party);
+        state
+            .is_some_and(|state| policy_version(credential) <= state.id.version && !credential.is_current(Some(&state)))
     }
 
-    fn is_valid(&self, pass: &ReadCredential, at: LogTime) -> bool {
+    fn is_valid(&self, credential: &ReadCredential, at: LogTime) -> bool {
         // until a node has responded, the ledger's identity is unknown and only the expiry can be checked
         let ledger = self.ledger_in_use().and_then(|ledger| Some((ledger.ledger(), ledger.incarnation()?)));
-        pass.content.valid_until > at
-            && ledger.is_none_or(|ledger| ledger == (pass.content.cluster, pass.content.incarnation))
+        credential.content.valid_until > at
+            && ledger.is_none_or(|ledger| ledger == (credential.content.cluster, credential.content.incarnation))
     }
 
     /// Returns the canonically encoded read credentials for a call. Parties without a credential are omitted, and the
     /// node reports which are missing.
-    pub(super) async fn passes(&self, readers: Readers<'_>) -> Result<Vec<Bytes>, Problem> {
+    pub(super) async fn encoded_credentials(&self, readers: Readers<'_>) -> Result<Vec<Bytes>, Problem> {
         if !self.is_known_private() {
             return Ok(Vec::new());
         }
@@ -297,53 +298,58 @@ impl Client {
             (Readers::Named(named @ [_, ..]), _) => named.to_vec(),
             (_, Some(chosen)) => chosen.to_vec(),
             (Readers::OrCounterparties(party), None) if self.can_read_for(party) => vec![*party],
-            (_, None) => self.shared.passes.lock().keys().copied().collect(),
+            (_, None) => self.shared.credentials.lock().keys().copied().collect(),
         };
-        if self.shared.passes.doubts_policies.load(Ordering::Relaxed) {
+        if self.shared.credentials.needs_policy_refresh.load(Ordering::Relaxed) {
             // The refusal does not say whose credential is revoked. If this read fails, the node refuses the call again.
-            let all: Vec<Party> = self.shared.passes.lock().keys().copied().collect();
+            let all: Vec<Party> = self.shared.credentials.lock().keys().copied().collect();
             let _read = self.policies(&all, Consistency::Local).await;
-            self.shared.passes.doubts_policies.store(false, Ordering::Relaxed);
+            self.shared.credentials.needs_policy_refresh.store(false, Ordering::Relaxed);
         }
         // one party's retired keys must not fail the reads of the others
         let needs_all = parties.len() == 1 || matches!(readers, Readers::Named([_, ..]));
         if !needs_all {
-            let known = self.shared.passes.lock();
-            let is_open = |party: &Party| known.get(party).is_some_and(|source| !source.is_paused());
+            let sources = self.shared.credentials.lock();
+            let is_open = |party: &Party| sources.get(party).is_some_and(|source| !source.is_paused());
             // if all parties are blocked, send their credentials anyway, so that the node's refusal gives the reason
             if parties.iter().any(is_open) {
                 parties.retain(is_open);
             }
         }
-        for signer in self.due(&parties) {
+        for signer in self.signers_due_for_renewal(&parties) {
             if needs_all || !self.is_retired(&signer.party()) {
                 match self.renew(signer).await {
-                    Err(problem) if !needs_all && has_retired_keys(&problem) => {}
+                    Err(problem) if !needs_all && is_retired_keys_error(&problem) => {}
                     renewed => renewed?,
                 }
             }
         }
-        let (known, now) = (self.shared.passes.lock(), self.now());
-        let shown = |source: &CredentialSource| {
+        let (sources, now) = (self.shared.credentials.lock(), self.now());
+        let credential_to_send = |source: &CredentialSource| {
             // if the policy has changed since the renewal, the node's refusal triggers another renewal
             let is_renewable = source.signer.is_some() && source.retired_by.is_none();
-            source.pass.filter(|pass| self.is_valid(pass, now) && (needs_all || is_renewable || !self.is_revoked(pass)))
+            source.credential.filter(|credential| {
+                self.is_valid(credential, now) && (needs_all || is_renewable || !self.is_revoked(credential))
+            })
         };
-        let passes = parties.iter().filter_map(|party| shown(known.get(party)?));
-        Ok(passes.map(|pass| pass.encode().into()).collect())
+        let credentials = parties.iter().filter_map(|party| credential_to_send(sources.get(party)?));
+        Ok(credentials.map(|credential| credential.encode().into()).collect())
     }
 
     fn is_retired(&self, party: &Party) -> bool {
-        let retired_by = self.shared.passes.lock().get(party).and_then(|source| source.retired_by);
+        let retired_by = self.shared.credentials.lock().get(party).and_then(|source| source.retired_by);
         self.known_policy(party).is_some_and(|state| Some(state.id) == retired_by)
     }
 
     /// Returns the signers of the parties whose read credentials need renewal.
-    fn due(&self, parties: &[Party]) -> Vec<Arc<dyn Signer>> {
-        let (known, soon) = (self.shared.passes.lock(), self.now().plus_millis(CREDENTIAL_VALIDITY_MS / 2));
+    fn signers_due_for_renewal(&self, parties: &[Party]) -> Vec<Arc<dyn Signer>> {
+        let (known, renewal_horizon) =
+            (self.shared.credentials.lock(), self.now().plus_millis(CREDENTIAL_VALIDITY_MS / 2));
         let sources = parties.iter().filter_map(|party| known.get(party));
-        let due =
-            sources.filter(|source| source.is_refused || source.pass.is_none_or(|pass| !self.is_usable(&pass, soon)));
+        let due = sources.filter(|source| {
+            source.is_refused
+                || source.credential.is_none_or(|credential| !self.is_usable(&credential, renewal_horizon))
+        });
         due.filter_map(|source| source.signer.clone()).collect()
     }
 
@@ -352,30 +358,31 @@ impl Client {
     #[compiled_once]
     async fn renew(&self, signer: Arc<dyn Signer>) -> Result<(), Problem> {
         let party = signer.party();
-        let (renewing, is_valid) = {
-            let mut known = self.shared.passes.lock();
-            let source = known.entry(party).or_default();
+        let (renewal_lock, is_valid) = {
+            let mut sources = self.shared.credentials.lock();
+            let source = sources.entry(party).or_default();
             (
-                Arc::clone(&source.renewing),
-                !source.is_refused && source.pass.is_some_and(|pass| self.is_usable(&pass, self.now())),
+                Arc::clone(&source.renewal_lock),
+                !source.is_refused
+                    && source.credential.is_some_and(|credential| self.is_usable(&credential, self.now())),
             )
         };
-        let guard = if is_valid { renewing.try_lock_owned().ok() } else { Some(renewing.lock_owned().await) };
-        if guard.is_none() || self.due(&[party]).is_empty() {
+        let guard = if is_valid { renewal_lock.try_lock_owned().ok() } else { Some(renewal_lock.lock_owned().await) };
+        if guard.is_none() || self.signers_due_for_renewal(&[party]).is_empty() {
             return Ok(());
         }
         let (client, unsigned) =
             (self.clone(), self.prepare_pass(party, Duration::from_millis(CREDENTIAL_VALIDITY_MS)).await?);
         let mut signing = Box::pin(async move {
             let _guard = guard;
-            let signed = client.sign_pass_with(&*signer, unsigned).await;
-            let mut known = client.shared.passes.lock();
-            let source = known.entry(party).or_default();
-            let is_retired = signed.as_ref().is_err_and(has_retired_keys);
+            let signed = client.sign_credential_with(&*signer, unsigned).await;
+            let mut sources = client.shared.credentials.lock();
+            let source = sources.entry(party).or_default();
+            let is_retired = signed.as_ref().is_err_and(is_retired_keys_error);
             source.retired_by = client.known_policy(&party).filter(|_| is_retired).map(|state| state.id);
             match signed {
                 Err(problem) if problem.kind == ProblemKind::Unsupported => source.signer = None,
-                signed => (source.pass, source.is_refused) = (Some(signed?), false),
+                signed => (source.credential, source.is_refused) = (Some(signed?), false),
             }
             Ok(())
         });
@@ -393,7 +400,7 @@ impl Client {
 
     /// Wraps a stream so that, when a node ends it because of its read credentials, `open` reopens it at the batch that
     /// the node specifies.
-    pub(super) fn renewing<T: Send + 'static>(
+    pub(super) fn reopen_on_credential_expiry<T: Send + 'static>(
         &self,
         messages: Messages<T>,
         open: impl Fn(Self, u64) -> BoxFuture<'static, Result<Messages<T>, Problem>> + Send + Sync + 'static,
@@ -403,7 +410,7 @@ impl Client {
             loop {
                 let message = messages.next().await?;
                 let Some(CredentialRefusal::StreamEnded(batch)) =
-                    message.as_ref().err().and_then(CredentialRefusal::of)
+                    message.as_ref().err().and_then(CredentialRefusal::from_problem)
                 else {
                     return Some((message, Some((client, messages, open))));
                 };
@@ -439,26 +446,26 @@ mod tests {
     async fn after_a_rotation_credentials_are_renewed_or_left_out() {
         let ledger = LocalLedger::new("private");
         ledger.set_incarnation([1; 16]);
-        let (client, elsewhere) = (ledger.client(), ledger.client());
+        let (client, other_client) = (ledger.client(), ledger.client());
         let [following, retired, new] = [1, 2, 3].map(|seed| Arc::new(Key::from_seed([seed; 32])));
-        client.shared.passes.note_private();
+        client.shared.credentials.mark_private();
         client.read_for(Arc::new(PolicySigner::new(&client, following.party(), vec![following.clone(), new.clone()])));
         client.read_for(retired.clone());
         let versions = async || -> Vec<u64> {
-            let passes = client.passes(Readers::All).await.unwrap();
-            passes.iter().map(|bytes| policy_version(&ReadCredential::decode(bytes).unwrap())).collect()
+            let credentials = client.encoded_credentials(Readers::All).await.unwrap();
+            credentials.iter().map(|bytes| policy_version(&ReadCredential::decode(bytes).unwrap())).collect()
         };
         assert_eq!(versions().await, [0, 0]);
         for old in [&following, &retired] {
-            let status = elsewhere.policy(&old.party(), Consistency::Local).await.unwrap();
+            let status = other_client.policy(&old.party(), Consistency::Local).await.unwrap();
             let mut change = status.set(Policy::single(new.public_key())).unwrap();
             sign_policy_change(&mut change, &**old).await.unwrap();
             sign_policy_change(&mut change, &*new).await.unwrap();
-            assert!(matches!(elsewhere.change_policy(&change).await, ChangeOutcome::Applied(_)));
+            assert!(matches!(other_client.change_policy(&change).await, ChangeOutcome::Applied(_)));
         }
-        client.shared.passes.note_refusal(CredentialRefusal::Invalid);
+        client.shared.credentials.record_refusal(CredentialRefusal::Invalid);
         assert_eq!(versions().await, [1]);
-        assert!(has_retired_keys(&client.all_holdings(&retired.party()).await.unwrap_err()));
+        assert!(is_retired_keys_error(&client.all_holdings(&retired.party()).await.unwrap_err()));
         assert!(client.can_read_for(&following.party()) && !client.can_read_for(&retired.party()));
     }
 }

@@ -13,7 +13,7 @@ use proto::{Problem, ProblemKind, wire};
 use tokio::time::Instant;
 
 use super::read_credentials::Readers;
-use super::{Client, invalid_answer};
+use super::{Client, invalid_response};
 use crate::connection::api::{LedgerApi, UpdateStream};
 
 /// A node's proof that the log of one size is a prefix of the log of another. It proves nothing until
@@ -52,11 +52,11 @@ impl Client {
         consistency: Consistency,
         with_body: bool,
     ) -> Result<TransactionStatus, Problem> {
-        let status = self.status_until(transaction, consistency, with_body, self.deadline()).await;
+        let status = self.status_with_deadline(transaction, consistency, with_body, self.deadline()).await;
         status.map_err(|(problem, _)| problem)
     }
 
-    pub(super) async fn status_until(
+    pub(super) async fn status_with_deadline(
         &self,
         transaction: &TransactionId,
         consistency: Consistency,
@@ -72,13 +72,13 @@ impl Client {
         let attempt = |node: Arc<dyn LedgerApi>| {
             let request = request.clone();
             async move {
-                let answer = node
+                let response = node
                     .get_transaction(wire::GetTransactionRequest {
-                        passes: self.passes(Readers::All).await?,
+                        passes: self.encoded_credentials(Readers::All).await?,
                         ..request
                     })
                     .await?;
-                TransactionStatus::of(transaction, &answer).map_err(|fault| invalid_answer(&fault))
+                TransactionStatus::of(transaction, &response).map_err(|fault| invalid_response(&fault))
             }
         };
         let (position, status) = self.call_with_endpoint(deadline, attempt).await?;
@@ -93,17 +93,18 @@ impl Client {
     #[compiled_once]
     pub async fn receipt(&self, transaction: &TransactionId) -> Result<Receipt, Problem> {
         let attempt = |node: Arc<dyn LedgerApi>| async move {
-            let passes = self.passes(Readers::All).await?;
-            let request = wire::GetReceiptRequest { transaction: bytes_of(transaction.as_bytes()), passes };
-            let answer = node.get_receipt(request).await?;
+            let credentials = self.encoded_credentials(Readers::All).await?;
+            let request =
+                wire::GetReceiptRequest { transaction: bytes_of(transaction.as_bytes()), passes: credentials };
+            let response = node.get_receipt(request).await?;
             let receipt: Receipt =
-                convert::canonical("receipt", &answer.receipt).map_err(|fault| invalid_answer(&fault))?;
+                convert::canonical("receipt", &response.receipt).map_err(|fault| invalid_response(&fault))?;
             if receipt.record.transaction == *transaction {
                 return Ok(receipt);
             }
             Err(Problem::new(ProblemKind::DoubtfulAnswer, "the receipt is for a different transaction"))
         };
-        self.call_observing(attempt, |receipt| &receipt.head.head).await
+        self.call_and_observe_head(attempt, |receipt| &receipt.head.head).await
     }
 
     /// The newest head, with the signatures collected for it.
@@ -114,11 +115,11 @@ impl Client {
     pub async fn head(&self, consistency: Consistency) -> Result<SignedHead, Problem> {
         let attempt = |node: Arc<dyn LedgerApi>| async move {
             let request = wire::GetHeadRequest { consistency: Some(consistency.into()) };
-            let answer = node.get_head(request).await?;
-            convert::canonical("signed_head", &answer.signed_head).map_err(|fault| invalid_answer(&fault))
+            let response = node.get_head(request).await?;
+            convert::canonical("signed_head", &response.signed_head).map_err(|fault| invalid_response(&fault))
         };
-        let signed = self.call_observing(attempt, |signed: &SignedHead| &signed.head).await?;
-        self.shared.cluster.note_head(&signed.head);
+        let signed = self.call_and_observe_head(attempt, |signed: &SignedHead| &signed.head).await?;
+        self.shared.cluster.observe_epoch(&signed.head);
         Ok(signed)
     }
 
@@ -130,8 +131,8 @@ impl Client {
     pub async fn consistency(&self, old_size: Sequence, new_size: Sequence) -> Result<ConsistencyProof, Problem> {
         let attempt = |node: Arc<dyn LedgerApi>| async move {
             let request = wire::GetConsistencyRequest { old_size: old_size.get(), new_size: new_size.get() };
-            let answer = node.get_consistency(request).await?;
-            read_consistency(&answer).map_err(|fault| invalid_answer(&fault))
+            let reply = node.get_consistency(request).await?;
+            decode_consistency_proof(&reply).map_err(|fault| invalid_response(&fault))
         };
         match (self.call(attempt).await, &self.archive) {
             (Err(pruned), Some(archive)) if pruned.kind == proto::ProblemKind::PositionUnavailable => {
@@ -164,14 +165,14 @@ impl Client {
         let attempt = |node: Arc<dyn LedgerApi>| {
             let request = request.clone();
             async move {
-                let passes = self.passes(Readers::Named(&[*owner])).await?;
-                let page = node.list_holdings(wire::ListHoldingsRequest { passes, ..request }).await?;
-                let page = Holdings::try_from(&page).map_err(|fault| invalid_answer(&fault))?;
+                let credentials = self.encoded_credentials(Readers::Named(&[*owner])).await?;
+                let page = node.list_holdings(wire::ListHoldingsRequest { passes: credentials, ..request }).await?;
+                let page = Holdings::try_from(&page).map_err(|fault| invalid_response(&fault))?;
                 check_page(&page, owner, after)?;
                 Ok(page)
             }
         };
-        self.call_observing(attempt, |page| &page.head).await
+        self.call_and_observe_head(attempt, |page| &page.head).await
     }
 
     /// All unspent outputs of an owner at one point in time during the call, even if they change between pages.
@@ -264,12 +265,12 @@ impl Client {
         let attempt = |node: Arc<dyn LedgerApi>| {
             let request = request.clone();
             async move {
-                let passes = self.passes(readers).await?;
-                let page = node.list_proposals(wire::ListProposalsRequest { passes, ..request }).await?;
-                Proposals::try_from(&page).map_err(|fault| invalid_answer(&fault))
+                let credentials = self.encoded_credentials(readers).await?;
+                let page = node.list_proposals(wire::ListProposalsRequest { passes: credentials, ..request }).await?;
+                Proposals::try_from(&page).map_err(|fault| invalid_response(&fault))
             }
         };
-        self.call_observing(attempt, |page| &page.head).await
+        self.call_and_observe_head(attempt, |page| &page.head).await
     }
 
     /// Streams batches as they are applied. The stream ends with the first problem: watch again from the batch after the last
@@ -289,16 +290,17 @@ impl Client {
     ) -> Result<(usize, BoxStream<'static, Result<Update, Problem>>), Problem> {
         let (position, stream) = self.open_updates(watch).await?;
         let watch = watch.clone();
-        let stream = self.renewing(stream, move |client, from_batch| {
+        let stream = self.reopen_on_credential_expiry(stream, move |client, from_batch| {
             let watch = Watch { from_batch, ..watch.clone() };
             async move { Ok(client.open_updates(&watch).await?.1) }.boxed()
         });
         let convert = |message: Result<wire::Update, Problem>| {
-            message.and_then(|update| Update::try_from(&update).map_err(|fault| invalid_answer(&fault)))
+            message.and_then(|update| Update::try_from(&update).map_err(|fault| invalid_response(&fault)))
         };
         let cache = Arc::clone(&self.shared.cluster);
-        let note_head = move |update: &Result<Update, Problem>| update.iter().for_each(|it| cache.note_head(&it.head));
-        Ok((position, stream.map(convert).inspect(note_head).boxed()))
+        let observe_epoch =
+            move |update: &Result<Update, Problem>| update.iter().for_each(|it| cache.observe_epoch(&it.head));
+        Ok((position, stream.map(convert).inspect(observe_epoch).boxed()))
     }
 
     async fn open_updates(&self, watch: &Watch) -> Result<(usize, UpdateStream), Problem> {
@@ -308,12 +310,12 @@ impl Client {
                 parties: watch.parties.iter().map(|party| bytes_of(party.as_bytes())).collect(),
                 with_records: watch.with_records,
                 with_progress: true,
-                passes: self.passes(Readers::Named(&watch.parties)).await?,
+                passes: self.encoded_credentials(Readers::Named(&watch.parties)).await?,
             };
             node.watch_updates(request).await
         };
-        let (position, updates) = self.open(attempt).await?;
-        Ok((position, self.observing(position, updates, |update| &update.head)))
+        let (position, updates) = self.open_stream(attempt).await?;
+        Ok((position, self.observe_stream_heads(position, updates, |update| &update.head)))
     }
 
     /// The newest head without its signatures.
@@ -326,14 +328,14 @@ impl Client {
     }
 }
 
-pub(super) fn read_consistency(
-    answer: &wire::GetConsistencyResponse,
+pub(super) fn decode_consistency_proof(
+    response: &wire::GetConsistencyResponse,
 ) -> Result<ConsistencyProof, convert::ConversionFault> {
-    let hashes = answer.proof.iter().map(|hash| convert::identifier("proof", hash)).collect::<Result<_, _>>()?;
+    let hashes = response.proof.iter().map(|hash| convert::identifier("proof", hash)).collect::<Result<_, _>>()?;
     Ok(ConsistencyProof {
         hashes,
-        old_root: convert::identifier("old_root", &answer.old_root)?,
-        new_root: convert::identifier("new_root", &answer.new_root)?,
+        old_root: convert::identifier("old_root", &response.old_root)?,
+        new_root: convert::identifier("new_root", &response.new_root)?,
     })
 }
 

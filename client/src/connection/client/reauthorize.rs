@@ -32,7 +32,9 @@ impl Client {
     /// If the keys do not satisfy the policy, or it cannot be read.
     #[compiled_once]
     pub async fn check_acceptance(&self, acceptance: &SwapAcceptance, acceptor: &Party) -> Result<(), SwapFault> {
-        self.check_current(acceptor, acceptance.authorization()).await?.map_err(|fault| SwapFault::unauthorised(&fault))
+        self.check_against_current_policy(acceptor, acceptance.authorization())
+            .await?
+            .map_err(|fault| SwapFault::unauthorised(&fault))
     }
 
     /// Signs this party's own acceptance again, if a policy change has retired its signatures. The transaction stays the same.
@@ -43,21 +45,22 @@ impl Client {
     #[compiled_once]
     pub async fn renew_acceptance(
         &self,
-        own: &SwapAcceptance,
+        acceptance: &SwapAcceptance,
         signer: &dyn Signer,
     ) -> Result<SwapAcceptance, SwapFault> {
         let party = signer.party();
-        if self.check_current(&party, own.authorization()).await?.is_ok() {
-            return Ok(own.clone());
+        if self.check_against_current_policy(&party, acceptance.authorization()).await?.is_ok() {
+            return Ok(acceptance.clone());
         }
         let cluster = self.cluster().await?;
         let prepared =
-            Prepared::check(own.body().clone(), &cluster.identity, &cluster.limits).map_err(BuildFault::from)?;
-        let signed = self.sign_with(signer, prepared.add_authorization(party, own.authorization().clone())?).await?;
+            Prepared::check(acceptance.body().clone(), &cluster.identity, &cluster.limits).map_err(BuildFault::from)?;
+        let signed =
+            self.sign_with(signer, prepared.add_authorization(party, acceptance.authorization().clone())?).await?;
         Ok(SwapAcceptance::new(&signed, &party)?)
     }
 
-    pub(crate) async fn check_current(
+    pub(crate) async fn check_against_current_policy(
         &self,
         party: &Party,
         authorization: &Authorization,
@@ -70,7 +73,7 @@ impl Client {
     }
 
     /// Checks a party's signatures against the cached policy, and returns the error, if any.
-    pub(super) fn known_fault(&self, prepared: &Prepared, party: &Party) -> Option<AuthorizationFault> {
+    pub(super) fn cached_authorization_fault(&self, prepared: &Prepared, party: &Party) -> Option<AuthorizationFault> {
         let state = self.known_policy(party)?;
         prepared.authorization_of(party)?.check(Some((&state.id, &state.policy))).err()
     }
@@ -86,12 +89,12 @@ impl Client {
         if !outcome.is_unauthorised() {
             return outcome;
         }
-        self.reauthorize_group(SignedSubmission::of(std::slice::from_ref(sent)), signers, outcome).await
+        self.reauthorize_group(SignedSubmission::from_transactions(std::slice::from_ref(sent)), signers, outcome).await
     }
 
     /// As [`Self::resolve`], for the newest copy of a transaction that these signers have signed. Does not wait for its expiry.
-    pub(crate) async fn resolve_own(&self, token: &Unresolved, signers: &[Arc<dyn Signer>]) -> Outcome {
-        let outcome = self.resolve_copy(token, self.deadline()).await;
+    pub(crate) async fn resolve_and_reauthorize(&self, token: &Unresolved, signers: &[Arc<dyn Signer>]) -> Outcome {
+        let outcome = self.resolve_signed_bytes(token, self.deadline()).await;
         self.reauthorize_group(token.submission(), signers, outcome).await
     }
 
@@ -99,10 +102,10 @@ impl Client {
     #[compiled_once]
     pub(crate) async fn resolve_recovered(&self, token: &Unresolved) -> Outcome {
         if let [party] = token.signers().as_slice()
-            && let Some(signer) = self.shared.passes.signer_of(party)
-            && !token.lacks_a_signature()
+            && let Some(signer) = self.shared.credentials.signer_of(party)
+            && !token.is_missing_a_signature()
         {
-            let outcome = self.resolve_own(token, &[signer]).await;
+            let outcome = self.resolve_and_reauthorize(token, &[signer]).await;
             // the earlier process may have sent a newer copy
             if !outcome.is_unauthorised() && !matches!(outcome, Outcome::Refused { .. }) {
                 return outcome;
@@ -124,15 +127,15 @@ impl Client {
                 break;
             }
             // with several signers, any holder of the new keys can complete a copy that was already sent
-            let is_void = outcome.is_definite();
+            let cannot_commit = outcome.is_definite();
             submission = match self.sign_again(&submission, signers).await {
                 Ok(Some(signed)) => signed,
-                Err(problem) if is_void => return Outcome::Refused { problem },
+                Err(problem) if cannot_commit => return Outcome::Refused { problem },
                 Ok(None) | Err(_) => break,
             };
-            outcome = Outcome::of_group(self.submit_until(&submission, self.deadline()).await);
-            if let (Outcome::Refused { problem }, false) = (&outcome, is_void) {
-                return Outcome::unknown(submission.last_member(), problem.clone());
+            outcome = Outcome::from_group(self.submit_until(&submission, self.deadline()).await);
+            if let (Outcome::Refused { problem }, false) = (&outcome, cannot_commit) {
+                return Outcome::unknown(submission.last_member_token(), problem.clone());
             }
         }
         outcome
@@ -155,11 +158,11 @@ impl Client {
     ) -> Result<Option<SignedSubmission>, Problem> {
         let (limits, mut members) = (self.cluster().await?.limits, Vec::new());
         for bytes in &submission.members {
-            let Some(mut prepared) = Prepared::of_signed(bytes, &limits) else { return Ok(None) };
+            let Some(mut prepared) = Prepared::from_signed(bytes, &limits) else { return Ok(None) };
             let statuses = self.policies(prepared.required_signers(), Consistency::Linearizable).await?;
             for party in statuses.into_iter().map(|status| status.party).collect::<Vec<_>>() {
                 let signer = signers.iter().find(|signer| signer.party() == party);
-                match (self.known_fault(&prepared, &party), signer) {
+                match (self.cached_authorization_fault(&prepared, &party), signer) {
                     (None, _) => {}
                     (Some(AuthorizationFault::Retired), Some(signer)) => {
                         if !self.was_authorized(&prepared, &party).await? {
@@ -177,6 +180,6 @@ impl Client {
             let Ok(signed) = prepared.finish() else { return Ok(None) };
             members.push(signed);
         }
-        Ok(Some(SignedSubmission::of(&members)).filter(|signed| signed.members != submission.members))
+        Ok(Some(SignedSubmission::from_transactions(&members)).filter(|signed| signed.members != submission.members))
     }
 }

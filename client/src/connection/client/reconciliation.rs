@@ -13,7 +13,7 @@ use proto::{Problem, ProblemKind, wire};
 use seams::compiled_once;
 
 use super::read_credentials::Readers;
-use super::{Client, invalid_answer};
+use super::{Client, invalid_response};
 use crate::connection::api::LedgerApi;
 use crate::connection::holdings::snapshot;
 use crate::transaction::outputs::sum_outputs;
@@ -31,18 +31,19 @@ impl Client {
         now: LogTime,
     ) -> Result<Balances, Problem> {
         let attempt = |node: Arc<dyn LedgerApi>| async move {
-            let passes = self.passes(Readers::Named(&[owner])).await?;
+            let credentials = self.encoded_credentials(Readers::Named(&[owner])).await?;
             let (owner, asset) = (Bytes::copy_from_slice(owner.as_bytes()), asset.as_ref().map(convert::asset_to_wire));
-            let response =
-                node.get_balances(wire::GetBalancesRequest { owner, asset, now_ms: now.unix_millis(), passes }).await?;
-            Balances::try_from(&response).map_err(|fault| invalid_answer(&fault))
+            let response = node
+                .get_balances(wire::GetBalancesRequest { owner, asset, now_ms: now.unix_millis(), passes: credentials })
+                .await?;
+            Balances::try_from(&response).map_err(|fault| invalid_response(&fault))
         };
-        match self.call_observing(attempt, |balances| &balances.head).await {
+        match self.call_and_observe_head(attempt, |balances| &balances.head).await {
             Err(problem) if matches!(problem.kind, ProblemKind::Unsupported | ProblemKind::MessageTooLarge) => {
                 let (outputs, head) = snapshot(self, &owner).await?;
                 Ok(Balances { head, assets: sum_outputs(&outputs, asset, now) })
             }
-            summed => summed,
+            result => result,
         }
     }
 
@@ -51,9 +52,9 @@ impl Client {
     pub(crate) async fn find_position(&self, after: Option<After>) -> Result<LogPosition, Problem> {
         let attempt = |node: Arc<dyn LedgerApi>| async move {
             let response = node.find_position(wire::FindPositionRequest { after }).await?;
-            LogPosition::try_from(&response).map_err(|fault| invalid_answer(&fault))
+            LogPosition::try_from(&response).map_err(|fault| invalid_response(&fault))
         };
-        self.call_observing(attempt, |position| &position.newest).await.map_err(needs_upgrade)
+        self.call_and_observe_head(attempt, |position| &position.newest).await.map_err(with_upgrade_hint)
     }
 
     /// Returns the status of each reference, in input order. There is no limit on the number of references.
@@ -68,11 +69,11 @@ impl Client {
 
     async fn reference_page(&self, page: &[(Party, SettlementReference)]) -> Result<Vec<ReferenceStatus>, Problem> {
         let attempt = |node: Arc<dyn LedgerApi>| async move {
-            let (passes, references) =
-                (self.passes(Readers::All).await?, page.iter().map(convert::reference_to_wire).collect());
-            let response = node.get_references(wire::GetReferencesRequest { references, passes }).await?;
+            let (credentials, references) =
+                (self.encoded_credentials(Readers::All).await?, page.iter().map(convert::reference_to_wire).collect());
+            let response = node.get_references(wire::GetReferencesRequest { references, passes: credentials }).await?;
             let statuses: Result<Vec<_>, _> = response.statuses.iter().map(ReferenceStatus::try_from).collect();
-            let statuses = statuses.map_err(|fault| invalid_answer(&fault))?;
+            let statuses = statuses.map_err(|fault| invalid_response(&fault))?;
             let is_requested = statuses.len() == page.len()
                 && statuses.iter().zip(page).all(|(status, (party, reference))| {
                     status.found.iter().all(|(event, _)| event.has_reference(party, reference))
@@ -82,7 +83,7 @@ impl Client {
                 .ok_or_else(|| Problem::new(ProblemKind::DoubtfulAnswer, "the response is about other references"))
         };
         if page.len() > 1 {
-            match self.call_observing(attempt, |statuses| &statuses[statuses.len() - 1].head).await {
+            match self.call_and_observe_head(attempt, |statuses| &statuses[statuses.len() - 1].head).await {
                 Err(problem) if problem.kind == ProblemKind::Unsupported => {}
                 statuses => return statuses,
             }
@@ -91,7 +92,7 @@ impl Client {
     }
 }
 
-pub(super) fn needs_upgrade(problem: Problem) -> Problem {
+pub(super) fn with_upgrade_hint(problem: Problem) -> Problem {
     if problem.kind != ProblemKind::Unsupported {
         return problem;
     }

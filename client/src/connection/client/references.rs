@@ -10,7 +10,7 @@ use proto::{Problem, ProblemKind, wire};
 use seams::compiled_once;
 
 use super::read_credentials::Readers;
-use super::{Client, invalid_answer};
+use super::{Client, invalid_response};
 use crate::connection::api::LedgerApi;
 
 impl Client {
@@ -34,8 +34,10 @@ impl Client {
         };
         let request = &request;
         let attempt = |node| async move {
-            let passes = self.passes(Readers::OrCounterparties(party)).await?;
-            let status = status_at(node, &wire::FindReferenceRequest { passes, ..request.clone() }).await?;
+            let credentials = self.encoded_credentials(Readers::OrCounterparties(party)).await?;
+            let status =
+                query_reference_status(node, &wire::FindReferenceRequest { passes: credentials, ..request.clone() })
+                    .await?;
             match &status.found {
                 Some((event, _)) if !event.has_reference(party, reference) => {
                     Err(Problem::new(ProblemKind::DoubtfulAnswer, "the event has a different reference"))
@@ -43,7 +45,7 @@ impl Client {
                 Some(_) | None => Ok(status),
             }
         };
-        self.call_observing(attempt, |status| &status.head).await
+        self.call_and_observe_head(attempt, |status| &status.head).await
     }
 
     /// Returns the latest event that locked funds for an open proposal, and the head after its batch, if the event has
@@ -57,13 +59,13 @@ impl Client {
         terms: &TermsId,
         consistency: Consistency,
     ) -> Result<Option<(SettlementEvent, Head)>, Problem> {
-        let (named, consistency) = (Bytes::copy_from_slice(terms.as_bytes()), Some(consistency.into()));
-        let request = &wire::FindReferenceRequest { terms: named, consistency, ..Default::default() };
+        let (terms_bytes, consistency) = (Bytes::copy_from_slice(terms.as_bytes()), Some(consistency.into()));
+        let request = &wire::FindReferenceRequest { terms: terms_bytes, consistency, ..Default::default() };
         let attempt = |node| async move {
-            let passes = self.passes(Readers::All).await?;
-            status_at(node, &wire::FindReferenceRequest { passes, ..request.clone() }).await
+            let credentials = self.encoded_credentials(Readers::All).await?;
+            query_reference_status(node, &wire::FindReferenceRequest { passes: credentials, ..request.clone() }).await
         };
-        let found = self.call_observing(attempt, |status| &status.head).await?.found;
+        let found = self.call_and_observe_head(attempt, |status| &status.head).await?.found;
         Ok(found.filter(|(event, _)| event.terms == Some(*terms)))
     }
 
@@ -74,30 +76,35 @@ impl Client {
     #[compiled_once]
     pub async fn forgotten_references(&self, consistency: Consistency) -> Result<ReferenceStatus, Problem> {
         let request = wire::FindReferenceRequest { consistency: Some(consistency.into()), ..Default::default() };
-        self.call(|node| status_at(node, &request)).await
+        self.call(|node| query_reference_status(node, &request)).await
     }
 }
 
-async fn status_at(node: Arc<dyn LedgerApi>, request: &wire::FindReferenceRequest) -> Result<ReferenceStatus, Problem> {
-    let answer = match node.get_reference(request.clone()).await {
-        Err(problem) if problem.kind == ProblemKind::Unsupported => from_history(&*node, request).await,
-        answer => answer,
+async fn query_reference_status(
+    node: Arc<dyn LedgerApi>,
+    request: &wire::FindReferenceRequest,
+) -> Result<ReferenceStatus, Problem> {
+    let response = match node.get_reference(request.clone()).await {
+        Err(problem) if problem.kind == ProblemKind::Unsupported => {
+            reference_status_from_history(&*node, request).await
+        }
+        response => response,
     };
-    ReferenceStatus::try_from(&answer?).map_err(|fault| invalid_answer(&fault))
+    ReferenceStatus::try_from(&response?).map_err(|fault| invalid_response(&fault))
 }
 
 /// Derives a reference's status from an older node that prunes references together with history. Such a node reports
 /// that it has pruned, but not up to which batch.
-async fn from_history(
+async fn reference_status_from_history(
     node: &dyn LedgerApi,
     request: &wire::FindReferenceRequest,
 ) -> Result<wire::ReferenceStatus, Problem> {
     let found = if request.party.is_empty() { None } else { node.find_reference(request.clone()).await?.found };
     let transaction = Bytes::from_static(&[0; 32]);
-    let asked = wire::GetTransactionRequest { transaction, consistency: request.consistency, ..Default::default() };
-    let answer = node.get_transaction(asked).await?;
-    let head: Head = convert::canonical("head", &answer.head).map_err(|fault| invalid_answer(&fault))?;
-    let forgotten = ForgottenReferences::new(head.batch, LogTime::from_unix_millis(answer.forgotten_until_ms));
-    let forgotten = (answer.forgotten_until_ms > 0).then(|| forgotten.into());
-    Ok(wire::ReferenceStatus { head: answer.head, found, ended: None, forgotten })
+    let lookup = wire::GetTransactionRequest { transaction, consistency: request.consistency, ..Default::default() };
+    let response = node.get_transaction(lookup).await?;
+    let head: Head = convert::canonical("head", &response.head).map_err(|fault| invalid_response(&fault))?;
+    let pruned = ForgottenReferences::new(head.batch, LogTime::from_unix_millis(response.forgotten_until_ms));
+    let pruned = (response.forgotten_until_ms > 0).then(|| pruned.into());
+    Ok(wire::ReferenceStatus { head: response.head, found, ended: None, forgotten: pruned })
 }

@@ -60,7 +60,7 @@ impl Client {
         let (mut references, mut settlements) = (Vec::new(), Vec::new());
         for (note, (party, reference)) in (0..).zip(&keys.references) {
             references.push(async move {
-                let found = if_supported(self.find_reference(party, reference, Consistency::Linearizable).await);
+                let found = none_if_unsupported(self.find_reference(party, reference, Consistency::Linearizable).await);
                 found.map(|found| found.map(|(event, _)| Rejection::NoteRepeated { note, winner: event.transaction }))
             });
         }
@@ -70,7 +70,7 @@ impl Client {
         for terms in &keys.terms {
             let (reader, terms) = (self.reading_as(terms.parties()), terms.id());
             settlements.push(async move {
-                let found = if_supported(reader.settled_by(&terms, Consistency::Linearizable).await);
+                let found = none_if_unsupported(reader.settled_by(&terms, Consistency::Linearizable).await);
                 found.map(|found| found.map(|winner| Rejection::TermsSettled { terms, winner }))
             });
         }
@@ -79,6 +79,6 @@ impl Client {
 }
 
 /// Treats an `Unsupported` error as "not found", because a node that predates a lookup does not store the data either.
-fn if_supported<T>(found: Result<Option<T>, Problem>) -> Result<Option<T>, Problem> {
+fn none_if_unsupported<T>(found: Result<Option<T>, Problem>) -> Result<Option<T>, Problem> {
     found.or_else(|problem| if problem.kind == ProblemKind::Unsupported { Ok(None) } else { Err(problem) })
 }

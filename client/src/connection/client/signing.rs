@@ -9,7 +9,7 @@ use seams::compiled_once;
 use tokio::time::timeout;
 
 use super::Client;
-use crate::connection::policy::{SigningContent, has_retired_keys, retired_keys, sign_checked};
+use crate::connection::policy::{SigningContent, is_retired_keys_error, retired_keys_error, sign_checked};
 use crate::connection::rebuild::REBUILDS_MAX;
 use crate::connection::signer::Signer;
 use crate::transaction::builder::TransactionBuilder;
@@ -32,18 +32,18 @@ impl Client {
         let mut signed = self.call_signer(prepared, |prepared| signer.add_signature(prepared)).await??;
         // the ledger rejects a sole signer's retired keys immediately; other invalid authorisations leave the outcome
         // unknown until expiry
-        let is_alone = signed.required_signers().len() == 1;
+        let is_sole_signer = signed.required_signers().len() == 1;
         for _ in 0..REBUILDS_MAX {
-            if is_alone || self.known_fault(&signed, &party) != Some(AuthorizationFault::Retired) {
+            if is_sole_signer || self.cached_authorization_fault(&signed, &party) != Some(AuthorizationFault::Retired) {
                 break;
             }
             // the policy may have changed while the signer was working
             signed = self.call_signer(signed, |prepared| signer.add_signature(prepared)).await??;
         }
-        match self.known_fault(&signed, &party) {
+        match self.cached_authorization_fault(&signed, &party) {
             None | Some(AuthorizationFault::UnknownPolicy) => Ok(signed),
-            Some(AuthorizationFault::Retired) if is_alone => Ok(signed),
-            Some(fault) => Err(retired_keys(ProblemKind::Forbidden, &party, fault)),
+            Some(AuthorizationFault::Retired) if is_sole_signer => Ok(signed),
+            Some(fault) => Err(retired_keys_error(ProblemKind::Forbidden, &party, fault)),
         }
     }
 
@@ -76,7 +76,8 @@ impl Client {
         let sign = |prepared: Prepared| async move {
             let Some(key) = founding else { return signer.add_signature(prepared).await };
             let signature =
-                sign_checked(&*key, SigningContent::Transaction(party, None, &prepared), prepared.message()).await?;
+                sign_checked(&*key, SigningContent::Transaction(party, None, &prepared), prepared.signing_message())
+                    .await?;
             Ok(prepared.with_verified(party, Authorization::FoundingKey(signature)))
         };
         let signed = self.call_signer(prepared, sign).await??;
@@ -112,26 +113,30 @@ impl Client {
     }
 
     /// Asks a signer to sign a read credential.
-    pub(super) async fn sign_pass_with(
+    pub(super) async fn sign_credential_with(
         &self,
         signer: &dyn Signer,
         unsigned: UnsignedPass,
     ) -> Result<ReadCredential, Problem> {
         let limit = self.shared.signer_timeout.unwrap_or(self.shared.policy.attempt_max);
         let was_rotated = self.known_policy(&unsigned.party).is_some();
-        let failure = |kind, why: String| {
+        let failure = |kind, reason: String| {
             let party = unsigned.party.address();
-            Err(Problem::new(kind, format!("the signer of {party} did not provide a read credential: {why}")))
+            Err(Problem::new(kind, format!("the signer of {party} did not provide a read credential: {reason}")))
         };
         match timeout(limit, signer.sign_read_credential(unsigned)).await {
-            Ok(Ok(pass)) if pass.policy_key.is_none() && was_rotated => Err(retired_keys(
+            Ok(Ok(credential)) if credential.policy_key.is_none() && was_rotated => Err(retired_keys_error(
                 ProblemKind::Unauthenticated,
                 &unsigned.party,
                 "a signing policy has replaced its founding key",
             )),
-            Ok(Ok(pass)) if pass.content.party == unsigned.party && pass.claim().holds() => Ok(pass),
+            Ok(Ok(credential)) if credential.content.party == unsigned.party && credential.claim().is_valid() => {
+                Ok(credential)
+            }
             Ok(Ok(_)) => failure(ProblemKind::Unauthenticated, "the signature is not valid for this party".to_owned()),
-            Ok(Err(problem)) if problem.kind == ProblemKind::Unsupported || has_retired_keys(&problem) => Err(problem),
+            Ok(Err(problem)) if problem.kind == ProblemKind::Unsupported || is_retired_keys_error(&problem) => {
+                Err(problem)
+            }
             Ok(Err(problem)) => failure(ProblemKind::Unauthenticated, problem.to_string()),
             // the read is retried, which asks the signer again
             Err(_elapsed) => failure(ProblemKind::Timeout, format!("no response within {limit:?}")),
@@ -176,8 +181,8 @@ mod tests {
             unreachable!("the test only reads")
         }
 
-        fn sign_pass(&self, pass: UnsignedPass) -> BoxFuture<'_, Result<Pass, Problem>> {
-            let signed = pass.sign(Key::from_seed([self.seed; 32]).signing_key());
+        fn sign_pass(&self, credential: UnsignedPass) -> BoxFuture<'_, Result<Pass, Problem>> {
+            let signed = credential.sign(Key::from_seed([self.seed; 32]).signing_key());
             sleep(Duration::from_secs(self.seconds)).map(move |()| Ok(signed)).boxed()
         }
     }
@@ -188,7 +193,7 @@ mod tests {
         ledger.set_incarnation([1; 16]);
         let builder = ledger.client_builder().node(ledger.node());
         let client = builder.signer_timeout(Duration::from_secs(100)).connect().unwrap();
-        client.shared.passes.note_private();
+        client.shared.credentials.mark_private();
         let read = async |signer: Arc<dyn Signer>| {
             client.read_for(Arc::clone(&signer));
             client.all_holdings(&signer.party()).await.map(drop).map_err(|problem| problem.kind)

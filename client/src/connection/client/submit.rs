@@ -13,9 +13,9 @@ use proto::{Problem, ProblemKind, wire};
 use seams::traces::{Call, Parent, Span, SpanKind};
 use tokio::time::Instant;
 
-use super::{Client, invalid_answer};
+use super::{Client, invalid_response};
 use crate::connection::api::LedgerApi;
-use crate::connection::policy::has_retired_keys;
+use crate::connection::policy::is_retired_keys_error;
 use crate::transaction::outcome::{Outcome, SignedSubmission, Unresolved, VALID_UNTIL_FIELD};
 use crate::transaction::prepared::SignedTransaction;
 
@@ -25,13 +25,13 @@ impl Client {
     /// If the future is dropped, the transaction may still commit. Pass [`SignedTransaction::unresolved`] to [`Self::resolve`] to
     /// learn its outcome.
     pub async fn submit(&self, transaction: &SignedTransaction) -> Outcome {
-        only(self.submit_group(std::slice::from_ref(transaction)).await)
+        single_outcome(self.submit_group(std::slice::from_ref(transaction)).await)
     }
 
     /// Submits the members of an atomic group, made by [`crate::group`], in order. Returns one outcome per member.
     #[compiled_once]
     pub async fn submit_group(&self, members: &[SignedTransaction]) -> Vec<Outcome> {
-        self.submit_until(&SignedSubmission::of(members), self.deadline()).await
+        self.submit_until(&SignedSubmission::from_transactions(members), self.deadline()).await
     }
 
     pub(crate) async fn submit_until(&self, submission: &SignedSubmission, deadline: Instant) -> Vec<Outcome> {
@@ -42,7 +42,7 @@ impl Client {
         let attempt = |node: Arc<dyn LedgerApi>| async move {
             let request = wire::SubmitRequest {
                 submissions: vec![wire::Submission { tag: 1, transactions: submission.members.clone() }],
-                timeout_ms: millis(self.attempt_time(deadline)),
+                timeout_ms: timeout_millis(self.attempt_time_limit(deadline)),
             };
             // after several attempts, the span names the server of the last one
             node.address().into_iter().for_each(|address| span.name_server(address));
@@ -55,27 +55,29 @@ impl Client {
                 let message = format!("{} results for one submission", response.results.len());
                 return Err(Problem::new(ProblemKind::DoubtfulAnswer, message));
             };
-            let result = SubmissionResult::try_from(result).map_err(|fault| invalid_answer(&fault))?;
-            let decisions = definite(result.answers?, &submission.ids).inspect_err(|_| self.doubt_limits())?;
+            let result = SubmissionResult::try_from(result).map_err(|fault| invalid_response(&fault))?;
+            let decisions = definite_decisions(result.answers?, &submission.ids)
+                .inspect_err(|_| self.invalidate_cluster_cache())?;
             Ok((decisions, response.seen_head))
         };
-        self.move_to_faster();
+        self.switch_to_faster_endpoint();
         match self.call_with_endpoint(deadline, attempt).await {
             Ok((position, (decisions, head))) => {
                 self.search_in_background();
                 self.observe_response_head(position, &head);
-                self.outcomes(submission, decisions)
+                self.record_outcomes(submission, decisions)
             }
-            Err((problem, may_have_happened)) => {
+            Err((problem, may_have_executed)) => {
                 span.fail(problem.kind.name());
-                submission.unanswered(&problem, may_have_happened)
+                submission.outcomes_after_failure(&problem, may_have_executed)
             }
         }
     }
 
     /// Converts a node's decisions to outcomes, and records them for the choice of the next head.
-    pub(crate) fn outcomes(&self, submission: &SignedSubmission, decisions: Vec<Decision>) -> Vec<Outcome> {
-        let outcome = |(member, decision)| Outcome::of_decision(decision, || Unresolved::of(submission, member));
+    pub(crate) fn record_outcomes(&self, submission: &SignedSubmission, decisions: Vec<Decision>) -> Vec<Outcome> {
+        let outcome =
+            |(member, decision)| Outcome::from_decision(decision, || Unresolved::from_submission(submission, member));
         let outcomes: Vec<Outcome> = decisions.into_iter().enumerate().map(outcome).collect();
         submission.members.iter().zip(&outcomes).for_each(|(member, outcome)| self.observe_outcome(member, outcome));
         outcomes
@@ -91,16 +93,16 @@ impl Client {
     #[compiled_once]
     pub async fn resolve(&self, token: &Unresolved) -> Outcome {
         let deadline = self.deadline();
-        if token.lacks_a_signature() {
+        if token.is_missing_a_signature() {
             return self.await_other_signer(token, deadline).await;
         }
-        let outcome = self.resolve_copy(token, deadline).await;
+        let outcome = self.resolve_signed_bytes(token, deadline).await;
         if !outcome.is_unauthorised() || !token.has_valid_signatures() {
             return outcome;
         }
         if self.now() >= token.valid_until() && self.reach_log_time(token.valid_until(), deadline).await {
             // no copy can commit any more, so rejection 126 is final, even for a client that may not read the transaction
-            return self.resolve_copy(token, deadline).await;
+            return self.resolve_signed_bytes(token, deadline).await;
         }
         let waited = self.await_other_signer(token, deadline).await;
         if !matches!(&waited, Outcome::Unknown { problem, .. } if problem.kind == ProblemKind::OutcomeUnknown) {
@@ -117,13 +119,13 @@ impl Client {
     /// Resolves the exact signed bytes in `token`. If their signatures are not authorised, a copy with other signatures
     /// may still commit.
     #[compiled_once]
-    pub(super) async fn resolve_copy(&self, token: &Unresolved, deadline: Instant) -> Outcome {
-        if let Some(outcome) = self.look_up(token, deadline).await {
+    pub(super) async fn resolve_signed_bytes(&self, token: &Unresolved, deadline: Instant) -> Outcome {
+        if let Some(outcome) = self.look_up_outcome(token, deadline).await {
             return outcome;
         }
         let unknown = |problem| Outcome::unknown(token.clone(), problem);
         let outcomes = self.submit_until(&token.submission(), deadline).await;
-        match outcomes.into_iter().nth(token.position()) {
+        match outcomes.into_iter().nth(token.member_index()) {
             // this attempt was refused, but an earlier attempt may still be sequenced
             Some(Outcome::Refused { problem }) => unknown(problem),
             Some(outcome) => outcome,
@@ -136,24 +138,25 @@ impl Client {
 
     /// Queries a node for the transaction's outcome. Returns `None` if only resubmitting the transaction can determine
     /// the outcome.
-    pub(super) async fn look_up(&self, token: &Unresolved, deadline: Instant) -> Option<Outcome> {
+    pub(super) async fn look_up_outcome(&self, token: &Unresolved, deadline: Instant) -> Option<Outcome> {
         let unknown = |problem| Some(Outcome::unknown(token.clone(), problem));
         // with other parties' read credentials, a committed transaction would be hidden and appear to have expired
         let client = self.reading_as(token.signers());
-        let status = match client.status_until(&token.transaction(), Consistency::Linearizable, false, deadline).await {
-            Ok(status) => status,
-            // a client without read access can still learn the outcome by resubmitting the signed bytes
-            Err((problem, _))
-                if (CredentialRefusal::of(&problem).is_some() || has_retired_keys(&problem))
-                    && !token.lacks_a_signature() =>
-            {
-                return None;
-            }
-            Err((problem, _)) => return unknown(problem),
-        };
+        let status =
+            match client.status_with_deadline(&token.transaction(), Consistency::Linearizable, false, deadline).await {
+                Ok(status) => status,
+                // a client without read access can still learn the outcome by resubmitting the signed bytes
+                Err((problem, _))
+                    if (CredentialRefusal::from_problem(&problem).is_some() || is_retired_keys_error(&problem))
+                        && !token.is_missing_a_signature() =>
+                {
+                    return None;
+                }
+                Err((problem, _)) => return unknown(problem),
+            };
         if let Some((record, batch)) = status.sequenced {
-            let outcome = Outcome::of_decision(Decision::Sequenced { record, batch }, || token.clone());
-            if let Some(member) = token.members.get(token.position()) {
+            let outcome = Outcome::from_decision(Decision::Sequenced { record, batch }, || token.clone());
+            if let Some(member) = token.members.get(token.member_index()) {
                 self.observe_outcome(member, &outcome);
             }
             return Some(outcome);
@@ -170,19 +173,19 @@ impl Client {
 
 /// Returns the decision for each transaction of a submission, in order, or an error if a retry may give a more definite
 /// result.
-pub(crate) fn definite(answers: Vec<Answer>, ids: &[TransactionId]) -> Result<Vec<Decision>, Problem> {
-    if !answers.iter().map(|answer| &answer.transaction).eq(ids) {
+pub(crate) fn definite_decisions(results: Vec<Answer>, ids: &[TransactionId]) -> Result<Vec<Decision>, Problem> {
+    if !results.iter().map(|result| &result.transaction).eq(ids) {
         return Err(Problem::new(
             ProblemKind::DoubtfulAnswer,
             "the response has outcomes for transactions that were not submitted",
         ));
     }
-    let unknown = answers.iter().find_map(|answer| match &answer.decision {
+    let unknown = results.iter().find_map(|result| match &result.decision {
         // a pruned outcome stays unknown, so retrying does not help
         Decision::Unknown(problem) if problem.retry() != Retry::Never => Some(problem.clone()),
         Decision::Unknown(_) | Decision::Sequenced { .. } | Decision::Rejected(_) => None,
     });
-    let too_early = answers.iter().find_map(|answer| match &answer.decision {
+    let too_early = results.iter().find_map(|result| match &result.decision {
         Decision::Rejected(rejection @ Rejection::ValidityTooLong { .. }) => Some(rejection.to_string()),
         Decision::Rejected(_) | Decision::Sequenced { .. } | Decision::Unknown(_) => None,
     });
@@ -193,38 +196,38 @@ pub(crate) fn definite(answers: Vec<Answer>, ids: &[TransactionId]) -> Result<Ve
     match unknown {
         // whichever error the node reports, the transaction may have committed
         Some(problem) => Err(Problem { kind: ProblemKind::OutcomeUnknown, message: problem.to_string(), ..problem }),
-        None if is_torn(&answers) => {
+        None if is_partly_committed(&results) => {
             Err(Problem::new(ProblemKind::DoubtfulAnswer, "the response reports a partly committed atomic group"))
         }
-        None => Ok(answers.into_iter().map(|answer| answer.decision).collect()),
+        None => Ok(results.into_iter().map(|result| result.decision).collect()),
     }
 }
 
 /// Whether a node claims that only part of an atomic group committed. That is impossible unless the results also show
 /// that a member was sequenced outside the group earlier.
-fn is_torn(answers: &[Answer]) -> bool {
-    let was_sequenced_alone = |answer: &Answer| match &answer.decision {
+fn is_partly_committed(results: &[Answer]) -> bool {
+    let was_sequenced_alone = |result: &Answer| match &result.decision {
         Decision::Sequenced { record, .. } => {
             matches!(record.outcome, RecordedOutcome::Rejected(Rejection::GroupMemberSequenced { .. }))
         }
         Decision::Rejected(_) | Decision::Unknown(_) => false,
     };
-    if answers.iter().any(was_sequenced_alone) {
+    if results.iter().any(was_sequenced_alone) {
         return false;
     }
-    let committed = |answer: &&Answer| match &answer.decision {
+    let committed = |result: &&Answer| match &result.decision {
         Decision::Sequenced { record, .. } => matches!(record.outcome, RecordedOutcome::Committed { .. }),
         Decision::Rejected(_) | Decision::Unknown(_) => false,
     };
-    let happened = answers.iter().filter(committed).count();
-    happened != 0 && happened != answers.len()
+    let committed_count = results.iter().filter(committed).count();
+    committed_count != 0 && committed_count != results.len()
 }
 
-pub(crate) fn only(outcomes: Vec<Outcome>) -> Outcome {
+pub(crate) fn single_outcome(outcomes: Vec<Outcome>) -> Outcome {
     outcomes.into_iter().next().expect("a submission has as many outcomes as members")
 }
 
 /// Converts a timeout to whole milliseconds. The result is at least 1, because 0 selects the node's default timeout.
-pub(crate) fn millis(time: Duration) -> u32 {
+pub(crate) fn timeout_millis(time: Duration) -> u32 {
     u32::try_from(time.as_millis()).unwrap_or(u32::MAX).max(1)
 }

@@ -29,12 +29,12 @@ const TIMEOUT_DOUBLINGS_MAX: u32 = 4;
 pub(crate) struct AttemptFailure {
     pub(crate) problem: Problem,
     /// An endpoint that does respond, if the attempt failed because its node is unresponsive.
-    pub(crate) answering: Option<usize>,
+    pub(crate) responsive_endpoint: Option<usize>,
 }
 
 impl From<Problem> for AttemptFailure {
     fn from(problem: Problem) -> Self {
-        Self { problem, answering: None }
+        Self { problem, responsive_endpoint: None }
     }
 }
 
@@ -52,15 +52,18 @@ impl EndpointTable {
     async fn watch(&self, endpoint: usize, silence: Duration) -> AttemptFailure {
         let mut since = Instant::now();
         loop {
-            let Some(due) = self.inquiry_due(endpoint, since, silence) else { return pending().await };
+            let Some(due) = self.next_probe_at(endpoint, since, silence) else { return pending().await };
             if due > Instant::now() {
                 sleep_until(due).await;
                 continue;
             }
-            match self.examine_unless_silent(endpoint).await {
-                Err(AttemptFailure { answering, .. }) => {
+            match self.admit_unless_unresponsive(endpoint).await {
+                Err(AttemptFailure { responsive_endpoint, .. }) => {
                     let message = format!("{} has stopped responding", self.name(endpoint));
-                    return AttemptFailure { problem: Problem::new(ProblemKind::Timeout, message), answering };
+                    return AttemptFailure {
+                        problem: Problem::new(ProblemKind::Timeout, message),
+                        responsive_endpoint,
+                    };
                 }
                 // the call may have reached the node that previously had this address
                 Ok(Err(problem)) if LedgerMismatch::of(&problem).is_some() => {
@@ -74,33 +77,38 @@ impl EndpointTable {
 
     /// Returns when the next probe is due for a monitor that started or last probed at `since`, or `None` if a probe
     /// would change nothing.
-    fn inquiry_due(&self, endpoint: usize, since: Instant, silence: Duration) -> Option<Instant> {
+    fn next_probe_at(&self, endpoint: usize, since: Instant, silence: Duration) -> Option<Instant> {
         let state = self.state();
-        let known = &state.endpoints[endpoint];
+        let endpoint_state = &state.endpoints[endpoint];
         let after = |time: Option<Instant>| time.map_or(since, |time| time.max(since));
-        let silent = (self.nodes.len() > 1).then(|| after(known.heard_at) + silence);
-        let lacks_incarnation = state.ledger.is_some_and(|ledger| ledger.incarnation().is_none());
-        let outdated = lacks_incarnation.then(|| after(known.admitted.as_ref().map(|it| it.at)) + UNCHECKED_AGE_MAX);
+        let silent = (self.nodes.len() > 1).then(|| after(endpoint_state.last_response_at) + silence);
+        let has_no_incarnation = state.ledger.is_some_and(|ledger| ledger.incarnation().is_none());
+        let outdated = has_no_incarnation
+            .then(|| after(endpoint_state.admitted.as_ref().map(|it| it.admitted_at)) + UNCHECKED_AGE_MAX);
         silent.into_iter().chain(outdated).min()
     }
 
     /// Returns the result of [`Self::probe_and_admit`], or an error if the node is silent while another node responds.
-    pub(super) async fn examine_unless_silent(
+    pub(super) async fn admit_unless_unresponsive(
         &self,
         endpoint: usize,
     ) -> Result<Result<Arc<dyn LedgerApi>, Problem>, AttemptFailure> {
-        let silent = |answering| AttemptFailure { problem: self.unanswered(endpoint), answering: Some(answering) };
-        let known = self.state().endpoints[endpoint].silent;
-        if let Some((_, answering)) = known.filter(|(at, _)| at.elapsed() < UNRESPONSIVE_SKIP_DURATION) {
-            return Err(silent(answering));
+        let silent = |responsive_endpoint| AttemptFailure {
+            problem: self.no_response_error(endpoint),
+            responsive_endpoint: Some(responsive_endpoint),
+        };
+        let unresponsive = self.state().endpoints[endpoint].unresponsive;
+        if let Some((_, responsive_endpoint)) = unresponsive.filter(|(at, _)| at.elapsed() < UNRESPONSIVE_SKIP_DURATION)
+        {
+            return Err(silent(responsive_endpoint));
         }
         tokio::select! {
             biased;
             // cancelling loses only a probe
-            examined = self.examine(endpoint) => Ok(examined),
-            answering = self.detect_silence(endpoint) => {
-                self.mark_silent(endpoint, answering);
-                Err(silent(answering))
+            admission = self.probe_and_admit(endpoint) => Ok(admission),
+            responsive_endpoint = self.detect_silence(endpoint) => {
+                self.mark_unresponsive(endpoint, responsive_endpoint);
+                Err(silent(responsive_endpoint))
             }
         }
     }
@@ -112,43 +120,44 @@ impl EndpointTable {
             let started = Instant::now();
             let silence_timeout = self.silence_timeout * (1 << self.state().failovers.min(TIMEOUT_DOUBLINGS_MAX));
             sleep(silence_timeout).await;
-            let is_silent = || self.state().endpoints[endpoint].heard_at.is_none_or(|at| at <= started);
+            let is_silent = || self.state().endpoints[endpoint].last_response_at.is_none_or(|at| at <= started);
             if !is_silent() {
                 continue;
             }
-            let (answering, round_trip) = self.first_to_answer(endpoint).await;
+            let (responsive_endpoint, round_trip) = self.first_to_respond(endpoint).await;
             // if the other nodes are slow too, extend this node's timeout by their round-trip time
             sleep(round_trip).await;
             if is_silent() {
-                return answering;
+                return responsive_endpoint;
             }
         }
     }
 
     /// Waits until another node of the ledger responds to a probe. Returns its endpoint and round-trip time.
-    async fn first_to_answer(&self, except: usize) -> (usize, Duration) {
-        let answers = |other: usize| async move {
+    async fn first_to_respond(&self, except: usize) -> (usize, Duration) {
+        let probe_until_response = |other: usize| async move {
             loop {
                 let sent_at = Instant::now();
-                if self.examine(other).await.is_ok() {
+                if self.probe_and_admit(other).await.is_ok() {
                     return (other, sent_at.elapsed());
                 }
                 sleep(self.silence_timeout).await;
             }
         };
-        let mut others: FuturesUnordered<_> = (0..self.nodes.len()).filter(|it| *it != except).map(answers).collect();
+        let mut others: FuturesUnordered<_> =
+            (0..self.nodes.len()).filter(|it| *it != except).map(probe_until_response).collect();
         match others.next().await {
             Some(other) => other,
             None => pending().await,
         }
     }
 
-    pub(super) fn mark_silent(&self, endpoint: usize, answering: usize) {
+    pub(super) fn mark_unresponsive(&self, endpoint: usize, responsive_endpoint: usize) {
         let mut state = self.state();
-        let known = &mut state.endpoints[endpoint];
-        known.admitted = None;
+        let endpoint_state = &mut state.endpoints[endpoint];
+        endpoint_state.admitted = None;
         // concurrent calls detect the same unresponsive node; count the failover only once
-        if known.silent.replace((Instant::now(), answering)).is_none() {
+        if endpoint_state.unresponsive.replace((Instant::now(), responsive_endpoint)).is_none() {
             tracing::debug!(node = self.name(endpoint), "a node is unresponsive while another node responds");
             state.failovers = state.failovers.saturating_add(1);
         }

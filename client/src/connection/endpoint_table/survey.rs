@@ -28,7 +28,7 @@ type Admission = Result<(Addressee, Arc<dyn LedgerApi>), Problem>;
 struct Candidate<'a> {
     endpoint: usize,
     ledger: Addressee,
-    about: &'a wire::ClusterInfo,
+    info: &'a wire::ClusterInfo,
 }
 
 impl EndpointTable {
@@ -37,66 +37,69 @@ impl EndpointTable {
     /// # Errors
     /// If no ledger is in use yet and the endpoints serve several eligible ledgers.
     pub(crate) async fn survey(&self) -> Result<Vec<Admission>, Problem> {
-        let descriptions = self.describe_all().await;
+        let descriptions = self.probe_all().await;
         let candidate = |endpoint: usize| {
-            let about = descriptions[endpoint].as_ref()?.as_deref().ok().filter(|about| self.check(about).is_ok())?;
-            Some(Candidate { endpoint, ledger: Addressee::served_by(about).ok()?, about })
+            let info =
+                descriptions[endpoint].as_ref()?.as_deref().ok().filter(|info| self.check_ledger(info).is_ok())?;
+            Some(Candidate { endpoint, ledger: Addressee::served_by(info).ok()?, info })
         };
         let candidates: Vec<_> = (0..descriptions.len()).filter_map(candidate).collect();
-        if self.state().ledger.is_none() && candidates.iter().any(|one| candidates.iter().any(|two| one.differs(two))) {
-            return Err(self.several_ledgers(&candidates));
+        if self.state().ledger.is_none()
+            && candidates.iter().any(|one| candidates.iter().any(|two| one.serves_different_ledger(two)))
+        {
+            return Err(self.several_ledgers_error(&candidates));
         }
         if let Some(chosen) = candidates.iter().max_by_key(|candidate| candidate.ledger.incarnation()) {
             // verify the chosen endpoint first, so that the others are checked against its incarnation
-            drop(self.verify_ledger(chosen.endpoint, chosen.about));
+            drop(self.verify_ledger(chosen.endpoint, chosen.info));
             let stragglers = (0..descriptions.len()).filter(|endpoint| descriptions[*endpoint].is_none());
-            stragglers.for_each(|endpoint| self.mark_silent(endpoint, chosen.endpoint));
+            stragglers.for_each(|endpoint| self.mark_unresponsive(endpoint, chosen.endpoint));
         }
         let admission = |(endpoint, description): (usize, &Option<ProbeResult>)| match description {
-            Some(Ok(about)) => self.verify_ledger(endpoint, about),
+            Some(Ok(info)) => self.verify_ledger(endpoint, info),
             Some(Err(problem)) => Err(problem.clone()),
-            None => Err(self.unanswered(endpoint)),
+            None => Err(self.no_response_error(endpoint)),
         };
         Ok(descriptions.iter().enumerate().map(admission).collect())
     }
 
     /// Returns each endpoint's cluster information, or `None` for an endpoint that is much slower than the first usable
     /// node.
-    async fn describe_all(&self) -> Vec<Option<ProbeResult>> {
-        let ask = |endpoint: usize, pause: Option<Duration>| async move {
+    async fn probe_all(&self) -> Vec<Option<ProbeResult>> {
+        let probe = |endpoint: usize, pause: Option<Duration>| async move {
             if let Some(pause) = pause {
                 sleep(pause).await;
             }
-            (endpoint, self.inquire(endpoint).await)
+            (endpoint, self.shared_probe(endpoint).await)
         };
-        let mut inquiries: FuturesUnordered<_> = (0..self.nodes.len()).map(|endpoint| ask(endpoint, None)).collect();
+        let mut probes: FuturesUnordered<_> = (0..self.nodes.len()).map(|endpoint| probe(endpoint, None)).collect();
         let mut descriptions: Vec<Option<ProbeResult>> = vec![None; self.nodes.len()];
         let mut deadline = None;
         while descriptions.iter().any(Option::is_none) {
             let next = match deadline {
-                Some(deadline) => timeout_at(deadline, inquiries.next()).await.unwrap_or_default(),
-                None => inquiries.next().await,
+                Some(deadline) => timeout_at(deadline, probes.next()).await.unwrap_or_default(),
+                None => probes.next().await,
             };
             let Some((endpoint, description)) = next else { break };
             match &description {
-                Ok(about) if self.check(about).is_ok() => {
+                Ok(info) if self.check_ledger(info).is_ok() => {
                     deadline.get_or_insert_with(|| Instant::now() + STRAGGLERS_TIMEOUT.max(self.silence_timeout));
                 }
                 Ok(_) => {}
-                Err(_) => inquiries.push(ask(endpoint, Some(PROBE_RETRY_DELAY))),
+                Err(_) => probes.push(probe(endpoint, Some(PROBE_RETRY_DELAY))),
             }
             descriptions[endpoint] = Some(description);
         }
         descriptions
     }
 
-    fn several_ledgers(&self, candidates: &[Candidate<'_>]) -> Problem {
+    fn several_ledgers_error(&self, candidates: &[Candidate<'_>]) -> Problem {
         let describe = |candidate: &Candidate<'_>| {
             let incarnation = candidate.ledger.incarnation().map(|it| format!(" (incarnation {})", hex::encode(it)));
-            let (name, incarnation) = (&candidate.about.cluster_name, incarnation.unwrap_or_default());
+            let (name, incarnation) = (&candidate.info.cluster_name, incarnation.unwrap_or_default());
             format!("{} serves {name:?}{incarnation}", self.name(candidate.endpoint))
         };
-        let each: Vec<String> = candidates.iter().map(describe).collect();
+        let details: Vec<String> = candidates.iter().map(describe).collect();
         let has_one_name = candidates.windows(2).all(|pair| pair[0].ledger.ledger() == pair[1].ledger.ledger());
         let advice = match has_one_name {
             true => {
@@ -108,43 +111,43 @@ impl EndpointTable {
                  `ClientBuilder::ledger`)"
             }
         };
-        let message = format!("the endpoints serve different ledgers: {}. {advice}", each.join(", "));
+        let message = format!("the endpoints serve different ledgers: {}. {advice}", details.join(", "));
         LedgerMismatch::SeveralLedgers.problem(ProblemKind::DoubtfulAnswer, message)
     }
 }
 
 impl Candidate<'_> {
-    fn differs(&self, other: &Self) -> bool {
+    fn serves_different_ledger(&self, other: &Self) -> bool {
         if self.ledger.ledger() != other.ledger.ledger() {
             return true;
         }
         match self.ledger.incarnation().zip(other.ledger.incarnation()) {
             Some((one, other)) => one != other,
             // without incarnations, two clusters with the same name are distinguished by having no member in common
-            None => self.keys().zip(other.keys()).is_some_and(|(one, other)| one.is_disjoint(&other)),
+            None => self.member_keys().zip(other.member_keys()).is_some_and(|(one, other)| one.is_disjoint(&other)),
         }
     }
 
     /// The keys of the members, if the node knows all of them.
-    fn keys(&self) -> Option<BTreeSet<&[u8]>> {
-        let keys: BTreeSet<&[u8]> = self.about.members.iter().map(|member| member.key.as_ref()).collect();
+    fn member_keys(&self) -> Option<BTreeSet<&[u8]>> {
+        let keys: BTreeSet<&[u8]> = self.info.members.iter().map(|member| member.key.as_ref()).collect();
         (!keys.is_empty() && keys.iter().all(|key| !key.is_empty())).then_some(keys)
     }
 }
 
 /// Combines the errors of all endpoints into a ledger mismatch error, if any endpoint serves another ledger.
-pub(crate) fn mismatch_among<'a>(problems: impl Iterator<Item = &'a Problem> + Clone) -> Option<Problem> {
+pub(crate) fn find_ledger_mismatch<'a>(problems: impl Iterator<Item = &'a Problem> + Clone) -> Option<Problem> {
     let has =
         |mismatch: &LedgerMismatch| problems.clone().any(|problem| LedgerMismatch::of(problem) == Some(*mismatch));
     let mismatch = [LedgerMismatch::OtherIncarnation, LedgerMismatch::OtherLedger].into_iter().find(has)?;
-    let each = problems.map(|problem| problem.message.as_str()).collect::<Vec<_>>().join("; ");
+    let details = problems.map(|problem| problem.message.as_str()).collect::<Vec<_>>().join("; ");
     let message = match mismatch == LedgerMismatch::OtherIncarnation {
         true => format!(
-            "the ledger was restored from a backup or re-created since this client started ({each}). \
+            "the ledger was restored from a backup or re-created since this client started ({details}). \
              Acknowledged transactions may have been lost: restart the client, and compare your records with the \
              ledger"
         ),
-        false => each,
+        false => details,
     };
     Some(mismatch.problem(ProblemKind::DoubtfulAnswer, message))
 }

@@ -129,12 +129,13 @@ impl OpenCall {
                 response
             }
             // cancelling the call leaves its outcome unknown, as the status says
-            status = self.replaced() => Err(status),
+            status = self.wait_until_replaced() => Err(status),
         }
     }
 
     pub(super) fn messages<T>(mut self, messages: Streaming<T>) -> impl Stream<Item = Result<T, Status>> {
-        let mut open = Some((messages, Arc::clone(&self.connection), async move { self.replaced().await }.boxed()));
+        let mut open =
+            Some((messages, Arc::clone(&self.connection), async move { self.wait_until_replaced().await }.boxed()));
         stream::poll_fn(move |context| {
             let Some((messages, connection, replaced)) = &mut open else { return Poll::Ready(None) };
             let message = match messages.poll_next_unpin(context) {
@@ -149,7 +150,7 @@ impl OpenCall {
         })
     }
 
-    async fn replaced(&mut self) -> Status {
+    async fn wait_until_replaced(&mut self) -> Status {
         // the sender outlives this call
         drop(self.is_replaced.wait_for(|is_replaced| *is_replaced).await);
         Status::deadline_exceeded("the node stopped serving, and the client has reconnected to another node")

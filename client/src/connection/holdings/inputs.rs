@@ -14,32 +14,32 @@ pub struct Merge {
     pub inputs: Vec<LiveOutput>,
     /// An amount to split off into its own position. Used when two positions are so large that their sum would
     /// overflow.
-    pub piece: Option<Quantity>,
+    pub split_amount: Option<Quantity>,
 }
 
 impl Merge {
     /// Plans the next merge or split for positions, sorted in descending order, that total at least `required` but from
     /// which [`select_inputs`] cannot fund one transaction.
-    pub fn towards(descending: impl Iterator<Item = LiveOutput>, wanted: Quantity, inputs_max: usize) -> Self {
-        let (mut held, mut inputs, mut split) = (Quantity::ZERO, Vec::new(), None);
+    pub fn plan(descending: impl Iterator<Item = LiveOutput>, required: Quantity, inputs_max: usize) -> Self {
+        let (mut total, mut inputs, mut split) = (Quantity::ZERO, Vec::new(), None);
         for position in descending.take_while(|position| quantity_of(position).is_positive()) {
             if inputs.len() >= inputs_max {
                 break;
             }
-            if let Some(sum) = held.checked_add(quantity_of(&position)) {
-                held = sum;
+            if let Some(sum) = total.checked_add(quantity_of(&position)) {
+                total = sum;
                 inputs.push(position);
             } else if split.is_none() {
-                split = Some(Self { inputs: vec![position], piece: wanted.checked_sub(held) });
+                split = Some(Self { inputs: vec![position], split_amount: required.checked_sub(total) });
             }
         }
-        split.filter(|_| held < wanted).unwrap_or(Self { inputs, piece: None })
+        split.filter(|_| total < required).unwrap_or(Self { inputs, split_amount: None })
     }
 
     /// Adds the merge's inputs, and the split if there is one, to a transaction.
     pub fn add_to(&self, transaction: &mut TransactionBuilder) {
         match self.inputs.as_slice() {
-            [single] => transaction.split(single, self.piece.as_slice()),
+            [single] => transaction.split(single, self.split_amount.as_slice()),
             several => transaction.spend_all(several),
         };
     }
@@ -47,14 +47,14 @@ impl Merge {
 
 /// Selects the largest positions until they total `required`. The positions must be sorted in descending order. Returns
 /// `None` if no such selection fits in one transaction.
-pub fn cover(
+pub fn select_inputs(
     descending: impl Iterator<Item = LiveOutput>,
-    wanted: Quantity,
+    required: Quantity,
     inputs_max: usize,
 ) -> Option<Vec<LiveOutput>> {
     let mut candidates =
-        summable(descending.take_while(|position| quantity_of(position).is_positive())).take(inputs_max);
-    let (mut missing, mut inputs) = (wanted, Vec::new());
+        skip_overflowing(descending.take_while(|position| quantity_of(position).is_positive())).take(inputs_max);
+    let (mut missing, mut inputs) = (required, Vec::new());
     while missing.is_positive() {
         let position = candidates.next()?;
         missing = missing.checked_sub(quantity_of(&position))?;
@@ -70,11 +70,11 @@ pub fn quantity_of(output: &LiveOutput) -> Quantity {
 }
 
 /// Skips each position that would make the running sum overflow.
-pub(crate) fn summable(positions: impl IntoIterator<Item = LiveOutput>) -> impl Iterator<Item = LiveOutput> {
-    let mut held = Quantity::ZERO;
+pub(crate) fn skip_overflowing(positions: impl IntoIterator<Item = LiveOutput>) -> impl Iterator<Item = LiveOutput> {
+    let mut total = Quantity::ZERO;
     positions
         .into_iter()
-        .filter(move |position| held.checked_add(quantity_of(position)).inspect(|sum| held = *sum).is_some())
+        .filter(move |position| total.checked_add(quantity_of(position)).inspect(|sum| total = *sum).is_some())
 }
 
 #[cfg(test)]
@@ -100,25 +100,25 @@ mod tests {
 
     proptest! {
         #[test]
-        fn merges_lead_to_a_cover_of_any_amount_that_is_held(
+        fn repeated_merges_make_any_held_amount_spendable_in_one_transaction(
             mut held in prop::collection::vec(prop_oneof![1..9_i128, 1..i128::MAX / 4, 1..=i128::MAX], 1..12),
-            wanted in prop_oneof![Just(i128::MAX), 1..=i128::MAX],
+            required in prop_oneof![Just(i128::MAX), 1..=i128::MAX],
             inputs_max in 1..5_usize,
         ) {
-            let wanted = Quantity::new(wanted.min(held.iter().copied().fold(0, i128::saturating_add)));
+            let required = Quantity::new(required.min(held.iter().copied().fold(0, i128::saturating_add)));
             for steps_left in (0..=held.len()).rev() {
                 held.sort_unstable();
-                if cover(held.iter().rev().map(position), wanted, inputs_max).is_some() {
+                if select_inputs(held.iter().rev().map(position), required, inputs_max).is_some() {
                     break;
                 }
                 prop_assert!(steps_left > 0);
-                let merge = Merge::towards(held.iter().rev().map(position), wanted, inputs_max.max(2));
+                let merge = Merge::plan(held.iter().rev().map(position), required, inputs_max.max(2));
                 let mut sum = 0_i128;
                 for input in &merge.inputs {
                     let index = held.binary_search(&quantity_of(input).minor_units()).expect("it is held");
                     sum = sum.checked_add(held.remove(index)).expect("the inputs have a sum");
                 }
-                held.extend(merge.piece.map_or(vec![sum], |piece| vec![piece.minor_units(), sum - piece.minor_units()]));
+                held.extend(merge.split_amount.map_or(vec![sum], |split_amount| vec![split_amount.minor_units(), sum - split_amount.minor_units()]));
                 prop_assert!(held.iter().all(|units| *units > 0));
             }
         }

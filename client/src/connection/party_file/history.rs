@@ -21,7 +21,7 @@ pub struct UnfinishedChange {
 }
 
 /// The policies that a party's changes have put in force, starting with the equivalent of its founding key.
-fn policies(party: Party, changes: &[SignedPolicyChange]) -> Vec<Policy> {
+fn policy_history(party: Party, changes: &[SignedPolicyChange]) -> Vec<Policy> {
     let (mut policies, mut proposed) = (vec![Policy::single(party.into())], None);
     for SignedPolicyChange { change, .. } in changes {
         proposed = change.action.policy().or(proposed);
@@ -43,7 +43,7 @@ pub fn policy_version(changes: &[SignedPolicyChange]) -> u64 {
 /// The keys that were once in force, and belong to neither the current policy nor a pending recovery.
 #[must_use]
 pub fn retired_keys(party: Party, changes: &[SignedPolicyChange]) -> BTreeSet<PublicKey> {
-    let policies = policies(party, changes);
+    let policies = policy_history(party, changes);
     let active = policies.last().into_iter().chain(changes.last().and_then(|last| last.change.action.policy()));
     &policies.iter().flat_map(Policy::keys).collect::<BTreeSet<_>>() - &active.flat_map(Policy::keys).collect()
 }
@@ -53,7 +53,7 @@ impl PartyFile {
     /// The policy that is in force after the file's changes.
     #[must_use]
     pub fn last_policy(&self) -> Policy {
-        policies(self.party, &self.changes).pop().unwrap_or_else(|| Policy::single(self.party.into()))
+        policy_history(self.party, &self.changes).pop().unwrap_or_else(|| Policy::single(self.party.into()))
     }
 
     /// Copies the ledger's changes. Only the file's own unfinished change counts as approved by the owner.
@@ -62,12 +62,14 @@ impl PartyFile {
         for signed in committed.iter().skip(self.changes.len()) {
             let before = self.last_policy().keys();
             self.changes.push(signed.clone());
-            if self.unfinished.take_if(|own| own.change == signed.change).is_some() {
+            if self.unfinished_change.take_if(|unfinished| unfinished.change == signed.change).is_some() {
                 approved = policy_version(&self.changes);
                 // a discarded key is reinstated only if the owner's own change adds it
-                self.discarded = &self.discarded - &(&self.last_policy().keys() - &before);
+                self.discarded_keys = &self.discarded_keys - &(&self.last_policy().keys() - &before);
             }
-            self.unfinished.take_if(|own| own.change.previous == signed.change.previous && sets_policy(&signed.change));
+            self.unfinished_change.take_if(|unfinished| {
+                unfinished.change.previous == signed.change.previous && sets_policy(&signed.change)
+            });
         }
         self.approve(approved);
     }
@@ -86,13 +88,13 @@ impl PartyFile {
     /// Discards all but the first `retained` changes, and records every key that the discarded changes added or
     /// retired.
     pub fn discard_after(&mut self, retained: usize) {
-        let (all, approved) = (policies(self.party, &self.changes), self.approved_version());
+        let (all, approved) = (policy_history(self.party, &self.changes), self.approved_version());
         let lost = self.changes.split_off(retained.min(self.changes.len()));
-        let later = &all[policies(self.party, &self.changes).len() - 1..];
+        let later = &all[policy_history(self.party, &self.changes).len() - 1..];
         let named = later.iter().chain(lost.iter().filter_map(|signed| signed.change.action.policy()));
         let is_untouched = |key: &PublicKey| later.iter().all(|policy| policy.keys().contains(key));
-        self.discarded.extend(named.flat_map(Policy::keys).filter(|key| !is_untouched(key)));
-        self.unfinished = None;
+        self.discarded_keys.extend(named.flat_map(Policy::keys).filter(|key| !is_untouched(key)));
+        self.unfinished_change = None;
         self.approve(approved);
     }
 
@@ -100,15 +102,19 @@ impl PartyFile {
     /// which may be newer than the file.
     #[must_use]
     pub fn is_administrative(&self, source: &KeySource, key: &PublicKey, current: Option<&Policy>) -> bool {
-        let changes = self.unfinished.iter().map(|own| &own.change).chain(self.changes.last().map(|last| &last.change));
-        let history = policies(self.party, &self.changes);
-        let live: Vec<_> =
+        let changes = self
+            .unfinished_change
+            .iter()
+            .map(|unfinished| &unfinished.change)
+            .chain(self.changes.last().map(|last| &last.change));
+        let history = policy_history(self.party, &self.changes);
+        let active: Vec<_> =
             changes.filter_map(|change| change.action.policy()).chain(current.or(history.last())).collect();
         let derives_secret = *key == self.party.into() && self.marker_secret.is_none();
-        if derives_secret || live.iter().any(|policy| is_operating_key(policy, key)) {
+        if derives_secret || active.iter().any(|policy| is_operating_key(policy, key)) {
             return false;
         }
-        let newest = live.into_iter().chain(history.iter().rev()).find(|policy| policy.keys().contains(key));
+        let newest = active.into_iter().chain(history.iter().rev()).find(|policy| policy.keys().contains(key));
         // an abandoned request may have listed an admin key
         newest.map_or(self.public_key_of(source).is_some(), |policy| !is_operating_key(policy, key))
     }

@@ -8,7 +8,7 @@ use std::path::Path;
 use seams::{Entropy as _, OsEntropy};
 use tls::KeyFault;
 
-use super::{peek, text};
+use super::{read_if_regular_file, text};
 use crate::transaction::key::Key;
 
 const HEADER: &str = "seriatim policy key";
@@ -22,7 +22,7 @@ pub(super) const URI_ADVICE: &str = "a PKCS#11 URI does not identify a party: us
 /// If the file exists or cannot be written.
 pub fn write_policy_key(path: &Path, key: &Key) -> Result<(), KeyFault> {
     let content = format!("{HEADER} {FORMAT}\n{}\n", hex::encode(key.signing_key().seed()));
-    create(path, content.as_bytes()).map_err(|source| KeyFault::File { path: path.to_owned(), source })
+    create_private_file(path, content.as_bytes()).map_err(|source| KeyFault::File { path: path.to_owned(), source })
 }
 
 /// Reads the file of a policy key or a founding key. For a policy key, [`Key::party`] is not the party that it signs for.
@@ -35,12 +35,12 @@ pub fn read_key(path: &Path) -> Result<Key, KeyFault> {
     if let Some(header) = lines.next_if(|line| line.starts_with(HEADER))
         && header.trim_start_matches(HEADER).trim() != FORMAT
     {
-        return Err(refusal(path, "this policy key has an unknown format: upgrade Seriatim"));
+        return Err(invalid_key_file(path, "this policy key has an unknown format: upgrade Seriatim"));
     }
     match (lines.next().map(|digits| hex::decode_to_slice(digits, &mut seed)), lines.next()) {
         (Some(Ok(())), None) => Ok(Key::from_seed(seed)),
         _ if text::is_party_file(path) => {
-            Err(refusal(path, "this is a party file: name one of the keys that it lists"))
+            Err(invalid_key_file(path, "this is a party file: name one of the keys that it lists"))
         }
         _ => Err(KeyFault::Malformed { path: path.to_owned() }),
     }
@@ -49,11 +49,12 @@ pub fn read_key(path: &Path) -> Result<Key, KeyFault> {
 /// Whether the file can be read and has the header of a policy key.
 #[must_use]
 pub fn is_policy_key(path: &Path) -> bool {
-    peek(path).is_some_and(|content| lines(&content).next().is_some_and(|line| line.starts_with(HEADER)))
+    read_if_regular_file(path)
+        .is_some_and(|content| lines(&content).next().is_some_and(|line| line.starts_with(HEADER)))
 }
 
 /// Creates a private file. A crash leaves the whole file or none, so an interrupted rotation can be repeated.
-pub(super) fn create(path: &Path, content: &[u8]) -> io::Result<()> {
+pub(super) fn create_private_file(path: &Path, content: &[u8]) -> io::Result<()> {
     let write = |path: &Path| {
         let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
         file.write_all(content).and_then(|()| file.sync_all())
@@ -71,7 +72,7 @@ fn lines(content: &str) -> impl Iterator<Item = &str> {
     content.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'))
 }
 
-fn refusal(path: &Path, advice: &str) -> KeyFault {
+fn invalid_key_file(path: &Path, advice: &str) -> KeyFault {
     KeyFault::File { path: path.to_owned(), source: io::Error::new(io::ErrorKind::InvalidData, advice) }
 }
 
@@ -83,22 +84,22 @@ impl Key {
     /// # Errors
     /// If the file cannot be read, others have access to it, or it does not hold a founding key.
     pub fn load(path: &Path) -> Result<Self, KeyFault> {
-        tls::read_seed(path).map(Self::from_seed).map_err(|fault| explain_refusal(path, fault))
+        tls::read_seed(path).map(Self::from_seed).map_err(|fault| explain_load_error(path, fault))
     }
 }
 
 /// Improves the error for a path that was given in place of a founding key's file.
-fn explain_refusal(path: &Path, fault: KeyFault) -> KeyFault {
+fn explain_load_error(path: &Path, fault: KeyFault) -> KeyFault {
     if path.to_str().is_some_and(pkcs11::Uri::has_scheme) {
         // The rest of the URI may contain a PIN.
-        refusal(Path::new("pkcs11:…"), URI_ADVICE)
+        invalid_key_file(Path::new("pkcs11:…"), URI_ADVICE)
     } else if is_policy_key(path) {
-        refusal(
+        invalid_key_file(
             path,
             "this is a policy key, which does not identify a party: use the party file (NAME.party) that lists it",
         )
     } else if text::is_party_file(path) {
-        refusal(
+        invalid_key_file(
             path,
             "this is a party file, not a key: open it with `account_from_file` in an SDK, or with `seriatim wallet`",
         )

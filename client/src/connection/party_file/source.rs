@@ -34,7 +34,7 @@ impl KeySource {
     /// # Errors
     /// If the key is missing or inaccessible, or the URI is invalid or ambiguous.
     pub fn open(&self) -> Result<Arc<dyn KeySigner>, PartyFileFault> {
-        self.open_as(None)
+        self.open_with_public_key(None)
     }
 
     /// As [`Self::open`], but does not contact an HSM if the public key is given.
@@ -42,7 +42,7 @@ impl KeySource {
     /// # Errors
     /// Returns the same errors as [`Self::open`].
     #[doc(hidden)]
-    pub fn open_as(&self, public: Option<PublicKey>) -> Result<Arc<dyn KeySigner>, PartyFileFault> {
+    pub fn open_with_public_key(&self, public: Option<PublicKey>) -> Result<Arc<dyn KeySigner>, PartyFileFault> {
         match self {
             Self::File(path) => Ok(Arc::new(read_key(path)?)),
             Self::Pkcs11(text) => {

@@ -7,7 +7,7 @@ use ledger::policy::{PublicKey, SignedPolicyChange};
 use toml_edit::{Array, DocumentMut, Item, TomlError, Value};
 
 use super::source::absolute;
-use super::{KeySource, PartyFile, peek};
+use super::{KeySource, PartyFile, read_if_regular_file};
 
 /// The base format version. A file uses format 2 only while it has one of [`NEWER_FIELDS`], so that release 0.4.0 can
 /// read most files.
@@ -21,11 +21,11 @@ const HEADER_COMMENT: &str = "# A Seriatim party file. Keep it private, and back
 #[must_use]
 pub fn is_party_file(path: &Path) -> bool {
     let names_party = |line: &str| line.split_once('=').is_some_and(|(name, _)| name.trim() == "party");
-    peek(path).is_some_and(|text| text.lines().any(names_party))
+    read_if_regular_file(path).is_some_and(|text| text.lines().any(names_party))
 }
 
 pub(super) fn parse(text: &str, directory: &Path) -> Result<PartyFile, String> {
-    let file = document(text)?;
+    let file = parse_document(text)?;
     match file.get("format").and_then(Item::as_integer) {
         Some(FORMAT | NEWER_FORMAT) => {}
         Some(other) => return Err(format!("format {other} is unknown to this release: upgrade Seriatim")),
@@ -34,33 +34,33 @@ pub(super) fn parse(text: &str, directory: &Path) -> Result<PartyFile, String> {
     if let Some((name, _)) = file.iter().find(|(name, _)| !FIELDS.contains(name) && !NEWER_FIELDS.contains(name)) {
         return Err(format!("the field {name:?} is unknown: use {}", FIELDS.join(", ")));
     }
-    let party = field(&file, "party", "the party's address", |text| text.parse().ok())?;
+    let party = parse_field(&file, "party", "the party's address", |text| text.parse().ok())?;
     let party = party.ok_or("the party is missing: add the line `party = \"party1…\"`")?;
     let change = |text: &str| {
         let signed = hex::decode(text.trim()).ok().and_then(|bytes| borsh::from_slice(&bytes).ok());
-        let own = signed.filter(|signed: &SignedPolicyChange| signed.change.party == party);
-        own.ok_or_else(|| "not a policy change of this party: restore the file from a backup".to_owned())
+        let for_party = signed.filter(|signed: &SignedPolicyChange| signed.change.party == party);
+        for_party.ok_or_else(|| "not a policy change of this party: restore the file from a backup".to_owned())
     };
     let public_key =
         |text: &str| text.parse::<PublicKey>().or(Err("not a public key: restore the file from a backup".to_owned()));
     let described_key = |text: &str| {
         let (public, source) = text.split_once(' ').unwrap_or_default();
-        Ok((key(source, directory)?, public_key(public)?))
+        Ok((parse_key_source(source, directory)?, public_key(public)?))
     };
     Ok(PartyFile {
         party,
-        ledger: field(&file, "ledger", "the ledger's id of 64 hexadecimal digits", |text| text.parse().ok())?,
-        keys: list(&file, "keys", |text| key(text, directory))?,
-        marker_secret: field(&file, "marker_secret", "64 hexadecimal digits", |text| {
+        ledger: parse_field(&file, "ledger", "the ledger's id of 64 hexadecimal digits", |text| text.parse().ok())?,
+        keys: parse_list(&file, "keys", |text| parse_key_source(text, directory))?,
+        marker_secret: parse_field(&file, "marker_secret", "64 hexadecimal digits", |text| {
             hex::decode(text).ok()?.try_into().ok()
         })?,
-        changes: list(&file, "changes", change)?,
-        public_keys: list(&file, "public_keys", described_key)?,
-        discarded: list(&file, "discarded", public_key)?.into_iter().collect(),
-        unfinished: field(&file, "unfinished", "the wallet's value", |text| {
+        changes: parse_list(&file, "changes", change)?,
+        public_keys: parse_list(&file, "public_keys", described_key)?,
+        discarded_keys: parse_list(&file, "discarded", public_key)?.into_iter().collect(),
+        unfinished_change: parse_field(&file, "unfinished", "the wallet's value", |text| {
             borsh::from_slice(&hex::decode(text).ok()?).ok()
         })?,
-        approved_version: field(&file, "approved_version", "a number", |text| text.parse().ok())?,
+        approved_version: parse_field(&file, "approved_version", "a number", |text| text.parse().ok())?,
     })
 }
 
@@ -73,16 +73,16 @@ pub(super) fn render(new: &PartyFile, text: &str, directory: &Path) -> Result<St
     if old.party != new.party {
         return Err(format!("the file belongs to another party, {}: choose a different name", old.party.address()));
     }
-    let mut file = document(&text.replace("\r\n", "\n"))?;
+    let mut file = parse_document(&text.replace("\r\n", "\n"))?;
     if new.ledger != old.ledger {
-        set(&mut file, "ledger", new.ledger.map(|ledger| ledger.to_string().into()));
+        set_field(&mut file, "ledger", new.ledger.map(|ledger| ledger.to_string().into()));
     }
     if new.keys != old.keys {
         let keys = new.keys.iter().map(|key| key_text(key, directory)).collect::<Result<_, _>>()?;
         set_list(&mut file, "keys", keys);
     }
     if new.marker_secret != old.marker_secret {
-        set(&mut file, "marker_secret", new.marker_secret.map(|secret| hex::encode(secret).into()));
+        set_field(&mut file, "marker_secret", new.marker_secret.map(|secret| hex::encode(secret).into()));
     }
     if new.changes != old.changes {
         set_list(
@@ -93,27 +93,31 @@ pub(super) fn render(new: &PartyFile, text: &str, directory: &Path) -> Result<St
     }
     let described = new.keys.iter().filter_map(|key| Some((key, new.public_key_of(key)?)));
     let described = described.map(|(key, public)| key_text(key, directory).map(|key| format!("{public} {key}")));
-    let discarded: Vec<_> = new.discarded.iter().map(ToString::to_string).collect();
+    let discarded: Vec<_> = new.discarded_keys.iter().map(ToString::to_string).collect();
     for (name, entries) in [("public_keys", described.collect::<Result<_, _>>()?), ("discarded", discarded)] {
-        if entries.is_empty() { set(&mut file, name, None) } else { set_list(&mut file, name, entries) }
+        if entries.is_empty() { set_field(&mut file, name, None) } else { set_list(&mut file, name, entries) }
     }
-    set(&mut file, "unfinished", new.unfinished.as_ref().map(|own| hex::encode(canonical_bytes(own)).into()));
-    set(&mut file, "approved_version", new.approved_version.map(|version| version.to_string().into()));
+    set_field(
+        &mut file,
+        "unfinished",
+        new.unfinished_change.as_ref().map(|unfinished| hex::encode(canonical_bytes(unfinished)).into()),
+    );
+    set_field(&mut file, "approved_version", new.approved_version.map(|version| version.to_string().into()));
     let format = if NEWER_FIELDS.iter().any(|name| file.contains_key(name)) { NEWER_FORMAT } else { FORMAT };
-    set(&mut file, "format", Some(format.into()));
+    set_field(&mut file, "format", Some(format.into()));
     let rendered = file.to_string();
     parse(&rendered, directory)?;
     Ok(if text.contains("\r\n") { rendered.replace('\n', "\r\n") } else { rendered })
 }
 
-fn document(text: &str) -> Result<DocumentMut, String> {
+fn parse_document(text: &str) -> Result<DocumentMut, String> {
     text.parse().map_err(|error: TomlError| {
         let before = text.bytes().take(error.span().map_or(0, |span| span.start));
         format!("line {} is not valid TOML: {}", before.filter(|byte| *byte == b'\n').count() + 1, error.message())
     })
 }
 
-fn field<T>(
+fn parse_field<T>(
     file: &DocumentMut,
     name: &str,
     expected: &str,
@@ -123,7 +127,7 @@ fn field<T>(
     file.get(name).map(|item| item.as_str().map(str::trim).and_then(read).ok_or_else(invalid)).transpose()
 }
 
-fn list<T>(file: &DocumentMut, name: &str, read: impl Fn(&str) -> Result<T, String>) -> Result<Vec<T>, String> {
+fn parse_list<T>(file: &DocumentMut, name: &str, read: impl Fn(&str) -> Result<T, String>) -> Result<Vec<T>, String> {
     let Some(item) = file.get(name) else { return Ok(Vec::new()) };
     let invalid = || format!("`{name}` is not a list of strings: write {name} = [\"…\"]");
     let entry = |(index, value): (usize, &Value)| {
@@ -132,7 +136,7 @@ fn list<T>(file: &DocumentMut, name: &str, read: impl Fn(&str) -> Result<T, Stri
     item.as_array().ok_or_else(invalid)?.iter().enumerate().map(entry).collect()
 }
 
-fn key(text: &str, directory: &Path) -> Result<KeySource, String> {
+fn parse_key_source(text: &str, directory: &Path) -> Result<KeySource, String> {
     match text.parse::<KeySource>().map_err(|fault| fault.to_string())? {
         KeySource::File(path) => Ok(KeySource::File(directory.join(path))),
         KeySource::Pkcs11(uri) => {
@@ -153,7 +157,7 @@ fn key_text(key: &KeySource, directory: &Path) -> Result<String, String> {
     text.map(str::to_owned).ok_or_else(|| format!("the path {} is not UTF-8: rename the key file", path.display()))
 }
 
-fn set(file: &mut DocumentMut, name: &str, value: Option<Value>) {
+fn set_field(file: &mut DocumentMut, name: &str, value: Option<Value>) {
     match (file.get_mut(name).and_then(Item::as_value_mut), value) {
         (Some(old), Some(mut new)) => {
             *new.decor_mut() = old.decor().clone();
@@ -172,5 +176,5 @@ fn set_list(file: &mut DocumentMut, name: &str, entries: Vec<String>) {
     }
     list.set_trailing_comma(true);
     list.set_trailing("\n");
-    set(file, name, Some(list.into()));
+    set_field(file, name, Some(list.into()));
 }

@@ -18,7 +18,7 @@ use proto::convert::Consistency;
 use proto::{Problem, ProblemKind};
 use tokio::time::timeout;
 
-use super::retired_keys;
+use super::retired_keys_error;
 use crate::connection::client::Client;
 use crate::connection::signer::Signer;
 use crate::transaction::key::Key;
@@ -155,7 +155,7 @@ impl PolicySigner {
     }
 
     /// The keys that have a role in the policy, or the founding key if there is no policy.
-    fn keys_in(
+    fn keys_with_role(
         &self,
         state: Option<&PolicyState>,
         has_role: fn(&PolicyState, &PublicKey) -> bool,
@@ -166,7 +166,7 @@ impl PolicySigner {
 
     /// The spend keys, and how many of them must sign.
     fn spend_keys(&self, state: Option<&PolicyState>) -> Result<(Vec<Arc<dyn KeySigner>>, usize), Problem> {
-        let keys = self.keys_in(state, |state, key| state.policy.spend.keys.contains(key));
+        let keys = self.keys_with_role(state, |state, key| state.policy.spend.keys.contains(key));
         let (held, needed) = (keys.len(), state.map_or(1, |state| usize::from(state.policy.spend.threshold)));
         let cause = match state.map(|state| state.id.version) {
             _ if held >= needed => return Ok((keys, needed)),
@@ -177,14 +177,16 @@ impl PolicySigner {
             }
             None => "it has no signing policy, and they do not include its founding key".to_owned(),
         };
-        Err(retired_keys(ProblemKind::Forbidden, &self.party, cause))
+        Err(retired_keys_error(ProblemKind::Forbidden, &self.party, cause))
     }
 
     async fn sign(&self, prepared: Prepared) -> Result<Prepared, Problem> {
-        prepared.expect_signer(&self.party).map_err(|fault| Problem::new(ProblemKind::Forbidden, fault.to_string()))?;
+        prepared
+            .require_signer(&self.party)
+            .map_err(|fault| Problem::new(ProblemKind::Forbidden, fault.to_string()))?;
         let is_repeat = prepared.authorization_of(&self.party).is_some();
-        let lacks_keys = self.spend_keys(self.client.known_policy(&self.party).as_deref()).is_err();
-        if is_repeat || lacks_keys || !self.knows_policy() {
+        let has_too_few_keys = self.spend_keys(self.client.known_policy(&self.party).as_deref()).is_err();
+        if is_repeat || has_too_few_keys || !self.knows_policy() {
             self.refresh().await?;
         }
         let state = self.client.known_policy(&self.party);
@@ -192,11 +194,12 @@ impl PolicySigner {
         let content = SigningContent::Transaction(self.party, state.as_ref().map(|state| state.id), &prepared);
         let authorization = match state {
             Some(state) => {
-                let signatures =
-                    self.collect(&keys, needed, content, prepared.policy_message(&self.party, &state.id)).await?;
+                let signatures = self
+                    .collect_signatures(&keys, needed, content, prepared.policy_message(&self.party, &state.id))
+                    .await?;
                 Authorization::Policy { id: state.id, signatures }
             }
-            None => Authorization::FoundingKey(sign_checked(&*keys[0], content, prepared.message()).await?),
+            None => Authorization::FoundingKey(sign_checked(&*keys[0], content, prepared.signing_message()).await?),
         };
         Ok(prepared.with_verified(self.party, authorization))
     }
@@ -209,23 +212,30 @@ impl PolicySigner {
             self.refresh().await?;
         }
         let state = self.client.known_policy(&self.party);
-        let mut keys = self.keys_in(state.as_deref(), |state, key| state.policy.may_read(key));
+        let mut keys = self.keys_with_role(state.as_deref(), |state, key| state.policy.may_read(key));
         // admin keys come last, because their tokens may need a login that nothing else requires
         keys.sort_by_key(|key| state.as_ref().is_some_and(|state| !is_operating_key(&state.policy, &key.public_key())));
         if keys.is_empty() {
-            return Err(retired_keys(ProblemKind::Unauthenticated, &self.party, "none of them may read its data"));
+            return Err(retired_keys_error(
+                ProblemKind::Unauthenticated,
+                &self.party,
+                "none of them may read its data",
+            ));
         }
-        let shown = SigningContent::ReadCredential(state.as_ref().map(|state| state.id), &content);
+        let signing_content = SigningContent::ReadCredential(state.as_ref().map(|state| state.id), &content);
         let Some(state) = state else {
-            return Ok(content.with_signature(sign_checked(&*keys[0], shown, content.message()).await?).into());
+            return Ok(content
+                .with_signature(sign_checked(&*keys[0], signing_content, content.message()).await?)
+                .into());
         };
-        let mut signatures = self.collect(&keys, 1, shown, ReadCredential::message(&content, &state.id)).await?;
+        let mut signatures =
+            self.collect_signatures(&keys, 1, signing_content, ReadCredential::message(&content, &state.id)).await?;
         let (key, signature) = signatures.pop_first().expect("one signature was collected");
         Ok(ReadCredential::new(content, state.id, key, signature))
     }
 
     /// Collects `needed` signatures concurrently. Fails with the problem of the key that makes the quorum unreachable.
-    async fn collect(
+    async fn collect_signatures(
         &self,
         keys: &[Arc<dyn KeySigner>],
         needed: usize,
@@ -242,7 +252,7 @@ impl PolicySigner {
                     return Err(problem);
                 }
                 Some((key, Err(problem))) => warn_about_key(&key, &problem),
-                None => running.extend(spare.next().map(|key| ask(&**key, content, message))),
+                None => running.extend(spare.next().map(|key| request_signature(&**key, content, message))),
             }
         }
         if keys.len() - spare.len() > needed {
@@ -257,7 +267,7 @@ pub(crate) fn is_operating_key(policy: &ledger::policy::Policy, key: &PublicKey)
     policy.spend.keys.contains(key) || policy.readers.contains(key)
 }
 
-async fn ask(
+async fn request_signature(
     key: &dyn KeySigner,
     content: SigningContent<'_>,
     message: [u8; 48],

@@ -17,8 +17,8 @@ pub(super) struct InFlightSubmission {
     /// The number of times that the submission has been sent.
     pub(super) attempts: u32,
     /// Whether the submission was sent on the current stream and is awaiting a response.
-    sent: bool,
-    may_have_happened: bool,
+    is_sent: bool,
+    may_have_executed: bool,
     last_problem: Option<Problem>,
     // counts towards the limit on open submissions until dropped
     _permit: OwnedSemaphorePermit,
@@ -36,8 +36,8 @@ impl InFlightSubmission {
             deadline,
             reply,
             attempts: 0,
-            sent: false,
-            may_have_happened: false,
+            is_sent: false,
+            may_have_executed: false,
             last_problem: None,
             _permit: permit,
         }
@@ -48,22 +48,22 @@ impl InFlightSubmission {
 #[derive(Debug, Default)]
 pub(super) struct InFlightSubmissions {
     next_tag: u64,
-    open: BTreeMap<u64, InFlightSubmission>,
+    by_tag: BTreeMap<u64, InFlightSubmission>,
     /// The tags of the submissions that are ready to send, in order.
     waiting: VecDeque<u64>,
     /// The tags of the submissions to retry later, ordered by retry time.
     deferred: BTreeSet<(Instant, u64)>,
     deadlines: BTreeSet<(Instant, u64)>,
-    sent: usize,
+    sent_count: usize,
 }
 
 impl InFlightSubmissions {
     pub(super) fn is_empty(&self) -> bool {
-        self.open.is_empty()
+        self.by_tag.is_empty()
     }
 
     pub(super) fn len(&self) -> usize {
-        self.open.len()
+        self.by_tag.len()
     }
 
     pub(super) fn has_waiting(&self) -> bool {
@@ -71,12 +71,12 @@ impl InFlightSubmissions {
     }
 
     /// Returns the number of submissions that were sent on the current stream and are awaiting a response.
-    pub(super) fn sent(&self) -> usize {
-        self.sent
+    pub(super) fn sent_count(&self) -> usize {
+        self.sent_count
     }
 
     pub(super) fn get(&self, tag: u64) -> Option<&InFlightSubmission> {
-        self.open.get(&tag)
+        self.by_tag.get(&tag)
     }
 
     /// Returns the earliest deadline or retry time of any submission.
@@ -85,11 +85,11 @@ impl InFlightSubmissions {
         [first(&self.deferred), first(&self.deadlines)].into_iter().flatten().min()
     }
 
-    pub(super) fn admit(&mut self, flight: InFlightSubmission) {
+    pub(super) fn admit(&mut self, in_flight: InFlightSubmission) {
         let tag = self.next_tag;
         self.next_tag += 1;
-        self.deadlines.insert((flight.deadline, tag));
-        self.open.insert(tag, flight);
+        self.deadlines.insert((in_flight.deadline, tag));
+        self.by_tag.insert(tag, in_flight);
         self.waiting.push_back(tag);
     }
 
@@ -99,40 +99,41 @@ impl InFlightSubmissions {
         let mut bytes = 0;
         while message.len() < submissions_max && bytes < bytes_max {
             let Some(tag) = self.waiting.pop_front() else { break };
-            let Some(flight) = self.open.get_mut(&tag) else { continue };
-            flight.sent = true;
-            flight.attempts = flight.attempts.saturating_add(1);
-            self.sent += 1;
-            bytes += flight.submission.bytes_len();
-            message.push(wire::Submission { tag, transactions: flight.submission.members.clone() });
+            let Some(in_flight) = self.by_tag.get_mut(&tag) else { continue };
+            in_flight.is_sent = true;
+            in_flight.attempts = in_flight.attempts.saturating_add(1);
+            self.sent_count += 1;
+            bytes += in_flight.submission.bytes_len();
+            message.push(wire::Submission { tag, transactions: in_flight.submission.members.clone() });
         }
         message
     }
 
     /// Removes a submission and delivers its outcomes to the caller. Late results and unknown tags are ignored.
-    pub(super) fn conclude(&mut self, tag: u64, outcomes: impl FnOnce(&SignedSubmission) -> Vec<Outcome>) {
-        if let Some(flight) = self.remove(tag) {
-            let outcomes = outcomes(&flight.submission);
+    pub(super) fn complete(&mut self, tag: u64, outcomes: impl FnOnce(&SignedSubmission) -> Vec<Outcome>) {
+        if let Some(in_flight) = self.remove(tag) {
+            let outcomes = outcomes(&in_flight.submission);
             // the caller may have dropped its receiver
-            let _received = flight.reply.send(outcomes);
+            let _received = in_flight.reply.send(outcomes);
         }
     }
 
     /// Fails a submission that received no definite response.
-    pub(super) fn give_up(&mut self, tag: u64, problem: &Problem, may_have_happened: bool) {
-        if let Some(flight) = self.remove(tag) {
-            let outcomes = flight.submission.unanswered(problem, may_have_happened || flight.may_have_happened);
-            let _received = flight.reply.send(outcomes);
+    pub(super) fn give_up(&mut self, tag: u64, problem: &Problem, may_have_executed: bool) {
+        if let Some(in_flight) = self.remove(tag) {
+            let outcomes =
+                in_flight.submission.outcomes_after_failure(problem, may_have_executed || in_flight.may_have_executed);
+            let _received = in_flight.reply.send(outcomes);
         }
     }
 
     /// Schedules a submission to be resent at `due`.
-    pub(super) fn defer(&mut self, tag: u64, due: Instant, problem: Problem, may_have_happened: bool) {
-        if let Some(flight) = self.open.get_mut(&tag).filter(|flight| flight.sent) {
-            flight.sent = false;
-            self.sent -= 1;
-            flight.may_have_happened |= may_have_happened;
-            flight.last_problem = Some(problem);
+    pub(super) fn defer(&mut self, tag: u64, due: Instant, problem: Problem, may_have_executed: bool) {
+        if let Some(in_flight) = self.by_tag.get_mut(&tag).filter(|in_flight| in_flight.is_sent) {
+            in_flight.is_sent = false;
+            self.sent_count -= 1;
+            in_flight.may_have_executed |= may_have_executed;
+            in_flight.last_problem = Some(problem);
             self.deferred.insert((due, tag));
         }
     }
@@ -140,44 +141,44 @@ impl InFlightSubmissions {
     /// Requeues the submissions sent on a lost stream, in their original order, and marks them as possibly executed.
     pub(super) fn requeue_sent(&mut self, problem: &Problem) {
         let mut waiting: BTreeSet<u64> = self.waiting.drain(..).collect();
-        for (tag, flight) in self.open.iter_mut().filter(|(_, flight)| flight.sent) {
-            flight.sent = false;
-            flight.may_have_happened = true;
-            flight.last_problem = Some(problem.clone());
+        for (tag, in_flight) in self.by_tag.iter_mut().filter(|(_, in_flight)| in_flight.is_sent) {
+            in_flight.is_sent = false;
+            in_flight.may_have_executed = true;
+            in_flight.last_problem = Some(problem.clone());
             waiting.insert(*tag);
         }
-        self.sent = 0;
+        self.sent_count = 0;
         self.waiting = waiting.into_iter().collect();
     }
 
     /// Records why nothing can be sent. Submissions that time out in the meantime fail with this error.
     pub(super) fn set_last_problem(&mut self, problem: &Problem) {
-        for flight in self.open.values_mut() {
-            flight.last_problem = Some(problem.clone());
+        for in_flight in self.by_tag.values_mut() {
+            in_flight.last_problem = Some(problem.clone());
         }
     }
 
     /// Fails the submissions whose deadline has passed, and queues the retries that are due.
-    pub(super) fn advance(&mut self, now: Instant) {
+    pub(super) fn process_timers(&mut self, now: Instant) {
         while let Some((_, tag)) = self.deadlines.first().copied().filter(|(deadline, _)| *deadline <= now) {
-            let flight = self.open.get(&tag);
-            let sent = flight.is_some_and(|flight| flight.sent);
-            let last = flight.and_then(|flight| flight.last_problem.clone());
+            let in_flight = self.by_tag.get(&tag);
+            let is_sent = in_flight.is_some_and(|in_flight| in_flight.is_sent);
+            let last = in_flight.and_then(|in_flight| in_flight.last_problem.clone());
             let problem = last.unwrap_or_else(|| Problem::new(ProblemKind::Timeout, "no outcome before the deadline"));
-            self.give_up(tag, &problem, sent);
+            self.give_up(tag, &problem, is_sent);
         }
         while let Some((due, tag)) = self.deferred.first().copied().filter(|(due, _)| *due <= now) {
             self.deferred.remove(&(due, tag));
-            if self.open.contains_key(&tag) {
+            if self.by_tag.contains_key(&tag) {
                 self.waiting.push_back(tag);
             }
         }
     }
 
     fn remove(&mut self, tag: u64) -> Option<InFlightSubmission> {
-        let flight = self.open.remove(&tag)?;
-        self.deadlines.remove(&(flight.deadline, tag));
-        self.sent -= usize::from(flight.sent);
-        Some(flight)
+        let in_flight = self.by_tag.remove(&tag)?;
+        self.deadlines.remove(&(in_flight.deadline, tag));
+        self.sent_count -= usize::from(in_flight.is_sent);
+        Some(in_flight)
     }
 }

@@ -15,7 +15,9 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::SubmitterOptions;
 use super::in_flight::{InFlightSubmission, InFlightSubmissions};
 use crate::connection::api::BatchStream;
-use crate::connection::client::{Client, FasterEndpoint, SEARCH_INTERVAL, definite, invalid_answer, millis};
+use crate::connection::client::{
+    Client, FasterEndpoint, SEARCH_INTERVAL, definite_decisions, invalid_response, timeout_millis,
+};
 
 /// The maximum number of submissions taken from the queue at once.
 const DEQUEUE_MAX: usize = 1_024;
@@ -39,12 +41,12 @@ pub(super) async fn run(
     let mut pipeline = Pipeline {
         client,
         options,
-        flights: InFlightSubmissions::default(),
+        in_flight: InFlightSubmissions::default(),
         link: Link::Idle,
         endpoint: 0,
         failures: 0,
         paused_until: Instant::now(),
-        heard_at: Instant::now(),
+        silent_since: Instant::now(),
         in_flight_max: options.open_max,
         search: None,
         search_due: Instant::now(),
@@ -53,9 +55,9 @@ pub(super) async fn run(
     };
     let mut arrivals = Vec::new();
     let mut accepting = true;
-    while accepting || !pipeline.flights.is_empty() {
-        pipeline.flights.advance(Instant::now());
-        pipeline.move_if_drained();
+    while accepting || !pipeline.in_flight.is_empty() {
+        pipeline.in_flight.process_timers(Instant::now());
+        pipeline.switch_link_if_drained();
         pipeline.connect_if_needed();
         let due = pipeline.next_due();
         let wants_to_send = pipeline.wants_to_send();
@@ -63,12 +65,12 @@ pub(super) async fn run(
             // cancel safe: `recv_many` removes submissions only when it returns
             count = queue.recv_many(&mut arrivals, DEQUEUE_MAX), if accepting => {
                 accepting = count > 0;
-                arrivals.drain(..).for_each(|flight| pipeline.flights.admit(flight));
+                arrivals.drain(..).for_each(|entry| pipeline.in_flight.admit(entry));
             }
             // cancel safe: `link` owns the connection attempt
             event = pipeline.link.next_event(wants_to_send) => {
                 if matches!(event, LinkEvent::Writable) {
-                    collect_arrivals(&mut queue, &mut pipeline.flights).await;
+                    collect_arrivals(&mut queue, &mut pipeline.in_flight).await;
                 }
                 pipeline.handle_event(event);
             }
@@ -77,14 +79,17 @@ pub(super) async fn run(
                 (pipeline.search, pipeline.next_link) = (None, found);
             }
             // cancel safe: the next iteration handles whichever timers are due
-            () = sleep_or_wait(due) => {}
+            () = sleep_until_due(due) => {}
         }
     }
 }
 
 /// Yields to callers that are about to submit, because a message with many submissions costs little more than a message
 /// with one.
-async fn collect_arrivals(queue: &mut mpsc::UnboundedReceiver<InFlightSubmission>, flights: &mut InFlightSubmissions) {
+async fn collect_arrivals(
+    queue: &mut mpsc::UnboundedReceiver<InFlightSubmission>,
+    in_flight: &mut InFlightSubmissions,
+) {
     // Yield twice. The first submission to arrive wakes this task, which ends the first yield early. That consumes the
     // waker, so the second yield runs in full.
     for _ in 0..2 {
@@ -92,13 +97,13 @@ async fn collect_arrivals(queue: &mut mpsc::UnboundedReceiver<InFlightSubmission
         if queue.is_empty() {
             return;
         }
-        while let Ok(flight) = queue.try_recv() {
-            flights.admit(flight);
+        while let Ok(entry) = queue.try_recv() {
+            in_flight.admit(entry);
         }
     }
 }
 
-async fn sleep_or_wait(due: Option<Instant>) {
+async fn sleep_until_due(due: Option<Instant>) {
     match due {
         Some(due) => sleep_until(due).await,
         None => pending().await,
@@ -149,7 +154,7 @@ impl Link {
 struct Pipeline {
     client: Client,
     options: SubmitterOptions,
-    flights: InFlightSubmissions,
+    in_flight: InFlightSubmissions,
     link: Link,
     /// The position of the endpoint that the link leads to.
     endpoint: usize,
@@ -161,7 +166,7 @@ struct Pipeline {
     /// outcome.
     in_flight_max: usize,
     /// When the node last responded, or when the pipeline started waiting for a response.
-    heard_at: Instant,
+    silent_since: Instant,
     /// The running search for a faster endpoint.
     search: Option<BoxFuture<'static, Option<(FasterEndpoint, BatchStream)>>>,
     search_due: Instant,
@@ -175,13 +180,13 @@ struct Pipeline {
 impl Pipeline {
     fn wants_to_send(&self) -> bool {
         let paused = self.paused_until > Instant::now() || self.next_link.is_some();
-        self.flights.has_waiting() && !paused && self.flights.sent() < self.in_flight_max
+        self.in_flight.has_waiting() && !paused && self.in_flight.sent_count() < self.in_flight_max
     }
 
     fn next_due(&self) -> Option<Instant> {
-        let resume = self.flights.has_waiting().then_some(self.paused_until).filter(|time| *time > Instant::now());
-        let silence = (self.flights.sent() > 0).then(|| self.heard_at + self.silence_max());
-        [self.flights.next_due(), resume, silence].into_iter().flatten().min()
+        let resume = self.in_flight.has_waiting().then_some(self.paused_until).filter(|time| *time > Instant::now());
+        let silence = (self.in_flight.sent_count() > 0).then(|| self.silent_since + self.silence_max());
+        [self.in_flight.next_due(), resume, silence].into_iter().flatten().min()
     }
 
     fn silence_max(&self) -> Duration {
@@ -192,26 +197,28 @@ impl Pipeline {
     /// Starts a search for a faster endpoint if one is due. Called when responses arrive. Slow responses cause no
     /// switch within a region, because the pipeline would fail over from an equally slow leader.
     fn search_if_due(&mut self) {
-        let is_light =
-            self.flights.len() <= LIGHT_LOAD_SUBMISSIONS_MAX && self.heard_at.elapsed() < LEADER_SILENCE_MAX / 4;
+        let is_light_load =
+            self.in_flight.len() <= LIGHT_LOAD_SUBMISSIONS_MAX && self.silent_since.elapsed() < LEADER_SILENCE_MAX / 4;
         if self.search.is_none()
             && self.search_due <= Instant::now()
-            && self.client.may_find_faster(self.endpoint, is_light)
+            && self.client.may_find_faster(self.endpoint, is_light_load)
         {
             self.search_due = Instant::now() + SEARCH_INTERVAL;
             let (client, from) = (self.client.clone(), self.endpoint);
             self.search = Some(Box::pin(async move {
-                let faster = client.find_faster(from, is_light).await?;
+                let faster = client.find_faster_endpoint(from, is_light_load).await?;
                 Some((faster, client.open_pipeline(faster.position).await.ok()?))
             }));
         }
     }
 
-    fn move_if_drained(&mut self) {
+    fn switch_link_if_drained(&mut self) {
         // a follower may not have applied the last submission yet, so switch local reads to it only with the next
         // submission
-        let flights = &self.flights;
-        let next = self.next_link.take_if(|(to, _)| flights.sent() == 0 && (to.is_local_hop || flights.has_waiting()));
+        let in_flight = &self.in_flight;
+        let next = self
+            .next_link
+            .take_if(|(to, _)| in_flight.sent_count() == 0 && (to.is_local_hop || in_flight.has_waiting()));
         if let Some((FasterEndpoint { position, is_local_hop }, stream)) = next {
             self.client.use_endpoint(position);
             (self.endpoint, self.link, self.is_on_leader) = (position, Link::Open(stream), is_local_hop);
@@ -219,10 +226,10 @@ impl Pipeline {
     }
 
     fn connect_if_needed(&mut self) {
-        if self.flights.sent() > 0 && self.heard_at + self.silence_max() <= Instant::now() {
+        if self.in_flight.sent_count() > 0 && self.silent_since + self.silence_max() <= Instant::now() {
             self.reconnect(Problem::new(ProblemKind::Timeout, "the node stopped responding"));
         }
-        if matches!(self.link, Link::Idle) && self.flights.has_waiting() {
+        if matches!(self.link, Link::Idle) && self.in_flight.has_waiting() {
             self.connect(Duration::ZERO);
         }
     }
@@ -240,13 +247,13 @@ impl Pipeline {
         match event {
             LinkEvent::Connected(Ok(stream)) => {
                 self.link = Link::Open(stream);
-                self.heard_at = Instant::now();
+                self.silent_since = Instant::now();
             }
             LinkEvent::Connected(Err(problem)) | LinkEvent::Lost(problem) => self.reconnect(problem),
             LinkEvent::Writable => self.send(),
             LinkEvent::Received(response) => {
                 self.search_if_due();
-                self.heard_at = Instant::now();
+                self.silent_since = Instant::now();
                 self.client.observe_response_head(self.endpoint, &response.seen_head);
                 response.results.iter().for_each(|result| self.handle_result(result));
             }
@@ -257,41 +264,42 @@ impl Pipeline {
         let Link::Open(stream) = &self.link else { return };
         // only this task sends on the stream, so the channel still has capacity
         let Ok(permit) = stream.outgoing.try_reserve() else { return };
-        if self.flights.sent() == 0 {
-            self.heard_at = Instant::now();
+        if self.in_flight.sent_count() == 0 {
+            self.silent_since = Instant::now();
         }
         let SubmitterOptions { message_submissions_max, message_bytes_max, .. } = self.options;
-        let submissions_max = message_submissions_max.min(self.in_flight_max.saturating_sub(self.flights.sent()));
-        let submissions = self.flights.take_message(submissions_max, message_bytes_max);
+        let submissions_max =
+            message_submissions_max.min(self.in_flight_max.saturating_sub(self.in_flight.sent_count()));
+        let submissions = self.in_flight.take_message(submissions_max, message_bytes_max);
         if !submissions.is_empty() {
-            permit.send(wire::SubmitRequest { submissions, timeout_ms: millis(self.client.silence_max()) });
+            permit.send(wire::SubmitRequest { submissions, timeout_ms: timeout_millis(self.client.silence_max()) });
         }
     }
 
     fn handle_result(&mut self, result: &wire::SubmissionResult) {
         let tag = result.tag;
-        let result = SubmissionResult::try_from(result).map_err(|fault| invalid_answer(&fault));
-        let Some(flight) = self.flights.get(tag) else { return };
-        let decided = result
-            .and_then(|result| result.answers)
-            .and_then(|answers| definite(answers, &flight.submission.ids).inspect_err(|_| self.client.doubt_limits()));
+        let result = SubmissionResult::try_from(result).map_err(|fault| invalid_response(&fault));
+        let Some(entry) = self.in_flight.get(tag) else { return };
+        let decided = result.and_then(|result| result.answers).and_then(|results| {
+            definite_decisions(results, &entry.submission.ids).inspect_err(|_| self.client.invalidate_cluster_cache())
+        });
         match decided {
             Ok(decisions) => {
                 self.failures = 0;
                 self.in_flight_max = self.in_flight_max.saturating_add(1).min(self.options.open_max);
-                self.flights.conclude(tag, |submission| self.client.outcomes(submission, decisions));
+                self.in_flight.complete(tag, |submission| self.client.record_outcomes(submission, decisions));
             }
             Err(problem) => {
-                let attempts = flight.attempts;
+                let attempts = entry.attempts;
                 self.handle_problem(tag, attempts, problem);
             }
         }
     }
 
     fn handle_problem(&mut self, tag: u64, attempts: u32, problem: Problem) {
-        let may_have_happened = problem.effect() == Effect::Unknown;
+        let may_have_executed = problem.effect() == Effect::Unknown;
         if problem.retry() == Retry::Never {
-            self.flights.give_up(tag, &problem, may_have_happened);
+            self.in_flight.give_up(tag, &problem, may_have_executed);
             return;
         }
         let due = Instant::now() + self.client.backoff(attempts, &problem);
@@ -299,9 +307,10 @@ impl Pipeline {
             self.slow_down(due);
         }
         // one bundle with an unknown outcome says little about the node
-        let leave = problem.retry() == Retry::Elsewhere && (!may_have_happened || attempts >= ATTEMPTS_PER_NODE);
-        self.flights.defer(tag, due, problem.clone(), may_have_happened);
-        if leave && matches!(self.link, Link::Open(_)) {
+        let should_fail_over =
+            problem.retry() == Retry::Elsewhere && (!may_have_executed || attempts >= ATTEMPTS_PER_NODE);
+        self.in_flight.defer(tag, due, problem.clone(), may_have_executed);
+        if should_fail_over && matches!(self.link, Link::Open(_)) {
             self.reconnect(problem);
         }
     }
@@ -309,23 +318,23 @@ impl Pipeline {
     /// Backs off from an overloaded node: pauses sending until `due`, and halves the limit on in-flight submissions.
     fn slow_down(&mut self, due: Instant) {
         if self.paused_until <= Instant::now() {
-            self.in_flight_max = self.flights.sent().div_euclid(2).max(IN_FLIGHT_MIN);
+            self.in_flight_max = self.in_flight.sent_count().div_euclid(2).max(IN_FLIGHT_MIN);
         }
         self.paused_until = self.paused_until.max(due);
     }
 
     /// Drops the link and connects to the next endpoint.
     fn reconnect(&mut self, problem: Problem) {
-        tracing::debug!(%problem, open = self.flights.sent(), "the pipeline switches to another node");
+        tracing::debug!(%problem, open = self.in_flight.sent_count(), "the pipeline switches to another node");
         (self.search, self.next_link, self.is_on_leader) = (None, None, false);
         self.search_due = Instant::now() + SEARCH_INTERVAL;
-        self.flights.requeue_sent(&problem);
-        self.flights.set_last_problem(&problem);
+        self.in_flight.requeue_sent(&problem);
+        self.in_flight.set_last_problem(&problem);
         self.failures = self.failures.saturating_add(1);
         if problem.retry() != Retry::Later {
-            self.client.leave_endpoint(self.endpoint);
+            self.client.fail_over_from(self.endpoint);
         }
-        let pause = self.client.pause(self.failures, &problem);
+        let pause = self.client.budgeted_backoff(self.failures, &problem);
         self.connect(pause);
     }
 }

@@ -14,7 +14,7 @@ use crate::connection::rebuild::Rebuilds;
 use crate::funding::wallet::Claim;
 use crate::transaction::build_fault::BuildFault;
 use crate::transaction::builder::TransactionBuilder;
-use crate::transaction::outcome::{Outcome, SignedSubmission, lost_input};
+use crate::transaction::outcome::{Outcome, SignedSubmission, spent_input};
 use crate::transaction::prepared::Prepared;
 
 /// How long an operation waits at most for the wallet to show its effects.
@@ -38,17 +38,17 @@ type BuildFn<'a> = dyn FnMut(&mut TransactionBuilder, &[LiveOutput]) -> Result<V
 
 impl Account {
     /// Like [`Self::run`], for an operation that uses the account's reference as an idempotency key.
-    pub(super) async fn run_once(
+    pub(super) async fn run_idempotent(
         &self,
         needs: RequiredInputs<'_>,
         terms: Option<&Terms>,
         build: &mut BuildFn<'_>,
     ) -> Result<Outcome, AccountFault> {
-        self.unless_repeated(self.run(needs, build).await, terms).await
+        self.check_for_repeat(self.run(needs, build).await, terms).await
     }
 
     /// Replaces a failure by rejection 214 or 213 if the operation has already been executed.
-    pub(super) async fn unless_repeated(
+    pub(super) async fn check_for_repeat(
         &self,
         result: Result<Outcome, AccountFault>,
         terms: Option<&Terms>,
@@ -81,10 +81,10 @@ impl Account {
             let members = build(&mut self.client.begin().await?, &inputs)?;
             let submission = self.sign(members).await?;
             if let Some(SubmitObserver(observe)) = &self.observer {
-                observe(&submission.last_member());
+                observe(&submission.last_member_token());
             }
             let outcome = self.submit(submission, claims).await;
-            let lost = outcome.rejection().and_then(lost_input);
+            let lost = outcome.rejection().and_then(spent_input);
             let lost_race =
                 matches!(needs, RequiredInputs::Funds(..)) && inputs.iter().any(|input| Some(input.id) == lost);
             let was_outdated = rebuilds.should_rebuild(&self.client, &outcome);
@@ -122,14 +122,14 @@ impl Account {
         }
         // a signer that only collects transactions for signing elsewhere must see the whole group
         let signed = signed.into_iter().map(Prepared::finish).collect::<Result<Vec<_>, _>>()?;
-        Ok(SignedSubmission::of(&signed))
+        Ok(SignedSubmission::from_transactions(&signed))
     }
 
     /// Submits in a separate task, so that the claims last until the outcome even if the caller stops waiting.
     pub(super) async fn submit(&self, submission: SignedSubmission, claims: Vec<Claim>) -> Outcome {
         let (Self { client, wallet, signer, queues, .. }, sent) = (self.clone(), submission.clone());
         let task = seams::tasks::spawn(Parent::current().carry(async move {
-            let outcome = Outcome::of_group(client.submit_until(&sent, client.deadline()).await);
+            let outcome = Outcome::from_group(client.submit_until(&sent, client.deadline()).await);
             let outcome = client.reauthorize_group(sent, &[signer], outcome).await;
             client.learn_time(&outcome);
             if let Outcome::Committed { record, .. } | Outcome::Rejected { record: Some(record), .. } = &outcome {
@@ -138,11 +138,11 @@ impl Account {
                 let _synced = timeout(WALLET_SYNC_TIMEOUT, synced).await;
             }
             claims.into_iter().for_each(|claim| claim.conclude(&outcome));
-            queues.claims_ended.notify_waiters();
+            queues.claims_released.notify_waiters();
             outcome
         }));
         task.await.unwrap_or_else(|stopped| {
-            Outcome::unknown(submission.last_member(), Problem::new(ProblemKind::Cancelled, stopped.to_string()))
+            Outcome::unknown(submission.last_member_token(), Problem::new(ProblemKind::Cancelled, stopped.to_string()))
         })
     }
 }

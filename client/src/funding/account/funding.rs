@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Account, AccountFault};
-use crate::connection::holdings::{Merge, quantity_of, summable};
+use crate::connection::holdings::{Merge, quantity_of, skip_overflowing};
 use crate::connection::rebuild::Rebuilds;
 use crate::funding::wallet::Claim;
 use crate::transaction::build_fault::BuildFault;
@@ -28,21 +28,21 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub(super) struct FundsQueues {
     /// A FIFO lock for each contended asset. Its value is a deadline that restarts whenever the queue advances, so that an
     /// operation does not time out merely because others were ahead of it.
-    turns: Mutex<BTreeMap<AssetType, Arc<tokio::sync::Mutex<Instant>>>>,
-    pub(super) claims_ended: Notify,
+    by_asset: Mutex<BTreeMap<AssetType, Arc<tokio::sync::Mutex<Instant>>>>,
+    pub(super) claims_released: Notify,
 }
 
 impl FundsQueues {
-    fn of(&self, asset: AssetType) -> Arc<tokio::sync::Mutex<Instant>> {
-        let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
-        Arc::clone(turns.entry(asset).or_insert_with(|| Arc::new(Instant::now().into())))
+    fn for_asset(&self, asset: AssetType) -> Arc<tokio::sync::Mutex<Instant>> {
+        let mut by_asset = self.by_asset.lock().unwrap_or_else(PoisonError::into_inner);
+        Arc::clone(by_asset.entry(asset).or_insert_with(|| Arc::new(Instant::now().into())))
     }
 }
 
 /// The asset that keeps an operation from being funded now.
 struct FundingShortfall {
     asset: AssetType,
-    wanted: Quantity,
+    required: Quantity,
     shortage: Shortage,
 }
 
@@ -58,33 +58,33 @@ impl Account {
         if funds.iter().any(|(_, quantity)| !quantity.is_positive()) {
             return Err(BuildFault::from(Rejection::QuantityOutOfRange { part: Part::Output, index: 0 }).into());
         }
-        let (mut turn, mut is_current) = (None::<tokio::sync::OwnedMutexGuard<Instant>>, false);
+        let (mut queue_guard, mut is_current) = (None::<tokio::sync::OwnedMutexGuard<Instant>>, false);
         loop {
-            let claims_ended = self.queues.claims_ended.notified();
-            let FundingShortfall { asset, wanted, shortage } = match self.select(funds, inputs_max) {
+            let claims_released = self.queues.claims_released.notified();
+            let FundingShortfall { asset, required, shortage } = match self.select(funds, inputs_max) {
                 Ok(claims) => {
-                    turn.iter_mut().for_each(|turn| **turn = self.client.deadline());
+                    queue_guard.iter_mut().for_each(|queue_guard| **queue_guard = self.client.deadline());
                     return Ok(claims);
                 }
-                Err(obstacle) => obstacle,
+                Err(shortfall) => shortfall,
             };
             let is_fragmented = matches!(shortage, Shortage::Fragmented { .. });
-            if !is_fragmented && !self.owns(&asset, wanted) {
+            if !is_fragmented && !self.owns_at_least(&asset, required) {
                 if is_current {
                     return Err(shortage.into());
                 }
-                turn = None;
+                queue_guard = None;
                 let head = self.client.position(Consistency::Linearizable).await?;
                 self.wallet.wait_until_size(&self.client, head.size).await?;
                 is_current = true;
-            } else if turn.is_none() {
-                let queue_deadline = **turn.insert(self.queues.of(asset).lock_owned().await);
+            } else if queue_guard.is_none() {
+                let queue_deadline = **queue_guard.insert(self.queues.for_asset(asset).lock_owned().await);
                 *deadline = queue_deadline.max(*deadline);
             } else if Instant::now() >= *deadline {
                 return Err(shortage.into());
             } else if !is_fragmented {
-                let _woken = timeout(POLL_INTERVAL, claims_ended).await;
-            } else if self.consolidate(asset, wanted).await? {
+                let _woken = timeout(POLL_INTERVAL, claims_released).await;
+            } else if self.consolidate(asset, required).await? {
                 *deadline = self.client.deadline();
             } else {
                 sleep(self.client.jittered_pause(1)).await;
@@ -94,12 +94,15 @@ impl Account {
 
     /// Claims the funds of all assets, or of none.
     fn select(&self, funds: &[(AssetType, Quantity)], inputs_max: usize) -> Result<Vec<Claim>, FundingShortfall> {
-        let fragmented =
-            |(asset, wanted)| FundingShortfall { asset, wanted, shortage: Shortage::Fragmented { wanted, inputs_max } };
+        let fragmented = |(asset, required)| FundingShortfall {
+            asset,
+            required,
+            shortage: Shortage::Fragmented { wanted: required, inputs_max },
+        };
         let mut claims = Vec::new();
-        for &(asset, wanted) in funds {
-            let claim = self.wallet.select(&self.party(), &asset, wanted);
-            let claim = claim.map_err(|shortage| FundingShortfall { asset, wanted, shortage })?;
+        for &(asset, required) in funds {
+            let claim = self.wallet.select(&self.party(), &asset, required);
+            let claim = claim.map_err(|shortage| FundingShortfall { asset, required, shortage })?;
             claims.push(claim);
         }
         let counts = claims.iter().map(|claim| claim.outputs().len());
@@ -110,19 +113,19 @@ impl Account {
     }
 
     /// Whether the party's positions cover a quantity, including the positions that are in use.
-    fn owns(&self, asset: &AssetType, wanted: Quantity) -> bool {
+    fn owns_at_least(&self, asset: &AssetType, required: Quantity) -> bool {
         let positions = self.wallet.positions(&self.party(), asset);
-        positions.iter().map(units).fold(0, i128::saturating_add) >= wanted.minor_units()
+        positions.iter().map(units).fold(0, i128::saturating_add) >= required.minor_units()
     }
 
-    /// Merges the largest free positions towards a single one that covers `wanted`. Returns whether the merge committed.
-    async fn consolidate(&self, asset: AssetType, wanted: Quantity) -> Result<bool, AccountFault> {
+    /// Merges the largest free positions towards a single one that covers `required`. Returns whether the merge committed.
+    async fn consolidate(&self, asset: AssetType, required: Quantity) -> Result<bool, AccountFault> {
         let mut transaction = self.client.begin().await?;
         let positions = self.wallet.positions(&self.party(), &asset).into_iter().rev();
         let free = positions.filter(|position| self.wallet.claim(&[position.id]).is_some());
-        let merge = Merge::towards(free, wanted, transaction.context().limits.inputs_max);
+        let merge = Merge::plan(free, required, transaction.context().limits.inputs_max);
         let ids: Vec<_> = merge.inputs.iter().map(|input| input.id).collect();
-        let Some(claim) = self.wallet.claim(&ids).filter(|_| ids.len() > 1 || merge.piece.is_some()) else {
+        let Some(claim) = self.wallet.claim(&ids).filter(|_| ids.len() > 1 || merge.split_amount.is_some()) else {
             return Ok(false);
         };
         merge.add_to(&mut transaction);
@@ -136,7 +139,7 @@ impl Account {
     }
 
     /// The largest free positions that one transaction can merge without an overflow.
-    pub(super) fn mergeable(&self, asset: &AssetType, inputs_max: usize) -> Vec<LiveOutput> {
+    pub(super) fn mergeable_positions(&self, asset: &AssetType, inputs_max: usize) -> Vec<LiveOutput> {
         let mut free = self.wallet.positions(&self.party(), asset);
         free.retain(|position| self.wallet.claim(&[position.id]).is_some());
         while let [smallest, .., largest] = free.as_slice()
@@ -144,7 +147,7 @@ impl Account {
         {
             free.pop();
         }
-        summable(free.into_iter().rev()).take(inputs_max).collect()
+        skip_overflowing(free.into_iter().rev()).take(inputs_max).collect()
     }
 }
 

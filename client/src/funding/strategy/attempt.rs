@@ -18,7 +18,7 @@ use crate::connection::rebuild::Rebuilds;
 use crate::connection::signer::Signer;
 use crate::connection::submitter::Submitter;
 use crate::funding::legs::refundable_prefix;
-use crate::transaction::outcome::{Outcome, Unresolved, lost_input};
+use crate::transaction::outcome::{Outcome, Unresolved, spent_input};
 use crate::transaction::outputs::filtered_outputs_of;
 use crate::transaction::prepared::{Prepared, SignedTransaction};
 
@@ -50,7 +50,7 @@ pub(super) struct TransactionDraft {
     /// The requests to carry out.
     pub(super) items: Vec<PendingRequest>,
     /// Positions to create for the party itself, in addition to its change.
-    pub(super) pieces: Vec<(AssetType, Quantity)>,
+    pub(super) split_outputs: Vec<(AssetType, Quantity)>,
     /// The party's expired allocations to refund.
     pub(super) expired: Vec<LiveOutput>,
     /// A guard that holds the committed transaction in the outbox until every request has received its result.
@@ -61,7 +61,7 @@ pub(super) struct TransactionDraft {
     pub(super) is_offer: bool,
     /// Set for a funds reservation. Dropping the draft closes this channel, which tells the reservation's holder that
     /// the strategy's funds reflect the result.
-    pub(super) taken_in: Option<oneshot::Sender<()>>,
+    pub(super) applied_signal: Option<oneshot::Sender<()>>,
 }
 
 /// The result of a transaction, as far as it matters to its strategy.
@@ -73,7 +73,7 @@ pub(super) enum AttemptResult {
         batch: u64,
         /// The allocations that the transaction's proposals created, in the order of the requests and their legs.
         locked: Vec<LiveOutput>,
-        own: Vec<LiveOutput>,
+        own_positions: Vec<LiveOutput>,
     },
     /// Another transaction spent one of the claimed positions first.
     LostRace(OutputId, Rejection),
@@ -101,33 +101,33 @@ impl TransactionSender {
     }
 
     /// Reads the party's unspent outputs of the assets in scope. Each output was unspent at some point during the read.
-    pub(super) async fn read_ledger(&self) -> Result<Vec<LiveOutput>, Problem> {
+    pub(super) async fn read_unspent_outputs(&self) -> Result<Vec<LiveOutput>, Problem> {
         let mut outputs = self.client.all_holdings(&self.party()).await?;
         outputs.retain(|output| self.owner.assets.contains(&output.contract.asset()));
         Ok(outputs)
     }
 
     /// Returns the request if the ledger may still carry it out. Otherwise, fails it as expired.
-    pub(super) fn unless_expired(&self, item: PendingRequest) -> Option<PendingRequest> {
-        let Some(rejection) = item.request.expired_at(self.client.time_lower_bound()) else { return Some(item) };
+    pub(super) fn fail_if_expired(&self, item: PendingRequest) -> Option<PendingRequest> {
+        let Some(rejection) = item.request.expiry_rejection(self.client.time_lower_bound()) else { return Some(item) };
         self.metrics.lock().failed += 1;
-        item.respond(Unsettled::Rejected(rejection));
+        item.respond_failed(Unsettled::Rejected(rejection));
         None
     }
 
     /// Returns the expired allocations among these outputs that are refundable to this party.
-    pub(super) fn expired_of(&self, live: &[LiveOutput]) -> Vec<LiveOutput> {
+    pub(super) fn expired_allocations(&self, unspent: &[LiveOutput]) -> Vec<LiveOutput> {
         let (now, party) = (self.client.now(), self.party());
         let expired = |output: &&LiveOutput| match &output.contract {
             Contract::Allocation(locked) => locked.return_to == party && locked.expires_at <= now,
             Contract::Position(_) | Contract::Grant(_) => false,
         };
-        live.iter().filter(expired).copied().collect()
+        unspent.iter().filter(expired).copied().collect()
     }
 
     /// Groups expired allocations into refund transactions. To separate counterparties, they are grouped by terms,
     /// because an allocation does not identify its counterparties.
-    pub(super) fn refunds_of(&self, mut expired: Vec<LiveOutput>) -> Vec<Vec<LiveOutput>> {
+    pub(super) fn group_refunds(&self, mut expired: Vec<LiveOutput>) -> Vec<Vec<LiveOutput>> {
         let separates = self.client.separates_counterparties();
         let terms = |output: &LiveOutput| match output.contract {
             Contract::Allocation(locked) if separates => Some(locked.terms),
@@ -147,17 +147,19 @@ impl TransactionSender {
     }
 
     /// Refunds this party's expired allocations. If an allocation cannot be refunded, retries without it.
-    pub(super) async fn return_expired(
+    pub(super) async fn refund_expired(
         self: &Arc<Self>,
-        live: &[LiveOutput],
+        unspent: &[LiveOutput],
         mut on_result: impl FnMut(TransactionDraft, AttemptResult),
     ) {
-        for mut expired in self.refunds_of(self.expired_of(live)) {
+        for mut expired in self.group_refunds(self.expired_allocations(unspent)) {
             while !expired.is_empty() {
                 let (draft, result) =
                     Arc::clone(self).execute(TransactionDraft { expired, ..TransactionDraft::default() }).await;
                 expired = match &result {
-                    AttemptResult::Failed(Unsettled::Rejected(rejection)) => returnable(&draft.expired, rejection),
+                    AttemptResult::Failed(Unsettled::Rejected(rejection)) => {
+                        still_refundable(&draft.expired, rejection)
+                    }
                     AttemptResult::Committed { .. }
                     | AttemptResult::LostRace(..)
                     | AttemptResult::ItemFailed(..)
@@ -185,7 +187,7 @@ impl TransactionSender {
             if let Outcome::Committed { record, .. } = &outcome {
                 draft.log_time = Some(record.log_time);
             }
-            let result = self.interpret(&draft, &body, outcome);
+            let result = self.interpret_outcome(&draft, &body, outcome);
             if let AttemptResult::ItemFailed(position, rejection) = &result
                 && let Some(item) = draft.items.get_mut(*position)
                 && item.use_spare_allocations(&self.client, rejection).await
@@ -211,7 +213,7 @@ impl TransactionSender {
                 transaction.reference(party, reference.clone());
             }
         }
-        for (asset, quantity) in &draft.pieces {
+        for (asset, quantity) in &draft.split_outputs {
             transaction.transfer(party, party, *asset, *quantity);
         }
         for allocation in &draft.expired {
@@ -227,8 +229,9 @@ impl TransactionSender {
         transaction: SignedTransaction,
         waiters: usize,
     ) -> (Outcome, Option<PendingDelivery>) {
-        let (outcome, delivery) = self.send_as(std::slice::from_ref(&self.owner.signer), transaction, waiters).await;
-        match outcome.awaited_signature() {
+        let (outcome, delivery) =
+            self.send_with_signers(std::slice::from_ref(&self.owner.signer), transaction, waiters).await;
+        match outcome.token_awaiting_signature() {
             Some(token) => self.await_other_signer(token, waiters).await,
             None => (outcome, delivery),
         }
@@ -236,17 +239,17 @@ impl TransactionSender {
 
     /// As [`Self::send`], for a transaction that these signers have signed. If a policy refuses it and they cannot sign it again,
     /// returns at once, and the caller must call [`Self::await_other_signer`].
-    pub(super) async fn send_as(
+    pub(super) async fn send_with_signers(
         &self,
         signers: &[Arc<dyn Signer>],
         transaction: SignedTransaction,
         waiters: usize,
     ) -> (Outcome, Option<PendingDelivery>) {
-        let kept = self.outbox.as_ref().map(|outbox| (outbox, transaction.clone()));
-        if let Some((outbox, kept)) = &kept
-            && let Err(fault) = outbox.keep(kept).await
+        let stored = self.outbox.as_ref().map(|outbox| (outbox, transaction.clone()));
+        if let Some((outbox, stored)) = &stored
+            && let Err(fault) = outbox.keep(stored).await
         {
-            return (outbox_failure(kept, &fault), None);
+            return (outbox_failure(stored, &fault), None);
         }
         {
             let mut metrics = self.metrics.lock();
@@ -259,17 +262,17 @@ impl TransactionSender {
             let (Outcome::Unknown { token, .. }, false) = (&outcome, outcome.is_unauthorised()) else { break };
             let token = token.clone();
             sleep(RESOLVE_PAUSE).await;
-            outcome = self.client.resolve_own(&token, signers).await;
+            outcome = self.client.resolve_and_reauthorize(&token, signers).await;
         }
         let mut delivery = None;
-        if let Some((outbox, kept)) = kept {
+        if let Some((outbox, stored)) = stored {
             match &outcome {
-                Outcome::Committed { .. } => delivery = Some(outbox.remove_after_delivery(&kept.id(), waiters)),
-                Outcome::Rejected { .. } if !outcome.is_unauthorised() => outbox.drop_known(&kept.id()),
+                Outcome::Committed { .. } => delivery = Some(outbox.remove_after_delivery(&stored.id(), waiters)),
+                Outcome::Rejected { .. } if !outcome.is_unauthorised() => outbox.drop_known(&stored.id()),
                 // a later process must not send or sign a transaction that was reported as failed
                 Outcome::Rejected { .. } | Outcome::Refused { .. } => {
-                    if let Err(fault) = outbox.withdraw(&kept.id()).await {
-                        outcome = outbox_failure(&kept, &fault);
+                    if let Err(fault) = outbox.withdraw(&stored.id()).await {
+                        outcome = outbox_failure(&stored, &fault);
                     }
                 }
                 Outcome::Unknown { .. } => {}
@@ -307,7 +310,7 @@ impl TransactionSender {
         (outcome, delivery)
     }
 
-    pub(super) fn interpret(&self, draft: &TransactionDraft, body: &Body, outcome: Outcome) -> AttemptResult {
+    pub(super) fn interpret_outcome(&self, draft: &TransactionDraft, body: &Body, outcome: Outcome) -> AttemptResult {
         match outcome {
             Outcome::Committed { record, batch } => {
                 // the outputs of other parties do not matter here
@@ -317,11 +320,11 @@ impl TransactionSender {
                     Contract::Grant(_) => false,
                 };
                 let created = filtered_outputs_of(&record, body, is_own);
-                let (locked, own) =
+                let (locked, own_positions) =
                     created.into_iter().partition(|output| matches!(output.contract, Contract::Allocation(_)));
-                AttemptResult::Committed { transaction: record.transaction, batch, locked, own }
+                AttemptResult::Committed { transaction: record.transaction, batch, locked, own_positions }
             }
-            Outcome::Rejected { rejection, .. } => draft.blame(rejection),
+            Outcome::Rejected { rejection, .. } => draft.attribute_rejection(rejection),
             Outcome::Refused { problem } => AttemptResult::Failed(Unsettled::Refused(problem)),
             Outcome::Unknown { token, problem } => AttemptResult::Unknown(Box::new(token), problem),
         }
@@ -332,7 +335,7 @@ impl TransactionSender {
 fn outbox_failure(transaction: &SignedTransaction, fault: &OutboxFault) -> Outcome {
     let problem = Problem::new(ProblemKind::Cancelled, fault.to_string());
     if fault.may_be_found {
-        Outcome::unknown(Unresolved::of_one(transaction), problem)
+        Outcome::unknown(Unresolved::from_transaction(transaction), problem)
     } else {
         Outcome::Refused { problem }
     }
@@ -341,7 +344,7 @@ fn outbox_failure(transaction: &SignedTransaction, fault: &OutboxFault) -> Outco
 impl TransactionDraft {
     /// Finds what caused a rejection: a claimed position, a request, or neither. Inputs are in the order in which the
     /// transaction was built.
-    fn blame(&self, rejection: Rejection) -> AttemptResult {
+    fn attribute_rejection(&self, rejection: Rejection) -> AttemptResult {
         if let Rejection::TermsSettled { terms, .. } = &rejection
             && let Some(item) = self.items.iter().position(|item| item.request.terms().id() == *terms)
         {
@@ -362,7 +365,7 @@ impl TransactionDraft {
                 .position(|item| item.request.allocations().any(|used| used == *id))
                 .map(RejectionCause::Item)
         };
-        let mut output = lost_input(&rejection);
+        let mut output = spent_input(&rejection);
         if let Rejection::AllocationExpired { input, .. } = &rejection {
             let position = usize::from(*input).checked_sub(self.claim.len());
             let mut used = self.items.iter().flat_map(|item| item.request.allocations());
@@ -396,15 +399,15 @@ enum RejectionCause {
 
 /// Returns the allocations that can still be refunded after a refund was rejected. The local clock may be ahead of the
 /// ledger's, or another party may already have refunded an allocation.
-pub(super) fn returnable(expired: &[LiveOutput], rejection: &Rejection) -> Vec<LiveOutput> {
-    let returns = |output: &&LiveOutput| match (rejection, lost_input(rejection)) {
+pub(super) fn still_refundable(expired: &[LiveOutput], rejection: &Rejection) -> Vec<LiveOutput> {
+    let is_refundable = |output: &&LiveOutput| match (rejection, spent_input(rejection)) {
         (Rejection::NotYetExpired { expires_at: too_late, .. }, _) => {
             matches!(&output.contract, Contract::Allocation(locked) if locked.expires_at < *too_late)
         }
-        (_, Some(gone)) => output.id != gone,
+        (_, Some(spent)) => output.id != spent,
         (_, None) => false,
     };
-    expired.iter().filter(returns).copied().collect()
+    expired.iter().filter(is_refundable).copied().collect()
 }
 
 /// Whether the same request may succeed in a new transaction.

@@ -19,7 +19,7 @@ use super::metrics::Metrics;
 use super::outbox::PendingDelivery;
 use super::request::{Kept, Request, Settled, Settlement, Unsettled};
 use super::{Strategy, StrategyOptions, Swapper};
-use crate::connection::holdings::{quantity_of, summable};
+use crate::connection::holdings::{quantity_of, skip_overflowing};
 use crate::connection::rebuild::Rebuilds;
 use crate::transaction::build_fault::BuildFault;
 use crate::transaction::faults::Shortage;
@@ -47,7 +47,7 @@ impl CoSigner for SignsAll {
 /// Sends each request as a command of its own.
 #[derive(Debug)]
 pub(super) struct CommandStrategy {
-    lane: Arc<CommandWorker>,
+    worker: Arc<CommandWorker>,
     permits: Arc<Semaphore>,
 }
 
@@ -58,7 +58,7 @@ struct CommandWorker {
     limits: Limits,
     retries_max: u32,
     /// Held by the request that is merging fragmented positions, while other requests wait.
-    merging: Mutex<()>,
+    merge_lock: Mutex<()>,
 }
 
 impl CommandStrategy {
@@ -69,33 +69,33 @@ impl CommandStrategy {
         options: &StrategyOptions,
     ) -> Result<Self, Problem> {
         let limits = sender.client.cluster().await?.limits;
-        let live = sender.read_ledger().await?;
-        sender.return_expired(&live, |_, _| ()).await;
-        let lane =
-            CommandWorker { sender, co_signer, limits, retries_max: options.retries_max, merging: Mutex::default() };
-        Ok(Self { lane: Arc::new(lane), permits: options.permits() })
+        let unspent = sender.read_unspent_outputs().await?;
+        sender.refund_expired(&unspent, |_, _| ()).await;
+        let worker =
+            CommandWorker { sender, co_signer, limits, retries_max: options.retries_max, merge_lock: Mutex::default() };
+        Ok(Self { worker: Arc::new(worker), permits: options.permits() })
     }
 
-    fn begin(&self, request: Request, reference: Option<SettlementReference>) -> Settlement {
+    fn start_request(&self, request: Request, reference: Option<SettlementReference>) -> Settlement {
         let (reply, settlement) = Settlement::pending();
         let permit = Arc::clone(&self.permits).try_acquire_owned();
-        self.lane.sender.metrics.count_request(permit.is_ok());
+        self.worker.sender.metrics.count_request(permit.is_ok());
         let Ok(permit) = permit else {
             reply.respond(Err(Unsettled::TooManyOpen), None);
             return settlement;
         };
-        let lane = Arc::clone(&self.lane);
+        let worker = Arc::clone(&self.worker);
         drop(seams::tasks::spawn(async move {
-            let (outcome, delivery) = match lane.execute(&request, reference.clone()).await {
+            let (outcome, delivery) = match worker.execute(&request, reference.clone()).await {
                 Ok((settled, delivery)) => (Ok(settled), delivery),
                 Err(fault) => {
-                    let reference = reference.map(|reference| (lane.sender.party(), reference));
+                    let reference = reference.map(|reference| (worker.sender.party(), reference));
                     let keys = fault.keys_to_check(reference, [request.terms()]);
-                    (Err(fault.unless_repeated(&lane.sender.client, keys).await), None)
+                    (Err(fault.check_for_repeat(&worker.sender.client, keys).await), None)
                 }
             };
             {
-                let mut metrics = lane.sender.metrics.lock();
+                let mut metrics = worker.sender.metrics.lock();
                 match &outcome {
                     Ok(_) => {
                         metrics.settled += 1;
@@ -113,11 +113,11 @@ impl CommandStrategy {
 
 impl Strategy for CommandStrategy {
     fn settle(&self, request: Request) -> Settlement {
-        self.begin(request, None)
+        self.start_request(request, None)
     }
 
     fn settle_as(&self, request: Request, reference: SettlementReference) -> Settlement {
-        self.begin(request, Some(reference))
+        self.start_request(request, Some(reference))
     }
 
     fn swapper(&self) -> Result<Swapper, Unsettled> {
@@ -132,7 +132,7 @@ impl Strategy for CommandStrategy {
     }
 
     fn metrics(&self) -> Metrics {
-        self.lane.sender.metrics.snapshot()
+        self.worker.sender.metrics.snapshot()
     }
 }
 
@@ -188,7 +188,8 @@ impl CommandWorker {
     ) -> Result<(Outcome, Option<PendingDelivery>), Unsettled> {
         let (context, head) = self.sender.client.context_and_head().await.map_err(Unsettled::Refused)?;
         let reference = reference.map(|reference| (self.sender.party(), reference));
-        let prepared = Prepared::command_observing(&context, head, command, reference).map_err(BuildFault::from)?;
+        let prepared =
+            Prepared::command_with_observed_head(&context, head, command, reference).map_err(BuildFault::from)?;
         if !prepared.required_signers().contains(&self.sender.party()) {
             return Err(SignatureFault::NotASigner(self.sender.party()).into());
         }
@@ -208,23 +209,24 @@ impl CommandWorker {
         if *party != self.sender.party() {
             return Ok(false);
         }
-        let _one_at_a_time = self.merging.lock().await;
-        let read = async || self.sender.read_ledger().await;
-        let Ok(mut live) = read().await else { return Ok(false) };
-        if !self.sender.expired_of(&live).is_empty() {
-            self.sender.return_expired(&live, |_, _| ()).await;
-            live = read().await.unwrap_or(live);
+        let _one_at_a_time = self.merge_lock.lock().await;
+        let read = async || self.sender.read_unspent_outputs().await;
+        let Ok(mut unspent) = read().await else { return Ok(false) };
+        if !self.sender.expired_allocations(&unspent).is_empty() {
+            self.sender.refund_expired(&unspent, |_, _| ()).await;
+            unspent = read().await.unwrap_or(unspent);
         }
         let mut funds = Funds::default();
-        live.iter().for_each(|output| funds.insert(output));
-        let own = terms.legs.iter().filter(|leg| leg.payer == *party && leg.asset == *asset);
-        let wanted = own.map(|leg| leg.quantity).fold(Quantity::ZERO, sum);
-        if funds.stock(asset).free < wanted {
-            return Err(funds.shortage(asset, wanted, self.limits.inputs_max));
+        unspent.iter().for_each(|output| funds.insert(output));
+        let own_legs = terms.legs.iter().filter(|leg| leg.payer == *party && leg.asset == *asset);
+        let required = own_legs.map(|leg| leg.quantity).fold(Quantity::ZERO, sum);
+        if funds.stock(asset).free < required {
+            return Err(funds.shortage(asset, required, self.limits.inputs_max));
         }
-        let claim: Vec<LiveOutput> = summable(funds.free(asset).filter(|it| quantity_of(it).is_positive()).copied())
-            .take(self.limits.inputs_max)
-            .collect();
+        let claim: Vec<LiveOutput> =
+            skip_overflowing(funds.free(asset).filter(|it| quantity_of(it).is_positive()).copied())
+                .take(self.limits.inputs_max)
+                .collect();
         // with fewer positions every leg can be paid, so the positions must have been merged or spent since the
         // rejection
         if claim.len() > 1

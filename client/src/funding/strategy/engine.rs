@@ -52,9 +52,9 @@ const REMAINDER_BATCH_SIZE: usize = 50;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct MergePolicy {
     /// The number of free positions at which merging starts.
-    pub(super) at: usize,
+    pub(super) threshold: usize,
     /// The number of largest positions that are left unmerged.
-    pub(super) keep: usize,
+    pub(super) retain_largest: usize,
 }
 
 /// The options of an engine.
@@ -68,7 +68,7 @@ pub(super) struct EngineOptions {
     /// The maximum number of in-flight transactions per queue; 1 sends them serially.
     pub(super) open_max: usize,
     /// Whether each asset has a queue of its own.
-    pub(super) by_asset: bool,
+    pub(super) queue_per_asset: bool,
     /// When to merge positions; `None` for never.
     pub(super) merging: Option<MergePolicy>,
     /// How many times a request is retried before it fails.
@@ -96,7 +96,7 @@ type QueueId = (Option<AssetType>, QueueKind);
 #[derive(Debug, Default)]
 struct RequestQueue {
     waiting: VecDeque<PendingRequest>,
-    open: usize,
+    open_transactions: usize,
     /// Whether the first request waits for an event that will mark the queue dirty. Requests that arrive behind it change nothing.
     is_blocked: bool,
     /// When a transaction of this queue last started or finished. The first request's wait for funds is measured from
@@ -145,7 +145,7 @@ pub(super) struct Engine {
     funds: SharedFunds,
     queues: BTreeMap<QueueId, RequestQueue>,
     /// The queues to dispatch again because their state has changed. All other queues are blocked or empty.
-    dirty: BTreeSet<QueueId>,
+    dirty_queues: BTreeSet<QueueId>,
     /// When to check each queue again even if nothing happens to it.
     timers: BTreeSet<(Instant, QueueId)>,
     /// Blocked queues whose first request needs several assets. It may be waiting for any of them.
@@ -157,31 +157,31 @@ pub(super) struct Engine {
     backing_off: FuturesUnordered<BoxFuture<'static, Vec<PendingRequest>>>,
     /// The assets that requests have paid or received. Only these are merged and rebalanced, because anyone can send
     /// the party other assets.
-    used: BTreeMap<AssetType, AssetUse>,
+    used_assets: BTreeMap<AssetType, AssetUse>,
     /// The assets with a maintenance transaction in flight, each with the queue that is waiting for it, if any.
-    upkeep: BTreeMap<AssetType, Option<QueueId>>,
+    maintenance: BTreeMap<AssetType, Option<QueueId>>,
     /// Assets whose last maintenance transaction failed. Maintenance resumes after the next refresh.
-    upkeep_suspended: BTreeSet<AssetType>,
+    maintenance_suspended: BTreeSet<AssetType>,
     /// The queue whose first request has priority for each asset, because the request needs several assets or a large
     /// amount. Later requests yield to that request.
-    reservations: BTreeMap<AssetType, QueueId>,
-    returning: BTreeMap<OutputId, AssetType>,
+    asset_priority: BTreeMap<AssetType, QueueId>,
+    refunds_in_flight: BTreeMap<OutputId, AssetType>,
     refresh: Option<HoldingsTask>,
     refresh_started_at: Instant,
     /// When the last completed refresh started.
     holdings_as_of: Instant,
     /// The number of refreshes that have started.
-    refreshes: u64,
+    refresh_count: u64,
     /// The assets that may have positions unknown to the engine, such as the change from a lost race, each with the
     /// number of the first refresh that will include them.
-    uncertain: BTreeMap<AssetType, u64>,
+    stale_assets: BTreeMap<AssetType, u64>,
     /// Why the last refresh failed, if it did.
     refresh_error: Option<Problem>,
     next_refresh_at: Instant,
     has_skipped_refresh: bool,
     /// When the first known allocation of the party expires.
     next_expiry: Option<LogTime>,
-    offered: BTreeMap<AssetType, OfferedFunds>,
+    offered_funds: BTreeMap<AssetType, OfferedFunds>,
 }
 
 impl Engine {
@@ -196,7 +196,7 @@ impl Engine {
         let limits = sender.client.cluster().await?.limits;
         let options = EngineOptions { batch_max: options.batch_max.min(limits.terms_max), ..options };
         let now = Instant::now();
-        let live = sender.read_ledger().await?;
+        let unspent = sender.read_unspent_outputs().await?;
         let mut engine = Self {
             sender,
             options,
@@ -204,30 +204,30 @@ impl Engine {
             limits,
             funds,
             queues: BTreeMap::new(),
-            dirty: BTreeSet::new(),
+            dirty_queues: BTreeSet::new(),
             timers: BTreeSet::new(),
             blocked_multi_asset: BTreeSet::new(),
             in_flight: FuturesUnordered::new(),
             window: CongestionWindow::new(options.batch_max, options.open_max),
             backing_off: FuturesUnordered::new(),
-            used: BTreeMap::new(),
-            upkeep: BTreeMap::new(),
-            upkeep_suspended: BTreeSet::new(),
-            reservations: BTreeMap::new(),
-            returning: BTreeMap::new(),
+            used_assets: BTreeMap::new(),
+            maintenance: BTreeMap::new(),
+            maintenance_suspended: BTreeSet::new(),
+            asset_priority: BTreeMap::new(),
+            refunds_in_flight: BTreeMap::new(),
             refresh: None,
             refresh_started_at: now,
             holdings_as_of: now,
-            refreshes: 0,
-            uncertain: BTreeMap::new(),
+            refresh_count: 0,
+            stale_assets: BTreeMap::new(),
             refresh_error: None,
             next_refresh_at: now + options.refresh_every,
             has_skipped_refresh: false,
             next_expiry: None,
-            offered: BTreeMap::new(),
+            offered_funds: BTreeMap::new(),
         };
         engine.funds.lock().begin_refresh();
-        engine.apply_holdings(&live);
+        engine.apply_holdings(&unspent);
         Ok(engine)
     }
 
@@ -253,17 +253,17 @@ impl Engine {
                 // cancel safe: unfinished transactions stay in `in_flight`
                 Some((purpose, draft, result, latency)) = self.in_flight.next() => {
                     if let TransactionPurpose::Requests(id) = purpose {
-                        let open = self.queues.get(&id).map_or(1, |queue| queue.open);
-                        self.window.ended(draft.items.len(), open, latency, Instant::now());
+                        let open = self.queues.get(&id).map_or(1, |queue| queue.open_transactions);
+                        self.window.record_completion(draft.items.len(), open, latency, Instant::now());
                     }
                     self.finish(purpose, draft, result, latency);
                 }
                 Some(items) = self.backing_off.next() => {
                     // positions that were read before the pause are probably spent by now
-                    items.iter().for_each(|item| self.doubt_needs(item));
+                    items.iter().for_each(|item| self.mark_needed_assets_stale(item));
                     self.requeue(items);
                 }
-                live = refresh_result(&mut self.refresh) => self.finish_refresh(live),
+                unspent = refresh_result(&mut self.refresh) => self.finish_refresh(unspent),
                 // cancel safe: `dispatch` handles whichever timers are due
                 () = sleep_until(due) => {}
             }
@@ -290,20 +290,20 @@ impl Engine {
 
     fn enqueue(&mut self, mut item: PendingRequest) {
         // the party needs at least one input of its own, unless it pays under a grant
-        let own = usize::from(!matches!(self.selector, Selector::Bookkeeping));
-        if item.request.allocations().count() + own > self.limits.inputs_max {
+        let own_inputs = usize::from(!matches!(self.selector, Selector::Bookkeeping));
+        if item.request.allocations().count() + own_inputs > self.limits.inputs_max {
             return self.fail(item, Unsettled::Unsupported("consume this many allocations in one transaction"));
         }
-        for (asset, _) in &item.needs {
-            self.used.entry(*asset).or_default();
+        for (asset, _) in &item.required_funds {
+            self.used_assets.entry(*asset).or_default();
         }
         if self.has_skipped_refresh {
             self.begin_refresh();
         }
-        if item.arrived == self.refresh_started_at {
+        if item.arrived_at == self.refresh_started_at {
             // with a coarse or paused clock, equal timestamps can hide that the refresh started before the request
             // arrived
-            self.doubt_needs(&item);
+            self.mark_needed_assets_stale(&item);
         }
         let kind = self.selector.queue_for(&item);
         item.queue = kind;
@@ -317,7 +317,7 @@ impl Engine {
         // a request behind a blocked request needs no dispatch, except in a sized pool, where it changes the size
         // estimate
         if !queue.is_blocked || matches!(self.selector, Selector::Sized(_)) {
-            self.dirty.insert(id);
+            self.dirty_queues.insert(id);
         }
     }
 
@@ -325,17 +325,20 @@ impl Engine {
     fn requeue(&mut self, items: Vec<PendingRequest>) {
         for item in items.into_iter().rev() {
             // the queue's asset priority belonged to its previous first request
-            self.release_reservations(self.queue_id(&item));
+            self.release_asset_priority(self.queue_id(&item));
             self.dirty_queue(&item).waiting.push_front(item);
         }
     }
 
     fn launch(&mut self, purpose: TransactionPurpose, items: Vec<PendingRequest>, selection: Selection) {
-        let Selection { claim, grants, pieces, .. } = selection;
+        let Selection { claim, grants, split_outputs, .. } = selection;
         if self.uses_claims() {
             self.funds.lock().claim(&claim);
         }
-        self.spawn_attempt(purpose, TransactionDraft { claim, grants, items, pieces, ..TransactionDraft::default() });
+        self.spawn_attempt(
+            purpose,
+            TransactionDraft { claim, grants, items, split_outputs, ..TransactionDraft::default() },
+        );
     }
 
     fn spawn_attempt(&mut self, purpose: TransactionPurpose, draft: TransactionDraft) {
@@ -357,6 +360,6 @@ impl Engine {
     }
 }
 
-fn count(number: usize) -> u64 {
+fn to_u64(number: usize) -> u64 {
     u64::try_from(number).unwrap_or(u64::MAX)
 }

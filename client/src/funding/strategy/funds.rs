@@ -62,7 +62,7 @@ struct AssetFunds {
     spare: Option<PositionKey>,
     /// Whether a request has had to wait since the spare was set aside. If so, the pool grows by one position to
     /// replace the spare.
-    is_spare_missed: bool,
+    should_replace_spare: bool,
 }
 
 /// Orders positions by ascending quantity.
@@ -131,10 +131,10 @@ impl Funds {
                 if !self.claimed.contains_key(&output.id)
                     && self.free.insert(output.id, (held.asset, held.quantity)).is_none()
                 {
-                    let of_asset = self.assets.entry(held.asset).or_default();
-                    of_asset.free.insert((held.quantity, output.id), *output);
-                    of_asset.parked.remove(&key_of(output));
-                    of_asset.free_sum.add(held.quantity);
+                    let asset_funds = self.assets.entry(held.asset).or_default();
+                    asset_funds.free.insert((held.quantity, output.id), *output);
+                    asset_funds.parked.remove(&key_of(output));
+                    asset_funds.free_sum.add(held.quantity);
                 }
             }
             Contract::Grant(grant) => {
@@ -153,7 +153,7 @@ impl Funds {
     /// Notes that a refresh from the ledger starts.
     pub(super) fn begin_refresh(&mut self) {
         self.abandon_refresh();
-        let parked = self.assets.values().flat_map(|of_asset| of_asset.parked.keys().map(|(_, id)| id));
+        let parked = self.assets.values().flat_map(|asset_funds| asset_funds.parked.keys().map(|(_, id)| id));
         self.refresh = Some(PendingRefresh {
             free: self.free.keys().chain(parked).copied().collect(),
             allocated: std::mem::take(&mut self.allocated),
@@ -173,17 +173,17 @@ impl Funds {
 
     /// Applies the result of a refresh. A previously free position that is missing from the result was spent by another
     /// process, and an unknown position in the result was created by another process.
-    pub(super) fn end_refresh(&mut self, live: &[LiveOutput]) {
+    pub(super) fn end_refresh(&mut self, unspent: &[LiveOutput]) {
         let Some(PendingRefresh { free, consumed, .. }) = self.refresh.take() else { return };
-        let live_ids: BTreeSet<OutputId> = live.iter().map(|output| output.id).collect();
-        for gone in free.difference(&live_ids) {
-            self.remove_free(gone);
+        let unspent_ids: BTreeSet<OutputId> = unspent.iter().map(|output| output.id).collect();
+        for spent in free.difference(&unspent_ids) {
+            self.remove_free(spent);
         }
-        for of_asset in self.assets.values_mut() {
-            of_asset.parked.retain(|(_, id), _| live_ids.contains(id) || !free.contains(id));
+        for asset_funds in self.assets.values_mut() {
+            asset_funds.parked.retain(|(_, id), _| unspent_ids.contains(id) || !free.contains(id));
         }
-        self.grants.retain(|_, grant| live_ids.contains(&grant.id));
-        for output in live.iter().filter(|output| !consumed.contains(&output.id)) {
+        self.grants.retain(|_, grant| unspent_ids.contains(&grant.id));
+        for output in unspent.iter().filter(|output| !consumed.contains(&output.id)) {
             let Contract::Position(held) = &output.contract else {
                 self.insert(output);
                 continue;
@@ -191,9 +191,11 @@ impl Funds {
             if self.free.contains_key(&output.id) || self.claimed.contains_key(&output.id) {
                 continue;
             }
-            let of_asset = self.assets.entry(held.asset).or_default();
-            if (of_asset.is_shared && held.quantity.is_positive()) || of_asset.parked.contains_key(&key_of(output)) {
-                of_asset.parked.insert(key_of(output), *output);
+            let asset_funds = self.assets.entry(held.asset).or_default();
+            if (asset_funds.is_shared && held.quantity.is_positive())
+                || asset_funds.parked.contains_key(&key_of(output))
+            {
+                asset_funds.parked.insert(key_of(output), *output);
             } else {
                 self.insert(output);
             }
@@ -209,7 +211,7 @@ impl Funds {
 
     /// Parks the positions of an asset that another process may be using: all free positions on the first call, and
     /// only `suspect` on later calls.
-    pub(super) fn share(&mut self, asset: &AssetType, suspect: &[LiveOutput]) {
+    pub(super) fn mark_shared(&mut self, asset: &AssetType, suspect: &[LiveOutput]) {
         let was_shared = std::mem::replace(&mut self.assets.entry(*asset).or_default().is_shared, true);
         let positions = if was_shared { suspect.to_vec() } else { self.free(asset).copied().collect() };
         positions
@@ -218,8 +220,8 @@ impl Funds {
             .for_each(|position| self.park(position));
     }
 
-    pub(super) fn unshare(&mut self, asset: &AssetType) {
-        self.assets.entry(*asset).and_modify(|of_asset| of_asset.is_shared = false);
+    pub(super) fn mark_unshared(&mut self, asset: &AssetType) {
+        self.assets.entry(*asset).and_modify(|asset_funds| asset_funds.is_shared = false);
         self.unpark_smallest(asset, usize::MAX);
     }
 
@@ -232,7 +234,7 @@ impl Funds {
 
     /// Parked positions of an asset, ascending by quantity.
     pub(super) fn parked(&self, asset: &AssetType) -> Values<'_, PositionKey, LiveOutput> {
-        self.assets.get(asset).map(|of_asset| of_asset.parked.values()).unwrap_or_default()
+        self.assets.get(asset).map(|asset_funds| asset_funds.parked.values()).unwrap_or_default()
     }
 
     /// Parks a free position that holds at most half of the funds, and at least a quarter of the average.
@@ -243,8 +245,8 @@ impl Funds {
         let largest = self.free(asset).rev().find(|position| quantity_of(position).minor_units() <= total / 2);
         if let Some(spare) = largest.filter(|position| quantity_of(position).minor_units() >= average / 4).copied() {
             self.park(&spare);
-            let of_asset = self.assets.entry(*asset).or_default();
-            (of_asset.spare, of_asset.is_spare_missed) = (Some(key_of(&spare)), false);
+            let asset_funds = self.assets.entry(*asset).or_default();
+            (asset_funds.spare, asset_funds.should_replace_spare) = (Some(key_of(&spare)), false);
         }
     }
 
@@ -253,21 +255,21 @@ impl Funds {
     }
 
     /// Records that a request waits for claimed positions of this asset.
-    pub(super) fn miss_spare(&mut self, asset: &AssetType) {
-        self.assets.entry(*asset).and_modify(|of_asset| of_asset.is_spare_missed = true);
+    pub(super) fn request_spare_replacement(&mut self, asset: &AssetType) {
+        self.assets.entry(*asset).and_modify(|asset_funds| asset_funds.should_replace_spare = true);
     }
 
     /// The number of positions that count towards the size of a pool.
     pub(super) fn pool_size(&self, asset: &AssetType) -> usize {
         let Some(funds) = self.assets.get(asset) else { return 0 };
-        funds.free.len() + funds.claimed.len() + usize::from(!funds.is_spare_missed && self.has_spare(asset))
+        funds.free.len() + funds.claimed.len() + usize::from(!funds.should_replace_spare && self.has_spare(asset))
     }
 
     fn remove_free(&mut self, id: &OutputId) {
         let Some((asset, quantity)) = self.free.remove(id) else { return };
-        if let Some(of_asset) = self.assets.get_mut(&asset) {
-            of_asset.free.remove(&(quantity, *id));
-            of_asset.free_sum.subtract(quantity);
+        if let Some(asset_funds) = self.assets.get_mut(&asset) {
+            asset_funds.free.remove(&(quantity, *id));
+            asset_funds.free_sum.subtract(quantity);
         }
     }
 
@@ -285,12 +287,12 @@ impl Funds {
     pub(super) fn stock(&self, asset: &AssetType) -> Stock {
         let before = self.refresh.as_ref().map(|refresh| refresh.allocated.sum_of(asset)).unwrap_or_default();
         let allocated = sum(self.allocated.sum_of(asset), before);
-        let Some(of_asset) = self.assets.get(asset) else { return Stock { allocated, ..Stock::default() } };
+        let Some(asset_funds) = self.assets.get(asset) else { return Stock { allocated, ..Stock::default() } };
         Stock {
-            free: of_asset.free_sum.saturated(),
-            claimed: of_asset.claimed_sum.saturated(),
-            free_positions: of_asset.free.len(),
-            claimed_positions: of_asset.claimed.len(),
+            free: asset_funds.free_sum.saturated(),
+            claimed: asset_funds.claimed_sum.saturated(),
+            free_positions: asset_funds.free.len(),
+            claimed_positions: asset_funds.claimed.len(),
             allocated,
         }
     }
@@ -307,12 +309,12 @@ impl Funds {
 
     /// Free positions of an asset, ascending by quantity.
     pub(super) fn free(&self, asset: &AssetType) -> impl DoubleEndedIterator<Item = &LiveOutput> {
-        self.assets.get(asset).into_iter().flat_map(|of_asset| of_asset.free.values())
+        self.assets.get(asset).into_iter().flat_map(|asset_funds| asset_funds.free.values())
     }
 
     /// Claimed positions of an asset.
     pub(super) fn claimed(&self, asset: &AssetType) -> impl Iterator<Item = &LiveOutput> {
-        self.assets.get(asset).into_iter().flat_map(|of_asset| of_asset.claimed.values())
+        self.assets.get(asset).into_iter().flat_map(|asset_funds| asset_funds.claimed.values())
     }
 
     /// Claims these positions, which have to be free.
@@ -320,11 +322,11 @@ impl Funds {
         for output in outputs {
             assert!(self.free.remove(&output.id).is_some(), "only free positions can be claimed");
             let quantity = quantity_of(output);
-            if let Some(of_asset) = self.assets.get_mut(&output.contract.asset()) {
-                of_asset.free.remove(&(quantity, output.id));
-                of_asset.free_sum.subtract(quantity);
-                of_asset.claimed_sum.add(quantity);
-                of_asset.claimed.insert(output.id, *output);
+            if let Some(asset_funds) = self.assets.get_mut(&output.contract.asset()) {
+                asset_funds.free.remove(&(quantity, output.id));
+                asset_funds.free_sum.subtract(quantity);
+                asset_funds.claimed_sum.add(quantity);
+                asset_funds.claimed.insert(output.id, *output);
             }
             self.claimed.insert(output.id, output.contract.asset());
         }
@@ -360,33 +362,33 @@ impl Funds {
 
     fn unclaim(&mut self, id: &OutputId) -> bool {
         let Some(asset) = self.claimed.remove(id) else { return false };
-        if let Some(of_asset) = self.assets.get_mut(&asset)
-            && let Some(output) = of_asset.claimed.remove(id)
+        if let Some(asset_funds) = self.assets.get_mut(&asset)
+            && let Some(output) = asset_funds.claimed.remove(id)
         {
-            of_asset.claimed_sum.subtract(quantity_of(&output));
+            asset_funds.claimed_sum.subtract(quantity_of(&output));
         }
         true
     }
 
     /// Selects the fewest free positions that cover `required`, largest first, up to `inputs_max`.
-    pub(super) fn cover(
+    pub(super) fn select_inputs(
         &self,
         asset: &AssetType,
-        wanted: Quantity,
+        required: Quantity,
         inputs_max: usize,
     ) -> Result<Vec<LiveOutput>, Shortage> {
-        holdings::cover(self.free(asset).rev().copied(), wanted, inputs_max)
-            .ok_or_else(|| self.shortage(asset, wanted, inputs_max))
+        holdings::select_inputs(self.free(asset).rev().copied(), required, inputs_max)
+            .ok_or_else(|| self.shortage(asset, required, inputs_max))
     }
 
     /// The largest free positions that one transaction can spend together.
     pub(super) fn largest(&self, asset: &AssetType, inputs_max: usize) -> Vec<LiveOutput> {
-        holdings::summable(self.free(asset).rev().copied()).take(inputs_max).collect()
+        holdings::skip_overflowing(self.free(asset).rev().copied()).take(inputs_max).collect()
     }
 
     /// The smallest free positions that one transaction can spend together.
     pub(super) fn smallest(&self, asset: &AssetType, inputs_max: usize) -> Vec<LiveOutput> {
-        holdings::summable(self.free(asset).take(inputs_max).copied()).collect()
+        holdings::skip_overflowing(self.free(asset).take(inputs_max).copied()).collect()
     }
 
     /// Picks a random free position among those that are more than half the size of the largest.
@@ -399,8 +401,8 @@ impl Funds {
     }
 
     /// Returns the smallest free position that holds at least `required`.
-    pub(super) fn smallest_holding(&self, asset: &AssetType, wanted: Quantity) -> Option<LiveOutput> {
-        let from = (wanted, OutputId::from_bytes([0; 32]));
+    pub(super) fn smallest_at_least(&self, asset: &AssetType, required: Quantity) -> Option<LiveOutput> {
+        let from = (required, OutputId::from_bytes([0; 32]));
         self.assets.get(asset)?.free.range(from..).next().map(|(_, output)| *output)
     }
 
@@ -413,8 +415,8 @@ impl Funds {
         };
         let mut inputs_left = inputs_max;
         let mut shortages = Vec::new();
-        for (asset, wanted) in needs {
-            match self.cover(asset, *wanted, inputs_left) {
+        for (asset, required) in needs {
+            match self.select_inputs(asset, *required, inputs_left) {
                 Ok(claim) => inputs_left = inputs_left.saturating_sub(claim.len()),
                 Err(shortage) => shortages.push(shortage),
             }
@@ -423,14 +425,14 @@ impl Funds {
     }
 
     /// Classifies why the free positions cannot pay `required`: the funds are fragmented, locked or insufficient.
-    pub(super) fn shortage(&self, asset: &AssetType, wanted: Quantity, inputs_max: usize) -> Shortage {
+    pub(super) fn shortage(&self, asset: &AssetType, required: Quantity, inputs_max: usize) -> Shortage {
         let Stock { free, claimed, allocated, .. } = self.stock(asset);
-        if free >= wanted {
-            Shortage::Fragmented { wanted, inputs_max }
-        } else if sum(sum(free, claimed), allocated) >= wanted {
-            Shortage::Locked { wanted, free, claimed, allocated }
+        if free >= required {
+            Shortage::Fragmented { wanted: required, inputs_max }
+        } else if sum(sum(free, claimed), allocated) >= required {
+            Shortage::Locked { wanted: required, free, claimed, allocated }
         } else {
-            Shortage::Insufficient { wanted, free, claimed }
+            Shortage::Insufficient { wanted: required, free, claimed }
         }
     }
 }
@@ -458,7 +460,7 @@ mod tests {
     use crate::transaction::key::Key;
 
     /// Returns an allocation that locks `number` minor units.
-    fn locked(number: u8) -> LiveOutput {
+    fn allocation(number: u8) -> LiveOutput {
         let party = Key::from_seed([1; 32]).party();
         let contract = Contract::Allocation(Allocation {
             terms: TermsId::from_bytes([number; 32]),
@@ -484,31 +486,31 @@ mod tests {
 
     /// Returns funds with a refresh in progress. Allocations 1 and 2 predate the refresh. During it, 1 is consumed, 4
     /// is created, and 2 is inserted again.
-    fn during_refresh() -> Funds {
+    fn funds_during_refresh() -> Funds {
         let mut funds = Funds::default();
-        [1, 2].map(locked).iter().for_each(|output| funds.insert(output));
+        [1, 2].map(allocation).iter().for_each(|output| funds.insert(output));
         funds.begin_refresh();
-        funds.spend(&[locked(1)]);
-        [2, 4].map(locked).iter().for_each(|output| funds.insert(output));
+        funds.spend(&[allocation(1)]);
+        [2, 4].map(allocation).iter().for_each(|output| funds.insert(output));
         assert_eq!(allocated(&funds), 2 + 4);
         funds
     }
 
     #[test]
     fn a_failed_refresh_keeps_all_allocations() {
-        let mut funds = during_refresh();
+        let mut funds = funds_during_refresh();
         funds.abandon_refresh();
         assert_eq!(allocated(&funds), 2 + 4);
-        funds.spend(&[locked(2), locked(4)]);
+        funds.spend(&[allocation(2), allocation(4)]);
         assert_eq!(allocated(&funds), 0);
     }
 
     #[test]
     fn a_refresh_drops_settled_allocations_and_does_not_restore_consumed_ones() {
-        let mut funds = during_refresh();
+        let mut funds = funds_during_refresh();
         // allocation 2 was settled by another party, 8 was created by another process, and 1 was read before it was
         // consumed
-        funds.end_refresh(&[1, 8].map(locked));
+        funds.end_refresh(&[1, 8].map(allocation));
         assert_eq!(allocated(&funds), 4 + 8);
     }
 }

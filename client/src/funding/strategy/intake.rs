@@ -39,7 +39,7 @@ impl RequestIntake {
         (Self { sender, funds, requests, permits: options.permits(), pacing }, arrivals)
     }
 
-    fn begin(&self, request: Request, [reference, second]: [Option<SettlementReference>; 2]) -> Settlement {
+    fn start_request(&self, request: Request, [reference, second]: [Option<SettlementReference>; 2]) -> Settlement {
         let (item, settlement) = PendingRequest::new(request, reference, &self.sender, &self.permits);
         self.sender.metrics.count_request(item.is_some());
         if let Some(mut item) = item {
@@ -53,15 +53,15 @@ impl RequestIntake {
 
 impl Strategy for RequestIntake {
     fn settle(&self, request: Request) -> Settlement {
-        self.begin(request, [None, None])
+        self.start_request(request, [None, None])
     }
 
     fn settle_as(&self, request: Request, reference: SettlementReference) -> Settlement {
-        self.begin(request, [Some(reference), None])
+        self.start_request(request, [Some(reference), None])
     }
 
     fn settle_as_pair(&self, request: Request, references: ReferencePair) -> Settlement {
-        self.begin(request, [Some(references.first), Some(references.second)])
+        self.start_request(request, [Some(references.first), Some(references.second)])
     }
 
     fn swapper(&self) -> Result<Swapper, Unsettled> {

@@ -33,7 +33,7 @@ use crate::transaction::build_fault::BuildFault;
 use crate::transaction::prepared::SignatureFault;
 use crate::transaction::swap::check_terms;
 
-pub(super) use batch::owner_of_cause;
+pub(super) use batch::party_at_fault;
 use batch::{BatchResult, SwapBatch};
 
 /// Settles swaps among parties whose strategies run in this process. Use one instance for each set of strategies,
@@ -76,7 +76,7 @@ struct JointParties {
     /// Each party's swapper, in ascending order of party.
     swappers: Vec<Swapper>,
     /// The swapper that stores and sends the transactions, and whose limit on open requests applies.
-    sending: Swapper,
+    submitting_swapper: Swapper,
     /// The strictest batching and concurrency limits of all the parties' strategies.
     pacing: Pacing,
 }
@@ -88,14 +88,14 @@ struct JointSwap {
     references: Vec<(Party, SettlementReference)>,
     /// The funds that the swap needs from each party, in ascending order of party.
     needs: Vec<RequiredFunds>,
-    arrived: Instant,
+    arrived_at: Instant,
     retries: u32,
     /// The maximum number of swaps in this swap's next transaction. Lowered when this swap may have caused a
     /// transaction to fail.
     batch_max: usize,
     /// The pending results of this swap's earlier transactions that a signing policy refused. Those transactions can be
     /// signed again until they expire.
-    abandoned: Vec<Shared<BoxFuture<'static, Result<Settled, Unsettled>>>>,
+    abandoned_attempts: Vec<Shared<BoxFuture<'static, Result<Settled, Unsettled>>>>,
     reply: Reply,
     permit: OwnedSemaphorePermit,
 }
@@ -112,7 +112,8 @@ impl JointSwaps {
         let ([first, _, ..], true) = (swappers.as_slice(), are_different) else {
             return Err(Unsettled::Unsupported("swap, except among two or more different parties"));
         };
-        let sending = swappers.iter().find(|swapper| swapper.sender.outbox.is_some()).unwrap_or(first).clone();
+        let submitting_swapper =
+            swappers.iter().find(|swapper| swapper.sender.outbox.is_some()).unwrap_or(first).clone();
         let pacing = swappers.iter().fold(first.pacing, |all, Swapper { pacing, .. }| Pacing {
             limits: all.limits,
             batch_max: all.batch_max.min(pacing.batch_max),
@@ -120,7 +121,7 @@ impl JointSwaps {
             open_max: all.open_max.min(pacing.open_max),
             retries_max: all.retries_max.min(pacing.retries_max),
         });
-        let parties = Arc::new(JointParties { swappers, sending, pacing });
+        let parties = Arc::new(JointParties { swappers, submitting_swapper, pacing });
         let (swaps, arrivals) = mpsc::unbounded_channel();
         let queue = JointQueue {
             parties: Arc::clone(&parties),
@@ -140,16 +141,16 @@ impl JointSwaps {
         self.parties.swappers.iter().for_each(|swapper| swapper.sender.metrics.count_request(admitted.is_ok()));
         match admitted {
             Ok((needs, permit)) => {
-                let (arrived, batch_max) = (Instant::now(), self.parties.pacing.batch_max);
+                let (arrived_at, batch_max) = (Instant::now(), self.parties.pacing.batch_max);
                 // if the task is gone, dropping the swap ends its future with an error
                 let _sent = self.swaps.send(JointSwap {
                     terms,
                     references,
                     needs,
-                    arrived,
+                    arrived_at,
                     retries: 0,
                     batch_max,
-                    abandoned: Vec::new(),
+                    abandoned_attempts: Vec::new(),
                     reply,
                     permit,
                 });
@@ -167,31 +168,32 @@ impl JointParties {
         references: &[(Party, SettlementReference)],
     ) -> Result<(Vec<RequiredFunds>, OwnedSemaphorePermit), Unsettled> {
         check_terms(terms, &self.pacing.limits).map_err(BuildFault::from)?;
-        let is_here = |party: &Party| self.swappers.iter().any(|swapper| swapper.party() == *party);
-        if let Some((leg, absent)) = (0..).zip(&terms.legs).find(|(_, leg)| !is_here(&leg.payer)) {
+        let is_local = |party: &Party| self.swappers.iter().any(|swapper| swapper.party() == *party);
+        if let Some((leg, absent)) = (0..).zip(&terms.legs).find(|(_, leg)| !is_local(&leg.payer)) {
             return Err(Unsettled::Unfunded { leg, payer: absent.payer });
         }
         for (note, (party, _)) in (0..).zip(references) {
             if !terms.names(party) {
                 return Err(BuildFault::from(Rejection::NoteInvalid { note }).into());
             }
-            if !is_here(party) {
+            if !is_local(party) {
                 return Err(SignatureFault::Missing(vec![*party]).into());
             }
         }
-        let needs = self.swappers.iter().map(|swapper| swapper.needs_of(terms)).collect::<Result<_, _>>()?;
-        let permit = Arc::clone(&self.sending.permits).try_acquire_owned().map_err(|_full| Unsettled::TooManyOpen)?;
+        let needs = self.swappers.iter().map(|swapper| swapper.required_funds(terms)).collect::<Result<_, _>>()?;
+        let permit =
+            Arc::clone(&self.submitting_swapper.permits).try_acquire_owned().map_err(|_full| Unsettled::TooManyOpen)?;
         Ok((needs, permit))
     }
 
     /// Reports a failure once no earlier transaction can settle the swap any more.
     fn fail(self: &Arc<Self>, mut swap: JointSwap, party: Option<Party>, mut reason: Unsettled) {
-        if swap.abandoned.is_empty() {
+        if swap.abandoned_attempts.is_empty() {
             return self.fail_now(swap, party, reason);
         }
         let parties = Arc::clone(self);
         drop(seams::tasks::spawn(async move {
-            while let Some(earlier) = swap.abandoned.pop() {
+            while let Some(earlier) = swap.abandoned_attempts.pop() {
                 match earlier.await {
                     Ok(settled) => return SwapBatch { parties, swaps: vec![swap] }.respond_settled(&settled, None),
                     Err(Unsettled::Rejected(_)) => {}
@@ -206,7 +208,7 @@ impl JointParties {
         self.swappers.iter().for_each(|swapper| swapper.sender.metrics.lock().failed += 1);
         let keys = reason.keys_to_check(swap.references.iter().cloned(), [&swap.terms]);
         let code = reason.code();
-        report_failure(&self.sending.sender.client, reason, keys, move |reason| {
+        report_failure(&self.submitting_swapper.sender.client, reason, keys, move |reason| {
             let party = if reason.code() == code {
                 party
             } else if let Unsettled::Rejected(Rejection::NoteRepeated { note, .. }) = &reason {
@@ -215,7 +217,7 @@ impl JointParties {
                 None
             };
             drop(swap.permit);
-            swap.reply.blame(party, reason);
+            swap.reply.fail_with_cause(party, reason);
         });
     }
 }
@@ -237,15 +239,15 @@ impl JointQueue {
         let mut accepting = true;
         while accepting || !self.waiting.is_empty() || !self.in_flight.is_empty() {
             let now = Instant::now();
-            let due = self.due(now, accepting);
+            let due = self.next_batch_at(now, accepting);
             // all branches are cancel safe; `biased` handles finished transactions and arrivals before a batch is
             // formed
             tokio::select! {
                 biased;
                 Some(ended) = self.in_flight.next() => {
-                    let BatchResult { swaps, latency, again } = ended.expect("a transaction's task neither panics nor is aborted alone");
-                    self.window.ended(swaps, self.in_flight.len() + 1, latency, Instant::now());
-                    self.requeue(again);
+                    let BatchResult { swap_count: swaps, latency, swaps_to_retry } = ended.expect("a transaction's task neither panics nor is aborted alone");
+                    self.window.record_completion(swaps, self.in_flight.len() + 1, latency, Instant::now());
+                    self.requeue(swaps_to_retry);
                 }
                 count = swaps.recv_many(&mut arrivals, batch_max), if accepting && self.waiting.len() < batch_max => {
                     accepting = count > 0;
@@ -259,7 +261,7 @@ impl JointQueue {
     }
 
     /// Returns when to form the next batch, or `None` if no swap is waiting or too many transactions are in flight.
-    fn due(&self, now: Instant, accepting: bool) -> Option<Instant> {
+    fn next_batch_at(&self, now: Instant, accepting: bool) -> Option<Instant> {
         let (first, open) = (self.waiting.front()?, self.in_flight.len());
         if open >= self.window.limit() {
             return None;
@@ -267,7 +269,7 @@ impl JointQueue {
         if self.waiting.len() >= first.batch_max || first.retries > 0 || !accepting {
             return Some(now);
         }
-        Some(first.arrived + self.window.linger(self.parties.pacing.linger, open, self.waiting.len(), now))
+        Some(first.arrived_at + self.window.linger(self.parties.pacing.linger, open, self.waiting.len(), now))
     }
 
     /// Puts swaps back at the head of the queue, in their order.
@@ -279,7 +281,8 @@ impl JointQueue {
     /// twice but settle only once.
     fn take_batch(&mut self) -> Vec<JointSwap> {
         let (mut batch, mut nonces) = (Vec::<JointSwap>::new(), BTreeSet::new());
-        let (mut batch_max, separates) = (usize::MAX, self.parties.sending.sender.client.separates_counterparties());
+        let (mut batch_max, separates) =
+            (usize::MAX, self.parties.submitting_swapper.sender.client.separates_counterparties());
         while let Some(swap) = self.waiting.pop_front() {
             batch_max = batch_max.min(swap.batch_max);
             let is_repeated = !nonces.insert(swap.terms.nonce) && batch.iter().any(|other| other.terms == swap.terms);
@@ -298,31 +301,31 @@ impl JointQueue {
     async fn launch(&mut self) {
         let parties = Arc::clone(&self.parties);
         let mut swaps = self.take_batch();
-        let mut loans = Vec::with_capacity(parties.swappers.len());
-        for (place, swapper) in parties.swappers.iter().enumerate() {
+        let mut reservations = Vec::with_capacity(parties.swappers.len());
+        for (index, swapper) in parties.swappers.iter().enumerate() {
             let Some(first) = swaps.first() else { return };
-            let needs = swaps.iter().map(|swap| swap.needs.get(place).cloned().unwrap_or_default()).collect();
-            match swapper.borrow(&first.terms, needs, parties.swappers.len(), first.arrived).await {
-                Ok(loan) => {
-                    if loan.covered.len() < swaps.len() {
-                        let mut places = 0..;
-                        let is_left = |_: &mut JointSwap| {
-                            places.next().is_some_and(|place| loan.covered.binary_search(&place).is_err())
+            let needs = swaps.iter().map(|swap| swap.needs.get(index).cloned().unwrap_or_default()).collect();
+            match swapper.reserve_funds(&first.terms, needs, parties.swappers.len(), first.arrived_at).await {
+                Ok(reservation) => {
+                    if reservation.covered_swaps.len() < swaps.len() {
+                        let mut indices = 0..;
+                        let is_uncovered = |_: &mut JointSwap| {
+                            indices.next().is_some_and(|index| reservation.covered_swaps.binary_search(&index).is_err())
                         };
-                        let left = swaps.extract_if(.., is_left).collect();
-                        self.requeue(left);
+                        let uncovered = swaps.extract_if(.., is_uncovered).collect();
+                        self.requeue(uncovered);
                     }
-                    loans.push(loan);
+                    reservations.push(reservation);
                 }
                 Err(reason) => {
-                    for loan in loans {
-                        loan.release().await;
+                    for reservation in reservations {
+                        reservation.release().await;
                     }
                     parties.fail(swaps.remove(0), Some(swapper.party()), reason);
                     return self.requeue(swaps);
                 }
             }
         }
-        self.in_flight.push(seams::tasks::spawn(SwapBatch { parties, swaps }.execute(loans)));
+        self.in_flight.push(seams::tasks::spawn(SwapBatch { parties, swaps }.execute(reservations)));
     }
 }

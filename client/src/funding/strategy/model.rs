@@ -81,23 +81,23 @@ impl CostModel {
     /// Latency of a transaction with this many settlements on an idle ledger.
     #[must_use]
     pub fn latency(&self, settlements: usize) -> Duration {
-        self.latency_fixed.saturating_add(self.latency_per_settlement.saturating_mul(count(settlements)))
+        self.latency_fixed.saturating_add(self.latency_per_settlement.saturating_mul(to_u32(settlements)))
     }
 
     /// Returns the CPU time of a transaction with this many settlements.
     #[must_use]
     pub fn work(&self, settlements: usize) -> Duration {
-        self.work_fixed.saturating_add(self.work_per_settlement.saturating_mul(count(settlements)))
+        self.work_fixed.saturating_add(self.work_per_settlement.saturating_mul(to_u32(settlements)))
     }
 
     /// Returns the throughput of all CPUs together, for transactions with this many settlements.
     #[must_use]
     pub fn transactions_per_second(&self, settlements: usize) -> f64 {
-        f64::from(count(self.processors)) / self.work(settlements).as_secs_f64()
+        f64::from(to_u32(self.processors)) / self.work(settlements).as_secs_f64()
     }
 }
 
-fn count(number: usize) -> u32 {
+fn to_u32(number: usize) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX)
 }
 
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn an_idle_ledger_answers_after_the_latency() {
+    fn an_idle_ledger_responds_after_the_latency() {
         let mut clock = WorkClock::new(SLOW_LEDGER);
         assert_eq!(clock.take_in(millis(0), Cost::Movements(0)), millis(250));
         assert_eq!(clock.take_in(millis(1_000), Cost::Movements(1)), millis(1_260));
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_busy_ledger_is_limited_by_its_processors() {
+    fn a_busy_ledger_is_limited_by_its_cpus() {
         let mut clock = WorkClock::new(SLOW_LEDGER);
         let last = (0..10_000).map(|_| clock.take_in(millis(0), Cost::Movements(1))).max();
         assert_eq!(last, Some(millis(10_400)), "10,000 transactions of 1.04 units at 1,000 units per second");
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_run_serially_on_any_number_of_processors() {
+    fn commands_run_serially_on_any_number_of_cpus() {
         for processors in [1, 4, 10] {
             let mut clock = WorkClock::new(SLOW_LEDGER.with_processors(processors));
             let last = (0..1_000).map(|_| clock.take_in(millis(0), Cost::Command)).max();
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_name_of_the_slow_ledger_model_still_works() {
+    fn the_former_name_of_the_slow_ledger_model_still_parses() {
         assert_eq!("document".parse(), Ok(CostModel::DOCUMENT));
         assert_eq!("document,processors=4".parse(), Ok(SLOW_LEDGER.with_processors(4)));
     }

@@ -15,15 +15,15 @@ use seams::compiled_once;
 use tokio::time::{Instant, sleep};
 
 use super::attempt::may_succeed_later;
-use super::joint::{JointFault, owner_of_cause};
+use super::joint::{JointFault, party_at_fault};
 use super::outbox::PendingDelivery;
 use super::request::{Settled, Settlement, Unsettled};
 use super::reservation::{FundsReservation, RequiredFunds};
-use super::swapper::{Swapper, result_of};
+use super::swapper::{Swapper, outcome_to_result};
 use crate::connection::rebuild::Rebuilds;
 use crate::transaction::build_fault::BuildFault;
-use crate::transaction::netted::{NettedTrade, check_netting, marker_of};
-use crate::transaction::outcome::lost_input;
+use crate::transaction::netted::{NettedTrade, check_netting, netting_marker};
+use crate::transaction::outcome::spent_input;
 use crate::transaction::prepared::SignedTransaction;
 use crate::transaction::swap::check_terms;
 
@@ -64,8 +64,8 @@ pub async fn settle_netted(mut swappers: Vec<Swapper>, trades: Vec<NettedTrade>)
                 let references = running.trades.iter().flat_map(|trade| trade.references.clone());
                 let keys = reason.keys_to_check(references, running.trades.iter().map(|trade| &trade.terms));
                 let (code, reason) =
-                    (reason.code(), reason.unless_repeated(&running.sending.sender.client, keys).await);
-                reply.blame(party.filter(|_| reason.code() == code), reason);
+                    (reason.code(), reason.check_for_repeat(&running.submitting_swapper.sender.client, keys).await);
+                reply.fail_with_cause(party.filter(|_| reason.code() == code), reason);
             }
         }
     }));
@@ -75,35 +75,36 @@ pub async fn settle_netted(mut swappers: Vec<Swapper>, trades: Vec<NettedTrade>)
 
 struct Netting {
     /// Each swapper with the net funds that it must reserve, in ascending order of party.
-    lenders: Vec<(Swapper, RequiredFunds)>,
+    participants: Vec<(Swapper, RequiredFunds)>,
     /// The swapper that stores and sends the transaction.
-    sending: Swapper,
+    submitting_swapper: Swapper,
     trades: Vec<NettedTrade>,
     /// Whether all legs cancel out.
-    moves_nothing: bool,
+    nets_to_zero: bool,
 }
 
 impl Netting {
     fn admit(swappers: Vec<Swapper>, trades: Vec<NettedTrade>) -> Result<Self, NettingFault> {
-        let of_nobody = |reason| NettingFault { trade: None, party: None, reason };
-        let sending = swappers.iter().find(|swapper| swapper.sender.outbox.is_some()).or(swappers.first());
-        let sending = sending.filter(|_| !trades.is_empty()).cloned();
-        let sending = sending.ok_or_else(|| of_nobody(Unsettled::Unsupported("net without trades or parties")))?;
-        let (here, mut seen) = (swappers.iter().map(Swapper::party).collect::<BTreeSet<_>>(), BTreeSet::new());
+        let unattributed = |reason| NettingFault { trade: None, party: None, reason };
+        let submitting_swapper = swappers.iter().find(|swapper| swapper.sender.outbox.is_some()).or(swappers.first());
+        let submitting_swapper = submitting_swapper.filter(|_| !trades.is_empty()).cloned();
+        let submitting_swapper =
+            submitting_swapper.ok_or_else(|| unattributed(Unsettled::Unsupported("net without trades or parties")))?;
+        let (local_parties, mut seen) = (swappers.iter().map(Swapper::party).collect::<BTreeSet<_>>(), BTreeSet::new());
         let mut debts = BTreeMap::<(Party, AssetType), Quantity>::new();
-        for (place, NettedTrade { terms, .. }) in trades.iter().enumerate() {
-            let of_trade = |reason: Unsettled| NettingFault { trade: Some(place), party: None, reason };
-            let rejected = |rejection| of_trade(BuildFault::from(rejection).into());
-            check_terms(terms, &sending.pacing.limits).map_err(rejected)?;
+        for (index, NettedTrade { terms, .. }) in trades.iter().enumerate() {
+            let trade_fault = |reason: Unsettled| NettingFault { trade: Some(index), party: None, reason };
+            let rejected = |rejection| trade_fault(BuildFault::from(rejection).into());
+            check_terms(terms, &submitting_swapper.pacing.limits).map_err(rejected)?;
             if !seen.insert(terms.id()) {
                 // duplicate terms would be paid twice but settle only once
                 return Err(rejected(Rejection::DuplicateTerms { terms: terms.id() }));
             }
             for (number, leg) in (0..).zip(&terms.legs) {
-                if !here.contains(&leg.payer) {
-                    return Err(of_trade(Unsettled::Unfunded { leg: number, payer: leg.payer }));
+                if !local_parties.contains(&leg.payer) {
+                    return Err(trade_fault(Unsettled::Unfunded { leg: number, payer: leg.payer }));
                 }
-                let overflow = || of_trade(BuildFault::Overflow(leg.asset).into());
+                let overflow = || trade_fault(BuildFault::Overflow(leg.asset).into());
                 let paid = debts.entry((leg.payer, leg.asset)).or_default();
                 *paid = paid.checked_add(leg.quantity).ok_or_else(overflow)?;
                 let received = debts.entry((leg.receiver, leg.asset)).or_default();
@@ -111,17 +112,22 @@ impl Netting {
             }
         }
         debts.retain(|_, debt| debt.is_positive());
-        let moves_nothing = debts.is_empty();
+        let nets_to_zero = debts.is_empty();
         // a net debt outside every strategy's asset scope stays unfunded, and building the transaction then fails
         let with_needs = |swapper: Swapper| {
             let pays = |(party, asset): &(Party, AssetType)| {
                 *party == swapper.party() && swapper.sender.owner.assets.contains(asset)
             };
-            let own: Vec<(Party, AssetType)> = debts.keys().copied().filter(pays).collect();
-            let needs = own.iter().filter_map(|key| Some((key.1, debts.remove(key)?))).collect();
+            let own_debts: Vec<(Party, AssetType)> = debts.keys().copied().filter(pays).collect();
+            let needs = own_debts.iter().filter_map(|key| Some((key.1, debts.remove(key)?))).collect();
             (swapper, needs)
         };
-        Ok(Self { lenders: swappers.into_iter().map(with_needs).collect(), sending, trades, moves_nothing })
+        Ok(Self {
+            participants: swappers.into_iter().map(with_needs).collect(),
+            submitting_swapper,
+            trades,
+            nets_to_zero,
+        })
     }
 
     /// Tries again after a lost race or an expiry, and if the transaction's validity or head is outdated.
@@ -131,103 +137,107 @@ impl Netting {
             let fault = match self.attempt(&mut rebuilds).await {
                 Ok(None) => continue,
                 Ok(Some((settled, delivery))) => {
-                    self.sending.sender.metrics.lock().committed += 1;
+                    self.submitting_swapper.sender.metrics.lock().committed += 1;
                     return Ok((Settled { retries, ..settled }, delivery));
                 }
                 Err(fault) => fault,
             };
-            let is_passing = may_succeed_later(&fault.reason)
-                || matches!(&fault.reason, Unsettled::Rejected(rejection) if lost_input(rejection).is_some());
-            if !is_passing || retries >= self.sending.pacing.retries_max {
+            let is_transient = may_succeed_later(&fault.reason)
+                || matches!(&fault.reason, Unsettled::Rejected(rejection) if spent_input(rejection).is_some());
+            if !is_transient || retries >= self.submitting_swapper.pacing.retries_max {
                 return Err(fault);
             }
             retries += 1;
-            sleep(self.sending.sender.client.jittered_pause(retries)).await;
+            sleep(self.submitting_swapper.sender.client.jittered_pause(retries)).await;
         }
     }
 
     /// Makes one attempt to settle, and waits for all reservations to end. Returns `None` if the transaction must be
     /// rebuilt.
     async fn attempt(&self, rebuilds: &mut Rebuilds) -> Result<Option<(Settled, Option<PendingDelivery>)>, JointFault> {
-        let mut loans = Vec::with_capacity(self.lenders.len());
-        let built = match self.borrow(&mut loans).await {
-            Ok(()) => self.build_and_sign(&loans).await,
+        let mut reservations = Vec::with_capacity(self.participants.len());
+        let built = match self.reserve_funds(&mut reservations).await {
+            Ok(()) => self.build_and_sign(&reservations).await,
             Err(fault) => Err(fault),
         };
         let (signed, body) = match built {
             Ok(built) => built,
             Err(fault) => {
-                for loan in loans {
-                    loan.release().await;
+                for reservation in reservations {
+                    reservation.release().await;
                 }
                 return Err(fault);
             }
         };
         let signers: Vec<_> =
-            self.lenders.iter().map(|(swapper, _)| Arc::clone(&swapper.sender.owner.signer)).collect();
-        let (mut outcome, mut delivery) = self.sending.sender.send_as(&signers, signed, 1).await;
-        if let Some(token) = outcome.awaited_signature().cloned() {
-            for (loan, (swapper, _)) in std::mem::take(&mut loans).into_iter().zip(&self.lenders) {
-                swapper.abandon(loan).await;
+            self.participants.iter().map(|(swapper, _)| Arc::clone(&swapper.sender.owner.signer)).collect();
+        let (mut outcome, mut delivery) = self.submitting_swapper.sender.send_with_signers(&signers, signed, 1).await;
+        if let Some(token) = outcome.token_awaiting_signature().cloned() {
+            for (reservation, (swapper, _)) in std::mem::take(&mut reservations).into_iter().zip(&self.participants) {
+                swapper.abandon(reservation).await;
             }
-            (outcome, delivery) = self.sending.sender.await_other_signer(&token, 1).await;
+            (outcome, delivery) = self.submitting_swapper.sender.await_other_signer(&token, 1).await;
         }
-        let party = outcome.rejection().and_then(|rejection| owner_of_cause(rejection, &loans));
-        for (loan, (swapper, _)) in loans.into_iter().zip(&self.lenders) {
-            loan.conclude(&swapper.sender, &body, outcome.clone()).await;
+        let party = outcome.rejection().and_then(|rejection| party_at_fault(rejection, &reservations));
+        for (reservation, (swapper, _)) in reservations.into_iter().zip(&self.participants) {
+            reservation.conclude(&swapper.sender, &body, outcome.clone()).await;
         }
-        if rebuilds.should_rebuild(&self.sending.sender.client, &outcome) {
+        if rebuilds.should_rebuild(&self.submitting_swapper.sender.client, &outcome) {
             return Ok(None);
         }
-        result_of(outcome).map(|settled| Some((settled, delivery))).map_err(|reason| JointFault { party, reason })
+        outcome_to_result(outcome)
+            .map(|settled| Some((settled, delivery)))
+            .map_err(|reason| JointFault { party, reason })
     }
 
     /// Reserves funds from every strategy. A strategy that pays nothing gets an empty reservation, through which it
     /// learns of the positions that its party receives.
-    async fn borrow(&self, loans: &mut Vec<FundsReservation>) -> Result<(), JointFault> {
-        let paying = self.lenders.iter().filter(|(_, needs)| !needs.is_empty()).count();
-        let (first, arrived) = (&self.trades[0].terms, Instant::now());
-        for (swapper, needs) in &self.lenders {
-            let loan = swapper.borrow(first, vec![needs.clone()], paying * INPUTS_DIVISOR, arrived).await;
-            loans.push(loan.map_err(|reason| JointFault { party: Some(swapper.party()), reason })?);
+    async fn reserve_funds(&self, reservations: &mut Vec<FundsReservation>) -> Result<(), JointFault> {
+        let paying = self.participants.iter().filter(|(_, needs)| !needs.is_empty()).count();
+        let (first, arrived_at) = (&self.trades[0].terms, Instant::now());
+        for (swapper, needs) in &self.participants {
+            let reservation =
+                swapper.reserve_funds(first, vec![needs.clone()], paying * INPUTS_DIVISOR, arrived_at).await;
+            reservations.push(reservation.map_err(|reason| JointFault { party: Some(swapper.party()), reason })?);
         }
         Ok(())
     }
 
     /// Builds the transaction and collects the signatures. Change is not split as the reservations suggest; each
     /// strategy splits it with its next payment.
-    async fn build_and_sign(&self, loans: &[FundsReservation]) -> Result<(SignedTransaction, Body), JointFault> {
-        let (of_nobody, client) = (|reason| JointFault { party: None, reason }, &self.sending.sender.client);
-        let mut transaction = client.begin().await.map_err(Unsettled::Refused).map_err(of_nobody)?;
+    async fn build_and_sign(&self, reservations: &[FundsReservation]) -> Result<(SignedTransaction, Body), JointFault> {
+        let (unattributed, client) =
+            (|reason| JointFault { party: None, reason }, &self.submitting_swapper.sender.client);
+        let mut transaction = client.begin().await.map_err(Unsettled::Refused).map_err(unattributed)?;
         for trade in &self.trades {
             transaction.settle(&trade.terms, &[]);
             for (party, reference) in &trade.references {
                 transaction.reference(*party, reference.clone());
             }
         }
-        for FundsReservation { funds, .. } in loans {
+        for FundsReservation { funds, .. } in reservations {
             transaction.spend_all(&funds.claim);
             for grant in &funds.grants {
                 transaction.under_grant(grant);
             }
         }
-        if self.moves_nothing {
-            let marker = marker_of(self.trades[0].terms.legs[0].payer);
-            let held = client.all_holdings(&marker.owner).await.map_err(Unsettled::Refused).map_err(of_nobody)?;
+        if self.nets_to_zero {
+            let marker = netting_marker(self.trades[0].terms.legs[0].payer);
+            let held = client.all_holdings(&marker.owner).await.map_err(Unsettled::Refused).map_err(unattributed)?;
             match held.iter().find(|output| output.contract == Contract::Grant(marker)) {
                 Some(earlier) => transaction.revoke(earlier),
                 None => transaction.grant(marker.asset, marker.owner),
             };
         }
-        let mut prepared = transaction.into_prepared().map_err(|fault| of_nobody(fault.into()))?;
-        for strategies in self.lenders.chunk_by(|(one, _), (next, _)| one.party() == next.party()) {
+        let mut prepared = transaction.into_prepared().map_err(|fault| unattributed(fault.into()))?;
+        for strategies in self.participants.chunk_by(|(one, _), (next, _)| one.party() == next.party()) {
             let (swapper, _) = &strategies[0];
-            let of_party = |reason| JointFault { party: Some(swapper.party()), reason };
+            let party_fault = |reason| JointFault { party: Some(swapper.party()), reason };
             let refusal = |fault| Unsettled::Refused(Problem::new(ProblemKind::Forbidden, format!("{fault}")));
-            check_netting(prepared.body(), &swapper.party(), &self.trades).map_err(refusal).map_err(of_party)?;
-            prepared = swapper.sender.sign(prepared).await.map_err(of_party)?;
+            check_netting(prepared.body(), &swapper.party(), &self.trades).map_err(refusal).map_err(party_fault)?;
+            prepared = swapper.sender.sign(prepared).await.map_err(party_fault)?;
         }
-        prepared.into_signed().map_err(|fault| of_nobody(fault.into()))
+        prepared.into_signed().map_err(|fault| unattributed(fault.into()))
     }
 
     /// Returns the index of the trade whose terms have already settled, or whose reference is used or invalid.
@@ -244,6 +254,6 @@ impl Netting {
         }
         let (Rejection::NoteRepeated { note, .. } | Rejection::NoteInvalid { note }) = rejection else { return None };
         let trades = self.trades.iter().enumerate();
-        trades.flat_map(|(place, trade)| trade.references.iter().map(move |_| place)).nth(usize::from(*note))
+        trades.flat_map(|(index, trade)| trade.references.iter().map(move |_| index)).nth(usize::from(*note))
     }
 }

@@ -63,14 +63,14 @@ pub struct OutboxFault {
 
 #[derive(Debug)]
 struct OutboxInner {
-    folder: PathBuf,
+    directory: PathBuf,
     disk: Box<dyn OutboxDisk>,
     queue: Mutex<OutboxQueue>,
     /// Locked only by threads that may block on the disk.
     files: Mutex<OutboxFiles>,
     /// The transactions of an earlier process whose outcomes the application has not yet received. Set when the first
     /// strategy is opened. All other stored transactions are in flight in this process.
-    recovered: OnceCell<BTreeSet<TransactionId>>,
+    inherited_transactions: OnceCell<BTreeSet<TransactionId>>,
     /// The transactions whose outcomes [`Outbox::recover`] has reported; `None` if it was never called.
     reported: Mutex<Option<BTreeSet<TransactionId>>>,
 }
@@ -136,20 +136,20 @@ impl Outbox {
     /// # Errors
     /// If the directory cannot be created or is already in use. Two outboxes in one directory would resend each other's
     /// transactions.
-    pub fn open(folder: impl Into<PathBuf>) -> Result<Self, OutboxFault> {
-        let folder = folder.into();
-        let disk = LockedDirectory::open(&folder).map_err(|source| fault(&folder, source, false))?;
-        Ok(Self::on_disk(folder, disk))
+    pub fn open(directory: impl Into<PathBuf>) -> Result<Self, OutboxFault> {
+        let directory = directory.into();
+        let disk = LockedDirectory::open(&directory).map_err(|source| fault(&directory, source, false))?;
+        Ok(Self::on_disk(directory, disk))
     }
 
     /// Creates an outbox on a custom storage backend. The caller must ensure that no other outbox uses the directory.
-    pub fn on_disk(folder: impl Into<PathBuf>, disk: impl OutboxDisk) -> Self {
+    pub fn on_disk(directory: impl Into<PathBuf>, disk: impl OutboxDisk) -> Self {
         let shared = OutboxInner {
-            folder: folder.into(),
+            directory: directory.into(),
             disk: Box::new(disk),
             queue: Mutex::default(),
             files: Mutex::default(),
-            recovered: OnceCell::new(),
+            inherited_transactions: OnceCell::new(),
             reported: Mutex::default(),
         };
         Self { shared: Arc::new(shared) }
@@ -192,7 +192,7 @@ impl Outbox {
     /// # Errors
     /// If a file cannot be read or decoded.
     pub fn kept(&self) -> Result<Vec<SignedTransaction>, OutboxFault> {
-        self.shared.kept()
+        self.shared.stored_transactions()
     }
 
     /// Resolves all stored transactions, resubmitting any that have not been sequenced. They remain stored until a
@@ -207,30 +207,30 @@ impl Outbox {
     /// If the directory cannot be read.
     pub async fn recover(&self, client: &Client) -> Result<Vec<(SignedTransaction, Outcome)>, OutboxFault> {
         // from here on, only reported outcomes may be removed, even if this call is cancelled half-way
-        self.shared.report([]);
+        self.shared.mark_reported([]);
         let found = self.resolve_stored(client).await?;
-        self.shared.report(definite(&found));
+        self.shared.mark_reported(resolved_ids(&found));
         Ok(found)
     }
 
     #[compiled_once]
     async fn resolve_stored(&self, client: &Client) -> Result<Vec<(SignedTransaction, Outcome)>, OutboxFault> {
         let shared = Arc::clone(&self.shared);
-        let (reply, kept) = oneshot::channel();
+        let (reply, stored) = oneshot::channel();
         let read = move || {
-            let kept = shared.kept();
+            let stored = shared.stored_transactions();
             // drop before replying, so that the caller can release the directory lock
             drop(shared);
-            drop(reply.send(kept));
+            drop(reply.send(stored));
         };
         self.shared.disk.execute(&Handle::current(), Box::new(read));
-        let kept = kept.await;
-        let mut kept = kept.map_err(|stopped| fault(&self.shared.folder, io::Error::other(stopped), true))??;
-        if let Some(earlier) = self.shared.recovered.get() {
-            kept.retain(|transaction| earlier.contains(&transaction.id()));
+        let stored = stored.await;
+        let mut stored = stored.map_err(|stopped| fault(&self.shared.directory, io::Error::other(stopped), true))??;
+        if let Some(earlier) = self.shared.inherited_transactions.get() {
+            stored.retain(|transaction| earlier.contains(&transaction.id()));
         }
-        let resolving = stream::iter(kept).map(|transaction| async move {
-            let outcome = client.resolve_recovered(&Unresolved::of_one(&transaction)).await;
+        let resolving = stream::iter(stored).map(|transaction| async move {
+            let outcome = client.resolve_recovered(&Unresolved::from_transaction(&transaction)).await;
             (transaction, outcome)
         });
         Ok(resolving.buffered(RECOVERY_CONCURRENCY).collect().await)
@@ -239,31 +239,28 @@ impl Outbox {
     /// Resolves the transactions left by an earlier process, and removes those with a definite outcome. If the
     /// application has called [`Self::recover`], removes only the transactions reported to it. Runs once across all
     /// clones, because transactions stored later are in flight in this process.
-    pub(super) async fn recover_earlier(
-        &self,
-        client: &Client,
-    ) -> Result<Vec<(SignedTransaction, Outcome)>, OutboxFault> {
+    pub(super) async fn recover_once(&self, client: &Client) -> Result<Vec<(SignedTransaction, Outcome)>, OutboxFault> {
         let mut found = Vec::new();
         let recovering = async {
             found = self.resolve_stored(client).await?;
             let reported = self.shared.reported.lock().unwrap_or_else(PoisonError::into_inner).clone();
             let is_done = |id: &TransactionId| reported.as_ref().is_none_or(|reported| reported.contains(id));
-            let done: BTreeSet<TransactionId> = definite(&found).filter(is_done).collect();
+            let done: BTreeSet<TransactionId> = resolved_ids(&found).filter(is_done).collect();
             let withdrawn = join_all(done.iter().map(|id| self.withdraw(id))).await;
             withdrawn.into_iter().collect::<Result<(), OutboxFault>>()?;
             Ok::<_, OutboxFault>(
                 found.iter().map(|(transaction, _)| transaction.id()).filter(|id| !done.contains(id)).collect(),
             )
         };
-        self.shared.recovered.get_or_try_init(|| recovering).await?;
+        self.shared.inherited_transactions.get_or_try_init(|| recovering).await?;
         Ok(found)
     }
 
     async fn enqueue_and_wait(&self, change: impl FnOnce(OutboxReply) -> OutboxChange) -> Result<(), OutboxFault> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.enqueue(&Handle::current(), change(reply));
-        let stopped = |_dropped| Err(fault(&self.shared.folder, io::ErrorKind::Interrupted.into(), true));
-        answer.await.unwrap_or_else(stopped)
+        let stopped = |_dropped| Err(fault(&self.shared.directory, io::ErrorKind::Interrupted.into(), true));
+        response.await.unwrap_or_else(stopped)
     }
 
     fn enqueue(&self, runtime: &Handle, change: OutboxChange) {
@@ -279,7 +276,7 @@ impl Outbox {
     }
 }
 
-fn definite(found: &[(SignedTransaction, Outcome)]) -> impl Iterator<Item = TransactionId> {
+fn resolved_ids(found: &[(SignedTransaction, Outcome)]) -> impl Iterator<Item = TransactionId> {
     found.iter().filter(|(_, outcome)| outcome.is_definite()).map(|(transaction, _)| transaction.id())
 }
 
@@ -319,7 +316,7 @@ impl Drop for WriterGuard {
 }
 
 impl OutboxInner {
-    fn report(&self, received: impl IntoIterator<Item = TransactionId>) {
+    fn mark_reported(&self, received: impl IntoIterator<Item = TransactionId>) {
         self.reported.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_default().extend(received);
     }
 
@@ -333,17 +330,17 @@ impl OutboxInner {
 
     fn apply(&self, changes: Vec<OutboxChange>) {
         let mut files = self.files();
-        let (mut kept, mut keep_replies) = (BTreeMap::new(), Vec::new());
+        let (mut to_store, mut store_replies) = (BTreeMap::new(), Vec::new());
         let (mut rewritten, mut withdraw_replies) = (BTreeSet::new(), Vec::new());
         for change in changes {
             match change {
                 OutboxChange::Store(transaction, bytes, reply) => {
-                    kept.insert(transaction, bytes);
-                    keep_replies.push(reply);
+                    to_store.insert(transaction, bytes);
+                    store_replies.push(reply);
                 }
                 OutboxChange::RemoveResolved(transaction) => {
                     if let Some(path) = files.remove(&transaction)
-                        && files.forget_empty(&path)
+                        && files.remove_if_empty(&path)
                         && let Err(source) = self.disk.remove(&path)
                     {
                         // the transaction is resolved again after a restart, which is safe
@@ -370,18 +367,18 @@ impl OutboxInner {
             // the caller may have been aborted
             let _sent = reply.send(fault.map_or(Ok(()), Err));
         }
-        if let Some(first) = kept.keys().next() {
+        if let Some(first) = to_store.keys().next() {
             let unused = |path: &PathBuf| !files.contents.contains_key(path) && !self.disk.exists(path);
-            let mut names = (0_u64..).map(|number| self.folder.join(format!("{first}-{number}.{EXTENSION}")));
+            let mut names = (0_u64..).map(|number| self.directory.join(format!("{first}-{number}.{EXTENSION}")));
             let path = names.find(unused).expect("some file number is unused");
-            let written = self.disk.replace(&path, &encode(&kept)).map_err(|source| {
-                let gone = self.erase(&path).is_ok();
-                fault(&path, source, !gone)
+            let written = self.disk.replace(&path, &encode(&to_store)).map_err(|source| {
+                let is_removed = self.remove_and_sync(&path).is_ok();
+                fault(&path, source, !is_removed)
             });
             if written.is_ok() {
-                files.insert(path, kept);
+                files.insert(path, to_store);
             }
-            for reply in keep_replies {
+            for reply in store_replies {
                 let _sent = reply.send(written.clone());
             }
         }
@@ -392,35 +389,35 @@ impl OutboxInner {
         match files.contents.get(path) {
             Some(left) if !left.is_empty() => self.disk.replace(path, &encode(left)),
             Some(_) | None => {
-                files.forget_empty(path);
-                self.erase(path)
+                files.remove_if_empty(path);
+                self.remove_and_sync(path)
             }
         }
     }
 
     /// Removes a file, and syncs the directory.
-    fn erase(&self, path: &Path) -> io::Result<()> {
+    fn remove_and_sync(&self, path: &Path) -> io::Result<()> {
         self.disk.remove(path)?;
-        self.disk.sync(&self.folder)
+        self.disk.sync(&self.directory)
     }
 
-    fn kept(&self) -> Result<Vec<SignedTransaction>, OutboxFault> {
+    fn stored_transactions(&self) -> Result<Vec<SignedTransaction>, OutboxFault> {
         let mut files = self.files();
-        for path in self.disk.list(&self.folder).map_err(|source| fault(&self.folder, source, true))? {
+        for path in self.disk.list(&self.directory).map_err(|source| fault(&self.directory, source, true))? {
             if path.extension().is_some_and(|extension| extension == EXTENSION) && !files.contents.contains_key(&path) {
                 let contents = self.disk.read(&path).and_then(|bytes| decode(&bytes));
                 let contents = contents.map_err(|source| fault(&path, source, true))?;
                 files.insert(path, contents);
             }
         }
-        let mut kept = BTreeMap::new();
+        let mut stored_transactions = BTreeMap::new();
         for (path, contents) in &files.contents {
             for (id, bytes) in contents {
-                let transaction = decoded(bytes.clone()).map_err(|source| fault(path, source, true))?;
-                kept.insert(*id, transaction);
+                let transaction = decode_transaction(bytes.clone()).map_err(|source| fault(path, source, true))?;
+                stored_transactions.insert(*id, transaction);
             }
         }
-        Ok(kept.into_values().collect())
+        Ok(stored_transactions.into_values().collect())
     }
 }
 
@@ -440,7 +437,7 @@ impl OutboxFiles {
     }
 
     /// Removes a file from the index if none of its transactions is still needed. Returns whether the file was removed.
-    fn forget_empty(&mut self, path: &Path) -> bool {
+    fn remove_if_empty(&mut self, path: &Path) -> bool {
         let empty = self.contents.get(path).is_some_and(BTreeMap::is_empty);
         if empty {
             self.contents.remove(path);
@@ -455,10 +452,10 @@ fn encode(contents: &BTreeMap<TransactionId, Bytes>) -> Vec<u8> {
 
 fn decode(content: &[u8]) -> io::Result<BTreeMap<TransactionId, Bytes>> {
     let members = Vec::<Vec<u8>>::try_from_slice(content)?;
-    members.into_iter().map(|bytes| decoded(bytes.into()).map(|it| (it.id(), it.bytes().clone()))).collect()
+    members.into_iter().map(|bytes| decode_transaction(bytes.into()).map(|it| (it.id(), it.bytes().clone()))).collect()
 }
 
-fn decoded(bytes: Bytes) -> io::Result<SignedTransaction> {
+fn decode_transaction(bytes: Bytes) -> io::Result<SignedTransaction> {
     SignedTransaction::decode(bytes)
         .map_err(|rejection| io::Error::new(io::ErrorKind::InvalidData, rejection.to_string()))
 }
@@ -490,58 +487,58 @@ mod tests {
         signed
     }
 
-    fn files_in(folder: &Path) -> Vec<PathBuf> {
-        let files = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+    fn files_in(directory: &Path) -> Vec<PathBuf> {
+        let files = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
         files.filter(|path| path.file_name().is_some_and(|name| name != disk::LOCK_FILE)).collect()
     }
 
     /// The transactions that a later process would find.
-    fn found_in(folder: &Path) -> BTreeSet<TransactionId> {
-        files_in(folder).iter().flat_map(|path| decode(&fs::read(path).unwrap()).unwrap().into_keys()).collect()
+    fn stored_ids(directory: &Path) -> BTreeSet<TransactionId> {
+        files_in(directory).iter().flat_map(|path| decode(&fs::read(path).unwrap()).unwrap().into_keys()).collect()
     }
 
     #[test]
     fn an_outbox_cannot_be_opened_twice() {
-        let folder = tempfile::tempdir().unwrap();
-        let outbox = Outbox::open(folder.path()).unwrap();
-        let refused = Outbox::open(folder.path()).unwrap_err();
+        let directory = tempfile::tempdir().unwrap();
+        let outbox = Outbox::open(directory.path()).unwrap();
+        let refused = Outbox::open(directory.path()).unwrap_err();
         assert!(refused.to_string().contains("is in use"), "{refused}");
         let clone = outbox.clone();
         drop(outbox);
-        assert!(Outbox::open(folder.path()).is_err());
+        assert!(Outbox::open(directory.path()).is_err());
         drop(clone);
-        assert!(Outbox::open(folder.path()).is_ok());
+        assert!(Outbox::open(directory.path()).is_ok());
     }
 
     #[tokio::test]
     async fn queued_transactions_share_a_file_that_is_deleted_with_the_last_one() {
-        let folder = tempfile::tempdir().unwrap();
-        let outbox = Outbox::open(folder.path()).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let outbox = Outbox::open(directory.path()).unwrap();
         let transactions = transactions(5).await;
         // pretend that a thread is busy with other changes
         outbox.shared.queue().writer_running = true;
         let writer = WriterGuard { shared: Arc::clone(&outbox.shared), finished: false };
-        let (kept, ()) = tokio::join!(join_all(transactions.iter().map(|one| outbox.keep(one))), async {
+        let (stored, ()) = tokio::join!(join_all(transactions.iter().map(|one| outbox.keep(one))), async {
             tokio::task::spawn_blocking(move || writer.run()).await.unwrap();
         });
-        assert!(kept.iter().all(Result::is_ok), "{kept:?}");
-        assert_eq!(files_in(folder.path()).len(), 1);
-        assert_eq!(found_in(folder.path()).len(), 5);
+        assert!(stored.iter().all(Result::is_ok), "{stored:?}");
+        assert_eq!(files_in(directory.path()).len(), 1);
+        assert_eq!(stored_ids(directory.path()).len(), 5);
         outbox.withdraw(&transactions[0].id()).await.unwrap();
-        let found = found_in(folder.path());
+        let found = stored_ids(directory.path());
         assert!(
             found.len() == 4 && !found.contains(&transactions[0].id()),
             "a withdrawn transaction is no longer stored"
         );
         transactions[1..4].iter().for_each(|known| outbox.drop_known(&known.id()));
         outbox.withdraw(&transactions[4].id()).await.unwrap();
-        assert_eq!(files_in(folder.path()), Vec::<PathBuf>::new());
+        assert_eq!(files_in(directory.path()), Vec::<PathBuf>::new());
     }
 
     #[test]
     fn an_outbox_outlives_the_runtime_that_used_it() {
-        let folder = tempfile::tempdir().unwrap();
-        let outbox = Outbox::open(folder.path()).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let outbox = Outbox::open(directory.path()).unwrap();
         let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let first = runtime();
         let transaction = first.block_on(transactions(1)).remove(0);
@@ -552,23 +549,23 @@ mod tests {
         drop(delivery);
         assert!(outbox.shared.queue().waiting.is_empty(), "an undelivered result stays in the outbox");
         drop(received);
-        assert_eq!(found_in(folder.path()).len(), 1);
+        assert_eq!(stored_ids(directory.path()).len(), 1);
         runtime().block_on(outbox.withdraw(&transaction.id())).unwrap();
-        assert_eq!(files_in(folder.path()), Vec::<PathBuf>::new());
+        assert_eq!(files_in(directory.path()), Vec::<PathBuf>::new());
     }
 
     #[tokio::test]
     async fn a_failed_withdrawal_reports_that_the_transaction_may_be_found() {
-        let folder = tempfile::tempdir().unwrap();
-        let outbox = Outbox::open(folder.path()).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let outbox = Outbox::open(directory.path()).unwrap();
         let one = transactions(1).await.remove(0);
         outbox.keep(&one).await.unwrap();
-        let path = files_in(folder.path()).remove(0);
+        let path = files_in(directory.path()).remove(0);
         fs::remove_file(&path).unwrap();
         fs::create_dir(&path).unwrap();
         assert!(outbox.withdraw(&one.id()).await.unwrap_err().may_be_found);
         // storing into a deleted directory fails, and leaves nothing that could be found later
-        fs::remove_dir_all(folder.path()).unwrap();
+        fs::remove_dir_all(directory.path()).unwrap();
         assert!(!outbox.keep(&one).await.unwrap_err().may_be_found);
     }
 }

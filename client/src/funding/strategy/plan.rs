@@ -36,7 +36,7 @@ impl SplitPlan {
         let mut best: Option<(Duration, usize, Self)> = None;
         for batch in 1..=bounds.batch_max.min(settlements).max(1) {
             let leaves = settlements.div_ceil(batch).max(1);
-            for fan_outs in trees(leaves, bounds.fan_out_max.max(2)) {
+            for fan_outs in candidate_trees(leaves, bounds.fan_out_max.max(2)) {
                 let plan = Self { fan_outs, batch };
                 let transactions = plan.transactions(settlements);
                 let predicted = plan.predict(settlements, model);
@@ -82,20 +82,20 @@ impl SplitPlan {
         let widths = self.widths(settlements);
         let mut ready = vec![Duration::ZERO];
         for below in widths.iter().skip(1) {
-            let mut made = Vec::with_capacity(*below);
+            let mut children_ready = Vec::with_capacity(*below);
             let parents = ready.len();
             // positions that are ready first are split first
             ready.sort_unstable();
             for (parent, time) in ready.iter().enumerate() {
                 let done = clock.take_in(*time, Cost::Movements(0));
-                made.extend(std::iter::repeat_n(done, share(*below, parents, parent)));
+                children_ready.extend(std::iter::repeat_n(done, even_share(*below, parents, parent)));
             }
-            ready = made;
+            ready = children_ready;
         }
         ready.sort_unstable();
         let leaves = ready.len();
         let settle = |(leaf, time): (usize, &Duration)| {
-            let count = share(settlements, leaves, leaf);
+            let count = even_share(settlements, leaves, leaf);
             // batches on the same position have to follow one another
             let mut done = *time;
             let mut left = count;
@@ -111,16 +111,16 @@ impl SplitPlan {
 }
 
 /// Returns the size of part `index` when `total` is divided into `parts` as evenly as possible.
-pub(super) const fn share(whole: usize, parts: usize, index: usize) -> usize {
+pub(super) const fn even_share(total: usize, parts: usize, index: usize) -> usize {
     if parts == 0 {
         return 0;
     }
-    let rest = whole % parts;
-    if index < rest { whole / parts + 1 } else { whole / parts }
+    let rest = total % parts;
+    if index < rest { total / parts + 1 } else { total / parts }
 }
 
 /// Candidate trees for this many leaves: no tree at all, and the even trees of the two smallest depths that fit.
-fn trees(leaves: usize, fan_out_max: usize) -> Vec<Vec<usize>> {
+fn candidate_trees(leaves: usize, fan_out_max: usize) -> Vec<Vec<usize>> {
     let mut trees = vec![Vec::new()];
     if leaves == 1 {
         return trees;
@@ -184,13 +184,13 @@ mod tests {
                 prop_assert!(pair[1] <= pair[0] * plan.fan_outs[level]);
                 prop_assert!(plan.fan_outs[level] <= fan_out_max);
             }
-            let alone = SplitPlan { fan_outs: Vec::new(), batch: batch_max };
-            prop_assert!(plan.predict(settlements, &SLOW_LEDGER) <= alone.predict(settlements, &SLOW_LEDGER));
+            let unsplit = SplitPlan { fan_outs: Vec::new(), batch: batch_max };
+            prop_assert!(plan.predict(settlements, &SLOW_LEDGER) <= unsplit.predict(settlements, &SLOW_LEDGER));
         }
 
         #[test]
-        fn shares_add_up(whole in 0_usize..5_000, parts in 1_usize..300) {
-            prop_assert_eq!((0..parts).map(|part| share(whole, parts, part)).sum::<usize>(), whole);
+        fn even_shares_sum_to_the_total(total in 0_usize..5_000, parts in 1_usize..300) {
+            prop_assert_eq!((0..parts).map(|part| even_share(total, parts, part)).sum::<usize>(), total);
         }
     }
 }

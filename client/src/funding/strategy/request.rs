@@ -19,7 +19,7 @@ use super::outbox::PendingDelivery;
 use super::reservation::{FundsReservation, ReservationRequest};
 use crate::connection::client::{Client, OperationKeys};
 use crate::connection::rebuild::REBUILDS_MAX;
-use crate::funding::legs::{allocations_to_settle, needs_of, open_legs, replace_allocations};
+use crate::funding::legs::{allocations_to_settle, replace_allocations, required_funds, unfunded_legs};
 use crate::transaction::builder::TransactionBuilder;
 pub use crate::transaction::faults::Unsettled;
 
@@ -85,7 +85,7 @@ pub struct Kept {
 }
 
 impl Kept {
-    pub(super) const fn at(log_time: Option<LogTime>) -> Self {
+    pub(super) const fn with_log_time(log_time: Option<LogTime>) -> Self {
         Self { _hold: None, log_time }
     }
 }
@@ -120,14 +120,14 @@ impl Unsettled {
 
     /// Looks up the idempotency keys, and replaces this failure with rejection 214 or 213 if one is already used. If
     /// the lookup fails, returns the lookup's error.
-    pub(super) async fn unless_repeated(self, client: &Client, keys: OperationKeys) -> Self {
+    pub(super) async fn check_for_repeat(self, client: &Client, keys: OperationKeys) -> Self {
         client.find_repeat(&keys).await.map_or_else(Self::Refused, |repeat| repeat.map_or(self, Self::Rejected))
     }
 
     /// Whether the failure was caused by the signer's retired keys rather than by a request in the transaction.
     pub(crate) fn has_retired_keys(&self) -> bool {
         matches!(self, Self::Rejected(Rejection::SignatureInvalid { .. }))
-            || matches!(self, Self::Refused(problem) if crate::connection::policy::has_retired_keys(problem))
+            || matches!(self, Self::Refused(problem) if crate::connection::policy::is_retired_keys_error(problem))
     }
 
     /// Whether no node accepted the transaction, for a reason that does not depend on its content.
@@ -163,7 +163,7 @@ impl Reply {
         drop(self.0.send(RequestResult { outcome, delivery, cause: None }));
     }
 
-    pub(super) fn blame(self, cause: Option<Party>, fault: Unsettled) {
+    pub(super) fn fail_with_cause(self, cause: Option<Party>, fault: Unsettled) {
         drop(self.0.send(RequestResult { outcome: Err(fault), delivery: None, cause }));
     }
 }
@@ -234,15 +234,15 @@ impl Request {
     }
 
     /// Returns the indices of the legs that `party` must fund, or an error if another party must fund a leg first.
-    pub(super) fn legs_of(&self, party: &Party) -> Result<Vec<u16>, Unsettled> {
+    pub(super) fn legs_to_fund(&self, party: &Party) -> Result<Vec<u16>, Unsettled> {
         match self {
             Self::Propose { terms, .. } => {
-                let open = open_legs(terms, &[]).into_iter();
-                let own: Vec<u16> = open.filter(|(_, payer)| payer == party).map(|(leg, _)| leg).collect();
-                if own.is_empty() { Err(Unsettled::NothingToFund) } else { Ok(own) }
+                let open = unfunded_legs(terms, &[]).into_iter();
+                let own_legs: Vec<u16> = open.filter(|(_, payer)| payer == party).map(|(leg, _)| leg).collect();
+                if own_legs.is_empty() { Err(Unsettled::NothingToFund) } else { Ok(own_legs) }
             }
             Self::Settle(Proposal { terms, allocations }) => {
-                let open = open_legs(terms, allocations);
+                let open = unfunded_legs(terms, allocations);
                 match open.iter().find(|(_, payer)| payer != party) {
                     Some((leg, payer)) => Err(Unsettled::Unfunded { leg: *leg, payer: *payer }),
                     None => Ok(open.into_iter().map(|(leg, _)| leg).collect()),
@@ -279,7 +279,7 @@ impl Request {
     }
 
     /// Why the ledger would reject the request at this log time or later, if one of its allocations has expired by then.
-    pub(super) fn expired_at(&self, log_time: LogTime) -> Option<Rejection> {
+    pub(super) fn expiry_rejection(&self, log_time: LogTime) -> Option<Rejection> {
         let Self::Settle(proposal) = self else { return None };
         (0..).zip(&proposal.allocations).find_map(|(input, output)| match &output.contract {
             Contract::Allocation(locked) if locked.expires_at <= log_time => {
@@ -331,12 +331,12 @@ pub(super) struct PendingRequest {
     pub(super) not_after: Option<LogTime>,
     pub(super) guard: Option<RequestGuard>,
     /// Whether this request's references were already looked up after another request turned out to be a repeat.
-    pub(super) is_screened: bool,
+    pub(super) is_checked_for_repeat: bool,
     /// Whether the caller looks up the reference itself after a failure.
     pub(super) caller_finds_repeats: bool,
     pub(super) legs: Vec<u16>,
-    pub(super) needs: Vec<(AssetType, Quantity)>,
-    pub(super) arrived: tokio::time::Instant,
+    pub(super) required_funds: Vec<(AssetType, Quantity)>,
+    pub(super) arrived_at: tokio::time::Instant,
     pub(super) retries: u32,
     /// The queue in which the request waits.
     pub(super) queue: QueueKind,
@@ -344,7 +344,7 @@ pub(super) struct PendingRequest {
     /// transaction to fail.
     pub(super) batch_max: usize,
     /// How many more times the request may switch to other allocations. Zero unless the proposal had spare allocations.
-    replacements: u32,
+    replacements_left: u32,
     requester: Requester,
 }
 
@@ -352,7 +352,7 @@ impl Debug for PendingRequest {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter
             .debug_struct("Item")
-            .field("needs", &self.needs)
+            .field("needs", &self.required_funds)
             .field("retries", &self.retries)
             .finish_non_exhaustive()
     }
@@ -371,11 +371,11 @@ impl PendingRequest {
         if let (Request::Settle(proposal), 1..) = (&mut request, offered) {
             proposal.allocations = allocations_to_settle(&proposal.allocations, &party, client.now());
         }
-        let replacements = if request.allocations().count() < offered { REBUILDS_MAX } else { 0 };
+        let replacements_left = if request.allocations().count() < offered { REBUILDS_MAX } else { 0 };
         let admit = || -> Result<_, Unsettled> {
             let permit = Arc::clone(permits).try_acquire_owned().map_err(|_full| Unsettled::TooManyOpen)?;
-            let legs = request.legs_of(&party)?;
-            let needs = needs_of(request.terms(), &legs)?;
+            let legs = request.legs_to_fund(&party)?;
+            let needs = required_funds(request.terms(), &legs)?;
             if needs.iter().any(|(_, quantity)| !quantity.is_positive()) {
                 return Err(Unsettled::Unsupported("fund a leg with a zero or negative quantity"));
             }
@@ -383,7 +383,7 @@ impl PendingRequest {
         };
         match admit() {
             Ok((permit, legs, needs)) => {
-                let arrived = tokio::time::Instant::now();
+                let arrived_at = tokio::time::Instant::now();
                 (
                     Some(Self {
                         request,
@@ -391,15 +391,15 @@ impl PendingRequest {
                         second_reference: None,
                         not_after: None,
                         guard: None,
-                        is_screened: false,
+                        is_checked_for_repeat: false,
                         caller_finds_repeats: false,
                         legs,
-                        needs,
-                        arrived,
+                        required_funds: needs,
+                        arrived_at,
                         retries: 0,
                         queue: QueueKind::Main,
                         batch_max: usize::MAX,
-                        replacements,
+                        replacements_left,
                         requester: Requester::Application { reply, permit, client, party },
                     }),
                     settlement,
@@ -414,11 +414,11 @@ impl PendingRequest {
 
     /// Creates the queue entry for a funds reservation. `terms` and `arrived_at` are those of its first swap, which
     /// determines how the entry waits.
-    pub(super) fn of_loan(
+    pub(super) fn for_reservation(
         terms: Terms,
-        loan: ReservationRequest,
+        reservation: ReservationRequest,
         parties: usize,
-        arrived: tokio::time::Instant,
+        arrived_at: tokio::time::Instant,
     ) -> Self {
         Self {
             request: Request::Settle(Proposal { terms, allocations: Vec::new() }),
@@ -426,32 +426,32 @@ impl PendingRequest {
             second_reference: None,
             not_after: None,
             guard: None,
-            is_screened: false,
+            is_checked_for_repeat: false,
             caller_finds_repeats: false,
             legs: Vec::new(),
-            needs: loan.swaps.first().cloned().unwrap_or_default(),
-            arrived,
+            required_funds: reservation.swaps.first().cloned().unwrap_or_default(),
+            arrived_at,
             retries: 0,
             queue: QueueKind::Reservations,
             batch_max: 1,
-            replacements: 0,
-            requester: Requester::Reservation(loan, parties),
+            replacements_left: 0,
+            requester: Requester::Reservation(reservation, parties),
         }
     }
 
     /// Returns the requested reservation, if any, and the number of parties in its transaction.
-    pub(super) const fn loan(&self) -> Option<(&ReservationRequest, usize)> {
+    pub(super) const fn reservation_request(&self) -> Option<(&ReservationRequest, usize)> {
         match &self.requester {
             Requester::Application { .. } => None,
-            Requester::Reservation(loan, parties) => Some((loan, *parties)),
+            Requester::Reservation(reservation, parties) => Some((reservation, *parties)),
         }
     }
 
     /// Delivers reserved funds to the requester. If the requester has stopped waiting, the reservation is dropped,
     /// which releases the funds.
-    pub(super) fn lend(self, loan: FundsReservation) {
+    pub(super) fn grant_reservation(self, reservation: FundsReservation) {
         if let Requester::Reservation(request, _) = self.requester {
-            drop(request.reply.send(Ok(loan)));
+            drop(request.reply.send(Ok(reservation)));
         }
     }
 
@@ -467,26 +467,26 @@ impl PendingRequest {
 
     /// Returns the quantity that the request needs of its first asset, or zero if it needs no funds.
     pub(super) fn size(&self) -> Quantity {
-        self.needs.first().map(|(_, quantity)| *quantity).unwrap_or_default()
+        self.required_funds.first().map(|(_, quantity)| *quantity).unwrap_or_default()
     }
 
     pub(super) fn asset(&self) -> Option<AssetType> {
-        self.needs.first().map(|(asset, _)| *asset)
+        self.required_funds.first().map(|(asset, _)| *asset)
     }
 
     /// Switches to spare allocations if the rejection shows that a selected allocation is spent or unknown. Returns
     /// whether it switched.
     pub(super) async fn use_spare_allocations(&mut self, client: &Client, rejection: &Rejection) -> bool {
-        let (Request::Settle(proposal), 1..) = (&mut self.request, self.replacements) else { return false };
-        self.replacements -= 1;
+        let (Request::Settle(proposal), 1..) = (&mut self.request, self.replacements_left) else { return false };
+        self.replacements_left -= 1;
         replace_allocations(client, &proposal.terms, &mut proposal.allocations, rejection).await
     }
 
     /// Ends the request with a failure, or with an unknown outcome. A repeated request is reported as repeated.
-    pub(super) fn respond(self, fault: Unsettled) {
+    pub(super) fn respond_failed(self, fault: Unsettled) {
         let (reply, permit, client, party) = match self.requester {
             Requester::Application { reply, permit, client, party } => (reply, permit, client, party),
-            Requester::Reservation(loan, _) => return drop(loan.reply.send(Err(fault))),
+            Requester::Reservation(reservation, _) => return drop(reservation.reply.send(Err(fault))),
         };
         let references = self.reference.into_iter().chain(self.second_reference).map(|reference| (party, reference));
         let keys = if self.caller_finds_repeats {
@@ -519,7 +519,8 @@ impl PendingRequest {
         };
         let Requester::Application { reply, permit, .. } = self.requester else { return };
         drop(permit);
-        let settled = Settled { transaction, batch, proposal, retries: self.retries, kept: Kept::at(log_time) };
+        let settled =
+            Settled { transaction, batch, proposal, retries: self.retries, kept: Kept::with_log_time(log_time) };
         reply.respond(Ok(settled), delivery);
     }
 }
@@ -536,5 +537,5 @@ pub(super) fn report_failure(
         return report(fault);
     }
     let client = client.clone();
-    drop(seams::tasks::spawn(async move { report(fault.unless_repeated(&client, keys).await) }));
+    drop(seams::tasks::spawn(async move { report(fault.check_for_repeat(&client, keys).await) }));
 }

@@ -43,8 +43,8 @@ pub(crate) struct FundsReservation {
     /// The reserved positions and grants, and the outputs to split from the change.
     pub(super) funds: TransactionDraft,
     /// The indices of the swaps that the reservation pays for, in ascending order. Always starts with 0.
-    pub(super) covered: Vec<usize>,
-    pub(super) end: oneshot::Sender<ReservationEnd>,
+    pub(super) covered_swaps: Vec<usize>,
+    pub(super) result_sender: oneshot::Sender<ReservationEnd>,
 }
 
 impl FundsReservation {
@@ -58,14 +58,14 @@ impl FundsReservation {
     }
 
     /// As [`Self::conclude`], for an atomic group of two in which the second member spends the first output of `first`.
-    pub(crate) async fn conclude_chain(self, lender: &Swapper, first: &Body, mut outcome: Outcome) {
+    pub(crate) async fn conclude_chain(self, owner: &Swapper, first: &Body, mut outcome: Outcome) {
         if let Outcome::Committed { record, .. } = &mut outcome {
             (record.transaction, record.sequence) =
                 (first.id(), Sequence::new(record.sequence.get().saturating_sub(1)));
         }
-        let mut result = lender.sender.interpret(&self.funds, first, outcome);
-        if let AttemptResult::Committed { own, .. } = &mut result {
-            own.retain(|output| output.origin.index > 0);
+        let mut result = owner.sender.interpret_outcome(&self.funds, first, outcome);
+        if let AttemptResult::Committed { own_positions, .. } = &mut result {
+            own_positions.retain(|output| output.origin.index > 0);
         }
         self.end_with(result).await;
     }
@@ -76,14 +76,14 @@ impl FundsReservation {
     }
 
     /// Ends the reservation with its transaction's outcome, and waits until the strategy's funds reflect that outcome.
-    pub(super) async fn conclude(self, lender: &TransactionSender, body: &Body, outcome: Outcome) {
-        let result = lender.interpret(&self.funds, body, outcome);
+    pub(super) async fn conclude(self, owner: &TransactionSender, body: &Body, outcome: Outcome) {
+        let result = owner.interpret_outcome(&self.funds, body, outcome);
         self.end_with(result).await;
     }
 
     async fn end_with(self, result: AttemptResult) {
-        let (taken_in, until_taken_in) = oneshot::channel();
-        drop(self.end.send((result, taken_in)));
-        let _dropped = until_taken_in.await;
+        let (applied_signal, applied) = oneshot::channel();
+        drop(self.result_sender.send((result, applied_signal)));
+        let _dropped = applied.await;
     }
 }

@@ -12,7 +12,7 @@ use seams::Entropy;
 use super::funds::{Funds, difference, quantity_of, sum};
 use super::request::{PendingRequest, QueueKind};
 use super::sizes::SizeEstimate;
-use crate::connection::holdings::{Merge, summable};
+use crate::connection::holdings::{Merge, skip_overflowing};
 use crate::transaction::faults::Shortage;
 
 /// The maximum number of extra positions that a transaction merges beyond the inputs that it needs.
@@ -76,10 +76,10 @@ pub(super) struct TransactionLimits {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Selection {
     /// The number of requests that the transaction takes from the head of the queue.
-    pub(super) items: usize,
+    pub(super) request_count: usize,
     pub(super) claim: Vec<LiveOutput>,
     pub(super) grants: Vec<LiveOutput>,
-    pub(super) pieces: Vec<(AssetType, Quantity)>,
+    pub(super) split_outputs: Vec<(AssetType, Quantity)>,
 }
 
 /// The reason why funds cannot be selected for a queue's first request.
@@ -102,9 +102,13 @@ pub(super) enum NotSelected {
 impl Selector {
     /// Chooses the queue for a request, and records the request's size if the pool is sized.
     pub(super) fn queue_for(&mut self, item: &PendingRequest) -> QueueKind {
-        if let Some((loan, _)) = item.loan() {
+        if let Some((reservation, _)) = item.reservation_request() {
             if let Self::Sized(pool) = self {
-                loan.swaps.iter().filter_map(|needs| needs.first()).for_each(|(_, size)| pool.sizes.observe(*size));
+                reservation
+                    .swaps
+                    .iter()
+                    .filter_map(|needs| needs.first())
+                    .for_each(|(_, size)| pool.sizes.observe(*size));
             }
             return QueueKind::Reservations;
         }
@@ -112,7 +116,7 @@ impl Selector {
             Self::Sized(pool) => {
                 let size = item.size();
                 pool.sizes.observe(size);
-                if size <= pool.sizes.upper() { QueueKind::Main } else { QueueKind::Remainder }
+                if size <= pool.sizes.position_size_max() { QueueKind::Main } else { QueueKind::Remainder }
             }
             Self::AllPositions | Self::IgnoreClaims | Self::Shards { .. } | Self::Bookkeeping => QueueKind::Main,
         }
@@ -129,26 +133,26 @@ impl Selector {
     ) -> Result<Selection, NotSelected> {
         let items = items.get(..bounds.items_max.min(items.len())).unwrap_or_default();
         match self {
-            Self::AllPositions => everything(funds, items, bounds),
-            Self::IgnoreClaims => covering(funds, items, bounds),
-            Self::Bookkeeping => bookkeeping(funds, items),
-            Self::Shards { target } => match of_one_asset(items) {
-                Some((asset, items)) => shards(funds, *target, asset, items, bounds, entropy),
-                None => covering(funds, items, bounds),
+            Self::AllPositions => select_all_positions(funds, items, bounds),
+            Self::IgnoreClaims => select_for_first_request(funds, items, bounds),
+            Self::Bookkeeping => select_grants(funds, items),
+            Self::Shards { target } => match single_asset_prefix(items) {
+                Some((asset, items)) => select_shard(funds, *target, asset, items, bounds, entropy),
+                None => select_for_first_request(funds, items, bounds),
             },
-            Self::Sized(pool) => match (of_one_asset(items), queue) {
+            Self::Sized(pool) => match (single_asset_prefix(items), queue) {
                 (Some((asset, items)), QueueKind::Main | QueueKind::Reservations) => {
                     pool.select_from_pool(funds, asset, items)
                 }
                 (Some((asset, items)), QueueKind::Remainder) => pool.select_from_remainder(funds, asset, items, bounds),
-                (None, _) => covering(funds, items, bounds),
+                (None, _) => select_for_first_request(funds, items, bounds),
             },
         }
     }
 
     /// Like [`Self::select`], but falls back on the pool's remainder position directly, because a reservation does not
     /// change queues.
-    pub(super) fn select_for_loan(
+    pub(super) fn select_for_reservation(
         &self,
         funds: &Funds,
         items: &[Demand<'_>],
@@ -187,14 +191,14 @@ pub(super) fn positions_to_merge(
 
 /// Returns the first request's asset and the leading requests that need only that asset, or `None` if the first request
 /// needs several assets or none.
-fn of_one_asset<'a, 'b>(items: &'a [Demand<'b>]) -> Option<(AssetType, &'a [Demand<'b>])> {
+fn single_asset_prefix<'a, 'b>(items: &'a [Demand<'b>]) -> Option<(AssetType, &'a [Demand<'b>])> {
     let asset = items.first()?.asset()?;
     let count = items.iter().take_while(|item| item.needs.len() == 1 && item.asset() == Some(asset)).count();
     (count > 0).then(|| (asset, items.split_at(count).0))
 }
 
 /// The funds that these requests need together, by asset.
-fn needs_of(items: &[Demand<'_>]) -> Vec<(AssetType, Quantity)> {
+fn total_needs(items: &[Demand<'_>]) -> Vec<(AssetType, Quantity)> {
     let mut needs = std::collections::BTreeMap::new();
     for (asset, quantity) in items.iter().flat_map(|item| item.needs) {
         let total = needs.entry(*asset).or_insert(Quantity::ZERO);
@@ -204,7 +208,7 @@ fn needs_of(items: &[Demand<'_>]) -> Vec<(AssetType, Quantity)> {
 }
 
 /// How many of these requests `funds` can pay, in order, and their sum. All have to be of the same asset.
-fn fitting(items: &[Demand<'_>], funds: Quantity) -> (usize, Quantity) {
+fn payable_prefix(items: &[Demand<'_>], funds: Quantity) -> (usize, Quantity) {
     let mut total = Quantity::ZERO;
     for (count, item) in items.iter().enumerate() {
         match total.checked_add(item.size()).filter(|more| *more <= funds) {
@@ -221,20 +225,23 @@ pub(super) fn total_of(outputs: &[LiveOutput]) -> Quantity {
 
 /// The next step if funds cannot be covered now: wait for open transactions, merge positions, or fail. Funds in proposals are
 /// not waited for, because the other parties decide when a proposal ends.
-fn not_covered(funds: &Funds, asset: &AssetType, shortage: Shortage, bounds: TransactionLimits) -> NotSelected {
+fn action_for_shortage(funds: &Funds, asset: &AssetType, shortage: Shortage, bounds: TransactionLimits) -> NotSelected {
     match shortage {
         Shortage::Locked { wanted, free, claimed, .. } if sum(free, claimed) >= wanted => NotSelected::Wait,
-        Shortage::Fragmented { wanted, .. } => {
-            NotSelected::Merge(merge_towards(funds, asset, wanted, bounds.inputs_max))
-        }
+        Shortage::Fragmented { wanted, .. } => NotSelected::Merge(plan_merge(funds, asset, wanted, bounds.inputs_max)),
         Shortage::Locked { .. } | Shortage::Insufficient { .. } => NotSelected::InsufficientFunds(shortage),
     }
 }
 
 /// Selects the next merge that brings fragmented funds closer to paying `required` in one transaction.
-pub(super) fn merge_towards(funds: &Funds, asset: &AssetType, wanted: Quantity, inputs_max: usize) -> Selection {
-    let Merge { inputs, piece } = Merge::towards(funds.free(asset).rev().copied(), wanted, inputs_max.max(2));
-    Selection { claim: inputs, pieces: Vec::from_iter(piece.map(|piece| (*asset, piece))), ..Selection::default() }
+pub(super) fn plan_merge(funds: &Funds, asset: &AssetType, required: Quantity, inputs_max: usize) -> Selection {
+    let Merge { inputs, split_amount: piece } =
+        Merge::plan(funds.free(asset).rev().copied(), required, inputs_max.max(2));
+    Selection {
+        claim: inputs,
+        split_outputs: Vec::from_iter(piece.map(|piece| (*asset, piece))),
+        ..Selection::default()
+    }
 }
 
 /// Requests a merge of the asset with the most claimed positions. Used when earlier assets have exhausted the input
@@ -245,16 +252,20 @@ fn merge_most_numerous(claim: &[LiveOutput]) -> NotSelected {
     NotSelected::Merge(Selection { claim, ..Selection::default() })
 }
 
-fn everything(funds: &Funds, items: &[Demand<'_>], bounds: TransactionLimits) -> Result<Selection, NotSelected> {
+fn select_all_positions(
+    funds: &Funds,
+    items: &[Demand<'_>],
+    bounds: TransactionLimits,
+) -> Result<Selection, NotSelected> {
     let payable = |count: &usize| {
-        let needs = needs_of(items.get(..*count).unwrap_or_default());
+        let needs = total_needs(items.get(..*count).unwrap_or_default());
         needs.iter().all(|(asset, needed)| funds.stock(asset).free >= *needed)
     };
     // usually the funds cover all requests; otherwise find the longest prefix that they cover
     let count =
         if payable(&items.len()) { items.len() } else { (1..items.len()).take_while(payable).last().unwrap_or(1) };
-    let needs = needs_of(items.get(..count).unwrap_or_default());
-    let mut selection = Selection { items: count, ..Selection::default() };
+    let needs = total_needs(items.get(..count).unwrap_or_default());
+    let mut selection = Selection { request_count: count, ..Selection::default() };
     for (asset, needed) in needs {
         let inputs_left = bounds.inputs_max.saturating_sub(selection.claim.len());
         if inputs_left == 0 {
@@ -262,39 +273,43 @@ fn everything(funds: &Funds, items: &[Demand<'_>], bounds: TransactionLimits) ->
         }
         let all = funds.largest(&asset, inputs_left);
         if total_of(&all) < needed {
-            return Err(not_covered(funds, &asset, funds.shortage(&asset, needed, inputs_left), bounds));
+            return Err(action_for_shortage(funds, &asset, funds.shortage(&asset, needed, inputs_left), bounds));
         }
         selection.claim.extend(all);
     }
     Ok(selection)
 }
 
-fn bookkeeping(funds: &Funds, items: &[Demand<'_>]) -> Result<Selection, NotSelected> {
+fn select_grants(funds: &Funds, items: &[Demand<'_>]) -> Result<Selection, NotSelected> {
     let granted = |needs: &[(AssetType, Quantity)]| needs.iter().all(|(asset, _)| funds.grant(asset).is_some());
     let count = items.iter().take_while(|item| granted(item.needs)).count();
     if count == 0 {
         return Err(NotSelected::NoGrant);
     }
-    let needs = needs_of(items.get(..count).unwrap_or_default());
+    let needs = total_needs(items.get(..count).unwrap_or_default());
     let grants = needs.iter().filter_map(|(asset, _)| funds.grant(asset)).collect();
-    Ok(Selection { items: count, grants, ..Selection::default() })
+    Ok(Selection { request_count: count, grants, ..Selection::default() })
 }
 
 /// Covers one request that needs several assets, with the fewest positions of each.
-fn covering(funds: &Funds, items: &[Demand<'_>], bounds: TransactionLimits) -> Result<Selection, NotSelected> {
-    let mut selection = Selection { items: 1, ..Selection::default() };
-    for (asset, needed) in needs_of(items.get(..1).unwrap_or_default()) {
+fn select_for_first_request(
+    funds: &Funds,
+    items: &[Demand<'_>],
+    bounds: TransactionLimits,
+) -> Result<Selection, NotSelected> {
+    let mut selection = Selection { request_count: 1, ..Selection::default() };
+    for (asset, needed) in total_needs(items.get(..1).unwrap_or_default()) {
         let inputs_left = bounds.inputs_max.saturating_sub(selection.claim.len());
-        match funds.cover(&asset, needed, inputs_left) {
+        match funds.select_inputs(&asset, needed, inputs_left) {
             Ok(claim) => selection.claim.extend(claim),
             Err(Shortage::Fragmented { .. }) if inputs_left == 0 => return Err(merge_most_numerous(&selection.claim)),
-            Err(shortage) => return Err(not_covered(funds, &asset, shortage, bounds)),
+            Err(shortage) => return Err(action_for_shortage(funds, &asset, shortage, bounds)),
         }
     }
     Ok(selection)
 }
 
-fn shards(
+fn select_shard(
     funds: &Funds,
     target: usize,
     asset: AssetType,
@@ -303,48 +318,58 @@ fn shards(
     entropy: &dyn Entropy,
 ) -> Result<Selection, NotSelected> {
     let shard = funds.random_largest(&asset, entropy);
-    let (count, paid) = fitting(items, shard.as_ref().map(quantity_of).unwrap_or_default());
+    let (count, paid) = payable_prefix(items, shard.as_ref().map(quantity_of).unwrap_or_default());
     let (count, paid, mut claim) = match shard {
         Some(shard) if count > 0 => (count, paid, vec![shard]),
         // no single free position is large enough, so the first request combines positions, and stays at the head until
         // enough are free
         _ => {
             let needed = items.first().map(|item| item.size()).unwrap_or_default();
-            let claim = funds.cover(&asset, needed, bounds.inputs_max);
-            (1, needed, claim.map_err(|shortage| not_covered(funds, &asset, shortage, bounds))?)
+            let claim = funds.select_inputs(&asset, needed, bounds.inputs_max);
+            (1, needed, claim.map_err(|shortage| action_for_shortage(funds, &asset, shortage, bounds))?)
         }
     };
-    let live = funds.pool_size(&asset);
+    let pool_size = funds.pool_size(&asset);
     let inputs_left = bounds.inputs_max.saturating_sub(claim.len()).min(EXTRA_MERGE_INPUTS_MAX);
-    let too_many = live.saturating_sub(target).min(inputs_left);
+    let too_many = pool_size.saturating_sub(target).min(inputs_left);
     let others: Vec<LiveOutput> =
         funds.free(&asset).filter(|output| !claim.contains(output)).take(too_many).copied().collect();
-    claim = summable(claim.into_iter().chain(others)).collect();
+    claim = skip_overflowing(claim.into_iter().chain(others)).collect();
     let change = difference(total_of(&claim), paid);
-    let missing = target.saturating_sub(live.saturating_sub(claim.len())).clamp(1, SPLIT_OUTPUTS_MAX);
-    Ok(Selection { items: count, pieces: even_pieces(asset, change, missing), claim, grants: Vec::new() })
+    let missing = target.saturating_sub(pool_size.saturating_sub(claim.len())).clamp(1, SPLIT_OUTPUTS_MAX);
+    Ok(Selection {
+        request_count: count,
+        split_outputs: split_evenly(asset, change, missing),
+        claim,
+        grants: Vec::new(),
+    })
 }
 
 /// Chooses one position for each asset that holds exactly what is paid, so that the transaction has no change.
-pub(super) fn exact(funds: &Funds, items: &[Demand<'_>], bounds: TransactionLimits) -> Result<Selection, NotSelected> {
+pub(super) fn select_exact(
+    funds: &Funds,
+    items: &[Demand<'_>],
+    bounds: TransactionLimits,
+) -> Result<Selection, NotSelected> {
     let items = items.get(..bounds.items_max.min(items.len())).unwrap_or_default();
     let holding =
-        |asset: &AssetType, amount| funds.smallest_holding(asset, amount).filter(|it| quantity_of(it) == amount);
+        |asset: &AssetType, amount| funds.smallest_at_least(asset, amount).filter(|it| quantity_of(it) == amount);
     // called only to report insufficient funds
-    covering(funds, items, bounds)?;
-    let Some((asset, items)) = of_one_asset(items) else {
-        let needs = needs_of(items.get(..1).unwrap_or_default()).into_iter().filter(|(_, amount)| amount.is_positive());
+    select_for_first_request(funds, items, bounds)?;
+    let Some((asset, items)) = single_asset_prefix(items) else {
+        let needs =
+            total_needs(items.get(..1).unwrap_or_default()).into_iter().filter(|(_, amount)| amount.is_positive());
         let claim =
             needs.map(|(asset, amount)| holding(&asset, amount).ok_or(NotSelected::Split { asset, amount, items: 1 }));
-        return Ok(Selection { items: 1, claim: claim.collect::<Result<_, _>>()?, ..Selection::default() });
+        return Ok(Selection { request_count: 1, claim: claim.collect::<Result<_, _>>()?, ..Selection::default() });
     };
     let largest = funds.largest(&asset, bounds.inputs_max);
     let reachable = largest.iter().map(quantity_of).filter(|it| it.is_positive()).fold(Quantity::ZERO, sum);
-    let (count, amount) = fitting(items, reachable);
+    let (count, amount) = payable_prefix(items, reachable);
     let mut paid = amount;
     for (index, last) in items.iter().enumerate().take(count).rev() {
         if let Some(position) = holding(&asset, paid) {
-            return Ok(Selection { items: index + 1, claim: vec![position], ..Selection::default() });
+            return Ok(Selection { request_count: index + 1, claim: vec![position], ..Selection::default() });
         }
         paid = difference(paid, last.size());
     }
@@ -353,7 +378,7 @@ pub(super) fn exact(funds: &Funds, items: &[Demand<'_>], bounds: TransactionLimi
 
 /// Divides change evenly into `count` positions. The last position is omitted, because it is the transaction's ordinary
 /// change.
-pub(super) fn even_pieces(asset: AssetType, change: Quantity, count: usize) -> Vec<(AssetType, Quantity)> {
+pub(super) fn split_evenly(asset: AssetType, change: Quantity, count: usize) -> Vec<(AssetType, Quantity)> {
     let count = i128::try_from(count).unwrap_or(i128::MAX).min(change.minor_units()).max(1);
     let piece = Quantity::new(change.minor_units() / count);
     (1..count).map(|_| (asset, piece)).collect()
@@ -366,7 +391,7 @@ impl SizedPool {
         let claimed = funds.claimed(asset).map(|output| (quantity_of(output), output.id));
         let free = funds.free(asset).next_back().map(|output| (quantity_of(output), output.id));
         let largest = claimed.chain(free).max()?;
-        (largest.0 > self.sizes.upper()).then_some(largest.1)
+        (largest.0 > self.sizes.position_size_max()).then_some(largest.1)
     }
 
     fn select_from_pool(
@@ -383,8 +408,8 @@ impl SizedPool {
         };
         let mut count = items.len();
         while count > 0 {
-            if let Some(shard) = funds.smallest_holding(&asset, needed(count)).filter(in_pool) {
-                return Ok(Selection { items: count, claim: vec![shard], ..Selection::default() });
+            if let Some(shard) = funds.smallest_at_least(&asset, needed(count)).filter(in_pool) {
+                return Ok(Selection { request_count: count, claim: vec![shard], ..Selection::default() });
             }
             count /= 2;
         }
@@ -402,35 +427,36 @@ impl SizedPool {
         items: &[Demand<'_>],
         bounds: TransactionLimits,
     ) -> Result<Selection, NotSelected> {
-        let mut claim = self.out_of_range(funds, &asset, bounds.inputs_max);
-        let (mut count, mut paid) = fitting(items, total_of(&claim));
+        let mut claim = self.positions_to_rebalance(funds, &asset, bounds.inputs_max);
+        let (mut count, mut paid) = payable_prefix(items, total_of(&claim));
         if count == 0 {
             let needed = items.first().map(|item| item.size()).unwrap_or_default();
-            let cover = funds.cover(&asset, needed, bounds.inputs_max);
-            claim = cover.map_err(|shortage| not_covered(funds, &asset, shortage, bounds))?;
+            let cover = funds.select_inputs(&asset, needed, bounds.inputs_max);
+            claim = cover.map_err(|shortage| action_for_shortage(funds, &asset, shortage, bounds))?;
             (count, paid) = (1, needed);
         }
-        let pieces = self.missing_pieces(funds, &asset, &claim, difference(total_of(&claim), paid));
-        Ok(Selection { items: count, claim, pieces, grants: Vec::new() })
+        let split_outputs = self.refill_outputs(funds, &asset, &claim, difference(total_of(&claim), paid));
+        Ok(Selection { request_count: count, claim, split_outputs, grants: Vec::new() })
     }
 
     /// The remainder, if it is free, and free positions that are out of range, largest first. Takes at most a quarter of the
     /// pool, so that the rest stays usable however the estimate moves.
-    fn out_of_range(&self, funds: &Funds, asset: &AssetType, inputs_max: usize) -> Vec<LiveOutput> {
+    fn positions_to_rebalance(&self, funds: &Funds, asset: &AssetType, inputs_max: usize) -> Vec<LiveOutput> {
         let remainder = self.remainder(funds, asset);
         let in_range = |output: &LiveOutput| {
-            (self.sizes.lower()..=self.sizes.upper()).contains(&quantity_of(output)) || Some(output.id) == remainder
+            (self.sizes.position_size_min()..=self.sizes.position_size_max()).contains(&quantity_of(output))
+                || Some(output.id) == remainder
         };
         let free_remainder = funds.free(asset).next_back().filter(|output| Some(output.id) == remainder);
         let outside = funds.free(asset).rev().filter(|output| !in_range(output)).take((self.target / 4).max(1));
-        summable(free_remainder.into_iter().chain(outside).copied())
+        skip_overflowing(free_remainder.into_iter().chain(outside).copied())
             .take(inputs_max.min(REBALANCE_INPUTS_MAX))
             .collect()
     }
 
     /// Returns the outputs that refill the pool, as far as the change covers them. The rest of the change becomes the
     /// remainder.
-    fn missing_pieces(
+    fn refill_outputs(
         &self,
         funds: &Funds,
         asset: &AssetType,
@@ -438,12 +464,13 @@ impl SizedPool {
         change: Quantity,
     ) -> Vec<(AssetType, Quantity)> {
         let remainder = self.remainder(funds, asset);
-        let is_usable =
-            |output: &&LiveOutput| quantity_of(output) >= self.sizes.lower() && Some(output.id) != remainder;
+        let is_usable = |output: &&LiveOutput| {
+            quantity_of(output) >= self.sizes.position_size_min() && Some(output.id) != remainder
+        };
         let usable = funds.free(asset).filter(is_usable).count() + funds.claimed(asset).filter(is_usable).count();
         let left = usable.saturating_sub(claim.iter().filter(is_usable).count());
         let missing = self.target.saturating_sub(1).saturating_sub(left);
-        let piece = self.sizes.fresh().minor_units();
+        let piece = self.sizes.new_position_size().minor_units();
         if piece <= 0 {
             return Vec::new();
         }
@@ -455,13 +482,18 @@ impl SizedPool {
 
     /// A transaction that only rebalances, if enough positions are out of range or missing.
     pub(super) fn rebalance(&self, funds: &Funds, asset: &AssetType, inputs_max: usize) -> Option<Selection> {
-        if !self.sizes.fresh().is_positive() {
+        if !self.sizes.new_position_size().is_positive() {
             return None;
         }
-        let claim = self.out_of_range(funds, asset, inputs_max);
-        let pieces = self.missing_pieces(funds, asset, &claim, total_of(&claim));
+        let claim = self.positions_to_rebalance(funds, asset, inputs_max);
+        let split_outputs = self.refill_outputs(funds, asset, &claim, total_of(&claim));
         let threshold = (self.target / 8).max(1);
         let surplus = claim.len() > 1 + threshold;
-        (surplus || pieces.len() >= threshold).then_some(Selection { items: 0, claim, pieces, grants: Vec::new() })
+        (surplus || split_outputs.len() >= threshold).then_some(Selection {
+            request_count: 0,
+            claim,
+            split_outputs,
+            grants: Vec::new(),
+        })
     }
 }

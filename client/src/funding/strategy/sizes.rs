@@ -28,14 +28,14 @@ pub(super) struct SizeEstimate {
 
 impl SizeEstimate {
     pub(super) fn new() -> Self {
-        Self { generations: VecDeque::from([generation()]), observed: 0, p99: 0 }
+        Self { generations: VecDeque::from([new_histogram()]), observed: 0, p99: 0 }
     }
 
     /// Counts the size of a request. Sizes beyond 64 bits count as the largest 64-bit number.
     pub(super) fn observe(&mut self, size: Quantity) {
         let units = u64::try_from(size.minor_units().max(0)).unwrap_or(u64::MAX);
         if self.generations.back().is_none_or(|newest| newest.len() >= REQUESTS_PER_GENERATION) {
-            self.generations.push_back(generation());
+            self.generations.push_back(new_histogram());
             if self.generations.len() > GENERATIONS_MAX {
                 self.generations.pop_front();
             }
@@ -54,7 +54,7 @@ impl SizeEstimate {
     }
 
     fn estimate(&mut self) {
-        let mut all = generation();
+        let mut all = new_histogram();
         for generation in &self.generations {
             // both histograms grow as necessary, so this is not expected to fail
             if let Err(fault) = all.add(generation) {
@@ -65,22 +65,22 @@ impl SizeEstimate {
     }
 
     /// The smallest position that belongs in the pool: the 99th percentile.
-    pub(super) fn lower(&self) -> Quantity {
+    pub(super) fn position_size_min(&self) -> Quantity {
         Quantity::new(i128::from(self.p99))
     }
 
     /// The largest position that belongs in the pool.
-    pub(super) fn upper(&self) -> Quantity {
+    pub(super) fn position_size_max(&self) -> Quantity {
         Quantity::new(2 * i128::from(self.p99))
     }
 
     /// The size of a new position for the pool. It is in the upper part of the range, so the position stays in range longer.
-    pub(super) fn fresh(&self) -> Quantity {
+    pub(super) fn new_position_size(&self) -> Quantity {
         Quantity::new(7 * i128::from(self.p99) / 4)
     }
 }
 
-fn generation() -> Histogram<u64> {
+fn new_histogram() -> Histogram<u64> {
     Histogram::new(SIGNIFICANT_DIGITS).expect("the number of digits is a constant that is allowed")
 }
 
@@ -89,23 +89,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_estimate_follows_the_sizes_and_forgets() {
+    fn the_estimate_tracks_recent_sizes_and_discards_old_samples() {
         let mut sizes = SizeEstimate::new();
         for size in (1..=1_000).cycle().take(4_000) {
             sizes.observe(Quantity::new(size));
         }
-        let near = |estimate: Quantity, wanted: i128| {
+        let assert_near = |estimate: Quantity, expected: i128| {
             let found = estimate.minor_units();
-            assert!((wanted * 97 / 100..=wanted * 103 / 100).contains(&found), "{found}, not about {wanted}");
+            assert!((expected * 97 / 100..=expected * 103 / 100).contains(&found), "{found}, not about {expected}");
         };
-        near(sizes.lower(), 990);
+        assert_near(sizes.position_size_min(), 990);
         for size in (1..=1_000).map(|size| size * 50).cycle().take(2_500) {
             sizes.observe(Quantity::new(size));
         }
-        near(sizes.lower(), 49_500);
+        assert_near(sizes.position_size_min(), 49_500);
         for size in (1..=1_000).cycle().take(2_500) {
             sizes.observe(Quantity::new(size));
         }
-        near(sizes.lower(), 990);
+        assert_near(sizes.position_size_min(), 990);
     }
 }

@@ -23,9 +23,9 @@ use super::engine::SharedFunds;
 use super::funds::{difference, is_paid_by, quantity_of, sum};
 use super::intake::RequestIntake;
 use super::model::CostModel;
-use super::plan::{PlanBounds, SplitPlan, share};
+use super::plan::{PlanBounds, SplitPlan, even_share};
 use super::request::{PendingRequest, Unsettled};
-use super::selection::{Selection, merge_towards, total_of};
+use super::selection::{Selection, plan_merge, total_of};
 use crate::transaction::faults::Shortage;
 
 /// The most requests in one burst.
@@ -41,7 +41,7 @@ pub(super) struct Planner {
     /// The plan; `None` chooses the fastest according to the model.
     pub(super) plan: Option<SplitPlan>,
     pub(super) model: CostModel,
-    pub(super) gather: Duration,
+    pub(super) gather_time: Duration,
 }
 
 /// Opens the strategy that gathers requests into bursts.
@@ -92,7 +92,7 @@ impl BurstWorker {
             if burst.is_empty() && arrivals.recv_many(&mut burst, BURST_MAX).await == 0 {
                 return;
             }
-            let until = Instant::now() + self.planner.gather;
+            let until = Instant::now() + self.planner.gather_time;
             while burst.len() < BURST_MAX {
                 // cancel safe: received requests are already in the burst
                 match timeout_at(until, arrivals.recv_many(&mut burst, BURST_MAX)).await {
@@ -102,7 +102,7 @@ impl BurstWorker {
             }
             let mut by_asset: BTreeMap<AssetType, Vec<PendingRequest>> = BTreeMap::new();
             for item in burst.drain(..) {
-                match item.needs.as_slice() {
+                match item.required_funds.as_slice() {
                     [(asset, _)] => by_asset.entry(*asset).or_default().push(item),
                     _ => self.fail(
                         item,
@@ -113,22 +113,24 @@ impl BurstWorker {
             for (asset, items) in by_asset {
                 burst.extend(self.settle_burst(asset, items).await);
             }
-            if let Some(most) = burst.iter().map(|item| item.retries).max().filter(|most| *most > 0) {
-                sleep(self.sender.client.jittered_pause(most)).await;
+            if let Some(highest_retry_count) =
+                burst.iter().map(|item| item.retries).max().filter(|highest_retry_count| *highest_retry_count > 0)
+            {
+                sleep(self.sender.client.jittered_pause(highest_retry_count)).await;
             }
         }
     }
 
     fn fail(&self, item: PendingRequest, fault: Unsettled) {
         self.sender.metrics.lock().failed += 1;
-        item.respond(fault);
+        item.respond_failed(fault);
     }
 
     /// Settles the requests that the party's positions can pay. Returns requests for the next burst: those to be retried, and
     /// those that wait for positions which this burst uses.
     async fn settle_burst(&self, asset: AssetType, items: Vec<PendingRequest>) -> Vec<PendingRequest> {
-        let mut live = match self.sender.read_ledger().await {
-            Ok(live) => live,
+        let mut unspent = match self.sender.read_unspent_outputs().await {
+            Ok(unspent) => unspent,
             Err(problem) => {
                 items.into_iter().for_each(|item| self.fail(item, Unsettled::Refused(problem.clone())));
                 return Vec::new();
@@ -137,12 +139,12 @@ impl BurstWorker {
         {
             let mut funds = self.funds.lock();
             funds.begin_refresh();
-            funds.end_refresh(&live);
+            funds.end_refresh(&unspent);
         }
-        live.retain(|output| output.contract.asset() == asset || is_paid_by(output, &self.sender.party()));
-        self.sender.return_expired(&live, |draft, result| drop(self.apply_result(draft, result))).await;
+        unspent.retain(|output| output.contract.asset() == asset || is_paid_by(output, &self.sender.party()));
+        self.sender.refund_expired(&unspent, |draft, result| drop(self.apply_result(draft, result))).await;
         let items: Vec<PendingRequest> =
-            items.into_iter().filter_map(|item| self.sender.unless_expired(item)).collect();
+            items.into_iter().filter_map(|item| self.sender.fail_if_expired(item)).collect();
         let needed = items.iter().map(PendingRequest::size).fold(Quantity::ZERO, sum);
         let claim = match self.claim_funds(&asset, needed).await {
             Ok(claim) => claim,
@@ -150,17 +152,17 @@ impl BurstWorker {
         };
         let available = claim.iter().map(quantity_of).fold(Quantity::ZERO, sum);
         let mut left = available;
-        let (mut paid, mut later) = (Vec::new(), Vec::new());
+        let (mut paid, mut deferred) = (Vec::new(), Vec::new());
         for item in items {
-            let wanted = item.size();
-            if wanted <= left {
-                left = difference(left, wanted);
+            let required = item.size();
+            if required <= left {
+                left = difference(left, required);
                 paid.push(item);
-            } else if wanted <= available {
+            } else if required <= available {
                 // defer this request, because earlier requests may fail and leave enough funds
-                later.push(item);
+                deferred.push(item);
             } else {
-                self.fail(item, Unsettled::Shortage(self.shortage(&asset, wanted)));
+                self.fail(item, Unsettled::Shortage(self.shortage(&asset, required)));
             }
         }
         if paid.is_empty() {
@@ -174,12 +176,12 @@ impl BurstWorker {
         let plan = plan.unwrap_or_else(|| SplitPlan::fastest(count, &self.planner.model, &bounds));
         tracing::debug!(?plan, count, "a burst begins");
         let tree = self.tree(plan.widths(count).into(), plan.batch.max(1));
-        let left = Arc::new(tree).node(0, 0, claim.clone(), paid).await;
+        let left = Arc::new(tree).settle_subtree(0, 0, claim.clone(), paid).await;
         let mut funds = self.funds.lock();
         funds.spend(&claim);
         left.positions.iter().for_each(|position| funds.insert(position));
-        later.extend(left.items);
-        later
+        deferred.extend(left.items);
+        deferred
     }
 
     fn tree(&self, widths: Arc<[usize]>, batch: usize) -> SplitTree {
@@ -187,15 +189,15 @@ impl BurstWorker {
     }
 
     /// Why a burst cannot pay for a request. Only the burst itself uses the positions, so claimed ones count as free.
-    fn shortage(&self, asset: &AssetType, wanted: Quantity) -> Shortage {
+    fn shortage(&self, asset: &AssetType, required: Quantity) -> Shortage {
         let stock = self.funds.lock().stock(asset);
         let (free, claimed, allocated) = (stock.total(), Quantity::ZERO, stock.allocated);
-        if free >= wanted {
-            Shortage::Fragmented { wanted, inputs_max: self.limits.inputs_max }
-        } else if sum(free, allocated) >= wanted {
-            Shortage::Locked { wanted, free, claimed, allocated }
+        if free >= required {
+            Shortage::Fragmented { wanted: required, inputs_max: self.limits.inputs_max }
+        } else if sum(free, allocated) >= required {
+            Shortage::Locked { wanted: required, free, claimed, allocated }
         } else {
-            Shortage::Insufficient { wanted, free, claimed }
+            Shortage::Insufficient { wanted: required, free, claimed }
         }
     }
 
@@ -203,13 +205,13 @@ impl BurstWorker {
     /// Merges first if those positions are insufficient and the party has more.
     async fn claim_funds(&self, asset: &AssetType, needed: Quantity) -> Result<Vec<LiveOutput>, Unsettled> {
         loop {
-            let Selection { claim, pieces, .. } = {
+            let Selection { claim, split_outputs, .. } = {
                 let mut funds = self.funds.lock();
                 let (claim, payable) =
                     (funds.largest(asset, self.limits.inputs_max / 2), needed.min(funds.stock(asset).free));
                 let merge =
-                    (total_of(&claim) < payable).then(|| merge_towards(&funds, asset, payable, self.limits.inputs_max));
-                let Some(merge) = merge.filter(|merge| merge.claim.len() + merge.pieces.len() > 1) else {
+                    (total_of(&claim) < payable).then(|| plan_merge(&funds, asset, payable, self.limits.inputs_max));
+                let Some(merge) = merge.filter(|merge| merge.claim.len() + merge.split_outputs.len() > 1) else {
                     funds.claim(&claim);
                     return Ok(claim);
                 };
@@ -217,7 +219,7 @@ impl BurstWorker {
                 merge
             };
             let (draft, result) = Arc::clone(&self.sender)
-                .execute(TransactionDraft { claim, pieces, ..TransactionDraft::default() })
+                .execute(TransactionDraft { claim, split_outputs, ..TransactionDraft::default() })
                 .await;
             self.apply_result(draft, result)?;
         }
@@ -227,10 +229,10 @@ impl BurstWorker {
     fn apply_result(&self, draft: TransactionDraft, result: AttemptResult) -> Result<(), Unsettled> {
         let mut funds = self.funds.lock();
         match result {
-            AttemptResult::Committed { own, .. } => {
+            AttemptResult::Committed { own_positions, .. } => {
                 funds.spend(&draft.claim);
                 funds.spend(&draft.expired);
-                own.iter().for_each(|output| funds.insert(output));
+                own_positions.iter().for_each(|output| funds.insert(output));
                 let mut metrics = self.sender.metrics.lock();
                 metrics.committed += 1;
                 metrics.upkeep += 1;
@@ -259,7 +261,7 @@ struct SplitTree {
 
 impl SplitTree {
     /// Settles `items` in the subtree rooted at node `index` of `level`, funded by the positions in `claim`.
-    fn node(
+    fn settle_subtree(
         self: Arc<Self>,
         level: usize,
         index: usize,
@@ -270,11 +272,11 @@ impl SplitTree {
             let parents = self.widths.get(level).copied().unwrap_or(1);
             match self.widths.get(level + 1) {
                 Some(below) => {
-                    let first: usize = (0..index).map(|before| share(*below, parents, before)).sum();
-                    let children = share(*below, parents, index);
+                    let first: usize = (0..index).map(|before| even_share(*below, parents, before)).sum();
+                    let children = even_share(*below, parents, index);
                     self.split(level, first, children, claim, items).await
                 }
-                None => self.leaf(claim, items).await,
+                None => self.settle_leaf(claim, items).await,
             }
         }
         .boxed()
@@ -291,32 +293,32 @@ impl SplitTree {
         let count = items.len();
         let mut items = items.into_iter();
         let parts: Vec<Vec<PendingRequest>> =
-            (0..children).map(|child| items.by_ref().take(share(count, children, child)).collect()).collect();
+            (0..children).map(|child| items.by_ref().take(even_share(count, children, child)).collect()).collect();
         let parts: Vec<Vec<PendingRequest>> = parts.into_iter().filter(|part| !part.is_empty()).collect();
         let asset = claim.first().map(|output| output.contract.asset());
         let needs = |part: &Vec<PendingRequest>| part.iter().map(PendingRequest::size).fold(Quantity::ZERO, sum);
-        let pieces: Vec<(AssetType, Quantity)> =
+        let split_outputs: Vec<(AssetType, Quantity)> =
             asset.into_iter().flat_map(|asset| parts.iter().map(move |part| (asset, needs(part)))).collect();
-        let made = pieces.len();
-        let draft = TransactionDraft { claim, pieces, ..TransactionDraft::default() };
+        let output_count = split_outputs.len();
+        let draft = TransactionDraft { claim, split_outputs, ..TransactionDraft::default() };
         match Arc::clone(&self.sender).execute(draft).await {
-            (_, AttemptResult::Committed { own, .. }) => {
+            (_, AttemptResult::Committed { own_positions, .. }) => {
                 {
                     let mut metrics = self.sender.metrics.lock();
                     metrics.committed += 1;
                     metrics.upkeep += 1;
                 }
-                let mut own = own.into_iter();
-                let below: Vec<_> = own
+                let mut own_positions = own_positions.into_iter();
+                let below: Vec<_> = own_positions
                     .by_ref()
-                    .take(made)
+                    .take(output_count)
                     .zip(parts)
                     .zip(first_child..)
                     .map(|((position, part), child)| {
-                        seams::tasks::spawn(Arc::clone(&self).node(level + 1, child, vec![position], part))
+                        seams::tasks::spawn(Arc::clone(&self).settle_subtree(level + 1, child, vec![position], part))
                     })
                     .collect();
-                let change = Leftover { positions: own.collect(), items: Vec::new() };
+                let change = Leftover { positions: own_positions.collect(), items: Vec::new() };
                 join_all(below).await.into_iter().flatten().fold(change, Leftover::merge)
             }
             // nothing was settled; the next burst rereads the holdings from the ledger
@@ -330,7 +332,7 @@ impl SplitTree {
     }
 
     /// Settles batches one after another on one position.
-    async fn leaf(&self, mut claim: Vec<LiveOutput>, items: Vec<PendingRequest>) -> Leftover {
+    async fn settle_leaf(&self, mut claim: Vec<LiveOutput>, items: Vec<PendingRequest>) -> Leftover {
         let mut left = Leftover::default();
         let mut waiting: std::collections::VecDeque<PendingRequest> = items.into();
         let mut batch_max = self.batch;
@@ -340,7 +342,7 @@ impl SplitTree {
             let first_other = waiting.iter().take(batch_max).position(has_other_parties);
             let first_other = first_other.filter(|_| self.sender.client.separates_counterparties());
             let batch = waiting.drain(..first_other.unwrap_or(batch_max).min(waiting.len()));
-            let batch: Vec<PendingRequest> = batch.filter_map(|item| self.sender.unless_expired(item)).collect();
+            let batch: Vec<PendingRequest> = batch.filter_map(|item| self.sender.fail_if_expired(item)).collect();
             let size = batch.len();
             if size == 0 {
                 continue;
@@ -348,10 +350,10 @@ impl SplitTree {
             let draft = TransactionDraft { claim: claim.clone(), items: batch, ..TransactionDraft::default() };
             let (mut draft, result) = Arc::clone(&self.sender).execute(draft).await;
             match result {
-                AttemptResult::Committed { transaction, batch, locked, own } => {
+                AttemptResult::Committed { transaction, batch, locked, own_positions } => {
                     let asset = draft.claim.first().map(|output| output.contract.asset());
                     let (paying, received): (Vec<LiveOutput>, Vec<LiveOutput>) =
-                        own.into_iter().partition(|output| Some(output.contract.asset()) == asset);
+                        own_positions.into_iter().partition(|output| Some(output.contract.asset()) == asset);
                     claim = paying;
                     left.positions.extend(received);
                     let settled = draft.settle(transaction, batch, locked);
@@ -362,7 +364,7 @@ impl SplitTree {
                 AttemptResult::ItemFailed(position, rejection) => {
                     if position < draft.items.len() {
                         self.sender.metrics.lock().failed += 1;
-                        draft.items.remove(position).respond(Unsettled::Rejected(rejection));
+                        draft.items.remove(position).respond_failed(Unsettled::Rejected(rejection));
                     }
                     draft.items.into_iter().rev().for_each(|item| waiting.push_front(item));
                 }
@@ -411,7 +413,7 @@ impl SplitTree {
                 retried.push(item);
             } else {
                 self.sender.metrics.lock().failed += 1;
-                item.respond(fault.clone());
+                item.respond_failed(fault.clone());
             }
         }
         self.sender.metrics.lock().retries += u64::try_from(retried.len()).unwrap_or(u64::MAX);

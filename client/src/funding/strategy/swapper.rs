@@ -21,7 +21,7 @@ use super::attempt::TransactionSender;
 use super::outbox::PendingDelivery;
 use super::request::{Kept, PendingRequest, Reply, Settled, Settlement, Unsettled};
 use super::reservation::{ClaimMode, FundsReservation, RequiredFunds, ReservationRequest};
-use crate::funding::legs::needs_of;
+use crate::funding::legs::required_funds;
 use crate::transaction::build_fault::BuildFault;
 use crate::transaction::context::Context;
 use crate::transaction::outcome::Outcome;
@@ -105,9 +105,9 @@ pub struct Swapper {
 pub struct OpenOffer {
     offer: SwapOffer,
     context: Context,
-    accepted: oneshot::Sender<(Prepared, Reply)>,
+    acceptance_sender: oneshot::Sender<(Prepared, Reply)>,
     /// Closed once the claims have ended.
-    ended: oneshot::Receiver<()>,
+    funds_released: oneshot::Receiver<()>,
 }
 
 impl Swapper {
@@ -131,22 +131,22 @@ impl Swapper {
         let request = self.admit()?;
         check_terms(&terms, &self.pacing.limits).map_err(BuildFault::from)?;
         other_party(&terms, &self.party())?;
-        let loan = self.borrow_for_swap(&terms, options, options.validity).await?;
+        let reservation = self.reserve_for_swap(&terms, options, options.validity).await?;
         let context = self.sender.client.context().await?;
         // half of the ledger's maximum, as for any transaction
         let validity = millis(options.validity).min(context.limits.validity_ms_max / 2);
         let now = self.sender.client.now();
         let context = Context { valid_until: now.plus_millis(validity), ..context }.not_after(options.not_after);
         let validity = context.valid_until.unix_millis().saturating_sub(now.unix_millis());
-        let offer = SwapOffer::new(&context, terms, self.share(&loan, options))?;
-        let ((accepted, acceptance), (end, ended)) = (oneshot::channel(), oneshot::channel());
+        let offer = SwapOffer::new(&context, terms, self.swap_share(&reservation, options))?;
+        let ((accepted, acceptance), (end, funds_released)) = (oneshot::channel(), oneshot::channel());
         let expires_at = Instant::now() + Duration::from_millis(validity);
         let handles_rotation = options.handles_rotation;
         drop(seams::tasks::spawn(async move {
-            request.hold_offer(loan, acceptance, expires_at, handles_rotation).await;
+            request.hold_offer(reservation, acceptance, expires_at, handles_rotation).await;
             drop(end);
         }));
-        Ok(OpenOffer { offer, context, accepted, ended })
+        Ok(OpenOffer { offer, context, acceptance_sender: accepted, funds_released })
     }
 
     /// Claims the funds for this party's legs, checks the transaction against the `agreed` terms, signs it and stores
@@ -165,28 +165,29 @@ impl Swapper {
         let request = self.admit()?;
         let (client, party, valid_until) = (&self.sender.client, self.party(), offer.valid_until());
         let context = client.context().await?;
-        offer.check_for(&context, agreed, &party)?;
+        offer.check_acceptable(&context, agreed, &party)?;
         let latest = options.latest_expiry(client.now());
         if valid_until > latest {
             return Err(SwapFault::ValidTooLong { valid_until, latest });
         }
-        let borrowed = self.borrow_for_swap(agreed, options, self.time_until(valid_until)?);
-        let loan = timeout(self.time_until(valid_until)?, borrowed).await;
-        let loan = loan.map_err(|_elapsed| SwapFault::Expired { valid_until })??;
+        let reserving = self.reserve_for_swap(agreed, options, self.time_until(valid_until)?);
+        let reservation = timeout(self.time_until(valid_until)?, reserving).await;
+        let reservation = reservation.map_err(|_elapsed| SwapFault::Expired { valid_until })??;
         // this party does not submit, so it would not notice that its signatures are retired
         client.refresh_policy(&party).await?;
-        let signed = self.sender.sign(offer.complete(&context, agreed, &self.share(&loan, options))?).await?;
+        let signed =
+            self.sender.sign(offer.complete(&context, agreed, &self.swap_share(&reservation, options))?).await?;
         let acceptance = SwapAcceptance::new(&signed, &party)?;
         let (transaction, body) = signed.into_partly_signed();
         if let Some(outbox) = &self.sender.outbox {
             // a copy left in the outbox after a failed write is harmless, because the signature was never shared
-            let kept = outbox.keep(&transaction).await;
-            kept.map_err(|fault| Problem::new(ProblemKind::Cancelled, fault.to_string()))?;
+            let stored = outbox.keep(&transaction).await;
+            stored.map_err(|fault| Problem::new(ProblemKind::Cancelled, fault.to_string()))?;
         }
         let (reply, settlement) = Settlement::pending();
         drop(seams::tasks::spawn(async move {
             let (outcome, delivery) = request.sender.await_other_signer(&transaction.unresolved(), 1).await;
-            loan.conclude(&request.sender, &body, outcome.clone()).await;
+            reservation.conclude(&request.sender, &body, outcome.clone()).await;
             request.report(reply, &transaction, outcome, delivery).await;
         }));
         Ok((acceptance, settlement))
@@ -194,8 +195,8 @@ impl Swapper {
 
     /// Releases a reservation whose transaction is waiting for another party's current keys, so that this party's other
     /// requests can proceed. If that transaction commits after all, those requests lose a race and are retried.
-    pub(super) async fn abandon(&self, loan: FundsReservation) {
-        loan.release().await;
+    pub(super) async fn abandon(&self, reservation: FundsReservation) {
+        reservation.release().await;
         // refresh the policy, so that if this party's keys are retired, its next attempt fails before anything is sent
         let _read = self.sender.client.policy(&self.party(), Consistency::Linearizable).await;
     }
@@ -214,20 +215,21 @@ impl Swapper {
         }
     }
 
-    fn share(&self, loan: &FundsReservation, options: &SwapOptions) -> SwapShare {
-        let funds = loan.funds.claim.iter().chain(&loan.funds.grants);
-        SwapShare::new(self.party(), funds, options.references.clone()).with_pieces(loan.funds.pieces.clone())
+    fn swap_share(&self, reservation: &FundsReservation, options: &SwapOptions) -> SwapShare {
+        let funds = reservation.funds.claim.iter().chain(&reservation.funds.grants);
+        SwapShare::new(self.party(), funds, options.references.clone())
+            .with_change_positions(reservation.funds.split_outputs.clone())
     }
 
     /// The sum of this party's legs, by asset.
-    pub(super) fn needs_of(&self, terms: &Terms) -> Result<RequiredFunds, BuildFault> {
+    pub(super) fn required_funds(&self, terms: &Terms) -> Result<RequiredFunds, BuildFault> {
         let party = self.party();
-        let own = (0..).zip(&terms.legs).filter(|(_, leg)| leg.payer == party).map(|(number, _)| number);
-        needs_of(terms, &own.collect::<Vec<u16>>())
+        let own_legs = (0..).zip(&terms.legs).filter(|(_, leg)| leg.payer == party).map(|(number, _)| number);
+        required_funds(terms, &own_legs.collect::<Vec<u16>>())
     }
 
     /// Reserves the funds for one swap between two processes.
-    async fn borrow_for_swap(
+    async fn reserve_for_swap(
         &self,
         terms: &Terms,
         options: &SwapOptions,
@@ -239,49 +241,50 @@ impl Swapper {
             (true, true) => ClaimMode::Shard,
             (true, false) => ClaimMode::Exact,
         };
-        let fault = match self.request_loan(terms, vec![self.needs_of(terms)?], 2, Instant::now(), claim).await {
-            Ok(loan) => return Ok(loan),
-            Err(fault) => fault,
-        };
+        let fault =
+            match self.request_reservation(terms, vec![self.required_funds(terms)?], 2, Instant::now(), claim).await {
+                Ok(reservation) => return Ok(reservation),
+                Err(fault) => fault,
+            };
         let keys = fault.keys_to_check(options.references.iter().map(|it| (self.party(), it.clone())), [terms]);
-        Err(fault.unless_repeated(&self.sender.client, keys).await)
+        Err(fault.check_for_repeat(&self.sender.client, keys).await)
     }
 
     /// Reserves funds for swaps in a transaction that has `parties` parties. `first` and `arrived_at` are the terms and
     /// arrival time of the first swap.
-    pub(super) async fn borrow(
+    pub(super) async fn reserve_funds(
         &self,
         first: &Terms,
         swaps: Vec<RequiredFunds>,
         parties: usize,
-        arrived: Instant,
+        arrived_at: Instant,
     ) -> Result<FundsReservation, Unsettled> {
-        self.request_loan(first, swaps, parties, arrived, ClaimMode::Any).await
+        self.request_reservation(first, swaps, parties, arrived_at, ClaimMode::Any).await
     }
 
     /// Reserves the funds for a payment that the caller submits itself.
-    pub(crate) async fn borrow_for(&self, payment: Leg) -> Result<FundsReservation, Unsettled> {
+    pub(crate) async fn reserve_for_payment(&self, payment: Leg) -> Result<FundsReservation, Unsettled> {
         let terms = Terms { legs: vec![payment], nonce: 0 };
-        self.borrow(&terms, vec![self.needs_of(&terms)?], 1, Instant::now()).await
+        self.reserve_funds(&terms, vec![self.required_funds(&terms)?], 1, Instant::now()).await
     }
 
-    async fn request_loan(
+    async fn request_reservation(
         &self,
         first: &Terms,
         swaps: Vec<RequiredFunds>,
         parties: usize,
-        arrived: Instant,
+        arrived_at: Instant,
         claim: ClaimMode,
     ) -> Result<FundsReservation, Unsettled> {
-        let (reply, loan) = oneshot::channel();
+        let (reply, reservation) = oneshot::channel();
         // if the task is gone, the reply is dropped
-        let _sent = self.requests.send(PendingRequest::of_loan(
+        let _sent = self.requests.send(PendingRequest::for_reservation(
             first.clone(),
             ReservationRequest { swaps, claim, reply },
             parties,
-            arrived,
+            arrived_at,
         ));
-        loan.await.unwrap_or(Err(Unsettled::Stopped))
+        reservation.await.unwrap_or(Err(Unsettled::Stopped))
     }
 }
 
@@ -301,14 +304,14 @@ impl OpenOffer {
         let prepared = self.offer.verify(&self.context, acceptance)?;
         let (reply, settlement) = Settlement::pending();
         let expired = |_closed| SwapFault::Expired { valid_until: self.offer.valid_until() };
-        self.accepted.send((prepared, reply)).map_err(expired)?;
+        self.acceptance_sender.send((prepared, reply)).map_err(expired)?;
         Ok(settlement)
     }
 
     /// Cancels the offer, and waits until its funds are free.
     pub async fn release(self) {
-        drop(self.accepted);
-        let _dropped = self.ended.await;
+        drop(self.acceptance_sender);
+        let _dropped = self.funds_released.await;
     }
 }
 
@@ -331,7 +334,7 @@ impl OpenSwap {
     /// Keeps an offer's claims until it is accepted and has an outcome, is given up, or expires.
     async fn hold_offer(
         self,
-        loan: FundsReservation,
+        reservation: FundsReservation,
         mut acceptance: oneshot::Receiver<(Prepared, Reply)>,
         expires_at: Instant,
         handles_rotation: bool,
@@ -344,7 +347,7 @@ impl OpenSwap {
                 acceptance.try_recv().ok()
             }
         };
-        let Some((prepared, mut reply)) = accepted else { return loan.release().await };
+        let Some((prepared, mut reply)) = accepted else { return reservation.release().await };
         let signing = async {
             if !handles_rotation {
                 self.check_counterparty(&prepared).await?;
@@ -355,19 +358,20 @@ impl OpenSwap {
         match signed {
             Ok((transaction, body)) => {
                 let signers = std::slice::from_ref(&self.sender.owner.signer);
-                let (mut outcome, mut delivery) = self.sender.send_as(signers, transaction.clone(), 1).await;
-                if let Some(token) = outcome.awaited_signature().cloned() {
+                let (mut outcome, mut delivery) = self.sender.send_with_signers(signers, transaction.clone(), 1).await;
+                if let Some(token) = outcome.token_awaiting_signature().cloned() {
                     if handles_rotation {
-                        std::mem::replace(&mut reply, Settlement::pending().0).respond(result_of(outcome), None);
+                        std::mem::replace(&mut reply, Settlement::pending().0)
+                            .respond(outcome_to_result(outcome), None);
                     }
                     (outcome, delivery) = self.sender.await_other_signer(&token, 1).await;
                 }
                 self.sender.metrics.lock().committed += u64::from(outcome.is_committed());
-                loan.conclude(&self.sender, &body, outcome.clone()).await;
+                reservation.conclude(&self.sender, &body, outcome.clone()).await;
                 self.report(reply, &transaction, outcome, delivery).await;
             }
             Err(fault) => {
-                loan.release().await;
+                reservation.release().await;
                 self.respond(reply, Err(fault), None);
             }
         }
@@ -378,7 +382,8 @@ impl OpenSwap {
     async fn check_counterparty(&self, accepted: &Prepared) -> Result<(), Unsettled> {
         for party in accepted.required_signers() {
             if let Some(signed) = accepted.authorization_of(party)
-                && let Err(fault) = self.sender.client.check_current(party, signed).await.map_err(Unsettled::Refused)?
+                && let Err(fault) =
+                    self.sender.client.check_against_current_policy(party, signed).await.map_err(Unsettled::Refused)?
             {
                 let message = SwapFault::unauthorised(&fault).to_string();
                 return Err(Unsettled::Refused(Problem::new(ProblemKind::Forbidden, message)));
@@ -394,11 +399,11 @@ impl OpenSwap {
         outcome: Outcome,
         delivery: Option<PendingDelivery>,
     ) {
-        let result = match result_of(outcome) {
+        let result = match outcome_to_result(outcome) {
             Ok(settled) => Ok(settled),
             Err(fault) => {
                 let keys = fault.keys_to_check(transaction.references(), []);
-                Err(fault.unless_repeated(&self.sender.client, keys).await)
+                Err(fault.check_for_repeat(&self.sender.client, keys).await)
             }
         };
         self.respond(reply, result, delivery);
@@ -413,14 +418,14 @@ impl OpenSwap {
 }
 
 /// The result of a swap whose transaction had this outcome.
-pub(super) fn result_of(outcome: Outcome) -> Result<Settled, Unsettled> {
+pub(super) fn outcome_to_result(outcome: Outcome) -> Result<Settled, Unsettled> {
     match outcome {
         Outcome::Committed { record, batch } => Ok(Settled {
             transaction: record.transaction,
             batch,
             proposal: None,
             retries: 0,
-            kept: Kept::at(Some(record.log_time)),
+            kept: Kept::with_log_time(Some(record.log_time)),
         }),
         Outcome::Rejected { rejection, .. } => Err(Unsettled::Rejected(rejection)),
         Outcome::Refused { problem } => Err(Unsettled::Refused(problem)),

@@ -37,13 +37,21 @@ pub(super) struct CongestionWindow {
     /// When the limit was last adjusted.
     adjusted_at: Option<Instant>,
     /// When a transaction with several requests last ended.
-    shared_at: Option<Instant>,
+    last_batch_finished_at: Option<Instant>,
 }
 
 impl CongestionWindow {
     /// Allows at most `open_max` transactions, of up to `batch` requests each.
     pub(super) const fn new(batch: usize, open_max: usize) -> Self {
-        Self { batch, open_max, limit: open_max, latency: None, min_latency: None, adjusted_at: None, shared_at: None }
+        Self {
+            batch,
+            open_max,
+            limit: open_max,
+            latency: None,
+            min_latency: None,
+            adjusted_at: None,
+            last_batch_finished_at: None,
+        }
     }
 
     /// How many transactions may be open.
@@ -57,10 +65,11 @@ impl CongestionWindow {
     /// A single request does not wait, unless a transaction is in flight or a multi-request transaction has just
     /// finished, whose callers are about to send more. Timers fire late rather than early, so a wait shorter than the
     /// timer resolution is skipped if nothing is in flight.
-    pub(super) fn linger(&self, most: Duration, open: usize, waiting: usize, now: Instant) -> Duration {
+    pub(super) fn linger(&self, linger_max: Duration, open: usize, waiting: usize, now: Instant) -> Duration {
         let half = self.latency.map(|latency| latency / 2);
-        let linger = half.map_or(most, |half| most.min(half));
-        let is_alone = waiting <= 1 && self.shared_at.is_none_or(|shared_at| now >= shared_at + linger);
+        let linger = half.map_or(linger_max, |half| linger_max.min(half));
+        let is_alone = waiting <= 1
+            && self.last_batch_finished_at.is_none_or(|last_batch_finished_at| now >= last_batch_finished_at + linger);
         if open == 0 && (is_alone || half.is_some_and(|half| half < TIMER_RESOLUTION)) {
             Duration::ZERO
         } else {
@@ -70,13 +79,13 @@ impl CongestionWindow {
 
     /// Records the latency of a finished transaction with `requests` requests, and adjusts the limit. `open`
     /// transactions were in flight.
-    pub(super) fn ended(&mut self, requests: usize, open: usize, latency: Duration, now: Instant) {
+    pub(super) fn record_completion(&mut self, requests: usize, open: usize, latency: Duration, now: Instant) {
         // one eighth of the new value and seven eighths of the old one, as is usual for round-trip times (RFC 6298)
         let smoothed =
             self.latency.map_or(latency, |before| (before * (SMOOTHING_DIVISOR - 1) + latency) / SMOOTHING_DIVISOR);
         self.latency = Some(smoothed);
         if requests > 1 {
-            self.shared_at = Some(now);
+            self.last_batch_finished_at = Some(now);
         }
         if 2 * requests < self.batch {
             return;
@@ -109,14 +118,14 @@ mod tests {
     fn limits_under_load(batch: usize, min_latency: Duration, per_second: u32) -> Vec<usize> {
         let mut window = CongestionWindow::new(batch, 4_096);
         let mut now = Instant::now();
-        window.ended(batch, 1, min_latency, now);
+        window.record_completion(batch, 1, min_latency, now);
         let round = |_| {
             let open = window.limit();
             let number = u32::try_from(open).unwrap_or(u32::MAX);
             let queueing_delay = Duration::from_secs(1) * number / per_second;
             for _ in 0..open {
                 now += queueing_delay.max(min_latency) / number;
-                window.ended(batch, open, queueing_delay.max(min_latency), now);
+                window.record_completion(batch, open, queueing_delay.max(min_latency), now);
             }
             window.limit()
         };
@@ -140,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ledger_that_is_far_away_is_kept_busy() {
+    fn constant_high_latency_does_not_shrink_the_window() {
         let limits = limits_under_load(50, MILLI * 750, 1_000_000);
         assert!(limits.iter().all(|limit| *limit == 4_096), "{limits:?}");
     }
@@ -151,7 +160,7 @@ mod tests {
         let mut now = Instant::now();
         for (requests, latency) in [(1, MILLI), (100, MILLI * 50), (100, MILLI * 60), (100, MILLI * 70)] {
             now += MILLI * 1_000;
-            window.ended(requests, 1_000, latency, now);
+            window.record_completion(requests, 1_000, latency, now);
         }
         assert_eq!(window.limit(), 4_096);
         assert!(window.latency.is_some_and(|latency| latency > MILLI && latency < MILLI * 30));

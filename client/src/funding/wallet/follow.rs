@@ -60,17 +60,17 @@ pub(super) async fn take_snapshot(client: &Client, parties: &[Party]) -> Result<
 async fn read_proposals(
     client: &Client,
     party: &Party,
-    first: Head,
+    first_head: Head,
     index: &mut Index,
 ) -> Result<Option<Head>, Problem> {
-    let (mut newest, mut after) = (first, None);
+    let (mut newest, mut after) = (first_head, None);
     loop {
-        let page = match client.proposals(party, after.as_ref(), Consistency::AtLeast(first.size)).await {
+        let page = match client.proposals(party, after.as_ref(), Consistency::AtLeast(first_head.size)).await {
             Ok(page) => page,
             Err(problem) if problem.kind == ProblemKind::Unsupported => return Ok(None),
             Err(problem) => return Err(problem),
         };
-        page.proposals.iter().for_each(|proposal| index.learn(proposal));
+        page.proposals.iter().for_each(|proposal| index.insert_proposal(proposal));
         newest = if page.head.batch > newest.batch { page.head } else { newest };
         after = page.next;
         if after.is_none() {
@@ -80,47 +80,47 @@ async fn read_proposals(
 }
 
 /// Applies the ledger's updates to the wallet, starting at `next_batch`, and reconnects after failures. Never returns.
-pub(super) async fn follow(client: Client, shared: Arc<WalletInner>, mut next: u64) {
+pub(super) async fn follow_updates(client: Client, wallet: Arc<WalletInner>, mut next_batch: u64) {
     let mut failures: u32 = 0;
     loop {
-        let before = next;
-        let watch = Watch { from_batch: next, parties: shared.parties.clone(), with_records: false };
+        let start_batch = next_batch;
+        let watch = Watch { from_batch: next_batch, parties: wallet.parties.clone(), with_records: false };
         let problem = match client.updates_with_endpoint(&watch).await {
             Ok((endpoint, updates)) => {
-                let problem = follow_stream(&client, updates, &shared, &mut next).await;
+                let problem = follow_stream(&client, updates, &wallet, &mut next_batch).await;
                 if problem.retry() == Retry::Elsewhere {
-                    client.leave_endpoint(endpoint);
+                    client.fail_over_from(endpoint);
                 }
                 problem
             }
             Err(problem) if LedgerMismatch::of(&problem) == Some(LedgerMismatch::OtherIncarnation) => {
-                next = Box::pin(suspend(&client, &shared, problem)).await;
+                next_batch = Box::pin(suspend_after_restore(&client, &wallet, problem)).await;
                 continue;
             }
             Err(problem) => problem,
         };
-        failures = if next > before { 1 } else { failures.saturating_add(1) };
-        tracing::debug!(%problem, next, "the wallet's update stream ended");
+        failures = if next_batch > start_batch { 1 } else { failures.saturating_add(1) };
+        tracing::debug!(%problem, next = next_batch, "the wallet's update stream ended");
         if problem.kind == ProblemKind::PositionUnavailable {
-            match resync(&client, &shared).await {
-                Ok(batch) => next = batch,
+            match resync(&client, &wallet).await {
+                Ok(batch) => next_batch = batch,
                 Err(problem) => tracing::debug!(%problem, "no new snapshot yet"),
             }
         }
-        sleep(client.pause(failures, &problem)).await;
+        sleep(client.budgeted_backoff(failures, &problem)).await;
     }
 }
 
 async fn follow_stream(
     client: &Client,
     mut updates: BoxStream<'static, Result<Update, Problem>>,
-    shared: &WalletInner,
-    next: &mut u64,
+    wallet: &WalletInner,
+    next_batch: &mut u64,
 ) -> Problem {
-    let silence_max = client.retry_policy().attempt_max * IDLE_TIMEOUT_FACTOR;
+    let idle_timeout = client.retry_policy().attempt_max * IDLE_TIMEOUT_FACTOR;
     loop {
-        match timeout(silence_max, updates.next()).await {
-            Ok(Some(Ok(update))) => apply_update(shared, &update, next),
+        match timeout(idle_timeout, updates.next()).await {
+            Ok(Some(Ok(update))) => apply_update(wallet, &update, next_batch),
             Ok(Some(Err(problem))) => return problem,
             Ok(None) => return Problem::new(ProblemKind::OutcomeUnknown, "the node ended the stream"),
             Err(elapsed) => return Problem::new(ProblemKind::Timeout, elapsed.to_string()),
@@ -128,46 +128,46 @@ async fn follow_stream(
     }
 }
 
-fn apply_update(shared: &WalletInner, update: &Update, next: &mut u64) {
+fn apply_update(wallet: &WalletInner, update: &Update, next_batch: &mut u64) {
     // skip an update that was already applied
-    if update.head.batch < *next {
+    if update.head.batch < *next_batch {
         return;
     }
-    *next = update.head.batch.saturating_add(1);
-    shared.index().apply(update);
-    shared.head.send_if_modified(|head| {
-        let newer = update.head.batch > head.batch;
-        if newer {
+    *next_batch = update.head.batch.saturating_add(1);
+    wallet.index().apply(update);
+    wallet.head.send_if_modified(|head| {
+        let is_newer = update.head.batch > head.batch;
+        if is_newer {
             *head = update.head;
         }
-        newer
+        is_newer
     });
 }
 
 /// Empties the wallet after the ledger was restored from a backup. Returns the next batch to apply only if the original
 /// incarnation responds again, which happens if an endpoint led to another cluster while the correct nodes were down.
-async fn suspend(client: &Client, shared: &WalletInner, problem: Problem) -> u64 {
+async fn suspend_after_restore(client: &Client, wallet: &WalletInner, problem: Problem) -> u64 {
     tracing::warn!(%problem, "the wallet has discarded its outputs");
-    shared.status.send_modify(|status| *status = Err(problem));
-    shared.index().clear();
+    wallet.status.send_modify(|status| *status = Err(problem));
+    wallet.index().clear();
     loop {
         sleep(client.jittered_pause(u32::MAX)).await;
-        if let Ok(next) = resync(client, shared).await {
-            shared.status.send_modify(|status| *status = Ok(()));
-            return next;
+        if let Ok(next_batch) = resync(client, wallet).await {
+            wallet.status.send_modify(|status| *status = Ok(()));
+            return next_batch;
         }
     }
 }
 
 /// Replaces the index by a new snapshot. Returns the first batch to apply to it.
-async fn resync(client: &Client, shared: &WalletInner) -> Result<u64, Problem> {
+async fn resync(client: &Client, wallet: &WalletInner) -> Result<u64, Problem> {
     let WalletSnapshot { mut index, has_proposals, first_head, last_head } =
-        take_snapshot(client, &shared.parties).await?;
-    let head = catch_up(client, &shared.parties, first_head, last_head.size, &mut |update| index.apply(update)).await?;
-    let mut current = shared.index();
-    index.inherit(&mut current, has_proposals);
+        take_snapshot(client, &wallet.parties).await?;
+    let head = catch_up(client, &wallet.parties, first_head, last_head.size, &mut |update| index.apply(update)).await?;
+    let mut current = wallet.index();
+    index.inherit_from(&mut current, has_proposals);
     *current = index;
     drop(current);
-    shared.head.send_replace(head);
+    wallet.head.send_replace(head);
     Ok(head.batch.saturating_add(1))
 }

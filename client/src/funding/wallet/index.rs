@@ -7,7 +7,7 @@ use ledger::view::LiveOutput;
 use ledger::{AssetType, Contract, Limits, LogTime, OutputId, Party, Quantity, Terms, TermsId};
 use proto::convert::{Proposal, Update};
 
-use crate::connection::holdings::{Merge, cover};
+use crate::connection::holdings::{Merge, select_inputs};
 use crate::transaction::faults::Shortage;
 use crate::transaction::total::Total;
 
@@ -64,8 +64,8 @@ impl SortedPositions {
     }
 
     /// Returns the positions that hold at least `quantity_min`, in ascending order.
-    fn of_at_least(&self, least: Quantity) -> impl DoubleEndedIterator<Item = &(Quantity, OutputId)> {
-        self.range((least, OUTPUT_ID_MIN)..)
+    fn at_least(&self, quantity_min: Quantity) -> impl DoubleEndedIterator<Item = &(Quantity, OutputId)> {
+        self.range((quantity_min, OUTPUT_ID_MIN)..)
     }
 
     fn range(
@@ -103,11 +103,11 @@ impl Index {
 
     /// Moves the holds from the `previous` index into this index. Also moves the proposals, unless the new snapshot
     /// lists proposals itself.
-    pub(super) fn inherit(&mut self, earlier: &mut Self, has_proposals: bool) {
-        self.holds = std::mem::take(&mut earlier.holds);
+    pub(super) fn inherit_from(&mut self, previous: &mut Self, has_proposals: bool) {
+        self.holds = std::mem::take(&mut previous.holds);
         self.holds.retain(|id, hold| *hold == Hold::Claimed || self.outputs.contains_key(id));
         if !has_proposals {
-            self.proposals = std::mem::take(&mut earlier.proposals);
+            self.proposals = std::mem::take(&mut previous.proposals);
         }
     }
 
@@ -124,23 +124,23 @@ impl Index {
             self.insert(*output);
         }
         for proposal in &update.proposals {
-            self.learn(proposal);
+            self.insert_proposal(proposal);
         }
         for consumed in &update.consumed {
             self.remove(&consumed.output);
         }
         self.log_time = self.log_time.max(update.head.log_time);
-        self.release_until(self.log_time);
+        self.release_holds_until(self.log_time);
         self.drop_expired_proposals();
     }
 
     /// Releases the outputs held for transactions that must have expired according to the client's clock, `now`. On an
     /// idle ledger, log time does not advance, so the holds would otherwise last for ever.
     pub(super) fn release_expired(&mut self, now: LogTime) {
-        self.release_until(LogTime::from_unix_millis(now.unix_millis().saturating_sub(CLOCK_SKEW_MS_MAX)));
+        self.release_holds_until(LogTime::from_unix_millis(now.unix_millis().saturating_sub(CLOCK_SKEW_MS_MAX)));
     }
 
-    fn release_until(&mut self, time: LogTime) {
+    fn release_holds_until(&mut self, time: LogTime) {
         self.holds.retain(|_, hold| !matches!(hold, Hold::Until(valid_until) if *valid_until <= time));
     }
 
@@ -148,8 +148,12 @@ impl Index {
         if !self.parties.contains(&output.contract.holder()) {
             return;
         }
-        if let Contract::Position(held) = &output.contract {
-            self.positions.entry((held.owner, held.asset)).or_default().0.insert((held.quantity, output.id));
+        if let Contract::Position(position) = &output.contract {
+            self.positions
+                .entry((position.owner, position.asset))
+                .or_default()
+                .0
+                .insert((position.quantity, output.id));
         }
         self.outputs.insert(output.id, output);
     }
@@ -161,31 +165,31 @@ impl Index {
             self.holds.remove(&output.id);
         }
         match &output.contract {
-            Contract::Position(held) => {
-                let key = (held.owner, held.asset);
+            Contract::Position(position) => {
+                let key = (position.owner, position.asset);
                 if let Some(positions) = self.positions.get_mut(&key) {
-                    positions.0.remove(&(held.quantity, output.id));
+                    positions.0.remove(&(position.quantity, output.id));
                     if positions.0.is_empty() {
                         self.positions.remove(&key);
                     }
                 }
             }
-            Contract::Allocation(locked) => self.forget_allocation(&locked.terms, &output.id),
+            Contract::Allocation(allocation) => self.remove_allocation(&allocation.terms, &output.id),
             Contract::Grant(_) => {}
         }
     }
 
-    pub(super) fn learn(&mut self, proposal: &Proposal) {
-        let open = self.proposals.entry(proposal.terms.id());
-        let open =
-            open.or_insert_with(|| IndexedProposal { terms: proposal.terms.clone(), allocations: BTreeMap::new() });
-        open.allocations.extend(proposal.allocations.iter().map(|output| (output.id, *output)));
+    pub(super) fn insert_proposal(&mut self, proposal: &Proposal) {
+        let indexed = self.proposals.entry(proposal.terms.id());
+        let indexed =
+            indexed.or_insert_with(|| IndexedProposal { terms: proposal.terms.clone(), allocations: BTreeMap::new() });
+        indexed.allocations.extend(proposal.allocations.iter().map(|output| (output.id, *output)));
     }
 
-    fn forget_allocation(&mut self, terms: &TermsId, allocation: &OutputId) {
-        if let Some(open) = self.proposals.get_mut(terms) {
-            open.allocations.remove(allocation);
-            if open.allocations.is_empty() {
+    fn remove_allocation(&mut self, terms: &TermsId, allocation: &OutputId) {
+        if let Some(indexed) = self.proposals.get_mut(terms) {
+            indexed.allocations.remove(allocation);
+            if indexed.allocations.is_empty() {
                 self.proposals.remove(terms);
             }
         }
@@ -193,21 +197,21 @@ impl Index {
 
     fn drop_expired_proposals(&mut self) {
         let log_time = self.log_time;
-        let expired = |output: &LiveOutput| match &output.contract {
-            Contract::Allocation(locked) => locked.expires_at <= log_time,
+        let is_expired = |output: &LiveOutput| match &output.contract {
+            Contract::Allocation(allocation) => allocation.expires_at <= log_time,
             Contract::Position(_) | Contract::Grant(_) => true,
         };
-        self.proposals.retain(|_, open| {
-            open.allocations.retain(|_, output| !expired(output));
-            !open.allocations.is_empty()
+        self.proposals.retain(|_, indexed| {
+            indexed.allocations.retain(|_, output| !is_expired(output));
+            !indexed.allocations.is_empty()
         });
     }
 
-    pub(super) fn hold(&mut self, id: OutputId, hold: Hold) {
+    pub(super) fn set_hold(&mut self, id: OutputId, hold: Hold) {
         if hold == Hold::Spent {
-            let locked_to = self.proposals.iter().find(|(_, open)| open.allocations.contains_key(&id));
+            let locked_to = self.proposals.iter().find(|(_, indexed)| indexed.allocations.contains_key(&id));
             if let Some(terms) = locked_to.map(|(terms, _)| *terms) {
-                self.forget_allocation(&terms, &id);
+                self.remove_allocation(&terms, &id);
             }
         }
         if hold == Hold::Claimed || self.outputs.contains_key(&id) {
@@ -223,7 +227,7 @@ impl Index {
     }
 
     /// Returns the output with this id if it is unspent and has no hold.
-    pub(super) fn free(&self, id: &OutputId) -> Option<LiveOutput> {
+    pub(super) fn free_output(&self, id: &OutputId) -> Option<LiveOutput> {
         self.outputs.get(id).filter(|_| !self.holds.contains_key(id)).copied()
     }
 
@@ -240,28 +244,28 @@ impl Index {
     }
 
     pub(super) fn assets(&self, owner: &Party) -> Vec<AssetType> {
-        let held = self.outputs.values().filter(|output| output.contract.holder() == *owner);
-        held.map(|output| output.contract.asset()).collect::<BTreeSet<_>>().into_iter().collect()
+        let owned_outputs = self.outputs.values().filter(|output| output.contract.holder() == *owner);
+        owned_outputs.map(|output| output.contract.asset()).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     pub(super) fn allocations(&self) -> Vec<LiveOutput> {
-        self.of_kind(|contract| matches!(contract, Contract::Allocation(_)))
+        self.outputs_matching(|contract| matches!(contract, Contract::Allocation(_)))
     }
 
     pub(super) fn grants(&self) -> Vec<LiveOutput> {
-        self.of_kind(|contract| matches!(contract, Contract::Grant(_)))
+        self.outputs_matching(|contract| matches!(contract, Contract::Grant(_)))
     }
 
-    fn of_kind(&self, wanted: impl Fn(&Contract) -> bool) -> Vec<LiveOutput> {
-        self.outputs.values().filter(|output| wanted(&output.contract)).copied().collect()
+    fn outputs_matching(&self, predicate: impl Fn(&Contract) -> bool) -> Vec<LiveOutput> {
+        self.outputs.values().filter(|output| predicate(&output.contract)).copied().collect()
     }
 
     pub(super) fn proposals(&self) -> Vec<Proposal> {
-        self.proposals.values().map(IndexedProposal::content).collect()
+        self.proposals.values().map(IndexedProposal::to_proposal).collect()
     }
 
     pub(super) fn proposal(&self, terms: &TermsId) -> Option<Proposal> {
-        self.proposals.get(terms).map(IndexedProposal::content)
+        self.proposals.get(terms).map(IndexedProposal::to_proposal)
     }
 
     pub(super) fn balance(&self, owner: &Party, asset: &AssetType) -> Balance {
@@ -274,28 +278,32 @@ impl Index {
             }
         }
         for output in self.outputs.values() {
-            if let Contract::Allocation(locked) = &output.contract
-                && locked.return_to == *owner
-                && locked.asset == *asset
+            if let Contract::Allocation(allocation) = &output.contract
+                && allocation.return_to == *owner
+                && allocation.asset == *asset
             {
-                allocated.add(locked.quantity);
+                allocated.add(allocation.quantity);
             }
         }
         Balance { free: free.saturated(), claimed: claimed.saturated(), allocated: allocated.saturated() }
     }
 
-    pub(super) fn select(
+    pub(super) fn select_inputs(
         &self,
         owner: &Party,
         asset: &AssetType,
-        wanted: Quantity,
+        required: Quantity,
     ) -> Result<Vec<LiveOutput>, Shortage> {
-        let least = wanted.max(Quantity::new(1));
-        if let Some(single) = self.free_from(owner, asset, least).next() {
+        let quantity_min = required.max(Quantity::new(1));
+        if let Some(single) = self.free_positions_at_least(owner, asset, quantity_min).next() {
             return Ok(vec![single]);
         }
-        let chosen = cover(self.free_from(owner, asset, Quantity::ZERO).rev(), least, self.limits.inputs_max);
-        chosen.ok_or_else(|| self.shortage(owner, asset, wanted))
+        let selected = select_inputs(
+            self.free_positions_at_least(owner, asset, Quantity::ZERO).rev(),
+            quantity_min,
+            self.limits.inputs_max,
+        );
+        selected.ok_or_else(|| self.shortage(owner, asset, required))
     }
 
     /// Returns the next merge to submit if the free positions cover `required`, but only with more than `inputs_max`
@@ -304,52 +312,52 @@ impl Index {
         &self,
         owner: &Party,
         asset: &AssetType,
-        wanted: Quantity,
+        required: Quantity,
         inputs_max: usize,
     ) -> Option<Merge> {
-        let descending = || self.free_from(owner, asset, Quantity::ZERO).rev();
-        let is_needed =
-            cover(descending(), wanted, inputs_max.max(1)).is_none() && self.balance(owner, asset).free >= wanted;
-        is_needed.then(|| Merge::towards(descending(), wanted, self.limits.inputs_max))
+        let descending = || self.free_positions_at_least(owner, asset, Quantity::ZERO).rev();
+        let is_needed = select_inputs(descending(), required, inputs_max.max(1)).is_none()
+            && self.balance(owner, asset).free >= required;
+        is_needed.then(|| Merge::plan(descending(), required, self.limits.inputs_max))
     }
 
     /// Returns the free positions that hold at least `quantity_min`, in ascending order.
-    fn free_from(
+    fn free_positions_at_least(
         &self,
         owner: &Party,
         asset: &AssetType,
-        least: Quantity,
+        quantity_min: Quantity,
     ) -> impl DoubleEndedIterator<Item = LiveOutput> {
         let positions = self.positions.get(&(*owner, *asset)).into_iter();
-        positions.flat_map(move |positions| positions.of_at_least(least)).filter_map(|(_, id)| self.free(id))
+        positions.flat_map(move |positions| positions.at_least(quantity_min)).filter_map(|(_, id)| self.free_output(id))
     }
 
-    fn shortage(&self, owner: &Party, asset: &AssetType, wanted: Quantity) -> Shortage {
+    fn shortage(&self, owner: &Party, asset: &AssetType, required: Quantity) -> Shortage {
         let Balance { free, claimed, allocated } = self.balance(owner, asset);
-        if free >= wanted {
-            return Shortage::Fragmented { wanted, inputs_max: self.limits.inputs_max };
+        if free >= required {
+            return Shortage::Fragmented { wanted: required, inputs_max: self.limits.inputs_max };
         }
         // recently spent outputs may produce change whose update has not arrived yet
-        let spent = |(_, id): &&(Quantity, OutputId)| self.holds.get(id) == Some(&Hold::Spent);
-        let leaving = self
+        let is_spent = |(_, id): &&(Quantity, OutputId)| self.holds.get(id) == Some(&Hold::Spent);
+        let recently_spent = self
             .positions_of(owner, asset)
-            .filter(spent)
-            .fold(Quantity::ZERO, |all, (quantity, _)| sum(all, *quantity));
-        if [claimed, leaving, allocated].into_iter().fold(free, sum) >= wanted {
-            return Shortage::Locked { wanted, free, claimed, allocated };
+            .filter(is_spent)
+            .fold(Quantity::ZERO, |all, (quantity, _)| saturating_add(all, *quantity));
+        if [claimed, recently_spent, allocated].into_iter().fold(free, saturating_add) >= required {
+            return Shortage::Locked { wanted: required, free, claimed, allocated };
         }
-        Shortage::Insufficient { wanted, free, claimed }
+        Shortage::Insufficient { wanted: required, free, claimed }
     }
 }
 
 impl IndexedProposal {
-    fn content(&self) -> Proposal {
+    fn to_proposal(&self) -> Proposal {
         Proposal { terms: self.terms.clone(), allocations: self.allocations.values().copied().collect() }
     }
 }
 
 /// Adds two quantities, saturating on overflow. Display and input selection do not need exact values beyond 128 bits.
-fn sum(a: Quantity, b: Quantity) -> Quantity {
+fn saturating_add(a: Quantity, b: Quantity) -> Quantity {
     Quantity::new(a.minor_units().saturating_add(b.minor_units()))
 }
 
@@ -375,8 +383,8 @@ mod tests {
     fn position(asset: AssetType, index: u16, quantity: i128) -> LiveOutput {
         let contract = Contract::Position(Position { asset, owner: asset.issuer, quantity: Quantity::new(quantity) });
         let origin = Origin { transaction: TransactionId::from_bytes([1; 32]), index };
-        let place = Place { sequence: Sequence::default(), index };
-        LiveOutput { id: origin.output_id(&contract), origin, place, contract }
+        let log_position = Place { sequence: Sequence::default(), index };
+        LiveOutput { id: origin.output_id(&contract), origin, place: log_position, contract }
     }
 
     #[test]
@@ -385,20 +393,20 @@ mod tests {
         let asset = AssetType { issuer: owner, symbol: "CASH".parse().expect("letters") };
         let mut index = Index::new(&[owner], Limits::V1);
         (0..20_000).for_each(|number| index.insert(position(asset, number, 5)));
-        for (wanted, used) in [(3, 1), (5, 1), (6, 2), (500, 100), (5_000, 1_000)] {
+        for (required, used) in [(3, 1), (5, 1), (6, 2), (500, 100), (5_000, 1_000)] {
             READ.set(0);
-            let chosen = index.select(&owner, &asset, Quantity::new(wanted)).expect("there is enough");
-            assert_eq!((chosen.len(), READ.get()), (used, used), "{wanted}");
+            let selected = index.select_inputs(&owner, &asset, Quantity::new(required)).expect("there is enough");
+            assert_eq!((selected.len(), READ.get()), (used, used), "{required}");
         }
     }
 
     #[test]
     fn a_shortage_shows_the_number_and_name_from_the_catalogue() {
-        let (wanted, free, claimed, allocated) = Default::default();
+        let (required, free, claimed, allocated) = Default::default();
         for shortage in [
-            Shortage::Insufficient { wanted, free, claimed },
-            Shortage::Locked { wanted, free, claimed, allocated },
-            Shortage::Fragmented { wanted, inputs_max: 1 },
+            Shortage::Insufficient { wanted: required, free, claimed },
+            Shortage::Locked { wanted: required, free, claimed, allocated },
+            Shortage::Fragmented { wanted: required, inputs_max: 1 },
         ] {
             let entry = proto::problem::explain(shortage.code()).expect("it is listed");
             assert!(shortage.to_string().starts_with(&format!("{} {}: ", entry.code, entry.name)), "{shortage}");

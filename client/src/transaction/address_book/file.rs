@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use toml_edit::{DocumentMut, Item, TableLike};
 
-use super::{AddressBook, NameFault, mistyped, name};
+use super::{AddressBook, NameFault, mistyped_fault, name};
 
 const BYTE_ORDER_MARK: &str = "\u{feff}";
 const SECTIONS: [&str; 2] = ["parties", "assets"];
@@ -21,17 +21,17 @@ pub(super) struct BookSource {
 
 impl AddressBook {
     pub(super) fn parse(mut self, text: &str) -> Result<Self, String> {
-        let file = document(text)?;
+        let file = parse_document(text)?;
         self.source = BookSource::default();
         for section in SECTIONS {
             let Some(entries) = file.get(section) else { continue };
-            for (name, value) in entries.as_table_like().ok_or_else(|| not_a_section(section))?.iter() {
+            for (name, value) in entries.as_table_like().ok_or_else(|| invalid_section_message(section))?.iter() {
                 let unquoted =
                     || format!("{section}.{name}: put the value in quotes, and also the name if it contains a dot");
                 let added = self.add_entry(section, name, value.as_str().ok_or_else(unquoted)?);
                 added
                     .map_err(|fault| format!("{section}.{}: {fault}", crate::transaction::text::visible_text(name)))?;
-                self.source.entries.insert((section, key_in(section, name)));
+                self.source.entries.insert((section, entry_key(section, name)));
             }
         }
         let other = file.iter().map(|(key, _)| key).find(|key| !SECTIONS.contains(key));
@@ -42,20 +42,20 @@ impl AddressBook {
         match section {
             // a file may assign the two forms of a BIC to different parties, in which case each form resolves to its
             // own party
-            "parties" => self.insert(Self::valid_name(name)?, text.parse().map_err(mistyped)?),
+            "parties" => self.insert(Self::valid_name(name)?, text.parse().map_err(mistyped_fault)?),
             _ => self.name_asset(self.asset(&format!("{name}@{text}"))?),
         }
     }
 
     /// Returns the file content `text`, updated with this book's entries. If the book was loaded from that file
     /// (`is_source`), only the entries added since loading are written.
-    pub(super) fn written_into(&self, text: &str, is_source: bool) -> Result<String, String> {
+    pub(super) fn merge_into(&self, text: &str, is_source: bool) -> Result<String, String> {
         let mut edited = text.trim_start_matches(BYTE_ORDER_MARK).replace("\r\n", "\n");
         if !is_source && Self::default().parse(&edited).is_err() {
             edited.clear();
         }
         for section in SECTIONS {
-            if !document(&edited)?.contains_key(section) {
+            if !parse_document(&edited)?.contains_key(section) {
                 let gap = if edited.is_empty() {
                     ""
                 } else if edited.ends_with('\n') {
@@ -66,14 +66,16 @@ impl AddressBook {
                 edited = format!("{edited}{gap}[{section}]\n");
             }
         }
-        let mut file = document(&edited)?;
+        let mut file = parse_document(&edited)?;
         for section in SECTIONS {
-            let table =
-                file.get_mut(section).and_then(Item::as_table_like_mut).ok_or_else(|| not_a_section(section))?;
+            let table = file
+                .get_mut(section)
+                .and_then(Item::as_table_like_mut)
+                .ok_or_else(|| invalid_section_message(section))?;
             if !is_source {
-                self.remove_others(section, table);
+                self.remove_stale_entries(section, table);
             }
-            self.add_missing(section, table, is_source)?;
+            self.add_missing_entries(section, table, is_source)?;
         }
         let edited = file.to_string();
         Self::default().parse(&edited).map_err(|fault| format!("the file was modified concurrently: {fault}"))?;
@@ -81,35 +83,40 @@ impl AddressBook {
         Ok(format!("{mark}{}", if text.contains("\r\n") { edited.replace('\n', "\r\n") } else { edited }))
     }
 
-    fn remove_others(&self, section: &str, table: &mut dyn TableLike) {
-        let others = table.iter().filter(|(name, value)| !self.has_entry(section, name, value));
-        for name in others.map(|(name, _)| name.to_owned()).collect::<Vec<_>>() {
+    fn remove_stale_entries(&self, section: &str, table: &mut dyn TableLike) {
+        let stale = table.iter().filter(|(name, value)| !self.has_entry(section, name, value));
+        for name in stale.map(|(name, _)| name.to_owned()).collect::<Vec<_>>() {
             table.remove(&name);
         }
     }
 
     fn has_entry(&self, section: &str, name: &str, value: &Item) -> bool {
-        let meant = match section {
-            "parties" => self.parties.get(&key_in(section, name)).map(|(_, party)| party),
+        let expected = match section {
+            "parties" => self.parties.get(&entry_key(section, name)).map(|(_, party)| party),
             _ => name.trim().parse().ok().and_then(|symbol| self.issuers.get(&symbol)),
         };
-        meant.is_some() && meant.copied() == value.as_str().and_then(|text| self.party(text).ok())
+        expected.is_some() && expected.copied() == value.as_str().and_then(|text| self.party(text).ok())
     }
 
-    fn add_missing(&self, section: &'static str, table: &mut dyn TableLike, is_source: bool) -> Result<(), String> {
+    fn add_missing_entries(
+        &self,
+        section: &'static str,
+        table: &mut dyn TableLike,
+        is_source: bool,
+    ) -> Result<(), String> {
         let is_new = |key: &String| !is_source || !self.source.entries.contains(&(section, key.clone()));
         let mut present = BTreeSet::new();
         for (name, value) in table.iter() {
-            let key = key_in(section, name);
-            let is_ours = self.parties.contains_key(&key) && section == "parties"
+            let key = entry_key(section, name);
+            let is_in_book = self.parties.contains_key(&key) && section == "parties"
                 || self.assets().any(|asset| section == "assets" && asset.symbol.as_str() == key);
-            if is_ours && is_new(&key) && !self.has_entry(section, name, value) {
+            if is_in_book && is_new(&key) && !self.has_entry(section, name, value) {
                 return Err(format!("{section}.{name} was concurrently set to a different value"));
             }
             present.insert(key);
         }
         for (name, value) in self.entries_of(section) {
-            let key = key_in(section, &name);
+            let key = entry_key(section, &name);
             if is_new(&key) && !present.contains(&key) {
                 table.insert(&name, toml_edit::value(value));
             }
@@ -128,18 +135,18 @@ impl AddressBook {
     }
 }
 
-fn document(text: &str) -> Result<DocumentMut, String> {
+fn parse_document(text: &str) -> Result<DocumentMut, String> {
     let advice = "A name with spaces, accents or punctuation needs quotes, as in \"Bank & Co.\" = \"party1…\"";
     text.trim_start_matches(BYTE_ORDER_MARK).parse().map_err(|fault| format!("{fault}{advice}"))
 }
 
-fn key_in(section: &str, name: &str) -> String {
+fn entry_key(section: &str, name: &str) -> String {
     match section {
-        "parties" => name::key(&name::kept(name).unwrap_or_default()),
+        "parties" => name::comparison_key(&name::normalise(name).unwrap_or_default()),
         _ => name.trim().to_owned(),
     }
 }
 
-fn not_a_section(section: &str) -> String {
+fn invalid_section_message(section: &str) -> String {
     format!("write [{section}] on a line of its own")
 }

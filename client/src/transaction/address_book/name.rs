@@ -2,7 +2,7 @@
 
 use unicode_normalization::UnicodeNormalization;
 
-use crate::transaction::text::{doubtful_character, plain_text, tidy_text};
+use crate::transaction::text::{find_disallowed_character, normalise_typography, plain_text};
 
 /// The maximum length of a name, in bytes, matching the name limit of ISO 20022.
 const NAME_BYTES_MAX: usize = 140;
@@ -18,22 +18,22 @@ const ALLOWED_PUNCTUATION: &str = " &.,/'\"-_()+:!*#";
 
 /// Returns the form in which a name is stored and displayed, or `None` if the name is invalid. Simple names are
 /// converted to lower case, and other names retain their case.
-pub(super) fn kept(text: &str) -> Option<String> {
+pub(super) fn normalise(text: &str) -> Option<String> {
     let text = Some(text.trim()).filter(|text| text.len() <= 4 * NAME_BYTES_MAX)?;
     if is_simple(text) {
         return Some(text.to_ascii_lowercase()).filter(|name| !name.starts_with("party1"));
     }
-    let name = tidy_text(text);
+    let name = normalise_typography(text);
     if is_simple(&name) {
-        return kept(&name).filter(|_| doubtful_character(text).is_none());
+        return normalise(&name).filter(|_| find_disallowed_character(text).is_none());
     }
-    let key = key(&name);
+    let key = comparison_key(&name);
     let is_like_address = key.starts_with("party1")
         || key.replace(' ', "").split(|digit: char| !digit.is_ascii_hexdigit()).any(|run| run.len() >= KEY_DIGITS_MIN);
     let is_valid = name.len() <= NAME_BYTES_MAX
         && name.starts_with(char::is_alphanumeric)
         && name.chars().all(|it| !it.is_ascii() || it.is_ascii_alphanumeric() || ALLOWED_PUNCTUATION.contains(it));
-    (is_valid && !is_like_address && doubtful_character(text).is_none()).then(|| name.into_owned())
+    (is_valid && !is_like_address && find_disallowed_character(text).is_none()).then(|| name.into_owned())
 }
 
 /// Returns whether `text` is a simple name: a letter followed by ASCII letters, digits, `.`, `-` and `_`, within the
@@ -45,7 +45,7 @@ fn is_simple(text: &str) -> bool {
 }
 
 /// Returns the comparison key of a normalised name, which is the same for all spellings of that name.
-pub(super) fn key(name: &str) -> String {
+pub(super) fn comparison_key(name: &str) -> String {
     if name.is_ascii() {
         return name.to_ascii_lowercase();
     }
@@ -55,7 +55,7 @@ pub(super) fn key(name: &str) -> String {
 
 /// Converts the key of a head office BIC to its alternative form, by adding or removing the branch code `xxx`. Returns
 /// `None` for any other key.
-pub(super) fn other_bic(key: &str) -> Option<String> {
+pub(super) fn alternative_bic(key: &str) -> Option<String> {
     let short = key.strip_suffix("xxx").filter(|short| short.len() == 8).unwrap_or(key);
     let is_bic = short.len() == 8
         && short.bytes().all(|byte| byte.is_ascii_alphanumeric())
@@ -64,6 +64,6 @@ pub(super) fn other_bic(key: &str) -> Option<String> {
 }
 
 /// Strips accents, punctuation and leading zeros from a key. The result is used only to suggest similar names.
-pub(super) fn outline(key: &str) -> impl Iterator<Item = char> {
+pub(super) fn fuzzy_key(key: &str) -> impl Iterator<Item = char> {
     key.nfd().filter(|character| character.is_alphanumeric()).skip_while(|digit| *digit == '0')
 }

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use ledger::{Body, Contract, Intent, Movements, Note, Party, ReferenceTarget, Terms, TermsAction, TermsEntry};
 
-use super::{NettedTrade, marker_of};
+use super::{NettedTrade, netting_marker};
 use crate::transaction::swap::{SwapFault, check_net_change, require};
 
 /// Checks that a netted transaction is safe for `party` to sign. The transaction must settle exactly the party's trades
@@ -28,23 +28,23 @@ pub fn check_netting(body: &Body, party: &Party, trades: &[NettedTrade]) -> Resu
     require(terms.iter().all(|entry| entry.action == TermsAction::Settle), "the transaction proposes or rejects")?;
     let is_allowed = |contract: &Contract| match contract {
         Contract::Position(_) => true,
-        Contract::Grant(grant) => *grant == marker_of(grant.owner),
+        Contract::Grant(grant) => *grant == netting_marker(grant.owner),
         Contract::Allocation(_) => false,
     };
     require(inputs.iter().all(|input| is_allowed(&input.contract)), "an input is not a position")?;
     require(outputs.iter().all(is_allowed), "an output is not a position")?;
 
-    let own: Vec<&NettedTrade> = trades.iter().filter(|trade| trade.terms.names(party)).collect();
+    let own_trades: Vec<&NettedTrade> = trades.iter().filter(|trade| trade.terms.names(party)).collect();
     let settled = terms.iter().map(|entry| &entry.terms).filter(|terms| terms.names(party));
     require(
-        settled.eq(own.iter().map(|trade| &trade.terms)),
+        settled.eq(own_trades.iter().map(|trade| &trade.terms)),
         "the transaction settles other trades of this party",
     )?;
-    check_references(notes, terms, party, &own)?;
-    if is_planted(Flaw::NettingUnchecked) {
+    check_references(notes, terms, party, &own_trades)?;
+    if is_injected(Flaw::NettingUnchecked) {
         return Ok(());
     }
-    let legs = own.iter().flat_map(|trade| &trade.terms.legs).copied().collect();
+    let legs = own_trades.iter().flat_map(|trade| &trade.terms.legs).copied().collect();
     check_net_change(movements, &Terms { legs, nonce: 0 }, party)?;
     // require one position per asset: otherwise the correct total could arrive as thousands of tiny positions, or as a
     // huge position and a debt
@@ -57,20 +57,20 @@ fn check_references(
     notes: &[Note],
     terms: &[TermsEntry],
     party: &Party,
-    own: &[&NettedTrade],
+    own_trades: &[&NettedTrade],
 ) -> Result<(), SwapFault> {
-    let mut found = Vec::new();
+    let mut actual = Vec::new();
     for note in notes {
-        let Note::Reference { party: giver, reference, target: ReferenceTarget::Terms(entry) } = note else {
+        let Note::Reference { party: owner, reference, target: ReferenceTarget::Terms(entry) } = note else {
             return Err(SwapFault::NotAsAgreed("a note is not a reference for terms"));
         };
-        if giver == party {
-            found.push((terms.get(usize::from(*entry)).map(|entry| &entry.terms), reference));
+        if owner == party {
+            actual.push((terms.get(usize::from(*entry)).map(|entry| &entry.terms), reference));
         }
     }
-    let given = own.iter().flat_map(|trade| {
-        let references = trade.references.iter().filter(|(giver, _)| giver == party);
+    let expected = own_trades.iter().flat_map(|trade| {
+        let references = trade.references.iter().filter(|(owner, _)| owner == party);
         references.map(|(_, reference)| (Some(&trade.terms), reference))
     });
-    require(given.eq(found), "this party's references differ from those that it specified")
+    require(expected.eq(actual), "this party's references differ from those that it specified")
 }

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use ledger::rejection::{Counted, Part};
 use ledger::{
     AssetType, Body, Contract, Intent, Limits, Movements, Note, Party, Quantity, ReferenceTarget, Rejection, Terms,
@@ -29,9 +29,9 @@ pub(crate) fn check_terms(terms: &Terms, limits: &Limits) -> Result<(), Rejectio
     Ok(())
 }
 
-/// Checks that the transaction settles the offer's terms, uses exactly the funds in `own_share` from the signing party,
+/// Checks that the transaction settles the offer's terms, uses exactly the funds in `settlement_share` from the signing party,
 /// and does nothing else.
-pub(super) fn before_signing(body: &Body, offer: &SwapOffer, own: &SwapShare) -> Result<(), SwapFault> {
+pub(super) fn before_signing(body: &Body, offer: &SwapOffer, own_share: &SwapShare) -> Result<(), SwapFault> {
     // Destructure without `..`, so that a new field must be considered here. `seen_head` needs no check, because a
     // wrong head only causes a rejection.
     let Body { cluster, group, valid_until, nonce: _, seen_head: _, signers, notes, intent, atomic } = body;
@@ -46,8 +46,8 @@ pub(super) fn before_signing(body: &Body, offer: &SwapOffer, own: &SwapShare) ->
     require(supply.is_empty(), "the transaction issues or redeems")?;
     let settles = matches!(terms.as_slice(), [only] if only.action == TermsAction::Settle && only.terms == offer.terms);
     require(settles, "the transaction does not settle exactly the offer's terms")?;
-    let is_of_a_party = |contract: &Contract| signers.contains(&contract.holder());
-    let is_position = |contract: &Contract| matches!(contract, Contract::Position(_)) && is_of_a_party(contract);
+    let is_held_by_signer = |contract: &Contract| signers.contains(&contract.holder());
+    let is_position = |contract: &Contract| matches!(contract, Contract::Position(_)) && is_held_by_signer(contract);
     let consumed = inputs.iter().map(|input| (input.origin, input.contract));
     require(
         consumed.clone().all(|(_, contract)| is_position(&contract)),
@@ -56,58 +56,61 @@ pub(super) fn before_signing(body: &Body, offer: &SwapOffer, own: &SwapShare) ->
     require(outputs.iter().all(is_position), "an output is not a position of either party")?;
     let granted = references.iter().map(|grant| (grant.origin, grant.contract));
     require(
-        granted.clone().all(|(_, contract)| is_of_a_party(&contract)),
+        granted.clone().all(|(_, contract)| is_held_by_signer(&contract)),
         "a grant does not belong to either party",
     )?;
-    check_notes(notes, own)?;
+    check_notes(notes, own_share)?;
 
-    let used: Vec<_> = consumed.chain(granted).filter(|(_, contract)| contract.holder() == own.party).collect();
+    let used: Vec<_> = consumed.chain(granted).filter(|(_, contract)| contract.holder() == own_share.party).collect();
     let as_set = |funds: &[(ledger::Origin, Contract)]| -> BTreeSet<_> {
         funds.iter().map(|(origin, contract)| origin.output_id(contract)).collect()
     };
     require(
-        as_set(&used) == as_set(&own.funds),
+        as_set(&used) == as_set(&own_share.funds),
         "the transaction does not use exactly the funds that this party contributed",
     )?;
-    if is_planted(Flaw::SwapNetUnchecked) {
+    if is_injected(Flaw::SwapNetUnchecked) {
         return Ok(());
     }
-    check_net_change(movements, &offer.terms, &own.party)?;
-    check_positions(outputs, own)
+    check_net_change(movements, &offer.terms, &own_share.party)?;
+    check_positions(outputs, own_share)
 }
 
-fn check_notes(notes: &[Note], own: &SwapShare) -> Result<(), SwapFault> {
-    let mut given = Vec::new();
+fn check_notes(notes: &[Note], own_share: &SwapShare) -> Result<(), SwapFault> {
+    let mut own_references = Vec::new();
     for note in notes {
         let Note::Reference { party, reference, target: ReferenceTarget::Terms(0) } = note else {
             return Err(SwapFault::NotAsAgreed("a note is not a reference for the terms"));
         };
-        given.extend((*party == own.party).then_some(reference));
+        own_references.extend((*party == own_share.party).then_some(reference));
     }
-    require(given.into_iter().eq(&own.references), "this party's references differ from those that it specified")
+    require(
+        own_references.into_iter().eq(&own_share.references),
+        "this party's references differ from those that it specified",
+    )
 }
 
 /// Checks that, for every asset, the party's outputs minus its inputs equal its net change under the terms.
 pub(crate) fn check_net_change(movements: &Movements, terms: &Terms, party: &Party) -> Result<(), SwapFault> {
     let value = |contract: &Contract| contract.value().filter(|_| contract.holder() == *party);
-    let found = net(
+    let actual = net_changes(
         movements.outputs.iter().filter_map(value),
         movements.inputs.iter().filter_map(|input| value(&input.contract)),
     )?;
-    let agreed = net(
+    let agreed = net_changes(
         terms.legs.iter().filter(|leg| leg.receiver == *party).map(|leg| (leg.asset, leg.quantity)),
         terms.legs.iter().filter(|leg| leg.payer == *party).map(|leg| (leg.asset, leg.quantity)),
     )?;
-    for asset in agreed.keys().chain(found.keys()) {
-        let [agreed, found] = [&agreed, &found].map(|changes| changes.get(asset).copied().unwrap_or_default());
-        if agreed != found {
-            return Err(SwapFault::NetChange { asset: *asset, agreed, found });
+    for asset in agreed.keys().chain(actual.keys()) {
+        let [agreed, actual] = [&agreed, &actual].map(|changes| changes.get(asset).copied().unwrap_or_default());
+        if agreed != actual {
+            return Err(SwapFault::NetChange { asset: *asset, agreed, found: actual });
         }
     }
     Ok(())
 }
 
-fn net(
+fn net_changes(
     gains: impl Iterator<Item = (AssetType, Quantity)>,
     losses: impl Iterator<Item = (AssetType, Quantity)>,
 ) -> Result<BTreeMap<AssetType, Quantity>, BuildFault> {
@@ -125,18 +128,18 @@ fn net(
 
 /// Checks that the party receives the change positions that it requested, and the remainder of each asset in one
 /// position. Otherwise the correct total could arrive as thousands of tiny positions, or as a huge position and a debt.
-fn check_positions(outputs: &[Contract], own: &SwapShare) -> Result<(), SwapFault> {
-    let mut pieces = own.pieces.iter().peekable();
-    let mut rests = BTreeSet::new();
-    let mut created = outputs.iter().filter(|output| output.holder() == own.party).filter_map(Contract::value);
-    let are_expected =
-        created.all(|position| pieces.next_if(|piece| **piece == position).is_some() || rests.insert(position.0));
+fn check_positions(outputs: &[Contract], own_share: &SwapShare) -> Result<(), SwapFault> {
+    let mut pieces = own_share.pieces.iter().peekable();
+    let mut remainder_assets = BTreeSet::new();
+    let mut created = outputs.iter().filter(|output| output.holder() == own_share.party).filter_map(Contract::value);
+    let are_expected = created
+        .all(|position| pieces.next_if(|piece| **piece == position).is_some() || remainder_assets.insert(position.0));
     require(
         are_expected && pieces.next().is_none(),
         "the positions that this party receives differ from those that it requested",
     )
 }
 
-pub(crate) const fn require(holds: bool, otherwise: &'static str) -> Result<(), SwapFault> {
-    if holds { Ok(()) } else { Err(SwapFault::NotAsAgreed(otherwise)) }
+pub(crate) const fn require(condition: bool, failure_message: &'static str) -> Result<(), SwapFault> {
+    if condition { Ok(()) } else { Err(SwapFault::NotAsAgreed(failure_message)) }
 }

@@ -101,7 +101,7 @@ impl MessageKind {
 
     fn decode<T>(self, bytes: &[u8], read: fn(u8, &[u8]) -> io::Result<T>) -> Result<T, SwapFault> {
         let Self { name, version_max, .. } = self;
-        let why = match bytes.strip_prefix(self.tag) {
+        let reason = match bytes.strip_prefix(self.tag) {
             _ if bytes.len() > MESSAGE_BYTES_MAX => format!("{} bytes are too many for {name}", bytes.len()),
             Some([version, content @ ..]) if (VERSION..=version_max).contains(version) => match read(*version, content)
             {
@@ -117,6 +117,6 @@ impl MessageKind {
                 None => format!("this is not {name}"),
             },
         };
-        Err(SwapFault::Unreadable(why))
+        Err(SwapFault::Unreadable(reason))
     }
 }

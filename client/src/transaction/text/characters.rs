@@ -40,7 +40,7 @@ pub(super) const fn is_blank(character: char) -> bool {
 }
 
 /// Returns whether the character is a control character, or is rendered as a generic box or not at all.
-pub(super) fn is_unreadable(character: char) -> bool {
+pub(super) fn is_unprintable(character: char) -> bool {
     character.is_control()
         || !is_public_assigned(character)
         || matches!(character, '\u{fffc}' | '\u{13430}'..='\u{1343f}' | '\u{16fe4}')
@@ -48,7 +48,7 @@ pub(super) fn is_unreadable(character: char) -> bool {
 
 /// Returns whether the character is only a typographic variant of its compatibility decomposition. Superscripts,
 /// circled digits, fractions and `№` are not, because `2²` differs from `22`.
-pub(super) const fn is_variant(character: char) -> bool {
+pub(super) const fn is_typographic_variant(character: char) -> bool {
     matches!(
         character,
         // the micro sign and Latin digraphs
@@ -68,7 +68,7 @@ pub(super) const fn is_variant(character: char) -> bool {
 
 /// Maps a typographic character that a word processor or input method substitutes, such as a curly quote, back to its
 /// keyboard equivalent.
-pub(super) fn typed_sign(character: char, previous: Option<char>) -> char {
+pub(super) fn keyboard_equivalent(character: char, previous: Option<char>) -> char {
     match character {
         '\u{2010}'..='\u{2015}' | '\u{2212}' | '\u{2043}' | '\u{2d7}' | '\u{58a}' | '\u{2796}' => '-',
         '\u{23af}' | '\u{2500}' | '\u{2501}' | '\u{2e3a}' | '\u{fe31}' | '\u{fe32}' => '-',
@@ -98,7 +98,7 @@ pub(super) const fn is_joiner(character: char) -> bool {
 
 /// Returns whether `character` is a zero-width joiner or non-joiner that visibly changes its neighbours, as in Persian
 /// and in Indic scripts.
-pub(super) fn joiner_shows(before: &str, character: char, next: Option<char>) -> bool {
+pub(super) fn is_visible_joiner(before: &str, character: char, next: Option<char>) -> bool {
     let Some(next) = next.filter(|next| is_joiner(character) && next.is_alphabetic() && !is_combining_mark(*next))
     else {
         return false;
@@ -106,7 +106,7 @@ pub(super) fn joiner_shows(before: &str, character: char, next: Option<char>) ->
     let letter = before.chars().rev().find(|previous| !is_combining_mark(*previous));
     (before.ends_with(|previous| canonical_combining_class(previous) == VIRAMA_COMBINING_CLASS)
         && INDIC_BLOCKS.contains(&next))
-        || (character == ZERO_WIDTH_NON_JOINER && letter.is_some_and(joins_next) && is_arabic_letter(next))
+        || (character == ZERO_WIDTH_NON_JOINER && letter.is_some_and(joins_next_letter) && is_arabic_letter(next))
 }
 
 const fn is_arabic_letter(character: char) -> bool {
@@ -114,7 +114,7 @@ const fn is_arabic_letter(character: char) -> bool {
 }
 
 /// Returns whether the character is an Arabic letter that connects to the following letter.
-const fn joins_next(character: char) -> bool {
+const fn joins_next_letter(character: char) -> bool {
     is_arabic_letter(character)
         && !matches!(
             character,

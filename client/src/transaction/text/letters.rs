@@ -27,25 +27,27 @@ const HOMOGLYPHS: [[char; 3]; 39] = [
 
 /// Rewrites each word in the first of Latin, Cyrillic and Greek that has a homoglyph for all of its letters. If the
 /// text is unambiguously Cyrillic or Greek, that script is preferred, so that a Russian sentence is unchanged.
-pub(super) fn unified(text: &str) -> String {
+pub(super) fn unify_homoglyphs(text: &str) -> String {
     let mut letters: Vec<char> = text.nfd().collect();
-    let is_only_in = |script, letter| (0..3).all(|other| written_in(other, letter).is_some() == (other == script));
+    let is_only_in = |script, letter| (0..3).all(|other| homoglyph_in(other, letter).is_some() == (other == script));
     let only_script = |letter| (0..3).find(|script| is_only_in(*script, letter));
-    let context = (1..3).find(|script| letters.iter().any(|letter| is_only_in(*script, *letter)));
+    let preferred_script = (1..3).find(|script| letters.iter().any(|letter| is_only_in(*script, *letter)));
     for word in letters.split_mut(|character| script_of(*character).is_none() && !is_combining_mark(*character)) {
         let has_all = |script: usize, fits: fn(char) -> bool| {
-            word.iter().all(|letter| is_combining_mark(*letter) || written_in(script, *letter).is_some_and(fits))
+            word.iter().all(|letter| is_combining_mark(*letter) || homoglyph_in(script, *letter).is_some_and(fits))
         };
-        let common = context.filter(|script| has_all(*script, is_everyday));
+        let common = preferred_script.filter(|script| has_all(*script, is_common_letter));
         let common = common.or_else(|| (0..3).find(|script| has_all(*script, |_| true)));
         // in a mixed-script word such as `ДоговорN5`, use the script of the most recent unambiguous letter
         let mut current = word.iter().find_map(|letter| only_script(*letter));
         for letter in word {
             current = only_script(*letter).or(current);
-            let nearby = current.and_then(|script| written_in(script, *letter)).filter(|alike| is_everyday(*alike));
-            let first = || (0..3).find_map(|script| written_in(script, *letter));
+            let nearby = current
+                .and_then(|script| homoglyph_in(script, *letter))
+                .filter(|homoglyph| is_common_letter(*homoglyph));
+            let first = || (0..3).find_map(|script| homoglyph_in(script, *letter));
             *letter =
-                common.and_then(|script| written_in(script, *letter)).or(nearby).or_else(first).unwrap_or(*letter);
+                common.and_then(|script| homoglyph_in(script, *letter)).or(nearby).or_else(first).unwrap_or(*letter);
         }
     }
     letters.into_iter().nfc().collect()
@@ -53,18 +55,18 @@ pub(super) fn unified(text: &str) -> String {
 
 /// Returns whether the letter is in the Russian or Greek alphabet, or is one of the Latin-looking letters that
 /// Ukrainian, Kazakh and Chechen add.
-const fn is_everyday(letter: char) -> bool {
+const fn is_common_letter(letter: char) -> bool {
     matches!(letter, '\u{410}'..='\u{44f}' | '\u{456}' | '\u{4ae}' | '\u{4c0}' | '\u{391}'..='\u{3c9}')
 }
 
 /// Finds a rare or Armenian letter that imitates a Latin letter or digit in a word that otherwise reads as Latin.
-pub(super) fn imitation(text: &str) -> Option<char> {
+pub(super) fn find_latin_imitation(text: &str) -> Option<char> {
     let imitates = |letter: &char| {
         let is_armenian = matches!(letter, '\u{531}'..='\u{586}');
         let is_rare = !letter.identifier_allowed() && [*letter].into_iter().nfkd().eq([*letter]);
         let looks_latin = || skeleton(letter.encode_utf8(&mut [0; 4])).all(|shape| shape.is_ascii_alphanumeric());
         // exempt Armenian text, which has short words that consist entirely of Latin-looking letters
-        let is_foreign = is_rare || (is_armenian && !text.chars().any(is_plainly_armenian));
+        let is_foreign = is_rare || (is_armenian && !text.chars().any(is_unambiguously_armenian));
         !letter.is_ascii() && is_foreign && looks_latin()
     };
     let words = text.split(|character: char| !character.is_alphabetic());
@@ -74,7 +76,7 @@ pub(super) fn imitation(text: &str) -> Option<char> {
         .find(imitates)
 }
 
-fn is_plainly_armenian(letter: char) -> bool {
+fn is_unambiguously_armenian(letter: char) -> bool {
     matches!(letter, '\u{531}'..='\u{586}') && !skeleton(letter.encode_utf8(&mut [0; 4])).all(|shape| shape.is_ascii())
 }
 
@@ -89,7 +91,7 @@ fn script_of(letter: char) -> Option<usize> {
     }
 }
 
-fn written_in(script: usize, letter: char) -> Option<char> {
+fn homoglyph_in(script: usize, letter: char) -> Option<char> {
     if script_of(letter) == Some(script) {
         return Some(letter);
     }
@@ -99,5 +101,10 @@ fn written_in(script: usize, letter: char) -> Option<char> {
         '\u{4ae}' => 'Y',
         other => other,
     };
-    HOMOGLYPHS.iter().find(|shape| shape.contains(&letter))?.get(script).copied().filter(|alike| *alike != NO_HOMOGLYPH)
+    HOMOGLYPHS
+        .iter()
+        .find(|shape| shape.contains(&letter))?
+        .get(script)
+        .copied()
+        .filter(|homoglyph| *homoglyph != NO_HOMOGLYPH)
 }

@@ -3,7 +3,7 @@
 use ledger::SettlementReference;
 use ledger::note::{REFERENCE_BYTES_MAX, ShortTextSyntax};
 
-use super::{doubtful_character, look_alike, plain_text};
+use super::{find_disallowed_character, look_alike, plain_text};
 
 /// The maximum input length before normalisation, in bytes. Normalisation can shrink a four-byte character to one byte.
 const INPUT_BYTES_MAX: usize = 4 * REFERENCE_BYTES_MAX;
@@ -40,18 +40,18 @@ impl std::str::FromStr for ReferenceForms {
 
     /// Parses a reference. Fails only if no form of the text can exist on the ledger.
     fn from_str(text: &str) -> Result<Self, ReferenceFault> {
-        let written = match text.parse::<SettlementReference>() {
+        let original = match text.parse::<SettlementReference>() {
             Err(ShortTextSyntax::TooLong { bytes: ..=INPUT_BYTES_MAX, .. }) if !text.is_ascii() => None,
-            written => Some(written?),
+            original => Some(original?),
         };
-        let plain = match (plain_text(text), written.clone()) {
-            (plain, Some(written)) if text.is_ascii() && plain == text => return Ok(written.into()),
+        let plain = match (plain_text(text), original.clone()) {
+            (plain, Some(original)) if text.is_ascii() && plain == text => return Ok(original.into()),
             (plain, _) if plain.is_empty() => Err(ReferenceFault::Invisible),
             (plain, _) => plain.parse::<SettlementReference>().map_err(ReferenceFault::from),
         };
-        let refusal = doubtful_character(text).map(ReferenceFault::Doubtful).or_else(|| plain.clone().err());
-        let plain = plain.or_else(|fault| written.clone().ok_or(fault))?;
-        let earlier = Vec::from_iter(written.filter(|written| *written != plain || refusal.is_some()));
+        let refusal = find_disallowed_character(text).map(ReferenceFault::Doubtful).or_else(|| plain.clone().err());
+        let plain = plain.or_else(|fault| original.clone().ok_or(fault))?;
+        let earlier = Vec::from_iter(original.filter(|original| *original != plain || refusal.is_some()));
         Ok(Self { plain, earlier, refusal })
     }
 }

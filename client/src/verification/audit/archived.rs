@@ -54,7 +54,10 @@ pub struct AuditProgress {
 }
 
 impl AuditProgress {
-    fn add(&mut self, AttestedRange { audit, with_signatures, superseded, unresolved, unattested }: AttestedRange) {
+    fn add(
+        &mut self,
+        AttestedRange { audit, batches_with_signatures: with_signatures, superseded, unresolved, unattested }: AttestedRange,
+    ) {
         self.attestations += audit.attestations;
         self.attested_batches += audit.attested_batches;
         self.attested_transactions += audit.attested_transactions;
@@ -88,9 +91,9 @@ pub struct ArchiveAudit<'a> {
     contents: ArchiveContents,
     reader: EvidenceReader<'a>,
     /// The replayed batches of the last segment, and as many earlier batches as one attestation can cover.
-    recent: BTreeMap<u64, Replayed>,
+    recent_batches: BTreeMap<u64, Replayed>,
     /// The attestations that only the nodes had when the audit began.
-    unarchived: Vec<Numbered>,
+    unarchived_attestations: Vec<Numbered>,
     current_provers: Option<(BTreeSet<Party>, ProverRemoval)>,
 }
 
@@ -114,23 +117,24 @@ impl<'a> ArchiveAudit<'a> {
         }
         let coverage = client.coverage(Consistency::Linearizable).await?;
         let contents = archive.contents().await?.in_history_of(&coverage);
-        let missing = BatchSet::from(reached + 1..=last_batch).without(&contents.batches);
-        let lost = missing.without(&(coverage.earliest_evidence_batch..=u64::MAX).into());
-        if !lost.is_empty() {
-            let why = format!(
-                "the nodes have pruned {lost}, which the archive does not have. `seriatim backups run --keep-log` copies them if a \
+        let missing = BatchSet::from(reached + 1..=last_batch).difference(&contents.batches);
+        let unavailable = missing.difference(&(coverage.earliest_evidence_batch..=u64::MAX).into());
+        if !unavailable.is_empty() {
+            let message = format!(
+                "the nodes have pruned {unavailable}, which the archive does not have. `seriatim backups run --keep-log` copies them if a \
                  snapshot has them. Otherwise, start from a checkpoint. See docs/runbooks/archive.md"
             );
-            return Err(Problem::new(ProblemKind::PositionUnavailable, why));
+            return Err(Problem::new(ProblemKind::PositionUnavailable, message));
         }
         let has_gap = missing.first().is_some_and(|batch| Some(batch) < contents.batches.last());
-        let unarchived = client.attestations(if has_gap { 1 } else { contents.last_attestation + 1 }).await?;
+        let unarchived_attestations =
+            client.attestations(if has_gap { 1 } else { contents.last_attestation + 1 }).await?;
         Ok(Self {
             // the nodes may have pruned attestations that were archived meanwhile
             contents: archive.contents().await?.in_history_of(&coverage),
             current_provers: client.current_provers(trust, options).await,
             reader: EvidenceReader::new(client, options.nodes.keys.len()),
-            recent: BTreeMap::new(),
+            recent_batches: BTreeMap::new(),
             replay,
             progress,
             last_batch,
@@ -139,7 +143,7 @@ impl<'a> ArchiveAudit<'a> {
             trust,
             options,
             coverage,
-            unarchived,
+            unarchived_attestations,
         })
     }
 
@@ -154,7 +158,7 @@ impl<'a> ArchiveAudit<'a> {
     /// # Errors
     /// If a source fails or a batch is refuted. The audit must then be neither continued nor saved.
     #[compiled_once]
-    pub async fn advance(&mut self, seen: &mut (dyn FnMut(&BatchRecord) + Send)) -> Result<bool, AuditFault> {
+    pub async fn advance(&mut self, on_batch: &mut (dyn FnMut(&BatchRecord) + Send)) -> Result<bool, AuditFault> {
         let first = self.replay.frontier().batch + 1;
         if first > self.last_batch {
             return Ok(false);
@@ -166,22 +170,23 @@ impl<'a> ArchiveAudit<'a> {
         let mut archived = if first < end { self.archive.batches(first).await? } else { Vec::new() };
         archived.retain(|record| record.head.batch < end);
 
-        let Self { recent, progress, reader, replay, .. } = self;
-        *recent = recent.split_off(&first.saturating_sub(u64::try_from(BATCHES_MAX).unwrap_or(u64::MAX)));
-        let mut accepted = |record: &BatchRecord, replayed: Replayed| {
-            seen(record);
-            recent.insert(record.head.batch, replayed);
+        let Self { recent_batches, progress, reader, replay, .. } = self;
+        *recent_batches =
+            recent_batches.split_off(&first.saturating_sub(u64::try_from(BATCHES_MAX).unwrap_or(u64::MAX)));
+        let mut on_accepted = |record: &BatchRecord, replayed: Replayed| {
+            on_batch(record);
+            recent_batches.insert(record.head.batch, replayed);
             progress.batches += 1;
             progress.archived_batches += u64::from(!archived.is_empty());
             progress.transactions += replayed.transactions;
             progress.changes.extend(record.change.is_some().then(|| record.clone()));
         };
         if archived.is_empty() {
-            reader.replay_up_to(self.last_batch.min(first + NODE_SEGMENT_BATCHES), replay, &mut accepted).await?;
+            reader.replay_up_to(self.last_batch.min(first + NODE_SEGMENT_BATCHES), replay, &mut on_accepted).await?;
         } else {
-            reader.replay_archived(&archived, replay, &mut accepted)?;
+            reader.replay_archived(&archived, replay, &mut on_accepted)?;
         }
-        progress.signatures += std::mem::take(&mut reader.signatures);
+        progress.signatures += std::mem::take(&mut reader.verified_signatures);
         progress.client_ordered_transactions += std::mem::take(&mut reader.client_ordered_transactions);
         let found = self.check_segment(first).await?;
         self.progress.add(found);
@@ -193,23 +198,27 @@ impl<'a> ArchiveAudit<'a> {
         let mut attestations = self.archive.attestations(first, last).await?;
         // an earlier incarnation's archive also has attestations of discarded batches
         attestations.retain(|it| Some(it.attestation.findings.statement.last_batch) <= self.contents.batches.last());
-        self.unarchived.retain(|it| it.attestation.findings.statement.last_batch >= first);
-        attestations
-            .extend(self.unarchived.iter().filter(|it| it.attestation.findings.statement.first_batch <= last).cloned());
+        self.unarchived_attestations.retain(|it| it.attestation.findings.statement.last_batch >= first);
+        attestations.extend(
+            self.unarchived_attestations
+                .iter()
+                .filter(|it| it.attestation.findings.statement.first_batch <= last)
+                .cloned(),
+        );
         let mut hashes = BTreeSet::new();
         attestations.retain(|it| hashes.insert(it.attestation.hash()));
 
-        let mut dismissed = DismissedProvers::default();
-        self.progress.changes.iter().for_each(|record| dismissed.take(record));
+        let mut removed_provers = DismissedProvers::default();
+        self.progress.changes.iter().for_each(|record| removed_provers.take(record));
         if let Some((current, _)) = self.current_provers.as_ref().filter(|_| last < self.last_batch) {
             // do not treat current provers as removed, because a later segment adds their keys again
-            dismissed.0.retain(|key, _| !current.contains(key));
+            removed_provers.0.retain(|key, _| !current.contains(key));
         }
         let history = ReplayedHistory {
-            batches: &self.recent,
-            dismissed: &dismissed,
+            batches: &self.recent_batches,
+            removed_provers: &removed_provers,
             trust: self.trust,
-            ends_early: true,
+            has_later_batches: true,
             current_provers: self.current_provers.clone(),
             segment_end: Some(if last < self.last_batch { last } else { u64::MAX }),
         };

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use checker::attestation::{BATCHES_MAX, agreed};
+use checker::attestation::{BATCHES_MAX, largest_agreement};
 use checker::{Attestation, Verdict};
 use ledger::coverage::BatchSet;
 use ledger::{Hash, Party};
@@ -17,10 +17,10 @@ use crate::verification::trust::Trust;
 /// The results of an audit's replay, against which attestations are checked.
 pub(super) struct ReplayedHistory<'a> {
     pub(super) batches: &'a BTreeMap<u64, Replayed>,
-    pub(super) dismissed: &'a DismissedProvers,
+    pub(super) removed_provers: &'a DismissedProvers,
     pub(super) trust: Option<&'a Trust>,
     /// Whether the ledger has later batches, which may remove provers.
-    pub(super) ends_early: bool,
+    pub(super) has_later_batches: bool,
     /// The provers at the end of the ledger, and the source of that list. They are looked up only if a verdict may
     /// depend on them.
     pub(super) current_provers: Option<(BTreeSet<Party>, ProverRemoval)>,
@@ -30,7 +30,7 @@ pub(super) struct ReplayedHistory<'a> {
 }
 
 impl ReplayedHistory<'_> {
-    fn reports(&self, attestation: &Attestation) -> bool {
+    fn should_report(&self, attestation: &Attestation) -> bool {
         self.segment_end.is_none_or(|end| attestation.findings.statement.last_batch <= end)
     }
 }
@@ -40,7 +40,7 @@ pub(super) struct AttestedRange {
     /// A partial audit summary, in which only the attestation fields are set.
     pub(super) audit: Audit,
     /// The number of attested batches whose attestations also cover signatures.
-    pub(super) with_signatures: u64,
+    pub(super) batches_with_signatures: u64,
     pub(super) superseded: Vec<UnprovedVerdict>,
     pub(super) unresolved: Vec<UnprovedVerdict>,
     pub(super) unattested: BatchSet,
@@ -63,12 +63,12 @@ impl Client {
         mut history: ReplayedHistory<'_>,
         reader: &mut EvidenceReader<'_>,
     ) -> Result<AttestedRange, Problem> {
-        let first = self.at_any_node(|| self.attestations(from), |_| true).await?;
+        let first = self.try_each_node(|| self.attestations(from), |_| true).await?;
         let source = self.endpoint_in_use();
         let needs_removal = |Numbered { attestation, .. }: &Numbered| {
-            !attestation.findings.verdict.is_proved() && !history.dismissed.0.contains_key(&attestation.prover)
+            !attestation.findings.verdict.is_proved() && !history.removed_provers.0.contains_key(&attestation.prover)
         };
-        if history.ends_early && first.iter().any(needs_removal) {
+        if history.has_later_batches && first.iter().any(needs_removal) {
             history.current_provers = self.current_provers(history.trust, options).await;
         }
         let found = check_attestations(options, last_batch, &first, &history);
@@ -79,22 +79,24 @@ impl Client {
             let all = all.iter().map(|it| &it.attestation).filter(|it| it.findings.statement.first_batch <= last_batch);
             all.filter(|it| it.verify_signature(&options.provers).is_ok()).map(Attestation::hash).collect()
         };
-        for _ in 1..self.endpoints() {
-            self.leave_endpoint(self.endpoint());
+        for _ in 1..self.endpoint_count() {
+            self.fail_over_from(self.endpoint());
             let Ok(other) = self.attestations(from).await else { continue };
-            let better = check_attestations(options, last_batch, &other, &history);
-            if !better.is_complete() || !genuine(&first).is_subset(&genuine(&other)) {
+            let alternative = check_attestations(options, last_batch, &other, &history);
+            if !alternative.is_complete() || !genuine(&first).is_subset(&genuine(&other)) {
                 continue;
             }
             // compare only the overlap, because an honest node may lag behind or may have pruned fewer old attestations
-            let begins = first.first().map_or(0, |it| it.number).max(other.first().map_or(0, |it| it.number));
-            let [theirs, right] = [&first, &other].map(|all| all.iter().skip_while(move |it| it.number < begins));
-            if let Some((_, right)) = theirs.zip(right).find(|(theirs, right)| theirs != right) {
+            let overlap_start = first.first().map_or(0, |it| it.number).max(other.first().map_or(0, |it| it.number));
+            let [suspect, correct] =
+                [&first, &other].map(|all| all.iter().skip_while(move |it| it.number < overlap_start));
+            if let Some((_, correct)) = suspect.zip(correct).find(|(suspect, correct)| suspect != correct) {
                 let other = self.endpoint_name();
-                let what = format!("it withholds or corrupts attestation {}, which {other} serves", right.number);
-                reader.note_lie(source, right.attestation.findings.statement.first_batch, what);
+                let description =
+                    format!("it withholds or corrupts attestation {}, which {other} serves", correct.number);
+                reader.record_false_response(source, correct.attestation.findings.statement.first_batch, description);
             }
-            return Ok(better);
+            return Ok(alternative);
         }
         Ok(found)
     }
@@ -113,23 +115,25 @@ pub(super) fn check_attestations(
     }
     // no attestation covers more batches than this
     let span_max = u64::try_from(BATCHES_MAX).unwrap_or(u64::MAX);
-    let required = |here: &Replayed| {
-        options.required.max(history.trust.map_or(1, |trust| trust.provers_required(here.after.epoch)))
+    let required = |replayed_batch: &Replayed| {
+        options.required.max(history.trust.map_or(1, |trust| trust.provers_required(replayed_batch.after.epoch)))
     };
     let is_proved = |batch: u64, counts: fn(&Attestation) -> bool| {
-        let about = by_end.range(batch..batch.saturating_add(span_max)).flat_map(|(_, found)| found.iter().copied());
-        let (provers, evidence) = agreed(batch, about.filter(|it| counts(it)));
-        history.batches.get(&batch).is_some_and(|here| provers >= required(here) && evidence == Some(here.evidence))
+        let covering = by_end.range(batch..batch.saturating_add(span_max)).flat_map(|(_, found)| found.iter().copied());
+        let (provers, evidence) = largest_agreement(batch, covering.filter(|it| counts(it)));
+        history.batches.get(&batch).is_some_and(|replayed_batch| {
+            provers >= required(replayed_batch) && evidence == Some(replayed_batch.evidence)
+        })
     };
-    let (mut with_signatures, mut unattested) = (0, BatchSet::default());
+    let (mut batches_with_signatures, mut unattested) = (0, BatchSet::default());
     for batch in options.first_batch..=last_batch {
         match history.batches.get(&batch) {
-            Some(here) if is_proved(batch, |_| true) => {
+            Some(replayed_batch) if is_proved(batch, |_| true) => {
                 audit.attested_batches += 1;
-                audit.attested_transactions += here.transactions;
-                with_signatures += u64::from(is_proved(batch, Attestation::covers_signatures));
+                audit.attested_transactions += replayed_batch.transactions;
+                batches_with_signatures += u64::from(is_proved(batch, Attestation::covers_signatures));
             }
-            Some(here) if required(here) == 0 => {}
+            Some(replayed_batch) if required(replayed_batch) == 0 => {}
             Some(_) | None => unattested.insert(batch..=batch),
         }
     }
@@ -138,8 +142,8 @@ pub(super) fn check_attestations(
     for found in attestations.iter().filter(|found| !found.attestation.findings.verdict.is_proved()) {
         let Numbered { number, attestation } = found;
         if attestation.verify_signature(&[attestation.prover]).is_err()
-            || history.dismissed.permit(attestation).is_err()
-            || !history.reports(attestation)
+            || history.removed_provers.permit(attestation).is_err()
+            || !history.should_report(attestation)
         {
             continue;
         }
@@ -153,14 +157,14 @@ pub(super) fn check_attestations(
             unresolved.push(unproved);
         }
     }
-    AttestedRange { audit, with_signatures, superseded, unresolved, unattested }
+    AttestedRange { audit, batches_with_signatures, superseded, unresolved, unattested }
 }
 
 /// The attestations that trusted provers signed. Counts them, and reports false proofs and broken chains.
 fn trusted_attestations<'a>(
     options: &AuditOptions,
     attestations: &'a [Numbered],
-    history @ ReplayedHistory { batches: replayed, dismissed, trust, .. }: &ReplayedHistory<'_>,
+    history @ ReplayedHistory { batches: replayed, removed_provers, trust, .. }: &ReplayedHistory<'_>,
     audit: &mut Audit,
 ) -> Vec<&'a Attestation> {
     let mut chains: BTreeMap<Party, Vec<&Attestation>> = BTreeMap::new();
@@ -169,7 +173,7 @@ fn trusted_attestations<'a>(
             continue;
         }
         let signed = attestation.verify_signature(&options.provers).map_err(|fault| fault.to_string());
-        if let Err(reason) = signed.and_then(|()| dismissed.permit(attestation)) {
+        if let Err(reason) = signed.and_then(|()| removed_provers.permit(attestation)) {
             audit.problems.push(format!("attestation {number} cannot be trusted: {reason}"));
             continue;
         }
@@ -180,7 +184,7 @@ fn trusted_attestations<'a>(
             continue;
         }
         chains.entry(attestation.prover).or_default().push(attestation);
-        if !history.reports(attestation) {
+        if !history.should_report(attestation) {
             continue;
         }
         audit.attestations += 1;

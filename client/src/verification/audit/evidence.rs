@@ -5,7 +5,7 @@
 
 use checker::collect::TestimonyFault;
 use checker::frontier::Standing;
-use checker::signatures::{PrecheckedBatch, screen};
+use checker::signatures::{PrecheckedBatch, precheck};
 use checker::{Counterexample, Finding, Replay};
 use futures::StreamExt;
 use futures::stream::BoxStream;
@@ -28,9 +28,9 @@ pub(super) struct EvidenceReader<'a> {
     client: &'a Client,
     witnesses: Witnesses,
     /// How many nodes the ledger is known to have.
-    nodes: usize,
+    node_count: usize,
     /// The number of signatures verified so far.
-    pub(super) signatures: u64,
+    pub(super) verified_signatures: u64,
     /// The number of transactions whose signed head the replay confirmed.
     pub(super) client_ordered_transactions: u64,
     /// The first instance of false data from each faulty node.
@@ -47,10 +47,10 @@ impl Client {
         &self,
         last_batch: u64,
         replay: &mut Replay,
-        mut seen: impl FnMut(&BatchRecord),
+        mut on_batch: impl FnMut(&BatchRecord),
     ) -> Result<Vec<NodeLie>, AuditFault> {
         let mut reader = EvidenceReader::new(self, 1);
-        reader.replay_up_to(last_batch, replay, &mut |record, _| seen(record)).await?;
+        reader.replay_up_to(last_batch, replay, &mut |record, _| on_batch(record)).await?;
         Ok(reader.false_responses)
     }
 
@@ -86,27 +86,27 @@ impl Client {
         let versions = self.versions_of_batch(source, &record).await;
         let unauthorized = |version: &ServedBatch| {
             let replay = replay?;
-            let finding = Box::new(screen([&version.record]).pop()?.ok()?.check_policies(replay).err()?);
+            let finding = Box::new(precheck([&version.record]).pop()?.ok()?.check_policies(replay).err()?);
             Some((version.record.clone(), AuditFault::Refuted { batch, finding }))
         };
         let refuted: Vec<_> = versions.iter().filter_map(unauthorized).collect();
-        let chosen = most_served(&versions).min_by_key(|version| known_fault(version, &refuted).is_some());
+        let chosen = most_served_versions(&versions).min_by_key(|version| known_fault(version, &refuted).is_some());
         let Some(chosen) = chosen else { return Ok((record, Vec::new())) };
-        if let Some(why) = known_fault(chosen, &refuted) {
-            reader.require_second_node(chosen, &why).await?;
+        if let Some(explanation) = known_fault(chosen, &refuted) {
+            reader.require_second_node(chosen, &explanation).await?;
         }
-        reader.name_liars(chosen, &versions, &refuted);
+        reader.record_faulty_nodes(chosen, &versions, &refuted);
         Ok((chosen.record.clone(), reader.false_responses))
     }
 }
 
 impl<'a> EvidenceReader<'a> {
-    pub(super) fn new(client: &'a Client, nodes: usize) -> Self {
+    pub(super) fn new(client: &'a Client, node_count: usize) -> Self {
         Self {
             client,
             witnesses: Witnesses::new(client),
-            nodes,
-            signatures: 0,
+            node_count,
+            verified_signatures: 0,
             client_ordered_transactions: 0,
             false_responses: Vec::new(),
         }
@@ -117,21 +117,21 @@ impl<'a> EvidenceReader<'a> {
         &mut self,
         last_batch: u64,
         replay: &mut Replay,
-        accepted: &mut impl FnMut(&BatchRecord, Replayed),
+        on_accepted: &mut impl FnMut(&BatchRecord, Replayed),
     ) -> Result<(), AuditFault> {
         let (client, mut failures) = (self.client, 0_u32);
         while replay.frontier().batch < last_batch {
             let resumed_after = replay.frontier().batch;
-            let opened = client.at_any_node(|| client.evidence_and_source(resumed_after + 1), |_| true).await;
+            let opened = client.try_each_node(|| client.evidence_and_source(resumed_after + 1), |_| true).await;
             let (source, mut evidence) = opened?;
             let problem = loop {
                 let (group, end) = self.next_group(&mut evidence, last_batch - replay.frontier().batch).await;
-                let is_truthful = self.replay_group(source, &group, replay, accepted).await?;
+                let source_is_correct = self.replay_group(source, &group, replay, on_accepted).await?;
                 if replay.frontier().batch >= last_batch {
                     return Ok(());
                 }
                 match end {
-                    _ if !is_truthful => {
+                    _ if !source_is_correct => {
                         break Problem::new(ProblemKind::DoubtfulAnswer, "the node serves invalid evidence");
                     }
                     Some(problem) => break problem,
@@ -139,11 +139,11 @@ impl<'a> EvidenceReader<'a> {
                 }
             };
             failures = if replay.frontier().batch > resumed_after { 1 } else { failures + 1 };
-            if (problem.retry() == Retry::Never && client.endpoints() == 1) || failures > client.endpoints() {
+            if (problem.retry() == Retry::Never && client.endpoint_count() == 1) || failures > client.endpoint_count() {
                 return Err(problem.into());
             }
             self.witnesses.pause(source);
-            client.leave_endpoint(source);
+            client.fail_over_from(source);
             sleep(client.backoff(failures, &Problem { retry_after: None, ..problem })).await;
         }
         Ok(())
@@ -154,7 +154,7 @@ impl<'a> EvidenceReader<'a> {
         &mut self,
         records: &[BatchRecord],
         replay: &mut Replay,
-        accepted: &mut impl FnMut(&BatchRecord, Replayed),
+        on_accepted: &mut impl FnMut(&BatchRecord, Replayed),
     ) -> Result<(), AuditFault> {
         let mut bytes = 0;
         let ends_group = |record: &BatchRecord| {
@@ -162,8 +162,8 @@ impl<'a> EvidenceReader<'a> {
             bytes >= GROUP_BYTES_MAX
         };
         for group in records.split_inclusive(ends_group) {
-            for (record, screened) in group.iter().zip(screen(group)) {
-                accepted(record, self.replay(record, screened, replay, RollbackMode::Never)?);
+            for (record, screened) in group.iter().zip(precheck(group)) {
+                on_accepted(record, self.replay(record, screened, replay, RollbackMode::Never)?);
             }
         }
         Ok(())
@@ -209,28 +209,28 @@ impl<'a> EvidenceReader<'a> {
         source: usize,
         group: &[BatchRecord],
         replay: &mut Replay,
-        accepted: &mut impl FnMut(&BatchRecord, Replayed),
+        on_accepted: &mut impl FnMut(&BatchRecord, Replayed),
     ) -> Result<bool, AuditFault> {
-        for (record, screened) in group.iter().zip(screen(group)) {
+        for (record, screened) in group.iter().zip(precheck(group)) {
             let opinion = self.witnesses.compare(source, record).await;
             let mut refuted = Vec::new();
             if opinion != SecondOpinion::Differs {
-                let is_last_word = opinion == SecondOpinion::Same || self.client.endpoints() == 1;
+                let is_conclusive = opinion == SecondOpinion::Same || self.client.endpoint_count() == 1;
                 match self.replay(
                     record,
                     screened,
                     replay,
-                    if is_last_word { RollbackMode::Never } else { RollbackMode::OnFault },
+                    if is_conclusive { RollbackMode::Never } else { RollbackMode::OnFault },
                 ) {
                     Ok(replayed) => {
-                        accepted(record, replayed);
+                        on_accepted(record, replayed);
                         continue;
                     }
-                    Err(fault) => refuted.push((record.clone(), unless_own(fault)?)),
+                    Err(fault) => refuted.push((record.clone(), propagate_local_fault(fault)?)),
                 }
             }
-            let (agreed, replayed) = self.settle_dispute(source, record, refuted, replay).await?;
-            accepted(&agreed, replayed);
+            let (agreed, replayed) = self.resolve_disagreement(source, record, refuted, replay).await?;
+            on_accepted(&agreed, replayed);
             if agreed != *record {
                 return Ok(false);
             }
@@ -243,18 +243,18 @@ impl<'a> EvidenceReader<'a> {
         record: &BatchRecord,
         screened: Result<PrecheckedBatch, TestimonyFault>,
         replay: &mut Replay,
-        undo: RollbackMode,
+        rollback: RollbackMode,
     ) -> Result<Replayed, AuditFault> {
-        let signatures = screened.as_ref().map_or(0, |screened| screened.verified().unwrap_or_default());
-        let (replayed, client_ordered) = replay_screened(record, screened, replay, undo)?;
-        self.signatures += signatures;
+        let signatures = screened.as_ref().map_or(0, |screened| screened.verified_count().unwrap_or_default());
+        let (replayed, client_ordered) = replay_screened(record, screened, replay, rollback)?;
+        self.verified_signatures += signatures;
         self.client_ordered_transactions += client_ordered;
         Ok(replayed)
     }
 
     /// Fetches a batch from all nodes, and replays the version that most of them serve. In a tie, the first valid
     /// version is used. `refuted` lists the versions that have already failed.
-    async fn settle_dispute(
+    async fn resolve_disagreement(
         &mut self,
         source: usize,
         record: &BatchRecord,
@@ -262,102 +262,110 @@ impl<'a> EvidenceReader<'a> {
         replay: &mut Replay,
     ) -> Result<(BatchRecord, Replayed), AuditFault> {
         let versions = self.client.versions_of_batch(source, record).await;
-        for version in most_served(&versions) {
+        for version in most_served_versions(&versions) {
             let is_tried = refuted.iter().any(|(tried, _)| *tried == version.record);
             if is_tried || replay.frontier().standing == Standing::InsideBatch {
                 continue;
             }
-            for screened in screen([&version.record]) {
+            for screened in precheck([&version.record]) {
                 match self.replay(&version.record, screened, replay, RollbackMode::OnFault) {
                     Ok(replayed) => {
-                        self.name_liars(version, &versions, &refuted);
+                        self.record_faulty_nodes(version, &versions, &refuted);
                         return Ok((version.record.clone(), replayed));
                     }
-                    Err(fault) => refuted.push((version.record.clone(), unless_own(fault)?)),
+                    Err(fault) => refuted.push((version.record.clone(), propagate_local_fault(fault)?)),
                 }
             }
         }
-        for version in most_served(&versions) {
+        for version in most_served_versions(&versions) {
             if let Some(tried) = refuted.iter().position(|(tried, _)| *tried == version.record) {
                 let (_, fault) = refuted.swap_remove(tried);
                 // with a single endpoint, a wrong outcome refutes the batch directly, but invalid signatures or keys
                 // need confirmation because no head covers them
-                if self.client.endpoints() > 1 || version.needs_second_node(counterexample(&fault)) {
-                    self.require_second_node(version, &reason(&fault)).await?;
+                if self.client.endpoint_count() > 1 || version.needs_second_node(counterexample(&fault)) {
+                    self.require_second_node(version, &describe_fault(&fault)).await?;
                 }
                 return Err(fault);
             }
         }
-        let liars = versions.iter().filter(|version| version.record == *record).map(|version| self.names(version));
+        let minority_nodes =
+            versions.iter().filter(|version| version.record == *record).map(|version| self.endpoint_names(version));
         let message = format!(
             "batch {} cannot be checked: the version served by {} differs from that of the majority. Retry \
              without those nodes",
             record.head.batch,
-            liars.collect::<String>()
+            minority_nodes.collect::<String>()
         );
         Err(Problem::new(ProblemKind::DoubtfulAnswer, message).into())
     }
 
     /// Fails unless an invalid batch can be attributed to the ledger rather than to one faulty node: either several
     /// nodes serve it, or the ledger has only one node.
-    async fn require_second_node(&mut self, version: &ServedBatch, why: &str) -> Result<(), Problem> {
-        if version.endpoints.len() > 1 || (self.nodes <= 1 && !self.client.has_several_voters().await) {
+    async fn require_second_node(&mut self, version: &ServedBatch, explanation: &str) -> Result<(), Problem> {
+        if version.endpoints.len() > 1 || (self.node_count <= 1 && !self.client.has_several_voters().await) {
             return Ok(());
         }
         let message = format!(
             "batch {} cannot be checked: node {} serves invalid evidence, and no other node confirms or corrects \
              it. Either that node is faulty or the ledger is incorrect. Retry with the endpoints of all nodes. \
-             In that node's evidence: {why}",
+             In that node's evidence: {explanation}",
             version.record.head.batch,
-            self.names(version),
+            self.endpoint_names(version),
         );
         Err(Problem::new(ProblemKind::DoubtfulAnswer, message))
     }
 
     /// Records as faulty the nodes whose version of a batch is invalid, or is served by fewer nodes than the chosen
     /// version.
-    fn name_liars(&mut self, chosen: &ServedBatch, versions: &[ServedBatch], refuted: &[(BatchRecord, AuditFault)]) {
+    fn record_faulty_nodes(
+        &mut self,
+        chosen: &ServedBatch,
+        versions: &[ServedBatch],
+        refuted: &[(BatchRecord, AuditFault)],
+    ) {
         for version in versions.iter().filter(|version| version.record != chosen.record) {
-            let why = known_fault(version, refuted);
-            if why.is_none() && version.endpoints.len() >= chosen.endpoints.len() {
+            let explanation = known_fault(version, refuted);
+            if explanation.is_none() && version.endpoints.len() >= chosen.endpoints.len() {
                 continue;
             }
-            let why = why.map(|why| format!("; in its evidence: {why}")).unwrap_or_default();
-            let what = format!("its version of the batch differs from that of {}{why}", self.names(chosen));
+            let explanation =
+                explanation.map(|explanation| format!("; in its evidence: {explanation}")).unwrap_or_default();
+            let description =
+                format!("its version of the batch differs from that of {}{explanation}", self.endpoint_names(chosen));
             for endpoint in &version.endpoints {
-                self.note_lie(*endpoint, chosen.record.head.batch, what.clone());
+                self.record_false_response(*endpoint, chosen.record.head.batch, description.clone());
             }
         }
     }
 
-    pub(super) fn note_lie(&mut self, endpoint: usize, batch: u64, what: String) {
+    pub(super) fn record_false_response(&mut self, endpoint: usize, batch: u64, description: String) {
         let endpoint = self.client.name_of(endpoint);
-        if self.false_responses.iter().all(|lie| lie.endpoint != endpoint) {
-            tracing::warn!(endpoint, batch, what, "a node served false data during an audit");
-            self.false_responses.push(NodeLie { endpoint, batch, what });
+        if self.false_responses.iter().all(|recorded| recorded.endpoint != endpoint) {
+            tracing::warn!(endpoint, batch, what = description, "a node served false data during an audit");
+            self.false_responses.push(NodeLie { endpoint, batch, what: description });
         }
     }
 
-    fn names(&self, version: &ServedBatch) -> String {
+    fn endpoint_names(&self, version: &ServedBatch) -> String {
         version.endpoints.iter().map(|endpoint| self.client.name_of(*endpoint)).collect::<Vec<_>>().join(" and ")
     }
 }
 
-fn most_served(versions: &[ServedBatch]) -> impl Iterator<Item = &ServedBatch> {
+fn most_served_versions(versions: &[ServedBatch]) -> impl Iterator<Item = &ServedBatch> {
     let most = versions.first().map_or(0, |version| version.endpoints.len());
     versions.iter().take_while(move |version| version.endpoints.len() == most)
 }
 
 /// Returns `Err` for a local fault of the auditor, such as a failing disk, which must abort the audit. Returns `Ok` for
 /// a fault in the evidence.
-fn unless_own(fault: AuditFault) -> Result<AuditFault, AuditFault> {
+fn propagate_local_fault(fault: AuditFault) -> Result<AuditFault, AuditFault> {
     if matches!(fault, AuditFault::Problem(_)) { Err(fault) } else { Ok(fault) }
 }
 
 /// Returns the reason why a version of a batch is invalid, if it is listed in `refuted` or fails stateless validation.
 fn known_fault(version: &ServedBatch, refuted: &[(BatchRecord, AuditFault)]) -> Option<String> {
     let tried = refuted.iter().find(|(tried, _)| *tried == version.record);
-    tried.map(|(_, fault)| reason(fault)).or_else(|| version.fault())
+    tried.map(|(_, fault)| describe_fault(fault)).or_else(|| version.fault())
 }
 
 fn counterexample(fault: &AuditFault) -> Option<&Counterexample> {
@@ -366,7 +374,7 @@ fn counterexample(fault: &AuditFault) -> Option<&Counterexample> {
     Some(counterexample)
 }
 
-fn reason(fault: &AuditFault) -> String {
+fn describe_fault(fault: &AuditFault) -> String {
     match fault {
         AuditFault::Refuted { finding, .. } => finding.to_string(),
         AuditFault::Problem(_) | AuditFault::Record { .. } => fault.to_string(),

@@ -9,7 +9,7 @@ use std::fmt;
 use std::time::Duration;
 
 use checker::Verdict;
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use futures::future::join_all;
 use ledger::Party;
 use proto::convert::Consistency;
@@ -62,28 +62,29 @@ pub enum ProverRemoval {
 impl UnprovedVerdict {
     /// Evaluates an unproved attestation against the replay. `is_proved` returns whether enough trusted provers proved
     /// the replayed evidence of a batch.
-    pub(super) fn assess(found: &Numbered, history: &ReplayedHistory<'_>, is_proved: impl Fn(u64) -> bool) -> Self {
-        let (prover, findings) = (found.attestation.prover, &found.attestation.findings);
+    pub(super) fn assess(numbered: &Numbered, history: &ReplayedHistory<'_>, is_proved: impl Fn(u64) -> bool) -> Self {
+        let (prover, findings) = (numbered.attestation.prover, &numbered.attestation.findings);
         let statement = &findings.statement;
         let batches = || statement.first_batch..=statement.last_batch;
         let mut replayed = history.batches.range(batches());
         let later_removal = history.current_provers.as_ref().filter(|(keys, _)| !keys.contains(&prover));
-        let replayed_removal = history.dismissed.0.get(&prover).map(|batch| ProverRemoval::Replayed(*batch));
+        let replayed_removal = history.removed_provers.0.get(&prover).map(|batch| ProverRemoval::Replayed(*batch));
         Self {
-            attestation: found.number,
+            attestation: numbered.number,
             prover,
             first_batch: statement.first_batch,
             last_batch: statement.last_batch,
             verdict: findings.verdict.clone(),
             is_replayed: batches().all(|batch| history.batches.contains_key(&batch)),
             is_proved_by_others: batches().all(is_proved),
-            has_different_evidence: replayed.any(|(batch, here)| statement.evidence_of(*batch) != Some(here.evidence)),
+            has_different_evidence: replayed
+                .any(|(batch, replayed_batch)| statement.evidence_of(*batch) != Some(replayed_batch.evidence)),
             removal: replayed_removal.or(later_removal.map(|(_, source)| *source)),
         }
     }
 
     pub(super) fn is_superseded(&self) -> bool {
-        let is_approved = self.removal.is_some() || is_planted(Flaw::SupersededWithoutApproval);
+        let is_approved = self.removal.is_some() || is_injected(Flaw::SupersededWithoutApproval);
         self.is_replayed && self.is_proved_by_others && is_approved
     }
 

@@ -26,7 +26,7 @@ impl<'a> TrustedPolicies<'a> {
     pub(crate) fn verify(
         statements: &'a [SignedPolicyStatement],
         nodes: &TrustedNodes,
-        present: Option<&TrustedNodes>,
+        current_nodes: Option<&TrustedNodes>,
     ) -> Result<Self, InvalidProof> {
         let mut trusted = Vec::new();
         for signed in statements {
@@ -34,10 +34,10 @@ impl<'a> TrustedPolicies<'a> {
                 return Err(InvalidProof::PolicyStatement(signed.statement.party));
             }
             let signers: BTreeSet<Party> = signed.signatures.iter().map(|it| it.node).collect();
-            let is_enough = |nodes: &TrustedNodes| {
+            let has_quorum = |nodes: &TrustedNodes| {
                 signers.iter().filter(|node| nodes.keys.contains(node)).count() >= nodes.required.max(1)
             };
-            if is_enough(nodes) || present.is_some_and(is_enough) {
+            if has_quorum(nodes) || current_nodes.is_some_and(has_quorum) {
                 trusted.push(signed);
             }
         }
@@ -46,12 +46,16 @@ impl<'a> TrustedPolicies<'a> {
 
     /// Checks that each signer with a signing policy satisfied it at `log_position`. Without a log position, a policy
     /// from any time is accepted.
-    pub(super) fn check(&self, received: &ReceivedTransaction, at: Option<Sequence>) -> Result<(), InvalidProof> {
+    pub(super) fn check(
+        &self,
+        received: &ReceivedTransaction,
+        log_position: Option<Sequence>,
+    ) -> Result<(), InvalidProof> {
         let body = &received.transaction().body;
         for (party, authorization) in policy_signers(received) {
             let is_authorized = self.0.iter().map(|signed| &signed.statement).any(|statement| {
                 (statement.cluster, statement.group, statement.party) == (body.cluster, body.group, party)
-                    && at.is_none_or(|at| statement.covers(at))
+                    && log_position.is_none_or(|log_position| statement.covers(log_position))
                     && authorization.check(Some((&statement.id, &statement.policy))).is_ok()
             });
             if !is_authorized {
@@ -80,14 +84,15 @@ impl Client {
         // The statement for a later transaction usually covers the earlier ones.
         for proof in proofs.iter().rev() {
             let Ok(received) = ReceivedTransaction::decode(&proof.transaction) else { continue };
-            let at = proof.receipt.record.sequence;
+            let log_position = proof.receipt.record.sequence;
             let mut parties: Vec<Party> = policy_signers(&received).map(|(party, _)| party).collect();
-            parties
-                .retain(|party| !statements.iter().any(|it| it.statement.party == *party && it.statement.covers(at)));
+            parties.retain(|party| {
+                !statements.iter().any(|it| it.statement.party == *party && it.statement.covers(log_position))
+            });
             let fetches = stream::iter(parties).map(|party| async move {
-                self.policy_statement(&party, at).await?.ok_or_else(|| {
+                self.policy_statement(&party, log_position).await?.ok_or_else(|| {
                     let message = format!(
-                        "the ledger has no policy for {} at position {at}: check whether it was restored from a backup",
+                        "the ledger has no policy for {} at position {log_position}: check whether it was restored from a backup",
                         party.address()
                     );
                     Problem::new(ProblemKind::DoubtfulAnswer, message)

@@ -18,14 +18,14 @@ impl Trust {
     /// # Errors
     /// If no node responds in time, or the newest head is untrusted because of an unresolved conflict.
     pub async fn audit_options(&self, client: &Client, first_batch: u64) -> Result<AuditOptions, Problem> {
-        let nodes = self.nodes_for(&self.newest).map_err(doubtful)?;
+        let nodes = self.nodes_for(&self.newest).map_err(untrusted_response)?;
         let provers = &self.keys.provers;
         let mut last_batch = None;
         if !provers.keys.is_empty() {
             let (status, keys) =
                 (client.proof_status(Consistency::Linearizable).await?, Vec::from_iter(provers.keys.clone()));
-            let spoken_of = status.spoken_of(&keys, provers.required.into()).min(self.newest.head.batch);
-            last_batch = Some(spoken_of).filter(|batch| *batch >= first_batch);
+            let last_checked_batch = status.spoken_of(&keys, provers.required.into()).min(self.newest.head.batch);
+            last_batch = Some(last_checked_batch).filter(|batch| *batch >= first_batch);
         }
         Ok(AuditOptions { nodes, provers: self.all_provers(), required: 0, first_batch, last_batch })
     }
@@ -41,23 +41,24 @@ impl Trust {
         client: &Client,
         options: &AuditOptions,
         start: AuditStart,
-        seen: impl FnMut(&BatchRecord, u64),
+        on_batch: impl FnMut(&BatchRecord, u64),
     ) -> Result<AuditReport, AuditFault> {
-        let mut report = client.audit_trusting(Some(self), options, start, seen).await?;
+        let mut report = client.audit_with_trust(Some(self), options, start, on_batch).await?;
         self.check_governance(&mut report);
         Ok(report)
     }
 
     /// Returns the newest head, or an error if a conflict between heads is unresolved.
     pub(crate) fn undisputed_head(&self) -> Result<Head, Problem> {
-        self.refuse_conflict().map(|()| self.newest.head).map_err(doubtful)
+        self.ensure_no_conflict().map(|()| self.newest.head).map_err(untrusted_response)
     }
 
     /// Adds a problem to the report for each difference between the replayed governance and the trusted keys and
     /// changes.
     pub(crate) fn check_governance(&self, report: &mut AuditReport) {
         let unknown = report.changes.iter().filter(|record| {
-            let signed = record.change.as_ref().map(DecodedChange::claimed).and_then(DecodedChange::signed);
+            let signed =
+                record.change.as_ref().map(DecodedChange::decode_with_newest_protocol).and_then(DecodedChange::signed);
             signed.is_some_and(|signed| !self.change_hashes().contains(&signed.change.hash()))
         });
         let problems = &mut report.audit.problems;
@@ -66,7 +67,7 @@ impl Trust {
         }));
         let replayed = report.replay.governed_settings().map(LedgerKeys::of);
         if self.has_present_keys_in(report.replay.frontier().epoch) {
-            match (replayed, &self.followed) {
+            match (replayed, &self.applied_changes) {
                 (None, None) => {}
                 (Some(keys), _) if keys == self.keys => {}
                 (Some(keys), _) => {
@@ -86,10 +87,10 @@ impl Trust {
     /// epoch compare the governors.
     #[must_use]
     pub fn has_present_keys_in(&self, epoch: u64) -> bool {
-        self.followed.as_ref().is_none_or(|followed| followed.epoch <= epoch)
+        self.applied_changes.as_ref().is_none_or(|applied_changes| applied_changes.epoch <= epoch)
     }
 }
 
-fn doubtful(fault: impl ToString) -> Problem {
+fn untrusted_response(fault: impl ToString) -> Problem {
     Problem::new(ProblemKind::DoubtfulAnswer, fault.to_string())
 }

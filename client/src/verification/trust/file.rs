@@ -34,7 +34,7 @@ impl TrustFile {
     /// If the file is missing, cannot be read, or was edited by hand.
     pub fn open(path: impl Into<PathBuf>) -> Result<Self, TrustFault> {
         let path = path.into();
-        let stored = read_shared(&path)?;
+        let stored = read_with_shared_lock(&path)?;
         Ok(Self { path, trust: stored.clone(), stored })
     }
 
@@ -45,12 +45,12 @@ impl TrustFile {
     /// because it may contain evidence.
     pub fn create(path: impl Into<PathBuf>, trust: Trust) -> Result<Self, TrustFault> {
         let path = path.into();
-        let text = trust.to_text().map_err(|why| fault(&path, why))?;
+        let text = trust.to_text().map_err(|error| file_fault(&path, error))?;
         let fill = |old: &[u8]| match old {
             [] => Ok(text.into_bytes()),
             _ => Err(io::Error::other("it already exists: run `seriatim trust update` to update it")),
         };
-        seams::files::edit(&path, FILE_MODE, fill).map_err(|why| fault(&path, why))?;
+        seams::files::edit(&path, FILE_MODE, fill).map_err(|error| file_fault(&path, error))?;
         Ok(Self { path, stored: trust.clone(), trust })
     }
 
@@ -78,7 +78,7 @@ impl TrustFile {
     /// # Errors
     /// As [`Trust::observe`], or if the file cannot be used.
     pub fn observe(&mut self, signed: &SignedHead) -> Result<HeadComparison, TrustFault> {
-        self.change(|trust| trust.observe(signed))?
+        self.modify(|trust| trust.observe(signed))?
     }
 
     /// Updates the state like [`Trust::update`], and saves the result or any conflict to the file.
@@ -88,65 +88,65 @@ impl TrustFile {
     #[compiled_once]
     pub async fn update(&mut self, client: &Client, acceptance: Acceptance) -> Result<TrustUpdate, TrustFault> {
         for _ in 0..ATTEMPTS_MAX {
-            self.blocking(Self::read_again).await?;
+            self.run_blocking(Self::reload).await?;
             let (before, mut after) = (self.trust.clone(), self.trust.clone());
             let outcome = after.update(client, acceptance).await;
             if after == before {
                 return outcome;
             }
-            if self.blocking(move |file| file.change(|now| merge(now, &before, &after))).await? {
+            if self.run_blocking(move |file| file.modify(|current| merge_update(current, &before, &after))).await? {
                 return outcome;
             }
         }
-        Err(fault(&self.path, "other processes keep changing it: try again"))
+        Err(file_fault(&self.path, "other processes keep changing it: try again"))
     }
 
-    async fn blocking<T: Send + 'static>(
+    async fn run_blocking<T: Send + 'static>(
         &mut self,
         work: impl FnOnce(&mut Self) -> Result<T, TrustFault> + Send + 'static,
     ) -> Result<T, TrustFault> {
         let mut file = self.clone();
         let done = tokio::task::spawn_blocking(move || (work(&mut file), file)).await;
-        let (result, file) = done.map_err(|stopped| fault(&self.path, stopped))?;
+        let (result, file) = done.map_err(|stopped| file_fault(&self.path, stopped))?;
         *self = file;
         result
     }
 
-    fn read_again(&mut self) -> Result<(), TrustFault> {
-        let found = read_shared(&self.path)?;
-        self.adopt(found)
+    fn reload(&mut self) -> Result<(), TrustFault> {
+        let on_disk = read_with_shared_lock(&self.path)?;
+        self.adopt_file_content(on_disk)
     }
 
     /// Replaces the in-memory state with the file's content if another process has changed the file.
-    fn adopt(&mut self, found: Trust) -> Result<(), TrustFault> {
-        if found.cluster() != self.stored.cluster() {
-            return Err(fault(&self.path, "it was replaced by the trust file of a different ledger"));
+    fn adopt_file_content(&mut self, on_disk: Trust) -> Result<(), TrustFault> {
+        if on_disk.cluster() != self.stored.cluster() {
+            return Err(file_fault(&self.path, "it was replaced by the trust file of a different ledger"));
         }
-        if found != self.stored {
-            (self.trust, self.stored) = (found.clone(), found);
+        if on_disk != self.stored {
+            (self.trust, self.stored) = (on_disk.clone(), on_disk);
         }
         Ok(())
     }
 
     /// Applies `change` to the file's current content, and saves the result if the file is writable. `change` may be
     /// called twice.
-    fn change<T>(&mut self, change: impl Fn(&mut Trust) -> T) -> Result<T, TrustFault> {
-        self.read_again()?;
+    fn modify<T>(&mut self, change: impl Fn(&mut Trust) -> T) -> Result<T, TrustFault> {
+        self.reload()?;
         let mut changed = self.trust.clone();
         let mut result = change(&mut changed);
-        let is_protected = std::fs::metadata(&self.path).is_ok_and(|found| found.permissions().readonly());
-        if changed != self.stored && !is_protected {
+        let is_read_only = std::fs::metadata(&self.path).is_ok_and(|found| found.permissions().readonly());
+        if changed != self.stored && !is_read_only {
             let path = self.path.clone();
             let written = seams::files::edit(&path, FILE_MODE, |_bytes| {
-                read(&path).and_then(|found| self.adopt(found)).map_err(io::Error::other)?;
+                read(&path).and_then(|found| self.adopt_file_content(found)).map_err(io::Error::other)?;
                 changed = self.trust.clone();
                 result = change(&mut changed);
                 changed.to_text().map(String::into_bytes).map_err(io::Error::other)
             });
             match written {
                 Ok(()) => self.stored = changed.clone(),
-                Err(why) if matches!(why.kind(), ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem) => {}
-                Err(why) => return Err(why.downcast().unwrap_or_else(|why| fault(&path, why))),
+                Err(error) if matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem) => {}
+                Err(error) => return Err(error.downcast().unwrap_or_else(|error| file_fault(&path, error))),
             }
         }
         self.trust = changed;
@@ -156,18 +156,21 @@ impl TrustFile {
 
 /// Applies the update from `before` to `after` to `current`, preserving heads that were observed offline in the
 /// meantime. Returns false if `current` has changed in any other way.
-fn merge(now: &mut Trust, before: &Trust, after: &Trust) -> bool {
-    if (Trust { uncompared: before.uncompared.clone(), ..now.clone() }) != *before {
+fn merge_update(current: &mut Trust, before: &Trust, after: &Trust) -> bool {
+    if (Trust { uncompared_heads: before.uncompared_heads.clone(), ..current.clone() }) != *before {
         return false;
     }
-    let seen = std::mem::replace(now, after.clone()).uncompared;
-    seen.into_iter().filter(|head| !before.uncompared.contains(head)).for_each(|head| now.keep_uncompared(head));
+    let observed_heads = std::mem::replace(current, after.clone()).uncompared_heads;
+    observed_heads
+        .into_iter()
+        .filter(|head| !before.uncompared_heads.contains(head))
+        .for_each(|head| current.queue_uncompared(head));
     true
 }
 
 /// Reads the file under a shared lock. The lock is needed because an individually mounted file is written in place
 /// rather than replaced atomically.
-fn read_shared(path: &Path) -> Result<Trust, TrustFault> {
+fn read_with_shared_lock(path: &Path) -> Result<Trust, TrustFault> {
     let locked = File::open(path).and_then(|file| file.lock_shared().map(|()| file));
     let found = read(path);
     drop(locked);
@@ -175,13 +178,13 @@ fn read_shared(path: &Path) -> Result<Trust, TrustFault> {
 }
 
 fn read(path: &Path) -> Result<Trust, TrustFault> {
-    let text = seams::files::read_text(path).map_err(|why| match why.kind() == ErrorKind::NotFound {
-        true => fault(path, "it does not exist: create it with `seriatim trust init`"),
-        false => fault(path, why),
+    let text = seams::files::read_text(path).map_err(|error| match error.kind() == ErrorKind::NotFound {
+        true => file_fault(path, "it does not exist: create it with `seriatim trust init`"),
+        false => file_fault(path, error),
     })?;
-    Trust::from_text(&text).map_err(|why| fault(path, why))
+    Trust::from_text(&text).map_err(|error| file_fault(path, error))
 }
 
-fn fault(path: &Path, why: impl ToString) -> TrustFault {
-    TrustFault::File { path: path.to_owned(), why: why.to_string() }
+fn file_fault(path: &Path, error: impl ToString) -> TrustFault {
+    TrustFault::File { path: path.to_owned(), why: error.to_string() }
 }

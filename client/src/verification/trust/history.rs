@@ -75,8 +75,8 @@ pub(super) struct ApprovedRestore {
 }
 
 /// Returns whether two heads cannot belong to the same history, judging only by their fields.
-pub(super) fn contradict(one: &Head, other: &Head) -> bool {
-    let (older, newer) = if one.batch <= other.batch { (one, other) } else { (other, one) };
+pub(super) fn heads_contradict(first: &Head, second: &Head) -> bool {
+    let (older, newer) = if first.batch <= second.batch { (first, second) } else { (second, first) };
     (older.batch == newer.batch && older != newer)
         || (older.size == newer.size && older.log_root != newer.log_root)
         || older.size > newer.size
@@ -94,7 +94,7 @@ impl Trust {
     /// The heads that were seen offline since the last update.
     #[must_use]
     pub fn uncompared(&self) -> &[SignedHead] {
-        &self.uncompared
+        &self.uncompared_heads
     }
 
     /// The unresolved conflict between two heads, if any.
@@ -117,26 +117,26 @@ impl Trust {
     /// contradicts a known head, in which case the conflict is recorded until it is resolved.
     pub fn observe(&mut self, signed: &SignedHead) -> Result<HeadComparison, TrustFault> {
         self.nodes_for(signed)?;
-        let found = self.with_counted_signatures(signed)?;
-        let present = self.nodes(&self.keys.nodes);
-        let contradicts = |known: &&SignedHead| contradict(&known.head, &found.head);
+        let found = self.with_trusted_signatures(signed)?;
+        let current_nodes = self.to_trusted_nodes(&self.keys.nodes);
+        let contradicts = |known: &&SignedHead| heads_contradict(&known.head, &found.head);
         // a head signed by retired keys may be forged, so it is not evidence of a fork
-        let refuting = self.uncompared.iter().filter(contradicts).find(|known| present.signed(known));
+        let refuting = self.uncompared_heads.iter().filter(contradicts).find(|known| current_nodes.signed(known));
         if let Some(known) = Some(&self.newest).filter(contradicts).or(refuting).cloned() {
             let batch = found.head.batch;
             if self.may_be_lost(&found.head) {
                 return Err(TrustFault::Lost { batch });
             }
-            if !present.signed(&found) && found.head.epoch < self.newest.head.epoch {
+            if !current_nodes.signed(&found) && found.head.epoch < self.newest.head.epoch {
                 return Err(TrustFault::RetiredKeys { batch, last_epoch: found.head.epoch });
             }
             self.conflict = Some(HeadConflict { kind: HeadConflictKind::Fork, known, found });
-            return self.refuse_conflict().map(|()| HeadComparison::Uncompared);
+            return self.ensure_no_conflict().map(|()| HeadComparison::Uncompared);
         }
         if found.head.size == self.newest.head.size && found.head.batch <= self.newest.head.batch {
             return Ok(HeadComparison::SameLog);
         }
-        self.keep_uncompared(found);
+        self.queue_uncompared(found);
         Ok(HeadComparison::Uncompared)
     }
 
@@ -147,25 +147,25 @@ impl Trust {
     /// yield `Ok(None)` instead.
     pub fn compare_unsigned(&self, head: &Head) -> Result<Option<HeadComparison>, TrustFault> {
         self.check_ledger(head)?;
-        self.refuse_conflict()?;
-        self.refuse_lost(head)?;
+        self.ensure_no_conflict()?;
+        self.ensure_not_lost(head)?;
         let is_same = head.size == self.newest.head.size;
         let comparison = if is_same { HeadComparison::SameLog } else { HeadComparison::Uncompared };
-        Ok((!contradict(&self.newest.head, head)).then_some(comparison))
+        Ok((!heads_contradict(&self.newest.head, head)).then_some(comparison))
     }
 
-    pub(super) fn keep_uncompared(&mut self, signed: SignedHead) {
-        if self.uncompared.iter().all(|known| known.head != signed.head) {
-            self.uncompared.push(signed);
+    pub(super) fn queue_uncompared(&mut self, signed: SignedHead) {
+        if self.uncompared_heads.iter().all(|known| known.head != signed.head) {
+            self.uncompared_heads.push(signed);
         }
-        self.uncompared.drain(..self.uncompared.len().saturating_sub(UNCOMPARED_MAX));
+        self.uncompared_heads.drain(..self.uncompared_heads.len().saturating_sub(UNCOMPARED_MAX));
     }
 
-    pub(super) fn refuse_conflict(&self) -> Result<(), TrustFault> {
+    pub(super) fn ensure_no_conflict(&self) -> Result<(), TrustFault> {
         self.conflict.clone().map_or(Ok(()), |conflict| Err(TrustFault::Conflict(Box::new(conflict))))
     }
 
-    pub(super) fn refuse_lost(&self, head: &Head) -> Result<(), TrustFault> {
+    pub(super) fn ensure_not_lost(&self, head: &Head) -> Result<(), TrustFault> {
         let newest = &self.newest.head;
         let is_after = |restore: &ApprovedRestore| {
             // the governor's clock may be ahead of the ledger's

@@ -55,19 +55,19 @@ impl LedgerKeys {
     /// Describes each difference between these keys and `after` in one sentence.
     #[must_use]
     pub fn differences(&self, after: &Self) -> Vec<String> {
-        let mut found = Vec::new();
+        let mut descriptions = Vec::new();
         for (kind, before, after) in [
             ("governor", &self.governors, &after.governors),
             ("node", &self.nodes, &after.nodes),
             ("prover", &self.provers, &after.provers),
         ] {
-            found.extend(after.keys.difference(&before.keys).map(|key| format!("{kind} {key} is added")));
-            found.extend(before.keys.difference(&after.keys).map(|key| format!("{kind} {key} is removed")));
+            descriptions.extend(after.keys.difference(&before.keys).map(|key| format!("{kind} {key} is added")));
+            descriptions.extend(before.keys.difference(&after.keys).map(|key| format!("{kind} {key} is removed")));
             if before.required != after.required {
-                found.push(format!("{kind}s that must sign: {} instead of {}", after.required, before.required));
+                descriptions.push(format!("{kind}s that must sign: {} instead of {}", after.required, before.required));
             }
         }
-        found
+        descriptions
     }
 }
 
@@ -97,26 +97,26 @@ pub(super) struct RetiredKeys {
     pub(super) last_epoch: u64,
     /// The furthest point in the log for which the keys are trusted. This bound is needed because a signer can claim
     /// any epoch. `None` until a head of a later epoch is seen.
-    pub(super) last: Option<LedgerExtent>,
+    pub(super) extent_max: Option<LedgerExtent>,
     /// The hash of the signed change that retired the keys, or `None` if an explicit acceptance did.
     pub(super) change: Option<Hash>,
 }
 
 impl RetiredKeys {
-    pub(super) fn count_for(&self, head: &Head) -> bool {
-        self.count_within(head.epoch, LedgerExtent::of(head))
+    pub(super) fn are_trusted_for(&self, head: &Head) -> bool {
+        self.are_trusted_within(head.epoch, LedgerExtent::from_head(head))
     }
 
-    pub(super) fn count_up_to(&self, end: &Frontier) -> bool {
-        self.count_within(end.epoch, LedgerExtent { batch: end.batch, size: end.next, log_time: end.log_time })
+    pub(super) fn are_trusted_up_to(&self, end: &Frontier) -> bool {
+        self.are_trusted_within(end.epoch, LedgerExtent { batch: end.batch, size: end.next, log_time: end.log_time })
     }
 
-    fn count_within(&self, epoch: u64, extent: LedgerExtent) -> bool {
-        epoch <= self.last_epoch && self.last.is_none_or(|last| extent.least(last) == extent)
+    fn are_trusted_within(&self, epoch: u64, extent: LedgerExtent) -> bool {
+        epoch <= self.last_epoch && self.extent_max.is_none_or(|extent_max| extent.fieldwise_min(extent_max) == extent)
     }
 
-    pub(super) fn end_by(&mut self, extent: LedgerExtent) {
-        self.last = Some(self.last.map_or(extent, |last| last.least(extent)));
+    pub(super) fn limit_to(&mut self, extent: LedgerExtent) {
+        self.extent_max = Some(self.extent_max.map_or(extent, |extent_max| extent_max.fieldwise_min(extent)));
     }
 }
 
@@ -129,11 +129,11 @@ pub(super) struct LedgerExtent {
 }
 
 impl LedgerExtent {
-    pub(super) const fn of(head: &Head) -> Self {
+    pub(super) const fn from_head(head: &Head) -> Self {
         Self { batch: head.batch, size: head.size, log_time: head.log_time }
     }
 
-    fn least(self, other: Self) -> Self {
+    fn fieldwise_min(self, other: Self) -> Self {
         Self {
             batch: self.batch.min(other.batch),
             size: self.size.min(other.size),
@@ -171,9 +171,13 @@ impl FromStr for Fingerprint {
 
     fn from_str(text: &str) -> Result<Self, FingerprintSyntax> {
         // word processors turn hyphens into dashes
-        let separates = |sign: &char| sign.is_whitespace() || matches!(sign, '-' | '.' | '\u{2010}'..='\u{2015}');
-        let digit = |sign: char| sign.to_digit(10).ok_or_else(|| FingerprintSyntax(format!("the character {sign:?}")));
-        let digits = text.chars().filter(|sign| !separates(sign)).map(digit).collect::<Result<Vec<_>, _>>()?;
+        let is_separator =
+            |character: &char| character.is_whitespace() || matches!(character, '-' | '.' | '\u{2010}'..='\u{2015}');
+        let digit = |character: char| {
+            character.to_digit(10).ok_or_else(|| FingerprintSyntax(format!("the character {character:?}")))
+        };
+        let digits =
+            text.chars().filter(|character| !is_separator(character)).map(digit).collect::<Result<Vec<_>, _>>()?;
         if digits.len() != FINGERPRINT_GROUPS * GROUP_DIGITS {
             return Err(FingerprintSyntax(digits.len().to_string()));
         }

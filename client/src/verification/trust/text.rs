@@ -110,7 +110,7 @@ impl Trust {
     /// # Errors
     /// If a number is too large for TOML, which no honest ledger reaches.
     pub fn to_text(&self) -> Result<String, String> {
-        Ok(format!("{HEADER_COMMENT}{}", written(&TrustText::of(self))?))
+        Ok(format!("{HEADER_COMMENT}{}", to_toml(&TrustText::from_trust(self))?))
     }
 
     /// Reads the text of a trust file.
@@ -137,18 +137,18 @@ impl Trust {
             }
             None => return Err("it is not a trust file: create one with `seriatim trust init`".to_owned()),
         }
-        let read: TrustText = toml::from_str(text).map_err(unreadable)?;
-        let trust = read
-            .trust()
-            .map_err(|what| format!("{}: {EDITED_FILE_MESSAGE}", crate::transaction::text::visible_text(&what)))?;
+        let actual: TrustText = toml::from_str(text).map_err(unreadable)?;
+        let trust = actual
+            .to_trust()
+            .map_err(|reason| format!("{}: {EDITED_FILE_MESSAGE}", crate::transaction::text::visible_text(&reason)))?;
         if ClusterId::of_name(&trust.name) != trust.cluster() {
             return Err(format!("its head belongs to a different ledger: {EDITED_FILE_MESSAGE}"));
         }
         // recompute the derived fields (fingerprint, checksum and head summaries) and compare them with the file
-        let (read, expected) = (written(&read)?, written(&TrustText::of(&trust))?);
+        let (actual, expected) = (to_toml(&actual)?, to_toml(&TrustText::from_trust(&trust))?);
         let difference =
-            read.lines().zip(expected.lines()).find(|(read, expected)| !read.eq_ignore_ascii_case(expected));
-        match difference.map(|(read, _)| read.split(" = ").next().unwrap_or(read).trim()) {
+            actual.lines().zip(expected.lines()).find(|(actual, expected)| !actual.eq_ignore_ascii_case(expected));
+        match difference.map(|(actual, _)| actual.split(" = ").next().unwrap_or(actual).trim()) {
             Some(key) => Err(format!(
                 "its {} is inconsistent with the rest of the file: {EDITED_FILE_MESSAGE}",
                 crate::transaction::text::visible_text(key)
@@ -158,16 +158,16 @@ impl Trust {
     }
 }
 
-fn written(text: &TrustText) -> Result<String, String> {
+fn to_toml(text: &TrustText) -> Result<String, String> {
     toml::to_string_pretty(text).map_err(|fault| fault.to_string())
 }
 
-fn parsed<T: std::str::FromStr<Err: ToString>>(text: &str) -> Result<T, String> {
+fn parse_value<T: std::str::FromStr<Err: ToString>>(text: &str) -> Result<T, String> {
     text.parse().map_err(|fault: T::Err| fault.to_string())
 }
 
 impl TrustText {
-    fn of(trust: &Trust) -> Self {
+    fn from_trust(trust: &Trust) -> Self {
         let restore = |it: &ApprovedRestore| RestoreText {
             batch: it.batch,
             epoch: it.epoch,
@@ -178,20 +178,20 @@ impl TrustText {
             ledger: trust.name.clone(),
             fingerprint: trust.fingerprint().to_string(),
             checksum: Hash::from_bytes(tagged_hash(b"seriatim trust f", &[&canonical_bytes(trust)])).to_string(),
-            governors: QuorumText::of(&trust.keys.governors),
-            nodes: QuorumText::of(&trust.keys.nodes),
-            provers: QuorumText::of(&trust.keys.provers),
-            newest_head: HeadText::of(&trust.newest),
-            conflict: trust.conflict.as_ref().map(ConflictText::of),
-            changes: trust.followed.as_ref().map(ChangesText::of),
-            retired: trust.retired.iter().map(RetiredText::of).collect(),
+            governors: QuorumText::from_quorum(&trust.keys.governors),
+            nodes: QuorumText::from_quorum(&trust.keys.nodes),
+            provers: QuorumText::from_quorum(&trust.keys.provers),
+            newest_head: HeadText::from_head(&trust.newest),
+            conflict: trust.conflict.as_ref().map(ConflictText::from_conflict),
+            changes: trust.applied_changes.as_ref().map(ChangesText::from_changes),
+            retired: trust.retired.iter().map(RetiredText::from_retired_keys).collect(),
             restores: trust.restores.iter().map(restore).collect(),
-            uncompared_heads: trust.uncompared.iter().map(HeadText::of).collect(),
-            past_conflicts: trust.past_conflicts.iter().map(ConflictText::of).collect(),
+            uncompared_heads: trust.uncompared_heads.iter().map(HeadText::from_head).collect(),
+            past_conflicts: trust.past_conflicts.iter().map(ConflictText::from_conflict).collect(),
         }
     }
 
-    fn trust(&self) -> Result<Trust, String> {
+    fn to_trust(&self) -> Result<Trust, String> {
         let restore = |it: &RestoreText| ApprovedRestore {
             batch: it.batch,
             epoch: it.epoch,
@@ -200,76 +200,80 @@ impl TrustText {
         Ok(Trust {
             name: self.ledger.clone(),
             keys: LedgerKeys {
-                governors: self.governors.read()?,
-                nodes: self.nodes.read()?,
-                provers: self.provers.read()?,
+                governors: self.governors.decode()?,
+                nodes: self.nodes.decode()?,
+                provers: self.provers.decode()?,
             },
-            retired: self.retired.iter().map(RetiredText::read).collect::<Result<_, _>>()?,
-            followed: self.changes.as_ref().map(ChangesText::read).transpose()?,
+            retired: self.retired.iter().map(RetiredText::decode).collect::<Result<_, _>>()?,
+            applied_changes: self.changes.as_ref().map(ChangesText::decode).transpose()?,
             restores: self.restores.iter().map(restore).collect(),
-            newest: self.newest_head.read()?,
-            uncompared: self.uncompared_heads.iter().map(HeadText::read).collect::<Result<_, _>>()?,
-            conflict: self.conflict.as_ref().map(ConflictText::read).transpose()?,
-            past_conflicts: self.past_conflicts.iter().map(ConflictText::read).collect::<Result<_, _>>()?,
+            newest: self.newest_head.decode()?,
+            uncompared_heads: self.uncompared_heads.iter().map(HeadText::decode).collect::<Result<_, _>>()?,
+            conflict: self.conflict.as_ref().map(ConflictText::decode).transpose()?,
+            past_conflicts: self.past_conflicts.iter().map(ConflictText::decode).collect::<Result<_, _>>()?,
         })
     }
 }
 
 impl QuorumText {
-    fn of(quorum: &Quorum) -> Self {
+    fn from_quorum(quorum: &Quorum) -> Self {
         Self { required: quorum.required, keys: quorum.keys.iter().map(ToString::to_string).collect() }
     }
 
-    fn read(&self) -> Result<Quorum, String> {
+    fn decode(&self) -> Result<Quorum, String> {
         // parse the keys as raw bytes, because the file must still open if the ledger lists 32 bytes that are not a
         // valid public key
-        let key = |text: &String| parsed::<Hash>(text).map(|bytes| ledger::Party::from_bytes(*bytes.as_bytes()));
+        let key = |text: &String| parse_value::<Hash>(text).map(|bytes| ledger::Party::from_bytes(*bytes.as_bytes()));
         Ok(Quorum::new(self.required, self.keys.iter().map(key).collect::<Result<Vec<_>, _>>()?))
     }
 }
 
 impl HeadText {
-    fn of(signed: &SignedHead) -> Self {
+    fn from_head(signed: &SignedHead) -> Self {
         let head = &signed.head;
         let batch = format!("{}, in epoch {}, after {} transactions", head.batch, head.epoch, head.size);
         Self { batch, canonical: hex::encode(canonical_bytes(signed)) }
     }
 
-    fn read(&self) -> Result<SignedHead, String> {
+    fn decode(&self) -> Result<SignedHead, String> {
         let signed = hex::decode(&self.canonical).ok().and_then(|bytes| SignedHead::try_from_slice(&bytes).ok());
         signed.ok_or_else(|| "a head cannot be read".to_owned())
     }
 }
 
 impl ConflictText {
-    fn of(HeadConflict { kind, known, found }: &HeadConflict) -> Self {
-        Self { is_fork: *kind == HeadConflictKind::Fork, known: HeadText::of(known), found: HeadText::of(found) }
+    fn from_conflict(HeadConflict { kind, known, found }: &HeadConflict) -> Self {
+        Self {
+            is_fork: *kind == HeadConflictKind::Fork,
+            known: HeadText::from_head(known),
+            found: HeadText::from_head(found),
+        }
     }
 
-    fn read(&self) -> Result<HeadConflict, String> {
+    fn decode(&self) -> Result<HeadConflict, String> {
         let kind = if self.is_fork { HeadConflictKind::Fork } else { HeadConflictKind::Rollback };
-        Ok(HeadConflict { kind, known: self.known.read()?, found: self.found.read()? })
+        Ok(HeadConflict { kind, known: self.known.decode()?, found: self.found.decode()? })
     }
 }
 
 impl ChangesText {
-    fn of(followed: &AppliedChanges) -> Self {
+    fn from_changes(applied_changes: &AppliedChanges) -> Self {
         Self {
-            hashes: followed.hashes.iter().map(ToString::to_string).collect(),
-            prepared_at_ms: followed.prepared_at.unix_millis(),
-            epoch: followed.epoch,
-            epoch_max: followed.epoch_max,
-            incarnation: hex::encode(followed.incarnation),
-            keep_history_ms: followed.keep_history_ms,
+            hashes: applied_changes.hashes.iter().map(ToString::to_string).collect(),
+            prepared_at_ms: applied_changes.prepared_at.unix_millis(),
+            epoch: applied_changes.epoch,
+            epoch_max: applied_changes.epoch_max,
+            incarnation: hex::encode(applied_changes.incarnation),
+            keep_history_ms: applied_changes.keep_history_ms,
         }
     }
 
-    fn read(&self) -> Result<AppliedChanges, String> {
+    fn decode(&self) -> Result<AppliedChanges, String> {
         let mut incarnation = [0; 16];
         hex::decode_to_slice(&self.incarnation, &mut incarnation)
             .map_err(|fault| format!("the incarnation: {fault}"))?;
         Ok(AppliedChanges {
-            hashes: self.hashes.iter().map(|hash| parsed(hash)).collect::<Result<_, _>>()?,
+            hashes: self.hashes.iter().map(|hash| parse_value(hash)).collect::<Result<_, _>>()?,
             prepared_at: LogTime::from_unix_millis(self.prepared_at_ms),
             epoch: self.epoch,
             epoch_max: self.epoch_max,
@@ -280,7 +284,7 @@ impl ChangesText {
 }
 
 impl RetiredText {
-    fn of(retired: &RetiredKeys) -> Self {
+    fn from_retired_keys(retired: &RetiredKeys) -> Self {
         let extent = |it: LedgerExtent| ExtentText {
             batch: it.batch,
             transactions: it.size.get(),
@@ -289,24 +293,24 @@ impl RetiredText {
         Self {
             last_epoch: retired.last_epoch,
             change: retired.change.map(|hash| hash.to_string()),
-            last: retired.last.map(extent),
-            nodes: QuorumText::of(&retired.nodes),
-            provers: QuorumText::of(&retired.provers),
+            last: retired.extent_max.map(extent),
+            nodes: QuorumText::from_quorum(&retired.nodes),
+            provers: QuorumText::from_quorum(&retired.provers),
         }
     }
 
-    fn read(&self) -> Result<RetiredKeys, String> {
+    fn decode(&self) -> Result<RetiredKeys, String> {
         let extent = |it: &ExtentText| LedgerExtent {
             batch: it.batch,
             size: Sequence::new(it.transactions),
             log_time: LogTime::from_unix_millis(it.log_time_ms),
         };
         Ok(RetiredKeys {
-            nodes: self.nodes.read()?,
-            provers: self.provers.read()?,
+            nodes: self.nodes.decode()?,
+            provers: self.provers.decode()?,
             last_epoch: self.last_epoch,
-            last: self.last.as_ref().map(extent),
-            change: self.change.as_deref().map(parsed).transpose()?,
+            extent_max: self.last.as_ref().map(extent),
+            change: self.change.as_deref().map(parse_value).transpose()?,
         })
     }
 }

@@ -14,7 +14,7 @@ use seams::compiled_once;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::follow::{ApprovedDiscontinuities, ChangeChain, ReportedKeys};
-use super::history::contradict;
+use super::history::heads_contradict;
 use super::{Fingerprint, HeadConflict, HeadConflictKind, LedgerKeys, Trust, TrustFault};
 use crate::connection::client::Client;
 
@@ -100,12 +100,12 @@ impl Trust {
     /// If no node responds, the nodes disagree, or the fingerprint differs.
     #[compiled_once]
     pub async fn fetch(client: &Client, expected: Option<Fingerprint>) -> Result<Self, TrustFault> {
-        let (trust, (), _warnings) = best_of(client, |node| Self::fetch_at(node, expected)).await?;
+        let (trust, (), _warnings) = select_newest_result(client, |node| Self::fetch_from_node(node, expected)).await?;
         Ok(trust)
     }
 
-    async fn fetch_at(node: Client, expected: Option<Fingerprint>) -> NodeResult<()> {
-        let (cluster, (claim, head)) = (node.fetch_cluster().await?, claim_of(&node, None).await?);
+    async fn fetch_from_node(node: Client, expected: Option<Fingerprint>) -> NodeResult<()> {
+        let (cluster, (reported, head)) = (node.fetch_cluster().await?, fetch_reported_keys(&node, None).await?);
         if (head.cluster, head.group) != (cluster.identity.cluster, cluster.identity.group) {
             return Err(TrustFault::FalseAnswer(
                 "its head does not belong to the ledger that it claims to serve".to_owned(),
@@ -115,22 +115,23 @@ impl Trust {
             name: cluster.name,
             keys: LedgerKeys::default(),
             retired: Vec::new(),
-            followed: None,
+            applied_changes: None,
             restores: Vec::new(),
             newest: SignedHead { head, signatures: Vec::new() },
-            uncompared: Vec::new(),
+            uncompared_heads: Vec::new(),
             conflict: None,
             past_conflicts: Vec::new(),
         };
-        trust.take(&claim, &head);
+        trust.apply_keys_unchecked(&reported, &head);
         let found = trust.fingerprint();
-        let has_had = |expected| matches!(&claim, ReportedKeys::Changed(chain) if chain.passes(expected));
-        if let Some(expected) = expected.filter(|expected| *expected != found && !has_had(*expected)) {
+        let had_fingerprint =
+            |expected| matches!(&reported, ReportedKeys::Changed(chain) if chain.includes_fingerprint(expected));
+        if let Some(expected) = expected.filter(|expected| *expected != found && !had_fingerprint(*expected)) {
             return Err(TrustFault::OtherFingerprint { found, expected });
         }
-        let newest = trust.signed_head(&node, &head).await?;
-        trust.followed.as_ref().map_or(Ok(()), |followed| followed.check_epoch(&newest.head))?;
-        trust.end_retired_before(&newest.head);
+        let newest = trust.poll_signed_head(&node, &head).await?;
+        trust.applied_changes.as_ref().map_or(Ok(()), |applied_changes| applied_changes.check_epoch(&newest.head))?;
+        trust.limit_retired_keys(&newest.head);
         Ok((Self { newest, ..trust }, ()))
     }
 
@@ -142,14 +143,14 @@ impl Trust {
     /// recorded.
     #[compiled_once]
     pub async fn update(&mut self, client: &Client, acceptance: Acceptance) -> Result<TrustUpdate, TrustFault> {
-        match best_of(client, |node| self.update_at(node, acceptance)).await {
+        match select_newest_result(client, |node| self.update_from_node(node, acceptance)).await {
             Ok((updated, mut update, warnings)) => {
                 *self = updated;
                 update.warnings.extend(warnings);
                 Ok(update)
             }
             Err(TrustFault::Conflict(conflict)) => {
-                if self.conflict.as_ref().is_none_or(|standing| standing.kind != HeadConflictKind::Fork) {
+                if self.conflict.as_ref().is_none_or(|existing| existing.kind != HeadConflictKind::Fork) {
                     self.conflict = Some(*conflict.clone());
                 }
                 Err(TrustFault::Conflict(conflict))
@@ -158,17 +159,17 @@ impl Trust {
         }
     }
 
-    async fn update_at(&self, node: Client, acceptance: Acceptance) -> NodeResult<TrustUpdate> {
-        let (claim, head) = claim_of(&node, Some(self)).await?;
+    async fn update_from_node(&self, node: Client, acceptance: Acceptance) -> NodeResult<TrustUpdate> {
+        let (reported, head) = fetch_reported_keys(&node, Some(self)).await?;
         let mut next = self.clone();
         let mut warnings = Vec::new();
-        let (explanations, found) = match next.follow(&claim, &head, acceptance.keys) {
-            Ok(explanations) => (explanations, next.signed_head(&node, &head).await?),
-            Err(unapproved) if acceptance.old_keys && self.followed.is_none() => {
-                match next.signed_head(&node, &head).await {
-                    Ok(found) => {
+        let (discontinuities, new_head) = match next.apply_approved_keys(&reported, &head, acceptance.keys) {
+            Ok(discontinuities) => (discontinuities, next.poll_signed_head(&node, &head).await?),
+            Err(unapproved) if acceptance.old_keys && self.applied_changes.is_none() => {
+                match next.poll_signed_head(&node, &head).await {
+                    Ok(new_head) => {
                         warnings.push(unapproved.to_string());
-                        (ApprovedDiscontinuities::default(), found)
+                        (ApprovedDiscontinuities::default(), new_head)
                     }
                     Err(TrustFault::Problem(problem)) => return Err(problem.into()),
                     Err(_) => return Err(unapproved),
@@ -179,14 +180,14 @@ impl Trust {
         if !acceptance.history {
             // A newly approved restore may roll back further than an earlier restore, and then reuses the batch numbers
             // and epochs that the earlier restore discarded.
-            let current = if explanations.restored.is_some() { &next } else { self };
-            current.refuse_lost(&found.head)?;
+            let current = if discontinuities.restored_head.is_some() { &next } else { self };
+            current.ensure_not_lost(&new_head.head)?;
         }
-        let continuity = next.advance(&node, &found, &explanations, acceptance).await?;
-        if let Some(followed) = &next.followed {
-            followed.check_epoch(&found.head)?;
+        let continuity = next.advance(&node, &new_head, &discontinuities, acceptance).await?;
+        if let Some(applied_changes) = &next.applied_changes {
+            applied_changes.check_epoch(&new_head.head)?;
         }
-        next.end_retired_before(&found.head);
+        next.limit_retired_keys(&new_head.head);
         let mut update = TrustUpdate {
             differences: self.keys.differences(&next.keys),
             previous: self.newest.head,
@@ -196,12 +197,12 @@ impl Trust {
             pruned: Vec::new(),
             warnings,
         };
-        next.settle_uncompared(&node, acceptance, &mut update).await?;
+        next.compare_queued_heads(&node, acceptance, &mut update).await?;
         Ok((next, update))
     }
 
     /// Polls for a head that enough trusted nodes have signed, in the same epoch as `claimed` and no older.
-    async fn signed_head(&self, node: &Client, claimed: &Head) -> Result<SignedHead, TrustFault> {
+    async fn poll_signed_head(&self, node: &Client, claimed: &Head) -> Result<SignedHead, TrustFault> {
         let mut last =
             TrustFault::TooFewNodes { batch: claimed.batch, found: 0, required: self.keys.nodes.required.into() };
         for _ in 0..SIGNATURE_POLLS_MAX {
@@ -211,7 +212,7 @@ impl Trust {
                 return Err(Problem::new(ProblemKind::StaleRead, SETTINGS_CHANGING_MESSAGE).into());
             }
             if signed.head.batch >= claimed.batch {
-                match self.with_counted_signatures(&signed) {
+                match self.with_trusted_signatures(&signed) {
                     Ok(counted) => return Ok(counted),
                     Err(fault) => last = fault,
                 }
@@ -225,19 +226,22 @@ impl Trust {
     async fn advance(
         &mut self,
         node: &Client,
-        found: &SignedHead,
-        explanations: &ApprovedDiscontinuities,
+        new_head: &SignedHead,
+        discontinuities: &ApprovedDiscontinuities,
         acceptance: Acceptance,
     ) -> Result<Continuity, TrustFault> {
         let known = self.newest.clone();
-        let restored = explanations.restored.filter(|kept| kept.batch < known.head.batch);
-        let age_ms = found.head.log_time.unix_millis().saturating_sub(known.head.log_time.unix_millis());
-        let may_be_pruned = explanations.keep_history_ms.is_some_and(|keep_ms| age_ms >= keep_ms);
-        let conflict = |kind, known| HeadConflict { kind, known, found: found.clone() };
-        let continuity = match (connect(node, restored.as_ref().unwrap_or(&known.head), &found.head).await?, restored) {
-            (HeadConsistency::Proved | HeadConsistency::Pruned, Some(kept)) => {
+        let restored = discontinuities.restored_head.filter(|restored_head| restored_head.batch < known.head.batch);
+        let age_ms = new_head.head.log_time.unix_millis().saturating_sub(known.head.log_time.unix_millis());
+        let may_be_pruned = discontinuities.keep_history_ms.is_some_and(|keep_ms| age_ms >= keep_ms);
+        let conflict = |kind, known| HeadConflict { kind, known, found: new_head.clone() };
+        let continuity = match (
+            check_head_consistency(node, restored.as_ref().unwrap_or(&known.head), &new_head.head).await?,
+            restored,
+        ) {
+            (HeadConsistency::Proved | HeadConsistency::Pruned, Some(restored_head)) => {
                 self.past_conflicts.push(conflict(HeadConflictKind::Rollback, known));
-                Continuity::Restored(kept.batch)
+                Continuity::Restored(restored_head.batch)
             }
             (HeadConsistency::Proved, None) => Continuity::Proved,
             (HeadConsistency::Pruned, None) if may_be_pruned => Continuity::Pruned,
@@ -251,41 +255,44 @@ impl Trust {
         };
         // a rollback is detected again by every update, but a fork is not, so a recorded fork must be resolved
         // explicitly
-        if let Some(fork) = self.conflict.take().filter(|standing| standing.kind == HeadConflictKind::Fork) {
-            let is_undone =
-                explanations.restored.is_some_and(|kept| kept.batch < fork.known.head.batch.min(fork.found.head.batch));
+        if let Some(fork) = self.conflict.take().filter(|existing| existing.kind == HeadConflictKind::Fork) {
+            let is_undone = discontinuities
+                .restored_head
+                .is_some_and(|restored_head| restored_head.batch < fork.known.head.batch.min(fork.found.head.batch));
             if !is_undone && !acceptance.history {
                 return Err(TrustFault::Conflict(Box::new(fork)));
             }
             // record the abandoned head as the conflict's `known` head
-            let is_kept = connect(node, &fork.known.head, &found.head).await? == HeadConsistency::Proved;
-            self.past_conflicts.push(if is_kept {
+            let is_in_history =
+                check_head_consistency(node, &fork.known.head, &new_head.head).await? == HeadConsistency::Proved;
+            self.past_conflicts.push(if is_in_history {
                 HeadConflict { known: fork.found, found: fork.known, ..fork }
             } else {
                 fork
             });
         }
-        self.newest = found.clone();
+        self.newest = new_head.clone();
         Ok(continuity)
     }
 
     /// Checks each head that was observed offline for consistency with the newest head, and records the results in
     /// `update`.
-    async fn settle_uncompared(
+    async fn compare_queued_heads(
         &mut self,
         node: &Client,
         acceptance: Acceptance,
         update: &mut TrustUpdate,
     ) -> Result<(), TrustFault> {
-        let (waiting, newest) = (std::mem::take(&mut self.uncompared), self.newest.clone());
-        let asked: FuturesOrdered<_> = waiting.iter().map(|known| connect(node, &known.head, &newest.head)).collect();
-        let connections: Vec<_> = asked.collect().await;
-        for (known, connection) in waiting.iter().zip(connections) {
-            match connection? {
+        let (waiting, newest) = (std::mem::take(&mut self.uncompared_heads), self.newest.clone());
+        let pending: FuturesOrdered<_> =
+            waiting.iter().map(|known| check_head_consistency(node, &known.head, &newest.head)).collect();
+        let results: Vec<_> = pending.collect().await;
+        for (known, consistency) in waiting.iter().zip(results) {
+            match consistency? {
                 HeadConsistency::Proved => update.compared += 1,
                 HeadConsistency::Pruned => update.pruned.push(known.head),
                 HeadConsistency::Conflict(kind) => {
-                    if self.refuse_lost(&known.head).is_ok() {
+                    if self.ensure_not_lost(&known.head).is_ok() {
                         let conflict = HeadConflict { kind, known: known.clone(), found: newest.clone() };
                         if !acceptance.history && !self.may_be_lost(&known.head) {
                             return Err(TrustFault::Conflict(Box::new(conflict)));
@@ -307,18 +314,18 @@ impl Trust {
     #[compiled_once]
     pub async fn has_log_of(&self, client: &Client, head: &Head) -> Result<Option<bool>, TrustFault> {
         self.check_ledger(head)?;
-        let connection = connect_logs(client, head, &self.newest.head).await?;
-        Ok((connection != HeadConsistency::Pruned).then_some(connection == HeadConsistency::Proved))
+        let consistency = check_log_consistency(client, head, &self.newest.head).await?;
+        Ok((consistency != HeadConsistency::Pruned).then_some(consistency == HeadConsistency::Proved))
     }
 }
 
 /// Fetches the keys that a node reports, and the head at which it reports them.
-async fn claim_of(node: &Client, trust: Option<&Trust>) -> Result<(ReportedKeys, Head), TrustFault> {
+async fn fetch_reported_keys(node: &Client, trust: Option<&Trust>) -> Result<(ReportedKeys, Head), TrustFault> {
     let known = trust.map_or(&[][..], Trust::change_hashes);
     let first = u64::try_from(known.len()).unwrap_or(u64::MAX);
     let (mut status, mut changes) = match node.signed_changes(first, Consistency::Linearizable).await {
-        Err(old) if old.kind == ProblemKind::Unsupported => return claim_before_governors(node, trust).await,
-        answer => answer?,
+        Err(problem) if problem.kind == ProblemKind::Unsupported => return fetch_legacy_keys(node, trust).await,
+        response => response?,
     };
     trust.map_or(Ok(()), |trust| trust.check_ledger(&status.head))?;
     if status.awaits_governors() {
@@ -338,7 +345,7 @@ async fn claim_of(node: &Client, trust: Option<&Trust>) -> Result<(ReportedKeys,
 }
 
 /// Fetches the keys from a node whose binary predates protocol 8, and therefore does not support governors.
-async fn claim_before_governors(node: &Client, trust: Option<&Trust>) -> Result<(ReportedKeys, Head), TrustFault> {
+async fn fetch_legacy_keys(node: &Client, trust: Option<&Trust>) -> Result<(ReportedKeys, Head), TrustFault> {
     let head = node.head(Consistency::Linearizable).await?.head;
     trust.map_or(Ok(()), |trust| trust.check_ledger(&head))?;
     let provers = match node.proof_status(Consistency::Local).await {
@@ -352,18 +359,18 @@ async fn claim_before_governors(node: &Client, trust: Option<&Trust>) -> Result<
 }
 
 /// Checks whether the history that ends at `newest` contains the head `known`.
-async fn connect(node: &Client, known: &Head, newest: &Head) -> Result<HeadConsistency, TrustFault> {
-    if contradict(known, newest) {
+async fn check_head_consistency(node: &Client, known: &Head, newest: &Head) -> Result<HeadConsistency, TrustFault> {
+    if heads_contradict(known, newest) {
         return Ok(HeadConsistency::Conflict(HeadConflictKind::Fork));
     }
     if known.batch > newest.batch {
         return Ok(HeadConsistency::Conflict(HeadConflictKind::Rollback));
     }
-    connect_logs(node, known, newest).await
+    check_log_consistency(node, known, newest).await
 }
 
 /// Checks whether the log of `known` is a prefix of the log of `newest`, ignoring the heads' other fields.
-async fn connect_logs(node: &Client, known: &Head, newest: &Head) -> Result<HeadConsistency, TrustFault> {
+async fn check_log_consistency(node: &Client, known: &Head, newest: &Head) -> Result<HeadConsistency, TrustFault> {
     if known.size > newest.size {
         return Ok(HeadConsistency::Conflict(HeadConflictKind::Rollback));
     }
@@ -375,7 +382,7 @@ async fn connect_logs(node: &Client, known: &Head, newest: &Head) -> Result<Head
     }
     let proof = match node.consistency(known.size, newest.size).await {
         Err(pruned) if pruned.kind == ProblemKind::PositionUnavailable => return Ok(HeadConsistency::Pruned),
-        answer => answer?,
+        response => response?,
     };
     // a valid proof with a different old root shows that the newest log has a different prefix
     match verify_consistency(known.size.get(), &proof.old_root, newest.size.get(), &newest.log_root, &proof.hashes) {
@@ -390,77 +397,81 @@ async fn connect_logs(node: &Client, known: &Head, newest: &Head) -> Result<Head
 
 /// Queries every reachable node, and selects the valid result with the newest head. Also returns warnings about the
 /// other nodes.
-async fn best_of<T, F>(client: &Client, ask: impl Fn(Client) -> F) -> Result<(Trust, T, Vec<String>), TrustFault>
+async fn select_newest_result<T, F>(
+    client: &Client,
+    query: impl Fn(Client) -> F,
+) -> Result<(Trust, T, Vec<String>), TrustFault>
 where
     F: Future<Output = NodeResult<T>>,
 {
-    let (mut good, mut faults) = (Vec::new(), Vec::new());
-    let mut silent: Vec<String> = client.each(CALL_TIMEOUT).iter().map(Client::endpoint_name).collect();
-    for (name, answer) in answers(client, ask).await? {
-        silent.retain(|other| *other != name || matches!(answer, Err(TrustFault::Problem(_))));
-        match answer {
-            Ok((trust, found)) => good.push((name, trust, found)),
-            Err(TrustFault::FalseAnswer(what)) => {
-                faults.push((None, TrustFault::FalseAnswer(format!("{name}: {what}"))))
+    let (mut valid_results, mut faults) = (Vec::new(), Vec::new());
+    let mut unreachable_nodes: Vec<String> = client.each(CALL_TIMEOUT).iter().map(Client::endpoint_name).collect();
+    for (name, response) in query_all_nodes(client, query).await? {
+        unreachable_nodes.retain(|other| *other != name || matches!(response, Err(TrustFault::Problem(_))));
+        match response {
+            Ok((trust, value)) => valid_results.push((name, trust, value)),
+            Err(TrustFault::FalseAnswer(description)) => {
+                faults.push((None, TrustFault::FalseAnswer(format!("{name}: {description}"))))
             }
             Err(fault) => faults.push((Some(name), fault)),
         }
     }
-    faults.sort_by_key(|(_, fault)| weight(fault));
-    good.sort_by_key(|(_, trust, _)| (trust.newest.head.epoch, trust.newest.head.batch));
-    let is_fork = faults.last().is_some_and(|(_, fault)| weight(fault) == FORK_SEVERITY);
-    let Some((name, trust, found)) = good.pop().filter(|_| !is_fork) else {
-        let unanswered = || Problem::new(ProblemKind::Timeout, "no node responded in time").into();
-        return Err(faults.pop().map_or_else(unanswered, |(_, fault)| fault));
+    faults.sort_by_key(|(_, fault)| severity(fault));
+    valid_results.sort_by_key(|(_, trust, _)| (trust.newest.head.epoch, trust.newest.head.batch));
+    let is_fork = faults.last().is_some_and(|(_, fault)| severity(fault) == FORK_SEVERITY);
+    let Some((name, trust, value)) = valid_results.pop().filter(|_| !is_fork) else {
+        let no_response = || Problem::new(ProblemKind::Timeout, "no node responded in time").into();
+        return Err(faults.pop().map_or_else(no_response, |(_, fault)| fault));
     };
-    for (other_name, other, _) in &good {
+    for (other_name, other, _) in &valid_results {
         let is_earlier = other.newest.head.epoch < trust.newest.head.epoch;
         let agrees = match is_earlier {
             true => trust.change_hashes().starts_with(other.change_hashes()),
             false => trust.change_hashes() == other.change_hashes() && trust.keys == other.keys,
         };
         if !agrees {
-            let what = format!("{name} and {other_name} report different keys or changes, so one of them is faulty");
-            return Err(TrustFault::FalseAnswer(what));
+            let description =
+                format!("{name} and {other_name} report different keys or changes, so one of them is faulty");
+            return Err(TrustFault::FalseAnswer(description));
         }
     }
-    let trust = with_heads_of(client, trust, good.into_iter().map(|(_, other, _)| other.newest)).await?;
-    let told = faults
+    let trust = check_other_heads(client, trust, valid_results.into_iter().map(|(_, other, _)| other.newest)).await?;
+    let warnings = faults
         .iter()
         .filter(|(_, fault)| !matches!(fault, TrustFault::Problem(_)))
-        .map(|(name, fault)| warning(name.as_deref(), fault));
-    let silent = silent.iter().map(|name| {
+        .map(|(name, fault)| format_warning(name.as_deref(), fault));
+    let unreachable_nodes = unreachable_nodes.iter().map(|name| {
         format!(
             "{name} could not be reached, so its history was not compared: check that the node is running and \
              reachable"
         )
     });
-    Ok((trust, found, told.chain(silent).collect()))
+    Ok((trust, value, warnings.chain(unreachable_nodes).collect()))
 }
 
 /// Checks that the other nodes' heads are in the history of the newest head. Heads for which no proof is available are
 /// queued for the next update.
-async fn with_heads_of(
+async fn check_other_heads(
     client: &Client,
     mut trust: Trust,
     others: impl Iterator<Item = SignedHead>,
 ) -> Result<Trust, TrustFault> {
-    let others: Vec<_> = others.filter(|other| trust.refuse_lost(&other.head).is_ok()).collect();
+    let others: Vec<_> = others.filter(|other| trust.ensure_not_lost(&other.head).is_ok()).collect();
     for other in others {
-        match connect(client, &other.head, &trust.newest.head).await {
+        match check_head_consistency(client, &other.head, &trust.newest.head).await {
             Ok(HeadConsistency::Proved) => {}
             Ok(HeadConsistency::Conflict(kind)) => {
                 return Err(TrustFault::Conflict(Box::new(HeadConflict { kind, known: other, found: trust.newest })));
             }
-            Ok(HeadConsistency::Pruned) | Err(_) => trust.keep_uncompared(other),
+            Ok(HeadConsistency::Pruned) | Err(_) => trust.queue_uncompared(other),
         }
     }
     Ok(trust)
 }
 
 /// Formats one node's fault as a warning, omitting advice that applies only if all nodes have the fault.
-fn warning(name: Option<&str>, fault: &TrustFault) -> String {
-    let what = if let TrustFault::Conflict(conflict) = fault {
+fn format_warning(name: Option<&str>, fault: &TrustFault) -> String {
+    let description = if let TrustFault::Conflict(conflict) = fault {
         format!("its log ends at batch {}, before a previously seen head", conflict.found.head.batch)
     } else if let TrustFault::Unapproved { cause, .. } = fault {
         (*cause).to_owned()
@@ -469,13 +480,13 @@ fn warning(name: Option<&str>, fault: &TrustFault) -> String {
     } else {
         fault.to_string()
     };
-    name.map_or_else(|| what.clone(), |name| format!("{name}, unlike other nodes: {what}"))
+    name.map_or_else(|| description.clone(), |name| format!("{name}, unlike other nodes: {description}"))
 }
 
 const FORK_SEVERITY: u8 = 4;
 
 /// Ranks a fault by severity. If several nodes fail, the most severe fault is reported.
-fn weight(fault: &TrustFault) -> u8 {
+fn severity(fault: &TrustFault) -> u8 {
     if let TrustFault::Conflict(conflict) = fault {
         return if conflict.kind == HeadConflictKind::Fork { FORK_SEVERITY } else { 3 };
     }
@@ -483,31 +494,34 @@ fn weight(fault: &TrustFault) -> u8 {
 }
 
 /// Runs `query` against every reachable node, and returns each node's name and result.
-async fn answers<T, F>(client: &Client, ask: impl Fn(Client) -> F) -> Result<Vec<(String, NodeResult<T>)>, Problem>
+async fn query_all_nodes<T, F>(
+    client: &Client,
+    query: impl Fn(Client) -> F,
+) -> Result<Vec<(String, NodeResult<T>)>, Problem>
 where
     F: Future<Output = NodeResult<T>>,
 {
     // wait for at least one reachable node, with the client's normal deadline
     client.fetch_cluster().await?;
     let nodes = client.each(CALL_TIMEOUT).into_iter().zip(client.survey().await?);
-    let ask = &ask;
-    let ask_while_changing = |(node, _): (Client, _)| async move {
-        let mut answer = ask(node.clone()).await;
+    let query = &query;
+    let query_with_retries = |(node, _): (Client, _)| async move {
+        let mut response = query(node.clone()).await;
         for _ in 0..EPOCH_CHANGE_RETRIES_MAX {
-            if !matches!(&answer, Err(TrustFault::Problem(problem)) if problem.message == SETTINGS_CHANGING_MESSAGE) {
+            if !matches!(&response, Err(TrustFault::Problem(problem)) if problem.message == SETTINGS_CHANGING_MESSAGE) {
                 break;
             }
-            answer = ask(node.clone()).await;
+            response = query(node.clone()).await;
         }
-        (node.endpoint_name(), answer)
+        (node.endpoint_name(), response)
     };
-    let mut asked: FuturesUnordered<_> = nodes.filter(|(_, found)| found.is_ok()).map(ask_while_changing).collect();
-    let (mut answers, mut deadline) = (Vec::new(), Instant::now() + NODE_TIMEOUT);
-    while let Ok(Some((name, answer))) = timeout_at(deadline, asked.next()).await {
-        if answer.is_ok() {
+    let mut pending: FuturesUnordered<_> = nodes.filter(|(_, found)| found.is_ok()).map(query_with_retries).collect();
+    let (mut responses, mut deadline) = (Vec::new(), Instant::now() + NODE_TIMEOUT);
+    while let Ok(Some((name, response))) = timeout_at(deadline, pending.next()).await {
+        if response.is_ok() {
             deadline = deadline.min(Instant::now() + REMAINING_NODES_TIMEOUT);
         }
-        answers.push((name, answer));
+        responses.push((name, response));
     }
-    Ok(answers)
+    Ok(responses)
 }

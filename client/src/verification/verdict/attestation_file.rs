@@ -20,12 +20,12 @@ impl AttestationFile {
     /// # Errors
     /// If the file contains no attestation, or a human-readable field is incorrect or unknown.
     pub fn read(content: &[u8]) -> Result<Self, InvalidFile> {
-        let (attestation, mut members) = content::read(content, "attestation")?;
-        let number = members.get("number").and_then(serde_json::Value::as_u64);
+        let (attestation, mut fields) = content::read(content, "attestation")?;
+        let number = fields.get("number").and_then(serde_json::Value::as_u64);
         if number.is_some() {
-            members.remove("number");
+            fields.remove("number");
         }
-        readable::compare("", &members.into(), &readable::attestation(&attestation))?;
+        readable::compare("", &fields.into(), &readable::attestation_json(&attestation))?;
         Ok(Self { attestation, number })
     }
 }

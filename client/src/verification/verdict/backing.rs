@@ -9,7 +9,7 @@ use ledger::{AssetType, Body, EventKind, Intent, Party, SettlementEvent};
 
 /// Returns each signer and asset for which the signer's actual net gain is less than the transaction's events and
 /// supply changes imply.
-pub(super) fn short_signers(body: &Body, events: &[SettlementEvent]) -> BTreeSet<(Party, AssetType)> {
+pub(super) fn underpaid_signers(body: &Body, events: &[SettlementEvent]) -> BTreeSet<(Party, AssetType)> {
     let Intent::Movements(movements) = &body.intent else { return BTreeSet::new() };
     // sum the high and low 64 bits separately, so that no sum overflows
     let mut surplus = BTreeMap::<(Party, AssetType), (i128, i128)>::new();

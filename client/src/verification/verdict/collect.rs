@@ -29,7 +29,8 @@ impl ProofFile {
         transactions.sort_by_key(|proof| proof.receipt.record.sequence);
         for proof in &mut transactions {
             let attestations = std::mem::take(&mut proof.attestations).into_iter();
-            proof.attestations = attestations.filter(|(it, path)| proof.is_about_receipt(it, path).is_ok()).collect();
+            proof.attestations =
+                attestations.filter(|(it, path)| proof.check_attestation_covers_receipt(it, path).is_ok()).collect();
         }
         Self::new(subject, transactions, descriptions)
     }
@@ -82,20 +83,25 @@ impl Client {
         }
     }
 
-    async fn proof_of_terms(&self, terms: TermsId, known: Option<TransactionId>) -> Result<Option<ProofFile>, Problem> {
+    async fn proof_of_terms(
+        &self,
+        terms: TermsId,
+        known_transaction: Option<TransactionId>,
+    ) -> Result<Option<ProofFile>, Problem> {
         // read the proposal before its status, so that a settlement or refund between the two reads is not missed
         let open = self.proposal(&terms, Consistency::Linearizable).await?;
         let ended_by = self.terms_status(&terms, Consistency::Linearizable).await?.parts().1;
         let locked = open.map(|open| open.allocations).unwrap_or_default();
         let newest = locked.iter().max_by_key(|output| output.place.sequence).map(|output| output.origin.transaction);
-        let Some(last) = ended_by.or(newest).or(known) else { return Ok(None) };
+        let Some(last) = ended_by.or(newest).or(known_transaction) else { return Ok(None) };
         let mut proofs = vec![self.transaction_proof(&last).await?];
-        let mut earlier: BTreeSet<_> = locked.iter().map(|output| output.origin.transaction).chain(known).collect();
-        earlier.extend(proofs.iter().flat_map(|proof| proposals_spent(proof, terms)));
+        let mut earlier: BTreeSet<_> =
+            locked.iter().map(|output| output.origin.transaction).chain(known_transaction).collect();
+        earlier.extend(proofs.iter().flat_map(|proof| allocation_origins(proof, terms)));
         earlier.remove(&last);
         for transaction in earlier {
             match self.transaction_proof(&transaction).await {
-                Err(pruned) if matches!(pruned.kind, ProblemKind::PositionUnavailable | ProblemKind::NotFound) => {}
+                Err(problem) if matches!(problem.kind, ProblemKind::PositionUnavailable | ProblemKind::NotFound) => {}
                 proof => proofs.push(proof?),
             }
         }
@@ -121,7 +127,7 @@ impl Client {
 }
 
 /// Returns the transactions that created the allocations of `terms` that the proved transaction spends.
-fn proposals_spent(proof: &TransactionProof, terms: TermsId) -> Vec<TransactionId> {
+fn allocation_origins(proof: &TransactionProof, terms: TermsId) -> Vec<TransactionId> {
     let intent = ReceivedTransaction::decode(&proof.transaction).map(|it| it.into_transaction().body.intent);
     let Ok(Intent::Movements(movements)) = intent else { return Vec::new() };
     let is_locked = |contract: &Contract| matches!(contract, Contract::Allocation(locked) if locked.terms == terms);

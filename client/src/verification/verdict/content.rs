@@ -17,28 +17,29 @@ pub(super) type JsonFields = Map<String, Value>;
 const WHITESPACE: [char; 4] = [' ', '\t', '\r', '\n'];
 
 /// Decodes the value in a file. For a JSON file, also returns the fields other than `canonical`.
-pub(super) fn read<T: BorshDeserialize>(content: &[u8], what: &str) -> Result<(T, JsonFields), InvalidFile> {
-    let as_bytes = match decoded(content, what) {
+pub(super) fn read<T: BorshDeserialize>(content: &[u8], value_name: &str) -> Result<(T, JsonFields), InvalidFile> {
+    let binary_fault = match decode_exact(content, value_name) {
         Ok(value) => return Ok((value, JsonFields::new())),
         Err(fault) => fault,
     };
-    let Some(text) = text_of(content) else { return Err(as_bytes) };
-    let unreadable = |why: &dyn fmt::Display| InvalidFile::Unreadable(format!("the file contains no {what}: {why}"));
+    let Some(text) = decode_text(content) else { return Err(binary_fault) };
+    let unreadable =
+        |reason: &dyn fmt::Display| InvalidFile::Unreadable(format!("the file contains no {value_name}: {reason}"));
     if text.trim_start_matches(WHITESPACE).starts_with('{') {
         let UniqueKeyJson(value) =
             serde_json::from_str(&text).map_err(|fault| unreadable(&format!("its JSON is not valid: {fault}")))?;
-        let mut members = if let Value::Object(members) = value { members } else { JsonFields::new() };
-        let hint = match (members.contains_key("attestations"), members.contains_key("detail")) {
+        let mut fields = if let Value::Object(fields) = value { fields } else { JsonFields::new() };
+        let hint = match (fields.contains_key("attestations"), fields.contains_key("detail")) {
             (true, _) => "it is a list of attestations. Save one of them, as with `jq '.attestations[0]'`",
             (_, true) => "it is an error response from a server. Read the error, and download the file again",
             _ => "its JSON has no field \"canonical\"",
         };
-        let value = take(&mut members, "canonical", what)?.ok_or_else(|| unreadable(&hint))?;
-        return Ok((value, members));
+        let value = take_field(&mut fields, "canonical", value_name)?.ok_or_else(|| unreadable(&hint))?;
+        return Ok((value, fields));
     }
     match hex::decode(text.replace(WHITESPACE, "")) {
         Ok(bytes) if bytes.is_empty() => Err(unreadable(&"it is empty")),
-        Ok(bytes) => Ok((decoded(&bytes, what)?, JsonFields::new())),
+        Ok(bytes) => Ok((decode_exact(&bytes, value_name)?, JsonFields::new())),
         Err(_) if text.contains('\0') => {
             Err(unreadable(&"it is corrupt, or is UTF-16 without a byte order mark. Save it as UTF-8"))
         }
@@ -47,38 +48,38 @@ pub(super) fn read<T: BorshDeserialize>(content: &[u8], what: &str) -> Result<(T
 }
 
 /// Removes a JSON field that holds canonical bytes in hexadecimal, and decodes it.
-pub(super) fn take<T: BorshDeserialize>(
-    members: &mut JsonFields,
+pub(super) fn take_field<T: BorshDeserialize>(
+    fields: &mut JsonFields,
     name: &str,
-    what: &str,
+    value_name: &str,
 ) -> Result<Option<T>, InvalidFile> {
-    members.remove(name).map(|value| decoded(&hexadecimal(name, &value)?, what)).transpose()
+    fields.remove(name).map(|value| decode_exact(&decode_hex_field(name, &value)?, value_name)).transpose()
 }
 
-pub(super) fn hexadecimal(name: &str, value: &Value) -> Result<Vec<u8>, InvalidFile> {
+pub(super) fn decode_hex_field(name: &str, value: &Value) -> Result<Vec<u8>, InvalidFile> {
     let bytes = value.as_str().and_then(|text| hex::decode(text).ok());
     bytes.ok_or_else(|| InvalidFile::Unreadable(format!("its field \"{name}\" is not hexadecimal")))
 }
 
-fn decoded<T: BorshDeserialize>(mut bytes: &[u8], what: &str) -> Result<T, InvalidFile> {
-    let why = match T::deserialize(&mut bytes) {
+fn decode_exact<T: BorshDeserialize>(mut bytes: &[u8], value_name: &str) -> Result<T, InvalidFile> {
+    let reason = match T::deserialize(&mut bytes) {
         Ok(value) if bytes.is_empty() => return Ok(value),
-        Ok(_) => format!("{} bytes follow the {what}", bytes.len()),
+        Ok(_) => format!("{} bytes follow the {value_name}", bytes.len()),
         Err(fault) => {
-            format!("the file contains no {what}: it is corrupt, truncated or a different kind of file ({fault})")
+            format!("the file contains no {value_name}: it is corrupt, truncated or a different kind of file ({fault})")
         }
     };
-    Err(InvalidFile::Unreadable(why))
+    Err(InvalidFile::Unreadable(reason))
 }
 
-fn text_of(content: &[u8]) -> Option<String> {
-    let wide = |bytes: &[u8], unit: fn([u8; 2]) -> u16| match bytes.as_chunks() {
+fn decode_text(content: &[u8]) -> Option<String> {
+    let decode_utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| match bytes.as_chunks() {
         (pairs, []) => char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<String, _>>().ok(),
         _ => None,
     };
     match content {
-        [0xFF, 0xFE, rest @ ..] => wide(rest, u16::from_le_bytes),
-        [0xFE, 0xFF, rest @ ..] => wide(rest, u16::from_be_bytes),
+        [0xFF, 0xFE, rest @ ..] => decode_utf16(rest, u16::from_le_bytes),
+        [0xFE, 0xFF, rest @ ..] => decode_utf16(rest, u16::from_be_bytes),
         [0xEF, 0xBB, 0xBF, rest @ ..] | rest => String::from_utf8(rest.to_vec()).ok(),
     }
 }
@@ -124,13 +125,13 @@ impl<'de> Visitor<'de> for UniqueKeyVisitor {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<Value, A::Error> {
-        let mut members = JsonFields::new();
+        let mut fields = JsonFields::new();
         while let Some((name, UniqueKeyJson(value))) = object.next_entry::<String, _>()? {
-            if members.contains_key(&name) {
+            if fields.contains_key(&name) {
                 return Err(A::Error::custom(format!("the field {} appears twice", quoted_text(&name))));
             }
-            members.insert(name, value);
+            fields.insert(name, value);
         }
-        Ok(members.into())
+        Ok(fields.into())
     }
 }

@@ -13,11 +13,11 @@ use ledger::{
 };
 use serde_json::{Value, json};
 
-use super::readable::{compare, contradiction, cut, unknown};
+use super::readable::{compare, contradiction, truncate_for_display, unknown_field};
 use super::{InvalidFile, ProofVerdict, ProvedSettlement, VerifiedFile, VerifiedTransaction, content};
 use crate::transaction::address_book::AddressBook;
 use crate::transaction::amount::with_decimals;
-use crate::verification::proof::{TrustedPolicies, checked_alone};
+use crate::verification::proof::{TrustedPolicies, validate_transaction};
 
 /// The latest Unix time, in milliseconds, that RFC 3339 can represent.
 const TIME_MS_MAX: u64 = 253_402_300_799_999;
@@ -37,32 +37,32 @@ pub(super) fn check(
         None => claimed["terms"].is_null() && it.references.iter().any(|(_, it)| claimed["reference"] == it.as_str()),
     };
     let mut fault = None;
-    for (place, found) in file.settlements.iter().enumerate().filter(|(_, it)| is_claimed(it)) {
+    for (index, found) in file.settlements.iter().enumerate().filter(|(_, it)| is_claimed(it)) {
         let settlement = with_proposals(found, last, &earlier)?;
-        let mut claims = ClaimChecker {
+        let mut checker = ClaimChecker {
             file,
-            last,
+            last_transaction: last,
             settlement: &settlement,
-            earlier: &earlier,
+            earlier_events: &earlier,
             book,
-            notes: UnverifiedClaims::default(),
+            unverified: UnverifiedClaims::default(),
         };
-        match claims.check(claimed) {
+        match checker.check(claimed) {
             Ok(()) => {
-                let (caveats, unchecked) = (claims.notes.caveats.clone(), claims.notes.into_sentences());
+                let (caveats, unchecked) = (checker.unverified.caveats.clone(), checker.unverified.into_sentences());
                 file.caveats = caveats;
                 file.subject = Some(settlement.id);
                 file.unchecked.extend(unchecked);
-                file.settlements[place] = settlement;
+                file.settlements[index] = settlement;
                 return Ok(());
             }
             Err(found) => fault = fault.or(Some(found)),
         }
     }
-    let member = if claimed["terms"].is_null() { "reference" } else { "terms" };
+    let field = if claimed["terms"].is_null() { "reference" } else { "terms" };
     Err(fault.unwrap_or_else(|| InvalidFile::Contradiction {
-        member: format!("settlement.{member}"),
-        claimed: cut(&claimed[member].to_string()),
+        member: format!("settlement.{field}"),
+        claimed: truncate_for_display(&claimed[field].to_string()),
         signed: "no such settlement".to_owned(),
     }))
 }
@@ -70,21 +70,21 @@ pub(super) fn check(
 /// Verifies the signatures of the `earlier_transactions`, and returns the events of each. This does not prove that the
 /// transactions committed.
 fn earlier_events(
-    member: Option<&Value>,
+    field: Option<&Value>,
     last: &VerifiedTransaction,
     policies: &TrustedPolicies<'_>,
 ) -> Result<Vec<Vec<SettlementEvent>>, InvalidFile> {
-    let Some(member) = member else { return Ok(Vec::new()) };
+    let Some(field) = field else { return Ok(Vec::new()) };
     let unreadable =
         || InvalidFile::Unreadable("its field \"earlier_transactions\" is not a list of transactions".to_owned());
     let events = |item: &Value| {
-        let bytes = content::hexadecimal("earlier_transactions", item)?;
+        let bytes = content::decode_hex_field("earlier_transactions", item)?;
         let received = ReceivedTransaction::decode(&bytes).ok().ok_or_else(unreadable)?;
-        let checked = checked_alone(&received, &last.receipt.head.head, policies, None);
+        let checked = validate_transaction(&received, &last.receipt.head.head, policies, None);
         checked.map_err(|fault| InvalidFile::Transaction { transaction: received.id(), fault })?;
         Ok(SettlementEvent::of(received.id(), Sequence::default(), &received.transaction().body))
     };
-    member.as_array().ok_or_else(unreadable)?.iter().map(events).collect()
+    field.as_array().ok_or_else(unreadable)?.iter().map(events).collect()
 }
 
 /// Adds the legs and references of the proposals whose funds the last transaction spends, and which have therefore committed.
@@ -99,15 +99,16 @@ fn with_proposals(
     };
     let mut settlement = ProvedSettlement { references: Vec::new(), ..found.clone() };
     for events in earlier {
-        let mut own = events.iter().filter(|event| event.terms.is_some() && event.terms == found.terms).peekable();
-        if own.peek().is_none() {
+        let mut matching_events =
+            events.iter().filter(|event| event.terms.is_some() && event.terms == found.terms).peekable();
+        if matching_events.peek().is_none() {
             return Err(InvalidFile::Inconsistent(
                 "one of its earlier transactions belongs to a different settlement".to_owned(),
             ));
         }
-        for event in own {
+        for event in matching_events {
             if inputs.iter().any(|input| input.origin.transaction == event.transaction) {
-                settlement.learn(event);
+                settlement.merge_event_details(event);
             } else if settlement.legs.is_empty() {
                 // the terms id commits to the legs, so they are authentic even if this transaction never committed
                 settlement.legs.clone_from(&event.legs);
@@ -123,86 +124,91 @@ fn with_proposals(
 struct UnverifiedClaims {
     /// The desk's names for parties, where the local address book does not have those names.
     names: BTreeMap<String, Party>,
-    members: Vec<String>,
+    claims: Vec<String>,
     /// The claims that no file can prove, which [`VerifiedFile::unproved_claims`] therefore omits.
     caveats: Vec<String>,
 }
 
 impl UnverifiedClaims {
-    fn add(&mut self, what: impl Into<String>) {
-        let what = what.into();
-        if !self.members.contains(&what) {
-            self.members.push(what);
+    fn add(&mut self, claim: impl Into<String>) {
+        let claim = claim.into();
+        if !self.claims.contains(&claim) {
+            self.claims.push(claim);
         }
     }
 
-    fn add_caveat(&mut self, what: &str) {
-        self.add(what);
-        self.caveats.push(sentence(what));
+    fn add_caveat(&mut self, claim: &str) {
+        self.add(claim);
+        self.caveats.push(describe_claim(claim));
     }
 
     fn into_sentences(self) -> Vec<String> {
-        let names = self.names.iter().map(|(name, party)| format!("that \"{}\" is {}", cut(name), party.address()));
-        names.chain(self.members).map(|what| sentence(&what)).collect()
+        let names = self
+            .names
+            .iter()
+            .map(|(name, party)| format!("that \"{}\" is {}", truncate_for_display(name), party.address()));
+        names.chain(self.claims).map(|claim| describe_claim(&claim)).collect()
     }
 }
 
 struct ClaimChecker<'a> {
     file: &'a VerifiedFile,
-    last: &'a VerifiedTransaction,
+    last_transaction: &'a VerifiedTransaction,
     settlement: &'a ProvedSettlement,
-    earlier: &'a [Vec<SettlementEvent>],
+    earlier_events: &'a [Vec<SettlementEvent>],
     book: &'a AddressBook,
-    notes: UnverifiedClaims,
+    unverified: UnverifiedClaims,
 }
 
 impl ClaimChecker<'_> {
     fn check(&mut self, claimed: &Value) -> Result<(), InvalidFile> {
         // check the legs first, because they map the desk's names to parties
         if let Some(legs) = claimed.get("legs") {
-            self.legs(legs)?;
+            self.check_legs(legs)?;
         }
         let settlement = self.settlement;
         for (name, value) in claimed.as_object().into_iter().flatten().filter(|(_, value)| !value.is_null()) {
             let path = format!("settlement.{name}");
             match name.as_str() {
                 "legs" | "terms" => {}
-                "status" => self.status(&path, value, !claimed["expires_at"].is_null())?,
+                "status" => self.check_status(&path, value, !claimed["expires_at"].is_null())?,
                 "kind" if settlement.terms.is_some() && settlement.event != EventKind::Paid => {
                     compare(&path, value, &json!("swap"))?
                 }
                 "kind" if settlement.event == EventKind::Issued => compare(&path, value, &json!("issue"))?,
                 "kind" => compare(&path, value, &json!("payment"))?,
-                "reference" => self.reference(&path, value, None)?,
-                "references" => self.references(&path, value)?,
+                "reference" => self.check_reference(&path, value, None)?,
+                "references" => self.check_references(&path, value)?,
                 "transaction" => compare(&path, value, &json!(settlement.transaction.to_string()))?,
-                "time" => compare(&path, value, &json!(time_text(settlement.time)))?,
-                "expires_at" => self.expiry(&path, value)?,
-                "batch" => self.batch(&path, value)?,
-                "position" => self.position(&path, value)?,
+                "time" => compare(&path, value, &json!(format_time(settlement.time)))?,
+                "expires_at" => self.check_expiry(&path, value)?,
+                "batch" => self.check_batch(&path, value)?,
+                "position" => self.check_cursor(&path, value)?,
                 "warnings" if value.as_array().is_some_and(Vec::is_empty) => {}
-                "warnings" => self.notes.add(format!("the warnings {}", cut(&value.to_string()))),
+                "warnings" => self.unverified.add(format!("the warnings {}", truncate_for_display(&value.to_string()))),
                 "from_state" => compare(&path, value, &json!(false))?,
-                _ => return Err(unknown(&path)),
+                _ => return Err(unknown_field(&path)),
             }
         }
         Ok(())
     }
 
     /// Checks the claimed status. A desk includes an expiry if and only if funds are locked.
-    fn status(&mut self, path: &str, claimed: &Value, has_expiry: bool) -> Result<(), InvalidFile> {
+    fn check_status(&mut self, path: &str, claimed: &Value, has_expiry: bool) -> Result<(), InvalidFile> {
         let count = |is_lock| {
-            self.events()
+            self.terms_events()
                 .filter(|it| (it.kind == EventKind::Proposed) == is_lock)
                 .map(|it| it.allocations.len())
                 .sum::<usize>()
         };
-        let may_be_locked = has_expiry && (self.earlier.is_empty() || count(true) > count(false));
+        let may_be_locked = has_expiry && (self.earlier_events.is_empty() || count(true) > count(false));
         match (self.settlement.state, claimed.as_str()) {
-            (ProofVerdict::Proposed, Some("unknown")) if !has_expiry => self.notes.add("that the proposal has ended"),
-            (ProofVerdict::Proposed, Some("open")) => self.notes.add_caveat("that funds are still locked"),
+            (ProofVerdict::Proposed, Some("unknown")) if !has_expiry => {
+                self.unverified.add("that the proposal has ended")
+            }
+            (ProofVerdict::Proposed, Some("open")) => self.unverified.add_caveat("that funds are still locked"),
             (state, Some("open")) if state != ProofVerdict::Settled && may_be_locked => {
-                self.notes.add("that funds are still locked")
+                self.unverified.add("that funds are still locked")
             }
             (state, _) => compare(path, claimed, &json!(state.name()))?,
         }
@@ -211,23 +217,26 @@ impl ClaimChecker<'_> {
 
     /// Checks the claimed desk cursor, which encodes the event's log position. Since commit 192cb2b7, desks append the
     /// digit 1 and a hash of the transaction id and time.
-    fn position(&self, path: &str, claimed: &Value) -> Result<(), InvalidFile> {
+    fn check_cursor(&self, path: &str, claimed: &Value) -> Result<(), InvalidFile> {
         let settlement = self.settlement;
         let time = (settlement.event != EventKind::Proposed).then_some(settlement.time);
         let hash = blake3::hash(&ledger::identifier::canonical_bytes(&(settlement.transaction, time)));
         let tag = hash.as_bytes().first_chunk().copied().map(u64::from_le_bytes).unwrap_or_default();
-        let events = self.last.events.iter().filter(|it| {
+        let events = self.last_transaction.events.iter().filter(|it| {
             it.terms == settlement.terms && (it.terms.is_some() || it.references == settlement.references)
         });
-        let places = events.map(|event| u128::from(event.sequence.get()) << u16::BITS | u128::from(event.number));
-        let forms: Vec<Value> = places
-            .flat_map(|place| [place.to_string().into(), format!("{}{tag:020}", place * 10 + 1).into()])
+        let log_positions =
+            events.map(|event| u128::from(event.sequence.get()) << u16::BITS | u128::from(event.number));
+        let forms: Vec<Value> = log_positions
+            .flat_map(|log_position| {
+                [log_position.to_string().into(), format!("{}{tag:020}", log_position * 10 + 1).into()]
+            })
             .collect();
         if forms.contains(claimed) { Ok(()) } else { Err(contradiction(path, claimed, &json!(forms.last()))) }
     }
 
-    fn batch(&mut self, path: &str, claimed: &Value) -> Result<(), InvalidFile> {
-        let (head, record) = (&self.last.receipt.head.head, &self.last.receipt.record);
+    fn check_batch(&mut self, path: &str, claimed: &Value) -> Result<(), InvalidFile> {
+        let (head, record) = (&self.last_transaction.receipt.head.head, &self.last_transaction.receipt.record);
         let newest = head.batch.saturating_sub(u64::from(record.log_time < head.log_time));
         let batch = claimed.as_u64().filter(|batch| (1..=newest).contains(batch));
         let batch = batch.ok_or_else(|| contradiction(path, claimed, &json!(format!("1 to {newest}"))))?;
@@ -235,85 +244,94 @@ impl ClaimChecker<'_> {
         // configuration change
         let is_plausible = record.log_time < head.log_time
             || head.batch - batch < head.size.get().saturating_sub(record.sequence.get());
-        let what = format!("that the batch is {batch}");
+        let claim = format!("that the batch is {batch}");
         if is_plausible {
-            self.notes.add_caveat(&what)
+            self.unverified.add_caveat(&claim)
         } else {
-            self.notes.add(what)
+            self.unverified.add(claim)
         }
         Ok(())
     }
 
-    fn expiry(&mut self, path: &str, claimed: &Value) -> Result<(), InvalidFile> {
+    fn check_expiry(&mut self, path: &str, claimed: &Value) -> Result<(), InvalidFile> {
         if self.settlement.state == ProofVerdict::Settled {
             return Err(contradiction(path, claimed, &Value::Null));
         }
-        let mut locked = self.events().flat_map(|event| &event.allocations).map(|(_, it)| time_text(it.expires_at));
+        let mut locked =
+            self.terms_events().flat_map(|event| &event.allocations).map(|(_, it)| format_time(it.expires_at));
         let is_known = locked.any(|time| *claimed == time);
         drop(locked);
         if is_known {
             return Ok(());
         }
         // an older desk may know of funds that other transactions have locked, and gives the earliest expiry
-        let own = self.settlement.allocations.iter().map(|it| it.expires_at).min().map(time_text);
-        let is_possible =
-            |text: &str| humantime::parse_rfc3339(text).is_ok() && own.as_deref().is_none_or(|own| text < own);
-        if !self.earlier.is_empty() || !claimed.as_str().is_some_and(is_possible) {
-            return Err(contradiction(path, claimed, &json!(own)));
+        let earliest_expiry = self.settlement.allocations.iter().map(|it| it.expires_at).min().map(format_time);
+        let is_possible = |text: &str| {
+            humantime::parse_rfc3339(text).is_ok()
+                && earliest_expiry.as_deref().is_none_or(|earliest_expiry| text < earliest_expiry)
+        };
+        if !self.earlier_events.is_empty() || !claimed.as_str().is_some_and(is_possible) {
+            return Err(contradiction(path, claimed, &json!(earliest_expiry)));
         }
-        self.notes.add(format!("the expiry {}", cut(&claimed.to_string())));
+        self.unverified.add(format!("the expiry {}", truncate_for_display(&claimed.to_string())));
         Ok(())
     }
 
     /// All events of the terms, committed or only signed.
-    fn events(&self) -> impl Iterator<Item = &SettlementEvent> {
-        let all = self.earlier.iter().flatten().chain(&self.last.events);
+    fn terms_events(&self) -> impl Iterator<Item = &SettlementEvent> {
+        let all = self.earlier_events.iter().flatten().chain(&self.last_transaction.events);
         all.filter(|event| event.terms.is_some() && event.terms == self.settlement.terms)
     }
 
-    fn legs(&mut self, claimed: &Value) -> Result<(), InvalidFile> {
+    fn check_legs(&mut self, claimed: &Value) -> Result<(), InvalidFile> {
         let (settlement, items) = (self.settlement, claimed.as_array().map_or(&[][..], Vec::as_slice));
         let path = |index: usize| format!("settlement.legs[{index}]");
         if settlement.legs.is_empty() {
-            self.notes.add("the legs, other than the funds that returned: the file does not include the proposal");
+            self.unverified.add("the legs, other than the funds that returned: the file does not include the proposal");
             return settlement.allocations.iter().try_for_each(|locked| {
                 let index = usize::from(locked.leg);
                 let leg =
                     Leg { payer: locked.payer, receiver: locked.payer, asset: locked.asset, quantity: locked.quantity };
-                self.leg(&path(index), items.get(index).unwrap_or(&Value::Null), &leg, false)
+                self.check_leg(&path(index), items.get(index).unwrap_or(&Value::Null), &leg, false)
             });
         }
         if items.len() != settlement.legs.len() {
             return Err(contradiction("settlement.legs", claimed, &json!(format!("{} legs", settlement.legs.len()))));
         }
         let mut legs = items.iter().zip(&settlement.legs).enumerate();
-        legs.try_for_each(|(index, (claimed, leg))| self.leg(&path(index), claimed, leg, true))
+        legs.try_for_each(|(index, (claimed, leg))| self.check_leg(&path(index), claimed, leg, true))
     }
 
-    fn leg(&mut self, path: &str, claimed: &Value, leg: &Leg, knows_receiver: bool) -> Result<(), InvalidFile> {
+    fn check_leg(&mut self, path: &str, claimed: &Value, leg: &Leg, knows_receiver: bool) -> Result<(), InvalidFile> {
         for (name, value) in claimed.as_object().ok_or_else(|| contradiction(path, claimed, &json!("a leg")))? {
             let path = format!("{path}.{name}");
             match name.as_str() {
-                "payer" => self.party(&path, value, leg.payer)?,
-                "receiver" if knows_receiver => self.party(&path, value, leg.receiver)?,
+                "payer" => self.check_party(&path, value, leg.payer)?,
+                "receiver" if knows_receiver => self.check_party(&path, value, leg.receiver)?,
                 "receiver" => {}
-                "amount" => self.amount(&path, value, leg)?,
+                "amount" => self.check_amount(&path, value, leg)?,
                 "asset" if value.as_str().and_then(|it| AddressBook::default().asset(it).ok()) == Some(leg.asset) => {}
                 "asset" => return Err(contradiction(&path, value, &json!(leg.asset.to_string()))),
                 "minor_units" => compare(&path, value, &json!(leg.quantity.to_string()))?,
-                _ => return Err(unknown(&path)),
+                _ => return Err(unknown_field(&path)),
             }
         }
         Ok(())
     }
 
     /// Checks a claimed amount of the form `1000.50 USD` or `1000.50 USD@ISSUER` against a leg.
-    fn amount(&mut self, path: &str, claimed: &Value, Leg { asset, quantity, .. }: &Leg) -> Result<(), InvalidFile> {
+    fn check_amount(
+        &mut self,
+        path: &str,
+        claimed: &Value,
+        Leg { asset, quantity, .. }: &Leg,
+    ) -> Result<(), InvalidFile> {
         let (number, rest) = claimed.as_str().and_then(|text| text.split_once(' ')).unwrap_or_default();
         let (symbol, issuer) = rest.split_once('@').map_or((rest, None), |(symbol, issuer)| (symbol, Some(issuer)));
         let proved = self.file.description(asset).ok().map(|first| first.description.decimals);
-        let written = number.split_once('.').and_then(|(_, fraction)| u8::try_from(fraction.len()).ok());
-        if number != with_decimals(quantity, proved.or(written).unwrap_or_default()) || symbol != asset.symbol.as_str()
+        let claimed_decimals = number.split_once('.').and_then(|(_, fraction)| u8::try_from(fraction.len()).ok());
+        if number != with_decimals(quantity, proved.or(claimed_decimals).unwrap_or_default())
+            || symbol != asset.symbol.as_str()
         {
             let signed = match proved {
                 Some(decimals) => format!("{} {}", with_decimals(quantity, decimals), asset.symbol),
@@ -322,91 +340,93 @@ impl ClaimChecker<'_> {
             return Err(contradiction(path, claimed, &json!(signed)));
         }
         if proved.is_none() {
-            self.notes.add(format!("that {symbol} has {} decimals", written.unwrap_or_default()));
-        } else if written.is_some() && self.file.decimals(self.settlement, asset).is_err() {
-            self.notes
+            self.unverified.add(format!("that {symbol} has {} decimals", claimed_decimals.unwrap_or_default()));
+        } else if claimed_decimals.is_some() && self.file.decimals(self.settlement, asset).is_err() {
+            self.unverified
                 .add(format!("that the amount of {symbol} was meant with the decimals that its issuer gave it later"));
         }
         match issuer {
-            Some(issuer) => self.party(path, &json!(issuer), asset.issuer),
-            None => self.symbol(path, asset),
+            Some(issuer) => self.check_party(path, &json!(issuer), asset.issuer),
+            None => self.check_symbol(path, asset),
         }
     }
 
-    fn symbol(&self, path: &str, asset: &AssetType) -> Result<(), InvalidFile> {
+    fn check_symbol(&self, path: &str, asset: &AssetType) -> Result<(), InvalidFile> {
         match self.book.asset(asset.symbol.as_str()) {
-            Ok(known) if known != *asset => Err(misnamed(path, asset.symbol.as_str(), &asset.to_string())),
+            Ok(known) if known != *asset => Err(name_mismatch(path, asset.symbol.as_str(), &asset.to_string())),
             Ok(_) | Err(_) => Ok(()),
         }
     }
 
-    fn party(&mut self, path: &str, claimed: &Value, party: Party) -> Result<(), InvalidFile> {
+    fn check_party(&mut self, path: &str, claimed: &Value, party: Party) -> Result<(), InvalidFile> {
         let differs = || contradiction(path, claimed, &json!(party.address()));
         let text = claimed.as_str().ok_or_else(differs)?;
-        if let Ok(written) = text.parse::<Party>() {
-            return if written == party { Ok(()) } else { Err(differs()) };
+        if let Ok(parsed) = text.parse::<Party>() {
+            return if parsed == party { Ok(()) } else { Err(differs()) };
         }
         if let Some((_, known)) = self.book.entry(text) {
-            return if known == party { Ok(()) } else { Err(misnamed(path, text, &party.address())) };
+            return if known == party { Ok(()) } else { Err(name_mismatch(path, text, &party.address())) };
         }
         // a desk has one name for each party
-        let is_confused = self.notes.names.iter().any(|(name, named)| (name == text) != (*named == party));
-        if is_confused || AddressBook::valid_name(text).is_err() {
+        let is_inconsistent = self.unverified.names.iter().any(|(name, named)| (name == text) != (*named == party));
+        if is_inconsistent || AddressBook::valid_name(text).is_err() {
             return Err(differs());
         }
-        self.notes.names.insert(text.to_owned(), party);
+        self.unverified.names.insert(text.to_owned(), party);
         Ok(())
     }
 
-    fn references(&mut self, path: &str, claimed: &Value) -> Result<(), InvalidFile> {
+    fn check_references(&mut self, path: &str, claimed: &Value) -> Result<(), InvalidFile> {
         let items = claimed.as_array().ok_or_else(|| contradiction(path, claimed, &json!("a list")))?;
         for (index, item) in items.iter().enumerate() {
             let mut names = item.as_object().into_iter().flatten().map(|(name, _)| name);
             if let Some(name) = names.find(|name| !matches!(name.as_str(), "party" | "reference")) {
-                return Err(unknown(&format!("{path}[{index}].{name}")));
+                return Err(unknown_field(&format!("{path}[{index}].{name}")));
             }
-            self.reference(&format!("{path}[{index}]"), &item["reference"], item.get("party"))?;
+            self.check_reference(&format!("{path}[{index}]"), &item["reference"], item.get("party"))?;
         }
-        let is_listed = |given: &SettlementReference| items.iter().any(|item| item["reference"] == given.as_str());
-        match self.settlement.references.iter().find(|(_, given)| !is_listed(given)) {
-            Some((_, given)) => Err(contradiction(path, claimed, &json!(given.as_str()))),
+        let is_listed =
+            |reference: &SettlementReference| items.iter().any(|item| item["reference"] == reference.as_str());
+        match self.settlement.references.iter().find(|(_, reference)| !is_listed(reference)) {
+            Some((_, reference)) => Err(contradiction(path, claimed, &json!(reference.as_str()))),
             None => Ok(()),
         }
     }
 
-    fn reference(&mut self, path: &str, claimed: &Value, party: Option<&Value>) -> Result<(), InvalidFile> {
+    fn check_reference(&mut self, path: &str, claimed: &Value, party: Option<&Value>) -> Result<(), InvalidFile> {
         let uncheckable = || InvalidFile::Uncheckable {
-            member: format!("the reference {} ({path})", cut(&claimed.to_string())),
+            member: format!("the reference {} ({path})", truncate_for_display(&claimed.to_string())),
             why: "no transaction in the file contains it. Download the file again, or download the settlement's proof"
                 .to_owned(),
         };
-        let given: SettlementReference = claimed.as_str().and_then(|text| text.parse().ok()).ok_or_else(uncheckable)?;
+        let reference: SettlementReference =
+            claimed.as_str().and_then(|text| text.parse().ok()).ok_or_else(uncheckable)?;
         let settlement = self.settlement;
-        let with_it = |references: &[(Party, SettlementReference)]| -> Vec<Party> {
-            references.iter().filter(|(_, it)| *it == given).map(|(party, _)| *party).collect()
+        let owners_in = |references: &[(Party, SettlementReference)]| -> Vec<Party> {
+            references.iter().filter(|(_, it)| *it == reference).map(|(party, _)| *party).collect()
         };
-        let mut givers = with_it(&settlement.references);
+        let mut owners = owners_in(&settlement.references);
         // a desk records a queued sale under a derived reference, and the nonce of the terms confirms the seller's
         // original reference
-        let offer = format!("{} (offer ", given.as_str());
+        let offer = format!("{} (offer ", reference.as_str());
         let is_committed =
-            !givers.is_empty() || settlement.references.iter().any(|(_, it)| it.as_str().starts_with(&offer));
-        for event in self.events() {
-            givers.extend(with_it(&event.references));
-            let has_made_nonce = |party: &Party| Terms::referenced(Vec::new(), party, &given).nonce == event.nonce;
-            givers.extend(event.parties().filter(has_made_nonce));
+            !owners.is_empty() || settlement.references.iter().any(|(_, it)| it.as_str().starts_with(&offer));
+        for event in self.terms_events() {
+            owners.extend(owners_in(&event.references));
+            let matches_nonce = |party: &Party| Terms::referenced(Vec::new(), party, &reference).nonce == event.nonce;
+            owners.extend(event.parties().filter(matches_nonce));
         }
-        if givers.is_empty() && !settlement.legs.is_empty() {
+        if owners.is_empty() && !settlement.legs.is_empty() {
             return Err(uncheckable());
         }
         if !is_committed {
-            let what = if givers.is_empty() { "the reference" } else { "that the ledger has recorded the reference" };
-            self.notes.add(format!("{what} {}", cut(&claimed.to_string())));
+            let claim = if owners.is_empty() { "the reference" } else { "that the ledger has recorded the reference" };
+            self.unverified.add(format!("{claim} {}", truncate_for_display(&claimed.to_string())));
         }
         let Some(party) = party else { return Ok(()) };
         let mut checked = Ok(());
-        for giver in givers {
-            checked = self.party(path, party, giver);
+        for owner in owners {
+            checked = self.check_party(path, party, owner);
             if checked.is_ok() {
                 break;
             }
@@ -415,19 +435,19 @@ impl ClaimChecker<'_> {
     }
 }
 
-fn sentence(what: &str) -> String {
-    format!("the desk's claim in the file: {what}")
+fn describe_claim(claim: &str) -> String {
+    format!("the desk's claim in the file: {claim}")
 }
 
-fn misnamed(path: &str, name: &str, signed: &str) -> InvalidFile {
+fn name_mismatch(path: &str, name: &str, signed: &str) -> InvalidFile {
     InvalidFile::Inconsistent(format!(
         "{path} is \"{}\", which has a different meaning in your address book: the signed data has {signed}. If \
          the desk simply uses different names, request the settlement's proof, which contains no names",
-        cut(name)
+        truncate_for_display(name)
     ))
 }
 
-fn time_text(time: LogTime) -> String {
+fn format_time(time: LogTime) -> String {
     let time = UNIX_EPOCH + Duration::from_millis(time.unix_millis().min(TIME_MS_MAX));
     humantime::format_rfc3339_millis(time).to_string()
 }

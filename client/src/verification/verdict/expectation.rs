@@ -78,8 +78,8 @@ impl SettlementExpectation {
     /// Selects the settlements with this reference, or a look-alike of it. Any party can use any reference, so also
     /// specify its `owner` or the legs.
     #[must_use]
-    pub fn reference(self, reference: &str, of: Option<Party>) -> Self {
-        Self { reference: Some((reference.to_owned(), of)), ..self }
+    pub fn reference(self, reference: &str, owner: Option<Party>) -> Self {
+        Self { reference: Some((reference.to_owned(), owner)), ..self }
     }
 
     /// Adds a leg. A settlement is selected if it has exactly the legs that were added, in any order.
@@ -96,7 +96,7 @@ impl VerifiedFile {
     /// # Errors
     /// The first part of the expectation that the file does not prove.
     pub fn expect(&self, expectation: &SettlementExpectation) -> Result<Vec<&ProvedSettlement>, UnmetExpectation> {
-        let selected = self.with_legs(self.with_reference(expectation)?, expectation)?;
+        let selected = self.filter_by_legs(self.filter_by_reference(expectation)?, expectation)?;
         let found = self.verdict_on(&selected);
         match expectation.state {
             Some(ProofVerdict::Committed) if found != ProofVerdict::Failed => Ok(selected),
@@ -111,21 +111,30 @@ impl VerifiedFile {
     /// # Errors
     /// If no settlement has the expected reference.
     pub fn select(&self, expectation: &SettlementExpectation) -> Result<Vec<&ProvedSettlement>, UnmetExpectation> {
-        let named = self.with_reference(expectation)?;
-        Ok(self.with_legs(named.clone(), expectation).unwrap_or(named))
+        let matching = self.filter_by_reference(expectation)?;
+        Ok(self.filter_by_legs(matching.clone(), expectation).unwrap_or(matching))
     }
 
-    fn with_reference(&self, expectation: &SettlementExpectation) -> Result<Vec<&ProvedSettlement>, UnmetExpectation> {
-        let Some((written, of)) = &expectation.reference else { return Ok(self.about()) };
-        let has_it = |settlement: &&ProvedSettlement| {
+    fn filter_by_reference(
+        &self,
+        expectation: &SettlementExpectation,
+    ) -> Result<Vec<&ProvedSettlement>, UnmetExpectation> {
+        let Some((expected_reference, owner)) = &expectation.reference else { return Ok(self.about()) };
+        let has_reference = |settlement: &&ProvedSettlement| {
             let mut given = settlement.references.iter();
-            given.any(|(party, given)| of.is_none_or(|of| of == *party) && look_alike(given.as_str(), written))
+            given.any(|(party, given)| {
+                owner.is_none_or(|owner| owner == *party) && look_alike(given.as_str(), expected_reference)
+            })
         };
-        let named: Vec<_> = self.settlements.iter().filter(has_it).collect();
-        if named.is_empty() { Err(UnmetExpectation::Reference(written.clone(), of.is_some())) } else { Ok(named) }
+        let matching: Vec<_> = self.settlements.iter().filter(has_reference).collect();
+        if matching.is_empty() {
+            Err(UnmetExpectation::Reference(expected_reference.clone(), owner.is_some()))
+        } else {
+            Ok(matching)
+        }
     }
 
-    fn with_legs<'a>(
+    fn filter_by_legs<'a>(
         &self,
         settlements: Vec<&'a ProvedSettlement>,
         expectation: &SettlementExpectation,
@@ -144,8 +153,9 @@ impl VerifiedFile {
             return Ok(matching);
         }
         let count = differences.len();
-        let telling = differences.into_iter().find(|it| count == 1 || matches!(it, UnmetExpectation::Amount { .. }));
-        Err(telling.unwrap_or_else(|| {
+        let most_specific =
+            differences.into_iter().find(|it| count == 1 || matches!(it, UnmetExpectation::Amount { .. }));
+        Err(most_specific.unwrap_or_else(|| {
             UnmetExpectation::Legs(match count {
                 0 => "it shows no payment and no terms".to_owned(),
                 _ => format!("none of its {count} settlements has exactly the expected legs"),
@@ -154,30 +164,34 @@ impl VerifiedFile {
     }
 
     fn compare_legs(&self, settlement: &ProvedSettlement, expected: &[ExpectedLeg]) -> Result<(), UnmetExpectation> {
-        let mut left = settlement.legs.clone();
+        let mut unmatched = settlement.legs.clone();
         for (number, leg) in (1..).zip(expected) {
-            let differs = |why: &str| UnmetExpectation::Legs(format!("expected leg {number} was not found: {why}"));
-            let mut alike: Vec<&Leg> = left.iter().collect();
-            let mut keep = |fits: &dyn Fn(&Leg) -> bool, why: &str| {
-                alike.retain(|found| fits(found));
-                if alike.is_empty() { Err(differs(why)) } else { Ok(()) }
+            let differs =
+                |reason: &str| UnmetExpectation::Legs(format!("expected leg {number} was not found: {reason}"));
+            let mut candidates: Vec<&Leg> = unmatched.iter().collect();
+            let mut narrow = |fits: &dyn Fn(&Leg) -> bool, reason: &str| {
+                candidates.retain(|found| fits(found));
+                if candidates.is_empty() { Err(differs(reason)) } else { Ok(()) }
             };
-            keep(
+            narrow(
                 &|it| (it.payer, it.receiver) == (leg.payer, leg.receiver),
-                if left.len() < settlement.legs.len() {
+                if unmatched.len() < settlement.legs.len() {
                     "no further leg is from this payer to this receiver"
                 } else {
                     "no leg is from this payer to this receiver"
                 },
             )?;
-            keep(&|it| it.asset.symbol == leg.asset.symbol, "a different asset is paid")?;
-            keep(&|it| it.asset == leg.asset, &format!("the {} has a different issuer", leg.asset.symbol))?;
-            let quantity = self.minor_units(settlement, leg)?;
-            let wanted = Leg { payer: leg.payer, receiver: leg.receiver, asset: leg.asset, quantity };
-            let place = left.iter().position(|found| *found == wanted).ok_or_else(|| differs("the amount differs"))?;
-            left.swap_remove(place);
+            narrow(&|it| it.asset.symbol == leg.asset.symbol, "a different asset is paid")?;
+            narrow(&|it| it.asset == leg.asset, &format!("the {} has a different issuer", leg.asset.symbol))?;
+            let quantity = self.expected_minor_units(settlement, leg)?;
+            let expected_leg = Leg { payer: leg.payer, receiver: leg.receiver, asset: leg.asset, quantity };
+            let index = unmatched
+                .iter()
+                .position(|found| *found == expected_leg)
+                .ok_or_else(|| differs("the amount differs"))?;
+            unmatched.swap_remove(index);
         }
-        if left.is_empty() {
+        if unmatched.is_empty() {
             return Ok(());
         }
         let (found, expected) = (settlement.legs.len(), expected.len());
@@ -186,16 +200,20 @@ impl VerifiedFile {
         )))
     }
 
-    fn minor_units(&self, settlement: &ProvedSettlement, leg: &ExpectedLeg) -> Result<Quantity, UnmetExpectation> {
-        let fault = |why: String| UnmetExpectation::Amount { asset: leg.asset, why };
+    fn expected_minor_units(
+        &self,
+        settlement: &ProvedSettlement,
+        leg: &ExpectedLeg,
+    ) -> Result<Quantity, UnmetExpectation> {
+        let fault = |reason: String| UnmetExpectation::Amount { asset: leg.asset, why: reason };
         let number = match &leg.amount {
             ExpectedAmount::Minor(quantity) => return Ok(*quantity),
             ExpectedAmount::Whole(number) => number,
         };
-        let decimals = self.decimals(settlement, &leg.asset).map_err(|why| fault(why.to_string()))?;
+        let decimals = self.decimals(settlement, &leg.asset).map_err(|reason| fault(reason.to_string()))?;
         if decimals > 0 && !number.has_point() {
             return Err(fault(format!("it has {decimals} decimals, so write whole units with a decimal point")));
         }
-        number.quantity(Some(decimals)).map_err(|why| fault(why.to_string()))
+        number.quantity(Some(decimals)).map_err(|reason| fault(reason.to_string()))
     }
 }

@@ -3,7 +3,7 @@
 use ledger::SignedHead;
 
 use super::{InvalidFile, content, readable};
-use crate::verification::proof::checked_signers;
+use crate::verification::proof::verify_head_signers;
 
 /// Reads a signed head from binary, hexadecimal or JSON content, and verifies its signatures. The caller must check
 /// that the signers are trusted.
@@ -11,8 +11,8 @@ use crate::verification::proof::checked_signers;
 /// # Errors
 /// If the file contains no signed head, a signature is invalid, or a human-readable field is incorrect or unknown.
 pub fn read_signed_head(content: &[u8]) -> Result<SignedHead, InvalidFile> {
-    let (signed, members) = content::read(content, "signed head")?;
-    checked_signers(&signed).map_err(|fault| InvalidFile::Inconsistent(fault.to_string()))?;
-    readable::compare("", &members.into(), &readable::signed_head(&signed))?;
+    let (signed, fields) = content::read(content, "signed head")?;
+    verify_head_signers(&signed).map_err(|fault| InvalidFile::Inconsistent(fault.to_string()))?;
+    readable::compare("", &fields.into(), &readable::signed_head_json(&signed))?;
     Ok(signed)
 }

@@ -7,7 +7,7 @@ use ledger::identifier::canonical_bytes;
 use ledger::policy::SignedPolicyStatement;
 use serde_json::{Value, json};
 
-use super::settlement::id_of;
+use super::settlement::settlement_id;
 use super::{InvalidFile, KeySource, VerifiedFile, VerifiedTransaction, content, readable};
 use crate::verification::proof::{InvalidProof, SettlementProof, TransactionProof, TrustedPolicies};
 
@@ -46,7 +46,7 @@ impl ProofFile {
     #[doc(hidden)]
     #[must_use]
     pub fn subject_of(event: &ledger::SettlementEvent) -> Hash {
-        id_of(event)
+        settlement_id(event)
     }
 
     /// Adds the result of [`crate::Client::policy_statements`]. Unless that is empty, the file then has version 3.
@@ -60,21 +60,21 @@ impl ProofFile {
     /// # Errors
     /// If the content is not a proof file, or has unexpected fields.
     pub fn read(content: &[u8]) -> Result<Self, InvalidFile> {
-        let (SettlementProof::V1(transactions), mut members) = content::read(content, "proof")?;
-        let version = members.remove("version");
+        let (SettlementProof::V1(transactions), mut fields) = content::read(content, "proof")?;
+        let version = fields.remove("version");
         if let Some(version) = version.as_ref().filter(|version| **version != 2 && **version != 3) {
-            let version = readable::cut(&version.to_string());
+            let version = readable::truncate_for_display(&version.to_string());
             return Err(InvalidFile::Unreadable(format!("it has version {version}: verify it with a newer binary")));
         }
-        let subject = content::take(&mut members, "subject", "subject")?;
-        let descriptions = content::take(&mut members, "descriptions", "list of descriptions")?;
-        let policies = content::take(&mut members, "policies", "list of policy statements")?;
+        let subject = content::take_field(&mut fields, "subject", "subject")?;
+        let descriptions = content::take_field(&mut fields, "descriptions", "list of descriptions")?;
+        let policies = content::take_field(&mut fields, "policies", "list of policy statements")?;
         if policies.is_some() != version.as_ref().is_some_and(|version| *version == 3) {
-            let why = "it must have the field policies if and only if it has version 3: download it again";
-            return Err(InvalidFile::Unreadable(why.to_owned()));
+            let reason = "it must have the field policies if and only if it has version 3: download it again";
+            return Err(InvalidFile::Unreadable(reason.to_owned()));
         }
         let policies = policies.unwrap_or_default();
-        readable::compare("", &members.into(), &json!({ "check_with": VERIFY_COMMAND }))?;
+        readable::compare("", &fields.into(), &json!({ "check_with": VERIFY_COMMAND }))?;
         match (version, subject, descriptions) {
             (None, None, None) => Ok(Self { transactions, subject: None, descriptions: Vec::new(), policies }),
             (Some(_), Some(_), Some(descriptions)) => Ok(Self { transactions, subject, descriptions, policies }),
@@ -108,25 +108,28 @@ impl ProofFile {
     /// If a signature or proof is invalid, too few trusted nodes or provers have signed, or the file's parts are
     /// inconsistent.
     pub fn verify(&self, keys: &mut dyn KeySource) -> Result<VerifiedFile, InvalidFile> {
-        let inconsistent = |why: &str| Err(InvalidFile::Inconsistent(why.to_owned()));
+        let inconsistent = |reason: &str| Err(InvalidFile::Inconsistent(reason.to_owned()));
         let records = || self.transactions.iter().map(|proof| &proof.receipt.record);
-        if !records().is_sorted_by(|one, next| one.sequence < next.sequence) {
+        if !records().is_sorted_by(|previous, next| previous.sequence < next.sequence) {
             return inconsistent("it repeats a transaction, or is out of order");
         }
         if !records().all(|record| record.outcome.is_committed()) {
             return inconsistent("one of its transactions was rejected");
         }
         let mut unchecked = Vec::new();
-        let transactions = self.transactions.iter().map(|proof| verified(proof, &self.policies, keys, &mut unchecked));
+        let transactions =
+            self.transactions.iter().map(|proof| verify_transaction(proof, &self.policies, keys, &mut unchecked));
         let transactions = transactions.collect::<Result<_, _>>()?;
-        let mut file = VerifiedFile::of(transactions, &self.descriptions, keys.present_nodes().as_ref())?;
-        let is_about = |it: &VerifiedTransaction| it.events.iter().any(|event| Some(id_of(event)) == self.subject);
+        let mut file =
+            VerifiedFile::from_transactions(transactions, &self.descriptions, keys.present_nodes().as_ref())?;
+        let concerns_subject =
+            |it: &VerifiedTransaction| it.events.iter().any(|event| Some(settlement_id(event)) == self.subject);
         // a payment without a reference is named by its transaction
         if let [only] = file.transactions.as_slice()
             && self.subject.is_some_and(|it| it.as_bytes() == only.receipt.record.transaction.as_bytes())
         {
-            file.settlements.extend(only.unnamed_payment());
-        } else if self.subject.is_some() && !file.transactions.iter().all(is_about) {
+            file.settlements.extend(only.unreferenced_payment());
+        } else if self.subject.is_some() && !file.transactions.iter().all(concerns_subject) {
             return inconsistent("one of its transactions does not belong to the stated settlement");
         }
         file.subject = self.subject;
@@ -135,7 +138,7 @@ impl ProofFile {
     }
 }
 
-fn verified(
+fn verify_transaction(
     proof: &TransactionProof,
     policies: &[SignedPolicyStatement],
     keys: &mut dyn KeySource,
@@ -147,7 +150,7 @@ fn verified(
     let nodes = keys.nodes_for(&receipt.head).map_err(InvalidFile::Untrusted)?;
     let (provers, required) = keys.provers_for(&receipt.head.head, &attestations);
     let policies = TrustedPolicies::verify(policies, &nodes, keys.present_nodes().as_ref()).map_err(invalid)?;
-    let proved = proof.verify_trusting(&nodes, &provers, &policies).map_err(invalid)?;
+    let proved = proof.verify_with_trusted_policies(&nodes, &provers, &policies).map_err(invalid)?;
     if proved.transaction.policy_change().is_some() {
         return Err(InvalidFile::Inconsistent(
             "one of its transactions is a policy change, not a settlement".to_owned(),
@@ -155,8 +158,8 @@ fn verified(
     }
     for (attestation, consistency) in &proof.attestations {
         let prover = attestation.prover;
-        let is_about_it = proof.is_about_receipt(attestation, consistency);
-        is_about_it.map_err(|why| invalid(InvalidProof::Attestation { prover, why }))?;
+        let coverage = proof.check_attestation_covers_receipt(attestation, consistency);
+        coverage.map_err(|reason| invalid(InvalidProof::Attestation { prover, why: reason }))?;
         if matches!(attestation.findings.verdict, Verdict::Refuted(_)) {
             unchecked.push(format!(
                 "prover {prover}, which you do not trust, REFUTED the batch of transaction {transaction}: run \

@@ -22,14 +22,14 @@ pub(super) fn compare(path: &str, claimed: &Value, signed: &Value) -> Result<(),
     match (claimed, signed) {
         (Value::Object(claimed), Value::Object(signed)) => claimed.iter().try_for_each(|(name, claimed)| {
             let path = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
-            compare(&path, claimed, signed.get(name).ok_or_else(|| unknown(&path))?)
+            compare(&path, claimed, signed.get(name).ok_or_else(|| unknown_field(&path))?)
         }),
         (Value::Array(claimed), Value::Array(signed)) if claimed.len() == signed.len() => {
             let mut items = claimed.iter().zip(signed).enumerate();
             items.try_for_each(|(index, (claimed, signed))| compare(&format!("{path}[{index}]"), claimed, signed))
         }
         (Value::Array(claimed), Value::Array(signed)) => Err(InvalidFile::Contradiction {
-            member: cut(path),
+            member: truncate_for_display(path),
             claimed: format!("a list of {}", claimed.len()),
             signed: format!("a list of {}", signed.len()),
         }),
@@ -48,53 +48,53 @@ fn is_same_identifier(path: &str, claimed: &str, signed: &str) -> bool {
 
 pub(super) fn contradiction(path: &str, claimed: &Value, signed: &Value) -> InvalidFile {
     InvalidFile::Contradiction {
-        member: cut(path),
-        claimed: cut(&claimed.to_string()),
-        signed: cut(&signed.to_string()),
+        member: truncate_for_display(path),
+        claimed: truncate_for_display(&claimed.to_string()),
+        signed: truncate_for_display(&signed.to_string()),
     }
 }
 
-pub(super) fn unknown(path: &str) -> InvalidFile {
-    let why =
+pub(super) fn unknown_field(path: &str) -> InvalidFile {
+    let reason =
         "the field is unknown in this kind of file. If a newer version wrote the file, verify it with that version"
             .to_owned();
-    InvalidFile::Uncheckable { member: format!("the field \"{}\"", cut(path)), why }
+    InvalidFile::Uncheckable { member: format!("the field \"{}\"", truncate_for_display(path)), why: reason }
 }
 
-pub(super) fn cut(text: &str) -> String {
-    let shown: String = text.chars().take(DISPLAYED_CHARS_MAX).collect();
-    format!("{}{}", visible_text(&shown), if shown.len() < text.len() { "…" } else { "" })
+pub(super) fn truncate_for_display(text: &str) -> String {
+    let truncated: String = text.chars().take(DISPLAYED_CHARS_MAX).collect();
+    format!("{}{}", visible_text(&truncated), if truncated.len() < text.len() { "…" } else { "" })
 }
 
 /// Renders a receipt as JSON. `claimed` is used only to choose between the current and earlier wordings of a rejection.
-pub(super) fn receipt(receipt: &Receipt, events: &[SettlementEvent], claimed: &Value) -> Value {
+pub(super) fn receipt_json(receipt: &Receipt, events: &[SettlementEvent], claimed: &Value) -> Value {
     json!({
-        "record": record(&receipt.record, &claimed["record"]["reason"]),
-        "inclusion": texts(&receipt.inclusion),
-        "signed_head": signed_head(&receipt.head),
-        "events": events.iter().map(event).collect::<Value>(),
+        "record": record_json(&receipt.record, &claimed["record"]["reason"]),
+        "inclusion": string_array(&receipt.inclusion),
+        "signed_head": signed_head_json(&receipt.head),
+        "events": events.iter().map(event_json).collect::<Value>(),
     })
 }
 
-pub(super) fn signed_head(signed: &SignedHead) -> Value {
+pub(super) fn signed_head_json(signed: &SignedHead) -> Value {
     let signatures = signed.signatures.iter();
     let signatures =
         signatures.map(|it| json!({ "node": it.node.to_string(), "signature": hex::encode(it.signature.as_bytes()) }));
     json!({
-        "head": head(&signed.head),
+        "head": head_json(&signed.head),
         "signatures": signatures.collect::<Value>(),
         "canonical": hex::encode(canonical_bytes(signed)),
     })
 }
 
-fn texts<T: ToString>(values: &[T]) -> Value {
+fn string_array<T: ToString>(values: &[T]) -> Value {
     values.iter().map(ToString::to_string).collect()
 }
 
-fn record(record: &OutcomeRecord, claimed_reason: &Value) -> Value {
+fn record_json(record: &OutcomeRecord, claimed_reason: &Value) -> Value {
     let (outcome, chosen, reason) = match &record.outcome {
-        RecordedOutcome::Committed { chosen } => ("committed", texts(chosen), Value::Null),
-        RecordedOutcome::Rejected(reason) => ("rejected", json!([]), rejection(reason, claimed_reason)),
+        RecordedOutcome::Committed { chosen } => ("committed", string_array(chosen), Value::Null),
+        RecordedOutcome::Rejected(reason) => ("rejected", json!([]), rejection_json(reason, claimed_reason)),
     };
     json!({
         "transaction": record.transaction.to_string(),
@@ -107,12 +107,12 @@ fn record(record: &OutcomeRecord, claimed_reason: &Value) -> Value {
     })
 }
 
-fn rejection(reason: &Rejection, claimed: &Value) -> Value {
+fn rejection_json(reason: &Rejection, claimed: &Value) -> Value {
     let entry = proto::problem::explain(reason.code());
     let (meaning, advice) = entry.map(|entry| (entry.meaning, entry.advice)).unwrap_or_default();
-    let wording = |member: &str, present: &str| {
+    let wording = |field: &str, current: &str| {
         let is_earlier = |text: &&str| EARLIER_WORDINGS.lines().any(|line| line == format!("{} {text}", reason.code()));
-        claimed[member].as_str().filter(is_earlier).unwrap_or(present).to_owned()
+        claimed[field].as_str().filter(is_earlier).unwrap_or(current).to_owned()
     };
     json!({
         "code": reason.code(),
@@ -123,7 +123,7 @@ fn rejection(reason: &Rejection, claimed: &Value) -> Value {
     })
 }
 
-fn head(head: &Head) -> Value {
+fn head_json(head: &Head) -> Value {
     json!({
         "cluster": head.cluster.to_string(),
         "group": head.group,
@@ -137,7 +137,7 @@ fn head(head: &Head) -> Value {
     })
 }
 
-fn event(event: &SettlementEvent) -> Value {
+fn event_json(event: &SettlementEvent) -> Value {
     let legs = event.legs.iter().map(|leg| {
         json!({
             "payer": leg.payer.to_string(),
@@ -149,7 +149,7 @@ fn event(event: &SettlementEvent) -> Value {
     });
     let references = event.references.iter();
     let references =
-        references.map(|(party, given)| json!({ "party": party.to_string(), "reference": given.as_str() }));
+        references.map(|(party, reference)| json!({ "party": party.to_string(), "reference": reference.as_str() }));
     json!({
         "transaction": event.transaction.to_string(),
         "sequence": event.sequence.get(),
@@ -160,7 +160,7 @@ fn event(event: &SettlementEvent) -> Value {
     })
 }
 
-pub(super) fn attestation(attestation: &Attestation) -> Value {
+pub(super) fn attestation_json(attestation: &Attestation) -> Value {
     let findings = &attestation.findings;
     let (statement, versions, statistics) = (&findings.statement, &findings.versions, &findings.statistics);
     json!({
@@ -176,9 +176,9 @@ pub(super) fn attestation(attestation: &Attestation) -> Value {
         "covers_signatures": attestation.covers_signatures(),
         "first_batch": statement.first_batch,
         "last_batch": statement.last_batch,
-        "before": frontier(&statement.before),
-        "after": frontier(&statement.after),
-        "evidence": texts(&statement.evidence),
+        "before": frontier_json(&statement.before),
+        "after": frontier_json(&statement.after),
+        "evidence": string_array(&statement.evidence),
         "versions": { "checker": versions.checker, "encoder": versions.encoder, "solver": versions.solver },
         "patterns": findings.patterns.len(),
         "statistics": {
@@ -198,7 +198,7 @@ pub(super) fn attestation(attestation: &Attestation) -> Value {
     })
 }
 
-fn frontier(frontier: &Frontier) -> Value {
+fn frontier_json(frontier: &Frontier) -> Value {
     json!({
         "batch": frontier.batch,
         "size": frontier.next.get(),

@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::content::{self, JsonFields};
 use super::{InvalidFile, KeySource, VerifiedFile, VerifiedTransaction, desk_receipt, readable};
 use crate::transaction::address_book::AddressBook;
-use crate::verification::proof::{TrustedPolicies, checked_receipt, checked_transaction};
+use crate::verification::proof::{TrustedPolicies, decode_and_verify_transaction, verify_receipt_signatures};
 
 /// A receipt with the other content of its file. The content is untrusted until [`Self::verify`] succeeds.
 #[derive(Debug, Clone)]
@@ -19,7 +19,7 @@ pub struct ReceiptFile {
     transaction: Option<Vec<u8>>,
     descriptions: Vec<SignedDescription>,
     policies: Vec<SignedPolicyStatement>,
-    readable: JsonFields,
+    readable_fields: JsonFields,
 }
 
 impl ReceiptFile {
@@ -28,14 +28,17 @@ impl ReceiptFile {
     /// # Errors
     /// If the content is not a receipt file.
     pub fn read(content: &[u8]) -> Result<Self, InvalidFile> {
-        let (receipt, mut readable) = content::read(content, "receipt")?;
+        let (receipt, mut readable_fields) = content::read(content, "receipt")?;
         // generated clients write null for omitted fields
-        readable.retain(|_, value| !value.is_null());
-        let transaction = readable.remove("transaction_canonical");
-        let transaction = transaction.map(|text| content::hexadecimal("transaction_canonical", &text)).transpose()?;
-        let descriptions = content::take(&mut readable, "descriptions", "list of descriptions")?.unwrap_or_default();
-        let policies = content::take(&mut readable, "policies", "list of policy statements")?.unwrap_or_default();
-        Ok(Self { receipt, transaction, descriptions, policies, readable })
+        readable_fields.retain(|_, value| !value.is_null());
+        let transaction = readable_fields.remove("transaction_canonical");
+        let transaction =
+            transaction.map(|text| content::decode_hex_field("transaction_canonical", &text)).transpose()?;
+        let descriptions =
+            content::take_field(&mut readable_fields, "descriptions", "list of descriptions")?.unwrap_or_default();
+        let policies =
+            content::take_field(&mut readable_fields, "policies", "list of policy statements")?.unwrap_or_default();
+        Ok(Self { receipt, transaction, descriptions, policies, readable_fields })
     }
 
     /// The receipt, not verified.
@@ -51,9 +54,11 @@ impl ReceiptFile {
     /// If a signature or proof is invalid, too few trusted nodes have signed, or a human-readable field is incorrect or
     /// cannot be checked.
     pub fn verify(&self, keys: &mut dyn KeySource, book: &AddressBook) -> Result<VerifiedFile, InvalidFile> {
-        let mut readable = self.readable.clone();
-        let (settlement, earlier) = (readable.remove("settlement"), readable.remove("earlier_transactions"));
-        let has_events = readable.get("events").is_some_and(|events| events.as_array().is_none_or(|it| !it.is_empty()));
+        let mut readable_fields = self.readable_fields.clone();
+        let (settlement, earlier) =
+            (readable_fields.remove("settlement"), readable_fields.remove("earlier_transactions"));
+        let has_events =
+            readable_fields.get("events").is_some_and(|events| events.as_array().is_none_or(|it| !it.is_empty()));
         if self.transaction.is_none() && (has_events || settlement.is_some() || earlier.is_some()) {
             return Err(InvalidFile::Uncheckable {
                 member: "the stated parties, amounts and references".to_owned(),
@@ -61,31 +66,36 @@ impl ReceiptFile {
                     .to_owned(),
             });
         }
-        let (verified, policies) = self.verified(keys)?;
-        let claimed = Value::from(readable);
-        readable::compare("", &claimed, &readable::receipt(&self.receipt, &verified.events, &claimed))?;
+        let (verified, policies) = self.verify_transaction(keys)?;
+        let claimed = Value::from(readable_fields);
+        readable::compare("", &claimed, &readable::receipt_json(&self.receipt, &verified.events, &claimed))?;
 
-        let unnamed = verified.unnamed_payment();
-        let mut file = VerifiedFile::of(vec![verified], &self.descriptions, keys.present_nodes().as_ref())?;
-        file.settlements.extend(unnamed);
+        let unreferenced_payment = verified.unreferenced_payment();
+        let mut file =
+            VerifiedFile::from_transactions(vec![verified], &self.descriptions, keys.present_nodes().as_ref())?;
+        file.settlements.extend(unreferenced_payment);
         match (settlement, earlier) {
             (Some(settlement), earlier) => {
                 desk_receipt::check(&mut file, &settlement, earlier.as_ref(), &policies, book)?
             }
-            (None, Some(_)) => return Err(readable::unknown("earlier_transactions")),
+            (None, Some(_)) => return Err(readable::unknown_field("earlier_transactions")),
             (None, None) => {}
         }
         Ok(file)
     }
 
-    fn verified(&self, keys: &mut dyn KeySource) -> Result<(VerifiedTransaction, TrustedPolicies<'_>), InvalidFile> {
+    fn verify_transaction(
+        &self,
+        keys: &mut dyn KeySource,
+    ) -> Result<(VerifiedTransaction, TrustedPolicies<'_>), InvalidFile> {
         let receipt = &self.receipt;
         let invalid = |fault| InvalidFile::Transaction { transaction: receipt.record.transaction, fault };
         let nodes = keys.nodes_for(&receipt.head).map_err(InvalidFile::Untrusted)?;
-        let signatures = checked_receipt(receipt, &nodes).map_err(invalid)?;
+        let signatures = verify_receipt_signatures(receipt, &nodes).map_err(invalid)?;
         let policies =
             TrustedPolicies::verify(&self.policies, &nodes, keys.present_nodes().as_ref()).map_err(invalid)?;
-        let transaction = self.transaction.as_ref().map(|bytes| checked_transaction(bytes, receipt, &policies));
+        let transaction =
+            self.transaction.as_ref().map(|bytes| decode_and_verify_transaction(bytes, receipt, &policies));
         let transaction = transaction.transpose().map_err(invalid)?;
         keys.accept_head(&receipt.head).map_err(InvalidFile::Untrusted)?;
         let verified = VerifiedTransaction {

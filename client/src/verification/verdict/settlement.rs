@@ -8,7 +8,7 @@ use ledger::{
 };
 
 use super::VerifiedTransaction;
-use super::backing::short_signers;
+use super::backing::underpaid_signers;
 use crate::transaction::netted::as_netted_payment;
 use crate::transaction::text::quoted_text;
 
@@ -50,7 +50,7 @@ impl ProofVerdict {
         }
     }
 
-    const fn after(event: EventKind) -> Self {
+    const fn from_event_kind(event: EventKind) -> Self {
         match event {
             EventKind::Paid | EventKind::Issued | EventKind::Settled => Self::Settled,
             EventKind::Proposed => Self::Proposed,
@@ -88,10 +88,10 @@ pub struct ProvedSettlement {
 }
 
 impl ProvedSettlement {
-    fn blank(id: Hash, event: EventKind, record: &OutcomeRecord) -> Self {
+    fn new(id: Hash, event: EventKind, record: &OutcomeRecord) -> Self {
         Self {
             id,
-            state: ProofVerdict::after(event),
+            state: ProofVerdict::from_event_kind(event),
             event,
             transaction: record.transaction,
             time: record.log_time,
@@ -103,8 +103,8 @@ impl ProvedSettlement {
         }
     }
 
-    fn add(&mut self, event: &SettlementEvent, record: &OutcomeRecord) {
-        let state = ProofVerdict::after(event.kind);
+    fn apply_event(&mut self, event: &SettlementEvent, record: &OutcomeRecord) {
+        let state = ProofVerdict::from_event_kind(event.kind);
         let is_later = record.transaction != self.transaction && self.state != ProofVerdict::Settled;
         if is_later || state <= self.state {
             (self.state, self.event) = (state, event.kind);
@@ -112,11 +112,11 @@ impl ProvedSettlement {
             self.allocations = event.allocations.iter().map(|(_, locked)| *locked).collect();
         }
         self.terms = event.terms;
-        self.learn(event);
+        self.merge_event_details(event);
     }
 
     /// Adds the legs and references from one of the settlement's events.
-    pub(super) fn learn(&mut self, event: &SettlementEvent) {
+    pub(super) fn merge_event_details(&mut self, event: &SettlementEvent) {
         if self.legs.is_empty() {
             self.legs.clone_from(&event.legs);
         }
@@ -129,7 +129,7 @@ impl ProvedSettlement {
 
     /// Infers a payment from a transaction without events. Returns `None` unless the transaction only moves or issues
     /// one asset from a single payer.
-    fn without_reference(record: &OutcomeRecord, body: &Body) -> Option<Self> {
+    fn infer_payment(record: &OutcomeRecord, body: &Body) -> Option<Self> {
         let (event, legs) = match &body.intent {
             Intent::Command(Command::Transfer { asset, from, to, quantity }) => {
                 (EventKind::Paid, vec![Leg { payer: *from, receiver: *to, asset: *asset, quantity: *quantity }])
@@ -139,9 +139,9 @@ impl ProvedSettlement {
                 let mut gains = BTreeMap::<(AssetType, Party), i128>::new();
                 let spent = movements.inputs.iter().map(|input| (&input.contract, -1));
                 for (contract, sign) in spent.chain(movements.outputs.iter().map(|output| (output, 1))) {
-                    let Contract::Position(held) = contract else { return None };
-                    let gain = gains.entry((held.asset, held.owner)).or_default();
-                    *gain = gain.checked_add(held.quantity.minor_units().checked_mul(sign)?)?;
+                    let Contract::Position(position) = contract else { return None };
+                    let gain = gains.entry((position.asset, position.owner)).or_default();
+                    *gain = gain.checked_add(position.quantity.minor_units().checked_mul(sign)?)?;
                 }
                 let mut payers: Vec<_> = gains.iter().filter(|(_, gain)| **gain < 0).map(|(key, _)| *key).collect();
                 let event = match movements.supply.as_slice() {
@@ -157,23 +157,23 @@ impl ProvedSettlement {
                 (event, gains.into_iter().filter(|(_, gain)| *gain > 0).map(leg).collect())
             }
         };
-        Some(Self { legs, ..Self::blank(Hash::from_bytes(*record.transaction.as_bytes()), event, record) })
+        Some(Self { legs, ..Self::new(Hash::from_bytes(*record.transaction.as_bytes()), event, record) })
     }
 }
 
 impl VerifiedTransaction {
     /// The payment that the transaction makes without a reference, if it does nothing else.
-    pub(super) fn unnamed_payment(&self) -> Option<ProvedSettlement> {
+    pub(super) fn unreferenced_payment(&self) -> Option<ProvedSettlement> {
         let received = self
             .transaction
             .as_ref()
             .filter(|_| self.events.is_empty() && self.receipt.record.outcome.is_committed())?;
-        ProvedSettlement::without_reference(&self.receipt.record, &received.transaction().body)
+        ProvedSettlement::infer_payment(&self.receipt.record, &received.transaction().body)
     }
 }
 
 /// The id of the settlement that an event belongs to.
-pub(super) fn id_of(event: &SettlementEvent) -> Hash {
+pub(super) fn settlement_id(event: &SettlementEvent) -> Hash {
     Hash::from_bytes(match (event.terms, event.references.first()) {
         (Some(terms), _) => *terms.as_bytes(),
         (None, Some((party, reference))) => *NoteId::of_reference(party, reference).as_bytes(),
@@ -184,28 +184,29 @@ pub(super) fn id_of(event: &SettlementEvent) -> Hash {
 /// Groups the events of `transactions`, which must be in log order, into settlements sorted by id. Also returns a
 /// message for each payment that was omitted because its receiver gains less than the stated amount.
 pub(super) fn settlements_of(transactions: &[VerifiedTransaction]) -> (Vec<ProvedSettlement>, Vec<String>) {
-    let (mut found, mut claimed) = (BTreeMap::new(), Vec::new());
+    let (mut settlements, mut omitted_payments) = (BTreeMap::new(), Vec::new());
     for VerifiedTransaction { receipt, events, transaction, .. } in transactions {
-        let short = transaction.as_ref().map(|it| short_signers(&it.transaction().body, events)).unwrap_or_default();
+        let underpaid =
+            transaction.as_ref().map(|it| underpaid_signers(&it.transaction().body, events)).unwrap_or_default();
         for event in events {
             let netted = as_netted_payment(event);
             let event = netted.as_ref().unwrap_or(event);
             if let (EventKind::Paid | EventKind::Issued, [leg], [(_, reference), ..]) =
                 (event.kind, &event.legs[..], &event.references[..])
-                && short.contains(&(leg.receiver, leg.asset))
+                && underpaid.contains(&(leg.receiver, leg.asset))
             {
                 let reference = quoted_text(reference.as_str());
-                claimed.push(format!(
+                omitted_payments.push(format!(
                     "the payment {reference}, which is left out: its receiver gains less than the transaction claims"
                 ));
                 continue;
             }
-            let id = id_of(event);
+            let id = settlement_id(event);
             // a pruned reference can be reused, so distinguish payments with the same reference by log position
             let payment = event.terms.is_none().then_some(event.sequence);
-            let blank = || ProvedSettlement::blank(id, event.kind, &receipt.record);
-            found.entry((id, payment)).or_insert_with(blank).add(event, &receipt.record);
+            let new_settlement = || ProvedSettlement::new(id, event.kind, &receipt.record);
+            settlements.entry((id, payment)).or_insert_with(new_settlement).apply_event(event, &receipt.record);
         }
     }
-    (found.into_values().collect(), claimed)
+    (settlements.into_values().collect(), omitted_payments)
 }

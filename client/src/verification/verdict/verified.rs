@@ -80,10 +80,10 @@ pub struct VerifiedFile {
 impl VerifiedFile {
     /// Builds the result from verified transactions, and verifies the asset descriptions against the last transaction's
     /// trusted nodes or `current_nodes`.
-    pub(super) fn of(
+    pub(super) fn from_transactions(
         transactions: Vec<VerifiedTransaction>,
         signed: &[SignedDescription],
-        present: Option<&TrustedNodes>,
+        current_nodes: Option<&TrustedNodes>,
     ) -> Result<Self, InvalidFile> {
         let inconsistent = InvalidFile::Inconsistent;
         let last = transactions.last().ok_or_else(|| inconsistent("it has no transaction".to_owned()))?;
@@ -101,9 +101,9 @@ impl VerifiedFile {
                 return Err(inconsistent(format!("the description of {asset} has more than {DECIMALS_MAX} decimals")));
             }
             let found = signed.signers_among(&last.nodes.keys);
-            let is_enough = |nodes: &TrustedNodes| signed.signers_among(&nodes.keys) >= nodes.required.max(1);
-            let counted = (found >= required || present.is_some_and(is_enough)).then(|| first.clone());
-            if descriptions.insert(asset, counted.ok_or(MinorUnits::TooFewSignatures { found, required })).is_some() {
+            let has_quorum = |nodes: &TrustedNodes| signed.signers_among(&nodes.keys) >= nodes.required.max(1);
+            let trusted = (found >= required || current_nodes.is_some_and(has_quorum)).then(|| first.clone());
+            if descriptions.insert(asset, trusted.ok_or(MinorUnits::TooFewSignatures { found, required })).is_some() {
                 return Err(inconsistent(format!("it has two descriptions of {asset}")));
             }
         }
@@ -118,10 +118,13 @@ impl VerifiedFile {
     /// open, and a desk's batch number if it is within the bounds that the signed head sets.
     #[must_use]
     pub fn unproved_claims(&self) -> Vec<&str> {
-        let lacks_transaction = self.transactions.iter().any(|it| it.transaction.is_none());
+        let is_missing_transaction = self.transactions.iter().any(|it| it.transaction.is_none());
         let claims = self.unchecked.iter().filter(|it| !self.caveats.contains(it)).map(String::as_str);
         claims
-            .chain(lacks_transaction.then_some("what the transaction does: the file does not include the transaction"))
+            .chain(
+                is_missing_transaction
+                    .then_some("what the transaction does: the file does not include the transaction"),
+            )
             .collect()
     }
 
@@ -156,7 +159,7 @@ impl VerifiedFile {
     /// # Errors
     /// If the file has no description of the asset that enough trusted nodes signed.
     pub fn description(&self, asset: &AssetType) -> Result<&FirstDescription, MinorUnits> {
-        self.descriptions.get(asset).ok_or(MinorUnits::Undescribed)?.as_ref().map_err(|why| *why)
+        self.descriptions.get(asset).ok_or(MinorUnits::Undescribed)?.as_ref().map_err(|reason| *reason)
     }
 
     /// The decimals of an asset in one settlement.

@@ -6,19 +6,21 @@ use client::testkit::LocalLedger;
 use client::{Submitter, SubmitterOptions};
 use tokio::time::sleep;
 
-use super::host::{FreezableNode, builder, issue};
+use super::host::{FreezableNode, builder, signed_issue};
 
 /// Submits several transactions, starting at node 1, and returns the id of the node that the client uses afterwards.
 async fn chosen_node(round_trips_ms: [u64; 3], leader: u64, is_pipelined: bool) -> usize {
     let ledger = LocalLedger::new("distant");
-    let hosts = round_trips_ms.map(|_| FreezableNode::of(&ledger, Some(1)));
+    let hosts = round_trips_ms.map(|_| FreezableNode::new(&ledger, Some(1)));
     for ((node, host), rtt) in (1..).zip(&hosts).zip(round_trips_ms.map(Duration::from_millis)) {
-        host.change(|it| (it.inquiry_time, it.answer_time, it.node_and_leader) = (rtt, rtt * 3, Some((node, leader))));
+        host.configure(|it| {
+            (it.probe_latency, it.response_latency, it.node_and_leader) = (rtt, rtt * 3, Some((node, leader)))
+        });
     }
     let client = builder(&ledger, &hosts).connect().unwrap();
     let submitter = Submitter::start(&client, SubmitterOptions::default());
     for _ in 0..8 {
-        let transaction = issue(&client).await;
+        let transaction = signed_issue(&client).await;
         let outcome =
             if is_pipelined { submitter.submit(transaction).await } else { client.submit(&transaction).await };
         assert!(outcome.is_committed());

@@ -29,8 +29,8 @@ pub(crate) struct FreezableNode(Arc<HostState>);
 struct HostState {
     behaviour: Mutex<Behaviour>,
     frozen: watch::Sender<bool>,
-    inquiries: AtomicUsize,
-    calls: AtomicUsize,
+    probe_count: AtomicUsize,
+    call_count: AtomicUsize,
 }
 
 #[derive(Debug, Clone)]
@@ -41,30 +41,30 @@ pub(crate) struct Behaviour {
     pub(crate) member_key: Option<u8>,
     /// Replaces the ids that the node reports.
     pub(crate) node_and_leader: Option<(u64, u64)>,
-    pub(crate) inquiry_time: Duration,
+    pub(crate) probe_latency: Duration,
     /// The latency of all responses other than `get_cluster` probes.
-    pub(crate) answer_time: Duration,
+    pub(crate) response_latency: Duration,
     /// The ledger to which the client most recently addressed its calls.
     pub(crate) addressee: Option<Addressee>,
 }
 
 impl FreezableNode {
-    pub(crate) fn of(ledger: &LocalLedger, incarnation: Option<u8>) -> Self {
+    pub(crate) fn new(ledger: &LocalLedger, incarnation: Option<u8>) -> Self {
         let behaviour = Behaviour {
             node: ledger.node(),
             incarnation,
             member_key: None,
             node_and_leader: None,
-            inquiry_time: Duration::ZERO,
-            answer_time: Duration::ZERO,
+            probe_latency: Duration::ZERO,
+            response_latency: Duration::ZERO,
             addressee: None,
         };
-        let (inquiries, calls) = Default::default();
+        let (probe_count, call_count) = Default::default();
         Self(Arc::new(HostState {
             behaviour: Mutex::new(behaviour),
             frozen: watch::Sender::new(false),
-            inquiries,
-            calls,
+            probe_count,
+            call_count,
         }))
     }
 
@@ -72,13 +72,13 @@ impl FreezableNode {
         self.0.behaviour.lock().unwrap().clone()
     }
 
-    pub(crate) fn change(&self, change: impl FnOnce(&mut Behaviour)) {
+    pub(crate) fn configure(&self, change: impl FnOnce(&mut Behaviour)) {
         change(&mut self.0.behaviour.lock().unwrap());
     }
 
     /// Stops the node, and starts another one at its address.
-    pub(crate) fn replace(&self, ledger: &LocalLedger, incarnation: Option<u8>) {
-        self.change(|behaviour| {
+    pub(crate) fn replace_node(&self, ledger: &LocalLedger, incarnation: Option<u8>) {
+        self.configure(|behaviour| {
             behaviour.node.stop();
             (behaviour.node, behaviour.incarnation) = (ledger.node(), incarnation);
         });
@@ -88,13 +88,13 @@ impl FreezableNode {
         self.0.frozen.send_replace(frozen);
     }
 
-    pub(crate) fn inquiries(&self) -> usize {
-        self.0.inquiries.load(Ordering::SeqCst)
+    pub(crate) fn probe_count(&self) -> usize {
+        self.0.probe_count.load(Ordering::SeqCst)
     }
 
     /// The number of calls and streams received, excluding `get_cluster` probes.
-    pub(crate) fn calls(&self) -> usize {
-        self.0.calls.load(Ordering::SeqCst)
+    pub(crate) fn call_count(&self) -> usize {
+        self.0.call_count.load(Ordering::SeqCst)
     }
 
     async fn delay(self, time: Duration) {
@@ -104,24 +104,24 @@ impl FreezableNode {
         drop(self.0.frozen.subscribe().wait_for(|frozen| !frozen).await);
     }
 
-    fn answer<T: 'static>(
+    fn respond<T: 'static>(
         &self,
-        answer: impl FnOnce(&LocalNode) -> ResponseFuture<T> + Send + 'static,
+        handler: impl FnOnce(&LocalNode) -> ResponseFuture<T> + Send + 'static,
     ) -> ResponseFuture<T> {
-        self.0.calls.fetch_add(1, Ordering::SeqCst);
-        let Behaviour { node, answer_time, .. } = self.behaviour();
-        self.clone().delay(answer_time).then(move |()| answer(&node)).boxed()
+        self.0.call_count.fetch_add(1, Ordering::SeqCst);
+        let Behaviour { node, response_latency, .. } = self.behaviour();
+        self.clone().delay(response_latency).then(move |()| handler(&node)).boxed()
     }
 
-    fn delayed<T: Send + 'static>(self, messages: BoxStream<'static, T>) -> BoxStream<'static, T> {
-        messages.then(move |message| self.clone().delay(self.behaviour().answer_time).map(|()| message)).boxed()
+    fn delay_stream<T: Send + 'static>(self, messages: BoxStream<'static, T>) -> BoxStream<'static, T> {
+        messages.then(move |message| self.clone().delay(self.behaviour().response_latency).map(|()| message)).boxed()
     }
 }
 
 macro_rules! forward {
     ($($name:ident($request:ident) -> $response:ident;)+) => {$(
         fn $name(&self, request: wire::$request) -> ResponseFuture<wire::$response> {
-            self.answer(move |node| node.$name(request))
+            self.respond(move |node| node.$name(request))
         }
     )+};
 }
@@ -139,38 +139,38 @@ impl LedgerApi for FreezableNode {
     }
 
     fn addressed(&self, ledger: Addressee) -> Option<Arc<dyn LedgerApi>> {
-        self.change(|behaviour| behaviour.addressee = Some(ledger));
+        self.configure(|behaviour| behaviour.addressee = Some(ledger));
         None
     }
 
     fn submit_batches(&self) -> ResponseFuture<BatchStream> {
-        let (host, opened) = (self.clone(), self.answer(LocalNode::submit_batches));
-        async move { opened.await.map(|stream| BatchStream { incoming: host.delayed(stream.incoming), ..stream }) }
+        let (host, opened) = (self.clone(), self.respond(LocalNode::submit_batches));
+        async move { opened.await.map(|stream| BatchStream { incoming: host.delay_stream(stream.incoming), ..stream }) }
             .boxed()
     }
 
     fn watch_updates(&self, request: wire::WatchUpdatesRequest) -> ResponseFuture<UpdateStream> {
-        let (host, opened) = (self.clone(), self.answer(move |node| node.watch_updates(request)));
-        async move { Ok(host.delayed(opened.await?)) }.boxed()
+        let (host, opened) = (self.clone(), self.respond(move |node| node.watch_updates(request)));
+        async move { Ok(host.delay_stream(opened.await?)) }.boxed()
     }
 
     fn watch_events(&self, request: wire::WatchEventsRequest) -> ResponseFuture<EventStream> {
-        let (host, opened) = (self.clone(), self.answer(move |node| node.watch_events(request)));
-        async move { Ok(host.delayed(opened.await?)) }.boxed()
+        let (host, opened) = (self.clone(), self.respond(move |node| node.watch_events(request)));
+        async move { Ok(host.delay_stream(opened.await?)) }.boxed()
     }
 
     fn get_cluster(&self, request: wire::GetClusterRequest) -> ResponseFuture<wire::ClusterInfo> {
-        self.0.inquiries.fetch_add(1, Ordering::SeqCst);
+        self.0.probe_count.fetch_add(1, Ordering::SeqCst);
         let (host, behaviour) = (self.clone(), self.behaviour());
         async move {
-            host.delay(behaviour.inquiry_time).await;
-            let mut about = behaviour.node.get_cluster(request).await?;
-            about.incarnation = behaviour.incarnation.map(|byte| vec![byte; 16].into()).unwrap_or_default();
+            host.delay(behaviour.probe_latency).await;
+            let mut info = behaviour.node.get_cluster(request).await?;
+            info.incarnation = behaviour.incarnation.map(|byte| vec![byte; 16].into()).unwrap_or_default();
             if let Some(seed) = behaviour.member_key {
-                about.members[0].key = Key::from_seed([seed; 32]).party().as_bytes().to_vec().into();
+                info.members[0].key = Key::from_seed([seed; 32]).party().as_bytes().to_vec().into();
             }
-            (about.node, about.leader) = behaviour.node_and_leader.unwrap_or((about.node, about.leader));
-            Ok(about)
+            (info.node, info.leader) = behaviour.node_and_leader.unwrap_or((info.node, info.leader));
+            Ok(info)
         }
         .boxed()
     }
@@ -193,12 +193,12 @@ pub(crate) fn builder(ledger: &LocalLedger, hosts: &[FreezableNode]) -> ClientBu
     hosts.iter().fold(builder, |builder, host| builder.node(Arc::new(host.clone())))
 }
 
-pub(crate) fn bank() -> Key {
+pub(crate) fn bank_key() -> Key {
     Key::from_seed([1; 32])
 }
 
-pub(crate) async fn issue(client: &Client) -> SignedTransaction {
-    let (issuer, mut transaction) = (bank().party(), client.begin().await.unwrap());
+pub(crate) async fn signed_issue(client: &Client) -> SignedTransaction {
+    let (issuer, mut transaction) = (bank_key().party(), client.begin().await.unwrap());
     transaction.issue(AssetType { issuer, symbol: "USD".parse().unwrap() }, issuer, Quantity::new(1));
-    transaction.prepare().unwrap().sign(&bank()).unwrap().finish().unwrap()
+    transaction.prepare().unwrap().sign(&bank_key()).unwrap().finish().unwrap()
 }

@@ -8,7 +8,7 @@ use client::testkit::{LocalLedger, Mishap};
 use client::{Problem, ProblemKind};
 use futures::future::{join_all, try_join_all};
 
-use super::{HOUR, keys, public, rotate};
+use super::{HOUR, key_signers, public_key, rotate};
 use crate::support::key;
 
 /// Two funded accounts: Alice (key 1) has 1,000 USD, and Bob (key 2) has 50 BOND. Bob's account also holds keys 12 and
@@ -27,10 +27,10 @@ async fn connect(local: &LocalLedger) -> Result<Ledger, Error> {
     Ledger::builder("venue").local(local).connect().await
 }
 
-async fn venue() -> Result<RotationFixture, Error> {
+async fn rotation_fixture() -> Result<RotationFixture, Error> {
     let local = LocalLedger::new("venue");
     let alice = connect(&local).await?.account(key(1)).await?;
-    let bob = connect(&local).await?.account_with_keys(key(2).party(), keys(&[2, 12, 13])).await?;
+    let bob = connect(&local).await?.account_with_keys(key(2).party(), key_signers(&[2, 12, 13])).await?;
     let (usd, bond) = (alice.define_asset("USD", "Dollar", 0).await?, bob.define_asset("BOND", "Bond", 0).await?);
     alice.issue("opening", alice.party(), usd.amount("1000")?).await?;
     bob.issue("opening", bob.party(), bond.amount("50")?).await?;
@@ -39,14 +39,14 @@ async fn venue() -> Result<RotationFixture, Error> {
     Ok(RotationFixture { local, alice, bob, usd, bond, purchase, sale })
 }
 
-fn message(step: SwapStep) -> Vec<u8> {
+fn expect_message(step: SwapStep) -> Vec<u8> {
     let SwapStep::Send(message) = step else { panic!("{step:?}") };
     message
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_account_follows_rotations_while_its_keys_suffice() -> Result<(), Error> {
-    let RotationFixture { local, alice, bob, usd, bond, .. } = venue().await?;
+    let RotationFixture { local, alice, bob, usd, bond, .. } = rotation_fixture().await?;
     let pay = async |number: u32| bob.pay(&number.to_string(), alice.party(), bond.amount("1")?).await;
     rotate(&local.client(), 2, 2, 12).await;
     try_join_all((0..20).map(&pay)).await?;
@@ -69,12 +69,12 @@ async fn an_account_follows_rotations_while_its_keys_suffice() -> Result<(), Err
 #[tokio::test(start_paused = true)]
 async fn a_swap_whose_acceptor_rotates_settles_once_or_expires() -> Result<(), Error> {
     for (has_policy, signs_again) in [(false, false), (false, true), (true, false), (true, true)] {
-        let RotationFixture { local, alice, bob, bond, purchase, sale, .. } = venue().await?;
+        let RotationFixture { local, alice, bob, bond, purchase, sale, .. } = rotation_fixture().await?;
         if has_policy {
             rotate(&local.client(), 2, 2, 12).await;
         }
-        let offer = message(alice.offer("S-1", &purchase).await?);
-        let retired = message(bob.countersign("S-1", &sale, &offer).await?);
+        let offer = expect_message(alice.offer("S-1", &purchase).await?);
+        let retired = expect_message(bob.countersign("S-1", &sale, &offer).await?);
         assert_eq!(retired[16], if has_policy { 2 } else { 1 }, "the version");
         rotate(&local.client(), 2, if has_policy { 12 } else { 2 }, 13).await;
         for _ in 0..2 {
@@ -82,7 +82,7 @@ async fn a_swap_whose_acceptor_rotates_settles_once_or_expires() -> Result<(), E
             assert!(error.is_outcome_unknown() && error.to_string().contains("current keys"), "{error}");
         }
         if signs_again {
-            let renewed = message(bob.countersign("S-1", &sale, &offer).await?);
+            let renewed = expect_message(bob.countersign("S-1", &sale, &offer).await?);
             assert_eq!(alice.complete("S-1", &purchase, &renewed).await?, bob.wait("S-1").await?);
             assert!(alice.complete("S-1", &purchase, &retired).await?.is_repeat());
         } else {
@@ -97,16 +97,16 @@ async fn a_swap_whose_acceptor_rotates_settles_once_or_expires() -> Result<(), E
 
 #[tokio::test(start_paused = true)]
 async fn a_rotation_keeps_the_account_its_marker_secret_and_its_proposals() -> Result<(), Error> {
-    let RotationFixture { local, alice, bob, purchase, sale, .. } = venue().await?;
+    let RotationFixture { local, alice, bob, purchase, sale, .. } = rotation_fixture().await?;
     alice.propose("T-1", &purchase).await?;
     alice.propose("T-2", &purchase).await?;
-    let offer = message(alice.offer("S-1", &purchase).await?);
-    let acceptance = message(bob.countersign("S-1", &sale, &offer).await?);
-    let swapped_arguments = alice.rotate_key(public(11), Arc::new(key(1))).await;
+    let offer = expect_message(alice.offer("S-1", &purchase).await?);
+    let acceptance = expect_message(bob.countersign("S-1", &sale, &offer).await?);
+    let swapped_arguments = alice.rotate_key(public_key(11), Arc::new(key(1))).await;
     assert_eq!(swapped_arguments.unwrap_err().kind(), ErrorKind::Invalid);
     let secret = local.client().marker_secret(&key(1)).await?;
     for _ in 0..2 {
-        let rotation = alice.rotate_key(public(1), Arc::new(key(11))).await?;
+        let rotation = alice.rotate_key(public_key(1), Arc::new(key(11))).await?;
         assert_eq!((rotation.changes.len(), rotation.marker_secret), (1, Some(secret)));
     }
     alice.complete("S-1", &purchase, &acceptance).await?;
@@ -120,7 +120,8 @@ async fn a_rotation_keeps_the_account_its_marker_secret_and_its_proposals() -> R
 #[tokio::test(start_paused = true)]
 async fn an_interrupted_rotation_can_be_repeated_from_the_same_file() -> Result<(), Error> {
     for has_committed in [false, true] {
-        let (RotationFixture { local, bob, usd, .. }, directory) = (venue().await?, tempfile::tempdir().unwrap());
+        let (RotationFixture { local, bob, usd, .. }, directory) =
+            (rotation_fixture().await?, tempfile::tempdir().unwrap());
         let [path, new] = ["alice.key", "new.key"].map(|name| directory.path().join(name));
         key(1).save(&path)?;
         write_policy_key(&new, &key(11))?;
@@ -131,14 +132,14 @@ async fn an_interrupted_rotation_can_be_repeated_from_the_same_file() -> Result<
             true => node.hold_submissions(),
             false => node.plan(vec![Mishap::Refuse(Problem::new(ProblemKind::NoLeader, "election")); 1_000]),
         }
-        assert!(crashing.rotate_key_in_file(public(1), new.clone()).await.unwrap_err().is_outcome_unknown());
+        assert!(crashing.rotate_key_in_file(public_key(1), new.clone()).await.unwrap_err().is_outcome_unknown());
         node.release_submissions();
         assert_eq!(ledger.policy(crashing.party()).await?.id().is_some(), has_committed);
         assert!(PartyFile::open(&path)?.marker_secret.is_some());
 
         let alice = connect(&local).await?.account_from_file(&path).await?;
         alice.pay("P-1", bob.party(), usd.amount("1")?).await?;
-        assert_eq!(alice.rotate_key_in_file(public(1), new.clone()).await?.status.revision(), 1);
+        assert_eq!(alice.rotate_key_in_file(public_key(1), new.clone()).await?.status.revision(), 1);
         let revived = alice.rotate_key_in_file(new.open()?.public_key(), KeySource::File(path.clone())).await;
         assert!(revived.unwrap_err().to_string().contains("retired key"));
         std::fs::remove_file(&path).unwrap();
@@ -151,7 +152,7 @@ async fn an_interrupted_rotation_can_be_repeated_from_the_same_file() -> Result<
 
 #[tokio::test(start_paused = true)]
 async fn the_owner_notices_a_recovery_and_can_veto_it_in_time() -> Result<(), Error> {
-    let RotationFixture { local, alice, bob, .. } = venue().await?;
+    let RotationFixture { local, alice, bob, .. } = rotation_fixture().await?;
     let ledger = connect(&local).await?;
     let (noticed, ()) = tokio::try_join!(bob.wait_for_recovery(), client::example::start_recovery(&ledger, &bob))?;
     assert_eq!(noticed.attempt, 1);
@@ -168,10 +169,11 @@ async fn the_owner_notices_a_recovery_and_can_veto_it_in_time() -> Result<(), Er
 
 #[tokio::test(start_paused = true)]
 async fn a_key_file_works_while_the_policy_keeps_the_founding_key() -> Result<(), Error> {
-    let (RotationFixture { local, alice, bob, usd, .. }, directory) = (venue().await?, tempfile::tempdir().unwrap());
+    let (RotationFixture { local, alice, bob, usd, .. }, directory) =
+        (rotation_fixture().await?, tempfile::tempdir().unwrap());
     let (ledger, path) = (connect(&local).await?, directory.path().join("alice.key"));
     key(1).save(&path)?;
-    let mut change = ledger.policy(alice.party()).await?.set(ledger::policy::Policy::single(public(1))).unwrap();
+    let mut change = ledger.policy(alice.party()).await?.set(ledger::policy::Policy::single(public_key(1))).unwrap();
     client::sign_policy_change(&mut change, &key(1)).await?;
     ledger.change_policy(&change).await?;
     ledger.account_from_file(&path).await?.pay("P-1", bob.party(), usd.amount("1")?).await.map(drop)

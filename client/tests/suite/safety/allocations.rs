@@ -6,7 +6,7 @@ use client::strategy::Request;
 use client::{Account, Consistency, Proposal, TermsStatus};
 use ledger::Terms;
 
-use super::{INPUT_SELECTING_STRATEGIES, committed};
+use super::{INPUT_SELECTING_STRATEGIES, expect_committed};
 use crate::support::ClientFixture;
 
 async fn propose(account: &Account, terms: &Terms, seconds: u64) -> Proposal {
@@ -20,29 +20,29 @@ async fn open_proposal(fixture: &ClientFixture, terms: &Terms) -> Proposal {
 #[tokio::test(start_paused = true)]
 async fn terms_settle_despite_duplicate_expired_and_withdrawn_allocations() {
     for config in INPUT_SELECTING_STRATEGIES.into_iter().chain(["account"]) {
-        let (fixture, _) = ClientFixture::slow().await;
-        let terms = fixture.swap(100, 5);
+        let (fixture, _) = ClientFixture::with_slow_ledger().await;
+        let terms = fixture.swap_terms(100, 5);
         for (account, seconds) in [(&fixture.alice, 1), (&fixture.alice, 60), (&fixture.alice, 60), (&fixture.bob, 1)] {
             propose(account, &terms, seconds).await;
         }
         let longest = propose(&fixture.alice, &terms, 600).await;
         fixture.ledger.clock().advance(Duration::from_secs(2));
         let proposal = open_proposal(&fixture, &terms).await;
-        committed(fixture.alice.withdraw(&longest.allocations).await.unwrap());
+        expect_committed(fixture.alice.withdraw(&longest.allocations).await.unwrap());
         if config == "account" {
-            committed(fixture.bob.settle(&proposal).await.unwrap());
+            expect_committed(fixture.bob.settle(&proposal).await.unwrap());
         } else {
             fixture.strategy_of(3, config).await.settle(Request::Settle(proposal)).await.expect(config);
         }
-        assert_eq!(fixture.on_ledger(&fixture.bob, "USD").await, 100, "{config}");
-        assert_eq!(fixture.on_ledger(&fixture.alice, "EUR").await, 5, "{config}");
+        assert_eq!(fixture.ledger_balance(&fixture.bob, "USD").await, 100, "{config}");
+        assert_eq!(fixture.ledger_balance(&fixture.alice, "EUR").await, 5, "{config}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn renewed_terms_are_open() {
     let fixture = ClientFixture::funded().await;
-    let terms = fixture.swap(100, 5);
+    let terms = fixture.swap_terms(100, 5);
     let status = async || fixture.client.terms_status(&terms.id(), Consistency::Linearizable).await.unwrap();
     propose(&fixture.alice, &terms, 1).await;
     fixture.ledger.clock().advance(Duration::from_secs(2));
@@ -52,11 +52,11 @@ async fn renewed_terms_are_open() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn any_number_and_sum_of_allocations_can_be_returned() {
+async fn allocations_of_any_count_and_total_can_be_refunded() {
     for (count, units) in [(550, 1), (1, i128::MAX)] {
         for action in ["reject", "withdraw", "expire"] {
             let fixture = ClientFixture::new().await;
-            let terms = fixture.swap(units, 1);
+            let terms = fixture.swap_terms(units, 1);
             for _ in 0..2 {
                 fixture.fund(&fixture.alice, "USD", count * units).await;
                 let positions = fixture.alice.wallet().positions(&fixture.alice.party(), &fixture.asset("USD"));

@@ -17,7 +17,7 @@ async fn unlimited_settings_do_not_overflow() {
     let builder = ledger.client_builder().node(node.clone()).retries(policy);
     let client = builder.deadline(MAX).contact(MAX).validity(MAX).ping_interval(MAX).patience(MAX).connect().unwrap();
     client.each(MAX)[0].cluster().await.unwrap();
-    let fixture = ClientFixture::with(ledger, client).await;
+    let fixture = ClientFixture::with_ledger(ledger, client).await;
     node.plan([Mishap::LoseAnswer]);
     fixture.fund(&fixture.alice, "USD", 1_000).await;
     let window = SubmitterOptions { open_max: usize::MAX, ..SubmitterOptions::default() };

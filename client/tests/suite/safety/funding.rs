@@ -4,7 +4,7 @@ use client::{Account, Wallet, WalletOptions};
 use futures::future::join_all;
 use ledger::Leg;
 
-use super::committed;
+use super::expect_committed;
 use crate::support::{ClientFixture, key, quantity};
 
 #[tokio::test(start_paused = true)]
@@ -19,17 +19,18 @@ async fn a_payment_waits_for_a_lagging_wallet() {
     fixture.fund(&fixture.alice, "USD", 10).await;
     assert_eq!(pay().await.unwrap_err().code(), 309, "the balance is unknown");
     node.start();
-    committed(pay().await.unwrap());
+    expect_committed(pay().await.unwrap());
     assert_eq!(pay().await.unwrap_err().code(), 400);
 }
 
 #[tokio::test(start_paused = true)]
-async fn concurrent_payments_from_one_position_take_turns_for_longer_than_the_deadline() {
-    let (fixture, _) = ClientFixture::slow().await;
+async fn concurrent_payments_from_one_position_may_queue_beyond_the_deadline() {
+    let (fixture, _) = ClientFixture::with_slow_ledger().await;
     let size = fixture.ledger.size();
     let payments = (0..203).map(|_| fixture.alice.transfer(fixture.bob.party(), fixture.asset("USD"), quantity(5)));
     let results = join_all(payments).await;
-    let failures: Vec<u16> = results.into_iter().filter_map(|paid| Some(paid.map(committed).err()?.code())).collect();
+    let failures: Vec<u16> =
+        results.into_iter().filter_map(|paid| Some(paid.map(expect_committed).err()?.code())).collect();
     assert_eq!((failures, fixture.ledger.size()), (vec![400; 3], size + 200));
 }
 
@@ -40,7 +41,7 @@ async fn funds_that_stay_claimed_or_allocated_are_reported_as_locked() {
     let claim = fixture.alice.wallet().select(&fixture.alice.party(), &fixture.asset("USD"), quantity(1)).unwrap();
     assert_eq!(pay().await.unwrap_err().code(), 401);
     drop(claim);
-    committed(fixture.alice.propose(&fixture.swap(600, 1), fixture.in_a_minute()).await.unwrap().0);
+    expect_committed(fixture.alice.propose(&fixture.swap_terms(600, 1), fixture.in_a_minute()).await.unwrap().0);
     assert_eq!(pay().await.unwrap_err().code(), 401);
 }
 
@@ -53,10 +54,10 @@ async fn the_inputs_of_all_assets_and_allocations_fit_one_transaction() {
             fixture.commit_as(1, |issue| (0..count).for_each(|_| _ = issue.issue(asset, alice, quantity(1)))).await;
         }
         fixture.fund(&fixture.bob, "EUR", 1).await;
-        let mut terms = fixture.swap(usd, 1);
+        let mut terms = fixture.swap_terms(usd, 1);
         terms.legs.push(Leg { asset: fixture.asset("CHF"), quantity: quantity(chf), ..terms.legs[0] });
         let proposal = fixture.bob.propose(&terms, fixture.in_a_minute()).await.unwrap().1.unwrap();
-        committed(fixture.alice.settle(&proposal).await.unwrap());
+        expect_committed(fixture.alice.settle(&proposal).await.unwrap());
     }
 }
 
@@ -68,10 +69,10 @@ async fn positions_whose_total_exceeds_a_quantity_can_be_merged_and_spent() {
     for units in [MAX, MAX - 9, MAX - 9, MAX - 9, 2, 3] {
         fixture.fund(alice, "USD", units).await;
     }
-    committed(alice.merge(usd).await.unwrap());
+    expect_committed(alice.merge(usd).await.unwrap());
     assert_eq!(alice.wallet().positions(&alice.party(), &usd).len(), 4);
     for _ in 0..3 {
-        committed(alice.transfer(fixture.bob.party(), usd, quantity(MAX)).await.unwrap());
+        expect_committed(alice.transfer(fixture.bob.party(), usd, quantity(MAX)).await.unwrap());
     }
-    assert_eq!(fixture.on_ledger(alice, "USD").await, MAX - 22);
+    assert_eq!(fixture.ledger_balance(alice, "USD").await, MAX - 22);
 }

@@ -4,18 +4,18 @@ use client::NettedTrade;
 use client::strategy::{JointSwaps, Request, SwapOptions, Unsettled, settle_netted};
 use ledger::Rejection;
 
-use super::{INPUT_SELECTING_STRATEGIES, committed, reference};
-use crate::support::{ClientFixture, quantity, reason, symbol};
+use super::{INPUT_SELECTING_STRATEGIES, expect_committed, reference};
+use crate::support::{ClientFixture, describe_outcome, quantity, symbol};
 
 #[tokio::test(start_paused = true)]
 async fn an_account_reports_a_repeated_proposal_or_acceptance() {
     let fixture = ClientFixture::funded().await;
     let [alice, bob] = [&fixture.alice, &fixture.bob].map(|account| account.with_reference(reference("T")));
-    let terms = fixture.swap(600, 300);
+    let terms = fixture.swap_terms(600, 300);
     let proposal = alice.propose(&terms, fixture.in_a_minute()).await.unwrap().1.unwrap();
-    assert_eq!(reason(&alice.propose(&terms, fixture.in_a_minute()).await.unwrap().0), "NoteRepeated");
-    let winner = committed(bob.settle(&proposal).await.unwrap());
-    assert_eq!(reason(&fixture.bob.settle(&proposal).await.unwrap()), "TermsSettled");
+    assert_eq!(describe_outcome(&alice.propose(&terms, fixture.in_a_minute()).await.unwrap().0), "NoteRepeated");
+    let winner = expect_committed(bob.settle(&proposal).await.unwrap());
+    assert_eq!(describe_outcome(&fixture.bob.settle(&proposal).await.unwrap()), "TermsSettled");
     // in the first round, Bob's funds and the proposal are both spent; in the second, only the proposal is
     for _ in 0..2 {
         let again = bob.settle(&proposal).await.unwrap();
@@ -27,7 +27,7 @@ async fn an_account_reports_a_repeated_proposal_or_acceptance() {
 #[tokio::test(start_paused = true)]
 async fn every_strategy_reports_a_repeated_payment() {
     for config in INPUT_SELECTING_STRATEGIES.into_iter().chain(["command"]) {
-        let (fixture, _) = ClientFixture::slow().await;
+        let (fixture, _) = ClientFixture::with_slow_ledger().await;
         let strategy = fixture.strategy_of(2, config).await;
         let pay = |text| strategy.settle_as(fixture.payment_to_bob(600), reference(text));
         let (first, concurrent) = tokio::join!(pay("P"), pay("P"));
@@ -43,9 +43,9 @@ async fn every_strategy_reports_a_repeated_payment() {
 #[tokio::test(start_paused = true)]
 async fn every_strategy_reports_a_repeated_proposal_or_acceptance() {
     for (config, eur) in INPUT_SELECTING_STRATEGIES.into_iter().flat_map(|config| [(config, 1), (config, 300)]) {
-        let (fixture, _) = ClientFixture::slow().await;
+        let (fixture, _) = ClientFixture::with_slow_ledger().await;
         let (alice, bob) = (fixture.strategy_of(2, config).await, fixture.strategy_of(3, config).await);
-        let propose = Request::Propose { terms: fixture.swap(600, eur), expires_at: fixture.in_a_minute() };
+        let propose = Request::Propose { terms: fixture.swap_terms(600, eur), expires_at: fixture.in_a_minute() };
         let accept = Request::Settle(alice.settle_as(propose.clone(), reference("T")).await.unwrap().proposal.unwrap());
         assert_eq!(alice.settle_as(propose, reference("T")).await.unwrap_err().code(), 214, "{config}");
         bob.settle_as(accept.clone(), reference("T")).await.unwrap();
@@ -55,10 +55,10 @@ async fn every_strategy_reports_a_repeated_proposal_or_acceptance() {
 
 #[tokio::test(start_paused = true)]
 async fn every_kind_of_swap_reports_a_repeat() {
-    let (fixture, _) = ClientFixture::slow().await;
+    let (fixture, _) = ClientFixture::with_slow_ledger().await;
     let alice = fixture.strategy_of(2, "serial").await.swapper().unwrap();
     let bob = fixture.strategy_of(3, "serial").await.swapper().unwrap();
-    let (terms, options) = (fixture.swap(600, 300), SwapOptions::default().with_reference(reference("S")));
+    let (terms, options) = (fixture.swap_terms(600, 300), SwapOptions::default().with_reference(reference("S")));
     let open = alice.offer(terms.clone(), &options).await.unwrap();
     let offer = open.offer().clone();
     let (acceptance, accepted) = bob.accept(&offer, &terms, &options).await.unwrap();
@@ -72,7 +72,7 @@ async fn every_kind_of_swap_reports_a_repeat() {
     let joint = JointSwaps::open([alice.clone(), bob.clone()]).unwrap();
     let fault = joint.settle(terms.clone(), references.clone()).await.unwrap_err();
     assert_eq!((fault.reason.code(), fault.party), (214, Some(bob.party())));
-    let trades = vec![NettedTrade::swap(fixture.swap(1, 1), Vec::new()), NettedTrade::swap(terms, references)];
+    let trades = vec![NettedTrade::swap(fixture.swap_terms(1, 1), Vec::new()), NettedTrade::swap(terms, references)];
     let fault = settle_netted(vec![alice, bob], trades).await.unwrap_err();
     assert_eq!((fault.reason.code(), fault.trade), (214, Some(1)));
 }
@@ -83,8 +83,11 @@ async fn a_redemption_of_any_part_of_the_balance_happens_once() {
         let fixture = ClientFixture::new().await;
         fixture.fund(&fixture.bank, "USD", 100).await;
         let bank = fixture.bank.with_reference(reference("R"));
-        committed(bank.redeem(symbol("USD"), quantity(units)).await.unwrap());
-        assert_eq!(reason(&bank.redeem(symbol("USD"), quantity(units)).await.unwrap()), "NoteRepeated");
-        assert_eq!((fixture.on_ledger(&bank, "USD").await, fixture.free(&bank, "USD")), (100 - units, 100 - units));
+        expect_committed(bank.redeem(symbol("USD"), quantity(units)).await.unwrap());
+        assert_eq!(describe_outcome(&bank.redeem(symbol("USD"), quantity(units)).await.unwrap()), "NoteRepeated");
+        assert_eq!(
+            (fixture.ledger_balance(&bank, "USD").await, fixture.free_balance(&bank, "USD")),
+            (100 - units, 100 - units)
+        );
     }
 }

@@ -85,6 +85,6 @@ async fn an_account_checks_its_signer_and_frees_its_funds_after_a_failure() {
         let alice = Account::open_for(&client, Arc::new(service)).await.unwrap();
         let paid = alice.transfer(fixture.bob.party(), fixture.asset("USD"), quantity(7)).await;
         assert_eq!(paid.err().map(|fault| fault.code()), expected);
-        assert_eq!(fixture.free(&alice, "USD"), if expected.is_some() { 1_000 } else { 993 });
+        assert_eq!(fixture.free_balance(&alice, "USD"), if expected.is_some() { 1_000 } else { 993 });
     }
 }

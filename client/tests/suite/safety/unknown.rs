@@ -9,7 +9,7 @@ use proto::problem::Effect;
 use tokio::time::timeout;
 
 use super::{INPUT_SELECTING_STRATEGIES, reference};
-use crate::support::{ClientFixture, key, quantity, reason};
+use crate::support::{ClientFixture, describe_outcome, key, quantity};
 
 fn lost_then_refused(first: Mishap) -> impl Iterator<Item = Mishap> {
     let refusal = Mishap::Refuse(Problem::new(ProblemKind::Forbidden, "the certificate was revoked"));
@@ -23,7 +23,7 @@ fn code_and_effect(outcome: &Outcome) -> (u16, Effect) {
 
 #[tokio::test(start_paused = true)]
 async fn submitting_and_resolving_report_an_unknown_effect() {
-    let (fixture, node) = ClientFixture::slow().await;
+    let (fixture, node) = ClientFixture::with_slow_ledger().await;
     let mut issue = fixture.client.begin().await.unwrap();
     issue.issue(fixture.asset("USD"), fixture.bob.party(), quantity(1));
     let signed = issue.prepare().unwrap().sign(&key(1)).unwrap().finish().unwrap();
@@ -45,7 +45,7 @@ async fn submitting_and_resolving_report_an_unknown_effect() {
 #[tokio::test(start_paused = true)]
 async fn every_strategy_reports_an_unknown_outcome_as_304() {
     for config in INPUT_SELECTING_STRATEGIES.into_iter().chain(["command"]) {
-        let (fixture, node) = ClientFixture::slow().await;
+        let (fixture, node) = ClientFixture::with_slow_ledger().await;
         let strategy = fixture.strategy_of(2, config).await;
         node.plan(lost_then_refused(Mishap::LoseRequest));
         assert_eq!(strategy.settle(fixture.payment_to_bob(1)).await.unwrap_err().code(), 304, "{config}");
@@ -54,14 +54,14 @@ async fn every_strategy_reports_an_unknown_outcome_as_304() {
 
 #[tokio::test(start_paused = true)]
 async fn a_cancelled_payment_keeps_its_inputs_until_it_has_an_outcome() {
-    let (fixture, _) = ClientFixture::slow().await;
+    let (fixture, _) = ClientFixture::with_slow_ledger().await;
     let (sender, tokens) = std::sync::mpsc::channel();
     let alice =
         fixture.alice.with_reference(reference("P")).on_submit(move |token| sender.send(token.clone()).unwrap());
     let pay = || alice.transfer(fixture.bob.party(), fixture.asset("USD"), quantity(600));
     assert!(timeout(Duration::from_millis(100), pay()).await.is_err());
-    assert_eq!(fixture.free(&alice, "USD"), 0);
-    assert_eq!(reason(&pay().await.unwrap()), "NoteRepeated");
+    assert_eq!(fixture.free_balance(&alice, "USD"), 0);
+    assert_eq!(describe_outcome(&pay().await.unwrap()), "NoteRepeated");
     assert!(fixture.client.resolve(&tokens.try_recv().unwrap()).await.is_committed());
-    assert_eq!(fixture.on_ledger(&fixture.bob, "USD").await, 600);
+    assert_eq!(fixture.ledger_balance(&fixture.bob, "USD").await, 600);
 }

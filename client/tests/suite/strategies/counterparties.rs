@@ -10,13 +10,19 @@ use ledger::Quantity;
 use super::fixture::{INITIAL_HOLDING, StrategyFixture};
 
 /// Pays these quantities concurrently, distributing them round-robin over five receivers.
-async fn pay_in_turn(config: &str, quantities: &[i128]) -> Vec<Result<Settled, Unsettled>> {
+async fn pay_round_robin(config: &str, quantities: &[i128]) -> Vec<Result<Settled, Unsettled>> {
     let fixture = StrategyFixture::open(None).await;
     fixture.client.separate_counterparties();
     let strategy = fixture.strategy(config).await;
     let pay = |(number, quantity): (u8, &i128)| {
         let to = Key::from_seed([10 + number % 5; 32]).party();
-        strategy.settle(Request::pay(fixture.hot.party(), to, fixture.stock, Quantity::new(*quantity), number.into()))
+        strategy.settle(Request::pay(
+            fixture.hot_party.party(),
+            to,
+            fixture.stock,
+            Quantity::new(*quantity),
+            number.into(),
+        ))
     };
     join_all((0..).zip(quantities).map(pay).collect::<Vec<_>>()).await
 }
@@ -26,7 +32,7 @@ async fn no_transaction_has_two_counterparties_and_batches_still_form() {
     for (config, transactions_max) in [("batching:50", 15), ("shards:4:50", 50), ("bookkeeping:50", 50), ("split", 200)]
     {
         let mut receivers = BTreeMap::<_, BTreeSet<usize>>::new();
-        for (number, settled) in pay_in_turn(config, &[7; 200]).await.into_iter().enumerate() {
+        for (number, settled) in pay_round_robin(config, &[7; 200]).await.into_iter().enumerate() {
             receivers.entry(settled.unwrap().transaction).or_default().insert(number % 5);
         }
         assert!(receivers.values().all(|receivers| receivers.len() == 1), "{config}");
@@ -36,7 +42,7 @@ async fn no_transaction_has_two_counterparties_and_batches_still_form() {
 
 #[tokio::test(start_paused = true)]
 async fn no_request_takes_the_funds_of_an_older_one() {
-    let results = pay_in_turn("batching:50", &[INITIAL_HOLDING / 8; 20]).await;
+    let results = pay_round_robin("batching:50", &[INITIAL_HOLDING / 8; 20]).await;
     let settled: Vec<bool> = results.iter().map(Result::is_ok).collect();
     assert_eq!(settled, [[true; 8].as_slice(), &[false; 12]].concat());
 }

@@ -30,63 +30,65 @@ async fn withdrawn_and_rejected_proposals_fail_alone_and_the_rest_of_their_batch
     for config in STRATEGIES {
         let fixture = StrategyFixture::open(None).await;
         let strategy = fixture.strategy(config).await;
-        let proposals = fixture.proposals(&[5; 60]).await;
-        let other = Account::open(&fixture.client, fixture.other.clone()).await.unwrap();
+        let proposals = fixture.commit_proposals(&[5; 60]).await;
+        let other = Account::open(&fixture.client, fixture.counterparty.clone()).await.unwrap();
         assert!(other.withdraw(&proposals[7].allocations).await.unwrap().is_committed());
         assert!(other.reject(&proposals[33]).await.unwrap().is_committed());
         let (results, _) = settle_all(&*strategy, proposals).await;
-        for (position, outcome) in results.iter().enumerate() {
+        for (index, outcome) in results.iter().enumerate() {
             let spent = matches!(outcome, Err(Unsettled::Rejected(Rejection::InputSpent { .. })));
-            assert_eq!(spent, [7, 33].contains(&position), "{config}, {position}: {outcome:?}");
-            assert!(spent || outcome.is_ok(), "{config}, {position}: {outcome:?}");
+            assert_eq!(spent, [7, 33].contains(&index), "{config}, {index}: {outcome:?}");
+            assert!(spent || outcome.is_ok(), "{config}, {index}: {outcome:?}");
         }
-        let (held, _) = fixture.held(fixture.hot.party(), fixture.stock).await;
-        assert_eq!(held, INITIAL_HOLDING - 58 * 5, "{config}");
+        let (balance, _) = fixture.balance_and_position_count(fixture.hot_party.party(), fixture.stock).await;
+        assert_eq!(balance, INITIAL_HOLDING - 58 * 5, "{config}");
         let stock = strategy.stocks()[&fixture.stock];
-        assert_eq!((stock.free.minor_units(), stock.claimed_positions), (held, 0), "{config}");
+        assert_eq!((stock.free.minor_units(), stock.claimed_positions), (balance, 0), "{config}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_proposal_that_is_withdrawn_while_it_settles_stops_no_other() {
+async fn a_proposal_withdrawn_during_settlement_does_not_affect_others() {
     for config in STRATEGIES {
-        let mut in_time = 0;
+        let mut withdrawn_in_time = 0;
         for delay in [1, 200, 300, 600, 2_000] {
             let fixture = StrategyFixture::open(Some(CostModel::SLOW_LEDGER)).await;
             let strategy = fixture.strategy(config).await;
-            let proposals = fixture.proposals(&[5; 12]).await;
+            let proposals = fixture.commit_proposals(&[5; 12]).await;
             let allocations = proposals[3].allocations.clone();
-            let other = Account::open(&fixture.client, fixture.other.clone()).await.unwrap();
+            let other = Account::open(&fixture.client, fixture.counterparty.clone()).await.unwrap();
             let withdrawing = async {
                 tokio::time::sleep(Duration::from_millis(delay)).await;
                 other.withdraw(&allocations).await.is_ok_and(|outcome| outcome.is_committed())
             };
             let ((results, _), withdrawn) = tokio::join!(settle_all(&*strategy, proposals), withdrawing);
-            in_time += i128::from(withdrawn);
-            for (position, outcome) in results.iter().enumerate() {
-                assert_eq!(
-                    outcome.is_err(),
-                    withdrawn && position == 3,
-                    "{config}, {delay} ms, {position}: {outcome:?}"
-                );
+            withdrawn_in_time += i128::from(withdrawn);
+            for (index, outcome) in results.iter().enumerate() {
+                assert_eq!(outcome.is_err(), withdrawn && index == 3, "{config}, {delay} ms, {index}: {outcome:?}");
             }
-            let (held, _) = fixture.held(fixture.hot.party(), fixture.stock).await;
-            assert_eq!(held, INITIAL_HOLDING - 5 * (12 - i128::from(withdrawn)), "{config}, {delay} ms");
+            let (balance, _) = fixture.balance_and_position_count(fixture.hot_party.party(), fixture.stock).await;
+            assert_eq!(balance, INITIAL_HOLDING - 5 * (12 - i128::from(withdrawn)), "{config}, {delay} ms");
             assert_eq!(strategy.stocks()[&fixture.stock].claimed_positions, 0, "{config}, {delay} ms");
         }
-        assert!((1..5).contains(&in_time), "{config}: {in_time} of 5 were withdrawn in time");
+        assert!((1..5).contains(&withdrawn_in_time), "{config}: {withdrawn_in_time} of 5 were withdrawn in time");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_without_retries_left_fails_with_its_lost_race() {
+async fn a_request_without_retries_fails_on_an_input_conflict() {
     for (retries_max, settles) in [(0, false), (1, true)] {
         let fixture = StrategyFixture::open(None).await;
         let options = StrategyOptions { retries_max, ..StrategyOptions::default() };
         let strategy = fixture.strategy_with(&"serial".parse().unwrap(), options).await;
-        let proposals = fixture.proposals(&[5]).await;
-        let twin = Account::open(&fixture.client, fixture.hot.clone()).await.unwrap();
-        assert!(twin.transfer(fixture.hot.party(), fixture.stock, Quantity::new(1_000)).await.unwrap().is_committed());
+        let proposals = fixture.commit_proposals(&[5]).await;
+        let other_process = Account::open(&fixture.client, fixture.hot_party.clone()).await.unwrap();
+        assert!(
+            other_process
+                .transfer(fixture.hot_party.party(), fixture.stock, Quantity::new(1_000))
+                .await
+                .unwrap()
+                .is_committed()
+        );
         let (results, _) = settle_all(&*strategy, proposals).await;
         let result = matches!(results[0], Err(Unsettled::Rejected(Rejection::InputSpent { .. })));
         assert_eq!((results[0].is_ok(), result), (settles, !settles), "{results:?}");
@@ -98,10 +100,10 @@ async fn a_request_without_retries_left_fails_with_its_lost_race() {
 async fn the_command_strategy_reports_shortages_and_merges_fragmented_funds() {
     let fixture = StrategyFixture::open(None).await;
     let strategy = fixture.strategy("command").await;
-    let settle = async |quantity| settle_all(&*strategy, fixture.open_terms(&[quantity])).await.0.remove(0);
+    let settle = async |quantity| settle_all(&*strategy, fixture.unfunded_terms(&[quantity])).await.0.remove(0);
     let result = settle(INITIAL_HOLDING + 1).await;
     assert!(matches!(result, Err(Unsettled::Shortage(Shortage::Insufficient { .. }))), "{result:?}");
-    let hot = Account::open(&fixture.client, fixture.hot.clone()).await.unwrap();
+    let hot = Account::open(&fixture.client, fixture.hot_party.clone()).await.unwrap();
     let expires_at = fixture.client.now().plus_millis(60_000);
     let (proposed, _) = hot.propose(&fixture.sale(INITIAL_HOLDING - 10), expires_at).await.unwrap();
     assert!(proposed.is_committed(), "{proposed:?}");
@@ -112,17 +114,17 @@ async fn the_command_strategy_reports_shortages_and_merges_fragmented_funds() {
     let settled = settle(20).await;
     assert!(settled.is_ok(), "the expired allocation is refunded: {settled:?}");
     // more positions than a command may consume
-    let crumbs = AssetType { issuer: fixture.bank.party(), symbol: "CRUMBS".parse().unwrap() };
+    let dust_asset = AssetType { issuer: fixture.bank.party(), symbol: "CRUMBS".parse().unwrap() };
     fixture
         .commit_as_bank(|transaction| {
             for _ in 0..300 {
-                transaction.issue(crumbs, fixture.hot.party(), Quantity::new(1));
+                transaction.issue(dust_asset, fixture.hot_party.party(), Quantity::new(1));
             }
             transaction
         })
         .await;
-    let mut terms = fixture.open_terms(&[290]);
-    terms[0].terms.legs[1].asset = crumbs;
+    let mut terms = fixture.unfunded_terms(&[290]);
+    terms[0].terms.legs[1].asset = dust_asset;
     let (results, _) = settle_all(&*strategy, terms).await;
     assert!(results[0].is_ok(), "{results:?}");
     assert_eq!(strategy.metrics().upkeep, 1);
@@ -133,9 +135,9 @@ async fn expired_allocations_are_reported_and_do_not_stop_others() {
     for config in STRATEGIES {
         let fixture = StrategyFixture::open(None).await;
         let strategy = fixture.strategy(config).await;
-        let late = fixture.proposals(&[5; 3]).await;
+        let late = fixture.commit_proposals(&[5; 3]).await;
         fixture.ledger.clock().advance(Duration::from_secs(3_601));
-        let mut proposals = fixture.proposals(&[5; 3]).await;
+        let mut proposals = fixture.commit_proposals(&[5; 3]).await;
         proposals.extend(late);
         let (results, _) = settle_all(&*strategy, proposals).await;
         assert!(results[..3].iter().all(Result::is_ok), "{config}: {results:?}");
@@ -151,7 +153,7 @@ async fn expired_proposals_fail_without_a_transaction_each() {
     for config in ["serial", "batching:20", "per-position:20", "shards:4:20", "p99:4:20", "split"] {
         let fixture = StrategyFixture::open(None).await;
         let strategy = fixture.strategy(config).await;
-        let mut late = fixture.proposals(&[5; 400]).await;
+        let mut late = fixture.commit_proposals(&[5; 400]).await;
         let later = late.split_off(300);
         fixture.ledger.clock().advance(Duration::from_secs(3_601));
         let (results, _) = settle_all(&*strategy, late).await;
@@ -181,10 +183,10 @@ async fn a_single_request_does_not_linger_on_a_fast_ledger() {
     let fixture = StrategyFixture::open(Some(quick)).await;
     let strategy = fixture.strategy("batching:50").await;
     // the first request gives the strategy its estimate of the commit latency
-    for (proposal, most) in fixture.proposals(&[5; 3]).await.into_iter().zip([100, 1, 1]) {
+    for (proposal, elapsed_ms_max) in fixture.commit_proposals(&[5; 3]).await.into_iter().zip([100, 1, 1]) {
         let started = tokio::time::Instant::now();
         assert!(strategy.settle(Request::Settle(proposal)).await.is_ok());
-        assert!(started.elapsed() <= Duration::from_millis(most), "{:?}", started.elapsed());
+        assert!(started.elapsed() <= Duration::from_millis(elapsed_ms_max), "{:?}", started.elapsed());
     }
 }
 
@@ -202,7 +204,7 @@ impl Clock for LaggingClock {
 async fn a_strategy_with_a_slow_clock_learns_the_time_from_the_ledger() {
     for config in ["serial", "batching:20", "shards:4:5", "split"] {
         let fixture = StrategyFixture::open(None).await;
-        let proposals = fixture.proposals(&[5; 20]).await;
+        let proposals = fixture.commit_proposals(&[5; 20]).await;
         let client = fixture
             .ledger
             .client_builder()
@@ -211,7 +213,7 @@ async fn a_strategy_with_a_slow_clock_learns_the_time_from_the_ledger() {
             .connect()
             .unwrap();
         let (parsed, options) = (config.parse().unwrap(), StrategyOptions::default());
-        let strategy = client::strategy::open(&client, fixture.hot.clone(), &parsed, &options).await.unwrap();
+        let strategy = client::strategy::open(&client, fixture.hot_party.clone(), &parsed, &options).await.unwrap();
         let (results, _) = settle_all(&*strategy, proposals).await;
         assert!(results.iter().all(Result::is_ok), "{config}: {results:?}");
         // a transaction's expiry is not caused by any one request, so the strategy must not split the batch
@@ -225,15 +227,16 @@ async fn a_lost_race_is_retried_with_other_positions() {
     for config in STRATEGIES {
         let fixture = StrategyFixture::open(None).await;
         let strategy = fixture.strategy(config).await;
-        let proposals = fixture.proposals(&[5; 20]).await;
+        let proposals = fixture.commit_proposals(&[5; 20]).await;
         // a second process with the same key, which the strategy does not know about
-        let twin = Account::open(&fixture.client, fixture.hot.clone()).await.unwrap();
-        let moved = twin.transfer(fixture.hot.party(), fixture.stock, Quantity::new(1_000)).await.unwrap();
+        let other_process = Account::open(&fixture.client, fixture.hot_party.clone()).await.unwrap();
+        let moved =
+            other_process.transfer(fixture.hot_party.party(), fixture.stock, Quantity::new(1_000)).await.unwrap();
         assert!(moved.is_committed(), "{moved:?}");
         let (results, _) = settle_all(&*strategy, proposals).await;
         assert!(results.iter().all(Result::is_ok), "{config}: {results:?}");
-        let (held, _) = fixture.held(fixture.hot.party(), fixture.stock).await;
-        assert_eq!(held, INITIAL_HOLDING - 100, "{config}");
+        let (balance, _) = fixture.balance_and_position_count(fixture.hot_party.party(), fixture.stock).await;
+        assert_eq!(balance, INITIAL_HOLDING - 100, "{config}");
         // `split` reads fresh positions and `bookkeeping` spends none, so neither can lose the race
         let races = config != "split" && !config.starts_with("bookkeeping");
         assert_eq!(strategy.metrics().lost_races > 0, races, "{config}");
@@ -245,18 +248,18 @@ async fn missing_funds_are_insufficient_and_claimed_funds_are_locked() {
     for config in STRATEGIES {
         let fixture = StrategyFixture::open(None).await;
         let strategy = fixture.strategy(config).await;
-        let proposals = fixture.proposals(&[INITIAL_HOLDING + 1, 5]).await;
+        let proposals = fixture.commit_proposals(&[INITIAL_HOLDING + 1, 5]).await;
         let (results, _) = settle_all(&*strategy, proposals).await;
         let insufficient = matches!(results[0], Err(Unsettled::Shortage(Shortage::Insufficient { .. })));
-        let may_owe = config.starts_with("bookkeeping");
-        assert!(if may_owe { results[0].is_ok() } else { insufficient }, "{config}: {:?}", results[0]);
+        let allows_negative = config.starts_with("bookkeeping");
+        assert!(if allows_negative { results[0].is_ok() } else { insufficient }, "{config}: {:?}", results[0]);
         assert!(results[1].is_ok(), "{config}: {:?}", results[1]);
     }
     for config in ["serial", "per-position:1", "shards:4:1"] {
         let fixture = StrategyFixture::open(None).await;
         let options = StrategyOptions { patience: Duration::from_secs(5), ..StrategyOptions::default() };
         let strategy = fixture.strategy_with(&config.parse().unwrap(), options).await;
-        let proposals = fixture.proposals(&[5, INITIAL_HOLDING - 5]).await;
+        let proposals = fixture.commit_proposals(&[5, INITIAL_HOLDING - 5]).await;
         // the first request hangs, so its position stays claimed
         fixture.node.plan([Mishap::Hang]);
         let mut proposals = proposals.into_iter();
@@ -289,7 +292,7 @@ async fn funds_in_own_proposals_are_locked_and_not_insufficient() {
             panic!("{config}: {result:?}")
         };
         assert_eq!((free, allocated), (Quantity::new(10), Quantity::new(INITIAL_HOLDING - 10)), "{config}");
-        let other = Account::open(&fixture.client, fixture.other.clone()).await.unwrap();
+        let other = Account::open(&fixture.client, fixture.counterparty.clone()).await.unwrap();
         assert!(other.settle(&locked).await.unwrap().is_committed(), "{config}");
         tokio::time::sleep(Duration::from_millis(1)).await;
         // the strategy rereads the ledger before it fails a request for insufficient funds
@@ -302,17 +305,20 @@ async fn funds_in_own_proposals_are_locked_and_not_insufficient() {
 async fn a_shortage_among_several_assets_names_the_claimed_one() {
     let fixture = StrategyFixture::open(None).await;
     fixture
-        .commit_as_bank(|transaction| transaction.issue(fixture.cash, fixture.hot.party(), Quantity::new(100)))
+        .commit_as_bank(|transaction| transaction.issue(fixture.cash, fixture.hot_party.party(), Quantity::new(100)))
         .await;
     let options = StrategyOptions { patience: Duration::from_secs(1), ..StrategyOptions::default() };
     let strategy = fixture.strategy_with(&"shards:4:1".parse().unwrap(), options).await;
-    let proposal = fixture.proposals(&[5]).await.remove(0);
+    let proposal = fixture.commit_proposals(&[5]).await.remove(0);
     // this request hangs, so its position of stock stays claimed
     fixture.node.plan([Mishap::Hang]);
     let hanging = strategy.settle(Request::Settle(proposal));
     tokio::time::sleep(Duration::from_millis(10)).await;
     let mut terms = fixture.sale(4);
-    terms.legs.iter_mut().for_each(|leg| (leg.payer, leg.receiver) = (fixture.hot.party(), fixture.other.party()));
+    terms
+        .legs
+        .iter_mut()
+        .for_each(|leg| (leg.payer, leg.receiver) = (fixture.hot_party.party(), fixture.counterparty.party()));
     let expires_at = fixture.client.now().plus_millis(60_000);
     let locked = strategy.settle(Request::Propose { terms, expires_at }).await;
     let Err(Unsettled::Shortage(Shortage::Locked { wanted, claimed, .. })) = locked else { panic!("{locked:?}") };
@@ -321,20 +327,20 @@ async fn a_shortage_among_several_assets_names_the_claimed_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_is_insufficient_if_its_burst_has_spent_the_funds() {
+async fn a_request_has_insufficient_funds_if_its_burst_has_spent_them() {
     let fixture = StrategyFixture::open(None).await;
     let strategy = fixture.strategy("split").await;
     let (results, _) = settle_all(
         &*strategy,
-        fixture.proposals(&[INITIAL_HOLDING / 10 * 6, INITIAL_HOLDING / 2, INITIAL_HOLDING / 5]).await,
+        fixture.commit_proposals(&[INITIAL_HOLDING / 10 * 6, INITIAL_HOLDING / 2, INITIAL_HOLDING / 5]).await,
     )
     .await;
     assert!(results[0].is_ok() && results[2].is_ok(), "{results:?}");
     let Err(Unsettled::Shortage(Shortage::Insufficient { free, .. })) = &results[1] else { panic!("{results:?}") };
     assert_eq!(*free, Quantity::new(INITIAL_HOLDING / 5), "the funds left by the other requests");
     // if another request in the burst fails, the remaining funds are sufficient
-    let proposals = fixture.proposals(&[INITIAL_HOLDING / 10, INITIAL_HOLDING / 5]).await;
-    let other = Account::open(&fixture.client, fixture.other.clone()).await.unwrap();
+    let proposals = fixture.commit_proposals(&[INITIAL_HOLDING / 10, INITIAL_HOLDING / 5]).await;
+    let other = Account::open(&fixture.client, fixture.counterparty.clone()).await.unwrap();
     assert!(other.withdraw(&proposals[0].allocations).await.unwrap().is_committed());
     let (results, _) = settle_all(&*strategy, proposals).await;
     assert!(results[0].is_err() && results[1].is_ok(), "{results:?}");
@@ -346,7 +352,7 @@ async fn requests_beyond_the_limit_fail_at_once() {
         let fixture = StrategyFixture::open(Some(CostModel::SLOW_LEDGER)).await;
         let options = StrategyOptions { requests_max: 2, ..StrategyOptions::default() };
         let strategy = fixture.strategy_with(&config.parse().unwrap(), options).await;
-        let mut proposals = fixture.offers(config, &[5; 4]).await;
+        let mut proposals = fixture.sales_for_strategy(config, &[5; 4]).await;
         let last = proposals.pop().unwrap();
         let (results, _) = settle_all(&*strategy, proposals).await;
         assert!(results[..2].iter().all(Result::is_ok), "{config}: {results:?}");
@@ -356,16 +362,16 @@ async fn requests_beyond_the_limit_fail_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn lost_answers_and_lost_requests_settle_once() {
+async fn requests_settle_once_despite_lost_responses_and_lost_submissions() {
     for config in STRATEGIES.into_iter().chain(["command"]) {
         let fixture = StrategyFixture::open(None).await;
         let strategy = fixture.strategy(config).await;
-        let proposals = fixture.offers(config, &[5; 30]).await;
+        let proposals = fixture.sales_for_strategy(config, &[5; 30]).await;
         fixture.node.plan([Mishap::LoseAnswer, Mishap::LoseRequest, Mishap::LoseAnswer, Mishap::LoseRequest]);
         let (results, _) = settle_all(&*strategy, proposals).await;
         assert!(results.iter().all(Result::is_ok), "{config}: {results:?}");
-        let (held, _) = fixture.held(fixture.hot.party(), fixture.stock).await;
-        assert_eq!(held, INITIAL_HOLDING - 150, "{config}");
+        let (balance, _) = fixture.balance_and_position_count(fixture.hot_party.party(), fixture.stock).await;
+        assert_eq!(balance, INITIAL_HOLDING - 150, "{config}");
     }
 }
 
@@ -375,22 +381,22 @@ async fn requests_batched_with_a_withdrawn_proposal_use_up_no_retries() {
         let fixture = StrategyFixture::open(None).await;
         let options = StrategyOptions { retries_max: 0, ..StrategyOptions::default() };
         let strategy = fixture.strategy_with(&config.parse().unwrap(), options).await;
-        let proposals = fixture.proposals(&[5; 40]).await;
-        let other = Account::open(&fixture.client, fixture.other.clone()).await.unwrap();
+        let proposals = fixture.commit_proposals(&[5; 40]).await;
+        let other = Account::open(&fixture.client, fixture.counterparty.clone()).await.unwrap();
         assert!(other.withdraw(&proposals[3].allocations).await.unwrap().is_committed());
         let (results, _) = settle_all(&*strategy, proposals).await;
-        let failed: Vec<usize> = (0..40).filter(|position| results[*position].is_err()).collect();
+        let failed: Vec<usize> = (0..40).filter(|index| results[*index].is_err()).collect();
         assert_eq!(failed, [3], "{config}: {results:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_batch_is_not_split_if_no_node_answers() {
+async fn a_batch_is_not_split_if_no_node_responds() {
     let batched = [("batching:20", 3), ("per-position:20", 3), ("bookkeeping:20", 3), ("shards:8:20", 8), ("split", 1)];
     for (config, batches) in batched {
         let fixture = StrategyFixture::open(None).await;
         let strategy = fixture.strategy(config).await;
-        let proposals = fixture.proposals(&[5; 60]).await;
+        let proposals = fixture.commit_proposals(&[5; 60]).await;
         fixture.node.stop();
         let (results, _) = settle_all(&*strategy, proposals).await;
         assert!(results.iter().all(Result::is_err), "{config}: {results:?}");
@@ -400,10 +406,10 @@ async fn a_batch_is_not_split_if_no_node_answers() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn requests_after_a_split_with_a_lost_answer_are_never_unknown() {
+async fn a_lost_response_to_a_split_leaves_no_request_with_an_unknown_outcome() {
     let fixture = StrategyFixture::open(None).await;
     let strategy = fixture.strategy("split").await;
-    let proposals = fixture.proposals(&[5; 200]).await;
+    let proposals = fixture.commit_proposals(&[5; 200]).await;
     fixture.node.plan([Mishap::LoseAnswer]);
     let node = fixture.node.clone();
     let stops = tokio::spawn(async move {
@@ -423,33 +429,34 @@ async fn positions_that_cannot_be_merged_do_not_block_requests() {
     for config in ["serial", "shards:8:1", "p99:8:4"] {
         let fixture = StrategyFixture::open(None).await;
         // any party can issue its own asset to others, in the maximum quantity and any number of times
-        let stranger = Account::open(&fixture.client, client::Key::from_seed([9; 32])).await.unwrap();
+        let outsider = Account::open(&fixture.client, client::Key::from_seed([9; 32])).await.unwrap();
         for _ in 0..130 {
-            let paid = stranger.issue("JUNK".parse().unwrap(), fixture.hot.party(), Quantity::new(i128::MAX)).await;
+            let paid =
+                outsider.issue("JUNK".parse().unwrap(), fixture.hot_party.party(), Quantity::new(i128::MAX)).await;
             assert!(paid.unwrap().is_committed());
         }
         let strategy = fixture.strategy(config).await;
-        let (results, _) = settle_all(&*strategy, fixture.proposals(&[5; 20]).await).await;
+        let (results, _) = settle_all(&*strategy, fixture.commit_proposals(&[5; 20]).await).await;
         assert!(results.iter().all(Result::is_ok), "{config}: {results:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn requests_that_wait_outlast_one_lost_race_after_another() {
+async fn queued_requests_survive_repeated_input_conflicts() {
     for config in ["batching:20", "per-position:20", "shards:1:20"] {
         let fixture = StrategyFixture::open(Some(CostModel::SLOW_LEDGER)).await;
         let strategy = fixture.strategy(config).await;
-        let proposals = fixture.proposals(&[INITIAL_HOLDING / 1_000; 400]).await;
-        let (client, hot) = (fixture.client.clone(), fixture.hot);
+        let proposals = fixture.commit_proposals(&[INITIAL_HOLDING / 1_000; 400]).await;
+        let (client, hot) = (fixture.client.clone(), fixture.hot_party);
         let payment = Command::Transfer {
             asset: fixture.stock,
             from: hot.party(),
-            to: fixture.other.party(),
+            to: fixture.counterparty.party(),
             quantity: Quantity::new(1),
         };
         // a second process with the same key periodically spends the only position, which leaves the strategy without
         // funds until it rereads the ledger
-        let twin = tokio::spawn(async move {
+        let other_process = tokio::spawn(async move {
             for _ in 0..5 {
                 tokio::time::sleep(Duration::from_millis(1_300)).await;
                 let context = client.context().await.unwrap();
@@ -461,7 +468,7 @@ async fn requests_that_wait_outlast_one_lost_race_after_another() {
         let (results, _) = settle_all(&*strategy, proposals).await;
         assert!(results.iter().all(Result::is_ok), "{config}: {:?}", results.iter().find(|outcome| outcome.is_err()));
         assert_eq!(strategy.metrics().lost_races, 5, "{config}");
-        twin.await.unwrap();
+        other_process.await.unwrap();
     }
 }
 
@@ -472,18 +479,18 @@ async fn time_in_the_queue_does_not_count_towards_the_timeout() {
         // one transaction takes a quarter of a second, and all of them together take ten seconds or more
         let options = StrategyOptions { patience: Duration::from_secs(1), ..StrategyOptions::default() };
         let strategy = fixture.strategy_with(&config.parse().unwrap(), options).await;
-        let (results, took) = settle_all(&*strategy, fixture.proposals(&[5; 80]).await).await;
+        let (results, elapsed) = settle_all(&*strategy, fixture.commit_proposals(&[5; 80]).await).await;
         assert!(results.iter().all(Result::is_ok), "{config}: {:?}", results.iter().find(|outcome| outcome.is_err()));
-        assert!(took > Duration::from_secs(4), "{config}: {took:?} is too short to reach the timeout");
+        assert!(elapsed > Duration::from_secs(4), "{config}: {elapsed:?} is too short to reach the timeout");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_unpayable_request_fails_even_if_no_node_answers() {
+async fn an_unpayable_request_fails_even_if_no_node_responds() {
     for config in ["serial", "shards:4:1", "p99:4:1"] {
         let fixture = StrategyFixture::open(None).await;
         let strategy = fixture.strategy(config).await;
-        let proposal = fixture.proposals(&[INITIAL_HOLDING + 1]).await.remove(0);
+        let proposal = fixture.commit_proposals(&[INITIAL_HOLDING + 1]).await.remove(0);
         // advance the paused clock, so that the request is newer than the strategy's last read of the ledger
         tokio::time::sleep(Duration::from_millis(1)).await;
         fixture.node.stop();
@@ -499,7 +506,7 @@ async fn terms_with_a_zero_or_negative_leg_fail_alone() {
         let strategy = fixture.strategy(config).await;
         let expires_at = fixture.client.now().plus_millis(60_000);
         let bad = [0, -5].map(|size| strategy.settle(Request::Propose { terms: fixture.sale(size), expires_at }));
-        let (results, _) = settle_all(&*strategy, fixture.proposals(&[5; 20]).await).await;
+        let (results, _) = settle_all(&*strategy, fixture.commit_proposals(&[5; 20]).await).await;
         assert!(results.iter().all(Result::is_ok), "{config}: {results:?}");
         for bad in bad {
             let result = bad.await;

@@ -26,16 +26,16 @@ pub(crate) struct StrategyFixture {
     pub(crate) client: Client,
     /// The issuer of all assets.
     pub(crate) bank: Key,
-    pub(crate) hot: Key,
-    pub(crate) other: Key,
+    pub(crate) hot_party: Key,
+    pub(crate) counterparty: Key,
     pub(crate) stock: AssetType,
     pub(crate) cash: AssetType,
     /// Allows the hot party to have a negative position of stock.
     pub(crate) grant: LiveOutput,
 }
 
-fn key(name: u8) -> Key {
-    Key::from_seed([name; 32])
+fn key(seed: u8) -> Key {
+    Key::from_seed([seed; 32])
 }
 
 impl StrategyFixture {
@@ -44,18 +44,18 @@ impl StrategyFixture {
         let ledger = model.map_or_else(|| LocalLedger::new("floor"), |model| LocalLedger::with_costs("floor", model));
         let node = ledger.node();
         let client = ledger.client_builder().node(node.clone()).deadline(Duration::from_secs(600)).connect().unwrap();
-        let [bank, hot, other] = [1, 2, 3].map(key);
+        let [bank, hot_party, counterparty] = [1, 2, 3].map(key);
         let [stock, cash] =
             ["STOCK", "CASH"].map(|symbol| AssetType { issuer: bank.party(), symbol: symbol.parse().unwrap() });
-        let mut begins = client.begin().await.unwrap();
-        begins.grant(stock, hot.party());
-        begins.issue(stock, hot.party(), Quantity::new(INITIAL_HOLDING)).issue(
+        let mut setup = client.begin().await.unwrap();
+        setup.grant(stock, hot_party.party());
+        setup.issue(stock, hot_party.party(), Quantity::new(INITIAL_HOLDING)).issue(
             cash,
-            other.party(),
+            counterparty.party(),
             Quantity::new(INITIAL_HOLDING),
         );
-        let grant = commit(&client, &bank, &begins).await.remove(0);
-        Self { ledger, node, client, bank, hot, other, stock, cash, grant }
+        let grant = commit(&client, &bank, &setup).await.remove(0);
+        Self { ledger, node, client, bank, hot_party, counterparty, stock, cash, grant }
     }
 
     /// Commits a transaction of the bank.
@@ -70,21 +70,21 @@ impl StrategyFixture {
     }
 
     pub(crate) async fn strategy_with(&self, config: &StrategyConfig, options: StrategyOptions) -> Arc<dyn Strategy> {
-        let co_signer: Arc<dyn CoSigner> = Arc::new(SignsAll(self.other.clone()));
+        let co_signer: Arc<dyn CoSigner> = Arc::new(SignsAll(self.counterparty.clone()));
         let options = StrategyOptions { co_signer: Some(co_signer), ..options };
-        open(&self.client, self.hot.clone(), config, &options).await.unwrap()
+        open(&self.client, self.hot_party.clone(), config, &options).await.unwrap()
     }
 
     /// Terms in which the hot party sells this quantity of stock for one unit of cash.
     pub(crate) fn sale(&self, quantity: i128) -> Terms {
-        let (hot, other) = (self.hot.party(), self.other.party());
+        let (hot_party, counterparty) = (self.hot_party.party(), self.counterparty.party());
         let leg = |payer: Party, receiver: Party, asset: AssetType, units: i128| Leg {
             payer,
             receiver,
             asset,
             quantity: Quantity::new(units),
         };
-        let legs = vec![leg(other, hot, self.cash, 1), leg(hot, other, self.stock, quantity)];
+        let legs = vec![leg(counterparty, hot_party, self.cash, 1), leg(hot_party, counterparty, self.stock, quantity)];
         Terms { legs, nonce: self.client.nonce() }
     }
 
@@ -101,9 +101,10 @@ impl StrategyFixture {
     }
 
     /// Commits one proposal from the counterparty for each quantity of stock, and returns the proposals.
-    pub(crate) async fn proposals(&self, quantities: &[i128]) -> Vec<Proposal> {
+    pub(crate) async fn commit_proposals(&self, quantities: &[i128]) -> Vec<Proposal> {
         let config = StrategyConfig::PerPosition { batch: PROPOSALS_PER_TRANSACTION, linger: Duration::from_millis(1) };
-        let proposer = open(&self.client, self.other.clone(), &config, &StrategyOptions::default()).await.unwrap();
+        let proposer =
+            open(&self.client, self.counterparty.clone(), &config, &StrategyOptions::default()).await.unwrap();
         let expires_at = self.client.now().plus_millis(3_600_000);
         let pending = quantities
             .iter()
@@ -115,24 +116,24 @@ impl StrategyFixture {
 
     /// Returns sales in the form that the strategy `config` can settle: unfunded terms for `command`, and committed
     /// proposals otherwise.
-    pub(crate) async fn offers(&self, config: &str, quantities: &[i128]) -> Vec<Proposal> {
-        if config == "command" { self.open_terms(quantities) } else { self.proposals(quantities).await }
+    pub(crate) async fn sales_for_strategy(&self, config: &str, quantities: &[i128]) -> Vec<Proposal> {
+        if config == "command" { self.unfunded_terms(quantities) } else { self.commit_proposals(quantities).await }
     }
 
     /// Terms without allocations, for commands.
-    pub(crate) fn open_terms(&self, quantities: &[i128]) -> Vec<Proposal> {
+    pub(crate) fn unfunded_terms(&self, quantities: &[i128]) -> Vec<Proposal> {
         let open = |quantity: &i128| Proposal { terms: self.sale(*quantity), allocations: Vec::new() };
         quantities.iter().map(open).collect()
     }
 
     /// The sum and the number of a party's positions, according to the ledger.
-    pub(crate) async fn held(&self, party: Party, asset: AssetType) -> (i128, usize) {
+    pub(crate) async fn balance_and_position_count(&self, party: Party, asset: AssetType) -> (i128, usize) {
         let mut after = None;
-        let mut held = Vec::new();
+        let mut quantities = Vec::new();
         loop {
             let page =
                 self.client.holdings(&party, after.as_ref(), 1_000, client::Consistency::Linearizable).await.unwrap();
-            held.extend(page.outputs.iter().filter_map(|output| match &output.contract {
+            quantities.extend(page.outputs.iter().filter_map(|output| match &output.contract {
                 ledger::Contract::Position(position) if position.asset == asset => {
                     Some(position.quantity.minor_units())
                 }
@@ -140,7 +141,7 @@ impl StrategyFixture {
             }));
             after = page.next;
             if after.is_none() {
-                return (held.iter().sum(), held.len());
+                return (quantities.iter().sum(), quantities.len());
             }
         }
     }

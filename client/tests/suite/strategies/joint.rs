@@ -10,14 +10,16 @@ use futures::future::join_all;
 use ledger::{EventKind, Quantity, Terms};
 use tokio::time::sleep;
 
-use super::swap_fixture::{INITIAL_BALANCE, SWAP_STRATEGIES, SwapFixture, claimed, joint, reference, swapper};
+use super::swap_fixture::{
+    INITIAL_BALANCE, SWAP_STRATEGIES, SwapFixture, claimed_position_count, open_joint_swaps, reference, swapper,
+};
 
 #[tokio::test(start_paused = true)]
 async fn swaps_in_both_directions_share_transactions() {
     for config in SWAP_STRATEGIES {
         let fixture = SwapFixture::open(Some(CostModel::SLOW_LEDGER)).await;
         let (alice, bob) = (fixture.strategy(0, config).await, fixture.strategy(1, config).await);
-        let swaps = joint([&alice, &bob]);
+        let swaps = open_joint_swaps([&alice, &bob]);
         let terms = (0..50).flat_map(|_| [fixture.purchase(0, 1, 10, 1), fixture.purchase(1, 0, 3, 2)]);
         let results = join_all(terms.map(|terms| swaps.settle(terms, Vec::new()))).await;
         let transactions: BTreeSet<_> = results.into_iter().map(|settled| settled.unwrap().transaction).collect();
@@ -27,28 +29,39 @@ async fn swaps_in_both_directions_share_transactions() {
             "p99:8:50" => assert!(transactions.len() < 100),
             _ => assert_eq!(transactions.len(), 2, "{config}"),
         }
-        assert_eq!([fixture.gains(0).await, fixture.gains(1).await], [[-350, -50], [350, 50]], "{config}");
+        assert_eq!(
+            [fixture.balance_changes(0).await, fixture.balance_changes(1).await],
+            [[-350, -50], [350, 50]],
+            "{config}"
+        );
         let counts = [&alice, &bob].map(|strategy| strategy.metrics()).map(|it| (it.settled, it.failed, it.wasted));
         assert_eq!(counts, [(100, 0, 0); 2], "{config}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn swaps_in_a_circle_and_payments_never_wait_for_each_other() {
-    for place in 0..SWAP_STRATEGIES.len() {
+async fn circular_swaps_and_payments_do_not_deadlock() {
+    for offset in 0..SWAP_STRATEGIES.len() {
         for step in [0, 1] {
-            let configs = [0, 1, 2].map(|party| SWAP_STRATEGIES[(place + step * party) % SWAP_STRATEGIES.len()]);
+            let configs = [0, 1, 2].map(|party| SWAP_STRATEGIES[(offset + step * party) % SWAP_STRATEGIES.len()]);
             let fixture = SwapFixture::open(Some(CostModel::SLOW_LEDGER)).await;
-            let all = join_all((0..3).map(|party| fixture.strategy(party, configs[party]))).await;
-            let ring = joint([&all[2], &all[0], &all[1]]);
-            let pairs: Vec<JointSwaps> = (0..3).map(|party| joint([&all[party], &all[(party + 1) % 3]])).collect();
+            let strategies = join_all((0..3).map(|party| fixture.strategy(party, configs[party]))).await;
+            let ring = open_joint_swaps([&strategies[2], &strategies[0], &strategies[1]]);
+            let pairs: Vec<JointSwaps> =
+                (0..3).map(|party| open_joint_swaps([&strategies[party], &strategies[(party + 1) % 3]])).collect();
             let (mut swaps, mut payments) = (Vec::new(), Vec::new());
             for number in 0..4 {
                 for (party, next) in [(0, 1), (1, 2), (2, 0)] {
                     swaps.push(pairs[party].settle(fixture.purchase(party, next, 7, 1), Vec::new()));
                     swaps.push(pairs[party].settle(fixture.purchase(next, party, 5, 2), Vec::new()));
                     let (from, to) = (fixture.party(party), fixture.party(next));
-                    payments.push(all[party].settle(Request::pay(from, to, fixture.cash, Quantity::new(3), number)));
+                    payments.push(strategies[party].settle(Request::pay(
+                        from,
+                        to,
+                        fixture.cash,
+                        Quantity::new(3),
+                        number,
+                    )));
                 }
                 let legs = [(0, 1), (1, 2), (2, 0)].map(|(party, next)| fixture.leg(party, next, fixture.cash, 9));
                 let references = vec![(fixture.party(0), reference(&format!("ring-{number}")))];
@@ -57,8 +70,8 @@ async fn swaps_in_a_circle_and_payments_never_wait_for_each_other() {
             }
             assert!(join_all(swaps).await.iter().all(Result::is_ok), "{configs:?}");
             assert!(join_all(payments).await.iter().all(Result::is_ok), "{configs:?}");
-            for (party, strategy) in all.iter().enumerate() {
-                assert_eq!(fixture.gains(party).await, [0, 0], "{configs:?}");
+            for (party, strategy) in strategies.iter().enumerate() {
+                assert_eq!(fixture.balance_changes(party).await, [0, 0], "{configs:?}");
                 assert_eq!(strategy.metrics().lost_races, 0, "{configs:?}");
             }
         }
@@ -66,19 +79,19 @@ async fn swaps_in_a_circle_and_payments_never_wait_for_each_other() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_swap_that_fails_names_its_party_and_harms_no_other() {
+async fn a_failed_swap_names_its_party_and_does_not_affect_other_swaps() {
     for config in ["batching:50", "shards:4:50", "p99:8:50"] {
         let fixture = SwapFixture::open(None).await;
         let (alice, bob) = (fixture.strategy(0, config).await, fixture.strategy(1, config).await);
-        let (swaps, [a, b, c]) = (joint([&alice, &bob]), [0, 1, 2].map(|number| fixture.party(number)));
+        let (swaps, [a, b, c]) = (open_joint_swaps([&alice, &bob]), [0, 1, 2].map(|number| fixture.party(number)));
         let small = || fixture.purchase(0, 1, 10, 1);
-        let (earlier, twice) = (small(), small());
+        let (earlier, duplicate) = (small(), small());
         swaps.settle(earlier.clone(), vec![(b, reference("used"))]).await.unwrap();
         let cases = [
             (small(), vec![], None),
             (earlier, vec![], Some((213, None))),
-            (twice.clone(), vec![], None),
-            (twice, vec![], Some((213, None))),
+            (duplicate.clone(), vec![], None),
+            (duplicate, vec![], Some((213, None))),
             (small(), vec![(a, reference("used")), (b, reference("used"))], Some((214, Some(b)))),
             (fixture.purchase(0, 1, 2 * INITIAL_BALANCE, 1), vec![], Some((400, Some(a)))),
             (fixture.purchase(0, 1, 1, 2 * INITIAL_BALANCE), vec![], Some((400, Some(b)))),
@@ -95,23 +108,23 @@ async fn a_swap_that_fails_names_its_party_and_harms_no_other() {
         // either of two equal swaps may be first
         faults[2..4].sort_unstable();
         assert_eq!(faults, cases.map(|(.., expected)| expected), "{config}");
-        assert_eq!(fixture.gains(0).await, [-40, 4], "{config}");
+        assert_eq!(fixture.balance_changes(0).await, [-40, 4], "{config}");
         sleep(Duration::from_secs(1)).await;
-        assert_eq!([claimed(&alice), claimed(&bob)], [0, 0], "{config}");
+        assert_eq!([claimed_position_count(&alice), claimed_position_count(&bob)], [0, 0], "{config}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lost_race_and_a_lost_answer_are_overcome_and_the_event_has_every_reference() {
-    let (fixture, folder) = (SwapFixture::open(None).await, tempfile::tempdir().unwrap());
+async fn a_swap_survives_an_input_conflict_and_a_lost_response_with_all_references() {
+    let (fixture, directory) = (SwapFixture::open(None).await, tempfile::tempdir().unwrap());
     let (alice, bob) = (fixture.strategy(0, "shards:4:50").await, fixture.strategy(1, "serial").await);
-    let elsewhere = Account::open(&fixture.client, fixture.keys[1].clone()).await.unwrap();
-    assert!(elsewhere.transfer(fixture.party(2), fixture.stock, Quantity::new(5)).await.unwrap().is_committed());
+    let other_process = Account::open(&fixture.client, fixture.keys[1].clone()).await.unwrap();
+    assert!(other_process.transfer(fixture.party(2), fixture.stock, Quantity::new(5)).await.unwrap().is_committed());
     fixture.node.plan([Mishap::LoseAnswer]);
     let references = [(1, "B-1"), (0, "A-1"), (0, "A-2")].map(|(party, text)| (fixture.party(party), reference(text)));
     let terms = fixture.purchase(0, 1, 10, 1);
-    let settled = joint([&alice, &bob]).settle(terms.clone(), references.to_vec()).await.unwrap();
-    assert_eq!((settled.retries, bob.metrics().lost_races, fixture.gains(1).await), (1, 1, [10, -6]));
+    let settled = open_joint_swaps([&alice, &bob]).settle(terms.clone(), references.to_vec()).await.unwrap();
+    assert_eq!((settled.retries, bob.metrics().lost_races, fixture.balance_changes(1).await), (1, 1, [10, -6]));
     for (party, reference) in &references {
         let (event, _) =
             fixture.client.find_reference(party, reference, Consistency::Linearizable).await.unwrap().unwrap();
@@ -122,11 +135,11 @@ async fn a_lost_race_and_a_lost_answer_are_overcome_and_the_event_has_every_refe
         assert_eq!(event.references, references);
     }
 
-    let outbox = Outbox::open(folder.path()).unwrap();
+    let outbox = Outbox::open(directory.path()).unwrap();
     let options = StrategyOptions { outbox: Some(outbox.clone()), ..StrategyOptions::default() };
     let carol = fixture.strategy_with(2, "serial", &options).await;
-    let kept = joint([&alice, &carol]).settle(fixture.purchase(0, 2, 1, 1), Vec::new()).await.unwrap();
-    assert_eq!(outbox.kept().unwrap().iter().map(|it| it.id()).collect::<Vec<_>>(), [kept.transaction]);
+    let stored = open_joint_swaps([&alice, &carol]).settle(fixture.purchase(0, 2, 1, 1), Vec::new()).await.unwrap();
+    assert_eq!(outbox.kept().unwrap().iter().map(|it| it.id()).collect::<Vec<_>>(), [stored.transaction]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -137,7 +150,7 @@ async fn a_revoked_grant_fails_the_swaps_under_it() {
     let grant = held.iter().find(|it| it.contract.value().is_none() && it.contract.asset() == fixture.cash).unwrap();
     let revoked = fixture.client.begin().await.unwrap().revoke(grant).prepare().unwrap().sign(&fixture.bank).unwrap();
     assert!(fixture.client.submit(&revoked.finish().unwrap()).await.is_committed());
-    let swaps = joint([&alice, &bob]);
+    let swaps = open_joint_swaps([&alice, &bob]);
     let results =
         join_all([(0, 1), (1, 0)].map(|(buyer, seller)| swaps.settle(fixture.purchase(buyer, seller, 4, 1), vec![])))
             .await;
@@ -148,7 +161,7 @@ async fn a_revoked_grant_fails_the_swaps_under_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn strategies_that_cannot_swap_say_so_by_name() {
+async fn a_strategy_without_swap_support_is_named_in_the_error() {
     let fixture = super::fixture::StrategyFixture::open(None).await;
     for config in ["naive", "split", "command"] {
         let refused = fixture.strategy(config).await.swapper().unwrap_err();
@@ -166,12 +179,12 @@ async fn a_lone_request_does_not_wait_and_batches_still_fill() {
     for config in SWAP_STRATEGIES {
         let fixture = SwapFixture::open(Some(CostModel::SLOW_LEDGER)).await;
         let (alice, bob) = (fixture.strategy(0, config).await, fixture.strategy(1, config).await);
-        let swaps = joint([&alice, &bob]);
+        let swaps = open_joint_swaps([&alice, &bob]);
         let pay = || alice.settle(Request::pay(fixture.party(0), fixture.party(1), fixture.cash, Quantity::new(1), 0));
         let swap = || swaps.settle(fixture.purchase(0, 1, 1, 1), Vec::new());
         let sent = || alice.metrics().transactions + bob.metrics().transactions;
         let is_sent_at_once = async |before: u64| {
-            yield_often().await;
+            run_ready_tasks().await;
             sent() > before
         };
         for round in 0..3 {
@@ -202,7 +215,7 @@ async fn a_lone_request_does_not_wait_and_batches_still_fill() {
 }
 
 /// Yields repeatedly, so that all other ready tasks run without advancing the paused clock.
-async fn yield_often() {
+async fn run_ready_tasks() {
     for _ in 0..100 {
         tokio::task::yield_now().await;
     }

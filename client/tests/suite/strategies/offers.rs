@@ -12,9 +12,9 @@ use ledger::{
 };
 use tokio::time::sleep;
 
-use super::swap_fixture::{INITIAL_BALANCE, SWAP_STRATEGIES, SwapFixture, claimed, reference, swapper};
+use super::swap_fixture::{INITIAL_BALANCE, SWAP_STRATEGIES, SwapFixture, claimed_position_count, reference, swapper};
 
-fn named(text: &str) -> SwapOptions {
+fn options_with_reference(text: &str) -> SwapOptions {
     SwapOptions::default().with_reference(reference(text))
 }
 
@@ -29,19 +29,24 @@ async fn every_strategy_swaps_with_every_other_in_one_transaction() {
         let (alice, bob) = (fixture.strategy(0, first).await, fixture.strategy(1, second).await);
         for number in 0..2 {
             let terms = fixture.purchase(0, 1, 100, 5);
-            let open = swapper(&alice).offer(terms.clone(), &named(&format!("A-{number}"))).await.unwrap();
+            let open =
+                swapper(&alice).offer(terms.clone(), &options_with_reference(&format!("A-{number}"))).await.unwrap();
             let offer = SwapOffer::decode(&open.offer().encode()).unwrap();
-            let (acceptance, of_bob) =
-                swapper(&bob).accept(&offer, &terms, &named(&format!("B-{number}"))).await.unwrap();
-            let of_alice = open.settle(&SwapAcceptance::decode(&acceptance.encode()).unwrap()).unwrap();
-            let transactions = [of_alice.await, of_bob.await].map(|settled| settled.unwrap().transaction);
+            let (acceptance, bob_result) =
+                swapper(&bob).accept(&offer, &terms, &options_with_reference(&format!("B-{number}"))).await.unwrap();
+            let alice_result = open.settle(&SwapAcceptance::decode(&acceptance.encode()).unwrap()).unwrap();
+            let transactions = [alice_result.await, bob_result.await].map(|settled| settled.unwrap().transaction);
             assert_eq!(transactions, [acceptance.transaction(); 2], "{first} with {second}");
         }
-        assert_eq!([fixture.gains(0).await, fixture.gains(1).await], [[-200, 10], [200, -10]], "{first} with {second}");
+        assert_eq!(
+            [fixture.balance_changes(0).await, fixture.balance_changes(1).await],
+            [[-200, 10], [200, -10]],
+            "{first} with {second}"
+        );
         sleep(Duration::from_secs(1)).await;
         for (strategy, cash) in [(&alice, -200), (&bob, 200)] {
             assert_eq!(
-                (claimed(strategy), strategy.stocks()[&fixture.cash].total().minor_units()),
+                (claimed_position_count(strategy), strategy.stocks()[&fixture.cash].total().minor_units()),
                 (0, INITIAL_BALANCE + cash)
             );
             assert_eq!((strategy.metrics().requests, strategy.metrics().settled), (2, 2));
@@ -54,9 +59,9 @@ async fn both_parties_find_the_swap_by_their_references_and_cannot_use_them_agai
     let fixture = SwapFixture::open(None).await;
     let (alice, bob) = (swapper(&fixture.strategy(0, "serial").await), swapper(&fixture.strategy(1, "serial").await));
     let swap = async |terms: &Terms, [first, second]: [&str; 2]| {
-        let open = alice.offer(terms.clone(), &named(first)).await.unwrap();
-        let (acceptance, of_bob) = bob.accept(open.offer(), terms, &named(second)).await.unwrap();
-        [open.settle(&acceptance).unwrap().await, of_bob.await].map(|result| result.err().map(|fault| fault.code()))
+        let open = alice.offer(terms.clone(), &options_with_reference(first)).await.unwrap();
+        let (acceptance, bob_result) = bob.accept(open.offer(), terms, &options_with_reference(second)).await.unwrap();
+        [open.settle(&acceptance).unwrap().await, bob_result.await].map(|result| result.err().map(|fault| fault.code()))
     };
     let terms = fixture.purchase(0, 1, 100, 5);
     assert_eq!(swap(&terms, ["A", "B"]).await, [None; 2]);
@@ -69,7 +74,7 @@ async fn both_parties_find_the_swap_by_their_references_and_cannot_use_them_agai
     for references in [["A", "B3"], ["A3", "B"]] {
         assert_eq!(swap(&fixture.purchase(0, 1, 100, 5), references).await, [Some(214); 2]);
     }
-    assert_eq!(fixture.gains(1).await, [100, -5]);
+    assert_eq!(fixture.balance_changes(1).await, [100, -5]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -78,7 +83,8 @@ async fn an_offer_that_is_replayed_is_paid_once() {
     let bob = swapper(&fixture.strategy(1, "bookkeeping:5").await);
     let (context, terms) = (fixture.client.context().await.unwrap(), fixture.purchase(0, 1, 100, 5));
     // under a grant, the two transactions have no input in common
-    let grant = own(&fixture, 0, |contract| matches!(contract, Contract::Grant(it) if it.asset == fixture.cash)).await;
+    let grant =
+        find_output(&fixture, 0, |contract| matches!(contract, Contract::Grant(it) if it.asset == fixture.cash)).await;
     let offer = SwapOffer::new(&context, terms.clone(), SwapShare::new(fixture.party(0), [&grant], vec![])).unwrap();
     let too_long = bob.accept(&offer, &terms, &SwapOptions::default()).await.unwrap_err();
     assert_eq!(too_long.code(), 443, "{too_long}");
@@ -90,7 +96,7 @@ async fn an_offer_that_is_replayed_is_paid_once() {
         assert!(fixture.client.submit(&signed.finish().unwrap()).await.is_definite());
         codes.push(result.await.err().map(|fault| fault.code()));
     }
-    assert_eq!((codes, fixture.gains(1).await), (vec![None, Some(213)], [100, -5]));
+    assert_eq!((codes, fixture.balance_changes(1).await), (vec![None, Some(213)], [100, -5]));
 }
 
 #[tokio::test(start_paused = true)]
@@ -100,34 +106,34 @@ async fn an_offer_ends_when_it_is_released_or_dropped_or_expires() {
     let terms = fixture.purchase(0, 1, 100, 5);
     let offer = async || swapper(&alice).offer(terms.clone(), &SwapOptions::default()).await.unwrap();
     let open = offer().await;
-    assert_eq!(claimed(&alice), 1);
+    assert_eq!(claimed_position_count(&alice), 1);
     // the open offer does not block payments in other assets
     alice.settle(Request::pay(fixture.party(0), fixture.party(2), fixture.stock, Quantity::new(1), 0)).await.unwrap();
     open.release().await;
-    assert_eq!(claimed(&alice), 0);
+    assert_eq!(claimed_position_count(&alice), 0);
     drop(offer().await);
     let open = offer().await;
-    let (acceptance, of_bob) = swapper(&bob).accept(open.offer(), &terms, &SwapOptions::default()).await.unwrap();
+    let (acceptance, bob_result) = swapper(&bob).accept(open.offer(), &terms, &SwapOptions::default()).await.unwrap();
     let sent = open.offer().clone();
     let waiting = alice.settle(Request::pay(fixture.party(0), fixture.party(2), fixture.cash, Quantity::new(1), 1));
     waiting.await.unwrap();
     assert_eq!(open.settle(&acceptance).unwrap_err().code(), 442);
     // by the ledger's clock, Alice could still submit
     sleep(Duration::from_secs(100)).await;
-    assert_eq!(claimed(&bob), 1);
+    assert_eq!(claimed_position_count(&bob), 1);
     // the ledger is idle, so Bob's strategy must advance log time itself to confirm the expiry
     fixture.ledger.clock().advance(Duration::from_secs(20));
-    assert!(is_expired(&of_bob.await));
-    assert_eq!((claimed(&bob), fixture.gains(1).await), (0, [0, 0]));
+    assert!(is_expired(&bob_result.await));
+    assert_eq!((claimed_position_count(&bob), fixture.balance_changes(1).await), (0, [0, 0]));
     assert_eq!(swapper(&bob).accept(&sent, &terms, &SwapOptions::default()).await.unwrap_err().code(), 442);
     assert_eq!((alice.metrics().failed, bob.metrics().failed), (3, 2));
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_next_process_learns_what_became_of_an_acceptance() {
+async fn a_restarted_process_recovers_the_outcome_of_an_acceptance() {
     for is_submitted in [true, false] {
-        let (fixture, folder) = (SwapFixture::open(None).await, tempfile::tempdir().unwrap());
-        let outbox = Outbox::open(folder.path().join("first")).unwrap();
+        let (fixture, directory) = (SwapFixture::open(None).await, tempfile::tempdir().unwrap());
+        let outbox = Outbox::open(directory.path().join("first")).unwrap();
         let options = StrategyOptions { outbox: Some(outbox.clone()), ..StrategyOptions::default() };
         let (alice, bob) = (fixture.strategy(0, "serial").await, fixture.strategy_with(1, "serial", &options).await);
         let terms = fixture.purchase(0, 1, 100, 5);
@@ -138,7 +144,7 @@ async fn the_next_process_learns_what_became_of_an_acceptance() {
         let long = SwapOptions::default().valid_for(Duration::from_secs(600));
         let (acceptance, _result) = swapper(&bob).accept(open.offer(), &terms, &long).await.unwrap();
         // simulate a restart with the outbox content from the time that the acceptance was sent
-        let next = Outbox::open(folder.path().join("next")).unwrap();
+        let next = Outbox::open(directory.path().join("next")).unwrap();
         next.keep(&outbox.kept().unwrap()[0]).await.unwrap();
         let recovered = async || next.recover(&fixture.client).await.unwrap().remove(0);
         let (transaction, outcome) = recovered().await;
@@ -155,9 +161,9 @@ async fn the_next_process_learns_what_became_of_an_acceptance() {
     }
 }
 
-async fn own(fixture: &SwapFixture, party: usize, wanted: impl Fn(&Contract) -> bool) -> LiveOutput {
+async fn find_output(fixture: &SwapFixture, party: usize, predicate: impl Fn(&Contract) -> bool) -> LiveOutput {
     let held = fixture.client.all_holdings(&fixture.party(party)).await.unwrap();
-    held.into_iter().find(|output| wanted(&output.contract)).unwrap()
+    held.into_iter().find(|output| predicate(&output.contract)).unwrap()
 }
 
 fn movements(body: &mut Body) -> &mut Movements {
@@ -172,49 +178,50 @@ fn acceptance_of(body: &Body, signature: Signature) -> SwapAcceptance {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nothing_that_a_cheat_adds_to_the_transaction_is_signed() {
+async fn a_tampered_acceptance_is_never_signed() {
     let fixture = SwapFixture::open(None).await;
     let (alice, [a, b, c]) = (fixture.strategy(0, "serial").await, [0, 1, 2].map(|number| fixture.party(number)));
     let (cash, stock, context) = (fixture.cash, fixture.stock, fixture.client.context().await.unwrap());
     let is_stock = |contract: &Contract| contract.value().is_some_and(|(asset, _)| asset == stock);
-    let (of_alice, of_bob) = (own(&fixture, 0, is_stock).await, own(&fixture, 1, is_stock).await);
-    let grant = own(&fixture, 0, |contract| matches!(contract, Contract::Grant(it) if it.asset == cash)).await;
+    let (alice_position, bob_position) =
+        (find_output(&fixture, 0, is_stock).await, find_output(&fixture, 1, is_stock).await);
+    let grant = find_output(&fixture, 0, |contract| matches!(contract, Contract::Grant(it) if it.asset == cash)).await;
     let terms = fixture.purchase(0, 1, 100, 5);
     let position =
         |owner: Party, asset, units| Contract::Position(Position { asset, owner, quantity: Quantity::new(units) });
     // takes units out of one of Alice's new positions
-    let shave = |body: &mut Body, asset, units: i128| {
-        let is_hers = |output: &&mut Contract| output.holder() == a && output.asset() == asset;
-        let hers = movements(body).outputs.iter_mut().find(is_hers).unwrap();
-        *hers = position(a, asset, hers.value().unwrap().1.minor_units() - units);
+    let reduce_alice_output = |body: &mut Body, asset, units: i128| {
+        let is_alice_output = |output: &&mut Contract| output.holder() == a && output.asset() == asset;
+        let alice_output = movements(body).outputs.iter_mut().find(is_alice_output).unwrap();
+        *alice_output = position(a, asset, alice_output.value().unwrap().1.minor_units() - units);
     };
     let note = |party, target| Note::Reference { party, reference: reference("X"), target };
     let own_asset = ledger::AssetType { issuer: a, symbol: "IOU".parse().unwrap() };
     type Attack<'a> = (&'a str, &'a dyn Fn(&mut Body));
-    let cheats: &[Attack<'_>] = &[
+    let attacks: &[Attack<'_>] = &[
         ("by -101, but the terms specify -100", &|body| {
-            shave(body, cash, 1);
+            reduce_alice_output(body, cash, 1);
             movements(body).outputs.push(position(b, cash, 1));
         }),
         ("by 4, but the terms specify 5", &|body| {
-            shave(body, stock, 1);
+            reduce_alice_output(body, stock, 1);
             movements(body).outputs.push(position(b, stock, 1));
         }),
         ("differ from those that it requested", &|body| {
-            shave(body, cash, 1);
+            reduce_alice_output(body, cash, 1);
             movements(body).outputs.push(position(a, cash, 1));
         }),
         ("exactly the funds", &|body| {
             movements(body).inputs.push(Input {
-                origin: of_alice.origin,
-                contract: of_alice.contract,
+                origin: alice_position.origin,
+                contract: alice_position.contract,
                 unlock: Unlock::Owner,
             });
-            shave(body, stock, -INITIAL_BALANCE);
+            reduce_alice_output(body, stock, -INITIAL_BALANCE);
         }),
         ("exactly the funds", &|body| {
             movements(body).references.push(Reference { origin: grant.origin, contract: grant.contract });
-            shave(body, cash, -7);
+            reduce_alice_output(body, cash, -7);
             movements(body).outputs.push(position(a, cash, -7));
         }),
         ("an input is not a position", &|body| {
@@ -254,17 +261,17 @@ async fn nothing_that_a_cheat_adds_to_the_transaction_is_signed() {
         ("NotConserved", &|body| movements(body).outputs.push(position(b, cash, 1))),
     ];
     let honest = |offer: &SwapOffer| -> Prepared {
-        offer.complete(&context, &terms, &SwapShare::new(b, [&of_bob], vec![])).unwrap()
+        offer.complete(&context, &terms, &SwapShare::new(b, [&bob_position], vec![])).unwrap()
     };
-    for (why, cheat) in cheats {
-        let open = swapper(&alice).offer(terms.clone(), &named("A")).await.unwrap();
+    for (expected_message, attack) in attacks {
+        let open = swapper(&alice).offer(terms.clone(), &options_with_reference("A")).await.unwrap();
         let mut body = honest(open.offer()).body().clone();
-        cheat(&mut body);
+        attack(&mut body);
         let refused = open.settle(&acceptance_of(&body, fixture.keys[1].sign(&body))).unwrap_err();
-        assert!(refused.to_string().contains(why), "{why}: {refused}");
+        assert!(refused.to_string().contains(expected_message), "{expected_message}: {refused}");
     }
     for (signer, code) in [(2, Some(414)), (1, None)] {
-        let open = swapper(&alice).offer(terms.clone(), &named("A")).await.unwrap();
+        let open = swapper(&alice).offer(terms.clone(), &options_with_reference("A")).await.unwrap();
         let body = honest(open.offer()).body().clone();
         assert_eq!(alice.metrics().transactions, 0);
         assert_eq!(
@@ -275,15 +282,16 @@ async fn nothing_that_a_cheat_adds_to_the_transaction_is_signed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_acceptance_may_name_a_head_and_a_false_head_moves_nothing() {
+async fn an_acceptance_may_name_a_head_and_is_rejected_if_the_head_is_unknown() {
     let fixture = SwapFixture::open(None).await;
     let alice = fixture.strategy(0, "serial").await;
     let (context, terms) = (fixture.client.context().await.unwrap(), fixture.purchase(0, 1, 100, 5));
-    let of_bob = own(&fixture, 1, |contract| contract.value().is_some_and(|(asset, _)| asset == fixture.stock)).await;
+    let bob_position =
+        find_output(&fixture, 1, |contract| contract.value().is_some_and(|(asset, _)| asset == fixture.stock)).await;
     let head = fixture.client.position(Consistency::Linearizable).await.unwrap();
     for (log_root, code) in [(Hash::from_bytes([0; 32]), Some(202)), (head.log_root, None)] {
-        let open = swapper(&alice).offer(terms.clone(), &named("A")).await.unwrap();
-        let share = SwapShare::new(fixture.party(1), [&of_bob], vec![]);
+        let open = swapper(&alice).offer(terms.clone(), &options_with_reference("A")).await.unwrap();
+        let share = SwapShare::new(fixture.party(1), [&bob_position], vec![]);
         let mut body = open.offer().complete(&context, &terms, &share).unwrap().body().clone();
         body.seen_head = Some(SeenHead { size: head.size, log_root });
         let settled = open.settle(&acceptance_of(&body, fixture.keys[1].sign(&body))).unwrap().await;
@@ -297,7 +305,8 @@ async fn an_offer_that_is_not_as_agreed_is_not_accepted() {
     let bob = fixture.strategy(1, "serial").await;
     let (context, terms) = (fixture.client.context().await.unwrap(), fixture.purchase(0, 1, 100, 5));
     let is_cash = |contract: &Contract| contract.value().is_some_and(|(asset, _)| asset == fixture.cash);
-    let (of_alice, of_bob) = (own(&fixture, 0, is_cash).await, own(&fixture, 1, is_cash).await);
+    let (alice_position, bob_position) =
+        (find_output(&fixture, 0, is_cash).await, find_output(&fixture, 1, is_cash).await);
     let offer = |cluster: ClusterId, terms: &Terms, party: usize, funds: &[LiveOutput]| {
         let content = (
             cluster,
@@ -308,37 +317,40 @@ async fn an_offer_that_is_not_as_agreed_is_not_accepted() {
         );
         SwapOffer::decode(&[b"seriatim offer..\x01".as_slice(), &borsh::to_vec(&content).unwrap()].concat()).unwrap()
     };
-    let here = context.identity.cluster;
+    let this_cluster = context.identity.cluster;
     let ring = Terms { legs: [terms.legs.clone(), vec![fixture.leg(2, 0, fixture.cash, 1)]].concat(), nonce: 1 };
-    for (offer, why) in [
+    for (offer, expected_message) in [
         (
-            offer(here, &Terms { nonce: terms.nonce, ..fixture.purchase(0, 1, 99, 5) }, 0, &[of_alice]),
+            offer(this_cluster, &Terms { nonce: terms.nonce, ..fixture.purchase(0, 1, 99, 5) }, 0, &[alice_position]),
             "different terms",
         ),
-        (offer(here, &fixture.purchase(0, 2, 100, 5), 0, &[of_alice]), "not addressed to this party"),
-        (offer(here, &terms, 1, &[of_bob]), "not addressed to this party"),
-        (offer(here, &ring, 0, &[of_alice]), "exactly one other"),
-        (offer(here, &terms, 0, &[of_alice, of_bob]), "of the offering party"),
-        (offer(here, &terms, 0, &[]), "406 Short"),
-        (offer(ClusterId::of_name("elsewhere"), &terms, 0, &[of_alice]), "another ledger"),
+        (
+            offer(this_cluster, &fixture.purchase(0, 2, 100, 5), 0, &[alice_position]),
+            "not addressed to this party",
+        ),
+        (offer(this_cluster, &terms, 1, &[bob_position]), "not addressed to this party"),
+        (offer(this_cluster, &ring, 0, &[alice_position]), "exactly one other"),
+        (offer(this_cluster, &terms, 0, &[alice_position, bob_position]), "of the offering party"),
+        (offer(this_cluster, &terms, 0, &[]), "406 Short"),
+        (offer(ClusterId::of_name("elsewhere"), &terms, 0, &[alice_position]), "another ledger"),
     ] {
         let refused = swapper(&bob).accept(&offer, &terms, &SwapOptions::default()).await.unwrap_err();
-        assert!(refused.to_string().contains(why), "{why}: {refused}");
+        assert!(refused.to_string().contains(expected_message), "{expected_message}: {refused}");
     }
     sleep(Duration::from_millis(1)).await;
-    assert_eq!(claimed(&bob), 0);
+    assert_eq!(claimed_position_count(&bob), 0);
 
-    let bytes = offer(here, &terms, 0, &[of_alice]).encode();
+    let bytes = offer(this_cluster, &terms, 0, &[alice_position]).encode();
     assert!((0..bytes.len()).all(|length| SwapOffer::decode(&bytes[..length]).is_err()));
-    for (refused, why) in [
+    for (refused, expected_message) in [
         (SwapOffer::decode(&[bytes.as_slice(), &[0]].concat()).err(), "truncated or modified"),
         (SwapOffer::decode(&[&bytes[..16], &[2], &bytes[17..]].concat()).err(), "version 2"),
         (SwapOffer::decode(&vec![0; 1 << 20]).err(), "too many"),
         (SwapAcceptance::decode(&bytes).err(), "an offer, not an acceptance"),
     ] {
         assert!(
-            refused.as_ref().is_some_and(|it| it.code() == 440 && it.to_string().contains(why)),
-            "{why}: {refused:?}"
+            refused.as_ref().is_some_and(|it| it.code() == 440 && it.to_string().contains(expected_message)),
+            "{expected_message}: {refused:?}"
         );
     }
 }
@@ -348,7 +360,7 @@ async fn an_offer_that_is_not_as_agreed_is_not_accepted() {
 async fn the_bytes_of_an_offer_never_change() {
     let fixture = SwapFixture::open(None).await;
     let (context, terms) = (fixture.client.context().await.unwrap(), fixture.purchase(0, 1, 100, 5));
-    let held = own(&fixture, 0, |contract| contract.value().is_some()).await;
+    let held = find_output(&fixture, 0, |contract| contract.value().is_some()).await;
     let share = SwapShare::new(fixture.party(0), [&held], vec![reference("A-1")]);
     let expected = [
         b"seriatim offer..\x01".as_slice(),

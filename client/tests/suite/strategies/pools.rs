@@ -19,23 +19,23 @@ fn simulate<F: Future>(future: F) -> F::Output {
 }
 
 /// Sends requests at a fixed pace, and returns their results.
-async fn paced(
+async fn settle_at_interval(
     fixture: &StrategyFixture,
     strategy: &dyn Strategy,
     sizes: &[i128],
-    pace: Duration,
+    interval: Duration,
 ) -> Vec<Result<client::strategy::Settled, Unsettled>> {
-    let proposals = fixture.proposals(sizes).await;
+    let proposals = fixture.commit_proposals(sizes).await;
     let mut pending: Vec<Settlement> = Vec::new();
     for proposal in proposals {
         pending.push(strategy.settle(Request::Settle(proposal)));
-        sleep(pace).await;
+        sleep(interval).await;
     }
     join_all(pending).await
 }
 
 /// Returns a deterministic sequence of pseudo-random 64-bit values (splitmix64).
-fn random_words(seed: u64) -> impl Iterator<Item = u64> {
+fn random_u64s(seed: u64) -> impl Iterator<Item = u64> {
     std::iter::successors(Some(seed), |state| Some(state.wrapping_add(0x9E37_79B9_7F4A_7C15))).skip(1).map(|state| {
         let word = (state ^ (state >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
         let word = (word ^ (word >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
@@ -45,53 +45,53 @@ fn random_words(seed: u64) -> impl Iterator<Item = u64> {
 
 /// Returns deterministic request sizes in classes, each class twice as large and half as frequent as the previous
 /// class.
-fn long_tailed(seed: u64, count: usize, scale: i128) -> Vec<i128> {
+fn long_tailed_sizes(seed: u64, count: usize, scale: i128) -> Vec<i128> {
     let size = |random: u64| {
         // the number of leading zeros makes each class half as likely as the one before
         let class = random.leading_zeros().min(14);
         scale * (1_i128 << class) + i128::from(random % 7)
     };
-    random_words(seed).take(count).map(size).collect()
+    random_u64s(seed).take(count).map(size).collect()
 }
 
 /// Returns request sizes from a Pareto distribution with exponent 3/2. The 99th percentile of 2,000 samples has a
 /// standard error of about 15%.
-fn heavy_tailed(seed: u64, count: usize, smallest: f64) -> Vec<i128> {
+fn pareto_sizes(seed: u64, count: usize, smallest: f64) -> Vec<i128> {
     let size = |word: u64| {
         // map the upper 32 bits to the interval (0, 1]
         let part = (f64::from(u32::try_from(word >> 32).unwrap()) + 1.0) / (f64::from(u32::MAX) + 1.0);
         i128::from(Duration::from_secs_f64(smallest / part.powf(2.0 / 3.0)).as_secs())
     };
-    random_words(seed).take(count).map(size).collect()
+    random_u64s(seed).take(count).map(size).collect()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_shard_pool_keeps_its_number_and_nothing_is_lost() {
+async fn a_shard_pool_maintains_its_size_and_conserves_funds() {
     let fixture = StrategyFixture::open(Some(SLOW_LEDGER)).await;
     let strategy = fixture.strategy("shards:20:1").await;
-    let sizes = long_tailed(1, 600, 10);
-    let results = paced(&fixture, &*strategy, &sizes, Duration::from_millis(20)).await;
+    let sizes = long_tailed_sizes(1, 600, 10);
+    let results = settle_at_interval(&fixture, &*strategy, &sizes, Duration::from_millis(20)).await;
     assert!(results.iter().all(Result::is_ok), "{:?}", results.iter().find(|outcome| outcome.is_err()));
     let stock = strategy.stocks()[&fixture.stock];
     assert_eq!((stock.positions(), stock.claimed_positions), (20, 0));
-    let (held, positions) = fixture.held(fixture.hot.party(), fixture.stock).await;
-    assert_eq!((held, positions), (INITIAL_HOLDING - sizes.iter().sum::<i128>(), 20));
+    let (balance, positions) = fixture.balance_and_position_count(fixture.hot_party.party(), fixture.stock).await;
+    assert_eq!((balance, positions), (INITIAL_HOLDING - sizes.iter().sum::<i128>(), 20));
     let metrics = strategy.metrics();
     assert_eq!((metrics.lost_races, metrics.wasted), (0, 0));
     // payments rebalance the pool themselves, so maintenance only merges the 600 received cash positions, which no
     // request uses
     assert!((4..=6).contains(&metrics.upkeep), "{metrics:?}");
-    let (paid, positions) = fixture.held(fixture.hot.party(), fixture.cash).await;
+    let (paid, positions) = fixture.balance_and_position_count(fixture.hot_party.party(), fixture.cash).await;
     assert_eq!(paid, 600);
     assert!(positions < 20 + 2 * 100, "{positions} positions of cash");
 }
 
 #[tokio::test(start_paused = true)]
-async fn any_number_of_shards_may_be_asked_for() {
+async fn the_maximum_shard_count_is_accepted() {
     for config in ["shards:18446744073709551615:1", "p99:18446744073709551615:18446744073709551615"] {
         let fixture = StrategyFixture::open(None).await;
         let strategy = fixture.strategy(config).await;
-        let results = paced(&fixture, &*strategy, &[7; 30], Duration::from_millis(5)).await;
+        let results = settle_at_interval(&fixture, &*strategy, &[7; 30], Duration::from_millis(5)).await;
         assert!(results.iter().all(Result::is_ok), "{config}: {:?}", results.iter().find(|outcome| outcome.is_err()));
     }
 }
@@ -101,9 +101,9 @@ async fn received_positions_are_merged_in_the_background() {
     for config in ["serial", "per-position:1", "p99:20:1"] {
         let fixture = StrategyFixture::open(None).await;
         let strategy = fixture.strategy(config).await;
-        let results = paced(&fixture, &*strategy, &[7; 450], Duration::from_millis(20)).await;
+        let results = settle_at_interval(&fixture, &*strategy, &[7; 450], Duration::from_millis(20)).await;
         assert!(results.iter().all(Result::is_ok), "{config}: {:?}", results.iter().find(|outcome| outcome.is_err()));
-        let (paid, positions) = fixture.held(fixture.hot.party(), fixture.cash).await;
+        let (paid, positions) = fixture.balance_and_position_count(fixture.hot_party.party(), fixture.cash).await;
         assert_eq!(paid, 450, "{config}");
         assert!(positions <= 20 + 100, "{config}: {positions} positions of cash");
         assert_eq!(strategy.metrics().lost_races, 0, "{config}");
@@ -114,7 +114,9 @@ async fn received_positions_are_merged_in_the_background() {
 async fn proceeds_are_merged_with_small_positions_while_the_largest_stays_free() {
     for config in ["serial", "batching:3", "per-position:1"] {
         let fixture = StrategyFixture::open(Some(SLOW_LEDGER)).await;
-        fixture.commit_as_bank(|issue| issue.issue(fixture.cash, fixture.hot.party(), Quantity::new(1_000))).await;
+        fixture
+            .commit_as_bank(|issue| issue.issue(fixture.cash, fixture.hot_party.party(), Quantity::new(1_000)))
+            .await;
         let strategy = fixture.strategy(config).await;
         let watched = async {
             loop {
@@ -123,11 +125,11 @@ async fn proceeds_are_merged_with_small_positions_while_the_largest_stays_free()
             }
         };
         let results = tokio::select! {
-            results = paced(&fixture, &*strategy, &[7; 300], Duration::from_millis(300)) => results,
+            results = settle_at_interval(&fixture, &*strategy, &[7; 300], Duration::from_millis(300)) => results,
             () = watched => unreachable!("it watches for ever"),
         };
         assert!(results.iter().all(Result::is_ok), "{config}: {:?}", results.iter().find(|outcome| outcome.is_err()));
-        let (paid, positions) = fixture.held(fixture.hot.party(), fixture.cash).await;
+        let (paid, positions) = fixture.balance_and_position_count(fixture.hot_party.party(), fixture.cash).await;
         assert_eq!((paid, positions), (1_300, 2), "{config}");
         assert_eq!(strategy.metrics().upkeep, 0, "{config}");
     }
@@ -136,13 +138,13 @@ async fn proceeds_are_merged_with_small_positions_while_the_largest_stays_free()
 #[tokio::test(start_paused = true)]
 async fn a_retry_after_a_lost_race_merges_no_small_positions() {
     let fixture = StrategyFixture::open(Some(SLOW_LEDGER)).await;
-    let (asset, from) = (fixture.cash, fixture.hot.party());
+    let (asset, from) = (fixture.cash, fixture.hot_party.party());
     fixture.commit_as_bank(|issue| (0..17).fold(issue, |issue, _| issue.issue(asset, from, Quantity::new(50)))).await;
-    let proposal = fixture.proposals(&[7]).await.remove(0);
+    let proposal = fixture.commit_proposals(&[7]).await.remove(0);
     let strategy = fixture.strategy("per-position:1").await;
-    let (client, hot, to) = (fixture.client.clone(), fixture.hot.clone(), fixture.other.party());
+    let (client, hot, to) = (fixture.client.clone(), fixture.hot_party.clone(), fixture.counterparty.party());
     // a second process with the same key pays out of these positions, one after another, faster than a settlement takes
-    let twin = tokio::spawn(async move {
+    let other_process = tokio::spawn(async move {
         loop {
             let payment = Command::Transfer { asset, from, to, quantity: Quantity::new(1) };
             let command = Prepared::command(&client.context().await.unwrap(), payment).unwrap();
@@ -153,21 +155,23 @@ async fn a_retry_after_a_lost_race_merges_no_small_positions() {
     });
     sleep(Duration::from_millis(500)).await;
     let settled = strategy.settle(Request::Settle(proposal)).await;
-    twin.abort();
+    other_process.abort();
     assert_eq!(settled.map(|settled| settled.retries).map_err(|fault| fault.to_string()), Ok(1));
 }
 
 #[tokio::test(start_paused = true)]
-async fn positions_from_elsewhere_join_the_pool_and_are_merged_in_passing() {
+async fn received_positions_join_the_pool_and_are_merged_by_payments() {
     let fixture = StrategyFixture::open(None).await;
     for _ in 0..40 {
         fixture
-            .commit_as_bank(|transaction| transaction.issue(fixture.stock, fixture.hot.party(), Quantity::new(100)))
+            .commit_as_bank(|transaction| {
+                transaction.issue(fixture.stock, fixture.hot_party.party(), Quantity::new(100))
+            })
             .await;
     }
     let strategy = fixture.strategy("shards:10:1").await;
     assert_eq!(strategy.stocks()[&fixture.stock].positions(), 41);
-    let results = paced(&fixture, &*strategy, &[50; 30], Duration::from_millis(5)).await;
+    let results = settle_at_interval(&fixture, &*strategy, &[50; 30], Duration::from_millis(5)).await;
     assert!(results.iter().all(Result::is_ok));
     assert_eq!(strategy.stocks()[&fixture.stock].positions(), 10);
 }
@@ -176,12 +180,12 @@ async fn positions_from_elsewhere_join_the_pool_and_are_merged_in_passing() {
 async fn requests_of_many_assets_are_all_served() {
     let assets = 300;
     let fixture = StrategyFixture::open(None).await;
-    let (issuer, owner) = (fixture.bank.party(), fixture.hot.party());
+    let (issuer, owner) = (fixture.bank.party(), fixture.hot_party.party());
     let asset = |number: usize| AssetType { issuer, symbol: format!("A{number}").parse().unwrap() };
-    for some in (0..assets).collect::<Vec<_>>().chunks(60) {
+    for chunk in (0..assets).collect::<Vec<_>>().chunks(60) {
         let units = Quantity::new(1_000);
         fixture
-            .commit_as_bank(|issue| some.iter().fold(issue, |issue, number| issue.issue(asset(*number), owner, units)))
+            .commit_as_bank(|issue| chunk.iter().fold(issue, |issue, number| issue.issue(asset(*number), owner, units)))
             .await;
     }
     for config in ["per-position:1", "per-position:3", "serial", "shards:3:1", "p99:3:1"] {
@@ -190,17 +194,17 @@ async fn requests_of_many_assets_are_all_served() {
         let pending = (0..4 * assets).map(|number| {
             // every tenth request needs a second asset, which others are using
             let mut terms = fixture.sale(7);
-            let own = |terms: &mut ledger::Terms, leg: usize, number: usize| {
+            let set_leg = |terms: &mut ledger::Terms, leg: usize, number: usize| {
                 terms.legs[leg] = ledger::Leg {
                     payer: owner,
-                    receiver: fixture.other.party(),
+                    receiver: fixture.counterparty.party(),
                     asset: asset(number % assets),
                     quantity: Quantity::new(7),
                 };
             };
-            own(&mut terms, 1, number);
+            set_leg(&mut terms, 1, number);
             if number % 10 == 0 {
-                own(&mut terms, 0, number + 1);
+                set_leg(&mut terms, 0, number + 1);
             }
             strategy.settle(Request::Propose { terms, expires_at })
         });
@@ -218,14 +222,14 @@ async fn a_request_for_two_assets_does_not_break_up_other_batches() {
         // a request is queued under its alphabetically first asset, so ZINC is always the second asset
         let second = AssetType { issuer: fixture.bank.party(), symbol: "ZINC".parse().unwrap() };
         fixture
-            .commit_as_bank(|transaction| transaction.issue(second, fixture.hot.party(), Quantity::new(1_000)))
+            .commit_as_bank(|transaction| transaction.issue(second, fixture.hot_party.party(), Quantity::new(1_000)))
             .await;
         let strategy = fixture.strategy(config).await;
         let expires_at = fixture.client.now().plus_millis(3_600_000);
         let pending = (0..100).map(|number| {
             let mut terms = fixture.sale(7);
             if number % 10 == 5 {
-                let (payer, receiver) = (fixture.hot.party(), fixture.other.party());
+                let (payer, receiver) = (fixture.hot_party.party(), fixture.counterparty.party());
                 terms.legs[0] = ledger::Leg { payer, receiver, asset: second, quantity: Quantity::new(1) };
             }
             strategy.settle(Request::Propose { terms, expires_at })
@@ -240,15 +244,15 @@ async fn a_request_for_two_assets_does_not_break_up_other_batches() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_large_settlement_gathers_what_it_needs_and_nobody_starves() {
+async fn a_large_settlement_collects_its_inputs_without_starving_other_requests() {
     for (share, config) in [(60, "shards:50:1"), (95, "shards:50:1"), (60, "p99:50:1"), (95, "p99:50:1")] {
         let fixture = StrategyFixture::open(Some(SLOW_LEDGER)).await;
         let strategy = fixture.strategy(config).await;
-        let small = paced(&fixture, &*strategy, &[100; 200], Duration::from_millis(20)).await;
+        let small = settle_at_interval(&fixture, &*strategy, &[100; 200], Duration::from_millis(20)).await;
         assert!(small.iter().all(Result::is_ok));
         let mut sizes = vec![100; 120];
         sizes[60] = INITIAL_HOLDING / 100 * share;
-        let proposals = fixture.proposals(&sizes).await;
+        let proposals = fixture.commit_proposals(&sizes).await;
         let mut pending = Vec::new();
         for proposal in proposals {
             let (started, settlement) = (Instant::now(), strategy.settle(Request::Settle(proposal)));
@@ -256,11 +260,11 @@ async fn a_large_settlement_gathers_what_it_needs_and_nobody_starves() {
             sleep(Duration::from_millis(20)).await;
         }
         let results = join_all(pending).await;
-        for (position, (outcome, took)) in results.iter().enumerate() {
+        for (position, (outcome, elapsed)) in results.iter().enumerate() {
             assert!(outcome.is_ok(), "{config}, {position}: {outcome:?}");
             // allow about one commit latency each for the transactions in flight, the large request, and the requests
             // behind it
-            assert!(*took < Duration::from_millis(2_500), "{config}, {share} %, {position}: {took:?}");
+            assert!(*elapsed < Duration::from_millis(2_500), "{config}, {share} %, {position}: {elapsed:?}");
         }
     }
 }
@@ -270,16 +274,20 @@ async fn a_whole_holding_can_be_spent_at_once() {
     for config in ["shards:20:1", "p99:20:1", "per-position:1"] {
         let fixture = StrategyFixture::open(Some(SLOW_LEDGER)).await;
         let strategy = fixture.strategy(config).await;
-        let small = paced(&fixture, &*strategy, &[10; 40], Duration::from_millis(300)).await;
+        let small = settle_at_interval(&fixture, &*strategy, &[10; 40], Duration::from_millis(300)).await;
         assert!(small.iter().all(Result::is_ok));
-        let (results, _) = settle_all(&*strategy, fixture.proposals(&[INITIAL_HOLDING - 400]).await).await;
+        let (results, _) = settle_all(&*strategy, fixture.commit_proposals(&[INITIAL_HOLDING - 400]).await).await;
         assert!(results[0].is_ok(), "{config}: {results:?}");
-        let (results, _) = settle_all(&*strategy, fixture.proposals(&[1]).await).await;
+        let (results, _) = settle_all(&*strategy, fixture.commit_proposals(&[1]).await).await;
         assert!(
             matches!(results[0], Err(Unsettled::Shortage(Shortage::Insufficient { .. }))),
             "{config}: {results:?}"
         );
-        assert_eq!(fixture.held(fixture.hot.party(), fixture.stock).await, (0, 0), "{config}");
+        assert_eq!(
+            fixture.balance_and_position_count(fixture.hot_party.party(), fixture.stock).await,
+            (0, 0),
+            "{config}"
+        );
     }
 }
 
@@ -289,26 +297,27 @@ async fn a_request_for_the_whole_pool_is_not_starved_by_small_ones() {
         let fixture = StrategyFixture::open(Some(SLOW_LEDGER)).await;
         let strategy = fixture.strategy(config).await;
         let small = 4_000;
-        let proposals = fixture.proposals(&vec![1_000; small]).await;
+        let proposals = fixture.commit_proposals(&vec![1_000; small]).await;
         // request all funds that the small requests do not need, so that every position in the pool must be collected
-        let large = fixture.proposals(&[INITIAL_HOLDING - 1_000 * i128::try_from(small).unwrap()]).await.remove(0);
+        let large =
+            fixture.commit_proposals(&[INITIAL_HOLDING - 1_000 * i128::try_from(small).unwrap()]).await.remove(0);
         let mut large = Some(large);
         let mut pending = Vec::new();
-        let mut waited = None;
+        let mut measured_task = None;
         for (number, proposal) in proposals.into_iter().enumerate() {
             pending.push(strategy.settle(Request::Settle(proposal)));
             if let Some(large) = if number == small / 4 { large.take() } else { None } {
                 let (started, settlement) = (Instant::now(), strategy.settle(Request::Settle(large)));
-                waited = Some(tokio::spawn(async move { (settlement.await, started.elapsed()) }));
+                measured_task = Some(tokio::spawn(async move { (settlement.await, started.elapsed()) }));
             }
             sleep(Duration::from_millis(10)).await;
         }
-        let (outcome, took) = waited.unwrap().await.unwrap();
+        let (outcome, elapsed) = measured_task.unwrap().await.unwrap();
         assert!(outcome.is_ok(), "{config}: {outcome:?}");
-        assert!(took < Duration::from_secs(3), "{config}: {took:?}");
+        assert!(elapsed < Duration::from_secs(3), "{config}: {elapsed:?}");
         let results = join_all(pending).await;
         assert!(results.iter().all(Result::is_ok), "{config}: {:?}", results.iter().find(|outcome| outcome.is_err()));
-        assert_eq!(fixture.held(fixture.hot.party(), fixture.stock).await.0, 0, "{config}");
+        assert_eq!(fixture.balance_and_position_count(fixture.hot_party.party(), fixture.stock).await.0, 0, "{config}");
     }
 }
 
@@ -316,7 +325,7 @@ async fn a_request_for_the_whole_pool_is_not_starved_by_small_ones() {
 async fn requests_for_one_and_for_two_assets_do_not_starve_each_other() {
     for config in ["shards:4:1", "p99:4:1"] {
         let fixture = StrategyFixture::open(Some(SLOW_LEDGER)).await;
-        let (owner, other) = (fixture.hot.party(), fixture.other.party());
+        let (owner, other) = (fixture.hot_party.party(), fixture.counterparty.party());
         // a request is queued under its alphabetically first asset, so a request for STOCK and ZINC waits in the STOCK
         // queue
         let zinc = AssetType { issuer: fixture.bank.party(), symbol: "ZINC".parse().unwrap() };
@@ -331,23 +340,23 @@ async fn requests_for_one_and_for_two_assets_do_not_starve_each_other() {
         };
         // the queue keeps growing, because requests take 250 ms each and run four at a time, or one at a time if they
         // need stock
-        for (others, one, within) in
+        for (others, measured, seconds_max) in
             [((10, false), (500_000, true), 10), ((10, true), (10, false), 10), ((10, true), (400_000, false), 28)]
         {
             let mut pending = Vec::new();
-            let mut waited = None;
+            let mut measured_task = None;
             for number in 0..400 {
                 pending.push(strategy.settle(paying(others.0, others.1)));
                 if number == 100 {
-                    let (started, settlement) = (Instant::now(), strategy.settle(paying(one.0, one.1)));
-                    waited = Some(tokio::spawn(async move { (settlement.await, started.elapsed()) }));
+                    let (started, settlement) = (Instant::now(), strategy.settle(paying(measured.0, measured.1)));
+                    measured_task = Some(tokio::spawn(async move { (settlement.await, started.elapsed()) }));
                 }
                 sleep(Duration::from_millis(10)).await;
             }
-            let (outcome, took) = waited.unwrap().await.unwrap();
+            let (outcome, elapsed) = measured_task.unwrap().await.unwrap();
             assert!(outcome.is_ok(), "{config}: {outcome:?}");
             // the measured request waits for the requests ahead of it, but not for the 300 behind it
-            assert!(took < Duration::from_secs(within), "{config}: {took:?}");
+            assert!(elapsed < Duration::from_secs(seconds_max), "{config}: {elapsed:?}");
             let results = join_all(pending).await;
             assert!(
                 results.iter().all(Result::is_ok),
@@ -369,18 +378,18 @@ fn remainder_share(before: &Metrics, after: &Metrics) -> f64 {
 async fn a_p99_pool_rarely_uses_its_remainder_after_sizes_shift() {
     let fixture = StrategyFixture::open(Some(SLOW_LEDGER)).await;
     let strategy = fixture.strategy("p99:60:1").await;
-    let pace = Duration::from_millis(12);
+    let interval = Duration::from_millis(12);
     for scale in [10, 200, 10] {
         // warm up, because old request sizes leave the estimate after about 2,000 requests
-        let settling = paced(&fixture, &*strategy, &long_tailed(2, 2_400, scale), pace).await;
+        let settling = settle_at_interval(&fixture, &*strategy, &long_tailed_sizes(2, 2_400, scale), interval).await;
         assert!(settling.iter().all(Result::is_ok));
         let before = strategy.metrics();
-        let settled = paced(&fixture, &*strategy, &long_tailed(3, 1_500, scale), pace).await;
+        let settled = settle_at_interval(&fixture, &*strategy, &long_tailed_sizes(3, 1_500, scale), interval).await;
         assert!(settled.iter().all(Result::is_ok));
         let share = remainder_share(&before, &strategy.metrics());
         assert!(share <= 0.01, "sizes of {scale}: {share} of the requests touched the remainder");
-        let live = strategy.stocks()[&fixture.stock].positions();
-        assert!(live <= 2 * 60, "{live} positions");
+        let position_count = strategy.stocks()[&fixture.stock].positions();
+        assert!(position_count <= 2 * 60, "{position_count} positions");
     }
     assert_eq!(strategy.metrics().lost_races, 0);
 }
@@ -391,16 +400,16 @@ async fn a_p99_pool_rarely_uses_its_remainder_with_a_noisy_estimate() {
     for seed in [1, 6, 9, 11] {
         let fixture = StrategyFixture::open(Some(SLOW_LEDGER)).await;
         let strategy = fixture.strategy("p99:100:1").await;
-        let pace = Duration::from_millis(5);
-        let sizes = heavy_tailed(seed, 2_500, 500.0);
+        let interval = Duration::from_millis(5);
+        let sizes = pareto_sizes(seed, 2_500, 500.0);
         let (first, rest) = sizes.split_at(500);
-        assert!(paced(&fixture, &*strategy, first, pace).await.iter().all(Result::is_ok));
+        assert!(settle_at_interval(&fixture, &*strategy, first, interval).await.iter().all(Result::is_ok));
         let before = strategy.metrics();
-        assert!(paced(&fixture, &*strategy, rest, pace).await.iter().all(Result::is_ok));
+        assert!(settle_at_interval(&fixture, &*strategy, rest, interval).await.iter().all(Result::is_ok));
         let share = remainder_share(&before, &strategy.metrics());
         assert!(share <= 0.01, "seed {seed}: {share} of the requests touched the remainder");
-        let live = strategy.stocks()[&fixture.stock].positions();
-        assert!(live <= 2 * 100, "{live} positions");
+        let position_count = strategy.stocks()[&fixture.stock].positions();
+        assert!(position_count <= 2 * 100, "{position_count} positions");
     }
 }
 
@@ -409,11 +418,11 @@ async fn bookkeeping_nets_negative_positions_in_the_background_and_loses_no_race
     let fixture = StrategyFixture::open(Some(SLOW_LEDGER)).await;
     let strategy = fixture.strategy("bookkeeping:1").await;
     let sizes = vec![INITIAL_HOLDING / 500; 1_000];
-    let results = paced(&fixture, &*strategy, &sizes, Duration::from_millis(2)).await;
+    let results = settle_at_interval(&fixture, &*strategy, &sizes, Duration::from_millis(2)).await;
     assert!(results.iter().all(Result::is_ok), "{:?}", results.iter().find(|outcome| outcome.is_err()));
     sleep(Duration::from_secs(2)).await;
-    let (held, positions) = fixture.held(fixture.hot.party(), fixture.stock).await;
-    assert_eq!(held, -INITIAL_HOLDING, "twice the initial holding has been paid");
+    let (balance, positions) = fixture.balance_and_position_count(fixture.hot_party.party(), fixture.stock).await;
+    assert_eq!(balance, -INITIAL_HOLDING, "twice the initial holding has been paid");
     assert!(positions < 100, "{positions} positions are left");
     let metrics = strategy.metrics();
     assert_eq!((metrics.lost_races, metrics.wasted), (0, 0));
@@ -442,7 +451,8 @@ async fn a_revoked_grant_is_reported_first_by_the_ledger_and_then_by_the_strateg
             }
             fixture.commit_as_bank(|transaction| transaction.revoke(&fixture.grant)).await;
         };
-        let (results, ()) = tokio::join!(paced(&fixture, &*strategy, &[5; 600], Duration::from_millis(2)), revoked);
+        let (results, ()) =
+            tokio::join!(settle_at_interval(&fixture, &*strategy, &[5; 600], Duration::from_millis(2)), revoked);
         let stages: Vec<u8> = results
             .iter()
             .map(|outcome| match outcome {
@@ -455,15 +465,19 @@ async fn a_revoked_grant_is_reported_first_by_the_ledger_and_then_by_the_strateg
         let result = stages[0] == 0 && stages.contains(&1) && stages.last() == Some(&2);
         assert!(result, "{config}: {stages:?}");
         let settled = stages.iter().map(|stage| i128::from(*stage == 0)).sum::<i128>();
-        assert_eq!(fixture.held(fixture.hot.party(), fixture.stock).await.0, INITIAL_HOLDING - 5 * settled, "{config}");
+        assert_eq!(
+            fixture.balance_and_position_count(fixture.hot_party.party(), fixture.stock).await.0,
+            INITIAL_HOLDING - 5 * settled,
+            "{config}"
+        );
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn more_positions_than_a_transaction_takes_are_merged_first() {
+async fn positions_beyond_the_input_limit_are_merged_first() {
     for config in ["serial", "shards:4:1", "per-position:10", "split"] {
         let fixture = StrategyFixture::open(None).await;
-        let (cash, owner) = (fixture.cash, fixture.hot.party());
+        let (cash, owner) = (fixture.cash, fixture.hot_party.party());
         fixture
             .commit_as_bank(|issue| (0..1_500).fold(issue, |issue, _| issue.issue(cash, owner, Quantity::new(1))))
             .await;
@@ -484,7 +498,7 @@ proptest! {
     /// claimed, and no transaction is wasted.
     #[test]
     fn any_pool_settles_everything_exactly_once(
-        seed in any::<u64>(), target in 1_usize..40, batch in 1_usize..12, pace in 0_u64..40, sized in any::<bool>(),
+        seed in any::<u64>(), target in 1_usize..40, batch in 1_usize..12, interval in 0_u64..40, sized in any::<bool>(),
     ) {
         simulate(async move {
             let fixture = StrategyFixture::open(Some(SLOW_LEDGER)).await;
@@ -496,13 +510,13 @@ proptest! {
             };
             let options = StrategyOptions { patience: Duration::from_secs(600), ..StrategyOptions::default() };
             let strategy = fixture.strategy_with(&config, options).await;
-            let sizes = long_tailed(seed, 150, 1_000);
-            let results = paced(&fixture, &*strategy, &sizes, Duration::from_millis(pace)).await;
+            let sizes = long_tailed_sizes(seed, 150, 1_000);
+            let results = settle_at_interval(&fixture, &*strategy, &sizes, Duration::from_millis(interval)).await;
             assert!(results.iter().all(Result::is_ok), "{:?}", results.iter().find(|outcome| outcome.is_err()));
             // a pool is rebalanced one quarter at a time, so this takes a while
             sleep(Duration::from_secs(20)).await;
             let total = INITIAL_HOLDING - sizes.iter().sum::<i128>();
-            assert_eq!(fixture.held(fixture.hot.party(), fixture.stock).await.0, total);
+            assert_eq!(fixture.balance_and_position_count(fixture.hot_party.party(), fixture.stock).await.0, total);
             let stock = strategy.stocks()[&fixture.stock];
             assert_eq!((stock.free.minor_units(), stock.claimed_positions), (total, 0));
             let metrics = strategy.metrics();

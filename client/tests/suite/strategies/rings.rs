@@ -46,15 +46,15 @@ async fn rings_of_three_parties_and_more_do_not_contend() {
         for (party, key) in parties.iter().zip(&keys) {
             let metrics = party.metrics();
             assert_eq!((metrics.lost_races, metrics.wasted), (0, 0), "{config}");
-            let mut held = Vec::new();
+            let mut balances = Vec::new();
             for asset in assets.into_iter().take(count) {
-                held.push(fixture.held(key.party(), asset).await.0);
+                balances.push(fixture.balance_and_position_count(key.party(), asset).await.0);
             }
-            held.sort_unstable();
+            balances.sort_unstable();
             let paid = 7 * i128::try_from(RING_COUNT).unwrap();
-            let (nothing, held) = held.split_at(count - 2);
-            assert!(nothing.iter().all(|held| *held == 0), "{config}: {nothing:?}");
-            assert_eq!(held, [paid, INITIAL_HOLDING - paid], "{config}");
+            let (zero_balances, balances) = balances.split_at(count - 2);
+            assert!(zero_balances.iter().all(|balances| *balances == 0), "{config}: {zero_balances:?}");
+            assert_eq!(balances, [paid, INITIAL_HOLDING - paid], "{config}");
         }
     }
 }

@@ -15,16 +15,17 @@ use ledger::policy::Authorization;
 use ledger::transaction::ReceivedTransaction;
 use tokio::time::{sleep, timeout};
 
-use super::swap_fixture::{SWAP_STRATEGIES, SwapFixture, claimed, joint, swapper};
-use crate::policies::{rotate, sign_under, signer};
-use crate::support::{key, reason};
+use super::swap_fixture::{SWAP_STRATEGIES, SwapFixture, claimed_position_count, open_joint_swaps, swapper};
+use crate::policies::{policy_signer, rotate, sign_under_policy};
+use crate::support::{describe_outcome, key};
 
 const LONGER_THAN_VALIDITY: Duration = Duration::from_secs(200);
 
 /// Opens a strategy for party 0 whose signer holds keys 1, 11 and 12, so that it can follow key rotations.
-async fn following(fixture: &SwapFixture, config: &str) -> Arc<dyn Strategy> {
+async fn open_rotating_strategy(fixture: &SwapFixture, config: &str) -> Arc<dyn Strategy> {
     // The signer has a separate client, so it does not share the strategy's cache.
-    let owner = StrategyOwner { signer: signer(&fixture.ledger.client(), 1, &[1, 11, 12]), assets: AssetScope::ALL };
+    let owner =
+        StrategyOwner { signer: policy_signer(&fixture.ledger.client(), 1, &[1, 11, 12]), assets: AssetScope::ALL };
     open_for(&fixture.client, owner, &config.parse().unwrap(), &StrategyOptions::default()).await.unwrap()
 }
 
@@ -40,7 +41,7 @@ fn with_outbox(outbox: &Outbox) -> StrategyOptions {
 async fn payments_in_flight_during_a_rotation_commit_once() {
     for config in SWAP_STRATEGIES.into_iter().chain(["split"]) {
         let fixture = SwapFixture::open(None).await;
-        let alice = following(&fixture, config).await;
+        let alice = open_rotating_strategy(&fixture, config).await;
         fixture.node.hold_submissions();
         let payments: Vec<_> = (0..10).map(|_| alice.settle(payment(&fixture))).collect();
         fixture.node.wait_until_held(1).await;
@@ -48,15 +49,15 @@ async fn payments_in_flight_during_a_rotation_commit_once() {
         fixture.node.plan([Mishap::LoseAnswer, Mishap::LoseRequest]);
         fixture.node.release_submissions();
         try_join_all(payments).await.expect(config);
-        assert_eq!(fixture.gains(1).await, [10, 0], "{config}");
+        assert_eq!(fixture.balance_changes(1).await, [10, 0], "{config}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn joint_swaps_and_netting_follow_a_rotation() {
     let fixture = SwapFixture::open(None).await;
-    let (alice, bob) = (following(&fixture, "serial").await, fixture.strategy(1, "serial").await);
-    let (swaps, terms) = (joint([&alice, &bob]), || fixture.purchase(0, 1, 10, 1));
+    let (alice, bob) = (open_rotating_strategy(&fixture, "serial").await, fixture.strategy(1, "serial").await);
+    let (swaps, terms) = (open_joint_swaps([&alice, &bob]), || fixture.purchase(0, 1, 10, 1));
     let net = || settle_netted(vec![swapper(&alice), swapper(&bob)], vec![NettedTrade::swap(terms(), Vec::new())]);
     swaps.settle(terms(), Vec::new()).await.unwrap();
     rotate(&fixture.ledger.client(), 1, 1, 11).await;
@@ -71,15 +72,15 @@ async fn joint_swaps_and_netting_follow_a_rotation() {
         fixture.ledger.clock().advance(LONGER_THAN_VALIDITY);
     });
     assert_eq!(netted.unwrap_err().party, Some(fixture.party(1)));
-    assert_eq!(fixture.gains(0).await, [-31, 3]);
+    assert_eq!(fixture.balance_changes(0).await, [-31, 3]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_retired_key_fails_only_its_own_swaps_of_a_batch() {
     let fixture = SwapFixture::open(None).await;
     let open = |party| fixture.strategy(party, "batching:50");
-    let all = [open(0).await, open(1).await, open(2).await];
-    let swaps = joint(all.each_ref());
+    let strategies = [open(0).await, open(1).await, open(2).await];
+    let swaps = open_joint_swaps(strategies.each_ref());
     rotate(&fixture.ledger.client(), 3, 3, 33).await;
     let mut pending =
         Vec::from([1, 1, 2, 1].map(|seller| swaps.settle(fixture.purchase(0, seller, 10, 1), Vec::new())));
@@ -89,7 +90,10 @@ async fn a_retired_key_fails_only_its_own_swaps_of_a_batch() {
     fixture.ledger.clock().advance(LONGER_THAN_VALIDITY);
     let fault = retired.await.unwrap_err();
     assert!(fault.party == Some(fixture.party(2)) && fault.to_string().contains("current keys"), "{fault}");
-    assert_eq!((fixture.gains(0).await, all.each_ref().map(claimed)), ([-30, 3], [0; 3]));
+    assert_eq!(
+        (fixture.balance_changes(0).await, strategies.each_ref().map(claimed_position_count)),
+        ([-30, 3], [0; 3])
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -99,12 +103,12 @@ async fn a_refused_joint_swap_is_reported_as_settled_if_the_new_key_completes_it
     let (alice, bob) =
         (fixture.strategy_with(0, "serial", &with_outbox(&outbox)).await, fixture.strategy(1, "serial").await);
     let status = rotate(&fixture.ledger.client(), 2, 2, 22).await;
-    let swap = joint([&alice, &bob]).settle(fixture.purchase(0, 1, 10, 1), Vec::new());
+    let swap = open_joint_swaps([&alice, &bob]).settle(fixture.purchase(0, 1, 10, 1), Vec::new());
     sleep(Duration::from_secs(5)).await;
     let body = ReceivedTransaction::decode(outbox.kept().unwrap()[0].bytes()).unwrap().into_transaction().body;
     let prepared = Prepared::decode(&canonical_bytes(&body), &fixture.client.context().await.unwrap()).unwrap();
-    let completed = sign_under(prepared.sign(&key(1)).unwrap(), &status, &[22]).finish().unwrap();
-    assert_eq!(reason(&fixture.client.submit(&completed).await), "committed");
+    let completed = sign_under_policy(prepared.sign(&key(1)).unwrap(), &status, &[22]).finish().unwrap();
+    assert_eq!(describe_outcome(&fixture.client.submit(&completed).await), "committed");
     assert_eq!(swap.await.unwrap().transaction, completed.id());
     alice.settle(payment(&fixture)).await.unwrap();
 }
@@ -112,7 +116,7 @@ async fn a_refused_joint_swap_is_reported_as_settled_if_the_new_key_completes_it
 #[tokio::test(start_paused = true)]
 async fn an_acceptance_with_foreign_keys_is_not_signed() {
     let fixture = SwapFixture::open(None).await;
-    let (alice, bob) = (following(&fixture, "serial").await, fixture.strategy(1, "serial").await);
+    let (alice, bob) = (open_rotating_strategy(&fixture, "serial").await, fixture.strategy(1, "serial").await);
     let status = rotate(&fixture.ledger.client(), 1, 1, 11).await;
     let (terms, options) = (fixture.purchase(0, 1, 10, 1), SwapOptions::default());
     let open = swapper(&bob).offer(terms.clone(), &options).await.unwrap();
@@ -123,14 +127,14 @@ async fn an_acceptance_with_foreign_keys_is_not_signed() {
 
     let prepared =
         Prepared::decode(&canonical_bytes(genuine.body()), &fixture.client.context().await.unwrap()).unwrap();
-    let forged = SwapAcceptance::new(&sign_under(prepared, &status, &[66]), &status.party).unwrap();
+    let forged = SwapAcceptance::new(&sign_under_policy(prepared, &status, &[66]), &status.party).unwrap();
     let refused = open.settle(&forged).unwrap().await.unwrap_err();
     assert!(refused.to_string().contains("not signed by a quorum"), "{refused}");
-    assert_eq!((bob.metrics().transactions, claimed(&bob)), (0, 0));
+    assert_eq!((bob.metrics().transactions, claimed_position_count(&bob)), (0, 0));
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_outbox_signs_again_only_what_was_not_reported_as_rejected() {
+async fn an_outbox_re_signs_only_transactions_not_reported_as_rejected() {
     let (fixture, directory) = (SwapFixture::open(None).await, tempfile::tempdir().unwrap());
     let (outbox, client) = (Outbox::open(directory.path().join("retired")).unwrap(), &fixture.client);
     let retired = fixture.strategy_with(0, "batching:50", &with_outbox(&outbox)).await;
@@ -145,16 +149,16 @@ async fn an_outbox_signs_again_only_what_was_not_reported_as_rejected() {
         client.prepare_command(ledger::Command::Transfer { asset: fixture.cash, from, to, quantity }, None).await;
     outbox.keep(&prepared.unwrap().sign(&key(1)).unwrap().finish().unwrap()).await.unwrap();
     assert!(!outbox.recover(client).await.unwrap()[0].1.is_definite(), "a newer copy may be in flight");
-    client.read_for(signer(client, 1, &[11]));
+    client.read_for(policy_signer(client, 1, &[11]));
     for _ in 0..2 {
-        assert_eq!(reason(&outbox.recover(client).await.unwrap()[0].1), "committed");
+        assert_eq!(describe_outcome(&outbox.recover(client).await.unwrap()[0].1), "committed");
     }
 
     let (outbox, first) = (Outbox::open(directory.path().join("forged")).unwrap(), rotate(client, 1, 11, 12).await);
     rotate(client, 1, 12, 11).await;
     let prepared =
         client.prepare_command(ledger::Command::Transfer { asset: fixture.cash, from, to, quantity }, None).await;
-    outbox.keep(&crate::policies::sign_under(prepared.unwrap(), &first, &[99]).finish().unwrap()).await.unwrap();
+    outbox.keep(&crate::policies::sign_under_policy(prepared.unwrap(), &first, &[99]).finish().unwrap()).await.unwrap();
     assert!(!outbox.recover(client).await.unwrap()[0].1.is_committed(), "these keys were never the party's");
-    assert_eq!(fixture.gains(1).await, [1, 0]);
+    assert_eq!(fixture.balance_changes(1).await, [1, 0]);
 }

@@ -29,12 +29,12 @@ impl Entropy for SeededEntropy {
 
 /// Opens a strategy with its own client, as a separate process would. A higher `process_index` adds latency, so that
 /// the process loses every close race.
-async fn process(fixture: &StrategyFixture, config: &str, number: u64) -> Arc<dyn Strategy> {
-    let node = FreezableNode::of(&fixture.ledger, None);
-    node.change(|behaviour| behaviour.answer_time = Duration::from_millis(1 + 5 * number));
-    let entropy = Arc::new(SeededEntropy(AtomicU64::new(1_000 + number)));
+async fn open_process_strategy(fixture: &StrategyFixture, config: &str, process_index: u64) -> Arc<dyn Strategy> {
+    let node = FreezableNode::new(&fixture.ledger, None);
+    node.configure(|behaviour| behaviour.response_latency = Duration::from_millis(1 + 5 * process_index));
+    let entropy = Arc::new(SeededEntropy(AtomicU64::new(1_000 + process_index)));
     let client = fixture.ledger.client_builder().entropy(entropy).node(Arc::new(node)).connect().unwrap();
-    open(&client, fixture.hot.clone(), &config.parse().unwrap(), &StrategyOptions::default()).await.unwrap()
+    open(&client, fixture.hot_party.clone(), &config.parse().unwrap(), &StrategyOptions::default()).await.unwrap()
 }
 
 #[tokio::test(start_paused = true)]
@@ -42,16 +42,20 @@ async fn processes_spend_the_whole_balance_without_a_failure() {
     for config in ["shards:4:200", "serial", "per-position:20", "p99:4:4", "split"] {
         for (count, units) in [(1, 1_200), (1_200, 1)] {
             let fixture = StrategyFixture::open(Some(CostModel::SLOW_LEDGER)).await;
-            fixture.send(fixture.cash, count, units).await;
-            let run = async |number| {
-                let strategy = process(&fixture, config, number).await;
+            fixture.issue_positions(fixture.cash, count, units).await;
+            let run = async |process_index| {
+                let strategy = open_process_strategy(&fixture, config, process_index).await;
                 for _ in 0..5 {
                     let paid = fixture.pay(&*strategy, fixture.cash, 60).await;
-                    assert!(paid.is_ok(), "{config}, {count} positions, process {number}: {paid:?}");
+                    assert!(paid.is_ok(), "{config}, {count} positions, process {process_index}: {paid:?}");
                 }
             };
             join_all((0..4).map(run)).await;
-            assert_eq!(fixture.held(fixture.hot.party(), fixture.cash).await, (0, 0), "{config}");
+            assert_eq!(
+                fixture.balance_and_position_count(fixture.hot_party.party(), fixture.cash).await,
+                (0, 0),
+                "{config}"
+            );
         }
     }
 }
@@ -62,23 +66,24 @@ async fn processes_that_never_pause_do_not_starve_later_ones() {
     const CALLERS: u64 = 6;
     for config in ["shards:4:200", "shards:4:1", "serial", "per-position:2", "p99:4:1"] {
         let fixture = StrategyFixture::open(Some(CostModel::SLOW_LEDGER)).await;
-        let (served, expires_at) = (Cell::new(0), fixture.client.now().plus_millis(60_000));
+        let (served_callers, expires_at) = (Cell::new(0), fixture.client.now().plus_millis(60_000));
         // every caller continues until all callers have been served three times
         let call = async |strategy: &dyn Strategy| {
-            for round in (0..).take_while(|_| served.get() < PROCESSES * CALLERS) {
+            for round in (0..).take_while(|_| served_callers.get() < PROCESSES * CALLERS) {
                 let proposed = strategy.settle(Request::Propose { terms: fixture.sale(5), expires_at }).await;
                 assert!(proposed.is_ok(), "{config}: {proposed:?}");
-                served.set(served.get() + u64::from(round == 2));
+                served_callers.set(served_callers.get() + u64::from(round == 2));
             }
         };
-        let run = async |number| {
-            sleep(Duration::from_millis(600 * number)).await;
-            let strategy = process(&fixture, config, number).await;
+        let run = async |process_index| {
+            sleep(Duration::from_millis(600 * process_index)).await;
+            let strategy = open_process_strategy(&fixture, config, process_index).await;
             join_all((0..CALLERS).map(|_| call(&*strategy))).await;
             strategy.metrics()
         };
         let metrics = join_all((0..PROCESSES).map(run)).await;
-        let (lost, committed) = metrics.iter().fold((0, 0), |sums, it| (sums.0 + it.lost_races, sums.1 + it.committed));
-        assert!(lost < committed, "{config}: {metrics:?}");
+        let (lost_races, committed) =
+            metrics.iter().fold((0, 0), |sums, it| (sums.0 + it.lost_races, sums.1 + it.committed));
+        assert!(lost_races < committed, "{config}: {metrics:?}");
     }
 }

@@ -31,11 +31,11 @@ pub(crate) fn swapper(strategy: &Arc<dyn Strategy>) -> Swapper {
     strategy.swapper().unwrap()
 }
 
-pub(crate) fn joint<const N: usize>(strategies: [&Arc<dyn Strategy>; N]) -> JointSwaps {
+pub(crate) fn open_joint_swaps<const N: usize>(strategies: [&Arc<dyn Strategy>; N]) -> JointSwaps {
     JointSwaps::open(strategies.map(swapper)).unwrap()
 }
 
-pub(crate) fn claimed(strategy: &Arc<dyn Strategy>) -> usize {
+pub(crate) fn claimed_position_count(strategy: &Arc<dyn Strategy>) -> usize {
     strategy.stocks().values().map(|stock| stock.claimed_positions).sum()
 }
 
@@ -57,21 +57,21 @@ impl SwapFixture {
         Self { ledger, node, client, bank, keys, cash, stock }
     }
 
-    pub(crate) fn party(&self, number: usize) -> Party {
-        self.keys[number].party()
+    pub(crate) fn party(&self, party_index: usize) -> Party {
+        self.keys[party_index].party()
     }
 
-    pub(crate) async fn strategy(&self, number: usize, config: &str) -> Arc<dyn Strategy> {
-        self.strategy_with(number, config, &StrategyOptions::default()).await
+    pub(crate) async fn strategy(&self, party_index: usize, config: &str) -> Arc<dyn Strategy> {
+        self.strategy_with(party_index, config, &StrategyOptions::default()).await
     }
 
     pub(crate) async fn strategy_with(
         &self,
-        number: usize,
+        party_index: usize,
         config: &str,
         options: &StrategyOptions,
     ) -> Arc<dyn Strategy> {
-        open(&self.client, self.keys[number].clone(), &config.parse().unwrap(), options).await.unwrap()
+        open(&self.client, self.keys[party_index].clone(), &config.parse().unwrap(), options).await.unwrap()
     }
 
     pub(crate) fn leg(&self, payer: usize, receiver: usize, asset: AssetType, units: i128) -> Leg {
@@ -85,10 +85,13 @@ impl SwapFixture {
     }
 
     /// Returns the changes in a party's cash and stock balances since the start, as read from the ledger.
-    pub(crate) async fn gains(&self, number: usize) -> [i128; 2] {
-        let held = self.client.all_holdings(&self.party(number)).await.unwrap();
+    pub(crate) async fn balance_changes(&self, party_index: usize) -> [i128; 2] {
+        let holdings = self.client.all_holdings(&self.party(party_index)).await.unwrap();
         [self.cash, self.stock].map(|asset| {
-            let values = held.iter().filter_map(|output| output.contract.value()).filter(|(of, _)| *of == asset);
+            let values = holdings
+                .iter()
+                .filter_map(|output| output.contract.value())
+                .filter(|(held_asset, _)| *held_asset == asset);
             values.map(|(_, quantity)| quantity.minor_units()).sum::<i128>() - INITIAL_BALANCE
         })
     }

@@ -19,16 +19,16 @@ const TENTH_OF_MAX: i128 = i128::MAX / 10;
 
 impl StrategyFixture {
     /// Issues `count` positions of `units` each to the hot party.
-    pub(crate) async fn send(&self, asset: AssetType, count: usize, units: i128) {
-        let together = usize::try_from((i128::MAX / units).min(1_500)).unwrap();
-        for chunk in vec![Quantity::new(units); count].chunks(together) {
-            let to = self.hot.party();
+    pub(crate) async fn issue_positions(&self, asset: AssetType, count: usize, units: i128) {
+        let positions_per_transaction = usize::try_from((i128::MAX / units).min(1_500)).unwrap();
+        for chunk in vec![Quantity::new(units); count].chunks(positions_per_transaction) {
+            let to = self.hot_party.party();
             self.commit_as_bank(|issue| chunk.iter().fold(issue, |issue, units| issue.issue(asset, to, *units))).await;
         }
     }
 
     pub(crate) fn pay(&self, strategy: &dyn Strategy, asset: AssetType, units: i128) -> Settlement {
-        let (from, to) = (self.hot.party(), self.other.party());
+        let (from, to) = (self.hot_party.party(), self.counterparty.party());
         strategy.settle(Request::pay(from, to, asset, Quantity::new(units), self.client.nonce()))
     }
 
@@ -38,12 +38,12 @@ impl StrategyFixture {
 
     /// Opens a strategy for the hot party. The `command` strategy needs a co-signer, which adds no signature to a
     /// payment.
-    async fn payer(&self, config: &str) -> std::sync::Arc<dyn Strategy> {
+    async fn open_paying_strategy(&self, config: &str) -> std::sync::Arc<dyn Strategy> {
         let options = client::strategy::StrategyOptions {
-            co_signer: Some(std::sync::Arc::new(client::strategy::SignsAll(self.hot.clone()))),
+            co_signer: Some(std::sync::Arc::new(client::strategy::SignsAll(self.hot_party.clone()))),
             ..Default::default()
         };
-        client::strategy::open(&self.client, self.hot.clone(), &config.parse().unwrap(), &options).await.unwrap()
+        client::strategy::open(&self.client, self.hot_party.clone(), &config.parse().unwrap(), &options).await.unwrap()
     }
 }
 
@@ -51,8 +51,8 @@ impl StrategyFixture {
 async fn thousands_of_small_positions_pay_one_large_amount() {
     for config in SPENDING_STRATEGIES {
         let fixture = StrategyFixture::open(None).await;
-        let strategy = fixture.payer(config).await;
-        fixture.send(fixture.cash, 2_200, 1).await;
+        let strategy = fixture.open_paying_strategy(config).await;
+        fixture.issue_positions(fixture.cash, 2_200, 1).await;
         let paid = fixture.pay(&*strategy, fixture.cash, 2_200).await;
         assert!(paid.is_ok(), "{config}: {paid:?}");
         assert!(strategy.metrics().upkeep <= 4, "{config}: {:?}", strategy.metrics());
@@ -63,13 +63,17 @@ async fn thousands_of_small_positions_pay_one_large_amount() {
 async fn a_total_above_the_largest_quantity_can_be_spent_completely() {
     for config in SPENDING_STRATEGIES {
         let fixture = StrategyFixture::open(None).await;
-        fixture.send(fixture.cash, 6, 6 * TENTH_OF_MAX).await;
-        let strategy = fixture.payer(config).await;
+        fixture.issue_positions(fixture.cash, 6, 6 * TENTH_OF_MAX).await;
+        let strategy = fixture.open_paying_strategy(config).await;
         for units in [7 * TENTH_OF_MAX, 1, 10 * TENTH_OF_MAX, 9 * TENTH_OF_MAX, 10 * TENTH_OF_MAX - 1] {
             let paid = fixture.pay(&*strategy, fixture.cash, units).await;
             assert!(paid.is_ok(), "{config}, {units}: {paid:?}");
         }
-        assert_eq!(fixture.held(fixture.hot.party(), fixture.cash).await, (0, 0), "{config}");
+        assert_eq!(
+            fixture.balance_and_position_count(fixture.hot_party.party(), fixture.cash).await,
+            (0, 0),
+            "{config}"
+        );
     }
 }
 
@@ -77,9 +81,9 @@ async fn a_total_above_the_largest_quantity_can_be_spent_completely() {
 async fn concurrent_payments_may_add_up_to_more_than_the_largest_quantity() {
     for config in SPENDING_STRATEGIES.into_iter().filter(|config| *config != "naive") {
         let fixture = StrategyFixture::open(None).await;
-        fixture.send(fixture.cash, 5, i128::MAX).await;
-        fixture.send(fixture.cash, 600, 1).await;
-        let strategy = fixture.payer(config).await;
+        fixture.issue_positions(fixture.cash, 5, i128::MAX).await;
+        fixture.issue_positions(fixture.cash, 600, 1).await;
+        let strategy = fixture.open_paying_strategy(config).await;
         for payment in [7 * TENTH_OF_MAX; 7].map(|units| fixture.pay(&*strategy, fixture.cash, units)) {
             let paid = payment.await;
             assert!(paid.is_ok(), "{config}: {paid:?}");
@@ -91,10 +95,13 @@ async fn concurrent_payments_may_add_up_to_more_than_the_largest_quantity() {
 async fn proposals_and_swaps_merge_their_funds_first() {
     for (count, units, price) in [(2_400, 1, 1_200), (3, 6 * TENTH_OF_MAX, 9 * TENTH_OF_MAX)] {
         let fixture = StrategyFixture::open(None).await;
-        fixture.send(fixture.cash, count, units).await;
-        fixture.commit_as_bank(|issue| issue.issue(fixture.stock, fixture.other.party(), Quantity::new(1))).await;
+        fixture.issue_positions(fixture.cash, count, units).await;
+        fixture
+            .commit_as_bank(|issue| issue.issue(fixture.stock, fixture.counterparty.party(), Quantity::new(1)))
+            .await;
         let (buyer, config) = (fixture.strategy("shards:4:200").await, "shards:4:200".parse().unwrap());
-        let seller = client::strategy::open(&fixture.client, fixture.other.clone(), &config, &Default::default()).await;
+        let seller =
+            client::strategy::open(&fixture.client, fixture.counterparty.clone(), &config, &Default::default()).await;
         let (terms, options) = (fixture.purchase(price), SwapOptions::default());
         let offer = buyer.swapper().unwrap().offer(terms.clone(), &options).await.unwrap();
         let (acceptance, _) = seller.unwrap().swapper().unwrap().accept(offer.offer(), &terms, &options).await.unwrap();
@@ -109,7 +116,7 @@ async fn unsolicited_assets_cost_no_transactions() {
     for config in ["shards:4:200", "serial", "bookkeeping:20", "p99:4:4"] {
         let fixture = StrategyFixture::open(None).await;
         for number in 0..6 {
-            fixture.send(fixture.asset(number), if number < 3 { 110 } else { 1 }, 1_000).await;
+            fixture.issue_positions(fixture.asset(number), if number < 3 { 110 } else { 1 }, 1_000).await;
         }
         let strategy = fixture.strategy(config).await;
         fixture.pay(&*strategy, fixture.stock, 5).await.unwrap();
@@ -122,7 +129,7 @@ async fn unsolicited_assets_cost_no_transactions() {
 async fn a_request_fails_with_the_cause_of_its_failed_merge() {
     for config in ["shards:4:200", "split"] {
         let fixture = StrategyFixture::open(None).await;
-        fixture.send(fixture.cash, 1_100, 1).await;
+        fixture.issue_positions(fixture.cash, 1_100, 1).await;
         let strategy = fixture.strategy(config).await;
         fixture.node.plan([Mishap::Refuse(Problem::new(ProblemKind::Forbidden, "not today"))]);
         let refused = fixture.pay(&*strategy, fixture.cash, 1_100).await;
@@ -134,8 +141,8 @@ async fn a_request_fails_with_the_cause_of_its_failed_merge() {
 #[tokio::test(start_paused = true)]
 async fn expired_proposals_are_reclaimed_whatever_their_total() {
     let fixture = StrategyFixture::open(None).await;
-    fixture.send(fixture.cash, 2, i128::MAX).await;
-    let account = Account::open(&fixture.client, fixture.hot.clone()).await.unwrap();
+    fixture.issue_positions(fixture.cash, 2, i128::MAX).await;
+    let account = Account::open(&fixture.client, fixture.hot_party.clone()).await.unwrap();
     for _ in 0..2 {
         let proposed = account.propose(&fixture.purchase(i128::MAX), fixture.client.now().plus_millis(1_000)).await;
         assert!(proposed.unwrap().0.is_committed());
@@ -149,11 +156,13 @@ async fn an_account_merges_until_its_transaction_fits() {
     // in the first case, the positions alone would fit, but the proposal's allocation is an input too
     for (count, units, price) in [(1_024, 1, 1_024), (2_200, 1, 2_200), (2, 6 * TENTH_OF_MAX, 7 * TENTH_OF_MAX)] {
         let fixture = StrategyFixture::open(None).await;
-        fixture.send(fixture.cash, count, units).await;
-        fixture.commit_as_bank(|issue| issue.issue(fixture.stock, fixture.other.party(), Quantity::new(1))).await;
-        let seller = Account::open(&fixture.client, fixture.other.clone()).await.unwrap();
+        fixture.issue_positions(fixture.cash, count, units).await;
+        fixture
+            .commit_as_bank(|issue| issue.issue(fixture.stock, fixture.counterparty.party(), Quantity::new(1)))
+            .await;
+        let seller = Account::open(&fixture.client, fixture.counterparty.clone()).await.unwrap();
         let proposed = seller.propose(&fixture.purchase(price), fixture.client.now().plus_millis(60_000)).await;
-        let buyer = Account::open(&fixture.client, fixture.hot.clone()).await.unwrap();
+        let buyer = Account::open(&fixture.client, fixture.hot_party.clone()).await.unwrap();
         assert!(buyer.settle(&proposed.unwrap().1.unwrap()).await.unwrap().is_committed(), "{count}");
     }
 }
@@ -162,12 +171,14 @@ async fn an_account_merges_until_its_transaction_fits() {
 async fn open_offers_of_the_settlement_api_block_only_their_own_amounts() {
     for (count, units) in [(1, 1_200), (1_200, 1), (2, 6 * TENTH_OF_MAX)] {
         let fixture = StrategyFixture::open(None).await;
-        fixture.send(fixture.cash, count, units).await;
-        fixture.commit_as_bank(|issue| issue.issue(fixture.stock, fixture.other.party(), Quantity::new(6))).await;
+        fixture.issue_positions(fixture.cash, count, units).await;
+        fixture
+            .commit_as_bank(|issue| issue.issue(fixture.stock, fixture.counterparty.party(), Quantity::new(6)))
+            .await;
         let ledger = Ledger::builder("floor").local(&fixture.ledger).connect().await.unwrap();
         let (buyer, seller) = (
-            ledger.account(fixture.hot.clone()).await.unwrap(),
-            ledger.account(fixture.other.clone()).await.unwrap(),
+            ledger.account(fixture.hot_party.clone()).await.unwrap(),
+            ledger.account(fixture.counterparty.clone()).await.unwrap(),
         );
         let amount =
             async |asset: AssetType, units| ledger.asset(&asset.to_string()).await.unwrap().minor_units(units).unwrap();

@@ -8,8 +8,8 @@ use ledger::governance::{Quorum, SignedChange};
 use ledger::{Head, SignedHead};
 use proptest::prelude::*;
 
-use super::scripted::{ScriptedLedger, client_of};
-use super::{accepting, counts};
+use super::scripted::{ScriptedLedger, connect_to_nodes};
+use super::{acceptance_with, is_trusted_head};
 
 #[derive(Debug, Clone, Copy)]
 enum Step {
@@ -53,7 +53,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         2 => Just(Step::BackUp),
         2 => (0..8_usize, any::<bool>()).prop_map(|(backup, is_signed)| Step::Restore(backup, is_signed)),
         4 => Just(Step::Update),
-        4 => (prop::sample::select(forgeries.to_vec()), 0..16_usize).prop_map(|(lie, place)| Step::Forgery(lie, place)),
+        4 => (prop::sample::select(forgeries.to_vec()), 0..16_usize).prop_map(|(forgery, index)| Step::Forgery(forgery, index)),
     ];
     prop::collection::vec(step, 8..24)
 }
@@ -67,167 +67,175 @@ enum UpdateResult {
 }
 
 /// Predicts the result of an update from an honest node, for a client whose last update saw `last_seen`.
-fn expected(seen: &ScriptedLedger, real: &ScriptedLedger) -> UpdateResult {
-    let common = seen.changes.iter().zip(&real.changes).take_while(|(one, other)| one == other).count();
-    let governors = &seen.settings.governors;
+fn expected_result(last_seen: &ScriptedLedger, ledger: &ScriptedLedger) -> UpdateResult {
+    let common = last_seen.changes.iter().zip(&ledger.changes).take_while(|(one, other)| one == other).count();
+    let governors = &last_seen.settings.governors;
     let is_approval = |it: &SignedChange| {
         it.change.restored.is_some()
-            && it.change.prepared_at > seen.changes.last().unwrap().change.prepared_at
+            && it.change.prepared_at > last_seen.changes.last().unwrap().change.prepared_at
             && it.signatures.keys().filter(|key| governors.keys.contains(key)).count() >= 2
     };
-    let new = &real.changes[common..];
-    let first = if common == seen.changes.len() { Some(0) } else { new.iter().position(is_approval) };
+    let new = &ledger.changes[common..];
+    let first = if common == last_seen.changes.len() { Some(0) } else { new.iter().position(is_approval) };
     let Some(first) = first else { return UpdateResult::Unapproved };
-    let known = seen.head().head;
-    let has_known_log = real.heads.iter().any(|it| (it.head.size, it.head.log_root) == (known.size, known.log_root));
+    let known = last_seen.head().head;
+    let has_known_log = ledger.heads.iter().any(|it| (it.head.size, it.head.log_root) == (known.size, known.log_root));
     let recent = new[first..].iter().filter(|it| it.change.prepared_at >= known.log_time);
     match recent.filter_map(|it| Some(it.change.restored?.head.batch)).min() {
-        _ if real.heads.contains(seen.head()) => UpdateResult::Continues,
-        Some(kept) if kept < known.batch => UpdateResult::Restored(kept),
+        _ if ledger.heads.contains(last_seen.head()) => UpdateResult::Continues,
+        Some(restored_batch) if restored_batch < known.batch => UpdateResult::Restored(restored_batch),
         // An approved restore to another branch loses nothing if that branch has every transaction that the member saw.
-        Some(_) if has_known_log && real.head().head.epoch >= known.epoch => UpdateResult::Continues,
+        Some(_) if has_known_log && ledger.head().head.epoch >= known.epoch => UpdateResult::Continues,
         Some(_) | None => UpdateResult::Conflict,
     }
 }
 
 struct ModelRun {
-    real: ScriptedLedger,
-    seen: ScriptedLedger,
+    ledger: ScriptedLedger,
+    last_seen: ScriptedLedger,
     backups: Vec<ScriptedLedger>,
     trust: Trust,
     /// The kinds of update results and forgeries that this run has exercised.
-    met: BTreeSet<String>,
+    covered_cases: BTreeSet<String>,
 }
 
 impl ModelRun {
-    async fn take(&mut self, step: Step) {
+    async fn apply_step(&mut self, step: Step) {
         match step {
-            Step::Transact(count) => self.real.transact(count),
-            Step::ReplaceNode => self.real.replace_node(),
-            Step::ReplaceProver => self.real.replace_prover(),
-            Step::ReplaceGovernors => self.real.replace_governors(),
-            Step::VoidChanges => self.real.change(|_, _| {}),
-            Step::BackUp => self.backups.push(self.real.clone()),
+            Step::Transact(count) => self.ledger.add_transactions(count),
+            Step::ReplaceNode => self.ledger.replace_node(),
+            Step::ReplaceProver => self.ledger.replace_prover(),
+            Step::ReplaceGovernors => self.ledger.replace_governors(),
+            Step::VoidChanges => self.ledger.apply_change(|_, _| {}),
+            Step::BackUp => self.backups.push(self.ledger.clone()),
             Step::Restore(backup, is_signed) => {
-                let present = self.real.settings.governors.clone();
-                self.real.restore(&self.backups[backup % self.backups.len()], is_signed.then_some(&present));
+                let current_governors = self.ledger.settings.governors.clone();
+                self.ledger
+                    .restore(&self.backups[backup % self.backups.len()], is_signed.then_some(&current_governors));
             }
             Step::Update => self.update().await,
-            Step::Forgery(lie, place) => self.hear(lie, place).await,
+            Step::Forgery(forgery, index) => self.update_from_byzantine_node(forgery, index).await,
         }
     }
 
     async fn update(&mut self) {
-        let (client, before) = (self.real.client(), self.trust.clone());
+        let (client, before) = (self.ledger.client(), self.trust.clone());
         let found = match self.trust.update(&client, Acceptance::default()).await.map(|update| update.continuity) {
             Ok(Continuity::Proved) => UpdateResult::Continues,
-            Ok(Continuity::Restored(kept)) => UpdateResult::Restored(kept),
+            Ok(Continuity::Restored(restored_batch)) => UpdateResult::Restored(restored_batch),
             Err(TrustFault::Unapproved { .. }) => UpdateResult::Unapproved,
             Err(TrustFault::Conflict(_)) => UpdateResult::Conflict,
             other => panic!("{other:?}"),
         };
-        assert_eq!(found, expected(&self.seen, &self.real));
-        self.met.insert(format!("{found:?}").chars().take_while(|sign| *sign != '(').collect());
+        assert_eq!(found, expected_result(&self.last_seen, &self.ledger));
+        self.covered_cases.insert(format!("{found:?}").chars().take_while(|sign| *sign != '(').collect());
         if found >= UpdateResult::Unapproved {
             assert_eq!((self.trust.keys(), self.trust.newest()), (before.keys(), before.newest()));
-            let fingerprint = Fingerprint::of(&self.trust.cluster(), &self.real.settings);
-            self.trust.update(&client, accepting(Some(fingerprint), true)).await.unwrap();
+            let fingerprint = Fingerprint::of(&self.trust.cluster(), &self.ledger.settings);
+            self.trust.update(&client, acceptance_with(Some(fingerprint), true)).await.unwrap();
         }
-        let left = std::mem::replace(&mut self.seen, self.real.clone());
-        self.check(&left, found).await;
+        let previous = std::mem::replace(&mut self.last_seen, self.ledger.clone());
+        self.assert_invariants(&previous, found).await;
     }
 
     /// Asserts the invariants that must hold after every update.
-    async fn check(&self, left: &ScriptedLedger, found: UpdateResult) {
-        let (trust, real) = (&self.trust, &self.real);
-        assert_eq!((trust.keys(), trust.newest().head), (&LedgerKeys::of(&real.settings), real.head().head));
+    async fn assert_invariants(&self, previous: &ScriptedLedger, found: UpdateResult) {
+        let (trust, ledger) = (&self.trust, &self.ledger);
+        assert_eq!((trust.keys(), trust.newest().head), (&LedgerKeys::of(&ledger.settings), ledger.head().head));
         assert_eq!(&Trust::from_text(&trust.to_text().unwrap()).unwrap(), trust);
-        let newcomer = Trust::fetch(&real.client(), None).await.unwrap();
+        let newcomer = Trust::fetch(&ledger.client(), None).await.unwrap();
         assert_eq!(newcomer.fingerprint(), trust.fingerprint());
-        let newer = Head { batch: real.head().head.batch + 1, ..real.head().head };
-        for signed in &real.heads {
-            assert!(counts(&newcomer, signed), "{:?}", signed.head);
+        let newer = Head { batch: ledger.head().head.batch + 1, ..ledger.head().head };
+        for signed in &ledger.heads {
+            assert!(is_trusted_head(&newcomer, signed), "{:?}", signed.head);
             // a head that one restore lost and another brought back may need a new receipt
             let was_lost = trust.past_conflicts().iter().any(|past| past.known.head == signed.head);
-            assert!(counts(trust, signed) || was_lost || trust.past_conflicts().len() > 1, "{:?}", signed.head);
+            assert!(
+                is_trusted_head(trust, signed) || was_lost || trust.past_conflicts().len() > 1,
+                "{:?}",
+                signed.head
+            );
             let signers: BTreeSet<_> = signed.signatures.iter().map(|signature| signature.node).collect();
             let are_retired = signers.intersection(&trust.keys().nodes.keys).count() < 2;
             for head in [newer, Head { epoch: signed.head.epoch, ..newer }] {
-                assert_eq!(counts(trust, &real.signed_by(head, &signers)), !are_retired, "{head:?}");
+                assert_eq!(is_trusted_head(trust, &ledger.signed_by(head, &signers)), !are_retired, "{head:?}");
             }
         }
-        if let UpdateResult::Restored(kept) = found {
-            let is_lost = |signed: &&SignedHead| signed.head.batch > kept && !real.heads.contains(signed);
-            assert!(left.heads.iter().filter(is_lost).all(|lost| !counts(trust, lost)));
+        if let UpdateResult::Restored(restored_batch) = found {
+            let is_lost = |signed: &&SignedHead| signed.head.batch > restored_batch && !ledger.heads.contains(signed);
+            assert!(previous.heads.iter().filter(is_lost).all(|lost| !is_trusted_head(trust, lost)));
         }
     }
 
-    async fn hear(&mut self, lie: Forgery, place: usize) {
-        let Some(liar) = self.liar(lie, place) else { return };
-        let real_keys = LedgerKeys::of(&self.real.settings);
+    async fn update_from_byzantine_node(&mut self, forgery: Forgery, index: usize) {
+        let Some(byzantine_node) = self.byzantine_node(forgery, index) else { return };
+        let real_keys = LedgerKeys::of(&self.ledger.settings);
         // The update can succeed, because it does not read again the changes that it has already applied.
         let mut misled = self.trust.clone();
-        if misled.update(&liar.client(), Acceptance::default()).await.is_ok() {
-            assert_eq!((misled.keys(), misled.changes()), (&real_keys, self.real.changes.len()), "{lie:?}");
+        if misled.update(&byzantine_node.client(), Acceptance::default()).await.is_ok() {
+            assert_eq!((misled.keys(), misled.changes()), (&real_keys, self.ledger.changes.len()), "{forgery:?}");
         } else {
-            assert_eq!((misled.keys(), misled.newest()), (self.trust.keys(), self.trust.newest()), "{lie:?}");
-            self.met.insert(format!("{lie:?}"));
+            assert_eq!((misled.keys(), misled.newest()), (self.trust.keys(), self.trust.newest()), "{forgery:?}");
+            self.covered_cases.insert(format!("{forgery:?}"));
         }
-        if expected(&self.seen, &self.real) < UpdateResult::Unapproved {
-            let mut beside = self.trust.clone();
-            beside.update(&client_of(&[&liar, &self.real]), Acceptance::default()).await.unwrap();
-            assert_eq!(beside.keys(), &real_keys, "{lie:?}");
+        if expected_result(&self.last_seen, &self.ledger) < UpdateResult::Unapproved {
+            let mut cross_checked = self.trust.clone();
+            cross_checked
+                .update(&connect_to_nodes(&[&byzantine_node, &self.ledger]), Acceptance::default())
+                .await
+                .unwrap();
+            assert_eq!(cross_checked.keys(), &real_keys, "{forgery:?}");
         }
     }
 
-    fn liar(&self, lie: Forgery, place: usize) -> Option<ScriptedLedger> {
-        let mut liar = self.real.forked();
-        let (count, thieves) = (liar.changes.len(), Quorum::new(1, [liar.new_key()]));
-        let mut theft = liar.prepare(|_, change| change.after.governors = thieves.clone());
-        match lie {
-            Forgery::Withhold => drop(liar.changes.remove(place % count)),
-            Forgery::Repeat => liar.changes.push(liar.changes[place % count].clone()),
-            Forgery::Reorder => liar.changes.get_mut(place % count..place % count + 2)?.reverse(),
-            Forgery::NeverSubmitted => liar.changes.push(theft),
+    fn byzantine_node(&self, forgery: Forgery, index: usize) -> Option<ScriptedLedger> {
+        let mut byzantine_node = self.ledger.forked();
+        let (count, attackers) = (byzantine_node.changes.len(), Quorum::new(1, [byzantine_node.new_key()]));
+        let mut takeover = byzantine_node.prepare(|_, change| change.after.governors = attackers.clone());
+        match forgery {
+            Forgery::Withhold => drop(byzantine_node.changes.remove(index % count)),
+            Forgery::Repeat => byzantine_node.changes.push(byzantine_node.changes[index % count].clone()),
+            Forgery::Reorder => byzantine_node.changes.get_mut(index % count..index % count + 2)?.reverse(),
+            Forgery::NeverSubmitted => byzantine_node.changes.push(takeover),
             Forgery::SignedByUnknownKeys | Forgery::SignedByOne => {
                 // Replace the last change, so that the epoch matches.
-                let last = liar.changes.pop()?.change;
-                (theft.change.epoch, theft.change.before) = (last.epoch, last.before.clone());
-                theft.signatures.clear();
-                liar.sign(&mut theft, &thieves);
-                if matches!(lie, Forgery::SignedByOne) {
-                    liar.sign(&mut theft, &Quorum::new(1, last.before.governors.keys));
+                let last = byzantine_node.changes.pop()?.change;
+                (takeover.change.epoch, takeover.change.before) = (last.epoch, last.before.clone());
+                takeover.signatures.clear();
+                byzantine_node.sign(&mut takeover, &attackers);
+                if matches!(forgery, Forgery::SignedByOne) {
+                    byzantine_node.sign(&mut takeover, &Quorum::new(1, last.before.governors.keys));
                 }
-                liar.changes.push(theft);
+                byzantine_node.changes.push(takeover);
             }
-            Forgery::NoGovernors => (liar.settings.governors, liar.changes) = Default::default(),
+            Forgery::NoGovernors => (byzantine_node.settings.governors, byzantine_node.changes) = Default::default(),
             Forgery::OldChanges => {
-                let old = &self.backups[place % self.backups.len()].changes;
-                liar.changes = Some(old.clone()).filter(|old| *old != liar.changes)?;
+                let old = &self.backups[index % self.backups.len()].changes;
+                byzantine_node.changes = Some(old.clone()).filter(|old| *old != byzantine_node.changes)?;
             }
         }
-        Some(liar)
+        Some(byzantine_node)
     }
 }
 
 #[test]
-fn a_trust_follows_exactly_what_its_governors_have_signed() {
+fn trust_follows_only_changes_that_governors_have_signed() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
-    let met = std::cell::RefCell::new(BTreeSet::new());
+    let covered_cases = std::cell::RefCell::new(BTreeSet::new());
     proptest!(ProptestConfig::with_cases(60), |(steps in steps())| {
         runtime.block_on(async {
-            let real = ScriptedLedger::governed();
-            let trust = Trust::fetch(&real.client(), None).await.unwrap();
-            let mut run = ModelRun { seen: real.clone(), backups: vec![real.clone()], real, trust, met: BTreeSet::new() };
+            let ledger = ScriptedLedger::governed();
+            let trust = Trust::fetch(&ledger.client(), None).await.unwrap();
+            let mut run = ModelRun { last_seen: ledger.clone(), backups: vec![ledger.clone()], ledger, trust, covered_cases: BTreeSet::new() };
             for step in steps.into_iter().chain([Step::Update]) {
-                run.take(step).await;
+                run.apply_step(step).await;
             }
-            met.borrow_mut().extend(run.met);
+            covered_cases.borrow_mut().extend(run.covered_cases);
         });
     });
     for kind in
         ["Continues", "Restored", "Unapproved", "Withhold", "Repeat", "Reorder", "NeverSubmitted", "SignedByOne"]
     {
-        assert!(met.borrow().contains(kind), "no run had {kind}");
+        assert!(covered_cases.borrow().contains(kind), "no run had {kind}");
     }
 }

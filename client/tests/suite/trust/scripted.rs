@@ -31,15 +31,15 @@ pub(super) struct ScriptedLedger {
     /// Consistency proofs from log sizes below this value are refused as pruned.
     pub(super) pruned_before: u64,
     /// The keys of the voters that are running and sign new heads.
-    pub(super) running: Vec<Party>,
+    pub(super) running_nodes: Vec<Party>,
     /// The seed of every key that has been generated, by public key.
-    keys: BTreeMap<Party, u64>,
+    key_seeds: BTreeMap<Party, u64>,
     /// The current time in seconds. It also serves as the seed of new keys, leaves and incarnations.
     pub(super) clock: u64,
 }
 
-fn key(number: u64) -> SigningKey {
-    SigningKey::from_seed(*leaf_hash(&number.to_le_bytes()).as_bytes())
+fn key(seed: u64) -> SigningKey {
+    SigningKey::from_seed(*leaf_hash(&seed.to_le_bytes()).as_bytes())
 }
 
 impl ScriptedLedger {
@@ -47,15 +47,24 @@ impl ScriptedLedger {
     pub(super) fn new(name: &'static str, clock: u64) -> Self {
         let configuration = Configuration { protocol: Protocol::GOVERNORS, ..Configuration::genesis() };
         let settings = GovernedSettings::ungoverned(&configuration, [1; 16], [], None);
-        let (changes, heads, leaves, running) = Default::default();
-        let mut ledger =
-            Self { name, settings, changes, heads, leaves, pruned_before: 0, running, keys: BTreeMap::new(), clock };
+        let (changes, heads, leaves, running_nodes) = Default::default();
+        let mut ledger = Self {
+            name,
+            settings,
+            changes,
+            heads,
+            leaves,
+            pruned_before: 0,
+            running_nodes,
+            key_seeds: BTreeMap::new(),
+            clock,
+        };
         ledger.settings.voters = (0..3).map(|_| ledger.new_node()).collect();
         ledger.settings.validators = Quorum::new(1, [ledger.new_key()]);
         ledger.settings.provers = Quorum::new(1, [ledger.new_key()]);
-        ledger.running = ledger.settings.voters.values().copied().collect();
+        ledger.running_nodes = ledger.settings.voters.values().copied().collect();
         ledger.add_batch(1);
-        ledger.transact(3);
+        ledger.add_transactions(3);
         ledger
     }
 
@@ -72,9 +81,9 @@ impl ScriptedLedger {
     }
 
     pub(super) fn new_key(&mut self) -> Party {
-        let number = self.tick();
-        self.keys.insert(key(number).party(), number);
-        key(number).party()
+        let seed = self.tick();
+        self.key_seeds.insert(key(seed).party(), seed);
+        key(seed).party()
     }
 
     pub(super) fn new_node(&mut self) -> (u64, Party) {
@@ -86,26 +95,26 @@ impl ScriptedLedger {
     }
 
     pub(super) fn signed_by<'a>(&self, head: Head, nodes: impl IntoIterator<Item = &'a Party>) -> SignedHead {
-        SignedHead { head, signatures: nodes.into_iter().map(|node| head.sign(&key(self.keys[node]))).collect() }
+        SignedHead { head, signatures: nodes.into_iter().map(|node| head.sign(&key(self.key_seeds[node]))).collect() }
     }
 
     /// Appends a batch and signs its head. `epoch_increment` is 1 for a configuration change and 0 otherwise.
-    pub(super) fn add_batch(&mut self, epochs: u64) {
+    pub(super) fn add_batch(&mut self, epoch_increment: u64) {
         let (batch, epoch) = self.heads.last().map_or((0, 0), |last| (last.head.batch, last.head.epoch));
         let head = Head {
             cluster: ClusterId::of_name(self.name),
             group: 0,
             batch: batch + 1,
             size: Sequence::new(self.leaves.len().try_into().unwrap()),
-            log_root: root(&self.leaves),
+            log_root: merkle_root(&self.leaves),
             unspent: UnspentDigest::default(),
             log_time: LogTime::from_unix_millis(1_000 * self.tick()),
-            epoch: epoch + epochs,
+            epoch: epoch + epoch_increment,
         };
-        self.heads.push(self.signed_by(head, &self.running));
+        self.heads.push(self.signed_by(head, &self.running_nodes));
     }
 
-    pub(super) fn transact(&mut self, count: usize) {
+    pub(super) fn add_transactions(&mut self, count: usize) {
         for _ in 0..count {
             let leaf = leaf_hash(&self.tick().to_le_bytes());
             self.leaves.push(leaf);
@@ -129,16 +138,16 @@ impl ScriptedLedger {
     }
 
     pub(super) fn sign(&self, signed: &mut SignedChange, governors: &Quorum) {
-        governors.keys.iter().take(governors.required.into()).for_each(|it| signed.sign(&key(self.keys[it])));
+        governors.keys.iter().take(governors.required.into()).for_each(|it| signed.sign(&key(self.key_seeds[it])));
     }
 
     /// Applies a signed change. Any nodes that it admits still have to [join](Self::join).
     pub(super) fn submit(&mut self, signed: SignedChange) {
         self.settings = signed.change.after.clone();
         self.changes.push(signed);
-        self.running.retain(|node| self.settings.voters.values().any(|voter| voter == node));
-        if self.running.is_empty() {
-            self.running = self.settings.voters.values().copied().collect();
+        self.running_nodes.retain(|node| self.settings.voters.values().any(|voter| voter == node));
+        if self.running_nodes.is_empty() {
+            self.running_nodes = self.settings.voters.values().copied().collect();
         }
         self.add_batch(1);
     }
@@ -146,41 +155,43 @@ impl ScriptedLedger {
     pub(super) fn join(&mut self) {
         let last = self.changes.last().unwrap().change.clone();
         for (_, node) in last.after.voters.iter().filter(|(node, _)| !last.before.voters.contains_key(node)) {
-            self.running.push(*node);
+            self.running_nodes.push(*node);
             self.add_batch(1);
         }
     }
 
-    pub(super) fn change(&mut self, edit: impl FnOnce(&mut Self, &mut GovernedChange)) {
+    pub(super) fn apply_change(&mut self, edit: impl FnOnce(&mut Self, &mut GovernedChange)) {
         let signed = self.prepare(edit);
         self.submit(signed);
         self.join();
     }
 
     pub(super) fn replace_governors(&mut self) {
-        self.change(|it, change| change.after.governors = Quorum::new(2, [it.new_key(), it.new_key(), it.new_key()]));
+        self.apply_change(|it, change| {
+            change.after.governors = Quorum::new(2, [it.new_key(), it.new_key(), it.new_key()])
+        });
     }
 
     pub(super) fn replace_node(&mut self) {
-        self.change(|it, change| {
+        self.apply_change(|it, change| {
             change.after.voters.pop_first();
             change.after.voters.extend([it.new_node()]);
         });
     }
 
     pub(super) fn replace_prover(&mut self) {
-        self.change(|it, change| change.after.provers = Quorum::new(1, [it.new_key()]));
+        self.apply_change(|it, change| change.after.provers = Quorum::new(1, [it.new_key()]));
     }
 
     /// Restores `backup` with new nodes. The backup's governors sign the restore, as do `extra_signers`.
-    pub(super) fn restore(&mut self, backup: &Self, also: Option<&Quorum>) {
-        *self = Self { clock: self.clock, keys: std::mem::take(&mut self.keys), ..backup.clone() };
+    pub(super) fn restore(&mut self, backup: &Self, extra_signers: Option<&Quorum>) {
+        *self = Self { clock: self.clock, key_seeds: std::mem::take(&mut self.key_seeds), ..backup.clone() };
         let mut signed = self.prepare(|it, change| {
             change.after.incarnation = u128::from(it.tick()).to_le_bytes();
             change.after.voters = (0..3).map(|_| it.new_node()).collect();
             change.restored = Some(RestorePoint::new(it.head().head, empty_root()));
         });
-        also.into_iter().for_each(|governors| self.sign(&mut signed, governors));
+        extra_signers.into_iter().for_each(|governors| self.sign(&mut signed, governors));
         self.submit(signed);
         self.join();
     }
@@ -191,22 +202,22 @@ impl ScriptedLedger {
     }
 
     pub(super) fn client(&self) -> Client {
-        client_of(&[self])
+        connect_to_nodes(&[self])
     }
 }
 
-pub(super) fn client_of(nodes: &[&ScriptedLedger]) -> Client {
+pub(super) fn connect_to_nodes(nodes: &[&ScriptedLedger]) -> Client {
     nodes.iter().fold(Client::builder(), |builder, node| builder.node(Arc::new((*node).clone()))).connect().unwrap()
 }
 
 /// Computes the Merkle tree hash of RFC 6962, section 2.1.
-fn root(leaves: &[Hash]) -> Hash {
+fn merkle_root(leaves: &[Hash]) -> Hash {
     match leaves {
         [] => empty_root(),
         [leaf] => *leaf,
         _ => {
             let (left, right) = leaves.split_at(leaves.len().next_power_of_two() / 2);
-            node_hash(&root(left), &root(right))
+            node_hash(&merkle_root(left), &merkle_root(right))
         }
     }
 }
@@ -214,18 +225,18 @@ fn root(leaves: &[Hash]) -> Hash {
 /// Computes the `SUBPROOF` function of a consistency proof (RFC 6962, section 2.1.2).
 fn subproof(old: usize, leaves: &[Hash], is_known: bool) -> Vec<Hash> {
     if old == leaves.len() {
-        return if is_known { Vec::new() } else { vec![root(leaves)] };
+        return if is_known { Vec::new() } else { vec![merkle_root(leaves)] };
     }
     let (left, right) = leaves.split_at(leaves.len().next_power_of_two() / 2);
     match old <= left.len() {
-        true => [subproof(old, left, is_known), vec![root(right)]].concat(),
-        false => [subproof(old - left.len(), right, false), vec![root(left)]].concat(),
+        true => [subproof(old, left, is_known), vec![merkle_root(right)]].concat(),
+        false => [subproof(old - left.len(), right, false), vec![merkle_root(left)]].concat(),
     }
 }
 
 type ResponseFuture<T> = BoxFuture<'static, Result<T, Problem>>;
 
-fn refused<T: Send + 'static>(kind: ProblemKind) -> ResponseFuture<T> {
+fn error_response<T: Send + 'static>(kind: ProblemKind) -> ResponseFuture<T> {
     ready(Err(Problem::new(kind, "not here"))).boxed()
 }
 
@@ -256,36 +267,36 @@ impl LedgerApi for ScriptedLedger {
 
     fn get_consistency(&self, request: wire::GetConsistencyRequest) -> ResponseFuture<wire::GetConsistencyResponse> {
         let [old, new] = [request.old_size, request.new_size].map(|size| usize::try_from(size).unwrap());
-        let Some(leaves) = self.leaves.get(..new) else { return refused(ProblemKind::NotFound) };
+        let Some(leaves) = self.leaves.get(..new) else { return error_response(ProblemKind::NotFound) };
         if request.old_size < self.pruned_before {
-            return refused(ProblemKind::PositionUnavailable);
+            return error_response(ProblemKind::PositionUnavailable);
         }
         let proof = subproof(old, leaves, true).iter().map(bytes).collect();
-        let (old_root, new_root) = (bytes(&root(&leaves[..old])), bytes(&root(leaves)));
+        let (old_root, new_root) = (bytes(&merkle_root(&leaves[..old])), bytes(&merkle_root(leaves)));
         ready(Ok(wire::GetConsistencyResponse { proof, old_root, new_root })).boxed()
     }
 
     fn submit(&self, _request: wire::SubmitRequest) -> ResponseFuture<wire::SubmitResponse> {
-        refused(ProblemKind::Unsupported)
+        error_response(ProblemKind::Unsupported)
     }
 
     fn submit_batches(&self) -> ResponseFuture<BatchStream> {
-        refused(ProblemKind::Unsupported)
+        error_response(ProblemKind::Unsupported)
     }
 
     fn get_transaction(&self, _request: wire::GetTransactionRequest) -> ResponseFuture<wire::TransactionStatus> {
-        refused(ProblemKind::Unsupported)
+        error_response(ProblemKind::Unsupported)
     }
 
     fn get_receipt(&self, _request: wire::GetReceiptRequest) -> ResponseFuture<wire::GetReceiptResponse> {
-        refused(ProblemKind::Unsupported)
+        error_response(ProblemKind::Unsupported)
     }
 
     fn list_holdings(&self, _request: wire::ListHoldingsRequest) -> ResponseFuture<wire::ListHoldingsResponse> {
-        refused(ProblemKind::Unsupported)
+        error_response(ProblemKind::Unsupported)
     }
 
     fn watch_updates(&self, _request: wire::WatchUpdatesRequest) -> ResponseFuture<UpdateStream> {
-        refused(ProblemKind::Unsupported)
+        error_response(ProblemKind::Unsupported)
     }
 }

@@ -25,25 +25,25 @@ pub(super) const PROVER: u8 = 21;
 /// The log time of the first transaction: 2026-01-01 00:00 UTC, in Unix milliseconds.
 const START_MS: u64 = 1_767_225_600_000;
 
-pub(super) fn key(name: u8) -> SigningKey {
-    SigningKey::from_seed([name; 32])
+pub(super) fn key(seed: u8) -> SigningKey {
+    SigningKey::from_seed([seed; 32])
 }
 
-pub(super) fn party(name: u8) -> Party {
-    key(name).party()
+pub(super) fn party(seed: u8) -> Party {
+    key(seed).party()
 }
 
 pub(super) fn asset(symbol: &str, issuer: u8) -> AssetType {
     AssetType { issuer: party(issuer), symbol: symbol.parse().unwrap() }
 }
 
-pub(super) fn keys() -> FixedKeys {
+pub(super) fn trusted_keys() -> FixedKeys {
     let nodes = TrustedNodes { cluster: ClusterId::of_name(LEDGER_NAME), keys: NODES.map(party).into(), required: 2 };
     FixedKeys::new(nodes).with_provers(vec![party(PROVER)], 1)
 }
 
 /// Returns terms in which Alice pays 1000.50 of the bank's USD for 5 of Bob's BOND.
-pub(super) fn swap() -> Terms {
+pub(super) fn swap_terms() -> Terms {
     let leg = |payer, receiver, asset, units| Leg {
         payer: party(payer),
         receiver: party(receiver),
@@ -55,22 +55,22 @@ pub(super) fn swap() -> Terms {
 }
 
 pub(super) fn swap_id() -> Hash {
-    Hash::from_bytes(*swap().id().as_bytes())
+    Hash::from_bytes(*swap_terms().id().as_bytes())
 }
 
 pub(super) fn payment_id(payer: u8, text: &str) -> Hash {
     Hash::from_bytes(*NoteId::of_reference(&party(payer), &text.parse().unwrap()).as_bytes())
 }
 
-pub(super) fn reference(of: u8, text: &str, target: ReferenceTarget) -> Note {
-    Note::Reference { party: party(of), reference: text.parse().unwrap(), target }
+pub(super) fn reference(party_seed: u8, text: &str, target: ReferenceTarget) -> Note {
+    Note::Reference { party: party(party_seed), reference: text.parse().unwrap(), target }
 }
 
 pub(super) fn position(owner: u8, asset: AssetType, units: i128) -> Contract {
     Contract::Position(Position { asset, owner: party(owner), quantity: Quantity::new(units) })
 }
 
-pub(super) fn spent(contract: Contract, index: u16) -> Input {
+pub(super) fn input(contract: Contract, index: u16) -> Input {
     Input { origin: Origin { transaction: TransactionId::from_bytes([7; 32]), index }, contract, unlock: Unlock::Owner }
 }
 
@@ -82,10 +82,10 @@ pub(super) fn body(signers: &[u8], notes: Vec<Note>, intent: Intent) -> Body {
 }
 
 fn allocation() -> Contract {
-    let Leg { payer, asset, quantity, .. } = swap().legs[0];
+    let Leg { payer, asset, quantity, .. } = swap_terms().legs[0];
     let expires_at = LogTime::from_unix_millis(START_MS + 600_000);
     Contract::Allocation(Allocation {
-        terms: swap().id(),
+        terms: swap_terms().id(),
         leg: 0,
         asset,
         quantity,
@@ -97,29 +97,29 @@ fn allocation() -> Contract {
 
 pub(super) fn proposal() -> Body {
     let movements = Movements {
-        inputs: vec![spent(position(ALICE, asset("USD", BANK), 100_050), 0)],
+        inputs: vec![input(position(ALICE, asset("USD", BANK), 100_050), 0)],
         outputs: vec![allocation()],
-        terms: vec![TermsEntry { action: TermsAction::Propose, terms: swap() }],
+        terms: vec![TermsEntry { action: TermsAction::Propose, terms: swap_terms() }],
         ..Movements::default()
     };
     body(&[ALICE], vec![reference(ALICE, "T-1", ReferenceTarget::Terms(0))], Intent::Movements(movements))
 }
 
 /// Returns the transaction that settles, rejects, withdraws or expires the proposal, according to `unlock`.
-pub(super) fn ending(unlock: Unlock) -> Body {
+pub(super) fn closing_transaction(unlock: Unlock) -> Body {
     let (usd, bond) = (asset("USD", BANK), asset("BOND", BOB));
     let locked = Input { origin: Origin { transaction: proposal().id(), index: 0 }, contract: allocation(), unlock };
     let mut movements =
         Movements { inputs: vec![locked], outputs: vec![position(ALICE, usd, 100_050)], ..Movements::default() };
     let (signers, notes): (&[u8], _) = match unlock {
         Unlock::Settle => {
-            movements.inputs.push(spent(position(BOB, bond, 5), 1));
+            movements.inputs.push(input(position(BOB, bond, 5), 1));
             movements.outputs = vec![position(BOB, usd, 100_050), position(ALICE, bond, 5)];
-            movements.terms = vec![TermsEntry { action: TermsAction::Settle, terms: swap() }];
+            movements.terms = vec![TermsEntry { action: TermsAction::Settle, terms: swap_terms() }];
             (&[BOB], vec![reference(BOB, "Kauf №7", ReferenceTarget::Terms(0))])
         }
         Unlock::Reject => {
-            movements.terms = vec![TermsEntry { action: TermsAction::Reject, terms: swap() }];
+            movements.terms = vec![TermsEntry { action: TermsAction::Reject, terms: swap_terms() }];
             (&[BOB], Vec::new())
         }
         Unlock::Withdraw | Unlock::Owner => (&[ALICE], Vec::new()),
@@ -150,8 +150,8 @@ pub(super) fn descriptions() -> Vec<SignedDescription> {
 }
 
 /// Builds a proof file for `bodies` that includes the descriptions of both assets.
-pub(super) fn file(subject: Hash, bodies: &[Body]) -> ProofFile {
-    ProofFile::new(subject, SyntheticLog::of(bodies).proofs(), descriptions())
+pub(super) fn proof_file(subject: Hash, bodies: &[Body]) -> ProofFile {
+    ProofFile::new(subject, SyntheticLog::from_bodies(bodies).proofs(), descriptions())
 }
 
 /// The log position of the first supplied transaction. The rest follow at every second position, and each batch holds
@@ -165,25 +165,25 @@ pub(super) struct SyntheticLog {
 }
 
 impl SyntheticLog {
-    pub(super) fn of(bodies: &[Body]) -> Self {
-        let record = |place: usize| {
-            let given = place
+    pub(super) fn from_bodies(bodies: &[Body]) -> Self {
+        let record = |log_position: usize| {
+            let supplied_body = log_position
                 .checked_sub(FIRST_POSITION)
                 .filter(|after| after % 2 == 0)
                 .and_then(|after| bodies.get(after / 2));
-            let place = u64::try_from(place).unwrap();
+            let log_position = u64::try_from(log_position).unwrap();
             OutcomeRecord {
-                sequence: Sequence::new(place),
-                transaction: given.map_or(TransactionId::from_bytes([9; 32]), Body::id),
-                stamp: Sequence::new(place),
-                log_time: LogTime::from_unix_millis(START_MS + place * 1_000),
+                sequence: Sequence::new(log_position),
+                transaction: supplied_body.map_or(TransactionId::from_bytes([9; 32]), Body::id),
+                stamp: Sequence::new(log_position),
+                log_time: LogTime::from_unix_millis(START_MS + log_position * 1_000),
                 outcome: RecordedOutcome::Committed { chosen: Vec::new() },
             }
         };
         let signed = |body: &Body| {
             let signature =
                 |signer: &Party| match [ALICE, BOB, BANK, MALLORY].into_iter().find(|it| party(*it) == *signer) {
-                    Some(name) => key(name).sign_transaction(body),
+                    Some(seed) => key(seed).sign_transaction(body),
                     None => small_order_signature(),
                 };
             Transaction { body: body.clone(), signatures: body.signers.iter().map(signature).collect() }
@@ -195,23 +195,27 @@ impl SyntheticLog {
     /// older, and the third's has the same log size.
     pub(super) fn proofs(&self) -> Vec<TransactionProof> {
         let sizes = [(LOG_SIZE, 4), (6, 9), (8, 8)];
-        let proof = |(number, transaction): (usize, &Transaction)| {
-            let (place, (size, attested)) = (FIRST_POSITION + 2 * number, sizes[number]);
+        let proof = |(index, transaction): (usize, &Transaction)| {
+            let (log_position, (size, attested)) = (FIRST_POSITION + 2 * index, sizes[index]);
             let leaves = self.leaves(size);
             let head = Head {
                 cluster: ClusterId::of_name(LEDGER_NAME),
                 group: 0,
                 batch: self.frontier(size).batch,
                 size: self.frontier(size).next,
-                log_root: root(&leaves),
+                log_root: merkle_root(&leaves),
                 unspent: Frontier::genesis().unspent,
                 log_time: self.records[size - 1].log_time,
                 epoch: 1,
             };
             let head = SignedHead { head, signatures: NODES.iter().map(|node| head.sign(&key(*node))).collect() };
-            let receipt = Receipt { record: self.records[place].clone(), inclusion: inclusion(place, &leaves), head };
-            let path = consistency(size.min(attested), &self.leaves(size.max(attested)), true);
-            let attestations = vec![(self.attestation(place, attested), path)];
+            let receipt = Receipt {
+                record: self.records[log_position].clone(),
+                inclusion: inclusion_proof(log_position, &leaves),
+                head,
+            };
+            let path = consistency_proof(size.min(attested), &self.leaves(size.max(attested)), true);
+            let attestations = vec![(self.attestation(log_position, attested), path)];
             TransactionProof { transaction: transaction.encode(), receipt, attestations }
         };
         self.transactions.iter().enumerate().map(proof).collect()
@@ -223,7 +227,7 @@ impl SyntheticLog {
 
     fn frontier(&self, size: usize) -> Frontier {
         let batch = u64::try_from(size).unwrap();
-        Frontier { batch, next: Sequence::new(batch), log_root: root(&self.leaves(size)), ..Frontier::genesis() }
+        Frontier { batch, next: Sequence::new(batch), log_root: merkle_root(&self.leaves(size)), ..Frontier::genesis() }
     }
 
     fn attestation(&self, from: usize, until: usize) -> Attestation {
@@ -263,23 +267,25 @@ fn split(leaves: &[Hash]) -> (&[Hash], &[Hash]) {
     leaves.split_at(leaves.len().next_power_of_two() / 2)
 }
 
-fn root(leaves: &[Hash]) -> Hash {
+fn merkle_root(leaves: &[Hash]) -> Hash {
     let (left, right) = split(leaves);
-    if left.is_empty() { right[0] } else { node_hash(&root(left), &root(right)) }
+    if left.is_empty() { right[0] } else { node_hash(&merkle_root(left), &merkle_root(right)) }
 }
 
-fn inclusion(index: usize, leaves: &[Hash]) -> Vec<Hash> {
+fn inclusion_proof(index: usize, leaves: &[Hash]) -> Vec<Hash> {
     match split(leaves) {
         ([], _) => Vec::new(),
-        (left, right) if index < left.len() => [inclusion(index, left), vec![root(right)]].concat(),
-        (left, right) => [inclusion(index - left.len(), right), vec![root(left)]].concat(),
+        (left, right) if index < left.len() => [inclusion_proof(index, left), vec![merkle_root(right)]].concat(),
+        (left, right) => [inclusion_proof(index - left.len(), right), vec![merkle_root(left)]].concat(),
     }
 }
 
-fn consistency(old: usize, leaves: &[Hash], is_whole: bool) -> Vec<Hash> {
+fn consistency_proof(old: usize, leaves: &[Hash], is_root_known: bool) -> Vec<Hash> {
     match split(leaves) {
-        _ if old == leaves.len() => Vec::from_iter((!is_whole).then(|| root(leaves))),
-        (left, right) if old <= left.len() => [consistency(old, left, is_whole), vec![root(right)]].concat(),
-        (left, right) => [consistency(old - left.len(), right, false), vec![root(left)]].concat(),
+        _ if old == leaves.len() => Vec::from_iter((!is_root_known).then(|| merkle_root(leaves))),
+        (left, right) if old <= left.len() => {
+            [consistency_proof(old, left, is_root_known), vec![merkle_root(right)]].concat()
+        }
+        (left, right) => [consistency_proof(old - left.len(), right, false), vec![merkle_root(left)]].concat(),
     }
 }

@@ -35,24 +35,24 @@ fn policy() -> Policy {
         .with_recovery(Quorum::new(1, [public_key(34)]), Recovery::DEFAULT_DELAY)
 }
 
-fn first_id() -> PolicyId {
+fn first_policy_id() -> PolicyId {
     PolicyId::of(&party(ALICE), None, &policy())
 }
 
 /// Builds a proof of the payment, signed by `signers` under policy `id`. The policy statement is edited by `change` and
 /// then signed by `nodes`.
-fn paid(signers: &[u8], id: PolicyId, nodes: &[u8], change: fn(&mut PolicyStatement)) -> ProofFile {
+fn payment_proof(signers: &[u8], id: PolicyId, nodes: &[u8], change: fn(&mut PolicyStatement)) -> ProofFile {
     let message = authorization_message(&payment().id(), None, &party(ALICE), &id);
     let sign = |&name: &u8| match name {
         HSM => Signature::from_bytes(hex::decode([SIGNATURE_R, LOW_S].concat()).unwrap().try_into().unwrap()),
         _ => key(name).sign(&message),
     };
     let signatures = signers.iter().map(|name| (public_key(*name), sign(name))).collect();
-    let mut file = file(payment_id(ALICE, "P-1"), &[payment()]);
+    let mut file = proof_file(payment_id(ALICE, "P-1"), &[payment()]);
     file.transactions[0].transaction =
         ReceivedTransaction::encode_authorized(payment(), vec![Authorization::Policy { id, signatures }]).1;
     let state = PolicyState {
-        id: first_id(),
+        id: first_policy_id(),
         policy: policy(),
         since: Sequence::new(2),
         revision: 1,
@@ -66,33 +66,36 @@ fn paid(signers: &[u8], id: PolicyId, nodes: &[u8], change: fn(&mut PolicyStatem
     file.with_policies(vec![SignedPolicyStatement::new(statement, signatures)])
 }
 
-fn signed_by(signers: &[u8]) -> ProofFile {
-    paid(signers, first_id(), &NODES, |_| ())
+fn proof_signed_by(signers: &[u8]) -> ProofFile {
+    payment_proof(signers, first_policy_id(), &NODES, |_| ())
 }
 
-pub(super) fn valid() -> Vec<(&'static str, &'static str, Vec<u8>)> {
-    vec![("paid-under-a-policy", "settled", signed_by(&[OFFICERS[0], HSM]).to_json().into())]
+pub(super) fn valid_vectors() -> Vec<(&'static str, &'static str, Vec<u8>)> {
+    vec![("paid-under-a-policy", "settled", proof_signed_by(&[OFFICERS[0], HSM]).to_json().into())]
 }
 
-pub(super) fn invalid() -> Vec<(&'static str, &'static str, &'static str, Vec<u8>)> {
-    let stated = |change| paid(&OFFICERS, first_id(), &NODES, change);
+pub(super) fn invalid_vectors() -> Vec<(&'static str, &'static str, &'static str, Vec<u8>)> {
+    let with_statement_change = |change| payment_proof(&OFFICERS, first_policy_id(), &NODES, change);
     let unauthorized = [
-        ("policy-missing", signed_by(&OFFICERS).with_policies(Vec::new())),
-        ("policy-short-quorum", signed_by(&[HSM])),
-        ("policy-foreign-key", signed_by(&[OFFICERS[0], MALLORY])),
+        ("policy-missing", proof_signed_by(&OFFICERS).with_policies(Vec::new())),
+        ("policy-short-quorum", proof_signed_by(&[HSM])),
+        ("policy-foreign-key", proof_signed_by(&[OFFICERS[0], MALLORY])),
         (
             "policy-other-version",
-            paid(&OFFICERS, PolicyId::of(&party(ALICE), Some(first_id()), &policy()), &NODES, |_| ()),
+            payment_proof(&OFFICERS, PolicyId::of(&party(ALICE), Some(first_policy_id()), &policy()), &NODES, |_| ()),
         ),
-        ("policy-stated-by-one-node", paid(&OFFICERS, first_id(), &[NODES[0], NODES[0], MALLORY], |_| ())),
-        ("policy-retired", stated(|it| it.until = Sequence::new(3))),
-        ("policy-set-later", stated(|it| it.since = Sequence::new(3))),
-        ("policy-of-another-party", stated(|it| it.party = party(MALLORY))),
-        ("policy-of-another-ledger", stated(|it| it.cluster = ClusterId::of_name("another"))),
+        (
+            "policy-stated-by-one-node",
+            payment_proof(&OFFICERS, first_policy_id(), &[NODES[0], NODES[0], MALLORY], |_| ()),
+        ),
+        ("policy-retired", with_statement_change(|it| it.until = Sequence::new(3))),
+        ("policy-set-later", with_statement_change(|it| it.since = Sequence::new(3))),
+        ("policy-of-another-party", with_statement_change(|it| it.party = party(MALLORY))),
+        ("policy-of-another-ledger", with_statement_change(|it| it.cluster = ClusterId::of_name("another"))),
     ];
-    let mut substituted = signed_by(&[MALLORY]);
+    let mut substituted = proof_signed_by(&[MALLORY]);
     substituted.policies[0].statement.policy = Policy::single(public_key(MALLORY));
-    let high_s = signed_by(&[OFFICERS[0], HSM]).to_json().replace(LOW_S, HIGH_S);
+    let high_s = proof_signed_by(&[OFFICERS[0], HSM]).to_json().replace(LOW_S, HIGH_S);
     let mut vectors = Vec::from(unauthorized.map(|(name, file)| (name, "3.7", "does not show", file.to_json().into())));
     vectors.push(("policy-substituted", "3.7", "signature of the policy", substituted.to_json().into()));
     vectors.push(("policy-high-s", "3.3", "signatures of its signers", high_s.into()));
@@ -101,9 +104,9 @@ pub(super) fn invalid() -> Vec<(&'static str, &'static str, &'static str, Vec<u8
 
 #[test]
 fn the_keys_in_a_transaction_prove_nothing_without_a_statement() {
-    let file = signed_by(&OFFICERS);
+    let file = proof_signed_by(&OFFICERS);
     let proof = &file.transactions[0];
-    let nodes = keys().nodes_for(&proof.receipt.head).unwrap();
+    let nodes = trusted_keys().nodes_for(&proof.receipt.head).unwrap();
     assert_eq!(proof.verify(&nodes, &[]).unwrap_err(), InvalidProof::Unauthorized(party(ALICE)));
     assert_eq!(proof.verify_with_policies(&nodes, &[], &file.policies).unwrap().transaction.id(), payment().id());
     assert_eq!(ProofFile::read(file.to_json().as_bytes()), Ok(file));

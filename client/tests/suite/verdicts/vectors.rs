@@ -16,16 +16,16 @@ use serde_json::{Value, json};
 
 use super::log::*;
 
-fn folder() -> PathBuf {
+fn directory() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../docs/proof-vectors")
 }
 
-fn settled() -> ProofFile {
-    file(swap_id(), &[proposal(), ending(Unlock::Settle)])
+fn swap_proof() -> ProofFile {
+    proof_file(swap_id(), &[proposal(), closing_transaction(Unlock::Settle)])
 }
 
-fn paid() -> ProofFile {
-    file(payment_id(ALICE, "P-1"), &[payment()])
+fn payment_proof() -> ProofFile {
+    proof_file(payment_id(ALICE, "P-1"), &[payment()])
 }
 
 fn payment() -> Body {
@@ -40,24 +40,24 @@ fn bytes_of(file: &ProofFile) -> Vec<u8> {
     canonical_bytes(&SettlementProof::V1(file.transactions.clone()))
 }
 
-fn changed(mut file: ProofFile, change: impl FnOnce(&mut ProofFile)) -> Vec<u8> {
+fn edited_json(mut file: ProofFile, change: impl FnOnce(&mut ProofFile)) -> Vec<u8> {
     change(&mut file);
     json_of(&file)
 }
 
-fn version_1(file: ProofFile) -> Vec<u8> {
-    changed(file, |file| file.subject = None)
+fn version_1_json(file: ProofFile) -> Vec<u8> {
+    edited_json(file, |file| file.subject = None)
 }
 
-fn replaced(old: &str, new: &str) -> Vec<u8> {
-    let text = paid().to_json();
+fn json_with_replacement(old: &str, new: &str) -> Vec<u8> {
+    let text = payment_proof().to_json();
     assert!(text.contains(old), "{old}");
     text.replacen(old, new, 1).into_bytes()
 }
 
 /// Returns the payment's proof with a second attestation, edited by `change` and signed by `prover`.
 fn attested_by(prover: u8, change: impl FnOnce(&mut Findings)) -> ProofFile {
-    let mut file = paid();
+    let mut file = payment_proof();
     let attestations = &mut file.transactions[0].attestations;
     let (mut findings, path) = (attestations[0].0.findings.clone(), attestations[0].1.clone());
     change(&mut findings);
@@ -65,89 +65,98 @@ fn attested_by(prover: u8, change: impl FnOnce(&mut Findings)) -> ProofFile {
     file
 }
 
-fn refuted(findings: &mut Findings) {
+fn mark_refuted(findings: &mut Findings) {
     let found = Counterexample::new(Invariant::Outcome, "it was spent").naming(payment().id(), None);
     findings.verdict = Verdict::Refuted(Box::new(found.at_input(0).about(OutputId::from_bytes([5; 32]))));
 }
 
-fn damage(signature: &mut Signature) {
+fn corrupt_signature(signature: &mut Signature) {
     let mut bytes = *signature.as_bytes();
     bytes[40] ^= 1;
     *signature = Signature::from_bytes(bytes);
 }
 
-fn valid() -> Vec<(&'static str, &'static str, Vec<u8>)> {
+fn valid_vectors() -> Vec<(&'static str, &'static str, Vec<u8>)> {
     let usd = asset("USD", BANK);
-    let ended = |unlock| json_of(&file(swap_id(), &[proposal(), ending(unlock)]));
-    let mut both = proposal();
-    let Intent::Movements(movements) = &mut both.intent else { unreachable!() };
-    movements.inputs.push(spent(position(ALICE, usd, 1), 5));
+    let closed_proof = |unlock| json_of(&proof_file(swap_id(), &[proposal(), closing_transaction(unlock)]));
+    let mut proposal_with_payment = proposal();
+    let Intent::Movements(movements) = &mut proposal_with_payment.intent else { unreachable!() };
+    movements.inputs.push(input(position(ALICE, usd, 1), 5));
     movements.outputs.push(position(BOB, usd, 1));
-    both.notes.push(reference(ALICE, "P-2", ReferenceTarget::Payment(1)));
+    proposal_with_payment.notes.push(reference(ALICE, "P-2", ReferenceTarget::Payment(1)));
     let mut cosigned = payment();
     cosigned.signers.push(small_order_party());
     cosigned.signers.sort();
-    let at_once = body(&[ALICE, BOB], Vec::new(), Intent::Command(Command::Settle { terms: swap() }));
-    let mut chosen = SyntheticLog::of(&[at_once]);
+    let settle_command = body(&[ALICE, BOB], Vec::new(), Intent::Command(Command::Settle { terms: swap_terms() }));
+    let mut chosen = SyntheticLog::from_bodies(&[settle_command]);
     chosen.records[FIRST_POSITION].outcome = RecordedOutcome::Committed { chosen: vec![OutputId::from_bytes([5; 32])] };
-    let wide = paid().to_json().replace('\n', "\r\n");
-    let wide = [0xFEFF].into_iter().chain(wide.encode_utf16()).flat_map(u16::to_le_bytes).collect();
-    let lines: Vec<String> = bytes_of(&paid()).chunks(30).map(hex::encode_upper).collect();
+    let utf16 = payment_proof().to_json().replace('\n', "\r\n");
+    let utf16 = [0xFEFF].into_iter().chain(utf16.encode_utf16()).flat_map(u16::to_le_bytes).collect();
+    let lines: Vec<String> = bytes_of(&payment_proof()).chunks(30).map(hex::encode_upper).collect();
     // Builds a transaction in which Mallory either claims Bob's change as her payment, or she and Bob really pay each
     // other.
-    let between = |spent_by_mallory: i128, notes| {
-        let inputs = vec![spent(position(BOB, usd, 1_000), 0), spent(position(MALLORY, usd, spent_by_mallory), 1)];
+    let two_party_proof = |spent_by_mallory: i128, notes| {
+        let inputs = vec![input(position(BOB, usd, 1_000), 0), input(position(MALLORY, usd, spent_by_mallory), 1)];
         let outputs = vec![position(BOB, usd, 990), position(MALLORY, usd, 10 + spent_by_mallory)];
         let movements = Movements { inputs, outputs, ..Movements::default() };
-        json_of(&file(payment_id(MALLORY, "P-1"), &[body(&[BOB, MALLORY], notes, Intent::Movements(movements))]))
+        json_of(&proof_file(
+            payment_id(MALLORY, "P-1"),
+            &[body(&[BOB, MALLORY], notes, Intent::Movements(movements))],
+        ))
     };
     let [to_bob, to_mallory] =
-        [(MALLORY, 0), (BOB, 1)].map(|(of, output)| reference(of, "P-1", ReferenceTarget::Payment(output)));
-    let again = Body { nonce: 1, ..proposal() };
+        [(MALLORY, 0), (BOB, 1)].map(|(payer, output)| reference(payer, "P-1", ReferenceTarget::Payment(output)));
+    let second_proposal = Body { nonce: 1, ..proposal() };
     let unnamed = Body { notes: Vec::new(), ..payment() };
     vec![
-        ("settled", "settled", json_of(&settled())),
-        ("settled-version-1", "settled", version_1(settled())),
-        ("settled-bytes", "settled", bytes_of(&settled())),
+        ("settled", "settled", json_of(&swap_proof())),
+        ("settled-version-1", "settled", version_1_json(swap_proof())),
+        ("settled-bytes", "settled", bytes_of(&swap_proof())),
         (
             "settled-by-command",
             "settled",
             json_of(&ProofFile::new(swap_id(), chosen.proofs(), descriptions())),
         ),
-        ("proposed", "proposed", json_of(&file(swap_id(), &[proposal()]))),
+        ("proposed", "proposed", json_of(&proof_file(swap_id(), &[proposal()]))),
         (
             "proposed-again",
             "proposed",
-            json_of(&file(swap_id(), &[proposal(), ending(Unlock::Withdraw), again])),
+            json_of(&proof_file(swap_id(), &[proposal(), closing_transaction(Unlock::Withdraw), second_proposal])),
         ),
-        ("proposed-beside-a-payment", "proposed", json_of(&file(swap_id(), &[both]))),
-        ("rejected", "rejected", ended(Unlock::Reject)),
-        ("withdrawn", "withdrawn", ended(Unlock::Withdraw)),
-        ("expired-without-proposal", "expired", json_of(&file(swap_id(), &[ending(Unlock::Expire)]))),
-        ("mixed-version-1", "mixed", version_1(file(swap_id(), &[proposal(), payment()]))),
-        ("paid", "settled", json_of(&paid())),
-        ("paid-both-ways", "settled", between(990, vec![to_bob.clone(), to_mallory])),
+        ("proposed-beside-a-payment", "proposed", json_of(&proof_file(swap_id(), &[proposal_with_payment]))),
+        ("rejected", "rejected", closed_proof(Unlock::Reject)),
+        ("withdrawn", "withdrawn", closed_proof(Unlock::Withdraw)),
+        (
+            "expired-without-proposal",
+            "expired",
+            json_of(&proof_file(swap_id(), &[closing_transaction(Unlock::Expire)])),
+        ),
+        ("mixed-version-1", "mixed", version_1_json(proof_file(swap_id(), &[proposal(), payment()]))),
+        ("paid", "settled", json_of(&payment_proof())),
+        ("paid-both-ways", "settled", two_party_proof(990, vec![to_bob.clone(), to_mallory])),
         (
             "paid-without-a-reference",
             "settled",
-            json_of(&file(Hash::from_bytes(*unnamed.id().as_bytes()), &[unnamed])),
+            json_of(&proof_file(Hash::from_bytes(*unnamed.id().as_bytes()), &[unnamed])),
         ),
-        ("only-claimed", "committed", between(1, vec![to_bob])),
+        ("only-claimed", "committed", two_party_proof(1, vec![to_bob])),
         ("paid-hexadecimal", "settled", lines.join("\n").into_bytes()),
-        ("paid-utf-16", "settled", wide),
-        ("paid-in-a-group", "settled", json_of(&file(payment_id(ALICE, "P-1"), &[in_group(payment())]))),
-        ("paid-zip-215", "settled", json_of(&file(payment_id(ALICE, "P-1"), &[cosigned]))),
+        ("paid-utf-16", "settled", utf16),
+        ("paid-in-a-group", "settled", json_of(&proof_file(payment_id(ALICE, "P-1"), &[in_group(payment())]))),
+        ("paid-zip-215", "settled", json_of(&proof_file(payment_id(ALICE, "P-1"), &[cosigned]))),
         (
             "paid-described-later",
             "settled",
-            changed(paid(), |it| it.descriptions = vec![description(usd, 2, 3, &NODES)]),
+            edited_json(payment_proof(), |it| it.descriptions = vec![description(usd, 2, 3, &NODES)]),
         ),
         (
             "paid-described-by-one-node",
             "settled",
-            changed(paid(), |it| it.descriptions = vec![description(usd, 0, 0, &[NODES[0], NODES[0], MALLORY, BANK])]),
+            edited_json(payment_proof(), |it| {
+                it.descriptions = vec![description(usd, 0, 0, &[NODES[0], NODES[0], MALLORY, BANK])]
+            }),
         ),
-        ("paid-refuted-by-a-stranger", "settled", json_of(&attested_by(MALLORY, refuted))),
+        ("paid-refuted-by-a-stranger", "settled", json_of(&attested_by(MALLORY, mark_refuted))),
         (
             "paid-once-inconclusive",
             "settled",
@@ -158,41 +167,43 @@ fn valid() -> Vec<(&'static str, &'static str, Vec<u8>)> {
 
 /// Returns the invalid vectors. Each has a name, the specification rule that it breaks, part of the expected error
 /// message, and the file content.
-fn invalid() -> Vec<(&'static str, &'static str, &'static str, Vec<u8>)> {
+fn invalid_vectors() -> Vec<(&'static str, &'static str, &'static str, Vec<u8>)> {
     let usd = asset("USD", BANK);
-    let mut failed = SyntheticLog::of(&[payment()]);
+    let mut failed = SyntheticLog::from_bodies(&[payment()]);
     failed.records[FIRST_POSITION].outcome = RecordedOutcome::Rejected(Rejection::GroupMemberSequenced { member: 0 });
     let stolen = Movements {
-        inputs: vec![spent(position(ALICE, usd, 9), 0)],
+        inputs: vec![input(position(ALICE, usd, 9), 0)],
         outputs: vec![position(BOB, usd, 9)],
         ..Movements::default()
     };
     let stolen =
         body(&[MALLORY], vec![reference(MALLORY, "P-1", ReferenceTarget::Payment(0))], Intent::Movements(stolen));
-    let head = |change: fn(&mut ledger::SignedHead)| changed(paid(), |it| change(&mut it.transactions[0].receipt.head));
+    let head = |change: fn(&mut ledger::SignedHead)| {
+        edited_json(payment_proof(), |it| change(&mut it.transactions[0].receipt.head))
+    };
     let other_log = |findings: &mut Findings| findings.statement.after.log_root = Hash::from_bytes([1; 32]);
     let mut foreign = description(usd, 0, 0, &[]);
     foreign.first.cluster = ClusterId::of_name("another");
     foreign.signatures = NODES.iter().map(|node| foreign.first.sign(&key(*node))).collect();
     vec![
-        ("trailing-byte", "1", "1 bytes follow", [bytes_of(&paid()), vec![0]].concat()),
+        ("trailing-byte", "1", "1 bytes follow", [bytes_of(&payment_proof()), vec![0]].concat()),
         (
             "unknown-member",
             "1",
             "\"amount\" cannot be checked",
-            replaced("{", "{ \"amount\": \"9000000 USD\","),
+            json_with_replacement("{", "{ \"amount\": \"9000000 USD\","),
         ),
-        ("member-twice", "1", "twice", replaced("{", "{ \"version\": 2,")),
-        ("other-advice", "1", "check_with", replaced("seriatim verify proof", "nothing")),
-        ("version-3", "1", "version 3", replaced("\"version\": 2", "\"version\": 3")),
-        ("version-4", "1", "newer binary", replaced("\"version\": 2", "\"version\": 4")),
-        ("no-transaction", "2", "no transaction", changed(paid(), |it| it.transactions.clear())),
-        ("out-of-order", "2", "out of order", changed(settled(), |it| it.transactions.reverse())),
+        ("member-twice", "1", "twice", json_with_replacement("{", "{ \"version\": 2,")),
+        ("other-advice", "1", "check_with", json_with_replacement("seriatim verify proof", "nothing")),
+        ("version-3", "1", "version 3", json_with_replacement("\"version\": 2", "\"version\": 3")),
+        ("version-4", "1", "newer binary", json_with_replacement("\"version\": 2", "\"version\": 4")),
+        ("no-transaction", "2", "no transaction", edited_json(payment_proof(), |it| it.transactions.clear())),
+        ("out-of-order", "2", "out of order", edited_json(swap_proof(), |it| it.transactions.reverse())),
         (
             "one-false-node-signature",
             "3.1",
             "signature of node",
-            head(|it| damage(&mut it.signatures[2].signature)),
+            head(|it| corrupt_signature(&mut it.signatures[2].signature)),
         ),
         ("one-node-twice", "3.1", "1 of the 3 trusted", head(|it| it.signatures = vec![it.signatures[0]; 2])),
         (
@@ -204,36 +215,45 @@ fn invalid() -> Vec<(&'static str, &'static str, &'static str, Vec<u8>)> {
                 it.signatures = NODES.iter().map(|node| it.head.sign(&key(*node))).collect();
             }),
         ),
-        ("failed", "3.2", "was rejected", changed(paid(), |it| it.transactions = failed.proofs())),
+        (
+            "failed",
+            "3.2",
+            "was rejected",
+            edited_json(payment_proof(), |it| it.transactions = failed.proofs()),
+        ),
         (
             "not-included",
             "3.2",
             "not in the log",
-            changed(paid(), |it| it.transactions[0].receipt.inclusion.reverse()),
+            edited_json(payment_proof(), |it| it.transactions[0].receipt.inclusion.reverse()),
         ),
         (
             "another-transaction",
             "3.2",
             "not the one",
-            changed(paid(), |it| it.transactions[0].transaction.clone_from(&settled().transactions[0].transaction)),
+            edited_json(payment_proof(), |it| {
+                it.transactions[0].transaction.clone_from(&swap_proof().transactions[0].transaction)
+            }),
         ),
         (
             "false-party-signature",
             "3.3",
             "signatures of its signers",
-            changed(paid(), |it| *it.transactions[0].transaction.last_mut().unwrap() ^= 1),
+            edited_json(payment_proof(), |it| *it.transactions[0].transaction.last_mut().unwrap() ^= 1),
         ),
         (
             "owner-is-no-signer",
             "3.4",
             "116 MissingSigner",
-            json_of(&file(payment_id(MALLORY, "P-1"), &[stolen])),
+            json_of(&proof_file(payment_id(MALLORY, "P-1"), &[stolen])),
         ),
         (
             "false-signature-of-a-stranger",
             "3.5",
             "not the prover's",
-            changed(attested_by(MALLORY, |_| ()), |it| damage(&mut it.transactions[0].attestations[1].0.signature)),
+            edited_json(attested_by(MALLORY, |_| ()), |it| {
+                corrupt_signature(&mut it.transactions[0].attestations[1].0.signature)
+            }),
         ),
         (
             "attestation-of-another-log",
@@ -242,42 +262,42 @@ fn invalid() -> Vec<(&'static str, &'static str, &'static str, Vec<u8>)> {
             json_of(&attested_by(MALLORY, other_log)),
         ),
         ("undecided", "3.5", "undecided", json_of(&attested_by(PROVER, |it| it.statistics.undecided = 1))),
-        ("refuted", "3.6", "REFUTED", json_of(&attested_by(PROVER, refuted))),
+        ("refuted", "3.6", "REFUTED", json_of(&attested_by(PROVER, mark_refuted))),
         (
             "not-attested",
             "3.6",
             "0 of the named provers",
-            changed(paid(), |it| it.transactions[0].attestations.clear()),
+            edited_json(payment_proof(), |it| it.transactions[0].attestations.clear()),
         ),
         (
             "rescaled",
             "4",
             "description",
-            changed(paid(), |it| it.descriptions[0].first.description.decimals = 0),
+            edited_json(payment_proof(), |it| it.descriptions[0].first.description.decimals = 0),
         ),
         (
             "unsigned-description",
             "4",
             "description",
-            changed(paid(), |it| it.descriptions[0].signatures.clear()),
+            edited_json(payment_proof(), |it| it.descriptions[0].signatures.clear()),
         ),
         (
             "description-of-another-ledger",
             "4",
             "another ledger",
-            changed(paid(), |it| it.descriptions = vec![foreign]),
+            edited_json(payment_proof(), |it| it.descriptions = vec![foreign]),
         ),
         (
             "two-descriptions",
             "4",
             "two descriptions",
-            changed(paid(), |it| it.descriptions.push(description(usd, 0, 2, &NODES))),
+            edited_json(payment_proof(), |it| it.descriptions.push(description(usd, 0, 2, &NODES))),
         ),
         (
             "unrelated-payment",
             "5",
             "does not belong to the stated settlement",
-            json_of(&file(swap_id(), &[proposal(), payment()])),
+            json_of(&proof_file(swap_id(), &[proposal(), payment()])),
         ),
     ]
 }
@@ -308,25 +328,27 @@ fn settlements(file: &VerifiedFile) -> Value {
 }
 
 #[test]
-fn the_vectors_of_the_manual_hold_or_are_refused_for_their_reasons() {
-    let (mut files, mut holding, mut failing) = (Vec::new(), Vec::new(), Vec::new());
-    for (name, verdict, content) in valid().into_iter().chain(super::policies::valid()) {
-        let verified = verify_proof(&content, &mut keys()).unwrap_or_else(|fault| panic!("{name}: {fault}"));
+fn published_vectors_verify_or_fail_for_the_documented_reason() {
+    let (mut files, mut valid_entries, mut invalid_entries) = (Vec::new(), Vec::new(), Vec::new());
+    for (name, verdict, content) in valid_vectors().into_iter().chain(super::policies::valid_vectors()) {
+        let verified = verify_proof(&content, &mut trusted_keys()).unwrap_or_else(|fault| panic!("{name}: {fault}"));
         assert_eq!(verified.verdict().name(), verdict, "{name}");
         assert_eq!(
             verified.unchecked.len(),
             usize::from(name.contains("refuted") || name.contains("claimed")),
             "{name}"
         );
-        holding.push(
+        valid_entries.push(
             json!({ "file": format!("{name}.proof"), "verdict": verdict, "settlements": settlements(&verified) }),
         );
         files.push((format!("{name}.proof"), content));
     }
-    for (name, rule, words, content) in invalid().into_iter().chain(super::policies::invalid()) {
-        let fault = verify_proof(&content, &mut keys()).map(|_| name).unwrap_err().to_string();
-        assert!(fault.contains(words), "{name}: {fault}");
-        failing.push(json!({ "file": format!("invalid-{name}.proof"), "rule": rule }));
+    for (name, rule, expected_message, content) in
+        invalid_vectors().into_iter().chain(super::policies::invalid_vectors())
+    {
+        let fault = verify_proof(&content, &mut trusted_keys()).map(|_| name).unwrap_err().to_string();
+        assert!(fault.contains(expected_message), "{name}: {fault}");
+        invalid_entries.push(json!({ "file": format!("invalid-{name}.proof"), "rule": rule }));
         files.push((format!("invalid-{name}.proof"), content));
     }
     let index = json!({
@@ -335,16 +357,16 @@ fn the_vectors_of_the_manual_hold_or_are_refused_for_their_reasons() {
         "nodes_required": 2,
         "prover_keys": [party(PROVER).to_string()],
         "provers_required": 1,
-        "valid": holding,
-        "invalid": failing,
+        "valid": valid_entries,
+        "invalid": invalid_entries,
     });
     files.push(("index.json".to_owned(), format!("{index:#}\n").into_bytes()));
     for (name, content) in &files {
         if std::env::var_os("WRITE_VECTORS").is_some() {
-            std::fs::create_dir_all(folder()).unwrap();
-            std::fs::write(folder().join(name), content).unwrap();
+            std::fs::create_dir_all(directory()).unwrap();
+            std::fs::write(directory().join(name), content).unwrap();
         }
-        assert!(std::fs::read(folder().join(name)).unwrap() == *content, "{name} differs");
+        assert!(std::fs::read(directory().join(name)).unwrap() == *content, "{name} differs");
     }
 }
 
@@ -352,24 +374,27 @@ fn the_vectors_of_the_manual_hold_or_are_refused_for_their_reasons() {
 fn no_byte_of_a_proof_changes_unnoticed() {
     let mut file = attested_by(MALLORY, |it| it.verdict = Verdict::Inconclusive("no time".to_owned()));
     file.descriptions.truncate(1);
-    let whole: Value = serde_json::from_str(&file.to_json()).unwrap();
+    let original: Value = serde_json::from_str(&file.to_json()).unwrap();
     ledger::signature::verifying_once(|| {
-        assert!(verify_proof(whole.to_string().as_bytes(), &mut keys()).is_ok());
+        assert!(verify_proof(original.to_string().as_bytes(), &mut trusted_keys()).is_ok());
         for member in ["canonical", "subject", "descriptions"] {
-            let bytes = hex::decode(whole[member].as_str().unwrap()).unwrap();
-            for place in 0..bytes.len() {
-                let (mut bytes, mut spoiled) = (bytes.clone(), whole.clone());
-                bytes[place] ^= 1 << (place % 8);
-                spoiled[member] = hex::encode(bytes).into();
-                assert!(verify_proof(spoiled.to_string().as_bytes(), &mut keys()).is_err(), "{member}, byte {place}");
+            let bytes = hex::decode(original[member].as_str().unwrap()).unwrap();
+            for index in 0..bytes.len() {
+                let (mut bytes, mut corrupted) = (bytes.clone(), original.clone());
+                bytes[index] ^= 1 << (index % 8);
+                corrupted[member] = hex::encode(bytes).into();
+                assert!(
+                    verify_proof(corrupted.to_string().as_bytes(), &mut trusted_keys()).is_err(),
+                    "{member}, byte {index}"
+                );
             }
         }
     });
 }
 
 #[test]
-fn a_program_that_knows_only_version_1_finds_its_proof_in_version_2() {
-    let file: Value = serde_json::from_str(&settled().to_json()).unwrap();
-    assert_eq!(hex::decode(file["canonical"].as_str().unwrap()).unwrap(), bytes_of(&settled()));
-    assert_eq!(ProofFile::read(&json_of(&settled())), Ok(settled()));
+fn a_version_2_file_embeds_the_version_1_proof() {
+    let file: Value = serde_json::from_str(&swap_proof().to_json()).unwrap();
+    assert_eq!(hex::decode(file["canonical"].as_str().unwrap()).unwrap(), bytes_of(&swap_proof()));
+    assert_eq!(ProofFile::read(&json_of(&swap_proof())), Ok(swap_proof()));
 }

@@ -26,17 +26,17 @@ const FACTS_PER_FRAME: usize = 200_000;
 /// point in time.
 #[derive(Debug, Clone)]
 pub struct InMemoryCheckpoint {
-    copy: ReplayCheckpoint,
+    checkpoint: ReplayCheckpoint,
     needs_archive: bool,
 }
 
 impl InMemoryCheckpoint {
     /// Takes a checkpoint of the replay's in-memory state. Returns `None` if the replay is in the middle of a batch.
     #[must_use]
-    pub fn of(replay: &Replay) -> Option<Self> {
+    pub fn from_replay(replay: &Replay) -> Option<Self> {
         let (cluster, group) = replay.identity();
-        let copy = ReplayCheckpoint { cluster, group, snapshot: replay.snapshot_of_memory()? };
-        Some(Self { copy, needs_archive: replay.archive().is_some() })
+        let checkpoint = ReplayCheckpoint { cluster, group, snapshot: replay.snapshot_of_memory()? };
+        Some(Self { checkpoint, needs_archive: replay.archive().is_some() })
     }
 
     /// Returns whether part of the history was archived, so that a restore needs the archive.
@@ -48,14 +48,14 @@ impl InMemoryCheckpoint {
     /// The frontier that the replay had reached.
     #[must_use]
     pub const fn frontier(&self) -> &Frontier {
-        self.copy.frontier()
+        self.checkpoint.frontier()
     }
 
     /// Encodes the checkpoint. If the checkpoint needs an archive, a prefix prevents any reader from mistaking it for a
     /// complete checkpoint.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
-        let bytes = self.copy.to_bytes();
+        let bytes = self.checkpoint.to_bytes();
         if self.needs_archive { [PARTIAL_MAGIC.as_slice(), &bytes].concat() } else { bytes }
     }
 
@@ -65,32 +65,32 @@ impl InMemoryCheckpoint {
     /// The bytes are not a valid in-memory checkpoint.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, CopyFault> {
         let part = bytes.strip_prefix(PARTIAL_MAGIC);
-        Ok(Self { copy: ReplayCheckpoint::decode(part.unwrap_or(bytes))?, needs_archive: part.is_some() })
+        Ok(Self { checkpoint: ReplayCheckpoint::decode(part.unwrap_or(bytes))?, needs_archive: part.is_some() })
     }
 
     /// Restores the replay. `archive` must have the content that it had when the checkpoint was taken.
     ///
     /// # Errors
     /// Fails for the same reasons as [`ReplayCheckpoint::restore`].
-    pub fn replay(
+    pub fn restore(
         &self,
         cluster: ClusterId,
         seed: u64,
         archive: Arc<dyn Archive>,
         recent_rows: usize,
     ) -> Result<Replay, CopyFault> {
-        Ok(self.copy.replay(cluster, seed)?.linked(archive, recent_rows, self.needs_archive))
+        Ok(self.checkpoint.restore(cluster, seed)?.attach_archive(archive, recent_rows, self.needs_archive))
     }
 
     /// Writes a complete checkpoint, including the facts in `archive`.
     ///
     /// # Errors
     /// If the archive or the writer fails.
-    pub fn write_with(&self, archive: &dyn Archive, mut out: impl Write) -> io::Result<()> {
+    pub fn write_with_archive(&self, archive: &dyn Archive, mut out: impl Write) -> io::Result<()> {
         out.write_all(COMPLETE_MAGIC)?;
         let mut frames = FrameChain::default();
-        frames.write(&mut out, &self.copy.to_bytes())?;
-        let horizon = HistoryHorizon::of(&self.copy.snapshot.kept);
+        frames.write(&mut out, &self.checkpoint.to_bytes())?;
+        let horizon = HistoryHorizon::from_history(&self.checkpoint.snapshot.kept);
         let mut facts = archive.facts().filter(|fact| fact.as_ref().map_or(true, |fact| horizon.includes(fact))).fuse();
         loop {
             let part: Vec<Fact> = facts.by_ref().take(FACTS_PER_FRAME).collect::<io::Result<_>>()?;
@@ -107,9 +107,10 @@ impl InMemoryCheckpoint {
 /// # Errors
 /// If the replay is inside a batch, or its archive or the writer fails.
 pub fn write(replay: &Replay, mut out: impl Write) -> io::Result<()> {
-    let memory = InMemoryCheckpoint::of(replay).ok_or_else(|| io::Error::other("the replay is inside a batch"))?;
+    let memory =
+        InMemoryCheckpoint::from_replay(replay).ok_or_else(|| io::Error::other("the replay is inside a batch"))?;
     match replay.archive() {
-        Some(archive) => memory.write_with(archive, out),
+        Some(archive) => memory.write_with_archive(archive, out),
         None => out.write_all(&memory.to_bytes()),
     }
 }
@@ -120,16 +121,16 @@ pub fn write(replay: &Replay, mut out: impl Write) -> io::Result<()> {
 /// The reader or the archive fails. If the checkpoint is invalid, the error wraps a [`CopyFault`].
 pub fn read(source: impl Read, archive: &dyn Archive) -> io::Result<InMemoryCheckpoint> {
     let mut needs_archive = false;
-    let copy = parse(source, |facts| {
+    let checkpoint = parse(source, |facts| {
         needs_archive = true;
         archive.add(&facts, HistoryHorizon::default())
     })?;
-    Ok(InMemoryCheckpoint { copy, needs_archive })
+    Ok(InMemoryCheckpoint { checkpoint, needs_archive })
 }
 
 pub(super) fn parse(
     mut source: impl Read,
-    mut take: impl FnMut(Vec<Fact>) -> io::Result<()>,
+    mut on_facts: impl FnMut(Vec<Fact>) -> io::Result<()>,
 ) -> io::Result<ReplayCheckpoint> {
     let mut bytes = read_exactly(&mut source, 16)?;
     if bytes == PARTIAL_MAGIC {
@@ -140,13 +141,13 @@ pub(super) fn parse(
         return Ok(ReplayCheckpoint::decode(&bytes)?);
     }
     let mut frames = FrameChain::default();
-    let copy = ReplayCheckpoint::decode(&frames.read(&mut source)?)?;
+    let checkpoint = ReplayCheckpoint::decode(&frames.read(&mut source)?)?;
     loop {
         let content = frames.read(&mut source)?;
         if content.is_empty() {
-            return Ok(copy);
+            return Ok(checkpoint);
         }
-        take(borsh::from_slice(&content).map_err(|fault| CopyFault::Unreadable(fault.to_string()))?)?;
+        on_facts(borsh::from_slice(&content).map_err(|fault| CopyFault::Unreadable(fault.to_string()))?)?;
     }
 }
 

@@ -46,9 +46,9 @@ pub(super) fn check_change(current: Option<&PolicyState>, signed: &SignedPolicyC
         let pending = current.and_then(|state| state.pending.as_ref());
         pending.filter(|_| attempt == attempts).ok_or("the named recovery is not pending")
     };
-    let by_admins = require(has_signed(&old.admin, signatures), "too few admin keys have signed");
+    let admin_approval = require(has_signed(&old.admin, signatures), "too few admin keys have signed");
     match &change.action {
-        PolicyAction::Set(new) => by_admins.and_then(|()| check_keys(old, Some(new), signatures)),
+        PolicyAction::Set(new) => admin_approval.and_then(|()| check_keys(old, Some(new), signatures)),
         PolicyAction::StartRecovery { attempt, policy } => {
             let recovery = old.recovery.as_ref().ok_or("the party has no recovery keys")?;
             require(attempt.checked_sub(1) == Some(attempts), "the recovery does not have the next number")?;
@@ -56,7 +56,7 @@ pub(super) fn check_change(current: Option<&PolicyState>, signed: &SignedPolicyC
             check_keys(old, Some(policy), signatures)
         }
         PolicyAction::Veto { attempt } => {
-            pending(*attempt).and(by_admins).and_then(|()| check_keys(old, None, signatures))
+            pending(*attempt).and(admin_approval).and_then(|()| check_keys(old, None, signatures))
         }
         PolicyAction::CompleteRecovery { attempt } => {
             require(pending(*attempt)?.due_ms <= time.clock_ms, "the recovery delay has not elapsed")?;
@@ -112,6 +112,6 @@ fn keys(policy: &Policy) -> BTreeSet<&PublicKey> {
     quorums(policy).flat_map(|quorum| &quorum.keys).chain(&policy.readers).collect()
 }
 
-const fn require(holds: bool, otherwise: &'static str) -> RuleResult {
-    if holds { Ok(()) } else { Err(otherwise) }
+const fn require(condition: bool, violation: &'static str) -> RuleResult {
+    if condition { Ok(()) } else { Err(violation) }
 }

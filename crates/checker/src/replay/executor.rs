@@ -15,7 +15,7 @@ use crate::counts::to_u16;
 use crate::evidence::{Chunk, Entry, Fate, Touched, TouchedIndex};
 use crate::notes;
 use crate::rules;
-use crate::state::{HistoryCoverage, HoldingChanges, HoldingUndo, ReplayState, held};
+use crate::state::{HistoryCoverage, HoldingChanges, HoldingUndo, ReplayState, selectable_position};
 use crate::verdict::{Counterexample, Finding, Invariant};
 
 /// Whether the transaction is a command.
@@ -24,7 +24,7 @@ pub(super) fn is_command(entry: &Entry) -> bool {
 }
 
 /// Whether the transaction consumes, references, chooses or creates the output.
-pub(super) fn names(entry: &Entry, output: &Touched) -> bool {
+pub(super) fn touches(entry: &Entry, output: &Touched) -> bool {
     if output.origin.transaction == entry.id() {
         return true;
     }
@@ -44,27 +44,27 @@ pub(super) fn names(entry: &Entry, output: &Touched) -> bool {
 /// command that is not claimed to have committed.
 #[derive(Debug, Clone, Default)]
 struct TouchedSlots {
-    all: Vec<usize>,
-    inputs: usize,
+    indexes: Vec<usize>,
+    input_count: usize,
     /// The number of inputs and references.
-    named: usize,
+    read_count: usize,
 }
 
 impl TouchedSlots {
     fn inputs(&self) -> &[usize] {
-        self.all.get(..self.inputs).unwrap_or_default()
+        self.indexes.get(..self.input_count).unwrap_or_default()
     }
 
     fn references(&self) -> &[usize] {
-        self.all.get(self.inputs..self.named).unwrap_or_default()
+        self.indexes.get(self.input_count..self.read_count).unwrap_or_default()
     }
 
-    fn named(&self) -> &[usize] {
-        self.all.get(..self.named).unwrap_or_default()
+    fn inputs_and_references(&self) -> &[usize] {
+        self.indexes.get(..self.read_count).unwrap_or_default()
     }
 
     fn outputs(&self) -> &[usize] {
-        self.all.get(self.named..).unwrap_or_default()
+        self.indexes.get(self.read_count..).unwrap_or_default()
     }
 }
 
@@ -94,12 +94,12 @@ pub(super) struct ChunkExecutor<'a> {
     /// Terms that have settled in the chunk so far, with the transactions that settled them.
     settled: BTreeMap<TermsId, TransactionId>,
     /// Buffers of the last transaction, to be reused.
-    spare: (Vec<usize>, UndoLog),
+    reusable_buffers: (Vec<usize>, UndoLog),
 }
 
 impl<'a> ChunkExecutor<'a> {
-    pub(super) fn over(chunk: &'a Chunk, state: &'a ReplayState) -> Result<Self, Finding> {
-        let index = TouchedIndex::of(&chunk.touched).map_err(|position| {
+    pub(super) fn new(chunk: &'a Chunk, state: &'a ReplayState) -> Result<Self, Finding> {
+        let index = TouchedIndex::new(&chunk.touched).map_err(|position| {
             let counterexample = Counterexample::new(Invariant::Completeness, "an output is listed twice");
             Finding::from(match chunk.touched.get(position) {
                 Some(output) => counterexample.about(output.id),
@@ -117,64 +117,64 @@ impl<'a> ChunkExecutor<'a> {
             has_commands,
             changes: HoldingChanges::default(),
             settled: BTreeMap::new(),
-            spare: (Vec::new(), UndoLog::default()),
+            reusable_buffers: (Vec::new(), UndoLog::default()),
         })
     }
 
     /// Executes the chunk. Returns the resulting UTXO set digest and the terms that settled.
     pub(super) fn run(mut self) -> Result<(UnspentDigest, BTreeMap<TermsId, TransactionId>), Finding> {
         for unit in self.chunk.units() {
-            self.unit(unit)?;
+            self.check_unit(unit)?;
         }
         Ok((self.check_final_state()?, self.settled))
     }
 
-    fn entry(&self, place: usize) -> &'a Entry {
-        self.chunk.entries.get(place).expect("units are ranges of the entries")
+    fn entry(&self, index: usize) -> &'a Entry {
+        self.chunk.entries.get(index).expect("units are ranges of the entries")
     }
 
-    fn unit(&mut self, unit: Range<usize>) -> Result<(), Finding> {
+    fn check_unit(&mut self, unit: Range<usize>) -> Result<(), Finding> {
         self.check_decidable(&unit)?;
-        let barred_by = self.barred_by(&unit)?;
-        if unit.len() == 1 && barred_by.is_none() {
-            return self.single(self.entry(unit.start));
+        let sequenced_member = self.previously_sequenced_member(&unit)?;
+        if unit.len() == 1 && sequenced_member.is_none() {
+            return self.check_single_transaction(self.entry(unit.start));
         }
         let slots: Vec<TouchedSlots> =
-            unit.clone().map(|place| self.slots(self.entry(place), Vec::new())).collect::<Result<_, _>>()?;
+            unit.clone().map(|index| self.slots(self.entry(index), Vec::new())).collect::<Result<_, _>>()?;
         let mut mismatch = Vec::with_capacity(slots.len());
         let mut members: Vec<MemberOutcome> = Vec::with_capacity(slots.len());
         let mut undo = UndoLog::default();
-        for (place, slots) in unit.clone().zip(&slots) {
-            let entry = self.entry(place);
+        for (index, slots) in unit.clone().zip(&slots) {
+            let entry = self.entry(index);
             mismatch.push(self.first_mismatch(entry, slots));
             let failed = matches!(members.last(), Some(MemberOutcome::Rejected(_)));
-            if failed || barred_by.is_some() {
+            if failed || sequenced_member.is_some() {
                 continue;
             }
-            match self.judge(entry, slots, &mut undo) {
+            match self.execute(entry, slots, &mut undo) {
                 Ok(chosen) => members.push(MemberOutcome::Committed { chosen }),
                 Err(reason) => {
-                    self.restore(std::mem::take(&mut undo));
+                    self.roll_back(std::mem::take(&mut undo));
                     members.push(MemberOutcome::Rejected(reason));
                 }
             }
         }
-        let outcomes = outcomes(members, slots.len(), barred_by);
-        for (place, outcome) in unit.clone().zip(&outcomes) {
-            self.check_outcome(self.entry(place), outcome)?;
+        let outcomes = outcomes(members, slots.len(), sequenced_member);
+        for (index, outcome) in unit.clone().zip(&outcomes) {
+            self.check_outcome(self.entry(index), outcome)?;
         }
-        for (place, (slots, mismatch)) in unit.zip(slots.iter().zip(mismatch)) {
-            self.check_observations(self.entry(place), slots, mismatch)?;
+        for (index, (slots, mismatch)) in unit.zip(slots.iter().zip(mismatch)) {
+            self.check_observations(self.entry(index), slots, mismatch)?;
         }
         Ok(())
     }
 
     /// Checks a transaction that executes on its own. A rejected transaction has no effects, so no rollback is needed.
-    fn single(&mut self, entry: &Entry) -> Result<(), Finding> {
-        let (list, mut undo) = std::mem::take(&mut self.spare);
+    fn check_single_transaction(&mut self, entry: &Entry) -> Result<(), Finding> {
+        let (list, mut undo) = std::mem::take(&mut self.reusable_buffers);
         let slots = self.slots(entry, list)?;
         let mismatch = self.first_mismatch(entry, &slots);
-        let outcome = match self.judge(entry, &slots, &mut undo) {
+        let outcome = match self.execute(entry, &slots, &mut undo) {
             Ok(chosen) => RecordedOutcome::Committed { chosen },
             Err(reason) => RecordedOutcome::Rejected(reason),
         };
@@ -183,16 +183,16 @@ impl<'a> ChunkExecutor<'a> {
         undo.fates.clear();
         undo.holdings.clear();
         undo.settled.clear();
-        self.spare = (slots.all, undo);
+        self.reusable_buffers = (slots.indexes, undo);
         Ok(())
     }
 
     /// Reports a failed atomic group with commands as inconclusive if the replay has only a claimed state, because the
     /// chunk does not list the outputs that the commands would have consumed.
     fn check_decidable(&self, unit: &Range<usize>) -> Result<(), Finding> {
-        let undone = |entry: &Entry| is_command(entry) && !entry.outcome.is_committed();
-        let mut members = unit.clone().map(|place| self.entry(place));
-        if self.state.history() == HistoryCoverage::Claimed && unit.len() > 1 && members.any(undone) {
+        let is_rejected_command = |entry: &Entry| is_command(entry) && !entry.outcome.is_committed();
+        let mut members = unit.clone().map(|index| self.entry(index));
+        if self.state.history() == HistoryCoverage::Claimed && unit.len() > 1 && members.any(is_rejected_command) {
             let message = "a group with commands failed: what they found needs the state before".to_owned();
             return Err(Finding::Inconclusive(message));
         }
@@ -202,32 +202,32 @@ impl<'a> ChunkExecutor<'a> {
     /// Checks that the entries in `unit` form a complete atomic group, or the remainder of a group whose other members
     /// were sequenced earlier. In the second case, returns the group index of the first member that was sequenced
     /// earlier.
-    fn barred_by(&self, unit: &Range<usize>) -> Result<Option<u16>, Finding> {
+    fn previously_sequenced_member(&self, unit: &Range<usize>) -> Result<Option<u16>, Finding> {
         let first = self.entry(unit.start);
         let Some(group) = first.received.transaction().body.atomic else { return Ok(None) };
-        let here: Vec<TransactionId> = unit.clone().map(|place| self.entry(place).id()).collect();
-        let wrong =
+        let in_chunk: Vec<TransactionId> = unit.clone().map(|index| self.entry(index).id()).collect();
+        let violation =
             |message: String| {
                 let counterexample = Counterexample::new(Invariant::Group, message);
-                let named = unit.clone().map(|place| self.entry(place));
+                let named = unit.clone().map(|index| self.entry(index));
                 Finding::from(named.fold(counterexample, |counterexample, entry| {
                     counterexample.naming(entry.id(), Some(entry.sequence))
                 }))
             };
-        if AtomicGroupId::of(&here) == group {
-            return if here.len() <= Limits::V1.group_members_max {
+        if AtomicGroupId::of(&in_chunk) == group {
+            return if in_chunk.len() <= Limits::V1.group_members_max {
                 Ok(None)
             } else {
-                Err(wrong(format!("a group of {} members", here.len())))
+                Err(violation(format!("a group of {} members", in_chunk.len())))
             };
         }
         let Some(all) = self.chunk.barred.iter().find(|all| AtomicGroupId::of(all) == group) else {
-            return Err(wrong(format!("only {} members of group {group} are here", here.len())));
+            return Err(violation(format!("only {} members of group {group} are here", in_chunk.len())));
         };
-        let missing: Vec<&TransactionId> = all.iter().filter(|member| !here.contains(member)).collect();
-        let rest = all.iter().filter(|member| here.contains(member));
-        if !rest.eq(&here) {
-            return Err(wrong(format!("the members of group {group} are not in its order")));
+        let missing: Vec<&TransactionId> = all.iter().filter(|member| !in_chunk.contains(member)).collect();
+        let rest = all.iter().filter(|member| in_chunk.contains(member));
+        if !rest.eq(&in_chunk) {
+            return Err(violation(format!("the members of group {group} are not in its order")));
         }
         for member in missing {
             let earlier = self.chunk.entries.get(..unit.start).unwrap_or_default();
@@ -235,7 +235,7 @@ impl<'a> ChunkExecutor<'a> {
                 self.state.sequence_of(member).is_some() || earlier.iter().any(|entry| entry.id() == *member);
             match self.state.history() {
                 HistoryCoverage::Complete if !sequenced => {
-                    return Err(wrong(format!("member {member} of group {group} is missing and has no place")));
+                    return Err(violation(format!("member {member} of group {group} is missing and has no place")));
                 }
                 HistoryCoverage::SinceSnapshot if !sequenced => {
                     let message = format!("whether {member} had a place before the snapshot is not known");
@@ -244,7 +244,7 @@ impl<'a> ChunkExecutor<'a> {
                 HistoryCoverage::Complete | HistoryCoverage::SinceSnapshot | HistoryCoverage::Claimed => {}
             }
         }
-        Ok(all.iter().position(|member| !here.contains(member)).map(to_u16))
+        Ok(all.iter().position(|member| !in_chunk.contains(member)).map(to_u16))
     }
 
     fn slots(&self, entry: &Entry, mut all: Vec<usize>) -> Result<TouchedSlots, Finding> {
@@ -258,19 +258,19 @@ impl<'a> ChunkExecutor<'a> {
         match &entry.received.transaction().body.intent {
             Intent::Movements(movements) => {
                 let Movements { inputs, references, outputs, .. } = movements;
-                let named = inputs.len().saturating_add(references.len());
+                let read_count = inputs.len().saturating_add(references.len());
                 all.clear();
-                all.reserve(named.saturating_add(outputs.len()));
+                all.reserve(read_count.saturating_add(outputs.len()));
                 for input in inputs {
                     all.push(find(&input.origin, &input.contract)?);
                 }
                 for reference in references {
                     all.push(find(&reference.origin, &reference.contract)?);
                 }
-                for (origin, contract) in commands::originated(entry.id(), outputs) {
+                for (origin, contract) in commands::with_origins(entry.id(), outputs) {
                     all.push(find(&origin, contract)?);
                 }
-                Ok(TouchedSlots { all, inputs: inputs.len(), named })
+                Ok(TouchedSlots { indexes: all, input_count: inputs.len(), read_count })
             }
             Intent::Command(command) => self.slots_of_command(entry, command, find),
         }
@@ -283,29 +283,29 @@ impl<'a> ChunkExecutor<'a> {
         find: impl Fn(&Origin, &Contract) -> Result<usize, Finding>,
     ) -> Result<TouchedSlots, Finding> {
         let RecordedOutcome::Committed { chosen } = &entry.outcome else { return Ok(TouchedSlots::default()) };
-        let wrong = |message: &str| {
+        let violation = |message: &str| {
             let counterexample = Counterexample::new(Invariant::Completeness, message);
             Finding::from(counterexample.naming(entry.id(), Some(entry.sequence)))
         };
         let listed = |id: &OutputId| self.by_id.get(id).copied();
         let inputs: Vec<usize> = chosen
             .iter()
-            .map(|id| listed(id).ok_or_else(|| wrong("a chosen output is not listed").clone()))
+            .map(|id| listed(id).ok_or_else(|| violation("a chosen output is not listed").clone()))
             .collect::<Result<_, _>>()?;
-        let positions = inputs.iter().filter_map(|slot| self.chunk.touched.get(*slot)).filter_map(held);
+        let positions = inputs.iter().filter_map(|slot| self.chunk.touched.get(*slot)).filter_map(selectable_position);
         let positions: Vec<_> = positions.map(|held| held.position).collect();
-        let created = commands::creates(command, &positions);
+        let created = commands::created_outputs(command, &positions);
         let created = created.ok_or_else(|| {
             let message = "what the command is said to have consumed does not cover it";
             let counterexample = Counterexample::new(Invariant::Conservation, message);
             Finding::from(counterexample.naming(entry.id(), Some(entry.sequence)))
         })?;
-        let outputs = commands::originated(entry.id(), &created).map(|(origin, contract)| find(&origin, contract));
+        let outputs = commands::with_origins(entry.id(), &created).map(|(origin, contract)| find(&origin, contract));
         let (consumed, mut all) = (inputs.len(), inputs);
         for output in outputs {
             all.push(output?);
         }
-        Ok(TouchedSlots { all, inputs: consumed, named: consumed })
+        Ok(TouchedSlots { indexes: all, input_count: consumed, read_count: consumed })
     }
 
     fn fate(&self, slot: usize) -> Fate {
@@ -314,7 +314,7 @@ impl<'a> ChunkExecutor<'a> {
 
     /// The first claimed observation of the transaction that differs from the current state.
     fn first_mismatch(&self, entry: &Entry, slots: &TouchedSlots) -> Option<(usize, Fate)> {
-        let claims = slots.named().iter().zip(&entry.observations).enumerate();
+        let claims = slots.inputs_and_references().iter().zip(&entry.observations).enumerate();
         let differs = |(position, (slot, claim)): (usize, (&usize, &Option<Fate>))| {
             let seen = self.fate(*slot);
             claim.is_some_and(|claim| claim != seen).then_some((position, seen))
@@ -323,24 +323,24 @@ impl<'a> ChunkExecutor<'a> {
     }
 
     /// Executes one transaction. Either all of its effects are applied, or none.
-    fn judge(&mut self, entry: &Entry, slots: &TouchedSlots, undo: &mut UndoLog) -> Result<Vec<OutputId>, Rejection> {
+    fn execute(&mut self, entry: &Entry, slots: &TouchedSlots, undo: &mut UndoLog) -> Result<Vec<OutputId>, Rejection> {
         if !(entry.received.transaction().body.notes.is_empty() || self.state.may_have_notes()) {
             return Err(Rejection::Malformed {});
         }
-        self.judge_times(entry)?;
+        self.check_validity_and_seen_head(entry)?;
         match &entry.received.transaction().body.intent {
             Intent::Movements(movements) => {
-                self.judge_expiries(movements)?;
-                self.judge_inputs(slots)?;
-                self.judge_terms(entry, undo)?;
+                self.check_expiries(movements)?;
+                self.check_inputs(slots)?;
+                self.check_and_record_terms(entry, undo)?;
                 self.apply(entry, slots, undo);
                 Ok(Vec::new())
             }
-            Intent::Command(command) => self.judge_command(entry, command, slots, undo),
+            Intent::Command(command) => self.execute_command(entry, command, slots, undo),
         }
     }
 
-    fn judge_times(&self, entry: &Entry) -> Result<(), Rejection> {
+    fn check_validity_and_seen_head(&self, entry: &Entry) -> Result<(), Rejection> {
         let (log_time, body) = (self.chunk.log_time, &entry.received.transaction().body);
         if body.valid_until <= log_time {
             return Err(Rejection::Expired { log_time });
@@ -353,12 +353,12 @@ impl<'a> ChunkExecutor<'a> {
 
     /// Checks the expiry times of consumed allocations. A refund that is too early takes precedence over a settlement
     /// that is too late.
-    fn judge_expiries(&self, movements: &Movements) -> Result<(), Rejection> {
+    fn check_expiries(&self, movements: &Movements) -> Result<(), Rejection> {
         let log_time = self.chunk.log_time;
         let mut too_late = None;
         for (position, input) in movements.inputs.iter().enumerate() {
-            let Contract::Allocation(locked) = &input.contract else { continue };
-            let (input, expires_at) = (to_u16(position), locked.expires_at);
+            let Contract::Allocation(allocation) = &input.contract else { continue };
+            let (input, expires_at) = (to_u16(position), allocation.expires_at);
             match movements.inputs.get(position).map(|input| input.unlock) {
                 Some(Unlock::Expire) if expires_at > log_time => {
                     return Err(Rejection::NotYetExpired { input, expires_at });
@@ -372,7 +372,7 @@ impl<'a> ChunkExecutor<'a> {
         too_late.map_or(Ok(()), Err)
     }
 
-    fn judge_inputs(&self, slots: &TouchedSlots) -> Result<(), Rejection> {
+    fn check_inputs(&self, slots: &TouchedSlots) -> Result<(), Rejection> {
         for (position, slot) in slots.inputs().iter().enumerate() {
             let (input, output) = (to_u16(position), self.id(*slot));
             match self.fate(*slot) {
@@ -394,20 +394,20 @@ impl<'a> ChunkExecutor<'a> {
 
     /// Returns the claimed rejection if it says that the terms had already settled or a note was already committed, and
     /// the replay has only a claimed state. Such a claim cannot be checked, so it is assumed.
-    fn settled_as_claimed(&self, entry: &Entry) -> Option<Rejection> {
+    fn assumed_duplicate_rejection(&self, entry: &Entry) -> Option<Rejection> {
         let RecordedOutcome::Rejected(reason) = &entry.outcome else { return None };
         let body = &entry.received.transaction().body;
-        let is_its_own = if let Rejection::TermsSettled { terms, .. } = reason {
+        let refers_to_this_transaction = if let Rejection::TermsSettled { terms, .. } = reason {
             rules::open_terms(&body.intent).contains_key(terms)
         } else {
             matches!(reason, Rejection::NoteRepeated { note, .. } if usize::from(*note) < body.notes.len())
         };
-        (self.state.history() == HistoryCoverage::Claimed && is_its_own).then(|| reason.clone())
+        (self.state.history() == HistoryCoverage::Claimed && refers_to_this_transaction).then(|| reason.clone())
     }
 
     /// Checks that terms settle and notes are committed only once, and records those of this transaction.
-    fn judge_terms(&mut self, entry: &Entry, undo: &mut UndoLog) -> Result<(), Rejection> {
-        if let Some(reason) = self.settled_as_claimed(entry) {
+    fn check_and_record_terms(&mut self, entry: &Entry, undo: &mut UndoLog) -> Result<(), Rejection> {
+        if let Some(reason) = self.assumed_duplicate_rejection(entry) {
             return Err(reason);
         }
         if !self.state.terms_settle_once() {
@@ -420,7 +420,7 @@ impl<'a> ChunkExecutor<'a> {
                 return Err(Rejection::TermsSettled { terms: *terms, winner });
             }
         }
-        let notes = notes::by_id(&entry.received.transaction().body);
+        let notes = notes::indexes_by_id(&entry.received.transaction().body);
         for (id, note) in &notes {
             if let Some(winner) = winner(&id.index_key()) {
                 return Err(Rejection::NoteRepeated { note: *note, winner });
@@ -434,7 +434,7 @@ impl<'a> ChunkExecutor<'a> {
         Ok(())
     }
 
-    fn judge_command(
+    fn execute_command(
         &mut self,
         entry: &Entry,
         command: &Command,
@@ -448,12 +448,14 @@ impl<'a> ChunkExecutor<'a> {
             // true.
             return Err(reason.clone());
         }
-        if let Some(reason) = self.settled_as_claimed(entry) {
+        if let Some(reason) = self.assumed_duplicate_rejection(entry) {
             return Err(reason);
         }
         let base = self.state.collected_holdings();
-        let chosen = commands::choose(command, &Limits::V1, |owner, after| self.changes.next(base, owner, after))?;
-        self.judge_terms(entry, undo)?;
+        let chosen = commands::select_inputs(command, &Limits::V1, |owner, after| {
+            self.changes.next_position(base, owner, after)
+        })?;
+        self.check_and_record_terms(entry, undo)?;
         let ids: Vec<OutputId> = chosen.iter().map(|held| held.id).collect();
         let claimed = matches!(&entry.outcome, RecordedOutcome::Committed { chosen } if *chosen == ids);
         if claimed {
@@ -469,17 +471,17 @@ impl<'a> ChunkExecutor<'a> {
     fn apply_unlisted(&mut self, entry: &Entry, command: &Command, chosen: &[HeldPosition], undo: &mut UndoLog) {
         for held in chosen {
             match self.by_id.get(&held.id).copied() {
-                Some(slot) => self.set(slot, Fate::Spent { by: entry.id() }, undo),
+                Some(slot) => self.set_fate(slot, Fate::Spent { by: entry.id() }, undo),
                 None => undo.holdings.push(self.changes.set(*held, false)),
             }
         }
         let consumed: Vec<_> = chosen.iter().map(|held| held.position).collect();
-        let created = commands::creates(command, &consumed).unwrap_or_default();
-        for (origin, contract) in commands::originated(entry.id(), &created) {
+        let created = commands::created_outputs(command, &consumed).unwrap_or_default();
+        for (origin, contract) in commands::with_origins(entry.id(), &created) {
             match self.index.find(&origin, contract) {
-                Some(slot) => self.set(slot, Fate::Live { created_at: entry.sequence }, undo),
+                Some(slot) => self.set_fate(slot, Fate::Live { created_at: entry.sequence }, undo),
                 None => {
-                    let created = crate::state::held_in(origin.output_id(contract), origin, contract);
+                    let created = crate::state::selectable_position_in(origin.output_id(contract), origin, contract);
                     undo.holdings.extend(created.map(|held| self.changes.set(held, true)));
                 }
             }
@@ -488,25 +490,25 @@ impl<'a> ChunkExecutor<'a> {
 
     fn apply(&mut self, entry: &Entry, slots: &TouchedSlots, undo: &mut UndoLog) {
         for slot in slots.inputs() {
-            self.set(*slot, Fate::Spent { by: entry.id() }, undo);
+            self.set_fate(*slot, Fate::Spent { by: entry.id() }, undo);
         }
         for slot in slots.outputs() {
-            self.set(*slot, Fate::Live { created_at: entry.sequence }, undo);
+            self.set_fate(*slot, Fate::Live { created_at: entry.sequence }, undo);
         }
     }
 
-    fn set(&mut self, slot: usize, fate: Fate, undo: &mut UndoLog) {
-        let Some(place) = self.fates.get_mut(slot) else { return };
-        undo.fates.push((slot, std::mem::replace(place, fate)));
-        if let Some(held) = self.chunk.touched.get(slot).filter(|_| self.has_commands).and_then(held) {
+    fn set_fate(&mut self, slot: usize, fate: Fate, undo: &mut UndoLog) {
+        let Some(current) = self.fates.get_mut(slot) else { return };
+        undo.fates.push((slot, std::mem::replace(current, fate)));
+        if let Some(held) = self.chunk.touched.get(slot).filter(|_| self.has_commands).and_then(selectable_position) {
             undo.holdings.push(self.changes.set(held, fate.is_live()));
         }
     }
 
-    fn restore(&mut self, undo: UndoLog) {
+    fn roll_back(&mut self, undo: UndoLog) {
         for (slot, fate) in undo.fates.into_iter().rev() {
-            if let Some(place) = self.fates.get_mut(slot) {
-                *place = fate;
+            if let Some(current) = self.fates.get_mut(slot) {
+                *current = fate;
             }
         }
         undo.holdings.into_iter().rev().for_each(|before| self.changes.undo(before));
@@ -524,8 +526,9 @@ impl<'a> ChunkExecutor<'a> {
             return Ok(());
         }
         let invariant = match (&entry.outcome, outcome) {
-            (RecordedOutcome::Rejected(claimed), RecordedOutcome::Rejected(is))
-                if in_group(claimed) != in_group(is) || was_barred(claimed) != was_barred(is) =>
+            (RecordedOutcome::Rejected(claimed), RecordedOutcome::Rejected(actual))
+                if is_group_rejection(claimed) != is_group_rejection(actual)
+                    || is_already_sequenced_rejection(claimed) != is_already_sequenced_rejection(actual) =>
             {
                 Invariant::Group
             }
@@ -534,9 +537,9 @@ impl<'a> ChunkExecutor<'a> {
         let message =
             format!("claimed {}; executed one after another it is {}", describe(&entry.outcome), describe(outcome));
         let mut counterexample = Counterexample::new(invariant, message).naming(entry.id(), Some(entry.sequence));
-        for (winner, input, output) in [outcome, &entry.outcome].into_iter().flat_map(concerned) {
+        for (winner, input, output) in [outcome, &entry.outcome].into_iter().flat_map(rejection_subjects) {
             if let Some(winner) = winner {
-                counterexample = counterexample.naming(winner, self.place_of(&winner));
+                counterexample = counterexample.naming(winner, self.log_position_of(&winner));
             }
             counterexample.input = counterexample.input.or(input);
             counterexample.output = counterexample.output.or(output);
@@ -544,7 +547,7 @@ impl<'a> ChunkExecutor<'a> {
         // also name the transaction that created the output, or would have created it
         let creator = counterexample.output.and_then(|id| self.chunk.touched.iter().find(|output| output.id == id));
         if let Some(creator) = creator.map(|output| output.origin.transaction) {
-            counterexample = counterexample.naming(creator, self.place_of(&creator));
+            counterexample = counterexample.naming(creator, self.log_position_of(&creator));
         }
         let concerned = self.chunk.touched.iter().find(|output| Some(output.id) == counterexample.output);
         Err(match concerned {
@@ -553,9 +556,9 @@ impl<'a> ChunkExecutor<'a> {
         })
     }
 
-    fn place_of(&self, transaction: &TransactionId) -> Option<ledger::Sequence> {
-        let here = self.chunk.entries.iter().find(|entry| entry.id() == *transaction);
-        here.map(|entry| entry.sequence).or_else(|| self.state.sequence_of(transaction))
+    fn log_position_of(&self, transaction: &TransactionId) -> Option<ledger::Sequence> {
+        let in_chunk = self.chunk.entries.iter().find(|entry| entry.id() == *transaction);
+        in_chunk.map(|entry| entry.sequence).or_else(|| self.state.sequence_of(transaction))
     }
 
     fn check_observations(
@@ -564,17 +567,17 @@ impl<'a> ChunkExecutor<'a> {
         slots: &TouchedSlots,
         mismatch: Option<(usize, Fate)>,
     ) -> Result<(), Finding> {
-        let wrong = |message: String| {
+        let violation = |message: String| {
             Counterexample::new(Invariant::Observation, message).naming(entry.id(), Some(entry.sequence))
         };
-        let (reported, named) = (entry.observations.len(), slots.named());
+        let (reported, named) = (entry.observations.len(), slots.inputs_and_references());
         if reported != named.len() {
-            return Err(wrong(format!("{reported} observations of {} named outputs", named.len())).into());
+            return Err(violation(format!("{reported} observations of {} named outputs", named.len())).into());
         }
         let Some((position, seen)) = mismatch else { return Ok(()) };
         let claimed = entry.observations.get(position).copied().flatten();
         let message = format!("said to have seen {claimed:?} where {seen:?} was");
-        let counterexample = wrong(message).at_input(to_u16(position));
+        let counterexample = violation(message).at_input(to_u16(position));
         Err(match named.get(position) {
             Some(slot) => counterexample.about(self.id(*slot)).into(),
             None => counterexample.into(),
@@ -600,16 +603,16 @@ impl<'a> ChunkExecutor<'a> {
 }
 
 /// Returns the outcomes of an atomic group's members, which are either all committed or all rejected.
-fn outcomes(members: Vec<MemberOutcome>, count: usize, barred_by: Option<u16>) -> Vec<RecordedOutcome> {
-    if let Some(member) = barred_by {
+fn outcomes(members: Vec<MemberOutcome>, count: usize, sequenced_member: Option<u16>) -> Vec<RecordedOutcome> {
+    if let Some(member) = sequenced_member {
         return vec![RecordedOutcome::Rejected(Rejection::GroupMemberSequenced { member }); count];
     }
-    let culprit = members.len().saturating_sub(1);
+    let failed_member = members.len().saturating_sub(1);
     match members.last() {
         Some(MemberOutcome::Rejected(reason)) => {
-            let others = Rejection::GroupMemberRejected { member: to_u16(culprit), code: reason.code() };
-            let outcome = |place: usize| if place == culprit { reason.clone() } else { others.clone() };
-            (0..count).map(|place| RecordedOutcome::Rejected(outcome(place))).collect()
+            let others = Rejection::GroupMemberRejected { member: to_u16(failed_member), code: reason.code() };
+            let outcome = |index: usize| if index == failed_member { reason.clone() } else { others.clone() };
+            (0..count).map(|index| RecordedOutcome::Rejected(outcome(index))).collect()
         }
         Some(MemberOutcome::Committed { .. }) | None => members
             .into_iter()
@@ -621,11 +624,11 @@ fn outcomes(members: Vec<MemberOutcome>, count: usize, barred_by: Option<u16>) -
     }
 }
 
-const fn in_group(reason: &Rejection) -> bool {
+const fn is_group_rejection(reason: &Rejection) -> bool {
     matches!(reason, Rejection::GroupMemberRejected { .. } | Rejection::GroupMemberSequenced { .. })
 }
 
-const fn was_barred(reason: &Rejection) -> bool {
+const fn is_already_sequenced_rejection(reason: &Rejection) -> bool {
     matches!(reason, Rejection::GroupMemberSequenced { .. })
 }
 
@@ -638,7 +641,7 @@ fn describe(outcome: &RecordedOutcome) -> String {
 }
 
 /// Returns the conflicting transaction, the input index and the output that a rejection refers to.
-fn concerned(outcome: &RecordedOutcome) -> Option<(Option<TransactionId>, Option<u16>, Option<OutputId>)> {
+fn rejection_subjects(outcome: &RecordedOutcome) -> Option<(Option<TransactionId>, Option<u16>, Option<OutputId>)> {
     match outcome {
         RecordedOutcome::Rejected(Rejection::InputSpent { input, output, winner }) => {
             Some((Some(*winner), Some(*input), Some(*output)))

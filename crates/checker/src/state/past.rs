@@ -11,47 +11,53 @@ use crate::retention::ReplayedHistory;
 impl ReplayState {
     /// Prunes the history that the ledger has pruned. The rows of spent outputs are physically removed only once the
     /// number of rows has doubled.
-    pub(crate) fn prune_to(&mut self, kept: &ReplayedHistory) {
-        self.references_from = kept.first_reference();
-        if (kept.first(), kept.first_batch()) == (self.remembered_from, self.remembered_from_batch) {
+    pub(crate) fn prune_to(&mut self, retention: &ReplayedHistory) {
+        self.references_retained_from = retention.first_reference();
+        if (retention.first(), retention.first_batch()) == (self.retained_from, self.retained_from_batch) {
             return;
         }
-        (self.remembered_from, self.remembered_from_batch) = (kept.first(), kept.first_batch());
+        (self.retained_from, self.retained_from_batch) = (retention.first(), retention.first_batch());
         // The root of the empty log is common to every ledger, so it is never pruned.
-        self.roots.retain(|size, (_, batch)| *batch >= kept.first_batch() || *size == Sequence::default());
-        if self.names.len() > self.rows_after_compaction.saturating_mul(2) {
-            self.compact_before(self.remembered_from);
+        self.roots.retain(|size, (_, batch)| *batch >= retention.first_batch() || *size == Sequence::default());
+        if self.transaction_ids.len() > self.rows_after_compaction.saturating_mul(2) {
+            self.compact_before(self.retained_from);
         }
     }
 
     /// Rebuilds the rows. For transactions before the log position `first`, only unspent outputs and the retained
     /// records of settled terms and notes survive.
     fn compact_before(&mut self, first: Sequence) {
-        let mut winners: Vec<u32> = self.settled.values().copied().collect();
-        winners.retain(|row| self.remembered_winner(*row).is_some());
-        winners.sort_unstable();
-        let (names, outputs) = (std::mem::take(&mut self.names), std::mem::take(&mut self.outputs));
+        let mut settlers: Vec<u32> = self.settled.values().copied().collect();
+        settlers.retain(|row| self.retained_settler(*row).is_some());
+        settlers.sort_unstable();
+        let (transaction_ids, outputs) = (std::mem::take(&mut self.transaction_ids), std::mem::take(&mut self.outputs));
         let empty = IdMap::with_hasher(self.transactions.hasher().clone());
         let transactions = std::mem::replace(&mut self.transactions, empty);
-        let of = |row: &TransactionRow| outputs.range(row.places());
-        let mut moved: Vec<Option<u32>> = Vec::with_capacity(names.len());
-        for name in names.iter() {
-            let row = transactions.get(name).copied();
-            let stays = row.filter(|row| {
+        let outputs_of = |row: &TransactionRow| outputs.range(row.output_indexes());
+        let mut new_indexes: Vec<Option<u32>> = Vec::with_capacity(transaction_ids.len());
+        for transaction_id in transaction_ids.iter() {
+            let row = transactions.get(transaction_id).copied();
+            let surviving_row = row.filter(|row| {
                 row.sequence.is_some_and(|sequence| sequence >= first)
-                    || of(row).any(|output| matches!(output.fate, RowFate::Unspent(_)))
+                    || outputs_of(row).any(|output| matches!(output.fate, RowFate::Unspent(_)))
             });
-            let has_won = row.filter(|row| winners.binary_search(&row.row).is_ok());
-            let stays = stays.or(has_won.map(|row| TransactionRow { outputs: 0, ..row }));
-            moved.push(stays.map(|row| self.add_row(*name, row.sequence, row.outputs, RowFate::NotCreated).row));
+            let settler_row = row.filter(|row| settlers.binary_search(&row.row).is_ok());
+            let surviving_row = surviving_row.or(settler_row.map(|row| TransactionRow { output_count: 0, ..row }));
+            new_indexes.push(
+                surviving_row
+                    .map(|row| self.add_row(*transaction_id, row.sequence, row.output_count, RowFate::NotCreated).row),
+            );
         }
-        for name in names.iter() {
-            let (Some(row), Some(here)) = (transactions.get(name), self.transactions.get(name)) else { continue };
-            let remembered = row.sequence.is_some_and(|sequence| sequence >= first);
-            for (slot, output) in here.places().zip(of(row)) {
+        for transaction_id in transaction_ids.iter() {
+            let (Some(row), Some(new_row)) = (transactions.get(transaction_id), self.transactions.get(transaction_id))
+            else {
+                continue;
+            };
+            let is_retained = row.sequence.is_some_and(|sequence| sequence >= first);
+            for (slot, output) in new_row.output_indexes().zip(outputs_of(row)) {
                 let fate = match output.fate {
-                    RowFate::Spent(by) if remembered => {
-                        let by = usize::try_from(by).ok().and_then(|by| *moved.get(by)?);
+                    RowFate::Spent(by) if is_retained => {
+                        let by = usize::try_from(by).ok().and_then(|by| *new_indexes.get(by)?);
                         by.map_or(RowFate::Unknown, RowFate::Spent)
                     }
                     RowFate::Spent(_) => RowFate::NotCreated,
@@ -63,11 +69,11 @@ impl ReplayState {
             }
         }
         self.settled.retain(|_, row| {
-            let here = usize::try_from(*row).ok().and_then(|row| *moved.get(row)?);
-            *row = here.unwrap_or(*row);
-            here.is_some()
+            let new_row = usize::try_from(*row).ok().and_then(|row| *new_indexes.get(row)?);
+            *row = new_row.unwrap_or(*row);
+            new_row.is_some()
         });
-        self.rows_after_compaction = self.names.len();
+        self.rows_after_compaction = self.transaction_ids.len();
     }
 
     /// Returns all retained in-memory history as facts. Unspent outputs are not included.
@@ -75,69 +81,73 @@ impl ReplayState {
         let mut facts: Vec<_> =
             self.roots.iter().map(|(size, (root, batch))| Fact::Root(*size, *root, *batch)).collect();
         facts.extend(self.settled.iter().filter_map(|(terms, row)| {
-            let (by, place) = self.remembered_winner(*row)?;
-            Some(Fact::Settled(*terms, by, place))
+            let (by, position) = self.retained_settler(*row)?;
+            Some(Fact::Settled(*terms, by, position))
         }));
-        for name in self.names.iter() {
-            let Some(row) = self.transactions.get(name) else { continue };
+        for transaction_id in self.transaction_ids.iter() {
+            let Some(row) = self.transactions.get(transaction_id) else { continue };
             facts.extend(
-                row.sequence.filter(|place| *place >= self.remembered_from).map(|place| Fact::Sequenced(*name, place)),
+                row.sequence
+                    .filter(|position| *position >= self.retained_from)
+                    .map(|position| Fact::Sequenced(*transaction_id, position)),
             );
-            for (index, output) in (0_u16..).zip(self.outputs.range(row.places())) {
+            for (index, output) in (0_u16..).zip(self.outputs.range(row.output_indexes())) {
                 if let RowFate::Spent(by) = output.fate
-                    && self.is_remembered(row, by)
+                    && self.is_spend_retained(row, by)
                 {
-                    let (origin, created_at) = (Origin { transaction: *name, index }, row.sequence.unwrap_or_default());
-                    facts.extend(self.name(by).map(|by| Fact::Spent(origin, output.id, by, created_at)));
+                    let (origin, created_at) =
+                        (Origin { transaction: *transaction_id, index }, row.sequence.unwrap_or_default());
+                    facts.extend(self.transaction_id(by).map(|by| Fact::Spent(origin, output.id, by, created_at)));
                 }
             }
         }
         facts
     }
 
-    fn rows(&self) -> usize {
-        self.names.len().saturating_add(self.outputs.len()).saturating_add(self.roots.len())
+    fn row_count(&self) -> usize {
+        self.transaction_ids.len().saturating_add(self.outputs.len()).saturating_add(self.roots.len())
     }
 
     /// Moves history to the archive if enough rows have accumulated. Called between batches. The threshold is at least
     /// the number of rows that stayed in memory last time, which amortises the cost of rebuilding them.
     pub(crate) fn archive_if_due(&mut self) {
-        let is_due =
-            |link: &&ArchiveHandle| self.rows().saturating_sub(link.live_rows) >= link.recent_rows.max(link.live_rows);
+        let is_due = |link: &&ArchiveHandle| {
+            self.row_count().saturating_sub(link.resident_rows) >= link.recent_rows.max(link.resident_rows)
+        };
         // An archive cannot represent unknown states, so only a complete history is archived.
         let Some(link) = self.archive.as_ref().filter(is_due).filter(|_| self.history == HistoryCoverage::Complete)
         else {
             return;
         };
-        if link.checked(link.archive.add(&self.facts(), self.horizon())).is_none() {
+        if link.ok_or_record_fault(link.archive.add(&self.facts(), self.horizon())).is_none() {
             return;
         }
         self.settled.clear();
         self.roots.retain(|size, _| *size == Sequence::default());
-        self.compact_before(self.batch_begins);
-        let live_rows = self.rows();
+        self.compact_before(self.batch_start);
+        let resident_rows = self.row_count();
         if let Some(link) = &mut self.archive {
-            (link.live_rows, link.moves) = (live_rows, link.moves.saturating_add(1));
+            (link.resident_rows, link.move_count) = (resident_rows, link.move_count.saturating_add(1));
         }
     }
 
     const fn horizon(&self) -> HistoryHorizon {
         HistoryHorizon {
-            place: self.remembered_from,
-            batch: self.remembered_from_batch,
-            references: self.references_from,
+            position: self.retained_from,
+            batch: self.retained_from_batch,
+            first_reference: self.references_retained_from,
         }
     }
 
     /// Returns the archived fact for `key`, unless the ledger has pruned it.
-    pub(super) fn archived(&self, key: FactKey) -> Option<Fact> {
-        let link = self.archive.as_ref().filter(|link| link.moves > 0)?;
-        link.checked(link.archive.get(&key))?.filter(|fact| self.horizon().includes(fact))
+    pub(super) fn archived_fact(&self, key: FactKey) -> Option<Fact> {
+        let link = self.archive.as_ref().filter(|link| link.move_count > 0)?;
+        link.ok_or_record_fault(link.archive.get(&key))?.filter(|fact| self.horizon().includes(fact))
     }
 
     /// Looks up the archived state of an output that the in-memory state has as neither unspent nor spent.
     pub(crate) fn archived_fate(&self, origin: &Origin, id: OutputId) -> Fate {
-        match self.archived(FactKey::Spent(*origin)) {
+        match self.archived_fact(FactKey::Spent(*origin)) {
             Some(Fact::Spent(_, spent, by, _)) if spent == id => Fate::Spent { by },
             Some(_) | None => Fate::Absent,
         }

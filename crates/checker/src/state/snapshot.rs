@@ -44,11 +44,11 @@ impl Snapshot {
     pub(crate) fn extend(&mut self, facts: Vec<Fact>) {
         for fact in facts {
             match fact {
-                Fact::Sequenced(transaction, place) => self.sequenced.push((transaction, place)),
+                Fact::Sequenced(transaction, position) => self.sequenced.push((transaction, position)),
                 Fact::Spent(origin, id, by, _) => self.spent.push((origin, id, by)),
-                Fact::Settled(terms, by, place) => {
+                Fact::Settled(terms, by, position) => {
                     self.settled.push((terms, by));
-                    self.sequenced.extend((place < self.kept.first()).then_some((by, place)));
+                    self.sequenced.extend((position < self.kept.first()).then_some((by, position)));
                 }
                 Fact::Root(size, root, batch) => self.roots.push((size, root, batch)),
             }
@@ -62,8 +62,9 @@ impl Snapshot {
 // From protocol 11 no field is omitted. Older binaries, which would ignore the policies, cannot decode that form.
 impl BorshSerialize for Snapshot {
     fn serialize<W: Write>(&self, writer: &mut W) -> io::Result<()> {
-        let Self { frontier, log, live, spent, sequenced, roots, kept, whole, protocol, settled, policies } = self;
-        (frontier, log, live, spent, sequenced, roots, kept, whole).serialize(writer)?;
+        let Self { frontier, log, live, spent, sequenced, roots, kept: retention, whole, protocol, settled, policies } =
+            self;
+        (frontier, log, live, spent, sequenced, roots, retention, whole).serialize(writer)?;
         write_protocol(protocol, writer)?;
         if *protocol < Protocol::POLICIES {
             write_settled(settled, writer)
@@ -75,14 +76,15 @@ impl BorshSerialize for Snapshot {
 
 impl BorshDeserialize for Snapshot {
     fn deserialize_reader<R: Read>(reader: &mut R) -> io::Result<Self> {
-        let (frontier, log, live, spent, sequenced, roots, kept, whole) = BorshDeserialize::deserialize_reader(reader)?;
+        let (frontier, log, live, spent, sequenced, roots, retention, whole) =
+            BorshDeserialize::deserialize_reader(reader)?;
         let protocol = read_protocol(reader)?;
         let (settled, policies) = if protocol < Protocol::POLICIES {
             (read_settled(reader)?, None)
         } else {
             BorshDeserialize::deserialize_reader(reader)?
         };
-        Ok(Self { frontier, log, live, spent, sequenced, roots, kept, whole, protocol, settled, policies })
+        Ok(Self { frontier, log, live, spent, sequenced, roots, kept: retention, whole, protocol, settled, policies })
     }
 }
 

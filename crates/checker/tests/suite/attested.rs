@@ -24,9 +24,9 @@ fn findings(chunks: &[Chunk], predecessor: Hash) -> Findings {
 }
 
 /// Builds a chain with one attestation for each batch of the sample history.
-fn chain(scene: &SampleHistory, prover: &str) -> (Vec<Attestation>, Vec<Vec<Chunk>>) {
+fn attestation_chain(history: &SampleHistory, prover: &str) -> (Vec<Attestation>, Vec<Vec<Chunk>>) {
     let mut predecessor = Attestation::NONE;
-    let batches: Vec<Vec<Chunk>> = (0..3).map(|batch| batch_chunks(scene, batch)).collect();
+    let batches: Vec<Vec<Chunk>> = (0..3).map(|batch| batch_chunks(history, batch)).collect();
     let attest = |chunks: &Vec<Chunk>| {
         let attestation = findings(chunks, predecessor).sign(&key(prover));
         predecessor = attestation.hash();
@@ -35,19 +35,19 @@ fn chain(scene: &SampleHistory, prover: &str) -> (Vec<Attestation>, Vec<Vec<Chun
     (batches.iter().map(attest).collect(), batches)
 }
 
-fn trusted() -> Vec<Party> {
+fn trusted_provers() -> Vec<Party> {
     ["one", "two", "three"].map(|name| key(name).party()).to_vec()
 }
 
 #[test]
 fn a_chain_with_its_evidence_leads_from_genesis_to_the_last_head() {
-    let scene = SampleHistory::new();
-    let (chain, batches) = chain(&scene, "one");
-    let end = verify_chain(&chain, &trusted(), &Frontier::genesis(), Attestation::NONE).unwrap();
-    assert!(end.agrees_with(&scene.testimonies[2].head));
+    let history = SampleHistory::new();
+    let (chain, batches) = attestation_chain(&history, "one");
+    let end = verify_chain(&chain, &trusted_provers(), &Frontier::genesis(), Attestation::NONE).unwrap();
+    assert!(end.agrees_with(&history.batches[2].head));
     let mut replay = fixture::genesis();
     for (attestation, chunks) in chain.iter().zip(&batches) {
-        attestation.verify(&trusted(), chunks, &mut replay).unwrap();
+        attestation.verify(&trusted_provers(), chunks, &mut replay).unwrap();
         let bytes = ledger::identifier::canonical_bytes(attestation);
         assert_eq!(&borsh::from_slice::<Attestation>(&bytes).unwrap(), attestation);
     }
@@ -56,41 +56,45 @@ fn a_chain_with_its_evidence_leads_from_genesis_to_the_last_head() {
 
 #[test]
 fn a_broken_chain_is_rejected() {
-    let scene = SampleHistory::new();
-    let (mut links, _) = chain(&scene, "one");
+    let history = SampleHistory::new();
+    let (mut links, _) = attestation_chain(&history, "one");
     links.remove(1);
-    let verify = |links: &[Attestation]| verify_chain(links, &trusted(), &Frontier::genesis(), Attestation::NONE);
+    let verify =
+        |links: &[Attestation]| verify_chain(links, &trusted_provers(), &Frontier::genesis(), Attestation::NONE);
     assert!(matches!(verify(&links), Err(AttestationFault::Chain { batch: 3, .. })));
-    let (mut links, _) = chain(&scene, "one");
+    let (mut links, _) = attestation_chain(&history, "one");
     links.swap(0, 1);
     assert!(matches!(verify(&links), Err(AttestationFault::Chain { batch: 2, .. })));
-    let (mut links, _) = chain(&scene, "one");
+    let (mut links, _) = attestation_chain(&history, "one");
     links.insert(1, links[0].clone());
     assert!(matches!(verify(&links), Err(AttestationFault::Chain { batch: 1, .. })));
-    let (others, _) = chain(&scene, "two");
-    let (mut links, _) = chain(&scene, "one");
+    let (others, _) = attestation_chain(&history, "two");
+    let (mut links, _) = attestation_chain(&history, "one");
     links[1] = others[1].clone();
     assert!(matches!(verify(&links), Err(AttestationFault::Chain { batch: 2, .. })));
 }
 
 #[test]
 fn a_forged_signature_and_an_unknown_prover_are_rejected() {
-    let scene = SampleHistory::new();
-    let (links, _) = chain(&scene, "one");
+    let history = SampleHistory::new();
+    let (links, _) = attestation_chain(&history, "one");
     let mut forged = links[0].clone();
     forged.findings.statement.after.next = Sequence::new(1);
-    assert_eq!(forged.verify_signature(&trusted()), Err(AttestationFault::Signature));
+    assert_eq!(forged.verify_signature(&trusted_provers()), Err(AttestationFault::Signature));
     let mut impersonated = links[0].clone();
     impersonated.prover = key("two").party();
-    assert_eq!(impersonated.verify_signature(&trusted()), Err(AttestationFault::Signature));
-    let (strangers, _) = chain(&scene, "stranger");
-    assert!(matches!(strangers[0].verify_signature(&trusted()), Err(AttestationFault::Untrusted(_))));
+    assert_eq!(impersonated.verify_signature(&trusted_provers()), Err(AttestationFault::Signature));
+    let (untrusted_chain, _) = attestation_chain(&history, "stranger");
+    assert!(matches!(
+        untrusted_chain[0].verify_signature(&trusted_provers()),
+        Err(AttestationFault::Untrusted(_))
+    ));
 }
 
 #[test]
 fn evidence_of_another_batch_is_not_what_was_attested() {
-    let scene = SampleHistory::new();
-    let (links, batches) = chain(&scene, "one");
+    let history = SampleHistory::new();
+    let (links, batches) = attestation_chain(&history, "one");
     let mut replay = fixture::genesis();
     let other = links[0].verify_evidence(&batches[1], &mut replay);
     assert!(matches!(other, Err(AttestationFault::OtherEvidence(_))), "{other:?}");
@@ -102,42 +106,42 @@ fn evidence_of_another_batch_is_not_what_was_attested() {
 }
 
 #[test]
-fn a_signed_proof_of_a_lie_is_refuted_by_its_evidence() {
-    let scene = SampleHistory::new();
-    let mut claims = scene.testimonies[1].clone();
-    let (_, mut replay) = fixture::chunks(&scene.testimonies[..1], 6);
-    claims.lines[1].record.outcome = RecordedOutcome::Committed { chosen: Vec::new() };
+fn a_signed_proof_of_a_forgery_is_refuted_by_its_evidence() {
+    let history = SampleHistory::new();
+    let mut claims = history.batches[1].clone();
+    let (_, mut replay) = fixture::chunks(&history.batches[..1], 6);
+    claims.transactions[1].record.outcome = RecordedOutcome::Committed { chosen: Vec::new() };
     let chunks = crate::forger::chunks(&claims, &replay, 200);
     let attestation = findings(&chunks, Attestation::NONE).sign(&key("one"));
-    assert_eq!(attestation.verify_signature(&trusted()), Ok(()));
-    let found = attestation.verify_evidence(&chunks, &mut replay);
-    assert!(matches!(found, Err(AttestationFault::Finding(Finding::Refuted(_)))), "{found:?}");
+    assert_eq!(attestation.verify_signature(&trusted_provers()), Ok(()));
+    let result = attestation.verify_evidence(&chunks, &mut replay);
+    assert!(matches!(result, Err(AttestationFault::Finding(Finding::Refuted(_)))), "{result:?}");
 }
 
 #[test]
-fn an_undecided_attestation_is_no_proof() {
-    let scene = SampleHistory::new();
-    let chunks = batch_chunks(&scene, 0);
-    let mut open = findings(&chunks, Attestation::NONE);
-    open.statistics.undecided = 1;
-    let passed_off = open.clone().sign(&key("one"));
-    assert_eq!(passed_off.verify_signature(&trusted()), Err(AttestationFault::Undecided(1)));
-    open.verdict = Verdict::Inconclusive("timeout".to_owned());
-    let honest = open.sign(&key("one"));
-    assert_eq!(honest.verify_signature(&trusted()), Ok(()));
+fn an_undecided_attestation_is_not_a_proof() {
+    let history = SampleHistory::new();
+    let chunks = batch_chunks(&history, 0);
+    let mut undecided = findings(&chunks, Attestation::NONE);
+    undecided.statistics.undecided = 1;
+    let false_proof = undecided.clone().sign(&key("one"));
+    assert_eq!(false_proof.verify_signature(&trusted_provers()), Err(AttestationFault::Undecided(1)));
+    undecided.verdict = Verdict::Inconclusive("timeout".to_owned());
+    let honest = undecided.sign(&key("one"));
+    assert_eq!(honest.verify_signature(&trusted_provers()), Ok(()));
     let mut replay = fixture::genesis();
     assert!(matches!(honest.verify_evidence(&chunks, &mut replay), Err(AttestationFault::NotProved(_))));
-    let agreed = verify_agreement(1, std::slice::from_ref(&honest), &trusted(), 1);
+    let agreed = verify_agreement(1, std::slice::from_ref(&honest), &trusted_provers(), 1);
     assert!(matches!(agreed, Err(AttestationFault::TooFew { found: 0, .. })));
 }
 
 #[test]
 fn m_of_n_counts_different_provers_of_one_statement() {
-    let scene = SampleHistory::new();
-    let (one, batches) = chain(&scene, "one");
-    let (two, _) = chain(&scene, "two");
+    let history = SampleHistory::new();
+    let (one, batches) = attestation_chain(&history, "one");
+    let (two, _) = attestation_chain(&history, "two");
     let evidence = Chunk::digest(&batches[0]);
-    let agreed = |attestations: &[Attestation]| verify_agreement(1, attestations, &trusted(), 2);
+    let agreed = |attestations: &[Attestation]| verify_agreement(1, attestations, &trusted_provers(), 2);
     assert_eq!(agreed(&[one[0].clone(), two[0].clone()]), Ok(evidence));
     assert!(agreed(&[one[0].clone(), one[0].clone()]).is_err());
     assert!(agreed(&[one[0].clone(), two[1].clone()]).is_err());
@@ -149,14 +153,14 @@ fn m_of_n_counts_different_provers_of_one_statement() {
 }
 
 /// A snapshot of the state before a batch, made from everything that earlier transactions created and consumed.
-fn snapshot(scene: &SampleHistory, batches: usize, whole: bool) -> Snapshot {
-    let (chunks, replay) = fixture::chunks(&scene.testimonies[..batches], 200);
-    let mut live: Vec<(Origin, Contract, Sequence)> = Vec::new();
+fn snapshot(history: &SampleHistory, batches: usize, is_complete: bool) -> Snapshot {
+    let (chunks, replay) = fixture::chunks(&history.batches[..batches], 200);
+    let mut unspent: Vec<(Origin, Contract, Sequence)> = Vec::new();
     let mut spent: Vec<(Origin, OutputId, TransactionId)> = Vec::new();
     for output in chunks.iter().flat_map(|chunk| &chunk.touched) {
-        live.retain(|(origin, ..)| *origin != output.origin);
+        unspent.retain(|(origin, ..)| *origin != output.origin);
         match output.after {
-            checker::Fate::Live { created_at } => live.push((output.origin, output.contract, created_at)),
+            checker::Fate::Live { created_at } => unspent.push((output.origin, output.contract, created_at)),
             checker::Fate::Spent { by } => spent.push((output.origin, output.id, by)),
             checker::Fate::Absent => {}
         }
@@ -166,12 +170,12 @@ fn snapshot(scene: &SampleHistory, batches: usize, whole: bool) -> Snapshot {
     Snapshot {
         frontier: *replay.frontier(),
         log: replay.log().clone(),
-        live,
-        spent: if whole { spent } else { Vec::new() },
+        live: unspent,
+        spent: if is_complete { spent } else { Vec::new() },
         sequenced: sequenced.collect(),
         roots: Vec::new(),
         kept: checker::retention::ReplayedHistory::default(),
-        whole,
+        whole: is_complete,
         protocol: Protocol::NEWEST,
         settled: Vec::new(),
         policies: replay.policies().cloned(),
@@ -180,31 +184,31 @@ fn snapshot(scene: &SampleHistory, batches: usize, whole: bool) -> Snapshot {
 
 #[test]
 fn a_replay_continues_from_a_snapshot() {
-    let scene = SampleHistory::new();
+    let history = SampleHistory::new();
     for batch in 1..3 {
-        let snapshot = snapshot(&scene, batch, true);
+        let snapshot = snapshot(&history, batch, true);
         let (cluster, group) = (identity().cluster, identity().group);
         let mut replay = Replay::from_snapshot(cluster, group, &snapshot, 3).unwrap();
-        for chunk in batch_chunks(&scene, batch) {
+        for chunk in batch_chunks(&history, batch) {
             replay.accept(&chunk).unwrap();
         }
-        assert!(replay.frontier().agrees_with(&scene.testimonies[batch].head));
+        assert!(replay.frontier().agrees_with(&history.batches[batch].head));
     }
 }
 
 #[test]
 fn a_claim_about_a_spend_before_a_partial_snapshot_is_inconclusive() {
-    let scene = SampleHistory::new();
-    let snapshot = snapshot(&scene, 2, false);
+    let history = SampleHistory::new();
+    let snapshot = snapshot(&history, 2, false);
     let mut replay = Replay::from_snapshot(identity().cluster, identity().group, &snapshot, 3).unwrap();
-    for chunk in batch_chunks(&scene, 2) {
+    for chunk in batch_chunks(&history, 2) {
         replay.accept(&chunk).unwrap();
     }
     let mut replay = Replay::from_snapshot(identity().cluster, identity().group, &snapshot, 3).unwrap();
     // a rejected transaction that names an output which was spent before the snapshot
-    let (mut claims, (output, winner)) = (scene.testimonies[2].clone(), scene.spent_by_winner());
-    let line = claims.lines.last_mut().unwrap();
-    line.received = ledger::transaction::ReceivedTransaction::from(scene.spends_what_winner_spent());
+    let (mut claims, (output, winner)) = (history.batches[2].clone(), history.spent_by_winner());
+    let line = claims.transactions.last_mut().unwrap();
+    line.received = ledger::transaction::ReceivedTransaction::from(history.double_spend());
     line.record.transaction = line.received.id();
     line.record.outcome = RecordedOutcome::Rejected(Rejection::InputSpent { input: 0, output, winner });
     let chunks = crate::forger::chunks(&claims, &replay, 200);
@@ -213,13 +217,13 @@ fn a_claim_about_a_spend_before_a_partial_snapshot_is_inconclusive() {
 
 #[test]
 fn a_snapshot_that_contradicts_itself_is_refused() {
-    let scene = SampleHistory::new();
+    let history = SampleHistory::new();
     let begin = |snapshot: &Snapshot| {
         Replay::from_snapshot(identity().cluster, identity().group, snapshot, 3)
             .map(|_| ())
             .map_err(|fault| fault.to_string())
     };
-    let right = snapshot(&scene, 2, true);
+    let right = snapshot(&history, 2, true);
     assert_eq!(begin(&right), Ok(()));
     let mut wrong = right.clone();
     wrong.live.pop();
@@ -229,18 +233,18 @@ fn a_snapshot_that_contradicts_itself_is_refused() {
     assert!(begin(&wrong).unwrap_err().contains("log"));
     let mut wrong = right;
     let (origin, contract, _) = wrong.live[0];
-    wrong.spent.push((origin, origin.output_id(&contract), scene.id("winner")));
+    wrong.spent.push((origin, origin.output_id(&contract), history.id("winner")));
     assert!(begin(&wrong).unwrap_err().contains("twice"));
 }
 
 #[test]
 fn a_change_of_the_configuration_is_a_batch_without_transactions_and_begins_one_epoch() {
-    let scene = SampleHistory::new();
-    let (_, replay) = fixture::chunks(&scene.testimonies, 6);
-    let last = scene.testimonies[2].head;
+    let history = SampleHistory::new();
+    let (_, replay) = fixture::chunks(&history.batches, 6);
+    let last = history.batches[2].head;
     let configured = |epochs: u64, change: Option<ConfigurationChange>| {
         let head = ledger::Head { batch: last.batch + 1, epoch: last.epoch + epochs, ..last };
-        let claims = BatchClaims { head, lines: Vec::new(), groups: Vec::new(), change };
+        let claims = BatchClaims { head, transactions: Vec::new(), groups: Vec::new(), change };
         let chunks = checker::collect::chunks(&claims, &replay);
         assert_eq!(chunks.len(), 1);
         replay.clone().accept(&chunks[0]).map(|accepted| accepted.after.epoch)
@@ -256,13 +260,13 @@ fn a_change_of_the_configuration_is_a_batch_without_transactions_and_begins_one_
 
 #[test]
 fn encodings_match_their_golden_hashes() {
-    let scene = SampleHistory::new();
-    let chunks = scene.honest();
+    let history = SampleHistory::new();
+    let chunks = history.honest_chunks();
     let before_policies =
         |chunks: &[Chunk]| Vec::from_iter(chunks.iter().map(|it| Chunk { policies: None, ..it.clone() }));
     // the golden chain is of the first version of the checker
     let last = (0..3).fold(Attestation::NONE, |predecessor, batch| {
-        let mut findings = findings(&before_policies(&batch_chunks(&scene, batch)), predecessor);
+        let mut findings = findings(&before_policies(&batch_chunks(&history, batch)), predecessor);
         findings.versions.checker = 1;
         findings.sign(&key("one")).hash()
     });
@@ -288,17 +292,17 @@ fn encodings_match_their_golden_hashes() {
 
 #[test]
 fn a_full_log_is_refused_without_a_panic() {
-    let scene = SampleHistory::new();
+    let history = SampleHistory::new();
     for size in [ledger::merkle::LEAVES_MAX, ledger::merkle::LEAVES_MAX - 1, u64::MAX] {
-        let mut chunk = scene.honest().remove(0);
+        let mut chunk = history.honest_chunks().remove(0);
         chunk.before.next = Sequence::new(size);
         let peaks = vec![Hash::from_bytes([7; 32]); usize::try_from(size.count_ones()).unwrap()];
         if let Ok(log) = borsh::from_slice(&ledger::identifier::canonical_bytes(&(size, peaks))) {
             chunk.log = log;
         }
         chunk.before.log_root = chunk.log.root();
-        let found = Replay::claimed(&chunk).accept(&chunk);
-        assert!(matches!(found, Err(Finding::Refuted(_))), "{found:?}");
+        let result = Replay::claimed(&chunk).accept(&chunk);
+        assert!(matches!(result, Err(Finding::Refuted(_))), "{result:?}");
     }
 }
 
@@ -315,6 +319,6 @@ fn only_a_proof_by_a_checker_that_verifies_signatures_covers_them() {
         Findings { versions: Versions { checker: 1, ..new.versions.clone() }, ..findings(&chunks, Attestation::NONE) };
     let [new, undecided, old] = [new, undecided, old].map(|findings| findings.sign(&key("one")));
     assert_eq!([&new, &undecided, &old].map(Attestation::covers_signatures), [true, false, false]);
-    let found = old.verify(&trusted(), &chunks, &mut fixture::genesis()).unwrap_err().to_string();
-    assert!(found.contains("is false") && found.contains(&chunks[0].entries[0].id().to_string()), "{found}");
+    let result = old.verify(&trusted_provers(), &chunks, &mut fixture::genesis()).unwrap_err().to_string();
+    assert!(result.contains("is false") && result.contains(&chunks[0].entries[0].id().to_string()), "{result}");
 }

@@ -12,9 +12,9 @@ use crate::history::{histories, histories_with_commands};
 use crate::honest::cases;
 
 /// Returns whether the claims about the batch are true, and checks that the checker finds the same.
-fn agrees_with_the_model(lied: &FalsifiedHistory, transactions_max: usize) -> Result<bool, TestCaseError> {
-    let FalsifiedHistory { replay, model, known, claims } = lied;
-    let is_true = !forger::repeats(claims, known) && forger::is_true(model, claims, known);
+fn agrees_with_the_model(falsified: &FalsifiedHistory, transactions_max: usize) -> Result<bool, TestCaseError> {
+    let FalsifiedHistory { replay, model, earlier_transactions: known, claims } = falsified;
+    let is_true = !forger::has_duplicates(claims, known) && forger::matches_model(model, claims, known);
     prop_assert_eq!(verdict_if_collected(claims, replay), verdict_if_received(claims, replay));
     let verdict = accept_all(claims, &mut replay.clone(), transactions_max);
     prop_assert_eq!(verdict.is_ok(), is_true, "{:?}", verdict);
@@ -29,8 +29,8 @@ const FORGERIES: usize = 10_000;
 
 #[test]
 #[ignore = "long"]
-fn the_checker_refutes_ten_thousand_lies_and_no_harmless_change() {
-    let (mut forgeries, mut truths) = (0, 0);
+fn the_checker_refutes_ten_thousand_forgeries_and_no_harmless_change() {
+    let (mut forgeries, mut harmless_changes) = (0, 0);
     let mut runner = TestRunner::deterministic();
     let changes = prop::collection::vec(prop::collection::vec(any::<Falsification>(), 1..3), 40);
     let histories = prop_oneof![histories(), histories_with_commands()];
@@ -40,15 +40,18 @@ fn the_checker_refutes_ten_thousand_lies_and_no_harmless_change() {
         let honest = FalsifiedHistory::honest(&history, victim);
         ledger::signature::verifying_once(|| {
             for changes in changes {
-                match agrees_with_the_model(&honest.with(&changes), transactions_max).unwrap() {
-                    true => truths += 1,
+                match agrees_with_the_model(&honest.with_changes(&changes), transactions_max).unwrap() {
+                    true => harmless_changes += 1,
                     false => forgeries += 1,
                 }
             }
         });
     }
-    assert!(forgeries >= FORGERIES && truths > FORGERIES / 100, "{forgeries} lies, {truths} truths");
-    println!("{forgeries} lies refuted, {truths} truths accepted");
+    assert!(
+        forgeries >= FORGERIES && harmless_changes > FORGERIES / 100,
+        "{forgeries} lies, {harmless_changes} truths"
+    );
+    println!("{forgeries} lies refuted, {harmless_changes} truths accepted");
 }
 
 fn accept_all(claims: &collect::BatchClaims, replay: &mut Replay, transactions_max: usize) -> Result<(), Finding> {
@@ -57,7 +60,7 @@ fn accept_all(claims: &collect::BatchClaims, replay: &mut Replay, transactions_m
 
 /// The finding for chunks that this process collected, whose hashes are not computed again.
 fn verdict_if_collected(claims: &collect::BatchClaims, replay: &Replay) -> Result<(), Finding> {
-    let (chunks, mut replay) = (collect::collected(claims.clone(), replay), replay.clone());
+    let (chunks, mut replay) = (collect::collect_chunks(claims.clone(), replay), replay.clone());
     chunks.iter().try_for_each(|chunk| replay.accept_collected(chunk).map(|_| ()))
 }
 
@@ -76,7 +79,7 @@ proptest! {
         history in histories_with_commands(),
         flips in prop::collection::vec((any::<prop::sample::Index>(), 0_u8..8), 1..4),
     ) {
-        let testimonies = fixture::testimonies(&history);
+        let testimonies = fixture::claims_of_history(&history);
         let (chunks, _) = fixture::chunks(&testimonies, 8);
         let mut replay = fixture::genesis();
         for chunk in &chunks {

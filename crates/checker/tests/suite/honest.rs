@@ -14,10 +14,10 @@ pub(crate) fn cases(default: u32) -> ProptestConfig {
     ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(requested.unwrap_or(default)) }
 }
 
-fn is_accepted(history: &[crate::history::Batch], transactions_max: usize) -> Result<(), TestCaseError> {
-    let testimonies = fixture::testimonies(history);
-    let (chunks, replay) = fixture::chunks(&testimonies, transactions_max);
-    prop_assert!(testimonies.last().is_some_and(|last| replay.frontier().agrees_with(&last.head)));
+fn assert_accepted(history: &[crate::history::Batch], transactions_max: usize) -> Result<(), TestCaseError> {
+    let batch_claims = fixture::claims_of_history(history);
+    let (chunks, replay) = fixture::chunks(&batch_claims, transactions_max);
+    prop_assert!(batch_claims.last().is_some_and(|last| replay.frontier().agrees_with(&last.head)));
     for chunk in &chunks {
         match Replay::claimed(chunk).accept(chunk) {
             Ok(accepted) => prop_assert!(accepted.conditional && accepted.after == chunk.after),
@@ -40,7 +40,7 @@ fn ten_thousand_honest_batches_are_accepted() {
     let claims = (prop_oneof![histories(), histories_with_commands()], 1_usize..30);
     while batches < BATCHES {
         let (history, transactions_max) = claims.new_tree(&mut runner).unwrap().current();
-        ledger::signature::verifying_once(|| is_accepted(&history, transactions_max)).unwrap();
+        ledger::signature::verifying_once(|| assert_accepted(&history, transactions_max)).unwrap();
         batches += history.len();
     }
     assert!(batches >= BATCHES);
@@ -51,7 +51,7 @@ proptest! {
 
     #[test]
     fn every_history_of_the_ledger_is_accepted(history in histories(), transactions_max in 1_usize..20) {
-        is_accepted(&history, transactions_max)?;
+        assert_accepted(&history, transactions_max)?;
     }
 
     #[test]
@@ -59,7 +59,7 @@ proptest! {
         history in histories_with_commands(),
         transactions_max in 1_usize..20,
     ) {
-        is_accepted(&history, transactions_max)?;
+        assert_accepted(&history, transactions_max)?;
     }
 }
 
@@ -68,29 +68,30 @@ fn a_record_that_does_not_match_its_bundle_is_refused() {
     use checker::collect::{BatchClaims, TestimonyFault};
     use ledger::batch::BatchRecord;
 
-    let scene = crate::sample_history::SampleHistory::new();
-    let claims = &scene.testimonies[0];
-    let records: Vec<ledger::OutcomeRecord> = claims.lines.iter().map(|line| line.record.clone()).collect();
+    let history = crate::sample_history::SampleHistory::new();
+    let claims = &history.batches[0];
+    let records: Vec<ledger::OutcomeRecord> = claims.transactions.iter().map(|line| line.record.clone()).collect();
     let mut bundle = ledger::bundle::BundleBuilder::new();
-    for line in &claims.lines {
+    for line in &claims.transactions {
         bundle.push(line.record.stamp, &[line.received.transaction().encode()]);
     }
     let bundle = bundle.finish();
-    let places: Vec<ledger::Sequence> = claims.lines.iter().flat_map(|line| line.created_at.clone()).collect();
+    let positions: Vec<ledger::Sequence> =
+        claims.transactions.iter().flat_map(|line| line.created_at.clone()).collect();
     let nothing_chosen: Vec<(ledger::Origin, ledger::view::Place, ledger::Contract)> = Vec::new();
     let change: Option<ledger::entry::ConfigurationChange> = None;
-    let read = |bundle: &[u8], members: &[u32], places: &[ledger::Sequence]| {
-        let parts = (claims.head, bundle, &records, members, &nothing_chosen, places, &change);
+    let read = |bundle: &[u8], members: &[u32], positions: &[ledger::Sequence]| {
+        let parts = (claims.head, bundle, &records, members, &nothing_chosen, positions, &change);
         let record: BatchRecord = borsh::from_slice(&ledger::identifier::canonical_bytes(&parts)).unwrap();
-        BatchClaims::of_record(&record).map(|claims| claims.lines.len())
+        BatchClaims::from_record(&record).map(|claims| claims.transactions.len())
     };
     let members: Vec<u32> = (0..).take(records.len()).collect();
-    assert_eq!(read(&bundle, &members, &places).unwrap(), records.len());
-    assert!(matches!(read(&bundle, &[1, 0], &places), Err(TestimonyFault::Member(_))));
-    assert!(matches!(read(&bundle, &members[1..], &places), Err(TestimonyFault::Member(_))));
-    assert!(matches!(read(&bundle[1..], &members, &places), Err(TestimonyFault::Bundle(_))));
-    let more = [places.as_slice(), &[ledger::Sequence::new(0)]].concat();
+    assert_eq!(read(&bundle, &members, &positions).unwrap(), records.len());
+    assert!(matches!(read(&bundle, &[1, 0], &positions), Err(TestimonyFault::Member(_))));
+    assert!(matches!(read(&bundle, &members[1..], &positions), Err(TestimonyFault::Member(_))));
+    assert!(matches!(read(&bundle[1..], &members, &positions), Err(TestimonyFault::Bundle(_))));
+    let more = [positions.as_slice(), &[ledger::Sequence::new(0)]].concat();
     assert!(matches!(read(&bundle, &members, &more), Err(TestimonyFault::Consumed)));
-    let fewer = places.split_last().map(|(_, fewer)| fewer);
+    let fewer = positions.split_last().map(|(_, fewer)| fewer);
     assert!(fewer.is_none_or(|fewer| matches!(read(&bundle, &members, fewer), Err(TestimonyFault::Consumed))));
 }

@@ -16,21 +16,21 @@ const TABLES: [&str; 3] = [
 ];
 
 #[test]
-fn every_row_of_the_ledgers_tables_is_judged_alike() {
+fn the_checker_agrees_with_the_ledger_on_every_rule_table_row() {
     let (mut rejected, mut accepted) = (0, 0);
     for table in TABLES.map(RuleTable::parse) {
         for row in &table.rows {
             let (mut ledger, mut replay) = (TestLedger::new(), fixture::genesis());
             let (differences, _) = table.run_observed(row, &mut |log_time, submissions| {
                 rejected += rejected_by_both(submissions);
-                let effects = ledger.batch(log_time, submissions);
-                let testimony = fixture::testimony_of(*ledger.commitments.head(), &effects, submissions);
-                for chunk in collect::chunks(&testimony, &replay) {
+                let effects = ledger.apply_batch(log_time, submissions);
+                let batch_claims = fixture::claims_from_effects(*ledger.commitments.head(), &effects, submissions);
+                for chunk in collect::chunks(&batch_claims, &replay) {
                     replay.accept(&chunk).unwrap();
                     accepted += chunk.entries.len();
                 }
             });
-            assert_eq!(differences, Vec::<String>::new(), "{}", row.words);
+            assert_eq!(differences, Vec::<String>::new(), "{}", row.description);
         }
     }
     assert!(rejected > 100 && accepted > 200, "{rejected} rejected, {accepted} accepted");
@@ -40,7 +40,7 @@ fn every_row_of_the_ledgers_tables_is_judged_alike() {
 /// reject.
 fn rejected_by_both(submissions: &[TestSubmission]) -> usize {
     let mut rejected = 0;
-    let verdicts = testing::support::verdicts(submissions);
+    let verdicts = testing::support::stateless_verdicts(submissions);
     // Use the latest possible log time, because the ledger checks the validity period only when it sequences a
     // transaction.
     let log_time = LogTime::from_unix_millis(u64::MAX);
@@ -49,15 +49,17 @@ fn rejected_by_both(submissions: &[TestSubmission]) -> usize {
     let members = submissions.iter().flat_map(|submission| &submission.members);
     for (member, verdict) in members.zip(verdicts.iter().flatten()) {
         let received = ReceivedTransaction::from(member.clone());
-        let judged = rules::judge(&received, &context);
+        let checker_result = rules::validate(&received, &context);
         match verdict {
-            Ok(()) => assert_eq!(judged, Ok(()), "{member:?}"),
+            Ok(()) => assert_eq!(checker_result, Ok(()), "{member:?}"),
             // these depend on the whole group, or on the signatures
-            Err(Rejection::SignatureInvalid { .. }) => assert!(judged.is_ok() && !rules::signatures_hold(&received)),
+            Err(Rejection::SignatureInvalid { .. }) => {
+                assert!(checker_result.is_ok() && !rules::signatures_are_valid(&received))
+            }
             Err(Rejection::GroupIncomplete {} | Rejection::GroupMemberRejected { .. }) => {}
             Err(Rejection::TooMany { counted: ledger::rejection::Counted::GroupMembers, .. }) => {}
             Err(reason) => {
-                assert!(judged.is_err(), "{reason} is no rule of the checker: {member:?}");
+                assert!(checker_result.is_err(), "{reason} is no rule of the checker: {member:?}");
                 rejected += 1;
             }
         }

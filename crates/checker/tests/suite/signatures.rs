@@ -1,7 +1,7 @@
 //! Tests that every signature of every transaction in the log is verified, however the evidence reaches the replay.
 
 use checker::collect::{self, CHUNK_TRANSACTIONS_MAX};
-use checker::signatures::screen;
+use checker::signatures::precheck;
 use checker::{Finding, Invariant, Replay};
 use ledger::batch::BatchRecord;
 use ledger::bundle::BundleBuilder;
@@ -46,7 +46,7 @@ fn records(transactions: &[Transaction], batch_size: usize) -> Vec<BatchRecord> 
     let record = |batch: &[Transaction]| {
         let submissions: Vec<_> = batch.iter().map(|it| TestSubmission::new(vec![it.clone()])).collect();
         let effects =
-            ledger.batch_certified(&Serial, LogTime::from_unix_millis(1), &submissions, &vec![true; batch.len()]);
+            ledger.apply_with_verdicts(&Serial, LogTime::from_unix_millis(1), &submissions, &vec![true; batch.len()]);
         let mut bundle = BundleBuilder::new();
         batch.iter().for_each(|it| bundle.push(ledger::Sequence::default(), &[it.encode()]));
         BatchRecord::of_bundle(Head { epoch: 0, ..*ledger.commitments.head() }, bundle.finish(), effects).0
@@ -54,7 +54,7 @@ fn records(transactions: &[Transaction], batch_size: usize) -> Vec<BatchRecord> 
     transactions.chunks(batch_size).map(record).collect()
 }
 
-fn named(found: Option<Finding>) -> Option<TransactionId> {
+fn forged_transaction(found: Option<Finding>) -> Option<TransactionId> {
     let Finding::Refuted(found) = found? else { return None };
     (found.invariant == Invariant::Admission && found.words.contains("signature")).then(|| found.transactions[0].id)
 }
@@ -63,21 +63,21 @@ fn named(found: Option<Finding>) -> Option<TransactionId> {
 fn one_forgery_among_thousands_is_found_in_its_own_batch_only() {
     let honest: Vec<Transaction> = (0..4_200).map(|nonce| issue(nonce, "bank")).collect();
     // Put the forgery in the first and then in the last verification batch.
-    for place in [1, 4_199] {
+    for index in [1, 4_199] {
         let mut transactions = honest.clone();
-        transactions[place] = issue(place.try_into().unwrap(), "thief");
-        let screened: Vec<_> = screen(&records(&transactions, 300)).into_iter().map(Result::unwrap).collect();
-        for (batch, screened) in screened.iter().enumerate() {
-            let expected = if batch == place / 300 { Err(transactions[place].id()) } else { Ok(300) };
-            assert_eq!(screened.verified().map_err(|found| found.transactions[0].id), expected);
+        transactions[index] = issue(index.try_into().unwrap(), "thief");
+        let prechecked: Vec<_> = precheck(&records(&transactions, 300)).into_iter().map(Result::unwrap).collect();
+        for (batch, prechecked) in prechecked.iter().enumerate() {
+            let expected = if batch == index / 300 { Err(transactions[index].id()) } else { Ok(300) };
+            assert_eq!(prechecked.verified_count().map_err(|found| found.transactions[0].id), expected);
         }
         let mut replay = fixture::genesis();
-        let found = screened.into_iter().find_map(|screened| {
-            screened.collected(&replay).iter().find_map(|chunk| replay.accept_collected(chunk).err())
+        let found = prechecked.into_iter().find_map(|prechecked| {
+            prechecked.into_chunks(&replay).iter().find_map(|chunk| replay.accept_collected(chunk).err())
         });
         assert_eq!(
-            named(found),
-            Some(transactions[place].id()),
+            forged_transaction(found),
+            Some(transactions[index].id()),
             "a replay does not treat a failed precheck as successful"
         );
     }
@@ -91,11 +91,11 @@ fn a_whole_batch_is_accepted_like_its_chunks_or_changes_nothing() {
     let mut wrong = honest.clone();
     wrong.records[size - 1].outcome = RecordedOutcome::Rejected(Rejection::Expired { log_time: wrong.head.log_time });
     let accepts = |record: &BatchRecord, replay: &mut Replay| {
-        let whole = screen([record]).remove(0).unwrap().whole(replay);
-        whole.iter().all(|chunk| replay.accept_collected(chunk).is_ok())
+        let single_chunk = precheck([record]).remove(0).unwrap().into_single_chunk(replay);
+        single_chunk.iter().all(|chunk| replay.accept_collected(chunk).is_ok())
     };
     let mut replay = fixture::genesis();
-    let chunks = screen([&honest]).remove(0).unwrap().collected(&replay);
+    let chunks = precheck([&honest]).remove(0).unwrap().into_chunks(&replay);
     assert!(!accepts(&wrong, &mut replay) && accepts(&honest, &mut replay));
     assert_eq!((chunks.len(), replay.frontier()), (2, &chunks[1].chunk().after));
 }
@@ -108,8 +108,8 @@ proptest! {
         history in histories_with_commands(),
         (victim, signer, bit) in (any::<Index>(), any::<Index>(), 0_usize..512),
     ) {
-        let mut testimonies = fixture::testimonies(&history);
-        let lines = testimonies.iter_mut().flat_map(|testimony| &mut testimony.lines);
+        let mut testimonies = fixture::claims_of_history(&history);
+        let lines = testimonies.iter_mut().flat_map(|testimony| &mut testimony.transactions);
         let mut signed: Vec<_> = lines.filter(|line| !line.received.transaction().signatures.is_empty()).collect();
         prop_assume!(!signed.is_empty());
         let line = signed.swap_remove(victim.index(signed.len()));
@@ -121,14 +121,14 @@ proptest! {
         line.received = ReceivedTransaction::from(transaction);
         let (id, mut replay) = (line.record.transaction, fixture::genesis());
         let found = testimonies.into_iter().find_map(|testimony| {
-            collect::collected(testimony, &replay).iter().find_map(|chunk| replay.accept_collected(chunk).err())
+            collect::collect_chunks(testimony, &replay).iter().find_map(|chunk| replay.accept_collected(chunk).err())
         });
-        prop_assert_eq!(named(found), Some(id));
+        prop_assert_eq!(forged_transaction(found), Some(id));
     }
 }
 
 #[test]
-fn screening_changes_neither_the_evidence_nor_the_verdict() {
+fn prechecking_changes_neither_the_evidence_nor_the_verdict() {
     let mistakes: [fn(&mut Body); 4] = [
         |_| {},
         |body| body.group = 1,
@@ -145,11 +145,11 @@ fn screening_changes_neither_the_evidence_nor_the_verdict() {
         mistake(&mut last.body);
         last.signatures = vec![key("bank").sign_transaction(&last.body)];
         let record = records(&transactions, 300).remove(0);
-        let (mut plain, mut helped) = (fixture::genesis(), fixture::genesis());
-        let chunks = collect::chunks(&collect::BatchClaims::of_record(&record).unwrap(), &plain);
-        let screened = screen([&record]).remove(0).unwrap().collected(&helped);
-        assert!(screened.iter().map(collect::Collected::chunk).eq(&chunks));
-        let verdicts: Vec<_> = screened.iter().map(|chunk| helped.accept_collected(chunk)).collect();
+        let (mut plain, mut prechecked_replay) = (fixture::genesis(), fixture::genesis());
+        let chunks = collect::chunks(&collect::BatchClaims::from_record(&record).unwrap(), &plain);
+        let prechecked = precheck([&record]).remove(0).unwrap().into_chunks(&prechecked_replay);
+        assert!(prechecked.iter().map(collect::Collected::chunk).eq(&chunks));
+        let verdicts: Vec<_> = prechecked.iter().map(|chunk| prechecked_replay.accept_collected(chunk)).collect();
         assert_eq!(verdicts, Vec::from_iter(chunks.iter().map(|chunk| plain.accept(chunk))));
         assert_eq!(Vec::from_iter(verdicts.iter().map(Result::is_ok)), [true, number == 0]);
     }

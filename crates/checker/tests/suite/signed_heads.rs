@@ -38,13 +38,13 @@ fn check(batches: &[Vec<&TestSubmission>], head: SeenHead) -> Result<(), Finding
     let (mut ledger, mut replay) = (TestLedger::new(), fixture::genesis());
     for batch in batches {
         let submissions: Vec<TestSubmission> = batch.iter().copied().cloned().collect();
-        ledger.state.roots.insert(head.size, head.log_root);
-        let effects = ledger.batch(NOW, &submissions);
+        ledger.state.log_roots.insert(head.size, head.log_root);
+        let effects = ledger.apply_batch(NOW, &submissions);
         assert!(effects.records.iter().all(|it| it.outcome.is_committed() && it.stamp == Sequence::default()));
-        let mut testimony = fixture::testimony_of(*ledger.commitments.head(), &effects, &submissions);
+        let mut batch_claims = fixture::claims_from_effects(*ledger.commitments.head(), &effects, &submissions);
         // Production evidence has no response stamps.
-        testimony.lines.iter_mut().for_each(|line| line.responded = None);
-        for chunk in collect::chunks(&testimony, &replay) {
+        batch_claims.transactions.iter_mut().for_each(|line| line.responded = None);
+        for chunk in collect::chunks(&batch_claims, &replay) {
             replay.accept(&chunk)?;
         }
     }
@@ -54,8 +54,8 @@ fn check(batches: &[Vec<&TestSubmission>], head: SeenHead) -> Result<(), Finding
 #[test]
 fn a_history_that_is_reordered_against_a_signed_head_is_refuted_although_all_stamps_are_zero() {
     let (first, unrelated, mut honest) = (issue(1, None), issue(2, None), TestLedger::new());
-    honest.batch(NOW, std::slice::from_ref(&first));
-    let head = SeenHead { size: honest.next(), log_root: honest.commitments.head().log_root };
+    honest.apply_batch(NOW, std::slice::from_ref(&first));
+    let head = SeenHead { size: honest.next_sequence(), log_root: honest.commitments.head().log_root };
     for signed in [None, Some(head)] {
         let second = issue(3, signed);
         check(&[vec![&first], vec![&second]], head).unwrap();

@@ -12,33 +12,34 @@ fn first_finding(chunks: &[Chunk]) -> Option<Finding> {
 }
 
 #[test]
-fn the_history_itself_is_accepted() {
-    let scene = SampleHistory::new();
-    assert_eq!(first_finding(&scene.honest()), None);
-    let rejected = scene.testimonies.iter().flat_map(|testimony| &testimony.lines);
+fn the_unmodified_history_is_accepted() {
+    let history = SampleHistory::new();
+    assert_eq!(first_finding(&history.honest_chunks()), None);
+    let rejected = history.batches.iter().flat_map(|testimony| &testimony.transactions);
     assert_eq!(rejected.filter(|line| !line.record.outcome.is_committed()).count(), 7);
 }
 
 #[test]
-fn every_lie_is_refuted_with_the_transactions_concerned() {
-    let scene = SampleHistory::new();
-    let mut wrong = Vec::new();
-    for lie in forgeries() {
-        match first_finding(&(lie.tell)(&scene)) {
+fn every_forgery_is_refuted_with_the_transactions_involved() {
+    let history = SampleHistory::new();
+    let mut failures = Vec::new();
+    for forgery in forgeries() {
+        match first_finding(&(forgery.forge)(&history)) {
             Some(Finding::Refuted(found)) => {
-                let named = |name: &str| {
+                let is_reported = |name: &str| {
                     // An asterisk marks a transaction that the forgery replaced, which therefore has a different id.
-                    name.ends_with('*') || found.transactions.iter().any(|named| named.id == scene.id(name))
+                    name.ends_with('*')
+                        || found.transactions.iter().any(|is_reported| is_reported.id == history.id(name))
                 };
-                let first_is_replaced = lie.names.iter().any(|name| name.ends_with('*'));
-                let names =
-                    lie.names.iter().all(|name| named(name)) && (!first_is_replaced || !found.transactions.is_empty());
-                if found.invariant != lie.invariant || !names {
-                    wrong.push(format!("{}: {found}", lie.name));
+                let first_is_replaced = forgery.blamed_transactions.iter().any(|name| name.ends_with('*'));
+                let names = forgery.blamed_transactions.iter().all(|name| is_reported(name))
+                    && (!first_is_replaced || !found.transactions.is_empty());
+                if found.invariant != forgery.invariant || !names {
+                    failures.push(format!("{}: {found}", forgery.name));
                 }
             }
-            other => wrong.push(format!("{}: {other:?}", lie.name)),
+            other => failures.push(format!("{}: {other:?}", forgery.name)),
         }
     }
-    assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));
+    assert!(failures.is_empty(), "\n{}", failures.join("\n"));
 }

@@ -155,9 +155,9 @@ async fn softhsm_receives_a_wrong_pin_only_once() {
     hsm.store_pin("wrong pin");
     let results = join_all(keys.iter().cycle().take(16).map(|key| key.sign([0; 48]))).await;
     let record = fs::read_dir(hsm.0.join("seriatim/rejected-pins")).unwrap().next().unwrap().unwrap().path();
-    let earlier = Fault::WrongPinEarlier(Some(record));
+    let rejected_earlier = Fault::WrongPinEarlier(Some(record));
     let count = |fault| results.iter().filter(|result| result.as_ref().err() == Some(&fault)).count();
-    assert_eq!((count(Fault::WrongPin), count(earlier.clone())), (1, 15), "{results:?}");
+    assert_eq!((count(Fault::WrongPin), count(rejected_earlier.clone())), (1, 15), "{results:?}");
 
     // The token's own record of failures, which a successful login clears, shows that no further attempt reaches it.
     let session = session();
@@ -166,8 +166,8 @@ async fn softhsm_receives_a_wrong_pin_only_once() {
     assert!(has_failures());
     session.login(UserType::User, Some(&PIN.into())).unwrap();
     session.logout().unwrap();
-    assert_eq!(TokenKey::open(&hsm.uri("object=other;token=bank")).unwrap_err(), earlier.clone());
-    assert_eq!(keys[0].sign([0; 48]).await, Err(earlier.clone()));
+    assert_eq!(TokenKey::open(&hsm.uri("object=other;token=bank")).unwrap_err(), rejected_earlier.clone());
+    assert_eq!(keys[0].sign([0; 48]).await, Err(rejected_earlier.clone()));
     assert!(!has_failures());
 
     hsm.store_pin(PIN);

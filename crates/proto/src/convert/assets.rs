@@ -51,13 +51,16 @@ impl AssetStatus {
     /// # Errors
     /// If a field is invalid.
     pub fn from_wire(asset: AssetType, wire: &wire::AssetStatus) -> Result<Self, ConversionFault> {
-        let found = wire.description.as_ref().map(|found| description(asset, found)).transpose()?.flatten();
+        let described = wire.description.as_ref().map(|described| description(asset, described)).transpose()?.flatten();
         let used_undescribed = match wire.undescribed_use() {
             wire::UndescribedUse::Used => Some(true),
             wire::UndescribedUse::Unused => Some(false),
             wire::UndescribedUse::Unknown => None,
         };
-        Ok(Self::new(found.map(|found| (Sequence::new(wire.described_at), found)), used_undescribed))
+        Ok(Self::new(
+            described.map(|described| (Sequence::new(wire.described_at), described)),
+            used_undescribed,
+        ))
     }
 
     /// Returns whether an amount without a decimal point is ambiguous between minor and whole units. This is the case

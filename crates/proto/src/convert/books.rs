@@ -3,8 +3,8 @@
 use ledger::books::{AssetBalance, AssetBalances, Change, ChangeEvent, EventSource};
 use ledger::{Hash, Head, LogTime, Sequence};
 
-use super::events::{asset, asset_to_wire, event, event_to_wire};
-use super::fields::{canonical, encoded, id_bytes, identifier, parsed, required};
+use super::events::{asset, asset_to_wire, event_from_wire, event_to_wire};
+use super::fields::{canonical, encode_canonical, id_bytes, identifier, parse_field, require_field};
 use super::{ConversionFault, Doubt, parties};
 use crate::wire::find_position_request::After;
 use crate::{Problem, wire};
@@ -60,7 +60,7 @@ impl LogPosition {
         let (mut batch, mut last) = (earliest - 1, newest.batch);
         match request.after {
             None => {}
-            Some(After::Batch(given)) if (batch..=last).contains(&given) => batch = given,
+            Some(After::Batch(requested)) if (batch..=last).contains(&requested) => batch = requested,
             Some(After::Batch(_)) => return Err(Problem::position_unavailable(earliest)),
             Some(After::TimeMs(time)) => {
                 while batch < last {
@@ -89,7 +89,7 @@ impl From<LogPosition> for wire::LogPosition {
             size: size.get(),
             log_root: id_bytes(&log_root),
             log_time_ms: log_time.unix_millis(),
-            newest: encoded(&newest),
+            newest: encode_canonical(&newest),
         }
     }
 }
@@ -115,7 +115,7 @@ impl From<&Balances> for wire::Balances {
             free: balance.free.to_string(),
             locked: balance.locked.to_string(),
         });
-        Self { head: encoded(head), balances: balances.collect() }
+        Self { head: encode_canonical(head), balances: balances.collect() }
     }
 }
 
@@ -124,7 +124,7 @@ impl TryFrom<&wire::Balances> for Balances {
 
     fn try_from(wire: &wire::Balances) -> Result<Self, ConversionFault> {
         let balance = |wire: &wire::Balance| {
-            let (free, locked) = (parsed("free", &wire.free)?, parsed("locked", &wire.locked)?);
+            let (free, locked) = (parse_field("free", &wire.free)?, parse_field("locked", &wire.locked)?);
             Ok((asset(wire.asset.as_ref())?, AssetBalance { free, locked }))
         };
         Ok(Self {
@@ -148,7 +148,7 @@ impl From<&BatchChanges> for wire::BatchChanges {
             parties: it.parties.iter().map(id_bytes).collect(),
             changes: it.changes.iter().map(change).collect(),
         });
-        Self { head: encoded(&batch.head), events: events.collect() }
+        Self { head: encode_canonical(&batch.head), events: events.collect() }
     }
 }
 
@@ -170,13 +170,13 @@ fn change_event(wire: &wire::ChangeEvent) -> Result<ChangeEvent, ConversionFault
         Ok(Change {
             party: identifier("party", &wire.party)?,
             asset: asset(wire.asset.as_ref())?,
-            units: parsed("units", &wire.units)?,
+            units: parse_field("units", &wire.units)?,
             locked_until: wire.locked_until_ms.map(LogTime::from_unix_millis),
         })
     };
     Ok(ChangeEvent {
-        event: event(required("event", wire.event.as_ref())?)?,
-        source: required("source", EventSource::ALL.into_iter().find(|source| source.name() == wire.source))?,
+        event: event_from_wire(require_field("event", wire.event.as_ref())?)?,
+        source: require_field("source", EventSource::ALL.into_iter().find(|source| source.name() == wire.source))?,
         parties: parties("parties", &wire.parties)?,
         changes: wire.changes.iter().map(change).collect::<Result<_, _>>()?,
     })

@@ -3,7 +3,7 @@
 use ledger::check::LedgerIdentity;
 use ledger::{ClusterId, Limits, Party};
 
-use super::fields::{id_bytes, identifier, narrow, required};
+use super::fields::{id_bytes, identifier, narrow, require_field};
 use super::{ConversionFault, Doubt};
 use crate::wire;
 
@@ -46,7 +46,7 @@ impl TryFrom<&wire::ClusterInfo> for Cluster {
         Ok(Self {
             identity: LedgerIdentity { cluster, group: narrow("group", u64::from(wire.group))? },
             name: wire.cluster_name.clone(),
-            limits: limits(required("limits", wire.limits.as_ref())?)?,
+            limits: limits(require_field("limits", wire.limits.as_ref())?)?,
             members: wire.members.iter().map(Member::try_from).collect::<Result<_, _>>()?,
         })
     }
@@ -86,7 +86,7 @@ macro_rules! limit_fields {
         /// # Errors
         /// If a limit is missing, or does not fit its integer type on this platform.
         pub fn limits(wire: &wire::Limits) -> Result<Limits, ConversionFault> {
-            Ok(Limits { $($field: limit(stringify!($field), wire.$field)?,)+ })
+            Ok(Limits { $($field: decode_limit(stringify!($field), wire.$field)?,)+ })
         }
 
         /// Converts limits to their wire form.
@@ -113,7 +113,7 @@ limit_fields!(
     bundle_bytes_max
 );
 
-fn limit<T: TryFrom<u64>>(field: &'static str, number: u64) -> Result<T, ConversionFault> {
+fn decode_limit<T: TryFrom<u64>>(field: &'static str, number: u64) -> Result<T, ConversionFault> {
     if number == 0 {
         return Err(ConversionFault::missing(field));
     }

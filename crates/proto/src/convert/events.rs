@@ -6,7 +6,7 @@ use ledger::{
     SettlementReference, Terms,
 };
 
-use super::fields::{canonical, encoded, id_bytes, identifier, narrow, parsed, required};
+use super::fields::{canonical, encode_canonical, id_bytes, identifier, narrow, parse_field, require_field};
 use super::{ConversionFault, Doubt};
 use crate::wire;
 
@@ -24,7 +24,7 @@ impl TryFrom<&wire::BatchEvents> for BatchEvents {
 
     fn try_from(wire: &wire::BatchEvents) -> Result<Self, ConversionFault> {
         let head: Head = canonical("head", &wire.head)?;
-        let events: Vec<SettlementEvent> = wire.events.iter().map(event).collect::<Result<_, _>>()?;
+        let events: Vec<SettlementEvent> = wire.events.iter().map(event_from_wire).collect::<Result<_, _>>()?;
         if head.batch != wire.batch || events.iter().any(|event| event.sequence >= head.size) {
             return Err(ConversionFault::new("head", Doubt::Contradicts("batch or events")));
         }
@@ -35,14 +35,14 @@ impl TryFrom<&wire::BatchEvents> for BatchEvents {
 impl From<&BatchEvents> for wire::BatchEvents {
     fn from(batch: &BatchEvents) -> Self {
         let events = batch.events.iter().map(event_to_wire).collect();
-        Self { batch: batch.head.batch, head: encoded(&batch.head), events }
+        Self { batch: batch.head.batch, head: encode_canonical(&batch.head), events }
     }
 }
 
-pub(super) fn event(wire: &wire::SettlementEvent) -> Result<SettlementEvent, ConversionFault> {
+pub(super) fn event_from_wire(wire: &wire::SettlementEvent) -> Result<SettlementEvent, ConversionFault> {
     let kind = EventKind::ALL.into_iter().find(|kind| kind.name() == wire.kind);
     let terms = if wire.terms.is_empty() { None } else { Some(identifier("terms", &wire.terms)?) };
-    let revealed = Terms { legs: wire.legs.iter().map(leg).collect::<Result<_, _>>()?, nonce: wire.nonce };
+    let revealed = Terms { legs: wire.legs.iter().map(leg_from_wire).collect::<Result<_, _>>()?, nonce: wire.nonce };
     if terms.is_some_and(|terms| !revealed.legs.is_empty() && revealed.id() != terms) {
         return Err(ConversionFault::new("terms", Doubt::Contradicts("legs and nonce")));
     }
@@ -56,7 +56,7 @@ pub(super) fn event(wire: &wire::SettlementEvent) -> Result<SettlementEvent, Con
         transaction: identifier("transaction", &wire.transaction)?,
         sequence: Sequence::new(wire.sequence),
         number: narrow("number", u64::from(wire.number))?,
-        kind: required("kind", kind)?,
+        kind: require_field("kind", kind)?,
         terms,
         legs: revealed.legs,
         nonce: revealed.nonce,
@@ -71,7 +71,7 @@ pub fn event_to_wire(event: &SettlementEvent) -> wire::SettlementEvent {
     let allocations = event.allocations.iter().map(|(origin, locked)| wire::EventAllocation {
         transaction: id_bytes(&origin.transaction),
         index: u32::from(origin.index),
-        allocation: encoded(locked),
+        allocation: encode_canonical(locked),
         expires_at_ms: locked.expires_at.unix_millis(),
     });
     let references = event.references.iter().map(reference_to_wire);
@@ -93,7 +93,7 @@ pub fn event_to_wire(event: &SettlementEvent) -> wire::SettlementEvent {
 /// # Errors
 /// If a field is invalid.
 pub fn reference(wire: &wire::PartyReference) -> Result<(Party, SettlementReference), ConversionFault> {
-    Ok((identifier("party", &wire.party)?, parsed("reference", &wire.reference)?))
+    Ok((identifier("party", &wire.party)?, parse_field("reference", &wire.reference)?))
 }
 
 /// Converts a party's reference to its wire form.
@@ -102,12 +102,12 @@ pub fn reference_to_wire((party, reference): &(Party, SettlementReference)) -> w
     wire::PartyReference { party: id_bytes(party), reference: reference.to_string() }
 }
 
-fn leg(wire: &wire::Leg) -> Result<Leg, ConversionFault> {
+fn leg_from_wire(wire: &wire::Leg) -> Result<Leg, ConversionFault> {
     Ok(Leg {
         payer: identifier("payer", &wire.payer)?,
         receiver: identifier("receiver", &wire.receiver)?,
         asset: asset(wire.asset.as_ref())?,
-        quantity: Quantity::new(parsed("quantity", &wire.quantity)?),
+        quantity: Quantity::new(parse_field("quantity", &wire.quantity)?),
     })
 }
 
@@ -125,8 +125,8 @@ fn leg_to_wire(leg: &Leg) -> wire::Leg {
 /// # Errors
 /// If the asset is missing, or one of its fields is invalid.
 pub fn asset(wire: Option<&wire::Asset>) -> Result<AssetType, ConversionFault> {
-    let wire = required("asset", wire)?;
-    Ok(AssetType { issuer: identifier("issuer", &wire.issuer)?, symbol: parsed("symbol", &wire.symbol)? })
+    let wire = require_field("asset", wire)?;
+    Ok(AssetType { issuer: identifier("issuer", &wire.issuer)?, symbol: parse_field("symbol", &wire.symbol)? })
 }
 
 /// Converts an asset type to its wire form.
@@ -148,13 +148,13 @@ pub fn description(
     }
     let decimals = u8::try_from(wire.decimals).ok().filter(|decimals| *decimals <= DECIMALS_MAX);
     let decimals = decimals.ok_or(ConversionFault::new("decimals", Doubt::OutOfRange(u64::from(wire.decimals))))?;
-    Ok(Some(AssetDescription { asset, name: parsed("name", &wire.name)?, decimals }))
+    Ok(Some(AssetDescription { asset, name: parse_field("name", &wire.name)?, decimals }))
 }
 
 impl From<Option<AssetDescription>> for wire::GetAssetResponse {
-    fn from(found: Option<AssetDescription>) -> Self {
-        found
-            .map(|found| Self { name: found.name.to_string(), decimals: u32::from(found.decimals) })
+    fn from(description: Option<AssetDescription>) -> Self {
+        description
+            .map(|description| Self { name: description.name.to_string(), decimals: u32::from(description.decimals) })
             .unwrap_or_default()
     }
 }

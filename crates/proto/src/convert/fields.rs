@@ -13,7 +13,7 @@ use super::{ConversionFault, Doubt};
 /// A 32-byte identifier of the ledger.
 pub trait Identifier: Copy {
     /// Creates an identifier from its 32 bytes.
-    fn wrap(bytes: [u8; 32]) -> Self;
+    fn from_array(bytes: [u8; 32]) -> Self;
     /// Returns the identifier's 32 bytes.
     fn bytes(&self) -> &[u8; 32];
 }
@@ -21,7 +21,7 @@ pub trait Identifier: Copy {
 macro_rules! identifiers {
     ($($name:ident),+) => {$(
         impl Identifier for $name {
-            fn wrap(bytes: [u8; 32]) -> Self {
+            fn from_array(bytes: [u8; 32]) -> Self {
                 Self::from_bytes(bytes)
             }
 
@@ -43,7 +43,7 @@ pub fn identifier<T: Identifier>(field: &'static str, bytes: &[u8]) -> Result<T,
         return Err(ConversionFault::missing(field));
     }
     let wrong_length = |_| ConversionFault::new(field, Doubt::Length { expected: 32, found: bytes.len() });
-    Ok(T::wrap(bytes.try_into().map_err(wrong_length)?))
+    Ok(T::from_array(bytes.try_into().map_err(wrong_length)?))
 }
 
 /// Decodes a value from its canonical encoding in a message field.
@@ -61,12 +61,12 @@ pub fn canonical<T: BorshDeserialize>(field: &'static str, bytes: &[u8]) -> Resu
 ///
 /// # Errors
 /// If the text is not a valid value of type `T`.
-pub fn parsed<T: FromStr<Err: Display>>(field: &'static str, text: &str) -> Result<T, ConversionFault> {
+pub fn parse_field<T: FromStr<Err: Display>>(field: &'static str, text: &str) -> Result<T, ConversionFault> {
     text.parse().map_err(|fault: T::Err| ConversionFault::new(field, Doubt::NotCanonical(fault.to_string())))
 }
 
 /// Encodes a value in its canonical bytes, for a message.
-pub(super) fn encoded<T: BorshSerialize>(value: &T) -> Bytes {
+pub(super) fn encode_canonical<T: BorshSerialize>(value: &T) -> Bytes {
     canonical_bytes(value).into()
 }
 
@@ -76,8 +76,8 @@ pub(super) fn id_bytes<T: Identifier>(value: &T) -> Bytes {
 }
 
 /// Returns the value of a required field, or an error if the field is missing.
-pub(super) fn required<T>(field: &'static str, part: Option<T>) -> Result<T, ConversionFault> {
-    part.ok_or(ConversionFault::missing(field))
+pub(super) fn require_field<T>(field: &'static str, value: Option<T>) -> Result<T, ConversionFault> {
+    value.ok_or(ConversionFault::missing(field))
 }
 
 /// Converts a number to a narrower type.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use ledger::transaction::ReceivedTransaction;
 use ledger::{Head, LogTime, OutcomeRecord, RecordedOutcome, Rejection, SettlementEvent, TransactionId};
 
-use super::fields::{canonical, encoded, id_bytes, identifier, required};
+use super::fields::{canonical, encode_canonical, id_bytes, identifier, require_field};
 use super::{ConversionFault, Doubt};
 use crate::problem::{Problem, explain};
 use crate::wire;
@@ -14,7 +14,7 @@ use crate::wire;
 ///
 /// # Errors
 /// If the submission has no transactions, an empty transaction, or more than `members_max` transactions.
-pub fn members(submission: &wire::Submission, members_max: usize) -> Result<&[Bytes], ConversionFault> {
+pub fn submission_members(submission: &wire::Submission, members_max: usize) -> Result<&[Bytes], ConversionFault> {
     let members = submission.transactions.as_slice();
     if members.is_empty() || members.iter().any(Bytes::is_empty) {
         return Err(ConversionFault::missing("transactions"));
@@ -56,7 +56,7 @@ impl TryFrom<&wire::Outcome> for Answer {
 
     fn try_from(wire: &wire::Outcome) -> Result<Self, ConversionFault> {
         let transaction = identifier("transaction", &wire.transaction)?;
-        let decision = match required("result", wire.result.as_ref())? {
+        let decision = match require_field("result", wire.result.as_ref())? {
             wire::outcome::Result::Record(bytes) => {
                 let record: OutcomeRecord = canonical("record", bytes)?;
                 if record.transaction != transaction {
@@ -72,18 +72,18 @@ impl TryFrom<&wire::Outcome> for Answer {
 }
 
 impl From<&Answer> for wire::Outcome {
-    fn from(answer: &Answer) -> Self {
-        let (result, batch) = match &answer.decision {
-            Decision::Sequenced { record, batch } => (wire::outcome::Result::Record(encoded(record)), *batch),
-            Decision::Rejected(rejection) => (wire::outcome::Result::Rejection(encoded(rejection)), 0),
+    fn from(response: &Answer) -> Self {
+        let (result, batch) = match &response.decision {
+            Decision::Sequenced { record, batch } => (wire::outcome::Result::Record(encode_canonical(record)), *batch),
+            Decision::Rejected(rejection) => (wire::outcome::Result::Rejection(encode_canonical(rejection)), 0),
             Decision::Unknown(problem) => (wire::outcome::Result::Unknown(problem.to_wire()), 0),
         };
-        let reason = match &answer.decision {
-            Decision::Sequenced { record, .. } => reason_of(record),
+        let reason = match &response.decision {
+            Decision::Sequenced { record, .. } => rejection_reason(record),
             Decision::Rejected(rejection) => Some(rejection.into()),
             Decision::Unknown(_) => None,
         };
-        Self { transaction: id_bytes(&answer.transaction), result: Some(result), batch, reason: reason.map(Box::new) }
+        Self { transaction: id_bytes(&response.transaction), result: Some(result), batch, reason: reason.map(Box::new) }
     }
 }
 
@@ -101,7 +101,7 @@ impl From<&Rejection> for wire::Reason {
     }
 }
 
-fn reason_of(record: &OutcomeRecord) -> Option<wire::Reason> {
+fn rejection_reason(record: &OutcomeRecord) -> Option<wire::Reason> {
     match &record.outcome {
         RecordedOutcome::Committed { .. } => None,
         RecordedOutcome::Rejected(rejection) => Some(rejection.into()),
@@ -121,20 +121,20 @@ impl TryFrom<&wire::SubmissionResult> for SubmissionResult {
     type Error = ConversionFault;
 
     fn try_from(wire: &wire::SubmissionResult) -> Result<Self, ConversionFault> {
-        let answers = match (&wire.refused, wire.outcomes.as_slice()) {
+        let responses = match (&wire.refused, wire.outcomes.as_slice()) {
             (Some(problem), []) => Err(Problem::from_wire(problem)),
             (Some(_), _) => return Err(ConversionFault::new("refused", Doubt::Contradicts("outcomes"))),
             (None, []) => return Err(ConversionFault::missing("outcomes")),
             (None, outcomes) => Ok(outcomes.iter().map(Answer::try_from).collect::<Result<_, _>>()?),
         };
-        Ok(Self { tag: wire.tag, answers })
+        Ok(Self { tag: wire.tag, answers: responses })
     }
 }
 
 impl From<&SubmissionResult> for wire::SubmissionResult {
     fn from(result: &SubmissionResult) -> Self {
         let (outcomes, refused) = match &result.answers {
-            Ok(answers) => (answers.iter().map(wire::Outcome::from).collect(), None),
+            Ok(responses) => (responses.iter().map(wire::Outcome::from).collect(), None),
             Err(problem) => (Vec::new(), Some(problem.to_wire())),
         };
         Self { tag: result.tag, outcomes, refused }
@@ -183,20 +183,20 @@ impl TransactionStatus {
             Some((record, wire.batch))
         };
         let body = [&wire.extended_body, &wire.body].into_iter().find(|bytes| !bytes.is_empty()).cloned();
-        let forgotten_until = LogTime::from_unix_millis(wire.forgotten_until_ms);
-        Ok(Self { sequenced, body, head, forgotten_until })
+        let pruned_until = LogTime::from_unix_millis(wire.forgotten_until_ms);
+        Ok(Self { sequenced, body, head, forgotten_until: pruned_until })
     }
 }
 
 impl From<&TransactionStatus> for wire::TransactionStatus {
     fn from(status: &TransactionStatus) -> Self {
         let (record, batch) =
-            status.sequenced.as_ref().map(|(record, batch)| (encoded(record), *batch)).unwrap_or_default();
+            status.sequenced.as_ref().map(|(record, batch)| (encode_canonical(record), *batch)).unwrap_or_default();
         let bytes = status.body.clone().unwrap_or_default();
         // Older clients cannot decode format 2, but can take the events from the unsigned transaction.
         let (body, extended_body) = match ReceivedTransaction::decode(&bytes) {
             Ok(received) if received.policy_change().is_some() => (Bytes::new(), bytes),
-            Ok(received) if received.uses_policies() => (encoded(received.transaction()), bytes),
+            Ok(received) if received.uses_policies() => (encode_canonical(received.transaction()), bytes),
             Ok(_) | Err(_) => (bytes, Bytes::new()),
         };
         Self {
@@ -204,9 +204,9 @@ impl From<&TransactionStatus> for wire::TransactionStatus {
             batch,
             body,
             extended_body,
-            head: encoded(&status.head),
+            head: encode_canonical(&status.head),
             forgotten_until_ms: status.forgotten_until.unix_millis(),
-            reason: status.sequenced.as_ref().and_then(|(record, _)| reason_of(record)),
+            reason: status.sequenced.as_ref().and_then(|(record, _)| rejection_reason(record)),
         }
     }
 }

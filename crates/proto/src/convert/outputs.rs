@@ -7,7 +7,7 @@ use ledger::view::{LiveOutput, Place};
 use ledger::{Contract, LogTime, OutputId, Sequence, TermsAction, TermsEntry};
 
 use super::events::asset_to_wire;
-use super::fields::{canonical, encoded, id_bytes, identifier, narrow, required};
+use super::fields::{canonical, encode_canonical, id_bytes, identifier, narrow, require_field};
 use super::{ConversionFault, Doubt};
 use crate::wire;
 
@@ -15,7 +15,7 @@ use crate::wire;
 ///
 /// # Errors
 /// If a field is invalid, or the identifier does not match.
-pub fn live_output(wire: &wire::LiveOutput) -> Result<LiveOutput, ConversionFault> {
+pub fn unspent_output(wire: &wire::LiveOutput) -> Result<LiveOutput, ConversionFault> {
     let index = narrow("index", u64::from(wire.index))?;
     let origin = Origin { transaction: identifier("transaction", &wire.transaction)?, index };
     let contract: Contract = canonical("contract", &wire.contract)?;
@@ -23,13 +23,13 @@ pub fn live_output(wire: &wire::LiveOutput) -> Result<LiveOutput, ConversionFaul
     if id != origin.output_id(&contract) {
         return Err(ConversionFault::new("id", Doubt::Contradicts("transaction, index and contract")));
     }
-    let place = Place { sequence: Sequence::new(wire.sequence), index };
-    Ok(LiveOutput { id, origin, place, contract })
+    let position = Place { sequence: Sequence::new(wire.sequence), index };
+    Ok(LiveOutput { id, origin, place: position, contract })
 }
 
 /// Converts an unspent output to its wire form.
 #[must_use]
-pub fn live_output_to_wire(output: &LiveOutput) -> wire::LiveOutput {
+pub fn unspent_output_to_wire(output: &LiveOutput) -> wire::LiveOutput {
     let kind = match output.contract {
         Contract::Position(_) => "position",
         Contract::Grant(_) => "grant",
@@ -39,7 +39,7 @@ pub fn live_output_to_wire(output: &LiveOutput) -> wire::LiveOutput {
         id: id_bytes(&output.id),
         transaction: id_bytes(&output.origin.transaction),
         index: u32::from(output.origin.index),
-        contract: encoded(&output.contract),
+        contract: encode_canonical(&output.contract),
         sequence: output.place.sequence.get(),
         kind: kind.to_owned(),
         asset: Some(asset_to_wire(&output.contract.asset())),
@@ -61,7 +61,7 @@ impl TryFrom<&wire::ConsumedOutput> for Consumed {
     type Error = ConversionFault;
 
     fn try_from(wire: &wire::ConsumedOutput) -> Result<Self, ConversionFault> {
-        let output = live_output(required("output", wire.output.as_ref())?)?;
+        let output = unspent_output(require_field("output", wire.output.as_ref())?)?;
         let spender = Sequence::new(wire.spender_sequence);
         // A transaction can consume only the outputs of earlier transactions, never its own.
         if spender <= output.place.sequence {
@@ -73,7 +73,7 @@ impl TryFrom<&wire::ConsumedOutput> for Consumed {
 
 impl From<&Consumed> for wire::ConsumedOutput {
     fn from(consumed: &Consumed) -> Self {
-        Self { output: Some(live_output_to_wire(&consumed.output)), spender_sequence: consumed.spender.get() }
+        Self { output: Some(unspent_output_to_wire(&consumed.output)), spender_sequence: consumed.spender.get() }
     }
 }
 
@@ -92,8 +92,8 @@ impl Proposal {
     pub fn has_expired(&self, log_time: LogTime) -> bool {
         let mut is_funded = BTreeMap::<u16, bool>::new();
         for output in &self.allocations {
-            if let Contract::Allocation(locked) = &output.contract {
-                *is_funded.entry(locked.leg).or_default() |= locked.expires_at > log_time;
+            if let Contract::Allocation(allocation) = &output.contract {
+                *is_funded.entry(allocation.leg).or_default() |= allocation.expires_at > log_time;
             }
         }
         is_funded.into_values().any(|is_funded| !is_funded)
@@ -109,10 +109,9 @@ impl TryFrom<&wire::Proposal> for Proposal {
             return Err(ConversionFault::new("terms", Doubt::Contradicts("being a proposal")));
         }
         let id = entry.terms.id();
-        let allocations = wire.allocations.iter().map(live_output).collect::<Result<Vec<_>, _>>()?;
-        let locked_to_them =
-            |output: &LiveOutput| matches!(&output.contract, Contract::Allocation(locked) if locked.terms == id);
-        if !allocations.iter().all(locked_to_them) {
+        let allocations = wire.allocations.iter().map(unspent_output).collect::<Result<Vec<_>, _>>()?;
+        let is_locked_to_terms = |output: &LiveOutput| matches!(&output.contract, Contract::Allocation(allocation) if allocation.terms == id);
+        if !allocations.iter().all(is_locked_to_terms) {
             return Err(ConversionFault::new("allocations", Doubt::Contradicts("terms")));
         }
         Ok(Self { terms: entry.terms, allocations })
@@ -122,6 +121,9 @@ impl TryFrom<&wire::Proposal> for Proposal {
 impl From<&Proposal> for wire::Proposal {
     fn from(proposal: &Proposal) -> Self {
         let entry = TermsEntry { action: TermsAction::Propose, terms: proposal.terms.clone() };
-        Self { terms: encoded(&entry), allocations: proposal.allocations.iter().map(live_output_to_wire).collect() }
+        Self {
+            terms: encode_canonical(&entry),
+            allocations: proposal.allocations.iter().map(unspent_output_to_wire).collect(),
+        }
     }
 }

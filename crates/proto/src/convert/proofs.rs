@@ -50,10 +50,10 @@ impl ProofStatus {
     /// Returns 0 if there are too few such provers.
     #[must_use]
     pub fn spoken_of(&self, keys: &[Party], required: usize) -> u64 {
-        let counted = self.provers.iter().filter(|prover| keys.contains(&prover.key));
-        let mut reached: Vec<u64> = counted.map(|prover| prover.last_batch).collect();
-        reached.sort_unstable_by(|one, other| other.cmp(one));
-        required.checked_sub(1).and_then(|last| reached.get(last).copied()).unwrap_or_default()
+        let selected = self.provers.iter().filter(|prover| keys.contains(&prover.key));
+        let mut last_batches: Vec<u64> = selected.map(|prover| prover.last_batch).collect();
+        last_batches.sort_unstable_by(|one, other| other.cmp(one));
+        required.checked_sub(1).and_then(|last| last_batches.get(last).copied()).unwrap_or_default()
     }
 }
 

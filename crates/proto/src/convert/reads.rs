@@ -5,8 +5,8 @@ use ledger::effects::{Refund, RefundReason};
 use ledger::view::LiveOutput;
 use ledger::{Head, LogTime, OutcomeRecord, Party, Sequence, TermsId, TransactionId};
 
-use super::fields::{canonical, encoded, id_bytes, identifier};
-use super::outputs::{Consumed, Proposal, live_output, live_output_to_wire};
+use super::fields::{canonical, encode_canonical, id_bytes, identifier};
+use super::outputs::{Consumed, Proposal, unspent_output, unspent_output_to_wire};
 use super::{ConversionFault, Doubt};
 use crate::wire;
 
@@ -79,7 +79,7 @@ impl TryFrom<&wire::ListHoldingsResponse> for Holdings {
             return Err(ConversionFault::new("more", Doubt::Contradicts("next")));
         }
         Ok(Self {
-            outputs: wire.outputs.iter().map(live_output).collect::<Result<_, _>>()?,
+            outputs: wire.outputs.iter().map(unspent_output).collect::<Result<_, _>>()?,
             head: canonical("head", &wire.head)?,
             next: wire.more.then(|| wire.next.clone()),
         })
@@ -89,8 +89,8 @@ impl TryFrom<&wire::ListHoldingsResponse> for Holdings {
 impl From<&Holdings> for wire::ListHoldingsResponse {
     fn from(holdings: &Holdings) -> Self {
         Self {
-            outputs: holdings.outputs.iter().map(live_output_to_wire).collect(),
-            head: encoded(&holdings.head),
+            outputs: holdings.outputs.iter().map(unspent_output_to_wire).collect(),
+            head: encode_canonical(&holdings.head),
             more: holdings.next.is_some(),
             next: holdings.next.clone().unwrap_or_default(),
         }
@@ -136,10 +136,10 @@ impl TermsStatus {
     pub const fn parts(self) -> (&'static str, Option<TransactionId>) {
         match self {
             Self::Open => ("open", None),
-            Self::Expired(by) => ("expired", by),
-            Self::Settled(by) => ("settled", Some(by)),
-            Self::Withdrawn(by) => ("withdrawn", Some(by)),
-            Self::Rejected(by) => ("rejected", Some(by)),
+            Self::Expired(transaction) => ("expired", transaction),
+            Self::Settled(transaction) => ("settled", Some(transaction)),
+            Self::Withdrawn(transaction) => ("withdrawn", Some(transaction)),
+            Self::Rejected(transaction) => ("rejected", Some(transaction)),
             Self::Unknown => ("unknown", None),
         }
     }
@@ -184,9 +184,9 @@ impl From<&Proposals> for wire::ListProposalsResponse {
     fn from(page: &Proposals) -> Self {
         Self {
             proposals: page.proposals.iter().map(wire::Proposal::from).collect(),
-            head: encoded(&page.head),
+            head: encode_canonical(&page.head),
             next: page.next.as_ref().map(id_bytes).unwrap_or_default(),
-            refund: page.refund.as_ref().map(encoded).unwrap_or_default(),
+            refund: page.refund.as_ref().map(encode_canonical).unwrap_or_default(),
             settled_by: page.settled_by.as_ref().map(id_bytes).unwrap_or_default(),
         }
     }
@@ -217,7 +217,7 @@ impl TryFrom<&wire::Update> for Update {
         }
         Ok(Self {
             head,
-            created: wire.created.iter().map(live_output).collect::<Result<_, _>>()?,
+            created: wire.created.iter().map(unspent_output).collect::<Result<_, _>>()?,
             consumed: wire.consumed.iter().map(Consumed::try_from).collect::<Result<_, _>>()?,
             records: wire.records.iter().map(|bytes| canonical("records", bytes)).collect::<Result<_, _>>()?,
             proposals: wire.proposals.iter().map(Proposal::try_from).collect::<Result<_, _>>()?,
@@ -229,10 +229,10 @@ impl From<&Update> for wire::Update {
     fn from(update: &Update) -> Self {
         Self {
             batch: update.head.batch,
-            head: encoded(&update.head),
-            created: update.created.iter().map(live_output_to_wire).collect(),
+            head: encode_canonical(&update.head),
+            created: update.created.iter().map(unspent_output_to_wire).collect(),
             consumed: update.consumed.iter().map(wire::ConsumedOutput::from).collect(),
-            records: update.records.iter().map(encoded).collect(),
+            records: update.records.iter().map(encode_canonical).collect(),
             proposals: update.proposals.iter().map(wire::Proposal::from).collect(),
             referenced: Vec::new(),
         }

@@ -3,19 +3,19 @@
 use ledger::reference_retention::{ForgottenReferences, ReferenceStatus};
 use ledger::{Head, LogTime, SettlementEvent};
 
-use super::fields::{canonical, encoded};
+use super::fields::{canonical, encode_canonical};
 use super::{BatchEvents, ConversionFault, Doubt};
 use crate::wire;
 
 impl From<&ReferenceStatus> for wire::ReferenceStatus {
     fn from(status: &ReferenceStatus) -> Self {
-        let alone = |(event, head): &(SettlementEvent, Head)| {
+        let single_event_batch = |(event, head): &(SettlementEvent, Head)| {
             wire::BatchEvents::from(&BatchEvents { head: *head, events: vec![event.clone()] })
         };
         Self {
-            head: encoded(&status.head),
-            found: status.found.as_ref().map(alone),
-            ended: status.ended.as_ref().map(alone),
+            head: encode_canonical(&status.head),
+            found: status.found.as_ref().map(single_event_batch),
+            ended: status.ended.as_ref().map(single_event_batch),
             forgotten: status.forgotten.map(Into::into),
         }
     }
@@ -26,8 +26,8 @@ impl TryFrom<&wire::ReferenceStatus> for ReferenceStatus {
 
     fn try_from(wire: &wire::ReferenceStatus) -> Result<Self, ConversionFault> {
         let mut status = Self::absent(canonical("head", &wire.head)?, wire.forgotten.map(Into::into));
-        status.found = wire.found.as_ref().map(|found| only_event("found", found)).transpose()?;
-        status.ended = wire.ended.as_ref().map(|ended| only_event("ended", ended)).transpose()?;
+        status.found = wire.found.as_ref().map(|found| decode_single_event("found", found)).transpose()?;
+        status.ended = wire.ended.as_ref().map(|ended| decode_single_event("ended", ended)).transpose()?;
         let terms = |event: &Option<(SettlementEvent, Head)>| event.as_ref().map(|(event, _)| event.terms);
         if status.ended.is_some() && terms(&status.ended) != terms(&status.found) {
             return Err(ConversionFault::new("ended", Doubt::Contradicts("found")));
@@ -36,7 +36,10 @@ impl TryFrom<&wire::ReferenceStatus> for ReferenceStatus {
     }
 }
 
-fn only_event(field: &'static str, wire: &wire::BatchEvents) -> Result<(SettlementEvent, Head), ConversionFault> {
+fn decode_single_event(
+    field: &'static str,
+    wire: &wire::BatchEvents,
+) -> Result<(SettlementEvent, Head), ConversionFault> {
     let BatchEvents { head, mut events } = wire.try_into()?;
     if events.len() > 1 {
         return Err(ConversionFault::new(field, Doubt::TooMany { count: events.len(), count_max: 1 }));
@@ -45,8 +48,8 @@ fn only_event(field: &'static str, wire: &wire::BatchEvents) -> Result<(Settleme
 }
 
 impl From<ForgottenReferences> for wire::ForgottenReferences {
-    fn from(forgotten: ForgottenReferences) -> Self {
-        Self { before_batch: forgotten.before_batch, until_ms: forgotten.until.unix_millis() }
+    fn from(pruned: ForgottenReferences) -> Self {
+        Self { before_batch: pruned.before_batch, until_ms: pruned.until.unix_millis() }
     }
 }
 

@@ -26,7 +26,7 @@ impl From<&Problem> for Status {
         if let Some(batch) = problem.earliest_batch {
             metadata.insert(EARLIEST_BATCH_KEY.to_owned(), batch.to_string());
         }
-        let mut details = ErrorDetails::with_error_info(reason(entry.name), ERROR_DOMAIN, metadata);
+        let mut details = ErrorDetails::with_error_info(upper_snake_case(entry.name), ERROR_DOMAIN, metadata);
         if let Some(pause) = problem.retry_after {
             details.set_retry_info(Some(pause));
         }
@@ -42,12 +42,12 @@ impl From<&Problem> for Status {
 }
 
 /// Converts an error name such as `NoLeader` to `NO_LEADER`.
-fn reason(name: &str) -> String {
-    let word = |(index, letter): (usize, char)| {
-        let begins = letter.is_ascii_uppercase() && index > 0;
-        begins.then_some('_').into_iter().chain([letter.to_ascii_uppercase()])
+fn upper_snake_case(name: &str) -> String {
+    let convert_letter = |(index, letter): (usize, char)| {
+        let starts_word = letter.is_ascii_uppercase() && index > 0;
+        starts_word.then_some('_').into_iter().chain([letter.to_ascii_uppercase()])
     };
-    name.chars().enumerate().flat_map(word).collect()
+    name.chars().enumerate().flat_map(convert_letter).collect()
 }
 
 impl From<Problem> for Status {
@@ -59,18 +59,22 @@ impl From<Problem> for Status {
 impl From<&Status> for Problem {
     fn from(status: &Status) -> Self {
         let details = status.get_error_details();
-        let ours = details.error_info().filter(|info| info.domain == ERROR_DOMAIN);
-        let number = |key: &str| ours.and_then(|info| info.metadata.get(key)).and_then(|text| text.parse().ok());
-        let named = number(CODE_KEY).and_then(|code: u64| ProblemKind::from_code(u32::try_from(code).ok()?));
+        let seriatim_info = details.error_info().filter(|info| info.domain == ERROR_DOMAIN);
+        let number =
+            |key: &str| seriatim_info.and_then(|info| info.metadata.get(key)).and_then(|text| text.parse().ok());
+        let reported_kind = number(CODE_KEY).and_then(|code: u64| ProblemKind::from_code(u32::try_from(code).ok()?));
         let violations = details.bad_request().map(|request| request.field_violations.as_slice()).unwrap_or_default();
         Self {
-            kind: named.unwrap_or_else(|| kind_of_foreign(status.code())),
+            kind: reported_kind.unwrap_or_else(|| kind_from_grpc_code(status.code())),
             message: status.message().to_owned(),
             retry_after: details.retry_info().and_then(|info| info.retry_delay),
             earliest_batch: number(EARLIEST_BATCH_KEY),
             violations: violations
                 .iter()
-                .map(|found| Violation { field: found.field.clone(), description: found.description.clone() })
+                .map(|violation| Violation {
+                    field: violation.field.clone(),
+                    description: violation.description.clone(),
+                })
                 .collect(),
             resource: details.resource_info().map(|info| (info.resource_type.clone(), info.resource_name.clone())),
         }
@@ -85,7 +89,7 @@ impl From<Status> for Problem {
 
 /// Maps a status from a library or proxy, rather than from a Seriatim node, to an error kind. If the status does not
 /// show whether the request was executed, the outcome is unknown.
-fn kind_of_foreign(code: Code) -> ProblemKind {
+fn kind_from_grpc_code(code: Code) -> ProblemKind {
     match code {
         Code::DeadlineExceeded => ProblemKind::Timeout,
         Code::Cancelled => ProblemKind::OutcomeUnknown,
@@ -115,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_kind_of_problem_survives_a_status() {
+    fn every_problem_kind_round_trips_through_a_grpc_status() {
         for entry in CATALOGUE {
             let problem = Problem::new(entry.kind, "what happened");
             let status = Status::from(&problem);
@@ -129,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn the_details_survive_a_status() {
+    fn problem_details_round_trip_through_a_grpc_status() {
         let problems = [
             Problem::overloaded(Duration::from_millis(40)),
             Problem::position_unavailable(17),

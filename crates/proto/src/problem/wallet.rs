@@ -32,173 +32,173 @@ pub(super) const CATALOGUE: &[CatalogueEntry] = &[
     CatalogueEntry {
         meaning: "The party has insufficient funds, even including those locked by its own proposals.",
         advice: "Fund the party, or reduce the quantity. Also check the issuer, because different assets can share a symbol (`seriatim wallet balance`).",
-        ..refusal(codes::INSUFFICIENT, "Insufficient")
+        ..failed_precondition(codes::INSUFFICIENT, "Insufficient")
     },
     CatalogueEntry {
         meaning: "The party has enough funds, but they are used by pending transactions or locked by its own proposals.",
         advice: "Retry when the transactions have finished, or withdraw a proposal (`seriatim wallet withdraw`).",
         retry: Retry::Later,
-        ..refusal(401, "Locked")
+        ..failed_precondition(401, "Locked")
     },
     CatalogueEntry {
         meaning: "The party has enough funds, but in more positions than one transaction may consume.",
         advice: "Merge the party's positions first (`Account::merge`), or use a smaller quantity.",
-        ..refusal(402, "Fragmented")
+        ..failed_precondition(402, "Fragmented")
     },
     CatalogueEntry {
         meaning: "The outputs are spent, or another transaction of this wallet is using them.",
         advice: "Retry when the other transaction has finished. If the outputs are spent, choose others.",
         retry: Retry::Later,
-        ..refusal(403, "Claimed")
+        ..failed_precondition(403, "Claimed")
     },
     CatalogueEntry {
         meaning: "The party pays nothing in these terms, so it has nothing to lock.",
         advice: "Check the terms. Only paying parties need to accept them.",
-        ..refusal(404, "NothingToFund")
+        ..failed_precondition(404, "NothingToFund")
     },
     CatalogueEntry {
         meaning: "Another party has not yet locked its funds for these terms.",
         advice: "Retry when that party has accepted the terms.",
         retry: Retry::Later,
-        ..refusal(405, "Unfunded")
+        ..failed_precondition(405, "Unfunded")
     },
     CatalogueEntry {
         meaning: "A party pays more than its inputs and incoming payments cover.",
         advice: "Add inputs for that party, reference a grant for the asset, or pay less.",
-        ..mistake(406, "Short")
+        ..invalid_argument(406, "Short")
     },
     CatalogueEntry {
         meaning: "The quantities of one asset add up to more than 2^127 - 1.",
         advice: "Split the payments over several transactions.",
-        ..mistake(407, "SumTooLarge")
+        ..invalid_argument(407, "SumTooLarge")
     },
     CatalogueEntry {
         meaning: "An output has the wrong type for this operation.",
         advice: "Pass the type that the message specifies: position, allocation or grant.",
-        ..mistake(408, "WrongKind")
+        ..invalid_argument(408, "WrongKind")
     },
     CatalogueEntry {
         meaning: "The terms have no leg with this number.",
         advice: "Legs are numbered from 0. Check the terms.",
-        ..mistake(409, "NoSuchLeg")
+        ..invalid_argument(409, "NoSuchLeg")
     },
     CatalogueEntry {
         meaning: "A group is empty, or has too many transactions.",
         advice: "Form smaller groups. `GET /v1/cluster` shows the limit.",
-        ..mistake(410, "GroupSize")
+        ..invalid_argument(410, "GroupSize")
     },
     CatalogueEntry {
         meaning: "A group contains the same transaction twice.",
         advice: "Remove the duplicate, or rebuild it to give it a new nonce.",
-        ..mistake(411, "MemberTwice")
+        ..invalid_argument(411, "MemberTwice")
     },
     CatalogueEntry {
         meaning: "A transaction already belongs to another group.",
         advice: "Build the transaction again for this group.",
-        ..mistake(412, "GroupedTwice")
+        ..invalid_argument(412, "GroupedTwice")
     },
     CatalogueEntry {
         meaning: "The transaction does not need this party's signature.",
         advice: "Sign only with the keys of the transaction's listed signers.",
-        ..mistake(413, "NotASigner")
+        ..invalid_argument(413, "NotASigner")
     },
     CatalogueEntry {
         meaning: "The signature is not valid for this party and transaction.",
         advice: "Sign this exact transaction with the party's key.",
-        ..mistake(414, "SignatureFalse")
+        ..invalid_argument(414, "SignatureFalse")
     },
     CatalogueEntry {
         meaning: "Required signatures are missing.",
         advice: "Collect signatures from the parties listed in the message.",
-        ..mistake(415, "SignaturesMissing")
+        ..invalid_argument(415, "SignaturesMissing")
     },
     CatalogueEntry {
         meaning: "The contention strategy does not support this operation.",
         advice: "Use an `Account`, or another strategy.",
-        ..mistake(416, "StrategyUnsupported")
+        ..invalid_argument(416, "StrategyUnsupported")
     },
     CatalogueEntry {
         meaning: "The contention strategy has too many pending requests.",
         advice: "Retry when some of them have finished.",
         retry: Retry::Later,
         http: 503,
-        ..refusal(417, "TooManyOpen")
+        ..failed_precondition(417, "TooManyOpen")
     },
     CatalogueEntry {
         meaning: "The desk does not hold this party's key.",
         advice: "Check that `party` is the acting party. Add its key to the desk's key directory and restart the desk, or sign externally (`POST /v1/prepare`).",
-        ..mistake(codes::NO_KEY, "NoKey")
+        ..invalid_argument(codes::NO_KEY, "NoKey")
     },
     CatalogueEntry {
         meaning: "The party has already used this reference for a different settlement or transaction.",
         advice: "Look the reference up (`GET /v1/settlements/REFERENCE`). A new settlement needs a new reference, even after a withdrawal.",
-        ..refusal(codes::REFERENCE_TAKEN, "ReferenceTaken")
+        ..failed_precondition(codes::REFERENCE_TAKEN, "ReferenceTaken")
     },
     CatalogueEntry {
         meaning: "No open proposal has these terms.",
         advice: "Check the counterparty's proposals (`GET /v1/settlements?status=open`). The reference and both amounts must match. If there is no proposal yet, retry later.",
         retry: Retry::Later,
-        ..refusal(codes::NOT_PROPOSED, "NotProposed")
+        ..failed_precondition(codes::NOT_PROPOSED, "NotProposed")
     },
     CatalogueEntry {
         meaning: "The name is already used by another party, asset, asset description or token.",
         advice: "Choose another name. To reassign a party name or symbol, edit the address book. Asset descriptions cannot be changed.",
-        ..refusal(codes::NAME_TAKEN, "NameTaken")
+        ..failed_precondition(codes::NAME_TAKEN, "NameTaken")
     },
     CatalogueEntry {
         meaning: "The proposal was rejected or withdrawn, or it has expired.",
         advice: "Ask the counterparty to propose again, under a new reference.",
-        ..refusal(codes::PROPOSAL_ENDED, "ProposalEnded")
+        ..failed_precondition(codes::PROPOSAL_ENDED, "ProposalEnded")
     },
     CatalogueEntry {
         meaning: "The queued instruction cannot be changed, because it has settled, expired or been cancelled.",
         advice: "Check its state (`GET /v1/instructions/REFERENCE`). To reverse a settlement, send a new instruction.",
-        ..refusal(codes::INSTRUCTION_ENDED, "InstructionEnded")
+        ..failed_precondition(codes::INSTRUCTION_ENDED, "InstructionEnded")
     },
     CatalogueEntry {
         meaning: "The trade file cannot be parsed, so no line was executed.",
         advice: "See the message for the cause, and docs/desk/files.md for the supported formats.",
-        ..mistake(codes::FILE_UNREADABLE, "FileUnreadable")
+        ..invalid_argument(codes::FILE_UNREADABLE, "FileUnreadable")
     },
     CatalogueEntry {
         meaning: "The trade file is ambiguous, so no line was executed.",
         advice: "Resubmit the file with the option given in the message to select an interpretation.",
-        ..mistake(codes::FILE_AMBIGUOUS, "FileAmbiguous")
+        ..invalid_argument(codes::FILE_AMBIGUOUS, "FileAmbiguous")
     },
     CatalogueEntry {
         meaning: "The counterparty has proposed different terms under this reference.",
         advice: "If your line is wrong, correct it and resubmit the file. If the counterparty's proposal is wrong, \
              reject it and agree on a new reference.",
-        ..refusal(codes::TRADE_MISMATCH, "TradeMismatch")
+        ..failed_precondition(codes::TRADE_MISMATCH, "TradeMismatch")
     },
     CatalogueEntry {
         meaning: "The message is not the expected swap offer or acceptance, or was altered in transit.",
         advice: "Ask the counterparty to resend the message unchanged. If it uses a newer format, upgrade your software.",
-        ..mistake(440, "SwapUnreadable")
+        ..invalid_argument(440, "SwapUnreadable")
     },
     CatalogueEntry {
         meaning: "The swap offer or acceptance differs from the agreed terms. Nothing was signed.",
         advice: "Compare terms with the counterparty. If they match, the counterparty's software is faulty or malicious.",
-        ..mistake(441, "SwapNotAsAgreed")
+        ..invalid_argument(441, "SwapNotAsAgreed")
     },
     CatalogueEntry {
         meaning: "The swap offer has expired. Nothing was signed.",
         advice: "Renew the offer with the same terms. Terms can settle only once.",
-        ..refusal(442, "OfferExpired")
+        ..failed_precondition(442, "OfferExpired")
     },
     CatalogueEntry {
         meaning: "The swap offer is valid for longer than this party allows. Nothing was signed.",
         advice: "Ask for an offer that expires sooner, or allow a longer validity.",
-        ..refusal(443, "OfferTooLong")
+        ..failed_precondition(443, "OfferTooLong")
     },
 ];
 
 /// Creates the catalogue entry for a request that is invalid regardless of the party's holdings.
-const fn mistake(code: u16, name: &'static str) -> CatalogueEntry {
-    CatalogueEntry { grpc: Code::InvalidArgument, http: 422, ..refusal(code, name) }
+const fn invalid_argument(code: u16, name: &'static str) -> CatalogueEntry {
+    CatalogueEntry { grpc: Code::InvalidArgument, http: 422, ..failed_precondition(code, name) }
 }
 
-const fn refusal(code: u16, name: &'static str) -> CatalogueEntry {
+const fn failed_precondition(code: u16, name: &'static str) -> CatalogueEntry {
     CatalogueEntry {
         code,
         name,

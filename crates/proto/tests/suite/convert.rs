@@ -12,8 +12,8 @@ use ledger::{
 };
 use proto::convert::{
     Answer, Cluster, Consistency, Consumed, Decision, Doubt, Holdings, ProofStatus, Proposal, ProverStatus,
-    SubmissionResult, TransactionStatus, Update, canonical, identifier, limits, limits_to_wire, live_output,
-    live_output_to_wire, members,
+    SubmissionResult, TransactionStatus, Update, canonical, identifier, limits, limits_to_wire, submission_members,
+    unspent_output, unspent_output_to_wire,
 };
 use proto::{Problem, ProblemKind, wire};
 
@@ -27,8 +27,8 @@ fn asset() -> AssetType {
 
 fn output(contract: Contract, sequence: u64) -> LiveOutput {
     let origin = Origin { transaction: TransactionId::from_bytes([7; 32]), index: 3 };
-    let place = Place { sequence: Sequence::new(sequence), index: 3 };
-    LiveOutput { id: origin.output_id(&contract), origin, place, contract }
+    let position = Place { sequence: Sequence::new(sequence), index: 3 };
+    LiveOutput { id: origin.output_id(&contract), origin, place: position, contract }
 }
 
 fn position(quantity: i128) -> LiveOutput {
@@ -73,22 +73,22 @@ fn encoded<T: BorshSerialize>(value: &T) -> Bytes {
 }
 
 #[test]
-fn a_live_output_round_trips() {
+fn an_unspent_output_round_trips() {
     let output = position(10);
-    assert_eq!(live_output(&live_output_to_wire(&output)), Ok(output));
+    assert_eq!(unspent_output(&unspent_output_to_wire(&output)), Ok(output));
 }
 
 #[test]
 fn an_output_with_a_wrong_id_is_refused() {
-    let mut wire = live_output_to_wire(&position(10));
-    wire.contract = live_output_to_wire(&position(11)).contract;
-    assert_eq!(live_output(&wire).unwrap_err().field, "id");
+    let mut wire = unspent_output_to_wire(&position(10));
+    wire.contract = unspent_output_to_wire(&position(11)).contract;
+    assert_eq!(unspent_output(&wire).unwrap_err().field, "id");
 }
 
 #[test]
 fn an_index_beyond_16_bits_is_refused() {
-    let wire = wire::LiveOutput { index: 65_536, ..live_output_to_wire(&position(10)) };
-    assert_eq!(live_output(&wire).unwrap_err().doubt, Doubt::OutOfRange(65_536));
+    let wire = wire::LiveOutput { index: 65_536, ..unspent_output_to_wire(&position(10)) };
+    assert_eq!(unspent_output(&wire).unwrap_err().doubt, Doubt::OutOfRange(65_536));
 }
 
 #[test]
@@ -108,7 +108,7 @@ fn bytes_after_a_canonical_encoding_are_refused() {
 }
 
 #[test]
-fn answers_round_trip() {
+fn submission_results_round_trip() {
     let transaction = TransactionId::from_bytes([7; 32]);
     let decisions = [
         Decision::Sequenced { record: record(RecordedOutcome::Committed { chosen: Vec::new() }), batch: 3 },
@@ -125,23 +125,23 @@ fn answers_round_trip() {
 }
 
 #[test]
-fn an_answer_with_the_record_of_another_transaction_is_refused() {
-    let answer = Answer {
+fn a_response_with_the_record_of_another_transaction_is_refused() {
+    let response = Answer {
         transaction: TransactionId::from_bytes([1; 32]),
         decision: Decision::Sequenced { record: record(RecordedOutcome::Committed { chosen: Vec::new() }), batch: 3 },
     };
-    assert_eq!(Answer::try_from(&wire::Outcome::from(&answer)).unwrap_err().field, "record");
+    assert_eq!(Answer::try_from(&wire::Outcome::from(&response)).unwrap_err().field, "record");
 }
 
 #[test]
 fn an_empty_or_contradictory_result_is_refused() {
     assert!(SubmissionResult::try_from(&wire::SubmissionResult::default()).is_err());
-    let both = wire::SubmissionResult {
+    let contradictory = wire::SubmissionResult {
         tag: 1,
         outcomes: vec![wire::Outcome::default()],
         refused: Some(wire::Problem::default()),
     };
-    assert_eq!(SubmissionResult::try_from(&both).unwrap_err().field, "refused");
+    assert_eq!(SubmissionResult::try_from(&contradictory).unwrap_err().field, "refused");
 }
 
 #[test]
@@ -156,8 +156,9 @@ fn a_transaction_status_round_trips_and_must_fit_its_head() {
     };
     let wire = wire::TransactionStatus::from(&status);
     assert_eq!(TransactionStatus::of(&transaction, &wire), Ok(status));
-    let early = wire::TransactionStatus { head: encoded(&Head { size: Sequence::new(8), ..head() }), ..wire.clone() };
-    assert_eq!(TransactionStatus::of(&transaction, &early).unwrap_err().field, "record");
+    let with_earlier_head =
+        wire::TransactionStatus { head: encoded(&Head { size: Sequence::new(8), ..head() }), ..wire.clone() };
+    assert_eq!(TransactionStatus::of(&transaction, &with_earlier_head).unwrap_err().field, "record");
     assert!(TransactionStatus::of(&TransactionId::from_bytes([8; 32]), &wire).is_err());
 }
 
@@ -183,7 +184,7 @@ fn a_proposal_with_foreign_allocations_is_refused() {
 
 #[test]
 fn an_output_consumed_before_its_creation_is_refused() {
-    let wire = wire::ConsumedOutput { output: Some(live_output_to_wire(&position(10))), spender_sequence: 5 };
+    let wire = wire::ConsumedOutput { output: Some(unspent_output_to_wire(&position(10))), spender_sequence: 5 };
     assert_eq!(Consumed::try_from(&wire).unwrap_err().field, "spender_sequence");
 }
 
@@ -201,13 +202,13 @@ fn holdings_round_trip_and_have_a_cursor_only_if_there_are_more() {
 }
 
 #[test]
-fn a_request_without_consistency_gets_the_strictest() {
+fn reads_are_linearizable_by_default() {
     for level in [Consistency::Local, Consistency::AtLeast(Sequence::new(4)), Consistency::Linearizable] {
         assert_eq!(Consistency::of(Some(&level.into())), Ok(level));
     }
     assert_eq!(Consistency::of(None), Ok(Consistency::Linearizable));
-    let denied = wire::Consistency { level: Some(wire::consistency::Level::Local(false)) };
-    assert!(Consistency::of(Some(&denied)).is_err());
+    let false_level = wire::Consistency { level: Some(wire::consistency::Level::Local(false)) };
+    assert!(Consistency::of(Some(&false_level)).is_err());
 }
 
 #[test]
@@ -232,11 +233,11 @@ fn a_cluster_id_must_match_its_name() {
 #[test]
 fn a_submission_has_members_within_the_limit() {
     let submission = |transactions| wire::Submission { tag: 1, transactions };
-    let one = Bytes::from_static(b"x");
-    assert_eq!(members(&submission(vec![one.clone()]), 1).unwrap().len(), 1);
-    assert!(members(&submission(vec![]), 1).is_err());
-    assert!(members(&submission(vec![Bytes::new()]), 1).is_err());
-    assert!(members(&submission(vec![one.clone(), one]), 1).is_err());
+    let transaction = Bytes::from_static(b"x");
+    assert_eq!(submission_members(&submission(vec![transaction.clone()]), 1).unwrap().len(), 1);
+    assert!(submission_members(&submission(vec![]), 1).is_err());
+    assert!(submission_members(&submission(vec![Bytes::new()]), 1).is_err());
+    assert!(submission_members(&submission(vec![transaction.clone(), transaction]), 1).is_err());
 }
 
 #[test]
@@ -280,10 +281,10 @@ fn rejections_and_outputs_are_readable_without_their_canonical_bytes() {
         assert!(reason.meaning.contains("reference") && !reason.advice.is_empty());
     }
     assert_eq!(reason(sequenced(RecordedOutcome::Committed { chosen: Vec::new() })), None);
-    let shown = live_output_to_wire(&position(i128::MIN));
+    let wire_output = unspent_output_to_wire(&position(i128::MIN));
     assert_eq!(
-        (shown.kind.as_str(), shown.quantity, &shown.owner[..]),
+        (wire_output.kind.as_str(), wire_output.quantity, &wire_output.owner[..]),
         ("position", i128::MIN.to_string(), &[1; 32][..])
     );
-    assert_eq!(proto::convert::asset(shown.asset.as_ref()), Ok(asset()));
+    assert_eq!(proto::convert::asset(wire_output.asset.as_ref()), Ok(asset()));
 }

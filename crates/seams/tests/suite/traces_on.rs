@@ -26,7 +26,7 @@ impl SpanExporter for CollectingExporter {
 }
 
 impl CollectingExporter {
-    fn named(&self, name: &str) -> SpanData {
+    fn find_span(&self, name: &str) -> SpanData {
         self.0.lock().unwrap().iter().find(|span| span.name == name).unwrap().clone()
     }
 }
@@ -39,26 +39,26 @@ fn caller_context(sampled: &str) -> Parent {
 }
 
 pub(crate) fn spans_join_the_callers_trace_if_it_is_sampled() {
-    let ended = CollectingExporter::default();
+    let exporter = CollectingExporter::default();
     global::set_text_map_propagator(TraceContextPropagator::new());
-    global::set_tracer_provider(SdkTracerProvider::builder().with_simple_exporter(ended.clone()).build());
+    global::set_tracer_provider(SdkTracerProvider::builder().with_simple_exporter(exporter.clone()).build());
     seams::traces::turn_on();
-    let began = Instant::now();
+    let started_at = Instant::now();
 
     // If the caller's trace is not sampled, no span is recorded, and that decision is propagated to the next process.
-    let submission = Span::entry("submission", SpanKind::Server, &caller_context("00"), began);
+    let submission = Span::entry("submission", SpanKind::Server, &caller_context("00"), started_at);
     let bundle = Span::child("bundle", SpanKind::Internal, &submission.parent());
-    submission.past_until_now("admission", began);
+    submission.past_until_now("admission", started_at);
     let mut outgoing = HeaderMap::new();
     submission.parent().name_in(&mut outgoing);
     assert!(!submission.is_sampled() && outgoing["traceparent"].to_str().unwrap().ends_with("-00"));
     drop((bundle, submission));
-    assert!(ended.0.lock().unwrap().is_empty());
+    assert!(exporter.0.lock().unwrap().is_empty());
 
-    let submission = Span::entry("submission", SpanKind::Server, &caller_context("01"), began);
+    let submission = Span::entry("submission", SpanKind::Server, &caller_context("01"), started_at);
     let bundle = Span::child("bundle", SpanKind::Internal, &submission.parent());
     bundle.link(&submission.parent());
-    submission.past("admission", began, began);
+    submission.past("admission", started_at, started_at);
     let mut outgoing = HeaderMap::new();
     let calling = async { Parent::current().name_in(&mut outgoing) };
     bundle.parent().carry(calling).now_or_never().unwrap();
@@ -67,7 +67,8 @@ pub(crate) fn spans_join_the_callers_trace_if_it_is_sampled() {
     drop(bundle);
     drop(submission);
 
-    let (submission, bundle, admission) = (ended.named("submission"), ended.named("bundle"), ended.named("admission"));
+    let (submission, bundle, admission) =
+        (exporter.find_span("submission"), exporter.find_span("bundle"), exporter.find_span("admission"));
     assert_eq!(submission.span_context.trace_id().to_string(), TRACE_ID);
     assert_eq!(submission.parent_span_id.to_string(), CALLER_SPAN_ID);
     assert_eq!(admission.parent_span_id, submission.span_context.span_id());

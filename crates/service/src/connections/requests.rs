@@ -20,7 +20,7 @@ use super::table::RequestPermit;
 
 /// HTTP middleware that tracks in-flight requests. A response with server-sent events counts as a subscription.
 pub(crate) async fn track_http(request: axum::extract::Request, next: Next) -> axum::response::Response {
-    let Some(permit) = begin(&request) else { return next.run(request).await };
+    let Some(permit) = begin_request(&request) else { return next.run(request).await };
     let response = next.run(request).await;
     let is_subscription = response.headers().get(header::CONTENT_TYPE).is_some_and(|it| it == "text/event-stream");
     match admit(permit, is_subscription) {
@@ -48,7 +48,7 @@ where
     }
 
     fn call(&mut self, request: Request<GrpcBody>) -> Self::Future {
-        let Some(permit) = begin(&request) else { return Box::pin(self.0.call(request)) };
+        let Some(permit) = begin_request(&request) else { return Box::pin(self.0.call(request)) };
         let permit = match admit(permit, request.uri().path().contains("/Watch")) {
             Ok(permit) => permit,
             Err(problem) => return Box::pin(async move { Ok(Status::from(problem).into_http()) }),
@@ -58,7 +58,7 @@ where
     }
 }
 
-fn begin<B>(request: &Request<B>) -> Option<RequestPermit> {
+fn begin_request<B>(request: &Request<B>) -> Option<RequestPermit> {
     request.extensions().get::<Caller>().map(|caller| caller.connection.begin_request())
 }
 

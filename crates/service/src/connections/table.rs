@@ -32,7 +32,7 @@ pub(crate) static REFUSED_SUBSCRIPTIONS: IncidentCounter = IncidentCounter::new(
 #[derive(Debug)]
 pub(crate) struct ConnectionTable {
     connections_max: usize,
-    address_max: usize,
+    connections_per_address_max: usize,
     open: Mutex<OpenConnections>,
 }
 
@@ -70,15 +70,16 @@ impl ConnectionTable {
     pub(super) fn new(connections_max: usize) -> Arc<Self> {
         Arc::new(Self {
             connections_max,
-            address_max: connections_max.div_ceil(PER_ADDRESS_DIVISOR),
+            connections_per_address_max: connections_max.div_ceil(PER_ADDRESS_DIVISOR),
             open: Mutex::default(),
         })
     }
 
     /// Adds a connection. At a limit, it replaces the connection that has been idle longest, or is refused if all are busy.
     pub(super) fn admit(self: &Arc<Self>, address: IpAddr) -> Option<ConnectionPermit> {
-        let (mut open, now) = (self.open(), Instant::now());
-        let is_address_full = open.by_id.values().filter(|usage| usage.address == address).count() >= self.address_max;
+        let (mut open, now) = (self.lock_connections(), Instant::now());
+        let is_address_full =
+            open.by_id.values().filter(|usage| usage.address == address).count() >= self.connections_per_address_max;
         if is_address_full || open.by_id.len() >= self.connections_max {
             let idle = open.by_id.iter().filter(|(_, usage)| {
                 usage.requests == 0 && usage.evictable_from <= now && (usage.address == address || !is_address_full)
@@ -105,17 +106,18 @@ impl ConnectionTable {
 
     /// Closes every connection, whether or not its peer is reading.
     pub(crate) fn close_all(&self) {
-        self.open().by_id.clear();
+        self.lock_connections().by_id.clear();
     }
 
     fn has_room_for_subscriber(&self, open: &OpenConnections, address: IpAddr) -> bool {
         let unreserved = |limit: usize| limit - limit.div_ceil(RESERVED_CAPACITY_DIVISOR);
         let subscribers = || open.by_id.values().filter(|usage| usage.subscriptions > 0);
         subscribers().count() < unreserved(self.connections_max)
-            && subscribers().filter(|usage| usage.address == address).count() < unreserved(self.address_max)
+            && subscribers().filter(|usage| usage.address == address).count()
+                < unreserved(self.connections_per_address_max)
     }
 
-    fn open(&self) -> MutexGuard<'_, OpenConnections> {
+    fn lock_connections(&self) -> MutexGuard<'_, OpenConnections> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -138,7 +140,7 @@ impl ConnectionPermit {
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        self.handle.table.open().by_id.remove(&self.handle.id);
+        self.handle.table.lock_connections().by_id.remove(&self.handle.id);
     }
 }
 
@@ -151,7 +153,7 @@ pub(super) struct ConnectionHandle {
 
 impl ConnectionHandle {
     pub(super) fn begin_request(&self) -> RequestPermit {
-        self.table.open().by_id.entry(self.id).and_modify(|usage| usage.requests += 1);
+        self.table.lock_connections().by_id.entry(self.id).and_modify(|usage| usage.requests += 1);
         RequestPermit { connection: self.clone(), is_subscription: false }
     }
 }
@@ -167,7 +169,7 @@ impl RequestPermit {
     /// Counts the request as a subscription; `None` if that would use reserved capacity.
     pub(super) fn into_subscription(mut self) -> Option<Self> {
         let ConnectionHandle { table, id } = &self.connection;
-        let mut open = table.open();
+        let mut open = table.lock_connections();
         self.is_subscription = open.by_id.get(id).is_some_and(|usage| match usage.subscriptions {
             0 => table.has_room_for_subscriber(&open, usage.address),
             count => count < SUBSCRIPTIONS_PER_CONNECTION_MAX,
@@ -184,7 +186,7 @@ impl RequestPermit {
 
 impl Drop for RequestPermit {
     fn drop(&mut self) {
-        if let Some(usage) = self.connection.table.open().by_id.get_mut(&self.connection.id) {
+        if let Some(usage) = self.connection.table.lock_connections().by_id.get_mut(&self.connection.id) {
             usage.requests -= 1;
             usage.subscriptions -= u32::from(self.is_subscription);
             usage.evictable_from = Instant::now() + RESPONSE_GRACE;
@@ -218,8 +220,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn subscriptions_on_one_connection_are_limited() {
         let connection = ConnectionTable::new(16).admit(address(1)).unwrap();
-        let held: Vec<_> = (0..2_000).filter_map(|_| connection.handle.begin_request().into_subscription()).collect();
-        assert_eq!(u32::try_from(held.len()).unwrap(), SUBSCRIPTIONS_PER_CONNECTION_MAX);
+        let permits: Vec<_> =
+            (0..2_000).filter_map(|_| connection.handle.begin_request().into_subscription()).collect();
+        assert_eq!(u32::try_from(permits.len()).unwrap(), SUBSCRIPTIONS_PER_CONNECTION_MAX);
     }
 
     #[tokio::test(start_paused = true)]

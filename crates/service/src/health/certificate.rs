@@ -18,9 +18,9 @@ pub(super) fn check(report: &mut HealthReport, expiry: Option<SystemTime>, autho
         };
         format!("{problem}; the files are reloaded without a restart")
     };
-    report.not_ready("certificate_expired", expiry.filter(|at| *at < now).map(|at| describe("expired", at)));
+    report.add_not_ready("certificate_expired", expiry.filter(|at| *at < now).map(|at| describe("expired", at)));
     let upcoming = expiry.filter(|at| (now..now + WARNING_PERIOD).contains(at));
-    report.warning("certificate_expiring", upcoming.map(|at| describe("expires", at)));
+    report.add_warning("certificate_expiring", upcoming.map(|at| describe("expires", at)));
 }
 
 #[cfg(test)]
@@ -33,8 +33,8 @@ mod tests {
         for (today, expected) in [(85, &[][..]), (87, &["certificate_expiring"]), (101, &["certificate_expired"])] {
             let mut report = HealthReport::default();
             check(&mut report, Some(day(100)), Some("CN=root"), day(today));
-            assert_eq!(report.active().map(|condition| condition.name).collect::<Vec<_>>(), expected);
-            assert!(report.active().all(|condition| condition.message.contains("CN=root")));
+            assert_eq!(report.active_conditions().map(|condition| condition.name).collect::<Vec<_>>(), expected);
+            assert!(report.active_conditions().all(|condition| condition.message.contains("CN=root")));
             assert_eq!(report.is_ready(), today < 100);
         }
     }

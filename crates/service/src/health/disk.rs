@@ -38,9 +38,9 @@ impl DiskSpace {
     /// Reads the free space and capacity of a directory's file system. Returns `None` if no size is reported, as on
     /// some network file systems.
     fn read(directory: &Path) -> Option<Self> {
-        let found = rustix::fs::statvfs(directory).ok().filter(|found| found.f_blocks > 0)?;
-        let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
-        Some(Self { available: bytes(found.f_bavail), capacity: bytes(found.f_blocks) })
+        let statistics = rustix::fs::statvfs(directory).ok().filter(|statistics| statistics.f_blocks > 0)?;
+        let bytes = |blocks: u64| blocks.saturating_mul(statistics.f_frsize);
+        Some(Self { available: bytes(statistics.f_bavail), capacity: bytes(statistics.f_blocks) })
     }
 }
 
@@ -52,11 +52,11 @@ pub(super) struct DiskProbe(Mutex<DiskFindings>);
 struct DiskFindings {
     /// The free space and capacity of the probed file system that has the least free space.
     space: Option<DiskSpace>,
-    full: Option<String>,
-    low: Option<String>,
-    unwritable: Option<String>,
+    full_message: Option<String>,
+    low_space_message: Option<String>,
+    unwritable_message: Option<String>,
     /// The directory and start time of the probe in flight.
-    running: Option<(PathBuf, Instant)>,
+    probe_in_flight: Option<(PathBuf, Instant)>,
 }
 
 impl DiskProbe {
@@ -81,22 +81,22 @@ impl DiskProbe {
 
     pub(super) fn check(&self, report: &mut HealthReport, now: Instant) {
         let findings = self.findings();
-        let hung = findings.running.as_ref().filter(|(_, since)| now.duration_since(*since) > PROBE_TIMEOUT);
+        let hung = findings.probe_in_flight.as_ref().filter(|(_, since)| now.duration_since(*since) > PROBE_TIMEOUT);
         let hung = hung.map(|(directory, _)| {
             format!("a write to {} has not finished within {PROBE_TIMEOUT:?}. Check the disk", directory.display())
         });
-        report.not_ready("disk_full", findings.full.clone());
-        report.not_ready("disk_unwritable", hung.or_else(|| findings.unwritable.clone()));
-        report.warning("disk_low", findings.low.clone());
+        report.add_not_ready("disk_full", findings.full_message.clone());
+        report.add_not_ready("disk_unwritable", hung.or_else(|| findings.unwritable_message.clone()));
+        report.add_warning("disk_low", findings.low_space_message.clone());
     }
 
     fn run_once(&self, root: &Path, subdirectories: &[&str]) {
         let (mut findings, mut devices) = (DiskFindings::default(), BTreeSet::new());
         for directory in std::iter::once(root.to_owned()).chain(subdirectories.iter().map(|name| root.join(name))) {
-            self.findings().running = Some((directory.clone(), Instant::now()));
-            let written = write_test_file(&directory, &mut devices);
+            self.findings().probe_in_flight = Some((directory.clone(), Instant::now()));
+            let write_result = write_test_file(&directory, &mut devices);
             if directory == root || directory.exists() {
-                findings.record(&directory, DiskSpace::read(&directory), written);
+                findings.record(&directory, DiskSpace::read(&directory), write_result);
             }
         }
         *self.findings() = findings;
@@ -108,22 +108,24 @@ impl DiskProbe {
 }
 
 impl DiskFindings {
-    fn record(&mut self, directory: &Path, space: Option<DiskSpace>, written: io::Result<()>) {
+    fn record(&mut self, directory: &Path, space: Option<DiskSpace>, write_result: io::Result<()>) {
         self.space = self.space.into_iter().chain(space).min_by_key(|space| space.available);
         let directory = directory.display();
         let shortage =
             |state: &str| format!("the disk holding {directory} is {state}. Free some space or enlarge the volume");
-        let (finding, message) = match (written, space) {
+        let (finding, message) = match (write_result, space) {
             (Err(error), _) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
-                (&mut self.full, shortage("full"))
+                (&mut self.full_message, shortage("full"))
             }
             (Err(error), _) => (
-                &mut self.unwritable,
+                &mut self.unwritable_message,
                 format!("{directory} cannot be written: {error}. Check the disk, the mount and the permissions"),
             ),
-            (Ok(()), Some(space)) if space.available < FULL_THRESHOLD_BYTES => (&mut self.full, shortage("full")),
+            (Ok(()), Some(space)) if space.available < FULL_THRESHOLD_BYTES => {
+                (&mut self.full_message, shortage("full"))
+            }
             (Ok(()), Some(space)) if space.available < LOW_THRESHOLD_BYTES.min(space.capacity / LOW_SPACE_DIVISOR) => {
-                (&mut self.low, shortage(&format!("nearly full ({} MiB free)", space.available >> 20)))
+                (&mut self.low_space_message, shortage(&format!("nearly full ({} MiB free)", space.available >> 20)))
             }
             (Ok(()), _) => return,
         };
@@ -160,10 +162,10 @@ mod tests {
 
     use super::*;
 
-    fn active(probe: &DiskProbe, now: Instant) -> Vec<&'static str> {
+    fn active_conditions(probe: &DiskProbe, now: Instant) -> Vec<&'static str> {
         let mut report = HealthReport::default();
         probe.check(&mut report, now);
-        report.active().map(|condition| condition.name).collect()
+        report.active_conditions().map(|condition| condition.name).collect()
     }
 
     #[test]
@@ -178,16 +180,16 @@ mod tests {
         ] {
             let (probe, space) = (DiskProbe::default(), DiskSpace { available, capacity: 1 << 40 });
             probe.findings().record(Path::new("data"), Some(space), error.map_or(Ok(()), |kind| Err(kind.into())));
-            assert_eq!(active(&probe, Instant::now()), expected, "{available} {error:?}");
+            assert_eq!(active_conditions(&probe, Instant::now()), expected, "{available} {error:?}");
         }
     }
 
     #[test]
     fn a_hung_write_fails_readiness() {
         let (probe, since) = (DiskProbe::default(), Instant::now());
-        probe.findings().running = Some(("data".into(), since));
-        assert!(active(&probe, since + PROBE_TIMEOUT).is_empty());
-        assert_eq!(active(&probe, since + PROBE_TIMEOUT * 2), ["disk_unwritable"]);
+        probe.findings().probe_in_flight = Some(("data".into(), since));
+        assert!(active_conditions(&probe, since + PROBE_TIMEOUT).is_empty());
+        assert_eq!(active_conditions(&probe, since + PROBE_TIMEOUT * 2), ["disk_unwritable"]);
     }
 
     #[test]
@@ -195,10 +197,10 @@ mod tests {
         let (probe, parent) = (DiskProbe::default(), tempfile::tempdir().unwrap());
         let directory = parent.path().join("data");
         probe.run_once(&directory, &["optional"]);
-        assert_eq!(active(&probe, Instant::now()), ["disk_unwritable"]);
+        assert_eq!(active_conditions(&probe, Instant::now()), ["disk_unwritable"]);
         fs::create_dir(&directory).unwrap();
         probe.run_once(&directory, &["optional"]);
-        assert!(!active(&probe, Instant::now()).contains(&"disk_unwritable"));
+        assert!(!active_conditions(&probe, Instant::now()).contains(&"disk_unwritable"));
         assert_eq!(directory.read_dir().unwrap().count(), 0);
     }
 }

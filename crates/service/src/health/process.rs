@@ -47,17 +47,17 @@ impl ProcessHealth {
             let total = dropped_lines().total();
             format!("log lines were dropped ({total} so far) because standard error does not accept them. Check the log collector")
         });
-        report.warning("log_lines_dropped", dropped);
+        report.add_warning("log_lines_dropped", dropped);
         let refused = (REFUSED_CONNECTIONS.is_recent() || REFUSED_SUBSCRIPTIONS.is_recent()).then(|| {
             "connections or subscriptions were refused because too many are open. Close unused ones, or raise the \
              limit on open files"
                 .to_owned()
         });
-        report.warning("connection_limit", refused);
+        report.add_warning("connection_limit", refused);
         let lookups = tls::lookup_problems().join("; ");
         let advice =
             "The last known addresses stay in use. Check the name servers in /etc/resolv.conf and the DNS records";
-        report.warning("slow_name_lookup", (!lookups.is_empty()).then(|| format!("{lookups}. {advice}")));
+        report.add_warning("slow_name_lookup", (!lookups.is_empty()).then(|| format!("{lookups}. {advice}")));
         report
     }
 

@@ -38,35 +38,35 @@ pub struct HealthReport(Vec<(&'static str, Severity, Option<String>)>);
 
 impl HealthReport {
     /// Adds a condition that fails readiness. It is active if there is a message.
-    pub fn not_ready(&mut self, name: &'static str, message: Option<String>) {
+    pub fn add_not_ready(&mut self, name: &'static str, message: Option<String>) {
         self.0.push((name, Severity::NotReady, message));
     }
 
     /// Adds a condition that only warns. It is active if there is a message.
-    pub fn warning(&mut self, name: &'static str, message: Option<String>) {
+    pub fn add_warning(&mut self, name: &'static str, message: Option<String>) {
         self.0.push((name, Severity::Warning, message));
     }
 
     /// The active conditions, in the order in which they were added.
-    pub fn active(&self) -> impl Iterator<Item = Condition<'_>> {
+    pub fn active_conditions(&self) -> impl Iterator<Item = Condition<'_>> {
         self.0.iter().filter_map(|(name, severity, message)| {
             Some(Condition { name, severity: *severity, message: message.as_deref()? })
         })
     }
 
     /// The active conditions that fail readiness.
-    pub fn blocking(&self) -> impl Iterator<Item = Condition<'_>> {
-        self.active().filter(|condition| condition.severity == Severity::NotReady)
+    pub fn blocking_conditions(&self) -> impl Iterator<Item = Condition<'_>> {
+        self.active_conditions().filter(|condition| condition.severity == Severity::NotReady)
     }
 
     /// Whether the process can serve.
     #[must_use]
     pub fn is_ready(&self) -> bool {
-        self.blocking().next().is_none()
+        self.blocking_conditions().next().is_none()
     }
 
     /// Every checked condition, and whether it is active.
-    pub(crate) fn checked(&self) -> impl Iterator<Item = (&'static str, Severity, bool)> {
+    pub(crate) fn all_conditions(&self) -> impl Iterator<Item = (&'static str, Severity, bool)> {
         self.0.iter().map(|(name, severity, message)| (*name, *severity, message.is_some()))
     }
 }
@@ -78,11 +78,14 @@ mod tests {
     #[test]
     fn only_an_active_not_ready_condition_fails_readiness() {
         let mut report = HealthReport::default();
-        report.not_ready("inactive", None);
-        report.warning("warned", Some("look".to_owned()));
+        report.add_not_ready("inactive", None);
+        report.add_warning("warned", Some("look".to_owned()));
         assert!(report.is_ready());
-        report.not_ready("broken", Some("fix".to_owned()));
+        report.add_not_ready("broken", Some("fix".to_owned()));
         assert!(!report.is_ready());
-        assert_eq!(report.active().map(|condition| condition.name).collect::<Vec<_>>(), ["warned", "broken"]);
+        assert_eq!(
+            report.active_conditions().map(|condition| condition.name).collect::<Vec<_>>(),
+            ["warned", "broken"]
+        );
     }
 }

@@ -6,10 +6,10 @@ use axum::http::Method;
 use axum::routing::get;
 use axum::{Json, Router};
 use proto::{Problem, ProblemKind};
-use rest::{DeclaredBody, DeclaredRoutes, HttpFailure, declared_only};
+use rest::{DeclaredBody, DeclaredRoutes, HttpFailure, refuse_undeclared_inputs};
 use serde_json::{Value, json};
 
-use crate::access::{peer_of, permit_admin};
+use crate::access::{request_peer, require_admin};
 use crate::telemetry;
 
 /// The size limit of a request body, in bytes. It far exceeds any realistic list of log directives.
@@ -17,19 +17,21 @@ const BODY_BYTES_MAX: usize = 4_096;
 
 /// The route with which operators read and change the log level.
 pub fn log_level_router<S: Clone + Send + Sync + 'static>() -> Router<S> {
-    let declare = || DeclaredRoutes::default().with("PUT", "/log-level", &[], DeclaredBody::Other);
-    declared_only(Router::new().route("/log-level", get(log_level).put(log_level)), declare)
+    let declare = || DeclaredRoutes::default().with_route("PUT", "/log-level", &[], DeclaredBody::Other);
+    refuse_undeclared_inputs(Router::new().route("/log-level", get(log_level).put(log_level)), declare)
 }
 
 async fn log_level(request: Request) -> Result<Json<Value>, HttpFailure> {
-    permit_admin(peer_of(request.extensions()))?;
+    require_admin(request_peer(request.extensions()))?;
     // Refuse proxied requests, so that a proxy in front of a cluster without TLS certificates does not expose this
     // route.
     if ["forwarded", "x-forwarded-for"].iter().any(|name| request.headers().contains_key(*name)) {
         return Err(Problem::new(ProblemKind::Forbidden, "the log level cannot be accessed through a proxy").into());
     }
-    let replaces = request.method() == Method::PUT;
+    let is_update = request.method() == Method::PUT;
     let body = to_bytes(request.into_body(), BODY_BYTES_MAX).await;
     let body = body.map_err(|fault| Problem::bad_request("level", fault.to_string()))?;
-    Ok(Json(json!({ "level": telemetry::log_level(replaces.then_some(&String::from_utf8_lossy(&body)))? })))
+    Ok(Json(
+        json!({ "level": telemetry::log_level(is_update.then_some(&String::from_utf8_lossy(&body)))? }),
+    ))
 }

@@ -23,7 +23,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tonic::transport::server::Connected;
 use tower::util::MapRequest;
 
-use crate::connections::{ConnectionTable, LimitedListener, connections_max, raise_open_files, track_http};
+use crate::connections::{ConnectionTable, LimitedListener, connections_max, raise_open_file_limit, track_http};
 
 /// How long running calls may take after shutdown begins.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -99,15 +99,15 @@ impl Servers {
     /// Runs an HTTP server, over TLS if there is an identity.
     pub fn spawn_http(&mut self, listener: TcpListener, router: Router, identity: Option<&Identity>) {
         // the HTTP server enforces its own deadline for the first bytes of HTTP/1
-        let connections = LimitedListener::new(listener, connections_max(raise_open_files()), 0)
-            .secured(identity.cloned(), ApplicationProtocol::Http);
+        let connections = LimitedListener::new(listener, connections_max(raise_open_file_limit()), 0)
+            .with_tls(identity.cloned(), ApplicationProtocol::Http);
         let router = router.layer(axum::middleware::map_response(disable_proxy_buffering));
-        let (router, stopped) = (router.layer(axum::middleware::from_fn(track_http)), self.stopped());
-        self.spawn(connections, |connections| serve(connections, router, stopped));
+        let (router, stop_requested) = (router.layer(axum::middleware::from_fn(track_http)), self.stop_requested());
+        self.spawn(connections, |connections| serve(connections, router, stop_requested));
     }
 
     /// Returns a future that resolves when shutdown is requested.
-    pub fn stopped(&self) -> impl Future<Output = ()> + use<> {
+    pub fn stop_requested(&self) -> impl Future<Output = ()> + use<> {
         let mut stop = self.stop.subscribe();
         async move { drop(stop.wait_for(|stop| *stop).await) }
     }
@@ -155,25 +155,25 @@ async fn serve(connections: LimitedListener, router: Router, stop: impl Future<O
         let caller = connection.connect_info();
         let requested = Arc::new(Notify::new());
         let first_request = Arc::clone(&requested);
-        let from = move |mut request: Request<_>| {
+        let attach_caller = move |mut request: Request<_>| {
             requested.notify_one();
             request.extensions_mut().insert(caller.clone());
             request.extensions_mut().insert(ClientAddress(caller.address));
             request
         };
-        let service = TowerToHyperService::new(MapRequest::new(router.clone(), from));
-        let served = server.serve_connection(TokioIo::new(connection), service).into_owned();
-        let served = graceful.watch(served);
+        let service = TowerToHyperService::new(MapRequest::new(router.clone(), attach_caller));
+        let serving = server.serve_connection(TokioIo::new(connection), service).into_owned();
+        let serving = graceful.watch(serving);
         drop(tokio::spawn(async move {
-            let mut served = std::pin::pin!(served);
-            let ended = tokio::select! {
-                ended = &mut served => ended,
+            let mut serving = std::pin::pin!(serving);
+            let result = tokio::select! {
+                result = &mut serving => result,
                 requested = timeout(FIRST_REQUEST_TIMEOUT, first_request.notified()) => match requested {
-                    Ok(()) => served.await,
+                    Ok(()) => serving.await,
                     Err(_elapsed) => return,
                 },
             };
-            if let Err(error) = ended {
+            if let Err(error) = result {
                 tracing::debug!(%error, "a connection ended");
             }
         }));

@@ -70,7 +70,7 @@ where
 /// Records a call when it is dropped. A call that ends without a status was cancelled.
 struct InFlightCall {
     metrics: &'static MethodMetrics,
-    started: Instant,
+    started_at: Instant,
     code: Code,
 }
 
@@ -78,7 +78,7 @@ impl InFlightCall {
     fn start(path: &str) -> Self {
         let metrics = METHODS.get(path).unwrap_or_else(|| &METHODS[OTHER_METHOD_PATH]);
         metrics.started.add(1);
-        Self { metrics, started: Instant::now(), code: Code::Cancelled }
+        Self { metrics, started_at: Instant::now(), code: Code::Cancelled }
     }
 
     fn read_status(&mut self, headers: Option<&HeaderMap>) {
@@ -90,7 +90,7 @@ impl InFlightCall {
 
 impl Drop for InFlightCall {
     fn drop(&mut self) {
-        self.metrics.durations.record(self.started.elapsed());
+        self.metrics.durations.record(self.started_at.elapsed());
         if let Some(counter) =
             usize::try_from(i32::from(self.code)).ok().and_then(|code| self.metrics.handled.get(code))
         {

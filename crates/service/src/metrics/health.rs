@@ -26,7 +26,7 @@ impl Metrics for HealthMetrics {
             // The label is called `effect`, because alert rules set their own `severity` label.
             (vec![("condition", name.to_owned()), ("effect", severity.name().to_owned())], u64::from(is_active))
         };
-        let conditions: Vec<_> = self.report.checked().map(series).collect();
+        let conditions: Vec<_> = self.report.all_conditions().map(series).collect();
         writer.gauges(
             "health_condition",
             "1 while a health condition is active; otherwise 0 or absent",

@@ -39,10 +39,10 @@ impl Metrics for ProcessMetrics {
 
         let SpanMetrics { queued, sent, failed, dropped } = self.spans;
         writer.gauge("trace_spans_queued", "Trace spans waiting or being sent", count(queued))?;
-        let fates = [("sent", sent), ("failed", failed), ("dropped", dropped)];
-        let fates = fates.map(|(fate, value)| (vec![("fate", fate.to_owned())], value));
+        let span_outcomes = [("sent", sent), ("failed", failed), ("dropped", dropped)];
+        let span_outcomes = span_outcomes.map(|(outcome, value)| (vec![("fate", outcome.to_owned())], value));
         let help = "Trace spans that were sent, that failed, or that were dropped because the queue was full";
-        writer.counters("trace_spans", help, &fates)?;
+        writer.counters("trace_spans", help, &span_outcomes)?;
 
         let help = "Earliest expiry in this process's certificate chain, including the CA, in Unix time; 0 if connections are not secured";
         writer.seconds_gauge("certificate_expiry_timestamp", help, self.certificate_expiry)?;

@@ -12,9 +12,9 @@ pub(super) fn write(writer: &mut MetricsWriter<'_>) -> fmt::Result {
     let (mut cpu, mut wait) = (Vec::new(), Vec::new());
     for stage in Stage::ALL {
         let labels = vec![("stage", stage.name().to_owned())];
-        let own = || threads.iter().filter(|thread| thread.stage == *stage);
-        cpu.push((labels.clone(), stage.cpu_time() + own().map(|thread| thread.cpu).sum::<Duration>()));
-        wait.push((labels, stage.wait_time() + own().map(|thread| thread.runnable).sum::<Duration>()));
+        let stage_threads = || threads.iter().filter(|thread| thread.stage == *stage);
+        cpu.push((labels.clone(), stage.cpu_time() + stage_threads().map(|thread| thread.cpu).sum::<Duration>()));
+        wait.push((labels, stage.wait_time() + stage_threads().map(|thread| thread.cpu_wait).sum::<Duration>()));
     }
     writer.seconds_counters("pipeline_cpu", "CPU time by pipeline stage", &cpu)?;
     let help =
@@ -26,7 +26,7 @@ struct BackgroundThread {
     stage: Stage,
     cpu: Duration,
     /// Time spent waiting for a CPU.
-    runnable: Duration,
+    cpu_wait: Duration,
 }
 
 /// Reads the CPU and wait times of RocksDB's background threads from the kernel, because those threads run no
@@ -40,12 +40,12 @@ fn rocksdb_threads() -> Vec<BackgroundThread> {
         };
         if let Some(statistics) = file("schedstat") {
             let mut times = statistics.split_whitespace().map(|nanos| nanos.parse().ok().map(Duration::from_nanos));
-            return Some(BackgroundThread { stage, cpu: times.next()??, runnable: times.next()?? });
+            return Some(BackgroundThread { stage, cpu: times.next()??, cpu_wait: times.next()?? });
         }
         // user and system time are fields 14 and 15 in proc(5); these threads' names have no spaces
         let ticks: u64 = file("stat")?.split(' ').skip(13).take(2).flat_map(str::parse::<u64>).sum();
         let cpu = Duration::from_millis(ticks * 1_000 / rustix::param::clock_ticks_per_second());
-        Some(BackgroundThread { stage, cpu, runnable: Duration::ZERO })
+        Some(BackgroundThread { stage, cpu, cpu_wait: Duration::ZERO })
     };
     fs::read_dir("/proc/self/task").into_iter().flatten().flatten().filter_map(read).collect()
 }

@@ -14,9 +14,9 @@ const START_TIME_FIELD_INDEX: usize = 19;
 /// The kernel's metrics for this process.
 #[derive(Debug, Default)]
 pub(super) struct StandardMetrics {
-    processor_time: Duration,
+    cpu_time: Duration,
     /// The process's start time, in Unix time.
-    started: Duration,
+    start_time: Duration,
     resident_bytes: u64,
     virtual_bytes: u64,
     open_files: u64,
@@ -30,15 +30,15 @@ impl StandardMetrics {
     }
 
     fn try_read() -> Option<Self> {
-        let page = u64::try_from(rustix::param::page_size()).ok()?;
-        let memory = numbers(&fs::read_to_string("/proc/self/statm").ok()?);
+        let page_bytes = u64::try_from(rustix::param::page_size()).ok()?;
+        let memory = parse_numbers(&fs::read_to_string("/proc/self/statm").ok()?);
         let [total_pages, resident_pages] = *memory.first_chunk()?;
-        let used = rustix::time::clock_gettime(ClockId::ProcessCPUTime);
+        let cpu_clock = rustix::time::clock_gettime(ClockId::ProcessCPUTime);
         Some(Self {
-            processor_time: Duration::new(used.tv_sec.try_into().ok()?, used.tv_nsec.try_into().ok()?),
-            started: started()?,
-            resident_bytes: resident_pages.saturating_mul(page),
-            virtual_bytes: total_pages.saturating_mul(page),
+            cpu_time: Duration::new(cpu_clock.tv_sec.try_into().ok()?, cpu_clock.tv_nsec.try_into().ok()?),
+            start_time: process_start_time()?,
+            resident_bytes: resident_pages.saturating_mul(page_bytes),
+            virtual_bytes: total_pages.saturating_mul(page_bytes),
             open_files: count(fs::read_dir("/proc/self/fd").ok()?.count()),
             open_files_max: getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX),
         })
@@ -46,7 +46,7 @@ impl StandardMetrics {
 }
 
 /// When this process started, in Unix time.
-fn started() -> Option<Duration> {
+fn process_start_time() -> Option<Duration> {
     let system = fs::read_to_string("/proc/stat").ok()?;
     let boot = system.lines().find_map(|line| line.strip_prefix("btime "))?.parse().ok()?;
     // The command name may contain any character, but no later field contains a parenthesis.
@@ -57,14 +57,14 @@ fn started() -> Option<Duration> {
     Some(Duration::from_secs(boot) + since_boot)
 }
 
-fn numbers(line: &str) -> Vec<u64> {
+fn parse_numbers(line: &str) -> Vec<u64> {
     line.split_whitespace().filter_map(|number| number.parse().ok()).collect()
 }
 
 impl Metrics for StandardMetrics {
     fn write(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
-        writer.seconds_counter("process_cpu", "Total user and system CPU time", self.processor_time)?;
-        writer.seconds_gauge("process_start_time", "Process start time, in Unix time", self.started)?;
+        writer.seconds_counter("process_cpu", "Total user and system CPU time", self.cpu_time)?;
+        writer.seconds_gauge("process_start_time", "Process start time, in Unix time", self.start_time)?;
         writer.bytes_gauge("process_resident_memory", "Resident memory", self.resident_bytes)?;
         writer.bytes_gauge("process_virtual_memory", "Virtual memory", self.virtual_bytes)?;
         writer.gauge("process_open_fds", "Open file descriptors", self.open_files)?;
@@ -80,14 +80,11 @@ mod tests {
 
     #[test]
     fn the_metrics_describe_this_process() {
-        let found = StandardMetrics::try_read().expect("Linux");
-        let age = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH + found.started).unwrap_or_default();
-        assert!(age < Duration::from_secs(3_600), "{found:?}");
-        assert!(found.resident_bytes > 0 && found.resident_bytes < found.virtual_bytes, "{found:?}");
-        assert!(
-            found.processor_time > Duration::ZERO && found.processor_time < Duration::from_secs(3_600),
-            "{found:?}"
-        );
-        assert!((3..=found.open_files_max).contains(&found.open_files), "{found:?}");
+        let metrics = StandardMetrics::try_read().expect("Linux");
+        let age = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH + metrics.start_time).unwrap_or_default();
+        assert!(age < Duration::from_secs(3_600), "{metrics:?}");
+        assert!(metrics.resident_bytes > 0 && metrics.resident_bytes < metrics.virtual_bytes, "{metrics:?}");
+        assert!(metrics.cpu_time > Duration::ZERO && metrics.cpu_time < Duration::from_secs(3_600), "{metrics:?}");
+        assert!((3..=metrics.open_files_max).contains(&metrics.open_files), "{metrics:?}");
     }
 }

@@ -96,15 +96,21 @@ impl<'a> MetricsWriter<'a> {
 
     /// Gauges with labels.
     pub fn gauges(&mut self, name: &str, help: &str, values: &Series<'_, u64>) -> fmt::Result {
-        self.gauges_in(None, name, help, values)
+        self.gauges_with_unit(None, name, help, values)
     }
 
     /// Gauges of bytes, with labels.
     pub fn bytes_gauges(&mut self, name: &str, help: &str, values: &Series<'_, u64>) -> fmt::Result {
-        self.gauges_in(Some(&Unit::Bytes), name, help, values)
+        self.gauges_with_unit(Some(&Unit::Bytes), name, help, values)
     }
 
-    fn gauges_in(&mut self, unit: Option<&Unit>, name: &str, help: &str, values: &Series<'_, u64>) -> fmt::Result {
+    fn gauges_with_unit(
+        &mut self,
+        unit: Option<&Unit>,
+        name: &str,
+        help: &str,
+        values: &Series<'_, u64>,
+    ) -> fmt::Result {
         let mut family = self.family(name, unit, help, MetricType::Gauge)?;
         for (labels, value) in values {
             gauge(*value).encode(family.encode_family(labels)?)?;
@@ -123,20 +129,20 @@ impl<'a> MetricsWriter<'a> {
 
     /// A histogram of seconds.
     pub fn histogram(&mut self, name: &str, help: &str, values: &Distribution) -> fmt::Result {
-        distribution(self.family(name, Some(&Unit::Seconds), help, MetricType::Histogram)?, values)
+        encode_histogram(self.family(name, Some(&Unit::Seconds), help, MetricType::Histogram)?, values)
     }
 
     /// Histograms of seconds, with labels.
     pub fn histograms(&mut self, name: &str, help: &str, values: &Series<'_, Distribution>) -> fmt::Result {
         let mut family = self.family(name, Some(&Unit::Seconds), help, MetricType::Histogram)?;
         for (labels, value) in values {
-            distribution(family.encode_family(labels)?, value)?;
+            encode_histogram(family.encode_family(labels)?, value)?;
         }
         Ok(())
     }
 }
 
-fn distribution(mut metric: MetricEncoder<'_>, values: &Distribution) -> fmt::Result {
+fn encode_histogram(mut metric: MetricEncoder<'_>, values: &Distribution) -> fmt::Result {
     // the last bucket has no upper bound
     let bounds = BOUNDS.iter().map(Duration::as_secs_f64).chain([f64::INFINITY]);
     let buckets: Vec<(f64, u64)> = bounds.zip(values.buckets().iter().copied()).collect();

@@ -8,7 +8,7 @@ use seams::Address;
 use serde::{Deserialize, Deserializer, Serialize, de};
 use toml::Value;
 
-use super::unquoted;
+use super::trim_quotes;
 
 /// Node addresses by node id.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,7 +73,7 @@ impl AddressList {
 
 /// Splits a list at commas and newlines. Trims white space and quotes from each item, and skips empty items.
 pub fn list_items(text: &str) -> impl Iterator<Item = &str> {
-    unquoted(text).split([',', '\n']).map(unquoted).filter(|item| !item.is_empty())
+    trim_quotes(text).split([',', '\n']).map(trim_quotes).filter(|item| !item.is_empty())
 }
 
 /// Reads a list from a configuration file into the comma-separated form that its flag takes.
@@ -92,10 +92,10 @@ fn comma_separated(list: &Value) -> Result<String, String> {
 }
 
 /// Accepts `host:port` with a port above 0.
-fn address(text: &str) -> Result<Address, String> {
+fn parse_address(text: &str) -> Result<Address, String> {
     let port = text.rsplit_once(':').filter(|(host, _)| !host.is_empty()).map(|(_, port)| port.parse::<u16>());
     match port {
-        _ if text.contains(|sign: char| sign.is_whitespace() || matches!(sign, ';' | '"' | '\'')) => {
+        _ if text.contains(|character: char| character.is_whitespace() || matches!(character, ';' | '"' | '\'')) => {
             Err(format!("{text:?} is not HOST:PORT: addresses are separated by commas"))
         }
         Some(Ok(port)) if port > 0 => Ok(Address::new(text)),
@@ -109,12 +109,12 @@ impl FromStr for MemberList {
     fn from_str(text: &str) -> Result<Self, String> {
         let mut members = BTreeMap::new();
         for item in list_items(text) {
-            let (number, host_port) =
+            let (node_id, host_port) =
                 item.split_once('=').ok_or_else(|| format!("{item:?} is not NUMBER=HOST:PORT"))?;
-            let number = number.trim().parse().ok().filter(|number| *number > 0);
-            let number = number.ok_or_else(|| format!("{item:?} does not begin with a node id (1 or higher)"))?;
-            if members.insert(number, address(host_port.trim())?).is_some() {
-                return Err(format!("node {number} is listed twice"));
+            let node_id = node_id.trim().parse().ok().filter(|node_id| *node_id > 0);
+            let node_id = node_id.ok_or_else(|| format!("{item:?} does not begin with a node id (1 or higher)"))?;
+            if members.insert(node_id, parse_address(host_port.trim())?).is_some() {
+                return Err(format!("node {node_id} is listed twice"));
             }
         }
         Ok(Self(members))
@@ -125,7 +125,7 @@ impl FromStr for AddressList {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        list_items(text).map(address).collect::<Result<_, _>>().map(Self)
+        list_items(text).map(parse_address).collect::<Result<_, _>>().map(Self)
     }
 }
 

@@ -8,7 +8,7 @@ use serde::{Deserialize, Deserializer, de};
 /// # Errors
 /// If the text is not a size, or the size does not fit.
 pub fn byte_count<T: TryFrom<u64>>(text: &str) -> Result<T, String> {
-    let size = super::unquoted(text).trim_end_matches("/s").parse::<ByteSize>().ok();
+    let size = super::trim_quotes(text).trim_end_matches("/s").parse::<ByteSize>().ok();
     size.and_then(|size| size.as_u64().try_into().ok())
         .ok_or_else(|| format!("{text:?} is not a size: specify a number of bytes, or add a unit as in 512MiB or 2GB"))
 }

@@ -92,28 +92,28 @@ enum ExporterFault {
 }
 
 /// The value of an environment variable; `None` if it is empty.
-fn variable(name: &str) -> Option<String> {
+fn env_var(name: &str) -> Option<String> {
     env::var(name).ok().filter(|value| !value.is_empty())
 }
 
 /// The value of the variable for traces, or else of the one for all OTLP signals.
-fn traces_variable(traces: &str, all: &str) -> Option<String> {
-    variable(traces).or_else(|| variable(all))
+fn traces_env_var(traces: &str, fallback: &str) -> Option<String> {
+    env_var(traces).or_else(|| env_var(fallback))
 }
 
 /// Starts to export spans if the environment names an endpoint for them. Must be called on the runtime, once per process.
 pub fn init_traces(role: &str) {
-    let is = |name: &str, value: &str| variable(name).is_some_and(|found| found.eq_ignore_ascii_case(value));
-    let endpoint = traces_variable(OTEL_EXPORTER_OTLP_TRACES_ENDPOINT, OTEL_EXPORTER_OTLP_ENDPOINT);
+    let env_equals = |name: &str, value: &str| env_var(name).is_some_and(|found| found.eq_ignore_ascii_case(value));
+    let endpoint = traces_env_var(OTEL_EXPORTER_OTLP_TRACES_ENDPOINT, OTEL_EXPORTER_OTLP_ENDPOINT);
     let Some(endpoint) = endpoint.map(with_scheme) else { return };
-    if is("OTEL_SDK_DISABLED", "true") || is("OTEL_TRACES_EXPORTER", "none") {
+    if env_equals("OTEL_SDK_DISABLED", "true") || env_equals("OTEL_TRACES_EXPORTER", "none") {
         return;
     }
-    let protocol = traces_variable(OTEL_EXPORTER_OTLP_TRACES_PROTOCOL, OTEL_EXPORTER_OTLP_PROTOCOL);
+    let protocol = traces_env_var(OTEL_EXPORTER_OTLP_TRACES_PROTOCOL, OTEL_EXPORTER_OTLP_PROTOCOL);
     if let Some(protocol) = protocol.filter(|protocol| protocol != "grpc") {
         return tracing::warn!(protocol, endpoint, "traces are off: the only supported protocol is grpc");
     }
-    let exporter = match exporter(&endpoint) {
+    let exporter = match build_exporter(&endpoint) {
         Ok(exporter) => exporter,
         Err(fault) => return tracing::warn!(%fault, endpoint, "traces are off: the exporter cannot start"),
     };
@@ -136,13 +136,13 @@ fn with_scheme(endpoint: String) -> String {
     if endpoint.contains("://") {
         return endpoint;
     }
-    let insecure = traces_variable("OTEL_EXPORTER_OTLP_TRACES_INSECURE", "OTEL_EXPORTER_OTLP_INSECURE");
+    let insecure = traces_env_var("OTEL_EXPORTER_OTLP_TRACES_INSECURE", "OTEL_EXPORTER_OTLP_INSECURE");
     let is_insecure = insecure.is_some_and(|insecure| insecure.eq_ignore_ascii_case("true"));
     format!("{}://{endpoint}", if is_insecure { "http" } else { "https" })
 }
 
-fn exporter(address: &str) -> Result<opentelemetry_otlp::SpanExporter, ExporterFault> {
-    let timeout = traces_variable(OTEL_EXPORTER_OTLP_TRACES_TIMEOUT, OTEL_EXPORTER_OTLP_TIMEOUT);
+fn build_exporter(address: &str) -> Result<opentelemetry_otlp::SpanExporter, ExporterFault> {
+    let timeout = traces_env_var(OTEL_EXPORTER_OTLP_TRACES_TIMEOUT, OTEL_EXPORTER_OTLP_TIMEOUT);
     let timeout = timeout.and_then(|millis| millis.parse().ok()).map(Duration::from_millis);
     let timeout = timeout.unwrap_or(OTEL_EXPORTER_OTLP_TIMEOUT_DEFAULT);
     let endpoint = Endpoint::from_shared(address.to_owned())?.timeout(timeout);
@@ -152,14 +152,14 @@ fn exporter(address: &str) -> Result<opentelemetry_otlp::SpanExporter, ExporterF
 }
 
 fn tls_connector() -> Result<Connector, ExporterFault> {
-    let file = |what: &str| {
-        let of = |signal: &str| format!("OTEL_EXPORTER_OTLP_{signal}{what}");
-        traces_variable(&of("TRACES_"), &of("")).map(PathBuf::from)
+    let file = |suffix: &str| {
+        let variable_name = |signal: &str| format!("OTEL_EXPORTER_OTLP_{signal}{suffix}");
+        traces_env_var(&variable_name("TRACES_"), &variable_name("")).map(PathBuf::from)
     };
-    let own =
+    let client_files =
         file("CLIENT_CERTIFICATE").zip(file("CLIENT_KEY")).map(|(certificate, key)| OwnFiles { certificate, key });
-    let files = Files { authority: file("CERTIFICATE").ok_or(ExporterFault::NoAuthority)?, own };
-    Ok(Connector::to_others(Identity::calling(files)?))
+    let files = Files { authority: file("CERTIFICATE").ok_or(ExporterFault::NoAuthority)?, own: client_files };
+    Ok(Connector::to_external_service(Identity::calling(files)?))
 }
 
 /// The attributes of all spans of this process. The environment may add some, or replace the service name.
@@ -167,8 +167,8 @@ fn resource(role: &str) -> Resource {
     let resource = Resource::builder()
         .with_attribute(KeyValue::new("service.version", env!("CARGO_PKG_VERSION")))
         .with_attribute(KeyValue::new("process.pid", i64::from(std::process::id())));
-    let is_named = variable("OTEL_SERVICE_NAME").is_some()
-        || variable("OTEL_RESOURCE_ATTRIBUTES").is_some_and(|attributes| attributes.contains("service.name="));
+    let is_named = env_var("OTEL_SERVICE_NAME").is_some()
+        || env_var("OTEL_RESOURCE_ATTRIBUTES").is_some_and(|attributes| attributes.contains("service.name="));
     let resource = if is_named { resource } else { resource.with_service_name(format!("seriatim-{role}")) };
     resource.build()
 }
@@ -195,7 +195,7 @@ struct BoundedProcessor {
 
 impl BoundedProcessor {
     fn new(exporter: opentelemetry_otlp::SpanExporter, counters: &Arc<SpanCounters>) -> Self {
-        let queued_max = variable(QUEUED_MAX_VARIABLE)
+        let queued_max = env_var(QUEUED_MAX_VARIABLE)
             .and_then(|value| value.parse().ok())
             .filter(|max| *max > 0)
             .unwrap_or(QUEUED_MAX_DEFAULT);

@@ -16,7 +16,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use ledger::identifier::{canonical_bytes, tagged_hash};
 use storage::{KvStore, StorageFault, Table};
 
@@ -43,8 +43,8 @@ struct Record {
     cycle: u64,
     /// The first shard that this file does not have yet.
     next_shard: u16,
-    before: TablesHash,
-    after: TablesHash,
+    hash_before: TablesHash,
+    hash_after: TablesHash,
     ids: Vec<Fingerprint>,
     /// Saved shards, as (shard number, spare capacity, words). The shards already contain `ids`.
     shards: Vec<(u16, usize, Vec<u64>)>,
@@ -56,7 +56,7 @@ pub(super) struct Journal {
     cycle: u64,
     next_shard: u16,
     offset: u64,
-    stamp: TablesHash,
+    tables_hash: TablesHash,
 }
 
 impl Journal {
@@ -68,15 +68,17 @@ impl Journal {
         for cycle in cycles.into_iter().flatten() {
             (journal.cycle, journal.offset) = (cycle, 0);
             while let Some((record, end)) = read_record(kv, journal.file(), journal.offset) {
-                if record.before != journal.stamp {
+                if record.hash_before != journal.tables_hash {
                     shards.fill_with(|| None);
                 }
-                journal = Self { cycle, next_shard: record.next_shard, offset: end, stamp: record.after };
+                journal = Self { cycle, next_shard: record.next_shard, offset: end, tables_hash: record.hash_after };
                 record.replay(&mut shards);
             }
         }
-        let stamp = stamp(kv)?;
-        if std::mem::replace(&mut journal.stamp, stamp) != stamp && !is_planted(Flaw::StaleFilterLoaded) {
+        let tables_hash = tables_hash(kv)?;
+        if std::mem::replace(&mut journal.tables_hash, tables_hash) != tables_hash
+            && !is_injected(Flaw::StaleFilterLoaded)
+        {
             shards.fill_with(|| None);
         }
         Ok((journal, shards))
@@ -85,7 +87,7 @@ impl Journal {
     /// Appends the record of a flush. A failure only breaks the chain, so later flushes save all shards again.
     pub(super) fn append(&mut self, kv: &dyn KvStore, filter: &KeyFilter, ids: Vec<Fingerprint>) {
         if self.try_append(kv, filter, ids).is_err() {
-            self.stamp = TablesHash::default();
+            self.tables_hash = TablesHash::default();
             for number in 0..SHARDS {
                 filter.shard(number).iter().for_each(|shard| shard.is_saved.store(false, Ordering::Relaxed));
             }
@@ -103,33 +105,34 @@ impl Journal {
         let record = Record {
             cycle: self.cycle,
             next_shard: self.next_shard,
-            before: self.stamp,
-            after: stamp(kv)?,
+            hash_before: self.tables_hash,
+            hash_after: tables_hash(kv)?,
             ids,
             shards,
         };
         let body = canonical_bytes(&record);
         let length = u32::try_from(body.len()).unwrap_or_default();
-        let padding = vec![0; padded(body.len()) - HEADER_BYTES - body.len()];
+        let padding = vec![0; padded_length(body.len()) - HEADER_BYTES - body.len()];
         let bytes = [&length.to_le_bytes()[..], &tagged_hash(FORMAT_TAG, &[&body]), &body, &padding].concat();
         kv.write_cache_file(self.file(), self.offset, &bytes)?;
-        (self.offset, self.stamp) = (self.offset + u64::try_from(bytes.len()).expect("a length fits"), record.after);
+        (self.offset, self.tables_hash) =
+            (self.offset + u64::try_from(bytes.len()).expect("a length fits"), record.hash_after);
         Ok(())
     }
 
     /// Copies the next shards until they have `words_min` words, and also the shards that are not saved yet.
     fn take_shards(&mut self, filter: &KeyFilter, words_min: usize) -> Vec<(u16, usize, Vec<u64>)> {
-        let (mut taken, mut words_in_turn, mut words) = (Vec::new(), 0, 0);
+        let (mut taken, mut round_robin_words, mut words) = (Vec::new(), 0, 0);
         for number in 0..SHARDS {
-            let is_next = number == self.next_shard && words_in_turn < words_min;
+            let is_next = number == self.next_shard && round_robin_words < words_min;
             self.next_shard += u16::from(is_next);
             let Some(shard) = &*filter.shard(number) else { continue };
             if is_next || (!shard.is_saved.load(Ordering::Relaxed) && words < RECORD_WORDS_MAX) {
-                words_in_turn += if is_next { shard.words.len() } else { 0 };
+                round_robin_words += if is_next { shard.words.len() } else { 0 };
                 words += shard.words.len();
                 shard.is_saved.store(true, Ordering::Relaxed);
                 let copy = shard.words.iter().map(|word| word.load(Ordering::Relaxed)).collect();
-                taken.push((number, shard.room.load(Ordering::Relaxed), copy));
+                taken.push((number, shard.spare_capacity.load(Ordering::Relaxed), copy));
             }
         }
         taken
@@ -145,22 +148,23 @@ impl Record {
         for id in self.ids {
             shards[usize::from(id.shard())].iter().for_each(|shard| shard.add(id));
         }
-        for (number, room, words) in self.shards {
+        for (number, spare_capacity, words) in self.shards {
             let words = words.into_iter().map(AtomicU64::new).collect();
-            shards[usize::from(number)] = Some(Shard { words, room: room.into(), is_saved: true.into() });
+            shards[usize::from(number)] =
+                Some(Shard { words, spare_capacity: spare_capacity.into(), is_saved: true.into() });
         }
     }
 }
 
 /// Hashes the core row, which includes the head, and the row of the first retained batch. In all releases, every write
 /// that adds ids changes one of these rows.
-fn stamp(kv: &dyn KvStore) -> Result<TablesHash, StorageFault> {
+fn tables_hash(kv: &dyn KvStore) -> Result<TablesHash, StorageFault> {
     let [core, pruned] =
         [tables::CORE_KEY, retained_references::FIRST_RETAINED_BATCH_KEY].map(|key| kv.get(Table::Meta, key));
     Ok(tagged_hash(FORMAT_TAG, &[&core?.unwrap_or_default(), &pruned?.unwrap_or_default()]))
 }
 
-const fn padded(body_bytes: usize) -> usize {
+const fn padded_length(body_bytes: usize) -> usize {
     (HEADER_BYTES + body_bytes).next_multiple_of(BLOCK_BYTES)
 }
 
@@ -174,5 +178,5 @@ fn read_record(kv: &dyn KvStore, file: &str, offset: u64) -> Option<(Record, u64
         bytes.get(HEADER_BYTES..HEADER_BYTES + length).filter(|body| tagged_hash(FORMAT_TAG, &[body]) == hash)?;
     let record = Record::try_from_slice(body).ok()?;
     let is_valid = record.shards.iter().all(|(number, _, words)| *number < SHARDS && !words.is_empty());
-    is_valid.then_some((record, offset + u64::try_from(padded(length)).ok()?))
+    is_valid.then_some((record, offset + u64::try_from(padded_length(length)).ok()?))
 }

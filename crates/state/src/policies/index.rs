@@ -44,7 +44,7 @@ impl PolicyIndex {
     }
 
     /// False only if the party has no policy.
-    pub(super) fn may_have(&self, party: &Party) -> bool {
+    pub(super) fn may_have_policy(&self, party: &Party) -> bool {
         self.is_incomplete || self.checksums.contains_key(party)
     }
 
@@ -92,11 +92,11 @@ mod tests {
     fn a_full_index_overlooks_no_party() {
         let (mut index, late) = (PolicyIndex::default(), party(INDEXED_PARTIES_MAX));
         (0..INDEXED_PARTIES_MAX).for_each(|number| index.insert(party(number), b"old"));
-        assert!(!index.may_have(&late));
+        assert!(!index.may_have_policy(&late));
         index.cache(late, None);
         index.insert(late, b"new");
         index.insert(party(0), b"new");
-        assert!(index.may_have(&late) && index.cached(&late).is_none());
+        assert!(index.may_have_policy(&late) && index.cached(&late).is_none());
         assert!(index.matches(&party(0), Some(b"new")) && !index.matches(&party(0), Some(b"old")));
         assert_eq!(index.checksums.len(), INDEXED_PARTIES_MAX);
     }

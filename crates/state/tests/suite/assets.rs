@@ -5,10 +5,10 @@ use ledger::transaction::SupplyChange;
 use ledger::{AssetDescription, Body, Input, Intent, Movements, Note, Quantity, Transaction, Unlock};
 use storage::{KvStore, Table, WriteOptions};
 
-use crate::support::{TestReplica, all_holdings, asset, issue, key, restored, transaction, until};
+use crate::support::{TestReplica, all_holdings, asset, issue, key, restore_snapshot, transaction, with_expiry};
 
 /// Applies steps that are separated by spaces. Transactions that are joined by `+` share a batch.
-fn run(steps: &str) -> TestReplica {
+fn run_steps(steps: &str) -> TestReplica {
     let mut replica = TestReplica::new();
     replica.raise_protocol();
     for step in steps.split(' ') {
@@ -16,11 +16,11 @@ fn run(steps: &str) -> TestReplica {
             "prune" => prune(&mut replica),
             "upgrade" => upgrade(&mut replica),
             "redescribe" => {
-                let again = [named(&replica, "describe")];
+                let again = [transaction_for_step(&replica, "describe")];
                 assert!(!replica.submit(&again)[0].is_committed(), "{steps}");
             }
             _ => {
-                let batch: Vec<_> = step.split('+').map(|name| named(&replica, name)).collect();
+                let batch: Vec<_> = step.split('+').map(|name| transaction_for_step(&replica, name)).collect();
                 let outcomes = replica.submit(&batch);
                 assert!(outcomes.iter().all(|outcome| outcome.is_committed() != (step == "late")), "{steps}");
             }
@@ -29,16 +29,16 @@ fn run(steps: &str) -> TestReplica {
     replica
 }
 
-fn named(replica: &TestReplica, name: &str) -> Transaction {
+fn transaction_for_step(replica: &TestReplica, name: &str) -> Transaction {
     let nonce = replica.now().unix_millis();
-    let moving = |movements| transaction(nonce, Intent::Movements(movements), &[key(0)]);
+    let with_movements = |movements| transaction(nonce, Intent::Movements(movements), &[key(0)]);
     let plain = match name {
         "issue" | "both" => issue(nonce, 0, 5),
-        "late" => return until(replica.now(), &issue(nonce, 0, 5), 0),
-        "describe" | "other" => moving(Movements::default()),
+        "late" => return with_expiry(replica.now(), &issue(nonce, 0, 5), 0),
+        "describe" | "other" => with_movements(Movements::default()),
         "redeem" => {
             let held = all_holdings(replica.state(), 0, 10)[0];
-            moving(Movements {
+            with_movements(Movements {
                 inputs: vec![Input { origin: held.origin, contract: held.contract, unlock: Unlock::Owner }],
                 supply: vec![SupplyChange { asset: asset(), quantity: Quantity::new(-5) }],
                 ..Movements::default()
@@ -46,10 +46,11 @@ fn named(replica: &TestReplica, name: &str) -> Transaction {
         }
         _ => panic!("{name}"),
     };
-    let of = |asset| vec![Note::Description(AssetDescription { asset, name: "dollar".parse().unwrap(), decimals: 2 })];
+    let describe =
+        |asset| vec![Note::Description(AssetDescription { asset, name: "dollar".parse().unwrap(), decimals: 2 })];
     let notes = match name {
-        "describe" | "both" => of(asset()),
-        "other" => of(ledger::AssetType { symbol: format!("O{nonce}").parse().unwrap(), ..asset() }),
+        "describe" | "both" => describe(asset()),
+        "other" => describe(ledger::AssetType { symbol: format!("O{nonce}").parse().unwrap(), ..asset() }),
         _ => Vec::new(),
     };
     let body = Body { notes, valid_until: replica.now().plus_millis(5_000), ..plain.body };
@@ -61,7 +62,7 @@ fn prune(replica: &mut TestReplica) {
     let last = replica.state().head().batch;
     replica.apply(LogPayload::Configure(ConfigurationChange::KeepHistory(Some(20_000))));
     for _ in 0..40 {
-        replica.submit(&[named(replica, "other")]);
+        replica.submit(&[transaction_for_step(replica, "other")]);
     }
     assert!(!matches!(replica.state().batch(last), Ok(Some(_))));
     replica.state().flush().unwrap();
@@ -105,13 +106,13 @@ fn the_ledger_knows_for_ever_whether_an_asset_was_used_before_its_description() 
         ("prune describe issue upgrade", Some(false)),
         ("prune upgrade describe issue", Some(false)),
     ] {
-        let mut replica = run(steps);
+        let mut replica = run_steps(steps);
         let record = replica.state().asset(&asset()).unwrap();
         assert_eq!(record.used_undescribed, expected, "{steps}");
         replica.crash_and_recover();
         assert_eq!(replica.state().asset(&asset()).unwrap(), record, "{steps}, after a crash");
 
-        let (_elsewhere, restored) = restored(&*replica.state().snapshot().unwrap());
+        let (_directory, restored) = restore_snapshot(&*replica.state().snapshot().unwrap());
         assert_eq!(restored.asset(&asset()).unwrap(), record, "{steps}, from a snapshot");
     }
 }

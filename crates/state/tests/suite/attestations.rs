@@ -13,19 +13,19 @@ use ledger::{ClusterId, Party};
 use state::{AttestationRefusal, EntryResult, LedgerState, StateFault};
 use storage::Table;
 
-use crate::support::{TestReplica, identity, issue, key, restored, until};
+use crate::support::{TestReplica, identity, issue, key, restore_snapshot, with_expiry};
 
 /// A prover of a replica's ledger, without a solver.
 pub(crate) struct TestProver {
     key: SigningKey,
     replay: Replay,
-    last: ledger::Hash,
+    last_hash: ledger::Hash,
 }
 
 impl TestProver {
     pub(crate) fn new(number: u8) -> Self {
         let replay = Replay::genesis(identity().cluster, identity().group, 1);
-        Self { key: key(number), replay, last: Attestation::NONE }
+        Self { key: key(number), replay, last_hash: Attestation::NONE }
     }
 
     /// Returns findings with this verdict for all batches that the prover has not replayed yet.
@@ -36,7 +36,7 @@ impl TestProver {
     pub(crate) fn findings_up_to(&mut self, state: &LedgerState, last: u64, verdict: Verdict) -> Findings {
         let mut chunks = Vec::new();
         for batch in self.replay.frontier().batch + 1..=last {
-            let reported = BatchClaims::of_record(&state.batch(batch).unwrap().unwrap()).unwrap();
+            let reported = BatchClaims::from_record(&state.batch(batch).unwrap().unwrap()).unwrap();
             for chunk in collect::chunks(&reported, &self.replay) {
                 self.replay.accept(&chunk).unwrap();
                 chunks.push(chunk);
@@ -48,13 +48,13 @@ impl TestProver {
             versions: Versions { checker: 1, encoder: 1, solver: "none".to_owned() },
             patterns: Vec::new(),
             statistics: ProofStatistics::default(),
-            predecessor: self.last,
+            predecessor: self.last_hash,
         }
     }
 
     fn sign(&mut self, findings: Findings) -> Vec<u8> {
         let attestation = findings.sign(&self.key);
-        self.last = attestation.hash();
+        self.last_hash = attestation.hash();
         canonical_bytes(&attestation)
     }
 
@@ -66,12 +66,12 @@ impl TestProver {
 
 impl TestReplica {
     pub(crate) fn attest(&mut self, attestation: &[u8]) -> Result<(), AttestationRefusal> {
-        let judged = self.state().judge_attestation(attestation);
+        let checked = self.state().check_attestation(attestation);
         let head = self.state().head();
         match self.apply(LogPayload::Attest(attestation.to_vec())) {
             EntryResult::Attested(result) => {
                 let result = result.map(|_alarm| ());
-                assert_eq!(result, judged);
+                assert_eq!(result, checked);
                 assert_eq!(self.state().head(), head, "an attestation changes nothing of the ledger");
                 result
             }
@@ -85,20 +85,20 @@ impl TestReplica {
 }
 
 #[test]
-fn attestations_are_kept_in_order_and_survive_flushes_crashes_and_snapshots() {
+fn attestations_are_stored_in_order_and_survive_flushes_crashes_and_snapshots() {
     let mut replica = TestReplica::new();
     let provers = [50, 51].map(|number| key(number).party()).to_vec();
     replica.apply(LogPayload::Configure(ConfigurationChange::AddProvers(provers.clone())));
     replica.apply(LogPayload::Configure(ConfigurationChange::RequireProvers(2)));
     let (mut one, mut two) = (TestProver::new(50), TestProver::new(51));
-    let mut kept = Vec::new();
+    let mut stored = Vec::new();
     for round in 0..6 {
         replica.submit(&[issue(round, 1, 100)]);
-        kept.push(one.attest(replica.state()));
-        assert_eq!(replica.attest(&kept[kept.len() - 1]), Ok(()));
+        stored.push(one.attest(replica.state()));
+        assert_eq!(replica.attest(&stored[stored.len() - 1]), Ok(()));
         if round % 2 == 1 {
-            kept.push(two.attest(replica.state()));
-            assert_eq!(replica.attest(&kept[kept.len() - 1]), Ok(()));
+            stored.push(two.attest(replica.state()));
+            assert_eq!(replica.attest(&stored[stored.len() - 1]), Ok(()));
         }
         if round % 3 == 2 {
             replica.state().flush().unwrap();
@@ -107,16 +107,16 @@ fn attestations_are_kept_in_order_and_survive_flushes_crashes_and_snapshots() {
     let newest = replica.state().head().batch;
     let check = |state: &LedgerState| {
         let all = state.attestations(0, 100).unwrap();
-        assert_eq!(all.iter().map(|(_, bytes)| bytes.to_vec()).collect::<Vec<_>>(), kept);
+        assert_eq!(all.iter().map(|(_, bytes)| bytes.to_vec()).collect::<Vec<_>>(), stored);
         assert_eq!(all.iter().map(|(number, _)| *number).collect::<Vec<_>>(), (1..=9).collect::<Vec<_>>());
         let page = state.attestations(4, 2).unwrap();
         assert_eq!(page.iter().map(|(number, _)| *number).collect::<Vec<_>>(), [4, 5]);
         let status = state.proof_status();
         assert_eq!((status.attestations, status.attested_batch, status.required), (9, newest, 2));
         for batch in 1..=newest {
-            let about = state.attestations_of(batch).unwrap();
+            let attestations = state.attestations_of(batch).unwrap();
             assert_eq!(
-                about.iter().map(|(_, it)| it.prover).collect::<BTreeSet<_>>(),
+                attestations.iter().map(|(_, it)| it.prover).collect::<BTreeSet<_>>(),
                 provers.iter().copied().collect()
             );
         }
@@ -130,7 +130,7 @@ fn attestations_are_kept_in_order_and_survive_flushes_crashes_and_snapshots() {
     replica.state().flush().unwrap();
     replica.crash_and_recover();
     check(replica.state());
-    let copied = restored(&*replica.state().snapshot().unwrap());
+    let copied = restore_snapshot(&*replica.state().snapshot().unwrap());
     check(&copied.1);
 }
 
@@ -200,15 +200,15 @@ fn a_provers_chain_has_no_gap_no_branch_and_no_repetition() {
 /// Checks that the attestation chain test detects the injected bug `AttestationLinkUnchecked`.
 #[cfg(feature = "planted")]
 #[test]
-fn planted_bugs_are_found_here() {
-    let flaw = flaws::Flaw::AttestationLinkUnchecked;
-    flaws::plant(Some(flaw));
-    let kept = accepted_out_of_chain();
+fn injected_bugs_are_detected() {
+    let bug = flaws::Flaw::AttestationLinkUnchecked;
+    flaws::plant(Some(bug));
+    let stored = accepted_out_of_chain();
     flaws::plant(None);
-    assert_eq!(kept, ["a repetition", "one without its predecessor", "a gap"]);
+    assert_eq!(stored, ["a repetition", "one without its predecessor", "a gap"]);
     println!(
-        "| `{flaw}` | {} | `crates/state/tests/suite/attestations.rs` | invariant 11 | case 1 |",
-        flaw.sentence()
+        "| `{bug}` | {} | `crates/state/tests/suite/attestations.rs` | invariant 11 | case 1 |",
+        bug.sentence()
     );
     assert_eq!(accepted_out_of_chain(), Vec::<&str>::new(), "without it nothing is found");
 }
@@ -221,23 +221,23 @@ fn a_refutation_or_a_contradicting_proof_is_an_alarm_until_its_prover_is_removed
         &|findings| findings.statement.after.log_root = ledger::Hash::from_bytes([9; 32]),
         &|findings| findings.statement.evidence[0] = ledger::Hash::from_bytes([9; 32]),
     ];
-    for (lie, words) in forgeries.into_iter().zip(["somebody lied", "another head", "other evidence"]) {
+    for (forgery, expected_text) in forgeries.into_iter().zip(["somebody lied", "another head", "other evidence"]) {
         let mut replica = TestReplica::new();
         let provers = vec![key(50).party(), key(51).party()];
         replica.apply(LogPayload::Configure(ConfigurationChange::AddProvers(provers)));
-        let (mut honest, mut liar) = (TestProver::new(50), TestProver::new(51));
-        let truth = honest.attest(replica.state());
-        assert_eq!(replica.attest(&truth), Ok(()));
-        let mut findings = liar.findings(replica.state(), Verdict::Proved);
-        lie(&mut findings);
-        let lie = liar.sign(findings);
-        assert_eq!(replica.attest(&lie), Ok(()), "it is evidence");
+        let (mut honest, mut byzantine) = (TestProver::new(50), TestProver::new(51));
+        let honest_attestation = honest.attest(replica.state());
+        assert_eq!(replica.attest(&honest_attestation), Ok(()));
+        let mut findings = byzantine.findings(replica.state(), Verdict::Proved);
+        forgery(&mut findings);
+        let forgery = byzantine.sign(findings);
+        assert_eq!(replica.attest(&forgery), Ok(()), "it is evidence");
         replica.crash_and_recover();
         let status = replica.state().proof_status();
         let alarm = |party: &Party| status.provers[party].as_ref().and_then(|progress| progress.alarm.clone());
         assert_eq!(alarm(&key(50).party()), None);
         let raised = alarm(&key(51).party()).unwrap();
-        assert!(raised.batch == 1 && raised.words.contains(words), "{raised:?}");
+        assert!(raised.batch == 1 && raised.description.contains(expected_text), "{raised:?}");
         let removal = ConfigurationChange::RemoveProvers(vec![key(51).party()]);
         replica.apply(LogPayload::Configure(removal));
         replica.apply(LogPayload::Configure(ConfigurationChange::AddProvers(vec![key(51).party()])));
@@ -292,14 +292,14 @@ fn only_batches_proved_without_a_gap_count_as_attested() {
 }
 
 #[test]
-fn attestations_of_forgotten_batches_leave_the_disk() {
+fn attestations_of_pruned_batches_are_deleted() {
     let mut replica = TestReplica::new();
     replica.apply(LogPayload::Configure(ConfigurationChange::AddProvers(vec![key(50).party()])));
     replica.apply(LogPayload::Configure(ConfigurationChange::KeepHistory(Some(20_000))));
     let mut prover = TestProver::new(50);
     for round in 0..100 {
         let issue = issue(round, 1, 100);
-        replica.submit(&[until(replica.now().plus_millis(10_000), &issue, 0)]);
+        replica.submit(&[with_expiry(replica.now().plus_millis(10_000), &issue, 0)]);
         let attestation = prover.attest(replica.state());
         assert_eq!(replica.attest(&attestation), Ok(()));
         if round % 10 == 0 {
@@ -311,26 +311,27 @@ fn attestations_of_forgotten_batches_leave_the_disk() {
     let earliest = replica.state().earliest_batch();
     assert!(earliest > 50);
     assert!(matches!(replica.state().attestations_of(1), Err(StateFault::Pruned { .. })));
-    let kept = replica.state().attestations(0, 1_000).unwrap();
-    let about: Vec<Attestation> = kept.iter().map(|(_, bytes)| Attestation::try_from_slice(bytes).unwrap()).collect();
-    assert_eq!(about[0].findings.statement.last_batch, earliest);
-    assert_eq!(about.len() * 2, replica.rows(Table::Attestations).len());
+    let stored = replica.state().attestations(0, 1_000).unwrap();
+    let attestations: Vec<Attestation> =
+        stored.iter().map(|(_, bytes)| Attestation::try_from_slice(bytes).unwrap()).collect();
+    assert_eq!(attestations[0].findings.statement.last_batch, earliest);
+    assert_eq!(attestations.len() * 2, replica.rows(Table::Attestations).len());
     assert_eq!(replica.state().proof_status().attestations, 100);
 }
 
 /// A prover that was offline for long can still attest, even to batches that were pruned since.
 #[test]
-fn an_attestation_of_batches_that_were_forgotten_long_ago_is_kept() {
+fn an_attestation_of_batches_that_were_pruned_long_ago_is_accepted() {
     let mut replica = TestReplica::new();
     replica.apply(LogPayload::Configure(ConfigurationChange::AddProvers(vec![key(50).party(), key(51).party()])));
     replica.apply(LogPayload::Configure(ConfigurationChange::KeepHistory(Some(20_000))));
-    let (mut here, mut away) = (TestProver::new(50), TestProver::new(51));
-    let late = away.attest(replica.state());
+    let (mut online, mut offline) = (TestProver::new(50), TestProver::new(51));
+    let late = offline.attest(replica.state());
     for round in 0..1_100 {
         let issue = issue(round, 1, 100);
-        replica.submit(&[until(replica.now().plus_millis(10_000), &issue, 0)]);
+        replica.submit(&[with_expiry(replica.now().plus_millis(10_000), &issue, 0)]);
         if round % 10 == 0 {
-            let attestation = here.attest(replica.state());
+            let attestation = online.attest(replica.state());
             assert_eq!(replica.attest(&attestation), Ok(()));
         }
     }
@@ -340,7 +341,7 @@ fn an_attestation_of_batches_that_were_forgotten_long_ago_is_kept() {
 
 /// In a quiet ledger, attestations may be all there is to prune. One flush removes all of them.
 #[test]
-fn thousands_of_attestations_of_forgotten_batches_leave_the_disk_at_once() {
+fn one_flush_deletes_thousands_of_attestations_of_pruned_batches() {
     let mut replica = TestReplica::new();
     let provers: Vec<Party> = (50..150).map(|number| key(number).party()).collect();
     replica.apply(LogPayload::Configure(ConfigurationChange::AddProvers(provers)));
@@ -349,7 +350,7 @@ fn thousands_of_attestations_of_forgotten_batches_leave_the_disk_at_once() {
     let mut last = vec![Attestation::NONE; 100];
     for round in 0..12 {
         let issue = issue(round, 1, 100);
-        replica.submit(&[until(replica.now().plus_millis(10_000), &issue, 0)]);
+        replica.submit(&[with_expiry(replica.now().plus_millis(10_000), &issue, 0)]);
         let findings = reader.findings(replica.state(), Verdict::Proved);
         for (number, last) in (50..).zip(&mut last) {
             let attestation = Findings { predecessor: *last, ..findings.clone() }.sign(&key(number));
@@ -361,7 +362,7 @@ fn thousands_of_attestations_of_forgotten_batches_leave_the_disk_at_once() {
     assert_eq!(replica.rows(Table::Attestations).len(), 2 * 1_200);
     for round in 12..60 {
         let issue = issue(round, 1, 100);
-        replica.submit(&[until(replica.now().plus_millis(10_000), &issue, 0)]);
+        replica.submit(&[with_expiry(replica.now().plus_millis(10_000), &issue, 0)]);
     }
     assert!(replica.state().earliest_batch() > 20);
     replica.state().flush().unwrap();
@@ -395,7 +396,7 @@ fn a_page_of_attestations_is_limited_in_bytes() {
 }
 
 /// Joins findings about single batches into findings about a range.
-pub(crate) fn joined(singles: &[Findings], batches: std::ops::RangeInclusive<usize>) -> Findings {
+pub(crate) fn join_findings(singles: &[Findings], batches: std::ops::RangeInclusive<usize>) -> Findings {
     let run = &singles[batches.start() - 1..*batches.end()];
     let (first, last) = (&run[0], &run[run.len() - 1]);
     let mut findings = last.clone();
@@ -412,7 +413,7 @@ fn replicas_find_the_same_contradiction_however_often_they_flush() {
     const WIDTH: usize = 600;
     const BATCHES: usize = WIDTH + 1_023;
     let (mut unflushed, mut flushing) = (TestReplica::new(), TestReplica::new());
-    let both = |unflushed: &mut TestReplica, flushing: &mut TestReplica, payload: LogPayload| {
+    let apply_to_both = |unflushed: &mut TestReplica, flushing: &mut TestReplica, payload: LogPayload| {
         let (one, other) = (unflushed.apply(payload.clone()), flushing.apply(payload));
         assert_eq!(format!("{one:?}"), format!("{other:?}"));
         assert_eq!(unflushed.state().proof_status(), flushing.state().proof_status());
@@ -426,35 +427,35 @@ fn replicas_find_the_same_contradiction_however_often_they_flush() {
         }
     };
     let provers = [50, 51, 52, 53].map(|number| key(number).party()).to_vec();
-    both(&mut unflushed, &mut flushing, LogPayload::Configure(ConfigurationChange::AddProvers(provers)));
+    apply_to_both(&mut unflushed, &mut flushing, LogPayload::Configure(ConfigurationChange::AddProvers(provers)));
     let [mut one, mut two, mut wide, mut late, mut reader] = [50, 51, 52, 53, 54].map(TestProver::new);
     for batch in usize::try_from(unflushed.state().head().batch).unwrap() + 1..=BATCHES {
         let keep = Some(1_000_000_000 + u64::try_from(batch).unwrap());
-        both(&mut unflushed, &mut flushing, LogPayload::Configure(ConfigurationChange::KeepHistory(keep)));
+        apply_to_both(&mut unflushed, &mut flushing, LogPayload::Configure(ConfigurationChange::KeepHistory(keep)));
     }
     let singles: Vec<Findings> =
         (1..).take(BATCHES).map(|batch| reader.findings_up_to(unflushed.state(), batch, Verdict::Proved)).collect();
     for (number, single) in singles.iter().enumerate() {
         for prover in [&mut one, &mut two] {
-            let attestation = prover.sign(Findings { predecessor: prover.last, ..single.clone() });
-            assert_eq!(both(&mut unflushed, &mut flushing, LogPayload::Attest(attestation)), None);
+            let attestation = prover.sign(Findings { predecessor: prover.last_hash, ..single.clone() });
+            assert_eq!(apply_to_both(&mut unflushed, &mut flushing, LogPayload::Attest(attestation)), None);
         }
         if number % 16 == 0 {
             flushing.state().flush().unwrap();
         }
     }
-    let before = wide.sign(joined(&singles, 1..=WIDTH - 1));
-    assert_eq!(both(&mut unflushed, &mut flushing, LogPayload::Attest(before)), None);
-    let mut lie = Findings { predecessor: wide.last, ..joined(&singles, WIDTH..=BATCHES) };
-    lie.statement.evidence[0] = ledger::Hash::from_bytes([9; 32]);
-    let lie = wide.sign(lie);
-    assert!(both(&mut unflushed, &mut flushing, LogPayload::Attest(lie)).is_some());
+    let before = wide.sign(join_findings(&singles, 1..=WIDTH - 1));
+    assert_eq!(apply_to_both(&mut unflushed, &mut flushing, LogPayload::Attest(before)), None);
+    let mut forgery = Findings { predecessor: wide.last_hash, ..join_findings(&singles, WIDTH..=BATCHES) };
+    forgery.statement.evidence[0] = ledger::Hash::from_bytes([9; 32]);
+    let forgery = wide.sign(forgery);
+    assert!(apply_to_both(&mut unflushed, &mut flushing, LogPayload::Attest(forgery)).is_some());
     flushing.state().flush().unwrap();
 
-    let truth = late.sign(joined(&singles, 1..=WIDTH));
-    let raised = both(&mut unflushed, &mut flushing, LogPayload::Attest(truth)).unwrap();
+    let honest_attestation = late.sign(join_findings(&singles, 1..=WIDTH));
+    let raised = apply_to_both(&mut unflushed, &mut flushing, LogPayload::Attest(honest_attestation)).unwrap();
     assert_eq!(
-        raised.words,
+        raised.description,
         format!("it proved batch {WIDTH} from other evidence than prover {}", wide.key.party())
     );
     let reported = |replica: &TestReplica| replica.state().attestations_of(u64::try_from(WIDTH).unwrap()).unwrap();

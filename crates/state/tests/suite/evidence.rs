@@ -16,10 +16,10 @@ use proptest::prelude::*;
 use state::{ArchiveConfirmation, LedgerState, StateFault, StatePart};
 use storage::Table;
 
-use crate::attestations::{TestProver, joined};
-use crate::exports::{hashed, import};
-use crate::governance::{appoint, signed, takes, ungoverned};
-use crate::support::{TestReplica, cases, issue, key, restored, until};
+use crate::attestations::{TestProver, join_findings};
+use crate::exports::{compute_hashes, import};
+use crate::governance::{set_governors, sign_change, try_configure, ungoverned_replica};
+use crate::support::{TestReplica, issue, key, proptest_cases, restore_snapshot, with_expiry};
 
 /// A number of batches that spans more than one retention period.
 const RETENTION_BATCHES: u64 = 12;
@@ -31,7 +31,7 @@ struct ProvedLedger {
     /// The findings about each batch.
     findings: Vec<Findings>,
     /// Maps each batch to the first batch of the retained history just after it was applied.
-    beginnings: BTreeMap<u64, u64>,
+    history_starts: BTreeMap<u64, u64>,
     /// Each prover's last attestation and batch.
     chains: BTreeMap<u8, (Hash, u64)>,
 }
@@ -40,16 +40,21 @@ fn parties(provers: &[u8]) -> Vec<Party> {
     provers.iter().map(|prover| key(*prover).party()).collect()
 }
 
-fn failures() -> [Verdict; 2] {
+fn failing_verdicts() -> [Verdict; 2] {
     let refuted = Verdict::Refuted(Box::new(Counterexample::new(Invariant::Outcome, "wrong")));
     [refuted, Verdict::Inconclusive("timeout".to_owned())]
 }
 
 impl ProvedLedger {
     fn new(protocol: Protocol, provers: &[u8]) -> Self {
-        let (findings, beginnings, chains) = Default::default();
-        let mut ledger =
-            Self { replica: ungoverned(protocol), checker: TestProver::new(1), findings, beginnings, chains };
+        let (findings, history_starts, chains) = Default::default();
+        let mut ledger = Self {
+            replica: ungoverned_replica(protocol),
+            checker: TestProver::new(1),
+            findings,
+            history_starts,
+            chains,
+        };
         ledger.change(AddProvers(parties(provers)));
         ledger.change(KeepHistory(Some(10_000)));
         ledger
@@ -59,39 +64,43 @@ impl ProvedLedger {
         self.replica.state()
     }
 
-    fn newest(&self) -> u64 {
+    fn newest_batch(&self) -> u64 {
         self.state().head().batch
     }
 
-    fn attested(&self) -> u64 {
+    fn attested_batch(&self) -> u64 {
         self.state().proof_status().attested_batch
     }
 
-    fn boundary(&self) -> u64 {
+    fn evidence_boundary(&self) -> u64 {
         self.state().earliest_evidence_batch()
     }
 
     fn is_fully_pruned(&self) -> bool {
-        self.boundary() > 1 && self.boundary() == self.state().earliest_batch()
+        self.evidence_boundary() > 1 && self.evidence_boundary() == self.state().earliest_batch()
     }
 
-    fn follow(&mut self) {
-        for batch in (1..=self.newest()).skip(self.findings.len()) {
+    fn replay_new_batches(&mut self) {
+        for batch in (1..=self.newest_batch()).skip(self.findings.len()) {
             self.findings.push(self.checker.findings_up_to(self.replica.state(), batch, Verdict::Proved));
-            self.beginnings.insert(batch, self.state().earliest_batch());
+            self.history_starts.insert(batch, self.state().earliest_batch());
         }
     }
 
     fn change(&mut self, change: ConfigurationChange) -> bool {
-        let has_effect = takes(&mut self.replica, change);
-        self.follow();
+        let has_effect = try_configure(&mut self.replica, change);
+        self.replay_new_batches();
         has_effect
     }
 
-    fn pay(&mut self, batches: u64) {
+    fn add_batches(&mut self, batches: u64) {
         for _ in 0..batches {
-            self.replica.submit(&[until(self.replica.now().plus_millis(5_000), &issue(self.newest(), 1, 1), 0)]);
-            self.follow();
+            self.replica.submit(&[with_expiry(
+                self.replica.now().plus_millis(5_000),
+                &issue(self.newest_batch(), 1, 1),
+                0,
+            )]);
+            self.replay_new_batches();
         }
     }
 
@@ -102,16 +111,17 @@ impl ProvedLedger {
     /// Submits an attestation that continues the prover's chain, or a backfill if the batches precede the end of the
     /// chain. Returns whether it was accepted.
     fn try_attest(&mut self, prover: u8, batches: RangeInclusive<u64>, verdict: Verdict) -> bool {
-        let is_backfill = self.next_of(prover) > Some(*batches.start());
+        let is_backfill = self.next_batch_of(prover) > Some(*batches.start());
         let [first, last] = [batches.start(), batches.end()].map(|batch| usize::try_from(*batch).unwrap());
         let predecessor =
             self.chains.get(&prover).filter(|_| !is_backfill).map_or(Attestation::NONE, |(hash, _)| *hash);
-        let attestation = Findings { verdict, predecessor, ..joined(&self.findings, first..=last) }.sign(&key(prover));
-        let is_kept = self.replica.attest(&canonical_bytes(&attestation)).is_ok();
-        if is_kept && !is_backfill {
+        let attestation =
+            Findings { verdict, predecessor, ..join_findings(&self.findings, first..=last) }.sign(&key(prover));
+        let is_accepted = self.replica.attest(&canonical_bytes(&attestation)).is_ok();
+        if is_accepted && !is_backfill {
             self.chains.insert(prover, (attestation.hash(), *batches.end()));
         }
-        is_kept
+        is_accepted
     }
 
     fn confirm_archive(&mut self, batches: RangeInclusive<u64>, last_attestation: u64) {
@@ -119,18 +129,22 @@ impl ProvedLedger {
         self.replica.apply_bytes(&ArchiveConfirmation { first_batch, last_batch, last_attestation }.encode());
     }
 
-    fn next_of(&self, prover: u8) -> Option<u64> {
+    fn next_batch_of(&self, prover: u8) -> Option<u64> {
         self.chains.get(&prover).map(|(_, last)| last + 1)
     }
 
     fn catch_up(&mut self, prover: u8) {
-        self.attest(prover, self.next_of(prover).unwrap_or(self.boundary())..=self.newest(), Verdict::Proved);
+        self.attest(
+            prover,
+            self.next_batch_of(prover).unwrap_or(self.evidence_boundary())..=self.newest_batch(),
+            Verdict::Proved,
+        );
     }
 
     /// Adds and attests two retention periods of batches, so that pruning can advance behind the prover.
-    fn run_with(&mut self, prover: u8) {
+    fn run_with_prover(&mut self, prover: u8) {
         for _ in 0..2 {
-            self.pay(RETENTION_BATCHES);
+            self.add_batches(RETENTION_BATCHES);
             self.catch_up(prover);
         }
     }
@@ -148,7 +162,7 @@ fn assert_serves_evidence(state: &LedgerState, first: u64) {
     assert!(first == 1 || matches!(state.batch_bytes(first - 1), Err(StateFault::Pruned { .. })));
     for batch in first..=state.head().batch {
         let head = state.evidence(batch).unwrap().unwrap().head;
-        assert_eq!(state.consistency(head.size, state.head().size).unwrap().old_root, head.log_root);
+        assert_eq!(state.consistency_proof(head.size, state.head().size).unwrap().old_root, head.log_root);
         state.attestations_of(batch).unwrap();
     }
 }
@@ -156,33 +170,33 @@ fn assert_serves_evidence(state: &LedgerState, first: u64) {
 #[test]
 fn an_outage_of_many_periods_loses_no_evidence_and_the_disk_is_freed_afterwards() {
     let mut ledger = ProvedLedger::new(Protocol::NEWEST, &[10]);
-    ledger.run_with(10);
+    ledger.run_with_prover(10);
     assert!(ledger.is_fully_pruned());
-    assert_eq!((ledger.state().held_back_batches(), ledger.state().oldest_unattested()), (0, None));
-    let (first, attested) = (ledger.boundary(), ledger.attested());
-    let (_directory, redone) = restored(&*ledger.state().snapshot().unwrap());
-    ledger.pay(600);
+    assert_eq!((ledger.state().batches_held_for_provers(), ledger.state().oldest_unattested()), (0, None));
+    let (first, attested) = (ledger.evidence_boundary(), ledger.attested_batch());
+    let (_directory, redone) = restore_snapshot(&*ledger.state().snapshot().unwrap());
+    ledger.add_batches(600);
     ledger.restart();
     assert_serves_evidence(ledger.state(), first);
     assert_eq!(ledger.state().oldest_unattested(), Some(attested + 1));
-    assert_eq!(ledger.state().held_back_batches(), ledger.state().earliest_batch() - attested - 1);
-    (attested + 1..=ledger.newest())
+    assert_eq!(ledger.state().batches_held_for_provers(), ledger.state().earliest_batch() - attested - 1);
+    (attested + 1..=ledger.newest_batch())
         .for_each(|batch| redone.redo(&ledger.state().evidence(batch).unwrap().unwrap()).unwrap());
     assert_serves_evidence(&redone, first);
 
     // a replica that receives the rows has the same evidence and the same hashes
-    let copy_of = |state: &LedgerState| state.copy_current().map(|()| state.copies().pop().unwrap()).unwrap();
-    let (copy, receiver) = (copy_of(ledger.state()), TestReplica::new());
-    import(receiver.state(), &copy, &StatePart::ALL).unwrap();
-    assert_eq!(hashed(&copy_of(receiver.state())), hashed(&copy));
+    let export_of = |state: &LedgerState| state.export_current().map(|()| state.exports().pop().unwrap()).unwrap();
+    let (export, receiver) = (export_of(ledger.state()), TestReplica::new());
+    import(receiver.state(), &export, &StatePart::ALL).unwrap();
+    assert_eq!(compute_hashes(&export_of(receiver.state())), compute_hashes(&export));
     receiver.compact();
     assert_serves_evidence(receiver.state(), first);
     assert_eq!(receiver.state().attestations_of(attested).unwrap().len(), 1);
-    drop(copy);
-    ledger.state().drop_copies();
+    drop(export);
+    ledger.state().drop_exports();
 
     ledger.attest(10, attested + 1..=300, Verdict::Proved);
-    assert!((250..=ledger.beginnings[&300]).contains(&ledger.boundary()));
+    assert!((250..=ledger.history_starts[&300]).contains(&ledger.evidence_boundary()));
     ledger.catch_up(10);
     ledger.restart();
     assert!(ledger.is_fully_pruned() && ledger.replica.rows(Table::Batches).len() < 20);
@@ -193,15 +207,15 @@ fn an_outage_of_many_periods_loses_no_evidence_and_the_disk_is_freed_afterwards(
 #[test]
 fn received_evidence_cannot_add_rows_to_the_history() {
     let mut ledger = ProvedLedger::new(Protocol::NEWEST, &[10]);
-    ledger.pay(2 * RETENTION_BATCHES);
-    ledger.state().copy_current().unwrap();
-    let (copy, receiver) = (ledger.state().copies().pop().unwrap(), TestReplica::new());
-    hashed(&copy);
-    let newest = ledger.newest().to_be_bytes();
+    ledger.add_batches(2 * RETENTION_BATCHES);
+    ledger.state().export_current().unwrap();
+    let (export, receiver) = (ledger.state().exports().pop().unwrap(), TestReplica::new());
+    compute_hashes(&export);
+    let newest = ledger.newest_batch().to_be_bytes();
     for (table, row) in [(Table::Batches, newest.to_vec()), (Table::Heads, [1_u64.to_be_bytes(), newest].concat())] {
         let import = receiver.state().begin_import().unwrap();
         for part in StatePart::ALL {
-            (0..).map_while(|number| copy.chunk(part, number).unwrap()).for_each(|it| import.add(part, &it).unwrap());
+            (0..).map_while(|number| export.chunk(part, number).unwrap()).for_each(|it| import.add(part, &it).unwrap());
         }
         import.add(StatePart::Proofs, &canonical_bytes(&(table.name(), vec![(row, vec![0_u8; 32])]))).unwrap();
         assert!(matches!(receiver.state().complete_import(&import), Err(StateFault::ImportRefused(_))));
@@ -216,16 +230,16 @@ fn pruning_waits_only_with_provers_and_from_protocol_10_on() {
     assert!(old.replica.rows(Table::Meta).iter().all(|(key, _)| key != "evidence" && key != "prune-unattested"));
     let upgraded = (old, ConfigurationChange::RaiseProtocol(Protocol::PRUNING_WAITS));
     for (mut ledger, change) in [upgraded, (ProvedLedger::new(Protocol::NEWEST, &[]), AddProvers(parties(&[10])))] {
-        ledger.pay(2 * RETENTION_BATCHES);
+        ledger.add_batches(2 * RETENTION_BATCHES);
         assert!(ledger.change(change) && ledger.is_fully_pruned());
-        let first = ledger.boundary();
-        ledger.pay(2 * RETENTION_BATCHES);
+        let first = ledger.evidence_boundary();
+        ledger.add_batches(2 * RETENTION_BATCHES);
         ledger.catch_up(10);
         ledger.restart();
         // the new prover may have no checkpoint yet
         assert_serves_evidence(ledger.state(), first);
         ledger.change(RemoveProvers(parties(&[10])));
-        ledger.pay(RETENTION_BATCHES);
+        ledger.add_batches(RETENTION_BATCHES);
         assert!(ledger.is_fully_pruned());
     }
 }
@@ -233,28 +247,28 @@ fn pruning_waits_only_with_provers_and_from_protocol_10_on() {
 #[test]
 fn removing_the_only_key_before_adding_its_replacement_loses_no_evidence() {
     let mut ledger = ProvedLedger::new(Protocol::NEWEST, &[10]);
-    ledger.run_with(10);
-    let first = ledger.boundary();
-    ledger.pay(2 * RETENTION_BATCHES);
+    ledger.run_with_prover(10);
+    let first = ledger.evidence_boundary();
+    ledger.add_batches(2 * RETENTION_BATCHES);
     ledger.change(RemoveProvers(parties(&[10])));
     ledger.restart();
-    ledger.pay(RETENTION_BATCHES / 2);
+    ledger.add_batches(RETENTION_BATCHES / 2);
     ledger.change(AddProvers(parties(&[11])));
-    ledger.pay(2 * RETENTION_BATCHES);
+    ledger.add_batches(2 * RETENTION_BATCHES);
     assert_serves_evidence(ledger.state(), first);
 }
 
 #[test]
 fn key_rotation_does_not_delay_pruning() {
     let mut ledger = ProvedLedger::new(Protocol::NEWEST, &[10]);
-    ledger.run_with(10);
+    ledger.run_with_prover(10);
     ledger.change(AddProvers(parties(&[11])));
-    ledger.attest(11, ledger.newest()..=ledger.newest(), Verdict::Proved);
+    ledger.attest(11, ledger.newest_batch()..=ledger.newest_batch(), Verdict::Proved);
     ledger.change(RemoveProvers(parties(&[10])));
     for _ in 0..RETENTION_BATCHES {
-        ledger.pay(1);
+        ledger.add_batches(1);
         ledger.catch_up(11);
-        assert!(ledger.attested() == ledger.newest() && ledger.is_fully_pruned());
+        assert!(ledger.attested_batch() == ledger.newest_batch() && ledger.is_fully_pruned());
     }
 }
 
@@ -262,16 +276,16 @@ fn key_rotation_does_not_delay_pruning() {
 fn a_gap_cannot_be_skipped_and_stays_auditable_after_it_is_closed() {
     for (protocol, verdict) in [Protocol::PRIVACY, Protocol::POLICIES, Protocol::NEWEST]
         .into_iter()
-        .flat_map(|it| failures().map(|verdict| (it, verdict)))
+        .flat_map(|it| failing_verdicts().map(|verdict| (it, verdict)))
     {
         let mut ledger = ProvedLedger::new(protocol, &[10, 11]);
-        ledger.run_with(10);
-        ledger.pay(2);
-        let gap = ledger.newest() - 1;
+        ledger.run_with_prover(10);
+        ledger.add_batches(2);
+        let gap = ledger.newest_batch() - 1;
         ledger.attest(10, gap..=gap, verdict);
         ledger.attest(11, gap + 1..=gap + 1, Verdict::Proved);
         ledger.change(RemoveProvers(parties(&[10])));
-        assert_eq!(ledger.attested() > gap, protocol == Protocol::PRIVACY);
+        assert_eq!(ledger.attested_batch() > gap, protocol == Protocol::PRIVACY);
         // Protocol 9 does not record a key's first batch, so after a refutation protocol 12 would count that batch as
         // unproved too.
         ledger.replica.raise_protocol_to(if protocol == Protocol::PRIVACY {
@@ -279,20 +293,23 @@ fn a_gap_cannot_be_skipped_and_stays_auditable_after_it_is_closed() {
         } else {
             Protocol::NEWEST
         });
-        let first = ledger.boundary();
-        ledger.run_with(11);
-        assert_eq!(ledger.attested(), gap - 1);
+        let first = ledger.evidence_boundary();
+        ledger.run_with_prover(11);
+        assert_eq!(ledger.attested_batch(), gap - 1);
 
         ledger.change(RemoveProvers(parties(&[11])));
-        ledger.pay(RETENTION_BATCHES);
+        ledger.add_batches(RETENTION_BATCHES);
         ledger.change(AddProvers(parties(&[12])));
-        ledger.attest(12, gap..=ledger.newest(), Verdict::Proved);
-        ledger.pay(RETENTION_BATCHES / 2);
+        ledger.attest(12, gap..=ledger.newest_batch(), Verdict::Proved);
+        ledger.add_batches(RETENTION_BATCHES / 2);
         ledger.catch_up(12);
         ledger.restart();
-        assert_eq!((ledger.attested(), ledger.state().attestations_of(gap).unwrap().len()), (ledger.newest(), 2));
+        assert_eq!(
+            (ledger.attested_batch(), ledger.state().attestations_of(gap).unwrap().len()),
+            (ledger.newest_batch(), 2)
+        );
         assert_serves_evidence(ledger.state(), first);
-        ledger.run_with(12);
+        ledger.run_with_prover(12);
         assert!(ledger.is_fully_pruned());
     }
 }
@@ -301,8 +318,8 @@ fn a_gap_cannot_be_skipped_and_stays_auditable_after_it_is_closed() {
 fn a_spare_prover_that_keeps_failing_does_not_stop_pruning() {
     let mut ledger = ProvedLedger::new(Protocol::NEWEST, &[10, 11]);
     for _ in 0..RETENTION_BATCHES {
-        ledger.pay(1);
-        ledger.attest(11, ledger.newest()..=ledger.newest(), failures()[1].clone());
+        ledger.add_batches(1);
+        ledger.attest(11, ledger.newest_batch()..=ledger.newest_batch(), failing_verdicts()[1].clone());
         ledger.catch_up(10);
     }
     assert!(ledger.is_fully_pruned());
@@ -311,12 +328,12 @@ fn a_spare_prover_that_keeps_failing_does_not_stop_pruning() {
 #[test]
 fn only_the_governors_override_the_wait_on_a_governed_ledger() {
     let mut ledger = ProvedLedger::new(Protocol::NEWEST, &[10]);
-    assert!(ledger.change(signed(&ledger.replica, appoint, &[71, 72]).carrier()));
-    ledger.pay(2 * RETENTION_BATCHES);
-    let [too_few, enough] =
-        [&[71][..], &[71, 72]].map(|signers| signed(&ledger.replica, |it| it.after.prunes_unattested = true, signers));
+    assert!(ledger.change(sign_change(&ledger.replica, set_governors, &[71, 72]).carrier()));
+    ledger.add_batches(2 * RETENTION_BATCHES);
+    let [too_few, enough] = [&[71][..], &[71, 72]]
+        .map(|signers| sign_change(&ledger.replica, |it| it.after.prunes_unattested = true, signers));
     assert!(!ledger.change(Setting::PruneUnattested(true).change()) && !ledger.change(too_few.carrier()));
-    assert_eq!(ledger.boundary(), 1);
+    assert_eq!(ledger.evidence_boundary(), 1);
     assert!(ledger.change(enough.carrier()) && ledger.is_fully_pruned());
     ledger.restart();
     assert!(ledger.state().prunes_unattested());
@@ -332,19 +349,19 @@ fn only_the_governors_override_the_wait_on_a_governed_ledger() {
 /// A ledger on which a second key has skipped three batches under this protocol. Returns those batches.
 fn with_skipped_batches(protocol: Protocol) -> (ProvedLedger, RangeInclusive<u64>) {
     let mut ledger = ProvedLedger::new(protocol, &[10, 11]);
-    ledger.run_with(10);
-    let gap = ledger.newest() + 1..=ledger.newest() + 3;
-    ledger.pay(4);
-    ledger.attest(11, gap.end() + 1..=ledger.newest(), Verdict::Proved);
+    ledger.run_with_prover(10);
+    let gap = ledger.newest_batch() + 1..=ledger.newest_batch() + 3;
+    ledger.add_batches(4);
+    ledger.attest(11, gap.end() + 1..=ledger.newest_batch(), Verdict::Proved);
     ledger.change(RemoveProvers(parties(&[10])));
-    ledger.run_with(11);
-    assert_eq!(ledger.boundary() > *gap.end(), protocol < Protocol::COVERAGE);
+    ledger.run_with_prover(11);
+    assert_eq!(ledger.evidence_boundary() > *gap.end(), protocol < Protocol::COVERAGE);
     ledger.replica.raise_protocol();
-    ledger.follow();
+    ledger.replay_new_batches();
     ledger.restart();
-    let boundary = ledger.boundary();
-    ledger.run_with(11);
-    assert_eq!((ledger.attested(), ledger.boundary()), (gap.start() - 1, boundary));
+    let boundary = ledger.evidence_boundary();
+    ledger.run_with_prover(11);
+    assert_eq!((ledger.attested_batch(), ledger.evidence_boundary()), (gap.start() - 1, boundary));
     assert_eq!(ledger.state().coverage().gaps, gap.clone().into());
     (ledger, gap)
 }
@@ -358,8 +375,11 @@ fn skipped_batches_are_a_gap_until_they_are_proved_even_if_an_earlier_protocol_p
             "a key attests no batch twice"
         );
         ledger.attest(11, gap, Verdict::Proved);
-        assert_eq!((ledger.attested(), ledger.state().coverage().gaps), (ledger.newest(), BatchSet::default()));
-        ledger.run_with(11);
+        assert_eq!(
+            (ledger.attested_batch(), ledger.state().coverage().gaps),
+            (ledger.newest_batch(), BatchSet::default())
+        );
+        ledger.run_with_prover(11);
         assert!(ledger.is_fully_pruned());
     }
 }
@@ -371,9 +391,9 @@ fn a_prover_that_replaces_its_key_does_not_count_twice() {
     ledger.catch_up(10);
     ledger.change(RemoveProvers(parties(&[10])));
     ledger.catch_up(11);
-    assert_eq!(ledger.attested(), 0);
+    assert_eq!(ledger.attested_batch(), 0);
     ledger.catch_up(12);
-    assert_eq!(ledger.attested(), ledger.newest());
+    assert_eq!(ledger.attested_batch(), ledger.newest_batch());
 }
 
 #[test]
@@ -381,25 +401,22 @@ fn only_the_governors_acknowledge_a_gap_and_it_stays_listed() {
     let (mut ledger, gap) = with_skipped_batches(Protocol::POLICIES);
     let setting = |last_batch| Setting::AcknowledgeGap { first_batch: *gap.start(), last_batch }.change();
     assert!(
-        !ledger.change(setting(ledger.newest())),
+        !ledger.change(setting(ledger.newest_batch())),
         "batches within the retention period cannot be acknowledged"
     );
-    assert!(ledger.change(signed(&ledger.replica, appoint, &[71, 72]).carrier()));
+    assert!(ledger.change(sign_change(&ledger.replica, set_governors, &[71, 72]).carrier()));
     assert!(!ledger.change(setting(*gap.end())));
-    assert!(
-        ledger
-            .change(signed(&ledger.replica, |it| it.after.acknowledged_gaps.insert(gap.clone()), &[71, 72]).carrier())
-    );
-    assert!(
-        !ledger.change(
-            signed(&ledger.replica, |it| it.after.acknowledged_gaps = BatchSet::default(), &[71, 72]).carrier()
-        )
-    );
+    assert!(ledger.change(
+        sign_change(&ledger.replica, |it| it.after.acknowledged_gaps.insert(gap.clone()), &[71, 72]).carrier()
+    ));
+    assert!(!ledger.change(
+        sign_change(&ledger.replica, |it| it.after.acknowledged_gaps = BatchSet::default(), &[71, 72]).carrier()
+    ));
     ledger.restart();
-    ledger.run_with(11);
+    ledger.run_with_prover(11);
     let coverage = ledger.state().coverage();
     assert_eq!((coverage.gaps, coverage.acknowledged), (BatchSet::default(), gap.into()));
-    assert!(ledger.is_fully_pruned() && ledger.attested() == ledger.newest());
+    assert!(ledger.is_fully_pruned() && ledger.attested_batch() == ledger.newest_batch());
 }
 
 #[test]
@@ -410,20 +427,20 @@ fn batches_and_attestations_are_pruned_only_after_the_archive_has_confirmed_them
     assert!(ledger.change(Setting::PruneUnarchived(false).change()));
     assert!(ledger.change(Setting::PruneUnattested(true).change()));
     ledger.catch_up(10);
-    ledger.run_with(10);
-    for unconnected in [2..=ledger.newest(), 1..=ledger.newest() + 1] {
+    ledger.run_with_prover(10);
+    for unconnected in [2..=ledger.newest_batch(), 1..=ledger.newest_batch() + 1] {
         ledger.confirm_archive(unconnected, 0);
     }
-    assert!(ledger.boundary() == 1 && ledger.state().batches_held_for_archive() > 0);
+    assert!(ledger.evidence_boundary() == 1 && ledger.state().batches_held_for_archive() > 0);
     for (last_attestation, is_first_retained) in [(0, true), (1, false)] {
-        ledger.pay(1);
-        ledger.confirm_archive(1..=ledger.newest(), last_attestation);
+        ledger.add_batches(1);
+        ledger.confirm_archive(1..=ledger.newest_batch(), last_attestation);
         ledger.restart();
         ledger.restart();
         assert!(ledger.is_fully_pruned());
         assert_eq!(ledger.state().attestations(1, 1).unwrap()[0].0 == 1, is_first_retained);
     }
-    ledger.run_with(10);
+    ledger.run_with_prover(10);
     assert!(!ledger.is_fully_pruned());
     assert!(ledger.change(Setting::PruneUnarchived(true).change()) && ledger.is_fully_pruned());
 }
@@ -444,7 +461,7 @@ enum EvidenceStep {
 }
 
 fn evidence_step() -> impl Strategy<Value = EvidenceStep> {
-    let verdict = prop_oneof![9 => Just(Verdict::Proved), 1 => prop::sample::select(failures().to_vec())];
+    let verdict = prop_oneof![9 => Just(Verdict::Proved), 1 => prop::sample::select(failing_verdicts().to_vec())];
     let change = prop_oneof![
         (10..14_u8).prop_map(|prover| AddProvers(parties(&[prover]))),
         (10..14_u8).prop_map(|prover| RemoveProvers(parties(&[prover]))),
@@ -473,24 +490,24 @@ struct ProofModel {
 }
 
 impl ProofModel {
-    fn take(&mut self, ledger: &mut ProvedLedger, step: EvidenceStep) {
+    fn apply_step(&mut self, ledger: &mut ProvedLedger, step: EvidenceStep) {
         match step {
-            EvidenceStep::Pay(batches) => ledger.pay(batches),
+            EvidenceStep::Pay(batches) => ledger.add_batches(batches),
             EvidenceStep::Change(change) => drop(ledger.change(change)),
             EvidenceStep::Restart => ledger.restart(),
             EvidenceStep::Attest { prover, skip, count, verdict } => {
                 let (party, first) = (
                     key(prover).party(),
-                    ledger.next_of(prover).filter(|_| skip % 4 > 0).unwrap_or(ledger.boundary() + skip),
+                    ledger.next_batch_of(prover).filter(|_| skip % 4 > 0).unwrap_or(ledger.evidence_boundary() + skip),
                 );
-                let batches = first..=ledger.newest().min(first + count - 1);
+                let batches = first..=ledger.newest_batch().min(first + count - 1);
                 if batches.is_empty() || !ledger.state().configuration().provers.keys.contains(&party) {
                     return;
                 }
                 let is_new =
                     batches.clone().all(|batch| self.proofs.get(&batch).is_none_or(|keys| !keys.contains(&party)));
                 let is_allowed =
-                    ledger.next_of(prover) <= Some(first) || (is_new && !self.failed_keys.contains(&party));
+                    ledger.next_batch_of(prover) <= Some(first) || (is_new && !self.failed_keys.contains(&party));
                 assert_eq!(ledger.try_attest(prover, batches.clone(), verdict.clone()), is_allowed);
                 if !is_allowed {
                     return;
@@ -506,7 +523,7 @@ impl ProofModel {
     }
 
     /// The last batch that may count as attested, given the first retained batch.
-    fn attested(&mut self, state: &LedgerState, boundary: u64) -> u64 {
+    fn attested_batch(&mut self, state: &LedgerState, boundary: u64) -> u64 {
         let set = state.configuration().provers;
         let required = usize::from(set.required);
         let has_reached = |key: &Party, batch: u64| self.proofs.range(batch..).any(|(_, keys)| keys.contains(key));
@@ -524,7 +541,7 @@ impl ProofModel {
 }
 
 proptest! {
-    #![proptest_config(cases(32))]
+    #![proptest_config(proptest_cases(32))]
 
     #[test]
     fn evidence_is_pruned_only_after_attestation_and_always_in_the_end(
@@ -532,25 +549,25 @@ proptest! {
     ) {
         let (mut ledger, mut model) = (ProvedLedger::new(Protocol::NEWEST, &[10, 11]), ProofModel::default());
         for step in steps {
-            let (before, was_overridden) = (ledger.boundary(), ledger.state().prunes_unattested());
+            let (before, was_overridden) = (ledger.evidence_boundary(), ledger.state().prunes_unattested());
             let had_provers = !ledger.state().proof_status().provers.is_empty();
-            model.take(&mut ledger, step);
-            let (state, after) = (ledger.state(), ledger.boundary());
-            let needed = ledger.beginnings.get(&model.attested(state, before)).copied().unwrap_or(1);
+            model.apply_step(&mut ledger, step);
+            let (state, after) = (ledger.state(), ledger.evidence_boundary());
+            let needed = ledger.history_starts.get(&model.attested_batch(state, before)).copied().unwrap_or(1);
             let has_provers = had_provers && !state.proof_status().provers.is_empty();
             if was_overridden || state.prunes_unattested() {
                 prop_assert_eq!(after, state.earliest_batch());
             } else if has_provers || !model.disputed.is_empty() {
                 prop_assert!((before..=before.max(needed)).contains(&after), "{before}, {needed}, {after}");
             }
-            prop_assert_eq!(ledger.attested(), model.attested(state, after));
+            prop_assert_eq!(ledger.attested_batch(), model.attested_batch(state, after));
         }
         ledger.restart();
-        assert_serves_evidence(ledger.state(), ledger.boundary());
+        assert_serves_evidence(ledger.state(), ledger.evidence_boundary());
         ledger.change(AddProvers(parties(&[20])));
         ledger.change(RequireProvers(1));
-        ledger.attest(20, 1..=ledger.newest(), Verdict::Proved);
-        ledger.run_with(20);
-        prop_assert!(ledger.is_fully_pruned() && ledger.attested() == ledger.newest());
+        ledger.attest(20, 1..=ledger.newest_batch(), Verdict::Proved);
+        ledger.run_with_prover(20);
+        prop_assert!(ledger.is_fully_pruned() && ledger.attested_batch() == ledger.newest_batch());
     }
 }

@@ -12,48 +12,48 @@ use state::{ChunkEntry, FlushSize, LedgerState, StateExport, StateFault, StateHa
 use storage::{KvStore, Table, WriteOptions};
 
 use crate::attestations::TestProver;
-use crate::governance::{appoint, governed, reincarnate, signed, takes, ungoverned};
-use crate::proposals::{conclude, propose};
+use crate::governance::{governed_replica, reincarnate, set_governors, sign_change, try_configure, ungoverned_replica};
+use crate::proposals::{close_proposal, propose};
 use crate::pruning::redo;
-use crate::references::{RetentionStep, memory_step, noted, reference, status, take};
+use crate::references::{RetentionStep, apply_step, reference, reference_status, retention_step, with_notes};
 use crate::support::{TestReplica, all_holdings, asset, issue, key};
 
-pub(crate) fn hashed(copy: &StateExport) -> StateHashes {
-    while copy.hashes().is_none() {
-        copy.advance().unwrap();
+pub(crate) fn compute_hashes(export: &StateExport) -> StateHashes {
+    while export.hashes().is_none() {
+        export.advance().unwrap();
     }
-    copy.hashes().unwrap()
+    export.hashes().unwrap()
 }
 
 /// Waits for and returns the export of the last snapshot point.
-fn newest_copy(state: &LedgerState) -> Arc<StateExport> {
-    state.await_copy().unwrap();
-    state.copies().pop().unwrap()
+fn newest_export(state: &LedgerState) -> Arc<StateExport> {
+    state.await_export().unwrap();
+    state.exports().pop().unwrap()
 }
 
-fn copy_now(state: &LedgerState) -> Arc<StateExport> {
-    state.await_copy().unwrap();
-    state.seal();
-    newest_copy(state)
+fn export_now(state: &LedgerState) -> Arc<StateExport> {
+    state.await_export().unwrap();
+    state.mark_snapshot_point();
+    newest_export(state)
 }
 
-pub(crate) fn import(state: &LedgerState, copy: &StateExport, parts: &[StatePart]) -> Result<(), StateFault> {
-    hashed(copy);
+pub(crate) fn import(state: &LedgerState, export: &StateExport, parts: &[StatePart]) -> Result<(), StateFault> {
+    compute_hashes(export);
     let import = state.begin_import()?;
     for part in parts {
-        for (number, entry) in copy.chunks(*part).unwrap().iter().enumerate() {
-            let chunk = copy.chunk(*part, number)?.unwrap();
-            assert_eq!(ChunkEntry::of(&chunk), *entry);
+        for (number, entry) in export.chunks(*part).unwrap().iter().enumerate() {
+            let chunk = export.chunk(*part, number)?.unwrap();
+            assert_eq!(ChunkEntry::from_chunk(&chunk), *entry);
             import.add(*part, &chunk)?;
         }
     }
-    assert_eq!(Some(state.complete_import(&import)?), copy.position());
+    assert_eq!(Some(state.complete_import(&import)?), export.position());
     state.finish_restore(Box::new(import)).map(drop)
 }
 
-fn change(replica: &mut TestReplica, edit: impl Fn(&mut GovernedChange)) {
-    let change = signed(replica, edit, &[71, 72]).carrier();
-    assert!(takes(replica, change));
+fn apply_signed_change(replica: &mut TestReplica, edit: impl Fn(&mut GovernedChange)) {
+    let change = sign_change(replica, edit, &[71, 72]).carrier();
+    assert!(try_configure(replica, change));
 }
 
 #[derive(Debug, Clone)]
@@ -64,10 +64,10 @@ enum ExportStep {
     Attest,
 }
 
-fn copy_step() -> impl Strategy<Value = ExportStep> {
+fn export_step() -> impl Strategy<Value = ExportStep> {
     let ending = proptest::option::of(prop_oneof![Just(Unlock::Settle), Just(Unlock::Withdraw)]);
     prop_oneof![
-        10 => memory_step().prop_map(ExportStep::Memory),
+        10 => retention_step().prop_map(ExportStep::Memory),
         2 => ending.prop_map(ExportStep::Propose),
         1 => Just(ExportStep::Attest),
     ]
@@ -77,41 +77,45 @@ fn take_step(replica: &mut TestReplica, step: &ExportStep) {
     let is_governed = replica.state().governed_settings().is_some();
     match step {
         ExportStep::Memory(RetentionStep::KeepHistory(seconds)) if is_governed => {
-            change(replica, |change| change.after.keep_history_ms = seconds.map(|seconds| seconds * 1_000));
+            apply_signed_change(replica, |change| {
+                change.after.keep_history_ms = seconds.map(|seconds| seconds * 1_000)
+            });
         }
         ExportStep::Memory(RetentionStep::KeepReferences(seconds)) if is_governed => {
-            change(replica, |change| change.after.keep_references_ms = seconds.map(|seconds| seconds * 1_000));
+            apply_signed_change(replica, |change| {
+                change.after.keep_references_ms = seconds.map(|seconds| seconds * 1_000)
+            });
         }
-        ExportStep::Memory(step) => drop(take(replica, step)),
+        ExportStep::Memory(step) => drop(apply_step(replica, step)),
         ExportStep::Propose(ending) => {
             for party in [1, 2] {
-                replica.submit(&[noted(replica, &issue(0, party, 100), 0, Vec::new())]);
+                replica.submit(&[with_notes(replica, &issue(0, party, 100), 0, Vec::new())]);
             }
             let number = replica.now().unix_millis();
             let (terms, proposal) = propose(replica.state(), number, (1, 2), LogTime::from_unix_millis(9_000_000));
             let note = (replica.state().protocol() >= Protocol::NOTES)
                 .then(|| reference(1, number, ReferenceTarget::Terms(0)));
-            replica.submit(&[noted(replica, &proposal, 1, note.into_iter().collect())]);
+            replica.submit(&[with_notes(replica, &proposal, 1, note.into_iter().collect())]);
             let Some(unlock) = ending else { return };
             let locked = replica.state().proposal(&terms.id()).unwrap().unwrap().allocations;
-            let ending = conclude(replica.state(), number, &terms, &locked[0], *unlock);
+            let ending = close_proposal(replica.state(), number, &terms, &locked[0], *unlock);
             let signer = (0..4).find(|party| ending.body.signers.contains(&key(*party).party())).unwrap_or(1);
-            replica.submit(&[noted(replica, &ending, signer, Vec::new())]);
+            replica.submit(&[with_notes(replica, &ending, signer, Vec::new())]);
         }
         ExportStep::Attest => {}
     }
 }
 
 /// Upgrades a replica to the newest protocol version and appoints governors.
-fn govern(replica: &mut TestReplica) {
+fn appoint_governors(replica: &mut TestReplica) {
     replica.raise_protocol();
     reincarnate(replica, 1);
-    let appointment = signed(replica, appoint, &[71, 72]).carrier();
-    assert!(takes(replica, appointment));
+    let appointment = sign_change(replica, set_governors, &[71, 72]).carrier();
+    assert!(try_configure(replica, appointment));
 }
 
 proptest! {
-    #![proptest_config(crate::support::cases(4))]
+    #![proptest_config(crate::support::proptest_cases(4))]
 
     /// Compares four replicas. The first rarely flushes. The second flushes at random, too slowly to keep up with
     /// pruning, crashes, and compacts expired rows. The third is rebuilt from batch records, and the fourth from an
@@ -120,12 +124,12 @@ proptest! {
     fn honest_replicas_have_the_same_hashes_however_they_flush_and_prune(
         first in 3..=8_u8,
         governed_from in 0..30_usize,
-        steps in proptest::collection::vec(copy_step(), 60..100),
+        steps in proptest::collection::vec(export_step(), 60..100),
     ) {
         let [mut lazy, mut flushing] = [(); 2].map(|()| {
-            let mut replica = ungoverned(Protocol::new(first).unwrap());
-            assert!(takes(&mut replica, ConfigurationChange::KeepHistory(Some(10_000))));
-            assert!(takes(&mut replica, ConfigurationChange::AddProvers(vec![key(50).party()])));
+            let mut replica = ungoverned_replica(Protocol::new(first).unwrap());
+            assert!(try_configure(&mut replica, ConfigurationChange::KeepHistory(Some(10_000))));
+            assert!(try_configure(&mut replica, ConfigurationChange::AddProvers(vec![key(50).party()])));
             replica
         });
         let (redone, imported, mut prover) = (TestReplica::new(), TestReplica::new(), TestProver::new(50));
@@ -144,7 +148,7 @@ proptest! {
             }
             for is_governing in [false, true] {
                 if is_governing && index == governed_from {
-                    [&mut lazy, &mut flushing].into_iter().for_each(govern);
+                    [&mut lazy, &mut flushing].into_iter().for_each(appoint_governors);
                 }
                 if redone.state().head() != lazy.state().head() {
                     attestations.push_back(prover.attest(lazy.state()));
@@ -160,20 +164,20 @@ proptest! {
                 flushing.crash_and_recover();
             }
             for number in 0..8 {
-                prop_assert_eq!(status(&flushing, 0, number), status(&redone, 0, number));
+                prop_assert_eq!(reference_status(&flushing, 0, number), reference_status(&redone, 0, number));
             }
             if index > governed_from && index % 20 == 15 {
-                [&mut lazy, &mut flushing].into_iter().for_each(TestReplica::seal);
-                let answers: Vec<_> = (0..8).map(|number| status(&lazy, 0, number)).collect();
-                sealed = Some((redone.state().restore_point(&|_| {}).unwrap(), answers, all_holdings(lazy.state(), 1, 50)));
-            } else if let Some((point, answers, holdings)) = sealed.take_if(|_| index % 20 == 19) {
-                let (copy, other) = (newest_copy(flushing.state()), newest_copy(lazy.state()));
-                let hashes = hashed(&copy);
-                prop_assert_eq!(&hashes, &hashed(&other));
-                prop_assert_eq!((copy.head(), hashes[&StatePart::Ledger]), (point.head, point.state));
-                import(imported.state(), &copy, &StatePart::ALL).unwrap();
-                prop_assert_eq!(hashes, hashed(&copy_now(imported.state())));
-                prop_assert_eq!(answers, (0..8).map(|number| status(&imported, 0, number)).collect::<Vec<_>>());
+                [&mut lazy, &mut flushing].into_iter().for_each(TestReplica::apply_snapshot_point);
+                let statuses: Vec<_> = (0..8).map(|number| reference_status(&lazy, 0, number)).collect();
+                sealed = Some((redone.state().restore_point(&|_| {}).unwrap(), statuses, all_holdings(lazy.state(), 1, 50)));
+            } else if let Some((point, statuses, holdings)) = sealed.take_if(|_| index % 20 == 19) {
+                let (export, other) = (newest_export(flushing.state()), newest_export(lazy.state()));
+                let hashes = compute_hashes(&export);
+                prop_assert_eq!(&hashes, &compute_hashes(&other));
+                prop_assert_eq!((export.head(), hashes[&StatePart::Ledger]), (point.head, point.state));
+                import(imported.state(), &export, &StatePart::ALL).unwrap();
+                prop_assert_eq!(hashes, compute_hashes(&export_now(imported.state())));
+                prop_assert_eq!(statuses, (0..8).map(|number| reference_status(&imported, 0, number)).collect::<Vec<_>>());
                 prop_assert_eq!(holdings, all_holdings(imported.state(), 1, 50));
             }
         }
@@ -181,9 +185,9 @@ proptest! {
 }
 
 /// Builds a ledger with rows in every table, including references retained from pruned batches.
-fn busy() -> TestReplica {
-    let mut replica = governed();
-    change(&mut replica, |change| {
+fn populated_replica() -> TestReplica {
+    let mut replica = governed_replica();
+    apply_signed_change(&mut replica, |change| {
         change.after.keep_history_ms = Some(20_000);
         change.after.provers.keys.insert(key(50).party());
     });
@@ -202,7 +206,7 @@ fn busy() -> TestReplica {
         let attestation = prover.attest(replica.state());
         replica.apply(LogPayload::Attest(attestation));
     }
-    let many: Vec<_> = (0..300).map(|nonce| noted(&replica, &issue(nonce, 3, 1), 0, Vec::new())).collect();
+    let many: Vec<_> = (0..300).map(|nonce| with_notes(&replica, &issue(nonce, 3, 1), 0, Vec::new())).collect();
     replica.submit(&many);
     assert!(replica.state().earliest_batch() > 20);
     replica
@@ -211,17 +215,17 @@ fn busy() -> TestReplica {
 #[test]
 #[ignore = "long"]
 fn no_row_can_be_added_changed_or_dropped_unnoticed() {
-    let (source, replica) = (busy(), TestReplica::new());
-    import(replica.state(), &copy_now(source.state()), &StatePart::ALL).unwrap();
+    let (source, replica) = (populated_replica(), TestReplica::new());
+    import(replica.state(), &export_now(source.state()), &StatePart::ALL).unwrap();
     let kv = &replica.state.as_ref().unwrap().1;
     let hashes = || {
         let snapshot = kv.checkpoint(bytes::Bytes::new(), Box::new(|| {})).unwrap();
-        replica.state().copy_snapshot(&*snapshot).ok()?;
-        let copy = replica.state().copies().pop().unwrap();
-        while copy.hashes().is_none() {
-            copy.advance().ok()?;
+        replica.state().export_snapshot(&*snapshot).ok()?;
+        let export = replica.state().exports().pop().unwrap();
+        while export.hashes().is_none() {
+            export.advance().ok()?;
         }
-        copy.hashes()
+        export.hashes()
     };
     let honest = hashes().unwrap();
     for table in Table::ALL {
@@ -266,13 +270,13 @@ fn no_row_can_be_added_changed_or_dropped_unnoticed() {
 }
 
 #[test]
-fn an_import_without_indexes_rebuilds_what_its_history_has() {
-    let (source, replica) = (busy(), TestReplica::new());
-    let copy = copy_now(source.state());
+fn an_import_without_indexes_rebuilds_them_from_retained_history() {
+    let (source, replica) = (populated_replica(), TestReplica::new());
+    let export = export_now(source.state());
     let required: Vec<_> = StatePart::ALL.into_iter().filter(|part| !part.is_index()).collect();
-    import(replica.state(), &copy, &required).unwrap();
-    let (hashes, own) = (hashed(&copy), hashed(&copy_now(replica.state())));
-    assert!(required.iter().all(|part| hashes[part] == own[part]));
+    import(replica.state(), &export, &required).unwrap();
+    let (hashes, imported_hashes) = (compute_hashes(&export), compute_hashes(&export_now(replica.state())));
+    assert!(required.iter().all(|part| hashes[part] == imported_hashes[part]));
     let open = |state: &LedgerState| state.proposals(&key(2).party(), None, 100).unwrap().proposals;
     let (all, rebuilt) = (open(source.state()), open(replica.state()));
     assert!(!rebuilt.is_empty() && rebuilt.iter().all(|proposal| all.contains(proposal)));
@@ -281,11 +285,11 @@ fn an_import_without_indexes_rebuilds_what_its_history_has() {
 
 #[test]
 fn an_import_is_refused_if_it_is_older_incomplete_or_hides_rows_in_another_part() {
-    let mut replica = busy();
-    let older = copy_now(replica.state());
+    let mut replica = populated_replica();
+    let older = export_now(replica.state());
     take_step(&mut replica, &ExportStep::Memory(RetentionStep::Wait(1)));
-    let (head, newer) = (replica.state().head(), copy_now(replica.state()));
-    let refusal = |copy, parts: &[StatePart]| import(replica.state(), copy, parts).unwrap_err().to_string();
+    let (head, newer) = (replica.state().head(), export_now(replica.state()));
+    let refusal = |export, parts: &[StatePart]| import(replica.state(), export, parts).unwrap_err().to_string();
     assert!(refusal(&older, &StatePart::ALL).contains("older"));
     assert!(refusal(&newer, &[StatePart::Ledger, StatePart::Cluster]).contains("incomplete"));
     let outputs = newer.chunk(StatePart::Ledger, 1).unwrap().unwrap();
@@ -295,8 +299,8 @@ fn an_import_is_refused_if_it_is_older_incomplete_or_hides_rows_in_another_part(
 }
 
 #[test]
-fn large_tables_travel_in_many_chunks() {
-    let (source, replica) = (governed(), TestReplica::new());
+fn large_tables_are_exported_in_many_chunks() {
+    let (source, replica) = (governed_replica(), TestReplica::new());
     let (kv, value) = (&source.state.as_ref().unwrap().1, vec![0; 20_000]);
     let emit = |changes: &mut dyn storage::KvChanges| {
         (0..2_000_u32).for_each(|number| {
@@ -304,10 +308,10 @@ fn large_tables_travel_in_many_chunks() {
         });
     };
     kv.write(WriteOptions::default(), &emit).unwrap();
-    let copy = copy_now(source.state());
-    import(replica.state(), &copy, &StatePart::ALL).unwrap();
-    assert!(copy.chunks(StatePart::Ledger).unwrap().len() > 20);
-    assert_eq!(hashed(&copy), hashed(&copy_now(replica.state())));
+    let export = export_now(source.state());
+    import(replica.state(), &export, &StatePart::ALL).unwrap();
+    assert!(export.chunks(StatePart::Ledger).unwrap().len() > 20);
+    assert_eq!(compute_hashes(&export), compute_hashes(&export_now(replica.state())));
     assert_eq!(replica.rows(Table::Meta).iter().filter(|(key, _)| key.starts_with(b"later")).count(), 2_000);
 }
 
@@ -316,15 +320,15 @@ fn large_tables_travel_in_many_chunks() {
 #[test]
 fn the_hash_of_a_state_is_fixed() {
     assert_eq!(
-        busy().state().restore_point(&|_| {}).unwrap().state.to_string(),
+        populated_replica().state().restore_point(&|_| {}).unwrap().state.to_string(),
         "bf5452f0bd8aff394e396c8487b2943dfcdd6ace8dc1d543137a98f705fbb7bd"
     );
 }
 
 #[test]
-fn a_ledger_without_governors_makes_no_copy() {
-    let mut replica = ungoverned(Protocol::GOVERNORS);
-    replica.seal();
+fn a_ledger_without_governors_ignores_snapshot_points() {
+    let mut replica = ungoverned_replica(Protocol::GOVERNORS);
+    replica.apply_snapshot_point();
     replica.state().flush().unwrap();
-    assert!(replica.state().copies().is_empty());
+    assert!(replica.state().exports().is_empty());
 }

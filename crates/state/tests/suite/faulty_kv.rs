@@ -20,26 +20,26 @@ pub(crate) struct FaultyKv {
     pub(crate) during_checkpoint: Mutex<Option<Box<dyn FnOnce() + Send>>>,
     pub(crate) scan_fails: AtomicBool,
     pub(crate) writes_fail: AtomicBool,
-    pub(crate) parts: AtomicUsize,
+    pub(crate) extra_write_parts: AtomicUsize,
 }
 
 impl FaultyKv {
     pub(crate) fn new(path: &Path) -> Arc<Self> {
-        Self::over(Arc::new(RocksKv::open(path, b"test", KvOptions::default()).unwrap()))
+        Self::wrap(Arc::new(RocksKv::open(path, b"test", KvOptions::default()).unwrap()))
     }
 
-    pub(crate) fn over(kv: Arc<RocksKv>) -> Arc<Self> {
+    pub(crate) fn wrap(kv: Arc<RocksKv>) -> Arc<Self> {
         Arc::new(Self {
             kv,
             after_read: Mutex::new(None),
             during_checkpoint: Mutex::new(None),
             scan_fails: AtomicBool::new(false),
             writes_fail: AtomicBool::new(false),
-            parts: AtomicUsize::new(0),
+            extra_write_parts: AtomicUsize::new(0),
         })
     }
 
-    fn read<T>(&self, result: T) -> T {
+    fn run_read_hook<T>(&self, result: T) -> T {
         if let Ok(mut hook) = self.after_read.try_lock() {
             hook.iter_mut().for_each(|hook| hook());
         }
@@ -59,11 +59,11 @@ impl std::fmt::Debug for FaultyKv {
 
 impl KvStore for FaultyKv {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StorageFault> {
-        self.read(self.kv.get(table, key))
+        self.run_read_hook(self.kv.get(table, key))
     }
 
     fn get_many(&self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>, StorageFault> {
-        self.read(self.kv.get_many(table, keys))
+        self.run_read_hook(self.kv.get_many(table, keys))
     }
 
     fn scan(
@@ -76,14 +76,14 @@ impl KvStore for FaultyKv {
         if self.scan_fails.swap(false, Ordering::Relaxed) {
             return Err(StorageFault::Stopped);
         }
-        self.read(self.kv.scan(table, prefix, from, limit))
+        self.run_read_hook(self.kv.scan(table, prefix, from, limit))
     }
 
     fn write(&self, write_options: WriteOptions<'_>, emit: &dyn Fn(&mut dyn KvChanges)) -> Result<(), StorageFault> {
         self.check_writes()?;
-        while self.parts.load(Ordering::Relaxed) > 0 {
-            (write_options.pause)(WrittenPart { took: Duration::from_secs(3_600), written_bytes: 1 << 40 });
-            self.parts.fetch_sub(1, Ordering::Relaxed);
+        while self.extra_write_parts.load(Ordering::Relaxed) > 0 {
+            (write_options.pause)(WrittenPart { duration: Duration::from_secs(3_600), written_bytes: 1 << 40 });
+            self.extra_write_parts.fetch_sub(1, Ordering::Relaxed);
         }
         self.kv.write(write_options, emit)
     }
@@ -97,12 +97,16 @@ impl KvStore for FaultyKv {
         self.kv.expire(table, expiry)
     }
 
-    fn checkpoint(&self, label: Bytes, taken: Box<dyn FnOnce() + '_>) -> Result<Arc<dyn SnapshotSource>, StorageFault> {
-        let copy = self.kv.checkpoint(label, taken)?;
+    fn checkpoint(
+        &self,
+        label: Bytes,
+        on_taken: Box<dyn FnOnce() + '_>,
+    ) -> Result<Arc<dyn SnapshotSource>, StorageFault> {
+        let checkpoint = self.kv.checkpoint(label, on_taken)?;
         if let Some(during_checkpoint) = self.during_checkpoint.lock().unwrap().take() {
             during_checkpoint();
         }
-        Ok(copy)
+        Ok(checkpoint)
     }
 
     fn detach(&self, content: storage::DetachedContent<'_>) -> Result<Box<dyn storage::DetachedTables>, StorageFault> {

@@ -13,9 +13,9 @@ use state::{FlushSize, LedgerState, StateFault};
 use storage::Table;
 
 use crate::faulty_kv::FaultyKv;
-use crate::support::{TestReplica, all_holdings, asset, identity, key, open, position, restored, transaction};
+use crate::support::{TestReplica, all_holdings, asset, identity, key, open, position, restore_snapshot, transaction};
 
-fn configure(state: &LedgerState, index: u64) {
+fn apply_validator_change(state: &LedgerState, index: u64) {
     let change = ConfigurationChange::AddValidators(vec![key(u8::try_from(index).unwrap()).party()]);
     let log_time = LogTime::from_unix_millis(1_000 + index);
     let entry = LogEntry { log_time, payload: LogPayload::Configure(change) }.encode();
@@ -27,21 +27,21 @@ fn a_flush_does_not_wait_for_a_snapshot_to_be_hashed() {
     let path = tempfile::tempdir().unwrap();
     let kv = FaultyKv::new(path.path());
     let state = Arc::new(LedgerState::open(kv.clone(), identity(), Limits::V1).unwrap());
-    configure(&state, 1);
-    let copied = state.head();
+    apply_validator_change(&state, 1);
+    let snapshot_head = state.head();
     let (done, written) = mpsc::channel();
     let writer = Arc::clone(&state);
     *kv.during_checkpoint.lock().unwrap() = Some(Box::new(move || {
         std::thread::spawn(move || {
-            configure(&writer, 2);
+            apply_validator_change(&writer, 2);
             done.send(writer.flush().is_ok())
         });
         assert_eq!(written.recv_timeout(Duration::from_secs(60)), Ok(true), "the flush waits for the snapshot");
     }));
     let snapshot = state.snapshot().unwrap();
-    assert_ne!(state.head(), copied);
+    assert_ne!(state.head(), snapshot_head);
     assert_eq!(snapshot.manifest().label(), &Bytes::copy_from_slice(&1_u64.to_le_bytes()));
-    assert_eq!(restored(&*snapshot).1.head(), copied);
+    assert_eq!(restore_snapshot(&*snapshot).1.head(), snapshot_head);
 }
 
 #[test]
@@ -93,10 +93,10 @@ fn a_paced_flush_stops_pausing_for_a_waiter_or_a_shutdown() {
     };
     let interrupts: [fn(&LedgerState); 2] = [|state| state.flush().unwrap(), LedgerState::stop_pacing];
     for (index, interrupt) in (1..).zip(interrupts) {
-        configure(&state, index);
-        kv.parts.store(PARTS, Ordering::Relaxed);
+        apply_validator_change(&state, index);
+        kv.extra_write_parts.store(PARTS, Ordering::Relaxed);
         let paced = in_thread(LedgerState::flush_paced);
-        while kv.parts.load(Ordering::Relaxed) == PARTS {
+        while kv.extra_write_parts.load(Ordering::Relaxed) == PARTS {
             std::thread::yield_now();
         }
         let shared = Arc::clone(&state);
@@ -110,7 +110,7 @@ fn a_paced_flush_stops_pausing_for_a_waiter_or_a_shutdown() {
 fn the_number_of_entries_alone_makes_a_flush_due() {
     let path = tempfile::tempdir().unwrap();
     let state = open(path.path()).with_flush_size(FlushSize { entries: 10, ..FlushSize::default() });
-    (1..=9).for_each(|index| configure(&state, index));
+    (1..=9).for_each(|index| apply_validator_change(&state, index));
     assert_eq!(state.fill_percent(), 90);
     state.flush().unwrap();
     assert_eq!(state.fill_percent(), 0);
@@ -121,10 +121,10 @@ fn a_flush_that_could_not_read_loses_nothing_when_the_next_one_succeeds() {
     let path = tempfile::tempdir().unwrap();
     let kv = FaultyKv::new(path.path());
     let state = LedgerState::open(kv.clone(), identity(), Limits::V1).unwrap();
-    configure(&state, 1);
+    apply_validator_change(&state, 1);
     kv.scan_fails.store(true, Ordering::Relaxed);
     assert!(state.flush().is_err());
-    configure(&state, 2);
+    apply_validator_change(&state, 2);
     state.flush().unwrap();
     let head = state.head();
     drop(state);
@@ -139,11 +139,11 @@ fn changes_stay_readable_after_repeated_failed_flushes() {
     let path = tempfile::tempdir().unwrap();
     let kv = FaultyKv::new(path.path());
     let state = LedgerState::open(kv.clone(), identity(), Limits::V1).unwrap();
-    configure(&state, 1);
+    apply_validator_change(&state, 1);
     kv.writes_fail.store(true, Ordering::Relaxed);
     for index in 2..5 {
         assert!(state.flush().is_err());
-        configure(&state, index);
+        apply_validator_change(&state, index);
         assert!((1..=index).all(|batch| state.batch(batch).unwrap().is_some()));
     }
     assert_eq!(state.durable_position(), None);

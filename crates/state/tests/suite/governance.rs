@@ -17,7 +17,7 @@ use ledger::{ClusterId, Hash, Head, LogTime, Party};
 use proptest::prelude::*;
 use state::{EntryResult, Incarnation, StateFault};
 
-use crate::support::{TestReplica, follow, identity, issue, key, restored};
+use crate::support::{TestReplica, catch_up_replay, identity, issue, key, restore_snapshot};
 
 type Edit = fn(&mut GovernedChange);
 
@@ -30,7 +30,7 @@ pub(crate) fn reincarnate(replica: &TestReplica, byte: u8) {
     replica.state().reincarnate(incarnation, replica.state().position().unwrap()).unwrap();
 }
 
-pub(crate) fn signed(replica: &TestReplica, edit: impl Fn(&mut GovernedChange), signers: &[u8]) -> SignedChange {
+pub(crate) fn sign_change(replica: &TestReplica, edit: impl Fn(&mut GovernedChange), signers: &[u8]) -> SignedChange {
     let mut change = GovernedChange::prepare(&replica.state().governance([1, 2]), replica.now());
     edit(&mut change);
     let mut signed = change.unsigned();
@@ -38,50 +38,53 @@ pub(crate) fn signed(replica: &TestReplica, edit: impl Fn(&mut GovernedChange), 
     signed
 }
 
-pub(crate) fn takes(replica: &mut TestReplica, change: ConfigurationChange) -> bool {
+pub(crate) fn try_configure(replica: &mut TestReplica, change: ConfigurationChange) -> bool {
     matches!(replica.apply(LogPayload::Configure(change)), EntryResult::Configured { changed: true })
 }
 
-pub(crate) fn appoint(change: &mut GovernedChange) {
+pub(crate) fn set_governors(change: &mut GovernedChange) {
     change.after.governors = Quorum::new(2, [71, 72, 73].map(party));
 }
 
 /// Builds a replica without governors. Nodes 1 and 2 have keys 51 and 52. Node 3, with key 53, was removed.
-pub(crate) fn ungoverned(protocol: Protocol) -> TestReplica {
+pub(crate) fn ungoverned_replica(protocol: Protocol) -> TestReplica {
     let mut replica = TestReplica::new();
     replica.raise_protocol_to(protocol);
     for node in 1..=3 {
-        assert!(takes(&mut replica, ConfigurationChange::RegisterNode { node: node.into(), key: party(50 + node) }));
+        assert!(try_configure(
+            &mut replica,
+            ConfigurationChange::RegisterNode { node: node.into(), key: party(50 + node) }
+        ));
     }
     reincarnate(&replica, 1);
     replica
 }
 
 /// Builds a replica governed by a 2-of-3 quorum of keys 71 to 73.
-pub(crate) fn governed() -> TestReplica {
-    let mut replica = ungoverned(Protocol::GOVERNORS);
-    let appointment = signed(&replica, appoint, &[71, 73]);
-    assert!(takes(&mut replica, appointment.carrier()));
+pub(crate) fn governed_replica() -> TestReplica {
+    let mut replica = ungoverned_replica(Protocol::GOVERNORS);
+    let appointment = sign_change(&replica, set_governors, &[71, 73]);
+    assert!(try_configure(&mut replica, appointment.carrier()));
     replica
 }
 
 fn replay_of(replica: &TestReplica) -> Replay {
     let mut replay = Replay::genesis(identity().cluster, identity().group, 5);
-    follow(&mut replay, replica.state());
+    catch_up_replay(&mut replay, replica.state());
     replay
 }
 
 /// Returns the replay's finding, if any, about a batch after `head` that claims to have applied `change`.
-fn finding(replay: &Replay, head: Head, change: ConfigurationChange) -> Option<Finding> {
+fn replay_finding(replay: &Replay, head: Head, change: ConfigurationChange) -> Option<Finding> {
     let head = Head { batch: head.batch + 1, epoch: head.epoch + 1, ..head };
-    let testimony = BatchClaims::of_record(&BatchRecord::of_configuration(head, change)).unwrap();
+    let testimony = BatchClaims::from_record(&BatchRecord::of_configuration(head, change)).unwrap();
     let mut replay = replay.clone();
     collect::chunks(&testimony, &replay).iter().find_map(|chunk| replay.accept(chunk).err())
 }
 
 #[test]
 fn no_change_without_signatures_takes_effect_or_is_proved() {
-    let mut replica = governed();
+    let mut replica = governed_replica();
     let (replay, head) = (replay_of(&replica), replica.state().head());
     for change in [
         ConfigurationChange::AddValidators(vec![party(66)]),
@@ -92,16 +95,16 @@ fn no_change_without_signatures_takes_effect_or_is_proved() {
         ConfigurationChange::AddProvers(vec![party(66)]),
         Setting::KeepReferences(Some(10_000)).change(),
     ] {
-        assert!(takes(&mut ungoverned(Protocol::GOVERNORS), change.clone()), "{change:?}");
-        assert!(!takes(&mut replica, change.clone()), "{change:?}");
-        assert!(matches!(finding(&replay, head, change), Some(Finding::Refuted(_))));
+        assert!(try_configure(&mut ungoverned_replica(Protocol::GOVERNORS), change.clone()), "{change:?}");
+        assert!(!try_configure(&mut replica, change.clone()), "{change:?}");
+        assert!(matches!(replay_finding(&replay, head, change), Some(Finding::Refuted(_))));
     }
     assert_eq!(replica.state().head(), head);
 }
 
 #[test]
 fn a_signed_change_is_refused_for_its_first_fault() {
-    let mut replica = governed();
+    let mut replica = governed_replica();
     let (replay, head) = (replay_of(&replica), replica.state().head());
     let take_over: Edit = |change| change.after.governors = Quorum::new(1, [party(66)]);
     // the last column says whether a replay also refutes the change
@@ -132,63 +135,63 @@ fn a_signed_change_is_refused_for_its_first_fault() {
         ),
     ];
     for (edit, signers, reason, is_refuted) in table {
-        let change = signed(&replica, edit, signers);
+        let change = sign_change(&replica, edit, signers);
         let fault = replica.state().check_change(&change).unwrap_err().to_string();
         assert!(fault.contains(reason), "{reason}: {fault}");
-        assert!(!takes(&mut replica, change.carrier()), "{reason}");
+        assert!(!try_configure(&mut replica, change.carrier()), "{reason}");
         assert_eq!(
-            matches!(finding(&replay, head, change.carrier()), Some(Finding::Refuted(_))),
+            matches!(replay_finding(&replay, head, change.carrier()), Some(Finding::Refuted(_))),
             is_refuted,
             "{reason}"
         );
     }
-    assert_eq!(finding(&replay, head, signed(&replica, |_| {}, &[72, 73]).carrier()), None);
+    assert_eq!(replay_finding(&replay, head, sign_change(&replica, |_| {}, &[72, 73]).carrier()), None);
 }
 
 #[test]
 fn no_byte_of_a_signed_change_can_be_altered() {
-    let replica = governed();
-    let change = signed(&replica, |change| change.after.validators.required = 2, &[71, 72]);
+    let replica = governed_replica();
+    let change = sign_change(&replica, |change| change.after.validators.required = 2, &[71, 72]);
     assert_eq!(replica.state().check_change(&change), Ok(()));
     let bytes = canonical_bytes(&change);
-    for place in 0..bytes.len() {
+    for offset in 0..bytes.len() {
         let mut altered = bytes.clone();
-        altered[place] ^= 1;
+        altered[offset] ^= 1;
         let altered = borsh::from_slice::<SignedChange>(&altered);
-        assert!(altered.is_err() || replica.state().check_change(&altered.unwrap()).is_err(), "byte {place}");
+        assert!(altered.is_err() || replica.state().check_change(&altered.unwrap()).is_err(), "byte {offset}");
     }
 }
 
 #[test]
-fn governors_need_their_protocol_and_the_voters_keys() {
-    let mut older = ungoverned(Protocol::REFERENCES);
-    let early = signed(&older, appoint, &[71, 72]);
+fn appointing_governors_requires_protocol_support_and_registered_voter_keys() {
+    let mut older = ungoverned_replica(Protocol::REFERENCES);
+    let early = sign_change(&older, set_governors, &[71, 72]);
     assert!(older.state().check_change(&early).unwrap_err().to_string().contains("raise-protocol"));
-    assert!(!takes(&mut older, early.carrier()));
-    let replica = ungoverned(Protocol::GOVERNORS);
+    assert!(!try_configure(&mut older, early.carrier()));
+    let replica = ungoverned_replica(Protocol::GOVERNORS);
     let invented = |change: &mut GovernedChange| {
-        appoint(change);
+        set_governors(change);
         change.before.voters.insert(9, party(66));
     };
-    assert!(replica.state().check_change(&signed(&replica, invented, &[71, 72])).is_err());
+    assert!(replica.state().check_change(&sign_change(&replica, invented, &[71, 72])).is_err());
 }
 
 #[test]
-fn an_admitted_voter_registers_its_key_once_and_gains_nothing_by_it() {
-    let mut replica = governed();
-    let admission = signed(&replica, |change| change.after.voters.extend([(4, party(54))]), &[71, 72]);
-    assert!(takes(&mut replica, admission.carrier()));
+fn an_admitted_voter_registers_its_key_once_and_does_not_become_a_validator() {
+    let mut replica = governed_replica();
+    let admission = sign_change(&replica, |change| change.after.voters.extend([(4, party(54))]), &[71, 72]);
+    assert!(try_configure(&mut replica, admission.carrier()));
     let register = |key| ConfigurationChange::RegisterNode { node: 4, key: party(key) };
-    assert_eq!([66, 54, 54].map(|key| takes(&mut replica, register(key))), [false, true, false]);
+    assert_eq!([66, 54, 54].map(|key| try_configure(&mut replica, register(key))), [false, true, false]);
     assert!(!replica.state().configuration().validators.keys.contains(&party(54)));
     assert_eq!(replay_of(&replica).governed_settings(), Some(&admission.change.after));
 }
 
 #[test]
-fn a_restored_ledger_applies_nothing_until_the_governors_approve_that_very_place() {
-    let mut replica = governed();
-    let prepared_before = signed(&replica, |_| {}, &[71, 72]);
-    let (_directory, older) = restored(&*replica.state().snapshot().unwrap());
+fn a_restored_ledger_applies_nothing_until_the_governors_approve_its_restore_point() {
+    let mut replica = governed_replica();
+    let prepared_before = sign_change(&replica, |_| {}, &[71, 72]);
+    let (_directory, older) = restore_snapshot(&*replica.state().snapshot().unwrap());
     reincarnate(&replica, 2);
     let head = replica.state().head();
     assert!(replica.state().awaits_governors());
@@ -196,15 +199,15 @@ fn a_restored_ledger_applies_nothing_until_the_governors_approve_that_very_place
     assert!(matches!(replica.apply(LogPayload::Bundle(bundle)), EntryResult::Nothing));
     let point = older.restore_point(&|_| {}).unwrap();
     assert_eq!((point.head, replica.state().governance([]).restored), (head, Some(point)));
-    let approval = |point, signers: &[u8]| signed(&replica, |change| change.restored = point, signers);
-    let elsewhere = approval(Some(RestorePoint::new(Head { batch: 1, ..head }, point.state)), &[71, 72]);
+    let approval = |point, signers: &[u8]| sign_change(&replica, |change| change.restored = point, signers);
+    let other_head = approval(Some(RestorePoint::new(Head { batch: 1, ..head }, point.state)), &[71, 72]);
     let other_state = approval(Some(RestorePoint::new(head, Hash::from_bytes([0; 32]))), &[71, 72]);
-    for change in [prepared_before, approval(None, &[71, 72]), elsewhere, other_state, approval(Some(point), &[71])] {
-        assert!(!takes(&mut replica, change.carrier()));
+    for change in [prepared_before, approval(None, &[71, 72]), other_head, other_state, approval(Some(point), &[71])] {
+        assert!(!try_configure(&mut replica, change.carrier()));
     }
     assert_eq!(replica.state().head(), head);
-    let approval = signed(&replica, |_| {}, &[71, 72]);
-    assert!(takes(&mut replica, approval.carrier()));
+    let approval = sign_change(&replica, |_| {}, &[71, 72]);
+    assert!(try_configure(&mut replica, approval.carrier()));
     assert!(replica.submit(&[issue(1, 1, 5)])[0].is_committed());
     replay_of(&replica);
     // a continuous backup from before the restore can be replayed past the restore
@@ -215,31 +218,31 @@ fn a_restored_ledger_applies_nothing_until_the_governors_approve_that_very_place
 }
 
 #[test]
-fn a_program_stops_before_a_signed_protocol_that_it_does_not_know() {
-    let mut replica = governed();
+fn a_binary_stops_at_a_signed_change_to_an_unsupported_protocol() {
+    let mut replica = governed_replica();
     while let Some(next) = replica.state().protocol().next().filter(|next| *next <= Protocol::NEWEST) {
-        let raise = signed(&replica, |change| change.after.protocol = next, &[71, 72]);
-        assert!(takes(&mut replica, raise.carrier()));
+        let raise = sign_change(&replica, |change| change.after.protocol = next, &[71, 72]);
+        assert!(try_configure(&mut replica, raise.carrier()));
     }
     let (replay, head) = (replay_of(&replica), replica.state().head());
     let raise =
-        signed(&replica, |change| change.after.protocol = Protocol::NEWEST.next().unwrap(), &[71, 72]).carrier();
+        sign_change(&replica, |change| change.after.protocol = Protocol::NEWEST.next().unwrap(), &[71, 72]).carrier();
     let entry = LogEntry { log_time: LogTime::ZERO, payload: LogPayload::Configure(raise.clone()) }.encode();
     let applied = replica.state().apply(&Serial, 99, Some(&entry), Bytes::new());
     assert!(matches!(applied, Err(StateFault::NewerProtocol { .. })));
     assert_eq!(replica.state().head(), head);
-    assert!(matches!(finding(&replay, head, raise), Some(Finding::Inconclusive(_))));
+    assert!(matches!(replay_finding(&replay, head, raise), Some(Finding::Inconclusive(_))));
 }
 
 #[test]
 fn a_certificate_for_a_transaction_of_another_ledger_admits_nothing() {
-    let mut replica = governed();
+    let mut replica = governed_replica();
     let mut foreign = issue(1, 1, 5);
     foreign.body.cluster = ClusterId::of_name("other");
     foreign.signatures = vec![key(0).sign_transaction(&foreign.body)];
     let bundle = crate::support::bundle_of(replica.state(), &[issue(2, 1, 5), foreign]);
     assert!(matches!(replica.apply(LogPayload::Bundle(bundle)), EntryResult::NotAdmitted(_)));
-    assert_eq!(replica.state().live_outputs(), 0);
+    assert_eq!(replica.state().unspent_count(), 0);
 }
 
 #[derive(Debug, Clone)]
@@ -267,15 +270,15 @@ fn step() -> impl Strategy<Value = GovernanceStep> {
 }
 
 proptest! {
-    #![proptest_config(crate::support::cases(12))]
+    #![proptest_config(crate::support::proptest_cases(12))]
 
     /// The model accepts a change if enough governor keys signed it. After every step, the replay is resumed from its
     /// own checkpoint.
     #[test]
     fn signed_changes_follow_the_model_and_outlast_crashes_pruning_and_snapshots(steps in proptest::collection::vec(step(), 60)) {
-        let mut replica = governed();
+        let mut replica = governed_replica();
         let mut replay = replay_of(&replica);
-        let mut made = replica.state().signed_changes(1, 10).unwrap();
+        let mut applied_changes = replica.state().signed_changes(1, 10).unwrap();
         let (mut governors, mut prepared) = ((2, BTreeSet::from([71, 72, 73])), Vec::new());
         for (nonce, step) in (0..).zip(steps) {
             match step {
@@ -285,34 +288,34 @@ proptest! {
                         change.after.keep_history_ms = keep.map(|seconds| seconds * 1_000);
                         change.after.keep_references_ms = keep.map(|seconds| seconds * 2_000);
                     };
-                    let change = signed(&replica, edit, &Vec::from_iter(signers.clone()));
-                    prepared.push((made.len(), next, signers, change));
+                    let change = sign_change(&replica, edit, &Vec::from_iter(signers.clone()));
+                    prepared.push((applied_changes.len(), next, signers, change));
                 }
                 GovernanceStep::Submit(back) => {
                     let Some((after_changes, next, signers, change)) = prepared.iter().rev().nth(back) else { continue };
                     let suffice = |(required, keys): &(u16, BTreeSet<u8>)| keys.intersection(signers).count() >= usize::from(*required);
-                    let expected = *after_changes == made.len() && suffice(&governors) && suffice(next);
-                    prop_assert_eq!(takes(&mut replica, change.carrier()), expected);
+                    let expected = *after_changes == applied_changes.len() && suffice(&governors) && suffice(next);
+                    prop_assert_eq!(try_configure(&mut replica, change.carrier()), expected);
                     if expected {
                         governors = next.clone();
-                        made.push(change.clone());
+                        applied_changes.push(change.clone());
                     }
                 }
                 GovernanceStep::Pay => {
-                    let payment = crate::support::until(replica.now().plus_millis(2_000), &issue(nonce, 1, 5), 0);
+                    let payment = crate::support::with_expiry(replica.now().plus_millis(2_000), &issue(nonce, 1, 5), 0);
                     prop_assert!(replica.submit(&[payment])[0].is_committed());
                 }
                 GovernanceStep::Flush => replica.state().flush().unwrap(),
                 GovernanceStep::Crash => replica.crash_and_recover(),
             }
-            follow(&mut replay, replica.state());
+            catch_up_replay(&mut replay, replica.state());
             let copy = borsh::from_slice(&canonical_bytes(&replay.snapshot().unwrap())).unwrap();
             replay = Replay::from_snapshot(identity().cluster, identity().group, &copy, 5).unwrap();
             prop_assert_eq!(replay.first_kept_batch(), replica.state().earliest_batch());
-            prop_assert_eq!(replay.governed_settings(), made.last().map(|last| &last.change.after));
+            prop_assert_eq!(replay.governed_settings(), applied_changes.last().map(|last| &last.change.after));
         }
-        let (_directory, copy) = restored(&*replica.state().snapshot().unwrap());
+        let (_directory, copy) = restore_snapshot(&*replica.state().snapshot().unwrap());
         prop_assert_eq!(copy.governance([]), replica.state().governance([]));
-        prop_assert_eq!(copy.signed_changes(1, 100).unwrap(), made);
+        prop_assert_eq!(copy.signed_changes(1, 100).unwrap(), applied_changes);
     }
 }

@@ -4,28 +4,31 @@ use ledger::apply::MemberResult;
 use ledger::entry::{ConfigurationChange, LogPayload};
 use ledger::{Body, RecordedOutcome, Rejection, Transaction};
 
-use crate::support::{TestReplica, asset, issue, key, until};
+use crate::support::{TestReplica, asset, issue, key, with_expiry};
 
 /// Returns a copy of the transaction that carries `note`, signed by the issuer.
-fn noted(transaction: &Transaction, note: ledger::Note) -> Transaction {
+fn with_note(transaction: &Transaction, note: ledger::Note) -> Transaction {
     let body = Body { notes: vec![note], ..transaction.body.clone() };
     Transaction { signatures: vec![key(0).sign_transaction(&body)], body }
 }
 
 #[test]
-fn notes_get_no_place_before_their_version_is_active() {
+fn notes_are_not_sequenced_before_their_protocol_version_is_active() {
     let mut replica = TestReplica::new();
     let (party, reference) = (key(0).party(), "T-1".parse::<ledger::SettlementReference>().unwrap());
     let note =
         ledger::Note::Reference { party, reference: reference.clone(), target: ledger::ReferenceTarget::Payment(0) };
-    let payment = noted(&issue(1, 1, 100), note.clone());
-    assert_eq!(replica.submit_any(std::slice::from_ref(&payment)).0, [MemberResult::Rejected]);
+    let payment = with_note(&issue(1, 1, 100), note.clone());
+    assert_eq!(replica.submit_with_results(std::slice::from_ref(&payment)).0, [MemberResult::Rejected]);
     replica.raise_protocol();
     assert!(replica.submit(std::slice::from_ref(&payment))[0].is_committed());
     for number in 2..5 {
         let repeated = RecordedOutcome::Rejected(Rejection::NoteRepeated { note: 0, winner: payment.id() });
-        assert_eq!(replica.submit(&[noted(&issue(number, 1, 100), note.clone())]), [repeated]);
-        assert_eq!(replica.state().referenced(&party, &reference).unwrap().unwrap().0.transaction, payment.id());
+        assert_eq!(replica.submit(&[with_note(&issue(number, 1, 100), note.clone())]), [repeated]);
+        assert_eq!(
+            replica.state().event_by_reference(&party, &reference).unwrap().unwrap().0.transaction,
+            payment.id()
+        );
         assert_eq!(replica.state().settlement(&note.id().index_key()).unwrap(), None);
         replica.state().flush().unwrap();
         replica.crash_and_recover();
@@ -37,24 +40,29 @@ fn the_first_description_of_an_asset_survives_pruning() {
     let mut replica = TestReplica::new();
     replica.raise_protocol_to(ledger::protocol::Protocol::REGISTRY);
     replica.apply(LogPayload::Configure(ConfigurationChange::KeepHistory(Some(20_000))));
-    let soon = |replica: &TestReplica, number| until(replica.now().plus_millis(10_000), &issue(number, 1, 1), 0);
-    let with = |decimals| ledger::AssetDescription { asset: asset(), name: "dollar".parse().unwrap(), decimals };
+    let short_lived_issue =
+        |replica: &TestReplica, number| with_expiry(replica.now().plus_millis(10_000), &issue(number, 1, 1), 0);
+    let description_with =
+        |decimals| ledger::AssetDescription { asset: asset(), name: "dollar".parse().unwrap(), decimals };
     assert_eq!(replica.state().description(&asset()).unwrap(), None);
     for decimals in 2..6 {
-        let describing = noted(&soon(&replica, u64::from(decimals)), ledger::Note::Description(with(decimals)));
+        let describing = with_note(
+            &short_lived_issue(&replica, u64::from(decimals)),
+            ledger::Note::Description(description_with(decimals)),
+        );
         assert!(
             replica.submit(&[describing])[0].is_committed(),
             "the reference to the previous description was pruned"
         );
         for number in 0..60 {
-            replica.submit(&[soon(&replica, 100 * u64::from(decimals) + number)]);
+            replica.submit(&[short_lived_issue(&replica, 100 * u64::from(decimals) + number)]);
         }
-        assert_eq!(replica.state().description(&asset()).unwrap(), Some(with(2)));
+        assert_eq!(replica.state().description(&asset()).unwrap(), Some(description_with(2)));
         if decimals % 2 == 1 {
             replica.state().flush().unwrap();
             replica.compact();
             replica.crash_and_recover();
         }
     }
-    assert_eq!(replica.state().description(&asset()).unwrap(), Some(with(2)));
+    assert_eq!(replica.state().description(&asset()).unwrap(), Some(description_with(2)));
 }

@@ -12,7 +12,7 @@ use ledger::{ClusterId, Limits, RecordedOutcome, Rejection};
 use state::{EntryResult, LedgerState, StateFault};
 use storage::{KvOptions, KvStore, RocksKv, Table, WriteOptions};
 
-use crate::support::{TestReplica, all_holdings, identity, issue, open, restored};
+use crate::support::{TestReplica, all_holdings, identity, issue, open, restore_snapshot};
 
 #[test]
 fn a_snapshot_restores_the_whole_state_elsewhere() {
@@ -21,7 +21,7 @@ fn a_snapshot_restores_the_whole_state_elsewhere() {
         replica.submit(&[issue(nonce, 1, 5)]);
     }
     let snapshot = replica.state().snapshot().unwrap();
-    let (_elsewhere, restored) = restored(&*snapshot);
+    let (_directory, restored) = restore_snapshot(&*snapshot);
     assert_eq!(restored.position(), replica.state().position());
     assert_eq!(restored.head(), replica.state().head());
     assert_eq!(all_holdings(&restored, 1, 6), all_holdings(replica.state(), 1, 100));
@@ -44,8 +44,8 @@ fn a_wrong_state_is_neither_opened_nor_restored_from_a_snapshot() {
     let opened = LedgerState::open(kv, identity(), Limits::V1);
     assert!(matches!(opened, Err(StateFault::Inconsistent { rows: 4, expected: 5, .. })));
 
-    let elsewhere = tempfile::tempdir().unwrap();
-    let honest = open(elsewhere.path());
+    let directory = tempfile::tempdir().unwrap();
+    let honest = open(directory.path());
     let mut sink = honest.begin_restore(snapshot.manifest().clone()).unwrap();
     for file in snapshot.manifest().files() {
         let length = usize::try_from(file.length()).unwrap();
@@ -55,7 +55,7 @@ fn a_wrong_state_is_neither_opened_nor_restored_from_a_snapshot() {
 }
 
 #[test]
-fn the_active_protocol_is_stored_and_older_programs_refuse_it() {
+fn the_active_protocol_is_stored_and_older_binaries_refuse_it() {
     let second = Protocol::FIRST.next().unwrap();
     let mut replica = TestReplica::new();
     let core = |replica: &TestReplica| replica.rows(Table::Meta)[0].1.clone();
@@ -99,16 +99,16 @@ fn a_store_of_another_ledger_is_refused() {
     let replica = TestReplica::new();
     replica.state().flush().unwrap();
     let path = replica.path.path().to_path_buf();
-    let TestReplica { path: keep, state, .. } = replica;
+    let TestReplica { path: directory, state, .. } = replica;
     drop(state);
     let kv: Arc<dyn KvStore> = Arc::new(RocksKv::open(&path, b"test", KvOptions::default()).unwrap());
     let other = LedgerIdentity { cluster: ClusterId::of_name("another"), group: 0 };
     assert!(LedgerState::open(kv, other, Limits::V1).is_err());
-    drop(keep);
+    drop(directory);
 }
 
 #[test]
-fn a_record_that_does_not_follow_from_its_bundle_is_not_redone() {
+fn redo_refuses_a_record_that_does_not_match_its_bundle() {
     let (mut replica, restored) = (TestReplica::new(), TestReplica::new());
     replica.submit(&[issue(1, 1, 100)]);
     let batch = replica.state().head().batch;

@@ -15,13 +15,13 @@ use proptest::prelude::*;
 use state::{EntryResult, HoldUpdate, LedgerState, StateFault, StatePart};
 use storage::{KvStore, Table, WriteOptions};
 
-use crate::exports::{hashed, import};
+use crate::exports::{compute_hashes, import};
 use crate::governance::reincarnate;
 use crate::pruning::redo;
-use crate::support::{TestReplica, bundle_of, bundle_of_bytes, identity, issue, key, restored, until};
+use crate::support::{TestReplica, bundle_of, bundle_of_bytes, identity, issue, key, restore_snapshot, with_expiry};
 
 /// Sets a policy, or starts, vetoes or completes a recovery, depending on `kind`.
-fn change(party: u8, current: Option<&PolicyState>, kind: u8) -> SignedPolicyChange {
+fn signed_policy_change(party: u8, current: Option<&PolicyState>, kind: u8) -> SignedPolicyChange {
     let new = key(50).party().into();
     let policy = Policy::single(new).with_recovery(Quorum::new(1, [new]), Duration::from_secs(2));
     let attempt = current.map_or(0, |state| state.attempts);
@@ -39,7 +39,7 @@ fn change(party: u8, current: Option<&PolicyState>, kind: u8) -> SignedPolicyCha
     signed
 }
 
-fn relay(replica: &mut TestReplica, changes: Vec<SignedPolicyChange>) {
+fn submit_policy_changes(replica: &mut TestReplica, changes: Vec<SignedPolicyChange>) {
     let encode =
         |(signed, nonce)| ReceivedTransaction::encode_policy_change(signed, 0, replica.now().plus_millis(1), nonce).1;
     let members: Vec<_> = changes.into_iter().zip(0..).map(encode).collect();
@@ -54,7 +54,7 @@ fn policy_replica() -> TestReplica {
 
 /// An entry that the founding key of party 0 has signed.
 fn founding_key_entry(replica: &TestReplica) -> Vec<u8> {
-    let bundle = bundle_of(replica.state(), &[until(replica.now().plus_millis(5_000), &issue(0, 1, 1), 0)]);
+    let bundle = bundle_of(replica.state(), &[with_expiry(replica.now().plus_millis(5_000), &issue(0, 1, 1), 0)]);
     LogEntry { log_time: replica.now(), payload: LogPayload::Bundle(bundle) }.encode()
 }
 
@@ -71,11 +71,12 @@ fn assert_matches(state: &LedgerState, table: &PolicyTable, records: &[PolicyRec
         (counts, table.clock)
     );
     for party in (0..4).map(|number| key(number).party()) {
-        let own: Vec<_> = records.iter().filter(|record| record.signed.change.party == party).cloned().collect();
+        let party_records: Vec<_> =
+            records.iter().filter(|record| record.signed.change.party == party).cloned().collect();
         assert_eq!(state.policies(&[party]).unwrap().0, [table.states.get(&party).cloned()]);
-        assert_eq!(state.policy_changes(&party, 0, usize::MAX).unwrap(), own);
-        assert!(state.policy_changes(&party, 1, 2).unwrap().iter().eq(own.iter().skip(1).take(2)));
-        let id_at = |at| own.iter().rfind(|record| record.sequence.get() < at).map(|record| record.state.id);
+        assert_eq!(state.policy_changes(&party, 0, usize::MAX).unwrap(), party_records);
+        assert!(state.policy_changes(&party, 1, 2).unwrap().iter().eq(party_records.iter().skip(1).take(2)));
+        let id_at = |at| party_records.iter().rfind(|record| record.sequence.get() < at).map(|record| record.state.id);
         for at in 0..size.get() {
             let end = (at..size.get()).find(|later| id_at(*later) != id_at(at)).unwrap_or(size.get());
             let found = state.policy_at(&party, Sequence::new(at)).unwrap();
@@ -86,7 +87,7 @@ fn assert_matches(state: &LedgerState, table: &PolicyTable, records: &[PolicyRec
 }
 
 proptest! {
-    #![proptest_config(crate::support::cases(8))]
+    #![proptest_config(crate::support::proptest_cases(8))]
 
     #[test]
     fn policies_survive_flushes_crashes_pruning_snapshots_imports_and_redo(
@@ -102,14 +103,14 @@ proptest! {
             let (log_time, mut changes) = (replica.now(), Vec::new());
             for (party, kind) in bundle {
                 let current = table.states.get(&key(party).party()).map(Arc::as_ref);
-                let (signed, sequence) = (change(party, current, kind), Sequence::new(records.len().try_into().unwrap()));
+                let (signed, sequence) = (signed_policy_change(party, current, kind), Sequence::new(records.len().try_into().unwrap()));
                 changes.push(signed.clone());
                 if let Ok(state) = PolicyState::after(current, &signed, sequence, table.clock.advanced_to(log_time)) {
                     records.push(PolicyRecord { sequence, log_time, signed, state });
                     table.advance(log_time, &records);
                 }
             }
-            relay(&mut replica, changes);
+            submit_policy_changes(&mut replica, changes);
             match event {
                 0 => replica.crash_and_recover(),
                 1..=3 => replica.state().flush().unwrap(),
@@ -119,13 +120,13 @@ proptest! {
             assert_matches(replica.state(), &table, &records);
         }
         assert!(replica.state().earliest_batch() > 1);
-        let ((_directory, installed), imported) = (restored(&*replica.state().snapshot().unwrap()), TestReplica::new());
-        replica.state().copy_current().unwrap();
-        let copy = replica.state().copies().pop().unwrap();
-        import(imported.state(), &copy, &StatePart::ALL).unwrap();
+        let ((_directory, installed), imported) = (restore_snapshot(&*replica.state().snapshot().unwrap()), TestReplica::new());
+        replica.state().export_current().unwrap();
+        let export = replica.state().exports().pop().unwrap();
+        import(imported.state(), &export, &StatePart::ALL).unwrap();
         for other in [redone.state(), &installed, imported.state()] {
             assert_matches(other, &table, &records);
-            assert_eq!(other.restore_point(&|_| {}).unwrap().state, hashed(&copy)[&StatePart::Ledger]);
+            assert_eq!(other.restore_point(&|_| {}).unwrap().state, compute_hashes(&export)[&StatePart::Ledger]);
         }
     }
 }
@@ -135,7 +136,7 @@ fn a_bundle_that_was_prepared_before_a_rotation_is_refused_after_it() {
     for flushes in 0..3 {
         let mut replica = policy_replica();
         let prepared = replica.state().prepare(&Serial, &founding_key_entry(&replica)).unwrap();
-        relay(&mut replica, vec![change(0, None, 0)]);
+        submit_policy_changes(&mut replica, vec![signed_policy_change(0, None, 0)]);
         (0..flushes).for_each(|_| replica.state().flush().unwrap());
         assert!(is_refused(
             &replica.state().apply_prepared(&Serial, prepared, &Bytes::new()).unwrap().unwrap().0.result
@@ -147,10 +148,10 @@ fn a_bundle_that_was_prepared_before_a_rotation_is_refused_after_it() {
 #[test]
 fn only_the_first_use_of_a_stored_policy_reads_the_disk() {
     let mut replica = policy_replica();
-    relay(&mut replica, vec![change(1, None, 0)]);
+    submit_policy_changes(&mut replica, vec![signed_policy_change(1, None, 0)]);
     (0..2).for_each(|_| replica.state().flush().unwrap());
     assert!(!is_refused(&replica.state().try_apply(&founding_key_entry(&replica), Bytes::new()).unwrap().result));
-    relay(&mut replica, vec![change(0, None, 0)]);
+    submit_policy_changes(&mut replica, vec![signed_policy_change(0, None, 0)]);
     replica.state().flush().unwrap();
     replica.crash_and_recover();
     let entry = founding_key_entry(&replica);
@@ -162,9 +163,9 @@ fn only_the_first_use_of_a_stored_policy_reads_the_disk() {
 #[test]
 fn every_deleted_or_altered_row_is_detected() {
     let (mut replica, peer) = (policy_replica(), TestReplica::new());
-    relay(&mut replica, vec![change(0, None, 0), change(1, None, 0)]);
+    submit_policy_changes(&mut replica, vec![signed_policy_change(0, None, 0), signed_policy_change(1, None, 0)]);
     let first = replica.state().policies(&[key(0).party()]).unwrap().0.remove(0);
-    relay(&mut replica, vec![change(0, first.as_deref(), 1)]);
+    submit_policy_changes(&mut replica, vec![signed_policy_change(0, first.as_deref(), 1)]);
     (0..2).for_each(|_| replica.state().flush().unwrap());
     let (state, kv) = replica.state.as_ref().unwrap();
     let set = |key: &[u8], row: Option<&[u8]>| {
@@ -179,8 +180,8 @@ fn every_deleted_or_altered_row_is_detected() {
     for (key, row) in &rows {
         let mut altered = row.to_vec();
         altered[10] ^= 1;
-        for damaged in [None, Some(altered.as_slice())] {
-            set(key, damaged);
+        for corrupt in [None, Some(altered.as_slice())] {
+            set(key, corrupt);
             assert!(
                 LedgerState::open(kv.clone(), identity(), Limits::V1).is_err_and(|it| it.is_corruption()),
                 "{key:?}"
@@ -192,9 +193,9 @@ fn every_deleted_or_altered_row_is_detected() {
 
     set(&[b"policy/".as_slice(), key(0).party().as_bytes(), &[0xff; 8]].concat(), None);
     assert!(state.apply(&Serial, 0, Some(&founding_key_entry(&replica)), Bytes::new()).unwrap_err().is_corruption());
-    state.copy_current().unwrap();
+    state.export_current().unwrap();
     assert!(matches!(
-        import(peer.state(), &state.copies()[0], &StatePart::ALL),
+        import(peer.state(), &state.exports()[0], &StatePart::ALL),
         Err(StateFault::ImportRefused(_))
     ));
     let snapshot = state.snapshot().unwrap();

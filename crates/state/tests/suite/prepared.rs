@@ -7,7 +7,7 @@ use ledger::entry::{ConfigurationChange, LogEntry, LogPayload};
 use ledger::parallel::Serial;
 use ledger::view::LiveOutput;
 
-use crate::references::{noted, reference};
+use crate::references::{reference, with_notes};
 use crate::support::{TestReplica, all_holdings, bundle_of, issue, key, pay};
 
 /// The entry that is applied between preparing a payment and applying it.
@@ -27,19 +27,19 @@ fn issued_output() -> LiveOutput {
     all_holdings(replica.state(), 1, 10)[0]
 }
 
-fn result(input: &LiveOutput, meanwhile: InterveningEntry, flushes: usize, is_prepared: bool) -> String {
+fn apply_payment(input: &LiveOutput, intervening: InterveningEntry, flushes: usize, is_prepared: bool) -> String {
     let mut replica = TestReplica::new();
     replica.raise_protocol();
-    if meanwhile != InterveningEntry::InputCreated {
+    if intervening != InterveningEntry::InputCreated {
         replica.submit(&[issue(1, 1, 100)]);
     }
     (0..2).for_each(|_| replica.state().flush().unwrap());
     let notes = || vec![reference(0, 1, ledger::ReferenceTarget::Payment(0))];
-    let [referenced, rival] = [8, 9].map(|nonce| noted(&replica, &issue(nonce, 4, 1), 0, notes()));
+    let [referenced, rival] = [8, 9].map(|nonce| with_notes(&replica, &issue(nonce, 4, 1), 0, notes()));
     let payload = LogPayload::Bundle(bundle_of(replica.state(), &[pay(2, 1, input, 2), referenced]));
     let entry = LogEntry { log_time: LogTime::ZERO, payload }.encode();
     let prepared = is_prepared.then(|| replica.state().prepare(&Serial, &entry).unwrap());
-    match meanwhile {
+    match intervening {
         InterveningEntry::OtherPayment => drop(replica.submit(&[issue(3, 3, 1)])),
         InterveningEntry::InputCreated => drop(replica.submit(&[issue(1, 1, 100)])),
         InterveningEntry::InputSpent => drop(replica.submit(&[pay(3, 1, input, 3)])),
@@ -52,19 +52,19 @@ fn result(input: &LiveOutput, meanwhile: InterveningEntry, flushes: usize, is_pr
     let (state, position) = (replica.state(), Bytes::new());
     (0..flushes).for_each(|_| state.flush().unwrap());
     let applied = prepared.and_then(|prepared| state.apply_prepared(&Serial, prepared, &position).unwrap());
-    assert!(applied.is_some() || !is_prepared || meanwhile == InterveningEntry::ValidatorsChanged);
+    assert!(applied.is_some() || !is_prepared || intervening == InterveningEntry::ValidatorsChanged);
     format!(
         "{:?}",
         applied.map_or_else(|| state.apply(&Serial, 0, Some(&entry), position).unwrap(), |(it, _)| it)
     )
 }
 
-fn differing() -> Vec<InterveningEntry> {
+fn cases_changed_by_preparation() -> Vec<InterveningEntry> {
     use InterveningEntry::{InputCreated, InputSpent, OtherPayment, ReferenceUsed, SamePayment, ValidatorsChanged};
     let input = issued_output();
-    let differs = |meanwhile: &InterveningEntry| {
-        let expected = result(&input, *meanwhile, 0, false);
-        (0..3).any(|flushes| result(&input, *meanwhile, flushes, true) != expected)
+    let differs = |intervening: &InterveningEntry| {
+        let expected = apply_payment(&input, *intervening, 0, false);
+        (0..3).any(|flushes| apply_payment(&input, *intervening, flushes, true) != expected)
     };
     [OtherPayment, InputCreated, InputSpent, ReferenceUsed, SamePayment, ValidatorsChanged]
         .into_iter()
@@ -87,19 +87,19 @@ fn archive_finds_later_fact() -> bool {
 #[test]
 fn preparation_changes_no_result() {
     assert!(archive_finds_later_fact());
-    assert_eq!(differing(), []);
+    assert_eq!(cases_changed_by_preparation(), []);
 }
 
 #[cfg(feature = "planted")]
 #[test]
-fn planted_bugs_are_found_here() {
+fn injected_bugs_are_detected() {
     flaws::plant(Some(flaws::Flaw::StalePrefetchUsed));
     assert_eq!(
-        differing(),
+        cases_changed_by_preparation(),
         [InterveningEntry::InputCreated, InterveningEntry::InputSpent, InterveningEntry::ReferenceUsed]
     );
     assert!(!archive_finds_later_fact());
     flaws::plant(Some(flaws::Flaw::PreparedUnderOldValidators));
-    assert_eq!(differing(), [InterveningEntry::ValidatorsChanged]);
+    assert_eq!(cases_changed_by_preparation(), [InterveningEntry::ValidatorsChanged]);
     flaws::plant(None);
 }

@@ -15,8 +15,8 @@ use state::LedgerState;
 use storage::{KvChanges, KvStore, Table, WriteOptions};
 
 use crate::support::{
-    TestReplica, all_holdings, asset, follow, identity, issue, issuer_terms, key, position, settle_by_issue,
-    transaction, until,
+    TestReplica, all_holdings, asset, catch_up_replay, identity, issue, issuer_terms, key, position, settle_by_issue,
+    transaction, with_expiry,
 };
 
 /// Actions on proposals. `Conclude` picks one of the locked allocations by number.
@@ -38,7 +38,7 @@ fn step() -> impl Strategy<Value = ProposalStep> {
     let unlock = prop_oneof![Just(Unlock::Settle), Just(Unlock::Withdraw), Just(Unlock::Reject), Just(Unlock::Expire)];
     prop_oneof![
         6 => (1_u8..4, 1_u8..4, 1_u64..40).prop_map(|(from, to, seconds)| ProposalStep::Propose { from, to, seconds }),
-        6 => (unlock, any::<usize>()).prop_map(|(unlock, which)| ProposalStep::Conclude(unlock, which)),
+        6 => (unlock, any::<usize>()).prop_map(|(unlock, index)| ProposalStep::Conclude(unlock, index)),
         3 => Just(ProposalStep::Flush),
         1 => Just(ProposalStep::Crash),
         1 => Just(ProposalStep::SimulateOlderRelease),
@@ -98,7 +98,7 @@ pub(crate) fn propose(
     (terms, transaction(nonce, Intent::Movements(movements), &[key(from)]))
 }
 
-pub(crate) fn conclude(
+pub(crate) fn close_proposal(
     state: &LedgerState,
     nonce: u64,
     terms: &Terms,
@@ -137,13 +137,13 @@ fn open_proposals(state: &LedgerState, party: u8, page: usize) -> BTreeMap<Terms
     loop {
         let found = state.proposals(&key(party).party(), after.as_ref(), page).unwrap();
         for proposal in &found.proposals {
-            let name = proposal.terms.id();
-            assert_eq!(state.proposal(&name).unwrap().as_ref(), Some(proposal));
-            assert!(after < Some(name), "pages are in order");
-            after = Some(name);
-            open.insert(name, proposal.allocations.iter().map(|output| output.id).collect());
+            let terms_id = proposal.terms.id();
+            assert_eq!(state.proposal(&terms_id).unwrap().as_ref(), Some(proposal));
+            assert!(after < Some(terms_id), "pages are in order");
+            after = Some(terms_id);
+            open.insert(terms_id, proposal.allocations.iter().map(|output| output.id).collect());
         }
-        if !found.more {
+        if !found.has_more {
             return open;
         }
         assert_eq!(found.proposals.len(), page);
@@ -151,7 +151,7 @@ fn open_proposals(state: &LedgerState, party: u8, page: usize) -> BTreeMap<Terms
 }
 
 proptest! {
-    #![proptest_config(crate::support::cases(24))]
+    #![proptest_config(crate::support::proptest_cases(24))]
 
     /// The open proposals are always those with locked allocations, whichever release wrote the state and whether the
     /// rows are in memory or on disk.
@@ -177,10 +177,10 @@ proptest! {
                     let outcome = replica.submit(&[transaction]);
                     prop_assert!(matches!(outcome[..], [RecordedOutcome::Committed { .. }]), "{outcome:?}");
                 }
-                ProposalStep::Conclude(unlock, which) => {
-                    if let Some((output, terms)) = locked.get(which % locked.len().max(1)) {
+                ProposalStep::Conclude(unlock, index) => {
+                    if let Some((output, terms)) = locked.get(index % locked.len().max(1)) {
                         // rejected for `Settle` after the expiry, and for `Expire` before it
-                        replica.submit(&[conclude(replica.state(), nonce, terms, output, *unlock)]);
+                        replica.submit(&[close_proposal(replica.state(), nonce, terms, output, *unlock)]);
                     }
                 }
                 ProposalStep::Flush => replica.state().flush().unwrap(),
@@ -214,7 +214,7 @@ proptest! {
         }
         // every party named in the terms learns that the allocation was consumed
         for batch in 1..=replica.state().head().batch {
-            let update = replica.state().update(batch).unwrap().unwrap();
+            let update = replica.state().batch_update(batch).unwrap().unwrap();
             for (output, _) in &update.consumed {
                 if let Contract::Allocation(locked) = output.contract {
                     prop_assert_eq!(&update.revealed[&output.id], &known[&locked.terms].parties());
@@ -227,7 +227,7 @@ proptest! {
 /// From the protocol version that introduces the rule, terms cannot settle again while their settlement is in the
 /// retained history.
 #[test]
-fn terms_settle_once_within_the_kept_history() {
+fn terms_settle_once_within_the_retained_history() {
     let mut replica = TestReplica::new();
     let mut replay = Replay::genesis(identity().cluster, identity().group, 5);
     let mut nonce = 0;
@@ -235,9 +235,9 @@ fn terms_settle_once_within_the_kept_history() {
     let mut settle = |replica: &mut TestReplica, terms: &Terms| {
         nonce += 1;
         let soon = replica.now().plus_millis(10_000);
-        let settling = until(soon, &settle_by_issue(nonce, terms), 0);
+        let settling = with_expiry(soon, &settle_by_issue(nonce, terms), 0);
         let outcome = replica.submit(std::slice::from_ref(&settling)).remove(0);
-        follow(&mut replay, replica.state());
+        catch_up_replay(&mut replay, replica.state());
         match outcome {
             RecordedOutcome::Committed { .. } => Ok(settling.id()),
             RecordedOutcome::Rejected(Rejection::TermsSettled { terms: settled, winner }) if settled == terms.id() => {
@@ -295,12 +295,12 @@ fn funds_locked_before_terms_settled_do_not_settle_them_again() {
             replica.state().flush().unwrap();
             replica.crash_and_recover();
         }
-        let first = conclude(replica.state(), 4, &terms, &locked[0], Unlock::Settle);
+        let first = close_proposal(replica.state(), 4, &terms, &locked[0], Unlock::Settle);
         assert!(matches!(replica.submit(std::slice::from_ref(&first))[..], [RecordedOutcome::Committed { .. }]));
         let rejected = [RecordedOutcome::Rejected(Rejection::TermsSettled { terms: terms.id(), winner: first.id() })];
         for nonce in 5..8 {
             assert_eq!(
-                replica.submit(&[conclude(replica.state(), nonce, &terms, &locked[1], Unlock::Settle)]),
+                replica.submit(&[close_proposal(replica.state(), nonce, &terms, &locked[1], Unlock::Settle)]),
                 rejected
             );
             replica.state().flush().unwrap();
@@ -315,11 +315,11 @@ fn pruning_leaves_open_proposals() {
     let mut replica = TestReplica::new();
     replica.apply(LogPayload::Configure(ConfigurationChange::KeepHistory(Some(20_000))));
     let soon = |replica: &TestReplica| replica.now().plus_millis(10_000);
-    replica.submit(&[until(soon(&replica), &issue(1, 1, 100), 0)]);
+    replica.submit(&[with_expiry(soon(&replica), &issue(1, 1, 100), 0)]);
     let (terms, proposed) = propose(replica.state(), 2, (1, 2), LogTime::from_unix_millis(9_000_000));
-    replica.submit(&[until(soon(&replica), &proposed, 1)]);
+    replica.submit(&[with_expiry(soon(&replica), &proposed, 1)]);
     for number in 0..60 {
-        replica.submit(&[until(soon(&replica), &issue(100 + number, 3, 1), 0)]);
+        replica.submit(&[with_expiry(soon(&replica), &issue(100 + number, 3, 1), 0)]);
     }
     assert!(replica.state().earliest_batch() > 5, "history begins with {}", replica.state().earliest_batch());
     for _ in 0..2 {
@@ -330,21 +330,22 @@ fn pruning_leaves_open_proposals() {
 }
 
 #[test]
-fn a_refund_is_known_for_as_long_as_history_is_kept() {
+fn a_refund_can_be_queried_while_its_history_is_retained() {
     let mut replica = TestReplica::new();
     replica.apply(LogPayload::Configure(ConfigurationChange::KeepHistory(Some(20_000))));
     let soon = |replica: &TestReplica| replica.now().plus_millis(10_000);
-    replica.submit(&[until(soon(&replica), &issue(1, 1, 100), 0)]);
+    replica.submit(&[with_expiry(soon(&replica), &issue(1, 1, 100), 0)]);
     let (terms, proposed) = propose(replica.state(), 3, (1, 2), LogTime::from_unix_millis(9_000_000));
-    replica.submit(&[until(soon(&replica), &proposed, 1)]);
+    replica.submit(&[with_expiry(soon(&replica), &proposed, 1)]);
     let locked = replica.state().proposal(&terms.id()).unwrap().unwrap().allocations;
-    let withdrawal = until(soon(&replica), &conclude(replica.state(), 4, &terms, &locked[0], Unlock::Withdraw), 1);
+    let withdrawal =
+        with_expiry(soon(&replica), &close_proposal(replica.state(), 4, &terms, &locked[0], Unlock::Withdraw), 1);
     replica.submit(std::slice::from_ref(&withdrawal));
     replica.state().flush().unwrap();
     replica.crash_and_recover();
     assert_eq!(replica.state().refund(&terms.id()).unwrap().unwrap().transaction, withdrawal.id());
     for number in 0..60 {
-        replica.submit(&[until(soon(&replica), &issue(100 + number, 3, 1), 0)]);
+        replica.submit(&[with_expiry(soon(&replica), &issue(100 + number, 3, 1), 0)]);
     }
     assert_eq!(replica.state().refund(&terms.id()).unwrap(), None);
     replica.state().flush().unwrap();

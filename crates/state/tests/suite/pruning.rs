@@ -17,7 +17,8 @@ use state::{LedgerState, StateFault, open_archive};
 use storage::Table;
 
 use crate::support::{
-    TestReplica, all_holdings, archiving, follow, identity, issue, issuer_terms, key, pay, settle_by_issue, until,
+    TestReplica, all_holdings, archiving_replay, catch_up_replay, identity, issue, issuer_terms, key, pay,
+    settle_by_issue, with_expiry,
 };
 
 /// Longest validity of transactions in the pruning test, in seconds. Each log entry takes one second.
@@ -28,8 +29,8 @@ enum PruningStep {
     /// Pays with a holding, or issues one if there are too few.
     Pay {
         from: u8,
-        which: usize,
-        valid: u64,
+        holding_index: usize,
+        validity_seconds: u64,
     },
     /// Repeats an earlier transaction. The number counts back from the newest.
     Resubmit(usize),
@@ -48,7 +49,7 @@ enum PruningStep {
 fn pruning_step() -> impl Strategy<Value = PruningStep> {
     let ago = || 0..60_usize;
     prop_oneof![
-        8 => (1_u8..4, any::<usize>(), prop_oneof![5 => 1..=VALIDITY_SECONDS_MAX, 1 => VALIDITY_SECONDS_MAX + 1..100]).prop_map(|(from, which, valid)| PruningStep::Pay { from, which, valid }),
+        8 => (1_u8..4, any::<usize>(), prop_oneof![5 => 1..=VALIDITY_SECONDS_MAX, 1 => VALIDITY_SECONDS_MAX + 1..100]).prop_map(|(from, holding_index, valid)| PruningStep::Pay { from, holding_index, validity_seconds: valid }),
         3 => ago().prop_map(PruningStep::Resubmit),
         3 => ago().prop_map(PruningStep::SpendAgain),
         2 => ago().prop_map(PruningStep::SeenHead),
@@ -70,54 +71,57 @@ fn transaction_of(
     let ago = |ago: usize| sent.len().checked_sub(ago + 1).and_then(|index| sent.get(index));
     let valid = replica.now().plus_millis(10_000);
     match step {
-        PruningStep::Pay { from, which, valid } => {
+        PruningStep::Pay { from, holding_index, validity_seconds: valid } => {
             let valid = replica.now().plus_millis(*valid * 1_000);
             let held = all_holdings(replica.state(), *from, 100);
             if held.len() < 2 {
-                return Some((until(valid, &issue(nonce, *from, 1_000), 0), 0));
+                return Some((with_expiry(valid, &issue(nonce, *from, 1_000), 0), 0));
             }
-            let paid = pay(nonce, *from, &held[which % held.len()], 1 + from % 3);
-            Some((until(valid, &paid, *from), *from))
+            let paid = pay(nonce, *from, &held[holding_index % held.len()], 1 + from % 3);
+            Some((with_expiry(valid, &paid, *from), *from))
         }
         PruningStep::Resubmit(past) => ago(*past).cloned(),
         PruningStep::SpendAgain(past) => {
             let (first, signer) = ago(*past)?;
             let again = Transaction { body: Body { nonce, ..first.body.clone() }, ..first.clone() };
-            Some((until(valid, &again, *signer), *signer))
+            Some((with_expiry(valid, &again, *signer), *signer))
         }
         PruningStep::SeenHead(past) => {
             let head = heads.get(heads.len().checked_sub(past + 1)?)?;
-            let mut seen = until(valid, &issue(nonce, 1, 1_000), 0);
+            let mut seen = with_expiry(valid, &issue(nonce, 1, 1_000), 0);
             seen.body.seen_head = Some(SeenHead { size: head.size, log_root: head.log_root });
             seen.signatures = vec![key(0).sign_transaction(&seen.body)];
             Some((seen, 0))
         }
-        PruningStep::Settle(terms) => Some((until(valid, &settle_by_issue(nonce, &issuer_terms(*terms)), 0), 0)),
+        PruningStep::Settle(terms) => Some((with_expiry(valid, &settle_by_issue(nonce, &issuer_terms(*terms)), 0), 0)),
         PruningStep::SetRetention(_) | PruningStep::Flush | PruningStep::Crash => None,
     }
 }
 
 /// Simulates a restart of the replay. `mode` selects one of three sources: its saved archive, a full checkpoint loaded
 /// into memory, or a full checkpoint loaded into an archive on disk.
-pub(crate) fn reopened(replay: &Replay, scratch: &Path, way: usize) -> Replay {
-    let (mut whole, mut archive) = (Vec::new(), open_archive(scratch, None).unwrap());
-    checkpoint::write(replay, &mut whole).unwrap();
+pub(crate) fn restart_replay(replay: &Replay, scratch: &Path, mode: usize) -> Replay {
+    let (mut checkpoint, mut archive) = (Vec::new(), open_archive(scratch, None).unwrap());
+    checkpoint::write(replay, &mut checkpoint).unwrap();
     assert!(
-        ReplayCheckpoint::from_bytes(&whole[..whole.len() - 40]).is_err(),
+        ReplayCheckpoint::from_bytes(&checkpoint[..checkpoint.len() - 40]).is_err(),
         "a truncated checkpoint is detected"
     );
-    let memory = match (way % 3, replay.archive()) {
+    let memory = match (mode % 3, replay.archive()) {
         (0, Some(old)) => {
-            let (saved, part) = (scratch.join(way.to_string()), InMemoryCheckpoint::of(replay).unwrap().to_bytes());
+            let (saved, part) =
+                (scratch.join(mode.to_string()), InMemoryCheckpoint::from_replay(replay).unwrap().to_bytes());
             assert_eq!(ReplayCheckpoint::from_bytes(&part), Err(checker::CopyFault::Partial));
             old.save(&saved).unwrap();
             archive = open_archive(scratch, Some(&saved)).unwrap();
             InMemoryCheckpoint::from_bytes(&part).unwrap()
         }
-        (1, _) => InMemoryCheckpoint::from_bytes(&ReplayCheckpoint::from_bytes(&whole).unwrap().to_bytes()).unwrap(),
-        _ => checkpoint::read(whole.as_slice(), &*archive).unwrap(),
+        (1, _) => {
+            InMemoryCheckpoint::from_bytes(&ReplayCheckpoint::from_bytes(&checkpoint).unwrap().to_bytes()).unwrap()
+        }
+        _ => checkpoint::read(checkpoint.as_slice(), &*archive).unwrap(),
     };
-    memory.replay(identity().cluster, 6, archive, 1).unwrap()
+    memory.restore(identity().cluster, 6, archive, 1).unwrap()
 }
 
 /// Applies every new batch of another ledger, as a restore does.
@@ -129,85 +133,90 @@ pub(crate) fn redo(restored: &LedgerState, state: &LedgerState) {
 }
 
 /// Asserts that the disk has every row of the retained history and no older row.
-fn check_pruned(replica: &TestReplica, kept: &[(u64, OutcomeRecord)]) {
+fn check_pruned(replica: &TestReplica, retained: &[(u64, OutcomeRecord)]) {
     replica.compact();
     let state = replica.state();
     let (earliest, newest) = (state.earliest_batch(), state.head().batch);
     let count = usize::try_from(newest + 1 - earliest).unwrap();
     assert_eq!((replica.rows(Table::Batches).len(), replica.rows(Table::Heads).len()), (count, count));
-    let kept: Vec<&OutcomeRecord> = kept.iter().filter(|(batch, _)| *batch >= earliest).map(|(_, it)| it).collect();
+    let retained: Vec<&OutcomeRecord> =
+        retained.iter().filter(|(batch, _)| *batch >= earliest).map(|(_, it)| it).collect();
     let closed =
         || (earliest..=newest).map(|batch| state.batch(batch).unwrap().unwrap().closed_terms(state.limits()).unwrap());
     let settled: BTreeMap<TermsId, Sequence> = closed().flat_map(|closed| closed.settled).collect();
     let refunds: BTreeMap<_, _> = closed().flat_map(|closed| closed.refunds).collect();
-    let rows = replica.rows(Table::Transactions).iter().filter(|row| !crate::references::is_remnant(row)).count();
-    assert_eq!(rows, kept.len() + settled.len() + refunds.len());
+    let rows = replica
+        .rows(Table::Transactions)
+        .iter()
+        .filter(|row| !crate::references::is_retained_reference_row(row))
+        .count();
+    assert_eq!(rows, retained.len() + settled.len() + refunds.len());
     for (terms, refund) in refunds {
         assert_eq!(state.refund(&terms).unwrap(), Some(refund));
     }
     for (terms, sequence) in &settled {
         let (known, by) = state.settlement(terms).unwrap().unwrap();
         assert_eq!(known.id(), *terms);
-        assert!(kept.iter().any(|record| (record.sequence, record.transaction) == (*sequence, by)));
+        assert!(retained.iter().any(|record| (record.sequence, record.transaction) == (*sequence, by)));
         let name = TransactionId::from_bytes(*terms.as_bytes());
         assert_eq!(state.transaction(&name).unwrap(), None, "terms are no transaction");
     }
-    let first = kept.first().map_or(u64::MAX, |record| record.sequence.get());
+    let first = retained.first().map_or(u64::MAX, |record| record.sequence.get());
     assert!(replica.rows(Table::Spent).iter().all(|(key, _)| key[..8] >= first.to_be_bytes()[..]));
     if earliest > 1 {
         let pruned = state.batch(earliest - 1);
         assert!(matches!(pruned, Err(StateFault::Pruned { earliest_batch }) if earliest_batch == earliest));
     }
     for batch in earliest..=newest {
-        state.update(batch).unwrap().unwrap();
+        state.batch_update(batch).unwrap().unwrap();
     }
     let node = key(7);
     let head = SignedHead { head: state.head(), signatures: vec![state.head().sign(&node)] };
-    for record in kept.iter().step_by(5) {
+    for record in retained.iter().step_by(5) {
         let receipt = state.receipt(&record.transaction, &head).unwrap().unwrap();
         receipt.verify(&identity().cluster, &[node.party()], 1).unwrap();
     }
 }
 
 proptest! {
-    #![proptest_config(crate::support::cases(48))]
+    #![proptest_config(crate::support::proptest_cases(48))]
 
     /// One replica never flushes, so it retains everything; the other prunes its disk at random. Both must give the
     /// same results, no transaction may be sequenced twice, and the checker has to confirm every outcome, from the same
     /// evidence with and without an archive. A third replica is rebuilt from the batch records.
     #[test]
-    fn pruning_changes_no_answer_and_sequences_nothing_twice(
+    fn pruning_changes_no_result_and_sequences_nothing_twice(
         steps in proptest::collection::vec(pruning_step(), 1..160)
     ) {
         let limits = Limits { validity_ms_max: VALIDITY_SECONDS_MAX * 1_000, ..Limits::V1 };
         let (mut unflushed, mut flushing) = (TestReplica::with_limits(limits), TestReplica::with_limits(limits));
-        let keep = |replica: &mut TestReplica, seconds: Option<u64>| {
-            replica.apply(LogPayload::Configure(ConfigurationChange::KeepHistory(seconds.map(|keep| keep * 1_000))));
+        let set_retention = |replica: &mut TestReplica, seconds: Option<u64>| {
+            replica.apply(LogPayload::Configure(ConfigurationChange::KeepHistory(seconds.map(|set_retention| set_retention * 1_000))));
         };
         for replica in [&mut unflushed, &mut flushing] {
             replica.raise_protocol();
-            keep(replica, Some(20));
+            set_retention(replica, Some(20));
         }
         let (mut sent, mut heads, mut records, mut ids) = (Vec::new(), Vec::new(), Vec::new(), BTreeSet::new());
         let mut replay = Replay::genesis(identity().cluster, identity().group, 5);
         let (scratch, restored) = (tempfile::tempdir().unwrap(), TestReplica::with_limits(limits));
-        let mut archived = archiving(scratch.path());
+        let mut archived = archiving_replay(scratch.path());
         for (number, step) in steps.iter().enumerate() {
             match step {
-                PruningStep::SetRetention(seconds) => [&mut unflushed, &mut flushing].into_iter().for_each(|replica| keep(replica, *seconds)),
+                PruningStep::SetRetention(seconds) => [&mut unflushed, &mut flushing].into_iter().for_each(|replica| set_retention(replica, *seconds)),
                 PruningStep::Flush => flushing.state().flush().unwrap(),
                 PruningStep::Crash => {
                     flushing.crash_and_recover();
-                    let kept = canonical_bytes(&replay.snapshot().unwrap());
-                    let kept = borsh::from_slice(&kept).unwrap();
-                    replay = Replay::from_snapshot(identity().cluster, identity().group, &kept, 6).unwrap();
-                    archived = reopened(&archived, scratch.path(), number);
+                    let retained = canonical_bytes(&replay.snapshot().unwrap());
+                    let retained = borsh::from_slice(&retained).unwrap();
+                    replay = Replay::from_snapshot(identity().cluster, identity().group, &retained, 6).unwrap();
+                    archived = restart_replay(&archived, scratch.path(), number);
                 }
                 PruningStep::Pay { .. } | PruningStep::Resubmit(_) | PruningStep::SpendAgain(_) | PruningStep::SeenHead(_) | PruningStep::Settle(_) => {}
             }
             let Some(next) = transaction_of(step, &unflushed, &sent, &heads, 10 * u64::try_from(number).unwrap()) else { continue };
-            let (results, sequenced) = unflushed.submit_any(std::slice::from_ref(&next.0));
-            prop_assert_eq!(&flushing.submit_any(std::slice::from_ref(&next.0)), &(results, sequenced.clone()));
+            let (results, sequenced) = unflushed.submit_with_results(std::slice::from_ref(&next.0));
+            prop_assert_eq!(&flushing.submit_with_results(std::slice::from_ref(&next.0)), &(results, sequenced.clone()));
             prop_assert_eq!(unflushed.state().head(), flushing.state().head());
             for record in sequenced {
                 prop_assert!(ids.insert(record.transaction), "{record:?} has two outcomes");
@@ -215,7 +224,7 @@ proptest! {
             }
             sent.push(next);
             heads.push(unflushed.state().head());
-            prop_assert_eq!(follow(&mut replay, flushing.state()), follow(&mut archived, flushing.state()));
+            prop_assert_eq!(catch_up_replay(&mut replay, flushing.state()), catch_up_replay(&mut archived, flushing.state()));
             redo(restored.state(), flushing.state());
         }
         for replica in [&unflushed, &flushing] {
@@ -229,43 +238,49 @@ proptest! {
 
 /// A configuration change is a batch without transactions, so two batches begin at the same log position.
 #[test]
-fn ledger_and_checker_forget_a_head_together_after_a_configuration_change() {
+fn ledger_and_checker_prune_a_head_together_after_a_configuration_change() {
     let mut replica = TestReplica::new();
     let mut replay = Replay::genesis(identity().cluster, identity().group, 5);
-    let keep = |replica: &mut TestReplica, keep_ms| {
+    let set_retention = |replica: &mut TestReplica, keep_ms| {
         replica.apply(LogPayload::Configure(ConfigurationChange::KeepHistory(Some(keep_ms))));
     };
-    let issued = |replica: &TestReplica, nonce| until(replica.now().plus_millis(10_000), &issue(nonce, 1, 100), 0);
-    keep(&mut replica, 20_000);
+    let issued =
+        |replica: &TestReplica, nonce| with_expiry(replica.now().plus_millis(10_000), &issue(nonce, 1, 100), 0);
+    set_retention(&mut replica, 20_000);
     replica.submit(&[issued(&replica, 1)]);
-    keep(&mut replica, 20_001);
+    set_retention(&mut replica, 20_001);
     let seen = replica.state().head();
-    let mut answers = Vec::new();
+    let mut results = Vec::new();
     for nonce in 2..40 {
         let mut naming = issued(&replica, nonce);
         naming.body.seen_head = Some(SeenHead { size: seen.size, log_root: seen.log_root });
         naming.signatures = vec![key(0).sign_transaction(&naming.body)];
         let outcome = replica.submit(&[naming]).remove(0);
-        follow(&mut replay, replica.state());
-        let copy = borsh::from_slice(&canonical_bytes(&replay.snapshot().unwrap())).unwrap();
-        replay = Replay::from_snapshot(identity().cluster, identity().group, &copy, 6).unwrap();
-        answers.push((replica.state().earliest_batch(), matches!(outcome, RecordedOutcome::Committed { .. })));
+        catch_up_replay(&mut replay, replica.state());
+        let checkpoint = borsh::from_slice(&canonical_bytes(&replay.snapshot().unwrap())).unwrap();
+        replay = Replay::from_snapshot(identity().cluster, identity().group, &checkpoint, 6).unwrap();
+        results.push((replica.state().earliest_batch(), matches!(outcome, RecordedOutcome::Committed { .. })));
     }
     // a batch that advances the start of history is itself validated against the previous start
-    let forgotten = |earliest: u64| answers.windows(2).filter(move |pair| pair[0].0 == earliest).map(|pair| pair[1].1);
-    assert!(forgotten(seen.batch).all(|known| known) && forgotten(seen.batch).count() > 0, "{answers:?}");
+    let commits_with_history_from =
+        |earliest: u64| results.windows(2).filter(move |pair| pair[0].0 == earliest).map(|pair| pair[1].1);
     assert!(
-        forgotten(seen.batch + 1).all(|known| !known) && forgotten(seen.batch + 1).count() > 0,
-        "{answers:?}"
+        commits_with_history_from(seen.batch).all(|known| known) && commits_with_history_from(seen.batch).count() > 0,
+        "{results:?}"
+    );
+    assert!(
+        commits_with_history_from(seen.batch + 1).all(|known| !known)
+            && commits_with_history_from(seen.batch + 1).count() > 0,
+        "{results:?}"
     );
 }
 
 #[test]
-fn rows_expire_only_when_the_new_beginning_is_durable() {
+fn rows_expire_only_when_the_new_start_of_history_is_durable() {
     let mut replica = TestReplica::new();
     let work = |replica: &mut TestReplica, nonces: std::ops::Range<u64>| {
         for nonce in nonces {
-            replica.submit(&[until(replica.now().plus_millis(5_000), &issue(nonce, 1, 100), 0)]);
+            replica.submit(&[with_expiry(replica.now().plus_millis(5_000), &issue(nonce, 1, 100), 0)]);
         }
     };
     let first_stored = |replica: &TestReplica| {
@@ -286,11 +301,11 @@ fn rows_expire_only_when_the_new_beginning_is_durable() {
 fn a_replay_whose_archive_fails_accepts_nothing_more_and_refutes_nothing() {
     let mut replica = TestReplica::new();
     let no_directory = tempfile::NamedTempFile::new().unwrap();
-    let mut replay = archiving(no_directory.path());
+    let mut replay = archiving_replay(no_directory.path());
     replica.submit(&[issue(1, 1, 100)]);
     replica.submit(&[issue(2, 1, 100)]);
     let mut accept = |batch| {
-        let testimony = BatchClaims::of_record(&replica.state().batch(batch).unwrap().unwrap()).unwrap();
+        let testimony = BatchClaims::from_record(&replica.state().batch(batch).unwrap().unwrap()).unwrap();
         replay.accept(&collect::chunks(&testimony, &replay)[0])
     };
     accept(1).unwrap();

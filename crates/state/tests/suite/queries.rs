@@ -16,13 +16,13 @@ use crate::support::{
 };
 
 /// A ledger whose whole content is on disk.
-fn stored() -> (TestReplica, Arc<LedgerState>, Arc<FaultyKv>) {
+fn flushed_ledger() -> (TestReplica, Arc<LedgerState>, Arc<FaultyKv>) {
     let mut replica = TestReplica::new();
     replica.raise_protocol();
     replica.submit(&Vec::from_iter((0..100).map(|nonce| issue(nonce, 1, 100))));
     replica.submit(&[settle_by_issue(100, &issuer_terms(1))]);
     replica.state().flush().unwrap();
-    let kv = FaultyKv::over(replica.state.take().unwrap().1);
+    let kv = FaultyKv::wrap(replica.state.take().unwrap().1);
     (replica, Arc::new(LedgerState::open(kv.clone(), identity(), Limits::V1).unwrap()), kv)
 }
 
@@ -43,7 +43,7 @@ fn commit(state: &Arc<LedgerState>, transaction: Transaction, flushes: usize) {
 
 #[test]
 fn a_transaction_commits_during_every_read_of_a_query() {
-    let ((_replica, state, kv), reads) = (stored(), Arc::new(AtomicUsize::new(0)));
+    let ((_replica, state, kv), reads) = (flushed_ledger(), Arc::new(AtomicUsize::new(0)));
     let (writer, counter, mut nonces) = (Arc::clone(&state), Arc::clone(&reads), 1_000..);
     *kv.after_read.lock().unwrap() = Some(Box::new(move || {
         counter.fetch_add(1, Ordering::Relaxed);
@@ -51,9 +51,9 @@ fn a_transaction_commits_during_every_read_of_a_query() {
     }));
     let (batch, terms) = (state.head().batch, issuer_terms(1).id());
     let queries: [&dyn Fn() -> bool; 10] = [
-        &|| state.update(batch).unwrap().is_some(),
+        &|| state.batch_update(batch).unwrap().is_some(),
         &|| state.batch_bytes(batch).unwrap().is_some(),
-        &|| state.batch_of(Sequence::new(5)).unwrap() == Some(batch - 1),
+        &|| state.batch_containing(Sequence::new(5)).unwrap() == Some(batch - 1),
         &|| state.transaction(&issue(5, 1, 100).id()).unwrap().unwrap().1 == 5,
         &|| state.settled_by(&terms).unwrap().is_some(),
         &|| state.holdings(&key(1).party(), None, 90).unwrap().outputs.len() == 90,
@@ -71,7 +71,7 @@ fn a_transaction_commits_during_every_read_of_a_query() {
 /// Queries a page of holdings, and interrupts the query after read number `interrupted_read` to spend the first output
 /// and flush `flushes` times. Returns whether the page is still correct.
 fn page_is_correct(interrupted_read: usize, flushes: usize) -> bool {
-    let (_replica, state, kv) = stored();
+    let (_replica, state, kv) = flushed_ledger();
     let (payment, writer, mut reads) = (pay(1_000, 1, &all_holdings(&state, 1, 200)[0], 3), Arc::clone(&state), 0..);
     *kv.after_read.lock().unwrap() = Some(Box::new(move || {
         if reads.next() == Some(interrupted_read) {
@@ -92,7 +92,7 @@ fn a_query_reflects_one_head_if_flushes_overtake_it() {
 
 #[cfg(feature = "planted")]
 #[test]
-fn planted_bugs_are_found_here() {
+fn injected_bugs_are_detected() {
     flaws::plant(Some(flaws::Flaw::QueryIgnoresFlush));
     assert!(!page_is_correct(2, 2));
     flaws::plant(None);

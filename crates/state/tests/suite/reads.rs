@@ -1,6 +1,6 @@
 //! Tests that queries return the same results whether the rows are in memory or on disk.
 
-use ledger::books::{AssetBalance, AssetBalances, add_to, changes_of};
+use ledger::books::{AssetBalance, AssetBalances, add_to_balance, derive_change_events};
 use ledger::transaction::{Reference, SupplyChange};
 use ledger::view::LiveOutput;
 use ledger::{
@@ -10,13 +10,13 @@ use ledger::{
 use proptest::prelude::*;
 use state::{BalanceScan, LedgerState};
 
-use crate::support::{TestReplica, all_holdings, asset, identity, issue, key, pay, position, transaction, until};
+use crate::support::{TestReplica, all_holdings, asset, identity, issue, key, pay, position, transaction, with_expiry};
 
 #[derive(Debug, Clone)]
 enum LedgerStep {
     Issue(u8, u16),
-    Pay { from: u8, which: usize, to: u8 },
-    PayTwice { from: u8, which: usize, to: u8 },
+    Pay { from: u8, holding_index: usize, to: u8 },
+    PayTwice { from: u8, holding_index: usize, to: u8 },
     Command { from: u8, to: u8, quantity: u16 },
     Flush,
     Crash,
@@ -26,8 +26,8 @@ fn step() -> impl Strategy<Value = LedgerStep> {
     let party = || 1_u8..5;
     prop_oneof![
         3 => (party(), 1_u16..1000).prop_map(|(owner, quantity)| LedgerStep::Issue(owner, quantity)),
-        5 => (party(), any::<usize>(), party()).prop_map(|(from, which, to)| LedgerStep::Pay { from, which, to }),
-        2 => (party(), any::<usize>(), party()).prop_map(|(from, which, to)| LedgerStep::PayTwice { from, which, to }),
+        5 => (party(), any::<usize>(), party()).prop_map(|(from, holding_index, to)| LedgerStep::Pay { from, holding_index, to }),
+        2 => (party(), any::<usize>(), party()).prop_map(|(from, holding_index, to)| LedgerStep::PayTwice { from, holding_index, to }),
         2 => (party(), party(), 1_u16..500).prop_map(|(from, to, quantity)| LedgerStep::Command { from, to, quantity }),
         2 => Just(LedgerStep::Flush),
         1 => Just(LedgerStep::Crash),
@@ -35,16 +35,16 @@ fn step() -> impl Strategy<Value = LedgerStep> {
 }
 
 fn transactions_of(step: &LedgerStep, state: &LedgerState, nonce: u64) -> Vec<Transaction> {
-    let held = |owner: u8, which: usize| {
+    let held = |owner: u8, holding_index: usize| {
         let holdings = all_holdings(state, owner, 100);
-        (!holdings.is_empty()).then(|| holdings[which % holdings.len()])
+        (!holdings.is_empty()).then(|| holdings[holding_index % holdings.len()])
     };
     match step {
         LedgerStep::Issue(owner, quantity) => vec![issue(nonce, *owner, i128::from(*quantity))],
-        LedgerStep::Pay { from, which, to } => {
-            held(*from, *which).map(|output| pay(nonce, *from, &output, *to)).into_iter().collect()
+        LedgerStep::Pay { from, holding_index, to } => {
+            held(*from, *holding_index).map(|output| pay(nonce, *from, &output, *to)).into_iter().collect()
         }
-        LedgerStep::PayTwice { from, which, to } => match held(*from, *which) {
+        LedgerStep::PayTwice { from, holding_index, to } => match held(*from, *holding_index) {
             Some(output) => vec![pay(nonce, *from, &output, *to), pay(nonce + 1, *from, &output, *to)],
             None => Vec::new(),
         },
@@ -61,17 +61,18 @@ fn transactions_of(step: &LedgerStep, state: &LedgerState, nonce: u64) -> Vec<Tr
 fn sum_of_changes(state: &LedgerState, party: ledger::Party) -> AssetBalances {
     let mut sums = AssetBalances::new();
     for number in 1..=state.head().batch {
-        let (batch, update) = (state.batch(number).unwrap().unwrap(), state.update(number).unwrap().unwrap());
-        let events = changes_of(&batch.records, &update.created, update.consumed.iter().copied(), &update.events);
+        let (batch, update) = (state.batch(number).unwrap().unwrap(), state.batch_update(number).unwrap().unwrap());
+        let events =
+            derive_change_events(&batch.records, &update.created, update.consumed.iter().copied(), &update.events);
         for change in events.iter().flat_map(|event| &event.changes).filter(|change| change.party == party) {
-            add_to(&mut sums, change.asset, change.at(LogTime::ZERO));
+            add_to_balance(&mut sums, change.asset, change.balance_change_at(LogTime::ZERO));
         }
     }
     sums
 }
 
 proptest! {
-    #![proptest_config(crate::support::cases(24))]
+    #![proptest_config(crate::support::proptest_cases(24))]
 
     #[test]
     fn a_balance_read_across_batches_equals_the_outputs_and_the_sum_of_changes(steps in proptest::collection::vec(step(), 1..60)) {
@@ -86,7 +87,7 @@ proptest! {
             if scan.advance(replica.state(), 1).unwrap().is_some() {
                 let mut held = AssetBalances::new();
                 for output in all_holdings(replica.state(), 1, 100) {
-                    add_to(&mut held, asset(), AssetBalance::of(&output.contract, LogTime::ZERO));
+                    add_to_balance(&mut held, asset(), AssetBalance::from_contract(&output.contract, LogTime::ZERO));
                 }
                 prop_assert_eq!(scan.sums(), &held);
                 prop_assert_eq!(sum_of_changes(replica.state(), party), held);
@@ -115,17 +116,17 @@ proptest! {
         for owner in 1..5 {
             prop_assert_eq!(all_holdings(unflushed.state(), owner, 100), all_holdings(flushing.state(), owner, 3));
         }
-        prop_assert_eq!(unflushed.state().live_outputs(), flushing.state().live_outputs());
+        prop_assert_eq!(unflushed.state().unspent_count(), flushing.state().unspent_count());
         let held: usize = (1..5).map(|owner| all_holdings(flushing.state(), owner, 7).len()).sum();
-        prop_assert_eq!(u64::try_from(held).unwrap(), flushing.state().live_outputs());
+        prop_assert_eq!(u64::try_from(held).unwrap(), flushing.state().unspent_count());
         for batch in 1..=unflushed.state().head().batch {
-            prop_assert_eq!(unflushed.state().update(batch).unwrap(), flushing.state().update(batch).unwrap());
+            prop_assert_eq!(unflushed.state().batch_update(batch).unwrap(), flushing.state().batch_update(batch).unwrap());
         }
     }
 }
 
 #[test]
-fn a_loser_learns_the_winner_from_disk() {
+fn a_double_spend_rejection_names_the_spender_stored_on_disk() {
     let mut replica = TestReplica::new();
     replica.submit(&[issue(1, 1, 100)]);
     let output = all_holdings(replica.state(), 1, 10)[0];
@@ -232,7 +233,7 @@ fn receipts_of_old_and_new_transactions_verify_against_any_later_head() {
         let receipt = replica.state().receipt(id, &head).unwrap().unwrap();
         receipt.verify(&identity().cluster, &[node.party()], 1).unwrap();
     }
-    let proof = replica.state().consistency(Sequence::new(123), head.head.size).unwrap();
+    let proof = replica.state().consistency_proof(Sequence::new(123), head.head.size).unwrap();
     assert_eq!(proof.new_root, head.head.log_root);
 }
 
@@ -240,7 +241,7 @@ fn receipts_of_old_and_new_transactions_verify_against_any_later_head() {
 fn a_duplicate_is_found_in_every_layer_whatever_its_expiry() {
     let (mut replica, mut sequenced) = (TestReplica::new(), Vec::new());
     for (nonce, minute) in (0..).zip([10, 20, 20, 15, 30, 5, 40, 50]) {
-        sequenced.push(until(LogTime::from_unix_millis(minute * 60_000), &issue(nonce, 1, 100), 0));
+        sequenced.push(with_expiry(LogTime::from_unix_millis(minute * 60_000), &issue(nonce, 1, 100), 0));
         // submit the latest transaction while it is new, in the current overlay, in the flushed overlay, and finally
         // only on disk
         for step in 0..5 {

@@ -18,30 +18,36 @@ use proptest::prelude::*;
 use state::{EntryResult, FlushSize};
 use storage::Table;
 
-use crate::proposals::{conclude, propose};
-use crate::pruning::{redo, reopened};
+use crate::proposals::{close_proposal, propose};
+use crate::pruning::{redo, restart_replay};
 use crate::support::{
-    TestReplica, archiving, asset, follow, identity, issue, issuer_terms, key, restored, settle_by_issue, until,
+    TestReplica, archiving_replay, asset, catch_up_replay, identity, issue, issuer_terms, key, restore_snapshot,
+    settle_by_issue, with_expiry,
 };
 
 pub(crate) fn reference(party: u8, number: u64, target: ReferenceTarget) -> Note {
     Note::Reference { party: key(party).party(), reference: format!("INV-{number}").parse().unwrap(), target }
 }
 
-pub(crate) fn status(replica: &TestReplica, party: u8, number: u64) -> ReferenceStatus {
+pub(crate) fn reference_status(replica: &TestReplica, party: u8, number: u64) -> ReferenceStatus {
     replica.state().reference_status(&key(party).party(), &format!("INV-{number}").parse().unwrap()).unwrap()
 }
 
 /// Returns a copy of the transaction with these notes and a short expiry based on the replica's time, which makes it
 /// unique.
-pub(crate) fn noted(replica: &TestReplica, transaction: &Transaction, signer: u8, notes: Vec<Note>) -> Transaction {
-    let body = until(replica.now().plus_millis(5_000), transaction, signer).body;
+pub(crate) fn with_notes(
+    replica: &TestReplica,
+    transaction: &Transaction,
+    signer: u8,
+    notes: Vec<Note>,
+) -> Transaction {
+    let body = with_expiry(replica.now().plus_millis(5_000), transaction, signer).body;
     let body = Body { notes, ..body };
     Transaction { signatures: vec![key(signer).sign_transaction(&body)], body }
 }
 
 fn payment(replica: &TestReplica, number: u64) -> Transaction {
-    noted(replica, &issue(0, 1, 100), 0, vec![reference(0, number, ReferenceTarget::Payment(0))])
+    with_notes(replica, &issue(0, 1, 100), 0, vec![reference(0, number, ReferenceTarget::Payment(0))])
 }
 
 fn submit(replica: &mut TestReplica, transaction: &Transaction) -> RecordedOutcome {
@@ -52,18 +58,18 @@ fn pay(replica: &mut TestReplica, number: u64) -> RecordedOutcome {
     submit(replica, &payment(replica, number))
 }
 
-fn repeats(first: &Transaction) -> RecordedOutcome {
+fn repeated_note_rejection(first: &Transaction) -> RecordedOutcome {
     RecordedOutcome::Rejected(Rejection::NoteRepeated { note: 0, winner: first.id() })
 }
 
 /// Advances the log time by `seconds`, by applying one batch per second.
-fn wait(replica: &mut TestReplica, seconds: u64) {
+fn advance_time(replica: &mut TestReplica, seconds: u64) {
     for _ in 0..seconds {
-        submit(replica, &noted(replica, &issue(0, 3, 1), 0, Vec::new()));
+        submit(replica, &with_notes(replica, &issue(0, 3, 1), 0, Vec::new()));
     }
 }
 
-fn clear_disk(replica: &mut TestReplica) {
+fn compact_and_restart(replica: &mut TestReplica) {
     replica.state().flush().unwrap();
     replica.compact();
     replica.crash_and_recover();
@@ -73,7 +79,7 @@ fn keep_references(seconds: Option<u64>) -> LogPayload {
     LogPayload::Configure(Setting::KeepReferences(seconds.map(|seconds| seconds * 1_000)).change())
 }
 
-fn pruning(protocol: Protocol) -> TestReplica {
+fn pruning_replica(protocol: Protocol) -> TestReplica {
     let mut replica = TestReplica::new();
     replica.raise_protocol_to(protocol);
     replica.apply(LogPayload::Configure(ConfigurationChange::KeepHistory(Some(10_000))));
@@ -82,10 +88,10 @@ fn pruning(protocol: Protocol) -> TestReplica {
 
 /// Whether a reference settles again after its batch has left the disk. Also returns the replica.
 fn settles_again_after_pruning() -> (bool, TestReplica) {
-    let mut replica = pruning(Protocol::NEWEST);
+    let mut replica = pruning_replica(Protocol::NEWEST);
     assert!(pay(&mut replica, 1).is_committed());
-    wait(&mut replica, 30);
-    clear_disk(&mut replica);
+    advance_time(&mut replica, 30);
+    compact_and_restart(&mut replica);
     (pay(&mut replica, 1).is_committed(), replica)
 }
 
@@ -97,15 +103,15 @@ fn a_reference_does_not_settle_again_after_pruning() {
 /// Checks that the reference pruning test detects the injected bug that prunes references together with history.
 #[cfg(feature = "planted")]
 #[test]
-fn planted_bugs_are_found_here() {
-    let flaw = flaws::Flaw::ReferenceForgottenWithHistory;
-    flaws::plant(Some(flaw));
+fn injected_bugs_are_detected() {
+    let bug = flaws::Flaw::ReferenceForgottenWithHistory;
+    flaws::plant(Some(bug));
     let (is_paid_twice, _) = settles_again_after_pruning();
     flaws::plant(None);
     assert!(is_paid_twice);
     println!(
-        "| `{flaw}` | {} | `crates/state/tests/suite/references.rs` | a second payment | case 1 |",
-        flaw.sentence()
+        "| `{bug}` | {} | `crates/state/tests/suite/references.rs` | a second payment | case 1 |",
+        bug.sentence()
     );
 }
 
@@ -117,10 +123,10 @@ fn first_finding(
     (actual, claimed): (ConfigurationChange, ConfigurationChange),
 ) -> Option<(u64, Finding)> {
     let scratch = tempfile::tempdir().unwrap();
-    let mut replay = archiving(scratch.path());
+    let mut replay = archiving_replay(scratch.path());
     assert_eq!(records.last().unwrap().head, replica.state().head());
     records.iter().find_map(|record| {
-        let mut testimony = BatchClaims::of_record(record).unwrap();
+        let mut testimony = BatchClaims::from_record(record).unwrap();
         testimony.change = testimony.change.map(|change| if change == actual { claimed.clone() } else { change });
         let chunks = collect::chunks(&testimony, &replay);
         chunks.iter().find_map(|chunk| replay.accept(chunk).err()).map(|finding| (record.head.batch, finding))
@@ -129,9 +135,9 @@ fn first_finding(
 
 /// Falsifying the retention period in the evidence simulates a node that prunes references too early or too late.
 #[test]
-fn a_replay_refutes_a_reference_that_settles_again_and_a_forgotten_one_that_is_rejected() {
+fn a_replay_refutes_references_that_are_pruned_too_early_or_too_late() {
     for (actual, claimed, is_paid_again) in [(20, 900, true), (900, 20, false)] {
-        let (mut replica, mut records) = (pruning(Protocol::REFERENCES), Vec::<BatchRecord>::new());
+        let (mut replica, mut records) = (pruning_replica(Protocol::REFERENCES), Vec::<BatchRecord>::new());
         replica.apply(keep_references(Some(actual)));
         for second in 0..=40 {
             let outcome = pay(&mut replica, second % 40);
@@ -149,57 +155,61 @@ fn a_replay_refutes_a_reference_that_settles_again_and_a_forgotten_one_that_is_r
 }
 
 #[test]
-fn what_history_has_at_the_raise_is_remembered_and_the_rest_is_said_to_be_forgotten() {
-    let mut replica = pruning(Protocol::REGISTRY);
+fn a_protocol_upgrade_retains_references_in_history_and_reports_older_ones_as_pruned() {
+    let mut replica = pruning_replica(Protocol::REGISTRY);
     assert!(matches!(replica.apply(keep_references(Some(60))), EntryResult::Configured { changed: false }));
     assert!(pay(&mut replica, 1).is_committed());
-    let lost = status(&replica, 0, 1);
+    let lost = reference_status(&replica, 0, 1);
     assert_eq!(lost.forgotten, None);
-    wait(&mut replica, 30);
-    let kept = payment(&replica, 2);
-    submit(&mut replica, &kept);
-    let found = status(&replica, 0, 2).found;
-    clear_disk(&mut replica);
+    advance_time(&mut replica, 30);
+    let retained = payment(&replica, 2);
+    submit(&mut replica, &retained);
+    let found = reference_status(&replica, 0, 2).found;
+    compact_and_restart(&mut replica);
     replica.raise_protocol_to(Protocol::REFERENCES);
-    let forgotten = status(&replica, 0, 1).forgotten.unwrap();
-    assert_eq!(forgotten.before_batch, replica.state().earliest_batch());
-    assert!(lost.head.batch < forgotten.before_batch && lost.head.log_time <= forgotten.until);
+    let pruned = reference_status(&replica, 0, 1).forgotten.unwrap();
+    assert_eq!(pruned.before_batch, replica.state().earliest_batch());
+    assert!(lost.head.batch < pruned.before_batch && lost.head.log_time <= pruned.until);
     for _ in 0..3 {
-        wait(&mut replica, 30);
-        assert_eq!(pay(&mut replica, 2), repeats(&kept));
-        clear_disk(&mut replica);
-        assert_eq!((status(&replica, 0, 2).found, status(&replica, 0, 1).found), (found.clone(), None));
-        assert_eq!(status(&replica, 0, 1).forgotten, Some(forgotten));
+        advance_time(&mut replica, 30);
+        assert_eq!(pay(&mut replica, 2), repeated_note_rejection(&retained));
+        compact_and_restart(&mut replica);
+        assert_eq!(
+            (reference_status(&replica, 0, 2).found, reference_status(&replica, 0, 1).found),
+            (found.clone(), None)
+        );
+        assert_eq!(reference_status(&replica, 0, 1).forgotten, Some(pruned));
     }
-    let (_directory, copy) = restored(&*replica.state().snapshot().unwrap());
-    assert_eq!(copy.referenced(&key(0).party(), &"INV-2".parse().unwrap()).unwrap(), found);
+    let (_directory, copy) = restore_snapshot(&*replica.state().snapshot().unwrap());
+    assert_eq!(copy.event_by_reference(&key(0).party(), &"INV-2".parse().unwrap()).unwrap(), found);
     assert!(pay(&mut replica, 1).is_committed());
 }
 
 #[test]
-fn a_period_frees_the_disk_and_the_references() {
+fn references_are_deleted_and_reusable_after_the_retention_period() {
     let (_, mut replica) = settles_again_after_pruning();
-    let remnants = |replica: &TestReplica| replica.rows(Table::Transactions).iter().filter(is_remnant).count();
-    assert_eq!(remnants(&replica), 3, "the claim, its event and its head");
+    let count_retained_rows =
+        |replica: &TestReplica| replica.rows(Table::Transactions).iter().filter(is_retained_reference_row).count();
+    assert_eq!(count_retained_rows(&replica), 3, "the claim, its event and its head");
     for (seconds, changed) in [(9, false), (20, true), (20, false)] {
         let result = replica.apply(keep_references(Some(seconds)));
         assert!(matches!(result, EntryResult::Configured { changed: found } if found == changed), "{seconds}");
     }
-    wait(&mut replica, 10);
+    advance_time(&mut replica, 10);
     assert!(!pay(&mut replica, 1).is_committed(), "nothing is pruned immediately");
-    wait(&mut replica, 20);
-    clear_disk(&mut replica);
-    assert_eq!((remnants(&replica), replica.state().keep_references_ms()), (0, Some(20_000)));
-    assert!(status(&replica, 0, 1).forgotten.is_some() && pay(&mut replica, 1).is_committed());
+    advance_time(&mut replica, 20);
+    compact_and_restart(&mut replica);
+    assert_eq!((count_retained_rows(&replica), replica.state().keep_references_ms()), (0, Some(20_000)));
+    assert!(reference_status(&replica, 0, 1).forgotten.is_some() && pay(&mut replica, 1).is_committed());
 }
 
 /// Checks the storage figures in docs/operating/capacity.md, using references of 16 bytes.
 #[test]
-fn remnants_take_the_bytes_that_the_manual_states() {
+fn retained_references_have_the_documented_size() {
     const COUNT: u64 = 1_000;
     let table = [("payment", 50, 298), ("payment", 1, 449), ("terms", 50, 87), ("terms and reference", 50, 528)];
     for (kind, batch, expected) in table {
-        let mut replica = pruning(Protocol::NEWEST);
+        let mut replica = pruning_replica(Protocol::NEWEST);
         for first in (0..COUNT).step_by(batch) {
             let transaction = |number: u64| {
                 let (terms, name) = (ledger::Terms { nonce: number, ..issuer_terms(0) }, 100_000_000_000 + number);
@@ -207,14 +217,15 @@ fn remnants_take_the_bytes_that_the_manual_states() {
                     "payment" => (issue(number, 1, 100), Some(ReferenceTarget::Payment(0))),
                     _ => (settle_by_issue(number, &terms), (kind != "terms").then_some(ReferenceTarget::Terms(0))),
                 };
-                noted(&replica, &transaction, 0, target.map(|it| reference(0, name, it)).into_iter().collect())
+                with_notes(&replica, &transaction, 0, target.map(|it| reference(0, name, it)).into_iter().collect())
             };
             replica.submit(&(first..).take(batch).map(transaction).collect::<Vec<_>>());
         }
-        wait(&mut replica, 15);
-        clear_disk(&mut replica);
+        advance_time(&mut replica, 15);
+        compact_and_restart(&mut replica);
         let rows = replica.rows(Table::Transactions);
-        let bytes: usize = rows.iter().filter(is_remnant).map(|(key, value)| key.len() + value.len()).sum();
+        let bytes: usize =
+            rows.iter().filter(is_retained_reference_row).map(|(key, value)| key.len() + value.len()).sum();
         let tables = replica.state().table_bytes().unwrap();
         let on_disk = tables.iter().find(|(table, _)| *table == Table::Transactions).unwrap().1 / COUNT;
         let bytes = u64::try_from(bytes).unwrap() / COUNT;
@@ -224,71 +235,77 @@ fn remnants_take_the_bytes_that_the_manual_states() {
 }
 
 /// Returns whether a row of the `Transactions` table was retained from a pruned batch.
-pub(crate) fn is_remnant((key, value): &&(bytes::Bytes, bytes::Bytes)) -> bool {
+pub(crate) fn is_retained_reference_row((key, value): &&(bytes::Bytes, bytes::Bytes)) -> bool {
     key.starts_with(b"seriatim ") || (key.len() == 32 && value[16] == 7)
 }
 
 #[test]
-fn a_proposal_is_open_until_it_ends_and_its_end_outlasts_history() {
+fn a_proposal_and_its_closing_event_survive_history_pruning() {
     for (unlock, kind) in [
         (Unlock::Settle, EventKind::Settled),
         (Unlock::Withdraw, EventKind::Withdrawn),
         (Unlock::Reject, EventKind::Rejected),
         (Unlock::Expire, EventKind::Expired),
     ] {
-        let mut replica = pruning(Protocol::NEWEST);
+        let mut replica = pruning_replica(Protocol::NEWEST);
         for party in [1, 2] {
-            let issued = noted(&replica, &issue(0, party, 100), 0, Vec::new());
+            let issued = with_notes(&replica, &issue(0, party, 100), 0, Vec::new());
             submit(&mut replica, &issued);
         }
         let expires_at = LogTime::from_unix_millis(if unlock == Unlock::Expire { 30_000 } else { 9_000_000 });
         let proposal = |replica: &TestReplica, notes| {
             let (terms, transaction) = propose(replica.state(), 3, (1, 2), expires_at);
-            (terms, noted(replica, &transaction, 1, notes))
+            (terms, with_notes(replica, &transaction, 1, notes))
         };
         let notes = vec![reference(1, 1, ReferenceTarget::Terms(0))];
         let (terms, proposed) = proposal(&replica, notes.clone());
         assert!(submit(&mut replica, &proposed).is_committed());
-        let open = status(&replica, 1, 1);
-        wait(&mut replica, 30);
-        clear_disk(&mut replica);
-        assert_eq!((status(&replica, 1, 1).found, status(&replica, 1, 1).ended), (open.found.clone(), None));
+        let open = reference_status(&replica, 1, 1);
+        advance_time(&mut replica, 30);
+        compact_and_restart(&mut replica);
+        assert_eq!(
+            (reference_status(&replica, 1, 1).found, reference_status(&replica, 1, 1).ended),
+            (open.found.clone(), None)
+        );
         assert_eq!(replica.state().proposal_reference(&terms.id()).unwrap().found, open.found);
 
         let locked = replica.state().proposal(&terms.id()).unwrap().unwrap().allocations;
-        let ending = conclude(replica.state(), 4, &terms, &locked[0], unlock);
+        let ending = close_proposal(replica.state(), 4, &terms, &locked[0], unlock);
         let signer = (0..4).find(|party| ending.body.signers.contains(&key(*party).party())).unwrap_or(1);
-        let ending = noted(&replica, &ending, signer, Vec::new());
+        let ending = with_notes(&replica, &ending, signer, Vec::new());
         assert!(submit(&mut replica, &ending).is_committed());
-        let ended = status(&replica, 1, 1).ended.unwrap();
+        let ended = reference_status(&replica, 1, 1).ended.unwrap();
         assert_eq!((ended.0.kind, ended.0.transaction, ended.1), (kind, ending.id(), replica.state().head()));
-        wait(&mut replica, 30);
+        advance_time(&mut replica, 30);
         for _ in 0..2 {
             assert_eq!(
-                (status(&replica, 1, 1).found, status(&replica, 1, 1).ended),
+                (reference_status(&replica, 1, 1).found, reference_status(&replica, 1, 1).ended),
                 (open.found.clone(), Some(ended.clone()))
             );
             let settled_by = replica.state().settled_by(&terms.id()).unwrap();
             assert_eq!(settled_by, (unlock == Unlock::Settle).then_some(ending.id()));
-            clear_disk(&mut replica);
+            compact_and_restart(&mut replica);
         }
         let (_, again) = proposal(&replica, notes);
         let settled = RecordedOutcome::Rejected(Rejection::TermsSettled { terms: terms.id(), winner: ending.id() });
-        assert_eq!(submit(&mut replica, &again), if unlock == Unlock::Settle { settled } else { repeats(&proposed) });
+        assert_eq!(
+            submit(&mut replica, &again),
+            if unlock == Unlock::Settle { settled } else { repeated_note_rejection(&proposed) }
+        );
     }
 }
 
 #[test]
-fn programs_that_would_forget_references_can_read_neither_the_raise_nor_a_later_copy() {
+fn binaries_without_reference_retention_cannot_read_the_upgrade_or_later_checkpoints() {
     let mut replica = TestReplica::new();
     let mut replay = Replay::genesis(identity().cluster, identity().group, 5);
     for (protocol, tag) in [(Protocol::REGISTRY, 1), (Protocol::REFERENCES, 7)] {
         replica.raise_protocol_to(protocol);
-        follow(&mut replay, replica.state());
+        catch_up_replay(&mut replay, replica.state());
         let record = replica.state().batch_bytes(replica.state().head().batch).unwrap().unwrap();
         assert!(record.ends_with(&[tag, 8, protocol.number()]));
-        let kept = canonical_bytes(&replay.snapshot().unwrap().kept);
-        assert_eq!((kept[0], kept.len()), if tag == 1 { (0, 14) } else { (7, 37) });
+        let retained = canonical_bytes(&replay.snapshot().unwrap().kept);
+        assert_eq!((retained[0], retained.len()), if tag == 1 { (0, 14) } else { (7, 37) });
         let newer = [&record[..record.len() - 3], &[Protocol::NEWEST.number() + 1, 8, Protocol::NEWEST.number() + 1]];
         let fault = borsh::from_slice::<BatchRecord>(&newer.concat()).unwrap_err();
         assert!(fault.to_string().contains("start a newer binary"), "{fault}");
@@ -309,10 +326,10 @@ pub(crate) enum RetentionStep {
     Crash,
 }
 
-pub(crate) fn memory_step() -> impl Strategy<Value = RetentionStep> {
+pub(crate) fn retention_step() -> impl Strategy<Value = RetentionStep> {
     prop_oneof![
         6 => (0..8_u64).prop_map(RetentionStep::Pay),
-        4 => (0..8_u8, any::<bool>()).prop_map(|(terms, is_named)| RetentionStep::Settle(terms, is_named)),
+        4 => (0..8_u8, any::<bool>()).prop_map(|(terms, has_reference)| RetentionStep::Settle(terms, has_reference)),
         1 => Just(RetentionStep::Describe),
         2 => (1..6_u64).prop_map(RetentionStep::Wait),
         3 => Just(RetentionStep::RaiseProtocol),
@@ -323,12 +340,12 @@ pub(crate) fn memory_step() -> impl Strategy<Value = RetentionStep> {
     ]
 }
 
-pub(crate) fn take(replica: &mut TestReplica, step: &RetentionStep) -> Option<RecordedOutcome> {
+pub(crate) fn apply_step(replica: &mut TestReplica, step: &RetentionStep) -> Option<RecordedOutcome> {
     let mut configure = |change| drop(replica.apply(LogPayload::Configure(change)));
     let (transaction, notes) = match *step {
         RetentionStep::Pay(number) => (issue(0, 1, 100), vec![reference(0, number, ReferenceTarget::Payment(0))]),
-        RetentionStep::Settle(terms, is_named) => {
-            let note = is_named.then(|| reference(0, terms.into(), ReferenceTarget::Terms(0)));
+        RetentionStep::Settle(terms, has_reference) => {
+            let note = has_reference.then(|| reference(0, terms.into(), ReferenceTarget::Terms(0)));
             (settle_by_issue(0, &issuer_terms(terms)), note.into_iter().collect())
         }
         RetentionStep::Describe => {
@@ -344,7 +361,7 @@ pub(crate) fn take(replica: &mut TestReplica, step: &RetentionStep) -> Option<Re
             return None;
         }
         RetentionStep::Wait(seconds) => {
-            wait(replica, seconds);
+            advance_time(replica, seconds);
             return None;
         }
         RetentionStep::RaiseProtocol => {
@@ -353,29 +370,29 @@ pub(crate) fn take(replica: &mut TestReplica, step: &RetentionStep) -> Option<Re
         }
         RetentionStep::Flush | RetentionStep::Crash => return None,
     };
-    let transaction = noted(replica, &transaction, 0, notes);
+    let transaction = with_notes(replica, &transaction, 0, notes);
     replica.submit(&[transaction]).pop()
 }
 
 proptest! {
-    #![proptest_config(crate::support::cases(12))]
+    #![proptest_config(crate::support::proptest_cases(12))]
 
     /// One replica never flushes. The second flushes at random, too slowly to keep up with pruning, and compacts
     /// expired rows. A third is rebuilt from the batch records. All must report a reference's original event until they
     /// report it as pruned, and replays must confirm every outcome, with and without an archive and across restarts.
     #[test]
-    fn every_replica_and_replay_remembers_the_same(
+    fn every_replica_and_replay_retains_the_same_references(
         first in 3..=7_u8,
-        steps in proptest::collection::vec(memory_step(), 40..120),
+        steps in proptest::collection::vec(retention_step(), 40..120),
     ) {
         let first = Protocol::new(first).unwrap();
-        let (mut unflushed, mut flushing, redone) = (pruning(first), pruning(first), TestReplica::new());
+        let (mut unflushed, mut flushing, redone) = (pruning_replica(first), pruning_replica(first), TestReplica::new());
         let scratch = tempfile::tempdir().unwrap();
-        let (mut replay, mut archived) = (Replay::genesis(identity().cluster, identity().group, 5), archiving(scratch.path()));
+        let (mut replay, mut archived) = (Replay::genesis(identity().cluster, identity().group, 5), archiving_replay(scratch.path()));
         let mut when_new = BTreeMap::new();
         for (index, step) in steps.iter().enumerate() {
-            prop_assert_eq!(take(&mut unflushed, step), take(&mut flushing, step));
-            prop_assert_eq!(follow(&mut replay, flushing.state()), follow(&mut archived, flushing.state()));
+            prop_assert_eq!(apply_step(&mut unflushed, step), apply_step(&mut flushing, step));
+            prop_assert_eq!(catch_up_replay(&mut replay, flushing.state()), catch_up_replay(&mut archived, flushing.state()));
             redo(redone.state(), flushing.state());
             if matches!(step, RetentionStep::Flush) {
                 flushing.set_flush_size(FlushSize { bytes: 0, ..FlushSize::default() });
@@ -384,15 +401,15 @@ proptest! {
                 flushing.compact();
             } else if matches!(step, RetentionStep::Crash) {
                 flushing.crash_and_recover();
-                let kept = borsh::from_slice(&canonical_bytes(&replay.snapshot().unwrap())).unwrap();
-                replay = Replay::from_snapshot(identity().cluster, identity().group, &kept, 6).unwrap();
-                archived = reopened(&archived, scratch.path(), index);
+                let retained = borsh::from_slice(&canonical_bytes(&replay.snapshot().unwrap())).unwrap();
+                replay = Replay::from_snapshot(identity().cluster, identity().group, &retained, 6).unwrap();
+                archived = restart_replay(&archived, scratch.path(), index);
             }
             for number in 0..8 {
-                let now = status(&unflushed, 0, number);
-                prop_assert_eq!([&status(&flushing, 0, number), &status(&redone, 0, number)], [&now; 2]);
-                let remembered_from = now.forgotten.map_or(0, |forgotten| forgotten.before_batch);
-                when_new.retain(|_, (_, head): &mut (_, ledger::Head)| head.batch >= remembered_from);
+                let now = reference_status(&unflushed, 0, number);
+                prop_assert_eq!([&reference_status(&flushing, 0, number), &reference_status(&redone, 0, number)], [&now; 2]);
+                let retained_from = now.forgotten.map_or(0, |pruned| pruned.before_batch);
+                when_new.retain(|_, (_, head): &mut (_, ledger::Head)| head.batch >= retained_from);
                 if let Some(new) = now.found.clone().filter(|(_, head)| *head == now.head) {
                     when_new.entry(number).or_insert(new);
                 }

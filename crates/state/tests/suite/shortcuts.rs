@@ -17,12 +17,12 @@ fn entry(replica: &TestReplica, bundle: CertifiedBundle) -> Vec<u8> {
     LogEntry { log_time: replica.now(), payload: LogPayload::Bundle(bundle) }.encode()
 }
 
-fn forged(mut bundle: CertifiedBundle) -> CertifiedBundle {
+fn with_forged_certificate(mut bundle: CertifiedBundle) -> CertifiedBundle {
     bundle.certificates[0].signature = Signature::from_bytes([1; 64]);
     bundle
 }
 
-fn raised() -> TestReplica {
+fn upgraded_replica() -> TestReplica {
     let mut replica = TestReplica::new();
     replica.raise_protocol();
     replica
@@ -30,24 +30,24 @@ fn raised() -> TestReplica {
 
 /// Applies a bundle to both replicas, trying the inline path on the first. Returns whether the bundle was applied
 /// inline.
-fn apply_to_both([quick, usual]: &mut [TestReplica; 2], bundle: CertifiedBundle) -> bool {
-    let (bytes, position) = (entry(usual, bundle.clone()), Bytes::from_static(b"position"));
-    let before = quick.state().position_and_head();
-    let at_once = quick.state().try_apply(&bytes, position.clone());
+fn apply_to_both([inline_replica, regular_replica]: &mut [TestReplica; 2], bundle: CertifiedBundle) -> bool {
+    let (bytes, position) = (entry(regular_replica, bundle.clone()), Bytes::from_static(b"position"));
+    let before = inline_replica.state().position_and_head();
+    let inline = inline_replica.state().try_apply(&bytes, position.clone());
     assert!(
-        at_once.is_some() || quick.state().position_and_head() == before,
+        inline.is_some() || inline_replica.state().position_and_head() == before,
         "an entry that is declined changes nothing"
     );
-    let is_at_once = at_once.is_some();
-    let applied = at_once.unwrap_or_else(|| quick.state().apply(&Serial, 0, Some(&bytes), position).unwrap());
-    assert_eq!(format!("{:?}", applied.result), format!("{:?}", usual.apply(LogPayload::Bundle(bundle))));
-    assert_eq!(applied.head, usual.state().head());
-    is_at_once
+    let is_inline = inline.is_some();
+    let applied = inline.unwrap_or_else(|| inline_replica.state().apply(&Serial, 0, Some(&bytes), position).unwrap());
+    assert_eq!(format!("{:?}", applied.result), format!("{:?}", regular_replica.apply(LogPayload::Bundle(bundle))));
+    assert_eq!(applied.head, regular_replica.state().head());
+    is_inline
 }
 
 #[test]
-fn only_a_small_bundle_that_needs_nothing_from_the_disk_is_applied_at_once() {
-    let mut both = [raised(), raised()];
+fn only_a_small_bundle_that_needs_no_disk_read_is_applied_inline() {
+    let mut both = [upgraded_replica(), upgraded_replica()];
     let submit = |both: &mut [TestReplica; 2], transactions: &[Transaction]| {
         let bundle = bundle_of(both[1].state(), transactions);
         apply_to_both(both, bundle)
@@ -59,7 +59,7 @@ fn only_a_small_bundle_that_needs_nothing_from_the_disk_is_applied_at_once() {
     assert!(!submit(&mut both, &[pay(5, 1, &recent, 3)]), "a double spend");
     assert!(!submit(&mut both, &[settle_by_issue(6, &issuer_terms(1))]), "terms that have settled");
     assert!(!submit(&mut both, &Vec::from_iter((100..300).map(|nonce| issue(nonce, 4, 1)))), "a large bundle");
-    let false_certificate = forged(bundle_of(both[1].state(), &[issue(7, 1, 1)]));
+    let false_certificate = with_forged_certificate(bundle_of(both[1].state(), &[issue(7, 1, 1)]));
     assert!(!apply_to_both(&mut both, false_certificate));
     // the second flush evicts the first flush's rows from memory
     (0..2).for_each(|_| both[0].state().flush().unwrap());
@@ -80,17 +80,17 @@ enum Interruption {
 }
 
 /// The cases in which a replica that precomputes differs from one that does not.
-fn differing_after_precomputing() -> Vec<Interruption> {
+fn cases_changed_by_precomputing() -> Vec<Interruption> {
     use Interruption::{Flushes, Nothing, ReplacedByNewLeader, Restamped, ValidatorsChanged};
     let run = |case, precomputes: bool| {
-        let mut replica = raised();
+        let mut replica = upgraded_replica();
         replica.submit(&[issue(1, 1, 100)]);
         let input = all_holdings(replica.state(), 1, 10)[0];
         let bundle = bundle_of(replica.state(), &[pay(2, 1, &input, 3)]);
         let mut bytes = entry(&replica, bundle.clone());
         if precomputes {
             let before = replica.state().position_and_head();
-            replica.state().note_verified(&bundle.certificates);
+            replica.state().cache_verified_certificates(&bundle.certificates);
             replica.state().precompute(bytes.clone().into());
             assert_eq!(replica.state().position_and_head(), before);
         }
@@ -120,21 +120,21 @@ fn differing_after_precomputing() -> Vec<Interruption> {
 
 #[test]
 fn precomputing_an_entry_changes_no_result() {
-    assert_eq!(differing_after_precomputing(), []);
+    assert_eq!(cases_changed_by_precomputing(), []);
 }
 
 #[cfg(feature = "planted")]
 #[test]
-fn planted_bugs_are_found_here() {
+fn injected_bugs_are_detected() {
     use Interruption::{ReplacedByNewLeader, Restamped, ValidatorsChanged};
     flaws::plant(Some(flaws::Flaw::StalePrecomputedEffects));
-    assert_eq!(differing_after_precomputing(), [ReplacedByNewLeader, Restamped, ValidatorsChanged]);
+    assert_eq!(cases_changed_by_precomputing(), [ReplacedByNewLeader, Restamped, ValidatorsChanged]);
     flaws::plant(None);
 }
 
 #[test]
 fn a_recent_head_needs_nothing_from_the_disk() {
-    let (mut both, mut nonces) = ([raised(), raised()], 0..);
+    let (mut both, mut nonces) = ([upgraded_replica(), upgraded_replica()], 0..);
     let mut submit_after = |both: &mut [TestReplica; 2], head: Head| {
         let mut transaction = issue(nonces.next().unwrap(), 1, 1);
         transaction.body.seen_head = Some(SeenHead { size: head.size, log_root: head.log_root });
@@ -158,31 +158,31 @@ fn a_recent_head_needs_nothing_from_the_disk() {
 }
 
 #[test]
-fn a_false_certificate_is_not_taken_among_true_ones() {
-    for false_one in [None, Some(0), Some(2)] {
-        let mut replica = raised();
+fn batch_verification_does_not_accept_a_forged_certificate_among_valid_ones() {
+    for forged_index in [None, Some(0), Some(2)] {
+        let mut replica = upgraded_replica();
         let bundle = |number: u64| {
             let bundle = bundle_of(replica.state(), &[issue(number, 1, 1)]);
-            if false_one == Some(number) { forged(bundle) } else { bundle }
+            if forged_index == Some(number) { with_forged_certificate(bundle) } else { bundle }
         };
         let bundles = [0, 1, 2].map(bundle);
         let entries = bundles.clone().map(|bundle| entry(&replica, bundle));
         replica.state().verify_certificates(entries.iter().map(Vec::as_slice).chain([b"no entry".as_slice()]));
         for (number, bundle) in (0..).zip(bundles) {
-            let is_passed_over = matches!(replica.apply(LogPayload::Bundle(bundle)), EntryResult::NotAdmitted(_));
-            assert_eq!(is_passed_over, false_one == Some(number));
+            let is_skipped = matches!(replica.apply(LogPayload::Bundle(bundle)), EntryResult::NotAdmitted(_));
+            assert_eq!(is_skipped, forged_index == Some(number));
         }
     }
 }
 
 #[test]
-fn what_is_stored_is_found_after_a_restart_before_and_after_the_filter_is_built() {
-    let mut replica = raised();
+fn stored_ids_are_found_after_a_restart_before_and_after_the_filter_is_built() {
+    let mut replica = upgraded_replica();
     replica.submit(&[settle_by_issue(0, &issuer_terms(1))]);
     replica.state().flush().unwrap();
     replica.crash_and_recover();
     for nonce in 1..=3 {
-        let (results, _) = replica.submit_any(&[settle_by_issue(0, &issuer_terms(1))]);
+        let (results, _) = replica.submit_with_results(&[settle_by_issue(0, &issuer_terms(1))]);
         assert!(matches!(results[..], [MemberResult::Duplicate { .. }]), "{results:?}");
         let again = replica.submit(&[settle_by_issue(nonce, &issuer_terms(1))]);
         assert!(matches!(again[..], [RecordedOutcome::Rejected(Rejection::TermsSettled { .. })]), "{again:?}");
@@ -192,10 +192,10 @@ fn what_is_stored_is_found_after_a_restart_before_and_after_the_filter_is_built(
 
 #[test]
 fn a_flush_makes_room_before_it_writes() {
-    let mut replica = raised();
+    let mut replica = upgraded_replica();
     replica.submit(&[issue(1, 1, 100)]);
     let (state, seen) = (replica.state(), Cell::new(None));
-    state.flush_for_room(&|| seen.set(Some((state.overlay().rows, state.durable_position())))).unwrap();
+    state.flush_for_room(&|| seen.set(Some((state.overlay_metrics().rows, state.durable_position())))).unwrap();
     assert_eq!(seen.take(), Some((0, None)));
     assert_eq!(state.durable_position(), state.position());
 }

@@ -97,7 +97,7 @@ impl TestReplica {
     }
 
     /// Applies the log entry that marks a snapshot point, at which replicas export their state.
-    pub(crate) fn seal(&mut self) {
+    pub(crate) fn apply_snapshot_point(&mut self) {
         self.apply_bytes(state::SNAPSHOT_POINT_ENTRY);
     }
 
@@ -113,12 +113,15 @@ impl TestReplica {
     }
 
     pub(crate) fn submit(&mut self, transactions: &[Transaction]) -> Vec<RecordedOutcome> {
-        let (_, records) = self.submit_any(transactions);
+        let (_, records) = self.submit_with_results(transactions);
         records.iter().map(|record| record.outcome.clone()).collect()
     }
 
     /// The result of each member of the bundle, and the sequenced records.
-    pub(crate) fn submit_any(&mut self, transactions: &[Transaction]) -> (Vec<MemberResult>, Vec<OutcomeRecord>) {
+    pub(crate) fn submit_with_results(
+        &mut self,
+        transactions: &[Transaction],
+    ) -> (Vec<MemberResult>, Vec<OutcomeRecord>) {
         let bundle = bundle_of(self.state(), transactions);
         match self.apply(LogPayload::Bundle(bundle)) {
             EntryResult::Applied { results, batch, .. } => {
@@ -239,7 +242,7 @@ pub(crate) fn all_holdings(state: &LedgerState, owner: u8, page: usize) -> Vec<L
 }
 
 /// Returns a copy of the transaction with the expiry `valid_until`, signed by `signer`.
-pub(crate) fn until(valid_until: LogTime, transaction: &Transaction, signer: u8) -> Transaction {
+pub(crate) fn with_expiry(valid_until: LogTime, transaction: &Transaction, signer: u8) -> Transaction {
     let Body { nonce, intent, .. } = transaction.body.clone();
     transaction_until(valid_until.unix_millis(), nonce, intent, &[key(signer)])
 }
@@ -267,41 +270,41 @@ pub(crate) fn settle_by_issue(nonce: u64, terms: &Terms) -> Transaction {
 }
 
 /// Replays and accepts every new batch. Returns their evidence.
-pub(crate) fn follow(replay: &mut Replay, state: &LedgerState) -> Vec<checker::Chunk> {
+pub(crate) fn catch_up_replay(replay: &mut Replay, state: &LedgerState) -> Vec<checker::Chunk> {
     let mut evidence = Vec::new();
     for batch in replay.frontier().batch + 1..=state.head().batch {
         let record = BatchRecord::try_from_slice(&state.batch_bytes(batch).unwrap().unwrap()).unwrap();
         assert_eq!(record, *state.batch(batch).unwrap().unwrap());
-        for chunk in collect::chunks(&BatchClaims::of_record(&record).unwrap(), replay) {
+        for chunk in collect::chunks(&BatchClaims::from_record(&record).unwrap(), replay) {
             replay.accept(&chunk).unwrap();
             evidence.push(chunk);
         }
     }
     assert!(replay.frontier().agrees_with(&state.head()));
-    assert_eq!(u64::try_from(replay.counts().0).unwrap(), state.live_outputs());
+    assert_eq!(u64::try_from(replay.counts().0).unwrap(), state.unspent_count());
     evidence
 }
 
 /// Creates a replay that moves its history to an on-disk archive as often as possible.
-pub(crate) fn archiving(scratch: &Path) -> Replay {
+pub(crate) fn archiving_replay(scratch: &Path) -> Replay {
     Replay::genesis(identity().cluster, identity().group, 5).with_archive(open_archive(scratch, None).unwrap(), 1)
 }
 
 /// A state restored from a snapshot, in its own directory.
-pub(crate) fn restored(snapshot: &dyn SnapshotSource) -> (tempfile::TempDir, LedgerState) {
-    let elsewhere = tempfile::tempdir().unwrap();
-    let restored = open(elsewhere.path());
+pub(crate) fn restore_snapshot(snapshot: &dyn SnapshotSource) -> (tempfile::TempDir, LedgerState) {
+    let directory = tempfile::tempdir().unwrap();
+    let restored = open(directory.path());
     let mut sink = restored.begin_restore(snapshot.manifest().clone()).unwrap();
     for file in snapshot.manifest().files() {
         let length = usize::try_from(file.length()).unwrap();
         sink.write(file.name(), 0, &snapshot.read(file.name(), 0, length).unwrap()).unwrap();
     }
     restored.finish_restore(sink).unwrap();
-    (elsewhere, restored)
+    (directory, restored)
 }
 
 /// Each case opens several databases, so the standard suite runs only a sample of the `full` number. The long tests run all of them.
-pub(crate) fn cases(full: u32) -> proptest::prelude::ProptestConfig {
+pub(crate) fn proptest_cases(full: u32) -> proptest::prelude::ProptestConfig {
     let is_sample = std::env::var_os("SERIATIM_TEST_ALL_CASES").is_none();
     proptest::prelude::ProptestConfig::with_cases(if is_sample { full.div_ceil(8) } else { full })
 }

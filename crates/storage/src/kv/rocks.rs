@@ -37,7 +37,7 @@ use super::{DetachedContent, DetachedTables, KvChanges, KvStore, RowExpiry, Tabl
 use crate::{
     ScrubItem, StorageFault,
     directory::{self, Directory},
-    fault::{Poison, readable},
+    fault::{Poison, display_bytes},
     pacing,
     snapshot::{Manifest, SnapshotSink, SnapshotSource},
     uncached,
@@ -107,7 +107,7 @@ struct RocksInner {
     poison: Poison,
     snapshots: Snapshots,
     /// The next unused generation number.
-    generation: AtomicU64,
+    next_generation: AtomicU64,
     /// The locked data directory. This must be the last field, so that the lock is released only after the database is
     /// closed.
     directory: Directory,
@@ -122,11 +122,11 @@ struct RocksChanges<'a> {
     batch_bytes: usize,
     /// Size at which the batch is written.
     part_bytes: usize,
-    part_began: Instant,
+    part_started_at: Instant,
     has_parts: bool,
     /// Size of all keys and values so far, in bytes.
     written_bytes: usize,
-    unlogged: rocksdb::WriteOptions,
+    no_wal_options: rocksdb::WriteOptions,
     pause: &'a dyn Fn(WrittenPart),
     /// The first failure to write a part.
     outcome: Result<(), StorageFault>,
@@ -139,7 +139,7 @@ struct Generation {
     path: PathBuf,
     /// Set while a write is incomplete. Such a database is never closed, because closing would flush a part of the
     /// write to disk.
-    torn: AtomicBool,
+    has_incomplete_write: AtomicBool,
     expiries: Expiries,
 }
 
@@ -158,16 +158,16 @@ impl RocksKv {
         let content = Generation::open(generation_path(path, generation), directory.is_fresh(), options)?;
         let snapshots = Snapshots::open(path.join(SNAPSHOTS_DIRECTORY))?;
         if directory.is_fresh() {
-            point_to(path, generation)?;
+            write_generation_pointer(path, generation)?;
         }
-        directory.complete()?;
+        directory.mark_initialised()?;
         let shared = RocksInner {
             directory,
             options,
             content: RwLock::new(content),
             poison: Poison::default(),
             snapshots,
-            generation: AtomicU64::new(generation.saturating_add(1)),
+            next_generation: AtomicU64::new(generation.saturating_add(1)),
         };
         Ok(Self { shared: Arc::new(shared) })
     }
@@ -180,7 +180,7 @@ impl KvStore for RocksKv {
         // batches are large, so readers of old history would evict the blocks that commits need
         options.fill_cache(table != Table::Batches);
         let found = content.get_pinned_cf_opt(content.family(table), key, &options);
-        Ok(found.map_err(content.failed("reading a row"))?.map(|row| Bytes::copy_from_slice(&row)))
+        Ok(found.map_err(content.fault_mapper("reading a row"))?.map(|row| Bytes::copy_from_slice(&row)))
     }
 
     fn get_many(&self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>, StorageFault> {
@@ -188,7 +188,7 @@ impl KvStore for RocksKv {
         content
             .batched_multi_get_cf(content.family(table), keys.iter().copied(), false)
             .into_iter()
-            .map(|row| Ok(row.map_err(content.failed("reading rows"))?.map(|row| Bytes::copy_from_slice(&row))))
+            .map(|row| Ok(row.map_err(content.fault_mapper("reading rows"))?.map(|row| Bytes::copy_from_slice(&row))))
             .collect()
     }
 
@@ -207,31 +207,40 @@ impl KvStore for RocksKv {
         let content = self.shared.content();
         // The parts form one atomic write, because only `sync` flushes the memtables, unless they are full. A write
         // that could fill them is therefore made in one part.
-        let in_parts = write_options.bytes_about.saturating_mul(2) <= self.shared.options.memtable_bytes();
+        let in_parts = write_options.estimated_bytes.saturating_mul(2) <= self.shared.options.memtable_bytes();
         let part_bytes = if in_parts { PART_BYTES } else { usize::MAX };
-        assert!(!content.torn.swap(true, Ordering::Relaxed), "writes never overlap, or they would not be atomic");
+        assert!(
+            !content.has_incomplete_write.swap(true, Ordering::Relaxed),
+            "writes never overlap, or they would not be atomic"
+        );
         let mut changes = RocksChanges::new(&content, part_bytes, &write_options);
         emit(&mut changes);
-        content.expiries.pace.ingested(&content.path, changes.written_bytes, content.surplus_runs());
+        content.expiries.pace.record_ingest(&content.path, changes.written_bytes, content.surplus_runs());
         let outcome = changes.finish();
         // RocksDB flushes nothing after it has found corruption, so that database can be closed for a repair
-        content.torn.store(outcome.as_ref().is_err_and(|fault| !fault.is_corruption()), Ordering::Relaxed);
-        self.shared.poison.guard(outcome)
+        content
+            .has_incomplete_write
+            .store(outcome.as_ref().is_err_and(|fault| !fault.is_corruption()), Ordering::Relaxed);
+        self.shared.poison.record_failure(outcome)
     }
 
     fn sync(&self) -> Result<(), StorageFault> {
         self.shared.poison.check()?;
-        self.shared.poison.guard(self.shared.content().sync())
+        self.shared.poison.record_failure(self.shared.content().sync())
     }
 
     fn expire(&self, table: Table, expiry: RowExpiry) -> Result<(), StorageFault> {
         self.shared.content().expire(table, expiry)
     }
 
-    fn checkpoint(&self, label: Bytes, taken: Box<dyn FnOnce() + '_>) -> Result<Arc<dyn SnapshotSource>, StorageFault> {
+    fn checkpoint(
+        &self,
+        label: Bytes,
+        on_taken: Box<dyn FnOnce() + '_>,
+    ) -> Result<Arc<dyn SnapshotSource>, StorageFault> {
         let snapshot = self.shared.snapshots.create(label, |path| {
             self.shared.content().copy_to(path)?;
-            taken();
+            on_taken();
             Ok(())
         })?;
         Ok(snapshot)
@@ -265,7 +274,7 @@ impl KvStore for RocksKv {
     fn read_cache_file(&self, name: &str, offset: u64, length: usize) -> Result<Bytes, StorageFault> {
         let path = self.shared.content().path.join(name);
         if path.exists() {
-            uncached::read(&path, offset, length).map_err(|error| StorageFault::unreadable(error, &path))
+            uncached::read(&path, offset, length).map_err(|error| StorageFault::from_read_error(error, &path))
         } else {
             Ok(Bytes::new())
         }
@@ -284,14 +293,14 @@ impl KvStore for RocksKv {
     }
 
     fn bytes_on_disk(&self) -> Result<u64, StorageFault> {
-        directory::bytes_below(self.shared.directory.path())
+        directory::disk_usage(self.shared.directory.path())
     }
 
     fn table_bytes(&self) -> Result<Vec<(Table, u64)>, StorageFault> {
         let content = self.shared.content();
         let bytes = |table: Table| {
             let found = content.property_int_value_cf(content.family(table), rocksdb::properties::LIVE_SST_FILES_SIZE);
-            Ok((table, found.map_err(content.failed("measuring a table"))?.unwrap_or(0)))
+            Ok((table, found.map_err(content.fault_mapper("measuring a table"))?.unwrap_or(0)))
         };
         Table::ALL.into_iter().map(bytes).collect()
     }
@@ -320,21 +329,21 @@ impl KvOptions {
 impl<'a> RocksChanges<'a> {
     fn new(content: &'a Generation, part_bytes: usize, write_options: &WriteOptions<'a>) -> Self {
         let families = Table::ALL.map(|table| content.family(table));
-        let capacity = write_options.bytes_about.min(part_bytes);
-        let mut unlogged = rocksdb::WriteOptions::default();
-        unlogged.disable_wal(true);
+        let capacity = write_options.estimated_bytes.min(part_bytes);
+        let mut no_wal_options = rocksdb::WriteOptions::default();
+        no_wal_options.disable_wal(true);
         // rows come sorted, so each is inserted next to the one before it
-        unlogged.set_memtable_insert_hint_per_batch(true);
+        no_wal_options.set_memtable_insert_hint_per_batch(true);
         Self {
             content,
             families,
             batch: WriteBatch::with_capacity_bytes(capacity),
             batch_bytes: 0,
             part_bytes,
-            part_began: Instant::now(),
+            part_started_at: Instant::now(),
             has_parts: false,
             written_bytes: 0,
-            unlogged,
+            no_wal_options,
             pause: write_options.pause,
             outcome: Ok(()),
         }
@@ -349,8 +358,8 @@ impl<'a> RocksChanges<'a> {
                 self.batch.put_cf(self.family(Table::Meta), INCOMPLETE_WRITE_KEY, []);
             }
             self.write_part(self.part_bytes);
-            (self.pause)(WrittenPart { took: self.part_began.elapsed(), written_bytes: self.written_bytes });
-            self.part_began = Instant::now();
+            (self.pause)(WrittenPart { duration: self.part_started_at.elapsed(), written_bytes: self.written_bytes });
+            self.part_started_at = Instant::now();
         }
         self.batch_bytes += bytes;
         self.written_bytes += row_bytes;
@@ -362,7 +371,8 @@ impl<'a> RocksChanges<'a> {
         self.batch_bytes = 0;
         // after a failure nothing more is written, because the write must not become durable in part
         if self.outcome.is_ok() {
-            self.outcome = self.content.write_opt(batch, &self.unlogged).map_err(self.content.failed("writing rows"));
+            self.outcome =
+                self.content.write_opt(batch, &self.no_wal_options).map_err(self.content.fault_mapper("writing rows"));
         }
     }
 
@@ -410,7 +420,7 @@ impl RocksInner {
     }
 
     fn new_generation(&self) -> u64 {
-        self.generation.fetch_add(1, Ordering::Relaxed)
+        self.next_generation.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Makes a prepared generation the current content. The old one remains until the pointer is durable.
@@ -424,7 +434,7 @@ impl RocksInner {
         })?;
         let mut content = self.content.write().unwrap_or_else(PoisonError::into_inner);
         // if it is unknown which generation the pointer names, neither may be written any more
-        self.poison.guard(point_to(root, generation))?;
+        self.poison.record_failure(write_generation_pointer(root, generation))?;
         let replaced = std::mem::replace(&mut *content, next);
         drop(content);
         let path = replaced.path.clone();
@@ -434,9 +444,9 @@ impl RocksInner {
 }
 
 impl Generation {
-    fn open(path: PathBuf, fresh: bool, options: KvOptions) -> Result<Self, StorageFault> {
+    fn open(path: PathBuf, is_fresh: bool, options: KvOptions) -> Result<Self, StorageFault> {
         let mut database = Options::default();
-        database.create_if_missing(fresh);
+        database.create_if_missing(is_fresh);
         database.create_missing_column_families(true);
         database.set_paranoid_checks(true);
         rocksdb_checksums::enable(&mut database);
@@ -452,15 +462,15 @@ impl Generation {
         let expiries = Expiries::default();
         let families = Table::ALL.map(|table| {
             let mut family = table_options(table, &cache, options);
-            expiries.filter(table, &mut family);
+            expiries.install_filter(table, &mut family);
             ColumnFamilyDescriptor::new(table.name(), family)
         });
         let database = DB::open_cf_descriptors(&database, &path, families)
             .map_err(|error| StorageFault::from_rocks_open(error, &path))?;
-        let opened = Self { database: Some(database), path, torn: AtomicBool::new(false), expiries };
+        let opened = Self { database: Some(database), path, has_incomplete_write: AtomicBool::new(false), expiries };
         if opened
             .get_cf(opened.family(Table::Meta), INCOMPLETE_WRITE_KEY)
-            .map_err(opened.failed("opening the ledger"))?
+            .map_err(opened.fault_mapper("opening the ledger"))?
             .is_some()
         {
             return Err(StorageFault::corruption(
@@ -487,7 +497,7 @@ impl Generation {
         bounded.set_iterate_range(PrefixRange(prefix));
         bounded.fill_cache(!(UNCACHED_ROWS_MIN..usize::MAX).contains(&limit));
         for row in self.iterator_cf_opt(self.family(table), bounded, start).take(limit) {
-            let (key, value) = row.map_err(self.failed("scanning a table"))?;
+            let (key, value) = row.map_err(self.fault_mapper("scanning a table"))?;
             rows.push((key.into(), value.into()));
         }
         Ok(rows)
@@ -495,28 +505,28 @@ impl Generation {
 
     fn sync(&self) -> Result<(), StorageFault> {
         let families = Table::ALL.map(|table| self.family(table));
-        self.flush_cfs_opt(&families, &FlushOptions::default()).map_err(self.failed("syncing the ledger"))
+        self.flush_cfs_opt(&families, &FlushOptions::default()).map_err(self.fault_mapper("syncing the ledger"))
     }
 
     /// Creates a RocksDB checkpoint at `path`, which shares its SST files with the database.
     fn copy_to(&self, path: &Path) -> Result<(), StorageFault> {
         rocksdb::checkpoint::Checkpoint::new(self)
             .and_then(|checkpoint| checkpoint.create_checkpoint(path))
-            .map_err(self.failed("writing a snapshot"))
+            .map_err(self.fault_mapper("writing a snapshot"))
     }
 
     fn family(&self, table: Table) -> &ColumnFamily {
         self.cf_handle(table.name()).expect("the database was opened with every table")
     }
 
-    fn failed(&self, action: &'static str) -> impl Fn(rocksdb::Error) -> StorageFault + '_ {
+    fn fault_mapper(&self, action: &'static str) -> impl Fn(rocksdb::Error) -> StorageFault + '_ {
         move |error| StorageFault::from_rocks(error, action, &self.path)
     }
 }
 
 impl Drop for Generation {
     fn drop(&mut self) {
-        if self.torn.load(Ordering::Relaxed) {
+        if self.has_incomplete_write.load(Ordering::Relaxed) {
             std::mem::forget(self.database.take());
         }
     }
@@ -591,7 +601,7 @@ fn generation_path(root: &Path, generation: u64) -> PathBuf {
     root.join(format!("{GENERATION_PREFIX}{generation}"))
 }
 
-fn point_to(root: &Path, generation: u64) -> Result<(), StorageFault> {
+fn write_generation_pointer(root: &Path, generation: u64) -> Result<(), StorageFault> {
     directory::replace_file(&root.join(POINTER_FILE), format!("{GENERATION_PREFIX}{generation}\n").as_bytes())
 }
 
@@ -612,15 +622,17 @@ fn current_generation(directory: &Directory) -> Result<u64, StorageFault> {
         StorageFault::corruption(
             &file,
             "the pointer to the current ledger",
-            format!("{} is not a directory here", readable(content.trim_ascii_end())),
+            format!("{} is not a directory here", display_bytes(content.trim_ascii_end())),
         )
     })
 }
 
 /// Removes the generation of an unfinished restore, or the predecessor of a finished one.
 fn discard_other_generations(root: &Path, current: u64) -> Result<(), StorageFault> {
-    let kept = format!("{GENERATION_PREFIX}{current}");
-    for name in directory::names(root)?.into_iter().filter(|name| name.starts_with(GENERATION_PREFIX) && *name != kept)
+    let current_name = format!("{GENERATION_PREFIX}{current}");
+    for name in directory::list_names(root)?
+        .into_iter()
+        .filter(|name| name.starts_with(GENERATION_PREFIX) && *name != current_name)
     {
         directory::remove(&root.join(name))?;
     }

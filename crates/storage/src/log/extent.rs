@@ -36,7 +36,7 @@ impl Extent {
     ///
     /// # Errors
     /// [`StorageFault::OutOfOrder`] for the first entry that does not follow the one before.
-    pub fn after(self, batch: &LogBatch) -> Result<Self, StorageFault> {
+    pub fn after_batch(self, batch: &LogBatch) -> Result<Self, StorageFault> {
         batch.ops().iter().try_fold(self, Self::after_op)
     }
 
@@ -59,8 +59,8 @@ impl Extent {
 
     fn after_put(self, index: u64) -> Result<Self, StorageFault> {
         let empty = self.begin == self.end;
-        let follows = if empty { index >= self.begin } else { index == self.end };
-        match index.checked_add(1).filter(|_| follows) {
+        let is_contiguous = if empty { index >= self.begin } else { index == self.end };
+        match index.checked_add(1).filter(|_| is_contiguous) {
             Some(end) => Ok(Self { begin: if empty { index } else { self.begin }, end }),
             None => Err(StorageFault::OutOfOrder { index, begin: self.begin, end: self.end }),
         }
@@ -129,12 +129,12 @@ mod tests {
             (extent(0, 0), batch().put(u64::MAX, "a"), None),
         ];
         for (before, batch, after) in table {
-            assert_eq!(before.after(&batch).ok(), after, "{before:?} {batch:?}");
+            assert_eq!(before.after_batch(&batch).ok(), after, "{before:?} {batch:?}");
         }
     }
 
     #[test]
-    fn an_extent_survives_encoding_and_nonsense_is_refused() {
+    fn an_extent_round_trips_and_invalid_bytes_are_refused() {
         assert_eq!(Extent::from_bytes(&extent(3, 9).to_bytes()).unwrap(), extent(3, 9));
         assert_eq!(Extent::from_bytes(&extent(9, 3).to_bytes()), None);
         assert_eq!(Extent::from_bytes(&[0; 15]), None);

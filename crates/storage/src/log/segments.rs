@@ -108,7 +108,7 @@ struct Segment {
     path: PathBuf,
     file: Arc<File>,
     /// The highest index of an entry in this segment.
-    newest: Option<u64>,
+    highest_index: Option<u64>,
     salt: u64,
     /// The offset just past the segment's last durable frame.
     end: usize,
@@ -116,14 +116,14 @@ struct Segment {
 
 struct WriteRequest {
     batch: LogBatch,
-    done: oneshot::Sender<Result<(), StorageFault>>,
+    reply: oneshot::Sender<Result<(), StorageFault>>,
 }
 
 /// State that the writer thread owns.
 #[derive(Debug)]
 struct SegmentWriter {
     shared: Arc<SegmentLogInner>,
-    segments: PathBuf,
+    segments_directory: PathBuf,
     active: ActiveSegment,
     options: LogOptions,
     reclaimer: Reclaimer,
@@ -156,17 +156,17 @@ impl SegmentLog {
 
 impl LogEngine for SegmentLog {
     fn append(&self, batch: LogBatch) -> BoxFuture<'static, Result<(), StorageFault>> {
-        let (done, outcome) = oneshot::channel();
+        let (reply, outcome) = oneshot::channel();
         if let Some(queue) = &self.queue {
             // If the writer thread has exited, the request is dropped and the future resolves to `Stopped`.
-            drop(queue.send(WriteRequest { batch, done }));
+            drop(queue.send(WriteRequest { batch, reply }));
         }
         outcome.map(|received| received.unwrap_or(Err(StorageFault::Stopped))).boxed()
     }
 
     fn read(&self, range: Range<u64>, bytes_max: usize) -> Result<Vec<(u64, Bytes)>, StorageFault> {
-        let found = self.shared.durable().find(range, bytes_max);
-        found.into_iter().map(|record| Ok((record.index, record.read()?))).collect()
+        let locations = self.shared.durable().locate_records(range, bytes_max);
+        locations.into_iter().map(|record| Ok((record.index, record.read()?))).collect()
     }
 
     fn bounds(&self) -> Result<Option<(u64, u64)>, StorageFault> {
@@ -178,7 +178,7 @@ impl LogEngine for SegmentLog {
     }
 
     fn bytes_on_disk(&self) -> Result<u64, StorageFault> {
-        directory::bytes_below(self.shared.directory.path())
+        directory::disk_usage(self.shared.directory.path())
     }
 
     fn scrub_items(&self) -> Vec<ScrubItem> {
@@ -232,8 +232,8 @@ impl RecordLocation {
         self.file
             .read_exact_at(&mut sealed, self.position.offset)
             .map_err(|error| StorageFault::from_io(error, "reading the log", &self.path))?;
-        record::unseal(self.index, &Bytes::from(sealed)).map_err(|damage| {
-            StorageFault::corruption(&self.path, format!("log entry {}", self.index), damage.to_string())
+        record::unseal(self.index, &Bytes::from(sealed)).map_err(|corruption| {
+            StorageFault::corruption(&self.path, format!("log entry {}", self.index), corruption.to_string())
         })
     }
 }
@@ -241,18 +241,23 @@ impl RecordLocation {
 impl DurableLog {
     /// Locates the records in `range` that the log holds. Stops after the record that brings the total payload to
     /// `bytes_max`.
-    fn find(&self, range: Range<u64>, bytes_max: usize) -> Vec<RecordLocation> {
-        let (mut found, mut bytes) = (Vec::new(), 0_usize);
+    fn locate_records(&self, range: Range<u64>, bytes_max: usize) -> Vec<RecordLocation> {
+        let (mut locations, mut bytes) = (Vec::new(), 0_usize);
         for index in range.start.max(self.extent.begin())..range.end.min(self.extent.end()) {
             let position = self.positions.get(index).expect("every entry of the extent has a position");
             let segment = self.segments.get(&position.segment).expect("a segment stays while an entry in it does");
-            found.push(RecordLocation { index, position, file: Arc::clone(&segment.file), path: segment.path.clone() });
+            locations.push(RecordLocation {
+                index,
+                position,
+                file: Arc::clone(&segment.file),
+                path: segment.path.clone(),
+            });
             bytes = bytes.saturating_add(record::payload_bytes(position.length));
             if bytes >= bytes_max {
                 break;
             }
         }
-        found
+        locations
     }
 
     /// Applies the operations of a frame in this segment. `records` has the position of each entry, in order.
@@ -268,8 +273,9 @@ impl DurableLog {
                 LogOp::Put { index, .. } => {
                     let range = records.next().expect("every entry has a position");
                     self.positions.put(*index, RecordPosition::new(segment, &range));
-                    let newest = &mut self.segments.get_mut(&segment).expect("the segment is open").newest;
-                    *newest = (*newest).max(Some(*index));
+                    let highest_index =
+                        &mut self.segments.get_mut(&segment).expect("the segment is open").highest_index;
+                    *highest_index = (*highest_index).max(Some(*index));
                 }
                 LogOp::TruncateFrom(index) => self.positions.truncate_from(*index),
                 LogOp::PurgeThrough(index) => self.positions.purge_through(*index),
@@ -284,7 +290,8 @@ impl DurableLog {
 
     fn add_segment(&mut self, header: &SegmentHeader, path: &Path, end: usize) -> Result<(), StorageFault> {
         let file = File::open(path).map_err(|error| StorageFault::from_io(error, "opening a log segment", path))?;
-        let segment = Segment { path: path.to_path_buf(), file: Arc::new(file), newest: None, salt: header.salt, end };
+        let segment =
+            Segment { path: path.to_path_buf(), file: Arc::new(file), highest_index: None, salt: header.salt, end };
         self.segments.insert(header.number, segment);
         Ok(())
     }
@@ -309,22 +316,23 @@ impl DurableLog {
 impl SegmentWriter {
     fn open(path: &Path, identity: &[u8], options: LogOptions) -> Result<(Self, Arc<SegmentLogInner>), StorageFault> {
         let mut directory = Directory::claim(path, FORMAT, identity)?;
-        let segments = path.join(SEGMENTS_DIRECTORY);
-        directory::create(&segments)?;
-        directory::discard_partial(&segments)?;
-        let (mut durable, last) = Priority::Reduced.run(|| recovery::recover(&segments, directory.is_fresh()))?;
+        let segments_directory = path.join(SEGMENTS_DIRECTORY);
+        directory::create(&segments_directory)?;
+        directory::discard_partial(&segments_directory)?;
+        let (mut durable, last) =
+            Priority::Reduced.run(|| recovery::recover(&segments_directory, directory.is_fresh()))?;
         let (number, previous_end) = last.map_or((1, 0), |(number, end)| (number.saturating_add(1), end));
         let header = durable.header(number, previous_end);
-        let active = ActiveSegment::create(&segments, &header, options.segment_bytes, 0)?;
+        let active = ActiveSegment::create(&segments_directory, &header, options.segment_bytes, 0)?;
         durable.add_segment(&header, active.path(), active.end())?;
         if let Some((last, end)) = last {
-            file::seal(&file::path_of(&segments, last), end)?;
+            file::seal(&file::segment_path(&segments_directory, last), end)?;
         }
-        directory.complete()?;
+        directory.mark_initialised()?;
         let shared = Arc::new(SegmentLogInner { directory, durable: Mutex::new(durable), poison: Poison::default() });
         let reclaimer = Reclaimer::start(Arc::clone(&shared))
             .map_err(|error| StorageFault::from_io(error, "starting the log's reclaimer thread", path))?;
-        Ok((Self { shared: Arc::clone(&shared), segments, active, options, reclaimer }, shared))
+        Ok((Self { shared: Arc::clone(&shared), segments_directory, active, options, reclaimer }, shared))
     }
 
     /// Runs until the queue is closed and empty.
@@ -343,25 +351,25 @@ impl SegmentWriter {
             (durable.extent, durable.metrics)
         };
         let mut accepted = Vec::with_capacity(group.len());
-        for WriteRequest { batch, done } in group {
-            match self.shared.poison.check().and_then(|()| extent.after(&batch)) {
+        for WriteRequest { batch, reply } in group {
+            match self.shared.poison.check().and_then(|()| extent.after_batch(&batch)) {
                 Ok(after) => {
                     extent = after;
-                    metrics.count(&batch);
-                    accepted.push((batch, done));
+                    metrics.record_batch(&batch);
+                    accepted.push((batch, reply));
                 }
-                Err(fault) => answer(done, Err(fault)),
+                Err(fault) => respond(reply, Err(fault)),
             }
         }
         let outcome = self.write(&accepted, extent, metrics);
-        let outcome = self.shared.poison.guard(outcome);
+        let outcome = self.shared.poison.record_failure(outcome);
         let purged =
             accepted.iter().any(|(batch, _)| batch.ops().iter().any(|op| matches!(op, LogOp::PurgeThrough(_))));
-        for (_, done) in accepted {
-            answer(done, outcome.clone());
+        for (_, reply) in accepted {
+            respond(reply, outcome.clone());
         }
         if purged && outcome.is_ok() {
-            self.reclaim();
+            self.reclaim_purged_segments();
         }
     }
 
@@ -375,22 +383,22 @@ impl SegmentWriter {
         let mut records = Vec::new();
         // A group of empty batches needs no sync, because all earlier batches are already durable.
         if ops().next().is_some() {
-            let length = frame::length_of(ops());
+            let length = frame::encoded_length(ops());
             if !self.active.fits(length) {
-                self.roll(length)?;
+                self.roll_segment(length)?;
             }
-            let began = Instant::now();
+            let started_at = Instant::now();
             records = self.active.append(length, ops())?;
             metrics.syncs += 1;
-            metrics.write_times.record(began.elapsed());
+            metrics.write_times.record(started_at.elapsed());
         }
         let mut durable = self.shared.durable();
         durable.apply(self.active.number(), ops(), records);
         durable.extend_segment(self.active.number(), self.active.end());
         durable.extent = extent;
-        let known = durable.positions.range();
-        let known = (!known.is_empty()).then(|| (known.start, known.end - 1));
-        assert_eq!(known, extent.bounds(), "exactly the entries of the log have positions");
+        let indexed_range = durable.positions.range();
+        let indexed_range = (!indexed_range.is_empty()).then(|| (indexed_range.start, indexed_range.end - 1));
+        assert_eq!(indexed_range, extent.bounds(), "exactly the entries of the log have positions");
         durable.metrics = metrics;
         drop(durable);
         if ops().any(|op| matches!(op, LogOp::PutMeta { key: MetaKey::Vote, .. })) {
@@ -400,21 +408,23 @@ impl SegmentWriter {
     }
 
     /// Continues in a new segment that has space for a frame of `frame_bytes` bytes.
-    fn roll(&mut self, frame_bytes: usize) -> Result<(), StorageFault> {
+    fn roll_segment(&mut self, frame_bytes: usize) -> Result<(), StorageFault> {
         let header = self.shared.durable().header(self.active.number().saturating_add(1), self.active.end());
-        let next = ActiveSegment::create(&self.segments, &header, self.options.segment_bytes, frame_bytes)?;
+        let next = ActiveSegment::create(&self.segments_directory, &header, self.options.segment_bytes, frame_bytes)?;
         self.shared.durable().add_segment(&header, next.path(), next.end())?;
-        let ended = std::mem::replace(&mut self.active, next);
-        file::seal(ended.path(), ended.end())
+        let previous = std::mem::replace(&mut self.active, next);
+        file::seal(previous.path(), previous.end())
     }
 
     /// Removes the segments, oldest first, whose entries are all purged. Readers keep the file open and can finish.
-    fn reclaim(&self) {
+    fn reclaim_purged_segments(&self) {
         let mut durable = self.shared.durable();
         let begin = durable.extent.begin();
         let first_needed = durable.positions.get(begin).map_or(self.active.number(), |position| position.segment);
         while let Some(oldest) = durable.segments.first_entry() {
-            if *oldest.key() == self.active.number() || oldest.get().newest.is_some_and(|newest| newest >= begin) {
+            if *oldest.key() == self.active.number()
+                || oldest.get().highest_index.is_some_and(|highest_index| highest_index >= begin)
+            {
                 break;
             }
             assert!(*oldest.key() < first_needed, "a segment is removed only after all its entries are purged");
@@ -437,7 +447,7 @@ impl SegmentWriter {
         if self.active.fits(frame::HEADER_BYTES) {
             self.active.append(frame::HEADER_BYTES, std::iter::empty()).map(drop)
         } else {
-            self.roll(0)
+            self.roll_segment(0)
         }
     }
 }
@@ -447,10 +457,10 @@ impl SegmentWriter {
 /// result must be the whole group or `None`; anything else is a bug in the log. Used by simulations, whose disks hold
 /// no bytes. `salt` is the segment's salt.
 #[must_use]
-pub fn read_back_torn(ops: &[LogOp], salt: u64, reached: impl Fn(usize) -> bool) -> Option<Vec<LogOp>> {
+pub fn recover_torn_write(ops: &[LogOp], salt: u64, is_sector_written: impl Fn(usize) -> bool) -> Option<Vec<LogOp>> {
     let mut content = Vec::new();
     frame::encode(&mut content, salt, ops.iter());
-    for (_, sector) in content.chunks_mut(SECTOR_BYTES).enumerate().filter(|(number, _)| !reached(*number)) {
+    for (_, sector) in content.chunks_mut(SECTOR_BYTES).enumerate().filter(|(number, _)| !is_sector_written(*number)) {
         sector.fill(0);
     }
     let operations = frame::find(&content, 0, salt)?;
@@ -471,9 +481,9 @@ fn next_group(inbox: &Receiver<WriteRequest>, bytes_max: usize) -> Option<Vec<Wr
     Some(group)
 }
 
-fn answer(done: oneshot::Sender<Result<(), StorageFault>>, outcome: Result<(), StorageFault>) {
+fn respond(reply: oneshot::Sender<Result<(), StorageFault>>, outcome: Result<(), StorageFault>) {
     // the receiver is gone if the caller dropped the future
-    drop(done.send(outcome));
+    drop(reply.send(outcome));
 }
 
 #[cfg(test)]
@@ -484,7 +494,7 @@ mod tests {
 
     use super::*;
 
-    fn small() -> LogOptions {
+    fn small_segment_options() -> LogOptions {
         LogOptions { segment_bytes: 16 << 10, ..LogOptions::default() }
     }
 
@@ -493,17 +503,17 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let (writer, shared) = SegmentWriter::open(root.path(), b"test", LogOptions::default()).unwrap();
         let (queue, inbox) = mpsc::sync_channel(64);
-        let answers: Vec<_> = (0..50)
+        let responses: Vec<_> = (0..50)
             .map(|index| {
-                let (done, outcome) = oneshot::channel();
-                queue.send(WriteRequest { batch: LogBatch::new().put(index, "entry"), done }).unwrap();
+                let (reply, outcome) = oneshot::channel();
+                queue.send(WriteRequest { batch: LogBatch::new().put(index, "entry"), reply }).unwrap();
                 outcome
             })
             .collect();
         drop(queue);
         writer.run(&inbox);
-        for answer in answers {
-            block_on(answer).unwrap().unwrap();
+        for response in responses {
+            block_on(response).unwrap().unwrap();
         }
         let metrics = shared.durable().metrics;
         assert_eq!((metrics.batches, metrics.entries, metrics.syncs), (50, 50, 1));
@@ -513,8 +523,8 @@ mod tests {
     fn a_group_ends_at_its_byte_bound() {
         let (queue, inbox) = mpsc::sync_channel(64);
         for index in 0..5 {
-            let (done, _) = oneshot::channel();
-            queue.send(WriteRequest { batch: LogBatch::new().put(index, vec![0; 100]), done }).unwrap();
+            let (reply, _) = oneshot::channel();
+            queue.send(WriteRequest { batch: LogBatch::new().put(index, vec![0; 100]), reply }).unwrap();
         }
         drop(queue);
         let sizes: Vec<_> = std::iter::from_fn(|| next_group(&inbox, 150)).map(|group| group.len()).collect();
@@ -527,7 +537,7 @@ mod tests {
         let log = SegmentLog::open(root.path(), b"test", LogOptions::default()).unwrap();
         block_on(log.append(LogBatch::new().put(1, "kept"))).unwrap();
         let first = StorageFault::from_io(std::io::Error::other("device gone"), "appending to the log", root.path());
-        drop(log.shared.poison.guard::<()>(Err(first.clone())));
+        drop(log.shared.poison.record_failure::<()>(Err(first.clone())));
         for index in [2, 3] {
             let fault = block_on(log.append(LogBatch::new().put(index, "lost"))).unwrap_err();
             assert_eq!(fault.to_string(), first.to_string());
@@ -541,10 +551,10 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let (mut writer, shared) = SegmentWriter::open(root.path(), b"test", LogOptions::default()).unwrap();
         let mut append = |index: u64, record: &'static str, fails: bool| {
-            let (done, outcome) = oneshot::channel();
-            let kept = fails.then(|| writer.active.make_syncs_fail());
-            writer.commit(vec![WriteRequest { batch: LogBatch::new().put(index, record), done }]);
-            kept.into_iter().for_each(|file| writer.active.write_to(file));
+            let (reply, outcome) = oneshot::channel();
+            let original_file = fails.then(|| writer.active.make_syncs_fail());
+            writer.commit(vec![WriteRequest { batch: LogBatch::new().put(index, record), reply }]);
+            original_file.into_iter().for_each(|file| writer.active.replace_file(file));
             block_on(outcome).unwrap()
         };
         append(1, "kept", false).unwrap();
@@ -562,37 +572,37 @@ mod tests {
     #[test]
     fn a_torn_write_is_read_back_whole_or_not_at_all() {
         let batch = LogBatch::new().put(7, vec![3; 1_500]).put_meta(MetaKey::Vote, "me");
-        let torn = |lost: Option<usize>| read_back_torn(batch.ops(), 5, |sector| Some(sector) != lost);
+        let torn = |lost: Option<usize>| recover_torn_write(batch.ops(), 5, |sector| Some(sector) != lost);
         assert_eq!(torn(None).as_deref(), Some(batch.ops()));
         assert!((0..4).all(|sector| torn(Some(sector)).is_none()));
     }
 
     /// Numbers and lengths of the segment files.
-    fn files(root: &Path) -> Vec<(u64, u64)> {
-        let names = directory::names(&root.join(SEGMENTS_DIRECTORY)).unwrap();
+    fn segment_files(root: &Path) -> Vec<(u64, u64)> {
+        let names = directory::list_names(&root.join(SEGMENTS_DIRECTORY)).unwrap();
         let length = |name: &String| std::fs::metadata(root.join(SEGMENTS_DIRECTORY).join(name)).unwrap().len();
-        names.iter().map(|name| (file::number_of(name).unwrap(), length(name))).collect()
+        names.iter().map(|name| (file::parse_segment_number(name).unwrap(), length(name))).collect()
     }
 
     #[test]
     fn segments_grow_only_for_a_large_group_and_are_removed_once_purged() {
         let root = tempfile::tempdir().unwrap();
-        let log = SegmentLog::open(root.path(), b"test", small()).unwrap();
+        let log = SegmentLog::open(root.path(), b"test", small_segment_options()).unwrap();
         for index in 0..10 {
             block_on(log.append(LogBatch::new().put(index, vec![7; 3_000]))).unwrap();
         }
         block_on(log.append(LogBatch::new().put(10, vec![7; 100_000]))).unwrap();
-        let numbers: Vec<_> = files(root.path()).into_iter().map(|(number, _)| number).collect();
+        let numbers: Vec<_> = segment_files(root.path()).into_iter().map(|(number, _)| number).collect();
         assert!(numbers.len() > 3 && numbers[0] == 1, "{numbers:?}");
-        let lengths: Vec<_> = files(root.path()).into_iter().map(|(_, length)| length).collect();
+        let lengths: Vec<_> = segment_files(root.path()).into_iter().map(|(_, length)| length).collect();
         assert!(lengths.iter().rev().skip(1).all(|length| *length <= 16 << 10), "{lengths:?}");
         assert!(*lengths.last().unwrap() > 100_000, "{lengths:?}");
         block_on(log.append(LogBatch::new().purge_through(8))).unwrap();
         assert_eq!(log.read(0..99, usize::MAX).unwrap().len(), 2);
         drop(log); // segments are removed after the append is acknowledged, and before the drop returns
-        let left: Vec<_> = files(root.path()).into_iter().map(|(number, _)| number).collect();
-        assert!(left.len() < numbers.len() && left.last() >= numbers.last(), "{numbers:?} {left:?}");
-        let log = SegmentLog::open(root.path(), b"test", small()).unwrap();
+        let remaining: Vec<_> = segment_files(root.path()).into_iter().map(|(number, _)| number).collect();
+        assert!(remaining.len() < numbers.len() && remaining.last() >= numbers.last(), "{numbers:?} {remaining:?}");
+        let log = SegmentLog::open(root.path(), b"test", small_segment_options()).unwrap();
         assert_eq!(log.bounds().unwrap(), Some((9, 10)));
         assert_eq!(log.read(10..11, 0).unwrap()[0].1.len(), 100_000);
     }
@@ -600,17 +610,17 @@ mod tests {
     #[test]
     fn no_segment_is_removed_before_an_older_one() {
         let root = tempfile::tempdir().unwrap();
-        let log = SegmentLog::open(root.path(), b"test", small()).unwrap();
+        let log = SegmentLog::open(root.path(), b"test", small_segment_options()).unwrap();
         for index in 0..20 {
             block_on(log.append(LogBatch::new().put(index, vec![7; 3_000]))).unwrap();
         }
-        let before = files(root.path());
+        let before = segment_files(root.path());
         assert!(before.len() > 3, "{before:?}");
         // the log cannot remove this file, because it is already gone
-        std::fs::remove_file(file::path_of(&root.path().join(SEGMENTS_DIRECTORY), 1)).unwrap();
+        std::fs::remove_file(file::segment_path(&root.path().join(SEGMENTS_DIRECTORY), 1)).unwrap();
         block_on(log.append(LogBatch::new().purge_through(18))).unwrap();
         drop(log);
-        assert_eq!(files(root.path())[0].0, 2);
+        assert_eq!(segment_files(root.path())[0].0, 2);
     }
 
     #[test]
@@ -618,17 +628,17 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         drop(SegmentLog::open(root.path(), b"test", LogOptions::default()).unwrap());
         drop(SegmentLog::open(root.path(), b"test", LogOptions::default()).unwrap());
-        assert_eq!(files(root.path()), [(1, 4096), (2, 64 << 20)]);
+        assert_eq!(segment_files(root.path()), [(1, 4096), (2, 64 << 20)]);
     }
 
     #[test]
     fn a_reader_survives_the_removal_of_its_segment() {
         let root = tempfile::tempdir().unwrap();
-        let log = SegmentLog::open(root.path(), b"test", small()).unwrap();
+        let log = SegmentLog::open(root.path(), b"test", small_segment_options()).unwrap();
         for index in 0..20 {
             block_on(log.append(LogBatch::new().put(index, vec![7; 3_000]))).unwrap();
         }
-        let found = log.shared.durable().find(0..20, usize::MAX);
+        let found = log.shared.durable().locate_records(0..20, usize::MAX);
         block_on(log.append(LogBatch::new().purge_through(18))).unwrap();
         drop(log);
         assert!(!found[0].path.exists());

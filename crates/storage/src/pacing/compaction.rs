@@ -25,29 +25,30 @@ struct PaceState {
 impl CompactionPace {
     /// Records a bulk write. `surplus_runs` is the number of excess sorted runs in the table whose compaction is
     /// furthest behind.
-    pub(crate) fn ingested(&self, directory: &Path, bytes: usize, surplus_runs: u64) {
+    pub(crate) fn record_ingest(&self, directory: &Path, bytes: usize, surplus_runs: u64) {
         let has_free_space = super::has_free_space(directory);
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let before = state.ingested_at.replace(Instant::now()).filter(|_| has_free_space);
-        state.bytes_per_second = before.map(|before| rate(bytes, before.elapsed(), surplus_runs));
+        let previous_ingest = state.ingested_at.replace(Instant::now()).filter(|_| has_free_space);
+        state.bytes_per_second =
+            previous_ingest.map(|previous_ingest| rate(bytes, previous_ingest.elapsed(), surplus_runs));
     }
 
     pub(crate) fn begin(&self) -> PacedCompaction {
-        PacedCompaction { pace: self.clone(), step_bytes: 0, step_began: Instant::now() }
+        PacedCompaction { pace: self.clone(), step_bytes: 0, step_started_at: Instant::now() }
     }
 }
 
 fn rate(ingested_bytes: usize, interval: Duration, surplus_runs: u64) -> u64 {
     let ingest = u128::try_from(ingested_bytes).unwrap_or_default() * 1_000 / interval.as_millis().max(1);
-    let without_debt = u64::try_from(ingest).unwrap_or(u64::MAX).max(BYTES_PER_SECOND_MIN);
-    without_debt.saturating_mul(1 << (surplus_runs / RUNS_PER_DOUBLING).min(32))
+    let base_rate = u64::try_from(ingest).unwrap_or(u64::MAX).max(BYTES_PER_SECOND_MIN);
+    base_rate.saturating_mul(1 << (surplus_runs / RUNS_PER_DOUBLING).min(32))
 }
 
 /// One running compaction.
 pub(crate) struct PacedCompaction {
     pace: CompactionPace,
     step_bytes: usize,
-    step_began: Instant,
+    step_started_at: Instant,
 }
 
 impl PacedCompaction {
@@ -60,8 +61,8 @@ impl PacedCompaction {
         let bytes = u64::try_from(std::mem::take(&mut self.step_bytes)).unwrap_or_default();
         let rate = self.pace.0.lock().unwrap_or_else(PoisonError::into_inner).bytes_per_second;
         let duration = Duration::from_micros(rate.map_or(0, |rate| bytes * 1_000_000 / rate));
-        std::thread::sleep(duration.saturating_sub(self.step_began.elapsed()));
-        self.step_began = Instant::now();
+        std::thread::sleep(duration.saturating_sub(self.step_started_at.elapsed()));
+        self.step_started_at = Instant::now();
     }
 }
 

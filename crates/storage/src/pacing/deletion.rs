@@ -38,10 +38,10 @@ static HELD_FILES: Mutex<HeldFiles> = Mutex::new(HeldFiles::new());
 pub(crate) struct PacedDeletion(PathBuf);
 
 impl PacedDeletion {
-    pub(crate) fn below(directory: &Path) -> Self {
+    pub(crate) fn for_directory(directory: &Path) -> Self {
         static THREAD: Once = Once::new();
         if rustix::fs::statfs(directory).is_ok_and(|found| SUPPORTED_FILE_SYSTEMS.contains(&found.f_type)) {
-            files().directories.push(directory.to_owned());
+            lock_held_files().directories.push(directory.to_owned());
             // If the thread cannot start, no file is held open, so deletion is simply not paced.
             THREAD.call_once(|| drop(thread::Builder::new().name("paced-deletion".to_owned()).spawn(run)));
         }
@@ -51,21 +51,21 @@ impl PacedDeletion {
 
 impl Drop for PacedDeletion {
     fn drop(&mut self) {
-        let mut files = files();
+        let mut files = lock_held_files();
         files.directories.retain(|directory| *directory != self.0);
         files.held.retain(|_, file| file.directory != self.0);
     }
 }
 
-fn files() -> MutexGuard<'static, HeldFiles> {
+fn lock_held_files() -> MutexGuard<'static, HeldFiles> {
     HELD_FILES.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn run() {
     loop {
-        Stage::Compaction.measure(|| files().scan(super::has_free_space));
+        Stage::Compaction.measure(|| lock_held_files().scan(super::has_free_space));
         let next_scan = Instant::now() + SCAN_INTERVAL;
-        while Instant::now() < next_scan && Stage::Compaction.measure(|| files().free_step()) {
+        while Instant::now() < next_scan && Stage::Compaction.measure(|| lock_held_files().free_step()) {
             sleep(STEP_INTERVAL);
         }
         sleep(next_scan.saturating_duration_since(Instant::now()));
@@ -91,16 +91,17 @@ impl HeldFiles {
 
     /// Opens new files, and finds those that are no longer used.
     fn scan(&mut self, has_free_space: fn(&Path) -> bool) {
-        let mut named = BTreeSet::new();
+        let mut linked_files = BTreeSet::new();
         for directory in self.directories.clone() {
             if has_free_space(&directory) {
-                drop(self.hold_files(&directory, &directory, &mut named));
+                drop(self.hold_files(&directory, &directory, &mut linked_files));
             } else {
                 self.held.retain(|_, file| file.directory != directory);
             }
         }
-        let unnamed = self.held.iter().filter(|(id, held)| held.unused_bytes.is_none() && !named.contains(id));
-        let deleted: Vec<_> = unnamed
+        let unlinked_files =
+            self.held.iter().filter(|(id, held)| held.unused_bytes.is_none() && !linked_files.contains(id));
+        let deleted: Vec<_> = unlinked_files
             .filter_map(|(id, held)| Some((*id, held.file.metadata().ok().filter(|it| it.nlink() == 0)?.len())))
             .collect();
         if deleted.is_empty() {
@@ -119,16 +120,16 @@ impl HeldFiles {
         }
     }
 
-    fn hold_files(&mut self, root: &Path, directory: &Path, named: &mut BTreeSet<FileId>) -> io::Result<()> {
+    fn hold_files(&mut self, root: &Path, directory: &Path, linked_files: &mut BTreeSet<FileId>) -> io::Result<()> {
         let device = directory.metadata()?.dev();
         // the other descriptors are left for RocksDB and for connections
         let held_max =
             getrlimit(Resource::Nofile).current.and_then(|limit| usize::try_from(limit / 8).ok()).unwrap_or(usize::MAX);
         for entry in fs::read_dir(directory)?.flatten() {
             let (path, id, kind) = (entry.path(), (device, entry.ino()), entry.file_type()?);
-            named.insert(id);
+            linked_files.insert(id);
             if kind.is_dir() {
-                drop(self.hold_files(root, &path, named));
+                drop(self.hold_files(root, &path, linked_files));
             } else if kind.is_file()
                 && !self.held.contains_key(&id)
                 && self.held.len() < held_max
@@ -179,7 +180,7 @@ mod tests {
 
     /// Creates a sparse file of `steps` times `STEP_BYTES`, and returns the `HeldFiles` that hold it open, with its
     /// path.
-    fn holding(root: &Path, steps: u64) -> io::Result<(HeldFiles, PathBuf)> {
+    fn hold_sparse_file(root: &Path, steps: u64) -> io::Result<(HeldFiles, PathBuf)> {
         let path = root.join("tables/nested/1.sst");
         fs::create_dir_all(root.join("tables/nested"))?;
         File::create(&path)?.set_len(steps * STEP_BYTES)?;
@@ -188,7 +189,7 @@ mod tests {
         Ok((files, path))
     }
 
-    fn steps(files: &mut HeldFiles) -> usize {
+    fn count_free_steps(files: &mut HeldFiles) -> usize {
         files.scan(|_| true);
         (0..).take_while(|_| files.free_step()).count()
     }
@@ -196,23 +197,23 @@ mod tests {
     #[test]
     fn a_file_is_truncated_only_after_its_last_link_and_reader_are_gone() -> io::Result<()> {
         let root = tempfile::tempdir()?;
-        let ((mut files, path), link) = (holding(root.path(), 3)?, root.path().join("backup"));
-        assert_eq!(steps(&mut files), 0);
+        let ((mut files, path), link) = (hold_sparse_file(root.path(), 3)?, root.path().join("backup"));
+        assert_eq!(count_free_steps(&mut files), 0);
         fs::hard_link(&path, &link)?;
         fs::remove_file(path)?;
-        assert_eq!(steps(&mut files), 0);
+        assert_eq!(count_free_steps(&mut files), 0);
         let reader = File::open(&link)?;
         fs::remove_file(link)?;
-        assert_eq!((steps(&mut files), reader.metadata()?.len()), (0, 3 * STEP_BYTES));
+        assert_eq!((count_free_steps(&mut files), reader.metadata()?.len()), (0, 3 * STEP_BYTES));
         drop(reader);
-        assert_eq!((steps(&mut files), files.held.len()), (3, 0));
+        assert_eq!((count_free_steps(&mut files), files.held.len()), (3, 0));
         Ok(())
     }
 
     #[test]
-    fn a_backlog_enlarges_the_steps_and_a_full_disk_gets_everything_at_once() -> io::Result<()> {
+    fn a_backlog_enlarges_the_steps_and_a_full_disk_disables_pacing() -> io::Result<()> {
         let root = tempfile::tempdir()?;
-        let (mut files, path) = holding(root.path(), 8 * BACKLOG_STEPS)?;
+        let (mut files, path) = hold_sparse_file(root.path(), 8 * BACKLOG_STEPS)?;
         fs::remove_file(path)?;
         files.scan(|_| true);
         assert!(files.free_step());

@@ -15,7 +15,7 @@ use storage::{
 
 fn volume(root: &Path, name: &str) -> RocksVolume {
     let (path, record) = (root.join(name), root.join(format!("{name}.record")));
-    RocksVolume { path, record, identity: b"node 1".to_vec(), options: KvOptions::default() }
+    RocksVolume { path, record_path: record, identity: b"node 1".to_vec(), options: KvOptions::default() }
 }
 
 fn put(kv: &dyn KvStore, value: &str) {
@@ -23,11 +23,11 @@ fn put(kv: &dyn KvStore, value: &str) {
     kv.sync().unwrap();
 }
 
-/// Creates a store with one SST file. If `is_legacy` is set, the file has no file checksum, as if an older release had
+/// Creates a store with one SST file. If `has_legacy_encoding` is set, the file has no file checksum, as if an older release had
 /// written it.
-fn store(volume: &RocksVolume, is_older: bool) -> Arc<dyn KvStore> {
+fn store(volume: &RocksVolume, is_legacy: bool) -> Arc<dyn KvStore> {
     let kv = volume.open().unwrap();
-    if !is_older {
+    if !is_legacy {
         put(&*kv, "value");
         return kv;
     }
@@ -40,7 +40,7 @@ fn store(volume: &RocksVolume, is_older: bool) -> Arc<dyn KvStore> {
     volume.open().unwrap()
 }
 
-fn file_in(directory: &Path, part_of_name: &str) -> PathBuf {
+fn find_file(directory: &Path, part_of_name: &str) -> PathBuf {
     let entries = fs::read_dir(directory).unwrap().map(Result::unwrap);
     entries
         .filter(|entry| entry.file_name().to_str().unwrap().contains(part_of_name))
@@ -50,13 +50,13 @@ fn file_in(directory: &Path, part_of_name: &str) -> PathBuf {
 }
 
 /// Flips one bit of the existing file, so that hard links share the change. A second call undoes the flip.
-fn flip(path: &Path, offset: u64) {
+fn flip_bit(path: &Path, offset: u64) {
     let (file, mut byte) = (File::options().read(true).write(true).open(path).unwrap(), [0]);
     file.read_exact_at(&mut byte, offset).unwrap();
     file.write_all_at(&[byte[0] ^ 1], offset).unwrap();
 }
 
-fn findings(items: Vec<ScrubItem>) -> Vec<DataKind> {
+fn corrupt_kinds(items: Vec<ScrubItem>) -> Vec<DataKind> {
     let verify = |item: ScrubItem| {
         let (kind, fault) = (item.kind, item.verify().err()?);
         assert!(fault.is_corruption(), "{fault}");
@@ -66,7 +66,7 @@ fn findings(items: Vec<ScrubItem>) -> Vec<DataKind> {
 }
 
 fn scrub(kv: &dyn KvStore) -> Vec<DataKind> {
-    findings(kv.scrub_items().unwrap())
+    corrupt_kinds(kv.scrub_items().unwrap())
 }
 
 fn checkpoint(kv: &dyn KvStore) -> Arc<dyn SnapshotSource> {
@@ -82,7 +82,7 @@ fn a_snapshot_reports_a_deleted_file_as_corruption() {
     for name in [".sst", "MANIFEST"] {
         let root = tempfile::tempdir().unwrap();
         let kv = store(&volume(root.path(), "a"), false);
-        fs::remove_file(file_in(&root.path().join("a/ledger-1"), name)).unwrap();
+        fs::remove_file(find_file(&root.path().join("a/ledger-1"), name)).unwrap();
         let fault = kv.checkpoint(Bytes::new(), Box::new(|| ())).unwrap_err();
         assert!(fault.is_corruption(), "{fault}");
     }
@@ -90,16 +90,16 @@ fn a_snapshot_reports_a_deleted_file_as_corruption() {
 
 #[test]
 fn scrubbing_finds_a_flipped_bit_anywhere_in_a_table_file() {
-    for is_older in [false, true] {
+    for is_legacy in [false, true] {
         let root = tempfile::tempdir().unwrap();
-        let kv = store(&volume(root.path(), "a"), is_older);
+        let kv = store(&volume(root.path(), "a"), is_legacy);
         // A checkpoint records a hash for a file that has no checksum.
-        is_older.then(|| checkpoint(&*kv));
-        let table = file_in(&root.path().join("a/ledger-1"), ".sst");
+        is_legacy.then(|| checkpoint(&*kv));
+        let table = find_file(&root.path().join("a/ledger-1"), ".sst");
         for offset in (0..table.metadata().unwrap().len()).step_by(13) {
-            flip(&table, offset);
+            flip_bit(&table, offset);
             assert_eq!(scrub(&*kv), [DataKind::Tables], "byte {offset}");
-            flip(&table, offset);
+            flip_bit(&table, offset);
         }
         assert_eq!(scrub(&*kv), []);
         fs::remove_file(&table).unwrap();
@@ -109,12 +109,12 @@ fn scrubbing_finds_a_flipped_bit_anywhere_in_a_table_file() {
 
 #[test]
 fn corruption_before_a_snapshot_is_found_and_rejected_even_if_the_manifest_matches_it() {
-    for (is_older, name, offset) in [(false, ".sst", 5), (true, ".sst", 5), (false, "MANIFEST-", 40)] {
+    for (is_legacy, name, offset) in [(false, ".sst", 5), (true, ".sst", 5), (false, "MANIFEST-", 40)] {
         let root = tempfile::tempdir().unwrap();
-        let kv = store(&volume(root.path(), "a"), is_older);
+        let kv = store(&volume(root.path(), "a"), is_legacy);
         assert_eq!(scrub(&*kv), []);
-        flip(&file_in(&root.path().join("a/ledger-1"), name), offset);
-        assert_eq!(scrub(&*kv), [DataKind::Tables], "{name}, older: {is_older}");
+        flip_bit(&find_file(&root.path().join("a/ledger-1"), name), offset);
+        assert_eq!(scrub(&*kv), [DataKind::Tables], "{name}, older: {is_legacy}");
         let snapshot = checkpoint(&*kv);
         assert!(is_marked_corrupt(&*snapshot) && is_marked_corrupt(&*checkpoint(&*kv)));
         // Imitate an older release, which hashes the files without verifying them.
@@ -130,7 +130,7 @@ fn corruption_before_a_snapshot_is_found_and_rejected_even_if_the_manifest_match
         for manifest in [snapshot.manifest().clone(), Manifest::new(Bytes::new(), rehashed.collect()).unwrap()] {
             let mut sink = receiver.begin_restore(manifest).unwrap();
             snapshot.copy_to(&mut *sink, 4_096).unwrap();
-            assert!(matches!(sink.prepare(), Err(StorageFault::SnapshotMismatch { .. })), "{name}, older: {is_older}");
+            assert!(matches!(sink.prepare(), Err(StorageFault::SnapshotMismatch { .. })), "{name}, older: {is_legacy}");
         }
         put(&*receiver, "still works");
         assert_eq!(scrub(&*receiver), []);
@@ -142,24 +142,24 @@ fn a_discarded_snapshot_makes_the_next_one_verify_every_file() {
     let root = tempfile::tempdir().unwrap();
     let kv = store(&volume(root.path(), "a"), false);
     let first = checkpoint(&*kv);
-    flip(&first.directory().unwrap().join("CURRENT"), 0);
+    flip_bit(&first.directory().unwrap().join("CURRENT"), 0);
     assert_eq!(scrub(&*kv), [DataKind::Snapshot]);
     assert!(first.is_discarded() && kv.newest_checkpoint().unwrap().is_none());
     let second = checkpoint(&*kv);
     assert!(!is_marked_corrupt(&*second) && scrub(&*kv).is_empty());
-    flip(&file_in(second.directory().unwrap(), ".sst"), 5);
+    flip_bit(&find_file(second.directory().unwrap(), ".sst"), 5);
     second.discard();
     assert!(is_marked_corrupt(&*checkpoint(&*kv)));
 }
 
 #[test]
 fn a_snapshot_with_a_missing_or_changed_manifest_is_dropped_and_reported() {
-    let in_label = u64::try_from("seriatim-snapshot 1\nlabel ".len()).unwrap();
-    for offset in [None, Some(in_label)] {
+    let label_offset = u64::try_from("seriatim-snapshot 1\nlabel ".len()).unwrap();
+    for offset in [None, Some(label_offset)] {
         let root = tempfile::tempdir().unwrap();
         let volume = volume(root.path(), "a");
         let manifest = checkpoint(&*store(&volume, false)).directory().unwrap().join("MANIFEST.seriatim");
-        offset.map_or_else(|| fs::remove_file(&manifest).unwrap(), |offset| flip(&manifest, offset));
+        offset.map_or_else(|| fs::remove_file(&manifest).unwrap(), |offset| flip_bit(&manifest, offset));
         let kv = volume.open().unwrap();
         assert!(kv.newest_checkpoint().unwrap().is_none());
         assert_eq!([scrub(&*kv), scrub(&*kv)], [vec![DataKind::Snapshot], vec![]]);
@@ -174,17 +174,17 @@ fn scrubbing_does_not_flush_and_ignores_files_that_were_replaced() {
     kv.write(WriteOptions::default(), &|changes| changes.put(Table::Heads, b"unsynced", b"row")).unwrap();
     assert_eq!(kv.scrub_items().unwrap().len(), listed.len());
     kv.detach(storage::DetachedContent::Empty).unwrap().install().unwrap();
-    assert_eq!(findings(listed), []);
+    assert_eq!(corrupt_kinds(listed), []);
 }
 
 #[test]
-fn a_store_that_does_not_open_is_replaced_and_kept_in_quarantine() {
+fn a_store_that_does_not_open_is_replaced_and_quarantined() {
     let root = tempfile::tempdir().unwrap();
     let volume = volume(root.path(), "a");
     checkpoint(&*store(&volume, false));
     for (generation, corrupt) in [("ledger-1", "ledger-1/CURRENT"), ("ledger-2", "CURRENT_LEDGER")] {
-        let table = fs::read(file_in(&volume.path.join(generation), ".sst")).unwrap();
-        flip(&volume.path.join(corrupt), 7);
+        let table = fs::read(find_file(&volume.path.join(generation), ".sst")).unwrap();
+        flip_bit(&volume.path.join(corrupt), 7);
         assert!(volume.open().unwrap_err().is_corruption());
         assert_eq!(volume.checkpoints().len(), 1);
         put(&*volume.stage().unwrap(), "never promoted");
@@ -194,7 +194,7 @@ fn a_store_that_does_not_open_is_replaced_and_kept_in_quarantine() {
         let kv = volume.open().unwrap();
         assert_eq!(kv.get(Table::Live, b"row").unwrap().unwrap(), corrupt);
         assert!(kv.newest_checkpoint().unwrap().is_none() && !volume.path.join("repair").exists());
-        assert_eq!(fs::read(file_in(&volume.path.join("quarantine").join(generation), ".sst")).unwrap(), table);
+        assert_eq!(fs::read(find_file(&volume.path.join("quarantine").join(generation), ".sst")).unwrap(), table);
         checkpoint(&*kv);
     }
     assert!(!volume.path.join("quarantine/ledger-1").exists(), "only the last quarantine is retained");
@@ -213,14 +213,14 @@ fn scrubbing_finds_flipped_bits_in_closed_and_active_log_segments() {
     fill(&open(), 0);
     let log = open();
     fill(&log, 4);
-    for segment in ["1.segment", "2.segment"].map(|name| file_in(&root.path().join("segments"), name)) {
+    for segment in ["1.segment", "2.segment"].map(|name| find_file(&root.path().join("segments"), name)) {
         for offset in [3, 30, 500_000, 1_048_576, 4_000_000] {
-            flip(&segment, offset);
-            assert_eq!(findings(log.scrub_items()), [DataKind::Log], "byte {offset}");
-            flip(&segment, offset);
+            flip_bit(&segment, offset);
+            assert_eq!(corrupt_kinds(log.scrub_items()), [DataKind::Log], "byte {offset}");
+            flip_bit(&segment, offset);
         }
     }
-    assert_eq!(findings(log.scrub_items()), []);
+    assert_eq!(corrupt_kinds(log.scrub_items()), []);
 }
 
 #[test]
@@ -230,7 +230,7 @@ fn a_corrupt_vote_is_not_mistaken_for_an_interrupted_write() {
     let log = SegmentLog::open(root.path(), b"node 1", options).unwrap();
     block_on(log.append(LogBatch::new().put_meta(MetaKey::Vote, "ballot"))).unwrap();
     // Capture the content as a crash would leave it, without the empty frame that marks a clean shutdown.
-    let segment = file_in(&root.path().join("segments"), ".segment");
+    let segment = find_file(&root.path().join("segments"), ".segment");
     let mut content = fs::read(&segment).unwrap();
     drop(log);
     let offset = content.windows(6).position(|bytes| bytes == b"ballot").unwrap();

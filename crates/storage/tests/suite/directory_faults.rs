@@ -57,14 +57,14 @@ fn opening_waits_for_the_lock_to_be_released() {
     for (engine, open) in ENGINES {
         let root = tempfile::tempdir().unwrap();
         drop(open(root.path(), IDENTITY).unwrap());
-        let held = fs::File::open(root.path().join("LOCK")).unwrap();
-        held.lock().unwrap();
-        let ending = std::thread::spawn(move || {
+        let lock_file = fs::File::open(root.path().join("LOCK")).unwrap();
+        lock_file.lock().unwrap();
+        let releaser = std::thread::spawn(move || {
             std::thread::sleep(Duration::from_millis(200));
-            drop(held);
+            drop(lock_file);
         });
         assert!(open(root.path(), IDENTITY).is_ok(), "{engine}");
-        ending.join().unwrap();
+        releaser.join().unwrap();
     }
 }
 

@@ -18,7 +18,7 @@ fn open(path: &Path) -> Result<SegmentLog, StorageFault> {
 }
 
 /// A log with the entries 1 to 9 in three segments, each synced on its own.
-fn nine_entries(path: &Path) -> SegmentLog {
+fn log_with_nine_entries(path: &Path) -> SegmentLog {
     let log = open(path).unwrap();
     for index in 1..=9 {
         let vote = format!("vote {index}");
@@ -27,8 +27,8 @@ fn nine_entries(path: &Path) -> SegmentLog {
     log
 }
 
-fn closed(path: &Path) {
-    drop(nine_entries(path));
+fn create_closed_log(path: &Path) {
+    drop(log_with_nine_entries(path));
 }
 
 /// The segments in order.
@@ -39,7 +39,7 @@ fn segments(path: &Path) -> Vec<PathBuf> {
 }
 
 /// Copies the log's directory, which yields the state that a crash would leave now.
-fn crashed(path: &Path) -> tempfile::TempDir {
+fn crash_image(path: &Path) -> tempfile::TempDir {
     let copy = tempfile::tempdir().unwrap();
     fs::create_dir(copy.path().join("segments")).unwrap();
     for name in ["IDENTITY", "FORMAT"] {
@@ -51,14 +51,14 @@ fn crashed(path: &Path) -> tempfile::TempDir {
     copy
 }
 
-fn change(file: &Path, change: impl FnOnce(&mut Vec<u8>)) {
+fn edit_file(file: &Path, change: impl FnOnce(&mut Vec<u8>)) {
     let mut content = fs::read(file).unwrap();
     change(&mut content);
     fs::write(file, content).unwrap();
 }
 
 /// Offset after the last byte of a segment that is not zero.
-fn used(file: &Path) -> usize {
+fn used_bytes(file: &Path) -> usize {
     fs::read(file).unwrap().iter().rposition(|byte| *byte != 0).unwrap() + 1
 }
 
@@ -69,34 +69,34 @@ fn content(log: &SegmentLog) -> Result<RecoveredContent, StorageFault> {
 }
 
 #[test]
-fn no_flipped_byte_of_a_closed_log_changes_what_it_answers() {
+fn a_flipped_byte_in_a_closed_log_never_yields_wrong_data() {
     let root = tempfile::tempdir().unwrap();
-    closed(root.path());
-    let sound = content(&open(crashed(root.path()).path()).unwrap()).unwrap();
-    assert_eq!(sound.0.len(), 9);
-    assert_eq!(sound.1.as_deref(), Some(&b"vote 9"[..]));
-    let mut noticed = 0;
+    create_closed_log(root.path());
+    let expected = content(&open(crash_image(root.path()).path()).unwrap()).unwrap();
+    assert_eq!(expected.0.len(), 9);
+    assert_eq!(expected.1.as_deref(), Some(&b"vote 9"[..]));
+    let mut detected = 0;
     for number in 0..segments(root.path()).len() {
-        for position in (0..used(&segments(root.path())[number])).step_by(61) {
-            let copy = crashed(root.path());
-            change(&segments(copy.path())[number], |content| content[position] ^= 0x10);
+        for position in (0..used_bytes(&segments(root.path())[number])).step_by(61) {
+            let copy = crash_image(root.path());
+            edit_file(&segments(copy.path())[number], |content| content[position] ^= 0x10);
             match open(copy.path()).and_then(|log| content(&log)) {
-                Ok(answered) => assert_eq!(answered, sound, "segment {number}, byte {position}"),
-                Err(StorageFault::Corruption { .. }) => noticed += 1,
+                Ok(recovered) => assert_eq!(recovered, expected, "segment {number}, byte {position}"),
+                Err(StorageFault::Corruption { .. }) => detected += 1,
                 Err(other) => panic!("segment {number}, byte {position}: {other:?}"),
             }
         }
     }
-    assert!(noticed > 100, "only {noticed} flips were noticed");
+    assert!(detected > 100, "only {detected} flips were noticed");
 }
 
 #[test]
 fn a_byte_that_flips_while_the_log_is_open_is_a_fault_that_names_entry_and_file() {
     let root = tempfile::tempdir().unwrap();
-    let log = nine_entries(root.path());
+    let log = log_with_nine_entries(root.path());
     let first = segments(root.path())[0].clone();
-    let at = fs::read(&first).unwrap().windows(100).position(|window| window == [7; 100]).unwrap();
-    change(&first, |content| content[at + 50] ^= 1);
+    let offset = fs::read(&first).unwrap().windows(100).position(|window| window == [7; 100]).unwrap();
+    edit_file(&first, |content| content[offset + 50] ^= 1);
     let StorageFault::Corruption { location, subject, .. } = log.read(1..4, usize::MAX).unwrap_err() else {
         panic!("expected a corruption fault")
     };
@@ -109,15 +109,15 @@ fn a_byte_that_flips_while_the_log_is_open_is_a_fault_that_names_entry_and_file(
 #[test]
 fn a_torn_last_write_loses_only_its_own_batch() {
     let root = tempfile::tempdir().unwrap();
-    let log = nine_entries(root.path());
+    let log = log_with_nine_entries(root.path());
     let last = segments(root.path()).len() - 1;
-    let begin = used(&segments(root.path())[last]).next_multiple_of(8);
+    let begin = used_bytes(&segments(root.path())[last]).next_multiple_of(8);
     block_on(log.append(LogBatch::new().put(10, vec![9; 1_000]).put(11, vec![9; 1_000]))).unwrap();
-    let end = used(&segments(root.path())[last]);
+    let end = used_bytes(&segments(root.path())[last]);
     assert!(end > begin + 2_000, "the batch follows the others");
     for cut in (begin..end).step_by(97) {
-        let copy = crashed(root.path());
-        change(&segments(copy.path())[last], |content| content[cut..].fill(0));
+        let copy = crash_image(root.path());
+        edit_file(&segments(copy.path())[last], |content| content[cut..].fill(0));
         let log = open(copy.path()).unwrap();
         assert_eq!(log.bounds().unwrap(), Some((1, 9)), "cut at {cut}");
         assert_eq!(content(&log).unwrap().1.as_deref(), Some(&b"vote 9"[..]));
@@ -126,7 +126,7 @@ fn a_torn_last_write_loses_only_its_own_batch() {
         let log = open(copy.path()).unwrap();
         assert_eq!(log.read(9..20, usize::MAX).unwrap()[1], (10, Bytes::from_static(b"again")), "cut at {cut}");
     }
-    let copy = crashed(root.path());
+    let copy = crash_image(root.path());
     drop(log);
     assert_eq!(open(copy.path()).unwrap().bounds().unwrap(), Some((1, 11)));
 }
@@ -134,13 +134,13 @@ fn a_torn_last_write_loses_only_its_own_batch() {
 #[test]
 fn leftovers_after_the_last_write_are_never_read() {
     let root = tempfile::tempdir().unwrap();
-    let log = nine_entries(root.path());
-    let copy = crashed(root.path());
+    let log = log_with_nine_entries(root.path());
+    let copy = crash_image(root.path());
     drop(log);
     let last = segments(copy.path()).pop().unwrap();
-    let end = used(&last);
+    let end = used_bytes(&last);
     // complete frames of this segment, copied to another offset
-    change(&last, |content| {
+    edit_file(&last, |content| {
         let frames = content[..end].to_vec();
         content[end.next_multiple_of(8)..][..frames.len()].copy_from_slice(&frames);
     });
@@ -148,13 +148,13 @@ fn leftovers_after_the_last_write_are_never_read() {
 }
 
 #[test]
-fn a_damaged_frame_before_a_sound_one_is_corruption() {
+fn an_invalid_frame_before_a_valid_frame_is_corruption() {
     let root = tempfile::tempdir().unwrap();
-    closed(root.path());
-    let copy = crashed(root.path());
+    create_closed_log(root.path());
+    let copy = crash_image(root.path());
     let last = segments(copy.path()).pop().unwrap();
-    let at = fs::read(&last).unwrap().windows(100).position(|window| window == [7; 100]).unwrap();
-    change(&last, |content| content[at] ^= 1);
+    let offset = fs::read(&last).unwrap().windows(100).position(|window| window == [7; 100]).unwrap();
+    edit_file(&last, |content| content[offset] ^= 1);
     let fault = open(copy.path()).unwrap_err();
     assert!(matches!(&fault, StorageFault::Corruption { location, .. } if *location == last), "{fault:?}");
     assert!(fault.to_string().contains("later writes follow it"), "{fault}");
@@ -163,21 +163,21 @@ fn a_damaged_frame_before_a_sound_one_is_corruption() {
 #[test]
 fn a_missing_segment_is_a_fault() {
     let root = tempfile::tempdir().unwrap();
-    closed(root.path());
+    create_closed_log(root.path());
     let count = segments(root.path()).len();
     assert!(count >= 3, "the test needs a middle segment");
     for missing in 0..count - 1 {
-        let copy = crashed(root.path());
+        let copy = crash_image(root.path());
         fs::remove_file(&segments(copy.path())[missing]).unwrap();
         let fault = open(copy.path()).unwrap_err();
-        let named = if missing == 0 {
+        let is_expected_fault = if missing == 0 {
             matches!(fault, StorageFault::MissingEntry { index: 1, begin: 1, end: 10, .. })
         } else {
             matches!(fault, StorageFault::Corruption { .. }) && fault.to_string().contains("is followed by segment")
         };
-        assert!(named, "{missing}: {fault:?}");
+        assert!(is_expected_fault, "{missing}: {fault:?}");
     }
-    let copy = crashed(root.path());
+    let copy = crash_image(root.path());
     segments(copy.path()).iter().for_each(|file| fs::remove_file(file).unwrap());
     assert!(open(copy.path()).unwrap_err().to_string().contains("it has no segment"));
 }
@@ -185,15 +185,15 @@ fn a_missing_segment_is_a_fault() {
 #[test]
 fn a_misnamed_segment_is_a_fault_but_an_equivalent_one_is_read() {
     let root = tempfile::tempdir().unwrap();
-    closed(root.path());
+    create_closed_log(root.path());
     let files = segments(root.path());
-    let copy = crashed(root.path());
+    let copy = crash_image(root.path());
     fs::copy(&files[0], &segments(copy.path())[1]).unwrap();
     assert!(open(copy.path()).unwrap_err().to_string().contains("it is the header of segment 1"));
 
     let other = tempfile::tempdir().unwrap();
-    closed(other.path());
-    let copy = crashed(root.path());
+    create_closed_log(other.path());
+    let copy = crash_image(root.path());
     fs::copy(&segments(other.path())[0], &segments(copy.path())[0]).unwrap();
     let log = open(copy.path()).and_then(|log| content(&log));
     // The substituted segment has valid frames and the same content, so the substitution cannot be detected.

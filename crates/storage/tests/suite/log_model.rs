@@ -10,32 +10,32 @@ use storage::{LogBatch, LogEngine, LogOp, LogOptions, SegmentLog, StorageFault};
 #[derive(Debug, Clone, Default)]
 struct LogModel {
     entries: BTreeMap<u64, Vec<u8>>,
-    lowest: u64,
+    index_min: u64,
 }
 
 impl LogModel {
     /// The model after a batch, or `None` if the batch is refused.
-    fn after(&self, batch: &LogBatch) -> Option<Self> {
+    fn after_batch(&self, batch: &LogBatch) -> Option<Self> {
         let mut next = self.clone();
         for op in batch.ops() {
             match op {
                 LogOp::Put { index, record } => {
                     let follows = match next.entries.last_key_value() {
                         Some((last, _)) => *index == last + 1,
-                        None => *index >= next.lowest,
+                        None => *index >= next.index_min,
                     };
                     if !follows {
                         return None;
                     }
                     if next.entries.is_empty() {
-                        next.lowest = *index;
+                        next.index_min = *index;
                     }
                     next.entries.insert(*index, record.to_vec());
                 }
                 LogOp::TruncateFrom(index) => drop(next.entries.split_off(index)),
                 LogOp::PurgeThrough(index) => {
                     next.entries = next.entries.split_off(&(index + 1));
-                    next.lowest = next.lowest.max(index + 1);
+                    next.index_min = next.index_min.max(index + 1);
                 }
                 LogOp::PutMeta { .. } => {}
             }
@@ -56,8 +56,8 @@ fn steps() -> impl Strategy<Value = Vec<LogStep>> {
     prop::collection::vec(prop_oneof![12 => batch, 1 => Just(LogStep::Reopen)], 1..40)
 }
 
-fn batch_of(model: &LogModel, choices: &[(u8, u64)]) -> LogBatch {
-    let mut next = model.entries.last_key_value().map_or(model.lowest, |(last, _)| last + 1);
+fn build_batch(model: &LogModel, choices: &[(u8, u64)]) -> LogBatch {
+    let mut next = model.entries.last_key_value().map_or(model.index_min, |(last, _)| last + 1);
     choices.iter().fold(LogBatch::new(), |batch, (choice, index)| match choice {
         0 => batch.truncate_from(*index),
         1 => batch.purge_through(*index / 3),
@@ -69,7 +69,7 @@ fn batch_of(model: &LogModel, choices: &[(u8, u64)]) -> LogBatch {
     })
 }
 
-fn refused(fault: StorageFault) -> bool {
+fn is_out_of_order(fault: StorageFault) -> bool {
     matches!(fault, StorageFault::OutOfOrder { .. })
 }
 
@@ -84,14 +84,14 @@ proptest! {
         for step in steps {
             match step {
                 LogStep::Append(choices) => {
-                    let batch = batch_of(&model, &choices);
+                    let batch = build_batch(&model, &choices);
                     let outcome = block_on(log.append(batch.clone()));
-                    match model.after(&batch) {
+                    match model.after_batch(&batch) {
                         Some(next) => {
                             prop_assert!(outcome.is_ok());
                             model = next;
                         }
-                        None => prop_assert!(outcome.is_err_and(refused), "{batch:?}"),
+                        None => prop_assert!(outcome.is_err_and(is_out_of_order), "{batch:?}"),
                     }
                 }
                 LogStep::Reopen => {
@@ -99,10 +99,10 @@ proptest! {
                     log = open();
                 }
             }
-            let found: Vec<_> = log.read(0..u64::MAX, usize::MAX).unwrap();
-            let found: Vec<_> = found.into_iter().map(|(index, record)| (index, record.to_vec())).collect();
-            let kept: Vec<_> = model.entries.clone().into_iter().collect();
-            prop_assert_eq!(found, kept);
+            let actual: Vec<_> = log.read(0..u64::MAX, usize::MAX).unwrap();
+            let actual: Vec<_> = actual.into_iter().map(|(index, record)| (index, record.to_vec())).collect();
+            let expected: Vec<_> = model.entries.clone().into_iter().collect();
+            prop_assert_eq!(actual, expected);
         }
     }
 }

@@ -34,13 +34,19 @@ impl MockHost {
         let old = TcpListener::bind((OLD_IP, 0)).await.unwrap();
         let port = old.local_addr().unwrap().port();
         let new = TcpListener::bind((NEW_IP, port)).await.unwrap();
-        Self { name: HostName::shared_with(host, Box::new(lookup)), results, lookups, port, _listeners: [old, new] }
+        Self {
+            name: HostName::get_or_insert_with(host, Box::new(lookup)),
+            results,
+            lookups,
+            port,
+            _listeners: [old, new],
+        }
     }
 
     /// A name that has resolved to these addresses, and whose second lookup is pending.
     async fn cached(host: &str, addresses: &[&str]) -> Self {
         let test = Self::new(host).await;
-        test.answer(addresses);
+        test.complete_lookup(addresses);
         while !test.name.is_pending() {
             test.name.resolve().await.unwrap();
             sleep(Duration::from_millis(10)).await;
@@ -48,16 +54,16 @@ impl MockHost {
         test
     }
 
-    fn answer(&self, addresses: &[&str]) {
+    fn complete_lookup(&self, addresses: &[&str]) {
         self.results.send(addresses.iter().map(|ip| SocketAddr::new(ip.parse().unwrap(), 0)).collect()).unwrap();
     }
 
-    fn order(&self) -> Vec<String> {
+    fn candidate_order(&self) -> Vec<String> {
         self.name.candidates(self.port).iter().map(|address| address.ip().to_string()).collect()
     }
 }
 
-fn peer(stream: &TcpStream) -> String {
+fn peer_ip(stream: &TcpStream) -> String {
     stream.peer_addr().unwrap().ip().to_string()
 }
 
@@ -67,7 +73,7 @@ async fn cancelled_attempts_share_one_lookup_that_outlives_them() {
     for _ in 0..100 {
         assert!(connect_plain("shared.test", test.port).now_or_never().is_none());
     }
-    test.answer(&[OLD_IP]);
+    test.complete_lookup(&[OLD_IP]);
     test.name.wait_for_lookup().await;
     assert_eq!(test.lookups.load(Ordering::Relaxed), 1);
     connect_plain("shared.test", test.port).await.unwrap();
@@ -83,7 +89,7 @@ async fn a_slow_first_lookup_is_reported_and_does_not_count_against_a_timeout() 
         }
     };
     timeout_excluding_lookup("https://first.test:7400", Duration::from_millis(500), waiting).await.unwrap();
-    test.answer(&[]);
+    test.complete_lookup(&[]);
     timeout_excluding_lookup("first.test:7400", Duration::from_millis(10), pending::<()>()).await.unwrap_err();
 }
 
@@ -91,7 +97,7 @@ async fn a_slow_first_lookup_is_reported_and_does_not_count_against_a_timeout() 
 async fn the_last_good_address_is_used_during_a_lookup_and_after_its_failure() {
     let test = MockHost::cached("cached.test", &[OLD_IP]).await;
     connect_plain("cached.test", test.port).await.unwrap();
-    test.answer(&[]);
+    test.complete_lookup(&[]);
     test.name.wait_for_lookup().await;
     connect_plain("cached.test", test.port).await.unwrap();
     assert!(lookup_problems().concat().contains("cached.test failed"));
@@ -109,10 +115,10 @@ async fn a_new_address_joins_the_race_whatever_the_old_address_does() {
     for host in ["hangs.test", "refuses.test", "accepts.test"] {
         let test = &MockHost::cached(host, &[OLD_IP]).await;
         let handshake = |stream| async move {
-            if peer(&stream) == NEW_IP {
+            if peer_ip(&stream) == NEW_IP {
                 return Ok(stream);
             }
-            test.answer(&[NEW_IP]);
+            test.complete_lookup(&[NEW_IP]);
             test.name.wait_for_lookup().await;
             match host {
                 "hangs.test" => pending().await,
@@ -120,22 +126,22 @@ async fn a_new_address_joins_the_race_whatever_the_old_address_does() {
                 _ => Ok(stream),
             }
         };
-        assert_eq!(peer(&dial(host, test.port, DEFAULT_TIMEOUT, handshake).await.unwrap().0), NEW_IP, "{host}");
+        assert_eq!(peer_ip(&dial(host, test.port, DEFAULT_TIMEOUT, handshake).await.unwrap().0), NEW_IP, "{host}");
     }
 }
 
 #[tokio::test]
 async fn a_silent_address_loses_the_race_and_is_then_tried_last() {
     let test = MockHost::cached("two.test", &[OLD_IP, NEW_IP]).await;
-    let handshake = |stream| async move { if peer(&stream) == NEW_IP { Ok(()) } else { pending().await } };
+    let handshake = |stream| async move { if peer_ip(&stream) == NEW_IP { Ok(()) } else { pending().await } };
     dial("two.test", test.port, DEFAULT_TIMEOUT, handshake).await.unwrap();
-    assert_eq!(test.order(), [NEW_IP, OLD_IP]);
+    assert_eq!(test.candidate_order(), [NEW_IP, OLD_IP]);
 }
 
 #[tokio::test]
 async fn address_families_alternate() {
     let test = MockHost::cached("families.test", &["::1", "::2", "::3", OLD_IP, NEW_IP]).await;
-    assert_eq!(test.order(), ["::1", OLD_IP, "::2", NEW_IP, "::3"]);
+    assert_eq!(test.candidate_order(), ["::1", OLD_IP, "::2", NEW_IP, "::3"]);
 }
 
 #[tokio::test]
@@ -144,23 +150,23 @@ async fn a_connection_to_a_cached_address_is_outdated_when_the_name_moves() {
     let address = format!("http://moves.test:{}", test.port);
     let dialler = Dialler::new(&address, None, DEFAULT_TIMEOUT);
     assert!(dialler.clone().connect(address.parse().unwrap()).await.is_ok() && !dialler.is_outdated());
-    test.answer(&[NEW_IP]);
+    test.complete_lookup(&[NEW_IP]);
     test.name.wait_for_lookup().await;
     assert!(dialler.is_outdated());
 }
 
 #[tokio::test]
-async fn a_connection_made_while_lookups_fail_is_outdated_once_the_name_returns_elsewhere() {
+async fn a_connection_made_while_lookups_fail_is_outdated_when_the_name_resolves_to_a_new_address() {
     let test = MockHost::cached("returns.test", &[OLD_IP]).await;
     // the name of a stopped container has no address
-    test.answer(&[]);
+    test.complete_lookup(&[]);
     test.name.wait_for_lookup().await;
     let address = format!("http://returns.test:{}", test.port);
     let dialler = Dialler::new(&address, None, DEFAULT_TIMEOUT);
     assert!(dialler.clone().connect(address.parse().unwrap()).await.is_ok() && !dialler.is_outdated());
     // The first result is for a lookup that the connection may have started.
-    test.answer(&[]);
-    test.answer(&[NEW_IP]);
+    test.complete_lookup(&[]);
+    test.complete_lookup(&[NEW_IP]);
     let outdated = async {
         while !dialler.is_outdated() {
             sleep(Duration::from_millis(20)).await;

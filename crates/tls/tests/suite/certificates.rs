@@ -24,7 +24,7 @@ struct TestAuthority {
 impl TestAuthority {
     fn new() -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let authority = Authority::make(&directory.path().join("authority")).unwrap();
+        let authority = Authority::create(&directory.path().join("authority")).unwrap();
         Self { directory, authority }
     }
 
@@ -32,13 +32,13 @@ impl TestAuthority {
         self.authority.issue(role, &[], VALIDITY, self.directory.path(), file).unwrap()
     }
 
-    fn expired(&self, role: Role, file: &str) -> IssuedCertificate {
+    fn issue_expired(&self, role: Role, file: &str) -> IssuedCertificate {
         let yesterday = SystemTime::now() - VALIDITY;
         self.authority.issue_until(role, &[], yesterday, self.directory.path(), file).unwrap()
     }
 
-    fn anonymous(&self) -> Identity {
-        Identity::calling(Files { authority: self.authority.certificate(), own: None }).unwrap()
+    fn anonymous_identity(&self) -> Identity {
+        Identity::calling(Files { authority: self.authority.certificate_path(), own: None }).unwrap()
     }
 }
 
@@ -93,7 +93,7 @@ async fn both_sides_learn_the_others_role() {
     let server = Identity::serving(ca.issue(Role::Node(3), "node-3").files, Role::Node(3)).unwrap();
     let address = serve(server).await;
     let callers = [
-        (ca.anonymous(), Peer::Unknown),
+        (ca.anonymous_identity(), Peer::Unknown),
         (Identity::calling(ca.issue(Role::Client, "client").files).unwrap(), Peer::Known(Role::Client)),
         (Identity::calling(ca.issue(Role::Node(2), "node-2").files).unwrap(), Peer::Known(Role::Node(2))),
     ];
@@ -101,7 +101,7 @@ async fn both_sides_learn_the_others_role() {
         let connector = Connector::to_nodes(identity);
         let mut stream = connect(&connector, "localhost", address.port()).await.unwrap();
         assert_eq!(read_peer(&mut stream).await, format!("{expected:?}"));
-        assert_eq!(connector.found(), Some(Role::Node(3)));
+        assert_eq!(connector.server_role(), Some(Role::Node(3)));
     }
 }
 
@@ -117,23 +117,23 @@ async fn a_server_sees_the_same_subject_after_a_renewal() {
             let mut stream = connect(&connector, "localhost", port).await.unwrap();
             stream.read_u8().await.unwrap()
         };
-        let answering = async {
+        let serving = async {
             let (stream, _) = listener.accept().await.unwrap();
             let mut stream = AcceptedStream::secured(stream, &node, ApplicationProtocol::Grpc).unwrap();
             stream.write_all(b"!").await.unwrap();
             stream.flush().await.unwrap();
             stream.peer().subject()
         };
-        let (_, subject) = tokio::join!(calling, answering);
+        let (_, subject) = tokio::join!(calling, serving);
         subject.map(|subject| subject.to_string())
     };
-    let to = |subject: &str, file: &str| {
-        let issued = ca.authority.issue_to(subject, Role::Client, &[], VALIDITY, ca.directory.path(), file);
+    let identity_for = |subject: &str, file: &str| {
+        let issued = ca.authority.issue_with_subject(subject, Role::Client, &[], VALIDITY, ca.directory.path(), file);
         Identity::calling(issued.unwrap().files).unwrap()
     };
-    assert_eq!(subject_of(ca.anonymous()).await, None);
-    assert_eq!(subject_of(to("desk 7", "first")).await.as_deref(), Some("CN=desk 7"));
-    assert_eq!(subject_of(to("desk 7", "second")).await.as_deref(), Some("CN=desk 7"));
+    assert_eq!(subject_of(ca.anonymous_identity()).await, None);
+    assert_eq!(subject_of(identity_for("desk 7", "first")).await.as_deref(), Some("CN=desk 7"));
+    assert_eq!(subject_of(identity_for("desk 7", "second")).await.as_deref(), Some("CN=desk 7"));
     let unnamed = Identity::calling(ca.issue(Role::Client, "client").files).unwrap();
     assert_eq!(subject_of(unnamed).await.as_deref(), Some("CN=Seriatim a client"));
 }
@@ -145,14 +145,14 @@ async fn a_server_with_an_unexpected_role_is_refused() {
     let node = serve(server).await;
     let server = Identity::serving(ca.issue(Role::Validator, "validator").files, Role::Validator).unwrap();
     let validator = serve(server).await;
-    let third = Connector::between_roles(ca.anonymous(), || tls::ExpectedServerRole::Node(3));
-    let refused = refusal_message(connect(&third, "127.0.0.1", node.port()).await);
+    let node_3_connector = Connector::within_cluster(ca.anonymous_identity(), || tls::ExpectedServerRole::Node(3));
+    let refused = refusal_message(connect(&node_3_connector, "127.0.0.1", node.port()).await);
     assert!(refused.contains("belongs to node 5, not to node 3"), "{refused}");
-    let client = Connector::to_nodes(ca.anonymous());
+    let client = Connector::to_nodes(ca.anonymous_identity());
     let refused = refusal_message(connect(&client, "127.0.0.1", validator.port()).await);
     assert!(refused.contains("belongs to a validator, not to a node"), "{refused}");
     // services outside the cluster have no role to check
-    let others = Connector::to_others(ca.anonymous());
+    let others = Connector::to_external_service(ca.anonymous_identity());
     assert!(connect(&others, "127.0.0.1", validator.port()).await.is_ok());
 }
 
@@ -164,8 +164,8 @@ async fn a_client_certificate_cannot_be_used_by_a_server() {
     // even if a process skips the check of its own certificate, its clients refuse it
     let address = serve(Identity::calling(issued.files).unwrap()).await;
     for connector in [
-        Connector::to_nodes(ca.anonymous()),
-        Connector::between_roles(ca.anonymous(), || tls::ExpectedServerRole::Server),
+        Connector::to_nodes(ca.anonymous_identity()),
+        Connector::within_cluster(ca.anonymous_identity(), || tls::ExpectedServerRole::Server),
     ] {
         let refused = refusal_message(connect(&connector, "127.0.0.1", address.port()).await);
         assert!(refused.contains("not accepted"), "{refused}");
@@ -177,9 +177,9 @@ async fn certificates_of_another_authority_are_refused_on_both_sides_with_advice
     let (ca, foreign) = (TestAuthority::new(), TestAuthority::new());
     let server = Identity::serving(ca.issue(Role::Node(1), "node-1").files, Role::Node(1)).unwrap();
     let address = serve(server).await;
-    let by_name = Connector::to_nodes(foreign.anonymous());
-    let by_role = Connector::between_roles(foreign.anonymous(), || tls::ExpectedServerRole::Node(1));
-    let others = Connector::to_others(foreign.anonymous());
+    let by_name = Connector::to_nodes(foreign.anonymous_identity());
+    let by_role = Connector::within_cluster(foreign.anonymous_identity(), || tls::ExpectedServerRole::Node(1));
+    let others = Connector::to_external_service(foreign.anonymous_identity());
     for connector in [by_name, by_role, others] {
         let refused = refusal_message(connect(&connector, "127.0.0.1", address.port()).await);
         assert!(refused.contains("not issued by the CA in --tls-ca"), "{refused}");
@@ -187,12 +187,12 @@ async fn certificates_of_another_authority_are_refused_on_both_sides_with_advice
     // this caller trusts the server's CA, but presents a certificate of another one
     let mut files = foreign.issue(Role::Node(1), "node-1").files;
     assert!(matches!(
-        Identity::calling(Files { authority: ca.authority.certificate(), ..files.clone() }),
+        Identity::calling(Files { authority: ca.authority.certificate_path(), ..files.clone() }),
         Err(TlsFault::Foreign { .. })
     ));
     let both = ca.directory.path().join("both.crt");
-    let own = fs::read_to_string(ca.authority.certificate()).unwrap();
-    fs::write(&both, own + &fs::read_to_string(foreign.authority.certificate()).unwrap()).unwrap();
+    let trusted_pem = fs::read_to_string(ca.authority.certificate_path()).unwrap();
+    fs::write(&both, trusted_pem + &fs::read_to_string(foreign.authority.certificate_path()).unwrap()).unwrap();
     files.authority = both;
     let connector = Connector::to_nodes(Identity::calling(files).unwrap());
     let refused = refusal_message(connect(&connector, "127.0.0.1", address.port()).await);
@@ -202,7 +202,7 @@ async fn certificates_of_another_authority_are_refused_on_both_sides_with_advice
 #[tokio::test]
 async fn expired_certificates_are_refused_on_both_sides_with_advice() {
     let ca = TestAuthority::new();
-    let expired = ca.expired(Role::Client, "expired");
+    let expired = ca.issue_expired(Role::Client, "expired");
     let fault = Identity::calling(expired.files.clone()).unwrap_err();
     assert!(
         matches!(fault, TlsFault::Expired { .. }) && fault.to_string().contains("seriatim cert issue"),
@@ -217,12 +217,16 @@ async fn expired_certificates_are_refused_on_both_sides_with_advice() {
     let files = ca.authority.issue_until(Role::Node(2), &[], soon, ca.directory.path(), "soon").unwrap().files;
     let identity = Identity::serving(files, Role::Node(2)).unwrap();
     let expiring = serve(identity.clone()).await;
-    let (out, inward) = (Connector::to_nodes(identity), Connector::to_nodes(ca.anonymous()));
+    let (expiring_client, anonymous_client) =
+        (Connector::to_nodes(identity), Connector::to_nodes(ca.anonymous_identity()));
     let mut message = Vec::new();
     while message.len() < 2 {
         message.clear();
-        message.extend(connect(&out, "127.0.0.1", address.port()).await.err().map(|fault| fault.to_string()));
-        message.extend(connect(&inward, "127.0.0.1", expiring.port()).await.err().map(|fault| fault.to_string()));
+        message
+            .extend(connect(&expiring_client, "127.0.0.1", address.port()).await.err().map(|fault| fault.to_string()));
+        message.extend(
+            connect(&anonymous_client, "127.0.0.1", expiring.port()).await.err().map(|fault| fault.to_string()),
+        );
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     assert!(message[0].contains("refuses the client certificate, which has expired"), "{message:?}");
@@ -236,12 +240,14 @@ async fn host_names_are_checked_by_clients_but_not_between_roles() {
     let issued = ca.authority.issue(Role::Node(1), &named, VALIDITY, ca.directory.path(), "node-1").unwrap();
     // all of 127.0.0.0/8 is loopback
     let address = serve_at("127.0.0.2:0", Identity::serving(issued.files, Role::Node(1)).unwrap()).await;
-    for by_name in [Connector::to_nodes(ca.anonymous()), Connector::to_others(ca.anonymous())] {
+    for by_name in
+        [Connector::to_nodes(ca.anonymous_identity()), Connector::to_external_service(ca.anonymous_identity())]
+    {
         let refused = refusal_message(connect(&by_name, "127.0.0.2", address.port()).await);
         assert!(refused.contains("does not contain the name 127.0.0.2"), "{refused}");
     }
-    let between = Connector::between_roles(ca.anonymous(), || tls::ExpectedServerRole::Node(1));
-    assert!(connect(&between, "127.0.0.2", address.port()).await.is_ok());
+    let by_role = Connector::within_cluster(ca.anonymous_identity(), || tls::ExpectedServerRole::Node(1));
+    assert!(connect(&by_role, "127.0.0.2", address.port()).await.is_ok());
 }
 
 #[tokio::test]
@@ -254,7 +260,7 @@ async fn a_server_without_tls_is_reported_as_such() {
         stream.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n").await.unwrap();
         drop(stream.read_u8().await);
     });
-    let refused = refusal_message(connect(&Connector::to_nodes(ca.anonymous()), "127.0.0.1", port).await);
+    let refused = refusal_message(connect(&Connector::to_nodes(ca.anonymous_identity()), "127.0.0.1", port).await);
     assert!(refused.contains("does not speak TLS"), "{refused}");
 }
 
@@ -264,23 +270,23 @@ fn unusable_files_are_refused_with_advice() {
     let path = |name: &str| ca.directory.path().join(name);
     let good = ca.issue(Role::Node(1), "good").files;
     let other = ca.issue(Role::Node(1), "other").files;
-    let (own, others) = (good.own.clone().unwrap(), other.own.unwrap());
+    let (good_files, others) = (good.own.clone().unwrap(), other.own.unwrap());
     fs::write(path("empty"), "").unwrap();
     fs::set_permissions(path("empty"), fs::Permissions::from_mode(0o600)).unwrap();
-    fs::copy(&own.key, path("open.key")).unwrap();
+    fs::copy(&good_files.key, path("open.key")).unwrap();
     fs::set_permissions(path("open.key"), fs::Permissions::from_mode(0o644)).unwrap();
-    let with = |certificate: &Path, key: &Path| Files {
+    let files_with = |certificate: &Path, key: &Path| Files {
         own: Some(OwnFiles { certificate: certificate.to_owned(), key: key.to_owned() }),
         ..good.clone()
     };
     let table = [
-        (with(&path("none"), &own.key), "No such file"),
-        (with(&path("empty"), &own.key), "holds no certificate"),
-        (with(&own.certificate, &path("empty")), "holds no private key"),
-        (with(&own.certificate, &path("open.key")), "chmod 600"),
-        (with(&own.certificate, &others.key), "does not belong to the certificate"),
+        (files_with(&path("none"), &good_files.key), "No such file"),
+        (files_with(&path("empty"), &good_files.key), "holds no certificate"),
+        (files_with(&good_files.certificate, &path("empty")), "holds no private key"),
+        (files_with(&good_files.certificate, &path("open.key")), "chmod 600"),
+        (files_with(&good_files.certificate, &others.key), "does not belong to the certificate"),
         (Files { authority: path("empty"), ..good.clone() }, "holds no certificate"),
-        (Files { authority: own.key.clone(), ..good.clone() }, "holds no certificate"),
+        (Files { authority: good_files.key.clone(), ..good.clone() }, "holds no certificate"),
     ];
     for (files, advice) in table {
         let fault = Identity::serving(files, Role::Node(1)).unwrap_err().to_string();
@@ -294,7 +300,7 @@ fn unusable_files_are_refused_with_advice() {
 fn an_authority_is_never_replaced_and_its_keys_are_private() {
     let ca = TestAuthority::new();
     let directory = ca.directory.path().join("authority");
-    assert!(Authority::make(&directory).is_err());
+    assert!(Authority::create(&directory).is_err());
     let mode = |path: PathBuf| fs::metadata(path).unwrap().permissions().mode() & 0o777;
     assert_eq!(mode(directory.join("ca.key")), 0o600);
     let issued = Authority::open(&directory).unwrap().issue(Role::Prover, &[], VALIDITY, &directory, "prover").unwrap();
@@ -351,7 +357,7 @@ async fn new_files_are_used_for_new_connections_and_bad_ones_are_not() {
     let identity = Identity::serving(mounted.files(), Role::Node(1)).unwrap();
     let port = serve(identity.clone()).await.port();
     tokio::spawn(identity.clone().keep_fresh());
-    let connector = Connector::to_nodes(ca.anonymous());
+    let connector = Connector::to_nodes(ca.anonymous_identity());
     let first = server_certificate(&connector, port).await;
     let mut open = connect(&connector, "127.0.0.1", port).await.unwrap();
     read_peer(&mut open).await;
@@ -369,7 +375,7 @@ async fn new_files_are_used_for_new_connections_and_bad_ones_are_not() {
     // wrong role, expired, broken, missing: each is refused and counted once
     mounted.publish("..3", &ca.issue(Role::Node(2), "another-role"));
     wait_for_refused_reloads(&identity, 1).await;
-    mounted.publish("..4", &ca.expired(Role::Node(1), "expired"));
+    mounted.publish("..4", &ca.issue_expired(Role::Node(1), "expired"));
     wait_for_refused_reloads(&identity, 2).await;
     fs::write(mounted.directory.join("broken"), "-----BEGIN CERTIFICATE-----\n").unwrap();
     fs::rename(mounted.directory.join("broken"), mounted.directory.join("..4/tls.crt")).unwrap();

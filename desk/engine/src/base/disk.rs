@@ -35,7 +35,7 @@ pub trait DeskDisk: Send + Sync + Debug + 'static {
     fn start_worker(&self, name: &str) -> io::Result<Box<dyn Worker>>;
 
     /// Creates a directory that only its owner can read, unless it already exists.
-    fn create_folder(&self, path: &Path) -> io::Result<()>;
+    fn create_directory(&self, path: &Path) -> io::Result<()>;
 
     /// Whether a file exists at `path`.
     fn exists(&self, path: &Path) -> bool;
@@ -59,7 +59,7 @@ pub trait DeskDisk: Send + Sync + Debug + 'static {
     fn write_address_book(&self, path: &Path, book: &AddressBook) -> io::Result<()>;
 
     /// Opens the outbox. Fails with [`io::ErrorKind::ResourceBusy`] if another engine has it open.
-    fn open_outbox(&self, folder: &Path) -> Result<Outbox, OutboxFault>;
+    fn open_outbox(&self, directory: &Path) -> Result<Outbox, OutboxFault>;
 
     /// Opens or creates a database whose commits are durable.
     fn open_database(&self, path: &Path) -> rusqlite::Result<SharedDatabase>;
@@ -85,7 +85,7 @@ pub trait ScratchFile: Send + Sync + Debug {
     fn append(&self, bytes: &[u8]) -> io::Result<()>;
 
     /// Reads from `offset` and returns the number of bytes read, which is 0 at the end of the file.
-    fn read_at(&self, into: &mut [u8], offset: u64) -> io::Result<usize>;
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
 }
 
 impl dyn DeskDisk {

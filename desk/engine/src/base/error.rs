@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use client::strategy::Unsettled;
 use client::{BuildFault, Shortage, SignatureFault, visible_text};
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use ledger::{LogTime, Rejection};
 use proto::problem::{Effect, Family, MESSAGE_BYTES_MAX, abridged, codes, explain};
 use proto::{Problem, ProblemKind};
@@ -169,7 +169,7 @@ impl From<Unsettled> for EngineError {
         match reason {
             Unsettled::Rejected(rejection) => rejection.into(),
             Unsettled::Refused(problem) => problem.into(),
-            Unsettled::Unknown { .. } if is_planted(Flaw::UnknownHasNoEffect) => Self::NotSent(Box::new(reason)),
+            Unsettled::Unknown { .. } if is_injected(Flaw::UnknownHasNoEffect) => Self::NotSent(Box::new(reason)),
             Unsettled::Unknown { .. } | Unsettled::Stopped => outcome_unknown(reason).into(),
             Unsettled::Shortage(Shortage::Insufficient { .. }) => Self::Insufficient(reason.to_string()),
             Unsettled::Shortage(_)
@@ -246,21 +246,21 @@ impl DeskFault {
 }
 
 /// Logs a failure of the desk's local storage, and returns the error response for it.
-pub fn disk_failed(what: &str, fault: impl Display) -> Problem {
-    tracing::error!(%fault, "{what} cannot be used");
-    Problem::new(ProblemKind::StorageFailed, format!("the desk's {what} cannot be used: {fault}"))
+pub fn disk_failed(component: &str, fault: impl Display) -> Problem {
+    tracing::error!(%fault, "{component} cannot be used");
+    Problem::new(ProblemKind::StorageFailed, format!("the desk's {component} cannot be used: {fault}"))
 }
 
 /// Returns the error response for an instruction that may or may not have taken effect.
-pub fn outcome_unknown(why: impl Display) -> Problem {
+pub fn outcome_unknown(reason: impl Display) -> Problem {
     Problem::new(
         ProblemKind::OutcomeUnknown,
-        format!("{why}. Send the same instruction again: it takes effect at most once"),
+        format!("{reason}. Send the same instruction again: it takes effect at most once"),
     )
 }
 
 /// Parses a request field, or returns a bad request error that names the field.
-pub(crate) fn parsed<T: FromStr<Err: Display>>(field: &str, text: &str) -> Result<T, Problem> {
+pub(crate) fn parse_field<T: FromStr<Err: Display>>(field: &str, text: &str) -> Result<T, Problem> {
     text.parse().map_err(|fault: T::Err| Problem::bad_request(field, fault.to_string()))
 }
 

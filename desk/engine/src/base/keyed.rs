@@ -12,22 +12,22 @@ pub(crate) struct RefCountedMap<T>(Mutex<CountedEntries<T>>);
 /// A handle that keeps an entry of a [`RefCountedMap`] alive.
 #[derive(Debug)]
 pub(crate) struct EntryHandle<'a, T> {
-    all: &'a RefCountedMap<T>,
+    map: &'a RefCountedMap<T>,
     key: [u8; 32],
     value: Arc<T>,
 }
 
 impl<T: Default> RefCountedMap<T> {
-    pub(crate) fn of(&self, key: [u8; 32]) -> EntryHandle<'_, T> {
+    pub(crate) fn acquire(&self, key: [u8; 32]) -> EntryHandle<'_, T> {
         let mut values = self.values();
-        let (value, users) = values.entry(key).or_default();
-        *users += 1;
-        EntryHandle { all: self, key, value: Arc::clone(value) }
+        let (value, handle_count) = values.entry(key).or_default();
+        *handle_count += 1;
+        EntryHandle { map: self, key, value: Arc::clone(value) }
     }
 }
 
 impl<T> RefCountedMap<T> {
-    pub(crate) fn if_used(&self, key: &[u8; 32]) -> Option<Arc<T>> {
+    pub(crate) fn get_if_present(&self, key: &[u8; 32]) -> Option<Arc<T>> {
         self.values().get(key).map(|(value, _)| Arc::clone(value))
     }
 
@@ -46,9 +46,9 @@ impl<T> Deref for EntryHandle<'_, T> {
 
 impl<T> Drop for EntryHandle<'_, T> {
     fn drop(&mut self) {
-        let mut values = self.all.values();
+        let mut values = self.map.values();
         match values.get_mut(&self.key) {
-            Some((_, users)) if *users > 1 => *users -= 1,
+            Some((_, handle_count)) if *handle_count > 1 => *handle_count -= 1,
             Some(_) | None => drop(values.remove(&self.key)),
         }
     }

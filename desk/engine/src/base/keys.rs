@@ -29,7 +29,7 @@ pub trait KeyService: Send + Sync + Debug + 'static {
     /// # Errors
     /// If the key is unavailable. The desk tries again later.
     fn open_key(&self, source: &KeySource, public: Option<PublicKey>) -> Result<Arc<dyn KeySigner>, DeskFault> {
-        source.open_as(public).map_err(|fault| DeskFault::Settings(fault.to_string()))
+        source.open_with_public_key(public).map_err(|fault| DeskFault::Settings(fault.to_string()))
     }
 
     /// Generates a new key and stores it durably under `name`.

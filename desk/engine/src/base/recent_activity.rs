@@ -21,12 +21,12 @@ pub struct RecentActivity(Mutex<ActivityWindow>);
 struct ActivityWindow {
     /// The last head that was seen.
     head: Option<Head>,
-    seconds: BTreeMap<u64, ActivitySample>,
+    samples: BTreeMap<u64, ActivitySample>,
     /// The total number of settlements since the desk started.
     settlements: u64,
     /// The last batch whose settlements were counted. This prevents double counting when the follower reads a batch
     /// again.
-    counted_batch: u64,
+    last_counted_batch: u64,
 }
 
 /// The activity statistics of one second.
@@ -44,23 +44,23 @@ pub struct ActivitySample {
 
 impl RecentActivity {
     pub(crate) fn record_head(&self, head: &Head) {
-        let mut all = self.lock();
-        let before = all.head.replace(*head).map_or(u64::MAX, |before| before.size.get());
-        all.at(head.log_time).transactions += head.size.get().saturating_sub(before);
+        let mut window = self.lock();
+        let before = window.head.replace(*head).map_or(u64::MAX, |before| before.size.get());
+        window.sample_at(head.log_time).transactions += head.size.get().saturating_sub(before);
     }
 
-    pub(crate) fn record_settlements(&self, batch: &BatchEvents, counts: impl Fn(&SettlementEvent) -> bool) {
-        let mut all = self.lock();
-        if batch.head.batch <= all.counted_batch {
+    pub(crate) fn record_settlements(&self, batch: &BatchEvents, should_count: impl Fn(&SettlementEvent) -> bool) {
+        let mut window = self.lock();
+        if batch.head.batch <= window.last_counted_batch {
             return;
         }
-        let kinds = batch.events.iter().filter(|event| counts(event)).map(|event| event.kind);
+        let kinds = batch.events.iter().filter(|event| should_count(event)).map(|event| event.kind);
         let count =
             kinds.filter(|kind| matches!(kind, EventKind::Paid | EventKind::Issued | EventKind::Settled)).count();
         let count = u64::try_from(count).unwrap_or(u64::MAX);
-        all.counted_batch = batch.head.batch;
-        all.settlements += count;
-        all.at(batch.head.log_time).settlements += count;
+        window.last_counted_batch = batch.head.batch;
+        window.settlements += count;
+        window.sample_at(batch.head.log_time).settlements += count;
     }
 
     /// The settlements of the followed parties that the desk has read since its start.
@@ -69,8 +69,8 @@ impl RecentActivity {
     }
 
     pub(crate) fn record_instruction(&self, now: LogTime, latency: Duration) {
-        let mut all = self.lock();
-        let second = all.at(now);
+        let mut window = self.lock();
+        let second = window.sample_at(now);
         match second.latencies.get_mut(second.instructions % LATENCY_SAMPLES_MAX) {
             Some(oldest) => *oldest = latency,
             None => second.latencies.push(latency),
@@ -79,7 +79,7 @@ impl RecentActivity {
     }
 
     /// The size of the ledger's log, as far as the desk has followed it.
-    pub fn size(&self) -> Sequence {
+    pub fn log_size(&self) -> Sequence {
         self.head().map(|head| head.size).unwrap_or_default()
     }
 
@@ -89,10 +89,10 @@ impl RecentActivity {
     }
 
     /// Returns the samples of the complete seconds before `now`, oldest first.
-    pub fn until(&self, now: LogTime) -> Vec<ActivitySample> {
-        let (all, now) = (self.lock(), now.unix_millis() / 1_000);
+    pub fn samples_before(&self, now: LogTime) -> Vec<ActivitySample> {
+        let (window, now) = (self.lock(), now.unix_millis() / 1_000);
         (now.saturating_sub(ACTIVITY_WINDOW_SECONDS)..now)
-            .map(|second| all.seconds.get(&second).cloned().unwrap_or_default())
+            .map(|second| window.samples.get(&second).cloned().unwrap_or_default())
             .collect()
     }
 
@@ -102,11 +102,11 @@ impl RecentActivity {
 }
 
 impl ActivityWindow {
-    fn at(&mut self, time: LogTime) -> &mut ActivitySample {
+    fn sample_at(&mut self, time: LogTime) -> &mut ActivitySample {
         let second = time.unix_millis() / 1_000;
-        while self.seconds.first_key_value().is_some_and(|(first, _)| first + ACTIVITY_WINDOW_SECONDS < second) {
-            self.seconds.pop_first();
+        while self.samples.first_key_value().is_some_and(|(first, _)| first + ACTIVITY_WINDOW_SECONDS < second) {
+            self.samples.pop_first();
         }
-        self.seconds.entry(second).or_default()
+        self.samples.entry(second).or_default()
     }
 }

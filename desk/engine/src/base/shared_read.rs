@@ -7,26 +7,26 @@ use tokio::sync::OnceCell;
 /// Allows one request in flight at a time. Callers that arrive during a request share the next request.
 #[derive(Debug)]
 pub(crate) struct SharedRead<T> {
-    turn: tokio::sync::Mutex<()>,
-    next: Mutex<Arc<OnceCell<T>>>,
+    request_lock: tokio::sync::Mutex<()>,
+    next_response: Mutex<Arc<OnceCell<T>>>,
 }
 
 impl<T> Default for SharedRead<T> {
     fn default() -> Self {
-        Self { turn: tokio::sync::Mutex::default(), next: Mutex::default() }
+        Self { request_lock: tokio::sync::Mutex::default(), next_response: Mutex::default() }
     }
 }
 
 impl<T: Clone> SharedRead<T> {
     /// Returns the response to a request that was sent after this call began.
-    pub(crate) async fn answer(&self, question: impl Future<Output = T>) -> T {
-        let next = || self.next.lock().unwrap_or_else(PoisonError::into_inner);
-        let answer = Arc::clone(&next());
+    pub(crate) async fn fetch(&self, request: impl Future<Output = T>) -> T {
+        let next_response = || self.next_response.lock().unwrap_or_else(PoisonError::into_inner);
+        let response = Arc::clone(&next_response());
         let send = || async {
-            let _turn = self.turn.lock().await;
-            *next() = Arc::default();
-            question.await
+            let _guard = self.request_lock.lock().await;
+            *next_response() = Arc::default();
+            request.await
         };
-        answer.get_or_init(send).await.clone()
+        response.get_or_init(send).await.clone()
     }
 }

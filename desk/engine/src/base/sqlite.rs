@@ -28,7 +28,7 @@ pub(crate) struct Schema {
     /// Item `n` converts format `n` to the next. Format 0 is an empty file.
     pub(crate) migrations: &'static [&'static str],
     /// Describes a fault together with its remedy.
-    pub(crate) explain: fn(&rusqlite::Error) -> String,
+    pub(crate) describe_error: fn(&rusqlite::Error) -> String,
 }
 
 impl Schema {
@@ -47,17 +47,17 @@ impl Database {
         schema: &Schema,
         prepare: impl FnOnce(&Connection, usize) -> Result<T>,
     ) -> Result<(Self, T), DeskFault> {
-        let unusable = |fault| DeskFault::file(path, (schema.explain)(&fault));
+        let unusable = |fault| DeskFault::file(path, (schema.describe_error)(&fault));
         let shared = disk.open_database(path).map_err(unusable)?;
         let connection = shared.lock().unwrap_or_else(PoisonError::into_inner);
         connection.set_prepared_statement_cache_capacity(64);
-        let (found, newest) = (format_of(&connection).map_err(unusable)?, schema.migrations.len());
+        let (found, newest) = (format_version(&connection).map_err(unusable)?, schema.migrations.len());
         let Some(format) = usize::try_from(found).ok().filter(|format| *format <= newest) else {
-            let why = format!(
+            let reason = format!(
                 "the file has format {found}, but this binary supports formats up to {newest}: use the \
                 version that wrote the file"
             );
-            return Err(DeskFault::file(path, why));
+            return Err(DeskFault::file(path, reason));
         };
         let prepared = in_transaction(&connection, |connection| {
             if format < newest {
@@ -107,7 +107,7 @@ pub(crate) fn rename(disk: &dyn DeskDisk, from: &Path, to: &Path) -> Result<(), 
     Ok(())
 }
 
-pub(crate) fn format_of(connection: &Connection) -> Result<i64> {
+pub(crate) fn format_version(connection: &Connection) -> Result<i64> {
     connection.query_row("PRAGMA user_version", [], |row| row.get(0))
 }
 
@@ -116,13 +116,13 @@ pub(crate) fn is_locked(fault: &rusqlite::Error) -> bool {
 }
 
 /// Decodes the first column.
-pub(crate) fn decoded<T: BorshDeserialize>(row: &Row<'_>) -> Result<T> {
-    let wrong = |fault| rusqlite::Error::FromSqlConversionFailure(0, Type::Blob, fault);
-    let bytes = row.get_ref(0)?.as_blob().map_err(|fault| wrong(fault.into()))?;
-    T::try_from_slice(bytes).map_err(|fault| wrong(fault.into()))
+pub(crate) fn decode_first_column<T: BorshDeserialize>(row: &Row<'_>) -> Result<T> {
+    let conversion_error = |fault| rusqlite::Error::FromSqlConversionFailure(0, Type::Blob, fault);
+    let bytes = row.get_ref(0)?.as_blob().map_err(|fault| conversion_error(fault.into()))?;
+    T::try_from_slice(bytes).map_err(|fault| conversion_error(fault.into()))
 }
 
 /// Converts to SQLite's signed integer type, saturating at `i64::MAX`. No log position or time reaches that limit.
-pub(crate) fn integer(number: u64) -> i64 {
+pub(crate) fn sql_integer(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }

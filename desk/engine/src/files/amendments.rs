@@ -34,14 +34,14 @@ pub(super) struct AmendedRows {
 }
 
 impl RowOptions {
-    pub(super) fn of(terms: StatedTerms) -> Self {
+    pub(super) fn from_terms(terms: StatedTerms) -> Self {
         let StatedTerms { common_reference, date, last_day, priority, .. } = terms;
         Self { common_reference, date, last_day, priority }
     }
 
     /// Returns `terms` with its omitted fields filled in from `self`.
-    pub(super) fn fill(&self, terms: StatedTerms) -> StatedTerms {
-        let Self { common_reference, date, last_day, priority } = Self::of(terms.clone()).or(self.clone());
+    pub(super) fn fill_missing(&self, terms: StatedTerms) -> StatedTerms {
+        let Self { common_reference, date, last_day, priority } = Self::from_terms(terms.clone()).or(self.clone());
         StatedTerms { common_reference, date, last_day, priority, ..terms }
     }
 
@@ -57,11 +57,12 @@ impl RowOptions {
 
 impl FileIndex {
     /// Merges a line's optional fields into the index. Lines must be recorded in file order.
-    pub(super) fn note_options(&self, line: &PlannedLine, options: &RowOptions) -> rusqlite::Result<()> {
-        let is_amendment = line.kept.is_amendment;
-        let sum = options.clone().or(self.options(line, is_amendment)?.unwrap_or_default());
-        for (name, party) in line.keys() {
-            let row = params![name, party.as_ref().map(|party| party.as_bytes()), is_amendment, canonical_bytes(&sum)];
+    pub(super) fn record_options(&self, line: &PlannedLine, options: &RowOptions) -> rusqlite::Result<()> {
+        let is_amendment = line.queued_terms.is_amendment;
+        let merged = options.clone().or(self.options(line, is_amendment)?.unwrap_or_default());
+        for (name, party) in line.affected_references() {
+            let row =
+                params![name, party.as_ref().map(|party| party.as_bytes()), is_amendment, canonical_bytes(&merged)];
             self.execute("INSERT OR REPLACE INTO options VALUES (?, ?, ?, ?)", row)?;
         }
         Ok(())
@@ -77,12 +78,12 @@ impl FileIndex {
     fn options(&self, line: &PlannedLine, is_amendment: bool) -> rusqlite::Result<Option<RowOptions>> {
         let mut query =
             self.0.prepare_cached("SELECT options FROM options WHERE name = ? AND party = ? AND is_amendment = ?")?;
-        for (name, party) in line.keys() {
+        for (name, party) in line.affected_references() {
             let key = params![name, party.as_ref().map(|party| party.as_bytes()), is_amendment];
             if let Some(bytes) = query.query_row(key, |row| row.get::<_, Vec<u8>>(0)).optional()? {
-                let wrong =
+                let conversion_error =
                     |fault: std::io::Error| rusqlite::Error::FromSqlConversionFailure(0, Type::Blob, fault.into());
-                return RowOptions::try_from_slice(&bytes).map(Some).map_err(wrong);
+                return RowOptions::try_from_slice(&bytes).map(Some).map_err(conversion_error);
             }
         }
         Ok(None)

@@ -28,7 +28,7 @@ struct FileMessage {
 }
 
 impl FileIndex {
-    pub(super) fn note_message(&self, line: &FileLine) -> rusqlite::Result<()> {
+    pub(super) fn record_message(&self, line: &FileLine) -> rusqlite::Result<()> {
         let (Some(keys), Ok(order)) = (&line.message, &line.order) else { return Ok(()) };
         let (party, counterparty, amounts) = match order {
             LineOrder::Instruction(it) => (&it.party, it.counterparty.as_ref(), [it.deliver.as_ref(), None]),
@@ -72,7 +72,7 @@ impl FileSession {
         if let Some(owner) = &stated.party {
             return names.party("AcctOwnr", owner);
         }
-        let mut accounts = keys.further_names.iter().filter(|it| it.thing == NameRole::Party);
+        let mut accounts = keys.additional_names.iter().filter(|it| it.role == NameRole::Party);
         if let Some(party) = accounts.find_map(|it| names.book().party(&it.name).ok()) {
             return Ok(party);
         }
@@ -90,13 +90,13 @@ impl FileSession {
 
     /// Fails if a cancellation request contradicts itself or the instruction that it cancels. The sender may then mean
     /// a different instruction, or a partial cancellation.
-    pub(super) async fn expect_same_instruction(
+    pub(super) async fn check_cancellation_matches(
         &self,
         name: &LineIdentity,
         keys: &MessageKeys,
     ) -> Result<(), EngineError> {
         let (party, legs) = (name.party, self.instructed_legs(name, keys).await?);
-        keys.further_names.iter().try_for_each(|further| self.expect_agreement(&legs, party, further))?;
+        keys.additional_names.iter().try_for_each(|further| self.expect_consistent_name(&legs, party, further))?;
         let Some(stated) = keys.cancelled.as_deref().filter(|_| !legs.is_empty()) else { return Ok(()) };
         let differs = |field| {
             Err(Problem::bad_request(field, "differs from the instruction with this TxId: correct the request").into())
@@ -108,7 +108,7 @@ impl FileSession {
             [("TxDtls/SttlmQty or FinInstrmId", &stated.securities, true), ("TxDtls/SttlmAmt", &stated.cash, false)]
         {
             let Some(amount) = amount else { continue };
-            let Leg { asset, quantity, .. } = self.planner.trial().written_leg(party, party, amount).await?;
+            let Leg { asset, quantity, .. } = self.planner.for_dry_run().resolve_leg(party, party, amount).await?;
             match legs.iter().find(|leg| (leg.asset, leg.quantity) == (asset, quantity)) {
                 Some(leg) if is_security => securities = vec![leg],
                 Some(_) => {}
@@ -124,10 +124,12 @@ impl FileSession {
     /// Returns the instruction's legs from the queue, the ledger or this file. The result is empty if the instruction
     /// is not found.
     async fn instructed_legs(&self, name: &LineIdentity, keys: &MessageKeys) -> Result<Vec<Leg>, EngineError> {
-        if let Some(legs) = self.runner.day.for_files().legs_of(name.party, name.own().clone()).await? {
+        if let Some(legs) =
+            self.runner.instruction_service.file_changes().legs_of(name.party, name.own_reference().clone()).await?
+        {
             return Ok(legs);
         }
-        if let Some(own) = self.runner.matcher.standings().own(name, false).await? {
+        if let Some(own) = self.runner.matcher.line_states().own_settlement(name, false).await? {
             return Ok(own.record.legs);
         }
         let (book, mut legs) = (self.planner.names().book(), Vec::new());
@@ -138,7 +140,7 @@ impl FileSession {
         {
             for (amount, (payer, receiver)) in message.amounts.iter().zip([(name.party, other), (other, name.party)]) {
                 if let Some(amount) = amount {
-                    legs.extend(self.planner.trial().written_leg(payer, receiver, amount).await);
+                    legs.extend(self.planner.for_dry_run().resolve_leg(payer, receiver, amount).await);
                 }
             }
         }

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, MutexGuard, PoisonError};
 
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use ledger::{LogTime, Party};
@@ -24,9 +24,9 @@ use super::immediate::stops::LineStop;
 use super::plan::{LinePlan, LineStage, Planner};
 use super::planned::PlannedLine;
 use super::queued::{QueueMode, QueuePhase};
-use super::repeats::{FileIndex, FileProperties, names_of};
+use super::repeats::{FileIndex, FileProperties, line_references};
 use super::report::LineReport;
-use super::spool::{Spool, SpoolReader, SpooledFile, spool_failed};
+use super::spool::{Spool, SpoolReader, SpooledFile, spool_error};
 use crate::base::error::EngineError;
 use crate::base::keyed::RefCountedMap;
 use crate::history::journal::{Journal, JournalSearch, SettlementFilter};
@@ -51,9 +51,9 @@ pub(super) struct FileSender {
     /// The parties that may own the file.
     pub(super) owners: Vec<Party>,
     pub(super) dry_run: bool,
-    pub(super) keep: bool,
+    pub(super) queue: bool,
     pub(super) id: Option<u64>,
-    pub(super) began: LogTime,
+    pub(super) started_at: LogTime,
 }
 
 /// A reviewed file, whose lines can be read any number of times.
@@ -65,7 +65,7 @@ pub(super) struct LineSource {
 
 impl LineSource {
     fn lines(&self) -> Result<FileLines<SpoolReader>, Problem> {
-        self.review.read(self.file.reader()).map_err(spool_failed)
+        self.review.read(self.file.reader()).map_err(spool_error)
     }
 }
 
@@ -76,14 +76,14 @@ pub(super) struct FileSession {
     pub(super) caller: Arc<dyn Caller>,
     pub(super) owners: Vec<Party>,
     pub(super) dry_run: bool,
-    pub(super) keeping: QueueMode,
-    pub(super) mark: SourceFile,
+    pub(super) queue_mode: QueueMode,
+    pub(super) source_file: SourceFile,
     /// The runner's planner, or a version without side effects in a dry run.
     pub(super) planner: Planner,
-    pub(super) began: LogTime,
-    pub(super) traits: FileProperties,
+    pub(super) started_at: LogTime,
+    pub(super) properties: FileProperties,
     /// The queued instructions that this file has held or cancelled.
-    stopped: std::sync::Mutex<BTreeSet<u64>>,
+    stopped_instructions: std::sync::Mutex<BTreeSet<u64>>,
     index: Arc<std::sync::Mutex<FileIndex>>,
 }
 
@@ -98,7 +98,7 @@ pub(crate) struct LineRunner {
     pub(super) journal: Arc<Journal>,
     pub(super) presenter: Arc<Presenter>,
     pub(super) settler: Arc<Settler>,
-    pub(super) day: Arc<InstructionService>,
+    pub(super) instruction_service: Arc<InstructionService>,
     pub(super) stopping: CancellationToken,
     pub(super) trade_locks: RefCountedMap<Mutex<()>>,
 }
@@ -110,7 +110,7 @@ impl LineRunner {
         matcher: Matcher,
         journal: &Arc<Journal>,
         settler: &Arc<Settler>,
-        day: &Arc<InstructionService>,
+        instruction_service: &Arc<InstructionService>,
         stopping: &CancellationToken,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -119,7 +119,7 @@ impl LineRunner {
             planner,
             matcher,
             journal: Arc::clone(journal),
-            day: Arc::clone(day),
+            instruction_service: Arc::clone(instruction_service),
             settler: Arc::clone(settler),
             stopping: stopping.clone(),
             trade_locks: RefCountedMap::default(),
@@ -129,17 +129,19 @@ impl LineRunner {
     /// Starts executing a file. Returns the stream of line reports, and whether the file needs an approval.
     pub(super) async fn begin(
         self: &Arc<Self>,
-        FileSender { caller, owners, dry_run, keep, id, began }: FileSender,
+        FileSender { caller, owners, dry_run, queue, id, started_at }: FileSender,
         source: LineSource,
     ) -> Result<(BoxStream<'static, Result<LineReport, Problem>>, bool), Problem> {
-        let (disk, path, counted) = (Arc::clone(self.spool.disk()), self.spool.scratch_path(), source.lines()?);
-        let count = move || FileIndex::open(&*disk, &path).and_then(|index| Ok((index.count(counted)?, index)));
-        let (traits, index) = self.spool.disk().run(count).await??;
+        let (disk, path, lines_to_count) = (Arc::clone(self.spool.disk()), self.spool.scratch_path(), source.lines()?);
+        let count = move || {
+            FileIndex::open(&*disk, &path).and_then(|index| Ok((index.count_references(lines_to_count)?, index)))
+        };
+        let (properties, index) = self.spool.disk().run(count).await??;
         let index = Arc::new(index.into());
-        let dry_run = dry_run && !is_planted(Flaw::DryRunSettles);
-        let planner = if dry_run { self.planner.trial() } else { self.planner.clone() };
-        let (keeping, mark) = (
-            if keep { QueueMode::Requested } else { QueueMode::Immediate },
+        let dry_run = dry_run && !is_injected(Flaw::DryRunSettles);
+        let planner = if dry_run { self.planner.for_dry_run() } else { self.planner.clone() };
+        let (queue_mode, source_file) = (
+            if queue { QueueMode::Requested } else { QueueMode::Immediate },
             SourceFile { id, needs_approval: false },
         );
         let mut session = FileSession {
@@ -147,33 +149,34 @@ impl LineRunner {
             caller,
             owners,
             dry_run,
-            keeping,
-            mark,
+            queue_mode,
+            source_file,
             planner,
-            began,
-            traits,
-            stopped: std::sync::Mutex::default(),
+            started_at,
+            properties,
+            stopped_instructions: std::sync::Mutex::default(),
             index,
         };
-        let needs_approval = self.day.has_approvals() && Box::pin(session.is_above_approval(source.lines()?)).await?;
+        let needs_approval = self.instruction_service.has_approval_thresholds()
+            && Box::pin(session.exceeds_approval_threshold(source.lines()?)).await?;
         if needs_approval {
-            (session.keeping, session.mark.needs_approval) =
-                (if keep { QueueMode::Requested } else { QueueMode::ForApproval }, true);
+            (session.queue_mode, session.source_file.needs_approval) =
+                (if queue { QueueMode::Requested } else { QueueMode::ForApproval }, true);
         }
         let session = Arc::new(session);
-        if traits.has_repeats || traits.has_messages {
-            Box::pin(session.survey(source.lines()?)).await?;
+        if properties.has_repeats || properties.has_messages {
+            Box::pin(session.index_related_lines(source.lines()?)).await?;
         }
-        let (begun, in_flight) = mpsc::channel(usize::from(IN_FLIGHT_MAX));
-        let feeding = Arc::clone(&session);
+        let (started, in_flight) = mpsc::channel(usize::from(IN_FLIGHT_MAX));
+        let feeder_session = Arc::clone(&session);
         drop(seams::tasks::spawn(async move {
-            let fed = async {
-                Box::pin(feeding.keep_all(&source, &begun)).await?;
-                feeding.feed(source.lines()?, &begun).await
+            let feed_lines = async {
+                Box::pin(feeder_session.queue_all(&source, &started)).await?;
+                feeder_session.start_lines(source.lines()?, &started).await
             };
-            if let Err(problem) = fed.await {
+            if let Err(problem) = feed_lines.await {
                 // The send fails only if the receiver was dropped, so the error can be discarded.
-                drop(begun.send(Err(problem)).await);
+                drop(started.send(Err(problem)).await);
             }
         }));
         let state = (ReceiverStream::new(in_flight), session, false);
@@ -187,8 +190,8 @@ impl LineRunner {
 }
 
 impl FileSession {
-    pub(super) fn stopped(&self) -> MutexGuard<'_, BTreeSet<u64>> {
-        self.stopped.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn stopped_instructions(&self) -> MutexGuard<'_, BTreeSet<u64>> {
+        self.stopped_instructions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) async fn with_index<T: Send + 'static>(
@@ -197,15 +200,15 @@ impl FileSession {
     ) -> Result<T, Problem> {
         let index = Arc::clone(&self.index);
         let job = move || job(&index.lock().unwrap_or_else(PoisonError::into_inner));
-        self.runner.spool.disk().run(job).await?.map_err(spool_failed)
+        self.runner.spool.disk().run(job).await?.map_err(spool_error)
     }
 
     /// Reads the next lines, each with a flag that says whether other lines of the file may affect it.
-    pub(super) async fn read(
+    pub(super) async fn read_lines(
         &self,
         mut lines: FileLines<SpoolReader>,
     ) -> Result<(Vec<(FileLine, bool)>, FileLines<SpoolReader>), Problem> {
-        let has_repeats = self.traits.has_repeats;
+        let has_repeats = self.properties.has_repeats;
         let read = move |index: &FileIndex| {
             let mut read = Vec::new();
             for line in lines.by_ref().take(LINES_PER_READ) {
@@ -215,17 +218,22 @@ impl FileSession {
             }
             Ok(Ok((read, lines)))
         };
-        self.with_index(read).await?.map_err(spool_failed)
+        self.with_index(read).await?.map_err(spool_error)
     }
 
     /// Indexes the lines that may affect other lines. Runs before any line is executed.
-    async fn survey(&self, mut lines: FileLines<SpoolReader>) -> Result<(), Problem> {
-        let zone = self.runner.day.time_zone();
-        let compared =
-            [(SettlementStatus::Open, self.traits.has_messages), (SettlementStatus::Settled, self.traits.has_receipts)];
+    async fn index_related_lines(&self, mut lines: FileLines<SpoolReader>) -> Result<(), Problem> {
+        let zone = self.runner.instruction_service.time_zone();
+        let compared = [
+            (SettlementStatus::Open, self.properties.has_messages),
+            (SettlementStatus::Settled, self.properties.has_receipts),
+        ];
         for (status, _) in compared.into_iter().filter(|(_, is_needed)| *is_needed) {
-            let filter =
-                SettlementFilter { sight: self.caller.sight(), status: Some(status), ..SettlementFilter::default() };
+            let filter = SettlementFilter {
+                visibility: self.caller.visibility(),
+                status: Some(status),
+                ..SettlementFilter::default()
+            };
             let search = JournalSearch {
                 filter,
                 newest_first: true,
@@ -233,24 +241,24 @@ impl FileSession {
                 ..JournalSearch::default()
             };
             let found = self.runner.journal.search(search).await?.records;
-            self.with_index(move |index| found.iter().try_for_each(|record| index.note_settlement(record, zone)))
+            self.with_index(move |index| found.iter().try_for_each(|record| index.record_settlement(record, zone)))
                 .await?;
         }
         loop {
             let (read, mut planned);
-            ((read, lines), planned) = (self.read(lines).await?, Vec::new());
+            ((read, lines), planned) = (self.read_lines(lines).await?, Vec::new());
             if read.is_empty() {
                 return Ok(());
             }
             for (line, _) in read.into_iter().filter(|(_, is_shared)| *is_shared) {
-                let line = self.planned(line).await;
+                let line = self.plan_line(line).await;
                 planned.push((self.row_options(&line), line));
             }
-            let note = |index: &FileIndex, (options, line): (Option<RowOptions>, PlannedLine)| {
-                options.iter().try_for_each(|options| index.note_options(&line, options))?;
-                index.note(&line).and_then(|()| index.note_side(&line))
+            let index_line = |index: &FileIndex, (options, line): (Option<RowOptions>, PlannedLine)| {
+                options.iter().try_for_each(|options| index.record_options(&line, options))?;
+                index.record_line(&line).and_then(|()| index.record_side(&line))
             };
-            self.with_index(move |index| planned.into_iter().try_for_each(|line| note(index, line))).await?;
+            self.with_index(move |index| planned.into_iter().try_for_each(|line| index_line(index, line))).await?;
         }
     }
 
@@ -260,34 +268,34 @@ impl FileSession {
         &self,
         read: Vec<(FileLine, bool)>,
     ) -> Result<Vec<(PlannedLine, Vec<String>)>, Problem> {
-        let (mut planned, may_be_stopped) = (Vec::new(), self.runner.journal.has_stops().await?);
+        let (mut planned, may_be_stopped) = (Vec::new(), self.runner.journal.has_holds_or_cancellations().await?);
         let may_be_delivered = self.runner.journal.has_deliveries().await?;
         for (line, is_shared) in read {
-            let names = if is_shared { names_of(&line) } else { Vec::new() };
-            planned.push((PlannedLine { may_be_stopped, may_be_delivered, ..self.planned(line).await }, names));
+            let names = if is_shared { line_references(&line) } else { Vec::new() };
+            planned.push((PlannedLine { may_be_stopped, may_be_delivered, ..self.plan_line(line).await }, names));
         }
-        let has_amendments = self.traits.has_amendments;
+        let has_amendments = self.properties.has_amendments;
         let look_up = move |index: &FileIndex| {
             for (line, names) in &mut planned {
                 if !names.is_empty() {
-                    line.others = index.other_lines(line)?;
-                    line.amended_by = if has_amendments { index.amended(line)? } else { None };
+                    line.related_lines = index.related_lines(line)?;
+                    line.amended_by = if has_amendments { index.last_amendment(line)? } else { None };
                 }
                 if line.amended_by == Some(line.number) {
-                    line.amended = index.amended_rows(line)?;
+                    line.amended_rows = index.amended_rows(line)?;
                 }
-                if let ([name], Some(_)) = (line.names.as_slice(), &line.message) {
+                if let ([name], Some(_)) = (line.identities.as_slice(), &line.message) {
                     line.counterpart = index.counterpart(name)?;
                 }
                 if line.plan.as_ref().is_ok_and(LinePlan::only_proposes) {
-                    line.answered_by = index.answered(line.reference.as_deref().unwrap_or_default())?;
+                    line.response_line = index.response_line(line.reference.as_deref().unwrap_or_default())?;
                 }
             }
             Ok(planned)
         };
         let mut planned = self.with_index(look_up).await?;
-        Box::pin(self.find_kept(&mut planned)).await?;
-        if planned.iter().any(|(line, _)| LineStop::of(line).is_some()) {
+        Box::pin(self.find_queued(&mut planned)).await?;
+        if planned.iter().any(|(line, _)| LineStop::for_line(line).is_some()) {
             // Another desk may have proposed these trades while the file was being processed.
             self.runner.matcher.follower().until_current().await?;
         }
@@ -296,67 +304,69 @@ impl FileSession {
 
     /// Runs the queueing phases of a queued file, which precede the reports. Stops early if the report receiver is
     /// dropped.
-    async fn keep_all(&self, source: &LineSource, begun: &mpsc::Sender<StartedLine>) -> Result<(), Problem> {
-        if self.keeping == QueueMode::Immediate || self.dry_run {
+    async fn queue_all(&self, source: &LineSource, started: &mpsc::Sender<StartedLine>) -> Result<(), Problem> {
+        if self.queue_mode == QueueMode::Immediate || self.dry_run {
             return Ok(());
         }
-        let has_left = || begun.is_closed();
-        for (pass, is_needed) in
-            [(QueuePhase::Stop, self.traits.has_holds), (QueuePhase::Amend, self.traits.has_amendments)]
+        let is_receiver_dropped = || started.is_closed();
+        for (phase, is_needed) in
+            [(QueuePhase::Stop, self.properties.has_holds), (QueuePhase::Amend, self.properties.has_amendments)]
         {
             if is_needed {
-                self.keep(pass, source.lines()?, has_left).await?;
+                self.run_queue_phase(phase, source.lines()?, is_receiver_dropped).await?;
             }
         }
-        let numbers = self.keep(QueuePhase::Begin, source.lines()?, has_left).await?;
-        self.runner.day.until_at_rest(numbers).await;
+        let numbers = self.run_queue_phase(QueuePhase::Begin, source.lines()?, is_receiver_dropped).await?;
+        self.runner.instruction_service.until_quiescent(numbers).await;
         Ok(())
     }
 
     /// Starts each line as soon as it gets a permit. Returns at the end of the file, or when the report receiver is
     /// dropped.
-    async fn feed(
+    async fn start_lines(
         self: &Arc<Self>,
         mut lines: FileLines<SpoolReader>,
-        begun: &mpsc::Sender<StartedLine>,
+        started: &mpsc::Sender<StartedLine>,
     ) -> Result<(), Problem> {
         let (permits, mut stage) = (Arc::new(Semaphore::new(usize::from(IN_FLIGHT_MAX))), LineStage::Move);
         // For each shared reference, a token that is cancelled when the latest line with that reference finishes.
-        let mut ends: BTreeMap<String, CancellationToken> = BTreeMap::new();
+        let mut completions: BTreeMap<String, CancellationToken> = BTreeMap::new();
         loop {
             let read;
-            (read, lines) = self.read(lines).await?;
+            (read, lines) = self.read_lines(lines).await?;
             if read.is_empty() {
                 return Ok(());
             }
-            ends.retain(|_, end| !end.is_cancelled());
+            completions.retain(|_, completion| !completion.is_cancelled());
             for (line, names) in self.prepare(read).await? {
                 let next = line.plan.as_ref().map_or(stage, LinePlan::stage);
                 if std::mem::replace(&mut stage, next) != next {
                     drop(permits.acquire_many(u32::from(IN_FLIGHT_MAX)).await);
                 }
                 let permit = Arc::clone(&permits).acquire_owned().await;
-                let Ok(slot) = begun.reserve().await else { return Ok(()) };
+                let Ok(slot) = started.reserve().await else { return Ok(()) };
                 if self.runner.stopping.is_cancelled() {
                     return Err(Problem::new(
                         ProblemKind::ShuttingDown,
                         "the desk is shutting down: send the file again",
                     ));
                 }
-                let earlier: Vec<CancellationToken> = names.iter().filter_map(|name| ends.get(name).cloned()).collect();
+                let earlier: Vec<CancellationToken> =
+                    names.iter().filter_map(|name| completions.get(name).cloned()).collect();
                 // an acceptance may wait for its proposal in a later line
-                let end = (!names.is_empty() && !line.plan.as_ref().is_ok_and(LinePlan::only_accepts)).then(|| {
-                    let end = CancellationToken::new();
-                    ends.extend(names.into_iter().map(|name| (name, end.clone())));
-                    end.drop_guard()
-                });
+                let completion =
+                    (!names.is_empty() && !line.plan.as_ref().is_ok_and(LinePlan::only_accepts)).then(|| {
+                        let completion = CancellationToken::new();
+                        completions.extend(names.into_iter().map(|name| (name, completion.clone())));
+                        completion.drop_guard()
+                    });
                 let session = Arc::clone(self);
                 slot.send(Ok(seams::tasks::spawn(async move {
-                    let _held = (permit, end);
+                    let _guards = (permit, completion);
                     for earlier in earlier {
                         earlier.cancelled_owned().await;
                     }
-                    let report = session.report(&line).await;
+                    let report = session.execute_and_report(&line).await;
                     (line, report)
                 })));
             }
@@ -365,12 +375,16 @@ impl FileSession {
 
     /// Waits for a line's report. A line that had insufficient funds is retried, because all earlier lines have now
     /// finished and may have supplied the funds.
-    async fn finish(&self, begun: StartedLine, has_settled: bool) -> Result<LineReport, Problem> {
+    async fn finish(&self, started: StartedLine, has_settled: bool) -> Result<LineReport, Problem> {
         let (line, report) =
-            begun?.await.map_err(|stopped| Problem::new(ProblemKind::Internal, stopped.to_string()))?;
-        let lacked_funds = matches!(report.error, Some(EngineError::Insufficient(_)))
+            started?.await.map_err(|join_error| Problem::new(ProblemKind::Internal, join_error.to_string()))?;
+        let had_insufficient_funds = matches!(report.error, Some(EngineError::Insufficient(_)))
             || report.reason == Some(LineReason::CounterpartyInsufficientFunds);
         // Do not retry a proposal after the line that withdraws it.
-        Ok(if lacked_funds && has_settled && line.answered_by.is_none() { self.report(&line).await } else { report })
+        Ok(if had_insufficient_funds && has_settled && line.response_line.is_none() {
+            self.execute_and_report(&line).await
+        } else {
+            report
+        })
     }
 }

@@ -58,33 +58,38 @@ pub struct SavedMapping {
 impl SavedMapping {
     /// Converts the mapping that was used to read a file into a saved mapping called `name`.
     #[must_use]
-    pub fn of(name: &str, used: &NamedMapping) -> Self {
-        let value = |option| used.answers.value(option).map(str::to_owned);
+    pub fn from_named(name: &str, mapping: &NamedMapping) -> Self {
+        let value = |option| mapping.settings.option_value(option).map(str::to_owned);
         Self {
             name: name.to_owned(),
-            header: used.header.clone(),
+            header: mapping.header.clone(),
             decimal_mark: value("decimal_mark"),
             date_order: value("date_order"),
             sheet: value("sheet"),
             hidden_rows: value("hidden_rows"),
             number_cells: value("number_cells"),
             titles: value("titles"),
-            columns: used.answers.columns.iter().map(|(heading, it)| (heading.clone(), it.name().to_owned())).collect(),
+            columns: mapping
+                .settings
+                .columns
+                .iter()
+                .map(|(heading, it)| (heading.clone(), it.name().to_owned()))
+                .collect(),
         }
     }
 
     /// Validates a mapping name and returns the normalised form that is stored.
-    pub fn valid_name(field: &str, name: &str) -> Result<String, Problem> {
+    pub fn validate_name(field: &str, name: &str) -> Result<String, Problem> {
         let name = name.trim().to_ascii_lowercase();
         let is_valid = (1..=NAME_BYTES_MAX).contains(&name.len())
             && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
             && name != NO_MAPPING;
-        let why = "must be 1 to 64 letters from a to z, digits, `-` or `_`, and not `none`";
-        if is_valid { Ok(name) } else { Err(Problem::bad_request(field, why)) }
+        let reason = "must be 1 to 64 letters from a to z, digits, `-` or `_`, and not `none`";
+        if is_valid { Ok(name) } else { Err(Problem::bad_request(field, reason)) }
     }
 
-    fn parsed(&self) -> Result<NamedMapping, Problem> {
-        let mut answers = FileMapping::default();
+    fn parse(&self) -> Result<NamedMapping, Problem> {
+        let mut options = FileMapping::default();
         for (option, value) in [
             ("decimal_mark", &self.decimal_mark),
             ("date_order", &self.date_order),
@@ -95,18 +100,22 @@ impl SavedMapping {
         ] {
             value
                 .iter()
-                .try_for_each(|value| answers.answer(option, value))
-                .map_err(|why| Problem::bad_request(option, why))?;
+                .try_for_each(|value| options.set_option(option, value))
+                .map_err(|reason| Problem::bad_request(option, reason))?;
         }
         let columns: Result<Vec<_>, String> =
             self.columns.iter().map(|(heading, meaning)| Ok((heading.as_str(), meaning.parse()?))).collect();
         columns
-            .and_then(|columns| answers.name_columns(&columns))
-            .map_err(|why| Problem::bad_request("columns", why))?;
-        if answers.columns.len() < self.columns.len() {
+            .and_then(|columns| options.map_columns(&columns))
+            .map_err(|reason| Problem::bad_request("columns", reason))?;
+        if options.columns.len() < self.columns.len() {
             return Err(Problem::bad_request("columns", "lists the same heading twice with different spellings"));
         }
-        Ok(NamedMapping { name: Self::valid_name("name", &self.name)?, header: self.header.clone(), answers })
+        Ok(NamedMapping {
+            name: Self::validate_name("name", &self.name)?,
+            header: self.header.clone(),
+            settings: options,
+        })
     }
 }
 
@@ -115,13 +124,13 @@ impl SavedMapping {
 pub struct Mappings {
     disk: Arc<dyn DeskDisk>,
     file: PathBuf,
-    writing: Mutex<()>,
+    write_lock: Mutex<()>,
 }
 
 impl Mappings {
     /// Creates a handle to the mappings file, which need not exist yet.
     pub fn new(disk: &Arc<dyn DeskDisk>, file: PathBuf) -> Arc<Self> {
-        Arc::new(Self { disk: Arc::clone(disk), file, writing: Mutex::default() })
+        Arc::new(Self { disk: Arc::clone(disk), file, write_lock: Mutex::default() })
     }
 
     /// Returns all saved mappings, sorted by name.
@@ -129,7 +138,7 @@ impl Mappings {
     /// # Errors
     /// If the file cannot be read, or is invalid.
     pub fn all(&self) -> Result<Vec<SavedMapping>, Problem> {
-        self.listed(&self.text()?)
+        self.parse_file(&self.read_text()?)
     }
 
     /// Adds a mapping, or replaces the mapping with the same name. Returns the mapping as stored.
@@ -137,23 +146,25 @@ impl Mappings {
     /// # Errors
     /// Fails if the mapping is invalid, another mapping has the same header, or the file cannot be read or written.
     pub fn save(&self, mapping: &SavedMapping) -> Result<SavedMapping, EngineError> {
-        let new = mapping.parsed()?;
-        let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(other) = self.named()?.iter().find(|other| other.name != new.name && other.has_header_of(&new)) {
+        let new = mapping.parse()?;
+        let _write_guard = self.write_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(other) =
+            self.named_mappings()?.iter().find(|other| other.name != new.name && other.has_same_header(&new))
+        {
             let name = &other.name;
             return Err(EngineError::NameTaken(format!(
                 "the mapping {name} already applies to this header: replace or remove it"
             )));
         }
-        let entry = toml::to_string_pretty(&BTreeMap::from([(&new.name, SavedMapping::of("", &new))]));
-        let entry = entry.map_err(|fault| self.failed(fault))?;
-        let (others, comment) = self.without(&new.name)?;
+        let entry = toml::to_string_pretty(&BTreeMap::from([(&new.name, SavedMapping::from_named("", &new))]));
+        let entry = entry.map_err(|fault| self.file_error(fault))?;
+        let (others, comment) = self.text_without(&new.name)?;
         let text = format!("{}\n\n{}{entry}", others.trim_end(), comment.unwrap_or_default().trim_start());
         if text.len() > FILE_BYTES_MAX {
             return Err(Problem::bad_request("mapping", "all mappings together would exceed 1 MiB: remove some").into());
         }
-        self.disk.write_text(&self.file, text.trim_start()).map_err(|fault| self.failed(fault))?;
-        Ok(SavedMapping::of(&new.name, &new))
+        self.disk.write_text(&self.file, text.trim_start()).map_err(|fault| self.file_error(fault))?;
+        Ok(SavedMapping::from_named(&new.name, &new))
     }
 
     /// Removes a mapping.
@@ -161,23 +172,23 @@ impl Mappings {
     /// # Errors
     /// Fails if no mapping has this name, or the file cannot be read or written.
     pub fn remove(&self, name: &str) -> Result<(), Problem> {
-        let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
-        let (others, Some(_)) = self.without(name)? else { return Err(Problem::not_found("mapping", name)) };
-        self.disk.write_text(&self.file, &others).map_err(|fault| self.failed(fault))
+        let _write_guard = self.write_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let (others, Some(_)) = self.text_without(name)? else { return Err(Problem::not_found("mapping", name)) };
+        self.disk.write_text(&self.file, &others).map_err(|fault| self.file_error(fault))
     }
 
-    pub(super) fn named(&self) -> Result<Vec<NamedMapping>, Problem> {
-        self.all()?.iter().map(SavedMapping::parsed).collect()
+    pub(super) fn named_mappings(&self) -> Result<Vec<NamedMapping>, Problem> {
+        self.all()?.iter().map(SavedMapping::parse).collect()
     }
 
-    fn listed(&self, text: &str) -> Result<Vec<SavedMapping>, Problem> {
-        let tables: BTreeMap<String, SavedMapping> = toml::from_str(text).map_err(|fault| self.failed(fault))?;
+    fn parse_file(&self, text: &str) -> Result<Vec<SavedMapping>, Problem> {
+        let tables: BTreeMap<String, SavedMapping> = toml::from_str(text).map_err(|fault| self.file_error(fault))?;
         let mut all = BTreeMap::new();
         for (name, mapping) in tables {
-            let parsed = SavedMapping { name: name.clone(), ..mapping }.parsed();
-            let parsed = parsed.map_err(|fault| self.failed(format!("{name}: {}", fault.message)))?;
-            if all.insert(parsed.name.clone(), SavedMapping::of(&parsed.name, &parsed)).is_some() {
-                return Err(self.failed(format!("{name} is defined twice")));
+            let parsed = SavedMapping { name: name.clone(), ..mapping }.parse();
+            let parsed = parsed.map_err(|fault| self.file_error(format!("{name}: {}", fault.message)))?;
+            if all.insert(parsed.name.clone(), SavedMapping::from_named(&parsed.name, &parsed)).is_some() {
+                return Err(self.file_error(format!("{name} is defined twice")));
             }
         }
         Ok(all.into_values().collect())
@@ -185,8 +196,8 @@ impl Mappings {
 
     /// Returns the file's text, including comments, with the mapping `name` removed. If the mapping existed, also
     /// returns the comment above it.
-    fn without(&self, name: &str) -> Result<(String, Option<String>), Problem> {
-        let mut document: DocumentMut = self.text()?.parse().map_err(|fault| self.failed(fault))?;
+    fn text_without(&self, name: &str) -> Result<(String, Option<String>), Problem> {
+        let mut document: DocumentMut = self.read_text()?.parse().map_err(|fault| self.file_error(fault))?;
         let key = document.iter().map(|(key, _)| key.to_owned()).find(|key| key.eq_ignore_ascii_case(name));
         let comment = key.and_then(|key| document.remove(&key)).map(|removed| {
             let comment = removed.as_table().and_then(|table| table.decor().prefix()?.as_str());
@@ -195,14 +206,14 @@ impl Mappings {
         Ok((document.to_string(), comment))
     }
 
-    fn text(&self) -> Result<String, Problem> {
+    fn read_text(&self) -> Result<String, Problem> {
         match self.disk.read_text(&self.file) {
-            Err(absent) if absent.kind() == ErrorKind::NotFound => Ok(String::new()),
-            text => Ok(text.map_err(|fault| self.failed(fault))?.trim_start_matches('\u{feff}').to_owned()),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(String::new()),
+            text => Ok(text.map_err(|fault| self.file_error(fault))?.trim_start_matches('\u{feff}').to_owned()),
         }
     }
 
-    fn failed(&self, fault: impl std::fmt::Display) -> Problem {
+    fn file_error(&self, fault: impl std::fmt::Display) -> Problem {
         disk_failed("mappings file", format!("{}: {fault}", self.file.display()))
     }
 }

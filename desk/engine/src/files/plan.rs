@@ -18,7 +18,7 @@ use crate::history::view::Presenter;
 use crate::model::caller::Caller;
 use crate::model::instruction::{FurtherReferences, Instruction, InstructionAction};
 use crate::model::record::SettlementRecord;
-use crate::model::reference_forms::forms;
+use crate::model::reference_forms::parse_reference_forms;
 use crate::settle::resolver::{Commitment, DeskOperation, ProposalName, Resolution, Resolver};
 use crate::settle::swap::swap_signers;
 
@@ -27,7 +27,7 @@ pub(super) const TRADE_EXPIRES_IN: &str = "24h";
 
 #[derive(Debug)]
 pub(super) struct LinePlan {
-    pub(super) sentence: String,
+    pub(super) description: String,
     pub(super) work: LineWork,
     /// The payments that the line specifies, if any.
     pub(super) legs: Vec<Leg>,
@@ -49,8 +49,8 @@ pub(super) enum LineWork {
 /// A trade as one party sees it.
 #[derive(Debug)]
 pub(super) struct TradeSide {
-    pub(super) given: Leg,
-    pub(super) got: Leg,
+    pub(super) delivered: Leg,
+    pub(super) received: Leg,
     pub(super) reference: SettlementReference,
     pub(super) counterparty_reference: SettlementReference,
     /// The instruction that proposes the trade.
@@ -69,18 +69,18 @@ pub(super) enum LineStage {
 impl TradeSide {
     /// The same trade as the counterparty sees it.
     pub(super) fn reversed(&self) -> Self {
-        let own = self.proposal.clone();
+        let proposal = self.proposal.clone();
         Self {
-            given: self.got,
-            got: self.given,
+            delivered: self.received,
+            received: self.delivered,
             reference: self.counterparty_reference.clone(),
             counterparty_reference: self.reference.clone(),
             proposal: Instruction {
-                party: own.counterparty.unwrap_or_default(),
-                counterparty: Some(own.party),
-                deliver: own.receive,
-                receive: own.deliver,
-                ..own
+                party: proposal.counterparty.unwrap_or_default(),
+                counterparty: Some(proposal.party),
+                deliver: proposal.receive,
+                receive: proposal.deliver,
+                ..proposal
             },
         }
     }
@@ -120,10 +120,10 @@ pub(super) fn reference_taken(reference: &SettlementReference, record: &Settleme
 
 /// Resolves an asset name from a file. Falls back to a case-insensitive match if exactly one symbol in the address book
 /// matches.
-pub(crate) fn written_asset(book: &AddressBook, name: &str) -> Result<AssetType, NameFault> {
+pub(crate) fn resolve_asset(book: &AddressBook, name: &str) -> Result<AssetType, NameFault> {
     book.asset(name).or_else(|unknown| {
-        let mut alike = book.assets().filter(|known| known.symbol.as_str().eq_ignore_ascii_case(name));
-        alike.next().filter(|_| alike.next().is_none()).ok_or(unknown)
+        let mut candidates = book.assets().filter(|known| known.symbol.as_str().eq_ignore_ascii_case(name));
+        candidates.next().filter(|_| candidates.next().is_none()).ok_or(unknown)
     })
 }
 
@@ -152,36 +152,41 @@ impl Planner {
     }
 
     /// Returns a planner for dry runs, which does not record the names that it resolves.
-    pub(super) fn trial(&self) -> Self {
-        Self { resolver: Arc::new(self.resolver.trial()), ..self.clone() }
+    pub(super) fn for_dry_run(&self) -> Self {
+        Self { resolver: Arc::new(self.resolver.for_dry_run()), ..self.clone() }
     }
 
     pub(super) async fn plan(
         &self,
         caller: &dyn Caller,
         reference: Option<&str>,
-        earlier: &[String],
+        earlier_references: &[String],
         order: LineOrder,
     ) -> Result<LinePlan, EngineError> {
-        let required = || forms("reference", reference.unwrap_or_default()).map(|forms| forms.with_earlier(earlier));
+        let required_reference = || {
+            parse_reference_forms("reference", reference.unwrap_or_default())
+                .map(|forms| forms.with_earlier(earlier_references))
+        };
         match order {
-            LineOrder::Instruction(written) => Ok(self.plan_instruction(reference, earlier, written).await?),
-            LineOrder::Trade(written) => self.plan_trade(caller, required()?, written).await,
+            LineOrder::Instruction(written) => {
+                Ok(self.plan_instruction(reference, earlier_references, written).await?)
+            }
+            LineOrder::Trade(written) => self.plan_trade(caller, required_reference()?, written).await,
             LineOrder::Cancellation { party } => {
                 let party = self.names.party("party", &party.unwrap_or_default())?;
                 self.check_acts_for(caller, &party)?;
-                let sentence = format!("cancels the instruction {}", required()?.plain());
-                Ok(LinePlan { sentence, work: LineWork::Cancel(party), legs: vec![], references: vec![] })
+                let description = format!("cancels the instruction {}", required_reference()?.plain());
+                Ok(LinePlan { description, work: LineWork::Cancel(party), legs: vec![], references: vec![] })
             }
             LineOrder::Receipt { party, counterparty, receive } => {
-                let (receiver, payer) = self.two_parties(&party, &counterparty)?;
+                let (receiver, payer) = self.resolve_parties(&party, &counterparty)?;
                 self.check_acts_for(caller, &receiver)?;
-                let leg = self.written_leg(payer, receiver, &receive).await?;
-                let [payer, amount, receiver] = self.presenter.leg_words(&leg).await?;
-                let sentence = format!("{receiver} expects {amount} from {payer}");
-                let reference = self.resolver.references().known(leg.payer, &required()?).await?;
+                let leg = self.resolve_leg(payer, receiver, &receive).await?;
+                let [payer, amount, receiver] = self.presenter.format_leg_parts(&leg).await?;
+                let description = format!("{receiver} expects {amount} from {payer}");
+                let reference = self.resolver.references().for_lookup(leg.payer, &required_reference()?).await?;
                 Ok(LinePlan {
-                    sentence,
+                    description,
                     work: LineWork::AwaitDelivery(leg, reference),
                     legs: vec![leg],
                     references: vec![],
@@ -193,11 +198,11 @@ impl Planner {
     async fn plan_instruction(
         &self,
         reference: Option<&str>,
-        earlier: &[String],
+        earlier_references: &[String],
         written: WrittenInstruction,
     ) -> Result<LinePlan, Problem> {
         let action = InstructionAction::deserialize(written.action.into_deserializer());
-        let text = |amount: &Option<WrittenAmount>| amount.as_ref().map(|it| self.written_text(it)).transpose();
+        let text = |amount: &Option<WrittenAmount>| amount.as_ref().map(|it| self.amount_text(it)).transpose();
         let instruction = Instruction {
             action: action
                 .map_err(|fault: serde::de::value::Error| Problem::bad_request("action", fault.to_string()))?,
@@ -209,7 +214,7 @@ impl Planner {
             expires_in: written.expires_in,
             counterparty_reference: written.counterparty_reference,
             terms: written.terms,
-            earlier_references: earlier.to_vec(),
+            earlier_references: earlier_references.to_vec(),
             further: FurtherReferences::default(),
         };
         let Resolution { party, operation } = self.resolver.resolve(&instruction).await?;
@@ -219,36 +224,40 @@ impl Planner {
             DeskOperation::Referenced(reference, commitment) => (reference, commitment),
             DeskOperation::Cancel(kind, proposal) => {
                 let verb = if kind == EventKind::Rejected { "rejects" } else { "withdraws" };
-                let sentence = match proposal {
+                let description = match proposal {
                     ProposalName::Terms(terms) => format!("{name} {verb} the proposal with terms {terms}"),
-                    ProposalName::Reference(of, it) => {
-                        format!("{name} {verb} proposal {} of {}", visible_text(it.as_str()), book.party_text(&of))
+                    ProposalName::Reference(proposer, it) => {
+                        format!(
+                            "{name} {verb} proposal {} of {}",
+                            visible_text(it.as_str()),
+                            book.party_text(&proposer)
+                        )
                     }
                 };
                 return Ok(LinePlan {
-                    sentence,
+                    description,
                     work: LineWork::Instruct(instruction),
                     legs: vec![],
                     references: vec![],
                 });
             }
         };
-        let (sentence, legs) = match (commitment, &instruction.counterparty, written.deliver.zip(written.receive)) {
+        let (description, legs) = match (commitment, &instruction.counterparty, written.deliver.zip(written.receive)) {
             (Commitment::Pay(leg) | Commitment::Issue(leg), ..) => {
                 let verb = if instruction.action == InstructionAction::Pay { "pays" } else { "issues" };
-                let [payer, amount, receiver] = self.presenter.leg_words(&leg).await?;
+                let [payer, amount, receiver] = self.presenter.format_leg_parts(&leg).await?;
                 (format!("{payer} {verb} {amount} to {receiver}"), vec![leg])
             }
             (commitment, Some(counterparty), Some((deliver, receive))) => {
                 let verb = if matches!(commitment, Commitment::Accept(_)) { "agrees" } else { "proposes" };
                 let other = self.names.party("counterparty", counterparty)?;
                 let legs =
-                    [self.written_leg(party, other, &deliver).await?, self.written_leg(other, party, &receive).await?];
-                (self.swap_sentence(&format!("{verb} to deliver"), &legs).await?, legs.to_vec())
+                    [self.resolve_leg(party, other, &deliver).await?, self.resolve_leg(other, party, &receive).await?];
+                (self.describe_swap(&format!("{verb} to deliver"), &legs).await?, legs.to_vec())
             }
             _ => (format!("{name} accepts the terms {}", instruction.terms.as_deref().unwrap_or_default()), vec![]),
         };
-        Ok(LinePlan { sentence, work: LineWork::Instruct(instruction), legs, references: vec![(party, reference)] })
+        Ok(LinePlan { description, work: LineWork::Instruct(instruction), legs, references: vec![(party, reference)] })
     }
 
     async fn plan_trade(
@@ -257,52 +266,60 @@ impl Planner {
         reference: ReferenceForms,
         written: WrittenTrade,
     ) -> Result<LinePlan, EngineError> {
-        let (party, other) = self.two_parties(&written.party, &written.counterparty)?;
-        let given = self.written_leg(party, other, &written.deliver).await?;
-        let got = self.written_leg(other, party, &written.receive).await?;
-        let theirs = written.counterparty_reference.as_deref().map(|text| forms("counterparty_reference", text));
-        let theirs = theirs.transpose()?.unwrap_or_else(|| reference.clone());
+        let (party, other) = self.resolve_parties(&written.party, &written.counterparty)?;
+        let delivered = self.resolve_leg(party, other, &written.deliver).await?;
+        let received = self.resolve_leg(other, party, &written.receive).await?;
+        let their_reference =
+            written.counterparty_reference.as_deref().map(|text| parse_reference_forms("counterparty_reference", text));
+        let their_reference = their_reference.transpose()?.unwrap_or_else(|| reference.clone());
         let references = self.resolver.references();
-        let theirs = references.answering([other, party], &theirs).await?;
-        let reference = references.answering([party, other], &reference).await?;
+        let their_reference = references.for_response([other, party], &their_reference).await?;
+        let reference = references.for_response([party, other], &reference).await?;
         let book = self.names.book();
-        let (deliver, receive) = (self.written_text(&written.deliver)?, self.written_text(&written.receive)?);
-        let side =
-            |[given, got]: [Leg; 2], [deliver, receive]: [&String; 2], [own, theirs]: [&SettlementReference; 2]| {
-                let proposal = Instruction {
-                    action: InstructionAction::Propose,
-                    party: book.party_text(&given.payer),
-                    reference: Some(own.to_string()),
-                    counterparty: Some(book.party_text(&got.payer)),
-                    deliver: Some(deliver.clone()),
-                    receive: Some(receive.clone()),
-                    expires_in: Some(written.expires_in.clone().unwrap_or_else(|| TRADE_EXPIRES_IN.to_owned())),
-                    counterparty_reference: None,
-                    terms: None,
-                    earlier_references: Vec::new(),
-                    further: FurtherReferences::default(),
-                };
-                TradeSide { given, got, reference: own.clone(), counterparty_reference: theirs.clone(), proposal }
+        let (deliver, receive) = (self.amount_text(&written.deliver)?, self.amount_text(&written.receive)?);
+        let side = |[delivered, received]: [Leg; 2],
+                    [deliver, receive]: [&String; 2],
+                    [own_reference, their_reference]: [&SettlementReference; 2]| {
+            let proposal = Instruction {
+                action: InstructionAction::Propose,
+                party: book.party_text(&delivered.payer),
+                reference: Some(own_reference.to_string()),
+                counterparty: Some(book.party_text(&received.payer)),
+                deliver: Some(deliver.clone()),
+                receive: Some(receive.clone()),
+                expires_in: Some(written.expires_in.clone().unwrap_or_else(|| TRADE_EXPIRES_IN.to_owned())),
+                counterparty_reference: None,
+                terms: None,
+                earlier_references: Vec::new(),
+                further: FurtherReferences::default(),
             };
+            TradeSide {
+                delivered,
+                received,
+                reference: own_reference.clone(),
+                counterparty_reference: their_reference.clone(),
+                proposal,
+            }
+        };
         if written.scope == TradeScope::Swap {
             swap_signers(&self.names, caller, [party, other])?;
         }
         let mut sides = Vec::new();
         let own_side = self.check_acts_for(caller, &party);
         if own_side.is_ok() {
-            sides.push(side([given, got], [&deliver, &receive], [&reference, &theirs]));
+            sides.push(side([delivered, received], [&deliver, &receive], [&reference, &their_reference]));
         }
         if written.scope != TradeScope::OwnSide && self.check_acts_for(caller, &other).is_ok() {
-            sides.push(side([got, given], [&receive, &deliver], [&theirs, &reference]));
+            sides.push(side([received, delivered], [&receive, &deliver], [&their_reference, &reference]));
         }
         if sides.is_empty() {
             own_side?;
         }
         Ok(LinePlan {
-            sentence: self.swap_sentence("delivers", &[given, got]).await?,
-            references: sides.iter().map(|side| (side.given.payer, side.reference.clone())).collect(),
+            description: self.describe_swap("delivers", &[delivered, received]).await?,
+            references: sides.iter().map(|side| (side.delivered.payer, side.reference.clone())).collect(),
             work: LineWork::Trade(sides),
-            legs: vec![given, got],
+            legs: vec![delivered, received],
         })
     }
 
@@ -327,7 +344,7 @@ impl Planner {
         self.names.signer(party).map(drop)
     }
 
-    fn two_parties(&self, party: &str, counterparty: &str) -> Result<(Party, Party), Problem> {
+    fn resolve_parties(&self, party: &str, counterparty: &str) -> Result<(Party, Party), Problem> {
         let (party, other) = (self.names.party("party", party)?, self.names.party("counterparty", counterparty)?);
         if party == other {
             Err(Problem::bad_request("counterparty", "must differ from the party"))
@@ -337,27 +354,27 @@ impl Planner {
     }
 
     /// Formats an amount from a file in the syntax of an instruction.
-    fn written_text(&self, amount: &WrittenAmount) -> Result<String, Problem> {
+    fn amount_text(&self, amount: &WrittenAmount) -> Result<String, Problem> {
         let book = self.names.book();
-        let asset = written_asset(&book, &amount.asset);
+        let asset = resolve_asset(&book, &amount.asset);
         let asset = asset.map_err(|fault| Problem::bad_request("asset", fault.to_string()))?;
         Ok(format!("{} {}", amount.number, book.asset_text(&asset)))
     }
 
-    pub(super) async fn written_leg(
+    pub(super) async fn resolve_leg(
         &self,
         payer: Party,
         receiver: Party,
         amount: &WrittenAmount,
     ) -> Result<Leg, Problem> {
-        let text = self.written_text(amount)?;
-        let (asset, quantity) = self.assets.read(&text, &text, self.resolver.is_trial).await?;
+        let text = self.amount_text(amount)?;
+        let (asset, quantity) = self.assets.parse_amount(&text, &text, self.resolver.is_dry_run).await?;
         Ok(Leg { payer, receiver, asset, quantity })
     }
 
-    async fn swap_sentence(&self, verb: &str, [given, got]: &[Leg; 2]) -> Result<String, Problem> {
+    async fn describe_swap(&self, verb: &str, [delivered, received]: &[Leg; 2]) -> Result<String, Problem> {
         let ([party, deliver, other], [_, receive, _]) =
-            (self.presenter.leg_words(given).await?, self.presenter.leg_words(got).await?);
+            (self.presenter.format_leg_parts(delivered).await?, self.presenter.format_leg_parts(received).await?);
         Ok(format!("{party} {verb} {deliver} to {other} against {receive}"))
     }
 }

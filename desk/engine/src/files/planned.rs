@@ -12,7 +12,7 @@ use super::lines::FileSession;
 use super::plan::{LinePlan, LineWork};
 use super::repeats::{ReferenceUse, RelatedLines};
 use crate::base::error::EngineError;
-use crate::model::reference_forms::forms;
+use crate::model::reference_forms::parse_reference_forms;
 use crate::model::written_terms::WrittenTerms;
 
 #[derive(Debug)]
@@ -25,22 +25,22 @@ pub(super) struct PlannedLine {
     pub(super) message: Option<MessageKeys>,
     /// The party that sent a sese.020 cancellation request, even if the request is rejected.
     pub(super) canceller: Option<Party>,
-    pub(super) written: WrittenTerms,
-    pub(super) kept: QueuedTerms,
+    pub(super) written_terms: WrittenTerms,
+    pub(super) queued_terms: QueuedTerms,
     /// Whether the line should be queued, if it is not queued already.
-    pub(super) is_keepable: bool,
+    pub(super) is_queueable: bool,
     /// The party and number of each queued instruction that has one of the line's references.
-    pub(super) known: Vec<(Party, u64)>,
+    pub(super) queued_instructions: Vec<(Party, u64)>,
     /// The number of the last line that amends this line's reference.
     pub(super) amended_by: Option<u64>,
     /// The rows that this line amends. Empty unless `amended_by` is this line.
-    pub(super) amended: AmendedRows,
+    pub(super) amended_rows: AmendedRows,
     /// The line's identity for each party that it acts for.
-    pub(super) names: Vec<LineIdentity>,
-    pub(super) others: RelatedLines,
+    pub(super) identities: Vec<LineIdentity>,
+    pub(super) related_lines: RelatedLines,
     pub(super) counterpart: Option<Counterpart>,
     /// The number of the line that accepts, rejects or withdraws this line's proposal.
-    pub(super) answered_by: Option<u64>,
+    pub(super) response_line: Option<u64>,
     /// Whether an earlier file has cancelled or held any reference at this desk.
     pub(super) may_be_stopped: bool,
     /// Whether any message has made a delivery for a trade at this desk.
@@ -54,15 +54,15 @@ impl PlannedLine {
         Some(match self.due {
             LineDue::Cancelled => ReferenceUse::Cancels,
             LineDue::Held => ReferenceUse::Holds,
-            LineDue::On(_) | LineDue::At(_) if self.is_keepable => ReferenceUse::Settles,
+            LineDue::On(_) | LineDue::At(_) if self.is_queueable => ReferenceUse::Settles,
             LineDue::On(_) | LineDue::At(_) => ReferenceUse::Delays,
-            LineDue::Now if self.is_of_somebody_else() => return None,
+            LineDue::Now if self.belongs_to_other_party() => return None,
             LineDue::Now if self.plan.is_err() => ReferenceUse::IsUnreadable,
             LineDue::Now => ReferenceUse::Settles,
         })
     }
 
-    pub(super) fn is_of_somebody_else(&self) -> bool {
+    pub(super) fn belongs_to_other_party(&self) -> bool {
         self.plan
             .as_ref()
             .is_err_and(|error| matches!(error, EngineError::NoKey(_)) || error.code() == ProblemKind::Forbidden.code())
@@ -78,20 +78,23 @@ impl PlannedLine {
     }
 
     /// Returns the references that the line affects, each with its party if known.
-    pub(super) fn keys(&self) -> Vec<(String, Option<Party>)> {
+    pub(super) fn affected_references(&self) -> Vec<(String, Option<Party>)> {
         let plain = |text: &str| plain_text(text).into_owned();
         match &self.plan {
             Err(_) => self.own_reference().map(|text| (plain(text), self.canceller)).into_iter().collect(),
-            Ok(_) => self.names.iter().map(|name| (plain(name.own().as_str()), Some(name.party))).collect(),
+            Ok(_) => {
+                self.identities.iter().map(|name| (plain(name.own_reference().as_str()), Some(name.party))).collect()
+            }
         }
     }
 }
 
 impl FileSession {
-    pub(super) async fn planned(&self, line: FileLine) -> PlannedLine {
-        let FileLine { number, reference, earlier_references, due, order, mut message, kept } = line;
-        let has_come = matches!(due, LineDue::At(instant) if self.has_come(LogTime::from_unix_millis(instant)).await);
-        let written = order.as_ref().map(WrittenTerms::of_line).unwrap_or_default();
+    pub(super) async fn plan_line(&self, line: FileLine) -> PlannedLine {
+        let FileLine { number, reference, earlier_references, due, order, mut message, queued_terms } = line;
+        let is_time_reached =
+            matches!(due, LineDue::At(instant) if self.is_time_reached(LogTime::from_unix_millis(instant)).await);
+        let written_terms = order.as_ref().map(WrittenTerms::from_line).unwrap_or_default();
         let canceller = match message.as_ref().and_then(|keys| Some((keys, keys.cancelled.as_deref()?))) {
             Some((keys, stated)) => Some(Box::pin(self.cancelling_party(keys, stated)).await),
             None => None,
@@ -102,54 +105,62 @@ impl FileSession {
                 order = LineOrder::Cancellation { party: Some(party.address()) };
             }
             let plan = self.planner.plan(&*self.caller, reference.as_deref(), &earlier_references, order).await?;
-            let names = match &message {
-                Some(message) => Box::pin(self.names_of_message(&plan, message)).await?,
-                None => plan.references.iter().map(|(party, it)| LineIdentity::of_row(*party, it.clone())).collect(),
+            let identities = match &message {
+                Some(message) => Box::pin(self.message_identities(&plan, message)).await?,
+                None => plan.references.iter().map(|(party, it)| LineIdentity::for_row(*party, it.clone())).collect(),
             };
-            if due == LineDue::Now || has_come {
-                expect_own_column(reference.as_deref().unwrap_or_default(), &earlier_references, &names)?;
+            if due == LineDue::Now || is_time_reached {
+                expect_same_reference_column(
+                    reference.as_deref().unwrap_or_default(),
+                    &earlier_references,
+                    &identities,
+                )?;
             }
-            Ok((plan, names))
+            Ok((plan, identities))
         };
-        let (plan, names) =
-            planned.await.map_or_else(|error| (Err(error), Vec::new()), |(plan, names)| (Ok(plan), names));
+        let (plan, identities) =
+            planned.await.map_or_else(|error| (Err(error), Vec::new()), |(plan, identities)| (Ok(plan), identities));
         // A rejected request cancels nothing. It only holds the instructions in its own file.
         let due = if canceller.is_some() && plan.is_err() { LineDue::Held } else { due };
-        message.iter_mut().for_each(|message| message.further_names = Vec::new());
+        message.iter_mut().for_each(|message| message.additional_names = Vec::new());
         PlannedLine {
             number,
             reference,
-            due: if has_come { LineDue::Now } else { due },
-            is_keepable: plan.as_ref().is_ok_and(|plan| self.is_keepable(plan, due)),
-            kept,
+            due: if is_time_reached { LineDue::Now } else { due },
+            is_queueable: plan.as_ref().is_ok_and(|plan| self.is_queueable(plan, due)),
+            queued_terms,
             canceller: canceller.and_then(Result::ok),
-            known: Vec::new(),
+            queued_instructions: Vec::new(),
             amended_by: None,
-            amended: AmendedRows::default(),
+            amended_rows: AmendedRows::default(),
             plan,
             message,
-            written,
-            names,
-            others: RelatedLines::default(),
+            written_terms,
+            identities,
+            related_lines: RelatedLines::default(),
             counterpart: None,
-            answered_by: None,
+            response_line: None,
             may_be_stopped: false,
             may_be_delivered: false,
         }
     }
 
     /// Whether `instant` had passed when the file started, and log time has reached it too.
-    pub(super) async fn has_come(&self, instant: LogTime) -> bool {
-        let calendar = self.runner.day.calendar();
-        instant <= self.began && calendar.advance_to(instant).await.is_ok() && instant <= calendar.ledger_time()
+    pub(super) async fn is_time_reached(&self, instant: LogTime) -> bool {
+        let calendar = self.runner.instruction_service.calendar();
+        instant <= self.started_at && calendar.advance_to(instant).await.is_ok() && instant <= calendar.ledger_time()
     }
 
     /// Returns the identity of a message's line. A message acts for only one party.
-    async fn names_of_message(&self, plan: &LinePlan, message: &MessageKeys) -> Result<Vec<LineIdentity>, EngineError> {
+    async fn message_identities(
+        &self,
+        plan: &LinePlan,
+        message: &MessageKeys,
+    ) -> Result<Vec<LineIdentity>, EngineError> {
         let (party, trade) = match (&plan.work, plan.references.first()) {
             (LineWork::Cancel(party), _) => {
-                let name = self.named(*party, &message.instruction, true).await?;
-                Box::pin(self.expect_same_instruction(&name, message)).await?;
+                let name = self.identity_for_reference(*party, &message.instruction, true).await?;
+                Box::pin(self.check_cancellation_matches(&name, message)).await?;
                 return Ok(vec![name]);
             }
             (LineWork::AwaitDelivery(leg, reference), _) => (leg.receiver, reference.clone()),
@@ -157,8 +168,13 @@ impl FileSession {
             (_, None) => return Ok(Vec::new()),
         };
         self.runner.planner.check_acts_for(&*self.caller, &party)?;
-        message.further_names.iter().try_for_each(|name| self.expect_agreement(&plan.legs, party, name))?;
-        let instruction = self.runner.planner.references().own(party, &forms("TxId", &message.instruction)?).await?;
+        message.additional_names.iter().try_for_each(|name| self.expect_consistent_name(&plan.legs, party, name))?;
+        let instruction = self
+            .runner
+            .planner
+            .references()
+            .for_submission(party, &parse_reference_forms("TxId", &message.instruction)?)
+            .await?;
         Ok(vec![LineIdentity {
             party,
             trade,
@@ -168,23 +184,30 @@ impl FileSession {
     }
 
     /// Builds a line identity from only a party and a reference.
-    pub(super) async fn named(&self, party: Party, text: &str, is_message: bool) -> Result<LineIdentity, EngineError> {
-        let reference = self.runner.planner.references().known(party, &forms("reference", text)?).await?;
+    pub(super) async fn identity_for_reference(
+        &self,
+        party: Party,
+        text: &str,
+        is_message: bool,
+    ) -> Result<LineIdentity, EngineError> {
+        let reference =
+            self.runner.planner.references().for_lookup(party, &parse_reference_forms("reference", text)?).await?;
         Ok(LineIdentity {
             instruction: is_message.then(|| reference.clone()),
-            ..LineIdentity::of_row(party, reference)
+            ..LineIdentity::for_row(party, reference)
         })
     }
 
-    pub(super) fn expect_agreement(
+    pub(super) fn expect_consistent_name(
         &self,
         legs: &[ledger::Leg],
         party: Party,
         further: &AdditionalName,
     ) -> Result<(), Problem> {
         let book = self.runner.matcher.names().book();
-        let refusal = |why: String| Err(Problem::bad_request(&further.field, format!("{:?} {why}", further.name)));
-        if further.thing == NameRole::Security {
+        let refusal =
+            |reason: String| Err(Problem::bad_request(&further.field, format!("{:?} {reason}", further.name)));
+        if further.role == NameRole::Security {
             let is_other = book
                 .asset(&further.name)
                 .is_ok_and(|named| !legs.is_empty() && legs.iter().all(|leg| leg.asset != named));
@@ -195,16 +218,16 @@ impl FileSession {
             };
         }
         let mut parties = legs.iter().flat_map(|leg| [leg.payer, leg.receiver]).chain([party]);
-        let Some(wanted) = parties.find(|it| (*it == party) == (further.thing == NameRole::Party)) else {
+        let Some(expected) = parties.find(|it| (*it == party) == (further.role == NameRole::Party)) else {
             return Ok(());
         };
-        let wanted_name = book.party_text(&wanted);
+        let expected_name = book.party_text(&expected);
         match book.party(&further.name) {
-            Ok(named) if named != wanted => {
-                refusal(format!("refers to a party other than {wanted_name}: specify only one"))
+            Ok(named) if named != expected => {
+                refusal(format!("refers to a party other than {expected_name}: specify only one"))
             }
             Err(_unknown) if further.must_be_known => {
-                refusal(format!("is not known as {wanted_name}: add this name to the address book, or leave it out"))
+                refusal(format!("is not known as {expected_name}: add this name to the address book, or leave it out"))
             }
             Ok(_) | Err(_) => Ok(()),
         }
@@ -213,12 +236,16 @@ impl FileSession {
 
 /// Fails if a row is on the ledger under the text of another column, which an earlier release or mapping used as the
 /// reference. Such a row could be either a resubmission or a new row with an equal cell.
-fn expect_own_column(written: &str, earlier: &[String], names: &[LineIdentity]) -> Result<(), EngineError> {
+fn expect_same_reference_column(
+    reference: &str,
+    earlier: &[String],
+    identities: &[LineIdentity],
+) -> Result<(), EngineError> {
     // a misread encoding changes neither digits nor plain ASCII
     let digits = |text: &str| text.chars().filter(char::is_ascii_digit).collect::<String>();
-    let is_misread = |text: &str| !written.is_ascii() && digits(text) == digits(written);
-    let is_used = |text: &str| names.iter().any(|name| look_alike(name.trade.as_str(), text));
-    match earlier.iter().find(|text| is_used(text) && !is_misread(text) && !look_alike(text, written)) {
+    let is_misread = |text: &str| !reference.is_ascii() && digits(text) == digits(reference);
+    let is_used = |text: &str| identities.iter().any(|name| look_alike(name.trade.as_str(), text));
+    match earlier.iter().find(|text| is_used(text) && !is_misread(text) && !look_alike(text, reference)) {
         Some(other) => Err(EngineError::ReferenceTaken(format!(
             "this row was sent before as {}, from another column. If it is a new trade, send it without that column",
             quoted_text(other)

@@ -15,7 +15,7 @@ use trades::{FileLine, FileLines, LineDue, LineOrder};
 use super::amendments;
 use super::immediate::counterparts;
 use super::planned::PlannedLine;
-use super::spool::{SpoolReader, spool_failed};
+use super::spool::{SpoolReader, spool_error};
 use crate::base::disk::DeskDisk;
 
 /// The schema of the index. It uses one transaction that never commits and no rollback journal, so pages are written to
@@ -47,9 +47,9 @@ pub(super) struct RelatedLines {
     /// The line with the strongest stop: a cancellation, then a hold, then a delay.
     pub(super) stop: Option<(u64, ReferenceUse)>,
     /// A line that has different content, or is unreadable.
-    pub(super) different: Option<u64>,
+    pub(super) conflicting: Option<u64>,
     /// The first line with identical content.
-    pub(super) same: Option<u64>,
+    pub(super) identical: Option<u64>,
 }
 
 /// Properties of a file that are found in the first scan.
@@ -76,86 +76,91 @@ impl FileIndex {
                 path,
                 &[TABLES, amendments::SCHEMA_SQL, super::cancellations::SCHEMA_SQL, counterparts::SCHEMA_SQL].concat(),
             )
-            .map_err(spool_failed)?;
+            .map_err(spool_error)?;
         connection.set_prepared_statement_cache_capacity(32);
         Ok(Self(connection))
     }
 
     /// Counts the lines with each reference, and records the proposals that lines respond to.
-    pub(super) fn count(&self, lines: FileLines<SpoolReader>) -> Result<FileProperties, Problem> {
-        let mut traits = FileProperties::default();
+    pub(super) fn count_references(&self, lines: FileLines<SpoolReader>) -> Result<FileProperties, Problem> {
+        let mut properties = FileProperties::default();
         for line in lines {
-            let line = line.map_err(spool_failed)?;
-            traits.has_messages |= line.message.is_some();
-            traits.has_receipts |= matches!(line.order, Ok(LineOrder::Receipt { .. }));
-            traits.has_stops |= line.due != LineDue::Now;
-            traits.has_holds |= matches!(line.due, LineDue::Held | LineDue::Cancelled);
-            traits.has_amendments |= line.kept.is_amendment;
-            self.note_message(&line).map_err(spool_failed)?;
-            for name in names_of(&line) {
-                if self.execute("INSERT OR IGNORE INTO names VALUES (?, 1)", [&name]).map_err(spool_failed)? == 0 {
-                    traits.has_repeats = true;
-                    self.execute("UPDATE names SET lines = lines + 1 WHERE name = ?", [&name]).map_err(spool_failed)?;
+            let line = line.map_err(spool_error)?;
+            properties.has_messages |= line.message.is_some();
+            properties.has_receipts |= matches!(line.order, Ok(LineOrder::Receipt { .. }));
+            properties.has_stops |= line.due != LineDue::Now;
+            properties.has_holds |= matches!(line.due, LineDue::Held | LineDue::Cancelled);
+            properties.has_amendments |= line.queued_terms.is_amendment;
+            self.record_message(&line).map_err(spool_error)?;
+            for name in line_references(&line) {
+                if self.execute("INSERT OR IGNORE INTO names VALUES (?, 1)", [&name]).map_err(spool_error)? == 0 {
+                    properties.has_repeats = true;
+                    self.execute("UPDATE names SET lines = lines + 1 WHERE name = ?", [&name]).map_err(spool_error)?;
                 }
             }
             if let (LineDue::Now, Ok(LineOrder::Instruction(it))) = (line.due, line.order)
                 && matches!(it.action, "accept" | "reject" | "withdraw")
                 && let Some(reference) = it.counterparty_reference.or(line.reference)
             {
-                let row = params![plain_text(&reference), integer(line.number)];
-                self.execute("INSERT OR IGNORE INTO answered VALUES (?, ?)", row).map_err(spool_failed)?;
+                let row = params![plain_text(&reference), sql_integer(line.number)];
+                self.execute("INSERT OR IGNORE INTO answered VALUES (?, ?)", row).map_err(spool_error)?;
             }
         }
-        Ok(traits)
+        Ok(properties)
     }
 
     /// Whether another line of the file has one of `line`'s references.
     pub(super) fn is_repeated(&self, line: &FileLine) -> rusqlite::Result<bool> {
         let mut query = self.0.prepare_cached("SELECT 1 FROM names WHERE name = ? AND lines > 1")?;
-        names_of(line).into_iter().try_fold(false, |found, name| Ok(found || query.exists([name])?))
+        line_references(line).into_iter().try_fold(false, |found, name| Ok(found || query.exists([name])?))
     }
 
     /// Records how a line uses its references.
-    pub(super) fn note(&self, line: &PlannedLine) -> rusqlite::Result<()> {
+    pub(super) fn record_line(&self, line: &PlannedLine) -> rusqlite::Result<()> {
         let Some(kind) = line.reference_use() else { return Ok(()) };
-        let content = if kind == ReferenceUse::Settles { content_of(line) } else { [0; 32] };
-        for (name, party) in line.keys() {
-            if line.kept.is_amendment && party.is_some() {
-                let row = params![name, bytes_of(party.as_ref()), integer(line.number)];
+        let content = if kind == ReferenceUse::Settles { content_hash(line) } else { [0; 32] };
+        for (name, party) in line.affected_references() {
+            if line.queued_terms.is_amendment && party.is_some() {
+                let row = params![name, party_bytes(party.as_ref()), sql_integer(line.number)];
                 self.execute("INSERT OR REPLACE INTO amended VALUES (?, ?, ?)", row)?;
             }
-            let row = params![name, bytes_of(party.as_ref()), kind.number(), content, integer(line.number)];
+            let row = params![name, party_bytes(party.as_ref()), kind.code(), content, sql_integer(line.number)];
             self.execute("INSERT OR IGNORE INTO uses VALUES (?, ?, ?, ?, ?)", row)?;
         }
         Ok(())
     }
 
-    pub(super) fn other_lines(&self, line: &PlannedLine) -> rusqlite::Result<RelatedLines> {
-        let (mut found, content) = (RelatedLines::default(), content_of(line));
-        for (name, party) in line.keys() {
+    pub(super) fn related_lines(&self, line: &PlannedLine) -> rusqlite::Result<RelatedLines> {
+        let (mut found, content) = (RelatedLines::default(), content_hash(line));
+        for (name, party) in line.affected_references() {
             let Some(party) = party else { continue };
-            let other = self.about(&name, &party, &content)?;
-            found.stop = found.stop.into_iter().chain(other.stop).max_by_key(|(_, kind)| kind.number());
-            found.different = found.different.or(other.different);
-            found.same = found.same.or(other.same.filter(|first| *first != line.number));
+            let other = self.lines_with_reference(&name, &party, &content)?;
+            found.stop = found.stop.into_iter().chain(other.stop).max_by_key(|(_, kind)| kind.code());
+            found.conflicting = found.conflicting.or(other.conflicting);
+            found.identical = found.identical.or(other.identical.filter(|first| *first != line.number));
         }
         Ok(found)
     }
 
     /// Returns the lines that use a party's reference, classified by comparing their content hash with `content`.
-    pub(super) fn about(&self, name: &str, party: &Party, content: &[u8; 32]) -> rusqlite::Result<RelatedLines> {
+    pub(super) fn lines_with_reference(
+        &self,
+        name: &str,
+        party: &Party,
+        content: &[u8; 32],
+    ) -> rusqlite::Result<RelatedLines> {
         let mut found = RelatedLines::default();
         let query =
             "SELECT kind, content = ?3, line FROM uses WHERE name = ?1 AND party = ?2 ORDER BY kind DESC LIMIT 6";
         for party in [Some(party), None] {
             let mut statement = self.0.prepare_cached(query)?;
-            let mut rows = statement.query(params![name, bytes_of(party), content])?;
+            let mut rows = statement.query(params![name, party_bytes(party), content])?;
             while let Some(row) = rows.next()? {
-                let (kind, line) = (ReferenceUse::of(row.get(0)?), row.get::<_, i64>(2)?.unsigned_abs());
+                let (kind, line) = (ReferenceUse::from_code(row.get(0)?), row.get::<_, i64>(2)?.unsigned_abs());
                 match kind {
-                    ReferenceUse::Settles if row.get(1)? => found.same = Some(line),
-                    ReferenceUse::Settles | ReferenceUse::IsUnreadable => found.different = Some(line),
-                    _ if found.stop.is_some_and(|(_, other)| other.number() >= kind.number()) => {}
+                    ReferenceUse::Settles if row.get(1)? => found.identical = Some(line),
+                    ReferenceUse::Settles | ReferenceUse::IsUnreadable => found.conflicting = Some(line),
+                    _ if found.stop.is_some_and(|(_, other)| other.code() >= kind.code()) => {}
                     ReferenceUse::Delays | ReferenceUse::Holds | ReferenceUse::Cancels => {
                         found.stop = Some((line, kind))
                     }
@@ -166,17 +171,17 @@ impl FileIndex {
     }
 
     /// Returns the number of the last line that amends one of `line`'s references.
-    pub(super) fn amended(&self, line: &PlannedLine) -> rusqlite::Result<Option<u64>> {
+    pub(super) fn last_amendment(&self, line: &PlannedLine) -> rusqlite::Result<Option<u64>> {
         let mut query = self.0.prepare_cached("SELECT line FROM amended WHERE name = ? AND party = ?")?;
-        line.keys().into_iter().try_fold(None, |last, (name, party)| {
+        line.affected_references().into_iter().try_fold(None, |last, (name, party)| {
             let found =
-                query.query_row(params![name, bytes_of(party.as_ref())], |row| row.get::<_, i64>(0)).optional()?;
+                query.query_row(params![name, party_bytes(party.as_ref())], |row| row.get::<_, i64>(0)).optional()?;
             Ok(last.max(found.map(i64::unsigned_abs)))
         })
     }
 
     /// The first line that accepts, rejects or withdraws a proposal with this reference.
-    pub(super) fn answered(&self, reference: &str) -> rusqlite::Result<Option<u64>> {
+    pub(super) fn response_line(&self, reference: &str) -> rusqlite::Result<Option<u64>> {
         let mut query = self.0.prepare_cached("SELECT line FROM answered WHERE name = ?")?;
         query.query_row([plain_text(reference)], |row| Ok(row.get::<_, i64>(0)?.unsigned_abs())).optional()
     }
@@ -189,17 +194,17 @@ impl FileIndex {
 impl ReferenceUse {
     const ALL: [Self; 5] = [Self::Settles, Self::IsUnreadable, Self::Delays, Self::Holds, Self::Cancels];
 
-    fn number(self) -> u8 {
-        (0..).zip(Self::ALL).find(|(_, kind)| *kind == self).map_or(0, |(number, _)| number)
+    fn code(self) -> u8 {
+        (0..).zip(Self::ALL).find(|(_, kind)| *kind == self).map_or(0, |(code, _)| code)
     }
 
-    fn of(number: u8) -> Self {
-        Self::ALL.get(usize::from(number)).copied().unwrap_or(Self::Cancels)
+    fn from_code(code: u8) -> Self {
+        Self::ALL.get(usize::from(code)).copied().unwrap_or(Self::Cancels)
     }
 }
 
 /// The references that a line may use up, as text.
-pub(super) fn names_of(line: &FileLine) -> Vec<String> {
+pub(super) fn line_references(line: &FileLine) -> Vec<String> {
     let other = match (&line.message, &line.order) {
         (Some(message), _) => Some(&message.instruction),
         (None, Ok(LineOrder::Trade(trade))) => trade.counterparty_reference.as_ref(),
@@ -211,29 +216,29 @@ pub(super) fn names_of(line: &FileLine) -> Vec<String> {
 }
 
 /// Hashes `legs` and `extra`. The hash does not depend on the order of the legs.
-pub(super) fn hash_of(legs: &[Leg], besides: &str) -> [u8; 32] {
+pub(super) fn hash_legs(legs: &[Leg], extra: &str) -> [u8; 32] {
     let mut parts: Vec<Vec<u8>> = legs.iter().map(canonical_bytes).collect();
     parts.sort();
-    parts.push(besides.into());
+    parts.push(extra.into());
     blake3::hash(&parts.concat()).into()
 }
 
 /// Hashes the content in which two lines with the same reference must agree.
-pub(super) fn content_of(line: &PlannedLine) -> [u8; 32] {
+pub(super) fn content_hash(line: &PlannedLine) -> [u8; 32] {
     match &line.plan {
-        Ok(plan) if plan.legs.is_empty() => hash_of(&[], &plan.sentence),
+        Ok(plan) if plan.legs.is_empty() => hash_legs(&[], &plan.description),
         Ok(plan) if line.message.is_some() => {
-            hash_of(&plan.legs, &plain_text(line.reference.as_deref().unwrap_or_default()))
+            hash_legs(&plan.legs, &plain_text(line.reference.as_deref().unwrap_or_default()))
         }
-        Ok(plan) => hash_of(&plan.legs, ""),
+        Ok(plan) => hash_legs(&plan.legs, ""),
         Err(_) => [0; 32],
     }
 }
 
-fn bytes_of(party: Option<&Party>) -> &[u8] {
+fn party_bytes(party: Option<&Party>) -> &[u8] {
     party.map_or(&[], |party| party.as_bytes())
 }
 
-pub(super) fn integer(line: u64) -> i64 {
+pub(super) fn sql_integer(line: u64) -> i64 {
     i64::try_from(line).unwrap_or(i64::MAX)
 }

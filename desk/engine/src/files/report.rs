@@ -11,7 +11,7 @@ use trades::{
     UnreadableFile, WrittenAmount,
 };
 
-use super::spool::{SpoolReader, SpooledFile, spool_failed};
+use super::spool::{SpoolReader, SpooledFile, spool_error};
 use super::sums::{FileSumView, LineMovement};
 use crate::base::disk::DeskDisk;
 use crate::base::error::EngineError;
@@ -32,11 +32,11 @@ pub struct LineReport {
     /// The reference under which the line settles.
     pub reference: Option<String>,
     /// A one-sentence description of the line, or `None` if the line could not be interpreted.
-    pub understood: Option<String>,
+    pub description: Option<String>,
     /// The line's settlement status.
     pub status: LineStatus,
     /// A more detailed status than `status`, if the line is queued and has not settled.
-    pub kept: Option<QueuedOutcome>,
+    pub queued_outcome: Option<QueuedOutcome>,
     /// The line's queued instruction.
     pub instruction: Option<Box<QueuedView>>,
     /// Whether the line's hold, cancellation or other change applies only at this desk.
@@ -60,30 +60,30 @@ pub struct LineReport {
     /// The amounts that the line would move. Set only in a dry run.
     pub(super) movements: Vec<LineMovement>,
     /// The sender's own reference and the terms as written. Set only if the line failed.
-    pub(crate) written: Option<Box<(Option<String>, WrittenTerms)>>,
+    pub(crate) written_terms: Option<Box<(Option<String>, WrittenTerms)>>,
 }
 
 impl LineReport {
     /// Returns the line's status as displayed to users.
     #[must_use]
     pub fn status_name(&self) -> &'static str {
-        self.kept.map_or(self.status.name(), |kept| kept.status.name())
+        self.queued_outcome.map_or(self.status.name(), |queued_outcome| queued_outcome.status.name())
     }
 
     /// Returns the line's description, error and warnings as one text.
     #[must_use]
     pub fn detail(&self) -> String {
-        let parts = [self.understood.clone(), self.error.as_ref().map(EngineError::detail)];
+        let parts = [self.description.clone(), self.error.as_ref().map(EngineError::detail)];
         let detail = parts.into_iter().flatten().collect::<Vec<_>>().join(": ");
         self.warnings.iter().fold(detail, |detail, warning| format!("{detail}. WARNING: {warning}"))
     }
 
     /// Adds the warnings of the line's settlement. A valid line without a settlement gets `unused_reference_warnings`
     /// instead.
-    pub(super) fn warned(self, of_unused: &[String]) -> Self {
+    pub(super) fn with_warnings(self, unused_reference_warnings: &[String]) -> Self {
         let warnings = match &self.settlement {
             Some(settlement) => settlement.warnings.clone(),
-            None if self.understood.is_some() && !self.has_settled_before => of_unused.to_vec(),
+            None if self.description.is_some() && !self.has_settled_before => unused_reference_warnings.to_vec(),
             None => Vec::new(),
         };
         Self { warnings, ..self }
@@ -92,31 +92,32 @@ impl LineReport {
     /// Returns the settled amounts, from the journal's event or else from the settled queued instruction.
     fn settled_amounts(&self) -> Option<SettledAmounts> {
         let event = self.settlement.as_ref().filter(|it| it.status == SettlementStatus::Settled).zip(self.party);
-        let of_queued = || {
+        let from_queued = || {
             let queued = self.instruction.as_ref()?;
             Some([Some(queued.settlement.as_ref()?.delivered.as_str()), queued.receive.as_deref()])
         };
-        let [given, received] = event.map(|(event, party)| event.amounts_of(&party)).or_else(of_queued)?.map(|text| {
-            let (number, symbol) = text?.split('@').next()?.split_once(' ')?;
-            Some(WrittenAmount { number: number.to_owned(), asset: symbol.to_owned() })
-        });
-        Some(SettledAmounts { given, received })
+        let [delivered, received] =
+            event.map(|(event, party)| event.amounts_of(&party)).or_else(from_queued)?.map(|text| {
+                let (number, symbol) = text?.split('@').next()?.split_once(' ')?;
+                Some(WrittenAmount { number: number.to_owned(), asset: symbol.to_owned() })
+            });
+        Some(SettledAmounts { delivered, received })
     }
 
     fn outcome(&self, zone: DeskTimeZone) -> LineOutcome {
         LineOutcome {
             settled: self.settled_amounts(),
             status: self.status,
-            kept: self.kept,
+            queued: self.queued_outcome,
             detail: self
                 .reading
                 .iter()
-                .filter(|it| !it.is_of_elements)
+                .filter(|it| !it.lists_elements)
                 .fold(self.detail(), |detail, reading| format!("{detail} [{reading}]")),
             code: self.error.as_ref().map(EngineError::code),
             reason: self.reason,
-            may_repeat: !self.warnings.is_empty(),
-            is_unknown: self.error.as_ref().is_some_and(EngineError::is_unknown),
+            may_be_duplicate: !self.warnings.is_empty(),
+            is_outcome_unknown: self.error.as_ref().is_some_and(EngineError::is_unknown),
             transaction: self.settlement.as_ref().map(|it| (it.transaction.clone(), zone.offset_text(it.log_time))),
         }
     }
@@ -125,9 +126,9 @@ impl LineReport {
         Self {
             line,
             reference,
-            understood: None,
+            description: None,
             status: LineStatus::Understood,
-            kept: None,
+            queued_outcome: None,
             instruction: None,
             local_only: false,
             settlement: None,
@@ -139,12 +140,12 @@ impl LineReport {
             sums: None,
             party: None,
             movements: Vec::new(),
-            written: None,
+            written_terms: None,
         }
     }
 
-    pub(super) fn remark(&mut self, remark: &str) {
-        self.understood = self.understood.take().map(|sentence| format!("{sentence} ({remark})"));
+    pub(super) fn add_remark(&mut self, remark: &str) {
+        self.description = self.description.take().map(|sentence| format!("{sentence} ({remark})"));
     }
 
     /// Flags a hold that applies only at this desk. Called for every report, so that a hold without a ledger marker
@@ -154,36 +155,36 @@ impl LineReport {
             Some(queued) => self.local_only |= queued.local_only,
             None if self.status == LineStatus::NotDue && self.reason == Some(LineReason::Held) => {
                 self.local_only = true;
-                self.remark("local_only: this hold applies only to files at this desk");
+                self.add_remark("local_only: this hold applies only to files at this desk");
             }
             None => {}
         }
     }
 
-    pub(super) fn reached(&mut self, settlement: SettlementView) {
+    pub(super) fn set_settlement(&mut self, settlement: SettlementView) {
         self.status = if settlement.status == SettlementStatus::Open { LineStatus::Open } else { LineStatus::Settled };
         self.settlement = Some(settlement);
     }
 
-    pub(super) fn stopped(&mut self, reason: LineReason, remark: &str) {
-        self.remark(remark);
+    pub(super) fn set_stopped(&mut self, reason: LineReason, remark: &str) {
+        self.add_remark(remark);
         (self.status, self.reason) = (LineStatus::NotDue, Some(reason));
     }
 
     /// Marks the line as failed. Any settlement stays in the report, such as the proposal of a trade whose acceptance
     /// failed.
-    pub(super) fn failed(mut self, error: EngineError) -> Self {
+    pub(super) fn with_error(mut self, error: EngineError) -> Self {
         if self.status == LineStatus::Open {
-            self.remark("its proposal stays open");
+            self.add_remark("its proposal stays open");
         }
-        let lacks = matches!(&error, EngineError::Insufficient(_))
-            || matches!(&error, EngineError::NotSent(why) if matches!(**why, Unsettled::Shortage(_)));
+        let has_shortfall = matches!(&error, EngineError::Insufficient(_))
+            || matches!(&error, EngineError::NotSent(cause) if matches!(**cause, Unsettled::Shortage(_)));
         let is_taken = matches!(&error, EngineError::ReferenceTaken(_));
-        let reason = lacks
+        let reason = has_shortfall
             .then_some(LineReason::PartyInsufficientFunds)
             .or(is_taken.then_some(LineReason::Reference))
             .or(self.reason);
-        Self { status: LineStatus::Failed, kept: None, error: Some(error), reason, ..self }
+        Self { status: LineStatus::Failed, queued_outcome: None, error: Some(error), reason, ..self }
     }
 }
 
@@ -207,7 +208,7 @@ impl ResponseFile {
         file: &SpooledFile,
         zone: DeskTimeZone,
     ) -> Result<Self, UnreadableFile> {
-        let writer = Some(Box::new(review.answer(file.reader())?));
+        let writer = Some(Box::new(review.response_writer(file.reader())?));
         Ok(Self {
             media_type: review.media_type(),
             extension: review.extension(),
@@ -221,27 +222,30 @@ impl ResponseFile {
     pub async fn add(&mut self, reports: &[LineReport]) -> Result<Bytes, Problem> {
         let outcomes: Vec<LineOutcome> = reports.iter().map(|report| report.outcome(self.zone)).collect();
         let mut writer =
-            self.writer.take().ok_or_else(|| spool_failed("an earlier part of the response could not be written"))?;
+            self.writer.take().ok_or_else(|| spool_error("an earlier part of the response could not be written"))?;
         let (bytes, writer) = self
             .disk
             .run(move || {
                 let mut bytes = Vec::new();
-                (outcomes.iter().try_for_each(|outcome| writer.line(outcome, &mut bytes)).map(|()| bytes), writer)
+                (
+                    outcomes.iter().try_for_each(|outcome| writer.write_line(outcome, &mut bytes)).map(|()| bytes),
+                    writer,
+                )
             })
             .await?;
-        let bytes = bytes.map_err(spool_failed)?;
+        let bytes = bytes.map_err(spool_error)?;
         self.writer = Some(writer);
         Ok(bytes.into())
     }
 
     /// Returns the last bytes of the response.
     pub async fn finish(self) -> Result<Bytes, Problem> {
-        let writer = self.writer.ok_or_else(|| spool_failed("an earlier part of the response could not be written"))?;
+        let writer = self.writer.ok_or_else(|| spool_error("an earlier part of the response could not be written"))?;
         let written = self.disk.run(move || {
             let mut bytes = Vec::new();
             writer.finish(&mut bytes).map(|()| bytes.into())
         });
-        written.await?.map_err(spool_failed)
+        written.await?.map_err(spool_error)
     }
 
     /// Streams the whole response as the reports arrive. The stream ends after an error.
@@ -250,10 +254,10 @@ impl ResponseFile {
         reports: impl Stream<Item = Result<LineReport, Problem>> + Send + Unpin + 'static,
     ) -> impl Stream<Item = Result<Bytes, Problem>> + Send + 'static {
         stream::try_unfold(Some((self, reports.ready_chunks(REPORTS_PER_CHUNK))), |state| async move {
-            let Some((mut answer, mut reports)) = state else { return Ok(None) };
-            let Some(next) = reports.next().await else { return Ok(Some((answer.finish().await?, None))) };
-            let bytes = answer.add(&next.into_iter().collect::<Result<Vec<_>, _>>()?).await?;
-            Ok(Some((bytes, Some((answer, reports)))))
+            let Some((mut response, mut reports)) = state else { return Ok(None) };
+            let Some(next) = reports.next().await else { return Ok(Some((response.finish().await?, None))) };
+            let bytes = response.add(&next.into_iter().collect::<Result<Vec<_>, _>>()?).await?;
+            Ok(Some((bytes, Some((response, reports)))))
         })
     }
 }

@@ -45,7 +45,7 @@ impl SpooledFile {
             let disk = Arc::clone(&reader.spooled.disk);
             let read = move || {
                 let mut chunk = Vec::new();
-                let length = reader.by_ref().take(CHUNK_BYTES).read_to_end(&mut chunk).map_err(spool_failed)?;
+                let length = reader.by_ref().take(CHUNK_BYTES).read_to_end(&mut chunk).map_err(spool_error)?;
                 Ok((length > 0).then(|| (chunk.into(), reader)))
             };
             disk.run(read).await?
@@ -62,12 +62,12 @@ impl SpooledFile {
 pub struct Spool {
     client: Client,
     disk: Arc<dyn DeskDisk>,
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 impl Spool {
-    pub(crate) fn new(client: &Client, disk: &Arc<dyn DeskDisk>, folder: PathBuf) -> Arc<Self> {
-        Arc::new(Self { client: client.clone(), disk: Arc::clone(disk), folder })
+    pub(crate) fn new(client: &Client, disk: &Arc<dyn DeskDisk>, directory: PathBuf) -> Arc<Self> {
+        Arc::new(Self { client: client.clone(), disk: Arc::clone(disk), directory })
     }
 
     /// Copies a file into the data directory.
@@ -94,12 +94,12 @@ impl Spool {
     /// Stores a stream without size or time limits. Used for content that the desk generates itself.
     pub async fn store(&self, chunks: impl Stream<Item = Result<Bytes, Problem>>) -> Result<SpooledFile, Problem> {
         let (disk, path) = (Arc::clone(&self.disk), self.scratch_path());
-        let file = self.disk.run(move || disk.scratch_file(&path)).await?.map_err(spool_failed)?;
+        let file = self.disk.run(move || disk.scratch_file(&path)).await?.map_err(spool_error)?;
         let (mut chunks, mut bytes) = (std::pin::pin!(chunks), 0_u64);
         while let Some(chunk) = chunks.next().await {
             let (chunk, file) = (chunk?, Arc::clone(&file));
             bytes = bytes.saturating_add(u64::try_from(chunk.len()).unwrap_or(u64::MAX));
-            self.disk.run(move || file.append(&chunk)).await?.map_err(spool_failed)?;
+            self.disk.run(move || file.append(&chunk)).await?.map_err(spool_error)?;
         }
         Ok(SpooledFile { disk: Arc::clone(&self.disk), file, bytes })
     }
@@ -122,12 +122,12 @@ impl Spool {
 
     /// A new name for a file that is removed as soon as it is open.
     pub(super) fn scratch_path(&self) -> PathBuf {
-        self.folder.join(format!("file-{:016x}.tmp", self.client.nonce()))
+        self.directory.join(format!("file-{:016x}.tmp", self.client.nonce()))
     }
 }
 
 /// Builds the error for a failure to read or write the temporary copy of a file.
-pub(super) fn spool_failed(fault: impl Display) -> Problem {
+pub(super) fn spool_error(fault: impl Display) -> Problem {
     disk_failed("temporary copy of the file", fault)
 }
 
@@ -153,8 +153,8 @@ pub(super) struct SpoolReader {
 }
 
 impl Read for SpoolReader {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        let length = self.spooled.file.read_at(into, self.offset)?;
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let length = self.spooled.file.read_at(buffer, self.offset)?;
         self.offset += u64::try_from(length).map_err(io::Error::other)?;
         Ok(length)
     }

@@ -60,7 +60,7 @@ impl LineMovement {
 /// therefore counts once.
 pub(super) fn movements_of(line: &PlannedLine, plan: &LinePlan) -> Vec<LineMovement> {
     use LineMovement::{Delivers, Receives};
-    let acts_for = |party: Party| line.names.iter().any(|name| name.party == party);
+    let acts_for = |party: Party| line.identities.iter().any(|name| name.party == party);
     let legs = plan.legs.iter().copied();
     match &plan.work {
         LineWork::AwaitDelivery(..) | LineWork::Cancel(_) => Vec::new(),
@@ -102,29 +102,30 @@ impl FileSums {
         let mut held: Option<(Party, Option<HeldAssets>)> = None;
         for ((party, asset), [delivers, receives]) in self.0 {
             if held.as_ref().is_none_or(|(holder, _)| *holder != party) {
-                held = Some((party, holdings.sums(&party).await.ok()));
+                held = Some((party, holdings.balances(&party).await.ok()));
             }
             let free = held
                 .as_ref()
                 .and_then(|(_, held)| held.as_ref())
                 .map(|held| held.get(&asset).map_or(0, |held| held.free.to_string().parse().unwrap_or(i128::MAX)));
-            let lacks =
-                free.map(|free| delivers.saturating_sub(receives).saturating_sub(free)).filter(|lacks| *lacks > 0);
+            let shortfall = free
+                .map(|free| delivers.saturating_sub(receives).saturating_sub(free))
+                .filter(|shortfall| *shortfall > 0);
             let mut texts = [None, None];
-            for (text, units) in texts.iter_mut().zip([free, lacks]) {
+            for (text, units) in texts.iter_mut().zip([free, shortfall]) {
                 if let Some(units) = units {
                     *text = Some(assets.amount_text(&asset, units).await?);
                 }
             }
-            let depends_on_receipts = lacks.is_none() && free.is_some_and(|free| delivers > free);
-            let [free, lacks] = texts;
+            let depends_on_receipts = shortfall.is_none() && free.is_some_and(|free| delivers > free);
+            let [free, shortfall] = texts;
             views.push(FileSumView {
                 party: book.party_text(&party),
                 asset: book.asset_text(&asset),
                 delivers: assets.amount_text(&asset, delivers).await?,
                 receives: assets.amount_text(&asset, receives).await?,
                 free,
-                lacks,
+                lacks: shortfall,
                 depends_on_receipts,
             });
         }
@@ -134,6 +135,6 @@ impl FileSums {
 }
 
 /// Whether the desk holds the party's key and the caller may see the party's totals and funds.
-pub(super) fn is_summed(names: &Names, sight: &Visibility, party: &Party) -> bool {
-    sight.includes(party) && names.is_own(party)
+pub(super) fn may_see_totals(names: &Names, visibility: &Visibility, party: &Party) -> bool {
+    visibility.includes(party) && names.is_own(party)
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use client::holdings::LOOKUPS_MAX;
 use client::{AmountFault, AssetStatus, Client, Consistency, DecimalAmount, UndescribedUse, with_decimals};
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use ledger::{AssetDescription, AssetType, Quantity, Sequence};
 use proto::{Problem, ProblemKind};
@@ -33,8 +33,8 @@ const CACHED_ASSETS_MAX: usize = 100_000;
 struct CachedAsset {
     status: AssetStatus,
     /// Whether this desk has read amounts of the asset in minor units, because the asset had no description.
-    was_counted: bool,
-    asked_at: Instant,
+    was_counted_in_minor_units: bool,
+    fetched_at: Instant,
     /// The value of [`Assets::generation`] when the ledger was queried.
     generation: u64,
 }
@@ -44,17 +44,17 @@ impl CachedAsset {
         self.status.description.as_ref().map(|description| description.decimals)
     }
 
-    fn needs_point(&self) -> bool {
-        (self.status.needs_decimal_point() && !is_planted(Flaw::DecimalsRescale))
-            || (self.was_counted && self.decimals().is_some_and(|decimals| decimals > 0))
+    fn needs_decimal_point(&self) -> bool {
+        (self.status.needs_decimal_point() && !is_injected(Flaw::DecimalsRescale))
+            || (self.was_counted_in_minor_units && self.decimals().is_some_and(|decimals| decimals > 0))
     }
 
     /// Explains why a number without a decimal point is refused, and what to write instead.
-    fn ambiguity(&self, asset: &AssetType, number: &DecimalAmount) -> String {
+    fn ambiguity_message(&self, asset: &AssetType, number: &DecimalAmount) -> String {
         let (symbol, decimals) = (asset.symbol, self.decimals().unwrap_or_default());
-        let why = if self.status.undescribed_use == UndescribedUse::Used {
+        let reason = if self.status.undescribed_use == UndescribedUse::Used {
             format!("{symbol} was in use, counted in minor units, before it was given {decimals} decimals")
-        } else if self.was_counted {
+        } else if self.was_counted_in_minor_units {
             format!("this desk interpreted {symbol} in minor units before it had {decimals} decimals")
         } else {
             format!(
@@ -66,7 +66,7 @@ impl CachedAsset {
             format!(": {units}.0 for whole units, {} for {units} minor units", with_decimals(&units, decimals))
         });
         format!(
-            "is ambiguous: {why}. Write a decimal point{}. In a spreadsheet, store the cell as text",
+            "is ambiguous: {reason}. Write a decimal point{}. In a spreadsheet, store the cell as text",
             choice.unwrap_or_default()
         )
     }
@@ -82,7 +82,7 @@ impl AssetDecimals {
     /// # Panics
     /// If the asset was not looked up.
     #[must_use]
-    pub fn of(&self, asset: &AssetType) -> u8 {
+    pub fn for_asset(&self, asset: &AssetType) -> u8 {
         self.0[asset]
     }
 }
@@ -93,10 +93,10 @@ pub struct Assets {
     client: Client,
     journal: Arc<Journal>,
     names: Arc<Names>,
-    known: Mutex<HashMap<AssetType, CachedAsset>>,
+    cache: Mutex<HashMap<AssetType, CachedAsset>>,
     /// Counts the calls of [`Self::expire`].
     generation: AtomicU64,
-    questions: RefCountedMap<SharedRead<Result<CachedAsset, Problem>>>,
+    queries: RefCountedMap<SharedRead<Result<CachedAsset, Problem>>>,
 }
 
 impl Assets {
@@ -105,9 +105,9 @@ impl Assets {
             client: client.clone(),
             journal: Arc::clone(journal),
             names: Arc::clone(names),
-            known: Mutex::default(),
+            cache: Mutex::default(),
             generation: AtomicU64::new(0),
-            questions: RefCountedMap::default(),
+            queries: RefCountedMap::default(),
         })
     }
 
@@ -119,20 +119,20 @@ impl Assets {
 
     /// Clears the whole cache, including descriptions. Called after an outage, because rolled-back disks may be missing
     /// a description even if they have all events.
-    pub(crate) fn forget_all(&self) {
+    pub(crate) fn clear_cache(&self) {
         self.lock().clear();
     }
 
     /// Returns the issuer's description of an asset. `None` may be a second out of date, but is newer than the last
     /// [`Self::expire`].
     pub async fn description(&self, asset: &AssetType) -> Result<Option<AssetDescription>, Problem> {
-        Ok(self.recent(asset).await?.status.description)
+        Ok(self.get_or_fetch(asset).await?.status.description)
     }
 
     /// Looks up assets concurrently. Listings must use this, because anybody can send a party hundreds of assets.
     pub async fn decimals(&self, assets: BTreeSet<AssetType>) -> Result<AssetDecimals, Problem> {
         let look_up = |asset: AssetType| async move {
-            self.recent(&asset).await.map(|known| (asset, known.decimals().unwrap_or_default()))
+            self.get_or_fetch(&asset).await.map(|cached| (asset, cached.decimals().unwrap_or_default()))
         };
         stream::iter(assets).map(look_up).buffered(LOOKUPS_MAX).try_collect().boxed().await.map(AssetDecimals)
     }
@@ -144,13 +144,13 @@ impl Assets {
     }
 
     /// Fetches and caches the asset's current description, unless one is cached already.
-    pub async fn learn(&self, asset: &AssetType) -> Result<(), Problem> {
+    pub async fn refresh_description(&self, asset: &AssetType) -> Result<(), Problem> {
         self.current_status(asset).await.map(drop)
     }
 
     /// Whether [`Self::amount`] refuses a number of this asset that has no decimal point.
     pub async fn needs_decimal_point(&self, asset: &AssetType) -> Result<bool, Problem> {
-        Ok(self.recent(asset).await?.needs_point())
+        Ok(self.get_or_fetch(asset).await?.needs_decimal_point())
     }
 
     /// Reads `1000.50 USD` or `USD 1000.50`. An asset without a description is counted in minor units.
@@ -158,42 +158,47 @@ impl Assets {
     /// # Errors
     /// Fails if the text is invalid or ambiguous, no node responds, or the journal fails.
     pub async fn amount(&self, field: &str, text: &str) -> Result<(AssetType, Quantity), Problem> {
-        self.read(field, text, false).await
+        self.parse_amount(field, text, false).await
     }
 
     /// Parses an amount. A dry run does not record that the asset was counted in minor units.
-    pub(crate) async fn read(&self, field: &str, text: &str, is_trial: bool) -> Result<(AssetType, Quantity), Problem> {
-        let (number, asset) = self.parts(field, text)?;
-        let mut known = self.recent(&asset).await?;
-        let may_be_outdated = match known.decimals() {
+    pub(crate) async fn parse_amount(
+        &self,
+        field: &str,
+        text: &str,
+        is_dry_run: bool,
+    ) -> Result<(AssetType, Quantity), Problem> {
+        let (number, asset) = self.parse_number_and_asset(field, text)?;
+        let mut cached = self.get_or_fetch(&asset).await?;
+        let may_be_outdated = match cached.decimals() {
             // The sender may know of a very recent description, unless the sender is still counting in minor units.
-            None => !known.was_counted || number.has_point(),
+            None => !cached.was_counted_in_minor_units || number.has_point(),
             // A node may have been upgraded since the status was cached.
             Some(_) => {
-                known.status.undescribed_use == UndescribedUse::Unknown
-                    && known.needs_point()
+                cached.status.undescribed_use == UndescribedUse::Unknown
+                    && cached.needs_decimal_point()
                     && !number.has_point()
-                    && !self.is_recent(&known)
+                    && !self.is_recent(&cached)
             }
         };
         if may_be_outdated {
-            known = Box::pin(self.ask(&asset)).await?;
+            cached = Box::pin(self.fetch(&asset)).await?;
         }
-        if known.needs_point() && !number.has_point() {
-            return Err(Problem::bad_request(field, known.ambiguity(&asset, &number)));
+        if cached.needs_decimal_point() && !number.has_point() {
+            return Err(Problem::bad_request(field, cached.ambiguity_message(&asset, &number)));
         }
         let quantity =
-            number.quantity(known.decimals()).map_err(|fault| Problem::bad_request(field, fault.to_string()))?;
-        if known.decimals().is_none() && !known.was_counted && !is_trial {
-            self.journal.set_counted(asset).await?;
-            self.lock().entry(asset).and_modify(|known| known.was_counted = true);
+            number.quantity(cached.decimals()).map_err(|fault| Problem::bad_request(field, fault.to_string()))?;
+        if cached.decimals().is_none() && !cached.was_counted_in_minor_units && !is_dry_run {
+            self.journal.set_counted_in_minor_units(asset).await?;
+            self.lock().entry(asset).and_modify(|cached| cached.was_counted_in_minor_units = true);
         }
         Ok((asset, quantity))
     }
 
     /// Writes minor units as [`Self::amount`] reads them.
     pub async fn amount_text(&self, asset: &AssetType, minor_units: impl Display) -> Result<String, Problem> {
-        let decimals = self.recent(asset).await?.decimals().unwrap_or_default();
+        let decimals = self.get_or_fetch(asset).await?.decimals().unwrap_or_default();
         Ok(self.amount_text_with(decimals, asset, minor_units))
     }
 
@@ -205,21 +210,23 @@ impl Assets {
     /// Refreshes the description of the asset in an amount. Returns the asset if it has no description and has never
     /// been used. Invalid text is left for [`Self::amount`] to report.
     pub(crate) async fn refresh(&self, text: Option<&str>) -> Result<Option<AssetType>, Problem> {
-        let Some((_, asset)) = text.and_then(|text| self.parts("amount", text).ok()) else { return Ok(None) };
-        Ok(self.is_blank(&asset).await?.then_some(asset))
+        let Some((_, asset)) = text.and_then(|text| self.parse_number_and_asset("amount", text).ok()) else {
+            return Ok(None);
+        };
+        Ok(self.is_undescribed_and_unused(&asset).await?.then_some(asset))
     }
 
     /// Returns the status of an asset as of some time after this call started.
     pub(crate) async fn current_status(&self, asset: &AssetType) -> Result<AssetStatus, Problem> {
-        let described = self.lock().get(asset).filter(|known| known.decimals().is_some()).map(|it| it.status.clone());
+        let described = self.lock().get(asset).filter(|cached| cached.decimals().is_some()).map(|it| it.status.clone());
         match described {
             Some(status) => Ok(status),
-            None => Ok(Box::pin(self.ask(asset)).await?.status),
+            None => Ok(Box::pin(self.fetch(asset)).await?.status),
         }
     }
 
     /// Whether an asset has neither been described nor used by now.
-    pub(crate) async fn is_blank(&self, asset: &AssetType) -> Result<bool, Problem> {
+    pub(crate) async fn is_undescribed_and_unused(&self, asset: &AssetType) -> Result<bool, Problem> {
         let status = self.current_status(asset).await?;
         Ok(status.description.is_none() && status.undescribed_use == UndescribedUse::Unused)
     }
@@ -228,13 +235,15 @@ impl Assets {
     /// log position until which that meaning applied, if the ledger reported it. If no use before the description is
     /// known, earlier releases read whole units.
     pub(crate) fn earlier_meaning(&self, text: &str) -> Option<(String, Option<Sequence>)> {
-        let (number, asset) = self.parts("amount", text).ok()?;
-        let known = self.lock().get(&asset).filter(|known| known.needs_point()).cloned()?;
-        let was_whole = known.status.undescribed_use == UndescribedUse::Unknown && !known.was_counted;
-        let written = with_decimals(&number.quantity(known.decimals().filter(|_| was_whole)).ok()?, known.decimals()?);
+        let (number, asset) = self.parse_number_and_asset("amount", text).ok()?;
+        let cached = self.lock().get(&asset).filter(|cached| cached.needs_decimal_point()).cloned()?;
+        let meant_whole_units =
+            cached.status.undescribed_use == UndescribedUse::Unknown && !cached.was_counted_in_minor_units;
+        let written =
+            with_decimals(&number.quantity(cached.decimals().filter(|_| meant_whole_units)).ok()?, cached.decimals()?);
         Some((
             format!("{written} {asset}"),
-            if was_whole { Some(Sequence::new(u64::MAX)) } else { known.status.described_at },
+            if meant_whole_units { Some(Sequence::new(u64::MAX)) } else { cached.status.described_at },
         ))
     }
 
@@ -245,59 +254,61 @@ impl Assets {
         self.names.asset("amount", asset).ok().filter(|_| is_zero)
     }
 
-    fn parts(&self, field: &str, text: &str) -> Result<(DecimalAmount, AssetType), Problem> {
-        let wrong = |why: &dyn Display| Problem::bad_request(field, why.to_string());
+    fn parse_number_and_asset(&self, field: &str, text: &str) -> Result<(DecimalAmount, AssetType), Problem> {
+        let invalid = |reason: &dyn Display| Problem::bad_request(field, reason.to_string());
         let (number, asset) = self.names.split_amount(field, text)?;
-        let number: DecimalAmount = number.parse().map_err(|fault: AmountFault| wrong(&fault))?;
+        let number: DecimalAmount = number.parse().map_err(|fault: AmountFault| invalid(&fault))?;
         Ok((number, self.names.asset(field, asset)?))
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<AssetType, CachedAsset>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn is_recent(&self, known: &CachedAsset) -> bool {
-        known.generation == self.generation.load(Ordering::Relaxed) && known.asked_at.elapsed() < UNDESCRIBED_TTL
+    fn is_recent(&self, cached: &CachedAsset) -> bool {
+        cached.generation == self.generation.load(Ordering::Relaxed) && cached.fetched_at.elapsed() < UNDESCRIBED_TTL
     }
 
-    async fn recent(&self, asset: &AssetType) -> Result<CachedAsset, Problem> {
-        let known = self.lock().get(asset).filter(|known| known.decimals().is_some() || self.is_recent(known)).cloned();
-        match known {
-            Some(known) => Ok(known),
+    async fn get_or_fetch(&self, asset: &AssetType) -> Result<CachedAsset, Problem> {
+        let cached =
+            self.lock().get(asset).filter(|cached| cached.decimals().is_some() || self.is_recent(cached)).cloned();
+        match cached {
+            Some(cached) => Ok(cached),
             // boxed, so that the rare call does not enlarge the task of every instruction
-            None => Box::pin(self.ask(asset)).await,
+            None => Box::pin(self.fetch(asset)).await,
         }
     }
 
     /// Returns the response to a query that is sent after this call started. At most one query per asset is in flight.
-    async fn ask(&self, asset: &AssetType) -> Result<CachedAsset, Problem> {
-        let questions = self.questions.of(*blake3::hash(&ledger::identifier::canonical_bytes(asset)).as_bytes());
-        questions.answer(self.query(asset)).await
+    async fn fetch(&self, asset: &AssetType) -> Result<CachedAsset, Problem> {
+        let queries = self.queries.acquire(*blake3::hash(&ledger::identifier::canonical_bytes(asset)).as_bytes());
+        queries.fetch(self.query(asset)).await
     }
 
     async fn query(&self, asset: &AssetType) -> Result<CachedAsset, Problem> {
-        let (asked_at, generation) = (Instant::now(), self.generation.load(Ordering::Relaxed));
-        let before = self.lock().get(asset).cloned();
-        let status = self.status(asset, before.as_ref().map(|known| &known.status)).await?;
-        let was_counted = match before {
-            Some(known) => known.was_counted,
-            None => self.journal.was_counted(*asset).await?,
+        let (fetched_at, generation) = (Instant::now(), self.generation.load(Ordering::Relaxed));
+        let previous = self.lock().get(asset).cloned();
+        let status = self.status(asset, previous.as_ref().map(|cached| &cached.status)).await?;
+        let was_counted_in_minor_units = match previous {
+            Some(cached) => cached.was_counted_in_minor_units,
+            None => self.journal.was_counted_in_minor_units(*asset).await?,
         };
-        let mut all = self.lock();
-        let was_counted = was_counted || all.get(asset).is_some_and(|known| known.was_counted);
-        if all.len() >= CACHED_ASSETS_MAX {
-            all.clear();
+        let mut cache = self.lock();
+        let was_counted_in_minor_units =
+            was_counted_in_minor_units || cache.get(asset).is_some_and(|cached| cached.was_counted_in_minor_units);
+        if cache.len() >= CACHED_ASSETS_MAX {
+            cache.clear();
         }
-        let known = CachedAsset { status, was_counted, asked_at, generation };
-        all.insert(*asset, known.clone());
-        Ok(known)
+        let cached = CachedAsset { status, was_counted_in_minor_units, fetched_at, generation };
+        cache.insert(*asset, cached.clone());
+        Ok(cached)
     }
 
     /// Reads an asset's status. Nodes with older binaries report only the description. Detecting such nodes is slow, so
     /// it is not repeated while the asset has no description.
-    async fn status(&self, asset: &AssetType, before: Option<&AssetStatus>) -> Result<AssetStatus, Problem> {
+    async fn status(&self, asset: &AssetType, previous: Option<&AssetStatus>) -> Result<AssetStatus, Problem> {
         let mut status = AssetStatus::new(None, None);
-        if before == Some(&status) && self.client.description(asset, Consistency::Linearizable).await?.is_none() {
+        if previous == Some(&status) && self.client.description(asset, Consistency::Linearizable).await?.is_none() {
             return Ok(status);
         }
         match self.client.asset_status(asset, Consistency::Linearizable).await {
@@ -305,7 +316,7 @@ impl Assets {
                 status.description = self.client.description(asset, Consistency::Linearizable).await?;
                 Ok(status)
             }
-            answer => answer,
+            result => result,
         }
     }
 }

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use client::{Client, Consistency, Context, Outcome, TransactionBuilder};
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use ledger::LogTime;
 use proto::{Problem, ProblemKind};
 use tokio::sync::watch;
@@ -33,8 +33,8 @@ const ADVANCE_TIMEOUT: Duration = Duration::from_secs(3);
 /// A comparison of the local clock with the ledger's.
 #[derive(Debug, Clone, Copy)]
 struct Calibration {
-    at: Instant,
-    local: LogTime,
+    measured_at: Instant,
+    local_time: LogTime,
     /// The offset to add to the local clock to get the ledger's clock.
     offset_ms: i64,
 }
@@ -43,64 +43,79 @@ struct Calibration {
 #[derive(Debug)]
 pub(crate) struct Calendar {
     client: Client,
-    pulse: Arc<RecentActivity>,
-    days: watch::Sender<Arc<BusinessDays>>,
+    recent_activity: Arc<RecentActivity>,
+    business_days: watch::Sender<Arc<BusinessDays>>,
     /// The latest log time seen, in milliseconds.
-    latest: AtomicU64,
+    latest_log_time_ms: AtomicU64,
     calibration: Mutex<Option<Calibration>>,
     /// Allows only one request to advance log time to be in flight.
-    advancing: tokio::sync::Mutex<()>,
+    advance_lock: tokio::sync::Mutex<()>,
 }
 
 impl Calendar {
-    pub(crate) fn new(client: &Client, pulse: &Arc<RecentActivity>, days: BusinessDays) -> Arc<Self> {
-        let (latest, calibration, advancing) = Default::default();
-        let days = watch::Sender::new(Arc::new(days));
-        Arc::new(Self { client: client.clone(), pulse: Arc::clone(pulse), days, latest, calibration, advancing })
+    pub(crate) fn new(
+        client: &Client,
+        recent_activity: &Arc<RecentActivity>,
+        business_days: BusinessDays,
+    ) -> Arc<Self> {
+        let (latest_log_time_ms, calibration, advance_lock) = Default::default();
+        let business_days = watch::Sender::new(Arc::new(business_days));
+        Arc::new(Self {
+            client: client.clone(),
+            recent_activity: Arc::clone(recent_activity),
+            business_days,
+            latest_log_time_ms,
+            calibration,
+            advance_lock,
+        })
     }
 
-    pub(crate) fn days(&self) -> Arc<BusinessDays> {
-        Arc::clone(&self.days.borrow())
+    pub(crate) fn business_days(&self) -> Arc<BusinessDays> {
+        Arc::clone(&self.business_days.borrow())
     }
 
-    pub(crate) fn set_days(&self, days: BusinessDays) {
-        self.days.send_replace(Arc::new(days));
+    pub(crate) fn set_business_days(&self, business_days: BusinessDays) {
+        self.business_days.send_replace(Arc::new(business_days));
     }
 
     pub(crate) fn zone(&self) -> DeskTimeZone {
-        self.days.borrow().zone
+        self.business_days.borrow().zone
     }
 
     /// The latest time that the ledger is known to have reached. It never runs backwards.
     pub(crate) fn ledger_time(&self) -> LogTime {
-        self.observe(self.pulse.head().map_or(LogTime::ZERO, |head| head.log_time))
+        self.observe(self.recent_activity.head().map_or(LogTime::ZERO, |head| head.log_time))
     }
 
     /// The date of [`Self::ledger_time`].
     pub(crate) fn today(&self) -> SettlementDate {
-        self.zone().date_at(if is_planted(Flaw::TodayByLocalClock) { self.client.now() } else { self.ledger_time() })
+        self.zone().date_at(if is_injected(Flaw::TodayByLocalClock) { self.client.now() } else { self.ledger_time() })
     }
 
     /// The first day on which an instruction with this settlement date can still settle.
     pub(crate) fn first_business_day(&self, date: Option<SettlementDate>) -> SettlementDate {
-        self.days().on_or_after(date.unwrap_or_default().max(self.today()))
+        self.business_days().on_or_after(date.unwrap_or_default().max(self.today()))
     }
 
     /// Brings [`Self::today`] up to date on an idle ledger. Usually needs no request.
     pub(crate) async fn refresh(&self) -> Result<(), Problem> {
-        let expected = self.zone().date_at(self.estimate());
+        let expected = self.zone().date_at(self.estimated_time());
         if expected > self.today() { self.advance_to(self.zone().start_of(expected)).await } else { Ok(()) }
     }
 
     /// Returns a timestamp for history entries: the local time, corrected if the local clock is known to be wrong.
     pub(crate) fn timestamp(&self) -> LogTime {
-        let (local, estimate) = (self.client.now(), self.estimate());
-        if local.unix_millis().abs_diff(estimate.unix_millis()) > CLOCK_JUMP_THRESHOLD_MS { estimate } else { local }
+        let (local_time, estimate) = (self.client.now(), self.estimated_time());
+        if local_time.unix_millis().abs_diff(estimate.unix_millis()) > CLOCK_JUMP_THRESHOLD_MS {
+            estimate
+        } else {
+            local_time
+        }
     }
 
     /// Makes the ledger's time reach `time`, if that seems to have passed. Check [`Self::ledger_time`] afterwards.
     pub(crate) async fn advance_to(&self, time: LogTime) -> Result<(), Problem> {
-        self.advance_if(|| self.ledger_time() < time && time <= self.estimate()).await
+        self.advance_if(|| self.ledger_time() < time && time <= self.estimated_time()).await
     }
 
     /// Compares the local clock with the ledger's after startup or a clock jump. Otherwise a desk with a slow clock
@@ -110,26 +125,29 @@ impl Calendar {
     }
 
     /// Estimates the current time on the nodes' clocks.
-    pub(crate) fn estimate(&self) -> LogTime {
+    pub(crate) fn estimated_time(&self) -> LogTime {
         let corrected = self.client.now().unix_millis().saturating_add_signed(self.offset_ms().unwrap_or_default());
         LogTime::from_unix_millis(corrected).max(self.ledger_time())
     }
 
     /// Returns the ledger's clock offset, or `None` if the local clock has not been calibrated or has jumped since.
     fn offset_ms(&self) -> Option<i64> {
-        let (local, mut known) = (self.client.now(), self.calibration.lock().unwrap_or_else(PoisonError::into_inner));
-        known.take_if(|it| {
-            it.local.plus_millis(millis(it.at.elapsed())).unix_millis().abs_diff(local.unix_millis())
+        let (local_time, mut calibration) =
+            (self.client.now(), self.calibration.lock().unwrap_or_else(PoisonError::into_inner));
+        calibration.take_if(|it| {
+            it.local_time.plus_millis(millis(it.measured_at.elapsed())).unix_millis().abs_diff(local_time.unix_millis())
                 > CLOCK_JUMP_THRESHOLD_MS
         });
-        if known.is_none() && local.unix_millis().abs_diff(self.ledger_time().unix_millis()) <= CLOCK_TOLERANCE_MS {
-            *known = Some(Calibration { at: Instant::now(), local, offset_ms: 0 });
+        if calibration.is_none()
+            && local_time.unix_millis().abs_diff(self.ledger_time().unix_millis()) <= CLOCK_TOLERANCE_MS
+        {
+            *calibration = Some(Calibration { measured_at: Instant::now(), local_time, offset_ms: 0 });
         }
-        known.map(|it| it.offset_ms)
+        calibration.map(|it| it.offset_ms)
     }
 
     fn observe(&self, time: LogTime) -> LogTime {
-        LogTime::from_unix_millis(self.latest.fetch_max(time.unix_millis(), Ordering::Relaxed)).max(time)
+        LogTime::from_unix_millis(self.latest_log_time_ms.fetch_max(time.unix_millis(), Ordering::Relaxed)).max(time)
     }
 
     async fn advance_if(&self, is_needed: impl Fn() -> bool + Sync) -> Result<(), Problem> {
@@ -137,18 +155,18 @@ impl Calendar {
             return Ok(());
         }
         let advance = async {
-            let _guard = self.advancing.lock().await;
+            let _guard = self.advance_lock.lock().await;
             if is_needed() {
                 self.observe(self.client.position(Consistency::Linearizable).await?.log_time);
             }
-            if is_needed() { self.make_batch().await } else { Ok(()) }
+            if is_needed() { self.force_new_batch().await } else { Ok(()) }
         };
-        let why = "the ledger's time is unavailable: check that a majority of its nodes is running, and retry";
-        let answered = timeout(ADVANCE_TIMEOUT, Box::pin(advance)).await.ok().and_then(Result::ok);
-        answered.ok_or_else(|| Problem::new(ProblemKind::Unreachable, why))
+        let reason = "the ledger's time is unavailable: check that a majority of its nodes is running, and retry";
+        let result = timeout(ADVANCE_TIMEOUT, Box::pin(advance)).await.ok().and_then(Result::ok);
+        result.ok_or_else(|| Problem::new(ProblemKind::Unreachable, reason))
     }
 
-    async fn make_batch(&self) -> Result<(), EngineError> {
+    async fn force_new_batch(&self) -> Result<(), EngineError> {
         let context = Context { valid_until: self.ledger_time().plus_millis(1), ..self.client.context().await? };
         let ([one, other], mut transaction) =
             ([(); 2].map(|()| single_use_key(&self.client)), TransactionBuilder::new(context));
@@ -161,10 +179,10 @@ impl Calendar {
         };
         self.observe(time);
         // Use an upper bound, so that the desk queries the ledger too early rather than too late.
-        let (ledger, local) = (time.plus_millis(millis(sent_at.elapsed())), self.client.now());
-        let offset_ms = ledger.unix_millis().wrapping_sub(local.unix_millis()).cast_signed();
+        let (ledger, local_time) = (time.plus_millis(millis(sent_at.elapsed())), self.client.now());
+        let offset_ms = ledger.unix_millis().wrapping_sub(local_time.unix_millis()).cast_signed();
         *self.calibration.lock().unwrap_or_else(PoisonError::into_inner) =
-            Some(Calibration { at: Instant::now(), local, offset_ms });
+            Some(Calibration { measured_at: Instant::now(), local_time, offset_ms });
         Ok(())
     }
 }

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use client::{BatchEvents, Client, Consistency, LedgerMismatch};
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use futures::StreamExt;
 use ledger::{EventKind, Head, Party, TermsId};
 use proto::{Problem, ProblemKind};
@@ -27,7 +27,7 @@ use crate::history::names::Names;
 use crate::model::marker::{is_marker, single_use_key};
 use crate::model::record::first_position_of;
 
-pub(crate) use continuity::kept_beginning;
+pub(crate) use continuity::retained_history_start;
 use continuity::{JournalEnd, LedgerContinuity};
 use resume::Resumption;
 
@@ -75,25 +75,25 @@ pub struct Follower {
     journal: Arc<Journal>,
     names: Arc<Names>,
     assets: Arc<Assets>,
-    pulse: Arc<RecentActivity>,
+    recent_activity: Arc<RecentActivity>,
     /// The last batch whose events the journal has.
-    reached: watch::Sender<u64>,
+    reached_batch: watch::Sender<u64>,
     /// A shared query for the number of the ledger's latest batch.
-    newest: SharedRead<Result<u64, Problem>>,
+    latest_batch_query: SharedRead<Result<u64, Problem>>,
     /// Whether the ledger's history has been verified to extend the journal's.
-    is_own_ledger: watch::Sender<bool>,
+    is_ledger_verified: watch::Sender<bool>,
     /// Whether the operator has asserted that the ledger extends the journal, in case the history needed to verify that
     /// was pruned.
-    is_vouched_for: AtomicBool,
+    is_continuity_assumed: AtomicBool,
     /// The followed parties whose gaps the journal has recorded.
-    recorded: watch::Sender<BTreeSet<Party>>,
+    recorded_parties: watch::Sender<BTreeSet<Party>>,
     outage: Mutex<Option<String>>,
     /// When the follower last received a batch, or confirmed that there is no new batch.
-    heard_at: Mutex<Option<Instant>>,
+    last_contact_at: Mutex<Option<Instant>>,
     /// Wakes the tasks that are waiting for particular terms to be proposed.
-    awaited: RefCountedMap<Notify>,
+    proposal_waiters: RefCountedMap<Notify>,
     /// A random party that never has events. Its event stream reports only progress, even on a private ledger.
-    nobody: Party,
+    placeholder_party: Party,
 }
 
 impl Follower {
@@ -102,62 +102,62 @@ impl Follower {
         journal: &Arc<Journal>,
         names: &Arc<Names>,
         assets: &Arc<Assets>,
-        pulse: &Arc<RecentActivity>,
+        recent_activity: &Arc<RecentActivity>,
     ) -> Arc<Self> {
-        let nobody = single_use_key(client);
-        client.read_for(Arc::new(nobody.clone()));
+        let placeholder_party = single_use_key(client);
+        client.read_for(Arc::new(placeholder_party.clone()));
         Arc::new(Self {
-            nobody: nobody.party(),
+            placeholder_party: placeholder_party.party(),
             client: client.clone(),
             journal: Arc::clone(journal),
             names: Arc::clone(names),
             assets: Arc::clone(assets),
-            pulse: Arc::clone(pulse),
-            reached: watch::Sender::new(0),
-            newest: SharedRead::default(),
-            is_own_ledger: watch::Sender::new(false),
-            is_vouched_for: AtomicBool::new(false),
-            recorded: watch::Sender::default(),
+            recent_activity: Arc::clone(recent_activity),
+            reached_batch: watch::Sender::new(0),
+            latest_batch_query: SharedRead::default(),
+            is_ledger_verified: watch::Sender::new(false),
+            is_continuity_assumed: AtomicBool::new(false),
+            recorded_parties: watch::Sender::default(),
             outage: Mutex::default(),
-            heard_at: Mutex::default(),
-            awaited: RefCountedMap::default(),
+            last_contact_at: Mutex::default(),
+            proposal_waiters: RefCountedMap::default(),
         })
     }
 
     /// The last batch whose events the journal has.
-    pub fn reached(&self) -> u64 {
-        *self.reached.borrow()
+    pub fn reached_batch(&self) -> u64 {
+        *self.reached_batch.borrow()
     }
 
     /// Returns a lower bound on the position of any event that the journal has yet to read.
     pub(crate) fn reached_position(&self) -> u64 {
         let gap_ends = self.journal.gaps().iter().map(|gap| gap.until.sequence).max();
-        first_position_of(self.pulse.size().max(gap_ends.unwrap_or_default()))
+        first_position_of(self.recent_activity.log_size().max(gap_ends.unwrap_or_default()))
     }
 
     /// Subscribes to changes of [`Self::reached_batch`].
-    pub fn watch_reached(&self) -> watch::Receiver<u64> {
-        self.reached.subscribe()
+    pub fn watch_reached_batch(&self) -> watch::Receiver<u64> {
+        self.reached_batch.subscribe()
     }
 
     /// Whether the journal has every payment, proposal and acceptance of `party` in the batches before `before_batch`,
     /// up to [`Self::reached_batch`].
-    pub fn has_all_of(&self, party: &Party, before_batch: u64) -> bool {
+    pub fn has_complete_history(&self, party: &Party, before_batch: u64) -> bool {
         // A key that the desk has just generated has no history.
-        let is_new = || self.is_verified() && self.names.is_own(party) && !self.names.has_lapsed(party);
-        let is_recorded = self.recorded.borrow().contains(party) || is_new();
+        let is_new = || self.is_verified() && self.names.is_own(party) && !self.names.has_read_access_lapsed(party);
+        let is_recorded = self.recorded_parties.borrow().contains(party) || is_new();
         let gaps = self.journal.gaps();
         is_recorded && !gaps.iter().any(|gap| gap.from.batch < before_batch && gap.may_hide_reference_of(party))
     }
 
     /// Subscribes to the set of followed parties whose gaps the journal has recorded.
-    pub(crate) fn watch_recorded(&self) -> watch::Receiver<BTreeSet<Party>> {
-        self.recorded.subscribe()
+    pub(crate) fn watch_recorded_parties(&self) -> watch::Receiver<BTreeSet<Party>> {
+        self.recorded_parties.subscribe()
     }
 
     /// Returns a party without events, whose event stream reports only progress.
-    pub(crate) const fn nobody(&self) -> Party {
-        self.nobody
+    pub(crate) const fn placeholder_party(&self) -> Party {
+        self.placeholder_party
     }
 
     /// Whether the ledger's history up to `newest` contains `head`. Returns `None` if the history needed to decide was
@@ -165,14 +165,14 @@ impl Follower {
     pub(crate) async fn has_head(
         &self,
         head: Head,
-        is_same_life: bool,
+        is_same_incarnation: bool,
         newest: &Head,
     ) -> Result<Option<bool>, Problem> {
-        let end = JournalEnd { head: Some(head), last: None, is_same_life: Some(is_same_life) };
+        let end = JournalEnd { head: Some(head), last_event: None, is_same_incarnation: Some(is_same_incarnation) };
         Ok(match continuity::check(&self.client, &end, newest).await? {
             LedgerContinuity::HasHead => Some(true),
             // the number of a pruned batch no longer matters
-            LedgerContinuity::HasTransactions => Some(head.batch < kept_beginning(&self.client).await?.batch),
+            LedgerContinuity::HasTransactions => Some(head.batch < retained_history_start(&self.client).await?.batch),
             LedgerContinuity::HasLastEvent | LedgerContinuity::Unverifiable => None,
             LedgerContinuity::Diverged => Some(false),
         })
@@ -180,17 +180,17 @@ impl Follower {
 
     /// Accepts the operator's assertion that the ledger has all events of the journal, in case pruning makes that
     /// impossible to verify.
-    pub fn vouch_for_ledger(&self) {
-        self.is_vouched_for.store(true, Ordering::Relaxed);
+    pub fn assume_ledger_continuity(&self) {
+        self.is_continuity_assumed.store(true, Ordering::Relaxed);
     }
 
     fn is_verified(&self) -> bool {
-        *self.is_own_ledger.borrow()
+        *self.is_ledger_verified.borrow()
     }
 
     /// Waits until the journal has a batch.
     pub(crate) async fn until_reached(&self, batch: u64) {
-        drop(self.reached.subscribe().wait_for(|reached| *reached >= batch).await);
+        drop(self.reached_batch.subscribe().wait_for(|reached_batch| *reached_batch >= batch).await);
     }
 
     /// Waits until the journal has everything that the ledger has acknowledged so far.
@@ -198,46 +198,46 @@ impl Follower {
     /// # Errors
     /// Fails if no node responds, or the journal does not catch up in time.
     pub async fn until_current(&self) -> Result<(), Problem> {
-        if is_planted(Flaw::JournalTakenAsCurrent) {
+        if is_injected(Flaw::JournalTakenAsCurrent) {
             return Ok(());
         }
-        let question = async { self.client.position(Consistency::Linearizable).await.map(|head| head.batch) };
-        let newest = self.newest.answer(Box::pin(question)).await?;
-        let late = |_elapsed| Problem::new(ProblemKind::StaleRead, "the desk's journal is behind the ledger");
-        timeout(CATCH_UP_TIMEOUT, self.until_reached(newest)).await.map_err(late)
+        let query = async { self.client.position(Consistency::Linearizable).await.map(|head| head.batch) };
+        let newest = self.latest_batch_query.fetch(Box::pin(query)).await?;
+        let timeout_error = |_elapsed| Problem::new(ProblemKind::StaleRead, "the desk's journal is behind the ledger");
+        timeout(CATCH_UP_TIMEOUT, self.until_reached(newest)).await.map_err(timeout_error)
     }
 
     /// Waits briefly for the journal to become current, for a read that needs only the journal. Returns a warning if
     /// the result may be stale.
-    pub(crate) async fn confirm(&self) -> Option<String> {
+    pub(crate) async fn staleness_warning(&self) -> Option<String> {
         let is_current = self.outage().is_none() && timeout(CONFIRM_TIMEOUT, self.until_current()).await == Ok(Ok(()));
         (!is_current).then(|| {
             format!(
                 "the ledger is not responding: this result is as of batch {}, and may since have changed or been \
                  rolled back by a restore",
-                self.reached()
+                self.reached_batch()
             )
         })
     }
 
     /// Waits until the ledger's history has been verified to extend the journal's.
     pub(crate) async fn until_ledger_is_verified(&self) {
-        drop(self.is_own_ledger.subscribe().wait_for(|is_own| *is_own).await);
+        drop(self.is_ledger_verified.subscribe().wait_for(|is_verified| *is_verified).await);
     }
 
     /// Returns a handle that is notified when the journal receives a proposal of these terms.
     pub(crate) fn watch_proposal(&self, terms: &TermsId) -> EntryHandle<'_, Notify> {
-        self.awaited.of(*terms.as_bytes())
+        self.proposal_waiters.acquire(*terms.as_bytes())
     }
 
     /// Returns the time since the follower last received a batch or confirmed that the journal is current. Zero before
     /// the first contact.
-    pub fn silence(&self) -> Duration {
-        self.heard_at().map(|at| at.elapsed()).unwrap_or_default()
+    pub fn time_since_contact(&self) -> Duration {
+        self.last_contact_at().map(|at| at.elapsed()).unwrap_or_default()
     }
 
-    fn heard_at(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.heard_at.lock().unwrap_or_else(PoisonError::into_inner)
+    fn last_contact_at(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.last_contact_at.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the reason why the desk is currently not following the ledger, if any.
@@ -247,7 +247,7 @@ impl Follower {
 
     /// Follows the ledger, reconnecting as needed. Returns only on a fatal fault.
     pub(crate) async fn run(&self) -> DeskFault {
-        let mut followed = match self.journal.followed().await {
+        let mut followed = match self.journal.followed_ledger().await {
             Ok(followed) => followed,
             Err(problem) => return DeskFault::Journal(problem),
         };
@@ -266,25 +266,25 @@ impl Follower {
     /// Streams events from one node. Returns `Ok` if the follower should reconnect immediately.
     async fn follow_one_node(&self, followed: &mut FollowedLedger) -> Result<(), Interruption> {
         let mut parties = self.names.watch_followed();
-        let wanted = parties.borrow_and_update().clone();
-        let Resumption { events, next_batch, life } = Box::pin(self.resume(followed, wanted)).await?;
+        let requested_parties = parties.borrow_and_update().clone();
+        let Resumption { events, next_batch, incarnation } = Box::pin(self.resume(followed, requested_parties)).await?;
         let mut events = events.ready_chunks(COMMIT_BATCHES_MAX);
         let endpoint = self.client.endpoint_in_use();
-        followed.head.iter().for_each(|head| self.pulse.record_head(head));
-        self.recorded.send_replace(followed.parties.clone());
+        followed.head.iter().for_each(|head| self.recent_activity.record_head(head));
+        self.recorded_parties.send_replace(followed.parties.clone());
         if self.outage().is_some() {
-            self.assets.forget_all();
+            self.assets.clear_cache();
         }
         self.journal.set_verified(true);
-        self.reached.send_replace(next_batch - 1);
-        self.is_own_ledger.send_replace(true);
-        self.names.note_followed(&followed.parties);
+        self.reached_batch.send_replace(next_batch - 1);
+        self.is_ledger_verified.send_replace(true);
+        self.names.mark_followed(&followed.parties);
         self.set_outage(None);
-        self.heard_at().get_or_insert_with(Instant::now);
+        self.last_contact_at().get_or_insert_with(Instant::now);
         let (mut written_at, mut is_behind) = (Instant::now(), false);
         loop {
             // The ledger has been assigned its first incarnation, which the journal must record.
-            if self.client.ledger_in_use().and_then(|ledger| ledger.incarnation()) != life.incarnation {
+            if self.client.ledger_in_use().and_then(|ledger| ledger.incarnation()) != incarnation.incarnation {
                 return Ok(());
             }
             let received = tokio::select! {
@@ -298,9 +298,9 @@ impl Follower {
                     return Ok(());
                 }
                 self.journal.checkpoint().await.map_err(journal_failed)?;
-                is_behind = self.client.position(Consistency::Linearizable).await?.batch > self.reached();
+                is_behind = self.client.position(Consistency::Linearizable).await?.batch > self.reached_batch();
                 if !is_behind {
-                    *self.heard_at() = Some(Instant::now());
+                    *self.last_contact_at() = Some(Instant::now());
                 }
                 continue;
             };
@@ -311,8 +311,8 @@ impl Follower {
             if parties.has_changed().unwrap_or_default() {
                 return Ok(());
             }
-            batches.iter().for_each(|batch| self.pulse.record_head(&batch.head));
-            batches.iter().for_each(|batch| self.pulse.record_settlements(batch, |it| !is_marker(&it.legs)));
+            batches.iter().for_each(|batch| self.recent_activity.record_head(&batch.head));
+            batches.iter().for_each(|batch| self.recent_activity.record_settlements(batch, |it| !is_marker(&it.legs)));
             let has_events = batches.iter().any(|batch| !batch.events.is_empty());
             if has_events || written_at.elapsed() >= PROGRESS_INTERVAL {
                 self.record(batches).await.map_err(journal_failed)?;
@@ -322,8 +322,8 @@ impl Follower {
                 written_at = Instant::now();
             }
             followed.head = Some(head);
-            self.reached.send_replace(head.batch);
-            *self.heard_at() = Some(Instant::now());
+            self.reached_batch.send_replace(head.batch);
+            *self.last_contact_at() = Some(Instant::now());
             // Submissions have moved to the leader, which sees a commit a few milliseconds before the other nodes.
             if self.client.endpoint_in_use() != endpoint {
                 return Ok(());
@@ -336,20 +336,22 @@ impl Follower {
         let proposed = batches.iter().flat_map(|batch| &batch.events).filter(|event| event.kind == EventKind::Proposed);
         let proposed: Vec<_> = proposed.filter_map(|event| event.terms).collect();
         self.journal.add(batches).await?;
-        for awaited in proposed.iter().filter_map(|terms| self.awaited.if_used(terms.as_bytes())) {
-            awaited.notify_waiters();
+        for proposal_waiters in
+            proposed.iter().filter_map(|terms| self.proposal_waiters.get_if_present(terms.as_bytes()))
+        {
+            proposal_waiters.notify_waiters();
         }
         Ok(())
     }
 
     /// Records the current outage, and logs only when an outage starts or ends.
     fn set_outage(&self, outage: Option<String>) {
-        let mut known = self.outage.lock().unwrap_or_else(PoisonError::into_inner);
-        match (&*known, &outage) {
+        let mut current = self.outage.lock().unwrap_or_else(PoisonError::into_inner);
+        match (&*current, &outage) {
             (None, Some(outage)) => tracing::warn!("{outage}"),
             (Some(_), None) => tracing::info!("the desk is following the ledger again"),
             (None, None) | (Some(_), Some(_)) => {}
         }
-        *known = outage;
+        *current = outage;
     }
 }

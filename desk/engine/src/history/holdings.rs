@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use client::holdings::{Accumulator, PAGE_OUTPUTS, accumulate};
 use client::{Client, Consistency, Total};
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use ledger::view::LiveOutput;
 use ledger::{Allocation, AssetType, Contract, Head, LogTime, OutputId, Party, Quantity, Sequence};
 use proto::Problem;
@@ -26,7 +26,7 @@ pub struct HeldAsset {
     /// The amount that is locked by the party's open proposals.
     pub locked: Total,
     /// When the first and the last lock expire.
-    pub until: Option<(LogTime, LogTime)>,
+    pub lock_expiry_range: Option<(LogTime, LogTime)>,
 }
 
 /// A party's balances, by asset.
@@ -68,19 +68,19 @@ impl Accumulator for HoldingTally {
 }
 
 impl HoldingTally {
-    fn with(mut self, outputs: &[LiveOutput]) -> Self {
+    fn with_outputs(mut self, outputs: &[LiveOutput]) -> Self {
         outputs.iter().for_each(|output| self.set_unspent(output, true));
         self
     }
 
-    fn into_sums(self) -> HeldAssets {
+    fn into_balances(self) -> HeldAssets {
         let free = self.free.into_iter().filter(|(_, (_, count))| *count > 0);
         let mut assets: HeldAssets =
             free.map(|(asset, (free, _))| (asset, HeldAsset { free, ..HeldAsset::default() })).collect();
-        for locked in self.allocations.into_values().filter(|_| !is_planted(Flaw::LockedFundsUncounted)) {
+        for locked in self.allocations.into_values().filter(|_| !is_injected(Flaw::LockedFundsUncounted)) {
             let held = assets.entry(locked.asset).or_default();
-            let (first, last) = held.until.unwrap_or((locked.expires_at, locked.expires_at));
-            held.until = Some((first.min(locked.expires_at), last.max(locked.expires_at)));
+            let (first, last) = held.lock_expiry_range.unwrap_or((locked.expires_at, locked.expires_at));
+            held.lock_expiry_range = Some((first.min(locked.expires_at), last.max(locked.expires_at)));
             held.locked.add(locked.quantity);
         }
         assets
@@ -102,14 +102,14 @@ pub enum CachedBalances {
 struct BalanceCacheEntry {
     last: Option<BalanceSnapshot>,
     /// When the next computation may start, or `None` while one is running.
-    next_at: Option<Instant>,
+    next_recount_at: Option<Instant>,
 }
 
 #[derive(Debug, Clone)]
 struct BalanceSnapshot {
-    sums: Arc<HeldAssets>,
+    balances: Arc<HeldAssets>,
     /// The ledger's size when the computation started, at `time`.
-    size: Sequence,
+    ledger_size: Sequence,
     time: LogTime,
 }
 
@@ -117,20 +117,20 @@ struct BalanceSnapshot {
 #[derive(Debug)]
 pub struct Holdings {
     client: Client,
-    pulse: Arc<RecentActivity>,
+    recent_activity: Arc<RecentActivity>,
     /// The cached balances of parties that have too many outputs to read on every page load.
     by_party: Mutex<BTreeMap<Party, BalanceCacheEntry>>,
     /// Allows only one background computation at a time.
-    counting: tokio::sync::Mutex<()>,
+    recount_lock: tokio::sync::Mutex<()>,
 }
 
 impl Holdings {
-    pub(crate) fn new(client: &Client, pulse: &Arc<RecentActivity>) -> Arc<Self> {
+    pub(crate) fn new(client: &Client, recent_activity: &Arc<RecentActivity>) -> Arc<Self> {
         Arc::new(Self {
             client: client.clone(),
-            pulse: Arc::clone(pulse),
+            recent_activity: Arc::clone(recent_activity),
             by_party: Mutex::default(),
-            counting: tokio::sync::Mutex::default(),
+            recount_lock: tokio::sync::Mutex::default(),
         })
     }
 
@@ -139,48 +139,51 @@ impl Holdings {
     }
 
     /// Returns a party's balances at a single point in time.
-    pub async fn sums(&self, party: &Party) -> Result<HeldAssets, Problem> {
-        Ok(self.sums_with_head(party).await?.0)
+    pub async fn balances(&self, party: &Party) -> Result<HeldAssets, Problem> {
+        Ok(self.balances_with_head(party).await?.0)
     }
 
     /// Returns a party's balances, and the head at which they were read.
-    pub(crate) async fn sums_with_head(&self, party: &Party) -> Result<(HeldAssets, Head), Problem> {
+    pub(crate) async fn balances_with_head(&self, party: &Party) -> Result<(HeldAssets, Head), Problem> {
         let (tally, head) = accumulate::<HoldingTally>(&self.client, party).await?;
-        Ok((tally.into_sums(), head))
+        Ok((tally.into_balances(), head))
     }
 
     /// Returns the balances that are available immediately, and starts a background computation if one is needed and
     /// due.
-    pub async fn known_sums(self: &Arc<Self>, party: &Party) -> Result<CachedBalances, Problem> {
-        let size = self.pulse.size();
-        let page = self.client.holdings(party, None, PAGE_OUTPUTS, Consistency::AtLeast(size)).await?;
+    pub async fn cached_balances(self: &Arc<Self>, party: &Party) -> Result<CachedBalances, Problem> {
+        let ledger_size = self.recent_activity.log_size();
+        let page = self.client.holdings(party, None, PAGE_OUTPUTS, Consistency::AtLeast(ledger_size)).await?;
         let mut by_party = self.lock();
         if page.next.is_none() {
             by_party.remove(party);
-            return Ok(CachedBalances::Current(Arc::new(HoldingTally::default().with(&page.outputs).into_sums())));
+            return Ok(CachedBalances::Current(Arc::new(
+                HoldingTally::default().with_outputs(&page.outputs).into_balances(),
+            )));
         }
-        let counts = by_party.entry(*party).or_insert(BalanceCacheEntry { last: None, next_at: Some(Instant::now()) });
-        let known = match counts.last.clone() {
-            Some(last) if last.size >= size => return Ok(CachedBalances::Current(last.sums)),
-            Some(last) => CachedBalances::AsOf(last.sums, last.time),
+        let entry =
+            by_party.entry(*party).or_insert(BalanceCacheEntry { last: None, next_recount_at: Some(Instant::now()) });
+        let cached = match entry.last.clone() {
+            Some(last) if last.ledger_size >= ledger_size => return Ok(CachedBalances::Current(last.balances)),
+            Some(last) => CachedBalances::AsOf(last.balances, last.time),
             None => CachedBalances::Counting,
         };
-        if counts.next_at.take_if(|next_at| *next_at <= Instant::now()).is_some() {
+        if entry.next_recount_at.take_if(|next_recount_at| *next_recount_at <= Instant::now()).is_some() {
             drop(seams::tasks::spawn(Arc::clone(self).recount(*party)));
         }
-        Ok(known)
+        Ok(cached)
     }
 
     async fn recount(self: Arc<Self>, party: Party) {
-        let _guard = self.counting.lock().await;
-        let (began, size, time) = (Instant::now(), self.pulse.size(), self.client.now());
-        let sums = self.sums(&party).await.map(Arc::new);
-        if let Some(counts) = self.lock().get_mut(&party) {
-            counts.next_at = Some(Instant::now());
+        let _guard = self.recount_lock.lock().await;
+        let (started_at, ledger_size, time) = (Instant::now(), self.recent_activity.log_size(), self.client.now());
+        let balances = self.balances(&party).await.map(Arc::new);
+        if let Some(entry) = self.lock().get_mut(&party) {
+            entry.next_recount_at = Some(Instant::now());
             // The error is ignored, because the web UI itself reports that no node responds.
-            if let Ok(sums) = sums {
-                counts.last = Some(BalanceSnapshot { sums, size, time });
-                counts.next_at = Some(Instant::now() + began.elapsed() * PAUSE_FACTOR);
+            if let Ok(balances) = balances {
+                entry.last = Some(BalanceSnapshot { balances, ledger_size, time });
+                entry.next_recount_at = Some(Instant::now() + started_at.elapsed() * PAUSE_FACTOR);
             }
         }
     }
@@ -205,10 +208,10 @@ mod tests {
             let place = Place { sequence: Sequence::default(), index };
             LiveOutput { id: OutputId::from_bytes([u8::try_from(index).unwrap(); 32]), origin, place, contract }
         };
-        let (kept, spent, unseen, new) =
+        let (unspent, spent, unseen, new) =
             (output(0, "USD", 1), output(1, "USD", 20), output(2, "EUR", 300), output(3, "USD", 4_000));
-        let mut tally = HoldingTally::default().with(&[kept, spent, new]).with(&[new]);
+        let mut tally = HoldingTally::default().with_outputs(&[unspent, spent, new]).with_outputs(&[new]);
         [spent, unseen].iter().for_each(|output| tally.set_unspent(output, false));
-        assert_eq!(tally.into_sums().values().map(|held| held.free.to_string()).collect::<Vec<_>>(), ["4001"]);
+        assert_eq!(tally.into_balances().values().map(|held| held.free.to_string()).collect::<Vec<_>>(), ["4001"]);
     }
 }

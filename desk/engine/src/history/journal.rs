@@ -32,7 +32,7 @@ use crate::model::record::SettlementRecord;
 
 pub use gaps::{GapCause, HistoryPoint, JournalGap};
 pub(crate) use incarnation::ClusterIncarnation;
-pub(crate) use previous_parties::former_parties;
+pub(crate) use previous_parties::read_previous_parties;
 pub(crate) use proofs::{ArchivedProof, PendingProof, ProofStage, is_disputed};
 pub use search::{AmountFilter, JournalPage, JournalSearch, ReferencePart, SettlementFilter};
 pub(crate) use tables::FollowedLedger;
@@ -42,16 +42,16 @@ use tables::{JournalTables, ReferenceState};
 #[derive(Debug)]
 pub struct Journal {
     database: Database,
-    has_forgotten: Arc<AtomicBool>,
-    has_unnamed: Arc<AtomicBool>,
+    has_pruned_outcomes: Arc<AtomicBool>,
+    has_unnamed_proposals: Arc<AtomicBool>,
     gaps: watch::Sender<Arc<Vec<JournalGap>>>,
     /// Whether the ledger has been verified to extend the journal. Until then, queries fail.
     is_verified: AtomicBool,
     /// Whether events have been added since the last checkpoint.
-    has_grown: AtomicBool,
+    needs_checkpoint: AtomicBool,
     /// How many times proposals were imported from the ledger's state after a gap, possibly at positions that a reader
     /// has already passed.
-    adoptions: AtomicU64,
+    adoption_count: AtomicU64,
     markers: Arc<MarkerIndex>,
 }
 
@@ -64,12 +64,17 @@ impl Journal {
         set_aside_at: Option<LogTime>,
     ) -> Result<Arc<Self>, DeskFault> {
         let database = file::open(disk, path, set_aside_at)?;
-        let (has_forgotten, has_unnamed) = (Arc::<AtomicBool>::default(), Arc::<AtomicBool>::default());
+        let (has_pruned_outcomes, has_unnamed_proposals) = (Arc::<AtomicBool>::default(), Arc::<AtomicBool>::default());
         let read = |connection: &Connection| {
-            for (table, has_row) in [("forgotten", &has_forgotten), ("unnamed", &has_unnamed)] {
+            for (table, has_row) in [("forgotten", &has_pruned_outcomes), ("unnamed", &has_unnamed_proposals)] {
                 has_row.store(connection.prepare(&format!("SELECT 1 FROM {table}"))?.exists([])?, Ordering::Relaxed);
             }
-            JournalTables { connection, has_forgotten: &has_forgotten, has_unnamed: &has_unnamed }.gaps()
+            JournalTables {
+                connection,
+                has_pruned_outcomes: &has_pruned_outcomes,
+                has_unnamed_proposals: &has_unnamed_proposals,
+            }
+            .gaps()
         };
         let gaps = database.run_blocking(read).map_err(|fault| DeskFault::file(path, file::explain(&fault)))?;
         Ok(Arc::new(Self {
@@ -78,12 +83,12 @@ impl Journal {
                 .map_err(|fault| DeskFault::file(path, file::explain(&fault)))?
                 .into(),
             database,
-            has_forgotten,
-            has_unnamed,
+            has_pruned_outcomes,
+            has_unnamed_proposals,
             gaps: watch::Sender::new(Arc::new(gaps)),
             is_verified: AtomicBool::new(false),
-            has_grown: AtomicBool::new(false),
-            adoptions: AtomicU64::new(0),
+            needs_checkpoint: AtomicBool::new(false),
+            adoption_count: AtomicU64::new(0),
         }))
     }
 
@@ -112,22 +117,23 @@ impl Journal {
     }
 
     pub(crate) async fn last_event(&self) -> Result<Option<SettlementRecord>, Problem> {
-        self.run_unverified(|tables| tables.one("SELECT record FROM events ORDER BY position DESC LIMIT 1", [])).await
+        self.run_unverified(|tables| tables.query_one("SELECT record FROM events ORDER BY position DESC LIMIT 1", []))
+            .await
     }
 
-    pub(crate) async fn at(&self, position: u64) -> Result<Option<SettlementRecord>, Problem> {
-        self.run(move |tables| tables.at(position)).await
+    pub(crate) async fn event_at(&self, position: u64) -> Result<Option<SettlementRecord>, Problem> {
+        self.run(move |tables| tables.event_at(position)).await
     }
 
     /// Returns the current state of the settlement with a party's reference. Fails if the reference was submitted and
     /// its outcome was pruned.
-    pub(crate) async fn of_reference(
+    pub(crate) async fn find_by_reference(
         &self,
         party: Party,
         reference: &SettlementReference,
     ) -> Result<Option<SettlementRecord>, Problem> {
         let reference = reference.clone();
-        match self.run(move |tables| tables.of_reference(&party, &reference)).await? {
+        match self.run(move |tables| tables.find_by_reference(&party, &reference)).await? {
             ReferenceState::Unused => Ok(None),
             ReferenceState::Used(record) => Ok(Some(*record)),
             ReferenceState::OutcomePruned(transaction) => Err(Problem::new(
@@ -143,23 +149,23 @@ impl Journal {
     /// Whether the journal has no record of any of these references.
     pub(crate) async fn are_unused(&self, references: Vec<(Party, SettlementReference)>) -> Result<bool, Problem> {
         self.run(move |tables| {
-            references.iter().try_fold(true, |so_far, (party, reference)| {
-                Ok(so_far && matches!(tables.of_reference(party, reference)?, ReferenceState::Unused))
+            references.iter().try_fold(true, |all_unused, (party, reference)| {
+                Ok(all_unused && matches!(tables.find_by_reference(party, reference)?, ReferenceState::Unused))
             })
         })
         .await
     }
 
-    pub(crate) async fn of_terms(&self, terms: TermsId) -> Result<Option<SettlementRecord>, Problem> {
-        self.run(move |tables| tables.of_terms(&terms)).await
+    pub(crate) async fn find_by_terms(&self, terms: TermsId) -> Result<Option<SettlementRecord>, Problem> {
+        self.run(move |tables| tables.find_by_terms(&terms)).await
     }
 
-    pub(crate) async fn users_of(&self, reference: SettlementReference) -> Result<Vec<Party>, Problem> {
-        self.run(move |tables| tables.users_of(&reference)).await
+    pub(crate) async fn parties_using(&self, reference: SettlementReference) -> Result<Vec<Party>, Problem> {
+        self.run(move |tables| tables.parties_using(&reference)).await
     }
 
-    pub(crate) async fn followed(&self) -> Result<FollowedLedger, Problem> {
-        self.run_unverified(|tables| tables.followed()).await
+    pub(crate) async fn followed_ledger(&self) -> Result<FollowedLedger, Problem> {
+        self.run_unverified(|tables| tables.followed_ledger()).await
     }
 
     pub(crate) fn markers(&self) -> &MarkerIndex {
@@ -181,16 +187,16 @@ impl Journal {
     /// Adds the events of the next batches.
     pub(crate) async fn add(&self, batches: Vec<BatchEvents>) -> Result<(), Problem> {
         let head = batches.last().map(|last| last.head);
-        self.add_until(batches, head).await
+        self.add_batches(batches, head).await
     }
 
     /// Backfills events from batches that the journal has already moved past.
-    pub(crate) async fn add_past(&self, batches: Vec<BatchEvents>) -> Result<(), Problem> {
-        self.add_until(batches, None).await
+    pub(crate) async fn backfill(&self, batches: Vec<BatchEvents>) -> Result<(), Problem> {
+        self.add_batches(batches, None).await
     }
 
-    async fn add_until(&self, batches: Vec<BatchEvents>, head: Option<Head>) -> Result<(), Problem> {
-        self.has_grown.fetch_or(batches.iter().any(|batch| !batch.events.is_empty()), Ordering::Relaxed);
+    async fn add_batches(&self, batches: Vec<BatchEvents>, head: Option<Head>) -> Result<(), Problem> {
+        self.needs_checkpoint.fetch_or(batches.iter().any(|batch| !batch.events.is_empty()), Ordering::Relaxed);
         let (published, markers) = (self.gaps.clone(), Arc::clone(&self.markers));
         let add = move |tables: &JournalTables<'_>| {
             // Index the markers within this job, so that a query for an indexed marker runs after its row is written.
@@ -205,26 +211,26 @@ impl Journal {
 
     /// Checkpoints the write-ahead log, so that a plain copy of the journal file includes the latest changes.
     pub(crate) async fn checkpoint(&self) -> Result<(), Problem> {
-        match self.has_grown.swap(false, Ordering::Relaxed) {
+        match self.needs_checkpoint.swap(false, Ordering::Relaxed) {
             true => self.run_unverified(|tables| file::checkpoint(tables.connection)).await,
             false => Ok(()),
         }
     }
 
-    pub(crate) async fn set_forgotten(
+    pub(crate) async fn record_pruned_outcome(
         &self,
-        sent: TransactionId,
+        transaction: TransactionId,
         references: Vec<(Party, SettlementReference)>,
     ) -> Result<(), Problem> {
-        self.run(move |tables| tables.set_forgotten(&sent, &references)).await
+        self.run(move |tables| tables.record_pruned_outcome(&transaction, &references)).await
     }
 
-    pub(crate) async fn was_counted(&self, asset: AssetType) -> Result<bool, Problem> {
-        self.run(move |tables| tables.was_counted(&asset)).await
+    pub(crate) async fn was_counted_in_minor_units(&self, asset: AssetType) -> Result<bool, Problem> {
+        self.run(move |tables| tables.was_counted_in_minor_units(&asset)).await
     }
 
-    pub(crate) async fn set_counted(&self, asset: AssetType) -> Result<(), Problem> {
-        self.run(move |tables| tables.set_counted(&asset)).await
+    pub(crate) async fn set_counted_in_minor_units(&self, asset: AssetType) -> Result<(), Problem> {
+        self.run(move |tables| tables.set_counted_in_minor_units(&asset)).await
     }
 
     /// Runs a database job after all previously submitted jobs. Fails if the journal is not verified yet.
@@ -242,11 +248,16 @@ impl Journal {
         &self,
         job: impl FnOnce(&JournalTables<'_>) -> rusqlite::Result<T> + Send + 'static,
     ) -> Result<T, Problem> {
-        let (has_forgotten, has_unnamed) = (Arc::clone(&self.has_forgotten), Arc::clone(&self.has_unnamed));
+        let (has_pruned_outcomes, has_unnamed_proposals) =
+            (Arc::clone(&self.has_pruned_outcomes), Arc::clone(&self.has_unnamed_proposals));
         let result = self.database.run(move |connection| {
-            job(&JournalTables { connection, has_forgotten: &has_forgotten, has_unnamed: &has_unnamed })
+            job(&JournalTables {
+                connection,
+                has_pruned_outcomes: &has_pruned_outcomes,
+                has_unnamed_proposals: &has_unnamed_proposals,
+            })
         });
-        result.await.map_err(|gone| disk_failed("journal", gone))?.map_err(|fault| match is_locked(&fault) {
+        result.await.map_err(|error| disk_failed("journal", error))?.map_err(|fault| match is_locked(&fault) {
             true => Problem::new(ProblemKind::Overloaded, format!("the desk's journal: {}", file::explain(&fault))),
             false => disk_failed("journal", file::explain(&fault)),
         })

@@ -12,7 +12,7 @@ use crate::history::journal::{Journal, SettlementFilter};
 use crate::history::names::Names;
 use crate::history::warnings::PruningWarnings;
 use crate::model::record::{EventTime, SettlementRecord, SettlementStatus};
-use crate::model::reference_forms::forms;
+use crate::model::reference_forms::parse_reference_forms;
 use crate::model::visibility::Visibility;
 
 /// The maximum number of parties that are looked up on the ledger concurrently.
@@ -57,19 +57,19 @@ impl Lookup {
     }
 
     /// Parses search parameters into a filter.
-    pub fn filter(
+    pub fn parse_filter(
         &self,
-        sight: &Visibility,
+        visibility: &Visibility,
         party: Option<String>,
         asset: Option<String>,
         reference: Option<String>,
     ) -> Result<SettlementFilter, Problem> {
         Ok(SettlementFilter {
-            sight: sight.clone(),
+            visibility: visibility.clone(),
             party: party.map(|text| self.names.party("party", &text)).transpose()?,
             asset: asset.map(|text| self.names.asset("asset", &text)).transpose()?,
             reference: reference
-                .map(|text| forms("reference", &text).map(|forms| forms.as_written().clone()))
+                .map(|text| parse_reference_forms("reference", &text).map(|forms| forms.as_written().clone()))
                 .transpose()?,
             ..SettlementFilter::default()
         })
@@ -82,34 +82,38 @@ impl Lookup {
     /// If there is no such settlement, several parties use the reference, or a node or the journal fails.
     pub async fn by_reference(
         &self,
-        sight: &Visibility,
+        visibility: &Visibility,
         text: &str,
         party: Option<String>,
     ) -> Result<FoundSettlement, Problem> {
-        let forms = forms("reference", text)?;
+        let forms = parse_reference_forms("reference", text)?;
         for earlier in forms.earlier() {
-            match self.by_form(sight, earlier, party.clone()).await {
-                Err(absent) if absent.kind == ProblemKind::NotFound => {}
+            match self.by_reference_form(visibility, earlier, party.clone()).await {
+                Err(not_found) if not_found.kind == ProblemKind::NotFound => {}
                 found => return found,
             }
         }
-        self.by_form(sight, forms.plain(), party).await
+        self.by_reference_form(visibility, forms.plain(), party).await
     }
 
     /// As [`Self::by_reference`], for a caller that needs the receipt next. The nodes sign while the leader confirms the lookup, which
     /// saves a round trip.
     pub async fn for_receipt(
         &self,
-        sight: &Visibility,
+        visibility: &Visibility,
         text: &str,
         party: Option<String>,
     ) -> Result<FoundSettlement, Problem> {
         let request_signatures = async {
-            let named = party.as_ref().and_then(|party| self.names.party("party", party).ok());
-            let (_, record) = self.given(sight, forms("reference", text).ok()?.plain(), named).await.ok()?.pop()?;
+            let named_party = party.as_ref().and_then(|party| self.names.party("party", party).ok());
+            let (_, record) = self
+                .journal_matches(visibility, parse_reference_forms("reference", text).ok()?.plain(), named_party)
+                .await
+                .ok()?
+                .pop()?;
             self.client.receipt(&record.transaction).await.ok()
         };
-        let mut lookup = Box::pin(self.by_reference(sight, text, party.clone()));
+        let mut lookup = Box::pin(self.by_reference(visibility, text, party.clone()));
         // cancelling the request loses nothing: the node keeps the signatures
         tokio::select! {
             biased;
@@ -118,39 +122,40 @@ impl Lookup {
         }
     }
 
-    async fn by_form(
+    async fn by_reference_form(
         &self,
-        sight: &Visibility,
+        visibility: &Visibility,
         reference: &SettlementReference,
         party: Option<String>,
     ) -> Result<FoundSettlement, Problem> {
         let reference = reference.clone();
-        let named = party.map(|party| self.names.party("party", &party)).transpose()?;
-        let mut found = self.given(sight, &reference, named).await?;
+        let named_party = party.map(|party| self.names.party("party", &party)).transpose()?;
+        let mut found = self.journal_matches(visibility, &reference, named_party).await?;
         let mut warning = None;
         if found.iter().all(|(_, record)| record.status() != SettlementStatus::Settled) {
             self.follower.until_current().await?;
-            found = self.given(sight, &reference, named).await?;
+            found = self.journal_matches(visibility, &reference, named_party).await?;
         } else {
-            warning = self.follower.confirm().await;
+            warning = self.follower.staleness_warning().await;
         }
         let mut unchecked = Vec::new();
         if found.is_empty() {
-            unchecked = named.map_or_else(|| self.parties_with_gaps(sight), |party| vec![party]);
-            found = self.all_on_ledger(unchecked.clone(), &reference).await?;
-            found.retain(|(_, record)| sight.shows(record));
-            unchecked.retain(|party| sight.includes(party));
+            unchecked = named_party.map_or_else(|| self.parties_with_gaps(visibility), |party| vec![party]);
+            found = self.find_all_on_ledger(unchecked.clone(), &reference).await?;
+            found.retain(|(_, record)| visibility.can_see(record));
+            unchecked.retain(|party| visibility.includes(party));
         }
         match found.as_slice() {
             [] => {
                 // Without a party's read credential, the ledger does not reveal the party's references.
                 let mut followed = unchecked.iter().filter(|party| self.names.is_followed(party));
                 followed.try_for_each(|party| self.names.expect_readable(party))?;
-                let mut absent = Problem::not_found("settlement with the reference", visible_text(reference.as_str()));
-                for warning in self.warnings.of_unused(unchecked).await {
-                    absent.message = format!("{} is known, but {warning}", absent.message);
+                let mut not_found =
+                    Problem::not_found("settlement with the reference", visible_text(reference.as_str()));
+                for warning in self.warnings.for_unused_reference(unchecked).await {
+                    not_found.message = format!("{} is known, but {warning}", not_found.message);
                 }
-                Err(absent)
+                Err(not_found)
             }
             [first, others @ ..] if others.iter().all(|(_, other)| other.position == first.1.position) => {
                 Ok(FoundSettlement { party: first.0, record: first.1.clone(), warning })
@@ -167,44 +172,44 @@ impl Lookup {
 
     /// Returns the journal's settlements for which the named party, or else any of the desk's parties, used
     /// `reference`.
-    async fn given(
+    async fn journal_matches(
         &self,
-        sight: &Visibility,
+        visibility: &Visibility,
         reference: &SettlementReference,
-        named: Option<Party>,
+        named_party: Option<Party>,
     ) -> Result<Vec<(Party, SettlementRecord)>, Problem> {
-        let users = match named {
+        let users = match named_party {
             Some(party) => vec![party],
-            None => self.journal.users_of(reference.clone()).await?,
+            None => self.journal.parties_using(reference.clone()).await?,
         };
         let mut found = Vec::new();
-        let is_own = |party: &Party| self.names.is_followed(party) && sight.includes(party);
-        for party in users.into_iter().filter(|party| named.is_some() || is_own(party)) {
-            let record = self.in_journal(party, reference).await?.filter(|record| sight.shows(record));
+        let is_own = |party: &Party| self.names.is_followed(party) && visibility.includes(party);
+        for party in users.into_iter().filter(|party| named_party.is_some() || is_own(party)) {
+            let record = self.find_in_journal(party, reference).await?.filter(|record| visibility.can_see(record));
             found.extend(record.map(|record| (party, record)));
         }
         Ok(found)
     }
 
-    fn parties_with_gaps(&self, sight: &Visibility) -> Vec<Party> {
+    fn parties_with_gaps(&self, visibility: &Visibility) -> Vec<Party> {
         let mut parties: Vec<Party> = self.names.followed_by_name().into_values().collect();
-        parties.retain(|party| sight.includes(party) && self.has_gaps(party));
+        parties.retain(|party| visibility.includes(party) && self.has_gaps(party));
         parties
     }
 
     /// Whether the journal may be missing a reference of the party.
     pub(crate) fn has_gaps(&self, party: &Party) -> bool {
-        !self.follower.has_all_of(party, u64::MAX)
+        !self.follower.has_complete_history(party, u64::MAX)
     }
 
-    async fn all_on_ledger(
+    async fn find_all_on_ledger(
         &self,
         parties: Vec<Party>,
         reference: &SettlementReference,
     ) -> Result<Vec<(Party, SettlementRecord)>, Problem> {
-        let ask =
-            |party| async move { self.on_ledger(party, reference).await.map(|found| found.map(|it| (party, it))) };
-        let found: Vec<_> = stream::iter(parties).map(ask).buffered(CONCURRENT_LOOKUPS_MAX).try_collect().await?;
+        let look_up =
+            |party| async move { self.find_on_ledger(party, reference).await.map(|found| found.map(|it| (party, it))) };
+        let found: Vec<_> = stream::iter(parties).map(look_up).buffered(CONCURRENT_LOOKUPS_MAX).try_collect().await?;
         Ok(found.into_iter().flatten().collect())
     }
 
@@ -214,14 +219,14 @@ impl Lookup {
         party: Party,
         reference: &SettlementReference,
     ) -> Result<Option<SettlementRecord>, Problem> {
-        match self.in_journal(party, reference).await? {
+        match self.find_in_journal(party, reference).await? {
             Some(record) => Ok(Some(record)),
-            None => self.on_ledger(party, reference).await,
+            None => self.find_on_ledger(party, reference).await,
         }
     }
 
     /// As [`Self::find`], with everything that the ledger had acknowledged before the call.
-    pub(crate) async fn find_now(
+    pub(crate) async fn find_current(
         &self,
         party: Party,
         reference: &SettlementReference,
@@ -232,25 +237,25 @@ impl Lookup {
 
     /// Like [`Self::find`], for a settlement that involves the desk's party `own_party`. Queries the ledger only if the
     /// journal has gaps for that party.
-    pub(crate) async fn recall(
+    pub(crate) async fn find_recorded(
         &self,
-        own: Party,
+        own_party: Party,
         party: Party,
         reference: &SettlementReference,
     ) -> Result<Option<SettlementRecord>, Problem> {
-        Ok(self.recall_or_pruned(own, party, reference).await?.0)
+        Ok(self.find_recorded_or_pruned(own_party, party, reference).await?.0)
     }
 
     /// Like [`Self::find_recorded`], but also returns which references the ledger has pruned, if the ledger was
     /// queried.
-    pub(crate) async fn recall_or_pruned(
+    pub(crate) async fn find_recorded_or_pruned(
         &self,
-        own: Party,
+        own_party: Party,
         party: Party,
         reference: &SettlementReference,
     ) -> Result<(Option<SettlementRecord>, Option<ForgottenReferences>), Problem> {
-        let recorded = self.in_journal(party, reference).await?;
-        if recorded.is_some() || !self.has_gaps(&own) {
+        let recorded = self.find_in_journal(party, reference).await?;
+        if recorded.is_some() || !self.has_gaps(&own_party) {
             return Ok((recorded, None));
         }
         // boxed, so that the rare calls do not enlarge the task of every instruction
@@ -277,7 +282,7 @@ impl Lookup {
 
     /// Like [`Self::find_recorded`], for several references of the desk's parties. If all are unused, one journal call
     /// is enough.
-    pub(crate) async fn recall_all(
+    pub(crate) async fn find_all_recorded(
         &self,
         references: &[(Party, SettlementReference)],
     ) -> Result<Vec<Option<SettlementRecord>>, Problem> {
@@ -286,37 +291,37 @@ impl Lookup {
         }
         let mut found = Vec::new();
         for (party, reference) in references {
-            found.push(Box::pin(self.recall(*party, *party, reference)).await?);
+            found.push(Box::pin(self.find_recorded(*party, *party, reference)).await?);
         }
         Ok(found)
     }
 
     /// Looks up a reference in the journal. If the journal is missing the outcome or the end of a proposal, queries the
     /// ledger, which may still retain it.
-    async fn in_journal(
+    async fn find_in_journal(
         &self,
         party: Party,
         reference: &SettlementReference,
     ) -> Result<Option<SettlementRecord>, Problem> {
-        match self.journal.of_reference(party, reference).await {
+        match self.journal.find_by_reference(party, reference).await {
             Ok(Some(record)) if record.status() == SettlementStatus::Unknown => {
-                let stored = record.given_as(&party, reference).map_or(reference, |(stored, _)| stored);
+                let stored = record.find_reference(&party, reference).map_or(reference, |(stored, _)| stored);
                 let status = Box::pin(self.status(party, stored)).await?;
-                Ok(Some(ended(&record, &status).unwrap_or(record)))
+                Ok(Some(ended_proposal(&record, &status).unwrap_or(record)))
             }
-            Err(lost) if lost.kind == ProblemKind::OutcomeUnknown => {
+            Err(error) if error.kind == ProblemKind::OutcomeUnknown => {
                 let status = Box::pin(self.status(party, reference)).await?;
                 if status.found.is_none() && status.forgotten.is_some() {
-                    return Err(lost);
+                    return Err(error);
                 }
-                Box::pin(self.record_of(&status)).await
+                Box::pin(self.record_from_status(&status)).await
             }
             recorded => recorded,
         }
     }
 
     /// Asks the ledger for a reference that the journal does not have, or not yet.
-    pub(crate) async fn on_ledger(
+    pub(crate) async fn find_on_ledger(
         &self,
         party: Party,
         reference: &SettlementReference,
@@ -331,13 +336,13 @@ impl Lookup {
         status: &ReferenceStatus,
     ) -> Result<Option<SettlementRecord>, Problem> {
         let Some((event, head)) = &status.found else { return Ok(None) };
-        if event.parties().any(|named| self.names.is_followed(&named)) {
+        if event.parties().any(|named_party| self.names.is_followed(&named_party)) {
             self.follower.until_reached(status.ended.as_ref().map_or(head, |(_, head)| head).batch).await;
-            if let Some(record) = self.in_journal(party, reference).await? {
+            if let Some(record) = self.find_in_journal(party, reference).await? {
                 return Ok(Some(record));
             }
         }
-        self.record_of(status).await
+        self.record_from_status(status).await
     }
 
     async fn status(&self, party: Party, reference: &SettlementReference) -> Result<ReferenceStatus, Problem> {
@@ -345,10 +350,11 @@ impl Lookup {
     }
 
     /// Builds a settlement record from the reference status that the ledger retains.
-    async fn record_of(&self, status: &ReferenceStatus) -> Result<Option<SettlementRecord>, Problem> {
-        let found = status.found.as_ref().and_then(|(event, head)| SettlementRecord::after(None, event, head.into()));
+    async fn record_from_status(&self, status: &ReferenceStatus) -> Result<Option<SettlementRecord>, Problem> {
+        let found =
+            status.found.as_ref().and_then(|(event, head)| SettlementRecord::after_event(None, event, head.into()));
         let Some(record) = found else { return Ok(None) };
-        if let Some(ended) = ended(&record, status) {
+        if let Some(ended) = ended_proposal(&record, status) {
             return Ok(Some(ended));
         }
         let record = self.refresh_proposal(record).await?;
@@ -359,7 +365,7 @@ impl Lookup {
         };
         // The proposal has ended and been pruned since the first query.
         let status = self.status(*party, reference).await?;
-        Ok(Some(ended(&record, &status).unwrap_or(record)))
+        Ok(Some(ended_proposal(&record, &status).unwrap_or(record)))
     }
 
     /// Updates a proposal that the journal does not follow to its current state on the ledger. Before protocol 7, its
@@ -372,25 +378,27 @@ impl Lookup {
             TermsStatus::Withdrawn(by) => (EventKind::Withdrawn, by),
             TermsStatus::Expired(Some(by)) => (EventKind::Expired, by),
             TermsStatus::Open | TermsStatus::Expired(None) => return Ok(record),
-            TermsStatus::Unknown => return Ok(unlocked(record)),
+            TermsStatus::Unknown => return Ok(without_allocations(record)),
         };
-        let record = unlocked(record);
+        let record = without_allocations(record);
         let status = self.client.transaction(&transaction, Consistency::Linearizable, true).await?;
-        let when = status.sequenced.as_ref().map(|(line, batch)| EventTime { batch: *batch, log_time: line.log_time });
+        let event_time =
+            status.sequenced.as_ref().map(|(line, batch)| EventTime { batch: *batch, log_time: line.log_time });
         let ended =
-            status.events().into_iter().find(|ended| ended.terms == Some(terms) && ended.kind == event).zip(when);
-        let ended = ended.and_then(|(event, when)| SettlementRecord::after(Some(record.clone()), &event, when));
+            status.events().into_iter().find(|ended| ended.terms == Some(terms) && ended.kind == event).zip(event_time);
+        let ended = ended
+            .and_then(|(event, event_time)| SettlementRecord::after_event(Some(record.clone()), &event, event_time));
         Ok(ended.unwrap_or(record))
     }
 }
 
 /// Returns the proposal's record after the event that ended it, if the ledger reports such an event.
-fn ended(proposal: &SettlementRecord, status: &ReferenceStatus) -> Option<SettlementRecord> {
+fn ended_proposal(proposal: &SettlementRecord, status: &ReferenceStatus) -> Option<SettlementRecord> {
     let (event, head) = status.ended.as_ref().filter(|(event, _)| event.terms == proposal.terms)?;
-    SettlementRecord::after(Some(unlocked(proposal.clone())), event, head.into())
+    SettlementRecord::after_event(Some(without_allocations(proposal.clone())), event, head.into())
 }
 
 /// Returns the proposal without its allocations. Without a further event, its status is `unknown`.
-fn unlocked(proposal: SettlementRecord) -> SettlementRecord {
+fn without_allocations(proposal: SettlementRecord) -> SettlementRecord {
     SettlementRecord { allocations: Vec::new(), ..proposal }
 }

@@ -42,27 +42,27 @@ type Signers = BTreeMap<Party, Arc<PartyKeys>>;
 pub struct Names {
     client: Client,
     disk: Arc<dyn DeskDisk>,
-    file: PathBuf,
+    address_book_file: PathBuf,
     keys: Arc<dyn KeyService>,
     /// Locked while the address book is being changed.
     state: Mutex<NameState>,
-    memory_file: PathBuf,
+    bindings_file: PathBuf,
     book: watch::Sender<Arc<AddressBook>>,
     warnings: watch::Sender<Vec<NameWarning>>,
     signers: watch::Sender<Signers>,
     /// The desk's own parties whose keys are missing.
-    missing: watch::Sender<BTreeSet<Party>>,
+    parties_missing_keys: watch::Sender<BTreeSet<Party>>,
     /// The parties whose events the journal records: the desk's own, and the externally signing parties in
     /// `followed_file`.
     followed: watch::Sender<BTreeSet<Party>>,
     followed_file: PathBuf,
-    passes_file: PathBuf,
-    secrets_folder: PathBuf,
+    credentials_file: PathBuf,
+    secrets_directory: PathBuf,
     policies: SharedRead<Result<Arc<[PolicyStatus]>, Problem>>,
     key_changes: watch::Sender<u64>,
     /// The faults of party files that were last logged. Locked during a reload.
     file_faults: Mutex<Vec<String>>,
-    this: Weak<Self>,
+    weak_self: Weak<Self>,
 }
 
 #[derive(Debug)]
@@ -70,9 +70,9 @@ struct NameState {
     /// The party of each key, by key name.
     keys: BTreeMap<String, Party>,
     /// The externally signing parties that `followed.txt` lists.
-    elsewhere: BTreeSet<Party>,
-    memory: NameBindings,
-    is_memory_saved: bool,
+    external_parties: BTreeSet<Party>,
+    bindings: NameBindings,
+    are_bindings_saved: bool,
     /// The latest rebinding of each name and symbol since startup.
     changes: Vec<NameWarning>,
 }
@@ -84,49 +84,61 @@ impl Names {
         client: &Client,
         disk: &Arc<dyn DeskDisk>,
         file: PathBuf,
-        folder: &Path,
+        directory: &Path,
         keys: Arc<dyn KeyService>,
-        former: impl FnOnce() -> Result<BTreeSet<Party>, DeskFault>,
+        previous_parties: impl FnOnce() -> Result<BTreeSet<Party>, DeskFault>,
     ) -> Result<Arc<Self>, DeskFault> {
-        let (followed_file, memory_file) = (folder.join("followed.txt"), folder.join("names.txt"));
-        let (signers, elsewhere) = (keys.signers()?, read_followed(&**disk, &followed_file)?);
-        let mut own: BTreeMap<_, _> = signers.iter().map(|(name, signer)| (name.clone(), signer.party())).collect();
-        let party_files = read_party_files(&*keys, &mut own)?;
-        let mut founding: BTreeMap<_, _> = own.values().map(|party| (*party, None)).collect();
+        let (followed_file, bindings_file) = (directory.join("followed.txt"), directory.join("names.txt"));
+        let (signers, external_parties) = (keys.signers()?, read_followed(&**disk, &followed_file)?);
+        let mut own_parties: BTreeMap<_, _> =
+            signers.iter().map(|(name, signer)| (name.clone(), signer.party())).collect();
+        let party_files = read_party_files(&*keys, &mut own_parties)?;
+        let mut founding: BTreeMap<_, _> = own_parties.values().map(|party| (*party, None)).collect();
         founding.extend(signers.into_values().map(|signer| (signer.party(), Some(signer))));
-        let followed: BTreeSet<Party> = own.values().chain(&elsewhere).copied().collect();
-        let (memory, is_memory_saved) = match disk.read_text(&memory_file) {
-            Ok(text) => (text.parse().map_err(|why| DeskFault::file(&memory_file, why))?, true),
-            Err(absent) if absent.kind() == ErrorKind::NotFound => (first_memory(&own, &followed, &former()?), false),
-            Err(fault) => return Err(DeskFault::file(&memory_file, fault)),
+        let followed: BTreeSet<Party> = own_parties.values().chain(&external_parties).copied().collect();
+        let (bindings, are_bindings_saved) = match disk.read_text(&bindings_file) {
+            Ok(text) => (text.parse().map_err(|reason| DeskFault::file(&bindings_file, reason))?, true),
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                (initial_bindings(&own_parties, &followed, &previous_parties()?), false)
+            }
+            Err(fault) => return Err(DeskFault::file(&bindings_file, fault)),
         };
-        let names = Arc::new_cyclic(|this| Self {
-            this: Weak::clone(this),
-            secrets_folder: folder.join(marker_secret::DIRECTORY),
+        let names = Arc::new_cyclic(|weak_self| Self {
+            weak_self: Weak::clone(weak_self),
+            secrets_directory: directory.join(marker_secret::DIRECTORY),
             policies: SharedRead::default(),
             key_changes: watch::Sender::default(),
             file_faults: Mutex::default(),
             client: client.clone(),
-            passes_file: folder.join("passes.txt"),
+            credentials_file: directory.join("passes.txt"),
             disk: Arc::clone(disk),
-            state: Mutex::new(NameState { keys: own, elsewhere, memory, is_memory_saved, changes: Vec::new() }),
+            state: Mutex::new(NameState {
+                keys: own_parties,
+                external_parties,
+                bindings,
+                are_bindings_saved,
+                changes: Vec::new(),
+            }),
             book: watch::Sender::default(),
             warnings: watch::Sender::default(),
             signers: watch::Sender::new(
-                founding.into_iter().map(|(party, key)| (party, PartyKeys::new(client, this, party, key))).collect(),
+                founding
+                    .into_iter()
+                    .map(|(party, key)| (party, PartyKeys::new(client, weak_self, party, key)))
+                    .collect(),
             ),
-            missing: watch::Sender::default(),
+            parties_missing_keys: watch::Sender::default(),
             followed: watch::Sender::new(followed),
-            file,
+            address_book_file: file,
             keys,
-            memory_file,
+            bindings_file,
             followed_file,
         });
         names.load_party_files(party_files);
         names.refresh(&mut names.lock())?;
-        names.start_reading()?;
+        names.register_read_access()?;
         // Follow parties with missing keys too, so that the journal has no gap when the keys are restored.
-        names.followed.send_modify(|followed| followed.extend(names.missing.borrow().iter()));
+        names.followed.send_modify(|followed| followed.extend(names.parties_missing_keys.borrow().iter()));
         Ok(names)
     }
 
@@ -136,23 +148,24 @@ impl Names {
 
     /// Reloads the address book, saves its name bindings, and only then publishes it.
     fn refresh(&self, state: &mut NameState) -> Result<(), DeskFault> {
-        let read = |base| self.disk.read_address_book(&self.file, base);
-        let sources = NameSources { keys: &state.keys, elsewhere: &state.elsewhere, read: &read };
-        let NameReview { book, memory, changes, troubles } =
-            sources.review(&state.memory).map_err(DeskFault::Settings)?;
-        if memory != state.memory || !state.is_memory_saved {
-            let written = self.disk.write_text(&self.memory_file, &memory.to_string());
-            written.map_err(|fault| DeskFault::file(&self.memory_file, fault))?;
+        let read = |base| self.disk.read_address_book(&self.address_book_file, base);
+        let sources = NameSources { keys: &state.keys, external_parties: &state.external_parties, read_book: &read };
+        let NameReview { book, bindings, changes, open_issues } =
+            sources.review(&state.bindings).map_err(DeskFault::Settings)?;
+        if bindings != state.bindings || !state.are_bindings_saved {
+            let written = self.disk.write_text(&self.bindings_file, &bindings.to_string());
+            written.map_err(|fault| DeskFault::file(&self.bindings_file, fault))?;
         }
-        for warning in changes.iter().chain(troubles.iter().filter(|it| !self.warnings.borrow().contains(it))) {
+        for warning in changes.iter().chain(open_issues.iter().filter(|it| !self.warnings.borrow().contains(it))) {
             tracing::warn!("{}", warning.text);
         }
-        let own = memory.own().map(|known| known.party).chain(memory.lost.iter().copied());
-        self.missing.send_replace(own.filter(|party| !self.is_own(party)).collect());
-        (state.memory, state.is_memory_saved) = (memory, true);
+        let own_parties =
+            bindings.own_bindings().map(|binding| binding.party).chain(bindings.lost_parties.iter().copied());
+        self.parties_missing_keys.send_replace(own_parties.filter(|party| !self.is_own(party)).collect());
+        (state.bindings, state.are_bindings_saved) = (bindings, true);
         state.changes.retain(|earlier| changes.iter().all(|change| change.subject != earlier.subject));
         state.changes.extend(changes);
-        self.warnings.send_replace([troubles, state.changes.clone()].concat());
+        self.warnings.send_replace([open_issues, state.changes.clone()].concat());
         self.book.send_replace(Arc::new(book));
         Ok(())
     }
@@ -163,7 +176,7 @@ impl Names {
     }
 
     /// The warning about a name, if there is one.
-    pub fn warning_of(&self, name: &str) -> Option<String> {
+    pub fn warning_for(&self, name: &str) -> Option<String> {
         let is_about = |it: &&NameWarning| matches!(&it.subject, WarningSubject::Name(other) if AddressBook::is_same_name(other, name));
         self.warnings.borrow().iter().find(is_about).map(|warning| warning.text.clone())
     }
@@ -178,13 +191,13 @@ impl Names {
     /// # Errors
     /// Fails if the text identifies no party. The error names `field`.
     pub fn party(&self, field: &str, text: &str) -> Result<Party, Problem> {
-        let why = |fault: NameFault| self.warning_of(text).unwrap_or_else(|| fault.to_string());
-        self.book().party(text).map_err(|fault| Problem::bad_request(field, why(fault)))
+        let reason = |fault: NameFault| self.warning_for(text).unwrap_or_else(|| fault.to_string());
+        self.book().party(text).map_err(|fault| Problem::bad_request(field, reason(fault)))
     }
 
     /// The number and the asset of an amount.
     pub(crate) fn split_amount<'a>(&self, field: &str, text: &'a str) -> Result<(&'a str, &'a str), Problem> {
-        amount::split(&self.book(), text).map_err(|why| Problem::bad_request(field, why))
+        amount::split(&self.book(), text).map_err(|reason| Problem::bad_request(field, reason))
     }
 
     /// Reads `SYMBOL@ISSUER`, or a symbol of the address book.
@@ -202,13 +215,13 @@ impl Names {
 
     /// Whether the desk once held the party's key, and the key is now missing.
     pub fn is_key_missing(&self, party: &Party) -> bool {
-        self.missing.borrow().contains(party)
+        self.parties_missing_keys.borrow().contains(party)
     }
 
     /// Returns the desk's own parties, including those with missing keys. Otherwise, a file of such a party would be
     /// attributed to the only remaining party.
     pub(crate) fn own_parties(&self) -> Vec<Party> {
-        self.signers.borrow().keys().chain(&*self.missing.borrow()).copied().collect()
+        self.signers.borrow().keys().chain(&*self.parties_missing_keys.borrow()).copied().collect()
     }
 
     /// Whether the journal gets the party's events.
@@ -235,8 +248,8 @@ impl Names {
         let lines: Vec<String> = listed.iter().map(|party| party.address() + "\n").collect();
         self.disk.write_text(&self.followed_file, &lines.concat()).map_err(|fault| failed(&fault))?;
         self.followed.send_if_modified(|followed| followed.insert(party));
-        state.elsewhere = listed;
-        self.refresh(&mut state).map_err(book_failed)
+        state.external_parties = listed;
+        self.refresh(&mut state).map_err(address_book_error)
     }
 
     pub(crate) fn signer(&self, party: &Party) -> Result<Arc<dyn Signer>, EngineError> {
@@ -244,7 +257,7 @@ impl Names {
         let signer = self.keys_of(party).map(|keys| -> Arc<dyn Signer> { keys });
         signer.ok_or_else(|| {
             let name = self.book().party_text(party);
-            EngineError::NoKey(self.warning_of(&name).unwrap_or_else(|| format!("the desk holds no key for {name}")))
+            EngineError::NoKey(self.warning_for(&name).unwrap_or_else(|| format!("the desk holds no key for {name}")))
         })
     }
 
@@ -252,17 +265,17 @@ impl Names {
     ///
     /// # Errors
     /// Fails if the name is invalid or taken, or the key cannot be stored.
-    pub fn create(&self, name: &str) -> Result<Party, EngineError> {
+    pub fn create_party(&self, name: &str) -> Result<Party, EngineError> {
         let name = AddressBook::valid_name(name).map_err(name_error)?;
         let mut state = self.lock();
         if let Ok(party) = self.book().party(&name)
-            && state.keys.iter().any(|(key, of)| *of == party && AddressBook::is_same_name(key, &name))
+            && state.keys.iter().any(|(key, key_party)| *key_party == party && AddressBook::is_same_name(key, &name))
         {
             return Ok(party);
         }
-        self.refresh(&mut state).map_err(book_failed)?;
-        if let Some(why) = self.why_no_new_key(&state.memory, &name) {
-            return Err(EngineError::NameTaken(why));
+        self.refresh(&mut state).map_err(address_book_error)?;
+        if let Some(reason) = self.key_creation_obstacle(&state.bindings, &name) {
+            return Err(EngineError::NameTaken(reason));
         }
         let signer = self.keys.create(&name).map_err(|fault| match matches!(fault, DeskFault::InUse(_)) {
             true => EngineError::NameTaken(format!(
@@ -273,21 +286,21 @@ impl Names {
             false => disk_failed("key store", fault).into(),
         })?;
         let party = signer.party();
-        let signer = PartyKeys::new(&self.client, &self.this, party, Some(signer));
+        let signer = PartyKeys::new(&self.client, &self.weak_self, party, Some(signer));
         self.client.read_for(signer.clone());
         // Publish the key before following the party, so that the follower knows that the party has no history. Do both
         // before the name becomes visible.
         self.signers.send_modify(|signers| drop(signers.insert(party, signer)));
         self.followed.send_if_modified(|followed| followed.insert(party));
         state.keys.insert(name, party);
-        self.refresh(&mut state).map_err(book_failed)?;
+        self.refresh(&mut state).map_err(address_book_error)?;
         Ok(party)
     }
 
-    fn why_no_new_key(&self, memory: &NameBindings, name: &str) -> Option<String> {
-        let taken = |known: &NameBinding| {
-            let (name, address) = (quoted_text(&known.name), known.party.address());
-            match self.book().entry(&known.name) {
+    fn key_creation_obstacle(&self, bindings: &NameBindings, name: &str) -> Option<String> {
+        let taken = |binding: &NameBinding| {
+            let (name, address) = (quoted_text(&binding.name), binding.party.address());
+            match self.book().entry(&binding.name) {
                 Some(_) => {
                     format!("{name} already refers to {address}. If another desk created its key, restart this desk")
                 }
@@ -298,30 +311,33 @@ impl Names {
             let warning = self.warnings().into_iter().find(|it| matches!(it.subject, WarningSubject::Party(_)))?;
             Some(format!("cannot create a key while {}", warning.text))
         };
-        self.warning_of(name).or_else(|| memory.of(name).map(taken)).or_else(lost)
+        self.warning_for(name).or_else(|| bindings.get(name).map(taken)).or_else(lost)
     }
 
     /// Changes the address book and its file. Blocks on the disk.
-    pub fn change(&self, change: impl FnOnce(&mut AddressBook) -> Result<(), NameFault>) -> Result<(), EngineError> {
+    pub fn update_book(
+        &self,
+        change: impl FnOnce(&mut AddressBook) -> Result<(), NameFault>,
+    ) -> Result<(), EngineError> {
         let mut state = self.lock();
-        self.refresh(&mut state).map_err(book_failed)?;
+        self.refresh(&mut state).map_err(address_book_error)?;
         let before = self.book();
         let mut book = AddressBook::clone(&before);
         change(&mut book).map_err(name_error)?;
         if book != *before {
-            self.disk.write_address_book(&self.file, &book).map_err(book_failed)?;
-            self.refresh(&mut state).map_err(book_failed)?;
+            self.disk.write_address_book(&self.address_book_file, &book).map_err(address_book_error)?;
+            self.refresh(&mut state).map_err(address_book_error)?;
         }
         Ok(())
     }
 
     /// Reloads the address book whenever its file changes. While the file is invalid, the last valid version stays in
     /// use.
-    pub(crate) async fn reload_for_ever(&self) -> ! {
+    pub(crate) async fn run_reload_loop(&self) -> ! {
         let (mut modified, mut ticks) = (None, tokio::time::interval(RELOAD_INTERVAL));
         loop {
             ticks.tick().await;
-            let (disk, file) = (Arc::clone(&self.disk), self.file.clone());
+            let (disk, file) = (Arc::clone(&self.disk), self.address_book_file.clone());
             let now = self.disk.run(move || disk.modified(&file).ok()).await.ok().flatten();
             if now == modified {
                 continue;
@@ -336,11 +352,14 @@ impl Names {
 }
 
 /// Reads all party files, and adds their parties to those of the founding keys.
-fn read_party_files(keys: &dyn KeyService, own: &mut BTreeMap<String, Party>) -> Result<Vec<PartyFile>, DeskFault> {
+fn read_party_files(
+    keys: &dyn KeyService,
+    own_parties: &mut BTreeMap<String, Party>,
+) -> Result<Vec<PartyFile>, DeskFault> {
     let mut files = Vec::new();
     for (name, file) in keys.party_files()? {
         let file = file?;
-        if *own.entry(name.clone()).or_insert(file.party) != file.party {
+        if *own_parties.entry(name.clone()).or_insert(file.party) != file.party {
             return Err(DeskFault::Settings(format!(
                 "{name}.key and {name}.party belong to different parties: rename one of the files"
             )));
@@ -352,23 +371,27 @@ fn read_party_files(keys: &dyn KeyService, own: &mut BTreeMap<String, Party>) ->
 
 /// Builds the initial bindings from the keys that the desk already had, and records the previous parties that it no
 /// longer has.
-fn first_memory(keys: &BTreeMap<String, Party>, present: &BTreeSet<Party>, former: &BTreeSet<Party>) -> NameBindings {
-    let mut memory = NameBindings::default();
-    for (name, party) in keys.iter().filter(|(_, party)| former.contains(party)) {
-        memory.remember(NameBinding { name: name.clone(), party: *party, is_own: true });
+fn initial_bindings(
+    keys: &BTreeMap<String, Party>,
+    present: &BTreeSet<Party>,
+    previous_parties: &BTreeSet<Party>,
+) -> NameBindings {
+    let mut bindings = NameBindings::default();
+    for (name, party) in keys.iter().filter(|(_, party)| previous_parties.contains(party)) {
+        bindings.insert(NameBinding { name: name.clone(), party: *party, is_own: true });
     }
-    memory.lost = former - present;
-    memory
+    bindings.lost_parties = previous_parties - present;
+    bindings
 }
 
-fn book_failed(fault: impl std::fmt::Display) -> Problem {
+fn address_book_error(fault: impl std::fmt::Display) -> Problem {
     disk_failed("address book", fault)
 }
 
 /// Reads the list of followed parties, which has one address per line.
 fn read_followed(disk: &dyn DeskDisk, file: &Path) -> Result<BTreeSet<Party>, DeskFault> {
     let text = match disk.read_text(file) {
-        Err(absent) if absent.kind() == ErrorKind::NotFound => String::new(),
+        Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
         text => text.map_err(|fault| DeskFault::file(file, fault))?,
     };
     let addresses = text.trim_start_matches('\u{feff}').split_whitespace();

@@ -16,7 +16,7 @@ use ledger::{Hash, Limits, NoteId, Sequence, TransactionId};
 use proto::{Problem, ProblemKind};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::history::follower::{Follower, kept_beginning};
+use crate::history::follower::{Follower, retained_history_start};
 use crate::history::journal::{ArchivedProof, Journal, PendingProof, ProofStage, is_disputed};
 use crate::model::record::SettlementRecord;
 
@@ -41,7 +41,7 @@ pub struct SettlementProofs {
     /// The statements of the signing policies that authorised those transactions.
     pub statements: Vec<SignedPolicyStatement>,
     /// The earlier events whose transactions were pruned before the desk had their proofs.
-    pub missed: Vec<SettlementRecord>,
+    pub pruned_events: Vec<SettlementRecord>,
 }
 
 /// Serves settlement proofs from the ledger, or from the journal once the ledger has pruned them.
@@ -88,18 +88,18 @@ impl ProofArchiver {
     /// # Errors
     /// Fails with error 308 if the proof was pruned before the desk archived it. Also fails if no node responds and the
     /// proof is not archived.
-    pub async fn of_event(&self, record: &SettlementRecord) -> Result<TransactionProof, Problem> {
+    pub async fn for_event(&self, record: &SettlementRecord) -> Result<TransactionProof, Problem> {
         Ok(self.event_proof(record, true).await?.proof)
     }
 
     async fn event_proof(&self, record: &SettlementRecord, is_attested: bool) -> Result<ArchivedProof, Problem> {
-        let kept = self.journal.proof_at(record.sequence()).await?;
-        let kept = kept.filter(|kept| kept.proof.receipt.record.transaction == record.transaction);
-        if let Some(kept) = kept.as_ref().filter(|_| self.follower.outage().is_some()) {
-            return Ok(kept.clone());
+        let archived = self.journal.proof_at(record.sequence()).await?;
+        let archived = archived.filter(|archived| archived.proof.receipt.record.transaction == record.transaction);
+        if let Some(archived) = archived.as_ref().filter(|_| self.follower.outage().is_some()) {
+            return Ok(archived.clone());
         }
-        self.proof_from_ledger(&record.transaction, is_attested).await.or_else(|problem| match kept {
-            Some(kept) => Ok(kept),
+        self.proof_from_ledger(&record.transaction, is_attested).await.or_else(|problem| match archived {
+            Some(archived) => Ok(archived),
             None if is_pruned(&problem) => Err(Problem {
                 message: format!(
                     "the proof of transaction {} is unavailable: the ledger pruned it before this desk had fetched \
@@ -123,7 +123,7 @@ impl ProofArchiver {
     ///
     /// # Errors
     /// As [`Self::for_event`], except that a pruned proof is an error only for the last event.
-    pub async fn of_settlement(&self, events: &[SettlementRecord]) -> Result<SettlementProofs, Problem> {
+    pub async fn for_settlement(&self, events: &[SettlementRecord]) -> Result<SettlementProofs, Problem> {
         self.settlement_proofs(events, true).await
     }
 
@@ -148,7 +148,9 @@ impl ProofArchiver {
                     statements.retain(|new| proofs.statements.iter().all(|known| known.statement != new.statement));
                     proofs.statements.extend(statements);
                 }
-                Err(missed) if is_pruned(&missed) && number < events.len() => proofs.missed.push((*record).clone()),
+                Err(missed) if is_pruned(&missed) && number < events.len() => {
+                    proofs.pruned_events.push((*record).clone())
+                }
                 Err(problem) => return Err(problem),
             }
         }
@@ -156,13 +158,13 @@ impl ProofArchiver {
     }
 
     /// Builds the proof file of a settlement, given its events from oldest to newest.
-    pub async fn file(&self, events: &[SettlementRecord]) -> Result<ProofFile, Problem> {
+    pub async fn proof_file(&self, events: &[SettlementRecord]) -> Result<ProofFile, Problem> {
         let absent = || Problem::new(ProblemKind::NotFound, "the settlement has no event");
         let last = events.last().ok_or_else(absent)?;
         let payment =
             last.references.first().map(|(party, reference, _)| *NoteId::of_reference(party, reference).as_bytes());
         let subject = last.terms.map(|terms| *terms.as_bytes()).or(payment).unwrap_or(*last.transaction.as_bytes());
-        let (proofs, descriptions) = futures::join!(self.of_settlement(events), self.descriptions(last));
+        let (proofs, descriptions) = futures::join!(self.for_settlement(events), self.descriptions(last));
         let SettlementProofs { transactions, statements, .. } = proofs?;
         Ok(ProofFile::collected(Hash::from_bytes(subject), transactions, descriptions).with_policies(statements))
     }
@@ -180,21 +182,21 @@ impl ProofArchiver {
     }
 
     /// Archives all outstanding proofs without pausing. Used when the desk is about to stop.
-    pub async fn keep_all(&self) -> Result<(), Problem> {
-        while self.round().await? == Backlog::More {}
+    pub async fn archive_all(&self) -> Result<(), Problem> {
+        while self.archive_round().await? == Backlog::More {}
         Ok(())
     }
 
-    pub(crate) async fn keep_for_ever(&self) -> ! {
-        let mut reached = self.follower.watch_reached();
+    pub(crate) async fn run(&self) -> ! {
+        let mut reached = self.follower.watch_reached_batch();
         loop {
             reached.mark_unchanged();
-            let began = Instant::now();
-            match self.round().await {
+            let started_at = Instant::now();
+            match self.archive_round().await {
                 Ok(Backlog::More) => {
-                    let rest = (began.elapsed() * THROTTLE_FACTOR).min(THROTTLE_PAUSE_MAX);
-                    if !self.is_history_short().await {
-                        sleep(rest).await;
+                    let pause = (started_at.elapsed() * THROTTLE_FACTOR).min(THROTTLE_PAUSE_MAX);
+                    if !self.is_retention_short().await {
+                        sleep(pause).await;
                     }
                     continue;
                 }
@@ -208,19 +210,19 @@ impl ProofArchiver {
 
     /// Whether the retention period is below one day. Such a period is detectable because it also lowers the maximum
     /// validity of transactions.
-    async fn is_history_short(&self) -> bool {
+    async fn is_retention_short(&self) -> bool {
         let limit = self.client.fetch_cluster().await.map(|cluster| cluster.limits.validity_ms_max);
         limit.is_ok_and(|limit| limit < Limits::V1.validity_ms_max)
     }
 
-    async fn round(&self) -> Result<Backlog, Problem> {
+    async fn archive_round(&self) -> Result<Backlog, Problem> {
         let pending = self.journal.pending_proofs(ProofStage::Receipts, None, ROUND_TRANSACTIONS_MAX).await?;
-        let is_wanted = |next: &PendingProof| next.attestations.is_none() && next.batch > 0;
-        if let Some((proofs, next)) = self.fetch(ProofStage::Receipts, &pending, is_wanted).await? {
-            self.journal.keep_proofs(ProofStage::Receipts, proofs, next).await?;
+        let is_needed = |next: &PendingProof| next.attestations.is_none() && next.batch > 0;
+        if let Some((proofs, next)) = self.fetch(ProofStage::Receipts, &pending, is_needed).await? {
+            self.journal.store_proofs(ProofStage::Receipts, proofs, next).await?;
         }
         let receipts = if pending.len() == ROUND_TRANSACTIONS_MAX { Backlog::More } else { Backlog::None };
-        let attestations = self.round_of_attestations().await?;
+        let attestations = self.attestation_round().await?;
         let disputes = if self.dispute().is_some() { Backlog::AwaitingAttestations } else { Backlog::None };
         Ok(receipts.max(attestations).max(disputes))
     }
@@ -244,7 +246,7 @@ impl ProofArchiver {
         }
     }
 
-    async fn round_of_attestations(&self) -> Result<Backlog, Problem> {
+    async fn attestation_round(&self) -> Result<Backlog, Problem> {
         let dispute = self.open_dispute().await?;
         let skip_to = dispute.map(|dispute| dispute.next);
         let mut pending =
@@ -259,13 +261,13 @@ impl ProofArchiver {
         };
         let found = pending.len();
         pending.retain(|next| next.batch <= attested_batch);
-        let is_wanted = |next: &PendingProof| next.attestations.is_some_and(|kept| kept < required);
-        if let Some((proofs, next)) = self.fetch(ProofStage::Attestations, &pending, is_wanted).await? {
+        let is_needed = |next: &PendingProof| next.attestations.is_some_and(|archived| archived < required);
+        if let Some((proofs, next)) = self.fetch(ProofStage::Attestations, &pending, is_needed).await? {
             let dispute = dispute.map(|earlier| DisputedProof { next, ..earlier }).or_else(|| {
                 let record = &proofs.iter().find(|proof| is_disputed(proof))?.proof.receipt.record;
                 Some(DisputedProof { transaction: record.transaction, sequence: record.sequence, next })
             });
-            self.journal.keep_proofs(ProofStage::Attestations, proofs, dispute.map_or(next, |it| it.sequence)).await?;
+            self.journal.store_proofs(ProofStage::Attestations, proofs, dispute.map_or(next, |it| it.sequence)).await?;
             *self.dispute() = dispute;
         }
         Ok(match pending.len() {
@@ -279,23 +281,23 @@ impl ProofArchiver {
     /// continues. Returns `None` if nothing is pending.
     async fn fetch(
         &self,
-        pass: ProofStage,
+        stage: ProofStage,
         pending: &[PendingProof],
-        is_wanted: impl Fn(&PendingProof) -> bool,
+        is_needed: impl Fn(&PendingProof) -> bool,
     ) -> Result<Option<(Vec<ArchivedProof>, Sequence)>, Problem> {
         let Some(last) = pending.last() else { return Ok(None) };
-        let wanted: Vec<PendingProof> = pending.iter().copied().filter(is_wanted).collect();
-        let fetches = stream::iter(wanted).map(|next| async move { self.retained_proof(&next.transaction).await });
+        let needed: Vec<PendingProof> = pending.iter().copied().filter(is_needed).collect();
+        let fetches = stream::iter(needed).map(|next| async move { self.retained_proof(&next.transaction).await });
         let found: Vec<Option<ArchivedProof>> = fetches.buffered(CONCURRENT_FETCHES_MAX).try_collect().await?;
         let mut next = last.sequence.plus(1);
         if found.iter().any(Option::is_none) {
-            let kept = kept_beginning(&self.client).await?;
+            let retained_from = retained_history_start(&self.client).await?;
             tracing::warn!(
-                ?pass,
-                before_batch = kept.batch,
+                pass = ?stage,
+                before_batch = retained_from.batch,
                 "the ledger pruned proofs before the desk had fetched them"
             );
-            next = next.max(kept.sequence);
+            next = next.max(retained_from.sequence);
         }
         Ok(Some((found.into_iter().flatten().collect(), next)))
     }

@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use ledger::LogTime;
 use proto::{Problem, ProblemKind};
 use serde::Serialize;
@@ -96,11 +96,11 @@ pub struct Reader {
 #[derive(Debug)]
 pub struct EventCursor {
     reader: Reader,
-    beginning: ReaderPosition,
+    start: ReaderPosition,
     search: JournalSearch,
     skip_gaps: bool,
     /// The gaps that were already reported to the reader, or that do not affect it.
-    reported: Vec<JournalGap>,
+    reported_gaps: Vec<JournalGap>,
 }
 
 impl Reader {
@@ -122,21 +122,21 @@ impl Reader {
     /// fails if the desk is starting or behind the ledger.
     pub async fn events(&self, request: ReadRequest) -> Result<EventCursor, Problem> {
         let ReadRequest { filter, after, skip_gaps } = request;
-        let beginning = match after {
-            Some(position) => self.check(&filter.sight, position).await.map(|()| position)?,
-            None => self.check(&filter.sight, ReaderPosition::Start).await.and(self.now().await)?,
+        let start = match after {
+            Some(position) => self.check_cursor(&filter.visibility, position).await.map(|()| position)?,
+            None => self.check_cursor(&filter.visibility, ReaderPosition::Start).await.and(self.end_cursor().await)?,
         };
-        let (after, limit) = (beginning.place(), EVENTS_PER_READ);
+        let (after, limit) = (start.journal_position(), EVENTS_PER_READ);
         let search = JournalSearch { filter, after, newest_first: false, all_events: true, limit };
-        let gaps = self.gaps_of(&search.filter.sight);
-        if let Some(gap) = gaps.iter().find(|gap| is_ahead(gap, after) && is_loss(gap) && !skip_gaps) {
+        let gaps = self.visible_gaps(&search.filter.visibility);
+        if let Some(gap) = gaps.iter().find(|gap| is_ahead(gap, after) && is_data_loss(gap) && !skip_gaps) {
             let first = self.journal.search(JournalSearch { limit: 1, ..search.clone() }).await?;
             if first.end.is_none_or(|first| first >= gap.from.position()) {
-                return Err(self.refusal(gap).await?);
+                return Err(self.gap_error(gap).await?);
             }
         }
-        let reported = gaps.into_iter().filter(|gap| is_harmless(gap, Some(beginning))).collect();
-        Ok(EventCursor { reader: self.clone(), beginning, search, skip_gaps, reported })
+        let reported_gaps = gaps.into_iter().filter(|gap| is_harmless(gap, Some(start))).collect();
+        Ok(EventCursor { reader: self.clone(), start, search, skip_gaps, reported_gaps })
     }
 
     /// A page of at most `limit` settlements, in the order of their last events.
@@ -146,50 +146,57 @@ impl Reader {
     /// to the reader. Also fails if the desk is starting or behind the ledger.
     pub async fn page(&self, request: ReadRequest, newest_first: bool, limit: usize) -> Result<ReadPage, Problem> {
         let ReadRequest { filter, after: position, skip_gaps } = request;
-        self.check(&filter.sight, position.unwrap_or(ReaderPosition::Start)).await?;
-        let (after, warning) = (position.and_then(ReaderPosition::place), self.follower.confirm().await);
-        let warning = warning.or_else(|| self.lacking_passes(&filter.sight));
+        self.check_cursor(&filter.visibility, position.unwrap_or(ReaderPosition::Start)).await?;
+        let (after, warning) =
+            (position.and_then(ReaderPosition::journal_position), self.follower.staleness_warning().await);
+        let warning = warning.or_else(|| self.missing_credentials_warning(&filter.visibility));
         let search = JournalSearch { filter: filter.clone(), after, newest_first, all_events: false, limit };
         let page = self.journal.search(search).await?;
-        let is_on_the_way = |gap: &JournalGap| match newest_first {
+        let is_in_remaining_range = |gap: &JournalGap| match newest_first {
             true => after.is_none_or(|after| gap.from.position() < after),
             false => is_ahead(gap, after),
         };
         let mut gaps = Vec::new();
-        let (all, first) = (self.gaps_of(&filter.sight), position.filter(|_| !newest_first));
-        for gap in all.iter().filter(|gap| is_on_the_way(gap) && may_hide(gap, &filter) && !is_harmless(gap, first)) {
-            let is_told = skip_gaps || matches!(position, None | Some(ReaderPosition::Page(..)));
-            if is_loss(gap) && !is_told && !newest_first {
-                return Err(self.refusal(gap).await?);
+        let (all, first) = (self.visible_gaps(&filter.visibility), position.filter(|_| !newest_first));
+        for gap in all
+            .iter()
+            .filter(|gap| is_in_remaining_range(gap) && may_hide_results(gap, &filter) && !is_harmless(gap, first))
+        {
+            let is_acknowledged = skip_gaps || matches!(position, None | Some(ReaderPosition::Page(..)));
+            if is_data_loss(gap) && !is_acknowledged && !newest_first {
+                return Err(self.gap_error(gap).await?);
             }
-            gaps.push(self.view(&filter.sight, gap).await?);
+            gaps.push(self.gap_view(&filter.visibility, gap).await?);
         }
         let end = match page.end.filter(|_| page.has_more) {
-            Some(end) => self.journal.at(end).await?,
+            Some(end) => self.journal.event_at(end).await?,
             None => None,
         };
-        let next = end.map(|end| match all.iter().any(is_on_the_way) {
+        let next = end.map(|end| match all.iter().any(is_in_remaining_range) {
             true => ReaderPosition::Page(end.position, event_tag(&end)),
-            false => ReaderPosition::of(&end),
+            false => ReaderPosition::from_record(&end),
         });
         let records = match &filter.amount {
-            Some(amount) => self.with_amount(page.records, amount).await?,
+            Some(amount) => self.filter_by_amount(page.records, amount).await?,
             None => page.records,
         };
         Ok(ReadPage { records, next, gaps, warning })
     }
 
     /// Keeps only the records that match the amount exactly, given each asset's decimals.
-    async fn with_amount(
+    async fn filter_by_amount(
         &self,
         mut found: Vec<SettlementRecord>,
         amount: &AmountFilter,
     ) -> Result<Vec<SettlementRecord>, Problem> {
         let legs = found.iter().flat_map(|record| &record.legs);
-        let assets = legs.filter(|leg| amount.may_be(leg)).map(|leg| leg.asset).collect();
+        let assets = legs.filter(|leg| amount.may_match(leg)).map(|leg| leg.asset).collect();
         let decimals = self.assets.decimals(assets).await?;
         found.retain(|record| {
-            record.legs.iter().any(|leg| amount.may_be(leg) && amount.is(leg, decimals.of(&leg.asset)))
+            record
+                .legs
+                .iter()
+                .any(|leg| amount.may_match(leg) && amount.matches_exactly(leg, decimals.for_asset(&leg.asset)))
         });
         Ok(found)
     }
@@ -198,15 +205,15 @@ impl Reader {
     ///
     /// # Errors
     /// If the journal has no such event, or cannot be read.
-    pub async fn life_of(
+    pub async fn settlement_history(
         &self,
-        sight: &Visibility,
+        visibility: &Visibility,
         position: ReaderPosition,
     ) -> Result<Vec<SettlementRecord>, Problem> {
         let events = match position {
-            ReaderPosition::Untagged(place) => self.journal.history_of(place).await?,
-            ReaderPosition::Event(place, _) if self.is_known(position, place).await? => {
-                self.journal.history_of(place).await?
+            ReaderPosition::Untagged(journal_position) => self.journal.history_of(journal_position).await?,
+            ReaderPosition::Event(journal_position, _) if self.is_known_cursor(position, journal_position).await? => {
+                self.journal.history_of(journal_position).await?
             }
             ReaderPosition::Start
             | ReaderPosition::Event(..)
@@ -214,101 +221,108 @@ impl Reader {
             | ReaderPosition::BetweenEvents(..) => Vec::new(),
         };
         let absent = || Problem::not_found("settlement at the position", position.to_string());
-        Some(events).filter(|events| events.iter().any(|event| sight.shows(event))).ok_or_else(absent)
+        Some(events).filter(|events| events.iter().any(|event| visibility.can_see(event))).ok_or_else(absent)
     }
 
     /// Returns the gaps that affect the caller's parties. Another party's gap hides nothing, because the journal still
     /// has the events that involve the caller.
-    fn gaps_of(&self, sight: &Visibility) -> Vec<JournalGap> {
-        let concerns = |gap: &&JournalGap| !sight.is_confined() || gap.parties.iter().any(|it| sight.includes(it));
+    fn visible_gaps(&self, visibility: &Visibility) -> Vec<JournalGap> {
+        let concerns =
+            |gap: &&JournalGap| !visibility.is_scoped() || gap.parties.iter().any(|it| visibility.includes(it));
         self.journal.gaps().iter().filter(concerns).cloned().collect()
     }
 
     /// Returns the cursor after all of the journal's events and gaps.
-    async fn now(&self) -> Result<ReaderPosition, Problem> {
+    async fn end_cursor(&self) -> Result<ReaderPosition, Problem> {
         let last = self.journal.last_event().await?;
         let gaps = self.journal.gaps();
         let ahead = gaps.iter().filter(|gap| is_ahead(gap, last.as_ref().map(|last| last.position)));
         match ahead.max_by_key(|gap| gap.until.sequence) {
-            Some(gap) => self.end_of(gap).await,
-            None => Ok(last.as_ref().map_or(ReaderPosition::Start, ReaderPosition::of)),
+            Some(gap) => self.gap_end_cursor(gap).await,
+            None => Ok(last.as_ref().map_or(ReaderPosition::Start, ReaderPosition::from_record)),
         }
     }
 
     /// Refuses a cursor that is not known to belong to the journal's history.
-    async fn check(&self, sight: &Visibility, position: ReaderPosition) -> Result<(), Problem> {
+    async fn check_cursor(&self, visibility: &Visibility, position: ReaderPosition) -> Result<(), Problem> {
         if !*self.started.borrow() {
             return Err(Problem::new(ProblemKind::Starting, "the desk is catching up with the ledger"));
         }
         // 0 has always stood for the beginning
-        let Some(place) = position.place().filter(|_| position != ReaderPosition::Untagged(0)) else { return Ok(()) };
-        if self.is_known(position, place).await? {
+        let Some(journal_position) = position.journal_position().filter(|_| position != ReaderPosition::Untagged(0))
+        else {
+            return Ok(());
+        };
+        if self.is_known_cursor(position, journal_position).await? {
             return Ok(());
         }
         // The cursor may come from another desk that is further ahead.
         self.follower.until_current().await?;
-        if self.is_known(position, place).await? {
+        if self.is_known_cursor(position, journal_position).await? {
             return Ok(());
         }
-        let gaps = self.gaps_of(sight);
-        let mut lacking = gaps.iter().filter(|gap| gap.cause != GapCause::AddedPast);
-        if let Some(gap) = lacking.find(|gap| (gap.from.position()..gap.until.position()).contains(&place)) {
-            let why = format!(
+        let gaps = self.visible_gaps(visibility);
+        let mut unfilled_gaps = gaps.iter().filter(|gap| gap.cause != GapCause::AddedPast);
+        if let Some(gap) =
+            unfilled_gaps.find(|gap| (gap.from.position()..gap.until.position()).contains(&journal_position))
+        {
+            let message = format!(
                 "this cursor cannot be verified, because the desk may be missing events until batch {}: {}. Query a \
                  desk that has them. Alternatively, reconcile up to {}, allowing for a possible restore, and \
                  resume after {} with skip_gaps=true",
                 gap.until.batch,
-                gap.cause.words(),
+                gap.cause.description(),
                 time_text(gap.until.time),
-                self.mark(place).await?
+                self.cursor_at(journal_position).await?
             );
-            return Err(Problem { earliest_batch: Some(gap.until.batch), ..unavailable("gap", why) });
+            return Err(Problem { earliest_batch: Some(gap.until.batch), ..position_unavailable("gap", message) });
         }
         let Some(event) = self
             .journal
-            .at(place)
+            .event_at(journal_position)
             .await?
-            .filter(|event| matches!(position, ReaderPosition::Untagged(_)) && sight.shows(event))
+            .filter(|event| matches!(position, ReaderPosition::Untagged(_)) && visibility.can_see(event))
         else {
-            let why = "this desk does not recognise the cursor. Either the ledger has been restored from a backup or \
+            let message = "this desk does not recognise the cursor. Either the ledger has been restored from a backup or \
                 recreated, or the cursor is from a desk with different keys. The last events that you read may \
                 have been rolled back. Resume after your newest cursor that this desk accepts, or after `start`, \
                 and reconcile your records";
-            return Err(unavailable("other-history", why.to_owned()));
+            return Err(position_unavailable("other-history", message.to_owned()));
         };
-        let why = format!(
+        let message = format!(
             "this cursor is from an earlier version and does not identify its history. At this desk it points to \
              transaction {} at {}. If that is the last transaction that you read, resume after {}; otherwise \
              resume after `start`",
             event.transaction,
             time_text(event.time),
-            ReaderPosition::of(&event)
+            ReaderPosition::from_record(&event)
         );
-        Err(unavailable("unchecked", why))
+        Err(position_unavailable("unchecked", message))
     }
 
-    async fn is_known(&self, position: ReaderPosition, place: u64) -> Result<bool, Problem> {
+    async fn is_known_cursor(&self, position: ReaderPosition, journal_position: u64) -> Result<bool, Problem> {
         Ok(match position {
             ReaderPosition::Start => true,
-            _ if is_planted(Flaw::PositionOfAnyHistory) => true,
+            _ if is_injected(Flaw::PositionOfAnyHistory) => true,
             ReaderPosition::Event(_, tag) | ReaderPosition::Page(_, tag) => {
-                self.journal.at(place).await?.is_some_and(|event| event_tag(&event) == tag)
+                self.journal.event_at(journal_position).await?.is_some_and(|event| event_tag(&event) == tag)
             }
             ReaderPosition::BetweenEvents(_, tag) => {
-                place < self.follower.reached_position() && self.journal.shares_history(tag, place).await?
+                journal_position < self.follower.reached_position()
+                    && self.journal.shares_history(tag, journal_position).await?
             }
             ReaderPosition::Untagged(_) => {
-                self.journal.plain_positions_until().await?.is_some_and(|until| place < until)
-                    && self.journal.at(place).await?.is_some()
+                self.journal.untagged_positions_until().await?.is_some_and(|until| journal_position < until)
+                    && self.journal.event_at(journal_position).await?.is_some()
             }
         })
     }
 
     /// Returns a warning if settlements may be missing because the desk has no read credential for some parties.
-    pub fn lacking_passes(&self, sight: &Visibility) -> Option<String> {
-        let (book, unreadable) = (self.names.book(), self.names.unreadable());
+    pub fn missing_credentials_warning(&self, visibility: &Visibility) -> Option<String> {
+        let (book, unreadable) = (self.names.book(), self.names.unreadable_parties());
         let names: Vec<String> =
-            unreadable.iter().filter(|it| sight.includes(it)).map(|it| book.party_text(it)).collect();
+            unreadable.iter().filter(|it| visibility.includes(it)).map(|it| book.party_text(it)).collect();
         (!names.is_empty()).then(|| {
             format!(
                 "settlements may be missing: the ledger is private, and the desk has no valid read credential for {}",
@@ -317,19 +331,19 @@ impl Reader {
         })
     }
 
-    async fn end_of(&self, gap: &JournalGap) -> Result<ReaderPosition, Problem> {
-        self.mark(gap.until.position().saturating_sub(1)).await
+    async fn gap_end_cursor(&self, gap: &JournalGap) -> Result<ReaderPosition, Problem> {
+        self.cursor_at(gap.until.position().saturating_sub(1)).await
     }
 
-    async fn mark(&self, place: u64) -> Result<ReaderPosition, Problem> {
+    async fn cursor_at(&self, journal_position: u64) -> Result<ReaderPosition, Problem> {
         Ok(ReaderPosition::BetweenEvents(
-            place,
-            self.journal.life().await?.map(|life| life.tag()).unwrap_or_default(),
+            journal_position,
+            self.journal.incarnation().await?.map(|incarnation| incarnation.tag()).unwrap_or_default(),
         ))
     }
 
-    async fn view(&self, sight: &Visibility, gap: &JournalGap) -> Result<GapView, Problem> {
-        let (end, book) = (self.end_of(gap).await?, self.names.book());
+    async fn gap_view(&self, visibility: &Visibility, gap: &JournalGap) -> Result<GapView, Problem> {
+        let (end, book) = (self.gap_end_cursor(gap).await?, self.names.book());
         Ok(GapView {
             cause: gap.cause,
             from_batch: gap.from.batch,
@@ -339,30 +353,30 @@ impl Reader {
             parties: gap
                 .parties
                 .iter()
-                .filter(|party| sight.includes(party))
+                .filter(|party| visibility.includes(party))
                 .map(|party| book.party_text(party))
                 .collect(),
             end: end.to_string(),
         })
     }
 
-    async fn refusal(&self, gap: &JournalGap) -> Result<Problem, Problem> {
-        let GapView { from_batch, until_batch, until, end, .. } = self.view(&Visibility::ALL, gap).await?;
-        let why = format!(
+    async fn gap_error(&self, gap: &JournalGap) -> Result<Problem, Problem> {
+        let GapView { from_batch, until_batch, until, end, .. } = self.gap_view(&Visibility::ALL, gap).await?;
+        let message = format!(
             "this desk may be missing events from batch {from_batch} until batch {until_batch} ({until}): {}. Query \
              a desk that has them. Alternatively, reconcile that period and resume after {end}, or with \
              skip_gaps=true",
-            gap.cause.words()
+            gap.cause.description()
         );
-        Ok(Problem { earliest_batch: Some(until_batch), ..unavailable("gap", why) })
+        Ok(Problem { earliest_batch: Some(until_batch), ..position_unavailable("gap", message) })
     }
 }
 
 impl EventCursor {
     /// Returns the cursor at which the stream started. A reader that is disconnected before its first event resumes
     /// from there.
-    pub const fn beginning(&self) -> ReaderPosition {
-        self.beginning
+    pub const fn start(&self) -> ReaderPosition {
+        self.start
     }
 
     /// Waits for the next events. Cancel-safe.
@@ -371,12 +385,12 @@ impl EventCursor {
     /// Fails with error 308 at a gap that the reader does not skip. Also fails if the desk has stopped following this
     /// ledger, or the journal fails.
     pub async fn next(&mut self) -> Result<ReadEvents, Problem> {
-        let (journal, mut reached) = (&self.reader.journal, self.reader.follower.watch_reached());
+        let (journal, mut reached) = (&self.reader.journal, self.reader.follower.watch_reached_batch());
         loop {
             let mut page = journal.search(self.search.clone()).await?;
             // Read the gaps after the events, because a gap is recorded before the events that follow it.
-            let gaps = self.reader.gaps_of(&self.search.filter.sight);
-            let gap = gaps.iter().find(|gap| is_ahead(gap, self.search.after) && !self.reported.contains(gap));
+            let gaps = self.reader.visible_gaps(&self.search.filter.visibility);
+            let gap = gaps.iter().find(|gap| is_ahead(gap, self.search.after) && !self.reported_gaps.contains(gap));
             let reached_gap = gap.filter(|gap| !page.has_more || page.end >= Some(gap.from.position()));
             if let Some(gap) = reached_gap {
                 page.records.retain(|record| record.position < gap.from.position());
@@ -387,10 +401,10 @@ impl EventCursor {
                 return Ok(ReadEvents::Events(page.records));
             }
             match reached_gap {
-                Some(gap) if is_loss(gap) && !self.skip_gaps => return Err(self.reader.refusal(gap).await?),
+                Some(gap) if is_data_loss(gap) && !self.skip_gaps => return Err(self.reader.gap_error(gap).await?),
                 Some(gap) => {
-                    let view = self.reader.view(&self.search.filter.sight, gap).await?;
-                    self.reported.push(gap.clone());
+                    let view = self.reader.gap_view(&self.search.filter.visibility, gap).await?;
+                    self.reported_gaps.push(gap.clone());
                     return Ok(ReadEvents::Gap(view));
                 }
                 None if page.has_more => {}
@@ -402,12 +416,12 @@ impl EventCursor {
 
 /// Whether any part of `gap` comes after the position `after`.
 fn is_ahead(gap: &JournalGap, after: Option<u64>) -> bool {
-    after.is_none_or(|after| after.saturating_add(1) < gap.until.position()) && !is_planted(Flaw::GapUntold)
+    after.is_none_or(|after| after.saturating_add(1) < gap.until.position()) && !is_injected(Flaw::GapUntold)
 }
 
 /// Whether a gap hides events that the desk was expected to deliver. Other gaps are only reported, because an added
 /// party's events are expected only from then on, and most journals of earlier releases are complete.
-const fn is_loss(gap: &JournalGap) -> bool {
+const fn is_data_loss(gap: &JournalGap) -> bool {
     matches!(gap.cause, GapCause::NewJournal | GapCause::Pause)
 }
 
@@ -423,14 +437,14 @@ fn is_harmless(gap: &JournalGap, position: Option<ReaderPosition>) -> bool {
 
 /// Whether `gap` may hide results from a listing with this filter. Open proposals are recovered from the ledger's
 /// state, but without their references.
-fn may_hide(gap: &JournalGap, filter: &SettlementFilter) -> bool {
+fn may_hide_results(gap: &JournalGap, filter: &SettlementFilter) -> bool {
     let SettlementFilter { status, reference, reference_part, since, until, .. } = filter;
     let needs_references = reference.is_some() || reference_part.is_some();
-    let is_whole = *status == Some(SettlementStatus::Open) && !needs_references && since.or(*until).is_none();
-    !is_whole && since.is_none_or(|since| since <= gap.until.time) && until.is_none_or(|until| until > gap.from.time)
+    let is_complete = *status == Some(SettlementStatus::Open) && !needs_references && since.or(*until).is_none();
+    !is_complete && since.is_none_or(|since| since <= gap.until.time) && until.is_none_or(|until| until > gap.from.time)
 }
 
-fn unavailable(reason: &str, why: String) -> Problem {
+fn position_unavailable(reason: &str, message: String) -> Problem {
     let resource = Some((CURSOR_RESOURCE_KIND.to_owned(), reason.to_owned()));
-    Problem { resource, ..Problem::new(ProblemKind::PositionUnavailable, why) }
+    Problem { resource, ..Problem::new(ProblemKind::PositionUnavailable, message) }
 }

@@ -24,8 +24,12 @@ impl ReferenceResolver {
 
     /// Returns the spelling under which the party settles. Fails if the reference is new and could be mistaken for a
     /// different one.
-    pub(crate) async fn own(&self, party: Party, forms: &ReferenceForms) -> Result<SettlementReference, Problem> {
-        match self.earlier(party, forms).await? {
+    pub(crate) async fn for_submission(
+        &self,
+        party: Party,
+        forms: &ReferenceForms,
+    ) -> Result<SettlementReference, Problem> {
+        match self.previously_used_form(party, forms).await? {
             Some(used) => Ok(used),
             None => forms.for_new().cloned().map_err(|fault| Problem::bad_request("reference", fault.to_string())),
         }
@@ -33,31 +37,43 @@ impl ReferenceResolver {
 
     /// Like [`Self::for_submission`], for a party that responds to a proposal. The party may reuse the proposer's
     /// stored reference.
-    pub(crate) async fn answering(
+    pub(crate) async fn for_response(
         &self,
         [party, proposer]: [Party; 2],
         forms: &ReferenceForms,
     ) -> Result<SettlementReference, Problem> {
-        if forms.for_new().is_err() && self.earlier(proposer, forms).await?.is_some() {
-            return self.known(party, forms).await;
+        if forms.for_new().is_err() && self.previously_used_form(proposer, forms).await?.is_some() {
+            return self.for_lookup(party, forms).await;
         }
-        self.own(party, forms).await
+        self.for_submission(party, forms).await
     }
 
     /// Returns the spelling under which to look up the party's settlement.
-    pub(crate) async fn known(&self, party: Party, forms: &ReferenceForms) -> Result<SettlementReference, Problem> {
-        Ok(self.earlier(party, forms).await?.unwrap_or_else(|| forms.plain().clone()))
+    pub(crate) async fn for_lookup(
+        &self,
+        party: Party,
+        forms: &ReferenceForms,
+    ) -> Result<SettlementReference, Problem> {
+        Ok(self.previously_used_form(party, forms).await?.unwrap_or_else(|| forms.plain().clone()))
     }
 
     /// Like [`Self::for_lookup`], but returns exactly the bytes that the party stored, because the id of the terms
     /// depends on them.
-    pub(crate) async fn stored(&self, party: Party, forms: &ReferenceForms) -> Result<SettlementReference, Problem> {
-        let known = self.known(party, forms).await?;
-        let record = self.journal.of_reference(party, &known).await.ok().flatten();
-        Ok(record.and_then(|record| Some(record.given_as(&party, &known)?.0.clone())).unwrap_or(known))
+    pub(crate) async fn stored_form(
+        &self,
+        party: Party,
+        forms: &ReferenceForms,
+    ) -> Result<SettlementReference, Problem> {
+        let reference = self.for_lookup(party, forms).await?;
+        let record = self.journal.find_by_reference(party, &reference).await.ok().flatten();
+        Ok(record.and_then(|record| Some(record.find_reference(&party, &reference)?.0.clone())).unwrap_or(reference))
     }
 
-    async fn earlier(&self, party: Party, forms: &ReferenceForms) -> Result<Option<SettlementReference>, Problem> {
+    async fn previously_used_form(
+        &self,
+        party: Party,
+        forms: &ReferenceForms,
+    ) -> Result<Option<SettlementReference>, Problem> {
         for form in forms.earlier() {
             // boxed, so that the rare call does not enlarge the task of every instruction
             if Box::pin(self.lookup.find(party, form)).await?.is_some() {

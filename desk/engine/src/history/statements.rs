@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::{Client, Consistency};
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use ledger::{LogTime, Party, SignedHead};
 use proto::{Problem, ProblemKind};
 use tokio::time::{sleep, timeout};
@@ -76,8 +76,8 @@ impl StatementRequest {
     }
 
     /// Requests a party's balances at `time`, or now if `time` is `None`.
-    pub fn at(party: Party, moment: Option<LogTime>) -> Self {
-        Self::between(party, Some(moment.unwrap_or(LogTime::from_unix_millis(u64::MAX))), moment)
+    pub fn at(party: Party, time: Option<LogTime>) -> Self {
+        Self::between(party, Some(time.unwrap_or(LogTime::from_unix_millis(u64::MAX))), time)
     }
 }
 
@@ -120,52 +120,55 @@ impl Statement {
     fn adds_up(&self) -> bool {
         let mut balances = self.opening.clone();
         self.movements()
-            .for_each(|(_, movement)| ledger::books::add_to(&mut balances, movement.asset, movement.change));
+            .for_each(|(_, movement)| ledger::books::add_to_balance(&mut balances, movement.asset, movement.change));
         balances == self.closing
     }
 
     /// Converts a time to a point in the history, capped at the statement's head.
-    fn cut(&self, moment: LogTime) -> HistoryCut {
-        HistoryCut::at(moment).min(HistoryCut(self.head.head.log_time, self.head.head.size))
+    fn cut_at(&self, time: LogTime) -> HistoryCut {
+        HistoryCut::at(time).min(HistoryCut(self.head.head.log_time, self.head.head.size))
     }
 
     /// Shortens the period so that neither end is inside a gap. Without `skip_gaps`, refuses such a period instead.
-    fn leave_gaps(&mut self, skip_gaps: bool) -> Result<(), Problem> {
-        let Some(hit) = self.gaps.iter().find(|gap| gap.hides(self.from) || gap.hides(self.to)) else { return Ok(()) };
+    fn trim_period_to_avoid_gaps(&mut self, skip_gaps: bool) -> Result<(), Problem> {
+        let Some(blocking_gap) = self.gaps.iter().find(|gap| gap.covers(self.from) || gap.covers(self.to)) else {
+            return Ok(());
+        };
         let (mut from, mut to) = (self.from, self.to);
         for gap in &self.gaps {
-            from = if gap.hides(from) { gap.until.time.plus_millis(1) } else { from };
+            from = if gap.covers(from) { gap.until.time.plus_millis(1) } else { from };
         }
         for gap in self.gaps.iter().rev() {
-            to = if gap.hides(to) { gap.from.time } else { to };
+            to = if gap.covers(to) { gap.from.time } else { to };
         }
         if skip_gaps && from <= to {
             (self.from, self.to, self.period_end) = (from, to, to);
             return Ok(());
         }
-        let earlier = (hit.from.time > LogTime::ZERO).then(|| format!("up to {}, or ", time_text(hit.from.time)));
-        let why = format!(
+        let earlier = (blocking_gap.from.time > LogTime::ZERO)
+            .then(|| format!("up to {}, or ", time_text(blocking_gap.from.time)));
+        let reason = format!(
             "the balances at that time are not known: the ledger pruned batches {} to {} before this desk had read \
              them. Specify times {}from {} onwards, or query a desk that has them",
-            hit.from.batch,
-            hit.until.batch - 1,
+            blocking_gap.from.batch,
+            blocking_gap.until.batch - 1,
             earlier.unwrap_or_default(),
-            time_text(hit.until.time.plus_millis(1)),
+            time_text(blocking_gap.until.time.plus_millis(1)),
         );
         Err(Problem {
             resource: Some(("moment".to_owned(), "gap".to_owned())),
-            earliest_batch: Some(hit.until.batch),
-            ..Problem::new(ProblemKind::PositionUnavailable, why)
+            earliest_batch: Some(blocking_gap.until.batch),
+            ..Problem::new(ProblemKind::PositionUnavailable, reason)
         })
     }
 
     /// Loads the balances and the movements. A part ends on a millisecond boundary, so that the next part can be
     /// requested by its start time.
-    fn fill(&mut self, tables: &MovementTables<'_>, limit: usize) -> rusqlite::Result<()> {
+    fn load(&mut self, tables: &MovementTables<'_>, limit: usize) -> rusqlite::Result<()> {
         let (mut postings, mut count, mut end) = (Vec::<Posting>::new(), 0, None);
-        tables.postings(&self.party, (self.cut(self.from), self.cut(self.to)), |posting| {
+        tables.visit_postings(&self.party, (self.cut_at(self.from), self.cut_at(self.to)), |posting| {
             let is_later = postings.last().is_some_and(|last| last.time < posting.time);
-            if count >= limit && is_later && !self.gaps.iter().any(|gap| gap.hides(posting.time)) {
+            if count >= limit && is_later && !self.gaps.iter().any(|gap| gap.covers(posting.time)) {
                 end = Some(posting.time);
                 return false;
             }
@@ -175,16 +178,19 @@ impl Statement {
         })?;
         (self.to, self.has_more) = (end.unwrap_or(self.to), end.is_some());
         self.gaps.retain(|gap| end.is_none_or(|end| gap.from.time < end));
-        let (from, to) = (self.cut(self.from), self.cut(self.to));
-        for gap in self.gaps.iter().filter(|gap| from < HistoryCut::of(&gap.until) && HistoryCut::of(&gap.until) <= to)
+        let (from, to) = (self.cut_at(self.from), self.cut_at(self.to));
+        for gap in self
+            .gaps
+            .iter()
+            .filter(|gap| from < HistoryCut::from_point(&gap.until) && HistoryCut::from_point(&gap.until) <= to)
         {
             let sums = gap.change.iter().flatten();
             let movements: Vec<Movement> =
                 sums.map(|(asset, change)| Movement::without_event(MovementKind::Gap, *asset, *change)).collect();
             if !movements.is_empty() {
                 let (time, sequence, batch) = (gap.until.time, gap.until.sequence, gap.until.batch);
-                let place = postings.partition_point(|posting| posting.sequence < sequence);
-                postings.insert(place, Posting { time, sequence, batch, transaction: None, movements });
+                let index = postings.partition_point(|posting| posting.sequence < sequence);
+                postings.insert(index, Posting { time, sequence, batch, transaction: None, movements });
             }
         }
         (self.opening, self.closing) = (tables.balances(&self.party, from)?, tables.balances(&self.party, to)?);
@@ -229,9 +235,9 @@ impl Statements {
     /// # Errors
     /// Fails if the caller may not see the party, the desk does not follow the party, the period is too long, no node
     /// responds, or the desk is behind the ledger. Fails with error 308 if the period starts or ends in a gap.
-    pub async fn statement(&self, sight: &Visibility, request: StatementRequest) -> Result<Statement, Problem> {
+    pub async fn statement(&self, visibility: &Visibility, request: StatementRequest) -> Result<Statement, Problem> {
         let StatementRequest { party, from, to, limit, skip_gaps } = request;
-        self.expect_followed(sight, &party)?;
+        self.expect_followed(visibility, &party)?;
         if from.zip(to).is_some_and(|(from, to)| to < from) {
             return Err(Problem::bad_request("to", "is before `from`"));
         }
@@ -252,34 +258,34 @@ impl Statements {
             Statement { party, from, to, period_end: to, head, opening, postings, closing, gaps, has_more: false };
         let read = self.recorder.store.run(move |tables| {
             let batch = statement.head.head.batch;
-            if !tables.knows(&party, batch)? {
-                let why =
+            if !tables.has_balances_after(&party, batch)? {
+                let reason =
                     "the ledger was pruned or restored while the statement was being generated: retry the request";
-                return Ok(Err(Problem::new(ProblemKind::StaleRead, why)));
+                return Ok(Err(Problem::new(ProblemKind::StaleRead, reason)));
             }
             statement.gaps = tables.gaps(&party)?;
             statement.gaps.retain(|gap| gap.from.batch <= batch && gap.from.time < to && from <= gap.until.time);
-            if let Err(refusal) = statement.leave_gaps(skip_gaps) {
+            if let Err(refusal) = statement.trim_period_to_avoid_gaps(skip_gaps) {
                 return Ok(Err(refusal));
             }
-            statement.fill(tables, limit.unwrap_or(MOVEMENTS_MAX).min(MOVEMENTS_MAX)).map(|()| Ok(statement))
+            statement.load(tables, limit.unwrap_or(MOVEMENTS_MAX).min(MOVEMENTS_MAX)).map(|()| Ok(statement))
         });
         let mut statement = read.await??;
         self.journal.expect_verified()?;
         if statement.has_more && limit.is_none() {
-            let why = format!(
+            let reason = format!(
                 "the statement would have more than {MOVEMENTS_MAX} movements: end it at {}, and begin the next \
                  statement there",
                 time_text(statement.to)
             );
-            return Err(Problem::bad_request("to", why));
+            return Err(Problem::bad_request("to", reason));
         }
         if !statement.adds_up() {
-            let why =
+            let reason =
                 "the movements do not add up to the balances, so movements.sqlite is corrupt: restore it from a backup";
-            return Err(Problem::new(ProblemKind::Internal, why));
+            return Err(Problem::new(ProblemKind::Internal, reason));
         }
-        if is_planted(Flaw::StatementLacksMovements) {
+        if is_injected(Flaw::StatementLacksMovements) {
             statement.postings.iter_mut().for_each(|posting| posting.movements.retain(|moved| moved.event.is_some()));
         }
         Ok(statement)
@@ -287,7 +293,7 @@ impl Statements {
 
     /// Waits until the movements of all batches in the journal are recorded. Used when the desk is about to stop.
     pub async fn record_all(&self) {
-        self.recorder.until_recorded(self.follower.reached(), None).await;
+        self.recorder.until_recorded(self.follower.reached_batch(), None).await;
     }
 
     /// Captures the starting point for recording. Call this before the desk accepts instructions.
@@ -295,21 +301,21 @@ impl Statements {
         self.recorder.start().await
     }
 
-    pub(crate) async fn record_for_ever(&self, start: RecordingStart) -> ! {
-        self.recorder.record_for_ever(start).await
+    pub(crate) async fn run_recorder(&self, start: RecordingStart) -> ! {
+        self.recorder.run(start).await
     }
 
-    fn expect_followed(&self, sight: &Visibility, party: &Party) -> Result<(), Problem> {
-        if !sight.includes(party) {
+    fn expect_followed(&self, visibility: &Visibility, party: &Party) -> Result<(), Problem> {
+        if !visibility.includes(party) {
             return Err(Problem::new(ProblemKind::Forbidden, "the caller sees only its own parties"));
         }
         if !self.names.is_followed(party) {
-            let why = format!(
+            let reason = format!(
                 "the desk does not record movements for {}. It records them only for its own parties, and for \
                  parties added through POST /v1/parties with \"follow\": true",
                 self.names.book().party_text(party)
             );
-            return Err(Problem::new(ProblemKind::NotFound, why));
+            return Err(Problem::new(ProblemKind::NotFound, reason));
         }
         self.names.expect_readable(party)
     }
@@ -335,9 +341,9 @@ impl Statements {
         timeout(CATCH_UP_TIMEOUT, self.recorder.until_recorded(batch, Some(party))).await.map_err(|_elapsed| {
             let cause =
                 self.recorder.recorded.borrow().problem.as_ref().map(|problem| format!(" ({})", problem.message));
-            let why =
+            let reason =
                 format!("the desk is still reading the party's movements{}: retry later", cause.unwrap_or_default());
-            Problem::new(ProblemKind::StaleRead, why)
+            Problem::new(ProblemKind::StaleRead, reason)
         })
     }
 }

@@ -135,19 +135,19 @@ impl Presenter {
             legs.push(SettlementLegView {
                 payer: book.party_text(&leg.payer),
                 receiver: book.party_text(&leg.receiver),
-                amount: self.assets.amount_text_with(decimals.of(&leg.asset), &leg.asset, leg.quantity),
+                amount: self.assets.amount_text_with(decimals.for_asset(&leg.asset), &leg.asset, leg.quantity),
                 asset: leg.asset.to_string(),
                 payer_key: leg.payer,
                 minor_units: leg.quantity.to_string(),
             });
         }
-        let warnings = self.warnings.of_settlement(record, viewer).await;
+        let warnings = self.warnings.for_settlement(record, viewer).await;
         let references = record.references.iter().map(|(party, reference, _)| GivenReferenceView {
             party: book.party_text(party),
             reference: reference.to_string(),
         });
         SettlementView {
-            reference: self.nearest_reference(record, viewer).map(str::to_owned),
+            reference: self.display_reference(record, viewer).map(str::to_owned),
             status: record.status(),
             kind: match record.terms {
                 Some(_) if record.event != EventKind::Paid => "swap",
@@ -161,7 +161,7 @@ impl Presenter {
             transaction: record.transaction.to_string(),
             batch: record.batch,
             time: time_text(record.time),
-            position: ReaderPosition::of(record).to_string(),
+            position: ReaderPosition::from_record(record).to_string(),
             warnings,
             log_time: record.time,
             from_state: record.is_from_state(),
@@ -169,18 +169,18 @@ impl Presenter {
     }
 
     /// Builds the view of a lookup result, including the lookup's warning.
-    pub async fn view_of_found(&self, found: &FoundSettlement) -> Result<SettlementView, Problem> {
+    pub async fn lookup_view(&self, found: &FoundSettlement) -> Result<SettlementView, Problem> {
         let mut view = self.view(&found.record, Some(found.party)).await?;
         view.warnings.extend(found.warning.clone());
         Ok(view)
     }
 
     /// Chooses the reference to display: the viewer's, otherwise that of one of the desk's parties, otherwise any.
-    pub fn nearest_reference<'a>(&self, record: &'a SettlementRecord, viewer: Option<Party>) -> Option<&'a str> {
+    pub fn display_reference<'a>(&self, record: &'a SettlementRecord, viewer: Option<Party>) -> Option<&'a str> {
         let distance = |party: &Party| (Some(*party) != viewer, !self.names.is_followed(party));
-        let own = OfferReference::of(record).filter(|_| record.status() == SettlementStatus::Settled);
+        let own = OfferReference::from_record(record).filter(|_| record.status() == SettlementStatus::Settled);
         let given = record.references.iter().map(|(party, reference, _)| (*party, reference.as_str()));
-        let nearest = own.map(|(seller, offer)| (seller, offer.own)).into_iter().chain(given);
+        let nearest = own.map(|(seller, offer)| (seller, offer.seller_reference)).into_iter().chain(given);
         nearest.min_by_key(|(party, _)| distance(party)).map(|(_, reference)| reference)
     }
 
@@ -199,23 +199,23 @@ impl Presenter {
     }
 
     /// Formats a leg's payer, amount and receiver.
-    pub(crate) async fn leg_words(&self, leg: &Leg) -> Result<[String; 3], Problem> {
+    pub(crate) async fn format_leg_parts(&self, leg: &Leg) -> Result<[String; 3], Problem> {
         let (amount, book) = (self.assets.amount_text(&leg.asset, leg.quantity).await?, self.names.book());
         Ok([book.party_text(&leg.payer), amount, book.party_text(&leg.receiver)])
     }
 
     /// Converts the failure of a request that pays these assets into an error with human-readable amounts.
     pub(crate) async fn unsettled_error(&self, reason: Unsettled, paid: &[AssetType]) -> EngineError {
-        self.error_of_payer("the party", reason, paid).await
+        self.payer_error("the party", reason, paid).await
     }
 
     /// Like [`Self::unsettled_error`], but names the payer. For requests in which several parties pay.
-    pub(crate) async fn error_of_payer(&self, payer: &str, reason: Unsettled, paid: &[AssetType]) -> EngineError {
-        if let (Unsettled::Shortage(Shortage::Insufficient { wanted, free, .. }), [asset]) = (&reason, paid)
-            && let (Ok(wanted), Ok(free)) =
-                (self.assets.amount_text(asset, wanted).await, self.assets.amount_text(asset, free).await)
+    pub(crate) async fn payer_error(&self, payer: &str, reason: Unsettled, paid: &[AssetType]) -> EngineError {
+        if let (Unsettled::Shortage(Shortage::Insufficient { wanted: required, free, .. }), [asset]) = (&reason, paid)
+            && let (Ok(required), Ok(free)) =
+                (self.assets.amount_text(asset, required).await, self.assets.amount_text(asset, free).await)
         {
-            return EngineError::Insufficient(format!("{payer} must deliver {wanted}, but has {free} available"));
+            return EngineError::Insufficient(format!("{payer} must deliver {required}, but has {free} available"));
         }
         reason.into()
     }
@@ -232,22 +232,22 @@ impl Presenter {
     }
 
     /// The warnings about the references of a transaction that is yet to be signed.
-    pub async fn warnings_of(&self, body: &Body) -> Vec<String> {
+    pub async fn transaction_warnings(&self, body: &Body) -> Vec<String> {
         let references = body.notes.iter().filter(|note| matches!(note, Note::Reference { .. }));
-        self.warnings.of_unused(references.map(Note::author).collect::<Vec<_>>()).await
+        self.warnings.for_unused_reference(references.map(Note::author).collect::<Vec<_>>()).await
     }
 
     /// Describes a transaction in sentences for the person who signs it. The sentences are derived from the
     /// transaction, not from the request.
-    pub async fn words(&self, body: &Body) -> Result<Vec<String>, Problem> {
-        let (book, mut words) = (self.names.book(), Vec::new());
+    pub async fn describe_transaction(&self, body: &Body) -> Result<Vec<String>, Problem> {
+        let (book, mut sentences) = (self.names.book(), Vec::new());
         for event in SettlementEvent::of(body.id(), Sequence::default(), body) {
             let legs = self.legs_text(&event.legs, event.kind).await?;
             match event.kind {
-                EventKind::Paid | EventKind::Issued => words.push(format!("{legs}.")),
-                EventKind::Proposed => words.push(format!("Proposed: {legs}.")),
-                EventKind::Settled => words.push(format!("Settled: {legs}.")),
-                EventKind::Rejected => words.push(format!("Rejected: {legs}.")),
+                EventKind::Paid | EventKind::Issued => sentences.push(format!("{legs}.")),
+                EventKind::Proposed => sentences.push(format!("Proposed: {legs}.")),
+                EventKind::Settled => sentences.push(format!("Settled: {legs}.")),
+                EventKind::Rejected => sentences.push(format!("Rejected: {legs}.")),
                 EventKind::Withdrawn | EventKind::Expired => {}
             }
             for (_, locked) in &event.allocations {
@@ -255,13 +255,13 @@ impl Presenter {
                     self.assets.amount_text(&locked.asset, locked.quantity).await?,
                     book.party_text(&locked.return_to),
                 );
-                words.push(match event.kind == EventKind::Proposed {
+                sentences.push(match event.kind == EventKind::Proposed {
                     true => format!("{amount} of {owner} are locked until {}.", time_text(locked.expires_at)),
                     false => format!("{amount} return to {owner}."),
                 });
             }
             for (party, reference) in &event.references {
-                words.push(format!(
+                sentences.push(format!(
                     "The reference of {} is {}.",
                     book.party_text(party),
                     quoted_text(reference.as_str())
@@ -271,7 +271,7 @@ impl Presenter {
         for note in &body.notes {
             if let Note::Description(described) = note {
                 let (asset, name) = (book.asset_text(&described.asset), quoted_text(described.name.as_str()));
-                words.push(format!(
+                sentences.push(format!(
                     "{asset} is called {name} and has {} decimals. This cannot be changed.",
                     described.decimals
                 ));
@@ -280,16 +280,16 @@ impl Presenter {
         let is_position = |input: &ledger::Input| matches!(input.contract, Contract::Position(_));
         if let Some((held, count)) = merged_positions(body) {
             let (asset, owner) = (book.asset_text(&held.asset), book.party_text(&held.owner));
-            words.push(match count {
+            sentences.push(match count {
                 1 => format!("A position of {asset} is split. All funds stay with {owner}."),
                 _ => format!("{count} positions of {asset} are merged. All funds stay with {owner}."),
             });
         } else if matches!(&body.intent, Intent::Movements(movements) if movements.inputs.iter().any(is_position)) {
-            words.push("The remainder of the spent positions is returned as change.".to_owned());
+            sentences.push("The remainder of the spent positions is returned as change.".to_owned());
         }
         let ledger = quoted_text(&self.client.cluster().await?.name);
-        words.push(format!("Valid on the ledger {ledger} until {}.", time_text(body.valid_until)));
-        Ok(words)
+        sentences.push(format!("Valid on the ledger {ledger} until {}.", time_text(body.valid_until)));
+        Ok(sentences)
     }
 }
 
@@ -298,6 +298,6 @@ fn merged_positions(body: &Body) -> Option<(Position, usize)> {
     let Intent::Movements(movements) = &body.intent else { return None };
     let Contract::Position(first) = movements.inputs.first()?.contract else { return None };
     let mut contracts = movements.inputs.iter().map(|input| &input.contract).chain(&movements.outputs);
-    let is_alike = |it: &Contract| matches!(it, Contract::Position(held) if (held.owner, held.asset) == (first.owner, first.asset));
-    (movements.supply.is_empty() && contracts.all(is_alike)).then_some((first, movements.inputs.len()))
+    let has_same_owner_and_asset = |it: &Contract| matches!(it, Contract::Position(held) if (held.owner, held.asset) == (first.owner, first.asset));
+    (movements.supply.is_empty() && contracts.all(has_same_owner_and_asset)).then_some((first, movements.inputs.len()))
 }

@@ -25,56 +25,61 @@ pub struct PruningWarnings {
     names: Arc<Names>,
     follower: Arc<Follower>,
     /// Locked while the ledger is queried, so that all waiting callers share one response.
-    known: Mutex<ReferenceRetention>,
+    retention: Mutex<ReferenceRetention>,
 }
 
 #[derive(Debug, Default)]
 struct ReferenceRetention {
     /// The batch as of which the ledger last responded.
     batch: Option<u64>,
-    forgotten: Option<ForgottenReferences>,
-    silent_until: Option<Instant>,
+    pruned: Option<ForgottenReferences>,
+    backoff_until: Option<Instant>,
 }
 
 impl PruningWarnings {
     pub(crate) fn new(client: &Client, names: &Arc<Names>, follower: &Arc<Follower>) -> Arc<Self> {
         let (names, follower) = (Arc::clone(names), Arc::clone(follower));
-        Arc::new(Self { client: client.clone(), names, follower, known: Mutex::default() })
+        Arc::new(Self { client: client.clone(), names, follower, retention: Mutex::default() })
     }
 
     /// Returns the warnings for a settlement in which the references of the viewer and the desk's parties were treated
     /// as new.
-    pub async fn of_settlement(&self, record: &SettlementRecord, viewer: Option<Party>) -> Vec<String> {
+    pub async fn for_settlement(&self, record: &SettlementRecord, viewer: Option<Party>) -> Vec<String> {
         let parties = record.references.iter().map(|(party, ..)| *party);
-        self.before(parties.filter(|party| Some(*party) == viewer || self.names.is_followed(party)), record.batch).await
+        self.for_batches_before(
+            parties.filter(|party| Some(*party) == viewer || self.names.is_followed(party)),
+            record.batch,
+        )
+        .await
     }
 
     /// Returns the warnings for a response that treats a reference of these parties as unused, as of the journal's last
     /// batch.
-    pub async fn of_unused(&self, parties: impl IntoIterator<Item = Party>) -> Vec<String> {
-        self.before(parties, self.follower.reached() + 1).await
+    pub async fn for_unused_reference(&self, parties: impl IntoIterator<Item = Party>) -> Vec<String> {
+        self.for_batches_before(parties, self.follower.reached_batch() + 1).await
     }
 
     /// At most one warning, about the references of these parties in the batches before this one.
-    async fn before(&self, parties: impl IntoIterator<Item = Party>, batch: u64) -> Vec<String> {
-        let mut parties: Vec<Party> = parties.into_iter().filter(|it| !self.follower.has_all_of(it, batch)).collect();
+    async fn for_batches_before(&self, parties: impl IntoIterator<Item = Party>, batch: u64) -> Vec<String> {
+        let mut parties: Vec<Party> =
+            parties.into_iter().filter(|it| !self.follower.has_complete_history(it, batch)).collect();
         if parties.is_empty() {
             return Vec::new();
         }
         // A batch is validated against the references retained after the previous batch. The future is boxed, so that
         // this rare call does not enlarge every instruction's task.
-        let what = match Box::pin(self.forgotten(batch.saturating_sub(1))).await {
+        let cause = match Box::pin(self.pruned_references(batch.saturating_sub(1))).await {
             Some(None) => return Vec::new(),
-            Some(Some(forgotten)) => {
-                parties.retain(|party| !self.follower.has_all_of(party, forgotten.before_batch.min(batch)));
-                format!("the ledger has pruned references from before {}", time_text(forgotten.until))
+            Some(Some(pruned)) => {
+                parties.retain(|party| !self.follower.has_complete_history(party, pruned.before_batch.min(batch)));
+                format!("the ledger has pruned references from before {}", time_text(pruned.until))
             }
             None => "the ledger does not report whether it has pruned references".to_owned(),
         };
         parties.dedup();
         let names: Vec<String> = parties.iter().map(|party| self.names.book().party_text(party)).collect();
         let warning = format!(
-            "{what}, and this desk's journal does not cover all of that period for {}, so the reference may have \
+            "{cause}, and this desk's journal does not cover all of that period for {}, so the reference may have \
              settled before. Check your own records",
             names.join(", ")
         );
@@ -82,23 +87,23 @@ impl PruningWarnings {
     }
 
     /// Returns which references the ledger has pruned as of `batch` or later, or `None` if the ledger does not respond.
-    async fn forgotten(&self, batch: u64) -> Option<Option<ForgottenReferences>> {
-        let mut known = self.known.lock().await;
-        if known.batch >= Some(batch) {
-            return Some(known.forgotten);
+    async fn pruned_references(&self, batch: u64) -> Option<Option<ForgottenReferences>> {
+        let mut retention = self.retention.lock().await;
+        if retention.batch >= Some(batch) {
+            return Some(retention.pruned);
         }
-        if known.silent_until.is_none_or(|until| until <= Instant::now()) {
+        if retention.backoff_until.is_none_or(|until| until <= Instant::now()) {
             if let Ok(Ok(status)) =
                 timeout(QUERY_TIMEOUT, self.client.forgotten_references(Consistency::Linearizable)).await
             {
-                *known = ReferenceRetention {
+                *retention = ReferenceRetention {
                     batch: Some(status.head.batch),
-                    forgotten: status.forgotten,
-                    silent_until: None,
+                    pruned: status.forgotten,
+                    backoff_until: None,
                 };
                 return Some(status.forgotten);
             }
-            known.silent_until = Some(Instant::now() + QUERY_TIMEOUT);
+            retention.backoff_until = Some(Instant::now() + QUERY_TIMEOUT);
         }
         None
     }

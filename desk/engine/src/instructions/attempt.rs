@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use client::strategy::Unsettled;
 use client::{Client, Consistency};
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use ledger::{EventKind, Rejection, Terms};
 use proto::{Problem, ProblemKind};
 use tokio::time::{sleep, timeout};
@@ -49,20 +49,20 @@ pub(super) struct Executor {
 }
 
 impl Executor {
-    pub(super) async fn attempt(self: Arc<Self>, attempt: Attempt, work: AttemptWork) {
-        let result = Box::pin(self.carry_out(&attempt, &work)).await;
+    pub(super) async fn run_attempt(self: Arc<Self>, attempt: Attempt, work: AttemptWork) {
+        let result = Box::pin(self.execute(&attempt, &work)).await;
         if let (Err(_), AttemptWork::Accept(_, _, offer)) = (&result, &work)
-            && let Ok(Some(record)) = self.journal.of_terms(offer.terms.id()).await
+            && let Ok(Some(record)) = self.journal.find_by_terms(offer.terms.id()).await
         {
             // The offer may have expired, which produces no event.
             self.state.with_book(|book| book.apply(&record));
         }
-        Box::pin(self.conclude(attempt, result.map(|record| record.into_iter().collect()))).await;
+        Box::pin(self.finish_attempt(attempt, result.map(|record| record.into_iter().collect()))).await;
     }
 
     /// Ends an attempt and applies the settlements that it created or found. If the outcome is unknown, first waits
     /// until it is known.
-    pub(super) async fn conclude(&self, attempt: Attempt, result: Result<Vec<SettlementRecord>, EngineError>) {
+    pub(super) async fn finish_attempt(&self, attempt: Attempt, result: Result<Vec<SettlementRecord>, EngineError>) {
         let error = match result {
             Ok(records) => {
                 return self.state.with_book(|book| {
@@ -74,31 +74,32 @@ impl Executor {
                         .filter(|entry| book.entries.contains_key(&entry.number))
                         .collect::<Vec<_>>()
                     {
-                        let used =
-                            records.iter().find(|record| record.given_to(&entry.party(), &entry.reference).is_some());
-                        used.iter().for_each(|record| book.apply_use(entry.number, record));
+                        let used = records
+                            .iter()
+                            .find(|record| record.event_with_reference(&entry.party(), &entry.reference).is_some());
+                        used.iter().for_each(|record| book.apply_reference_use(entry.number, record));
                     }
                     book.end_attempt(attempt, None);
                 });
             }
             Err(error) => error,
         };
-        let mut is_forgotten = false;
+        let mut is_outcome_pruned = false;
         if error.is_unknown() {
-            is_forgotten = loop {
+            is_outcome_pruned = loop {
                 match self
                     .reconciler
-                    .resolve_sent(attempt.entries.iter().flat_map(QueuedInstruction::references).collect())
+                    .resolve_submitted(attempt.entries.iter().flat_map(QueuedInstruction::references).collect())
                     .await
                 {
-                    Ok(is_forgotten) => break is_forgotten,
+                    Ok(is_outcome_pruned) => break is_outcome_pruned,
                     Err(_problem) => sleep(RETRY_PAUSE).await,
                 }
             };
         }
         // Every retry would hit the same pruned outcome, so an operator has to resolve it.
-        let compared = self.reconciler.compare(&attempt.entries).await;
-        is_forgotten |= compared.as_ref().is_err_and(|problem| problem.kind == ProblemKind::OutcomeUnknown);
+        let comparison = self.reconciler.reconcile_entries(&attempt.entries).await;
+        is_outcome_pruned |= comparison.as_ref().is_err_and(|problem| problem.kind == ProblemKind::OutcomeUnknown);
         // Omit the details of a conflict, which could reveal the counterparty's holdings.
         let failure =
             if error.is_conflict() { format!("{} {}", error.code(), error.name()) } else { error.to_string() };
@@ -106,19 +107,19 @@ impl Executor {
         let is_own = |entry: &QueuedInstruction| entry.details.signers().iter().all(|party| self.names.is_own(party));
         let is_rotation =
             error.is_retired_key() || (matches!(error, EngineError::NoKey(_)) && attempt.entries.iter().all(is_own));
-        let suspension = match is_forgotten {
+        let suspension = match is_outcome_pruned {
             true => Some(
                 "the instruction was submitted, but the ledger has pruned the outcome. Reconcile it with \
                 the counterparty"
                     .to_owned(),
             ),
-            false => (is_permanent(&error) && !is_rotation && compared == Ok(false))
+            false => (is_permanent(&error) && !is_rotation && comparison == Ok(false))
                 .then(|| format!("the settlement attempt failed with {failure}")),
         };
         sleep(if error.is_conflict() { CONFLICT_PAUSE } else { RETRY_PAUSE }).await;
         self.state.with_book(|book| {
-            for (entry, why) in attempt.entries.iter().filter_map(|entry| Some((entry, suspension.as_ref()?))) {
-                book.suspend(entry.number, why);
+            for (entry, reason) in attempt.entries.iter().filter_map(|entry| Some((entry, suspension.as_ref()?))) {
+                book.suspend(entry.number, reason);
             }
             book.end_attempt(
                 attempt,
@@ -129,7 +130,7 @@ impl Executor {
 
     /// The last check before an attempt is submitted: no desk has stopped its instructions, and their dates still allow
     /// settlement.
-    pub(super) async fn confirm(&self, attempt: &Attempt) -> Result<(), EngineError> {
+    pub(super) async fn confirm_submittable(&self, attempt: &Attempt) -> Result<(), EngineError> {
         // nothing is sent for an instruction, a match or a release that a crash could undo
         self.state.store.sync().await?;
         let read = async {
@@ -138,8 +139,8 @@ impl Executor {
             self.calendar.refresh().await?;
             self.reconciler.read_controls(&attempt.entries).await
         };
-        let silent = |_elapsed| Problem::new(ProblemKind::Unreachable, "the ledger is not responding");
-        timeout(CONFIRM_TIMEOUT, Box::pin(read)).await.map_err(silent)??;
+        let timeout_error = |_elapsed| Problem::new(ProblemKind::Unreachable, "the ledger is not responding");
+        timeout(CONFIRM_TIMEOUT, Box::pin(read)).await.map_err(timeout_error)??;
         let may_submit = self.state.with_book(|book| {
             attempt.entries.iter().all(|it| book.entries.get(&it.number).is_some_and(|open| book.may_submit(open)))
         });
@@ -147,10 +148,10 @@ impl Executor {
         if may_submit { Ok(()) } else { Err(EngineError::Insufficient("the instruction was stopped".to_owned())) }
     }
 
-    async fn carry_out(&self, attempt: &Attempt, work: &AttemptWork) -> Result<Option<SettlementRecord>, EngineError> {
+    async fn execute(&self, attempt: &Attempt, work: &AttemptWork) -> Result<Option<SettlementRecord>, EngineError> {
         match matches!(work, AttemptWork::Retract(_)) {
             true => self.state.store.sync().await?,
-            false => self.confirm(attempt).await?,
+            false => self.confirm_submittable(attempt).await?,
         }
         match work {
             AttemptWork::Commit(party, reference, commitment) => {
@@ -160,7 +161,7 @@ impl Executor {
             AttemptWork::Accept(party, reference, offer) => {
                 self.settler.accept_queued(party, reference, &offer.terms, &offer.locked).await.map(Some)
             }
-            AttemptWork::Offer(entry) => self.offer(entry).await.map(Some),
+            AttemptWork::Offer(entry) => self.submit_offer(entry).await.map(Some),
             AttemptWork::Retract((party, terms)) => {
                 let (signer, name) = (self.names.signer(party)?, ProposalName::Terms(*terms));
                 self.proposals.cancel(&Visibility::ALL, &signer, EventKind::Withdrawn, &name).await.map(Some)
@@ -168,10 +169,10 @@ impl Executor {
         }
     }
 
-    async fn offer(&self, entry: &QueuedInstruction) -> Result<SettlementRecord, EngineError> {
+    async fn submit_offer(&self, entry: &QueuedInstruction) -> Result<SettlementRecord, EngineError> {
         let (party, mut terms) = (entry.party(), entry.terms());
         assert!(entry.makes_offers(), "only a seller offers, so that both sides use the same terms");
-        let (used, offered) = self.reconciler.on_record(entry).await?;
+        let (used, offered) = self.reconciler.recorded_settlements(entry).await?;
         if used.is_some() {
             return Err(EngineError::ReferenceTaken("its reference is already in use".to_owned()));
         }
@@ -183,19 +184,19 @@ impl Executor {
         {
             return Err(Rejection::TermsSettled { terms: terms.id(), winner }.into());
         }
-        let first = entry.offer_before_first();
-        let last = offered.as_ref().and_then(OfferReference::of).map(|(_, last)| last);
+        let first = entry.base_offer_reference();
+        let last = offered.as_ref().and_then(OfferReference::from_record).map(|(_, last)| last);
         let mut offer = last.filter(|last| OfferReference { number: 0, ..*last } == first).unwrap_or(first);
         let reference = loop {
             let reference = offer.advance()?;
-            match self.lookup.recall(party, party, &reference).await? {
+            match self.lookup.find_recorded(party, party, &reference).await? {
                 None => break reference,
                 // Another desk has just made this offer.
-                Some(made) if is_locked_by(&made, &party) => return Ok(made),
+                Some(existing) if is_locked_by(&existing, &party) => return Ok(existing),
                 Some(_ended) => {}
             }
         };
-        if is_planted(Flaw::OfferHasOwnTerms) {
+        if is_injected(Flaw::OfferHasOwnTerms) {
             terms = Terms::referenced(terms.legs, &party, &reference);
         }
         let end = self.calendar.zone().start_of(entry.last_day.plus(1));

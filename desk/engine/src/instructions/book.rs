@@ -11,7 +11,7 @@ mod netting;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use ledger::{Leg, LogTime, NoteId, Party, SettlementReference, TermsId};
 use tokio::sync::oneshot;
 
@@ -35,7 +35,7 @@ pub(super) use attempts::{Attempt, AttemptKind, AttemptWork};
 pub(super) struct OpenEntry {
     pub(super) entry: QueuedInstruction,
     /// The instruction's contribution to the totals, including its current state.
-    pub(super) counted: TotalsContribution,
+    pub(super) contribution: TotalsContribution,
     /// The instruction's position in the queues, shared with its matched partner if that is queued at this desk.
     pub(super) rank: Option<Rank>,
     pub(super) attempt: Option<AttemptKind>,
@@ -43,18 +43,18 @@ pub(super) struct OpenEntry {
     pub(super) failure: Option<String>,
     /// The number of changes that are waiting until the instruction can no longer settle. No attempt starts in the
     /// meantime.
-    pub(super) stops: usize,
+    pub(super) pending_stops: usize,
     /// Whether the instruction is in the pool of unmatched sides.
-    is_pooled: bool,
+    is_in_unmatched_pool: bool,
     /// The date on which the instruction's state must be recomputed.
-    wake_on: SettlementDate,
+    recheck_on: SettlementDate,
     /// All terms that any desk has offered under the instruction's reference, each with the position of its last event
     /// and whether it is open.
-    offered: BTreeMap<TermsId, (u64, bool)>,
+    offered_terms: BTreeMap<TermsId, (u64, bool)>,
     /// The terms in `offered_terms` that a desk proposed with the same legs, without queueing the instruction.
-    proposed: Option<TermsId>,
+    proposed_terms: Option<TermsId>,
     /// The instruction's settlement, held back while an offer with other terms still has to be withdrawn.
-    settled: Option<InstructionEnd>,
+    deferred_end: Option<InstructionEnd>,
     /// Notified when the instruction has been refreshed or has ended.
     waiters: Vec<oneshot::Sender<()>>,
 }
@@ -66,7 +66,7 @@ impl OpenEntry {
     }
 
     fn open_offers(&self) -> impl Iterator<Item = TermsId> {
-        self.offered.iter().filter(|(_, (_, is_open))| *is_open).map(|(terms, _)| *terms)
+        self.offered_terms.iter().filter(|(_, (_, is_open))| *is_open).map(|(terms, _)| *terms)
     }
 }
 
@@ -81,7 +81,7 @@ pub(super) struct Book {
     /// Whether the entries have been reconciled with the journal. No state is recomputed until then.
     pub(super) is_started: bool,
     pub(super) entries: BTreeMap<u64, OpenEntry>,
-    pub(super) by_note: BTreeMap<NoteId, u64>,
+    pub(super) by_reference_id: BTreeMap<NoteId, u64>,
     pub(super) by_state: BTreeSet<(QueuedState, u64)>,
     by_date: BTreeSet<(SettlementDate, u64)>,
     pub(super) unmatched: UnmatchedSides,
@@ -94,14 +94,14 @@ pub(super) struct Book {
     /// The instructions whose controls must be compared with the ledger, or written to it.
     pub(super) to_publish: BTreeSet<u64>,
     /// Set when there is new work for the publisher.
-    pub(super) wakes_publisher: bool,
-    pub(super) attempts: usize,
+    pub(super) must_wake_publisher: bool,
+    pub(super) attempts_in_flight: usize,
     pub(super) sums: InstructionTotals,
     /// The highest position among the applied events.
     newest_position: u64,
     stale: BTreeSet<u64>,
     /// The open instructions with changes that are not stored yet.
-    changed: BTreeSet<u64>,
+    unsaved: BTreeSet<u64>,
     ended: Vec<QueuedInstruction>,
 }
 
@@ -115,7 +115,7 @@ impl Book {
             business_day: SettlementDate::default(),
             is_started: false,
             entries: BTreeMap::new(),
-            by_note: BTreeMap::new(),
+            by_reference_id: BTreeMap::new(),
             by_state: BTreeSet::new(),
             by_date: BTreeSet::new(),
             unmatched: UnmatchedSides::default(),
@@ -124,12 +124,12 @@ impl Book {
             queues: Queues::default(),
             to_retract: BTreeSet::new(),
             to_publish: BTreeSet::new(),
-            wakes_publisher: false,
-            attempts: 0,
+            must_wake_publisher: false,
+            attempts_in_flight: 0,
             newest_position: 0,
             sums: InstructionTotals::default(),
             stale: BTreeSet::new(),
-            changed: BTreeSet::new(),
+            unsaved: BTreeSet::new(),
             ended: Vec::new(),
         }
     }
@@ -141,7 +141,7 @@ impl Book {
             self.stale.extend(self.by_date.range(..=(today, u64::MAX)).map(|(_, number)| number));
         }
         if today != self.today {
-            self.sums.forget_ended();
+            self.sums.clear_ended();
         }
         (self.now, self.today, self.business_day) = (now, today, business_day);
     }
@@ -158,32 +158,33 @@ impl Book {
 
     /// Adds an entry that is already stored, or that will be stored by a call to [`Self::edit`].
     pub(super) fn insert(&mut self, entry: QueuedInstruction) {
-        let (number, counted, wake_on) =
-            (entry.number, TotalsContribution::of(&entry, entry.state), SettlementDate::default());
-        self.gate.references().queued.extend(entry.notes());
+        let (number, contribution, recheck_on) =
+            (entry.number, TotalsContribution::new(&entry, entry.state), SettlementDate::default());
+        self.gate.references().queued.extend(entry.reference_ids());
         assert!(
             entry.end.is_none() && !self.entries.contains_key(&number),
             "an instruction enters the book once, while it is open"
         );
-        for note in entry.notes() {
-            assert!(self.by_note.insert(note, number).is_none(), "a reference has one open instruction");
+        for note in entry.reference_ids() {
+            assert!(self.by_reference_id.insert(note, number).is_none(), "a reference has one open instruction");
         }
-        self.sums.add(&counted, 1);
+        self.sums.add(&contribution, 1);
         self.stale.insert(number);
         let (rank, attempt, failure, waiters) = (None, None, None, Vec::new());
-        let (stops, is_pooled, offered, proposed, settled) = (0, false, BTreeMap::new(), None, None);
+        let (pending_stops, is_in_unmatched_pool, offered_terms, proposed_terms, deferred_end) =
+            (0, false, BTreeMap::new(), None, None);
         let open = OpenEntry {
             entry,
-            counted,
+            contribution,
             rank,
             attempt,
             failure,
-            stops,
-            is_pooled,
-            wake_on,
-            offered,
-            proposed,
-            settled,
+            pending_stops,
+            is_in_unmatched_pool,
+            recheck_on,
+            offered_terms,
+            proposed_terms,
+            deferred_end,
             waiters,
         };
         self.entries.insert(number, open);
@@ -193,47 +194,49 @@ impl Book {
     pub(super) fn edit(
         &mut self,
         number: u64,
-        by: &str,
-        what: impl Into<HistoryEvent>,
+        actor: &str,
+        event: impl Into<HistoryEvent>,
         edit: impl FnOnce(&mut QueuedInstruction),
     ) {
         let now = self.now;
-        let Some(OpenEntry { entry, .. }) = self.touch(number) else { return };
+        let Some(OpenEntry { entry, .. }) = self.mark_stale(number) else { return };
         edit(entry);
-        entry.note(now, by, what);
-        self.changed.insert(number);
+        entry.add_history_step(now, actor, event);
+        self.unsaved.insert(number);
     }
 
     /// Marks an entry as stale and returns it, for a change to its in-memory state only.
-    pub(super) fn touch(&mut self, number: u64) -> Option<&mut OpenEntry> {
+    pub(super) fn mark_stale(&mut self, number: u64) -> Option<&mut OpenEntry> {
         self.stale.insert(number);
         self.entries.get_mut(&number)
     }
 
     /// Puts an instruction on hold until an operator has reviewed it.
-    pub(super) fn suspend(&mut self, number: u64, why: &str) {
-        self.place_desk_hold(number, HoldReason::Suspended(why.to_owned()));
+    pub(super) fn suspend(&mut self, number: u64, reason: &str) {
+        self.place_desk_hold(number, HoldReason::Suspended(reason.to_owned()));
     }
 
     /// Places a hold on the desk's own behalf, unless the instruction already has a hold.
-    pub(super) fn place_desk_hold(&mut self, number: u64, why: HoldReason) {
+    pub(super) fn place_desk_hold(&mut self, number: u64, reason: HoldReason) {
         if self.entries.get(&number).is_some_and(|open| open.entry.holds().is_empty()) {
-            self.edit(number, DESK_ACTOR, format!("put it on hold: {why}"), |entry| entry.hold = Some(why));
+            self.edit(number, DESK_ACTOR, format!("put it on hold: {reason}"), |entry| entry.hold = Some(reason));
         }
     }
 
-    pub(super) fn end(&mut self, number: u64, by: &str, end: InstructionEnd) {
+    pub(super) fn end(&mut self, number: u64, actor: &str, end: InstructionEnd) {
         let is_settled = matches!(end, InstructionEnd::Settled { .. });
         let partner = self.entries.get(&number).and_then(|open| open.entry.partner.clone()).filter(|_| is_settled);
         self.unmatch(number);
-        let Some(OpenEntry { mut entry, counted, wake_on, attempt, .. }) = self.entries.remove(&number) else { return };
+        let Some(OpenEntry { mut entry, contribution, recheck_on, attempt, .. }) = self.entries.remove(&number) else {
+            return;
+        };
         let is_in_flight = matches!(attempt, Some(AttemptKind::Gross | AttemptKind::Netted));
         assert!(
-            is_settled || !is_in_flight || is_planted(Flaw::StopAnsweredAtOnce),
+            is_settled || !is_in_flight || is_injected(Flaw::StopAnsweredAtOnce),
             "an instruction in flight is never cancelled or expired"
         );
-        let what;
-        (entry.state, what) = match &end {
+        let event;
+        (entry.state, event) = match &end {
             InstructionEnd::Settled { is_netted: false, .. } => (QueuedState::Settled, "settled it"),
             InstructionEnd::Settled { is_netted: true, .. } => (QueuedState::Settled, "settled it by netting"),
             InstructionEnd::Cancelled(_) => (QueuedState::Cancelled, "cancelled it"),
@@ -243,21 +246,26 @@ impl Book {
             // Record the cancellation before the references leave the queued set, so that the gate never lets them
             // settle.
             for (party, reference) in entry.references() {
-                self.add_cancellation(Cancellation { party, reference, by: by.to_owned(), revision: None });
+                self.add_cancellation(Cancellation {
+                    party,
+                    reference,
+                    cancelled_by: actor.to_owned(),
+                    revision: None,
+                });
             }
         }
         self.to_publish.remove(&number);
-        entry.note(self.now, by, what);
+        entry.add_history_step(self.now, actor, event);
         (entry.end, entry.partner, entry.is_offered) = (Some((end, self.now)), partner, false);
-        for note in entry.notes() {
-            self.by_note.remove(&note);
+        for note in entry.reference_ids() {
+            self.by_reference_id.remove(&note);
             self.gate.totals.release(note, false);
             self.gate.references().queued.remove(&note);
         }
-        self.by_state.remove(&(counted.state, number));
-        self.by_date.remove(&(wake_on, number));
+        self.by_state.remove(&(contribution.state, number));
+        self.by_date.remove(&(recheck_on, number));
         self.to_retract.remove(&number);
-        self.sums.add(&counted, -1);
+        self.sums.add(&contribution, -1);
         self.sums.add_ended(&entry);
         self.ended.push(entry);
     }
@@ -267,12 +275,12 @@ impl Book {
     pub(super) fn unmatch(&mut self, number: u64) {
         self.dequeue(number);
         self.unmatched.remove(SideId::Queued(number));
-        let Some(open) = self.touch(number) else { return };
-        open.is_pooled = false;
+        let Some(open) = self.mark_stale(number) else { return };
+        open.is_in_unmatched_pool = false;
         match open.entry.partner.take() {
             Some((SideId::Queued(partner), _)) => _ = self.stale.insert(partner),
             Some((SideId::Offer(position), _)) if self.is_match(number, SideId::Offer(position)) => {
-                self.pool_offer(position);
+                self.match_or_pool_offer(position);
             }
             Some(_) | None => {}
         }
@@ -280,10 +288,10 @@ impl Book {
 
     /// Returns a receiver that is notified when the entry may have changed, or `None` if the instruction has ended.
     pub(super) fn watch(&mut self, number: u64) -> Option<oneshot::Receiver<()>> {
-        let (waiters, (waiter, told)) = (&mut self.entries.get_mut(&number)?.waiters, oneshot::channel());
+        let (waiters, (waiter, receiver)) = (&mut self.entries.get_mut(&number)?.waiters, oneshot::channel());
         waiters.retain(|waiter| !waiter.is_closed());
         waiters.push(waiter);
-        Some(told)
+        Some(receiver)
     }
 
     /// Recomputes the state of all stale entries, and returns the entries that must be stored.
@@ -291,19 +299,19 @@ impl Book {
         while self.is_started
             && let Some(number) = self.stale.pop_first()
         {
-            self.end_if_over(number);
+            self.end_if_finished(number);
             self.find_match(number);
-            let members = self.members(number);
+            let members = self.settlement_group(number);
             self.enqueue(number, &members);
             members.into_iter().for_each(|member| self.set_state(member));
         }
-        let changed = std::mem::take(&mut self.changed);
-        let changed = changed.iter().filter_map(|number| self.entries.get(number)).map(|open| open.entry.clone());
-        changed.chain(std::mem::take(&mut self.ended)).collect()
+        let unsaved = std::mem::take(&mut self.unsaved);
+        let unsaved = unsaved.iter().filter_map(|number| self.entries.get(number)).map(|open| open.entry.clone());
+        unsaved.chain(std::mem::take(&mut self.ended)).collect()
     }
 
     /// Returns `number`, followed by the matched open entry that settles together with it, if any.
-    pub(super) fn members(&self, number: u64) -> Vec<u64> {
+    pub(super) fn settlement_group(&self, number: u64) -> Vec<u64> {
         match self.entries.get(&number).map(|open| &open.entry.partner) {
             Some(Some((id @ SideId::Queued(partner), _))) if self.is_match(number, *id) => vec![number, *partner],
             Some(_) => vec![number],
@@ -313,9 +321,9 @@ impl Book {
 
     /// Returns the state that blocks the instruction regardless of matching and funds: awaiting approval, on hold or
     /// not due.
-    pub(super) fn obstacle(&self, entry: &QueuedInstruction) -> Option<QueuedState> {
-        let is_early = entry.details.date > Some(self.today) && !is_planted(Flaw::SettledBeforeDate);
-        let stop = entry.stop();
+    pub(super) fn blocking_state(&self, entry: &QueuedInstruction) -> Option<QueuedState> {
+        let is_early = entry.details.date > Some(self.today) && !is_injected(Flaw::SettledBeforeDate);
+        let stop = entry.stop_reason();
         let obstacles = [
             (
                 entry.approval == Approval::Awaited && stop != Some(StopReason::OtherTerms),
@@ -339,38 +347,38 @@ impl Book {
     /// have.
     pub(super) fn blocked_signer(&self, members: &[u64]) -> Option<Party> {
         let entries = members.iter().filter_map(|member| self.entries.get(member));
-        entries.flat_map(|open| open.entry.details.signers()).find(|party| self.names.why_blocked(party).is_some())
+        entries.flat_map(|open| open.entry.details.signers()).find(|party| self.names.blocked_reason(party).is_some())
     }
 
     fn may_proceed(&self, open: &OpenEntry) -> bool {
-        self.obstacle(&open.entry).is_none()
-            && open.stops == 0
+        self.blocking_state(&open.entry).is_none()
+            && open.pending_stops == 0
             && open.entry.last_day >= self.today
-            && open.settled.is_none()
+            && open.deferred_end.is_none()
     }
 
     /// Whether the instruction may be submitted. A release or approval counts only once it is on the ledger, because
     /// another desk may have stopped the instruction first.
     pub(super) fn may_submit(&self, open: &OpenEntry) -> bool {
-        self.may_proceed(open) && !open.entry.is_pending()
+        self.may_proceed(open) && !open.entry.has_unpublished_controls()
     }
 
     /// Whether the instruction's offer may stay open. It may not if the instruction is stopped, the terms differ, or
     /// the buyer has proposed the trade itself.
     fn may_stay_offered(&self, open: &OpenEntry) -> bool {
         let terms = open.entry.terms().id();
-        let is_its = |offered| offered == open.proposed.unwrap_or(terms);
-        let is_needed = open.entry.partner.is_none() || open.proposed.is_some();
-        self.may_proceed(open) && is_needed && open.open_offers().all(is_its)
+        let is_expected = |offered_terms| offered_terms == open.proposed_terms.unwrap_or(terms);
+        let is_needed = open.entry.partner.is_none() || open.proposed_terms.is_some();
+        self.may_proceed(open) && is_needed && open.open_offers().all(is_expected)
     }
 
-    fn end_if_over(&mut self, number: u64) {
+    fn end_if_finished(&mut self, number: u64) {
         let unoffered = self.entries.get_mut(&number).filter(|open| !open.entry.is_offered);
-        if let Some(settled) = unoffered.and_then(|open| open.settled.take()) {
-            return self.end(number, DESK_ACTOR, settled);
+        if let Some(deferred_end) = unoffered.and_then(|open| open.deferred_end.take()) {
+            return self.end(number, DESK_ACTOR, deferred_end);
         }
         let idle = self.entries.get(&number).filter(|open| !open.may_settle());
-        if let Some(by) = idle.and_then(|open| open.entry.control().cancelled_by) {
+        if let Some(by) = idle.and_then(|open| open.entry.merged_control().cancelled_by) {
             return self.end(number, &by, InstructionEnd::Cancelled(by.clone()));
         }
         let is_late = |open: &&OpenEntry| open.entry.last_day < self.today && !open.may_settle();
@@ -394,18 +402,18 @@ impl Book {
         let partner = self.entries.get(&number).and_then(|open| open.entry.partner.clone());
         if let Some((_, reference)) = partner.filter(|(other, _)| !self.is_match(number, *other)) {
             self.dequeue(number);
-            let what = format!("ended its match with {:?}, which has changed or ended", reference.as_str());
-            self.edit(number, DESK_ACTOR, what, |entry| entry.partner = None);
+            let event = format!("ended its match with {:?}, which has changed or ended", reference.as_str());
+            self.edit(number, DESK_ACTOR, event, |entry| entry.partner = None);
         }
         let Some(open) = self.entries.get_mut(&number) else { return };
         let entry = &open.entry;
-        if open.is_pooled || entry.partner.is_some() || entry.approval == Approval::Awaited {
+        if open.is_in_unmatched_pool || entry.partner.is_some() || entry.approval == Approval::Awaited {
             return;
         }
         let Some(side) = entry.side() else { return };
         match self.unmatched.match_or_insert(SideId::Queued(number), side) {
             Some(other) => self.pair(number, other),
-            None => open.is_pooled = true,
+            None => open.is_in_unmatched_pool = true,
         }
     }
 
@@ -419,12 +427,12 @@ impl Book {
 
     fn set_partner(&mut self, number: u64, other: SideId) {
         let Some(reference) = self.reference_of(other) else { return };
-        self.entries.entry(number).and_modify(|open| open.is_pooled = false);
-        let what = format!("matched it with {:?}", reference.as_str());
-        self.edit(number, DESK_ACTOR, what, |entry| entry.partner = Some((other, reference)));
+        self.entries.entry(number).and_modify(|open| open.is_in_unmatched_pool = false);
+        let event = format!("matched it with {:?}", reference.as_str());
+        self.edit(number, DESK_ACTOR, event, |entry| entry.partner = Some((other, reference)));
     }
 
-    fn pool_offer(&mut self, position: u64) {
+    fn match_or_pool_offer(&mut self, position: u64) {
         let Some((offer, by)) = self.offers.get_mut(&position) else { return };
         *by = None;
         if let Some(SideId::Queued(number)) = self.unmatched.match_or_insert(SideId::Offer(position), offer.side) {
@@ -439,16 +447,16 @@ impl Book {
             && self.blocked_signer(members).is_none();
         let priority = open.iter().map(|open| open.entry.details.priority).min();
         let rank = priority.zip(members.iter().copied().min()).filter(|_| is_ready);
-        let wanted = rank.and_then(|rank| Some((rank, self.paid_legs(number)?)));
+        let queue_entry = rank.and_then(|rank| Some((rank, self.legs_to_fund(number)?)));
         let need = |leg: &Leg| FundingNeed { account: (leg.payer, leg.asset), quantity: leg.quantity.minor_units() };
-        let wanted = wanted.map(|(rank, legs)| (rank, legs.iter().map(need).collect::<Vec<_>>()));
-        if let Some((rank, needs)) = &wanted
+        let queue_entry = queue_entry.map(|(rank, legs)| (rank, legs.iter().map(need).collect::<Vec<_>>()));
+        if let Some((rank, needs)) = &queue_entry
             && self.queues.needs(*rank) == Some(needs)
         {
             return;
         }
         members.iter().for_each(|member| self.dequeue(*member));
-        if let Some((rank, needs)) = wanted {
+        if let Some((rank, needs)) = queue_entry {
             self.queues.insert(rank, needs);
             members.iter().for_each(|member| _ = self.entries.entry(*member).and_modify(|open| open.rank = Some(rank)));
         }
@@ -457,23 +465,23 @@ impl Book {
     fn dequeue(&mut self, number: u64) {
         let Some(rank) = self.entries.get(&number).and_then(|open| open.rank) else { return };
         self.queues.remove(rank);
-        for member in self.members(number) {
+        for member in self.settlement_group(number) {
             self.entries.entry(member).and_modify(|open| open.rank = None);
         }
     }
 
     fn state_of(&self, open: &OpenEntry) -> QueuedState {
         let entry = &open.entry;
-        let members = self.members(entry.number);
-        let obstacle = members.iter().find_map(|member| self.obstacle(&self.entries.get(member)?.entry));
-        match (obstacle, open.rank) {
+        let members = self.settlement_group(entry.number);
+        let blocking_state = members.iter().find_map(|member| self.blocking_state(&self.entries.get(member)?.entry));
+        match (blocking_state, open.rank) {
             _ if open.attempt.is_some() => QueuedState::Settling,
             _ if entry.is_offered && self.may_stay_offered(open) => QueuedState::Unmatched,
             _ if entry.is_offered => QueuedState::Settling,
-            (Some(obstacle), _) => obstacle,
+            (Some(blocking_state), _) => blocking_state,
             (None, _) if self.blocked_signer(&members).is_some() => QueuedState::OnHold,
-            (None, _) if open.is_pooled && !entry.makes_offers() => QueuedState::Unmatched,
-            (None, Some(rank)) if self.queues.is_lacking(rank) => QueuedState::LackingFunds,
+            (None, _) if open.is_in_unmatched_pool && !entry.makes_offers() => QueuedState::Unmatched,
+            (None, Some(rank)) if self.queues.is_unfunded(rank) => QueuedState::LackingFunds,
             (None, _) => QueuedState::Settling,
         }
     }
@@ -488,20 +496,21 @@ impl Book {
         if state != QueuedState::Settling && state != open.entry.state {
             open.entry.state = state;
             if !matches!(state, QueuedState::AwaitingApproval | QueuedState::OnHold) {
-                open.entry.note(self.now, DESK_ACTOR, format!("found it {}", state.words()));
+                open.entry.add_history_step(self.now, DESK_ACTOR, format!("found it {}", state.display_name()));
             }
-            self.changed.insert(number);
+            self.unsaved.insert(number);
         }
-        let before = std::mem::replace(&mut open.counted, TotalsContribution::of(&open.entry, state));
+        let before = std::mem::replace(&mut open.contribution, TotalsContribution::new(&open.entry, state));
         self.sums.add(&before, -1);
-        self.sums.add(&open.counted, 1);
+        self.sums.add(&open.contribution, 1);
         self.by_state.remove(&(before.state, number));
         self.by_state.insert((state, number));
-        self.by_date.remove(&(open.wake_on, number));
-        open.wake_on = open.entry.details.date.filter(|date| *date > self.today).unwrap_or(open.entry.last_day.plus(1));
-        self.by_date.insert((open.wake_on, number));
+        self.by_date.remove(&(open.recheck_on, number));
+        open.recheck_on =
+            open.entry.details.date.filter(|date| *date > self.today).unwrap_or(open.entry.last_day.plus(1));
+        self.by_date.insert((open.recheck_on, number));
         _ = if must_retract { self.to_retract.insert(number) } else { self.to_retract.remove(&number) };
-        self.wakes_publisher |= open.entry.is_pending() && self.to_publish.insert(number);
+        self.must_wake_publisher |= open.entry.has_unpublished_controls() && self.to_publish.insert(number);
         open.waiters.clear();
     }
 }

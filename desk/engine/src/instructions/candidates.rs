@@ -13,7 +13,7 @@ use super::queues::Rank;
 pub(super) struct NettingCandidate {
     pub(super) rank: Rank,
     /// When the instruction was queued.
-    pub(super) since: LogTime,
+    pub(super) queued_at: LogTime,
     pub(super) legs: Vec<Leg>,
     /// The trade to net, or `None` if it settles through another desk.
     pub(super) trade: Option<NettedTrade>,
@@ -23,7 +23,7 @@ pub(super) struct NettingCandidate {
 pub(super) struct NettingAccount {
     pub(super) free: i128,
     /// The settlement for which incoming funds are reserved, and the amount left for other settlements.
-    pub(super) saving: Option<(NettingCandidate, i128)>,
+    pub(super) reservation: Option<(NettingCandidate, i128)>,
 }
 
 #[derive(Debug)]

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use proto::{Problem, ProblemKind};
 use serde_json::json;
 use tokio::time::timeout;
@@ -69,11 +69,11 @@ impl ChangeProcessor {
         change: QueuedChange,
     ) -> Result<QueuedView, EngineError> {
         caller.record_change("kept instruction", json!({ "instruction": name, "change": change }))?;
-        caller.still_valid()?;
-        let number = self.queries.number_of(&caller.sight(), &name).await?;
-        self.make_change(caller, number, name.version, change, None).await?;
-        self.state.until_examined(vec![number]).await;
-        Ok(self.queries.acknowledge(&caller.sight(), vec![number]).await.map_err(outcome_unknown)?.swap_remove(0))
+        caller.check_still_valid()?;
+        let number = self.queries.instruction_number(&caller.visibility(), &name).await?;
+        self.commit_change(caller, number, name.version, change, None).await?;
+        self.state.until_not_settling(vec![number]).await;
+        Ok(self.queries.acknowledge(&caller.visibility(), vec![number]).await.map_err(outcome_unknown)?.swap_remove(0))
     }
 
     pub(super) async fn change_by_file(
@@ -82,21 +82,21 @@ impl ChangeProcessor {
         number: u64,
         change: &QueuedChange,
         file: SourceFile,
-        is_trial: bool,
+        is_dry_run: bool,
     ) -> Result<(), EngineError> {
         let entry = self.state.entry(number).await?;
-        if is_trial {
-            return self.changed(&**caller, &entry, None, change, HoldSource::File, true).await.map(drop);
+        if is_dry_run {
+            return self.validate_change(&**caller, &entry, None, change, HoldSource::File, true).await.map(drop);
         }
         let party = Some(self.names.book().party_text(&entry.party()));
         let name = QueuedName { reference: entry.reference.to_string(), party, version: None };
         caller.record_change("kept instruction", json!({ "instruction": name, "change": change }))?;
-        caller.still_valid()?;
-        self.make_change(caller, number, None, change.clone(), Some(file)).await
+        caller.check_still_valid()?;
+        self.commit_change(caller, number, None, change.clone(), Some(file)).await
     }
 
     /// Applies a change in a separate task, and returns once the change is durable.
-    async fn make_change(
+    async fn commit_change(
         self: &Arc<Self>,
         caller: &Arc<dyn Caller>,
         number: u64,
@@ -104,11 +104,13 @@ impl ChangeProcessor {
         change: QueuedChange,
         file: Option<SourceFile>,
     ) -> Result<(), EngineError> {
-        let (day, by) = (Arc::clone(self), Arc::clone(caller));
-        let task = seams::tasks::spawn(async move { day.change_in_turn(&*by, number, version, &change, file).await });
-        let late =
+        let (processor, task_caller) = (Arc::clone(self), Arc::clone(caller));
+        let task = seams::tasks::spawn(async move {
+            processor.change_under_lock(&*task_caller, number, version, &change, file).await
+        });
+        let timeout_error =
             || outcome_unknown("a settlement attempt is in flight. The change takes effect only if that attempt fails");
-        let changed = timeout(RESPONSE_TIMEOUT, task).await.ok().and_then(Result::ok).ok_or_else(late)?;
+        let changed = timeout(RESPONSE_TIMEOUT, task).await.ok().and_then(Result::ok).ok_or_else(timeout_error)?;
         // Sync even after a refusal, which may also reveal state that is not durable yet.
         self.state.store.sync().await.map_err(outcome_unknown)?;
         changed
@@ -120,20 +122,20 @@ impl ChangeProcessor {
         name: &QueuedName,
         change: &QueuedChange,
     ) -> Result<QueuedPreview, EngineError> {
-        let entry = self.state.entry(self.queries.number_of(&caller.sight(), name).await?).await?;
-        let changed = self.changed(caller, &entry, name.version, change, HoldSource::Request, true).await?;
+        let entry = self.state.entry(self.queries.instruction_number(&caller.visibility(), name).await?).await?;
+        let changed = self.validate_change(caller, &entry, name.version, change, HoldSource::Request, true).await?;
         self.renderer.preview_of(changed.as_ref().unwrap_or(&entry), changed.is_none()).await
     }
 
     pub(super) async fn release_after_restore(&self, caller: &dyn Caller) -> Result<usize, Problem> {
         caller.record_change("release after a restore", json!(null))?;
         let released = self.state.with_book(|book| {
-            let is_meant = |entry: &&QueuedInstruction| {
+            let is_releasable = |entry: &&QueuedInstruction| {
                 matches!(entry.hold, Some(HoldReason::Backup | HoldReason::NewJournal))
                     && may_submit(caller, entry).is_ok()
             };
             let numbers: Vec<u64> =
-                book.entries.values().map(|it| &it.entry).filter(is_meant).map(|it| it.number).collect();
+                book.entries.values().map(|it| &it.entry).filter(is_releasable).map(|it| it.number).collect();
             numbers
                 .iter()
                 .for_each(|number| book.edit(*number, caller.name(), "released it", |entry| entry.hold = None));
@@ -142,7 +144,7 @@ impl ChangeProcessor {
         self.state.store.sync().await.map(|()| released)
     }
 
-    async fn change_in_turn(
+    async fn change_under_lock(
         &self,
         caller: &dyn Caller,
         number: u64,
@@ -150,38 +152,38 @@ impl ChangeProcessor {
         change: &QueuedChange,
         file: Option<SourceFile>,
     ) -> Result<(), EngineError> {
-        let lock = self.locks.of(*blake3::hash(&number.to_le_bytes()).as_bytes());
+        let lock = self.locks.acquire(*blake3::hash(&number.to_le_bytes()).as_bytes());
         let _guard = lock.lock().await;
         let mut before = self.state.entry(number).await?;
-        if before.end.is_none() && self.reconciler.may_have_missed(&before) {
-            Box::pin(self.reconciler.compare(&[before])).await?;
+        if before.end.is_none() && self.reconciler.may_have_missed_acceptance(&before) {
+            Box::pin(self.reconciler.reconcile_entries(&[before])).await?;
             before = self.state.entry(number).await?;
         }
-        let actor = Actor::of(caller, if file.is_some() { HoldSource::File } else { HoldSource::Request });
+        let actor = Actor::from_caller(caller, if file.is_some() { HoldSource::File } else { HoldSource::Request });
         let stops = usize::from(!matches!(change, QueuedChange::Release | QueuedChange::Approve));
         // An instruction's first stop catches up only after blocking new attempts, so that none starts in the meantime.
-        let catches_up_first = before.end.is_none() && (stops == 0 || before.stop().is_some());
+        let catches_up_first = before.end.is_none() && (stops == 0 || before.stop_reason().is_some());
         if catches_up_first {
             self.catch_up(before).await;
             before = self.state.entry(number).await?;
         }
-        let changed = self.changed(caller, &before, version, change, actor.source, false).await?;
+        let changed = self.validate_change(caller, &before, version, change, actor.source, false).await?;
         let Some(mut after) = changed else { return Ok(()) };
         if let Some(file) = file.filter(|_| is_amended_beyond_priority(&before.details, &after.details)) {
             after.file = file.id;
             after.approval = if file.needs_approval { Approval::Awaited } else { after.approval };
         }
-        self.state.with_book(|book| book.touch(number).into_iter().for_each(|open| open.stops += stops));
-        if stops > 0 && before.end.is_none() && !is_planted(Flaw::StopAnsweredAtOnce) {
+        self.state.with_book(|book| book.mark_stale(number).into_iter().for_each(|open| open.pending_stops += stops));
+        if stops > 0 && before.end.is_none() && !is_injected(Flaw::StopAnsweredAtOnce) {
             // Another desk may have settled or offered the instruction. A stop takes effect even while the ledger is
             // down.
             if !catches_up_first {
                 self.catch_up(before.clone()).await;
             }
-            self.state.until(number, |open| !open.may_settle()).await;
+            self.state.wait_until(number, |open| !open.may_settle()).await;
         }
         let is_applied = self.state.with_book(|book| {
-            book.touch(number).map(|open| open.stops -= stops).is_some_and(|()| {
+            book.mark_stale(number).map(|open| open.pending_stops -= stops).is_some_and(|()| {
                 self.apply(book, actor, change, &before.details, after);
                 true
             })
@@ -194,17 +196,17 @@ impl ChangeProcessor {
                 self.state.with_book(|book| book.request_cancellation(ended.references(), actor.name));
                 Ok(())
             }
-            ended => Err(has_ended(&ended, change)),
+            ended => Err(already_ended_error(&ended, change)),
         }
     }
 
     /// Reads the changes that other desks have made to an instruction. If the ledger does not respond, the last known
     /// state is used.
     async fn catch_up(&self, entry: QueuedInstruction) {
-        drop(self.follower.confirm().await);
+        drop(self.follower.staleness_warning().await);
         let read = async {
             self.reconciler.read_events().await?;
-            self.reconciler.compare(&[entry]).await
+            self.reconciler.reconcile_entries(&[entry]).await
         };
         drop(timeout(READ_TIMEOUT, Box::pin(read)).await);
     }
@@ -218,27 +220,29 @@ impl ChangeProcessor {
         before: &InstructionDetails,
         after: QueuedInstruction,
     ) {
-        let (number, by, now) = (after.number, actor.name, book.now);
+        let (number, actor_name, now) = (after.number, actor.name, book.now);
         match change {
             QueuedChange::Hold => book.hold(number, actor, QueuedInstruction::place_hold),
-            QueuedChange::Release => book.edit(number, by, "released it", |entry| entry.release(actor, now)),
-            QueuedChange::Approve => book.edit(number, by, "approved it", |entry| entry.approve(now)),
+            QueuedChange::Release => book.edit(number, actor_name, "released it", |entry| entry.release(actor, now)),
+            QueuedChange::Approve => book.edit(number, actor_name, "approved it", |entry| entry.approve(now)),
             QueuedChange::Cancel => {
-                book.end(number, by, InstructionEnd::Cancelled(by.to_owned()));
-                book.request_cancellation(after.references(), by);
+                book.end(number, actor_name, InstructionEnd::Cancelled(actor_name.to_owned()));
+                book.request_cancellation(after.references(), actor_name);
             }
             QueuedChange::Amend(amendment) => {
                 let has_new_terms = is_amended_beyond_priority(before, &after.details);
                 if has_new_terms {
                     book.unmatch(number);
                 }
-                book.edit(number, by, HistoryEvent::amended(amendment), |entry| {
+                book.edit(number, actor_name, HistoryEvent::amended(amendment), |entry| {
                     (entry.details, entry.version) = (after.details, after.version);
                     if has_new_terms {
                         (entry.tolerance, entry.is_remote, entry.last_day) =
                             (after.tolerance, after.is_remote, after.last_day);
                         (entry.approval, entry.file) = (after.approval, after.file);
-                        entry.authors.extend((!entry.authors.iter().any(|author| author == by)).then(|| by.to_owned()));
+                        entry.authors.extend(
+                            (!entry.authors.iter().any(|author| author == actor_name)).then(|| actor_name.to_owned()),
+                        );
                         self.parser.apply_daily_threshold(entry, false);
                         entry.bind_amended_terms(after.file.filter(|_| actor.source == HoldSource::File), now);
                     }
@@ -248,14 +252,14 @@ impl ChangeProcessor {
     }
 
     /// Validates a change and returns the resulting entry, or `None` if the change has no effect.
-    async fn changed(
+    async fn validate_change(
         &self,
         caller: &dyn Caller,
         before: &QueuedInstruction,
         version: Option<u32>,
         change: &QueuedChange,
         source: HoldSource,
-        is_trial: bool,
+        is_dry_run: bool,
     ) -> Result<Option<QueuedInstruction>, EngineError> {
         let (signers, mut after) = (before.details.signers(), before.clone());
         if matches!(change, QueuedChange::Hold | QueuedChange::Cancel) {
@@ -266,35 +270,37 @@ impl ChangeProcessor {
         }
         match (&before.end, change) {
             (None, _) => {}
-            (Some((InstructionEnd::Cancelled(_), _)), QueuedChange::Cancel) => return Ok((!is_trial).then_some(after)),
+            (Some((InstructionEnd::Cancelled(_), _)), QueuedChange::Cancel) => {
+                return Ok((!is_dry_run).then_some(after));
+            }
             (Some((InstructionEnd::Settled { .. }, _)), QueuedChange::Release) => return Ok(None),
             (Some((InstructionEnd::Settled { .. }, _)), QueuedChange::Approve)
                 if before.approval == Approval::Given => {}
-            (Some(_), _) => return Err(has_ended(before, change)),
+            (Some(_), _) => return Err(already_ended_error(before, change)),
         }
         if let QueuedChange::Amend(amendment) = change {
             // If the ledger is unreachable, its last known date is used.
             drop(self.calendar.refresh().await);
             self.gate.totals.refresh(&self.gate.rules()).await?;
 
-            after.details = self.parser.read_amendment(before.details.clone(), amendment, is_trial).await?;
+            after.details = self.parser.parse_amendment(before.details.clone(), amendment, is_dry_run).await?;
             if after.details == before.details {
                 return Ok(None);
             }
         }
         if version.is_some_and(|version| version != before.version) {
-            let why = format!("is outdated: the instruction has version {}. Review it again", before.version);
-            return Err(Problem::bad_request("version", why).into());
+            let reason = format!("is outdated: the instruction has version {}. Review it again", before.version);
+            return Err(Problem::bad_request("version", reason).into());
         }
-        let (actor, now) = (Actor::of(caller, source), self.calendar.timestamp());
+        let (actor, now) = (Actor::from_caller(caller, source), self.calendar.timestamp());
         match change {
-            QueuedChange::Release | QueuedChange::Approve if before.stop() == Some(StopReason::OtherTerms) => {
+            QueuedChange::Release | QueuedChange::Approve if before.stop_reason() == Some(StopReason::OtherTerms) => {
                 return Err(EngineError::ReferenceTaken(OTHER_TERMS_MESSAGE.to_owned()));
             }
             QueuedChange::Hold => {
                 after.place_hold(actor, now);
                 // a repeated hold only writes a marker, which a preview does not show
-                if is_trial && after.holds() == before.holds() {
+                if is_dry_run && after.holds() == before.holds() {
                     return Ok(None);
                 }
             }
@@ -306,7 +312,7 @@ impl ChangeProcessor {
             QueuedChange::Approve => {
                 may_approve(caller, before)?;
                 if version.is_none() && before.has_unseen_amendment(actor.name, None) {
-                    return Err(unseen_amendment("version", before).into());
+                    return Err(unseen_amendment_error("version", before).into());
                 }
                 if before.approval == Approval::Awaited {
                     after.approve(now);
@@ -315,7 +321,7 @@ impl ChangeProcessor {
             QueuedChange::Cancel => after.end = Some((InstructionEnd::Cancelled(caller.name().to_owned()), now)),
             QueuedChange::Amend(_) => {
                 if is_amended_beyond_priority(&before.details, &after.details) {
-                    self.parser.complete(caller, &mut after, self.calendar.today())?;
+                    self.parser.complete_entry(caller, &mut after, self.calendar.today())?;
                 }
                 after.version += 1;
             }
@@ -330,22 +336,25 @@ fn is_amended_beyond_priority(before: &InstructionDetails, after: &InstructionDe
 
 /// Checks that the caller could submit the instruction, which is also required for releasing or approving it.
 fn may_submit(caller: &dyn Caller, entry: &QueuedInstruction) -> Result<(), Problem> {
-    let may = |party| caller.may_act_for(party).and_then(|()| caller.may_deliver(party, &entry.legs_at_most()));
-    entry.details.signers().iter().try_for_each(may)
+    let check_party =
+        |party| caller.may_act_for(party).and_then(|()| caller.may_deliver(party, &entry.legs_with_tolerance()));
+    entry.details.signers().iter().try_for_each(check_party)
 }
 
 fn may_release(actor: Actor<'_>, entry: &QueuedInstruction) -> Result<(), Problem> {
-    let Some((level, hold)) = entry.control().holds.pop_first().filter(|_| entry.releasable(actor).is_empty()) else {
+    let Some((level, hold)) =
+        entry.merged_control().holds.pop_first().filter(|_| entry.releasable_holds(actor).is_empty())
+    else {
         return Ok(());
     };
     let needed = if level == HoldLevel::Administrator { "the right `administer`" } else { "access to all parties" };
     Err(Problem::new(
         ProblemKind::Forbidden,
-        format!("{} has placed this hold: only a token with {needed} can release it", hold.by),
+        format!("{} has placed this hold: only a token with {needed} can release it", hold.placed_by),
     ))
 }
 
-pub(super) fn unseen_amendment(field: &str, entry: &QueuedInstruction) -> Problem {
+pub(super) fn unseen_amendment_error(field: &str, entry: &QueuedInstruction) -> Problem {
     let reference = entry.reference.as_str();
     Problem::bad_request(
         field,
@@ -357,22 +366,22 @@ pub(super) fn unseen_amendment(field: &str, entry: &QueuedInstruction) -> Proble
 
 pub(super) fn may_approve(caller: &dyn Caller, entry: &QueuedInstruction) -> Result<(), Problem> {
     let name = caller.name();
-    if entry.authors.iter().any(|author| author == name) && !is_planted(Flaw::AuthorApproves) {
-        let why = format!("token {name} submitted or amended this instruction: another token must approve it");
-        return Err(Problem::new(ProblemKind::Forbidden, why));
+    if entry.authors.iter().any(|author| author == name) && !is_injected(Flaw::AuthorApproves) {
+        let reason = format!("token {name} submitted or amended this instruction: another token must approve it");
+        return Err(Problem::new(ProblemKind::Forbidden, reason));
     }
     may_submit(caller, entry)
 }
 
-fn has_ended(entry: &QueuedInstruction, change: &QueuedChange) -> EngineError {
-    let how = match &entry.end {
+fn already_ended_error(entry: &QueuedInstruction, change: &QueuedChange) -> EngineError {
+    let outcome = match &entry.end {
         Some((InstructionEnd::Settled { transaction, .. }, _)) => format!("has settled in transaction {transaction}"),
         Some((InstructionEnd::Cancelled(by), _)) => format!("was cancelled by {by}"),
         Some((InstructionEnd::Expired(_), _)) | None => format!("has expired after {}", entry.last_day),
     };
     EngineError::InstructionEnded(format!(
-        "{:?} {how}, so it cannot be {}",
+        "{:?} {outcome}, so it cannot be {}",
         entry.reference.as_str(),
-        change.participle()
+        change.past_participle()
     ))
 }

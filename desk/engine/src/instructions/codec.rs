@@ -29,13 +29,15 @@ impl BorshSerialize for HoldReason {
     fn serialize<W: Write>(&self, writer: &mut W) -> io::Result<()> {
         match self {
             Self::Caller(by, source) => {
-                let (_, before, after) =
-                    CALLER_HOLD_TEMPLATES.iter().find(|(of, ..)| of == source).expect("every source is listed");
-                format!("{before}{by}{after}").serialize(writer)
+                let (_, prefix, suffix) = CALLER_HOLD_TEMPLATES
+                    .iter()
+                    .find(|(listed_source, ..)| listed_source == source)
+                    .expect("every source is listed");
+                format!("{prefix}{by}{suffix}").serialize(writer)
             }
             Self::Backup => BACKUP_HOLD_TEXT.serialize(writer),
             Self::NewJournal => NEW_JOURNAL_HOLD_TEXT.serialize(writer),
-            Self::Suspended(why) => why.serialize(writer),
+            Self::Suspended(reason) => reason.serialize(writer),
         }
     }
 }
@@ -43,13 +45,13 @@ impl BorshSerialize for HoldReason {
 impl BorshDeserialize for HoldReason {
     fn deserialize_reader<R: Read>(reader: &mut R) -> io::Result<Self> {
         let text = String::deserialize_reader(reader)?;
-        let of_caller = CALLER_HOLD_TEMPLATES.into_iter().find_map(|(source, before, after)| {
-            Some(Self::Caller(text.strip_prefix(before)?.strip_suffix(after)?.to_owned(), source))
+        let caller_hold = CALLER_HOLD_TEMPLATES.into_iter().find_map(|(source, prefix, suffix)| {
+            Some(Self::Caller(text.strip_prefix(prefix)?.strip_suffix(suffix)?.to_owned(), source))
         });
         Ok(match text.as_str() {
             BACKUP_HOLD_TEXT => Self::Backup,
             NEW_JOURNAL_HOLD_TEXT => Self::NewJournal,
-            _ => of_caller.unwrap_or(Self::Suspended(text)),
+            _ => caller_hold.unwrap_or(Self::Suspended(text)),
         })
     }
 }

@@ -3,13 +3,13 @@
 mod controls;
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use ledger::{EventKind, Leg, LogTime, NoteId, Party, Quantity, SettlementReference, Terms, TransactionId};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::hold::HoldReason;
-use super::matching::{Side, SideId, link_of, security_and_cash};
+use super::matching::{Side, SideId, reference_hash, security_and_cash};
 use super::steps::{HistoryEvent, HistoryStep};
 use crate::model::calendar::SettlementDate;
 use crate::model::control::Approval;
@@ -84,7 +84,7 @@ impl QueuedState {
     }
 
     /// Returns the state's name for display, with spaces instead of underscores.
-    pub fn words(self) -> String {
+    pub fn display_name(self) -> String {
         self.name().replace('_', " ")
     }
 
@@ -162,7 +162,7 @@ pub(super) struct QueuedInstruction {
     pub(super) reference: SettlementReference,
     pub(super) details: InstructionDetails,
     /// The digest of the original details, which identifies a resubmission even after an amendment.
-    pub(super) first_digest: [u8; 32],
+    pub(super) original_digest: [u8; 32],
     /// Starts at 1, and increases with each amendment.
     pub(super) version: u32,
     /// The effective last day. Like `tolerance`, it comes from the details or else from the defaults.
@@ -202,7 +202,7 @@ impl QueuedInstruction {
         [(self.party(), self.reference.clone())].into_iter().chain(theirs).collect()
     }
 
-    pub(super) fn notes(&self) -> Vec<NoteId> {
+    pub(super) fn reference_ids(&self) -> Vec<NoteId> {
         self.references().iter().map(|(party, reference)| NoteId::of_reference(party, reference)).collect()
     }
 
@@ -219,8 +219,8 @@ impl QueuedInstruction {
     /// Whether `record`, found under the instruction's reference, is an unsettled offer. An offer imported from the
     /// ledger's state, or a plain proposal, is recognised by its terms.
     pub(super) fn is_offered_by(&self, record: &SettlementRecord) -> bool {
-        let is_derived =
-            record.given_to(&self.party(), &self.reference).is_none() && OfferReference::of(record).is_some();
+        let is_derived = record.event_with_reference(&self.party(), &self.reference).is_none()
+            && OfferReference::from_record(record).is_some();
         self.makes_offers()
             && record.status() != SettlementStatus::Settled
             && (is_derived || record.terms == Some(self.terms().id()))
@@ -229,15 +229,15 @@ impl QueuedInstruction {
     /// Whether `record` is an unqueued proposal of the same legs by the instruction's party. The terms may have the
     /// nonce of another reference.
     pub(super) fn is_proposed_by(&self, record: &SettlementRecord) -> bool {
-        record.given_to(&self.party(), &self.reference) == Some(EventKind::Proposed)
+        record.event_with_reference(&self.party(), &self.reference) == Some(EventKind::Proposed)
             && record.has_legs(&self.details.legs())
     }
 
     /// Returns the offer reference with number 0. Offers with the same date and common reference are numbered
     /// consecutively from 1, so that all can be looked up on the ledger.
-    pub(super) fn offer_before_first(&self) -> OfferReference<'_> {
-        let (date, common) = (self.details.date, self.details.common_reference.as_ref().map(link_of));
-        OfferReference { own: self.reference.as_str(), number: 0, date, common }
+    pub(super) fn base_offer_reference(&self) -> OfferReference<'_> {
+        let (date, common) = (self.details.date, self.details.common_reference.as_ref().map(reference_hash));
+        OfferReference { seller_reference: self.reference.as_str(), number: 0, date, common_reference_hash: common }
     }
 
     /// Returns the instruction's side for matching, or `None` if it is not a trade.
@@ -250,13 +250,13 @@ impl QueuedInstruction {
             cash,
             tolerance: self.tolerance,
             date: self.details.date,
-            own: link_of(&self.reference),
-            common: self.details.common_reference.as_ref().map(link_of),
+            own_reference_hash: reference_hash(&self.reference),
+            common_reference_hash: self.details.common_reference.as_ref().map(reference_hash),
         })
     }
 
     /// Returns the legs with the cash increased by the full tolerance.
-    pub(super) fn legs_at_most(&self) -> Vec<Leg> {
+    pub(super) fn legs_with_tolerance(&self) -> Vec<Leg> {
         let Leg { quantity, .. } = self.details.deliver;
         let deliver =
             Leg { quantity: quantity.checked_add(self.tolerance).unwrap_or(quantity), ..self.details.deliver };
@@ -265,7 +265,7 @@ impl QueuedInstruction {
 
     /// Returns the maximum delivery of each of the instruction's signers.
     pub(super) fn deliveries(&self) -> impl Iterator<Item = Delivery> {
-        self.notes().into_iter().zip(self.legs_at_most()).map(|(note, leg)| Delivery {
+        self.reference_ids().into_iter().zip(self.legs_with_tolerance()).map(|(note, leg)| Delivery {
             reference: Some(note),
             leg,
             date: self.details.date,
@@ -278,7 +278,7 @@ impl QueuedInstruction {
             let own = self.details.deliver;
             let difference = leg.quantity.minor_units().abs_diff(own.quantity.minor_units());
             Leg { quantity: own.quantity, ..*leg } == own
-                && (difference <= self.tolerance.minor_units().unsigned_abs() || is_planted(Flaw::ToleranceUnlimited))
+                && (difference <= self.tolerance.minor_units().unsigned_abs() || is_injected(Flaw::ToleranceUnlimited))
         };
         record.status() == SettlementStatus::Settled
             && record.legs.len() == self.details.legs().len()
@@ -286,10 +286,10 @@ impl QueuedInstruction {
             && self.details.receive.is_none_or(|receive| record.legs.contains(&receive))
     }
 
-    pub(super) fn note(&mut self, time: LogTime, by: &str, what: impl Into<HistoryEvent>) {
+    pub(super) fn add_history_step(&mut self, time: LogTime, actor: &str, event: impl Into<HistoryEvent>) {
         if self.history.len() >= HISTORY_STEPS_MAX {
             self.history.remove(1);
         }
-        self.history.push(HistoryStep { time, by: by.to_owned(), what: what.into() });
+        self.history.push(HistoryStep { time, actor: actor.to_owned(), event: event.into() });
     }
 }

@@ -35,14 +35,14 @@ pub(super) struct Auditor {
 }
 
 impl Auditor {
-    pub(super) async fn sweep_for_ever(&self) -> ! {
-        let mut reached = self.follower.watch_reached();
+    pub(super) async fn run(&self) -> ! {
+        let mut reached = self.follower.watch_reached_batch();
         loop {
-            let began = Instant::now();
+            let started_at = Instant::now();
             if let Err(problem) = self.sweep().await {
                 tracing::warn!(%problem, "cancelled instructions cannot be compared with the journal");
             }
-            sleep(PAUSE_MIN.max(began.elapsed() * PAUSE_FACTOR)).await;
+            sleep(PAUSE_MIN.max(started_at.elapsed() * PAUSE_FACTOR)).await;
             drop(reached.changed().await);
         }
     }
@@ -58,22 +58,22 @@ impl Auditor {
             page.retain(|entry| entry.controls.exception.is_none());
             if !self.journal.are_unused(page.iter().flat_map(QueuedInstruction::references).collect()).await? {
                 for entry in page {
-                    self.checked(entry).await?;
+                    self.check_for_exception(entry).await?;
                 }
             }
         }
     }
 
     /// Checks whether an ended instruction has settled despite a stop, and returns it with any such exception recorded.
-    pub(super) async fn checked(&self, mut entry: QueuedInstruction) -> Result<QueuedInstruction, Problem> {
+    pub(super) async fn check_for_exception(&self, mut entry: QueuedInstruction) -> Result<QueuedInstruction, Problem> {
         let stop = match &entry.end {
             Some((InstructionEnd::Cancelled(_), _)) => Some(StopReason::Cancelled),
-            Some((InstructionEnd::Expired(_), _)) => entry.stop().filter(|stop| *stop != StopReason::OtherTerms),
+            Some((InstructionEnd::Expired(_), _)) => entry.stop_reason().filter(|stop| *stop != StopReason::OtherTerms),
             Some((InstructionEnd::Settled { .. }, _)) | None => None,
         };
         let Some(stop) = stop.filter(|_| entry.controls.exception.is_none()) else { return Ok(entry) };
         for reference in entry.references() {
-            let Some(record) = self.reconciler.use_of(&reference).await? else { continue };
+            let Some(record) = self.reconciler.settlement_using(&reference).await? else { continue };
             // Not an exception: the desk itself advises cancelling an instruction whose reference was used for
             // something else.
             let was_known = matches!(entry.hold, Some(HoldReason::Suspended(_))) && !entry.has_settled_as(&record);

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use utoipa::ToSchema;
 
 use super::book::Book;
-use super::changes::{may_approve, unseen_amendment};
+use super::changes::{may_approve, unseen_amendment_error};
 use super::entry::{InstructionDetails, QueuedInstruction, QueuedState};
 use super::publisher::Publisher;
 use super::reconcile::Reconciler;
@@ -61,7 +61,7 @@ pub(crate) struct LineRequest {
     pub(crate) terms: Option<StatedTerms>,
     /// The terms with which the file would queue the instruction from scratch, if the file also has the row being
     /// amended.
-    pub(crate) as_new: Option<StatedTerms>,
+    pub(crate) terms_if_new: Option<StatedTerms>,
 }
 
 /// The current state of the queued instructions that a file created or amended.
@@ -99,13 +99,13 @@ pub struct PartyAmount {
 impl StatedTerms {
     /// Overlays these terms on `details`. Returns `None` if they are for a different kind of instruction or a different
     /// party.
-    fn over(&self, details: &InstructionDetails) -> Option<InstructionDetails> {
+    fn overlay_on(&self, details: &InstructionDetails) -> Option<InstructionDetails> {
         let (own, other): (Vec<Leg>, Vec<Leg>) = self.legs.iter().partition(|leg| leg.payer == details.party());
-        let is_alike =
+        let is_same_kind =
             self.is_issue == (details.action == QueuedAction::Issue) && other.len() == details.receive.iter().len();
         let common_reference = self.common_reference.clone().filter(|_| details.action == QueuedAction::Trade);
         Some(InstructionDetails {
-            deliver: *own.first().filter(|_| is_alike)?,
+            deliver: *own.first().filter(|_| is_same_kind)?,
             receive: other.first().copied(),
             common_reference: common_reference.or_else(|| details.common_reference.clone()),
             date: self.date.or(details.date),
@@ -116,7 +116,7 @@ impl StatedTerms {
     }
 
     /// Whether the instruction was originally queued with these terms.
-    fn were_first(&self, entry: &QueuedInstruction) -> bool {
+    fn are_original_terms(&self, entry: &QueuedInstruction) -> bool {
         let (common_reference, date, last_day, tolerance) = (None, None, None, None);
         let blank = InstructionDetails {
             common_reference,
@@ -126,7 +126,7 @@ impl StatedTerms {
             priority: DEFAULT_PRIORITY,
             ..entry.details.clone()
         };
-        self.over(&blank).is_some_and(|first| first.digest() == entry.first_digest)
+        self.overlay_on(&blank).is_some_and(|first| first.digest() == entry.original_digest)
     }
 }
 
@@ -144,14 +144,14 @@ pub(crate) struct FileChanges {
 impl FileChanges {
     /// Returns the number of the instruction with each reference. A cancelled or expired instruction counts until its
     /// reference is used on the ledger.
-    pub(crate) async fn numbers_in_force(
+    pub(crate) async fn effective_instruction_numbers(
         &self,
         references: Vec<(Party, SettlementReference)>,
     ) -> Result<Vec<Option<u64>>, Problem> {
         let mut numbers = Vec::with_capacity(references.len());
         for (reference, found) in references.iter().zip(self.state.store.states_of(references.clone()).await?) {
             numbers.push(match found {
-                Some((_, true)) if self.reconciler.use_of(reference).await?.is_some() => None,
+                Some((_, true)) if self.reconciler.settlement_using(reference).await?.is_some() => None,
                 found => found.map(|(number, _)| number),
             });
         }
@@ -164,17 +164,18 @@ impl FileChanges {
         party: Party,
         reference: SettlementReference,
     ) -> Result<Option<Vec<Leg>>, Problem> {
-        let Some(number) = self.numbers_in_force(vec![(party, reference)]).await?.pop().flatten() else {
+        let Some(number) = self.effective_instruction_numbers(vec![(party, reference)]).await?.pop().flatten() else {
             return Ok(None);
         };
         Ok(Some(self.state.entry(number).await?.details.legs()))
     }
 
     /// Returns the parties that have queued an instruction under `reference`, each with the instruction's number.
-    pub(crate) async fn keepers_of(&self, reference: SettlementReference) -> Result<Vec<(Party, u64)>, Problem> {
-        let users = self.state.store.users_of(reference.clone()).await?;
-        let numbers =
-            self.numbers_in_force(users.iter().map(|(party, _)| (*party, reference.clone())).collect()).await?;
+    pub(crate) async fn queued_under(&self, reference: SettlementReference) -> Result<Vec<(Party, u64)>, Problem> {
+        let users = self.state.store.parties_using(reference.clone()).await?;
+        let numbers = self
+            .effective_instruction_numbers(users.iter().map(|(party, _)| (*party, reference.clone())).collect())
+            .await?;
         Ok(users.into_iter().zip(numbers).filter_map(|((party, _), number)| Some((party, number?))).collect())
     }
 
@@ -185,7 +186,7 @@ impl FileChanges {
         reference: SettlementReference,
         time: ledger::LogTime,
     ) -> Result<bool, Problem> {
-        let Some(number) = self.state.store.numbers_of(vec![(party, reference)]).await?.pop().flatten() else {
+        let Some(number) = self.state.store.instruction_numbers(vec![(party, reference)]).await?.pop().flatten() else {
             return Ok(false);
         };
         Ok(self
@@ -194,7 +195,7 @@ impl FileChanges {
             .await?
             .history
             .iter()
-            .any(|step| step.time >= time && step.by != super::entry::DESK_ACTOR))
+            .any(|step| step.time >= time && step.actor != super::entry::DESK_ACTOR))
     }
 
     /// Returns the changes, in order, that bring an instruction into the state that a line requests.
@@ -202,49 +203,51 @@ impl FileChanges {
         &self,
         caller: &dyn Caller,
         number: u64,
-        wish: &LineRequest,
+        request: &LineRequest,
     ) -> Result<Vec<QueuedChange>, EngineError> {
         let entry = self.state.entry(number).await?;
-        if wish.cancels {
-            let is_over =
-                entry.state == QueuedState::Expired || (entry.state == QueuedState::Cancelled && wish.is_stop_recorded);
+        if request.cancels {
+            let is_over = entry.state == QueuedState::Expired
+                || (entry.state == QueuedState::Cancelled && request.is_stop_recorded);
             return Ok(if is_over { Vec::new() } else { vec![QueuedChange::Cancel] });
         }
         // A hold that the desk placed after a restore is released in bulk, so it cannot substitute for this hold.
-        let is_held = wish.is_stop_recorded && entry.control().holds.contains_key(&caller.hold_level());
+        let is_held = request.is_stop_recorded && entry.merged_control().holds.contains_key(&caller.hold_level());
         let mut changes: Vec<_> =
-            (wish.holds && !is_held && entry.end.is_none()).then_some(QueuedChange::Hold).into_iter().collect();
-        let Some(terms) = &wish.terms else { return Ok(changes) };
-        let taken = |why: &str| EngineError::ReferenceTaken(format!("{:?} {why}", entry.reference.as_str()));
-        match terms.over(&entry.details) {
+            (request.holds && !is_held && entry.end.is_none()).then_some(QueuedChange::Hold).into_iter().collect();
+        let Some(terms) = &request.terms else { return Ok(changes) };
+        let reference_taken =
+            |reason: &str| EngineError::ReferenceTaken(format!("{:?} {reason}", entry.reference.as_str()));
+        match terms.overlay_on(&entry.details) {
             Some(stated) if stated == entry.details => {}
-            _ if wish.as_new.as_ref().is_some_and(|new| new.were_first(&entry)) => {}
-            Some(stated) if wish.amends => {
-                let amendment = self.amendment_to(terms, &stated).await?;
-                if entry.history.iter().any(|step| step.what == HistoryEvent::amended(&amendment)) {
-                    return Err(taken(
+            _ if request.terms_if_new.as_ref().is_some_and(|new| new.are_original_terms(&entry)) => {}
+            Some(stated) if request.amends => {
+                let amendment = self.build_amendment(terms, &stated).await?;
+                if entry.history.iter().any(|step| step.event == HistoryEvent::amended(&amendment)) {
+                    return Err(reference_taken(
                         "already received this amendment and has been amended again since: a file cannot revert the \
                          later amendment",
                     ));
                 }
                 changes.push(QueuedChange::Amend(Box::new(amendment)));
             }
-            _ if terms.were_first(&entry) => {}
+            _ if terms.are_original_terms(&entry) => {}
             _ if entry.end.is_some() => {
-                return Err(taken("is already used for another queued instruction: use a new reference"));
+                return Err(reference_taken("is already used for another queued instruction: use a new reference"));
             }
             _ => {
-                return Err(taken(
+                return Err(reference_taken(
                     "is already used for a queued instruction with different terms: amend it, or use a new reference",
                 ));
             }
         }
         // The file that has just queued the instruction may be a replay from before another desk's hold.
-        let is_first_file = wish.file.is_some() && wish.file == entry.file;
-        let is_held_by_file = !is_first_file && !entry.releasable(Actor::of(caller, HoldSource::File)).is_empty();
+        let is_first_file = request.file.is_some() && request.file == entry.file;
+        let is_held_by_file =
+            !is_first_file && !entry.releasable_holds(Actor::from_caller(caller, HoldSource::File)).is_empty();
         let may_release = entry.details.signers().iter().all(|party| caller.may_act_for(party).is_ok());
         changes.extend(
-            (is_held_by_file && may_release && !wish.holds && !wish.amends && entry.end.is_none())
+            (is_held_by_file && may_release && !request.holds && !request.amends && entry.end.is_none())
                 .then_some(QueuedChange::Release),
         );
         Ok(changes)
@@ -252,7 +255,7 @@ impl FileChanges {
 
     /// Builds the amendment for a line. The same line always gives the same amendment, regardless of the instruction's
     /// current state.
-    async fn amendment_to(&self, terms: &StatedTerms, stated: &InstructionDetails) -> Result<Amendment, Problem> {
+    async fn build_amendment(&self, terms: &StatedTerms, stated: &InstructionDetails) -> Result<Amendment, Problem> {
         let mut amounts = Vec::new();
         for leg in stated.legs() {
             amounts.push(self.assets.amount_text(&leg.asset, leg.quantity).await?);
@@ -275,30 +278,40 @@ impl FileChanges {
     }
 
     /// An instruction as it is now, and whether its party pays the cash of a trade.
-    pub(crate) async fn view_for_line(&self, sight: &Visibility, number: u64) -> Result<(QueuedView, bool), Problem> {
+    pub(crate) async fn view_for_line(
+        &self,
+        visibility: &Visibility,
+        number: u64,
+    ) -> Result<(QueuedView, bool), Problem> {
         Ok((
-            self.queries.acknowledge(sight, vec![number]).await?.swap_remove(0),
+            self.queries.acknowledge(visibility, vec![number]).await?.swap_remove(0),
             self.state.entry(number).await?.details.is_purchase(),
         ))
     }
 
-    pub(super) async fn of_file(&self, sight: &Visibility, file: u64) -> Result<FileInstructions, Problem> {
+    pub(super) async fn file_instructions(
+        &self,
+        visibility: &Visibility,
+        file: u64,
+    ) -> Result<FileInstructions, Problem> {
         let (mut states, mut before) = (BTreeMap::new(), u64::MAX);
         loop {
             let page = self.state.store.scan(StoreScan::FromFile(file), before, PAGE_ENTRIES).await?;
             let Some(last) = page.last() else { break };
             before = last.number;
-            for entry in page.iter().filter(|entry| is_seen(sight, entry)) {
+            for entry in page.iter().filter(|entry| is_visible(visibility, entry)) {
                 *states.entry(entry.state.name().to_owned()).or_default() += 1;
             }
         }
-        Ok(FileInstructions { states, approval: self.approval_of(sight, file).await? })
+        Ok(FileInstructions { states, approval: self.approval_of(visibility, file).await? })
     }
 
-    pub(super) fn files_awaiting_approval(&self, sight: &Visibility) -> BTreeMap<u64, u64> {
+    pub(super) fn files_awaiting_approval(&self, visibility: &Visibility) -> BTreeMap<u64, u64> {
         self.state.with_book(|book| {
             let mut files = BTreeMap::new();
-            awaiting(book, sight).filter_map(|entry| entry.file).for_each(|file| *files.entry(file).or_default() += 1);
+            awaiting_approval(book, visibility)
+                .filter_map(|entry| entry.file)
+                .for_each(|file| *files.entry(file).or_default() += 1);
             files
         })
     }
@@ -310,11 +323,11 @@ impl FileChanges {
         digest: Option<&str>,
     ) -> Result<usize, Problem> {
         caller.record_change("approval of a file", json!({ "file": file.to_string(), "digest": digest }))?;
-        caller.still_valid()?;
-        let sight = caller.sight();
+        caller.check_still_valid()?;
+        let visibility = caller.visibility();
         let numbers = self.state.with_book(|book| {
             let entries: Vec<&QueuedInstruction> =
-                awaiting(book, &sight).filter(|entry| entry.file == Some(file)).collect();
+                awaiting_approval(book, &visibility).filter(|entry| entry.file == Some(file)).collect();
             if !entries.is_empty() && digest.is_some_and(|digest| digest != digest_of(&entries)) {
                 return Err(Problem::bad_request(
                     "digest",
@@ -327,7 +340,7 @@ impl FileChanges {
             if let Some(unseen) =
                 entries.iter().find(|it| digest.is_none() && it.has_unseen_amendment(caller.name(), Some(file)))
             {
-                return Err(unseen_amendment("digest", unseen));
+                return Err(unseen_amendment_error("digest", unseen));
             }
             let now = book.now;
             let numbers: Vec<u64> = entries.iter().map(|entry| entry.number).collect();
@@ -338,18 +351,18 @@ impl FileChanges {
         })?;
         self.state.store.sync().await?;
         let count = numbers.len();
-        drop(timeout(SETTLING_TIMEOUT, self.reconciler.until_at_rest(numbers)).await);
+        drop(timeout(SETTLING_TIMEOUT, self.reconciler.until_quiescent(numbers)).await);
         Ok(count)
     }
 
-    pub(super) fn note_file_seen(&self, caller: &dyn Caller, file: u64, digest: &str) {
-        let sight = caller.sight();
+    pub(super) fn record_file_seen(&self, caller: &dyn Caller, file: u64, digest: &str) {
+        let visibility = caller.visibility();
         self.state.with_book(|book| {
             let entries: Vec<&QueuedInstruction> =
-                awaiting(book, &sight).filter(|entry| entry.file == Some(file)).collect();
+                awaiting_approval(book, &visibility).filter(|entry| entry.file == Some(file)).collect();
             if digest == digest_of(&entries) {
                 let seen: Vec<_> = entries.iter().map(|entry| (entry.number, entry.version)).collect();
-                seen.into_iter().for_each(|(number, version)| book.note_seen(caller.name(), number, version));
+                seen.into_iter().for_each(|(number, version)| book.record_seen(caller.name(), number, version));
             }
         });
     }
@@ -369,25 +382,26 @@ impl FileChanges {
         &self,
         party: Party,
         reference: &SettlementReference,
-        by: &str,
+        actor: &str,
     ) -> Result<(), Problem> {
-        let stored = self.state.store.add_cancellation(party, reference.clone(), by.to_owned());
-        self.state.with_book(|book| book.request_cancellation(vec![(party, reference.clone())], by));
+        let stored = self.state.store.add_cancellation(party, reference.clone(), actor.to_owned());
+        self.state.with_book(|book| book.request_cancellation(vec![(party, reference.clone())], actor));
         stored.await
     }
 
     /// Waits until the cancellations apply at all desks. See [`Publisher::until_published`].
     pub(crate) async fn until_cancelled_everywhere(&self, references: &[NoteId]) -> bool {
-        self.publisher.until_shared(references).await
+        self.publisher.until_published(references).await
     }
 
-    async fn approval_of(&self, sight: &Visibility, file: u64) -> Result<Option<FileApproval>, Problem> {
+    async fn approval_of(&self, visibility: &Visibility, file: u64) -> Result<Option<FileApproval>, Problem> {
         let mut sums = BTreeMap::<(Party, AssetType), i128>::new();
         let mut approval = self.state.with_book(|book| {
             let entries: Vec<&QueuedInstruction> =
-                awaiting(book, sight).filter(|entry| entry.file == Some(file)).collect();
+                awaiting_approval(book, visibility).filter(|entry| entry.file == Some(file)).collect();
             for entry in &entries {
-                for leg in entry.legs_at_most().iter().filter(|leg| entry.details.signers().contains(&leg.payer)) {
+                for leg in entry.legs_with_tolerance().iter().filter(|leg| entry.details.signers().contains(&leg.payer))
+                {
                     let sum = sums.entry((leg.payer, leg.asset)).or_default();
                     *sum = sum.saturating_add(leg.quantity.minor_units());
                 }
@@ -410,14 +424,14 @@ impl FileChanges {
     }
 }
 
-fn is_seen(sight: &Visibility, entry: &QueuedInstruction) -> bool {
-    entry.details.signers().iter().any(|party| sight.includes(party))
+fn is_visible(visibility: &Visibility, entry: &QueuedInstruction) -> bool {
+    entry.details.signers().iter().any(|party| visibility.includes(party))
 }
 
-fn awaiting<'a>(book: &'a Book, sight: &'a Visibility) -> impl Iterator<Item = &'a QueuedInstruction> {
+fn awaiting_approval<'a>(book: &'a Book, visibility: &'a Visibility) -> impl Iterator<Item = &'a QueuedInstruction> {
     let numbers = book.by_state.range((QueuedState::AwaitingApproval, 0)..=(QueuedState::AwaitingApproval, u64::MAX));
     let entries = numbers.filter_map(|(_, number)| Some(&book.entries.get(number)?.entry));
-    entries.filter(|entry| entry.approval == Approval::Awaited && is_seen(sight, entry))
+    entries.filter(|entry| entry.approval == Approval::Awaited && is_visible(visibility, entry))
 }
 
 fn digest_of(entries: &[&QueuedInstruction]) -> String {

@@ -36,19 +36,19 @@ pub(super) struct FundingNeed {
 #[derive(Debug, Default)]
 struct PartyFunds {
     /// The number of waiting or in-flight needs that draw on this party.
-    users: usize,
+    need_count: usize,
     /// The free funds at the last read, less what attempts may have spent since.
     free: Option<Amounts>,
     /// The tick at which the last completed read started.
-    as_of: u64,
+    read_tick: u64,
     /// The funds reserved by the attempts in flight.
     reserved: Amounts,
     /// The tick of the read in flight, and the reservations that its result may not reflect.
-    reading: Option<(u64, Amounts)>,
+    read_in_flight: Option<(u64, Amounts)>,
     /// How long the last read took.
-    took: Option<Duration>,
+    last_read_duration: Option<Duration>,
     /// When the last read finished, and the estimated cost of a read.
-    rest: Option<(Instant, Duration)>,
+    throttle: Option<(Instant, Duration)>,
     /// The assets that the party's instructions have needed.
     assets: BTreeSet<AssetType>,
 }
@@ -61,7 +61,7 @@ pub(super) struct Funds {
     urgent: BTreeSet<Party>,
     stale: BTreeSet<Party>,
     swept: BTreeSet<Party>,
-    reads: usize,
+    reads_in_flight: usize,
     /// Counts the reads that have begun.
     tick: u64,
 }
@@ -80,29 +80,29 @@ impl Funds {
     }
 
     /// Whether a read of the party's funds that started after `tick` has completed.
-    pub(super) fn is_newer(&self, party: &Party, tick: u64) -> bool {
-        self.parties.get(party).is_some_and(|funds| funds.as_of > tick)
+    pub(super) fn was_read_after(&self, party: &Party, tick: u64) -> bool {
+        self.parties.get(party).is_some_and(|funds| funds.read_tick > tick)
     }
 
     /// Tracks a party's funds until [`Self::unwatch`], and schedules a read.
     pub(super) fn watch(&mut self, (party, asset): Account) {
         let funds = self.parties.entry(party).or_default();
-        funds.users += 1;
+        funds.need_count += 1;
         funds.assets.insert(asset);
         self.urgent.insert(party);
     }
 
     pub(super) fn unwatch(&mut self, party: Party) {
-        self.parties.entry(party).and_modify(|funds| funds.users -= 1);
-        self.forget_if_unused(party);
+        self.parties.entry(party).and_modify(|funds| funds.need_count -= 1);
+        self.remove_if_unused(party);
     }
 
     pub(super) fn reserve(&mut self, FundingNeed { account: (party, asset), quantity }: FundingNeed) {
         let funds = self.parties.entry(party).or_default();
-        funds.users += 1;
+        funds.need_count += 1;
         *funds.reserved.entry(asset).or_default() += quantity;
         funds.free.iter_mut().for_each(|free| *free.entry(asset).or_default() -= quantity);
-        funds.reading.iter_mut().for_each(|(_, unseen)| *unseen.entry(asset).or_default() += quantity);
+        funds.read_in_flight.iter_mut().for_each(|(_, unreflected)| *unreflected.entry(asset).or_default() += quantity);
     }
 
     /// Ends a reservation, whether the funds were spent or not.
@@ -115,13 +115,13 @@ impl Funds {
     }
 
     /// Schedules a reread, because the account may have received funds.
-    pub(super) fn suspect(&mut self, (party, asset): Account) {
+    pub(super) fn mark_stale(&mut self, (party, asset): Account) {
         if self.parties.get(&party).is_some_and(|funds| funds.assets.contains(&asset)) {
             self.stale.insert(party);
         }
     }
 
-    pub(super) fn suspect_all(&mut self) {
+    pub(super) fn schedule_sweep(&mut self) {
         self.swept.extend(self.parties.keys());
     }
 
@@ -130,58 +130,60 @@ impl Funds {
     }
 
     pub(super) fn is_being_read(&self) -> bool {
-        self.reads > 0 || self.has_reads_to_begin()
+        self.reads_in_flight > 0 || self.has_reads_to_begin()
     }
 
     /// Whether the estimates reflect all known incoming funds.
     pub(super) fn are_current(&self) -> bool {
-        self.reads == 0 && self.urgent.is_empty() && self.stale.is_empty()
+        self.reads_in_flight == 0 && self.urgent.is_empty() && self.stale.is_empty()
     }
 
     /// Marks the reads that are due as started, and returns their parties.
     pub(super) fn begin_reads(&mut self) -> Vec<Party> {
         let now = Instant::now();
-        let is_idle = |party: &&Party| self.parties.get(party).is_some_and(|funds| funds.reading.is_none());
-        let has_rested = |party: &Party, factor: u32| {
-            let rest = self.parties.get(party).and_then(|funds| funds.rest);
-            rest.is_none_or(|(since, cost)| since + (cost * factor).max(PAUSE_MIN) <= now)
+        let is_idle = |party: &&Party| self.parties.get(party).is_some_and(|funds| funds.read_in_flight.is_none());
+        let has_pause_elapsed = |party: &Party, factor: u32| {
+            let throttle = self.parties.get(party).and_then(|funds| funds.throttle);
+            throttle.is_none_or(|(since, cost)| since + (cost * factor).max(PAUSE_MIN) <= now)
         };
-        let stale = self.stale.iter().filter(|party| has_rested(party, PAUSE_FACTOR));
-        let swept = self.swept.iter().filter(|party| has_rested(party, SWEEP_PAUSE_FACTOR));
+        let stale = self.stale.iter().filter(|party| has_pause_elapsed(party, PAUSE_FACTOR));
+        let swept = self.swept.iter().filter(|party| has_pause_elapsed(party, SWEEP_PAUSE_FACTOR));
         let due: BTreeSet<Party> = self.urgent.iter().chain(stale).chain(swept).filter(is_idle).copied().collect();
         let mut due = Vec::from_iter(due);
-        due.sort_by_key(|party| self.parties.get(party).map(|funds| funds.as_of));
-        due.truncate(CONCURRENT_READS_MAX - self.reads);
+        due.sort_by_key(|party| self.parties.get(party).map(|funds| funds.read_tick));
+        due.truncate(CONCURRENT_READS_MAX - self.reads_in_flight);
         for party in &due {
-            (self.tick, self.reads) = (self.tick + 1, self.reads + 1);
+            (self.tick, self.reads_in_flight) = (self.tick + 1, self.reads_in_flight + 1);
             self.urgent.remove(party);
             self.stale.remove(party);
             self.swept.remove(party);
-            self.parties.entry(*party).and_modify(|funds| funds.reading = Some((self.tick, funds.reserved.clone())));
+            self.parties
+                .entry(*party)
+                .and_modify(|funds| funds.read_in_flight = Some((self.tick, funds.reserved.clone())));
         }
         due
     }
 
     /// Records the result of a balance read. `read` is `None` if the read failed.
-    pub(super) fn end_read(&mut self, party: Party, read: Option<Amounts>, took: Duration) {
-        self.reads -= 1;
+    pub(super) fn end_read(&mut self, party: Party, read: Option<Amounts>, duration: Duration) {
+        self.reads_in_flight -= 1;
         let funds = self.parties.entry(party).or_default();
-        let (tick, unseen) = funds.reading.take().unwrap_or_default();
+        let (tick, unreflected) = funds.read_in_flight.take().unwrap_or_default();
         match read {
             Some(mut free) => {
-                unseen.into_iter().for_each(|(asset, quantity)| *free.entry(asset).or_default() -= quantity);
-                (funds.free, funds.as_of) = (Some(free), tick);
+                unreflected.into_iter().for_each(|(asset, quantity)| *free.entry(asset).or_default() -= quantity);
+                (funds.free, funds.read_tick) = (Some(free), tick);
                 // Take the faster of the last two reads, because a single slow read usually indicates an outage.
-                let cost = took.min(funds.took.replace(took).unwrap_or(FIRST_READ_COST_MAX));
-                funds.rest = Some((Instant::now(), cost));
+                let cost = duration.min(funds.last_read_duration.replace(duration).unwrap_or(FIRST_READ_COST_MAX));
+                funds.throttle = Some((Instant::now(), cost));
             }
             None => _ = self.urgent.insert(party),
         }
-        self.forget_if_unused(party);
+        self.remove_if_unused(party);
     }
 
-    fn forget_if_unused(&mut self, party: Party) {
-        if self.parties.get(&party).is_some_and(|funds| funds.users == 0 && funds.reading.is_none()) {
+    fn remove_if_unused(&mut self, party: Party) {
+        if self.parties.get(&party).is_some_and(|funds| funds.need_count == 0 && funds.read_in_flight.is_none()) {
             self.parties.remove(&party);
             self.urgent.remove(&party);
             self.stale.remove(&party);

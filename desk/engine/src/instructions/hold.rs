@@ -31,7 +31,7 @@ impl fmt::Display for HoldReason {
                 "the desk has started with a new journal, so the ledger may have been restored or replaced. If the \
                  instruction should still settle, release it, or release all with POST /v1/day/release",
             ),
-            Self::Suspended(why) => out.write_str(why),
+            Self::Suspended(reason) => out.write_str(reason),
         }
     }
 }

@@ -42,9 +42,9 @@ const CONCURRENT_DRAFTS_MAX: usize = 64;
 struct Draft {
     entry: QueuedInstruction,
     /// The settlement that has already used one of the instruction's references.
-    used: Option<SettlementRecord>,
+    prior_settlement: Option<SettlementRecord>,
     /// An earlier offer for the instruction.
-    offered: Option<SettlementRecord>,
+    prior_offer: Option<SettlementRecord>,
     chains: Vec<ControlChain>,
     hold: Option<HoldSource>,
     /// Held until the instruction is in the book.
@@ -75,39 +75,39 @@ pub(super) struct Intake {
 }
 
 impl Intake {
-    pub(super) async fn keep(
+    pub(super) async fn enqueue(
         &self,
         caller: &Arc<dyn Caller>,
         request: QueuedRequest,
     ) -> Result<QueuedView, EngineError> {
-        self.keep_all(caller, vec![request]).await.swap_remove(0)
+        self.enqueue_all(caller, vec![request]).await.swap_remove(0)
     }
 
-    pub(super) async fn keep_all(
+    pub(super) async fn enqueue_all(
         &self,
         caller: &Arc<dyn Caller>,
         requests: Vec<QueuedRequest>,
     ) -> Vec<Result<QueuedView, EngineError>> {
         let mut numbers = Vec::with_capacity(requests.len());
-        for together in requests.chunks(ADMISSION_BATCH_MAX) {
-            numbers.extend(self.admit_all(&**caller, together).await);
+        for batch in requests.chunks(ADMISSION_BATCH_MAX) {
+            numbers.extend(self.admit_all(&**caller, batch).await);
         }
         for (index, (request, number)) in requests.iter().zip(&numbers).enumerate() {
             if let Err(refusal) = number {
                 caller.record_end(index, &request.as_instruction(), Err(refusal));
             }
         }
-        self.state.until_examined(numbers.iter().flatten().copied().collect()).await;
-        let (sight, mut views) = (caller.sight(), Vec::with_capacity(numbers.len()));
-        for together in numbers.chunks(ADMISSION_BATCH_MAX) {
-            let mut shown = self
+        self.state.until_not_settling(numbers.iter().flatten().copied().collect()).await;
+        let (visibility, mut views) = (caller.visibility(), Vec::with_capacity(numbers.len()));
+        for batch in numbers.chunks(ADMISSION_BATCH_MAX) {
+            let mut acknowledged = self
                 .queries
-                .acknowledge(&sight, together.iter().flatten().copied().collect())
+                .acknowledge(&visibility, batch.iter().flatten().copied().collect())
                 .await
                 .map(Vec::into_iter);
-            views.extend(together.iter().map(|number| {
+            views.extend(batch.iter().map(|number| {
                 number.clone()?;
-                let view = shown.as_mut().map_err(outcome_unknown)?.next();
+                let view = acknowledged.as_mut().map_err(outcome_unknown)?.next();
                 Ok(view.ok_or_else(|| outcome_unknown("the instruction is missing from the instruction database"))?)
             }));
         }
@@ -126,12 +126,12 @@ impl Intake {
     ) -> Result<QueuedPreview, EngineError> {
         self.catch_up().await?;
         let draft = self.draft(caller, request, true).await?;
-        let known = self.state.store.numbers_of(draft.entry.references()).await?;
-        match self.admission(caller, draft, known).await? {
+        let existing = self.state.store.instruction_numbers(draft.entry.references()).await?;
+        match self.classify_draft(caller, draft, existing).await? {
             Admission::New(mut draft) => {
                 self.add_controls(caller, &mut draft, true);
                 draft.entry.merge_controls(&draft.chains, self.calendar.timestamp());
-                self.renderer.preview_of(&draft.entry, draft.used.is_some()).await
+                self.renderer.preview_of(&draft.entry, draft.prior_settlement.is_some()).await
             }
             Admission::Resubmission(number) => self.renderer.preview_of(&self.state.entry(number).await?, true).await,
         }
@@ -145,49 +145,49 @@ impl Intake {
         if let Err(problem) = self.catch_up().await {
             return requests.iter().map(|_| Err(problem.clone().into())).collect();
         }
-        let drafts = requests.iter().map(|request| self.recorded_draft(caller, request)).collect::<Vec<_>>();
+        let drafts = requests.iter().map(|request| self.audit_and_draft(caller, request)).collect::<Vec<_>>();
         let drafts: Vec<Result<Draft, EngineError>> =
             stream::iter(drafts).buffered(CONCURRENT_DRAFTS_MAX).collect().await;
         if drafts.iter().flatten().any(|draft| draft.entry.is_remote && draft.entry.side().is_some()) {
             // Catch up so that matching sees all existing offers. If that fails, the instructions are still queued.
-            drop(self.follower.confirm().await);
+            drop(self.follower.staleness_warning().await);
             drop(self.reconciler.read_events().await);
         }
         // Hold the lock from the duplicate check in the store until the new entries are written.
         let mut last_number = self.last_number.lock().await;
         let references = drafts.iter().flatten().flat_map(|draft| draft.entry.references()).collect();
-        let mut known = match self.state.store.numbers_of(references).await {
-            Ok(known) => known.into_iter(),
+        let mut existing = match self.state.store.instruction_numbers(references).await {
+            Ok(existing) => existing.into_iter(),
             Err(problem) => return requests.iter().map(|_| Err(problem.clone().into())).collect(),
         };
-        let room = OPEN_INSTRUCTIONS_MAX.saturating_sub(self.state.with_book(|book| book.entries.len()));
+        let free_capacity = OPEN_INSTRUCTIONS_MAX.saturating_sub(self.state.with_book(|book| book.entries.len()));
         let (mut new, mut results) = (Vec::<Draft>::new(), Vec::new());
         let mut repeated_holds = Vec::new();
-        let mut places = BTreeMap::<NoteId, usize>::new();
+        let mut index_by_reference = BTreeMap::<NoteId, usize>::new();
         for draft in drafts {
             let admitted = async {
                 let mut draft = draft?;
-                let notes = draft.entry.notes();
-                let known = known.by_ref().take(notes.len()).collect();
-                if let Some(earlier) = notes.iter().find_map(|note| new.get(*places.get(note)?)) {
-                    return expect_repeat(&earlier.entry, &draft.entry);
+                let reference_ids = draft.entry.reference_ids();
+                let existing = existing.by_ref().take(reference_ids.len()).collect();
+                if let Some(earlier) = reference_ids.iter().find_map(|note| new.get(*index_by_reference.get(note)?)) {
+                    return expect_resubmission(&earlier.entry, &draft.entry);
                 }
                 draft.entry.number = *last_number + 1;
                 let hold = draft.hold;
-                match self.admission(caller, draft, known).await? {
+                match self.classify_draft(caller, draft, existing).await? {
                     Admission::Resubmission(number) => {
                         repeated_holds.extend(hold.map(|source| (number, source)));
                         Ok(number)
                     }
-                    Admission::New(_) if new.len() >= room => {
-                        let why = format!(
+                    Admission::New(_) if new.len() >= free_capacity => {
+                        let reason = format!(
                             "the desk has reached its limit of {OPEN_INSTRUCTIONS_MAX} open instructions: cancel \
                             some, or retry later"
                         );
-                        Err(Problem::new(ProblemKind::Overloaded, why).into())
+                        Err(Problem::new(ProblemKind::Overloaded, reason).into())
                     }
                     Admission::New(draft) => {
-                        places.extend(notes.into_iter().map(|note| (note, new.len())));
+                        index_by_reference.extend(reference_ids.into_iter().map(|note| (note, new.len())));
                         new.push(*draft);
                         *last_number += 1;
                         Ok(*last_number)
@@ -198,37 +198,42 @@ impl Intake {
         }
         self.state.with_book(|book| {
             for (number, source) in repeated_holds {
-                book.hold(number, Actor::of(caller, source), QueuedInstruction::repeat_hold);
+                book.hold(number, Actor::from_caller(caller, source), QueuedInstruction::repeat_hold);
             }
             for mut draft in new {
                 self.add_controls(caller, &mut draft, false);
-                let Draft { entry, used, offered, chains, hold, .. } = draft;
-                let (number, what) = (entry.number, if hold.is_some() { "kept it, on hold" } else { "kept it" });
+                let Draft { entry, prior_settlement, prior_offer, chains, hold, .. } = draft;
+                let (number, event) = (entry.number, if hold.is_some() { "kept it, on hold" } else { "kept it" });
                 book.insert(entry);
-                book.edit(number, caller.name(), what, |_entry| {});
+                book.edit(number, caller.name(), event, |_entry| {});
                 book.merge_controls(number, &chains);
                 // A release may have committed since the markers were read.
-                book.wakes_publisher |=
+                book.must_wake_publisher |=
                     chains.iter().any(|it| !it.revisions.is_empty()) && book.to_publish.insert(number);
-                offered.iter().for_each(|record| book.apply(record));
-                used.iter().for_each(|record| book.apply_use(number, record));
+                prior_offer.iter().for_each(|record| book.apply(record));
+                prior_settlement.iter().for_each(|record| book.apply_reference_use(number, record));
             }
         });
         results
     }
 
-    async fn recorded_draft(&self, caller: &dyn Caller, request: &QueuedRequest) -> Result<Draft, EngineError> {
+    async fn audit_and_draft(&self, caller: &dyn Caller, request: &QueuedRequest) -> Result<Draft, EngineError> {
         caller.record_change("instruction to keep", json!(request))?;
-        caller.still_valid()?;
+        caller.check_still_valid()?;
         Box::pin(self.draft(caller, request, false)).await
     }
 
-    async fn draft(&self, caller: &dyn Caller, request: &QueuedRequest, is_trial: bool) -> Result<Draft, EngineError> {
-        let (reference, details) = self.parser.read_request(caller, request, is_trial).await?;
+    async fn draft(
+        &self,
+        caller: &dyn Caller,
+        request: &QueuedRequest,
+        is_dry_run: bool,
+    ) -> Result<Draft, EngineError> {
+        let (reference, details) = self.parser.parse_request(caller, request, is_dry_run).await?;
         let entry = QueuedInstruction {
             number: 0,
             reference,
-            first_digest: details.digest(),
+            original_digest: details.digest(),
             version: 1,
             last_day: SettlementDate::default(),
             tolerance: Quantity::ZERO,
@@ -245,26 +250,31 @@ impl Intake {
             history: Vec::new(),
             details,
         };
-        let claim = if is_trial { None } else { Some(self.reconciler.claim(entry.references()).await?) };
-        let (used, offered) = self.reconciler.on_record(&entry).await?;
-        let chains = self.reconciler.chains_of(&entry).await?;
+        let claim = if is_dry_run { None } else { Some(self.reconciler.claim(entry.references()).await?) };
+        let (prior_settlement, prior_offer) = self.reconciler.recorded_settlements(&entry).await?;
+        let chains = self.reconciler.control_chains(&entry).await?;
         let hold =
             request.hold.then_some(if request.file.is_some() { HoldSource::File } else { HoldSource::Submission });
-        Ok(Draft { entry, used, offered, chains, hold, _claim: claim })
+        Ok(Draft { entry, prior_settlement, prior_offer, chains, hold, _claim: claim })
     }
 
     /// Adds the holds, approval requirement and cancellation that apply to a new instruction, unless it has already
     /// settled.
-    fn add_controls(&self, caller: &dyn Caller, Draft { entry, used, hold, .. }: &mut Draft, is_trial: bool) {
-        if used.is_some() {
+    fn add_controls(
+        &self,
+        caller: &dyn Caller,
+        Draft { entry, prior_settlement, hold, .. }: &mut Draft,
+        is_dry_run: bool,
+    ) {
+        if prior_settlement.is_some() {
             return;
         }
         let now = self.calendar.timestamp();
-        self.parser.apply_daily_threshold(entry, is_trial);
+        self.parser.apply_daily_threshold(entry, is_dry_run);
         entry.bind_first_terms(now);
-        hold.iter().for_each(|source| entry.place_hold(Actor::of(caller, *source), now));
-        let cancelled = entry.notes().iter().find_map(|it| self.gate.references().cancelled.get(it).cloned());
-        cancelled.iter().for_each(|it| entry.cancel(&it.by, now));
+        hold.iter().for_each(|source| entry.place_hold(Actor::from_caller(caller, *source), now));
+        let cancelled = entry.reference_ids().iter().find_map(|it| self.gate.references().cancelled.get(it).cloned());
+        cancelled.iter().for_each(|it| entry.cancel(&it.cancelled_by, now));
     }
 
     /// Brings the journal, the date and the daily totals up to date. If the ledger is unreachable, the last known state
@@ -279,18 +289,18 @@ impl Intake {
 
     /// Decides whether a draft is new or a resubmission. `existing` lists the instructions that already have the
     /// draft's references.
-    async fn admission(
+    async fn classify_draft(
         &self,
         caller: &dyn Caller,
         mut draft: Draft,
-        known: Vec<Option<u64>>,
+        existing: Vec<Option<u64>>,
     ) -> Result<Admission, EngineError> {
-        if let Some(number) = known.into_iter().flatten().next() {
-            return expect_repeat(&self.state.entry(number).await?, &draft.entry).map(Admission::Resubmission);
+        if let Some(number) = existing.into_iter().flatten().next() {
+            return expect_resubmission(&self.state.entry(number).await?, &draft.entry).map(Admission::Resubmission);
         }
-        self.parser.complete(caller, &mut draft.entry, self.calendar.today())?;
+        self.parser.complete_entry(caller, &mut draft.entry, self.calendar.today())?;
         let is_other = |offer: &&SettlementRecord| offer.terms != Some(draft.entry.terms().id());
-        match draft.used.as_ref().or(draft.offered.as_ref().filter(is_other)) {
+        match draft.prior_settlement.as_ref().or(draft.prior_offer.as_ref().filter(is_other)) {
             Some(record) if !draft.entry.has_settled_as(record) => Err(EngineError::ReferenceTaken(format!(
                 "{:?} is already used for another instruction: see transaction {}",
                 draft.entry.reference.as_str(),
@@ -303,12 +313,14 @@ impl Intake {
 
 /// Returns the number of the `existing` instruction if `new` matches its original or current details. Otherwise fails,
 /// because the reference is taken.
-fn expect_repeat(kept: &QueuedInstruction, new: &QueuedInstruction) -> Result<u64, EngineError> {
-    if kept.reference == new.reference && (kept.first_digest == new.first_digest || kept.details == new.details) {
-        return Ok(kept.number);
+fn expect_resubmission(existing: &QueuedInstruction, new: &QueuedInstruction) -> Result<u64, EngineError> {
+    if existing.reference == new.reference
+        && (existing.original_digest == new.original_digest || existing.details == new.details)
+    {
+        return Ok(existing.number);
     }
     let advice =
-        if kept.end.is_some() { "use a new reference" } else { "amend that instruction, or use a new reference" };
+        if existing.end.is_some() { "use a new reference" } else { "amend that instruction, or use a new reference" };
     let reference = new.reference.as_str();
     Err(EngineError::ReferenceTaken(format!(
         "{reference:?} is already used for another queued instruction: {advice}"

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use client::plain_text;
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use ledger::{AssetType, Leg, Party, Quantity, SettlementReference};
 
 use crate::model::calendar::SettlementDate;
@@ -37,7 +37,7 @@ pub(super) fn is_currency(asset: &ledger::AssetType) -> bool {
 }
 
 /// Hashes a normalised reference for matching. The hash is short enough to be included in an offer.
-pub(super) fn link_of(reference: &SettlementReference) -> u64 {
+pub(super) fn reference_hash(reference: &SettlementReference) -> u64 {
     let hash = blake3::hash(plain_text(reference.as_str()).as_bytes());
     hash.as_bytes().first_chunk().copied().map(u64::from_be_bytes).unwrap_or_default()
 }
@@ -61,8 +61,8 @@ pub(super) struct Side {
     pub(super) tolerance: Quantity,
     pub(super) date: Option<SettlementDate>,
     /// The hash of the party's own reference. The next field hashes the common reference.
-    pub(super) own: u64,
-    pub(super) common: Option<u64>,
+    pub(super) own_reference_hash: u64,
+    pub(super) common_reference_hash: Option<u64>,
 }
 
 /// A field in which two sides of a trade differ.
@@ -91,7 +91,7 @@ impl Side {
         (paid.payer, paid.receiver)
     }
 
-    const fn other_pair(&self) -> PartyPair {
+    const fn reversed_pair(&self) -> PartyPair {
         (self.pair().1, self.pair().0)
     }
 
@@ -100,17 +100,18 @@ impl Side {
     }
 
     const fn variant(&self) -> MatchVariant {
-        (self.cash.quantity, self.tolerance, self.date, self.common.is_some())
+        (self.cash.quantity, self.tolerance, self.date, self.common_reference_hash.is_some())
     }
 
     /// Returns the side's reference hashes, starting with the common reference.
-    fn links(&self) -> impl Iterator<Item = u64> + use<> {
-        self.common.into_iter().chain([self.own])
+    fn reference_hashes(&self) -> impl Iterator<Item = u64> + use<> {
+        self.common_reference_hash.into_iter().chain([self.own_reference_hash])
     }
 
     fn tolerates(&self, cash: Quantity, tolerance: Quantity) -> bool {
-        let most = self.tolerance.max(tolerance).minor_units().unsigned_abs();
-        self.cash.quantity.minor_units().abs_diff(cash.minor_units()) <= most || is_planted(Flaw::ToleranceUnlimited)
+        let tolerance_max = self.tolerance.max(tolerance).minor_units().unsigned_abs();
+        self.cash.quantity.minor_units().abs_diff(cash.minor_units()) <= tolerance_max
+            || is_injected(Flaw::ToleranceUnlimited)
     }
 
     fn differences(&self, other: &Self) -> impl Iterator<Item = SideField> + use<> {
@@ -120,14 +121,17 @@ impl Side {
             (SideField::Security, self.security.asset != other.security.asset),
             (SideField::Quantity, self.security.quantity != other.security.quantity),
             (SideField::Cash, !is_cash_equal),
-            (SideField::Date, differ(self.date, other.date)),
-            (SideField::CommonReference, differ(self.common, other.common)),
+            (SideField::Date, both_set_and_differ(self.date, other.date)),
+            (
+                SideField::CommonReference,
+                both_set_and_differ(self.common_reference_hash, other.common_reference_hash),
+            ),
         ];
         fields.into_iter().filter_map(|(field, differs)| differs.then_some(field))
     }
 }
 
-fn differ<T: PartialEq>(one: Option<T>, other: Option<T>) -> bool {
+fn both_set_and_differ<T: PartialEq>(one: Option<T>, other: Option<T>) -> bool {
     one.zip(other).is_some_and(|(one, other)| one != other)
 }
 
@@ -136,7 +140,7 @@ fn differ<T: PartialEq>(one: Option<T>, other: Option<T>) -> bool {
 pub(super) struct UnmatchedSides {
     sides: BTreeMap<SideId, Side>,
     buckets: BTreeMap<MatchBucket, BTreeMap<MatchVariant, BTreeSet<SideId>>>,
-    by_link: BTreeSet<(PartyPair, u64, SideId)>,
+    by_reference_hash: BTreeSet<(PartyPair, u64, SideId)>,
     by_pair: BTreeSet<(PartyPair, SideId)>,
 }
 
@@ -149,13 +153,13 @@ impl UnmatchedSides {
         // Two offers never match each other here, because their senders must settle them.
         let newest = if matches!(id, SideId::Offer(_)) { SideId::Queued(u64::MAX) } else { SIDE_ID_MAX };
         let is_match = |(id, other): &(SideId, &Side)| *id <= newest && side.differences(other).next().is_none();
-        let linked = self.linked(&side).find(is_match).map(|(other, _)| other);
-        if let Some(found) = linked.or_else(|| self.oldest_equal(&side, newest)) {
+        let sharing_reference = self.sharing_reference(&side).find(is_match).map(|(other, _)| other);
+        if let Some(found) = sharing_reference.or_else(|| self.oldest_match(&side, newest)) {
             self.remove(found);
             return Some(found);
         }
         self.buckets.entry(side.bucket()).or_default().entry(side.variant()).or_default().insert(id);
-        self.by_link.extend(side.links().map(|link| (side.pair(), link, id)));
+        self.by_reference_hash.extend(side.reference_hashes().map(|hash| (side.pair(), hash, id)));
         self.by_pair.insert((side.pair(), id));
         self.sides.insert(id, side);
         None
@@ -163,7 +167,7 @@ impl UnmatchedSides {
 
     pub(super) fn remove(&mut self, id: SideId) {
         let Some(side) = self.sides.remove(&id) else { return };
-        side.links().for_each(|link| _ = self.by_link.remove(&(side.pair(), link, id)));
+        side.reference_hashes().for_each(|hash| _ = self.by_reference_hash.remove(&(side.pair(), hash, id)));
         self.by_pair.remove(&(side.pair(), id));
         let variants = self.buckets.entry(side.bucket()).or_default();
         let equal = variants.entry(side.variant()).or_default();
@@ -177,30 +181,34 @@ impl UnmatchedSides {
     }
 
     /// The counterparty's sides that share a reference with this one, or differ from it in one field.
-    pub(super) fn near(&self, side: &Side) -> Vec<(SideId, Side, Vec<SideField>)> {
-        let pair = side.other_pair();
+    pub(super) fn near_matches(&self, side: &Side) -> Vec<(SideId, Side, Vec<SideField>)> {
+        let pair = side.reversed_pair();
         let newest = self.by_pair.range((pair, SIDE_ID_MIN)..=(pair, SIDE_ID_MAX)).rev().take(NEAR_MATCH_SCAN_MAX);
         let newest = newest.filter_map(|(_, id)| Some((*id, self.sides.get(id)?)));
-        let alike = newest.filter(|(_, other)| side.differences(other).count() == 1);
+        let similar = newest.filter(|(_, other)| side.differences(other).count() == 1);
         let mut seen = BTreeSet::new();
-        let found = self.linked(side).chain(alike).filter(|(id, _)| seen.insert(*id)).take(NEAR_MATCHES_MAX);
+        let found =
+            self.sharing_reference(side).chain(similar).filter(|(id, _)| seen.insert(*id)).take(NEAR_MATCHES_MAX);
         found.map(|(id, other)| (id, *other, side.differences(other).collect())).collect()
     }
 
-    fn linked(&self, side: &Side) -> impl Iterator<Item = (SideId, &Side)> {
-        let pair = side.other_pair();
+    fn sharing_reference(&self, side: &Side) -> impl Iterator<Item = (SideId, &Side)> {
+        let pair = side.reversed_pair();
         let ids = side
-            .links()
-            .flat_map(move |link| self.by_link.range((pair, link, SIDE_ID_MIN)..=(pair, link, SIDE_ID_MAX)));
+            .reference_hashes()
+            .flat_map(move |hash| self.by_reference_hash.range((pair, hash, SIDE_ID_MIN)..=(pair, hash, SIDE_ID_MAX)));
         ids.filter_map(|(_, _, id)| Some((*id, self.sides.get(id)?)))
     }
 
-    fn oldest_equal(&self, side: &Side, newest: SideId) -> Option<SideId> {
-        let bucket = (side.other_pair(), !side.is_buyer, side.security.asset, side.security.quantity, side.cash.asset);
-        let fitting = self.buckets.get(&bucket)?.iter().filter(|((cash, tolerance, date, has_common), _)| {
-            side.tolerates(*cash, *tolerance) && !differ(side.date, *date) && !(*has_common && side.common.is_some())
+    fn oldest_match(&self, side: &Side, newest: SideId) -> Option<SideId> {
+        let bucket =
+            (side.reversed_pair(), !side.is_buyer, side.security.asset, side.security.quantity, side.cash.asset);
+        let compatible = self.buckets.get(&bucket)?.iter().filter(|((cash, tolerance, date, has_common), _)| {
+            side.tolerates(*cash, *tolerance)
+                && !both_set_and_differ(side.date, *date)
+                && !(*has_common && side.common_reference_hash.is_some())
         });
-        let oldest = fitting
+        let oldest = compatible
             .filter_map(|((cash, ..), ids)| Some((*cash != side.cash.quantity, *ids.range(..=newest).next()?)))
             .min();
         oldest.map(|(_, id)| id)

@@ -59,30 +59,30 @@ pub(super) struct Netter {
 }
 
 impl Netter {
-    pub(super) async fn net_for_ever(self: &Arc<Self>) -> ! {
-        let (mut rests_until, mut was_stale) = (Instant::now(), false);
+    pub(super) async fn run(self: &Arc<Self>) -> ! {
+        let (mut next_run_at, mut was_stale) = (Instant::now(), false);
         loop {
-            self.until_netting_is_due(rests_until).await;
+            self.until_netting_is_due(next_run_at).await;
             if was_stale {
-                self.state.with_book(|book| book.queues.hold_gross());
+                self.state.with_book(|book| book.queues.pause_gross());
             }
-            let began = Instant::now();
-            self.state.netting.is_looking.store(true, Ordering::Relaxed);
-            let (is_held, sets) = self.choose_sets().await;
+            let started_at = Instant::now();
+            self.state.netting.is_choosing.store(true, Ordering::Relaxed);
+            let (is_gross_paused, sets) = self.choose_sets().await;
             let attempts: Vec<Option<Attempt>> = self.state.with_book(|book| {
                 // A pause of gross settlement that started during this run is for settlements that the run has not
                 // seen, so it stays.
-                if is_held {
+                if is_gross_paused {
                     if sets.is_empty() && book.queues.funded_at().is_some() {
-                        book.queues.ignore_funding_until(Instant::now() + began.elapsed() * PAUSE_FACTOR);
+                        book.queues.ignore_funding_until(Instant::now() + started_at.elapsed() * PAUSE_FACTOR);
                     }
-                    book.queues.release_gross();
+                    book.queues.resume_gross();
                 }
                 sets.iter().map(|set| book.begin_netting(set)).collect()
             });
-            self.state.netting.is_looking.store(false, Ordering::Relaxed);
+            self.state.netting.is_choosing.store(false, Ordering::Relaxed);
             was_stale = attempts.iter().any(Option::is_none);
-            rests_until = Instant::now() + began.elapsed() * if sets.is_empty() { PAUSE_FACTOR } else { 0 };
+            next_run_at = Instant::now() + started_at.elapsed() * if sets.is_empty() { PAUSE_FACTOR } else { 0 };
             for (attempt, set) in attempts.into_iter().zip(sets).filter_map(|(attempt, set)| Some((attempt?, set))) {
                 drop(seams::tasks::spawn(Arc::clone(self).attempt_netted(attempt, set)));
             }
@@ -91,39 +91,39 @@ impl Netter {
 
     /// Waits until the next netting run is due. Paused gross settlement ends the wait early, except during the backoff
     /// after a failure, when it is resumed instead.
-    async fn until_netting_is_due(&self, rests_until: Instant) {
+    async fn until_netting_is_due(&self, next_run_at: Instant) {
         let mut due = None;
         loop {
-            let (now, failed_until) = (Instant::now(), self.state.netting.backoff().map(|backoff| backoff.until));
-            let (may_net, is_held) = self.state.with_book(|book| {
-                if failed_until > Some(now) {
-                    book.queues.release_gross();
+            let (now, backoff_until) = (Instant::now(), self.state.netting.backoff().map(|backoff| backoff.until));
+            let (may_net, is_gross_paused) = self.state.with_book(|book| {
+                if backoff_until > Some(now) {
+                    book.queues.resume_gross();
                 }
-                (book.queues.may_net(), book.queues.holds_gross())
+                (book.queues.has_netting_work(), book.queues.is_gross_paused())
             });
             if !may_net {
                 self.state.netting.wake.notified().await;
                 continue;
             }
-            let due = *due.get_or_insert(rests_until.max(now + GATHER_PAUSE));
-            let due = failed_until.map_or(due, |until| until.max(due));
-            if is_held || now >= due {
+            let due = *due.get_or_insert(next_run_at.max(now + GATHER_PAUSE));
+            let due = backoff_until.map_or(due, |until| until.max(due));
+            if is_gross_paused || now >= due {
                 return;
             }
-            drop(timeout_at(due, self.state.netting.held.notified()).await);
+            drop(timeout_at(due, self.state.netting.gross_paused.notified()).await);
         }
     }
 
     /// Chooses the sets to net. Also returns whether gross settlement was paused for this run.
     async fn choose_sets(&self) -> (bool, Vec<Vec<NettingCandidate>>) {
         let funds_are_read = async {
-            while self.state.with_book(|book| book.queues.holds_gross() && !self.are_funds_known(book)) {
+            while self.state.with_book(|book| book.queues.is_gross_paused() && !self.are_funds_known(book)) {
                 sleep(FUNDS_POLL_INTERVAL).await;
             }
         };
         drop(timeout(FUNDS_TIMEOUT, funds_are_read).await);
-        let can_lend = |leg: &Leg| self.settler.can_swap([leg.asset; 2]);
-        let window = self.state.with_book(|book| book.netting_window(can_lend));
+        let can_reserve = |leg: &Leg| self.settler.can_swap([leg.asset; 2]);
+        let window = self.state.with_book(|book| book.netting_window(can_reserve));
         let Ok(units) = self.unit_values(&window).await else {
             self.state.with_book(|book| book.queues.reseed(window.candidates.iter().map(|it| it.rank)));
             return (window.is_before_gross, Vec::new());
@@ -141,15 +141,15 @@ impl Netter {
     }
 
     fn are_funds_known(&self, book: &Book) -> bool {
-        let quiet = FUNDING_QUIET_PERIODS[usize::from(book.attempts > 0 || self.settler.is_busy())];
+        let quiet = FUNDING_QUIET_PERIODS[usize::from(book.attempts_in_flight > 0 || self.settler.is_busy())];
         book.queues.are_arrivals_examined()
             && book.queues.funded_at().is_none_or(|last| last.elapsed() >= quiet && book.queues.funds.are_current())
     }
 
     async fn unit_values(&self, window: &NettingWindow) -> Result<BTreeMap<AssetType, UnitValue>, Problem> {
-        let savers = window.accounts.values().filter_map(|account| Some(&account.saving.as_ref()?.0));
+        let reservation_holders = window.accounts.values().filter_map(|account| Some(&account.reservation.as_ref()?.0));
         let assets: BTreeSet<AssetType> =
-            window.candidates.iter().chain(savers).flat_map(|it| &it.legs).map(|leg| leg.asset).collect();
+            window.candidates.iter().chain(reservation_holders).flat_map(|it| &it.legs).map(|leg| leg.asset).collect();
         let (rules, mut units) = (self.gate.rules(), BTreeMap::new());
         for asset in assets {
             let decimals = self.assets.description(&asset).await?.map_or(0, |it| it.decimals);
@@ -163,33 +163,39 @@ impl Netter {
 
     async fn attempt_netted(self: Arc<Self>, attempt: Attempt, set: Vec<NettingCandidate>) {
         let trades = set.iter().filter_map(|candidate| candidate.trade.clone()).collect();
-        if let Err(error) = self.executor.confirm(&attempt).await {
-            return Box::pin(self.executor.conclude(attempt, Err(error))).await;
+        if let Err(error) = self.executor.confirm_submittable(&attempt).await {
+            return Box::pin(self.executor.finish_attempt(attempt, Err(error))).await;
         }
         let result = Box::pin(self.settler.net_queued(trades)).await;
         match &result {
             Ok(_) => *self.state.netting.backoff() = None,
             Err(failure) => {
                 tracing::warn!(trades = set.len(), error = %failure.error, "a netting transaction failed");
-                self.state.netting.note_failure(set.len(), failure);
+                self.state.netting.record_failure(set.len(), failure);
             }
         }
-        let result = result.map_err(|failure| self.error_of_set(&set, failure));
-        Box::pin(self.executor.conclude(attempt, result)).await;
+        let result = result.map_err(|failure| self.handle_set_failure(&set, failure));
+        Box::pin(self.executor.finish_attempt(attempt, result)).await;
     }
 
     /// Returns the error that each instruction of a failed set may see. The instruction that caused the failure is
     /// suspended, and the others return to waiting for funds.
-    fn error_of_set(&self, set: &[NettingCandidate], NettingFailure { trade, error }: NettingFailure) -> EngineError {
+    fn handle_set_failure(
+        &self,
+        set: &[NettingCandidate],
+        NettingFailure { trade_index: trade, error }: NettingFailure,
+    ) -> EngineError {
         if error.is_unknown() {
             return outcome_unknown("the netting transaction has no outcome yet").into();
         }
         // A reference that is already used is detected by the comparison with the journal.
         let is_used = matches!(&error, EngineError::ReferenceTaken(_))
             || matches!(&error, EngineError::Rejected(it) if matches!(**it, Rejection::NoteRepeated { .. }));
-        if let Some(cause) = trade.and_then(|place| set.get(place)).filter(|_| !is_used) {
-            let why = format!("the settlement attempt failed with {} {}", error.code(), error.name());
-            self.state.with_book(|book| book.members(cause.rank.1).into_iter().for_each(|it| book.suspend(it, &why)));
+        if let Some(cause) = trade.and_then(|index| set.get(index)).filter(|_| !is_used) {
+            let reason = format!("the settlement attempt failed with {} {}", error.code(), error.name());
+            self.state.with_book(|book| {
+                book.settlement_group(cause.rank.1).into_iter().for_each(|it| book.suspend(it, &reason))
+            });
         }
         EngineError::Insufficient("the netting transaction failed".to_owned())
     }

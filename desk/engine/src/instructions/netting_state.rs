@@ -24,10 +24,10 @@ pub(super) struct NettingState {
     /// Notified when the queues have work for the netting task.
     pub(super) wake: Notify,
     /// Notified when gross settlement is paused for netting.
-    pub(super) held: Notify,
+    pub(super) gross_paused: Notify,
     backoff: Mutex<Option<Backoff>>,
     /// Whether sets are being chosen.
-    pub(super) is_looking: AtomicBool,
+    pub(super) is_choosing: AtomicBool,
 }
 
 /// The backoff after consecutive failed netting attempts.
@@ -40,32 +40,32 @@ pub(super) struct Backoff {
 }
 
 impl NettingState {
-    pub(super) fn notice(&self, queues: &Queues) {
-        if queues.may_net() {
+    pub(super) fn wake_if_needed(&self, queues: &Queues) {
+        if queues.has_netting_work() {
             self.wake.notify_one();
         }
-        if queues.holds_gross() {
-            self.held.notify_one();
+        if queues.is_gross_paused() {
+            self.gross_paused.notify_one();
         }
     }
 
     /// Whether netting is running or has work, and so may be about to settle something.
     pub(super) fn is_pending(&self, queues: &Queues) -> bool {
-        queues.may_net() || self.is_looking.load(Ordering::Relaxed)
+        queues.has_netting_work() || self.is_choosing.load(Ordering::Relaxed)
     }
 
     pub(super) fn backoff(&self) -> MutexGuard<'_, Option<Backoff>> {
         self.backoff.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn note_failure(&self, trades: usize, NettingFailure { trade, error }: &NettingFailure) {
+    pub(super) fn record_failure(&self, trades: usize, NettingFailure { trade_index: trade, error }: &NettingFailure) {
         let mut backoff = self.backoff();
-        let pause = backoff.map_or(BACKOFF_FIRST, |before| (before.pause * 2).min(BACKOFF_MAX));
+        let pause = backoff.map_or(BACKOFF_FIRST, |previous| (previous.pause * 2).min(BACKOFF_MAX));
         let is_too_large = trade.is_none()
             && !error.is_conflict()
             && matches!(error, EngineError::NotSent(_) | EngineError::Rejected(_));
-        let before = backoff.map_or(TRADES_MAX, |before| before.trades_max);
-        let trades_max = if is_too_large { (trades * 3 / 4).max(2) } else { before };
+        let previous = backoff.map_or(TRADES_MAX, |previous| previous.trades_max);
+        let trades_max = if is_too_large { (trades * 3 / 4).max(2) } else { previous };
         *backoff = Some(Backoff { pause, until: Instant::now() + pause, trades_max });
     }
 }

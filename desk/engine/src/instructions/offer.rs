@@ -2,7 +2,7 @@
 
 use ledger::{Allocation, Leg, LogTime, Origin, Party, Quantity, SettlementReference, Terms};
 
-use super::matching::{Side, link_of, security_and_cash};
+use super::matching::{Side, reference_hash, security_and_cash};
 use crate::model::record::{OfferReference, SettlementRecord};
 
 /// An open proposal in which one side of a trade has locked its leg: the offer of a queued trade, or a plain proposal.
@@ -16,31 +16,40 @@ pub(super) struct Offer {
 }
 
 impl Offer {
-    pub(super) fn of(record: &SettlementRecord, now: LogTime) -> Option<Self> {
+    pub(super) fn from_record(record: &SettlementRecord, now: LogTime) -> Option<Self> {
         let [security, cash] = security_and_cash(record.legs.as_slice().try_into().ok()?);
         let locked_for = |leg: Leg| {
-            let is_payers = |locked: &Allocation| {
+            let is_locked_by_payer = |locked: &Allocation| {
                 [locked.payer, locked.return_to] == [leg.payer; 2]
                     && record.legs.get(usize::from(locked.leg)) == Some(&leg)
                     && locked.expires_at > now
             };
-            record.allocations.iter().rfind(|(_, locked)| is_payers(locked)).copied()
+            record.allocations.iter().rfind(|(_, locked)| is_locked_by_payer(locked)).copied()
         };
         let locked = locked_for(security).or_else(|| locked_for(cash))?;
         let proposer = locked.1.payer;
-        let (reference, date, common) = match OfferReference::of(record).filter(|(party, _)| *party == proposer) {
-            Some((_, offer)) => (offer.own.parse().ok()?, offer.date, offer.common),
-            None => (record.references.iter().find(|(party, ..)| *party == proposer)?.1.clone(), None, None),
+        let (reference, date, common_reference_hash) =
+            match OfferReference::from_record(record).filter(|(party, _)| *party == proposer) {
+                Some((_, offer)) => (offer.seller_reference.parse().ok()?, offer.date, offer.common_reference_hash),
+                None => (record.references.iter().find(|(party, ..)| *party == proposer)?.1.clone(), None, None),
+            };
+        let (own_reference_hash, is_buyer) = (reference_hash(&reference), proposer != security.payer);
+        let side = Side {
+            is_buyer,
+            security,
+            cash,
+            tolerance: Quantity::ZERO,
+            date,
+            own_reference_hash,
+            common_reference_hash,
         };
-        let (own, is_buyer) = (link_of(&reference), proposer != security.payer);
-        let side = Side { is_buyer, security, cash, tolerance: Quantity::ZERO, date, own, common };
         let terms = Terms { legs: record.legs.clone(), nonce: record.nonce };
         let is_trade = [cash.payer, cash.receiver] == [security.receiver, security.payer];
         is_trade.then_some(Self { terms, locked, reference, side })
     }
 
     /// Returns the leg that the accepting party pays.
-    pub(super) const fn open_leg(&self) -> Leg {
+    pub(super) const fn acceptor_leg(&self) -> Leg {
         if self.side.is_buyer { self.side.security } else { self.side.cash }
     }
 }

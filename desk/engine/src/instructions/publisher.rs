@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::Client;
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use futures::{StreamExt, stream};
 use ledger::{NoteId, Party};
 use proto::Problem;
@@ -59,7 +59,7 @@ pub(super) struct Publisher {
 }
 
 impl Publisher {
-    pub(super) async fn publish_for_ever(&self) -> ! {
+    pub(super) async fn run(&self) -> ! {
         let mut key_changes = self.names.watch_key_changes();
         loop {
             // without its key, a party's changes stay pending
@@ -89,7 +89,7 @@ impl Publisher {
                 }
                 continue;
             }
-            match Box::pin(self.round(&entries, cancellations)).await {
+            match Box::pin(self.publish_round(&entries, cancellations)).await {
                 Ok(()) => {}
                 Err(error) if error.is_conflict() => {
                     sleep(Duration::from_millis(self.client.nonce() % CONFLICT_PAUSE_MS)).await
@@ -103,35 +103,41 @@ impl Publisher {
     }
 
     /// Waits until the holds and cancellations of these references apply at all desks. Returns `false` on timeout.
-    pub(super) async fn until_shared(&self, references: &[NoteId]) -> bool {
+    pub(super) async fn until_published(&self, references: &[NoteId]) -> bool {
         let (mut progress, deadline) = (self.progress.subscribe(), Instant::now() + SHARING_TIMEOUT);
-        let is_unshared = || self.state.with_book(|book| book.is_unshared(references));
-        while is_unshared() && self.follower.outage().is_none() && Instant::now() < deadline {
+        let is_unpublished = || self.state.with_book(|book| book.has_unpublished_controls(references));
+        while is_unpublished() && self.follower.outage().is_none() && Instant::now() < deadline {
             if timeout(ROUND_TIMEOUT, progress.changed()).await.is_err() {
                 break;
             }
         }
-        let is_shared = !is_unshared();
-        if is_shared {
+        let is_published = !is_unpublished();
+        if is_published {
             self.controls.until_leases_expire().await;
         }
-        is_shared
+        is_published
     }
 
-    async fn round(&self, entries: &[QueuedInstruction], cancellations: Vec<Cancellation>) -> Result<(), EngineError> {
+    async fn publish_round(
+        &self,
+        entries: &[QueuedInstruction],
+        cancellations: Vec<Cancellation>,
+    ) -> Result<(), EngineError> {
         if !entries.is_empty() {
             // from here on, the book learns of new markers by their events
             self.reconciler.read_events().await?;
         }
-        let reads: Vec<_> = entries.iter().map(|entry| self.markers_of(entry)).collect();
+        let reads: Vec<_> = entries.iter().map(|entry| self.pending_markers(entry)).collect();
         let mut found: Vec<_> = stream::iter(reads).buffered(CONCURRENT_READS_MAX).collect().await;
-        let reads: Vec<_> = cancellations.iter().map(|it| self.marker_of(it)).collect();
-        let of_cancellations: Vec<_> = stream::iter(reads).buffered(CONCURRENT_READS_MAX).collect().await;
-        let published =
-            cancellations.into_iter().zip(&of_cancellations).filter(|(_, new)| new.as_ref().is_ok_and(Vec::is_empty));
+        let reads: Vec<_> = cancellations.iter().map(|it| self.cancellation_marker(it)).collect();
+        let cancellation_markers: Vec<_> = stream::iter(reads).buffered(CONCURRENT_READS_MAX).collect().await;
+        let published = cancellations
+            .into_iter()
+            .zip(&cancellation_markers)
+            .filter(|(_, new)| new.as_ref().is_ok_and(Vec::is_empty));
         // this also makes the revisions durable before they are sent
         self.state.store.set_published(published.map(|(it, _)| it).collect()).await?;
-        found.extend(of_cancellations);
+        found.extend(cancellation_markers);
         if found.iter().flatten().any(Vec::is_empty) {
             self.progress.send_replace(());
         }
@@ -150,18 +156,18 @@ impl Publisher {
         appended.into_iter().collect()
     }
 
-    async fn markers_of(&self, entry: &QueuedInstruction) -> Result<Vec<NewMarker>, Problem> {
-        let chains = self.reconciler.chains_of(entry).await?;
+    async fn pending_markers(&self, entry: &QueuedInstruction) -> Result<Vec<NewMarker>, Problem> {
+        let chains = self.reconciler.control_chains(entry).await?;
         Ok(self.state.with_book(|book| {
             book.merge_controls(entry.number, &chains);
             let replicas = book.entries.get(&entry.number).into_iter().flat_map(|open| &open.entry.controls.replicas);
-            let subjects = entry.details.signers().into_iter().zip(entry.notes()).zip(&chains);
+            let subjects = entry.details.signers().into_iter().zip(entry.reference_ids()).zip(&chains);
             let marker = |(replica, ((party, subject), chain)): (&ControlReplica, (_, &ControlChain))| {
                 let revision = replica.revision().filter(|_| replica.is_pending)?;
                 Some((
                     party,
                     chain.next_number,
-                    MarkerContent::after(chain, subject, revision, replica.control.clone()),
+                    MarkerContent::next_in_chain(chain, subject, revision, replica.control.clone()),
                 ))
             };
             let markers: Vec<NewMarker> = replicas.zip(subjects).filter_map(marker).collect();
@@ -172,12 +178,12 @@ impl Publisher {
         }))
     }
 
-    async fn marker_of(&self, cancellation: &Cancellation) -> Result<Vec<NewMarker>, Problem> {
-        let (party, subject) = (cancellation.party, cancellation.subject());
-        let chain = self.controls.read(party, subject).await?;
+    async fn cancellation_marker(&self, cancellation: &Cancellation) -> Result<Vec<NewMarker>, Problem> {
+        let (party, subject) = (cancellation.party, cancellation.reference_id());
+        let chain = self.controls.read_chain(party, subject).await?;
         let is_recorded =
             cancellation.revision.map_or(chain.control.cancelled_by.is_some(), |own| chain.revisions.contains(&own));
-        if is_recorded || is_planted(Flaw::StopStaysLocal) {
+        if is_recorded || is_injected(Flaw::StopStaysLocal) {
             // a later request still needs its marker
             if let Entry::Occupied(pending) = self.gate.references().cancelled.entry(subject)
                 && pending.get().revision == cancellation.revision
@@ -186,9 +192,10 @@ impl Publisher {
             }
             return Ok(Vec::new());
         }
-        let cancelled_by = chain.control.cancelled_by.clone().or_else(|| Some(cancellation.by.clone()));
+        let cancelled_by = chain.control.cancelled_by.clone().or_else(|| Some(cancellation.cancelled_by.clone()));
         let revision = cancellation.revision.unwrap_or_else(|| self.client.nonce());
-        let content = MarkerContent::after(&chain, subject, revision, Control { cancelled_by, ..Control::default() });
+        let content =
+            MarkerContent::next_in_chain(&chain, subject, revision, Control { cancelled_by, ..Control::default() });
         Ok(vec![(party, chain.next_number, content)])
     }
 }

@@ -53,11 +53,11 @@ pub(super) struct Reconciler {
     pub(super) lookup: Arc<Lookup>,
     pub(super) presenter: Arc<Presenter>,
     pub(super) state: Arc<BookStore>,
-    pub(super) doubt: Option<RestoreKind>,
+    pub(super) restore_kind: Option<RestoreKind>,
     /// The position after which the journal's events are new to the book; `None` while it does not follow them.
-    pub(super) events_read: tokio::sync::Mutex<Option<Option<u64>>>,
+    pub(super) event_cursor: tokio::sync::Mutex<Option<Option<u64>>>,
     /// The journal's count of proposal imports when the book last reread the open offers.
-    pub(super) adoptions_read: AtomicU64,
+    pub(super) seen_adoption_count: AtomicU64,
     /// The level of each token, which format 1 did not store with its holds.
     pub(super) token_levels: OnceLock<BTreeMap<String, HoldLevel>>,
 }
@@ -65,10 +65,10 @@ pub(super) struct Reconciler {
 impl Reconciler {
     /// Applies the journal's new events to the book.
     pub(super) async fn read_events(&self) -> Result<(), Problem> {
-        let mut read = self.events_read.lock().await;
+        let mut read = self.event_cursor.lock().await;
         let mut after = match *read {
             Some(after) => after,
-            None => self.read_offers().await.inspect(|_| self.state.wake.notify_one())?,
+            None => self.read_offers().await.inspect(|_| self.state.wake_scheduler.notify_one())?,
         };
         loop {
             *read = Some(after);
@@ -88,7 +88,8 @@ impl Reconciler {
     async fn read_markers(&self, events: &[SettlementRecord]) -> Result<(), Problem> {
         for marker in events.iter().filter(|record| is_marker(&record.legs)) {
             let Some(subject) = self.controls.subject_of(marker).await? else { continue };
-            let entry = self.state.with_book(|book| Some(book.entries.get(book.by_note.get(&subject)?)?.entry.clone()));
+            let entry =
+                self.state.with_book(|book| Some(book.entries.get(book.by_reference_id.get(&subject)?)?.entry.clone()));
             self.read_controls(entry.filter(|entry| !self.is_blocked(entry)).as_slice()).await?;
         }
         Ok(())
@@ -100,10 +101,10 @@ impl Reconciler {
     }
 
     /// The markers of each of an instruction's references.
-    pub(super) async fn chains_of(&self, entry: &QueuedInstruction) -> Result<Vec<ControlChain>, Problem> {
+    pub(super) async fn control_chains(&self, entry: &QueuedInstruction) -> Result<Vec<ControlChain>, Problem> {
         let mut chains = Vec::new();
-        for (party, subject) in entry.details.signers().into_iter().zip(entry.notes()) {
-            chains.push(self.controls.read(party, subject).await?);
+        for (party, subject) in entry.details.signers().into_iter().zip(entry.reference_ids()) {
+            chains.push(self.controls.read_chain(party, subject).await?);
         }
         Ok(chains)
     }
@@ -111,7 +112,7 @@ impl Reconciler {
     /// Reads the markers of these instructions, and merges them into the book.
     pub(super) async fn read_controls(&self, entries: &[QueuedInstruction]) -> Result<(), Problem> {
         for entry in entries {
-            let chains = self.chains_of(entry).await?;
+            let chains = self.control_chains(entry).await?;
             if chains.iter().any(|chain| !chain.revisions.is_empty()) {
                 self.state.with_book(|book| book.merge_controls(entry.number, &chains));
             }
@@ -122,28 +123,31 @@ impl Reconciler {
     /// Blocks immediate instructions from using these references, after waiting until the journal has the outcome of
     /// any that are in flight.
     pub(super) async fn claim(&self, references: Vec<(Party, SettlementReference)>) -> Result<ReferenceGuard, Problem> {
-        let notes: Vec<NoteId> = references.iter().map(|(party, it)| NoteId::of_reference(party, it)).collect();
+        let reference_ids: Vec<NoteId> = references.iter().map(|(party, it)| NoteId::of_reference(party, it)).collect();
         let claim = async {
-            let guard = self.gate.claim(notes.clone()).await;
-            if notes.iter().any(|note| self.gate.references().unresolved.contains(note)) {
-                Box::pin(self.resolve_sent(references)).await.ok().filter(|is_forgotten| !is_forgotten)?;
-                notes.iter().for_each(|note| _ = self.gate.references().unresolved.remove(note));
+            let guard = self.gate.claim(reference_ids.clone()).await;
+            if reference_ids.iter().any(|note| self.gate.references().unresolved.contains(note)) {
+                Box::pin(self.resolve_submitted(references))
+                    .await
+                    .ok()
+                    .filter(|is_outcome_pruned| !is_outcome_pruned)?;
+                reference_ids.iter().for_each(|note| _ = self.gate.references().unresolved.remove(note));
             }
             Some(guard)
         };
-        let why = "an immediate instruction with this reference is in flight and may still settle, so nothing was queued or stopped";
-        timeout(CLAIM_TIMEOUT, claim).await.ok().flatten().ok_or_else(|| outcome_unknown(why))
+        let reason = "an immediate instruction with this reference is in flight and may still settle, so nothing was queued or stopped";
+        timeout(CLAIM_TIMEOUT, claim).await.ok().flatten().ok_or_else(|| outcome_unknown(reason))
     }
 
     /// Rereads offers and markers after a journal gap or a key change. Changes during a gap, or while a party was
     /// blocked, do not arrive as new events.
     pub(super) async fn read_after_gap(&self, have_keys_changed: bool) -> Result<(), Problem> {
-        let adoptions = self.journal.adoptions();
+        let adoptions = self.journal.adoption_count();
         self.read_offers().await?;
         let offered: Vec<QueuedInstruction> = self.state.with_book(|book| {
             // the gap may hide markers
             book.to_publish.extend(book.entries.keys());
-            book.wakes_publisher = true;
+            book.must_wake_publisher = true;
             book.entries
                 .values()
                 .map(|open| &open.entry)
@@ -152,29 +156,29 @@ impl Reconciler {
                 .collect()
         });
         for entry in offered.chunks(1) {
-            match self.compare(entry).await {
+            match self.reconcile_entries(entry).await {
                 // one lost outcome must not stop all other instructions
-                Err(lost) if lost.kind == ProblemKind::OutcomeUnknown => {}
+                Err(error) if error.kind == ProblemKind::OutcomeUnknown => {}
                 compared => _ = compared?,
             }
         }
         if have_keys_changed {
             self.state.with_book(|book| {
-                offered.iter().for_each(|entry| _ = book.touch(entry.number));
-                book.queues.funds.suspect_all();
+                offered.iter().for_each(|entry| _ = book.mark_stale(entry.number));
+                book.queues.funds.schedule_sweep();
                 book.queues.reseed_all();
             });
         }
-        self.adoptions_read.store(adoptions, Ordering::Relaxed);
+        self.seen_adoption_count.store(adoptions, Ordering::Relaxed);
         Ok(())
     }
 
     /// Applies the journal's records of these instructions to the book. Returns whether any of their references is
     /// used.
-    pub(super) async fn compare(&self, entries: &[QueuedInstruction]) -> Result<bool, Problem> {
+    pub(super) async fn reconcile_entries(&self, entries: &[QueuedInstruction]) -> Result<bool, Problem> {
         let mut found = Vec::new();
         for entry in entries {
-            found.push((entry.number, self.on_record(entry).await?));
+            found.push((entry.number, self.recorded_settlements(entry).await?));
         }
         for entry in entries {
             if !self.is_blocked(entry) {
@@ -184,7 +188,7 @@ impl Reconciler {
         self.state.with_book(|book| {
             for (number, (used, offered)) in &found {
                 used.iter().chain(offered).for_each(|record| book.apply(record));
-                used.iter().for_each(|record| book.apply_use(*number, record));
+                used.iter().for_each(|record| book.apply_reference_use(*number, record));
             }
         });
         Ok(found.iter().any(|(_, (used, _))| used.is_some()))
@@ -192,17 +196,22 @@ impl Reconciler {
 
     /// Resubmits the outbox transactions with these references until each has an outcome, and waits for the journal to
     /// catch up. Returns whether the ledger has pruned any outcome.
-    pub(super) async fn resolve_sent(&self, own: Vec<(Party, SettlementReference)>) -> Result<bool, Problem> {
+    pub(super) async fn resolve_submitted(
+        &self,
+        own_reference: Vec<(Party, SettlementReference)>,
+    ) -> Result<bool, Problem> {
         let outbox = self.outbox.clone();
-        let is_own = |sent: &&SignedTransaction| {
+        let has_reference = |sent: &&SignedTransaction| {
             references_of(sent).iter().any(|(party, given)| {
-                let seller = OfferReference::read(given.as_str()).map(|offer| offer.own);
-                own.iter().any(|(by, own)| by == party && (own == given || seller == Some(own.as_str())))
+                let seller = OfferReference::parse(given.as_str()).map(|offer| offer.seller_reference);
+                own_reference.iter().any(|(owner, own_reference)| {
+                    owner == party && (own_reference == given || seller == Some(own_reference.as_str()))
+                })
             })
         };
-        let kept = self.disk.run(move || outbox.kept()).await?.map_err(|fault| disk_failed("outbox", fault))?;
-        let mut is_forgotten = false;
-        for sent in kept.iter().filter(is_own) {
+        let stored = self.disk.run(move || outbox.kept()).await?.map_err(|fault| disk_failed("outbox", fault))?;
+        let mut is_outcome_pruned = false;
+        for sent in stored.iter().filter(has_reference) {
             let mut outcome = self.client.submit(sent).await;
             // after error 126, a copy with newer signatures may still commit
             if matches!(outcome, Outcome::Unknown { .. }) || outcome.is_unauthorised() {
@@ -211,41 +220,41 @@ impl Reconciler {
             match outcome {
                 Outcome::Committed { .. } | Outcome::Rejected { .. } => {}
                 Outcome::Unknown { problem, .. } if problem.kind == ProblemKind::PositionUnavailable => {
-                    is_forgotten = true
+                    is_outcome_pruned = true
                 }
                 Outcome::Unknown { problem, .. } | Outcome::Refused { problem } => return Err(problem),
             }
         }
         self.follower.until_current().await?;
-        self.read_events().await.map(|()| is_forgotten)
+        self.read_events().await.map(|()| is_outcome_pruned)
     }
 
     /// Returns the journal's open or settled settlement with this reference, if any.
-    pub(super) async fn use_of(
+    pub(super) async fn settlement_using(
         &self,
         (party, reference): &(Party, SettlementReference),
     ) -> Result<Option<SettlementRecord>, Problem> {
-        let record = match self.journal.of_reference(*party, reference).await {
+        let record = match self.journal.find_by_reference(*party, reference).await {
             // The instruction already reported the pruned outcome, and an operator has ended it.
-            Err(lost) if lost.kind == ProblemKind::OutcomeUnknown => None,
+            Err(error) if error.kind == ProblemKind::OutcomeUnknown => None,
             record => record?,
         };
         Ok(record.filter(|record| matches!(record.status(), SettlementStatus::Open | SettlementStatus::Settled)))
     }
 
     /// Waits until none of these instructions is settling or about to get its funds, or until none has settled for some seconds.
-    pub(super) async fn until_at_rest(&self, mut numbers: Vec<u64>) {
+    pub(super) async fn until_quiescent(&self, mut numbers: Vec<u64>) {
         let mut deadline = Instant::now() + SETTLING_TIMEOUT;
         while !numbers.is_empty() && Instant::now() < deadline {
             drop(timeout(SETTLING_TIMEOUT, self.read_events()).await);
             let before = numbers.len();
-            let is_moving = self.state.with_book(|book| {
+            let is_progressing = self.state.with_book(|book| {
                 numbers.retain(|number| book.entries.contains_key(number));
                 let is_busy = book.is_busy() || self.state.netting.is_pending(&book.queues);
-                let mut states = numbers.iter().filter_map(|number| Some(book.entries.get(number)?.counted.state));
+                let mut states = numbers.iter().filter_map(|number| Some(book.entries.get(number)?.contribution.state));
                 states.any(|state| state == QueuedState::Settling || (is_busy && state == QueuedState::LackingFunds))
             });
-            if !is_moving {
+            if !is_progressing {
                 return;
             }
             if numbers.len() < before {
@@ -256,18 +265,19 @@ impl Reconciler {
     }
 
     /// Returns the settlement that has used one of the instruction's references, and the instruction's last offer.
-    pub(super) async fn on_record(
+    pub(super) async fn recorded_settlements(
         &self,
         entry: &QueuedInstruction,
     ) -> Result<(Option<SettlementRecord>, Option<SettlementRecord>), Problem> {
-        let mut offered = if entry.makes_offers() { self.journal.of_terms(entry.terms().id()).await? } else { None };
-        let mut used = self.lookup.recall_all(&entry.references()).await?.into_iter().flatten().next();
+        let mut offered =
+            if entry.makes_offers() { self.journal.find_by_terms(entry.terms().id()).await? } else { None };
+        let mut used = self.lookup.find_all_recorded(&entry.references()).await?.into_iter().flatten().next();
         // The offer may have different terms, if it was made by another desk or after a backup.
         offered = used
             .take_if(|record| entry.is_offered_by(record))
             .filter(|record| is_locked_by(record, &entry.party()))
             .or(offered);
-        if used.is_none() && self.may_have_missed(entry) {
+        if used.is_none() && self.may_have_missed_acceptance(entry) {
             used = Box::pin(self.accepted_offer(entry)).await?;
         }
         Ok((used, offered))
@@ -275,16 +285,16 @@ impl Reconciler {
 
     /// Whether an offer for the instruction may have settled during a journal gap. Such a settlement uses none of the
     /// instruction's references on the ledger.
-    pub(super) fn may_have_missed(&self, entry: &QueuedInstruction) -> bool {
+    pub(super) fn may_have_missed_acceptance(&self, entry: &QueuedInstruction) -> bool {
         entry.makes_offers() && self.lookup.has_gaps(&entry.party())
     }
 
     /// Finds a settled offer by looking up each offer reference in sequence. A private ledger does not report pruned
     /// terms, but retains each reference with its final event.
     async fn accepted_offer(&self, entry: &QueuedInstruction) -> Result<Option<SettlementRecord>, Problem> {
-        let mut offer = entry.offer_before_first();
+        let mut offer = entry.base_offer_reference();
         loop {
-            match self.lookup.recall(entry.party(), entry.party(), &offer.advance()?).await? {
+            match self.lookup.find_recorded(entry.party(), entry.party(), &offer.advance()?).await? {
                 Some(record) if record.status() != SettlementStatus::Settled => {}
                 found => return Ok(found),
             }

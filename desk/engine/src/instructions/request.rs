@@ -6,7 +6,7 @@ use ledger::{Leg, Party, Quantity, SettlementReference};
 use proto::Problem;
 
 use super::entry::{InstructionDetails, QueuedInstruction};
-use crate::base::error::{EngineError, parsed};
+use crate::base::error::{EngineError, parse_field};
 use crate::history::assets::Assets;
 use crate::history::names::Names;
 use crate::history::references::ReferenceResolver;
@@ -14,11 +14,11 @@ use crate::model::calendar::SettlementDate;
 use crate::model::caller::Caller;
 use crate::model::control::Approval;
 use crate::model::record::TRADE_REFERENCE_BYTES_MAX;
-use crate::model::reference_forms::forms;
+use crate::model::reference_forms::parse_reference_forms;
 use crate::model::request::{Amendment, QUANTITY_MAX, QueuedAction, QueuedRequest};
 use crate::settle::daily_totals::Delivery;
 use crate::settle::gate::SettlementGate;
-use crate::settle::settings::amount_from_zero;
+use crate::settle::settings::parse_non_negative_amount;
 use crate::settle::settler::Settler;
 use crate::settle::swap::swap_signers;
 
@@ -40,11 +40,11 @@ pub(super) struct RequestParser {
 
 impl RequestParser {
     /// Parses an instruction, and checks that the caller may act for its parties. A dry run records nothing.
-    pub(super) async fn read_request(
+    pub(super) async fn parse_request(
         &self,
         caller: &dyn Caller,
         request: &QueuedRequest,
-        is_trial: bool,
+        is_dry_run: bool,
     ) -> Result<(SettlementReference, InstructionDetails), EngineError> {
         let (action, party) = (request.action, self.names.party("party", &request.party)?);
         caller.may_act_for(&party)?;
@@ -54,26 +54,28 @@ impl RequestParser {
             (None, QueuedAction::Issue) => party,
             (None, _) => return Err(Problem::bad_request("counterparty", "is missing").into()),
         };
-        let reference = self.references.own(party, &forms("reference", &request.reference)?).await?;
+        let reference =
+            self.references.for_submission(party, &parse_reference_forms("reference", &request.reference)?).await?;
         if action == QueuedAction::Trade && reference.as_str().len() > TRADE_REFERENCE_BYTES_MAX {
-            let why = format!("must be at most {TRADE_REFERENCE_BYTES_MAX} bytes for a queued trade");
-            return Err(Problem::bad_request("reference", why).into());
+            let reason = format!("must be at most {TRADE_REFERENCE_BYTES_MAX} bytes for a queued trade");
+            return Err(Problem::bad_request("reference", reason).into());
         }
         let counterparty_reference = match (&request.counterparty_reference, action) {
             (theirs, QueuedAction::Swap) => {
                 swap_signers(&self.names, caller, [party, counterparty])?;
-                let theirs = forms("counterparty_reference", theirs.as_ref().unwrap_or(&request.reference))?;
-                Some(self.references.own(counterparty, &theirs).await?)
+                let theirs =
+                    parse_reference_forms("counterparty_reference", theirs.as_ref().unwrap_or(&request.reference))?;
+                Some(self.references.for_submission(counterparty, &theirs).await?)
             }
             (None, _) => None,
             (Some(_), _) => {
-                let why = "is only valid for `swap`. For a `trade`, use `common_reference`";
-                return Err(Problem::bad_request("counterparty_reference", why).into());
+                let reason = "is only valid for `swap`. For a `trade`, use `common_reference`";
+                return Err(Problem::bad_request("counterparty_reference", reason).into());
             }
         };
         let blank = InstructionDetails {
             action,
-            deliver: self.read_leg("deliver", &request.deliver, [party, counterparty], is_trial).await?,
+            deliver: self.parse_leg("deliver", &request.deliver, [party, counterparty], is_dry_run).await?,
             receive: None,
             counterparty_reference,
             common_reference: None,
@@ -93,14 +95,14 @@ impl RequestParser {
             priority,
             ..Amendment::default()
         };
-        Ok((reference, self.read_amendment(blank, &rest, is_trial).await?))
+        Ok((reference, self.parse_amendment(blank, &rest, is_dry_run).await?))
     }
 
-    pub(super) async fn read_amendment(
+    pub(super) async fn parse_amendment(
         &self,
         mut details: InstructionDetails,
         amendment: &Amendment,
-        is_trial: bool,
+        is_dry_run: bool,
     ) -> Result<InstructionDetails, Problem> {
         let party = details.party();
         if let Some(text) = &amendment.counterparty {
@@ -116,19 +118,19 @@ impl RequestParser {
         }
         let (other, cash_before) = (details.counterparty(), details.deliver.asset);
         if let Some(text) = &amendment.deliver {
-            details.deliver = self.read_leg("deliver", text, [party, other], is_trial).await?;
+            details.deliver = self.parse_leg("deliver", text, [party, other], is_dry_run).await?;
         }
         if let Some(text) = &amendment.receive {
-            details.receive = Some(self.read_leg("receive", text, [other, party], is_trial).await?);
+            details.receive = Some(self.parse_leg("receive", text, [other, party], is_dry_run).await?);
         }
         if let Some(text) = &amendment.common_reference {
-            let read = |text| forms("common_reference", text).map(|forms| forms.plain().clone());
-            details.common_reference = filled(text).map(read).transpose()?;
+            let read = |text| parse_reference_forms("common_reference", text).map(|forms| forms.plain().clone());
+            details.common_reference = non_blank(text).map(read).transpose()?;
         }
-        let mut tolerated = details.tolerance.map(|most| (cash_before, most));
+        let mut tolerated = details.tolerance.map(|quantity| (cash_before, quantity));
         if let Some(text) = &amendment.tolerance {
-            tolerated = match filled(text) {
-                Some(text) => Some(amount_from_zero(&self.assets, "tolerance", text).await?),
+            tolerated = match non_blank(text) {
+                Some(text) => Some(parse_non_negative_amount(&self.assets, "tolerance", text).await?),
                 None => None,
             };
         }
@@ -138,39 +140,39 @@ impl RequestParser {
                 "is only valid for the buyer in a `trade`, and must be in the cash asset",
             ));
         }
-        details.tolerance = tolerated.map(|(_, most)| most);
+        details.tolerance = tolerated.map(|(_, quantity)| quantity);
         for (field, text, date) in [
             ("settlement_date", &amendment.settlement_date, &mut details.date),
             ("last_day", &amendment.last_day, &mut details.last_day),
         ] {
             if let Some(text) = text {
-                *date = filled(text).map(|text| parsed(field, text)).transpose()?;
+                *date = non_blank(text).map(|text| parse_field(field, text)).transpose()?;
             }
         }
         details.priority = amendment.priority.unwrap_or(details.priority);
-        self.check_form(&details).map(|()| details)
+        self.validate_details(&details).map(|()| details)
     }
 
-    async fn read_leg(
+    async fn parse_leg(
         &self,
         field: &str,
         text: &str,
         [payer, receiver]: [Party; 2],
-        is_trial: bool,
+        is_dry_run: bool,
     ) -> Result<Leg, Problem> {
         if self.assets.refresh(Some(text)).await?.is_some() {
-            let why = "specifies an asset that has neither been described nor issued: check it, or ask its issuer to \
+            let reason = "specifies an asset that has neither been described nor issued: check it, or ask its issuer to \
                  describe it";
-            return Err(Problem::bad_request(field, why));
+            return Err(Problem::bad_request(field, reason));
         }
-        let (asset, quantity) = self.assets.read(field, text, is_trial).await?;
+        let (asset, quantity) = self.assets.parse_amount(field, text, is_dry_run).await?;
         match quantity <= QUANTITY_MAX {
             true => Ok(Leg { payer, receiver, asset, quantity }),
             false => Err(Problem::bad_request(field, "exceeds the limit of 10^30 minor units for queued instructions")),
         }
     }
 
-    fn check_form(&self, details: &InstructionDetails) -> Result<(), Problem> {
+    fn validate_details(&self, details: &InstructionDetails) -> Result<(), Problem> {
         let InstructionDetails { action, deliver, receive, date, last_day, priority, .. } = *details;
         let (is_issue, has_two_legs) =
             (action == QueuedAction::Issue, matches!(action, QueuedAction::Trade | QueuedAction::Swap));
@@ -200,18 +202,18 @@ impl RequestParser {
             (cannot_swap, "deliver", "cannot be swapped with the strategy `split`: use `propose` and `accept`"),
         ];
         let fault = faults.into_iter().find(|(is_wrong, ..)| *is_wrong);
-        fault.map_or(Ok(()), |(_, field, why)| Err(Problem::bad_request(field, why)))
+        fault.map_or(Ok(()), |(_, field, reason)| Err(Problem::bad_request(field, reason)))
     }
 
     /// Counts an instruction towards the daily totals, except in a dry run. The instruction needs an approval if a
     /// total then exceeds its threshold.
-    pub(super) fn apply_daily_threshold(&self, entry: &mut QueuedInstruction, is_trial: bool) {
+    pub(super) fn apply_daily_threshold(&self, entry: &mut QueuedInstruction, is_dry_run: bool) {
         let rules = self.gate.rules();
         for delivery in entry.deliveries().collect::<Vec<_>>() {
             if self
                 .gate
                 .totals
-                .reserve(&rules, Delivery { reference: delivery.reference.filter(|_| !is_trial), ..delivery })
+                .reserve(&rules, Delivery { reference: delivery.reference.filter(|_| !is_dry_run), ..delivery })
             {
                 entry.approval = Approval::Awaited;
             }
@@ -219,7 +221,7 @@ impl RequestParser {
     }
 
     /// Computes the fields that depend on an entry's new details, and checks the dates and the caller's permissions.
-    pub(super) fn complete(
+    pub(super) fn complete_entry(
         &self,
         caller: &dyn Caller,
         entry: &mut QueuedInstruction,
@@ -234,10 +236,10 @@ impl RequestParser {
         if details.last_day.is_some_and(|last| last < today) {
             return Err(Problem::bad_request(
                 "last_day",
-                format!("is in the past: today is {today} in {}", rules.days.zone),
+                format!("is in the past: today is {today} in {}", rules.business_days.zone),
             ));
         }
-        let first_day = rules.days.on_or_after(details.date.unwrap_or(today).max(today));
+        let first_day = rules.business_days.on_or_after(details.date.unwrap_or(today).max(today));
         entry.last_day = details.last_day.unwrap_or(first_day.plus(DEFAULT_RETRY_DAYS));
         if entry.last_day < first_day {
             return Err(Problem::bad_request(
@@ -245,10 +247,11 @@ impl RequestParser {
                 format!("is before the first business day, {first_day}: use that date or a later one"),
             ));
         }
-        let usual = rules.tolerances.get(&(details.party(), details.deliver.asset)).filter(|_| details.is_purchase());
-        entry.tolerance = details.tolerance.or(usual.copied()).unwrap_or(Quantity::ZERO);
+        let default_tolerance =
+            rules.tolerances.get(&(details.party(), details.deliver.asset)).filter(|_| details.is_purchase());
+        entry.tolerance = details.tolerance.or(default_tolerance.copied()).unwrap_or(Quantity::ZERO);
         entry.is_remote = !self.names.is_own(&details.counterparty());
-        let (signers, legs) = (details.signers(), entry.legs_at_most());
+        let (signers, legs) = (details.signers(), entry.legs_with_tolerance());
         signers.iter().try_for_each(|party| caller.may_deliver(party, &legs))?;
         if entry.approval != Approval::NotNeeded || signers.iter().any(|party| rules.needs_approval(party, &legs)) {
             entry.approval = Approval::Awaited;
@@ -260,6 +263,6 @@ impl RequestParser {
     }
 }
 
-fn filled(text: &str) -> Option<&str> {
+fn non_blank(text: &str) -> Option<&str> {
     Some(text).filter(|text| !text.trim().is_empty())
 }

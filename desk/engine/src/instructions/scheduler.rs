@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use ledger::Party;
 use proto::Problem;
 use tokio::time::{Instant, sleep, timeout};
@@ -42,13 +42,13 @@ pub(super) struct Scheduler {
 }
 
 impl Scheduler {
-    pub(super) async fn schedule_for_ever(self: &Arc<Self>) -> ! {
+    pub(super) async fn run(self: &Arc<Self>) -> ! {
         let mut key_changes_read = 0;
         loop {
             while self.state.with_book(|book| book.entries.is_empty())
-                && self.reconciler.events_read.lock().await.is_none()
+                && self.reconciler.event_cursor.lock().await.is_none()
             {
-                self.state.wake.notified().await;
+                self.state.wake_scheduler.notified().await;
             }
             if let Err(problem) = self.schedule_while_open(&mut key_changes_read).await {
                 tracing::warn!(%problem, "queued instructions are waiting for the journal");
@@ -70,13 +70,15 @@ impl Scheduler {
     }
 
     async fn schedule_while_open(self: &Arc<Self>, key_changes_read: &mut u64) -> Result<(), Problem> {
-        let mut reached = self.follower.watch_reached();
-        let (mut swept_at, mut swept_batch, mut open_at) = (Instant::now(), 0, Instant::now());
-        while open_at.elapsed() < IDLE_LINGER {
+        let mut reached = self.follower.watch_reached_batch();
+        let (mut swept_at, mut swept_batch, mut last_open_at) = (Instant::now(), 0, Instant::now());
+        while last_open_at.elapsed() < IDLE_LINGER {
             let batch = *reached.borrow_and_update();
             let key_changes = *self.executor.names.watch_key_changes().borrow();
             let have_keys_changed = key_changes != *key_changes_read;
-            if have_keys_changed || self.journal.adoptions() != self.reconciler.adoptions_read.load(Ordering::Relaxed) {
+            if have_keys_changed
+                || self.journal.adoption_count() != self.reconciler.seen_adoption_count.load(Ordering::Relaxed)
+            {
                 Box::pin(self.reconciler.read_after_gap(have_keys_changed)).await?;
                 *key_changes_read = key_changes;
             }
@@ -85,18 +87,18 @@ impl Scheduler {
                 let funds = &mut book.queues.funds;
                 let interval =
                     SWEEP_INTERVAL.max(SWEEP_INTERVAL_PER_PARTY * u32::try_from(funds.len()).unwrap_or(u32::MAX));
-                if batch != swept_batch && swept_at.elapsed() >= interval && !is_planted(Flaw::ArrivalUnnoticed) {
-                    funds.suspect_all();
+                if batch != swept_batch && swept_at.elapsed() >= interval && !is_injected(Flaw::ArrivalUnnoticed) {
+                    funds.schedule_sweep();
                     (swept_at, swept_batch) = (Instant::now(), batch);
                 }
-                open_at = if book.entries.is_empty() { open_at } else { Instant::now() };
-                (book.plan(), book.queues.funds.begin_reads(), book.queues.funds.has_reads_to_begin())
+                last_open_at = if book.entries.is_empty() { last_open_at } else { Instant::now() };
+                (book.begin_due_attempts(), book.queues.funds.begin_reads(), book.queues.funds.has_reads_to_begin())
             });
             for (attempt, work) in attempts {
-                drop(seams::tasks::spawn(Arc::clone(&self.executor).attempt(attempt, work)));
+                drop(seams::tasks::spawn(Arc::clone(&self.executor).run_attempt(attempt, work)));
             }
             reads.into_iter().for_each(|party| drop(seams::tasks::spawn(Arc::clone(self).read_funds(party))));
-            let ledger_moves = async {
+            let ledger_advanced = async {
                 if !has_more {
                     drop(timeout(SWEEP_INTERVAL, reached.changed()).await);
                 }
@@ -105,20 +107,20 @@ impl Scheduler {
             tokio::select! {
                 // Both branches are cancel-safe.
                 biased;
-                () = self.state.wake.notified() => {}
-                () = ledger_moves => {}
+                () = self.state.wake_scheduler.notified() => {}
+                () = ledger_advanced => {}
             }
         }
-        let mut position = self.reconciler.events_read.lock().await;
-        if self.state.with_book(|book| book.entries.is_empty().then(|| book.forget_offers())).is_some() {
+        let mut position = self.reconciler.event_cursor.lock().await;
+        if self.state.with_book(|book| book.entries.is_empty().then(|| book.clear_offers())).is_some() {
             *position = None;
         }
         Ok(())
     }
 
     async fn read_funds(self: Arc<Self>, party: Party) {
-        let began = Instant::now();
-        let read = self.holdings.sums(&party).await.ok().map(|held| {
+        let started_at = Instant::now();
+        let read = self.holdings.balances(&party).await.ok().map(|held| {
             // A balance that overflows `i128` covers any instruction.
             let free = |free: client::Total| free.to_string().parse().unwrap_or(i128::MAX).max(0);
             held.into_iter().map(|(asset, held)| (asset, free(held.free))).collect::<Amounts>()
@@ -126,6 +128,6 @@ impl Scheduler {
         if read.is_none() {
             sleep(RETRY_PAUSE).await;
         }
-        self.state.with_book(|book| book.queues.end_read(party, read, began.elapsed()));
+        self.state.with_book(|book| book.queues.end_read(party, read, started_at.elapsed()));
     }
 }

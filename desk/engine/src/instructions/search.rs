@@ -15,13 +15,13 @@ use super::state::BookStore;
 use super::store::StoreScan;
 use super::sums::InstructionTotal;
 use super::view::{InstructionSnapshot, QueuedView, Renderer};
-use crate::base::error::parsed;
+use crate::base::error::parse_field;
 use crate::history::assets::Assets;
 use crate::history::calendar::Calendar;
 use crate::history::journal::{AmountFilter, ReferencePart};
 use crate::history::names::Names;
 use crate::model::calendar::SettlementDate;
-use crate::model::reference_forms::forms;
+use crate::model::reference_forms::parse_reference_forms;
 use crate::model::request::QueuedName;
 use crate::model::visibility::Visibility;
 use crate::settle::control_log::ControlLog;
@@ -109,12 +109,12 @@ pub struct StateSum {
 
 /// A parsed search, with names resolved to ledger parties and assets.
 struct InstructionFilter<'a> {
-    sight: &'a Visibility,
+    visibility: &'a Visibility,
     party: Option<Party>,
     text: Option<ReferencePart>,
     amount: Option<AmountFilter>,
     asset: Option<AssetType>,
-    days: [Option<SettlementDate>; 2],
+    date_range: [Option<SettlementDate>; 2],
     file: Option<u64>,
     ended_since: Option<LogTime>,
     exception: Option<bool>,
@@ -134,21 +134,21 @@ pub(super) struct Queries {
 }
 
 impl Queries {
-    pub(super) async fn get(&self, sight: &Visibility, name: &QueuedName) -> Result<QueuedView, Problem> {
-        self.view(sight, self.number_of(sight, name).await?).await
+    pub(super) async fn get(&self, visibility: &Visibility, name: &QueuedName) -> Result<QueuedView, Problem> {
+        self.view(visibility, self.instruction_number(visibility, name).await?).await
     }
 
-    pub(super) async fn list(&self, sight: &Visibility, search: &QueuedSearch) -> Result<QueuedPage, Problem> {
-        let (filter, before) = (self.filter(sight, search)?, search.before.unwrap_or(u64::MAX));
+    pub(super) async fn list(&self, visibility: &Visibility, search: &QueuedSearch) -> Result<QueuedPage, Problem> {
+        let (filter, before) = (self.parse_filter(visibility, search)?, search.before.unwrap_or(u64::MAX));
         let limit = Some(search.limit.unwrap_or(DEFAULT_LIMIT)).filter(|limit| (1..=LIMIT_MAX).contains(limit));
         let limit = limit.ok_or_else(|| Problem::bad_request("limit", format!("must be from 1 to {LIMIT_MAX}")))?;
         let (mut numbers, mut next) = (Vec::new(), None);
         if let Some(state) = search.state.filter(|state| !state.is_final()) {
             self.state.with_book(|book| {
                 let open = book.by_state.range((state, 0)..(state, before)).rev().map(|(_, number)| number);
-                let is_found =
-                    |number: &&u64| book.entries.get(number).is_some_and(|it| self.finds(&filter, &it.entry));
-                numbers.extend(open.filter(is_found).take(limit + 1));
+                let is_match =
+                    |number: &&u64| book.entries.get(number).is_some_and(|it| self.matches_filter(&filter, &it.entry));
+                numbers.extend(open.filter(is_match).take(limit + 1));
             });
         } else {
             let scan =
@@ -157,10 +157,10 @@ impl Queries {
             let (mut examined, mut before) = (0, before);
             while numbers.len() <= limit && examined < SCANNED_ENTRIES_MAX {
                 let page = self.state.store.scan(scan, before, LIMIT_MAX).await?;
-                let is_found = |it: &&QueuedInstruction| {
-                    search.state.is_none_or(|state| state == it.state) && self.finds(&filter, it)
+                let is_match = |it: &&QueuedInstruction| {
+                    search.state.is_none_or(|state| state == it.state) && self.matches_filter(&filter, it)
                 };
-                numbers.extend(page.iter().filter(is_found).map(|entry| entry.number));
+                numbers.extend(page.iter().filter(is_match).map(|entry| entry.number));
                 next = page.last().map(|last| last.number).filter(|_| page.len() == LIMIT_MAX);
                 let Some(last) = next else { break };
                 (examined, before) = (examined + page.len(), last);
@@ -171,16 +171,16 @@ impl Queries {
             next = numbers.last().copied();
         }
         if let Some(amount) = &filter.amount {
-            numbers = self.with_amount(numbers, amount).await?;
+            numbers = self.filter_by_amount(numbers, amount).await?;
         }
-        Ok(QueuedPage { instructions: self.views(sight, numbers).await?, next })
+        Ok(QueuedPage { instructions: self.views(visibility, numbers).await?, next })
     }
 
-    pub(super) async fn sums(&self, sight: &Visibility) -> Result<DaySums, Problem> {
+    pub(super) async fn sums(&self, visibility: &Visibility) -> Result<DaySums, Problem> {
         // If the ledger is unreachable, its last known date is used.
         drop(self.calendar.refresh().await);
         let (date, (by_state, netted)) =
-            self.state.with_book(|book| (book.today.to_string(), book.sums.seen_by(sight)));
+            self.state.with_book(|book| (book.today.to_string(), book.sums.visible_to(visibility)));
         let mut states = Vec::new();
         for state in QueuedState::ALL {
             states.push(self.state_sum(state, by_state.get(&state).unwrap_or(&InstructionTotal::default())).await?);
@@ -189,13 +189,13 @@ impl Queries {
         Ok(DaySums { date, time_zone: self.calendar.zone().to_string(), states, netted })
     }
 
-    pub(super) async fn number_of(&self, sight: &Visibility, name: &QueuedName) -> Result<u64, Problem> {
+    pub(super) async fn instruction_number(&self, visibility: &Visibility, name: &QueuedName) -> Result<u64, Problem> {
         let party = name.party.as_deref().map(|party| self.names.party("party", party)).transpose()?;
         let mut users = Vec::new();
-        for form in forms("reference", &name.reference)?.all() {
-            users.extend(self.state.store.users_of(form.clone()).await?);
+        for form in parse_reference_forms("reference", &name.reference)?.all() {
+            users.extend(self.state.store.parties_using(form.clone()).await?);
         }
-        users.retain(|(user, _)| sight.includes(user) && party.is_none_or(|party| party == *user));
+        users.retain(|(user, _)| visibility.includes(user) && party.is_none_or(|party| party == *user));
         match users.as_slice() {
             [] => Err(Problem::not_found("queued instruction with the reference", visible_text(&name.reference))),
             [(_, first), others @ ..] if others.iter().all(|(_, other)| other == first) => Ok(*first),
@@ -209,21 +209,25 @@ impl Queries {
         }
     }
 
-    pub(super) async fn view(&self, sight: &Visibility, number: u64) -> Result<QueuedView, Problem> {
-        Ok(self.views(sight, vec![number]).await?.pop().expect("each number has a view"))
+    pub(super) async fn view(&self, visibility: &Visibility, number: u64) -> Result<QueuedView, Problem> {
+        Ok(self.views(visibility, vec![number]).await?.pop().expect("each number has a view"))
     }
 
     /// Builds the views that acknowledge a request. Each stop in them either applies at all desks, or is marked as
     /// local only.
-    pub(super) async fn acknowledge(&self, sight: &Visibility, numbers: Vec<u64>) -> Result<Vec<QueuedView>, Problem> {
-        let views = self.views(sight, numbers.clone()).await?;
-        let bound: Vec<NoteId> = views.iter().flat_map(|view| &view.bound).copied().collect();
-        if bound.is_empty() {
+    pub(super) async fn acknowledge(
+        &self,
+        visibility: &Visibility,
+        numbers: Vec<u64>,
+    ) -> Result<Vec<QueuedView>, Problem> {
+        let views = self.views(visibility, numbers.clone()).await?;
+        let bound_references: Vec<NoteId> = views.iter().flat_map(|view| &view.bound).copied().collect();
+        if bound_references.is_empty() {
             return Ok(views);
         }
-        let is_shared = Box::pin(self.publisher.until_shared(&bound)).await;
-        let views = self.views(sight, numbers).await?;
-        if !is_shared {
+        let is_published = Box::pin(self.publisher.until_published(&bound_references)).await;
+        let views = self.views(visibility, numbers).await?;
+        if !is_published {
             // Some stops may have been published just before the timeout.
             self.controls.until_leases_expire().await;
         }
@@ -232,43 +236,50 @@ impl Queries {
 
     /// Builds the views of these instructions. Syncs the store first, so that no view shows state that a crash could
     /// undo.
-    pub(super) async fn views(&self, sight: &Visibility, numbers: Vec<u64>) -> Result<Vec<QueuedView>, Problem> {
-        let open: Vec<_> =
-            self.state.with_book(|book| numbers.iter().map(|number| InstructionSnapshot::of(book, *number)).collect());
+    pub(super) async fn views(&self, visibility: &Visibility, numbers: Vec<u64>) -> Result<Vec<QueuedView>, Problem> {
+        let open: Vec<_> = self
+            .state
+            .with_book(|book| numbers.iter().map(|number| InstructionSnapshot::from_book(book, *number)).collect());
         self.state.store.sync().await?;
         let mut views = Vec::with_capacity(numbers.len());
         for (number, open) in numbers.into_iter().zip(open) {
             let snapshot = match open {
                 Some(open) => open,
-                None => InstructionSnapshot::ended(self.auditor.checked(self.state.entry(number).await?).await?),
+                None => InstructionSnapshot::from_ended(
+                    self.auditor.check_for_exception(self.state.entry(number).await?).await?,
+                ),
             };
-            views.push(Box::pin(self.renderer.view_of(sight, snapshot)).await?);
+            views.push(Box::pin(self.renderer.view_of(visibility, snapshot)).await?);
         }
         Ok(views)
     }
 
-    fn filter<'a>(&self, sight: &'a Visibility, search: &QueuedSearch) -> Result<InstructionFilter<'a>, Problem> {
-        let day = |field, text: &Option<String>| text.as_deref().map(|text| parsed(field, text)).transpose();
+    fn parse_filter<'a>(
+        &self,
+        visibility: &'a Visibility,
+        search: &QueuedSearch,
+    ) -> Result<InstructionFilter<'a>, Problem> {
+        let day = |field, text: &Option<String>| text.as_deref().map(|text| parse_field(field, text)).transpose();
         let asset = search.asset.as_deref().map(|text| self.names.asset("asset", text)).transpose()?;
         Ok(InstructionFilter {
-            sight,
+            visibility,
             party: search.party.as_deref().map(|text| self.names.party("party", text)).transpose()?,
-            text: search.search.as_deref().map(|text| ReferencePart::read("search", text)).transpose()?,
+            text: search.search.as_deref().map(|text| ReferencePart::parse("search", text)).transpose()?,
             amount: search
                 .amount
                 .as_deref()
-                .map(|it| AmountFilter::read(&self.names, "amount", it, asset))
+                .map(|it| AmountFilter::parse(&self.names, "amount", it, asset))
                 .transpose()?,
             asset,
-            days: [day("from", &search.from)?, day("to", &search.to)?],
+            date_range: [day("from", &search.from)?, day("to", &search.to)?],
             file: search.file,
             exception: search.exception,
             ended_since: search.is_of_today.then(|| self.calendar.zone().start_of(self.calendar.today())),
         })
     }
 
-    fn finds(&self, filter: &InstructionFilter<'_>, entry: &QueuedInstruction) -> bool {
-        let (details, [from, to]) = (&entry.details, filter.days);
+    fn matches_filter(&self, filter: &InstructionFilter<'_>, entry: &QueuedInstruction) -> bool {
+        let (details, [from, to]) = (&entry.details, filter.date_range);
         let (signers, legs) = (details.signers(), details.legs());
         let day = || details.date.or_else(|| Some(self.calendar.zone().date_at(entry.history.first()?.time)));
         let mut references = [&details.counterparty_reference, &details.common_reference]
@@ -276,25 +287,25 @@ impl Queries {
             .flatten()
             .chain([&entry.reference])
             .chain(entry.partner.iter().map(|(_, reference)| reference));
-        signers.iter().any(|party| filter.sight.includes(party))
+        signers.iter().any(|party| filter.visibility.includes(party))
             && filter.party.is_none_or(|party| signers.contains(&party))
-            && filter.exception.is_none_or(|wanted| wanted == entry.controls.exception.is_some())
+            && filter.exception.is_none_or(|has_exception| has_exception == entry.controls.exception.is_some())
             && filter.file.is_none_or(|file| entry.file == Some(file))
             && entry.end.as_ref().is_none_or(|(_, time)| Some(*time) >= filter.ended_since)
             && filter.asset.is_none_or(|asset| legs.iter().any(|leg| leg.asset == asset))
-            && filter.amount.as_ref().is_none_or(|amount| legs.iter().any(|leg| amount.may_be(leg)))
+            && filter.amount.as_ref().is_none_or(|amount| legs.iter().any(|leg| amount.may_match(leg)))
             && (from.is_none() || day() >= from)
             && (to.is_none() || day() <= to)
-            && filter.text.as_ref().is_none_or(|text| references.any(|it| text.is_in(it.as_str())))
+            && filter.text.as_ref().is_none_or(|text| references.any(|it| text.is_contained_in(it.as_str())))
     }
 
     /// Keeps only the instructions that match the amount exactly, given each asset's decimals.
-    async fn with_amount(&self, numbers: Vec<u64>, amount: &AmountFilter) -> Result<Vec<u64>, Problem> {
+    async fn filter_by_amount(&self, numbers: Vec<u64>, amount: &AmountFilter) -> Result<Vec<u64>, Problem> {
         let mut found = Vec::new();
         for number in numbers {
-            for leg in self.state.entry(number).await?.details.legs().iter().filter(|leg| amount.may_be(leg)) {
+            for leg in self.state.entry(number).await?.details.legs().iter().filter(|leg| amount.may_match(leg)) {
                 let decimals = self.assets.description(&leg.asset).await?.map_or(0, |it| it.decimals);
-                found.extend(amount.is(leg, decimals).then_some(number));
+                found.extend(amount.matches_exactly(leg, decimals).then_some(number));
             }
         }
         found.dedup();

@@ -74,18 +74,18 @@ impl InstructionService {
     }
 
     /// Whether any approval threshold is configured.
-    pub fn has_approvals(&self) -> bool {
+    pub fn has_approval_thresholds(&self) -> bool {
         !self.gate.rules().approval_above.is_empty()
     }
 
     /// Whether delivering `quantity` of `asset` requires an approval.
-    pub fn is_above_approval(&self, asset: &AssetType, quantity: Quantity) -> bool {
-        self.gate.rules().is_above_approval(asset, quantity)
+    pub fn exceeds_approval_threshold(&self, asset: &AssetType, quantity: Quantity) -> bool {
+        self.gate.rules().exceeds_approval_threshold(asset, quantity)
     }
 
     /// Returns the settings that are visible to the caller.
-    pub async fn settings(&self, sight: &Visibility) -> Result<DaySettings, Problem> {
-        self.gate.rules().shown(sight, &self.names, &self.assets).await
+    pub async fn settings(&self, visibility: &Visibility) -> Result<DaySettings, Problem> {
+        self.gate.rules().to_settings(visibility, &self.names, &self.assets).await
     }
 
     /// Updates the settings that `change` names, and returns all settings. A dry run only returns what they would be.
@@ -93,15 +93,15 @@ impl InstructionService {
     ///
     /// # Errors
     /// If a setting is invalid, or cannot be stored.
-    pub async fn change_settings(&self, change: &DaySettings, is_trial: bool) -> Result<DaySettings, Problem> {
+    pub async fn change_settings(&self, change: &DaySettings, is_dry_run: bool) -> Result<DaySettings, Problem> {
         let _guard = self.intake.last_number.lock().await;
-        let rules = self.gate.rules().changed(change, &self.names, &self.assets).await?;
-        let shown = rules.shown(&Visibility::ALL, &self.names, &self.assets).await?;
-        if !is_trial {
+        let rules = self.gate.rules().with_changes(change, &self.names, &self.assets).await?;
+        let settings = rules.to_settings(&Visibility::ALL, &self.names, &self.assets).await?;
+        if !is_dry_run {
             // Update the in-memory rules before awaiting the write, because the write continues even if the caller
             // disconnects.
             let stored = self.state.store.set_settings(rules.encode());
-            self.calendar.set_days(rules.days.clone());
+            self.calendar.set_business_days(rules.business_days.clone());
             self.gate.set_rules(rules);
             if change.netting_groups.is_some() || change.netting_rates.is_some() {
                 self.state.with_book(|book| book.queues.reseed_all());
@@ -110,9 +110,9 @@ impl InstructionService {
                 self.state.with_book(|book| book.reserve_deliveries());
             }
             stored.await?;
-            self.state.wake.notify_one();
+            self.state.wake_scheduler.notify_one();
         }
-        Ok(shown)
+        Ok(settings)
     }
 
     /// Queues an instruction. Returns once the instruction is durable and has either settled or is known to be waiting,
@@ -121,17 +121,17 @@ impl InstructionService {
     /// # Errors
     /// Fails if the instruction is invalid or not permitted, or its reference is used for something else. Resubmitting
     /// the same instruction is not an error.
-    pub async fn keep(&self, caller: &Arc<dyn Caller>, request: QueuedRequest) -> Result<QueuedView, EngineError> {
-        self.intake.keep(caller, request).await
+    pub async fn enqueue(&self, caller: &Arc<dyn Caller>, request: QueuedRequest) -> Result<QueuedView, EngineError> {
+        self.intake.enqueue(caller, request).await
     }
 
     /// Queues several instructions in order, as [`Self::enqueue`] does.
-    pub async fn keep_all(
+    pub async fn enqueue_all(
         &self,
         caller: &Arc<dyn Caller>,
         requests: Vec<QueuedRequest>,
     ) -> Vec<Result<QueuedView, EngineError>> {
-        self.intake.keep_all(caller, requests).await
+        self.intake.enqueue_all(caller, requests).await
     }
 
     /// Describes what [`Self::enqueue`] would do, without changing anything.
@@ -169,9 +169,9 @@ impl InstructionService {
         number: u64,
         change: &QueuedChange,
         file: SourceFile,
-        is_trial: bool,
+        is_dry_run: bool,
     ) -> Result<(), EngineError> {
-        self.changes.change_by_file(caller, number, change, file, is_trial).await
+        self.changes.change_by_file(caller, number, change, file, is_dry_run).await
     }
 
     /// Describes the instruction as it would be after [`Self::change`], without changing anything.
@@ -194,28 +194,28 @@ impl InstructionService {
     ///
     /// # Errors
     /// Fails if there is no such instruction, several parties use the reference, or the store fails.
-    pub async fn get(&self, sight: &Visibility, name: &QueuedName) -> Result<QueuedView, Problem> {
-        self.queries.get(sight, name).await
+    pub async fn get(&self, visibility: &Visibility, name: &QueuedName) -> Result<QueuedView, Problem> {
+        self.queries.get(visibility, name).await
     }
 
     /// Returns one page of queued instructions.
-    pub async fn list(&self, sight: &Visibility, search: &QueuedSearch) -> Result<QueuedPage, Problem> {
-        self.queries.list(sight, search).await
+    pub async fn list(&self, visibility: &Visibility, search: &QueuedSearch) -> Result<QueuedPage, Problem> {
+        self.queries.list(visibility, search).await
     }
 
     /// The sums of the open instructions, and of those that have ended today.
-    pub async fn sums(&self, sight: &Visibility) -> Result<DaySums, Problem> {
-        self.queries.sums(sight).await
+    pub async fn sums(&self, visibility: &Visibility) -> Result<DaySums, Problem> {
+        self.queries.sums(visibility).await
     }
 
     /// Returns the instructions of a file that are visible to the caller.
-    pub async fn of_file(&self, sight: &Visibility, file: u64) -> Result<FileInstructions, Problem> {
-        self.files.of_file(sight, file).await
+    pub async fn file_instructions(&self, visibility: &Visibility, file: u64) -> Result<FileInstructions, Problem> {
+        self.files.file_instructions(visibility, file).await
     }
 
     /// Returns the number of instructions awaiting approval, by file id.
-    pub fn files_awaiting_approval(&self, sight: &Visibility) -> BTreeMap<u64, u64> {
-        self.files.files_awaiting_approval(sight)
+    pub fn files_awaiting_approval(&self, visibility: &Visibility) -> BTreeMap<u64, u64> {
+        self.files.files_awaiting_approval(visibility)
     }
 
     /// Atomically approves all of a file's instructions that await approval, and returns how many there were. If
@@ -228,19 +228,19 @@ impl InstructionService {
     }
 
     /// Records that a caller was shown these instructions, so that it can approve them without naming their versions.
-    pub fn note_seen(&self, caller: &dyn Caller, views: &[QueuedView]) {
+    pub fn record_seen(&self, caller: &dyn Caller, views: &[QueuedView]) {
         self.state
-            .with_book(|book| views.iter().for_each(|view| book.note_seen(caller.name(), view.number, view.version)));
+            .with_book(|book| views.iter().for_each(|view| book.record_seen(caller.name(), view.number, view.version)));
     }
 
     /// Records that a caller was shown the instructions of a file that await approval.
-    pub fn note_file_seen(&self, caller: &dyn Caller, file: u64, approval: &FileApproval) {
-        self.files.note_file_seen(caller, file, &approval.digest);
+    pub fn record_file_seen(&self, caller: &dyn Caller, file: u64, approval: &FileApproval) {
+        self.files.record_file_seen(caller, file, &approval.digest);
     }
 
     /// Immediately checks for instructions that settled despite a stop. The check otherwise runs in the background.
     pub async fn find_exceptions(&self) -> Result<(), Problem> {
-        drop(self.follower.confirm().await);
+        drop(self.follower.staleness_warning().await);
         self.reconciler.read_events().await?;
         self.auditor.sweep().await
     }
@@ -251,12 +251,12 @@ impl InstructionService {
         drop(self.reconciler.token_levels.set(levels));
     }
 
-    pub(crate) fn for_files(&self) -> &FileChanges {
+    pub(crate) fn file_changes(&self) -> &FileChanges {
         &self.files
     }
 
-    pub(crate) async fn until_at_rest(&self, numbers: Vec<u64>) {
-        self.reconciler.until_at_rest(numbers).await;
+    pub(crate) async fn until_quiescent(&self, numbers: Vec<u64>) {
+        self.reconciler.until_quiescent(numbers).await;
     }
 
     /// Loads the open instructions, once the outbox is finished and the journal is current. Waits for nodes that are down.
@@ -269,7 +269,7 @@ impl InstructionService {
             sleep(RETRY_PAUSE).await;
         }
         self.state.with_book(|book| book.is_started = true);
-        self.state.store.clear_doubt().await.map_err(DeskFault::Journal)
+        self.state.store.clear_restore_flag().await.map_err(DeskFault::Journal)
     }
 
     /// Runs the background tasks that settle queued instructions. Returns only if the store fails.
@@ -278,12 +278,12 @@ impl InstructionService {
             // Cancelling the other branches is safe, because the desk stops on this fault.
             biased;
             fault = self.state.store.until_failed() => fault,
-            never = self.scheduler.schedule_for_ever() => never,
+            never = self.scheduler.run() => never,
             never = self.scheduler.watch_dates() => never,
-            never = self.publisher.publish_for_ever() => never,
-            never = self.controls.renew_for_ever() => never,
-            never = self.auditor.sweep_for_ever() => never,
-            never = self.netter.net_for_ever() => never,
+            never = self.publisher.run() => never,
+            never = self.controls.run_lease_renewal() => never,
+            never = self.auditor.run() => never,
+            never = self.netter.run() => never,
         }
     }
 }

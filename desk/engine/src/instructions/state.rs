@@ -27,7 +27,7 @@ pub(super) struct BookStore {
     pub(super) store: InstructionStore,
     pub(super) book: Mutex<Book>,
     /// Wakes the scheduler.
-    pub(super) wake: Notify,
+    pub(super) wake_scheduler: Notify,
     pub(super) netting: NettingState,
     pub(super) wake_publisher: Notify,
 }
@@ -37,17 +37,17 @@ impl BookStore {
     pub(super) fn with_book<T>(&self, work: impl FnOnce(&mut Book) -> T) -> T {
         let (mut book, now) = (self.book.lock().unwrap_or_else(PoisonError::into_inner), self.calendar.timestamp());
         let today = self.calendar.today();
-        book.set_time(now, today, self.calendar.days().on_or_after(today));
+        book.set_time(now, today, self.calendar.business_days().on_or_after(today));
         let (was_empty, mut changed) = (book.entries.is_empty(), book.refresh());
         let result = work(&mut book);
         changed.extend(book.refresh());
         self.store.write(changed);
-        self.netting.notice(&book.queues);
-        if std::mem::take(&mut book.wakes_publisher) {
+        self.netting.wake_if_needed(&book.queues);
+        if std::mem::take(&mut book.must_wake_publisher) {
             self.wake_publisher.notify_one();
         }
         if book.has_work() || (was_empty && !book.entries.is_empty()) {
-            self.wake.notify_one();
+            self.wake_scheduler.notify_one();
         }
         result
     }
@@ -62,7 +62,7 @@ impl BookStore {
     }
 
     /// Waits until an instruction has ended, or meets a condition.
-    pub(super) async fn until(&self, number: u64, is_met: impl Fn(&OpenEntry) -> bool) {
+    pub(super) async fn wait_until(&self, number: u64, is_met: impl Fn(&OpenEntry) -> bool) {
         let watch =
             |book: &mut Book| book.entries.get(&number).filter(|it| !is_met(it)).is_some().then(|| book.watch(number));
         while let Some(refreshed) = self.with_book(watch).flatten() {
@@ -71,12 +71,12 @@ impl BookStore {
     }
 
     /// Waits, with a timeout, until these instructions are no longer settling.
-    pub(super) async fn until_examined(&self, numbers: Vec<u64>) {
-        let examined = async {
+    pub(super) async fn until_not_settling(&self, numbers: Vec<u64>) {
+        let wait_for_all = async {
             for number in numbers {
-                self.until(number, |open| open.counted.state != QueuedState::Settling).await;
+                self.wait_until(number, |open| open.contribution.state != QueuedState::Settling).await;
             }
         };
-        drop(timeout(SETTLING_TIMEOUT, Box::pin(examined)).await);
+        drop(timeout(SETTLING_TIMEOUT, Box::pin(wait_for_all)).await);
     }
 }

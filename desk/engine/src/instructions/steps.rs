@@ -12,8 +12,8 @@ use crate::model::request::Amendment;
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) struct HistoryStep {
     pub(super) time: LogTime,
-    pub(super) by: String,
-    pub(super) what: HistoryEvent,
+    pub(super) actor: String,
+    pub(super) event: HistoryEvent,
 }
 
 /// What happened in a step. Every event that the engine acts on has a variant of its own.

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use borsh::BorshDeserialize;
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use ledger::identifier::canonical_bytes;
 use ledger::{LogTime, Party, SettlementReference};
 use proto::Problem;
@@ -18,7 +18,7 @@ use super::entry::{InstructionEnd, QueuedInstruction, QueuedState};
 use super::settings_copy::SettingsCopy;
 use crate::base::disk::DeskDisk;
 use crate::base::error::{DeskFault, disk_failed};
-use crate::base::sqlite::{Database, Schema, in_transaction, integer};
+use crate::base::sqlite::{Database, Schema, in_transaction, sql_integer};
 use crate::settle::gate::Cancellation;
 use crate::settle::settings::DayRules;
 
@@ -27,7 +27,7 @@ pub(crate) const FILE_NAME: &str = "instructions.sqlite";
 const SCHEMA: Schema = Schema {
     name: "instructions",
     migrations: &[SCHEMA_V1, SCHEMA_V2],
-    explain: |fault| format!("{fault}. If it is corrupt, restore it from a backup"),
+    describe_error: |fault| format!("{fault}. If it is corrupt, restore it from a backup"),
 };
 /// Makes the next start put all open instructions on hold.
 pub(crate) const MARK_AS_BACKUP: &str = "UPDATE day SET doubt = max(doubt, 1)";
@@ -71,7 +71,7 @@ pub(super) enum RestoreKind {
 #[derive(Debug)]
 pub(super) struct StoredInstructions {
     pub(super) rules: DayRules,
-    pub(super) doubt: Option<RestoreKind>,
+    pub(super) restore_kind: Option<RestoreKind>,
     pub(super) last_number: u64,
 }
 
@@ -98,25 +98,28 @@ pub(super) struct InstructionStore {
 impl InstructionStore {
     pub(super) fn open(
         disk: &Arc<dyn DeskDisk>,
-        folder: &Path,
+        directory: &Path,
         is_journal_new: bool,
     ) -> Result<(Self, StoredInstructions), DeskFault> {
-        let path = folder.join(FILE_NAME);
-        let (database, (settings, doubt, last_number)) =
+        let path = directory.join(FILE_NAME);
+        let (database, (settings, restore_kind, last_number)) =
             Database::open(&**disk, &path, &SCHEMA, |connection, format| {
                 if format > 0 && is_journal_new {
                     connection.execute_batch("UPDATE day SET doubt = 2")?;
                     // the ledger may have lost their markers
-                    connection
-                        .execute("UPDATE cancellations SET is_pending = ?", [!is_planted(Flaw::StopsNotRepublished)])?;
+                    connection.execute(
+                        "UPDATE cancellations SET is_pending = ?",
+                        [!is_injected(Flaw::StopsNotRepublished)],
+                    )?;
                 }
                 let query = "SELECT settings, doubt, (SELECT coalesce(max(number), 0) FROM instructions) FROM day";
                 connection.query_row(query, [], |row| <(Option<Vec<u8>>, i64, i64)>::try_from(row))
             })?;
-        let doubt = (doubt > 0).then_some(if doubt == 1 { RestoreKind::Backup } else { RestoreKind::NewJournal });
+        let restore_kind =
+            (restore_kind > 0).then_some(if restore_kind == 1 { RestoreKind::Backup } else { RestoreKind::NewJournal });
         let stored =
-            settings.as_deref().map(DayRules::decode).transpose().map_err(|why| DeskFault::file(&path, why))?;
-        let settings_copy = SettingsCopy::new(disk, folder);
+            settings.as_deref().map(DayRules::decode).transpose().map_err(|reason| DeskFault::file(&path, reason))?;
+        let settings_copy = SettingsCopy::new(disk, directory);
         let rules = settings_copy.reconcile(stored.clone())?;
         if let Some(rules) = rules.as_ref().filter(|_| rules != stored) {
             tracing::warn!(
@@ -130,7 +133,11 @@ impl InstructionStore {
             Self { database, settings_copy, path, unwritten: Arc::default(), failure: watch::Sender::default() };
         Ok((
             store,
-            StoredInstructions { rules: rules.unwrap_or_default(), doubt, last_number: last_number.unsigned_abs() },
+            StoredInstructions {
+                rules: rules.unwrap_or_default(),
+                restore_kind,
+                last_number: last_number.unsigned_abs(),
+            },
         ))
     }
 
@@ -160,9 +167,9 @@ impl InstructionStore {
 
     /// Returns when a write has failed.
     pub(super) async fn until_failed(&self) -> DeskFault {
-        let failure = self.failure.subscribe().wait_for(Option::is_some).await.ok().and_then(|why| why.clone());
-        let why = failure.unwrap_or_default();
-        DeskFault::file(&self.path, format!("{why}. Check that its disk works and has free space, and start again"))
+        let failure = self.failure.subscribe().wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone());
+        let reason = failure.unwrap_or_default();
+        DeskFault::file(&self.path, format!("{reason}. Check that its disk works and has free space, and start again"))
     }
 
     /// Stores the settings and their copy. The write starts immediately, even if the future is not polled.
@@ -178,15 +185,20 @@ impl InstructionStore {
         &self,
         party: Party,
         reference: SettlementReference,
-        by: String,
+        actor: String,
     ) -> impl Future<Output = Result<(), Problem>> {
-        self.run(move |it| it.execute(ADD_CANCELLATION, params![reference.as_str(), party.as_bytes(), by]).map(drop))
+        self.run(move |it| it.execute(ADD_CANCELLATION, params![reference.as_str(), party.as_bytes(), actor]).map(drop))
     }
 
     pub(super) async fn pending_cancellations(&self) -> Result<Vec<Cancellation>, Problem> {
         let read = |row: &Row<'_>| {
             let reference = row.get::<_, String>(0)?.parse().map_err(|fault| FromSqlError::Other(Box::new(fault)))?;
-            Ok(Cancellation { reference, party: Party::from_bytes(row.get(1)?), by: row.get(2)?, revision: None })
+            Ok(Cancellation {
+                reference,
+                party: Party::from_bytes(row.get(1)?),
+                cancelled_by: row.get(2)?,
+                revision: None,
+            })
         };
         self.run(move |it| {
             it.prepare("SELECT reference, party, token FROM cancellations WHERE is_pending = 1")?
@@ -207,17 +219,17 @@ impl InstructionStore {
         self.run(|connection| in_transaction(connection, update)).await
     }
 
-    pub(super) async fn clear_doubt(&self) -> Result<(), Problem> {
+    pub(super) async fn clear_restore_flag(&self) -> Result<(), Problem> {
         self.run(|connection| connection.execute_batch("UPDATE day SET doubt = 0")).await
     }
 
     pub(super) async fn get(&self, number: u64) -> Result<Option<QueuedInstruction>, Problem> {
         let query = "SELECT entry FROM instructions WHERE number = ?";
-        self.run(move |it| it.prepare_cached(query)?.query_row([integer(number)], entry_in).optional()).await
+        self.run(move |it| it.prepare_cached(query)?.query_row([sql_integer(number)], entry_from_row).optional()).await
     }
 
     /// The number of the instruction that has each of these references.
-    pub(super) async fn numbers_of(
+    pub(super) async fn instruction_numbers(
         &self,
         references: Vec<(Party, SettlementReference)>,
     ) -> Result<Vec<Option<u64>>, Problem> {
@@ -236,7 +248,7 @@ impl InstructionStore {
             )?;
             let mut state_of = |(party, reference): &(Party, SettlementReference)| {
                 let key = params![reference.as_str(), party.as_bytes()];
-                query.query_row(key, |row| Ok((number_in(row)?, row.get(1)?))).optional()
+                query.query_row(key, |row| Ok((number_from_row(row)?, row.get(1)?))).optional()
             };
             references.iter().map(&mut state_of).collect()
         })
@@ -244,11 +256,11 @@ impl InstructionStore {
     }
 
     /// Returns the parties that have queued an instruction under `reference`, each with the instruction's number.
-    pub(super) async fn users_of(&self, reference: SettlementReference) -> Result<Vec<(Party, u64)>, Problem> {
+    pub(super) async fn parties_using(&self, reference: SettlementReference) -> Result<Vec<(Party, u64)>, Problem> {
         self.run(move |connection| {
             let mut query = connection.prepare_cached("SELECT number, party FROM given WHERE reference = ?")?;
             query
-                .query_map([reference.as_str()], |row| Ok((Party::from_bytes(row.get(1)?), number_in(row)?)))?
+                .query_map([reference.as_str()], |row| Ok((Party::from_bytes(row.get(1)?), number_from_row(row)?)))?
                 .collect()
         })
         .await
@@ -269,7 +281,8 @@ impl InstructionStore {
             StoreScan::FromFile(file) => format!("AND file = {}", file.cast_signed()),
         };
         let query = format!("SELECT entry FROM instructions WHERE number < ? {condition} ORDER BY number DESC");
-        self.run(move |it| it.prepare(&query)?.query_map([integer(before)], entry_in)?.take(limit).collect()).await
+        self.run(move |it| it.prepare(&query)?.query_map([sql_integer(before)], entry_from_row)?.take(limit).collect())
+            .await
     }
 
     /// Adds up the entries that have ended since a time.
@@ -281,7 +294,7 @@ impl InstructionStore {
     ) -> Result<T, Problem> {
         self.run(move |connection| {
             let mut query = connection.prepare("SELECT entry FROM instructions WHERE ended >= ?")?;
-            for entry in query.query_map([integer(since.unix_millis())], entry_in)? {
+            for entry in query.query_map([sql_integer(since.unix_millis())], entry_from_row)? {
                 add(&mut sum, &entry?);
             }
             Ok(sum)
@@ -298,28 +311,29 @@ impl InstructionStore {
             let failure = failure.borrow().clone();
             failure.map_or_else(|| job(connection).map_err(|fault| fault.to_string()), Err)
         });
-        let failed = |why| disk_failed("instruction database", why);
-        async move { result.await.unwrap_or_else(|gone| Err(gone.to_string())).map_err(failed) }
+        let failed = |reason| disk_failed("instruction database", reason);
+        async move { result.await.unwrap_or_else(|error| Err(error.to_string())).map_err(failed) }
     }
 }
 
 fn write_all<'a>(connection: &Connection, entries: impl Iterator<Item = &'a QueuedInstruction>) -> Result<()> {
     let transaction = connection.unchecked_transaction()?;
-    let mut instruction = connection.prepare_cached("INSERT OR REPLACE INTO instructions VALUES (?, ?, ?, ?, ?, ?)")?;
-    let mut given = connection.prepare_cached("INSERT OR IGNORE INTO given VALUES (?, ?, ?)")?;
+    let mut insert_instruction =
+        connection.prepare_cached("INSERT OR REPLACE INTO instructions VALUES (?, ?, ?, ?, ?, ?)")?;
+    let mut insert_reference = connection.prepare_cached("INSERT OR IGNORE INTO given VALUES (?, ?, ?)")?;
     for entry in entries {
         assert_eq!(entry.end.is_some(), entry.state.is_final(), "exactly the final states have an end");
-        let (number, file) = (integer(entry.number), entry.file.map(u64::cast_signed));
-        let ended = entry.end.as_ref().map(|(_, time)| integer(time.unix_millis()));
+        let (number, file) = (sql_integer(entry.number), entry.file.map(u64::cast_signed));
+        let ended = entry.end.as_ref().map(|(_, time)| sql_integer(time.unix_millis()));
         let (bytes, is_exception) = (canonical_bytes(&(entry, &entry.controls)), entry.controls.exception.is_some());
-        instruction.execute(params![number, entry.state.name(), ended, file, bytes, is_exception])?;
+        insert_instruction.execute(params![number, entry.state.name(), ended, file, bytes, is_exception])?;
         for (party, reference) in entry.references() {
-            given.execute(params![reference.as_str(), party.as_bytes(), number])?;
-            if let Some((InstructionEnd::Cancelled(by), _)) = &entry.end {
+            insert_reference.execute(params![reference.as_str(), party.as_bytes(), number])?;
+            if let Some((InstructionEnd::Cancelled(actor), _)) = &entry.end {
                 connection.prepare_cached(ADD_CANCELLATION)?.execute(params![
                     reference.as_str(),
                     party.as_bytes(),
-                    by
+                    actor
                 ])?;
             }
         }
@@ -331,7 +345,7 @@ fn write_settings(connection: &Connection, settings: &[u8]) -> Result<()> {
     connection.execute("UPDATE day SET settings = ?", [settings]).map(drop)
 }
 
-fn entry_in(row: &Row<'_>) -> Result<QueuedInstruction> {
+fn entry_from_row(row: &Row<'_>) -> Result<QueuedInstruction> {
     let (mut bytes, corrupt) = (row.get_ref(0)?.as_blob()?, |fault| FromSqlError::Other(Box::new(fault)));
     let mut entry = QueuedInstruction::deserialize(&mut bytes).map_err(corrupt)?;
     if !bytes.is_empty() {
@@ -340,6 +354,6 @@ fn entry_in(row: &Row<'_>) -> Result<QueuedInstruction> {
     Ok(entry)
 }
 
-fn number_in(row: &Row<'_>) -> Result<u64> {
+fn number_from_row(row: &Row<'_>) -> Result<u64> {
     row.get(0).map(i64::unsigned_abs)
 }

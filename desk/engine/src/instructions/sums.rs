@@ -40,7 +40,7 @@ pub(super) struct TotalsContribution {
 }
 
 impl TotalsContribution {
-    pub(super) fn of(entry: &QueuedInstruction, state: QueuedState) -> Self {
+    pub(super) fn new(entry: &QueuedInstruction, state: QueuedState) -> Self {
         let (parties, mut amounts) = (entry.details.signers(), Amounts::new());
         let (legs, is_netted) = match &entry.end {
             Some((InstructionEnd::Settled { legs, is_netted, .. }, _)) => (legs.clone(), *is_netted),
@@ -59,25 +59,28 @@ impl TotalsContribution {
 pub(super) struct InstructionTotals(BTreeMap<(Vec<Party>, QueuedState, bool), InstructionTotal>);
 
 impl InstructionTotals {
-    pub(super) fn add(&mut self, summand: &TotalsContribution, sign: i8) {
-        let key = (summand.parties.clone(), summand.state, summand.is_netted);
-        self.0.entry(key).or_default().add(&summand.sum, sign);
+    pub(super) fn add(&mut self, contribution: &TotalsContribution, sign: i8) {
+        let key = (contribution.parties.clone(), contribution.state, contribution.is_netted);
+        self.0.entry(key).or_default().add(&contribution.sum, sign);
     }
 
     pub(super) fn add_ended(&mut self, entry: &QueuedInstruction) {
-        self.add(&TotalsContribution::of(entry, entry.state), 1);
+        self.add(&TotalsContribution::new(entry, entry.state), 1);
     }
 
     /// Removes the totals of ended instructions, at the start of a new day.
-    pub(super) fn forget_ended(&mut self) {
+    pub(super) fn clear_ended(&mut self) {
         self.0.retain(|(_, state, _), sum| !state.is_final() && sum.count > 0);
     }
 
     /// Returns the totals that the caller may see: by state, and for netted instructions.
-    pub(super) fn seen_by(&self, sight: &Visibility) -> (BTreeMap<QueuedState, InstructionTotal>, InstructionTotal) {
+    pub(super) fn visible_to(
+        &self,
+        visibility: &Visibility,
+    ) -> (BTreeMap<QueuedState, InstructionTotal>, InstructionTotal) {
         let (mut by_state, mut netted) = (BTreeMap::<_, InstructionTotal>::new(), InstructionTotal::default());
         for ((parties, state, is_netted), sum) in &self.0 {
-            if parties.iter().any(|party| sight.includes(party)) {
+            if parties.iter().any(|party| visibility.includes(party)) {
                 by_state.entry(*state).or_default().add(sum, 1);
                 netted.add(sum, i8::from(*is_netted));
             }

@@ -166,47 +166,51 @@ pub(super) struct InstructionSnapshot {
     state: QueuedState,
     failure: Option<String>,
     /// The party whose keys the instruction is waiting for, if nothing else blocks it.
-    blocked: Option<Party>,
+    blocked_party: Option<Party>,
     /// The settlement date of the instruction, or else of its matched side.
     partner_date: Option<SettlementDate>,
     /// The instruction's shortfalls, each with the reference of the payer's earlier instruction that has reserved the
     /// funds, if any.
     shortfalls: Vec<(Shortfall, Option<String>)>,
-    near: Vec<(String, Side, Vec<SideField>)>,
+    near_matches: Vec<(String, Side, Vec<SideField>)>,
 }
 
 impl InstructionSnapshot {
-    pub(super) fn ended(entry: QueuedInstruction) -> Self {
+    pub(super) fn from_ended(entry: QueuedInstruction) -> Self {
         Self {
             state: entry.state,
             entry,
             failure: None,
-            blocked: None,
+            blocked_party: None,
             partner_date: None,
             shortfalls: Vec::new(),
-            near: Vec::new(),
+            near_matches: Vec::new(),
         }
     }
 
     /// Takes a snapshot of an open instruction. Returns `None` if the instruction has ended.
-    pub(super) fn of(book: &Book, number: u64) -> Option<Self> {
+    pub(super) fn from_book(book: &Book, number: u64) -> Option<Self> {
         let open = book.entries.get(&number)?;
-        let members = |number| book.members(number).into_iter().filter_map(|it| Some(&book.entries.get(&it)?.entry));
-        let behind = |short: &Shortfall| {
-            let mut references = members(short.behind?.1).flat_map(QueuedInstruction::references);
-            references.find(|(party, _)| *party == short.need.account.0).map(|(_, reference)| reference.to_string())
+        let members =
+            |number| book.settlement_group(number).into_iter().filter_map(|it| Some(&book.entries.get(&it)?.entry));
+        let reserved_by = |shortfall: &Shortfall| {
+            let mut references = members(shortfall.reserved_by?.1).flat_map(QueuedInstruction::references);
+            references.find(|(party, _)| *party == shortfall.need.account.0).map(|(_, reference)| reference.to_string())
         };
         let shortfalls = open.rank.map(|rank| book.queues.shortfalls(rank)).unwrap_or_default();
-        let near = open.entry.side().filter(|_| open.entry.partner.is_none()).map(|side| book.unmatched.near(&side));
+        let near_matches =
+            open.entry.side().filter(|_| open.entry.partner.is_none()).map(|side| book.unmatched.near_matches(&side));
         let named = |(id, side, fields)| Some((book.reference_of(id)?.to_string(), side, fields));
         Some(Self {
             entry: open.entry.clone(),
-            state: open.counted.state,
+            state: open.contribution.state,
             failure: open.failure.clone(),
-            blocked: book.blocked_signer(&book.members(number)).filter(|_| book.obstacle(&open.entry).is_none()),
+            blocked_party: book
+                .blocked_signer(&book.settlement_group(number))
+                .filter(|_| book.blocking_state(&open.entry).is_none()),
             partner_date: members(number).find_map(|entry| entry.details.date),
-            shortfalls: shortfalls.into_iter().map(|short| (short, behind(&short))).collect(),
-            near: near.into_iter().flatten().filter_map(named).collect(),
+            shortfalls: shortfalls.into_iter().map(|shortfall| (shortfall, reserved_by(&shortfall))).collect(),
+            near_matches: near_matches.into_iter().flatten().filter_map(named).collect(),
         })
     }
 }
@@ -225,7 +229,7 @@ pub(super) struct Renderer {
 impl Renderer {
     pub(super) async fn view_of(
         &self,
-        sight: &Visibility,
+        visibility: &Visibility,
         snapshot: InstructionSnapshot,
     ) -> Result<QueuedView, Problem> {
         let (book, entry, state) = (self.names.book(), &snapshot.entry, snapshot.state);
@@ -237,50 +241,52 @@ impl Renderer {
             settlement = Some(QueuedSettlement {
                 transaction,
                 position,
-                delivered: self.amount(delivered).await?,
+                delivered: self.amount_text(delivered).await?,
                 netted: *is_netted,
             });
         }
         let tolerated =
             Some(Leg { quantity: entry.tolerance, ..details.deliver }).filter(|it| it.quantity != Quantity::ZERO);
-        let lacking = snapshot.shortfalls.iter().filter(|_| state == QueuedState::LackingFunds);
+        let shortfalls = snapshot.shortfalls.iter().filter(|_| state == QueuedState::LackingFunds);
         let partner = entry.partner.as_ref().map(|(_, reference)| reference);
         let step = |step: &HistoryStep| QueuedStep {
             time: time_text(step.time),
-            by: step.by.clone(),
-            what: step.what.to_string(),
+            by: step.actor.clone(),
+            what: step.event.to_string(),
         };
         let is_bound = state == QueuedState::Cancelled
-            || entry.stop().is_some()
+            || entry.stop_reason().is_some()
             || entry.controls.amendment.is_some()
-            || (entry.is_pending() && !state.is_final());
-        let bound = if is_bound { entry.notes() } else { Vec::new() };
-        let local_only = (entry.is_pending() && !state.is_final())
-            || bound.iter().any(|it| self.gate.references().cancelled.contains_key(it));
-        let reason = self.reason(sight, &snapshot).await? + &self.other_use(sight, entry).await?;
+            || (entry.has_unpublished_controls() && !state.is_final());
+        let bound_references = if is_bound { entry.reference_ids() } else { Vec::new() };
+        let local_only = (entry.has_unpublished_controls() && !state.is_final())
+            || bound_references.iter().any(|it| self.gate.references().cancelled.contains_key(it));
+        let reason =
+            self.state_reason(visibility, &snapshot).await? + &self.describe_other_use(visibility, entry).await?;
         Ok(QueuedView {
             number: entry.number,
-            bound,
+            bound: bound_references,
             local_only,
             exception: entry.controls.exception.clone(),
             reference: text(&entry.reference),
             party: book.party_text(&entry.party()),
             state,
             reason: if local_only { format!("{reason}. {LOCAL_ONLY_NOTICE}") } else { reason },
-            understood: self.understood(entry).await?,
+            understood: self.describe(entry).await?,
             action: details.action,
             counterparty: book.party_text(&details.counterparty()),
-            deliver: self.amount(&details.deliver).await?,
-            receive: self.amount_if_any(details.receive).await?,
+            deliver: self.amount_text(&details.deliver).await?,
+            receive: self.optional_amount_text(details.receive).await?,
             counterparty_reference: details.counterparty_reference.as_ref().or(partner).map(text),
             common_reference: details.common_reference.as_ref().map(text),
-            tolerance: self.amount_if_any(tolerated).await?,
+            tolerance: self.optional_amount_text(tolerated).await?,
             settlement_date: details.date.map(|date| date.to_string()),
             last_day: entry.last_day.to_string(),
             priority: details.priority,
-            hold: (!entry.holds().is_empty() || entry.stop() == Some(StopReason::OtherTerms)) && !state.is_final(),
+            hold: (!entry.holds().is_empty() || entry.stop_reason() == Some(StopReason::OtherTerms))
+                && !state.is_final(),
             matched: partner.is_some() || (settlement.is_some() && details.action == QueuedAction::Trade),
-            lacking: lacking.map(|(short, _)| book.party_text(&short.need.account.0)).collect(),
+            lacking: shortfalls.map(|(shortfall, _)| book.party_text(&shortfall.need.account.0)).collect(),
             near_matches: self.near_matches(&snapshot).await?,
             settlement,
             version: entry.version,
@@ -299,7 +305,8 @@ impl Renderer {
         let conditions = [
             needs_approval.then(|| "another token has approved it".to_owned()),
             entry.holds().first().map(|_| "it is released".to_owned()),
-            (entry.stop() == Some(StopReason::OtherTerms)).then(|| "it is amended to match the other desk".to_owned()),
+            (entry.stop_reason() == Some(StopReason::OtherTerms))
+                .then(|| "it is amended to match the other desk".to_owned()),
             entry.side().filter(|_| entry.partner.is_none()).map(|_| format!("{counterparty}'s side matches it")),
             (entry.details.action != QueuedAction::Issue).then(|| "funds are available".to_owned()),
         ];
@@ -312,7 +319,7 @@ impl Renderer {
             Some((InstructionEnd::Cancelled(_) | InstructionEnd::Expired(_), _)) => {
                 "The instruction will never settle.".to_owned()
             }
-            None if entry.stop() == Some(StopReason::Cancelled) => {
+            None if entry.stop_reason() == Some(StopReason::Cancelled) => {
                 "The instruction is cancelled, and will never settle.".to_owned()
             }
             None if conditions.is_empty() => format!("The instruction can settle from {from} onwards."),
@@ -324,26 +331,26 @@ impl Renderer {
                 )
             }
         };
-        let (reference, understood) = (entry.reference.to_string(), self.understood(entry).await?);
-        Ok(QueuedPreview { dry_run: true, reference, understood, when, needs_approval, repeats })
+        let (reference, description) = (entry.reference.to_string(), self.describe(entry).await?);
+        Ok(QueuedPreview { dry_run: true, reference, understood: description, when, needs_approval, repeats })
     }
 
-    async fn understood(&self, entry: &QueuedInstruction) -> Result<String, Problem> {
+    async fn describe(&self, entry: &QueuedInstruction) -> Result<String, Problem> {
         let kind = if entry.details.action == QueuedAction::Issue { EventKind::Issued } else { EventKind::Paid };
         let legs = self.presenter.legs_text(&entry.details.legs(), kind).await?;
         if entry.tolerance == Quantity::ZERO {
             return Ok(legs);
         }
-        let most = self.assets.amount_text(&entry.details.deliver.asset, entry.tolerance).await?;
-        Ok(format!("{legs}; the cash may differ by {most} at most"))
+        let tolerance = self.assets.amount_text(&entry.details.deliver.asset, entry.tolerance).await?;
+        Ok(format!("{legs}; the cash may differ by {tolerance} at most"))
     }
 
-    async fn reason(&self, sight: &Visibility, snapshot: &InstructionSnapshot) -> Result<String, Problem> {
+    async fn state_reason(&self, visibility: &Visibility, snapshot: &InstructionSnapshot) -> Result<String, Problem> {
         let entry = &snapshot.entry;
         let other = self.names.book().party_text(&entry.details.counterparty());
-        if let Some(party) = snapshot.blocked.filter(|_| snapshot.state == QueuedState::OnHold) {
-            let why = self.names.why_blocked(&party).filter(|_| sight.includes(&party));
-            return Ok(why.unwrap_or_else(|| {
+        if let Some(party) = snapshot.blocked_party.filter(|_| snapshot.state == QueuedState::OnHold) {
+            let blocked_reason = self.names.blocked_reason(&party).filter(|_| visibility.includes(&party));
+            return Ok(blocked_reason.unwrap_or_else(|| {
                 format!("the desk is waiting for the keys of {}", self.names.book().party_text(&party))
             }));
         }
@@ -359,13 +366,13 @@ impl Renderer {
                 format!("its last day was {}", entry.last_day)
             }
             (_, Some((InstructionEnd::Expired(state), _))) => {
-                format!("the instruction was still {} at the end of {}", state.words(), entry.last_day)
+                format!("the instruction was still {} at the end of {}", state.display_name(), entry.last_day)
             }
             (QueuedState::AwaitingApproval, _) => {
                 format!("a token other than {} must approve it", entry.authors.join(" and "))
             }
             (QueuedState::OnHold, _)
-                if entry.stop() == Some(StopReason::OtherTerms)
+                if entry.stop_reason() == Some(StopReason::OtherTerms)
                     && !matches!(entry.hold, Some(HoldReason::Suspended(_))) =>
             {
                 OTHER_TERMS_MESSAGE.to_owned()
@@ -386,7 +393,9 @@ impl Renderer {
                 )
             }
             (QueuedState::Unmatched, _) => format!("{other} has not sent a matching side to this desk yet"),
-            (QueuedState::LackingFunds, _) if !snapshot.shortfalls.is_empty() => self.lack(sight, snapshot).await?,
+            (QueuedState::LackingFunds, _) if !snapshot.shortfalls.is_empty() => {
+                self.describe_shortfalls(visibility, snapshot).await?
+            }
             (_, None) => match &snapshot.failure {
                 Some(failure) => format!("the desk will retry after {failure}"),
                 None => "a settlement attempt is in progress".to_owned(),
@@ -395,15 +404,15 @@ impl Renderer {
     }
 
     /// Describes any other settlement that has used the references of an instruction that ended without settling.
-    async fn other_use(&self, sight: &Visibility, entry: &QueuedInstruction) -> Result<String, Problem> {
+    async fn describe_other_use(&self, visibility: &Visibility, entry: &QueuedInstruction) -> Result<String, Problem> {
         if let Some(exception) = &entry.controls.exception {
             return Ok(format!(". Exception: {exception}. Reconcile it with the counterparty"));
         }
         if !matches!(entry.state, QueuedState::Cancelled | QueuedState::Expired) {
             return Ok(String::new());
         }
-        for reference in entry.references().iter().filter(|(party, _)| sight.includes(party)) {
-            if let Some(record) = self.reconciler.use_of(reference).await? {
+        for reference in entry.references().iter().filter(|(party, _)| visibility.includes(party)) {
+            if let Some(record) = self.reconciler.settlement_using(reference).await? {
                 let (status, transaction) = (record.status().name(), record.transaction);
                 return Ok(format!(
                     ". However, a settlement under its reference is {status}: see transaction {transaction}"
@@ -413,58 +422,66 @@ impl Renderer {
         Ok(String::new())
     }
 
-    async fn lack(&self, sight: &Visibility, snapshot: &InstructionSnapshot) -> Result<String, Problem> {
+    async fn describe_shortfalls(
+        &self,
+        visibility: &Visibility,
+        snapshot: &InstructionSnapshot,
+    ) -> Result<String, Problem> {
         let mut reasons = Vec::new();
-        for (Shortfall { need, free, .. }, behind) in &snapshot.shortfalls {
+        for (Shortfall { need, free, .. }, reserved_by) in &snapshot.shortfalls {
             let (party, asset) = &need.account;
-            let (name, wanted) =
+            let (name, required) =
                 (self.names.book().party_text(party), self.assets.amount_text(asset, need.quantity).await?);
             let free = self.assets.amount_text(asset, free).await?;
-            reasons.push(match behind {
-                _ if !sight.includes(party) => format!("{name} cannot deliver {wanted} yet"),
-                Some(earlier) => format!("{name} must deliver {wanted}, but its {free} are reserved for {earlier:?}"),
-                None => format!("{name} must deliver {wanted}, but has {free} available"),
+            reasons.push(match reserved_by {
+                _ if !visibility.includes(party) => format!("{name} cannot deliver {required} yet"),
+                Some(earlier) => format!("{name} must deliver {required}, but its {free} are reserved for {earlier:?}"),
+                None => format!("{name} must deliver {required}, but has {free} available"),
             });
         }
         Ok(reasons.join("; "))
     }
 
     async fn near_matches(&self, snapshot: &InstructionSnapshot) -> Result<Vec<NearMatch>, Problem> {
-        let (Some(own), mut near) = (snapshot.entry.side(), Vec::new()) else { return Ok(Vec::new()) };
-        for (reference, other, fields) in snapshot.near.iter().filter(|(.., fields)| !fields.is_empty()) {
+        let (Some(own_side), mut near_matches) = (snapshot.entry.side(), Vec::new()) else { return Ok(Vec::new()) };
+        for (reference, other, fields) in snapshot.near_matches.iter().filter(|(.., fields)| !fields.is_empty()) {
             let mut differences = Vec::new();
             for field in fields {
-                let (name, mut ours) = self.field_of(&own, *field).await?;
+                let (name, mut ours) = self.field_name_and_value(&own_side, *field).await?;
                 if *field == SideField::CommonReference {
                     ours = snapshot.entry.details.common_reference.iter().map(ToString::to_string).collect();
                 }
-                differences.push(FieldDifference { field: name, ours, theirs: self.field_of(other, *field).await?.1 });
+                differences.push(FieldDifference {
+                    field: name,
+                    ours,
+                    theirs: self.field_name_and_value(other, *field).await?.1,
+                });
             }
-            near.push(NearMatch { reference: reference.clone(), differences });
+            near_matches.push(NearMatch { reference: reference.clone(), differences });
         }
-        Ok(near)
+        Ok(near_matches)
     }
 
     /// Returns the name and display value of one field of a side.
-    async fn field_of(&self, side: &Side, field: SideField) -> Result<(&'static str, String), Problem> {
+    async fn field_name_and_value(&self, side: &Side, field: SideField) -> Result<(&'static str, String), Problem> {
         Ok(match field {
             SideField::Direction => ("direction", if side.is_buyer { "buys" } else { "sells" }.to_owned()),
             SideField::Security => ("security", self.names.book().asset_text(&side.security.asset)),
-            SideField::Quantity => ("quantity", self.amount(&side.security).await?),
-            SideField::Cash => ("cash", self.amount(&side.cash).await?),
+            SideField::Quantity => ("quantity", self.amount_text(&side.security).await?),
+            SideField::Cash => ("cash", self.amount_text(&side.cash).await?),
             SideField::Date => ("settlement_date", side.date.iter().map(ToString::to_string).collect()),
             // Only the hash of the common reference is known.
             SideField::CommonReference => ("common_reference", "another one".to_owned()),
         })
     }
 
-    async fn amount(&self, leg: &Leg) -> Result<String, Problem> {
+    async fn amount_text(&self, leg: &Leg) -> Result<String, Problem> {
         self.assets.amount_text(&leg.asset, leg.quantity).await
     }
 
-    async fn amount_if_any(&self, leg: Option<Leg>) -> Result<Option<String>, Problem> {
+    async fn optional_amount_text(&self, leg: Option<Leg>) -> Result<Option<String>, Problem> {
         match leg {
-            Some(leg) => self.amount(&leg).await.map(Some),
+            Some(leg) => self.amount_text(&leg).await.map(Some),
             None => Ok(None),
         }
     }

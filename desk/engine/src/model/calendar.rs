@@ -32,7 +32,7 @@ impl SettlementDate {
         (self.0 % 7 + Weekday::Thu.num_days_from_monday()) % 7
     }
 
-    fn of(date: NaiveDate) -> Self {
+    fn from_naive(date: NaiveDate) -> Self {
         Self(u32::try_from(date.num_days_from_ce() - EPOCH_DAY).unwrap_or_default())
     }
 }
@@ -42,7 +42,7 @@ impl FromStr for SettlementDate {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let text = text.trim();
-        let date = text.parse().ok().map(Self::of).filter(|date| date.to_string() == text && text.len() == 10);
+        let date = text.parse().ok().map(Self::from_naive).filter(|date| date.to_string() == text && text.len() == 10);
         date.ok_or("must be a date from 1970 on, written as 2027-03-31")
     }
 }
@@ -91,7 +91,7 @@ impl Default for DeskTimeZone {
 impl DeskTimeZone {
     /// The date at this time.
     pub fn date_at(self, time: LogTime) -> SettlementDate {
-        SettlementDate::of(self.local(time).date())
+        SettlementDate::from_naive(self.local_datetime(time).date())
     }
 
     /// Returns the first instant of a date. If clocks change at midnight, that may not be 00:00.
@@ -109,8 +109,8 @@ impl DeskTimeZone {
     }
 
     /// Formats a time as local time in this zone, such as `2027-03-31 14:05:09`.
-    pub fn clock_text(self, time: LogTime) -> String {
-        let local = self.local(time);
+    pub fn local_time_text(self, time: LogTime) -> String {
+        let local = self.local_datetime(time);
         format!("{} {:02}:{:02}:{:02}", local.date(), local.hour(), local.minute(), local.second())
     }
 
@@ -122,22 +122,23 @@ impl DeskTimeZone {
 
     /// Converts a local time in this zone, encoded as if it were UTC, to an instant. Returns `None` if a clock change
     /// skips or repeats that local time.
-    pub fn when_clocks_show(self, shown: LogTime) -> Option<LogTime> {
-        let clock = UTC.to_datetime(timestamp(shown)?);
-        let moment = self.0.to_ambiguous_timestamp(clock).unambiguous().ok()?.as_millisecond();
-        Some(LogTime::from_unix_millis(u64::try_from(moment).unwrap_or_default()))
+    pub fn resolve_local_time(self, local_time: LogTime) -> Option<LogTime> {
+        let clock = UTC.to_datetime(timestamp(local_time)?);
+        let instant = self.0.to_ambiguous_timestamp(clock).unambiguous().ok()?.as_millisecond();
+        Some(LogTime::from_unix_millis(u64::try_from(instant).unwrap_or_default()))
     }
 
-    fn local(self, time: LogTime) -> NaiveDateTime {
+    fn local_datetime(self, time: LogTime) -> NaiveDateTime {
         let offset = self.0.to_offset(timestamp(time).unwrap_or(Timestamp::MAX)).seconds();
-        let shown = i64::try_from(time.unix_millis()).unwrap_or(i64::MAX).saturating_add(i64::from(offset) * 1_000);
-        DateTime::from_timestamp_millis(shown).unwrap_or_default().naive_utc()
+        let local_time =
+            i64::try_from(time.unix_millis()).unwrap_or(i64::MAX).saturating_add(i64::from(offset) * 1_000);
+        DateTime::from_timestamp_millis(local_time).unwrap_or_default().naive_utc()
     }
 }
 
 impl From<SettlementDate> for CalendarDay {
     fn from(date: SettlementDate) -> Self {
-        Self::at(u64::from(date.0) * DAY_MS)
+        Self::from_unix_millis(u64::from(date.0) * DAY_MS)
     }
 }
 
@@ -178,7 +179,7 @@ mod tests {
     use crate::model::record::time_text;
 
     #[test]
-    fn a_day_begins_by_the_clocks_of_its_zone() {
+    fn a_day_starts_according_to_its_time_zone() {
         for (zone, date, start) in [
             ("UTC", "2027-03-28", "2027-03-28T00:00:00.000Z"),
             ("europe/zurich", "2027-03-28", "2027-03-27T23:00:00.000Z"),

@@ -18,7 +18,7 @@ pub trait Caller: Send + Sync + Debug + 'static {
     fn record_start(&self, index: usize, instruction: &Instruction) -> Result<(), Problem>;
 
     /// Records that an instruction is about to be queued or changed.
-    fn record_change(&self, what: &str, to: serde_json::Value) -> Result<(), Problem>;
+    fn record_change(&self, subject: &str, value: serde_json::Value) -> Result<(), Problem>;
 
     /// Records that an instruction was not queued, or may not have been.
     fn record_refusal(&self, request: &QueuedRequest, error: &EngineError);
@@ -30,13 +30,13 @@ pub trait Caller: Send + Sync + Debug + 'static {
     fn hold_level(&self) -> HoldLevel;
 
     /// Refuses a caller that has lost its rights since its request began.
-    fn still_valid(&self) -> Result<(), Problem>;
+    fn check_still_valid(&self) -> Result<(), Problem>;
 
     /// Refuses a party that the caller may not act for.
     fn may_act_for(&self, party: &Party) -> Result<(), Problem>;
 
     /// Returns the parties whose settlements the caller may see, including in responses and error messages.
-    fn sight(&self) -> Visibility;
+    fn visibility(&self) -> Visibility;
 
     /// Refuses legs in which the party pays more than the caller may deliver.
     fn may_deliver(&self, party: &Party, legs: &[Leg]) -> Result<(), Problem>;
@@ -58,13 +58,13 @@ impl Caller for KeyOwner {
         "owner"
     }
 
-    fn record_change(&self, _what: &str, _to: serde_json::Value) -> Result<(), Problem> {
+    fn record_change(&self, _subject: &str, _value: serde_json::Value) -> Result<(), Problem> {
         Ok(())
     }
 
     fn record_refusal(&self, _request: &QueuedRequest, _error: &EngineError) {}
 
-    fn sight(&self) -> Visibility {
+    fn visibility(&self) -> Visibility {
         Visibility::ALL
     }
 
@@ -72,7 +72,7 @@ impl Caller for KeyOwner {
         Ok(())
     }
 
-    fn still_valid(&self) -> Result<(), Problem> {
+    fn check_still_valid(&self) -> Result<(), Problem> {
         Ok(())
     }
 

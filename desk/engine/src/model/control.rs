@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use ledger::LogTime;
 use ledger::identifier::canonical_bytes;
 
@@ -37,7 +37,7 @@ pub(crate) enum HoldSource {
 
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) struct Hold {
-    pub(crate) by: String,
+    pub(crate) placed_by: String,
     pub(crate) source: HoldSource,
 }
 
@@ -77,7 +77,7 @@ pub(crate) enum StopReason {
 
 impl StopReason {
     /// Returns a phrase that completes "it is" or "it was" in a message.
-    pub(crate) const fn words(self) -> &'static str {
+    pub(crate) const fn description(self) -> &'static str {
         match self {
             Self::Cancelled => "cancelled",
             Self::OtherTerms => "queued with amended, released or approved terms",
@@ -90,17 +90,17 @@ impl StopReason {
 impl Control {
     /// Returns the reason why an instruction with this terms digest must not settle, if any. `digest` is `None` for an
     /// immediate instruction.
-    pub(crate) fn stop(&self, digest: Option<[u8; 32]>) -> Option<StopReason> {
+    pub(crate) fn stop_reason(&self, digest: Option<[u8; 32]>) -> Option<StopReason> {
         let terms = self.terms.as_ref();
-        let is_other = terms.is_some_and(|terms| Some(terms.digest) != digest);
+        let has_other_terms = terms.is_some_and(|terms| Some(terms.digest) != digest);
         let stops = [
             (self.cancelled_by.is_some(), StopReason::Cancelled),
-            (is_other && digest.is_some(), StopReason::OtherTerms),
+            (has_other_terms && digest.is_some(), StopReason::OtherTerms),
             (terms.is_some_and(|terms| terms.approval == Approval::Awaited), StopReason::Unapproved),
             (!self.holds.is_empty(), StopReason::Held),
             // an immediate instruction was not waiting for a release, so released terms do not bind it
             (
-                is_other && terms.is_some_and(|it| it.amendments > 0 || it.approval != Approval::NotNeeded),
+                has_other_terms && terms.is_some_and(|it| it.amendments > 0 || it.approval != Approval::NotNeeded),
                 StopReason::OtherTerms,
             ),
         ];
@@ -111,9 +111,9 @@ impl Control {
     pub(crate) fn join(mut self, other: &Self) -> Self {
         self.cancelled_by = self.cancelled_by.or_else(|| other.cancelled_by.clone());
         for (level, hold) in &other.holds {
-            let kept = self.holds.entry(*level).or_insert_with(|| hold.clone());
-            if kept.source == HoldSource::File && hold.source != HoldSource::File {
-                kept.clone_from(hold);
+            let retained = self.holds.entry(*level).or_insert_with(|| hold.clone());
+            if retained.source == HoldSource::File && hold.source != HoldSource::File {
+                retained.clone_from(hold);
             }
         }
         self.terms = match (self.terms, other.terms.clone()) {
@@ -121,8 +121,9 @@ impl Control {
                 let (mut later, earlier) = if other.amendments > own.amendments { (other, own) } else { (own, other) };
                 if later.digest == earlier.digest {
                     // an approval does not outlast an amendment, even one that was undone
-                    let most = if later.amendments == earlier.amendments { Approval::Given } else { Approval::Awaited };
-                    later.approval = later.approval.max(earlier.approval.min(most));
+                    let approval_max =
+                        if later.amendments == earlier.amendments { Approval::Given } else { Approval::Awaited };
+                    later.approval = later.approval.max(earlier.approval.min(approval_max));
                 }
                 Some(later)
             }
@@ -149,12 +150,12 @@ impl ControlChain {
     /// desk knew, if the marker records it.
     ///
     /// Numbers normally keep a desk from writing past a marker that it has not seen, but pruning makes them available again.
-    pub(crate) fn push(&mut self, position: u64, revision: u64, control: &Control, seen: Option<u64>) {
-        let is_concurrent = seen.is_some_and(|seen| seen < self.position);
+    pub(crate) fn push(&mut self, position: u64, revision: u64, control: &Control, last_seen_position: Option<u64>) {
+        let is_concurrent = last_seen_position.is_some_and(|last_seen_position| last_seen_position < self.position);
         let earlier = std::mem::take(&mut self.control);
-        let kept =
+        let retained =
             if is_concurrent { earlier } else { Control { cancelled_by: earlier.cancelled_by, ..Control::default() } };
-        (self.position, self.control) = (position, control.clone().join(&kept));
+        (self.position, self.control) = (position, control.clone().join(&retained));
         self.revisions.push(revision);
         if self.control != *control {
             // Add a second revision, because the merged state is also new to the desk that wrote the marker.
@@ -185,7 +186,7 @@ impl ControlReplica {
     /// Places a hold. A file's hold does not replace a manual one, because a later file could then release it.
     pub(crate) fn place_hold(&mut self, level: HoldLevel, hold: Hold, now: LogTime) {
         let placed = Control { holds: [(level, hold)].into(), ..Control::default() }.join(&self.control);
-        if std::mem::replace(&mut self.control, placed) != self.control || !is_planted(Flaw::RepeatedHoldUnmarked) {
+        if std::mem::replace(&mut self.control, placed) != self.control || !is_injected(Flaw::RepeatedHoldUnmarked) {
             self.add_revision(now);
         }
     }
@@ -207,16 +208,16 @@ impl ControlReplica {
             self.is_pending = !self.revisions.is_empty();
             return;
         };
-        if let Some(known) = self.revisions.iter().position(|revision| *revision == newest) {
-            self.revisions.drain(..known);
+        if let Some(index) = self.revisions.iter().position(|revision| *revision == newest) {
+            self.revisions.drain(..index);
             self.is_pending = self.revisions.len() > 1;
             return;
         }
         let is_superseded = self.revision().is_none_or(|own| chain.revisions.contains(&own));
-        let owes_marker = self.is_pending && !is_superseded && !self.control.holds.is_empty();
+        let needs_marker = self.is_pending && !is_superseded && !self.control.holds.is_empty();
         self.control = if is_superseded { chain.control.clone() } else { chain.control.clone().join(&self.control) };
         (self.revisions, self.is_pending) = (vec![newest], false);
-        if owes_marker || self.control != chain.control {
+        if needs_marker || self.control != chain.control {
             self.add_revision(now);
         }
     }
@@ -235,17 +236,19 @@ mod tests {
             match &step[2..] {
                 "copy" => *desk = first,
                 // `blind` writes under the number of a pruned marker, without having seen the newer ones
-                how @ ("sync" | "blind") => {
-                    if how == "sync" {
+                mode @ ("sync" | "blind") => {
+                    if mode == "sync" {
                         desk.merge(&chain, now);
                     }
                     if let Some(revision) = desk.revision().filter(|_| desk.is_pending) {
                         chain.push(time, revision, &desk.control, Some(desk.position));
                     }
                 }
-                "hold" => {
-                    desk.place_hold(HoldLevel::Party, Hold { by: String::new(), source: HoldSource::Request }, now)
-                }
+                "hold" => desk.place_hold(
+                    HoldLevel::Party,
+                    Hold { placed_by: String::new(), source: HoldSource::Request },
+                    now,
+                ),
                 _release => {
                     desk.control.holds.clear();
                     desk.add_revision(now);

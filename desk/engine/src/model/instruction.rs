@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::base::expiry::expiry_duration;
-use crate::model::reference_forms::forms;
+use crate::model::reference_forms::parse_reference_forms;
 
 /// How long a proposal stays open by default.
 const DEFAULT_EXPIRY: Duration = Duration::from_secs(3_600);
@@ -83,16 +83,16 @@ pub struct Instruction {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FurtherReferences {
     /// A second reference that the instruction also consumes.
-    pub(crate) second: Option<SettlementReference>,
+    pub(crate) second_reference: Option<SettlementReference>,
     /// A second reference that is consumed for the counterparty of a swap.
-    pub(crate) counterparty_second: Option<SettlementReference>,
+    pub(crate) counterparty_second_reference: Option<SettlementReference>,
     /// The nonce of earlier terms that the instruction proposes again.
-    pub(crate) terms: Option<u64>,
+    pub(crate) terms_nonce: Option<u64>,
 }
 
 impl Instruction {
     /// Refuses a field that the action would ignore.
-    pub(crate) fn allow_only(&self, allowed: &[&str]) -> Result<(), Problem> {
+    pub(crate) fn allow_only_fields(&self, allowed: &[&str]) -> Result<(), Problem> {
         let fields = [
             ("reference", &self.reference),
             ("counterparty", &self.counterparty),
@@ -112,7 +112,7 @@ impl Instruction {
     }
 
     pub(crate) fn reference(&self) -> Result<ReferenceForms, Problem> {
-        let written = forms("reference", required("reference", self.reference.as_deref())?)?;
+        let written = parse_reference_forms("reference", required_field("reference", self.reference.as_deref())?)?;
         Ok(written.with_earlier(&self.earlier_references))
     }
 
@@ -120,15 +120,15 @@ impl Instruction {
     pub(crate) fn counterparty_reference(&self) -> Result<ReferenceForms, Problem> {
         self.counterparty_reference
             .as_deref()
-            .map_or_else(|| self.reference(), |text| forms("counterparty_reference", text))
+            .map_or_else(|| self.reference(), |text| parse_reference_forms("counterparty_reference", text))
     }
 
     pub(crate) fn expires_in(&self) -> Result<Duration, Problem> {
         let Some(text) = &self.expires_in else { return Ok(DEFAULT_EXPIRY) };
-        expiry_duration(text).map_err(|why| Problem::bad_request("expires_in", why))
+        expiry_duration(text).map_err(|reason| Problem::bad_request("expires_in", reason))
     }
 }
 
-pub(crate) fn required<'a>(field: &str, text: Option<&'a str>) -> Result<&'a str, Problem> {
+pub(crate) fn required_field<'a>(field: &str, text: Option<&'a str>) -> Result<&'a str, Problem> {
     text.ok_or_else(|| Problem::bad_request(field, "is missing"))
 }

@@ -33,17 +33,18 @@ pub enum ReaderPosition {
 
 impl ReaderPosition {
     /// Returns the cursor just after a record's event.
-    pub fn of(record: &SettlementRecord) -> Self {
+    pub fn from_record(record: &SettlementRecord) -> Self {
         Self::Event(record.position, event_tag(record))
     }
 
     /// Returns the journal position after which reading resumes, or `None` for the start.
-    pub const fn place(self) -> Option<u64> {
+    pub const fn journal_position(self) -> Option<u64> {
         match self {
             Self::Start => None,
-            Self::Event(place, _) | Self::Page(place, _) | Self::BetweenEvents(place, _) | Self::Untagged(place) => {
-                Some(place)
-            }
+            Self::Event(position, _)
+            | Self::Page(position, _)
+            | Self::BetweenEvents(position, _)
+            | Self::Untagged(position) => Some(position),
         }
     }
 }
@@ -61,14 +62,14 @@ pub(crate) fn tag_of(bytes: &[u8]) -> u64 {
 
 impl Display for ReaderPosition {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (place, kind, tag) = match *self {
+        let (position, kind, tag) = match *self {
             Self::Start => return formatter.write_str(START),
-            Self::Untagged(place) => return place.fmt(formatter),
-            Self::Event(place, tag) => (place, 1, tag),
-            Self::Page(place, tag) => (place, 2, tag),
-            Self::BetweenEvents(place, tag) => (place, 3, tag),
+            Self::Untagged(position) => return position.fmt(formatter),
+            Self::Event(position, tag) => (position, 1, tag),
+            Self::Page(position, tag) => (position, 2, tag),
+            Self::BetweenEvents(position, tag) => (position, 3, tag),
         };
-        write!(formatter, "{}{tag:0TAG_DIGITS$}", u128::from(place) * 10 + kind)
+        write!(formatter, "{}{tag:0TAG_DIGITS$}", u128::from(position) * 10 + kind)
     }
 }
 
@@ -80,11 +81,11 @@ impl FromStr for ReaderPosition {
         let tagged = || {
             let (head, tag) = text.split_at_checked(text.len().checked_sub(TAG_DIGITS)?)?;
             let (head, tag) = (head.parse::<u128>().ok()?, tag.parse().ok()?);
-            let place = u64::try_from(head / 10).ok()?;
+            let position = u64::try_from(head / 10).ok()?;
             match head % 10 {
-                1 => Some(Self::Event(place, tag)),
-                2 => Some(Self::Page(place, tag)),
-                3 => Some(Self::BetweenEvents(place, tag)),
+                1 => Some(Self::Event(position, tag)),
+                2 => Some(Self::Page(position, tag)),
+                3 => Some(Self::BetweenEvents(position, tag)),
                 _ => None,
             }
         };
@@ -101,7 +102,7 @@ mod tests {
     use super::ReaderPosition::{self, BetweenEvents, Event, Page, Start, Untagged};
 
     #[test]
-    fn positions_are_read_as_they_are_written_and_grow_as_numbers() {
+    fn cursors_round_trip_through_text_and_increase_numerically() {
         for position in
             [Start, Untagged(0), Untagged(u64::MAX), Event(0, 0), Page(7, 1), BetweenEvents(u64::MAX, u64::MAX)]
         {
@@ -110,7 +111,7 @@ mod tests {
         assert_eq!(Event(65_536, 5).to_string(), "65536100000000000000000005");
         let number = |position: ReaderPosition| position.to_string().parse::<u128>().ok();
         assert!(number(Event(9, u64::MAX)) < number(Event(10, 0)));
-        for wrong in [
+        for invalid in [
             "",
             "x",
             "-1",
@@ -119,7 +120,7 @@ mod tests {
             "65536199999999999999999999",
             "ü1234567890123456789",
         ] {
-            assert!(wrong.parse::<ReaderPosition>().is_err(), "{wrong}");
+            assert!(invalid.parse::<ReaderPosition>().is_err(), "{invalid}");
         }
     }
 }

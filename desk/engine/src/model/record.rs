@@ -105,11 +105,11 @@ impl SettlementRecord {
     }
 
     /// Fails if the settlement's status is `unknown`, because the proposal ended during a journal gap.
-    pub fn expect_known(&self) -> Result<(), Problem> {
-        let why = "the proposal ended in batches that the ledger pruned before this desk had read them, and it may \
+    pub fn expect_known_outcome(&self) -> Result<(), Problem> {
+        let reason = "the proposal ended in batches that the ledger pruned before this desk had read them, and it may \
             have settled. Query another desk, or reconcile it with the counterparty";
         match self.status() == SettlementStatus::Unknown {
-            true => Err(Problem::new(ProblemKind::OutcomeUnknown, why)),
+            true => Err(Problem::new(ProblemKind::OutcomeUnknown, reason)),
             false => Ok(()),
         }
     }
@@ -121,7 +121,7 @@ impl SettlementRecord {
 
     /// Returns the record that results from applying `event` to `before`, or `None` if the legs are unknown or the
     /// event changes nothing.
-    pub(crate) fn after(before: Option<Self>, event: &SettlementEvent, when: EventTime) -> Option<Self> {
+    pub(crate) fn after_event(before: Option<Self>, event: &SettlementEvent, event_time: EventTime) -> Option<Self> {
         let netted = as_netted_payment(event).filter(|_| before.is_none());
         let event = netted.as_ref().unwrap_or(event);
         let (legs, nonce, mut allocations, mut references) = match before {
@@ -143,8 +143,8 @@ impl SettlementRecord {
             position: Self::position_of(event),
             event: event.kind,
             transaction: event.transaction,
-            batch: when.batch,
-            time: when.log_time,
+            batch: event_time.batch,
+            time: event_time.log_time,
             terms: event.terms,
             legs,
             nonce,
@@ -173,9 +173,14 @@ impl SettlementRecord {
     /// Returns the party's own reference for the settlement: the reference from which its offer was derived, or else
     /// its last reference.
     pub fn reference_of(&self, party: &Party) -> Option<SettlementReference> {
-        let offered = OfferReference::of(self).filter(|(seller, _)| seller == party);
-        let last = || self.references.iter().rfind(|(by, ..)| by == party).map(|(_, given, _)| given.clone());
-        offered.and_then(|(_, offer)| offer.own.parse().ok()).or_else(last)
+        let offered = OfferReference::from_record(self).filter(|(seller, _)| seller == party);
+        let last = || {
+            self.references
+                .iter()
+                .rfind(|(owner, ..)| owner == party)
+                .map(|(_, stored_reference, _)| stored_reference.clone())
+        };
+        offered.and_then(|(_, offer)| offer.seller_reference.parse().ok()).or_else(last)
     }
 
     /// Whether the settlement has exactly these legs, in any order.
@@ -184,27 +189,28 @@ impl SettlementRecord {
     }
 
     /// Whether `party` created the settlement's terms under this reference, in a proposal or a swap.
-    pub(crate) fn is_made_by(&self, party: &Party, reference: &SettlementReference) -> bool {
-        let stored = self.given_as(party, reference).map_or(reference, |(stored, _)| stored);
+    pub(crate) fn is_initiated_by(&self, party: &Party, reference: &SettlementReference) -> bool {
+        let stored = self.find_reference(party, reference).map_or(reference, |(stored, _)| stored);
         self.terms.is_some() && Terms::referenced(Vec::new(), party, stored).nonce == self.nonce
     }
 
     /// Returns the kind of event for which `party` used this reference, or a look-alike.
-    pub(crate) fn given_to(&self, party: &Party, reference: &SettlementReference) -> Option<EventKind> {
-        self.given_as(party, reference).map(|(_, kind)| kind)
+    pub(crate) fn event_with_reference(&self, party: &Party, reference: &SettlementReference) -> Option<EventKind> {
+        self.find_reference(party, reference).map(|(_, kind)| kind)
     }
 
     /// Like [`Self::event_with_reference`], but also returns the reference as stored.
-    pub(crate) fn given_as(
+    pub(crate) fn find_reference(
         &self,
         party: &Party,
         reference: &SettlementReference,
     ) -> Option<(&SettlementReference, EventKind)> {
-        let alike = self
-            .references
-            .iter()
-            .filter(|(by, given, _)| by == party && look_alike(given.as_str(), reference.as_str()));
-        alike.min_by_key(|(_, given, _)| given != reference).map(|(_, given, kind)| (given, *kind))
+        let look_alikes = self.references.iter().filter(|(owner, stored_reference, _)| {
+            owner == party && look_alike(stored_reference.as_str(), reference.as_str())
+        });
+        look_alikes
+            .min_by_key(|(_, stored_reference, _)| stored_reference != reference)
+            .map(|(_, stored_reference, kind)| (stored_reference, *kind))
     }
 }
 

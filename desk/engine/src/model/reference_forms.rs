@@ -1,16 +1,16 @@
 //! Parses a reference into the spellings under which it may be recorded.
 
 use client::ReferenceForms;
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use ledger::SettlementReference;
 use proto::Problem;
 
-use crate::base::error::parsed;
+use crate::base::error::parse_field;
 
 /// Parses the reference in a request field into its possible spellings.
-pub(crate) fn forms(field: &str, text: &str) -> Result<ReferenceForms, Problem> {
-    if is_planted(Flaw::SpellingsDiffer) {
-        return parsed::<SettlementReference>(field, text).map(ReferenceForms::from);
+pub(crate) fn parse_reference_forms(field: &str, text: &str) -> Result<ReferenceForms, Problem> {
+    if is_injected(Flaw::SpellingsDiffer) {
+        return parse_field::<SettlementReference>(field, text).map(ReferenceForms::from);
     }
-    parsed(field, text)
+    parse_field(field, text)
 }

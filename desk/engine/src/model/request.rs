@@ -182,7 +182,7 @@ pub enum QueuedChange {
 }
 
 impl QueuedChange {
-    pub(crate) const fn participle(&self) -> &'static str {
+    pub(crate) const fn past_participle(&self) -> &'static str {
         match self {
             Self::Hold => "held",
             Self::Release => "released",

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use ledger::Party;
 
 use super::marker::is_marker;
@@ -18,12 +18,12 @@ impl Visibility {
     pub const ALL: Self = Self(None);
 
     /// Restricts visibility to the data of these parties.
-    pub fn confined_to(parties: BTreeSet<Party>) -> Self {
+    pub fn scoped_to(parties: BTreeSet<Party>) -> Self {
         Self(Some(Arc::new(parties)))
     }
 
     /// Whether visibility is restricted to specific parties.
-    pub const fn is_confined(&self) -> bool {
+    pub const fn is_scoped(&self) -> bool {
         self.0.is_some()
     }
 
@@ -33,16 +33,16 @@ impl Visibility {
     }
 
     /// Returns the parties to which visibility is restricted, or `None` if it is unrestricted.
-    pub(crate) fn confinement(&self) -> Option<&BTreeSet<Party>> {
+    pub(crate) fn scope(&self) -> Option<&BTreeSet<Party>> {
         self.0.as_deref()
     }
 
     /// Whether the caller may see a settlement. Markers are never visible.
-    pub fn shows(&self, record: &SettlementRecord) -> bool {
+    pub fn can_see(&self, record: &SettlementRecord) -> bool {
         if is_marker(&record.legs) {
             return false;
         }
         self.0.as_ref().is_none_or(|parties| record.parties().into_iter().any(|party| parties.contains(&party)))
-            || is_planted(Flaw::ConfinementIgnored)
+            || is_injected(Flaw::ConfinementIgnored)
     }
 }

@@ -32,27 +32,27 @@ pub struct WrittenTerms {
 }
 
 impl WrittenTerms {
-    pub(crate) fn of_instruction(instruction: &Instruction) -> Self {
+    pub(crate) fn from_instruction(instruction: &Instruction) -> Self {
         Self {
             action: Some(format!("{:?}", instruction.action).to_lowercase()),
-            party: Some(shortened(&instruction.party)),
-            counterparty: instruction.counterparty.as_deref().map(shortened),
-            deliver: instruction.deliver.as_deref().map(shortened),
-            receive: instruction.receive.as_deref().map(shortened),
+            party: Some(truncate_text(&instruction.party)),
+            counterparty: instruction.counterparty.as_deref().map(truncate_text),
+            deliver: instruction.deliver.as_deref().map(truncate_text),
+            receive: instruction.receive.as_deref().map(truncate_text),
         }
     }
 
-    pub(crate) fn of_request(request: &QueuedRequest) -> Self {
+    pub(crate) fn from_request(request: &QueuedRequest) -> Self {
         Self {
             action: Some(request.action.name().to_owned()),
-            party: Some(shortened(&request.party)),
-            counterparty: request.counterparty.as_deref().map(shortened),
-            deliver: Some(shortened(&request.deliver)),
-            receive: request.receive.as_deref().map(shortened),
+            party: Some(truncate_text(&request.party)),
+            counterparty: request.counterparty.as_deref().map(truncate_text),
+            deliver: Some(truncate_text(&request.deliver)),
+            receive: request.receive.as_deref().map(truncate_text),
         }
     }
 
-    pub(crate) fn of_line(order: &LineOrder) -> Self {
+    pub(crate) fn from_line(order: &LineOrder) -> Self {
         let (action, party, counterparty, deliver, receive) = match order {
             LineOrder::Instruction(it) => {
                 (it.action, Some(&it.party), it.counterparty.as_ref(), it.deliver.as_ref(), it.receive.as_ref())
@@ -65,17 +65,17 @@ impl WrittenTerms {
             }
             LineOrder::Cancellation { party } => ("cancel", party.as_ref(), None, None, None),
         };
-        let amount = |amount: &WrittenAmount| shortened(&amount.to_string());
+        let amount = |amount: &WrittenAmount| truncate_text(&amount.to_string());
         Self {
             action: Some(action.to_owned()),
-            party: party.map(|name| shortened(name)),
-            counterparty: counterparty.map(|name| shortened(name)),
+            party: party.map(|name| truncate_text(name)),
+            counterparty: counterparty.map(|name| truncate_text(name)),
             deliver: deliver.map(amount),
             receive: receive.map(amount),
         }
     }
 }
 
-pub(crate) fn shortened(text: &str) -> String {
+pub(crate) fn truncate_text(text: &str) -> String {
     text.chars().take(TEXT_CHARACTERS_MAX).collect()
 }

@@ -11,16 +11,18 @@ use rusqlite::{Connection, OptionalExtension, params};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::terms::{amount_mark, asset_mark, folded, party_mark};
-use super::{PastProblem, ResultOwner, Results, audience_of, decoded, encoded, first_id_at, is_shown, lock};
+use super::terms::{amount_search_key, asset_search_key, normalise_for_search, party_search_key};
+use super::{
+    PastProblem, ResultOwner, Results, audience_of, first_id_at, from_json_column, is_visible_to, lock, to_json,
+};
 use crate::base::error::EngineError;
-use crate::base::sqlite::integer;
+use crate::base::sqlite::sql_integer;
 use crate::model::instruction::Instruction;
 use crate::model::record::{SettlementStatus, time_text};
-use crate::model::reference_forms::forms;
+use crate::model::reference_forms::parse_reference_forms;
 use crate::model::request::QueuedRequest;
 use crate::model::visibility::Visibility;
-use crate::model::written_terms::{WrittenTerms, shortened};
+use crate::model::written_terms::{WrittenTerms, truncate_text};
 
 /// The maximum number of stored failures. Each further failure evicts the oldest.
 const FAILURES_MAX: i64 = 100_000;
@@ -91,7 +93,7 @@ pub struct FailureView {
 #[derive(Debug, Clone, Default)]
 pub struct FailureFilter {
     /// Matches only the failures that the caller may see.
-    pub sight: Visibility,
+    pub visibility: Visibility,
     /// Matches failures that are currently in this state.
     pub state: Option<FailureState>,
     /// Matches failures whose reference contains this text, ignoring case.
@@ -128,7 +130,7 @@ pub(super) struct FailedWork<'a> {
     pub(super) terms: WrittenTerms,
     pub(super) error: &'a EngineError,
     /// The file id and line number, if a file line failed.
-    pub(super) place: Option<(u64, u64)>,
+    pub(super) file_line: Option<(u64, u64)>,
     /// The journal's last batch before the failure. Settlements up to this batch predate the failure.
     pub(super) batch: u64,
 }
@@ -137,7 +139,7 @@ pub(super) struct FailedWork<'a> {
 pub(super) struct NewFailure {
     row: FailureRow,
     subject: String,
-    marks: String,
+    search_keys: String,
     file: Option<u64>,
 }
 
@@ -151,31 +153,37 @@ struct FailureRow {
 
 impl Results {
     /// Records that an immediate instruction failed, without waiting for the disk.
-    pub fn note_failure(&self, owner: &ResultOwner, instruction: &Instruction, error: &EngineError) {
-        let (reference, terms) = (instruction.reference.as_deref(), WrittenTerms::of_instruction(instruction));
-        self.note(owner, FailedWork { reference, terms, error, place: None, batch: self.engine.follower().reached() });
+    pub fn record_failure(&self, owner: &ResultOwner, instruction: &Instruction, error: &EngineError) {
+        let (reference, terms) = (instruction.reference.as_deref(), WrittenTerms::from_instruction(instruction));
+        self.record_failed_work(
+            owner,
+            FailedWork { reference, terms, error, file_line: None, batch: self.engine.follower().reached_batch() },
+        );
     }
 
     /// Records that an instruction could not be queued, without waiting for the disk.
-    pub fn note_unkept(&self, owner: &ResultOwner, request: &QueuedRequest, error: &EngineError) {
-        let (reference, terms) = (Some(request.reference.as_str()), WrittenTerms::of_request(request));
-        self.note(owner, FailedWork { reference, terms, error, place: None, batch: self.engine.follower().reached() });
+    pub fn record_queueing_failure(&self, owner: &ResultOwner, request: &QueuedRequest, error: &EngineError) {
+        let (reference, terms) = (Some(request.reference.as_str()), WrittenTerms::from_request(request));
+        self.record_failed_work(
+            owner,
+            FailedWork { reference, terms, error, file_line: None, batch: self.engine.follower().reached_batch() },
+        );
     }
 
-    pub(super) fn note(
+    pub(super) fn record_failed_work(
         &self,
         owner: &ResultOwner,
-        FailedWork { reference, terms, error, place, batch }: FailedWork<'_>,
+        FailedWork { reference, terms, error, file_line, batch }: FailedWork<'_>,
     ) {
-        let (id, names, audience) = (self.next_id(), self.engine.names(), audience_of(&owner.sight));
-        let (reference, problem) = (reference.map(shortened), PastProblem::from(error));
-        let what = match &reference {
+        let (id, names, audience) = (self.next_id(), self.engine.names(), audience_of(&owner.visibility));
+        let (reference, problem) = (reference.map(truncate_text), PastProblem::from(error));
+        let identity = match &reference {
             Some(reference) => plain_text(reference).into_owned(),
-            None => format!("\n{:?} {terms:?} {}", place.map(|(_, line)| line), problem.detail),
+            None => format!("\n{:?} {terms:?} {}", file_line.map(|(_, line)| line), problem.detail),
         };
-        let party = party_mark(names, terms.party.as_deref().unwrap_or_default());
-        let subject = blake3::hash(format!("{audience:?}{party}{what}").as_bytes()).to_hex().to_string();
-        let (marks, file) = (terms.marks(names), place.map(|(file, _)| file));
+        let party = party_search_key(names, terms.party.as_deref().unwrap_or_default());
+        let subject = blake3::hash(format!("{audience:?}{party}{identity}").as_bytes()).to_hex().to_string();
+        let (search_keys, file) = (terms.search_keys(names), file_line.map(|(file, _)| file));
         let view = FailureView {
             id: id.to_string(),
             time: time_text(self.engine.client().now()),
@@ -186,14 +194,14 @@ impl Results {
             problem,
             attempts: 1,
             file: file.map(|file| file.to_string()),
-            line: place.map(|(_, line)| line),
+            line: file_line.map(|(_, line)| line),
             dismissed_by: None,
         };
-        let mut unwritten = lock(&self.unwritten);
+        let mut unwritten = lock(&self.unwritten_failures);
         if unwritten.len() >= UNWRITTEN_MAX {
             return;
         }
-        unwritten.push(NewFailure { row: FailureRow { id, audience, batch, view }, subject, marks, file });
+        unwritten.push(NewFailure { row: FailureRow { id, audience, batch, view }, subject, search_keys, file });
         if unwritten.len() == UNWRITTEN_MAX {
             tracing::warn!(
                 "failures are occurring faster than they can be stored: some are recorded only in the access log"
@@ -201,7 +209,7 @@ impl Results {
         }
         // A single job writes all failures that have accumulated by the time it runs.
         if unwritten.len() == 1 {
-            let (unwritten, oldest) = (std::sync::Arc::clone(&self.unwritten), self.oldest_id());
+            let (unwritten, oldest) = (std::sync::Arc::clone(&self.unwritten_failures), self.oldest_id());
             drop(self.run(move |connection| {
                 let all = std::mem::take(&mut *lock(&unwritten));
                 all.into_iter().try_for_each(|failure| insert(connection, failure))?;
@@ -219,11 +227,11 @@ impl Results {
     ) -> Result<FailurePage, Problem> {
         let (mut page, mut below, mut examined) = (FailurePage::default(), after.unwrap_or(u64::MAX), 0);
         // Read one more than the limit, to find out whether there is a next page.
-        let together = limit.saturating_add(1).max(READ_BATCH_MIN);
+        let batch_size = limit.saturating_add(1).max(READ_BATCH_MIN);
         loop {
-            let mut rows = self.read_failures(filter, below, together).await?;
-            self.resolve(&mut rows).await?;
-            let is_last = rows.len() < together;
+            let mut rows = self.read_failures(filter, below, batch_size).await?;
+            self.mark_resolved(&mut rows).await?;
+            let is_last = rows.len() < batch_size;
             examined += rows.len();
             for row in rows {
                 if filter.state.is_none_or(|state| state == row.view.state) {
@@ -246,24 +254,24 @@ impl Results {
     /// Fails if the caller may not see the failure, `permit` refuses it, or the database fails.
     pub async fn dismiss(
         &self,
-        by: &ResultOwner,
+        caller: &ResultOwner,
         id: u64,
         permit: impl FnOnce(&FailureView) -> Result<(), Problem>,
     ) -> Result<FailureView, Problem> {
-        let (reader, oldest) = (audience_of(&by.sight), self.oldest_id());
+        let (reader, oldest) = (audience_of(&caller.visibility), self.oldest_id());
         let read = move |connection: &Connection| {
             let query = "SELECT id, audience, batch, state, content FROM failures WHERE id = ? AND id >= ?";
-            connection.query_row(query, [integer(id), integer(oldest)], failure_row).optional()
+            connection.query_row(query, [sql_integer(id), sql_integer(oldest)], failure_row).optional()
         };
-        let found = self.run(read).await?.filter(|row| is_shown(reader.as_deref(), row.audience.as_deref()));
+        let found = self.run(read).await?.filter(|row| is_visible_to(reader.as_deref(), row.audience.as_deref()));
         let view = found.ok_or_else(|| Problem::not_found("failure", id.to_string()))?.view;
         permit(&view)?;
         if view.state != FailureState::Open {
             return Ok(view);
         }
-        let view = FailureView { state: FailureState::Dismissed, dismissed_by: Some(by.name.clone()), ..view };
-        let (change, content) = ("UPDATE failures SET state = 'dismissed', content = ? WHERE id = ?", encoded(&view));
-        self.run(move |connection| connection.execute(change, params![content, integer(id)])).await?;
+        let view = FailureView { state: FailureState::Dismissed, dismissed_by: Some(caller.name.clone()), ..view };
+        let (change, content) = ("UPDATE failures SET state = 'dismissed', content = ? WHERE id = ?", to_json(&view));
+        self.run(move |connection| connection.execute(change, params![content, sql_integer(id)])).await?;
         Ok(view)
     }
 
@@ -273,12 +281,12 @@ impl Results {
         below: u64,
         count: usize,
     ) -> Result<Vec<FailureRow>, Problem> {
-        let (names, reader) = (self.engine.names(), audience_of(&filter.sight));
+        let (names, reader) = (self.engine.names(), audience_of(&filter.visibility));
         let [party, asset, amount, reference] = [
-            filter.party.as_deref().map(|text| party_mark(names, text)),
-            filter.asset.as_deref().map(|text| asset_mark(names, text)),
-            filter.amount.as_deref().map(|text| amount_mark(names, text)),
-            filter.reference.as_deref().map(folded),
+            filter.party.as_deref().map(|text| party_search_key(names, text)),
+            filter.asset.as_deref().map(|text| asset_search_key(names, text)),
+            filter.amount.as_deref().map(|text| amount_search_key(names, text)),
+            filter.reference.as_deref().map(normalise_for_search),
         ]
         .map(Option::unwrap_or_default);
         let low = filter.since.map_or(0, first_id_at).max(self.oldest_id());
@@ -290,20 +298,20 @@ impl Results {
             Some(FailureState::Dismissed) => "AND state = 'dismissed'",
             None => "",
         };
-        let (file, of_file) =
-            (filter.file.map(integer), if filter.file.is_some() { "file = ?7" } else { "?7 IS NULL" });
+        let (file, file_condition) =
+            (filter.file.map(sql_integer), if filter.file.is_some() { "file = ?7" } else { "?7 IS NULL" });
         let query = format!(
-            "SELECT id, audience, batch, state, content FROM failures WHERE id >= ?1 AND id < ?2 {state} AND {of_file}
+            "SELECT id, audience, batch, state, content FROM failures WHERE id >= ?1 AND id < ?2 {state} AND {file_condition}
              AND (?3 = '' OR instr(marks, ?3)) AND (?4 = '' OR instr(marks, ?4)) AND (?5 = '' OR instr(marks, ?5))
              AND (?6 = '' OR instr(reference, ?6)) ORDER BY id DESC"
         );
         self.run(move |connection| {
             let mut statement = connection.prepare_cached(&query)?;
             let mut rows =
-                statement.query(params![integer(low), integer(high), party, asset, amount, reference, file])?;
+                statement.query(params![sql_integer(low), sql_integer(high), party, asset, amount, reference, file])?;
             let mut found = Vec::new();
             while let Some(row) = rows.next()?.filter(|_| found.len() < count) {
-                if is_shown(reader.as_deref(), row.get::<_, Option<String>>(1)?.as_deref()) {
+                if is_visible_to(reader.as_deref(), row.get::<_, Option<String>>(1)?.as_deref()) {
                     found.push(failure_row(row)?);
                 }
             }
@@ -313,12 +321,12 @@ impl Results {
     }
 
     /// Marks the failures that have since been resolved, so that they are not checked again.
-    async fn resolve(&self, rows: &mut [FailureRow]) -> Result<(), Problem> {
+    async fn mark_resolved(&self, rows: &mut [FailureRow]) -> Result<(), Problem> {
         let mut resolved = Vec::new();
         for row in rows.iter_mut().filter(|row| row.view.state == FailureState::Open) {
             if self.is_resolved(row).await? {
                 row.view.state = FailureState::Resolved;
-                resolved.push(integer(row.id));
+                resolved.push(sql_integer(row.id));
             }
         }
         if resolved.is_empty() {
@@ -333,7 +341,7 @@ impl Results {
     }
 
     async fn is_resolved(&self, FailureRow { id, audience, batch, view }: &FailureRow) -> Result<bool, Problem> {
-        let reference = view.reference.as_deref().and_then(|text| forms("reference", text).ok());
+        let reference = view.reference.as_deref().and_then(|text| parse_reference_forms("reference", text).ok());
         // With these errors the reference belongs to another instruction, so its settlement resolves nothing.
         let Some(reference) =
             reference.filter(|_| ![codes::REFERENCE_TAKEN, codes::INSTRUCTION_ENDED].contains(&view.problem.code))
@@ -341,26 +349,31 @@ impl Results {
             return Ok(false);
         };
         let (journal, book, terms) = (self.engine.journal(), self.engine.names().book(), &view.instruction);
-        let known = |name: &Option<String>| name.as_deref().and_then(|name| book.party(name).ok());
-        let (party, action) = (known(&terms.party), terms.action.as_deref().unwrap_or_default());
+        let known_party = |name: &Option<String>| name.as_deref().and_then(|name| book.party(name).ok());
+        let (party, action) = (known_party(&terms.party), terms.action.as_deref().unwrap_or_default());
         let users: Vec<Party> = match (party, action) {
             // the line's party may be either side, and a rejection names the counterparty's reference
-            (Some(party), "trade" | "reject") => [party].into_iter().chain(known(&terms.counterparty)).collect(),
+            (Some(party), "trade" | "reject") => [party].into_iter().chain(known_party(&terms.counterparty)).collect(),
             (Some(party), _) => vec![party],
-            (None, _) => journal.users_of(reference.plain().clone()).await?,
+            (None, _) => journal.parties_using(reference.plain().clone()).await?,
         };
-        let is_seen = |party: Party| is_shown(audience.as_deref(), Some(&party.to_string()));
+        let is_visible = |party: Party| is_visible_to(audience.as_deref(), Some(&party.to_string()));
         let time = LogTime::from_unix_millis(id / super::IDS_PER_MILLISECOND);
         for user in users {
             // The reference has since been queued, and the queued instruction reports its own state.
-            if is_seen(user)
+            if is_visible(user)
                 && party.is_none_or(|party| party == user || view.file.is_some())
-                && self.engine.day().for_files().was_instructed_since(user, reference.plain().clone(), time).await?
+                && self
+                    .engine
+                    .instruction_service()
+                    .file_changes()
+                    .was_instructed_since(user, reference.plain().clone(), time)
+                    .await?
             {
                 return Ok(true);
             }
             // A failure whose outcome was pruned stays open.
-            let Ok(Some(record)) = journal.of_reference(user, reference.plain()).await else { continue };
+            let Ok(Some(record)) = journal.find_by_reference(user, reference.plain()).await else { continue };
             let is_done = match action {
                 "withdraw" | "reject" | "cancel" => {
                     !matches!(record.status(), SettlementStatus::Open | SettlementStatus::Unknown)
@@ -370,7 +383,7 @@ impl Results {
             if is_done
                 && (record.batch > *batch || view.problem.is_unknown)
                 && party.is_none_or(|party| record.involves(&party))
-                && record.parties().into_iter().any(is_seen)
+                && record.parties().into_iter().any(is_visible)
             {
                 return Ok(true);
             }
@@ -380,7 +393,7 @@ impl Results {
 }
 
 fn failure_row(row: &rusqlite::Row<'_>) -> rusqlite::Result<FailureRow> {
-    let mut view: FailureView = decoded(row, 4)?;
+    let mut view: FailureView = from_json_column(row, 4)?;
     if row.get::<_, String>(3)? == FailureState::Resolved.name() {
         view.state = FailureState::Resolved;
     }
@@ -389,17 +402,24 @@ fn failure_row(row: &rusqlite::Row<'_>) -> rusqlite::Result<FailureRow> {
 }
 
 /// Inserts a failure, replacing any open failure of the same instruction.
-fn insert(connection: &Connection, NewFailure { mut row, subject, marks, file }: NewFailure) -> rusqlite::Result<()> {
+fn insert(
+    connection: &Connection,
+    NewFailure { mut row, subject, search_keys, file }: NewFailure,
+) -> rusqlite::Result<()> {
     let removal = "DELETE FROM failures WHERE subject = ? AND state = 'open' RETURNING content";
-    match connection.prepare_cached(removal)?.query_row([&subject], |row| decoded::<FailureView>(row, 0)).optional()? {
+    match connection
+        .prepare_cached(removal)?
+        .query_row([&subject], |row| from_json_column::<FailureView>(row, 0))
+        .optional()?
+    {
         Some(earlier) => row.view.attempts = earlier.attempts.saturating_add(1),
         None => drop(connection.prepare_cached("UPDATE totals SET failures = failures + 1")?.execute([])?),
     }
-    let reference = folded(row.view.reference.as_deref().unwrap_or_default());
-    let (id, batch, content) = (integer(row.id), integer(row.batch), encoded(&row.view));
+    let reference = normalise_for_search(row.view.reference.as_deref().unwrap_or_default());
+    let (id, batch, content) = (sql_integer(row.id), sql_integer(row.batch), to_json(&row.view));
     connection
         .prepare_cached("INSERT INTO failures VALUES (?, ?, ?, 'open', ?, ?, ?, ?, ?)")?
-        .execute(params![id, row.audience, subject, file.map(integer), batch, reference, marks, content])
+        .execute(params![id, row.audience, subject, file.map(sql_integer), batch, reference, search_keys, content])
         .map(drop)
 }
 
@@ -410,7 +430,7 @@ pub(super) fn prune(connection: &Connection, oldest: u64) -> rusqlite::Result<()
         _ => connection
             .execute("UPDATE totals SET failures = failures - ?", [i64::try_from(deleted).unwrap_or(i64::MAX)]),
     };
-    count(connection.prepare_cached("DELETE FROM failures WHERE id < ?")?.execute([integer(oldest)])?)?;
+    count(connection.prepare_cached("DELETE FROM failures WHERE id < ?")?.execute([sql_integer(oldest)])?)?;
     let surplus = "DELETE FROM failures WHERE id IN (SELECT id FROM failures ORDER BY id LIMIT (SELECT max(failures - ?, 0) FROM totals))";
     count(connection.prepare_cached(surplus)?.execute([FAILURES_MAX])?).map(drop)
 }

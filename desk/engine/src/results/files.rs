@@ -12,12 +12,12 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::failures::{FailureFilter, FailureState};
-use super::terms::folded;
-use super::{PastProblem, Results, audience_of, decoded, first_id_at, is_shown, lock};
-use crate::base::sqlite::integer;
+use super::terms::normalise_for_search;
+use super::{PastProblem, Results, audience_of, first_id_at, from_json_column, is_visible_to, lock};
+use crate::base::sqlite::sql_integer;
 use crate::files::LineReport;
 use crate::model::visibility::Visibility;
-use crate::model::written_terms::shortened;
+use crate::model::written_terms::truncate_text;
 
 /// The maximum number of stored files. Each further file evicts the oldest.
 const FILES_MAX: i64 = 10_000;
@@ -74,7 +74,7 @@ pub struct FileSummary {
 
 impl FileSummary {
     /// Whether the file's complete response is stored.
-    pub fn has_answer(&self) -> bool {
+    pub fn has_response(&self) -> bool {
         self.state == FileState::Done && !self.is_cut
     }
 }
@@ -124,8 +124,8 @@ impl From<&LineReport> for LineResult {
     fn from(report: &LineReport) -> Self {
         Self {
             line: report.line,
-            reference: report.reference.as_deref().map(shortened),
-            understood: report.understood.clone(),
+            reference: report.reference.as_deref().map(truncate_text),
+            understood: report.description.clone(),
             status: report.status_name().to_owned(),
             instruction: report
                 .instruction
@@ -152,7 +152,7 @@ pub struct LineResultPage {
 #[derive(Debug, Clone, Default)]
 pub struct FileFilter {
     /// Matches only the files that the caller may see.
-    pub sight: Visibility,
+    pub visibility: Visibility,
     /// Matches files whose name contains this text, ignoring case.
     pub name: Option<String>,
     /// Whether to match only files that need attention.
@@ -202,8 +202,8 @@ impl Results {
     ///
     /// # Errors
     /// Fails if the caller may not see the file, or the database or the journal cannot be read.
-    pub async fn file(&self, sight: &Visibility, id: u64) -> Result<FileSummary, Problem> {
-        let filter = FileFilter { sight: sight.clone(), ..FileFilter::default() };
+    pub async fn file(&self, visibility: &Visibility, id: u64) -> Result<FileSummary, Problem> {
+        let filter = FileFilter { visibility: visibility.clone(), ..FileFilter::default() };
         let found = self.read_files(&filter, id..id.saturating_add(1), 1).await?;
         found.into_iter().next().ok_or_else(|| Problem::not_found("file", id.to_string()))
     }
@@ -221,9 +221,9 @@ impl Results {
             let query = "SELECT lines FROM parts WHERE file = ?1 AND last_line >= ?2 AND (?3 IS NULL OR instr(statuses, ?3)) ORDER BY number";
             let mut statement = connection.prepare_cached(query)?;
             let mut lines: Vec<LineResult> = Vec::new();
-            for part in statement.query_map(params![id, integer(after), status], |row| decoded::<Vec<LineResult>>(row, 0))? {
-                let is_wanted = |it: &LineResult| it.line > after && status.as_ref().is_none_or(|status| *status == it.status);
-                for line in part?.into_iter().filter(is_wanted) {
+            for part in statement.query_map(params![id, sql_integer(after), status], |row| from_json_column::<Vec<LineResult>>(row, 0))? {
+                let is_match = |it: &LineResult| it.line > after && status.as_ref().is_none_or(|status| *status == it.status);
+                for line in part?.into_iter().filter(is_match) {
                     // Several messages may start on the same line, and a page boundary must not separate them.
                     if let Some(last) = lines.last().map(|last| last.line).filter(|last| lines.len() >= limit && *last != line.line) {
                         return Ok(LineResultPage { lines, next: Some(last) });
@@ -240,21 +240,22 @@ impl Results {
     ///
     /// # Errors
     /// Fails if no complete response is stored.
-    pub fn answer(
+    pub fn response(
         self: &Arc<Self>,
         file: &FileSummary,
     ) -> Result<impl Stream<Item = Result<Bytes, Problem>> + Send + use<>, Problem> {
-        if !file.has_answer() {
-            let why = "no complete response is stored for this file: send the file again, which settles nothing twice";
-            return Err(Problem::new(ProblemKind::NotFound, why));
+        if !file.has_response() {
+            let reason =
+                "no complete response is stored for this file: send the file again, which settles nothing twice";
+            return Err(Problem::new(ProblemKind::NotFound, reason));
         }
         let (results, id) = (Arc::clone(self), id_of(file));
         Ok(futures::stream::try_unfold(0_i64, move |number| {
             let part = results.run(move |connection| {
-                let is_kept =
+                let is_stored =
                     connection.prepare_cached("SELECT 1 FROM files WHERE id = ? AND is_done")?.exists([id])?;
                 let mut query = connection.prepare_cached("SELECT answer FROM parts WHERE file = ? AND number = ?")?;
-                Ok((is_kept, query.query_row([id, number], |row| row.get::<_, Vec<u8>>(0)).optional()?))
+                Ok((is_stored, query.query_row([id, number], |row| row.get::<_, Vec<u8>>(0)).optional()?))
             });
             async move {
                 match part.await? {
@@ -273,10 +274,13 @@ impl Results {
         ids: std::ops::Range<u64>,
         count: usize,
     ) -> Result<Vec<FileSummary>, Problem> {
-        let (reader, name) = (audience_of(&filter.sight), filter.name.as_deref().map(folded).unwrap_or_default());
-        let lately =
+        let (reader, name) = (
+            audience_of(&filter.visibility),
+            filter.name.as_deref().map(normalise_for_search).unwrap_or_default(),
+        );
+        let attention_since =
             LogTime::from_unix_millis(self.engine.client().now().unix_millis().saturating_sub(ATTENTION_PERIOD_MS));
-        let bounds = [ids.start.max(self.oldest_id()), ids.end, first_id_at(lately)].map(integer);
+        let bounds = [ids.start.max(self.oldest_id()), ids.end, first_id_at(attention_since)].map(sql_integer);
         let attention =
             if filter.needs_attention { format!("AND ({HAS_FAILURES} OR {IS_UNFINISHED})") } else { String::new() };
         let query = format!(
@@ -284,21 +288,26 @@ impl Results {
              WHERE id >= ?1 AND id < ?2 AND (?3 = '' OR instr(name, ?3)) {attention} ORDER BY id DESC"
         );
         // Copy the set before reading, because a file is stored as done before it leaves the set.
-        let running = lock(&self.running).clone();
+        let running = lock(&self.running_files).clone();
         let read = move |connection: &Connection| {
             let mut statement = connection.prepare_cached(&query)?;
             let (mut rows, mut found) = (statement.query(params![bounds[0], bounds[1], name, bounds[2]])?, Vec::new());
             while let Some(row) = rows.next()?.filter(|_| found.len() < count) {
-                if is_shown(reader.as_deref(), row.get::<_, Option<String>>(1)?.as_deref()) {
+                if is_visible_to(reader.as_deref(), row.get::<_, Option<String>>(1)?.as_deref()) {
                     let id = row.get::<_, i64>(0)?.unsigned_abs();
-                    found.push((id, decoded::<FileSummary>(row, 2)?, row.get::<_, bool>(3)?, row.get::<_, bool>(4)?));
+                    found.push((
+                        id,
+                        from_json_column::<FileSummary>(row, 2)?,
+                        row.get::<_, bool>(3)?,
+                        row.get::<_, bool>(4)?,
+                    ));
                 }
             }
             Ok(found)
         };
         let mut files = Vec::new();
         for (id, mut file, has_failures, is_unfinished) in self.run(read).await? {
-            if file.state == FileState::Running && !running.contains(&id) && !lock(&self.running).contains(&id) {
+            if file.state == FileState::Running && !running.contains(&id) && !lock(&self.running_files).contains(&id) {
                 file.state = FileState::Interrupted;
             }
             file.needs_attention = is_unfinished && file.state != FileState::Running;
@@ -334,7 +343,7 @@ pub(super) fn prune(connection: &Connection, oldest: u64, running: &BTreeSet<u64
     let query = "SELECT id, id < ?2 OR (SELECT files > ?3 OR bytes > ?4 FROM totals) FROM files WHERE id > ?1 ORDER BY id LIMIT 1";
     let mut last = 0;
     loop {
-        let values = [last, integer(oldest), FILES_MAX, TOTAL_BYTES_MAX];
+        let values = [last, sql_integer(oldest), FILES_MAX, TOTAL_BYTES_MAX];
         let next =
             connection.prepare_cached(query)?.query_row(values, |row| <(i64, bool)>::try_from(row)).optional()?;
         let Some((id, true)) = next else { return Ok(()) };

@@ -12,12 +12,12 @@ use rusqlite::{Connection, params};
 
 use super::failures::FailedWork;
 use super::files::{FileState, FileSummary, LineResult, prune, remove};
-use super::terms::folded;
-use super::{PastProblem, ResultOwner, Results, audience_of, encoded, lock};
-use crate::base::sqlite::integer;
+use super::terms::normalise_for_search;
+use super::{PastProblem, ResultOwner, Results, audience_of, lock, to_json};
+use crate::base::sqlite::sql_integer;
 use crate::files::{FileFault, FileRun, LineReport};
 use crate::model::record::time_text;
-use crate::model::written_terms::shortened;
+use crate::model::written_terms::truncate_text;
 
 /// The number of line results that are written as one part.
 const LINES_PER_PART: usize = 256;
@@ -41,7 +41,7 @@ pub struct FilePart {
     /// The line reports, in file order.
     pub reports: Vec<LineReport>,
     /// The next bytes of the response file.
-    pub answer: Bytes,
+    pub response: Bytes,
 }
 
 /// A file that is being executed. Its results are stored unless it is a dry run.
@@ -65,25 +65,25 @@ impl std::fmt::Debug for RecordedFile {
 impl Results {
     /// Builds a file's response from its reports, and stores both. A dry run stores nothing.
     pub fn record(self: &Arc<Self>, origin: FileOrigin, run: FileRun) -> RecordedFile {
-        let FileRun { lines, reports, answer, course, .. } = run;
-        let (media_type, extension) = (answer.media_type.clone(), answer.extension);
-        let recorder = (!course.is_dry_run).then(|| {
+        let FileRun { line_count: lines, reports, response, plan, .. } = run;
+        let (media_type, extension) = (response.media_type.clone(), response.extension);
+        let recorder = (!plan.is_dry_run).then(|| {
             let summary = FileSummary {
                 lines,
-                is_kept: course.is_kept,
+                is_kept: plan.is_queued,
                 answer_type: Some(media_type.clone()),
                 ..self.summary(&origin, FileState::Running)
             };
-            lock(&self.running).insert(origin.id);
+            lock(&self.running_files).insert(origin.id);
             drop(self.add_file(&origin, &summary));
-            let (results, batch) = (Arc::clone(self), course.batch);
-            Recorder { results, origin, summary, batch, lines: Vec::new(), answer: Vec::new(), parts: 0, bytes: 0 }
+            let (results, batch) = (Arc::clone(self), plan.batch);
+            Recorder { results, origin, summary, batch, lines: Vec::new(), response: Vec::new(), parts: 0, bytes: 0 }
         });
-        let state = Some((answer, reports.ready_chunks(LINES_PER_PART), recorder));
+        let state = Some((response, reports.ready_chunks(LINES_PER_PART), recorder));
         let parts = stream::try_unfold(state, |state| async move {
-            let Some((mut answer, mut reports, mut recorder)) = state else { return Ok(None) };
+            let Some((mut response, mut reports, mut recorder)) = state else { return Ok(None) };
             let Some(next) = reports.next().await else {
-                let part = FilePart { reports: Vec::new(), answer: answer.finish().await? };
+                let part = FilePart { reports: Vec::new(), response: response.finish().await? };
                 if let Some(recorder) = &mut recorder {
                     recorder.summary.state = FileState::Done;
                     recorder.add(&part).await;
@@ -91,23 +91,23 @@ impl Results {
                 return Ok(Some((part, None)));
             };
             let next = next.into_iter().collect::<Result<Vec<_>, Problem>>()?;
-            let part = FilePart { answer: answer.add(&next).await?, reports: next };
+            let part = FilePart { response: response.add(&next).await?, reports: next };
             if let Some(recorder) = &mut recorder {
                 recorder.add(&part).await;
             }
-            Ok(Some((part, Some((answer, reports, recorder)))))
+            Ok(Some((part, Some((response, reports, recorder)))))
         });
         RecordedFile { lines, media_type, extension, parts: parts.boxed() }
     }
 
     /// Records a file that was refused before any line was executed, without waiting for the disk.
-    pub fn note_refusal(&self, origin: &FileOrigin, fault: &FileFault) {
+    pub fn record_refusal(&self, origin: &FileOrigin, fault: &FileFault) {
         let problem = match fault {
             FileFault::Failed(error) => PastProblem::from(error),
             FileFault::Questions(_) => PastProblem {
                 code: codes::FILE_AMBIGUOUS,
                 name: "FileAmbiguous".to_owned(),
-                detail: shortened(&fault.to_string()),
+                detail: truncate_text(&fault.to_string()),
                 is_unknown: false,
             },
         };
@@ -138,9 +138,10 @@ impl Results {
         origin: &FileOrigin,
         summary: &FileSummary,
     ) -> impl Future<Output = Result<(), Problem>> + use<> {
-        let (id, audience, sender) = (integer(origin.id), audience_of(&origin.owner.sight), origin.owner.name.clone());
-        let (name, content) = (origin.name.as_deref().map(folded), encoded(summary));
-        let (oldest, running) = (self.oldest_id(), lock(&self.running).clone());
+        let (id, audience, sender) =
+            (sql_integer(origin.id), audience_of(&origin.owner.visibility), origin.owner.name.clone());
+        let (name, content) = (origin.name.as_deref().map(normalise_for_search), to_json(summary));
+        let (oldest, running) = (self.oldest_id(), lock(&self.running_files).clone());
         self.run(move |connection| {
             remove(connection, id)?;
             connection.execute(
@@ -163,7 +164,7 @@ struct Recorder {
     batch: u64,
     /// The line results that are not written yet. `response` buffers the corresponding bytes.
     lines: Vec<LineResult>,
-    answer: Vec<u8>,
+    response: Vec<u8>,
     /// The number of parts written so far. `bytes` is their total size.
     parts: i64,
     bytes: usize,
@@ -175,13 +176,16 @@ impl Recorder {
             *self.summary.results.entry(report.status_name().to_owned()).or_default() += 1;
             self.lines.push(report.into());
             if let Some(error) = &report.error {
-                let (reference, terms) = report.written.as_deref().cloned().unwrap_or_default();
-                let (reference, place) =
+                let (reference, terms) = report.written_terms.as_deref().cloned().unwrap_or_default();
+                let (reference, file_line) =
                     (reference.as_deref().or(report.reference.as_deref()), Some((self.origin.id, report.line)));
-                self.results.note(&self.origin.owner, FailedWork { reference, terms, error, place, batch: self.batch });
+                self.results.record_failed_work(
+                    &self.origin.owner,
+                    FailedWork { reference, terms, error, file_line, batch: self.batch },
+                );
             }
         }
-        self.answer.extend_from_slice(&part.answer);
+        self.response.extend_from_slice(&part.response);
         let is_due = self.lines.len() >= LINES_PER_PART || self.summary.state == FileState::Done;
         if is_due && self.write().await.is_err() {
             // Mark the file as truncated, so that an incomplete response is never served.
@@ -190,22 +194,22 @@ impl Recorder {
     }
 
     fn write(&mut self) -> impl Future<Output = Result<(), Problem>> + use<> {
-        let (lines, answer) = (std::mem::take(&mut self.lines), std::mem::take(&mut self.answer));
-        let (last_line, text) = (lines.last().map_or(0, |last| last.line), encoded(&lines));
-        let statuses = encoded(&lines.iter().map(|line| &line.status).collect::<BTreeSet<_>>());
-        self.bytes += text.len() + answer.len();
+        let (lines, response) = (std::mem::take(&mut self.lines), std::mem::take(&mut self.response));
+        let (last_line, text) = (lines.last().map_or(0, |last| last.line), to_json(&lines));
+        let statuses = to_json(&lines.iter().map(|line| &line.status).collect::<BTreeSet<_>>());
+        self.bytes += text.len() + response.len();
         self.summary.is_cut |= self.bytes > FILE_BYTES_MAX;
-        let (id, number, is_cut) = (integer(self.origin.id), self.parts, self.summary.is_cut);
-        let (is_done, content) = (self.summary.state == FileState::Done, encoded(&self.summary));
-        let (oldest, running) = (self.results.oldest_id(), lock(&self.results.running).clone());
+        let (id, number, is_truncated) = (sql_integer(self.origin.id), self.parts, self.summary.is_cut);
+        let (is_done, content) = (self.summary.state == FileState::Done, to_json(&self.summary));
+        let (oldest, running) = (self.results.oldest_id(), lock(&self.results.running_files).clone());
         self.parts += 1;
         self.results.run(move |connection: &Connection| {
-            let bytes = if is_cut { 0 } else { i64::try_from(text.len() + answer.len()).unwrap_or(i64::MAX) };
+            let bytes = if is_truncated { 0 } else { i64::try_from(text.len() + response.len()).unwrap_or(i64::MAX) };
             let change = "UPDATE files SET is_done = ?, bytes = bytes + ?, content = ? WHERE id = ?";
-            if connection.prepare_cached(change)?.execute(params![is_done, bytes, content, id])? == 0 || is_cut {
+            if connection.prepare_cached(change)?.execute(params![is_done, bytes, content, id])? == 0 || is_truncated {
                 return Ok(());
             }
-            let row = params![id, number, integer(last_line), statuses, text, answer];
+            let row = params![id, number, sql_integer(last_line), statuses, text, response];
             connection.prepare_cached("INSERT INTO parts VALUES (?, ?, ?, ?, ?, ?)")?.execute(row)?;
             connection.prepare_cached("UPDATE totals SET bytes = bytes + ?")?.execute([bytes])?;
             prune(connection, oldest, &running)
@@ -219,6 +223,6 @@ impl Drop for Recorder {
             self.summary.state = FileState::Interrupted;
             drop(self.write());
         }
-        lock(&self.results.running).remove(&self.origin.id);
+        lock(&self.results.running_files).remove(&self.origin.id);
     }
 }

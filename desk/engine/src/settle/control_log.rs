@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use client::{Client, Context, TransactionBuilder};
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use key::MarkerKey;
 use ledger::{NoteId, Party};
 use proto::{Problem, ProblemKind};
@@ -20,7 +20,7 @@ use pruned::MarkerSearch;
 use tokio::sync::{Notify, OnceCell};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::direct::committed;
+use super::direct::require_committed;
 use crate::base::error::EngineError;
 use crate::history::calendar::Calendar;
 use crate::history::follower::Follower;
@@ -87,41 +87,41 @@ impl ControlLog {
     pub(crate) async fn catch_up(&self) -> Result<(), Problem> {
         self.lease_used.notify_one();
         let has_lease = self.current_at().is_some_and(|at| at.elapsed() < LEASE);
-        if has_lease || is_planted(Flaw::CatchUpSkipped) { Ok(()) } else { Box::pin(self.renew()).await }
+        if has_lease || is_injected(Flaw::CatchUpSkipped) { Ok(()) } else { Box::pin(self.renew_lease()).await }
     }
 
     /// Waits until the journal has every marker that has committed.
-    pub(crate) async fn renew(&self) -> Result<(), Problem> {
-        let began = Instant::now();
+    pub(crate) async fn renew_lease(&self) -> Result<(), Problem> {
+        let started_at = Instant::now();
         self.follower.until_current().await?;
         let mut current_at = self.current_at();
-        *current_at = current_at.max(Some(began));
+        *current_at = current_at.max(Some(started_at));
         Ok(())
     }
 
     /// Keeps the lease valid while the desk is in use.
-    pub(crate) async fn renew_for_ever(&self) -> ! {
+    pub(crate) async fn run_lease_renewal(&self) -> ! {
         loop {
             self.lease_used.notified().await;
             for _ in 0..IDLE_RENEWALS {
                 // after a failure, each attempt catches up by itself
-                drop(futures::future::join(self.renew(), sleep(RENEWAL_INTERVAL)).await);
+                drop(futures::future::join(self.renew_lease(), sleep(RENEWAL_INTERVAL)).await);
             }
         }
     }
 
     /// Waits until every other desk is guaranteed to see the markers that are now in the journal.
     pub(crate) async fn until_leases_expire(&self) {
-        if !is_planted(Flaw::LeaseNotAwaited) {
-            sleep_until(self.journal.markers().added_at() + LEASE + LEASE_MARGIN).await;
+        if !is_injected(Flaw::LeaseNotAwaited) {
+            sleep_until(self.journal.markers().last_added_at() + LEASE + LEASE_MARGIN).await;
         }
     }
 
     /// Reads the marker chain of one of a party's references from the journal, querying the ledger for any gaps. Fails
     /// for a blocked party, whose markers the desk may be unable to find.
-    pub(crate) async fn read(&self, party: Party, subject: NoteId) -> Result<ControlChain, Problem> {
-        if let Some(why) = self.names.why_blocked(&party) {
-            return Err(Problem::new(ProblemKind::Forbidden, why));
+    pub(crate) async fn read_chain(&self, party: Party, subject: NoteId) -> Result<ControlChain, Problem> {
+        if let Some(reason) = self.names.blocked_reason(&party) {
+            return Err(Problem::new(ProblemKind::Forbidden, reason));
         }
         let (mut chain, has_gaps) = (ControlChain::default(), self.lookup.has_gaps(&party));
         if !(has_gaps || self.journal.markers().has_any(&party)) || !self.names.is_own(&party) {
@@ -134,21 +134,24 @@ impl ControlLog {
             if !has_gaps && !self.journal.markers().contains(&party, &name) {
                 break;
             }
-            next = match Box::pin(self.lookup.recall_or_pruned(party, party, &marker_reference(&name))).await? {
+            next = match Box::pin(self.lookup.find_recorded_or_pruned(party, party, &marker_reference(&name))).await? {
                 (Some(record), _) => {
-                    let content = content_of(&key, &record).unwrap_or_else(|| unreadable(subject, record.position));
+                    let content = decrypt_marker(&key, &record)
+                        .unwrap_or_else(|| unreadable_marker_hold(subject, record.position));
                     markers.insert(record.position, content);
                     chain.next_number = number + 1;
                     Some(chain.next_number)
                 }
-                (None, Some(pruned)) if !is_planted(Flaw::MarkersEndAtPruned) => {
-                    Box::pin(self.next_retained(party, subject, number, pruned.before_batch)).await?
+                (None, Some(pruned)) if !is_injected(Flaw::MarkersEndAtPruned) => {
+                    Box::pin(self.next_retained_marker(party, subject, number, pruned.before_batch)).await?
                 }
                 (None, _) => None,
             };
         }
         // Order by position instead of number, because the number of a pruned marker can be reused.
-        markers.into_iter().for_each(|(position, it)| chain.push(position, it.revision, &it.control, it.seen));
+        markers
+            .into_iter()
+            .for_each(|(position, it)| chain.push(position, it.revision, &it.control, it.last_seen_position));
         Ok(chain)
     }
 
@@ -158,7 +161,7 @@ impl ControlLog {
         let Some(party) = party.filter(|party| is_marker(&record.legs) && self.names.can_act_for(party)) else {
             return Ok(None);
         };
-        Ok(content_of(&self.key(party).await?, record).map(|it| it.subject))
+        Ok(decrypt_marker(&self.key(party).await?, record).map(|it| it.subject))
     }
 
     pub(crate) fn new_revision(&self) -> u64 {
@@ -175,7 +178,7 @@ impl ControlLog {
         self.calendar.calibrate().await?;
         let context = self.client.context().await?;
         let validity_ms = context.valid_until.unix_millis().saturating_sub(self.client.now().unix_millis());
-        let context = Context { valid_until: self.calendar.estimate().plus_millis(validity_ms), ..context };
+        let context = Context { valid_until: self.calendar.estimated_time().plus_millis(validity_ms), ..context };
         let (mut markers, mut signed) = (markers.into_iter().peekable(), Vec::new());
         while markers.peek().is_some() {
             let (mut transaction, mut count) = (TransactionBuilder::new(context), 0);
@@ -190,7 +193,7 @@ impl ControlLog {
         let outcomes = futures::future::join_all(signed.iter().map(|it| self.client.submit(it))).await;
         for (sent, outcome) in signed.iter().zip(outcomes) {
             let outcome = self.client.reauthorize(sent, std::slice::from_ref(&signer), outcome).await;
-            self.follower.until_reached(committed(outcome)?.1).await;
+            self.follower.until_reached(require_committed(outcome)?.1).await;
         }
         Ok(())
     }
@@ -210,17 +213,17 @@ impl ControlLog {
     }
 }
 
-fn content_of(key: &MarkerKey, record: &SettlementRecord) -> Option<MarkerContent> {
+fn decrypt_marker(key: &MarkerKey, record: &SettlementRecord) -> Option<MarkerContent> {
     key.open(record.nonce, record.references.iter().map(|(_, it, _)| it))
 }
 
 /// A marker in an unknown format counts as a hold that only an administrator can release.
-fn unreadable(subject: NoteId, revision: u64) -> MarkerContent {
-    let hold = Hold { by: "a desk of a newer version".to_owned(), source: HoldSource::Request };
+fn unreadable_marker_hold(subject: NoteId, revision: u64) -> MarkerContent {
+    let hold = Hold { placed_by: "a desk of a newer version".to_owned(), source: HoldSource::Request };
     MarkerContent {
         subject,
         revision,
         control: Control { holds: [(HoldLevel::Administrator, hold)].into(), ..Control::default() },
-        seen: None,
+        last_seen_position: None,
     }
 }

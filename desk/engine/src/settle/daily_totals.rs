@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use ledger::{AssetType, Leg, LogTime, NoteId, Party, TermsId};
 use proto::Problem;
 
@@ -39,7 +39,7 @@ pub(crate) struct Delivery {
 pub(crate) struct DailyTotals {
     journal: Arc<Journal>,
     calendar: Arc<Calendar>,
-    refreshing: SharedRead<Result<(), Problem>>,
+    shared_refresh: SharedRead<Result<(), Problem>>,
     totals: Mutex<Totals>,
 }
 
@@ -50,13 +50,13 @@ struct Totals {
     after: Option<u64>,
     delivered: BTreeMap<Account, i128>,
     /// The open proposals in `delivered`, with their payers.
-    proposed: BTreeSet<(TermsId, Party)>,
+    open_proposals: BTreeSet<(TermsId, Party)>,
     reserved: BTreeMap<NoteId, (Account, SettlementDate, i128)>,
     reserved_sums: BTreeMap<(Account, SettlementDate), i128>,
     /// The released reservations, each with the refresh count at its release. A reservation with `None` counts until
     /// the next day.
-    ended: BTreeMap<NoteId, Option<u64>>,
-    refreshes: u64,
+    released: BTreeMap<NoteId, Option<u64>>,
+    refresh_count: u64,
 }
 
 impl DailyTotals {
@@ -64,7 +64,7 @@ impl DailyTotals {
         Self {
             journal: Arc::clone(journal),
             calendar: Arc::clone(calendar),
-            refreshing: SharedRead::default(),
+            shared_refresh: SharedRead::default(),
             totals: Mutex::default(),
         }
     }
@@ -74,7 +74,7 @@ impl DailyTotals {
         if rules.daily_approval_above.is_empty() {
             Ok(())
         } else {
-            Box::pin(self.refreshing.answer(self.read_events())).await
+            Box::pin(self.shared_refresh.fetch(self.read_events())).await
         }
     }
 
@@ -98,14 +98,14 @@ impl DailyTotals {
             totals.reserved.insert(reference, (account, date, units));
             *totals.reserved_sums.entry((account, date)).or_default() += units;
         }
-        total > threshold.minor_units() && !is_planted(Flaw::DailyTotalIgnored)
+        total > threshold.minor_units() && !is_injected(Flaw::DailyTotalIgnored)
     }
 
     /// Releases a reservation. If the delivery's outcome is unknown, the amount still counts for the rest of the day.
-    pub(crate) fn release(&self, reference: NoteId, is_unknown: bool) {
+    pub(crate) fn release(&self, reference: NoteId, is_outcome_unknown: bool) {
         let totals = &mut *self.lock();
         if totals.reserved.contains_key(&reference) {
-            totals.ended.insert(reference, (!is_unknown).then_some(totals.refreshes));
+            totals.released.insert(reference, (!is_outcome_unknown).then_some(totals.refresh_count));
         }
     }
 
@@ -121,12 +121,13 @@ impl DailyTotals {
                 .search(JournalSearch { filter, after, all_events: true, limit: EVENTS_PER_PAGE, newest_first: false })
                 .await?;
             let mut totals = self.lock();
-            page.records.iter().for_each(|record| totals.count(record));
+            page.records.iter().for_each(|record| totals.add_record(record));
             totals.after = page.end.or(after);
             if !page.has_more {
-                let ended = totals.ended.iter().filter(|(_, before)| before.is_some_and(|before| before < refresh));
-                let ended: Vec<NoteId> = ended.map(|(reference, _)| *reference).collect();
-                ended.iter().for_each(|reference| totals.remove(reference));
+                let released =
+                    totals.released.iter().filter(|(_, before)| before.is_some_and(|before| before < refresh));
+                let released: Vec<NoteId> = released.map(|(reference, _)| *reference).collect();
+                released.iter().for_each(|reference| totals.remove(reference));
                 return Ok(());
             }
         }
@@ -140,21 +141,23 @@ impl DailyTotals {
 impl Totals {
     fn begin_refresh(&mut self, since: Option<LogTime>) -> u64 {
         if self.since != since {
-            (self.since, self.after, self.delivered, self.proposed) = (since, None, BTreeMap::new(), BTreeSet::new());
-            self.ended.values_mut().for_each(|before| *before = Some(0));
+            (self.since, self.after, self.delivered, self.open_proposals) =
+                (since, None, BTreeMap::new(), BTreeSet::new());
+            self.released.values_mut().for_each(|before| *before = Some(0));
         }
-        self.refreshes += 1;
-        self.refreshes
+        self.refresh_count += 1;
+        self.refresh_count
     }
 
     /// Adds a journal record to the totals. A proposal counts once its funds are locked. An open offer does not,
     /// because its queued instruction has a reservation.
-    fn count(&mut self, record: &SettlementRecord) {
-        let (is_settled, seller) = (record.status() == SettlementStatus::Settled, OfferReference::own_of(record));
+    fn add_record(&mut self, record: &SettlementRecord) {
+        let (is_settled, seller) =
+            (record.status() == SettlementStatus::Settled, OfferReference::seller_reference_of(record));
         for payer in record.legs.iter().map(|leg| leg.payer).collect::<BTreeSet<Party>>() {
-            let was_counted = record.terms.is_some_and(|terms| self.proposed.remove(&(terms, payer)));
+            let was_counted = record.terms.is_some_and(|terms| self.open_proposals.remove(&(terms, payer)));
             let is_locked = seller.is_none() && record.allocations.iter().any(|(_, locked)| locked.payer == payer);
-            self.proposed.extend(record.terms.filter(|_| is_locked).map(|terms| (terms, payer)));
+            self.open_proposals.extend(record.terms.filter(|_| is_locked).map(|terms| (terms, payer)));
             let sign = i128::from(is_settled || is_locked) - i128::from(was_counted);
             for leg in record.legs.iter().filter(|leg| leg.payer == payer) {
                 *self.delivered.entry((payer, leg.asset)).or_default() +=
@@ -162,8 +165,8 @@ impl Totals {
             }
         }
         let references = record.references.iter().map(|(party, reference, _)| (party, reference));
-        for (party, reference) in
-            references.chain(seller.iter().filter(|_| is_settled).map(|(party, own)| (party, own)))
+        for (party, reference) in references
+            .chain(seller.iter().filter(|_| is_settled).map(|(party, seller_reference)| (party, seller_reference)))
         {
             self.remove(&NoteId::of_reference(party, reference));
         }
@@ -171,8 +174,8 @@ impl Totals {
 
     fn remove(&mut self, reference: &NoteId) {
         let Some((account, date, units)) = self.reserved.remove(reference) else { return };
-        self.ended.remove(reference);
-        let left = self.reserved_sums.remove(&(account, date)).unwrap_or_default() - units;
-        self.reserved_sums.extend((left > 0).then_some(((account, date), left)));
+        self.released.remove(reference);
+        let remaining = self.reserved_sums.remove(&(account, date)).unwrap_or_default() - units;
+        self.reserved_sums.extend((remaining > 0).then_some(((account, date), remaining)));
     }
 }

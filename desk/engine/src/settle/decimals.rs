@@ -22,7 +22,7 @@ use crate::history::view::Presenter;
 use crate::model::caller::Caller;
 use crate::model::instruction::{Instruction, InstructionAction};
 use crate::model::record::SettlementRecord;
-use crate::settle::direct::committed;
+use crate::settle::direct::require_committed;
 use crate::settle::resolver::{Commitment, DeskOperation, Resolution, Resolver, is_recorded_as};
 use crate::settle::swap::swap_signers;
 
@@ -45,7 +45,7 @@ pub(crate) struct DecimalsGuard {
     lookup: Arc<Lookup>,
     presenter: Arc<Presenter>,
     /// Per-issuer locks that serialise recording the first use of an asset.
-    first_uses: RefCountedMap<tokio::sync::Mutex<()>>,
+    first_use_locks: RefCountedMap<tokio::sync::Mutex<()>>,
 }
 
 impl DecimalsGuard {
@@ -64,7 +64,7 @@ impl DecimalsGuard {
             resolver: Arc::clone(resolver),
             lookup: Arc::clone(lookup),
             presenter: Arc::clone(presenter),
-            first_uses: RefCountedMap::default(),
+            first_use_locks: RefCountedMap::default(),
         })
     }
 
@@ -73,29 +73,31 @@ impl DecimalsGuard {
     }
 
     /// Resolves an instruction that the desk is about to execute.
-    pub(crate) async fn read(
+    pub(crate) async fn resolve(
         &self,
         caller: &dyn Caller,
         instruction: &Instruction,
     ) -> Result<ResolvedInstruction, EngineError> {
-        let blank = self.refresh(instruction).await?;
-        match (self.resolver.resolve(instruction).await, blank) {
-            (Ok(resolution), Some(blank)) => Box::pin(self.read_first(caller, instruction, resolution, blank)).await,
+        let unused_asset = self.refresh(instruction).await?;
+        match (self.resolver.resolve(instruction).await, unused_asset) {
+            (Ok(resolution), Some(unused_asset)) => {
+                Box::pin(self.resolve_first_use(caller, instruction, resolution, unused_asset)).await
+            }
             (Ok(resolution), None) => Ok(ResolvedInstruction::Resolved(resolution)),
-            (Err(problem), _) => Box::pin(self.read_repeat(caller, instruction, problem.into())).await,
+            (Err(problem), _) => Box::pin(self.resolve_repeat(caller, instruction, problem.into())).await,
         }
     }
 
     /// Resolves an instruction for a dry run, without recording anything.
-    pub(crate) async fn try_out(
+    pub(crate) async fn resolve_dry_run(
         &self,
         caller: &dyn Caller,
         instruction: &Instruction,
     ) -> Result<Resolution, EngineError> {
         self.refresh(instruction).await?;
-        match self.resolver.trial().resolve(instruction).await {
+        match self.resolver.for_dry_run().resolve(instruction).await {
             Ok(resolution) => Ok(resolution),
-            Err(problem) => match Box::pin(self.read_repeat(caller, instruction, problem.into())).await? {
+            Err(problem) => match Box::pin(self.resolve_repeat(caller, instruction, problem.into())).await? {
                 ResolvedInstruction::Resolved(resolution) | ResolvedInstruction::AlreadySettled(resolution, _) => {
                     Ok(resolution)
                 }
@@ -112,18 +114,18 @@ impl DecimalsGuard {
     }
 
     /// Resolves an instruction that delivers an asset that has been neither described nor used.
-    async fn read_first(
+    async fn resolve_first_use(
         &self,
         caller: &dyn Caller,
         instruction: &Instruction,
         resolution: Resolution,
-        blank: AssetType,
+        unused_asset: AssetType,
     ) -> Result<ResolvedInstruction, EngineError> {
         let party = resolution.party;
         let DeskOperation::Referenced(reference, commitment) = &resolution.operation else {
             return Ok(ResolvedInstruction::Resolved(resolution));
         };
-        let Some(leg) = delivered(commitment, &party, &blank) else {
+        let Some(leg) = delivered_leg(commitment, &party, &unused_asset) else {
             return Ok(ResolvedInstruction::Resolved(resolution));
         };
         self.check_rights(caller, &party, commitment)?;
@@ -134,11 +136,11 @@ impl DecimalsGuard {
         caller.may_deliver(&leg.payer, &[leg])?;
         if !matches!(commitment, Commitment::Issue(_)) {
             // Fail now, because a strategy might wait for funds that are only issued after the asset is described.
-            let [payer, wanted, _] = self.presenter.leg_words(&leg).await?;
+            let [payer, amount, _] = self.presenter.format_leg_parts(&leg).await?;
             let payer = if matches!(commitment, Commitment::Swap(_)) { &payer } else { "the party" };
-            return Err(EngineError::Insufficient(format!("{payer} must deliver {wanted}, but none has been issued")));
+            return Err(EngineError::Insufficient(format!("{payer} must deliver {amount}, but none has been issued")));
         }
-        self.use_once(&signer, leg.asset).await?;
+        self.record_first_use(&signer, leg.asset).await?;
         // A description may have committed before the first use.
         self.refresh(instruction).await?;
         Ok(ResolvedInstruction::Resolved(self.resolver.resolve(instruction).await?))
@@ -157,11 +159,11 @@ impl DecimalsGuard {
 
     /// Records a use of an asset on the ledger without moving funds. The issuer atomically grants itself bookkeeping
     /// treatment and revokes the grant.
-    async fn use_once(&self, issuer: &Arc<dyn Signer>, asset: AssetType) -> Result<(), EngineError> {
-        let lock = self.first_uses.of(*asset.issuer.as_bytes());
+    async fn record_first_use(&self, issuer: &Arc<dyn Signer>, asset: AssetType) -> Result<(), EngineError> {
+        let lock = self.first_use_locks.acquire(*asset.issuer.as_bytes());
         let _guard = lock.lock().await;
         let mut rebuilds = client::Rebuilds::default();
-        while self.assets.is_blank(&asset).await? {
+        while self.assets.is_undescribed_and_unused(&asset).await? {
             let (mut granting, mut revoking) = (self.client.begin().await?, self.client.begin().await?);
             let granted = granting.grant(asset, asset.issuer).prepare()?;
             granted.outputs().iter().for_each(|grant| _ = revoking.revoke(grant));
@@ -171,7 +173,7 @@ impl DecimalsGuard {
             }
             let outcomes = self.client.submit_group(&members).await;
             if !outcomes.iter().any(|outcome| rebuilds.should_rebuild(&self.client, outcome)) {
-                return outcomes.into_iter().try_for_each(|outcome| committed(outcome).map(drop));
+                return outcomes.into_iter().try_for_each(|outcome| require_committed(outcome).map(drop));
             }
         }
         Ok(())
@@ -179,7 +181,7 @@ impl DecimalsGuard {
 
     /// Checks whether an instruction that was refused for a missing decimal point repeats an earlier settlement in
     /// minor units. Returns the refusal otherwise.
-    async fn read_repeat(
+    async fn resolve_repeat(
         &self,
         caller: &dyn Caller,
         instruction: &Instruction,
@@ -187,22 +189,22 @@ impl DecimalsGuard {
     ) -> Result<ResolvedInstruction, EngineError> {
         let (mut earlier, mut described_at) = (instruction.clone(), Vec::new());
         for text in [&mut earlier.deliver, &mut earlier.receive].into_iter().flatten() {
-            if let Some((meaning, place)) = self.assets.earlier_meaning(text) {
+            if let Some((meaning, log_position)) = self.assets.earlier_meaning(text) {
                 *text = meaning;
-                described_at.push(place);
+                described_at.push(log_position);
             }
         }
         let Some(described_at) = described_at.into_iter().min() else { return Err(refusal) };
         let Ok(Resolution { party, operation: DeskOperation::Referenced(reference, commitment) }) =
-            self.resolver.trial().resolve(&earlier).await
+            self.resolver.for_dry_run().resolve(&earlier).await
         else {
             return Err(refusal);
         };
         self.check_rights(caller, &party, &commitment)?;
-        let Some(record) = self.lookup.find_now(party, &reference).await? else { return Err(refusal) };
+        let Some(record) = self.lookup.find_current(party, &reference).await? else { return Err(refusal) };
         // A settlement after the description may have been written with a decimal point, and this instruction may mean
         // whole units.
-        let is_earlier = described_at.is_some_and(|place| record.position >> 16 <= place.get());
+        let is_earlier = described_at.is_some_and(|log_position| record.position >> 16 <= log_position.get());
         if is_earlier && is_recorded_as(&record, &party, &reference, &commitment) {
             let operation = DeskOperation::Referenced(reference, commitment);
             return Ok(ResolvedInstruction::AlreadySettled(Resolution { party, operation }, Box::new(record)));
@@ -220,16 +222,20 @@ impl DecimalsGuard {
     /// Returns a head at which the delivered asset was neither described nor used, for an externally signed
     /// instruction. The transaction includes the head, so that [`Self::check_decimals_unchanged`] can detect
     /// descriptions that the signer did not know about.
-    pub(crate) async fn head_if_blank(&self, instruction: &Instruction) -> Result<Option<SeenHead>, Problem> {
+    pub(crate) async fn head_if_asset_unused(&self, instruction: &Instruction) -> Result<Option<SeenHead>, Problem> {
         let Some(asset) = self.refresh(instruction).await? else { return Ok(None) };
         let head = self.client.position(Consistency::Linearizable).await?;
-        Ok(self.assets.is_blank(&asset).await?.then_some(SeenHead { size: head.size, log_root: head.log_root }))
+        Ok(self
+            .assets
+            .is_undescribed_and_unused(&asset)
+            .await?
+            .then_some(SeenHead { size: head.size, log_root: head.log_root }))
     }
 
     /// Refuses a transaction that was prepared in minor units if its previously unused asset has since been given
     /// decimals.
-    pub(crate) async fn expect_same_meaning(&self, prepared: &Prepared) -> Result<(), Problem> {
-        let Body { seen_head: Some(seen), intent, .. } = prepared.body() else { return Ok(()) };
+    pub(crate) async fn check_decimals_unchanged(&self, prepared: &Prepared) -> Result<(), Problem> {
+        let Body { seen_head: Some(seen_head), intent, .. } = prepared.body() else { return Ok(()) };
         let assets = match intent {
             Intent::Movements(movements) => movements.supply.iter().map(|change| change.asset).collect(),
             Intent::Command(Command::Transfer { asset, .. }) => vec![*asset],
@@ -238,7 +244,7 @@ impl DecimalsGuard {
         for asset in assets {
             let status = self.assets.current_status(&asset).await?;
             let has_changed = status.undescribed_use == UndescribedUse::Unused
-                && status.described_at.is_some_and(|place| place >= seen.size)
+                && status.described_at.is_some_and(|log_position| log_position >= seen_head.size)
                 && status.description.is_some_and(|description| description.decimals > 0);
             if has_changed
                 && self
@@ -249,11 +255,11 @@ impl DecimalsGuard {
                     .sequenced
                     .is_none()
             {
-                let why = format!(
+                let reason = format!(
                     "was prepared before {} was given decimals: prepare it again, with a decimal point",
                     asset.symbol
                 );
-                return Err(Problem::bad_request("body", why));
+                return Err(Problem::bad_request("body", reason));
             }
         }
         Ok(())
@@ -261,7 +267,7 @@ impl DecimalsGuard {
 }
 
 /// Returns the leg in which the desk delivers an asset, if the commitment includes that leg.
-fn delivered(commitment: &Commitment, party: &Party, asset: &AssetType) -> Option<Leg> {
+fn delivered_leg(commitment: &Commitment, party: &Party, asset: &AssetType) -> Option<Leg> {
     match commitment {
         Commitment::Pay(leg) | Commitment::Issue(leg) => Some(*leg),
         Commitment::Propose(terms, _) => terms.legs.iter().find(|leg| leg.payer == *party).copied(),

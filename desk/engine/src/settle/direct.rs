@@ -49,8 +49,8 @@ impl DirectSender {
         loop {
             let (outcome, body) = self.send_once(signer, &transaction).await?;
             if !rebuilds.should_rebuild(&self.client, &outcome) {
-                let (record, batch) = committed(outcome)?;
-                return Ok(events(&record, batch, &body));
+                let (record, batch) = require_committed(outcome)?;
+                return Ok(settlement_events(&record, batch, &body));
             }
             Rebuilds::renew(&self.client, &mut transaction).await?;
         }
@@ -98,27 +98,27 @@ impl DirectSender {
     /// # Errors
     /// Fails if the asset has a different description, the desk does not have the issuer's key, or the transaction
     /// fails.
-    pub async fn describe(&self, wanted: &AssetDescription) -> Result<(), EngineError> {
-        let asset = wanted.asset;
+    pub async fn describe(&self, description: &AssetDescription) -> Result<(), EngineError> {
+        let asset = description.asset;
         if self.client.description(&asset, Consistency::Linearizable).await?.is_none() {
             let (signer, mut transaction) = (self.names.signer(&asset.issuer)?, self.client.begin().await?);
-            transaction.describe(wanted.clone());
+            transaction.describe(description.clone());
             match self.send(&signer, transaction).await {
                 // Another desk described the asset first.
                 Err(EngineError::Rejected(rejection)) if matches!(*rejection, Rejection::NoteRepeated { .. }) => {}
-                sent => drop(sent?),
+                result => drop(result?),
             }
         }
         self.assets.expire();
         match self.assets.description(&asset).await.map_err(outcome_unknown)? {
-            Some(known) if known != *wanted => Err(described_otherwise(&known)),
+            Some(existing) if existing != *description => Err(description_conflict(&existing)),
             Some(_) | None => Ok(()),
         }
     }
 }
 
-pub(crate) fn described_otherwise(known: &AssetDescription) -> EngineError {
-    let AssetDescription { asset, name, decimals } = known;
+pub(crate) fn description_conflict(existing: &AssetDescription) -> EngineError {
+    let AssetDescription { asset, name, decimals } = existing;
     EngineError::NameTaken(format!(
         "{} is already described as {:?} with {decimals} decimals",
         asset.symbol,
@@ -127,7 +127,7 @@ pub(crate) fn described_otherwise(known: &AssetDescription) -> EngineError {
 }
 
 /// Returns the record and batch number of a committed transaction. Any other outcome becomes an error.
-pub(crate) fn committed(outcome: Outcome) -> Result<(OutcomeRecord, u64), EngineError> {
+pub(crate) fn require_committed(outcome: Outcome) -> Result<(OutcomeRecord, u64), EngineError> {
     match outcome {
         Outcome::Committed { record, batch } => Ok((record, batch)),
         Outcome::Rejected { rejection, .. } => Err(rejection.into()),
@@ -136,7 +136,7 @@ pub(crate) fn committed(outcome: Outcome) -> Result<(OutcomeRecord, u64), Engine
     }
 }
 
-pub(crate) fn events(record: &OutcomeRecord, batch: u64, body: &Body) -> Vec<(SettlementEvent, EventTime)> {
+pub(crate) fn settlement_events(record: &OutcomeRecord, batch: u64, body: &Body) -> Vec<(SettlementEvent, EventTime)> {
     let time = EventTime { batch, log_time: record.log_time };
     SettlementEvent::of(record.transaction, record.sequence, body).into_iter().map(|event| (event, time)).collect()
 }

@@ -87,7 +87,7 @@ pub struct DryRuns {
 #[derive(Debug)]
 pub struct DryRun {
     request: Arc<DryRunRequest>,
-    lookups: Arc<Semaphore>,
+    lookup_permits: Arc<Semaphore>,
     /// Receives the forecast from the previous instruction once that instruction has been checked.
     forecast: Option<oneshot::Receiver<Forecast>>,
 }
@@ -97,7 +97,7 @@ struct DryRunRequest {
     desk: Arc<DryRuns>,
     caller: Arc<dyn Caller>,
     /// Set once the journal contains every event from before the request.
-    is_current: OnceCell<()>,
+    journal_caught_up: OnceCell<()>,
 }
 
 /// An instruction that is being checked.
@@ -110,7 +110,7 @@ struct LedgerFindings {
     party: Party,
     operation: DeskOperation,
     /// The existing settlement with the instruction's reference, if any.
-    used: Option<SettlementRecord>,
+    existing_settlement: Option<SettlementRecord>,
     /// The proposal that the instruction accepts, rejects or withdraws.
     proposal: Result<SettlementRecord, EngineError>,
 }
@@ -119,25 +119,27 @@ impl DryRuns {
     /// Starts a dry run for the instructions of one request.
     pub fn begin(self: &Arc<Self>, caller: Arc<dyn Caller>) -> DryRun {
         let caller = self.gate.without_approval(&caller, &[]);
-        let request = Arc::new(DryRunRequest { desk: Arc::clone(self), caller, is_current: OnceCell::new() });
-        DryRun { request, lookups: Arc::new(Semaphore::new(CONCURRENT_LOOKUPS_MAX)), forecast: None }
+        let request = Arc::new(DryRunRequest { desk: Arc::clone(self), caller, journal_caught_up: OnceCell::new() });
+        DryRun { request, lookup_permits: Arc::new(Semaphore::new(CONCURRENT_LOOKUPS_MAX)), forecast: None }
     }
 }
 
 impl DryRun {
     /// Starts checking the next instruction, which is at `index` in the request.
     pub async fn check(&mut self, index: usize, instruction: Instruction) -> PendingCheck {
-        let permit = Arc::clone(&self.lookups).acquire_owned().await;
+        let permit = Arc::clone(&self.lookup_permits).acquire_owned().await;
         let (to_next, next) = oneshot::channel();
-        let (request, earlier) = (Arc::clone(&self.request), self.forecast.replace(next));
+        let (request, previous_forecast) = (Arc::clone(&self.request), self.forecast.replace(next));
         PendingCheck(seams::tasks::spawn(async move {
-            let findings = in_time(Box::pin(request.find(&instruction))).await;
+            let findings = with_step_timeout(Box::pin(request.look_up(&instruction))).await;
             drop(permit);
-            let mut forecast = match earlier {
-                Some(earlier) => earlier.await.map_err(stopped)?,
+            let mut forecast = match previous_forecast {
+                Some(previous_forecast) => previous_forecast.await.map_err(shutdown_problem)?,
                 None => Forecast::default(),
             };
-            let view = in_time(Box::pin(async { request.add(&mut forecast, index, findings?).await })).await;
+            let view =
+                with_step_timeout(Box::pin(async { request.add_to_forecast(&mut forecast, index, findings?).await }))
+                    .await;
             // Sending fails if this is the last instruction.
             drop(to_next.send(forecast));
             view
@@ -150,23 +152,25 @@ impl PendingCheck {
     ///
     /// # Errors
     /// Fails if the instruction would fail or cannot be checked.
-    pub async fn answer(self) -> Result<DryRunView, EngineError> {
-        self.0.await.map_err(stopped)?
+    pub async fn result(self) -> Result<DryRunView, EngineError> {
+        self.0.await.map_err(shutdown_problem)?
     }
 }
 
 impl DryRunRequest {
-    async fn add(
+    async fn add_to_forecast(
         &self,
         forecast: &mut Forecast,
         index: usize,
         findings: LedgerFindings,
     ) -> Result<DryRunView, EngineError> {
         let warnings = self.desk.presenter.warnings();
-        let warnings = match (&findings.used, &findings.operation) {
-            (Some(record), _) => warnings.of_settlement(record, Some(findings.party)).await,
-            (None, DeskOperation::Referenced(_, Commitment::Swap(swap))) => warnings.of_unused(swap.parties).await,
-            (None, DeskOperation::Referenced(..)) => warnings.of_unused([findings.party]).await,
+        let warnings = match (&findings.existing_settlement, &findings.operation) {
+            (Some(record), _) => warnings.for_settlement(record, Some(findings.party)).await,
+            (None, DeskOperation::Referenced(_, Commitment::Swap(swap))) => {
+                warnings.for_unused_reference(swap.parties).await
+            }
+            (None, DeskOperation::Referenced(..)) => warnings.for_unused_reference([findings.party]).await,
             (None, DeskOperation::Cancel(..)) => Vec::new(),
         };
         let mut view = forecast.add(self, index, findings).await?;
@@ -174,48 +178,52 @@ impl DryRunRequest {
         Ok(view)
     }
 
-    async fn find(&self, instruction: &Instruction) -> Result<LedgerFindings, EngineError> {
+    async fn look_up(&self, instruction: &Instruction) -> Result<LedgerFindings, EngineError> {
         let DryRuns { names, resolver, decimals, follower, lookup, proposals, .. } = &*self.desk;
-        self.caller.still_valid()?;
-        self.is_current.get_or_try_init(async || follower.until_current().await.map(drop)).await?;
-        let resolution = decimals.try_out(&*self.caller, instruction).await?;
-        self.desk.gate.check(&UsedReference::all_of(&*self.caller, &resolution, &instruction.further)).await?;
+        self.caller.check_still_valid()?;
+        self.journal_caught_up.get_or_try_init(async || follower.until_current().await.map(drop)).await?;
+        let resolution = decimals.resolve_dry_run(&*self.caller, instruction).await?;
+        self.desk.gate.check(&UsedReference::from_resolution(&*self.caller, &resolution, &instruction.further)).await?;
         let Resolution { party, operation } = resolution;
         if let DeskOperation::Referenced(_, Commitment::Swap(swap)) = &operation {
             swap_signers(names, &*self.caller, swap.parties)?;
         }
         self.caller.may_act_for(&party)?;
         names.signer(&party)?;
-        let (used, answered) = match &operation {
+        let (existing_settlement, proposal_name) = match &operation {
             DeskOperation::Referenced(_, Commitment::Swap(swap)) => {
-                (swap.repeated(names, lookup.recall_all(&swap.references).await?)?, None)
+                (swap.find_repeat(names, lookup.find_all_recorded(&swap.references).await?)?, None)
             }
             DeskOperation::Referenced(reference, Commitment::Accept(terms)) => {
-                (lookup.recall(party, party, reference).await?, Some(ProposalName::Terms(*terms)))
+                (lookup.find_recorded(party, party, reference).await?, Some(ProposalName::Terms(*terms)))
             }
-            DeskOperation::Referenced(reference, _) => (lookup.recall(party, party, reference).await?, None),
+            DeskOperation::Referenced(reference, _) => (lookup.find_recorded(party, party, reference).await?, None),
             DeskOperation::Cancel(_, name) => (None, Some(name.clone())),
         };
-        let proposal = match answered {
-            Some(name) => match proposals.named(&self.caller.sight(), &name).await {
+        let proposal = match proposal_name {
+            Some(name) => match proposals.find_by_name(&self.caller.visibility(), &name).await {
                 Err(error) if matches!(operation, DeskOperation::Referenced(..)) => Err(proposals
-                    .explain_mismatch(&self.caller.sight(), error, resolver.intended_proposal(instruction, party).await)
+                    .explain_mismatch(
+                        &self.caller.visibility(),
+                        error,
+                        resolver.intended_proposal(instruction, party).await,
+                    )
                     .await),
                 found => found,
             },
             None => Err(EngineError::NotProposed(String::new())),
         };
-        Ok(LedgerFindings { party, operation, used, proposal })
+        Ok(LedgerFindings { party, operation, existing_settlement, proposal })
     }
 }
 
-async fn in_time<T>(step: impl Future<Output = Result<T, EngineError>>) -> Result<T, EngineError> {
-    let silent = |_elapsed| {
+async fn with_step_timeout<T>(step: impl Future<Output = Result<T, EngineError>>) -> Result<T, EngineError> {
+    let timeout_error = |_elapsed| {
         Err(Problem::new(ProblemKind::Unreachable, "the instruction was not checked: no node is responding").into())
     };
-    timeout(STEP_TIMEOUT, step).await.unwrap_or_else(silent)
+    timeout(STEP_TIMEOUT, step).await.unwrap_or_else(timeout_error)
 }
 
-fn stopped(why: impl std::fmt::Display) -> Problem {
-    Problem::new(ProblemKind::ShuttingDown, format!("the instruction was not checked: {why}"))
+fn shutdown_problem(reason: impl std::fmt::Display) -> Problem {
+    Problem::new(ProblemKind::ShuttingDown, format!("the instruction was not checked: {reason}"))
 }

@@ -8,7 +8,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use ledger::{NoteId, Party, SettlementReference};
 use proto::Problem;
 use tokio::sync::Notify;
@@ -34,7 +34,7 @@ pub(crate) struct SettlementGate {
     pub(crate) totals: DailyTotals,
     references: Mutex<GateReferences>,
     /// Notified when a reference guard is dropped, to wake the tasks that wait for it.
-    released: Notify,
+    guard_released: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -46,21 +46,21 @@ pub(crate) struct GateReferences {
     /// The references of immediate instructions that finished with an unknown outcome.
     pub(crate) unresolved: BTreeSet<NoteId>,
     /// The number of active guards for each reference and guard kind.
-    guards: BTreeMap<(NoteId, GuardKind), usize>,
+    guard_counts: BTreeMap<(NoteId, GuardKind), usize>,
 }
 
 #[derive(Debug, Clone)]
 pub(crate) struct Cancellation {
     pub(crate) party: Party,
     pub(crate) reference: SettlementReference,
-    pub(crate) by: String,
+    pub(crate) cancelled_by: String,
     /// The revision of the control marker that a request is waiting for. If `None`, any marker that cancels the
     /// reference is enough.
     pub(crate) revision: Option<u64>,
 }
 
 impl Cancellation {
-    pub(crate) fn subject(&self) -> NoteId {
+    pub(crate) fn reference_id(&self) -> NoteId {
         NoteId::of_reference(&self.party, &self.reference)
     }
 }
@@ -87,34 +87,40 @@ pub(crate) struct UsedReference {
     party: Party,
     reference: SettlementReference,
     /// The id under which a hold, cancellation or pending approval of this reference is recorded.
-    subject: NoteId,
+    reference_id: NoteId,
     /// Whether this is a trade reference given in addition to the instruction's own. If so, a new instruction may
     /// replace a cancelled one.
-    names_trade: bool,
+    is_trade_reference: bool,
 }
 
 impl UsedReference {
     /// Lists the references that an instruction uses. Omits parties that the caller may not act for, so that nothing
     /// about them leaks before the request is refused elsewhere.
-    pub(crate) fn all_of(caller: &dyn Caller, resolution: &Resolution, further: &FurtherReferences) -> Vec<Self> {
-        let all: Vec<(Party, &SettlementReference)> = match &resolution.operation {
+    pub(crate) fn from_resolution(
+        caller: &dyn Caller,
+        resolution: &Resolution,
+        further: &FurtherReferences,
+    ) -> Vec<Self> {
+        let references: Vec<(Party, &SettlementReference)> = match &resolution.operation {
             DeskOperation::Referenced(_, Commitment::Swap(swap)) => {
                 swap.references.iter().map(|(party, it)| (*party, it)).collect()
             }
             DeskOperation::Referenced(reference, _) => {
-                [reference].into_iter().chain(&further.second).map(|it| (resolution.party, it)).collect()
+                [reference].into_iter().chain(&further.second_reference).map(|it| (resolution.party, it)).collect()
             }
             DeskOperation::Cancel(..) => Vec::new(),
         };
         let mut used = Vec::new();
-        for (place, (party, reference)) in all.iter().enumerate().filter(|(_, it)| caller.may_act_for(&it.0).is_ok()) {
-            let names_trade = all.get(place + 1).is_some_and(|(next, _)| next == party);
-            for subject in [*reference].into_iter().chain(&derived_from(reference)) {
+        for (index, (party, reference)) in
+            references.iter().enumerate().filter(|(_, it)| caller.may_act_for(&it.0).is_ok())
+        {
+            let is_trade_reference = references.get(index + 1).is_some_and(|(next, _)| next == party);
+            for reference_id in [*reference].into_iter().chain(&original_reference(reference)) {
                 used.push(Self {
                     party: *party,
                     reference: (*reference).clone(),
-                    subject: NoteId::of_reference(party, subject),
-                    names_trade,
+                    reference_id: NoteId::of_reference(party, reference_id),
+                    is_trade_reference,
                 });
             }
         }
@@ -123,9 +129,9 @@ impl UsedReference {
 }
 
 /// Returns the original reference from which an immediately executed file derived `reference`, if any.
-fn derived_from(reference: &SettlementReference) -> Option<SettlementReference> {
-    let (own, suffix) = reference.as_str().strip_suffix(')')?.rsplit_once(" (")?;
-    own.parse().ok().filter(|_| matches!(suffix, "TxId" | "matched") || suffix.starts_with("released "))
+fn original_reference(reference: &SettlementReference) -> Option<SettlementReference> {
+    let (original, suffix) = reference.as_str().strip_suffix(')')?.rsplit_once(" (")?;
+    original.parse().ok().filter(|_| matches!(suffix, "TxId" | "matched") || suffix.starts_with("released "))
 }
 
 impl SettlementGate {
@@ -141,7 +147,7 @@ impl SettlementGate {
             lookup: Arc::clone(lookup),
             totals,
             references: Mutex::default(),
-            released: Notify::new(),
+            guard_released: Notify::new(),
         })
     }
 
@@ -175,29 +181,29 @@ impl SettlementGate {
         Arc::new(UnapprovedCaller {
             caller,
             gate: Arc::clone(self),
-            references: used.iter().map(|it| (it.party, it.subject)).collect(),
+            references: used.iter().map(|it| (it.party, it.reference_id)).collect(),
         })
     }
 
     /// Registers an immediate instruction as in flight, once none of its references is claimed.
-    pub(crate) async fn enter(self: &Arc<Self>, used: &[UsedReference]) -> ReferenceGuard {
-        let references: Vec<NoteId> = used.iter().map(|it| it.subject).collect();
-        let mut all = self.lock_without(GuardKind::Claim, &references).await;
-        self.guard(&mut all, GuardKind::InFlight, references)
+    pub(crate) async fn register_in_flight(self: &Arc<Self>, used: &[UsedReference]) -> ReferenceGuard {
+        let references: Vec<NoteId> = used.iter().map(|it| it.reference_id).collect();
+        let mut state = self.lock_when_unguarded(GuardKind::Claim, &references).await;
+        self.add_guard(&mut state, GuardKind::InFlight, references)
     }
 
     /// Blocks new immediate instructions with these references, and waits for in-flight instructions to finish.
     pub(crate) async fn claim(self: &Arc<Self>, references: Vec<NoteId>) -> ReferenceGuard {
-        let guard = self.guard(&mut self.references(), GuardKind::Claim, references);
-        if !is_planted(Flaw::InFlightPaymentIgnored) {
-            drop(self.lock_without(GuardKind::InFlight, &guard.references).await);
+        let guard = self.add_guard(&mut self.references(), GuardKind::Claim, references);
+        if !is_injected(Flaw::InFlightPaymentIgnored) {
+            drop(self.lock_when_unguarded(GuardKind::InFlight, &guard.references).await);
         }
         guard
     }
 
     /// Refuses an immediate instruction whose reference is queued here or stopped at any desk, unless it repeats a settlement.
     pub(crate) async fn check(&self, used: &[UsedReference]) -> Result<(), EngineError> {
-        if let Some(queued) = used.iter().find(|it| self.references().queued.contains(&it.subject)) {
+        if let Some(queued) = used.iter().find(|it| self.references().queued.contains(&it.reference_id)) {
             return Err(EngineError::ReferenceTaken(format!(
                 "{:?} belongs to a queued instruction, which settles automatically: see GET /v1/instructions",
                 queued.reference.as_str()
@@ -210,62 +216,71 @@ impl SettlementGate {
         self.controls.catch_up().await.map_err(outcome_unknown)?;
         for reference in used {
             self.controls.names().expect_unblocked(&reference.party)?;
-            if self.stop_of(reference).await?.is_some() && !is_planted(Flaw::ImmediateIgnoresStop) {
+            if self.stop_reason(reference).await?.is_some() && !is_injected(Flaw::ImmediateIgnoresStop) {
                 Box::pin(self.refuse_if_still_stopped(reference)).await?;
             }
         }
         Ok(self.totals.refresh(&self.rules()).await?)
     }
 
-    async fn stop_of(&self, used: &UsedReference) -> Result<Option<StopReason>, Problem> {
-        let is_cancelled = self.references().cancelled.contains_key(&used.subject);
+    async fn stop_reason(&self, used: &UsedReference) -> Result<Option<StopReason>, Problem> {
+        let is_cancelled = self.references().cancelled.contains_key(&used.reference_id);
         let stop = if is_cancelled {
             Some(StopReason::Cancelled)
         } else {
-            self.controls.read(used.party, used.subject).await?.control.stop(None)
+            self.controls.read_chain(used.party, used.reference_id).await?.control.stop_reason(None)
         };
-        Ok(stop.filter(|stop| !(used.names_trade && *stop == StopReason::Cancelled)))
+        Ok(stop.filter(|stop| !(used.is_trade_reference && *stop == StopReason::Cancelled)))
     }
 
     /// Catches up with the ledger and refuses the reference if it is still stopped. The control log's lease covers
     /// neither releases nor settlements, so a refusal needs a current journal.
     async fn refuse_if_still_stopped(&self, used: &UsedReference) -> Result<(), EngineError> {
-        self.controls.renew().await.map_err(outcome_unknown)?;
-        let is_repeat = self.lookup.recall(used.party, used.party, &used.reference).await?.is_some();
-        let Some(stop) = self.stop_of(used).await?.filter(|_| !is_repeat) else { return Ok(()) };
+        self.controls.renew_lease().await.map_err(outcome_unknown)?;
+        let is_repeat = self.lookup.find_recorded(used.party, used.party, &used.reference).await?.is_some();
+        let Some(stop) = self.stop_reason(used).await?.filter(|_| !is_repeat) else { return Ok(()) };
         let remedy = match stop {
             StopReason::Cancelled => "a new instruction needs a new reference",
             StopReason::Held | StopReason::Unapproved | StopReason::OtherTerms => {
                 "send it to POST /v1/instructions at a desk to see or change its state"
             }
         };
-        Err(EngineError::ReferenceTaken(format!("{:?} is {}: {remedy}", used.reference.as_str(), stop.words())))
+        Err(EngineError::ReferenceTaken(format!(
+            "{:?} is {}: {remedy}",
+            used.reference.as_str(),
+            stop.description()
+        )))
     }
 
-    async fn lock_without(&self, kind: GuardKind, references: &[NoteId]) -> MutexGuard<'_, GateReferences> {
+    async fn lock_when_unguarded(&self, kind: GuardKind, references: &[NoteId]) -> MutexGuard<'_, GateReferences> {
         loop {
             let released = {
-                let all = self.references();
-                if !references.iter().any(|it| all.guards.contains_key(&(*it, kind))) {
-                    return all;
+                let state = self.references();
+                if !references.iter().any(|it| state.guard_counts.contains_key(&(*it, kind))) {
+                    return state;
                 }
-                self.released.notified()
+                self.guard_released.notified()
             };
             released.await;
         }
     }
 
-    fn guard(self: &Arc<Self>, all: &mut GateReferences, kind: GuardKind, references: Vec<NoteId>) -> ReferenceGuard {
-        references.iter().for_each(|it| *all.guards.entry((*it, kind)).or_default() += 1);
+    fn add_guard(
+        self: &Arc<Self>,
+        state: &mut GateReferences,
+        kind: GuardKind,
+        references: Vec<NoteId>,
+    ) -> ReferenceGuard {
+        references.iter().for_each(|it| *state.guard_counts.entry((*it, kind)).or_default() += 1);
         ReferenceGuard { gate: Arc::clone(self), kind, references }
     }
 }
 
 impl ReferenceGuard {
     /// Marks an in-flight instruction that passed [`SettlementGate::check`] as finished.
-    pub(crate) fn finish(self, is_unknown: bool) {
-        self.references.iter().for_each(|it| self.gate.totals.release(*it, is_unknown));
-        if is_unknown {
+    pub(crate) fn finish(self, is_outcome_unknown: bool) {
+        self.references.iter().for_each(|it| self.gate.totals.release(*it, is_outcome_unknown));
+        if is_outcome_unknown {
             self.gate.references().unresolved.extend(&self.references);
         }
     }
@@ -273,16 +288,16 @@ impl ReferenceGuard {
 
 impl Drop for ReferenceGuard {
     fn drop(&mut self) {
-        let mut all = self.gate.references();
+        let mut state = self.gate.references();
         for reference in &self.references {
-            if let Entry::Occupied(mut count) = all.guards.entry((*reference, self.kind)) {
+            if let Entry::Occupied(mut count) = state.guard_counts.entry((*reference, self.kind)) {
                 *count.get_mut() -= 1;
                 if *count.get() == 0 {
                     count.remove();
                 }
             }
         }
-        drop(all);
-        self.gate.released.notify_waiters();
+        drop(state);
+        self.gate.guard_released.notify_waiters();
     }
 }

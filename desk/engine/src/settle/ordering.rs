@@ -64,19 +64,19 @@ pub(crate) struct InstructionOrder(Mutex<LastTickets>);
 
 #[derive(Debug, Default)]
 struct LastTickets {
-    by_subject: BTreeMap<Lane, Arc<TicketState>>,
-    with_terms: Option<Arc<TicketState>>,
+    by_lane: BTreeMap<Lane, Arc<TicketState>>,
+    last_with_terms: Option<Arc<TicketState>>,
     /// The finished tickets that are still in `by_lane`, oldest first.
-    kept: VecDeque<(Arc<TicketState>, Vec<Lane>)>,
+    retained: VecDeque<(Arc<TicketState>, Vec<Lane>)>,
 }
 
 /// The state that a ticket shares with later tickets. Each semaphore has no permits, and is closed to signal its event.
 #[derive(Debug)]
 struct TicketState {
-    named: Semaphore,
-    ended: Semaphore,
+    terms_registered: Semaphore,
+    finished: Semaphore,
     terms: OnceLock<TermsId>,
-    unknown: OnceLock<InDoubtInstruction>,
+    unknown_outcome: OnceLock<InDoubtInstruction>,
 }
 
 /// An instruction's position in the execution order. Dropping the ticket lets later tickets proceed, so it must not be
@@ -85,32 +85,38 @@ struct TicketState {
 pub(crate) struct Ticket {
     order: Arc<InstructionOrder>,
     state: Arc<TicketState>,
-    places: Vec<Lane>,
-    earlier: Vec<Arc<TicketState>>,
+    lanes: Vec<Lane>,
+    predecessors: Vec<Arc<TicketState>>,
     /// The ticket that must register its terms before this ticket does.
-    names_after: Option<Arc<TicketState>>,
+    terms_predecessor: Option<Arc<TicketState>>,
 }
 
 impl InstructionOrder {
     /// Issues the next ticket for these ordering keys. If `has_terms` is set, the caller must call
     /// [`OperationId::register_terms`] before waiting.
-    pub(crate) fn enter(
+    pub(crate) fn issue_ticket(
         self: &Arc<Self>,
-        subjects: impl IntoIterator<Item = (OrderingKey, OrderingKeyUse)>,
+        keys: impl IntoIterator<Item = (OrderingKey, OrderingKeyUse)>,
         has_terms: bool,
     ) -> Ticket {
-        let (named, ended) = (Semaphore::new(0), Semaphore::new(0));
-        let state = Arc::new(TicketState { named, ended, terms: OnceLock::new(), unknown: OnceLock::new() });
-        let mut turn = Ticket { order: Arc::clone(self), state, places: vec![], earlier: vec![], names_after: None };
+        let (terms_registered, finished) = (Semaphore::new(0), Semaphore::new(0));
+        let state = Arc::new(TicketState {
+            terms_registered,
+            finished,
+            terms: OnceLock::new(),
+            unknown_outcome: OnceLock::new(),
+        });
+        let mut ticket =
+            Ticket { order: Arc::clone(self), state, lanes: vec![], predecessors: vec![], terms_predecessor: None };
         let mut last = self.lock();
-        for (subject, used) in subjects {
-            turn.join(&mut last, subject, used);
+        for (key, key_use) in keys {
+            ticket.join(&mut last, key, key_use);
         }
         if has_terms {
-            turn.names_after = last.with_terms.replace(Arc::clone(&turn.state));
+            ticket.terms_predecessor = last.last_with_terms.replace(Arc::clone(&ticket.state));
         }
         drop(last);
-        turn
+        ticket
     }
 
     fn lock(&self) -> MutexGuard<'_, LastTickets> {
@@ -121,60 +127,65 @@ impl InstructionOrder {
 impl Ticket {
     /// Adds `terms` to the ticket's ordering keys. If `terms` is `None`, uses the terms that an earlier ticket with the
     /// same reference is proposing.
-    pub(crate) async fn name_terms(&mut self, terms: Option<TermsId>, used: OrderingKeyUse) {
-        if let Some(before) = self.names_after.take() {
-            drop(before.named.acquire().await);
+    pub(crate) async fn register_terms(&mut self, terms: Option<TermsId>, key_use: OrderingKeyUse) {
+        if let Some(before) = self.terms_predecessor.take() {
+            drop(before.terms_registered.acquire().await);
         }
-        if let Some(terms) = terms.or_else(|| self.earlier.iter().find_map(|turn| turn.terms.get().copied())) {
+        if let Some(terms) = terms.or_else(|| self.predecessors.iter().find_map(|ticket| ticket.terms.get().copied())) {
             self.state.terms.get_or_init(|| terms);
             let order = Arc::clone(&self.order);
-            self.join(&mut order.lock(), OrderingKey::terms(&terms), used);
+            self.join(&mut order.lock(), OrderingKey::terms(&terms), key_use);
         }
-        self.state.named.close();
+        self.state.terms_registered.close();
     }
 
     /// Waits for the earlier tickets with the same ordering keys. Returns their instructions with an unknown outcome,
     /// if they finished during this wait or belong to the same request.
     pub(crate) async fn wait(&mut self, request: &Arc<dyn Caller>) -> Vec<Arc<Instruction>> {
-        let is_own = |unknown: &InDoubtInstruction| std::ptr::addr_eq(unknown.request.as_ptr(), Arc::as_ptr(request));
-        self.earlier.retain(|turn| !turn.ended.is_closed() || turn.unknown.get().is_some_and(is_own));
+        let is_same_request =
+            |unknown: &InDoubtInstruction| std::ptr::addr_eq(unknown.request.as_ptr(), Arc::as_ptr(request));
+        self.predecessors
+            .retain(|ticket| !ticket.finished.is_closed() || ticket.unknown_outcome.get().is_some_and(is_same_request));
         let mut unknown = Vec::new();
-        for earlier in std::mem::take(&mut self.earlier) {
-            drop(earlier.ended.acquire().await);
-            unknown.extend(earlier.unknown.get().map(|unknown| Arc::clone(&unknown.instruction)));
+        for earlier in std::mem::take(&mut self.predecessors) {
+            drop(earlier.finished.acquire().await);
+            unknown.extend(earlier.unknown_outcome.get().map(|unknown| Arc::clone(&unknown.instruction)));
         }
         unknown
     }
 
     /// Tells later tickets that the instruction's outcome is unknown, so it may still commit.
-    pub(crate) fn leave_unknown(&self, instruction: Arc<Instruction>, request: &Arc<dyn Caller>) {
-        self.state.unknown.get_or_init(|| InDoubtInstruction { instruction, request: Arc::downgrade(request) });
+    pub(crate) fn mark_outcome_unknown(&self, instruction: Arc<Instruction>, request: &Arc<dyn Caller>) {
+        self.state.unknown_outcome.get_or_init(|| InDoubtInstruction { instruction, request: Arc::downgrade(request) });
     }
 
-    fn join(&mut self, last: &mut LastTickets, subject: OrderingKey, used: OrderingKeyUse) {
-        let place = (subject, used == OrderingKeyUse::Accepts);
-        let other = last.by_subject.get(&(subject, !place.1)).filter(|_| used != OrderingKeyUse::Begins).cloned();
-        let same = last.by_subject.insert(place, Arc::clone(&self.state));
-        self.earlier.extend(other.into_iter().chain(same).filter(|turn| !Arc::ptr_eq(turn, &self.state)));
-        self.places.push(place);
+    fn join(&mut self, last: &mut LastTickets, key: OrderingKey, key_use: OrderingKeyUse) {
+        let lane = (key, key_use == OrderingKeyUse::Accepts);
+        let other = last.by_lane.get(&(key, !lane.1)).filter(|_| key_use != OrderingKeyUse::Begins).cloned();
+        let same = last.by_lane.insert(lane, Arc::clone(&self.state));
+        self.predecessors.extend(other.into_iter().chain(same).filter(|ticket| !Arc::ptr_eq(ticket, &self.state)));
+        self.lanes.push(lane);
     }
 }
 
 impl LastTickets {
-    fn remove(&mut self, turn: &Arc<TicketState>, places: &[Lane]) {
-        for place in places {
-            if self.by_subject.get(place).is_some_and(|last| Arc::ptr_eq(last, turn)) {
-                self.by_subject.remove(place);
+    fn remove(&mut self, ticket: &Arc<TicketState>, lanes: &[Lane]) {
+        for lane in lanes {
+            if self.by_lane.get(lane).is_some_and(|last| Arc::ptr_eq(last, ticket)) {
+                self.by_lane.remove(lane);
             }
         }
     }
 
-    fn forget_ended_requests(&mut self) {
-        let is_over = |turn: &TicketState| turn.unknown.get().is_none_or(|unknown| unknown.request.strong_count() == 0);
-        while (self.kept.len() > RETAINED_TICKETS_MAX || self.kept.front().is_some_and(|(turn, _)| is_over(turn)))
-            && let Some((turn, places)) = self.kept.pop_front()
+    fn evict_finished_requests(&mut self) {
+        let is_request_finished = |ticket: &TicketState| {
+            ticket.unknown_outcome.get().is_none_or(|unknown| unknown.request.strong_count() == 0)
+        };
+        while (self.retained.len() > RETAINED_TICKETS_MAX
+            || self.retained.front().is_some_and(|(ticket, _)| is_request_finished(ticket)))
+            && let Some((ticket, lanes)) = self.retained.pop_front()
         {
-            self.remove(&turn, &places);
+            self.remove(&ticket, &lanes);
         }
     }
 }
@@ -182,14 +193,14 @@ impl LastTickets {
 impl Drop for Ticket {
     fn drop(&mut self) {
         let mut last = self.order.lock();
-        if self.state.unknown.get().is_some() {
-            last.kept.push_back((Arc::clone(&self.state), std::mem::take(&mut self.places)));
+        if self.state.unknown_outcome.get().is_some() {
+            last.retained.push_back((Arc::clone(&self.state), std::mem::take(&mut self.lanes)));
         }
-        last.remove(&self.state, &self.places);
-        last.forget_ended_requests();
+        last.remove(&self.state, &self.lanes);
+        last.evict_finished_requests();
         drop(last);
-        self.state.named.close();
-        self.state.ended.close();
+        self.state.terms_registered.close();
+        self.state.finished.close();
     }
 }
 
@@ -200,51 +211,51 @@ mod tests {
     use super::OrderingKeyUse::{Accepts, Begins, Cancels};
     use super::*;
 
-    fn subject(text: &str) -> OrderingKey {
+    fn key(text: &str) -> OrderingKey {
         OrderingKey::reference(&Party::from_bytes([1; 32]), text)
     }
 
-    fn is_due(turn: &Ticket) -> bool {
-        turn.earlier.iter().all(|earlier| earlier.ended.is_closed())
+    fn is_ready(ticket: &Ticket) -> bool {
+        ticket.predecessors.iter().all(|earlier| earlier.finished.is_closed())
     }
 
     #[test]
-    fn a_turn_waits_only_for_its_subjects_and_leaves_nothing_behind() {
+    fn a_ticket_waits_only_for_its_keys_and_is_removed_when_dropped() {
         let order = Arc::new(InstructionOrder::default());
-        let [first, other, second] = ["A", "B", "A"].map(|text| order.enter([(subject(text), Begins)], false));
-        assert_eq!([&first, &other, &second].map(is_due), [true, true, false]);
+        let [first, other, second] = ["A", "B", "A"].map(|text| order.issue_ticket([(key(text), Begins)], false));
+        assert_eq!([&first, &other, &second].map(is_ready), [true, true, false]);
         drop(first);
-        assert!(is_due(&second));
+        assert!(is_ready(&second));
         drop((other, second));
-        assert!(order.lock().by_subject.is_empty());
+        assert!(order.lock().by_lane.is_empty());
     }
 
     #[test]
-    fn a_proposal_passes_its_acceptance_and_a_withdrawal_passes_neither() {
+    fn a_proposal_overtakes_its_acceptance_and_a_withdrawal_waits_for_both() {
         let order = Arc::new(InstructionOrder::default());
         let [accept, propose, withdraw] =
-            [Accepts, Begins, Cancels].map(|used| order.enter([(subject("T"), used)], false));
-        assert_eq!([&accept, &propose, &withdraw].map(is_due), [true, true, false]);
+            [Accepts, Begins, Cancels].map(|key_use| order.issue_ticket([(key("T"), key_use)], false));
+        assert_eq!([&accept, &propose, &withdraw].map(is_ready), [true, true, false]);
         drop(propose);
-        assert!(!is_due(&withdraw));
+        assert!(!is_ready(&withdraw));
         drop(accept);
-        assert!(is_due(&withdraw));
+        assert!(is_ready(&withdraw));
     }
 
     #[test]
-    fn terms_are_named_in_order_and_pass_from_a_proposal_to_its_withdrawal() {
+    fn terms_are_registered_in_order_and_a_withdrawal_inherits_them_from_its_proposal() {
         let (order, terms) = (Arc::new(InstructionOrder::default()), TermsId::from_bytes([2; 32]));
-        let mut propose = order.enter([(subject("T"), Begins)], true);
-        let mut withdraw = order.enter([(subject("T"), Cancels)], true);
-        let mut accept = order.enter([], true);
-        let mut naming = Box::pin(accept.name_terms(Some(terms), Accepts));
+        let mut propose = order.issue_ticket([(key("T"), Begins)], true);
+        let mut withdraw = order.issue_ticket([(key("T"), Cancels)], true);
+        let mut accept = order.issue_ticket([], true);
+        let mut naming = Box::pin(accept.register_terms(Some(terms), Accepts));
         assert!(naming.as_mut().now_or_never().is_none());
-        assert!(propose.name_terms(Some(terms), Begins).now_or_never().is_some());
-        assert!(withdraw.name_terms(None, Cancels).now_or_never().is_some());
+        assert!(propose.register_terms(Some(terms), Begins).now_or_never().is_some());
+        assert!(withdraw.register_terms(None, Cancels).now_or_never().is_some());
         assert!(naming.now_or_never().is_some());
         drop(propose);
-        assert!(!is_due(&accept));
+        assert!(!is_ready(&accept));
         drop(withdraw);
-        assert!(is_due(&accept));
+        assert!(is_ready(&accept));
     }
 }

@@ -61,8 +61,8 @@ impl Proposals {
     }
 
     /// Returns the lock that the desk holds while it proposes, rejects or withdraws these terms.
-    pub(crate) fn lock_of(&self, terms: &TermsId) -> EntryHandle<'_, Mutex<()>> {
-        self.locks.of(*terms.as_bytes())
+    pub(crate) fn terms_lock(&self, terms: &TermsId) -> EntryHandle<'_, Mutex<()>> {
+        self.locks.acquire(*terms.as_bytes())
     }
 
     pub(crate) fn expiry(&self, expires_in: Duration) -> LogTime {
@@ -70,60 +70,67 @@ impl Proposals {
     }
 
     /// Returns the proposal for `party` to accept, with one allocation for each funded leg.
-    pub(crate) async fn to_accept(
+    pub(crate) async fn find_for_acceptance(
         &self,
-        sight: &Visibility,
+        visibility: &Visibility,
         party: &Party,
         terms: &TermsId,
     ) -> Result<Proposal, EngineError> {
-        let mut record = self.await_proposal(sight, party, terms).await?;
+        let mut record = self.await_proposal(visibility, party, terms).await?;
         if record.status() != SettlementStatus::Open {
             // funds may have been locked to the terms again
             Box::pin(self.follower.until_current()).await?;
-            record = Box::pin(self.of_terms(sight, terms)).await?;
+            record = Box::pin(self.find_by_terms(visibility, terms)).await?;
         }
         expect_open(&record, party)?;
-        let all: Vec<LiveOutput> = record.allocations.iter().map(output_of).collect();
+        let all: Vec<LiveOutput> = record.allocations.iter().map(allocation_output).collect();
         Ok(Proposal { terms: terms_of(&record), allocations: allocations_to_settle(&all, party, self.client.now()) })
     }
 
     async fn await_proposal(
         &self,
-        sight: &Visibility,
+        visibility: &Visibility,
         party: &Party,
         terms: &TermsId,
     ) -> Result<SettlementRecord, EngineError> {
         if self.names.is_followed(party) {
             let awaited = self.follower.watch_proposal(terms);
             let arrival = awaited.notified();
-            if let Some(record) = self.journal.of_terms(*terms).await?.filter(|record| sight.shows(record)) {
+            if let Some(record) = self.journal.find_by_terms(*terms).await?.filter(|record| visibility.can_see(record))
+            {
                 return Ok(record);
             }
             if timeout(PROPOSAL_TIMEOUT, arrival).await.is_err() {
                 // This desk may still be proposing these terms, so wait for their lock.
-                drop(self.lock_of(terms).lock().await);
+                drop(self.terms_lock(terms).lock().await);
             }
         }
-        Box::pin(self.of_terms(sight, terms)).await
+        Box::pin(self.find_by_terms(visibility, terms)).await
     }
 
     /// Looks up terms in the journal, falling back to the ledger's open proposals.
-    async fn of_terms(&self, sight: &Visibility, terms: &TermsId) -> Result<SettlementRecord, EngineError> {
-        if let Some(record) = self.journal.of_terms(*terms).await?.filter(|record| sight.shows(record)) {
+    async fn find_by_terms(&self, visibility: &Visibility, terms: &TermsId) -> Result<SettlementRecord, EngineError> {
+        if let Some(record) = self.journal.find_by_terms(*terms).await?.filter(|record| visibility.can_see(record)) {
             return Ok(record);
         }
         let open = self.client.proposal(terms, Consistency::Linearizable).await?;
-        let record = open.and_then(|open| record_of(&open, self.client.now())).filter(|record| sight.shows(record));
+        let record = open
+            .and_then(|open| placeholder_record(&open, self.client.now()))
+            .filter(|record| visibility.can_see(record));
         record.ok_or_else(|| EngineError::NotProposed(format!("no proposal with terms {terms} is open")))
     }
 
-    pub(crate) async fn named(&self, sight: &Visibility, name: &ProposalName) -> Result<SettlementRecord, EngineError> {
+    pub(crate) async fn find_by_name(
+        &self,
+        visibility: &Visibility,
+        name: &ProposalName,
+    ) -> Result<SettlementRecord, EngineError> {
         let (party, reference) = match name {
-            ProposalName::Terms(terms) => return self.of_terms(sight, terms).await,
+            ProposalName::Terms(terms) => return self.find_by_terms(visibility, terms).await,
             ProposalName::Reference(party, reference) => (*party, reference),
         };
         let record = self.lookup.find(party, reference).await?;
-        let absent = || {
+        let not_found_message = || {
             format!(
                 "{} has no proposal with the reference {:?}",
                 self.names.book().party_text(&party),
@@ -131,19 +138,19 @@ impl Proposals {
             )
         };
         record
-            .filter(|record| record.terms.is_some() && sight.shows(record))
-            .ok_or_else(|| EngineError::NotProposed(absent()))
+            .filter(|record| record.terms.is_some() && visibility.can_see(record))
+            .ok_or_else(|| EngineError::NotProposed(not_found_message()))
     }
 
     /// If an acceptance found no matching proposal, returns an error that describes the counterparty's actual proposal.
     pub(crate) async fn explain_mismatch(
         &self,
-        sight: &Visibility,
+        visibility: &Visibility,
         error: EngineError,
         intended: Option<ProposalName>,
     ) -> EngineError {
         let Some(intended) = intended.filter(|_| matches!(error, EngineError::NotProposed(_))) else { return error };
-        let Ok(record) = self.named(sight, &intended).await else { return error };
+        let Ok(record) = self.find_by_name(visibility, &intended).await else { return error };
         if let Some(Err(ended)) = record.legs.first().map(|leg| expect_open(&record, &leg.payer)) {
             return ended;
         }
@@ -154,26 +161,26 @@ impl Proposals {
     /// Rejects or withdraws a proposal. Returns the existing record if the proposal already ended that way.
     pub(crate) async fn cancel(
         &self,
-        sight: &Visibility,
+        visibility: &Visibility,
         signer: &Arc<dyn Signer>,
         kind: EventKind,
         name: &ProposalName,
     ) -> Result<SettlementRecord, EngineError> {
         self.follower.until_current().await?;
-        let named = self.named(sight, name).await?;
-        let (party, terms) = (signer.party(), terms_of(&named).id());
-        let lock = self.lock_of(&terms);
+        let proposal = self.find_by_name(visibility, name).await?;
+        let (party, terms) = (signer.party(), terms_of(&proposal).id());
+        let lock = self.terms_lock(&terms);
         let _guard = lock.lock().await;
-        let mut record = match self.of_terms(sight, &terms).await {
+        let mut record = match self.find_by_terms(visibility, &terms).await {
             // The proposal ended before the journal's first batch, so use the ledger's record of it.
-            Err(EngineError::NotProposed(_)) if named.status() != SettlementStatus::Open => named,
+            Err(EngineError::NotProposed(_)) if proposal.status() != SettlementStatus::Open => proposal,
             found => found?,
         };
-        while !has_ended_by(&record, &party, kind) {
-            let before = returned(&record, &party, kind);
-            record = self.return_allocations(sight, signer, kind, record).await?;
+        while !is_cancellation_complete(&record, &party, kind) {
+            let before = refunded_allocations(&record, &party, kind);
+            record = self.refund_allocations(visibility, signer, kind, record).await?;
             let was_last = refundable_prefix(&before).len() == before.len();
-            if was_last || returned(&record, &party, kind).len() >= before.len() {
+            if was_last || refunded_allocations(&record, &party, kind).len() >= before.len() {
                 break;
             }
         }
@@ -181,27 +188,30 @@ impl Proposals {
     }
 
     /// Submits one transaction of a rejection or withdrawal, and returns the updated record.
-    async fn return_allocations(
+    async fn refund_allocations(
         &self,
-        sight: &Visibility,
+        visibility: &Visibility,
         signer: &Arc<dyn Signer>,
         kind: EventKind,
         record: SettlementRecord,
     ) -> Result<SettlementRecord, EngineError> {
         let (party, terms) = (signer.party(), terms_of(&record).id());
-        let transaction = cancellation(self.client.begin().await?, &party, kind, &record)?;
+        let transaction = add_cancellation(self.client.begin().await?, &party, kind, &record)?;
         match self.direct.send(signer, transaction).await {
             Ok(events) => {
-                let known = self.journal.of_terms(terms).await?;
-                let own =
-                    || events.first().and_then(|(event, when)| SettlementRecord::after(Some(record), event, *when));
-                Ok(known.or_else(own).ok_or_else(|| outcome_unknown("the settlement is not in the journal"))?)
+                let journal_record = self.journal.find_by_terms(terms).await?;
+                let from_events = || {
+                    events.first().and_then(|(event, when)| SettlementRecord::after_event(Some(record), event, *when))
+                };
+                Ok(journal_record
+                    .or_else(from_events)
+                    .ok_or_else(|| outcome_unknown("the settlement is not in the journal"))?)
             }
             // Another transaction spent an allocation first.
             Err(error) if error.is_conflict() => {
                 self.follower.until_current().await?;
-                let record = self.of_terms(sight, &terms).await?;
-                if has_ended_by(&record, &party, kind) {
+                let record = self.find_by_terms(visibility, &terms).await?;
+                if is_cancellation_complete(&record, &party, kind) {
                     Ok(record)
                 } else {
                     expect_open(&record, &party).and(Err(error))
@@ -213,17 +223,17 @@ impl Proposals {
 }
 
 /// Adds a rejection or a withdrawal to a transaction, with as many allocations as fit.
-pub(crate) fn cancellation(
+pub(crate) fn add_cancellation(
     mut transaction: TransactionBuilder,
     party: &Party,
     kind: EventKind,
     record: &SettlementRecord,
 ) -> Result<TransactionBuilder, EngineError> {
     expect_open(record, party)?;
-    let allocations = returned(record, party, kind);
+    let allocations = refunded_allocations(record, party, kind);
     let allocations = refundable_prefix(&allocations);
     if allocations.is_empty() {
-        return Err(nothing_locked().into());
+        return Err(no_locked_funds_problem().into());
     }
     if kind == EventKind::Rejected {
         transaction.reject(&terms_of(record), allocations, *party);
@@ -233,20 +243,20 @@ pub(crate) fn cancellation(
     Ok(transaction)
 }
 
-pub(crate) fn nothing_locked() -> Problem {
+pub(crate) fn no_locked_funds_problem() -> Problem {
     Problem::bad_request("action", "the party has no funds locked to these terms: use `reject` instead")
 }
 
 /// Returns whether the party's rejection or withdrawal is already complete.
-pub(crate) fn has_ended_by(record: &SettlementRecord, party: &Party, kind: EventKind) -> bool {
-    record.event == kind && record.involves(party) && returned(record, party, kind).is_empty()
+pub(crate) fn is_cancellation_complete(record: &SettlementRecord, party: &Party, kind: EventKind) -> bool {
+    record.event == kind && record.involves(party) && refunded_allocations(record, party, kind).is_empty()
 }
 
 pub(crate) fn expect_open(record: &SettlementRecord, party: &Party) -> Result<(), EngineError> {
     let terms = || terms_of(record).id();
     match record.status() {
         _ if !record.involves(party) => Err(Problem::bad_request("party", "is not a party to these terms").into()),
-        SettlementStatus::Open | SettlementStatus::Unknown => Ok(record.expect_known()?),
+        SettlementStatus::Open | SettlementStatus::Unknown => Ok(record.expect_known_outcome()?),
         SettlementStatus::Settled => Err(Rejection::TermsSettled { terms: terms(), winner: record.transaction }.into()),
         ended @ (SettlementStatus::Rejected | SettlementStatus::Withdrawn | SettlementStatus::Expired) => {
             Err(EngineError::ProposalEnded(format!("the proposal with terms {} is {}", terms(), ended.name())))
@@ -255,9 +265,9 @@ pub(crate) fn expect_open(record: &SettlementRecord, party: &Party) -> Result<()
 }
 
 /// Returns the allocations that a party's rejection or withdrawal refunds.
-fn returned(record: &SettlementRecord, party: &Party, kind: EventKind) -> Vec<LiveOutput> {
+fn refunded_allocations(record: &SettlementRecord, party: &Party, kind: EventKind) -> Vec<LiveOutput> {
     let returns = |(_, locked): &&(Origin, Allocation)| kind == EventKind::Rejected || locked.payer == *party;
-    record.allocations.iter().filter(returns).map(output_of).collect()
+    record.allocations.iter().filter(returns).map(allocation_output).collect()
 }
 
 fn terms_of(record: &SettlementRecord) -> Terms {
@@ -266,14 +276,14 @@ fn terms_of(record: &SettlementRecord) -> Terms {
 
 /// Converts an allocation to an unspent output. The log position is left at 0, because transaction inputs do not
 /// include it.
-pub(crate) fn output_of((origin, locked): &(Origin, Allocation)) -> LiveOutput {
+pub(crate) fn allocation_output((origin, locked): &(Origin, Allocation)) -> LiveOutput {
     let contract = Contract::Allocation(*locked);
     let place = Place { sequence: Sequence::default(), index: origin.index };
     LiveOutput { id: origin.output_id(&contract), origin: *origin, place, contract }
 }
 
 /// Builds a placeholder record for an open proposal whose event is unavailable. The record is never shown to users.
-fn record_of(open: &Proposal, now: LogTime) -> Option<SettlementRecord> {
+fn placeholder_record(open: &Proposal, now: LogTime) -> Option<SettlementRecord> {
     let allocation = |output: &LiveOutput| match output.contract {
         Contract::Allocation(locked) => Some((output.origin, locked)),
         Contract::Position(_) | Contract::Grant(_) => None,

@@ -72,19 +72,19 @@ impl Recovery {
         // catching up.
         self.catch_up().await;
         self.follower.until_ledger_is_verified().await;
-        let is_own = self.journal.is_outbox_own().await.map_err(DeskFault::Journal)?;
-        let finished = if is_own { self.finish().await? } else { self.look_up().await? };
+        let is_own_outbox = self.journal.owns_outbox().await.map_err(DeskFault::Journal)?;
+        let finished = if is_own_outbox { self.complete_outbox().await? } else { self.look_up_outcomes().await? };
         self.catch_up().await;
-        for (transaction, _) in finished.iter().filter(|(_, is_forgotten)| *is_forgotten) {
+        for (transaction, _) in finished.iter().filter(|(_, is_pruned)| *is_pruned) {
             let (id, references) = (transaction.id(), references_of(transaction));
             tracing::warn!(transaction = %id, "the ledger has pruned the outcome of this transaction, or the desk has no key that may read it");
-            self.journal.set_forgotten(id, references).await.map_err(DeskFault::Journal)?;
+            self.journal.record_pruned_outcome(id, references).await.map_err(DeskFault::Journal)?;
         }
         let ids: Vec<_> = finished.iter().map(|(transaction, _)| transaction.id()).collect();
         let withdrawn = try_join_all(ids.iter().map(|id| self.outbox.withdraw(id))).await;
         withdrawn.map_err(|fault| DeskFault::file(&fault.path, fault.source))?;
-        if !is_own {
-            self.journal.set_outbox_own().await.map_err(DeskFault::Journal)?;
+        if !is_own_outbox {
+            self.journal.take_outbox_ownership().await.map_err(DeskFault::Journal)?;
         } else if !ids.is_empty() {
             tracing::info!(
                 transactions = ids.len(),
@@ -96,18 +96,18 @@ impl Recovery {
 
     /// Resubmits the outbox's transactions until each is resolved. Returns each transaction and whether its outcome is
     /// unavailable.
-    async fn finish(&self) -> Result<Vec<(SignedTransaction, bool)>, DeskFault> {
+    async fn complete_outbox(&self) -> Result<Vec<(SignedTransaction, bool)>, DeskFault> {
         loop {
             if self.names.has_party_files() {
-                Box::pin(self.sign_again()).await?;
+                Box::pin(self.resubmit_with_current_keys()).await?;
             }
             let now = self.client.now();
-            let found =
+            let outcomes =
                 self.outbox.recover(&self.client).await.map_err(|fault| DeskFault::file(&fault.path, fault.source))?;
             // A copy with newer signatures may have committed, so the ledger is asked before its references are used again.
             let is_hidden = |sent: &SignedTransaction| now >= sent.valid_until() && self.is_unreadable(sent);
-            if found.iter().all(|(sent, outcome)| outcome.is_definite() || is_forgotten(outcome) || is_hidden(sent)) {
-                return Ok(found.into_iter().map(|(sent, outcome)| (sent, !outcome.is_definite())).collect());
+            if outcomes.iter().all(|(sent, outcome)| outcome.is_definite() || is_pruned(outcome) || is_hidden(sent)) {
+                return Ok(outcomes.into_iter().map(|(sent, outcome)| (sent, !outcome.is_definite())).collect());
             }
             sleep(RETRY_PAUSE).await;
         }
@@ -116,33 +116,34 @@ impl Recovery {
     /// Looks up the outcomes of the outbox's transactions without resubmitting them, for an outbox that may come from a
     /// backup or another ledger history. The original callers received either no response or a response that must
     /// remain true.
-    async fn look_up(&self) -> Result<Vec<(SignedTransaction, bool)>, DeskFault> {
-        let mut found = Vec::new();
-        'kept: for sent in self.stored().await? {
+    async fn look_up_outcomes(&self) -> Result<Vec<(SignedTransaction, bool)>, DeskFault> {
+        let mut outcomes = Vec::new();
+        'kept: for sent in self.load_outbox().await? {
             let client = self.client.reading_as(signers_of(&sent));
             let status = loop {
                 match client.transaction(&sent.id(), Consistency::Linearizable, false).await {
                     Ok(status) => break status,
                     // The signer's key is missing, retired or blocked, so a private ledger withholds the outcome.
                     Err(problem)
-                        if CredentialRefusal::of(&problem) == Some(CredentialRefusal::Needed)
+                        if CredentialRefusal::from_problem(&problem) == Some(CredentialRefusal::Needed)
                             || self.is_unreadable(&sent) =>
                     {
-                        found.push((sent, true));
+                        outcomes.push((sent, true));
                         continue 'kept;
                     }
                     // The follower logs the failure.
                     Err(_problem) => sleep(RETRY_PAUSE).await,
                 }
             };
-            let is_forgotten = status.sequenced.is_none() && sent.valid_until() <= status.forgotten_until;
-            if status.sequenced.is_none() && !is_forgotten {
-                let references: Vec<_> = references_of(&sent).iter().map(|(_, given)| given.to_string()).collect();
+            let is_pruned = status.sequenced.is_none() && sent.valid_until() <= status.forgotten_until;
+            if status.sequenced.is_none() && !is_pruned {
+                let references: Vec<_> =
+                    references_of(&sent).iter().map(|(_, reference)| reference.to_string()).collect();
                 tracing::warn!(transaction = %sent.id(), ?references, "the transaction is not in this ledger and was not resubmitted: send its instruction again");
             }
-            found.push((sent, is_forgotten));
+            outcomes.push((sent, is_pruned));
         }
-        Ok(found)
+        Ok(outcomes)
     }
 
     /// Whether a private ledger withholds the outcome, because the desk can read for none of the signers.
@@ -152,21 +153,21 @@ impl Recovery {
 
     /// Resubmits the outbox, with new signatures where a rotation has retired them. Otherwise a swap would delay the start until
     /// it expires.
-    async fn sign_again(&self) -> Result<(), DeskFault> {
+    async fn resubmit_with_current_keys(&self) -> Result<(), DeskFault> {
         let signers: Vec<_> =
             self.names.own_parties().iter().filter_map(|party| self.names.signer(party).ok()).collect();
         let (client, signers) = (&self.client, &signers);
         let resubmit = |sent: SignedTransaction| async move {
             drop(client.reauthorize(&sent, signers, client.submit(&sent).await).await);
         };
-        stream::iter(self.stored().await?).for_each_concurrent(RESUBMISSIONS_MAX, resubmit).await;
+        stream::iter(self.load_outbox().await?).for_each_concurrent(RESUBMISSIONS_MAX, resubmit).await;
         Ok(())
     }
 
-    async fn stored(&self) -> Result<Vec<SignedTransaction>, DeskFault> {
+    async fn load_outbox(&self) -> Result<Vec<SignedTransaction>, DeskFault> {
         let outbox = self.outbox.clone();
-        let kept = self.disk.run(move || outbox.kept()).await.map_err(DeskFault::Journal)?;
-        kept.map_err(|fault| DeskFault::file(&fault.path, fault.source))
+        let stored = self.disk.run(move || outbox.kept()).await.map_err(DeskFault::Journal)?;
+        stored.map_err(|fault| DeskFault::file(&fault.path, fault.source))
     }
 
     /// Waits until the journal has everything that the ledger has acknowledged so far.
@@ -183,7 +184,7 @@ impl Recovery {
             }
         };
         while timeout(PROGRESS_INTERVAL, self.follower.until_reached(newest)).await.is_err() {
-            tracing::info!(batch = self.follower.reached(), of = newest, "reading the ledger");
+            tracing::info!(batch = self.follower.reached_batch(), of = newest, "reading the ledger");
         }
     }
 
@@ -192,7 +193,7 @@ impl Recovery {
         let open = self.journal.open_proposals().await.map_err(DeskFault::Journal)?;
         for (_, locked) in open.iter().flat_map(|record| &record.allocations) {
             while let Ok(signer) = self.names.signer(&locked.return_to)
-                && self.strategies.of(&signer, &[locked.asset]).await.is_err()
+                && self.strategies.get_or_open(&signer, &[locked.asset]).await.is_err()
             {
                 sleep(RETRY_PAUSE).await;
             }
@@ -201,7 +202,7 @@ impl Recovery {
     }
 }
 
-fn is_forgotten(outcome: &Outcome) -> bool {
+fn is_pruned(outcome: &Outcome) -> bool {
     matches!(outcome, Outcome::Unknown { problem, .. } if problem.kind == ProblemKind::PositionUnavailable)
 }
 

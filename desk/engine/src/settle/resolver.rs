@@ -7,11 +7,11 @@ use ledger::{EventKind, Leg, Party, SettlementReference, Terms, TermsId};
 use proto::Problem;
 
 use super::swap::DeskSwap;
-use crate::base::error::{EngineError, parsed};
+use crate::base::error::{EngineError, parse_field};
 use crate::history::assets::Assets;
 use crate::history::names::Names;
 use crate::history::references::ReferenceResolver;
-use crate::model::instruction::{Instruction, InstructionAction, required};
+use crate::model::instruction::{Instruction, InstructionAction, required_field};
 use crate::model::record::SettlementRecord;
 
 /// An instruction whose names and amounts are resolved.
@@ -48,7 +48,7 @@ pub(crate) enum ProposalName {
 /// Resolves the names and amounts of instructions.
 #[derive(Debug, Clone)]
 pub(crate) struct Resolver {
-    pub(crate) is_trial: bool,
+    pub(crate) is_dry_run: bool,
     names: Arc<Names>,
     assets: Arc<Assets>,
     references: ReferenceResolver,
@@ -56,7 +56,7 @@ pub(crate) struct Resolver {
 
 impl Resolver {
     pub(crate) fn new(names: &Arc<Names>, assets: &Arc<Assets>, references: ReferenceResolver) -> Arc<Self> {
-        Arc::new(Self { is_trial: false, names: Arc::clone(names), assets: Arc::clone(assets), references })
+        Arc::new(Self { is_dry_run: false, names: Arc::clone(names), assets: Arc::clone(assets), references })
     }
 
     pub(crate) const fn references(&self) -> &ReferenceResolver {
@@ -64,15 +64,15 @@ impl Resolver {
     }
 
     /// Returns a resolver for dry runs, which does not record the amounts that it parses.
-    pub(crate) fn trial(&self) -> Self {
-        Self { is_trial: true, ..self.clone() }
+    pub(crate) fn for_dry_run(&self) -> Self {
+        Self { is_dry_run: true, ..self.clone() }
     }
 
     pub(crate) async fn resolve(&self, instruction: &Instruction) -> Result<Resolution, Problem> {
         let party = self.names.party("party", &instruction.party)?;
         let operation = match instruction.action {
             InstructionAction::Pay => {
-                instruction.allow_only(&["reference", "counterparty", "deliver"])?;
+                instruction.allow_only_fields(&["reference", "counterparty", "deliver"])?;
                 let (reference, receiver) =
                     (self.reference(instruction, party).await?, self.counterparty(instruction, party)?);
                 DeskOperation::Referenced(
@@ -85,16 +85,16 @@ impl Resolver {
                 self.issue(instruction, party).await?,
             ),
             InstructionAction::Propose => {
-                instruction.allow_only(&["reference", "counterparty", "deliver", "receive", "expires_in"])?;
-                let (reference, [given, got]) =
+                instruction.allow_only_fields(&["reference", "counterparty", "deliver", "receive", "expires_in"])?;
+                let (reference, [delivered, received]) =
                     (self.reference(instruction, party).await?, self.legs(instruction, party).await?);
-                let terms = Terms::referenced(vec![given, got], &party, &reference);
-                let terms = Terms { nonce: instruction.further.terms.unwrap_or(terms.nonce), ..terms };
+                let terms = Terms::referenced(vec![delivered, received], &party, &reference);
+                let terms = Terms { nonce: instruction.further.terms_nonce.unwrap_or(terms.nonce), ..terms };
                 DeskOperation::Referenced(reference, Commitment::Propose(terms, instruction.expires_in()?))
             }
             InstructionAction::Accept => DeskOperation::Referenced(
                 self.reference(instruction, party).await?,
-                Commitment::Accept(self.accepted(instruction, party).await?),
+                Commitment::Accept(self.accepted_terms(instruction, party).await?),
             ),
             // Boxed, so that the swap's future does not enlarge every payment's task.
             InstructionAction::Swap => Box::pin(self.swap(instruction, party)).await?,
@@ -111,13 +111,13 @@ impl Resolver {
     async fn reference(&self, instruction: &Instruction, party: Party) -> Result<SettlementReference, Problem> {
         let forms = instruction.reference()?;
         if instruction.action == InstructionAction::Accept && instruction.terms.is_none() {
-            return self.references.answering([party, self.counterparty(instruction, party)?], &forms).await;
+            return self.references.for_response([party, self.counterparty(instruction, party)?], &forms).await;
         }
-        self.references.own(party, &forms).await
+        self.references.for_submission(party, &forms).await
     }
 
     async fn issue(&self, instruction: &Instruction, party: Party) -> Result<Commitment, Problem> {
-        instruction.allow_only(&["reference", "counterparty", "deliver"])?;
+        instruction.allow_only_fields(&["reference", "counterparty", "deliver"])?;
         let receiver =
             instruction.counterparty.as_deref().map(|text| self.names.party("counterparty", text)).transpose()?;
         let leg = self.leg("deliver", &instruction.deliver, party, receiver.unwrap_or(party)).await?;
@@ -129,61 +129,89 @@ impl Resolver {
     }
 
     async fn swap(&self, instruction: &Instruction, party: Party) -> Result<DeskOperation, Problem> {
-        instruction.allow_only(&["reference", "counterparty", "deliver", "receive", "counterparty_reference"])?;
-        let (own, [given, got]) = (self.reference(instruction, party).await?, self.legs(instruction, party).await?);
-        let theirs = self.references.own(got.payer, &instruction.counterparty_reference()?).await?;
-        let terms = Terms::referenced(vec![given, got], &party, &own);
-        let swap = DeskSwap::new(terms, [(party, own.clone()), (got.payer, theirs)], &instruction.further);
-        Ok(DeskOperation::Referenced(own, Commitment::Swap(Box::new(swap))))
+        instruction.allow_only_fields(&[
+            "reference",
+            "counterparty",
+            "deliver",
+            "receive",
+            "counterparty_reference",
+        ])?;
+        let (own_reference, [delivered, received]) =
+            (self.reference(instruction, party).await?, self.legs(instruction, party).await?);
+        let counterparty_reference =
+            self.references.for_submission(received.payer, &instruction.counterparty_reference()?).await?;
+        let terms = Terms::referenced(vec![delivered, received], &party, &own_reference);
+        let swap = DeskSwap::new(
+            terms,
+            [(party, own_reference.clone()), (received.payer, counterparty_reference)],
+            &instruction.further,
+        );
+        Ok(DeskOperation::Referenced(own_reference, Commitment::Swap(Box::new(swap))))
     }
 
-    async fn accepted(&self, instruction: &Instruction, party: Party) -> Result<TermsId, Problem> {
+    async fn accepted_terms(&self, instruction: &Instruction, party: Party) -> Result<TermsId, Problem> {
         if let Some(terms) = &instruction.terms {
-            instruction.allow_only(&["reference", "terms"])?;
-            return parsed("terms", terms);
+            instruction.allow_only_fields(&["reference", "terms"])?;
+            return parse_field("terms", terms);
         }
-        instruction.allow_only(&["reference", "counterparty", "deliver", "receive", "counterparty_reference"])?;
-        let [given, got] = self.legs(instruction, party).await?;
-        let theirs = self.references.stored(got.payer, &instruction.counterparty_reference()?).await?;
-        Ok(Terms::referenced(vec![got, given], &got.payer, &theirs).id())
+        instruction.allow_only_fields(&[
+            "reference",
+            "counterparty",
+            "deliver",
+            "receive",
+            "counterparty_reference",
+        ])?;
+        let [delivered, received] = self.legs(instruction, party).await?;
+        let counterparty_reference =
+            self.references.stored_form(received.payer, &instruction.counterparty_reference()?).await?;
+        Ok(Terms::referenced(vec![received, delivered], &received.payer, &counterparty_reference).id())
     }
 
     /// Returns the name of the proposal that an acceptance without `terms` refers to.
     pub(crate) async fn intended_proposal(&self, instruction: &Instruction, party: Party) -> Option<ProposalName> {
         let (proposer, forms) =
             (self.counterparty(instruction, party).ok()?, instruction.counterparty_reference().ok()?);
-        Some(ProposalName::Reference(proposer, self.references.known(proposer, &forms).await.ok()?))
+        Some(ProposalName::Reference(proposer, self.references.for_lookup(proposer, &forms).await.ok()?))
     }
 
     async fn proposal_name(&self, instruction: &Instruction, party: Party) -> Result<ProposalName, Problem> {
         if let Some(terms) = &instruction.terms {
-            instruction.allow_only(&["terms"])?;
-            return Ok(ProposalName::Terms(parsed("terms", terms)?));
+            instruction.allow_only_fields(&["terms"])?;
+            return Ok(ProposalName::Terms(parse_field("terms", terms)?));
         }
         let proposer = if instruction.action == InstructionAction::Withdraw {
-            instruction.allow_only(&["reference"]).map(|()| party)?
+            instruction.allow_only_fields(&["reference"]).map(|()| party)?
         } else {
             instruction
-                .allow_only(&["reference", "counterparty"])
+                .allow_only_fields(&["reference", "counterparty"])
                 .and_then(|()| self.counterparty(instruction, party))?
         };
-        Ok(ProposalName::Reference(proposer, self.references.known(proposer, &instruction.reference()?).await?))
+        Ok(ProposalName::Reference(
+            proposer,
+            self.references.for_lookup(proposer, &instruction.reference()?).await?,
+        ))
     }
 
     /// Resolves the leg that the party delivers and the leg that it receives, in that order.
     async fn legs(&self, instruction: &Instruction, party: Party) -> Result<[Leg; 2], Problem> {
-        let other = self.counterparty(instruction, party)?;
-        let given = self.leg("deliver", &instruction.deliver, party, other).await?;
-        Ok([given, self.leg("receive", &instruction.receive, other, party).await?])
+        let counterparty = self.counterparty(instruction, party)?;
+        let delivered = self.leg("deliver", &instruction.deliver, party, counterparty).await?;
+        Ok([delivered, self.leg("receive", &instruction.receive, counterparty, party).await?])
     }
 
     fn counterparty(&self, instruction: &Instruction, party: Party) -> Result<Party, Problem> {
-        let other = self.names.party("counterparty", required("counterparty", instruction.counterparty.as_deref())?)?;
-        if other == party { Err(Problem::bad_request("counterparty", "must differ from the party")) } else { Ok(other) }
+        let counterparty =
+            self.names.party("counterparty", required_field("counterparty", instruction.counterparty.as_deref())?)?;
+        if counterparty == party {
+            Err(Problem::bad_request("counterparty", "must differ from the party"))
+        } else {
+            Ok(counterparty)
+        }
     }
 
     async fn leg(&self, field: &str, text: &Option<String>, payer: Party, receiver: Party) -> Result<Leg, Problem> {
-        let (asset, quantity) = self.assets.read(field, required(field, text.as_deref())?, self.is_trial).await?;
+        let (asset, quantity) =
+            self.assets.parse_amount(field, required_field(field, text.as_deref())?, self.is_dry_run).await?;
         Ok(Leg { payer, receiver, asset, quantity })
     }
 }
@@ -219,11 +247,11 @@ pub(crate) fn is_recorded_as(
         Commitment::Swap(swap) => return swap.has_settled_as(record),
         // The proposed trade has already settled in full, for example as a swap or as a line of a file.
         Commitment::Propose(terms, _) if record.has_legs(&terms.legs) && record.event == EventKind::Settled => {
-            return record.is_made_by(party, reference)
-                || record.given_to(party, reference) == Some(EventKind::Proposed);
+            return record.is_initiated_by(party, reference)
+                || record.event_with_reference(party, reference) == Some(EventKind::Proposed);
         }
         Commitment::Propose(terms, _) => (EventKind::Proposed, record.has_legs(&terms.legs)),
         Commitment::Accept(terms) => (EventKind::Settled, record.terms == Some(*terms)),
     };
-    is_same && record.given_to(party, reference) == Some(kind)
+    is_same && record.event_with_reference(party, reference) == Some(kind)
 }

@@ -10,7 +10,7 @@ use proto::Problem;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::base::error::parsed;
+use crate::base::error::parse_field;
 use crate::history::assets::Assets;
 use crate::history::names::Names;
 use crate::model::calendar::BusinessDays;
@@ -70,7 +70,7 @@ pub struct CashTolerance {
 pub(crate) struct DayRules {
     /// Incremented on every change, to identify the newer of two stored copies of the rules.
     pub(crate) revision: u64,
-    pub(crate) days: BusinessDays,
+    pub(crate) business_days: BusinessDays,
     pub(crate) daily_approval_above: BTreeMap<AssetType, Quantity>,
     /// The netting rate of each asset, as the administrator wrote it.
     pub(crate) netting_rates: BTreeMap<AssetType, String>,
@@ -81,7 +81,7 @@ pub(crate) struct DayRules {
 
 impl DayRules {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let BusinessDays { zone, closed_weekdays, holidays } = &self.days;
+        let BusinessDays { zone, closed_weekdays, holidays } = &self.business_days;
         let format_1 = (zone.to_string(), &self.approval_above, &self.tolerances, &self.netting_groups);
         canonical_bytes(&(
             format_1,
@@ -96,56 +96,72 @@ impl DayRules {
     pub(crate) fn decode(mut bytes: &[u8]) -> Result<Self, String> {
         let (zone, approval_above, tolerances, netting_groups): (String, _, _, _) =
             BorshDeserialize::deserialize(&mut bytes).map_err(|fault| fault.to_string())?;
-        let added = (!bytes.is_empty()).then(|| BorshDeserialize::try_from_slice(bytes)).transpose();
+        let newer_fields = (!bytes.is_empty()).then(|| BorshDeserialize::try_from_slice(bytes)).transpose();
         let (revision, daily_approval_above, closed_weekdays, holidays, netting_rates) =
-            added.map_err(|fault| fault.to_string())?.unwrap_or_default();
+            newer_fields.map_err(|fault| fault.to_string())?.unwrap_or_default();
         let days = BusinessDays { zone: zone.parse()?, closed_weekdays, holidays };
-        Ok(Self { revision, days, daily_approval_above, netting_rates, approval_above, tolerances, netting_groups })
+        Ok(Self {
+            revision,
+            business_days: days,
+            daily_approval_above,
+            netting_rates,
+            approval_above,
+            tolerances,
+            netting_groups,
+        })
     }
 
-    pub(crate) fn is_above_approval(&self, asset: &AssetType, quantity: Quantity) -> bool {
-        self.approval_above.get(asset).is_some_and(|most| quantity > *most)
+    pub(crate) fn exceeds_approval_threshold(&self, asset: &AssetType, quantity: Quantity) -> bool {
+        self.approval_above.get(asset).is_some_and(|limit| quantity > *limit)
     }
 
     pub(crate) fn needs_approval(&self, party: &Party, legs: &[Leg]) -> bool {
-        legs.iter().any(|leg| leg.payer == *party && self.is_above_approval(&leg.asset, leg.quantity))
+        legs.iter().any(|leg| leg.payer == *party && self.exceeds_approval_threshold(&leg.asset, leg.quantity))
     }
 
-    pub(crate) async fn changed(&self, change: &DaySettings, names: &Names, assets: &Assets) -> Result<Self, Problem> {
-        let mut rules =
-            Self { revision: self.revision + 1, days: changed_days(self.days.clone(), change)?, ..self.clone() };
+    pub(crate) async fn with_changes(
+        &self,
+        change: &DaySettings,
+        names: &Names,
+        assets: &Assets,
+    ) -> Result<Self, Problem> {
+        let mut rules = Self {
+            revision: self.revision + 1,
+            business_days: update_business_days(self.business_days.clone(), change)?,
+            ..self.clone()
+        };
         for (field, amounts, thresholds) in [
             ("approval_above", &change.approval_above, &mut rules.approval_above),
             ("daily_approval_above", &change.daily_approval_above, &mut rules.daily_approval_above),
         ] {
-            let Some(amounts) = bounded(field, amounts.as_deref())? else { continue };
+            let Some(amounts) = check_length(field, amounts.as_deref())? else { continue };
             thresholds.clear();
             for text in amounts {
-                let (asset, most) = amount_from_zero(assets, field, text).await?;
-                expect_first(field, text, thresholds.insert(asset, most))?;
+                let (asset, limit) = parse_non_negative_amount(assets, field, text).await?;
+                reject_duplicate(field, text, thresholds.insert(asset, limit))?;
             }
         }
-        if let Some(rates) = bounded("netting_rates", change.netting_rates.as_deref())? {
+        if let Some(rates) = check_length("netting_rates", change.netting_rates.as_deref())? {
             rules.netting_rates.clear();
             for NettingRate { asset, rate } in rates {
                 if !rate.trim().parse().is_ok_and(|rate: f64| (1e-18..=1e18).contains(&rate)) {
-                    let why =
+                    let reason =
                         format!("has an invalid rate for {asset}: write a number from 1e-18 to 1e18, such as 0.0067");
-                    return Err(Problem::bad_request("netting_rates", why));
+                    return Err(Problem::bad_request("netting_rates", reason));
                 }
-                let before = rules.netting_rates.insert(names.asset("netting_rates", asset)?, rate.trim().to_owned());
-                expect_first("netting_rates", asset, before)?;
+                let previous = rules.netting_rates.insert(names.asset("netting_rates", asset)?, rate.trim().to_owned());
+                reject_duplicate("netting_rates", asset, previous)?;
             }
         }
-        if let Some(tolerances) = bounded("tolerances", change.tolerances.as_deref())? {
+        if let Some(tolerances) = check_length("tolerances", change.tolerances.as_deref())? {
             rules.tolerances.clear();
             for CashTolerance { party, amount } in tolerances {
-                let (asset, most) = amount_from_zero(assets, "tolerances", amount).await?;
+                let (asset, limit) = parse_non_negative_amount(assets, "tolerances", amount).await?;
                 let account = (names.party("tolerances", party)?, asset);
-                expect_first("tolerances", amount, rules.tolerances.insert(account, most))?;
+                reject_duplicate("tolerances", amount, rules.tolerances.insert(account, limit))?;
             }
         }
-        if let Some(groups) = bounded("netting_groups", change.netting_groups.as_deref())? {
+        if let Some(groups) = check_length("netting_groups", change.netting_groups.as_deref())? {
             let group = |group: &Vec<String>| group.iter().map(|party| names.party("netting_groups", party)).collect();
             rules.netting_groups = groups.iter().map(group).collect::<Result<_, _>>()?;
         }
@@ -153,36 +169,36 @@ impl DayRules {
     }
 
     /// Formats the rules as settings, omitting those of parties that the caller may not see.
-    pub(crate) async fn shown(
+    pub(crate) async fn to_settings(
         &self,
-        sight: &Visibility,
+        visibility: &Visibility,
         names: &Names,
         assets: &Assets,
     ) -> Result<DaySettings, Problem> {
         let (book, mut approval_above, mut tolerances) = (names.book(), Vec::new(), Vec::new());
-        for (asset, most) in &self.approval_above {
-            approval_above.push(assets.amount_text(asset, most).await?);
+        for (asset, limit) in &self.approval_above {
+            approval_above.push(assets.amount_text(asset, limit).await?);
         }
-        for ((party, asset), most) in self.tolerances.iter().filter(|((party, _), _)| sight.includes(party)) {
-            let amount = assets.amount_text(asset, most).await?;
+        for ((party, asset), limit) in self.tolerances.iter().filter(|((party, _), _)| visibility.includes(party)) {
+            let amount = assets.amount_text(asset, limit).await?;
             tolerances.push(CashTolerance { party: book.party_text(party), amount });
         }
-        let groups = self.netting_groups.iter().filter(|group| group.iter().any(|party| sight.includes(party)));
+        let groups = self.netting_groups.iter().filter(|group| group.iter().any(|party| visibility.includes(party)));
         let groups = groups.map(|group| group.iter().map(|party| book.party_text(party)).collect());
         let mut daily_approval_above = Vec::new();
-        for (asset, most) in &self.daily_approval_above {
-            daily_approval_above.push(assets.amount_text(asset, most).await?);
+        for (asset, limit) in &self.daily_approval_above {
+            daily_approval_above.push(assets.amount_text(asset, limit).await?);
         }
-        let closed = (0..).zip(WEEKDAYS).filter(|(number, _)| self.days.closed_weekdays.contains(number));
+        let closed = (0..).zip(WEEKDAYS).filter(|(number, _)| self.business_days.closed_weekdays.contains(number));
         let rates = self
             .netting_rates
             .iter()
             .map(|(asset, rate)| NettingRate { asset: book.asset_text(asset), rate: rate.clone() });
         Ok(DaySettings {
-            time_zone: Some(self.days.zone.to_string()),
+            time_zone: Some(self.business_days.zone.to_string()),
             daily_approval_above: Some(daily_approval_above),
             closed_weekdays: Some(closed.map(|(_, name)| name.to_owned()).collect()),
-            holidays: Some(self.days.holidays.iter().map(ToString::to_string).collect()),
+            holidays: Some(self.business_days.holidays.iter().map(ToString::to_string).collect()),
             netting_rates: Some(rates.collect()),
             approval_above: Some(approval_above),
             tolerances: Some(tolerances),
@@ -191,11 +207,11 @@ impl DayRules {
     }
 }
 
-fn changed_days(mut days: BusinessDays, change: &DaySettings) -> Result<BusinessDays, Problem> {
+fn update_business_days(mut days: BusinessDays, change: &DaySettings) -> Result<BusinessDays, Problem> {
     if let Some(zone) = &change.time_zone {
-        days.zone = parsed("time_zone", zone)?;
+        days.zone = parse_field("time_zone", zone)?;
     }
-    if let Some(names) = bounded("closed_weekdays", change.closed_weekdays.as_deref())? {
+    if let Some(names) = check_length("closed_weekdays", change.closed_weekdays.as_deref())? {
         let number = |name: &String| {
             let unknown = || {
                 format!("has {}, which is not a weekday: use English names, such as Mon or Monday", quoted_text(name))
@@ -210,28 +226,29 @@ fn changed_days(mut days: BusinessDays, change: &DaySettings) -> Result<Business
     if days.closed_weekdays.len() == WEEKDAYS.len() {
         return Err(Problem::bad_request("closed_weekdays", "closes every day: leave at least one open"));
     }
-    if let Some(dates) = bounded("holidays", change.holidays.as_deref())? {
-        let invalid =
-            |date, why| Problem::bad_request("holidays", format!("has {}, but each holiday {why}", quoted_text(date)));
+    if let Some(dates) = check_length("holidays", change.holidays.as_deref())? {
+        let invalid = |date, reason| {
+            Problem::bad_request("holidays", format!("has {}, but each holiday {reason}", quoted_text(date)))
+        };
         days.holidays =
-            dates.iter().map(|date| date.parse().map_err(|why| invalid(date, why))).collect::<Result<_, _>>()?;
+            dates.iter().map(|date| date.parse().map_err(|reason| invalid(date, reason))).collect::<Result<_, _>>()?;
     }
     Ok(days)
 }
 
-fn bounded<'a, T>(field: &str, items: Option<&'a [T]>) -> Result<Option<&'a [T]>, Problem> {
+fn check_length<'a, T>(field: &str, items: Option<&'a [T]>) -> Result<Option<&'a [T]>, Problem> {
     match items.is_some_and(|items| items.len() > ITEMS_MAX) {
         true => Err(Problem::bad_request(field, format!("must have at most {ITEMS_MAX} items"))),
         false => Ok(items),
     }
 }
 
-fn expect_first<T>(field: &str, text: &str, before: Option<T>) -> Result<(), Problem> {
-    before.map_or(Ok(()), |_| Err(Problem::bad_request(field, format!("lists an asset twice: {text}"))))
+fn reject_duplicate<T>(field: &str, text: &str, previous: Option<T>) -> Result<(), Problem> {
+    previous.map_or(Ok(()), |_| Err(Problem::bad_request(field, format!("lists an asset twice: {text}"))))
 }
 
 /// Parses an amount that, unlike an instruction's amount, may be zero.
-pub(crate) async fn amount_from_zero(
+pub(crate) async fn parse_non_negative_amount(
     assets: &Assets,
     field: &str,
     text: &str,

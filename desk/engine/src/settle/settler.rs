@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use client::strategy::{Kept, ReferencePair, Request};
 use client::{Client, Signer};
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use ledger::{AssetType, NoteId, Party, SettlementReference, Terms, TermsId};
 use proto::Problem;
 use tokio::sync::{Mutex, Semaphore};
@@ -62,9 +62,9 @@ impl PendingInstruction {
     ///
     /// # Errors
     /// Fails if the instruction failed or has no outcome by the deadline.
-    pub async fn answer(self) -> Result<SettlementView, EngineError> {
-        let late = || Err(outcome_unknown("the instruction has no outcome yet").into());
-        timeout_at(self.deadline, self.task).await.ok().and_then(Result::ok).unwrap_or_else(late)
+    pub async fn result(self) -> Result<SettlementView, EngineError> {
+        let timeout_error = || Err(outcome_unknown("the instruction has no outcome yet").into());
+        timeout_at(self.deadline, self.task).await.ok().and_then(Result::ok).unwrap_or_else(timeout_error)
     }
 }
 
@@ -80,7 +80,7 @@ pub struct Settler {
     committer: Committer,
     proposals: Arc<Proposals>,
     presenter: Arc<Presenter>,
-    pulse: Arc<RecentActivity>,
+    recent_activity: Arc<RecentActivity>,
     permits: Arc<Semaphore>,
     order: Arc<InstructionOrder>,
 }
@@ -93,7 +93,7 @@ impl Settler {
         gate: &Arc<SettlementGate>,
         committer: Committer,
         presenter: &Arc<Presenter>,
-        pulse: &Arc<RecentActivity>,
+        recent_activity: &Arc<RecentActivity>,
     ) -> Arc<Self> {
         Arc::new(Self {
             client: client.clone(),
@@ -104,7 +104,7 @@ impl Settler {
             proposals: Arc::clone(&committer.proposals),
             committer,
             presenter: Arc::clone(presenter),
-            pulse: Arc::clone(pulse),
+            recent_activity: Arc::clone(recent_activity),
             permits: Arc::new(Semaphore::new(IN_FLIGHT_MAX)),
             order: Arc::default(),
         })
@@ -120,7 +120,7 @@ impl Settler {
         index: usize,
         instruction: Instruction,
     ) -> Result<SettlementView, EngineError> {
-        self.begin(caller, index, instruction).await?.answer().await
+        self.begin(caller, index, instruction).await?.result().await
     }
 
     /// Starts an instruction as soon as a permit is available. `index` is the instruction's index in its request.
@@ -140,10 +140,10 @@ impl Settler {
         let deadline = Instant::now() + RESPONSE_TIMEOUT;
         let permit = timeout_at(deadline, Arc::clone(&self.permits).acquire_owned()).await;
         let permit = permit.map_err(|_elapsed| Problem::overloaded(Duration::from_secs(1)))?;
-        let (settler, turn) = (Arc::clone(self), self.next_turn(&instruction));
+        let (settler, ticket) = (Arc::clone(self), self.issue_ticket(&instruction));
         let task = seams::tasks::spawn(async move {
             let _permit = permit;
-            settler.record_and_carry_out(&caller, index, &instruction, turn).await
+            settler.audit_and_execute(&caller, index, &instruction, ticket).await
         });
         Ok(PendingInstruction { task, deadline })
     }
@@ -160,104 +160,104 @@ impl Settler {
 
     /// Issues the ordering ticket for an instruction. A party name that cannot be resolved is skipped, because the
     /// instruction will fail on it later.
-    fn next_turn(&self, instruction: &Instruction) -> Ticket {
+    fn issue_ticket(&self, instruction: &Instruction) -> Ticket {
         let book = self.names.book();
-        let subject = |party: Option<&String>, reference: Option<&String>, used| {
+        let key = |party: Option<&String>, reference: Option<&String>, key_use| {
             let (reference, party) = (reference?, book.party(party?).ok()?);
-            Some((OrderingKey::reference(&party, reference), used))
+            Some((OrderingKey::reference(&party, reference), key_use))
         };
         let Instruction { action, party, reference, counterparty, counterparty_reference, .. } = instruction;
-        let own = |used| subject(Some(party), reference.as_ref(), used);
-        let theirs =
-            |used| subject(counterparty.as_ref(), counterparty_reference.as_ref().or(reference.as_ref()), used);
-        let subjects = match action {
+        let own_key = |key_use| key(Some(party), reference.as_ref(), key_use);
+        let counterparty_key =
+            |key_use| key(counterparty.as_ref(), counterparty_reference.as_ref().or(reference.as_ref()), key_use);
+        let keys = match action {
             InstructionAction::Pay | InstructionAction::Issue | InstructionAction::Propose => {
-                [own(OrderingKeyUse::Begins), None]
+                [own_key(OrderingKeyUse::Begins), None]
             }
-            InstructionAction::Swap => [own(OrderingKeyUse::Begins), theirs(OrderingKeyUse::Begins)],
-            InstructionAction::Accept => [theirs(OrderingKeyUse::Accepts), own(OrderingKeyUse::Begins)],
-            InstructionAction::Reject => [theirs(OrderingKeyUse::Cancels), None],
-            InstructionAction::Withdraw => [own(OrderingKeyUse::Cancels), None],
+            InstructionAction::Swap => [own_key(OrderingKeyUse::Begins), counterparty_key(OrderingKeyUse::Begins)],
+            InstructionAction::Accept => [counterparty_key(OrderingKeyUse::Accepts), own_key(OrderingKeyUse::Begins)],
+            InstructionAction::Reject => [counterparty_key(OrderingKeyUse::Cancels), None],
+            InstructionAction::Withdraw => [own_key(OrderingKeyUse::Cancels), None],
         };
-        if is_planted(Flaw::ItemsOvertake) {
-            return Arc::<InstructionOrder>::default().enter([], use_of_terms(*action).is_some());
+        if is_injected(Flaw::ItemsOvertake) {
+            return Arc::<InstructionOrder>::default().issue_ticket([], terms_key_use(*action).is_some());
         }
-        self.order.enter(subjects.into_iter().flatten(), use_of_terms(*action).is_some())
+        self.order.issue_ticket(keys.into_iter().flatten(), terms_key_use(*action).is_some())
     }
 
     /// Waits for earlier instructions with the same ordering keys. Even an instruction that will fail must wait,
     /// because later instructions wait only for their direct predecessor.
-    async fn await_turn(
+    async fn wait_for_predecessors(
         &self,
-        turn: &mut Ticket,
+        ticket: &mut Ticket,
         caller: &Arc<dyn Caller>,
         instruction: &Instruction,
     ) -> Result<(), Problem> {
-        if let Some(used) = use_of_terms(instruction.action) {
-            turn.name_terms(Box::pin(self.terms_of(instruction)).await, used).await;
+        if let Some(key_use) = terms_key_use(instruction.action) {
+            ticket.register_terms(Box::pin(self.terms_of(instruction)).await, key_use).await;
         }
-        let Some(unknown) = turn.wait(caller).await.into_iter().find(|unknown| **unknown != *instruction) else {
+        let Some(unknown) = ticket.wait(caller).await.into_iter().find(|unknown| **unknown != *instruction) else {
             return Ok(());
         };
-        turn.leave_unknown(unknown, caller);
+        ticket.mark_outcome_unknown(unknown, caller);
         Err(outcome_unknown(
             "an earlier instruction for the same settlement has no outcome yet: resubmit that instruction first",
         ))
     }
 
     async fn terms_of(&self, instruction: &Instruction) -> Option<TermsId> {
-        match &self.resolver.trial().resolve(instruction).await.ok()?.operation {
+        match &self.resolver.for_dry_run().resolve(instruction).await.ok()?.operation {
             DeskOperation::Referenced(_, Commitment::Pay(_) | Commitment::Issue(_) | Commitment::Swap(_)) => None,
             DeskOperation::Referenced(_, Commitment::Propose(terms, _)) => Some(terms.id()),
             DeskOperation::Referenced(_, Commitment::Accept(terms))
             | DeskOperation::Cancel(_, ProposalName::Terms(terms)) => Some(*terms),
             DeskOperation::Cancel(_, ProposalName::Reference(party, reference)) => {
-                self.committer.journal.of_reference(*party, reference).await.ok()??.terms
+                self.committer.journal.find_by_reference(*party, reference).await.ok()??.terms
             }
         }
     }
 
-    async fn record_and_carry_out(
+    async fn audit_and_execute(
         &self,
         caller: &Arc<dyn Caller>,
         index: usize,
         instruction: &Instruction,
-        mut turn: Ticket,
+        mut ticket: Ticket,
     ) -> Result<SettlementView, EngineError> {
-        let (recorded, began) = (caller.record_start(index, instruction), Instant::now());
-        let due = self.await_turn(&mut turn, caller, instruction).await;
+        let (recorded, started_at) = (caller.record_start(index, instruction), Instant::now());
+        let wait_result = self.wait_for_predecessors(&mut ticket, caller, instruction).await;
         recorded?;
-        let result = match due {
-            Ok(()) => self.carry_out(caller, instruction).await,
+        let result = match wait_result {
+            Ok(()) => self.execute(caller, instruction).await,
             Err(problem) => Err(problem.into()),
         };
         if result.as_ref().is_err_and(EngineError::is_unknown) {
-            turn.leave_unknown(Arc::new(instruction.clone()), caller);
+            ticket.mark_outcome_unknown(Arc::new(instruction.clone()), caller);
         }
-        drop(turn);
+        drop(ticket);
         if result.is_ok() {
-            self.pulse.record_instruction(self.client.now(), began.elapsed());
+            self.recent_activity.record_instruction(self.client.now(), started_at.elapsed());
         }
         caller.record_end(index, instruction, result.as_ref().map(|(_, record)| record.transaction));
         let (party, record) = result?;
         Ok(self.presenter.view(&record, Some(party)).await.map_err(outcome_unknown)?)
     }
 
-    async fn carry_out(
+    async fn execute(
         &self,
         caller: &Arc<dyn Caller>,
         instruction: &Instruction,
     ) -> Result<(Party, SettlementRecord), EngineError> {
-        caller.still_valid()?;
-        let resolution = match self.decimals.read(&*self.gate.without_approval(caller, &[]), instruction).await? {
+        caller.check_still_valid()?;
+        let resolution = match self.decimals.resolve(&*self.gate.without_approval(caller, &[]), instruction).await? {
             ResolvedInstruction::Resolved(resolution) => resolution,
             ResolvedInstruction::AlreadySettled(resolution, record) => return Ok((resolution.party, *record)),
         };
-        let used = UsedReference::all_of(&**caller, &resolution, &instruction.further);
-        let flight = self.gate.enter(&used).await;
+        let used = UsedReference::from_resolution(&**caller, &resolution, &instruction.further);
+        let guard = self.gate.register_in_flight(&used).await;
         self.gate.check(&used).await?;
         let result = self.submit(&*self.gate.without_approval(caller, &used), instruction, resolution).await;
-        flight.finish(result.as_ref().is_err_and(EngineError::is_unknown));
+        guard.finish(result.as_ref().is_err_and(EngineError::is_unknown));
         result
     }
 
@@ -276,17 +276,19 @@ impl Settler {
                 Box::pin(self.committer.swap_once(&self.names, caller, &swap)).await?
             }
             DeskOperation::Referenced(reference, commitment) => {
-                let second = instruction.further.second.as_ref();
-                match self.committer.once(caller, &signer()?, reference, second, &commitment).await {
+                let second = instruction.further.second_reference.as_ref();
+                match self.committer.commit_once(caller, &signer()?, reference, second, &commitment).await {
                     Ok(record) => record,
                     Err(error) => {
                         let intended = Box::pin(self.resolver.intended_proposal(instruction, party)).await;
-                        return Err(Box::pin(self.proposals.explain_mismatch(&caller.sight(), error, intended)).await);
+                        return Err(
+                            Box::pin(self.proposals.explain_mismatch(&caller.visibility(), error, intended)).await
+                        );
                     }
                 }
             }
             DeskOperation::Cancel(kind, name) => {
-                Box::pin(self.proposals.cancel(&caller.sight(), &signer()?, kind, &name)).await?
+                Box::pin(self.proposals.cancel(&caller.visibility(), &signer()?, kind, &name)).await?
             }
         };
         Ok((party, record))
@@ -294,7 +296,7 @@ impl Settler {
 }
 
 /// Returns how an action uses its terms as an ordering key, or `None` if the action involves no open proposal.
-const fn use_of_terms(action: InstructionAction) -> Option<OrderingKeyUse> {
+const fn terms_key_use(action: InstructionAction) -> Option<OrderingKeyUse> {
     match action {
         InstructionAction::Pay | InstructionAction::Issue | InstructionAction::Swap => None,
         InstructionAction::Propose => Some(OrderingKeyUse::Begins),
@@ -339,7 +341,7 @@ impl Committer {
         }
     }
 
-    async fn once(
+    async fn commit_once(
         &self,
         caller: &dyn Caller,
         signer: &Arc<dyn Signer>,
@@ -348,26 +350,26 @@ impl Committer {
         commitment: &Commitment,
     ) -> Result<SettlementRecord, EngineError> {
         let party = signer.party();
-        let lock = self.locks.of(*NoteId::of_reference(&party, &reference).as_bytes());
+        let lock = self.locks.acquire(*NoteId::of_reference(&party, &reference).as_bytes());
         let _guard = lock.lock().await;
-        let mut known = self.lookup.recall(party, party, &reference).await?;
-        if known.is_some() {
+        let mut existing = self.lookup.find_recorded(party, party, &reference).await?;
+        if existing.is_some() {
             // Recheck against a current journal: a proposal may have ended, and a restore may have undone any
             // settlement.
             Box::pin(self.follower.until_current()).await.map_err(outcome_unknown)?;
-            known = self.lookup.recall(party, party, &reference).await?;
+            existing = self.lookup.find_recorded(party, party, &reference).await?;
         }
-        let record = match known {
+        let record = match existing {
             Some(record) => record,
             None => match self.commit(caller, signer, &reference, second, commitment).await {
                 Ok(()) => self
                     .journal
-                    .of_reference(party, &reference)
+                    .find_by_reference(party, &reference)
                     .await?
                     .ok_or_else(|| outcome_unknown("the settlement is not in the journal"))?,
                 // Another desk may have executed the same instruction and consumed the funds or the proposal.
                 Err(error) if error.is_conflict() => {
-                    Box::pin(self.lookup.on_ledger(party, &reference)).await?.ok_or(error)?
+                    Box::pin(self.lookup.find_on_ledger(party, &reference)).await?.ok_or(error)?
                 }
                 Err(error) => return Err(error),
             },
@@ -393,24 +395,24 @@ impl Committer {
             }
             Commitment::Pay(leg) => {
                 let payment = Request::pay(party, leg.receiver, leg.asset, leg.quantity, 0);
-                self.by_strategy(caller, signer, payment, reference, second).await
+                self.settle_with_strategy(caller, signer, payment, reference, second).await
             }
             Commitment::Propose(terms, expires_in) => {
-                let lock = self.proposals.lock_of(&terms.id());
+                let lock = self.proposals.terms_lock(&terms.id());
                 let _guard = lock.lock().await;
                 let proposal =
                     Request::Propose { terms: terms.clone(), expires_at: self.proposals.expiry(*expires_in) };
-                self.by_strategy(caller, signer, proposal, reference, second).await
+                self.settle_with_strategy(caller, signer, proposal, reference, second).await
             }
             Commitment::Accept(terms) => {
-                let proposal = self.proposals.to_accept(&caller.sight(), &party, terms).await?;
-                self.by_strategy(caller, signer, Request::Settle(proposal), reference, second).await
+                let proposal = self.proposals.find_for_acceptance(&caller.visibility(), &party, terms).await?;
+                self.settle_with_strategy(caller, signer, Request::Settle(proposal), reference, second).await
             }
             Commitment::Swap(_) => unreachable!("a swap has two signers, and goes through `swap_once`"),
         }
     }
 
-    async fn by_strategy(
+    async fn settle_with_strategy(
         &self,
         caller: &dyn Caller,
         signer: &Arc<dyn Signer>,
@@ -422,7 +424,7 @@ impl Committer {
         caller.may_deliver(&party, legs)?;
         let paid: Vec<AssetType> = legs.iter().filter(|leg| leg.payer == party).map(|leg| leg.asset).collect();
         let settled = async {
-            let strategy = self.strategies.of(signer, &paid).await?;
+            let strategy = self.strategies.get_or_open(signer, &paid).await?;
             match second {
                 Some(second) => strategy.settle_as_pair(request, ReferencePair::new(reference.clone(), second.clone())),
                 None => strategy.settle_as(request, reference.clone()),
@@ -431,7 +433,7 @@ impl Committer {
         };
         match settled.await {
             Ok(settled) => {
-                self.until_recorded(settled.batch, settled.kept).await;
+                self.wait_until_journalled(settled.batch, settled.kept).await;
                 Ok(())
             }
             Err(reason) => Err(Box::pin(self.presenter.unsettled_error(reason, &paid)).await),
@@ -439,10 +441,10 @@ impl Committer {
     }
 
     /// Keeps a transaction in the outbox until the journal has its batch.
-    async fn until_recorded(&self, batch: u64, kept: Kept) {
+    async fn wait_until_journalled(&self, batch: u64, outbox_entry: Kept) {
         // If this task is aborted, the entry must stay in the outbox so that the next process finds the transaction.
-        let kept = ManuallyDrop::new(kept);
+        let outbox_entry = ManuallyDrop::new(outbox_entry);
         self.follower.until_reached(batch).await;
-        drop(ManuallyDrop::into_inner(kept));
+        drop(ManuallyDrop::into_inner(outbox_entry));
     }
 }

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::holdings::{Merge, cover, quantity_of};
+use client::holdings::{Merge, quantity_of, select_inputs};
 use client::strategy::Unsettled;
 use client::{Client, Consistency, Context, Prepared, Shortage, TransactionBuilder};
 use ledger::identifier::canonical_bytes;
@@ -29,8 +29,8 @@ use crate::model::caller::Caller;
 use crate::model::instruction::Instruction;
 use crate::model::record::{SettlementRecord, time_text};
 use crate::settle::decimals::DecimalsGuard;
-use crate::settle::direct::{committed, described_otherwise, events};
-use crate::settle::proposals::{Proposals, cancellation};
+use crate::settle::direct::{description_conflict, require_committed, settlement_events};
+use crate::settle::proposals::{Proposals, add_cancellation};
 use crate::settle::resolver::{Commitment, DeskOperation, Resolution};
 
 pub use policies::PolicySignature;
@@ -93,7 +93,7 @@ impl ExternalSigning {
         caller: &dyn Caller,
         instruction: &Instruction,
     ) -> Result<PreparedInstruction, EngineError> {
-        let (seen_head, mut merges) = (self.decimals.head_if_blank(instruction).await?, Vec::new());
+        let (seen_head, mut merges) = (self.decimals.head_if_asset_unused(instruction).await?, Vec::new());
         let mut transaction = self.build(caller, instruction, &mut merges).await?;
         if seen_head.is_some() {
             let body = Body { seen_head, ..transaction.body().clone() };
@@ -114,29 +114,32 @@ impl ExternalSigning {
         let (reference, commitment) = match operation {
             DeskOperation::Referenced(reference, commitment) => (reference, commitment),
             DeskOperation::Cancel(kind, name) => {
-                let (record, transaction) = (self.proposals.named(&caller.sight(), &name).await?, self.begin().await?);
-                return Ok(cancellation(transaction, &party, kind, &record)?.prepare()?);
+                let (record, transaction) =
+                    (self.proposals.find_by_name(&caller.visibility(), &name).await?, self.begin().await?);
+                return Ok(add_cancellation(transaction, &party, kind, &record)?.prepare()?);
             }
         };
         self.expect_unused(party, &reference).await?;
         let mut transaction = self.begin().await?;
         match commitment {
             Commitment::Pay(Leg { receiver: to, asset, quantity, .. }) => {
-                let (positions, limits) =
-                    (positions_in(&self.client.all_holdings(&party).await?, &asset), transaction.context().limits);
+                let (positions, limits) = (
+                    spendable_positions(&self.client.all_holdings(&party).await?, &asset),
+                    transaction.context().limits,
+                );
                 if !is_too_fragmented(&positions, quantity, limits.command_inputs_max) {
                     // the ledger chooses the positions, so payments that are prepared together do not compete for them
                     let command = Command::Transfer { asset, from: party, to, quantity };
                     return Ok(Prepared::command_as(transaction.context(), command, Some((party, reference)))?);
                 }
                 self.expect_funds(&positions, asset, quantity).await?;
-                spend(&mut transaction, positions, quantity, limits.inputs_max, merges)?;
+                add_inputs(&mut transaction, positions, quantity, limits.inputs_max, merges)?;
                 transaction.transfer(party, to, asset, quantity);
             }
             Commitment::Swap(_) => {
-                let why = "a swap needs both keys at the desk: prepare `propose` for the party and `accept` for the \
+                let reason = "a swap needs both keys at the desk: prepare `propose` for the party and `accept` for the \
                     counterparty";
-                return Err(Problem::bad_request("action", why).into());
+                return Err(Problem::bad_request("action", reason).into());
             }
             Commitment::Issue(leg) => _ = transaction.issue(leg.asset, leg.receiver, leg.quantity),
             Commitment::Propose(terms, expires_in) => {
@@ -144,7 +147,7 @@ impl ExternalSigning {
                 transaction.propose(&terms, 0, self.proposals.expiry(expires_in));
             }
             Commitment::Accept(terms) => {
-                let proposal = self.proposals.to_accept(&caller.sight(), &party, &terms).await?;
+                let proposal = self.proposals.find_for_acceptance(&caller.visibility(), &party, &terms).await?;
                 let is_funded = |leg: u16| {
                     proposal
                         .allocations
@@ -166,7 +169,7 @@ impl ExternalSigning {
     /// Fails if the asset already has a description or no node responds.
     pub async fn prepare_description(&self, description: AssetDescription) -> Result<Prepared, EngineError> {
         match self.client.description(&description.asset, Consistency::Linearizable).await? {
-            Some(known) => Err(described_otherwise(&known)),
+            Some(existing) => Err(description_conflict(&existing)),
             None => Ok(self.begin().await?.describe(description).prepare()?),
         }
     }
@@ -176,27 +179,27 @@ impl ExternalSigning {
     ///
     /// # Errors
     /// Fails if `body` is not a valid transaction, or a signature is missing or invalid.
-    pub async fn signed(
+    pub async fn attach_signatures(
         &self,
         body: &[u8],
         signatures: &[Signature],
-        by_policy: &[PolicySignature],
+        policy_signatures: &[PolicySignature],
     ) -> Result<Prepared, EngineError> {
         let prepared = Prepared::decode(body, &self.client.context().await?)?;
-        let (mut prepared, signers) = self.add_policy_signatures(prepared, by_policy).await?;
+        let (mut prepared, signers) = self.add_policy_signatures(prepared, policy_signatures).await?;
         if signatures.len() != signers.len() {
-            let why = format!(
+            let reason = format!(
                 "{} provided, but the transaction has {} signers without `policy_signatures`",
                 signatures.len(),
                 signers.len()
             );
-            return Err(Problem::bad_request("signatures", why).into());
+            return Err(Problem::bad_request("signatures", reason).into());
         }
         for (signer, signature) in signers.into_iter().zip(signatures) {
             prepared = match prepared.add_signature(signer, *signature) {
                 Err(_) if self.policy_of(&signer).await?.is_some() => {
-                    let why = "cannot be used, because the party has a signing policy: send `policy_signatures`";
-                    return Err(Problem::bad_request("signatures", why).into());
+                    let reason = "cannot be used, because the party has a signing policy: send `policy_signatures`";
+                    return Err(Problem::bad_request("signatures", reason).into());
                 }
                 signed => signed?,
             };
@@ -210,24 +213,27 @@ impl ExternalSigning {
     /// Fails if the transaction is rejected or its outcome is unknown.
     pub async fn submit(&self, prepared: Prepared) -> Result<(u64, Vec<SettlementRecord>), EngineError> {
         let body = prepared.body().clone();
-        self.decimals.expect_same_meaning(&prepared).await?;
+        self.decimals.check_decimals_unchanged(&prepared).await?;
         let outcome = self.client.submit(&prepared.finish()?).await;
         if outcome.is_valid_for_too_long() {
-            let longest = Duration::from_millis(self.client.context().await?.limits.validity_ms_max);
+            let validity_max = Duration::from_millis(self.client.context().await?.limits.validity_ms_max);
             return Err(EngineError::ValidTooLong(format!(
                 "the transaction is valid until {}, but the ledger now accepts only transactions that expire within \
                  {}: prepare it again, and sign the new body",
                 time_text(body.valid_until),
-                humantime::format_duration(longest)
+                humantime::format_duration(validity_max)
             )));
         }
-        let (record, batch) = committed(outcome)?;
+        let (record, batch) = require_committed(outcome)?;
         if body.notes.iter().any(|note| matches!(note, ledger::Note::Description(_))) {
             self.assets.expire();
         }
         self.follower.until_reached(batch).await;
-        let settlements = events(&record, batch, &body).into_iter();
-        Ok((batch, settlements.filter_map(|(event, time)| SettlementRecord::after(None, &event, time)).collect()))
+        let settlements = settlement_events(&record, batch, &body).into_iter();
+        Ok((
+            batch,
+            settlements.filter_map(|(event, time)| SettlementRecord::after_event(None, &event, time)).collect(),
+        ))
     }
 
     async fn begin(&self) -> Result<TransactionBuilder, Problem> {
@@ -261,13 +267,14 @@ impl ExternalSigning {
             let needed = needs.entry(leg.asset).or_default();
             *needed = needed.saturating_add(leg.quantity.minor_units());
         }
-        let held = self.client.all_holdings(party).await?;
+        let holdings = self.client.all_holdings(party).await?;
         let mut inputs_left = transaction.context().limits.inputs_max.saturating_sub(other_inputs);
-        while let Some((asset, wanted)) = needs.pop_first() {
-            let (positions, wanted) = (positions_in(&held, &asset), Quantity::new(wanted));
-            self.expect_funds(&positions, asset, wanted).await?;
+        while let Some((asset, required)) = needs.pop_first() {
+            let (positions, required) = (spendable_positions(&holdings, &asset), Quantity::new(required));
+            self.expect_funds(&positions, asset, required).await?;
             // each remaining asset needs at least one input
-            inputs_left -= spend(transaction, positions, wanted, inputs_left.saturating_sub(needs.len()), merges)?;
+            inputs_left -=
+                add_inputs(transaction, positions, required, inputs_left.saturating_sub(needs.len()), merges)?;
         }
         Ok(())
     }
@@ -276,56 +283,56 @@ impl ExternalSigning {
         &self,
         positions: &[LiveOutput],
         asset: AssetType,
-        wanted: Quantity,
+        required: Quantity,
     ) -> Result<(), EngineError> {
-        let free = capped_sum(positions.iter());
-        if free >= wanted {
+        let free = saturating_sum(positions.iter());
+        if free >= required {
             return Ok(());
         }
-        let shortage = Shortage::Insufficient { wanted, free, claimed: Quantity::ZERO };
+        let shortage = Shortage::Insufficient { wanted: required, free, claimed: Quantity::ZERO };
         Err(self.presenter.unsettled_error(Unsettled::Shortage(shortage), &[asset]).await)
     }
 }
 
 /// The positive positions of an asset, in the order in which a command spends them.
-fn positions_in(held: &[LiveOutput], asset: &AssetType) -> Vec<LiveOutput> {
+fn spendable_positions(holdings: &[LiveOutput], asset: &AssetType) -> Vec<LiveOutput> {
     let is_payable = |output: &&LiveOutput| matches!(output.contract, Contract::Position(it) if it.asset == *asset && it.quantity.is_positive());
-    let mut positions: Vec<LiveOutput> = held.iter().filter(is_payable).copied().collect();
+    let mut positions: Vec<LiveOutput> = holdings.iter().filter(is_payable).copied().collect();
     positions.sort_unstable_by_key(|position| position.id);
     positions
 }
 
-fn capped_sum<'a>(positions: impl Iterator<Item = &'a LiveOutput>) -> Quantity {
+fn saturating_sum<'a>(positions: impl Iterator<Item = &'a LiveOutput>) -> Quantity {
     Quantity::new(positions.map(|position| quantity_of(position).minor_units()).fold(0, i128::saturating_add))
 }
 
 /// Whether the ledger would reject a command with 211 TooFragmented.
-fn is_too_fragmented(positions: &[LiveOutput], wanted: Quantity, inputs_max: usize) -> bool {
-    positions.len() > inputs_max && capped_sum(positions.iter().take(inputs_max)) < wanted
+fn is_too_fragmented(positions: &[LiveOutput], required: Quantity, inputs_max: usize) -> bool {
+    positions.len() > inputs_max && saturating_sum(positions.iter().take(inputs_max)) < required
 }
 
 /// Adds at most `inputs_max` inputs that cover `required`, and returns their count. If necessary, appends to `merges`
 /// and spends the merged outputs.
-fn spend(
+fn add_inputs(
     transaction: &mut TransactionBuilder,
     mut positions: Vec<LiveOutput>,
-    wanted: Quantity,
+    required: Quantity,
     inputs_max: usize,
     merges: &mut Vec<Prepared>,
 ) -> Result<usize, EngineError> {
     let context = *transaction.context();
     loop {
         positions.sort_by_key(|position| Reverse(quantity_of(position)));
-        if let Some(inputs) = cover(positions.iter().copied(), wanted, inputs_max) {
+        if let Some(inputs) = select_inputs(positions.iter().copied(), required, inputs_max) {
             transaction.spend_all(&inputs);
             return Ok(inputs.len());
         }
         if merges.len() == MERGES_MAX {
             let inputs_max = MERGES_MAX * context.limits.inputs_max;
-            return Err(Unsettled::Shortage(Shortage::Fragmented { wanted, inputs_max }).into());
+            return Err(Unsettled::Shortage(Shortage::Fragmented { wanted: required, inputs_max }).into());
         }
         let (merge, mut builder) = (
-            Merge::towards(positions.iter().copied(), wanted, context.limits.inputs_max),
+            Merge::plan(positions.iter().copied(), required, context.limits.inputs_max),
             TransactionBuilder::new(context),
         );
         merge.add_to(&mut builder);

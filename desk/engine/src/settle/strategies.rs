@@ -27,7 +27,7 @@ const PAIRS_MAX: usize = 4_096;
 #[derive(Debug, Clone)]
 pub struct StrategyChoice {
     /// The strategy for assets that are not listed in `by_asset`.
-    pub usual: StrategyConfig,
+    pub default_strategy: StrategyConfig,
     /// Per-asset strategies. The asset names are resolved through the address book.
     pub by_asset: Vec<(String, StrategyConfig)>,
 }
@@ -40,7 +40,7 @@ type OpenedStrategy = Arc<OnceCell<Arc<dyn Strategy>>>;
 pub(crate) struct Strategies {
     client: Client,
     options: StrategyOptions,
-    usual: StrategyConfig,
+    default_strategy: StrategyConfig,
     by_asset: BTreeMap<AssetType, StrategyConfig>,
     /// The running strategies, each opened on first use.
     opened: Mutex<BTreeMap<StrategyKey, OpenedStrategy>>,
@@ -55,13 +55,16 @@ impl Strategies {
         choice: StrategyChoice,
         book: &AddressBook,
     ) -> Result<Arc<Self>, DeskFault> {
-        let StrategyChoice { usual, by_asset } = choice;
-        let is_unfit = |config: &&StrategyConfig| matches!(config, StrategyConfig::Naive | StrategyConfig::Command);
-        if let Some(unfit) = by_asset.iter().map(|(_, config)| config).chain([&usual]).find(is_unfit) {
-            let why = "`naive` exists only to demonstrate contention, and `command` cannot propose";
-            return Err(DeskFault::Settings(format!("a desk cannot use the strategy {unfit}: {why}")));
+        let StrategyChoice { default_strategy, by_asset } = choice;
+        let is_unsupported =
+            |config: &&StrategyConfig| matches!(config, StrategyConfig::Naive | StrategyConfig::Command);
+        if let Some(unsupported) =
+            by_asset.iter().map(|(_, config)| config).chain([&default_strategy]).find(is_unsupported)
+        {
+            let reason = "`naive` exists only to demonstrate contention, and `command` cannot propose";
+            return Err(DeskFault::Settings(format!("a desk cannot use the strategy {unsupported}: {reason}")));
         }
-        let named = |(asset, config): (String, StrategyConfig)| match book.asset(&asset) {
+        let resolve_asset = |(asset, config): (String, StrategyConfig)| match book.asset(&asset) {
             Ok(asset) => Ok((asset, config)),
             Err(fault) => Err(DeskFault::Settings(format!("the strategy of {asset}: {fault}"))),
         };
@@ -72,20 +75,20 @@ impl Strategies {
             retries_max: RETRIES_MAX,
             ..StrategyOptions::default()
         };
-        let by_asset = by_asset.into_iter().map(named).collect::<Result<_, _>>()?;
+        let by_asset = by_asset.into_iter().map(resolve_asset).collect::<Result<_, _>>()?;
         let (opened, pairs) = (Mutex::default(), Mutex::default());
-        Ok(Arc::new(Self { client: client.clone(), options, usual, by_asset, opened, pairs }))
+        Ok(Arc::new(Self { client: client.clone(), options, default_strategy, by_asset, opened, pairs }))
     }
 
     /// The strategy with which a party pays these assets.
-    pub(crate) async fn of(
+    pub(crate) async fn get_or_open(
         &self,
         signer: &Arc<dyn Signer>,
         assets: &[AssetType],
     ) -> Result<Arc<dyn Strategy>, Unsettled> {
-        let mut named = assets.iter().map(|asset| self.if_named(*asset));
-        let first = named.next().flatten();
-        if named.any(|other| other != first) {
+        let mut configured = assets.iter().map(|asset| self.configured_asset(*asset));
+        let first = configured.next().flatten();
+        if configured.any(|other| other != first) {
             return Err(Unsettled::Unsupported("support assets with different strategies in one settlement"));
         }
         let cell = Arc::clone(
@@ -99,7 +102,8 @@ impl Strategies {
 
     /// Refuses assets whose strategy cannot fund a swap.
     pub(crate) fn check_swaps(&self, assets: [AssetType; 2]) -> Result<(), Unsettled> {
-        let is_split = |asset| matches!(self.by_asset.get(asset).unwrap_or(&self.usual), StrategyConfig::Split { .. });
+        let is_split =
+            |asset| matches!(self.by_asset.get(asset).unwrap_or(&self.default_strategy), StrategyConfig::Split { .. });
         match assets.iter().any(is_split) {
             true => Err(Unsettled::Unsupported(
                 "support single-transaction swaps: with `split`, use `propose` and `accept`",
@@ -109,21 +113,21 @@ impl Strategies {
     }
 
     /// Returns the shared settler for swaps in which each signer pays the corresponding asset.
-    pub(crate) async fn joint(
+    pub(crate) async fn joint_swaps(
         &self,
         signers: &[Arc<dyn Signer>; 2],
         assets: [AssetType; 2],
     ) -> Result<JointSwaps, Unsettled> {
         let pairs = || self.pairs.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut key = [0, 1].map(|side| (signers[side].party(), self.if_named(assets[side])));
+        let mut key = [0, 1].map(|side| (signers[side].party(), self.configured_asset(assets[side])));
         key.sort();
-        if let Some(known) = pairs().get(&key) {
-            return Ok(known.clone());
+        if let Some(cached) = pairs().get(&key) {
+            return Ok(cached.clone());
         }
         self.check_swaps(assets)?;
         let mut swappers = Vec::new();
         for (signer, asset) in signers.iter().zip(assets) {
-            swappers.push(Box::pin(self.of(signer, &[asset])).await?.swapper()?);
+            swappers.push(Box::pin(self.get_or_open(signer, &[asset])).await?.swapper()?);
         }
         let mut pairs = pairs();
         if pairs.len() >= PAIRS_MAX {
@@ -131,8 +135,8 @@ impl Strategies {
             pairs.clear();
         }
         Ok(match pairs.entry(key) {
-            Entry::Occupied(known) => known.get().clone(),
-            Entry::Vacant(unknown) => unknown.insert(JointSwaps::open(swappers)?).clone(),
+            Entry::Occupied(cached) => cached.get().clone(),
+            Entry::Vacant(entry) => entry.insert(JointSwaps::open(swappers)?).clone(),
         })
     }
 
@@ -143,19 +147,19 @@ impl Strategies {
     ) -> Result<Vec<Swapper>, Unsettled> {
         let mut swappers = BTreeMap::<StrategyKey, Swapper>::new();
         for (signer, asset) in accounts {
-            if let Entry::Vacant(unknown) = swappers.entry((signer.party(), self.if_named(asset))) {
-                unknown.insert(Box::pin(self.of(&signer, &[asset])).await?.swapper()?);
+            if let Entry::Vacant(entry) = swappers.entry((signer.party(), self.configured_asset(asset))) {
+                entry.insert(Box::pin(self.get_or_open(&signer, &[asset])).await?.swapper()?);
             }
         }
         Ok(swappers.into_values().collect())
     }
 
-    fn if_named(&self, asset: AssetType) -> Option<AssetType> {
+    fn configured_asset(&self, asset: AssetType) -> Option<AssetType> {
         Some(asset).filter(|asset| self.by_asset.contains_key(asset))
     }
 
     async fn open(&self, signer: Arc<dyn Signer>, asset: Option<AssetType>) -> Result<Arc<dyn Strategy>, Problem> {
-        let config = asset.and_then(|asset| self.by_asset.get(&asset)).unwrap_or(&self.usual);
+        let config = asset.and_then(|asset| self.by_asset.get(&asset)).unwrap_or(&self.default_strategy);
         let assets = match asset {
             Some(asset) => AssetScope::Only(BTreeSet::from([asset])),
             None => AssetScope::Except(self.by_asset.keys().copied().collect()),

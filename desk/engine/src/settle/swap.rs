@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use client::Signer;
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use ledger::{AssetType, Party, SettlementReference, Terms};
 use proto::Problem;
 
@@ -30,16 +30,16 @@ pub(crate) struct DeskSwap {
 impl DeskSwap {
     pub(crate) fn new(
         terms: Terms,
-        [(party, own), (other, theirs)]: [(Party, SettlementReference); 2],
+        [(party, own_reference), (counterparty, counterparty_reference)]: [(Party, SettlementReference); 2],
         further: &FurtherReferences,
     ) -> Self {
-        let mut references = vec![(party, own)];
-        references.extend(further.second.clone().map(|second| (party, second)));
-        if !is_planted(Flaw::SwapHasOneReference) {
-            references.push((other, theirs));
-            references.extend(further.counterparty_second.clone().map(|second| (other, second)));
+        let mut references = vec![(party, own_reference)];
+        references.extend(further.second_reference.clone().map(|second| (party, second)));
+        if !is_injected(Flaw::SwapHasOneReference) {
+            references.push((counterparty, counterparty_reference));
+            references.extend(further.counterparty_second_reference.clone().map(|second| (counterparty, second)));
         }
-        Self { terms, parties: [party, other], references }
+        Self { terms, parties: [party, counterparty], references }
     }
 
     /// Returns the asset that each party delivers.
@@ -57,25 +57,25 @@ impl DeskSwap {
     pub(crate) fn has_settled_as(&self, record: &SettlementRecord) -> bool {
         record.status() == SettlementStatus::Settled
             && record.has_legs(&self.terms.legs)
-            && self.references.iter().all(|(party, reference)| record.given_to(party, reference).is_some())
+            && self.references.iter().all(|(party, reference)| record.event_with_reference(party, reference).is_some())
     }
 
     /// Returns the settlement that this swap repeats, given the existing record of each of its references, in order.
     /// Fails if a reference was used for something else.
-    pub(crate) fn repeated(
+    pub(crate) fn find_repeat(
         &self,
         names: &Names,
-        used: Vec<Option<SettlementRecord>>,
+        records: Vec<Option<SettlementRecord>>,
     ) -> Result<Option<SettlementRecord>, EngineError> {
         let mut refusal = None;
-        for ((party, reference), record) in self.references.iter().zip(used) {
+        for ((party, reference), record) in self.references.iter().zip(records) {
             let Some(record) = record else { continue };
             if self.has_settled_as(&record) {
                 return Ok(Some(record));
             }
-            let what = match record.status() {
+            let usage = match record.status() {
                 _ if !record.has_legs(&self.terms.legs) => "another instruction",
-                SettlementStatus::Unknown => return Ok(record.expect_known().map(|()| None)?),
+                SettlementStatus::Unknown => return Ok(record.expect_known_outcome().map(|()| None)?),
                 SettlementStatus::Open => "an open proposal of this trade, which `accept` settles",
                 SettlementStatus::Settled => "this trade, which has settled with other references",
                 SettlementStatus::Rejected | SettlementStatus::Withdrawn | SettlementStatus::Expired => {
@@ -85,7 +85,7 @@ impl DeskSwap {
             let (name, reference, transaction) =
                 (names.book().party_text(party), reference.as_str(), record.transaction);
             refusal.get_or_insert(format!(
-                "{name}'s reference {reference:?} is already used for {what}: see transaction {transaction}"
+                "{name}'s reference {reference:?} is already used for {usage}: see transaction {transaction}"
             ));
         }
         refusal.map_or(Ok(None), |detail| Err(EngineError::ReferenceTaken(detail)))
@@ -96,20 +96,20 @@ impl DeskSwap {
 pub(crate) fn swap_signers(
     names: &Names,
     caller: &dyn Caller,
-    [party, other]: [Party; 2],
+    [party, counterparty]: [Party; 2],
 ) -> Result<[Arc<dyn Signer>; 2], EngineError> {
-    let advised = |why: &str| {
+    let with_advice = |reason: &str| {
         format!(
-            "{why}. A swap needs both parties' signatures. Alternatively, use `propose` and have the \
+            "{reason}. A swap needs both parties' signatures. Alternatively, use `propose` and have the \
             counterparty `accept`"
         )
     };
-    let signer = |party| names.signer(party).map_err(|missing| EngineError::NoKey(advised(&missing.detail())));
+    let signer = |party| names.signer(party).map_err(|missing| EngineError::NoKey(with_advice(&missing.detail())));
     caller.may_act_for(&party)?;
     // Report a missing key first, because granting the right would not help without the key.
-    let signers = [signer(&party)?, signer(&other)?];
-    caller.may_act_for(&other).map_err(|refusal| Problem {
-        message: advised(&format!("{}, {}", refusal.message, names.book().party_text(&other))),
+    let signers = [signer(&party)?, signer(&counterparty)?];
+    caller.may_act_for(&counterparty).map_err(|refusal| Problem {
+        message: with_advice(&format!("{}, {}", refusal.message, names.book().party_text(&counterparty))),
         ..refusal
     })?;
     Ok(signers)

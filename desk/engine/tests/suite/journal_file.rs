@@ -19,23 +19,23 @@ use crate::seams_only::settle;
 const TABLES_OF_FORMAT_1: [&str; 5] = ["events", "given", "forgotten", "counted", "followed"];
 
 /// Runs an engine on a data directory until `work` completes.
-fn run<T>(ledger: &LocalLedger, folder: &Path, work: impl AsyncFnOnce(&Engine) -> T) -> Result<T, DeskFault> {
-    run_with_keys(ledger, folder, &folder.join("keys"), work)
+fn run<T>(ledger: &LocalLedger, directory: &Path, work: impl AsyncFnOnce(&Engine) -> T) -> Result<T, DeskFault> {
+    run_with_keys(ledger, directory, &directory.join("keys"), work)
 }
 
 fn run_with_keys<T>(
     ledger: &LocalLedger,
-    folder: &Path,
+    directory: &Path,
     keys: &Path,
     work: impl AsyncFnOnce(&Engine) -> T,
 ) -> Result<T, DeskFault> {
     let process = async {
         let options = EngineOptions {
             disk: Arc::new(LocalDisk),
-            data_dir: folder.to_owned(),
+            data_dir: directory.to_owned(),
             keys: Arc::new(KeyDirectory(keys.to_owned())),
-            address_book: folder.join("address-book.toml"),
-            strategies: StrategyChoice { usual: "serial".parse().unwrap(), by_asset: Vec::new() },
+            address_book: directory.join("address-book.toml"),
+            strategies: StrategyChoice { default_strategy: "serial".parse().unwrap(), by_asset: Vec::new() },
             new_journal: false,
         };
         let engine = Engine::open(ledger.client(), options)?;
@@ -51,7 +51,7 @@ fn run_with_keys<T>(
 }
 
 async fn issue(engine: &Engine, reference: &str) -> String {
-    engine.names().create("alice").unwrap();
+    engine.names().create_party("alice").unwrap();
     settle(engine, InstructionAction::Issue, reference, "1 USD@alice").await.unwrap()
 }
 
@@ -60,39 +60,39 @@ async fn references(engine: &Engine) -> Vec<String> {
     page.records.iter().map(|record| record.references[0].1.to_string()).collect()
 }
 
-fn modes_below(path: &Path, modes: &mut Vec<u32>) {
+fn collect_file_modes(path: &Path, modes: &mut Vec<u32>) {
     modes.push(fs::metadata(path).unwrap().permissions().mode() & 0o777);
-    fs::read_dir(path).into_iter().flatten().for_each(|entry| modes_below(&entry.unwrap().path(), modes));
+    fs::read_dir(path).into_iter().flatten().for_each(|entry| collect_file_modes(&entry.unwrap().path(), modes));
 }
 
 #[test]
-fn a_backup_of_a_running_desk_is_whole_and_private_and_catches_up_when_it_is_put_back() {
+fn a_backup_of_a_running_desk_is_complete_and_private_and_catches_up_when_restored() {
     let (ledger, root) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
-    let [folder, keys, copy] = ["desk", "secret", "backups/monday"].map(|name| root.path().join(name));
-    let back_up_to = |target: &Path| back_up(&folder, DeskLocations::default(), target, &|_, _| ());
-    let later = run_with_keys(&ledger, &folder, &keys, async |engine| {
+    let [directory, keys, copy] = ["desk", "secret", "backups/monday"].map(|name| root.path().join(name));
+    let back_up_to = |target: &Path| back_up(&directory, DeskLocations::default(), target, &|_, _| ());
+    let later = run_with_keys(&ledger, &directory, &keys, async |engine| {
         issue(engine, "A").await;
-        DeskLocations { keys: Some(keys.clone()), ..DeskLocations::default() }.note_in(&folder).unwrap();
-        fs::write(folder.join("remarks.txt"), "ours").unwrap();
+        DeskLocations { keys: Some(keys.clone()), ..DeskLocations::default() }.record_in(&directory).unwrap();
+        fs::write(directory.join("remarks.txt"), "ours").unwrap();
         assert_eq!(back_up_to(&copy).unwrap().keys, 1);
         issue(engine, "B").await
     });
     let mut modes = Vec::new();
-    modes_below(&copy, &mut modes);
+    collect_file_modes(&copy, &mut modes);
     assert!(modes.iter().all(|mode| [0o600, 0o700].contains(mode)), "{modes:?}");
     assert_eq!(fs::read_to_string(copy.join("remarks.txt")).unwrap(), "ours");
-    for (target, why) in
-        [(&copy, "is not empty"), (&folder.join("more/copy"), "is inside"), (&keys.join("copy"), "is inside")]
+    for (target, expected_error) in
+        [(&copy, "is not empty"), (&directory.join("more/copy"), "is inside"), (&keys.join("copy"), "is inside")]
     {
-        assert!(back_up_to(target).unwrap_err().to_string().contains(why), "{target:?}");
+        assert!(back_up_to(target).unwrap_err().to_string().contains(expected_error), "{target:?}");
     }
     assert!(back_up_to(&root.path().join("stopped")).unwrap().batch > 0);
-    let put_back = run(&ledger, &copy, async |engine| (references(engine).await, issue(engine, "B").await));
-    assert_eq!(put_back.unwrap(), (vec!["A".to_owned(), "B".to_owned()], later.unwrap()));
+    let restored = run(&ledger, &copy, async |engine| (references(engine).await, issue(engine, "B").await));
+    assert_eq!(restored.unwrap(), (vec!["A".to_owned(), "B".to_owned()], later.unwrap()));
 }
 
 #[test]
-fn a_plain_copy_has_its_tables_and_another_reader_does_no_harm() {
+fn the_journal_can_be_copied_and_read_by_another_connection() {
     let (ledger, root) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
     let (journal, copy) = (root.path().join("journal.sqlite"), root.path().join("copy.sqlite"));
     let count = |connection: &Connection| connection.query_row("SELECT count(*) FROM events", [], |row| row.get(0));
@@ -111,7 +111,7 @@ fn a_plain_copy_has_its_tables_and_another_reader_does_no_harm() {
 }
 
 #[test]
-fn only_damage_gets_the_advice_of_a_new_journal() {
+fn a_new_journal_is_suggested_only_for_corruption() {
     let (ledger, root) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
     let journal = root.path().join("journal.sqlite");
     let refusal = || run(&ledger, root.path(), async |_| ()).unwrap_err().to_string();
@@ -133,33 +133,33 @@ fn only_damage_gets_the_advice_of_a_new_journal() {
 #[test]
 fn an_old_journal_is_not_mixed_with_the_log_of_a_newer_one() {
     let (ledger, root) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
-    let [folder, old, log] = ["desk", "old", "log"].map(|name| root.path().join(name));
-    let first = run(&ledger, &folder, async |engine| {
+    let [directory, old, log] = ["desk", "old", "log"].map(|name| root.path().join(name));
+    let first = run(&ledger, &directory, async |engine| {
         issue(engine, "first").await;
-        back_up(&folder, DeskLocations::default(), &old, &|_, _| ()).unwrap();
+        back_up(&directory, DeskLocations::default(), &old, &|_, _| ()).unwrap();
         for number in 0..100 {
             issue(engine, &format!("{number:0100}")).await;
         }
     });
-    let second = run(&ledger, &folder, async |engine| {
+    let second = run(&ledger, &directory, async |engine| {
         issue(engine, "last").await;
-        fs::copy(folder.join("journal.sqlite-wal"), &log).unwrap();
+        fs::copy(directory.join("journal.sqlite-wal"), &log).unwrap();
     });
     first.and(second).unwrap();
     // Simulate a write-ahead log left by a crash some time before the backup is restored.
-    fs::rename(&log, folder.join("journal.sqlite-wal")).unwrap();
+    fs::rename(&log, directory.join("journal.sqlite-wal")).unwrap();
     #[expect(clippy::disallowed_types, reason = "the real disk")]
-    fs::File::open(folder.join("journal.sqlite-wal")).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
-    fs::copy(old.join("journal.sqlite"), folder.join("journal.sqlite")).unwrap();
-    let refused = run(&ledger, &folder, references).unwrap_err().to_string();
+    fs::File::open(directory.join("journal.sqlite-wal")).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+    fs::copy(old.join("journal.sqlite"), directory.join("journal.sqlite")).unwrap();
+    let refused = run(&ledger, &directory, references).unwrap_err().to_string();
     assert!(refused.contains("-wal") && !refused.contains("--new-journal"), "{refused}");
-    fs::remove_file(folder.join("journal.sqlite-wal")).unwrap();
-    assert_eq!(run(&ledger, &folder, references).unwrap().len(), 102);
+    fs::remove_file(directory.join("journal.sqlite-wal")).unwrap();
+    assert_eq!(run(&ledger, &directory, references).unwrap().len(), 102);
 }
 
 /// Downgrades a journal to format 1 by dropping the tables that format 2 added.
-fn make_format_1(folder: &Path) {
-    let journal = Connection::open(folder.join("journal.sqlite")).unwrap();
+fn downgrade_to_format_1(directory: &Path) {
+    let journal = Connection::open(directory.join("journal.sqlite")).unwrap();
     let mut query = journal.prepare("SELECT name FROM sqlite_schema WHERE type = 'table'").unwrap();
     let tables: Vec<String> = query.query_map([], |row| row.get(0)).unwrap().map(Result::unwrap).collect();
     for table in tables.iter().filter(|table| !TABLES_OF_FORMAT_1.contains(&table.as_str())) {
@@ -169,21 +169,21 @@ fn make_format_1(folder: &Path) {
 }
 
 #[test]
-fn a_journal_of_format_1_takes_its_old_positions_and_is_whole_only_if_nothing_was_pruned() {
+fn a_format_1_journal_accepts_old_cursors_and_is_complete_only_if_nothing_was_pruned() {
     for is_pruned in [false, true] {
         let (ledger, root) = (LocalLedger::new("desk"), tempfile::tempdir().unwrap());
-        let [folder, elsewhere] = ["desk", "other"].map(|name| root.path().join(name));
-        let first = run(&ledger, &folder, async |engine| {
+        let [directory, elsewhere] = ["desk", "other"].map(|name| root.path().join(name));
+        let first = run(&ledger, &directory, async |engine| {
             issue(engine, "A").await;
             let first = engine.journal().last_position().await.unwrap().unwrap();
             issue(engine, "B").await;
             first
         });
-        make_format_1(&folder);
+        downgrade_to_format_1(&directory);
         if is_pruned {
             ledger.prune_history();
         }
-        let read = run(&ledger, &folder, async |engine| {
+        let read = run(&ledger, &directory, async |engine| {
             let request =
                 ReadRequest { after: Some(ReaderPosition::Untagged(first.unwrap())), ..ReadRequest::default() };
             let mut cursor = engine.reader().events(request).await.unwrap();
@@ -193,26 +193,26 @@ fn a_journal_of_format_1_takes_its_old_positions_and_is_whole_only_if_nothing_wa
                     ReadEvents::Gap(gap) => assert_eq!((gap.cause, is_pruned), (GapCause::NotRecorded, true)),
                 }
             };
-            let alice = engine.names().create("alice").unwrap();
-            (records[0].references[0].1.to_string(), engine.follower().has_all_of(&alice, u64::MAX))
+            let alice = engine.names().create_party("alice").unwrap();
+            (records[0].references[0].1.to_string(), engine.follower().has_complete_history(&alice, u64::MAX))
         });
         assert_eq!(read.unwrap(), ("B".to_owned(), !is_pruned));
-        run(&ledger, &folder, async |engine| engine.journal().vouch_for_past().await.unwrap()).unwrap();
-        assert!(run(&ledger, &folder, async |engine| engine.journal().gaps().is_empty()).unwrap());
+        run(&ledger, &directory, async |engine| engine.journal().assume_history_complete().await.unwrap()).unwrap();
+        assert!(run(&ledger, &directory, async |engine| engine.journal().gaps().is_empty()).unwrap());
 
         // The journal's head is pruned and it has no incarnation, so only an unspent output of its last event can
         // identify its ledger.
         let other = LocalLedger::new("desk");
-        for (ledger, folder_of_stranger, is_same) in [(&other, "one", false), (&ledger, "two", true)] {
-            make_format_1(&folder);
-            let stranger = run(ledger, &elsewhere.join(folder_of_stranger), async |engine| {
+        for (ledger, other_desk_directory, is_same) in [(&other, "one", false), (&ledger, "two", true)] {
+            downgrade_to_format_1(&directory);
+            let other_desk = run(ledger, &elsewhere.join(other_desk_directory), async |engine| {
                 for number in 0..12 {
                     issue(engine, &number.to_string()).await;
                 }
             });
-            stranger.unwrap();
+            other_desk.unwrap();
             ledger.prune_history();
-            let started = run(ledger, &folder, references);
+            let started = run(ledger, &directory, references);
             assert!(is_same || matches!(started, Err(DeskFault::UncheckedLedger { .. })), "{started:?}");
             assert_eq!(started.is_ok(), is_same);
         }

@@ -51,7 +51,7 @@ pub(crate) fn run_with_client<T>(
             data_dir: "/dev/null/desk".into(),
             keys: Arc::new(SingleKeyService),
             address_book: "/dev/null/address-book.toml".into(),
-            strategies: StrategyChoice { usual: "shards:4:50".parse().unwrap(), by_asset: Vec::new() },
+            strategies: StrategyChoice { default_strategy: "shards:4:50".parse().unwrap(), by_asset: Vec::new() },
             new_journal: false,
         };
         let engine = Engine::open(client(), options).unwrap();
@@ -60,8 +60,8 @@ pub(crate) fn run_with_client<T>(
             () = engine.until_started() => work(&engine).await,
         }
     };
-    let in_time = async { tokio::time::timeout(Duration::from_secs(600), Box::pin(process)).await };
-    runtime.build().unwrap().block_on(in_time).unwrap()
+    let with_timeout = async { tokio::time::timeout(Duration::from_secs(600), Box::pin(process)).await };
+    runtime.build().unwrap().block_on(with_timeout).unwrap()
 }
 
 /// Executes an instruction for Alice and returns its transaction id.
@@ -87,21 +87,21 @@ pub(crate) async fn settle(
     Ok(engine.settler().settle(Arc::new(KeyOwner), 0, instruction).await?.transaction)
 }
 
-async fn free(engine: &Engine, party: &Party) -> Vec<String> {
-    engine.holdings().sums(party).await.unwrap().values().map(|held| held.free.to_string()).collect()
+async fn free_balances(engine: &Engine, party: &Party) -> Vec<String> {
+    engine.holdings().balances(party).await.unwrap().values().map(|held| held.free.to_string()).collect()
 }
 
 #[test]
-fn an_engine_reopened_on_a_disk_in_memory_answers_a_repeated_reference_without_paying_twice() {
+fn an_engine_reopened_on_an_in_memory_disk_does_not_pay_a_repeated_reference_twice() {
     let (ledger, disk) = (LocalLedger::new("desk"), MemoryDisk::default());
     let bob = Key::from_seed([2; 32]).party();
     let (paid, batch) = run_process(&ledger, &disk, async |engine| {
-        engine.names().change(|book| book.name_party("bob", bob)).unwrap();
-        engine.names().change(|book| book.name_asset(book.asset("USD@alice")?)).unwrap();
+        engine.names().update_book(|book| book.name_party("bob", bob)).unwrap();
+        engine.names().update_book(|book| book.name_asset(book.asset("USD@alice")?)).unwrap();
         settle(engine, InstructionAction::Issue, "funds", "100 USD").await.unwrap();
         let paid = settle(engine, InstructionAction::Pay, "P", "10 USD").await.unwrap();
         settle(engine, InstructionAction::Pay, "Q", "1 USD").await.unwrap();
-        (paid, engine.follower().reached())
+        (paid, engine.follower().reached_batch())
     });
     // Prune the ledger, so that the response can only come from the desk's disk.
     ledger.prune_before(batch);
@@ -115,12 +115,12 @@ fn an_engine_reopened_on_a_disk_in_memory_answers_a_repeated_reference_without_p
         let reports: Vec<_> = run.reports.try_collect().await.unwrap();
         assert_eq!((reports.len(), reports[0].status), (1, LineStatus::Settled), "{reports:?}");
         assert_eq!(reports[0].settlement.as_ref().unwrap().transaction, paid);
-        assert_eq!(free(engine, &bob).await, ["11"]);
+        assert_eq!(free_balances(engine, &bob).await, ["11"]);
     });
 }
 
 #[test]
-fn nothing_of_a_request_overtakes_an_instruction_without_an_outcome() {
+fn later_instructions_in_a_request_do_not_overtake_one_with_an_unknown_outcome() {
     let (ledger, disk) = (LocalLedger::new("desk"), MemoryDisk::default());
     let node = ledger.node();
     let client = || ledger.client_builder().node(node.clone()).connect().unwrap();
@@ -145,15 +145,15 @@ fn nothing_of_a_request_overtakes_an_instruction_without_an_outcome() {
         };
         node.plan(vec![Mishap::LoseRequest; 10_000]);
         let (first, waiting) = (issue("R", "10").await, issue("R", "200").await);
-        assert!(first.answer().await.unwrap_err().is_unknown() && waiting.answer().await.unwrap_err().is_unknown());
+        assert!(first.result().await.unwrap_err().is_unknown() && waiting.result().await.unwrap_err().is_unknown());
         // Wait until the desk has given up on the first instruction.
         tokio::time::sleep(Duration::from_secs(300)).await;
         node.forget_plans();
-        let later = issue("R", "3000").await.answer().await.unwrap_err();
+        let later = issue("R", "3000").await.result().await.unwrap_err();
         assert!(later.is_unknown() && later.detail().contains("an earlier instruction"), "{later}");
-        issue("other", "40000").await.answer().await.unwrap();
-        issue("R", "10").await.answer().await.unwrap();
-        assert!(matches!(issue("R", "200").await.answer().await, Err(EngineError::ReferenceTaken(_))));
-        assert_eq!(free(engine, &Key::from_seed([1; 32]).party()).await, ["40011"]);
+        issue("other", "40000").await.result().await.unwrap();
+        issue("R", "10").await.result().await.unwrap();
+        assert!(matches!(issue("R", "200").await.result().await, Err(EngineError::ReferenceTaken(_))));
+        assert_eq!(free_balances(engine, &Key::from_seed([1; 32]).party()).await, ["40011"]);
     });
 }

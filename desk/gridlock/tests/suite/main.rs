@@ -14,26 +14,26 @@ fn payment(from: usize, to: usize, amount: u128) -> WeightedTrade {
     WeightedTrade { legs: vec![Movement { from, to, amount }], weight: u64::try_from(amount).unwrap_or(u64::MAX) }
 }
 
-fn resolved(gridlock: &Gridlock, trades_max: usize) -> Resolution {
+fn resolve(gridlock: &Gridlock, trades_max: usize) -> Resolution {
     gridlock.resolve(Budget::for_trades(gridlock.trades.len(), trades_max), &|| false)
 }
 
 /// The weight of a set, if it overdraws no account. Shares no code with the solver.
 fn weight_of(gridlock: &Gridlock, set: &[usize]) -> Option<u128> {
-    let legs = || set.iter().flat_map(|place| &gridlock.trades[*place].legs);
+    let legs = || set.iter().flat_map(|index| &gridlock.trades[*index].legs);
     let is_covered = |(account, balance): (usize, &u128)| {
         let received: u128 = legs().filter(|leg| leg.to == account).map(|leg| leg.amount).sum();
         balance + received >= legs().filter(|leg| leg.from == account).map(|leg| leg.amount).sum()
     };
-    let weight = set.iter().map(|place| u128::from(gridlock.trades[*place].weight)).sum();
+    let weight = set.iter().map(|index| u128::from(gridlock.trades[*index].weight)).sum();
     gridlock.balances.iter().enumerate().all(is_covered).then_some(weight)
 }
 
 fn gross_weight(gridlock: &Gridlock, trades_max: usize) -> u128 {
     let (mut settled, count) = (Vec::new(), gridlock.trades.len());
-    for place in (0..count).cycle().take(count * count) {
-        let more = [settled.as_slice(), &[place]].concat();
-        if !settled.contains(&place) && more.len() <= trades_max && weight_of(gridlock, &more).is_some() {
+    for index in (0..count).cycle().take(count * count) {
+        let more = [settled.as_slice(), &[index]].concat();
+        if !settled.contains(&index) && more.len() <= trades_max && weight_of(gridlock, &more).is_some() {
             settled = more;
         }
     }
@@ -42,7 +42,7 @@ fn gross_weight(gridlock: &Gridlock, trades_max: usize) -> u128 {
 
 fn best_weight(gridlock: &Gridlock, trades_max: usize) -> u128 {
     let count = gridlock.trades.len();
-    let sets = (0..1_u32 << count).map(|bits| (0..count).filter(|place| bits >> place & 1 == 1).collect::<Vec<_>>());
+    let sets = (0..1_u32 << count).map(|bits| (0..count).filter(|index| bits >> index & 1 == 1).collect::<Vec<_>>());
     sets.filter(|set| set.len() <= trades_max).filter_map(|set| weight_of(gridlock, &set)).max().unwrap()
 }
 
@@ -60,32 +60,32 @@ fn extreme_amounts() -> impl Strategy<Value = u128> + Clone {
 
 proptest! {
     #[test]
-    fn a_small_gridlock_gets_the_best_set(gridlock in gridlocks(1..30_u128), trades_max in 0..16_usize) {
-        let found = resolved(&gridlock, trades_max);
-        prop_assert_eq!(weight_of(&gridlock, &found.trades), Some(found.weight));
-        prop_assert_eq!(found.weight, best_weight(&gridlock, trades_max));
+    fn a_small_gridlock_is_solved_optimally(gridlock in gridlocks(1..30_u128), trades_max in 0..16_usize) {
+        let resolution = resolve(&gridlock, trades_max);
+        prop_assert_eq!(weight_of(&gridlock, &resolution.trades), Some(resolution.weight));
+        prop_assert_eq!(resolution.weight, best_weight(&gridlock, trades_max));
     }
 
     #[test]
     fn amounts_beyond_floating_point_overdraw_nothing(gridlock in gridlocks(extreme_amounts())) {
-        let found = resolved(&gridlock, usize::MAX);
-        prop_assert_eq!(weight_of(&gridlock, &found.trades), Some(found.weight));
-        prop_assert_eq!(found.weight, best_weight(&gridlock, usize::MAX));
+        let resolution = resolve(&gridlock, usize::MAX);
+        prop_assert_eq!(weight_of(&gridlock, &resolution.trades), Some(resolution.weight));
+        prop_assert_eq!(resolution.weight, best_weight(&gridlock, usize::MAX));
     }
 
     #[test]
-    fn no_budget_is_worse_than_gross(gridlock in gridlocks(1..30_u128), work in 0..30_000_u64, trades_max in 0..16_usize) {
-        let found = gridlock.resolve(Budget { work, trades_max }, &|| false);
-        prop_assert_eq!(weight_of(&gridlock, &found.trades), Some(found.weight));
-        prop_assert_eq!(found.gross_weight, gross_weight(&gridlock, trades_max));
-        prop_assert!(found.weight >= found.gross_weight && found.trades.len() <= trades_max);
+    fn the_result_is_never_worse_than_gross_settlement_for_any_budget(gridlock in gridlocks(1..30_u128), work in 0..30_000_u64, trades_max in 0..16_usize) {
+        let resolution = gridlock.resolve(Budget { work, trades_max }, &|| false);
+        prop_assert_eq!(weight_of(&gridlock, &resolution.trades), Some(resolution.weight));
+        prop_assert_eq!(resolution.gross_weight, gross_weight(&gridlock, trades_max));
+        prop_assert!(resolution.weight >= resolution.gross_weight && resolution.trades.len() <= trades_max);
     }
 }
 
 /// Random payments among the first `accounts`.
 fn payments(count: usize, accounts: usize) -> Vec<WeightedTrade> {
-    let mut dice = TestRng::deterministic_rng(RngAlgorithm::ChaCha);
-    let mut below = |bound: usize| usize::try_from(dice.next_u32()).unwrap() % bound;
+    let mut rng = TestRng::deterministic_rng(RngAlgorithm::ChaCha);
+    let mut below = |bound: usize| usize::try_from(rng.next_u32()).unwrap() % bound;
     let mut next = || {
         let from = below(accounts);
         payment(from, (from + 1 + below(accounts - 1)) % accounts, u128::try_from(1 + below(1_000_000)).unwrap())
@@ -94,39 +94,41 @@ fn payments(count: usize, accounts: usize) -> Vec<WeightedTrade> {
 }
 
 #[test]
-fn a_long_circle_is_found_among_thousands_of_other_trades() {
-    let circle = (0..200).map(|step| payment(1_000 + step, 1_000 + (step + 1) % 200, 5_000_000));
+fn a_long_cycle_is_found_among_thousands_of_other_trades() {
+    let cycle = (0..200).map(|step| payment(1_000 + step, 1_000 + (step + 1) % 200, 5_000_000));
     let gridlock =
-        Gridlock { balances: vec![0; 1_200], trades: payments(3_000, 1_000).into_iter().chain(circle).collect() };
-    let found = gridlock.resolve(Budget { work: 10_000_000, trades_max: 256 }, &|| false);
-    assert!((3_000..3_200).all(|place| found.trades.contains(&place)));
-    assert_eq!(resolved(&Gridlock { trades: gridlock.trades[3_000..].to_vec(), ..gridlock }, 199).trades, [0; 0]);
+        Gridlock { balances: vec![0; 1_200], trades: payments(3_000, 1_000).into_iter().chain(cycle).collect() };
+    let resolution = gridlock.resolve(Budget { work: 10_000_000, trades_max: 256 }, &|| false);
+    assert!((3_000..3_200).all(|index| resolution.trades.contains(&index)));
+    assert_eq!(resolve(&Gridlock { trades: gridlock.trades[3_000..].to_vec(), ..gridlock }, 199).trades, [0; 0]);
 }
 
 #[test]
 fn a_chain_in_the_wrong_order_settles_as_far_as_the_limit_allows() {
     let trades = (0..1_000).rev().map(|step| payment(step, step + 1, 7)).collect();
     let gridlock = Gridlock { balances: [vec![7], vec![0; 1_000]].concat(), trades };
-    let found = gridlock.resolve(Budget { work: 10_000_000, trades_max: 256 }, &|| false);
-    assert_eq!(found.trades, (744..1_000).collect::<Vec<_>>());
+    let resolution = gridlock.resolve(Budget { work: 10_000_000, trades_max: 256 }, &|| false);
+    assert_eq!(resolution.trades, (744..1_000).collect::<Vec<_>>());
 }
 
 #[test]
 fn sums_beyond_128_bits_are_exact() {
     let trades =
         [(0, 1, 0), (0, 1, 0), (1, 0, 0), (1, 0, 1)].map(|(from, to, less)| payment(from, to, u128::MAX - less));
-    let with = |balance| resolved(&Gridlock { balances: vec![balance, 0], trades: trades.to_vec() }, 4).trades.len();
-    assert_eq!([with(0), with(1)], [2, 4]);
+    let settled_count =
+        |balance| resolve(&Gridlock { balances: vec![balance, 0], trades: trades.to_vec() }, 4).trades.len();
+    assert_eq!([settled_count(0), settled_count(1)], [2, 4]);
 }
 
 #[test]
 fn the_same_budget_gives_the_same_set_and_an_interruption_ends_the_search() {
     let gridlock = Gridlock { balances: vec![1_000; 10], trades: payments(200, 10) };
     let budget = Budget { work: 20_000_000, trades_max: 256 };
-    let found = gridlock.resolve(budget, &|| false);
-    assert!(found.weight > found.gross_weight);
-    assert_eq!(gridlock.resolve(budget, &|| false), found);
-    let asked = Cell::new(0);
-    let interrupted = gridlock.resolve(Budget { work: u64::MAX, ..budget }, &|| asked.replace(asked.get() + 1) >= 3);
-    assert!(asked.get() <= 5 && weight_of(&gridlock, &interrupted.trades).is_some());
+    let resolution = gridlock.resolve(budget, &|| false);
+    assert!(resolution.weight > resolution.gross_weight);
+    assert_eq!(gridlock.resolve(budget, &|| false), resolution);
+    let poll_count = Cell::new(0);
+    let interrupted =
+        gridlock.resolve(Budget { work: u64::MAX, ..budget }, &|| poll_count.replace(poll_count.get() + 1) >= 3);
+    assert!(poll_count.get() <= 5 && weight_of(&gridlock, &interrupted.trades).is_some());
 }

@@ -29,14 +29,14 @@ impl IsoMessage {
         let mut line = match self.name.as_str() {
             INSTRUCTION if self.is_in_namespace("sese.023") => self.instruction(conventions),
             CANCELLATION if self.is_in_namespace("sese.020") => self.cancellation(),
-            _ => self.other_message(),
+            _ => self.unsupported_message(),
         };
-        if let Some(code) = &self.copy {
-            let why =
+        if let Some(code) = &self.copy_code {
+            let reason =
                 format!("{} marks this message as a copy for information: send the original message", quoted(code));
             // Clear the reference, so that the copy cannot affect the original message.
             (line.reference, line.message, line.due) = (None, None, LineDue::Now);
-            line.order = Err(LineFault::new("AppHdr/CpyDplct", why));
+            line.order = Err(LineFault::new("AppHdr/CpyDplct", reason));
         }
         line
     }
@@ -49,7 +49,7 @@ impl IsoMessage {
                 || path.ends_with("OthrTxId/Id")
         };
         let named = || self.elements.iter().find(|it| !it.text.is_empty() && is_named(&it.path)).map(|it| &*it.text);
-        self.first("TxId").or_else(named)
+        self.text_at("TxId").or_else(named)
     }
 
     fn instruction(&self, conventions: &mut Conventions) -> FileLine {
@@ -62,16 +62,16 @@ impl IsoMessage {
         };
         let (date, instant) =
             self.date("TradDtls/SttlmDt/Dt", conventions).map_or((None, None), |(day, instant)| (Some(day), instant));
-        let keys = self.first("TxId").map(|instruction| MessageKeys {
+        let keys = self.text_at("TxId").map(|instruction| MessageKeys {
             instruction: instruction.to_owned(),
-            has_common_id: self.first(COMMON_ID).is_some(),
+            has_common_id: self.text_at(COMMON_ID).is_some(),
             date,
-            is_face_amount: self.first(FACE_AMOUNT).is_some(),
-            further_names: self.further_names(),
+            is_face_amount: self.text_at(FACE_AMOUNT).is_some(),
+            additional_names: self.further_names(),
             account: self.account("QtyAndAcctDtls/"),
             cancelled: None,
         });
-        let reference = self.first(COMMON_ID).or_else(|| self.first("TxId")).map(str::to_owned);
+        let reference = self.text_at(COMMON_ID).or_else(|| self.text_at("TxId")).map(str::to_owned);
         FileLine {
             number: self.line,
             reference,
@@ -79,22 +79,23 @@ impl IsoMessage {
             due: due.unwrap_or(LineDue::Now),
             order,
             message: keys,
-            kept: QueuedTerms { date, instant, ..QueuedTerms::default() },
+            queued_terms: QueuedTerms { date, due_at_ms: instant, ..QueuedTerms::default() },
         }
     }
 
     /// Refuses an unsupported message. The instruction that it names is put on hold, because the message may have been
     /// meant to change it.
-    fn other_message(&self) -> FileLine {
-        let place = if self.namespace.is_empty() { String::new() } else { format!(" in {}", quoted(&self.namespace)) };
-        let why = format!(
-            "is not supported{place}: only sese.023 and sese.020 are read. To hold or release, send the sese.023 \
+    fn unsupported_message(&self) -> FileLine {
+        let namespace_note =
+            if self.namespace.is_empty() { String::new() } else { format!(" in {}", quoted(&self.namespace)) };
+        let reason = format!(
+            "is not supported{namespace_note}: only sese.023 and sese.020 are read. To hold or release, send the sese.023 \
              again"
         );
-        self.about(LineDue::Held, Err(LineFault::new(&self.name, why)))
+        self.line_for_instruction(LineDue::Held, Err(LineFault::new(&self.name, reason)))
     }
 
-    pub(super) fn about(&self, due: LineDue, order: Result<LineOrder, LineFault>) -> FileLine {
+    pub(super) fn line_for_instruction(&self, due: LineDue, order: Result<LineOrder, LineFault>) -> FileLine {
         let reference = self.instruction_id().map(str::to_owned);
         let message = reference.clone().map(|instruction| MessageKeys { instruction, ..MessageKeys::default() });
         FileLine {
@@ -104,7 +105,7 @@ impl IsoMessage {
             due,
             order,
             message,
-            kept: QueuedTerms::default(),
+            queued_terms: QueuedTerms::default(),
         }
     }
 
@@ -114,7 +115,7 @@ impl IsoMessage {
 
     fn order(&self, conventions: &mut Conventions) -> Result<LineOrder, LineFault> {
         let remark = "TradDtls/SttlmInstrPrcgAddtlDtls";
-        if self.first(remark).is_some_and(crate::table::is_stopping_remark) {
+        if self.text_at(remark).is_some_and(crate::table::is_blocking_remark) {
             return Err(LineFault::new(
                 remark,
                 "may mean that the instruction is not to be settled: use HldInd, or remove the remark",
@@ -122,8 +123,8 @@ impl IsoMessage {
         }
         self.required("TxId")?;
         let linked = "NbCounts/TtlNb/TtlOfLkdInstrs";
-        if self.first(linked).is_some_and(|total| total.trim_start_matches('0') != "1")
-            && self.first("Lnkgs/PrcgPos/Cd").is_none()
+        if self.text_at(linked).is_some_and(|total| total.trim_start_matches('0') != "1")
+            && self.text_at("Lnkgs/PrcgPos/Cd").is_none()
         {
             return Err(LineFault::new(
                 linked,
@@ -131,8 +132,8 @@ impl IsoMessage {
             ));
         }
         let delivers = self.code(MOVEMENT, ["DELI", "RECE"])? == "DELI";
-        let [own, other] = sides(delivers);
-        let owner = self.party("QtyAndAcctDtls/AcctOwnr").or_else(|| self.party(own));
+        let [own_side, other] = party_paths(delivers);
+        let owner = self.party("QtyAndAcctDtls/AcctOwnr").or_else(|| self.party(own_side));
         let party = owner.map_or_else(|| conventions.owner(self.line), |owner| Ok(owner.to_owned()))?;
         let counterparty = self.party(other).ok_or_else(|| LineFault::new(other, "is missing"))?.to_owned();
         let securities = self.securities()?;
@@ -151,9 +152,9 @@ impl IsoMessage {
         }
         let cash = WrittenAmount { number: self.decimal("SttlmAmt/Amt")?, asset: self.required(CURRENCY)?.to_owned() };
         if delivers != (self.code("SttlmAmt/CdtDbtInd", ["CRDT", "DBIT"])? == "CRDT") {
-            let why = "moves cash and securities in the same direction, which is not supported: DELI needs CRDT, and \
+            let reason = "moves cash and securities in the same direction, which is not supported: DELI needs CRDT, and \
                  RECE needs DBIT";
-            return Err(LineFault::new("SttlmAmt/CdtDbtInd", why));
+            return Err(LineFault::new("SttlmAmt/CdtDbtInd", reason));
         }
         let (deliver, receive) = if delivers { (securities, cash) } else { (cash, securities) };
         Ok(LineOrder::Trade(WrittenTrade {
@@ -181,13 +182,13 @@ impl IsoMessage {
 
     fn due(&self, conventions: &Conventions) -> Result<LineDue, LineFault> {
         let (day, instant) = self.date("TradDtls/SttlmDt/Dt", conventions)?;
-        if self.has("SttlmAmt/ValDt") && self.date("SttlmAmt/ValDt", conventions)?.0 != day {
+        if self.has_element("SttlmAmt/ValDt") && self.date("SttlmAmt/ValDt", conventions)?.0 != day {
             return Err(LineFault::new(
                 "SttlmAmt/ValDt",
                 "differs from the settlement date, but cash and securities settle together",
             ));
         }
-        if self.has("SttlmParams/HldInd") {
+        if self.has_element("SttlmParams/HldInd") {
             match self.required(HOLD_PATH)? {
                 "true" | "1" => return Ok(LineDue::Held),
                 "false" | "0" => {}
@@ -202,63 +203,65 @@ impl IsoMessage {
     }
 
     /// Parses the date under the element `parent`. Also returns the instant if the date is a time with a zone.
-    fn date(&self, around: &str, conventions: &Conventions) -> Result<(CalendarDay, Option<u64>), LineFault> {
-        let time = format!("{around}/DtTm");
-        let path = if self.has(&time) { time } else { format!("{around}/Dt") };
+    fn date(&self, parent: &str, conventions: &Conventions) -> Result<(CalendarDay, Option<u64>), LineFault> {
+        let time = format!("{parent}/DtTm");
+        let path = if self.has_element(&time) { time } else { format!("{parent}/Dt") };
         let text = self.required(&path)?;
-        let date = date::of_xml(text).map(|(day, instant)| (instant.map_or(day, |it| conventions.day_at(it)), instant));
+        let date =
+            date::parse_xml(text).map(|(day, instant)| (instant.map_or(day, |it| conventions.day_at(it)), instant));
         date.ok_or_else(|| LineFault::new(&path, format!("{} is not a date", quoted(text))))
     }
 
     fn securities(&self) -> Result<WrittenAmount, LineFault> {
-        let asset = self.first("FinInstrmId/ISIN").or_else(|| self.first("FinInstrmId/OthrId/Id"));
+        let asset = self.text_at("FinInstrmId/ISIN").or_else(|| self.text_at("FinInstrmId/OthrId/Id"));
         let asset = asset.ok_or_else(|| LineFault::new("FinInstrmId", "has neither ISIN nor OthrId"))?;
         Ok(WrittenAmount { number: self.decimal(self.quantity_path())?, asset: asset.to_owned() })
     }
 
     pub(super) fn party(&self, path: &str) -> Option<&str> {
-        let names_it = |below: &str| PARTY_NAME_PATHS.contains(&below);
-        let found = self.elements.iter().find(|it| it.path.strip_prefix(path).is_some_and(names_it));
+        let is_name_path = |below: &str| PARTY_NAME_PATHS.contains(&below);
+        let found = self.elements.iter().find(|it| it.path.strip_prefix(path).is_some_and(is_name_path));
         found.map(|it| it.text.as_str()).filter(|name| !name.is_empty())
     }
 
     /// Collects every value that identifies a party, one of its accounts, or the security.
     fn further_names(&self) -> Vec<AdditionalName> {
-        let delivers = self.first(MOVEMENT) == Some("DELI");
-        let ([own, other], parties) = (sides(delivers), [NameRole::Party, NameRole::Counterparty]);
+        let delivers = self.text_at(MOVEMENT) == Some("DELI");
+        let ([own_side, other], parties) = (party_paths(delivers), [NameRole::Party, NameRole::Counterparty]);
         let [paid, pays] = if delivers { parties } else { [parties[1], parties[0]] };
-        let places = [
+        let name_paths = [
             ("QtyAndAcctDtls/AcctOwnr", NameRole::Party),
             ("QtyAndAcctDtls", NameRole::Party),
-            (own, NameRole::Party),
+            (own_side, NameRole::Party),
             (other, NameRole::Counterparty),
             ("CshPties/Cdtr", paid),
             ("CshPties/Dbtr", pays),
         ];
-        self.names_at(&places)
+        self.names_at(&name_paths)
     }
 
     /// The id of the safekeeping account or the wallet below a path.
-    pub(super) fn account(&self, around: &str) -> Option<String> {
+    pub(super) fn account(&self, parent: &str) -> Option<String> {
         ["SfkpgAcct/Id", "BlckChainAdrOrWllt/Id"]
             .iter()
-            .find_map(|name| self.first(&format!("{around}{name}")))
+            .find_map(|name| self.text_at(&format!("{parent}{name}")))
             .map(str::to_owned)
     }
 
     /// Collects the party identifiers under the given paths, and the security's identifiers.
-    pub(super) fn names_at(&self, places: &[(&str, NameRole)]) -> Vec<AdditionalName> {
+    pub(super) fn names_at(&self, name_paths: &[(&str, NameRole)]) -> Vec<AdditionalName> {
         let meaning = |path: &str| {
-            let (below, thing) = places.iter().find_map(|(place, thing)| Some((path.strip_prefix(place)?, *thing)))?;
+            let (below, kind) =
+                name_paths.iter().find_map(|(prefix, kind)| Some((path.strip_prefix(prefix)?, *kind)))?;
             let below = &*format!("/{}", below.trim_start_matches('/'));
             let is_name = PARTY_NAME_PATHS.contains(&below);
             let must_be_known = below == WALLET_PATH || (is_name && path.starts_with("CshPties"));
-            (is_name || must_be_known || ACCOUNT_PATHS.contains(&below)).then_some((thing, must_be_known))
+            (is_name || must_be_known || ACCOUNT_PATHS.contains(&below)).then_some((kind, must_be_known))
         };
         let named = self.elements.iter().filter(|it| !it.text.is_empty()).filter_map(|it| {
             let security = it.path.ends_with("FinInstrmId/OthrId/Id").then_some((NameRole::Security, false));
-            let (thing, must_be_known) = security.or_else(|| meaning(&it.path))?;
-            Some(AdditionalName { field: it.path.clone(), name: it.text.clone(), thing, must_be_known })
+            let (kind, must_be_known) = security.or_else(|| meaning(&it.path))?;
+            Some(AdditionalName { field: it.path.clone(), name: it.text.clone(), role: kind, must_be_known })
         });
         named.collect()
     }
@@ -267,7 +270,7 @@ impl IsoMessage {
         let text = self.required(path)?;
         let plain = text.trim_start_matches('+').trim_end_matches('.');
         let is_plain = plain.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
-        let number = number::with_mark(plain, '.').filter(|number| is_plain && !number::is_zero(number));
+        let number = number::normalise(plain, '.').filter(|number| is_plain && !number::is_zero(number));
         number
             .ok_or_else(|| LineFault::new(path, format!("{} is not a positive number, such as 1000.50", quoted(text))))
     }
@@ -280,25 +283,25 @@ impl IsoMessage {
     }
 
     pub(super) fn quantity_path(&self) -> &'static str {
-        QUANTITY_PATHS.into_iter().find(|path| self.has(path)).unwrap_or(QUANTITY_PATHS[0])
+        QUANTITY_PATHS.into_iter().find(|path| self.has_element(path)).unwrap_or(QUANTITY_PATHS[0])
     }
 
     pub(super) fn required(&self, path: &str) -> Result<&str, LineFault> {
-        self.first(path).ok_or_else(|| LineFault::new(path, "is missing"))
+        self.text_at(path).ok_or_else(|| LineFault::new(path, "is missing"))
     }
 
-    pub(super) fn has(&self, path: &str) -> bool {
+    pub(super) fn has_element(&self, path: &str) -> bool {
         self.elements.iter().any(|element| element.path == path)
     }
 
     /// The text at a path, unless it is empty.
-    pub(super) fn first(&self, path: &str) -> Option<&str> {
+    pub(super) fn text_at(&self, path: &str) -> Option<&str> {
         self.elements.iter().find(|it| it.path == path && !it.text.is_empty()).map(|it| it.text.as_str())
     }
 }
 
 /// Returns the paths of the first party on the sender's side and on the counterparty's side.
-pub(super) const fn sides(delivers: bool) -> [&'static str; 2] {
+pub(super) const fn party_paths(delivers: bool) -> [&'static str; 2] {
     let [delivering, receiving] = ["DlvrgSttlmPties/Pty1", "RcvgSttlmPties/Pty1"];
     if delivers { [delivering, receiving] } else { [receiving, delivering] }
 }

@@ -35,7 +35,7 @@ pub(crate) struct IsoMessage {
     /// The elements and attributes under the root element, in document order.
     pub(super) elements: Vec<IsoElement>,
     /// The business header's `CpyDplct` code, if it marks the message as a copy.
-    pub(super) copy: Option<String>,
+    pub(super) copy_code: Option<String>,
     /// The first element that is not understood.
     pub(super) fault: Option<LineFault>,
 }
@@ -49,19 +49,19 @@ pub(super) struct IsoElement {
     pub(super) depth: usize,
     pub(super) text: String,
     /// Whether the element's namespace differs from the message's.
-    pub(super) is_foreign: bool,
+    pub(super) has_foreign_namespace: bool,
 }
 
 #[derive(Debug)]
 pub(crate) struct IsoMessages<R> {
     reader: NsReader<TextReader<R>>,
     buffer: Vec<u8>,
-    open: Vec<OpenElement>,
-    met: SeenElements,
+    open_elements: Vec<OpenElement>,
+    seen_elements: SeenElements,
     header: Option<BusinessHeader>,
     /// The line of the first business header that marks a message as a copy.
-    first_copy: Option<u64>,
-    first_unused_header: Option<u64>,
+    first_copy_line: Option<u64>,
+    first_unused_header_line: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -78,7 +78,7 @@ struct BusinessHeader {
     line: u64,
     /// The number of elements that enclose the header, or `None` once its parent element has closed.
     depth: Option<usize>,
-    copy: Option<String>,
+    copy_code: Option<String>,
     is_used: bool,
 }
 
@@ -97,11 +97,11 @@ impl<R: Read> IsoMessages<R> {
         Self {
             reader,
             buffer: Vec::new(),
-            open: Vec::new(),
-            met: SeenElements::default(),
+            open_elements: Vec::new(),
+            seen_elements: SeenElements::default(),
             header: None,
-            first_copy: None,
-            first_unused_header: None,
+            first_copy_line: None,
+            first_unused_header_line: None,
         }
     }
 
@@ -109,60 +109,68 @@ impl<R: Read> IsoMessages<R> {
     pub(crate) fn next_message(&mut self) -> Result<Option<IsoMessage>, UnreadableFile> {
         let message = loop {
             self.reader.get_mut().budget_bytes = MESSAGE_BYTES_MAX;
-            match (self.step()?, self.open.as_slice()) {
+            match (self.next_event()?, self.open_elements.as_slice()) {
                 (XmlEvent::End, _) => return self.replace_header(None).map(|()| None),
                 (XmlEvent::Opened { .. }, [.., element]) if element.name == "AppHdr" => self.read_header()?,
-                (XmlEvent::Opened { .. }, open) if begins_message(open) => break self.message()?,
-                (XmlEvent::Closed(Some(closed)), open) => {
-                    if let Some(header) = self.header.as_mut().filter(|it| it.depth > Some(open.len())) {
+                (XmlEvent::Opened { .. }, open_elements) if begins_message(open_elements) => {
+                    break self.read_message()?;
+                }
+                (XmlEvent::Closed(Some(closed)), open_elements) => {
+                    if let Some(header) = self.header.as_mut().filter(|it| it.depth > Some(open_elements.len())) {
                         header.depth = None;
                     }
-                    let is_new_namespace = open.last().is_none_or(|parent| parent.namespace != closed.namespace);
+                    let is_new_namespace =
+                        open_elements.last().is_none_or(|parent| parent.namespace != closed.namespace);
                     let is_message =
-                        closed.name == "Document" || (is_new_namespace && is_of_message(&closed.namespace));
+                        closed.name == "Document" || (is_new_namespace && is_message_namespace(&closed.namespace));
                     if is_message && !closed.has_message {
                         let OpenElement { name, namespace, line, .. } = closed;
-                        break IsoMessage { line, name, namespace, elements: Vec::new(), copy: None, fault: None };
+                        break IsoMessage { line, name, namespace, elements: Vec::new(), copy_code: None, fault: None };
                     }
                 }
                 _ => {}
             }
         };
-        self.open.iter_mut().for_each(|around| around.has_message = true);
+        self.open_elements.iter_mut().for_each(|ancestor| ancestor.has_message = true);
         let header = self.header.as_mut().filter(|header| !header.is_used || header.depth.is_some());
         let copy = header.and_then(|header| {
             header.is_used = true;
-            header.copy.clone()
+            header.copy_code.clone()
         });
-        let fault = self.met.judge(&message.name, &message.elements).err();
-        Ok(Some(IsoMessage { copy, fault, ..message }))
+        let fault = self.seen_elements.validate(&message.name, &message.elements).err();
+        Ok(Some(IsoMessage { copy_code: copy, fault, ..message }))
     }
 
     /// Returns which elements of the messages so far were read and which were ignored.
     pub(crate) fn reading(&self) -> ReadingReport {
-        self.met.reading()
+        self.seen_elements.reading()
     }
 
     /// Reads a business header. A duplicate is treated as the original, regardless of `PssblDplct`, because an
     /// instruction settles at most once.
     fn read_header(&mut self) -> Result<(), UnreadableFile> {
-        let IsoMessage { line, elements, .. } = self.message()?;
+        let IsoMessage { line, elements, .. } = self.read_message()?;
         if elements.iter().any(|it| KNOWN_MESSAGES.iter().any(|name| it.path.ends_with(name))) {
-            return Err(UnreadableFile::at(
+            return Err(UnreadableFile::at_line(
                 line,
                 "a message is nested inside its business header: put the message after the header",
             ));
         }
         let copy = elements.into_iter().find(|it| it.path == "CpyDplct" && it.text != "DUPL").map(|it| it.text);
-        self.first_copy = self.first_copy.or(copy.as_ref().map(|_| line));
-        self.replace_header(Some(BusinessHeader { line, depth: Some(self.open.len()), copy, is_used: false }))
+        self.first_copy_line = self.first_copy_line.or(copy.as_ref().map(|_| line));
+        self.replace_header(Some(BusinessHeader {
+            line,
+            depth: Some(self.open_elements.len()),
+            copy_code: copy,
+            is_used: false,
+        }))
     }
 
     fn replace_header(&mut self, next: Option<BusinessHeader>) -> Result<(), UnreadableFile> {
         let unused = std::mem::replace(&mut self.header, next).filter(|last| !last.is_used);
-        self.first_unused_header = self.first_unused_header.or(unused.map(|header| header.line));
-        match self.first_unused_header.zip(self.first_copy) {
-            Some((unused, copy)) => Err(UnreadableFile::at(
+        self.first_unused_header_line = self.first_unused_header_line.or(unused.map(|header| header.line));
+        match self.first_unused_header_line.zip(self.first_copy_line) {
+            Some((unused, copy)) => Err(UnreadableFile::at_line(
                 unused,
                 format!(
                     "no message follows this header, so it is unclear which message line {copy} marks as a copy: \
@@ -174,56 +182,57 @@ impl<R: Read> IsoMessages<R> {
     }
 
     /// Reads the rest of the element that has just been opened.
-    fn message(&mut self) -> Result<IsoMessage, UnreadableFile> {
-        let (line, outside) = (self.reader.get_ref().line(), self.open.len());
-        let (name, namespace) = self.open.last().map(|it| (it.name.clone(), it.namespace.clone())).unwrap_or_default();
-        let (mut elements, mut around) = (Vec::<IsoElement>::new(), Vec::<usize>::new());
-        while self.open.len() >= outside {
-            match (self.step()?, self.open.last()) {
+    fn read_message(&mut self) -> Result<IsoMessage, UnreadableFile> {
+        let (line, outside) = (self.reader.get_ref().line(), self.open_elements.len());
+        let (name, namespace) =
+            self.open_elements.last().map(|it| (it.name.clone(), it.namespace.clone())).unwrap_or_default();
+        let (mut elements, mut ancestors) = (Vec::<IsoElement>::new(), Vec::<usize>::new());
+        while self.open_elements.len() >= outside {
+            match (self.next_event()?, self.open_elements.last()) {
                 (XmlEvent::Opened { attributes }, Some(opened)) => {
                     // `AnyBIC` was called `BICOrBEI` before 2019.
                     let name = if opened.name == "BICOrBEI" { "AnyBIC" } else { &opened.name };
                     let path =
-                        around.last().map_or_else(|| name.to_owned(), |at| format!("{}/{name}", elements[*at].path));
+                        ancestors.last().map_or_else(|| name.to_owned(), |at| format!("{}/{name}", elements[*at].path));
                     if path.len() > PATH_BYTES_MAX {
-                        return Err(UnreadableFile::at(line, "the names of this message's elements are too long"));
+                        return Err(UnreadableFile::at_line(line, "the names of this message's elements are too long"));
                     }
-                    let (depth, is_foreign) =
-                        (around.len(), !opened.namespace.is_empty() && opened.namespace != namespace);
-                    around.push(elements.len());
+                    let (depth, has_foreign_namespace) =
+                        (ancestors.len(), !opened.namespace.is_empty() && opened.namespace != namespace);
+                    ancestors.push(elements.len());
                     let attribute = |(name, text)| IsoElement {
                         path: format!("{path}/@{name}"),
                         depth: depth + 1,
                         text,
-                        is_foreign,
+                        has_foreign_namespace,
                     };
                     let attributes: Vec<IsoElement> = attributes.into_iter().map(attribute).collect();
-                    elements.push(IsoElement { path, depth, text: String::new(), is_foreign });
+                    elements.push(IsoElement { path, depth, text: String::new(), has_foreign_namespace });
                     elements.extend(attributes);
                 }
                 (XmlEvent::Text(more), _) => {
-                    around.last().into_iter().for_each(|at| elements[*at].text.push_str(&more))
+                    ancestors.last().into_iter().for_each(|at| elements[*at].text.push_str(&more))
                 }
-                _ => drop(around.pop()),
+                _ => drop(ancestors.pop()),
             }
         }
         elements.iter_mut().for_each(|element| element.text = element.text.trim().to_owned());
         // In early schema versions, `HldInd` holds the indicator directly, without an `Ind` child.
         if let Some(at) = elements.iter().position(|it| it.path == "SttlmParams/HldInd" && !it.text.is_empty()) {
             let (path, text) = ("SttlmParams/HldInd/Ind".to_owned(), std::mem::take(&mut elements[at].text));
-            elements.insert(at + 1, IsoElement { path, depth: 2, text, is_foreign: false });
+            elements.insert(at + 1, IsoElement { path, depth: 2, text, has_foreign_namespace: false });
         }
         add_owner_id(&mut elements);
-        Ok(IsoMessage { line, name, namespace, elements, copy: None, fault: None })
+        Ok(IsoMessage { line, name, namespace, elements, copy_code: None, fault: None })
     }
 
-    fn step(&mut self) -> Result<XmlEvent, UnreadableFile> {
+    fn next_event(&mut self) -> Result<XmlEvent, UnreadableFile> {
         self.buffer.clear();
         let event = self.reader.read_event_into(&mut self.buffer);
         let line = self.reader.get_ref().line();
-        let error = |why: &str| UnreadableFile::at(line, why);
-        Ok(match event.map_err(|fault| unreadable(line, fault))? {
-            Event::Start(_) | Event::Empty(_) if self.open.len() >= DEPTH_MAX => {
+        let error = |reason: &str| UnreadableFile::at_line(line, reason);
+        Ok(match event.map_err(|fault| xml_error(line, fault))? {
+            Event::Start(_) | Event::Empty(_) if self.open_elements.len() >= DEPTH_MAX => {
                 return Err(error("elements are nested more than 64 deep"));
             }
             Event::Start(tag) | Event::Empty(tag) => {
@@ -233,13 +242,14 @@ impl<R: Read> IsoMessages<R> {
                     ResolveResult::Unknown(prefix) => String::from_utf8_lossy(prefix),
                     ResolveResult::Unbound => "".into(),
                 };
-                let inherited = self.open.last().map(|parent| &parent.namespace).filter(|it| ***it == *namespace);
+                let inherited =
+                    self.open_elements.last().map(|parent| &parent.namespace).filter(|it| ***it == *namespace);
                 let namespace = inherited.map_or_else(|| Arc::from(&*namespace), Arc::clone);
                 let name = String::from_utf8_lossy(name.as_ref()).into_owned();
-                self.open.push(OpenElement { name, namespace, line, has_message: false });
-                XmlEvent::Opened { attributes: attributes_of(&tag).map_err(|fault| unreadable(line, fault))? }
+                self.open_elements.push(OpenElement { name, namespace, line, has_message: false });
+                XmlEvent::Opened { attributes: attributes_of(&tag).map_err(|fault| xml_error(line, fault))? }
             }
-            Event::End(_) => XmlEvent::Closed(self.open.pop()),
+            Event::End(_) => XmlEvent::Closed(self.open_elements.pop()),
             Event::Text(text) => XmlEvent::Text(String::from_utf8_lossy(&text).into_owned()),
             Event::CData(text) => XmlEvent::Text(String::from_utf8_lossy(&text).into_owned()),
             Event::GeneralRef(name) => XmlEvent::Text(
@@ -251,7 +261,7 @@ impl<R: Read> IsoMessages<R> {
                 ));
             }
             Event::Comment(_) | Event::Decl(_) | Event::PI(_) => XmlEvent::Text(String::new()),
-            Event::Eof if self.open.is_empty() => XmlEvent::End,
+            Event::Eof if self.open_elements.is_empty() => XmlEvent::End,
             Event::Eof => return Err(error("the file ends inside an element: it is truncated")),
         })
     }
@@ -268,22 +278,22 @@ fn add_owner_id(elements: &mut Vec<IsoElement>) {
     }
     elements.insert(
         first,
-        IsoElement { path: "AcctOwnr/Id".to_owned(), depth: 1, text: String::new(), is_foreign: false },
+        IsoElement { path: "AcctOwnr/Id".to_owned(), depth: 1, text: String::new(), has_foreign_namespace: false },
     );
 }
 
 /// Whether the innermost element is a message. An envelope may be called `Document`, too.
-fn begins_message(open: &[OpenElement]) -> bool {
-    match open {
+fn begins_message(open_elements: &[OpenElement]) -> bool {
+    match open_elements {
         [.., element] if KNOWN_MESSAGES.contains(&element.name.as_str()) => true,
         [.., parent, element] if parent.name == "Document" => {
-            is_of_message(&parent.namespace) || element.name.starts_with("Scties")
+            is_message_namespace(&parent.namespace) || element.name.starts_with("Scties")
         }
         _ => false,
     }
 }
 
-fn is_of_message(namespace: &str) -> bool {
+fn is_message_namespace(namespace: &str) -> bool {
     namespace.contains(":20022:") && !namespace.contains("head.")
 }
 
@@ -307,13 +317,13 @@ fn resolve_entity(name: &BytesRef<'_>) -> Option<String> {
     }
 }
 
-fn unreadable(line: u64, fault: quick_xml::Error) -> UnreadableFile {
+fn xml_error(line: u64, fault: quick_xml::Error) -> UnreadableFile {
     let quick_xml::Error::Io(cause) = &fault else {
         let fault: String = fault.to_string().chars().take(200).collect();
-        return UnreadableFile::at(line, format!("the XML is not well-formed: {fault}"));
+        return UnreadableFile::at_line(line, format!("the XML is not well-formed: {fault}"));
     };
     match cause.kind() == ErrorKind::FileTooLarge {
-        true => UnreadableFile::at(line, "a message exceeds 256 KiB"),
+        true => UnreadableFile::at_line(line, "a message exceeds 256 KiB"),
         false => std::io::Error::new(cause.kind(), cause.to_string()).into(),
     }
 }

@@ -25,69 +25,70 @@ struct KnownElement {
 impl SeenElements {
     /// Validates the elements of an instruction or a cancellation, and fails at the first unknown or unsupported
     /// element.
-    pub(super) fn judge(&mut self, message: &str, elements: &[IsoElement]) -> Result<(), LineFault> {
+    pub(super) fn validate(&mut self, message: &str, elements: &[IsoElement]) -> Result<(), LineFault> {
         let (schema, root, treatments) = match message {
             INSTRUCTION => ("sese.023.001.11", "instruction", treatments::INSTRUCTION_TREATMENTS),
             CANCELLATION => ("sese.020.001.07", "cancellation", treatments::CANCELLATION_TREATMENTS),
             _ => return Ok(()),
         };
-        let met = self.0.entry(schema).or_default();
+        let seen = self.0.entry(schema).or_default();
         // The enclosing groups of the current element, each with the children seen so far.
-        let mut open: Vec<(&str, Vec<&str>)> = vec![(members_of(root), Vec::new())];
+        let mut open_groups: Vec<(&str, Vec<&str>)> = vec![(members_of(root), Vec::new())];
         for element in elements {
-            let fault = |why: &str| LineFault::new(&element.path, why);
-            open.truncate(element.depth + 1);
-            let Some((siblings, before)) = open.last_mut() else { continue };
+            let fault = |reason: &str| LineFault::new(&element.path, reason);
+            open_groups.truncate(element.depth + 1);
+            let Some((siblings, seen_children)) = open_groups.last_mut() else { continue };
             let name = element.path.rsplit('/').next().unwrap_or_default();
-            let known = Self::meet(met, treatments, &element.path, name, siblings);
+            let known = Self::look_up_element(seen, treatments, &element.path, name, siblings);
             let known =
                 known.ok_or_else(|| fault(&format!("is not in {schema}, so its meaning is unknown: remove it")))?;
-            match before.iter().find(|other| **other == name || siblings.contains('|')) {
+            match seen_children.iter().find(|other| **other == name || siblings.contains('|')) {
                 Some(other) if *other != name => {
                     return Err(fault(&format!("cannot be combined with {other}: specify only one")));
                 }
                 Some(_) if !known.may_repeat => return Err(fault("appears twice")),
                 Some(_) => {}
-                None => before.push(name),
+                None => seen_children.push(name),
             }
-            known.check(element).map_err(|why| fault(&why))?;
-            open.push((known.members, Vec::new()));
+            known.check(element).map_err(|reason| fault(&reason))?;
+            open_groups.push((known.members, Vec::new()));
         }
         Ok(())
     }
 
     /// Lists the elements that contain a value, divided into those that were read and those that were ignored.
     pub(super) fn reading(&self) -> ReadingReport {
-        let mut reading = ReadingReport { is_of_elements: true, ..ReadingReport::default() };
+        let mut reading = ReadingReport { lists_elements: true, ..ReadingReport::default() };
         for (path, known) in self.0.values().flatten().filter(|(_, known)| known.has_text()) {
             match known.treatment {
                 ElementTreatment::Read(meaning) => reading.read.push((path.clone(), meaning)),
                 ElementTreatment::IgnoredIf(..) => reading.read.push((path.clone(), "condition")),
-                ElementTreatment::Ignored(why) => reading.not_read.push(format!("{path} ({why})")),
+                ElementTreatment::Ignored(reason) => reading.not_read.push(format!("{path} ({reason})")),
                 ElementTreatment::Refused(_) => {}
             }
         }
         reading
     }
 
-    fn meet(
-        met: &mut BTreeMap<String, KnownElement>,
+    fn look_up_element(
+        seen: &mut BTreeMap<String, KnownElement>,
         treatments: Treatments,
         path: &str,
         name: &str,
         siblings: &'static str,
     ) -> Option<KnownElement> {
-        if let Some(known) = met.get(path) {
+        if let Some(known) = seen.get(path) {
             return Some(*known);
         }
         let mut members = siblings.split_whitespace().map(|member| member.split_once(':').unwrap_or((member, "")));
-        let (written, group) = members.find(|(written, _)| written.trim_end_matches('*') == name && name != "|")?;
+        let (schema_name, group) =
+            members.find(|(schema_name, _)| schema_name.trim_end_matches('*') == name && name != "|")?;
         let known = KnownElement {
-            treatment: treatments::of(treatments, path),
-            may_repeat: written.ends_with('*'),
+            treatment: treatments::for_path(treatments, path),
+            may_repeat: schema_name.ends_with('*'),
             members: members_of(group),
         };
-        met.insert(path.to_owned(), known);
+        seen.insert(path.to_owned(), known);
         Some(known)
     }
 }
@@ -98,7 +99,7 @@ impl KnownElement {
     }
 
     fn check(&self, element: &IsoElement) -> Result<(), String> {
-        if element.is_foreign {
+        if element.has_foreign_namespace {
             return Err("is in a different namespace from its message".to_owned());
         }
         match self.treatment {
@@ -106,9 +107,9 @@ impl KnownElement {
             _ if !self.has_text() => {
                 Err(format!("contains the text {} where child elements are expected", quoted(&element.text)))
             }
-            ElementTreatment::Refused(why) => Err(why.to_owned()),
-            ElementTreatment::IgnoredIf(values, why) if !values.split_whitespace().any(|it| it == element.text) => {
-                Err(format!("{} {why}", quoted(&element.text)))
+            ElementTreatment::Refused(reason) => Err(reason.to_owned()),
+            ElementTreatment::IgnoredIf(values, reason) if !values.split_whitespace().any(|it| it == element.text) => {
+                Err(format!("{} {reason}", quoted(&element.text)))
             }
             ElementTreatment::Read(_) | ElementTreatment::Ignored(_) | ElementTreatment::IgnoredIf(..) => Ok(()),
         }

@@ -2,7 +2,8 @@
 //! including cash, is reported as a financial instrument.
 
 use super::advice::{
-    AMOUNT_DECIMALS_MAX, DETAILS_CHARACTERS_MAX, DIGITS_MAX, ID_CHARACTERS_MAX, has_digits, is_isin, leaf, nested,
+    AMOUNT_DECIMALS_MAX, DETAILS_CHARACTERS_MAX, DIGITS_MAX, ID_CHARACTERS_MAX, fits_digit_limits, is_isin,
+    text_element, wrap_in_path,
 };
 use crate::currency;
 use crate::statement::{WrittenAccount, WrittenHead, WrittenMovement, WrittenStatement};
@@ -28,20 +29,21 @@ impl WrittenStatement {
     /// # Errors
     /// Fails if a number has more digits than ISO 20022 allows.
     pub fn holdings_report(&self) -> Result<String, TooManyDigits> {
-        let (mut balances, mut head) = (String::new(), Some(self.supplement()));
+        let (mut balances, mut head) = (String::new(), Some(self.supplementary_data()));
         for account in &self.accounts {
             let closing = &account.closing;
             let parts = [
-                instrument(account),
-                nested("AggtBal", &signed("Qty/Qty/Qty", &closing.total)?),
-                nested("AvlblBal", &signed("Qty/Qty", &closing.free)?),
-                quantity("NotAvlblBal/Qty", &closing.locked)?,
+                instrument_id_element(account),
+                wrap_in_path("AggtBal", &signed_balance("Qty/Qty/Qty", &closing.total)?),
+                wrap_in_path("AvlblBal", &signed_balance("Qty/Qty", &closing.free)?),
+                quantity_element("NotAvlblBal/Qty", &closing.locked)?,
                 head.take().unwrap_or_default(),
             ];
-            balances += &(nested("BalForAcct", &parts.concat()) + "\n");
+            balances += &(wrap_in_path("BalForAcct", &parts.concat()) + "\n");
         }
-        let period =
-            nested("StmtDtTm/DtTm", &self.page.period[1]) + &nested("Frqcy/Cd", "ADHO") + &nested("UpdTp/Cd", "COMP");
+        let period = wrap_in_path("StmtDtTm/DtTm", &self.page.period[1])
+            + &wrap_in_path("Frqcy/Cd", "ADHO")
+            + &wrap_in_path("UpdTp/Cd", "COMP");
         Ok(self.document("002.001.11", "SctiesBalCtdyRpt", &period, &balances))
     }
 
@@ -51,38 +53,38 @@ impl WrittenStatement {
     /// # Errors
     /// Fails if a number has more digits than ISO 20022 allows.
     pub fn postings_report(&self) -> Result<String, TooManyDigits> {
-        let (mut instruments, mut head) = (String::new(), Some(self.supplement()));
+        let (mut instruments, mut head) = (String::new(), Some(self.supplementary_data()));
         for account in &self.accounts {
             let mut postings = String::new();
-            for moved in account.movements.iter().filter(|moved| !is_zero(&moved.change.total)) {
-                postings += &format!("\n<Tx>{}{}</Tx>", posting(account, moved)?, head.take().unwrap_or_default());
+            for movement in account.movements.iter().filter(|movement| !is_zero(&movement.change.total)) {
+                postings += &format!("\n<Tx>{}{}</Tx>", posting(account, movement)?, head.take().unwrap_or_default());
             }
             if postings.is_empty() {
                 continue;
             }
             let parts = [
-                instrument(account),
-                nested(
+                instrument_id_element(account),
+                wrap_in_path(
                     "OpngBal",
-                    &signed(
+                    &signed_balance(
                         if self.page.number > 1 { "OpngBal/Intrmy/Qty" } else { "OpngBal/Frst/Qty" },
                         &account.opening.total,
                     )?,
                 ),
-                nested(
+                wrap_in_path(
                     "ClsgBal",
-                    &signed(
+                    &signed_balance(
                         if self.has_more { "ClsgBal/Intrmy/Qty" } else { "ClsgBal/Fnl/Qty" },
                         &account.closing.total,
                     )?,
                 ),
                 postings,
             ];
-            instruments += &(nested("FinInstrmDtls", &parts.concat()) + "\n");
+            instruments += &(wrap_in_path("FinInstrmDtls", &parts.concat()) + "\n");
         }
-        let period = nested(
+        let period = wrap_in_path(
             "StmtPrd/FrDtTmToDtTm",
-            &(nested("FrDtTm", &self.page.period[0]) + &nested("ToDtTm", &self.page.period[1])),
+            &(wrap_in_path("FrDtTm", &self.page.period[0]) + &wrap_in_path("ToDtTm", &self.page.period[1])),
         );
         Ok(self.document("017.001.12", "SctiesTxPstngRpt", &period, &instruments))
     }
@@ -95,21 +97,22 @@ impl WrittenStatement {
         let comment = |text: &String| format!("<!-- {} -->\n", text.replace("--", "\u{2013}"));
         let comments: String = [&head].into_iter().chain(&self.remarks).map(comment).collect();
         let general = [
-            leaf("StmtId", &self.page.id, ID_CHARACTERS_MAX),
+            text_element("StmtId", &self.page.id, ID_CHARACTERS_MAX),
             period.to_owned(),
-            nested("StmtBsis/Cd", "SETT"),
-            nested("ActvtyInd", &(!items.is_empty()).to_string()),
-            nested("SubAcctInd", "false"),
+            wrap_in_path("StmtBsis/Cd", "SETT"),
+            wrap_in_path("ActvtyInd", &(!items.is_empty()).to_string()),
+            wrap_in_path("SubAcctInd", "false"),
         ];
-        let name = leaf("Id", &self.party, ID_CHARACTERS_MAX);
+        let name = text_element("Id", &self.party, ID_CHARACTERS_MAX);
         let parts = [
-            nested(
+            wrap_in_path(
                 "Pgntn",
-                &(nested("PgNb", &self.page.number.to_string()) + &nested("LastPgInd", &(!self.has_more).to_string())),
+                &(wrap_in_path("PgNb", &self.page.number.to_string())
+                    + &wrap_in_path("LastPgInd", &(!self.has_more).to_string())),
             ),
-            nested("StmtGnlDtls", &general.concat()),
-            nested("AcctOwnr/Id/PrtryId", &format!("{name}<Issr>Seriatim</Issr>")),
-            nested("SfkpgAcct", &(name + &leaf("Nm", &self.address, NAME_CHARACTERS_MAX))),
+            wrap_in_path("StmtGnlDtls", &general.concat()),
+            wrap_in_path("AcctOwnr/Id/PrtryId", &format!("{name}<Issr>Seriatim</Issr>")),
+            wrap_in_path("SfkpgAcct", &(name + &text_element("Nm", &self.address, NAME_CHARACTERS_MAX))),
         ];
         format!(
             "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n{comments}<Document xmlns=\"urn:iso:std:iso:20022:tech:xsd:semt.{version}\">\
@@ -119,65 +122,72 @@ impl WrittenStatement {
     }
 
     /// Returns the signed head as a supplementary data element, which is attached to the first item.
-    fn supplement(&self) -> String {
+    fn supplementary_data(&self) -> String {
         let WrittenHead { batch, hash, canonical, .. } = &self.head;
         let head = format!("<Batch>{batch}</Batch><Hash>{hash}</Hash><Canonical>{canonical}</Canonical>");
-        nested("SplmtryData/Envlp", &format!("<SignedHead xmlns=\"urn:seriatim:statement:1\">{head}</SignedHead>"))
+        wrap_in_path(
+            "SplmtryData/Envlp",
+            &format!("<SignedHead xmlns=\"urn:seriatim:statement:1\">{head}</SignedHead>"),
+        )
     }
 }
 
-fn instrument(account: &WrittenAccount) -> String {
+fn instrument_id_element(account: &WrittenAccount) -> String {
     let name = match is_isin(&account.symbol) {
-        true => nested("ISIN", &account.symbol),
-        false => {
-            nested("OthrId", &(leaf("Id", &account.symbol, ID_CHARACTERS_MAX) + "<Tp><Prtry>Seriatim</Prtry></Tp>"))
-        }
+        true => wrap_in_path("ISIN", &account.symbol),
+        false => wrap_in_path(
+            "OthrId",
+            &(text_element("Id", &account.symbol, ID_CHARACTERS_MAX) + "<Tp><Prtry>Seriatim</Prtry></Tp>"),
+        ),
     };
-    nested("FinInstrmId", &(name + &leaf("Desc", &account.identifier, DESCRIPTION_CHARACTERS_MAX)))
+    wrap_in_path("FinInstrmId", &(name + &text_element("Desc", &account.identifier, DESCRIPTION_CHARACTERS_MAX)))
 }
 
-fn posting(account: &WrittenAccount, moved: &WrittenMovement) -> Result<String, TooManyDigits> {
-    let (movement, cash) = if moved.change.total.starts_with('-') { ("DELI", "CRDT") } else { ("RECE", "DBIT") };
+fn posting(account: &WrittenAccount, movement: &WrittenMovement) -> Result<String, TooManyDigits> {
+    let (direction, cash) = if movement.change.total.starts_with('-') { ("DELI", "CRDT") } else { ("RECE", "DBIT") };
     // The cash leg is also reported in a separate posting.
-    let payment = moved.against.as_ref().filter(|(symbol, amount)| {
+    let payment = movement.other_leg.as_ref().filter(|(symbol, amount)| {
         currency::is_currency_code(symbol)
             && !currency::is_currency_code(&account.symbol)
-            && has_digits(amount, AMOUNT_DECIMALS_MAX)
+            && fits_digit_limits(amount, AMOUNT_DECIMALS_MAX)
     });
     let amount = |(currency, amount): &(String, String)| {
-        nested("PstngAmt", &format!("<Amt Ccy=\"{currency}\">{amount}</Amt><CdtDbt>{cash}</CdtDbt>"))
+        wrap_in_path("PstngAmt", &format!("<Amt Ccy=\"{currency}\">{amount}</Amt><CdtDbt>{cash}</CdtDbt>"))
     };
-    let code = [("swap", "TRAD"), ("issue", "ISSU")].into_iter().find(|(kind, _)| *kind == moved.kind);
+    let code = [("swap", "TRAD"), ("issue", "ISSU")].into_iter().find(|(kind, _)| *kind == movement.kind);
     // A transaction id is too long for the standard's id elements, and a reference may be too, so they go in the
     // details.
-    let named = [
-        ("transaction", &moved.transaction),
-        ("reference", &moved.reference),
-        ("counterparty", &moved.counterparty),
-        ("its reference", &moved.counterparty_reference),
+    let identifiers = [
+        ("transaction", &movement.transaction),
+        ("reference", &movement.reference),
+        ("counterparty", &movement.counterparty),
+        ("its reference", &movement.counterparty_reference),
     ];
-    let named =
-        named.into_iter().filter(|(_, value)| !value.is_empty()).map(|(name, value)| format!("; {name} {value}"));
+    let identifiers =
+        identifiers.into_iter().filter(|(_, value)| !value.is_empty()).map(|(name, value)| format!("; {name} {value}"));
     let details = [
-        nested("TxActvty/Cd", "SETT"),
-        code.map(|(_, code)| nested("SttlmTxOrCorpActnEvtTp/SctiesTxTp/Cd", code)).unwrap_or_default(),
-        nested("SctiesMvmntTp", movement),
-        nested("Pmt", if payment.is_some() { "APMT" } else { "FREE" }),
-        quantity("PstngQty/Qty", &moved.change.total)?,
+        wrap_in_path("TxActvty/Cd", "SETT"),
+        code.map(|(_, code)| wrap_in_path("SttlmTxOrCorpActnEvtTp/SctiesTxTp/Cd", code)).unwrap_or_default(),
+        wrap_in_path("SctiesMvmntTp", direction),
+        wrap_in_path("Pmt", if payment.is_some() { "APMT" } else { "FREE" }),
+        quantity_element("PstngQty/Qty", &movement.change.total)?,
         payment.map(amount).unwrap_or_default(),
-        nested("FctvSttlmDt/DtTm", &moved.local_time),
-        leaf(
+        wrap_in_path("FctvSttlmDt/DtTm", &movement.local_time),
+        text_element(
             "TxAddtlDtls",
-            &(moved.kind.to_owned() + if moved.is_netted { "; netted" } else { "" } + &named.collect::<String>()),
+            &(movement.kind.to_owned()
+                + if movement.is_netted { "; netted" } else { "" }
+                + &identifiers.collect::<String>()),
             DETAILS_CHARACTERS_MAX,
         ),
     ];
     // `NONREF` is the standard's placeholder for a missing reference.
-    let reference = if moved.reference.is_empty() { "NONREF" } else { &moved.reference };
-    let place = (!moved.transaction.is_empty()).then(|| nested("AcctSvcrTxId", &moved.sequence.to_string()));
-    Ok(leaf("AcctOwnrTxId", reference, ID_CHARACTERS_MAX)
-        + &place.unwrap_or_default()
-        + &nested("TxDtls", &details.concat()))
+    let reference = if movement.reference.is_empty() { "NONREF" } else { &movement.reference };
+    let log_position =
+        (!movement.transaction.is_empty()).then(|| wrap_in_path("AcctSvcrTxId", &movement.sequence.to_string()));
+    Ok(text_element("AcctOwnrTxId", reference, ID_CHARACTERS_MAX)
+        + &log_position.unwrap_or_default()
+        + &wrap_in_path("TxDtls", &details.concat()))
 }
 
 fn is_zero(number: &str) -> bool {
@@ -185,23 +195,24 @@ fn is_zero(number: &str) -> bool {
 }
 
 /// Writes a balance as a short/long indicator followed by an unsigned quantity.
-fn signed(path: &str, number: &str) -> Result<String, TooManyDigits> {
-    Ok(nested("ShrtLngInd", if number.starts_with('-') { "SHOR" } else { "LONG" }) + &quantity(path, number)?)
+fn signed_balance(path: &str, number: &str) -> Result<String, TooManyDigits> {
+    Ok(wrap_in_path("ShrtLngInd", if number.starts_with('-') { "SHOR" } else { "LONG" })
+        + &quantity_element(path, number)?)
 }
 
 /// Writes the absolute value of a number as a `Unit` element, or as `DgtlTknUnit` if it has too many digits.
-fn quantity(path: &str, number: &str) -> Result<String, TooManyDigits> {
+fn quantity_element(path: &str, number: &str) -> Result<String, TooManyDigits> {
     let size = number.trim_start_matches('-');
     let size = if size.contains('.') && size.len() > DIGITS_MAX {
         size.trim_end_matches('0').trim_end_matches('.')
     } else {
         size
     };
-    let (whole, fraction) = size.split_once('.').unwrap_or((size, ""));
-    let element = match whole.trim_start_matches('0').len() + fraction.len() {
-        _ if has_digits(size, DIGITS_MAX - 1) => "Unit",
+    let (integer_part, fraction) = size.split_once('.').unwrap_or((size, ""));
+    let element = match integer_part.trim_start_matches('0').len() + fraction.len() {
+        _ if fits_digit_limits(size, DIGITS_MAX - 1) => "Unit",
         ..=TOKEN_DIGITS_MAX if fraction.len() < TOKEN_DIGITS_MAX => "DgtlTknUnit",
         _ => return Err(TooManyDigits(number.to_owned())),
     };
-    Ok(nested(path, &nested(element, size)))
+    Ok(wrap_in_path(path, &wrap_in_path(element, size)))
 }

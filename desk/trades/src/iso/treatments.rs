@@ -205,13 +205,13 @@ pub(super) const CANCELLATION_TREATMENTS: Treatments = &[
 ];
 
 /// Returns the treatment of the element at `path`.
-pub(super) fn of(all: Treatments, path: &str) -> ElementTreatment {
-    let is_around = |pattern: &str| {
+pub(super) fn for_path(table: Treatments, path: &str) -> ElementTreatment {
+    let matches_path = |pattern: &str| {
         let mut names = path.split('/');
-        let fits =
-            |wanted: &str, name: &str| wanted.strip_prefix('*').map_or(wanted == name, |end| name.ends_with(end));
-        pattern.split('/').all(|wanted| names.next().is_some_and(|name| fits(wanted, name)))
+        let matches_name =
+            |segment: &str, name: &str| segment.strip_prefix('*').map_or(segment == name, |end| name.ends_with(end));
+        pattern.split('/').all(|segment| names.next().is_some_and(|name| matches_name(segment, name)))
     };
-    let found = all.iter().find(|(patterns, _)| patterns.split_whitespace().any(is_around));
+    let found = table.iter().find(|(patterns, _)| patterns.split_whitespace().any(matches_path));
     found.map_or(Refused("is not understood"), |(_, treatment)| *treatment)
 }

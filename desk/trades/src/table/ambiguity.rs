@@ -13,11 +13,12 @@ use super::figures::{NumericCell, RowFigures};
 use super::later_dates::is_period;
 use super::layout::RowShape;
 use super::status::{
-    RowStatus, flag, is_buy, is_dash, is_debit, is_marked_debit, is_objection, is_ordinary_kind, is_stopping_remark,
+    RowStatus, is_blocking_remark, is_buy, is_dash, is_debit, is_marked_debit, is_ordinary_kind, may_block_settlement,
+    parse_flag,
 };
 use super::titles::{MINOR_UNITS, THOUSANDS_WORDS};
 use super::unmapped_columns::{ColumnTopic, OWNER_WORDS, UnmappedColumn};
-use super::words::{WordList, key_of, words_of};
+use super::words::{WordList, normalised_key, normalised_words};
 use crate::decimal::Decimal;
 use crate::line::WrittenAmount;
 use crate::{currency, number};
@@ -28,7 +29,7 @@ const OUTSTANDING_AMOUNT_HEADINGS: WordList =
 const SETTLEMENT_HEADINGS: WordList = WordList("settl* sett payment cash *abrechnung reglement liquidacion");
 /// Headings of currency columns that apply to something other than the settlement amount.
 const OTHER_CURRENCY_HEADINGS: WordList = WordList("price fee commission base report* *kurs prix precio");
-const ONE: Decimal = Decimal::whole(1);
+const ONE: Decimal = Decimal::from_integer(1);
 
 /// Why a value raises a question, and the meanings that its column may have.
 pub(super) type Ambiguity = (&'static str, &'static [&'static str]);
@@ -68,101 +69,113 @@ const POSSIBLE_ACCRUED_INTEREST: Ambiguity = (POSSIBLE_CHARGE.0, &["added_amount
 const POSSIBLE_SCALE: Ambiguity = ("may change what the numbers of the row mean", &[]);
 const POSSIBLE_PRICE_FACTOR: Ambiguity = (POSSIBLE_SCALE.0, &["price_factor"]);
 
-fn unless(is_harmless: bool, doubt: Ambiguity) -> Option<Ambiguity> {
-    (!is_harmless).then_some(doubt)
+fn ambiguous_unless(is_harmless: bool, ambiguity: Ambiguity) -> Option<Ambiguity> {
+    (!is_harmless).then_some(ambiguity)
 }
 
 impl RowFacts<'_> {
-    pub(super) fn doubt(&self, column: &UnmappedColumn, value: &str) -> Option<Ambiguity> {
+    pub(super) fn find_ambiguity(&self, column: &UnmappedColumn, value: &str) -> Option<Ambiguity> {
         use ColumnTopic::Known;
         let (index, heading) = (column.index, &*self.layout.header[column.index]);
-        let is_zero = || self.figure(index).is_some_and(|it| it.is(Decimal::ZERO));
+        let is_zero = || self.numeric_cell(index).is_some_and(|it| it.equals(Decimal::ZERO));
         match column.topic {
-            ColumnTopic::Flag => {
-                unless(flag(value) == Some(false) || RowStatus::of(value) == RowStatus::Agreed, FLAG_IS_SET)
+            ColumnTopic::Flag => ambiguous_unless(
+                parse_flag(value) == Some(false) || RowStatus::parse(value) == RowStatus::Agreed,
+                FLAG_IS_SET,
+            ),
+            Known(SettlementDate | TradeDate) if self.is_later_date(value) == Some(true) => Some(LATER_SETTLEMENT_DATE),
+            _ if !matches!(column.topic, Known(_)) && self.may_be_later_date(column, value) => {
+                Some(LATER_SETTLEMENT_DATE)
             }
-            Known(SettlementDate | TradeDate) if self.is_later(value) == Some(true) => Some(LATER_SETTLEMENT_DATE),
-            _ if !matches!(column.topic, Known(_)) && self.may_be_later(column, value) => Some(LATER_SETTLEMENT_DATE),
             ColumnTopic::OriginalReference => {
-                let is_own = self.layout.value(self.row, Reference) == Some(value);
-                unless(is_own || flag(value) == Some(false), MAY_REPLACE_EARLIER_ROW)
+                let is_own_reference = self.layout.value(self.row, Reference) == Some(value);
+                ambiguous_unless(is_own_reference || parse_flag(value) == Some(false), MAY_REPLACE_EARLIER_ROW)
             }
             ColumnTopic::TransactionType => {
-                self.by_value(index, value).or_else(|| unless(is_ordinary_kind(value), OTHER_KIND))
+                self.value_ambiguity(index, value).or_else(|| ambiguous_unless(is_ordinary_kind(value), OTHER_KIND))
             }
             ColumnTopic::Quantity | Known(Quantity | Amount) | ColumnTopic::Amount if is_zero() => {
-                let is_other = column.topic == ColumnTopic::Amount && !OUTSTANDING_AMOUNT_HEADINGS.is_in(heading);
-                unless(
-                    self.amounts.is_empty() || is_other || key_of(heading).contains("leaves"),
+                let is_other = column.topic == ColumnTopic::Amount && !OUTSTANDING_AMOUNT_HEADINGS.occurs_in(heading);
+                ambiguous_unless(
+                    self.amounts.is_empty() || is_other || normalised_key(heading).contains("leaves"),
                     NOTHING_LEFT_TO_SETTLE,
                 )
             }
-            ColumnTopic::Approval => match flag(value) {
-                Some(is_set) => unless(is_set, MAY_BLOCK_SETTLEMENT),
-                None => {
-                    unless(!is_objection(value), MAY_BLOCK_SETTLEMENT).or_else(|| self.direction_doubt(index, value))
-                }
+            ColumnTopic::Approval => match parse_flag(value) {
+                Some(is_set) => ambiguous_unless(is_set, MAY_BLOCK_SETTLEMENT),
+                None => ambiguous_unless(!may_block_settlement(value), MAY_BLOCK_SETTLEMENT)
+                    .or_else(|| self.direction_ambiguity(index, value)),
             },
-            ColumnTopic::Status => unless(RowStatus::of(value) == RowStatus::Agreed, OTHER_STATUS),
+            ColumnTopic::Status => ambiguous_unless(RowStatus::parse(value) == RowStatus::Agreed, OTHER_STATUS),
             ColumnTopic::Version => {
-                let is_first = matches!(key_of(value).trim_start_matches(['v', '0']), "" | "1");
-                unless(is_first || self.figure(index).is_some_and(|it| it.is(ONE)), MAY_REPLACE_EARLIER_ROW)
+                let is_first = matches!(normalised_key(value).trim_start_matches(['v', '0']), "" | "1");
+                ambiguous_unless(
+                    is_first || self.numeric_cell(index).is_some_and(|it| it.equals(ONE)),
+                    MAY_REPLACE_EARLIER_ROW,
+                )
             }
-            ColumnTopic::SettlementDate | Known(SettlementDate) => self.date_doubt(index, value),
-            ColumnTopic::Currency | Known(Currency) => self.currency_doubt(heading, value),
-            ColumnTopic::Scale if THOUSANDS_WORDS.is_in(value) || matches!(value, "000" | "'000" | "k" | "K") => {
+            ColumnTopic::SettlementDate | Known(SettlementDate) => self.date_ambiguity(index, value),
+            ColumnTopic::Currency | Known(Currency) => self.currency_ambiguity(heading, value),
+            ColumnTopic::Scale if THOUSANDS_WORDS.occurs_in(value) || matches!(value, "000" | "'000" | "k" | "K") => {
                 Some(POSSIBLE_SCALE)
             }
-            ColumnTopic::Scale if self.counts_minor_units(heading, value) => Some(POSSIBLE_SCALE),
-            ColumnTopic::Scale => self.number_doubt(index, value, POSSIBLE_PRICE_FACTOR, |row, it| {
-                it.is(ONE) || (!row.is_computed && (row.price.is_some() || row.is_net))
+            ColumnTopic::Scale if self.indicates_minor_units(heading, value) => Some(POSSIBLE_SCALE),
+            ColumnTopic::Scale => self.number_ambiguity(index, value, POSSIBLE_PRICE_FACTOR, |row, it| {
+                it.equals(ONE) || (!row.is_cash_computed && (row.price.is_some() || row.is_net))
             }),
             ColumnTopic::Charge => {
-                let doubt = self.number_doubt(index, value, POSSIBLE_CHARGE, |row, _| row.includes_charges())?;
-                let is_interest = WordList("accrued* interes* interets *zins couru corrido").is_in(heading);
-                Some(if doubt == POSSIBLE_CHARGE && is_interest { POSSIBLE_ACCRUED_INTEREST } else { doubt })
+                let ambiguity =
+                    self.number_ambiguity(index, value, POSSIBLE_CHARGE, |row, _| row.includes_charges())?;
+                let is_interest = WordList("accrued* interes* interets *zins couru corrido").occurs_in(heading);
+                Some(if ambiguity == POSSIBLE_CHARGE && is_interest { POSSIBLE_ACCRUED_INTEREST } else { ambiguity })
             }
-            ColumnTopic::Quantity | Known(Quantity) => self.number_doubt(index, value, OTHER_QUANTITY, |row, it| {
-                it.is(row.quantity.unwrap_or(row.cash)) && !(it.is_negative && self.pays == Some(true))
+            ColumnTopic::Quantity | Known(Quantity) => {
+                self.number_ambiguity(index, value, OTHER_QUANTITY, |row, it| {
+                    it.equals(row.quantity.unwrap_or(row.cash))
+                        && !(it.is_negative && self.party_pays_cash == Some(true))
+                })
+            }
+            ColumnTopic::Price | Known(Price) => self.number_ambiguity(index, value, OTHER_PRICE, |row, it| {
+                row.prices().any(|price| it.equals(price)) || (!row.is_cash_computed && row.quantity.is_some())
             }),
-            ColumnTopic::Price | Known(Price) => self.number_doubt(index, value, OTHER_PRICE, |row, it| {
-                row.prices().any(|price| it.is(price)) || (!row.is_computed && row.quantity.is_some())
-            }),
-            ColumnTopic::Gross | ColumnTopic::Amount | Known(Amount) => self.amount_doubt(column, value),
+            ColumnTopic::Gross | ColumnTopic::Amount | Known(Amount) => self.amount_ambiguity(column, value),
             ColumnTopic::Direction => {
                 let is_debit = is_marked_debit(value).filter(|_| !self.layout.names_both_sides());
-                unless(
-                    self.amounts.is_empty() || is_zero() || (is_debit.is_some() && is_debit == self.pays),
+                ambiguous_unless(
+                    self.amounts.is_empty() || is_zero() || (is_debit.is_some() && is_debit == self.party_pays_cash),
                     OTHER_DIRECTION,
                 )
             }
-            ColumnTopic::Owner => self.owner_doubt(value),
-            Known(Terms) => self.by_value(index, value),
-            Known(known) if self.agrees(known, heading, value) => None,
+            ColumnTopic::Owner => self.owner_ambiguity(value),
+            Known(Terms) => self.value_ambiguity(index, value),
+            Known(known) if self.agrees_with_row(known, heading, value) => None,
             Known(Reference) => Some(OTHER_REFERENCE),
-            Known(known) => Some(if self.layout.all(known).next().is_some() {
+            Known(known) => Some(if self.layout.columns_of_kind(known).next().is_some() {
                 DUPLICATE_COLUMN_DIFFERS
             } else {
                 MAY_CONTRADICT_ROW
             }),
-            ColumnTopic::Name => self.name_doubt(value),
-            ColumnTopic::Remark | ColumnTopic::Irrelevant => unless(!is_stopping_remark(value), MAY_BLOCK_SETTLEMENT)
-                .or_else(|| {
-                    is_debit(value).filter(|_| value.len() > 3).and_then(|_| self.direction_doubt(index, value))
-                }),
+            ColumnTopic::Name => self.name_ambiguity(value),
+            ColumnTopic::Remark | ColumnTopic::Irrelevant => {
+                ambiguous_unless(!is_blocking_remark(value), MAY_BLOCK_SETTLEMENT).or_else(|| {
+                    is_debit(value).filter(|_| value.len() > 3).and_then(|_| self.direction_ambiguity(index, value))
+                })
+            }
             ColumnTopic::BondTerm => None,
             // A `book` column usually names a trading book. Treat it as the owner only if the value looks like an
             // account name.
-            ColumnTopic::Unknown if key_of(heading) == "book" && OWNER_WORDS.is_in(value) => self.owner_doubt(value),
-            ColumnTopic::Unknown if column.has_far_dates && self.is_later(value).is_some() => None,
-            ColumnTopic::Unknown => self.by_value(index, value).or_else(|| {
+            ColumnTopic::Unknown if normalised_key(heading) == "book" && OWNER_WORDS.occurs_in(value) => {
+                self.owner_ambiguity(value)
+            }
+            ColumnTopic::Unknown if column.has_non_settlement_dates && self.is_later_date(value).is_some() => None,
+            ColumnTopic::Unknown => self.value_ambiguity(index, value).or_else(|| {
                 let is_foreign = |text: &str| {
                     text.contains(|it: char| {
                         it.is_alphabetic() && it >= '\u{370}' && !('\u{1e00}'..='\u{1eff}').contains(&it)
                     })
                 };
-                unless(
-                    !is_foreign(heading) || !is_foreign(value) || self.party(value).is_some(),
+                ambiguous_unless(
+                    !is_foreign(heading) || !is_foreign(value) || self.resolve_party(value).is_some(),
                     FOREIGN_LANGUAGE_STATUS,
                 )
             }),
@@ -170,48 +183,52 @@ impl RowFacts<'_> {
     }
 
     /// Checks a value by its content alone, for a column whose heading gives no hint.
-    fn by_value(&self, index: usize, value: &str) -> Option<Ambiguity> {
-        if value.starts_with('#') && number::damage(value).is_some() {
+    fn value_ambiguity(&self, index: usize, value: &str) -> Option<Ambiguity> {
+        if value.starts_with('#') && number::describe_corruption(value).is_some() {
             Some(SPREADSHEET_ERROR)
-        } else if is_objection(value) {
+        } else if may_block_settlement(value) {
             Some(OTHER_STATUS)
-        } else if flag(value) == Some(true) && !matches!(value, "1" | "T") {
+        } else if parse_flag(value) == Some(true) && !matches!(value, "1" | "T") {
             Some(FLAG_IS_SET)
-        } else if self.direction_doubt(index, value).is_some() {
+        } else if self.direction_ambiguity(index, value).is_some() {
             Some(OTHER_DIRECTION)
-        } else if self.is_later(value) == Some(true) || (is_period(value) && !self.has_date()) {
+        } else if self.is_later_date(value) == Some(true) || (is_period(value) && !self.has_settlement_date()) {
             Some(LATER_SETTLEMENT_DATE)
-        } else if THOUSANDS_WORDS.has(&key_of(value)) || self.counts_minor_units(&self.layout.header[index], value) {
+        } else if THOUSANDS_WORDS.matches(&normalised_key(value))
+            || self.indicates_minor_units(&self.layout.header[index], value)
+        {
             Some(POSSIBLE_SCALE)
         } else {
-            self.figure(index).and_then(|figure| self.figure_doubt(&figure)).or_else(|| self.name_doubt(value))
+            self.numeric_cell(index)
+                .and_then(|figure| self.unknown_number_ambiguity(&figure))
+                .or_else(|| self.name_ambiguity(value))
         }
     }
 
     /// Whether a cell indicates that the amount is in minor units such as cents, in a row without a price to confirm
     /// the amount.
-    fn counts_minor_units(&self, heading: &str, value: &str) -> bool {
-        let is_decimals = || WordList("decimal* exponent").is_in(heading) && !number::is_zero(value);
+    fn indicates_minor_units(&self, heading: &str, value: &str) -> bool {
+        let is_decimals = || WordList("decimal* exponent").occurs_in(heading) && !number::is_zero(value);
         self.figures.as_ref().is_some_and(|row| row.price.is_none())
-            && (MINOR_UNITS.has(&key_of(value)) || is_decimals())
+            && (MINOR_UNITS.matches(&normalised_key(value)) || is_decimals())
     }
 
-    fn direction_doubt(&self, index: usize, value: &str) -> Option<Ambiguity> {
-        let pays = self.pays.filter(|_| !self.layout.names_both_sides() && !self.amounts.is_empty())?;
-        unless(self.direction(index, value) != Some(!pays), OTHER_DIRECTION)
+    fn direction_ambiguity(&self, index: usize, value: &str) -> Option<Ambiguity> {
+        let pays = self.party_pays_cash.filter(|_| !self.layout.names_both_sides() && !self.amounts.is_empty())?;
+        ambiguous_unless(self.indicates_party_pays(index, value) != Some(!pays), OTHER_DIRECTION)
     }
 
     /// Whether a value indicates that the row's party pays the cash. Returns `None` if it indicates no direction.
-    fn direction(&self, index: usize, value: &str) -> Option<bool> {
-        let (key, words) = (key_of(value), words_of(value));
-        let is_of_securities =
-            self.layout.shape() == RowShape::Trades && !WordList("cash pay*").is_in(&self.layout.header[index]);
+    fn indicates_party_pays(&self, index: usize, value: &str) -> Option<bool> {
+        let (key, words) = (normalised_key(value), normalised_words(value));
+        let refers_to_securities =
+            self.layout.shape() == RowShape::Trades && !WordList("cash pay*").occurs_in(&self.layout.header[index]);
         let is_side = |word: &&String| word.len() > 2 && *word != "dvp";
         match key.as_str() {
             // DVP usually names the settlement method, not the direction.
             "h" | "dvp" => None,
-            "deli" | "deliver" if is_of_securities => Some(false),
-            "rece" | "receive" if is_of_securities => Some(true),
+            "deli" | "deliver" if refers_to_securities => Some(false),
+            "rece" | "receive" if refers_to_securities => Some(true),
             _ if words.len() > 3 => None,
             _ => is_buy(value)
                 .or_else(|| is_debit(value))
@@ -219,75 +236,82 @@ impl RowFacts<'_> {
         }
     }
 
-    fn date_doubt(&self, index: usize, value: &str) -> Option<Ambiguity> {
+    fn date_ambiguity(&self, index: usize, value: &str) -> Option<Ambiguity> {
         let is_time = value.contains(':') && value.len() <= "12:00:00 AM".len();
-        match self.is_later(value) {
-            Some(is_later) => unless(!is_later, LATER_SETTLEMENT_DATE),
+        match self.is_later_date(value) {
+            Some(is_later) => ambiguous_unless(!is_later, LATER_SETTLEMENT_DATE),
             None if is_period(value) || (number::is_digits(value) && value.len() <= 3 && !number::is_zero(value)) => {
-                unless(self.has_date(), LATER_SETTLEMENT_DATE)
+                ambiguous_unless(self.has_settlement_date(), LATER_SETTLEMENT_DATE)
             }
             None if is_time || number::is_zero(value) || !value.contains(|it: char| it.is_ascii_digit()) => {
-                self.by_value(index, value)
+                self.value_ambiguity(index, value)
             }
             None => Some(LATER_SETTLEMENT_DATE),
         }
     }
 
     /// Checks a value in a numeric column. A non-numeric value is checked like a value in an unknown column.
-    fn number_doubt(
+    fn number_ambiguity(
         &self,
         index: usize,
         value: &str,
-        doubt: Ambiguity,
+        ambiguity: Ambiguity,
         is_harmless: impl Fn(&RowFigures<'_>, &NumericCell<'_>) -> bool,
     ) -> Option<Ambiguity> {
-        let Some(figure) = self.figure(index) else {
-            let is_mangled = value.starts_with(|it: char| it.is_ascii_digit()) && self.is_later(value).is_none();
-            return self.by_value(index, value).or(unless(!is_mangled || self.amounts.is_empty(), doubt));
+        let Some(figure) = self.numeric_cell(index) else {
+            let is_mangled = value.starts_with(|it: char| it.is_ascii_digit()) && self.is_later_date(value).is_none();
+            return self
+                .value_ambiguity(index, value)
+                .or(ambiguous_unless(!is_mangled || self.amounts.is_empty(), ambiguity));
         };
         let is_harmless = self.figures.as_ref().is_some_and(|row| is_harmless(row, &figure));
-        unless(self.amounts.is_empty() || figure.is(Decimal::ZERO) || is_harmless, doubt)
+        ambiguous_unless(self.amounts.is_empty() || figure.equals(Decimal::ZERO) || is_harmless, ambiguity)
     }
 
-    fn amount_doubt(&self, column: &UnmappedColumn, value: &str) -> Option<Ambiguity> {
+    fn amount_ambiguity(&self, column: &UnmappedColumn, value: &str) -> Option<Ambiguity> {
         let (index, name) = (column.index, &self.layout.header[column.index]);
-        let is_negative = self.figure(index).is_some_and(|it| it.is_negative && !it.is(Decimal::ZERO));
+        let is_negative = self.numeric_cell(index).is_some_and(|it| it.is_negative && !it.equals(Decimal::ZERO));
         if is_negative && self.layout.shape() == RowShape::Payments {
             return Some(OTHER_DIRECTION);
         }
         let is_gross =
-            |row: &RowFigures<'_>, it: &NumericCell<'_>| it.readings.iter().any(|number| row.is_gross(*number));
-        match ColumnHeading::of(index, name) {
+            |row: &RowFigures<'_>, it: &NumericCell<'_>| it.possible_values.iter().any(|number| row.is_gross(*number));
+        match ColumnHeading::recognise(index, name) {
             // A notional amount may be equal to the quantity.
-            _ if column.topic == ColumnTopic::Gross => self.number_doubt(index, value, OTHER_AMOUNT, |row, it| {
-                is_gross(row, it) || (!row.is_computed && row.quantity.is_some_and(|quantity| it.is(quantity)))
+            _ if column.topic == ColumnTopic::Gross => self.number_ambiguity(index, value, OTHER_AMOUNT, |row, it| {
+                is_gross(row, it) || (!row.is_cash_computed && row.quantity.is_some_and(|quantity| it.equals(quantity)))
             }),
-            Some(known) if known.form != ValueForm::Net && self.layout.has(Amount) && self.layout.uses(Amount) => self
-                .number_doubt(index, value, DUPLICATE_COLUMN_DIFFERS, |row, it| {
-                    it.is(row.cash) || (row.is_net && is_gross(row, it))
-                }),
-            Some(_) | None => self.number_doubt(index, value, OTHER_AMOUNT, |row, it| {
-                it.is(row.cash) || (row.is_net && row.is_converted)
+            Some(known)
+                if known.form != ValueForm::Net
+                    && self.layout.has_column(Amount)
+                    && self.layout.uses_column(Amount) =>
+            {
+                self.number_ambiguity(index, value, DUPLICATE_COLUMN_DIFFERS, |row, it| {
+                    it.equals(row.cash) || (row.is_net && is_gross(row, it))
+                })
+            }
+            Some(_) | None => self.number_ambiguity(index, value, OTHER_AMOUNT, |row, it| {
+                it.equals(row.cash) || (row.is_net && row.has_other_currency)
             }),
         }
     }
 
     /// Checks whether a number in an unknown column may be an amount. An integer without a unit is assumed to be a
     /// code, and a percentage to be a rate.
-    fn figure_doubt(&self, figure: &NumericCell<'_>) -> Option<Ambiguity> {
+    fn unknown_number_ambiguity(&self, figure: &NumericCell<'_>) -> Option<Ambiguity> {
         let is_asset = |unit: &str| {
             currency::is_currency(unit)
                 || (unit.starts_with('[') && unit.contains(currency::is_sign))
                 || self.is_symbol(unit)
         };
         let is_money = figure.unit.map_or(figure.has_decimals || figure.is_negative, is_asset);
-        if !is_money || self.amounts.is_empty() || figure.is(Decimal::ZERO) {
+        if !is_money || self.amounts.is_empty() || figure.equals(Decimal::ZERO) {
             return None;
         }
         let amounts = self.amounts.iter().filter_map(|amount| Decimal::parse(&amount.number));
-        match amounts.chain(self.figures.iter().flat_map(RowFigures::prices)).any(|number| figure.is(number)) {
-            true => unless(!figure.is_negative || self.layout.shape() == RowShape::Trades, OTHER_DIRECTION),
-            false if self.figures.as_ref().is_some_and(|row| row.may_include(figure)) => None,
+        match amounts.chain(self.figures.iter().flat_map(RowFigures::prices)).any(|number| figure.equals(number)) {
+            true => ambiguous_unless(!figure.is_negative || self.layout.shape() == RowShape::Trades, OTHER_DIRECTION),
+            false if self.figures.as_ref().is_some_and(|row| row.may_include_charge(figure)) => None,
             false if self.figures.as_ref().is_some_and(|row| !figure.is_near(row.cash, 50)) => {
                 Some(NUMBER_FAR_FROM_AMOUNT)
             }
@@ -295,69 +319,73 @@ impl RowFacts<'_> {
         }
     }
 
-    fn name_doubt(&self, value: &str) -> Option<Ambiguity> {
+    fn name_ambiguity(&self, value: &str) -> Option<Ambiguity> {
         if self.parties.is_empty() {
             return None;
         }
-        if self.party(value).is_some() && !self.parties.iter().any(|party| self.is_same_party(party, value)) {
+        if self.resolve_party(value).is_some() && !self.parties.iter().any(|party| self.is_same_party(party, value)) {
             return Some(OTHER_PARTY);
         }
-        unless(
+        ambiguous_unless(
             !self.is_symbol(value) || self.amounts.iter().any(|amount| self.is_asset_of(amount, value)),
             OTHER_ASSET,
         )
     }
 
-    fn owner_doubt(&self, value: &str) -> Option<Ambiguity> {
-        let own = self.parties.first()?;
-        if self.layout.names_both_sides() || self.layout.has(Party) || self.layout.has(Payer) {
-            return self.name_doubt(value);
+    fn owner_ambiguity(&self, value: &str) -> Option<Ambiguity> {
+        let row_party = self.parties.first()?;
+        if self.layout.names_both_sides() || self.layout.has_column(Party) || self.layout.has_column(Payer) {
+            return self.name_ambiguity(value);
         }
-        unless(is_dash(value) || self.is_same_party(own, value), MAY_BE_ROW_OWNER)
+        ambiguous_unless(is_dash(value) || self.is_same_party(row_party, value), MAY_BE_ROW_OWNER)
     }
 
-    fn currency_doubt(&self, heading: &str, value: &str) -> Option<Ambiguity> {
+    fn currency_ambiguity(&self, heading: &str, value: &str) -> Option<Ambiguity> {
         let Some((figures, cash)) = self.figures.as_ref().zip(self.cash) else {
             // The row may be invalid only because this column is not mapped as its currency.
-            let has_other = self.amounts.is_empty() && (self.layout.has(Currency) || self.layout.has(Deliver));
-            let is_of_row = self.amounts.iter().any(|amount| currency::agrees(value, &amount.asset));
-            return unless(has_other || is_of_row || is_dash(value), OTHER_CURRENCY);
+            let has_other =
+                self.amounts.is_empty() && (self.layout.has_column(Currency) || self.layout.has_column(Deliver));
+            let matches_row = self.amounts.iter().any(|amount| currency::can_denote(value, &amount.asset));
+            return ambiguous_unless(has_other || matches_row || is_dash(value), OTHER_CURRENCY);
         };
-        let in_hundredths = self.layout.all(Price).any(|price| price.form == ValueForm::Hundredths);
-        let agrees = match currency::of_hundredths(value) {
-            Some(whole) => in_hundredths && currency::agrees(whole, &cash.asset),
-            None => currency::agrees(value, &cash.asset),
+        let in_hundredths = self.layout.columns_of_kind(Price).any(|price| price.form == ValueForm::Hundredths);
+        let agrees = match currency::code_for_subunit(value) {
+            Some(whole) => in_hundredths && currency::can_denote(whole, &cash.asset),
+            None => currency::can_denote(value, &cash.asset),
         };
-        let is_settled =
-            |column| self.layout.headings.get(&column).is_some_and(|it| SETTLEMENT_HEADINGS.is_in(&it.name));
-        let is_elsewhere = OTHER_CURRENCY_HEADINGS.is_in(heading) || (is_settled(Amount) && is_settled(Currency));
-        unless(
-            agrees || is_dash(value) || (!figures.is_computed && is_elsewhere && !SETTLEMENT_HEADINGS.is_in(heading)),
+        let mentions_settlement =
+            |column| self.layout.headings.get(&column).is_some_and(|it| SETTLEMENT_HEADINGS.occurs_in(&it.name));
+        let applies_to_other_number = OTHER_CURRENCY_HEADINGS.occurs_in(heading)
+            || (mentions_settlement(Amount) && mentions_settlement(Currency));
+        ambiguous_unless(
+            agrees
+                || is_dash(value)
+                || (!figures.is_cash_computed && applies_to_other_number && !SETTLEMENT_HEADINGS.occurs_in(heading)),
             OTHER_CURRENCY,
         )
     }
 
     /// Whether a value in a recognised but unused column agrees with the columns that are read.
-    fn agrees(&self, known: TableColumn, heading: &str, value: &str) -> bool {
+    fn agrees_with_row(&self, known: TableColumn, heading: &str, value: &str) -> bool {
         let [own, other] = [0, 1].map(|index| self.parties.get(index).is_some_and(|it| self.is_same_party(it, value)));
-        let counted = self.layout.all(known).next().and_then(|heading| self.row.value(heading.index));
+        let primary_value = self.layout.columns_of_kind(known).next().and_then(|heading| self.row.value(heading.index));
         let names_both = self.layout.names_both_sides();
         // A party's full name may appear next to its code.
-        let is_spelled_out = || self.party(value).is_none() && key_of(heading).ends_with("name");
+        let is_spelled_out = || self.resolve_party(value).is_none() && normalised_key(heading).ends_with("name");
         match known {
-            _ if self.parties.is_empty() || is_dash(value) || counted == Some(value) => true,
+            _ if self.parties.is_empty() || is_dash(value) || primary_value == Some(value) => true,
             // Files often have row ids and ticket numbers in addition to their references.
-            Reference => matches!(&*key_of(heading), "id" | "ticket"),
-            TradeDate => self.is_later(value) != Some(true),
+            Reference => matches!(&*normalised_key(heading), "id" | "ticket"),
+            TradeDate => self.is_later_date(value) != Some(true),
             Party | Counterparty if names_both => own || other,
             Party => own,
             Counterparty => other || is_spelled_out(),
             Buyer | Payer | Seller | Payee => {
                 is_spelled_out()
-                    || if self.pays.unwrap_or(true) == matches!(known, Buyer | Payer) { own } else { other }
+                    || if self.party_pays_cash.unwrap_or(true) == matches!(known, Buyer | Payer) { own } else { other }
             }
-            Side if names_both => is_buy(value).is_some_and(|buys| self.fits_side(buys)),
-            Side => is_buy(value).is_some() && is_buy(value) == self.pays,
+            Side if names_both => is_buy(value).is_some_and(|buys| self.is_side_consistent(buys)),
+            Side => is_buy(value).is_some() && is_buy(value) == self.party_pays_cash,
             Security => self.amounts.iter().any(|amount| self.is_asset_of(amount, value)),
             CounterpartyReference => self.layout.shape() == RowShape::Payments,
             Action | Deliver | Receive | Quantity | Amount | Price | Currency | SettlementDate | ExpiresIn | Terms
@@ -367,7 +395,7 @@ impl RowFacts<'_> {
 
     /// Whether a buy or sell side is consistent with the row's buyer and seller. Returns `true` if it is unknown which
     /// party the side refers to.
-    fn fits_side(&self, buys: bool) -> bool {
+    fn is_side_consistent(&self, buys: bool) -> bool {
         let [seller, buyer] = self.parties[..] else { return true };
         let (own, other) = if buys { (buyer, seller) } else { (seller, buyer) };
         let named = |column| self.layout.value(self.row, column);
@@ -375,18 +403,18 @@ impl RowFacts<'_> {
             && named(Counterparty).is_none_or(|party| !self.is_same_party(party, own))
     }
 
-    pub(super) fn figure(&self, index: usize) -> Option<NumericCell<'_>> {
-        NumericCell::of(self.row, index, self.conventions)
+    pub(super) fn numeric_cell(&self, index: usize) -> Option<NumericCell<'_>> {
+        NumericCell::parse(self.row, index, self.conventions)
     }
 
     /// Whether a value is a currency or asset symbol. Case matters: `BOND` may be a symbol, but `Bond` is a kind of
     /// security.
     pub(super) fn is_symbol(&self, value: &str) -> bool {
-        currency::is_well_known(value) || (!value.contains(char::is_lowercase) && self.asset(value).is_some())
+        currency::is_well_known(value) || (!value.contains(char::is_lowercase) && self.resolve_asset(value).is_some())
     }
 
     fn is_asset_of(&self, amount: &WrittenAmount, name: &str) -> bool {
-        currency::agrees(name, &amount.asset)
-            || self.asset(name).is_some_and(|it| Some(it) == self.asset(&amount.asset))
+        currency::can_denote(name, &amount.asset)
+            || self.resolve_asset(name).is_some_and(|it| Some(it) == self.resolve_asset(&amount.asset))
     }
 }

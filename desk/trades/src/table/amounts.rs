@@ -5,7 +5,7 @@ use super::columns::{ColumnHeading, ValueForm};
 use super::layout::RowShape;
 use super::meaning::RowReader;
 use super::status::{is_buy, is_dash, is_debit};
-use super::words::key_of;
+use super::words::normalised_key;
 use crate::conventions::LocatedValue;
 use crate::decimal::Decimal;
 use crate::fault::LineFault;
@@ -20,8 +20,8 @@ impl<'a> RowReader<'a> {
         column: TableColumn,
         asset_column: Option<TableColumn>,
     ) -> Result<WrittenAmount, LineFault> {
-        let (heading, value) = (self.heading(column)?, self.required(column)?);
-        let (mut number, unit) = self.number(heading, value)?;
+        let (heading, value) = (self.heading(column)?, self.required_cell(column)?);
+        let (mut number, unit) = self.number_and_unit(heading, value)?;
         if heading.form == ValueForm::Thousands {
             number = number::product(&number, "1000", 0).ok_or_else(|| value.fault(TOO_MANY_DIGITS_MESSAGE))?;
         }
@@ -31,8 +31,8 @@ impl<'a> RowReader<'a> {
 
     /// Returns the row's cash amount including charges. Without an amount cell, uses the quantity times the price.
     pub(super) fn cash(&mut self, quantity: &str) -> Result<WrittenAmount, LineFault> {
-        let cash = match self.cell(Amount).is_none() && self.layout.has(Price) {
-            true => self.cost(quantity)?,
+        let cash = match self.cell(Amount).is_none() && self.layout.has_column(Price) {
+            true => self.quantity_times_price(quantity)?,
             false => self.amount(Amount, Some(Currency))?,
         };
         self.with_charges(cash)
@@ -41,12 +41,16 @@ impl<'a> RowReader<'a> {
     /// Adjusts `cash` by the columns that are mapped as added or deducted amounts.
     pub(super) fn with_charges(&mut self, mut cash: WrittenAmount) -> Result<WrittenAmount, LineFault> {
         let layout = self.layout;
-        for heading in layout.all(Added).chain(layout.all(Deducted)) {
-            let is_nothing =
+        for heading in layout.columns_of_kind(Added).chain(layout.columns_of_kind(Deducted)) {
+            let is_zero_or_dash =
                 |text: &str| is_dash(text) || number::is_zero(&number::split_unit(text).0.replace(',', ""));
-            let Some(value) = self.located(heading).filter(|value| !is_nothing(value.text)) else { continue };
-            let (charge, unit) = self.number(heading, value)?;
-            if [unit, heading.unit.as_deref()].into_iter().flatten().any(|unit| !currency::agrees(unit, &cash.asset)) {
+            let Some(value) = self.cell_under(heading).filter(|value| !is_zero_or_dash(value.text)) else { continue };
+            let (charge, unit) = self.number_and_unit(heading, value)?;
+            if [unit, heading.unit.as_deref()]
+                .into_iter()
+                .flatten()
+                .any(|unit| !currency::can_denote(unit, &cash.asset))
+            {
                 return Err(self.cell_fault(heading, value, &format!("is not in {}", cash.asset)));
             }
             let is_added = match (heading.form, layout.shape()) {
@@ -63,32 +67,35 @@ impl<'a> RowReader<'a> {
             let pair = Decimal::parse(&cash.number).zip(Decimal::parse(&charge));
             let sum = match pair.ok_or_else(|| value.fault(TOO_MANY_DIGITS_MESSAGE))? {
                 (sum, charge) if is_added => sum.plus(charge),
-                (sum, charge) if sum > charge => sum.distance(charge),
+                (sum, charge) if sum > charge => sum.abs_diff(charge),
                 _ => return Err(value.fault("reduces the amount to zero or less")),
             };
             let sum = sum.ok_or_else(|| value.fault(TOO_MANY_DIGITS_MESSAGE))?.to_string();
             // The decimal point shows that the amount is not in minor units.
-            let lacks_point = (cash.number.contains('.') || charge.contains('.')) && !sum.contains('.');
-            cash.number = if lacks_point { sum + ".0" } else { sum };
+            let needs_decimal_point = (cash.number.contains('.') || charge.contains('.')) && !sum.contains('.');
+            cash.number = if needs_decimal_point { sum + ".0" } else { sum };
         }
         Ok(cash)
     }
 
-    fn cost(&mut self, quantity: &str) -> Result<WrittenAmount, LineFault> {
-        let (layout, heading, value) = (self.layout, self.heading(Price)?, self.required(Price)?);
-        let (mut price, unit) = self.number(heading, value)?;
+    fn quantity_times_price(&mut self, quantity: &str) -> Result<WrittenAmount, LineFault> {
+        let (layout, heading, value) = (self.layout, self.heading(Price)?, self.required_cell(Price)?);
+        let (mut price, unit) = self.number_and_unit(heading, value)?;
         let units = [unit, heading.unit.as_deref()];
         let is_percentage = units.contains(&Some("%")) || heading.form == ValueForm::Percent;
         if !is_percentage && heading.form == ValueForm::Plain && self.heading(Quantity)?.is_face_value() {
-            let [percent, per_unit] = ["price_in_percent", "price_per_unit"].map(|it| layout.naming(heading.index, it));
+            let [percent, per_unit] =
+                ["price_in_percent", "price_per_unit"].map(|it| layout.mapping_entry(heading.index, it));
             return Err(value.fault(&format!(
                 "may be a percentage of the face value: add a % sign, specify the amount, or answer \
                  columns={percent} or {per_unit}"
             )));
         }
-        for heading in layout.all(Factor) {
-            let factor = self.located(heading).ok_or_else(|| LineFault::new(&heading.name, "is empty"))?;
-            let (number, None) = self.number(heading, factor)? else { return Err(factor.fault("is not a number")) };
+        for heading in layout.columns_of_kind(Factor) {
+            let factor = self.cell_under(heading).ok_or_else(|| LineFault::new(&heading.name, "is empty"))?;
+            let (number, None) = self.number_and_unit(heading, factor)? else {
+                return Err(factor.fault("is not a number"));
+            };
             price = number::product(&price, &number, 0).ok_or_else(|| factor.fault(TOO_MANY_DIGITS_MESSAGE))?;
         }
         let shift = if is_percentage || heading.form == ValueForm::Hundredths { 2 } else { 0 };
@@ -100,13 +107,13 @@ impl<'a> RowReader<'a> {
     }
 
     /// Parses a cell into a number and an optional unit.
-    fn number(
+    fn number_and_unit(
         &mut self,
         heading: &ColumnHeading,
         value: LocatedValue<'a>,
     ) -> Result<(String, Option<&'a str>), LineFault> {
-        if let Some(damage) = number::damage(value.text) {
-            return Err(value.fault(damage));
+        if let Some(corruption) = number::describe_corruption(value.text) {
+            return Err(value.fault(corruption));
         }
         // In Switzerland, 5.- means 5.00.
         let with_zeros = [".--", ",--", ".-", ".–", ",-", ",–"]
@@ -114,14 +121,14 @@ impl<'a> RowReader<'a> {
             .find_map(|end| Some(format!("{}{}00", value.text.strip_suffix(end)?, &end[..1])));
         let (text, unit) = number::split_unit(value.text);
         if let Some(shown) = unit.and_then(|unit| unit.strip_prefix('[')?.strip_suffix(']')) {
-            return Err(self.unknown_format(heading, value, shown));
+            return Err(self.unknown_format_fault(heading, value, shown));
         }
         if unit.is_some_and(|unit| {
             unit.len() > 1
                 && !unit.contains(currency::is_sign)
                 && is_debit(unit).is_some()
                 && !currency::is_currency(unit)
-                && self.identity(unit).is_none()
+                && self.resolve_asset(unit).is_none()
         }) {
             return Err(value
                 .fault("has a debit or credit marker: remove it, because the other columns determine the direction"));
@@ -148,38 +155,45 @@ impl<'a> RowReader<'a> {
             Some(Security) => self.security()?.map(|(_, value)| value),
             other => other.and_then(|column| self.cell(column)),
         };
-        if let Some((asset, damage)) = in_column.and_then(|asset| Some((asset, number::damage(asset.text)?))) {
-            return Err(asset.fault(damage));
+        if let Some((asset, corruption)) =
+            in_column.and_then(|asset| Some((asset, number::describe_corruption(asset.text)?)))
+        {
+            return Err(asset.fault(corruption));
         }
         // only a settlement amount is known to be in the settlement currency
-        let is_settled = |heading: &ColumnHeading| key_of(&heading.name).contains("settlement");
-        let is_sure = |other: &ColumnHeading| {
-            is_settled(heading) && !is_settled(other) && self.layout.headings.get(&Currency).is_some_and(is_settled)
+        let mentions_settlement = |heading: &ColumnHeading| normalised_key(&heading.name).contains("settlement");
+        let is_overridden = |other: &ColumnHeading| {
+            mentions_settlement(heading)
+                && !mentions_settlement(other)
+                && self.layout.headings.get(&Currency).is_some_and(mentions_settlement)
         };
-        let others = self.layout.all(Currency).filter(|other| column == Some(Currency) && !is_sure(other));
-        let stated = in_column.map(|asset| asset.text).or(units[1]).map(currency::of_sign);
+        let others =
+            self.layout.columns_of_kind(Currency).filter(|other| column == Some(Currency) && !is_overridden(other));
+        let stated = in_column.map(|asset| asset.text).or(units[1]).map(currency::code_for_sign);
         let units =
             [units[0].map(|unit| self.asset_of_unit(heading, value, unit, stated)).transpose()?.flatten(), units[1]];
-        let all = in_column.map(|asset| asset.text).into_iter().chain(units.into_iter().flatten());
-        let all = all.chain(others.filter_map(|other| self.row.value(other.index))).map(currency::of_sign);
-        let in_whole_units = |name| match currency::of_hundredths(name) {
+        let candidates = in_column.map(|asset| asset.text).into_iter().chain(units.into_iter().flatten());
+        let candidates =
+            candidates.chain(others.filter_map(|other| self.row.value(other.index))).map(currency::code_for_sign);
+        let in_whole_units = |name| match currency::code_for_subunit(name) {
             Some(whole) if heading.form == ValueForm::Hundredths => Ok(whole),
             // GBX usually means pence, but may also be the name of a known asset.
-            Some(_) if name != name.to_ascii_uppercase() || self.identity(name).is_none() => {
-                Err(self.in_hundredths(heading, value, name))
+            Some(_) if name != name.to_ascii_uppercase() || self.resolve_asset(name).is_none() => {
+                Err(self.hundredths_fault(heading, value, name))
             }
 
             Some(_) | None => Ok(name),
         };
-        let all: Vec<&str> = all.map(in_whole_units).collect::<Result<_, _>>()?;
-        let Some(asset) = all.iter().find(|name| !currency::is_shared_sign(name)) else {
-            return Err(match column.filter(|column| self.layout.has(*column)) {
-                Some(column) if in_column.is_none() => self.missing(column),
+        let candidates: Vec<&str> = candidates.map(in_whole_units).collect::<Result<_, _>>()?;
+        let Some(asset) = candidates.iter().find(|name| !currency::is_shared_sign(name)) else {
+            return Err(match column.filter(|column| self.layout.has_column(*column)) {
+                Some(column) if in_column.is_none() => self.missing_value_fault(column),
                 Some(_) | None => value.fault("does not specify an asset: write it as in 1000.50 USD"),
             });
         };
-        let asset = all.iter().find(|name| name.contains('@') && currency::agrees(name, asset)).unwrap_or(asset);
-        match all.iter().find(|name| !currency::agrees(name, asset)) {
+        let asset =
+            candidates.iter().find(|name| name.contains('@') && currency::can_denote(name, asset)).unwrap_or(asset);
+        match candidates.iter().find(|name| !currency::can_denote(name, asset)) {
             Some(other) => Err(self.cell_fault(heading, value, &format!("is given both in {other} and in {asset}"))),
             None => Ok((*asset).to_owned()),
         }
@@ -188,10 +202,11 @@ impl<'a> RowReader<'a> {
     /// Returns the first known name in the row's security columns, or else the first name. Fails if two names identify
     /// different assets.
     pub(super) fn security(&self) -> Result<Option<(&'a ColumnHeading, LocatedValue<'a>)>, LineFault> {
-        let all = self.layout.all(Security).filter_map(|heading| Some((heading, self.located(heading)?)));
-        let all: Vec<_> = all.collect();
-        if all.len() < 2 {
-            return Ok(all.first().copied());
+        let candidates =
+            self.layout.columns_of_kind(Security).filter_map(|heading| Some((heading, self.cell_under(heading)?)));
+        let candidates: Vec<_> = candidates.collect();
+        if candidates.len() < 2 {
+            return Ok(candidates.first().copied());
         }
         let conflict = |one: LocatedValue<'_>, other: LocatedValue<'_>| {
             one.fault(&format!(
@@ -199,23 +214,24 @@ impl<'a> RowReader<'a> {
                 other.fault("").to_string().trim_end()
             ))
         };
-        let in_column =
-            |key: &str| all.iter().find(|(heading, _)| key_of(&heading.name) == key).map(|(_, value)| *value);
+        let in_column = |key: &str| {
+            candidates.iter().find(|(heading, _)| normalised_key(&heading.name) == key).map(|(_, value)| *value)
+        };
         // an ISIN of the United States contains the CUSIP
         if let Some((isin, cusip)) = in_column("isin").zip(in_column("cusip"))
             && (isin.text.starts_with("US") && cusip.text.len() == 9 && !isin.text.contains(cusip.text))
         {
             return Err(conflict(isin, cusip));
         }
-        let mut known = all.iter().filter_map(|it| Some((it, self.identity(it.1.text)?)));
-        let Some((first, asset)) = known.next() else { return Ok(all.first().copied()) };
+        let mut known = candidates.iter().filter_map(|it| Some((it, self.resolve_asset(it.1.text)?)));
+        let Some((first, asset)) = known.next() else { return Ok(candidates.first().copied()) };
         match known.find(|(_, other)| *other != asset) {
             Some((other, _)) => Err(conflict(first.1, other.1)),
             None => Ok(Some(*first)),
         }
     }
 
-    pub(super) fn identity(&self, asset: &str) -> Option<String> {
+    pub(super) fn resolve_asset(&self, asset: &str) -> Option<String> {
         self.layout.names.as_ref()?.asset(asset)
     }
 }

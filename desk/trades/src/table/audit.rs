@@ -9,7 +9,7 @@ use super::meaning::RowReader;
 use super::rows::TableRow;
 use super::status::is_dash;
 use super::unmapped_columns::ColumnTopic;
-use super::words::key_of;
+use super::words::normalised_key;
 use crate::conventions::{Conventions, FileQuestion};
 use crate::decimal::Decimal;
 use crate::fault::quoted;
@@ -25,7 +25,10 @@ const PRICE_MEANINGS: &[&str] = &["price_in_percent", "price_per_unit", "price_i
 impl TableLayout {
     /// Whether the table has any column that [`ColumnAudit`] needs to check.
     pub(super) fn needs_audit(&self) -> bool {
-        !self.unread.is_empty() || self.has(Price) || self.has(TradeDate) || self.all(Security).count() > 1
+        !self.unmapped.is_empty()
+            || self.has_column(Price)
+            || self.has_column(TradeDate)
+            || self.columns_of_kind(Security).count() > 1
     }
 }
 
@@ -34,122 +37,130 @@ pub(super) struct ColumnAudit<'a> {
     layout: &'a TableLayout,
     bond_columns: Vec<usize>,
     /// The question about the first price without a unit. It is raised only if another row's price is a percentage.
-    bare_price: Option<(usize, FileQuestion)>,
+    unitless_price_question: Option<(usize, FileQuestion)>,
     shows_percentage: bool,
     /// The unknown columns whose numbers have been close to the cash amount in every row so far. A column gets a
     /// question as soon as one of its numbers differs from the cash amount.
-    followers: Vec<(usize, Option<FileQuestion>)>,
+    near_cash_columns: Vec<(usize, Option<FileQuestion>)>,
     questions: Vec<(usize, FileQuestion)>,
 }
 
 impl<'a> ColumnAudit<'a> {
     pub(super) fn new(layout: &'a TableLayout) -> Self {
-        let may_follow = |topic| matches!(topic, ColumnTopic::Unknown | ColumnTopic::Irrelevant);
-        let followers = layout.unread.iter().filter(|it| may_follow(it.topic) && !it.has_codes);
+        let may_be_cash = |topic| matches!(topic, ColumnTopic::Unknown | ColumnTopic::Irrelevant);
+        let near_cash_columns = layout.unmapped.iter().filter(|it| may_be_cash(it.topic) && !it.has_identifiers);
         Self {
             layout,
             bond_columns: layout.bond_columns(),
-            bare_price: None,
+            unitless_price_question: None,
             shows_percentage: false,
-            followers: followers.map(|column| (column.index, None)).collect(),
+            near_cash_columns: near_cash_columns.map(|column| (column.index, None)).collect(),
             questions: Vec::new(),
         }
     }
 
-    pub(super) fn take(&mut self, row: &TableRow, conventions: &mut Conventions) {
+    pub(super) fn check_row(&mut self, row: &TableRow, conventions: &mut Conventions) {
         let layout = self.layout;
-        let line = layout.line(row, conventions);
+        let line = layout.parse_line(row, conventions);
         if matches!(line.due, LineDue::Held | LineDue::Cancelled) || self.questions.len() >= QUESTIONS_MAX {
             return;
         }
         let chosen = RowReader { layout, row, conventions }.security().ok().flatten().map(|(heading, _)| heading.index);
         let facts = RowFacts::new(layout, row, &line, conventions);
-        for column in &layout.unread {
-            let value = row.value(column.index).filter(|_| self.is_open(column.index));
-            if let Some((why, meanings)) = value.and_then(|value| facts.doubt(column, value)) {
-                let own = if let ColumnTopic::Known(known) = column.topic { Some(known.name()) } else { None };
-                let meanings = if why == DUPLICATE_COLUMN_DIFFERS.0 { own.as_slice() } else { meanings };
-                self.ask(row, column.index, &format!("is not read, and {why}"), meanings);
+        for column in &layout.unmapped {
+            let value = row.value(column.index).filter(|_| self.may_ask_about(column.index));
+            if let Some((reason, meanings)) = value.and_then(|value| facts.find_ambiguity(column, value)) {
+                let known_meaning =
+                    if let ColumnTopic::Known(known) = column.topic { Some(known.name()) } else { None };
+                let meanings = if reason == DUPLICATE_COLUMN_DIFFERS.0 { known_meaning.as_slice() } else { meanings };
+                self.add_question(row, column.index, &format!("is not read, and {reason}"), meanings);
             }
         }
         self.check_read_columns(&facts, chosen);
-        self.check_followers(&facts);
+        self.check_near_cash_columns(&facts);
     }
 
     pub(super) fn finish(mut self) -> impl Iterator<Item = FileQuestion> {
-        let followers = std::mem::take(&mut self.followers).into_iter().filter_map(|(index, it)| Some((index, it?)));
-        for (index, question) in self.bare_price.take().filter(|_| self.shows_percentage).into_iter().chain(followers) {
-            if self.is_open(index) {
+        let near_cash_columns =
+            std::mem::take(&mut self.near_cash_columns).into_iter().filter_map(|(index, it)| Some((index, it?)));
+        for (index, question) in
+            self.unitless_price_question.take().filter(|_| self.shows_percentage).into_iter().chain(near_cash_columns)
+        {
+            if self.may_ask_about(index) {
                 self.questions.push((index, question));
             }
         }
         self.questions.into_iter().map(|(_, question)| question)
     }
 
-    fn is_open(&self, index: usize) -> bool {
-        self.questions.len() < QUESTIONS_MAX && self.questions.iter().all(|(asked, _)| *asked != index)
+    fn may_ask_about(&self, index: usize) -> bool {
+        self.questions.len() < QUESTIONS_MAX && self.questions.iter().all(|(column, _)| *column != index)
     }
 
-    fn check_followers(&mut self, facts: &RowFacts<'_>) {
+    fn check_near_cash_columns(&mut self, facts: &RowFacts<'_>) {
         let (layout, Some(row)) = (self.layout, &facts.figures) else { return };
-        let hundredth = facts.bare_price().and_then(|_| row.cash.shifted(-2));
-        self.followers.retain_mut(|(index, asked)| {
-            let Some(figure) = facts.figure(*index) else { return facts.row.value(*index).is_none() };
-            let follows = |cash: Decimal| cash >= Decimal::whole(100) && figure.is_near(cash, CASH_PROXIMITY_PERCENT);
-            let is_known = figure.is(row.cash) || row.is_net && figure.readings.iter().any(|it| row.is_gross(*it));
-            let still_follows = follows(row.cash) || hundredth.is_some_and(follows);
-            if still_follows && asked.is_none() && !is_known {
-                let why = format!("is not read, and {}", OTHER_NUMBER.0);
-                *asked = Some(layout.question(facts.row, *index, &why, OTHER_NUMBER.1));
+        let hundredth = facts.unitless_price().and_then(|_| row.cash.times_power_of_ten(-2));
+        self.near_cash_columns.retain_mut(|(index, question)| {
+            let Some(figure) = facts.numeric_cell(*index) else { return facts.row.value(*index).is_none() };
+            let is_near =
+                |cash: Decimal| cash >= Decimal::from_integer(100) && figure.is_near(cash, CASH_PROXIMITY_PERCENT);
+            let is_known =
+                figure.equals(row.cash) || row.is_net && figure.possible_values.iter().any(|it| row.is_gross(*it));
+            let is_still_near = is_near(row.cash) || hundredth.is_some_and(is_near);
+            if is_still_near && question.is_none() && !is_known {
+                let reason = format!("is not read, and {}", OTHER_NUMBER.0);
+                *question = Some(layout.question(facts.row, *index, &reason, OTHER_NUMBER.1));
             }
-            still_follows
+            is_still_near
         });
     }
 
     fn check_read_columns(&mut self, facts: &RowFacts<'_>, security: Option<usize>) {
         let (layout, row) = (self.layout, facts.row);
         let Some(figures) = &facts.figures else { return };
-        if let Some(price) = layout.all(Price).next() {
+        if let Some(price) = layout.columns_of_kind(Price).next() {
             if !figures.agrees_with_price() {
-                self.ask(row, price.index, "times the quantity does not equal the amount", &[]);
-            } else if facts.bare_price().is_some() && self.is_open(price.index) {
+                self.add_question(row, price.index, "times the quantity does not equal the amount", &[]);
+            } else if facts.unitless_price().is_some() && self.may_ask_about(price.index) {
                 if facts.may_be_percentage(&self.bond_columns) {
-                    let why = "may be in per cent or in hundredths, to judge by the rest of its row";
-                    self.ask(row, price.index, why, PRICE_MEANINGS);
+                    let reason = "may be in per cent or in hundredths, to judge by the rest of its row";
+                    self.add_question(row, price.index, reason, PRICE_MEANINGS);
                 }
-                let why = "may be in per cent or in hundredths, as it is in a row that has an amount";
-                self.bare_price
-                    .get_or_insert_with(|| (price.index, layout.question(row, price.index, why, PRICE_MEANINGS)));
+                let reason = "may be in per cent or in hundredths, as it is in a row that has an amount";
+                self.unitless_price_question
+                    .get_or_insert_with(|| (price.index, layout.question(row, price.index, reason, PRICE_MEANINGS)));
             }
             self.shows_percentage |= figures.shows_percentage();
         }
-        if let Some(traded) = layout.all(TradeDate).next()
+        if let Some(trade_date) = layout.columns_of_kind(TradeDate).next()
             && layout.value(row, SettlementDate).is_none()
-            && row.value(traded.index).is_some_and(|value| facts.is_later(value) == Some(true))
+            && row.value(trade_date.index).is_some_and(|value| facts.is_later_date(value) == Some(true))
         {
-            self.ask(
+            self.add_question(
                 row,
-                traded.index,
+                trade_date.index,
                 "is in the future, and the row has no settlement date",
                 LATER_SETTLEMENT_DATE.1,
             );
         }
-        let Some(chosen) = layout.all(Security).find(|it| Some(it.index) == security) else { return };
-        let Some(name) = row.value(chosen.index).filter(|name| facts.asset(name).is_some()) else { return };
-        for other in layout.all(Security).filter(|other| other.index != chosen.index) {
-            let is_surer =
-                (other.is_identifier() && !chosen.is_identifier()) || key_of(&other.name) == key_of(&chosen.name);
-            if is_surer && row.value(other.index).is_some_and(|value| !is_dash(value) && facts.asset(value).is_none()) {
-                let why =
+        let Some(chosen) = layout.columns_of_kind(Security).find(|it| Some(it.index) == security) else { return };
+        let Some(name) = row.value(chosen.index).filter(|name| facts.resolve_asset(name).is_some()) else { return };
+        for other in layout.columns_of_kind(Security).filter(|other| other.index != chosen.index) {
+            let is_as_reliable = (other.is_identifier() && !chosen.is_identifier())
+                || normalised_key(&other.name) == normalised_key(&chosen.name);
+            if is_as_reliable
+                && row.value(other.index).is_some_and(|value| !is_dash(value) && facts.resolve_asset(value).is_none())
+            {
+                let reason =
                     format!("is not in the address book, so it may be a different security from {}", quoted(name));
-                self.ask(row, other.index, &why, &[]);
+                self.add_question(row, other.index, &reason, &[]);
             }
         }
     }
 
-    fn ask(&mut self, row: &TableRow, index: usize, why: &str, meanings: &[&str]) {
-        if self.is_open(index) {
-            self.questions.push((index, self.layout.question(row, index, why, meanings)));
+    fn add_question(&mut self, row: &TableRow, index: usize, reason: &str, meanings: &[&str]) {
+        if self.may_ask_about(index) {
+            self.questions.push((index, self.layout.question(row, index, reason, meanings)));
         }
     }
 }
@@ -157,15 +168,19 @@ impl<'a> ColumnAudit<'a> {
 impl TableLayout {
     /// Builds a question about column `index` that offers `meanings` as choices. Except for a price, `ignore` is added
     /// as the last choice if it is not already listed.
-    pub(super) fn question(&self, row: &TableRow, index: usize, why: &str, meanings: &[&str]) -> FileQuestion {
+    pub(super) fn question(&self, row: &TableRow, index: usize, reason: &str, meanings: &[&str]) -> FileQuestion {
         let value = row.value(index).unwrap_or_default();
         let ignore = (meanings != PRICE_MEANINGS && !meanings.contains(&"ignore")).then_some("ignore");
         let readings = meanings.iter().copied().chain(ignore).filter_map(|meaning| match meaning {
-            "ignore" => Some((self.naming(index, meaning), "ignore this column".to_owned())),
-            _ => self.reading_as(index, meaning),
+            "ignore" => Some((self.mapping_entry(index, meaning), "ignore this column".to_owned())),
+            _ => self.choice_for_meaning(index, meaning),
         });
-        let column = self.title(index);
-        let subject = format!("line {}: {} in column {} {why}", row.line, quoted(value), quoted(&column));
-        FileQuestion { column, value: value.to_owned(), ..FileQuestion::about(row.line, "columns", subject, readings) }
+        let column = self.column_label(index);
+        let subject = format!("line {}: {} in column {} {reason}", row.line, quoted(value), quoted(&column));
+        FileQuestion {
+            column,
+            value: value.to_owned(),
+            ..FileQuestion::with_description(row.line, "columns", subject, readings)
+        }
     }
 }

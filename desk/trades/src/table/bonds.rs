@@ -7,7 +7,7 @@ use super::facts::RowFacts;
 use super::layout::TableLayout;
 use super::status::is_dash;
 use super::unmapped_columns::{ColumnTopic, UnmappedColumn};
-use super::words::{WordList, key_of, words_of};
+use super::words::{WordList, normalised_key, normalised_words};
 use crate::currency;
 use crate::decimal::Decimal;
 use crate::number::is_digits;
@@ -29,18 +29,18 @@ const ACCRUED_PERCENT_MAX: u128 = 10;
 impl TableLayout {
     /// Returns the columns whose headings apply only to bonds, including columns that a mapping reads or ignores.
     pub(super) fn bond_columns(&self) -> Vec<usize> {
-        let is_of_bonds = |name: &str| BOND_HEADINGS.is_in(name) && !key_of(name).contains("dividend");
-        (0..self.header.len()).filter(|index| is_of_bonds(&self.header[*index])).collect()
+        let is_bond_heading = |name: &str| BOND_HEADINGS.occurs_in(name) && !normalised_key(name).contains("dividend");
+        (0..self.header.len()).filter(|index| is_bond_heading(&self.header[*index])).collect()
     }
 }
 
 impl RowFacts<'_> {
     /// Returns the price column if the cash amount is computed from the price and the row does not specify the price's
     /// scale.
-    pub(super) fn bare_price(&self) -> Option<&ColumnHeading> {
-        let price = self.layout.all(Price).next().filter(|price| price.form == ValueForm::Plain)?;
+    pub(super) fn unitless_price(&self) -> Option<&ColumnHeading> {
+        let price = self.layout.columns_of_kind(Price).next().filter(|price| price.form == ValueForm::Plain)?;
         let has_sign = price.name.contains('%') || self.row.value(price.index)?.contains('%');
-        (self.figures.as_ref()?.is_computed && !has_sign).then_some(price)
+        (self.figures.as_ref()?.is_cash_computed && !has_sign).then_some(price)
     }
 
     /// Whether the rest of the row suggests that the security is a bond, or that the price is not in whole currency
@@ -49,22 +49,26 @@ impl RowFacts<'_> {
         let value = |index: usize| self.row.value(index).filter(|value| !is_dash(value));
         // An ISIN that starts with XS identifies an international debt security.
         let is_eurobond = |name: &str| name.len() == 12 && name.starts_with("XS");
-        let mut names = self.layout.all(Security).filter_map(|heading| value(heading.index));
+        let mut names = self.layout.columns_of_kind(Security).filter_map(|heading| value(heading.index));
         bond_columns.iter().any(|index| value(*index).is_some())
             || names.any(|name| is_eurobond(name) || has_coupon(name))
-            || self.layout.unread.iter().any(|it| value(it.index).is_some_and(|value| self.says_so(it, value)))
+            || self
+                .layout
+                .unmapped
+                .iter()
+                .any(|it| value(it.index).is_some_and(|value| self.suggests_percentage(it, value)))
     }
 
-    fn says_so(&self, column: &UnmappedColumn, value: &str) -> bool {
+    fn suggests_percentage(&self, column: &UnmappedColumn, value: &str) -> bool {
         use ColumnTopic::{Currency, Flag, Known, Name, Quantity, Remark, Scale, TransactionType, Unknown, Version};
-        let is_of = |topics: &[ColumnTopic]| topics.contains(&column.topic);
-        let is_code = || BOND_CODES.has(&key_of(value));
-        let is_bond = || (BOND_WORDS.is_in(value) || is_code()) && !self.is_symbol(value);
-        !is_of(&[Flag, Version, Quantity, Known(TableColumn::Quantity)])
-            && ((is_of(&[Currency]) && currency::of_hundredths(value).is_some())
-                || (is_of(&[Scale, Unknown, TransactionType])
-                    && (value == "%" || HUNDREDTHS_WORDS.has(&key_of(value))))
-                || (is_of(&[Scale, Unknown, TransactionType, Name, Remark]) && is_bond())
+        let has_topic = |topics: &[ColumnTopic]| topics.contains(&column.topic);
+        let is_code = || BOND_CODES.matches(&normalised_key(value));
+        let is_bond = || (BOND_WORDS.occurs_in(value) || is_code()) && !self.is_symbol(value);
+        !has_topic(&[Flag, Version, Quantity, Known(TableColumn::Quantity)])
+            && ((has_topic(&[Currency]) && currency::code_for_subunit(value).is_some())
+                || (has_topic(&[Scale, Unknown, TransactionType])
+                    && (value == "%" || HUNDREDTHS_WORDS.matches(&normalised_key(value))))
+                || (has_topic(&[Scale, Unknown, TransactionType, Name, Remark]) && is_bond())
                 || has_coupon(value)
                 || self.is_hundredth_of_cash(column))
     }
@@ -72,13 +76,15 @@ impl RowFacts<'_> {
     /// Whether the column's number is about a hundredth of the cash amount. Small integers are excluded, because they
     /// may match by chance.
     fn is_hundredth_of_cash(&self, column: &UnmappedColumn) -> bool {
-        let hundredth = self.figures.as_ref().and_then(|row| row.cash.shifted(-2));
-        let Some((figure, hundredth)) = self.figure(column.index).zip(hundredth) else { return false };
-        let is_large = hundredth >= Decimal::whole(100);
-        let is_rounded = |decimals| hundredth.rounded(decimals).is_some_and(|it| figure.is(it));
+        let hundredth = self.figures.as_ref().and_then(|row| row.cash.times_power_of_ten(-2));
+        let Some((figure, hundredth)) = self.numeric_cell(column.index).zip(hundredth) else { return false };
+        let is_large = hundredth >= Decimal::from_integer(100);
+        let is_rounded = |decimals| hundredth.rounded(decimals).is_some_and(|it| figure.equals(it));
         match figure.has_decimals || figure.unit.is_some() {
             true => {
-                figure.is(hundredth) || is_rounded(2) || (is_large && figure.is_near(hundredth, ACCRUED_PERCENT_MAX))
+                figure.equals(hundredth)
+                    || is_rounded(2)
+                    || (is_large && figure.is_near(hundredth, ACCRUED_PERCENT_MAX))
             }
             false => is_large && is_rounded(0),
         }
@@ -89,7 +95,7 @@ impl RowFacts<'_> {
 fn has_coupon(name: &str) -> bool {
     let is_rate = |word: &str| word.contains('%') || word.split_once(['.', ',']).is_some_and(|(it, _)| it.len() == 1);
     let is_maturity = |word: &str| {
-        let parts = words_of(word);
+        let parts = normalised_words(word);
         let is_year = |part: &String| part.len() == 4 && part.starts_with("20");
         parts.iter().all(|part| is_digits(part)) && (word.contains('/') || parts.iter().any(is_year))
     };

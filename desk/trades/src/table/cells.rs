@@ -24,9 +24,9 @@ impl TableLayout {
             (row.cells, row.kinds) = (Vec::new(), Vec::new());
         }
         let names_currency = self.value(&row, Currency).is_some()
-            || self.read.iter().filter_map(|it| it.unit.as_deref()).any(currency::is_well_known);
+            || self.read_columns.iter().filter_map(|it| it.unit.as_deref()).any(currency::is_well_known);
         for (index, (cell, kind)) in row.cells.iter_mut().zip(&mut row.kinds).enumerate() {
-            let column = self.read_at(index).map(|heading| heading.column);
+            let column = self.heading_at(index).map(|heading| heading.column);
             let has_numbers = column.is_some_and(|column| column.has_numbers());
             // Only numeric columns use the displayed text. A reference uses the stored text, under which it may already
             // have settled.
@@ -46,7 +46,7 @@ impl TableLayout {
                 }
                 if let Some((code, (digits, sign))) = local_currency.as_deref().zip(cell.split_once(' '))
                     && !names_currency
-                    && currency::agrees(sign, code)
+                    && currency::can_denote(sign, code)
                 {
                     *cell = format!("{digits} {code}");
                 }

@@ -2,7 +2,7 @@
 
 use std::str::FromStr;
 
-use super::words::{WordList, key_of};
+use super::words::{WordList, normalised_key};
 use crate::currency;
 
 /// The kind of data in a column.
@@ -215,9 +215,9 @@ impl TableColumn {
 
 impl ColumnMeaning {
     fn all() -> impl Iterator<Item = Self> {
-        let usual = KNOWN_COLUMNS.into_iter().map(|(column, name, _)| (name, column, ValueForm::Plain));
+        let standard = KNOWN_COLUMNS.into_iter().map(|(column, name, _)| (name, column, ValueForm::Plain));
         let read =
-            usual.chain(SPECIAL_MEANINGS).map(|(name, column, form)| Self { name, read_as: Some((column, form)) });
+            standard.chain(SPECIAL_MEANINGS).map(|(name, column, form)| Self { name, read_as: Some((column, form)) });
         read.chain([Self { name: "ignore", read_as: None }])
     }
 
@@ -237,8 +237,8 @@ impl FromStr for ColumnMeaning {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let key = key_of(text);
-        Self::all().find(|meaning| key_of(meaning.name) == key).ok_or_else(|| {
+        let key = normalised_key(text);
+        Self::all().find(|meaning| normalised_key(meaning.name) == key).ok_or_else(|| {
             format!("{} is not one of {}", crate::fault::quoted(text), Self::names().collect::<Vec<_>>().join(", "))
         })
     }
@@ -260,27 +260,28 @@ pub(crate) struct ColumnHeading {
 }
 
 impl ColumnHeading {
-    pub(crate) fn of(index: usize, name: &str) -> Option<Self> {
-        let named = |text: &str, unit: Option<&str>| {
-            let key = Some(key_of(text)).filter(|key| !key.is_empty())?;
+    pub(crate) fn recognise(index: usize, name: &str) -> Option<Self> {
+        let look_up = |text: &str, unit: Option<&str>| {
+            let key = Some(normalised_key(text)).filter(|key| !key.is_empty())?;
             let (column, rank) = KNOWN_COLUMNS.iter().find_map(|(column, _, names)| {
                 names.split(' ').position(|name| name == key).map(|rank| (*column, rank + 1))
             })?;
-            let is_net = column == TableColumn::Amount && NET_AMOUNT_HEADINGS.has(&key);
+            let is_net = column == TableColumn::Amount && NET_AMOUNT_HEADINGS.matches(&key);
             let form = if is_net { ValueForm::Net } else { ValueForm::Plain };
             Some(Self { column, form, rank, index, name: name.to_owned(), unit: unit.map(str::to_owned) })
         };
-        named(name, sign_in(name)).or_else(|| {
-            let (before, code) = code_in(name)?;
-            let heading = named(before.trim().trim_end_matches(" in"), Some(code))?;
+        look_up(name, find_unit_sign(name)).or_else(|| {
+            let (before, code) = split_currency_code(name)?;
+            let heading = look_up(before.trim().trim_end_matches(" in"), Some(code))?;
             matches!(heading.column, TableColumn::Amount | TableColumn::Price).then_some(heading)
         })
     }
 
-    pub(super) fn mapped(index: usize, name: &str, (column, form): (TableColumn, ValueForm)) -> Self {
-        let usual = Self::of(index, name).filter(|usual| usual.column == column);
-        let form = usual.filter(|_| form == ValueForm::Plain).map_or(form, |usual| usual.form);
-        let unit = sign_in(name).or(code_in(name).map(|(_, code)| code).filter(|code| currency::is_well_known(code)));
+    pub(super) fn from_mapping(index: usize, name: &str, (column, form): (TableColumn, ValueForm)) -> Self {
+        let standard = Self::recognise(index, name).filter(|standard| standard.column == column);
+        let form = standard.filter(|_| form == ValueForm::Plain).map_or(form, |standard| standard.form);
+        let unit = find_unit_sign(name)
+            .or(split_currency_code(name).map(|(_, code)| code).filter(|code| currency::is_well_known(code)));
         let unit = unit.filter(|_| column.has_numbers()).map(str::to_owned);
         Self { column, form, rank: 0, index, name: name.to_owned(), unit }
     }
@@ -292,21 +293,21 @@ impl ColumnHeading {
 
     /// Whether the column contains the face value of a bond, whose price is usually a percentage.
     pub(crate) fn is_face_value(&self) -> bool {
-        WordList("nominal* face* nennwert* par").is_in(&self.name)
+        WordList("nominal* face* nennwert* par").occurs_in(&self.name)
     }
 
     /// Whether the column contains globally unique security identifiers, such as ISINs, as opposed to tickers.
     pub(super) fn is_identifier(&self) -> bool {
-        WordList("*isin cusip sedol wkn").has(&key_of(&self.name))
+        WordList("*isin cusip sedol wkn").matches(&normalised_key(&self.name))
     }
 }
 
-fn sign_in(name: &str) -> Option<&str> {
+fn find_unit_sign(name: &str) -> Option<&str> {
     name.matches(|sign| matches!(sign, '%' | '‰') || currency::is_sign(sign)).next()
 }
 
 /// Splits a heading that ends with a currency code into the preceding text and the code.
-fn code_in(name: &str) -> Option<(&str, &str)> {
+fn split_currency_code(name: &str) -> Option<(&str, &str)> {
     let (before, code) = name.trim_end_matches([')', ']']).rsplit_once([' ', '(', '[', '_'])?;
     let is_code = code.len() == 3 && code.bytes().all(|letter| letter.is_ascii_uppercase());
     (is_code || currency::is_well_known(code)).then_some((before, code))

@@ -8,7 +8,7 @@ use super::columns::TableColumn::{Reference, SettlementDate, Status, TradeDate};
 use super::layout::TableLayout;
 use super::rows::TableRow;
 use super::unmapped_columns::{ColumnTopic, UnmappedColumn};
-use super::words::{WordList, key_of};
+use super::words::{WordList, normalised_key};
 use crate::conventions::FileQuestion;
 use crate::fault::{UnreadableFile, quoted};
 use crate::line::{FileLine, LineDue};
@@ -21,17 +21,17 @@ const COMPARED_COLUMNS_MAX: usize = 6;
 #[derive(Clone, Copy, Default)]
 struct SeenRow {
     /// The hash of the cells that define the row's order.
-    order: u64,
+    order_hash: u64,
     line: u64,
     /// The hash of each compared cell, or 0 if it is empty.
-    cells: [u16; COMPARED_COLUMNS_MAX],
+    cell_hashes: [u16; COMPARED_COLUMNS_MAX],
 }
 
 pub(super) struct DuplicateRows<'a> {
     layout: &'a TableLayout,
     /// The columns to compare: the mapped date columns, followed by the unmapped id columns.
-    compared: Vec<usize>,
-    seen: Vec<SeenRow>,
+    compared_columns: Vec<usize>,
+    seen_rows: Vec<SeenRow>,
     question: Option<FileQuestion>,
 }
 
@@ -39,56 +39,68 @@ impl<'a> DuplicateRows<'a> {
     pub(super) fn new(layout: &'a TableLayout) -> Self {
         let is_id = |column: &&UnmappedColumn| {
             let name = &layout.header[column.index];
-            (column.has_codes || column.topic == ColumnTopic::Known(Reference) || WordList("invoice time").is_in(name))
-                && !WordList("row line").is_in(name)
+            (column.has_identifiers
+                || column.topic == ColumnTopic::Known(Reference)
+                || WordList("invoice time").occurs_in(name))
+                && !WordList("row line").occurs_in(name)
         };
-        let dates = layout.all(SettlementDate).chain(layout.all(TradeDate)).map(|heading| heading.index);
-        let ids = layout.unread.iter().filter(is_id).map(|column| column.index);
+        let dates = layout
+            .columns_of_kind(SettlementDate)
+            .chain(layout.columns_of_kind(TradeDate))
+            .map(|heading| heading.index);
+        let ids = layout.unmapped.iter().filter(is_id).map(|column| column.index);
         // A second reference column distinguishes rows even if the mapping ignores it.
-        let usual = layout.header.iter().enumerate().filter_map(|(index, name)| ColumnHeading::of(index, name));
-        let is_ignored = |index: &usize| layout.read_at(*index).is_none() && !layout.is_unread(*index);
-        let ignored = usual.filter(|it| it.column == Reference && key_of(&it.name) != "id").map(|it| it.index);
-        let compared: Vec<usize> =
+        let recognised =
+            layout.header.iter().enumerate().filter_map(|(index, name)| ColumnHeading::recognise(index, name));
+        let is_ignored = |index: &usize| layout.heading_at(*index).is_none() && !layout.is_unmapped(*index);
+        let ignored =
+            recognised.filter(|it| it.column == Reference && normalised_key(&it.name) != "id").map(|it| it.index);
+        let compared_columns: Vec<usize> =
             dates.chain(ignored.filter(is_ignored)).chain(ids).take(COMPARED_COLUMNS_MAX).collect();
-        let seen = vec![SeenRow::default(); if compared.is_empty() { 0 } else { SEEN_ROW_SLOTS }];
-        Self { layout, compared, seen, question: None }
+        let seen_rows = vec![SeenRow::default(); if compared_columns.is_empty() { 0 } else { SEEN_ROW_SLOTS }];
+        Self { layout, compared_columns, seen_rows, question: None }
     }
 
-    pub(super) fn take(&mut self, row: &TableRow, line: &FileLine) -> Result<(), UnreadableFile> {
+    pub(super) fn check_row(&mut self, row: &TableRow, line: &FileLine) -> Result<(), UnreadableFile> {
         let Some(reference) = line.reference.as_deref().filter(|_| line.due == LineDue::Now && line.order.is_ok())
         else {
             return Ok(());
         };
-        if self.seen.is_empty() {
+        if self.seen_rows.is_empty() {
             return Ok(());
         }
         let mut hasher = DefaultHasher::new();
-        let of_order = self.layout.read.iter().filter(|it| !matches!(it.column, SettlementDate | TradeDate | Status));
-        of_order.for_each(|heading| row.value(heading.index).hash(&mut hasher));
-        let mut new = SeenRow { order: hasher.finish(), line: row.line, ..SeenRow::default() };
-        for (cell, index) in new.cells.iter_mut().zip(&self.compared) {
+        let order_columns =
+            self.layout.read_columns.iter().filter(|it| !matches!(it.column, SettlementDate | TradeDate | Status));
+        order_columns.for_each(|heading| row.value(heading.index).hash(&mut hasher));
+        let mut new = SeenRow { order_hash: hasher.finish(), line: row.line, ..SeenRow::default() };
+        for (cell, index) in new.cell_hashes.iter_mut().zip(&self.compared_columns) {
             *cell = row.value(*index).map_or(0, |value| {
                 let mut hasher = DefaultHasher::new();
                 value.hash(&mut hasher);
                 low_bits(hasher.finish()).max(1)
             });
         }
-        let old = std::mem::replace(&mut self.seen[usize::from(low_bits(new.order)) % SEEN_ROW_SLOTS], new);
+        let old = std::mem::replace(&mut self.seen_rows[usize::from(low_bits(new.order_hash)) % SEEN_ROW_SLOTS], new);
         let differs = |(one, other): (u16, u16)| one != other && one != 0 && other != 0;
-        let place = (old.order == new.order).then(|| old.cells.into_iter().zip(new.cells).position(differs));
-        let Some(index) = place.flatten().map(|place| self.compared[place]) else { return Ok(()) };
-        let why = format!(
+        let first_difference = (old.order_hash == new.order_hash)
+            .then(|| old.cell_hashes.into_iter().zip(new.cell_hashes).position(differs));
+        let Some(index) = first_difference.flatten().map(|first_difference| self.compared_columns[first_difference])
+        else {
+            return Ok(());
+        };
+        let reason = format!(
             "would repeat line {}, which has the same reference {}, but differs from it in column {}. If the \
              rows are separate settlements, give each its own reference",
             old.line,
             quoted(reference),
-            quoted(&self.layout.title(index))
+            quoted(&self.layout.column_label(index))
         );
-        if !self.layout.is_unread(index) {
-            return Err(UnreadableFile::at(row.line, format!("the row {why}")));
+        if !self.layout.is_unmapped(index) {
+            return Err(UnreadableFile::at_line(row.line, format!("the row {reason}")));
         }
-        let why = format!("is not read, so its row {why}");
-        self.question.get_or_insert_with(|| self.layout.question(row, index, &why, &["reference"]));
+        let reason = format!("is not read, so its row {reason}");
+        self.question.get_or_insert_with(|| self.layout.question(row, index, &reason, &["reference"]));
         Ok(())
     }
 

@@ -9,11 +9,11 @@ use super::columns::TableColumn::{Price, Quantity, Security, Side};
 use super::duplicate_rows::DuplicateRows;
 use super::layout::{RowShape, TableLayout, check_first_rows, find_in_first_rows};
 use super::results::result_columns;
-use super::rows::value_of;
+use super::rows::cell_value;
 use super::survey::RowSurvey;
 use super::titles::TitleSurvey;
 use super::unmapped_columns::UnmappedColumn;
-use super::words::key_of;
+use super::words::normalised_key;
 use crate::conventions::{Conventions, FileQuestion, ReadingOptions};
 use crate::fault::{UnreadableFile, quoted};
 use crate::mapping::{FileMapping, NamedMapping, ReadingReport};
@@ -30,27 +30,27 @@ const KNOWN_HEADINGS_MIN: usize = 3;
 
 /// The mapping settings in effect for a file, and the name of the saved mapping that contributed to them.
 struct ChosenMapping {
-    answers: FileMapping,
+    settings: FileMapping,
     /// The settings supplied with this file, as opposed to those from the saved mapping.
-    given: FileMapping,
+    explicit: FileMapping,
     name: Option<String>,
 }
 
-pub(crate) fn examine(
+pub(crate) fn review_csv(
     mut source: impl Read + Seek,
     form: TextFormat,
     options: ReadingOptions,
 ) -> Result<FileReview, ReviewFault> {
     let mapping = choose_mapping(&mut source, &[form], &options)?;
-    examine_table(source, form, options, mapping, ReadingReport::default(), &[])
+    review_table(source, form, options, mapping, ReadingReport::default(), &[])
 }
 
-pub(crate) fn examine_workbook(
+pub(crate) fn review_workbook(
     mut source: impl Read + Seek,
     sheets: &[UnpackedSheet],
     options: ReadingOptions,
 ) -> Result<FileReview, ReviewFault> {
-    let forms: Vec<TextFormat> = sheets.iter().map(|sheet| TextFormat::of_sheet(&sheet.bytes)).collect();
+    let forms: Vec<TextFormat> = sheets.iter().map(|sheet| TextFormat::for_sheet(&sheet.bytes)).collect();
     let mapping = choose_mapping(&mut source, &forms, &options)?;
     let sheet = choose_sheet(&mut source, sheets, &mapping)?;
     let others = sheets.iter().filter(|other| other.bytes != sheet.bytes).map(|other| other.name.clone());
@@ -59,7 +59,7 @@ pub(crate) fn examine_workbook(
         sheets_not_read: others.collect(),
         ..ReadingReport::default()
     };
-    examine_table(source, TextFormat::of_sheet(&sheet.bytes), options, mapping, reading, &sheet.merged)
+    review_table(source, TextFormat::for_sheet(&sheet.bytes), options, mapping, reading, &sheet.merged_ranges)
 }
 
 /// Selects the requested mapping, or else the mapping that was saved for exactly this header.
@@ -68,34 +68,39 @@ fn choose_mapping(
     forms: &[TextFormat],
     options: &ReadingOptions,
 ) -> Result<ChosenMapping, ReviewFault> {
-    let mut fitting: Vec<&NamedMapping> = options.mapping.iter().collect();
-    let waiting = options.saved.iter().filter(|saved| options.mapping.is_none() && !saved.header.is_empty());
-    let mut waiting: Vec<_> = waiting.map(|saved| (header_keys(&saved.header), saved)).collect();
+    let mut matching: Vec<&NamedMapping> = options.mapping.iter().collect();
+    let unmatched = options.saved_mappings.iter().filter(|saved| options.mapping.is_none() && !saved.header.is_empty());
+    let mut unmatched: Vec<_> = unmatched.map(|saved| (header_keys(&saved.header), saved)).collect();
     for form in forms {
         find_in_first_rows(source, form, |_, row| {
             let keys = header_keys(&row.cells);
-            fitting.extend(waiting.extract_if(.., |(header, _)| *header == keys).map(|(_, saved)| saved));
-            waiting.is_empty().then_some(())
+            matching.extend(unmatched.extract_if(.., |(header, _)| *header == keys).map(|(_, saved)| saved));
+            unmatched.is_empty().then_some(())
         })?;
     }
-    if fitting.len() > 1 {
-        let readings = fitting.iter().map(|saved| (saved.name.clone(), saved.name.clone()));
+    if matching.len() > 1 {
+        let readings = matching.iter().map(|saved| (saved.name.clone(), saved.name.clone()));
         let subject = "several saved mappings match this header".to_owned();
-        return Err(asked(FileQuestion::about(1, "mapping", subject, readings), None));
+        return Err(question_fault(FileQuestion::with_description(1, "mapping", subject, readings), None));
     }
-    let given =
+    let explicit =
         FileMapping { decimal_mark: options.decimal_mark, date_order: options.date_order, ..FileMapping::default() };
-    let given = given.over(&options.answers);
-    Ok(match fitting.first() {
-        Some(saved) => ChosenMapping { answers: given.over(&saved.answers), given, name: Some(saved.name.clone()) },
-        None => ChosenMapping { answers: given.clone(), given, name: None },
+    let explicit = explicit.with_fallback(&options.overrides);
+    Ok(match matching.first() {
+        Some(saved) => ChosenMapping {
+            settings: explicit.with_fallback(&saved.settings),
+            explicit,
+            name: Some(saved.name.clone()),
+        },
+        None => ChosenMapping { settings: explicit.clone(), explicit, name: None },
     })
 }
 
 /// Returns the normalised headings, excluding empty headings and the result columns of an earlier response file.
 pub(crate) fn header_keys(header: &[String]) -> Vec<String> {
     let results = result_columns(header);
-    let keys = header.iter().enumerate().filter(|(index, _)| !results.contains(index)).map(|(_, cell)| key_of(cell));
+    let keys =
+        header.iter().enumerate().filter(|(index, _)| !results.contains(index)).map(|(_, cell)| normalised_key(cell));
     keys.filter(|key| !key.is_empty()).collect()
 }
 
@@ -104,28 +109,29 @@ fn choose_sheet<'a>(
     sheets: &'a [UnpackedSheet],
     mapping: &ChosenMapping,
 ) -> Result<&'a UnpackedSheet, ReviewFault> {
-    if let Some(name) = &mapping.answers.sheet {
-        let is_alike = |sheet: &&UnpackedSheet| sheet.name.trim().to_lowercase() == name.trim().to_lowercase();
+    if let Some(name) = &mapping.settings.sheet {
+        let has_similar_name = |sheet: &&UnpackedSheet| sheet.name.trim().to_lowercase() == name.trim().to_lowercase();
         let names: Vec<String> = sheets.iter().map(|sheet| quoted(&sheet.name)).collect();
-        let missing =
-            || mapping.misfit(&format!("it has no sheet {} with values, only {}", quoted(name), names.join(", ")));
+        let missing = || {
+            mapping.mismatch_fault(&format!("it has no sheet {} with values, only {}", quoted(name), names.join(", ")))
+        };
         return sheets
             .iter()
             .find(|sheet| sheet.name == *name)
-            .or_else(|| sheets.iter().find(is_alike))
+            .or_else(|| sheets.iter().find(has_similar_name))
             .ok_or_else(missing);
     }
-    let mut likely = Vec::new();
+    let mut candidates = Vec::new();
     for sheet in sheets {
-        let layout = TableLayout::find(source, &TextFormat::of_sheet(&sheet.bytes), &mapping.answers, false)?;
-        likely.extend(
+        let layout = TableLayout::find(source, &TextFormat::for_sheet(&sheet.bytes), &mapping.settings, false)?;
+        candidates.extend(
             layout.filter(|it| it.missing_column().is_none() || it.headings.len() >= KNOWN_HEADINGS_MIN).map(|_| sheet),
         );
     }
-    if likely.is_empty() {
-        likely.extend(sheets);
+    if candidates.is_empty() {
+        candidates.extend(sheets);
     }
-    let subject = match likely.as_slice() {
+    let subject = match candidates.as_slice() {
         [] => return Err(UnreadableFile::Content("the workbook is empty".to_owned()).into()),
         [only] if !only.is_hidden => return Ok(only),
         [_] => "the only sheet that may have trades is hidden",
@@ -137,10 +143,13 @@ fn choose_sheet<'a>(
             format!("the {}sheet {}", if sheet.is_hidden { "hidden " } else { "" }, quoted(&sheet.name)),
         )
     };
-    Err(asked(FileQuestion::about(1, "sheet", subject.to_owned(), likely.iter().map(reading)), None))
+    Err(question_fault(
+        FileQuestion::with_description(1, "sheet", subject.to_owned(), candidates.iter().map(reading)),
+        None,
+    ))
 }
 
-fn examine_table(
+fn review_table(
     mut source: impl Read + Seek,
     form: TextFormat,
     options: ReadingOptions,
@@ -151,43 +160,43 @@ fn examine_table(
     let no_header = "the file has no header: one of its first 100 rows must name the columns, such as reference, buyer, seller, \
          quantity, security, amount, currency, separated by commas, semicolons or tabs. Use the columns option to \
          map other headings, as in Deal:reference,Who:payee";
-    let Some(mut layout) = TableLayout::find(&mut source, &form, &mapping.answers, options.is_kept)? else {
+    let Some(mut layout) = TableLayout::find(&mut source, &form, &mapping.settings, options.is_queued)? else {
         check_first_rows(&mut source, &form)?;
         return Err(match mapping.name {
-            Some(_) => mapping.misfit(no_header),
+            Some(_) => mapping.mismatch_fault(no_header),
             None => UnreadableFile::Content(no_header.to_owned()).into(),
         });
     };
     layout.names.clone_from(&options.names);
-    mapping.check_fit(&layout)?;
-    let reading = ReadingReport { mapping: mapping.name, ..layout.listed(reading) };
-    layout.check_complete(&reading)?;
-    let FileMapping { decimal_mark, date_order, .. } = mapping.answers;
-    let is_by_header = options.mapping.is_none();
+    mapping.check_matches_layout(&layout)?;
+    let reading = ReadingReport { mapping: mapping.name, ..layout.fill_report(reading) };
+    layout.check_required_columns(&reading)?;
+    let FileMapping { decimal_mark, date_order, .. } = mapping.settings;
+    let is_matched_by_header = options.mapping.is_none();
     let mut conventions = Conventions::new(ReadingOptions { decimal_mark, date_order, ..options });
-    conventions.doubt_saved(&mapping.given);
+    conventions.mark_saved_conventions(&mapping.explicit);
 
     let (mut survey, mut lines) = (RowSurvey::new(&layout, conventions.today, merged), 0);
-    let mut titles = TitleSurvey::new(&layout, &mapping.given);
-    reading.sheet.iter().for_each(|name| titles.take_sheet_name(name));
-    let mut twins = DuplicateRows::new(&layout);
+    let mut titles = TitleSurvey::new(&layout, &mapping.explicit);
+    reading.sheet.iter().for_each(|name| titles.check_sheet_name(name));
+    let mut duplicates = DuplicateRows::new(&layout);
     let mut rows = layout.rows(&mut source, &form)?;
     while let Some(row) = layout.next_row(&mut rows)? {
-        let is_line = layout.is_line(&row);
-        survey.take(&row, is_line)?;
-        titles.take(&row, is_line, &conventions);
+        let is_line = layout.is_data_row(&row);
+        survey.check_row(&row, is_line)?;
+        titles.check_row(&row, is_line, &conventions);
         if is_line {
-            twins.take(&row, &layout.line(&row, &mut conventions))?;
+            duplicates.check_row(&row, &layout.parse_line(&row, &mut conventions))?;
             lines += 1;
         }
     }
     drop(rows);
-    if let Some(line) = survey.short_line()
+    if let Some(line) = survey.truncated_line()
         && !form.is_sheet()
         && !ends_with_line_end(&mut source)?
     {
-        let why = "the file may be truncated, because its last row has too few cells and no line ending: send the complete file";
-        return Err(UnreadableFile::at(line, why).into());
+        let reason = "the file may be truncated, because its last row has too few cells and no line ending: send the complete file";
+        return Err(UnreadableFile::at_line(line, reason).into());
     }
     if lines == 0 {
         return Err(UnreadableFile::Content("the file has no row below its header".to_owned()).into());
@@ -197,15 +206,15 @@ fn examine_table(
     let mut audit = ColumnAudit::new(&layout);
     let mut rows = layout.rows(&mut source, &form)?;
     while let Some(row) = if layout.needs_audit() { layout.next_row(&mut rows)? } else { None } {
-        if layout.is_line(&row) {
-            audit.take(&row, &mut conventions);
+        if layout.is_data_row(&row) {
+            audit.check_row(&row, &mut conventions);
         }
     }
     let mut questions = conventions.questions();
-    questions.extend(titles.finish(&conventions, is_by_header).chain(survey.finish()).chain(audit.finish()));
-    if let Some(twins) = twins.finish() {
-        questions.retain(|it| it.column != twins.column);
-        questions.push(twins);
+    questions.extend(titles.finish(&conventions, is_matched_by_header).chain(survey.finish()).chain(audit.finish()));
+    if let Some(duplicates) = duplicates.finish() {
+        questions.retain(|it| it.column != duplicates.column);
+        questions.push(duplicates);
     }
     if !questions.is_empty() {
         return Err(ReviewFault::Questions(Box::new(FileQuestions { questions, reading: Some(reading) })));
@@ -221,33 +230,34 @@ fn ends_with_line_end(source: &mut (impl Read + Seek)) -> Result<bool, Unreadabl
     Ok(end.iter().any(|byte| matches!(byte, b'\n' | b'\r')))
 }
 
-fn asked(question: FileQuestion, reading: Option<&ReadingReport>) -> ReviewFault {
+fn question_fault(question: FileQuestion, reading: Option<&ReadingReport>) -> ReviewFault {
     ReviewFault::Questions(Box::new(FileQuestions { questions: vec![question], reading: reading.cloned() }))
 }
 
 impl ChosenMapping {
     /// Checks that the mapping fits the table. A column that the mapping ignores may be missing, unless all of the
     /// mapping's columns are missing.
-    fn check_fit(&self, layout: &TableLayout) -> Result<(), ReviewFault> {
-        let keys: BTreeSet<String> = layout.header.iter().map(|cell| key_of(cell)).chain(layout.keys.clone()).collect();
-        let is_there = |heading: &str| keys.contains(&key_of(heading));
-        let columns = &self.answers.columns;
-        let has_any = columns.keys().any(|heading| is_there(heading));
+    fn check_matches_layout(&self, layout: &TableLayout) -> Result<(), ReviewFault> {
+        let keys: BTreeSet<String> =
+            layout.header.iter().map(|cell| normalised_key(cell)).chain(layout.keys.clone()).collect();
+        let is_present = |heading: &str| keys.contains(&normalised_key(heading));
+        let columns = &self.settings.columns;
+        let has_any = columns.keys().any(|heading| is_present(heading));
         let missing =
-            columns.iter().filter(|(heading, meaning)| !is_there(heading) && (meaning.read_as.is_some() || !has_any));
+            columns.iter().filter(|(heading, meaning)| !is_present(heading) && (meaning.read_as.is_some() || !has_any));
         let missing: Vec<String> = missing.map(|(heading, _)| quoted(heading)).collect();
         if !missing.is_empty() {
-            return Err(self.misfit(&format!(
+            return Err(self.mismatch_fault(&format!(
                 "the header in line {} has no column {}",
                 layout.header_line,
                 missing.join(", ")
             )));
         }
         // A meaning that the mapping assigns is never silently ignored.
-        let mapped: BTreeSet<String> = columns.keys().map(|heading| key_of(heading)).collect();
-        let unused = layout.unread.iter().find(|column| mapped.contains(&layout.keys[column.index]));
-        match unused.map(|column| quoted(&layout.title(column.index))) {
-            Some(title) => Err(self.misfit(&format!(
+        let mapped: BTreeSet<String> = columns.keys().map(|heading| normalised_key(heading)).collect();
+        let unused = layout.unmapped.iter().find(|column| mapped.contains(&layout.keys[column.index]));
+        match unused.map(|column| quoted(&layout.column_label(column.index))) {
+            Some(title) => Err(self.mismatch_fault(&format!(
                 "the meaning assigned to column {title} does not apply to this kind of row, or another column \
                      has the same meaning"
             ))),
@@ -255,76 +265,80 @@ impl ChosenMapping {
         }
     }
 
-    fn misfit(&self, why: &str) -> ReviewFault {
+    fn mismatch_fault(&self, reason: &str) -> ReviewFault {
         let name = self.name.as_deref().map(|name| format!(" {}", quoted(name))).unwrap_or_default();
-        UnreadableFile::Content(format!("the mapping{name} does not fit the file: {why}")).into()
+        UnreadableFile::Content(format!("the mapping{name} does not fit the file: {reason}")).into()
     }
 }
 
 impl TableLayout {
     /// Fails if a required column is missing. The resulting question offers the unrecognised columns as candidates.
-    fn check_complete(&self, reading: &ReadingReport) -> Result<(), ReviewFault> {
+    fn check_required_columns(&self, reading: &ReadingReport) -> Result<(), ReviewFault> {
         let Some((missing, meanings)) = self.missing_column() else { return Ok(()) };
         let subject = format!("line {}: the header has no column {missing}", self.header_line);
-        let unknown = self.unread.iter().filter(|column| !value_of(&self.header[column.index]).is_empty());
+        let unknown = self.unmapped.iter().filter(|column| !cell_value(&self.header[column.index]).is_empty());
         let mut readings: Vec<(&UnmappedColumn, _)> =
             unknown.flat_map(|column| meanings.iter().map(move |meaning| (column, meaning))).collect();
-        readings.sort_by_cached_key(|(column, meaning)| column.distance(&self.header[column.index], meaning));
+        readings.sort_by_cached_key(|(column, meaning)| column.rank_for_meaning(&self.header[column.index], meaning));
         let readings = readings.into_iter().take(CHOICES_MAX).map(|(&UnmappedColumn { index, .. }, meaning)| {
             (
-                self.naming(index, meaning),
-                format!("{} is the {}", quoted(&self.title(index)), meaning.replace('_', " ")),
+                self.mapping_entry(index, meaning),
+                format!("{} is the {}", quoted(&self.column_label(index)), meaning.replace('_', " ")),
             )
         });
         // payments that have a direction look like trades
-        let is_payment = ![Quantity, Security, Price].into_iter().any(|column| self.has(column));
-        let direction = self.all(Side).filter(|_| is_payment).map(|side| {
+        let is_payment = ![Quantity, Security, Price].into_iter().any(|column| self.has_column(column));
+        let direction = self.columns_of_kind(Side).filter(|_| is_payment).map(|side| {
             (
-                self.naming(side.index, "debit_credit"),
+                self.mapping_entry(side.index, "debit_credit"),
                 format!("{} is the direction of a payment", quoted(&side.name)),
             )
         });
         let readings: Vec<_> = direction.chain(readings).collect();
         Err(match readings.is_empty() {
             true => UnreadableFile::Content(subject).into(),
-            false => asked(FileQuestion::about(self.header_line, "columns", subject, readings), Some(reading)),
+            false => question_fault(
+                FileQuestion::with_description(self.header_line, "columns", subject, readings),
+                Some(reading),
+            ),
         })
     }
 
     /// Returns the `columns` value that assigns `meaning` to column `index` in place of its current column, with a
     /// description. Returns `None` if this kind of row does not use the meaning.
-    pub(super) fn reading_as(&self, index: usize, meaning: &str) -> Option<(String, String)> {
+    pub(super) fn choice_for_meaning(&self, index: usize, meaning: &str) -> Option<(String, String)> {
         let (column, _) = meaning.parse::<ColumnMeaning>().ok()?.read_as?;
-        let (mut answer, mut words) =
-            (self.naming(index, meaning), format!("read it as {}", meaning.replace('_', " ")));
+        let (mut option_value, mut description) =
+            (self.mapping_entry(index, meaning), format!("read it as {}", meaning.replace('_', " ")));
         if meaning == "charge" {
-            "add it to buys and deduct it from sells".clone_into(&mut words);
+            "add it to buys and deduct it from sells".clone_into(&mut description);
             if self.shape() != RowShape::Trades || self.names_both_sides() {
                 return None;
             }
         }
         let replaces = !column.may_repeat() || matches!(meaning, "security" | "currency");
-        let mut rivals = self.all(column).take_while(|_| replaces).filter(|rival| rival.index != index);
-        for rival in rivals.by_ref().take(REPLACED_COLUMNS_MAX) {
-            answer = format!("{answer},{}", self.naming(rival.index, "ignore"));
-            words = format!("{words}, and ignore {}", quoted(&self.title(rival.index)));
+        let mut replaced_columns =
+            self.columns_of_kind(column).take_while(|_| replaces).filter(|replaced| replaced.index != index);
+        for replaced in replaced_columns.by_ref().take(REPLACED_COLUMNS_MAX) {
+            option_value = format!("{option_value},{}", self.mapping_entry(replaced.index, "ignore"));
+            description = format!("{description}, and ignore {}", quoted(&self.column_label(replaced.index)));
         }
-        (rivals.next().is_none() && self.would_use(column)).then_some((answer, words))
+        (replaced_columns.next().is_none() && self.would_use_column(column)).then_some((option_value, description))
     }
 
-    fn listed(&self, reading: ReadingReport) -> ReadingReport {
-        let mut read: Vec<_> = self.read.iter().collect();
+    fn fill_report(&self, reading: ReadingReport) -> ReadingReport {
+        let mut read: Vec<_> = self.read_columns.iter().collect();
         read.sort_by_key(|heading| heading.index);
-        let results = self.earlier_results();
+        let results = self.existing_result_columns();
         // empty headings at the end are padding
-        let width = self.header.iter().rposition(|cell| !value_of(cell).is_empty()).map_or(0, |last| last + 1);
-        let own = (0..width).filter(|index| !results.contains(index));
-        let not_read = own.clone().filter(|index| self.read_at(*index).is_none());
-        let header = own.map(|index| value_of(&self.header[index]).to_owned()).collect();
+        let width = self.header.iter().rposition(|cell| !cell_value(cell).is_empty()).map_or(0, |last| last + 1);
+        let input_columns = (0..width).filter(|index| !results.contains(index));
+        let not_read = input_columns.clone().filter(|index| self.heading_at(*index).is_none());
+        let header = input_columns.map(|index| cell_value(&self.header[index]).to_owned()).collect();
         ReadingReport {
-            read: read.iter().map(|heading| (self.title(heading.index), heading.meaning())).collect(),
-            not_read: not_read.map(|index| self.title(index)).collect(),
-            to_save: NamedMapping { name: String::new(), header, answers: self.mapping.clone() },
+            read: read.iter().map(|heading| (self.column_label(heading.index), heading.meaning())).collect(),
+            not_read: not_read.map(|index| self.column_label(index)).collect(),
+            mapping_to_save: NamedMapping { name: String::new(), header, settings: self.mapping.clone() },
             ..reading
         }
     }

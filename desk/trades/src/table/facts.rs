@@ -17,7 +17,7 @@ pub(super) struct RowFacts<'a> {
     pub(super) parties: Vec<&'a str>,
     pub(super) amounts: Vec<&'a WrittenAmount>,
     /// Whether the first party pays the cash.
-    pub(super) pays: Option<bool>,
+    pub(super) party_pays_cash: Option<bool>,
     pub(super) cash: Option<&'a WrittenAmount>,
     pub(super) figures: Option<RowFigures<'a>>,
 }
@@ -48,25 +48,26 @@ impl<'a> RowFacts<'a> {
             None => (None, None),
         };
         let figures = cash.and_then(|cash| RowFigures::new(layout, row, conventions, cash, quantity));
-        Self { layout, row, conventions, due: line.due, parties, amounts, pays, cash, figures }
+        Self { layout, row, conventions, due: line.due, parties, amounts, party_pays_cash: pays, cash, figures }
     }
 
     /// Whether `value` may be a date after the row's settlement day. Returns `None` if it is not a date.
-    pub(super) fn is_later(&self, value: &str) -> Option<bool> {
+    pub(super) fn is_later_date(&self, value: &str) -> Option<bool> {
         let day = if let LineDue::On(day) = self.due { day } else { self.conventions.today };
         let days = self.conventions.possible_days(value);
         (!days.is_empty()).then(|| days.iter().any(|other| *other > day))
     }
 
-    pub(super) fn party(&self, name: &str) -> Option<String> {
+    pub(super) fn resolve_party(&self, name: &str) -> Option<String> {
         self.layout.names.as_ref()?.party(name)
     }
 
-    pub(super) fn asset(&self, name: &str) -> Option<String> {
+    pub(super) fn resolve_asset(&self, name: &str) -> Option<String> {
         self.layout.names.as_ref()?.asset(name)
     }
 
     pub(super) fn is_same_party(&self, one: &str, other: &str) -> bool {
-        one.eq_ignore_ascii_case(other) || self.party(one).is_some_and(|party| Some(party) == self.party(other))
+        one.eq_ignore_ascii_case(other)
+            || self.resolve_party(one).is_some_and(|party| Some(party) == self.resolve_party(other))
     }
 }

@@ -30,46 +30,49 @@ const MILLIS_PER_DAY: i64 = 86_400_000;
 const INVALID_TIME_MESSAGE: &str = "has a time or zone that is not understood: write it as 2027-04-03T16:00:00+02:00";
 
 /// Determines when a row is due from its settlement date cell. A time counts only if it has a time zone.
-pub(super) fn due(text: &str, day: CalendarDay, conventions: &Conventions) -> Result<LineDue, &'static str> {
+pub(super) fn line_due(text: &str, day: CalendarDay, conventions: &Conventions) -> Result<LineDue, &'static str> {
     let today = conventions.today;
-    let on = |day| if day > today { LineDue::On(day) } else { LineDue::Now };
-    match of(text, day) {
-        Ok(None) => Ok(on(day)),
+    let due_on = |day| if day > today { LineDue::On(day) } else { LineDue::Now };
+    match parse(text, day) {
+        Ok(None) => Ok(due_on(day)),
         Ok(Some(instant)) if conventions.day_at(instant) == today => Ok(LineDue::At(instant)),
-        Ok(Some(instant)) => Ok(on(conventions.day_at(instant))),
+        Ok(Some(instant)) => Ok(due_on(conventions.day_at(instant))),
         // No time zone is a whole day away from UTC, so an invalid time does not matter for a more distant date.
-        Err(_) if (day.start_millis() - today.start_millis()).abs() > MILLIS_PER_DAY => Ok(on(day)),
-        Err(why) => Err(why),
+        Err(_) if (day.start_millis() - today.start_millis()).abs() > MILLIS_PER_DAY => Ok(due_on(day)),
+        Err(reason) => Err(reason),
     }
 }
 
 /// Returns the cell's time on `day` in milliseconds since the Unix epoch, or `None` unless it has a time and a zone.
-pub(super) fn of(text: &str, day: CalendarDay) -> Result<Option<u64>, &'static str> {
+pub(super) fn parse(text: &str, day: CalendarDay) -> Result<Option<u64>, &'static str> {
     let Some((before, after)) = text.split_once(':') else { return Ok(None) };
     let rest = after.trim_start_matches(|it: char| it.is_ascii_digit() || matches!(it, ':' | '.' | ','));
     let clock = &after[..after.len() - rest.len()];
     let rest = rest.to_ascii_uppercase().replace([' ', '.', '(', ')', '\u{202f}'], "").replace("UHR", "");
-    let (half, zone) = rest.split_at_checked(2).filter(|(half, _)| matches!(*half, "AM" | "PM")).unwrap_or(("", &rest));
+    let (meridiem, zone) =
+        rest.split_at_checked(2).filter(|(meridiem, _)| matches!(*meridiem, "AM" | "PM")).unwrap_or(("", &rest));
     if zone.is_empty() {
         return Ok(None);
     }
     let hour = before.rsplit([' ', 'T']).next().unwrap_or_default();
-    let seconds = seconds_of(hour, clock, half).zip(minutes_east(zone)).map(|(seconds, east)| seconds - 60 * east);
+    let seconds = seconds_since_midnight(hour, clock, meridiem)
+        .zip(utc_offset_minutes(zone))
+        .map(|(seconds, east)| seconds - 60 * east);
     seconds
         .and_then(|seconds| u64::try_from(day.start_millis() + 1_000 * seconds).ok())
         .map(Some)
         .ok_or(INVALID_TIME_MESSAGE)
 }
 
-fn seconds_of(hour: &str, clock: &str, half: &str) -> Option<i64> {
+fn seconds_since_midnight(hour: &str, clock: &str, meridiem: &str) -> Option<i64> {
     let number = |text: &str| text.parse::<u8>().ok().map(i64::from);
     let mut parts = clock.split([':', '.', ',']);
     let (hour, minute, second) = (number(hour)?, number(parts.next()?)?, parts.next().map_or(Some(0), number)?);
-    let hour = if half.is_empty() { hour } else { hour % 12 + if half == "PM" { 12 } else { 0 } };
+    let hour = if meridiem.is_empty() { hour } else { hour % 12 + if meridiem == "PM" { 12 } else { 0 } };
     (hour <= 24 && minute < 60).then_some(3_600 * hour + 60 * minute + second)
 }
 
-fn minutes_east(zone: &str) -> Option<i64> {
+fn utc_offset_minutes(zone: &str) -> Option<i64> {
     if let Some((_, minutes)) = ZONES.iter().find(|(name, _)| *name == zone) {
         return Some(*minutes);
     }

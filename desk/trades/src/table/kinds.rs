@@ -6,7 +6,7 @@ use super::columns::TableColumn::{
 };
 use super::layout::{DELIMITERS, TableLayout};
 use super::rows::TableRow;
-use super::words::{WordList, key_of};
+use super::words::{WordList, normalised_key};
 
 /// Words that begin the label of a totals row.
 const TOTAL_WORDS: WordList = WordList(
@@ -16,17 +16,17 @@ const TOTAL_WORDS: WordList = WordList(
 impl TableLayout {
     /// Whether a row is a data row. An unclear row counts as data, so that it fails with a reason instead of being
     /// skipped.
-    pub(crate) fn is_line(&self, row: &TableRow) -> bool {
+    pub(crate) fn is_data_row(&self, row: &TableRow) -> bool {
         let mut filled = row.values();
         let Some(first) = filled.next().filter(|_| row.line > self.header_line) else { return false };
-        let is_total = |value: &str| self.is_sum(value);
+        let is_total = |value: &str| self.is_total_label(value);
         // A row that uses a different delimiter also appears as a single cell, but is not a remark.
         let is_remark = filled.next().is_none()
             && (first.starts_with('#') || first.contains(' '))
             && first.bytes().filter(|byte| DELIMITERS.contains(byte)).count() < 2;
-        let subjects = [Reference, Action, Side, Party, Counterparty, Buyer, Seller, Payer, Payee, Terms];
-        let mut subjects = subjects.into_iter().filter_map(|column| self.value(row, column));
-        let is_sum = match (subjects.next(), subjects.next()) {
+        let identifying_columns = [Reference, Action, Side, Party, Counterparty, Buyer, Seller, Payer, Payee, Terms];
+        let mut identifying_columns = identifying_columns.into_iter().filter_map(|column| self.value(row, column));
+        let is_sum = match (identifying_columns.next(), identifying_columns.next()) {
             (None, _) => is_total(first) || self.value(row, Security).is_none_or(is_total),
             (Some(only), None) => is_total(only),
             (Some(_), Some(_)) => false,
@@ -35,8 +35,8 @@ impl TableLayout {
     }
 
     /// Whether `text` begins like the label of a total and is not a name in the address book.
-    pub(super) fn is_sum(&self, text: &str) -> bool {
-        text.split_whitespace().next().is_some_and(|word| TOTAL_WORDS.has(&key_of(word)))
+    pub(super) fn is_total_label(&self, text: &str) -> bool {
+        text.split_whitespace().next().is_some_and(|word| TOTAL_WORDS.matches(&normalised_key(word)))
             && self.names.as_ref().is_none_or(|names| names.party(text).is_none())
     }
 
@@ -48,31 +48,36 @@ impl TableLayout {
     pub(super) fn is_other_header(&self, row: &TableRow, follows_gap: bool) -> bool {
         if self.repeats_header(row) {
             let is_same = |(index, cell): (usize, &String)| {
-                row.value(index).is_none() || self.header.get(index).is_some_and(|it| key_of(it) == key_of(cell))
+                row.value(index).is_none()
+                    || self.header.get(index).is_some_and(|it| normalised_key(it) == normalised_key(cell))
             };
             return !row.cells.iter().enumerate().all(is_same);
         }
-        let mut numbers = self.read.iter().filter(|it| it.column.has_numbers()).filter_map(|it| row.value(it.index));
+        let mut numbers =
+            self.read_columns.iter().filter(|it| it.column.has_numbers()).filter_map(|it| row.value(it.index));
         let has_digit = |value: &str| value.contains(|it: char| it.is_ascii_digit());
         if numbers.any(|value| has_digit(value) || value.starts_with('#')) {
             return false;
         }
-        let known = row.values().filter(|value| ColumnHeading::of(0, value).is_some()).count();
+        let known = row.values().filter(|value| ColumnHeading::recognise(0, value).is_some()).count();
         // A header that uses a different delimiter appears as a single cell.
         let in_one_cell = |value: &str| {
             let parts = value.split(|it| u8::try_from(it).is_ok_and(|byte| DELIMITERS.contains(&byte)));
-            parts.filter(|part| ColumnHeading::of(0, part).is_some()).count() >= 3
+            parts.filter(|part| ColumnHeading::recognise(0, part).is_some()).count() >= 3
         };
         let is_only_words = self.value(row, Reference).is_some()
-            && self.read.iter().any(|it| it.column.has_numbers() && row.value(it.index).is_some())
+            && self.read_columns.iter().any(|it| it.column.has_numbers() && row.value(it.index).is_some())
             && !row.values().any(has_digit);
         known >= 3 || row.values().any(in_one_cell) || (is_only_words && (known >= 2 || follows_gap))
     }
 }
 
 /// Whether the reference in an otherwise complete row is a subtotal label, such as `Total bob`.
-pub(super) fn names_a_sum(reference: &str) -> bool {
+pub(super) fn is_subtotal_reference(reference: &str) -> bool {
     let mut words = reference.split_whitespace();
     !reference.contains(|it: char| it.is_ascii_digit())
-        && [words.next(), words.next_back()].into_iter().flatten().any(|word| TOTAL_WORDS.has(&key_of(word)))
+        && [words.next(), words.next_back()]
+            .into_iter()
+            .flatten()
+            .any(|word| TOTAL_WORDS.matches(&normalised_key(word)))
 }

@@ -3,7 +3,7 @@
 use super::columns::TableColumn::SettlementDate;
 use super::facts::RowFacts;
 use super::unmapped_columns::{ColumnTopic, SETTLEMENT_WORDS, UnmappedColumn};
-use super::words::{WordList, words_of};
+use super::words::{WordList, normalised_words};
 use crate::date;
 use crate::number::is_digits;
 
@@ -30,13 +30,13 @@ pub(super) fn date_phrases(text: &str) -> Vec<String> {
         return Vec::new();
     }
     let without_times: Vec<&str> = text.split_whitespace().filter(|word| !date::is_time(word)).collect();
-    let mut all = phrases(&without_times.join(" "), DATE_WORDS_MAX);
+    let mut candidates = phrases(&without_times.join(" "), DATE_WORDS_MAX);
     // Numbers that are separated only by spaces are not a date.
     let is_joined = |phrase: &str| {
         phrase.contains(char::is_alphabetic) || phrase.split(' ').rev().skip(1).all(|it| it.ends_with('.'))
     };
-    all.retain(|phrase| has_digit(phrase) && is_joined(phrase));
-    all
+    candidates.retain(|phrase| has_digit(phrase) && is_joined(phrase));
+    candidates
 }
 
 /// Whether a value is a settlement period, such as `T+2` or `30 days`.
@@ -45,51 +45,55 @@ pub(super) fn is_period(value: &str) -> bool {
     let unit = value.trim_start_matches(|it: char| it.is_ascii_digit());
     let is_count = unit.len() < value.len() && !value.starts_with('0');
     cycle.is_some_and(|days| days.trim() != "0")
-        || (is_count && unit.starts_with(' ') && words_of(unit).last().is_some_and(|word| PERIOD_UNITS.has(word)))
+        || (is_count
+            && unit.starts_with(' ')
+            && normalised_words(unit).last().is_some_and(|word| PERIOD_UNITS.matches(word)))
 }
 
 impl RowFacts<'_> {
-    pub(super) fn has_date(&self) -> bool {
+    pub(super) fn has_settlement_date(&self) -> bool {
         self.layout.value(self.row, SettlementDate).is_some()
     }
 
     /// Whether a value may be a later settlement date. The heading matters only if it refers to a security's dates,
     /// such as its maturity.
-    pub(super) fn may_be_later(&self, column: &UnmappedColumn, value: &str) -> bool {
-        if column.has_far_dates || !value.contains(|it: char| it.is_ascii_digit()) {
+    pub(super) fn may_be_later_date(&self, column: &UnmappedColumn, value: &str) -> bool {
+        if column.has_non_settlement_dates || !value.contains(|it: char| it.is_ascii_digit()) {
             return false;
         }
-        if let Some(is_later) = self.is_later(value) {
+        if let Some(is_later) = self.is_later_date(value) {
             return is_later;
         }
-        let is_unknown = column.topic == ColumnTopic::Unknown && !column.has_codes;
+        let is_unknown = column.topic == ColumnTopic::Unknown && !column.has_identifiers;
         let is_in_text = || {
             value.contains(' ')
                 && !value.contains('%')
-                && SETTLEMENT_WORDS.is_in(value)
-                && date_phrases(value).iter().any(|phrase| self.is_later(phrase) == Some(true) || self.is_short(phrase))
+                && SETTLEMENT_WORDS.occurs_in(value)
+                && date_phrases(value)
+                    .iter()
+                    .any(|phrase| self.is_later_date(phrase) == Some(true) || self.is_period_or_partial_date(phrase))
         };
-        (is_unknown && (self.is_short(value) || self.is_near_number(value))) || is_in_text()
+        (is_unknown && (self.is_period_or_partial_date(value) || self.is_upcoming_numeric_date(value))) || is_in_text()
     }
 
     /// Whether the row has no settlement date and `value` is a period, or a future date without a year.
-    fn is_short(&self, value: &str) -> bool {
+    fn is_period_or_partial_date(&self, value: &str) -> bool {
         let today = self.conventions.today;
-        let in_year = |year: i32| date::readings(&format!("{value} {year}"), today).ok()?[0];
+        let in_year = |year: i32| date::interpretations(&format!("{value} {year}"), today).ok()?[0];
         let mut days = [today.year(), today.year() + 1].into_iter().filter_map(in_year);
         let has_month = value.contains(char::is_alphabetic) && value.len() <= "15 September".len();
-        !self.has_date()
+        !self.has_settlement_date()
             && (is_period(value)
                 || (has_month && days.any(|day| day > today && day.days_from(today) <= HALF_YEAR_DAYS)))
     }
 
     /// Whether `value` is a date in the near future, written as `270120` or as a spreadsheet's serial number.
-    fn is_near_number(&self, value: &str) -> bool {
+    fn is_upcoming_numeric_date(&self, value: &str) -> bool {
         let today = self.conventions.today;
         let day = match value.len() {
-            _ if self.has_date() || !is_digits(value) => None,
-            5 => value.parse().ok().and_then(date::of_serial),
-            6 => date::readings(&format!("20{value}"), today).ok().and_then(|days| days[0]),
+            _ if self.has_settlement_date() || !is_digits(value) => None,
+            5 => value.parse().ok().and_then(date::from_serial),
+            6 => date::interpretations(&format!("20{value}"), today).ok().and_then(|days| days[0]),
             _ => None,
         };
         day.is_some_and(|day| day > today && day.days_from(today) <= NUMERIC_DATE_DAYS_MAX)

@@ -10,9 +10,9 @@ use super::columns::TableColumn::{
     Reference, Security, Seller, SettlementDate, Side, Status, Terms, TradeDate,
 };
 use super::columns::{ColumnHeading, ColumnMeaning, QUEUED_FILE_HEADINGS, ValueForm};
-use super::rows::{TableRow, TableRows, value_of};
+use super::rows::{TableRow, TableRows, cell_value};
 use super::unmapped_columns::UnmappedColumn;
-use super::words::{WordList, key_of, words_of};
+use super::words::{WordList, normalised_key, normalised_words};
 use crate::fault::UnreadableFile;
 use crate::mapping::{FileMapping, NameResolver};
 use crate::text::{TextFormat, TextReader};
@@ -44,16 +44,16 @@ pub(crate) struct TableLayout {
     /// The heading that takes precedence for each kind of column.
     pub(super) headings: BTreeMap<TableColumn, ColumnHeading>,
     /// All columns that are read, in order of precedence.
-    pub(super) read: Vec<ColumnHeading>,
+    pub(super) read_columns: Vec<ColumnHeading>,
     /// The indices into `read_columns` for each kind of column.
     read_by_kind: BTreeMap<TableColumn, Vec<usize>>,
     /// The index into `read_columns` for each column index.
     read_by_index: BTreeMap<usize, usize>,
     /// The columns that are neither read nor explicitly ignored, in header order.
-    pub(super) unread: Vec<UnmappedColumn>,
+    pub(super) unmapped: Vec<UnmappedColumn>,
     /// The column that would be the reference without the mapping, if the mapping selects a different column.
-    pub(super) usual_reference: Option<usize>,
-    pub(super) is_legacy: bool,
+    pub(super) default_reference_column: Option<usize>,
+    pub(super) has_legacy_encoding: bool,
     pub(super) mapping: FileMapping,
     pub(super) names: Option<Arc<dyn NameResolver>>,
 }
@@ -100,106 +100,116 @@ impl TableLayout {
         source: &mut (impl Read + Seek),
         form: &TextFormat,
         mapping: &FileMapping,
-        is_kept: bool,
+        is_queued: bool,
     ) -> Result<Option<Self>, UnreadableFile> {
-        let usual = QUEUED_FILE_HEADINGS
+        let defaults = QUEUED_FILE_HEADINGS
             .into_iter()
-            .filter(|_| is_kept)
+            .filter(|_| is_queued)
             .filter_map(|(key, meaning)| Some((key.to_owned(), meaning.parse().ok()?)));
-        let meanings =
-            usual.chain(mapping.columns.iter().map(|(heading, meaning)| (key_of(heading), *meaning))).collect();
-        let mut nearest: Option<Self> = None;
-        let whole = find_in_first_rows(source, form, |delimiter, row| {
+        let meanings = defaults
+            .chain(mapping.columns.iter().map(|(heading, meaning)| (normalised_key(heading), *meaning)))
+            .collect();
+        let mut best_partial_match: Option<Self> = None;
+        let full_match = find_in_first_rows(source, form, |delimiter, row| {
             let layout = Self::with_header(delimiter, row, &meanings);
             if layout.missing_column().is_none() {
                 return Some(layout);
             }
-            if layout.headings.len() > nearest.as_ref().map_or(1, |known| known.headings.len()) {
-                nearest = Some(layout);
+            if layout.headings.len() > best_partial_match.as_ref().map_or(1, |known| known.headings.len()) {
+                best_partial_match = Some(layout);
             }
             None
         })?;
-        let complete = |layout: Self| Self { is_legacy: form.is_legacy(), mapping: mapping.clone(), ..layout };
-        Ok(whole.or(nearest).map(|layout| complete(layout).with_unread(&meanings)))
+        let complete =
+            |layout: Self| Self { has_legacy_encoding: form.has_legacy_encoding(), mapping: mapping.clone(), ..layout };
+        Ok(full_match.or(best_partial_match).map(|layout| complete(layout).with_unmapped_columns(&meanings)))
     }
 
     fn with_header(delimiter: u8, row: TableRow, meanings: &BTreeMap<String, ColumnMeaning>) -> Self {
-        let keys = keys_of(&row.cells);
-        let has_address = keys.iter().any(|key| ADDRESS_HEADINGS.has(key));
+        let keys = column_keys(&row.cells);
+        let has_address = keys.iter().any(|key| ADDRESS_HEADINGS.matches(key));
         let heading = |(index, cell): (usize, &String)| match meaning_of(meanings, &keys[index], cell) {
-            Some(meaning) => Some(ColumnHeading::mapped(index, value_of(cell), meaning.read_as?)),
+            Some(meaning) => Some(ColumnHeading::from_mapping(index, cell_value(cell), meaning.read_as?)),
             None if keys[index] == "state" && has_address => None,
-            None => ColumnHeading::of(index, value_of(cell)),
+            None => ColumnHeading::recognise(index, cell_value(cell)),
         };
-        let mut read: Vec<ColumnHeading> = row.cells.iter().enumerate().filter_map(heading).collect();
-        read.sort_by_key(|heading| heading.rank);
+        let mut read_columns: Vec<ColumnHeading> = row.cells.iter().enumerate().filter_map(heading).collect();
+        read_columns.sort_by_key(|heading| heading.rank);
         Self {
             delimiter,
             header_line: row.line,
             header: row.cells,
             keys,
-            headings: read.iter().rev().map(|heading| (heading.column, heading.clone())).collect(),
-            read,
+            headings: read_columns.iter().rev().map(|heading| (heading.column, heading.clone())).collect(),
+            read_columns,
             ..Self::default()
         }
     }
 
     /// Separates the unmapped columns from the columns that are read. If a required column is missing, the row shape is
     /// unknown, so every recognised column counts as read.
-    fn with_unread(mut self, meanings: &BTreeMap<String, ColumnMeaning>) -> Self {
-        let counts = |it: &ColumnHeading| self.headings.get(&it.column).is_some_and(|first| first.index == it.index);
-        let is_whole = self.missing_column().is_none();
-        let is_read =
-            |it: &ColumnHeading| !is_whole || (self.uses(it.column) && (it.column.may_repeat() || counts(it)));
-        let known: BTreeMap<usize, &ColumnHeading> = self.read.iter().map(|it| (it.index, it)).collect();
-        let results = self.earlier_results();
-        let unread = self.header.iter().enumerate().filter(|(index, cell)| {
+    fn with_unmapped_columns(mut self, meanings: &BTreeMap<String, ColumnMeaning>) -> Self {
+        let is_primary =
+            |it: &ColumnHeading| self.headings.get(&it.column).is_some_and(|first| first.index == it.index);
+        let is_complete = self.missing_column().is_none();
+        let is_read = |it: &ColumnHeading| {
+            !is_complete || (self.uses_column(it.column) && (it.column.may_repeat() || is_primary(it)))
+        };
+        let known: BTreeMap<usize, &ColumnHeading> = self.read_columns.iter().map(|it| (it.index, it)).collect();
+        let results = self.existing_result_columns();
+        let unmapped = self.header.iter().enumerate().filter(|(index, cell)| {
             let is_ignored = meaning_of(meanings, &self.keys[*index], cell).is_some_and(|it| it.read_as.is_none());
             !is_ignored && !results.contains(index) && !known.get(index).is_some_and(|it| is_read(it))
         });
-        let unread = unread.map(|(index, cell)| UnmappedColumn::new(index, value_of(cell), known.get(&index).copied()));
-        let usual = self.header.iter().enumerate().filter_map(|(index, cell)| ColumnHeading::of(index, value_of(cell)));
-        let usual = usual.filter(|it| it.column == Reference).min_by_key(|it| it.rank);
-        (self.usual_reference, self.unread, self.read) = (
-            usual.filter(|it| !counts(it)).map(|it| it.index),
-            unread.collect(),
-            self.read.iter().filter(|it| is_read(it)).cloned().collect(),
+        let unmapped =
+            unmapped.map(|(index, cell)| UnmappedColumn::new(index, cell_value(cell), known.get(&index).copied()));
+        let defaults = self
+            .header
+            .iter()
+            .enumerate()
+            .filter_map(|(index, cell)| ColumnHeading::recognise(index, cell_value(cell)));
+        let defaults = defaults.filter(|it| it.column == Reference).min_by_key(|it| it.rank);
+        (self.default_reference_column, self.unmapped, self.read_columns) = (
+            defaults.filter(|it| !is_primary(it)).map(|it| it.index),
+            unmapped.collect(),
+            self.read_columns.iter().filter(|it| is_read(it)).cloned().collect(),
         );
-        for (position, heading) in self.read.iter().enumerate() {
+        for (position, heading) in self.read_columns.iter().enumerate() {
             self.read_by_kind.entry(heading.column).or_default().push(position);
             self.read_by_index.insert(heading.index, position);
         }
         self
     }
 
-    pub(super) fn has(&self, column: TableColumn) -> bool {
+    pub(super) fn has_column(&self, column: TableColumn) -> bool {
         self.headings.contains_key(&column)
     }
 
-    pub(super) fn all(&self, column: TableColumn) -> impl Iterator<Item = &ColumnHeading> {
-        self.read_by_kind.get(&column).into_iter().flatten().map(|position| &self.read[*position])
+    pub(super) fn columns_of_kind(&self, column: TableColumn) -> impl Iterator<Item = &ColumnHeading> {
+        self.read_by_kind.get(&column).into_iter().flatten().map(|position| &self.read_columns[*position])
     }
 
     /// The heading of the column with this index, if the column is read.
-    pub(super) fn read_at(&self, index: usize) -> Option<&ColumnHeading> {
-        self.read_by_index.get(&index).map(|position| &self.read[*position])
+    pub(super) fn heading_at(&self, index: usize) -> Option<&ColumnHeading> {
+        self.read_by_index.get(&index).map(|position| &self.read_columns[*position])
     }
 
-    pub(super) fn is_unread(&self, index: usize) -> bool {
-        self.unread.binary_search_by_key(&index, |column| column.index).is_ok()
+    pub(super) fn is_unmapped(&self, index: usize) -> bool {
+        self.unmapped.binary_search_by_key(&index, |column| column.index).is_ok()
     }
 
     /// Whether the rows would read an additional column of this kind, and keep their shape.
-    pub(super) fn would_use(&self, column: TableColumn) -> bool {
-        let placeholder = |column: &TableColumn| (*column, ColumnHeading::mapped(0, "", (*column, ValueForm::Plain)));
+    pub(super) fn would_use_column(&self, column: TableColumn) -> bool {
+        let placeholder =
+            |column: &TableColumn| (*column, ColumnHeading::from_mapping(0, "", (*column, ValueForm::Plain)));
         let changed =
             Self { headings: self.headings.keys().chain([&column]).map(placeholder).collect(), ..Self::default() };
-        changed.shape() == self.shape() && changed.uses(column)
+        changed.shape() == self.shape() && changed.uses_column(column)
     }
 
     /// Returns a column's name for use in messages. Includes the column number if the heading is empty or repeated.
-    pub(super) fn title(&self, index: usize) -> String {
-        let written = value_of(&self.header[index]).chars().take(HEADING_CHARACTERS_MAX);
+    pub(super) fn column_label(&self, index: usize) -> String {
+        let written = cell_value(&self.header[index]).chars().take(HEADING_CHARACTERS_MAX);
         let written: String = written.map(|it| if it.is_control() { ' ' } else { it }).collect();
         match (self.is_numbered(index), written.is_empty()) {
             (true, true) => format!("column {}", index + 1),
@@ -210,21 +220,21 @@ impl TableLayout {
 
     /// Returns the `columns` option entry that assigns `meaning` to a column. The entry needs no quoting in a URL or a
     /// shell.
-    pub(super) fn naming(&self, index: usize, meaning: &str) -> String {
+    pub(super) fn mapping_entry(&self, index: usize, meaning: &str) -> String {
         match self.is_numbered(index) {
             true => format!("column_{}:{meaning}", index + 1),
-            false => format!("{}:{meaning}", words_of(value_of(&self.header[index])).join("_")),
+            false => format!("{}:{meaning}", normalised_words(cell_value(&self.header[index])).join("_")),
         }
     }
 
     fn is_numbered(&self, index: usize) -> bool {
-        self.keys[index] != key_of(&self.header[index])
+        self.keys[index] != normalised_key(&self.header[index])
     }
 
     /// Infers the kind of row from the columns. Any trade column makes the rows trades, so that a misspelt heading
     /// never turns a sale into a free delivery.
     pub(super) fn shape(&self) -> RowShape {
-        let has = |column| self.has(column);
+        let has = |column| self.has_column(column);
         let moves_one_asset = match (has(Quantity), has(Amount)) {
             (true, false) => has(Payee),
             (false, true) => has(Payee) || !has(Security),
@@ -244,16 +254,16 @@ impl TableLayout {
     }
 
     pub(super) fn names_both_sides(&self) -> bool {
-        self.shape() == RowShape::Trades && self.has(Buyer) && self.has(Seller)
+        self.shape() == RowShape::Trades && self.has_column(Buyer) && self.has_column(Seller)
     }
 
     /// Returns the column that specifies buy or sell.
     pub(super) fn side_column(&self) -> TableColumn {
-        if self.has(Side) { Side } else { Action }
+        if self.has_column(Side) { Side } else { Action }
     }
 
     /// Whether this table's row shape uses the given kind of column.
-    pub(super) fn uses(&self, column: TableColumn) -> bool {
+    pub(super) fn uses_column(&self, column: TableColumn) -> bool {
         match (self.shape(), column) {
             (_, Reference | Action | SettlementDate | TradeDate | Status | Hold | Cancelled | Priority | LastDay) => {
                 true
@@ -266,8 +276,8 @@ impl TableLayout {
             (RowShape::Trades, Buyer | Seller) => self.names_both_sides(),
             (RowShape::Trades, Side | Party | Counterparty | DebitCredit) => !self.names_both_sides(),
             (RowShape::Payments, Payer | Payee | Quantity | DebitCredit) => true,
-            (RowShape::Payments, Party) => !self.has(Payer),
-            (RowShape::Payments, Counterparty) => !self.has(Payee),
+            (RowShape::Payments, Party) => !self.has_column(Payer),
+            (RowShape::Payments, Counterparty) => !self.has_column(Payee),
             (RowShape::Trades | RowShape::Payments, _) => false,
         }
     }
@@ -275,7 +285,7 @@ impl TableLayout {
     /// Returns a description of the first required column that is missing, and the meanings that would satisfy the
     /// requirement.
     pub(super) fn missing_column(&self) -> Option<(&'static str, &'static [&'static str])> {
-        let has = |column| self.has(column);
+        let has = |column| self.has_column(column);
         let has_sides = (has(Buyer) && has(Seller)) || (has(Counterparty) && (has(Side) || has(Action)));
         let sides: &[&str] = match [Buyer, Seller, Counterparty, Side].map(has) {
             [true, ..] => &["seller"],
@@ -284,7 +294,7 @@ impl TableLayout {
             [.., true] => &["counterparty"],
             _ => &["counterparty", "buyer"],
         };
-        let needs: Vec<(bool, &str, &[&str])> = match self.shape() {
+        let requirements: Vec<(bool, &str, &[&str])> = match self.shape() {
             RowShape::Instructions => vec![
                 (has(Reference) || has(Terms), "\"reference\"", &["reference"]),
                 (has(Action) || has(Counterparty), "\"action\" or \"counterparty\"", &["action", "counterparty"]),
@@ -311,7 +321,7 @@ impl TableLayout {
                 (has(Amount) || has(Quantity), "\"amount\"", &["amount", "amount_in_thousands"]),
             ],
         };
-        needs.into_iter().find(|(is_met, ..)| !is_met).map(|(_, missing, meanings)| (missing, meanings))
+        requirements.into_iter().find(|(is_met, ..)| !is_met).map(|(_, missing, meanings)| (missing, meanings))
     }
 
     pub(super) fn value<'a>(&self, row: &'a TableRow, column: TableColumn) -> Option<&'a str> {
@@ -321,8 +331,8 @@ impl TableLayout {
 
 /// Returns the mapping key of each column. Only empty or repeated headings are keyed by column number, so that a
 /// mapping never matches the wrong column by chance.
-fn keys_of(header: &[String]) -> Vec<String> {
-    let keys: Vec<String> = header.iter().map(|cell| key_of(cell)).collect();
+fn column_keys(header: &[String]) -> Vec<String> {
+    let keys: Vec<String> = header.iter().map(|cell| normalised_key(cell)).collect();
     let mut counts = BTreeMap::<&str, usize>::new();
     keys.iter().for_each(|key| *counts.entry(key).or_default() += 1);
     let unique = |(number, key): (usize, &String)| match key.is_empty() || counts[key.as_str()] > 1 {
@@ -333,17 +343,17 @@ fn keys_of(header: &[String]) -> Vec<String> {
 }
 
 fn meaning_of(meanings: &BTreeMap<String, ColumnMeaning>, key: &str, cell: &str) -> Option<ColumnMeaning> {
-    meanings.get(key).or_else(|| meanings.get(&key_of(cell))).copied()
+    meanings.get(key).or_else(|| meanings.get(&normalised_key(cell))).copied()
 }
 
 /// The delimiters that a file may have.
 fn delimiters(source: &mut (impl Read + Seek), form: &TextFormat) -> Result<Vec<u8>, UnreadableFile> {
-    let stated = if form.is_sheet() { Some(b',') } else { stated_delimiter(source, form)? };
+    let stated = if form.is_sheet() { Some(b',') } else { declared_delimiter(source, form)? };
     Ok(stated.map_or(DELIMITERS.to_vec(), |stated| vec![stated]))
 }
 
 /// Returns the delimiter that an Excel-style first line such as `sep=;` declares.
-fn stated_delimiter(source: &mut (impl Read + Seek), form: &TextFormat) -> Result<Option<u8>, UnreadableFile> {
+fn declared_delimiter(source: &mut (impl Read + Seek), form: &TextFormat) -> Result<Option<u8>, UnreadableFile> {
     let mut start = Vec::new();
     TextReader::new(source, form)?.take(8).read_to_end(&mut start)?;
     Ok(match start.to_ascii_lowercase().strip_prefix(b"\"").unwrap_or(&start.to_ascii_lowercase()) {

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use super::layout::TableLayout;
 use super::rows::TableRow;
-use super::words::key_of;
+use super::words::normalised_key;
 use crate::number;
 use crate::outcome::LineOutcome;
 
@@ -13,18 +13,18 @@ const RESULT_COLUMNS: [&str; 4] = ["result", "result_code", "result_detail", "re
 impl TableLayout {
     /// Formats a row with its outcome, without a line ending. If the input is itself a response file, the new results
     /// replace the old results.
-    pub(crate) fn answer(&self, row: TableRow, outcome: Option<&LineOutcome>, decimal_mark: char) -> String {
+    pub(crate) fn response_row(&self, row: TableRow, outcome: Option<&LineOutcome>, decimal_mark: char) -> String {
         let numbers: Vec<usize> = (0..row.kinds.len()).filter(|index| row.is_number(*index)).collect();
         let TableRow { line, mut cells, .. } = row;
         for index in numbers {
-            let is_name = self.read_at(index).is_some_and(|heading| !heading.column.has_numbers());
+            let is_name = self.heading_at(index).is_some_and(|heading| !heading.column.has_numbers());
             if !is_name {
-                cells[index] = with_one_reading(&cells[index], decimal_mark);
+                cells[index] = format_unambiguously(&cells[index], decimal_mark);
             }
         }
         let results = match outcome {
             Some(outcome) => Some([
-                outcome.kept.map_or(outcome.status.name(), |kept| kept.status.name()).to_owned(),
+                outcome.queued.map_or(outcome.status.name(), |queued| queued.status.name()).to_owned(),
                 outcome.code.map(|code| code.to_string()).unwrap_or_default(),
                 escape_formulas(&outcome.detail),
                 outcome.transaction.as_ref().map(|(id, _)| escape_formulas(id)).unwrap_or_default(),
@@ -36,47 +36,48 @@ impl TableLayout {
             let width = self.header.len();
             cells.resize(cells.len().max(width), String::new());
             // Surplus cells stay beyond the last heading, so that the row also fails if it is resubmitted.
-            let range = self.earlier_results();
+            let range = self.existing_result_columns();
             cells.splice(range, results);
         }
         let delimiter = char::from(self.delimiter);
-        let written = |cell: String| match cell.contains([delimiter, '"', '\n']) {
+        let quote = |cell: String| match cell.contains([delimiter, '"', '\n']) {
             true => format!("\"{}\"", cell.replace('"', "\"\"")),
             false => cell,
         };
-        cells.into_iter().map(written).collect::<Vec<_>>().join(&delimiter.to_string())
+        cells.into_iter().map(quote).collect::<Vec<_>>().join(&delimiter.to_string())
     }
 
-    pub(super) fn earlier_results(&self) -> Range<usize> {
+    pub(super) fn existing_result_columns(&self) -> Range<usize> {
         result_columns(&self.header)
     }
 }
 
 /// Returns the range of result columns from an earlier response, or an empty range at the end of the header.
 pub(super) fn result_columns(header: &[String]) -> Range<usize> {
-    let are_results =
-        |names: &[String]| names.iter().zip(RESULT_COLUMNS).all(|(name, result)| key_of(name) == key_of(result));
+    let are_results = |names: &[String]| {
+        names.iter().zip(RESULT_COLUMNS).all(|(name, result)| normalised_key(name) == normalised_key(result))
+    };
     let start = header.windows(RESULT_COLUMNS.len()).rposition(are_results);
     start.map_or(header.len()..header.len(), |start| start..start + RESULT_COLUMNS.len())
 }
 
 /// Formats a sheet's number so that it is unambiguous if the response file is resubmitted: `1.234` becomes `1.2340`.
-fn with_one_reading(cell: &str, decimal_mark: char) -> String {
+fn format_unambiguously(cell: &str, decimal_mark: char) -> String {
     let (digits, unit) = cell.split_at(cell.find(' ').unwrap_or(cell.len()));
-    let has_two = digits.contains('.') && number::with_mark(digits, ',').is_some();
-    format!("{}{}{unit}", digits.replace('.', &decimal_mark.to_string()), if has_two { "0" } else { "" })
+    let is_ambiguous = digits.contains('.') && number::normalise(digits, ',').is_some();
+    format!("{}{}{unit}", digits.replace('.', &decimal_mark.to_string()), if is_ambiguous { "0" } else { "" })
 }
 
 /// Escapes text so that no spreadsheet interprets it as a formula, even if it splits the row at a different delimiter.
 pub(crate) fn escape_formulas(text: &str) -> String {
-    let (mut written, mut may_begin_cell) = (String::with_capacity(text.len()), true);
+    let (mut escaped, mut may_begin_cell) = (String::with_capacity(text.len()), true);
     for character in text.chars() {
         if may_begin_cell && matches!(character, '=' | '+' | '-' | '@') {
-            written.push('\'');
+            escaped.push('\'');
         }
-        written.push(if character.is_control() { ' ' } else { character });
+        escaped.push(if character.is_control() { ' ' } else { character });
         let is_padding = character.is_whitespace() || character.is_control() || character == '"';
         may_begin_cell = matches!(character, ',' | ';' | '|') || (may_begin_cell && is_padding);
     }
-    written
+    escaped
 }

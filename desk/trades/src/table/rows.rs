@@ -27,7 +27,7 @@ pub(crate) struct TableRow {
 impl TableRow {
     /// Returns the trimmed value of a cell, or `None` if the cell is empty.
     pub(crate) fn value(&self, index: usize) -> Option<&str> {
-        Some(value_of(self.cells.get(index)?)).filter(|value| !value.is_empty())
+        Some(cell_value(self.cells.get(index)?)).filter(|value| !value.is_empty())
     }
 
     /// Returns the values of the non-empty cells.
@@ -50,7 +50,7 @@ pub(crate) struct TableRows<R> {
     text: TextReader<R>,
     parser: Reader,
     bytes: Vec<u8>,
-    ends: Vec<usize>,
+    cell_ends: Vec<usize>,
     /// The number of sheet rows read so far. `None` for CSV, where rows are identified by their line in the text.
     sheet_rows: Option<u64>,
     /// Whether reading has failed because of the column limit.
@@ -64,7 +64,7 @@ impl<R: Read> TableRows<R> {
             text,
             parser,
             bytes: vec![0; ROW_BYTES_MAX],
-            ends: vec![0; CELLS_MAX],
+            cell_ends: vec![0; CELLS_MAX],
             sheet_rows: form.is_sheet().then_some(0),
             has_too_many_columns: false,
         }
@@ -100,22 +100,22 @@ impl<R: Read> TableRows<R> {
         loop {
             let input = self.text.fill_buf()?;
             if input.is_empty() {
-                return Err(UnreadableFile::at(line, "a quotation mark is never closed"));
+                return Err(UnreadableFile::at_line(line, "a quotation mark is never closed"));
             }
-            let (result, read, written, ended) =
-                self.parser.read_record(input, &mut self.bytes[length..], &mut self.ends[cells..]);
+            let (result, read, written, cells_read) =
+                self.parser.read_record(input, &mut self.bytes[length..], &mut self.cell_ends[cells..]);
             self.text.consume(read);
-            (length, cells) = (length + written, cells + ended);
+            (length, cells) = (length + written, cells + cells_read);
             match result {
                 ReadRecordResult::InputEmpty => {}
                 ReadRecordResult::Record | ReadRecordResult::End => break,
                 ReadRecordResult::OutputEndsFull => {
                     self.has_too_many_columns = true;
-                    let why = format!("the row has more than {CELLS_MAX} columns: remove the unused columns");
-                    return Err(UnreadableFile::at(line, why));
+                    let reason = format!("the row has more than {CELLS_MAX} columns: remove the unused columns");
+                    return Err(UnreadableFile::at_line(line, reason));
                 }
                 ReadRecordResult::OutputFull => {
-                    return Err(UnreadableFile::at(
+                    return Err(UnreadableFile::at_line(
                         line,
                         "the row exceeds 64 KiB, or a quotation mark is never closed: remove unused columns, or close it",
                     ));
@@ -124,13 +124,13 @@ impl<R: Read> TableRows<R> {
         }
         let mut start = 0;
         let cell = |end: &usize| String::from_utf8_lossy(&self.bytes[std::mem::replace(&mut start, *end)..*end]);
-        Ok(Some(self.ends[..cells].iter().map(cell).map(String::from).collect()))
+        Ok(Some(self.cell_ends[..cells].iter().map(cell).map(String::from).collect()))
     }
 }
 
 /// Returns a cell's value without surrounding whitespace, and without the `="…"` wrapper that stops a spreadsheet from
 /// converting it.
-pub(crate) fn value_of(cell: &str) -> &str {
+pub(crate) fn cell_value(cell: &str) -> &str {
     let cell = cell.trim_matches(|character: char| {
         character.is_whitespace() || matches!(character, '\u{feff}' | '\u{200b}' | '\u{1a}')
     });

@@ -1,6 +1,6 @@
 //! Recognises the words that indicate whether a row is to be settled, and in which direction.
 
-use super::words::{WordList, key_of, words_of};
+use super::words::{WordList, normalised_key, normalised_words};
 
 const AGREED_WORDS: WordList = WordList(
     "new newm newt open pending unsettled tosettle due ready released instructed booked executed filled done confirmed \
@@ -54,13 +54,13 @@ pub(super) enum RowStatus {
 }
 
 impl RowStatus {
-    pub(super) fn of(value: &str) -> Self {
-        match key_of(value).as_str() {
+    pub(super) fn parse(value: &str) -> Self {
+        match normalised_key(value).as_str() {
             _ if is_dash(value) => Self::Agreed,
-            word if AGREED_WORDS.has(word) => Self::Agreed,
+            word if AGREED_WORDS.matches(word) => Self::Agreed,
             _ if is_agreed_phrase(value) => Self::Agreed,
-            word if HOLD_WORDS.has(word) => Self::Held,
-            word if CANCELLATION_WORDS.has(word) && !UNCERTAIN_CANCELLATION_WORDS.has(word) => Self::Cancelled,
+            word if HOLD_WORDS.matches(word) => Self::Held,
+            word if CANCELLATION_WORDS.matches(word) && !UNCERTAIN_CANCELLATION_WORDS.matches(word) => Self::Cancelled,
             _ => Self::Other,
         }
     }
@@ -69,19 +69,19 @@ impl RowStatus {
 /// Whether a status or an action says that the row replaces an earlier one.
 pub(super) fn is_amendment(value: &str) -> bool {
     WordList("amend amended amendment amnd modify modified modi correct corrected correction replace")
-        .has(&key_of(value))
+        .matches(&normalised_key(value))
 }
 
 /// Whether a phrase allows settlement, as `Fully filled` and `Ready to settle` do but `Settlement done` does not.
 fn is_agreed_phrase(value: &str) -> bool {
-    let mut words = words_of(value);
-    let awaits = words.pop_if(|last| WordList("settle settlement pay payment").has(last)).is_some();
-    let is_agreed = |word: &String| match awaits {
-        true => WordList("pending awaiting ready open due approved released").has(word),
-        false => AGREED_WORDS.has(word) && word != "pending",
+    let mut words = normalised_words(value);
+    let mentions_settlement = words.pop_if(|last| WordList("settle settlement pay payment").matches(last)).is_some();
+    let is_agreed = |word: &String| match mentions_settlement {
+        true => WordList("pending awaiting ready open due approved released").matches(word),
+        false => AGREED_WORDS.matches(word) && word != "pending",
     };
     words.iter().any(is_agreed)
-        && words.iter().all(|word| is_agreed(word) || WordList("to for and fully trade matched").has(word))
+        && words.iter().all(|word| is_agreed(word) || WordList("to for and fully trade matched").matches(word))
 }
 
 /// Whether a value consists only of dashes or dots, which are common placeholders for an empty cell.
@@ -90,50 +90,54 @@ pub(super) fn is_dash(value: &str) -> bool {
 }
 
 /// Parses a yes/no value. Returns `None` if it is neither.
-pub(super) fn flag(value: &str) -> Option<bool> {
-    either(&key_of(value), YES_WORDS, NO_WORDS).or(is_dash(value).then_some(false))
+pub(super) fn parse_flag(value: &str) -> Option<bool> {
+    classify_word(&normalised_key(value), YES_WORDS, NO_WORDS).or(is_dash(value).then_some(false))
 }
 
 pub(super) fn is_buy(value: &str) -> Option<bool> {
-    either(&key_of(value), BUY_WORDS, SELL_WORDS)
+    classify_word(&normalised_key(value), BUY_WORDS, SELL_WORDS)
 }
 
 /// Whether a value means that the row's party pays. Returns `None` if it means neither debit nor credit.
 pub(super) fn is_debit(value: &str) -> Option<bool> {
-    either(&key_of(value), DEBIT_WORDS, CREDIT_WORDS)
+    classify_word(&normalised_key(value), DEBIT_WORDS, CREDIT_WORDS)
 }
 
 /// Like [`is_debit`], but for a column that is known to contain the direction, where `P` and `R` mean pay and receive.
 pub(super) fn is_marked_debit(value: &str) -> Option<bool> {
-    is_debit(value).or_else(|| either(&key_of(value), WordList("p"), WordList("r")))
+    is_debit(value).or_else(|| classify_word(&normalised_key(value), WordList("p"), WordList("r")))
 }
 
-fn either(key: &str, yes: WordList, no: WordList) -> Option<bool> {
-    yes.has(key).then_some(true).or_else(|| no.has(key).then_some(false))
+fn classify_word(key: &str, yes: WordList, no: WordList) -> Option<bool> {
+    yes.matches(key).then_some(true).or_else(|| no.matches(key).then_some(false))
 }
 
 /// Whether a value in an unknown column suggests that the row should not settle. Text of more than three words is
 /// checked as a remark.
-pub(super) fn is_objection(value: &str) -> bool {
-    let words = words_of(value);
-    let objects = |word: &String| HOLD_WORDS.has(word) || CANCELLATION_WORDS.has(word) || SUSPICIOUS_WORDS.has(word);
-    (words.len() <= 3 && words.iter().any(objects)) || is_stopping_remark(value)
+pub(super) fn may_block_settlement(value: &str) -> bool {
+    let words = normalised_words(value);
+    let is_blocking_word =
+        |word: &String| HOLD_WORDS.matches(word) || CANCELLATION_WORDS.matches(word) || SUSPICIOUS_WORDS.matches(word);
+    (words.len() <= 3 && words.iter().any(is_blocking_word)) || is_blocking_remark(value)
 }
 
-pub(crate) fn is_stopping_remark(value: &str) -> bool {
-    let key = key_of(value);
-    BLOCKING_PHRASES.has(&key) || HOLD_WORDS.has(&key) || (CANCELLATION_WORDS.has(&key) && !value.contains(' ')) || {
-        let words = words_of(value);
-        let stops = |(index, word): (usize, &String)| {
-            let (before, next) = (&words[..index], words.get(index + 1).map_or("", String::as_str));
-            BLOCKING_WORDS.has(word)
-                && !before.iter().any(|word| CONDITIONAL_WORDS.has(word))
-                && !before.last().is_some_and(|word| matches!(word.as_str(), "not" | "no" | "nicht"))
-                && !HARMLESS_NEXT_WORDS.has(next)
-                && !words[index..].concat().contains("tomaturity")
-        };
-        words.iter().enumerate().any(stops)
-    }
+pub(crate) fn is_blocking_remark(value: &str) -> bool {
+    let key = normalised_key(value);
+    BLOCKING_PHRASES.matches(&key)
+        || HOLD_WORDS.matches(&key)
+        || (CANCELLATION_WORDS.matches(&key) && !value.contains(' '))
+        || {
+            let words = normalised_words(value);
+            let blocks = |(index, word): (usize, &String)| {
+                let (before, next) = (&words[..index], words.get(index + 1).map_or("", String::as_str));
+                BLOCKING_WORDS.matches(word)
+                    && !before.iter().any(|word| CONDITIONAL_WORDS.matches(word))
+                    && !before.last().is_some_and(|word| matches!(word.as_str(), "not" | "no" | "nicht"))
+                    && !HARMLESS_NEXT_WORDS.matches(next)
+                    && !words[index..].concat().contains("tomaturity")
+            };
+            words.iter().enumerate().any(blocks)
+        }
 }
 
 /// Whether a transaction type denotes an ordinary new trade or payment. The effect of any other type is unknown.
@@ -145,25 +149,25 @@ pub(super) fn is_ordinary_kind(value: &str) -> bool {
          bacs chaps domestic international internal instant invoice supplier vendor salary payroll uberweisung zahlung virement",
     );
     let is_ordinary = |word: &String| {
-        ordinary.has(word)
-            || AGREED_WORDS.has(word)
-            || BUY_WORDS.has(word)
-            || SELL_WORDS.has(word)
+        ordinary.matches(word)
+            || AGREED_WORDS.matches(word)
+            || BUY_WORDS.matches(word)
+            || SELL_WORDS.matches(word)
             || (word.len() > 1 && is_debit(word).is_some())
     };
-    let is_collection = WordList("*directdebit *creditnote *debitnote").has(&key_of(value));
-    !is_collection && words_of(value).iter().all(is_ordinary)
+    let is_collection = WordList("*directdebit *creditnote *debitnote").matches(&normalised_key(value));
+    !is_collection && normalised_words(value).iter().all(is_ordinary)
 }
 
 /// Whether a title says that the rows below it are not to be settled.
-pub(super) fn is_stopping_title(title: &str) -> bool {
+pub(super) fn is_blocking_title(title: &str) -> bool {
     let others = WordList("settled paid draft test rejected failed duplicates copy entwurf kopie proforma specimen");
-    let words = words_of(title);
-    let stops = |(index, word): (usize, &String)| {
-        let is_excused = |word: &String| CONDITIONAL_WORDS.has(word) || matches!(word.as_str(), "be" | "not");
-        (HOLD_WORDS.has(word) || others.has(word)) && !words[..index].iter().any(is_excused)
+    let words = normalised_words(title);
+    let blocks = |(index, word): (usize, &String)| {
+        let is_qualifier = |word: &String| CONDITIONAL_WORDS.matches(word) || matches!(word.as_str(), "be" | "not");
+        (HOLD_WORDS.matches(word) || others.matches(word)) && !words[..index].iter().any(is_qualifier)
     };
-    words.iter().enumerate().any(stops)
-        || words.first().is_some_and(|it| CANCELLATION_WORDS.has(it))
-        || is_stopping_remark(title)
+    words.iter().enumerate().any(blocks)
+        || words.first().is_some_and(|it| CANCELLATION_WORDS.matches(it))
+        || is_blocking_remark(title)
 }

@@ -21,17 +21,17 @@ pub(super) struct RowSurvey<'a> {
     merged: &'a [MergedCells],
     follows_gap: bool,
     /// Whether every data row so far has as many cells as the header. `None` before the first data row.
-    are_whole: Option<bool>,
+    all_rows_complete: Option<bool>,
     /// The line number of the latest row, if it is the first row with too few cells and ends with a number.
-    short_line: Option<u64>,
+    truncated_line: Option<u64>,
     /// The first numeric reference with more than 15 digits, and its line. It is reported as rounded if all such
     /// references have only zeros after the 15th digit.
-    rounded: Option<(String, u64)>,
-    has_long_reference: bool,
+    rounded_reference: Option<(String, u64)>,
+    has_unrounded_reference: bool,
     /// The length of the longest numeric reference with a leading zero.
-    padded_digits: usize,
+    padded_digits_max: usize,
     /// The shortest numeric reference without a leading zero, and its line.
-    shortest: Option<(String, u64)>,
+    shortest_reference: Option<(String, u64)>,
     questions: Vec<FileQuestion>,
 }
 
@@ -42,41 +42,42 @@ impl<'a> RowSurvey<'a> {
             today,
             merged,
             follows_gap: false,
-            are_whole: None,
-            short_line: None,
-            rounded: None,
-            has_long_reference: false,
-            padded_digits: 0,
-            shortest: None,
+            all_rows_complete: None,
+            truncated_line: None,
+            rounded_reference: None,
+            has_unrounded_reference: false,
+            padded_digits_max: 0,
+            shortest_reference: None,
             questions: Vec::new(),
         }
     }
 
-    pub(super) fn take(&mut self, row: &TableRow, is_line: bool) -> Result<(), UnreadableFile> {
+    pub(super) fn check_row(&mut self, row: &TableRow, is_line: bool) -> Result<(), UnreadableFile> {
         let layout = self.layout;
         if row.line > layout.header_line && layout.is_other_header(row, self.follows_gap) {
-            let why = "another table begins here, or the header changes: send each table as a separate file";
-            return Err(UnreadableFile::at(row.line, why));
+            let reason = "another table begins here, or the header changes: send each table as a separate file";
+            return Err(UnreadableFile::at_line(row.line, reason));
         }
         let is_title = row.line < layout.header_line || row.values().nth(1).is_none();
         self.follows_gap = is_title;
-        self.short_line = None;
+        self.truncated_line = None;
         if is_line && !is_title {
             self.check_merged(row)?;
-            let is_whole = row.cells.len() >= layout.header.len();
+            let is_complete = row.cells.len() >= layout.header.len();
             let ends_with_number =
-                layout.read.iter().any(|it| it.index + 1 == row.cells.len() && it.column.has_numbers());
-            self.short_line = (self.are_whole == Some(true) && !is_whole && ends_with_number).then_some(row.line);
-            self.are_whole = Some(is_whole && self.are_whole != Some(false));
-            self.take_references(row);
-            self.take_sheet_row(row);
+                layout.read_columns.iter().any(|it| it.index + 1 == row.cells.len() && it.column.has_numbers());
+            self.truncated_line =
+                (self.all_rows_complete == Some(true) && !is_complete && ends_with_number).then_some(row.line);
+            self.all_rows_complete = Some(is_complete && self.all_rows_complete != Some(false));
+            self.check_reference(row);
+            self.check_sheet_row(row);
         }
         Ok(())
     }
 
     /// Returns the line number of the last row, if that row may have been truncated.
-    pub(super) const fn short_line(&self) -> Option<u64> {
-        self.short_line
+    pub(super) const fn truncated_line(&self) -> Option<u64> {
+        self.truncated_line
     }
 
     /// Refuses vertically merged cells. Only the first row has the value, which could apply to each row or to all of
@@ -86,24 +87,24 @@ impl<'a> RowSurvey<'a> {
             it.rows.start >= self.layout.header_line && (it.rows.start + 2..=it.rows.end).contains(&row.line)
         };
         for merged in self.merged.iter().filter(covers) {
-            if let Some(heading) = usize::try_from(merged.column).ok().and_then(|index| self.layout.read_at(index)) {
-                let why = format!(
+            if let Some(heading) = usize::try_from(merged.column).ok().and_then(|index| self.layout.heading_at(index)) {
+                let reason = format!(
                     "the cell in column {} is merged with the one above: unmerge the cells, and enter a value in \
                      each row",
                     quoted(&heading.name)
                 );
-                return Err(UnreadableFile::at(row.line, &why));
+                return Err(UnreadableFile::at_line(row.line, &reason));
             }
         }
         Ok(())
     }
 
     pub(super) fn finish(mut self) -> Vec<FileQuestion> {
-        let rounded = self.rounded.take().filter(|_| !self.has_long_reference);
-        if let Some(((reference, line), heading)) = rounded.zip(self.layout.headings.get(&Reference)) {
+        let rounded_reference = self.rounded_reference.take().filter(|_| !self.has_unrounded_reference);
+        if let Some(((reference, line), heading)) = rounded_reference.zip(self.layout.headings.get(&Reference)) {
             self.ask_about_reference(line, heading, &reference, "may have been rounded to 15 digits by a spreadsheet");
         }
-        let short = self.shortest.take().filter(|(reference, _)| reference.len() < self.padded_digits);
+        let short = self.shortest_reference.take().filter(|(reference, _)| reference.len() < self.padded_digits_max);
         if let Some(((reference, line), heading)) = short.zip(self.layout.headings.get(&Reference)) {
             self.ask_about_reference(
                 line,
@@ -115,14 +116,14 @@ impl<'a> RowSurvey<'a> {
         self.questions
     }
 
-    fn ask(&mut self, question: Option<FileQuestion>) {
+    fn add_question(&mut self, question: Option<FileQuestion>) {
         let is_new =
             |new: &FileQuestion| self.questions.iter().all(|it| (it.option, &it.column) != (new.option, &new.column));
         let question = question.filter(is_new);
         self.questions.extend(question);
     }
 
-    fn take_references(&mut self, row: &TableRow) {
+    fn check_reference(&mut self, row: &TableRow) {
         let Some(heading) = self.layout.headings.get(&Reference) else { return };
         let Some(reference) = row.value(heading.index) else { return };
         if row.is_number(heading.index) {
@@ -144,12 +145,14 @@ impl<'a> RowSurvey<'a> {
         } else if reference.strip_prefix('\'').is_some_and(is_digits) {
             self.ask_about_reference(row.line, heading, reference, "has an apostrophe that a spreadsheet drops");
         } else if is_digits(reference) && reference.len() > SHEET_DIGITS_MAX && !reference.starts_with('0') {
-            self.has_long_reference |= !is_zero(&reference[SHEET_DIGITS_MAX..]);
-            self.rounded.get_or_insert_with(|| (reference.to_owned(), row.line));
+            self.has_unrounded_reference |= !is_zero(&reference[SHEET_DIGITS_MAX..]);
+            self.rounded_reference.get_or_insert_with(|| (reference.to_owned(), row.line));
         } else if is_digits(reference) && reference.starts_with('0') {
-            self.padded_digits = self.padded_digits.max(reference.len());
-        } else if is_digits(reference) && self.shortest.as_ref().is_none_or(|(it, _)| reference.len() < it.len()) {
-            self.shortest = Some((reference.to_owned(), row.line));
+            self.padded_digits_max = self.padded_digits_max.max(reference.len());
+        } else if is_digits(reference)
+            && self.shortest_reference.as_ref().is_none_or(|(it, _)| reference.len() < it.len())
+        {
+            self.shortest_reference = Some((reference.to_owned(), row.line));
         }
     }
 
@@ -158,7 +161,9 @@ impl<'a> RowSurvey<'a> {
     fn is_date(&self, reference: &str) -> bool {
         let is_month = |name: &str| {
             let is_capitalised = name.chars().skip(1).all(char::is_lowercase) && name.starts_with(char::is_uppercase);
-            name.chars().count() == 3 && is_capitalised && date::readings(&format!("1 {name} 2000"), self.today).is_ok()
+            name.chars().count() == 3
+                && is_capitalised
+                && date::interpretations(&format!("1 {name} 2000"), self.today).is_ok()
         };
         let is_short = |digits: &str| is_digits(digits) && digits.len() <= 2;
         let parts: Vec<&str> = reference.split(['-', '/', '.', ' ']).filter(|part| !part.is_empty()).take(4).collect();
@@ -166,35 +171,41 @@ impl<'a> RowSurvey<'a> {
             [one, other] => (is_short(one) && is_month(other)) || (is_month(one) && is_short(other)),
             [first, middle, last] if is_digits(first) && is_digits(last) && (is_short(middle) || is_month(middle)) => {
                 let is_near = |day: &CalendarDay| day.days_from(self.today) < 100 * 365;
-                let is_spreadsheets = first.len() < 4 || (middle.len(), last.len()) == (2, 2);
-                is_spreadsheets
-                    && date::readings(reference, self.today).is_ok_and(|days| days.iter().flatten().any(is_near))
+                let is_spreadsheet_format = first.len() < 4 || (middle.len(), last.len()) == (2, 2);
+                is_spreadsheet_format
+                    && date::interpretations(reference, self.today).is_ok_and(|days| days.iter().flatten().any(is_near))
             }
             _ => false,
         }
     }
 
-    fn ask_about_reference(&mut self, line: u64, heading: &ColumnHeading, reference: &str, why: &str) {
+    fn ask_about_reference(&mut self, line: u64, heading: &ColumnHeading, reference: &str, reason: &str) {
         if heading.form == ValueForm::AsWritten || self.questions.iter().any(|it| it.column == heading.name) {
             return;
         }
         let subject = format!(
-            "line {line}: the reference {} {why}, and would then settle a second time. Format the column as text and \
+            "line {line}: the reference {} {reason}, and would then settle a second time. Format the column as text and \
              enter it again, or answer",
             quoted(reference)
         );
-        let readings =
-            [(self.layout.naming(heading.index, "reference_as_written"), "the references are right".to_owned())];
+        let readings = [(
+            self.layout.mapping_entry(heading.index, "reference_as_written"),
+            "the references are right".to_owned(),
+        )];
         let (column, value) = (heading.name.clone(), reference.to_owned());
-        self.ask(Some(FileQuestion { column, value, ..FileQuestion::about(line, "columns", subject, readings) }));
+        self.add_question(Some(FileQuestion {
+            column,
+            value,
+            ..FileQuestion::with_description(line, "columns", subject, readings)
+        }));
     }
 
-    fn take_sheet_row(&mut self, row: &TableRow) {
+    fn check_sheet_row(&mut self, row: &TableRow) {
         let (line, layout) = (row.line, self.layout);
-        let reading = |answer: &str, meaning: &str| (answer.to_owned(), meaning.to_owned());
+        let reading = |option_value: &str, meaning: &str| (option_value.to_owned(), meaning.to_owned());
         if row.is_hidden && layout.mapping.hidden_rows.is_none() {
             let readings = [reading("read", "settle hidden rows, too"), reading("skip", "leave them out")];
-            self.ask(Some(FileQuestion::about(
+            self.add_question(Some(FileQuestion::with_description(
                 line,
                 "hidden_rows",
                 format!("row {line} is hidden or filtered out"),
@@ -202,8 +213,8 @@ impl<'a> RowSurvey<'a> {
             )));
         }
         let has_amount = layout.value(row, Amount).is_some();
-        let counts = |it: &&ColumnHeading| it.column.has_numbers() && !(has_amount && it.column == Price);
-        for heading in layout.read.iter().filter(counts) {
+        let affects_amount = |it: &&ColumnHeading| it.column.has_numbers() && !(has_amount && it.column == Price);
+        for heading in layout.read_columns.iter().filter(affects_amount) {
             if let (Some(CellKind::Number { shown: Some(shown), .. }), Some(stored)) =
                 (row.kind(heading.index), row.value(heading.index))
             {
@@ -212,7 +223,7 @@ impl<'a> RowSurvey<'a> {
                     quoted(&heading.name)
                 );
                 let readings = [reading("stored", stored), reading("shown", shown)];
-                self.ask(Some(FileQuestion::about(line, "number_cells", subject, readings)));
+                self.add_question(Some(FileQuestion::with_description(line, "number_cells", subject, readings)));
             }
         }
     }

@@ -6,10 +6,10 @@ use super::columns::{ColumnHeading, ValueForm};
 use super::later_dates::{date_phrases, is_period, phrases};
 use super::layout::{RowShape, TableLayout};
 use super::rows::TableRow;
-use super::status::{is_stopping_remark, is_stopping_title};
+use super::status::{is_blocking_remark, is_blocking_title};
 use super::totals::RunningTotals;
 use super::unmapped_columns::{COUNTERPARTY_WORDS, NON_SETTLEMENT_DATE_WORDS, OWNER_WORDS, SETTLEMENT_WORDS};
-use super::words::{WordList, key_of, words_of};
+use super::words::{WordList, normalised_key, normalised_words};
 use crate::conventions::{Conventions, FileQuestion};
 use crate::fault::quoted;
 use crate::mapping::FileMapping;
@@ -31,46 +31,47 @@ const NAME_WORDS_MAX: usize = 6;
 pub(super) struct TitleSurvey<'a> {
     layout: &'a TableLayout,
     /// The mapping settings supplied with this file, as opposed to saved settings.
-    given: &'a FileMapping,
+    explicit_mapping: &'a FileMapping,
     /// The question about a title that blocks settlement. It is raised only if a data row follows the title.
-    waiting: Option<FileQuestion>,
-    stopping: Option<FileQuestion>,
+    pending_blocking_question: Option<FileQuestion>,
+    blocking_question: Option<FileQuestion>,
     /// The first future date in a title and its question, for the day-first and for the month-first interpretation.
-    later: [Option<(String, FileQuestion)>; 2],
-    period: Option<FileQuestion>,
-    other_party: Option<FileQuestion>,
-    unit: Option<FileQuestion>,
+    later_date_questions: [Option<(String, FileQuestion)>; 2],
+    period_question: Option<FileQuestion>,
+    other_party_question: Option<FileQuestion>,
+    unit_question: Option<FileQuestion>,
     /// The currency named in a title, and the question to raise if a data row has a different currency.
-    currency: Option<(String, FileQuestion)>,
-    thousands: Option<(u64, String)>,
+    currency_question: Option<(String, FileQuestion)>,
+    thousands_title: Option<(u64, String)>,
     totals: RunningTotals,
-    wrong_sum: Option<FileQuestion>,
+    wrong_total_question: Option<FileQuestion>,
     has_line_without_date: bool,
 }
 
 impl<'a> TitleSurvey<'a> {
-    pub(super) const fn new(layout: &'a TableLayout, given: &'a FileMapping) -> Self {
+    pub(super) const fn new(layout: &'a TableLayout, explicit_mapping: &'a FileMapping) -> Self {
         Self {
             layout,
-            given,
-            waiting: None,
-            stopping: None,
-            later: [None, None],
-            period: None,
-            other_party: None,
-            unit: None,
-            currency: None,
-            thousands: None,
+            explicit_mapping,
+            pending_blocking_question: None,
+            blocking_question: None,
+            later_date_questions: [None, None],
+            period_question: None,
+            other_party_question: None,
+            unit_question: None,
+            currency_question: None,
+            thousands_title: None,
             totals: RunningTotals::new(),
-            wrong_sum: None,
+            wrong_total_question: None,
             has_line_without_date: false,
         }
     }
 
-    pub(super) fn take(&mut self, row: &TableRow, is_line: bool, conventions: &Conventions) {
+    pub(super) fn check_row(&mut self, row: &TableRow, is_line: bool, conventions: &Conventions) {
         let is_title = row.line < self.layout.header_line || row.values().nth(1).is_none();
-        let is_label =
-            |first: &str| !is_line || first.contains(':') || OWNER_WORDS.is_in(first) || SETTLEMENT_WORDS.is_in(first);
+        let is_label = |first: &str| {
+            !is_line || first.contains(':') || OWNER_WORDS.occurs_in(first) || SETTLEMENT_WORDS.occurs_in(first)
+        };
         let layout = self.layout;
         // Detect a label and a value such as `Account,carol`, even though it also counts as an invalid data row.
         let is_labelled = || {
@@ -82,11 +83,14 @@ impl<'a> TitleSurvey<'a> {
             return;
         }
         if is_title {
-            row.values().for_each(|title| self.take_words(row.line, title));
+            row.values().for_each(|title| self.check_words(row.line, title));
         }
         let title = || row.values().collect::<Vec<_>>().join(" ");
-        if row.line > layout.header_line && self.totals.is_wrong_sum(layout, row, is_line) && self.wrong_sum.is_none() {
-            self.wrong_sum = self.question(
+        if row.line > layout.header_line
+            && self.totals.is_wrong_total(layout, row, is_line)
+            && self.wrong_total_question.is_none()
+        {
+            self.wrong_total_question = self.question(
                 row.line,
                 &title(),
                 "is skipped as a totals row, but does not equal the sum of the rows above",
@@ -94,41 +98,58 @@ impl<'a> TitleSurvey<'a> {
             );
         }
         if is_title || !is_line {
-            self.take_units(row.line, &title());
+            self.check_units(row.line, &title());
         }
         if row.line < layout.header_line || is_labelled() {
-            self.take_dates(row.line, &title(), conventions);
-            self.take_parties(row.line, &title(), conventions);
+            self.check_dates(row.line, &title(), conventions);
+            self.check_parties(row.line, &title(), conventions);
         } else if is_line && !is_title {
-            self.stopping = self.stopping.take().or(self.waiting.take());
+            self.blocking_question = self.blocking_question.take().or(self.pending_blocking_question.take());
             self.has_line_without_date |= layout.value(row, SettlementDate).is_none();
-            let is_other =
-                |(code, _): &mut (String, _)| layout.value(row, Currency).is_some_and(|it| !currency::agrees(it, code));
-            self.unit = self.unit.take().or(self.currency.take_if(is_other).map(|(_, question)| question));
+            let is_other = |(code, _): &mut (String, _)| {
+                layout.value(row, Currency).is_some_and(|it| !currency::can_denote(it, code))
+            };
+            self.unit_question =
+                self.unit_question.take().or(self.currency_question.take_if(is_other).map(|(_, question)| question));
         }
     }
 
     /// Checks the sheet's name as if it were a title.
-    pub(super) fn take_sheet_name(&mut self, name: &str) {
-        if is_stopping_remark(name) || WordList("settled rejected failed draft").has(&key_of(name)) {
-            self.waiting =
+    pub(super) fn check_sheet_name(&mut self, name: &str) {
+        if is_blocking_remark(name) || WordList("settled rejected failed draft").matches(&normalised_key(name)) {
+            self.pending_blocking_question =
                 self.question(1, name, "is the sheet's name, and may mean that it is not to be settled", true);
         }
     }
 
     /// Returns the questions about titles. `is_matched_by_header` is set if any saved mapping was selected
     /// automatically instead of by name.
-    pub(super) fn finish(self, conventions: &Conventions, is_by_header: bool) -> impl Iterator<Item = FileQuestion> {
-        let scale = self.scale_question(is_by_header);
+    pub(super) fn finish(
+        self,
+        conventions: &Conventions,
+        is_matched_by_header: bool,
+    ) -> impl Iterator<Item = FileQuestion> {
+        let scale = self.scale_question(is_matched_by_header);
         let is_later = |(text, _): &(String, FileQuestion)| {
             conventions.possible_days(text).iter().any(|day| *day > conventions.today)
         };
-        let later = self.later.into_iter().flatten().find(is_later).map(|(_, question)| question).or(self.period);
+        let later = self
+            .later_date_questions
+            .into_iter()
+            .flatten()
+            .find(is_later)
+            .map(|(_, question)| question)
+            .or(self.period_question);
         // The `titles` option applies to all titles, so a single question lists them all.
-        let all =
-            [self.stopping, later.filter(|_| self.has_line_without_date), self.other_party, self.unit, self.wrong_sum];
+        let all = [
+            self.blocking_question,
+            later.filter(|_| self.has_line_without_date),
+            self.other_party_question,
+            self.unit_question,
+            self.wrong_total_question,
+        ];
         let titles = all.into_iter().flatten().reduce(|first, next| FileQuestion {
-            doubt: Some(format!("{}; {}", first.subject(), next.subject())),
+            description: Some(format!("{}; {}", first.summary(), next.summary())),
             ..first
         });
         titles.into_iter().chain(scale)
@@ -136,29 +157,35 @@ impl<'a> TitleSurvey<'a> {
 
     /// Builds a question about a title, unless titles are ignored. A saved mapping was made for another file's titles,
     /// so it cannot suppress the question if `is_strong_hint` is set.
-    fn question(&self, line: u64, title: &str, why: &str, is_plain: bool) -> Option<FileQuestion> {
-        let is_ignored = if is_plain { self.given.ignores_titles } else { self.layout.mapping.ignores_titles };
+    fn question(&self, line: u64, title: &str, reason: &str, is_strong_hint: bool) -> Option<FileQuestion> {
+        let is_ignored =
+            if is_strong_hint { self.explicit_mapping.ignores_titles } else { self.layout.mapping.ignores_titles };
         let readings = [("ignore".to_owned(), "settle them anyway".to_owned())];
-        (!is_ignored)
-            .then(|| FileQuestion::about(line, "titles", format!("line {line}: {} {why}", quoted(title)), readings))
+        (!is_ignored).then(|| {
+            FileQuestion::with_description(line, "titles", format!("line {line}: {} {reason}", quoted(title)), readings)
+        })
     }
 
-    fn take_words(&mut self, line: u64, title: &str) {
-        if self.waiting.is_none() && is_stopping_title(title) {
-            let why = "may mean that the rows below it are not to be settled";
-            let is_plain = is_stopping_remark(title) || WordList("settled rejected failed").is_in(title);
-            self.waiting = self.question(line, title, why, is_plain);
+    fn check_words(&mut self, line: u64, title: &str) {
+        if self.pending_blocking_question.is_none() && is_blocking_title(title) {
+            let reason = "may mean that the rows below it are not to be settled";
+            let is_strong_hint = is_blocking_remark(title) || WordList("settled rejected failed").occurs_in(title);
+            self.pending_blocking_question = self.question(line, title, reason, is_strong_hint);
         }
-        if self.waiting.is_none() && self.layout.shape() == RowShape::Payments && INCOMING_PAYMENT_WORDS.is_in(title) {
-            self.waiting = self.question(line, title, "may mean that the rows below it are to be received", true);
+        if self.pending_blocking_question.is_none()
+            && self.layout.shape() == RowShape::Payments
+            && INCOMING_PAYMENT_WORDS.occurs_in(title)
+        {
+            self.pending_blocking_question =
+                self.question(line, title, "may mean that the rows below it are to be received", true);
         }
     }
 
-    fn take_units(&mut self, line: u64, title: &str) {
-        if self.thousands.is_none() && says_thousands(title) {
-            self.thousands = Some((line, title.to_owned()));
+    fn check_units(&mut self, line: u64, title: &str) {
+        if self.thousands_title.is_none() && indicates_thousands(title) {
+            self.thousands_title = Some((line, title.to_owned()));
         }
-        let (layout, words) = (self.layout, words_of(title));
+        let (layout, words) = (self.layout, normalised_words(title));
         let is_code = |word: &str| currency::is_well_known(&word.to_uppercase());
         let has_currency = title.contains(currency::is_sign) || words.iter().any(|word| is_code(word));
         // A currency with a multiplier, such as EUR m, kEUR or k€.
@@ -166,81 +193,93 @@ impl<'a> TitleSurvey<'a> {
             let code = word.strip_prefix(['k', 'm']).or(word.strip_suffix(['k', 'm']));
             code.is_some_and(|code| is_code(code) || (code.is_empty() && has_currency))
         };
-        let is_of_price = WordList("price* *kurs* *preis* prix cours quot*").is_in(title);
-        let has_bare_price = layout.all(Price).any(|price| price.form == ValueForm::Plain);
-        let has_unit =
-            |word: &String| MINOR_UNITS.has(word) || OTHER_UNITS.has(word) || is_multiple(word) || word == "gbx";
-        let matters = match is_of_price {
-            true => has_bare_price && (title.contains('%') || PERCENT_WORDS.is_in(title) || words.iter().any(has_unit)),
+        let mentions_price = WordList("price* *kurs* *preis* prix cours quot*").occurs_in(title);
+        let has_bare_price = layout.columns_of_kind(Price).any(|price| price.form == ValueForm::Plain);
+        let has_unit = |word: &String| {
+            MINOR_UNITS.matches(word) || OTHER_UNITS.matches(word) || is_multiple(word) || word == "gbx"
+        };
+        let affects_numbers = match mentions_price {
+            true => {
+                has_bare_price && (title.contains('%') || PERCENT_WORDS.occurs_in(title) || words.iter().any(has_unit))
+            }
             false => words.iter().any(has_unit),
         };
-        if matters && self.unit.is_none() {
-            let answer =
-                layout.all(Price).next().filter(|_| is_of_price).map(|it| layout.naming(it.index, "price_in_percent"));
-            let answer = answer.map(|answer| format!(", or answer columns={answer} or similar")).unwrap_or_default();
-            let why = format!("may change what the numbers mean: state them in whole units{answer}");
-            self.unit = self.question(line, title, &why, true);
+        if affects_numbers && self.unit_question.is_none() {
+            let suggestion = layout
+                .columns_of_kind(Price)
+                .next()
+                .filter(|_| mentions_price)
+                .map(|it| layout.mapping_entry(it.index, "price_in_percent"));
+            let suggestion =
+                suggestion.map(|suggestion| format!(", or answer columns={suggestion} or similar")).unwrap_or_default();
+            let reason = format!("may change what the numbers mean: state them in whole units{suggestion}");
+            self.unit_question = self.question(line, title, &reason, true);
         }
         let named = words.windows(2).find(|pair| matches!(&*pair[0], "in" | "currency" | "en") && is_code(&pair[1]));
-        if let Some([_, code]) = named.filter(|_| !layout.is_sum(title)) {
+        if let Some([_, code]) = named.filter(|_| !layout.is_total_label(title)) {
             let question = self.question(line, title, "specifies a different currency from a row below it", false);
-            self.currency = question.map(|question| (code.clone(), question));
+            self.currency_question = question.map(|question| (code.clone(), question));
         }
     }
 
-    fn take_dates(&mut self, line: u64, title: &str, conventions: &Conventions) {
-        let (today, is_plain) = (conventions.today, SETTLEMENT_WORDS.is_in(title));
-        if (title.contains('%') || NON_SETTLEMENT_DATE_WORDS.is_in(title)) && !is_plain {
+    fn check_dates(&mut self, line: u64, title: &str, conventions: &Conventions) {
+        let (today, is_strong_hint) = (conventions.today, SETTLEMENT_WORDS.occurs_in(title));
+        if (title.contains('%') || NON_SETTLEMENT_DATE_WORDS.occurs_in(title)) && !is_strong_hint {
             return;
         }
-        let why = "may be a later settlement date for the rows: add a settlement date column";
-        let Some(question) = self.question(line, title, why, is_plain) else { return };
+        let reason = "may be a later settlement date for the rows: add a settlement date column";
+        let Some(question) = self.question(line, title, reason, is_strong_hint) else { return };
         for phrase in date_phrases(title) {
-            if is_plain && is_period(&phrase) {
-                self.period.get_or_insert_with(|| question.clone());
+            if is_strong_hint && is_period(&phrase) {
+                self.period_question.get_or_insert_with(|| question.clone());
             }
-            let days = date::readings(&phrase, today).unwrap_or_default();
+            let days = date::interpretations(&phrase, today).unwrap_or_default();
             // Today's date is probably the date on which the report was printed.
-            let is_today = days.contains(&Some(today)) && !is_plain;
-            for (first, _) in self.later.iter_mut().zip(days).filter(|(_, day)| *day > Some(today) && !is_today) {
+            let is_today = days.contains(&Some(today)) && !is_strong_hint;
+            for (first, _) in
+                self.later_date_questions.iter_mut().zip(days).filter(|(_, day)| *day > Some(today) && !is_today)
+            {
                 first.get_or_insert_with(|| (phrase.clone(), question.clone()));
             }
         }
     }
 
-    fn take_parties(&mut self, line: u64, title: &str, conventions: &Conventions) {
+    fn check_parties(&mut self, line: u64, title: &str, conventions: &Conventions) {
         let layout = self.layout;
         let Some((names, owner)) = layout.names.as_ref().zip(conventions.only_owner()) else { return };
-        let is_plain = OWNER_WORDS.is_in(title) && !COUNTERPARTY_WORDS.is_in(title);
-        let is_named_in_rows = layout.names_both_sides() || layout.has(Party) || layout.has(Payer);
+        let is_strong_hint = OWNER_WORDS.occurs_in(title) && !COUNTERPARTY_WORDS.occurs_in(title);
+        let is_named_in_rows = layout.names_both_sides() || layout.has_column(Party) || layout.has_column(Payer);
         let has_other_role =
-            !OWNER_WORDS.is_in(title) && (COUNTERPARTY_WORDS.is_in(title) || AUTHOR_WORDS.is_in(title));
-        if self.other_party.is_some() || is_named_in_rows || has_other_role || layout.is_sum(title) {
+            !OWNER_WORDS.occurs_in(title) && (COUNTERPARTY_WORDS.occurs_in(title) || AUTHOR_WORDS.occurs_in(title));
+        if self.other_party_question.is_some() || is_named_in_rows || has_other_role || layout.is_total_label(title) {
             return;
         }
-        let own = names.party(owner);
-        let is_other = |name: &String| names.party(name).is_some_and(|party| Some(party) != own);
+        let owner_id = names.party(owner);
+        let is_other = |name: &String| names.party(name).is_some_and(|party| Some(party) != owner_id);
         let words = title.split(|it: char| !it.is_alphanumeric()).filter(|it| !it.is_empty()).map(str::to_owned);
         if let Some(name) = phrases(title, NAME_WORDS_MAX).into_iter().chain(words).find(is_other) {
-            let why = format!("may mean that the rows belong to {}: add a party column", quoted(&name));
-            self.other_party = self.question(line, title, &why, is_plain);
+            let reason = format!("may mean that the rows belong to {}: add a party column", quoted(&name));
+            self.other_party_question = self.question(line, title, &reason, is_strong_hint);
         }
     }
 
-    fn scale_question(&self, is_by_header: bool) -> Option<FileQuestion> {
+    fn scale_question(&self, is_matched_by_header: bool) -> Option<FileQuestion> {
         let layout = self.layout;
         let mut headings = [Amount, Quantity].into_iter().filter_map(|column| layout.headings.get(&column));
-        let is_given = |it: &ColumnHeading| self.given.columns.keys().any(|name| key_of(name) == layout.keys[it.index]);
-        let (heading, line, why) = match &self.thousands {
+        let is_explicit = |it: &ColumnHeading| {
+            self.explicit_mapping.columns.keys().any(|name| normalised_key(name) == layout.keys[it.index])
+        };
+        let (heading, line, reason) = match &self.thousands_title {
             Some((line, title)) => {
-                let heading = headings.next().filter(|it| it.rank > 0 && !self.given.ignores_titles)?;
+                let heading = headings.next().filter(|it| it.rank > 0 && !self.explicit_mapping.ignores_titles)?;
                 (heading, *line, format!("{} may change the numbers", quoted(title)))
             }
             None => {
                 // A non-standard heading may itself indicate thousands, so only standard headings are questioned.
-                let is_usual = |it: &ColumnHeading| ColumnHeading::of(it.index, &it.name).is_some();
-                let heading = headings
-                    .find(|it| is_by_header && it.form == ValueForm::Thousands && is_usual(it) && !is_given(it))?;
+                let is_standard = |it: &ColumnHeading| ColumnHeading::recognise(it.index, &it.name).is_some();
+                let heading = headings.find(|it| {
+                    is_matched_by_header && it.form == ValueForm::Thousands && is_standard(it) && !is_explicit(it)
+                })?;
                 (
                     heading,
                     layout.header_line,
@@ -252,15 +291,18 @@ impl<'a> TitleSurvey<'a> {
         let plain = if heading.form == ValueForm::Thousands { name } else { heading.meaning() };
         let thousands = format!("{name}_in_thousands");
         let mut readings = [(plain, "they are as written"), (&thousands, "they are in thousands")]
-            .map(|(meaning, words)| (layout.naming(heading.index, meaning), words.to_owned()));
-        readings.rotate_left(usize::from(self.thousands.is_some()));
-        let subject = format!("line {line}: {why} in column {}", quoted(&heading.name));
-        Some(FileQuestion { column: heading.name.clone(), ..FileQuestion::about(line, "columns", subject, readings) })
+            .map(|(meaning, words)| (layout.mapping_entry(heading.index, meaning), words.to_owned()));
+        readings.rotate_left(usize::from(self.thousands_title.is_some()));
+        let subject = format!("line {line}: {reason} in column {}", quoted(&heading.name));
+        Some(FileQuestion {
+            column: heading.name.clone(),
+            ..FileQuestion::with_description(line, "columns", subject, readings)
+        })
     }
 }
 
-fn says_thousands(title: &str) -> bool {
-    words_of(title).iter().any(|word| THOUSANDS_WORDS.has(word))
+fn indicates_thousands(title: &str) -> bool {
+    normalised_words(title).iter().any(|word| THOUSANDS_WORDS.matches(word))
         || ["'000", "(000", "$000", "£000", "€000", "in 000", "in 1,000", "in 1.000"]
             .iter()
             .any(|it| title.contains(it))

@@ -15,36 +15,37 @@ const ZERO_TOTAL: AmountByDecimalMark = [Some(Decimal::ZERO); 2];
 /// The running sums of a payment file in a single currency. Trades are not summed, because their totals may be gross or
 /// net.
 pub(super) struct RunningTotals {
-    all: AmountByDecimalMark,
-    since_last_sum: AmountByDecimalMark,
+    grand_total: AmountByDecimalMark,
+    subtotal: AmountByDecimalMark,
     /// The currency of the first data row.
     currency: Option<String>,
-    is_mixed: bool,
+    has_mixed_currencies: bool,
 }
 
 impl RunningTotals {
     pub(super) const fn new() -> Self {
-        Self { all: ZERO_TOTAL, since_last_sum: ZERO_TOTAL, currency: None, is_mixed: false }
+        Self { grand_total: ZERO_TOTAL, subtotal: ZERO_TOTAL, currency: None, has_mixed_currencies: false }
     }
 
     /// Adds a data row to the sums. For any other row, returns whether it has an amount that differs from the sum of
     /// the rows above.
-    pub(super) fn is_wrong_sum(&mut self, layout: &TableLayout, row: &TableRow, is_line: bool) -> bool {
-        let amount = layout.value(row, Amount).filter(|_| !self.is_mixed && layout.shape() == RowShape::Payments);
+    pub(super) fn is_wrong_total(&mut self, layout: &TableLayout, row: &TableRow, is_line: bool) -> bool {
+        let amount =
+            layout.value(row, Amount).filter(|_| !self.has_mixed_currencies && layout.shape() == RowShape::Payments);
         let Some((digits, unit)) = amount.map(number::split_unit) else { return false };
-        let amount = ['.', ','].map(|mark| Decimal::parse(&number::with_mark(digits, mark)?));
+        let amount = ['.', ','].map(|mark| Decimal::parse(&number::normalise(digits, mark)?));
         if is_line {
             let currency = layout.value(row, Currency).or(unit).unwrap_or_default();
-            self.is_mixed = self.currency.get_or_insert_with(|| currency.to_owned()) != currency;
-            for sums in [&mut self.all, &mut self.since_last_sum] {
+            self.has_mixed_currencies = self.currency.get_or_insert_with(|| currency.to_owned()) != currency;
+            for sums in [&mut self.grand_total, &mut self.subtotal] {
                 *sums = [0, 1].map(|mark| sums[mark]?.plus(amount[mark]?));
             }
             return false;
         }
-        if amount == [None; 2] || self.currency.is_none() || self.all == [None; 2] {
+        if amount == [None; 2] || self.currency.is_none() || self.grand_total == [None; 2] {
             return false;
         }
-        let sums = [self.all, std::mem::replace(&mut self.since_last_sum, ZERO_TOTAL)];
+        let sums = [self.grand_total, std::mem::replace(&mut self.subtotal, ZERO_TOTAL)];
         !sums.iter().flatten().any(|sum| sum.is_some() && amount.contains(sum))
     }
 }

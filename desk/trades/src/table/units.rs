@@ -21,20 +21,20 @@ impl RowReader<'_> {
         unit: &'u str,
         stated: Option<&str>,
     ) -> Result<Option<&'u str>, LineFault> {
-        if stated.is_some_and(|asset| currency::agrees(unit, asset)) {
+        if stated.is_some_and(|asset| currency::can_denote(unit, asset)) {
             // The unit may add an issuer, or indicate hundredths.
-            return Ok(Some(unit).filter(|_| currency::of_local_name(unit).is_empty()));
+            return Ok(Some(unit).filter(|_| currency::codes_for_local_name(unit).is_empty()));
         }
-        if self.identity(unit).is_some() || unit.contains('@') {
+        if self.resolve_asset(unit).is_some() || unit.contains('@') {
             return Ok(Some(unit));
         }
         let word = unit.trim_end_matches('.').to_lowercase();
         let is_among = |words: &str| words.split(' ').any(|it| it == word);
         let symbol = stated.and_then(|asset| asset.split('@').next());
-        match currency::of_local_name(unit)[..] {
+        match currency::codes_for_local_name(unit)[..] {
             _ if matches!(unit, "p" | "pence") => Ok(Some("GBp")),
             _ if is_among(CENT_UNITS) && heading.form == ValueForm::Hundredths => Ok(None),
-            _ if is_among(CENT_UNITS) => Err(self.in_hundredths(heading, value, unit)),
+            _ if is_among(CENT_UNITS) => Err(self.hundredths_fault(heading, value, unit)),
             _ if is_among(COUNTING_WORDS) && symbol.is_some_and(|it| !currency::is_well_known(it)) => Ok(None),
             // In a text cell, the unit may be a mistyped asset symbol.
             _ if !self.row.is_number(heading.index) => Ok(Some(unit)),
@@ -42,37 +42,46 @@ impl RowReader<'_> {
             _ if currency::is_currency(unit) || (stated.is_none() && unit.len() > 2 && unit == unit.to_uppercase()) => {
                 Ok(Some(unit))
             }
-            _ => Err(self.unknown_format(heading, value, unit)),
+            _ => Err(self.unknown_format_fault(heading, value, unit)),
         }
     }
 
-    pub(super) fn unknown_format(&self, heading: &ColumnHeading, value: LocatedValue<'_>, shown: &str) -> LineFault {
-        let why = format!(
+    pub(super) fn unknown_format_fault(
+        &self,
+        heading: &ColumnHeading,
+        value: LocatedValue<'_>,
+        shown: &str,
+    ) -> LineFault {
+        let reason = format!(
             "has a number format that shows {}, which is not understood as a unit: enter the full number, and format it plainly or with its currency",
             quoted(shown)
         );
-        self.cell_fault(heading, LocatedValue { text: value.text.split(' ').next().unwrap_or_default(), ..value }, &why)
+        self.cell_fault(
+            heading,
+            LocatedValue { text: value.text.split(' ').next().unwrap_or_default(), ..value },
+            &reason,
+        )
     }
 
-    pub(super) fn in_hundredths(&self, heading: &ColumnHeading, value: LocatedValue<'_>, unit: &str) -> LineFault {
-        let answer = self.layout.naming(heading.index, "price_in_hundredths");
-        let answer = if heading.column == super::columns::TableColumn::Price {
-            format!(", or answer columns={answer}")
+    pub(super) fn hundredths_fault(&self, heading: &ColumnHeading, value: LocatedValue<'_>, unit: &str) -> LineFault {
+        let suggestion = self.layout.mapping_entry(heading.index, "price_in_hundredths");
+        let suggestion = if heading.column == super::columns::TableColumn::Price {
+            format!(", or answer columns={suggestion}")
         } else {
             String::new()
         };
         self.cell_fault(
             heading,
             value,
-            &format!("is in {unit}, which means hundredths: state it in whole units of the currency{answer}"),
+            &format!("is in {unit}, which means hundredths: state it in whole units of the currency{suggestion}"),
         )
     }
 
     /// Builds a fault that includes the cell's address if the file is a workbook.
-    pub(super) fn cell_fault(&self, heading: &ColumnHeading, value: LocatedValue<'_>, why: &str) -> LineFault {
+    pub(super) fn cell_fault(&self, heading: &ColumnHeading, value: LocatedValue<'_>, reason: &str) -> LineFault {
         match u64::try_from(heading.index).ok().filter(|_| !self.row.kinds.is_empty()) {
-            Some(column) => value.fault(&format!("in cell {} {why}", cell_name(column, self.row.line))),
-            None => value.fault(why),
+            Some(column) => value.fault(&format!("in cell {} {reason}", cell_name(column, self.row.line))),
+            None => value.fault(reason),
         }
     }
 }

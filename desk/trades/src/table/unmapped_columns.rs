@@ -1,7 +1,7 @@
 //! Classifies unmapped columns by their headings.
 
 use super::columns::{ColumnHeading, TableColumn};
-use super::words::{WordList, key_of, words_of};
+use super::words::{WordList, normalised_key, normalised_words};
 
 /// A column that is not read, and that no mapping ignores.
 #[derive(Debug, Clone)]
@@ -9,9 +9,9 @@ pub(super) struct UnmappedColumn {
     pub(super) index: usize,
     pub(super) topic: ColumnTopic,
     /// Whether the column's dates belong to a security or an order, such as a maturity date.
-    pub(super) has_far_dates: bool,
+    pub(super) has_non_settlement_dates: bool,
     /// Whether the column's numbers are identifiers instead of amounts.
-    pub(super) has_codes: bool,
+    pub(super) has_identifiers: bool,
 }
 
 /// The likely subject of a column, inferred from its heading.
@@ -166,37 +166,42 @@ const TOPIC_KEYWORDS: [(ColumnTopic, WordList); 22] = [
 
 impl UnmappedColumn {
     pub(super) fn new(index: usize, name: &str, known: Option<&ColumnHeading>) -> Self {
-        let by_words = || TOPIC_KEYWORDS.iter().find(|(_, words)| words.is_in(name)).map(|(topic, _)| *topic);
+        let by_words = || TOPIC_KEYWORDS.iter().find(|(_, words)| words.occurs_in(name)).map(|(topic, _)| *topic);
         let topic = match (known, by_words()) {
             (Some(known), _) => ColumnTopic::Known(known.column),
             (None, Some(topic @ (ColumnTopic::Flag | ColumnTopic::Status))) => topic,
-            (None, _) if DATE_WORDS.is_in(name) && SETTLEMENT_WORDS.is_in(name) && !key_of(name).contains("coupon") => {
-                ColumnTopic::SettlementDate
-            }
             (None, _)
-                if DUE_DATE_HEADINGS.has(&key_of(name))
-                    || (PERIOD_WORDS.is_in(name) && SETTLEMENT_WORDS.is_in(name)) =>
+                if DATE_WORDS.occurs_in(name)
+                    && SETTLEMENT_WORDS.occurs_in(name)
+                    && !normalised_key(name).contains("coupon") =>
             {
                 ColumnTopic::SettlementDate
             }
             (None, _)
-                if ORIGINAL_REFERENCE_WORDS.is_in(name)
-                    && IDENTIFIER_WORDS.is_in(name)
-                    && !WordList("originat* order").is_in(name) =>
+                if DUE_DATE_HEADINGS.matches(&normalised_key(name))
+                    || (PERIOD_WORDS.occurs_in(name) && SETTLEMENT_WORDS.occurs_in(name)) =>
+            {
+                ColumnTopic::SettlementDate
+            }
+            (None, _)
+                if ORIGINAL_REFERENCE_WORDS.occurs_in(name)
+                    && IDENTIFIER_WORDS.occurs_in(name)
+                    && !WordList("originat* order").occurs_in(name) =>
             {
                 ColumnTopic::OriginalReference
             }
-            (None, _) if PAY_RECEIVE_HEADINGS.has(&key_of(name)) => ColumnTopic::Direction,
-            (None, _) if names_a_kind(name) => ColumnTopic::TransactionType,
-            (None, Some(ColumnTopic::Owner)) if COUNTERPARTY_WORDS.is_in(name) => ColumnTopic::Name,
+            (None, _) if PAY_RECEIVE_HEADINGS.matches(&normalised_key(name)) => ColumnTopic::Direction,
+            (None, _) if is_transaction_type_heading(name) => ColumnTopic::TransactionType,
+            (None, Some(ColumnTopic::Owner)) if COUNTERPARTY_WORDS.occurs_in(name) => ColumnTopic::Name,
             (None, topic) => topic.unwrap_or(ColumnTopic::Unknown),
         };
-        let has_far_dates = NON_SETTLEMENT_DATE_WORDS.is_in(name) && topic != ColumnTopic::SettlementDate;
-        Self { index, topic, has_far_dates, has_codes: IDENTIFIER_WORDS.is_in(name) }
+        let has_non_settlement_dates =
+            NON_SETTLEMENT_DATE_WORDS.occurs_in(name) && topic != ColumnTopic::SettlementDate;
+        Self { index, topic, has_non_settlement_dates, has_identifiers: IDENTIFIER_WORDS.occurs_in(name) }
     }
 
     /// Returns a sort key that is lower the more likely a column with this heading is to have `meaning`.
-    pub(super) fn distance(&self, name: &str, meaning: &str) -> (bool, bool) {
+    pub(super) fn rank_for_meaning(&self, name: &str, meaning: &str) -> (bool, bool) {
         let meanings = [
             (ColumnTopic::Price, "price*"),
             (ColumnTopic::Scale, "price*"),
@@ -206,13 +211,13 @@ impl UnmappedColumn {
             (ColumnTopic::TransactionType, "side action"),
             (ColumnTopic::Direction, "side action"),
         ];
-        let fits_topic = meanings.iter().any(|(topic, names)| *topic == self.topic && WordList(names).has(meaning))
-            || (self.has_codes && matches!(meaning, "reference" | "security"));
-        let form = if WordList("p pence gbx cents c").is_in(name) && meaning.starts_with("price") {
+        let fits_topic = meanings.iter().any(|(topic, names)| *topic == self.topic && WordList(names).matches(meaning))
+            || (self.has_identifiers && matches!(meaning, "reference" | "security"));
+        let form = if WordList("p pence gbx cents c").occurs_in(name) && meaning.starts_with("price") {
             "hundredths"
-        } else if name.contains('%') || WordList("pct percent* 100 clean dirty").is_in(name) {
+        } else if name.contains('%') || WordList("pct percent* 100 clean dirty").occurs_in(name) {
             "percent"
-        } else if WordList("000 000s k thousand* tsd teur").is_in(name) {
+        } else if WordList("000 000s k thousand* tsd teur").occurs_in(name) {
             "thousands"
         } else {
             ""
@@ -223,10 +228,10 @@ impl UnmappedColumn {
 
 /// Whether a heading denotes the transaction type, as `Type`, `Event Type` and `Trans Code` do but `Order Type` does
 /// not.
-fn names_a_kind(name: &str) -> bool {
-    let words = words_of(name);
+fn is_transaction_type_heading(name: &str) -> bool {
+    let words = normalised_words(name);
     let is_code = words.len() == 2 && words[1] == "code" && words[0].starts_with("tran");
     is_code
-        || (words.iter().any(|it| TYPE_WORDS.has(it))
-            && words.iter().all(|it| TYPE_WORDS.has(it) || TRANSACTION_WORDS.has(it)))
+        || (words.iter().any(|it| TYPE_WORDS.matches(it))
+            && words.iter().all(|it| TYPE_WORDS.matches(it) || TRANSACTION_WORDS.matches(it)))
 }

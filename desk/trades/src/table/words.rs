@@ -6,7 +6,7 @@
 pub(super) struct WordList(pub(super) &'static str);
 
 impl WordList {
-    pub(super) fn has(self, key: &str) -> bool {
+    pub(super) fn matches(self, key: &str) -> bool {
         self.0.split(' ').any(|word| match (word.strip_prefix('*'), word.strip_suffix('*')) {
             (Some(part), _) => key.contains(part),
             (_, Some(start)) => key.starts_with(start),
@@ -15,14 +15,14 @@ impl WordList {
     }
 
     /// Whether the list matches the whole of `text` or any word in it.
-    pub(super) fn is_in(self, text: &str) -> bool {
-        self.has(&key_of(text)) || words_of(text).iter().any(|word| self.has(word))
+    pub(super) fn occurs_in(self, text: &str) -> bool {
+        self.matches(&normalised_key(text)) || normalised_words(text).iter().any(|word| self.matches(word))
     }
 }
 
 /// Reduces `text` to lower-case letters and digits, and removes the most common accents.
-pub(crate) fn key_of(text: &str) -> String {
-    let plain = |letter| match letter {
+pub(crate) fn normalised_key(text: &str) -> String {
+    let strip_accent = |letter| match letter {
         'ä' | 'à' | 'â' | 'á' => 'a',
         'ç' => 'c',
         'é' | 'è' | 'ê' | 'ë' => 'e',
@@ -32,11 +32,15 @@ pub(crate) fn key_of(text: &str) -> String {
         'ü' | 'ú' | 'û' | 'ù' => 'u',
         other => other,
     };
-    text.chars().flat_map(char::to_lowercase).filter(|character| character.is_alphanumeric()).map(plain).collect()
+    text.chars()
+        .flat_map(char::to_lowercase)
+        .filter(|character| character.is_alphanumeric())
+        .map(strip_accent)
+        .collect()
 }
 
 /// Splits `text` into normalised words, including at `camelCase` boundaries.
-pub(super) fn words_of(text: &str) -> Vec<String> {
+pub(super) fn normalised_words(text: &str) -> Vec<String> {
     let (mut spaced, mut was_lower) = (String::with_capacity(text.len()), false);
     for character in text.chars() {
         if std::mem::replace(&mut was_lower, character.is_lowercase()) && character.is_uppercase() {
@@ -44,5 +48,5 @@ pub(super) fn words_of(text: &str) -> Vec<String> {
         }
         spaced.push(if character.is_ascii_punctuation() { ' ' } else { character });
     }
-    spaced.split_whitespace().map(key_of).filter(|word| !word.is_empty()).collect()
+    spaced.split_whitespace().map(normalised_key).filter(|word| !word.is_empty()).collect()
 }

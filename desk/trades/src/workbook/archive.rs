@@ -11,7 +11,7 @@ use zip::ZipArchive;
 use zip::result::ZipError;
 
 use super::sheets::ROW_BYTES_MAX;
-use super::{MIB, damaged, encrypted, too_large};
+use super::{MIB, corruption_error, encrypted_error, too_large_error};
 use crate::fault::UnreadableFile;
 
 /// The maximum number of bytes read to list the archive's files, which bounds the memory used by the list.
@@ -31,15 +31,17 @@ pub(super) struct XmlAttributes<'a>(&'a BytesStart<'a>);
 
 impl XmlAttributes<'_> {
     pub(super) fn get(&self, name: &str) -> Option<String> {
-        let mut all = self.0.attributes();
-        let found = all.with_checks(false).flatten().find(|it| it.key.local_name().as_ref() == name.as_bytes())?;
+        let mut attributes = self.0.attributes();
+        let found =
+            attributes.with_checks(false).flatten().find(|it| it.key.local_name().as_ref() == name.as_bytes())?;
         Some(unescape(str::from_utf8(&found.value).ok()?).ok()?.into_owned())
     }
 
     /// Whether an attribute of this name, in any namespace, has this value.
-    pub(super) fn has(&self, name: &str, value: &str) -> bool {
-        let mut all = self.0.attributes();
-        all.with_checks(false)
+    pub(super) fn has_value(&self, name: &str, value: &str) -> bool {
+        let mut attributes = self.0.attributes();
+        attributes
+            .with_checks(false)
             .flatten()
             .any(|it| it.key.local_name().as_ref() == name.as_bytes() && *it.value == *value.as_bytes())
     }
@@ -49,22 +51,24 @@ impl XmlAttributes<'_> {
     }
 
     pub(super) fn number(&self, name: &str) -> Result<Option<u32>, UnreadableFile> {
-        self.get(name).map(|text| text.trim().parse().map_err(|fault| damaged(format!("{name}: {fault}")))).transpose()
+        self.get(name)
+            .map(|text| text.trim().parse().map_err(|fault| corruption_error(format!("{name}: {fault}"))))
+            .transpose()
     }
 }
 
 /// A reader that fails when it exceeds the budget in `remaining_bytes`.
 struct MeteredReader<R> {
     source: R,
-    left: Rc<Cell<u64>>,
+    remaining_bytes: Rc<Cell<u64>>,
 }
 
 impl<R: Read> Read for MeteredReader<R> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         let length = self.source.read(into)?;
-        let left = self.left.get().checked_sub(u64::try_from(length).unwrap_or(u64::MAX));
-        self.left.set(left.unwrap_or(0));
-        left.map(|_| length).ok_or_else(|| io::ErrorKind::FileTooLarge.into())
+        let remaining_bytes = self.remaining_bytes.get().checked_sub(u64::try_from(length).unwrap_or(u64::MAX));
+        self.remaining_bytes.set(remaining_bytes.unwrap_or(0));
+        remaining_bytes.map(|_| length).ok_or_else(|| io::ErrorKind::FileTooLarge.into())
     }
 }
 
@@ -82,49 +86,53 @@ pub(super) struct WorkbookArchive<R> {
 
 impl<R: Read + Seek> WorkbookArchive<R> {
     pub(super) fn open(source: R, unpacked_bytes_max: u64) -> Result<Self, UnreadableFile> {
-        let left = Rc::new(Cell::new(DIRECTORY_BYTES_MAX));
-        let zip = ZipArchive::new(MeteredReader { source, left: Rc::clone(&left) });
-        let zip = zip.map_err(|fault| match left.get() {
-            0 => damaged("its list of files is missing, or longer than 2 MiB"),
-            _ => damaged(fault),
+        let remaining_bytes = Rc::new(Cell::new(DIRECTORY_BYTES_MAX));
+        let zip = ZipArchive::new(MeteredReader { source, remaining_bytes: Rc::clone(&remaining_bytes) });
+        let zip = zip.map_err(|fault| match remaining_bytes.get() {
+            0 => corruption_error("its list of files is missing, or longer than 2 MiB"),
+            _ => corruption_error(fault),
         })?;
-        left.set(u64::MAX);
+        remaining_bytes.set(u64::MAX);
         Ok(Self { zip, unpacked_bytes: 0, unpacked_bytes_max })
     }
 
-    pub(super) fn has(&self, name: &str) -> bool {
+    pub(super) fn has_file(&self, name: &str) -> bool {
         self.zip.index_for_name(name).is_some()
     }
 
     /// Parses one XML file in the archive, and calls `visit` for each item in document order.
-    pub(super) fn walk(
+    pub(super) fn visit_xml(
         &mut self,
         name: &str,
         mut visit: impl FnMut(XmlItem<'_>) -> Result<(), UnreadableFile>,
     ) -> Result<(), UnreadableFile> {
         let file = self.zip.by_name(name).map_err(|fault| {
             let is_encrypted = matches!(fault, ZipError::UnsupportedArchive(ZipError::PASSWORD_REQUIRED));
-            if is_encrypted { encrypted() } else { damaged(format!("{name}: {fault}")) }
+            if is_encrypted { encrypted_error() } else { corruption_error(format!("{name}: {fault}")) }
         })?;
         // The declared size is safe to use, because the zip library fails as soon as a file unpacks to more.
         self.unpacked_bytes = self.unpacked_bytes.saturating_add(file.size());
         if self.unpacked_bytes > self.unpacked_bytes_max {
-            return Err(too_large(format!("it unpacks to more than {} MiB", self.unpacked_bytes_max / MIB)));
+            return Err(too_large_error(format!("it unpacks to more than {} MiB", self.unpacked_bytes_max / MIB)));
         }
-        let of_event = Rc::new(Cell::new(0));
-        let mut reader =
-            Reader::from_reader(BufReader::new(MeteredReader { source: file, left: Rc::clone(&of_event) }));
+        let event_budget = Rc::new(Cell::new(0));
+        let mut reader = Reader::from_reader(BufReader::new(MeteredReader {
+            source: file,
+            remaining_bytes: Rc::clone(&event_budget),
+        }));
         reader.config_mut().expand_empty_elements = true;
         let (mut buffer, mut depth) = (Vec::new(), 0);
         loop {
             buffer.clear();
-            of_event.set(EVENT_BYTES_MAX);
-            let event = reader.read_event_into(&mut buffer).map_err(|fault| match (of_event.get(), fault) {
-                (0, _) => too_large(format!("{name} has a string of more than 256 KiB")),
-                (_, fault) => damaged(format!("{name}: {fault}")),
+            event_budget.set(EVENT_BYTES_MAX);
+            let event = reader.read_event_into(&mut buffer).map_err(|fault| match (event_budget.get(), fault) {
+                (0, _) => too_large_error(format!("{name} has a string of more than 256 KiB")),
+                (_, fault) => corruption_error(format!("{name}: {fault}")),
             })?;
             match event {
-                Event::Start(_) if depth == DEPTH_MAX => return Err(damaged(format!("{name} is nested too deeply"))),
+                Event::Start(_) if depth == DEPTH_MAX => {
+                    return Err(corruption_error(format!("{name} is nested too deeply")));
+                }
                 Event::Start(tag) => {
                     depth += 1;
                     visit(XmlItem::Open(tag.local_name().as_ref(), XmlAttributes(&tag)))?;
@@ -133,14 +141,14 @@ impl<R: Read + Seek> WorkbookArchive<R> {
                     depth = depth.saturating_sub(1);
                     visit(XmlItem::Close(tag.local_name().as_ref()))?;
                 }
-                Event::Text(text) => visit(XmlItem::Text(str::from_utf8(&text).map_err(damaged)?))?,
-                Event::CData(text) => visit(XmlItem::Text(str::from_utf8(&text).map_err(damaged)?))?,
+                Event::Text(text) => visit(XmlItem::Text(str::from_utf8(&text).map_err(corruption_error)?))?,
+                Event::CData(text) => visit(XmlItem::Text(str::from_utf8(&text).map_err(corruption_error)?))?,
                 Event::GeneralRef(entity) => {
                     let entity = format!("&{};", String::from_utf8_lossy(&entity));
-                    visit(XmlItem::Text(&unescape(&entity).map_err(damaged)?))?;
+                    visit(XmlItem::Text(&unescape(&entity).map_err(corruption_error)?))?;
                 }
                 Event::Eof if depth == 0 => return Ok(()),
-                Event::Eof => return Err(damaged(format!("{name} is truncated"))),
+                Event::Eof => return Err(corruption_error(format!("{name} is truncated"))),
                 Event::Empty(_) | Event::Comment(_) | Event::Decl(_) | Event::PI(_) | Event::DocType(_) => {}
             }
         }
@@ -150,5 +158,5 @@ impl<R: Read + Seek> WorkbookArchive<R> {
 /// Appends to the text of a cell, and fails if the cell becomes too large.
 pub(super) fn append(text: &mut String, more: &str) -> Result<(), UnreadableFile> {
     text.push_str(more);
-    if text.len() > ROW_BYTES_MAX { Err(too_large("a cell has more than 64 KiB")) } else { Ok(()) }
+    if text.len() > ROW_BYTES_MAX { Err(too_large_error("a cell has more than 64 KiB")) } else { Ok(()) }
 }

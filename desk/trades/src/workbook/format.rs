@@ -25,17 +25,17 @@ pub(super) struct FormatSection {
     /// The number of decimal places displayed, or `None` to display all of them.
     pub(super) decimals: Option<u32>,
     /// How many times the displayed value is divided by 1,000: once for each comma after the digits.
-    pub(super) thousands: u32,
+    pub(super) thousands_scale: u32,
     /// The currency of the locale that the format code attaches to its currency sign.
     pub(super) local_currency: Option<&'static str>,
     /// The placeholders for integer digits (`None`) and the literal characters around and between them.
     pattern: Vec<Option<char>>,
     /// The minimum number of integer digits displayed.
-    zeros: usize,
+    integer_digits_min: usize,
     has_groups: bool,
     has_point: bool,
     /// Whether the section displays an exponent or a fraction.
-    is_notation: bool,
+    has_exponent_or_fraction: bool,
 }
 
 /// The unit that a format section displays next to the digits.
@@ -73,9 +73,9 @@ impl NumberFormat {
         loop {
             let mut section = FormatSection::default();
             while !rest.is_empty() && !rest.starts_with(';') {
-                rest = section.take(rest);
+                rest = section.parse_token(rest);
             }
-            section.is_date &= section.has_only_date_places();
+            section.is_date &= section.has_only_date_placeholders();
             sections.push(section);
             let Some(next) = rest.strip_prefix(';').filter(|_| sections.len() < 4) else { return Self(sections) };
             rest = next;
@@ -95,13 +95,13 @@ impl NumberFormat {
     }
 
     /// Returns `text` as the format displays it, or `None` if the format adds nothing.
-    pub(super) fn around_text(&self, text: &str) -> Option<String> {
+    pub(super) fn format_text(&self, text: &str) -> Option<String> {
         let section = self.0.last().filter(|it| it.is_for_text && !text.is_empty())?;
-        section.pattern.iter().flatten().any(|it| !it.is_whitespace()).then(|| section.filled(text))
+        section.pattern.iter().flatten().any(|it| !it.is_whitespace()).then(|| section.fill_placeholders(text))
     }
 
     /// Whether this format produces all the letters and currency signs in `displayed`.
-    pub(super) fn explains(&self, value: f64, displayed: &str) -> bool {
+    pub(super) fn matches_displayed_text(&self, value: f64, displayed: &str) -> bool {
         let section = self.section(value);
         let mut signs = displayed.chars().filter(|it| it.is_alphabetic() || currency::is_sign(*it));
         signs.all(|sign| section.pattern.contains(&Some(sign)) || (sign == 'E' && section.decimals.is_none()))
@@ -129,8 +129,8 @@ impl FormatSection {
         let name = match words.filter(|word| !word.is_empty()).collect::<Vec<_>>()[..] {
             [] => String::new(),
             [word] => is_unit(word).then(|| word.to_owned())?,
-            [sign, code] if is_unit(code) && currency::agrees(sign, code) => code.to_owned(),
-            [code, sign] if is_unit(code) && currency::agrees(sign, code) => code.to_owned(),
+            [sign, code] if is_unit(code) && currency::can_denote(sign, code) => code.to_owned(),
+            [code, sign] if is_unit(code) && currency::can_denote(sign, code) => code.to_owned(),
             [country, sign] if currency::is_currency(&format!("{country}{sign}")) => format!("{country}{sign}"),
             // the name of an issuer may have spaces
             [asset, ..] if asset.contains('@') && before.trim().is_empty() => after.trim().to_owned(),
@@ -142,22 +142,25 @@ impl FormatSection {
 
     /// Formats a number for use as an identifier. Returns `None` if the result would depend on the locale.
     pub(super) fn label(&self, digits: &str) -> Option<String> {
-        let is_local =
-            self.has_point || self.is_percentage || self.is_notation || (self.has_groups && digits.len() > 3);
-        (!is_local).then(|| if self.pattern.contains(&None) { self.filled(digits) } else { digits.to_owned() })
+        let depends_on_locale = self.has_point
+            || self.is_percentage
+            || self.has_exponent_or_fraction
+            || (self.has_groups && digits.len() > 3);
+        (!depends_on_locale)
+            .then(|| if self.pattern.contains(&None) { self.fill_placeholders(digits) } else { digits.to_owned() })
     }
 
     /// Returns the text that the section displays instead of the number, such as `cancelled`.
-    pub(super) fn replacement(&self) -> Option<String> {
+    pub(super) fn replacement_text(&self) -> Option<String> {
         self.pattern.iter().copied().collect::<Option<String>>().filter(|text| text.contains(char::is_alphabetic))
     }
 
     /// Fills the digit placeholders from the right. The leftmost placeholder takes all remaining digits.
-    pub(super) fn filled(&self, digits: &str) -> String {
-        let mut digits: Vec<char> = format!("{digits:0>width$}", width = self.zeros).chars().collect();
+    pub(super) fn fill_placeholders(&self, digits: &str) -> String {
+        let mut digits: Vec<char> = format!("{digits:0>width$}", width = self.integer_digits_min).chars().collect();
         let (first, mut reversed) = (self.pattern.iter().position(Option::is_none), Vec::new());
-        for (index, place) in self.pattern.iter().enumerate().rev() {
-            match place {
+        for (index, part) in self.pattern.iter().enumerate().rev() {
+            match part {
                 Some(character) => reversed.push(*character),
                 None if Some(index) == first => reversed.extend(digits.drain(..).rev()),
                 None => reversed.extend(digits.pop()),
@@ -169,27 +172,28 @@ impl FormatSection {
     /// Whether all literals between the digits are group separators, for groups of three digits or Indian groups of
     /// two.
     fn has_only_separators(&self, digits: &[Option<char>]) -> bool {
-        let mut places = 0;
+        let mut placeholders = 0;
         digits.iter().rev().all(|part| {
-            places += usize::from(part.is_none());
-            let ends_group = places >= 3 && (places % 3 == 0 || places % 2 == 1);
+            placeholders += usize::from(part.is_none());
+            let ends_group = placeholders >= 3 && (placeholders % 3 == 0 || placeholders % 2 == 1);
             match part {
                 None => true,
-                Some(' ' | '\u{a0}') if self.is_notation => true,
+                Some(' ' | '\u{a0}') if self.has_exponent_or_fraction => true,
                 // After a mandatory zero, a point or comma is a decimal mark.
-                Some('.' | ',') => ends_group && self.zeros <= places,
+                Some('.' | ',') => ends_group && self.integer_digits_min <= placeholders,
                 Some(other) => ends_group && (other.is_whitespace() || matches!(other, '\'' | '’' | '`' | '´' | '٬')),
             }
         })
     }
 
     /// Whether the digit placeholders are valid in a date format, which uses them only for fractions of a second.
-    fn has_only_date_places(&self) -> bool {
-        self.zeros == 0 && self.pattern.iter().filter(|it| it.is_none()).count() <= usize::from(self.has_point)
+    fn has_only_date_placeholders(&self) -> bool {
+        self.integer_digits_min == 0
+            && self.pattern.iter().filter(|it| it.is_none()).count() <= usize::from(self.has_point)
     }
 
     /// Reads the first token of a code, and returns the rest.
-    fn take<'a>(&mut self, code: &'a str) -> &'a str {
+    fn parse_token<'a>(&mut self, code: &'a str) -> &'a str {
         const PLACEHOLDERS: [char; 3] = ['0', '#', '?'];
         if let Some((_, rest)) = code.split_at_checked(7).filter(|(word, _)| word.eq_ignore_ascii_case("General")) {
             self.pattern.push(None);
@@ -204,11 +208,11 @@ impl FormatSection {
             '\\' if rest.starts_with('٫') => {}
             '\\' => self.pattern.extend(characters.next().map(Some)),
             '_' | '*' => drop(characters.next()),
-            '[' => self.take_bracket(&characters.by_ref().take_while(|it| *it != ']').collect::<String>()),
+            '[' => self.parse_bracket(&characters.by_ref().take_while(|it| *it != ']').collect::<String>()),
             '0' | '#' | '?' if self.has_point => self.decimals = self.decimals.map(|decimals| decimals + 1),
             '0' | '#' | '?' => {
-                self.zeros += usize::from(first == '0');
-                (self.decimals, self.thousands) = (Some(0), 0);
+                self.integer_digits_min += usize::from(first == '0');
+                (self.decimals, self.thousands_scale) = (Some(0), 0);
                 self.pattern.push(None);
             }
             '@' => {
@@ -219,10 +223,10 @@ impl FormatSection {
                 self.pattern.extend((!follows_digit).then_some(None));
                 (self.has_point, self.decimals) = (true, Some(0));
             }
-            ',' if follows_digit => (self.thousands, self.has_groups) = (self.thousands + 1, true),
-            'E' | 'e' | '/' if follows_digit && rest.trim_start_matches(['+', '-']).starts_with(is_place) => {
-                (self.decimals, self.is_notation) = (None, true);
-                return rest.trim_start_matches(['+', '-']).trim_start_matches(is_place);
+            ',' if follows_digit => (self.thousands_scale, self.has_groups) = (self.thousands_scale + 1, true),
+            'E' | 'e' | '/' if follows_digit && rest.trim_start_matches(['+', '-']).starts_with(is_placeholder) => {
+                (self.decimals, self.has_exponent_or_fraction) = (None, true);
+                return rest.trim_start_matches(['+', '-']).trim_start_matches(is_placeholder);
             }
             other => {
                 self.is_percentage |= other == '%';
@@ -235,12 +239,13 @@ impl FormatSection {
 
     /// Parses a bracketed token such as `[$€-407]`, `[>=100]` or `[h]`. Colours and numeral systems do not affect the
     /// value and are ignored.
-    fn take_bracket(&mut self, inner: &str) {
+    fn parse_bracket(&mut self, inner: &str) {
         let bound = inner.trim_start_matches(['<', '>', '=']);
         if let Some(currency) = inner.strip_prefix('$') {
             let (sign, locale) = currency.split_once('-').unwrap_or((currency, ""));
             self.pattern.extend(sign.chars().map(Some));
-            self.local_currency = currency::of_locale(locale).filter(|_| !sign.is_empty()).or(self.local_currency);
+            self.local_currency =
+                currency::code_for_locale(locale).filter(|_| !sign.is_empty()).or(self.local_currency);
         } else if bound.len() < inner.len() {
             let results = [('<', Ordering::Less), ('=', Ordering::Equal), ('>', Ordering::Greater)];
             let results = results.into_iter().filter(|(sign, _)| inner.contains(*sign)).map(|(_, result)| result);
@@ -253,7 +258,7 @@ impl FormatSection {
     }
 }
 
-const fn is_place(character: char) -> bool {
+const fn is_placeholder(character: char) -> bool {
     matches!(character, '0'..='9' | '#' | '?')
 }
 

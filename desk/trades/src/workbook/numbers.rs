@@ -25,45 +25,48 @@ pub(super) fn number_cell(value: f64, format: &NumberFormat, system: DateSystem,
     if section.is_date {
         return date_text(value, system).map_or_else(|| SheetCell::text("#NO DATE!"), |it| SheetCell::date(&it));
     }
-    let Some(stored) = exact(value, section.is_percentage) else { return inexact(value) };
-    let scaled = stored.shifted(-3 * i64::from(section.thousands));
+    let Some(stored) = exact_decimal(value, section.is_percentage) else { return scientific_cell(value) };
+    let scaled = stored.times_power_of_ten(-3 * i64::from(section.thousands_scale));
     let shown = section.decimals.map_or(scaled, |decimals| scaled?.rounded(decimals)).unwrap_or(Decimal::ZERO);
     let label = format
         .section(value)
-        .replacement()
+        .replacement_text()
         .or_else(|| section.label(&stored.to_string()).filter(|_| shown == stored && value >= 0.0));
 
     let decimals = section.decimals.unwrap_or(0);
     let (unit, decimals) = match section.unit() {
         Some(unit) => (unit.name, if unit.has_dashes { decimals.max(2) } else { decimals }),
-        None => (format!("[{}]", section.filled(&shown.with_decimals(decimals)).trim()), decimals),
+        None => (format!("[{}]", section.fill_placeholders(&shown.with_decimals(decimals)).trim()), decimals),
     };
     let unit = currency.filter(|_| unit.is_empty()).unwrap_or(&unit);
     // As in CSV, a displayed decimal point shows that the amount is not in minor units.
     let sign = if value < 0.0 { "-" } else { "" };
-    let written = |number: Decimal| format!("{sign}{} {unit}", number.with_decimals(decimals)).trim_end().to_owned();
+    let format_number =
+        |number: Decimal| format!("{sign}{} {unit}", number.with_decimals(decimals)).trim_end().to_owned();
     // Subtracting two large numbers leaves floating-point error in more significant digits.
-    let is_noise =
-        shown.distance(stored).and_then(|it| it.shifted(9)).is_some_and(|it| it <= stored && it <= Decimal::whole(10));
+    let is_float_error = shown
+        .abs_diff(stored)
+        .and_then(|it| it.times_power_of_ten(9))
+        .is_some_and(|it| it <= stored && it <= Decimal::from_integer(10));
     let kind = CellKind::Number {
-        shown: (!is_noise).then(|| written(shown)),
+        shown: (!is_float_error).then(|| format_number(shown)),
         label,
         local_currency: currency.or(section.local_currency).map(str::to_owned),
     };
-    SheetCell { text: written(if is_noise { shown } else { stored }), kind: Some(kind) }
+    SheetCell { text: format_number(if is_float_error { shown } else { stored }), kind: Some(kind) }
 }
 
 /// Recovers the intended absolute decimal value, discarding floating-point error beyond the 15th digit.
-pub(super) fn exact(value: f64, is_percentage: bool) -> Option<Decimal> {
+pub(super) fn exact_decimal(value: f64, is_percentage: bool) -> Option<Decimal> {
     let value = Some(value.abs()).filter(|value| *value < EXACT_VALUE_MAX)?;
     let with_digits = |digits: usize| format!("{value:.*e}", digits - 1).parse::<f64>().ok();
     // Treat the tail as floating-point error only if rounding to 13 and to 15 digits gives the same value.
-    let meant = with_digits(15).filter(|rounded| Some(*rounded) == with_digits(13)).unwrap_or(value);
-    Decimal::parse(&meant.to_string())?.shifted(if is_percentage { 2 } else { 0 })
+    let intended = with_digits(15).filter(|rounded| Some(*rounded) == with_digits(13)).unwrap_or(value);
+    Decimal::parse(&intended.to_string())?.times_power_of_ten(if is_percentage { 2 } else { 0 })
 }
 
 /// Writes a value in scientific notation, as a CSV export would, so that it is refused with the same message.
-fn inexact(value: f64) -> SheetCell {
+fn scientific_cell(value: f64) -> SheetCell {
     let text = format!("{value:.14E}");
     SheetCell::text(if text.contains("E-") { text } else { text.replace('E', "E+") })
 }

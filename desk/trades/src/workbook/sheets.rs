@@ -4,7 +4,7 @@
 use std::io::Write;
 use std::ops::Range;
 
-use super::{MIB, damaged, too_large};
+use super::{MIB, corruption_error, too_large_error};
 use crate::fault::{UnreadableFile, quoted};
 
 /// Marks the start of a numeric cell, and separates its representations.
@@ -33,7 +33,7 @@ pub(crate) struct UnpackedSheet {
     pub(crate) is_hidden: bool,
     pub(crate) bytes: Range<u64>,
     /// The merged ranges that span several rows. Only the first few in each column are recorded.
-    pub(crate) merged: Vec<MergedCells>,
+    pub(crate) merged_ranges: Vec<MergedCells>,
 }
 
 /// A range of merged cells. Row and column indices start at 0.
@@ -76,7 +76,11 @@ impl SheetCell {
 
     /// Creates an error cell, whose text is never read as a value.
     pub(super) fn error(name: &str) -> Self {
-        Self::text(if crate::number::damage(name).is_some() { name.to_owned() } else { format!("#ERROR {name}!") })
+        Self::text(if crate::number::describe_corruption(name).is_some() {
+            name.to_owned()
+        } else {
+            format!("#ERROR {name}!")
+        })
     }
 
     pub(super) fn boolean(is_true: bool) -> Self {
@@ -88,20 +92,20 @@ impl SheetCell {
         Self { text: text.trim_end_matches("T00:00:00").to_owned(), kind: Some(CellKind::Date) }
     }
 
-    fn marked(&self) -> String {
-        let plain = |text: &str| {
+    fn with_markers(&self) -> String {
+        let sanitise = |text: &str| {
             text.replace([NUMBER_MARKER, DATE_MARKER, FORMATTED_TEXT_MARKER, HIDDEN_ROW_MARKER], "\u{fffd}")
         };
-        let text = plain(&self.text);
+        let text = sanitise(&self.text);
         match &self.kind {
             None => text,
             Some(CellKind::Date) => format!("{DATE_MARKER}{text}"),
             Some(CellKind::FormattedText { shown }) => {
-                format!("{FORMATTED_TEXT_MARKER}{text}{FORMATTED_TEXT_MARKER}{}", plain(shown))
+                format!("{FORMATTED_TEXT_MARKER}{text}{FORMATTED_TEXT_MARKER}{}", sanitise(shown))
             }
             Some(CellKind::Number { shown, label, local_currency }) => {
                 let [shown, label, currency] =
-                    [shown, label, local_currency].map(|form| plain(form.as_deref().unwrap_or_default()));
+                    [shown, label, local_currency].map(|form| sanitise(form.as_deref().unwrap_or_default()));
                 format!("{NUMBER_MARKER}{text}{NUMBER_MARKER}{shown}{NUMBER_MARKER}{label}{NUMBER_MARKER}{currency}")
             }
         }
@@ -153,40 +157,41 @@ impl<'a> SheetWriter<'a> {
             name,
             is_hidden,
             bytes: self.written_bytes..self.written_bytes,
-            merged: Vec::new(),
+            merged_ranges: Vec::new(),
         });
         self.rows = 0;
         Ok(())
     }
 
-    pub(super) fn cell(&mut self, column: u64, cell: &SheetCell) -> Result<(), UnreadableFile> {
+    pub(super) fn add_cell(&mut self, column: u64, cell: &SheetCell) -> Result<(), UnreadableFile> {
         if cell.text.is_empty() {
             return Ok(());
         }
         if column >= COLUMNS_MAX {
-            return Err(too_large(format!("{} has a value beyond column {COLUMNS_MAX}", self.sheet_name())));
+            return Err(too_large_error(format!("{} has a value beyond column {COLUMNS_MAX}", self.sheet_name())));
         }
         if column < self.columns {
-            return Err(damaged("its cells are out of order"));
+            return Err(corruption_error("its cells are out of order"));
         }
         self.row.extend((self.columns.max(1)..=column).map(|_| ','));
         self.columns = column + 1;
         self.row.push('"');
-        self.row.push_str(&cell.marked().replace('"', "\"\""));
+        self.row.push_str(&cell.with_markers().replace('"', "\"\""));
         self.row.push('"');
         if self.row.len() > ROW_BYTES_MAX {
-            return Err(too_large(format!("{} has a row of more than 64 KiB", self.sheet_name())));
+            return Err(too_large_error(format!("{} has a row of more than 64 KiB", self.sheet_name())));
         }
         Ok(())
     }
 
-    pub(super) fn merged(&mut self, rows: Range<u64>, column: u64) {
-        let Some(all) = self.sheets.last_mut().map(|sheet| &mut sheet.merged) else { return };
+    pub(super) fn add_merged_range(&mut self, rows: Range<u64>, column: u64) {
+        let Some(ranges) = self.sheets.last_mut().map(|sheet| &mut sheet.merged_ranges) else { return };
         let has_room = || {
-            all.len() < MERGED_RANGES_MAX.1 && all.iter().filter(|it| it.column == column).count() < MERGED_RANGES_MAX.0
+            ranges.len() < MERGED_RANGES_MAX.1
+                && ranges.iter().filter(|it| it.column == column).count() < MERGED_RANGES_MAX.0
         };
         if rows.end > rows.start + 1 && has_room() {
-            all.push(MergedCells { rows, column });
+            ranges.push(MergedCells { rows, column });
         }
     }
 
@@ -196,21 +201,22 @@ impl<'a> SheetWriter<'a> {
             return Ok(());
         }
         if rows.end > ROWS_MAX {
-            return Err(too_large(format!("{} has a value beyond row {ROWS_MAX}", self.sheet_name())));
+            return Err(too_large_error(format!("{} has a value beyond row {ROWS_MAX}", self.sheet_name())));
         }
-        let gap = rows.start.checked_sub(self.rows).ok_or_else(|| damaged("its rows are out of order"))?;
+        let gap = rows.start.checked_sub(self.rows).ok_or_else(|| corruption_error("its rows are out of order"))?;
         let mut row = std::mem::take(&mut self.row) + "\n";
         if is_hidden {
             row.insert(usize::from(row.starts_with('"')), HIDDEN_ROW_MARKER);
         }
         self.written_bytes += gap + (rows.end - rows.start) * u64::try_from(row.len()).unwrap_or(MIB);
         if self.written_bytes > self.bytes_max {
-            return Err(too_large(format!("its cells unpack to more than {} MiB", self.bytes_max / MIB)));
+            return Err(too_large_error(format!("its cells unpack to more than {} MiB", self.bytes_max / MIB)));
         }
         (0..gap).try_for_each(|_| self.output.write_all(b"\n"))?;
         self.rows = rows.end;
         rows.into_iter().try_for_each(|_| self.output.write_all(row.as_bytes()))?;
-        self.sheets.last_mut().ok_or_else(|| damaged("a row is outside of any sheet"))?.bytes.end = self.written_bytes;
+        self.sheets.last_mut().ok_or_else(|| corruption_error("a row is outside of any sheet"))?.bytes.end =
+            self.written_bytes;
         Ok(())
     }
 
@@ -228,5 +234,5 @@ impl<'a> SheetWriter<'a> {
 
 /// Fails if a workbook that already has `sheets` sheets cannot have another.
 pub(super) fn check_sheet_count(sheets: usize) -> Result<(), UnreadableFile> {
-    if sheets < SHEETS_MAX { Ok(()) } else { Err(too_large(format!("it has more than {SHEETS_MAX} sheets"))) }
+    if sheets < SHEETS_MAX { Ok(()) } else { Err(too_large_error(format!("it has more than {SHEETS_MAX} sheets"))) }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::format::NumberFormat;
 use super::numbers::{DateSystem, number_cell};
 use super::sheets::{CellKind, SheetCell};
-use super::{damaged, too_large};
+use super::{corruption_error, too_large_error};
 use crate::fault::UnreadableFile;
 
 /// Excel allows at most 65,490 cell styles and about 250 number formats.
@@ -34,16 +34,16 @@ impl CellStyles {
         match self.styles.get(style).and_then(|format| self.formats.get(format)) {
             Some(format) => Ok(number_cell(value, format, system, None)),
             None if style == 0 => Ok(number_cell(value, &NumberFormat::built_in(0), system, None)),
-            None => Err(damaged("the style of a cell is missing")),
+            None => Err(corruption_error("the style of a cell is missing")),
         }
     }
 
     pub(super) fn text_cell(&self, style: usize, text: &str) -> SheetCell {
-        let shown = self.styles.get(style).and_then(|format| self.formats.get(format)?.around_text(text));
+        let shown = self.styles.get(style).and_then(|format| self.formats.get(format)?.format_text(text));
         SheetCell { text: text.to_owned(), kind: shown.map(|shown| CellKind::FormattedText { shown }) }
     }
 }
 
 pub(super) fn check_style_count(styles: usize, formats: usize) -> Result<(), UnreadableFile> {
-    if styles > STYLES_MAX || formats > FORMATS_MAX { Err(too_large("it has too many styles")) } else { Ok(()) }
+    if styles > STYLES_MAX || formats > FORMATS_MAX { Err(too_large_error("it has too many styles")) } else { Ok(()) }
 }

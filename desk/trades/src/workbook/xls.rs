@@ -8,7 +8,7 @@ use cfb::CompoundFile;
 use super::numbers::DateSystem;
 use super::sheets::{MISSING_FORMULA_VALUE, SheetCell, SheetWriter, check_sheet_count};
 use super::styles::CellStyles;
-use super::{MIB, damaged, encrypted, refused, too_large};
+use super::{MIB, content_error, corruption_error, encrypted_error, too_large_error};
 use crate::fault::UnreadableFile;
 
 /// The maximum size of an xls file, in bytes. The whole file is held in memory.
@@ -44,14 +44,14 @@ pub(super) fn unpack(source: impl Read + Seek, bytes: u64, writer: &mut SheetWri
     let stream = workbook_stream(source, bytes)?;
     let (mut book, mut records) = (XlsBook::default(), XlsRecords(&stream));
     if !matches!(records.next()?, (BEGIN_RECORD, record) if record.clone().u16()? == BIFF8) {
-        return Err(too_old());
+        return Err(old_version_error());
     }
-    while book.take(records.next()?)? {}
+    while book.apply_record(records.next()?)? {}
     let mut unread_from = 0;
     book.sheets.sort();
     for (start, name, is_hidden) in &book.sheets {
         let rest = stream.get(*start..).filter(|_| *start >= unread_from);
-        let mut records = XlsRecords(rest.ok_or_else(|| damaged("a sheet is missing"))?);
+        let mut records = XlsRecords(rest.ok_or_else(|| corruption_error("a sheet is missing"))?);
         writer.begin_sheet(name, *is_hidden)?;
         XlsSheet::read(&mut records)?.write(&book, writer)?;
         unread_from = stream.len() - records.0.len();
@@ -61,26 +61,26 @@ pub(super) fn unpack(source: impl Read + Seek, bytes: u64, writer: &mut SheetWri
 
 fn workbook_stream(source: impl Read + Seek, bytes: u64) -> Result<Vec<u8>, UnreadableFile> {
     if bytes > FILE_BYTES_MAX {
-        return Err(too_large("it is an xls, or encrypted, and larger than 32 MiB"));
+        return Err(too_large_error("it is an xls, or encrypted, and larger than 32 MiB"));
     }
-    let mut file = CompoundFile::open(source).map_err(|fault| damaged(format!("xls: {fault}")))?;
+    let mut file = CompoundFile::open(source).map_err(|fault| corruption_error(format!("xls: {fault}")))?;
     match ["Workbook", "EncryptedPackage", "Book"].map(|name| file.is_stream(name)) {
         [true, ..] => {}
-        [_, true, _] => return Err(encrypted()),
-        [.., true] => return Err(too_old()),
-        _ => return Err(refused("the file is an Office document, not a workbook: save the trades as CSV")),
+        [_, true, _] => return Err(encrypted_error()),
+        [.., true] => return Err(old_version_error()),
+        _ => return Err(content_error("the file is an Office document, not a workbook: save the trades as CSV")),
     }
     let mut stream = Vec::new();
-    file.open_stream("Workbook").and_then(|it| it.take(bytes).read_to_end(&mut stream)).map_err(damaged)?;
+    file.open_stream("Workbook").and_then(|it| it.take(bytes).read_to_end(&mut stream)).map_err(corruption_error)?;
     Ok(stream)
 }
 
-fn too_old() -> UnreadableFile {
-    refused("the workbook is an xls file from Excel 95 or older: save it as xlsx or CSV")
+fn old_version_error() -> UnreadableFile {
+    content_error("the workbook is an xls file from Excel 95 or older: save it as xlsx or CSV")
 }
 
-fn cut_off() -> UnreadableFile {
-    damaged("a record is truncated")
+fn truncation_error() -> UnreadableFile {
+    corruption_error("a record is truncated")
 }
 
 struct XlsRecords<'a>(&'a [u8]);
@@ -94,25 +94,26 @@ struct XlsRecord<'a> {
 
 impl<'a> XlsRecords<'a> {
     fn next(&mut self) -> Result<(u16, XlsRecord<'a>), UnreadableFile> {
-        let ([a, b, c, d], rest) = self.0.split_first_chunk().ok_or_else(cut_off)?;
-        let (data, following) = rest.split_at_checked(usize::from(u16::from_le_bytes([*c, *d]))).ok_or_else(cut_off)?;
+        let ([a, b, c, d], rest) = self.0.split_first_chunk().ok_or_else(truncation_error)?;
+        let (data, following) =
+            rest.split_at_checked(usize::from(u16::from_le_bytes([*c, *d]))).ok_or_else(truncation_error)?;
         self.0 = following;
         Ok((u16::from_le_bytes([*a, *b]), XlsRecord { data, following }))
     }
 }
 
 impl XlsRecord<'_> {
-    fn continued(&mut self) -> Result<(), UnreadableFile> {
-        let (CONTINUE_RECORD, next) = XlsRecords(self.following).next()? else { return Err(cut_off()) };
+    fn enter_continuation(&mut self) -> Result<(), UnreadableFile> {
+        let (CONTINUE_RECORD, next) = XlsRecords(self.following).next()? else { return Err(truncation_error()) };
         *self = next;
         Ok(())
     }
 
     fn bytes<const N: usize>(&mut self) -> Result<[u8; N], UnreadableFile> {
         if self.data.is_empty() {
-            self.continued()?;
+            self.enter_continuation()?;
         }
-        let (bytes, rest) = self.data.split_first_chunk().ok_or_else(cut_off)?;
+        let (bytes, rest) = self.data.split_first_chunk().ok_or_else(truncation_error)?;
         self.data = rest;
         Ok(*bytes)
     }
@@ -122,17 +123,17 @@ impl XlsRecord<'_> {
     }
 
     fn index(&mut self) -> Result<usize, UnreadableFile> {
-        usize::try_from(u32::from_le_bytes(self.bytes()?)).map_err(damaged)
+        usize::try_from(u32::from_le_bytes(self.bytes()?)).map_err(corruption_error)
     }
 
     fn text(&mut self) -> Result<String, UnreadableFile> {
         let length = self.u16()?;
-        self.text_of(length)
+        self.text_with_length(length)
     }
 
     /// Reads a string of `length` characters. Each continuation record specifies again whether characters have one or
     /// two bytes.
-    fn text_of(&mut self, length: u16) -> Result<String, UnreadableFile> {
+    fn text_with_length(&mut self, length: u16) -> Result<String, UnreadableFile> {
         let [mut flags] = self.bytes()?;
         let runs = if flags & 8 == 0 { 0 } else { usize::from(self.u16()?) };
         let phonetics = if flags & 4 == 0 { 0 } else { self.index()? };
@@ -148,7 +149,7 @@ impl XlsRecord<'_> {
     }
 
     /// Reads an RK number: a 30-bit integer or truncated float, optionally divided by 100.
-    fn short_number(&mut self) -> Result<f64, UnreadableFile> {
+    fn rk_number(&mut self) -> Result<f64, UnreadableFile> {
         let bytes = self.bytes()?;
         let value = match bytes[0] & 2 {
             0 => f64::from_bits(u64::from(u32::from_le_bytes(bytes) & !3) << 32),
@@ -161,33 +162,33 @@ impl XlsRecord<'_> {
 /// The workbook-level data that all sheets share.
 #[derive(Default)]
 struct XlsBook {
-    counts_from_1904: bool,
+    uses_1904_dates: bool,
     styles: CellStyles,
-    texts: Vec<Box<str>>,
+    shared_strings: Vec<Box<str>>,
     /// Each sheet's offset in the stream, its name, and whether it is hidden.
     sheets: Vec<(usize, String, bool)>,
 }
 
 impl XlsBook {
     /// Applies a workbook-level record, and returns whether more records follow.
-    fn take(&mut self, (kind, mut record): (u16, XlsRecord<'_>)) -> Result<bool, UnreadableFile> {
+    fn apply_record(&mut self, (kind, mut record): (u16, XlsRecord<'_>)) -> Result<bool, UnreadableFile> {
         match kind {
-            PASSWORD_RECORD => return Err(encrypted()),
-            DATE_1904_RECORD => self.counts_from_1904 = record.u16()? == 1,
+            PASSWORD_RECORD => return Err(encrypted_error()),
+            DATE_1904_RECORD => self.uses_1904_dates = record.u16()? == 1,
             FORMAT_RECORD => self.styles.add_format(u32::from(record.u16()?), &record.text()?)?,
             STYLE_RECORD => self.styles.add_style(u32::from(record.u16().and_then(|_font| record.u16())?))?,
             SHEET_RECORD => {
                 check_sheet_count(self.sheets.len())?;
                 let (start, [visibility, kind, length]) = (record.index()?, record.bytes()?);
-                let name = record.text_of(u16::from(length))?;
+                let name = record.text_with_length(u16::from(length))?;
                 self.sheets.extend((kind == 0).then_some((start, name, visibility & 3 != 0)));
             }
             STRING_TABLE_RECORD => {
                 let count = record.index().and_then(|_uses| record.index())?;
-                if self.texts.len() + count > CELLS_MAX {
-                    return Err(too_large(format!("it has more than {CELLS_MAX} strings")));
+                if self.shared_strings.len() + count > CELLS_MAX {
+                    return Err(too_large_error(format!("it has more than {CELLS_MAX} strings")));
                 }
-                (0..count).try_for_each(|_| record.text().map(|text| self.texts.push(text.into())))?;
+                (0..count).try_for_each(|_| record.text().map(|text| self.shared_strings.push(text.into())))?;
             }
             _ => {}
         }
@@ -208,11 +209,11 @@ struct XlsSheet {
     cells: BTreeMap<(u16, u16), (u16, XlsValue)>,
     hidden_rows: BTreeSet<u16>,
     /// The first row, last row and first column of each merged range.
-    merged: Vec<[u16; 3]>,
+    merged_ranges: Vec<[u16; 3]>,
     last_formula: (u16, u16),
     /// Whether any formula has a result or can visibly produce an empty string. Libraries that do not evaluate formulas
     /// save every result as empty.
-    is_computed: bool,
+    has_evaluated_formulas: bool,
 }
 
 impl XlsSheet {
@@ -222,19 +223,19 @@ impl XlsSheet {
         loop {
             match (records.next()?, depth) {
                 ((BEGIN_RECORD, _), _) => depth += 1,
-                (_, 0) => return Err(damaged("a sheet is missing")),
+                (_, 0) => return Err(corruption_error("a sheet is missing")),
                 ((END_RECORD, _), 1) => return Ok(sheet),
                 ((END_RECORD, _), _) => depth -= 1,
-                ((kind, record), 1) => sheet.take(kind, record)?,
+                ((kind, record), 1) => sheet.apply_record(kind, record)?,
                 _ => {}
             }
             if sheet.cells.len() > CELLS_MAX {
-                return Err(too_large(format!("a sheet has more than {CELLS_MAX} cells")));
+                return Err(too_large_error(format!("a sheet has more than {CELLS_MAX} cells")));
             }
         }
     }
 
-    fn take(&mut self, kind: u16, mut record: XlsRecord<'_>) -> Result<(), UnreadableFile> {
+    fn apply_record(&mut self, kind: u16, mut record: XlsRecord<'_>) -> Result<(), UnreadableFile> {
         match kind {
             ROW_RECORD => {
                 let (row, [.., flags]) = (record.u16()?, record.bytes::<11>()?);
@@ -243,7 +244,7 @@ impl XlsSheet {
             MERGED_CELLS_RECORD => {
                 for _ in 0..record.u16()? {
                     let [top, bottom, left, _right] = [record.u16()?, record.u16()?, record.u16()?, record.u16()?];
-                    self.merged.push([top, bottom, left]);
+                    self.merged_ranges.push([top, bottom, left]);
                 }
             }
             FORMULA_TEXT_RECORD => {
@@ -253,7 +254,7 @@ impl XlsSheet {
             MULTIPLE_RK_RECORD => {
                 let (row, first) = (record.u16()?, record.u16()?);
                 for column in (first..=u16::MAX).take(record.data.len() / 6) {
-                    self.cells.insert((row, column), (record.u16()?, XlsValue::Number(record.short_number()?)));
+                    self.cells.insert((row, column), (record.u16()?, XlsValue::Number(record.rk_number()?)));
                 }
             }
             NUMBER_RECORD
@@ -263,14 +264,14 @@ impl XlsSheet {
             | RICH_TEXT_RECORD
             | BOOLEAN_OR_ERROR_RECORD
             | FORMULA_RECORD => {
-                let (place, style) = ((record.u16()?, record.u16()?), record.u16()?);
+                let (position, style) = ((record.u16()?, record.u16()?), record.u16()?);
                 let has_empty_text =
                     record.data.get(16..).is_some_and(|code| code.windows(2).any(|it| it == EMPTY_TEXT));
-                let value = value(kind, record)?;
-                self.is_computed |=
+                let value = read_cell_value(kind, record)?;
+                self.has_evaluated_formulas |=
                     kind == FORMULA_RECORD && (has_empty_text || !matches!(value, XlsValue::EmptyResult));
-                self.cells.insert(place, (style, value));
-                self.last_formula = place;
+                self.cells.insert(position, (style, value));
+                self.last_formula = position;
             }
             _ => {}
         }
@@ -278,9 +279,9 @@ impl XlsSheet {
     }
 
     fn write(self, book: &XlsBook, writer: &mut SheetWriter<'_>) -> Result<(), UnreadableFile> {
-        let system = if book.counts_from_1904 { DateSystem::From1904 } else { DateSystem::From1900 };
-        for [top, bottom, left] in self.merged {
-            writer.merged(u64::from(top)..u64::from(bottom) + 1, u64::from(left));
+        let system = if book.uses_1904_dates { DateSystem::From1904 } else { DateSystem::From1900 };
+        for [top, bottom, left] in self.merged_ranges {
+            writer.add_merged_range(u64::from(top)..u64::from(bottom) + 1, u64::from(left));
         }
         let mut cells = self.cells.into_iter().peekable();
         while let Some(((row, column), (style, value))) = cells.next() {
@@ -288,12 +289,14 @@ impl XlsSheet {
                 XlsValue::Number(value) => book.styles.cell(usize::from(style), value, system)?,
                 XlsValue::Shared(index) => book.styles.text_cell(
                     usize::from(style),
-                    book.texts.get(index).ok_or_else(|| damaged("the text of a cell is missing"))?,
+                    book.shared_strings.get(index).ok_or_else(|| corruption_error("the text of a cell is missing"))?,
                 ),
                 XlsValue::Text(text) => book.styles.text_cell(usize::from(style), &text),
-                XlsValue::EmptyResult => SheetCell::text(if self.is_computed { "" } else { MISSING_FORMULA_VALUE }),
+                XlsValue::EmptyResult => {
+                    SheetCell::text(if self.has_evaluated_formulas { "" } else { MISSING_FORMULA_VALUE })
+                }
             };
-            writer.cell(u64::from(column), &cell)?;
+            writer.add_cell(u64::from(column), &cell)?;
             if cells.peek().is_none_or(|((next, _), _)| *next != row) {
                 writer.end_rows(u64::from(row)..u64::from(row) + 1, self.hidden_rows.contains(&row))?;
             }
@@ -302,7 +305,7 @@ impl XlsSheet {
     }
 }
 
-fn value(kind: u16, mut record: XlsRecord<'_>) -> Result<XlsValue, UnreadableFile> {
+fn read_cell_value(kind: u16, mut record: XlsRecord<'_>) -> Result<XlsValue, UnreadableFile> {
     let flag = |[value, is_error]: [u8; 2]| match (is_error, value) {
         (0, 0) => "FALSE",
         (0, _) => "TRUE",
@@ -313,7 +316,7 @@ fn value(kind: u16, mut record: XlsRecord<'_>) -> Result<XlsValue, UnreadableFil
         _ => "#VALUE!",
     };
     Ok(match kind {
-        RK_NUMBER_RECORD => XlsValue::Number(record.short_number()?),
+        RK_NUMBER_RECORD => XlsValue::Number(record.rk_number()?),
         SHARED_STRING_RECORD => XlsValue::Shared(record.index()?),
         TEXT_RECORD | RICH_TEXT_RECORD => XlsValue::Text(record.text()?.into()),
         BOOLEAN_OR_ERROR_RECORD => XlsValue::Text(flag(record.bytes()?).into()),

@@ -8,7 +8,7 @@ use super::archive::{WorkbookArchive, XmlItem, append};
 use super::numbers::DateSystem;
 use super::sheets::{MISSING_FORMULA_VALUE, SheetCell, SheetWriter, check_sheet_count};
 use super::styles::CellStyles;
-use super::{damaged, too_large};
+use super::{corruption_error, too_large_error};
 use crate::fault::{UnreadableFile, cell_name};
 
 /// The maximum size of the shared string table, which is held in memory. Allows a million strings of about 50 bytes
@@ -21,44 +21,51 @@ pub(super) fn unpack<R: Read + Seek>(
     archive: &mut WorkbookArchive<R>,
     writer: &mut SheetWriter<'_>,
 ) -> Result<(), UnreadableFile> {
-    let short = |text: Option<String>| text.filter(|text| text.len() <= NAME_BYTES_MAX).unwrap_or_default();
+    let bounded = |text: Option<String>| text.filter(|text| text.len() <= NAME_BYTES_MAX).unwrap_or_default();
     let (mut sheets, mut system) = (Vec::new(), DateSystem::From1900);
-    let mut is_computed = true;
-    archive.walk("xl/workbook.xml", |item| {
+    let mut has_evaluated_formulas = true;
+    archive.visit_xml("xl/workbook.xml", |item| {
         match item {
             Open(b"workbookPr", it) if it.is_set("date1904") => system = DateSystem::From1904,
-            Open(b"calcPr", it) if it.is_set("fullCalcOnLoad") => is_computed = false,
+            Open(b"calcPr", it) if it.is_set("fullCalcOnLoad") => has_evaluated_formulas = false,
             Open(b"sheet", it) => {
                 check_sheet_count(sheets.len())?;
                 let is_hidden = it.get("state").is_some_and(|state| state != "visible");
-                sheets.push((short(it.get("name")), short(it.get("id")), is_hidden));
+                sheets.push((bounded(it.get("name")), bounded(it.get("id")), is_hidden));
             }
             Open(..) | Text(_) | Close(_) => {}
         }
         Ok(())
     })?;
     let (mut paths, mut strings, mut styles) = (BTreeMap::new(), None, None);
-    archive.walk("xl/_rels/workbook.xml.rels", |item| {
+    archive.visit_xml("xl/_rels/workbook.xml.rels", |item| {
         if let Open(b"Relationship", it) = item {
-            let (id, target) = (short(it.get("Id")), short(it.get("Target")));
+            let (id, target) = (bounded(it.get("Id")), bounded(it.get("Target")));
             let path = target.strip_prefix('/').map_or_else(|| format!("xl/{target}"), str::to_owned);
-            match short(it.get("Type")).rsplit('/').next() {
+            match bounded(it.get("Type")).rsplit('/').next() {
                 Some("sharedStrings") => strings = Some(path),
                 Some("styles") => styles = Some(path),
-                _ if sheets.iter().any(|(_, of_sheet, _)| *of_sheet == id) => drop(paths.insert(id, path)),
+                _ if sheets.iter().any(|(_, sheet_id, _)| *sheet_id == id) => drop(paths.insert(id, path)),
                 _ => {}
             }
         }
         Ok(())
     })?;
-    let strings = strings.filter(|path| archive.has(path)).map(|path| SharedStrings::read(archive, &path));
+    let strings = strings.filter(|path| archive.has_file(path)).map(|path| SharedStrings::read(archive, &path));
     let styles = styles.map(|path| read_styles(archive, &path)).transpose()?.unwrap_or_default();
     let strings = strings.transpose()?.unwrap_or_default();
     for (name, id, is_hidden) in sheets {
         writer.begin_sheet(&name, is_hidden)?;
-        let mut sheet =
-            XlsxSheet { strings: &strings, styles: &styles, system, is_computed, place: XlsxCursor::default() };
-        archive.walk(paths.get(&id).ok_or_else(|| damaged("a sheet is missing"))?, |item| sheet.take(item, writer))?;
+        let mut sheet = XlsxSheet {
+            strings: &strings,
+            styles: &styles,
+            system,
+            has_evaluated_formulas,
+            cursor: XlsxCursor::default(),
+        };
+        archive.visit_xml(paths.get(&id).ok_or_else(|| corruption_error("a sheet is missing"))?, |item| {
+            sheet.handle_item(item, writer)
+        })?;
     }
     Ok(())
 }
@@ -72,7 +79,7 @@ struct CellText {
 }
 
 impl CellText {
-    fn take(&mut self, item: &XmlItem<'_>) -> Result<(), UnreadableFile> {
+    fn handle_item(&mut self, item: &XmlItem<'_>) -> Result<(), UnreadableFile> {
         match item {
             Open(b"t" | b"v", _) | Close(b"t" | b"v") => self.is_open = matches!(item, Open(..)),
             Open(b"rPh", _) | Close(b"rPh") => self.is_phonetic = matches!(item, Open(..)),
@@ -100,47 +107,49 @@ impl CellText {
 #[derive(Default)]
 struct SharedStrings {
     text: String,
-    ends: Vec<usize>,
+    end_offsets: Vec<usize>,
 }
 
 impl SharedStrings {
     fn read<R: Read + Seek>(archive: &mut WorkbookArchive<R>, path: &str) -> Result<Self, UnreadableFile> {
-        let (mut all, mut next) = (Self::default(), CellText::default());
-        archive.walk(path, |item| {
+        let (mut strings, mut next) = (Self::default(), CellText::default());
+        archive.visit_xml(path, |item| {
             if let Close(b"si") = item {
                 let text = next.finish();
-                if all.text.len() + text.len() + size_of_val(all.ends.as_slice()) > SHARED_STRINGS_BYTES_MAX {
-                    return Err(too_large("its strings take more than 64 MiB"));
+                if strings.text.len() + text.len() + size_of_val(strings.end_offsets.as_slice())
+                    > SHARED_STRINGS_BYTES_MAX
+                {
+                    return Err(too_large_error("its strings take more than 64 MiB"));
                 }
-                all.text.push_str(&text);
-                all.ends.push(all.text.len());
+                strings.text.push_str(&text);
+                strings.end_offsets.push(strings.text.len());
             }
-            next.take(&item)
+            next.handle_item(&item)
         })?;
-        Ok(all)
+        Ok(strings)
     }
 
     fn get(&self, index: usize) -> Option<&str> {
-        let start = index.checked_sub(1).map_or(Some(&0), |before| self.ends.get(before))?;
-        self.text.get(*start..*self.ends.get(index)?)
+        let start = index.checked_sub(1).map_or(Some(&0), |before| self.end_offsets.get(before))?;
+        self.text.get(*start..*self.end_offsets.get(index)?)
     }
 }
 
 fn read_styles<R: Read + Seek>(archive: &mut WorkbookArchive<R>, path: &str) -> Result<CellStyles, UnreadableFile> {
-    let (mut all, mut in_formats, mut in_styles) = (CellStyles::default(), false, false);
-    archive.walk(path, |item| {
+    let (mut styles, mut in_formats, mut in_styles) = (CellStyles::default(), false, false);
+    archive.visit_xml(path, |item| {
         match &item {
             Open(b"numFmts", _) | Close(b"numFmts") => in_formats = matches!(item, Open(..)),
             Open(b"cellXfs", _) | Close(b"cellXfs") => in_styles = matches!(item, Open(..)),
             Open(b"numFmt", it) if in_formats => {
-                all.add_format(it.number("numFmtId")?.unwrap_or(0), &it.get("formatCode").unwrap_or_default())?;
+                styles.add_format(it.number("numFmtId")?.unwrap_or(0), &it.get("formatCode").unwrap_or_default())?;
             }
-            Open(b"xf", it) if in_styles => all.add_style(it.number("numFmtId")?.unwrap_or(0))?,
+            Open(b"xf", it) if in_styles => styles.add_style(it.number("numFmtId")?.unwrap_or(0))?,
             Open(..) | Text(_) | Close(_) => {}
         }
         Ok(())
     })?;
-    Ok(all)
+    Ok(styles)
 }
 
 /// The row and the cell that are being read.
@@ -155,7 +164,7 @@ struct XlsxCursor {
     text: CellText,
     /// The content of the `v` element. The cell's type determines whether this or the inline string (`is`) is used.
     value: Option<String>,
-    inline: Option<String>,
+    inline_string: Option<String>,
 }
 
 struct XlsxSheet<'a> {
@@ -164,87 +173,91 @@ struct XlsxSheet<'a> {
     system: DateSystem,
     /// Whether saved formula results are real. Libraries that do not evaluate formulas save 0 for each, and request
     /// recalculation on load.
-    is_computed: bool,
-    place: XlsxCursor,
+    has_evaluated_formulas: bool,
+    cursor: XlsxCursor,
 }
 
 impl XlsxSheet<'_> {
-    fn take(&mut self, item: XmlItem<'_>, writer: &mut SheetWriter<'_>) -> Result<(), UnreadableFile> {
-        let place = &mut self.place;
+    fn handle_item(&mut self, item: XmlItem<'_>, writer: &mut SheetWriter<'_>) -> Result<(), UnreadableFile> {
+        let cursor = &mut self.cursor;
         match item {
             Open(b"row", it) => {
-                place.row = it.number("r")?.map_or(place.row, |row| u64::from(row.saturating_sub(1)));
-                (place.column, place.is_hidden) = (0, it.is_set("hidden"));
+                cursor.row = it.number("r")?.map_or(cursor.row, |row| u64::from(row.saturating_sub(1)));
+                (cursor.column, cursor.is_hidden) = (0, it.is_set("hidden"));
             }
             Close(b"row") => {
-                place.row += 1;
-                writer.end_rows(place.row - 1..place.row, place.is_hidden)?;
+                cursor.row += 1;
+                writer.end_rows(cursor.row - 1..cursor.row, cursor.is_hidden)?;
             }
             Open(b"c", it) => {
-                place.column = it.get("r").and_then(|name| column_of(&name)).unwrap_or(place.column);
-                place.style = usize::try_from(it.number("s")?.unwrap_or(0)).map_err(damaged)?;
-                (place.kind, place.has_formula, place.text) = (it.get("t"), false, CellText::default());
+                cursor.column = it.get("r").and_then(|name| column_index(&name)).unwrap_or(cursor.column);
+                cursor.style = usize::try_from(it.number("s")?.unwrap_or(0)).map_err(corruption_error)?;
+                (cursor.kind, cursor.has_formula, cursor.text) = (it.get("t"), false, CellText::default());
             }
             Open(b"mergeCell", it) => {
                 let range = it.get("ref").unwrap_or_default();
                 let (first, last) = range.split_once(':').unwrap_or_default();
                 let row = |name: &str| name.trim_start_matches(|it: char| it.is_ascii_alphabetic()).parse::<u32>().ok();
-                if let (Some(top), Some(bottom), Some(column)) = (row(first), row(last), column_of(first)) {
-                    writer.merged(u64::from(top.saturating_sub(1))..u64::from(bottom), column);
+                if let (Some(top), Some(bottom), Some(column)) = (row(first), row(last), column_index(first)) {
+                    writer.add_merged_range(u64::from(top.saturating_sub(1))..u64::from(bottom), column);
                 }
             }
             Close(name @ (b"v" | b"is")) => {
-                let slot = if name == b"v" { &mut place.value } else { &mut place.inline };
-                if slot.replace(std::mem::take(&mut place.text).finish()).is_some() {
-                    return Err(damaged(format!(
+                let slot = if name == b"v" { &mut cursor.value } else { &mut cursor.inline_string };
+                if slot.replace(std::mem::take(&mut cursor.text).finish()).is_some() {
+                    return Err(corruption_error(format!(
                         "cell {} has more than one value",
-                        cell_name(place.column, place.row + 1)
+                        cell_name(cursor.column, cursor.row + 1)
                     )));
                 }
             }
-            Open(b"f", _) => place.has_formula = true,
+            Open(b"f", _) => cursor.has_formula = true,
             Close(b"c") => {
                 let cell = self.cell()?;
-                writer.cell(self.place.column, &cell)?;
-                self.place.column += 1;
+                writer.add_cell(self.cursor.column, &cell)?;
+                self.cursor.column += 1;
             }
-            other @ (Open(..) | Text(_) | Close(_)) => place.text.take(&other)?,
+            other @ (Open(..) | Text(_) | Close(_)) => cursor.text.handle_item(&other)?,
         }
         Ok(())
     }
 
     fn cell(&mut self) -> Result<SheetCell, UnreadableFile> {
-        let (kind, text) = match (self.place.kind.as_deref(), self.place.value.take(), self.place.inline.take()) {
-            (Some("inlineStr"), _, Some(text)) | (None | Some("str"), None, Some(text)) => (Some("str"), text),
-            (_, None, Some(_)) => return Ok(SheetCell::error("INLINE TEXT IN A CELL OF ANOTHER TYPE")),
-            (kind, value, _) => (kind, value.unwrap_or_default()),
-        };
+        let (kind, text) =
+            match (self.cursor.kind.as_deref(), self.cursor.value.take(), self.cursor.inline_string.take()) {
+                (Some("inlineStr"), _, Some(text)) | (None | Some("str"), None, Some(text)) => (Some("str"), text),
+                (_, None, Some(_)) => return Ok(SheetCell::error("INLINE TEXT IN A CELL OF ANOTHER TYPE")),
+                (kind, value, _) => (kind, value.unwrap_or_default()),
+            };
         Ok(match kind {
-            _ if self.place.has_formula && !self.is_computed && text.trim() == "0" => {
+            _ if self.cursor.has_formula && !self.has_evaluated_formulas && text.trim() == "0" => {
                 SheetCell::text(MISSING_FORMULA_VALUE)
             }
-            Some("str" | "inlineStr") => self.styles.text_cell(self.place.style, &text),
+            Some("str" | "inlineStr") => self.styles.text_cell(self.cursor.style, &text),
             _ if text.trim().is_empty() => {
-                SheetCell::text(if self.place.has_formula { MISSING_FORMULA_VALUE } else { "" })
+                SheetCell::text(if self.cursor.has_formula { MISSING_FORMULA_VALUE } else { "" })
             }
             Some("s") => {
                 let shared = text.trim().parse().ok().and_then(|index| self.strings.get(index));
-                self.styles.text_cell(self.place.style, shared.ok_or_else(|| damaged("the text of a cell is missing"))?)
+                self.styles.text_cell(
+                    self.cursor.style,
+                    shared.ok_or_else(|| corruption_error("the text of a cell is missing"))?,
+                )
             }
             Some("b") => SheetCell::boolean(!matches!(text.trim(), "0" | "false")),
             Some("d") => SheetCell::date(&text),
             Some("e") => SheetCell::error(&text),
 
             Some("n") | None => {
-                self.styles.cell(self.place.style, text.trim().parse().map_err(damaged)?, self.system)?
+                self.styles.cell(self.cursor.style, text.trim().parse().map_err(corruption_error)?, self.system)?
             }
-            Some(other) => return Err(damaged(format!("a cell has the type {other}"))),
+            Some(other) => return Err(corruption_error(format!("a cell has the type {other}"))),
         })
     }
 }
 
 /// Returns the zero-based column index of a cell address such as `AB12`.
-fn column_of(name: &str) -> Option<u64> {
+fn column_index(name: &str) -> Option<u64> {
     let letters = name.bytes().take_while(u8::is_ascii_alphabetic).take(8).map(|letter| letter.to_ascii_uppercase());
     letters.fold(0_u64, |column, letter| column * 26 + u64::from(letter - b'A') + 1).checked_sub(1)
 }

@@ -2,7 +2,7 @@
 
 use trades::{FileMapping, NamedMapping, ReadingOptions, ReviewFault};
 
-use crate::reading::{options, read, read_answered, read_with, reviewed};
+use crate::reading::{options, read, read_with, read_with_settings, review_file};
 
 pub(crate) const TRADE_WITH_AMOUNT: [&str; 2] = ["ref;side;cpty;qty;isin;amount;ccy", "T;buy;bob;10;X;1000.00;EUR"];
 pub(crate) const TRADE_WITH_NET_AMOUNT: [&str; 2] =
@@ -13,29 +13,29 @@ pub(crate) const PAYMENT: [&str; 2] = ["ref;to;amount;ccy", "P;bob;1000.00;EUR"]
 const INSTRUCTION: [&str; 2] = ["action;ref;party;counterparty;deliver", "pay;P;alice;bob;1000.00 EUR"];
 
 /// Appends extra columns, written as `Fee=1.50;Note=late`, to a one-row table.
-pub(crate) fn with([header, row]: [&str; 2], more: &str) -> String {
-    let (headings, values): (Vec<_>, Vec<_>) = more.split(';').map(|column| column.split_once('=').unwrap()).unzip();
+pub(crate) fn with_columns([header, row]: [&str; 2], extra: &str) -> String {
+    let (headings, values): (Vec<_>, Vec<_>) = extra.split(';').map(|column| column.split_once('=').unwrap()).unzip();
     format!("{header};{}\n{row};{}\n", headings.join(";"), values.join(";"))
 }
 
 /// Asserts that every result contains its expected text, and reports all failures together.
-pub(crate) fn expect_all(cases: impl IntoIterator<Item = (String, String, &'static str)>) {
-    let wrong = cases.into_iter().filter(|(_, found, expected)| !found.contains(expected));
-    let wrong: Vec<String> =
-        wrong.map(|(file, found, expected)| format!("{file}\n  is {found}\n  not {expected}")).collect();
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+pub(crate) fn assert_all_contain(cases: impl IntoIterator<Item = (String, String, &'static str)>) {
+    let failures = cases.into_iter().filter(|(_, found, expected)| !found.contains(expected));
+    let failures: Vec<String> =
+        failures.map(|(file, found, expected)| format!("{file}\n  is {found}\n  not {expected}")).collect();
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
 #[test]
-fn each_known_case_has_its_right_result() {
+fn each_regression_file_gives_its_expected_result() {
     let bond = include_str!("../cases/bond-price-percent.csv");
     let cash = include_str!("../cases/cash-column-ignored.csv");
     let account = include_str!("../cases/account-column-ignored.csv");
     let dated = include_str!("../cases/date-column-ignored.csv");
     let two_assets = include_str!("../cases/ticker-outranks-isin.csv");
     assert!(read(bond)[0].starts_with("refused: line 2: \"5152.50\" in column \"principal\" is not read"));
-    for answer in ["columns=principal:net_amount", "columns=price:price_in_percent"] {
-        assert!(read_answered(bond, answer)[0].starts_with("BP-1: alice 5152.5"));
+    for setting in ["columns=principal:net_amount", "columns=price:price_in_percent"] {
+        assert!(read_with_settings(bond, setting)[0].starts_with("BP-1: alice 5152.5"));
     }
     assert_eq!(read(cash), ["CC-1: alice 10085.00 EUR <> bob 100 DE0001102580"]);
     assert_eq!(read(dated), ["DC-1: alice 1000.00 EUR <> bob 10 DE0001102580 on 2099-01-15"]);
@@ -43,22 +43,26 @@ fn each_known_case_has_its_right_result() {
         read(account)[0]
             .contains("read it as party (columns=account:party) or ignore this column (columns=account:ignore)")
     );
-    assert_eq!(read_answered(account, "columns=Account:party"), ["AC-1: carol 1000.00 EUR <> bob 10 DE0001102580"]);
+    assert_eq!(
+        read_with_settings(account, "columns=Account:party"),
+        ["AC-1: carol 1000.00 EUR <> bob 10 DE0001102580"]
+    );
     assert_eq!(
         read(two_assets),
         ["TI-1: isin: \"DE0001102580\" and ticker: \"BOND\" are different assets: correct one of them"]
     );
-    let ends = |file| read(file).iter().map(|line| line.rsplit(' ').next().unwrap().to_owned()).collect::<Vec<_>>();
-    assert_eq!(ends(include_str!("../cases/cancel-column-ignored.csv")), ["cancelled", "held", "held"]);
+    let last_words =
+        |file| read(file).iter().map(|line| line.rsplit(' ').next().unwrap().to_owned()).collect::<Vec<_>>();
+    assert_eq!(last_words(include_str!("../cases/cancel-column-ignored.csv")), ["cancelled", "held", "held"]);
     assert_eq!(
-        ends(include_str!("../cases/amend-action.csv")),
+        last_words(include_str!("../cases/amend-action.csv")),
         ["cancelled", "cancelled", "held", "held", "cancelled"]
     );
 }
 
 #[test]
 fn an_ordinary_export_raises_no_question() {
-    let anywhere = "Trade Date=2027-01-13|Trader=carol|Venue=XLON|Comment=call carol if it is cancelled by 2099-01-01|Status=Confirmed|\
+    let common_columns = "Trade Date=2027-01-13|Trader=carol|Venue=XLON|Comment=call carol if it is cancelled by 2099-01-01|Status=Confirmed|\
         Settlement Status=New|Match Status=Matched|Security Name=Reverse Convertible|Book=RATES-1|Order ID=20270001|\
         Created=2027-01-15 09:30:00|Execution Time=09:30:00|Version=1|Cancelled=N|On Hold=false|Reversal Flag=0|Fee=0.00|Commission=|\
         Approved=Y|Approved by=carol|Type=Outright|Broker=XYZ Ltd|Counterparty LEI=5493001KJTIIGC8Y1R12|Counterparty Account=77|\
@@ -68,15 +72,15 @@ fn an_ordinary_export_raises_no_question() {
         Tax ID=123456|Entered on=2027-01-02";
     let mut cases: Vec<_> = [TRADE_WITH_AMOUNT, TRADE_WITH_PRICE, TWO_SIDED_TRADE, PAYMENT, INSTRUCTION]
         .into_iter()
-        .flat_map(|base| anywhere.split('|').map(move |more| (base, more)))
+        .flat_map(|base| common_columns.split('|').map(move |extra| (base, extra)))
         .collect();
     let net = "Price=99.00;Commission=10.00|Gross Amount=990.00;Fees=4.00;Tax=6.00|Price=98.50|Amount=990.00;Fee=10.00|\
                Accrued Interest=12.00|Price=120;Price Currency=USD;FX Rate=0.8333|Maturity Date=2031-02-15;Coupon=2.5;Yield=2.61|\
                Security Name=Reverse Convertible 2.5% 2031|Interest Rate=2.5";
-    cases.extend(net.split('|').map(|more| (TRADE_WITH_NET_AMOUNT, more)));
+    cases.extend(net.split('|').map(|extra| (TRADE_WITH_NET_AMOUNT, extra)));
     let plain = "Price=100|Price=10000|Price=99.00;Fee=10.00|Principal=1000.00|Nominal=10|Amount=1000|ID=1|Price=50;Multiplier=2|\
                  Ticker=unknown|Dr/Cr=DR|Date=2027-01-02;Value Date=2027-01-14|Action=New|Action=Buy";
-    cases.extend(plain.split('|').map(|more| (TRADE_WITH_AMOUNT, more)));
+    cases.extend(plain.split('|').map(|extra| (TRADE_WITH_AMOUNT, extra)));
     cases.extend([
         (TRADE_WITH_PRICE, "Factor=1.0"),
         (TRADE_WITH_PRICE, "Gross=1000"),
@@ -89,14 +93,15 @@ fn an_ordinary_export_raises_no_question() {
         (PAYMENT, "D/C=D"),
         (PAYMENT, "Balance=-17.20"),
     ]);
-    let wrong = cases.into_iter().filter(|(base, more)| read(with(*base, more)) != read(base.join("\n")));
-    let wrong: Vec<_> = wrong.map(|(base, more)| format!("{more}: {:?}", read(with(base, more)))).collect();
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    let failures = cases.into_iter().filter(|(base, extra)| read(with_columns(*base, extra)) != read(base.join("\n")));
+    let failures: Vec<_> =
+        failures.map(|(base, extra)| format!("{extra}: {:?}", read(with_columns(base, extra)))).collect();
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
 #[test]
-fn a_column_that_could_change_a_row_is_a_question_whose_answers_all_work() {
-    let anywhere = "Sett. Dt=2099-01-15|Abwicklungstag=15.01.2099|Date de livraison=15/01/2099|Fecha de pago=15/01/2099|X=2099-01-15|\
+fn an_ambiguous_column_raises_a_question_and_every_offered_choice_resolves_it() {
+    let common_columns = "Sett. Dt=2099-01-15|Abwicklungstag=15.01.2099|Date de livraison=15/01/2099|Fecha de pago=15/01/2099|X=2099-01-15|\
         Expected Settlement Date=72700|Cycle=T+2|Trade Date=2099-01-15|Date=2099-01-15;Value Date=2027-01-14|Match Status=Unmatched|\
         Bearbeitungsstatus=storniert|État=annulé|X=Cancelled|=on hold|Event=Reversal|Comment=CANCELLED|Note=please do not settle|\
         Cancel Indicator=Y|Storno=X|Gesperrt=ja|PossDup=Y|Is Duplicate=true|Correction=1|Replaces=T-0|Version=2|Approved=N|X=yes|\
@@ -105,51 +110,53 @@ fn a_column_that_could_change_a_row_is_a_question_whose_answers_all_work() {
         Pay by=2099-01-15|Exchange Fee=1.50|Commission Rate=0.1%|Accrued Coupon=3.20|Venue=Cancelled";
     let mut cases: Vec<_> = [TRADE_WITH_AMOUNT, TRADE_WITH_PRICE, TWO_SIDED_TRADE, PAYMENT, INSTRUCTION]
         .into_iter()
-        .flat_map(|base| anywhere.split('|').map(move |more| (base, more)))
+        .flat_map(|base| common_columns.split('|').map(move |extra| (base, extra)))
         .collect();
     let plain = "Account=carol|Account=bob|Portfolio=4711|Depot=12|Compte=carol|Cuenta=carol|Price=90|Amount=900|Nominal=10000|\
                  Type=Sell|B/S=S|Counterparty=carol|Payer=bob|Price=100;Fee=5|Pool Factor=0.5|Underlying=BOND|Net=900|Signed Qty=-10";
-    cases.extend(plain.split('|').map(|more| (TRADE_WITH_AMOUNT, more)));
+    cases.extend(plain.split('|').map(|extra| (TRADE_WITH_AMOUNT, extra)));
     let priced = "Factor=0.8|Multiplier=100|Price Type=PCT|Asset Class=Bond|Maturity=2031-02-15|Price Currency=USD|\
                   Price Currency=GBp|FX Rate=1.1|Dirty Price=101.2|Price per=100";
-    cases.extend(priced.split('|').map(|more| (TRADE_WITH_PRICE, more)));
-    cases.extend(["Price=50", "Cash Amount=500", "Settlement Amount=990.00"].map(|more| (TRADE_WITH_NET_AMOUNT, more)));
-    cases.extend(["Side=Sell", "Party=carol", "Counterparty=carol"].map(|more| (TWO_SIDED_TRADE, more)));
+    cases.extend(priced.split('|').map(|extra| (TRADE_WITH_PRICE, extra)));
+    cases.extend(
+        ["Price=50", "Cash Amount=500", "Settlement Amount=990.00"].map(|extra| (TRADE_WITH_NET_AMOUNT, extra)),
+    );
+    cases.extend(["Side=Sell", "Party=carol", "Counterparty=carol"].map(|extra| (TWO_SIDED_TRADE, extra)));
     cases.extend(
         ["Type=Incoming", "Credit=1000.00", "Signed Amount=-1000.00", "Cpty=carol", "S/H=H"]
-            .map(|more| (PAYMENT, more)),
+            .map(|extra| (PAYMENT, extra)),
     );
-    cases.extend(["Amount=5", "Currency=USD"].map(|more| (INSTRUCTION, more)));
-    let mut wrong = Vec::new();
-    for file in cases.into_iter().map(|(base, more)| with(base, more)) {
-        let Err(ReviewFault::Questions(asked)) = reviewed(file.as_bytes(), options()) else {
-            wrong.push(format!("{file}  {:?}", read(&file)));
+    cases.extend(["Amount=5", "Currency=USD"].map(|extra| (INSTRUCTION, extra)));
+    let mut failures = Vec::new();
+    for file in cases.into_iter().map(|(base, extra)| with_columns(base, extra)) {
+        let Err(ReviewFault::Questions(raised)) = review_file(file.as_bytes(), options()) else {
+            failures.push(format!("{file}  {:?}", read(&file)));
             continue;
         };
-        let question = &asked.questions[0];
-        assert!(!question.readings.is_empty(), "{file}");
-        for reading in &question.readings {
-            let found = read_answered(&file, &format!("{}={}", question.option, reading.answer)).concat();
-            if found.contains("does not fit the file") || found.contains(&question.subject()) {
-                wrong.push(format!("{file}  {}: {found}", reading.answer));
+        let question = &raised.questions[0];
+        assert!(!question.interpretations.is_empty(), "{file}");
+        for reading in &question.interpretations {
+            let found = read_with_settings(&file, &format!("{}={}", question.option, reading.option_value)).concat();
+            if found.contains("does not fit the file") || found.contains(&question.summary()) {
+                failures.push(format!("{file}  {}: {found}", reading.option_value));
             }
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
 #[test]
-fn a_value_in_the_last_row_stops_the_first() {
+fn an_ambiguous_value_in_the_last_row_blocks_the_whole_file() {
     let file = format!("ref,to,amount,extra\n{}Q,bob,1 USD,carol\n", "P,bob,1 USD,\n".repeat(10_000));
     assert!(read(file)[0].starts_with("refused: line 10002: \"carol\" in column \"extra\""));
 }
 
 #[test]
-fn a_mapping_says_what_a_column_means() {
+fn a_mapping_assigns_meanings_to_columns() {
     let priced =
         |heading: &str, cells: &str| format!("ref;side;cpty;nominal;isin;{heading};ccy\nT;buy;bob;10;X;{cells}");
     let german = "Nr;Wer;Summe\nP;bob;5 EUR".to_owned();
-    expect_all(
+    assert_all_contain(
         [
             (german.clone(), "", "has no header"),
             (german.clone(), "Nr:reference, Wer:payee, Summe:amount", "P: alice pay bob 5 EUR"),
@@ -164,31 +171,35 @@ fn a_mapping_says_what_a_column_means() {
             (priced("price", "99.5;EUR"), "", "columns=price:price_in_percent"),
             (priced("Price per 100", "99.5;EUR"), "price_per_100:price_in_percent", "alice 9.95 EUR"),
             (
-                with(TRADE_WITH_PRICE, "Accrued=2.50;Fee=0.5"),
+                with_columns(TRADE_WITH_PRICE, "Accrued=2.50;Fee=0.5"),
                 "accrued:added_amount,fee:deducted_amount,price:price_per_unit",
                 "alice 1002.0 EUR",
             ),
-            (with(TRADE_WITH_PRICE, "Factor=0.8"), "factor:price_factor", "alice 800.0 EUR"),
-            (with(TRADE_WITH_AMOUNT, "Amount=900"), "", "(columns=column_8:amount,column_6:ignore)"),
-            (with(TRADE_WITH_AMOUNT, "Amount=900"), "column_8:amount,column_6:ignore", "alice 900 EUR"),
-            (with(TRADE_WITH_AMOUNT, "Fee=1"), "column_8:ignore", "has no column \"column_8\""),
-            (with(PAYMENT, "S/H=H"), "s_h:debit_credit", "is not a debit"),
-            (with(PAYMENT, "Gesperrt=J"), "gesperrt:hold", "EUR held"),
-            (with(PAYMENT, "Fee=1"), "fee:ignore,tax:ignore", "P: alice pay bob 1000.00 EUR"),
-            (with(PAYMENT, "Kind=x"), "kind:terms", "column \"Kind\" does not apply"),
+            (with_columns(TRADE_WITH_PRICE, "Factor=0.8"), "factor:price_factor", "alice 800.0 EUR"),
+            (with_columns(TRADE_WITH_AMOUNT, "Amount=900"), "", "(columns=column_8:amount,column_6:ignore)"),
+            (with_columns(TRADE_WITH_AMOUNT, "Amount=900"), "column_8:amount,column_6:ignore", "alice 900 EUR"),
+            (with_columns(TRADE_WITH_AMOUNT, "Fee=1"), "column_8:ignore", "has no column \"column_8\""),
+            (with_columns(PAYMENT, "S/H=H"), "s_h:debit_credit", "is not a debit"),
+            (with_columns(PAYMENT, "Gesperrt=J"), "gesperrt:hold", "EUR held"),
+            (with_columns(PAYMENT, "Fee=1"), "fee:ignore,tax:ignore", "P: alice pay bob 1000.00 EUR"),
+            (with_columns(PAYMENT, "Kind=x"), "kind:terms", "column \"Kind\" does not apply"),
         ]
         .map(|(file, columns, expected)| {
-            (format!("{file} {columns}"), read_answered(&file, &format!("columns={columns}")).concat(), expected)
+            (
+                format!("{file} {columns}"),
+                read_with_settings(&file, &format!("columns={columns}")).concat(),
+                expected,
+            )
         }),
     );
 }
 
 #[test]
-fn rows_that_are_not_what_they_seem_do_not_settle() {
+fn misleading_or_contradictory_rows_do_not_settle() {
     let securities = |names: &str| format!("ref;side;cpty;qty;amount;isin;ticker;cusip\nT;buy;bob;1;5 EUR;{names}");
     let payments = |rows: &str| format!("ref;to;amount;ccy\n{rows}");
-    let due = |date: &str| with(PAYMENT, &format!("Value Date={date}"));
-    expect_all(
+    let due = |date: &str| with_columns(PAYMENT, &format!("Value Date={date}"));
+    assert_all_contain(
         [
             (securities("DE0001102580;BUND;"), "bob 1 DE0001102580"),
             (securities(";BOND;"), "bob 1 BOND"),
@@ -221,10 +232,10 @@ fn rows_that_are_not_what_they_seem_do_not_settle() {
             (due("16.01.2027 01:00 +0900"), "EUR at 1800028800000"),
             (due("1/15/2027 11:00 AM EST"), "EUR at 1800028800000"),
             (due("2027-01-15 16:00 IST"), "zone that is not understood"),
-            (with(PAYMENT, "Status=####"), "may mean that the row is not to be settled"),
-            (with(PAYMENT, "Status=New;Settlement Status=Cancelled"), "EUR cancelled"),
-            (with(PAYMENT, "Hold=Y"), "EUR held"),
-            (with(TRADE_WITH_AMOUNT, "Action=Sell"), "contradicts the side"),
+            (with_columns(PAYMENT, "Status=####"), "may mean that the row is not to be settled"),
+            (with_columns(PAYMENT, "Status=New;Settlement Status=Cancelled"), "EUR cancelled"),
+            (with_columns(PAYMENT, "Hold=Y"), "EUR held"),
+            (with_columns(TRADE_WITH_AMOUNT, "Action=Sell"), "contradicts the side"),
             (
                 "Referencia;Comprador;Vendedor;Cantidad;ISIN;Importe;Divisa\nT;alice;bob;1;X;5;EUR".to_owned(),
                 "bob 1 X <> alice 5 EUR",
@@ -236,16 +247,18 @@ fn rows_that_are_not_what_they_seem_do_not_settle() {
 
 #[test]
 fn a_saved_mapping_is_used_for_its_header_and_named_in_the_list_of_columns() {
-    let file = with(PAYMENT, "Fee=1,50;Note=x");
+    let file = with_columns(PAYMENT, "Fee=1,50;Note=x");
     let saved = |name: &str, header: &str| {
-        let mut answers = FileMapping::default();
-        answers.answer("columns", "Fee:ignore").unwrap();
-        NamedMapping { name: name.to_owned(), header: header.split(';').map(str::to_owned).collect(), answers }
+        let mut settings = FileMapping::default();
+        settings.set_option("columns", "Fee:ignore").unwrap();
+        NamedMapping { name: name.to_owned(), header: header.split(';').map(str::to_owned).collect(), settings }
     };
     let (bank, other) = (saved("bank", "Ref;To;Amount;CCY;Fee;Note"), saved("other", "ref;to;amount;ccy;fee"));
-    let with_saved =
-        |saved: &[&NamedMapping]| ReadingOptions { saved: saved.iter().copied().cloned().collect(), ..options() };
-    let (review, _) = reviewed(file.as_bytes(), with_saved(&[&other, &bank])).unwrap();
+    let with_saved = |saved: &[&NamedMapping]| ReadingOptions {
+        saved_mappings: saved.iter().copied().cloned().collect(),
+        ..options()
+    };
+    let (review, _) = review_file(file.as_bytes(), with_saved(&[&other, &bank])).unwrap();
     assert_eq!(
         review.reading().unwrap().to_string(),
         "Columns read: ref as reference | to as payee | amount as amount | ccy as currency. Not read: Fee | Note. Mapping: bank."

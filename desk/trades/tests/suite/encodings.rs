@@ -3,7 +3,7 @@
 
 use std::io::Cursor;
 
-use crate::reading::{options, read, reviewed};
+use crate::reading::{options, read, review_file};
 
 const HEADER: &[u8] = b"ref,to,amount,note\n";
 
@@ -36,10 +36,10 @@ fn mixed_encodings_are_refused_with_the_line() {
 }
 
 #[test]
-fn one_encoding_is_not_taken_for_two() {
+fn a_single_encoding_is_not_reported_as_mixed() {
     assert_eq!(read([HEADER, b"P,bob,1 USD,\x84Gru\xdf\x93 \xab\xa0r\xe9gl\xe9\xa0\xbb\n"].concat()).len(), 1);
-    let marked = "\u{feff}ref,to,amount,note\nMüller-1,bob,1 USD,東京証券取引所の取引について\n";
-    for file in [marked.repeat(2).into_bytes(), utf16(&marked.repeat(2))] {
+    let with_bom = "\u{feff}ref,to,amount,note\nMüller-1,bob,1 USD,東京証券取引所の取引について\n";
+    for file in [with_bom.repeat(2).into_bytes(), utf16(&with_bom.repeat(2))] {
         assert_eq!(read(file), ["Müller-1: alice pay bob 1 USD"; 2]);
     }
     // A multi-byte character straddles each chunk boundary.
@@ -74,8 +74,8 @@ fn a_garbled_reference_fails() {
 fn a_line_names_the_references_that_it_may_have_settled_under() {
     let earlier = |file: &str, columns: &str| {
         let mut options = options();
-        options.answers.answer("columns", columns).unwrap();
-        let (review, text) = reviewed(file.as_bytes(), options).unwrap();
+        options.overrides.set_option("columns", columns).unwrap();
+        let (review, text) = review_file(file.as_bytes(), options).unwrap();
         review.read(Cursor::new(text)).unwrap().next().unwrap().unwrap().earlier_references
     };
     assert_eq!(earlier("ref,to,amount\nMüller-1,bob,1 USD", ""), ["MÃ¼ller-1"]);

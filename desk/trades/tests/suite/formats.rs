@@ -2,29 +2,29 @@
 
 use std::path::PathBuf;
 
-use crate::reading::{read, read_answered};
+use crate::reading::{read, read_with_settings};
 use crate::workbooks::{ods, one_sheet, xlsx_rows};
 
 /// `scripts/nightly spreadsheets` generates a larger set, and names its directory in `SERIATIM_FORMATS`.
 #[test]
-fn all_kinds_of_workbook_read_a_format_alike() {
+fn number_formats_are_read_identically_from_xlsx_xls_and_ods() {
     let checked_in = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/workbooks");
     let path = PathBuf::from(std::env::var("SERIATIM_FORMATS").as_deref().unwrap_or(checked_in)).join("formats.tsv");
     let cases = std::fs::read_to_string(&path).unwrap();
     for cells in ["shown", "stored"] {
-        let answers = format!("number_cells={cells}&columns=reference:reference_as_written");
-        let all = ["xlsx", "xls", "ods"]
-            .map(|kind| read_answered(std::fs::read(path.with_extension(kind)).unwrap(), &answers));
-        all.iter().for_each(|lines| assert_eq!(lines.len(), cases.lines().count(), "{lines:?}"));
-        let mut wrong = Vec::new();
+        let settings = format!("number_cells={cells}&columns=reference:reference_as_written");
+        let results = ["xlsx", "xls", "ods"]
+            .map(|kind| read_with_settings(std::fs::read(path.with_extension(kind)).unwrap(), &settings));
+        results.iter().for_each(|lines| assert_eq!(lines.len(), cases.lines().count(), "{lines:?}"));
+        let mut failures = Vec::new();
         for (row, case) in cases.lines().enumerate() {
-            let [xlsx, xls, ods] = all.each_ref().map(|lines| &lines[row]);
+            let [xlsx, xls, ods] = results.each_ref().map(|lines| &lines[row]);
             let expected = case.rsplit('\t').next().unwrap();
             if xlsx != xls || xlsx != ods || (cells == "shown" && !xlsx.contains(expected)) {
-                wrong.push(format!("{case}\n  xlsx {xlsx}\n  xls  {xls}\n  ods  {ods}"));
+                failures.push(format!("{case}\n  xlsx {xlsx}\n  xls  {xls}\n  ods  {ods}"));
             }
         }
-        assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+        assert!(failures.is_empty(), "{}", failures.join("\n"));
     }
 }
 

@@ -3,8 +3,8 @@
 
 use trades::LineStatus;
 
-use crate::reading::{TRADES, answer, line_numbers, outcome, read, read_answered, saved_forms};
-use crate::workbooks::{WORKBOOKS, answered};
+use crate::reading::{TRADES, encoding_variants, line_numbers, outcome, read, read_with_settings, write_response};
+use crate::workbooks::{WORKBOOKS, settled_response};
 
 const SAMPLES: [(&str, &[&str]); 4] = [
     (
@@ -60,31 +60,32 @@ fn layouts(sample: &str) -> Vec<String> {
 }
 
 #[test]
-fn every_sample_and_its_answer_mean_the_same_in_every_saved_form() {
+fn samples_and_their_responses_are_read_identically_in_every_layout_and_encoding() {
     for (sample, expected) in SAMPLES {
         // Each layout is tested in every fifth encoding variant, so the layouts together cover all variants.
-        let forms = |(index, layout): (usize, String)| saved_forms(&layout).into_iter().skip(index % 5).step_by(5);
+        let forms =
+            |(index, layout): (usize, String)| encoding_variants(&layout).into_iter().skip(index % 5).step_by(5);
         for file in layouts(sample).into_iter().enumerate().flat_map(forms) {
             assert_eq!(read(&file), expected, "{}", String::from_utf8_lossy(&file));
-            let answered = answer(&file, &outcome(LineStatus::Settled, "one, \"two\"; three"));
-            assert_eq!(read(&answered), expected, "{}", String::from_utf8_lossy(&answered));
+            let response = write_response(&file, &outcome(LineStatus::Settled, "one, \"two\"; three"));
+            assert_eq!(read(&response), expected, "{}", String::from_utf8_lossy(&response));
         }
     }
 }
 
 #[test]
-fn every_sample_and_its_answer_mean_the_same_in_every_kind_of_workbook() {
+fn samples_and_their_responses_are_read_identically_in_every_workbook_format() {
     for ((_, expected), sheet) in SAMPLES.into_iter().zip(["trades", "blotter", "payments", "instructions"]) {
         for (kind, file) in WORKBOOKS {
-            assert_eq!(read_answered(file, &format!("sheet={sheet}")), expected, "{kind}");
-            assert_eq!(read(answered(file, &[("sheet", sheet)])), expected, "{kind}");
+            assert_eq!(read_with_settings(file, &format!("sheet={sheet}")), expected, "{kind}");
+            assert_eq!(read(settled_response(file, &[("sheet", sheet)])), expected, "{kind}");
         }
     }
 }
 
 #[test]
 fn a_reference_keeps_its_letters_in_every_encoding() {
-    for file in saved_forms("reference,to,amount,currency\nMärz-1,bob,1,USD\n") {
+    for file in encoding_variants("reference,to,amount,currency\nMärz-1,bob,1,USD\n") {
         assert_eq!(read(file), ["März-1: alice pay bob 1 USD"]);
     }
     assert_eq!(read(b"reference;to;amount\nP;bob;1,50 \x80"), ["P: alice pay bob 1.50 EUR"]);
@@ -99,7 +100,7 @@ fn lines_are_counted_as_an_editor_counts_them() {
 }
 
 #[test]
-fn a_file_that_is_no_table_of_trades_is_refused_with_its_cause() {
+fn a_file_that_is_not_a_trade_table_is_refused_with_a_reason() {
     let files: [(&[u8], &str); 19] = [
         (b"", "is empty"),
         (b"PK\x03\x04....[Content_Types].xml", "is corrupt"),

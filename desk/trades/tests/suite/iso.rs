@@ -2,7 +2,7 @@
 
 use trades::LineStatus;
 
-use crate::reading::{MESSAGES, answer, line_numbers, outcome, read, saved_forms};
+use crate::reading::{MESSAGES, encoding_variants, line_numbers, outcome, read, write_response};
 
 const EXPECTED: [&str; 3] =
     ["S-5001: bob 5 BOND <> alice 502.50 USD", "S-5001: alice 502.50 USD <> bob 5 BOND", "BOB-2: bob pay alice 1 BOND"];
@@ -23,7 +23,7 @@ fn version_prefix_envelope_and_encoding_do_not_matter() {
         MESSAGES.replace("S-5001", "\n S&#45;<![CDATA[50]]>01 "),
         MESSAGES.replace('\n', ""),
     ] {
-        for file in saved_forms(&text) {
+        for file in encoding_variants(&text) {
             assert_eq!(read(file), EXPECTED, "{text}");
         }
     }
@@ -31,7 +31,7 @@ fn version_prefix_envelope_and_encoding_do_not_matter() {
 }
 
 #[test]
-fn an_instruction_means_one_thing_or_fails() {
+fn an_instruction_is_read_unambiguously_or_refused() {
     let owner = "<AcctOwnr><Id><PrtryId><Id>bob</Id><Issr>Seriatim</Issr></PrtryId></Id></AcctOwnr>";
     for (from, to, expected) in [
         ("<CmonId>S-5001</CmonId>", "", "BOB-1: bob 5 BOND"),
@@ -92,7 +92,7 @@ fn an_instruction_means_one_thing_or_fails() {
 }
 
 #[test]
-fn each_outcome_has_its_message() {
+fn each_outcome_produces_the_matching_response_message() {
     for (status, parts) in [
         (LineStatus::Settled, ["sese.025", "<SttldAmt><Amt Ccy=\"USD\">502.50</Amt><CdtDbtInd>CRDT"]),
         (LineStatus::Open, ["sese.024", "<Umtchd><Rsn><Cd><Cd>CMIS"]),
@@ -100,10 +100,13 @@ fn each_outcome_has_its_message() {
         (LineStatus::Failed, ["<Rjctd>", "<AddtlRsnInf>307 a &lt; b</AddtlRsnInf>"]),
         (LineStatus::Understood, ["sese.024", "<Id>DRYR</Id>"]),
     ] {
-        let one = String::from_utf8(answer(first_message(), &outcome(status, "a < b"))).unwrap();
-        assert!(parts.iter().all(|part| one.contains(part)) && one.contains("<AcctOwnrTxId>BOB-1<"), "{one}");
-        assert!(!one.contains("<Messages>"));
-        let again = read(answer(MESSAGES, &outcome(status, "a < b")));
-        assert_eq!(again.iter().filter(|line| line.contains("only sese.023")).count(), 3, "{again:?}");
+        let response = String::from_utf8(write_response(first_message(), &outcome(status, "a < b"))).unwrap();
+        assert!(
+            parts.iter().all(|part| response.contains(part)) && response.contains("<AcctOwnrTxId>BOB-1<"),
+            "{response}"
+        );
+        assert!(!response.contains("<Messages>"));
+        let reread = read(write_response(MESSAGES, &outcome(status, "a < b")));
+        assert_eq!(reread.iter().filter(|line| line.contains("only sese.023")).count(), 3, "{reread:?}");
     }
 }

@@ -25,7 +25,7 @@ impl NameResolver for TestNames {
 }
 
 /// Reviews a file. Also returns the bytes to read lines from, which are the unpacked text for a workbook.
-pub(crate) fn reviewed(file: &[u8], options: ReadingOptions) -> Result<(FileReview, Vec<u8>), ReviewFault> {
+pub(crate) fn review_file(file: &[u8], options: ReadingOptions) -> Result<(FileReview, Vec<u8>), ReviewFault> {
     if !trades::is_workbook(&mut Cursor::new(file))? {
         return Ok((trades::review(Cursor::new(file), options)?, file.to_vec()));
     }
@@ -35,24 +35,26 @@ pub(crate) fn reviewed(file: &[u8], options: ReadingOptions) -> Result<(FileRevi
 }
 
 /// Reads a file with mapping settings such as `columns=Fee:ignore&sheet=March`.
-pub(crate) fn read_answered(file: impl AsRef<[u8]>, answers: &str) -> Vec<String> {
+pub(crate) fn read_with_settings(file: impl AsRef<[u8]>, settings: &str) -> Vec<String> {
     let mut options = options();
-    for (option, value) in answers.split('&').filter_map(|answer| answer.split_once('=')) {
-        options.answers.answer(option, value).unwrap();
+    for (option, value) in settings.split('&').filter_map(|setting| setting.split_once('=')) {
+        options.overrides.set_option(option, value).unwrap();
     }
     read_with(file, options)
 }
 
 /// Returns the options for a file that Alice uploads on 15 January 2027.
 pub(crate) fn options() -> ReadingOptions {
-    let today = CalendarDay::at(1_800_000_000_000);
+    let today = CalendarDay::from_unix_millis(1_800_000_000_000);
     ReadingOptions { names: Some(Arc::new(TestNames)), ..ReadingOptions::new(today, vec!["alice".to_owned()]) }
 }
 
 /// Returns a summary of each line, or a single error message if the file is refused.
 pub(crate) fn read_with(file: impl AsRef<[u8]>, options: ReadingOptions) -> Vec<String> {
-    match reviewed(file.as_ref(), options) {
-        Ok((review, file)) => review.read(Cursor::new(&file)).unwrap().map(|line| described(line.unwrap())).collect(),
+    match review_file(file.as_ref(), options) {
+        Ok((review, file)) => {
+            review.read(Cursor::new(&file)).unwrap().map(|line| describe_line(line.unwrap())).collect()
+        }
         Err(fault) => vec![format!("refused: {fault}")],
     }
 }
@@ -62,11 +64,11 @@ pub(crate) fn read(file: impl AsRef<[u8]>) -> Vec<String> {
 }
 
 pub(crate) fn line_numbers(file: &str) -> Vec<u64> {
-    let (review, _) = reviewed(file.as_bytes(), options()).unwrap();
+    let (review, _) = review_file(file.as_bytes(), options()).unwrap();
     review.read(Cursor::new(file)).unwrap().map(|line| line.unwrap().number).collect()
 }
 
-fn described(line: FileLine) -> String {
+fn describe_line(line: FileLine) -> String {
     let order = match line.order {
         Ok(LineOrder::Trade(it)) => format!("{} {} <> {} {}", it.party, it.deliver, it.counterparty, it.receive),
         Ok(LineOrder::Receipt { party, counterparty, receive }) => format!("{party} awaits {counterparty} {receive}"),
@@ -91,29 +93,29 @@ fn described(line: FileLine) -> String {
 pub(crate) fn outcome(status: LineStatus, detail: &str) -> LineOutcome {
     let transaction = ("ab".repeat(32), "2027-01-15T08:00:00.000Z".to_owned());
     LineOutcome {
-        kept: None,
-        settled: (status == LineStatus::Settled).then(|| settled("5 BOND", "502.50 USD")),
+        queued: None,
+        settled: (status == LineStatus::Settled).then(|| settled_amounts("5 BOND", "502.50 USD")),
         status,
         detail: detail.to_owned(),
         code: (status == LineStatus::Failed).then_some(307),
         reason: None,
-        may_repeat: false,
-        is_unknown: false,
+        may_be_duplicate: false,
+        is_outcome_unknown: false,
         transaction: (status == LineStatus::Settled).then_some(transaction),
     }
 }
 
 /// Writes the response file in which every line has `outcome`.
-pub(crate) fn answer(file: impl AsRef<[u8]>, outcome: &LineOutcome) -> Vec<u8> {
-    let (review, file) = reviewed(file.as_ref(), options()).unwrap();
-    let (mut writer, mut bytes) = (review.answer(Cursor::new(&file)).unwrap(), Vec::new());
-    (0..review.lines()).for_each(|_| writer.line(outcome, &mut bytes).unwrap());
+pub(crate) fn write_response(file: impl AsRef<[u8]>, outcome: &LineOutcome) -> Vec<u8> {
+    let (review, file) = review_file(file.as_ref(), options()).unwrap();
+    let (mut writer, mut bytes) = (review.response_writer(Cursor::new(&file)).unwrap(), Vec::new());
+    (0..review.lines()).for_each(|_| writer.write_line(outcome, &mut bytes).unwrap());
     writer.finish(&mut bytes).unwrap();
     bytes
 }
 
 /// Returns `text` in every combination of encoding and line ending.
-pub(crate) fn saved_forms(text: &str) -> Vec<Vec<u8>> {
+pub(crate) fn encoding_variants(text: &str) -> Vec<Vec<u8>> {
     let mut forms = Vec::new();
     for text in [text.to_owned(), text.replace('\n', "\r\n"), text.replace('\n', "\r"), text.trim_end().to_owned()] {
         forms.push(text.chars().map(|sign| u8::try_from(sign).unwrap()).collect());
@@ -126,10 +128,10 @@ pub(crate) fn saved_forms(text: &str) -> Vec<Vec<u8>> {
     forms
 }
 
-pub(crate) fn settled(given: &str, received: &str) -> trades::SettledAmounts {
-    let [given, received] = [given, received].map(|text| {
+pub(crate) fn settled_amounts(delivered: &str, received: &str) -> trades::SettledAmounts {
+    let [delivered, received] = [delivered, received].map(|text| {
         text.split_once(' ')
             .map(|(number, asset)| trades::WrittenAmount { number: number.to_owned(), asset: asset.to_owned() })
     });
-    trades::SettledAmounts { given, received }
+    trades::SettledAmounts { delivered, received }
 }

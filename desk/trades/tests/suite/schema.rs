@@ -8,7 +8,7 @@ use std::process::Command;
 use quick_xml::events::Event;
 use trades::{LineOutcome, LineReason, LineStatus, QueuedOutcome, QueuedStatus, TradeDifference, review};
 
-use crate::reading::{MESSAGES, answer, options, outcome, read, settled};
+use crate::reading::{MESSAGES, options, outcome, read, settled_amounts, write_response};
 
 const ORDINARY_MESSAGE: &str = include_str!("ordinary.sese.023.xml");
 
@@ -36,11 +36,11 @@ fn derived_groups() -> Groups {
 }
 
 /// Returns the paths of all elements and attributes below `group` that contain a value.
-fn paths(groups: &Groups, group: &str, around: &str) -> BTreeSet<String> {
+fn paths(groups: &Groups, group: &str, parent_path: &str) -> BTreeSet<String> {
     let members = groups.get(group).map(Vec::as_slice).unwrap_or_default();
-    let below = members.iter().flat_map(|(name, group)| paths(groups, group, &format!("{around}/{name}")));
+    let below = members.iter().flat_map(|(name, group)| paths(groups, group, &format!("{parent_path}/{name}")));
     let has_value = members.iter().all(|(name, _)| name.starts_with('@'));
-    below.chain(has_value.then(|| around[1..].to_owned())).collect()
+    below.chain(has_value.then(|| parent_path[1..].to_owned())).collect()
 }
 
 /// Builds a message that contains only the element or attribute at `path`.
@@ -54,11 +54,11 @@ fn message_with(root: &str, path: &str) -> String {
 }
 
 #[test]
-fn every_element_is_read_harmless_or_refused_by_its_path() {
-    let of_message = |(group, root)| paths(&derived_groups(), group, "").into_iter().map(move |path| (root, path));
+fn every_element_is_read_ignored_or_refused_with_its_path() {
+    let message_paths = |(group, root)| paths(&derived_groups(), group, "").into_iter().map(move |path| (root, path));
     let all: Vec<_> = [("instruction", "SctiesSttlmTxInstr"), ("cancellation", "SctiesTxCxlReq")]
         .into_iter()
-        .flat_map(of_message)
+        .flat_map(message_paths)
         .collect();
     assert!(all.len() > 1_000);
     let mut read_paths = BTreeSet::new();
@@ -71,13 +71,13 @@ fn every_element_is_read_harmless_or_refused_by_its_path() {
         let is_harmless = reading.not_read.iter().any(|listed| listed.starts_with(&format!("{path} (")));
         assert!(is_read || is_harmless || result.contains(&format!(" {element}: ")), "{path}: {result}");
         read_paths.extend(is_read.then(|| path.clone()));
-        for (damaged, why) in
+        for (unknown_path, reason) in
             [(format!("{element}/New"), "is not in sese"), (format!("{element}/@new"), "is not in sese")]
         {
             // The unknown child is reported, unless its parent element already caused a refusal.
-            let result = read(message_with(root, &damaged)).concat();
+            let result = read(message_with(root, &unknown_path)).concat();
             assert!(
-                result.contains(&format!("{damaged}: {why}")) || result.contains(&format!(" {element}: ")),
+                result.contains(&format!("{unknown_path}: {reason}")) || result.contains(&format!(" {element}: ")),
                 "{result}"
             );
         }
@@ -91,7 +91,7 @@ fn an_ordinary_message_with_many_details_settles() {
 }
 
 #[test]
-fn a_header_makes_a_copy_of_the_messages_behind_it() {
+fn a_copy_indicator_in_a_header_applies_to_the_following_messages() {
     let message =
         &ORDINARY_MESSAGE[ORDINARY_MESSAGE.find("<Document").unwrap()..ORDINARY_MESSAGE.find("</Envelope>").unwrap()];
     for (shape, expected) in [
@@ -116,7 +116,7 @@ fn a_header_makes_a_copy_of_the_messages_behind_it() {
 }
 
 #[test]
-fn no_other_message_is_passed_over() {
+fn unsupported_messages_are_reported_instead_of_skipped() {
     let modification = "<SctiesSttlmCondsModReq><ReqDtls><Ref><AcctOwnrTxId>BOB-2</AcctOwnrTxId></Ref></ReqDtls></SctiesSttlmCondsModReq>";
     for (other, expected) in [
         (modification, "BOB-2: SctiesSttlmCondsModReq: is not supported"),
@@ -134,7 +134,7 @@ fn no_other_message_is_passed_over() {
 
 #[test]
 #[ignore = "needs iso20022-schemas"]
-fn the_derived_shape_is_that_of_the_published_schema() {
+fn the_element_list_matches_the_published_schema() {
     for (version, root, group) in [
         ("023.001.11", "SecuritiesSettlementTransactionInstructionV11", "instruction"),
         ("020.001.07", "SecuritiesTransactionCancellationRequestV07", "cancellation"),
@@ -183,7 +183,7 @@ fn published_groups(version: &str) -> Groups {
 
 #[test]
 #[ignore = "needs iso20022-schemas, xmllint"]
-fn answers_are_valid_against_the_published_schema() {
+fn responses_are_valid_against_the_published_schema() {
     use TradeDifference::{
         BothQuantities, Counterparty, Date, Direction, GivenAsset, GivenQuantity, Payment, ReceivedAsset,
         ReceivedQuantity,
@@ -214,26 +214,27 @@ fn answers_are_valid_against_the_published_schema() {
     let detail = "<a & \u{1}> ".repeat(50);
     let mut outcomes = vec![
         outcome(LineStatus::Understood, ""),
-        LineOutcome { is_unknown: true, ..outcome(LineStatus::Failed, &detail) },
+        LineOutcome { is_outcome_unknown: true, ..outcome(LineStatus::Failed, &detail) },
     ];
     for status in [LineStatus::Open, LineStatus::NotDue, LineStatus::Failed] {
         outcomes.extend(reasons.iter().map(|reason| LineOutcome { reason: *reason, ..outcome(status, &detail) }));
     }
-    for (status, is_counterpartys) in QueuedStatus::ALL.into_iter().flat_map(|status| [(status, false), (status, true)])
+    for (status, is_caused_by_counterparty) in
+        QueuedStatus::ALL.into_iter().flat_map(|status| [(status, false), (status, true)])
     {
         for (is_matched, reason) in
             [(None, None), (Some(true), None), (Some(false), None), (Some(false), Some(LineReason::OtherReference))]
         {
-            let kept = QueuedOutcome {
+            let queued = QueuedOutcome {
                 status,
                 is_matched: is_matched.or((status == QueuedStatus::Unmatched).then_some(false)),
-                is_counterpartys,
+                is_caused_by_counterparty,
             };
-            outcomes.push(LineOutcome { kept: Some(kept), reason, ..outcome(LineStatus::Open, &detail) });
+            outcomes.push(LineOutcome { queued: Some(queued), reason, ..outcome(LineStatus::Open, &detail) });
         }
     }
-    let mut answers: Vec<Vec<u8>> = outcomes.iter().map(|outcome| answer(MESSAGES, outcome)).collect();
-    answers.push(answer("<Document><Other/></Document>", &outcome(LineStatus::Failed, "no")));
+    let mut responses: Vec<Vec<u8>> = outcomes.iter().map(|outcome| write_response(MESSAGES, outcome)).collect();
+    responses.push(write_response("<Document><Other/></Document>", &outcome(LineStatus::Failed, "no")));
     for (from, to) in [
         ("", ""),
         ("DE0001102580", "bond"),
@@ -242,20 +243,21 @@ fn answers_are_valid_against_the_published_schema() {
         ("251234.56", "1.1234567"),
         ("4711", &"7".repeat(50)),
     ] {
-        let settled = Some(settled(&"250000 DE0001102580".replace(from, to), &"251234.56 EUR".replace(from, to)));
-        answers.push(answer(
+        let settled =
+            Some(settled_amounts(&"250000 DE0001102580".replace(from, to), &"251234.56 EUR".replace(from, to)));
+        responses.push(write_response(
             ORDINARY_MESSAGE.replace(from, to),
             &LineOutcome { settled, ..outcome(LineStatus::Settled, "") },
         ));
     }
-    for settled in [None, Some(settled("1 BOND", ""))] {
+    for settled in [None, Some(settled_amounts("1 BOND", ""))] {
         let cancellation = message_with("SctiesTxCxlReq", "AcctOwnrTxId/SctiesSttlmTxId/TxId");
-        answers.push(answer(cancellation, &LineOutcome { settled, ..outcome(LineStatus::Failed, &detail) }));
+        responses.push(write_response(cancellation, &LineOutcome { settled, ..outcome(LineStatus::Failed, &detail) }));
     }
-    answers.push(answer(MESSAGES, &outcome(LineStatus::Settled, "")));
-    let folder = tempfile::tempdir().unwrap();
-    let answers = String::from_utf8(answers.concat()).unwrap();
-    let mut documents: Vec<&str> = answers.lines().filter(|line| line.starts_with("<Document")).collect();
+    responses.push(write_response(MESSAGES, &outcome(LineStatus::Settled, "")));
+    let directory = tempfile::tempdir().unwrap();
+    let responses = String::from_utf8(responses.concat()).unwrap();
+    let mut documents: Vec<&str> = responses.lines().filter(|line| line.starts_with("<Document")).collect();
     documents.push(
         &ORDINARY_MESSAGE[ORDINARY_MESSAGE.find("<Document").unwrap()..ORDINARY_MESSAGE.find("</Envelope>").unwrap()],
     );
@@ -263,11 +265,11 @@ fn answers_are_valid_against_the_published_schema() {
         let mut xmllint = Command::new("xmllint");
         xmllint.args(["--noout", "--schema", &schema_path(version)]);
         for (number, document) in documents.iter().enumerate().filter(|(_, it)| it.contains(&format!("{version}\""))) {
-            let file = folder.path().join(format!("{number}.xml"));
+            let file = directory.path().join(format!("{number}.xml"));
             std::fs::write(&file, document).unwrap();
             xmllint.arg(file);
         }
-        let checked = xmllint.output().unwrap();
-        assert!(checked.status.success(), "{}", String::from_utf8_lossy(&checked.stderr));
+        let output = xmllint.output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     }
 }

@@ -13,12 +13,12 @@ fn balance(total: &str, free: &str, locked: &str) -> WrittenBalance {
 /// Builds a statement in which Alice locks `amount` of an asset and delivers it against dollars. `text` is the
 /// untrusted reference.
 fn statement(symbol: &str, amount: &str, text: &str) -> WrittenStatement {
-    let (time, less) = ("2027-01-04T10:00:00.000Z".to_owned(), format!("-{amount}"));
+    let (time, negated) = ("2027-01-04T10:00:00.000Z".to_owned(), format!("-{amount}"));
     let lock = WrittenMovement {
         kind: "lock",
         time: time.clone(),
         local_time: "2027-01-04T11:00:00.000+01:00".to_owned(),
-        change: balance("0", &less, amount),
+        change: balance("0", &negated, amount),
         balance: amount.to_owned(),
         reference: text.to_owned(),
         counterparty: "bob".to_owned(),
@@ -28,9 +28,9 @@ fn statement(symbol: &str, amount: &str, text: &str) -> WrittenStatement {
     };
     let swap = WrittenMovement {
         kind: "swap",
-        change: balance(&less, "0", &less),
+        change: balance(&negated, "0", &negated),
         balance: "0".to_owned(),
-        against: Some(("USD".to_owned(), "100.50".to_owned())),
+        other_leg: Some(("USD".to_owned(), "100.50".to_owned())),
         ..lock.clone()
     };
     let gap = WrittenMovement {
@@ -67,7 +67,7 @@ fn statement(symbol: &str, amount: &str, text: &str) -> WrittenStatement {
 }
 
 #[test]
-fn a_statement_is_one_table_whose_numbers_are_numbers_and_whose_texts_are_no_formulas() {
+fn a_csv_statement_has_plain_numbers_and_escapes_formulas_in_text() {
     let file = statement("BOND", "5", "=1+1,@x\"").csv();
     let rows: Vec<&str> = file.split_terminator("\r\n").collect();
     assert_eq!(rows[1], "opening,2027-01-04T00:00:00.000Z,alice,BOND,5,5,0,5,,,,,,BOND@ef,2027-01-04");
@@ -84,7 +84,7 @@ fn a_statement_is_one_table_whose_numbers_are_numbers_and_whose_texts_are_no_for
 }
 
 #[test]
-fn postings_change_a_total_and_have_the_cash_that_they_were_against() {
+fn postings_exclude_locks_and_include_the_cash_leg() {
     let report = statement("DE0001102580", "5", "T-1").postings_report().unwrap();
     assert_eq!(report.matches("<Tx>").count(), 2, "{report}");
     for part in [
@@ -111,12 +111,17 @@ fn a_number_that_the_standard_cannot_hold_is_refused_and_never_rounded() {
 #[test]
 #[ignore = "needs iso20022-schemas, xmllint"]
 fn statements_are_valid_against_the_published_schema() {
-    let wild = "<a & \u{1}> ]]> ü".repeat(30);
+    let hostile_text = "<a & \u{1}> ]]> ü".repeat(30);
     let statements = [
         statement("DE0001102580", "250000.00", "T-1"),
         WrittenStatement { has_more: true, ..statement("USD", "0.000000000000000001", "") },
-        statement("x", &"9".repeat(20), &wild),
-        WrittenStatement { party: wild.clone(), accounts: Vec::new(), has_more: true, ..statement("x", "1", "") },
+        statement("x", &"9".repeat(20), &hostile_text),
+        WrittenStatement {
+            party: hostile_text.clone(),
+            accounts: Vec::new(),
+            has_more: true,
+            ..statement("x", "1", "")
+        },
     ];
     let file = tempfile::NamedTempFile::new().unwrap();
     for statement in statements {

@@ -2,27 +2,27 @@
 
 use trades::{FileMapping, NamedMapping, ReadingOptions};
 
-use crate::columns::expect_all;
-use crate::reading::{options, read, read_answered, read_with};
+use crate::columns::assert_all_contain;
+use crate::reading::{options, read, read_with, read_with_settings};
 
 const HEADER: &str = "ref,to,amount,ccy";
 const EXPECTED_PAYMENT: &str = "P: alice pay bob 10.00 EUR";
 
-fn titled(title: &str) -> String {
+fn file_with_title(title: &str) -> String {
     format!("{title}\n{HEADER}\nP,bob,10.00,EUR\n")
 }
 
-fn saved(header: &str, option: &str, value: &str) -> ReadingOptions {
-    let mut answers = FileMapping::default();
-    answers.answer(option, value).unwrap();
+fn options_with_saved_mapping(header: &str, option: &str, value: &str) -> ReadingOptions {
+    let mut settings = FileMapping::default();
+    settings.set_option(option, value).unwrap();
     let header = header.split(',').map(str::to_owned).collect();
-    ReadingOptions { saved: vec![NamedMapping { name: "bank".to_owned(), header, answers }], ..options() }
+    ReadingOptions { saved_mappings: vec![NamedMapping { name: "bank".to_owned(), header, settings }], ..options() }
 }
 
 #[test]
-fn a_later_date_or_another_party_in_a_title_is_a_question() {
+fn a_later_date_or_another_party_in_a_title_raises_a_question() {
     let (later, other) = ("may be a later settlement date", "may mean that the rows belong to");
-    for (title, why) in [
+    for (title, reason) in [
         ("Settlement date: 2099-01-15", later),
         ("Value date,15.01.2099", later),
         ("Run of 20 January 2027", later),
@@ -32,81 +32,90 @@ fn a_later_date_or_another_party_in_a_title_is_a_question() {
         ("Statement for Carol (4711)", other),
         ("Account: bob", other),
     ] {
-        let (above, row) = (titled(title), "P,bob,10.00,EUR");
+        let (above, row) = (file_with_title(title), "P,bob,10.00,EUR");
         for file in [format!("{HEADER}\n{title}\n{row}"), format!("{HEADER}\n{row}\n{title}"), above.clone()] {
-            assert!(read(&file)[0].contains(why), "{file}: {:?}", read(&file));
+            assert!(read(&file)[0].contains(reason), "{file}: {:?}", read(&file));
         }
-        assert_eq!(read_answered(above, "titles=ignore"), [EXPECTED_PAYMENT]);
+        assert_eq!(read_with_settings(above, "titles=ignore"), [EXPECTED_PAYMENT]);
     }
 }
 
 #[test]
-fn an_ordinary_title_is_none() {
+fn an_ordinary_title_raises_no_question() {
     let titles = "Account: alice|Printed 15/01/2027 09:30|Value date,14.01.2027|Prepared by carol|Payments to bob|\
         Bund 2.5% 15/02/2031|Payments excluding cancelled ones|Page 1 of 12|Printed 2 Jan 2027 17:11:45|\
         Branch 10 11 45|All amounts in EUR|Trades to be settled today";
     let dated = "Period to 31.01.2027\nref,to,amount,ccy,value date\nP,bob,10.00,EUR,2027-01-14".to_owned();
     let named = "Account: carol\nref,from,to,amount,ccy\nP,alice,bob,10.00,EUR".to_owned();
-    let files = titles.split('|').map(titled).chain([dated, named, titled("") + "Total bob,,10.00"]);
-    expect_all(files.map(|file| (file.clone(), read(file).concat(), EXPECTED_PAYMENT)));
+    let files = titles.split('|').map(file_with_title).chain([dated, named, file_with_title("") + "Total bob,,10.00"]);
+    assert_all_contain(files.map(|file| (file.clone(), read(file).concat(), EXPECTED_PAYMENT)));
 }
 
 #[test]
-fn a_saved_answer_does_not_silence_a_plain_title() {
-    let ignoring = || saved(HEADER, "titles", "ignore");
+fn a_saved_mapping_does_not_suppress_a_clear_warning_in_a_title() {
+    let ignoring = || options_with_saved_mapping(HEADER, "titles", "ignore");
     for title in ["Draft v2", "Carol statement", "Period to 31.01.2027"] {
-        assert_eq!(read_with(titled(title), ignoring()), [EXPECTED_PAYMENT]);
+        assert_eq!(read_with(file_with_title(title), ignoring()), [EXPECTED_PAYMENT]);
     }
     for title in ["Cancelled trades", "Account: carol", "Value date: 2099-01-15", "in thousands"] {
-        assert!(read_with(titled(title), ignoring())[0].starts_with("refused: line 1"), "{title}");
+        assert!(read_with(file_with_title(title), ignoring())[0].starts_with("refused: line 1"), "{title}");
     }
 }
 
 #[test]
-fn saved_thousands_need_their_title_or_the_name_of_the_mapping() {
-    let thousands = || saved(HEADER, "columns", "amount:amount_in_thousands");
-    assert!(read_with(titled("in thousands"), thousands())[0].contains("bob 10000"));
-    assert!(read_with(titled(""), thousands())[0].contains("they are as written (columns=amount:amount)"));
-    let named = ReadingOptions { mapping: thousands().saved.pop(), ..options() };
-    assert!(read_with(titled(""), named)[0].contains("bob 10000"));
+fn a_saved_thousands_scale_needs_a_confirming_title_or_explicit_selection() {
+    let thousands = || options_with_saved_mapping(HEADER, "columns", "amount:amount_in_thousands");
+    assert!(read_with(file_with_title("in thousands"), thousands())[0].contains("bob 10000"));
+    assert!(read_with(file_with_title(""), thousands())[0].contains("they are as written (columns=amount:amount)"));
+    let named = ReadingOptions { mapping: thousands().saved_mappings.pop(), ..options() };
+    assert!(read_with(file_with_title(""), named)[0].contains("bob 10000"));
 }
 
 #[test]
-fn a_file_that_contradicts_a_saved_convention_is_a_question() {
+fn a_file_that_contradicts_a_saved_convention_raises_a_question() {
     let numbers = |second| format!("{HEADER}\nA,bob,1.500,EUR\nB,bob,{second},EUR");
-    let mut comma = saved(HEADER, "decimal_mark", "comma");
+    let mut comma = options_with_saved_mapping(HEADER, "decimal_mark", "comma");
     assert_eq!(read_with(numbers("2"), comma.clone())[0], "A: alice pay bob 1500 EUR");
     assert!(read_with(numbers("2.50"), comma.clone())[0].contains("saved mapping: 1.5 (decimal_mark=point)"));
-    comma.answers.answer("decimal_mark", "point").unwrap();
+    comma.overrides.set_option("decimal_mark", "point").unwrap();
     assert_eq!(read_with(numbers("2.50"), comma).len(), 2);
     let dates = "ref,to,amount,date\nA,bob,1 EUR,12/01/2026\nB,bob,1 EUR,12/28/2026";
-    assert!(read_with(dates, saved("ref,to,amount,date", "date_order", "dmy"))[0].contains("contradict the saved"));
+    assert!(
+        read_with(dates, options_with_saved_mapping("ref,to,amount,date", "date_order", "dmy"))[0]
+            .contains("contradict the saved")
+    );
 }
 
 #[test]
-fn a_party_whose_name_begins_like_a_sum_is_none() {
-    assert_eq!(read(titled("") + ",Total SE,5.00,EUR\n,Total,15.00,EUR"), [EXPECTED_PAYMENT, ": ref: is empty"]);
+fn a_party_name_starting_with_total_is_not_a_totals_row() {
+    assert_eq!(
+        read(file_with_title("") + ",Total SE,5.00,EUR\n,Total,15.00,EUR"),
+        [EXPECTED_PAYMENT, ": ref: is empty"]
+    );
 }
 
 #[test]
-fn a_unit_or_a_warning_in_a_title_is_a_question() {
+fn a_unit_or_a_warning_in_a_title_raises_a_question() {
     let titles = "Amounts in cents|Amounts in minor units|Amounts in EUR m|Amounts in k€|All amounts in USD|Incoming payments|\
         Report of cancelled trades for December 2026|Trades settled on 23 December|COPY - for information only|\
         Trade confirmation (duplicate)";
     let priced = |title: &str| format!("{title}\nref,side,cpty,qty,isin,price,ccy\nT,buy,bob,10,X,99.50,EUR");
-    let files = titles.split('|').map(titled).chain(["Prices in % of par", "Prices in pence"].map(priced));
+    let files = titles.split('|').map(file_with_title).chain(["Prices in % of par", "Prices in pence"].map(priced));
     let files = files.chain([format!("{HEADER}\n,,(EUR m),cents\nP,bob,10.00,EUR")]);
-    expect_all(files.map(|file| (file.clone(), read(file).concat(), "(titles=ignore)")));
+    assert_all_contain(files.map(|file| (file.clone(), read(file).concat(), "(titles=ignore)")));
     assert!(read(format!("{HEADER}\n,,(000),EUR\nP,bob,10.00,EUR"))[0].contains("they are in thousands"));
-    assert!(read_answered(priced("Prices in % of par"), "columns=price:price_in_percent")[0].contains("9.95"));
+    assert!(read_with_settings(priced("Prices in % of par"), "columns=price:price_in_percent")[0].contains("9.95"));
 }
 
 #[test]
-fn a_skipped_amount_has_to_be_the_sum_of_the_payments_above() {
+fn a_totals_row_must_equal_the_sum_of_the_payments_above() {
     for rest in ["Total,,9999.00", ",,7.00,EUR"] {
-        assert!(read(titled("") + rest)[0].contains("is skipped as a totals row, but does not equal"), "{rest}");
+        assert!(
+            read(file_with_title("") + rest)[0].contains("is skipped as a totals row, but does not equal"),
+            "{rest}"
+        );
     }
     for rest in ["Subtotal,,10\nQ,bob,5.50,EUR\nSubtotal,,5.50\n,,15.50,EUR", "Q,bob,5,USD\nTotal,,10,EUR"] {
-        assert_eq!(read(titled("") + rest).len(), 2, "{rest}");
+        assert_eq!(read(file_with_title("") + rest).len(), 2, "{rest}");
     }
 }

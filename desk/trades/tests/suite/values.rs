@@ -9,7 +9,7 @@ fn payments(amounts: &[&str]) -> String {
     format!("reference;to;amount;currency\n{rows}")
 }
 
-fn dated(dates: &[&str]) -> String {
+fn payments_with_dates(dates: &[&str]) -> String {
     let rows: String = dates.iter().map(|date| format!("P;bob;1 USD;{date}\n")).collect();
     format!("reference;to;amount;value date\n{rows}")
 }
@@ -60,20 +60,20 @@ fn an_ambiguous_number_is_decided_by_the_file_or_an_option_or_asked_about() {
     assert_eq!(read(payments(&["1,500", "2.50", "2,50"])), [question]);
     assert_eq!(read(payments(&["1,500", "2.50"]))[0], "P: alice pay bob 1500 USD");
     assert_eq!(read(payments(&["1,500", "1.000.000"]))[0], "P: alice pay bob 1.500 USD");
-    let stated = ReadingOptions { decimal_mark: Some(DecimalMark::Comma), ..options() };
-    let found = read_with(payments(&["1.500", "2.50"]), stated);
+    let explicit = ReadingOptions { decimal_mark: Some(DecimalMark::Comma), ..options() };
+    let found = read_with(payments(&["1.500", "2.50"]), explicit);
     assert_eq!(found, ["P: alice pay bob 1500 USD", "P: amount: \"2.50\" does not match decimal_mark=comma"]);
 }
 
 #[test]
-fn a_date_is_read_as_people_type_it() {
+fn common_date_formats_are_recognised() {
     let forms = "2027-04-23|2027/4/23|20270423|23.04.2027|23/4/27|4/23/2027|23-Apr-27|April 23rd, 2027|23. April 2027|\
                  Friday, 23 April 2027|23 avr. 2027|2027-04-23T10:00:00Z|4/23/2027 9:30 AM|23APR2027";
     for text in forms.split('|') {
-        assert_eq!(read(dated(&[text])), ["P: alice pay bob 1 USD on 2027-04-23"], "{text}");
+        assert_eq!(read(payments_with_dates(&[text])), ["P: alice pay bob 1 USD on 2027-04-23"], "{text}");
     }
     for due in ["2027-01-15", "01/01/2027", ""] {
-        assert_eq!(read(dated(&[due])), ["P: alice pay bob 1 USD"]);
+        assert_eq!(read(payments_with_dates(&[due])), ["P: alice pay bob 1 USD"]);
     }
     for (text, cause) in [
         ("46500", "date serial number"),
@@ -81,21 +81,21 @@ fn a_date_is_read_as_people_type_it() {
         ("T+2", "not a date"),
         ("27-04-23", "four digits"),
     ] {
-        assert!(read(dated(&[text])).concat().contains(cause), "{text}");
+        assert!(read(payments_with_dates(&[text])).concat().contains(cause), "{text}");
     }
 }
 
 #[test]
 fn an_ambiguous_date_is_decided_by_the_file_or_an_option_or_asked_about() {
-    let asked = read(dated(&["03/04/2027"])).concat();
-    assert!(asked.ends_with("3 April 2027 (date_order=dmy) or 4 March 2027 (date_order=mdy)"), "{asked}");
-    assert!(read(dated(&["03/04/2027", "13/04/2027"]))[0].ends_with("2027-04-03"));
-    let stated = ReadingOptions { date_order: Some(DateOrder::MonthFirst), ..options() };
-    assert!(read_with(dated(&["03/04/2027"]), stated)[0].ends_with("2027-03-04"));
+    let question = read(payments_with_dates(&["03/04/2027"])).concat();
+    assert!(question.ends_with("3 April 2027 (date_order=dmy) or 4 March 2027 (date_order=mdy)"), "{question}");
+    assert!(read(payments_with_dates(&["03/04/2027", "13/04/2027"]))[0].ends_with("2027-04-03"));
+    let explicit = ReadingOptions { date_order: Some(DateOrder::MonthFirst), ..options() };
+    assert!(read_with(payments_with_dates(&["03/04/2027"]), explicit)[0].ends_with("2027-03-04"));
 }
 
 #[test]
-fn a_row_means_one_thing_or_fails() {
+fn a_row_is_read_unambiguously_or_refused() {
     for (file, expected) in [
         ("ref,b/s,cpty,nominal,isin,price,ccy\nT,S,bob,2000,X,99.5%,USD", "T: alice 2000 X <> bob 1990.0 USD"),
         (

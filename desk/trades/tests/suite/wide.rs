@@ -2,7 +2,7 @@
 
 use zip::CompressionMethod;
 
-use crate::reading::{read, read_answered};
+use crate::reading::{read, read_with_settings};
 use crate::workbooks::{xlsx, xlsx_rows};
 
 /// Repeats a pattern, with `#` replaced by a counter.
@@ -34,7 +34,7 @@ fn wide_tables_have_linear_cost() {
     }
     assert_linear("title", |count| read(numbered("k;", count) + "\n" + &payment("", "", 0)));
     assert_linear("mapping", |count| {
-        read_answered(payment(";c#;d#", ";1.5;1", count), &format!("columns={}", numbered("c#:ignore,", count)))
+        read_with_settings(payment(";c#;d#", ";1.5;1", count), &format!("columns={}", numbered("c#:ignore,", count)))
     });
 }
 

@@ -7,7 +7,7 @@ use trades::{LineStatus, ReadingOptions};
 use zip::write::SimpleFileOptions;
 use zip::{CompressionMethod, ZipWriter};
 
-use crate::reading::{options, outcome, read, read_answered, reviewed};
+use crate::reading::{options, outcome, read, read_with_settings, review_file};
 
 /// The workbook fixtures. `make.py` in the same directory defines their content.
 pub(crate) const WORKBOOKS: [(&str, &[u8]); 5] = [
@@ -18,7 +18,7 @@ pub(crate) const WORKBOOKS: [(&str, &[u8]); 5] = [
     ("ods", include_bytes!("../workbooks/sheets.ods")),
 ];
 
-pub(crate) fn zipped(files: &[(&str, &str)], method: CompressionMethod) -> Vec<u8> {
+pub(crate) fn zip_files(files: &[(&str, &str)], method: CompressionMethod) -> Vec<u8> {
     let mut zip = ZipWriter::new(Cursor::new(Vec::new()));
     for (name, text) in files {
         zip.start_file(*name, SimpleFileOptions::default().compression_method(method)).unwrap();
@@ -40,7 +40,7 @@ pub(crate) fn xlsx(sheets: &[(&str, &str)], shared: &str, method: CompressionMet
     }
     files.push(("xl/workbook.xml".to_owned(), format!("<workbook><sheets>{listed}</sheets></workbook>")));
     files.push(("xl/_rels/workbook.xml.rels".to_owned(), format!("<Relationships>{links}</Relationships>")));
-    zipped(&files.iter().map(|(name, text)| (&**name, &**text)).collect::<Vec<_>>(), method)
+    zip_files(&files.iter().map(|(name, text)| (&**name, &**text)).collect::<Vec<_>>(), method)
 }
 
 /// Converts semicolon-separated rows to xlsx text cells. A cell that begins with `<` is inserted as raw XML.
@@ -58,22 +58,23 @@ pub(crate) fn one_sheet(rows: &str) -> Vec<u8> {
 
 pub(crate) fn ods(rows: &str) -> Vec<u8> {
     let content = format!(r#"<document><table name="S">{rows}</table></document>"#);
-    zipped(&[("META-INF/manifest.xml", "<manifest/>"), ("content.xml", &content)], CompressionMethod::Deflated)
+    zip_files(&[("META-INF/manifest.xml", "<manifest/>"), ("content.xml", &content)], CompressionMethod::Deflated)
 }
 
 /// Files that would unpack to far more than their size, each with the cause of its refusal.
-pub(crate) fn oversized() -> Vec<(Vec<u8>, &'static str)> {
+pub(crate) fn oversized_workbooks() -> Vec<(Vec<u8>, &'static str)> {
     let cell = "<table-cell number-columns-repeated=\"1000\"><p>x</p></table-cell>";
     let spaces = " ".repeat(1000) + "<a/>";
-    let mut lying = one_sheet(&spaces.repeat(1000));
-    let stated = u32::try_from(spaces.len() * 1000 + 78).unwrap().to_le_bytes();
-    let places: Vec<usize> = (0..lying.len()).filter(|at| lying[*at..].starts_with(&stated)).collect();
-    assert_eq!(places.len(), 2);
-    places.into_iter().for_each(|at| lying[at + 2] = 0);
+    let mut understated = one_sheet(&spaces.repeat(1000));
+    let declared_size = u32::try_from(spaces.len() * 1000 + 78).unwrap().to_le_bytes();
+    let offsets: Vec<usize> =
+        (0..understated.len()).filter(|at| understated[*at..].starts_with(&declared_size)).collect();
+    assert_eq!(offsets.len(), 2);
+    offsets.into_iter().for_each(|at| understated[at + 2] = 0);
     let shared = format!("<si><t>{}</t></si>", "x".repeat(30_000));
     vec![
         (one_sheet(&spaces.repeat(17_000)), "unpacks to more than 16 MiB"),
-        (lying, "larger than its declared"),
+        (understated, "larger than its declared"),
         (one_sheet(&xlsx_rows(&"x".repeat(1_000_000))), "a string of more than 256 KiB"),
         (one_sheet(&"<a>".repeat(100_000)), "nested too deeply"),
         (one_sheet(r#"<row r="1048576"><c r="XFD1048576"><v>1</v></c></row>"#), "beyond column 1024"),
@@ -95,7 +96,7 @@ pub(crate) fn oversized() -> Vec<(Vec<u8>, &'static str)> {
 }
 
 #[test]
-fn a_number_is_exact_and_a_name_keeps_its_format() {
+fn amounts_are_exact_and_numeric_identifiers_keep_their_format() {
     let expected = [
         "0012: alice pay 0161 0.3 USD",
         "T-007: alice pay bob 1.234 USD",
@@ -108,22 +109,22 @@ fn a_number_is_exact_and_a_name_keeps_its_format() {
     ];
     for (kind, file) in WORKBOOKS {
         for mark in ["", "&decimal_mark=comma"] {
-            let found = read_answered(file, &format!("sheet=numbers{mark}"));
+            let found = read_with_settings(file, &format!("sheet=numbers{mark}"));
             assert_eq!(found.len(), expected.len(), "{kind}: {found:?}");
             found
                 .iter()
                 .zip(expected)
                 .for_each(|(found, expected)| assert!(found.contains(expected), "{kind}: {found}"));
         }
-        assert_eq!(read_answered(file, "sheet=Percent"), ["T: alice 5152.5 USD <> bob 5000 X"], "{kind}");
-        assert_eq!(read_answered(file, "sheet=long")[11], "L-11: alice pay bob 1 USD", "{kind}");
+        assert_eq!(read_with_settings(file, "sheet=Percent"), ["T: alice 5152.5 USD <> bob 5000 X"], "{kind}");
+        assert_eq!(read_with_settings(file, "sheet=long")[11], "L-11: alice pay bob 1 USD", "{kind}");
     }
 }
 
 #[test]
-fn what_a_sheet_does_not_show_is_a_question() {
+fn hidden_rows_rounded_numbers_and_extra_sheets_raise_questions() {
     for (kind, file) in WORKBOOKS {
-        for (answers, expected) in [
+        for (settings, expected) in [
             (
                 "",
                 "several sheets may have trades, but only one sheet is settled at a time: the sheet \"trades\" (sheet=trades) or",
@@ -136,10 +137,10 @@ fn what_a_sheet_does_not_show_is_a_question() {
             ("sheet=hidden&hidden_rows=read", "1 USDH-2: alice pay bob 2 USD"),
             ("sheet=dated", "columns=ref:reference_as_written"),
         ] {
-            let found = read_answered(file, answers).concat();
-            assert!(found.contains(expected), "{kind} {answers}: {found}");
+            let found = read_with_settings(file, settings).concat();
+            assert!(found.contains(expected), "{kind} {settings}: {found}");
         }
-        assert_eq!(read_answered(file, "sheet=hidden&hidden_rows=skip"), ["H-1: alice pay bob 1 USD"], "{kind}");
+        assert_eq!(read_with_settings(file, "sheet=hidden&hidden_rows=skip"), ["H-1: alice pay bob 1 USD"], "{kind}");
     }
 }
 
@@ -149,7 +150,7 @@ fn the_one_visible_sheet_with_trades_is_read() {
     let book = |sheets: &[(&str, &str)]| xlsx(sheets, "", CompressionMethod::Stored);
     let file = book(&[("", &notes), ("", ""), ("", &payment)]);
     assert_eq!(read(&file), ["P: alice pay bob 1 USD"]);
-    let listed = reviewed(&file, options()).unwrap().0.reading().unwrap().to_string();
+    let listed = review_file(&file, options()).unwrap().0.reading().unwrap().to_string();
     assert!(listed.ends_with("Sheet: S2. Sheets not read: S0."), "{listed}");
     assert!(read(book(&[("", &notes), ("state=\"hidden\"", &payment)]))[0].contains("is hidden"));
     assert!(read(book(&[("", &payment), ("state=\"veryHidden\"", &payment)]))[0].contains("the hidden sheet \"S1\""));
@@ -171,33 +172,36 @@ fn number_cells_do_not_decide_how_text_is_read_and_errors_are_named() {
 }
 
 /// Writes the response file in which every line has settled.
-pub(crate) fn answered(file: &[u8], answers: &[(&str, &str)]) -> Vec<u8> {
+pub(crate) fn settled_response(file: &[u8], settings: &[(&str, &str)]) -> Vec<u8> {
     let mut options: ReadingOptions = options();
-    answers.iter().for_each(|(option, value)| options.answers.answer(option, value).unwrap());
-    let (review, text) = reviewed(file, options).unwrap();
-    let (mut writer, mut bytes) = (review.answer(Cursor::new(text)).unwrap(), Vec::new());
-    (0..review.lines()).for_each(|_| writer.line(&outcome(LineStatus::Settled, "done"), &mut bytes).unwrap());
+    settings.iter().for_each(|(option, value)| options.overrides.set_option(option, value).unwrap());
+    let (review, text) = review_file(file, options).unwrap();
+    let (mut writer, mut bytes) = (review.response_writer(Cursor::new(text)).unwrap(), Vec::new());
+    (0..review.lines()).for_each(|_| writer.write_line(&outcome(LineStatus::Settled, "done"), &mut bytes).unwrap());
     writer.finish(&mut bytes).unwrap();
     bytes
 }
 
 #[test]
-fn the_answer_is_csv_that_means_the_same() {
+fn the_response_to_a_workbook_is_an_equivalent_csv_file() {
     for (kind, file) in WORKBOOKS {
-        let again = read(answered(file, &[("sheet", "numbers")]));
-        assert_eq!(again[..2], ["0012: alice pay 0161 0.3 USD", "T-007: alice pay bob 1.2340 USD"], "{kind}");
-        assert_eq!(read(answered(file, &[("sheet", "hidden"), ("hidden_rows", "skip")])), ["H-1: alice pay bob 1 USD"]);
+        let reread = read(settled_response(file, &[("sheet", "numbers")]));
+        assert_eq!(reread[..2], ["0012: alice pay 0161 0.3 USD", "T-007: alice pay bob 1.2340 USD"], "{kind}");
+        assert_eq!(
+            read(settled_response(file, &[("sheet", "hidden"), ("hidden_rows", "skip")])),
+            ["H-1: alice pay bob 1 USD"]
+        );
     }
 }
 
 #[test]
-fn an_encrypted_or_foreign_container_is_named() {
+fn an_encrypted_or_unsupported_container_is_refused_with_a_reason() {
     let compound = |name: &str, bytes: &[u8]| {
         let mut file = cfb::CompoundFile::create(Cursor::new(Vec::new())).unwrap();
         file.create_stream(name).unwrap().write_all(bytes).unwrap();
         file.into_inner().into_inner()
     };
-    let archive = |name: &str, text: &str| zipped(&[(name, text)], CompressionMethod::Stored);
+    let archive = |name: &str, text: &str| zip_files(&[(name, text)], CompressionMethod::Stored);
     for (file, cause) in [
         (compound("EncryptedPackage", b"x"), "is encrypted"),
         (compound("Workbook", b"\x09\x08\x02\0\0\x06\x2f\0\0\0"), "is encrypted"),
@@ -233,7 +237,7 @@ fn named_sheet(name: &str, in_workbook: &str, csv: &str, after_rows: &str) -> Ve
     let links = r#"<Relationships><Relationship Id="1" Type="/worksheet" Target="1.xml"/></Relationships>"#;
     let sheet = format!("<worksheet><sheetData>{}</sheetData>{after_rows}</worksheet>", xlsx_rows(csv));
     let files = [("xl/workbook.xml", &*book), ("xl/_rels/workbook.xml.rels", links), ("xl/1.xml", &sheet)];
-    zipped(&files, CompressionMethod::Stored)
+    zip_files(&files, CompressionMethod::Stored)
 }
 
 #[test]
@@ -255,15 +259,15 @@ fn a_cell_that_is_merged_over_several_lines_refuses_the_sheet() {
 }
 
 #[test]
-fn the_zero_of_a_formula_that_was_never_computed_is_no_value() {
+fn the_placeholder_zero_of_an_unevaluated_formula_is_refused() {
     let csv = "ref;to;amount;hold\nA;bob;1 EUR;<c><f>C2</f><v>0</v></c>";
     assert!(read(named_sheet("S", r#"<calcPr fullCalcOnLoad="1"/>"#, csv, ""))[0].contains("WITHOUT A SAVED VALUE"));
     assert_eq!(read(named_sheet("S", "<calcPr/>", csv, "")), ["A: alice pay bob 1 EUR"]);
 }
 
 #[test]
-fn the_name_of_a_sheet_is_a_title() {
+fn a_sheet_name_is_checked_like_a_title() {
     let file = named_sheet("Cancelled", "", "ref;to;amount\nA;bob;1 EUR", "");
     assert!(read(&file)[0].contains("is the sheet's name"));
-    assert_eq!(read_answered(&file, "titles=ignore"), ["A: alice pay bob 1 EUR"]);
+    assert_eq!(read_with_settings(&file, "titles=ignore"), ["A: alice pay bob 1 EUR"]);
 }

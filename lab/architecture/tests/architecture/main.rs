@@ -25,14 +25,14 @@ fn cargo(arguments: &[&str]) -> String {
 
 /// Parses the dependencies from the crate table, whose rows are
 /// `| [name](directory/) | sentence | uses | must not know |`.
-fn uses_on_the_map() -> CrateDependencies {
+fn documented_dependencies() -> CrateDependencies {
     let map = std::fs::read_to_string(root().join("ARCHITECTURE.md")).unwrap();
     let rows = map.lines().filter(|line| line.starts_with("| ["));
     rows.map(|row| {
         let cells: Vec<&str> = row.split('|').map(str::trim).collect();
         let name = cells[1].trim_start_matches('[').split(']').next().unwrap().to_owned();
-        let folder = cells[1].split(['(', ')']).nth(1).unwrap();
-        let manifest = std::fs::read_to_string(root().join(folder).join("Cargo.toml")).unwrap();
+        let directory = cells[1].split(['(', ')']).nth(1).unwrap();
+        let manifest = std::fs::read_to_string(root().join(directory).join("Cargo.toml")).unwrap();
         assert!(manifest.contains(&format!("name = \"{name}\"")), "the directory of another crate: {row}");
         assert!(cells.len() >= 5 && !cells[2].is_empty() && !cells[4].is_empty(), "incomplete row: {row}");
         let uses = cells[3].split(',').map(str::trim).filter(|word| !word.is_empty()).map(str::to_owned);
@@ -42,28 +42,28 @@ fn uses_on_the_map() -> CrateDependencies {
 }
 
 /// Returns each crate's dependencies on other workspace crates, excluding test dependencies.
-fn uses_in_the_build() -> CrateDependencies {
+fn actual_dependencies() -> CrateDependencies {
     let metadata = cargo(&["metadata", "--format-version", "1", "--no-deps", "--offline"]);
     let metadata: serde_json::Value = serde_json::from_str(&metadata).unwrap();
     let packages = metadata["packages"].as_array().unwrap();
     let name = |value: &serde_json::Value| value["name"].as_str().unwrap().to_owned();
-    let ours: BTreeSet<String> = packages.iter().map(name).collect();
+    let workspace_crates: BTreeSet<String> = packages.iter().map(name).collect();
     let uses = |package: &serde_json::Value| {
         let dependencies = package["dependencies"].as_array().unwrap().iter();
         let normal = dependencies.filter(|dependency| dependency["kind"].is_null());
-        normal.map(name).filter(|name| ours.contains(name)).collect()
+        normal.map(name).filter(|name| workspace_crates.contains(name)).collect()
     };
     packages.iter().map(|package| (name(package), uses(package))).collect()
 }
 
 #[test]
-fn the_crate_table_is_what_cargo_builds() {
-    assert_eq!(uses_on_the_map(), uses_in_the_build());
+fn the_crate_table_matches_the_cargo_dependencies() {
+    assert_eq!(documented_dependencies(), actual_dependencies());
 }
 
 #[test]
 fn the_shared_libraries_depend_on_no_role_and_not_on_the_sdk() {
-    let uses = uses_in_the_build();
+    let uses = actual_dependencies();
     let is_shared = |name: &String| root().join("crates").join(name).is_dir();
     let shared: Vec<_> = uses.iter().filter(|(name, _)| is_shared(name)).collect();
     assert!(shared.len() > 10, "{shared:?}");
@@ -83,7 +83,7 @@ fn these_tests_build_no_other_crate_of_the_workspace() {
 /// Each crate has at most one integration test binary, because every such binary links the whole system. A target with
 /// `test = false` must contain no tests, because they would never run.
 #[test]
-fn a_crate_has_one_program_of_integration_tests_and_hides_no_unit_test() {
+fn a_crate_has_one_integration_test_binary_and_no_disabled_unit_tests() {
     fn has_tests(path: &Path) -> bool {
         match std::fs::read_dir(path) {
             Ok(entries) => entries.map(Result::unwrap).any(|entry| has_tests(&entry.path())),
@@ -106,10 +106,10 @@ fn a_crate_has_one_program_of_integration_tests_and_hides_no_unit_test() {
 /// The test harness depends on the product, never the reverse. The released binary therefore contains no fault
 /// injection, no injected bugs and no clock that tests can step, and it builds without special flags.
 #[test]
-fn nothing_of_the_laboratory_is_in_the_product() {
+fn the_product_contains_no_test_harness_code() {
     let tree = |package| {
-        let of = ["tree", "--locked", "--edges", "normal", "--prefix", "none", "--package", package];
-        let packages = cargo(&[&of[..], &["--format", "{p}|{f}"]].concat());
+        let arguments = ["tree", "--locked", "--edges", "normal", "--prefix", "none", "--package", package];
+        let packages = cargo(&[&arguments[..], &["--format", "{p}|{f}"]].concat());
         let packages = packages.lines().map(|line| line.trim_end_matches(" (*)").split_once('|').unwrap());
         let package = |(name, features): (&str, &str)| {
             (
@@ -119,22 +119,25 @@ fn nothing_of_the_laboratory_is_in_the_product() {
         };
         packages.map(package).collect::<BTreeMap<_, _>>()
     };
-    let laboratory = ["seriatim-lab", "chaos-tests", "criterion", "bitcoin", "proptest", "tempfile"];
+    let harness_crates = ["seriatim-lab", "chaos-tests", "criterion", "bitcoin", "proptest", "tempfile"];
     let product = tree("seriatim");
-    let found: Vec<_> = laboratory.iter().filter(|name| product.contains_key(**name)).collect();
+    let found: Vec<_> = harness_crates.iter().filter(|name| product.contains_key(**name)).collect();
     assert!(found.is_empty(), "the product builds {found:?}");
     assert!(!product["tokio"].contains("test-util"), "{:?}", product["tokio"]);
     assert!(!product["flaws"].contains("planted"), "{:?}", product["flaws"]);
     // checks that the names in the list still exist
-    let whole = tree("seriatim-lab");
-    assert!(laboratory[..4].iter().all(|name| whole.contains_key(*name)) && whole["tokio"].contains("test-util"));
+    let harness_tree = tree("seriatim-lab");
+    assert!(
+        harness_crates[..4].iter().all(|name| harness_tree.contains_key(*name))
+            && harness_tree["tokio"].contains("test-util")
+    );
     // nodes and client applications do not depend on each other
     assert!(!tree("node").contains_key("client"));
     assert!(!tree("seriatim-client").contains_key("node"));
 }
 
 #[test]
-fn the_paths_on_the_map_exist() {
+fn the_paths_in_the_architecture_and_contributing_guides_exist() {
     for page in ["ARCHITECTURE.md", "CONTRIBUTING.md"] {
         let text = std::fs::read_to_string(root().join(page)).unwrap();
         let quoted = text.split('`').skip(1).step_by(2);
@@ -152,44 +155,44 @@ fn tests_named_on(page: &str) -> Vec<(String, String)> {
     let is_name = |text: &str| text.chars().all(|letter| letter.is_ascii_alphanumeric() || letter == '_');
     let mut found = Vec::new();
     // all names of a list share the file after the last one: `` `one`, `other` in `path` ``
-    let mut together = Vec::new();
+    let mut pending_names = Vec::new();
     // code is at the odd positions, and the text after it at the next one
-    for (place, name) in parts.iter().enumerate().skip(1).step_by(2).filter(|(_, name)| is_name(name)) {
-        together.push((*name).to_owned());
-        match (parts.get(place + 1), parts.get(place + 2)) {
+    for (index, name) in parts.iter().enumerate().skip(1).step_by(2).filter(|(_, name)| is_name(name)) {
+        pending_names.push((*name).to_owned());
+        match (parts.get(index + 1), parts.get(index + 2)) {
             (Some(&", "), Some(next)) if is_name(next) => {}
             (Some(&" in "), Some(file)) if file.ends_with(".rs") => {
-                found.extend(together.drain(..).map(|test| (test, (*file).to_owned())));
+                found.extend(pending_names.drain(..).map(|test| (test, (*file).to_owned())));
             }
-            _ => together.clear(),
+            _ => pending_names.clear(),
         }
     }
     found
 }
 
 /// Whether a source file has this test and runs it. An ignored test proves nothing, unless `./test` runs it in a tier.
-fn is_run(source: &str, test: &str) -> bool {
+fn is_test_run(source: &str, test: &str) -> bool {
     let Some((before, _)) = source.split_once(&format!("fn {test}(")) else { return false };
     // the test's attributes, which may span several lines, begin after the last empty line or the end of the previous item
     let above = before.rsplit('\n').skip(1).map(str::trim).filter(|line| !line.starts_with("//"));
-    let own = above.take_while(|line| !line.is_empty() && !line.ends_with(['{', '}', ';']));
-    let own = own.filter(|line| !tiers::declares_a_tier(line));
+    let attributes = above.take_while(|line| !line.is_empty() && !line.ends_with(['{', '}', ';']));
+    let attributes = attributes.filter(|line| !tiers::declares_a_tier(line));
     // this includes `tokio::test`, and attributes that `cfg_attr` adds
-    let words = own.flat_map(|line| line.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_'));
+    let words = attributes.flat_map(|line| line.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_'));
     let words: BTreeSet<&str> = words.collect();
     words.contains("test") && !words.contains("ignore")
 }
 
-fn not_run(named: &[(String, String)]) -> Vec<&(String, String)> {
+fn tests_not_run(named: &[(String, String)]) -> Vec<&(String, String)> {
     let is_not_run = |(test, file): &&(String, String)| {
         let source = std::fs::read_to_string(root().join(file)).unwrap_or_default();
-        !is_run(&source, test)
+        !is_test_run(&source, test)
     };
     named.iter().filter(is_not_run).collect()
 }
 
 #[test]
-fn a_promise_is_kept_by_a_test_that_runs() {
+fn only_enabled_or_tiered_tests_count_as_run() {
     for (source, runs) in [
         ("#[test]\nfn it_holds() {", true),
         ("#[tokio::test(flavor = \"multi_thread\")]\n// why\nasync fn it_holds() {", true),
@@ -204,15 +207,15 @@ fn a_promise_is_kept_by_a_test_that_runs() {
         ("#[test]\nfn other() {\n}\n\nfn it_holds() {", false),
         ("#[test]\nfn it_holds_no_more() {", false),
     ] {
-        assert_eq!(is_run(source, "it_holds"), runs, "{source}");
+        assert_eq!(is_test_run(source, "it_holds"), runs, "{source}");
     }
 }
 
 #[test]
-fn the_tests_on_the_page_of_testing_run() {
+fn the_tests_named_in_the_testing_guide_run() {
     let named = tests_named_on("docs/concepts/testing.md");
     assert!(named.len() > 20, "{named:?}");
-    assert_eq!(not_run(&named), Vec::<&(String, String)>::new());
+    assert_eq!(tests_not_run(&named), Vec::<&(String, String)>::new());
 }
 
 /// The threat model lists what each role cannot do, and each such row must name the test that proves it.
@@ -220,10 +223,10 @@ fn the_tests_on_the_page_of_testing_run() {
 fn the_tests_in_the_threat_model_run_and_every_row_names_one() {
     let named = tests_named_on("docs/concepts/threat-model.md");
     assert!(named.len() > 50, "{named:?}");
-    assert_eq!(not_run(&named), Vec::<&(String, String)>::new());
+    assert_eq!(tests_not_run(&named), Vec::<&(String, String)>::new());
     let page = std::fs::read_to_string(root().join("docs/concepts/threat-model.md")).unwrap();
-    let (_, promises) = page.split_once("## Guarantees by role").unwrap();
-    let rows = promises.lines().filter(|line| line.starts_with("| ") && !line.starts_with("| The attacker cannot"));
+    let (_, guarantees) = page.split_once("## Guarantees by role").unwrap();
+    let rows = guarantees.lines().filter(|line| line.starts_with("| ") && !line.starts_with("| The attacker cannot"));
     let unproven: Vec<&str> = rows.filter(|row| !row.contains("` in `")).collect();
     assert_eq!(unproven, Vec::<&str>::new());
 }
@@ -232,9 +235,9 @@ fn the_tests_in_the_threat_model_run_and_every_row_names_one() {
 fn code_of(module: &Path, depth: usize) -> Vec<(usize, String)> {
     let source = std::fs::read_to_string(module.with_extension("rs")).unwrap();
     let lines = source.lines().take_while(|line| *line != "#[cfg(test)]");
-    let own = lines.filter(|line| !line.trim_start().starts_with("//")).collect::<Vec<_>>().join("\n");
-    let nested = submodules(&own).into_iter().flat_map(|name| code_of(&module.join(name), depth + 1));
-    nested.chain([(depth, own.clone())]).collect()
+    let module_code = lines.filter(|line| !line.trim_start().starts_with("//")).collect::<Vec<_>>().join("\n");
+    let nested = submodules(&module_code).into_iter().flat_map(|name| code_of(&module.join(name), depth + 1));
+    nested.chain([(depth, module_code.clone())]).collect()
 }
 
 /// Returns the names of the submodules that `code` declares, in declaration order.
@@ -245,12 +248,12 @@ fn submodules(code: &str) -> Vec<String> {
 /// The imports by which a module in `directory` uses anything but itself and the modules before it. `path` is their common prefix.
 fn forward_imports(directory: &Path, path: &str, order: &[String]) -> Vec<String> {
     let mut found = Vec::new();
-    for (place, module) in order.iter().enumerate() {
+    for (index, module) in order.iter().enumerate() {
         for (depth, code) in code_of(&directory.join(module), 1) {
             let code = code.replace(&"super::".repeat(depth), path);
             for rest in code.split(path).skip(1) {
                 let used: String = rest.chars().take_while(|it| it.is_alphanumeric() || *it == '_').collect();
-                found.extend((!order[..=place].contains(&used)).then(|| format!("{module} uses {path}{used}")));
+                found.extend((!order[..=index].contains(&used)).then(|| format!("{module} uses {path}{used}")));
             }
         }
     }

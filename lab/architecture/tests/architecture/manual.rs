@@ -9,7 +9,7 @@ use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
 use super::root;
 
 /// The repository's text files that match a git pathspec, with their contents.
-pub(crate) fn files(pathspec: &str) -> Vec<(PathBuf, String)> {
+pub(crate) fn tracked_files(pathspec: &str) -> Vec<(PathBuf, String)> {
     let listed = Command::new("git").args(["ls-files", pathspec]).current_dir(root()).output().unwrap();
     let names = String::from_utf8(listed.stdout).unwrap();
     assert!(!names.is_empty(), "git lists no files for {pathspec}: run the tests in a clone");
@@ -43,7 +43,7 @@ fn anchors(page: &str) -> Vec<String> {
     anchors
 }
 
-fn resolves(page: &Path, link: &str) -> bool {
+fn link_resolves(page: &Path, link: &str) -> bool {
     let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
     let target = if file.is_empty() { page.to_owned() } else { page.with_file_name(file) };
     if anchor.is_empty() {
@@ -56,15 +56,18 @@ fn resolves(page: &Path, link: &str) -> bool {
 fn missing_pages_and_headings_are_detected() {
     let readme = root().join("README.md");
     let found = links("[a](#limits) [b](LICENSE) [c](#missing) ![d](missing.png) `[e](code)`");
-    assert_eq!(found.iter().map(|link| resolves(&readme, link)).collect::<Vec<_>>(), [true, true, false, false]);
+    assert_eq!(
+        found.iter().map(|link| link_resolves(&readme, link)).collect::<Vec<_>>(),
+        [true, true, false, false]
+    );
     assert_eq!(anchors("## 1. Run `./demo`\n```sh\n# comment\n```\n"), ["1-run-demo"]);
 }
 
 #[test]
 fn every_link_resolves() {
     let mut broken = Vec::new();
-    for (path, page) in files("*.md") {
-        let unresolved = links(&page).into_iter().filter(|link| !resolves(&path, link));
+    for (path, page) in tracked_files("*.md") {
+        let unresolved = links(&page).into_iter().filter(|link| !link_resolves(&path, link));
         broken.extend(unresolved.map(|link| format!("{}: {link}", path.display())));
     }
     assert!(broken.is_empty(), "{broken:#?}");
@@ -74,10 +77,10 @@ fn every_link_resolves() {
 fn every_page_that_the_source_mentions_exists() {
     let readme = root().join("README.md");
     let mut broken = Vec::new();
-    for (path, text) in files(":!*/released/*") {
+    for (path, text) in tracked_files(":!*/released/*") {
         let words = text.split(|letter: char| !letter.is_ascii_alphanumeric() && !"/-_.#".contains(letter));
         let pages = words.filter(|word| word.starts_with("docs/") && word.contains(".md"));
-        let unresolved = pages.filter(|page| !resolves(&readme, page.trim_end_matches('.')));
+        let unresolved = pages.filter(|page| !link_resolves(&readme, page.trim_end_matches('.')));
         broken.extend(unresolved.map(|page| format!("{}: {page}", path.display())));
     }
     assert!(broken.is_empty(), "{broken:#?}");
@@ -87,7 +90,7 @@ fn every_page_that_the_source_mentions_exists() {
 fn the_readme_links_to_every_page() {
     let readme = fs::read_to_string(root().join("README.md")).unwrap();
     let linked: Vec<PathBuf> = links(&readme).iter().map(|link| root().join(link)).collect();
-    for (path, _) in files("docs/*.md") {
+    for (path, _) in tracked_files("docs/*.md") {
         assert!(linked.iter().any(|link| path.starts_with(link)), "{} is not in the index", path.display());
     }
 }

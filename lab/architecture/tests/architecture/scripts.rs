@@ -63,7 +63,7 @@ fn at_most_one_compiler_runs_for_each_two_gib() {
 }
 
 #[test]
-fn a_system_without_apt_needs_only_the_programs() {
+fn a_system_without_apt_needs_only_the_build_tools() {
     let without = |programs: &str| {
         let machine = "dpkg-query() { return 127; }; has_libclang() { :; }; python3() { :; }; clang_compiles() { :; }";
         run(root(), &format!("{machine}; has_program() {{ [[ $1 != @({programs}) ]]; }}; install_packages"))

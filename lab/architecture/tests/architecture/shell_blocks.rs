@@ -4,7 +4,7 @@ use std::mem::take;
 
 use pulldown_cmark::{CodeBlockKind, Event, Parser, Tag};
 
-use super::manual::files;
+use super::manual::tracked_files;
 
 /// Options that only the GNU version of a program has, or that mean something else in the BSD version.
 const GNU_OPTIONS: [(&str, &[&str]); 8] = [
@@ -21,7 +21,7 @@ const GNU_OPTIONS: [(&str, &[&str]); 8] = [
 const MISSING_COMMANDS: [&str; 7] = ["mapfile", "nproc", "readarray", "sha256sum", "shuf", "tac", "timeout"];
 
 /// Splits shell code into simple commands. Quoted and escaped characters become `_`, so only the shell's own syntax remains.
-fn commands(code: &str) -> Vec<String> {
+fn split_commands(code: &str) -> Vec<String> {
     // For each open parenthesis: the enclosing command, and the quote that was open in it.
     let mut enclosing = Vec::new();
     let (mut commands, mut command, mut quote) = (Vec::new(), String::new(), None);
@@ -74,7 +74,7 @@ fn paste_has_operand(arguments: &[&str]) -> bool {
     false
 }
 
-fn problem(command: &str) -> Option<String> {
+fn portability_problem(command: &str) -> Option<String> {
     let words: Vec<&str> = command.split_whitespace().collect();
     if words.iter().any(|word| word.starts_with('#')) {
         return Some("zsh passes a comment as arguments: move it into the text".to_owned());
@@ -96,7 +96,7 @@ fn problem(command: &str) -> Option<String> {
 }
 
 /// The problems in a page's shell blocks, each with its command.
-fn problems(page: &str) -> Vec<String> {
+fn portability_problems(page: &str) -> Vec<String> {
     let (mut found, mut events) = (Vec::new(), Parser::new(page));
     while let Some(event) = events.next() {
         let Event::Start(Tag::CodeBlock(CodeBlockKind::Fenced(language))) = event else { continue };
@@ -105,8 +105,8 @@ fn problems(page: &str) -> Vec<String> {
         }
         let text = |event| if let Event::Text(text) = event { Some(text.into_string()) } else { None };
         let block: String = events.by_ref().map_while(text).collect();
-        for command in commands(&without_here_documents(&block)) {
-            found.extend(problem(&command).map(|problem| format!("{}: {problem}", command.trim())));
+        for command in split_commands(&without_here_documents(&block)) {
+            found.extend(portability_problem(&command).map(|problem| format!("{}: {problem}", command.trim())));
         }
     }
     found
@@ -114,7 +114,7 @@ fn problems(page: &str) -> Vec<String> {
 
 #[test]
 fn commands_that_fail_on_a_mac_are_detected() {
-    let count = |code: &str| problems(&format!("```sh\n{code}\n```\n")).len();
+    let count = |code: &str| portability_problems(&format!("```sh\n{code}\n```\n")).len();
     for wrong in [
         "./demo  # starts three nodes",
         "# a comment\nls",
@@ -141,15 +141,15 @@ fn commands_that_fail_on_a_mac_are_detected() {
     ] {
         assert_eq!(count(right), 0, "{right}");
     }
-    assert_eq!(problems("```toml\n# a comment\n```\n"), Vec::<String>::new());
-    assert_eq!(problems("1. Run:\n\n   ```sh\n   ls\n   ls # indented\n   ```\n").len(), 1);
+    assert_eq!(portability_problems("```toml\n# a comment\n```\n"), Vec::<String>::new());
+    assert_eq!(portability_problems("1. Run:\n\n   ```sh\n   ls\n   ls # indented\n   ```\n").len(), 1);
 }
 
 #[test]
 fn every_shell_block_works_in_zsh_with_bsd_tools() {
     let mut found = Vec::new();
-    for (path, page) in files("*.md") {
-        found.extend(problems(&page).iter().map(|problem| format!("{}: {problem}", path.display())));
+    for (path, page) in tracked_files("*.md") {
+        found.extend(portability_problems(&page).iter().map(|problem| format!("{}: {problem}", path.display())));
     }
     assert!(found.is_empty(), "{found:#?}");
 }

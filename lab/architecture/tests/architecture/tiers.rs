@@ -2,11 +2,11 @@
 
 use std::fs;
 
-use super::manual::files;
+use super::manual::tracked_files;
 use super::root;
 
 /// The requirements that `scripts/needs.sh` can probe: the labels of its `case`.
-fn known_needs() -> Vec<String> {
+fn known_requirements() -> Vec<String> {
     let script = fs::read_to_string(root().join("scripts/needs.sh")).unwrap();
     let (_, cases) = script.split_once("case \"$1\" in").unwrap();
     let labels = cases.lines().map(str::trim).take_while(|line| *line != "esac");
@@ -19,7 +19,7 @@ pub(crate) fn declares_a_tier(attribute: &str) -> bool {
     let Some(reason) = attribute.strip_prefix("#[ignore = \"").and_then(|rest| rest.strip_suffix("\"]")) else {
         return false;
     };
-    let known = known_needs();
+    let known = known_requirements();
     reason.split("; ").all(|term| match term.strip_prefix("needs ") {
         Some(needs) => needs.split(", ").all(|need| known.iter().any(|known| known == need)),
         None => ["long", "nightly", "exclusive"].contains(&term),
@@ -40,7 +40,7 @@ fn only_known_tiers_are_accepted() {
 #[test]
 fn every_ignored_test_declares_a_tier() {
     let (mut declared, mut wrong) = (0, Vec::new());
-    for (path, source) in files("*.rs") {
+    for (path, source) in tracked_files("*.rs") {
         let is_ignore =
             |line: &&str| line.starts_with("#[ignore") || line.starts_with("#[cfg_attr") && line.contains("ignore");
         for attribute in source.lines().map(str::trim).filter(is_ignore) {

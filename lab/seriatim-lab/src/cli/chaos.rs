@@ -9,8 +9,8 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Context as _;
-use chaos_tests::report::{LiveReport, page};
-use seriatim::cli::{end_by_signals, output};
+use chaos_tests::report::{LiveReport, render_html};
+use seriatim::cli::{exit_on_signals, output};
 
 /// Inject faults into simulated or real clusters, and check that the ledger stays correct.
 #[derive(Debug, clap::Subcommand)]
@@ -36,7 +36,7 @@ pub(crate) struct ChaosReportArguments {
 pub(crate) async fn run(command: ChaosCommand) -> anyhow::Result<ExitCode> {
     match command {
         ChaosCommand::Sim(arguments) => {
-            end_by_signals();
+            exit_on_signals();
             sim::run(&arguments)
         }
         ChaosCommand::Run(arguments) => live::run(*arguments).await,
@@ -52,6 +52,6 @@ fn report(arguments: &ChaosReportArguments) -> anyhow::Result<ExitCode> {
     let report: LiveReport =
         serde_json::from_str(&text).with_context(|| format!("{} is not a fault test report", file.display()))?;
     let out = arguments.out.clone().unwrap_or_else(|| arguments.directory.join("report.html"));
-    output::page(&out, &page(&report))?;
+    output::write_html(&out, &render_html(&report))?;
     Ok(ExitCode::SUCCESS)
 }

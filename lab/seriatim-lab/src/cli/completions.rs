@@ -11,13 +11,13 @@ use super::LabCli;
 /// Returns the product's command tree, extended with the test harness's commands and their options.
 fn full_command() -> Command {
     let product = seriatim::cli::command_tree();
-    let of_laboratory = LabCli::command();
+    let harness = LabCli::command();
     ["bench", "replay", "chaos"].into_iter().fold(product, |product, name| {
-        let own = of_laboratory.find_subcommand(name).expect("the test harness has the command").clone();
+        let harness_command = harness.find_subcommand(name).expect("the test harness has the command").clone();
         product.mut_subcommand(name, |existing| {
             // `bench load` belongs to the product
             let load = existing.find_subcommand("load").cloned();
-            load.into_iter().fold(own, Command::subcommand)
+            load.into_iter().fold(harness_command, Command::subcommand)
         })
     })
 }

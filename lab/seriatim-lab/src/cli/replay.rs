@@ -14,9 +14,9 @@ use anyhow::Context as _;
 use client::{Access, Client, Context};
 use launcher::{LocalCluster, LocalOptions, healthy_validators};
 
-use seriatim::cli::demo::single_clients;
+use seriatim::cli::demo::per_node_clients;
 use seriatim::cli::endpoints::TlsArgs;
-use seriatim::cli::{fresh_run, output, parsers, progress, view};
+use seriatim::cli::{output, parsers, progress, random_run_id, view};
 
 /// The validity period of the replayed transactions, chosen to outlast any replay.
 const TRANSACTION_VALIDITY: Duration = Duration::from_secs(4 * 3_600);
@@ -66,7 +66,7 @@ pub(crate) async fn run(arguments: ReplayArguments) -> anyhow::Result<ExitCode> 
             validators: 2,
             provers: 0,
             name: "replay".to_owned(),
-            usual_ports: false,
+            prefers_default_ports: false,
             directory: None,
             tls: false,
         };
@@ -82,27 +82,27 @@ pub(crate) async fn run(arguments: ReplayArguments) -> anyhow::Result<ExitCode> 
         ("replay in block order", ReplayOrder::Block),
         ("replay shuffled", ReplayOrder::Shuffled { clients: arguments.clients, seed: arguments.seed }),
     ];
-    let whole = Arc::new(Meter::default());
+    let overall_meter = Arc::new(Meter::default());
     let mut runs = Vec::new();
     for (name, order) in orders {
-        let report = once(&block, name, order, &access, &whole).await?;
-        output::show(&report, arguments.json);
+        let report = replay_in_order(&block, name, order, &access, &overall_meter).await?;
+        output::print_run(&report, arguments.json);
         runs.push(report);
     }
     if let Some(cluster) = cluster {
         cluster.stop().await?;
     }
-    let report = whole.summarize("replay", runs);
-    output::whole(&report, arguments.report.as_deref(), arguments.json)?;
-    Ok(if report.is_good() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    let report = overall_meter.summarize("replay", runs);
+    output::emit_summary(&report, arguments.report.as_deref(), arguments.json)?;
+    Ok(if report.has_passed() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-async fn once(
+async fn replay_in_order(
     block: &bitcoin::Block,
     name: &str,
     order: ReplayOrder,
     nodes: &Access,
-    whole: &Arc<Meter>,
+    overall_meter: &Arc<Meter>,
 ) -> anyhow::Result<Report> {
     let clients = match order {
         ReplayOrder::Block => 1,
@@ -111,30 +111,30 @@ async fn once(
     let connect = || nodes.client().validity(TRANSACTION_VALIDITY).connect();
     let connections: Vec<Client> = (0..clients).map(|_| connect()).collect::<Result<_, _>>()?;
     let template = connections[0].context().await?;
-    let run = fresh_run();
+    let run = random_run_id();
     let mut nonce = run;
     eprintln!("Signing the block's transactions");
     let plan = block::plan(block, run, || {
         nonce = nonce.wrapping_add(1);
         Context { nonce, ..template }
     })?;
-    let meter = Arc::new(Meter::part_of(whole));
-    let drawing = tokio::spawn(view::draw(nodes.clone(), Arc::clone(&meter), None));
+    let meter = Arc::new(Meter::with_parent(overall_meter));
+    let display_task = tokio::spawn(view::draw(nodes.clone(), Arc::clone(&meter), None));
     let replayed: BlockReplay = replay(&connections, &plan, order, &meter).await;
-    drawing.abort();
+    display_task.abort();
     let mut report = Report { workload: name.to_owned(), quick_build: bench::IS_QUICK_BUILD, ..Report::default() };
-    meter.fill(&mut report, replayed.elapsed.as_secs_f64());
+    meter.fill_report(&mut report, replayed.elapsed.as_secs_f64());
     report.validators = healthy_validators(nodes).await;
     let shape: GraphShape = plan.shape.clone();
     let expected_count = shape.ledger_transactions + shape.funding_transactions;
     if replayed.acknowledged.len() != expected_count {
-        let found = replayed.acknowledged.len();
-        report.problems.push(format!("{found} of {expected_count} transactions committed"));
+        let committed_count = replayed.acknowledged.len();
+        report.problems.push(format!("{committed_count} of {expected_count} transactions committed"));
     }
     report.problems.extend(replayed.problems.iter().take(20).cloned());
     report.graph = Some(shape);
     let supply = [(plan.asset, plan.supply)];
     let expected = ExpectedState { acknowledged: &replayed.acknowledged, supply: &supply };
-    audit(&single_clients(nodes)?, &expected, &progress::audit(), &mut report).await;
+    audit(&per_node_clients(nodes)?, &expected, &progress::audit(), &mut report).await;
     Ok(report)
 }

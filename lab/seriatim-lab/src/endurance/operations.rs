@@ -60,17 +60,19 @@ pub(super) fn ledger_bytes(cluster: &LocalCluster, position: usize) -> u64 {
 pub(super) async fn perform(
     cluster: &mut LocalCluster,
     plan: &EndurancePlan,
-    begin: Instant,
+    started_at: Instant,
     processes: &watch::Sender<Vec<MonitoredProcess>>,
-    done: &mut Vec<MaintenanceTime>,
+    completed_operations: &mut Vec<MaintenanceTime>,
 ) -> anyhow::Result<()> {
-    for (percent, what) in SCHEDULE.into_iter().filter(|(_, what)| !plan.skipped.contains(what)) {
-        sleep_until(begin + plan.duration * percent / 100).await;
-        let at = begin.elapsed().as_secs_f64();
-        let bytes = what.perform(cluster, plan, processes).await.context(what.name())?;
-        let seconds = begin.elapsed().as_secs_f64() - at;
-        eprintln!("{} at {at:.0} s took {seconds:.1} s", what.name());
-        done.push(MaintenanceTime { what, at, seconds, bytes });
+    for (percent, operation) in
+        SCHEDULE.into_iter().filter(|(_, operation)| !plan.skipped_operations.contains(operation))
+    {
+        sleep_until(started_at + plan.duration * percent / 100).await;
+        let at = started_at.elapsed().as_secs_f64();
+        let bytes = operation.perform(cluster, plan, processes).await.context(operation.name())?;
+        let seconds = started_at.elapsed().as_secs_f64() - at;
+        eprintln!("{} at {at:.0} s took {seconds:.1} s", operation.name());
+        completed_operations.push(MaintenanceTime { what: operation, at, seconds, bytes });
     }
     Ok(())
 }
@@ -93,50 +95,50 @@ impl Maintenance {
         processes: &watch::Sender<Vec<MonitoredProcess>>,
     ) -> anyhow::Result<u64> {
         let follower = cluster.leader().await.map_or(0, |leader| (leader + 1) % 3);
-        let (address, all) = (cluster.endpoints().swap_remove(follower), cluster.endpoints().join(","));
+        let (address, all_endpoints) = (cluster.endpoints().swap_remove(follower), cluster.endpoints().join(","));
         match self {
             Self::NodeRestart => {
-                cluster.kill(follower).await;
-                cluster.restart(follower)?;
-                processes.send_replace(cluster.watched());
+                cluster.kill_node(follower).await;
+                cluster.restart_node(follower)?;
+                processes.send_replace(cluster.monitored_processes());
                 // Wait twice: for the entries that the node missed while it was down, then for those committed while it
                 // started.
                 await_applied(cluster).await?;
                 await_applied(cluster).await?;
             }
             Self::NodeReplacement => {
-                cluster.kill(follower).await;
-                command(&["admin", "remove", &(follower + 1).to_string()], &all).await?;
-                cluster.replace(follower, 4)?;
-                processes.send_replace(cluster.watched());
-                fresh_snapshot(cluster).await?;
-                command(&["admin", "join", "4", &address], &cluster.endpoints()[(follower + 1) % 3]).await?;
+                cluster.kill_node(follower).await;
+                run_cli(&["admin", "remove", &(follower + 1).to_string()], &all_endpoints).await?;
+                cluster.replace_node(follower, 4)?;
+                processes.send_replace(cluster.monitored_processes());
+                take_leader_snapshot(cluster).await?;
+                run_cli(&["admin", "join", "4", &address], &cluster.endpoints()[(follower + 1) % 3]).await?;
                 return Ok(ledger_bytes(cluster, follower));
             }
             Self::Backup => {
                 // a backup cannot be taken from a node that is still catching up
                 await_applied(cluster).await?;
                 let repository = cluster.directory().join("backups");
-                command(&["backups", "run", "--once", &repository.to_string_lossy()], &address).await?;
+                run_cli(&["backups", "run", "--once", &repository.to_string_lossy()], &address).await?;
                 return Ok(disk_bytes(&repository));
             }
             Self::Pruning => {
-                let keep = format!("{}s", plan.keep().as_secs());
-                command(&["admin", "keep-history", &keep], &all).await?;
-                command(&["admin", "keep-references", &keep, "--allow-repeats"], &all).await?;
+                let retention = format!("{}s", plan.history_retention().as_secs());
+                run_cli(&["admin", "keep-history", &retention], &all_endpoints).await?;
+                run_cli(&["admin", "keep-references", &retention, "--allow-repeats"], &all_endpoints).await?;
             }
             Self::ProverRestart => {
                 cluster.restart_provers().await?;
-                processes.send_replace(cluster.watched());
-                proved(&cluster.client()?).await?;
+                processes.send_replace(cluster.monitored_processes());
+                await_proofs(&cluster.client()?).await?;
             }
         }
         Ok(0)
     }
 }
 
-async fn command(arguments: &[&str], endpoints: &str) -> anyhow::Result<()> {
-    let mut command = Command::new(launcher::binaries::product()?);
+async fn run_cli(arguments: &[&str], endpoints: &str) -> anyhow::Result<()> {
+    let mut command = Command::new(launcher::binaries::product_path()?);
     let output =
         command.args(arguments).args(["--endpoint", endpoints]).env_clear().kill_on_drop(true).output().await?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr).trim());
@@ -144,7 +146,7 @@ async fn command(arguments: &[&str], endpoints: &str) -> anyhow::Result<()> {
 }
 
 /// Makes the leader take a snapshot, so that a new node has few log entries to apply after installing it.
-async fn fresh_snapshot(cluster: &LocalCluster) -> anyhow::Result<()> {
+async fn take_leader_snapshot(cluster: &LocalCluster) -> anyhow::Result<()> {
     let Some(leader) = cluster.leader().await else { return Ok(()) };
     let status = async || cluster.status().await.swap_remove(leader).status;
     let goal = status().await.map_or(0, |status| status.applied_index);
@@ -152,7 +154,7 @@ async fn fresh_snapshot(cluster: &LocalCluster) -> anyhow::Result<()> {
         let reached = status().await?.snapshot_index;
         // repeat the request, because it has no effect while an older snapshot is being taken
         if reached < goal {
-            command(&["admin", "snapshot"], &cluster.endpoints()[leader]).await.ok()?;
+            run_cli(&["admin", "snapshot"], &cluster.endpoints()[leader]).await.ok()?;
             sleep(Duration::from_secs(1)).await;
         }
         Some(reached)
@@ -161,18 +163,18 @@ async fn fresh_snapshot(cluster: &LocalCluster) -> anyhow::Result<()> {
 }
 
 /// Polls `read` until its value reaches `goal`. Fails if the value does not increase for `STALL_TIMEOUT`.
-async fn await_goal(what: &str, goal: u64, read: impl AsyncFn() -> Option<u64>) -> anyhow::Result<()> {
-    let (mut reached, mut progressed) = (None, Instant::now());
+async fn await_goal(description: &str, goal: u64, read: impl AsyncFn() -> Option<u64>) -> anyhow::Result<()> {
+    let (mut reached, mut last_progress) = (None, Instant::now());
     while reached < Some(goal) {
         ensure!(
-            progressed.elapsed() < STALL_TIMEOUT,
-            "{what} has stalled at {} of {goal}",
+            last_progress.elapsed() < STALL_TIMEOUT,
+            "{description} has stalled at {} of {goal}",
             reached.unwrap_or_default()
         );
         sleep(Duration::from_millis(100)).await;
-        let now = read().await;
-        if now > reached {
-            (reached, progressed) = (now, Instant::now());
+        let current = read().await;
+        if current > reached {
+            (reached, last_progress) = (current, Instant::now());
         }
     }
     Ok(())
@@ -186,7 +188,7 @@ async fn await_applied(cluster: &LocalCluster) -> anyhow::Result<()> {
 }
 
 /// Waits until the newest batch is attested. Returns the number of transactions up to it.
-pub(super) async fn proved(client: &Client) -> anyhow::Result<u64> {
+pub(super) async fn await_proofs(client: &Client) -> anyhow::Result<u64> {
     let head = client.position(Consistency::Linearizable).await?;
     await_goal("the prover", head.batch, async || {
         Some(client.proof_status(Consistency::Local).await.ok()?.attested_batch)
@@ -196,8 +198,8 @@ pub(super) async fn proved(client: &Client) -> anyhow::Result<u64> {
 }
 
 /// Checks that every batch is proved and that all nodes report the same head. Returns the number of transactions.
-pub(super) async fn check_end(cluster: &LocalCluster) -> anyhow::Result<u64> {
-    let transactions = proved(&cluster.client()?).await?;
+pub(super) async fn check_final_state(cluster: &LocalCluster) -> anyhow::Result<u64> {
+    let transactions = await_proofs(&cluster.client()?).await?;
     await_applied(cluster).await?;
     let mut heads: Vec<_> = cluster.status().await.into_iter().map(|view| Some(view.status?.head)).collect();
     heads.dedup();

@@ -87,9 +87,9 @@ async fn read_history(
     interval: Duration,
     count: Arc<AtomicU64>,
 ) -> anyhow::Result<()> {
-    let (began, clients, history, count) = (Instant::now(), &clients, &history, &count);
+    let (started_at, clients, history, count) = (Instant::now(), &clients, &history, &count);
     let read = |number: u32| async move {
-        sleep_until(began + interval * number).await;
+        sleep_until(started_at + interval * number).await;
         let id = *history.choose(&mut rand::rng()).context("there is no history to read: raise --fill-mb")?;
         let client = &clients[usize::try_from(number)? % clients.len()];
         let status = client.transaction(&id, Consistency::Local, false).await?;

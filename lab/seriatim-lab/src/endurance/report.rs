@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bench::html::{Chart, ChartLine, Page};
-use bench::report::{Latency, number};
+use bench::report::{Latency, u64_to_f64};
 use serde::Serialize;
 
 use super::operations::{Maintenance, MaintenanceTime};
@@ -56,14 +56,14 @@ pub(super) struct EnduranceTarget {
 }
 
 fn megabytes(bytes: u64) -> f64 {
-    number(bytes) / 1e6
+    u64_to_f64(bytes) / 1e6
 }
 
 /// Returns the peak memory use in the last third of a run, divided by the peak in the first third.
-fn growth(samples: &[ResourceSample]) -> Option<f64> {
-    let most = |part: &[ResourceSample]| part.iter().map(|sample| sample.memory_bytes).max().map(number);
+fn memory_growth(samples: &[ResourceSample]) -> Option<f64> {
+    let peak = |part: &[ResourceSample]| part.iter().map(|sample| sample.memory_bytes).max().map(u64_to_f64);
     let third = samples.len() / 3;
-    Some(most(&samples[samples.len() - third..])? / most(&samples[..third])?)
+    Some(peak(&samples[samples.len() - third..])? / peak(&samples[..third])?)
 }
 
 impl EnduranceReport {
@@ -71,20 +71,21 @@ impl EnduranceReport {
     /// is set, and among the remaining periods otherwise.
     fn worst_p99(&self, during_transfer: bool) -> Option<f64> {
         let has_transfer = |period: u64| {
-            let [from, until] = [period, period + 1].map(|period| number(period * self.period_seconds));
+            let [from, until] = [period, period + 1].map(|period| u64_to_f64(period * self.period_seconds));
             let mut overlapping =
-                self.operations.iter().filter(|done| done.at < until && from < done.at + done.seconds);
-            overlapping.any(|done| matches!(done.what, Maintenance::NodeReplacement | Maintenance::Backup))
+                self.operations.iter().filter(|timing| timing.at < until && from < timing.at + timing.seconds);
+            overlapping.any(|timing| matches!(timing.what, Maintenance::NodeReplacement | Maintenance::Backup))
         };
         let periods = (0..).zip(&self.latency_ms).filter(|(period, _)| has_transfer(*period) == during_transfer);
         periods.map(|(_, latency)| latency.p99).reduce(f64::max)
     }
 
     /// Compares the measurements with the performance targets, and stores the results in `bars`.
-    pub(super) fn compare_with_bars(&mut self) {
-        let operation = |what| self.operations.iter().find(|done| done.what == what);
+    pub(super) fn compare_with_targets(&mut self) {
+        let operation = |what| self.operations.iter().find(|timing| timing.what == what);
         let against_control = |during_transfer| Some(self.worst_p99(during_transfer)? / self.control_latency_ms?.p99);
-        let copied = operation(Maintenance::NodeReplacement).map(|done| megabytes(done.bytes) / done.seconds);
+        let catch_up_rate =
+            operation(Maintenance::NodeReplacement).map(|timing| megabytes(timing.bytes) / timing.seconds);
         let at_most = |limit: f64, what, measured: Option<f64>| EnduranceTarget {
             what,
             measured,
@@ -100,29 +101,29 @@ impl EnduranceReport {
             at_most(
                 1.25,
                 "largest growth of a process's memory, last third against first (at most 1.25)",
-                self.resources.values().filter_map(|samples| growth(samples)).reduce(f64::max),
+                self.resources.values().filter_map(|samples| memory_growth(samples)).reduce(f64::max),
             ),
             at_most(
                 10.0,
                 "restart of a node, in seconds (at most 10)",
-                operation(Maintenance::NodeRestart).map(|done| done.seconds),
+                operation(Maintenance::NodeRestart).map(|timing| timing.seconds),
             ),
             at_most(
                 10.0,
                 "restart of the prover, in seconds (at most 10)",
-                operation(Maintenance::ProverRestart).map(|done| done.seconds),
+                operation(Maintenance::ProverRestart).map(|timing| timing.seconds),
             ),
             EnduranceTarget {
                 what: "a new node catches up, in MB/s (at least 100)",
-                measured: copied,
-                met: copied >= Some(100.0),
+                measured: catch_up_rate,
+                met: catch_up_rate >= Some(100.0),
             },
             at_most(
                 3.0,
                 "worst p99 during a replacement or backup, relative to the control (at most 3)",
                 against_control(true),
             ),
-            at_most(0.0, "settlements that could not start (none)", Some(number(self.pushed_back))),
+            at_most(0.0, "settlements that could not start (none)", Some(u64_to_f64(self.pushed_back))),
         ];
         if let Some(readers) = &self.readers {
             let worst = readers.latency_ms.iter().map(|latency| latency.p99).reduce(f64::max);
@@ -132,14 +133,15 @@ impl EnduranceReport {
     }
 
     /// Returns the report as pairs of a label and a formatted value.
-    pub(crate) fn facts(&self) -> Vec<(&'static str, String)> {
+    pub(crate) fn summary_rows(&self) -> Vec<(&'static str, String)> {
         let Self { filled_settlements, rate, seconds, settlements, pushed_back, .. } = self;
-        let (filled, a_year) = (megabytes(self.filled_bytes), number(*filled_settlements) / SECONDS_PER_YEAR * 60.0);
+        let (filled, yearly_equivalent_rate) =
+            (megabytes(self.filled_bytes), u64_to_f64(*filled_settlements) / SECONDS_PER_YEAR * 60.0);
         let mut facts = vec![(
             "Filled",
             format!(
                 "{filled:.0} MB per node: {filled_settlements} batched settlements, equivalent to one year at \
-                 {a_year:.1} per minute"
+                 {yearly_equivalent_rate:.1} per minute"
             ),
         )];
         facts.extend(self.peak.map(|peak| ("Peak", format!("{peak:.0} settlements/s"))));
@@ -162,37 +164,40 @@ impl EnduranceReport {
                 .map(|it| ("Control", format!("p50 {:.0} ms, p99 {:.0} ms on an empty ledger", it.p50, it.p99))),
         );
         facts.push(("Proved", format!("{} transactions", self.proved_transactions)));
-        facts.extend(self.operations.iter().map(|done| {
-            let size = if done.bytes > 0 { format!(" for {:.0} MB", megabytes(done.bytes)) } else { String::new() };
-            (done.what.name(), format!("after {:.1} minutes, took {:.1} s{size}", done.at / 60.0, done.seconds))
+        facts.extend(self.operations.iter().map(|timing| {
+            let size = if timing.bytes > 0 { format!(" for {:.0} MB", megabytes(timing.bytes)) } else { String::new() };
+            (
+                timing.what.name(),
+                format!("after {:.1} minutes, took {:.1} s{size}", timing.at / 60.0, timing.seconds),
+            )
         }));
-        facts.extend(self.bars.iter().map(|bar| {
-            let Some(measured) = bar.measured else { return ("Not measured", bar.what.to_owned()) };
-            (if bar.met { "Met" } else { "MISSED" }, format!("{}: {measured:.2}", bar.what))
+        facts.extend(self.bars.iter().map(|target| {
+            let Some(measured) = target.measured else { return ("Not measured", target.what.to_owned()) };
+            (if target.met { "Met" } else { "MISSED" }, format!("{}: {measured:.2}", target.what))
         }));
         facts.extend(self.problems.iter().map(|problem| ("Problem", problem.clone())));
         facts
     }
 
-    pub(crate) fn page(&self) -> String {
+    pub(crate) fn to_html(&self) -> String {
         let mut page = Page::new("bench endurance", "three nodes, a validator, a prover and the load on one machine");
-        let (is_sound, met) = (self.problems.is_empty(), self.bars.iter().filter(|bar| bar.met).count());
-        let verdict = if is_sound {
+        let (passed, met) = (self.problems.is_empty(), self.bars.iter().filter(|target| target.met).count());
+        let verdict = if passed {
             "Every batch is proved, and the nodes agree."
         } else {
             "The run failed; see the problems listed."
         };
-        page.verdict(
-            is_sound && met == self.bars.len(),
+        page.add_verdict(
+            passed && met == self.bars.len(),
             &format!("{verdict} {met} of {} targets are met.", self.bars.len()),
         );
-        page.facts(&self.facts());
+        page.add_summary_table(&self.summary_rows());
         let latency = |name, value: fn(&Latency) -> f64| {
             ChartLine::new(
                 name,
                 (1..)
                     .zip(&self.latency_ms)
-                    .map(|(period, it)| (number(period * self.period_seconds) / 60.0, value(it)))
+                    .map(|(period, it)| (u64_to_f64(period * self.period_seconds) / 60.0, value(it)))
                     .collect(),
             )
         };
@@ -204,9 +209,10 @@ impl EnduranceReport {
                 )
             }))
         };
-        let settled =
-            (1..).zip(&self.settlements_by_second).map(|(second, count)| (number(second) / 60.0, number(*count)));
-        page.charts(&[
+        let settled = (1..)
+            .zip(&self.settlements_by_second)
+            .map(|(second, count)| (u64_to_f64(second) / 60.0, u64_to_f64(*count)));
+        page.add_charts(&[
             Chart::new("Settlement latency", TIME_AXIS_LABEL, "ms").logarithmic().lines([
                 latency("p50", |it| it.p50),
                 latency("p99", |it| it.p99),
@@ -226,7 +232,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slow_period_growing_memory_or_a_missing_measurement_misses_a_bar() {
+    fn high_latency_memory_growth_or_a_missing_measurement_misses_a_target() {
         let met = |p99: [f64; 3], memory: [u64; 3]| {
             let samples = memory.map(|memory_bytes| ResourceSample { seconds: 0.0, memory_bytes, disk_bytes: 0 });
             let latency_ms = p99.map(|p99| Latency { p99, ..Latency::default() }).to_vec();
@@ -238,8 +244,8 @@ mod tests {
                 resources: [("node".to_owned(), samples.to_vec())].into(),
                 ..Default::default()
             };
-            report.compare_with_bars();
-            report.bars.iter().map(|bar| bar.met).collect::<Vec<_>>()
+            report.compare_with_targets();
+            report.bars.iter().map(|target| target.met).collect::<Vec<_>>()
         };
         assert_eq!(met([20.0, 30.0, 10.0], [100, 200, 125]), [true, true, true, false, false, false, true, true]);
         assert_eq!(met([10.0, 31.0, 10.0], [100, 100, 126]), [true, true, false, false, false, false, false, true]);

@@ -15,12 +15,12 @@ const MODES: [ProvingMode; 5] = [
 #[must_use]
 pub fn prove_page(report: &ProveReport) -> String {
     let mut page = Page::new(report.workload, &format!("{}; single-thread CPU time", report.solver));
-    let verdict = if report.is_good() {
+    let verdict = if report.passed() {
         "All valid evidence was proved, and no invalid evidence was."
     } else {
         "Valid evidence was not proved, or an injected violation was missed; see the report."
     };
-    page.verdict(report.is_good(), verdict);
+    page.add_verdict(report.passed(), verdict);
     let mut facts = vec![("Transactions proved", report.transactions.to_string())];
     for fit in &report.fits {
         let text = format!(
@@ -36,10 +36,11 @@ pub fn prove_page(report: &ProveReport) -> String {
         facts.push(("Memory growth", memory_growth(fit)));
     }
     if let Some(block) = &report.block {
-        let yes = |holds: bool| if holds { "yes" } else { "no" };
-        facts.push(("Block", format!("{} transactions, all proved: {}", block.transactions, yes(block.proved))));
-        let planted = format!("refuted: {}; identified: {}", yes(block.planted_refuted), yes(block.planted_named));
-        facts.push(("Injected double spend", planted));
+        let yes_or_no = |holds: bool| if holds { "yes" } else { "no" };
+        facts.push(("Block", format!("{} transactions, all proved: {}", block.transactions, yes_or_no(block.proved))));
+        let injection_summary =
+            format!("refuted: {}; identified: {}", yes_or_no(block.planted_refuted), yes_or_no(block.planted_named));
+        facts.push(("Injected double spend", injection_summary));
     }
     if let Some(recorded) = &report.recorded {
         let text = format!(
@@ -51,15 +52,19 @@ pub fn prove_page(report: &ProveReport) -> String {
         );
         facts.push(("A ledger's evidence", text));
     }
-    page.facts(&facts);
-    page.charts(&charts(report));
+    page.add_summary_table(&facts);
+    page.add_charts(&charts(report));
     let rows: Vec<Vec<String>> = report.rows.iter().map(|row| cells(row).to_vec()).collect();
-    page.rows("Measurements", &COLUMNS, &rows);
+    page.add_numeric_table("Measurements", &COLUMNS, &rows);
     if let Some(recorded) = &report.recorded {
         let steps = recorded.steps.iter();
         let rows: Vec<Vec<String>> =
             steps.map(|step| vec![step.name.to_owned(), format!("{:.2}", step.micros_per_transaction)]).collect();
-        page.rows("Prover time by step for that evidence, with a warm cache", &["step", "µs per transaction"], &rows);
+        page.add_numeric_table(
+            "Prover time by step for that evidence, with a warm cache",
+            &["step", "µs per transaction"],
+            &rows,
+        );
     }
     page.finish(report.workload)
 }
@@ -102,36 +107,36 @@ pub fn cells(row: &ProveRow) -> [String; 10] {
         format!("{:.2}", row.seconds * 1e3),
         format!("{:.0}", row.transactions_per_second),
         row.times_faster_than_fresh.map_or_else(String::new, |times| format!("{times:.1}")),
-        percent(share(row.pattern_hits, lookups)),
+        percent(percentage(row.pattern_hits, lookups)),
         percent(row.without_solver_percent),
     ]
 }
 
-fn share(part: u64, whole: u64) -> f64 {
-    bench::report::number(part) / bench::report::number(whole) * 100.0
+fn percentage(part: u64, total: u64) -> f64 {
+    bench::report::u64_to_f64(part) / bench::report::u64_to_f64(total) * 100.0
 }
 
 fn charts(report: &ProveReport) -> [Chart; 3] {
-    let size = |row: &ProveRow| bench::report::count(row.size);
-    let is_swept = |row: &&ProveRow| row.workload == "mixed" && row.contention_percent == 5 && row.depth == 1;
+    let size = |row: &ProveRow| bench::report::usize_to_f64(row.size);
+    let is_in_size_sweep = |row: &&ProveRow| row.workload == "mixed" && row.contention_percent == 5 && row.depth == 1;
     let by_size = |value: &dyn Fn(&ProveRow) -> f64| {
         MODES.map(|proving_mode| {
-            let rows = report.rows.iter().filter(is_swept).filter(|row| row.proving_mode == proving_mode);
+            let rows = report.rows.iter().filter(is_in_size_sweep).filter(|row| row.proving_mode == proving_mode);
             // a logarithmic axis: one tick per power of ten
             ChartLine::new(proving_mode.name(), rows.map(|row| (size(row).log10(), value(row))).collect())
         })
     };
     let per_transaction =
-        |row: &ProveRow| row.seconds * 1e6 / bench::report::number(u64::try_from(row.transactions).unwrap_or(1));
+        |row: &ProveRow| row.seconds * 1e6 / bench::report::u64_to_f64(u64::try_from(row.transactions).unwrap_or(1));
     let older = report.older.iter().map(|figure| {
-        let count = bench::report::count(figure.transactions);
+        let count = bench::report::usize_to_f64(figure.transactions);
         (count.log10(), figure.seconds * 1e6 / count)
     });
     let time = Chart::new("Time per transaction by size", "transactions, powers of ten", "µs per transaction")
         .logarithmic()
         .lines(by_size(&per_transaction))
         .line(ChartLine::new("the older prover (its last run did not finish)", older.collect()));
-    let warm = report.rows.iter().filter(is_swept).filter(|row| row.proving_mode == ProvingMode::WarmCache);
+    let warm = report.rows.iter().filter(is_in_size_sweep).filter(|row| row.proving_mode == ProvingMode::WarmCache);
     let points = warm.map(|row| (size(row).log10(), row.resident_mib)).collect();
     let memory = Chart::new("Resident memory by size", "transactions, powers of ten", "MiB")
         .logarithmic()
@@ -139,7 +144,7 @@ fn charts(report: &ProveReport) -> [Chart; 3] {
     let contention = MODES.map(|proving_mode| {
         let rows = report.rows.iter().filter(|row| row.workload == "mixed" && row.depth == 1 && row.size == 10_000);
         let point = |row: &ProveRow| {
-            let percent = bench::report::count(row.contention_percent);
+            let percent = bench::report::usize_to_f64(row.contention_percent);
             (percent, row.transactions_per_second)
         };
         let mut points: Vec<(f64, f64)> = rows.filter(|row| row.proving_mode == proving_mode).map(point).collect();

@@ -3,7 +3,7 @@
 use crate::scale::{ScaleReport, Sweep, SweepPoint};
 use bench::html::{Chart, ChartLine, Page};
 use bench::processes::{LOAD_GENERATOR, NODE_ROLE, VALIDATOR_ROLE};
-use bench::report::{Report, number};
+use bench::report::{Report, u64_to_f64};
 
 const OFFERED_LOAD_AXIS_LABEL: &str = "settlements offered per second";
 
@@ -15,11 +15,11 @@ pub fn scale_page(scale: &ScaleReport) -> String {
         scale.capacity_settlements_per_second
     );
     let mut page = Page::new(&scale.workload, &capacity);
-    let verdict = if scale.is_good() { "Every run passed." } else { "A run failed; see the report." };
-    page.verdict(scale.is_good(), verdict);
+    let verdict = if scale.passed() { "Every run passed." } else { "A run failed; see the report." };
+    page.add_verdict(scale.passed(), verdict);
     let rows: Vec<Vec<String>> = scale.points.iter().map(|point| cells(point).to_vec()).collect();
-    page.rows("Runs", &COLUMNS, &rows);
-    page.charts(&charts(scale));
+    page.add_numeric_table("Runs", &COLUMNS, &rows);
+    page.add_charts(&charts(scale));
     page.finish(&scale.workload)
 }
 
@@ -47,11 +47,11 @@ pub fn cells(SweepPoint { sweep, report }: &SweepPoint) -> [String; 9] {
         offered.map_or_else(String::new, |offered| offered.pushed_back.to_string()),
         format!("{:.1}", report.settlement_latency_ms.p50),
         format!("{:.1}", report.settlement_latency_ms.p99),
-        cpu(report, NODE_ROLE).map_or_else(String::new, |micros| format!("{micros:.0}")),
+        cpu_micros_per_transaction(report, NODE_ROLE).map_or_else(String::new, |micros| format!("{micros:.0}")),
     ]
 }
 
-fn cpu(report: &Report, role: &str) -> Option<f64> {
+fn cpu_micros_per_transaction(report: &Report, role: &str) -> Option<f64> {
     report.resources.as_ref()?.cpu_micros_per_transaction.get(role).copied()
 }
 
@@ -87,7 +87,7 @@ fn charts(scale: &ScaleReport) -> Vec<Chart> {
 fn charts_by_size(scale: &ScaleReport, sweep: Sweep, size: &'static str) -> [Chart; 3] {
     let by_size = |value: &dyn Fn(&Report) -> Option<f64>| -> Vec<(f64, f64)> {
         let reports = scale.points.iter().filter(|point| point.sweep == sweep).map(|point| &point.report);
-        let count = |report: &Report| number(if sweep == Sweep::Nodes { report.nodes } else { report.validators });
+        let count = |report: &Report| u64_to_f64(if sweep == Sweep::Nodes { report.nodes } else { report.validators });
         reports.filter_map(|report| Some((count(report), value(report)?))).collect()
     };
     let rate = Chart::new(format!("Rate by {size}, closed loop"), size, "settlements per second")
@@ -98,7 +98,7 @@ fn charts_by_size(scale: &ScaleReport, sweep: Sweep, size: &'static str) -> [Cha
         .line(ChartLine::new("p99", by_size(&|report| Some(report.settlement_latency_ms.p99))));
     let roles = [NODE_ROLE, VALIDATOR_ROLE, LOAD_GENERATOR];
     let cpu = Chart::new(format!("CPU per transaction by {size}"), size, "µs, all processes of a role")
-        .lines(roles.map(|role| ChartLine::new(role, by_size(&|report| cpu(report, role)))));
+        .lines(roles.map(|role| ChartLine::new(role, by_size(&|report| cpu_micros_per_transaction(report, role)))));
     [rate, latency, cpu]
 }
 

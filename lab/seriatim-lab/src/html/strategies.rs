@@ -3,7 +3,7 @@
 use crate::strategies::load::ScenarioResult;
 use crate::strategies::report::{Curve, ExpectedRelation, FigureRow, StrategiesReport, caption};
 use bench::html::{Chart, ChartLine, Page};
-use bench::report::number;
+use bench::report::u64_to_f64;
 
 /// The column names of the table of figures, for HTML and terminal output.
 pub const STRATEGY_COLUMNS: [&str; 6] = ["strategy", "figure", "model", "measured", "ratio", "holds"];
@@ -14,20 +14,20 @@ pub fn strategies_page(report: &StrategiesReport) -> String {
     let settings: Vec<String> = report.settings.iter().map(|(name, value)| format!("{name} {value}")).collect();
     let title = format!("{}, {}", report.workload, report.mode);
     let mut page = Page::new(&title, &settings.join(", "));
-    page.verdict(report.failing().count() == 0, &figures_verdict(report));
-    page.verdict(report.is_good(), state_verdict(report));
+    page.add_verdict(report.failing_rows().count() == 0, &figures_verdict(report));
+    page.add_verdict(report.passed(), state_verdict(report));
     let remarks: Vec<(&str, String)> = report.remarks.iter().map(|remark| ("Remark", remark.clone())).collect();
     let problems = report.audit.problems.iter().map(|problem| ("Problem", problem.clone()));
-    page.facts(&remarks.into_iter().chain(problems).collect::<Vec<_>>());
-    page.charts(&charts(report));
-    page.named_rows("Figures", &STRATEGY_COLUMNS, &figures(report));
+    page.add_summary_table(&remarks.into_iter().chain(problems).collect::<Vec<_>>());
+    page.add_charts(&charts(report));
+    page.add_labelled_table("Figures", &STRATEGY_COLUMNS, &figure_rows(report));
     let runs: Vec<Vec<String>> = report.runs.iter().map(run_cells).collect();
-    page.rows("Runs", &RUN_COLUMNS, &runs);
+    page.add_numeric_table("Runs", &RUN_COLUMNS, &runs);
     page.finish(&title)
 }
 
 /// Returns the rows of the table of figures. A strategy's name appears only in its first row.
-fn figures(report: &StrategiesReport) -> Vec<Vec<String>> {
+fn figure_rows(report: &StrategiesReport) -> Vec<Vec<String>> {
     let mut last = "";
     let mut rows = Vec::with_capacity(report.rows.len());
     for row in &report.rows {
@@ -42,15 +42,15 @@ fn figures(report: &StrategiesReport) -> Vec<Vec<String>> {
 }
 
 fn figures_verdict(report: &StrategiesReport) -> String {
-    let wanted = report.rows.iter().filter(|row| row.wanted != ExpectedRelation::Beside).count();
-    match report.failing().count() {
-        0 => format!("All {wanted} figures that have a target meet it."),
-        some => format!("{some} of the {wanted} figures that have a target miss it: see \"NO\" below."),
+    let target_count = report.rows.iter().filter(|row| row.wanted != ExpectedRelation::Beside).count();
+    match report.failing_rows().count() {
+        0 => format!("All {target_count} figures that have a target meet it."),
+        missed => format!("{missed} of the {target_count} figures that have a target miss it: see \"NO\" below."),
     }
 }
 
 fn state_verdict(report: &StrategiesReport) -> &'static str {
-    match (report.audit.audit_skipped, report.audit.is_good()) {
+    match (report.audit.audit_skipped, report.audit.has_passed()) {
         (true, true) => "The final state was not audited.",
         (true, false) => "The run failed; see the problems listed.",
         (false, true) => {
@@ -63,14 +63,14 @@ fn state_verdict(report: &StrategiesReport) -> &'static str {
 /// Formats one figure as table cells, in the order of `STRATEGY_COLUMNS`.
 #[must_use]
 pub fn row_cells(row: &FigureRow) -> [String; 6] {
-    let value = |value: f64| format!("{} {}", short(value), row.unit).trim_end().to_owned();
+    let value = |value: f64| format!("{} {}", format_number(value), row.unit).trim_end().to_owned();
     let model = row.model.map_or_else(String::new, |model| match row.wanted {
         ExpectedRelation::AtMost => format!("≤ {}", value(model)),
         ExpectedRelation::AtLeast => format!("≥ {}", value(model)),
         ExpectedRelation::About | ExpectedRelation::Beside => value(model),
     });
     let ratio = row.ratio().filter(|_| matches!(row.wanted, ExpectedRelation::About | ExpectedRelation::Beside));
-    let holds = match (row.wanted, row.holds()) {
+    let holds = match (row.wanted, row.meets_expectation()) {
         (ExpectedRelation::Beside, _) => "",
         (_, true) => "yes",
         (_, false) => "NO",
@@ -85,7 +85,7 @@ pub fn row_cells(row: &FigureRow) -> [String; 6] {
     ]
 }
 
-fn short(value: f64) -> String {
+fn format_number(value: f64) -> String {
     match value.abs() {
         0.0 => "0".to_owned(),
         size if size >= 1_000.0 => format!("{value:.0}"),
@@ -112,14 +112,14 @@ const RUN_COLUMNS: [&str; 12] = [
 
 fn run_cells(run: &ScenarioResult) -> Vec<String> {
     let rejected: Vec<String> =
-        run.rejected_per_second.iter().map(|(reason, rate)| format!("{} {reason}", short(*rate))).collect();
+        run.rejected_per_second.iter().map(|(reason, rate)| format!("{} {reason}", format_number(*rate))).collect();
     vec![
         run.scenario.clone(),
         run.settled.to_string(),
-        short(run.settlements_per_second),
-        short(run.latency_ms.p50),
-        short(run.latency_ms.p95),
-        short(run.latency_ms.p99),
+        format_number(run.settlements_per_second),
+        format_number(run.latency_ms.p50),
+        format_number(run.latency_ms.p95),
+        format_number(run.latency_ms.p99),
         run.transactions.to_string(),
         format!("{:.2} %", run.wasted_share * 100.0),
         run.retries.to_string(),
@@ -131,13 +131,13 @@ fn run_cells(run: &ScenarioResult) -> Vec<String> {
 
 fn charts(report: &StrategiesReport) -> Vec<Chart> {
     let mut charts = vec![latency_by_rate(report)];
-    charts.extend(report.curves.iter().map(curve));
-    let mut live = Chart::new("Unspent positions of the hot parties", "time, s", "positions");
-    for run in POOLING_STRATEGIES.iter().filter_map(|kind| most_positions(report, kind)) {
-        let points = run.live_positions.iter().map(|(at, live)| (*at, number(*live)));
-        live = live.line(ChartLine::new(run.scenario.clone(), points.collect()));
+    charts.extend(report.curves.iter().map(curve_chart));
+    let mut unspent = Chart::new("Unspent positions of the hot parties", "time, s", "positions");
+    for run in POOLING_STRATEGIES.iter().filter_map(|kind| run_with_most_positions(report, kind)) {
+        let points = run.live_positions.iter().map(|(at, unspent)| (*at, u64_to_f64(*unspent)));
+        unspent = unspent.line(ChartLine::new(run.scenario.clone(), points.collect()));
     }
-    charts.push(live);
+    charts.push(unspent);
     charts
 }
 
@@ -145,10 +145,10 @@ fn charts(report: &StrategiesReport) -> Vec<Chart> {
 const POOLING_STRATEGIES: [&str; 3] = ["bookkeeping", "shards", "p99"];
 
 /// Returns the run with the most unspent positions among the runs of the strategy `kind`, for the chart.
-fn most_positions<'a>(report: &'a StrategiesReport, kind: &str) -> Option<&'a ScenarioResult> {
-    let most = |run: &ScenarioResult| run.live_positions.iter().map(|(_, live)| *live).max();
+fn run_with_most_positions<'a>(report: &'a StrategiesReport, kind: &str) -> Option<&'a ScenarioResult> {
+    let peak_positions = |run: &ScenarioResult| run.live_positions.iter().map(|(_, unspent)| *unspent).max();
     let runs = report.runs.iter().filter(|run| run.strategy.split(':').next() == Some(kind));
-    runs.filter(|run| most(run).is_some()).max_by_key(|run| most(run))
+    runs.filter(|run| peak_positions(run).is_some()).max_by_key(|run| peak_positions(run))
 }
 
 fn latency_by_rate(report: &StrategiesReport) -> Chart {
@@ -162,13 +162,13 @@ fn latency_by_rate(report: &StrategiesReport) -> Chart {
     let chart =
         Chart::new("Latency by throughput, one point per run", "settlements per second", "settlement latency p50, ms");
     kinds.into_iter().fold(chart.logarithmic().scattered(), |chart, kind| {
-        let of_kind = report.runs.iter().filter(|run| run.strategy.split(':').next() == Some(kind));
-        let timed = of_kind.filter(|run| run.burst_seconds == 0.0);
+        let runs = report.runs.iter().filter(|run| run.strategy.split(':').next() == Some(kind));
+        let timed = runs.filter(|run| run.burst_seconds == 0.0);
         chart.line(ChartLine::new(kind, timed.map(|run| (run.settlements_per_second, run.latency_ms.p50)).collect()))
     })
 }
 
-fn curve(curve: &Curve) -> Chart {
+fn curve_chart(curve: &Curve) -> Chart {
     let model = curve.points.iter().filter_map(|point| point.model.map(|model| (point.at, model)));
     let measured = curve.points.iter().map(|point| (point.at, point.measured));
     Chart::new(curve.title.clone(), curve.along.clone(), curve.value.clone())

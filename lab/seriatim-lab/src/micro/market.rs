@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use bench::party::key_of;
+use bench::party::derive_party_key;
 use client::{Context, Key, SignedTransaction, TransactionBuilder, expected_outputs};
 use ledger::apply::AdmittedBundle;
 use ledger::bundle::{BundleBuilder, BundleLayout};
@@ -28,7 +28,7 @@ pub(crate) fn identity() -> LedgerIdentity {
 }
 
 /// Returns the key of the validator that certifies every bundle in the microbenchmarks.
-pub(crate) fn validator() -> SigningKey {
+pub(crate) fn validator_key() -> SigningKey {
     SigningKey::from_seed([7; 32])
 }
 
@@ -38,19 +38,23 @@ pub(crate) fn context(nonce: u64) -> Context {
 }
 
 /// Prepares and signs a transaction.
-pub(crate) fn signed(builder: &TransactionBuilder, key: &Key) -> SignedTransaction {
+pub(crate) fn sign(builder: &TransactionBuilder, key: &Key) -> SignedTransaction {
     let prepared = builder.prepare().expect("the transaction is valid");
     prepared.sign(key).and_then(client::Prepared::finish).expect("the key is the one that has to sign")
 }
 
 /// Bundles the transactions, with a validator certificate stating that all of them passed validation.
-pub(crate) fn certified(transactions: &[SignedTransaction], stamp: Sequence, epoch: u64) -> CertifiedBundle {
+pub(crate) fn certified_bundle(transactions: &[SignedTransaction], stamp: Sequence, epoch: u64) -> CertifiedBundle {
     let bytes: Vec<&[u8]> = transactions.iter().map(|transaction| transaction.bytes().as_ref()).collect();
-    certified_bytes(&bytes, stamp, epoch)
+    certified_bundle_from_bytes(&bytes, stamp, epoch)
 }
 
 /// Bundles encoded transactions and certifies all of them as valid, like [`certified_bundle`].
-pub(crate) fn certified_bytes<B: AsRef<[u8]>>(transactions: &[B], stamp: Sequence, epoch: u64) -> CertifiedBundle {
+pub(crate) fn certified_bundle_from_bytes<B: AsRef<[u8]>>(
+    transactions: &[B],
+    stamp: Sequence,
+    epoch: u64,
+) -> CertifiedBundle {
     let mut builder = BundleBuilder::new();
     for transaction in transactions {
         builder.push(stamp, &[transaction]);
@@ -58,7 +62,7 @@ pub(crate) fn certified_bytes<B: AsRef<[u8]>>(transactions: &[B], stamp: Sequenc
     let bundle = builder.finish();
     let digest = BundleLayout::read(&bundle, &Limits::V1).expect("the builder produces a well-formed bundle").digest();
     let verdicts = VerdictBitmap::of(&vec![true; transactions.len()]);
-    let certificates = vec![Attested { bundle: digest, verdicts, epoch }.certify(&validator())];
+    let certificates = vec![Attested { bundle: digest, verdicts, epoch }.certify(&validator_key())];
     CertifiedBundle { bundle, certificates }
 }
 
@@ -73,17 +77,17 @@ pub(crate) struct MicroMarket {
 impl MicroMarket {
     pub(crate) fn new(pairs: u64) -> Self {
         let mut market = Self { settlements: Vec::new(), state: MemoryView::default() };
-        (0..pairs).for_each(|pair| market.add(pair));
+        (0..pairs).for_each(|pair| market.add_pair(pair));
         market
     }
 
-    fn add(&mut self, pair: u64) {
-        let keys = [key_of(pair, "alice"), key_of(pair, "bob")];
+    fn add_pair(&mut self, pair: u64) {
+        let keys = [derive_party_key(pair, "alice"), derive_party_key(pair, "bob")];
         let assets = keys.clone().map(|key| AssetType { issuer: key.party(), symbol: "X".parse().expect("a letter") });
         let [cash, bond] = [0, 1].map(|side: usize| {
             let mut builder = TransactionBuilder::new(context(pair));
             builder.issue(assets[side], keys[side].party(), Quantity::new(1_000));
-            self.state.perform(&signed(&builder, &keys[side]))[0]
+            self.state.add_outputs(&sign(&builder, &keys[side]))[0]
         });
         let leg = |payer: usize| Leg {
             payer: keys[payer].party(),
@@ -94,49 +98,49 @@ impl MicroMarket {
         let terms = Terms { legs: vec![leg(0), leg(1)], nonce: pair };
         let mut proposal = TransactionBuilder::new(context(pair));
         proposal.spend(&cash).propose(&terms, 0, EXPIRY);
-        let locked = self.state.perform(&signed(&proposal, &keys[0]));
+        let locked = self.state.add_outputs(&sign(&proposal, &keys[0]));
         let allocations: Vec<LiveOutput> =
             locked.into_iter().filter(|output| matches!(output.contract, Contract::Allocation(_))).collect();
         let mut settlement = TransactionBuilder::new(context(pair));
         settlement.spend(&bond).settle(&terms, &allocations);
-        self.settlements.push(signed(&settlement, &keys[1]));
+        self.settlements.push(sign(&settlement, &keys[1]));
     }
 
     /// Returns the settlement transactions, decoded as a node would decode them.
-    pub(crate) fn received(&self) -> Vec<ReceivedTransaction> {
-        self.settlements.iter().map(received).collect()
+    pub(crate) fn decoded_settlements(&self) -> Vec<ReceivedTransaction> {
+        self.settlements.iter().map(decode_signed).collect()
     }
 }
 
 /// Decodes a signed transaction as a node would on receiving it.
-pub(crate) fn received(transaction: &SignedTransaction) -> ReceivedTransaction {
+pub(crate) fn decode_signed(transaction: &SignedTransaction) -> ReceivedTransaction {
     ReceivedTransaction::decode(transaction.bytes()).expect("a signed transaction decodes")
 }
 
 /// Admits a bundle under a validator set that contains only [`validator_key`].
-pub(crate) fn admitted(certified: &CertifiedBundle) -> AdmittedBundle<'_> {
-    let validators = ValidatorSet { epoch: 1, required: 1, keys: [validator().party()].into() };
+pub(crate) fn admit_bundle(certified: &CertifiedBundle) -> AdmittedBundle<'_> {
+    let validators = ValidatorSet { epoch: 1, required: 1, keys: [validator_key().party()].into() };
     AdmittedBundle::admit(certified, &validators, &Limits::V1).expect("the validator certified the bundle")
 }
 
 /// An in-memory view of the ledger that contains only unspent outputs.
 #[derive(Default)]
 pub(crate) struct MemoryView {
-    live: HashMap<OutputId, Place>,
+    unspent: HashMap<OutputId, Place>,
 }
 
 impl MemoryView {
     /// Adds the outputs of a transaction, and returns them.
-    fn perform(&mut self, transaction: &SignedTransaction) -> Vec<LiveOutput> {
-        let created = expected_outputs(&transaction.id(), &received(transaction).transaction().body);
-        self.live.extend(created.iter().map(|output| (output.id, output.place)));
+    fn add_outputs(&mut self, transaction: &SignedTransaction) -> Vec<LiveOutput> {
+        let created = expected_outputs(&transaction.id(), &decode_signed(transaction).transaction().body);
+        self.unspent.extend(created.iter().map(|output| (output.id, output.place)));
         created
     }
 }
 
 impl LedgerView for MemoryView {
     fn live(&self, id: &OutputId) -> Result<Option<Place>, ViewFault> {
-        Ok(self.live.get(id).copied())
+        Ok(self.unspent.get(id).copied())
     }
 
     fn spender(&self, _: &OutputId, _: &Origin) -> Result<Option<TransactionId>, ViewFault> {

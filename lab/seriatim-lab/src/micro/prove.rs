@@ -7,9 +7,9 @@ mod generator;
 use std::time::Duration;
 
 use crate::prove::{
-    BlockResults, OLDER_PROVER_TIMINGS, ProveReport, ProveRow, ProveWorkload, ProvingMode, fit, memory_fit,
+    BlockResults, OLDER_PROVER_TIMINGS, ProveReport, ProveRow, ProveWorkload, ProvingMode, memory_fit, time_fit,
 };
-use bench::report::number;
+use bench::report::u64_to_f64;
 use checker::collect::{self, BatchClaims};
 use checker::{Chunk, Replay, Verdict};
 use prover::{Prover, ProverSettings, solver_version};
@@ -42,7 +42,7 @@ pub struct ProveOptions {
     pub block: Option<Vec<u8>>,
     /// A ledger's recorded batches, starting with the first, in the encoding that nodes send. If empty, this
     /// measurement is skipped.
-    pub recorded: Vec<Vec<u8>>,
+    pub recorded_batches: Vec<Vec<u8>>,
     /// Whether to measure only the linear checker.
     pub checker_only: bool,
 }
@@ -78,45 +78,48 @@ pub fn prove(options: &ProveOptions, progress: &mut dyn FnMut(usize, usize)) -> 
         refuted: 0,
         inconclusive: 0,
     };
-    let all = options.cases.len() + usize::from(options.block.is_some()) + usize::from(!options.recorded.is_empty());
+    let case_count =
+        options.cases.len() + usize::from(options.block.is_some()) + usize::from(!options.recorded_batches.is_empty());
     for (done, case) in options.cases.iter().enumerate() {
-        progress(done, all);
-        let evidence = evidence(case);
-        let labels = RowLabels { name: case.workload.name(), contention: case.contention_percent, depth: case.depth };
+        progress(done, case_count);
+        let evidence = generate_evidence(case);
+        let labels =
+            RowLabels { name: case.workload.name(), contention_percent: case.contention_percent, depth: case.depth };
         measure(&labels, &evidence, options.checker_only, &mut report);
     }
     if let Some(bytes) = &options.block {
-        progress(options.cases.len(), all);
+        progress(options.cases.len(), case_count);
         report.block = Some(measure_block(bytes, options.checker_only, &mut report)?);
     }
-    if !options.recorded.is_empty() {
-        progress(all - 1, all);
+    if !options.recorded_batches.is_empty() {
+        progress(case_count - 1, case_count);
         let mut totals = SolverTotals::default();
-        let recorded = report.recorded.insert(recorded::measure(&options.recorded, &mut totals)?);
+        let recorded = report.recorded.insert(recorded::measure(&options.recorded_batches, &mut totals)?);
         report.transactions += u64::try_from(recorded.transactions).unwrap_or(u64::MAX);
         report.refuted += totals.refuted;
         report.inconclusive += totals.inconclusive;
     }
-    progress(all, all);
+    progress(case_count, case_count);
     for proving_mode in [ProvingMode::ColdCache, ProvingMode::WarmCache, ProvingMode::Checker] {
-        let swept = report.rows.iter().filter(|row| row.proving_mode == proving_mode && row.workload == "mixed");
-        let swept = swept.filter(|row| row.contention_percent == 5 && row.depth == 1);
-        let points: Vec<(f64, f64)> = swept.map(|row| (of_count(row.transactions), row.seconds)).collect();
-        report.fits.extend(fit(proving_mode, &points));
+        let size_sweep = report.rows.iter().filter(|row| row.proving_mode == proving_mode && row.workload == "mixed");
+        let size_sweep = size_sweep.filter(|row| row.contention_percent == 5 && row.depth == 1);
+        let points: Vec<(f64, f64)> = size_sweep.map(|row| (count_as_f64(row.transactions), row.seconds)).collect();
+        report.fits.extend(time_fit(proving_mode, &points));
     }
-    let swept = report.rows.iter().filter(|row| row.proving_mode == ProvingMode::WarmCache && row.workload == "mixed");
-    let swept = swept.filter(|row| row.contention_percent == 5 && row.depth == 1);
-    let points: Vec<(f64, f64)> = swept.map(|row| (of_count(row.transactions), row.resident_mib)).collect();
+    let size_sweep =
+        report.rows.iter().filter(|row| row.proving_mode == ProvingMode::WarmCache && row.workload == "mixed");
+    let size_sweep = size_sweep.filter(|row| row.contention_percent == 5 && row.depth == 1);
+    let points: Vec<(f64, f64)> = size_sweep.map(|row| (count_as_f64(row.transactions), row.resident_mib)).collect();
     report.memory_fit = memory_fit(&points);
     Ok(report)
 }
 
 /// The chunks to measure, with a replay of everything before them.
 struct MeasuredChunks {
-    before: Replay,
+    replay_before: Replay,
     /// Chunks that are replayed after `replay_before` and before the measurement. A freshly cloned replay has no spare
     /// capacity, so without them the measurement would include a reallocation, which is rare in a long-running replay.
-    lead: Vec<Chunk>,
+    warm_up_chunks: Vec<Chunk>,
     chunks: Vec<Chunk>,
     transactions: usize,
 }
@@ -124,9 +127,9 @@ struct MeasuredChunks {
 impl MeasuredChunks {
     /// Returns a replay positioned immediately before the first measured chunk, warmed up to resemble a long-running
     /// replay.
-    fn replay(&self) -> Replay {
-        let mut replay = self.before.clone();
-        let totals = replayed(&self.lead, &mut replay);
+    fn warmed_up_replay(&self) -> Replay {
+        let mut replay = self.replay_before.clone();
+        let totals = replay_chunks(&self.warm_up_chunks, &mut replay);
         assert!(totals.refuted + totals.inconclusive == 0, "the warm-up chunks were already accepted once");
         replay
     }
@@ -134,7 +137,7 @@ impl MeasuredChunks {
 
 struct RowLabels<'a> {
     name: &'a str,
-    contention: usize,
+    contention_percent: usize,
     depth: usize,
 }
 
@@ -163,39 +166,40 @@ fn resident_mib() -> f64 {
     line.split_whitespace().nth(1).and_then(|kib| kib.parse::<f64>().ok()).unwrap_or_default() / 1024.0
 }
 
-fn of_count(count: usize) -> f64 {
-    number(u64::try_from(count).unwrap_or(u64::MAX))
+fn count_as_f64(count: usize) -> f64 {
+    u64_to_f64(u64::try_from(count).unwrap_or(u64::MAX))
 }
 
 fn without_solver_percent(solved: usize, transactions: usize) -> f64 {
-    100.0 - 100.0 * of_count(solved) / of_count(transactions.max(1))
+    100.0 - 100.0 * count_as_f64(solved) / count_as_f64(transactions.max(1))
 }
 
-fn evidence(case: &ProveCase) -> MeasuredChunks {
+fn generate_evidence(case: &ProveCase) -> MeasuredChunks {
     let mut generator = WorkloadGenerator::new();
     let mut replay = Replay::genesis(generator::cluster(), 0, 42);
     // issue twice as many positions as the transactions need, so that inputs can be chosen at random
     let issues = (case.size * 8).div_ceil(OUTPUTS_PER_ISSUANCE * TRANSACTIONS_PER_BATCH).max(1);
     for _ in 0..issues {
-        let issued = generator.batch(TRANSACTIONS_PER_BATCH, &mut WorkloadGenerator::issue);
-        accepted(&issued, &mut replay);
+        let issued = generator.generate_batch(TRANSACTIONS_PER_BATCH, &mut WorkloadGenerator::issue);
+        replay_batch(&issued, &mut replay);
     }
-    let before = replay.clone();
-    let lead = accepted(&generator.batch(WARM_UP_ISSUANCES, &mut WorkloadGenerator::issue), &mut replay);
-    let (mut chunks, mut left) = (Vec::new(), case.size);
-    while left > 0 {
-        let size = left.min(TRANSACTIONS_PER_BATCH);
+    let replay_before = replay.clone();
+    let warm_up_chunks =
+        replay_batch(&generator.generate_batch(WARM_UP_ISSUANCES, &mut WorkloadGenerator::issue), &mut replay);
+    let (mut chunks, mut remaining) = (Vec::new(), case.size);
+    while remaining > 0 {
+        let size = remaining.min(TRANSACTIONS_PER_BATCH);
         let make = &mut |generator: &mut WorkloadGenerator| {
-            generator.transaction(case.workload, case.contention_percent, case.depth)
+            generator.next_transaction(case.workload, case.contention_percent, case.depth)
         };
-        chunks.extend(accepted(&generator.batch(size, make), &mut replay));
-        left -= size;
+        chunks.extend(replay_batch(&generator.generate_batch(size, make), &mut replay));
+        remaining -= size;
     }
-    MeasuredChunks { before, lead, chunks, transactions: case.size }
+    MeasuredChunks { replay_before, warm_up_chunks, chunks, transactions: case.size }
 }
 
 /// Splits a batch into chunks, applies them to the replay, and returns them.
-fn accepted(testimony: &BatchClaims, replay: &mut Replay) -> Vec<Chunk> {
+fn replay_batch(testimony: &BatchClaims, replay: &mut Replay) -> Vec<Chunk> {
     let chunks = collect::chunks(testimony, replay);
     for chunk in &chunks {
         if let Err(finding) = replay.accept(chunk) {
@@ -208,13 +212,13 @@ fn accepted(testimony: &BatchClaims, replay: &mut Replay) -> Vec<Chunk> {
 fn measure(labels: &RowLabels<'_>, evidence: &MeasuredChunks, checker_only: bool, report: &mut ProveReport) {
     let mut row = |proving_mode: ProvingMode,
                    chunks: &[Chunk],
-                   fresh: Option<f64>,
+                   fresh_solver_rate: Option<f64>,
                    work: &mut dyn FnMut(&[Chunk]) -> (SolverTotals, Duration)| {
         // repetition reduces the weight of cold caches and of other work on the machine
         let (mut time, mut repetitions) = (Duration::ZERO, 0_u32);
         let totals = loop {
-            let (totals, took) = work(chunks);
-            time += took;
+            let (totals, elapsed) = work(chunks);
+            time += elapsed;
             repetitions += 1;
             if time >= MEASUREMENT_TIME_MIN || repetitions >= REPETITIONS_MAX {
                 break totals;
@@ -225,33 +229,33 @@ fn measure(labels: &RowLabels<'_>, evidence: &MeasuredChunks, checker_only: bool
         report.transactions += u64::try_from(transactions).unwrap_or(u64::MAX);
         report.refuted += totals.refuted;
         report.inconclusive += totals.inconclusive;
-        let rate = of_count(transactions) / seconds.max(1e-9);
+        let rate = count_as_f64(transactions) / seconds.max(1e-9);
         report.rows.push(ProveRow {
             workload: labels.name.to_owned(),
-            contention_percent: labels.contention,
+            contention_percent: labels.contention_percent,
             depth: labels.depth,
             size: evidence.transactions,
             proving_mode,
             transactions,
             seconds,
             transactions_per_second: rate,
-            times_faster_than_fresh: fresh.map(|fresh| rate / fresh),
+            times_faster_than_fresh: fresh_solver_rate.map(|fresh_solver_rate| rate / fresh_solver_rate),
             resident_mib: resident_mib(),
-            pattern_hits: totals.hits,
-            pattern_misses: totals.misses,
-            solver_checks: totals.checks,
+            pattern_hits: totals.pattern_hits,
+            pattern_misses: totals.pattern_misses,
+            solver_checks: totals.solver_checks,
             without_solver_percent: without_solver_percent(totals.solved_transactions, transactions),
         });
         rate
     };
     row(ProvingMode::Checker, &evidence.chunks, None, &mut |chunks| {
-        let mut replay = evidence.replay();
+        let mut replay = evidence.warmed_up_replay();
         let (mut totals, mut time) = (SolverTotals::default(), Duration::ZERO);
         for chunk in chunks {
             // A real prover has just read the chunk. Clone it, so that it is in the CPU cache here too.
             let chunk = chunk.clone();
-            let (of_chunk, took) = timed(|| replayed(std::slice::from_ref(&chunk), &mut replay));
-            (totals, time) = (totals.and(of_chunk), time + took);
+            let (chunk_totals, elapsed) = timed(|| replay_chunks(std::slice::from_ref(&chunk), &mut replay));
+            (totals, time) = (totals.plus(chunk_totals), time + elapsed);
         }
         (totals, time)
     });
@@ -260,49 +264,50 @@ fn measure(labels: &RowLabels<'_>, evidence: &MeasuredChunks, checker_only: bool
     }
     let with_cache = ProverSettings::default();
     let without_cache = ProverSettings { cache_bytes_max: 0, ..with_cache };
-    let some = |count: usize| evidence.chunks.get(..count).unwrap_or(&evidence.chunks);
-    let fresh = row(ProvingMode::FreshSolver, some(FRESH_SOLVER_CHUNKS), None, &mut |chunks| {
+    let first_chunks = |count: usize| evidence.chunks.get(..count).unwrap_or(&evidence.chunks);
+    let fresh_solver_rate = row(ProvingMode::FreshSolver, first_chunks(FRESH_SOLVER_CHUNKS), None, &mut |chunks| {
         timed(|| {
-            let each = chunks.iter().map(|chunk| proved(std::slice::from_ref(chunk), &mut Prover::new(without_cache)));
-            each.fold(SolverTotals::default(), SolverTotals::and)
+            let each =
+                chunks.iter().map(|chunk| prove_chunks(std::slice::from_ref(chunk), &mut Prover::new(without_cache)));
+            each.fold(SolverTotals::default(), SolverTotals::plus)
         })
     });
-    let mut one = Prover::new(without_cache);
-    row(ProvingMode::OneSolver, some(ONE_SOLVER_CHUNKS), Some(fresh), &mut |chunks| {
-        timed(|| proved(chunks, &mut one))
+    let mut uncached_prover = Prover::new(without_cache);
+    row(ProvingMode::OneSolver, first_chunks(ONE_SOLVER_CHUNKS), Some(fresh_solver_rate), &mut |chunks| {
+        timed(|| prove_chunks(chunks, &mut uncached_prover))
     });
-    let mut cached = Prover::new(with_cache);
-    row(ProvingMode::ColdCache, &evidence.chunks, Some(fresh), &mut |chunks| {
-        cached = Prover::new(with_cache);
-        timed(|| proved(chunks, &mut cached))
+    let mut caching_prover = Prover::new(with_cache);
+    row(ProvingMode::ColdCache, &evidence.chunks, Some(fresh_solver_rate), &mut |chunks| {
+        caching_prover = Prover::new(with_cache);
+        timed(|| prove_chunks(chunks, &mut caching_prover))
     });
-    row(ProvingMode::WarmCache, &evidence.chunks, Some(fresh), &mut |chunks| {
-        timed(|| proved(chunks, &mut cached))
+    row(ProvingMode::WarmCache, &evidence.chunks, Some(fresh_solver_rate), &mut |chunks| {
+        timed(|| prove_chunks(chunks, &mut caching_prover))
     });
 }
 
 fn timed(work: impl FnOnce() -> SolverTotals) -> (SolverTotals, Duration) {
-    let began = ThreadCpuTime::now();
+    let started_at = ThreadCpuTime::now();
     let totals = work();
-    (totals, began.elapsed())
+    (totals, started_at.elapsed())
 }
 
 #[derive(Debug, Clone, Copy, Default)]
 struct SolverTotals {
-    hits: u64,
-    misses: u64,
-    checks: u64,
+    pattern_hits: u64,
+    pattern_misses: u64,
+    solver_checks: u64,
     solved_transactions: usize,
     refuted: u64,
     inconclusive: u64,
 }
 
 impl SolverTotals {
-    fn and(self, other: Self) -> Self {
+    fn plus(self, other: Self) -> Self {
         Self {
-            hits: self.hits + other.hits,
-            misses: self.misses + other.misses,
-            checks: self.checks + other.checks,
+            pattern_hits: self.pattern_hits + other.pattern_hits,
+            pattern_misses: self.pattern_misses + other.pattern_misses,
+            solver_checks: self.solver_checks + other.solver_checks,
             solved_transactions: self.solved_transactions + other.solved_transactions,
             refuted: self.refuted + other.refuted,
             inconclusive: self.inconclusive + other.inconclusive,
@@ -310,30 +315,30 @@ impl SolverTotals {
     }
 }
 
-fn proved(chunks: &[Chunk], prover: &mut Prover) -> SolverTotals {
+fn prove_chunks(chunks: &[Chunk], prover: &mut Prover) -> SolverTotals {
     let mut totals = SolverTotals::default();
     for batch in prover::batches(chunks) {
         let report = prover.solve_batch(&batch, true);
-        totals.hits += report.statistics.pattern_hits;
-        totals.misses += report.statistics.pattern_misses;
-        totals.checks += report.statistics.solver_checks;
+        totals.pattern_hits += report.statistics.pattern_hits;
+        totals.pattern_misses += report.statistics.pattern_misses;
+        totals.solver_checks += report.statistics.solver_checks;
         totals.solved_transactions += report.solved_entries.len();
-        count(&report.verdict, &mut totals);
+        count_verdict(&report.verdict, &mut totals);
     }
     totals
 }
 
-fn replayed(chunks: &[Chunk], replay: &mut Replay) -> SolverTotals {
+fn replay_chunks(chunks: &[Chunk], replay: &mut Replay) -> SolverTotals {
     let mut totals = SolverTotals::default();
     for chunk in chunks {
         if let Err(finding) = replay.accept(chunk) {
-            count(&finding.into(), &mut totals);
+            count_verdict(&finding.into(), &mut totals);
         }
     }
     totals
 }
 
-fn count(verdict: &Verdict, totals: &mut SolverTotals) {
+fn count_verdict(verdict: &Verdict, totals: &mut SolverTotals) {
     match verdict {
         Verdict::Proved => {}
         Verdict::Refuted(_) => totals.refuted += 1,
@@ -342,27 +347,27 @@ fn count(verdict: &Verdict, totals: &mut SolverTotals) {
 }
 
 fn measure_block(bytes: &[u8], checker_only: bool, report: &mut ProveReport) -> anyhow::Result<BlockResults> {
-    let block = block::evidence(bytes)?;
-    let labels = RowLabels { name: "block", contention: 0, depth: block.depth };
-    let before = report.refuted + report.inconclusive;
+    let block = block::build_evidence(bytes)?;
+    let labels = RowLabels { name: "block", contention_percent: 0, depth: block.depth };
+    let failures_before = report.refuted + report.inconclusive;
     measure(&labels, &block.evidence, checker_only, report);
-    let proved = report.refuted + report.inconclusive == before;
+    let proved = report.refuted + report.inconclusive == failures_before;
     let mut prover = Prover::new(ProverSettings::default());
-    let mut replay = block.before_planted;
-    let planted = collect::chunks(&block.planted, &replay);
-    let judged = prover.judge_batch(&Vec::from_iter(&planted), &mut replay);
-    let found = [judged.by_replay, judged.by_solver];
-    let names = |verdict: &Verdict| match verdict {
+    let mut replay = block.replay_before_forgery;
+    let forged_chunks = collect::chunks(&block.forged_batch, &replay);
+    let result = prover.check_batch(&Vec::from_iter(&forged_chunks), &mut replay);
+    let verdicts = [result.replay_verdict, result.solver_verdict];
+    let names_both_spenders = |verdict: &Verdict| match verdict {
         Verdict::Refuted(counterexample) => {
             let named = |id| counterexample.transactions.iter().any(|named| named.id == id);
-            named(block.second) && named(block.first)
+            named(block.second_spender) && named(block.first_spender)
         }
         Verdict::Proved | Verdict::Inconclusive(_) => false,
     };
     Ok(BlockResults {
         transactions: block.evidence.transactions,
         proved,
-        planted_refuted: found.iter().all(|verdict| matches!(verdict, Verdict::Refuted(_))),
-        planted_named: found.iter().all(names),
+        planted_refuted: verdicts.iter().all(|verdict| matches!(verdict, Verdict::Refuted(_))),
+        planted_named: verdicts.iter().all(names_both_spenders),
     })
 }

@@ -13,7 +13,7 @@ use ledger::protocol::Protocol;
 use ledger::transaction::ReceivedTransaction;
 use ledger::{Hash, Limits, OutputId, Sequence};
 
-use crate::micro::market::{MicroMarket, NOW, admitted, certified, identity};
+use crate::micro::market::{MicroMarket, NOW, admit_bundle, certified_bundle, identity};
 
 /// The batch sizes, in transactions, at which verification is measured.
 const VERIFY_BATCH_SIZES: [usize; 3] = [1, 64, 1_024];
@@ -24,15 +24,15 @@ const INITIAL_LEAF_COUNT: u64 = 1 << 20;
 
 pub(crate) fn measure(criterion: &mut Criterion) {
     let market = MicroMarket::new(1_024);
-    transactions(criterion, &market);
-    verify(criterion, &market);
-    apply_settlements(criterion, &market);
-    commitments(criterion);
+    measure_encoding(criterion, &market);
+    measure_verification(criterion, &market);
+    measure_apply(criterion, &market);
+    measure_commitments(criterion);
 }
 
-fn transactions(criterion: &mut Criterion, market: &MicroMarket) {
+fn measure_encoding(criterion: &mut Criterion, market: &MicroMarket) {
     let bytes = market.settlements[0].bytes();
-    let transaction = market.received()[0].transaction().clone();
+    let transaction = market.decoded_settlements()[0].transaction().clone();
     let mut group = criterion.benchmark_group("transaction");
     group.throughput(Throughput::Elements(1));
     group.bench_function("encode", |bencher| bencher.iter(|| black_box(&transaction).encode()));
@@ -40,8 +40,8 @@ fn transactions(criterion: &mut Criterion, market: &MicroMarket) {
     group.finish();
 }
 
-fn verify(criterion: &mut Criterion, market: &MicroMarket) {
-    let received = market.received();
+fn measure_verification(criterion: &mut Criterion, market: &MicroMarket) {
+    let received = market.decoded_settlements();
     let mut group = criterion.benchmark_group("verify");
     for count in VERIFY_BATCH_SIZES {
         let submissions: Vec<&[ReceivedTransaction]> = received.chunks(1).take(count).collect();
@@ -53,9 +53,9 @@ fn verify(criterion: &mut Criterion, market: &MicroMarket) {
     group.finish();
 }
 
-fn apply_settlements(criterion: &mut Criterion, market: &MicroMarket) {
-    let bundle = certified(&market.settlements[..SETTLEMENTS_PER_BUNDLE], Sequence::default(), 1);
-    let admitted = admitted(&bundle);
+fn measure_apply(criterion: &mut Criterion, market: &MicroMarket) {
+    let bundle = certified_bundle(&market.settlements[..SETTLEMENTS_PER_BUNDLE], Sequence::default(), 1);
+    let admitted = admit_bundle(&bundle);
     let context = BatchContext {
         next: Sequence::default(),
         log_time: NOW,
@@ -77,16 +77,16 @@ fn apply_settlements(criterion: &mut Criterion, market: &MicroMarket) {
     group.finish();
 }
 
-fn commitments(criterion: &mut Criterion) {
+fn measure_commitments(criterion: &mut Criterion) {
     let leaves =
         |range: std::ops::Range<u64>| -> Vec<Hash> { range.map(|number| leaf_hash(&number.to_le_bytes())).collect() };
     let mut log = MerkleLog::new();
     drop(log.append_all(&leaves(0..INITIAL_LEAF_COUNT)));
-    let more = leaves(INITIAL_LEAF_COUNT..INITIAL_LEAF_COUNT + 1_024);
+    let new_leaves = leaves(INITIAL_LEAF_COUNT..INITIAL_LEAF_COUNT + 1_024);
     let mut group = criterion.benchmark_group("commitments");
     group.throughput(Throughput::Elements(1_024));
     group.bench_function("append 1024 Merkle leaves", |bencher| {
-        bencher.iter_batched_ref(|| log.clone(), |log| log.append_all(black_box(&more)), BatchSize::SmallInput);
+        bencher.iter_batched_ref(|| log.clone(), |log| log.append_all(black_box(&new_leaves)), BatchSize::SmallInput);
     });
     group.throughput(Throughput::Elements(1));
     let id = OutputId::from_bytes(*leaf_hash(b"output").as_bytes());

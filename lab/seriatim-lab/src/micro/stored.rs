@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use bench::party::key_of;
+use bench::party::derive_party_key;
 use bytes::Bytes;
 use checker::collect::BatchClaims;
 use client::{SignedTransaction, TransactionBuilder};
@@ -16,7 +16,9 @@ use ledger::{AssetType, Limits, Quantity};
 use state::{EntryResult, LedgerState};
 use storage::{KvOptions, KvStore, RocksKv};
 
-use crate::micro::market::{NOW, certified, certified_bytes, context, identity, signed, validator};
+use crate::micro::market::{
+    NOW, certified_bundle, certified_bundle_from_bytes, context, identity, sign, validator_key,
+};
 
 /// Number of new outputs per write.
 const OUTPUTS_PER_FLUSH: u64 = 4_000;
@@ -38,22 +40,22 @@ pub(crate) fn measure(criterion: &mut Criterion) {
 /// A replica's state, and the number of entries that it has applied.
 pub(crate) struct StoredReplica {
     state: LedgerState,
-    entries: u64,
+    applied_entries: u64,
 }
 
 impl StoredReplica {
     pub(crate) fn new(kv: Arc<dyn KvStore>) -> Self {
         let state = LedgerState::open(kv, identity(), Limits::V1).expect("an empty store opens");
-        let mut replica = Self { state, entries: 0 };
-        replica.apply(LogPayload::Configure(ConfigurationChange::AddValidators(vec![validator().party()])));
+        let mut replica = Self { state, applied_entries: 0 };
+        replica.apply(LogPayload::Configure(ConfigurationChange::AddValidators(vec![validator_key().party()])));
         replica
     }
 
     fn apply(&mut self, payload: LogPayload) -> EntryResult {
-        self.entries += 1;
+        self.applied_entries += 1;
         let entry = LogEntry { log_time: NOW, payload }.encode();
-        let position = Bytes::copy_from_slice(&self.entries.to_le_bytes());
-        self.state.apply(&Serial, self.entries, Some(&entry), position).expect("the entry is valid").result
+        let position = Bytes::copy_from_slice(&self.applied_entries.to_le_bytes());
+        self.state.apply(&Serial, self.applied_entries, Some(&entry), position).expect("the entry is valid").result
     }
 
     /// Applies a bundle of these transactions, and returns the resulting batch.
@@ -65,7 +67,7 @@ impl StoredReplica {
     /// Like [`Self::submit`], from encoded transactions, which the validator certifies without any check.
     pub(crate) fn submit_unchecked(&mut self, transactions: &[Vec<u8>]) -> Arc<BatchRecord> {
         let epoch = self.state.configuration().validators.epoch;
-        let bundle = certified_bytes(transactions, self.state.head().size, epoch);
+        let bundle = certified_bundle_from_bytes(transactions, self.state.head().size, epoch);
         match self.apply(LogPayload::Bundle(bundle)) {
             EntryResult::Applied { batch: Some(batch), .. } => batch,
             other @ (EntryResult::Applied { batch: None, .. }
@@ -80,27 +82,27 @@ impl StoredReplica {
     /// Returns the given batch as prover evidence.
     pub(crate) fn testimony(&self, batch: u64) -> anyhow::Result<BatchClaims> {
         let record = self.state.batch(batch)?.context("there is no such batch")?;
-        Ok(BatchClaims::of_record(&record)?)
+        Ok(BatchClaims::from_record(&record)?)
     }
 
     /// Issues outputs and flushes them. Returns the time of the flush alone, with one sync of the store.
     fn issue_and_time_flush(&mut self) -> Duration {
-        let issuer = key_of(0, "issuer");
+        let issuer = derive_party_key(0, "issuer");
         let asset = AssetType { issuer: issuer.party(), symbol: "X".parse().expect("a letter") };
         let issue = |number: u64| {
-            let mut builder = TransactionBuilder::new(context(self.entries * OUTPUTS_PER_FLUSH + number));
+            let mut builder = TransactionBuilder::new(context(self.applied_entries * OUTPUTS_PER_FLUSH + number));
             for _ in 0..OUTPUTS_PER_TRANSACTION {
                 builder.issue(asset, issuer.party(), Quantity::new(1));
             }
-            signed(&builder, &issuer)
+            sign(&builder, &issuer)
         };
         let transactions: Vec<_> = (0..OUTPUTS_PER_FLUSH / OUTPUTS_PER_TRANSACTION).map(issue).collect();
         let epoch = self.state.configuration().validators.epoch;
-        let before = self.state.live_outputs();
-        self.apply(LogPayload::Bundle(certified(&transactions, self.state.head().size, epoch)));
-        assert_eq!(self.state.live_outputs(), before + OUTPUTS_PER_FLUSH, "every issuance commits");
-        let begun = Instant::now();
+        let before = self.state.unspent_count();
+        self.apply(LogPayload::Bundle(certified_bundle(&transactions, self.state.head().size, epoch)));
+        assert_eq!(self.state.unspent_count(), before + OUTPUTS_PER_FLUSH, "every issuance commits");
+        let started_at = Instant::now();
         self.state.flush().expect("the store can be written");
-        begun.elapsed()
+        started_at.elapsed()
     }
 }

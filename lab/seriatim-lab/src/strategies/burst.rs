@@ -7,7 +7,7 @@ use super::participants::Participants;
 use super::report::{ExpectedRelation, FigureRow, StrategiesReport};
 use super::sizes::SizeDistribution;
 use super::{ArrivalPattern, Scenario};
-use bench::report::{count, number};
+use bench::report::{u64_to_f64, usize_to_f64};
 
 /// Number of settlements in a burst.
 pub(super) const SETTLEMENT_COUNT: usize = 1_000;
@@ -15,26 +15,26 @@ pub(super) const SETTLEMENT_COUNT: usize = 1_000;
 const FAN_OUT_MAX: usize = 1_000;
 
 /// Returns a burst scenario in which each settlement sells one unit.
-pub(super) fn of(name: impl Into<String>, strategy: StrategyConfig) -> Scenario {
-    Scenario::new(name, strategy, ArrivalPattern::Burst { count: SETTLEMENT_COUNT }).with_proposals(50)
+pub(super) fn scenario(name: impl Into<String>, strategy: StrategyConfig) -> Scenario {
+    Scenario::new(name, strategy, ArrivalPattern::Burst { count: SETTLEMENT_COUNT }).with_proposals_per_transaction(50)
 }
 
 /// Returns a burst scenario whose last request sells the entire remaining balance while the one-unit requests are still
 /// in flight.
-pub(super) fn with_large_last(name: impl Into<String>, strategy: StrategyConfig) -> Scenario {
+pub(super) fn scenario_with_large_last_request(name: impl Into<String>, strategy: StrategyConfig) -> Scenario {
     let ones = u64::try_from(SETTLEMENT_COUNT - 1).unwrap_or(u64::MAX);
-    let of_all = u64::try_from(Participants::holding()).unwrap_or(u64::MAX);
-    of(name, strategy).with_sizes(SizeDistribution::OnesThenAll { ones, of: of_all })
+    let total = u64::try_from(Participants::initial_stock()).unwrap_or(u64::MAX);
+    scenario(name, strategy).with_sizes(SizeDistribution::OnesThenAll { unit_requests: ones, holding: total })
 }
 
 /// The rows for a burst whose requests all spend the same position.
 pub(super) fn naive_rows(label: &str, measured: &ScenarioResult) -> [FigureRow; 3] {
-    let losers = number(measured.winners.values().sum());
-    let row = |figure, wanted, found| FigureRow::new(label, figure, "", ExpectedRelation::About, wanted, found);
+    let losers = u64_to_f64(measured.winners.values().sum());
+    let row = |figure, expected, actual| FigureRow::new(label, figure, "", ExpectedRelation::About, expected, actual);
     [
-        row("commits of 1,000", 1.0, number(measured.settled)),
+        row("commits of 1,000", 1.0, u64_to_f64(measured.settled)),
         row("losers of 1,000 that name a winner", 999.0, losers),
-        row("winners that the losers name", 1.0, count(measured.winners.len())),
+        row("winners that the losers name", 1.0, usize_to_f64(measured.winners.len())),
     ]
 }
 
@@ -43,7 +43,7 @@ pub(super) fn naive_rows(label: &str, measured: &ScenarioResult) -> [FigureRow; 
 pub(super) const PLANNED_BURST_LABEL: &str = "1,000, the planner's plan";
 
 /// Computes the fastest split plan for a burst, and adds a description of the plan to the report.
-pub(super) fn plan(model: &CostModel, report: &mut StrategiesReport) -> SplitPlan {
+pub(super) fn fastest_plan(model: &CostModel, report: &mut StrategiesReport) -> SplitPlan {
     let bounds = PlanBounds { fan_out_max: FAN_OUT_MAX, batch_max: model.settlements_max };
     let plan = SplitPlan::fastest(SETTLEMENT_COUNT, model, &bounds);
     let tree = plan.fan_outs.iter().map(usize::to_string).collect::<Vec<_>>().join(" × ");

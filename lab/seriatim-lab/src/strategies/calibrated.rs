@@ -10,7 +10,7 @@ use super::report::{Curve, CurvePoint, ExpectedRelation, FigureRow, StrategiesRe
 use super::sizes::SizeDistribution;
 use super::testbed::Testbed;
 use super::{ArrivalPattern, Scenario, burst, participants};
-use bench::report::{count, number, whole};
+use bench::report::{truncate_to_u64, u64_to_f64, usize_to_f64};
 
 /// The number of hot parties in the per-position scenarios. It is high enough that the ledger, not the positions,
 /// limits throughput.
@@ -89,33 +89,33 @@ pub async fn run_part(
     part: CalibratedPart,
     report: &mut StrategiesReport,
 ) -> Result<(), participants::ScenarioFault> {
-    let mut table = CalibratedBenchmark { testbed, costs: Costs::from(unslowed(testbed)), report };
+    let mut benchmark = CalibratedBenchmark { testbed, costs: Costs::from(model_without_slowdown(testbed)), report };
     match part {
-        CalibratedPart::Naive => table.naive().await,
-        CalibratedPart::Serial => table.serial().await,
-        CalibratedPart::Split => table.split().await,
-        CalibratedPart::Command => table.command("command lane, 10 CPUs").await,
-        CalibratedPart::Batching => table.batching().await,
-        CalibratedPart::PerPosition => table.per_position().await,
-        CalibratedPart::Bookkeeping => table.bookkeeping().await,
-        CalibratedPart::Shards => table.shards().await,
-        CalibratedPart::P99 => table.p99().await,
-        CalibratedPart::Large => table.large().await,
+        CalibratedPart::Naive => benchmark.measure_naive().await,
+        CalibratedPart::Serial => benchmark.measure_serial().await,
+        CalibratedPart::Split => benchmark.measure_split().await,
+        CalibratedPart::Command => benchmark.measure_command("command lane, 10 CPUs").await,
+        CalibratedPart::Batching => benchmark.measure_batching().await,
+        CalibratedPart::PerPosition => benchmark.measure_per_position().await,
+        CalibratedPart::Bookkeeping => benchmark.measure_bookkeeping().await,
+        CalibratedPart::Shards => benchmark.measure_shards().await,
+        CalibratedPart::P99 => benchmark.measure_p99_pool().await,
+        CalibratedPart::Large => benchmark.measure_large_requests().await,
     }
 }
 
 /// Measures the command strategy on a cluster whose cost model has the given number of CPUs.
-pub async fn run_command(
+pub async fn run_command_strategy(
     testbed: &Testbed,
-    processors: usize,
+    cpus: usize,
     report: &mut StrategiesReport,
 ) -> Result<(), participants::ScenarioFault> {
-    let mut table = CalibratedBenchmark { testbed, costs: Costs::from(unslowed(testbed)), report };
-    table.command(&format!("command lane, {processors} CPU{}", if processors == 1 { "" } else { "s" })).await
+    let mut benchmark = CalibratedBenchmark { testbed, costs: Costs::from(model_without_slowdown(testbed)), report };
+    benchmark.measure_command(&format!("command lane, {cpus} CPU{}", if cpus == 1 { "" } else { "s" })).await
 }
 
 /// Returns the cost model without the slowdown factor, because the report's times are already divided by that factor.
-fn unslowed(testbed: &Testbed) -> CostModel {
+fn model_without_slowdown(testbed: &Testbed) -> CostModel {
     CostModel::SLOW_LEDGER.with_processors(testbed.model.processors)
 }
 
@@ -134,13 +134,17 @@ impl CalibratedBenchmark<'_> {
         Ok(measured)
     }
 
-    fn row(&mut self, row: FigureRow) {
+    fn add_row(&mut self, row: FigureRow) {
         self.report.rows.push(row);
     }
 
     /// Measures a rate and compares it with the model's prediction.
-    async fn rate(&mut self, label: &str, scenario: Scenario) -> Result<ScenarioResult, participants::ScenarioFault> {
-        let model = self.costs.rate(&scenario.strategy, scenario.parties).unwrap_or_default();
+    async fn measure_throughput(
+        &mut self,
+        label: &str,
+        scenario: Scenario,
+    ) -> Result<ScenarioResult, participants::ScenarioFault> {
+        let model = self.costs.predicted_rate(&scenario.strategy, scenario.parties).unwrap_or_default();
         let measured = self.measure(&scenario).await?;
         let rate = measured.settlements_per_second;
         let row = FigureRow::new(
@@ -151,50 +155,55 @@ impl CalibratedBenchmark<'_> {
             model,
             rate,
         );
-        self.row(row.with_samples(measured.samples(|part| part.settlements_per_second)));
+        self.add_row(row.with_samples(measured.samples(|part| part.settlements_per_second)));
         Ok(measured)
     }
 
-    async fn naive(&mut self) -> PartResult {
-        let measured = self.measure(&burst::of("1,000 at once", StrategyConfig::Naive)).await?;
+    async fn measure_naive(&mut self) -> PartResult {
+        let measured = self.measure(&burst::scenario("1,000 at once", StrategyConfig::Naive)).await?;
         self.report.rows.extend(burst::naive_rows("naive parallel", &measured));
         Ok(())
     }
 
-    async fn serial(&mut self) -> PartResult {
-        let one = Scenario::new("one at a time", StrategyConfig::Serial, closed(1, SECOND, 5 * SECOND));
-        let measured = self.measure(&one).await?;
+    async fn measure_serial(&mut self) -> PartResult {
+        let scenario = Scenario::new("one at a time", StrategyConfig::Serial, closed_loop(1, SECOND, 5 * SECOND));
+        let measured = self.measure(&scenario).await?;
         let model = self.costs.latency(0) + self.costs.latency(1);
         let p50 = measured.latency_ms.p50;
-        self.row(FigureRow::new("serial", "settlement latency", "ms", ExpectedRelation::About, model * 1e3, p50));
-        self.rate("serial", Scenario::new("serial", StrategyConfig::Serial, closed(4, SECOND, 8 * SECOND))).await?;
+        self.add_row(FigureRow::new("serial", "settlement latency", "ms", ExpectedRelation::About, model * 1e3, p50));
+        self.measure_throughput(
+            "serial",
+            Scenario::new("serial", StrategyConfig::Serial, closed_loop(4, SECOND, 8 * SECOND)),
+        )
+        .await?;
         Ok(())
     }
 
-    async fn split(&mut self) -> PartResult {
-        let model = unslowed(self.testbed);
+    async fn measure_split(&mut self) -> PartResult {
+        let model = model_without_slowdown(self.testbed);
         let tree = SplitPlan { fan_outs: vec![10, 10, 10], batch: 1 };
-        let whole = SplitPlan { fan_outs: Vec::new(), batch: SETTLEMENTS_MAX };
+        let single_transaction = SplitPlan { fan_outs: Vec::new(), batch: SETTLEMENTS_MAX };
         self.report.remarks.push(format!(
             "With no size limit, the model completes 1,000 settlements in one transaction in {:.2} s. A Seriatim \
              transaction holds at most {}, so the benchmark settles that many and compares the result with the \
              model's prediction for that size.",
-            SplitPlan { batch: burst::SETTLEMENT_COUNT, ..whole.clone() }
+            SplitPlan { batch: burst::SETTLEMENT_COUNT, ..single_transaction.clone() }
                 .predict(burst::SETTLEMENT_COUNT, &model)
                 .as_secs_f64(),
             SETTLEMENTS_MAX,
         ));
-        let fastest = burst::plan(&model, self.report);
+        let fastest = burst::fastest_plan(&model, self.report);
         for (label, count, plan) in [
             ("1,000, tree of 10 × 10 × 10".to_owned(), burst::SETTLEMENT_COUNT, tree),
-            ("200 in one transaction".to_owned(), SETTLEMENTS_MAX, whole),
+            ("200 in one transaction".to_owned(), SETTLEMENTS_MAX, single_transaction),
             (burst::PLANNED_BURST_LABEL.to_owned(), burst::SETTLEMENT_COUNT, fastest),
         ] {
             let predicted = plan.predict(count, &model).as_secs_f64();
             let config = StrategyConfig::Split { plan: Some(plan), gather: GATHER_TIME };
-            let scenario = Scenario::new(label.clone(), config, ArrivalPattern::Burst { count }).with_proposals(50);
+            let scenario = Scenario::new(label.clone(), config, ArrivalPattern::Burst { count })
+                .with_proposals_per_transaction(50);
             let measured = self.measure(&scenario).await?;
-            self.row(FigureRow::new(
+            self.add_row(FigureRow::new(
                 "split plan",
                 label,
                 "s",
@@ -206,21 +215,21 @@ impl CalibratedBenchmark<'_> {
         Ok(())
     }
 
-    async fn command(&mut self, label: &str) -> PartResult {
-        let scenario = Scenario::new(label, StrategyConfig::Command, closed(100, 2 * SECOND, 5 * SECOND));
-        self.rate(label, scenario).await?;
+    async fn measure_command(&mut self, label: &str) -> PartResult {
+        let scenario = Scenario::new(label, StrategyConfig::Command, closed_loop(100, 2 * SECOND, 5 * SECOND));
+        self.measure_throughput(label, scenario).await?;
         Ok(())
     }
 
-    async fn batching(&mut self) -> PartResult {
+    async fn measure_batching(&mut self) -> PartResult {
         let mut points = Vec::new();
         for batch in BATCH_SIZES {
             let strategy = StrategyConfig::Batching { batch, linger: Duration::from_millis(5) };
             let scenario =
-                Scenario::new(format!("batches of {batch}"), strategy, closed(4 * batch, 2 * SECOND, 8 * SECOND));
-            let measured = self.rate("sequential batching", scenario).await?;
+                Scenario::new(format!("batches of {batch}"), strategy, closed_loop(4 * batch, 2 * SECOND, 8 * SECOND));
+            let measured = self.measure_throughput("sequential batching", scenario).await?;
             points.push(CurvePoint {
-                at: count(batch),
+                at: usize_to_f64(batch),
                 model: Some(self.costs.serial_rate(batch)),
                 measured: measured.settlements_per_second,
             });
@@ -233,11 +242,11 @@ impl CalibratedBenchmark<'_> {
         });
         // all fifty are proposed together and settled together
         let strategy = StrategyConfig::Batching { batch: 50, linger: Duration::from_millis(50) };
-        let scenario = Scenario::new("one batch of 50 at a time", strategy, closed(50, SECOND, 6 * SECOND));
+        let scenario = Scenario::new("one batch of 50 at a time", strategy, closed_loop(50, SECOND, 6 * SECOND));
         let measured = self.measure(&scenario).await?;
         let model = (self.costs.latency(0) + self.costs.latency(50)) * 1e3;
         let p50 = measured.latency_ms.p50;
-        self.row(FigureRow::new(
+        self.add_row(FigureRow::new(
             "sequential batching",
             "settlement latency, batches of 50",
             "ms",
@@ -248,46 +257,46 @@ impl CalibratedBenchmark<'_> {
         Ok(())
     }
 
-    async fn per_position(&mut self) -> PartResult {
+    async fn measure_per_position(&mut self) -> PartResult {
         let label = "per position";
         // each position needs one batch in flight and another that is collecting requests
         for (batch, in_flight) in [(1, 400), (50, 3 * 50 * HOT_POSITION_COUNT)] {
             let strategy = StrategyConfig::PerPosition { batch, linger: linger(batch) };
-            let over_many = Scenario::new(
+            let many_positions = Scenario::new(
                 format!("{HOT_POSITION_COUNT} positions, batches of {batch}"),
                 strategy.clone(),
-                closed(in_flight, 4 * SECOND, LOCKSTEP_RUN_DURATION),
+                closed_loop(in_flight, 4 * SECOND, LOCKSTEP_RUN_DURATION),
             );
-            self.rate(label, over_many.with_parties(HOT_POSITION_COUNT)).await?;
+            self.measure_throughput(label, many_positions.with_parties(HOT_POSITION_COUNT)).await?;
             let hot = Scenario::new(
                 format!("a hot position, batches of {batch}"),
                 strategy,
-                closed(4 * batch, 2 * SECOND, 8 * SECOND),
+                closed_loop(4 * batch, 2 * SECOND, 8 * SECOND),
             );
-            self.rate(label, hot).await?;
+            self.measure_throughput(label, hot).await?;
         }
         Ok(())
     }
 
-    async fn bookkeeping(&mut self) -> PartResult {
+    async fn measure_bookkeeping(&mut self) -> PartResult {
         let label = "bookkeeping shards";
         let strategy = |batch| StrategyConfig::Bookkeeping { batch, linger: linger(batch), net_at: 100 };
         let batched = Scenario::new(
             "one total position, batches of 50",
             strategy(50),
-            closed(16_000, 3 * SECOND, LOCKSTEP_RUN_DURATION),
+            closed_loop(16_000, 3 * SECOND, LOCKSTEP_RUN_DURATION),
         );
-        self.rate(label, batched).await?;
+        self.measure_throughput(label, batched).await?;
         // proposals are batched so that the ledger has room for 500 settlements per second
-        let at_500 =
-            Scenario::new("500 settlements/s", strategy(1), open(500, 2 * SECOND, 8 * SECOND)).with_proposals(50);
+        let at_500 = Scenario::new("500 settlements/s", strategy(1), open_loop(500, 2 * SECOND, 8 * SECOND))
+            .with_proposals_per_transaction(50);
         let measured = self.measure(&at_500).await?;
         let netting = measured.upkeep_per_second;
         let share = netting * self.costs.work_fixed * NETTING_COST_UNITS;
-        let live = measured.live_positions.iter().map(|(_, live)| *live).max().unwrap_or_default();
+        let unspent = measured.live_positions.iter().map(|(_, unspent)| *unspent).max().unwrap_or_default();
         // each of the two assets is netted at 100 positions; add the positions created during one netting transaction
         let bound = 2.0 * (100.0 + 500.0 * (self.costs.latency(0) + self.costs.latency(1)));
-        self.row(FigureRow::new(
+        self.add_row(FigureRow::new(
             label,
             "netting transactions at 500/s",
             "1/s",
@@ -295,7 +304,7 @@ impl CalibratedBenchmark<'_> {
             20.0,
             netting,
         ));
-        self.row(FigureRow::new(
+        self.add_row(FigureRow::new(
             label,
             "share of capacity for netting at 500/s",
             "",
@@ -303,44 +312,49 @@ impl CalibratedBenchmark<'_> {
             0.06,
             share,
         ));
-        self.row(FigureRow::new(
+        self.add_row(FigureRow::new(
             label,
             "live positions at 500/s, most",
             "",
             ExpectedRelation::AtMost,
             bound,
-            number(live),
+            u64_to_f64(unspent),
         ));
-        self.row(FigureRow::new(
+        self.add_row(FigureRow::new(
             label,
             "races lost to netting",
             "",
             ExpectedRelation::AtMost,
             0.0,
-            number(measured.lost_races),
+            u64_to_f64(measured.lost_races),
         ));
-        self.row(FigureRow::alone(label, "settlements at 500/s offered", "1/s", measured.settlements_per_second));
+        self.add_row(FigureRow::without_prediction(
+            label,
+            "settlements at 500/s offered",
+            "1/s",
+            measured.settlements_per_second,
+        ));
         Ok(())
     }
 
-    async fn shards(&mut self) -> PartResult {
+    async fn measure_shards(&mut self) -> PartResult {
         for batch in [1, 50] {
-            let mut knee = Curve::knee(batch);
+            let mut knee = Curve::for_shard_pool(batch);
             for shards in SHARD_COUNTS {
                 let strategy = StrategyConfig::Shards { target: shards, batch, linger: linger(batch) };
                 // enough in flight that every shard always has work: proposals take about as long as settlements
                 let capacity = self.costs.capacity(batch);
-                let rate = self.costs.rate(&strategy, 1).unwrap_or(capacity);
+                let rate = self.costs.predicted_rate(&strategy, 1).unwrap_or(capacity);
                 let waiting = rate * (self.costs.latency(0) + self.costs.latency(batch));
-                let in_flight = usize::try_from(whole(waiting * 1.25)).unwrap_or(usize::MAX) + 2 * batch;
+                let in_flight = usize::try_from(truncate_to_u64(waiting * 1.25)).unwrap_or(usize::MAX) + 2 * batch;
                 let scenario = Scenario::new(
                     format!("{shards} shards, batches of {batch}"),
                     strategy,
-                    closed(in_flight, 3 * SECOND, if shards < 100 { 6 * SECOND } else { LOCKSTEP_RUN_DURATION }),
+                    closed_loop(in_flight, 3 * SECOND, if shards < 100 { 6 * SECOND } else { LOCKSTEP_RUN_DURATION }),
                 );
-                let measured = self.rate("shard pool", scenario).await?;
+                let measured = self.measure_throughput("shard pool", scenario).await?;
                 knee.points.push(CurvePoint {
-                    at: count(shards),
+                    at: usize_to_f64(shards),
                     model: Some(rate),
                     measured: measured.settlements_per_second,
                 });
@@ -350,25 +364,26 @@ impl CalibratedBenchmark<'_> {
         Ok(())
     }
 
-    async fn p99(&mut self) -> PartResult {
+    async fn measure_p99_pool(&mut self) -> PartResult {
         let strategy = StrategyConfig::P99 { target: 100, batch: 1, linger: Duration::ZERO };
         for (name, sizes) in [
             ("log-normal sizes", SizeDistribution::LogNormal { median: 1_000.0, sigma: 1.0 }),
             ("Pareto sizes", SizeDistribution::Pareto { smallest: 500.0, alpha: 1.5 }),
         ] {
-            let scenario = Scenario::new(name, strategy.clone(), open(200, 5 * SECOND, 15 * SECOND)).with_sizes(sizes);
+            let scenario =
+                Scenario::new(name, strategy.clone(), open_loop(200, 5 * SECOND, 15 * SECOND)).with_sizes(sizes);
             let measured = self.measure(&scenario).await?;
-            let all = number(measured.settled_by_strategy);
-            let untouched = 1.0 - number(measured.on_remainder) / all.max(1.0);
-            self.row(FigureRow::new(
+            let total = u64_to_f64(measured.settled_by_strategy);
+            let share_without_remainder = 1.0 - u64_to_f64(measured.on_remainder) / total.max(1.0);
+            self.add_row(FigureRow::new(
                 "p99 pool",
                 format!("settlements off the remainder, {name}"),
                 "",
                 ExpectedRelation::AtLeast,
                 0.99,
-                untouched,
+                share_without_remainder,
             ));
-            self.row(FigureRow::new(
+            self.add_row(FigureRow::new(
                 "p99 pool",
                 format!("throughput at 200/s, {name}"),
                 "1/s",
@@ -384,34 +399,34 @@ impl CalibratedBenchmark<'_> {
     /// that needs the whole balance, and one that needs the whole remainder after many small requests. A request that
     /// leaves enough funds for the next must not delay it, so several large requests take less time than on a single
     /// position.
-    async fn large(&mut self) -> PartResult {
+    async fn measure_large_requests(&mut self) -> PartResult {
         let strategy = StrategyConfig::Shards { target: 100, batch: 1, linger: Duration::ZERO };
-        let all = u64::try_from(participants::Participants::holding()).unwrap_or(u64::MAX);
+        let total = u64::try_from(participants::Participants::initial_stock()).unwrap_or(u64::MAX);
         for (name, size_count, sizes) in [
             (
                 "8 of 55 % of what is left, no slower than per position",
                 8,
-                SizeDistribution::Shares { of: all, percent: 55 },
+                SizeDistribution::Shares { holding: total, percent: 55 },
             ),
-            ("1 of all that is held", 1, SizeDistribution::Fixed(all)),
+            ("1 of all that is held", 1, SizeDistribution::Fixed(total)),
         ] {
             let scenario =
                 Scenario::new(name, strategy.clone(), ArrivalPattern::Burst { count: size_count }).with_sizes(sizes);
             let measured = self.measure(&scenario).await?;
-            let per_position = count(size_count) * self.costs.latency(1);
-            let (wanted, model) = if size_count == 1 {
+            let per_position = usize_to_f64(size_count) * self.costs.latency(1);
+            let (relation, model) = if size_count == 1 {
                 (ExpectedRelation::About, per_position)
             } else {
                 (ExpectedRelation::AtMost, per_position * 1.05)
             };
-            self.row(FigureRow::new("large settlements", name, "s", wanted, model, measured.burst_seconds));
+            self.add_row(FigureRow::new("large settlements", name, "s", relation, model, measured.burst_seconds));
         }
         // the large request arrives last, so it should wait only for the requests before it
         let name = "1 of all that 999 small ones leave, at the same time";
-        let measured = self.measure(&burst::with_large_last(name, strategy.clone())).await?;
-        let rate = self.costs.rate(&strategy, 1).unwrap_or_default();
-        let bound = (count(burst::SETTLEMENT_COUNT) / rate + 2.0 * self.costs.latency(1)) * 1.05;
-        self.row(FigureRow::new(
+        let measured = self.measure(&burst::scenario_with_large_last_request(name, strategy.clone())).await?;
+        let rate = self.costs.predicted_rate(&strategy, 1).unwrap_or_default();
+        let bound = (usize_to_f64(burst::SETTLEMENT_COUNT) / rate + 2.0 * self.costs.latency(1)) * 1.05;
+        self.add_row(FigureRow::new(
             "large settlements",
             name,
             "s",
@@ -423,12 +438,12 @@ impl CalibratedBenchmark<'_> {
     }
 }
 
-fn closed(in_flight: usize, warm_up: Duration, length: Duration) -> ArrivalPattern {
-    ArrivalPattern::ClosedLoop { in_flight, warm_up, length }
+fn closed_loop(in_flight: usize, warm_up: Duration, duration: Duration) -> ArrivalPattern {
+    ArrivalPattern::ClosedLoop { in_flight, warm_up, duration }
 }
 
-fn open(rate: u32, warm_up: Duration, length: Duration) -> ArrivalPattern {
-    ArrivalPattern::OpenLoop { rate, warm_up, length }
+fn open_loop(rate: u32, warm_up: Duration, duration: Duration) -> ArrivalPattern {
+    ArrivalPattern::OpenLoop { rate, warm_up, duration }
 }
 
 /// The duration of runs whose clients propose and settle almost in lockstep. It spans many cycles, so that the partial

@@ -18,7 +18,7 @@ use super::participants::{Participants, ScenarioFault};
 use super::sizes::SizeGenerator;
 use super::testbed::Testbed;
 use super::{ArrivalPattern, Scenario};
-use bench::report::{Latency, count, number};
+use bench::report::{Latency, u64_to_f64, usize_to_f64};
 use bench::schedule::Schedule;
 
 /// Highest latency that the histograms distinguish, in microseconds.
@@ -120,15 +120,15 @@ impl ScenarioResult {
 
 #[derive(Debug)]
 struct OutcomeTally {
-    begun: Instant,
+    started_at: Instant,
     window: Option<(Instant, Instant)>,
-    in_steps: bool,
+    outcomes_in_lockstep: bool,
     /// For each transaction, the time at which its first outcome arrived and the number of settlements that it
     /// contains.
     transactions: BTreeMap<TransactionId, (Instant, u64)>,
     latency: Histogram<u64>,
     /// The latencies of each part of the measurement.
-    latency_of_parts: Vec<Histogram<u64>>,
+    latency_by_part: Vec<Histogram<u64>>,
     settle_latency: Histogram<u64>,
     failed: BTreeMap<String, u64>,
     unknown: u64,
@@ -137,16 +137,16 @@ struct OutcomeTally {
 }
 
 impl OutcomeTally {
-    fn new(window: Option<(Instant, Instant)>, in_steps: bool) -> Self {
+    fn new(window: Option<(Instant, Instant)>, outcomes_in_lockstep: bool) -> Self {
         let histogram =
             || Histogram::new_with_max(LATENCY_MICROS_MAX, 3).expect("the bounds are constants that are allowed");
         Self {
-            begun: Instant::now(),
+            started_at: Instant::now(),
             window,
-            in_steps,
+            outcomes_in_lockstep,
             transactions: BTreeMap::new(),
             latency: histogram(),
-            latency_of_parts: window.iter().flat_map(|_| (0..MEASUREMENT_PARTS).map(|_| histogram())).collect(),
+            latency_by_part: window.iter().flat_map(|_| (0..MEASUREMENT_PARTS).map(|_| histogram())).collect(),
             settle_latency: histogram(),
             failed: BTreeMap::new(),
             unknown: 0,
@@ -155,22 +155,22 @@ impl OutcomeTally {
         }
     }
 
-    fn settled(&mut self, transaction: TransactionId, since: Instant, requested: Instant) {
+    fn record_settlement(&mut self, transaction: TransactionId, started_at: Instant, requested_at: Instant) {
         let now = Instant::now();
         self.acknowledged.insert(transaction);
-        let inside = |at: Instant| self.window.is_none_or(|(begin, end)| at >= begin && at < end);
-        if inside(now) {
+        let is_in_window = |at: Instant| self.window.is_none_or(|(begin, end)| at >= begin && at < end);
+        if is_in_window(now) {
             self.transactions.entry(transaction).or_insert((now, 0)).1 += 1;
         }
-        if inside(since) {
-            self.latency.saturating_record(micros(now - since));
-            let part = self.part_of(since).and_then(|part| self.latency_of_parts.get_mut(part));
-            part.into_iter().for_each(|part| part.saturating_record(micros(now - since)));
-            self.settle_latency.saturating_record(micros(now - requested));
+        if is_in_window(started_at) {
+            self.latency.saturating_record(micros(now - started_at));
+            let part = self.part_index(started_at).and_then(|part| self.latency_by_part.get_mut(part));
+            part.into_iter().for_each(|part| part.saturating_record(micros(now - started_at)));
+            self.settle_latency.saturating_record(micros(now - requested_at));
         }
     }
 
-    fn failed(&mut self, fault: &Unsettled) {
+    fn record_failure(&mut self, fault: &Unsettled) {
         let reason = match fault {
             Unsettled::Rejected(rejection) => {
                 if let ledger::Rejection::InputSpent { winner, .. } = rejection {
@@ -195,7 +195,7 @@ impl OutcomeTally {
     }
 
     /// The index of the part of the measurement to which this time belongs.
-    fn part_of(&self, at: Instant) -> Option<usize> {
+    fn part_index(&self, at: Instant) -> Option<usize> {
         let (begin, end) = self.window?;
         let part = ((at - begin).as_nanos() * u128::from(MEASUREMENT_PARTS)).checked_div((end - begin).as_nanos())?;
         usize::try_from(part).ok()
@@ -207,21 +207,22 @@ impl OutcomeTally {
             settlements_per_second: self.rate(Some(part)) * scale,
             latency_ms: latency(histogram, scale),
         };
-        self.latency_of_parts.iter().enumerate().map(performance).collect()
+        self.latency_by_part.iter().enumerate().map(performance).collect()
     }
 
     /// Settlements per second, during the whole measurement or a part of it.
     fn rate(&self, part: Option<usize>) -> f64 {
-        let inside = |at: Instant| part.is_none() || self.part_of(at) == part;
+        let is_in_window = |at: Instant| part.is_none() || self.part_index(at) == part;
         let mut outcomes: Vec<(Instant, u64)> =
-            self.transactions.values().copied().filter(|(at, _)| inside(*at)).collect();
-        if let (Some((begin, end)), false) = (self.window, self.in_steps) {
+            self.transactions.values().copied().filter(|(at, _)| is_in_window(*at)).collect();
+        if let (Some((begin, end)), false) = (self.window, self.outcomes_in_lockstep) {
             let parts = if part.is_some() { f64::from(MEASUREMENT_PARTS) } else { 1.0 };
-            return outcomes.iter().map(|(_, count)| number(*count)).sum::<f64>() * parts / (end - begin).as_secs_f64();
+            return outcomes.iter().map(|(_, count)| u64_to_f64(*count)).sum::<f64>() * parts
+                / (end - begin).as_secs_f64();
         }
         outcomes.sort_unstable();
         let Some((first, _)) = outcomes.first().copied() else { return 0.0 };
-        slope(outcomes.into_iter().map(|(at, count)| ((at - first).as_secs_f64(), number(count))))
+        slope(outcomes.into_iter().map(|(at, count)| ((at - first).as_secs_f64(), u64_to_f64(count))))
     }
 }
 
@@ -229,18 +230,19 @@ impl OutcomeTally {
 /// is placed halfway up its own increment. When all shards report at once, the count grows in steps, and this keeps the
 /// result independent of where the first and last steps fall.
 fn slope(growth: impl Iterator<Item = (f64, f64)>) -> f64 {
-    let mut before = 0.0;
+    let mut cumulative = 0.0;
     let points: Vec<(f64, f64)> = growth
         .map(|(at, count)| {
-            before += count;
-            (at, before - count / 2.0)
+            cumulative += count;
+            (at, cumulative - count / 2.0)
         })
         .collect();
-    let mean = |part: fn(&(f64, f64)) -> f64| points.iter().map(part).sum::<f64>() / count(points.len()).max(1.0);
-    let (middle, height) = (mean(|point| point.0), mean(|point| point.1));
-    let together: f64 = points.iter().map(|(at, sum)| (at - middle) * (sum - height)).sum();
-    let spread: f64 = points.iter().map(|(at, _)| (at - middle).powi(2)).sum();
-    if spread > 0.0 { together / spread } else { 0.0 }
+    let mean =
+        |part: fn(&(f64, f64)) -> f64| points.iter().map(part).sum::<f64>() / usize_to_f64(points.len()).max(1.0);
+    let (mean_time, mean_count) = (mean(|point| point.0), mean(|point| point.1));
+    let covariance: f64 = points.iter().map(|(at, sum)| (at - mean_time) * (sum - mean_count)).sum();
+    let variance: f64 = points.iter().map(|(at, _)| (at - mean_time).powi(2)).sum();
+    if variance > 0.0 { covariance / variance } else { 0.0 }
 }
 
 fn micros(time: Duration) -> u64 {
@@ -253,126 +255,134 @@ type SharedTally = Arc<Mutex<OutcomeTally>>;
 pub async fn run(testbed: &Testbed, scenario: &Scenario) -> Result<ScenarioResult, ScenarioFault> {
     let participants = Participants::open(testbed, scenario).await?;
     let participants = Arc::new(participants);
-    let sizes = Arc::new(Mutex::new(SizeGenerator::new(scenario.sizes, testbed.run)));
+    let sizes = Arc::new(Mutex::new(SizeGenerator::new(scenario.sizes, testbed.run_id)));
     let mut burst_ended = None;
-    let (ended, burst) = match scenario.load {
+    let (measurements, burst) = match scenario.load {
         ArrivalPattern::Burst { count } => {
-            let (ended, begun, last) = burst(&participants, &sizes, count).await?;
+            let (measurements, started_at, last) = run_burst(&participants, &sizes, count).await?;
             burst_ended = Some(last);
-            (ended, last - begun)
+            (measurements, last - started_at)
         }
-        ArrivalPattern::ClosedLoop { in_flight, warm_up, length } => {
-            let (warm_up, length) = (warm_up * testbed.slowdown, length * testbed.slowdown);
-            (closed(&participants, &sizes, in_flight, (warm_up, length), testbed.in_steps).await, Duration::ZERO)
+        ArrivalPattern::ClosedLoop { in_flight, warm_up, duration } => {
+            let (warm_up, duration) = (warm_up * testbed.slowdown, duration * testbed.slowdown);
+            (
+                run_closed_loop(&participants, &sizes, in_flight, (warm_up, duration), testbed.outcomes_in_lockstep)
+                    .await,
+                Duration::ZERO,
+            )
         }
-        ArrivalPattern::OpenLoop { rate, warm_up, length } => {
-            (open_loop(&participants, &sizes, rate, (warm_up, length), testbed).await, Duration::ZERO)
+        ArrivalPattern::OpenLoop { rate, warm_up, duration } => {
+            (run_open_loop(&participants, &sizes, rate, (warm_up, duration), testbed).await, Duration::ZERO)
         }
     };
-    let RawMeasurements { tally, live_positions, before } = ended;
-    let mut measured = summarize(&tally, &participants, &before, testbed.slowdown);
+    let RawMeasurements { tally, unspent_positions, initial_metrics } = measurements;
+    let mut measured = summarize(&tally, &participants, &initial_metrics, testbed.slowdown);
     measured.scenario.clone_from(&scenario.name);
     measured.strategy = scenario.strategy.to_string();
     measured.burst_seconds = burst.as_secs_f64() / f64::from(testbed.slowdown);
     measured.burst_ended = burst_ended;
     let scale = f64::from(testbed.slowdown);
-    measured.live_positions = live_positions.into_iter().map(|(at, live)| (at / scale, live)).collect();
+    measured.live_positions = unspent_positions.into_iter().map(|(at, unspent)| (at / scale, unspent)).collect();
     if let ArrivalPattern::OpenLoop { rate, .. } = scenario.load {
         measured.offered_per_second = Some(f64::from(rate));
     }
     if scenario.strategy == StrategyConfig::Naive {
         // The `naive` strategy loses races by design, so release the funds allocated to its failed settlements.
-        measured.acknowledged.extend(participants.withdraw().await?);
+        measured.acknowledged.extend(participants.withdraw_allocations().await?);
     }
     Ok(measured)
 }
 
 struct RawMeasurements {
     tally: OutcomeTally,
-    live_positions: Vec<(f64, u64)>,
+    unspent_positions: Vec<(f64, u64)>,
     /// The strategies' counters at the start of the measurement.
-    before: Metrics,
+    initial_metrics: Metrics,
 }
 
 /// Runs a burst; also returns the times of the first request and of the last outcome.
-async fn burst(
+async fn run_burst(
     participants: &Arc<Participants>,
     sizes: &Mutex<SizeGenerator>,
     count: usize,
 ) -> Result<(RawMeasurements, Instant, Instant), ScenarioFault> {
-    let drawn: Vec<i128> = {
+    let quantities: Vec<i128> = {
         let mut sizes = sizes.lock().unwrap_or_else(PoisonError::into_inner);
         (0..count).map(|_| sizes.draw()).collect()
     };
     let seller = |number: usize| &participants.sellers[number % participants.sellers.len()];
-    let proposing = drawn.iter().enumerate().map(|(number, size)| participants.propose(seller(number), *size));
+    let proposing = quantities.iter().enumerate().map(|(number, size)| participants.propose(seller(number), *size));
     let proposals: Vec<_> = stream::iter(proposing).buffered(CONCURRENT_PROPOSALS).collect().await;
     let proposals = proposals.into_iter().collect::<Result<Vec<_>, _>>().map_err(ScenarioFault::Proposal)?;
     let mut tally = OutcomeTally::new(None, false);
-    let begun = tally.begun;
+    let started_at = tally.started_at;
     let pending: Vec<_> = proposals
         .into_iter()
         .enumerate()
         .map(|(number, proposal)| seller(number).strategy.settle(Request::Settle(proposal)))
         .collect();
     let mut pending: FuturesUnordered<_> = pending.into_iter().collect();
-    let mut last = begun;
+    let mut last = started_at;
     while let Some(outcome) = pending.next().await {
         match outcome {
             Ok(settled) => {
                 last = Instant::now();
-                tally.settled(settled.transaction, begun, begun);
+                tally.record_settlement(settled.transaction, started_at, started_at);
             }
-            Err(fault) => tally.failed(&fault),
+            Err(fault) => tally.record_failure(&fault),
         }
     }
-    Ok((RawMeasurements { tally, live_positions: Vec::new(), before: Metrics::default() }, begun, last))
+    Ok((
+        RawMeasurements { tally, unspent_positions: Vec::new(), initial_metrics: Metrics::default() },
+        started_at,
+        last,
+    ))
 }
 
-async fn closed(
+async fn run_closed_loop(
     participants: &Arc<Participants>,
     sizes: &Arc<Mutex<SizeGenerator>>,
     in_flight: usize,
-    (warm_up, length): (Duration, Duration),
-    in_steps: bool,
+    (warm_up, duration): (Duration, Duration),
+    outcomes_in_lockstep: bool,
 ) -> RawMeasurements {
     let begin = Instant::now() + warm_up;
-    let end = begin + length;
-    let tally: SharedTally = Arc::new(Mutex::new(OutcomeTally::new(Some((begin, end)), in_steps)));
+    let end = begin + duration;
+    let tally: SharedTally = Arc::new(Mutex::new(OutcomeTally::new(Some((begin, end)), outcomes_in_lockstep)));
     let workers = (0..in_flight).map(|number| {
         let (participants, sizes, tally) = (Arc::clone(participants), Arc::clone(sizes), Arc::clone(&tally));
         tokio::spawn(async move {
             while Instant::now() < end {
-                settle_one(&participants, number, draw(&sizes), Instant::now(), &tally).await;
+                settle_one(&participants, number, draw_size(&sizes), Instant::now(), &tally).await;
             }
         })
     });
     let workers: Vec<_> = workers.collect();
-    finish(participants, tally, (begin, end), join_all(workers)).await
+    await_load(participants, tally, (begin, end), join_all(workers)).await
 }
 
 /// Runs settlements at a fixed rate. `rate` and the durations are given in model time, before the slowdown factor is
 /// applied.
-async fn open_loop(
+async fn run_open_loop(
     participants: &Arc<Participants>,
     sizes: &Arc<Mutex<SizeGenerator>>,
     rate: u32,
-    (warm_up, length): (Duration, Duration),
+    (warm_up, duration): (Duration, Duration),
     testbed: &Testbed,
 ) -> RawMeasurements {
     let schedule = Schedule::new(rate, 1).expect("the rate is above zero");
-    let arrivals = schedule.arrivals_before(warm_up + length);
+    let arrivals = schedule.arrivals_before(warm_up + duration);
     let start = Instant::now();
     let begin = start + warm_up * testbed.slowdown;
-    let end = begin + length * testbed.slowdown;
-    let tally: SharedTally = Arc::new(Mutex::new(OutcomeTally::new(Some((begin, end)), testbed.in_steps)));
+    let end = begin + duration * testbed.slowdown;
+    let tally: SharedTally = Arc::new(Mutex::new(OutcomeTally::new(Some((begin, end)), testbed.outcomes_in_lockstep)));
     let loading = async {
         let mut running = JoinSet::new();
         for arrival in 0..arrivals {
-            let due = start + schedule.due(arrival) * testbed.slowdown;
+            let due = start + schedule.arrival_offset(arrival) * testbed.slowdown;
             sleep_until(due).await;
             let (participants, tally) = (Arc::clone(participants), Arc::clone(&tally));
-            let size = draw(sizes);
+            let size = draw_size(sizes);
             let number = usize::try_from(arrival).unwrap_or_default();
             running.spawn(async move { settle_one(&participants, number, size, due, &tally).await });
             // reap tasks continuously: doing it all at the end would delay the last settlements
@@ -380,10 +390,10 @@ async fn open_loop(
         }
         while running.join_next().await.is_some() {}
     };
-    finish(participants, Arc::clone(&tally), (begin, end), loading).await
+    await_load(participants, Arc::clone(&tally), (begin, end), loading).await
 }
 
-fn draw(sizes: &Mutex<SizeGenerator>) -> i128 {
+fn draw_size(sizes: &Mutex<SizeGenerator>) -> i128 {
     sizes.lock().unwrap_or_else(PoisonError::into_inner).draw()
 }
 
@@ -392,59 +402,59 @@ async fn settle_one(
     participants: &Participants,
     number: usize,
     size: i128,
-    since: Instant,
+    started_at: Instant,
     tally: &Mutex<OutcomeTally>,
 ) {
     let seller = &participants.sellers[number % participants.sellers.len()];
-    let requested;
+    let requested_at;
     let outcome = match participants.propose(seller, size).await {
         Ok(proposal) => {
-            requested = Instant::now();
+            requested_at = Instant::now();
             seller.strategy.settle(Request::Settle(proposal)).await
         }
         Err(fault) => {
-            requested = since;
+            requested_at = started_at;
             Err(fault)
         }
     };
     let mut tally = tally.lock().unwrap_or_else(PoisonError::into_inner);
     match outcome {
-        Ok(settled) => tally.settled(settled.transaction, since, requested),
-        Err(fault) => tally.failed(&fault),
+        Ok(settled) => tally.record_settlement(settled.transaction, started_at, requested_at),
+        Err(fault) => tally.record_failure(&fault),
     }
 }
 
 /// Waits for the load to finish, sampling the number of unspent positions in the meantime.
-async fn finish<T>(
+async fn await_load<T>(
     participants: &Participants,
     tally: SharedTally,
     window: (Instant, Instant),
     load: impl Future<Output = T>,
 ) -> RawMeasurements {
-    let begun = Instant::now();
-    let mut ticks = interval(((window.1 - begun) / POSITION_SAMPLE_COUNT).max(Duration::from_millis(10)));
+    let started_at = Instant::now();
+    let mut ticks = interval(((window.1 - started_at) / POSITION_SAMPLE_COUNT).max(Duration::from_millis(10)));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
-    let mut live_positions = Vec::new();
-    let mut before = None;
+    let mut unspent_positions = Vec::new();
+    let mut initial_metrics = None;
     let mut load = std::pin::pin!(load);
     loop {
         tokio::select! {
             // the load's output is not needed, because its results are recorded in `tally`
             _ = &mut load => break,
-            () = sleep_until(window.0), if before.is_none() => before = Some(metrics_of(participants)),
+            () = sleep_until(window.0), if initial_metrics.is_none() => initial_metrics = Some(total_metrics(participants)),
             now = ticks.tick() => {
-                let live = u64::try_from(participants.live_positions()).unwrap_or(u64::MAX);
-                live_positions.push(((now - begun).as_secs_f64(), live));
+                let unspent = u64::try_from(participants.unspent_positions()).unwrap_or(u64::MAX);
+                unspent_positions.push(((now - started_at).as_secs_f64(), unspent));
             }
         }
     }
     let empty = OutcomeTally::new(None, false);
     let tally = std::mem::replace(&mut *tally.lock().unwrap_or_else(PoisonError::into_inner), empty);
-    RawMeasurements { tally, live_positions, before: before.unwrap_or_default() }
+    RawMeasurements { tally, unspent_positions, initial_metrics: initial_metrics.unwrap_or_default() }
 }
 
 /// The sum of the hot parties' strategy counters.
-fn metrics_of(participants: &Participants) -> Metrics {
+fn total_metrics(participants: &Participants) -> Metrics {
     let mut total = Metrics::default();
     for seller in &participants.sellers {
         let metrics = seller.strategy.metrics();
@@ -463,7 +473,7 @@ fn metrics_of(participants: &Participants) -> Metrics {
 }
 
 /// Returns how much each counter has increased between `before` and `now`.
-fn since(before: &Metrics, now: Metrics) -> Metrics {
+fn metrics_since(before: &Metrics, now: Metrics) -> Metrics {
     let mut rejected = now.rejected;
     for (reason, count) in &mut rejected {
         *count -= before.rejected.get(reason).copied().unwrap_or_default();
@@ -482,33 +492,42 @@ fn since(before: &Metrics, now: Metrics) -> Metrics {
     }
 }
 
-fn summarize(tally: &OutcomeTally, participants: &Participants, before: &Metrics, slowdown: u32) -> ScenarioResult {
+fn summarize(
+    tally: &OutcomeTally,
+    participants: &Participants,
+    initial_metrics: &Metrics,
+    slowdown: u32,
+) -> ScenarioResult {
     let scale = f64::from(slowdown);
-    let done = since(before, metrics_of(participants));
-    let sequenced = done.committed + done.wasted;
-    let begun = tally.window.map_or(tally.begun, |(begin, _)| begin);
-    let seconds = begun.elapsed().as_secs_f64();
-    let per_second = |count: u64| number(count) / seconds * scale;
+    let metrics = metrics_since(initial_metrics, total_metrics(participants));
+    let sequenced = metrics.committed + metrics.wasted;
+    let started_at = tally.window.map_or(tally.started_at, |(begin, _)| begin);
+    let seconds = started_at.elapsed().as_secs_f64();
+    let per_second = |count: u64| u64_to_f64(count) / seconds * scale;
     let mut acknowledged = participants.acknowledged.clone();
     acknowledged.extend(&tally.acknowledged);
     ScenarioResult {
         settled: tally.transactions.values().map(|(_, count)| count).sum(),
-        settled_by_strategy: done.settled,
+        settled_by_strategy: metrics.settled,
         settlements_per_second: tally.rate(None) * scale,
         failed: tally.failed.clone(),
         unknown: tally.unknown,
         latency_ms: latency(&tally.latency, scale),
         parts: tally.parts(scale),
         settle_latency_ms: latency(&tally.settle_latency, scale),
-        transactions: done.committed,
-        wasted_share: if sequenced > 0 { number(done.wasted) / number(sequenced) } else { 0.0 },
-        retries: done.retries,
-        rejected_per_second: done.rejected.iter().map(|(reason, count)| (reason.clone(), per_second(*count))).collect(),
-        rejected: done.rejected,
-        upkeep: done.upkeep,
-        upkeep_per_second: per_second(done.upkeep),
-        on_remainder: done.on_remainder,
-        lost_races: done.lost_races,
+        transactions: metrics.committed,
+        wasted_share: if sequenced > 0 { u64_to_f64(metrics.wasted) / u64_to_f64(sequenced) } else { 0.0 },
+        retries: metrics.retries,
+        rejected_per_second: metrics
+            .rejected
+            .iter()
+            .map(|(reason, count)| (reason.clone(), per_second(*count)))
+            .collect(),
+        rejected: metrics.rejected,
+        upkeep: metrics.upkeep,
+        upkeep_per_second: per_second(metrics.upkeep),
+        on_remainder: metrics.on_remainder,
+        lost_races: metrics.lost_races,
         winners: tally.winners.clone(),
         acknowledged,
         supply: participants.supply.clone(),
@@ -517,8 +536,8 @@ fn summarize(tally: &OutcomeTally, participants: &Participants, before: &Metrics
 }
 
 fn latency(histogram: &Histogram<u64>, scale: f64) -> Latency {
-    let at = |quantile: f64| number(histogram.value_at_quantile(quantile)) / 1_000.0 / scale;
-    let max = if histogram.is_empty() { 0.0 } else { number(histogram.max()) / 1_000.0 / scale };
+    let at = |quantile: f64| u64_to_f64(histogram.value_at_quantile(quantile)) / 1_000.0 / scale;
+    let max = if histogram.is_empty() { 0.0 } else { u64_to_f64(histogram.max()) / 1_000.0 / scale };
     Latency { p50: at(0.50), p95: at(0.95), p99: at(0.99), max }
 }
 
@@ -539,8 +558,9 @@ mod tests {
             rejected: lost.iter().map(|(reason, count)| ((*reason).to_owned(), *count)).collect(),
             ..Metrics::default()
         };
-        let found = since(&metrics(3, &[("spent", 2), ("expired", 1)]), metrics(8, &[("spent", 7), ("expired", 1)]));
-        assert_eq!(found, metrics(5, &[("spent", 5)]));
+        let actual =
+            metrics_since(&metrics(3, &[("spent", 2), ("expired", 1)]), metrics(8, &[("spent", 7), ("expired", 1)]));
+        assert_eq!(actual, metrics(5, &[("spent", 5)]));
     }
 
     #[test]
@@ -554,22 +574,22 @@ mod tests {
                 name[..4].copy_from_slice(&at.to_le_bytes());
                 tally.transactions.insert(TransactionId::from_bytes(name), (begin + milli * at, 5));
             }
-            close(tally.rate(None), 4_000.0);
-            close(tally.parts(1.0).iter().map(|part| part.settlements_per_second).sum::<f64>(), 20_000.0);
+            assert_close(tally.rate(None), 4_000.0);
+            assert_close(tally.parts(1.0).iter().map(|part| part.settlements_per_second).sum::<f64>(), 20_000.0);
         }
     }
 
-    fn close(found: f64, wanted: f64) {
-        assert!((found - wanted).abs() < 1e-6, "{found}, not {wanted}");
+    fn assert_close(actual: f64, expected: f64) {
+        assert!((actual - expected).abs() < 1e-6, "{actual}, not {expected}");
     }
 
     #[test]
     fn the_slope_of_stepwise_growth_is_its_mean_rate() {
         let every_second = |together: u32| (0..60).map(move |index| (f64::from(index / together), 50.0));
         for together in [1, 2, 10, 30] {
-            close(slope(every_second(together)), 50.0 * f64::from(together));
+            assert_close(slope(every_second(together)), 50.0 * f64::from(together));
         }
-        close(slope([(0.0, 1.0)].into_iter()), 0.0);
-        close(slope([].into_iter()), 0.0);
+        assert_close(slope([(0.0, 1.0)].into_iter()), 0.0);
+        assert_close(slope([].into_iter()), 0.0);
     }
 }

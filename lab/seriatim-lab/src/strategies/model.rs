@@ -6,7 +6,7 @@ use client::strategy::{CostModel, StrategyConfig};
 use serde::Serialize;
 
 use crate::linear_fit::FittedLine;
-use bench::report::count;
+use bench::report::usize_to_f64;
 
 /// The maximum number of settlements per transaction. The ledger's limits allow about 250, but the rest of the
 /// transaction also needs room.
@@ -29,12 +29,12 @@ pub struct Costs {
 
 impl From<CostModel> for Costs {
     fn from(model: CostModel) -> Self {
-        let processors = count(model.processors);
+        let cpus = usize_to_f64(model.processors);
         Self {
             latency_fixed: model.latency_fixed.as_secs_f64(),
             latency_per_settlement: model.latency_per_settlement.as_secs_f64(),
-            work_fixed: model.work_fixed.as_secs_f64() / processors,
-            work_per_settlement: model.work_per_settlement.as_secs_f64() / processors,
+            work_fixed: model.work_fixed.as_secs_f64() / cpus,
+            work_per_settlement: model.work_per_settlement.as_secs_f64() / cpus,
             command: Some(model.command.as_secs_f64()),
         }
     }
@@ -43,7 +43,7 @@ impl From<CostModel> for Costs {
 impl Costs {
     /// Converts the costs to a [`CostModel`] for planning, with a single CPU that is as fast as the whole ledger.
     #[must_use]
-    pub fn model(&self) -> CostModel {
+    pub fn to_cost_model(&self) -> CostModel {
         // a fitted cost can be negative, and is then treated as zero
         let time = |seconds: f64| Duration::try_from_secs_f64(seconds).unwrap_or_default();
         CostModel {
@@ -60,26 +60,27 @@ impl Costs {
     /// Latency of a transaction with this many settlements, in seconds.
     #[must_use]
     pub fn latency(&self, settlements: usize) -> f64 {
-        self.latency_fixed + self.latency_per_settlement * count(settlements)
+        self.latency_fixed + self.latency_per_settlement * usize_to_f64(settlements)
     }
 
     /// Returns the settlements per second when transactions of `batch` settlements run sequentially on one position.
     #[must_use]
     pub fn serial_rate(&self, batch: usize) -> f64 {
-        count(batch) / self.latency(batch)
+        usize_to_f64(batch) / self.latency(batch)
     }
 
     /// Settlements per second that the ledger can carry, with proposals and settlements both in batches of this size.
     #[must_use]
     pub fn capacity(&self, batch: usize) -> f64 {
-        let settlements = count(batch);
+        let settlements = usize_to_f64(batch);
         settlements / (2.0 * self.work_fixed + self.work_per_settlement * settlements)
     }
 
     /// Settlements per second of a strategy with this many hot parties; `None` if the model makes no prediction.
     #[must_use]
-    pub fn rate(&self, strategy: &StrategyConfig, parties: usize) -> Option<f64> {
-        let lanes = |lanes: usize, batch: usize| (count(lanes) * self.serial_rate(batch)).min(self.capacity(batch));
+    pub fn predicted_rate(&self, strategy: &StrategyConfig, parties: usize) -> Option<f64> {
+        let lanes =
+            |lanes: usize, batch: usize| (usize_to_f64(lanes) * self.serial_rate(batch)).min(self.capacity(batch));
         match strategy {
             StrategyConfig::Naive | StrategyConfig::Split { .. } => None,
             StrategyConfig::Serial => Some(lanes(parties, 1)),
@@ -100,16 +101,16 @@ impl Costs {
 #[must_use]
 pub fn fit(serial: &[(usize, f64)], saturated: &[(usize, f64)]) -> Option<Costs> {
     let per_transaction = |rates: &[(usize, f64)]| {
-        let point = |(batch, rate): &(usize, f64)| (count(*batch), count(*batch) / rate);
+        let point = |(batch, rate): &(usize, f64)| (usize_to_f64(*batch), usize_to_f64(*batch) / rate);
         rates.iter().map(point).collect::<Vec<_>>()
     };
-    let latency = FittedLine::through(&per_transaction(serial))?;
-    let work = FittedLine::through(&per_transaction(saturated))?;
+    let latency = FittedLine::fit(&per_transaction(serial))?;
+    let work = FittedLine::fit(&per_transaction(saturated))?;
     Some(Costs {
-        latency_fixed: latency.at_zero,
+        latency_fixed: latency.intercept,
         latency_per_settlement: latency.slope,
         // each settlement takes two transactions: the proposal and the settlement
-        work_fixed: work.at_zero / 2.0,
+        work_fixed: work.intercept / 2.0,
         work_per_settlement: work.slope,
         command: None,
     })
@@ -121,39 +122,39 @@ mod tests {
 
     const SLOW_LEDGER: CostModel = CostModel::SLOW_LEDGER;
 
-    fn near(found: f64, wanted: f64) {
-        assert!((found / wanted - 1.0).abs() < 0.005, "{found}, not {wanted}");
+    fn assert_near(actual: f64, expected: f64) {
+        assert!((actual / expected - 1.0).abs() < 0.005, "{actual}, not {expected}");
     }
 
     #[test]
     fn the_slow_ledger_model_gives_the_published_figures() {
         let costs = Costs::from(SLOW_LEDGER);
         let rate = |strategy: &str, parties| {
-            costs.rate(&strategy.parse().expect("a strategy"), parties).expect("the model predicts a rate")
+            costs.predicted_rate(&strategy.parse().expect("a strategy"), parties).expect("the model predicts a rate")
         };
-        near(rate("serial", 1), 3.85);
-        near(rate("batching:50", 1), 66.7);
-        near(rate("per-position:1", 256), 490.2);
-        near(rate("per-position:50", 256), 12_500.0);
-        near(rate("bookkeeping:50", 1), 12_500.0);
-        near(rate("shards:100:1", 1), 384.6);
-        near(rate("shards:100:50", 1), 6_667.0);
-        near(rate("shards:128:1", 1), 490.2);
-        near(rate("shards:188:50", 1), 12_500.0);
-        near(rate("command", 1), 100.0);
+        assert_near(rate("serial", 1), 3.85);
+        assert_near(rate("batching:50", 1), 66.7);
+        assert_near(rate("per-position:1", 256), 490.2);
+        assert_near(rate("per-position:50", 256), 12_500.0);
+        assert_near(rate("bookkeeping:50", 1), 12_500.0);
+        assert_near(rate("shards:100:1", 1), 384.6);
+        assert_near(rate("shards:100:50", 1), 6_667.0);
+        assert_near(rate("shards:128:1", 1), 490.2);
+        assert_near(rate("shards:188:50", 1), 12_500.0);
+        assert_near(rate("command", 1), 100.0);
     }
 
     #[test]
-    fn a_fit_finds_the_model_that_made_the_figures() {
+    fn fitting_recovers_the_model_that_generated_the_rates() {
         let costs = Costs::from(SLOW_LEDGER);
         let sizes = [1, 2, 5, 10, 25, 50, 100];
-        let alone: Vec<_> = sizes.iter().map(|batch| (*batch, costs.serial_rate(*batch))).collect();
-        let busy: Vec<_> = sizes.iter().map(|batch| (*batch, costs.capacity(*batch))).collect();
-        let fitted = fit(&alone, &busy).expect("seven points");
-        near(fitted.latency_fixed, 0.25);
-        near(fitted.latency_per_settlement, 0.01);
-        near(fitted.capacity(50), 12_500.0);
-        near(Costs::from(fitted.model()).capacity(50), 12_500.0);
-        assert_eq!(fit(&alone[..1], &busy), None, "a line needs more than one point");
+        let serial: Vec<_> = sizes.iter().map(|batch| (*batch, costs.serial_rate(*batch))).collect();
+        let saturated: Vec<_> = sizes.iter().map(|batch| (*batch, costs.capacity(*batch))).collect();
+        let fitted = fit(&serial, &saturated).expect("seven points");
+        assert_near(fitted.latency_fixed, 0.25);
+        assert_near(fitted.latency_per_settlement, 0.01);
+        assert_near(fitted.capacity(50), 12_500.0);
+        assert_near(Costs::from(fitted.to_cost_model()).capacity(50), 12_500.0);
+        assert_eq!(fit(&serial[..1], &saturated), None, "a line needs more than one point");
     }
 }

@@ -10,9 +10,9 @@ use super::model::{Costs, fit};
 use super::report::{Curve, CurvePoint, ExpectedRelation, FigureRow, SLOW_LEDGER_THROUGHPUT, StrategiesReport};
 use super::sizes::SizeDistribution;
 use super::testbed::Testbed;
-use super::{ArrivalPattern, Scenario, batch_of, burst, participants};
+use super::{ArrivalPattern, Scenario, batch_size, burst, participants};
 use crate::compare::median;
-use bench::report::{count, whole};
+use bench::report::{truncate_to_u64, usize_to_f64};
 
 /// The batch sizes to measure. They are shuffled so that batch size does not correlate with the ledger's growth during
 /// the benchmark.
@@ -53,7 +53,7 @@ type FigureDefinition = (&'static str, &'static str, fn(&Performance) -> f64);
 #[derive(Debug, Clone)]
 pub struct NativeOptions {
     /// Duration of each run's measurement.
-    pub length: Duration,
+    pub duration: Duration,
     /// Time before the measurement, excluded from every figure.
     pub warm_up: Duration,
     /// The strategies to measure besides the sweep. All but `per-position` have one hot party.
@@ -66,7 +66,7 @@ pub struct NativeOptions {
 
 /// The strategies that are measured by default.
 #[must_use]
-pub fn strategies() -> Vec<StrategyConfig> {
+pub fn default_strategies() -> Vec<StrategyConfig> {
     let texts = [
         "naive",
         "serial",
@@ -97,7 +97,7 @@ pub fn strategies() -> Vec<StrategyConfig> {
 /// Receives the progress of a measurement.
 pub trait NativeObserver: Sync {
     /// Called when a run starts. `number` counts from 1 to `total_runs`.
-    fn begins(&self, name: &str, number: usize, of: usize);
+    fn on_run_started(&self, name: &str, number: usize, total_runs: usize);
 }
 
 /// The best strategy so far under one constraint.
@@ -112,7 +112,7 @@ pub struct BestStrategy {
     /// The strategy's peak throughput after the latency penalty (see [`P99_MAX_MS`]).
     score: f64,
     /// The open-loop runs that measured the strategy's latency below its peak throughput.
-    pub below_peak: Vec<ScenarioResult>,
+    pub latency_runs: Vec<ScenarioResult>,
 }
 
 impl BestStrategy {
@@ -134,13 +134,17 @@ pub struct NativeBenchmark<'a> {
     report: &'a mut StrategiesReport,
     costs: Option<Costs>,
     best: [Option<BestStrategy>; CONSTRAINTS.len()],
-    begun: usize,
-    of: usize,
+    runs_started: usize,
+    total_runs: usize,
 }
 
 impl std::fmt::Debug for NativeBenchmark<'_> {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.debug_struct("Native").field("begun", &self.begun).field("of", &self.of).finish_non_exhaustive()
+        formatter
+            .debug_struct("Native")
+            .field("begun", &self.runs_started)
+            .field("of", &self.total_runs)
+            .finish_non_exhaustive()
     }
 }
 
@@ -148,22 +152,30 @@ impl<'a> NativeBenchmark<'a> {
     /// Creates the benchmark and counts the runs that it will perform.
     #[must_use]
     pub fn new(options: &'a NativeOptions, observer: &'a dyn NativeObserver, report: &'a mut StrategiesReport) -> Self {
-        let swept = if options.sweep { 2 * SWEEP_BATCH_SIZES.len() } else { 0 };
-        let compete = |constraint| options.strategies.iter().any(|one| constraint_of(one) == Some(constraint));
+        let sweep_runs = if options.sweep { 2 * SWEEP_BATCH_SIZES.len() } else { 0 };
+        let has_candidate = |constraint| options.strategies.iter().any(|one| constraint_index(one) == Some(constraint));
         let best = [CONSTRAINED_POSITION_INDEX, GRANTED_POSITION_INDEX]
             .into_iter()
-            .filter(|constraint| compete(*constraint))
+            .filter(|constraint| has_candidate(*constraint))
             .count();
-        let runs = |strategy| if options.rate.is_some() { 1 } else { runs_of(strategy) };
+        let runs = |strategy| if options.rate.is_some() { 1 } else { run_count(strategy) };
         let runs = options.strategies.iter().map(runs).sum::<usize>();
-        let of = swept + runs + if options.rate.is_some() { 0 } else { best * LATENCY_RUNS };
+        let total_runs = sweep_runs + runs + if options.rate.is_some() { 0 } else { best * LATENCY_RUNS };
         report.remarks.push(format!(
             "Except in bursts, sizes are log-normal with a median of {SIZE_MEDIAN} and a sigma of {SIZE_SIGMA}. A closed \
              loop finds each strategy's peak throughput, and open loops then offer {OFFERED_PERCENT} % and \
              {NEAR_PEAK_PERCENT} % of that peak. Strategies are ranked by peak throughput, divided by N if the \
              open-loop p99 latency exceeded {P99_MAX_MS} ms by a factor of N."
         ));
-        Self { options, observer, report, costs: None, best: [const { None }; CONSTRAINTS.len()], begun: 0, of }
+        Self {
+            options,
+            observer,
+            report,
+            costs: None,
+            best: [const { None }; CONSTRAINTS.len()],
+            runs_started: 0,
+            total_runs,
+        }
     }
 
     /// The report so far.
@@ -173,7 +185,7 @@ impl<'a> NativeBenchmark<'a> {
 
     /// The best strategy so far under each constraint.
     #[must_use]
-    pub fn best(&self) -> Vec<BestStrategy> {
+    pub fn best_strategies(&self) -> Vec<BestStrategy> {
         self.best.iter().flatten().cloned().collect()
     }
 
@@ -182,38 +194,38 @@ impl<'a> NativeBenchmark<'a> {
         testbed: &Testbed,
         scenario: &Scenario,
     ) -> Result<ScenarioResult, participants::ScenarioFault> {
-        self.begun += 1;
-        self.observer.begins(&scenario.name, self.begun, self.of);
+        self.runs_started += 1;
+        self.observer.on_run_started(&scenario.name, self.runs_started, self.total_runs);
         let measured = run(testbed, scenario).await?;
         self.report.add(measured.clone());
         Ok(measured)
     }
 
-    fn closed(&self, in_flight: usize) -> ArrivalPattern {
-        ArrivalPattern::ClosedLoop { in_flight, warm_up: self.options.warm_up, length: self.options.length }
+    fn closed_loop(&self, in_flight: usize) -> ArrivalPattern {
+        ArrivalPattern::ClosedLoop { in_flight, warm_up: self.options.warm_up, duration: self.options.duration }
     }
 
     /// Measures batches of every size, one after another on a single position, and on enough positions to keep the ledger busy.
     /// The costs that are fitted to the result predict the later runs.
-    pub async fn sweep(&mut self, testbed: &Testbed) -> Result<(), participants::ScenarioFault> {
-        let (mut alone, mut busy) = (Vec::new(), Vec::new());
+    pub async fn sweep_batch_sizes(&mut self, testbed: &Testbed) -> Result<(), participants::ScenarioFault> {
+        let (mut serial_rates, mut saturated_rates) = (Vec::new(), Vec::new());
         for batch in SWEEP_BATCH_SIZES {
             let strategy = StrategyConfig::PerPosition { batch, linger: Duration::from_millis(1) };
             let one = Scenario::new(
                 format!("sweep: one position, batches of {batch}"),
                 strategy.clone(),
-                self.closed(in_flight(&strategy, 1)),
+                self.closed_loop(closed_loop_concurrency(&strategy, 1)),
             );
-            alone
+            serial_rates
                 .push((batch, self.measure(testbed, &one.with_sizes(SIZE_DISTRIBUTION)).await?.settlements_per_second));
             let name = format!("sweep: {HOT_POSITIONS} positions, batches of {batch}");
-            let load = self.closed(in_flight(&strategy, HOT_POSITIONS));
+            let load = self.closed_loop(closed_loop_concurrency(&strategy, HOT_POSITIONS));
             let many = Scenario::new(name, strategy, load).with_parties(HOT_POSITIONS).with_sizes(SIZE_DISTRIBUTION);
-            busy.push((batch, self.measure(testbed, &many).await?.settlements_per_second));
+            saturated_rates.push((batch, self.measure(testbed, &many).await?.settlements_per_second));
         }
-        alone.sort_by_key(|(batch, _)| *batch);
-        busy.sort_by_key(|(batch, _)| *batch);
-        let costs = fit(&alone, &busy);
+        serial_rates.sort_by_key(|(batch, _)| *batch);
+        saturated_rates.sort_by_key(|(batch, _)| *batch);
+        let costs = fit(&serial_rates, &saturated_rates);
         self.report.fitted = costs;
         let Some(costs) = costs else {
             self.report.remarks.push("the sweep has no linear fit, so there are no predictions".to_owned());
@@ -227,16 +239,16 @@ impl<'a> NativeBenchmark<'a> {
             ("max_throughput: transactions that settle nothing", "1/s", 1.0 / costs.work_fixed),
             ("work of a settlement, in transactions", "", costs.work_per_settlement / costs.work_fixed),
         ] {
-            self.report.rows.push(FigureRow::alone(label, figure, unit, value));
+            self.report.rows.push(FigureRow::without_prediction(label, figure, unit, value));
         }
-        self.curve("Batches one after another on one position", &alone, |batch| costs.serial_rate(batch));
-        self.curve("Batches on many positions", &busy, |batch| costs.capacity(batch));
+        self.add_curve("Batches one after another on one position", &serial_rates, |batch| costs.serial_rate(batch));
+        self.add_curve("Batches on many positions", &saturated_rates, |batch| costs.capacity(batch));
         Ok(())
     }
 
-    fn curve(&mut self, title: &str, measured: &[(usize, f64)], model: impl Fn(usize) -> f64) {
+    fn add_curve(&mut self, title: &str, measured: &[(usize, f64)], model: impl Fn(usize) -> f64) {
         let point = |(batch, measured): &(usize, f64)| CurvePoint {
-            at: count(*batch),
+            at: usize_to_f64(*batch),
             model: Some(model(*batch)),
             measured: *measured,
         };
@@ -252,92 +264,105 @@ impl<'a> NativeBenchmark<'a> {
     /// loop. Strategies in the "one position with constraints" category also settle the whole holding while other
     /// settlements are in flight. `serial` has no open-loop runs, because requests would only queue. `naive` and
     /// `split` run one burst each.
-    pub async fn strategy(
+    pub async fn measure_strategy(
         &mut self,
         testbed: &Testbed,
         strategy: &StrategyConfig,
     ) -> Result<(), participants::ScenarioFault> {
         if *strategy == StrategyConfig::Naive {
-            return self.naive(testbed).await;
+            return self.measure_naive(testbed).await;
         }
         if let StrategyConfig::Split { gather, .. } = strategy {
-            return self.split(testbed, *gather).await;
+            return self.measure_split(testbed, *gather).await;
         }
         if let Some(rate) = self.options.rate {
             let label = format!("{rate}/s");
-            let run =
-                self.offered(testbed, strategy, rate, self.options.warm_up, format!("{strategy} at {label}")).await?;
-            self.report.rows.push(wasted(&strategy.to_string(), &run));
-            self.report_offered(&strategy.to_string(), &label, &[run]);
+            let run = self
+                .measure_at_rate(testbed, strategy, rate, self.options.warm_up, format!("{strategy} at {label}"))
+                .await?;
+            self.report.rows.push(wasted_share_row(&strategy.to_string(), &run));
+            self.report_at_rate(&strategy.to_string(), &label, &[run]);
             return Ok(());
         }
-        let peak = self.peak(testbed, strategy).await?;
+        let peak = self.measure_peak(testbed, strategy).await?;
         let mut score = peak.settlements_per_second;
         if *strategy != StrategyConfig::Serial {
-            let run = self.below_peak(testbed, strategy, &peak, (OFFERED_PERCENT, self.options.warm_up), "").await?;
+            let run =
+                self.measure_below_peak(testbed, strategy, &peak, (OFFERED_PERCENT, self.options.warm_up), "").await?;
             score /= (run.latency_ms.p99 / P99_MAX_MS).max(1.0);
             self.report_below_peak(&strategy.to_string(), OFFERED_PERCENT, &[run]);
             let offered = (NEAR_PEAK_PERCENT, self.options.warm_up);
-            let run = self.below_peak(testbed, strategy, &peak, offered, "").await?;
+            let run = self.measure_below_peak(testbed, strategy, &peak, offered, "").await?;
             self.report_below_peak(&strategy.to_string(), NEAR_PEAK_PERCENT, &[run]);
         }
-        let Some(kind) = constraint_of(strategy) else { return Ok(()) };
+        let Some(kind) = constraint_index(strategy) else { return Ok(()) };
         if kind == CONSTRAINED_POSITION_INDEX {
-            self.large(testbed, strategy).await?;
+            self.measure_large_request(testbed, strategy).await?;
         }
         if let (Some(constraint), Some(best)) = (CONSTRAINTS.get(kind), self.best.get_mut(kind))
             && best.as_ref().is_none_or(|best| best.score < score)
         {
-            *best = Some(BestStrategy { constraint, strategy: strategy.clone(), peak, score, below_peak: Vec::new() });
+            *best =
+                Some(BestStrategy { constraint, strategy: strategy.clone(), peak, score, latency_runs: Vec::new() });
         }
         Ok(())
     }
 
-    async fn naive(&mut self, testbed: &Testbed) -> Result<(), participants::ScenarioFault> {
-        let measured = self.measure(testbed, &burst::of("naive", StrategyConfig::Naive)).await?;
+    async fn measure_naive(&mut self, testbed: &Testbed) -> Result<(), participants::ScenarioFault> {
+        let measured = self.measure(testbed, &burst::scenario("naive", StrategyConfig::Naive)).await?;
         self.report.rows.extend(burst::naive_rows("naive", &measured));
         Ok(())
     }
 
     /// Measures a burst with the fastest split plan for the fitted costs, or for the slow-ledger model if no costs were
     /// fitted.
-    async fn split(&mut self, testbed: &Testbed, gather: Duration) -> Result<(), participants::ScenarioFault> {
-        let fitted = self.costs.as_ref().map(Costs::model);
-        let plan = burst::plan(&fitted.unwrap_or(CostModel::SLOW_LEDGER), self.report);
+    async fn measure_split(&mut self, testbed: &Testbed, gather: Duration) -> Result<(), participants::ScenarioFault> {
+        let fitted = self.costs.as_ref().map(Costs::to_cost_model);
+        let plan = burst::fastest_plan(&fitted.unwrap_or(CostModel::SLOW_LEDGER), self.report);
         let predicted =
             fitted.map(|model| (gather + plan.predict(burst::SETTLEMENT_COUNT, &model)).as_secs_f64() * 1e3);
         let strategy = StrategyConfig::Split { plan: Some(plan), gather };
-        let measured = self.measure(testbed, &burst::of("split", strategy)).await?;
-        let row = FigureRow::alone("split", burst::PLANNED_BURST_LABEL, "ms", measured.burst_seconds * 1e3);
+        let measured = self.measure(testbed, &burst::scenario("split", strategy)).await?;
+        let row =
+            FigureRow::without_prediction("split", burst::PLANNED_BURST_LABEL, "ms", measured.burst_seconds * 1e3);
         self.report.rows.push(FigureRow { model: predicted, ..row });
-        self.report.rows.push(wasted("split", &measured));
+        self.report.rows.push(wasted_share_row("split", &measured));
         Ok(())
     }
 
-    async fn large(&mut self, testbed: &Testbed, strategy: &StrategyConfig) -> Result<(), participants::ScenarioFault> {
+    async fn measure_large_request(
+        &mut self,
+        testbed: &Testbed,
+        strategy: &StrategyConfig,
+    ) -> Result<(), participants::ScenarioFault> {
         let name = format!("{strategy}, one of all that 999 leave");
-        let measured = self.measure(testbed, &burst::with_large_last(name, strategy.clone())).await?;
+        let measured = self.measure(testbed, &burst::scenario_with_large_last_request(name, strategy.clone())).await?;
         let figure = "999 small ones at once, and one of all that they leave";
-        self.report.rows.push(FigureRow::alone(&strategy.to_string(), figure, "ms", measured.burst_seconds * 1e3));
+        self.report.rows.push(FigureRow::without_prediction(
+            &strategy.to_string(),
+            figure,
+            "ms",
+            measured.burst_seconds * 1e3,
+        ));
         Ok(())
     }
 
     /// Measures peak throughput in a closed loop, with enough settlements in flight to fill all of the strategy's
     /// concurrent transactions.
-    async fn peak(
+    async fn measure_peak(
         &mut self,
         testbed: &Testbed,
         strategy: &StrategyConfig,
     ) -> Result<ScenarioResult, participants::ScenarioFault> {
-        let parties = parties_of(strategy);
-        let in_flight = in_flight(strategy, parties);
-        let scenario = Scenario::new(strategy.to_string(), strategy.clone(), self.closed(in_flight));
+        let parties = hot_party_count(strategy);
+        let in_flight = closed_loop_concurrency(strategy, parties);
+        let scenario = Scenario::new(strategy.to_string(), strategy.clone(), self.closed_loop(in_flight));
         let measured = self.measure(testbed, &scenario.with_parties(parties).with_sizes(SIZE_DISTRIBUTION)).await?;
         let (label, rate) = (strategy.to_string(), measured.settlements_per_second);
         let rates = measured.samples(|part| part.settlements_per_second);
-        let predicted = self.costs.as_ref().and_then(|costs| costs.rate(strategy, parties));
+        let predicted = self.costs.as_ref().and_then(|costs| costs.predicted_rate(strategy, parties));
         if let StrategyConfig::Shards { target, batch, .. } = strategy {
-            self.knee(*batch, CurvePoint { at: count(*target), model: predicted, measured: rate });
+            self.add_shard_point(*batch, CurvePoint { at: usize_to_f64(*target), model: predicted, measured: rate });
         }
         let by_fit = match predicted {
             Some(predicted) => FigureRow::new(
@@ -348,29 +373,34 @@ impl<'a> NativeBenchmark<'a> {
                 predicted,
                 rate,
             ),
-            None => FigureRow::alone(&label, "throughput", "1/s", rate),
+            None => FigureRow::without_prediction(&label, "throughput", "1/s", rate),
         };
         self.report.rows.push(by_fit.with_samples(rates.clone()));
-        if let Some(model) = Costs::from(CostModel::SLOW_LEDGER).rate(strategy, parties) {
+        if let Some(model) = Costs::from(CostModel::SLOW_LEDGER).predicted_rate(strategy, parties) {
             let row = FigureRow::new(&label, SLOW_LEDGER_THROUGHPUT, "1/s", ExpectedRelation::Beside, model, rate);
             self.report.rows.push(row.with_samples(rates));
         }
         // in a closed loop, the mean latency is the number in flight divided by the rate, whatever the strategy does
-        self.report.rows.push(FigureRow::alone(&label, "in flight, closed loop", "", count(in_flight)));
+        self.report.rows.push(FigureRow::without_prediction(
+            &label,
+            "in flight, closed loop",
+            "",
+            usize_to_f64(in_flight),
+        ));
         let (p50, p99) = (measured.latency_ms.p50, measured.latency_ms.p99);
         self.report.rows.extend([
-            FigureRow::alone(&label, "settlement latency p50, closed loop", "ms", p50)
+            FigureRow::without_prediction(&label, "settlement latency p50, closed loop", "ms", p50)
                 .with_samples(measured.samples(|part| part.latency_ms.p50)),
-            FigureRow::alone(&label, "settlement latency p99, closed loop", "ms", p99)
+            FigureRow::without_prediction(&label, "settlement latency p99, closed loop", "ms", p99)
                 .with_samples(measured.samples(|part| part.latency_ms.p99)),
-            wasted(&label, &measured),
+            wasted_share_row(&label, &measured),
         ]);
         Ok(measured)
     }
 
     /// Adds a shard pool's measurement to the throughput curve for its batch size.
-    fn knee(&mut self, batch: usize, point: CurvePoint) {
-        let mut knee = Curve::knee(batch);
+    fn add_shard_point(&mut self, batch: usize, point: CurvePoint) {
+        let mut knee = Curve::for_shard_pool(batch);
         let curves = &mut self.report.curves;
         if let Some(index) = curves.iter().position(|curve| curve.title == knee.title) {
             knee = curves.remove(index);
@@ -381,22 +411,22 @@ impl<'a> NativeBenchmark<'a> {
     }
 
     /// Offers a share of the strategy's peak rate, in an open loop.
-    async fn below_peak(
+    async fn measure_below_peak(
         &mut self,
         testbed: &Testbed,
         strategy: &StrategyConfig,
         peak: &ScenarioResult,
         (percent, warm_up): (u32, Duration),
-        which: &str,
+        name_suffix: &str,
     ) -> Result<ScenarioResult, participants::ScenarioFault> {
-        let rate = whole(peak.settlements_per_second * f64::from(percent) / 100.0);
+        let rate = truncate_to_u64(peak.settlements_per_second * f64::from(percent) / 100.0);
         let rate = u32::try_from(rate).unwrap_or(u32::MAX).max(1);
-        let name = format!("{strategy} at {percent} % of its peak{which}");
-        self.offered(testbed, strategy, rate, warm_up, name).await
+        let name = format!("{strategy} at {percent} % of its peak{name_suffix}");
+        self.measure_at_rate(testbed, strategy, rate, warm_up, name).await
     }
 
     /// Offers a fixed rate, in an open loop.
-    async fn offered(
+    async fn measure_at_rate(
         &mut self,
         testbed: &Testbed,
         strategy: &StrategyConfig,
@@ -404,17 +434,17 @@ impl<'a> NativeBenchmark<'a> {
         warm_up: Duration,
         name: String,
     ) -> Result<ScenarioResult, participants::ScenarioFault> {
-        let load = ArrivalPattern::OpenLoop { rate, warm_up, length: self.options.length };
+        let load = ArrivalPattern::OpenLoop { rate, warm_up, duration: self.options.duration };
         let scenario = Scenario::new(name, strategy.clone(), load);
-        self.measure(testbed, &scenario.with_parties(parties_of(strategy)).with_sizes(SIZE_DISTRIBUTION)).await
+        self.measure(testbed, &scenario.with_parties(hot_party_count(strategy)).with_sizes(SIZE_DISTRIBUTION)).await
     }
 
     fn report_below_peak(&mut self, label: &str, percent: u32, runs: &[ScenarioResult]) {
-        self.report_offered(label, &format!("{percent} %"), runs);
+        self.report_at_rate(label, &format!("{percent} %"), runs);
     }
 
     /// Reports the medians over runs at a fixed rate.
-    fn report_offered(&mut self, label: &str, rate: &str, runs: &[ScenarioResult]) {
+    fn report_at_rate(&mut self, label: &str, rate: &str, runs: &[ScenarioResult]) {
         let figures: [FigureDefinition; 4] = [
             ("throughput", "1/s", |performance| performance.settlements_per_second),
             ("settlement latency p50", "ms", |performance| performance.latency_ms.p50),
@@ -422,28 +452,30 @@ impl<'a> NativeBenchmark<'a> {
             ("settlement latency p99", "ms", |performance| performance.latency_ms.p99),
         ];
         for (figure, unit, value) in figures {
-            let of_runs: Vec<f64> = runs.iter().map(|run| value(&run.performance())).collect();
-            let median = median(&of_runs).unwrap_or_default();
-            let samples = if let [only] = runs { only.samples(value) } else { of_runs };
+            let run_values: Vec<f64> = runs.iter().map(|run| value(&run.performance())).collect();
+            let median = median(&run_values).unwrap_or_default();
+            let samples = if let [only] = runs { only.samples(value) } else { run_values };
             let offered = runs.iter().find_map(|run| run.offered_per_second).filter(|_| unit == "1/s");
-            let row = FigureRow::alone(label, format!("{figure} at {rate}"), unit, median).with_samples(samples);
+            let row =
+                FigureRow::without_prediction(label, format!("{figure} at {rate}"), unit, median).with_samples(samples);
             self.report.rows.push(FigureRow { model: offered, ..row });
         }
         // adding 0.0 turns the -0.0 of an empty sum into 0.0
         let rejected = 0.0 + runs.iter().flat_map(|run| run.rejected_per_second.values()).sum::<f64>();
         let figure = format!("rejected at {rate}");
-        self.report.rows.push(FigureRow::alone(label, figure, "1/s", rejected / count(runs.len())));
+        self.report.rows.push(FigureRow::without_prediction(label, figure, "1/s", rejected / usize_to_f64(runs.len())));
     }
 
     /// Measures the latency of one of the best strategies once more, below its peak.
-    pub async fn latency(
+    pub async fn measure_latency(
         &mut self,
         testbed: &Testbed,
         best: &mut BestStrategy,
     ) -> Result<(), participants::ScenarioFault> {
-        let which = format!(", run {}", best.below_peak.len() + 1);
+        let name_suffix = format!(", run {}", best.latency_runs.len() + 1);
         let offered = (OFFERED_PERCENT, self.options.warm_up * COLD_WARM_UP_FACTOR);
-        best.below_peak.push(self.below_peak(testbed, &best.strategy, &best.peak, offered, &which).await?);
+        best.latency_runs
+            .push(self.measure_below_peak(testbed, &best.strategy, &best.peak, offered, &name_suffix).await?);
         Ok(())
     }
 
@@ -451,17 +483,17 @@ impl<'a> NativeBenchmark<'a> {
     pub fn report_latency(&mut self, best: &BestStrategy) {
         let label = best.label();
         self.report.remarks.push(format!("The {label} is {}.", best.strategy));
-        let peak = FigureRow::alone(&label, "peak throughput", "1/s", best.peak.settlements_per_second);
+        let peak = FigureRow::without_prediction(&label, "peak throughput", "1/s", best.peak.settlements_per_second);
         self.report.rows.push(peak.with_samples(best.peak.samples(|part| part.settlements_per_second)));
-        self.report_below_peak(&label, OFFERED_PERCENT, &best.below_peak);
-        let slowest = best.below_peak.iter().map(|run| run.latency_ms.p99).max_by(f64::total_cmp).unwrap_or_default();
+        self.report_below_peak(&label, OFFERED_PERCENT, &best.latency_runs);
+        let slowest = best.latency_runs.iter().map(|run| run.latency_ms.p99).max_by(f64::total_cmp).unwrap_or_default();
         let figure = format!("p99 at {OFFERED_PERCENT} %, slowest run");
-        self.report.rows.push(FigureRow::alone(&label, figure, "ms", slowest));
+        self.report.rows.push(FigureRow::without_prediction(&label, figure, "ms", slowest));
     }
 }
 
 /// Number of hot parties with which a strategy is measured.
-const fn parties_of(strategy: &StrategyConfig) -> usize {
+const fn hot_party_count(strategy: &StrategyConfig) -> usize {
     match strategy {
         StrategyConfig::PerPosition { batch: 1, .. } => HOT_POSITIONS_UNBATCHED,
         StrategyConfig::PerPosition { .. } => HOT_POSITIONS,
@@ -477,7 +509,7 @@ const fn parties_of(strategy: &StrategyConfig) -> usize {
 }
 
 /// Returns the index in [`CONSTRAINTS`] of the category in which the strategy is ranked, or `None` if it is not ranked.
-const fn constraint_of(strategy: &StrategyConfig) -> Option<usize> {
+const fn constraint_index(strategy: &StrategyConfig) -> Option<usize> {
     match strategy {
         StrategyConfig::Batching { .. } | StrategyConfig::Shards { .. } | StrategyConfig::P99 { .. } => {
             Some(CONSTRAINED_POSITION_INDEX)
@@ -491,12 +523,12 @@ const fn constraint_of(strategy: &StrategyConfig) -> Option<usize> {
     }
 }
 
-fn wasted(label: &str, measured: &ScenarioResult) -> FigureRow {
+fn wasted_share_row(label: &str, measured: &ScenarioResult) -> FigureRow {
     FigureRow::new(label, "wasted share of the order", "", ExpectedRelation::AtMost, 0.01, measured.wasted_share)
 }
 
 /// Returns the number of runs that [`NativeBenchmark::measure_strategy`] performs for the strategy.
-fn runs_of(strategy: &StrategyConfig) -> usize {
+fn run_count(strategy: &StrategyConfig) -> usize {
     match strategy {
         StrategyConfig::Naive | StrategyConfig::Serial | StrategyConfig::Split { .. } => 1,
         StrategyConfig::PerPosition { .. } | StrategyConfig::Bookkeeping { .. } | StrategyConfig::Command => 3,
@@ -505,7 +537,7 @@ fn runs_of(strategy: &StrategyConfig) -> usize {
 }
 
 /// Settlements in flight in a closed loop: enough to fill every transaction that the strategy can have in progress.
-fn in_flight(strategy: &StrategyConfig, parties: usize) -> usize {
+fn closed_loop_concurrency(strategy: &StrategyConfig, parties: usize) -> usize {
     let lanes = match strategy {
         StrategyConfig::Shards { target, .. } | StrategyConfig::P99 { target, .. } => *target,
         // Bookkeeping does not limit its own concurrency, and more requests would only queue in the nodes.
@@ -517,8 +549,8 @@ fn in_flight(strategy: &StrategyConfig, parties: usize) -> usize {
         | StrategyConfig::PerPosition { .. }
         | StrategyConfig::Split { .. } => 1,
     };
-    let each = BATCHES_PER_POSITION.saturating_mul(batch_of(strategy));
-    each.saturating_mul(lanes).saturating_mul(parties).min(IN_FLIGHT_MAX)
+    let per_lane = BATCHES_PER_POSITION.saturating_mul(batch_size(strategy));
+    per_lane.saturating_mul(lanes).saturating_mul(parties).min(IN_FLIGHT_MAX)
 }
 
 #[cfg(test)]
@@ -526,21 +558,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn any_strategy_that_can_be_named_has_a_bounded_load_and_a_predicted_rate() {
+    fn even_extreme_strategy_parameters_give_a_bounded_load_and_a_finite_predicted_rate() {
         let costs = Costs::from(CostModel::SLOW_LEDGER);
-        let most = usize::MAX;
+        let largest = usize::MAX;
         for (text, load) in [
             ("serial".to_owned(), 4),
             ("shards:16:50".to_owned(), 3_200),
             ("bookkeeping:1".to_owned(), 512),
             ("bookkeeping:50".to_owned(), 3_200),
-            (format!("batching:{most}"), IN_FLIGHT_MAX),
-            (format!("shards:{most}:{most}"), IN_FLIGHT_MAX),
-            (format!("p99:{most}:1"), IN_FLIGHT_MAX),
+            (format!("batching:{largest}"), IN_FLIGHT_MAX),
+            (format!("shards:{largest}:{largest}"), IN_FLIGHT_MAX),
+            (format!("p99:{largest}:1"), IN_FLIGHT_MAX),
         ] {
             let strategy: StrategyConfig = text.parse().expect("a strategy");
-            assert_eq!(in_flight(&strategy, 1), load, "{text}");
-            let rate = costs.rate(&strategy, HOT_POSITIONS).expect("the model predicts a rate");
+            assert_eq!(closed_loop_concurrency(&strategy, 1), load, "{text}");
+            let rate = costs.predicted_rate(&strategy, HOT_POSITIONS).expect("the model predicts a rate");
             assert!(rate.is_finite() && rate > 0.0, "{text}: {rate}");
         }
     }

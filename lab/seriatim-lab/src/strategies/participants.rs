@@ -12,7 +12,7 @@ use proto::Problem;
 
 use super::Scenario;
 use super::testbed::Testbed;
-use bench::party::key_of;
+use bench::party::derive_party_key;
 use bench::trade::TradeFault;
 
 /// Initial stock of each hot party.
@@ -80,7 +80,7 @@ pub struct Participants {
     pub supply: Vec<(AssetType, Quantity)>,
     /// The transactions that have been acknowledged so far.
     pub acknowledged: Vec<TransactionId>,
-    commands: bool,
+    uses_commands: bool,
 }
 
 impl Participants {
@@ -93,15 +93,16 @@ impl Participants {
     /// # Panics
     /// Never: the number of parties always fits in an `i128`.
     pub async fn open(testbed: &Testbed, scenario: &Scenario) -> Result<Self, ScenarioFault> {
-        let Testbed { sellers, buyers, model, outbox, run, .. } = testbed;
+        let Testbed { seller_client: sellers, buyer_client: buyers, model, outbox, run_id: run, .. } = testbed;
         let name = &scenario.name;
-        let issuer = key_of(*run, &format!("issuer of {name}"));
-        let buyer = key_of(*run, &format!("buyer of {name}"));
-        let keys: Vec<Key> =
-            (0..scenario.parties.max(1)).map(|number| key_of(*run, &format!("seller {number} of {name}"))).collect();
+        let issuer = derive_party_key(*run, &format!("issuer of {name}"));
+        let buyer = derive_party_key(*run, &format!("buyer of {name}"));
+        let keys: Vec<Key> = (0..scenario.parties.max(1))
+            .map(|number| derive_party_key(*run, &format!("seller {number} of {name}")))
+            .collect();
         let asset = |symbol: &str| AssetType { issuer: issuer.party(), symbol: symbol.parse().expect("letters") };
         let (stock, cash) = (asset("STOCK"), asset("CASH"));
-        let granted = matches!(scenario.strategy, StrategyConfig::Bookkeeping { .. });
+        let needs_grant = matches!(scenario.strategy, StrategyConfig::Bookkeeping { .. });
         let mut acknowledged = Vec::new();
         let mut issue = sellers.begin().await?;
         issue.issue(cash, buyer.party(), Quantity::new(INITIAL_CASH)).grant(cash, buyer.party());
@@ -110,7 +111,7 @@ impl Participants {
             let mut issue = sellers.begin().await?;
             for key in chunk {
                 issue.issue(stock, key.party(), Quantity::new(INITIAL_STOCK));
-                if granted {
+                if needs_grant {
                     issue.grant(stock, key.party());
                 }
             }
@@ -131,9 +132,12 @@ impl Participants {
             let strategy = open(sellers, key, &scenario.strategy, &options).await?;
             opened.push(Seller { party, strategy });
         }
-        let linger = if scenario.proposals > 1 { PROPOSALS_LINGER } else { Duration::ZERO };
-        let bookkeeping =
-            StrategyConfig::Bookkeeping { batch: scenario.proposals, linger, net_at: testbed.counterparty_nets_at };
+        let linger = if scenario.proposals_per_transaction > 1 { PROPOSALS_LINGER } else { Duration::ZERO };
+        let bookkeeping = StrategyConfig::Bookkeeping {
+            batch: scenario.proposals_per_transaction,
+            linger,
+            net_at: testbed.counterparty_netting_threshold,
+        };
         let count = i128::try_from(opened.len()).expect("parties fit in memory");
         Ok(Self {
             client: sellers.clone(),
@@ -144,19 +148,19 @@ impl Participants {
             cash,
             supply: vec![(stock, Quantity::new(INITIAL_STOCK * count)), (cash, Quantity::new(INITIAL_CASH))],
             acknowledged,
-            commands: scenario.strategy == StrategyConfig::Command,
+            uses_commands: scenario.strategy == StrategyConfig::Command,
         })
     }
 
     /// The initial stock of a hot party.
     #[must_use]
-    pub const fn holding() -> i128 {
+    pub const fn initial_stock() -> i128 {
         INITIAL_STOCK
     }
 
     /// Terms under which this seller sells a quantity of stock for one unit of cash.
     #[must_use]
-    pub fn sale(&self, seller: &Seller, quantity: i128) -> Terms {
+    pub fn sale_terms(&self, seller: &Seller, quantity: i128) -> Terms {
         let buyer = self.buyer_key.party();
         let leg = |payer: Party, receiver: Party, asset: AssetType, units: i128| Leg {
             payer,
@@ -171,8 +175,8 @@ impl Participants {
     /// Submits the counterparty's proposal. The command strategy spends positions directly, so its proposal has terms
     /// but no allocations.
     pub async fn propose(&self, seller: &Seller, quantity: i128) -> Result<Proposal, Unsettled> {
-        let terms = self.sale(seller, quantity);
-        if self.commands {
+        let terms = self.sale_terms(seller, quantity);
+        if self.uses_commands {
             return Ok(Proposal { terms, allocations: Vec::new() });
         }
         let expires_at = self.client.now().plus_millis(ALLOCATION_VALIDITY_MS);
@@ -184,7 +188,7 @@ impl Participants {
     ///
     /// # Errors
     /// If the ledger refuses a withdrawal.
-    pub async fn withdraw(&self) -> Result<Vec<TransactionId>, ScenarioFault> {
+    pub async fn withdraw_allocations(&self) -> Result<Vec<TransactionId>, ScenarioFault> {
         let wallet = Wallet::open(&self.client, &[self.buyer_key.party()], WalletOptions::default()).await?;
         let mut acknowledged = Vec::new();
         for chunk in wallet.allocations().chunks(ALLOCATIONS_PER_WITHDRAWAL) {
@@ -199,7 +203,7 @@ impl Participants {
 
     /// Returns the number of unspent positions of all hot parties, as tracked by their strategies.
     #[must_use]
-    pub fn live_positions(&self) -> usize {
+    pub fn unspent_positions(&self) -> usize {
         let stocks = |seller: &Seller| seller.strategy.stocks().values().map(|stock| stock.positions()).sum::<usize>();
         self.sellers.iter().map(stocks).sum()
     }

@@ -63,7 +63,7 @@ impl FigureRow {
         strategy: &str,
         figure: impl Into<String>,
         unit: &str,
-        wanted: ExpectedRelation,
+        expected: ExpectedRelation,
         model: f64,
         measured: f64,
     ) -> Self {
@@ -73,7 +73,7 @@ impl FigureRow {
             model: Some(model),
             measured,
             unit: unit.to_owned(),
-            wanted,
+            wanted: expected,
             samples: Vec::new(),
         }
     }
@@ -86,14 +86,14 @@ impl FigureRow {
 
     /// A figure for which the model makes no prediction.
     #[must_use]
-    pub fn alone(strategy: &str, figure: impl Into<String>, unit: &str, measured: f64) -> Self {
-        let wanted = ExpectedRelation::Beside;
-        Self { model: None, ..Self::new(strategy, figure, unit, wanted, 0.0, measured) }
+    pub fn without_prediction(strategy: &str, figure: impl Into<String>, unit: &str, measured: f64) -> Self {
+        let expected = ExpectedRelation::Beside;
+        Self { model: None, ..Self::new(strategy, figure, unit, expected, 0.0, measured) }
     }
 
     /// Whether the measured value has the expected relation to the model's.
     #[must_use]
-    pub fn holds(&self) -> bool {
+    pub fn meets_expectation(&self) -> bool {
         let Some(model) = self.model else { return true };
         let tolerance = model.abs() * TOLERANCE;
         match self.wanted {
@@ -105,23 +105,23 @@ impl FigureRow {
     }
 
     /// Whether the figure is a time or a rate, which depends on the machine.
-    fn is_timed(&self) -> bool {
+    fn is_time_or_rate(&self) -> bool {
         self.unit == "ms" || self.unit == "s" || self.unit.ends_with("/s")
     }
 
     /// Explains why the measured value misses the expectation. The machine's processing time adds to the modelled
     /// delays, so it can only explain a result that is slower than predicted.
     #[must_use]
-    pub fn reason(&self, slowdown: u32) -> String {
+    pub fn explain_deviation(&self, slowdown: u32) -> String {
         let Self { strategy, figure, unit, .. } = self;
         let ratio = self.ratio().unwrap_or(1.0);
         let deviation = format!("{strategy}, {figure}: {:+.1} % from the model", (ratio - 1.0) * 100.0);
         let slower = if unit.ends_with("/s") { 1.0 / ratio - 1.0 } else { ratio - 1.0 };
-        if self.wanted == ExpectedRelation::About && self.is_timed() && slower > 0.0 {
-            let enough = (slower / TOLERANCE).ceil() * f64::from(slowdown);
+        if self.wanted == ExpectedRelation::About && self.is_time_or_rate() && slower > 0.0 {
+            let suggested_slowdown = (slower / TOLERANCE).ceil() * f64::from(slowdown);
             format!(
                 "{deviation}. The run is slower because this machine's processing time adds to the modelled \
-                 delays. Use --slowdown {enough:.0} to reduce that effect."
+                 delays. Use --slowdown {suggested_slowdown:.0} to reduce that effect."
             )
         } else {
             format!(
@@ -165,7 +165,7 @@ pub struct Curve {
 impl Curve {
     /// An empty curve for the rate of a shard pool by number of shards, with batches of this size.
     #[must_use]
-    pub fn knee(batch: usize) -> Self {
+    pub fn for_shard_pool(batch: usize) -> Self {
         Self {
             title: format!("The knee of the shard pool, batches of {batch}"),
             along: "shards".to_owned(),
@@ -221,19 +221,19 @@ impl StrategiesReport {
     }
 
     /// Returns the rows whose measured value misses the expectation.
-    pub fn failing(&self) -> impl Iterator<Item = &FigureRow> {
-        self.rows.iter().filter(|row| !row.holds())
+    pub fn failing_rows(&self) -> impl Iterator<Item = &FigureRow> {
+        self.rows.iter().filter(|row| !row.meets_expectation())
     }
 
     /// Returns whether the audit found nothing unknown, lost, stuck or unbalanced. In calibrated mode, every upper and
     /// lower bound must also be met, except on times and rates. Those usually miss the model because of the machine's
     /// speed, so they get a remark and do not count as errors.
     #[must_use]
-    pub fn is_good(&self) -> bool {
+    pub fn passed(&self) -> bool {
         let is_bound = |row: &FigureRow| {
-            matches!(row.wanted, ExpectedRelation::AtMost | ExpectedRelation::AtLeast) && !row.is_timed()
+            matches!(row.wanted, ExpectedRelation::AtMost | ExpectedRelation::AtLeast) && !row.is_time_or_rate()
         };
-        self.audit.is_good() && (self.mode != "calibrated" || !self.failing().any(is_bound))
+        self.audit.has_passed() && (self.mode != "calibrated" || !self.failing_rows().any(is_bound))
     }
 
     /// The report as JSON.
@@ -256,7 +256,7 @@ mod tests {
             let mut report = StrategiesReport::new("synchrony");
             let failed = BTreeMap::from([("no funds".to_owned(), 3)]);
             report.add(ScenarioResult { strategy: strategy.to_owned(), failed, ..ScenarioResult::default() });
-            assert_eq!((report.audit.problems.len(), report.is_good()), (problems, problems == 0), "{strategy}");
+            assert_eq!((report.audit.problems.len(), report.passed()), (problems, problems == 0), "{strategy}");
         }
     }
 
@@ -265,14 +265,15 @@ mod tests {
         for (unit, measured, slower) in
             [("ms", 112.0, true), ("ms", 90.0, false), ("1/s", 90.0, true), ("", 112.0, false)]
         {
-            let reason = FigureRow::new("serial", "figure", unit, ExpectedRelation::About, 100.0, measured).reason(2);
+            let reason =
+                FigureRow::new("serial", "figure", unit, ExpectedRelation::About, 100.0, measured).explain_deviation(2);
             assert_eq!(reason.contains("--slowdown 6"), slower, "{reason}");
         }
     }
 
     #[test]
     fn a_row_holds_if_it_has_the_expected_relation_to_the_model() {
-        for (wanted, model, measured, holds) in [
+        for (expected, model, measured, holds) in [
             (ExpectedRelation::About, 100.0, 104.9, true),
             (ExpectedRelation::About, 100.0, 94.9, false),
             (ExpectedRelation::AtMost, 20.0, 20.0, true),
@@ -281,7 +282,11 @@ mod tests {
             (ExpectedRelation::AtLeast, 0.99, 0.98, false),
             (ExpectedRelation::Beside, 1.0, 900.0, true),
         ] {
-            assert_eq!(FigureRow::new("s", "f", "u", wanted, model, measured).holds(), holds, "{wanted:?} {measured}");
+            assert_eq!(
+                FigureRow::new("s", "f", "u", expected, model, measured).meets_expectation(),
+                holds,
+                "{expected:?} {measured}"
+            );
         }
     }
 }

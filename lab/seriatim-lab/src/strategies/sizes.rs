@@ -3,7 +3,7 @@
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use bench::report::whole;
+use bench::report::truncate_to_u64;
 
 /// A distribution of quantities, in minor units.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -15,16 +15,16 @@ pub enum SizeDistribution {
     /// Each request takes the same percentage of the remaining holding.
     Shares {
         /// The initial holding.
-        of: u64,
+        holding: u64,
         /// The share, from 0 to 100.
         percent: u64,
     },
     /// Several one-unit requests, followed by one request for the entire remaining holding.
     OnesThenAll {
         /// The number of one-unit requests.
-        ones: u64,
+        unit_requests: u64,
         /// The initial holding.
-        of: u64,
+        holding: u64,
     },
     /// A log-normal distribution.
     LogNormal {
@@ -46,15 +46,15 @@ pub enum SizeDistribution {
 #[derive(Debug)]
 pub struct SizeGenerator {
     sizes: SizeDistribution,
-    taken: u64,
-    random: StdRng,
+    total_drawn: u64,
+    rng: StdRng,
 }
 
 impl SizeGenerator {
     /// Creates a generator with the given distribution and seed.
     #[must_use]
     pub fn new(sizes: SizeDistribution, seed: u64) -> Self {
-        Self { sizes, taken: 0, random: StdRng::seed_from_u64(seed) }
+        Self { sizes, total_drawn: 0, rng: StdRng::seed_from_u64(seed) }
     }
 
     /// The next quantity, at least one.
@@ -62,31 +62,37 @@ impl SizeGenerator {
         let size = match self.sizes {
             SizeDistribution::One => 1,
             SizeDistribution::Fixed(size) => size,
-            SizeDistribution::Shares { of, percent } => {
-                let size = of.saturating_sub(self.taken) / 100 * percent;
-                self.taken += size;
+            SizeDistribution::Shares { holding, percent } => {
+                let size = holding.saturating_sub(self.total_drawn) / 100 * percent;
+                self.total_drawn += size;
                 size
             }
-            SizeDistribution::OnesThenAll { ones, of } if self.taken == ones => of.saturating_sub(ones),
+            SizeDistribution::OnesThenAll { unit_requests, holding } if self.total_drawn == unit_requests => {
+                holding.saturating_sub(unit_requests)
+            }
             SizeDistribution::OnesThenAll { .. } => {
-                self.taken += 1;
+                self.total_drawn += 1;
                 1
             }
-            SizeDistribution::LogNormal { median, sigma } => whole(median * (sigma * self.normal()).exp()),
-            SizeDistribution::Pareto { smallest, alpha } => whole(smallest / self.above_zero().powf(1.0 / alpha)),
+            SizeDistribution::LogNormal { median, sigma } => {
+                truncate_to_u64(median * (sigma * self.standard_normal()).exp())
+            }
+            SizeDistribution::Pareto { smallest, alpha } => {
+                truncate_to_u64(smallest / self.positive_uniform().powf(1.0 / alpha))
+            }
         };
         i128::from(size.max(1))
     }
 
     /// A standard normal value, by the Box–Muller transform.
-    fn normal(&mut self) -> f64 {
-        let radius = (-2.0 * self.above_zero().ln()).sqrt();
-        radius * (std::f64::consts::TAU * self.random.random::<f64>()).cos()
+    fn standard_normal(&mut self) -> f64 {
+        let radius = (-2.0 * self.positive_uniform().ln()).sqrt();
+        radius * (std::f64::consts::TAU * self.rng.random::<f64>()).cos()
     }
 
     /// Returns a uniformly distributed value in (0, 1].
-    fn above_zero(&mut self) -> f64 {
-        1.0 - self.random.random::<f64>()
+    fn positive_uniform(&mut self) -> f64 {
+        1.0 - self.rng.random::<f64>()
     }
 }
 
@@ -94,25 +100,26 @@ impl SizeGenerator {
 mod tests {
     use super::*;
 
-    fn quantile(sizes: SizeDistribution, part: usize) -> i128 {
+    fn quantile(sizes: SizeDistribution, percent: usize) -> i128 {
         let mut source = SizeGenerator::new(sizes, 1);
         let mut drawn: Vec<i128> = (0..200_000).map(|_| source.draw()).collect();
         drawn.sort_unstable();
-        drawn[drawn.len() * part / 100]
+        drawn[drawn.len() * percent / 100]
     }
 
     #[test]
     fn sizes_follow_their_distributions() {
-        let about = |found: i128, wanted: i128| assert!((found - wanted).abs() * 10 <= wanted, "{found} {wanted}");
+        let assert_near =
+            |actual: i128, expected: i128| assert!((actual - expected).abs() * 10 <= expected, "{actual} {expected}");
         let normal = SizeDistribution::LogNormal { median: 1_000.0, sigma: 1.0 };
-        about(quantile(normal, 50), 1_000);
+        assert_near(quantile(normal, 50), 1_000);
         // the 99th percentile is the median times exp(2.326)
-        about(quantile(normal, 99), 10_240);
+        assert_near(quantile(normal, 99), 10_240);
         let pareto = SizeDistribution::Pareto { smallest: 100.0, alpha: 1.5 };
-        about(quantile(pareto, 50), 158);
-        about(quantile(pareto, 99), 2_154);
+        assert_near(quantile(pareto, 50), 158);
+        assert_near(quantile(pareto, 99), 2_154);
         assert_eq!((quantile(SizeDistribution::One, 99), quantile(SizeDistribution::Fixed(7), 1)), (1, 7));
-        let mut source = SizeGenerator::new(SizeDistribution::OnesThenAll { ones: 2, of: 10 }, 1);
+        let mut source = SizeGenerator::new(SizeDistribution::OnesThenAll { unit_requests: 2, holding: 10 }, 1);
         assert_eq!([(); 3].map(|()| source.draw()), [1, 1, 8]);
     }
 }

@@ -49,7 +49,7 @@ fn transaction(inputs: Vec<OutPoint>, values: &[u64]) -> Transaction {
     }
 }
 
-fn external(number: u32) -> OutPoint {
+fn external_outpoint(number: u32) -> OutPoint {
     OutPoint::new(Txid::from_byte_array([7; 32]), number)
 }
 
@@ -69,45 +69,45 @@ fn block(transactions: Vec<Transaction>) -> Block {
 
 /// Applies the plan to a simple UTXO set, using the ledger's stateless validation. Returns the total quantity of the
 /// unspent outputs.
-fn run(plan: &BlockPlan) -> i128 {
-    let mut live: BTreeMap<OutputId, Contract> = BTreeMap::new();
+fn apply_plan(plan: &BlockPlan) -> i128 {
+    let mut unspent: BTreeMap<OutputId, Contract> = BTreeMap::new();
     let mut apply = |transaction: &SignedTransaction| {
         let received = [ReceivedTransaction::decode(transaction.bytes()).unwrap()];
         let verdicts = check_submissions(&[&received], &identity(), &Limits::V1);
         assert!(verdicts[0][0].is_ok(), "{:?}", verdicts[0][0].as_ref().err());
         let effects = Effects::of(&received[0].id(), &received[0].transaction().body);
         for (id, _) in &effects.consumed {
-            assert!(live.remove(id).is_some(), "an input that does not exist");
+            assert!(unspent.remove(id).is_some(), "an input that does not exist");
         }
-        live.extend(effects.created);
+        unspent.extend(effects.created);
     };
     plan.funding.iter().for_each(&mut apply);
     for (index, planned) in plan.transactions.iter().enumerate() {
         assert!(planned.parents.iter().all(|parent| *parent < index), "a parent that comes later");
         apply(&planned.transaction);
     }
-    live.values().filter_map(Contract::value).map(|(_, quantity)| quantity.minor_units()).sum()
+    unspent.values().filter_map(Contract::value).map(|(_, quantity)| quantity.minor_units()).sum()
 }
 
-fn plan_of(transactions: Vec<Transaction>) -> BlockPlan {
+fn checked_plan(transactions: Vec<Transaction>) -> BlockPlan {
     let plan = plan(&block(transactions), 1, context()).unwrap();
-    assert_eq!(Quantity::new(run(&plan)), plan.supply, "the unspent total equals the issued supply");
+    assert_eq!(Quantity::new(apply_plan(&plan)), plan.supply, "the unspent total equals the issued supply");
     plan
 }
 
 #[test]
-fn a_block_with_only_a_coinbase_is_one_issue() {
-    let plan = plan_of(Vec::new());
+fn a_block_with_only_a_coinbase_becomes_one_issuance() {
+    let plan = checked_plan(Vec::new());
     assert_eq!((plan.shape.transactions, plan.shape.ledger_transactions), (1, 1));
     assert_eq!(plan.supply, Quantity::new(50));
 }
 
 #[test]
-fn a_chain_counts_its_depth_and_its_fees_go_to_the_collector() {
-    let first = transaction(vec![external(0)], &[100, 20]);
+fn a_chain_of_spends_is_planned_with_its_depth_and_fees() {
+    let first = transaction(vec![external_outpoint(0)], &[100, 20]);
     let second = transaction(vec![OutPoint::new(first.compute_txid(), 0)], &[90]);
-    let third = transaction(vec![OutPoint::new(second.compute_txid(), 0), external(1)], &[200]);
-    let plan = plan_of(vec![first, second, third]);
+    let third = transaction(vec![OutPoint::new(second.compute_txid(), 0), external_outpoint(1)], &[200]);
+    let plan = checked_plan(vec![first, second, third]);
     assert_eq!((plan.shape.in_block_spends, plan.shape.depth, plan.shape.width), (2, 3, 2));
     // 120 for the first transaction, 110 more for the third, 50 from the coinbase
     assert_eq!(plan.supply, Quantity::new(280));
@@ -115,19 +115,19 @@ fn a_chain_counts_its_depth_and_its_fees_go_to_the_collector() {
 
 #[test]
 fn outputs_without_value_are_left_out() {
-    let first = transaction(vec![external(0)], &[0, 5]);
+    let first = transaction(vec![external_outpoint(0)], &[0, 5]);
     let from_nothing = transaction(vec![OutPoint::new(first.compute_txid(), 0)], &[0]);
-    let only_data = transaction(vec![external(1)], &[0, 0]);
-    let plan = plan_of(vec![first, from_nothing, only_data]);
+    let only_data = transaction(vec![external_outpoint(1)], &[0, 0]);
+    let plan = checked_plan(vec![first, from_nothing, only_data]);
     assert_eq!(plan.shape.outputs_without_value, 5);
     assert_eq!(plan.shape.ledger_transactions, 3);
 }
 
 #[test]
-fn a_transaction_beyond_our_limits_becomes_several() {
-    let wide = transaction((0..1_000).map(external).collect(), &vec![3; 2_500]);
+fn a_transaction_that_exceeds_the_ledger_limits_is_split() {
+    let wide = transaction((0..1_000).map(external_outpoint).collect(), &vec![3; 2_500]);
     let child = transaction(vec![OutPoint::new(wide.compute_txid(), 2_400)], &[3]);
-    let plan = plan_of(vec![wide, child]);
+    let plan = checked_plan(vec![wide, child]);
     assert!(plan.shape.ledger_transactions > 6);
     let largest = plan.transactions.iter().map(|planned| planned.transaction.bytes().len()).max().unwrap();
     assert!(largest < Limits::V1.transaction_bytes_max, "{largest}");
@@ -135,7 +135,7 @@ fn a_transaction_beyond_our_limits_becomes_several() {
 
 #[test]
 fn two_runs_of_one_block_share_no_transaction() {
-    let block = block(vec![transaction(vec![external(0)], &[5])]);
+    let block = block(vec![transaction(vec![external_outpoint(0)], &[5])]);
     let ids = |run| -> BTreeSet<_> {
         let plan = plan(&block, run, context()).unwrap();
         plan.transactions.iter().map(|planned| planned.transaction.id()).collect()
@@ -155,15 +155,15 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
 
     #[test]
-    fn any_graph_balances(
+    fn the_totals_balance_for_any_transaction_graph(
         shapes in proptest::collection::vec((proptest::collection::vec(any::<u16>(), 1..5), proptest::collection::vec(0_u64..100, 1..6)), 1..30)
     ) {
         let mut unspent: Vec<(OutPoint, u64)> = Vec::new();
         let mut transactions = Vec::new();
-        for (number, (picks, wanted)) in (0_u32..).zip(&shapes) {
+        for (number, (picks, requested_values)) in (0_u32..).zip(&shapes) {
             let mut from_outside = false;
             let mut available = 0;
-            let inputs: Vec<OutPoint> = (0_u32..).zip(picks).map(|(turn, pick)| {
+            let inputs: Vec<OutPoint> = (0_u32..).zip(picks).map(|(input_index, pick)| {
                 let choice = usize::from(*pick) % (unspent.len() + 2);
                 if choice < unspent.len() {
                     let (outpoint, value) = unspent.swap_remove(choice);
@@ -171,21 +171,21 @@ proptest! {
                     outpoint
                 } else {
                     from_outside = true;
-                    external(number * 100 + turn)
+                    external_outpoint(number * 100 + input_index)
                 }
             }).collect();
             // A transaction must not spend more than its inputs. Inputs from earlier blocks are assumed to be large
             // enough.
-            let values: Vec<u64> = wanted.iter().map(|value| {
+            let values: Vec<u64> = requested_values.iter().map(|value| {
                 let value = if from_outside { *value } else { available.min(*value) };
                 available = available.saturating_sub(value);
                 value
             }).collect();
-            let made = transaction(inputs, &values);
-            let id = made.compute_txid();
+            let generated = transaction(inputs, &values);
+            let id = generated.compute_txid();
             unspent.extend((0_u32..).zip(values).map(|(index, value)| (OutPoint::new(id, index), value)));
-            transactions.push(made);
+            transactions.push(generated);
         }
-        plan_of(transactions);
+        checked_plan(transactions);
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bench::audit::{ExpectedState, audit};
 use client::strategy::CostModel;
 use client::testkit::LocalLedger;
-use seriatim_lab::strategies::calibrated::{CalibratedPart, run_command, run_part};
+use seriatim_lab::strategies::calibrated::{CalibratedPart, run_command_strategy, run_part};
 use seriatim_lab::strategies::native::{LATENCY_RUNS, NativeBenchmark, NativeObserver, NativeOptions};
 use seriatim_lab::strategies::report::StrategiesReport;
 use seriatim_lab::strategies::testbed::Testbed;
@@ -30,39 +30,39 @@ fn testbed(model: CostModel) -> Testbed {
     let client =
         |()| ledger.client_builder().node(ledger.node()).deadline(Duration::from_secs(3_600)).connect().unwrap();
     Testbed {
-        sellers: client(()),
-        buyers: client(()),
+        seller_client: client(()),
+        buyer_client: client(()),
         model,
         slowdown: 1,
-        in_steps: true,
-        counterparty_nets_at: usize::MAX,
+        outcomes_in_lockstep: true,
+        counterparty_netting_threshold: usize::MAX,
         outbox: None,
-        run: 1,
+        run_id: 1,
     }
 }
 
 /// Asserts that nothing failed and that the end state passes the audit.
-async fn assert_sound(testbed: &Testbed, report: &StrategiesReport, name: &str) {
+async fn assert_audit_passes(testbed: &Testbed, report: &StrategiesReport, name: &str) {
     assert_eq!(report.audit.problems, Vec::<String>::new(), "{name}");
     let acknowledged: Vec<_> = report.runs.iter().flat_map(|run| run.acknowledged.iter().copied()).collect();
     let supply: Vec<_> = report.runs.iter().flat_map(|run| run.supply.iter().copied()).collect();
     let expected = ExpectedState { acknowledged: &acknowledged, supply: &supply };
     let mut end = bench::report::Report::default();
-    audit(std::slice::from_ref(&testbed.sellers), &expected, &|_, _| {}, &mut end).await;
-    assert!(end.is_good(), "{name}: {:?}", end.problems);
+    audit(std::slice::from_ref(&testbed.seller_client), &expected, &|_, _| {}, &mut end).await;
+    assert!(end.has_passed(), "{name}: {:?}", end.problems);
 }
 
 /// Runs one part of the calibrated benchmark, and asserts that every figure meets its expectation and that the final
 /// state passes the audit.
-async fn assert_part_holds(part: CalibratedPart) {
+async fn assert_part_matches_model(part: CalibratedPart) {
     let rows = EXPECTED_ROW_COUNTS.iter().find(|(named, _)| *named == part).unwrap().1;
     let testbed = testbed(CostModel::SLOW_LEDGER);
     let mut report = StrategiesReport::new("calibrated");
     run_part(&testbed, part, &mut report).await.unwrap();
-    let failing: Vec<_> = report.failing().collect();
+    let failing: Vec<_> = report.failing_rows().collect();
     assert!(failing.is_empty(), "{}: {failing:#?}", part.name());
     assert_eq!(report.rows.len(), rows, "{}", part.name());
-    assert_sound(&testbed, &report, part.name()).await;
+    assert_audit_passes(&testbed, &report, part.name()).await;
 }
 
 /// The slowest parts of the calibrated benchmark, each of which has a separate test.
@@ -71,39 +71,39 @@ const SLOW_PARTS: [CalibratedPart; 3] =
 
 #[tokio::test(start_paused = true)]
 #[ignore = "long"]
-async fn calibrated_figures_match_the_model_and_the_end_state_is_sound() {
+async fn calibrated_figures_match_the_model_and_the_final_state_passes_the_audit() {
     assert_eq!(EXPECTED_ROW_COUNTS.map(|(part, _)| part), CalibratedPart::ALL);
     for part in CalibratedPart::ALL.into_iter().filter(|part| !SLOW_PARTS.contains(part)) {
-        assert_part_holds(part).await;
+        assert_part_matches_model(part).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
 #[ignore = "long; nightly"]
 async fn calibrated_figures_of_many_positions_match_the_model() {
-    assert_part_holds(CalibratedPart::PerPosition).await;
+    assert_part_matches_model(CalibratedPart::PerPosition).await;
 }
 
 #[tokio::test(start_paused = true)]
 #[ignore = "long; nightly"]
 async fn calibrated_figures_of_bookkeeping_match_the_model() {
-    assert_part_holds(CalibratedPart::Bookkeeping).await;
+    assert_part_matches_model(CalibratedPart::Bookkeeping).await;
 }
 
 #[tokio::test(start_paused = true)]
 #[ignore = "long; nightly"]
 async fn calibrated_figures_of_shards_match_the_model() {
-    assert_part_holds(CalibratedPart::Shards).await;
+    assert_part_matches_model(CalibratedPart::Shards).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn commands_are_as_fast_on_any_number_of_processors() {
+async fn command_throughput_is_independent_of_the_cpu_count() {
     let mut report = StrategiesReport::new("calibrated");
-    for processors in [1, 4, 10] {
-        let testbed = testbed(CostModel::SLOW_LEDGER.with_processors(processors));
-        run_command(&testbed, processors, &mut report).await.unwrap();
+    for cpus in [1, 4, 10] {
+        let testbed = testbed(CostModel::SLOW_LEDGER.with_processors(cpus));
+        run_command_strategy(&testbed, cpus, &mut report).await.unwrap();
     }
-    assert_eq!((report.rows.len(), report.failing().count()), (3, 0), "{:#?}", report.rows);
+    assert_eq!((report.rows.len(), report.failing_rows().count()), (3, 0), "{:#?}", report.rows);
 }
 
 /// Records the latest progress notification: the number of the current run and the total number of runs.
@@ -111,49 +111,49 @@ async fn commands_are_as_fast_on_any_number_of_processors() {
 struct ProgressRecorder(Mutex<(usize, usize)>);
 
 impl NativeObserver for ProgressRecorder {
-    fn begins(&self, _name: &str, number: usize, of: usize) {
-        *self.0.lock().unwrap() = (number, of);
+    fn on_run_started(&self, _name: &str, number: usize, total_runs: usize) {
+        *self.0.lock().unwrap() = (number, total_runs);
     }
 }
 
 /// Runs native mode on a ledger with the slow-ledger cost model, so that time can be simulated.
 #[tokio::test(start_paused = true)]
 #[ignore = "long"]
-async fn every_strategy_has_its_native_runs_and_leaves_nothing_behind() {
+async fn native_mode_measures_every_strategy_and_passes_the_audit() {
     let texts =
         ["naive", "serial", "split", "command", "batching:5", "shards:8:5", "shards:4:5", "p99:8:1", "bookkeeping:5"];
     let options = NativeOptions {
-        length: Duration::from_secs(5),
+        duration: Duration::from_secs(5),
         warm_up: Duration::from_secs(1),
         strategies: texts.iter().map(|text| text.parse().unwrap()).collect(),
         sweep: false,
         rate: None,
     };
-    let (testbed, announced, mut report) =
+    let (testbed, progress, mut report) =
         (testbed(CostModel::SLOW_LEDGER), ProgressRecorder::default(), StrategiesReport::new("native"));
-    let mut native = NativeBenchmark::new(&options, &announced, &mut report);
+    let mut native = NativeBenchmark::new(&options, &progress, &mut report);
     for strategy in &options.strategies {
-        native.strategy(&testbed, strategy).await.unwrap();
+        native.measure_strategy(&testbed, strategy).await.unwrap();
     }
-    let best = native.best();
+    let best = native.best_strategies();
     let names: Vec<String> = best.iter().map(|best| best.strategy.to_string()).collect();
     assert_eq!(names, ["shards:8:5", "bookkeeping:5"]);
     for mut best in best {
         for _ in 0..LATENCY_RUNS {
-            native.latency(&testbed, &mut best).await.unwrap();
+            native.measure_latency(&testbed, &mut best).await.unwrap();
         }
         native.report_latency(&best);
     }
-    let (number, of) = *announced.0.lock().unwrap();
-    assert_eq!((number, of), (report.runs.len(), report.runs.len()));
+    let (number, total_runs) = *progress.0.lock().unwrap();
+    assert_eq!((number, total_runs), (report.runs.len(), report.runs.len()));
     for text in texts {
         assert!(report.rows.iter().any(|row| row.strategy == text), "{text}");
         let at_a_fixed_rate = report.runs.iter().any(|run| run.strategy == text && run.offered_per_second.is_some());
         assert_eq!(at_a_fixed_rate, !["naive", "serial", "split"].contains(&text), "{text}");
     }
-    let knee: Vec<f64> = report.curves[0].points.iter().map(|point| point.at).collect();
-    assert_eq!((report.curves.len(), knee), (1, vec![4.0, 8.0]));
+    let shard_counts: Vec<f64> = report.curves[0].points.iter().map(|point| point.at).collect();
+    assert_eq!((report.curves.len(), shard_counts), (1, vec![4.0, 8.0]));
     let rate = report.rows.iter().find(|row| row.figure == "throughput").unwrap();
     assert_eq!(rate.samples.len(), 5);
-    assert_sound(&testbed, &report, "native").await;
+    assert_audit_passes(&testbed, &report, "native").await;
 }

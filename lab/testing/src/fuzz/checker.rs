@@ -26,11 +26,11 @@ pub fn evidence(bytes: &[u8]) {
 /// Checks that a decoded prover checkpoint round-trips, with and without its checksum, and that restoring it does not
 /// panic.
 pub fn replay_copy(bytes: &[u8]) {
-    if let Ok(copy) = ReplayCheckpoint::from_bytes(bytes) {
-        assert_eq!(copy.to_bytes(), bytes);
+    if let Ok(checkpoint) = ReplayCheckpoint::from_bytes(bytes) {
+        assert_eq!(checkpoint.to_bytes(), bytes);
     }
-    let Ok(copy) = ReplayCheckpoint::try_from_slice(bytes) else { return };
-    assert_eq!(canonical_bytes(&copy), bytes);
+    let Ok(checkpoint) = ReplayCheckpoint::try_from_slice(bytes) else { return };
+    assert_eq!(canonical_bytes(&checkpoint), bytes);
     let Some(cluster) = bytes.first_chunk::<32>() else { return };
-    let _replay = copy.replay(ClusterId::from_bytes(*cluster), 7);
+    let _replay = checkpoint.restore(ClusterId::from_bytes(*cluster), 7);
 }

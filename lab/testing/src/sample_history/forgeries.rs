@@ -21,110 +21,110 @@ use crate::support::key;
 /// transactions that the finding must name, and whether the solver must also detect the violation.
 pub struct Forgery {
     pub name: &'static str,
-    pub tell: fn(&SampleHistory) -> Vec<Chunk>,
+    pub forge: fn(&SampleHistory) -> Vec<Chunk>,
     pub invariant: Invariant,
-    pub names: &'static [&'static str],
-    pub seen_by_solver: bool,
+    pub blamed_transactions: &'static [&'static str],
+    pub is_detected_by_solver: bool,
 }
 
 /// Returns every forgery that the checker and the prover must detect.
 pub fn forgeries() -> Vec<Forgery> {
     [
-        about_races(),
-        about_observations(),
-        about_rules(),
-        about_signatures(),
-        about_order(),
-        about_chunks(),
-        about_states(),
-        about_groups(),
-        about_the_ledger(),
+        race_forgeries(),
+        observation_forgeries(),
+        rule_forgeries(),
+        signature_forgeries(),
+        log_forgeries(),
+        chunk_forgeries(),
+        state_forgeries(),
+        group_forgeries(),
+        foreign_ledger_forgeries(),
     ]
     .into_iter()
     .flatten()
     .collect()
 }
 
-fn lie(
+fn forgery(
     name: &'static str,
     invariant: Invariant,
-    names: &'static [&'static str],
-    seen_by_solver: bool,
-    tell: fn(&SampleHistory) -> Vec<Chunk>,
+    blamed_transactions: &'static [&'static str],
+    is_detected_by_solver: bool,
+    forge: fn(&SampleHistory) -> Vec<Chunk>,
 ) -> Forgery {
-    Forgery { name, tell, invariant, names, seen_by_solver }
+    Forgery { name, forge, invariant, blamed_transactions, is_detected_by_solver }
 }
 
 /// Forgeries of the outcomes of conflicting or dependent transactions.
-fn about_races() -> Vec<Forgery> {
+fn race_forgeries() -> Vec<Forgery> {
     vec![
-        lie("two outcomes swapped", Outcome, &["winner", "loser"], true, |scene| {
-            scene.lie("winner", |claims, line| {
-                let won = claims.lines[line].record.outcome.clone();
-                claims.lines[line].record.outcome = claims.lines[line + 1].record.outcome.clone();
-                claims.lines[line + 1].record.outcome = won;
+        forgery("two outcomes swapped", Outcome, &["winner", "loser"], true, |history| {
+            history.forge("winner", |claims, line| {
+                let winner_outcome = claims.transactions[line].record.outcome.clone();
+                claims.transactions[line].record.outcome = claims.transactions[line + 1].record.outcome.clone();
+                claims.transactions[line + 1].record.outcome = winner_outcome;
             })
         }),
-        lie("both spenders of one output committed", Outcome, &["loser", "winner"], true, |scene| {
-            scene.committed("loser")
+        forgery("both spenders of one output committed", Outcome, &["loser", "winner"], true, |history| {
+            history.forge_commit("loser")
         }),
-        lie("the wrong spender won", Outcome, &["winner", "loser"], true, |scene| {
-            let (output, winner) = (scene.output("usd", 0), scene.id("loser"));
-            scene.lie("winner", |claims, line| {
+        forgery("the wrong spender won", Outcome, &["winner", "loser"], true, |history| {
+            let (output, winner) = (history.output("usd", 0), history.id("loser"));
+            history.forge("winner", |claims, line| {
                 let reason = Rejection::InputSpent { input: 0, output, winner };
-                claims.lines[line].record.outcome = RecordedOutcome::Rejected(reason);
-                claims.lines[line + 1].record.outcome = RecordedOutcome::Committed { chosen: Vec::new() };
+                claims.transactions[line].record.outcome = RecordedOutcome::Rejected(reason);
+                claims.transactions[line + 1].record.outcome = RecordedOutcome::Committed { chosen: Vec::new() };
             })
         }),
-        lie("spending an output that was never created", Outcome, &["last*"], true, |scene| {
-            let mut never = scene.names["euros"].clone();
-            never.body.nonce = 99;
-            scene.replaced_by(
+        forgery("spending an output that was never created", Outcome, &["last*"], true, |history| {
+            let mut never_submitted = history.transactions_by_name["euros"].clone();
+            never_submitted.body.nonce = 99;
+            history.replaced_by(
                 "last",
-                TransactionDraft::signed_by(&["bob"]).spend(&never, 0).pay("bob", 50, "EUR").sign(34),
+                TransactionDraft::signed_by(&["bob"]).spend(&never_submitted, 0).pay("bob", 50, "EUR").sign(34),
             )
         }),
-        lie("spending before the creation", Outcome, &["chained", "winner"], true, |scene| {
-            scene.lie("winner", |claims, line| claims.lines.swap(line, line + 2))
+        forgery("spending before the creation", Outcome, &["chained", "winner"], true, |history| {
+            history.forge("winner", |claims, line| claims.transactions.swap(line, line + 2))
         }),
-        lie("spending from a rejected creator", Outcome, &["orphan", "loser"], true, |scene| {
-            scene.committed("orphan")
+        forgery("spending from a rejected creator", Outcome, &["orphan", "loser"], true, |history| {
+            history.forge_commit("orphan")
         }),
-        lie("a committed transaction reported rejected", Outcome, &["chained"], true, |scene| {
-            let (output, winner) = (scene.output("winner", 0), scene.id("orphan"));
-            scene.rejected("chained", Rejection::InputSpent { input: 0, output, winner })
+        forgery("a committed transaction reported rejected", Outcome, &["chained"], true, |history| {
+            let (output, winner) = (history.output("winner", 0), history.id("orphan"));
+            history.forge_rejection("chained", Rejection::InputSpent { input: 0, output, winner })
         }),
-        lie("a rejection that names the wrong input", Outcome, &["loser"], true, |scene| {
-            let (output, winner) = (scene.output("usd", 0), scene.id("winner"));
-            scene.rejected("loser", Rejection::InputSpent { input: 1, output, winner })
+        forgery("a rejection that names the wrong input", Outcome, &["loser"], true, |history| {
+            let (output, winner) = (history.output("usd", 0), history.id("winner"));
+            history.forge_rejection("loser", Rejection::InputSpent { input: 1, output, winner })
         }),
-        lie("a rejection that names the wrong winner", Outcome, &["loser", "winner"], true, |scene| {
-            let (output, winner) = (scene.output("usd", 0), scene.id("chained"));
-            scene.rejected("loser", Rejection::InputSpent { input: 0, output, winner })
+        forgery("a rejection that names the wrong winner", Outcome, &["loser", "winner"], true, |history| {
+            let (output, winner) = (history.output("usd", 0), history.id("chained"));
+            history.forge_rejection("loser", Rejection::InputSpent { input: 0, output, winner })
         }),
-        lie("spent said to be unknown", Outcome, &["loser", "winner"], true, |scene| {
-            scene.rejected("loser", Rejection::InputUnknown { input: 0, output: scene.output("usd", 0) })
+        forgery("spent said to be unknown", Outcome, &["loser", "winner"], true, |history| {
+            history.forge_rejection("loser", Rejection::InputUnknown { input: 0, output: history.output("usd", 0) })
         }),
     ]
 }
 
 /// Forgeries of a transaction's timing, or of the output states that it read.
-fn about_observations() -> Vec<Forgery> {
+fn observation_forgeries() -> Vec<Forgery> {
     vec![
-        lie("order against real time", RealTime, &["chained", "loser"], true, |scene| {
-            scene.chunk_with("chained", |chunk, entry| {
+        forgery("order against real time", RealTime, &["chained", "loser"], true, |history| {
+            history.forge_chunk("chained", |chunk, entry| {
                 // Claim that this transaction responded before its predecessor in the log was invoked.
-                let place = chunk.entries[entry - 1].sequence;
-                chunk.entries[entry - 1].invoked = place;
-                chunk.entries[entry].responded = Some(Sequence::new(place.get() - 1));
+                let position = chunk.entries[entry - 1].sequence;
+                chunk.entries[entry - 1].invoked = position;
+                chunk.entries[entry].responded = Some(Sequence::new(position.get() - 1));
                 forger::recompute_commitments(chunk);
             })
         }),
-        lie("an observation of something else", Observation, &["chained"], true, |scene| {
-            scene.chunk_with("chained", |chunk, entry| chunk.entries[entry].observations[0] = Some(Fate::Absent))
+        forgery("an observation of something else", Observation, &["chained"], true, |history| {
+            history.forge_chunk("chained", |chunk, entry| chunk.entries[entry].observations[0] = Some(Fate::Absent))
         }),
-        lie("a forged read: another creator's place", Observation, &["chained"], true, |scene| {
-            scene.chunk_with("chained", |chunk, entry| {
+        forgery("a forged read: another creator's place", Observation, &["chained"], true, |history| {
+            history.forge_chunk("chained", |chunk, entry| {
                 chunk.entries[entry].observations[0] = Some(Fate::Live { created_at: Sequence::new(0) });
             })
         }),
@@ -132,238 +132,269 @@ fn about_observations() -> Vec<Forgery> {
 }
 
 /// Forgeries that report a transaction as committed although it breaks a ledger rule.
-fn about_rules() -> Vec<Forgery> {
+fn rule_forgeries() -> Vec<Forgery> {
     vec![
-        lie("value created", Conservation, &["last*"], true, |scene| {
-            scene.last(|draft| draft.pay("bob", 51, "EUR"))
+        forgery("value created", Conservation, &["last*"], true, |history| {
+            history.replace_last(|draft| draft.pay("bob", 51, "EUR"))
         }),
-        lie("value destroyed", Conservation, &["last*"], true, |scene| {
-            scene.last(|draft| draft.pay("bob", 49, "EUR"))
+        forgery("value destroyed", Conservation, &["last*"], true, |history| {
+            history.replace_last(|draft| draft.pay("bob", 49, "EUR"))
         }),
-        lie("another asset's value used", Conservation, &["last*"], true, |scene| {
-            scene.last(|draft| draft.pay("bob", 50, "USD"))
+        forgery("another asset's value used", Conservation, &["last*"], true, |history| {
+            history.replace_last(|draft| draft.pay("bob", 50, "USD"))
         }),
-        lie("minting by overflow", Conservation, &["last*"], true, |scene| {
-            scene.last(|draft| draft.pay("bob", i128::MAX, "EUR").pay("bob", i128::MAX, "EUR").pay("bob", 52, "EUR"))
-        }),
-        lie("a negative constrained position", Constraint, &["last*"], true, |scene| {
-            scene.last(|draft| draft.pay("bob", 60, "EUR").pay("bob", -10, "EUR"))
-        }),
-        lie("a bookkeeping pair without its grant", Constraint, &["late booking*"], true, |scene| {
-            let draft = TransactionDraft::signed_by(&["carol"]).pay("carol", 5, "USD").pay("carol", -5, "USD");
-            scene.replaced_by("late booking", draft.sign(20))
-        }),
-        lie("a bookkeeping pair after the revocation", Outcome, &["late booking", "revocation"], true, |scene| {
-            scene.committed("late booking")
-        }),
-        lie("an allocation returned twice", Outcome, &["again", "returned"], true, |scene| {
-            scene.committed("again")
-        }),
-        lie("an allocation settled after its expiry", Outcome, &["late settlement"], true, |scene| {
-            scene.lie("late settlement", |claims, line| {
-                claims.lines[line].record.outcome = RecordedOutcome::Committed { chosen: Vec::new() };
+        forgery("minting by overflow", Conservation, &["last*"], true, |history| {
+            history.replace_last(|draft| {
+                draft.pay("bob", i128::MAX, "EUR").pay("bob", i128::MAX, "EUR").pay("bob", 52, "EUR")
             })
         }),
-        lie("an allocation settled under other terms", Admission, &["settlement*"], true, |scene| {
-            let other = terms(77);
-            let draft = TransactionDraft::signed_by(&["bob"]).unlock(&scene.names["proposal"], 0, Unlock::Settle);
-            let draft = draft.spend(&scene.names["eur"], 0).pay("bob", 40, "USD").pay("alice", 50, "EUR");
-            scene.replaced_by("settlement", draft.reveal(TermsAction::Settle, &other).sign(17))
+        forgery("a negative constrained position", Constraint, &["last*"], true, |history| {
+            history.replace_last(|draft| draft.pay("bob", 60, "EUR").pay("bob", -10, "EUR"))
         }),
-        lie("a silent party paid less than its due", Admission, &["settlement*"], true, |scene| {
-            let draft = TransactionDraft::signed_by(&["bob"]).unlock(&scene.names["proposal"], 0, Unlock::Settle);
+        forgery("a bookkeeping pair without its grant", Constraint, &["late booking*"], true, |history| {
+            let draft = TransactionDraft::signed_by(&["carol"]).pay("carol", 5, "USD").pay("carol", -5, "USD");
+            history.replaced_by("late booking", draft.sign(20))
+        }),
+        forgery(
+            "a bookkeeping pair after the revocation",
+            Outcome,
+            &["late booking", "revocation"],
+            true,
+            |history| history.forge_commit("late booking"),
+        ),
+        forgery("an allocation returned twice", Outcome, &["again", "returned"], true, |history| {
+            history.forge_commit("again")
+        }),
+        forgery("an allocation settled after its expiry", Outcome, &["late settlement"], true, |history| {
+            history.forge("late settlement", |claims, line| {
+                claims.transactions[line].record.outcome = RecordedOutcome::Committed { chosen: Vec::new() };
+            })
+        }),
+        forgery("an allocation settled under other terms", Admission, &["settlement*"], true, |history| {
+            let other_terms = terms(77);
+            let draft = TransactionDraft::signed_by(&["bob"]).unlock(
+                &history.transactions_by_name["proposal"],
+                0,
+                Unlock::Settle,
+            );
             let draft =
-                draft.spend(&scene.names["eur"], 0).pay("bob", 40, "USD").pay("alice", 49, "EUR").pay("bob", 1, "EUR");
-            scene.replaced_by("settlement", draft.reveal(TermsAction::Settle, &terms(1)).sign(17))
+                draft.spend(&history.transactions_by_name["eur"], 0).pay("bob", 40, "USD").pay("alice", 50, "EUR");
+            history.replaced_by("settlement", draft.reveal(TermsAction::Settle, &other_terms).sign(17))
         }),
-        lie("a right that nobody signed for", Admission, &["last*"], true, |scene| {
-            let draft = TransactionDraft::signed_by(&["carol"]).spend(&scene.names["euros"], 0);
-            scene.replaced_by("last", draft.pay("carol", 50, "EUR").sign(34))
+        forgery("a silent party paid less than its due", Admission, &["settlement*"], true, |history| {
+            let draft = TransactionDraft::signed_by(&["bob"]).unlock(
+                &history.transactions_by_name["proposal"],
+                0,
+                Unlock::Settle,
+            );
+            let draft = draft
+                .spend(&history.transactions_by_name["eur"], 0)
+                .pay("bob", 40, "USD")
+                .pay("alice", 49, "EUR")
+                .pay("bob", 1, "EUR");
+            history.replaced_by("settlement", draft.reveal(TermsAction::Settle, &terms(1)).sign(17))
+        }),
+        forgery("a right that nobody signed for", Admission, &["last*"], true, |history| {
+            let draft = TransactionDraft::signed_by(&["carol"]).spend(&history.transactions_by_name["euros"], 0);
+            history.replaced_by("last", draft.pay("carol", 50, "EUR").sign(34))
         }),
     ]
 }
 
 /// Forgeries in which a logged transaction has an invalid signature. Heads and outcomes are unchanged.
-fn about_signatures() -> Vec<Forgery> {
+fn signature_forgeries() -> Vec<Forgery> {
     vec![
-        lie("a payment signed by another key than the owner's", Admission, &["winner"], false, |scene| {
-            resigned(scene, "winner", |transaction| key("carol").sign_transaction(&transaction.body))
+        forgery("a payment signed by another key than the owner's", Admission, &["winner"], false, |history| {
+            with_replaced_signature(history, "winner", |transaction| key("carol").sign_transaction(&transaction.body))
         }),
-        lie("a signature with one bit changed", Admission, &["last"], false, |scene| {
-            resigned(scene, "last", |transaction| {
+        forgery("a signature with one bit changed", Admission, &["last"], false, |history| {
+            with_replaced_signature(history, "last", |transaction| {
                 let mut bytes = *transaction.signatures[0].as_bytes();
                 bytes[40] ^= 1;
                 Signature::from_bytes(bytes)
             })
         }),
-        lie("the owner's signature of another transaction", Admission, &["proposal"], false, |scene| {
-            resigned(scene, "proposal", |_| scene.names["winner"].signatures[0])
+        forgery("the owner's signature of another transaction", Admission, &["proposal"], false, |history| {
+            with_replaced_signature(history, "proposal", |_| history.transactions_by_name["winner"].signatures[0])
         }),
-        lie("a forged signature on a rejected transaction", Admission, &["loser"], false, |scene| {
-            resigned(scene, "loser", |_| Signature::from_bytes([0; 64]))
+        forgery("a forged signature on a rejected transaction", Admission, &["loser"], false, |history| {
+            with_replaced_signature(history, "loser", |_| Signature::from_bytes([0; 64]))
         }),
-        lie("a member of a group that was signed outside of it", Admission, &["whole two"], false, |scene| {
-            resigned(scene, "whole two", |transaction| {
+        forgery("a member of a group that was signed outside of it", Admission, &["whole two"], false, |history| {
+            with_replaced_signature(history, "whole two", |transaction| {
                 key("bob").sign_transaction(&ledger::Body { atomic: None, ..transaction.body.clone() })
             })
         }),
-        lie("a forged signature in a group that failed", Admission, &["failed one"], false, |scene| {
-            resigned(scene, "failed one", |transaction| key("bob").sign_transaction(&transaction.body))
+        forgery("a forged signature in a group that failed", Admission, &["failed one"], false, |history| {
+            with_replaced_signature(history, "failed one", |transaction| key("bob").sign_transaction(&transaction.body))
         }),
     ]
 }
 
 /// Returns the genuine history with the first signature of the transaction `name` replaced.
-fn resigned(scene: &SampleHistory, name: &str, signature: impl FnOnce(&Transaction) -> Signature) -> Vec<Chunk> {
-    scene.chunk_with(name, |chunk, entry| {
-        let mut transaction = scene.names[name].clone();
+fn with_replaced_signature(
+    history: &SampleHistory,
+    name: &str,
+    signature: impl FnOnce(&Transaction) -> Signature,
+) -> Vec<Chunk> {
+    history.forge_chunk(name, |chunk, entry| {
+        let mut transaction = history.transactions_by_name[name].clone();
         transaction.signatures[0] = signature(&transaction);
         chunk.entries[entry].received = ReceivedTransaction::from(transaction);
     })
 }
 
 /// Forgeries that omit, repeat or reorder transactions, or add transactions that do not belong in the log.
-fn about_order() -> Vec<Forgery> {
+fn log_forgeries() -> Vec<Forgery> {
     vec![
-        lie("a missing transaction", Commitment, &[], false, |scene| {
-            scene.lie_under_the_real_head("last", |claims, line| drop(claims.lines.remove(line)))
+        forgery("a missing transaction", Commitment, &[], false, |history| {
+            history.forge_under_real_head("last", |claims, line| drop(claims.transactions.remove(line)))
         }),
-        lie("a missing transaction, leaving a gap", Order, &["chained"], false, |scene| {
-            scene.chunk_with("chained", |chunk, entry| drop(chunk.entries.remove(entry - 1)))
+        forgery("a missing transaction, leaving a gap", Order, &["chained"], false, |history| {
+            history.forge_chunk("chained", |chunk, entry| drop(chunk.entries.remove(entry - 1)))
         }),
-        lie("a repeated transaction", Order, &["last"], true, |scene| {
-            scene.lie("last", |claims, line| {
-                let repeated: TransactionClaims = claims.lines[line].clone();
-                claims.lines.push(repeated);
+        forgery("a repeated transaction", Order, &["last"], true, |history| {
+            history.forge("last", |claims, line| {
+                let repeated: TransactionClaims = claims.transactions[line].clone();
+                claims.transactions.push(repeated);
             })
         }),
-        lie("a grant given twice by one transaction", Order, &["grant"], true, |scene| {
-            let (_, place) = scene.place("grant");
-            let mut chunks = scene.lie("grant", |claims, line| {
-                let repeated: TransactionClaims = claims.lines[line].clone();
-                claims.lines.push(repeated);
+        forgery("a grant given twice by one transaction", Order, &["grant"], true, |history| {
+            let (_, position) = history.locate("grant");
+            let mut chunks = history.forge("grant", |claims, line| {
+                let repeated: TransactionClaims = claims.transactions[line].clone();
+                claims.transactions.push(repeated);
             });
             // Mark the output as unspent since the first occurrence, so that only the repetition reveals the forgery.
-            let (first, output) = (Sequence::new(u64::try_from(place).unwrap()), scene.output("grant", 0));
+            let (first, output) = (Sequence::new(u64::try_from(position).unwrap()), history.output("grant", 0));
             let last = chunks.last_mut().unwrap();
             let touched = last.touched.iter_mut().find(|touched| touched.id == output).unwrap();
             touched.after = Fate::Live { created_at: first };
             forger::recompute_commitments(last);
             chunks
         }),
-        lie("a transaction that is valid for longer than may be", Admission, &["last*"], true, |scene| {
-            let mut body =
-                TransactionDraft::signed_by(&["bob"]).spend(&scene.names["euros"], 0).pay("bob", 50, "EUR").body(34);
+        forgery("a transaction that is valid for longer than may be", Admission, &["last*"], true, |history| {
+            let mut body = TransactionDraft::signed_by(&["bob"])
+                .spend(&history.transactions_by_name["euros"], 0)
+                .pay("bob", 50, "EUR")
+                .body(34);
             body.valid_until = LogTime::from_unix_millis(3 * Limits::V1.validity_ms_max);
-            scene.replaced_by("last", sign(body, &["bob"]))
+            history.replaced_by("last", sign(body, &["bob"]))
         }),
-        lie("a transaction of another ledger", Admission, &["last*"], true, |scene| {
-            let mut body =
-                TransactionDraft::signed_by(&["bob"]).spend(&scene.names["euros"], 0).pay("bob", 50, "EUR").body(34);
+        forgery("a transaction of another ledger", Admission, &["last*"], true, |history| {
+            let mut body = TransactionDraft::signed_by(&["bob"])
+                .spend(&history.transactions_by_name["euros"], 0)
+                .pay("bob", 50, "EUR")
+                .body(34);
             body.cluster = ClusterId::of_name("another");
-            scene.replaced_by("last", sign(body, &["bob"]))
+            history.replaced_by("last", sign(body, &["bob"]))
         }),
-        lie("a transaction that the log does not have", Commitment, &[], false, |scene| {
-            let foreign =
-                TransactionDraft::signed_by(&["bob"]).spend(&scene.names["euros"], 0).pay("carol", 50, "EUR").sign(35);
+        forgery("a transaction that the log does not have", Commitment, &[], false, |history| {
+            let foreign = TransactionDraft::signed_by(&["bob"])
+                .spend(&history.transactions_by_name["euros"], 0)
+                .pay("carol", 50, "EUR")
+                .sign(35);
             let received = ReceivedTransaction::from(foreign);
-            scene.lie_under_the_real_head("last", |claims, line| {
-                claims.lines[line].record.transaction = received.id();
-                claims.lines[line].received = received;
+            history.forge_under_real_head("last", |claims, line| {
+                claims.transactions[line].record.transaction = received.id();
+                claims.transactions[line].received = received;
             })
         }),
-        lie("transactions reordered inside a chunk", Commitment, &[], false, |scene| {
-            scene.lie_under_the_real_head("last", |claims, line| claims.lines.swap(line, line - 1))
+        forgery("transactions reordered inside a chunk", Commitment, &[], false, |history| {
+            history.forge_under_real_head("last", |claims, line| claims.transactions.swap(line, line - 1))
         }),
     ]
 }
 
 /// Forgeries in which chunks are inconsistent with each other or with the heads.
-fn about_chunks() -> Vec<Forgery> {
+fn chunk_forgeries() -> Vec<Forgery> {
     vec![
-        lie("chunks reordered", Composition, &[], false, |scene| {
-            let mut chunks = scene.honest();
+        forgery("chunks reordered", Composition, &[], false, |history| {
+            let mut chunks = history.honest_chunks();
             chunks.swap(2, 3);
             chunks
         }),
-        lie("a chunk dropped", Composition, &[], false, |scene| {
-            let mut chunks = scene.honest();
+        forgery("a chunk dropped", Composition, &[], false, |history| {
+            let mut chunks = history.honest_chunks();
             chunks.remove(2);
             chunks
         }),
-        lie("a chunk repeated", Composition, &[], false, |scene| {
-            let mut chunks = scene.honest();
+        forgery("a chunk repeated", Composition, &[], false, |history| {
+            let mut chunks = history.honest_chunks();
             let repeated = chunks[2].clone();
             chunks.insert(2, repeated);
             chunks
         }),
-        lie("a stale frontier", Composition, &[], false, |scene| {
-            let mut chunks = scene.honest();
+        forgery("a stale frontier", Composition, &[], false, |history| {
+            let mut chunks = history.honest_chunks();
             chunks[3].before = chunks[2].before;
             chunks
         }),
-        lie("a foreign frontier after", Commitment, &[], false, |scene| {
-            let mut chunks = scene.honest();
+        forgery("a foreign frontier after", Commitment, &[], false, |history| {
+            let mut chunks = history.honest_chunks();
             chunks[2].after.unspent = chunks[1].after.unspent;
             chunks
         }),
-        lie("a head of other outcomes", Commitment, &[], false, |scene| {
-            let mut chunks = scene.honest();
+        forgery("a head of other outcomes", Commitment, &[], false, |history| {
+            let mut chunks = history.honest_chunks();
             let head = chunks[1].head.unwrap();
             let last = chunks.last_mut().unwrap();
             last.head = Some(ledger::Head { log_root: head.log_root, ..last.head.unwrap() });
             chunks
         }),
-        lie("an epoch that nobody began", Commitment, &[], false, |scene| {
-            let mut chunks = scene.honest();
+        forgery("an epoch that nobody began", Commitment, &[], false, |history| {
+            let mut chunks = history.honest_chunks();
             let last = chunks.last_mut().unwrap();
             last.head = Some(ledger::Head { epoch: 1, ..last.head.unwrap() });
             last.after.epoch = 1;
             chunks
         }),
-        lie("a part of a batch at another log time", Composition, &[], false, |scene| {
-            let mut chunks = scene.honest();
-            let inside = chunks.iter().position(|chunk| chunk.before.standing == Standing::InsideBatch).unwrap();
-            chunks[inside].log_time = LogTime::from_unix_millis(chunks[inside].log_time.unix_millis() + 1);
+        forgery("a part of a batch at another log time", Composition, &[], false, |history| {
+            let mut chunks = history.honest_chunks();
+            let mid_batch_chunk =
+                chunks.iter().position(|chunk| chunk.before.standing == Standing::InsideBatch).unwrap();
+            chunks[mid_batch_chunk].log_time =
+                LogTime::from_unix_millis(chunks[mid_batch_chunk].log_time.unix_millis() + 1);
             chunks
         }),
     ]
 }
 
 /// Forgeries of the states of outputs before or after a chunk.
-fn about_states() -> Vec<Forgery> {
+fn state_forgeries() -> Vec<Forgery> {
     vec![
-        lie("an output told live before its creation", PreState, &["winner", "chained"], true, |scene| {
-            let mut chunks = scene.committed("loser");
-            let at = chunks.iter().position(|chunk| chunk.entries.iter().any(|entry| entry.id() == scene.id("winner")));
-            chunks.truncate(at.unwrap());
-            let mut forged = scene.chunk_with("chained", |_, _| {}).pop().unwrap();
-            let output = scene.output("winner", 0);
+        forgery("an output told live before its creation", PreState, &["winner", "chained"], true, |history| {
+            let mut chunks = history.forge_commit("loser");
+            let winner_chunk =
+                chunks.iter().position(|chunk| chunk.entries.iter().any(|entry| entry.id() == history.id("winner")));
+            chunks.truncate(winner_chunk.unwrap());
+            let mut forged = history.forge_chunk("chained", |_, _| {}).pop().unwrap();
+            let output = history.output("winner", 0);
             let touched = forged.touched.iter_mut().find(|touched| touched.id == output).unwrap();
             touched.before = Fate::Live { created_at: Sequence::new(0) };
             forger::recompute_commitments(&mut forged);
             chunks.push(forged);
             chunks
         }),
-        lie("a forged read across batches", PreState, &["returned"], false, |scene| {
-            scene.chunk_with("last", |chunk, _| {
+        forgery("a forged read across batches", PreState, &["returned"], false, |history| {
+            history.forge_chunk("last", |chunk, _| {
                 let output = chunk.touched.iter_mut().find(|touched| touched.before.is_live()).unwrap();
                 output.before = Fate::Live { created_at: Sequence::new(1) };
                 let consumer = chunk.entries.iter_mut().flat_map(|entry| &mut entry.observations);
                 consumer.for_each(|observation| *observation = None);
             })
         }),
-        lie("a wrong state after", PostState, &["last"], true, |scene| {
-            scene.chunk_with("last", |chunk, entry| {
+        forgery("a wrong state after", PostState, &["last"], true, |history| {
+            history.forge_chunk("last", |chunk, entry| {
                 let id = chunk.entries[entry].id();
-                let own = chunk.touched.iter_mut().find(|touched| touched.origin.transaction == id).unwrap();
-                own.after = Fate::Absent;
+                let created_output = chunk.touched.iter_mut().find(|touched| touched.origin.transaction == id).unwrap();
+                created_output.after = Fate::Absent;
                 forger::recompute_commitments(chunk);
             })
         }),
-        lie("an output that nobody names changed", PostState, &[], true, |scene| {
-            scene.chunk_with("last", |chunk, _| {
-                let (origin, contract) = output(&scene.names["settlement"], 0);
+        forgery("an output that nobody names changed", PostState, &[], true, |history| {
+            history.forge_chunk("last", |chunk, _| {
+                let (origin, contract) = output(&history.transactions_by_name["settlement"], 0);
                 let before = Fate::Live { created_at: Sequence::new(13) };
                 let touched =
                     checker::Touched { id: origin.output_id(&contract), origin, contract, before, after: Fate::Absent };
@@ -371,8 +402,8 @@ fn about_states() -> Vec<Forgery> {
                 forger::recompute_commitments(chunk);
             })
         }),
-        lie("a created output left out", Completeness, &["last"], true, |scene| {
-            scene.chunk_with("last", |chunk, entry| {
+        forgery("a created output left out", Completeness, &["last"], true, |history| {
+            history.forge_chunk("last", |chunk, entry| {
                 let id = chunk.entries[entry].id();
                 chunk.touched.retain(|touched| touched.origin.transaction != id);
                 forger::recompute_commitments(chunk);
@@ -382,38 +413,40 @@ fn about_states() -> Vec<Forgery> {
 }
 
 /// Forgeries in which an atomic group is split, or is rejected for a false reason.
-fn about_groups() -> Vec<Forgery> {
+fn group_forgeries() -> Vec<Forgery> {
     vec![
-        lie("half a group", Group, &["whole two"], true, |scene| {
-            scene.lie("whole one", |claims, line| drop(claims.lines.remove(line)))
+        forgery("half a group", Group, &["whole two"], true, |history| {
+            history.forge("whole one", |claims, line| drop(claims.transactions.remove(line)))
         }),
-        lie("half of a group committed", Outcome, &["failed one"], true, |scene| scene.committed("failed one")),
-        lie("a group blamed on the wrong member", Group, &["failed one"], true, |scene| {
-            let (output, winner) = (scene.output("chained", 0), scene.id("whole one"));
-            scene.lie("failed one", |claims, line| {
+        forgery("half of a group committed", Outcome, &["failed one"], true, |history| {
+            history.forge_commit("failed one")
+        }),
+        forgery("a group blamed on the wrong member", Group, &["failed one"], true, |history| {
+            let (output, winner) = (history.output("chained", 0), history.id("whole one"));
+            history.forge("failed one", |claims, line| {
                 let reason = Rejection::InputSpent { input: 0, output, winner };
-                let others = Rejection::GroupMemberRejected { member: 0, code: 206 };
-                claims.lines[line].record.outcome = RecordedOutcome::Rejected(reason);
-                claims.lines[line + 1].record.outcome = RecordedOutcome::Rejected(others);
+                let group_rejection = Rejection::GroupMemberRejected { member: 0, code: 206 };
+                claims.transactions[line].record.outcome = RecordedOutcome::Rejected(reason);
+                claims.transactions[line + 1].record.outcome = RecordedOutcome::Rejected(group_rejection);
             })
         }),
-        lie("a group member's reason with another number", Outcome, &["failed one"], true, |scene| {
-            scene.rejected("failed one", Rejection::GroupMemberRejected { member: 1, code: 205 })
+        forgery("a group member's reason with another number", Outcome, &["failed one"], true, |history| {
+            history.forge_rejection("failed one", Rejection::GroupMemberRejected { member: 1, code: 205 })
         }),
-        lie("a group said to be barred that was not", Group, &["failed one"], true, |scene| {
-            scene.lie("failed one", |claims, line| {
+        forgery("a group said to be barred that was not", Group, &["failed one"], true, |history| {
+            history.forge("failed one", |claims, line| {
                 let barred = RecordedOutcome::Rejected(Rejection::GroupMemberSequenced { member: 0 });
-                claims.lines[line].record.outcome = barred.clone();
-                claims.lines[line + 1].record.outcome = barred;
+                claims.transactions[line].record.outcome = barred.clone();
+                claims.transactions[line + 1].record.outcome = barred;
             })
         }),
     ]
 }
 
 /// Forgeries that present evidence from another ledger.
-fn about_the_ledger() -> Vec<Forgery> {
-    vec![lie("evidence of another ledger", Composition, &[], true, |scene| {
-        let mut chunks = scene.honest();
+fn foreign_ledger_forgeries() -> Vec<Forgery> {
+    vec![forgery("evidence of another ledger", Composition, &[], true, |history| {
+        let mut chunks = history.honest_chunks();
         chunks[2].cluster = ClusterId::of_name("another");
         chunks
     })]

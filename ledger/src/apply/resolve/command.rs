@@ -2,7 +2,7 @@
 //! cover the payment.
 
 use crate::asset::AssetType;
-use crate::check::{command_legs, command_owes};
+use crate::check::{amounts_owed, command_legs};
 use crate::contract::{Contract, Position};
 use crate::effects::created_outputs;
 use crate::identifier::{OutputId, Party, TransactionId};
@@ -15,20 +15,20 @@ use super::ResolveError;
 use super::holdings::SpendablePositions;
 
 /// Chooses the positions that a command consumes, at most `inputs_max` of them.
-pub(super) fn choose(
+pub(super) fn select_inputs(
     view: &dyn LedgerView,
     holdings: &mut SpendablePositions,
     command: &Command,
     inputs_max: usize,
 ) -> Result<Vec<LiveOutput>, ResolveError> {
     let mut chosen = Vec::new();
-    for (owner, needed) in command_owes(command)? {
-        cover(view, holdings, owner, needed, inputs_max, &mut chosen)?;
+    for (owner, needed) in amounts_owed(command)? {
+        cover_amount(view, holdings, owner, needed, inputs_max, &mut chosen)?;
     }
     Ok(chosen)
 }
 
-fn cover(
+fn cover_amount(
     view: &dyn LedgerView,
     holdings: &mut SpendablePositions,
     owner: (Party, AssetType),
@@ -38,17 +38,17 @@ fn cover(
 ) -> Result<(), ResolveError> {
     let (party, asset) = owner;
     // Count the shortfall down, which cannot overflow. Summing the positions could.
-    let mut missing = needed;
+    let mut shortfall = needed;
     let mut last = None;
-    while missing.is_positive() {
+    while shortfall.is_positive() {
         let Some(position) = holdings.next_after(view, &owner, last)? else {
-            let available = needed.checked_sub(missing).ok_or(Rejection::Overflow { asset })?;
+            let available = needed.checked_sub(shortfall).ok_or(Rejection::Overflow { asset })?;
             return Err(Rejection::InsufficientFunds { party, asset, available }.into());
         };
         if chosen.len() >= inputs_max {
             return Err(Rejection::TooFragmented { party, asset }.into());
         }
-        missing = missing.checked_sub(quantity_of(&position)).ok_or(Rejection::Overflow { asset })?;
+        shortfall = shortfall.checked_sub(quantity_of(&position)).ok_or(Rejection::Overflow { asset })?;
         assert!(last < Some(position.id), "positions are chosen in ascending order, so each at most once");
         last = Some(position.id);
         chosen.push(position);
@@ -65,11 +65,11 @@ pub(in crate::apply) fn outputs(
     let position = |owner, asset, quantity| Contract::Position(Position { asset, owner, quantity });
     let mut contracts: Vec<Contract> =
         command_legs(command).iter().map(|leg| position(leg.receiver, leg.asset, leg.quantity)).collect();
-    for ((payer, asset), needed) in command_owes(command)? {
+    for ((payer, asset), needed) in amounts_owed(command)? {
         let funds =
             chosen.iter().filter(|output| output.contract.holder() == payer && output.contract.asset() == asset);
-        let missing = funds.map(quantity_of).try_fold(needed, Quantity::checked_sub);
-        let change = missing.and_then(|missing| Quantity::ZERO.checked_sub(missing));
+        let shortfall = funds.map(quantity_of).try_fold(needed, Quantity::checked_sub);
+        let change = shortfall.and_then(|shortfall| Quantity::ZERO.checked_sub(shortfall));
         let change = change.ok_or(Rejection::Overflow { asset })?;
         if change.is_negative() {
             return Err(Rejection::InsufficientFunds { party: payer, asset, available: Quantity::ZERO });

@@ -25,10 +25,10 @@ pub(super) struct SpendablePositions {
 /// positions too.
 #[derive(Default)]
 struct Holding {
-    live: BTreeMap<OutputId, LiveOutput>,
+    unspent: BTreeMap<OutputId, LiveOutput>,
     /// Outputs that the batch has consumed at least once. Reading further must not bring them back.
     consumed: BTreeSet<OutputId>,
-    horizon: ReadProgress,
+    read_progress: ReadProgress,
     positions_read: usize,
 }
 
@@ -46,7 +46,7 @@ impl SpendablePositions {
     pub(super) fn add(&mut self, output: LiveOutput) {
         if let Some(owner) = owner_of(&output) {
             let holding = self.by_owner.entry(owner).or_default();
-            holding.live.insert(output.id, output);
+            holding.unspent.insert(output.id, output);
         }
     }
 
@@ -54,7 +54,7 @@ impl SpendablePositions {
     pub(super) fn remove(&mut self, output: &LiveOutput) {
         if let Some(owner) = owner_of(output) {
             let holding = self.by_owner.entry(owner).or_default();
-            holding.live.remove(&output.id);
+            holding.unspent.remove(&output.id);
             holding.consumed.insert(output.id);
         }
     }
@@ -69,10 +69,10 @@ impl SpendablePositions {
         let holding = self.by_owner.entry(*owner).or_default();
         let start = after.map_or(Bound::Unbounded, Bound::Excluded);
         loop {
-            let next = holding.live.range((start, Bound::Unbounded)).next().map(|(_, output)| *output);
-            match (holding.horizon, next) {
+            let next = holding.unspent.range((start, Bound::Unbounded)).next().map(|(_, output)| *output);
+            match (holding.read_progress, next) {
                 (ReadProgress::Complete, next) => return Ok(next),
-                (ReadProgress::Through(horizon), Some(next)) if next.id <= horizon => return Ok(Some(next)),
+                (ReadProgress::Through(last_read), Some(next)) if next.id <= last_read => return Ok(Some(next)),
                 (ReadProgress::Through(_) | ReadProgress::NotStarted, _) => holding.read_further(view, owner)?,
             }
         }
@@ -83,13 +83,13 @@ impl Holding {
     fn read_further(&mut self, view: &dyn LedgerView, (owner, asset): &(Party, AssetType)) -> Result<(), ViewFault> {
         let limit = self.positions_read.saturating_mul(2).max(INITIAL_READ_LIMIT);
         let read = view.positions(owner, asset, limit)?;
-        self.horizon = match read.last() {
+        self.read_progress = match read.last() {
             Some(last) if read.len() >= limit => ReadProgress::Through(last.id),
             Some(_) | None => ReadProgress::Complete,
         };
         self.positions_read = limit;
         let unspent = read.into_iter().filter(|output| !self.consumed.contains(&output.id));
-        self.live.extend(unspent.map(|output| (output.id, output)));
+        self.unspent.extend(unspent.map(|output| (output.id, output)));
         Ok(())
     }
 }
@@ -159,7 +159,11 @@ mod tests {
         OwnerPositions(numbers.map(position).map(|output| (output.id, output)).collect())
     }
 
-    fn rest(holdings: &mut SpendablePositions, view: &OwnerPositions, mut after: Option<OutputId>) -> Vec<u8> {
+    fn remaining_positions(
+        holdings: &mut SpendablePositions,
+        view: &OwnerPositions,
+        mut after: Option<OutputId>,
+    ) -> Vec<u8> {
         let mut found = Vec::new();
         while let Ok(Some(next)) = holdings.next_after(view, &owner(), after) {
             found.extend(next.id.as_bytes().first());
@@ -178,7 +182,7 @@ mod tests {
         holdings.add(position(99));
         let mut expected: Vec<u8> = (0..100).map(|number| number * 2).chain([99, 151]).collect();
         expected.sort_unstable();
-        assert_eq!(rest(&mut holdings, &view, None), expected);
+        assert_eq!(remaining_positions(&mut holdings, &view, None), expected);
     }
 
     #[test]
@@ -186,29 +190,29 @@ mod tests {
         let view = state(0..60);
         let mut holdings = SpendablePositions::default();
         (20..60).for_each(|number| holdings.remove(&position(number)));
-        assert_eq!(rest(&mut holdings, &view, None), (0..20).collect::<Vec<_>>());
+        assert_eq!(remaining_positions(&mut holdings, &view, None), (0..20).collect::<Vec<_>>());
     }
 
     #[test]
-    fn a_consumption_that_was_undone_is_found_whether_read_before_or_after() {
+    fn a_restored_position_is_found_whether_or_not_it_was_already_read() {
         let view = state(0..60);
         let mut holdings = SpendablePositions::default();
         for number in [3, 50] {
             holdings.remove(&position(number));
             holdings.add(position(number));
         }
-        assert_eq!(rest(&mut holdings, &view, None), (0..60).collect::<Vec<_>>());
+        assert_eq!(remaining_positions(&mut holdings, &view, None), (0..60).collect::<Vec<_>>());
         for number in [3, 50] {
             holdings.remove(&position(number));
             holdings.add(position(number));
         }
-        assert_eq!(rest(&mut holdings, &view, Some(position(2).id)), (3..60).collect::<Vec<_>>());
+        assert_eq!(remaining_positions(&mut holdings, &view, Some(position(2).id)), (3..60).collect::<Vec<_>>());
     }
 
     #[test]
     fn positions_that_exactly_fill_the_first_read_are_all_found() {
         let view = state(0..16);
         let mut holdings = SpendablePositions::default();
-        assert_eq!(rest(&mut holdings, &view, None), (0..16).collect::<Vec<_>>());
+        assert_eq!(remaining_positions(&mut holdings, &view, None), (0..16).collect::<Vec<_>>());
     }
 }

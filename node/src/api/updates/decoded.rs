@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures::{Stream, StreamExt, stream};
-use ledger::books::{ChangeEvent, changes_of};
+use ledger::books::{ChangeEvent, derive_change_events};
 use ledger::view::LiveOutput;
 use ledger::{OutputId, Party};
 use proto::Problem;
@@ -61,12 +61,13 @@ impl DecodedBatch {
 
     fn derive_changes(&self) -> (Vec<ChangeEvent>, PartyIndex) {
         let Self { update, record, .. } = self;
-        let mut events = changes_of(&record.records, &update.created, update.consumed.iter().copied(), &update.events);
+        let mut events =
+            derive_change_events(&record.records, &update.created, update.consumed.iter().copied(), &update.events);
         for refund in events.iter_mut().filter(|it| it.event.legs.is_empty()) {
             let counterparties = Vec::from_iter(parties_of_refund(update, &refund.event).flatten());
             refund.add_parties(counterparties);
         }
-        let index = PartyIndex::of(
+        let index = PartyIndex::new(
             events.iter().map(|it| it.parties.iter().copied().map(Some).chain(parties_of_refund(update, &it.event))),
         );
         (events, index)
@@ -122,7 +123,7 @@ impl Api {
             });
             Ok::<_, StateFault>(audiences.collect())
         });
-        found.await.map_err(faults::state)
+        found.await.map_err(faults::from_state_fault)
     }
 
     /// Streams decoded batches in order, reading old batches ahead. Recent batches are shared and are decoded one at a
@@ -135,14 +136,14 @@ impl Api {
     ) -> impl Stream<Item = Result<Arc<DecodedBatch>, Problem>> {
         let recent = (newest + 1).saturating_sub(u64::from(RECENT_BATCHES)).min(last + 1).max(first);
         let old = stream::iter(first..recent).map(|number| self.decode(number)).buffered(READ_AHEAD_BATCHES);
-        old.chain(stream::iter(recent..=last).then(|number| self.cached(number)))
+        old.chain(stream::iter(recent..=last).then(|number| self.cached_batch(number)))
     }
 
-    pub(super) async fn cached(&self, number: u64) -> Result<Arc<DecodedBatch>, Problem> {
-        let cell = self.0.recent.cell(number);
+    pub(super) async fn cached_batch(&self, number: u64) -> Result<Arc<DecodedBatch>, Problem> {
+        let cell = self.0.recent_updates.cell(number);
         // only the task that decodes a batch evicts older ones
         let decode = || {
-            self.0.recent.evict_oldest();
+            self.0.recent_updates.evict_oldest();
             self.decode(number)
         };
         cell.get_or_try_init(decode).await.cloned()
@@ -153,10 +154,10 @@ impl Api {
         let state = Arc::clone(replica.state());
         let found = offload(replica.compute(), move || {
             let Some(record) = state.batch(number)? else { return Ok(None) };
-            let mut update = state.update_of(&record)?;
+            let mut update = state.update_from_record(&record)?;
             let consumed: BTreeSet<OutputId> = update.consumed.iter().map(|(output, _)| output.id).collect();
             update.created.retain(|output| !consumed.contains(&output.id));
-            let (index, is_private) = (BatchIndex::of(&update), state.is_private());
+            let (index, is_private) = (BatchIndex::new(&update), state.is_private());
             Ok(Some(Arc::new(DecodedBatch {
                 bytes_without_changes: approximate_bytes(&record, &update),
                 update,
@@ -167,6 +168,6 @@ impl Api {
                 changes: OnceCell::new(),
             })))
         });
-        found.await.map_err(faults::state)?.ok_or_else(|| Problem::position_unavailable(number + 1))
+        found.await.map_err(faults::from_state_fault)?.ok_or_else(|| Problem::position_unavailable(number + 1))
     }
 }

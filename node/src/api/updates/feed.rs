@@ -8,7 +8,7 @@ use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use ledger::{Head, Party};
 use proto::Problem;
 use tokio::sync::{Notify, watch};
@@ -33,7 +33,7 @@ pub(in crate::api) struct SharedFeed(Mutex<Weak<Feed>>);
 struct Feed {
     subscribers: Mutex<Subscribers>,
     /// The head of the last indexed batch. It changes only while `subscribers` is locked.
-    indexed: watch::Receiver<Head>,
+    indexed_head: watch::Receiver<Head>,
 }
 
 #[derive(Debug, Default)]
@@ -42,7 +42,7 @@ struct Subscribers {
     by_id: BTreeMap<u64, Subscriber>,
     by_topic: BTreeSet<(Topic, u64)>,
     /// The number of subscribers to [`UpdateContent::Changes`].
-    with_changes: usize,
+    change_subscriber_count: usize,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -59,7 +59,7 @@ struct Subscriber {
 
 impl Subscriber {
     fn add_pending(&mut self, batches: &RangeInclusive<u64>) {
-        let earlier = self.pending.as_ref().filter(|_| !is_planted(Flaw::SubscriberSkipsBatch));
+        let earlier = self.pending.as_ref().filter(|_| !is_injected(Flaw::SubscriberSkipsBatch));
         self.pending = Some(*earlier.unwrap_or(batches).start()..=*batches.end());
         self.notify.notify_one();
     }
@@ -68,11 +68,11 @@ impl Subscriber {
 impl Subscribers {
     /// Notifies the subscribers that `batches` concern, or all subscribers if a required index is missing.
     fn publish(&mut self, batches: &RangeInclusive<u64>, decoded: Option<&DecodedBatch>) {
-        let Some(decoded) = decoded.filter(|it| self.with_changes == 0 || it.changes.initialized()) else {
+        let Some(decoded) = decoded.filter(|it| self.change_subscriber_count == 0 || it.changes.initialized()) else {
             return self.by_id.values_mut().for_each(|subscriber| subscriber.add_pending(batches));
         };
-        let of_changes = decoded.changes.get().into_iter().flat_map(|(_, index)| index.parties());
-        for topic in decoded.index.parties().chain(of_changes).map(Topic::Party).chain([Topic::EveryBatch]) {
+        let changed_parties = decoded.changes.get().into_iter().flat_map(|(_, index)| index.parties());
+        for topic in decoded.index.parties().chain(changed_parties).map(Topic::Party).chain([Topic::EveryBatch]) {
             for (_, id) in self.by_topic.range((topic, 0)..=(topic, u64::MAX)) {
                 self.by_id.entry(*id).and_modify(|subscriber| subscriber.add_pending(batches));
             }
@@ -88,7 +88,7 @@ impl Feed {
 
 impl PermittedFilter {
     fn topics(&self) -> impl Iterator<Item = Topic> {
-        self.filter.index_keys().map(Topic::Party).chain(self.has_every_batch.then_some(Topic::EveryBatch))
+        self.filter.index_keys().map(Topic::Party).chain(self.sends_every_batch.then_some(Topic::EveryBatch))
     }
 }
 
@@ -98,16 +98,16 @@ pub(super) struct Subscription<'a> {
     id: u64,
     permitted: &'a PermittedFilter,
     notify: Arc<Notify>,
-    indexed: watch::Receiver<Head>,
+    indexed_head: watch::Receiver<Head>,
 }
 
 impl Subscription<'_> {
     /// Takes the batches that may concern this subscriber, up to the returned head. The first call returns all batches.
-    pub(super) fn take(&mut self) -> (Option<RangeInclusive<u64>>, Head) {
+    pub(super) fn take_pending(&mut self) -> (Option<RangeInclusive<u64>>, Head) {
         let mut subscribers = self.feed.subscribers();
         (
             subscribers.by_id.get_mut(&self.id).and_then(|it| it.pending.take()),
-            *self.indexed.borrow_and_update(),
+            *self.indexed_head.borrow_and_update(),
         )
     }
 
@@ -121,7 +121,7 @@ impl Subscription<'_> {
             if !delay.is_zero() {
                 sleep(delay).await;
             }
-            api.wait_for_more(&mut self.indexed).await
+            api.wait_for_stream_items(&mut self.indexed_head).await
         };
         // cancelling either branch loses nothing, because the pending range stays until it is taken
         tokio::select! {
@@ -136,7 +136,7 @@ impl Drop for Subscription<'_> {
     fn drop(&mut self) {
         let mut subscribers = self.feed.subscribers();
         subscribers.by_id.remove(&self.id);
-        subscribers.with_changes -= usize::from(self.permitted.filter.content == UpdateContent::Changes);
+        subscribers.change_subscriber_count -= usize::from(self.permitted.filter.content == UpdateContent::Changes);
         for topic in self.permitted.topics() {
             subscribers.by_topic.remove(&(topic, self.id));
         }
@@ -149,45 +149,52 @@ impl Api {
         let mut subscribers = feed.subscribers();
         let id = subscribers.next_id;
         subscribers.next_id += 1;
-        subscribers
-            .by_id
-            .insert(id, Subscriber { pending: Some(1..=feed.indexed.borrow().batch), notify: Arc::clone(&notify) });
+        subscribers.by_id.insert(
+            id,
+            Subscriber { pending: Some(1..=feed.indexed_head.borrow().batch), notify: Arc::clone(&notify) },
+        );
         subscribers.by_topic.extend(permitted.topics().map(|topic| (topic, id)));
-        subscribers.with_changes += usize::from(permitted.filter.content == UpdateContent::Changes);
+        subscribers.change_subscriber_count += usize::from(permitted.filter.content == UpdateContent::Changes);
         drop(subscribers);
-        Ok(Subscription { indexed: feed.indexed.clone(), feed, id, permitted, notify })
+        Ok(Subscription { indexed_head: feed.indexed_head.clone(), feed, id, permitted, notify })
     }
 
     /// Starts the feed if it is not running.
     fn feed(&self) -> Result<Arc<Feed>, Problem> {
         let mut shared = self.0.feed.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(feed) = shared.upgrade().filter(|feed| feed.indexed.has_changed().is_ok()) {
+        if let Some(feed) = shared.upgrade().filter(|feed| feed.indexed_head.has_changed().is_ok()) {
             return Ok(feed);
         }
         let heads = self.replica()?.watch_heads();
-        let (sender, indexed) = watch::channel(*heads.borrow());
-        let feed = Arc::new(Feed { subscribers: Mutex::default(), indexed });
+        let (sender, indexed_head) = watch::channel(*heads.borrow());
+        let feed = Arc::new(Feed { subscribers: Mutex::default(), indexed_head });
         *shared = Arc::downgrade(&feed);
         self.spawn(self.clone().index_batches(Weak::clone(&shared), heads, sender));
         Ok(feed)
     }
 
     /// Indexes new batches until the replica stops, or until the first batch after the last subscriber has left.
-    async fn index_batches(self, feed: Weak<Feed>, mut heads: watch::Receiver<Head>, indexed: watch::Sender<Head>) {
+    async fn index_batches(
+        self,
+        feed: Weak<Feed>,
+        mut heads: watch::Receiver<Head>,
+        indexed_head: watch::Sender<Head>,
+    ) {
         loop {
-            let next = indexed.borrow().batch + 1;
+            let next = indexed_head.borrow().batch + 1;
             let Ok(newest) = heads.wait_for(|head| head.batch >= next).await.map(|head| *head) else { return };
             let Some(feed) = feed.upgrade() else { return };
             // if the feed is far behind or a read fails, the subscribers read the batches themselves
-            let decoded = if newest.batch - next < RECENT_BATCHES.into() { self.cached(next).await.ok() } else { None };
-            let needs_changes = feed.subscribers().with_changes > 0;
+            let decoded =
+                if newest.batch - next < RECENT_BATCHES.into() { self.cached_batch(next).await.ok() } else { None };
+            let needs_changes = feed.subscribers().change_subscriber_count > 0;
             if let Some(decoded) = decoded.as_ref().filter(|_| needs_changes) {
                 drop(decoded.changes.get_or_try_init(|| self.changes(decoded)).await);
             }
             let head = decoded.as_ref().map_or(newest, |decoded| decoded.update.head);
             let mut subscribers = feed.subscribers();
             subscribers.publish(&(next..=head.batch), decoded.as_deref());
-            indexed.send_replace(head);
+            indexed_head.send_replace(head);
         }
     }
 }

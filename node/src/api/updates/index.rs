@@ -13,7 +13,7 @@ pub(super) struct PartyIndex(Vec<(Option<Party>, usize)>);
 
 impl PartyIndex {
     /// Builds the index from the parties of each item.
-    pub(super) fn of<P: IntoIterator<Item = Option<Party>>>(items: impl Iterator<Item = P>) -> Self {
+    pub(super) fn new<P: IntoIterator<Item = Option<Party>>>(items: impl Iterator<Item = P>) -> Self {
         let mut entries: Vec<_> = items
             .enumerate()
             .flat_map(|(position, parties)| parties.into_iter().map(move |party| (party, position)))
@@ -66,7 +66,7 @@ pub(super) struct BatchIndex {
 }
 
 impl BatchIndex {
-    pub(super) fn of(update: &BatchUpdate) -> Self {
+    pub(super) fn new(update: &BatchUpdate) -> Self {
         let consumed = update.consumed.iter().map(|(output, _)| {
             update.revealed.get(&output.id).into_iter().flatten().copied().chain([output.contract.holder()]).map(Some)
         });
@@ -77,10 +77,10 @@ impl BatchIndex {
         let events =
             update.events.iter().map(|event| event.parties().map(Some).chain(parties_of_refund(update, event)));
         Self {
-            created: PartyIndex::of(update.created.iter().map(|output| [Some(output.contract.holder())])),
-            consumed: PartyIndex::of(consumed),
-            proposals: PartyIndex::of(proposals),
-            events: PartyIndex::of(events),
+            created: PartyIndex::new(update.created.iter().map(|output| [Some(output.contract.holder())])),
+            consumed: PartyIndex::new(consumed),
+            proposals: PartyIndex::new(proposals),
+            events: PartyIndex::new(events),
         }
     }
 

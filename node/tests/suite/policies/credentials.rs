@@ -14,7 +14,7 @@ use super::*;
 
 async fn credential(cluster: &TestCluster, keys: &Keys) -> ReadCredential {
     let content = cluster.client().prepare_pass(party(ALICE), Duration::from_secs(600)).await.unwrap();
-    let key = secret(keys.numbers[0]);
+    let key = secret_key(keys.seeds[0]);
     match keys.policy {
         Some(id) => {
             ReadCredential::new(content, id, key.party().into(), key.sign(&ReadCredential::message(&content, &id)))
@@ -24,7 +24,7 @@ async fn credential(cluster: &TestCluster, keys: &Keys) -> ReadCredential {
 }
 
 async fn reader(api: &Api, credential: ReadCredential) -> Result<Reader, Problem> {
-    api.reader(Peer::Known(Role::Client), &[credential.encode().into()]).await
+    api.authenticate_reader(Peer::Known(Role::Client), &[credential.encode().into()]).await
 }
 
 /// The number of Alice's outputs.
@@ -35,7 +35,7 @@ async fn holdings(api: &Api, reader: &Reader, consistency: Consistency) -> Resul
 #[track_caller]
 fn assert_invalid<T: std::fmt::Debug>(result: Result<T, Problem>) {
     let problem = result.unwrap_err();
-    assert_eq!(CredentialRefusal::of(&problem), Some(CredentialRefusal::Invalid), "{problem}");
+    assert_eq!(CredentialRefusal::from_problem(&problem), Some(CredentialRefusal::Invalid), "{problem}");
 }
 
 #[tokio::test]
@@ -48,7 +48,7 @@ async fn cached_credentials_waiting_reads_and_open_streams_reveal_nothing_after_
         let filter = UpdateFilter { from_batch: state.head().batch + 1, with_records: true, ..Default::default() };
         let mut stream = api.watch(&admitted, filter).await.unwrap();
         let record = keys.issue(&cluster).await;
-        let update = in_time(stream.recv()).await.unwrap().unwrap().update;
+        let update = with_timeout(stream.recv()).await.unwrap().unwrap().update;
         assert_eq!(update.records, std::slice::from_ref(&record));
         assert_eq!(api.receipt(&admitted, record.transaction).await.unwrap().record, record);
 
@@ -57,37 +57,41 @@ async fn cached_credentials_waiting_reads_and_open_streams_reveal_nothing_after_
         keys = rotated;
         assert_invalid(read);
         assert_invalid(reader(api, old).await);
-        let ended = in_time(stream.recv()).await.unwrap().unwrap_err();
-        assert_eq!(CredentialRefusal::of(&ended), Some(CredentialRefusal::StreamEnded(update.head.batch + 1)));
+        let ended = with_timeout(stream.recv()).await.unwrap().unwrap_err();
+        assert_eq!(
+            CredentialRefusal::from_problem(&ended),
+            Some(CredentialRefusal::StreamEnded(update.head.batch + 1))
+        );
     }
 }
 
 #[tokio::test]
 async fn only_the_reading_keys_of_the_current_policy_read_and_a_pending_recovery_revokes_nothing() {
     let cluster = private_cluster(1).await;
-    let recovery = ledger::policy::Quorum::new(1, [public(23)]);
-    let policy = Policy::single(public(21)).with_readers([public(22)]).with_recovery(recovery, Duration::from_secs(60));
-    let (api, keys) = (api(&cluster), Keys::founding().set(&cluster, policy, &[21, 22, 23]).await);
-    let (_, future) = keys.prepare(&cluster, Policy::single(public(21)), &[21]).await;
-    for other in [keys.with(&[23]), keys.with(&[ALICE]), future] {
+    let recovery = ledger::policy::Quorum::new(1, [public_key(23)]);
+    let policy =
+        Policy::single(public_key(21)).with_readers([public_key(22)]).with_recovery(recovery, Duration::from_secs(60));
+    let (api, keys) = (api(&cluster), Keys::founding().set_policy(&cluster, policy, &[21, 22, 23]).await);
+    let (_, future) = keys.prepare_policy(&cluster, Policy::single(public_key(21)), &[21]).await;
+    for other in [keys.with_seeds(&[23]), keys.with_seeds(&[ALICE]), future] {
         assert_invalid(reader(api, credential(&cluster, &other).await).await);
     }
-    let mut forged = credential(&cluster, &keys.with(&[9])).await;
-    forged.policy_key = keys.policy.map(|id| (id, public(22)));
+    let mut forged = credential(&cluster, &keys.with_seeds(&[9])).await;
+    forged.policy_key = keys.policy.map(|id| (id, public_key(22)));
     assert_invalid(reader(api, forged).await);
 
-    let read_only = reader(api, credential(&cluster, &keys.with(&[22])).await).await.unwrap();
+    let read_only = reader(api, credential(&cluster, &keys.with_seeds(&[22])).await).await.unwrap();
     let from_batch = cluster.node(1).replica().state().head().batch + 1;
     let filter = UpdateFilter { from_batch, with_records: true, ..Default::default() };
     let mut stream = api.watch(&read_only, filter).await.unwrap();
-    let start = PolicyAction::StartRecovery { attempt: 1, policy: Policy::single(public(24)) };
-    let record = commit(&cluster, keys.with(&[23]).change(&cluster, start, &[24]).await).await;
+    let start = PolicyAction::StartRecovery { attempt: 1, policy: Policy::single(public_key(24)) };
+    let record = commit(&cluster, keys.with_seeds(&[23]).policy_change(&cluster, start, &[24]).await).await;
     assert!(api.transaction(&read_only, record.transaction, Local, false).await.unwrap().sequenced.is_some());
-    assert_eq!(in_time(stream.recv()).await.unwrap().unwrap().update.records, [record]);
+    assert_eq!(with_timeout(stream.recv()).await.unwrap().unwrap().update.records, [record]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_isolated_follower_shows_only_old_state_and_sends_new_credentials_elsewhere() {
+async fn an_isolated_follower_serves_only_old_state_and_redirects_readers_with_new_credentials() {
     let (mut cluster, founding) = (private_cluster(3).await, Keys::founding());
     let (follower, before) = (cluster.follower().await, founding.issue(&cluster).await.sequence.plus(1));
     cluster.node(follower).api().await_freshness(AtLeast(before)).await.unwrap();
@@ -96,7 +100,7 @@ async fn an_isolated_follower_shows_only_old_state_and_sends_new_credentials_els
     let rotated = founding.rotate(&cluster, 21).await;
     rotated.issue(&cluster).await;
     let (old, new) = (credential(&cluster, &founding).await, credential(&cluster, &rotated).await);
-    let others: Vec<_> = cluster.running().map(|(node, _)| node).collect();
+    let others: Vec<_> = cluster.running_nodes().map(|(node, _)| node).collect();
     for node in &others {
         cluster.stop_node(*node).await;
     }
@@ -106,7 +110,7 @@ async fn an_isolated_follower_shows_only_old_state_and_sends_new_credentials_els
     let admitted = reader(api, old).await.unwrap();
     assert_eq!(holdings(api, &admitted, Local).await, Ok(1));
     let lagging = reader(api, new).await.unwrap_err();
-    assert_eq!((lagging.retry(), CredentialRefusal::of(&lagging)), (Retry::Elsewhere, None), "{lagging}");
+    assert_eq!((lagging.retry(), CredentialRefusal::from_problem(&lagging)), (Retry::Elsewhere, None), "{lagging}");
 
     for node in others {
         cluster.spawn_node(node).await;

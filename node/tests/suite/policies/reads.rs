@@ -34,7 +34,7 @@ async fn peers_co_sign_only_true_statements_also_after_later_rotations() {
         assert!(signatures.iter().all(|it| statement.is_signed(it) && cluster.node_keys().contains(&it.node)));
     }
 
-    let ask = async |statement: &PolicyStatement| {
+    let request_signature = async |statement: &PolicyStatement| {
         let request = [b"seriatim inforce".as_slice(), &canonical_bytes(statement)].concat().into();
         let peers = cluster.node(1).replica().peers();
         peers.call_node(2, &cluster.address(2), Method::ExchangeHead, request, Duration::from_secs(30)).await
@@ -43,15 +43,18 @@ async fn peers_co_sign_only_true_statements_also_after_later_rotations() {
         (1, |it| it.until = it.until.plus(1)),
         (3, |it| it.until = it.until.plus(1)),
         (3, |it| it.since = Sequence::default()),
-        (3, |it| it.policy = Policy::single(public(9))),
+        (3, |it| it.policy = Policy::single(public_key(9))),
         (3, |it| it.party = party(BOB)),
         (3, |it| it.cluster = ClusterId::of_name("elsewhere")),
     ];
     for (sequence, falsify) in falsifications {
-        let mut asked = statement(&cluster, sequence).await.unwrap().statement;
-        eventually(|| async { ask(&asked).await.ok() }).await;
-        falsify(&mut asked);
-        assert!(ask(&asked).await.unwrap_err().to_string().contains("does not confirm"), "{asked:?}");
+        let mut candidate = statement(&cluster, sequence).await.unwrap().statement;
+        eventually(|| async { request_signature(&candidate).await.ok() }).await;
+        falsify(&mut candidate);
+        assert!(
+            request_signature(&candidate).await.unwrap_err().to_string().contains("does not confirm"),
+            "{candidate:?}"
+        );
     }
 }
 
@@ -69,22 +72,24 @@ async fn a_statement_is_reused_for_the_positions_that_it_covers() {
 #[tokio::test]
 async fn http_shows_policies_changes_and_the_keys_of_a_transaction() {
     let cluster = TestCluster::start(1).await;
-    let read = async |path: String| get(format!("{}/v1/{path}", cluster.http(1))).await.1;
+    let read = async |path: String| get(format!("{}/v1/{path}", cluster.http_url(1))).await.1;
     let policies = format!("policies/{}", party(ALICE).address());
     let status = read(policies.clone()).await;
     assert!(status["revision"] == 0 && status["policy"].is_null(), "{status}");
 
-    let policy = Policy::single(public(21)).with_recovery(Quorum::new(1, [public(22)]), Duration::from_secs(60));
-    let keys = Keys::founding().set(&cluster, policy, &[21, 22]).await;
-    let (id, spend_keys) = (keys.with(&[21]).issue(&cluster).await.transaction, json!([public(21).to_string()]));
+    let policy =
+        Policy::single(public_key(21)).with_recovery(Quorum::new(1, [public_key(22)]), Duration::from_secs(60));
+    let keys = Keys::founding().set_policy(&cluster, policy, &[21, 22]).await;
+    let (id, spend_keys) =
+        (keys.with_seeds(&[21]).issue(&cluster).await.transaction, json!([public_key(21).to_string()]));
     assert_eq!(read(format!("transactions/{id}?body=true")).await["authorizations"][0]["keys"], spend_keys);
     let statements = vec![statement(&cluster, 1).await.unwrap()];
     assert_eq!(read(format!("receipts/{id}")).await["policies"], hex::encode(canonical_bytes(&statements)));
 
     let mut starts = Vec::new();
     for attempt in 1..=64 {
-        let start = PolicyAction::StartRecovery { attempt, policy: Policy::single(public(23)) };
-        starts.push(commit(&cluster, keys.change(&cluster, start, &[23]).await).await.transaction);
+        let start = PolicyAction::StartRecovery { attempt, policy: Policy::single(public_key(23)) };
+        starts.push(commit(&cluster, keys.policy_change(&cluster, start, &[23]).await).await.transaction);
     }
     let status = read(policies.clone()).await;
     assert_eq!(status["policy"]["spend"], json!({"threshold": 1, "keys": spend_keys}));

@@ -39,7 +39,7 @@ async fn an_issuer_keeps_its_asset_holdings_and_references_and_only_the_new_key_
         matches!(&repeated, Decision::Sequenced { record, .. } if !record.outcome.is_committed()),
         "{repeated:?}"
     );
-    let metrics = get_text(format!("{}/metrics", cluster.http(1))).await.2;
+    let metrics = get_text(format!("{}/metrics", cluster.http_url(1))).await.2;
     for line in ["seriatim_policies 1", "seriatim_policy_refusals_total{reason=\"retired\"} 4"] {
         assert!(metrics.lines().any(|found| found == line), "{line} is not in {metrics}");
     }
@@ -48,14 +48,14 @@ async fn an_issuer_keeps_its_asset_holdings_and_references_and_only_the_new_key_
 #[tokio::test]
 async fn a_rotation_applies_from_the_next_position_of_its_own_bundle() {
     let (cluster, old) = (TestCluster::start(1).await, Keys::founding());
-    let (rotation, new) = old.prepare(&cluster, Policy::single(public(21)), &[21]).await;
+    let (rotation, new) = old.prepare_policy(&cluster, Policy::single(public_key(21)), &[21]).await;
     let body = async || issuance(&cluster, &[ALICE]).await;
     let (early, late, signed_twice) = (body().await, body().await, body().await);
     let sent = [old.sign(&early), rotation, old.sign(&late), old.sign(&signed_twice), new.sign(&signed_twice)];
     let groups: Vec<_> = sent.into_iter().map(|it| vec![it]).collect();
     let decisions = submit_groups(&cluster, groups.clone()).await.unwrap();
     assert_eq!(cluster.node(1).replica().gateway().metrics().bundles, 1);
-    assert_eq!([0, 1, 3, 4].map(|index| committed(&decisions[index]).sequence.get()), [0, 1, 2, 2]);
+    assert_eq!([0, 1, 3, 4].map(|index| expect_committed(&decisions[index]).sequence.get()), [0, 1, 2, 2]);
     assert_eq!(decisions[2], RETIRED_KEY_REJECTION);
     assert_eq!(submit_groups(&cluster, groups).await.unwrap(), decisions, "a retry has the same outcomes");
 }
@@ -79,25 +79,28 @@ async fn a_bundle_that_was_certified_before_a_rotation_fails_after_it() {
 }
 
 #[tokio::test]
-async fn any_two_of_three_keys_commit_once_and_bad_copies_do_not_block_them() {
+async fn any_two_of_three_keys_commit_once_despite_earlier_badly_signed_submissions() {
     let cluster = TestCluster::start(1).await;
-    let quorum = Quorum::new(2, [21, 22, 23].map(public));
-    let keys = Keys::founding().set(&cluster, Policy::new(quorum.clone(), quorum), &[21, 22, 23]).await;
+    let quorum = Quorum::new(2, [21, 22, 23].map(public_key));
+    let keys = Keys::founding().set_policy(&cluster, Policy::new(quorum.clone(), quorum), &[21, 22, 23]).await;
     let first_signer = (40..).find(|number| party(*number) < party(ALICE)).unwrap();
     for issuers in [&[ALICE][..], &[first_signer, ALICE]] {
         let body = issuance(&cluster, issuers).await;
-        assert_forbidden(&submit(&cluster, keys.with(&[21]).sign(&body)).await, "collect 1 more");
+        assert_forbidden(&submit(&cluster, keys.with_seeds(&[21]).sign(&body)).await, "collect 1 more");
         for foreign in [[21, 9], [8, 9]] {
-            assert_forbidden(&submit(&cluster, keys.with(&foreign).sign(&body)).await, "not one of its spend keys");
+            assert_forbidden(
+                &submit(&cluster, keys.with_seeds(&foreign).sign(&body)).await,
+                "not one of its spend keys",
+            );
         }
         // the transaction ends with two entries, each a key and its signature
-        let mut repeated = keys.with(&[21, 22]).sign(&body).to_vec();
+        let mut repeated = keys.with_seeds(&[21, 22]).sign(&body).to_vec();
         let last = repeated.len() - 97;
         repeated.copy_within(last.., last - 97);
         assert_eq!(submit(&cluster, repeated.into()).await, Decision::Rejected(Rejection::Malformed {}));
 
-        let record = commit(&cluster, keys.with(&[21, 22]).sign(&body)).await;
-        assert_eq!(commit(&cluster, keys.with(&[22, 23]).sign(&body)).await, record);
+        let record = commit(&cluster, keys.with_seeds(&[21, 22]).sign(&body)).await;
+        assert_eq!(commit(&cluster, keys.with_seeds(&[22, 23]).sign(&body)).await, record);
     }
     assert_eq!(cluster.node(1).replica().state().head().size.get(), 3);
 }
@@ -121,7 +124,7 @@ async fn a_rejection_is_definite_only_if_the_rotated_party_is_the_sole_signer() 
             }
         }
         for decision in submit_groups(&cluster, signed(&new)).await.unwrap() {
-            committed(&decision);
+            expect_committed(&decision);
         }
     }
 }
@@ -130,7 +133,7 @@ async fn a_rejection_is_definite_only_if_the_rotated_party_is_the_sole_signer() 
 async fn http_reports_an_unknown_effect_for_a_transaction_that_can_be_signed_again() {
     let (cluster, old) = (TestCluster::start(1).await, Keys::founding());
     old.rotate(&cluster, 21).await;
-    let url = format!("{}/v1/submissions", cluster.http(1));
+    let url = format!("{}/v1/submissions", cluster.http_url(1));
     let submission = json!({"transactions": [hex::encode(old.sign(&issuance(&cluster, &[ALICE, BOB]).await))]});
     let single = post(url.clone(), submission.to_string()).await.2;
     let several = post(url, json!({"submissions": [submission]}).to_string()).await.2;
@@ -141,7 +144,7 @@ async fn http_reports_an_unknown_effect_for_a_transaction_that_can_be_signed_aga
 }
 
 #[tokio::test]
-async fn a_private_ledger_tells_an_unauthorised_sender_only_the_outcome_of_the_recorded_bytes() {
+async fn a_private_ledger_reveals_an_outcome_to_an_unauthorised_sender_only_for_identical_bytes() {
     let (cluster, founding) = (private_cluster(1).await, Keys::founding());
     let first = founding.rotate(&cluster, 21).await;
     let (recorded, absent) = (issuance(&cluster, &[ALICE]).await, issuance(&cluster, &[ALICE]).await);
@@ -150,12 +153,12 @@ async fn a_private_ledger_tells_an_unauthorised_sender_only_the_outcome_of_the_r
     let third = second.rotate(&cluster, 23).await;
     let current = third.rotate(&cluster, 24).await;
 
-    let invented = |previous| Some(PolicyId::of(&party(ALICE), previous, &Policy::single(public(9))));
+    let invented = |previous| Some(PolicyId::of(&party(ALICE), previous, &Policy::single(public_key(9))));
     for policy in [first.policy, third.policy, current.policy, invented(None), invented(current.policy)] {
-        let made_up = Keys { policy, numbers: vec![9] };
-        let decision = submit(&cluster, made_up.sign(&recorded)).await;
+        let fabricated = Keys { policy, seeds: vec![9] };
+        let decision = submit(&cluster, fabricated.sign(&recorded)).await;
         assert_forbidden(&decision, "has not authorised");
-        assert_eq!(submit(&cluster, made_up.sign(&absent)).await, decision);
+        assert_eq!(submit(&cluster, fabricated.sign(&absent)).await, decision);
     }
     for retired in [&founding, &second, &third] {
         assert_forbidden(&submit(&cluster, retired.sign(&recorded)).await, "replaced");

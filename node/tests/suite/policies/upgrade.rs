@@ -10,9 +10,9 @@ async fn format_2_is_refused_with_advice_until_its_version_is_active() {
     let mut cluster = TestCluster::start_with_protocol(1, Protocol::PRUNING_WAITS).await;
     Keys::founding().issue(&cluster).await;
     cluster.stop_node(1).await;
-    cluster.replace_program(1, Protocol::NEWEST);
+    cluster.replace_binary(1, Protocol::NEWEST);
     cluster.start_node(1).await;
-    let (rotation, keys) = Keys::founding().prepare(&cluster, Policy::single(public(21)), &[21]).await;
+    let (rotation, keys) = Keys::founding().prepare_policy(&cluster, Policy::single(public_key(21)), &[21]).await;
     let transactions = [rotation, keys.sign(&issuance(&cluster, &[ALICE]).await)];
     for transaction in transactions.clone() {
         let problem = submit_groups(&cluster, vec![vec![transaction]]).await.unwrap_err();
@@ -27,7 +27,7 @@ async fn format_2_is_refused_with_advice_until_its_version_is_active() {
 #[tokio::test]
 async fn a_required_old_validator_neither_rejects_format_2_nor_holds_up_other_transactions() {
     let (cluster, old) = (TestCluster::start(1).await, Keys::founding());
-    let (rotation, _) = old.prepare(&cluster, Policy::single(public(21)), &[21]).await;
+    let (rotation, _) = old.prepare_policy(&cluster, Policy::single(public_key(21)), &[21]).await;
     let record = commit(&cluster, rotation.clone()).await;
     start_outdated_validator(CLUSTER, &key(7), &[cluster.address(1).to_string()]).await;
     eventually(|| async { cluster.node(1).replica().pool().status().pop() }).await;
@@ -35,8 +35,11 @@ async fn a_required_old_validator_neither_rejects_format_2_nor_holds_up_other_tr
 
     let ordinary = old.sign(&issuance(&cluster, &[BOB]).await);
     let decisions = submit_groups(&cluster, vec![vec![rotation.clone()], vec![ordinary]]).await.unwrap();
-    assert!(matches!(&decisions[0], Decision::Unknown(why) if why.message.contains("upgrade")), "{decisions:?}");
-    committed(&decisions[1]);
+    assert!(
+        matches!(&decisions[0], Decision::Unknown(problem) if problem.message.contains("upgrade")),
+        "{decisions:?}"
+    );
+    expect_committed(&decisions[1]);
     assert_eq!(
         submit_groups(&cluster, vec![vec![rotation.clone()]]).await.unwrap_err().kind,
         ProblemKind::NoValidators

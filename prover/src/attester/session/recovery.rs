@@ -12,7 +12,7 @@ use std::time::Duration;
 use checker::Frontier;
 use client::archive::LogArchive;
 use client::{Client, Consistency};
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use ledger::batch::BatchRecord;
 use ledger::coverage::{BatchSet, Coverage};
@@ -42,7 +42,7 @@ pub(super) struct Recovery {
     /// If set, the attestation chain skips all batches up to and including this one.
     pub(super) skip_to: Option<u64>,
     /// The batches whose checkpoints could not be loaded when the last session began.
-    pub(super) unusable: BatchSet,
+    pub(super) unusable_checkpoints: BatchSet,
     /// Whether pruned batches are to be read from the archive.
     uses_archive: bool,
     /// Whether the last session read from the archive.
@@ -56,24 +56,24 @@ pub(super) struct Recovery {
 impl LedgerFollower {
     /// Prepares the next session after a needed batch was found pruned. Fails with the reason if there is no way to continue.
     pub(super) async fn recover(&mut self, pruned: &Problem) -> Result<(), SessionEnd> {
-        if is_planted(Flaw::LateAttestationIgnored) {
+        if is_injected(Flaw::LateAttestationIgnored) {
             return Err(SessionEnd::Stuck(pruned.to_string()));
         }
         // An attestation from before a restart can commit late. One of the prover's own later checkpoints then suffices.
-        let status = self.all.proof_status(Consistency::Linearizable).await?;
+        let status = self.cluster_client.proof_status(Consistency::Linearizable).await?;
         let own = status.prover(&self.options.key.party()).map_or(0, |own| own.last_batch);
-        self.recovery.coverage = self.all.coverage(Consistency::Linearizable).await?;
+        self.recovery.coverage = self.cluster_client.coverage(Consistency::Linearizable).await?;
         let coverage = &mut self.recovery.coverage;
         coverage.earliest_evidence_batch = coverage.earliest_evidence_batch.max(pruned.earliest_batch.unwrap_or(0));
         let (earliest, may_skip) = (coverage.earliest_evidence_batch, coverage.is_tracked || own == 0);
         let next = own.max(self.recovery.chain_end).max(status.attested_batch) + 1;
-        let before_needed = coverage.first_needed(next) - 1;
-        let before_retained = coverage.first_needed(earliest.max(next)) - 1;
+        let before_needed = coverage.first_needing_proof(next) - 1;
+        let before_retained = coverage.first_needing_proof(earliest.max(next)) - 1;
         let mut limits = if may_skip { vec![before_needed, before_retained] } else { vec![own] };
         // Skipping retained batches that are unproved is the last resort. Before protocol 12, that gap would go unnoticed.
         limits.extend(coverage.is_tracked.then_some(u64::MAX));
         for limit in BTreeSet::from_iter(limits) {
-            if let Some(start) = self.reach(limit).await? {
+            if let Some(start) = self.find_start_checkpoint(limit).await? {
                 self.recovery.skip_to = Some(start.max(limit.min(earliest.saturating_sub(1)))).filter(|_| may_skip);
                 self.must_reload = true;
                 return Ok(());
@@ -88,21 +88,21 @@ impl LedgerFollower {
     }
 
     /// Finds a checkpoint at or before this batch from which a replay can continue, and returns its batch.
-    pub(super) async fn reach(&mut self, batch: u64) -> Result<Option<u64>, SessionEnd> {
+    pub(super) async fn find_start_checkpoint(&mut self, batch: u64) -> Result<Option<u64>, SessionEnd> {
         let earliest = self.recovery.coverage.earliest_evidence_batch.max(self.verdicts.earliest_batch);
-        let mut own = self.checkpoint_up_to(batch)?;
-        while own > 0 && self.recovery.unusable.contains(own) {
-            own = self.checkpoint_up_to(own - 1)?;
+        let mut local_checkpoint = self.checkpoint_up_to(batch)?;
+        while local_checkpoint > 0 && self.recovery.unusable_checkpoints.contains(local_checkpoint) {
+            local_checkpoint = self.checkpoint_up_to(local_checkpoint - 1)?;
         }
-        if own + 1 >= earliest {
-            return Ok(Some(own));
+        if local_checkpoint + 1 >= earliest {
+            return Ok(Some(local_checkpoint));
         }
         self.recovery.failures.clear();
-        let pruned = own + 1..=batch.saturating_add(1).min(earliest - 1);
+        let pruned = local_checkpoint + 1..=batch.saturating_add(1).min(earliest - 1);
         for from_archive in [self.recovery.prefers_archive, !self.recovery.prefers_archive] {
             self.recovery.uses_archive = from_archive && self.is_archived(pruned.clone()).await;
             if self.recovery.uses_archive {
-                return Ok(Some(own));
+                return Ok(Some(local_checkpoint));
             }
             if !from_archive && let Some(fetched) = self.fetch_checkpoint(earliest - 1..=batch).await {
                 return Ok(Some(fetched));
@@ -120,10 +120,10 @@ impl LedgerFollower {
 
     async fn is_archived(&mut self, batches: RangeInclusive<u64>) -> bool {
         let Some(archive) = &self.dependencies.archive else { return false };
-        let failure = match self.archived_batches(&**archive).await.map(|it| BatchSet::from(batches).without(&it)) {
+        let failure = match self.archived_batches(&**archive).await.map(|it| BatchSet::from(batches).difference(&it)) {
             Ok(missing) if missing.is_empty() => return true,
             Ok(missing) => format!("The archive does not have {missing}"),
-            Err(why) => format!("The archive cannot be read: {why}"),
+            Err(reason) => format!("The archive cannot be read: {reason}"),
         };
         self.recovery.failures.push(failure);
         false
@@ -134,8 +134,8 @@ impl LedgerFollower {
         if batches.is_empty() {
             return None;
         }
-        if let Some(file) = self.options.copy.clone() {
-            match self.import(file, batches.clone()).await {
+        if let Some(file) = self.options.initial_checkpoint.clone() {
+            match self.import_checkpoint(file, batches.clone()).await {
                 Ok(batch) => return Some(batch),
                 Err(fault) => self.recovery.failures.push(format!("--replay-copy cannot be used: {fault}")),
             }
@@ -143,7 +143,7 @@ impl LedgerFollower {
         let file = self.files.download_path();
         for peer in self.dependencies.peers.clone() {
             let imported = match peer.download(batches.end().saturating_add(1), &file).await {
-                Ok(()) => self.import(file.clone(), batches.clone()).await,
+                Ok(()) => self.import_checkpoint(file.clone(), batches.clone()).await,
                 Err(fault) => Err(fault),
             };
             // the next download replaces a file that is left behind
@@ -159,13 +159,16 @@ impl LedgerFollower {
         None
     }
 
-    async fn import(&mut self, file: PathBuf, batches: RangeInclusive<u64>) -> std::io::Result<u64> {
+    async fn import_checkpoint(&mut self, file: PathBuf, batches: RangeInclusive<u64>) -> std::io::Result<u64> {
         let files = self.files.clone();
         let import = move || files.import_within(&file, batches);
-        let frontier =
-            if self.dependencies.judged_at_once { import()? } else { tokio::task::spawn_blocking(import).await?? };
+        let frontier = if self.dependencies.checks_synchronously {
+            import()?
+        } else {
+            tokio::task::spawn_blocking(import).await??
+        };
         if continuity::check(&self.nodes, &frontier).await == Continuity::Denied {
-            std::fs::remove_file(self.files.copy_path(frontier.batch))?;
+            std::fs::remove_file(self.files.checkpoint_path(frontier.batch))?;
             return Err(std::io::Error::other("its checkpoint belongs to another history"));
         }
         self.must_reload = true;
@@ -174,23 +177,23 @@ impl LedgerFollower {
 
     /// Returns the proof gaps before the end of this key's attestation chain that the prover should try to close now.
     pub(super) fn closable_gaps(&self, coverage: &Coverage) -> BatchSet {
-        let own = coverage.proved_by.get(&self.options.key.party()).and_then(BatchSet::last);
+        let last_proved = coverage.proved_by.get(&self.options.key.party()).and_then(BatchSet::last);
         if self.shared.batch_before_gap().is_some()
             || self.recovery.gap_retry.is_some_and(|(due, _)| Instant::now() < due)
         {
             return BatchSet::default();
         }
         // a predecessor's batches are left to other provers, so that one prover does not count twice
-        let keys = self.options.succeeds.into_iter().chain([self.options.key.party()]);
-        let behind = coverage.gaps.intersection(&(1..=own.unwrap_or(0)).into());
-        keys.filter_map(|key| coverage.proved_by.get(&key)).fold(behind, |gaps, proved| gaps.without(proved))
+        let keys = self.options.predecessor.into_iter().chain([self.options.key.party()]);
+        let behind = coverage.gaps.intersection(&(1..=last_proved.unwrap_or(0)).into());
+        keys.filter_map(|key| coverage.proved_by.get(&key)).fold(behind, |gaps, proved| gaps.difference(proved))
     }
 
     /// The first gap that this prover can reach.
     pub(super) async fn next_backfill(&mut self) -> Result<Option<RangeInclusive<u64>>, SessionEnd> {
         let gaps = self.closable_gaps(&self.recovery.coverage);
         for gap in gaps.ranges() {
-            if self.reach(gap.start() - 1).await?.is_some() {
+            if self.find_start_checkpoint(gap.start() - 1).await?.is_some() {
                 tracing::warn!(first = gap.start(), last = gap.end(), "returning to prove batches that were skipped");
                 return Ok(Some(gap));
             }
@@ -219,15 +222,16 @@ impl LedgerFollower {
         };
         // Reset the flag, so that the source is chosen again after a failure.
         (self.recovery.uses_archive, self.recovery.has_read_archive) = (false, true);
-        let end = self.archived_batches(&*archive).await.map_err(|why| archive_failed(&why))?.first_missing(first);
-        Ok((first < end).then(|| (records(archive, first), end - 1)))
+        let end =
+            self.archived_batches(&*archive).await.map_err(|reason| archive_failed(&reason))?.first_missing(first);
+        Ok((first < end).then(|| (archived_records(archive, first), end - 1)))
     }
 }
 
 /// A stream of archived batches, and the last batch that may be read from it.
 type ArchivedEvidence = (BoxStream<'static, Result<BatchRecord, Problem>>, u64);
 
-fn records(archive: Arc<dyn LogArchive>, first: u64) -> BoxStream<'static, Result<BatchRecord, Problem>> {
+fn archived_records(archive: Arc<dyn LogArchive>, first: u64) -> BoxStream<'static, Result<BatchRecord, Problem>> {
     let segments = stream::try_unfold((archive, first), |(archive, first)| async move {
         // The archive serves one read at a time. A session stops polling this stream while an attestation reads the archive too.
         let reader = Arc::clone(&archive);
@@ -239,8 +243,8 @@ fn records(archive: Arc<dyn LogArchive>, first: u64) -> BoxStream<'static, Resul
     segments.try_flatten().boxed()
 }
 
-pub(super) fn archive_failed(why: &str) -> SessionEnd {
-    SessionEnd::Blocked(format!("the archive cannot be used: {why}. See docs/runbooks/archive.md"))
+pub(super) fn archive_failed(reason: &str) -> SessionEnd {
+    SessionEnd::Blocked(format!("the archive cannot be used: {reason}. See docs/runbooks/archive.md"))
 }
 
 /// Checks that the ledger's log extends this frontier. Nodes cannot compare an attestation with a batch that they have pruned.
@@ -249,11 +253,11 @@ pub(super) async fn require_ancestor(client: &Client, frontier: &Frontier) -> Re
     let proof = client.consistency(frontier.next, head.size).await?;
     verify_consistency(frontier.next.get(), &frontier.log_root, head.size.get(), &head.log_root, &proof.hashes).map_err(
         |fault| {
-            let why = format!(
+            let reason = format!(
                 "batch {} of the archive is not part of this ledger ({fault}): check --archive",
                 frontier.batch
             );
-            Problem::new(ProblemKind::DoubtfulAnswer, why)
+            Problem::new(ProblemKind::DoubtfulAnswer, reason)
         },
     )
 }

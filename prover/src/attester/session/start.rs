@@ -12,7 +12,7 @@ use super::{LedgerFollower, SessionEnd, end_after_all_failed};
 /// Where the prover's chain of attestations continues.
 pub(super) struct ChainPosition {
     /// The hash that the next attestation must carry as its predecessor.
-    pub(super) last: Hash,
+    pub(super) last_attestation: Hash,
     /// The batch before the next attestation; `None` if the chain begins wherever the replay does.
     pub(super) last_batch: Option<u64>,
     /// The frontier after `last_batch`, if that batch was proved.
@@ -24,38 +24,47 @@ pub(super) struct ChainPosition {
 }
 
 impl ChainPosition {
-    const NEW: Self =
-        Self { last: Attestation::NONE, last_batch: None, after: None, rewind_to: None, backfill_until: None };
+    const NEW: Self = Self {
+        last_attestation: Attestation::NONE,
+        last_batch: None,
+        after: None,
+        rewind_to: None,
+        backfill_until: None,
+    };
 }
 
 impl LedgerFollower {
-    pub(super) async fn chain(&mut self) -> Result<ChainPosition, SessionEnd> {
-        let status = self.all.proof_status(Consistency::Linearizable).await;
+    pub(super) async fn find_chain_position(&mut self) -> Result<ChainPosition, SessionEnd> {
+        let status = self.cluster_client.proof_status(Consistency::Linearizable).await;
         self.shared.update(|metrics| metrics.is_cut_off = status.is_err());
         let status = status.map_err(end_after_all_failed)?;
         let key = self.options.key.party();
-        let Some(own) = status.prover(&key) else {
+        let Some(own_status) = status.prover(&key) else {
             self.shared.update(|metrics| metrics.configured = false);
             return Err(SessionEnd::Retry(format!(
                 "this prover's key is not configured: seriatim admin add-prover {key}"
             )));
         };
-        let coverage = self.all.coverage(Consistency::Linearizable).await.map_err(end_after_all_failed)?;
-        if let Err(fault) = self.files.follow_incarnation(&coverage.incarnation, coverage.incarnation_first_batch) {
+        let coverage = self.cluster_client.coverage(Consistency::Linearizable).await.map_err(end_after_all_failed)?;
+        if let Err(fault) = self.files.record_incarnation(&coverage.incarnation, coverage.incarnation_first_batch) {
             tracing::warn!(%fault, "the cluster's incarnation cannot be recorded. Check the prover's disk");
         }
         (self.recovery.coverage, self.recovery.prefers_archive) = (coverage, status.required > 1);
-        let chain = match (own.last, self.options.succeeds) {
+        let chain = match (own_status.last, self.options.predecessor) {
             (Some(last), _) => {
-                self.load_own_verdicts(own).await?;
-                ChainPosition { last, rewind_to: self.missing_checkpoint()?, ..self.chain_after(own).await }
+                self.load_own_verdicts(own_status).await?;
+                ChainPosition {
+                    last_attestation: last,
+                    rewind_to: self.missing_checkpoint()?,
+                    ..self.chain_after(own_status).await
+                }
             }
             (None, Some(predecessor)) => self.successor_chain(&status, &predecessor).await?,
             (None, None) => self.new_chain(&status).await?,
         };
         self.shared.update(|metrics| {
             metrics.configured = true;
-            metrics.attested_batch = own.last_batch;
+            metrics.attested_batch = own_status.last_batch;
         });
         self.recovery.chain_end = chain.last_batch.unwrap_or(0);
         if let Some(gap) = self.next_backfill().await? {
@@ -69,30 +78,32 @@ impl LedgerFollower {
         }
         Ok(match self.recovery.skip_to {
             skip_to if skip_to > chain.last_batch => {
-                ChainPosition { last: chain.last, last_batch: skip_to, ..ChainPosition::NEW }
+                ChainPosition { last_attestation: chain.last_attestation, last_batch: skip_to, ..ChainPosition::NEW }
             }
             _ => chain,
         })
     }
 
     async fn chain_after(&self, owner: &ProverStatus) -> ChainPosition {
-        let found = self.all.attestations_of(owner.last_batch).await.unwrap_or_default();
+        let found = self.cluster_client.attestations_of(owner.last_batch).await.unwrap_or_default();
         let last = found.into_iter().map(|found| found.attestation).find(|it| Some(it.hash()) == owner.last);
         let after = last.filter(|it| it.findings.verdict.is_proved()).map(|it| it.findings.statement.after);
         ChainPosition { last_batch: Some(owner.last_batch), after, ..ChainPosition::NEW }
     }
 
     /// Finds the batches that this key failed to prove, including those from before a restart.
-    async fn load_own_verdicts(&mut self, own: &ProverStatus) -> Result<(), SessionEnd> {
+    async fn load_own_verdicts(&mut self, own_status: &ProverStatus) -> Result<(), SessionEnd> {
         let (mut refuted, mut inconclusive) = (None, None);
-        if own.alarm.is_some() || own.inconclusive > 0 {
-            self.verdicts.update(&self.all).await?;
-            if let Some(verdicts) = self.verdicts.of(&own.key) {
+        if own_status.alarm.is_some() || own_status.inconclusive > 0 {
+            self.verdicts.update(&self.cluster_client).await?;
+            if let Some(verdicts) = self.verdicts.verdicts_of(&own_status.key) {
                 (refuted, inconclusive) = (verdicts.refuted.first().copied(), verdicts.inconclusive.first().copied());
             }
             // the alarm outlasts a pruned attestation
-            if let Some((batch, _)) = own.alarm.as_ref().filter(|(batch, _)| *batch < self.verdicts.earliest_batch) {
-                let kind = if own.inconclusive > 0 { &mut inconclusive } else { &mut refuted };
+            if let Some((batch, _)) =
+                own_status.alarm.as_ref().filter(|(batch, _)| *batch < self.verdicts.earliest_batch)
+            {
+                let kind = if own_status.inconclusive > 0 { &mut inconclusive } else { &mut refuted };
                 kind.get_or_insert(*batch);
             }
         }
@@ -115,7 +126,7 @@ impl LedgerFollower {
         if configured.is_some_and(|it| it.last.is_none()) {
             return self.new_chain(status).await;
         }
-        self.verdicts.update(&self.all).await?;
+        self.verdicts.update(&self.cluster_client).await?;
         let mut gaps = self.verdicts.gaps(Some(predecessor), status.required);
         // an alarm also marks a proof of a different history
         match configured.and_then(|it| it.alarm.as_ref()) {
@@ -123,7 +134,8 @@ impl LedgerFollower {
             Some((batch, _)) => tracing::error!(batch, "the batch that the previous key did not prove has been pruned"),
             None => {}
         }
-        let end = configured.map(|it| it.last_batch).or_else(|| Some(self.verdicts.of(predecessor)?.last_batch));
+        let end =
+            configured.map(|it| it.last_batch).or_else(|| Some(self.verdicts.verdicts_of(predecessor)?.last_batch));
         // the coverage outlasts pruned attestations
         let end = end.max(self.recovery.coverage.proved_by.get(predecessor).and_then(BatchSet::last));
         let Some((gap, end)) = gaps.into_iter().min().zip(end) else {
@@ -137,10 +149,12 @@ impl LedgerFollower {
             };
         };
         let last_batch = end.min(gap.saturating_sub(1));
-        if self.reach(last_batch).await?.is_none() {
+        if self.find_start_checkpoint(last_batch).await?.is_none() {
             self.shared.update(|metrics| metrics.configured = true);
-            let why = self.unreachable_gap(last_batch + 1);
-            return Err(SessionEnd::Blocked(format!("{why}. To leave the batch unproved, restart without --succeeds")));
+            let reason = self.describe_unreachable_gap(last_batch + 1);
+            return Err(SessionEnd::Blocked(format!(
+                "{reason}. To leave the batch unproved, restart without --succeeds"
+            )));
         }
         tracing::warn!(batch = gap, "resuming before a batch that an earlier key did not prove");
         Ok(ChainPosition { last_batch: Some(last_batch), ..ChainPosition::NEW })
@@ -152,7 +166,7 @@ impl LedgerFollower {
         if self.first_start_batch.is_some() || newest == 0 || status.attestations == 0 {
             return Ok(ChainPosition::NEW);
         }
-        self.verdicts.update(&self.all).await?;
+        self.verdicts.update(&self.cluster_client).await?;
         let mut gaps = self.verdicts.gaps(None, status.required);
         // a checkpoint can be ahead of the attestations, for example if its key was removed while the prover was running
         let last_proved = match &self.recovery.coverage {
@@ -163,7 +177,7 @@ impl LedgerFollower {
         gaps.sort_unstable();
         for gap in gaps.into_iter().take_while(|gap| *gap <= newest) {
             let before = gap.saturating_sub(1);
-            if let Some(start) = self.reach(before).await? {
+            if let Some(start) = self.find_start_checkpoint(before).await? {
                 if start + 1 < self.verdicts.earliest_batch {
                     // the archive's earlier batches are only replayed
                     self.recovery.skip_to = Some(before);
@@ -171,7 +185,7 @@ impl LedgerFollower {
                 tracing::warn!(batch = gap, "starting before a batch that an earlier key did not prove");
                 return Ok(ChainPosition { rewind_to: Some(before), ..ChainPosition::NEW });
             }
-            tracing::error!(why = self.unreachable_gap(gap), "ALARM: this key starts after an unproved batch");
+            tracing::error!(why = self.describe_unreachable_gap(gap), "ALARM: this key starts after an unproved batch");
         }
         Ok(ChainPosition::NEW)
     }
@@ -186,7 +200,7 @@ impl LedgerFollower {
         found.map_err(|fault| SessionEnd::Stuck(format!("the prover's directory cannot be read: {fault}")))
     }
 
-    fn unreachable_gap(&self, gap: u64) -> String {
+    fn describe_unreachable_gap(&self, gap: u64) -> String {
         format!(
             "batch {gap} is unproved, but the ledger retains only the batches from {}, and this prover has no checkpoint \
              from which to reach it. Get one from an earlier audit or another prover (GET /v1/replay-copy?before={gap}), \

@@ -37,39 +37,39 @@ pub(super) fn party(number: usize) -> Party {
     ED25519[number].party()
 }
 
-pub(super) fn public(number: usize) -> PublicKey {
+pub(super) fn public_key(number: usize) -> PublicKey {
     number.checked_sub(FIRST_P256).map_or_else(|| party(number).into(), |index| P256[index].public_key())
 }
 
-pub(super) fn number_of(key: &PublicKey) -> usize {
-    (0..FIRST_P256 + P256.len()).find(|number| public(*number) == *key).unwrap()
+pub(super) fn key_number(key: &PublicKey) -> usize {
+    (0..FIRST_P256 + P256.len()).find(|number| public_key(*number) == *key).unwrap()
 }
 
 pub(super) fn quorum(threshold: u8, keys: &[usize]) -> Quorum {
-    Quorum::new(threshold, keys.iter().copied().map(public))
+    Quorum::new(threshold, keys.iter().copied().map(public_key))
 }
 
-pub(super) fn set_single(key: usize) -> PolicyAction {
-    PolicyAction::Set(Policy::single(public(key)))
+pub(super) fn set_single_key_policy(key: usize) -> PolicyAction {
+    PolicyAction::Set(Policy::single(public_key(key)))
 }
 
 pub(super) fn signatures(keys: &[usize], message: &[u8; 48]) -> KeySignatures {
     let sign = |number: usize| {
         ED25519.get(number).map_or_else(|| P256[number - FIRST_P256].sign(message), |it| it.sign(message))
     };
-    keys.iter().map(|number| (public(*number), sign(*number))).collect()
+    keys.iter().map(|number| (public_key(*number), sign(*number))).collect()
 }
 
 /// Builds a party's authorisation of `body`. Without a policy id, the founding key signs instead of `keys`.
 pub(super) fn authorization(body: &Body, party: Party, id: Option<PolicyId>, keys: &[usize]) -> Authorization {
     let Some(id) = id else {
-        return Authorization::FoundingKey(ED25519[number_of(&party.into())].sign_transaction(body));
+        return Authorization::FoundingKey(ED25519[key_number(&party.into())].sign_transaction(body));
     };
     let message = authorization_message(&body.id(), body.atomic.as_ref(), &party, &id);
     Authorization::Policy { id, signatures: signatures(keys, &message) }
 }
 
-pub(super) fn signed(
+pub(super) fn signed_change(
     party: Party,
     previous: Option<PolicyId>,
     action: PolicyAction,
@@ -81,7 +81,7 @@ pub(super) fn signed(
 }
 
 /// The id of the policy that a transaction sets.
-pub(super) fn id_after(received: &ReceivedTransaction) -> Option<PolicyId> {
+pub(super) fn policy_id_after(received: &ReceivedTransaction) -> Option<PolicyId> {
     let change = &received.policy_change()?.change;
     Some(PolicyId::of(&change.party, change.previous, change.action.policy()?))
 }
@@ -128,13 +128,13 @@ impl ProvedLedger {
         self.prove(&BatchRecord::of_configuration(*self.ledger.commitments.head(), change));
     }
 
-    pub(super) fn wait(&mut self, millis: u64) {
+    pub(super) fn advance_time(&mut self, millis: u64) {
         self.now = self.now.plus_millis(millis);
     }
 
     /// Applies and proves a batch.
     pub(super) fn submit(&mut self, submissions: &[Vec<ReceivedTransaction>]) -> Vec<Chunk> {
-        let mut record = self.ledger.batch_with_policies(&mut self.table, self.now, submissions);
+        let mut record = self.ledger.apply_batch_with_policies(&mut self.table, self.now, submissions);
         record.head.epoch = self.replay.frontier().epoch;
         self.prove(&record)
     }
@@ -148,9 +148,10 @@ impl ProvedLedger {
     }
 
     fn prove(&mut self, record: &BatchRecord) -> Vec<Chunk> {
-        let chunks = collect::chunks_of(&BatchClaims::of_record(record).unwrap(), &self.replay, self.chunk_size);
+        let chunks =
+            collect::chunks_with_limit(&BatchClaims::from_record(record).unwrap(), &self.replay, self.chunk_size);
         assert_eq!(borsh::from_slice::<Vec<Chunk>>(&canonical_bytes(&chunks)).unwrap(), chunks);
-        let report = with_prover(|prover| prover.judge_batch(&Vec::from_iter(&chunks), &mut self.replay));
+        let report = with_prover(|prover| prover.check_batch(&Vec::from_iter(&chunks), &mut self.replay));
         assert_eq!((report.verdict, report.statistics.solver_unknown), (Verdict::Proved, 0));
         if let Some(policies) = self.replay.policies() {
             assert_eq!(policies.clock_ms(), self.table.clock.elapsed_ms);
@@ -166,7 +167,7 @@ impl ProvedLedger {
     }
 
     /// The evidence of a faulty ledger that commits these transactions as its next batch.
-    pub(super) fn forced(&self, transactions: &[ReceivedTransaction]) -> Vec<Chunk> {
+    pub(super) fn force_commit(&self, transactions: &[ReceivedTransaction]) -> Vec<Chunk> {
         let (frontier, log_time) = (self.replay.frontier(), self.now);
         let line = |received: &ReceivedTransaction| {
             let (sequence, outcome) = (frontier.next, RecordedOutcome::Committed { chosen: Vec::new() });
@@ -176,14 +177,18 @@ impl ProvedLedger {
                 received: received.clone(),
                 responded: None,
                 created_at: Vec::new(),
-                chosen: Vec::new(),
+                selected_inputs: Vec::new(),
             }
         };
         let head =
             Head { batch: frontier.batch + 1, epoch: frontier.epoch, log_time, ..*self.ledger.commitments.head() };
-        let testimony =
-            BatchClaims { head, lines: transactions.iter().map(line).collect(), groups: Vec::new(), change: None };
-        forger::chunks(&testimony, &self.replay, self.chunk_size)
+        let batch_claims = BatchClaims {
+            head,
+            transactions: transactions.iter().map(line).collect(),
+            groups: Vec::new(),
+            change: None,
+        };
+        forger::chunks(&batch_claims, &self.replay, self.chunk_size)
     }
 
     /// The verdicts of the replay alone and of the solver alone. The solver gets no help from the stateless rules.
@@ -196,7 +201,7 @@ impl ProvedLedger {
         ]
     }
 
-    pub(super) fn id(&self, owner: usize) -> Option<PolicyId> {
+    pub(super) fn policy_id(&self, owner: usize) -> Option<PolicyId> {
         self.table.states.get(&party(owner)).map(|state| state.id)
     }
 
@@ -225,10 +230,10 @@ impl ProvedLedger {
     }
 
     pub(super) fn change(&self, owner: usize, action: PolicyAction, keys: &[usize]) -> ReceivedTransaction {
-        self.relay(signed(party(owner), self.id(owner), action, keys))
+        self.wrap_change(signed_change(party(owner), self.policy_id(owner), action, keys))
     }
 
-    pub(super) fn relay(&self, signed: SignedPolicyChange) -> ReceivedTransaction {
+    pub(super) fn wrap_change(&self, signed: SignedPolicyChange) -> ReceivedTransaction {
         let nonce = self.nonce.replace(self.nonce.get() + 1);
         ReceivedTransaction::encode_policy_change(signed, 0, self.now.plus_millis(60_000), nonce).0
     }
@@ -238,6 +243,6 @@ pub(super) fn restore(snapshot: &Snapshot) -> Result<Replay, checker::state::Sna
     Replay::from_snapshot(identity().cluster, identity().group, snapshot, 1)
 }
 
-pub(super) fn says(verdict: &Verdict, words: &str) -> bool {
-    matches!(verdict, Verdict::Refuted(found) if found.words.contains(words))
+pub(super) fn is_refuted_with(verdict: &Verdict, expected_text: &str) -> bool {
+    matches!(verdict, Verdict::Refuted(found) if found.words.contains(expected_text))
 }

@@ -16,7 +16,8 @@ use proptest::test_runner::TestRunner;
 use prover::decomposition::Decomposition;
 
 use super::harness::{
-    HOUR_MS, ProvedLedger, authorization, id_after, number_of, party, public, quorum, set_single, signatures, signed,
+    HOUR_MS, ProvedLedger, authorization, key_number, party, policy_id_after, public_key, quorum,
+    set_single_key_policy, signatures, signed_change,
 };
 use crate::history::{histories, histories_with_commands};
 use crate::honest::cases;
@@ -47,14 +48,14 @@ impl PolicyGenerator {
     }
 
     fn policy(&mut self) -> Policy {
-        let policy = Policy::new(self.quorum(), self.quorum()).with_readers([public(self.pick(&KEYS))]);
+        let policy = Policy::new(self.quorum(), self.quorum()).with_readers([public_key(self.pick(&KEYS))]);
         let delay = Duration::from_millis(self.pick(&[1_000, 1_000, HOUR_MS + 1]));
         if self.rarely() { policy } else { policy.with_recovery(self.quorum(), delay) }
     }
 
     fn signers(&mut self, quorum: &Quorum) -> Vec<usize> {
         let count = usize::from(quorum.threshold) - usize::from(self.rarely());
-        let mut keys = self.draw(prop::sample::subsequence(Vec::from_iter(quorum.keys.iter().map(number_of)), count));
+        let mut keys = self.draw(prop::sample::subsequence(Vec::from_iter(quorum.keys.iter().map(key_number)), count));
         keys.extend(self.rarely().then(|| self.pick(&KEYS)));
         keys
     }
@@ -84,9 +85,9 @@ impl PolicyGenerator {
         };
         if let Some(new) = action.policy() {
             keys.extend(self.signers(&new.admin));
-            keys.extend(new.keys().difference(&old.keys()).skip(self.rarely().into()).map(number_of));
+            keys.extend(new.keys().difference(&old.keys()).skip(self.rarely().into()).map(key_number));
         }
-        signed(party, state.map(|state| state.id), action, &keys)
+        signed_change(party, state.map(|state| state.id), action, &keys)
     }
 }
 
@@ -107,7 +108,7 @@ fn random_histories_with_policies_are_proved() {
                 {
                     expected.states.insert(party, state.into());
                 }
-                submissions.push(vec![ledger.relay(change)]);
+                submissions.push(vec![ledger.wrap_change(change)]);
                 submissions
                     .push(submission.members.into_iter().map(|it| writer.authorize(&expected, it.body)).collect());
             }
@@ -131,16 +132,17 @@ fn the_replay_and_the_solver_each_refute_exactly_what_the_ledger_refuses() {
     for _ in 0..cases(10).cases {
         let mut ledger = ProvedLedger::new();
         for _ in 0..40 {
-            ledger.wait(writer.pick(&[0, 1, 999, 1_000, HOUR_MS, 9 * HOUR_MS]));
+            ledger.advance_time(writer.pick(&[0, 1, 999, 1_000, HOUR_MS, 9 * HOUR_MS]));
             let batch = vec![match writer.draw(0_usize..3) {
                 2 => writer.authorize(&ledger.table, ledger.body(vec![party(0), party(1), party(2)])),
-                owner => ledger.relay(writer.change(&ledger.table, party(owner))),
+                owner => ledger.wrap_change(writer.change(&ledger.table, party(owner))),
             }];
-            let verdicts = ledger.verdicts(&ledger.forced(&batch));
-            let is_placed = !ledger.submit(std::slice::from_ref(&batch))[0].entries.is_empty();
-            let agrees = |it: &Verdict| if is_placed { it.is_proved() } else { matches!(it, Verdict::Refuted(_)) };
-            assert!(verdicts.iter().all(agrees), "sequenced: {is_placed}, {verdicts:?}, {batch:?}");
-            reached.insert((batch[0].policy_change().map(|it| std::mem::discriminant(&it.change.action)), is_placed));
+            let verdicts = ledger.verdicts(&ledger.force_commit(&batch));
+            let is_sequenced = !ledger.submit(std::slice::from_ref(&batch))[0].entries.is_empty();
+            let agrees = |it: &Verdict| if is_sequenced { it.is_proved() } else { matches!(it, Verdict::Refuted(_)) };
+            assert!(verdicts.iter().all(agrees), "sequenced: {is_sequenced}, {verdicts:?}, {batch:?}");
+            reached
+                .insert((batch[0].policy_change().map(|it| std::mem::discriminant(&it.change.action)), is_sequenced));
         }
     }
     assert_eq!(reached.len(), 10, "{reached:?}");
@@ -153,9 +155,9 @@ fn the_largest_policy_is_proved() {
     let year = Duration::from_millis(365 * 24 * HOUR_MS);
     let policy = Policy::new(spend, admin).with_recovery(recovery, year).with_readers(readers.keys);
     ledger.commit(&[ledger.change(0, PolicyAction::Set(policy), &[keys.as_slice(), &[0]].concat())]);
-    let short = ledger.verdicts(&ledger.forced(&[ledger.spend(0, ledger.id(0), &keys[49..])]));
+    let short = ledger.verdicts(&ledger.force_commit(&[ledger.spend(0, ledger.policy_id(0), &keys[49..])]));
     assert!(matches!(short, [Verdict::Refuted(_), Verdict::Refuted(_)]));
-    ledger.commit(&[ledger.spend(0, ledger.id(0), &keys[48..])]);
+    ledger.commit(&[ledger.spend(0, ledger.policy_id(0), &keys[48..])]);
 }
 
 #[test]
@@ -164,9 +166,9 @@ fn the_most_signers_and_signatures_are_proved_with_five_patterns() {
     let action = PolicyAction::Set(Policy::new(quorum(4, &keys), quorum(1, &[10])));
     let change = |number: usize| {
         let founder = key(&format!("founder {number}"));
-        let mut change = signed(founder.party(), None, action.clone(), &keys);
+        let mut change = signed_change(founder.party(), None, action.clone(), &keys);
         change.signatures.insert(founder.party().into(), founder.sign(&change.change.message()));
-        ledger.relay(change)
+        ledger.wrap_change(change)
     };
     let changes = Vec::from_iter((0..Limits::V1.signers_max).map(change));
     ledger.commit(&changes);
@@ -183,8 +185,8 @@ fn the_most_signers_and_signatures_are_proved_with_five_patterns() {
         ReceivedTransaction::encode_authorized(body.clone(), authorizations.collect()).0
     });
     assert_eq!(most.signature_count(), SIGNATURES_MAX);
-    assert!(matches!(ledger.verdicts(&ledger.forced(&[too_many])), [Verdict::Refuted(_), _]));
-    assert_eq!(Decomposition::of(&[&ledger.commit(&[most])[0]], true, 0).patterns.len(), 5);
+    assert!(matches!(ledger.verdicts(&ledger.force_commit(&[too_many])), [Verdict::Refuted(_), _]));
+    assert_eq!(Decomposition::from_chunks(&[&ledger.commit(&[most])[0]], true, 0).patterns.len(), 5);
 }
 
 #[test]
@@ -192,11 +194,11 @@ fn the_number_of_patterns_does_not_grow_with_the_rotations_in_a_batch() {
     let patterns = |rotations: usize| {
         let (mut ledger, mut batch, mut id) = (ProvedLedger::new(), Vec::new(), None);
         for (old, new) in (0..rotations).map(|round| (round % 50, (round + 1) % 50)) {
-            batch.push(ledger.relay(signed(party(0), id, set_single(new), &[old, new])));
-            id = batch.last().and_then(id_after);
+            batch.push(ledger.wrap_change(signed_change(party(0), id, set_single_key_policy(new), &[old, new])));
+            id = batch.last().and_then(policy_id_after);
             batch.push(ledger.spend(0, id, &[new]));
         }
-        let used = Decomposition::of(&Vec::from_iter(&ledger.commit(&batch)), true, 0).patterns.into_iter();
+        let used = Decomposition::from_chunks(&Vec::from_iter(&ledger.commit(&batch)), true, 0).patterns.into_iter();
         used.map(|used| used.pattern.digest()).collect::<BTreeSet<_>>()
     };
     assert_eq!(patterns(200), patterns(4));

@@ -8,13 +8,13 @@ use ledger::entry::ConfigurationChange;
 use ledger::identifier::canonical_bytes;
 use ledger::protocol::Protocol;
 
-use super::harness::{ProvedLedger, restore, says, set_single};
+use super::harness::{ProvedLedger, is_refuted_with, restore, set_single_key_policy};
 use crate::support::identity;
 
-fn rotated() -> ProvedLedger {
+fn ledger_with_rotated_key() -> ProvedLedger {
     let mut ledger = ProvedLedger::new();
-    ledger.wait(7);
-    ledger.commit(&[ledger.change(0, set_single(12), &[0, 12])]);
+    ledger.advance_time(7);
+    ledger.commit(&[ledger.change(0, set_single_key_policy(12), &[0, 12])]);
     ledger
 }
 
@@ -27,26 +27,28 @@ fn evidence_and_checkpoints_keep_their_encoding_until_policies_are_activated() {
     let released = (cluster, group, batch, log_time, before, log, entries, barred, touched, change, after, head);
     assert_eq!(canonical_bytes(&chunk), canonical_bytes(&released));
     let snapshot = ledger.replay.snapshot().unwrap();
-    let Snapshot { frontier, log, live, spent, sequenced, roots, kept, whole, protocol, .. } = &snapshot;
-    let released = canonical_bytes(&(frontier, log, live, spent, sequenced, roots, kept, whole, protocol));
+    let Snapshot { frontier, log, live, spent, sequenced, roots, kept: retention, whole, protocol, .. } = &snapshot;
+    let released = canonical_bytes(&(frontier, log, live, spent, sequenced, roots, retention, whole, protocol));
     assert_eq!(canonical_bytes(&snapshot), released);
     ledger.replay = restore(&borsh::from_slice(&released).unwrap()).unwrap();
-    let change = [ledger.change(0, set_single(12), &[0, 12])];
-    assert!(ledger.verdicts(&ledger.forced(&change)).iter().all(|verdict| says(verdict, "signing polic")));
-    ledger.wait(7);
+    let change = [ledger.change(0, set_single_key_policy(12), &[0, 12])];
+    assert!(
+        ledger.verdicts(&ledger.force_commit(&change)).iter().all(|verdict| is_refuted_with(verdict, "signing polic"))
+    );
+    ledger.advance_time(7);
     ledger.configure(ConfigurationChange::RaiseProtocol(Protocol::POLICIES));
     ledger.commit(&change);
 }
 
 #[test]
 fn checkpoints_and_partial_snapshots_carry_policies() {
-    let (mut ledger, mut bytes) = (rotated(), Vec::new());
+    let (mut ledger, mut bytes) = (ledger_with_rotated_key(), Vec::new());
     checkpoint::write(&ledger.replay, &mut bytes).unwrap();
     assert_eq!(InMemoryCheckpoint::from_bytes(&bytes).unwrap().to_bytes(), bytes);
-    let checkpoint = ReplayCheckpoint::from_bytes(&bytes).unwrap().replay(identity().cluster, 1).unwrap();
+    let checkpoint = ReplayCheckpoint::from_bytes(&bytes).unwrap().restore(identity().cluster, 1).unwrap();
     let partial = Snapshot { whole: false, ..ledger.replay.snapshot().unwrap() };
-    let stale = ledger.forced(&[ledger.spend(0, None, &[])]).remove(0);
-    let valid = ledger.commit(&[ledger.spend(0, ledger.id(0), &[12]), ledger.spend(1, None, &[])]).remove(0);
+    let stale = ledger.force_commit(&[ledger.spend(0, None, &[])]).remove(0);
+    let valid = ledger.commit(&[ledger.spend(0, ledger.policy_id(0), &[12]), ledger.spend(1, None, &[])]).remove(0);
     for mut replay in [checkpoint, restore(&partial).unwrap(), Replay::claimed(&valid)] {
         assert!(matches!(replay.accept(&stale), Err(Finding::Refuted(found)) if found.is_unauthorized()));
         replay.accept(&valid).unwrap();
@@ -56,12 +58,16 @@ fn checkpoints_and_partial_snapshots_carry_policies() {
 
 #[test]
 fn the_evidence_exposes_a_checkpoint_with_a_dropped_policy_or_a_wrong_clock() {
-    let (honest, mut deceived) = (rotated(), rotated());
+    let (honest, mut deceived) = (ledger_with_rotated_key(), ledger_with_rotated_key());
     let (snapshot, table) = (honest.replay.snapshot().unwrap(), honest.replay.policies().unwrap());
     let with = |policies| Snapshot { policies: Some(policies), ..snapshot.clone() };
-    for (forged, id, words) in [
+    for (forged, id, expected_text) in [
         (with(ReplayedPolicies::new(table.clock_ms(), [])), None, "misstates the signing policy"),
-        (with(ReplayedPolicies::new(table.clock_ms() + 1, table.states())), honest.id(0), "recovery clock"),
+        (
+            with(ReplayedPolicies::new(table.clock_ms() + 1, table.states())),
+            honest.policy_id(0),
+            "recovery clock",
+        ),
         (
             Snapshot { protocol: Protocol::PRUNING_WAITS, ..snapshot.clone() },
             None,
@@ -70,9 +76,9 @@ fn the_evidence_exposes_a_checkpoint_with_a_dropped_policy_or_a_wrong_clock() {
     ] {
         deceived.replay = restore(&forged).unwrap();
         let batch = [honest.spend(0, id, &[12])];
-        let evidence = deceived.forced(&batch);
+        let evidence = deceived.force_commit(&batch);
         assert!(deceived.verdicts(&evidence)[0].is_proved());
-        assert_ne!(Chunk::digest(&evidence), Chunk::digest(&honest.forced(&batch)));
-        assert!(says(&honest.verdicts(&evidence)[0], words), "{words}");
+        assert_ne!(Chunk::digest(&evidence), Chunk::digest(&honest.force_commit(&batch)));
+        assert!(is_refuted_with(&honest.verdicts(&evidence)[0], expected_text), "{expected_text}");
     }
 }

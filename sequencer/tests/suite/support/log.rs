@@ -20,13 +20,13 @@ pub struct LogDisk(Arc<Mutex<MemoryLogContent>>);
 struct MemoryLogContent {
     entries: BTreeMap<u64, Bytes>,
     meta: BTreeMap<MetaKey, Bytes>,
-    broken: bool,
+    syncs_fail: bool,
 }
 
 impl LogDisk {
     /// Makes every further sync fail.
     pub fn fail_syncs(&self) {
-        self.0.lock().unwrap().broken = true;
+        self.0.lock().unwrap().syncs_fail = true;
     }
 
     pub fn bytes(&self) -> usize {
@@ -36,7 +36,7 @@ impl LogDisk {
 
 impl MemoryLogContent {
     fn write(&mut self, batch: LogBatch) -> Result<(), StorageFault> {
-        if self.broken {
+        if self.syncs_fail {
             let source = Arc::new(std::io::Error::other("broken"));
             return Err(StorageFault::Io { location: PathBuf::from("toy"), action: "syncing", source });
         }
@@ -65,18 +65,18 @@ pub struct MemoryLog {
 
 impl MemoryLog {
     /// Opens the log on `disk`. Each sync takes `sync_duration`.
-    pub fn open(disk: &LogDisk, sync: Duration) -> Arc<Self> {
+    pub fn open(disk: &LogDisk, sync_duration: Duration) -> Arc<Self> {
         let (queue, mut batches) = mpsc::unbounded_channel::<(LogBatch, oneshot::Sender<_>)>();
-        let medium = disk.clone();
+        let writer_disk = disk.clone();
         drop(seams::tasks::spawn(async move {
             while let Some(first) = batches.recv().await {
                 let mut group = vec![first];
                 while let Ok(next) = batches.try_recv() {
                     group.push(next);
                 }
-                tokio::time::sleep(sync).await;
+                tokio::time::sleep(sync_duration).await;
                 for (batch, done) in group {
-                    let written = medium.0.lock().unwrap().write(batch);
+                    let written = writer_disk.0.lock().unwrap().write(batch);
                     drop(done.send(written));
                 }
             }

@@ -28,9 +28,9 @@ pub struct MachineDisk(Arc<Mutex<Option<Arc<ToySnapshot>>>>);
 pub struct ToyMachine {
     disk: MachineDisk,
     content: Mutex<ToyContent>,
-    restored: Mutex<u64>,
-    broken: Mutex<FailingOperation>,
-    snapshots: Mutex<u64>,
+    restore_count: Mutex<u64>,
+    failing_operation: Mutex<FailingOperation>,
+    snapshot_count: Mutex<u64>,
     snapshot_duration: Mutex<Duration>,
 }
 
@@ -52,9 +52,9 @@ impl ToyMachine {
         Arc::new(ToyMachine {
             disk: disk.clone(),
             content: Mutex::new(content),
-            restored: Mutex::new(0),
-            broken: Mutex::default(),
-            snapshots: Mutex::new(0),
+            restore_count: Mutex::new(0),
+            failing_operation: Mutex::default(),
+            snapshot_count: Mutex::new(0),
             snapshot_duration: Mutex::default(),
         })
     }
@@ -64,29 +64,29 @@ impl ToyMachine {
     }
 
     /// Sets the state machine's applied position, and persists it in a snapshot.
-    pub fn adopt(&self, applied: Applied) {
+    pub fn set_applied(&self, applied: Applied) {
         self.content.lock().unwrap().applied = Some(applied);
         self.snapshot().unwrap();
     }
 
-    pub fn break_disk(&self, broken: FailingOperation) {
-        *self.broken.lock().unwrap() = broken;
+    pub fn break_disk(&self, failing_operation: FailingOperation) {
+        *self.failing_operation.lock().unwrap() = failing_operation;
     }
 
     /// Makes every later snapshot take `duration`. Requires the [`ThreadPerJob`](super::threads::ThreadPerJob) compute
     /// pool.
-    pub fn slow_snapshots(&self, last: Duration) {
-        *self.snapshot_duration.lock().unwrap() = last;
+    pub fn set_snapshot_duration(&self, duration: Duration) {
+        *self.snapshot_duration.lock().unwrap() = duration;
     }
 
     /// Number of snapshots begun since the last restart.
-    pub fn snapshots(&self) -> u64 {
-        *self.snapshots.lock().unwrap()
+    pub fn snapshot_count(&self) -> u64 {
+        *self.snapshot_count.lock().unwrap()
     }
 
     /// Number of snapshots of other nodes installed since the last restart.
-    pub fn restored(&self) -> u64 {
-        *self.restored.lock().unwrap()
+    pub fn restore_count(&self) -> u64 {
+        *self.restore_count.lock().unwrap()
     }
 }
 
@@ -97,25 +97,25 @@ impl Machine for ToyMachine {
 
     fn apply(&self, entries: Vec<CommittedEntry>) -> Result<Vec<Bytes>, MachineFault> {
         let mut content = self.content.lock().unwrap();
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         for entry in entries {
             let last = content.applied.as_ref().map(|applied| applied.last);
             assert_eq!(entry.id.index, last.map_or(0, |last| last.index + 1), "entries come without a gap");
             assert!(last < Some(entry.id), "ids increase");
             let mut membership = content.applied.take().map(|applied| applied.membership).unwrap_or_default();
-            let mut answer = Bytes::new();
+            let mut response = Bytes::new();
             match entry.kind {
                 EntryKind::Blank => {}
                 EntryKind::Membership(new) => membership = new,
                 EntryKind::Entry(bytes) => {
-                    answer = [b"applied ", &bytes[..bytes.len().min(16)]].concat().into();
+                    response = [b"applied ", &bytes[..bytes.len().min(16)]].concat().into();
                     content.entries.push((entry.id, bytes));
                 }
             }
             content.applied = Some(Applied { last: entry.id, membership });
-            answers.push(answer);
+            responses.push(response);
         }
-        Ok(answers)
+        Ok(responses)
     }
 
     fn durable_index(&self) -> Option<u64> {
@@ -124,11 +124,11 @@ impl Machine for ToyMachine {
     }
 
     fn snapshot(&self) -> Result<Arc<dyn SnapshotSource>, MachineFault> {
-        let snapshot = Arc::new(ToySnapshot::of(&self.content()));
-        *self.snapshots.lock().unwrap() += 1;
-        let last = *self.snapshot_duration.lock().unwrap();
-        if !last.is_zero() {
-            pause(last);
+        let snapshot = Arc::new(ToySnapshot::from_content(&self.content()));
+        *self.snapshot_count.lock().unwrap() += 1;
+        let duration = *self.snapshot_duration.lock().unwrap();
+        if !duration.is_zero() {
+            pause(duration);
         }
         *self.disk.0.lock().unwrap() = Some(Arc::clone(&snapshot));
         Ok(snapshot)
@@ -140,19 +140,19 @@ impl Machine for ToyMachine {
     }
 
     fn begin_restore(&self, manifest: Manifest) -> Result<Box<dyn SnapshotSink>, MachineFault> {
-        let broken = *self.broken.lock().unwrap();
-        if broken == FailingOperation::BeginRestore {
+        let failing_operation = *self.failing_operation.lock().unwrap();
+        if failing_operation == FailingOperation::BeginRestore {
             return Err(StorageFault::Stopped.into());
         }
         let files = manifest.files().iter().map(|file| (file.name().to_owned(), Vec::new())).collect();
-        Ok(Box::new(ToySink { files, manifest, disk: self.disk.clone(), broken }))
+        Ok(Box::new(ToySink { files, manifest, disk: self.disk.clone(), failing_operation }))
     }
 
     fn finish_restore(&self, sink: Box<dyn SnapshotSink>) -> Result<Applied, MachineFault> {
         sink.finish()?;
         let saved = self.disk.0.lock().unwrap().clone().unwrap();
         *self.content.lock().unwrap() = saved.content();
-        *self.restored.lock().unwrap() += 1;
+        *self.restore_count.lock().unwrap() += 1;
         Ok(saved.content().applied.unwrap())
     }
 }
@@ -165,7 +165,7 @@ pub struct ToySnapshot {
 }
 
 impl ToySnapshot {
-    fn of(content: &ToyContent) -> Self {
+    fn from_content(content: &ToyContent) -> Self {
         let mut bytes = Vec::new();
         for (id, entry) in &content.entries {
             for number in [id.term, id.node, id.index, u64::try_from(entry.len()).unwrap()] {
@@ -222,12 +222,12 @@ struct ToySink {
     manifest: Manifest,
     files: BTreeMap<String, Vec<u8>>,
     disk: MachineDisk,
-    broken: FailingOperation,
+    failing_operation: FailingOperation,
 }
 
 impl SnapshotSink for ToySink {
     fn write(&mut self, file: &str, offset: u64, bytes: &[u8]) -> Result<(), StorageFault> {
-        if self.broken == FailingOperation::WritePiece {
+        if self.failing_operation == FailingOperation::WritePiece {
             return Err(StorageFault::Stopped);
         }
         let content = self.files.get_mut(file).unwrap();

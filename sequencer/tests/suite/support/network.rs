@@ -23,11 +23,11 @@ pub struct ToyNetwork {
 #[derive(Debug, Default)]
 struct NetworkState {
     nodes: BTreeMap<Address, (TaskGroup, Sequencer)>,
-    cut: BTreeSet<(Address, Address)>,
+    cut_links: BTreeSet<(Address, Address)>,
     calls: BTreeMap<Method, u64>,
     /// The extra delay of stream messages, by sender address.
     delays: BTreeMap<Address, Duration>,
-    streamed: u64,
+    stream_message_count: u64,
 }
 
 impl ToyNetwork {
@@ -41,8 +41,8 @@ impl ToyNetwork {
 
     pub fn cut(&self, from: &Address, to: &Address) {
         let mut state = self.state.lock().unwrap();
-        state.cut.insert((from.clone(), to.clone()));
-        state.cut.insert((to.clone(), from.clone()));
+        state.cut_links.insert((from.clone(), to.clone()));
+        state.cut_links.insert((to.clone(), from.clone()));
     }
 
     /// Delays the stream messages that node `from` sends. A delayed message arrives even if the link is cut meanwhile.
@@ -51,22 +51,22 @@ impl ToyNetwork {
     }
 
     /// Number of messages in all streams.
-    pub fn streamed(&self) -> u64 {
-        self.state.lock().unwrap().streamed
+    pub fn stream_message_count(&self) -> u64 {
+        self.state.lock().unwrap().stream_message_count
     }
 
     pub fn heal(&self) {
-        self.state.lock().unwrap().cut.clear();
+        self.state.lock().unwrap().cut_links.clear();
     }
 
     /// Number of calls of a method.
-    pub fn calls(&self, method: Method) -> u64 {
+    pub fn call_count(&self, method: Method) -> u64 {
         self.state.lock().unwrap().calls.get(&method).copied().unwrap_or(0)
     }
 
     fn connected(&self, from: &Address, to: &Address) -> bool {
         let state = self.state.lock().unwrap();
-        state.nodes.contains_key(to) && !state.cut.contains(&(from.clone(), to.clone()))
+        state.nodes.contains_key(to) && !state.cut_links.contains(&(from.clone(), to.clone()))
     }
 
     fn node(&self, to: &Address) -> Option<(TaskGroup, Sequencer)> {
@@ -77,33 +77,33 @@ impl ToyNetwork {
 /// One node's transport over the simulated network.
 #[derive(Debug, Clone)]
 pub struct ToyTransport {
-    pub hub: Arc<ToyNetwork>,
-    pub me: Address,
+    pub network: Arc<ToyNetwork>,
+    pub local_address: Address,
 }
 
 impl ToyTransport {
     /// Delivers one message. Never returns if the link is cut.
-    async fn hop(&self, from: &Address, to: &Address) {
+    async fn traverse_link(&self, from: &Address, to: &Address) {
         sleep(LATENCY).await;
-        if !self.hub.connected(from, to) {
+        if !self.network.connected(from, to) {
             std::future::pending::<()>().await;
         }
     }
 
     async fn deliver(&self, to: &Address, method: Method, body: Bytes) -> Result<Bytes, CallError> {
-        *self.hub.state.lock().unwrap().calls.entry(method).or_default() += 1;
-        let Some((group, node)) = self.hub.node(to) else {
+        *self.network.state.lock().unwrap().calls.entry(method).or_default() += 1;
+        let Some((group, node)) = self.network.node(to) else {
             return Err(CallError::Unreachable("nobody listens".to_owned()));
         };
-        self.hop(&self.me, to).await;
-        let answer = group.spawn(node.handle(method, body)).await;
-        let answer = answer.map_err(|_aborted| CallError::Lost("the node crashed".to_owned()))?;
-        self.hop(to, &self.me).await;
-        answer
+        self.traverse_link(&self.local_address, to).await;
+        let response = group.spawn(node.handle(method, body)).await;
+        let response = response.map_err(|_aborted| CallError::Lost("the node crashed".to_owned()))?;
+        self.traverse_link(to, &self.local_address).await;
+        response
     }
 
     /// Forwards the messages of one direction of a stream until the link breaks.
-    async fn carry(
+    async fn forward_stream(
         self,
         from: Address,
         to: Address,
@@ -112,12 +112,12 @@ impl ToyTransport {
     ) {
         while let Some(message) = messages.recv().await {
             sleep(LATENCY).await;
-            if !self.hub.connected(&from, &to) {
+            if !self.network.connected(&from, &to) {
                 return;
             }
             let delay = {
-                let mut state = self.hub.state.lock().unwrap();
-                state.streamed += 1;
+                let mut state = self.network.state.lock().unwrap();
+                state.stream_message_count += 1;
                 state.delays.get(&from).copied()
             };
             if let Some(delay) = delay {
@@ -140,22 +140,24 @@ impl Transport for ToyTransport {
     ) -> BoxFuture<'static, Result<Bytes, CallError>> {
         let (this, to) = (self.clone(), to.clone());
         let call = async move { timeout(limit, this.deliver(&to, method, body)).await };
-        call.map(|answer| answer.unwrap_or(Err(CallError::Timeout))).boxed()
+        call.map(|response| response.unwrap_or(Err(CallError::Timeout))).boxed()
     }
 
     fn open(&self, to: &Address, method: Method) -> BoxFuture<'static, Result<Duplex, CallError>> {
         let (this, to) = (self.clone(), to.clone());
         let unreachable = || CallError::Unreachable("nobody listens".to_owned());
         async move {
-            let (group, node) = this.hub.node(&to).ok_or_else(unreachable)?;
-            timeout(CONNECT_TIMEOUT, this.hop(&this.me, &to)).await.map_err(|_elapsed| unreachable())?;
+            let (group, node) = this.network.node(&to).ok_or_else(unreachable)?;
+            timeout(CONNECT_TIMEOUT, this.traverse_link(&this.local_address, &to))
+                .await
+                .map_err(|_elapsed| unreachable())?;
             let (near, near_wire) = duplex(64);
             let (far, far_wire) = duplex(64);
             let Wire { outgoing: near_out, incoming: near_in } = near_wire;
             let Wire { outgoing: far_out, incoming: far_in } = far_wire;
             drop(group.spawn(async move { node.accept(method, far) }));
-            drop(tokio::spawn(this.clone().carry(this.me.clone(), to.clone(), near_out, far_in)));
-            drop(tokio::spawn(this.clone().carry(to, this.me.clone(), far_out, near_in)));
+            drop(tokio::spawn(this.clone().forward_stream(this.local_address.clone(), to.clone(), near_out, far_in)));
+            drop(tokio::spawn(this.clone().forward_stream(to, this.local_address.clone(), far_out, near_in)));
             Ok(near)
         }
         .boxed()

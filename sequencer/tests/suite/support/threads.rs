@@ -10,8 +10,8 @@ use tokio::time::sleep;
 
 /// A job's request to pause for a period of virtual time.
 struct Pause {
-    time: Duration,
-    over: Sender<()>,
+    duration: Duration,
+    resume: Sender<()>,
 }
 
 thread_local! {
@@ -20,11 +20,11 @@ thread_local! {
 }
 
 /// Blocks the calling job for `duration` of virtual time. Works only for jobs run by [`ThreadPerJob`].
-pub fn pause(time: Duration) {
-    let (over, resumed) = channel();
-    PAUSES.with_borrow(|pauses| pauses.as_ref().unwrap().send(Pause { time, over })).unwrap();
+pub fn pause(duration: Duration) {
+    let (resume, resumed) = channel();
+    PAUSES.with_borrow(|pauses| pauses.as_ref().unwrap().send(Pause { duration, resume })).unwrap();
     // an error means that the test has ended
-    let _over = resumed.recv();
+    let _resumed = resumed.recv();
 }
 
 /// Runs each job in its own thread. The caller waits until the job ends, as with [`Inline`], or pauses. So only one
@@ -40,10 +40,10 @@ impl Compute for ThreadPerJob {
             job();
             drop(PAUSES.take());
         }));
-        let Ok(Pause { time, over }) = paused.recv() else { return };
+        let Ok(Pause { duration, resume }) = paused.recv() else { return };
         drop(tokio::spawn(async move {
-            sleep(time).await;
-            over.send(()).unwrap();
+            sleep(duration).await;
+            resume.send(()).unwrap();
             assert!(paused.recv().is_err(), "a job pauses once");
         }));
     }

@@ -37,19 +37,19 @@ impl Roster {
     }
 
     /// The addresses of the usable instances that are outdated.
-    pub(in crate::pool) fn outdated(&self, set: &ValidatorSet) -> Vec<Address> {
-        let nobody =
-            Exclusions { asked: &BTreeSet::new(), validators: BTreeSet::new(), standbys: false, outdated: false };
-        let outdated = self.usable(set, &nobody).filter(|(_, member)| member.is_outdated());
+    pub(in crate::pool) fn outdated_addresses(&self, set: &ValidatorSet) -> Vec<Address> {
+        let excluded =
+            Exclusions { called: &BTreeSet::new(), validators: BTreeSet::new(), standbys: false, outdated: false };
+        let outdated = self.usable_instances(set, &excluded).filter(|(_, member)| member.is_outdated());
         outdated.map(|(instance, _)| instance.address.clone()).collect()
     }
 
     /// Whether the required certificates can be obtained only with outdated instances.
-    pub(in crate::pool) fn needs_outdated(&self, set: &ValidatorSet) -> bool {
+    pub(in crate::pool) fn needs_outdated_instances(&self, set: &ValidatorSet) -> bool {
         let suffice = |outdated| {
             let excluded =
-                Exclusions { asked: &BTreeSet::new(), validators: BTreeSet::new(), standbys: false, outdated };
-            let found = self.usable_validators(set, &excluded) + usize::from(set.keys.contains(&self.local));
+                Exclusions { called: &BTreeSet::new(), validators: BTreeSet::new(), standbys: false, outdated };
+            let found = self.usable_validators(set, &excluded) + usize::from(set.keys.contains(&self.local_key));
             found >= usize::from(set.required.max(1))
         };
         self.members.values().any(InstanceState::is_outdated) && !suffice(true) && suffice(false)

@@ -29,7 +29,7 @@ impl Roster {
 
     /// The number of different keys among the usable instances.
     pub(in crate::pool) fn usable_validators(&self, set: &ValidatorSet, excluded: &Exclusions<'_>) -> usize {
-        self.usable(set, excluded).map(|(instance, _)| instance.validator).collect::<BTreeSet<_>>().len()
+        self.usable_instances(set, excluded).map(|(instance, _)| instance.validator).collect::<BTreeSet<_>>().len()
     }
 
     pub(in crate::pool) fn supply(&self, set: &ValidatorSet) -> CertificateSupply {
@@ -40,7 +40,7 @@ impl Roster {
                     && !self.faulty.contains_key(&instance.validator)
             });
             let keys: BTreeSet<Party> =
-                responding.map(|(instance, _)| instance.validator).chain([self.local]).collect();
+                responding.map(|(instance, _)| instance.validator).chain([self.local_key]).collect();
             keys.intersection(&set.keys).count()
         };
         let required = usize::from(set.required.max(1));
@@ -65,7 +65,7 @@ impl Roster {
                 *until = latest.min(*until);
             }
         }
-        self.configured.values_mut().for_each(|address| address.due = latest.min(address.due));
+        self.configured.values_mut().for_each(|address| address.probe_due = latest.min(address.probe_due));
     }
 
     /// Returns the idle instances to probe: those that this node relies on and that have served no bundle since the
@@ -76,12 +76,13 @@ impl Roster {
         supply: CertificateSupply,
         now: Instant,
     ) -> Vec<Instance> {
-        if set.required <= 1 && set.keys.contains(&self.local) {
+        if set.required <= 1 && set.keys.contains(&self.local_key) {
             return Vec::new();
         }
         let standbys = supply == CertificateSupply::Sufficient;
-        let excluded = Exclusions { asked: &BTreeSet::new(), validators: BTreeSet::new(), standbys, outdated: false };
-        let mut due: Vec<Instance> = self.usable(set, &excluded).map(|(instance, _)| instance.clone()).collect();
+        let excluded = Exclusions { called: &BTreeSet::new(), validators: BTreeSet::new(), standbys, outdated: false };
+        let mut due: Vec<Instance> =
+            self.usable_instances(set, &excluded).map(|(instance, _)| instance.clone()).collect();
         due.retain(|instance| self.members.get_mut(instance).is_some_and(|member| member.take_idle_check(now)));
         due
     }

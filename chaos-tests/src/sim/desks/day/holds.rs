@@ -27,7 +27,7 @@ const HOLD_ROUTES: [Option<Route>; 4] =
 impl SharedKeyDesks {
     /// The second desk accepts a release during an outage and stops. The first desk then gets the same hold again.
     pub(super) async fn repeat_hold_after_outage(&self, payment: &QueuedRequest) {
-        let route = self.one_of(&HOLD_ROUTES);
+        let route = self.pick(&HOLD_ROUTES);
         if route != Some(Route::Queued) {
             self.queue(0, payment).await;
         }
@@ -35,7 +35,7 @@ impl SharedKeyDesks {
         self.queue(1, payment).await;
         self.fund(Trader::Alice, &payment.reference, 100).await;
 
-        let cluster = self.venue.present(|era| era.cluster.clone());
+        let cluster = self.venue.with_current(|incarnation| incarnation.cluster.clone());
         cluster.nodes().into_iter().for_each(|node| _ = cluster.crash(node));
         self.change(1, AUTHOR_TOKENS[0], payment, QueuedChange::Release).await;
         self.desks[1].crash();
@@ -43,17 +43,17 @@ impl SharedKeyDesks {
             cluster.start(node).await;
         }
         self.fund(Trader::Carol, &payment.reference, 1).await;
-        sleep(Duration::from_millis(self.dice.between(0..=5_000))).await;
+        sleep(Duration::from_millis(self.rng.between(0..=5_000))).await;
 
-        let route = if self.dice.chance(500) { route } else { self.one_of(&HOLD_ROUTES) };
-        if matches!(route, Some(Route::Queued | Route::QueuedFile)) && self.dice.chance(400) {
+        let route = if self.rng.chance(500) { route } else { self.pick(&HOLD_ROUTES) };
+        if matches!(route, Some(Route::Queued | Route::QueuedFile)) && self.rng.chance(400) {
             self.restart(0, DeskHost::lose_disk).await;
         }
         self.hold(0, route, payment).await;
         self.restart(1, |_crash| {}).await;
         self.expect_unsettled(payment, "after a repeated hold").await;
         self.world.tally("a repeated hold outlasts an earlier release");
-        self.release_and_expect_settled(self.one_of(&[0, 1]), payment).await;
+        self.release_and_expect_settled(self.pick(&[0, 1]), payment).await;
     }
 
     /// The first desk offers a sale and crashes. The second desk receives the same sale on hold, and then again without
@@ -78,13 +78,16 @@ impl SharedKeyDesks {
             sleep(RETRY_PAUSE).await;
         }
         self.desks[0].crash();
-        self.hold(1, Some(self.one_of(&[Route::Queued, Route::QueuedFile, Route::QueuedFile])), sale).await;
+        self.hold(1, Some(self.pick(&[Route::Queued, Route::QueuedFile, Route::QueuedFile])), sale).await;
         self.send(1, Route::Queued, sale).await;
 
         let buyer = DeskHost::new(&self.world, &self.venue, "twin-buyer", &[Trader::Bob]);
         buyer.start().await;
-        let buy =
-            |purchase| buyer.ask(|engine| async move { engine.day().keep(&token(AUTHOR_TOKENS[0]), purchase).await });
+        let buy = |purchase| {
+            buyer.call(|engine| async move {
+                engine.instruction_service().enqueue(&token(AUTHOR_TOKENS[0]), purchase).await
+            })
+        };
         while !matches!(buy(purchase.clone()).await, Some(Ok(_))) {
             sleep(RETRY_PAUSE).await;
         }
@@ -103,15 +106,20 @@ impl SharedKeyDesks {
         let is_set = |state: &LedgerState| {
             (state.configuration().keep_history_ms, state.keep_references_ms()) == (history_ms, references_ms)
         };
-        while !self.venue.present(|era| era.cluster.replicas()).iter().any(|(_, replica)| is_set(replica.state())) {
+        while !self
+            .venue
+            .with_current(|incarnation| incarnation.cluster.replicas())
+            .iter()
+            .any(|(_, replica)| is_set(replica.state()))
+        {
             self.venue.configure(ConfigurationChange::KeepHistory(history_ms)).await;
             self.venue.configure(Setting::KeepReferences(references_ms).change()).await;
             sleep(RETRY_PAUSE).await;
         }
         self.desks[1].crash();
         self.queue(0, payment).await;
-        let is_cancelled = self.dice.chance(250);
-        for _ in 0..self.dice.between(1..=3) {
+        let is_cancelled = self.rng.chance(250);
+        for _ in 0..self.rng.between(1..=3) {
             self.hold(0, None, payment).await;
             self.change(
                 0,
@@ -124,9 +132,9 @@ impl SharedKeyDesks {
                 break;
             }
         }
-        self.until_pruned(payment, |state| state.forgotten_references().1.map_or(0, |it| it.before_batch)).await;
+        self.wait_until_pruned(payment, |state| state.pruned_references().1.map_or(0, |it| it.before_batch)).await;
 
-        let holder = usize::from(!is_cancelled && self.dice.chance(350));
+        let holder = usize::from(!is_cancelled && self.rng.chance(350));
         if holder == 1 {
             // The second desk finds no marker, so it reuses the number of a pruned marker that the first desk still
             // has.
@@ -137,13 +145,13 @@ impl SharedKeyDesks {
             while self.change(0, AUTHOR_TOKENS[0], payment, stop.clone()).await.is_none_or(|view| view.local_only) {
                 sleep(RETRY_PAUSE).await;
             }
-            if self.dice.chance(500) {
-                self.until_pruned(payment, LedgerState::earliest_batch).await;
+            if self.rng.chance(500) {
+                self.wait_until_pruned(payment, LedgerState::earliest_batch).await;
             }
             self.restart(1, DeskHost::lose_disk).await;
         }
         self.fund(Trader::Alice, &payment.reference, 100).await;
-        self.send(1 - holder, self.one_of(&Route::ALL), payment).await;
+        self.send(1 - holder, self.pick(&Route::ALL), payment).await;
         self.expect_unsettled(payment, "after its first markers were pruned").await;
         self.world.tally("a marker binds after earlier ones were pruned");
         if !is_cancelled {
@@ -153,8 +161,9 @@ impl SharedKeyDesks {
     }
 
     /// Keeps log time moving until every replica has pruned all that has committed so far.
-    async fn until_pruned(&self, payment: &QueuedRequest, first_batch: fn(&LedgerState) -> u64) {
-        let (batch, cluster) = (self.venue.now().batch, self.venue.present(|era| era.cluster.clone()));
+    async fn wait_until_pruned(&self, payment: &QueuedRequest, first_batch: fn(&LedgerState) -> u64) {
+        let (batch, cluster) =
+            (self.venue.now().batch, self.venue.with_current(|incarnation| incarnation.cluster.clone()));
         while cluster.replicas().iter().any(|(_, replica)| first_batch(replica.state()) <= batch) {
             sleep(Duration::from_secs(2)).await;
             self.fund(Trader::Carol, &payment.reference, 1).await;
@@ -170,7 +179,7 @@ impl SharedKeyDesks {
                     self.send(desk, route, &QueuedRequest { hold: true, ..payment.clone() }).await
                 }
                 Some(route @ (Route::QueuedFile | Route::ImmediateFile)) => {
-                    match self.report_of_row(desk, route, payment, "hold").await.filter(|it| it.error.is_none()) {
+                    match self.send_row_for_report(desk, route, payment, "hold").await.filter(|it| it.error.is_none()) {
                         // Accepting a queued file guarantees that its holds are shared, even if the report has no
                         // instruction.
                         Some(report) if report.instruction.is_none() && route == Route::QueuedFile => return,

@@ -12,7 +12,7 @@ use desk_engine::{QueuedAction, QueuedState};
 use ledger::{EventKind, Limits, LogTime, Party, SettlementEvent, TermsId, TransactionId};
 use state::BatchRecord;
 
-use super::requests::{CalendarDay, DayStep, InstructionSpec, QueuedVersion, number_of};
+use super::requests::{CalendarDay, DayStep, InstructionSpec, QueuedVersion, instruction_number};
 use super::transfers::{self, Transfer};
 use crate::check::Property;
 use crate::sim::desks::books::is_marker;
@@ -31,20 +31,20 @@ pub(super) type PossibleVersions = Vec<Option<QueuedVersion>>;
 #[derive(Debug)]
 pub(super) struct TrackedInstruction {
     /// The instruction as it was first submitted.
-    pub(super) first: InstructionSpec,
+    pub(super) original: InstructionSpec,
     pub(super) desk: DeskHost,
-    pub(super) possible: PossibleVersions,
-    pub(super) settled_in: Option<TransactionId>,
+    pub(super) possible_versions: PossibleVersions,
+    pub(super) settlement_transaction: Option<TransactionId>,
     /// The state that the desk last reported for the instruction.
-    pub(super) shown: Option<QueuedState>,
+    pub(super) reported_state: Option<QueuedState>,
     /// The number of the matching instruction that the desk last reported.
-    pub(super) shown_partner: Option<usize>,
+    pub(super) reported_match: Option<usize>,
     /// The only trade instruction that this instruction may match.
-    pub(super) partner: Option<usize>,
+    pub(super) expected_match: Option<usize>,
     /// The instruction that must be funded before this one, and the desk generation for which that holds.
-    pub(super) yields_to: Option<(usize, u64)>,
+    pub(super) queued_behind: Option<(usize, u64)>,
     /// Whether the instruction is part of a cycle that netting must settle.
-    pub(super) is_in_circle: bool,
+    pub(super) is_in_cycle: bool,
     /// Whether a crash interrupted a change that may have withdrawn the instruction's offer. The desk then puts the
     /// instruction on hold.
     pub(super) has_interrupted_change: bool,
@@ -52,11 +52,11 @@ pub(super) struct TrackedInstruction {
 
 impl TrackedInstruction {
     pub(super) fn versions(&self) -> impl Iterator<Item = &QueuedVersion> {
-        self.possible.iter().flatten()
+        self.possible_versions.iter().flatten()
     }
 
     pub(super) fn is_open(&self) -> bool {
-        self.shown.is_some_and(|state| !state.is_final())
+        self.reported_state.is_some_and(|state| !state.is_final())
     }
 }
 
@@ -67,11 +67,11 @@ pub(super) struct DayModel {
     /// The virtual time at which the second day begins.
     pub(super) midnight: Duration,
     /// The log time at which the second day begins.
-    second_day: LogTime,
+    second_day_start: LogTime,
     log_time: LogTime,
     /// Whether the ledger prunes its history. If so, a desk may miss the outcome of an instruction and put it on hold.
     pub(super) may_have_gaps: bool,
-    pub(super) dossiers: Vec<TrackedInstruction>,
+    pub(super) instructions: Vec<TrackedInstruction>,
     pub(super) transfers: Vec<Transfer>,
     /// The seller's instruction of each offer.
     offers: BTreeMap<TermsId, usize>,
@@ -83,84 +83,93 @@ impl DayModel {
     pub(super) fn new(
         world: &Simulation,
         observations: Observations,
-        (midnight, second_day): (Duration, LogTime),
+        (midnight, second_day_start): (Duration, LogTime),
         may_have_gaps: bool,
     ) -> Self {
-        let (dossiers, transfers, offers) = Default::default();
+        let (instructions, transfers, offers) = Default::default();
         Self {
             world: world.clone(),
             observations,
             midnight,
             may_have_gaps,
-            dossiers,
+            instructions,
             transfers,
             offers,
             batch: 0,
-            second_day,
+            second_day_start,
             log_time: LogTime::ZERO,
         }
     }
 
     /// Counts a check, and reports it if it fails.
-    pub(super) fn check(&self, property: Property, holds: bool, what: impl FnOnce() -> String) {
+    pub(super) fn check(&self, property: Property, holds: bool, message: impl FnOnce() -> String) {
         self.world.count_checks(property, 1);
         if !holds {
-            self.world.violation(property, what());
+            self.world.violation(property, message());
         }
     }
 
     /// Returns the earliest and the latest day that a desk may report as today. A desk never passes midnight before the
     /// ledger does, and without faults it follows soon afterwards.
-    pub(super) fn today(&self) -> [CalendarDay; 2] {
-        let must_know = self.world.now() > self.midnight + IN_FLIGHT_TIME_MAX && self.world.faults() == 0;
-        [must_know, self.log_time >= self.second_day]
+    pub(super) fn current_day_range(&self) -> [CalendarDay; 2] {
+        let must_know = self.world.now() > self.midnight + IN_FLIGHT_TIME_MAX && self.world.fault_count() == 0;
+        [must_know, self.log_time >= self.second_day_start]
             .map(|is_past| if is_past { CalendarDay::Second } else { CalendarDay::First })
     }
 
     /// Adds an instruction to the model and returns its number.
-    pub(super) fn add(&mut self, first: InstructionSpec, desk: DeskHost) -> usize {
-        let (settled_in, shown, shown_partner, partner, yields_to) = Default::default();
-        let (possible, is_in_circle) = (vec![None], false);
-        let dossier = TrackedInstruction {
-            first,
+    pub(super) fn add_instruction(&mut self, original: InstructionSpec, desk: DeskHost) -> usize {
+        let (settlement_transaction, reported_state, reported_match, expected_match, queued_behind) =
+            Default::default();
+        let (possible_versions, is_in_cycle) = (vec![None], false);
+        let instruction = TrackedInstruction {
+            original,
             desk,
-            possible,
-            settled_in,
-            shown,
-            shown_partner,
-            partner,
-            yields_to,
-            is_in_circle,
+            possible_versions,
+            settlement_transaction,
+            reported_state,
+            reported_match,
+            expected_match,
+            queued_behind,
+            is_in_cycle,
             has_interrupted_change: false,
         };
-        self.dossiers.push(dossier);
-        self.dossiers.len() - 1
+        self.instructions.push(instruction);
+        self.instructions.len() - 1
     }
 
     /// Records that a step may take effect from now on. Returns the instruction's possible versions before and after
     /// the step.
-    pub(super) fn begin(&mut self, number: usize, step: DayStep, token: &'static str) -> [PossibleVersions; 2] {
-        let dossier = &mut self.dossiers[number];
-        let before = dossier.possible.clone();
-        let after: PossibleVersions =
-            before.iter().map(|it| QueuedVersion::after(it.as_ref(), step, token)).filter(Option::is_some).collect();
-        for version in after.iter().filter(|_| dossier.settled_in.is_none()) {
-            if !dossier.possible.contains(version) {
-                dossier.possible.push(version.clone());
+    pub(super) fn begin_step(&mut self, number: usize, step: DayStep, token: &'static str) -> [PossibleVersions; 2] {
+        let instruction = &mut self.instructions[number];
+        let before = instruction.possible_versions.clone();
+        let after: PossibleVersions = before
+            .iter()
+            .map(|it| QueuedVersion::apply_step(it.as_ref(), step, token))
+            .filter(Option::is_some)
+            .collect();
+        for version in after.iter().filter(|_| instruction.settlement_transaction.is_none()) {
+            if !instruction.possible_versions.contains(version) {
+                instruction.possible_versions.push(version.clone());
             }
         }
         [before, after]
     }
 
     /// Retains only the versions that are consistent with a response. Reports a violation if there are none.
-    pub(super) fn narrow(&mut self, number: usize, is_allowed: impl Fn(&Option<QueuedVersion>) -> bool, answer: &str) {
-        let TrackedInstruction { possible, settled_in, .. } = &self.dossiers[number];
-        let allowed: PossibleVersions = possible.iter().filter(|it| is_allowed(it)).cloned().collect();
+    pub(super) fn narrow_versions(
+        &mut self,
+        number: usize,
+        is_allowed: impl Fn(&Option<QueuedVersion>) -> bool,
+        response: &str,
+    ) {
+        let TrackedInstruction { possible_versions, settlement_transaction, .. } = &self.instructions[number];
+        let allowed: PossibleVersions = possible_versions.iter().filter(|it| is_allowed(it)).cloned().collect();
         self.check(Property::CorrectResponses, !allowed.is_empty(), || {
-            format!("instruction {number} {answer}, but it is one of {possible:?}, and has settled in {settled_in:?}")
+            format!("instruction {number} {response}, but it is one of {possible_versions:?}, and has settled in {settlement_transaction:?}")
         });
         if !allowed.is_empty() {
-            self.dossiers[number].possible = allowed;
+            self.instructions[number].possible_versions = allowed;
         }
     }
 
@@ -175,7 +184,7 @@ impl DayModel {
     fn read_batch(&mut self, batch: &BatchRecord) {
         let transactions = batch.records.iter().zip(batch.transactions(&Limits::V1).unwrap_or_default());
         for (record, received) in transactions.filter(|(record, _)| record.outcome.is_committed()) {
-            let transfer = Transfer::of(self.batch, record.log_time, &received.transaction().body);
+            let transfer = Transfer::from_body(self.batch, record.log_time, &received.transaction().body);
             let (settlements, others): (Vec<_>, Vec<_>) = record
                 .events(&received)
                 .into_iter()
@@ -183,7 +192,7 @@ impl DayModel {
             self.check_net_changes(&transfer, &settlements);
             self.transfers.push(transfer);
             for offer in others.iter().filter(|event| event.kind == EventKind::Proposed) {
-                self.offers.extend(offer.terms.zip(named(offer).next()));
+                self.offers.extend(offer.terms.zip(referenced_instructions(offer).next()));
             }
             settlements.iter().filter(|event| !is_marker(event)).for_each(|event| self.check_settlement(event));
         }
@@ -192,24 +201,27 @@ impl DayModel {
     /// Checks that a transaction's net balance changes equal its declared legs, which the ledger does not enforce. Only
     /// the issuer's balance may change by a different amount.
     fn check_net_changes(&self, transfer: &Transfer, settlements: &[SettlementEvent]) {
-        let Some(first) = settlements.first() else { return };
+        let Some(first_settlement) = settlements.first() else { return };
         let [mut legs, mut moved] =
-            [transfers::of_legs(settlements.iter().flat_map(|it| &it.legs)), transfer.held.clone()];
+            [transfers::changes_from_legs(settlements.iter().flat_map(|it| &it.legs)), transfer.total.clone()];
         for changes in [&mut legs, &mut moved] {
             changes.retain(|(party, _), _| *party != Trader::Bank.party());
         }
         self.check(Property::AsInstructed, legs == moved, || {
-            format!("the net changes of transaction {} differ from its legs: {moved:?}, {legs:?}", first.transaction)
+            format!(
+                "the net changes of transaction {} differ from its legs: {moved:?}, {legs:?}",
+                first_settlement.transaction
+            )
         });
     }
 
     fn check_settlement(&mut self, event: &SettlementEvent) {
         let seller = event.terms.and_then(|terms| self.offers.get(&terms).copied());
-        let numbers = Vec::from_iter(named(event).chain(seller).collect::<BTreeSet<usize>>());
-        let changes = transfers::of_legs(&event.legs);
+        let numbers = Vec::from_iter(referenced_instructions(event).chain(seller).collect::<BTreeSet<usize>>());
+        let changes = transfers::changes_from_legs(&event.legs);
         let allowed: Vec<Vec<QueuedVersion>> =
             numbers.iter().map(|number| self.check_may_settle(*number, event)).collect();
-        let mut fitting: Vec<PossibleVersions> = vec![Vec::new(); numbers.len()];
+        let mut matching_versions: Vec<PossibleVersions> = vec![Vec::new(); numbers.len()];
         match allowed.as_slice() {
             [] => {
                 let is_funding = event.legs.iter().all(|leg| leg.payer == Trader::Bank.party());
@@ -217,90 +229,107 @@ impl DayModel {
             }
             [versions] => {
                 let fits =
-                    |it: &&QueuedVersion| it.written.action != QueuedAction::Trade && it.written.changes() == changes;
-                fitting[0].extend(versions.iter().filter(fits).cloned().map(Some));
+                    |it: &&QueuedVersion| it.spec.action != QueuedAction::Trade && it.spec.balance_changes() == changes;
+                matching_versions[0].extend(versions.iter().filter(fits).cloned().map(Some));
             }
-            [ones, others] => {
+            [first_versions, others] => {
                 let fits = |buyer: &InstructionSpec, seller: &InstructionSpec| {
-                    buyer.buys(seller) && seller.changes() == changes
+                    buyer.matches_sale(seller) && seller.balance_changes() == changes
                 };
-                for (one, other) in ones.iter().flat_map(|one| others.iter().map(move |other| (one, other))) {
-                    if fits(&one.written, &other.written) || fits(&other.written, &one.written) {
-                        fitting[0].push(Some(one.clone()));
-                        fitting[1].push(Some(other.clone()));
+                for (one, other) in first_versions.iter().flat_map(|one| others.iter().map(move |other| (one, other))) {
+                    if fits(&one.spec, &other.spec) || fits(&other.spec, &one.spec) {
+                        matching_versions[0].push(Some(one.clone()));
+                        matching_versions[1].push(Some(other.clone()));
                     }
                 }
                 self.check_match(&numbers, seller.is_some());
             }
             _ => {}
         }
-        let is_as_written = allowed.iter().any(Vec::is_empty) || fitting.iter().all(|versions| !versions.is_empty());
+        let is_as_written =
+            allowed.iter().any(Vec::is_empty) || matching_versions.iter().all(|versions| !versions.is_empty());
         self.check(Property::AsInstructed, is_as_written, || {
             format!("instructions {numbers:?} settle other than they are written: {:?}, {allowed:?}", event.legs)
         });
-        for (number, versions) in numbers.into_iter().zip(fitting) {
-            let dossier = &mut self.dossiers[number];
-            dossier.settled_in = Some(event.transaction);
+        for (number, versions) in numbers.into_iter().zip(matching_versions) {
+            let instruction = &mut self.instructions[number];
+            instruction.settlement_transaction = Some(event.transaction);
             if !versions.is_empty() {
-                dossier.possible.retain(|version| versions.contains(version));
+                instruction.possible_versions.retain(|version| versions.contains(version));
             }
         }
     }
 
     /// Returns the versions of an instruction that may settle now.
     fn check_may_settle(&self, number: usize, event: &SettlementEvent) -> Vec<QueuedVersion> {
-        let (dossier, [_, today]) = (&self.dossiers[number], self.today());
-        self.check(Property::AtMostOnce, dossier.settled_in.is_none(), || {
-            format!("instruction {number} settles in {:?}, and again in {}", dossier.settled_in, event.transaction)
+        let (instruction, [_, today]) = (&self.instructions[number], self.current_day_range());
+        self.check(Property::AtMostOnce, instruction.settlement_transaction.is_none(), || {
+            format!(
+                "instruction {number} settles in {:?}, and again in {}",
+                instruction.settlement_transaction, event.transaction
+            )
         });
-        let has_ended = matches!(dossier.shown, Some(QueuedState::Cancelled | QueuedState::Expired));
+        let has_ended = matches!(instruction.reported_state, Some(QueuedState::Cancelled | QueuedState::Expired));
         self.check(Property::CorrectResponses, !has_ended, || {
-            format!("instruction {number} settles after {:?}", dossier.shown)
+            format!("instruction {number} settles after {:?}", instruction.reported_state)
         });
         let allowed: Vec<QueuedVersion> =
-            dossier.versions().filter(|it| it.obstacle(today).is_none()).cloned().collect();
+            instruction.versions().filter(|it| it.blocking_reason(today).is_none()).cloned().collect();
         self.check(Property::AsInstructed, !allowed.is_empty(), || {
-            let why = dossier.versions().find_map(|it| it.obstacle(today)).unwrap_or("although it was refused");
-            format!("instruction {number} settles {why}: {:?}", dossier.possible)
+            let reason =
+                instruction.versions().find_map(|it| it.blocking_reason(today)).unwrap_or("although it was refused");
+            format!("instruction {number} settles {reason}: {:?}", instruction.possible_versions)
         });
         // A fault can delay a transaction that was sent in time. The desk must then report no state other than
         // `settling`.
-        let is_late =
-            dossier.first.last_day == Some(CalendarDay::First) && self.world.now() > self.midnight + IN_FLIGHT_TIME_MAX;
-        self.check(Property::AsInstructed, !is_late || self.world.faults() > 0, || {
+        let is_late = instruction.original.last_day == Some(CalendarDay::First)
+            && self.world.now() > self.midnight + IN_FLIGHT_TIME_MAX;
+        self.check(Property::AsInstructed, !is_late || self.world.fault_count() > 0, || {
             format!("instruction {number} settles after its last day")
         });
-        self.check_turn(number, dossier);
-        for (is_so, what) in [
+        self.check_queue_order(number, instruction);
+        for (applies, label) in [
             (true, "an instruction settles"),
-            (dossier.shown == Some(QueuedState::LackingFunds), "an instruction settles after it has lacked funds"),
+            (
+                instruction.reported_state == Some(QueuedState::LackingFunds),
+                "an instruction settles after it has lacked funds",
+            ),
             (allowed.iter().any(|it| it.is_approved.is_some()), "an instruction settles after its approval"),
-            (dossier.shown == Some(QueuedState::NotDue), "an instruction settles when its date has come"),
-            (dossier.is_in_circle, "a part of a circle settles"),
+            (
+                instruction.reported_state == Some(QueuedState::NotDue),
+                "an instruction settles when its date has come",
+            ),
+            (instruction.is_in_cycle, "a part of a circle settles"),
         ] {
-            is_so.then(|| self.world.tally(what));
+            applies.then(|| self.world.tally(label));
         }
         allowed
     }
 
     /// Checks that incoming funds were reserved for the first instruction in the queue. A desk loses its reservations
     /// when it restarts.
-    fn check_turn(&self, number: usize, dossier: &TrackedInstruction) {
-        let Some((ahead, _)) = dossier.yields_to.filter(|(_, life)| *life == dossier.desk.life()) else { return };
-        let TrackedInstruction { first, settled_in, .. } = &self.dossiers[ahead];
-        let (left, _) = transfers::balance(&self.transfers, (first.party.party(), asset(first.deliver.symbol)));
+    fn check_queue_order(&self, number: usize, instruction: &TrackedInstruction) {
+        let Some((ahead, _)) =
+            instruction.queued_behind.filter(|(_, generation)| *generation == instruction.desk.generation())
+        else {
+            return;
+        };
+        let TrackedInstruction { original, settlement_transaction, .. } = &self.instructions[ahead];
+        let (left, _) = transfers::balance(&self.transfers, (original.party.party(), asset(original.deliver.symbol)));
         self.world.tally("a small payment waits for a large one");
-        self.check(Property::Recovery, settled_in.is_some() || left >= first.deliver.units.into(), || {
-            format!("instruction {number} takes the funds that {ahead} waits for")
-        });
+        self.check(
+            Property::Recovery,
+            settlement_transaction.is_some() || left >= original.deliver.units.into(),
+            || format!("instruction {number} takes the funds that {ahead} waits for"),
+        );
     }
 
     fn check_match(&self, numbers: &[usize], has_offer: bool) {
         self.world.tally(if has_offer { "a trade settles between two desks" } else { "a trade settles at one desk" });
-        for partner in numbers.iter().filter_map(|number| self.dossiers[*number].partner) {
+        for expected_match in numbers.iter().filter_map(|number| self.instructions[*number].expected_match) {
             self.world.tally("a trade finds its match among equal ones");
-            self.check(Property::AsInstructed, numbers.contains(&partner), || {
-                format!("trades {numbers:?} have matched, although {partner} comes first")
+            self.check(Property::AsInstructed, numbers.contains(&expected_match), || {
+                format!("trades {numbers:?} have matched, although {expected_match} comes first")
             });
         }
     }
@@ -310,13 +339,13 @@ impl DayModel {
     }
 
     /// Returns a party's current unlocked balance of an asset.
-    pub(super) fn free(&self, party: Party, symbol: &str) -> i128 {
+    pub(super) fn free_balance(&self, party: Party, symbol: &str) -> i128 {
         let (held, locked) = transfers::balance(&self.transfers, (party, asset(symbol)));
         held - locked
     }
 }
 
 /// Returns the numbers of the instructions whose references appear in `event`.
-fn named(event: &SettlementEvent) -> impl Iterator<Item = usize> {
-    event.references.iter().filter_map(|(_, reference)| number_of(reference.as_str()))
+fn referenced_instructions(event: &SettlementEvent) -> impl Iterator<Item = usize> {
+    event.references.iter().filter_map(|(_, reference)| instruction_number(reference.as_str()))
 }

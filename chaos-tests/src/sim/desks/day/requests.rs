@@ -53,7 +53,7 @@ pub(super) enum CalendarDay {
 }
 
 impl CalendarDay {
-    pub(super) fn text(self) -> String {
+    pub(super) fn iso_date(self) -> String {
         match self {
             Self::First => "2027-01-14",
             Self::Second => "2027-01-15",
@@ -72,7 +72,7 @@ pub(super) struct InstructionSpec {
     pub(super) deliver: Amount,
     pub(super) receive: Option<Amount>,
     /// The number in the instruction's common reference, if it has one.
-    pub(super) common: Option<u64>,
+    pub(super) common_reference: Option<u64>,
     pub(super) tolerance: Option<u64>,
     pub(super) date: Option<CalendarDay>,
     pub(super) last_day: Option<CalendarDay>,
@@ -86,12 +86,12 @@ impl InstructionSpec {
         deliver: Amount,
         receive: Option<Amount>,
     ) -> Self {
-        let (common, tolerance, date, last_day) = (None, None, None, None);
-        Self { action, party, counterparty, deliver, receive, common, tolerance, date, last_day, priority: 5 }
+        let (common_reference, tolerance, date, last_day) = (None, None, None, None);
+        Self { action, party, counterparty, deliver, receive, common_reference, tolerance, date, last_day, priority: 5 }
     }
 
     /// Returns the seller's and the buyer's instructions for a trade.
-    pub(super) const fn sides([seller, buyer]: [Trader; 2], security: Amount, cash: Amount) -> [Self; 2] {
+    pub(super) const fn trade_sides([seller, buyer]: [Trader; 2], security: Amount, cash: Amount) -> [Self; 2] {
         [
             Self::new(QueuedAction::Trade, [seller, buyer], security, Some(cash)),
             Self::new(QueuedAction::Trade, [buyer, seller], cash, Some(security)),
@@ -107,20 +107,20 @@ impl InstructionSpec {
     }
 
     /// Returns the amount by which the counterparty's cash amount may differ, in minor units.
-    pub(super) fn tolerated(&self) -> u64 {
-        let (party, usual) = DEFAULT_TOLERANCE;
-        let has_usual = self.is_purchase() && self.party == party && self.deliver.symbol == usual.symbol;
-        self.tolerance.unwrap_or(if has_usual { usual.units } else { 0 })
+    pub(super) fn effective_tolerance(&self) -> u64 {
+        let (party, default_tolerance) = DEFAULT_TOLERANCE;
+        let has_default = self.is_purchase() && self.party == party && self.deliver.symbol == default_tolerance.symbol;
+        self.tolerance.unwrap_or(if has_default { default_tolerance.units } else { 0 })
     }
 
     /// Returns the maximum amount that each party delivers.
     pub(super) fn deliveries(&self) -> impl Iterator<Item = (Trader, Amount)> + use<> {
         let theirs = self.receive.map(|amount| (self.counterparty, amount));
-        [(self.party, self.deliver.plus(self.tolerated()))].into_iter().chain(theirs)
+        [(self.party, self.deliver.plus(self.effective_tolerance()))].into_iter().chain(theirs)
     }
 
     /// Returns the balance changes that settling the instruction causes.
-    pub(super) fn changes(&self) -> BalanceChanges {
+    pub(super) fn balance_changes(&self) -> BalanceChanges {
         let (mut changes, parties) = (BalanceChanges::new(), [self.party.party(), self.counterparty.party()]);
         add_leg(&mut changes, parties, asset(self.deliver.symbol), self.deliver.units.into());
         if let Some(receive) = self.receive {
@@ -130,9 +130,9 @@ impl InstructionSpec {
     }
 
     /// Whether this instruction is a purchase that matches `sale`.
-    pub(super) fn buys(&self, sale: &Self) -> bool {
+    pub(super) fn matches_sale(&self, sale: &Self) -> bool {
         let is_tolerated = |cash: Amount| {
-            cash.symbol == self.deliver.symbol && cash.units.abs_diff(self.deliver.units) <= self.tolerated()
+            cash.symbol == self.deliver.symbol && cash.units.abs_diff(self.deliver.units) <= self.effective_tolerance()
         };
         self.is_purchase()
             && sale.action == QueuedAction::Trade
@@ -140,7 +140,7 @@ impl InstructionSpec {
             && self.receive == Some(sale.deliver)
             && sale.receive.is_some_and(is_tolerated)
             && self.date.zip(sale.date).is_none_or(|(ours, theirs)| ours == theirs)
-            && self.common.zip(sale.common).is_none_or(|(ours, theirs)| ours == theirs)
+            && self.common_reference.zip(sale.common_reference).is_none_or(|(ours, theirs)| ours == theirs)
     }
 
     fn needs_approval(&self) -> bool {
@@ -154,10 +154,10 @@ impl InstructionSpec {
         QueuedRequest {
             counterparty: Some(self.counterparty.name().to_owned()),
             receive: self.receive.map(|amount| amount.to_string()),
-            common_reference: self.common.map(|common| format!("DEAL-{common}")),
+            common_reference: self.common_reference.map(|common_reference| format!("DEAL-{common_reference}")),
             tolerance: self.tolerance.map(|units| Amount { units, ..self.deliver }.to_string()),
-            settlement_date: self.date.map(CalendarDay::text),
-            last_day: self.last_day.map(CalendarDay::text),
+            settlement_date: self.date.map(CalendarDay::iso_date),
+            last_day: self.last_day.map(CalendarDay::iso_date),
             priority: Some(self.priority),
             hold,
             ..QueuedRequest::new(self.action, party, reference(number), self.deliver.to_string())
@@ -171,14 +171,14 @@ pub(super) fn reference(number: usize) -> String {
 }
 
 /// Parses the instruction number from the reference of an instruction or of its offer.
-pub(super) fn number_of(reference: &str) -> Option<usize> {
+pub(super) fn instruction_number(reference: &str) -> Option<usize> {
     reference.strip_prefix("K-")?.split(' ').next()?.parse().ok()
 }
 
 /// An action that a user requests for an instruction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum DayStep {
-    Queue { written: InstructionSpec, hold: bool },
+    Queue { spec: InstructionSpec, hold: bool },
     Hold,
     Release,
     Approve,
@@ -199,7 +199,7 @@ impl DayStep {
             Self::Approve => QueuedChange::Approve,
             Self::Cancel => QueuedChange::Cancel,
             Self::AmendDeliver(amount) => amend(Amendment { deliver: Some(amount.to_string()), ..blank }),
-            Self::AmendDate(day) => amend(Amendment { settlement_date: Some(day.text()), ..blank }),
+            Self::AmendDate(day) => amend(Amendment { settlement_date: Some(day.iso_date()), ..blank }),
             Self::AmendPriority(priority) => amend(Amendment { priority: Some(priority), ..blank }),
         })
     }
@@ -208,7 +208,7 @@ impl DayStep {
 /// One version of an instruction that a desk may have stored.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct QueuedVersion {
-    pub(super) written: InstructionSpec,
+    pub(super) spec: InstructionSpec,
     pub(super) is_held: bool,
     pub(super) is_cancelled: bool,
     /// Whether the instruction is approved, or `None` if it has never needed approval.
@@ -219,41 +219,41 @@ pub(super) struct QueuedVersion {
 impl QueuedVersion {
     /// Returns the version that results when `token` applies `step`, or `None` if the desk must refuse the step.
     /// `before` is `None` if the instruction is not queued yet.
-    pub(super) fn after(before: Option<&Self>, step: DayStep, token: &'static str) -> Option<Self> {
+    pub(super) fn apply_step(before: Option<&Self>, step: DayStep, token: &'static str) -> Option<Self> {
         let mut after = match (before, step) {
-            (None, DayStep::Queue { written, hold }) => {
-                let (is_approved, authors) = (written.needs_approval().then_some(false), [token].into());
-                return Some(Self { written, is_held: hold, is_cancelled: false, is_approved, authors });
+            (None, DayStep::Queue { spec, hold }) => {
+                let (is_approved, authors) = (spec.needs_approval().then_some(false), [token].into());
+                return Some(Self { spec, is_held: hold, is_cancelled: false, is_approved, authors });
             }
             (Some(before), DayStep::Queue { .. } | DayStep::Cancel) => before.clone(),
             (before, _) => before.filter(|before| !before.is_cancelled)?.clone(),
         };
-        let written = after.written;
+        let spec = after.spec;
         match step {
             DayStep::Queue { .. } => {}
             DayStep::Hold | DayStep::Release => after.is_held = step == DayStep::Hold,
             DayStep::Approve if after.is_approved.is_some() && after.authors.contains(token) => return None,
             DayStep::Approve => after.is_approved = after.is_approved.map(|_| true),
             DayStep::Cancel => after.is_cancelled = true,
-            DayStep::AmendDeliver(amount) => after.written.deliver = amount,
-            DayStep::AmendDate(day) => after.written.date = Some(day),
-            DayStep::AmendPriority(priority) => after.written.priority = priority,
+            DayStep::AmendDeliver(amount) => after.spec.deliver = amount,
+            DayStep::AmendDate(day) => after.spec.date = Some(day),
+            DayStep::AmendPriority(priority) => after.spec.priority = priority,
         }
-        if (after.written.deliver, after.written.date) != (written.deliver, written.date) {
+        if (after.spec.deliver, after.spec.date) != (spec.deliver, spec.date) {
             after.authors.insert(token);
-            after.is_approved = (after.is_approved.is_some() || after.written.needs_approval()).then_some(false);
+            after.is_approved = (after.is_approved.is_some() || after.spec.needs_approval()).then_some(false);
         }
         Some(after)
     }
 
     /// Returns the reason, if any, why this version must not settle on `today`.
-    pub(super) fn obstacle(&self, today: CalendarDay) -> Option<&'static str> {
+    pub(super) fn blocking_reason(&self, today: CalendarDay) -> Option<&'static str> {
         let obstacles = [
             (self.is_cancelled, "after its cancellation"),
             (self.is_held, "on hold"),
             (self.is_approved == Some(false), "without an approval"),
-            (self.written.date > Some(today), "before its date"),
+            (self.spec.date > Some(today), "before its date"),
         ];
-        obstacles.into_iter().find_map(|(holds, why)| holds.then_some(why))
+        obstacles.into_iter().find_map(|(holds, reason)| holds.then_some(reason))
     }
 }

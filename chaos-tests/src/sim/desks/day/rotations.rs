@@ -15,11 +15,11 @@ use ledger::protocol::Protocol;
 use tokio::time::{sleep, timeout};
 
 use super::shared_keys::{Route, SharedKeyDesks};
-use super::stops::{StopKind, renamed};
+use super::stops::{StopKind, with_reference_prefix};
 use super::users::{ADMINISTRATOR_TOKEN, RETRY_PAUSE};
 use crate::check::Property;
 use crate::sim::cluster::ClusterOptions;
-use crate::sim::desks::hosts::{DeskHost, key_at};
+use crate::sim::desks::hosts::{DeskHost, key_from_source};
 use crate::sim::desks::orders::Trader;
 use crate::sim::desks::run::{RECOVERY_TIMEOUT, draw_cluster};
 use crate::sim::desks::venue::Venue;
@@ -31,36 +31,36 @@ pub(super) async fn run(world: &Simulation, options: &SimulationOptions, zone: &
     let cluster = ClusterOptions { protocol: Protocol::NEWEST, keep_history_ms: None, ..draw_cluster(world) };
     let venue = Venue::open(world, cluster).await;
     if options.private {
-        privacy::make_private(venue.present(|era| era.cluster.clone()), Duration::ZERO).await;
+        privacy::make_private(venue.with_current(|incarnation| incarnation.cluster.clone()), Duration::ZERO).await;
     }
-    let (twins, tasks) = (SharedKeyDesks::new(world, &venue, zone), seams::TaskGroup::new());
-    let polls = twins.desks.clone().map(|desk| tokio::spawn(desk.refresh_keys_for_ever()));
-    let scenes = async {
+    let (shared_key_desks, tasks) = (SharedKeyDesks::new(world, &venue, zone), seams::TaskGroup::new());
+    let polls = shared_key_desks.desks.clone().map(|desk| tokio::spawn(desk.refresh_keys_periodically()));
+    let scenarios = async {
         let (client, mut file) =
-            (tasks.scope(async { twins.wallet.client() }).await, PartyFile::new(Trader::Alice.party()));
-        twins.desks[0].start().await;
+            (tasks.scope(async { shared_key_desks.wallet.client() }).await, PartyFile::new(Trader::Alice.party()));
+        shared_key_desks.desks[0].start().await;
         file.keys.push(KeySource::File(Trader::Alice.name().into()));
         file.marker_secret = Some(client.marker_secret(&Trader::Alice.key()).await.ok()?);
-        for _ in (0..2).take_while(|_| world.violated().is_none()) {
-            Box::pin(twins.rotate_under_load(&client, &mut file, options.faults)).await?;
+        for _ in (0..2).take_while(|_| world.first_violation_at().is_none()) {
+            Box::pin(shared_key_desks.rotate_under_load(&client, &mut file, options.faults)).await?;
         }
         Some(())
     };
-    let ended = timeout(RECOVERY_TIMEOUT * 2, Box::pin(scenes)).await;
-    twins.check(Property::Recovery, ended == Ok(Some(())), || {
-        format!("a scene with a rotation does not end: {ended:?}")
+    let result = timeout(RECOVERY_TIMEOUT * 2, Box::pin(scenarios)).await;
+    shared_key_desks.check(Property::Recovery, result == Ok(Some(())), || {
+        format!("a scene with a rotation does not end: {result:?}")
     });
     polls.iter().for_each(tokio::task::JoinHandle::abort);
     tasks.abort_all();
-    twins.desks.iter().for_each(|desk| _ = desk.crash());
-    venue.present(|era| era.cluster.end());
+    shared_key_desks.desks.iter().for_each(|desk| _ = desk.crash());
+    venue.with_current(|incarnation| incarnation.cluster.shut_down());
     sleep(Duration::from_millis(1)).await;
 }
 
 impl SharedKeyDesks {
     async fn rotate_under_load(&self, client: &Client, file: &mut PartyFile, has_faults: bool) -> Option<()> {
         let (stopped, queued, cash) = (self.new_payment().await, self.new_payment().await, self.new_payment().await);
-        let kind = self.one_of(&[StopKind::Hold, StopKind::Cancellation]);
+        let kind = self.pick(&[StopKind::Hold, StopKind::Cancellation]);
         self.queue_and_stop(&stopped, kind).await;
         self.queue(0, &queued).await;
         self.fund(Trader::Alice, &cash.reference, 1_000).await;
@@ -69,17 +69,17 @@ impl SharedKeyDesks {
             action: QueuedAction::Swap,
             counterparty: Some("carol".to_owned()),
             receive: Some(queued.deliver.replacen("100", "1", 1)),
-            ..renamed(&cash, "S")
+            ..with_reference_prefix(&cash, "S")
         };
-        let are_keys_late = self.dice.chance(500);
+        let are_keys_late = self.rng.chance(500);
         let crash = async {
-            sleep(Duration::from_millis(self.dice.between(0..=150))).await;
-            if has_faults && self.dice.chance(500) {
+            sleep(Duration::from_millis(self.rng.between(0..=150))).await;
+            if has_faults && self.rng.chance(500) {
                 self.restart(0, |_crash| {}).await;
             }
         };
         let (rotated, ..) = futures::join!(
-            Box::pin(self.rotate(client, file, are_keys_late)),
+            Box::pin(self.rotate_keys(client, file, are_keys_late)),
             Box::pin(self.send(0, Route::Immediate, &cash)),
             Box::pin(self.send(0, Route::Queued, &swap)),
             Box::pin(crash)
@@ -89,7 +89,7 @@ impl SharedKeyDesks {
         if are_keys_late {
             self.expect_unsettled(&queued, "with a retired key").await;
             self.fund(Trader::Carol, &cash.reference, 100).await;
-            let other = QueuedRequest { party: "carol".to_owned(), ..renamed(&cash, "O") };
+            let other = QueuedRequest { party: "carol".to_owned(), ..with_reference_prefix(&cash, "O") };
             self.send(0, Route::Immediate, &other).await;
             self.expect_settled(&other.reference, "while another party's keys are missing").await;
             self.world.tally("a desk waits for rotated keys");
@@ -100,7 +100,7 @@ impl SharedKeyDesks {
         self.send_until_settled(0, Route::Immediate, &cash).await;
         self.expect_settled(&cash.reference, "across a rotation").await;
 
-        self.start_fresh_desk(file, &renamed(&cash, "N")).await;
+        self.start_fresh_desk(file, &with_reference_prefix(&cash, "N")).await;
         self.retry_everywhere(&stopped).await;
         self.expect_unsettled(&stopped, "after a rotation").await;
         if kind == StopKind::Hold {
@@ -114,15 +114,15 @@ impl SharedKeyDesks {
 
     /// Sets a 2-of-3 signing policy with new keys. Unless `are_keys_late` is set, the first desk receives the keys
     /// beforehand, as it would from the wallet.
-    async fn rotate(&self, client: &Client, file: &mut PartyFile, are_keys_late: bool) -> Option<()> {
-        sleep(Duration::from_millis(self.dice.between(0..=40))).await;
-        let new = [(); 3].map(|()| KeySource::File(self.dice.number().to_string().into()));
-        let quorum = Quorum::new(2, new.iter().map(|source| key_at(source).public_key()));
+    async fn rotate_keys(&self, client: &Client, file: &mut PartyFile, are_keys_late: bool) -> Option<()> {
+        sleep(Duration::from_millis(self.rng.between(0..=40))).await;
+        let new_keys = [(); 3].map(|()| KeySource::File(self.rng.next_u64().to_string().into()));
+        let quorum = Quorum::new(2, new_keys.iter().map(|source| key_from_source(source).public_key()));
         let status = client.policy(&file.party, Consistency::Linearizable).await.ok()?;
         let mut change = status.set(Policy::new(quorum.clone(), quorum)).ok()?;
-        file.keys.extend(new.clone());
+        file.keys.extend(new_keys.clone());
         for source in &file.keys {
-            sign_policy_change(&mut change, &key_at(source)).await.ok()?;
+            sign_policy_change(&mut change, &key_from_source(source)).await.ok()?;
         }
         if !are_keys_late {
             self.desks[0].install_party_file(Trader::Alice, file);
@@ -131,19 +131,19 @@ impl SharedKeyDesks {
             sleep(RETRY_PAUSE).await;
         }
         self.world.record(&TraceEvent::Note(&format!("alice has rotated; her keys are late: {are_keys_late}")));
-        file.keys = new.into_iter().skip(1).collect();
+        file.keys = new_keys.into_iter().skip(1).collect();
         file.changes.push(change);
         Some(())
     }
 
     /// Starts the second desk on an empty disk and without the founding key. It settles only once it has the marker secret.
     async fn start_fresh_desk(&self, file: &PartyFile, payment: &QueuedRequest) {
-        let mut first = file.clone();
-        first.marker_secret.take_if(|_| self.dice.chance(400));
-        self.desks[1].install_party_file(Trader::Alice, &first);
+        let mut initial_file = file.clone();
+        initial_file.marker_secret.take_if(|_| self.rng.chance(400));
+        self.desks[1].install_party_file(Trader::Alice, &initial_file);
         self.restart(1, DeskHost::lose_disk).await;
-        if first.marker_secret.is_none() {
-            self.send(1, self.one_of(&Route::ALL), payment).await;
+        if initial_file.marker_secret.is_none() {
+            self.send(1, self.pick(&Route::ALL), payment).await;
             self.expect_unsettled(payment, "after a rotation, at a desk without the marker secret").await;
             self.desks[1].install_party_file(Trader::Alice, file);
         }
@@ -151,7 +151,7 @@ impl SharedKeyDesks {
     }
 
     async fn send_until_settled(&self, desk: usize, route: Route, request: &QueuedRequest) {
-        while self.settlements_of(&request.reference) == 0 {
+        while self.settlement_count(&request.reference) == 0 {
             self.send(desk, route, request).await;
             sleep(RETRY_PAUSE).await;
         }

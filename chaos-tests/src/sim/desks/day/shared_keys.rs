@@ -39,11 +39,11 @@ impl Route {
 #[derive(Debug)]
 pub(super) struct SharedKeyDesks {
     pub(super) world: Simulation,
-    pub(super) dice: SeededRng,
+    pub(super) rng: SeededRng,
     pub(super) venue: Venue,
     pub(super) desks: [DeskHost; 2],
     pub(super) wallet: DeskHost,
-    zone: &'static str,
+    time_zone: &'static str,
 }
 
 pub(super) fn token(name: &'static str) -> Arc<dyn Caller> {
@@ -54,21 +54,28 @@ pub(super) fn amount(units: u64, symbol: &str) -> String {
     format!("{units} {symbol}@{}", Trader::Bank.party())
 }
 
-fn name_of(payment: &QueuedRequest) -> QueuedName {
+fn instruction_name(payment: &QueuedRequest) -> QueuedName {
     QueuedName { reference: payment.reference.clone(), ..QueuedName::default() }
 }
 
 impl SharedKeyDesks {
-    pub(super) fn new(world: &Simulation, venue: &Venue, zone: &'static str) -> Self {
+    pub(super) fn new(world: &Simulation, venue: &Venue, time_zone: &'static str) -> Self {
         let [first, second, wallet] =
             ["twin-1", "twin-2", "twin-wallet"].map(|name| DeskHost::new(world, venue, name, &TRADERS));
-        Self { world: world.clone(), dice: world.branch(), venue: venue.clone(), desks: [first, second], wallet, zone }
+        Self {
+            world: world.clone(),
+            rng: world.fork(),
+            venue: venue.clone(),
+            desks: [first, second],
+            wallet,
+            time_zone,
+        }
     }
 
-    pub(super) fn check(&self, property: Property, holds: bool, what: impl FnOnce() -> String) {
+    pub(super) fn check(&self, property: Property, holds: bool, message: impl FnOnce() -> String) {
         self.world.count_checks(property, 1);
         if !holds {
-            self.world.violation(property, what());
+            self.world.violation(property, message());
         }
     }
 
@@ -79,7 +86,7 @@ impl SharedKeyDesks {
         F: Future<Output = T> + Send + 'static,
     {
         loop {
-            if let Some(response) = self.desks[desk].ask(|engine| Box::pin(request(engine))).await {
+            if let Some(response) = self.desks[desk].call(|engine| Box::pin(request(engine))).await {
                 return response;
             }
             sleep(Duration::from_millis(50)).await;
@@ -89,12 +96,12 @@ impl SharedKeyDesks {
     /// Describes a new asset that no party holds. Returns a payment of 100 units from Alice to Bob, with the asset's
     /// symbol as its reference.
     pub(super) async fn new_payment(&self) -> QueuedRequest {
-        let symbol = format!("C{:X}", self.dice.number() >> 32);
+        let symbol = format!("C{:X}", self.rng.next_u64() >> 32);
         let description =
             AssetDescription { asset: asset(&symbol), name: symbol.parse().expect("a symbol is a name"), decimals: 0 };
         let describe = |engine: Arc<Engine>| {
             let description = description.clone();
-            async move { engine.direct().describe(&description).await }
+            async move { engine.direct_sender().describe(&description).await }
         };
         while self.call(0, describe).await.is_err() {
             sleep(RETRY_PAUSE).await;
@@ -107,8 +114,8 @@ impl SharedKeyDesks {
 
     pub(super) async fn configure(&self, desk: usize, settings: &DaySettings) {
         let change = |engine: Arc<Engine>| {
-            let settings = DaySettings { time_zone: Some(self.zone.to_owned()), ..settings.clone() };
-            async move { engine.day().change_settings(&settings, false).await }
+            let settings = DaySettings { time_zone: Some(self.time_zone.to_owned()), ..settings.clone() };
+            async move { engine.instruction_service().change_settings(&settings, false).await }
         };
         while self.call(desk, change).await.is_err() {
             sleep(RETRY_PAUSE).await;
@@ -117,7 +124,7 @@ impl SharedKeyDesks {
 
     /// Issues funds without any desk.
     pub(super) async fn fund(&self, trader: Trader, symbol: &str, units: i128) {
-        let reference = format!("F-{}", self.dice.number());
+        let reference = format!("F-{}", self.rng.next_u64());
         self.issue_directly(Trader::Bank, &reference, (asset(symbol), trader, units)).await;
     }
 
@@ -128,7 +135,7 @@ impl SharedKeyDesks {
         reference: &str,
         (asset, to, units): (AssetType, Trader, i128),
     ) {
-        while self.settlements_of(reference) == 0 {
+        while self.settlement_count(reference) == 0 {
             let submit = async {
                 let client = self.wallet.client();
                 let mut transaction = client.begin().await.ok()?;
@@ -154,7 +161,7 @@ impl SharedKeyDesks {
             let payment = payment.clone();
             async move {
                 if route == Route::Queued {
-                    return engine.day().keep(&token(AUTHOR_TOKENS[0]), payment).await.ok();
+                    return engine.instruction_service().enqueue(&token(AUTHOR_TOKENS[0]), payment).await.ok();
                 }
                 let instruction = serde_json::from_value(json!(payment)).expect("a plain payment has the same fields");
                 drop(engine.settler().settle(token(AUTHOR_TOKENS[0]), 0, instruction).await);
@@ -171,11 +178,11 @@ impl SharedKeyDesks {
         payment: &QueuedRequest,
         status: &str,
     ) -> Option<QueuedView> {
-        self.report_of_row(desk, route, payment, status).await?.instruction.map(|view| *view)
+        self.send_row_for_report(desk, route, payment, status).await?.instruction.map(|view| *view)
     }
 
     /// Sends a file with one payment or sale.
-    pub(super) async fn report_of_row(
+    pub(super) async fn send_row_for_report(
         &self,
         desk: usize,
         route: Route,
@@ -192,8 +199,11 @@ impl SharedKeyDesks {
             "reference,{headings},amount,currency,status,settlement date\n{reference},{},{status},{date}\n",
             cells.replace(' ', ",")
         ));
-        let options =
-            FileOptions { keep: route == Route::QueuedFile, id: Some(self.dice.number()), ..FileOptions::default() };
+        let options = FileOptions {
+            should_queue: route == Route::QueuedFile,
+            id: Some(self.rng.next_u64()),
+            ..FileOptions::default()
+        };
         let report = self
             .call(desk, |engine| {
                 let (file, options) = (file.clone(), options.clone());
@@ -210,31 +220,31 @@ impl SharedKeyDesks {
     pub(super) async fn change(
         &self,
         desk: usize,
-        by: &'static str,
+        token_name: &'static str,
         payment: &QueuedRequest,
         change: QueuedChange,
     ) -> Option<QueuedView> {
         let response = self
             .call(desk, |engine| {
-                let (name, change) = (name_of(payment), change.clone());
-                async move { engine.day().change(&token(by), name, change).await }
+                let (name, change) = (instruction_name(payment), change.clone());
+                async move { engine.instruction_service().change(&token(token_name), name, change).await }
             })
             .await;
         self.world.record(&TraceEvent::Note(&format!(
-            "desk {desk}: {by} sends {change:?}: {:?}",
+            "desk {desk}: {token_name} sends {change:?}: {:?}",
             response.as_ref().map(|view| &view.reason)
         )));
         response.ok()
     }
 
     /// Reads an instruction as the approver.
-    pub(super) async fn look(&self, desk: usize, payment: &QueuedRequest) -> Option<QueuedView> {
+    pub(super) async fn read_as_approver(&self, desk: usize, payment: &QueuedRequest) -> Option<QueuedView> {
         self.call(desk, |engine| {
-            let name = name_of(payment);
+            let name = instruction_name(payment);
             async move {
-                engine.day().find_exceptions().await.ok()?;
-                let view = engine.day().get(&Visibility::ALL, &name).await.ok();
-                engine.day().note_seen(&*token(APPROVER_TOKEN), view.as_slice());
+                engine.instruction_service().find_exceptions().await.ok()?;
+                let view = engine.instruction_service().get(&Visibility::ALL, &name).await.ok();
+                engine.instruction_service().record_seen(&*token(APPROVER_TOKEN), view.as_slice());
                 view
             }
         })
@@ -242,17 +252,17 @@ impl SharedKeyDesks {
     }
 
     /// Crashes a desk, calls `while_down` on its machine, and starts the desk again.
-    pub(super) async fn restart(&self, desk: usize, meanwhile: impl FnOnce(&DeskHost)) {
+    pub(super) async fn restart(&self, desk: usize, while_down: impl FnOnce(&DeskHost)) {
         self.desks[desk].crash();
-        meanwhile(&self.desks[desk]);
+        while_down(&self.desks[desk]);
         self.desks[desk].start().await;
         self.call(desk, |_engine| async {}).await;
     }
 
     /// Counts the settlements in the ledger's current history whose references start with `prefix`.
-    pub(super) fn settlements_of(&self, prefix: &str) -> usize {
-        let eras = self.venue.eras();
-        let references = eras.last().into_iter().flat_map(|era| &era.books.settled_references);
+    pub(super) fn settlement_count(&self, prefix: &str) -> usize {
+        let incarnations = self.venue.incarnations();
+        let references = incarnations.last().into_iter().flat_map(|incarnation| &incarnation.books.settled_references);
         references.filter(|reference| reference.as_str().starts_with(prefix)).count()
     }
 }

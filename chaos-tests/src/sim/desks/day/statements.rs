@@ -12,20 +12,26 @@ use crate::sim::desks::orders::{Trader, asset};
 
 impl DeskUsers {
     /// Requests and checks a statement for the period between two random transactions.
-    pub(super) async fn ask_for_statement(&self, trader: Trader) {
-        let moment = || self.dice.pick(&self.model().transfers).map(|it| it.time.plus_millis(self.dice.between(0..=1)));
-        let (one, other) = (moment(), moment());
-        self.statement(trader, one.min(other), one.max(other).filter(|_| self.dice.chance(600))).await;
+    pub(super) async fn request_random_statement(&self, trader: Trader) {
+        let random_time =
+            || self.rng.pick(&self.model().transfers).map(|it| it.time.plus_millis(self.rng.between(0..=1)));
+        let (one, other) = (random_time(), random_time());
+        self.request_statement(trader, one.min(other), one.max(other).filter(|_| self.rng.chance(600))).await;
     }
 
     /// Requests a statement and checks it against the model. Returns `None` if the desk produces no statement.
-    pub(super) async fn statement(&self, trader: Trader, from: Option<LogTime>, to: Option<LogTime>) -> Option<()> {
+    pub(super) async fn request_statement(
+        &self,
+        trader: Trader,
+        from: Option<LogTime>,
+        to: Option<LogTime>,
+    ) -> Option<()> {
         let (request, acknowledged) =
             (StatementRequest::between(trader.party(), from, to), self.model().newest_batch());
-        let asked = self
+        let response = self
             .desk_of(trader)
-            .ask(|engine| async move { engine.statements().statement(&Visibility::ALL, request).await });
-        let statement = asked.await?.ok()?;
+            .call(|engine| async move { engine.statements().statement(&Visibility::ALL, request).await });
+        let statement = response.await?.ok()?;
         let model = self.model();
         model.check(Property::Balances, statement.head.head.batch >= acknowledged, || {
             format!("a statement holds for batch {}, and was asked for after {acknowledged}", statement.head.head.batch)
@@ -39,15 +45,17 @@ impl DeskUsers {
 impl DayModel {
     fn check_statement(&self, trader: Trader, symbol: &str, statement: &Statement) {
         let asset = asset(symbol);
-        let on_ledger = [statement.from, statement.to].map(|moment| {
-            let before = self.transfers.iter().filter(|it| it.batch <= statement.head.head.batch && it.time < moment);
+        let on_ledger = [statement.from, statement.to].map(|time| {
+            let before = self.transfers.iter().filter(|it| it.batch <= statement.head.head.batch && it.time < time);
             balance(before, (trader.party(), asset))
         });
-        let stated = [&statement.opening, &statement.closing].map(|it| it.get(&asset).map(numbers).unwrap_or_default());
+        let stated =
+            [&statement.opening, &statement.closing].map(|it| it.get(&asset).map(total_and_locked).unwrap_or_default());
         self.check(Property::Balances, stated == on_ledger, || {
             format!("{trader:?} opens and closes with {on_ledger:?} of {symbol}, but a statement says {stated:?}")
         });
-        let moved = statement.movements().filter(|(_, it)| it.asset == asset).map(|(_, it)| numbers(&it.change));
+        let moved =
+            statement.movements().filter(|(_, it)| it.asset == asset).map(|(_, it)| total_and_locked(&it.change));
         let sum = moved.fold(stated[0], |sum, moved| (sum.0 + moved.0, sum.1 + moved.1));
         self.check(Property::Balances, sum == stated[1], || {
             format!(
@@ -58,7 +66,7 @@ impl DayModel {
 }
 
 /// Returns the total balance and its locked part, in minor units.
-fn numbers(balance: &AssetBalance) -> (i128, i128) {
+fn total_and_locked(balance: &AssetBalance) -> (i128, i128) {
     let [free, locked] =
         [balance.free, balance.locked].map(|it| it.to_string().parse::<i128>().expect("amounts here are small"));
     (free + locked, locked)

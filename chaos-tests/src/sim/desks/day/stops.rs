@@ -37,18 +37,18 @@ pub(super) enum StopKind {
 }
 
 impl SharedKeyDesks {
-    pub(super) async fn play(self, has_faults: bool) {
-        let scenes = async {
+    pub(super) async fn run_stop_scenarios(self, has_faults: bool) {
+        let scenarios = async {
             for desk in &self.desks {
                 desk.start().await;
             }
-            for scene in (1..=SCENARIO_COUNT).take_while(|_| self.world.violated().is_none()) {
+            for scenario in (1..=SCENARIO_COUNT).take_while(|_| self.world.first_violation_at().is_none()) {
                 let payment = &self.new_payment().await;
-                match self.dice.between(0..=14) {
+                match self.rng.between(0..=14) {
                     // This scenario runs last, because it leaves a single-node cluster.
-                    0..=3 if has_faults && scene == SCENARIO_COUNT => Box::pin(self.restore_ledger(payment)).await,
+                    0..=3 if has_faults && scenario == SCENARIO_COUNT => Box::pin(self.restore_ledger(payment)).await,
                     // This scenario runs last, because the others rely on old references.
-                    4..=7 if has_faults && scene == SCENARIO_COUNT => Box::pin(self.prune_markers(payment)).await,
+                    4..=7 if has_faults && scenario == SCENARIO_COUNT => Box::pin(self.prune_markers(payment)).await,
                     0..=5 => Box::pin(self.stop_and_retry(payment, has_faults)).await,
                     6 => Box::pin(self.retry_at_stalled_desk(payment)).await,
                     7 => Box::pin(self.stop_in_flight(payment)).await,
@@ -57,11 +57,11 @@ impl SharedKeyDesks {
                     10 => Box::pin(self.lose_settings(payment)).await,
                     11 | 12 if has_faults => Box::pin(self.repeat_hold_after_outage(payment)).await,
                     13 => Box::pin(self.hold_offered_sale(payment)).await,
-                    _ => Box::pin(self.fund_legs_in_turn(payment)).await,
+                    _ => Box::pin(self.fund_legs_separately(payment)).await,
                 }
             }
         };
-        let has_ended = timeout(RECOVERY_TIMEOUT * 2, Box::pin(scenes)).await.is_ok();
+        let has_ended = timeout(RECOVERY_TIMEOUT * 2, Box::pin(scenarios)).await.is_ok();
         self.check(Property::Recovery, has_ended, || "a scene with two desks does not end".to_owned());
         self.desks.iter().for_each(|desk| _ = desk.crash());
     }
@@ -69,7 +69,7 @@ impl SharedKeyDesks {
     async fn stop_and_retry(&self, payment: &QueuedRequest, has_faults: bool) {
         use StopKind::{Amendment, Cancellation, CancellationByFile, Hold, MissingApproval, UnseenAmendment};
         let kind =
-            self.one_of(&[Hold, Hold, Cancellation, CancellationByFile, Amendment, MissingApproval, UnseenAmendment]);
+            self.pick(&[Hold, Hold, Cancellation, CancellationByFile, Amendment, MissingApproval, UnseenAmendment]);
         self.queue_and_stop(payment, kind).await;
         if has_faults {
             let faults: [fn(&DeskHost); 6] = [
@@ -77,27 +77,27 @@ impl SharedKeyDesks {
                 DeskHost::roll_back_disk,
                 DeskHost::roll_back_disk,
                 DeskHost::lose_disk,
-                DeskHost::ask_for_new_journal,
+                DeskHost::request_new_journal,
                 |desk| desk.lose_file(INSTRUCTIONS_FILE),
             ];
-            self.restart(0, self.one_of(&faults)).await;
+            self.restart(0, self.pick(&faults)).await;
         }
         self.retry_everywhere(payment).await;
-        let desk = self.one_of(&[0, 1]);
+        let desk = self.pick(&[0, 1]);
         self.queue(desk, payment).await;
         self.change(desk, AUTHOR_TOKENS[1], payment, QueuedChange::Release).await;
         self.expect_unsettled(payment, &format!("after {kind:?}")).await;
         match kind {
-            Hold | Cancellation | CancellationByFile | MissingApproval if self.dice.chance(400) => {
+            Hold | Cancellation | CancellationByFile | MissingApproval if self.rng.chance(400) => {
                 return self.bypass_desks(desk, payment).await;
             }
             Cancellation | CancellationByFile => return,
             Hold => drop(self.change(desk, ADMINISTRATOR_TOKEN, payment, QueuedChange::Release).await),
             Amendment | MissingApproval | UnseenAmendment => {
                 if kind != MissingApproval {
-                    self.change(desk, AUTHOR_TOKENS[0], payment, larger(payment)).await;
+                    self.change(desk, AUTHOR_TOKENS[0], payment, amount_increase(payment)).await;
                 }
-                self.look(desk, payment).await;
+                self.read_as_approver(desk, payment).await;
                 self.change(desk, APPROVER_TOKEN, payment, QueuedChange::Approve).await;
                 self.fund(Trader::Alice, &payment.reference, 100).await;
             }
@@ -108,10 +108,10 @@ impl SharedKeyDesks {
     /// Stops an unfunded payment at the first desk, whose disk is copied just before. Returns when the stop is shared.
     pub(super) async fn queue_and_stop(&self, payment: &QueuedRequest, kind: StopKind) {
         if matches!(kind, StopKind::MissingApproval | StopKind::UnseenAmendment) {
-            self.configure(0, &approval_of_all(payment)).await;
+            self.configure(0, &settings_requiring_approval(payment)).await;
         }
         self.queue(0, payment).await;
-        self.look(0, payment).await;
+        self.read_as_approver(0, payment).await;
         self.desks[0].copy_disk();
         loop {
             let view = match kind {
@@ -119,7 +119,7 @@ impl SharedKeyDesks {
                 StopKind::Cancellation => self.change(0, AUTHOR_TOKENS[0], payment, QueuedChange::Cancel).await,
                 StopKind::CancellationByFile => self.send_row(0, Route::ImmediateFile, payment, "cancelled").await,
                 StopKind::Amendment | StopKind::UnseenAmendment => {
-                    self.change(0, AUTHOR_TOKENS[0], payment, larger(payment)).await
+                    self.change(0, AUTHOR_TOKENS[0], payment, amount_increase(payment)).await
                 }
                 StopKind::MissingApproval => self.send(0, Route::Queued, payment).await,
             };
@@ -138,10 +138,10 @@ impl SharedKeyDesks {
     pub(super) async fn retry_everywhere(&self, payment: &QueuedRequest) {
         self.fund(Trader::Alice, &payment.reference, 100).await;
         for desk in [1, 0, 1] {
-            self.send(desk, self.one_of(&Route::ALL), payment).await;
+            self.send(desk, self.pick(&Route::ALL), payment).await;
             drop(
                 self.call(desk, |engine| async move {
-                    engine.day().release_after_restore(&*token(ADMINISTRATOR_TOKEN)).await
+                    engine.instruction_service().release_after_restore(&*token(ADMINISTRATOR_TOKEN)).await
                 })
                 .await,
             );
@@ -149,10 +149,10 @@ impl SharedKeyDesks {
     }
 
     async fn bypass_desks(&self, desk: usize, payment: &QueuedRequest) {
-        let own = AssetType { issuer: Trader::Alice.party(), ..asset(&payment.reference) };
-        self.issue_directly(Trader::Alice, &payment.reference, (own, Trader::Bob, 1)).await;
+        let alice_asset = AssetType { issuer: Trader::Alice.party(), ..asset(&payment.reference) };
+        self.issue_directly(Trader::Alice, &payment.reference, (alice_asset, Trader::Bob, 1)).await;
         sleep(SETTLEMENT_TIME).await;
-        let view = self.look(desk, payment).await;
+        let view = self.read_as_approver(desk, payment).await;
         self.check(Property::CorrectResponses, view.as_ref().is_some_and(|view| view.exception.is_some()), || {
             format!("no exception is reported: {view:?}")
         });
@@ -162,11 +162,11 @@ impl SharedKeyDesks {
     /// Restores the ledger from a backup that predates a stop's marker. The desk that wrote the marker must write it
     /// again.
     async fn restore_ledger(&self, payment: &QueuedRequest) {
-        let leader = self.venue.present(|era| era.cluster.leaders().first().copied());
+        let leader = self.venue.with_current(|incarnation| incarnation.cluster.leaders().first().copied());
         if self.venue.back_up(leader.unwrap_or(1)).await.is_none() {
             return;
         }
-        self.queue_and_stop(payment, self.one_of(&[StopKind::Hold, StopKind::Cancellation])).await;
+        self.queue_and_stop(payment, self.pick(&[StopKind::Hold, StopKind::Cancellation])).await;
         self.venue.restore();
         for desk in [0, 1] {
             self.restart(desk, |_crash| {}).await;
@@ -183,8 +183,8 @@ impl SharedKeyDesks {
     /// resumes.
     async fn retry_at_stalled_desk(&self, payment: &QueuedRequest) {
         self.fund(Trader::Alice, &payment.reference, 200).await;
-        self.send(1, Route::Immediate, &renamed(payment, "W")).await;
-        let stalled = self.desks[1].group().filter(seams::TaskGroup::stand_still);
+        self.send(1, Route::Immediate, &with_reference_prefix(payment, "W")).await;
+        let stalled = self.desks[1].task_group().filter(seams::TaskGroup::stand_still);
         let view = self.send(0, Route::Queued, &QueuedRequest { hold: true, ..payment.clone() }).await;
         stalled.iter().for_each(seams::TaskGroup::go_on);
         if view.is_some_and(|view| !view.local_only) {
@@ -196,7 +196,7 @@ impl SharedKeyDesks {
     async fn stop_in_flight(&self, payment: &QueuedRequest) {
         self.fund(Trader::Alice, &payment.reference, 100).await;
         let stop = async {
-            sleep(Duration::from_millis(self.dice.between(0..=60))).await;
+            sleep(Duration::from_millis(self.rng.between(0..=60))).await;
             self.send(0, Route::Queued, &QueuedRequest { hold: true, ..payment.clone() }).await
         };
         let (_, view) = futures::join!(self.send(0, Route::Immediate, payment), stop);
@@ -208,15 +208,19 @@ impl SharedKeyDesks {
     async fn skew_clock(&self, payment: &QueuedRequest) {
         self.configure(0, &DaySettings::default()).await;
         self.fund(Trader::Alice, &payment.reference, 100).await;
-        let later = QueuedRequest { settlement_date: Some(CalendarDay::Third.text()), ..payment.clone() };
-        let waiting = QueuedRequest { hold: true, last_day: Some(CalendarDay::Second.text()), ..renamed(payment, "W") };
+        let future_payment = QueuedRequest { settlement_date: Some(CalendarDay::Third.iso_date()), ..payment.clone() };
+        let waiting = QueuedRequest {
+            hold: true,
+            last_day: Some(CalendarDay::Second.iso_date()),
+            ..with_reference_prefix(payment, "W")
+        };
         self.send(0, Route::Queued, &waiting).await;
-        let shift = self.one_of(&[DAY_MILLIS - 1_000, 3 * DAY_MILLIS, -DAY_MILLIS]);
+        let shift = self.pick(&[DAY_MILLIS - 1_000, 3 * DAY_MILLIS, -DAY_MILLIS]);
         self.desks[0].shift_clock(shift);
-        self.send(0, self.one_of(&[Route::Queued, Route::QueuedFile, Route::ImmediateFile]), &later).await;
+        self.send(0, self.pick(&[Route::Queued, Route::QueuedFile, Route::ImmediateFile]), &future_payment).await;
         self.expect_unsettled(payment, "under a wrong clock").await;
         self.restart(0, |desk| desk.shift_clock(-shift)).await;
-        let state = self.look(0, &waiting).await.map(|view| view.state);
+        let state = self.read_as_approver(0, &waiting).await.map(|view| view.state);
         self.check(Property::AsInstructed, state == Some(QueuedState::OnHold), || {
             format!("a held instruction is {state:?} after a wrong clock")
         });
@@ -231,36 +235,36 @@ impl SharedKeyDesks {
         self.fund(Trader::Alice, &payment.reference, 1_000).await;
         let parts = ["A", "B", "C", "D"]
             .map(|part| QueuedRequest { reference: format!("{}-{part}", payment.reference), ..payment.clone() });
-        self.send(1, self.one_of(&Route::ALL), &parts[0]).await;
+        self.send(1, self.pick(&Route::ALL), &parts[0]).await;
         self.expect_settled(&parts[0].reference, "below the daily threshold").await;
         sleep(SETTLEMENT_TIME).await;
-        join_all(parts[1..].iter().map(|part| self.send(0, self.one_of(&Route::ALL), part))).await;
+        join_all(parts[1..].iter().map(|part| self.send(0, self.pick(&Route::ALL), part))).await;
         sleep(SETTLEMENT_TIME).await;
-        let count = self.settlements_of(&payment.reference);
+        let count = self.settlement_count(&payment.reference);
         self.check(Property::AsInstructed, count == 2, || {
             format!("{count} parts of 100 settle under a daily threshold of 250")
         });
     }
 
     async fn lose_settings(&self, payment: &QueuedRequest) {
-        self.configure(0, &approval_of_all(payment)).await;
+        self.configure(0, &settings_requiring_approval(payment)).await;
         self.fund(Trader::Alice, &payment.reference, 100).await;
         for file in [INSTRUCTIONS_FILE, "settings.copy", INSTRUCTIONS_FILE] {
             self.restart(0, |desk| desk.lose_file(file)).await;
         }
-        self.send(0, self.one_of(&Route::ALL), payment).await;
+        self.send(0, self.pick(&Route::ALL), payment).await;
         self.expect_unsettled(payment, "after the loss of a file").await;
     }
 
     /// Funds a swap's cash leg, which a later payment is also waiting for, before its securities leg. The swap must
     /// still settle.
-    async fn fund_legs_in_turn(&self, payment: &QueuedRequest) {
+    async fn fund_legs_separately(&self, payment: &QueuedRequest) {
         let security = self.new_payment().await;
         let swap = QueuedRequest {
             action: QueuedAction::Swap,
             counterparty: Some("carol".to_owned()),
             receive: Some(security.deliver),
-            ..renamed(payment, "S")
+            ..with_reference_prefix(payment, "S")
         };
         for request in [&swap, payment] {
             self.send(0, Route::Queued, request).await;
@@ -273,7 +277,7 @@ impl SharedKeyDesks {
 
     pub(super) async fn queue(&self, desk: usize, payment: &QueuedRequest) -> QueuedView {
         loop {
-            let route = self.one_of(&[Route::Queued, Route::QueuedFile]);
+            let route = self.pick(&[Route::Queued, Route::QueuedFile]);
             if let Some(view) = self.send(desk, route, payment).await {
                 self.world.tally(if route == Route::Queued {
                     "a request is queued at a twin"
@@ -286,37 +290,37 @@ impl SharedKeyDesks {
         }
     }
 
-    pub(super) async fn expect_unsettled(&self, payment: &QueuedRequest, when: &str) {
+    pub(super) async fn expect_unsettled(&self, payment: &QueuedRequest, context: &str) {
         sleep(SETTLEMENT_TIME).await;
-        self.check(Property::AsInstructed, self.settlements_of(&payment.reference) == 0, || {
-            format!("a stopped payment settles {when}: {}", payment.reference)
+        self.check(Property::AsInstructed, self.settlement_count(&payment.reference) == 0, || {
+            format!("a stopped payment settles {context}: {}", payment.reference)
         });
         self.world.tally("a stopped payment stays unsettled");
     }
 
-    pub(super) async fn expect_settled(&self, reference: &str, when: &str) {
-        for _ in (0..100).take_while(|_| self.settlements_of(reference) == 0) {
+    pub(super) async fn expect_settled(&self, reference: &str, context: &str) {
+        for _ in (0..100).take_while(|_| self.settlement_count(reference) == 0) {
             sleep(RETRY_PAUSE).await;
         }
-        self.check(Property::Recovery, self.settlements_of(reference) == 1, || {
-            format!("{reference} does not settle once {when}")
+        self.check(Property::Recovery, self.settlement_count(reference) == 1, || {
+            format!("{reference} does not settle once {context}")
         });
     }
 
-    pub(super) fn one_of<T: Copy>(&self, items: &[T]) -> T {
-        *self.dice.pick(items).expect("there is a choice")
+    pub(super) fn pick<T: Copy>(&self, items: &[T]) -> T {
+        *self.rng.pick(items).expect("there is a choice")
     }
 }
 
-pub(super) fn renamed(payment: &QueuedRequest, prefix: &str) -> QueuedRequest {
+pub(super) fn with_reference_prefix(payment: &QueuedRequest, prefix: &str) -> QueuedRequest {
     QueuedRequest { reference: format!("{prefix}{}", payment.reference), ..payment.clone() }
 }
 
 /// Returns an amendment that raises the amount above the funds that the payer will receive.
-fn larger(payment: &QueuedRequest) -> QueuedChange {
+fn amount_increase(payment: &QueuedRequest) -> QueuedChange {
     QueuedChange::Amend(Box::new(Amendment { deliver: Some(amount(200, &payment.reference)), ..Amendment::default() }))
 }
 
-fn approval_of_all(payment: &QueuedRequest) -> DaySettings {
+fn settings_requiring_approval(payment: &QueuedRequest) -> DaySettings {
     DaySettings { approval_above: Some(vec![amount(1, &payment.reference)]), ..DaySettings::default() }
 }

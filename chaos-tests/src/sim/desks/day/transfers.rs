@@ -7,17 +7,17 @@ use ledger::{AssetType, Body, Command, Contract, Intent, Leg, LogTime, Party};
 /// Balance changes in minor units, by party and asset. Zero entries are omitted.
 pub(super) type BalanceChanges = BTreeMap<(Party, AssetType), i128>;
 
-pub(super) fn add(changes: &mut BalanceChanges, account: (Party, AssetType), units: i128) {
+pub(super) fn add_change(changes: &mut BalanceChanges, account: (Party, AssetType), units: i128) {
     let sum = changes.remove(&account).unwrap_or_default() + units;
     changes.extend((sum != 0).then_some((account, sum)));
 }
 
 pub(super) fn add_leg(changes: &mut BalanceChanges, [payer, receiver]: [Party; 2], asset: AssetType, units: i128) {
-    add(changes, (payer, asset), -units);
-    add(changes, (receiver, asset), units);
+    add_change(changes, (payer, asset), -units);
+    add_change(changes, (receiver, asset), units);
 }
 
-pub(super) fn of_legs<'a>(legs: impl IntoIterator<Item = &'a Leg>) -> BalanceChanges {
+pub(super) fn changes_from_legs<'a>(legs: impl IntoIterator<Item = &'a Leg>) -> BalanceChanges {
     let mut changes = BalanceChanges::new();
     for leg in legs {
         add_leg(&mut changes, [leg.payer, leg.receiver], leg.asset, leg.quantity.minor_units());
@@ -31,36 +31,36 @@ pub(super) struct Transfer {
     pub(super) batch: u64,
     pub(super) time: LogTime,
     /// The changes to the parties' total balances, including locked funds.
-    pub(super) held: BalanceChanges,
+    pub(super) total: BalanceChanges,
     /// The changes to the parties' locked balances.
     pub(super) locked: BalanceChanges,
 }
 
 impl Transfer {
-    pub(super) fn of(batch: u64, time: LogTime, body: &Body) -> Self {
-        let (mut held, mut locked) = (BalanceChanges::new(), BalanceChanges::new());
+    pub(super) fn from_body(batch: u64, time: LogTime, body: &Body) -> Self {
+        let (mut total, mut locked) = (BalanceChanges::new(), BalanceChanges::new());
         match &body.intent {
             Intent::Movements(movements) => {
                 let consumed = movements.inputs.iter().map(|input| (-1, &input.contract));
                 for (sign, contract) in consumed.chain(movements.outputs.iter().map(|output| (1, output))) {
                     match contract {
                         Contract::Position(it) => {
-                            add(&mut held, (it.owner, it.asset), sign * it.quantity.minor_units())
+                            add_change(&mut total, (it.owner, it.asset), sign * it.quantity.minor_units())
                         }
                         Contract::Allocation(it) => {
-                            add(&mut held, (it.payer, it.asset), sign * it.quantity.minor_units());
-                            add(&mut locked, (it.payer, it.asset), sign * it.quantity.minor_units());
+                            add_change(&mut total, (it.payer, it.asset), sign * it.quantity.minor_units());
+                            add_change(&mut locked, (it.payer, it.asset), sign * it.quantity.minor_units());
                         }
                         Contract::Grant(_) => {}
                     }
                 }
             }
             Intent::Command(Command::Transfer { asset, from, to, quantity }) => {
-                add_leg(&mut held, [*from, *to], *asset, quantity.minor_units());
+                add_leg(&mut total, [*from, *to], *asset, quantity.minor_units());
             }
-            Intent::Command(Command::Settle { terms }) => held = of_legs(&terms.legs),
+            Intent::Command(Command::Settle { terms }) => total = changes_from_legs(&terms.legs),
         }
-        Self { batch, time, held, locked }
+        Self { batch, time, total, locked }
     }
 }
 
@@ -69,6 +69,8 @@ pub(super) fn balance<'a>(
     transfers: impl IntoIterator<Item = &'a Transfer>,
     account: (Party, AssetType),
 ) -> (i128, i128) {
-    let of = |changes: &BalanceChanges| changes.get(&account).copied().unwrap_or_default();
-    transfers.into_iter().fold((0, 0), |(held, locked), it| (held + of(&it.held), locked + of(&it.locked)))
+    let account_change = |changes: &BalanceChanges| changes.get(&account).copied().unwrap_or_default();
+    transfers.into_iter().fold((0, 0), |(total, locked), it| {
+        (total + account_change(&it.total), locked + account_change(&it.locked))
+    })
 }

@@ -33,13 +33,13 @@ pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(400);
 pub(super) struct NamedCaller(pub(super) &'static str);
 
 impl Caller for NamedCaller {
-    fn record_change(&self, _what: &str, _to: serde_json::Value) -> Result<(), Problem> {
+    fn record_change(&self, _setting: &str, _value: serde_json::Value) -> Result<(), Problem> {
         Ok(())
     }
 
     fn record_refusal(&self, _request: &QueuedRequest, _error: &EngineError) {}
 
-    fn sight(&self) -> Visibility {
+    fn visibility(&self) -> Visibility {
         Visibility::ALL
     }
 
@@ -55,7 +55,7 @@ impl Caller for NamedCaller {
         if self.0 == ADMINISTRATOR_TOKEN { HoldLevel::Administrator } else { HoldLevel::Party }
     }
 
-    fn still_valid(&self) -> Result<(), Problem> {
+    fn check_still_valid(&self) -> Result<(), Problem> {
         Ok(())
     }
 
@@ -74,13 +74,13 @@ impl Caller for NamedCaller {
 #[derive(Debug, Clone)]
 pub(super) struct DeskUsers {
     pub(super) world: Simulation,
-    pub(super) dice: SeededRng,
+    pub(super) rng: SeededRng,
     /// The desk of the in-house traders, followed by Bob's desk.
     pub(super) desks: [DeskHost; 2],
     /// The machine on which the bank uses the SDK directly.
     pub(super) wallet: DeskHost,
     /// Whether a transaction may have the trades of more than two parties.
-    pub(super) may_net_all: bool,
+    pub(super) allows_multilateral_netting: bool,
     pub(super) model: Arc<Mutex<DayModel>>,
 }
 
@@ -96,19 +96,19 @@ impl DeskUsers {
         &self.desks[usize::from(!IN_HOUSE_TRADERS.contains(&trader))]
     }
 
-    pub(super) fn author(&self) -> &'static str {
-        AUTHOR_TOKENS[usize::from(self.dice.chance(300))]
+    pub(super) fn random_author(&self) -> &'static str {
+        AUTHOR_TOKENS[usize::from(self.rng.chance(300))]
     }
 
     /// Adds an instruction to the model without sending it, and returns its number.
-    pub(super) fn draft(&self, written: InstructionSpec) -> usize {
-        self.model().add(written, self.desk_of(written.party).clone())
+    pub(super) fn draft_instruction(&self, spec: InstructionSpec) -> usize {
+        self.model().add_instruction(spec, self.desk_of(spec.party).clone())
     }
 
     /// Sends a new instruction repeatedly until its desk has queued it.
-    pub(super) async fn keep(&self, number: usize) {
-        let written = self.model().dossiers[number].first;
-        while self.send(number, DayStep::Queue { written, hold: false }, self.author()).await != Some(true) {
+    pub(super) async fn queue_instruction(&self, number: usize) {
+        let spec = self.model().instructions[number].original;
+        while self.send(number, DayStep::Queue { spec, hold: false }, self.random_author()).await != Some(true) {
             sleep(RETRY_PAUSE).await;
         }
     }
@@ -120,35 +120,36 @@ impl DeskUsers {
         desk.has_started().then_some(())?;
         let (start, [before, after]) = {
             let mut model = self.model();
-            (model.call_start(number), model.begin(number, step, token))
+            (model.call_start(number), model.begin_step(number, step, token))
         };
         self.world.record(&TraceEvent::Note(&format!("instruction {number}: {token} sends {step:?}")));
-        let is_impatient = self.dice.chance(100);
-        let answer = desk.ask(|engine| carry_out(engine, token, (number, name), step, is_impatient)).await;
-        let told = answer.as_ref().map(|answer| answer.as_ref().map(|view| (view.state, &view.reason)));
-        self.world.record(&TraceEvent::Note(&format!("instruction {number}: {told:?}")));
+        let sends_twice = self.rng.chance(100);
+        let response = desk.call(|engine| execute_step(engine, token, (number, name), step, sends_twice)).await;
+        let summary = response.as_ref().map(|response| response.as_ref().map(|view| (view.state, &view.reason)));
+        self.world.record(&TraceEvent::Note(&format!("instruction {number}: {summary:?}")));
         let may_withdraw = !matches!(step, DayStep::Queue { .. } | DayStep::Release | DayStep::Approve);
-        self.model().dossiers[number].has_interrupted_change |= answer.is_none() && may_withdraw;
-        let (answer, mut model) = (answer?, self.model());
-        match &answer {
-            Ok(view) => model.confirmed(start, step, &after, view),
+        self.model().instructions[number].has_interrupted_change |= response.is_none() && may_withdraw;
+        let (response, mut model) = (response?, self.model());
+        match &response {
+            Ok(view) => model.check_confirmation(start, step, &after, view),
             Err(error) if error.is_unknown() => return None,
-            Err(error) => model.refused(start, step, &before, error),
+            Err(error) => model.check_refusal(start, step, &before, error),
         }
-        Some(answer.is_ok())
+        Some(response.is_ok())
     }
 
     /// Fetches an instruction from its desk and checks it against the model. Returns `None` if there is no usable
     /// response.
-    pub(super) async fn look(&self, number: usize) -> Option<()> {
+    pub(super) async fn fetch_and_check(&self, number: usize) -> Option<()> {
         let ((desk, name), start) = (self.desk_and_name(number), self.model().call_start(number));
-        match desk.ask(|engine| async move { engine.day().get(&Visibility::ALL, &name).await }).await? {
+        match desk.call(|engine| async move { engine.instruction_service().get(&Visibility::ALL, &name).await }).await?
+        {
             Ok(view) => {
                 self.world
                     .record(&TraceEvent::Note(&format!("instruction {number} is {:?}: {}", view.state, view.reason)));
                 self.model().check_view(start, &view);
             }
-            Err(problem) if problem.kind == ProblemKind::NotFound => self.model().not_found(number),
+            Err(problem) if problem.kind == ProblemKind::NotFound => self.model().check_not_found(number),
             Err(_) => return None,
         }
         Some(())
@@ -156,21 +157,25 @@ impl DeskUsers {
 
     /// Sends a different instruction under the reference of a queued instruction, and checks that the desk refuses it.
     pub(super) async fn reuse_reference(&self, number: usize) -> Option<()> {
-        let first = Some(&self.model().dossiers[number]).filter(|it| !it.possible.contains(&None))?.first;
-        let request = InstructionSpec { deliver: first.deliver.plus(7_777), ..first }.request(number, false);
-        let caller: Arc<dyn Caller> = Arc::new(NamedCaller(self.author()));
-        let answer =
-            self.desk_of(first.party).ask(|engine| async move { engine.day().keep(&caller, request).await }).await?;
-        self.model().check(Property::AtMostOnce, answer.is_err(), || format!("a reference is taken again: {answer:?}"));
+        let original =
+            Some(&self.model().instructions[number]).filter(|it| !it.possible_versions.contains(&None))?.original;
+        let request = InstructionSpec { deliver: original.deliver.plus(7_777), ..original }.request(number, false);
+        let caller: Arc<dyn Caller> = Arc::new(NamedCaller(self.random_author()));
+        let response = self
+            .desk_of(original.party)
+            .call(|engine| async move { engine.instruction_service().enqueue(&caller, request).await })
+            .await?;
+        self.model()
+            .check(Property::AtMostOnce, response.is_err(), || format!("a reference is taken again: {response:?}"));
         Some(())
     }
 
     /// Issues at least `amount` from the bank to `trader`. Some issuances have no reference, and so appear in no desk's
     /// journal.
     pub(super) async fn fund(&self, trader: Trader, amount: Amount) {
-        let has_reference = self.dice.chance(500);
+        let has_reference = self.rng.chance(500);
         loop {
-            let reference = format!("F-{}", self.dice.number()).parse().expect("a plain reference is valid");
+            let reference = format!("F-{}", self.rng.next_u64()).parse().expect("a plain reference is valid");
             let issued = async {
                 let account = Account::open(&self.wallet.client(), Trader::Bank.key()).await?;
                 let account = if has_reference { account.with_reference(reference) } else { account };
@@ -187,7 +192,7 @@ impl DeskUsers {
     }
 
     fn desk_and_name(&self, number: usize) -> (&DeskHost, QueuedName) {
-        let party = self.model().dossiers[number].first.party;
+        let party = self.model().instructions[number].original.party;
         (
             self.desk_of(party),
             QueuedName { reference: reference(number), party: Some(party.name().to_owned()), version: None },
@@ -197,25 +202,25 @@ impl DeskUsers {
 
 /// Executes a step on the engine. With `sends_twice`, submits a new instruction twice concurrently and returns the more
 /// successful result.
-async fn carry_out(
+async fn execute_step(
     engine: Arc<Engine>,
     token: &'static str,
     (number, name): (usize, QueuedName),
     step: DayStep,
-    is_impatient: bool,
+    sends_twice: bool,
 ) -> Result<QueuedView, EngineError> {
-    let (day, caller): (_, Arc<dyn Caller>) = (engine.day(), Arc::new(NamedCaller(token)));
+    let (day, caller): (_, Arc<dyn Caller>) = (engine.instruction_service(), Arc::new(NamedCaller(token)));
     if step == DayStep::Approve {
-        day.note_seen(&*caller, &[day.get(&Visibility::ALL, &name).await?]);
+        day.record_seen(&*caller, &[day.get(&Visibility::ALL, &name).await?]);
     }
-    let DayStep::Queue { written, hold } = step else {
+    let DayStep::Queue { spec, hold } = step else {
         return Box::pin(day.change(&caller, name, step.change().expect("every other step is a change"))).await;
     };
-    let keep = || Box::pin(day.keep(&caller, written.request(number, hold)));
-    if !is_impatient {
-        return keep().await;
+    let enqueue = || Box::pin(day.enqueue(&caller, spec.request(number, hold)));
+    if !sends_twice {
+        return enqueue().await;
     }
-    match futures::join!(keep(), keep()) {
+    match futures::join!(enqueue(), enqueue()) {
         (Err(error), second) if second.is_ok() || !error.is_unknown() => second,
         (first, _) => first,
     }

@@ -3,7 +3,7 @@
 use desk_engine::{EngineError, QueuedAction, QueuedState, QueuedView};
 
 use super::model::{DayModel, PossibleVersions};
-use super::requests::{CalendarDay, DayStep, QueuedVersion, number_of};
+use super::requests::{CalendarDay, DayStep, QueuedVersion, instruction_number};
 use crate::check::Property;
 
 /// The model's state at the start of a request for an instruction.
@@ -17,28 +17,44 @@ pub(super) struct CallStart {
 
 impl DayModel {
     pub(super) fn call_start(&self, number: usize) -> CallStart {
-        CallStart { number, had_settled: self.dossiers[number].settled_in.is_some(), day: self.today()[0] }
+        CallStart {
+            number,
+            had_settled: self.instructions[number].settlement_transaction.is_some(),
+            day: self.current_day_range()[0],
+        }
     }
 
     /// Checks that the desk was allowed to accept a step. Earlier steps that received no response have finished by
     /// then.
-    pub(super) fn confirmed(&mut self, start: CallStart, step: DayStep, after: &PossibleVersions, view: &QueuedView) {
+    pub(super) fn check_confirmation(
+        &mut self,
+        start: CallStart,
+        step: DayStep,
+        after: &PossibleVersions,
+        view: &QueuedView,
+    ) {
         let CallStart { number, .. } = start;
         if step == DayStep::Approve {
             self.check(Property::AsInstructed, !after.is_empty(), || {
-                format!("an author approves instruction {number}: {:?}", self.dossiers[number].possible)
+                format!("an author approves instruction {number}: {:?}", self.instructions[number].possible_versions)
             });
         }
-        self.narrow(number, |version| after.contains(version), &format!("has {step:?} confirmed"));
-        let shown: PossibleVersions = self.shown_versions(start, view);
-        self.narrow(number, |version| shown.is_empty() || shown.contains(version), "is shown");
+        self.narrow_versions(number, |version| after.contains(version), &format!("has {step:?} confirmed"));
+        let matching: PossibleVersions = self.versions_matching_view(start, view);
+        self.narrow_versions(number, |version| matching.is_empty() || matching.contains(version), "is shown");
         self.check_view(start, view);
     }
 
     /// Checks the reason of a refusal, after which the step must have no effect.
-    pub(super) fn refused(&mut self, start: CallStart, step: DayStep, before: &PossibleVersions, error: &EngineError) {
+    pub(super) fn check_refusal(
+        &mut self,
+        start: CallStart,
+        step: DayStep,
+        before: &PossibleVersions,
+        error: &EngineError,
+    ) {
         let (CallStart { number, .. }, detail) = (start, error.detail());
-        self.narrow(number, |version| before.contains(version), &format!("has {step:?} refused"));
+        self.narrow_versions(number, |version| before.contains(version), &format!("has {step:?} refused"));
         if detail.contains("another token must approve") {
             self.world.tally("an author is refused the approval");
         }
@@ -47,80 +63,93 @@ impl DayModel {
                 format!("instruction {number} is refused as another one: {detail}")
             });
         }
-        let ends = [("has settled", QueuedState::Settled), ("was cancelled", QueuedState::Cancelled)];
-        let end =
-            ends.into_iter().find(|(words, _)| detail.contains(words)).map_or(QueuedState::Expired, |(_, end)| end);
-        if end == QueuedState::Settled && !start.had_settled {
+        let final_states = [("has settled", QueuedState::Settled), ("was cancelled", QueuedState::Cancelled)];
+        let final_state = final_states
+            .into_iter()
+            .find(|(phrase, _)| detail.contains(phrase))
+            .map_or(QueuedState::Expired, |(_, final_state)| final_state);
+        if final_state == QueuedState::Settled && !start.had_settled {
             self.world.tally("a change comes too late by a moment");
         }
-        self.note_state(start, end);
+        self.check_and_record_state(start, final_state);
     }
 
     /// Checks a "not found" response, which is valid only if the instruction was never acknowledged.
-    pub(super) fn not_found(&self, number: usize) {
-        let dossier = &self.dossiers[number];
-        self.check(Property::CorrectResponses, dossier.possible.contains(&None) && dossier.shown.is_none(), || {
-            format!("instruction {number} was acknowledged, and is lost")
-        });
+    pub(super) fn check_not_found(&self, number: usize) {
+        let instruction = &self.instructions[number];
+        self.check(
+            Property::CorrectResponses,
+            instruction.possible_versions.contains(&None) && instruction.reported_state.is_none(),
+            || format!("instruction {number} was acknowledged, and is lost"),
+        );
     }
 
     pub(super) fn check_view(&mut self, start: CallStart, view: &QueuedView) {
-        let dossier = &self.dossiers[start.number];
+        let instruction = &self.instructions[start.number];
         let transaction = view.settlement.as_ref().map(|settlement| settlement.transaction.clone());
-        let is_true = !self.shown_versions(start, view).is_empty()
-            && transaction.is_none_or(|shown| dossier.settled_in.is_some_and(|it| it.to_string() == shown));
+        let is_true = !self.versions_matching_view(start, view).is_empty()
+            && transaction
+                .is_none_or(|reported| instruction.settlement_transaction.is_some_and(|it| it.to_string() == reported));
         self.check(Property::CorrectResponses, is_true, || {
-            format!("instruction {} is one of {:?}, and is shown as {view:?}", start.number, dossier.possible)
+            format!(
+                "instruction {} is one of {:?}, and is shown as {view:?}",
+                start.number, instruction.possible_versions
+            )
         });
         let is_trade = view.action == QueuedAction::Trade;
-        self.dossiers[start.number].shown_partner =
-            view.counterparty_reference.as_deref().filter(|_| is_trade).and_then(number_of);
-        self.note_state(start, view.state);
+        self.instructions[start.number].reported_match =
+            view.counterparty_reference.as_deref().filter(|_| is_trade).and_then(instruction_number);
+        self.check_and_record_state(start, view.state);
     }
 
     /// Checks a reported state against the ledger, the calendar and the previously reported state, and records it.
-    fn note_state(&mut self, start: CallStart, state: QueuedState) {
-        let (number, dossier) = (start.number, &self.dossiers[start.number]);
-        let (has_settled, ends_first) =
-            (dossier.settled_in.is_some(), dossier.first.last_day == Some(CalendarDay::First));
-        let may_go_on = !ends_first || start.day == CalendarDay::First;
+    fn check_and_record_state(&mut self, start: CallStart, state: QueuedState) {
+        let (number, instruction) = (start.number, &self.instructions[start.number]);
+        let (has_settled, expires_after_first_day) = (
+            instruction.settlement_transaction.is_some(),
+            instruction.original.last_day == Some(CalendarDay::First),
+        );
+        let may_be_open = !expires_after_first_day || start.day == CalendarDay::First;
         let is_true = match state {
             QueuedState::Settled => has_settled,
-            QueuedState::Cancelled => !has_settled && dossier.versions().any(|it| it.is_cancelled),
-            QueuedState::Expired => !has_settled && ends_first && self.today()[1] > CalendarDay::First,
+            QueuedState::Cancelled => !has_settled && instruction.versions().any(|it| it.is_cancelled),
+            QueuedState::Expired => {
+                !has_settled && expires_after_first_day && self.current_day_range()[1] > CalendarDay::First
+            }
             QueuedState::Settling => true,
             // a seller learns from its journal that its offer was accepted
-            QueuedState::Unmatched => may_go_on && !(start.had_settled && dossier.first.is_in_house()),
-            QueuedState::OnHold => may_go_on && (!start.had_settled || self.may_have_gaps),
+            QueuedState::Unmatched => may_be_open && !(start.had_settled && instruction.original.is_in_house()),
+            QueuedState::OnHold => may_be_open && (!start.had_settled || self.may_have_gaps),
             QueuedState::AwaitingApproval | QueuedState::NotDue | QueuedState::LackingFunds => {
-                may_go_on && !start.had_settled
+                may_be_open && !start.had_settled
             }
         };
-        let is_lasting = dossier.shown.is_none_or(|before| !before.is_final() || before == state);
-        self.check(Property::CorrectResponses, is_true && is_lasting, || {
-            let (before, settled) = (dossier.shown, dossier.settled_in);
+        let preserves_final_state =
+            instruction.reported_state.is_none_or(|before| !before.is_final() || before == state);
+        self.check(Property::CorrectResponses, is_true && preserves_final_state, || {
+            let (before, settled) = (instruction.reported_state, instruction.settlement_transaction);
             format!("instruction {number} is said to be {state:?} after {before:?}, and has settled in {settled:?}")
         });
-        if dossier.shown != Some(state) && matches!(state, QueuedState::Cancelled | QueuedState::Expired) {
+        if instruction.reported_state != Some(state) && matches!(state, QueuedState::Cancelled | QueuedState::Expired) {
             self.world.tally(if state == QueuedState::Expired {
                 "an instruction expires"
             } else {
                 "an instruction is cancelled"
             });
         }
-        self.dossiers[number].shown = Some(state);
+        self.instructions[number].reported_state = Some(state);
     }
 
     /// Returns the instruction's possible versions that are consistent with `view`.
-    fn shown_versions(&self, start: CallStart, view: &QueuedView) -> PossibleVersions {
-        let dossier = &self.dossiers[start.number];
-        let desk_did =
-            |what: &str| view.history.iter().any(|step| step.by == "the desk" && step.what.starts_with(what));
-        let is_held_by_desk = ((self.may_have_gaps || dossier.desk.has_had_new_journal())
-            && desk_did("put it on hold"))
-            || (dossier.has_interrupted_change && desk_did("put it on hold: its offer was withdrawn"));
-        let is_shown = |version: &&QueuedVersion| {
-            let (written, obstacle) = (&version.written, version.obstacle(self.today()[1]));
+    fn versions_matching_view(&self, start: CallStart, view: &QueuedView) -> PossibleVersions {
+        let instruction = &self.instructions[start.number];
+        let has_desk_action =
+            |action: &str| view.history.iter().any(|step| step.by == "the desk" && step.what.starts_with(action));
+        let is_held_by_desk = ((self.may_have_gaps || instruction.desk.has_had_new_journal())
+            && has_desk_action("put it on hold"))
+            || (instruction.has_interrupted_change && has_desk_action("put it on hold: its offer was withdrawn"));
+        let matches_view = |version: &&QueuedVersion| {
+            let (spec, obstacle) = (&version.spec, version.blocking_reason(self.current_day_range()[1]));
             let has_state = match view.state {
                 QueuedState::Cancelled => version.is_cancelled,
                 _ if version.is_cancelled => false,
@@ -128,19 +157,18 @@ impl DayModel {
                 QueuedState::AwaitingApproval => version.is_approved == Some(false),
                 _ if version.is_approved == Some(false) => false,
                 QueuedState::OnHold => view.hold || view.matched,
-                QueuedState::NotDue => !view.hold && (written.date > Some(start.day) || view.matched),
-                QueuedState::Unmatched => obstacle.is_none() && written.action == QueuedAction::Trade,
-                QueuedState::LackingFunds => obstacle.is_none() && written.action != QueuedAction::Issue,
+                QueuedState::NotDue => !view.hold && (spec.date > Some(start.day) || view.matched),
+                QueuedState::Unmatched => obstacle.is_none() && spec.action == QueuedAction::Trade,
+                QueuedState::LackingFunds => obstacle.is_none() && spec.action != QueuedAction::Issue,
             };
             has_state
                 && (view.hold == version.is_held || view.state.is_final() || (view.hold && is_held_by_desk))
-                && (view.party.as_str(), view.counterparty.as_str())
-                    == (written.party.name(), written.counterparty.name())
-                && view.deliver == written.deliver.to_string()
-                && view.receive == written.receive.map(|amount| amount.to_string())
-                && view.settlement_date == written.date.map(CalendarDay::text)
-                && view.priority == written.priority
+                && (view.party.as_str(), view.counterparty.as_str()) == (spec.party.name(), spec.counterparty.name())
+                && view.deliver == spec.deliver.to_string()
+                && view.receive == spec.receive.map(|amount| amount.to_string())
+                && view.settlement_date == spec.date.map(CalendarDay::iso_date)
+                && view.priority == spec.priority
         };
-        dossier.versions().filter(is_shown).cloned().map(Some).collect()
+        instruction.versions().filter(matches_view).cloned().map(Some).collect()
     }
 }

@@ -107,28 +107,28 @@ impl SnapshotSource for SimSnapshot {
 #[derive(Debug)]
 pub(super) struct SimSnapshotSink {
     medium: KvMedium,
-    life: u64,
+    generation: u64,
     manifest: Manifest,
     files: BTreeMap<String, Vec<u8>>,
     is_verified: bool,
 }
 
 impl SimSnapshotSink {
-    pub(super) fn new(medium: KvMedium, life: u64, manifest: Manifest) -> Self {
+    pub(super) fn new(medium: KvMedium, generation: u64, manifest: Manifest) -> Self {
         let length = |file: &FileEntry| usize::try_from(file.length()).unwrap_or(usize::MAX);
         let files = manifest.files().iter().map(|file| (file.name().to_owned(), vec![0; length(file)])).collect();
-        Self { medium, life, manifest, files, is_verified: false }
+        Self { medium, generation, manifest, files, is_verified: false }
     }
 }
 
 impl SnapshotSink for SimSnapshotSink {
     fn write(&mut self, file: &str, offset: u64, bytes: &[u8]) -> Result<(), StorageFault> {
-        drop(lock_if_alive(&self.medium, self.life)?);
+        drop(lock_if_alive(&self.medium, self.generation)?);
         self.is_verified = false;
-        let content = self.files.get_mut(file).ok_or_else(|| self.medium.mismatch("an unknown file"))?;
+        let content = self.files.get_mut(file).ok_or_else(|| self.medium.snapshot_mismatch("an unknown file"))?;
         let begin = usize::try_from(offset).unwrap_or(usize::MAX);
-        let place = content.get_mut(begin..begin.saturating_add(bytes.len()));
-        place.ok_or_else(|| self.medium.mismatch("a piece behind the end"))?.copy_from_slice(bytes);
+        let destination = content.get_mut(begin..begin.saturating_add(bytes.len()));
+        destination.ok_or_else(|| self.medium.snapshot_mismatch("a piece behind the end"))?.copy_from_slice(bytes);
         Ok(())
     }
 
@@ -140,7 +140,7 @@ impl SnapshotSink for SimSnapshotSink {
         let matches = |file: &FileEntry| self.files.get(file.name()).is_some_and(|it| blake3::hash(it) == file.hash());
         if is_hit || !self.manifest.files().iter().all(matches) {
             self.medium.world.tally("a corrupt snapshot is rejected");
-            return Err(self.medium.mismatch("another hash"));
+            return Err(self.medium.snapshot_mismatch("another hash"));
         }
         self.is_verified = true;
         Ok(())
@@ -148,17 +148,18 @@ impl SnapshotSink for SimSnapshotSink {
 
     fn finish(mut self: Box<Self>) -> Result<(), StorageFault> {
         self.prepare()?;
-        let content = self.files.get(CONTENT_FILE).ok_or_else(|| self.medium.mismatch("no content"))?;
-        let (mut restored, corruption) = decode(content).ok_or_else(|| self.medium.mismatch("unreadable content"))?;
+        let content = self.files.get(CONTENT_FILE).ok_or_else(|| self.medium.snapshot_mismatch("no content"))?;
+        let (mut restored, corruption) =
+            decode(content).ok_or_else(|| self.medium.snapshot_mismatch("unreadable content"))?;
         if corruption.is_some() {
             self.medium
                 .world
                 .violation(Property::EqualReplicas, format!("corruption has spread to {}", self.medium.name));
         }
         self.medium.conditions.check_write(&self.medium.name)?;
-        let mut state = lock_if_alive(&self.medium, self.life)?;
-        if self.medium.has(PlantedBug::RestoreKeepsOldRows) {
-            restored = state.written.clone().into_iter().chain(restored).collect();
+        let mut state = lock_if_alive(&self.medium, self.generation)?;
+        if self.medium.has_bug(PlantedBug::RestoreKeepsOldRows) {
+            restored = state.visible_rows.clone().into_iter().chain(restored).collect();
         }
         state.replace(restored, corruption);
         Ok(())

@@ -30,7 +30,7 @@ impl KvVolume for KvMedium {
         self.conditions.check_write(&self.name)?;
         let staged = self.state().staged.take().expect("only a staged store is promoted");
         // closing a store makes its writes durable
-        let rows = staged.state().written.clone();
+        let rows = staged.state().visible_rows.clone();
         self.state().replace(rows, None);
         self.world.tally("tables are repaired");
         self.conditions.check_write(&self.name)?;
@@ -39,12 +39,12 @@ impl KvVolume for KvMedium {
     }
 
     fn read_record(&self) -> Result<Option<Vec<u8>>, StorageFault> {
-        Ok(self.state().record.clone())
+        Ok(self.state().integrity_record.clone())
     }
 
     fn write_record(&self, content: &[u8]) -> Result<(), StorageFault> {
         self.conditions.check_write(&self.name)?;
-        self.state().record = Some(content.to_vec());
+        self.state().integrity_record = Some(content.to_vec());
         Ok(())
     }
 }

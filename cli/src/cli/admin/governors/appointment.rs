@@ -5,7 +5,7 @@ use std::path::Path;
 use ledger::governance::{GovernanceStatus, Quorum};
 use proto::Problem;
 
-use super::file::{ChangeFile, unusable};
+use super::file::{ChangeFile, file_error};
 use super::{SettingsEdit, SubmitArguments, description, prepare, submit};
 use crate::cli::endpoints::Endpoints;
 
@@ -27,26 +27,27 @@ pub(in crate::cli) async fn appoint(
     governors: &Quorum,
     certificates: u16,
 ) -> Result<AppointmentStatus, Problem> {
-    let mut wanted = status.settings.clone();
-    (wanted.governors, wanted.validators.required) = (governors.clone(), certificates);
-    let is_current =
-        |file: &ChangeFile| file.signed.change.check_binding(status).is_ok() && file.signed.change.after == wanted;
+    let mut desired_settings = status.settings.clone();
+    (desired_settings.governors, desired_settings.validators.required) = (governors.clone(), certificates);
+    let is_current = |file: &ChangeFile| {
+        file.signed.change.check_binding(status).is_ok() && file.signed.change.after == desired_settings
+    };
     let file = match ChangeFile::read_if_any(path)? {
         Some(file) if is_current(&file) => file,
         Some(file) if !file.signed.signatures.is_empty() => {
-            let why = "the signed change does not match the ledger or deployment.toml any more. Delete the file, repeat \
+            let reason = "the signed change does not match the ledger or deployment.toml any more. Delete the file, repeat \
                        this command, and have the governors sign the new file";
-            return Err(unusable(path, why));
+            return Err(file_error(path, reason));
         }
         Some(_) | None => {
             // Write to a draft, so that a file with only the first of the two edits is never offered for signing.
             let draft = path.with_extension("draft");
-            seams::files::remove(&draft).map_err(|fault| unusable(&draft, fault))?;
+            seams::files::remove(&draft).map_err(|fault| file_error(&draft, fault))?;
             prepare(endpoints, &draft, true, SettingsEdit::AppointGovernors(governors.clone())).await?;
             if certificates != status.settings.validators.required {
                 prepare(endpoints, &draft, true, SettingsEdit::RequireCertificates(certificates)).await?;
             }
-            std::fs::rename(&draft, path).map_err(|fault| unusable(path, fault))?;
+            std::fs::rename(&draft, path).map_err(|fault| file_error(path, fault))?;
             ChangeFile::read(path)?
         }
     };

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use json::governance::{effects, period};
+use json::governance::{describe_effects, format_retention};
 use ledger::LogTime;
 use ledger::governance::{GovernedChange, GovernedSettings, Quorum, SignedChange};
 
@@ -11,26 +11,26 @@ use super::risks;
 /// The latest Unix time, in milliseconds, whose year has four digits.
 const DATE_MS_MAX: u64 = 253_402_300_799_999;
 
-pub(super) fn of(signed: &SignedChange) -> String {
+pub(super) fn describe_change(signed: &SignedChange) -> String {
     let change = &signed.change;
     let GovernedChange { before, after, epoch, prepared_at, .. } = change;
     let mut lines = vec![
         format!("Change: {}", fingerprint(change)),
-        format!("Prepared at {}, for epoch {epoch}", date(*prepared_at)),
+        format!("Prepared at {}, for epoch {epoch}", format_time(*prepared_at)),
         format!("of incarnation {}", hex::encode(after.incarnation)),
         "\nThis change".to_owned(),
     ];
-    lines.extend(effects(change).iter().map(|effect| format!("  {effect}")));
+    lines.extend(describe_effects(change).iter().map(|effect| format!("  {effect}")));
     if let Some(restored) = &change.restored {
-        lines.push(format!("\nThe restored ledger ends at {}", date(restored.head.log_time)));
+        lines.push(format!("\nThe restored ledger ends at {}", format_time(restored.head.log_time)));
         lines.extend([format!("  head  {}", restored.head.hash()), format!("  state {}", restored.state)]);
     }
     lines.push("\nAfterwards".to_owned());
-    lines.extend(settings(after));
-    let (needed, so_far) = (after.stolen_keys_needed(), before.stolen_keys_needed());
-    lines.push(format!("  stolen keys that it takes to move others' funds: {needed} (before: {so_far})"));
-    lines.extend(risks::of(change).iter().map(|risk| format!("\nWARNING: {risk}")));
-    lines.extend(signers(signed));
+    lines.extend(describe_settings(after));
+    let (needed, needed_before) = (after.stolen_keys_needed(), before.stolen_keys_needed());
+    lines.push(format!("  stolen keys that it takes to move others' funds: {needed} (before: {needed_before})"));
+    lines.extend(risks::warnings(change).iter().map(|risk| format!("\nWARNING: {risk}")));
+    lines.extend(describe_signers(signed));
     lines.join("\n")
 }
 
@@ -39,7 +39,7 @@ pub(super) fn fingerprint(change: &GovernedChange) -> String {
     change.hash().as_bytes().chunks(2).take(8).map(hex::encode).collect::<Vec<_>>().join("-")
 }
 
-pub(super) fn date(time: LogTime) -> String {
+pub(super) fn format_time(time: LogTime) -> String {
     match time.unix_millis() {
         millis @ ..=DATE_MS_MAX => {
             humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(millis)).to_string()
@@ -48,7 +48,7 @@ pub(super) fn date(time: LogTime) -> String {
     }
 }
 
-fn settings(settings: &GovernedSettings) -> Vec<String> {
+fn describe_settings(settings: &GovernedSettings) -> Vec<String> {
     let GovernedSettings { governors, voters, validators, provers, .. } = settings;
     let quorum = |Quorum { required, keys, .. }: &Quorum, duty: &str| {
         let title = format!("  {required} of these {duty}:");
@@ -67,8 +67,11 @@ fn settings(settings: &GovernedSettings) -> Vec<String> {
     } else {
         lines.extend(quorum(provers, "provers have to agree on a batch"));
     }
-    lines.push(format!("  history is kept for {}", period(settings.keep_history_ms)));
-    lines.push(format!("  references are remembered for {}", period(risks::references_ms(settings))));
+    lines.push(format!("  history is kept for {}", format_retention(settings.keep_history_ms)));
+    lines.push(format!(
+        "  references are remembered for {}",
+        format_retention(risks::reference_retention_ms(settings))
+    ));
     lines.extend(settings.prunes_unattested.then(|| "  pruning does not wait for provers".to_owned()));
     lines.extend(settings.waits_for_archive.then(|| "  pruning waits for the archive".to_owned()));
     let gaps = &settings.acknowledged_gaps;
@@ -82,10 +85,10 @@ fn settings(settings: &GovernedSettings) -> Vec<String> {
 /// change.
 pub(super) fn missing_signatures(signed: &SignedChange) -> Vec<Quorum> {
     let missing = |Quorum { required, keys, .. }: &Quorum| {
-        let (found, others): (Vec<_>, Vec<_>) =
+        let (signed_keys, unsigned_keys): (Vec<_>, Vec<_>) =
             keys.iter().copied().partition(|key| signed.signatures.contains_key(key));
-        let count = required.checked_sub(u16::try_from(found.len()).ok()?).filter(|count| *count > 0)?;
-        Some(Quorum::new(count, others))
+        let count = required.checked_sub(u16::try_from(signed_keys.len()).ok()?).filter(|count| *count > 0)?;
+        Some(Quorum::new(count, unsigned_keys))
     };
     let quorums = [&signed.change.before.governors, &signed.change.after.governors];
     let mut missing: Vec<Quorum> = quorums.into_iter().filter_map(missing).collect();
@@ -93,7 +96,7 @@ pub(super) fn missing_signatures(signed: &SignedChange) -> Vec<Quorum> {
     missing
 }
 
-pub(super) fn signers(signed: &SignedChange) -> Vec<String> {
+pub(super) fn describe_signers(signed: &SignedChange) -> Vec<String> {
     let (before, after) = (&signed.change.before.governors.keys, &signed.change.after.governors.keys);
     let mut lines = vec![if signed.signatures.is_empty() { "\nNobody has signed." } else { "\nSigned by:" }.to_owned()];
     for key in signed.signatures.keys() {

@@ -1,6 +1,6 @@
 //! The edits that `admin` commands make to a governed change while it is being prepared.
 
-use json::governance::period;
+use json::governance::format_retention;
 use ledger::Party;
 use ledger::governance::{GovernedChange, GovernedSettings, Quorum};
 use ledger::protocol::Protocol;
@@ -84,7 +84,7 @@ impl SettingsEdit {
             Self::RequireProvers(count) => after.provers.required = *count,
             Self::KeepHistory(keep_ms) => after.keep_history_ms = *keep_ms,
             Self::KeepReferences { keep_ms, allow_repeats } => {
-                check_references(*keep_ms, *allow_repeats, before, after)?;
+                check_reference_retention(*keep_ms, *allow_repeats, before, after)?;
                 after.keep_references_ms = *keep_ms;
             }
             Self::PruneUnattested(is_allowed) => after.prunes_unattested = *is_allowed,
@@ -129,8 +129,8 @@ pub(super) fn admit_node(
     }
     let is_new = !before.voters.contains_key(&node);
     // The node was recreated with a new key while the change was being prepared.
-    if let Some(earlier) = after.voters.insert(node, key).filter(|earlier| *earlier != key) {
-        after.validators.keys.remove(&earlier);
+    if let Some(previous_key) = after.voters.insert(node, key).filter(|previous_key| *previous_key != key) {
+        after.validators.keys.remove(&previous_key);
     }
     let nodes_certify = before.voters.values().any(|key| before.validators.keys.contains(key));
     if (is_new && nodes_certify) || before.validators.keys.contains(&key) {
@@ -162,32 +162,32 @@ fn remove_keys(role: &str, keys: &[Party], before: &Quorum, after: &mut Quorum) 
 }
 
 /// Whether `retention_ms` is shorter than `other_ms`. `None` means indefinite retention.
-pub(super) fn is_shorter(one: Option<u64>, other: Option<u64>) -> bool {
-    one.is_some_and(|one| other.is_none_or(|other| one < other))
+pub(super) fn is_shorter(retention_ms: Option<u64>, other_ms: Option<u64>) -> bool {
+    retention_ms.is_some_and(|retention_ms| other_ms.is_none_or(|other_ms| retention_ms < other_ms))
 }
 
 /// Validates a new retention period for references, with the same checks that a node makes on a ledger without
 /// governors.
-fn check_references(
+fn check_reference_retention(
     keep_ms: Option<u64>,
     allow_repeats: bool,
     before: &GovernedSettings,
     after: &GovernedSettings,
 ) -> Result<(), Problem> {
-    let kept = period(keep_ms);
+    let retention = format_retention(keep_ms);
     if is_shorter(keep_ms, after.keep_history_ms) {
-        let history = period(after.keep_history_ms);
+        let history = format_retention(after.keep_history_ms);
         return Err(refusal(format!(
-            "references cannot be pruned before history: {kept} is too short, because history is retained for \
+            "references cannot be pruned before history: {retention} is too short, because history is retained for \
              {history}. Prepare `seriatim admin keep-history` first"
         )));
     }
     if is_shorter(keep_ms, before.keep_references_ms) && !allow_repeats {
         return Err(refusal(format!(
             "references are currently retained for {}. After this change, an instruction that is resubmitted \
-             after more than {kept} is PAID AGAIN, and pruned references cannot be recovered. Confirm with \
+             after more than {retention} is PAID AGAIN, and pruned references cannot be recovered. Confirm with \
              --allow-repeats",
-            period(before.keep_references_ms)
+            format_retention(before.keep_references_ms)
         )));
     }
     Ok(())

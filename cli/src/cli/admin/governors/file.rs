@@ -46,87 +46,91 @@ pub(super) struct ChangeFile {
 
 impl ChangeFile {
     pub(super) fn read(path: &Path) -> Result<Self, Problem> {
-        Self::read_if_any(path)?.ok_or_else(|| unusable(path, "the file is empty or does not exist"))
+        Self::read_if_any(path)?.ok_or_else(|| file_error(path, "the file is empty or does not exist"))
     }
 
     pub(super) fn read_if_any(path: &Path) -> Result<Option<Self>, Problem> {
         match std::fs::metadata(path) {
             Err(fault) if fault.kind() == ErrorKind::NotFound => return Ok(None),
-            Err(fault) => return Err(unusable(path, fault)),
-            Ok(found) if !found.is_file() || found.len() > FILE_BYTES_MAX => {
-                return Err(unusable(path, NOT_A_CHANGE_FILE));
+            Err(fault) => return Err(file_error(path, fault)),
+            Ok(metadata) if !metadata.is_file() || metadata.len() > FILE_BYTES_MAX => {
+                return Err(file_error(path, NOT_A_CHANGE_FILE));
             }
-            Ok(found) if found.len() == 0 => return Ok(None),
+            Ok(metadata) if metadata.len() == 0 => return Ok(None),
             Ok(_) => {}
         }
-        let text = seams::files::read_text(path).map_err(|fault| unusable(path, fault))?;
-        Self::parse(&text).map(Some).map_err(|why| unusable(path, why))
+        let text = seams::files::read_text(path).map_err(|fault| file_error(path, fault))?;
+        Self::parse(&text).map(Some).map_err(|reason| file_error(path, reason))
     }
 
     pub(super) fn write(&self, path: &Path) -> Result<(), Problem> {
-        seams::files::edit(path, 0o666, |_| Ok(self.text().into_bytes())).map_err(|fault| unusable(path, fault))
+        seams::files::edit(path, 0o666, |_| Ok(self.text().into_bytes())).map_err(|fault| file_error(path, fault))
     }
 
     pub(super) fn text(&self) -> String {
         let data: Vec<String> = canonical_bytes(&self.signed).chunks(LINE_BYTES).map(hex::encode).collect();
         let begin = if self.signed.change.after.is_private { PRIVATE_BEGIN_MARKER } else { BEGIN_MARKER };
-        format!("{begin}\n{}\n\n{DATA_MARKER}\n{}\n{END_MARKER}\n", self.words(), data.join("\n"))
+        format!("{begin}\n{}\n\n{DATA_MARKER}\n{}\n{END_MARKER}\n", self.description(), data.join("\n"))
     }
 
-    pub(super) fn words(&self) -> String {
-        format!("Ledger: {}\n{}", escaped(&self.ledger), description::of(&self.signed))
+    pub(super) fn description(&self) -> String {
+        format!("Ledger: {}\n{}", percent_encode(&self.ledger), description::describe_change(&self.signed))
     }
 
     /// Parses and verifies a change file. Errors never quote a file of another kind, because that file may be a private
     /// key.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
-        let found = split(text);
-        let Some(begin) = found.iter().position(|(_, word)| word.starts_with(BEGIN_MARKER_PREFIX)) else {
+        let tokens = split_words(text);
+        let Some(begin) = tokens.iter().position(|(_, word)| word.starts_with(BEGIN_MARKER_PREFIX)) else {
             return Err(NOT_A_CHANGE_FILE.to_owned());
         };
-        let first = found[begin].1;
+        let first = tokens[begin].1;
         if ![BEGIN_MARKER, PRIVATE_BEGIN_MARKER].contains(&first) {
             return Err(
                 "this binary does not support the file's format version: use the release that prepared the file"
                     .to_owned(),
             );
         }
-        let place = |marker: &str| found.iter().position(|(_, word)| *word == marker);
+        let marker_index = |marker: &str| tokens.iter().position(|(_, word)| *word == marker);
         let Some((data, end)) =
-            place(DATA_MARKER).zip(place(END_MARKER)).filter(|(data, end)| begin < *data && data < end)
+            marker_index(DATA_MARKER).zip(marker_index(END_MARKER)).filter(|(data, end)| begin < *data && data < end)
         else {
             return Err(format!("the file is truncated, or the line {DATA_MARKER} is missing: {CORRUPT_FILE_ADVICE}"));
         };
-        if let Some((line, _)) = found[..begin].iter().chain(&found[end + 1..]).next() {
+        if let Some((line, _)) = tokens[..begin].iter().chain(&tokens[end + 1..]).next() {
             return Err(format!(
                 "line {line} is not part of the change, and signatures do not cover it: keep only the lines from \
                  {first} to {END_MARKER}"
             ));
         }
-        let digits: String = found[data + 1..end].iter().map(|(_, word)| *word).collect();
+        let digits: String = tokens[data + 1..end].iter().map(|(_, word)| *word).collect();
         let signed = hex::decode(digits).ok().and_then(|bytes| SignedChange::try_from_slice(&bytes).ok());
         let signed = signed.ok_or_else(|| format!("the data after {DATA_MARKER} is corrupt: {CORRUPT_FILE_ADVICE}"))?;
-        let said = &found[begin + 1..data];
-        let ledger = said.get(1).and_then(|(_, name)| unescaped(name));
+        let actual = &tokens[begin + 1..data];
+        let ledger = actual.get(1).and_then(|(_, name)| percent_decode(name));
         let ledger = ledger.filter(|name| ClusterId::of_name(name) == signed.change.cluster);
         let ledger =
             ledger.ok_or_else(|| format!("the ledger name does not match the signed data: {ALTERED_FILE_ADVICE}"))?;
         let file = Self { ledger, signed };
-        compare(said, &file.words(), found[data].0)?;
+        check_description(actual, &file.description(), tokens[data].0)?;
         file.check_signed_data().map_err(|fault| fault.to_string())?;
         Ok(file)
     }
 
     fn check_signed_data(&self) -> Result<(), ChangeFault> {
         self.signed.change.check_form()?;
-        let is_false = |key: &&ledger::Party| self.signed.signers_among(&Quorum::new(1, [**key])) == 0;
-        self.signed.signatures.keys().find(is_false).map_or(Ok(()), |key| Err(ChangeFault::FalseSignature(*key)))
+        let has_invalid_signature = |key: &&ledger::Party| self.signed.signers_among(&Quorum::new(1, [**key])) == 0;
+        self.signed
+            .signatures
+            .keys()
+            .find(has_invalid_signature)
+            .map_or(Ok(()), |key| Err(ChangeFault::FalseSignature(*key)))
     }
 
     pub(super) fn next_command(&self, path: &Path) -> String {
         match description::missing_signatures(&self.signed).as_slice() {
-            [] => format!("seriatim admin submit {}", shell::path(path)),
-            _ => format!("seriatim admin sign {} --key-file GOVERNOR.key", shell::path(path)),
+            [] => format!("seriatim admin submit {}", shell::quote_path(path)),
+            _ => format!("seriatim admin sign {} --key-file GOVERNOR.key", shell::quote_path(path)),
         }
     }
 
@@ -143,12 +147,12 @@ impl ChangeFile {
             "file": path.display().to_string(),
             "ledger": self.ledger,
             "fingerprint": description::fingerprint(&self.signed.change),
-            "change": json::value(SignedChangeView::from(&self.signed)),
-            "warnings": risks::of(&self.signed.change),
+            "change": json::to_value(SignedChangeView::from(&self.signed)),
+            "warnings": risks::warnings(&self.signed.change),
             "still_to_sign": still_to_sign,
             "next": next,
         });
-        CommandOutput { text: format!("{}\n\nNext: {next}", self.words()), json }
+        CommandOutput { text: format!("{}\n\nNext: {next}", self.description()), json }
     }
 }
 
@@ -156,12 +160,12 @@ const NOT_A_CHANGE_FILE: &str = "not a change file written by `seriatim admin â€
 const CORRUPT_FILE_ADVICE: &str = "get the file again from whoever prepared it";
 const ALTERED_FILE_ADVICE: &str = "the file was altered. Do not sign it, and find out who altered it";
 
-pub(super) fn unusable(path: &Path, why: impl std::fmt::Display) -> Problem {
-    Problem::new(ProblemKind::BadRequest, format!("{}: {why}", path.display()))
+pub(super) fn file_error(path: &Path, reason: impl std::fmt::Display) -> Problem {
+    Problem::new(ProblemKind::BadRequest, format!("{}: {reason}", path.display()))
 }
 
 /// Splits a text into words with their line numbers, ignoring the `>` prefixes of email quoting.
-fn split(text: &str) -> Vec<(usize, &str)> {
+fn split_words(text: &str) -> Vec<(usize, &str)> {
     let lines = text.split('\n').flat_map(|line| line.trim_end_matches('\r').split('\r'));
     let unquoted = lines.map(|line| line.trim_start_matches(|sign: char| sign == '>' || sign.is_whitespace()));
     (1..).zip(unquoted).flat_map(|(number, line)| line.split_whitespace().map(move |word| (number, word))).collect()
@@ -169,35 +173,35 @@ fn split(text: &str) -> Vec<(usize, &str)> {
 
 /// Checks that the file's words match the description derived from the signed data. Keys are compared
 /// case-insensitively.
-fn compare(said: &[(usize, &str)], words: &str, last_line: usize) -> Result<(), String> {
-    let expected: Vec<&str> = words.split_whitespace().collect();
+fn check_description(actual: &[(usize, &str)], expected_description: &str, last_line: usize) -> Result<(), String> {
+    let expected: Vec<&str> = expected_description.split_whitespace().collect();
     let is_key = |word: &str| word.len() >= 32 && word.bytes().all(|digit| digit.is_ascii_hexdigit());
-    let agree = |((_, said), expected): &(&(usize, &str), &&str)| {
-        said == *expected || (is_key(expected) && said.eq_ignore_ascii_case(expected))
+    let agree = |((_, actual), expected): &(&(usize, &str), &&str)| {
+        actual == *expected || (is_key(expected) && actual.eq_ignore_ascii_case(expected))
     };
-    let equal = said.iter().zip(&expected).take_while(agree).count();
-    if equal == said.len() && equal == expected.len() {
+    let matching_words = actual.iter().zip(&expected).take_while(agree).count();
+    if matching_words == actual.len() && matching_words == expected.len() {
         return Ok(());
     }
-    let quote = |words: Vec<&str>| match words.join(" ") {
+    let quote = |expected_description: Vec<&str>| match expected_description.join(" ") {
         nothing if nothing.is_empty() => "nothing".to_owned(),
         text => client::quoted_text(&text.chars().take(QUOTED_CHARACTERS_MAX).collect::<String>()),
     };
     Err(format!(
         "line {} reads {}, but the signed data means {}: {ALTERED_FILE_ADVICE}",
-        said.get(equal).map_or(last_line, |(line, _)| *line),
-        quote(said[equal..].iter().take(QUOTED_WORDS).map(|(_, word)| *word).collect()),
-        quote(expected[equal..].iter().take(QUOTED_WORDS).copied().collect()),
+        actual.get(matching_words).map_or(last_line, |(line, _)| *line),
+        quote(actual[matching_words..].iter().take(QUOTED_WORDS).map(|(_, word)| *word).collect()),
+        quote(expected[matching_words..].iter().take(QUOTED_WORDS).copied().collect()),
     ))
 }
 
 /// Percent-encodes a name, so that it becomes a single ASCII word.
-fn escaped(name: &str) -> String {
+fn percent_encode(name: &str) -> String {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     name.bytes().map(|byte| if plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") }).collect()
 }
 
-fn unescaped(word: &str) -> Option<String> {
+fn percent_decode(word: &str) -> Option<String> {
     let mut pieces = word.split('%');
     let mut bytes = pieces.next()?.as_bytes().to_vec();
     for piece in pieces {

@@ -14,7 +14,7 @@ use tls::timeout_excluding_lookup;
 use tokio::time::{Instant, sleep};
 
 use super::refusal;
-use crate::cli::endpoints::{Endpoints, LedgerConnection, ask_one};
+use crate::cli::endpoints::{Endpoints, LedgerConnection, request_node};
 
 /// How long a newly started node may take to respond.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
@@ -50,24 +50,24 @@ fn access(endpoints: &Endpoints) -> Result<Access, Problem> {
     endpoints.access().map_err(|fault| Problem::new(ProblemKind::CertificateRefused, fault.to_string()))
 }
 
-async fn info_at(access: &Access, address: &str) -> Result<wire::ClusterInfo, Problem> {
-    let ask = |mut ledger: LedgerConnection| async move { ledger.get_cluster(wire::GetClusterRequest {}).await };
-    let answer = timeout_excluding_lookup(address, INFO_TIMEOUT, ask_one(access, address, ask)).await;
-    answer.unwrap_or_else(|_elapsed| Err(Problem::new(ProblemKind::Timeout, format!("{address} did not respond"))))
+async fn fetch_cluster_info(access: &Access, address: &str) -> Result<wire::ClusterInfo, Problem> {
+    let send = |mut ledger: LedgerConnection| async move { ledger.get_cluster(wire::GetClusterRequest {}).await };
+    let response = timeout_excluding_lookup(address, INFO_TIMEOUT, request_node(access, address, send)).await;
+    response.unwrap_or_else(|_elapsed| Err(Problem::new(ProblemKind::Timeout, format!("{address} did not respond"))))
 }
 
-fn is_ours(cluster: &Cluster, info: &wire::ClusterInfo) -> bool {
+fn is_same_ledger(cluster: &Cluster, info: &wire::ClusterInfo) -> bool {
     info.cluster == cluster.identity.cluster.as_bytes().as_slice()
 }
 
 /// Fetches the public key of a node that is to be admitted from the node itself. If the node does not respond,
 /// `supplied_key` is used unchecked.
-pub(super) async fn key_of(
+pub(super) async fn fetch_node_key(
     endpoints: &Endpoints,
     cluster: &Cluster,
     node: u64,
     address: Option<&str>,
-    given: Option<Party>,
+    supplied_key: Option<Party>,
 ) -> Result<Party, Problem> {
     let access = &access(endpoints)?;
     let member = cluster.members.iter().find(|member| member.node == node);
@@ -81,23 +81,23 @@ pub(super) async fn key_of(
     let (deadline, mut is_first) = (Instant::now() + START_TIMEOUT, true);
     let (address, info) = 'found: loop {
         for other in others.clone() {
-            if let Some(info) = info_at(access, other).await.ok().filter(|info| info.node == node) {
-                break 'found (other, info);
+            if let Some(info) = fetch_cluster_info(access, other).await.ok().filter(|info| info.node == node) {
+                break 'actual_node (other, info);
             }
         }
-        match (info_at(access, known_address).await, given) {
+        match (fetch_cluster_info(access, known_address).await, supplied_key) {
             // The node that is being replaced may still be running at this address.
-            (Ok(info), Some(given)) if info.node != node && is_ours(cluster, &info) => {
+            (Ok(info), Some(supplied_key)) if info.node != node && is_same_ledger(cluster, &info) => {
                 eprintln!(
                     "WARNING: --node-key could not be checked, because node {} is running at {known_address}",
                     info.node
                 );
-                return Ok(given);
+                return Ok(supplied_key);
             }
             (Ok(info), _) => break (known_address, info),
-            (Err(problem), Some(given)) => {
+            (Err(problem), Some(supplied_key)) => {
                 eprintln!("WARNING: --node-key could not be checked, because node {node} does not respond ({problem})");
-                return Ok(given);
+                return Ok(supplied_key);
             }
             (Err(problem), None) if Instant::now() >= deadline => {
                 return Err(refusal(format!(
@@ -113,10 +113,10 @@ pub(super) async fn key_of(
             }
         }
     };
-    if info.node != node || !is_ours(cluster, &info) {
-        let (found, ledger) = (info.node, client::quoted_text(&info.cluster_name));
+    if info.node != node || !is_same_ledger(cluster, &info) {
+        let (actual_node, ledger) = (info.node, client::quoted_text(&info.cluster_name));
         return Err(refusal(format!(
-            "expected node {node} of this ledger at {address}, but found node {found} of the ledger {ledger}"
+            "expected node {node} of this ledger at {address}, but found node {actual_node} of the ledger {ledger}"
         )));
     }
     if member.is_none() && !info.members.is_empty() {
@@ -125,19 +125,20 @@ pub(super) async fn key_of(
              data directory"
         )));
     }
-    let key = signer_at(access, address).await?;
-    match given.filter(|given| *given != key) {
-        Some(given) => Err(refusal(format!("node {node} at {address} has the key {key}, not {given}"))),
+    let key = fetch_head_signer(access, address).await?;
+    match supplied_key.filter(|supplied_key| *supplied_key != key) {
+        Some(supplied_key) => Err(refusal(format!("node {node} at {address} has the key {key}, not {supplied_key}"))),
         None => Ok(key),
     }
 }
 
 /// Returns the key of the new node at `address`. A node without peers is the only signer of its head, which proves that
 /// it holds the key.
-async fn signer_at(access: &Access, address: &str) -> Result<Party, Problem> {
+async fn fetch_head_signer(access: &Access, address: &str) -> Result<Party, Problem> {
     let request = wire::GetHeadRequest { consistency: Some(Consistency::Local.into()) };
-    let answer = ask_one(access, address, |mut ledger: LedgerConnection| async move { ledger.get_head(request).await });
-    let signed: SignedHead = convert::canonical("signed_head", &answer.await?.signed_head)?;
+    let response =
+        request_node(access, address, |mut ledger: LedgerConnection| async move { ledger.get_head(request).await });
+    let signed: SignedHead = convert::canonical("signed_head", &response.await?.signed_head)?;
     match signed.signatures.as_slice() {
         [only] if signed.signers_among(&[only.node]) == 1 => Ok(only.node),
         _ => Err(refusal(format!(
@@ -147,20 +148,32 @@ async fn signer_at(access: &Access, address: &str) -> Result<Party, Problem> {
 }
 
 /// Fetches the cluster information from each member that responds, keyed by node id.
-async fn infos(endpoints: &Endpoints, cluster: &Cluster) -> Result<BTreeMap<u64, wire::ClusterInfo>, Problem> {
+async fn fetch_member_infos(
+    endpoints: &Endpoints,
+    cluster: &Cluster,
+) -> Result<BTreeMap<u64, wire::ClusterInfo>, Problem> {
     let access = &access(endpoints)?;
     let members = cluster.members.iter().map(|member| &member.address);
     let addresses: BTreeSet<&String> = members.chain(&endpoints.addresses).collect();
-    let answers = join_all(addresses.into_iter().map(|address| info_at(access, address))).await;
-    Ok(answers.into_iter().flatten().filter(|info| is_ours(cluster, info)).map(|info| (info.node, info)).collect())
+    let responses = join_all(addresses.into_iter().map(|address| fetch_cluster_info(access, address))).await;
+    Ok(responses
+        .into_iter()
+        .flatten()
+        .filter(|info| is_same_ledger(cluster, info))
+        .map(|info| (info.node, info))
+        .collect())
 }
 
 /// Counts the keys in `validators` that can certify a node's bundles: the node's own key, and the keys of the
 /// validators that it can reach.
-pub(in crate::cli) fn certifiers(own: Option<&Party>, known: &[wire::ValidatorStatus], validators: &Quorum) -> usize {
+pub(in crate::cli) fn count_available_validators(
+    node_key: Option<&Party>,
+    known: &[wire::ValidatorStatus],
+    validators: &Quorum,
+) -> usize {
     let running = || known.iter().filter(|validator| ["healthy", "unknown key"].contains(&validator.state.as_str()));
     let is_running =
-        |key: &&Party| own == Some(key) || running().any(|validator| validator.key == key.as_bytes().as_slice());
+        |key: &&Party| node_key == Some(key) || running().any(|validator| validator.key == key.as_bytes().as_slice());
     validators.keys.iter().filter(is_running).count()
 }
 
@@ -168,16 +181,16 @@ fn known_validators(info: &wire::ClusterInfo) -> &[wire::ValidatorStatus] {
     info.validators.as_ref().map_or(&[], |set| &set.known)
 }
 
-fn shortage(node: u64, found: usize, required: u16) -> String {
+fn shortfall_message(node: u64, available: usize, required: u16) -> String {
     format!(
-        "node {node} can obtain only {found} of {required} required validator certificates, so it cannot settle \
+        "node {node} can obtain only {available} of {required} required validator certificates, so it cannot settle \
          transactions unless other nodes act as standby validators. Start and register a validator (`seriatim \
          validator`), or list the other nodes in each node's --validators"
     )
 }
 
 /// Refuses a change that would create or increase a node's shortfall of validator certificates.
-pub(super) async fn refuse_stop(
+pub(super) async fn check_validator_availability(
     endpoints: &Endpoints,
     cluster: &Cluster,
     change: &GovernedChange,
@@ -190,30 +203,33 @@ pub(super) async fn refuse_stop(
     }
     let (deadline, mut is_first) = (Instant::now() + PROBE_TIMEOUT, true);
     loop {
-        let infos = infos(endpoints, cluster).await?;
-        let Some((info, found)) = infos.values().find_map(|info| Some((info, worsened(info, change)?))) else {
+        let infos = fetch_member_infos(endpoints, cluster).await?;
+        let Some((info, available)) =
+            infos.values().find_map(|info| Some((info, certificates_if_shortfall_grows(info, change)?)))
+        else {
             if infos.is_empty() {
                 return Err(refusal(
                     "no node reported which validators are running: retry, or skip this check with --allow-stop",
                 ));
             }
-            let staying =
+            let remaining_voters =
                 cluster.members.iter().map(|member| member.node).filter(|node| after.voters.contains_key(node));
-            for node in staying.filter(|node| !infos.contains_key(node)) {
+            for node in remaining_voters.filter(|node| !infos.contains_key(node)) {
                 eprintln!("node {node} is unreachable from this machine, so its validators were not checked");
             }
             return Ok(());
         };
-        let Some(silent) = known_validators(info).iter().find(|it| it.key.is_empty() && Instant::now() < deadline)
+        let Some(unreached_validator) =
+            known_validators(info).iter().find(|it| it.key.is_empty() && Instant::now() < deadline)
         else {
-            let why = shortage(info.node, found, after.validators.required);
-            return Err(refusal(format!("the ledger would stop: {why}. To proceed anyway, pass --allow-stop")));
+            let reason = shortfall_message(info.node, available, after.validators.required);
+            return Err(refusal(format!("the ledger would stop: {reason}. To proceed anyway, pass --allow-stop")));
         };
         if std::mem::take(&mut is_first) {
             eprintln!(
                 "waiting for node {} to reach the validator at {}",
                 info.node,
-                client::visible_text(&silent.address)
+                client::visible_text(&unreached_validator.address)
             );
         }
         sleep(POLL_INTERVAL).await;
@@ -222,20 +238,24 @@ pub(super) async fn refuse_stop(
 
 /// If the change would increase a node's certificate shortfall, returns the number of certificates that the node could
 /// obtain afterwards.
-fn worsened(info: &wire::ClusterInfo, change: &GovernedChange) -> Option<usize> {
-    let own = change.after.voters.get(&info.node)?;
-    let found = |validators: &Quorum| certifiers(Some(own), known_validators(info), validators);
-    let lacking = |validators: &Quorum| usize::from(validators.required).saturating_sub(found(validators));
-    (lacking(&change.after.validators) > lacking(&change.before.validators)).then(|| found(&change.after.validators))
+fn certificates_if_shortfall_grows(info: &wire::ClusterInfo, change: &GovernedChange) -> Option<usize> {
+    let node_key = change.after.voters.get(&info.node)?;
+    let available =
+        |validators: &Quorum| count_available_validators(Some(node_key), known_validators(info), validators);
+    let shortfall = |validators: &Quorum| usize::from(validators.required).saturating_sub(available(validators));
+    (shortfall(&change.after.validators) > shortfall(&change.before.validators))
+        .then(|| available(&change.after.validators))
 }
 
 /// Returns a warning if a voter cannot obtain the currently required number of validator certificates.
 pub(in crate::cli::admin) fn certificate_warning(status: &wire::NodeStatus) -> Option<String> {
-    let own = status.members.iter().find(|member| member.node == status.node && member.voter)?;
-    let (set, own) = (status.validators.as_ref()?, convert::parties("key", std::slice::from_ref(&own.key)).ok()?);
+    let node_key = status.members.iter().find(|member| member.node == status.node && member.voter)?;
+    let (set, node_key) =
+        (status.validators.as_ref()?, convert::parties("key", std::slice::from_ref(&node_key.key)).ok()?);
     let validators = Quorum::new(u16::try_from(set.required).ok()?, convert::parties("keys", &set.keys).ok()?);
-    let found = certifiers(own.first(), &set.known, &validators);
-    (found < usize::from(validators.required)).then(|| shortage(status.node, found, validators.required))
+    let available = count_available_validators(node_key.first(), &set.known, &validators);
+    (available < usize::from(validators.required))
+        .then(|| shortfall_message(status.node, available, validators.required))
 }
 
 /// Checks that `require-certificates` would not stop a ledger without governors. Only warns if validators are
@@ -245,22 +265,25 @@ pub(in crate::cli::admin) async fn check_required_certificates(
     required: u16,
 ) -> Result<(), Problem> {
     let info = endpoints
-        .ask(|mut ledger: LedgerConnection| async move { ledger.get_cluster(wire::GetClusterRequest {}).await });
+        .request(|mut ledger: LedgerConnection| async move { ledger.get_cluster(wire::GetClusterRequest {}).await });
     let info = info.await?;
     let Some(set) = &info.validators else { return Ok(()) };
     let validators = Quorum::new(required, convert::parties("keys", &set.keys)?);
     let cluster = Cluster::try_from(&info)?;
-    let own = cluster.members.iter().find(|member| member.node == info.node).and_then(|member| member.key);
-    let found = certifiers(own.as_ref(), &set.known, &validators);
+    let node_key = cluster.members.iter().find(|member| member.node == info.node).and_then(|member| member.key);
+    let available = count_available_validators(node_key.as_ref(), &set.known, &validators);
     // If `required` exceeds the number of keys, the node itself refuses the request.
-    if found >= usize::from(required) || u32::from(required) <= set.required || usize::from(required) > set.keys.len() {
+    if available >= usize::from(required)
+        || u32::from(required) <= set.required
+        || usize::from(required) > set.keys.len()
+    {
         return Ok(());
     }
-    let why = shortage(info.node, found, required);
+    let reason = shortfall_message(info.node, available, required);
     let is_node = |key: &Party| cluster.members.iter().any(|member| member.key == Some(*key));
     if set.known.is_empty() && validators.keys.iter().all(is_node) {
-        return Err(refusal(format!("the ledger would stop: {why}")));
+        return Err(refusal(format!("the ledger would stop: {reason}")));
     }
-    eprintln!("WARNING: {why}");
+    eprintln!("WARNING: {reason}");
     Ok(())
 }

@@ -13,7 +13,7 @@ use service::settings::MemberList;
 
 use super::edit::{SettingsEdit, admit_node, remove_node};
 use super::file::ChangeFile;
-use super::nodes::{LedgerView, key_of, refuse_stop};
+use super::nodes::{LedgerView, check_validator_availability, fetch_node_key};
 use super::{refusal, risks};
 use crate::cli::endpoints::Endpoints;
 use crate::cli::text::CommandOutput;
@@ -36,14 +36,14 @@ pub(in crate::cli::admin) async fn prepare(
     allow_stop: bool,
     mut edit: SettingsEdit,
 ) -> Result<CommandOutput, Problem> {
-    let earlier = ChangeFile::read_if_any(path)?;
+    let existing_file = ChangeFile::read_if_any(path)?;
     let LedgerView { status, cluster, client } = &LedgerView::read(endpoints).await?;
     if matches!(edit, SettingsEdit::MakePrivate) && matches!(endpoints.tls.identity(), Ok(None)) {
         eprintln!(
             "warning: a private ledger needs TLS. Restart the cluster with certificates first, or `admin submit` will reject this change"
         );
     }
-    let mut change = match &earlier {
+    let mut change = match &existing_file {
         Some(file) => {
             file.signed.change.check_binding(status).map_err(|fault| {
                 refusal(format!(
@@ -63,17 +63,17 @@ pub(in crate::cli::admin) async fn prepare(
         None => GovernedChange::prepare(status, now()),
     };
     if let SettingsEdit::AdmitNode { node, address, key, .. } = &mut edit {
-        let known = change.before.voters.get(node).copied();
-        *key = Some(match known {
-            Some(known) => key.unwrap_or(known),
-            None => key_of(endpoints, cluster, *node, address.as_deref(), *key).await?,
+        let approved_key = change.before.voters.get(node).copied();
+        *key = Some(match approved_key {
+            Some(approved_key) => key.unwrap_or(approved_key),
+            None => fetch_node_key(endpoints, cluster, *node, address.as_deref(), *key).await?,
         });
     }
     if let SettingsEdit::ApproveRestore(joining) = &edit {
         approve_restore(endpoints, status, cluster, joining, &mut change).await?;
     }
     edit.apply(&mut change)?;
-    if let Some(file) = earlier {
+    if let Some(file) = existing_file {
         if file.signed.change == change {
             eprintln!(
                 "Nothing was added to {}, because the file or the ledger already contains this change.",
@@ -82,14 +82,14 @@ pub(in crate::cli::admin) async fn prepare(
             return Ok(file.output(path));
         }
         if !file.signed.signatures.is_empty() {
-            let why = "is already signed and cannot be extended: submit it first, or delete it and start again";
-            return Err(refusal(format!("{} {why}", path.display())));
+            let reason = "is already signed and cannot be extended: submit it first, or delete it and start again";
+            return Err(refusal(format!("{} {reason}", path.display())));
         }
     }
-    check(cluster, &change, &edit)?;
+    validate_change(cluster, &change, &edit)?;
     check_at_node(client, &change).await?;
     if !allow_stop {
-        refuse_stop(endpoints, cluster, &change).await?;
+        check_validator_availability(endpoints, cluster, &change).await?;
     }
     let file = ChangeFile { ledger: cluster.name.clone(), signed: change.unsigned() };
     file.write(path)?;
@@ -131,11 +131,11 @@ async fn approve_restore(
         remove_node(*node, before, after)?;
     }
     for member in &cluster.members {
-        let key = key_of(endpoints, cluster, member.node, None, None).await?;
+        let key = fetch_node_key(endpoints, cluster, member.node, None, None).await?;
         admit_node(member.node, key, before, after)?;
     }
     for (node, address) in joining.iter() {
-        let key = key_of(endpoints, cluster, node, Some(address.as_str()), None).await?;
+        let key = fetch_node_key(endpoints, cluster, node, Some(address.as_str()), None).await?;
         admit_node(node, key, before, after)?;
     }
     let (required, available) = (after.validators.required, after.validators.keys.len());
@@ -149,7 +149,7 @@ async fn approve_restore(
 }
 
 /// Refuses a change that the ledger would refuse or that is an obvious mistake, before any governor has to review it.
-fn check(cluster: &Cluster, change: &GovernedChange, edit: &SettingsEdit) -> Result<(), Problem> {
+fn validate_change(cluster: &Cluster, change: &GovernedChange, edit: &SettingsEdit) -> Result<(), Problem> {
     let GovernedChange { before, after, .. } = change;
     if !after.has_governors() {
         return Err(refusal(
@@ -165,8 +165,9 @@ fn check(cluster: &Cluster, change: &GovernedChange, edit: &SettingsEdit) -> Res
             "the change would have no effect, because the ledger already has these settings"
         }));
     }
-    let is_unsettled = |member: &&proto::convert::Member| !member.voter || !before.voters.contains_key(&member.node);
-    if let Some(member) = cluster.members.iter().find(is_unsettled).filter(|_| !before.has_governors()) {
+    let is_still_joining =
+        |member: &&proto::convert::Member| !member.voter || !before.voters.contains_key(&member.node);
+    if let Some(member) = cluster.members.iter().find(is_still_joining).filter(|_| !before.has_governors()) {
         return Err(refusal(format!(
             "node {} is not a voter yet, or has no key in `seriatim admin members`: finish adding the node, or \
              remove it first",

@@ -1,20 +1,20 @@
 //! The warnings that a governor sees before signing a change that weakens the ledger or cannot be undone. Their wording
 //! is part of the change file format.
 
-use json::governance::period;
+use json::governance::format_retention;
 use ledger::Party;
 use ledger::governance::{GovernedChange, GovernedSettings, Quorum};
 
-use super::description::date;
+use super::description::format_time;
 use super::edit::is_shorter;
 
-pub(super) fn of(change: &GovernedChange) -> Vec<String> {
-    [of_governors(change), of_processes(change), of_history(change)].into_iter().flatten().collect()
+pub(super) fn warnings(change: &GovernedChange) -> Vec<String> {
+    [governor_warnings(change), process_warnings(change), history_warnings(change)].into_iter().flatten().collect()
 }
 
 /// The effective retention period of references, which is at least that of history. `None` means indefinite retention.
-pub(super) fn references_ms(settings: &GovernedSettings) -> Option<u64> {
-    settings.keep_references_ms.zip(settings.keep_history_ms).map(|(own, history)| own.max(history))
+pub(super) fn reference_retention_ms(settings: &GovernedSettings) -> Option<u64> {
+    settings.keep_references_ms.zip(settings.keep_history_ms).map(|(references, history)| references.max(history))
 }
 
 /// Returns the governor keys that a node, validator or prover also uses.
@@ -23,17 +23,17 @@ pub(super) fn shared_keys(settings: &GovernedSettings) -> Vec<Party> {
     settings.governors.keys.iter().filter(|key| online.clone().any(|other| other == *key)).copied().collect()
 }
 
-fn added(before: &Quorum, after: &Quorum) -> usize {
+fn count_added_keys(before: &Quorum, after: &Quorum) -> usize {
     after.keys.difference(&before.keys).count()
 }
 
-fn holding<const N: usize>(risks: [(bool, String); N]) -> Vec<String> {
-    risks.into_iter().filter_map(|(holds, risk)| holds.then_some(risk)).collect()
+fn applicable_warnings<const N: usize>(risks: [(bool, String); N]) -> Vec<String> {
+    risks.into_iter().filter_map(|(applies, risk)| applies.then_some(risk)).collect()
 }
 
-fn of_governors(change: &GovernedChange) -> Vec<String> {
+fn governor_warnings(change: &GovernedChange) -> Vec<String> {
     let (is_first, before, after) = (!change.before.has_governors(), &change.before.governors, &change.after.governors);
-    let mut risks = holding([
+    let mut risks = applicable_warnings([
         (
             is_first,
             "A ledger has governors for ever. Check every key above: you vouch for all of them.".to_owned(),
@@ -41,7 +41,7 @@ fn of_governors(change: &GovernedChange) -> Vec<String> {
         (after.required == 1, "One stolen key of a governor is enough to move anybody's funds.".to_owned()),
         (after.required < before.required, "Fewer governors than before can change everything.".to_owned()),
         (
-            !is_first && added(before, after) >= usize::from(after.required),
+            !is_first && count_added_keys(before, after) >= usize::from(after.required),
             "The new governors can change everything without any of the present ones.".to_owned(),
         ),
         (
@@ -54,10 +54,10 @@ fn of_governors(change: &GovernedChange) -> Vec<String> {
     risks
 }
 
-fn of_processes(change: &GovernedChange) -> Vec<String> {
+fn process_warnings(change: &GovernedChange) -> Vec<String> {
     let GovernedChange { before, after, .. } = change;
     let new_voters = after.voters.iter().filter(|(node, key)| before.voters.get(node) != Some(key)).count();
-    let mut risks = holding([
+    let mut risks = applicable_warnings([
         (
             after.validators.required == 1,
             "One stolen key of a node or validator is enough to move anybody's funds: require 2 certificates."
@@ -68,7 +68,7 @@ fn of_processes(change: &GovernedChange) -> Vec<String> {
             "Fewer validators than before can have a forged payment applied.".to_owned(),
         ),
         (
-            added(&before.validators, &after.validators) >= usize::from(after.validators.required),
+            count_added_keys(&before.validators, &after.validators) >= usize::from(after.validators.required),
             "The keys that it adds are enough to certify a forged payment. Check who has them.".to_owned(),
         ),
         (
@@ -89,29 +89,35 @@ fn of_processes(change: &GovernedChange) -> Vec<String> {
             "Fewer provers than before can attest a batch.".to_owned(),
         ),
     ]);
-    let left = before
+    let removed_but_certifying = before
         .voters
         .iter()
         .filter(|(node, key)| !after.voters.contains_key(node) && after.validators.keys.contains(key));
-    risks.extend(left.map(|(node, _)| format!("The key of the removed node {node} still certifies transactions.")));
+    risks.extend(
+        removed_but_certifying
+            .map(|(node, _)| format!("The key of the removed node {node} still certifies transactions.")),
+    );
     let keys = [&after.governors, &after.validators, &after.provers].into_iter().flat_map(|quorum| &quorum.keys);
     let unusable = keys.chain(after.voters.values()).filter(|key| key.to_string().parse::<Party>().is_err());
     risks.extend(unusable.map(|key| format!("Anybody or nobody can sign in the name of {key}")));
     risks
 }
 
-fn of_history(change: &GovernedChange) -> Vec<String> {
+fn history_warnings(change: &GovernedChange) -> Vec<String> {
     let GovernedChange { before, after, restored, .. } = change;
-    let mut risks = holding([
+    let mut risks = applicable_warnings([
         (
             is_shorter(after.keep_history_ms, before.keep_history_ms),
-            format!("History older than {} is deleted from every node, for good.", period(after.keep_history_ms)),
+            format!(
+                "History older than {} is deleted from every node, for good.",
+                format_retention(after.keep_history_ms)
+            ),
         ),
         (
-            is_shorter(references_ms(after), references_ms(before)),
+            is_shorter(reference_retention_ms(after), reference_retention_ms(before)),
             format!(
                 "An instruction that is sent again after more than {} is PAID AGAIN. What is forgotten cannot be brought back.",
-                period(references_ms(after))
+                format_retention(reference_retention_ms(after))
             ),
         ),
         (
@@ -139,7 +145,7 @@ fn of_history(change: &GovernedChange) -> Vec<String> {
         format!(
             "Whatever was settled after {} is undone, and can be PAID AGAIN. Sign only if the old cluster never runs \
              again, and `seriatim verify backup` shows you this head and this state.",
-            date(restored.head.log_time)
+            format_time(restored.head.log_time)
         )
     }));
     risks.extend(restored.map(|_| {

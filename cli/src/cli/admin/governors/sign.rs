@@ -9,7 +9,7 @@ use ledger::Party;
 use ledger::governance::{GovernedChange, SIGNATURES_MAX};
 use proto::Problem;
 
-use super::file::{ChangeFile, unusable};
+use super::file::{ChangeFile, file_error};
 use super::{description, refusal};
 use crate::cli::text::CommandOutput;
 
@@ -41,10 +41,13 @@ pub(in crate::cli::admin) fn sign(arguments: &SignArguments) -> Result<CommandOu
     }
     check_signer(&file.signed.change, &signer)?;
     if file.signed.signatures.len() >= SIGNATURES_MAX {
-        return Err(unusable(path, "the file already has the maximum number of signatures: prepare the change again"));
+        return Err(file_error(
+            path,
+            "the file already has the maximum number of signatures: prepare the change again",
+        ));
     }
-    let asks = !yes && io::stdin().is_terminal();
-    if asks {
+    let is_interactive = !yes && io::stdin().is_terminal();
+    if is_interactive {
         confirm(&file, &signer)?;
     }
     // another governor may have signed the same file meanwhile
@@ -56,10 +59,11 @@ pub(in crate::cli::admin) fn sign(arguments: &SignArguments) -> Result<CommandOu
         file.signed.sign(key.signing_key());
         Ok(file.text().into_bytes())
     });
-    signing.map_err(|fault| unusable(path, fault))?;
+    signing.map_err(|fault| file_error(path, fault))?;
     let mut output = file.output(path);
-    if asks {
-        output.text = format!("{}\n\nNext: {}", description::signers(&file.signed).join("\n"), file.next_command(path));
+    if is_interactive {
+        output.text =
+            format!("{}\n\nNext: {}", description::describe_signers(&file.signed).join("\n"), file.next_command(path));
     }
     Ok(output)
 }
@@ -70,17 +74,17 @@ pub(super) fn check_signer(change: &GovernedChange, signer: &Party) -> Result<()
     if [&change.before, &change.after].iter().any(|settings| settings.governors.keys.contains(signer)) {
         return Ok(());
     }
-    let why = format!("{signer} is not a governor, either before or after this change");
+    let reason = format!("{signer} is not a governor, either before or after this change");
     if change.restored.is_none() {
-        return Err(refusal(format!("{why}: check --key-file")));
+        return Err(refusal(format!("{reason}: check --key-file")));
     }
-    eprintln!("WARNING: {why}. The signature counts only for trust files that list this key as a governor.");
+    eprintln!("WARNING: {reason}. The signature counts only for trust files that list this key as a governor.");
     Ok(())
 }
 
 fn confirm(file: &ChangeFile, signer: &Party) -> Result<(), Problem> {
-    eprint!("{}\n\nType yes to sign this as {signer}: ", file.words());
-    let mut typed = String::new();
-    let is_confirmed = io::stdin().read_line(&mut typed).is_ok() && typed.trim().eq_ignore_ascii_case("yes");
+    eprint!("{}\n\nType yes to sign this as {signer}: ", file.description());
+    let mut input = String::new();
+    let is_confirmed = io::stdin().read_line(&mut input).is_ok() && input.trim().eq_ignore_ascii_case("yes");
     if is_confirmed { Ok(()) } else { Err(refusal("nothing was signed")) }
 }

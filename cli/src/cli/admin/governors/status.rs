@@ -18,7 +18,7 @@ use crate::cli::text::CommandOutput;
 const STOLEN_KEYS_LABEL: &str = "stolen keys that it takes to move others' funds";
 
 /// Builds the governance section of the status. The JSON has the fields `stolen_keys_needed`, `governance`,
-/// `fingerprint` and `member_steps`.
+/// `fingerprint` and `membership_commands`.
 pub(in crate::cli::admin) async fn governance_report(endpoints: &Endpoints, node: &wire::NodeStatus) -> CommandOutput {
     let without_settings = |text: String, needed: Option<u16>| CommandOutput {
         text: format!("{STOLEN_KEYS_LABEL}: {text}"),
@@ -31,17 +31,18 @@ pub(in crate::cli::admin) async fn governance_report(endpoints: &Endpoints, node
         let advice = "run `seriatim admin raise-protocol` and appoint governors (docs/runbooks/governors.md)";
         return without_settings(format!("1. To increase this, {advice}"), Some(1));
     }
-    match read(endpoints).await {
+    match read_local_governance(endpoints).await {
         Ok(status) => report(&status, &node.members.iter().map(|member| (member.node, member.voter)).collect()),
         Err(problem) => without_settings(format!("NOT KNOWN ({problem})"), None),
     }
 }
 
 /// Reads the governance status with local consistency, so that the read works without a leader.
-async fn read(endpoints: &Endpoints) -> Result<GovernanceStatus, Problem> {
+async fn read_local_governance(endpoints: &Endpoints) -> Result<GovernanceStatus, Problem> {
     let request = wire::GetGovernanceRequest { first_change: None, consistency: Some(Consistency::Local.into()) };
-    let answer = endpoints.ask(|mut ledger: LedgerConnection| async move { ledger.get_governance(request).await });
-    Ok(convert::canonical("status", &answer.await?.status)?)
+    let response =
+        endpoints.request(|mut ledger: LedgerConnection| async move { ledger.get_governance(request).await });
+    Ok(convert::canonical("status", &response.await?.status)?)
 }
 
 pub(super) fn report(status: &GovernanceStatus, members: &BTreeMap<u64, bool>) -> CommandOutput {
@@ -63,7 +64,7 @@ pub(super) fn report(status: &GovernanceStatus, members: &BTreeMap<u64, bool>) -
     }
     let fingerprint = Fingerprint::of(&status.head.cluster, settings).to_string();
     text.push_str(&format!("\nfingerprint for trust files, according to this node: {fingerprint}"));
-    let steps = if status.awaits_governors() { Vec::new() } else { member_steps(settings, members) };
+    let steps = if status.awaits_governors() { Vec::new() } else { membership_commands(settings, members) };
     if status.awaits_governors() {
         text.push_str(&format!(
             "\n\n\
@@ -73,10 +74,11 @@ pub(super) fn report(status: &GovernanceStatus, members: &BTreeMap<u64, bool>) -
             status.head.batch
         ));
     } else if !steps.is_empty() {
-        let what = "the cluster membership differs from the voters that the governors approved. To reconcile them, run";
-        text.push_str(&format!("\n\nWARNING: {what}:\n  {}", steps.join("\n  ")));
+        let warning =
+            "the cluster membership differs from the voters that the governors approved. To reconcile them, run";
+        text.push_str(&format!("\n\nWARNING: {warning}:\n  {}", steps.join("\n  ")));
     }
-    let governance = json::value(GovernanceView::from(status));
+    let governance = json::to_value(GovernanceView::from(status));
     CommandOutput {
         text,
         json: json!({ "stolen_keys_needed": needed, "governance": governance, "fingerprint": fingerprint, "member_steps": steps }),
@@ -86,12 +88,12 @@ pub(super) fn report(status: &GovernanceStatus, members: &BTreeMap<u64, bool>) -
 /// Returns the commands that reconcile the membership with the voters that the governors approved. `members` maps each
 /// node id to whether the node votes. Removals come first, because a lost node still raises the required majority. They
 /// come last if they would leave fewer than the two voters needed to co-sign a new node's state.
-pub(in crate::cli) fn member_steps(settings: &GovernedSettings, members: &BTreeMap<u64, bool>) -> Vec<String> {
+pub(in crate::cli) fn membership_commands(settings: &GovernedSettings, members: &BTreeMap<u64, bool>) -> Vec<String> {
     if !settings.has_governors() {
         return Vec::new();
     }
-    let gone = members.keys().filter(|node| !settings.voters.contains_key(node));
-    let removals = gone.map(|node| format!("seriatim admin remove {node}"));
+    let unapproved = members.keys().filter(|node| !settings.voters.contains_key(node));
+    let removals = unapproved.map(|node| format!("seriatim admin remove {node}"));
     let admissions = settings.voters.keys().filter_map(|node| match members.get(node) {
         None => Some(format!("seriatim admin join {node} HOST:PORT")),
         Some(false) => Some(format!("seriatim admin promote {node}")),

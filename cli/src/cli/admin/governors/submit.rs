@@ -9,8 +9,8 @@ use proto::{Problem, wire};
 use serde_json::json;
 
 use super::file::ChangeFile;
-use super::nodes::{LedgerView, refuse_stop};
-use super::status::member_steps;
+use super::nodes::{LedgerView, check_validator_availability};
+use super::status::membership_commands;
 use super::{description, refusal};
 use crate::cli::endpoints::{AdminConnection, Endpoints};
 use crate::cli::text::CommandOutput;
@@ -41,28 +41,28 @@ pub(in crate::cli::admin) async fn submit(
     // Check only a change that matches the current ledger. Otherwise, the node reports whether the change is stale or
     // already applied.
     if signed.change.check_binding(&status).is_ok() && !arguments.allow_stop {
-        refuse_stop(endpoints, &cluster, &signed.change).await?;
+        check_validator_availability(endpoints, &cluster, &signed.change).await?;
     }
-    let done = if status.settings.has_governors() {
+    let confirmation = if status.settings.has_governors() {
         client.submit_change(&signed).await?
     } else {
         let request = wire::SubmitChangeRequest { change: canonical_bytes(&signed).into() };
-        let ask = |mut admin: AdminConnection| {
+        let send = |mut admin: AdminConnection| {
             let request = request.clone();
             async move { admin.appoint_governors(request).await }
         };
-        endpoints.ask(ask).await?.message
+        endpoints.request(send).await?.message
     };
     // The change is already applied, so a failure of this read is not an error.
     let newest = client.governance(Consistency::Linearizable).await.map(|status| status.settings);
     let members = cluster.members.iter().map(|member| (member.node, member.voter)).collect();
-    let steps = member_steps(newest.as_ref().unwrap_or(&signed.change.after), &members);
-    let mut text = client::visible_text(&done).into_owned();
+    let steps = membership_commands(newest.as_ref().unwrap_or(&signed.change.after), &members);
+    let mut text = client::visible_text(&confirmation).into_owned();
     if !steps.is_empty() {
         text.push_str(&format!(
             "\nTo apply the membership change, an operator must now run:\n  {}",
             steps.join("\n  ")
         ));
     }
-    Ok(CommandOutput { text, json: json!({ "done": done, "next": steps }) })
+    Ok(CommandOutput { text, json: json!({ "done": confirmation, "next": steps }) })
 }

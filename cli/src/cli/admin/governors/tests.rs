@@ -30,7 +30,7 @@ fn quorum(required: u16, numbers: &[u8]) -> Quorum {
     Quorum::new(required, numbers.iter().copied().map(party))
 }
 
-fn governed(name: &str) -> GovernanceStatus {
+fn governed_status(name: &str) -> GovernanceStatus {
     let mut settings = GovernedSettings::ungoverned(&Configuration::genesis(), [7; 16], [], None);
     settings.governors = quorum(2, &[31, 32, 33]);
     settings.voters = (1..=3).map(|node| (u64::from(node), party(node))).collect();
@@ -45,8 +45,8 @@ fn governed(name: &str) -> GovernanceStatus {
     GovernanceStatus::new(head, settings, [7; 16], 1)
 }
 
-fn edited(edits: &[Edit]) -> Result<GovernedChange, String> {
-    let mut change = GovernedChange::prepare(&governed("venue"), LogTime::from_unix_millis(1_800_000_000_000));
+fn change_with_edits(edits: &[Edit]) -> Result<GovernedChange, String> {
+    let mut change = GovernedChange::prepare(&governed_status("venue"), LogTime::from_unix_millis(1_800_000_000_000));
     edits.iter().try_for_each(|edit| edit.apply(&mut change)).map_err(|problem| problem.message)?;
     Ok(change)
 }
@@ -55,12 +55,13 @@ fn admit(node: u64, key: u8, replaces: Option<u64>) -> Edit {
     Edit::AdmitNode { node, address: None, key: Some(party(key)), replaces }
 }
 
-fn references(days: u64, allow_repeats: bool) -> Edit {
+fn reference_retention_edit(days: u64, allow_repeats: bool) -> Edit {
     Edit::KeepReferences { keep_ms: Some(days * DAY_MS), allow_repeats }
 }
 
-fn sample() -> ChangeFile {
-    let mut signed = edited(&[admit(4, 4, Some(2)), references(400, true)]).unwrap().unsigned();
+fn sample_file() -> ChangeFile {
+    let mut signed =
+        change_with_edits(&[admit(4, 4, Some(2)), reference_retention_edit(400, true)]).unwrap().unsigned();
     signed.sign(&key(31));
     ChangeFile { ledger: "venue".to_owned(), signed }
 }
@@ -68,15 +69,15 @@ fn sample() -> ChangeFile {
 /// If this test fails, the changed wording needs a new format version, because governors may sign with binaries of any
 /// release.
 #[test]
-fn a_file_of_the_first_version_is_read_and_written_as_it_was() {
+fn the_version_1_file_format_is_unchanged() {
     let stored = include_str!("change-1.txt");
-    assert_eq!(sample().text(), stored);
-    assert_eq!(ChangeFile::parse(stored), Ok(sample()));
+    assert_eq!(sample_file().text(), stored);
+    assert_eq!(ChangeFile::parse(stored), Ok(sample_file()));
 }
 
 #[test]
 fn a_file_survives_mail_and_editors() {
-    let text = sample().text();
+    let text = sample_file().text();
     let (words, data) = text.split_once("-----SIGNED").unwrap();
     let forms = [
         text.replace('\n', "\r\n"),
@@ -93,36 +94,36 @@ fn a_file_survives_mail_and_editors() {
         ),
     ];
     for form in forms {
-        assert_eq!(ChangeFile::parse(&form), Ok(sample()), "{form}");
+        assert_eq!(ChangeFile::parse(&form), Ok(sample_file()), "{form}");
     }
     let path = tempfile::NamedTempFile::new().unwrap();
     let utf16: Vec<u8> = format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect();
     for bytes in [utf16, format!("\u{feff}{text}").into_bytes()] {
         std::fs::write(&path, bytes).unwrap();
-        assert_eq!(ChangeFile::read(path.path()).unwrap(), sample());
+        assert_eq!(ChangeFile::read(path.path()).unwrap(), sample_file());
     }
 }
 
 #[test]
 fn a_file_with_any_word_altered_or_left_out_is_refused() {
-    let text = sample().text();
+    let text = sample_file().text();
     let words: Vec<&str> = text.split_whitespace().collect();
-    for (place, word) in words.iter().enumerate() {
+    for (index, word) in words.iter().enumerate() {
         let other = format!("{}{}", if word.starts_with('1') { '2' } else { '1' }, &word[1..]);
-        for instead in [other.as_str(), "", &format!("{word} not")] {
-            let altered = [&words[..place], &[instead], &words[place + 1..]].concat().join("\n");
-            assert!(ChangeFile::parse(&altered).is_err(), "{word} as {instead}");
+        for replacement in [other.as_str(), "", &format!("{word} not")] {
+            let altered = [&words[..index], &[replacement], &words[index + 1..]].concat().join("\n");
+            assert!(ChangeFile::parse(&altered).is_err(), "{word} as {replacement}");
         }
     }
 }
 
 #[test]
 fn a_refusal_names_what_is_wrong_with_a_file() {
-    let text = sample().text();
-    let mut forged = sample();
+    let text = sample_file().text();
+    let mut forged = sample_file();
     let signature = forged.signed.signatures[&party(31)];
     forged.signed.signatures.insert(party(32), signature);
-    let mut impossible = sample();
+    let mut impossible = sample_file();
     impossible.signed.change.after.governors.required = 4;
     let table = [
         (
@@ -140,35 +141,38 @@ fn a_refusal_names_what_is_wrong_with_a_file() {
         (impossible.text(), "4 of 3 governors"),
     ];
     for (text, expected) in table {
-        let why = ChangeFile::parse(&text).unwrap_err();
-        assert!(why.contains(expected) && !why.contains('\u{1b}'), "{expected}: {why}");
+        let message = ChangeFile::parse(&text).unwrap_err();
+        assert!(message.contains(expected) && !message.contains('\u{1b}'), "{expected}: {message}");
     }
     let secret = "ab".repeat(32);
     assert!(!ChangeFile::parse(&secret).unwrap_err().contains("abab"));
 }
 
 #[test]
-fn any_name_and_any_time_stay_plain_text() {
+fn a_change_file_is_printable_ascii_for_any_ledger_name_and_time() {
     let name = "Börse 100%\n\u{1b}[2J";
-    let signed = GovernedChange::prepare(&governed(name), LogTime::from_unix_millis(u64::MAX)).unsigned();
+    let signed = GovernedChange::prepare(&governed_status(name), LogTime::from_unix_millis(u64::MAX)).unsigned();
     let file = ChangeFile { ledger: name.to_owned(), signed };
     assert!(file.text().bytes().all(|byte| byte == b'\n' || (b' '..=b'~').contains(&byte)));
     assert_eq!(ChangeFile::parse(&file.text()), Ok(file));
 }
 
 #[test]
-fn a_node_takes_its_key_into_the_validators_and_out_of_them() {
+fn admitting_or_removing_a_node_updates_the_validator_keys() {
     let replace = admit(4, 4, Some(2));
-    let change = edited(std::slice::from_ref(&replace)).unwrap();
+    let change = change_with_edits(std::slice::from_ref(&replace)).unwrap();
     assert_eq!(change.after.voters.keys().copied().collect::<Vec<_>>(), [1, 3, 4]);
     assert_eq!(change.after.validators, quorum(2, &[1, 3, 4, 11]));
-    assert_eq!(edited(&[replace.clone(), replace.clone()]), Ok(change));
-    assert_eq!(edited(&[replace, admit(4, 5, Some(2))]).unwrap().after.validators, quorum(2, &[1, 3, 5, 11]));
-    assert_eq!(edited(&[Edit::RemoveNode(3)]).unwrap().after.validators, quorum(2, &[1, 2, 11]));
+    assert_eq!(change_with_edits(&[replace.clone(), replace.clone()]), Ok(change));
+    assert_eq!(
+        change_with_edits(&[replace, admit(4, 5, Some(2))]).unwrap().after.validators,
+        quorum(2, &[1, 3, 5, 11])
+    );
+    assert_eq!(change_with_edits(&[Edit::RemoveNode(3)]).unwrap().after.validators, quorum(2, &[1, 2, 11]));
 }
 
 #[test]
-fn edits_that_nobody_can_have_meant_are_refused() {
+fn invalid_edits_are_refused() {
     let table = [
         (Edit::RemoveNode(7), "node 7 is not among the voters"),
         (Edit::RemoveValidators(vec![party(21)]), "is not a validator of this ledger"),
@@ -179,17 +183,17 @@ fn edits_that_nobody_can_have_meant_are_refused() {
         (admit(2, 4, None), "is a voter with another key"),
         (admit(3, 3, Some(2)), "node 3 is a voter"),
         (admit(0, 4, None), "ids start at 1"),
-        (references(400, false), "--allow-repeats"),
-        (references(29, true), "cannot be pruned before history"),
+        (reference_retention_edit(400, false), "--allow-repeats"),
+        (reference_retention_edit(29, true), "cannot be pruned before history"),
     ];
     for (edit, expected) in table {
-        let why = edited(&[edit]).unwrap_err();
-        assert!(why.contains(expected), "{expected}: {why}");
+        let message = change_with_edits(&[edit]).unwrap_err();
+        assert!(message.contains(expected), "{expected}: {message}");
     }
 }
 
 #[test]
-fn what_weakens_the_ledger_is_warned_of_and_nothing_else() {
+fn only_changes_that_weaken_the_ledger_cause_warnings() {
     let governors = |required, numbers: &[u8]| Edit::AppointGovernors(quorum(required, numbers));
     let table: [(Vec<Edit>, &[&str]); 14] = [
         (vec![admit(4, 4, Some(2))], &[]),
@@ -211,67 +215,76 @@ fn what_weakens_the_ledger_is_warned_of_and_nothing_else() {
         (vec![Edit::RemoveProvers(vec![party(21)])], &["No prover is left"]),
         (vec![Edit::AddProvers(vec![Party::from_bytes([0; 32])])], &["Anybody or nobody can sign"]),
         (vec![Edit::KeepHistory(Some(DAY_MS + DAY_MS / 2))], &["older than 1 day 12 hours is deleted"]),
-        (vec![references(400, true)], &["after more than 400 days is PAID AGAIN"]),
+        (vec![reference_retention_edit(400, true)], &["after more than 400 days is PAID AGAIN"]),
     ];
     for (edits, expected) in table {
-        let found = risks::of(&edited(&edits).unwrap());
+        let found = risks::warnings(&change_with_edits(&edits).unwrap());
         let is_expected =
             found.len() == expected.len() && found.iter().zip(expected).all(|(it, part)| it.contains(part));
         assert!(is_expected, "{edits:?}: {found:?}");
     }
     // Shortening history also affects references that outlived their own retention period only because history was
     // retained longer.
-    let mut change = edited(&[Edit::KeepHistory(Some(DAY_MS))]).unwrap();
+    let mut change = change_with_edits(&[Edit::KeepHistory(Some(DAY_MS))]).unwrap();
     (change.before.keep_references_ms, change.after.keep_references_ms) = (Some(DAY_MS), Some(DAY_MS));
-    assert!(risks::of(&change).concat().contains("PAID AGAIN"));
+    assert!(risks::warnings(&change).concat().contains("PAID AGAIN"));
 }
 
 #[test]
 fn only_governors_sign_except_after_a_restore() {
-    let mut change = edited(&[Edit::ReplaceGovernor { old: party(31), new: party(34) }]).unwrap();
+    let mut change = change_with_edits(&[Edit::ReplaceGovernor { old: party(31), new: party(34) }]).unwrap();
     assert!([31, 32, 34].iter().all(|number| sign::check_signer(&change, &party(*number)).is_ok()));
     assert!(sign::check_signer(&change, &party(1)).unwrap_err().message.contains("is not a governor"));
-    change.restored = Some(RestorePoint::new(governed("venue").head, Hash::from_bytes([5; 32])));
+    change.restored = Some(RestorePoint::new(governed_status("venue").head, Hash::from_bytes([5; 32])));
     sign::check_signer(&change, &party(35)).unwrap();
-    assert!(risks::of(&change).concat().contains("is undone, and can be PAID AGAIN"));
+    assert!(risks::warnings(&change).concat().contains("is undone, and can be PAID AGAIN"));
 }
 
 #[test]
 fn a_node_counts_itself_and_each_running_validator_once() {
-    let known = |number: u8, state: &str| wire::ValidatorStatus {
+    let validator_status = |number: u8, state: &str| wire::ValidatorStatus {
         key: party(number).as_bytes().to_vec().into(),
         state: state.to_owned(),
         ..Default::default()
     };
     let silent = wire::ValidatorStatus { state: "unknown key".to_owned(), ..Default::default() };
-    let running =
-        [known(11, "healthy"), known(11, "healthy"), known(12, "unknown key"), known(13, "faulty: it lied"), silent];
+    let running = [
+        validator_status(11, "healthy"),
+        validator_status(11, "healthy"),
+        validator_status(12, "unknown key"),
+        validator_status(13, "faulty: it lied"),
+        silent,
+    ];
     for (validators, expected) in [(&[1, 2, 3][..], 1), (&[1, 11], 2), (&[2, 11, 13], 1), (&[1, 11, 12], 3)] {
-        assert_eq!(nodes::certifiers(Some(&party(1)), &running, &quorum(2, validators)), expected, "{validators:?}");
+        assert_eq!(
+            nodes::count_available_validators(Some(&party(1)), &running, &quorum(2, validators)),
+            expected,
+            "{validators:?}"
+        );
     }
 }
 
 #[test]
-fn the_status_says_what_is_left_to_do() {
-    let mut ledger = governed("venue");
+fn the_status_lists_the_remaining_operator_steps() {
+    let mut ledger = governed_status("venue");
     let members = BTreeMap::from([(1, true), (2, false), (7, true)]);
-    let shown = status::report(&ledger, &members);
+    let output = status::report(&ledger, &members);
     let steps = ["seriatim admin promote 2", "seriatim admin join 3 HOST:PORT", "seriatim admin remove 7"];
-    assert_eq!(shown.json["member_steps"], serde_json::json!(steps));
-    assert!(shown.text.starts_with("stolen keys that it takes to move others' funds: 2\n"), "{}", shown.text);
+    assert_eq!(output.json["member_steps"], serde_json::json!(steps));
+    assert!(output.text.starts_with("stolen keys that it takes to move others' funds: 2\n"), "{}", output.text);
     assert_eq!(
-        status::member_steps(&ledger.settings, &[(1, true), (2, true), (7, true)].into()),
+        status::membership_commands(&ledger.settings, &[(1, true), (2, true), (7, true)].into()),
         [steps[2], steps[1]]
     );
 
     ledger.settings.validators.required = 1;
     ledger.incarnation = [8; 16];
-    let shown = status::report(&ledger, &members);
+    let output = status::report(&ledger, &members);
     assert!(
-        shown.text.contains("funds: 1. To increase this, prepare `seriatim admin require-certificates 2`"),
+        output.text.contains("funds: 1. To increase this, prepare `seriatim admin require-certificates 2`"),
         "{}",
-        shown.text
+        output.text
     );
-    assert!(shown.text.contains("approve-restore") && !shown.text.contains("admin join"), "{}", shown.text);
-    assert_eq!(shown.json["governance"]["restore_awaits_governors"], true);
+    assert!(output.text.contains("approve-restore") && !output.text.contains("admin join"), "{}", output.text);
+    assert_eq!(output.json["governance"]["restore_awaits_governors"], true);
 }

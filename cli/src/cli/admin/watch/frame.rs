@@ -10,13 +10,13 @@ use proto::wire;
 use serde_json::{Value, json};
 
 use super::{ClusterView, head_of};
-use crate::cli::text::columns;
+use crate::cli::text::format_columns;
 
 const SPARKLINE_BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
 
 /// Crops `text` to the terminal size, and adds the escape codes that redraw the screen from the top. No terminal mode
 /// is changed, so an interruption leaves nothing to restore.
-pub(super) fn fitted(text: &str, rows: usize, width: usize) -> String {
+pub(super) fn fit_to_screen(text: &str, rows: usize, width: usize) -> String {
     let lines =
         text.lines().take(rows.saturating_sub(1)).map(|line| line.chars().take(width.saturating_sub(1)).collect());
     format!("\x1b[H{}\x1b[J", lines.collect::<Vec<String>>().join("\x1b[K\n"))
@@ -32,10 +32,10 @@ impl ClusterView {
             .map(|it| self.statuses.get(&it.node).map_or_else(|| unreachable(it), json::node_status));
         json!({
             "leader": self.leader(),
-            "transactions_per_second": self.newest().and(self.rates.back()),
+            "transactions_per_second": self.newest_status().and(self.rates.back()),
             "nodes": nodes.collect::<Vec<_>>(),
-            "validators": self.newest().and_then(|status| status.validators.as_ref()).map(json::validators),
-            "backup_batch": self.backup().map(|report| report.batch),
+            "validators": self.newest_status().and_then(|status| status.validators.as_ref()).map(json::validators),
+            "backup_batch": self.latest_backup_report().map(|report| report.batch),
             "conditions": self.conditions(),
             "events": self.events,
         })
@@ -45,23 +45,23 @@ impl ClusterView {
         let leader =
             self.leader().map_or("NONE: without a majority, nothing commits".to_owned(), |node| format!("node {node}"));
         let (mut above, mut below) = (section("Leader", vec![leader], ""), String::new());
-        if let Some((newest, head)) = self.newest().and_then(|status| Some((status, head_of(status)?))) {
+        if let Some((newest, head)) = self.newest_status().and_then(|status| Some((status, head_of(status)?))) {
             let validators =
                 newest.validators.iter().flat_map(|set| &set.known).map(|it| format!("{} {}", it.address, it.state));
             above += &section("Ledger", vec![format!("{} transactions in {} batches", head.size, head.batch)], "");
             above += &section("Throughput", Vec::from_iter(self.throughput()), "measuring");
             below += &section("Validators", validators.collect(), "none besides the nodes");
-            below += &section("Provers", provers(newest, head.batch), "none");
+            below += &section("Provers", prover_lines(newest, head.batch), "none");
             below += &section(
                 "Backups",
-                Vec::from_iter(self.backup().map(|it| backup_text(it, head.batch))),
+                Vec::from_iter(self.latest_backup_report().map(|it| backup_text(it, head.batch))),
                 "no backup process has reported",
             );
             below += &section("Conditions", self.conditions(), "none");
         }
         format!(
             "{above}\n{}\n\n{below}{}",
-            self.nodes(),
+            self.node_table(),
             section("Events", self.events.iter().rev().cloned().collect(), "none yet").trim_end()
         )
     }
@@ -76,8 +76,8 @@ impl ClusterView {
         Some(format!("{} transactions/s  {chart}", self.rates.back()?))
     }
 
-    fn nodes(&self) -> String {
-        let newest = self.newest().map_or(0, |status| status.applied_index);
+    fn node_table(&self) -> String {
+        let newest = self.newest_status().map_or(0, |status| status.applied_index);
         let mut table = vec![["NODE", "ROLE", "HEALTH", "TERM", "LAG", "ADDRESS"].map(str::to_owned).to_vec()];
         for member in &self.members {
             let [role, health, term, lag] = match self.statuses.get(&member.node) {
@@ -89,26 +89,30 @@ impl ClusterView {
             let cells = [member.node.to_string(), role, health, term, lag, member.address.clone()];
             table.push(cells.iter().map(|cell| visible_text(cell).into_owned()).collect());
         }
-        columns(&table)
+        format_columns(&table)
     }
 
-    fn backup(&self) -> Option<&wire::BackupReport> {
+    fn latest_backup_report(&self) -> Option<&wire::BackupReport> {
         self.statuses.values().filter_map(|status| status.backup.as_ref()).min_by_key(|report| report.age_ms)
     }
 
     /// Lists each distinct health condition with the processes that report it.
     fn conditions(&self) -> Vec<String> {
         let nodes = self.statuses.values().map(|it| (format!("node {}", it.node), &it.health_details));
-        let provers =
-            self.newest().into_iter().flat_map(|it| &it.prover_reports).map(|it| ("prover".to_owned(), &it.health));
-        let mut found = BTreeMap::<&str, (Vec<String>, &str)>::new();
-        for (process, health) in nodes.chain(provers).chain(self.backup().map(|it| ("backups".to_owned(), &it.health)))
+        let provers = self
+            .newest_status()
+            .into_iter()
+            .flat_map(|it| &it.prover_reports)
+            .map(|it| ("prover".to_owned(), &it.health));
+        let mut by_name = BTreeMap::<&str, (Vec<String>, &str)>::new();
+        for (process, health) in
+            nodes.chain(provers).chain(self.latest_backup_report().map(|it| ("backups".to_owned(), &it.health)))
         {
             for condition in health.iter().flat_map(|health| &health.conditions) {
-                found.entry(&condition.name).or_insert((Vec::new(), &condition.message)).0.push(process.clone());
+                by_name.entry(&condition.name).or_insert((Vec::new(), &condition.message)).0.push(process.clone());
             }
         }
-        found
+        by_name
             .into_iter()
             .map(|(name, (processes, message))| format!("{name} ({}): {message}", processes.join(", ")))
             .collect()
@@ -123,22 +127,22 @@ fn section(title: &str, mut lines: Vec<String>, if_empty: &str) -> String {
     titles.zip(lines).map(|(title, line)| format!("{title:<12}{}\n", visible_text(&line))).collect()
 }
 
-fn provers(status: &wire::NodeStatus, newest: u64) -> Vec<String> {
+fn prover_lines(status: &wire::NodeStatus, newest_batch: u64) -> Vec<String> {
     let proofs = status.proofs.as_ref().and_then(|proofs| ProofStatus::try_from(proofs).ok());
     let lines = proofs.iter().flat_map(|proofs| &proofs.provers).map(|prover| {
         let report = status.prover_reports.iter().find(|report| report.key[..] == prover.key.as_bytes()[..]);
         let alarm = prover.alarm.as_ref().map(|(batch, _)| format!(", ALARM since batch {batch}")).unwrap_or_default();
-        let progress = progress(prover.last_batch, newest, report.map_or(0, |report| report.age_ms));
+        let progress = progress_text(prover.last_batch, newest_batch, report.map_or(0, |report| report.age_ms));
         format!("{:.10} attested {progress}{alarm}", prover.key.to_string())
     });
     lines.collect()
 }
 
-fn backup_text(report: &wire::BackupReport, newest: u64) -> String {
-    format!("stored {}", progress(report.batch, newest, report.age_ms))
+fn backup_text(report: &wire::BackupReport, newest_batch: u64) -> String {
+    format!("stored {}", progress_text(report.batch, newest_batch, report.age_ms))
 }
 
-fn progress(batch: u64, newest: u64, report_age_ms: u64) -> String {
-    let silence = if Duration::from_millis(report_age_ms) > BACKUP_REPORT_AGE_MAX { ", NOT REPORTING" } else { "" };
-    format!("up to batch {batch}, {} behind{silence}", newest.saturating_sub(batch))
+fn progress_text(batch: u64, newest_batch: u64, report_age_ms: u64) -> String {
+    let stale_note = if Duration::from_millis(report_age_ms) > BACKUP_REPORT_AGE_MAX { ", NOT REPORTING" } else { "" };
+    format!("up to batch {batch}, {} behind{stale_note}", newest_batch.saturating_sub(batch))
 }

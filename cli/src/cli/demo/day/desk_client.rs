@@ -22,9 +22,9 @@ pub(super) struct DeskClient {
 }
 
 impl DeskClient {
-    pub(super) fn of(desk: &LocalDesk) -> anyhow::Result<Self> {
+    pub(super) fn new(desk: &LocalDesk) -> anyhow::Result<Self> {
         let token = seams::files::read_text(&desk.token_file).context("reading the desk's token")?;
-        Ok(Self { address: desk.http.clone(), token: token.trim().to_owned() })
+        Ok(Self { address: desk.http_address.clone(), token: token.trim().to_owned() })
     }
 
     pub(super) fn with_token(&self, token: &str) -> Self {
@@ -45,23 +45,25 @@ impl DeskClient {
     }
 
     async fn call(&self, method: Method, path: &str, body: String) -> anyhow::Result<Value> {
-        let began = Instant::now();
+        let started_at = Instant::now();
         loop {
             let request = Request::builder().method(&method).uri(format!("/v1/{path}"));
             let request = request.header(header::AUTHORIZATION, format!("Bearer {}", self.token));
-            let why = match send(ServerTrust::Plaintext, &self.address, request.body(Full::from(body.clone()))?).await {
-                Ok((status, answer)) => {
-                    let answer: Value = serde_json::from_slice(&answer)?;
-                    let mut problems = answer.as_array().into_iter().flatten().filter_map(|item| item.get("problem"));
-                    match problems.next().or((!status.is_success()).then_some(&answer)) {
-                        None => return Ok(answer),
+            let reason = match send(ServerTrust::Plaintext, &self.address, request.body(Full::from(body.clone()))?)
+                .await
+            {
+                Ok((status, response)) => {
+                    let response: Value = serde_json::from_slice(&response)?;
+                    let mut problems = response.as_array().into_iter().flatten().filter_map(|item| item.get("problem"));
+                    match problems.next().or((!status.is_success()).then_some(&response)) {
+                        None => return Ok(response),
                         Some(problem) if problem["status"].as_u64() < Some(500) => bail!("{method} {path}: {problem}"),
                         Some(problem) => problem.to_string(),
                     }
                 }
                 Err(fault) => fault.to_string(),
             };
-            anyhow::ensure!(began.elapsed() < CALL_TIMEOUT, "{method} {path} keeps failing: {why}");
+            anyhow::ensure!(started_at.elapsed() < CALL_TIMEOUT, "{method} {path} keeps failing: {reason}");
             sleep(RETRY_PAUSE).await;
         }
     }

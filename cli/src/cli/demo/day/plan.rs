@@ -43,7 +43,7 @@ pub(super) struct PlannedTrade {
     quantity: i128,
     /// The seller's amount, in cents.
     cash: i128,
-    twist: Option<SpecialCase>,
+    special_case: Option<SpecialCase>,
 }
 
 impl PlannedTrade {
@@ -55,11 +55,12 @@ impl PlannedTrade {
 
     /// Whether the trade can settle today, given sufficient funds.
     pub(super) fn may_settle(&self) -> bool {
-        self.twist
-            .is_none_or(|twist| matches!(twist, SpecialCase::CashDiffers(cents) if cents <= MATCHING_TOLERANCE_CENTS))
+        self.special_case.is_none_or(
+            |special_case| matches!(special_case, SpecialCase::CashDiffers(cents) if cents <= MATCHING_TOLERANCE_CENTS),
+        )
     }
 
-    pub(super) fn changes(&self) -> [(Holding, i128); 4] {
+    pub(super) fn balance_changes(&self) -> [(Holding, i128); 4] {
         let Self { buyer, seller, security, quantity, cash, .. } = *self;
         [((buyer, 0), -cash), ((seller, 0), cash), ((seller, security), -quantity), ((buyer, security), quantity)]
     }
@@ -74,68 +75,75 @@ pub(super) struct DayPlan {
 
 impl DayPlan {
     pub(super) fn generate(count: u16, seed: u64) -> Self {
-        let trades: Vec<PlannedTrade> = (1..=count).map(|number| trade(number, seed)).collect();
+        let trades: Vec<PlannedTrade> = (1..=count).map(|number| generate_trade(number, seed)).collect();
         let mut shortfalls = BTreeMap::<Holding, i128>::new();
-        for (holding, change) in trades.iter().filter(|trade| trade.may_settle()).flat_map(PlannedTrade::changes) {
+        for (holding, change) in
+            trades.iter().filter(|trade| trade.may_settle()).flat_map(PlannedTrade::balance_changes)
+        {
             *shortfalls.entry(holding).or_default() -= change;
         }
         Self { trades, shortfalls }
     }
 
     /// The amounts that the firms receive at noon if `is_noon`, and otherwise in the morning.
-    pub(super) fn funds(&self, is_noon: bool) -> impl Iterator<Item = (Holding, i128)> {
-        let share = move |(holding, lacking): (&Holding, &i128)| match lacking * 3 / 10 {
+    pub(super) fn funding_amounts(&self, is_noon: bool) -> impl Iterator<Item = (Holding, i128)> {
+        let share = move |(holding, shortfall): (&Holding, &i128)| match shortfall * 3 / 10 {
             morning if !is_noon => (*holding, morning),
-            morning => (*holding, if holding.0 < FIRMS.len() - UNDERFUNDED_FIRMS { lacking - morning } else { 0 }),
+            morning => (*holding, if holding.0 < FIRMS.len() - UNDERFUNDED_FIRMS { shortfall - morning } else { 0 }),
         };
         // Split each amount into parts that are small enough to need no approval.
         let parts = |(holding, quantity): (Holding, i128)| {
-            let left = std::iter::successors(Some(quantity), |left| Some(left - APPROVAL_THRESHOLD_CENTS));
-            left.take_while(|left| *left > 0).map(move |left| (holding, left.min(APPROVAL_THRESHOLD_CENTS)))
+            let remaining =
+                std::iter::successors(Some(quantity), |remaining| Some(remaining - APPROVAL_THRESHOLD_CENTS));
+            remaining
+                .take_while(|remaining| *remaining > 0)
+                .map(move |remaining| (holding, remaining.min(APPROVAL_THRESHOLD_CENTS)))
         };
         self.shortfalls.iter().map(share).flat_map(parts)
     }
 
     /// Builds the desk instructions that issue the morning or noon funding.
-    pub(super) fn funding(&self, is_noon: bool) -> Vec<Value> {
+    pub(super) fn funding_instructions(&self, is_noon: bool) -> Vec<Value> {
         let issue = |(number, ((firm, asset), quantity)): (usize, (Holding, i128))| {
             let reference = format!("{}-{}", if is_noon { "NOON" } else { "OPENING" }, number + 1);
             json!({
                 "action": "issue", "reference": reference, "party": DEPOSITORY, "counterparty": FIRMS[firm],
-                "deliver": amount(asset, quantity),
+                "deliver": format_amount(asset, quantity),
             })
         };
-        self.funds(is_noon).enumerate().map(issue).collect()
+        self.funding_amounts(is_noon).enumerate().map(issue).collect()
     }
 
     /// Builds the buyer's and the seller's instruction for every trade. Each seller's instruction comes some way after
     /// the buyer's.
-    pub(super) fn sides(&self, later_date: &str) -> Vec<Value> {
+    pub(super) fn trade_instructions(&self, later_date: &str) -> Vec<Value> {
         let mut sides = Vec::new();
         for trade in &self.trades {
-            let less = if let Some(SpecialCase::CashDiffers(cents)) = trade.twist { cents } else { 0 };
-            let (security, [buyers, sellers]) = (amount(trade.security, trade.quantity), trade.references());
+            let cash_difference =
+                if let Some(SpecialCase::CashDiffers(cents)) = trade.special_case { cents } else { 0 };
+            let (security, [buyers, sellers]) = (format_amount(trade.security, trade.quantity), trade.references());
             let side = |reference, [party, other]: [usize; 2], deliver: &str, receive: &str| {
                 json!({
                     "action": "trade", "reference": reference, "party": FIRMS[party], "counterparty": FIRMS[other],
                     "deliver": deliver, "receive": receive, "common_reference": format!("TRADE-{}", trade.number),
-                    "settlement_date": (trade.twist == Some(SpecialCase::DueLater)).then_some(later_date),
+                    "settlement_date": (trade.special_case == Some(SpecialCase::DueLater)).then_some(later_date),
                 })
             };
-            let purchase = side(buyers, [trade.buyer, trade.seller], &amount(0, trade.cash - less), &security);
-            let mut sale = side(sellers, [trade.seller, trade.buyer], &security, &amount(0, trade.cash));
-            sale["hold"] = (trade.twist == Some(SpecialCase::SellerHolds)).into();
+            let purchase =
+                side(buyers, [trade.buyer, trade.seller], &format_amount(0, trade.cash - cash_difference), &security);
+            let mut sale = side(sellers, [trade.seller, trade.buyer], &security, &format_amount(0, trade.cash));
+            sale["hold"] = (trade.special_case == Some(SpecialCase::SellerHolds)).into();
             sides.extend([(trade.number, purchase), (trade.number + 40, sale)]);
         }
-        sides.sort_by_key(|(place, _)| *place);
+        sides.sort_by_key(|(submission_order, _)| *submission_order);
         sides.into_iter().map(|(_, side)| side).collect()
     }
 }
 
-fn trade(number: u16, seed: u64) -> PlannedTrade {
-    let drawn = blake3::hash(&[&seed.to_le_bytes()[..], &number.to_le_bytes()].concat());
-    let [buyer, seller, security, lots, cents, ..] = *drawn.as_bytes();
-    let twist = match number % 100 {
+fn generate_trade(number: u16, seed: u64) -> PlannedTrade {
+    let random = blake3::hash(&[&seed.to_le_bytes()[..], &number.to_le_bytes()].concat());
+    let [buyer, seller, security, lots, cents, ..] = *random.as_bytes();
+    let special_case = match number % 100 {
         11 | 61 => Some(SpecialCase::CashDiffers(1_250)),
         23 => Some(SpecialCase::CashDiffers(9_000)),
         37 | 87 => Some(SpecialCase::DueLater),
@@ -145,17 +153,17 @@ fn trade(number: u16, seed: u64) -> PlannedTrade {
     };
     let (buyer, security) = (usize::from(buyer) % FIRMS.len(), 1 + usize::from(security) % (ASSETS.len() - 1));
     let seller = (buyer + 1 + usize::from(seller) % (FIRMS.len() - 1)) % FIRMS.len();
-    let quantity = if twist == Some(SpecialCase::NeedsApproval) { 25_000 } else { 10 * (1 + i128::from(lots)) };
+    let quantity = if special_case == Some(SpecialCase::NeedsApproval) { 25_000 } else { 10 * (1 + i128::from(lots)) };
     let cash = quantity * ([10_150, 9_625, 4_780][security - 1] + i128::from(cents % 64));
-    PlannedTrade { number, buyer, seller, security, quantity, cash, twist }
+    PlannedTrade { number, buyer, seller, security, quantity, cash, special_case }
 }
 
-pub(super) fn amount(asset: usize, minor_units: i128) -> String {
+pub(super) fn format_amount(asset: usize, minor_units: i128) -> String {
     let (symbol, _, decimals) = ASSETS[asset];
     format!("{} {symbol}", client::with_decimals(&minor_units, decimals))
 }
 
 pub(super) fn settings() -> Value {
-    let tolerances = FIRMS.map(|party| json!({ "party": party, "amount": amount(0, MATCHING_TOLERANCE_CENTS) }));
-    json!({ "approval_above": [amount(0, APPROVAL_THRESHOLD_CENTS)], "tolerances": tolerances })
+    let tolerances = FIRMS.map(|party| json!({ "party": party, "amount": format_amount(0, MATCHING_TOLERANCE_CENTS) }));
+    json!({ "approval_above": [format_amount(0, APPROVAL_THRESHOLD_CENTS)], "tolerances": tolerances })
 }

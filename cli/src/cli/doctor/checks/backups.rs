@@ -8,7 +8,7 @@ use ledger::coverage::BatchSet;
 use proto::convert::batch_set;
 use proto::wire;
 
-use super::{Check, ClusterState, Evidence, Outcome, condition_remedy, seconds};
+use super::{Check, ClusterState, Evidence, Outcome, condition_remedy, format_whole_seconds};
 use crate::cli::doctor::repository::RepositoryInspection;
 
 const START_BACKUP_REMEDY: &str =
@@ -33,7 +33,7 @@ fn is_running(report: &wire::BackupReport) -> bool {
 }
 
 /// Returns the repository's current contents, and a label for the source of that information.
-fn contents<'a>(evidence: &Evidence<'a>) -> Option<(&'a wire::RepositoryReport, &'static str)> {
+fn repository_contents<'a>(evidence: &Evidence<'a>) -> Option<(&'a wire::RepositoryReport, &'static str)> {
     match evidence.repository {
         RepositoryInspection::Read(contents) => Some((contents, "read from the repository")),
         RepositoryInspection::Unusable(_) => None,
@@ -44,37 +44,40 @@ fn contents<'a>(evidence: &Evidence<'a>) -> Option<(&'a wire::RepositoryReport, 
     }
 }
 
-pub(super) fn backup(evidence: &Evidence<'_>) -> Outcome {
+pub(super) fn check_backup(evidence: &Evidence<'_>) -> Outcome {
     let report = backup_report(evidence.state);
     let mut outcome = Outcome::new(match report.filter(|report| report.complete_until_ms > 0) {
         Some(report) => {
             let time = UNIX_EPOCH + Duration::from_millis(report.complete_until_ms);
-            let age = seconds(evidence.now.duration_since(time).unwrap_or_default());
+            let age = format_whole_seconds(evidence.now.duration_since(time).unwrap_or_default());
             format!("the last backup is {age} old, and ends at batch {}", report.batch)
         }
         None => "no backup is known".to_owned(),
     });
     match report.map(|report| (report, &report.health)) {
-        None => outcome.add("no backup process has reported to the nodes since they started", START_BACKUP_REMEDY),
+        None => {
+            outcome.add_finding("no backup process has reported to the nodes since they started", START_BACKUP_REMEDY)
+        }
         Some((_, None)) => {
-            outcome.add("backups are not continuous, because the last run used --once", START_BACKUP_REMEDY)
+            outcome.add_finding("backups are not continuous, because the last run used --once", START_BACKUP_REMEDY)
         }
         Some((report, Some(_))) if !is_running(report) => {
-            let silence = seconds(Duration::from_millis(report.age_ms));
-            outcome.add(format!("the backup process has not reported for {silence}"), START_BACKUP_REMEDY);
+            let report_age = format_whole_seconds(Duration::from_millis(report.age_ms));
+            outcome.add_finding(format!("the backup process has not reported for {report_age}"), START_BACKUP_REMEDY);
         }
         Some((_, Some(health))) => {
-            for condition in health.conditions.iter().filter(|it| Check::of_condition(&it.name).is_some()) {
-                outcome.add(format!("backup process: {}", condition.message), condition_remedy(&condition.name));
+            for condition in health.conditions.iter().filter(|it| Check::for_condition(&it.name).is_some()) {
+                outcome
+                    .add_finding(format!("backup process: {}", condition.message), condition_remedy(&condition.name));
             }
         }
     }
-    if let Some((contents, _)) = contents(evidence) {
+    if let Some((contents, _)) = repository_contents(evidence) {
         check_restore(contents, report.map_or(0, |report| report.batch), &mut outcome);
-    } else if let RepositoryInspection::Unusable(why) = evidence.repository {
-        outcome.add(why, "deploy the directory's current settings, and read the backup process's log");
+    } else if let RepositoryInspection::Unusable(reason) = evidence.repository {
+        outcome.add_finding(reason, "deploy the directory's current settings, and read the backup process's log");
     } else if outcome.findings.is_empty() {
-        outcome.add(
+        outcome.add_finding(
             "the backup process has not reported what its repository holds",
             "wait for its first backup, or upgrade it to release 0.5.0 or later",
         );
@@ -88,53 +91,54 @@ fn check_restore(contents: &wire::RepositoryReport, stored_batch: u64, outcome: 
     const SNAPSHOT_REMEDY: &str = "stop the backup process, take a snapshot with `seriatim backups run --once`, and start the process \
         again. Check that no lifecycle rule deletes objects (docs/runbooks/object-storage.md)";
     let Some(snapshot) = contents.snapshot_batch else {
-        return outcome.add(
+        return outcome.add_finding(
             "the repository has no complete snapshot, so nothing can be restored",
             format!("wait for the first snapshot. If one was lost, {SNAPSHOT_REMEDY}"),
         );
     };
     let log = batch_set(&contents.log);
-    let missing = BatchSet::from(snapshot.saturating_add(1)..=stored_batch.max(log.last().unwrap_or(0))).without(&log);
+    let missing =
+        BatchSet::from(snapshot.saturating_add(1)..=stored_batch.max(log.last().unwrap_or(0))).difference(&log);
     if let Some(first) = missing.first() {
-        outcome.add(
+        outcome.add_finding(
             format!("the log after the newest snapshot lacks {missing}, so a restore would end at batch {}", first - 1),
             SNAPSHOT_REMEDY,
         );
     }
 }
 
-pub(super) fn archive(evidence: &Evidence<'_>) -> Outcome {
+pub(super) fn check_archive(evidence: &Evidence<'_>) -> Outcome {
     let state = evidence.state;
     if state.retains_everything() {
         return Outcome::new("the nodes retain every batch");
     }
-    let Some((contents, source)) = contents(evidence) else {
+    let Some((contents, source)) = repository_contents(evidence) else {
         let mut outcome = Outcome::new("no archive is known");
-        outcome.add("without a repository, pruned batches cannot be audited", FIX_BACKUP_REMEDY);
+        outcome.add_finding("without a repository, pruned batches cannot be audited", FIX_BACKUP_REMEDY);
         return outcome;
     };
     let (log, settings) = (batch_set(&contents.log), &state.governance.settings);
     let retention = match contents.keep_log_ms {
         _ if !contents.is_archive => "as long as the snapshots".to_owned(),
-        Some(keep_ms) => format!("for {}", seconds(Duration::from_millis(keep_ms))),
+        Some(keep_ms) => format!("for {}", format_whole_seconds(Duration::from_millis(keep_ms))),
         None => "forever".to_owned(),
     };
     let mut outcome = Outcome::new(format!("the log holds {log}, and is kept {retention} ({source})"));
-    let missing = state.pruned_batches().without(&log);
+    let missing = state.pruned_batches().difference(&log);
     if !missing.is_empty() {
-        outcome.add(
+        outcome.add_finding(
             format!("neither the nodes nor the log hold {missing}, so an audit cannot start at the first batch"),
             "repair the archive, or continue it after a restore (docs/runbooks/archive.md). If the batches are gone for good, accept this check",
         );
     }
     if !contents.is_archive {
-        outcome.add(
+        outcome.add_finding(
             "the log has no retention of its own",
             "run the backup process with `--keep-log forever` (docs/runbooks/archive.md)",
         );
     }
     if settings.keep_history_ms.is_some() && !settings.waits_for_archive {
-        outcome.add(
+        outcome.add_finding(
             "pruning does not wait for the archive, so a long backup outage loses batches",
             "run `seriatim admin prune-unarchived deny`, with --prepare if the ledger has governors",
         );
@@ -142,25 +146,25 @@ pub(super) fn archive(evidence: &Evidence<'_>) -> Outcome {
     outcome
 }
 
-pub(super) fn offline_key(evidence: &Evidence<'_>) -> Outcome {
+pub(super) fn check_offline_key(evidence: &Evidence<'_>) -> Outcome {
     const PROVIDE_KEY_REMEDY: &str = "pass --offline with the location of offline/ or of the key file. To leave the key in storage during \
         a routine check, pass `--accept offline-key`";
     let mut outcome = Outcome::new("the offline key was not checked");
-    let Some((contents, _)) = contents(evidence) else {
-        outcome.add("no repository is known that the key could open", FIX_BACKUP_REMEDY);
+    let Some((contents, _)) = repository_contents(evidence) else {
+        outcome.add_finding("no repository is known that the key could open", FIX_BACKUP_REMEDY);
         return outcome;
     };
-    let opens = |key_file| Repository::key_opens(key_file, &contents.key_check);
+    let opens = |key_file| Repository::is_matching_key(key_file, &contents.key_check);
     if opens(None).unwrap_or(false) {
         return Outcome::new("the repository is not encrypted, so a restore needs no key");
     }
     match evidence.offline_key.map(|file| (file.display(), opens(Some(file)))) {
-        None => outcome.add("the offline copy of the backup key was not provided", PROVIDE_KEY_REMEDY),
-        Some((_, Err(fault))) => outcome.add(fault.to_string(), PROVIDE_KEY_REMEDY),
+        None => outcome.add_finding("the offline copy of the backup key was not provided", PROVIDE_KEY_REMEDY),
+        Some((_, Err(fault))) => outcome.add_finding(fault.to_string(), PROVIDE_KEY_REMEDY),
         Some((file, Ok(true))) => outcome.summary = format!("{file} opens the repository"),
         Some((file, Ok(false))) => {
             outcome.summary = format!("{file} does not open the repository");
-            outcome.add(
+            outcome.add_finding(
                 "no backup can be restored once the cluster's own copy of the key is lost",
                 "copy the backup process's key file to offline storage. Keep the other key too, as it may open an earlier repository",
             );

@@ -11,7 +11,7 @@ pub(super) fn compare(evidence: &Evidence<'_>) -> Outcome {
     let (settings, mut outcome) =
         (&evidence.state.governance.settings, Outcome::new("compared the ledger with deployment.toml"));
     let history = settings.keep_history_ms.map(Duration::from_millis);
-    let is_planned_history = planned.keep_history().is_ok_and(|it| it == history);
+    let is_planned_history = planned.history_retention().is_ok_and(|it| it == history);
     let are_planned_governors = planned.governors().is_ok_and(|it| it.as_ref() == Some(&settings.governors));
     for (differs, field, command) in [
         (planned.private && !settings.is_private, "private", "make-private"),
@@ -28,17 +28,17 @@ pub(super) fn compare(evidence: &Evidence<'_>) -> Outcome {
         ),
     ] {
         if differs {
-            outcome.add(
+            outcome.add_finding(
                 format!("the running ledger differs from `{field}` in deployment.toml (see `seriatim status`)"),
                 format!("run `seriatim admin {command}`, with --prepare if the ledger has governors. If the ledger is right, correct the file"),
             );
         }
     }
     if settings.is_private && !planned.private {
-        outcome.add("the ledger is private, which cannot be undone", "run `seriatim init DIRECTORY --private`");
+        outcome.add_finding("the ledger is private, which cannot be undone", "run `seriatim init DIRECTORY --private`");
     }
     for member in evidence.state.members.iter().filter(|it| it.is_voter && !planned.node_ids.contains(&it.node)) {
-        outcome.add(
+        outcome.add_finding(
             format!("node {} is a voter, but is not in deployment.toml", member.node),
             "remove the node, or pass all ids to `seriatim init DIRECTORY --node-ids IDS`",
         );

@@ -6,7 +6,7 @@ use ledger::identifier::canonical_bytes;
 use proto::convert::batch_set;
 use proto::wire;
 
-use super::{Check, ClusterState, Outcome, condition_remedy, seconds};
+use super::{Check, ClusterState, Outcome, condition_remedy, format_whole_seconds};
 use crate::cli::prover::REPORT_AGE_MAX;
 
 /// The attestation lag above which the check fails. Provers normally attest a batch within seconds.
@@ -24,25 +24,32 @@ pub(super) fn prover_reports(state: &ClusterState) -> impl Iterator<Item = (Stri
     })
 }
 
-pub(super) fn attestation(state: &ClusterState) -> Outcome {
+pub(super) fn check_attestation(state: &ClusterState) -> Outcome {
     const START_PROVERS_REMEDY: &str = "start the provers, or read their logs (docs/runbooks/proof-alarms.md)";
     if state.governance.settings.provers.keys.is_empty() {
         let mut outcome = Outcome::new("no batch is attested");
-        outcome.add("the ledger has no prover", "start a prover, and register it with `seriatim admin add-prover`");
+        outcome.add_finding(
+            "the ledger has no prover",
+            "start a prover, and register it with `seriatim admin add-prover`",
+        );
         return outcome;
     }
     let newest = state.newest_status();
     let attested = newest.and_then(|status| status.proofs.as_ref()).map_or(0, |proofs| proofs.attested_batch);
     let lag = Duration::from_millis(newest.map_or(0, |status| status.unattested_age_ms));
-    let mut outcome = Outcome::new(format!("attested up to batch {attested}, with a lag of {}", seconds(lag)));
+    let mut outcome =
+        Outcome::new(format!("attested up to batch {attested}, with a lag of {}", format_whole_seconds(lag)));
     if attested == 0 {
-        outcome.add("no batch has been attested yet", START_PROVERS_REMEDY);
+        outcome.add_finding("no batch has been attested yet", START_PROVERS_REMEDY);
     } else if lag > ATTESTATION_LAG_MAX {
-        outcome.add(format!("a batch has been waiting for attestation for {}", seconds(lag)), START_PROVERS_REMEDY);
+        outcome.add_finding(
+            format!("a batch has been waiting for attestation for {}", format_whole_seconds(lag)),
+            START_PROVERS_REMEDY,
+        );
     }
     // Open gaps are reported separately, through the nodes' `proof_gap` health condition.
     match newest.and_then(|status| status.coverage.as_ref()).filter(|coverage| coverage.is_tracked) {
-        None => outcome.add(
+        None => outcome.add_finding(
             "gaps in the proofs cannot be detected before protocol 12",
             "upgrade the nodes, and raise the protocol (docs/runbooks/upgrades.md)",
         ),
@@ -53,20 +60,20 @@ pub(super) fn attestation(state: &ClusterState) -> Outcome {
     }
     for (prover, report) in prover_reports(state) {
         let Some(health) = report.and_then(|report| report.health.as_ref()) else {
-            outcome.add(
-                format!("{prover} has not reported in the last {}", seconds(REPORT_AGE_MAX)),
+            outcome.add_finding(
+                format!("{prover} has not reported in the last {}", format_whole_seconds(REPORT_AGE_MAX)),
                 "start the prover with release 0.5.0 or later, or remove an unused key with `seriatim admin remove-prover`",
             );
             continue;
         };
-        for condition in health.conditions.iter().filter(|it| Check::of_condition(&it.name).is_some()) {
-            outcome.add(format!("{prover}: {}", condition.message), condition_remedy(&condition.name));
+        for condition in health.conditions.iter().filter(|it| Check::for_condition(&it.name).is_some()) {
+            outcome.add_finding(format!("{prover}: {}", condition.message), condition_remedy(&condition.name));
         }
     }
     outcome
 }
 
-pub(super) fn recovery(state: &ClusterState) -> Outcome {
+pub(super) fn check_recovery(state: &ClusterState) -> Outcome {
     const RECOVERY_SOURCES_REMEDY: &str =
         "check the prover's --peers and --archive settings (docs/runbooks/archive.md#let-provers-recover)";
     if state.retains_everything() {
@@ -75,7 +82,7 @@ pub(super) fn recovery(state: &ClusterState) -> Outcome {
     let running: Vec<_> = prover_reports(state).filter_map(|(prover, report)| Some((prover, report?))).collect();
     if running.is_empty() {
         let mut outcome = Outcome::new("no prover was checked");
-        outcome.add("no registered prover is running", "follow the remedy under `attestation`");
+        outcome.add_finding("no registered prover is running", "follow the remedy under `attestation`");
         return outcome;
     }
     let from_peer = running.iter().filter(|(_, report)| report.reachable_peers > 0).count();
@@ -86,9 +93,9 @@ pub(super) fn recovery(state: &ClusterState) -> Outcome {
     ));
     for (prover, report) in running {
         if !report.recovery_problems.is_empty() {
-            outcome.add(format!("{prover}: {}", report.recovery_problems.join("; ")), RECOVERY_SOURCES_REMEDY);
+            outcome.add_finding(format!("{prover}: {}", report.recovery_problems.join("; ")), RECOVERY_SOURCES_REMEDY);
         } else if report.reachable_peers == 0 && !report.can_replay_archive {
-            outcome.add(
+            outcome.add_finding(
                 format!("{prover} has neither a peer nor an archive, so it cannot resume if it loses its disk"),
                 RECOVERY_SOURCES_REMEDY,
             );

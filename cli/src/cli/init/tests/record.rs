@@ -10,7 +10,7 @@ const PACKAGE_WITH_BUCKET_OPTIONS: &str =
 
 impl Operator {
     #[track_caller]
-    fn assert_has(&self, file: &str, lines: &[&str]) {
+    fn assert_has_lines(&self, file: &str, lines: &[&str]) {
         let text = self.read(file);
         assert!(lines.iter().all(|line| text.lines().any(|it| it.trim() == *line)), "{lines:?}: {text}");
     }
@@ -20,7 +20,7 @@ impl Operator {
     }
 
     /// Writes a file outside the deployment, and returns its path.
-    fn outside(&self, name: &str, text: &str) -> String {
+    fn write_external_file(&self, name: &str, text: &str) -> String {
         fs::write(self.0.path().join(name), text).unwrap();
         self.0.path().join(name).display().to_string()
     }
@@ -41,12 +41,17 @@ impl Operator {
     fn rebuild(&self, line: &str) -> anyhow::Result<InitSummary> {
         let options = CommandLine::parse_from(format!("init {line}").split_whitespace()).options;
         let found = rebuild::from_offline(&self.path(""), &options, SystemTime::now())?;
-        write_over(&self.path(""), Some((found.deployment.clone(), found.deployment)), &options, SystemTime::now())
+        write_deployment(
+            &self.path(""),
+            Some((found.deployment.clone(), found.deployment)),
+            &options,
+            SystemTime::now(),
+        )
     }
 }
 
-fn warns(written: &InitSummary, words: &str) -> bool {
-    written.warnings.iter().any(|warning| warning.contains(words))
+fn has_warning(summary: &InitSummary, expected: &str) -> bool {
+    summary.warnings.iter().any(|warning| warning.contains(expected))
 }
 
 #[test]
@@ -54,18 +59,18 @@ fn a_new_deployment_keeps_its_log_and_has_two_provers_that_can_recover() {
     let [package, compose, helm] = [PACKAGE_WITH_BUCKET_OPTIONS, COMPOSE_OPTIONS, HELM_OPTIONS].map(|line| {
         let operator = Operator::new();
         let text = operator.init(line).text();
-        assert!(["nodes: 12h", ": forever", ": 30days"].iter().all(|words| text.contains(words)), "{text}");
+        assert!(["nodes: 12h", ": forever", ": 30days"].iter().all(|expected| text.contains(expected)), "{text}");
         operator
     });
     let periods = ["SERIATIM_BACKUP_KEEP_LOG=forever", "SERIATIM_BACKUP_KEEP=30days"];
-    package.assert_has("hosts/a/backups.env", &periods);
-    package.assert_has("hosts/a/prover.toml", &["peers = \"c:7680\"", "archive = \"s3://bucket/venue\""]);
-    package.assert_has("hosts/c/prover.toml", &["peers = \"a:7680\"", "archive = \"s3://bucket/venue\""]);
+    package.assert_has_lines("hosts/a/backups.env", &periods);
+    package.assert_has_lines("hosts/a/prover.toml", &["peers = \"c:7680\"", "archive = \"s3://bucket/venue\""]);
+    package.assert_has_lines("hosts/c/prover.toml", &["peers = \"a:7680\"", "archive = \"s3://bucket/venue\""]);
     assert_ne!(package.read("hosts/a/prover-signing.key"), package.read("hosts/c/prover-signing.key"));
-    compose.assert_has("compose.env", &periods);
+    compose.assert_has_lines("compose.env", &periods);
     assert!(compose.read("compose.env").contains("prover-2-archive.yml"));
-    helm.assert_has("values.yaml", &["keepLog: \"forever\"", "secondKeySecret: \"prover-2-key\""]);
-    assert!(helm.refusal("--keep-log 12m").contains("ambiguous"));
+    helm.assert_has_lines("values.yaml", &["keepLog: \"forever\"", "secondKeySecret: \"prover-2-key\""]);
+    assert!(helm.init_error("--keep-log 12m").contains("ambiguous"));
 }
 
 #[test]
@@ -84,12 +89,12 @@ fn a_deployment_of_an_earlier_release_changes_only_when_it_opts_in() {
     fs::write(operator.path(deployment::STORAGE_ENV), "AWS_ENDPOINT=http://storage:9000\n").unwrap();
     operator.init("");
     fs::remove_file(operator.path(deployment::STORAGE_ENV)).unwrap();
-    assert!(warns(&operator.init("--node-ids 4,5,6 --backups s3://bucket/2"), "--keep-log forever"));
+    assert!(has_warning(&operator.init("--node-ids 4,5,6 --backups s3://bucket/2"), "--keep-log forever"));
     assert_eq!(operator.read("hosts/a/units"), "seriatim-node\nseriatim-backups\n");
     let settings = operator.read("hosts/a/backups.env") + &operator.read("hosts/c/prover.toml");
     assert!(!["KEEP_LOG", "CONTINUE", "archive", "peers"].iter().any(|it| settings.contains(it)), "{settings}");
-    assert!(warns(&operator.init("--keep-log forever --second-prover"), "has not changed"));
-    operator.assert_has("hosts/a/prover.toml", &["archive = \"s3://bucket/2\""]);
+    assert!(has_warning(&operator.init("--keep-log forever --second-prover"), "has not changed"));
+    operator.assert_has_lines("hosts/a/prover.toml", &["archive = \"s3://bucket/2\""]);
 }
 
 #[test]
@@ -114,9 +119,9 @@ fn a_new_repository_continues_the_previous_one_and_new_nodes_expect_governors() 
         operator.init(line);
         for location in ["s3://bucket/2", "s3://bucket/2/"] {
             operator.init(&format!("--node-ids {ids} --backups {location}"));
-            operator.assert_has(file, &[continued]);
+            operator.assert_has_lines(file, &[continued]);
         }
-        operator.assert_has(node_file, &[governed]);
+        operator.assert_has_lines(node_file, &[governed]);
         operator.init("--continue-from none");
         assert!(!operator.read(file).contains(continued));
     }
@@ -129,19 +134,23 @@ fn the_backup_key_changes_only_with_its_offline_copy_and_a_new_repository() {
     operator.init("--node-ids 1,2,4");
     let old = operator.read(BACKUP_KEY);
     operator.replace_key(BACKUP_KEY);
-    assert!(operator.refusal("").contains("not the key that encrypts"));
+    assert!(operator.init_error("").contains("not the key that encrypts"));
     assert!(
-        operator.without_offline(|| operator.refusal("--backups s3://bucket/2")).contains("offline copy must change")
+        operator
+            .without_offline(|| operator.init_error("--backups s3://bucket/2"))
+            .contains("offline copy must change")
     );
-    assert!(warns(&operator.init("--backups s3://bucket/2"), "has been replaced"));
+    assert!(has_warning(&operator.init("--backups s3://bucket/2"), "has been replaced"));
     assert_eq!(operator.read(OFFLINE_BACKUP_KEY), operator.read("hosts/a/backup.key"));
     operator.init("--backups s3://bucket/corrected --continue-from s3://bucket/venue");
     assert_eq!(operator.read("hosts/a/previous-backup.key"), old);
-    operator
-        .assert_has("hosts/a/backups.env", &["SERIATIM_BACKUP_PREVIOUS_KEY_FILE=/etc/seriatim/previous-backup.key"]);
+    operator.assert_has_lines(
+        "hosts/a/backups.env",
+        &["SERIATIM_BACKUP_PREVIOUS_KEY_FILE=/etc/seriatim/previous-backup.key"],
+    );
 
     operator.replace_key(OFFLINE_BACKUP_KEY);
-    assert!(warns(&operator.init("--backups s3://bucket/3"), "has been replaced"));
+    assert!(has_warning(&operator.init("--backups s3://bucket/3"), "has been replaced"));
     assert_eq!(operator.read(OFFLINE_BACKUP_KEY), operator.read(BACKUP_KEY));
     assert_eq!(fs::read_dir(operator.path("offline/replaced")).unwrap().count(), 2);
     assert!(!operator.read("hosts/a/backups.env").contains("PREVIOUS_KEY"));
@@ -151,7 +160,7 @@ fn the_backup_key_changes_only_with_its_offline_copy_and_a_new_repository() {
 fn outdated_offline_files_are_reported_until_they_are_brought_back() {
     let operator = Operator::new();
     operator.init(COMPOSE_OPTIONS);
-    let is_reported = |line| operator.without_offline(|| warns(&operator.init(line), "offline files lack"));
+    let is_reported = |line| operator.without_offline(|| has_warning(&operator.init(line), "offline files lack"));
     assert!(!is_reported("--keep-history 1day"));
     assert!(is_reported("--backups s3://bucket/2") && is_reported(""));
     operator.init("");
@@ -174,16 +183,16 @@ fn storage_values_and_files_are_deployed_exactly_and_disappear_when_removed() {
         (COMPOSE_OPTIONS, &["secrets/container-storage.env"][..], ("/keys", "secrets/keys/backups")),
     ] {
         let operator = Operator::new();
-        let bundle = operator.outside("ca.pem", &authority.read("ca.crt"));
-        let lasting = format!("AWS_ACCESS_KEY_ID=id\nAWS_SECRET_ACCESS_KEY='{SECRET}'\n");
-        let first = format!("{lasting}AWS_SESSION_TOKEN=old\nNO_PROXY=s3\nAWS_CA_BUNDLE={bundle}\n");
-        operator.init(&format!("{line} --backup-env {}", operator.outside("first.env", &first)));
+        let bundle = operator.write_external_file("ca.pem", &authority.read("ca.crt"));
+        let credentials = format!("AWS_ACCESS_KEY_ID=id\nAWS_SECRET_ACCESS_KEY='{SECRET}'\n");
+        let first = format!("{credentials}AWS_SESSION_TOKEN=old\nNO_PROXY=s3\nAWS_CA_BUNDLE={bundle}\n");
+        operator.init(&format!("{line} --backup-env {}", operator.write_external_file("first.env", &first)));
         fs::remove_file(bundle).unwrap();
         operator.init("");
         let variables = |file: &str| StorageSettings::parse(&operator.read(file)).unwrap().variables().clone();
         let copy = variables(files[0])["AWS_CA_BUNDLE"].replace(copies.0, copies.1);
         assert_eq!(operator.read(&copy), authority.read("ca.crt"));
-        operator.init(&format!("--backup-env {}", operator.outside("second.env", &lasting)));
+        operator.init(&format!("--backup-env {}", operator.write_external_file("second.env", &credentials)));
         for found in files.iter().map(|file| variables(file)) {
             assert_eq!(found["AWS_SECRET_ACCESS_KEY"], SECRET);
             assert_eq!(found.keys().filter(|name| !name.starts_with("SERIATIM_")).count(), 2);
@@ -208,23 +217,23 @@ fn a_lost_directory_is_rebuilt_with_its_keys_and_the_operators_settings() {
         (HELM_OPTIONS, "overrides.yaml"),
     ] {
         let operator = Operator::new();
-        let storage = operator.outside("s3.env", "AWS_REGION=north\n");
+        let storage = operator.write_external_file("s3.env", "AWS_REGION=north\n");
         let ledger = operator.init(&format!("{line} --backup-env {storage}")).directory.deployment.ledger;
         operator.append(own_file, "# mine\n");
         operator.init("");
         let files = [BACKUP_KEY, PROVER_KEY, deployment::SECOND_PROVER_KEY, deployment::STORAGE_ENV, "ca.crt"];
         let before = files.map(|file| operator.read(file));
         operator.without_offline(|| fs::remove_dir_all(operator.path("")).unwrap());
-        assert!(operator.refusal(line).contains("--rebuild"));
+        assert!(operator.init_error(line).contains("--rebuild"));
         let rebuilt = operator.rebuild("").unwrap().directory.deployment;
         assert_eq!((rebuilt.ledger, rebuilt.initialize_until), (ledger, None));
         assert_eq!(files.map(|file| operator.read(file)), before);
-        operator.assert_has(own_file, &["# mine"]);
+        operator.assert_has_lines(own_file, &["# mine"]);
     }
 }
 
 #[test]
-fn the_offline_files_of_an_earlier_release_need_the_options_and_the_provers_key() {
+fn rebuilding_from_an_earlier_release_needs_the_options_and_the_prover_key() {
     let operator = Operator::new();
     let line = "--platform package --hosts a,b,c --no-governors --backups /backups";
     let (ledger, key) = (operator.init(line).directory.deployment.ledger, operator.read(PROVER_KEY));
@@ -241,7 +250,7 @@ fn the_offline_files_of_an_earlier_release_need_the_options_and_the_provers_key(
 }
 
 #[test]
-fn the_running_members_keep_their_positions() {
+fn a_rebuild_keeps_running_members_in_their_slots() {
     let adopted = |line, voters: &[(u64, &str)]| {
         let mut deployment = Operator::new().init(line).directory.deployment;
         let voters = voters.iter().map(|(id, host)| (*id, format!("{host}:7400"))).collect();
@@ -263,6 +272,6 @@ fn an_unfinished_rebuild_cannot_become_a_new_ledger() {
     operator.init(PACKAGE_WITH_BUCKET_OPTIONS);
     operator.without_offline(|| fs::remove_dir_all(operator.path("")).unwrap());
     rebuild::from_offline(&operator.path(""), &CommandLine::parse_from(["init"]).options, SystemTime::now()).unwrap();
-    assert!(operator.refusal(PACKAGE_WITH_BUCKET_OPTIONS).contains("pass --rebuild"));
+    assert!(operator.init_error(PACKAGE_WITH_BUCKET_OPTIONS).contains("pass --rebuild"));
     operator.rebuild("").unwrap();
 }

@@ -18,8 +18,8 @@ use ledger::batch::BatchRecord;
 use ledger::identifier::{canonical_bytes, tagged_hash};
 use ledger::{ClusterId, Party};
 
-use crate::cli::backups::{ArchiveSource, archive_failed};
-use crate::cli::evidence::read_replay;
+use crate::cli::backups::{ArchiveSource, archive_error};
+use crate::cli::evidence::read_checkpoint;
 
 const MAGIC: [u8; 17] = *b"seriatim audit 1\n";
 /// The shortest time between two saves. A slow save lengthens it, so that saving takes at most a tenth of the time.
@@ -40,7 +40,7 @@ pub(super) struct SavedAudit {
     /// The batch of the checkpoint from which the first run started, or 0 if there was no checkpoint.
     pub(super) start_batch: u64,
     provers: Vec<Party>,
-    required: usize,
+    provers_required: usize,
     pub(super) progress: AuditProgress,
 }
 
@@ -55,13 +55,13 @@ pub(super) struct ArchiveFindings {
 
 impl SavedAudit {
     pub(super) fn new(start_batch: u64, options: &AuditOptions) -> Self {
-        Self { start_batch, provers: options.provers.clone(), required: options.required, ..Self::default() }
+        Self { start_batch, provers: options.provers.clone(), provers_required: options.required, ..Self::default() }
     }
 
     /// Fails if the saved audit trusted a prover that `options` does not, or required fewer provers.
     pub(super) fn require_valid_for(&self, options: &AuditOptions) -> anyhow::Result<()> {
         ensure!(
-            options.required <= self.required && self.provers.iter().all(|key| options.provers.contains(key)),
+            options.required <= self.provers_required && self.provers.iter().all(|key| options.provers.contains(key)),
             "the saved audit trusted other provers, or required fewer: use the same keys, or another --progress-file"
         );
         Ok(())
@@ -81,7 +81,7 @@ impl ArchiveArguments {
             ensure!(file.read_exact(&mut magic).is_ok() && magic == MAGIC, "it is not a saved audit of this version");
             let (saved, checksum) = <(SavedAudit, [u8; 32])>::deserialize_reader(&mut file)?;
             ensure!(saved.checksum() == checksum, "it is corrupt");
-            Ok(Some((saved, read_replay(file, cluster)?)))
+            Ok(Some((saved, read_checkpoint(file, cluster)?)))
         };
         read().with_context(|| {
             format!("the audit cannot resume from {}. To start again, name a new file", path.display())
@@ -93,24 +93,25 @@ impl ArchiveArguments {
         &self,
         mut audit: ArchiveAudit<'_>,
         mut saved: SavedAudit,
-        mut seen: impl FnMut(&BatchRecord, u64) + Send,
+        mut on_record: impl FnMut(&BatchRecord, u64) + Send,
     ) -> anyhow::Result<(AuditReport, ArchiveFindings)> {
         let resumed_after = Some(audit.replay.frontier().batch).filter(|batch| *batch > saved.start_batch);
-        let (last_batch, mut due) = (audit.last_batch, Instant::now());
-        while audit.advance(&mut |record| seen(record, last_batch)).await.map_err(with_advice)? {
-            let is_due = Instant::now() >= due || audit.replay.frontier().batch == last_batch;
+        let (last_batch, mut next_save_at) = (audit.last_batch, Instant::now());
+        while audit.advance(&mut |record| on_record(record, last_batch)).await.map_err(with_advice)? {
+            let is_due = Instant::now() >= next_save_at || audit.replay.frontier().batch == last_batch;
             // Do not save progress past a problem. The problem may be resolved later, for example when a gap is closed,
             // so the next run must check again.
-            let acknowledged = super::summary::acknowledged(&audit.progress.changes);
-            let is_attested = saved.provers.is_empty() || audit.progress.unattested.without(&acknowledged).is_empty();
+            let acknowledged = super::summary::gaps_acknowledged_by(&audit.progress.changes);
+            let is_attested =
+                saved.provers.is_empty() || audit.progress.unattested.difference(&acknowledged).is_empty();
             if let Some(path) =
                 self.progress_file.as_ref().filter(|_| is_due && is_attested && audit.progress.problems.is_empty())
             {
-                let began = Instant::now();
+                let started_at = Instant::now();
                 saved.progress = audit.progress.clone();
                 save(path, &saved, &audit.replay)
                     .with_context(|| format!("saving the progress to {}", path.display()))?;
-                due = Instant::now() + SAVE_INTERVAL.max(9 * began.elapsed());
+                next_save_at = Instant::now() + SAVE_INTERVAL.max(9 * started_at.elapsed());
             }
         }
         let findings = ArchiveFindings {
@@ -131,7 +132,7 @@ fn save(path: &Path, saved: &SavedAudit, replay: &Replay) -> std::io::Result<()>
 
 fn with_advice(fault: AuditFault) -> anyhow::Error {
     if let AuditFault::Problem(problem) = fault {
-        return archive_failed(problem.into());
+        return archive_error(problem.into());
     }
     anyhow::Error::from(fault).context(
         "either the ledger is incorrect, or the archive is not a true copy of it. Check that the repository belongs to this \

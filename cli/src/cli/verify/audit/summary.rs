@@ -25,7 +25,7 @@ pub(super) struct AuditSummary {
     start_batch: u64,
     pub(super) report: AuditReport,
     supplies: Vec<AssetSupply>,
-    record: CoverageFindings,
+    findings: CoverageFindings,
 }
 
 /// Information from the nodes and the archive about how completely the history is archived and proved.
@@ -36,7 +36,7 @@ pub(super) struct CoverageFindings {
 }
 
 /// The gaps that these configuration changes acknowledge.
-pub(super) fn acknowledged(changes: &[BatchRecord]) -> BatchSet {
+pub(super) fn gaps_acknowledged_by(changes: &[BatchRecord]) -> BatchSet {
     let gap = |change| {
         let Setting::AcknowledgeGap { first_batch, last_batch } = Setting::of(&change)? else { return None };
         Some(first_batch..=last_batch)
@@ -52,13 +52,13 @@ impl AuditSummary {
         start_batch: u64,
         report: AuditReport,
         supplies: Vec<AssetSupply>,
-        record: CoverageFindings,
+        findings: CoverageFindings,
     ) -> Self {
-        trusted.rely_on(&options.nodes);
+        trusted.assume_honest_nodes(&options.nodes);
         match &update {
-            None => trusted.also_no_fork(),
+            None => trusted.assume_no_fork(),
             Some(update) if update.continuity == Continuity::Pruned => {
-                trusted.also(format!(
+                trusted.assume(format!(
                     "that the ledger extends the previously recorded batch {}, which has been pruned",
                     update.previous.batch
                 ));
@@ -66,7 +66,7 @@ impl AuditSummary {
             Some(_) => {}
         }
         if start_batch > 0 {
-            trusted.also(match report.audit.attested_batches {
+            trusted.assume(match report.audit.attested_batches {
                 0 => format!(
                     "that the checkpoint is the state after batch {start_batch} (earlier batches were not replayed)"
                 ),
@@ -78,37 +78,37 @@ impl AuditSummary {
         }
         if report.replay.governed_settings().is_none() {
             trusted
-                .also("that every configuration change was authorised (the ledger has no governors to sign changes)");
+                .assume("that every configuration change was authorised (the ledger has no governors to sign changes)");
         } else if !trusted.has_file() {
-            trusted.also("that the governors found in the history are genuine (checking them requires a trust file)");
+            trusted.assume("that the governors found in the history are genuine (checking them requires a trust file)");
         }
-        if supplies.iter().any(AssetSupply::has_claimed_decimals) {
-            trusted.also("that the node reported the assets' decimals correctly (too few trusted nodes signed them)");
+        if supplies.iter().any(AssetSupply::has_unverified_decimals) {
+            trusted.assume("that the node reported the assets' decimals correctly (too few trusted nodes signed them)");
         }
         for verdict in report.superseded.iter().filter(|it| it.removal == Some(ProverRemoval::ReportedByNodes)) {
-            trusted.also(format!(
+            trusted.assume(format!(
                 "that prover {} was removed after the audited range, as the nodes report (checking this requires a trust \
                  file or a longer range)",
                 verdict.prover
             ));
         }
-        if let Some(batch) = record.archive.as_ref().and_then(|archive| archive.resumed_after) {
-            trusted.also(format!("that the progress file is your own audit up to batch {batch}"));
+        if let Some(batch) = findings.archive.as_ref().and_then(|archive| archive.resumed_after) {
+            trusted.assume(format!("that the progress file is your own audit up to batch {batch}"));
         }
-        Self { trusted, update, options, start_batch, report, supplies, record }
+        Self { trusted, update, options, start_batch, report, supplies, findings }
     }
 
     /// The acknowledged gaps that the audit found, or that the nodes report.
     fn acknowledged_gaps(&self) -> BatchSet {
-        acknowledged(&self.report.changes)
+        gaps_acknowledged_by(&self.report.changes)
             .intersection(&self.report.unattested)
-            .union(&self.record.coverage.acknowledged)
+            .union(&self.findings.coverage.acknowledged)
     }
 
     /// Returns the restores recorded in the archive, followed by any other restores that governors approved, each as
     /// text and as JSON.
     fn restores(&self) -> Vec<(String, Value)> {
-        let recorded = self.record.archive.as_ref().map_or(&[][..], |archive| &archive.restores);
+        let recorded = self.findings.archive.as_ref().map_or(&[][..], |archive| &archive.restores);
         let approved = self
             .report
             .changes
@@ -124,8 +124,8 @@ impl AuditSummary {
         recorded.iter().map(|restore| (restore_line(restore), restore_view(restore))).chain(others).collect()
     }
 
-    fn print_record(&self) {
-        if let Some(archive) = &self.record.archive {
+    fn print_coverage(&self) {
+        if let Some(archive) = &self.findings.archive {
             println!(
                 "archive: {} batches came from the archive, and {} from the nodes",
                 archive.batches,
@@ -133,7 +133,7 @@ impl AuditSummary {
             );
         }
         self.restores().iter().for_each(|(line, _)| println!("{line}"));
-        for (kind, gaps) in [("open gap", &self.record.coverage.gaps), ("acknowledged", &self.acknowledged_gaps())] {
+        for (kind, gaps) in [("open gap", &self.findings.coverage.gaps), ("acknowledged", &self.acknowledged_gaps())] {
             if !gaps.is_empty() {
                 println!("UNPROVED: {gaps} ({kind})");
             }
@@ -149,13 +149,13 @@ impl AuditSummary {
         let mut problems = audit.problems.clone();
         let needs_provers = !self.options.provers.is_empty() || self.options.required > 0;
         // Only an acknowledgement found by the replay counts here, not one that a node merely reports.
-        let missing = self.report.unattested.without(&acknowledged(&self.report.changes));
+        let missing = self.report.unattested.difference(&gaps_acknowledged_by(&self.report.changes));
         if needs_provers && !missing.is_empty() {
             // after another problem, this advice could lead the auditor to skip a disputed batch
             let advice =
                 " (if earlier provers attested them, list every key with --prover-key, or start later with --from)";
             let advice =
-                if self.record.coverage.gaps.is_empty() { advice } else { " (see docs/runbooks/proof-gaps.md)" };
+                if self.findings.coverage.gaps.is_empty() { advice } else { " (see docs/runbooks/proof-gaps.md)" };
             let advice = if problems.is_empty() { advice } else { "" };
             problems.push(format!(
                 "{} batches are not attested by the trusted provers{advice}: {missing}",
@@ -171,9 +171,9 @@ impl AuditSummary {
     /// Returns the warnings: node faults that the audit worked around by using other nodes, and unproved verdicts that
     /// do not fail this audit.
     pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
-        let of_update = self.update.iter().flat_map(|update| update.warnings.iter().cloned());
+        let update_warnings = self.update.iter().flat_map(|update| update.warnings.iter().cloned());
         let unresolved = self.report.unresolved.iter().map(ToString::to_string);
-        of_update.chain(self.report.lies.iter().map(ToString::to_string)).chain(unresolved)
+        update_warnings.chain(self.report.lies.iter().map(ToString::to_string)).chain(unresolved)
     }
 
     /// The share of transactions whose order was checked against clients' signatures, rounded down to basis points.
@@ -194,7 +194,7 @@ impl AuditSummary {
         pair.is_some_and(|(trust, settings)| settings.governors == trust.keys().governors)
     }
 
-    pub(super) fn view(&self) -> Value {
+    pub(super) fn to_json(&self) -> Value {
         let (report, audit, problems) = (&self.report, &self.report.audit, self.problems());
         json!({
             "valid": problems.is_empty(),
@@ -213,10 +213,10 @@ impl AuditSummary {
             "attested_batches_with_signatures": report.batches_attested_with_signatures,
             "attested_transactions": audit.attested_transactions,
             "missing_batches": audit.missing_batches,
-            "gaps": batch_ranges(&self.record.coverage.gaps),
+            "gaps": batch_ranges(&self.findings.coverage.gaps),
             "acknowledged_gaps": batch_ranges(&self.acknowledged_gaps()),
-            "archived_batches": self.record.archive.as_ref().map(|archive| archive.batches),
-            "resumed_after": self.record.archive.as_ref().and_then(|archive| archive.resumed_after),
+            "archived_batches": self.findings.archive.as_ref().map(|archive| archive.batches),
+            "resumed_after": self.findings.archive.as_ref().and_then(|archive| archive.resumed_after),
             "restores": self.restores().into_iter().map(|(_, view)| view).collect::<Value>(),
             "refuted": audit.refuted,
             "inconclusive": audit.inconclusive,
@@ -224,31 +224,31 @@ impl AuditSummary {
             "unresolved": report.unresolved.iter().map(verdict_view).collect::<Value>(),
             "governed": report.replay.governed_settings().is_some(),
             "governors_trusted": self.has_trusted_governors(),
-            "supply": problems.is_empty().then(|| self.supplies.iter().map(AssetSupply::view).collect::<Value>()),
+            "supply": problems.is_empty().then(|| self.supplies.iter().map(AssetSupply::to_json).collect::<Value>()),
             "trust_update": self.update.as_ref().map(update_view),
             "warnings": self.warnings().collect::<Value>(),
             "problems": problems,
-            "taken_on_trust": self.trusted.view(),
+            "taken_on_trust": self.trusted.assumptions_json(),
         })
     }
 
     pub(super) fn print(&self) {
         let (name, last) = (quoted_text(self.trusted.name()), self.last_batch());
-        let holds = self.problems().is_empty();
-        println!("{}: ledger {name} up to batch {last}", if holds { "verified" } else { "NOT VERIFIED" });
+        let is_verified = self.problems().is_empty();
+        println!("{}: ledger {name} up to batch {last}", if is_verified { "verified" } else { "NOT VERIFIED" });
         if let Some((update, trust)) = self.update.as_ref().zip(self.trust()) {
             update_lines(update, trust).iter().for_each(|line| println!("{line}"));
         }
         self.print_replay();
         self.print_attestations();
-        self.print_record();
+        self.print_coverage();
         self.report.superseded.iter().for_each(|verdict| println!("superseded: {verdict}"));
         self.print_governors();
-        if holds {
+        if is_verified {
             println!("supply after batch {last}:{}", if self.supplies.is_empty() { " no asset" } else { "" });
-            self.supplies.iter().for_each(|supply| println!("  {}", supply.line()));
+            self.supplies.iter().for_each(|supply| println!("  {}", supply.to_text()));
         }
-        self.trusted.print();
+        self.trusted.print_assumptions();
     }
 
     fn print_replay(&self) {
@@ -285,23 +285,26 @@ impl AuditSummary {
                 "not checked: attestations, because no prover is trusted. The replay does not depend on them"
             );
         }
-        let by = match self.trust() {
+        let provers_text = match self.trust() {
             Some(_) if options.required == 0 => "the required number of trusted provers".to_owned(),
             Some(_) | None => format!("{} or more of the {} provers", options.required, options.provers.len()),
         };
         println!(
-            "attested: {} batches of the range, with {} transactions, by {by}",
+            "attested: {} batches of the range, with {} transactions, by {provers_text}",
             audit.attested_batches, audit.attested_transactions
         );
-        let without = audit.attested_batches.saturating_sub(self.report.batches_attested_with_signatures);
-        if without > 0 {
-            println!("  for {without} of them the provers did not verify signatures; this replay did");
+        let batches_without_signatures =
+            audit.attested_batches.saturating_sub(self.report.batches_attested_with_signatures);
+        if batches_without_signatures > 0 {
+            println!(
+                "  for {batches_without_signatures} of them the provers did not verify signatures; this replay did"
+            );
         }
     }
 
     fn print_governors(&self) {
         let Some(settings) = self.report.replay.governed_settings() else { return };
-        let whose = match self.trust() {
+        let trust_status = match self.trust() {
             Some(_) if self.has_trusted_governors() => "they match the trust file",
             Some(trust) if !trust.has_present_keys_in(self.report.replay.frontier().epoch) => {
                 "the trust file lists newer governors"
@@ -309,10 +312,10 @@ impl AuditSummary {
             Some(_) => "THEY ARE NOT THOSE OF THE TRUST FILE",
             None => "they were not checked against a trust file",
         };
-        let (required, of) = (settings.governors.required, settings.governors.keys.len());
+        let (required, governor_count) = (settings.governors.required, settings.governors.keys.len());
         println!(
             "governed: governors signed every replayed change since their appointment. At the last batch, \
-             {required} of {of} must sign, and {whose}"
+             {required} of {governor_count} must sign, and {trust_status}"
         );
     }
 }

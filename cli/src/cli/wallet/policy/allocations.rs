@@ -10,9 +10,9 @@ use ledger::{Allocation, Contract};
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 
-use super::super::history::time;
+use super::super::history::format_log_time;
 use super::super::session::{WalletSession, confirm};
-use crate::cli::explain::with_causes;
+use crate::cli::explain::format_with_causes;
 use crate::cli::naming::NameFormatter;
 
 impl WalletSession {
@@ -24,17 +24,17 @@ impl WalletSession {
         let proposals = self.client.proposals_funded_by(&self.keys.party()).await.context(LIST_PROPOSALS_ADVICE)?;
         let mut open: Vec<(&LiveOutput, Allocation)> = Vec::new();
         for output in proposals.iter().flat_map(|proposal| &proposal.allocations) {
-            if let Contract::Allocation(locked) = output.contract {
-                open.push((output, locked));
+            if let Contract::Allocation(allocation) = output.contract {
+                open.push((output, allocation));
             }
         }
-        let row = |(_, locked): &(_, Allocation)| {
+        let row = |(_, allocation): &(_, Allocation)| {
             json!({
-                "terms": locked.terms.to_string(),
-                "asset": locked.asset.to_string(),
-                "quantity": locked.quantity.to_string(),
-                "return_to": locked.return_to.to_string(),
-                "expires_at": time(locked.expires_at),
+                "terms": allocation.terms.to_string(),
+                "asset": allocation.asset.to_string(),
+                "quantity": allocation.quantity.to_string(),
+                "return_to": allocation.return_to.to_string(),
+                "expires_at": format_log_time(allocation.expires_at),
                 "withdrawn": false,
             })
         };
@@ -43,19 +43,23 @@ impl WalletSession {
             return Ok(());
         }
         if !self.json {
-            let naming =
-                NameFormatter::of(&self.client, &self.book, open.iter().map(|(_, locked)| locked.asset)).await?;
+            let naming = NameFormatter::for_assets(
+                &self.client,
+                &self.book,
+                open.iter().map(|(_, allocation)| allocation.asset),
+            )
+            .await?;
             if withdraws {
                 println!("withdrawing these locked funds:");
             } else {
                 println!("these locked funds can still settle, unless you run `seriatim wallet withdraw TERMS`:");
             }
             for (_, Allocation { terms, asset, quantity, expires_at, .. }) in &open {
-                let (amount, asset) = (naming.number(asset, quantity), naming.asset(asset));
-                println!("    terms {terms}: {amount} {asset} until {}", time(*expires_at));
+                let (amount, asset) = (naming.format_quantity(asset, quantity), naming.format_asset(asset));
+                println!("    terms {terms}: {amount} {asset} until {}", format_log_time(*expires_at));
             }
-            let may_ask = !self.skips_prompts && stdin().is_terminal() && stderr().is_terminal();
-            if !withdraws && may_ask && self.keys.require_spend_quorum().is_ok() {
+            let may_prompt = !self.skips_prompts && stdin().is_terminal() && stderr().is_terminal();
+            if !withdraws && may_prompt && self.keys.require_spend_quorum().is_ok() {
                 withdraws = spawn_blocking(|| confirm("withdrawing all of them")).await??;
             }
         }
@@ -65,11 +69,11 @@ impl WalletSession {
         self.keys.require_spend_quorum().context("nothing was withdrawn")?;
         let (account, mut failures) = (Account::open_for(&self.client, self.keys.signer()).await?, Vec::new());
         // one transaction each, so that a proposal that has just settled does not block the others
-        for (index, (output, locked)) in open.into_iter().enumerate() {
+        for (index, (output, allocation)) in open.into_iter().enumerate() {
             match withdraw(&account, output).await {
                 Ok(()) if self.json => report["allocations"][index]["withdrawn"] = true.into(),
-                Ok(()) => println!("withdrew from terms {}", locked.terms),
-                Err(fault) => failures.push(format!("terms {}: {}", locked.terms, with_causes(&fault))),
+                Ok(()) => println!("withdrew from terms {}", allocation.terms),
+                Err(fault) => failures.push(format!("terms {}: {}", allocation.terms, format_with_causes(&fault))),
             }
         }
         ensure!(failures.is_empty(), "check these withdrawals with `seriatim wallet terms`: {}", failures.join("; "));

@@ -129,7 +129,7 @@ pub(in crate::cli::wallet) struct RoleOptions {
     #[arg(long, value_name = "N")]
     pub(super) recovery_threshold: Option<u8>,
     /// How long the admin keys have to veto a recovery, such as 7days [default: unchanged, or 72h]
-    #[arg(long, value_name = "TIME", value_parser = delay)]
+    #[arg(long, value_name = "TIME", value_parser = parse_recovery_delay)]
     pub(super) recovery_delay: Option<Duration>,
     /// Remove all recovery keys
     #[arg(long, conflicts_with_all = ["recovery", "recovery_threshold", "recovery_delay"])]
@@ -143,6 +143,6 @@ pub(in crate::cli::wallet) struct RoleOptions {
 }
 
 /// Parses a recovery delay. A unit is required, because `72` would otherwise mean seconds.
-fn delay(text: &str) -> Result<Duration, String> {
+fn parse_recovery_delay(text: &str) -> Result<Duration, String> {
     if text.trim().parse::<u64>().is_ok() { Err("add a unit, as in 72h".to_owned()) } else { parsers::expiry(text) }
 }

@@ -5,7 +5,7 @@ use client::party_file::{PartyFile, PartyFileFault, policy_version};
 use client::{AddressBook, Client, PolicyStatus};
 use ledger::policy::{Policy, PolicyAction};
 
-use super::super::keyring::{KeyFiles, load_party_file, policy_of};
+use super::super::keyring::{KeyFiles, effective_policy, load_party_file};
 
 /// The exit codes of `policy check`. Errors have code 1, and usage errors code 2.
 pub(super) const EXIT_RECOVERY_PENDING: u8 = 3;
@@ -13,7 +13,7 @@ pub(super) const EXIT_UNEXPECTED_POLICY: u8 = 4;
 
 /// Describes how the ledger's policy differs from the recorded policy, or returns `None` if no difference is found. The
 /// recorded policy comes from the party file of `--key`, or from `NAME.party` next to it.
-pub(super) async fn compare(
+pub(super) async fn find_policy_mismatch(
     client: &Client,
     book: &AddressBook,
     files: &anyhow::Result<KeyFiles>,
@@ -21,14 +21,19 @@ pub(super) async fn compare(
 ) -> anyhow::Result<Option<String>> {
     let (files, party) = (files.as_ref().map_err(|fault| anyhow!("{fault:#}"))?, status.party);
     let is_for_ledger = |file: &PartyFile| file.ledger.is_none_or(|ledger| ledger == status.head.cluster);
-    let record = if files.party().is_ok_and(|own| own == party) {
+    let record = if files.party().is_ok_and(|wallet_party| wallet_party == party) {
         // a founding key without a party file for this ledger expects no policy
-        let stored = files.stored.clone().filter(|(_, file)| is_for_ledger(file) || !files.is_founding_key());
+        let stored =
+            files.stored_party_file.clone().filter(|(_, file)| is_for_ledger(file) || !files.is_founding_key());
         Some(stored.map_or_else(|| PartyFile::new(party), |(_, file)| file))
     } else {
-        let named =
+        let named_file =
             book.name_of(&party).map(|name| load_party_file(&files.path.with_file_name(format!("{name}.party"))));
-        named.transpose()?.flatten().map(|(_, file)| file).filter(|file| file.party == party && is_for_ledger(file))
+        named_file
+            .transpose()?
+            .flatten()
+            .map(|(_, file)| file)
+            .filter(|file| file.party == party && is_for_ledger(file))
     };
     let changes = if status.revision() == 0 { Vec::new() } else { client.policy_changes(&party).await? };
     let (name, version) = (book.party_text(&party), policy_version(&changes));
@@ -52,15 +57,15 @@ pub(super) async fn compare(
             file.approved_version()
         )));
     }
-    Ok(revived(&file, &policy_of(status)))
+    Ok(reactivated_keys_warning(&file, &effective_policy(status)))
 }
 
-pub(super) fn warn_of_revived(file: &PartyFile, policy: &Policy) {
-    revived(file, policy).iter().for_each(|warning| eprintln!("warning: {warning}"));
+pub(super) fn warn_of_reactivated_keys(file: &PartyFile, policy: &Policy) {
+    reactivated_keys_warning(file, policy).iter().for_each(|warning| eprintln!("warning: {warning}"));
 }
 
-fn revived(file: &PartyFile, policy: &Policy) -> Option<String> {
-    let keys: Vec<_> = policy.keys().intersection(&file.discarded).map(ToString::to_string).collect();
+fn reactivated_keys_warning(file: &PartyFile, policy: &Policy) -> Option<String> {
+    let keys: Vec<_> = policy.keys().intersection(&file.discarded_keys).map(ToString::to_string).collect();
     (!keys.is_empty()).then(|| format!(
             "these retired keys are valid again after a restore: {}. Replace each now with `seriatim wallet rotate`. If only an \
              attacker retired them, keep them with `seriatim wallet policy attach --yes`",

@@ -22,33 +22,39 @@ impl WalletSession {
         &mut self,
         suffix: &str,
         may_resume: bool,
-        change_to: impl Fn(PublicKey) -> Result<SignedPolicyChange, ChangeRefusal>,
+        build_change: impl Fn(PublicKey) -> Result<SignedPolicyChange, ChangeRefusal>,
     ) -> anyhow::Result<AvailableKey> {
         let (path, incarnation, retired) =
-            (self.keys.party_file_path().await?, incarnation(&self.client), self.keys.retired().await?);
+            (self.keys.party_file_path().await?, incarnation(&self.client), self.keys.fetch_retired_keys().await?);
         let (label, revision) =
             (format!("{}{suffix}", self.policy_version() + 1), usize::try_from(self.keys.status.revision())?);
         self.keys.save(&[], None).await?;
         self.keys
-            .update(|file| {
-                let unfinished =
-                    file.unfinished.as_ref().filter(|own| own.incarnation == incarnation).map(|own| &own.change);
-                let started = [unfinished, file.changes.get(revision).map(|concurrent| &concurrent.change)];
-                let is_started = |key| change_to(key).is_ok_and(|signed| started.contains(&Some(&signed.change)));
+            .update_party_file(|file| {
+                let unfinished = file
+                    .unfinished_change
+                    .as_ref()
+                    .filter(|entry| entry.incarnation == incarnation)
+                    .map(|entry| &entry.change);
+                let started_changes = [unfinished, file.changes.get(revision).map(|concurrent| &concurrent.change)];
+                let is_started =
+                    |key| build_change(key).is_ok_and(|signed| started_changes.contains(&Some(&signed.change)));
                 if may_resume
-                    && let Some(key) =
-                        generated_keys(&path).find(|key| is_started(key.public()) && !retired.contains(&key.public()))
+                    && let Some(key) = generated_keys(&path)
+                        .find(|key| is_started(key.public_key()) && !retired.contains(&key.public_key()))
                 {
                     eprintln!("using the existing key {}, to finish the change that created it", key.source);
                     return Ok(key);
                 }
                 let labels =
                     (1..=u32::MAX).map(|number| if number == 1 { label.clone() } else { format!("{label}-{number}") });
-                let free = labels
+                let unused_path = labels
                     .map(|label| path.with_extension(format!("{label}.key")))
                     .find(|it| it.symlink_metadata().is_err());
-                let key = create_key(free.context("every name for a new key is taken: pass one with --new-key")?)?;
-                file.unfinished = Some(UnfinishedChange { incarnation, change: change_to(key.public())?.change });
+                let key =
+                    create_key(unused_path.context("every name for a new key is taken: pass one with --new-key")?)?;
+                file.unfinished_change =
+                    Some(UnfinishedChange { incarnation, change: build_change(key.public_key())?.change });
                 Ok(key)
             })
             .await?

@@ -19,23 +19,23 @@ const SHORT_RECOVERY_DELAY_MS: u64 = 24 * 3_600_000;
 impl RoleOptions {
     /// The policy with these options applied, and the private keys that the options name.
     pub(super) async fn apply(&self, mut policy: Policy) -> anyhow::Result<(Policy, Vec<AvailableKey>)> {
-        let mut held = Vec::new();
-        set_quorum(&mut policy.spend, "spend", &self.spend, self.spend_threshold, &mut held).await?;
-        set_quorum(&mut policy.admin, "admin", &self.admin, self.admin_threshold, &mut held).await?;
+        let mut private_keys = Vec::new();
+        set_quorum(&mut policy.spend, "spend", &self.spend, self.spend_threshold, &mut private_keys).await?;
+        set_quorum(&mut policy.admin, "admin", &self.admin, self.admin_threshold, &mut private_keys).await?;
         if self.no_readers || !self.reader.is_empty() {
-            policy.readers = distinct_keys("reader", &self.reader, &mut held).await?;
+            policy.readers = distinct_keys("reader", &self.reader, &mut private_keys).await?;
         }
         if self.no_recovery {
             policy.recovery = None;
         } else if !self.recovery.is_empty() || self.recovery_threshold.is_some() || self.recovery_delay.is_some() {
             let unset = || Recovery::new(Quorum::new(1, []), Recovery::DEFAULT_DELAY);
             let Recovery { mut quorum, delay_ms, .. } = policy.recovery.take().unwrap_or_else(unset);
-            set_quorum(&mut quorum, "recovery", &self.recovery, self.recovery_threshold, &mut held).await?;
+            set_quorum(&mut quorum, "recovery", &self.recovery, self.recovery_threshold, &mut private_keys).await?;
             ensure!(!quorum.keys.is_empty(), "the party has no recovery keys: add them with --recovery");
             policy = policy.with_recovery(quorum, self.recovery_delay.unwrap_or(Duration::from_millis(delay_ms)));
         }
         policy.check()?;
-        Ok((policy, held))
+        Ok((policy, private_keys))
     }
 }
 
@@ -44,10 +44,10 @@ async fn set_quorum(
     role: &str,
     keys: &[String],
     threshold: Option<u8>,
-    held: &mut Vec<AvailableKey>,
+    private_keys: &mut Vec<AvailableKey>,
 ) -> anyhow::Result<()> {
     if !keys.is_empty() {
-        quorum.keys = distinct_keys(role, keys, held).await?;
+        quorum.keys = distinct_keys(role, keys, private_keys).await?;
     }
     match threshold {
         Some(threshold) => quorum.threshold = threshold,
@@ -68,11 +68,11 @@ async fn set_quorum(
 async fn distinct_keys(
     role: &str,
     texts: &[String],
-    held: &mut Vec<AvailableKey>,
+    private_keys: &mut Vec<AvailableKey>,
 ) -> anyhow::Result<BTreeSet<PublicKey>> {
     let mut keys = BTreeSet::new();
     for text in texts {
-        let key = resolve_key(text, held).await.with_context(|| format!("--{role}"))?;
+        let key = resolve_key(text, private_keys).await.with_context(|| format!("--{role}"))?;
         ensure!(keys.insert(key), "--{role} names the key {key} twice: each signer needs a different key");
     }
     Ok(keys)
@@ -87,7 +87,7 @@ pub(super) fn is_public_key(text: &str) -> bool {
 }
 
 /// Resolves an argument to a public key. If the argument names a private key, that key is also added to `private_keys`.
-pub(super) async fn resolve_key(text: &str, held: &mut Vec<AvailableKey>) -> anyhow::Result<PublicKey> {
+pub(super) async fn resolve_key(text: &str, private_keys: &mut Vec<AvailableKey>) -> anyhow::Result<PublicKey> {
     if is_public_key(text) {
         return Ok(text.parse()?);
     }
@@ -95,16 +95,16 @@ pub(super) async fn resolve_key(text: &str, held: &mut Vec<AvailableKey>) -> any
     if matches!(&source, KeySource::File(path) if !path.exists()) {
         bail!(
             "there is no key file {source}: correct the name, or create it with `seriatim key --policy {}`",
-            shell::path(text)
+            shell::quote_path(text)
         );
     }
     let key = AvailableKey::open(source).await?;
-    held.push(key.clone());
-    Ok(key.public())
+    private_keys.push(key.clone());
+    Ok(key.public_key())
 }
 
 /// Returns warnings for the signers of a change to the `old` policy.
-pub(in crate::cli::wallet) fn risks(old: &Policy, change: &PolicyChange) -> Vec<String> {
+pub(in crate::cli::wallet) fn change_risks(old: &Policy, change: &PolicyChange) -> Vec<String> {
     let Some(new) = change.action.policy() else { return Vec::new() };
     let mut risks = Vec::new();
     let mut add = |applies: bool, text: &str| risks.extend(applies.then(|| text.to_owned()));

@@ -10,7 +10,7 @@ use client::{Client, Consistency};
 
 use super::super::keyring::{AvailableKey, KeyFiles};
 use super::arguments::ReapplyArguments;
-use super::check::warn_of_revived;
+use super::check::warn_of_reactivated_keys;
 use super::generated::generated_keys;
 use super::show::{action_text, status_json, status_text, warn_of_recovery};
 use super::submit;
@@ -23,46 +23,51 @@ pub(in crate::cli::wallet) async fn reapply(
     is_confirmed: bool,
     as_json: bool,
 ) -> anyhow::Result<ExitCode> {
-    let (path, file) = files.stored.context("there is no party file: pass it with --key")?;
+    let (path, file) = files.stored_party_file.context("there is no party file: pass it with --key")?;
     match file.check(client).await {
         Ok(()) | Err(PartyFileFault::RolledBack { .. }) => {}
         Err(fault) => bail!(fault),
     }
     let committed = client.policy_changes(&file.party).await?;
-    let shared = file.changes.iter().zip(&committed).take_while(|(own, other)| own.change == other.change).count();
-    let kept = discard_from.map_or(file.changes.len(), |number| number.get() - 1);
-    ensure!(kept >= shared, "change {} is on the ledger, so it cannot be discarded: rotate instead", kept + 1);
-    let lost = Vec::from_iter((1..).zip(&file.changes).skip(shared));
-    for (number, signed) in &lost {
-        let plan = if *number <= kept { "reapply" } else { "discard" };
+    let common_count =
+        file.changes.iter().zip(&committed).take_while(|(recorded, other)| recorded.change == other.change).count();
+    let retained_count = discard_from.map_or(file.changes.len(), |number| number.get() - 1);
+    ensure!(
+        retained_count >= common_count,
+        "change {} is on the ledger, so it cannot be discarded: rotate instead",
+        retained_count + 1
+    );
+    let lost_changes = Vec::from_iter((1..).zip(&file.changes).skip(common_count));
+    for (number, signed) in &lost_changes {
+        let plan = if *number <= retained_count { "reapply" } else { "discard" };
         eprintln!("{plan} change {number}: {}", action_text(&signed.change.action));
     }
     ensure!(
-        kept.min(file.changes.len()).min(committed.len()) == shared,
+        retained_count.min(file.changes.len()).min(committed.len()) == common_count,
         "the ledger has a different change {0}, so these changes can never commit: review it with `seriatim wallet \
          policy show --history`. To accept it, add `--discard-from {0}`, and then add its keys with `policy attach`",
-        shared + 1
+        common_count + 1
     );
     ensure!(
-        is_confirmed || lost.is_empty(),
+        is_confirmed || lost_changes.is_empty(),
         "nothing was changed: review these changes, and confirm with --yes. To drop a change that you did not make, and \
          all later ones, add --discard-from NUMBER"
     );
-    if kept < file.changes.len() {
+    if retained_count < file.changes.len() {
         let _locked = PartyFile::lock(&path)?;
         let mut newest = PartyFile::load(&path)?;
-        newest.discard_after(kept);
+        newest.discard_after(retained_count);
         // the keys that are valid again must sign the next rotation
         let (policy, founding) = (newest.last_policy(), [files.path.clone(), path.with_extension("key")]);
         for key in generated_keys(&path).chain(founding.into_iter().filter_map(|file| AvailableKey::read(file).ok())) {
-            if policy.may_read(&key.public()) {
-                key.list_in(&mut newest, &path, &policy);
+            if policy.may_read(&key.public_key()) {
+                key.add_to_party_file(&mut newest, &path, &policy);
             }
         }
         newest.save(&path)?;
-        warn_of_revived(&newest, &policy);
+        warn_of_reactivated_keys(&newest, &policy);
     }
-    for (number, signed) in lost.into_iter().filter(|(number, _)| *number <= kept) {
+    for (number, signed) in lost_changes.into_iter().filter(|(number, _)| *number <= retained_count) {
         submit(client, signed).await.with_context(|| format!("change {number} of {}", file.changes.len()))?;
     }
     let status = client.policy(&file.party, Consistency::Linearizable).await?;

@@ -7,7 +7,7 @@ use anyhow::{Context, bail, ensure};
 use ledger::policy::PublicKey;
 use tokio::task::spawn_blocking;
 
-use super::super::keyring::{AvailableKey, uri_of};
+use super::super::keyring::{AvailableKey, pkcs11_source};
 use super::super::session::{WalletSession, confirm};
 use super::generated::{create_key, generated_keys};
 use super::roles::{is_public_key, resolve_key};
@@ -20,22 +20,22 @@ impl WalletSession {
     pub(in crate::cli::wallet) async fn rotate(&mut self, arguments: RotateArguments) -> anyhow::Result<ExitCode> {
         let RotateArguments { new_key, old_key, withdraw: withdraws } = arguments;
         ensure!(
-            !withdraws || self.prepare.is_none(),
+            !withdraws || self.request_file.is_none(),
             "--withdraw cannot be prepared: run `withdraw` after the rotation"
         );
         let (status, policy, version) = (self.keys.status.clone(), self.keys.policy(), self.policy_version());
-        let (keys, mut added) = (policy.keys(), Vec::new());
+        let (keys, mut added_keys) = (policy.keys(), Vec::new());
         let old = match &old_key {
-            Some(text) => resolve_key(text, &mut self.keys.held).await.context("--old-key")?,
-            None => self.only_key()?,
+            Some(text) => resolve_key(text, &mut self.keys.available_keys).await.context("--old-key")?,
+            None => self.default_key_to_replace()?,
         };
-        let (retired, records) = (self.keys.retired().await?, self.keys.records().await?);
+        let (retired, records) = (self.keys.fetch_retired_keys().await?, self.keys.policy_records().await?);
         let is_replaced = retired.contains(&old) && !keys.contains(&old);
         // An old copy of the party file must not turn a rotation into a repeat, which would leave a stolen key valid.
         let was_interrupted = !withdraws
             && old_key.is_none()
             && records.last().is_some_and(|last| {
-                self.keys.resumed.as_ref() == Some(&last.signed.change)
+                self.keys.unfinished_change.as_ref() == Some(&last.signed.change)
                     && self.client.now() < last.log_time.plus_millis(RETRY_WINDOW_MS)
             });
         let is_newest = |key: PublicKey| {
@@ -44,11 +44,11 @@ impl WalletSession {
                 && !retired.contains(&key)
                 && !older.any(|record| record.state.policy.keys().contains(&key))
         };
-        let newest = generated_keys(&self.keys.party_file_path().await?).find(|key| is_newest(key.public()));
-        let change_to = |new| status.set(policy.clone().replacing(&old, new));
+        let newest = generated_keys(&self.keys.party_file_path().await?).find(|key| is_newest(key.public_key()));
+        let build_change = |new| status.set(policy.clone().replacing(&old, new));
         let mut add = |key: AvailableKey| {
-            added.push(key.clone());
-            key.public()
+            added_keys.push(key.clone());
+            key.public_key()
         };
         let new = match (&new_key, newest) {
             // an earlier run has submitted this rotation
@@ -56,30 +56,40 @@ impl WalletSession {
             _ if !(keys.contains(&old) || (is_replaced && new_key.is_some())) => {
                 bail!("{old} is not in the party's policy: `seriatim wallet policy show` lists the keys")
             }
-            (None, _) if self.keys.held.iter().any(|key| key.public() == old && key.source.is_in_hsm()) => bail!(
-                "the current key is in an HSM: create the next key with `seriatim key URI --algorithm ALGORITHM`, and \
+            (None, _)
+                if self.keys.available_keys.iter().any(|key| key.public_key() == old && key.source.is_in_hsm()) =>
+            {
+                bail!(
+                    "the current key is in an HSM: create the next key with `seriatim key URI --algorithm ALGORITHM`, and \
                  pass its URI with --new-key. To move the party out of the HSM, pass a file name instead"
-            ),
+                )
+            }
             // after a theft, the key of an unfinished rotation may be stolen too
-            (None, _) => add(self.next_key("", !withdraws, change_to).await?),
-            (Some(text), _) if is_public_key(text) || uri_of(text.as_ref()).is_some() || Path::new(text).exists() => {
-                resolve_key(text, &mut added).await?
+            (None, _) => add(self.next_key("", !withdraws, build_change).await?),
+            (Some(text), _)
+                if is_public_key(text) || pkcs11_source(text.as_ref()).is_some() || Path::new(text).exists() =>
+            {
+                resolve_key(text, &mut added_keys).await?
             }
             (Some(path), _) => add(self.create_named_key(path).await?),
         };
         ensure!(!retired.contains(&new), "{new} is a retired key of this party: choose another --new-key");
-        let summary = ChangeSummary { new_key: added.first().cloned(), withdraws, ..ChangeSummary::default() };
+        let summary = ChangeSummary {
+            new_key: added_keys.first().cloned(),
+            withdraws_proposals: withdraws,
+            ..ChangeSummary::default()
+        };
         if keys.contains(&new) {
             let is_repeated = is_replaced || (new == old && version > 0 && old_key.is_none());
             ensure!(is_repeated, "{new} already signs for this party: choose another --new-key");
-            added.retain(|key| policy.may_read(&key.public()));
-            self.keys.save(&added, None).await?;
-            self.keys.held.extend(added);
+            added_keys.retain(|key| policy.may_read(&key.public_key()));
+            self.keys.save(&added_keys, None).await?;
+            self.keys.available_keys.extend(added_keys);
             eprintln!("an earlier command made this rotation, so no further key was replaced");
-            return self.conclude(ChangeSummary { is_earlier: true, ..summary }).await;
+            return self.finish_change(ChangeSummary { was_already_committed: true, ..summary }).await;
         }
         ensure!(!is_replaced, "{old} was replaced already: `seriatim wallet policy show` lists the current keys");
-        self.change(change_to(new)?, added, summary).await
+        self.sign_and_submit_change(build_change(new)?, added_keys, summary).await
     }
 
     /// Generates a key at `path`. In a terminal, asks for confirmation first, because the path may be a mistyped name
@@ -94,16 +104,16 @@ impl WalletSession {
     }
 
     /// The key that `rotate` replaces by default.
-    fn only_key(&self) -> anyhow::Result<PublicKey> {
+    fn default_key_to_replace(&self) -> anyhow::Result<PublicKey> {
         self.keys.require_reader()?;
         let policy = self.keys.policy();
-        let mut keys = self.keys.matching(|key| policy.may_read(key));
-        keys.retain(|key| self.keys.is_own(key));
+        let mut keys = self.keys.keys_matching(|key| policy.may_read(key));
+        keys.retain(|key| self.keys.is_listed(key));
         // a key that cannot be opened may be the one that was meant
-        let is_certain =
-            self.keys.unavailable.is_empty() || keys.iter().any(|key| policy.spend.keys == [key.public()].into());
+        let is_certain = self.keys.unavailable_reasons.is_empty()
+            || keys.iter().any(|key| policy.spend.keys == [key.public_key()].into());
         match keys.as_slice() {
-            [only] if is_certain => Ok(only.public()),
+            [only] if is_certain => Ok(only.public_key()),
             _ => bail!("it is unclear which key to replace: name it with --old-key"),
         }
     }

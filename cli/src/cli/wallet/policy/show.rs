@@ -8,7 +8,7 @@ use json::policies::{PolicyRecordView, PolicyView};
 use ledger::policy::{Policy, PolicyAction, PolicyRecord, Quorum};
 use serde_json::{Value, json};
 
-use super::super::history::time;
+use super::super::history::format_log_time;
 use super::super::keyring::KeyFiles;
 use super::arguments::PolicyQuery;
 use super::check;
@@ -21,11 +21,11 @@ pub(in crate::cli::wallet) async fn query(
     query: &PolicyQuery,
     as_json: bool,
 ) -> anyhow::Result<ExitCode> {
-    let named = match query {
+    let party_names = match query {
         PolicyQuery::Show { party, .. } => party.as_slice(),
         PolicyQuery::Check { parties } => parties,
     };
-    let parties: Vec<_> = named.iter().map(|name| book.party(name)).collect::<Result<_, _>>()?;
+    let parties: Vec<_> = party_names.iter().map(|name| book.party(name)).collect::<Result<_, _>>()?;
     let (parties, files) = if parties.is_empty() {
         let files = files?;
         (vec![files.party()?], Ok(files))
@@ -36,7 +36,7 @@ pub(in crate::cli::wallet) async fn query(
     statuses.iter().for_each(warn_of_recovery);
     let mut differences = Vec::new();
     for status in &statuses {
-        match check::compare(client, book, &files, status).await {
+        match check::find_policy_mismatch(client, book, &files, status).await {
             Err(fault) if matches!(query, PolicyQuery::Show { .. }) => eprintln!("warning: {fault:#}"),
             compared => differences.push(compared?),
         }
@@ -46,11 +46,11 @@ pub(in crate::cli::wallet) async fn query(
         let has_records = *history && status.revision() > 0;
         let records = if has_records { client.policy_records(&status.party).await? } else { Vec::new() };
         if as_json {
-            let mut shown = status_json(status);
+            let mut view = status_json(status);
             if *history {
-                shown["history"] = records.iter().map(|record| json::value(PolicyRecordView::from(record))).collect();
+                view["history"] = records.iter().map(|record| json::to_value(PolicyRecordView::from(record))).collect();
             }
-            println!("{shown}");
+            println!("{view}");
         } else {
             println!("{}{}", status_text(status), records.iter().map(record_text).collect::<String>());
         }
@@ -80,7 +80,7 @@ pub(in crate::cli::wallet) fn warn_of_recovery(status: &PolicyStatus) {
             "warning: a recovery of {} has been pending since {}, and can replace its keys {}. If you did not start \
              it, run `seriatim wallet policy veto`",
             status.party.address(),
-            time(recovery.started_at),
+            format_log_time(recovery.started_at),
             due_text(recovery.remaining)
         );
     }
@@ -91,7 +91,7 @@ pub(super) fn status_json(status: &PolicyStatus) -> Value {
         json!({
             "attempt": recovery.attempt,
             "policy": PolicyView::from(&recovery.policy),
-            "started_at": time(recovery.started_at),
+            "started_at": format_log_time(recovery.started_at),
             "remaining_ms": recovery.remaining.as_millis(),
         })
     });
@@ -125,7 +125,7 @@ pub(super) fn status_text(status: &PolicyStatus) -> String {
 fn record_text(PolicyRecord { sequence, log_time, signed, state }: &PolicyRecord) -> String {
     let signers: String = signed.signatures.keys().map(|key| format!("\n    signed by {key}")).collect();
     let action = action_text(&signed.change.action);
-    format!("\n\nchange {} at {sequence}, {}: {action}{signers}", state.revision, time(*log_time))
+    format!("\n\nchange {} at {sequence}, {}: {action}{signers}", state.revision, format_log_time(*log_time))
 }
 
 pub(in crate::cli::wallet) fn action_text(action: &PolicyAction) -> String {

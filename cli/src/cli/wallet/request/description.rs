@@ -14,8 +14,8 @@ use ledger::{
 use seams::shell;
 use serde_json::json;
 
-use super::super::history::time;
-use super::super::policy::{action_text, risks};
+use super::super::history::format_log_time;
+use super::super::policy::{action_text, change_risks};
 use super::difference::difference;
 use super::file::{RequestedOperation, SigningRequest};
 use super::review::ReviewContext;
@@ -25,23 +25,23 @@ use crate::cli::text::CommandOutput;
 impl SigningRequest {
     /// The request's content, its signatures and the next step.
     pub(in crate::cli::wallet) fn describe(&self, review: &ReviewContext, path: &Path) -> CommandOutput {
-        let wording = EffectFormatter(
+        let formatter = EffectFormatter(
             NameFormatter::with_book(&review.book)
-                .describing(self.descriptions.iter().map(|it| it.first.description.clone())),
+                .with_descriptions(self.descriptions.iter().map(|it| it.first.description.clone())),
         );
-        let mut effects: Vec<_> = self.bodies().iter().flat_map(|body| wording.transaction(body)).collect();
-        let (party, ledger) = (wording.0.party(&self.party), quoted_text(&self.ledger));
+        let mut effects: Vec<_> = self.bodies().iter().flat_map(|body| formatter.transaction(body)).collect();
+        let (party, ledger) = (formatter.0.format_party(&self.party), quoted_text(&self.ledger));
         let mut lines = vec![format!("Request {}\nfor {party} on ledger {ledger}\n", self.fingerprint())];
         let (mut warnings, deadline) = (Vec::new(), self.bodies().iter().map(deadline).min());
         lines.extend(effects.clone());
         if let RequestedOperation::Policy(change) = &self.operation {
             let action = action_text(&change.action);
-            let roles = change.action.policy().map(|new| difference(&self.policy(), new, |key| review.key(key)));
+            let roles = change.action.policy().map(|new| difference(&self.policy(), new, |key| review.format_key(key)));
             let cancels = change.action == ledger::policy::PolicyAction::Set(self.policy());
             let title = if cancels { "cancel all open requests, by setting the same policy again" } else { &action };
             lines.push(title.lines().take(1).chain(roles.as_deref()).collect());
             effects.push(action);
-            warnings = risks(&self.policy(), change);
+            warnings = change_risks(&self.policy(), change);
         }
         let is_expired = deadline.is_some_and(|deadline| deadline < review.now);
         let is_outdated = review.is_outdated == Some(true);
@@ -58,7 +58,7 @@ impl SigningRequest {
             ),
         ];
         warnings.extend(conditions.iter().filter(|(applies, _)| *applies).map(|(_, text)| (*text).to_owned()));
-        let deadline = deadline.map(time);
+        let deadline = deadline.map(format_log_time);
         lines.extend(warnings.iter().map(|warning| format!("warning: {warning}")));
         lines.push(match deadline.as_deref() {
             _ if is_outdated => "\nNo longer valid".to_owned(),
@@ -68,8 +68,8 @@ impl SigningRequest {
             }
         });
         lines.push(self.signatures_text(review, path));
-        let missing = self.missing().into_iter().map(|missing| {
-            let keys: Vec<_> = missing.of.iter().map(ToString::to_string).collect();
+        let missing = self.missing_signatures().into_iter().map(|missing| {
+            let keys: Vec<_> = missing.eligible_keys.iter().map(ToString::to_string).collect();
             json!({ "role": missing.role, "count": missing.count, "of": keys })
         });
         let json = json!({
@@ -94,9 +94,10 @@ impl SigningRequest {
     }
 
     pub(super) fn signatures_text(&self, review: &ReviewContext, path: &Path) -> String {
-        let signed = self.signers().map(|key| format!("Signed by {}\n", review.key(key)));
-        let missing = self.missing().into_iter().map(|missing| {
-            let keys: String = missing.of.iter().map(|key| format!("    {}\n", review.key(key))).collect();
+        let signed = self.signers().map(|key| format!("Signed by {}\n", review.format_key(key)));
+        let missing = self.missing_signatures().into_iter().map(|missing| {
+            let keys: String =
+                missing.eligible_keys.iter().map(|key| format!("    {}\n", review.format_key(key))).collect();
             format!("Still to sign: {} of these {} keys\n{keys}", missing.count, missing.role)
         });
         let is_void = review.is_outdated == Some(true) || self.bodies().iter().any(|body| deadline(body) < review.now);
@@ -110,9 +111,9 @@ impl SigningRequest {
 
     fn next_command(&self, path: &Path) -> String {
         let output = if matches!(self.operation, RequestedOperation::Countersign(..)) { " -o ACCEPTANCE" } else { "" };
-        match self.missing().is_empty() {
-            true => format!("seriatim wallet request submit {}{output}", shell::path(path)),
-            false => format!("seriatim wallet request sign {} --key KEY", shell::path(path)),
+        match self.missing_signatures().is_empty() {
+            true => format!("seriatim wallet request submit {}{output}", shell::quote_path(path)),
+            false => format!("seriatim wallet request sign {} --key KEY", shell::quote_path(path)),
         }
     }
 
@@ -146,9 +147,9 @@ impl EffectFormatter {
             Intent::Command(Command::Settle { terms }) => vec![self.terms(TermsAction::Settle, terms)],
         };
         lines.extend(body.notes.iter().map(|note| match note {
-            Note::Reference { party, reference, .. } => self.0.reference(party, reference),
+            Note::Reference { party, reference, .. } => self.0.format_reference(party, reference),
             Note::Description(it) => {
-                let (asset, name) = (self.0.asset(&it.asset), quoted_text(it.name.as_str()));
+                let (asset, name) = (self.0.format_asset(&it.asset), quoted_text(it.name.as_str()));
                 format!("permanently describe {asset} as {name} with {} decimals", it.decimals)
             }
         }));
@@ -167,7 +168,7 @@ impl EffectFormatter {
         let mut balances = BTreeMap::<(Party, AssetType), Total>::new();
         let consumed = inputs.iter().map(|input| (&input.contract, false));
         for (contract, is_created) in consumed.chain(outputs.iter().map(|output| (output, true))) {
-            let (holder, asset) = (self.0.party(&contract.holder()), contract.asset());
+            let (holder, asset) = (self.0.format_party(&contract.holder()), contract.asset());
             match contract {
                 Contract::Position(position) => {
                     let units = position.quantity.minor_units();
@@ -179,11 +180,11 @@ impl EffectFormatter {
                 }
                 Contract::Grant(_) => {
                     let verb = if is_created { "allow" } else { "no longer allow" };
-                    lines.push(format!("{verb} {holder} to borrow any quantity of {}", self.0.asset(&asset)));
+                    lines.push(format!("{verb} {holder} to borrow any quantity of {}", self.0.format_asset(&asset)));
                 }
                 Contract::Allocation(Allocation { terms, quantity, payer, expires_at, .. }) => {
                     let (amount, payer, until) =
-                        (self.amount(quantity, &asset), self.0.party(payer), time(*expires_at));
+                        (self.amount(quantity, &asset), self.0.format_party(payer), format_log_time(*expires_at));
                     lines.push(match is_created {
                         true => format!("lock {amount} to terms {terms} until {until}, refundable to {holder}"),
                         false => format!("release {amount} that {payer} locked to terms {terms}"),
@@ -197,7 +198,7 @@ impl EffectFormatter {
             if units != "0" {
                 lines.push(format!(
                     "the free balance of {} {verb} by {}",
-                    self.0.party(&owner),
+                    self.0.format_party(&owner),
                     self.amount(units, &asset)
                 ));
             }
@@ -216,13 +217,18 @@ impl EffectFormatter {
     }
 
     fn leg(&self, Leg { payer, receiver, asset, quantity }: &Leg) -> String {
-        format!("{} pays {} {}", self.0.party(payer), self.0.party(receiver), self.amount(quantity, asset))
+        format!(
+            "{} pays {} {}",
+            self.0.format_party(payer),
+            self.0.format_party(receiver),
+            self.amount(quantity, asset)
+        )
     }
 
     fn amount(&self, units: impl std::fmt::Display, asset: &AssetType) -> String {
-        let exact = format!("{units} minor units of {}", self.0.asset(asset));
+        let exact = format!("{units} minor units of {}", self.0.format_asset(asset));
         match self.0.description(asset) {
-            Some(_) => format!("{} {} ({exact})", self.0.number(asset, &units), asset.symbol),
+            Some(_) => format!("{} {} ({exact})", self.0.format_quantity(asset, &units), asset.symbol),
             None => exact,
         }
     }

@@ -57,7 +57,7 @@ pub(in crate::cli::wallet) enum RequestedOperation {
 pub(super) struct MissingSignatures {
     pub(super) role: &'static str,
     pub(super) count: usize,
-    pub(super) of: Vec<PublicKey>,
+    pub(super) eligible_keys: Vec<PublicKey>,
 }
 
 impl SigningRequest {
@@ -158,7 +158,7 @@ impl SigningRequest {
             ensure!(is_valid, "its description of {} is not valid for it", first.description.asset);
         }
         for (key, signatures) in &self.signatures {
-            let is_valid = self.accepts(key)
+            let is_valid = self.accepts_signer(key)
                 && signatures.len() == messages.len()
                 && messages.iter().zip(signatures).all(|(message, signature)| key.verifies(message, signature));
             ensure!(is_valid, "the signature of {key} is not valid for it");
@@ -208,14 +208,14 @@ impl SigningRequest {
     fn quorums(&self) -> Vec<(&'static str, Quorum)> {
         let current = self.policy();
         let RequestedOperation::Policy(change) = &self.operation else { return vec![("spend", current.spend)] };
-        let known = current.keys();
+        let current_keys = current.keys();
         let mut quorums = if matches!(change.action, PolicyAction::StartRecovery { .. }) {
             Vec::from_iter(current.recovery.map(|recovery| ("recovery", recovery.quorum)))
         } else {
             vec![("admin", current.admin)]
         };
         if let Some(new) = change.action.policy() {
-            let added: BTreeSet<_> = &new.keys() - &known;
+            let added: BTreeSet<_> = &new.keys() - &current_keys;
             if !new.admin.keys.is_subset(&added) && quorums.iter().all(|(_, quorum)| *quorum != new.admin) {
                 quorums.push(("new admin", new.admin.clone()));
             }
@@ -225,7 +225,7 @@ impl SigningRequest {
     }
 
     /// Whether this key belongs to a quorum that must sign the request.
-    pub(in crate::cli::wallet) fn accepts(&self, key: &PublicKey) -> bool {
+    pub(in crate::cli::wallet) fn accepts_signer(&self, key: &PublicKey) -> bool {
         self.quorums().iter().any(|(_, quorum)| quorum.keys.contains(key))
     }
 
@@ -233,23 +233,23 @@ impl SigningRequest {
         self.signatures.keys()
     }
 
-    pub(super) fn missing(&self) -> Vec<MissingSignatures> {
-        let signed = self.signatures_of(0);
+    pub(super) fn missing_signatures(&self) -> Vec<MissingSignatures> {
+        let signed = self.signatures_for_member(0);
         let missing = self.quorums().into_iter().map(|(role, quorum)| MissingSignatures {
             role,
-            count: quorum.missing(&signed),
-            of: quorum.keys.into_iter().filter(|key| !signed.contains_key(key)).collect(),
+            count: quorum.missing_signature_count(&signed),
+            eligible_keys: quorum.keys.into_iter().filter(|key| !signed.contains_key(key)).collect(),
         });
         missing.filter(|missing| missing.count > 0).collect()
     }
 
     /// Fails if signatures are missing, and names them.
     pub(in crate::cli::wallet) fn require_complete(&self) -> anyhow::Result<()> {
-        let describe = |MissingSignatures { role, count, of }| {
-            let keys: Vec<_> = of.iter().map(ToString::to_string).collect();
+        let describe = |MissingSignatures { role, count, eligible_keys }| {
+            let keys: Vec<_> = eligible_keys.iter().map(ToString::to_string).collect();
             format!("{count} of the {role} keys {}", keys.join(", "))
         };
-        let missing: Vec<_> = self.missing().into_iter().map(describe).collect();
+        let missing: Vec<_> = self.missing_signatures().into_iter().map(describe).collect();
         ensure!(missing.is_empty(), "signatures are missing from {}", missing.join("; and from "));
         Ok(())
     }
@@ -258,11 +258,12 @@ impl SigningRequest {
     /// signing errors.
     pub(in crate::cli::wallet) async fn sign_with(&mut self, mut keys: Vec<AvailableKey>) -> Vec<Error> {
         // every new key must sign, and may complete another quorum
-        let (known, mut faults) = (self.policy().keys(), Vec::new());
-        keys.sort_by_key(|key| (key.source.is_in_hsm(), known.contains(&key.public())));
+        let (current_keys, mut faults) = (self.policy().keys(), Vec::new());
+        keys.sort_by_key(|key| (key.source.is_in_hsm(), current_keys.contains(&key.public_key())));
         for key in keys {
-            let is_missing = self.missing().iter().any(|missing| missing.of.contains(&key.public()));
-            if is_missing || (self.accepts(&key.public()) && !key.source.is_in_hsm()) {
+            let is_missing =
+                self.missing_signatures().iter().any(|missing| missing.eligible_keys.contains(&key.public_key()));
+            if is_missing || (self.accepts_signer(&key.public_key()) && !key.source.is_in_hsm()) {
                 faults.extend(self.sign(&key).await.err());
             }
         }
@@ -274,11 +275,11 @@ impl SigningRequest {
         for message in self.messages() {
             signatures.push(key.sign(message).await?);
         }
-        self.signatures.insert(key.public(), signatures);
+        self.signatures.insert(key.public_key(), signatures);
         Ok(())
     }
 
-    fn signatures_of(&self, member: usize) -> KeySignatures {
+    fn signatures_for_member(&self, member: usize) -> KeySignatures {
         self.signatures.iter().filter_map(|(key, signatures)| Some((*key, *signatures.get(member)?))).collect()
     }
 
@@ -286,7 +287,7 @@ impl SigningRequest {
     pub(in crate::cli::wallet) fn signed_change(&self) -> Option<SignedPolicyChange> {
         let RequestedOperation::Policy(change) = &self.operation else { return None };
         let mut signed = SignedPolicyChange::from(PolicyChange::clone(change));
-        signed.signatures = self.signatures_of(0);
+        signed.signatures = self.signatures_for_member(0);
         Some(signed)
     }
 
@@ -296,9 +297,11 @@ impl SigningRequest {
         member: usize,
         prepared: Prepared,
     ) -> Result<Prepared, SignatureFault> {
-        self.signatures_of(member).into_iter().try_fold(prepared, |prepared, (key, signature)| match self.policy_id() {
-            Some(policy) => prepared.add_policy_signature(self.party, policy, key, signature),
-            None => prepared.add_signature(self.party, signature),
+        self.signatures_for_member(member).into_iter().try_fold(prepared, |prepared, (key, signature)| {
+            match self.policy_id() {
+                Some(policy) => prepared.add_policy_signature(self.party, policy, key, signature),
+                None => prepared.add_signature(self.party, signature),
+            }
         })
     }
 }

@@ -48,14 +48,14 @@ impl ReviewArguments {
     ) -> anyhow::Result<(SigningRequest, ReviewContext)> {
         let (request, mut review) = (SigningRequest::read(&self.file)?, ReviewContext::offline(book)?);
         let (cluster, version) = (ClusterId::of_name(&request.ledger), request.policy_id().map_or(0, |id| id.version));
-        if let Some((_, file)) = files.and_then(|files| files.stored.as_ref())
+        if let Some((_, file)) = files.and_then(|files| files.stored_party_file.as_ref())
             && (file.party, file.ledger) == (request.party, Some(cluster))
         {
             review.is_outdated = (policy_version(&file.changes) > version).then_some(true);
         }
         if let Some(client) = client
             && let Ok(Ok(Some((is_outdated, has_same_decimals)))) =
-                tokio::time::timeout(LEDGER_TIMEOUT, compare(&client, &request)).await
+                tokio::time::timeout(LEDGER_TIMEOUT, compare_with_ledger(&client, &request)).await
         {
             ensure!(
                 has_same_decimals,
@@ -83,7 +83,7 @@ impl ReviewArguments {
 }
 
 /// Whether the request is outdated, and whether its descriptions are the ledger's. `None` if the nodes serve another ledger.
-async fn compare(client: &Client, request: &SigningRequest) -> Result<Option<(bool, bool)>, Problem> {
+async fn compare_with_ledger(client: &Client, request: &SigningRequest) -> Result<Option<(bool, bool)>, Problem> {
     if client.cluster().await?.name != request.ledger {
         return Ok(None);
     }
@@ -109,17 +109,17 @@ impl ReviewContext {
     }
 
     /// Names this wallet's own keys after their files or labels.
-    pub(super) fn name_own(&mut self, keys: &[AvailableKey]) {
+    pub(super) fn name_wallet_keys(&mut self, keys: &[AvailableKey]) {
         for key in keys {
             let location = key.source.to_string();
             self.key_names
-                .entry(key.public())
+                .entry(key.public_key())
                 .or_insert_with(|| location.split('?').next().unwrap_or_default().to_owned());
         }
     }
 
     /// The key, followed by its local name.
-    pub(super) fn key(&self, key: &PublicKey) -> String {
+    pub(super) fn format_key(&self, key: &PublicKey) -> String {
         let party =
             if let PublicKey::Ed25519(bytes) = key { self.book.name_of(&Party::from_bytes(*bytes)) } else { None };
         format!("{key} ({})", self.key_names.get(key).map(String::as_str).or(party).unwrap_or("unnamed"))

@@ -77,10 +77,10 @@ impl SignedOffer {
     fn decode<T: BorshDeserialize>(text: &str, kind: &str) -> Result<(Self, T), SwapFault> {
         let (version, content) = armor::decode(text, kind, POLICY_VERSION).map_err(SwapFault::Unreadable)?;
         let (offer, signature, rest): (Vec<u8>, _, T) = if version == FOUNDING_VERSION {
-            let (offer, signature, rest) = parts(&content)?;
+            let (offer, signature, rest) = decode_content(&content)?;
             (offer, Authorization::FoundingKey(signature), rest)
         } else {
-            let (offer, id, signatures, rest) = parts(&content)?;
+            let (offer, id, signatures, rest) = decode_content(&content)?;
             (offer, Authorization::Policy { id, signatures }, rest)
         };
         let offer = SwapOffer::decode(&offer)?;
@@ -119,16 +119,16 @@ impl AcceptedOffer {
     }
 
     /// The reference that a party has given the swap.
-    pub(super) fn reference_of(&self, giver: &Party) -> Option<&SettlementReference> {
+    pub(super) fn reference_of(&self, owner: &Party) -> Option<&SettlementReference> {
         self.acceptance.body().notes.iter().find_map(|note| match note {
-            Note::Reference { party, reference, .. } if party == giver => Some(reference),
+            Note::Reference { party, reference, .. } if party == owner => Some(reference),
             Note::Reference { .. } | Note::Description(_) => None,
         })
     }
 }
 
 fn read<T>(file: &Path, parse: impl FnOnce(&str) -> Result<T, SwapFault>) -> anyhow::Result<T> {
-    let parsed = || anyhow::Ok(parse(&armor::read(file)?.map_err(|why| SwapFault::Unreadable(why.to_owned()))?)?);
+    let parsed = || anyhow::Ok(parse(&armor::read(file)?.map_err(|reason| SwapFault::Unreadable(reason.to_owned()))?)?);
     parsed().with_context(|| format!("{} cannot be used", file.display()))
 }
 
@@ -136,7 +136,7 @@ fn write(file: &Path, text: &str) -> anyhow::Result<()> {
     seams::files::replace(file, text.as_bytes()).with_context(|| format!("writing {}", file.display()))
 }
 
-fn parts<T: BorshDeserialize>(content: &[u8]) -> Result<T, SwapFault> {
+fn decode_content<T: BorshDeserialize>(content: &[u8]) -> Result<T, SwapFault> {
     borsh::from_slice(content)
         .map_err(|fault| SwapFault::Unreadable(format!("the file was not written by a wallet: {fault}")))
 }

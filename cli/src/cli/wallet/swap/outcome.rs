@@ -25,9 +25,9 @@ pub(in crate::cli::wallet) async fn print(client: &Client, file: &Path, as_json:
     }
     // Check that the acceptance is for this ledger, and that its transaction settles these terms.
     let transaction = signed.offer.verify(&client.context().await?, &acceptance)?.id().to_string();
-    let (terms, valid_until) = (signed.offer.terms(), history::time(signed.offer.valid_until()));
-    if let Some(ended) = print_if_ended(client, terms, &acceptance, as_json).await? {
-        return Ok(ended);
+    let (terms, valid_until) = (signed.offer.terms(), history::format_log_time(signed.offer.valid_until()));
+    if let Some(exit_code) = print_if_final(client, terms, &acceptance, as_json).await? {
+        return Ok(exit_code);
     }
     if as_json {
         let terms = json::terms(terms);
@@ -45,7 +45,7 @@ pub(in crate::cli::wallet) async fn print(client: &Client, file: &Path, as_json:
 }
 
 /// Prints a swap's final outcome. Returns `None` if the swap can still settle.
-pub(super) async fn print_if_ended(
+pub(super) async fn print_if_final(
     client: &Client,
     terms: &Terms,
     acceptance: &SwapAcceptance,
@@ -63,7 +63,7 @@ pub(super) async fn print_if_ended(
     };
     // Look up the terms last: another acceptance may have settled them, and terms are retained for longer than
     // transactions.
-    if let Some(winner) = settled_by(client, terms).await? {
+    if let Some(winner) = settling_transaction(client, terms).await? {
         return Ok(Some(print_settled(terms, &winner, as_json)));
     }
     let rejection = match outcome? {
@@ -71,7 +71,7 @@ pub(super) async fn print_if_ended(
         Some(RecordedOutcome::Committed { .. }) => return Ok(Some(print_settled(terms, &transaction, as_json))),
         Some(RecordedOutcome::Rejected(rejection)) => rejection,
     };
-    explain_spent(&rejection);
+    explain_spent_input(&rejection);
     if !as_json {
         bail!(
             "rejected: {rejection}. This acceptance has not settled, and never will: the same swap can be offered again"
@@ -86,7 +86,7 @@ pub(super) async fn print_if_ended(
 }
 
 /// The transaction that has settled these terms.
-pub(super) async fn settled_by(client: &Client, terms: &Terms) -> Result<Option<TransactionId>, Problem> {
+pub(super) async fn settling_transaction(client: &Client, terms: &Terms) -> Result<Option<TransactionId>, Problem> {
     let status = client.terms_status(&terms.id(), Consistency::Linearizable).await?;
     Ok(if let TermsStatus::Settled(transaction) = status { Some(transaction) } else { None })
 }
@@ -102,7 +102,7 @@ pub(super) fn print_settled(terms: &Terms, transaction: &TransactionId, as_json:
     ExitCode::SUCCESS
 }
 
-pub(super) fn explain_spent(rejection: &Rejection) {
+pub(super) fn explain_spent_input(rejection: &Rejection) {
     if matches!(rejection, Rejection::InputSpent { .. } | Rejection::InputUnknown { .. }) {
         eprintln!(
             "a party has already spent one of the swap's inputs: run `offer` again with the same file, then \

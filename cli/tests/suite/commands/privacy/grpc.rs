@@ -74,36 +74,52 @@ pub(super) async fn call(channel: Channel, method: &str, request: Vec<u8>) -> Ra
 }
 
 /// Builds the encoded request for a gRPC method. Methods that are not listed here get an empty request.
-pub(super) fn request(venue: &Venue, method: &str, variant: &str, passes: Vec<Bytes>) -> Vec<u8> {
-    let id = |field: &str| Bytes::from(hex::decode(venue.open[field].as_str().unwrap()).unwrap());
-    let (transaction, batch) = (id("transaction"), venue.open["batch"].as_u64().unwrap());
+pub(super) fn request(venue: &Venue, method: &str, variant: &str, credentials: Vec<Bytes>) -> Vec<u8> {
+    let id = |field: &str| Bytes::from(hex::decode(venue.open_proposal[field].as_str().unwrap()).unwrap());
+    let (transaction, batch) = (id("transaction"), venue.open_proposal["batch"].as_u64().unwrap());
     let party = Bytes::copy_from_slice(venue.key("marked-alice").party().as_bytes());
     let terms = if variant == "by terms" { id("terms") } else { Bytes::new() };
     let parties = if variant == "by party" { vec![party.clone()] } else { Vec::new() };
     let issuer = Bytes::copy_from_slice(venue.key("bank").party().as_bytes());
     match method.rsplit('/').next().unwrap() {
         "GetTransaction" => {
-            wire::GetTransactionRequest { transaction, consistency: None, with_body: true, passes }.encode_to_vec()
-        }
-        "GetReceipt" => wire::GetReceiptRequest { transaction, passes }.encode_to_vec(),
-        "ListHoldings" => wire::ListHoldingsRequest { owner: party, passes, ..Default::default() }.encode_to_vec(),
-        "ListProposals" => wire::ListProposalsRequest { party, terms, passes, ..Default::default() }.encode_to_vec(),
-        "WatchUpdates" => {
-            wire::WatchUpdatesRequest { from_batch: batch, parties, with_records: true, with_progress: true, passes }
+            wire::GetTransactionRequest { transaction, consistency: None, with_body: true, passes: credentials }
                 .encode_to_vec()
         }
-        "GetBalances" => wire::GetBalancesRequest { owner: party, passes, ..Default::default() }.encode_to_vec(),
+        "GetReceipt" => wire::GetReceiptRequest { transaction, passes: credentials }.encode_to_vec(),
+        "ListHoldings" => {
+            wire::ListHoldingsRequest { owner: party, passes: credentials, ..Default::default() }.encode_to_vec()
+        }
+        "ListProposals" => {
+            wire::ListProposalsRequest { party, terms, passes: credentials, ..Default::default() }.encode_to_vec()
+        }
+        "WatchUpdates" => wire::WatchUpdatesRequest {
+            from_batch: batch,
+            parties,
+            with_records: true,
+            with_progress: true,
+            passes: credentials,
+        }
+        .encode_to_vec(),
+        "GetBalances" => {
+            wire::GetBalancesRequest { owner: party, passes: credentials, ..Default::default() }.encode_to_vec()
+        }
         "GetReferences" => {
             let references = vec![wire::PartyReference { party, reference: "MARK-OPEN".to_owned() }];
-            wire::GetReferencesRequest { references, passes }.encode_to_vec()
+            wire::GetReferencesRequest { references, passes: credentials }.encode_to_vec()
         }
         "WatchEvents" | "WatchChanges" => {
-            wire::WatchEventsRequest { from_batch: batch, parties, with_unattributed: true, passes }.encode_to_vec()
-        }
-        "FindReference" | "GetReference" => {
-            wire::FindReferenceRequest { party, reference: "MARK-OPEN".to_owned(), consistency: None, terms, passes }
+            wire::WatchEventsRequest { from_batch: batch, parties, with_unattributed: true, passes: credentials }
                 .encode_to_vec()
         }
+        "FindReference" | "GetReference" => wire::FindReferenceRequest {
+            party,
+            reference: "MARK-OPEN".to_owned(),
+            consistency: None,
+            terms,
+            passes: credentials,
+        }
+        .encode_to_vec(),
         "GetAsset" | "GetAssetStatus" | "GetSignedDescription" => {
             let asset = Some(wire::Asset { issuer, symbol: "USD".to_owned() });
             wire::GetAssetRequest { asset, consistency: None }.encode_to_vec()

@@ -8,58 +8,62 @@ use client::{Account, Client, Consistency, Key, Outcome, Prepared, ProblemKind, 
 use futures::StreamExt;
 use ledger::{Command, Leg, Quantity, Terms};
 use serde_json::{Value, json};
-use test_cluster::clients::patient;
+use test_cluster::clients::long_deadline_client;
 use tls::Role;
 
-use super::super::basics::{errors, run, text};
-use super::super::support::{eventually, in_time};
-use super::venue::{Venue, contains, https};
+use super::super::basics::{run, stderr_text, stdout_text};
+use super::super::support::{eventually, with_timeout};
+use super::venue::{Venue, contains, https_request};
 
 fn client(venue: &Venue) -> Client {
-    patient(&venue.access(&venue.files(None))).connect().unwrap()
+    long_deadline_client(&venue.access(&venue.tls_files(None))).connect().unwrap()
 }
 
 /// Runs a command with the CA alone, or with a certificate.
-pub(super) async fn command(venue: &Venue, role: Option<Role>, words: &[&str]) -> Result<String, String> {
-    let flags = launcher::tls_flags(&venue.files(role));
+pub(super) async fn run_as_role(venue: &Venue, role: Option<Role>, arguments: &[&str]) -> Result<String, String> {
+    let flags = launcher::tls_flags(&venue.tls_files(role));
     let flags: Vec<&str> = flags.iter().map(String::as_str).chain(["--endpoint", venue.address("endpoints")]).collect();
-    let output = run(&[words, &flags].concat()).await;
-    if output.status.success() { Ok(text(&output)) } else { Err(text(&output) + &errors(&output)) }
+    let output = run(&[arguments, &flags].concat()).await;
+    if output.status.success() { Ok(stdout_text(&output)) } else { Err(stdout_text(&output) + &stderr_text(&output)) }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_wallet_reads_with_its_key_and_only_an_auditor_verifies_the_ledger() {
     let venue = Venue::start(&["--private"]).await;
     let file = |name: &str| venue.directory.path().join(name).display().to_string();
-    let wallet = async |name: &str, words: &[&str]| {
-        command(&venue, None, &[&["wallet", "--key", venue.key_file(name).to_str().unwrap()], words].concat()).await
+    let wallet = async |name: &str, arguments: &[&str]| {
+        run_as_role(&venue, None, &[&["wallet", "--key", venue.key_file(name).to_str().unwrap()], arguments].concat())
+            .await
     };
-    let (terms, proof, trust) = (venue.open["terms"].as_str().unwrap(), file("swap.proof"), file("member.trust"));
+    let (terms, proof, trust) =
+        (venue.open_proposal["terms"].as_str().unwrap(), file("swap.proof"), file("member.trust"));
     assert!(wallet("marked-alice", &["balance"]).await.unwrap().contains("6829631.94"));
     assert!(wallet("marked-bob", &["history"]).await.unwrap().contains("MARK-SETTLED"));
     assert!(wallet("marked-bob", &["proposals"]).await.unwrap().contains(terms));
     let [guessed, absent] = [terms.to_owned(), "7".repeat(64)];
-    let about = async |terms: &str| format!("{:?}", wallet("carol", &["terms", terms]).await).replace(terms, "TERMS");
-    assert_eq!(about(&guessed).await, about(&absent).await);
+    let look_up_terms =
+        async |terms: &str| format!("{:?}", wallet("carol", &["terms", terms]).await).replace(terms, "TERMS");
+    assert_eq!(look_up_terms(&guessed).await, look_up_terms(&absent).await);
     assert!(wallet("nobody", &["terms", terms]).await.unwrap_err().contains("the ledger is private"));
 
     wallet("marked-bob", &["accept", terms]).await.unwrap();
     wallet("marked-alice", &["proof", "MARK-OPEN", "-o", &proof]).await.unwrap();
-    command(&venue, None, &["trust", "init", "--trust", &trust]).await.unwrap();
-    command(&venue, None, &["trust", "update", "--trust", &trust]).await.unwrap();
+    run_as_role(&venue, None, &["trust", "init", "--trust", &trust]).await.unwrap();
+    run_as_role(&venue, None, &["trust", "update", "--trust", &trust]).await.unwrap();
     let verify = ["verify", "ledger", "--trust", &trust];
-    assert!(command(&venue, None, &verify).await.unwrap_err().contains("is restricted to an auditor"));
-    eventually(|| async { command(&venue, Some(Role::Auditor), &verify).await.ok() }).await;
-    assert!(command(&venue, Some(Role::Operator), &["admin", "status"]).await.unwrap().contains("\nprivate: "));
+    assert!(run_as_role(&venue, None, &verify).await.unwrap_err().contains("is restricted to an auditor"));
+    eventually(|| async { run_as_role(&venue, Some(Role::Auditor), &verify).await.ok() }).await;
+    assert!(run_as_role(&venue, Some(Role::Operator), &["admin", "status"]).await.unwrap().contains("\nprivate: "));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn running_clients_go_on_when_their_ledger_becomes_private_and_outsiders_are_cut_off() {
+async fn running_clients_continue_when_their_ledger_becomes_private_and_outsiders_are_cut_off() {
     let venue = Venue::start(&["--tls", "--provers", "0"]).await;
     let (client, outsider) = (client(&venue), client(&venue));
     let account = Account::open(&client, Key::from_seed([1; 32])).await.unwrap();
-    let mut overheard = outsider.updates(&Watch::default()).await.unwrap();
-    let admin = async |words: &[&str]| command(&venue, Some(Role::Operator), &[&["admin"], words].concat()).await;
+    let mut outsider_updates = outsider.updates(&Watch::default()).await.unwrap();
+    let admin =
+        async |arguments: &[&str]| run_as_role(&venue, Some(Role::Operator), &[&["admin"], arguments].concat()).await;
     assert!(admin(&["status"]).await.unwrap().contains("\nopen: "));
     assert!(admin(&["make-private"]).await.unwrap_err().contains("--confirm"));
     admin(&["make-private", "--confirm"]).await.unwrap();
@@ -73,16 +77,16 @@ async fn running_clients_go_on_when_their_ledger_becomes_private_and_outsiders_a
     };
     account.wallet().wait_until_batch(&client, batch).await.unwrap();
     assert_eq!(account.wallet().balance(&account.party(), &usd).free, Quantity::new(5));
-    assert_eq!(in_time(overheard.next()).await.unwrap().unwrap_err().kind, ProblemKind::Unauthenticated);
-    let asked = outsider.transaction(&record.transaction, Consistency::Linearizable, false).await;
+    assert_eq!(with_timeout(outsider_updates.next()).await.unwrap().unwrap_err().kind, ProblemKind::Unauthenticated);
+    let lookup = outsider.transaction(&record.transaction, Consistency::Linearizable, false).await;
     assert_eq!(
-        asked.unwrap_err().kind,
+        lookup.unwrap_err().kind,
         ProblemKind::Unauthenticated,
         "\"unknown\" could be mistaken for \"never happened\""
     );
     let paid =
         json!({ "action": "pay", "reference": "later", "party": "carol", "counterparty": "bank", "deliver": "1 BOND" });
-    assert_eq!(venue.administer("POST /v1/settlements", &paid)["status"], "settled");
+    assert_eq!(venue.call_desk_as_admin("POST /v1/settlements", &paid)["status"], "settled");
 
     // the outcome would tell Carol how much the account has
     let carol = venue.key("carol");
@@ -97,36 +101,47 @@ async fn running_clients_go_on_when_their_ledger_becomes_private_and_outsiders_a
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stream_ends_with_its_pass_unless_the_client_has_the_next_one() {
+async fn a_stream_closes_when_its_read_credential_expires_unless_the_client_renews_it() {
     let venue = Venue::start(&["--private", "--provers", "0"]).await;
     let (carol, short) = (venue.key("carol"), Duration::from_secs(5));
-    let (lapsing, renewing, pass) = (client(&venue), client(&venue), venue.pass(&carol, short).await);
+    let (lapsing, renewing, credential) = (client(&venue), client(&venue), venue.read_credential(&carol, short).await);
     let mut streams = Vec::new();
     for client in [&lapsing, &renewing] {
-        client.add_pass(pass).unwrap();
+        client.add_pass(credential).unwrap();
         streams.push(client.events(0, &[carol.party()]).await.unwrap());
     }
     renewing.read_for(Arc::new(carol.clone()));
-    let header = [format!("Seriatim-Pass: {pass}")];
-    let ended = https(&venue.files(None), venue.address("http_endpoints"), "GET /v1/updates", &header, "", "expired");
-    assert!(contains(&ended.body, b"has expired"), "{}", String::from_utf8_lossy(&ended.body));
-    assert_eq!(in_time(streams[0].next()).await.unwrap().unwrap_err().kind, ProblemKind::Unauthenticated);
+    let header = [format!("Seriatim-Pass: {credential}")];
+    let response = https_request(
+        &venue.tls_files(None),
+        venue.address("http_endpoints"),
+        "GET /v1/updates",
+        &header,
+        "",
+        "expired",
+    );
+    assert!(contains(&response.body, b"has expired"), "{}", String::from_utf8_lossy(&response.body));
+    assert_eq!(with_timeout(streams[0].next()).await.unwrap().unwrap_err().kind, ProblemKind::Unauthenticated);
 
     // This payment commits between the end of the first stream and the start of the second.
     let paid = json!({ "action": "pay", "reference": "between", "party": "carol", "counterparty": "bank", "deliver": "1 BOND" });
-    venue.administer("POST /v1/settlements", &paid);
-    let batch = in_time(streams[1].next()).await.unwrap().unwrap();
+    venue.call_desk_as_admin("POST /v1/settlements", &paid);
+    let batch = with_timeout(streams[1].next()).await.unwrap().unwrap();
     assert!(batch.events[0].has_reference(&carol.party(), &"between".parse().unwrap()), "{batch:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_desk_reads_for_a_party_that_signs_elsewhere_while_it_has_its_pass() {
+async fn a_desk_reads_for_an_externally_signing_party_while_it_has_a_read_credential() {
     let venue = Venue::start(&["--private", "--provers", "0"]).await;
     let (dave, token) = (Key::from_seed([4; 32]), venue.administrators_token());
-    let give = async || json!({ "pass": venue.pass(&dave, Duration::from_secs(3_600)).await.to_string() });
-    let refusal = |call: &str, body: &str| String::from_utf8(venue.desk(&token, call, body).body).unwrap();
-    assert!(refusal("POST /v1/passes", &give().await.to_string()).contains("does not follow this party"));
-    venue.administer("POST /v1/parties", &json!({ "name": "dave", "address": dave.party().address(), "follow": true }));
+    let issue_credential =
+        async || json!({ "pass": venue.read_credential(&dave, Duration::from_secs(3_600)).await.to_string() });
+    let refusal = |call: &str, body: &str| String::from_utf8(venue.call_desk(&token, call, body).body).unwrap();
+    assert!(refusal("POST /v1/passes", &issue_credential().await.to_string()).contains("does not follow this party"));
+    venue.call_desk_as_admin(
+        "POST /v1/parties",
+        &json!({ "name": "dave", "address": dave.party().address(), "follow": true }),
+    );
     for call in [
         "GET /v1/parties/dave/balances",
         "GET /v1/parties/dave/statement",
@@ -136,54 +151,60 @@ async fn a_desk_reads_for_a_party_that_signs_elsewhere_while_it_has_its_pass() {
         assert!(refusal(call, "").contains("no valid read credential for dave"), "{call}: {}", refusal(call, ""));
     }
 
-    let prepared = venue.administer("POST /v1/prepare/pass", &json!({ "party": "dave" }));
+    let prepared = venue.call_desk_as_admin("POST /v1/prepare/pass", &json!({ "party": "dave" }));
     let message: [u8; 48] = hex::decode(prepared["message"].as_str().unwrap()).unwrap().try_into().unwrap();
-    let pass =
+    let credential =
         prepared["content"].as_str().unwrap().to_owned() + &hex::encode(dave.signing_key().sign(&message).as_bytes());
     assert_eq!(
-        venue.administer("POST /v1/passes", &json!({ "pass": pass }))["valid_until"],
+        venue.call_desk_as_admin("POST /v1/passes", &json!({ "pass": credential }))["valid_until"],
         prepared["valid_until"]
     );
     assert_eq!(
-        venue.administer("POST /v1/passes", &give().await)["valid_until"],
+        venue.call_desk_as_admin("POST /v1/passes", &issue_credential().await)["valid_until"],
         prepared["valid_until"],
         "the credential that expires later is retained"
     );
     let account = Account::open(&client(&venue), dave.clone()).await.unwrap().with_reference("own".parse().unwrap());
     assert!(account.issue("DAVE".parse().unwrap(), dave.party(), Quantity::new(7)).await.unwrap().is_committed());
-    assert_eq!(venue.administer("GET /v1/settlements/own?party=dave", &Value::Null)["status"], "settled");
-    assert_eq!(venue.administer("GET /v1/parties/dave/balances", &Value::Null)[0]["free_minor_units"], "7");
+    assert_eq!(venue.call_desk_as_admin("GET /v1/settlements/own?party=dave", &Value::Null)["status"], "settled");
+    assert_eq!(venue.call_desk_as_admin("GET /v1/parties/dave/balances", &Value::Null)[0]["free_minor_units"], "7");
     let plain = Account::open(&client(&venue), dave.clone()).await.unwrap();
     assert!(plain.redeem("DAVE".parse().unwrap(), Quantity::new(7)).await.unwrap().is_committed());
-    let moved = &venue.administer("GET /v1/parties/dave/statement", &Value::Null)["movements"];
+    let movements = &venue.call_desk_as_admin("GET /v1/parties/dave/statement", &Value::Null)["movements"];
     assert_eq!(
-        [&moved[0]["reference"], &moved[1]["kind"], &moved[1]["change"]["minor_units"]],
+        [&movements[0]["reference"], &movements[1]["kind"], &movements[1]["change"]["minor_units"]],
         ["own", "transfer", "-7"]
     );
-    assert!(moved[1]["transaction"].is_string(), "{moved}");
-    assert!(venue.administer("GET /v1/settlements", &Value::Null).get("warnings").is_none());
+    assert!(movements[1]["transaction"].is_string(), "{movements}");
+    assert!(venue.call_desk_as_admin("GET /v1/settlements", &Value::Null).get("warnings").is_none());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn with_the_next_pass_a_desk_reads_what_it_has_missed_and_tells_no_other_member() {
+async fn a_desk_catches_up_with_a_new_read_credential_and_hides_the_gap_from_other_parties() {
     let venue = Venue::start(&["--private", "--provers", "0"]).await;
     let dave = Key::from_seed([4; 32]);
-    venue.administer("POST /v1/parties", &json!({ "name": "dave", "address": dave.party().address(), "follow": true }));
-    let give = async |seconds| {
-        let pass = venue.pass(&dave, Duration::from_secs(seconds)).await.to_string();
-        venue.administer("POST /v1/passes", &json!({ "pass": pass }));
+    venue.call_desk_as_admin(
+        "POST /v1/parties",
+        &json!({ "name": "dave", "address": dave.party().address(), "follow": true }),
+    );
+    let issue_credential = async |seconds| {
+        let credential = venue.read_credential(&dave, Duration::from_secs(seconds)).await.to_string();
+        venue.call_desk_as_admin("POST /v1/passes", &json!({ "pass": credential }));
     };
-    let list = || venue.administer("GET /v1/settlements?party=dave", &Value::Null);
-    give(10).await;
+    let list = || venue.call_desk_as_admin("GET /v1/settlements?party=dave", &Value::Null);
+    issue_credential(10).await;
     eventually(|| async { list().get("warnings").map(drop) }).await;
     let account = Account::open(&client(&venue), dave.clone()).await.unwrap().with_reference("own".parse().unwrap());
     assert!(account.issue("DAVE".parse().unwrap(), dave.party(), Quantity::new(7)).await.unwrap().is_committed());
     assert_eq!(list()["settlements"], json!([]));
-    give(3_600).await;
+    issue_credential(3_600).await;
     eventually(|| async { (list()["settlements"][0]["reference"] == "own").then_some(()) }).await;
 
     let carol = json!({ "name": "carol", "rights": ["see"], "parties": ["carol"], "confined": true });
-    let carol = venue.administer("POST /v1/tokens", &carol);
+    let carol = venue.call_desk_as_admin("POST /v1/tokens", &carol);
     assert!(list().get("gaps").is_some());
-    assert!(!contains(&venue.desk(carol["secret"].as_str().unwrap(), "GET /v1/settlements", "").body, b"gaps"));
+    assert!(!contains(
+        &venue.call_desk(carol["secret"].as_str().unwrap(), "GET /v1/settlements", "").body,
+        b"gaps"
+    ));
 }

@@ -8,14 +8,14 @@ use bytes::Bytes;
 use ledger::Quantity;
 use ledger::identifier::canonical_bytes;
 use serde_json::json;
-use test_cluster::clients::patient;
+use test_cluster::clients::long_deadline_client;
 use tls::Role;
 
 use super::super::basics::run;
 use super::super::support::{asset, commit, issue, key};
-use super::super::support_bundle::unpacked;
+use super::super::support_bundle::unpack_bundle;
 use super::grpc;
-use super::venue::{RawResponse, Venue, contains, https};
+use super::venue::{RawResponse, Venue, contains, https_request};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
@@ -95,11 +95,11 @@ impl RouteRow {
         let values = [
             ("{alice}", venue.key("marked-alice").party().to_string()),
             ("{bank}", venue.key("bank").party().to_string()),
-            ("{transaction}", text(&venue.open["transaction"])),
-            ("{terms}", text(&venue.open["terms"])),
-            ("{settled-terms}", text(&venue.settled["terms"])),
-            ("{batch}", text(&venue.open["batch"])),
-            ("{position}", text(&venue.open["position"])),
+            ("{transaction}", text(&venue.open_proposal["transaction"])),
+            ("{terms}", text(&venue.open_proposal["terms"])),
+            ("{settled-terms}", text(&venue.settled_swap["terms"])),
+            ("{batch}", text(&venue.open_proposal["batch"])),
+            ("{position}", text(&venue.open_proposal["position"])),
             ("{token}", token.to_owned()),
             ("\\n", "\n".to_owned()),
         ];
@@ -110,71 +110,82 @@ impl RouteRow {
 
 /// Describes how a response differs from the expectation, if it does. The response may echo canaries that the request
 /// contains.
-fn fault(expected: ExpectedResponse, marks: &[Vec<u8>], request: &[u8], answer: &RawResponse) -> Option<String> {
-    let asked = [request, hex::encode(request).as_bytes()].concat();
-    let is_asked = |mark: &Vec<u8>| {
-        let named = String::from_utf8_lossy(mark).parse::<ledger::Party>();
-        contains(&asked, mark)
+fn response_mismatch(
+    expected: ExpectedResponse,
+    canaries: &[Vec<u8>],
+    request: &[u8],
+    response: &RawResponse,
+) -> Option<String> {
+    let request_bytes = [request, hex::encode(request).as_bytes()].concat();
+    let is_in_request = |canary: &Vec<u8>| {
+        let named = String::from_utf8_lossy(canary).parse::<ledger::Party>();
+        contains(&request_bytes, canary)
             || named.is_ok_and(|party| {
                 [party.as_bytes(), party.to_string().as_bytes()].iter().any(|it| contains(request, it))
             })
     };
-    let mut shown = marks.iter().filter(|mark| contains(&answer.body, mark));
-    let (has_marks, leak) = (shown.clone().next().is_some(), shown.find(|mark| !is_asked(mark)));
-    let is_refused = [401, 403].contains(&answer.status);
-    let holds = match expected {
+    let mut shown = canaries.iter().filter(|canary| contains(&response.body, canary));
+    let (has_canaries, leak) = (shown.clone().next().is_some(), shown.find(|canary| !is_in_request(canary)));
+    let is_refused = [401, 403].contains(&response.status);
+    let is_expected = match expected {
         Refused => is_refused && leak.is_none(),
         Forbidden => is_refused,
         NoPrivateData => leak.is_none(),
         Served => !is_refused && leak.is_none(),
         Permitted => !is_refused,
-        PrivateData => answer.status == 200 && has_marks,
+        PrivateData => response.status == 200 && has_canaries,
         Anything => true,
     };
     let text = |bytes: &[u8]| String::from_utf8_lossy(&bytes[..bytes.len().min(300)]).into_owned();
-    (!holds || answer.status == 0)
-        .then(|| format!("not {expected:?}: {} {:?} {}", answer.status, leak.map(|it| text(it)), text(&answer.body)))
+    (!is_expected || response.status == 0).then(|| {
+        format!("not {expected:?}: {} {:?} {}", response.status, leak.map(|it| text(it)), text(&response.body))
+    })
 }
 
-async fn faults_of_nodes_and_provers(venue: &Venue) -> Vec<String> {
-    let (marks, mut faults) = (venue.marks(), Vec::new());
+async fn check_node_and_prover_routes(venue: &Venue) -> Vec<String> {
+    let (canaries, mut faults) = (venue.canaries(), Vec::new());
     for (role, party, expected) in NODE_CALLERS {
-        let (files, mut passes) = (venue.files(role), Vec::new());
+        let (files, mut credentials) = (venue.tls_files(role), Vec::new());
         if let Some(party) = party {
-            passes.push(venue.pass(&venue.key(party), HOUR).await);
+            credentials.push(venue.read_credential(&venue.key(party), HOUR).await);
         }
         let channel = venue.access(&files).channel(venue.address("endpoints"), HOUR, |it| it).await.unwrap();
-        let headers: Vec<String> = passes.iter().map(|pass| format!("Seriatim-Pass: {pass}")).collect();
-        let passes: Vec<Bytes> = passes.iter().map(|pass| canonical_bytes(pass).into()).collect();
+        let headers: Vec<String> =
+            credentials.iter().map(|credential| format!("Seriatim-Pass: {credential}")).collect();
+        let credentials: Vec<Bytes> = credentials.iter().map(|credential| canonical_bytes(credential).into()).collect();
         for row in rows().into_iter().filter(|row| row.server != "desk") {
-            let (request, answer) = if row.server == "grpc" {
-                let request = grpc::request(venue, row.route, row.example, passes.clone());
+            let (request, response) = if row.server == "grpc" {
+                let request = grpc::request(venue, row.route, row.example, credentials.clone());
                 (request.clone(), grpc::call(channel.clone(), row.route, request).await)
             } else {
                 let [call, body] = row.request(venue, "");
                 let address = venue.address(if row.server == "node" { "http_endpoints" } else { "provers" });
-                (format!("{call} {body}").into_bytes(), https(&files, address, &call, &headers, &body, "data:"))
+                (
+                    format!("{call} {body}").into_bytes(),
+                    https_request(&files, address, &call, &headers, &body, "data:"),
+                )
             };
             let expected = expected[NODE_ACCESS.iter().position(|access| *access == row.access).unwrap()];
             faults.extend(
-                fault(expected, &marks, &request, &answer).map(|fault| format!("{role:?} {party:?} {row:?}: {fault}")),
+                response_mismatch(expected, &canaries, &request, &response)
+                    .map(|fault| format!("{role:?} {party:?} {row:?}: {fault}")),
             );
         }
     }
     faults
 }
 
-fn faults_of_desk(venue: &Venue) -> Vec<String> {
-    let (marks, mut faults) = (venue.marks(), Vec::new());
+fn check_desk_routes(venue: &Venue) -> Vec<String> {
+    let (canaries, mut faults) = (venue.canaries(), Vec::new());
     for (number, (caller, expected)) in DESK_CALLERS.into_iter().enumerate() {
         let token = match caller.rsplit_once(' ') {
             None if caller == "none" => String::new(),
             None => venue.administrators_token(),
             Some((kind, party)) => {
-                let (name, confined) = (format!("token-{number}"), kind == "confined to");
+                let (name, is_scoped) = (format!("token-{number}"), kind == "confined to");
                 let new =
-                    json!({ "name": name, "rights": ["see", "settle"], "parties": [party], "confined": confined });
-                venue.administer("POST /v1/tokens", &new)["secret"].as_str().unwrap().to_owned()
+                    json!({ "name": name, "rights": ["see", "settle"], "parties": [party], "confined": is_scoped });
+                venue.call_desk_as_admin("POST /v1/tokens", &new)["secret"].as_str().unwrap().to_owned()
             }
         };
         for row in rows().into_iter().filter(|row| row.server == "desk") {
@@ -183,7 +194,12 @@ fn faults_of_desk(venue: &Venue) -> Vec<String> {
                 continue;
             }
             let [call, body] = row.request(venue, if token.is_empty() { "none" } else { &token });
-            let found = fault(expected, &marks, format!("{call} {body}").as_bytes(), &venue.desk(&token, &call, &body));
+            let found = response_mismatch(
+                expected,
+                &canaries,
+                format!("{call} {body}").as_bytes(),
+                &venue.call_desk(&token, &call, &body),
+            );
             faults.extend(found.map(|fault| format!("{caller} {row:?}: {fault}")));
         }
     }
@@ -191,39 +207,45 @@ fn faults_of_desk(venue: &Venue) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn on_a_private_ledger_every_route_shows_each_caller_only_what_is_its_own() {
+async fn on_a_private_ledger_every_route_shows_callers_only_their_own_data() {
     let venue = Venue::start(&["--private"]).await;
-    let faults = [faults_of_nodes_and_provers(&venue).await, faults_of_desk(&venue)].concat();
+    let faults = [check_node_and_prover_routes(&venue).await, check_desk_routes(&venue)].concat();
     assert!(faults.is_empty(), "{}", faults.join("\n"));
 
     // The routes in the table have enabled debug logging, and a rejection includes amounts.
-    let poor = json!({ "action": "pay", "reference": "MARK-PAID-2", "party": "marked-bob", "counterparty": "marked-alice", "deliver": "74567804.00 USD" });
-    assert_ne!(venue.desk(&venue.administrators_token(), "POST /v1/settlements", &poor.to_string()).status, 200);
+    let unfunded_payment = json!({ "action": "pay", "reference": "MARK-PAID-2", "party": "marked-bob", "counterparty": "marked-alice", "deliver": "74567804.00 USD" });
+    assert_ne!(
+        venue.call_desk(&venue.administrators_token(), "POST /v1/settlements", &unfunded_payment.to_string()).status,
+        200
+    );
     let file = |name: &str| venue.directory.path().join(name).display().to_string();
     let (bundle, logs) = (file("bundle.tar.gz"), [file("node-1.log"), file("prover-1.log")]);
     let mut command = vec!["support-bundle", "--out", &bundle, "--endpoint", venue.address("endpoints")];
     command.extend(["--http", venue.address("provers"), "--log", &logs[0], "--log", &logs[1]]);
     command.extend(venue.address("tls_flags").split(' '));
     assert!(run(&command).await.status.success());
-    for (name, text) in unpacked(Path::new(&bundle)) {
-        assert!(!venue.marks().iter().any(|mark| contains(text.as_bytes(), mark)), "{name} contains private data");
+    for (name, text) in unpack_bundle(Path::new(&bundle)) {
+        assert!(
+            !venue.canaries().iter().any(|canary| contains(text.as_bytes(), canary)),
+            "{name} contains private data"
+        );
     }
     assert!(venue.dev.interrupt());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn on_an_open_ledger_a_confined_token_sees_no_more() {
+async fn on_an_open_ledger_a_scoped_token_sees_only_its_parties() {
     let venue = Venue::start(&["--tls", "--provers", "0"]).await;
     let screen = screen_of_shared_payment(&venue, "mixed", "bank").await;
     assert!(screen.contains("with other parties."));
     // The diagram shows only this payment's input and output amounts, not the totals of its transaction.
-    let picture = screen.split_once("id=\"life\"").unwrap().1.split_once("id=\"proof\"").unwrap().0;
+    let diagram = screen.split_once("id=\"life\"").unwrap().1.split_once("id=\"proof\"").unwrap().0;
     assert_eq!(
-        ["class=\"amount\"", "<span>1.00</span>"].map(|text| picture.matches(text).count()),
+        ["class=\"amount\"", "<span>1.00</span>"].map(|text| diagram.matches(text).count()),
         [2, 2],
-        "{picture}"
+        "{diagram}"
     );
-    let faults = faults_of_desk(&venue);
+    let faults = check_desk_routes(&venue);
     assert!(faults.is_empty(), "{}", faults.join("\n"));
     assert!(screen_of_shared_payment(&venue, "alike", "marked-bob").await.contains("between the same parties."));
     assert_counterparties_are_separated(&venue);
@@ -233,7 +255,7 @@ async fn on_an_open_ledger_a_confined_token_sees_no_more() {
 ///
 /// The test builds the transaction itself, because a desk's batches depend on timing.
 async fn screen_of_shared_payment(venue: &Venue, prefix: &str, other: &str) -> String {
-    let client = patient(&venue.access(&venue.files(None))).connect().unwrap();
+    let client = long_deadline_client(&venue.access(&venue.tls_files(None))).connect().unwrap();
     // the desk does not have the payer's key, so it cannot spend these funds first
     let (payer, bank) = (key(9), venue.key("bank"));
     commit(&client, &issue(&client, &bank, payer.party(), 500).await).await;
@@ -244,9 +266,10 @@ async fn screen_of_shared_payment(venue: &Venue, prefix: &str, other: &str) -> S
         transaction.reference(payer.party(), format!("{prefix}-{number}").parse().unwrap());
     }
     commit(&client, &transaction.prepare().unwrap().sign(&payer).unwrap().finish().unwrap()).await;
-    let payment = venue.administer(&format!("GET /v1/settlements/{prefix}-0?party={}", payer.party()), &json!(null));
+    let payment =
+        venue.call_desk_as_admin(&format!("GET /v1/settlements/{prefix}-0?party={}", payer.party()), &json!(null));
     let call = format!("GET /settlements/{}", payment["position"].as_str().unwrap());
-    String::from_utf8(venue.desk(&venue.administrators_token(), &call, "").body).unwrap()
+    String::from_utf8(venue.call_desk(&venue.administrators_token(), &call, "").body).unwrap()
 }
 
 /// Alice pays Bob and the bank alternately, in one request. However the desk batches the payments, no transaction may pay both.
@@ -254,10 +277,10 @@ fn assert_counterparties_are_separated(venue: &Venue) {
     let payments = ["marked-bob", "bank"].into_iter().cycle().take(40).enumerate().map(|(number, to)| {
         json!({ "action": "pay", "reference": format!("apart-{number}"), "party": "marked-alice", "counterparty": to, "deliver": "1.00 USD" })
     });
-    venue.administer("POST /v1/settlements", &payments.collect());
+    venue.call_desk_as_admin("POST /v1/settlements", &payments.collect());
     let mut transactions = [BTreeSet::new(), BTreeSet::new()];
     for number in 0..40 {
-        let payment = venue.administer(&format!("GET /v1/settlements/apart-{number}"), &json!(null));
+        let payment = venue.call_desk_as_admin(&format!("GET /v1/settlements/apart-{number}"), &json!(null));
         transactions[number % 2].insert(payment["transaction"].as_str().unwrap().to_owned());
     }
     assert!(transactions[0].is_disjoint(&transactions[1]), "{transactions:?}");
@@ -270,8 +293,8 @@ fn routes_in(source: &str, prefix: &str) -> Vec<String> {
     let mut found = Vec::new();
     for (path, rest) in calls {
         let mut depth = 1;
-        let end = rest.find(|sign| {
-            depth += i32::from(sign == '(') - i32::from(sign == ')');
+        let end = rest.find(|character| {
+            depth += i32::from(character == '(') - i32::from(character == ')');
             depth == 0
         });
         let handlers = &rest[..end.unwrap()];
@@ -284,8 +307,8 @@ fn routes_in(source: &str, prefix: &str) -> Vec<String> {
     found
 }
 
-fn sources(folder: &Path) -> Vec<std::path::PathBuf> {
-    let entries = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+fn sources(directory: &Path) -> Vec<std::path::PathBuf> {
+    let entries = std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
     entries.flat_map(|path| if path.is_dir() { sources(&path) } else { vec![path] }).collect()
 }
 
@@ -293,15 +316,15 @@ fn sources(folder: &Path) -> Vec<std::path::PathBuf> {
 fn the_table_has_every_method_and_route() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let mut served = BTreeSet::new();
-    let folders = [
+    let directories = [
         ("node/src", ["node"].as_slice()),
         ("desk/src", &["desk"]),
         ("crates/rest/src", &["node", "desk"]),
         ("crates/service/src", &["node", "prover", "desk"]),
         ("cli/src", &["prover"]),
     ];
-    for (folder, servers) in folders {
-        for file in sources(&root.join(folder)) {
+    for (directory, servers) in directories {
+        for file in sources(&root.join(directory)) {
             let prefix = if file.ends_with("node/src/http.rs") { "/v1" } else { "" };
             for route in routes_in(&std::fs::read_to_string(&file).unwrap_or_default(), prefix) {
                 served.extend(servers.iter().map(|server| (*server, route.clone())));

@@ -9,11 +9,11 @@ use http_body_util::{BodyExt, Full};
 use hyper_util::rt::TokioIo;
 use ledger::Pass;
 use serde_json::{Value, json};
-use test_cluster::clients::patient;
+use test_cluster::clients::long_deadline_client;
 use tls::{Authority, Role};
 
 use super::super::secured::AnnouncedProcess;
-use super::super::support::in_time;
+use super::super::support::with_timeout;
 
 /// The amounts that Alice and Bob trade, and Alice's remaining balance, in minor units.
 const AMOUNTS: [i128; 6] = [71_234_501, 72_345_602, 73_456_703, 74_567_804, 75_678_905, 682_963_194];
@@ -24,8 +24,8 @@ pub(super) struct Venue {
     pub(super) dev: AnnouncedProcess,
     pub(super) directory: tempfile::TempDir,
     /// The desk's response to Alice's open proposal. The next field holds the response to her swap.
-    pub(super) open: Value,
-    pub(super) settled: Value,
+    pub(super) open_proposal: Value,
+    pub(super) settled_swap: Value,
 }
 
 /// An HTTP or gRPC response. A status of 0 means that there was no response.
@@ -37,14 +37,14 @@ pub(super) struct RawResponse {
 impl Venue {
     pub(super) async fn start(flags: &[&str]) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let usual = ["--nodes", "1", "--validators", "0", "--data-dir", directory.path().to_str().unwrap()];
-        let dev = AnnouncedProcess::dev(&[flags, &usual].concat()).await;
-        let mut venue = Self { dev, directory, open: Value::Null, settled: Value::Null };
+        let default_flags = ["--nodes", "1", "--validators", "0", "--data-dir", directory.path().to_str().unwrap()];
+        let dev = AnnouncedProcess::dev(&[flags, &default_flags].concat()).await;
+        let mut venue = Self { dev, directory, open_proposal: Value::Null, settled_swap: Value::Null };
         for name in ["bank", "marked-alice", "marked-bob", "carol"] {
-            venue.administer("POST /v1/parties", &json!({ "name": name }));
+            venue.call_desk_as_admin("POST /v1/parties", &json!({ "name": name }));
         }
         for (symbol, decimals) in [("USD", 2), ("BOND", 0)] {
-            venue.administer(
+            venue.call_desk_as_admin(
                 "POST /v1/assets",
                 &json!({ "issuer": "bank", "symbol": symbol, "name": symbol, "decimals": decimals }),
             );
@@ -55,28 +55,28 @@ impl Venue {
             for (field, amount) in ["deliver", "receive"].into_iter().zip(amounts) {
                 instruction[field] = json!(amount);
             }
-            venue.administer("POST /v1/settlements", &instruction)
+            venue.call_desk_as_admin("POST /v1/settlements", &instruction)
         };
         settle("issue", "a", ["bank", "marked-alice"], &["9000000.00 USD"]);
         settle("issue", "b", ["bank", "marked-bob"], &["900000000 BOND"]);
         settle("issue", "c", ["bank", "carol"], &["5 BOND"]);
         let both = ["marked-alice", "marked-bob"];
         settle("pay", "MARK-PAID", both, &["712345.01 USD"]);
-        let settled = settle("swap", "MARK-SETTLED", both, &["723456.02 USD", "74567804 BOND"]);
-        let open = settle("propose", "MARK-OPEN", both, &["734567.03 USD", "75678905 BOND"]);
-        let kept = json!({
+        let settled_swap = settle("swap", "MARK-SETTLED", both, &["723456.02 USD", "74567804 BOND"]);
+        let open_proposal = settle("propose", "MARK-OPEN", both, &["734567.03 USD", "75678905 BOND"]);
+        let queued = json!({
             "action": "trade", "reference": "MARK-KEPT", "party": both[0], "counterparty": both[1],
             "deliver": "712345.01 USD", "receive": "74567804 BOND",
         });
-        venue.administer("POST /v1/instructions", &kept);
+        venue.call_desk_as_admin("POST /v1/instructions", &queued);
         settle("pay", LAST_REFERENCE, ["carol", "bank"], &["1 BOND"]);
         settle("issue", LAST_REFERENCE, ["bank", "marked-alice"], &["1 BOND"]);
-        (venue.open, venue.settled) = (open, settled);
+        (venue.open_proposal, venue.settled_swap) = (open_proposal, settled_swap);
         venue
     }
 
     pub(super) fn address(&self, field: &str) -> &str {
-        let printed = &self.dev.printed[field];
+        let printed = &self.dev.announcement[field];
         printed.get(0).unwrap_or(printed).as_str().unwrap()
     }
 
@@ -89,13 +89,13 @@ impl Venue {
     }
 
     /// Returns TLS files with the CA certificate and, if a role is given, a new certificate for that role.
-    pub(super) fn files(&self, role: Option<Role>) -> TlsFiles {
-        let folder = self.directory.path().join("tls");
-        let Some(role) = role else { return TlsFiles { authority: folder.join("ca.crt"), own: None } };
+    pub(super) fn tls_files(&self, role: Option<Role>) -> TlsFiles {
+        let directory = self.directory.path().join("tls");
+        let Some(role) = role else { return TlsFiles { authority: directory.join("ca.crt"), own: None } };
         let name = format!("caller-{}", role.to_string().replace(' ', "-"));
-        Authority::open_or_make(&folder)
+        Authority::open_or_create(&directory)
             .unwrap()
-            .issue(role, &[], Duration::from_secs(3_600), &folder, &name)
+            .issue(role, &[], Duration::from_secs(3_600), &directory, &name)
             .unwrap()
             .files
     }
@@ -107,8 +107,8 @@ impl Venue {
         }
     }
 
-    pub(super) async fn pass(&self, key: &Key, validity: Duration) -> Pass {
-        let client = patient(&self.access(&self.files(None))).connect().unwrap();
+    pub(super) async fn read_credential(&self, key: &Key, validity: Duration) -> Pass {
+        let client = long_deadline_client(&self.access(&self.tls_files(None))).connect().unwrap();
         client.prepare_pass(key.party(), validity).await.unwrap().sign(key.signing_key())
     }
 
@@ -116,28 +116,28 @@ impl Venue {
         std::fs::read_to_string(self.address("desk_token_file")).unwrap().trim().to_owned()
     }
 
-    pub(super) fn administer(&self, call: &str, body: &Value) -> Value {
-        let answer = self.desk(
+    pub(super) fn call_desk_as_admin(&self, call: &str, body: &Value) -> Value {
+        let response = self.call_desk(
             &self.administrators_token(),
             call,
             &if body.is_null() { String::new() } else { body.to_string() },
         );
-        assert_eq!(answer.status, 200, "{call} {body}: {}", String::from_utf8_lossy(&answer.body));
-        serde_json::from_slice(&answer.body).unwrap()
+        assert_eq!(response.status, 200, "{call} {body}: {}", String::from_utf8_lossy(&response.body));
+        serde_json::from_slice(&response.body).unwrap()
     }
 
     /// Calls the desk with a token, unless that is empty.
-    pub(super) fn desk(&self, token: &str, call: &str, body: &str) -> RawResponse {
+    pub(super) fn call_desk(&self, token: &str, call: &str, body: &str) -> RawResponse {
         let mut headers =
             vec!["Sec-Fetch-Site: same-origin".to_owned(), format!("Origin: https://{}", self.address("desk"))];
         headers.extend((!token.is_empty()).then(|| format!("Authorization: Bearer {token}")));
         headers.extend(call.starts_with("POST /v1/files").then(|| "Content-Type: text/csv".to_owned()));
         headers.extend(body.starts_with('{').then(|| "Content-Type: application/json".to_owned()));
-        https(&self.files(None), self.address("desk"), call, &headers, body, LAST_REFERENCE)
+        https_request(&self.tls_files(None), self.address("desk"), call, &headers, body, LAST_REFERENCE)
     }
 
     /// Returns the canaries: every value that Carol must not learn, in every encoding that a response could use.
-    pub(super) fn marks(&self) -> Vec<Vec<u8>> {
+    pub(super) fn canaries(&self) -> Vec<Vec<u8>> {
         let mut texts = ["MARK-PAID", "MARK-SETTLED", "MARK-OPEN", "MARK-KEPT", "marked-alice", "marked-bob"]
             .map(str::to_owned)
             .to_vec();
@@ -150,7 +150,8 @@ impl Venue {
             binary.push(party.as_bytes().to_vec());
             texts.push(party.address());
         }
-        for (settlement, field) in [(&self.open, "transaction"), (&self.open, "terms"), (&self.settled, "transaction")]
+        for (settlement, field) in
+            [(&self.open_proposal, "transaction"), (&self.open_proposal, "terms"), (&self.settled_swap, "transaction")]
         {
             binary.push(hex::decode(settlement[field].as_str().unwrap()).unwrap());
         }
@@ -165,13 +166,13 @@ pub(super) fn contains(bytes: &[u8], part: &[u8]) -> bool {
 
 /// Sends an HTTPS request. `call` is a method and a path. An event stream is read up to the first data line that
 /// contains `stop_marker`.
-pub(super) fn https(
+pub(super) fn https_request(
     files: &TlsFiles,
     address: &str,
     call: &str,
     headers: &[String],
     body: &str,
-    last: &str,
+    stop_marker: &str,
 ) -> RawResponse {
     let (method, path) = call.split_once(' ').unwrap();
     let mut request =
@@ -194,7 +195,7 @@ pub(super) fn https(
             .get("content-type")
             .is_some_and(|media| media.as_bytes().starts_with(b"text/event-stream"));
         let is_last =
-            |line: &[u8]| line.starts_with(b"data:") && line.ends_with(b"\n") && contains(line, last.as_bytes());
+            |line: &[u8]| line.starts_with(b"data:") && line.ends_with(b"\n") && contains(line, stop_marker.as_bytes());
         let mut body = Vec::new();
         while let Some(frame) = response.frame().await {
             body.extend_from_slice(&frame.unwrap().into_data().unwrap());
@@ -204,5 +205,5 @@ pub(super) fn https(
         }
         RawResponse { status: response.status().as_u16(), body }
     };
-    tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(in_time(exchange)))
+    tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(with_timeout(exchange)))
 }

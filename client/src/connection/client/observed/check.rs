@@ -15,18 +15,18 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::{HeadState, Observation, ObservedHeads};
 use crate::connection::api::LedgerApi;
 use crate::connection::client::Client;
-use crate::connection::client::reads::read_consistency;
+use crate::connection::client::reads::decode_consistency_proof;
 
 /// How long heads from the source of a false head are ignored. Submissions to that node cost a second request meanwhile.
 const DISTRUST_DURATION: Duration = Duration::from_secs(600);
 
 /// A snapshot of the [`HeadState`] fields that a node's log is compared with, taken before the node is queried.
 struct ExpectedHistory {
-    acknowledged: Sequence,
-    confirmed: Option<SeenHead>,
-    rejected: Option<Observation>,
-    unchecked: Option<Observation>,
-    distrusted: Option<usize>,
+    acknowledged_size: Sequence,
+    confirmed_head: Option<SeenHead>,
+    rejected_head: Option<Observation>,
+    unchecked_head: Option<Observation>,
+    distrusted_source: Option<usize>,
 }
 
 /// How a node's log compares with the client's observations.
@@ -49,8 +49,14 @@ impl Client {
     pub(super) async fn check_heads(&self, heads: &ObservedHeads, deadline: Instant) -> Result<(), Problem> {
         let expected = {
             let state = heads.lock();
-            let HeadState { acknowledged, confirmed, rejected, unchecked, .. } = *state;
-            ExpectedHistory { acknowledged, confirmed, rejected, unchecked, distrusted: state.distrusted_source() }
+            let HeadState { acknowledged_size, confirmed_head, rejected_head, unchecked_head, .. } = *state;
+            ExpectedHistory {
+                acknowledged_size,
+                confirmed_head,
+                rejected_head,
+                unchecked_head,
+                distrusted_source: state.distrusted_source(),
+            }
         };
         let NodeLog { latest, comparison } = self.await_credible_log(&expected, deadline).await?;
         let mut state = heads.lock();
@@ -70,7 +76,7 @@ impl Client {
                 drop(state);
                 let position = self.endpoint();
                 if source.is_none_or(|source| source == self.table_index(position)) {
-                    self.leave_endpoint(position);
+                    self.fail_over_from(position);
                 }
                 let node = source.map_or_else(|| "a node".to_owned(), |source| self.shared.endpoint_table.name(source));
                 format!(
@@ -104,9 +110,9 @@ impl Client {
     /// Queries every endpoint once. One consistent log suffices, so a lagging or faulty node cannot cause an error while a healthy
     /// one responds. The source of a rejected head counts only if no other node responds.
     async fn credible_log(&self, expected: &ExpectedHistory, end: Instant) -> Option<NodeLog> {
-        let query = |position| timeout_at(end, self.log_at(position, expected, end));
+        let query = |position| timeout_at(end, self.query_node_log(position, expected, end));
         let mut queries: FuturesUnordered<_> = (0..self.shared.endpoints.len()).map(query).collect();
-        let suspects = [expected.rejected.map(|rejected| rejected.source), expected.distrusted];
+        let suspects = [expected.rejected_head.map(|rejected_head| rejected_head.source), expected.distrusted_source];
         let rank = |log: &NodeLog| {
             let severity = match log.comparison {
                 Comparison::Consistent => 0,
@@ -126,13 +132,13 @@ impl Client {
         logs.into_iter().min_by_key(rank)
     }
 
-    async fn log_at(&self, position: usize, expected: &ExpectedHistory, end: Instant) -> Option<NodeLog> {
-        let node = self.reach(position, end).await.ok()?;
+    async fn query_node_log(&self, position: usize, expected: &ExpectedHistory, end: Instant) -> Option<NodeLog> {
+        let node = self.verified_node(position, end).await.ok()?;
         let request = wire::GetHeadRequest { consistency: Some(Consistency::Linearizable.into()) };
         let signed: SignedHead =
             convert::canonical("signed_head", &node.get_head(request).await.ok()?.signed_head).ok()?;
         let head = SeenHead { size: signed.head.size, log_root: signed.head.log_root };
-        let latest = Observation { head, source: self.table_index(position), at: Instant::now() };
+        let latest = Observation { head, source: self.table_index(position), observed_at: Instant::now() };
         Some(NodeLog { latest, comparison: expected.compare(&*node, head).await? })
     }
 }
@@ -140,18 +146,18 @@ impl Client {
 impl ExpectedHistory {
     /// Compares a node's log with the client's observations. Returns `None` if the node fails to respond.
     async fn compare(&self, node: &dyn LedgerApi, current: SeenHead) -> Option<Comparison> {
-        if let Some(confirmed) = self.confirmed
-            && lacks(node, current, confirmed).await?
+        if let Some(confirmed_head) = self.confirmed_head
+            && is_head_missing(node, current, confirmed_head).await?
         {
-            return Some(Comparison::MissingConfirmed { size: confirmed.size });
+            return Some(Comparison::MissingConfirmed { size: confirmed_head.size });
         }
-        for Observation { head, source, .. } in self.rejected.into_iter().chain(self.unchecked) {
-            if lacks(node, current, head).await? {
+        for Observation { head, source, .. } in self.rejected_head.into_iter().chain(self.unchecked_head) {
+            if is_head_missing(node, current, head).await? {
                 return Some(Comparison::MissingReported { size: head.size, source: Some(source) });
             }
         }
-        if current.size < self.acknowledged {
-            return Some(Comparison::MissingReported { size: self.acknowledged, source: None });
+        if current.size < self.acknowledged_size {
+            return Some(Comparison::MissingReported { size: self.acknowledged_size, source: None });
         }
         Some(Comparison::Consistent)
     }
@@ -160,27 +166,27 @@ impl ExpectedHistory {
 impl HeadState {
     /// Ends a successful check. A rejection that arrived during the check needs a check of its own.
     fn accept(&mut self, checked: &ExpectedHistory, current: Observation) {
-        if let Some(rejected) = checked.rejected {
-            self.rejected = None;
-            self.chosen.retain(|chosen| chosen.head != rejected.head);
+        if let Some(rejected_head) = checked.rejected_head {
+            self.rejected_head = None;
+            self.chosen_heads.retain(|chosen| chosen.head != rejected_head.head);
         }
-        if checked.unchecked.is_some() {
-            self.unchecked = None;
+        if checked.unchecked_head.is_some() {
+            self.unchecked_head = None;
         }
         self.latest = self.latest.filter(|latest| latest.head.size > current.head.size).or(Some(current));
     }
 
     /// Discards everything that a faulty node may have reported.
     fn restart_from(&mut self, current: Observation, faulty: Option<usize>) {
-        (self.latest, self.acknowledged) = (Some(current), current.head.size);
-        (self.rejected, self.unchecked) = (None, None);
-        self.chosen.clear();
+        (self.latest, self.acknowledged_size) = (Some(current), current.head.size);
+        (self.rejected_head, self.unchecked_head) = (None, None);
+        self.chosen_heads.clear();
         self.distrusted = faulty.map(|source| (source, Instant::now() + DISTRUST_DURATION)).or(self.distrusted);
     }
 }
 
 /// Whether the log that ends at `current` neither contains `earlier` nor has pruned it. Returns `None` if the node fails to respond.
-async fn lacks(node: &dyn LedgerApi, current: SeenHead, earlier: SeenHead) -> Option<bool> {
+async fn is_head_missing(node: &dyn LedgerApi, current: SeenHead, earlier: SeenHead) -> Option<bool> {
     let (old_size, new_size) = (earlier.size.get(), current.size.get());
     if old_size >= new_size {
         return Some(earlier != current);
@@ -190,7 +196,7 @@ async fn lacks(node: &dyn LedgerApi, current: SeenHead, earlier: SeenHead) -> Op
     }
     match node.get_consistency(wire::GetConsistencyRequest { old_size, new_size }).await {
         Ok(response) => {
-            let proof = read_consistency(&response).ok()?.hashes;
+            let proof = decode_consistency_proof(&response).ok()?.hashes;
             Some(verify_consistency(old_size, &earlier.log_root, new_size, &current.log_root, &proof).is_err())
         }
         Err(problem) => (problem.kind == ProblemKind::PositionUnavailable).then_some(false),

@@ -15,7 +15,7 @@ use super::super::funds::{Funds, Stock, is_paid_by, quantity_of, sum};
 use super::super::request::{PendingRequest, QueueKind};
 use super::super::selection::{Selection, Selector};
 use super::{Engine, HoldingsTask, MergePolicy, QueueId, RefreshMode, TransactionPurpose};
-use crate::connection::holdings::summable;
+use crate::connection::holdings::skip_overflowing;
 
 /// The number of other processes for which a full pool of parked positions is left unmerged.
 const OTHER_PROCESS_POOLS_MAX: usize = 8;
@@ -26,39 +26,39 @@ const PARKED_SURPLUS_MAX: usize = 512;
 impl Engine {
     /// Sends a merge or split transaction that carries no requests. `needed_by` is the queue whose first request is
     /// waiting for it, if any.
-    pub(super) fn launch_upkeep(&mut self, selection: Selection, needed_by: Option<QueueId>) {
+    pub(super) fn launch_maintenance(&mut self, selection: Selection, needed_by: Option<QueueId>) {
         let Some(asset) = selection.claim.first().map(|output| output.contract.asset()) else { return };
         // a single position needs no merging, and failed maintenance would fail again before the next refresh
-        if (selection.claim.len() > 1 || !selection.pieces.is_empty())
-            && !self.upkeep_suspended.contains(&asset)
-            && let Entry::Vacant(upkeep) = self.upkeep.entry(asset)
+        if (selection.claim.len() > 1 || !selection.split_outputs.is_empty())
+            && !self.maintenance_suspended.contains(&asset)
+            && let Entry::Vacant(entry) = self.maintenance.entry(asset)
         {
-            upkeep.insert(needed_by);
+            entry.insert(needed_by);
             self.launch(TransactionPurpose::Maintenance(asset), Vec::new(), selection);
         }
     }
 
     /// Handles the result of a maintenance transaction. If a request was waiting for it, restarts the request's
     /// timeout, schedules a retry, or fails the request with the cause.
-    pub(super) fn finish_upkeep(&mut self, asset: AssetType, result: &AttemptResult) {
-        let needs_asset = |id: &QueueId| self.first_needs(*id).iter().any(|(needed, _)| *needed == asset);
-        let needed_by = self.upkeep.get(&asset).copied().flatten().filter(needs_asset);
-        self.upkeep.remove(&asset);
+    pub(super) fn finish_maintenance(&mut self, asset: AssetType, result: &AttemptResult) {
+        let needs_asset = |id: &QueueId| self.first_request_needs(*id).iter().any(|(needed, _)| *needed == asset);
+        let needed_by = self.maintenance.get(&asset).copied().flatten().filter(needs_asset);
+        self.maintenance.remove(&asset);
         if matches!(result, AttemptResult::Committed { .. }) {
             if let Some(queue) = needed_by.and_then(|id| self.queues.get_mut(&id)) {
                 queue.last_progress_at = Some(Instant::now());
             }
             return;
         }
-        self.upkeep_suspended.insert(asset);
-        if self.awaits_pieces(&asset) {
-            self.split_failed(asset, result);
+        self.maintenance_suspended.insert(asset);
+        if self.awaits_split_outputs(&asset) {
+            self.handle_split_failure(asset, result);
         } else if let Some(id) = needed_by {
             self.refresh_soon();
             if let AttemptResult::Failed(fault) = result
                 && !may_succeed_later(fault)
             {
-                self.fail_first(id, fault.clone());
+                self.fail_first_request(id, fault.clone());
             }
         }
     }
@@ -69,30 +69,31 @@ impl Engine {
 
     /// Marks an asset's positions as possibly out of date, so that no request fails with insufficient funds until a new
     /// refresh completes.
-    pub(super) fn doubt(&mut self, asset: AssetType) {
-        self.uncertain.insert(asset, self.refreshes + 1);
+    pub(super) fn mark_stale(&mut self, asset: AssetType) {
+        self.stale_assets.insert(asset, self.refresh_count + 1);
     }
 
-    pub(super) fn doubt_needs(&mut self, item: &PendingRequest) {
-        item.needs.iter().for_each(|(asset, _)| self.doubt(*asset));
+    pub(super) fn mark_needed_assets_stale(&mut self, item: &PendingRequest) {
+        item.required_funds.iter().for_each(|(asset, _)| self.mark_stale(*asset));
     }
 
     /// Merges and rebalances these assets if necessary. Uses only free positions, so requests do not wait for it.
-    pub(super) fn run_upkeep(&mut self, assets: &BTreeSet<AssetType>) {
+    pub(super) fn run_maintenance(&mut self, assets: &BTreeSet<AssetType>) {
         for asset in assets {
             self.mark_dirty(*asset);
-            if !self.used.contains_key(asset)
-                || self.upkeep.contains_key(asset)
-                || self.upkeep_suspended.contains(asset)
+            if !self.used_assets.contains_key(asset)
+                || self.maintenance.contains_key(asset)
+                || self.maintenance_suspended.contains(asset)
             {
                 continue;
             }
             let selection = {
                 let mut funds = self.funds.lock();
-                self.upkeep_of(&funds, asset, &funds.stock(asset)).or_else(|| self.parked_surplus(&mut funds, asset))
+                self.plan_maintenance(&funds, asset, &funds.stock(asset))
+                    .or_else(|| self.parked_surplus(&mut funds, asset))
             };
             if let Some(selection) = selection {
-                self.launch_upkeep(selection, None);
+                self.launch_maintenance(selection, None);
             }
         }
     }
@@ -102,28 +103,29 @@ impl Engine {
         let surplus = funds
             .parked(asset)
             .len()
-            .saturating_sub(self.options.merging?.keep.saturating_mul(OTHER_PROCESS_POOLS_MAX));
+            .saturating_sub(self.options.merging?.retain_largest.saturating_mul(OTHER_PROCESS_POOLS_MAX));
         (surplus >= PARKED_SURPLUS_MAX).then(|| Selection {
-            claim: summable(funds.unpark_smallest(asset, surplus.min(self.limits.inputs_max))).collect(),
+            claim: skip_overflowing(funds.unpark_smallest(asset, surplus.min(self.limits.inputs_max))).collect(),
             ..Selection::default()
         })
     }
 
     /// Whether a queue's first request needs more than half of the party's balance of the asset. Such a request
     /// triggers its own merges, which do not count towards its timeout.
-    fn is_awaited(&self, asset: &AssetType, stock: &Stock) -> bool {
-        let mut needs = self.queues.keys().flat_map(|id| self.first_needs(*id));
+    fn has_large_waiting_request(&self, asset: &AssetType, stock: &Stock) -> bool {
+        let mut needs = self.queues.keys().flat_map(|id| self.first_request_needs(*id));
         !matches!(self.selector, Selector::Bookkeeping)
-            && needs.any(|(needed, wanted)| needed == asset && wanted.minor_units() > stock.total().minor_units() / 2)
+            && needs
+                .any(|(needed, required)| needed == asset && required.minor_units() > stock.total().minor_units() / 2)
     }
 
-    pub(super) fn upkeep_of(&self, funds: &Funds, asset: &AssetType, stock: &Stock) -> Option<Selection> {
-        if let Some(MergePolicy { at, keep }) = self.options.merging
-            && stock.free_positions >= at
-            && !self.awaits_pieces(asset)
-            && !self.is_awaited(asset, stock)
+    pub(super) fn plan_maintenance(&self, funds: &Funds, asset: &AssetType, stock: &Stock) -> Option<Selection> {
+        if let Some(MergePolicy { threshold, retain_largest }) = self.options.merging
+            && stock.free_positions >= threshold
+            && !self.awaits_split_outputs(asset)
+            && !self.has_large_waiting_request(asset, stock)
         {
-            let count = stock.free_positions.saturating_sub(keep).min(self.limits.inputs_max);
+            let count = stock.free_positions.saturating_sub(retain_largest).min(self.limits.inputs_max);
             let claim = funds.smallest(asset, count);
             if claim.len() <= count / 2 {
                 // most positions are too large to merge, so their number would stay above the threshold
@@ -136,7 +138,7 @@ impl Engine {
         match &self.selector {
             Selector::Sized(pool) => {
                 let remainder = self.queues.get(&(Some(*asset), QueueKind::Remainder));
-                let idle = remainder.is_none_or(|queue| queue.open == 0 && queue.waiting.is_empty());
+                let idle = remainder.is_none_or(|queue| queue.open_transactions == 0 && queue.waiting.is_empty());
                 if idle { pool.rebalance(funds, asset, self.limits.inputs_max) } else { None }
             }
             Selector::AllPositions | Selector::IgnoreClaims | Selector::Shards { .. } | Selector::Bookkeeping => None,
@@ -156,7 +158,7 @@ impl Engine {
         }
     }
 
-    pub(super) fn note_expiries(&mut self, outputs: &[LiveOutput]) {
+    pub(super) fn update_next_expiry(&mut self, outputs: &[LiveOutput]) {
         for output in outputs {
             if let Contract::Allocation(locked) = output.contract
                 && locked.payer == self.sender.party()
@@ -173,27 +175,27 @@ impl Engine {
         self.next_refresh_at = Instant::now() + self.options.refresh_every;
         self.funds.lock().begin_refresh();
         let sender = Arc::clone(&self.sender);
-        self.refreshes += 1;
+        self.refresh_count += 1;
         // the refresh recomputes the next expiry from all existing allocations
         (self.has_skipped_refresh, self.next_expiry) = (false, None);
         self.refresh_started_at = Instant::now();
-        self.refresh = Some(seams::tasks::spawn(async move { sender.read_ledger().await }));
+        self.refresh = Some(seams::tasks::spawn(async move { sender.read_unspent_outputs().await }));
     }
 
-    pub(super) fn finish_refresh(&mut self, live: Result<Vec<LiveOutput>, Problem>) {
+    pub(super) fn finish_refresh(&mut self, unspent: Result<Vec<LiveOutput>, Problem>) {
         self.refresh = None;
         self.resume_deferred();
-        match live {
-            Ok(live) => {
+        match unspent {
+            Ok(unspent) => {
                 self.holdings_as_of = self.refresh_started_at;
-                self.uncertain.retain(|_, refresh| *refresh > self.refreshes);
+                self.stale_assets.retain(|_, refresh| *refresh > self.refresh_count);
                 self.refresh_error = None;
-                self.apply_holdings(&live);
+                self.apply_holdings(&unspent);
             }
             Err(problem) => {
                 tracing::debug!(%problem, "the party's outputs could not be read");
                 self.funds.lock().abandon_refresh();
-                if crate::connection::policy::has_retired_keys(&problem) {
+                if crate::connection::policy::is_retired_keys_error(&problem) {
                     // waiting does not help, so the requests that need this read fail now
                     self.mark_all_dirty();
                 }
@@ -203,27 +205,27 @@ impl Engine {
         }
     }
 
-    pub(super) fn return_expired(&mut self, expired: Vec<LiveOutput>) {
-        self.returning.extend(expired.iter().map(|output| (output.id, output.contract.asset())));
+    pub(super) fn refund_expired(&mut self, expired: Vec<LiveOutput>) {
+        self.refunds_in_flight.extend(expired.iter().map(|output| (output.id, output.contract.asset())));
         self.spawn_attempt(TransactionPurpose::Refund, TransactionDraft { expired, ..TransactionDraft::default() });
     }
 
     /// Applies the holdings that were read from the ledger, and refunds expired allocations.
-    pub(super) fn apply_holdings(&mut self, live: &[LiveOutput]) {
-        self.funds.lock().end_refresh(live);
-        self.end_parking();
-        self.note_expiries(live);
-        self.upkeep_suspended.clear();
-        let mut expired = self.sender.expired_of(live);
+    pub(super) fn apply_holdings(&mut self, unspent: &[LiveOutput]) {
+        self.funds.lock().end_refresh(unspent);
+        self.unpark_idle_assets();
+        self.update_next_expiry(unspent);
+        self.maintenance_suspended.clear();
+        let mut expired = self.sender.expired_allocations(unspent);
         let party = self.sender.party();
-        expired.retain(|output| is_paid_by(output, &party) || self.used.contains_key(&output.contract.asset()));
-        expired.retain(|output| !self.returning.contains_key(&output.id));
-        for refund in self.sender.refunds_of(expired) {
-            self.return_expired(refund);
+        expired.retain(|output| is_paid_by(output, &party) || self.used_assets.contains_key(&output.contract.asset()));
+        expired.retain(|output| !self.refunds_in_flight.contains_key(&output.id));
+        for refund in self.sender.group_refunds(expired) {
+            self.refund_expired(refund);
         }
         self.mark_all_dirty();
-        let assets = self.used.keys().copied().collect();
-        self.run_upkeep(&assets);
+        let assets = self.used_assets.keys().copied().collect();
+        self.run_maintenance(&assets);
     }
 }
 

@@ -7,8 +7,10 @@ use tokio::time::Instant;
 
 use super::super::funds::Stock;
 use super::super::request::{PendingRequest, QueueKind, Unsettled};
-use super::super::selection::{Demand, NotSelected, Selection, Selector, TransactionLimits, exact, positions_to_merge};
-use super::{Engine, QueueId, REMAINDER_BATCH_SIZE, RequestQueue, TransactionPurpose, count};
+use super::super::selection::{
+    Demand, NotSelected, Selection, Selector, TransactionLimits, positions_to_merge, select_exact,
+};
+use super::{Engine, QueueId, REMAINDER_BATCH_SIZE, RequestQueue, TransactionPurpose, to_u64};
 use crate::transaction::faults::Shortage;
 
 /// The number of waiting requests that are scanned for requests with the same parties: about 40 for each of 100
@@ -19,13 +21,13 @@ impl Engine {
     /// Returns a request's queue, and marks the queue for dispatch.
     pub(super) fn dirty_queue(&mut self, item: &PendingRequest) -> &mut RequestQueue {
         let id = self.queue_id(item);
-        self.dirty.insert(id);
+        self.dirty_queues.insert(id);
         self.queues.entry(id).or_default()
     }
 
     pub(super) fn queue_id(&self, item: &PendingRequest) -> QueueId {
         (
-            if self.options.by_asset || item.queue == QueueKind::Reservations { item.asset() } else { None },
+            if self.options.queue_per_asset || item.queue == QueueKind::Reservations { item.asset() } else { None },
             item.queue,
         )
     }
@@ -33,19 +35,19 @@ impl Engine {
     /// Marks for dispatch every queue that may be waiting for `asset`, after positions of it were created, spent or
     /// released.
     pub(super) fn mark_dirty(&mut self, asset: AssetType) {
-        let key = self.options.by_asset.then_some(asset);
+        let key = self.options.queue_per_asset.then_some(asset);
         let ids = [(key, QueueKind::Remainder), (key, QueueKind::Main), (Some(asset), QueueKind::Reservations)];
-        self.dirty.extend(ids.into_iter().filter(|id| self.queues.contains_key(id)));
+        self.dirty_queues.extend(ids.into_iter().filter(|id| self.queues.contains_key(id)));
         let first = |id: &QueueId| self.queues.get(id).and_then(|queue| queue.waiting.front());
-        let needs_it = |first: &PendingRequest| first.needs.iter().any(|(needed, _)| *needed == asset);
+        let needs_it = |first: &PendingRequest| first.required_funds.iter().any(|(needed, _)| *needed == asset);
         let (woken, others) = self.blocked_multi_asset.iter().partition(|id| first(id).is_none_or(needs_it));
         self.blocked_multi_asset = others;
         let mut woken: BTreeSet<QueueId> = woken;
-        self.dirty.append(&mut woken);
+        self.dirty_queues.append(&mut woken);
     }
 
     pub(super) fn mark_all_dirty(&mut self) {
-        self.dirty.extend(self.queues.keys().copied());
+        self.dirty_queues.extend(self.queues.keys().copied());
     }
 
     /// Sends all transactions that can be sent. Returns when something is due next.
@@ -61,12 +63,12 @@ impl Engine {
             if let Some(queue) = self.queues.get_mut(&id) {
                 queue.due = None;
             }
-            self.dirty.insert(id);
+            self.dirty_queues.insert(id);
         }
-        while !self.dirty.is_empty() {
-            let mut ids: Vec<QueueId> = std::mem::take(&mut self.dirty).into_iter().collect();
+        while !self.dirty_queues.is_empty() {
+            let mut ids: Vec<QueueId> = std::mem::take(&mut self.dirty_queues).into_iter().collect();
             // the oldest request chooses first
-            ids.sort_by_cached_key(|id| self.age(*id));
+            ids.sort_by_cached_key(|id| self.arrival_order(*id));
             for id in ids {
                 let due = self.dispatch_queue(id, now, accepting);
                 self.schedule(id, due);
@@ -85,7 +87,7 @@ impl Engine {
         if !queue.waiting.is_empty() {
             queue.due = Some(due);
             self.timers.insert((due, id));
-        } else if queue.open == 0 {
+        } else if queue.open_transactions == 0 {
             self.queues.remove(&id);
         }
     }
@@ -96,14 +98,15 @@ impl Engine {
             let Some(queue) = self.queues.get_mut(&id) else { return next_refresh };
             let open_max = if id.1 == QueueKind::Remainder { 1 } else { self.window.limit() };
             // rebalancing uses the remainder, too
-            let rebalanced = id.1 == QueueKind::Remainder && id.0.is_some_and(|asset| self.upkeep.contains_key(&asset));
-            queue.is_blocked = queue.open >= open_max || rebalanced;
+            let rebalanced =
+                id.1 == QueueKind::Remainder && id.0.is_some_and(|asset| self.maintenance.contains_key(&asset));
+            queue.is_blocked = queue.open_transactions >= open_max || rebalanced;
             if queue.is_blocked {
                 return next_refresh;
             }
             let Some(queue) = self.queues.get(&id) else { return next_refresh };
             let Some(first) = queue.waiting.front() else { return next_refresh };
-            let is_multi_asset = first.needs.len() > 1;
+            let is_multi_asset = first.required_funds.len() > 1;
             if self.must_yield(id, first) {
                 if is_multi_asset {
                     self.blocked_multi_asset.insert(id);
@@ -113,11 +116,11 @@ impl Engine {
                     queue.last_progress_at = Some(now);
                 }
                 // otherwise two requests that each have priority for an asset could deadlock
-                self.release_reservations(id);
+                self.release_asset_priority(id);
                 return next_refresh;
             }
-            let lingers_until =
-                first.arrived + self.window.linger(self.options.linger, queue.open, queue.waiting.len(), now);
+            let lingers_until = first.arrived_at
+                + self.window.linger(self.options.linger, queue.open_transactions, queue.waiting.len(), now);
             let full = queue.waiting.len() >= self.batch_max(id).min(first.batch_max) || first.retries > 0;
             if !full && accepting && now < lingers_until {
                 return lingers_until;
@@ -126,19 +129,22 @@ impl Engine {
                 continue;
             }
             if id.1 != QueueKind::Reservations && self.sender.client.separates_counterparties() {
-                self.gather(id);
+                self.group_by_parties(id);
             }
-            let selection =
-                if id.1 == QueueKind::Reservations { self.lend(id).map(|()| None) } else { self.select(id).map(Some) };
-            if selection == Err(NotSelected::Wait) && self.defer_first(id, now) {
+            let selection = if id.1 == QueueKind::Reservations {
+                self.reserve_funds(id).map(|()| None)
+            } else {
+                self.select(id).map(Some)
+            };
+            if selection == Err(NotSelected::Wait) && self.defer_first_request(id, now) {
                 continue;
             }
             // no other queue takes the positions that the main queue of a sized pool waits for
             let may_starve = is_multi_asset || id.1 != QueueKind::Main || !matches!(self.selector, Selector::Sized(_));
             if selection == Err(NotSelected::Wait) && may_starve {
-                self.reserve(id);
+                self.take_asset_priority(id);
             } else {
-                self.release_reservations(id);
+                self.release_asset_priority(id);
             }
             match selection {
                 Ok(Some(selection)) => self.launch_requests(id, selection),
@@ -150,9 +156,11 @@ impl Engine {
                     if let NotSelected::Split { asset, amount, items } = blocked {
                         self.launch_split(id, asset, amount, items);
                     } else if let NotSelected::Merge(merge) = blocked {
-                        self.launch_upkeep(merge, Some(id));
+                        self.launch_maintenance(merge, Some(id));
                     } else {
-                        self.first_needs(id).iter().for_each(|(asset, _)| self.funds.lock().miss_spare(asset));
+                        self.first_request_needs(id)
+                            .iter()
+                            .for_each(|(asset, _)| self.funds.lock().request_spare_replacement(asset));
                     }
                     if let Some(due) = self.wait_or_time_out(id, now) {
                         if let Some(queue) = self.queues.get_mut(&id) {
@@ -178,44 +186,47 @@ impl Engine {
     }
 
     /// The funds that the first request of a queue needs.
-    pub(super) fn first_needs(&self, id: QueueId) -> &[(AssetType, Quantity)] {
-        self.queues.get(&id).and_then(|queue| queue.waiting.front()).map_or(&[], |first| &first.needs)
+    pub(super) fn first_request_needs(&self, id: QueueId) -> &[(AssetType, Quantity)] {
+        self.queues.get(&id).and_then(|queue| queue.waiting.front()).map_or(&[], |first| &first.required_funds)
     }
 
     /// Returns a sort key that orders queues by the arrival of their first request, oldest first.
-    pub(super) fn age(&self, id: QueueId) -> Option<(Instant, QueueId)> {
-        self.queues.get(&id)?.waiting.front().map(|first| (first.arrived, id))
+    pub(super) fn arrival_order(&self, id: QueueId) -> Option<(Instant, QueueId)> {
+        self.queues.get(&id)?.waiting.front().map(|first| (first.arrived_at, id))
     }
 
     /// Whether an older request in another queue has priority for an asset that this request needs.
     pub(super) fn must_yield(&self, id: QueueId, item: &PendingRequest) -> bool {
-        let is_older = |holder: QueueId| holder != id && self.age(holder).is_some_and(|age| age < (item.arrived, id));
-        item.needs.iter().any(|(asset, _)| self.reservations.get(asset).is_some_and(|holder| is_older(*holder)))
+        let is_older =
+            |holder: QueueId| holder != id && self.arrival_order(holder).is_some_and(|age| age < (item.arrived_at, id));
+        item.required_funds
+            .iter()
+            .any(|(asset, _)| self.asset_priority.get(asset).is_some_and(|holder| is_older(*holder)))
     }
 
     /// Gives a queue's first request priority for the assets in which it has insufficient free funds. The queue retains
     /// any priority that it already has, and other assets are unaffected.
-    pub(super) fn reserve(&mut self, id: QueueId) {
+    pub(super) fn take_asset_priority(&mut self, id: QueueId) {
         let Some(first) = self.queues.get(&id).and_then(|queue| queue.waiting.front()) else { return };
         let short: Vec<AssetType> = {
             let funds = self.funds.lock();
-            let is_short = |(asset, wanted): &&(AssetType, Quantity)| funds.stock(asset).free < *wanted;
-            first.needs.iter().filter(is_short).map(|(asset, _)| *asset).collect()
+            let is_short = |(asset, required): &&(AssetType, Quantity)| funds.stock(asset).free < *required;
+            first.required_funds.iter().filter(is_short).map(|(asset, _)| *asset).collect()
         };
         for asset in short {
             // this request did not have to yield, so the previous holder's first request is newer
-            if let Some(holder) = self.reservations.insert(asset, id).filter(|holder| *holder != id) {
-                self.dirty.insert(holder);
+            if let Some(holder) = self.asset_priority.insert(asset, id).filter(|holder| *holder != id) {
+                self.dirty_queues.insert(holder);
             }
         }
     }
 
     /// Releases a queue's priority for all assets.
-    pub(super) fn release_reservations(&mut self, id: QueueId) {
-        let reserved = self.reservations.iter().filter(|(_, holder)| **holder == id);
+    pub(super) fn release_asset_priority(&mut self, id: QueueId) {
+        let reserved = self.asset_priority.iter().filter(|(_, holder)| **holder == id);
         let reserved: Vec<AssetType> = reserved.map(|(asset, _)| *asset).collect();
         for asset in reserved {
-            self.reservations.remove(&asset);
+            self.asset_priority.remove(&asset);
             self.mark_dirty(asset);
         }
     }
@@ -231,27 +242,28 @@ impl Engine {
     /// party may have received funds. Also waits for refunds that are in flight. If it is too early to fail the
     /// request, returns when to check again.
     pub(super) fn fail_first_after_refresh(&mut self, id: QueueId, now: Instant, fault: Unsettled) -> Option<Instant> {
-        let arrived = self.queues.get(&id)?.waiting.front()?.arrived;
-        let needs = self.first_needs(id);
-        let is_read =
-            self.holdings_as_of >= arrived && !needs.iter().any(|(asset, _)| self.uncertain.contains_key(asset));
-        let is_returning = self.returning.values().any(|returned| needs.iter().any(|(asset, _)| asset == returned));
-        if is_read && self.adopt(id) {
+        let arrived = self.queues.get(&id)?.waiting.front()?.arrived_at;
+        let needs = self.first_request_needs(id);
+        let is_refreshed =
+            self.holdings_as_of >= arrived && !needs.iter().any(|(asset, _)| self.stale_assets.contains_key(asset));
+        let is_refunding =
+            self.refunds_in_flight.values().any(|returned| needs.iter().any(|(asset, _)| asset == returned));
+        if is_refreshed && self.unpark_for_first_request(id) {
             return None;
         }
-        if is_read && !is_returning {
-            self.fail_first(id, fault);
+        if is_refreshed && !is_refunding {
+            self.fail_first_request(id, fault);
             return None;
         }
         let until = self.funds_deadline(id)?;
         let is_error_recent = self.refresh.is_none() && self.refresh_started_at >= arrived;
         if let Some(problem) = self.refresh_error.clone()
-            && (now >= until || (is_error_recent && crate::connection::policy::has_retired_keys(&problem)))
+            && (now >= until || (is_error_recent && crate::connection::policy::is_retired_keys_error(&problem)))
         {
-            self.fail_first(id, Unsettled::Refused(problem));
+            self.fail_first_request(id, Unsettled::Refused(problem));
             return None;
         }
-        if !is_read {
+        if !is_refreshed {
             self.begin_refresh();
         }
         Some(if now < until { until.min(self.next_refresh_at) } else { self.next_refresh_at })
@@ -264,27 +276,29 @@ impl Engine {
 
     pub(super) fn waiting_since(&self, id: QueueId) -> Option<Instant> {
         let queue = self.queues.get(&id)?;
-        queue.last_progress_at.max(Some(queue.waiting.front()?.arrived))
+        queue.last_progress_at.max(Some(queue.waiting.front()?.arrived_at))
     }
 
     /// Moves requests with the same parties as the first request directly behind it, preserving their order. They
     /// overtake other requests only if the free funds cover all of them, so that no older request fails as a result.
-    fn gather(&mut self, id: QueueId) {
+    fn group_by_parties(&mut self, id: QueueId) {
         let batch_max = self.batch_max(id);
         let Some(RequestQueue { waiting, .. }) = self.queues.get_mut(&id) else { return };
         let Some(first) = waiting.front() else { return };
         let (funds, mut left) = (self.funds.lock(), BTreeMap::new());
-        let mut is_paid = |(asset, wanted): &(AssetType, Quantity)| {
+        let mut is_paid = |(asset, required): &(AssetType, Quantity)| {
             let left = left.entry(*asset).or_insert_with(|| funds.stock(asset).free);
-            *left = left.checked_sub(*wanted).unwrap_or(Quantity::new(i128::MIN));
+            *left = left.checked_sub(*required).unwrap_or(Quantity::new(i128::MIN));
             !left.is_negative() || matches!(self.selector, Selector::Bookkeeping)
         };
-        let paid = waiting.iter().take(LOOKAHEAD_REQUESTS_MAX).take_while(|item| item.needs.iter().all(&mut is_paid));
-        let alike = paid.enumerate().filter(|(_, item)| item.request.terms().has_parties_of(first.request.terms()));
-        let places: Vec<usize> = alike.map(|(place, _)| place).take(batch_max).collect();
-        let Some(end) = places.last().map(|last| last + 1).filter(|end| *end > places.len()) else { return };
+        let paid =
+            waiting.iter().take(LOOKAHEAD_REQUESTS_MAX).take_while(|item| item.required_funds.iter().all(&mut is_paid));
+        let same_parties =
+            paid.enumerate().filter(|(_, item)| item.request.terms().has_parties_of(first.request.terms()));
+        let indices: Vec<usize> = same_parties.map(|(index, _)| index).take(batch_max).collect();
+        let Some(end) = indices.last().map(|last| last + 1).filter(|end| *end > indices.len()) else { return };
         let (gathered, overtaken): (Vec<_>, Vec<_>) =
-            waiting.drain(..end).enumerate().partition(|(place, _)| places.binary_search(place).is_ok());
+            waiting.drain(..end).enumerate().partition(|(index, _)| indices.binary_search(index).is_ok());
         gathered.into_iter().chain(overtaken).rev().for_each(|(_, item)| waiting.push_front(item));
     }
 
@@ -311,22 +325,22 @@ impl Engine {
         let allocations: usize = items.iter().map(|item| item.request.allocations().count()).sum();
         let bounds = TransactionLimits { items_max, inputs_max: self.limits.inputs_max.saturating_sub(allocations) };
         let funds = self.funds.lock();
-        let demands: Vec<Demand<'_>> = items.iter().map(|item| Demand { needs: &item.needs }).collect();
+        let demands: Vec<Demand<'_>> = items.iter().map(|item| Demand { needs: &item.required_funds }).collect();
         if self.conceals_balance() {
-            return exact(&funds, &demands, bounds);
+            return select_exact(&funds, &demands, bounds);
         }
         let mut selection = self.selector.select(&funds, id.1, &demands, bounds, self.sender.client.entropy())?;
-        let together = items.iter().take(selection.items);
+        let selected_items = items.iter().take(selection.request_count);
         // do not add unneeded inputs after a lost race, or reveal them to a counterparty
         let may_merge = |item: &&PendingRequest| {
             // the proceeds are added to the merged positions, and the sum must not overflow
             item.retries == 0
                 && item.request.terms().legs.iter().all(|leg| leg.quantity.checked_add(leg.quantity).is_some())
         };
-        if matches!(self.selector, Selector::AllPositions) && !separates && together.clone().all(may_merge) {
+        if matches!(self.selector, Selector::AllPositions) && !separates && selected_items.clone().all(may_merge) {
             let party = self.sender.party();
-            let received = together.flat_map(|item| item.request.assets_received_by(&party));
-            let received = received.filter(|asset| !self.reservations.contains_key(asset)).collect();
+            let received = selected_items.flat_map(|item| item.request.assets_received_by(&party));
+            let received = received.filter(|asset| !self.asset_priority.contains_key(asset)).collect();
             selection.claim.extend(positions_to_merge(&funds, &received, &selection, bounds));
         }
         Ok(selection)
@@ -334,11 +348,12 @@ impl Engine {
 
     pub(super) fn launch_requests(&mut self, id: QueueId, mut selection: Selection) {
         let Some(queue) = self.queues.get_mut(&id) else { return };
-        let items: Vec<PendingRequest> = queue.waiting.drain(..selection.items.min(queue.waiting.len())).collect();
-        queue.open += 1;
+        let items: Vec<PendingRequest> =
+            queue.waiting.drain(..selection.request_count.min(queue.waiting.len())).collect();
+        queue.open_transactions += 1;
         queue.last_progress_at = Some(Instant::now());
         if id.1 == QueueKind::Remainder {
-            self.sender.metrics.lock().on_remainder += count(items.len());
+            self.sender.metrics.lock().on_remainder += to_u64(items.len());
         }
         self.split_for_spare(&items, &mut selection);
         self.launch(TransactionPurpose::Requests(id), items, selection);
@@ -347,16 +362,16 @@ impl Engine {
     /// Lets the first request wait for claimed positions, or fails it if its deadline has passed. Returns when to check
     /// again.
     pub(super) fn wait_or_time_out(&mut self, id: QueueId, now: Instant) -> Option<Instant> {
-        if let Some(at) = self.adoption_time(id) {
-            return (now < at || !self.adopt(id)).then_some(at);
+        if let Some(at) = self.unpark_time(id) {
+            return (now < at || !self.unpark_for_first_request(id)).then_some(at);
         }
         let until = self.funds_deadline(id)?;
         let first = self.queues.get(&id)?.waiting.front()?;
         if now < until {
             return Some(until.min(self.next_refresh_at));
         }
-        let mut upkeep = first.needs.iter().filter_map(|(asset, _)| self.upkeep.get(asset));
-        if upkeep.any(|needed_by| needed_by.is_some() || self.pays_exactly(id)) {
+        let mut maintenance = first.required_funds.iter().filter_map(|(asset, _)| self.maintenance.get(asset));
+        if maintenance.any(|needed_by| needed_by.is_some() || self.pays_without_change(id)) {
             // the request is waiting for a merge or split to finish, not for funds
             return Some(self.next_refresh_at);
         }
@@ -369,32 +384,33 @@ impl Engine {
                 let Stock { free, claimed, allocated, .. } = stock;
                 Shortage::Locked { wanted: first.size(), free, claimed, allocated }
             };
-            funds.shortage_of(&first.needs, inputs_max).unwrap_or_else(locked)
+            funds.shortage_of(&first.required_funds, inputs_max).unwrap_or_else(locked)
         };
-        self.fail_first(id, Unsettled::Shortage(shortage));
+        self.fail_first_request(id, Unsettled::Shortage(shortage));
         None
     }
 
     /// Fails the requests in the next batch whose proposals have expired, and returns whether there were any. Otherwise
     /// the ledger would reject the whole transaction once for each expired proposal.
     pub(super) fn fail_expired(&mut self, id: QueueId) -> bool {
-        let (time_lower_bound, together) = (self.sender.client.time_lower_bound(), self.batch_max(id));
+        let (time_lower_bound, batch_max) = (self.sender.client.time_lower_bound(), self.batch_max(id));
         let Some(queue) = self.queues.get_mut(&id) else { return false };
-        let next = queue.waiting.iter().take(together).enumerate();
-        let expired = next.filter_map(|(position, item)| Some((position, item.request.expired_at(time_lower_bound)?)));
+        let next = queue.waiting.iter().take(batch_max).enumerate();
+        let expired =
+            next.filter_map(|(position, item)| Some((position, item.request.expiry_rejection(time_lower_bound)?)));
         let expired: Vec<(usize, Rejection)> = expired.collect();
         if expired.is_empty() {
             return false;
         }
         let remove = |(position, rejection)| Some((queue.waiting.remove(position)?, rejection));
         let failed: Vec<(PendingRequest, Rejection)> = expired.into_iter().rev().filter_map(remove).collect();
-        self.release_reservations(id);
+        self.release_asset_priority(id);
         failed.into_iter().rev().for_each(|(item, rejection)| self.fail(item, Unsettled::Rejected(rejection)));
         true
     }
 
-    pub(super) fn fail_first(&mut self, id: QueueId, fault: Unsettled) {
-        self.release_reservations(id);
+    pub(super) fn fail_first_request(&mut self, id: QueueId, fault: Unsettled) {
+        self.release_asset_priority(id);
         if let Some(item) = self.queues.get_mut(&id).and_then(|queue| queue.waiting.pop_front()) {
             self.fail(item, fault);
         }
@@ -402,8 +418,8 @@ impl Engine {
 
     pub(super) fn fail(&self, item: PendingRequest, fault: Unsettled) {
         // the holder of a reservation updates the metrics for its own swaps
-        self.sender.metrics.lock().failed += u64::from(item.loan().is_none());
-        item.respond(fault);
+        self.sender.metrics.lock().failed += u64::from(item.reservation_request().is_none());
+        item.respond_failed(fault);
     }
 
     pub(super) fn move_to_remainder(&mut self, id: QueueId) {

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::super::attempt::TransactionDraft;
 use super::super::request::PendingRequest;
 use super::super::reservation::{ClaimMode, FundsReservation, RequiredFunds, ReservationRequest};
-use super::super::selection::{Demand, NotSelected, Selection, TransactionLimits, exact};
+use super::super::selection::{Demand, NotSelected, Selection, TransactionLimits, select_exact};
 use super::{Engine, QueueId, TransactionPurpose};
 
 /// A reservation covers no further assets once it has this many split outputs, so that the reservations of all parties
@@ -21,10 +21,11 @@ const SPLIT_OUTPUTS_MAX: usize = 128;
 
 impl Engine {
     /// Reserves funds for the first request in a reservation queue.
-    pub(super) fn lend(&mut self, id: QueueId) -> Result<(), NotSelected> {
+    pub(super) fn reserve_funds(&mut self, id: QueueId) -> Result<(), NotSelected> {
         let first = self.queues.get(&id).and_then(|queue| queue.waiting.front());
-        let Some((request, parties)) = first.and_then(PendingRequest::loan) else { return Ok(()) };
-        let (Selection { claim, grants, pieces, .. }, covered) = self.select_loan(id, request, parties)?;
+        let Some((request, parties)) = first.and_then(PendingRequest::reservation_request) else { return Ok(()) };
+        let (Selection { claim, grants, split_outputs, .. }, covered) =
+            self.select_reservation(id, request, parties)?;
         let is_offer = request.claim != ClaimMode::Any;
         let Some(queue) = self.queues.get_mut(&id) else { return Ok(()) };
         queue.last_progress_at = Some(Instant::now());
@@ -36,15 +37,16 @@ impl Engine {
         let mut draft =
             TransactionDraft { is_offer, claim: claim.clone(), grants: grants.clone(), ..TransactionDraft::default() };
         let (end, ended) = oneshot::channel();
-        first.lend(FundsReservation {
-            funds: TransactionDraft { claim, grants, pieces, ..TransactionDraft::default() },
-            covered,
-            end,
+        first.grant_reservation(FundsReservation {
+            funds: TransactionDraft { claim, grants, split_outputs, ..TransactionDraft::default() },
+            covered_swaps: covered,
+            result_sender: end,
         });
         let open = async move {
-            let (result, taken_in) =
-                ended.await.map_or((FundsReservation::UNUSED, None), |(result, taken_in)| (result, Some(taken_in)));
-            draft.taken_in = taken_in;
+            let (result, applied_signal) = ended
+                .await
+                .map_or((FundsReservation::UNUSED, None), |(result, applied_signal)| (result, Some(applied_signal)));
+            draft.applied_signal = applied_signal;
             (TransactionPurpose::Reservation, draft, result, Duration::ZERO)
         };
         self.in_flight.push(open.boxed());
@@ -53,7 +55,7 @@ impl Engine {
 
     /// Selects funds for the first swap, and for as many other swaps as the free funds cover. Returns the selection and
     /// the indices of the covered swaps.
-    fn select_loan(
+    fn select_reservation(
         &self,
         id: QueueId,
         ReservationRequest { swaps, claim, .. }: &ReservationRequest,
@@ -61,19 +63,21 @@ impl Engine {
     ) -> Result<(Selection, Vec<usize>), NotSelected> {
         let inputs_max = self.limits.inputs_max / parties.max(1);
         let funds = self.funds.lock();
-        let (mut loan, mut covered, mut used) = (Selection::default(), Vec::new(), BTreeSet::new());
-        for places in by_asset(swaps) {
+        let (mut reservation, mut covered, mut used) = (Selection::default(), Vec::new(), BTreeSet::new());
+        for indices in group_by_asset(swaps) {
             let is_first = covered.is_empty();
             let demands: Vec<Demand<'_>> =
-                places.iter().filter_map(|place| swaps.get(*place)).map(|needs| Demand { needs }).collect();
+                indices.iter().filter_map(|index| swaps.get(*index)).map(|needs| Demand { needs }).collect();
             if demands.iter().all(|demand| demand.needs.is_empty()) {
-                covered.extend(places);
+                covered.extend(indices);
                 continue;
             }
-            let bounds =
-                TransactionLimits { items_max: demands.len(), inputs_max: inputs_max.saturating_sub(loan.claim.len()) };
-            let selected = if self.pays_exactly(id) {
-                match exact(&funds, &demands, bounds) {
+            let bounds = TransactionLimits {
+                items_max: demands.len(),
+                inputs_max: inputs_max.saturating_sub(reservation.claim.len()),
+            };
+            let selected = if self.pays_without_change(id) {
+                match select_exact(&funds, &demands, bounds) {
                     Err(split @ NotSelected::Split { asset, amount, .. })
                         if *claim == ClaimMode::Shard && demands[0].needs.len() == 1 =>
                     {
@@ -82,7 +86,7 @@ impl Engine {
                     selected => selected,
                 }
             } else {
-                self.selector.select_for_loan(&funds, &demands, bounds, self.sender.client.entropy())
+                self.selector.select_for_reservation(&funds, &demands, bounds, self.sender.client.entropy())
             };
             let selection = match selected {
                 Ok(selection) => selection,
@@ -91,29 +95,29 @@ impl Engine {
             };
             let assets: BTreeSet<AssetType> =
                 selection.claim.iter().chain(&selection.grants).map(|output| output.contract.asset()).collect();
-            let is_reserved = |asset| self.reservations.get(asset).is_some_and(|holder| *holder != id);
+            let is_reserved = |asset| self.asset_priority.get(asset).is_some_and(|holder| *holder != id);
             let fits = selection.claim.len() <= bounds.inputs_max
-                && loan.pieces.len() + selection.pieces.len() <= SPLIT_OUTPUTS_MAX
-                && loan.grants.len() + selection.grants.len() <= self.limits.references_max / parties.max(1);
+                && reservation.split_outputs.len() + selection.split_outputs.len() <= SPLIT_OUTPUTS_MAX
+                && reservation.grants.len() + selection.grants.len() <= self.limits.references_max / parties.max(1);
             if is_first || fits && used.is_disjoint(&assets) && !assets.iter().any(is_reserved) {
                 used.extend(assets);
-                covered.extend(places.into_iter().take(selection.items));
-                loan.claim.extend(selection.claim);
-                loan.grants.extend(selection.grants);
-                loan.pieces.extend(selection.pieces);
+                covered.extend(indices.into_iter().take(selection.request_count));
+                reservation.claim.extend(selection.claim);
+                reservation.grants.extend(selection.grants);
+                reservation.split_outputs.extend(selection.split_outputs);
             }
         }
         covered.sort_unstable();
-        Ok((loan, covered))
+        Ok((reservation, covered))
     }
 }
 
 /// Groups the indices of the swaps by their first asset and by whether they need other assets. The first swap's group
 /// comes first.
-fn by_asset(swaps: &[RequiredFunds]) -> Vec<Vec<usize>> {
+fn group_by_asset(swaps: &[RequiredFunds]) -> Vec<Vec<usize>> {
     let mut groups = BTreeMap::<_, Vec<usize>>::new();
-    for (place, needs) in swaps.iter().enumerate() {
-        groups.entry((needs.first().map(|(asset, _)| asset), needs.len() > 1)).or_default().push(place);
+    for (index, needs) in swaps.iter().enumerate() {
+        groups.entry((needs.first().map(|(asset, _)| asset), needs.len() > 1)).or_default().push(index);
     }
     let mut groups: Vec<Vec<usize>> = groups.into_values().collect();
     groups.sort_unstable();

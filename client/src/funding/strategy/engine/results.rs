@@ -8,10 +8,10 @@ use ledger::view::LiveOutput;
 use ledger::{AssetType, OutputId, Rejection};
 use tokio::time::{Instant, sleep};
 
-use super::super::attempt::{AttemptResult, TransactionDraft, may_succeed_later, returnable};
+use super::super::attempt::{AttemptResult, TransactionDraft, may_succeed_later, still_refundable};
 use super::super::request::{PendingRequest, Request, Unsettled};
-use super::{Engine, TransactionPurpose, count};
-use crate::transaction::outcome::lost_input;
+use super::{Engine, TransactionPurpose, to_u64};
+use crate::transaction::outcome::spent_input;
 
 impl Engine {
     pub(super) fn finish(
@@ -24,35 +24,35 @@ impl Engine {
         if let TransactionPurpose::Requests(id) = purpose
             && let Some(queue) = self.queues.get_mut(&id)
         {
-            queue.open -= 1;
+            queue.open_transactions -= 1;
             queue.last_progress_at = Some(Instant::now());
-            self.dirty.insert(id);
+            self.dirty_queues.insert(id);
         }
         let mut touched: BTreeSet<AssetType> = draft.claim.iter().map(|output| output.contract.asset()).collect();
         if let TransactionPurpose::Maintenance(asset) = purpose {
-            self.finish_upkeep(asset, &result);
+            self.finish_maintenance(asset, &result);
         }
         if draft.is_offer {
             self.end_offer(&draft.claim);
         }
         for allocation in &draft.expired {
-            self.returning.remove(&allocation.id);
+            self.refunds_in_flight.remove(&allocation.id);
             touched.insert(allocation.contract.asset());
         }
         if let AttemptResult::Failed(Unsettled::Rejected(rejection)) = &result {
-            if lost_input(rejection).is_some() {
+            if spent_input(rejection).is_some() {
                 // another process has refunded an allocation, creating a position that this engine does not know
-                draft.expired.iter().for_each(|allocation| self.doubt(allocation.contract.asset()));
+                draft.expired.iter().for_each(|allocation| self.mark_stale(allocation.contract.asset()));
             }
-            let others = returnable(&draft.expired, rejection);
+            let others = still_refundable(&draft.expired, rejection);
             if !others.is_empty() {
-                self.return_expired(others);
+                self.refund_expired(others);
             }
         }
         match result {
-            AttemptResult::Committed { transaction, batch, locked, own } => {
+            AttemptResult::Committed { transaction, batch, locked, own_positions } => {
                 self.count_committed(purpose);
-                self.note_expiries(&locked);
+                self.update_next_expiry(&locked);
                 {
                     let mut funds = self.funds.lock();
                     funds.spend(&draft.claim);
@@ -62,19 +62,23 @@ impl Engine {
                             funds.spend(&proposal.allocations);
                         }
                     }
-                    own.iter().chain(&locked).for_each(|output| funds.insert(output));
+                    own_positions.iter().chain(&locked).for_each(|output| funds.insert(output));
                 }
                 if matches!(purpose, TransactionPurpose::Requests(_) | TransactionPurpose::Reservation) {
                     let is_paid = |asset: &&AssetType| {
                         purpose == TransactionPurpose::Reservation
-                            || draft.items.iter().flat_map(|item| &item.needs).any(|(needed, _)| needed == *asset)
+                            || draft
+                                .items
+                                .iter()
+                                .flat_map(|item| &item.required_funds)
+                                .any(|(needed, _)| needed == *asset)
                     };
-                    touched.iter().filter(is_paid).for_each(|asset| self.note_spending(*asset, latency));
-                    for output in &own {
-                        self.used.entry(output.contract.asset()).or_default();
+                    touched.iter().filter(is_paid).for_each(|asset| self.record_spending(*asset, latency));
+                    for output in &own_positions {
+                        self.used_assets.entry(output.contract.asset()).or_default();
                     }
                 }
-                touched.extend(own.iter().map(|output| output.contract.asset()));
+                touched.extend(own_positions.iter().map(|output| output.contract.asset()));
                 let settled = draft.settle(transaction, batch, locked);
                 self.sender.metrics.lock().settled += settled;
             }
@@ -87,7 +91,7 @@ impl Engine {
                     self.fail(failed, Unsettled::Rejected(rejection));
                 }
                 if let (TransactionPurpose::Requests(id), true) = (purpose, is_repeat) {
-                    self.retry_after_screening(id, draft.items);
+                    self.retry_after_repeat_check(id, draft.items);
                 } else {
                     self.retry_now(draft.items);
                 }
@@ -106,14 +110,14 @@ impl Engine {
             AttemptResult::Unknown(token, problem) => {
                 // the next refresh shows which of these positions still exist
                 self.funds.lock().spend(&draft.claim);
-                touched.iter().for_each(|asset| self.doubt(*asset));
+                touched.iter().for_each(|asset| self.mark_stale(*asset));
                 self.begin_refresh();
                 for item in draft.items {
                     self.fail(item, Unsettled::Unknown { token: token.clone(), problem: problem.clone() });
                 }
             }
         }
-        self.run_upkeep(&touched);
+        self.run_maintenance(&touched);
     }
 
     pub(super) fn count_committed(&self, purpose: TransactionPurpose) {
@@ -136,7 +140,7 @@ impl Engine {
     /// with other positions.
     pub(super) fn handle_lost_race(&mut self, draft: TransactionDraft, lost: OutputId, rejection: &Rejection) {
         self.sender.metrics.lock().lost_races += 1;
-        let (gone, kept): (Vec<LiveOutput>, Vec<LiveOutput>) =
+        let (spent, unspent): (Vec<LiveOutput>, Vec<LiveOutput>) =
             draft.claim.into_iter().partition(|output| output.id == lost);
         let fault = Unsettled::Rejected(rejection.clone());
         if !self.uses_claims() {
@@ -145,12 +149,12 @@ impl Engine {
         }
         {
             let mut funds = self.funds.lock();
-            funds.spend(&gone);
-            funds.release(&kept);
+            funds.spend(&spent);
+            funds.release(&unspent);
         }
-        for asset in gone.iter().map(|output| output.contract.asset()) {
-            self.doubt(asset);
-            self.note_sharing(asset, &kept);
+        for asset in spent.iter().map(|output| output.contract.asset()) {
+            self.mark_stale(asset);
+            self.record_lost_race(asset, &unspent);
         }
         self.begin_refresh();
         self.retry(draft.items, &fault);
@@ -160,7 +164,7 @@ impl Engine {
     pub(super) fn handle_revoked_grant(&mut self, draft: TransactionDraft, grant: OutputId, fault: &Unsettled) {
         self.begin_refresh();
         let asset = draft.grants.iter().find(|used| used.id == grant).map(|used| used.contract.asset());
-        let pays = |item: &PendingRequest| item.needs.iter().any(|(needed, _)| Some(*needed) == asset);
+        let pays = |item: &PendingRequest| item.required_funds.iter().any(|(needed, _)| Some(*needed) == asset);
         let (failed, others): (Vec<PendingRequest>, Vec<PendingRequest>) = draft.items.into_iter().partition(pays);
         failed.into_iter().for_each(|item| self.fail(item, fault.clone()));
         self.retry_now(others);
@@ -183,31 +187,31 @@ impl Engine {
     /// Retries requests without a delay, after the request that caused the failure was removed or the batch size was
     /// reduced.
     pub(super) fn retry_now(&mut self, items: Vec<PendingRequest>) {
-        self.sender.metrics.lock().retries += count(items.len());
+        self.sender.metrics.lock().retries += to_u64(items.len());
         self.requeue(items);
     }
 
     /// Retries requests after a pause with jitter. Those that were retried too often fail with `fault`.
     pub(super) fn retry(&mut self, items: Vec<PendingRequest>, fault: &Unsettled) {
-        let mut left = Vec::with_capacity(items.len());
-        let mut most = 0;
+        let mut retryable = Vec::with_capacity(items.len());
+        let mut highest_retry_count = 0;
         for mut item in items {
             if item.retries >= self.options.retries_max || item.is_overdue(fault) {
                 self.fail(item, fault.clone());
                 continue;
             }
             item.retries += 1;
-            most = most.max(item.retries);
-            left.push(item);
+            highest_retry_count = highest_retry_count.max(item.retries);
+            retryable.push(item);
         }
-        if left.is_empty() {
+        if retryable.is_empty() {
             return;
         }
-        self.sender.metrics.lock().retries += count(left.len());
-        let pause = self.sender.client.jittered_pause(most);
+        self.sender.metrics.lock().retries += to_u64(retryable.len());
+        let pause = self.sender.client.jittered_pause(highest_retry_count);
         let backoff = async move {
             sleep(pause).await;
-            left
+            retryable
         };
         self.backing_off.push(backoff.boxed());
     }

@@ -13,10 +13,10 @@ use super::super::attempt::may_succeed_later;
 use super::super::outbox::PendingDelivery;
 use super::super::request::{Settled, Unsettled};
 use super::super::reservation::FundsReservation;
-use super::super::swapper::result_of;
+use super::super::swapper::outcome_to_result;
 use super::{JointFault, JointParties, JointSwap};
 use crate::connection::rebuild::Rebuilds;
-use crate::transaction::outcome::{Unresolved, lost_input};
+use crate::transaction::outcome::{Unresolved, spent_input};
 use crate::transaction::prepared::SignedTransaction;
 
 /// Swaps that share a transaction.
@@ -28,10 +28,10 @@ pub(super) struct SwapBatch {
 /// The result of a swap transaction, as reported to the queue.
 pub(super) struct BatchResult {
     /// The number of swaps in the transaction.
-    pub(super) swaps: usize,
+    pub(super) swap_count: usize,
     pub(super) latency: Duration,
     /// The swaps to retry in another transaction.
-    pub(super) again: Vec<JointSwap>,
+    pub(super) swaps_to_retry: Vec<JointSwap>,
 }
 
 enum SendResult {
@@ -43,11 +43,11 @@ enum SendResult {
 impl SwapBatch {
     /// Sends the swaps, funded by one reservation per party in ascending order of party.
     #[compiled_once]
-    pub(super) async fn execute(self, loans: Vec<FundsReservation>) -> BatchResult {
-        let (started, swaps) = (Instant::now(), self.swaps.len());
-        let result = self.send(loans).await;
+    pub(super) async fn execute(self, reservations: Vec<FundsReservation>) -> BatchResult {
+        let (started, swap_count) = (Instant::now(), self.swaps.len());
+        let result = self.send(reservations).await;
         let latency = started.elapsed();
-        let again = match result {
+        let swaps_to_retry = match result {
             Ok(SendResult::Unauthorised(token)) => self.retry_without_waiting(token),
             Ok(SendResult::Committed(settled, delivery)) => {
                 self.respond_settled(&settled, delivery);
@@ -55,73 +55,74 @@ impl SwapBatch {
             }
             Err(fault) => self.handle_failure(fault).await,
         };
-        BatchResult { swaps, latency, again }
+        BatchResult { swap_count, latency, swaps_to_retry }
     }
 
     /// Sends the transaction, rebuilding it if its validity or head is outdated. Returns after all reservations have
     /// ended.
-    async fn send(&self, loans: Vec<FundsReservation>) -> Result<SendResult, JointFault> {
+    async fn send(&self, reservations: Vec<FundsReservation>) -> Result<SendResult, JointFault> {
         let signers: Vec<_> = self.parties.swappers.iter().map(|it| Arc::clone(&it.sender.owner.signer)).collect();
         let mut rebuilds = Rebuilds::default();
         loop {
-            let (signed, body) = match self.build_and_sign(&loans).await {
+            let (signed, body) = match self.build_and_sign(&reservations).await {
                 Ok(built) => built,
                 Err(fault) => {
-                    for loan in loans {
-                        loan.release().await;
+                    for reservation in reservations {
+                        reservation.release().await;
                     }
                     return Err(fault);
                 }
             };
-            let (outcome, delivery) = self.parties.sending.sender.send_as(&signers, signed, self.swaps.len()).await;
-            if let Some(token) = outcome.awaited_signature() {
-                for (loan, swapper) in loans.into_iter().zip(&self.parties.swappers) {
-                    swapper.abandon(loan).await;
+            let (outcome, delivery) =
+                self.parties.submitting_swapper.sender.send_with_signers(&signers, signed, self.swaps.len()).await;
+            if let Some(token) = outcome.token_awaiting_signature() {
+                for (reservation, swapper) in reservations.into_iter().zip(&self.parties.swappers) {
+                    swapper.abandon(reservation).await;
                 }
                 return Ok(SendResult::Unauthorised(token.clone()));
             }
-            if rebuilds.should_rebuild(&self.parties.sending.sender.client, &outcome) {
+            if rebuilds.should_rebuild(&self.parties.submitting_swapper.sender.client, &outcome) {
                 continue;
             }
-            let party = outcome.rejection().and_then(|rejection| owner_of_cause(rejection, &loans));
-            for (loan, swapper) in loans.into_iter().zip(&self.parties.swappers) {
-                loan.conclude(&swapper.sender, &body, outcome.clone()).await;
+            let party = outcome.rejection().and_then(|rejection| party_at_fault(rejection, &reservations));
+            for (reservation, swapper) in reservations.into_iter().zip(&self.parties.swappers) {
+                reservation.conclude(&swapper.sender, &body, outcome.clone()).await;
             }
-            return result_of(outcome)
+            return outcome_to_result(outcome)
                 .map(|settled| SendResult::Committed(settled, delivery))
                 .map_err(|reason| JointFault { party, reason });
         }
     }
 
-    async fn build_and_sign(&self, loans: &[FundsReservation]) -> Result<(SignedTransaction, Body), JointFault> {
-        let of_nobody = |reason| JointFault { party: None, reason };
-        let transaction = self.parties.sending.sender.client.begin().await;
-        let mut transaction = transaction.map_err(Unsettled::Refused).map_err(of_nobody)?;
+    async fn build_and_sign(&self, reservations: &[FundsReservation]) -> Result<(SignedTransaction, Body), JointFault> {
+        let unattributed = |reason| JointFault { party: None, reason };
+        let transaction = self.parties.submitting_swapper.sender.client.begin().await;
+        let mut transaction = transaction.map_err(Unsettled::Refused).map_err(unattributed)?;
         for swap in &self.swaps {
             transaction.settle(&swap.terms, &[]);
             for (party, reference) in &swap.references {
                 transaction.reference(*party, reference.clone());
             }
         }
-        for (FundsReservation { funds, .. }, swapper) in loans.iter().zip(&self.parties.swappers) {
+        for (FundsReservation { funds, .. }, swapper) in reservations.iter().zip(&self.parties.swappers) {
             transaction.spend_all(&funds.claim);
             for grant in &funds.grants {
                 transaction.under_grant(grant);
             }
-            for (asset, quantity) in &funds.pieces {
+            for (asset, quantity) in &funds.split_outputs {
                 transaction.transfer(swapper.party(), swapper.party(), *asset, *quantity);
             }
         }
-        let mut prepared = transaction.into_prepared().map_err(|fault| of_nobody(fault.into()))?;
+        let mut prepared = transaction.into_prepared().map_err(|fault| unattributed(fault.into()))?;
         for swapper in &self.parties.swappers {
             let signed = swapper.sender.sign(prepared).await;
             prepared = signed.map_err(|reason| JointFault { party: Some(swapper.party()), reason })?;
         }
-        prepared.into_signed().map_err(|fault| of_nobody(fault.into()))
+        prepared.into_signed().map_err(|fault| unattributed(fault.into()))
     }
 
     pub(super) fn respond_settled(self, settled: &Settled, delivery: Option<PendingDelivery>) {
-        self.parties.sending.sender.metrics.lock().committed += 1;
+        self.parties.submitting_swapper.sender.metrics.lock().committed += 1;
         for swapper in &self.parties.swappers {
             swapper.sender.metrics.lock().settled += u64::try_from(self.swaps.len()).unwrap_or(u64::MAX);
         }
@@ -136,16 +137,16 @@ impl SwapBatch {
     /// most once, so this is safe even if the unauthorised transaction is signed again.
     fn retry_without_waiting(self, token: Unresolved) -> Vec<JointSwap> {
         let Self { parties, mut swaps } = self;
-        let sender = Arc::clone(&parties.sending.sender);
-        let task = seams::tasks::spawn(async move { result_of(sender.await_other_signer(&token, 1).await.0) });
+        let sender = Arc::clone(&parties.submitting_swapper.sender);
+        let task = seams::tasks::spawn(async move { outcome_to_result(sender.await_other_signer(&token, 1).await.0) });
         let result = task.map(|result| result.unwrap_or(Err(Unsettled::Stopped))).boxed().shared();
         for swap in &mut swaps {
-            swap.abandoned.push(result.clone());
+            swap.abandoned_attempts.push(result.clone());
             swap.retries += 1;
         }
         let reason = Unsettled::Rejected(Rejection::SignatureInvalid { signer: 0 });
-        let is_spent = |swap: &mut JointSwap| swap.retries > parties.pacing.retries_max;
-        swaps.extract_if(.., is_spent).for_each(|swap| parties.fail(swap, None, reason.clone()));
+        let is_out_of_retries = |swap: &mut JointSwap| swap.retries > parties.pacing.retries_max;
+        swaps.extract_if(.., is_out_of_retries).for_each(|swap| parties.fail(swap, None, reason.clone()));
         swaps
     }
 
@@ -154,14 +155,14 @@ impl SwapBatch {
         let rejection = if let Unsettled::Rejected(rejection) = &reason { Some(rejection) } else { None };
         let is_final = reason.is_node_failure() || matches!(reason, Unsettled::Unknown { .. });
         let parties = Arc::clone(&self.parties);
-        if let Some((place, party)) = rejection.and_then(|rejection| self.swap_at_fault(rejection)) {
-            parties.fail(self.swaps.remove(place), party, reason);
-        } else if rejection.and_then(lost_input).is_some() || may_succeed_later(&reason) {
-            let is_spent = |swap: &mut JointSwap| swap.retries >= parties.pacing.retries_max;
-            self.swaps.extract_if(.., is_spent).for_each(|swap| parties.fail(swap, party, reason.clone()));
+        if let Some((index, party)) = rejection.and_then(|rejection| self.swap_at_fault(rejection)) {
+            parties.fail(self.swaps.remove(index), party, reason);
+        } else if rejection.and_then(spent_input).is_some() || may_succeed_later(&reason) {
+            let is_out_of_retries = |swap: &mut JointSwap| swap.retries >= parties.pacing.retries_max;
+            self.swaps.extract_if(.., is_out_of_retries).for_each(|swap| parties.fail(swap, party, reason.clone()));
             self.swaps.iter_mut().for_each(|swap| swap.retries += 1);
-            if let Some(most) = self.swaps.iter().map(|swap| swap.retries).max() {
-                sleep(parties.sending.sender.client.jittered_pause(most)).await;
+            if let Some(highest_retry_count) = self.swaps.iter().map(|swap| swap.retries).max() {
+                sleep(parties.submitting_swapper.sender.client.jittered_pause(highest_retry_count)).await;
             }
         } else if self.swaps.len() > 1 && !is_final {
             // halve the batch until the swap at fault is alone
@@ -170,7 +171,7 @@ impl SwapBatch {
         } else {
             self.swaps.drain(..).for_each(|swap| parties.fail(swap, party, reason.clone()));
         }
-        parties.sending.sender.metrics.lock().retries += u64::try_from(self.swaps.len()).unwrap_or(u64::MAX);
+        parties.submitting_swapper.sender.metrics.lock().retries += u64::try_from(self.swaps.len()).unwrap_or(u64::MAX);
         self.swaps
     }
 
@@ -183,19 +184,23 @@ impl SwapBatch {
         let Rejection::NoteRepeated { note, .. } = rejection else { return None };
         let swaps = self.swaps.iter().enumerate();
         let mut notes =
-            swaps.flat_map(|(place, swap)| swap.references.iter().map(move |(party, _)| (place, Some(*party))));
+            swaps.flat_map(|(index, swap)| swap.references.iter().map(move |(party, _)| (index, Some(*party))));
         notes.nth(usize::from(*note))
     }
 }
 
 /// The party whose position was spent, or whose grant was revoked.
-pub(in crate::funding::strategy) fn owner_of_cause(rejection: &Rejection, loans: &[FundsReservation]) -> Option<Party> {
-    let gone = if let Rejection::ReferenceSpent { output, .. } | Rejection::ReferenceUnknown { output, .. } = rejection
+pub(in crate::funding::strategy) fn party_at_fault(
+    rejection: &Rejection,
+    reservations: &[FundsReservation],
+) -> Option<Party> {
+    let spent = if let Rejection::ReferenceSpent { output, .. } | Rejection::ReferenceUnknown { output, .. } = rejection
     {
         *output
     } else {
-        lost_input(rejection)?
+        spent_input(rejection)?
     };
-    let mut funds = loans.iter().flat_map(|loan| loan.funds.claim.iter().chain(&loan.funds.grants));
-    funds.find(|output| output.id == gone).map(|output| output.contract.holder())
+    let mut funds =
+        reservations.iter().flat_map(|reservation| reservation.funds.claim.iter().chain(&reservation.funds.grants));
+    funds.find(|output| output.id == spent).map(|output| output.contract.holder())
 }

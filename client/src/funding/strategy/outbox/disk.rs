@@ -19,7 +19,7 @@ pub trait OutboxDisk: Send + Sync + Debug + 'static {
     fn execute(&self, runtime: &Handle, job: Box<dyn FnOnce() + Send>);
 
     /// Lists the paths of the files in a directory.
-    fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>>;
+    fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>>;
 
     /// Returns whether a file exists at `path`.
     fn exists(&self, path: &Path) -> bool;
@@ -34,7 +34,7 @@ pub trait OutboxDisk: Send + Sync + Debug + 'static {
     fn remove(&self, path: &Path) -> io::Result<()>;
 
     /// Makes the removals in a directory durable.
-    fn sync(&self, folder: &Path) -> io::Result<()>;
+    fn sync(&self, directory: &Path) -> io::Result<()>;
 }
 
 /// A local directory that is locked for the exclusive use of one outbox.
@@ -45,9 +45,9 @@ pub(super) struct LockedDirectory {
 }
 
 impl LockedDirectory {
-    pub(super) fn open(folder: &Path) -> io::Result<Self> {
-        fs::create_dir_all(folder)?;
-        let lock = File::create(folder.join(LOCK_FILE))?;
+    pub(super) fn open(directory: &Path) -> io::Result<Self> {
+        fs::create_dir_all(directory)?;
+        let lock = File::create(directory.join(LOCK_FILE))?;
         lock.try_lock().map_err(|error| match error {
             TryLockError::WouldBlock => io::Error::new(
                 io::ErrorKind::ResourceBusy,
@@ -56,7 +56,7 @@ impl LockedDirectory {
             ),
             TryLockError::Error(error) => error,
         })?;
-        seams::files::remove_partial(folder)?;
+        seams::files::remove_partial(directory)?;
         Ok(Self { _lock: lock })
     }
 }
@@ -66,8 +66,8 @@ impl OutboxDisk for LockedDirectory {
         drop(runtime.spawn_blocking(job));
     }
 
-    fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>> {
-        fs::read_dir(folder)?.map(|entry| Ok(entry?.path())).collect()
+    fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
+        fs::read_dir(directory)?.map(|entry| Ok(entry?.path())).collect()
     }
 
     fn exists(&self, path: &Path) -> bool {
@@ -89,11 +89,11 @@ impl OutboxDisk for LockedDirectory {
         }
     }
 
-    fn sync(&self, folder: &Path) -> io::Result<()> {
-        match File::open(folder) {
-            Ok(folder) => folder.sync_all(),
+    fn sync(&self, directory: &Path) -> io::Result<()> {
+        match File::open(directory) {
+            Ok(directory) => directory.sync_all(),
             // a deleted directory has no files left to sync
-            Err(gone) if gone.kind() == io::ErrorKind::NotFound => Ok(()),
+            Err(missing) if missing.kind() == io::ErrorKind::NotFound => Ok(()),
             Err(error) => Err(error),
         }
     }

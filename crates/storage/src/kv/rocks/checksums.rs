@@ -33,7 +33,9 @@ impl FileDigest {
     /// Adds the next piece of a file, read from the disk and not from the page cache. Returns its length, which is 0 at the end.
     pub(super) fn read_next(&mut self, file: &Path) -> Result<u64, StorageFault> {
         let before = self.length();
-        self.update(&uncached::read(file, before, PIECE_BYTES).map_err(|error| StorageFault::unreadable(error, file))?);
+        self.update(
+            &uncached::read(file, before, PIECE_BYTES).map_err(|error| StorageFault::from_read_error(error, file))?,
+        );
         Ok(self.length() - before)
     }
 
@@ -51,11 +53,11 @@ impl FileDigest {
 }
 
 /// Whether a file has the length, and the CRC32C if there is one, that RocksDB recorded.
-pub(super) fn is_as_written(written: &TableFile, length: u64, crc32c: u32) -> bool {
-    written.length == length && written.crc32c.is_none_or(|expected| expected == crc32c)
+pub(super) fn matches_recorded_checksum(recorded: &TableFile, length: u64, crc32c: u32) -> bool {
+    recorded.length == length && recorded.crc32c.is_none_or(|expected| expected == crc32c)
 }
 
-pub(super) fn changed(file: &Path) -> StorageFault {
+pub(super) fn checksum_mismatch(file: &Path) -> StorageFault {
     StorageFault::corruption(file, "a file", "its checksum differs from the one recorded when it was written")
 }
 
@@ -70,16 +72,16 @@ pub(super) struct InspectedDatabase {
 impl InspectedDatabase {
     /// Verifies the MANIFEST, and that it lists exactly the SST files in the directory.
     pub(super) fn open(path: &Path) -> Result<Self, StorageFault> {
-        let failed = |error| StorageFault::from_rocks_open(error, path);
+        let open_fault = |error| StorageFault::from_rocks_open(error, path);
         let mut options = Options::default();
         options.set_max_open_files(OPEN_FILES_MAX);
         options.set_max_file_opening_threads(1);
         options.set_skip_stats_update_on_db_open(true);
-        let families = DB::list_cf(&options, path).map_err(failed)?;
-        let database = DB::open_cf_for_read_only(&options, path, families, false).map_err(failed)?;
+        let families = DB::list_cf(&options, path).map_err(open_fault)?;
+        let database = DB::open_cf_for_read_only(&options, path, families, false).map_err(open_fault)?;
         let files = table_files(&database, path)?;
         // RocksDB mistakes some corruption in the last record of a MANIFEST for an interrupted write
-        if !directory::names(path)?.iter().filter(|name| name.ends_with(".sst")).eq(files.keys()) {
+        if !directory::list_names(path)?.iter().filter(|name| name.ends_with(".sst")).eq(files.keys()) {
             return Err(StorageFault::corruption(path, "the MANIFEST", "it does not list the table files that exist"));
         }
         Ok(Self { database, path: path.to_owned(), files })

@@ -30,7 +30,7 @@ impl RocksDetached {
         let opened = match content {
             DetachedContent::Empty => Generation::open(path.clone(), true, OPTIONS),
             DetachedContent::Current => shared.content().copy_to(&path).and_then(|()| open_copy(&path)),
-            DetachedContent::Checkpoint(source) => link(source, &path).and_then(|()| open_copy(&path)),
+            DetachedContent::Checkpoint(source) => link_snapshot(source, &path).and_then(|()| open_copy(&path)),
         };
         // if the removal fails, the directory is removed at the next start
         let opened = opened.inspect_err(|_| drop(directory::remove(&path)))?;
@@ -48,21 +48,21 @@ fn open_copy(path: &Path) -> Result<Generation, StorageFault> {
     let copy = Generation::open(path.to_owned(), false, OPTIONS)?;
     for table in Table::ALL {
         let set = copy.set_options_cf(copy.family(table), &[("disable_auto_compactions", "true")]);
-        set.map_err(copy.failed("opening a copy"))?;
+        set.map_err(copy.fault_mapper("opening a copy"))?;
     }
     Ok(copy)
 }
 
 /// Clones a snapshot into `target`, hard-linking the immutable SST files and copying the other files.
-fn link(source: &dyn SnapshotSource, target: &Path) -> Result<(), StorageFault> {
-    let elsewhere = || StorageFault::SnapshotMismatch { detail: "it is not on this disk".to_owned() };
-    let from = source.directory().ok_or_else(elsewhere)?;
+fn link_snapshot(source: &dyn SnapshotSource, target: &Path) -> Result<(), StorageFault> {
+    let not_local = || StorageFault::SnapshotMismatch { detail: "it is not on this disk".to_owned() };
+    let from = source.directory().ok_or_else(not_local)?;
     directory::create(target)?;
     source.manifest().files().iter().try_for_each(|file| {
         let (from, to) = (from.join(file.name()), target.join(file.name()));
-        let made =
+        let result =
             if file.name().ends_with(".sst") { fs::hard_link(&from, &to) } else { fs::copy(&from, &to).map(drop) };
-        made.map_err(|error| StorageFault::from_io(error, "copying a snapshot", &to))
+        result.map_err(|error| StorageFault::from_io(error, "copying a snapshot", &to))
     })
 }
 

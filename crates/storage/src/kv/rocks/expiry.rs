@@ -33,7 +33,7 @@ impl Expiries {
     }
 
     /// Installs a compaction filter that drops the table's expired rows and paces its compactions.
-    pub(crate) fn filter(&self, table: Table, options: &mut Options) {
+    pub(crate) fn install_filter(&self, table: Table, options: &mut Options) {
         options.set_compaction_filter_factory(ExpiryFilterFactory { table, expiries: self.clone() });
     }
 }
@@ -84,7 +84,7 @@ impl CompactionFilter for ExpiryFilter {
 impl Generation {
     pub(super) fn expire(&self, table: Table, expiry: RowExpiry) -> Result<(), StorageFault> {
         if let RowExpiry::Before(first) = &expiry {
-            self.remove_files_before(table, first).map_err(self.failed("removing pruned history"))?;
+            self.remove_files_before(table, first).map_err(self.fault_mapper("removing pruned history"))?;
         }
         let before = self.expiries.set(table, expiry);
         if before.is_none() && merges::is_history(table) {
@@ -93,7 +93,7 @@ impl Generation {
                 self.family(table),
                 &[merges::EXPIRY_COMPACTION_OPTION, ("periodic_compaction_seconds", &period)],
             );
-            set.map_err(self.failed("preparing to remove pruned history"))?;
+            set.map_err(self.fault_mapper("preparing to remove pruned history"))?;
         }
         Ok(())
     }
@@ -125,7 +125,7 @@ mod tests {
     use crate::{KvOptions, KvStore, WriteOptions};
 
     #[test]
-    fn whole_files_expire_without_a_merge_and_only_a_few_at_once() -> Result<(), Box<dyn std::error::Error>> {
+    fn expired_files_are_deleted_a_few_at_a_time_without_compaction() -> Result<(), Box<dyn std::error::Error>> {
         let path = tempfile::tempdir()?;
         let kv = RocksKv::open(path.path(), b"test", KvOptions::default())?;
         let mut only_moved = CompactOptions::default();

@@ -52,7 +52,7 @@ impl Generation {
 
 /// Returns a table's base column family options, which configure its compaction.
 pub(super) fn options(table: Table) -> Options {
-    let mut family = if is_history(table) { by_period() } else { Options::default() };
+    let mut family = if is_history(table) { history_options() } else { Options::default() };
     if matches!(table, Table::Live | Table::Owners) {
         family.set_compaction_style(DBCompactionStyle::Universal);
         family.set_level_zero_file_num_compaction_trigger(UNSPENT_RUNS_MAX);
@@ -81,9 +81,9 @@ pub(super) fn rewrite_period_seconds() -> u64 {
     30 * DAY + RandomState::new().hash_one(0) % (10 * DAY)
 }
 
-fn by_period() -> Options {
-    let [drawn, ..] = RandomState::new().hash_one(0).to_le_bytes();
-    let width = i32::from(MERGE_WIDTH_RANGE.start + drawn % (MERGE_WIDTH_RANGE.end - MERGE_WIDTH_RANGE.start));
+fn history_options() -> Options {
+    let [random, ..] = RandomState::new().hash_one(0).to_le_bytes();
+    let width = i32::from(MERGE_WIDTH_RANGE.start + random % (MERGE_WIDTH_RANGE.end - MERGE_WIDTH_RANGE.start));
     // the bindings have no setter for the limit of runs
     let text = format!(
         "compaction_options_universal={{min_merge_width={width};max_merge_width={width};max_read_amp={HISTORY_RUNS_MAX};\
@@ -111,7 +111,7 @@ mod tests {
 
     /// Flushes `flushes` times, and returns the average number of times that compaction rewrote a row and the final
     /// number of files.
-    fn rewrites(table: Table, flushes: u32, expiry: Option<RowExpiry>) -> (f64, usize) {
+    fn measure_rewrites(table: Table, flushes: u32, expiry: Option<RowExpiry>) -> (f64, usize) {
         let path = tempfile::tempdir().unwrap();
         let kv = RocksKv::open(path.path(), b"test", KvOptions::default()).unwrap();
         expiry.into_iter().for_each(|expiry| kv.expire(table, expiry).unwrap());
@@ -133,11 +133,11 @@ mod tests {
     }
 
     #[test]
-    fn history_is_written_again_once_until_it_has_a_dozen_periods_of_a_dozen_flushes() {
-        let (live, _) = rewrites(Table::Live, 100, None);
+    fn history_rows_are_rewritten_at_most_once_in_a_hundred_flushes() {
+        let (unspent, _) = measure_rewrites(Table::Live, 100, None);
         for table in [Table::Transactions, Table::Spent] {
-            let (history, files) = rewrites(table, 100, None);
-            assert!(history <= 1.0 && live > 1.5 && files < 25, "{history} against {live}, in {files} files");
+            let (history, files) = measure_rewrites(table, 100, None);
+            assert!(history <= 1.0 && unspent > 1.5 && files < 25, "{history} against {unspent}, in {files} files");
         }
     }
 
@@ -172,7 +172,7 @@ mod tests {
         let kv = RocksKv::open(path.path(), b"test", KvOptions::default()).unwrap();
         let periods = || {
             let database = kv.shared.content().path.clone();
-            let names = crate::directory::names(&database).unwrap();
+            let names = crate::directory::list_names(&database).unwrap();
             let newest = names.iter().filter(|name| name.starts_with("OPTIONS-")).max().unwrap();
             let options = std::fs::read_to_string(database.join(newest)).unwrap();
             // the first column family is RocksDB's default one, which stays empty
@@ -188,7 +188,7 @@ mod tests {
 
     #[test]
     fn once_rows_expire_the_oldest_period_is_merged_as_well() {
-        let (history, _) = rewrites(Table::Transactions, 100, Some(RowExpiry::Before(Vec::new())));
+        let (history, _) = measure_rewrites(Table::Transactions, 100, Some(RowExpiry::Before(Vec::new())));
         assert!(history > 1.0 && history < 2.5, "{history}");
     }
 }

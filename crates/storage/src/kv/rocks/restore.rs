@@ -7,7 +7,7 @@ use std::{
     sync::Arc,
 };
 
-use super::checksums::{FileDigest, InspectedDatabase, changed, is_as_written};
+use super::checksums::{FileDigest, InspectedDatabase, checksum_mismatch, matches_recorded_checksum};
 use super::{RocksInner, generation_path};
 use crate::{
     StorageFault,
@@ -24,11 +24,11 @@ pub(super) struct Restore {
     generation: u64,
     staging: PathBuf,
     /// The file that is arriving in order, with its hash so far.
-    arriving: Option<(String, FileDigest)>,
+    current_file: Option<(String, FileDigest)>,
     /// The CRC32C of each file that arrived in order with the right hash, and so need not be hashed again.
-    verified: BTreeMap<String, u32>,
+    verified_checksums: BTreeMap<String, u32>,
     /// Whether all files are verified and durable.
-    prepared: bool,
+    is_prepared: bool,
 }
 
 impl Restore {
@@ -41,18 +41,18 @@ impl Restore {
             manifest,
             generation,
             staging: staging.into(),
-            arriving: None,
-            verified: BTreeMap::new(),
-            prepared: false,
+            current_file: None,
+            verified_checksums: BTreeMap::new(),
+            is_prepared: false,
         };
-        fs::create_dir(&restore.staging).map_err(|error| restore.failed(error))?;
+        fs::create_dir(&restore.staging).map_err(|error| restore.io_fault(error))?;
         for file in restore.manifest.files() {
-            File::create_new(restore.staging.join(file.name())).map_err(|error| restore.failed(error))?;
+            File::create_new(restore.staging.join(file.name())).map_err(|error| restore.io_fault(error))?;
         }
         Ok(restore)
     }
 
-    fn failed(&self, error: std::io::Error) -> StorageFault {
+    fn io_fault(&self, error: std::io::Error) -> StorageFault {
         StorageFault::from_io(error, "receiving a snapshot", &self.staging)
     }
 
@@ -63,8 +63,12 @@ impl Restore {
         let checksums = files.iter().map(|file| self.verify_hash(file)).collect::<Result<Vec<_>, _>>()?;
         let database = InspectedDatabase::open(&self.staging)?;
         for (file, crc32c) in files.iter().zip(checksums) {
-            if database.files.get(file.name()).is_some_and(|written| !is_as_written(written, file.length(), crc32c)) {
-                return Err(changed(file.name().as_ref()));
+            if database
+                .files
+                .get(file.name())
+                .is_some_and(|written| !matches_recorded_checksum(written, file.length(), crc32c))
+            {
+                return Err(checksum_mismatch(file.name().as_ref()));
             }
         }
         database.verify_blocks()
@@ -73,11 +77,11 @@ impl Restore {
     /// Compares a file with the manifest, and returns its CRC32C.
     fn verify_hash(&self, file: &FileEntry) -> Result<u32, StorageFault> {
         let path = self.staging.join(file.name());
-        let length = fs::metadata(&path).map_err(|error| self.failed(error))?.len();
+        let length = fs::metadata(&path).map_err(|error| self.io_fault(error))?.len();
         if length != file.length() {
             return Err(mismatch(format!("{} has {length} bytes instead of {}", file.name(), file.length())));
         }
-        if let Some(crc32c) = self.verified.get(file.name()) {
+        if let Some(crc32c) = self.verified_checksums.get(file.name()) {
             return Ok(*crc32c);
         }
         let mut digest = FileDigest::default();
@@ -97,25 +101,25 @@ impl SnapshotSink for Restore {
         if end.is_none_or(|end| end > entry.length()) {
             return Err(mismatch(format!("a piece of {file} lies beyond its end at {}", entry.length())));
         }
-        self.prepared = false;
-        self.verified.remove(file);
-        let arriving = self.arriving.take().filter(|(name, digest)| name == file && digest.length() == offset);
-        uncached::write(&self.staging.join(entry.name()), offset, bytes).map_err(|error| self.failed(error))?;
-        self.arriving = if offset == 0 { Some((file.to_owned(), FileDigest::default())) } else { arriving };
-        if let Some((_, digest)) = &mut self.arriving {
+        self.is_prepared = false;
+        self.verified_checksums.remove(file);
+        let current_file = self.current_file.take().filter(|(name, digest)| name == file && digest.length() == offset);
+        uncached::write(&self.staging.join(entry.name()), offset, bytes).map_err(|error| self.io_fault(error))?;
+        self.current_file = if offset == 0 { Some((file.to_owned(), FileDigest::default())) } else { current_file };
+        if let Some((_, digest)) = &mut self.current_file {
             digest.update(bytes);
             if digest.hash() == entry.hash() {
-                self.verified.insert(file.to_owned(), digest.crc32c());
+                self.verified_checksums.insert(file.to_owned(), digest.crc32c());
             }
         }
         Ok(())
     }
 
     fn prepare(&mut self) -> Result<(), StorageFault> {
-        if !self.prepared {
+        if !self.is_prepared {
             self.verify().map_err(|fault| if fault.is_corruption() { mismatch(fault.cause()) } else { fault })?;
             directory::sync_all(&self.staging)?;
-            self.prepared = true;
+            self.is_prepared = true;
         }
         Ok(())
     }

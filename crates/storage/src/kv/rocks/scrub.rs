@@ -9,7 +9,7 @@ use rocksdb::{DB, Options, ReadOptions};
 use rocksdb_checksums::TableFile;
 
 use super::RocksInner;
-use super::checksums::{FileDigest, changed, is_as_written, table_files};
+use super::checksums::{FileDigest, checksum_mismatch, matches_recorded_checksum, table_files};
 use super::snapshots::StoredSnapshot;
 use crate::{DataKind, FileEntry, ScrubItem, ScrubStep, SnapshotSource, StorageFault, Table};
 
@@ -33,9 +33,9 @@ pub(super) fn items(store: &Arc<RocksInner>) -> Result<Vec<ScrubItem>, StorageFa
         items.push(file_item(Arc::downgrade(store), path, file, hash));
     }
     if !without_checksum.is_empty() {
-        let live = content.live_files().map_err(content.failed("listing the table files"))?;
+        let current_files = content.live_files().map_err(content.fault_mapper("listing the table files"))?;
         for table in Table::ALL {
-            let files = || live.iter().filter(|file| file.column_family_name == table.name());
+            let files = || current_files.iter().filter(|file| file.column_family_name == table.name());
             if files().any(|file| without_checksum.contains(file.name.trim_start_matches('/'))) {
                 items.push(rows_item(Arc::downgrade(store), table, files().map(|file| file.size).sum()));
             }
@@ -45,7 +45,7 @@ pub(super) fn items(store: &Arc<RocksInner>) -> Result<Vec<ScrubItem>, StorageFa
         let unshared = snapshot.manifest().files().iter().filter(|file| !shared.contains(file.name()));
         items.extend(unshared.map(|file| snapshot_item(Arc::downgrade(snapshot), file.clone())));
     }
-    items.extend(store.snapshots.take_unreadable().map(|fault| ScrubItem {
+    items.extend(store.snapshots.take_startup_fault().map(|fault| ScrubItem {
         kind: DataKind::Snapshot,
         name: "snapshot/unreadable".to_owned(),
         bytes: 0,
@@ -72,14 +72,15 @@ fn file_item(store: Weak<RocksInner>, path: PathBuf, file: TableFile, hash: Opti
     let (name, bytes, mut digest) = (format!("tables/{}", file.name), file.length, FileDigest::default());
     let step = move || {
         let is_intact = |digest: &FileDigest| {
-            is_as_written(&file, digest.length(), digest.crc32c()) && hash.is_none_or(|hash| hash == digest.hash())
+            matches_recorded_checksum(&file, digest.length(), digest.crc32c())
+                && hash.is_none_or(|hash| hash == digest.hash())
         };
         verify_next(&mut digest, &path, is_intact).or_else(|fault| {
             // a compaction or a restore may have deleted the file
             let store = store.upgrade().ok_or(StorageFault::Stopped)?;
             let content = store.content();
-            let is_live = path.starts_with(&content.path) && table_files(&content, &path)?.contains_key(&file.name);
-            if is_live { Err(fault) } else { Ok(ScrubStep::last(0)) }
+            let is_in_use = path.starts_with(&content.path) && table_files(&content, &path)?.contains_key(&file.name);
+            if is_in_use { Err(fault) } else { Ok(ScrubStep::last(0)) }
         })
     };
     ScrubItem { kind: DataKind::Tables, name, bytes, step: Box::new(step) }
@@ -104,7 +105,7 @@ fn verify_next(
     is_intact: impl Fn(&FileDigest) -> bool,
 ) -> Result<ScrubStep, StorageFault> {
     match digest.read_next(path)? {
-        0 if !is_intact(digest) => Err(changed(path)),
+        0 if !is_intact(digest) => Err(checksum_mismatch(path)),
         bytes => Ok(ScrubStep { bytes, is_last: bytes == 0 }),
     }
 }
@@ -124,7 +125,7 @@ fn rows_item(store: Weak<RocksInner>, table: Table, bytes: usize) -> ScrubItem {
             scanned += key.len() + value.len();
             rows.next();
         }
-        rows.status().map_err(content.failed("scrubbing a table"))?;
+        rows.status().map_err(content.fault_mapper("scrubbing a table"))?;
         from = rows.key().unwrap_or_default().to_vec();
         Ok(ScrubStep { bytes: count(scanned), is_last: !rows.valid() })
     };

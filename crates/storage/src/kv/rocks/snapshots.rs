@@ -20,7 +20,7 @@ use bytes::Bytes;
 use seams::priority::Priority;
 use seams::stages::Stage;
 
-use super::checksums::{FileDigest, InspectedDatabase, is_as_written};
+use super::checksums::{FileDigest, InspectedDatabase, matches_recorded_checksum};
 use crate::{
     StorageFault, directory,
     directory::PARTIAL_SUFFIX,
@@ -40,9 +40,9 @@ pub(super) struct Snapshots {
     path: PathBuf,
     stored: Mutex<Vec<Arc<StoredSnapshot>>>,
     /// Locked while a snapshot is made.
-    creating: Mutex<()>,
+    create_lock: Mutex<()>,
     /// Why a snapshot was deleted at startup, until a scrub pass reports it.
-    unreadable: Mutex<Option<StorageFault>>,
+    startup_fault: Mutex<Option<StorageFault>>,
 }
 
 /// One snapshot. It is removed from disk once it is retired and its last reader has dropped it.
@@ -63,28 +63,34 @@ impl Snapshots {
         directory::discard_partial(&path)?;
         // release 0.4.0 moved files here before deleting them
         drop(directory::remove(&path.with_file_name("trash")));
-        let mut numbers = numbers(&path)?;
+        let mut numbers = snapshot_numbers(&path)?;
         let surplus = numbers.len().saturating_sub(SNAPSHOTS_RETAINED);
         for number in numbers.drain(..surplus) {
             directory::remove(&path.join(number.to_string()))?;
         }
-        let (mut stored, mut unreadable) = (Vec::new(), None);
+        let (mut stored, mut startup_fault) = (Vec::new(), None);
         for number in numbers {
             match StoredSnapshot::open(&path, number) {
                 Ok(snapshot) => stored.push(Arc::new(snapshot)),
                 Err(fault) if fault.is_corruption() => {
                     directory::remove(&path.join(number.to_string()))?;
-                    unreadable = Some(fault);
+                    startup_fault = Some(fault);
                 }
                 Err(fault) => return Err(fault),
             }
         }
-        Ok(Self { path, stored: Mutex::new(stored), creating: Mutex::default(), unreadable: Mutex::new(unreadable) })
+        Ok(Self {
+            path,
+            stored: Mutex::new(stored),
+            create_lock: Mutex::default(),
+            startup_fault: Mutex::new(startup_fault),
+        })
     }
 
     /// The snapshots in a directory that can be opened, newest first. Changes nothing.
-    pub(super) fn readable(path: &Path) -> Vec<Arc<dyn SnapshotSource>> {
-        let opened = numbers(path).into_iter().flatten().rev().flat_map(|number| StoredSnapshot::open(path, number));
+    pub(super) fn open_readable(path: &Path) -> Vec<Arc<dyn SnapshotSource>> {
+        let opened =
+            snapshot_numbers(path).into_iter().flatten().rev().flat_map(|number| StoredSnapshot::open(path, number));
         opened.map(|snapshot| -> Arc<dyn SnapshotSource> { Arc::new(snapshot) }).collect()
     }
 
@@ -92,8 +98,8 @@ impl Snapshots {
         self.stored().last().filter(|newest| !newest.is_discarded()).cloned()
     }
 
-    pub(super) fn take_unreadable(&self) -> Option<StorageFault> {
-        self.unreadable.lock().unwrap_or_else(PoisonError::into_inner).take()
+    pub(super) fn take_startup_fault(&self) -> Option<StorageFault> {
+        self.startup_fault.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
     /// Makes a snapshot of the files that `fill` writes to the given directory, which `fill` has to create.
@@ -102,7 +108,7 @@ impl Snapshots {
         label: Bytes,
         fill: impl FnOnce(&Path) -> Result<(), StorageFault>,
     ) -> Result<Arc<StoredSnapshot>, StorageFault> {
-        let _creating = self.creating.lock().unwrap_or_else(PoisonError::into_inner);
+        let _creating = self.create_lock.lock().unwrap_or_else(PoisonError::into_inner);
         let previous = self.stored().last().cloned();
         let number = previous.as_ref().map_or(1, |newest| newest.number.saturating_add(1));
         let path = self.path.join(number.to_string());
@@ -110,7 +116,7 @@ impl Snapshots {
         directory::discard_partial(&self.path)?;
         let _activity = Stage::Snapshot.activity("creating a snapshot");
         fill(&partial)?;
-        let manifest = Priority::Background.run(|| describe(&partial, label, previous.as_deref()))?;
+        let manifest = Priority::Background.run(|| build_manifest(&partial, label, previous.as_deref()))?;
         debug_assert_eq!(
             Manifest::decode(&manifest.encode()).as_ref(),
             Some(&manifest),
@@ -166,8 +172,8 @@ impl StoredSnapshot {
     /// The hash that a file had when it was verified, if this snapshot has a hard link to it.
     pub(super) fn verified_hash(&self, name: &str, file: &Path) -> Option<Hash> {
         let entry = self.manifest.file(name).filter(|_| self.is_verified && !self.is_discarded())?;
-        let (own, other) = (fs::metadata(self.path.join(name)).ok()?, fs::metadata(file).ok()?);
-        let is_same = (own.ino(), own.dev(), entry.length()) == (other.ino(), other.dev(), other.len());
+        let (linked, other) = (fs::metadata(self.path.join(name)).ok()?, fs::metadata(file).ok()?);
+        let is_same = (linked.ino(), linked.dev(), entry.length()) == (other.ino(), other.dev(), other.len());
         Some(entry.hash()).filter(|hash| is_same && *hash != FileEntry::CORRUPT)
     }
 }
@@ -185,7 +191,7 @@ impl SnapshotSource for StoredSnapshot {
         let path = self.path.join(entry.name());
         Priority::Background
             .run(|| uncached::read(&path, offset, length))
-            .map_err(|error| StorageFault::unreadable(error, &path))
+            .map_err(|error| StorageFault::from_read_error(error, &path))
     }
 
     fn directory(&self) -> Option<&Path> {
@@ -211,29 +217,30 @@ impl Drop for StoredSnapshot {
 }
 
 /// The numbers of the snapshots in a directory, in ascending order.
-fn numbers(path: &Path) -> Result<Vec<u64>, StorageFault> {
-    let mut numbers: Vec<u64> = directory::names(path)?.iter().filter_map(|name| name.parse().ok()).collect();
+fn snapshot_numbers(path: &Path) -> Result<Vec<u64>, StorageFault> {
+    let mut numbers: Vec<u64> = directory::list_names(path)?.iter().filter_map(|name| name.parse().ok()).collect();
     numbers.sort_unstable();
     Ok(numbers)
 }
 
 /// Verifies and hashes the files of a checkpoint. Files that it shares with the previous snapshot keep their hashes, which still
 /// expose later corruption to every reader.
-fn describe(path: &Path, label: Bytes, previous: Option<&StoredSnapshot>) -> Result<Manifest, StorageFault> {
-    let database = unless_corrupt(InspectedDatabase::open(path))?;
+fn build_manifest(path: &Path, label: Bytes, previous: Option<&StoredSnapshot>) -> Result<Manifest, StorageFault> {
+    let database = none_if_corrupt(InspectedDatabase::open(path))?;
     let (mut files, mut are_blocks_intact) = (Vec::new(), None);
     let mut new_hash = |name: &str, file: &Path| {
         let Some(database) = &database else { return Ok(None) };
-        let Some(digest) = unless_corrupt(digest_throttled(file))? else { return Ok(None) };
+        let Some(digest) = none_if_corrupt(digest_throttled(file))? else { return Ok(None) };
         let Some(written) = database.files.get(name) else { return Ok(Some(digest.hash())) };
         if written.crc32c.is_none() && are_blocks_intact.is_none() {
             // RocksDB verifies blocks only for a whole database
-            are_blocks_intact = Some(unless_corrupt(database.verify_blocks())?.is_some());
+            are_blocks_intact = Some(none_if_corrupt(database.verify_blocks())?.is_some());
         }
-        let is_intact = is_as_written(written, digest.length(), digest.crc32c()) && are_blocks_intact != Some(false);
+        let is_intact =
+            matches_recorded_checksum(written, digest.length(), digest.crc32c()) && are_blocks_intact != Some(false);
         Ok::<_, StorageFault>(is_intact.then(|| digest.hash()))
     };
-    for name in directory::names(path)? {
+    for name in directory::list_names(path)? {
         let file = path.join(&name);
         let found =
             fs::metadata(&file).map_err(|error| StorageFault::from_io(error, "reading a file's size", &file))?;
@@ -248,7 +255,7 @@ fn describe(path: &Path, label: Bytes, previous: Option<&StoredSnapshot>) -> Res
         .ok_or_else(|| StorageFault::corruption(path, "a snapshot", "it has more files than a manifest can list"))
 }
 
-fn unless_corrupt<T>(outcome: Result<T, StorageFault>) -> Result<Option<T>, StorageFault> {
+fn none_if_corrupt<T>(outcome: Result<T, StorageFault>) -> Result<Option<T>, StorageFault> {
     outcome.map(Some).or_else(|fault| if fault.is_corruption() { Ok(None) } else { Err(fault) })
 }
 
@@ -256,10 +263,10 @@ fn unless_corrupt<T>(outcome: Result<T, StorageFault>) -> Result<Option<T>, Stor
 fn digest_throttled(file: &Path) -> Result<FileDigest, StorageFault> {
     let mut digest = FileDigest::default();
     loop {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         if digest.read_next(file)? == 0 {
             return Ok(digest);
         }
-        sleep(begun.elapsed().min(PAUSE_MAX));
+        sleep(started_at.elapsed().min(PAUSE_MAX));
     }
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::snapshots::Snapshots;
 use super::{
     FORMAT, GENERATION_PREFIX, KvOptions, POINTER_FILE, RocksKv, SNAPSHOTS_DIRECTORY, current_generation,
-    generation_path, point_to,
+    generation_path, write_generation_pointer,
 };
 use crate::directory::{self, Directory, PARTIAL_SUFFIX};
 use crate::{KvStore, KvVolume, SnapshotSource, StorageFault};
@@ -24,7 +24,7 @@ pub struct RocksVolume {
     /// The directory of the store.
     pub path: PathBuf,
     /// The file that [`KvVolume::read_record`] reads. It is outside the store's directory.
-    pub record: PathBuf,
+    pub record_path: PathBuf,
     /// Identifies the cluster and node that own the store. Passed to [`RocksKv::open`].
     pub identity: Vec<u8>,
     /// The options of the store.
@@ -38,7 +38,7 @@ impl RocksVolume {
             self.path.join(QUARANTINE_DIRECTORY),
         );
         directory::create(&partial)?;
-        for name in directory::names(&self.path)? {
+        for name in directory::list_names(&self.path)? {
             if name.starts_with(GENERATION_PREFIX) || [POINTER_FILE, SNAPSHOTS_DIRECTORY].contains(&name.as_str()) {
                 link_tree(&self.path.join(&name), &partial.join(&name))?;
             }
@@ -57,7 +57,7 @@ impl KvVolume for RocksVolume {
     }
 
     fn checkpoints(&self) -> Vec<Arc<dyn SnapshotSource>> {
-        Snapshots::readable(&self.path.join(SNAPSHOTS_DIRECTORY))
+        Snapshots::open_readable(&self.path.join(SNAPSHOTS_DIRECTORY))
     }
 
     fn stage(&self) -> Result<Arc<dyn KvStore>, StorageFault> {
@@ -71,22 +71,23 @@ impl KvVolume for RocksVolume {
         let staged = Directory::claim(&self.path.join(STAGING_DIRECTORY), FORMAT, &self.identity)?;
         assert!(!staged.is_fresh(), "only a staged store is promoted");
         self.quarantine()?;
-        let names = directory::names(&self.path)?;
-        let used = names.iter().filter_map(|name| name.strip_prefix(GENERATION_PREFIX)?.parse::<u64>().ok());
-        let next = used.max().unwrap_or_default().saturating_add(1);
+        let names = directory::list_names(&self.path)?;
+        let used_generations =
+            names.iter().filter_map(|name| name.strip_prefix(GENERATION_PREFIX)?.parse::<u64>().ok());
+        let next = used_generations.max().unwrap_or_default().saturating_add(1);
         let prepared = generation_path(staged.path(), current_generation(&staged)?);
         directory::rename(&prepared, &generation_path(&self.path, next))?;
-        point_to(&self.path, next)?;
+        write_generation_pointer(&self.path, next)?;
         // The snapshots share the corrupt files. The next `open` removes the old generation and what is left of the staged store.
         remove_atomically(&self.path.join(SNAPSHOTS_DIRECTORY))
     }
 
     fn read_record(&self) -> Result<Option<Vec<u8>>, StorageFault> {
-        directory::read_optional(&self.record)
+        directory::read_optional(&self.record_path)
     }
 
     fn write_record(&self, content: &[u8]) -> Result<(), StorageFault> {
-        directory::replace_file(&self.record, content)
+        directory::replace_file(&self.record_path, content)
     }
 }
 
@@ -95,7 +96,7 @@ fn link_tree(from: &Path, to: &Path) -> Result<(), StorageFault> {
         return fs::hard_link(from, to).map_err(|error| StorageFault::from_io(error, "quarantining a file", from));
     }
     directory::create(to)?;
-    directory::names(from)?.iter().try_for_each(|name| link_tree(&from.join(name), &to.join(name)))?;
+    directory::list_names(from)?.iter().try_for_each(|name| link_tree(&from.join(name), &to.join(name)))?;
     directory::sync(to)
 }
 
@@ -105,7 +106,7 @@ fn remove_atomically(path: &Path) -> Result<(), StorageFault> {
     if !path.exists() {
         return Ok(());
     }
-    let doomed = path.with_file_name(format!("removed{PARTIAL_SUFFIX}"));
-    directory::rename(path, &doomed)?;
-    directory::remove(&doomed)
+    let renamed = path.with_file_name(format!("removed{PARTIAL_SUFFIX}"));
+    directory::rename(path, &renamed)?;
+    directory::remove(&renamed)
 }

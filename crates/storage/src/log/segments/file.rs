@@ -53,12 +53,12 @@ pub(super) struct SegmentHeader {
 }
 
 /// The file name of a segment.
-pub(super) fn path_of(directory: &Path, number: u64) -> PathBuf {
+pub(super) fn segment_path(directory: &Path, number: u64) -> PathBuf {
     directory.join(format!("{number:020}.{EXTENSION}"))
 }
 
 /// Parses the number from a segment's file name.
-pub(super) fn number_of(name: &str) -> Option<u64> {
+pub(super) fn parse_segment_number(name: &str) -> Option<u64> {
     let digits = name.strip_suffix(EXTENSION)?.strip_suffix('.')?;
     (digits.len() == 20).then(|| digits.parse().ok())?
 }
@@ -70,13 +70,13 @@ pub(super) struct ScannedSegment {
     pub(super) header: SegmentHeader,
     pub(super) content: Bytes,
     /// Offset of the first frame after the header.
-    pub(super) begin: usize,
+    pub(super) frames_offset: usize,
 }
 
 /// Makes reads of a segment show only what is on the disk. Without direct writes, the page cache may hold a frame that a
 /// killed process never synced, or one whose sync failed, which Linux then treats as written.
 pub(super) fn sync_and_evict(directory: &Path, number: u64) -> Result<(), StorageFault> {
-    let path = path_of(directory, number);
+    let path = segment_path(directory, number);
     let evict = |file: File| {
         file.sync_data()?;
         Ok(rustix::fs::fadvise(&file, 0, None, Advice::DontNeed)?)
@@ -86,17 +86,18 @@ pub(super) fn sync_and_evict(directory: &Path, number: u64) -> Result<(), Storag
 
 /// Reads a whole segment.
 pub(super) fn read(directory: &Path, number: u64) -> Result<ScannedSegment, StorageFault> {
-    let path = path_of(directory, number);
+    let path = segment_path(directory, number);
     let content = uncached::read(&path, 0, usize::MAX)
         .map_err(|error| StorageFault::from_io(error, "reading a log segment", &path))?;
-    let damaged = |detail: &str| StorageFault::corruption(&path, format!("the header of log segment {number}"), detail);
-    let range = frame::find(&content, 0, HEADER_MARKER).ok_or_else(|| damaged("its checksum does not match"))?;
+    let corruption =
+        |detail: &str| StorageFault::corruption(&path, format!("the header of log segment {number}"), detail);
+    let range = frame::find(&content, 0, HEADER_MARKER).ok_or_else(|| corruption("its checksum does not match"))?;
     let begin = range.end.next_multiple_of(frame::ALIGNMENT);
-    let header: SegmentHeader = borsh::from_slice(&content[range]).map_err(|error| damaged(&error.to_string()))?;
+    let header: SegmentHeader = borsh::from_slice(&content[range]).map_err(|error| corruption(&error.to_string()))?;
     if header.number != number {
-        return Err(damaged(&format!("it is the header of segment {}", header.number)));
+        return Err(corruption(&format!("it is the header of segment {}", header.number)));
     }
-    Ok(ScannedSegment { path, header, content, begin })
+    Ok(ScannedSegment { path, header, content, frames_offset: begin })
 }
 
 /// The segment that is being written.
@@ -109,7 +110,7 @@ pub(super) struct ActiveSegment {
     /// Offset of the next frame.
     end: usize,
     /// The end of the blocks that have been written, with frames or with zeros.
-    written: usize,
+    written_end: usize,
     capacity: usize,
     tail: TailBuffer,
 }
@@ -122,34 +123,34 @@ impl ActiveSegment {
         segment_bytes: usize,
         frame_bytes: usize,
     ) -> Result<Self, StorageFault> {
-        let path = path_of(directory, header.number);
-        let unfinished = directory.join(format!("{:020}{}", header.number, directory::PARTIAL_SUFFIX));
-        let failed = |error| StorageFault::from_io(error, "creating a log segment", &unfinished);
-        let content = frame::wrap(HEADER_MARKER, &borsh::to_vec(header).expect("writing to a Vec cannot fail"));
+        let path = segment_path(directory, header.number);
+        let partial_path = directory.join(format!("{:020}{}", header.number, directory::PARTIAL_SUFFIX));
+        let to_fault = |error| StorageFault::from_io(error, "creating a log segment", &partial_path);
+        let content = frame::encode_raw(HEADER_MARKER, &borsh::to_vec(header).expect("writing to a Vec cannot fail"));
         let needed = (content.len() + frame_bytes + frame::ALIGNMENT).next_multiple_of(BLOCK_BYTES);
         let capacity = segment_bytes.next_multiple_of(BLOCK_BYTES).max(needed);
 
         let mut options = OpenOptions::new();
         options.create(true).truncate(true).write(true);
-        if directory::supports_direct_io(&unfinished) {
+        if directory::supports_direct_io(&partial_path) {
             options.custom_flags(OFlags::DIRECT.bits().cast_signed());
         }
-        let file = options.open(&unfinished).map_err(failed)?;
-        allocate(&file, capacity).map_err(failed)?;
+        let file = options.open(&partial_path).map_err(to_fault)?;
+        allocate(&file, capacity).map_err(to_fault)?;
         let mut active = Self {
             file,
             path,
             number: header.number,
             salt: header.salt,
             end: 0,
-            written: 0,
+            written_end: 0,
             capacity,
             tail: TailBuffer::default(),
         };
         active.tail.reserve(content.len()).extend_from_slice(&content);
         active.write_tail()?;
-        active.file.sync_all().map_err(failed)?;
-        directory::rename(&unfinished, &active.path)?;
+        active.file.sync_all().map_err(to_fault)?;
+        directory::rename(&partial_path, &active.path)?;
         Ok(active)
     }
 
@@ -202,7 +203,7 @@ impl ActiveSegment {
     }
 
     #[cfg(test)]
-    pub(super) fn write_to(&mut self, file: File) {
+    pub(super) fn replace_file(&mut self, file: File) {
         self.file = file;
     }
 
@@ -210,18 +211,18 @@ impl ActiveSegment {
     fn write_tail(&mut self) -> Result<(), StorageFault> {
         let from = self.end - self.end % BLOCK_BYTES;
         let offset = u64::try_from(from).expect("a segment is shorter than 2^64 bytes");
-        let content = self.tail.length();
-        let mut length = content.next_multiple_of(BLOCK_BYTES);
+        let content_bytes = self.tail.length();
+        let mut length = content_bytes.next_multiple_of(BLOCK_BYTES);
         // Only small writes are extended, because few large writes would fit into the zeroed range.
-        if from + length > self.written && length <= WRITE_AHEAD_BYTES / 8 {
+        if from + length > self.written_end && length <= WRITE_AHEAD_BYTES / 8 {
             length = WRITE_AHEAD_BYTES.min(self.capacity - from);
         }
-        self.written = self.written.max(from + length);
+        self.written_end = self.written_end.max(from + length);
         self.file
-            .write_all_at(self.tail.blocks(length), offset)
+            .write_all_at(self.tail.padded_blocks(length), offset)
             .map_err(|error| StorageFault::from_io(error, "appending to the log", &self.path))?;
-        self.end = from + content;
-        self.tail.keep_last(content);
+        self.end = from + content_bytes;
+        self.tail.retain_partial_block(content_bytes);
         Ok(())
     }
 }
@@ -261,48 +262,48 @@ fn allocate(file: &File, bytes: usize) -> io::Result<()> {
 struct TailBuffer {
     memory: Vec<u8>,
     /// Offset of the first aligned byte in `memory`.
-    from: usize,
+    aligned_start: usize,
 }
 
 impl TailBuffer {
     /// Returns the buffer, with capacity for `additional` bytes and for the padding of the last block.
-    fn reserve(&mut self, more: usize) -> &mut Vec<u8> {
-        let needed = (self.length() + more).next_multiple_of(BLOCK_BYTES);
-        if self.memory.capacity() < self.from + needed {
-            self.move_to(needed);
+    fn reserve(&mut self, additional: usize) -> &mut Vec<u8> {
+        let needed = (self.length() + additional).next_multiple_of(BLOCK_BYTES);
+        if self.memory.capacity() < self.aligned_start + needed {
+            self.reallocate(needed);
         }
         &mut self.memory
     }
 
     fn length(&self) -> usize {
-        self.memory.len() - self.from
+        self.memory.len() - self.aligned_start
     }
 
-    fn move_to(&mut self, capacity: usize) {
+    fn reallocate(&mut self, capacity: usize) {
         let mut memory: Vec<u8> = Vec::with_capacity(capacity + BLOCK_BYTES);
-        let from = memory.as_ptr().align_offset(BLOCK_BYTES);
-        memory.resize(from, 0);
-        memory.extend_from_slice(&self.memory[self.from..]);
-        *self = Self { memory, from };
+        let aligned_start = memory.as_ptr().align_offset(BLOCK_BYTES);
+        memory.resize(aligned_start, 0);
+        memory.extend_from_slice(&self.memory[self.aligned_start..]);
+        *self = Self { memory, aligned_start };
     }
 
     /// Pads with zeros to `length`, a multiple of the block size, and returns all blocks.
-    fn blocks(&mut self, length: usize) -> &[u8] {
+    fn padded_blocks(&mut self, length: usize) -> &[u8] {
         self.reserve(length - self.length());
-        self.memory.resize(self.from + length, 0);
-        let blocks = &self.memory[self.from..];
+        self.memory.resize(self.aligned_start + length, 0);
+        let blocks = &self.memory[self.aligned_start..];
         assert_eq!(blocks.as_ptr().align_offset(BLOCK_BYTES), 0, "the buffer was reserved for what it holds");
         blocks
     }
 
     /// Discards all full blocks and retains the partial last block. `content_bytes` is the length before padding.
-    fn keep_last(&mut self, content: usize) {
-        let partial = content % BLOCK_BYTES;
-        let begin = self.from + content - partial;
-        self.memory.copy_within(begin..begin + partial, self.from);
-        self.memory.truncate(self.from + partial);
+    fn retain_partial_block(&mut self, content_bytes: usize) {
+        let partial = content_bytes % BLOCK_BYTES;
+        let begin = self.aligned_start + content_bytes - partial;
+        self.memory.copy_within(begin..begin + partial, self.aligned_start);
+        self.memory.truncate(self.aligned_start + partial);
         if self.memory.capacity() > RETAINED_BUFFER_BYTES_MAX {
-            self.move_to(BLOCK_BYTES);
+            self.reallocate(BLOCK_BYTES);
         }
     }
 }

@@ -24,7 +24,7 @@ const PURGE_TAG: u8 = 3;
 const META_TAG: u8 = 4;
 
 /// Length of a frame with these operations, without the padding after it.
-pub(super) fn length_of<'a>(ops: impl Iterator<Item = &'a LogOp>) -> usize {
+pub(super) fn encoded_length<'a>(ops: impl Iterator<Item = &'a LogOp>) -> usize {
     ops.fold(HEADER_BYTES, |length, op| length + op_length(op))
 }
 
@@ -61,15 +61,15 @@ pub(super) fn encode<'a>(buffer: &mut Vec<u8>, marker: u64, ops: impl Iterator<I
         }
     }
     let operations = buffer.len() - begin - HEADER_BYTES;
-    let head = head(marker, operations, &buffer[begin + HEADER_BYTES..]);
-    buffer[begin..begin + HEADER_BYTES].copy_from_slice(&head);
+    let header = encode_header(marker, operations, &buffer[begin + HEADER_BYTES..]);
+    buffer[begin..begin + HEADER_BYTES].copy_from_slice(&header);
     buffer.resize(begin + (buffer.len() - begin).next_multiple_of(ALIGNMENT), 0);
     records
 }
 
 /// Builds a frame around bytes that are not operations.
-pub(super) fn wrap(marker: u64, content: &[u8]) -> Vec<u8> {
-    let mut frame = head(marker, content.len(), content).to_vec();
+pub(super) fn encode_raw(marker: u64, content: &[u8]) -> Vec<u8> {
+    let mut frame = encode_header(marker, content.len(), content).to_vec();
     frame.extend_from_slice(content);
     frame.resize(frame.len().next_multiple_of(ALIGNMENT), 0);
     frame
@@ -88,58 +88,58 @@ fn length_field(length: usize) -> [u8; 4] {
     u32::try_from(length).expect("a group of batches is far below 4 GiB").to_be_bytes()
 }
 
-fn head(marker: u64, length: usize, operations: &[u8]) -> [u8; HEADER_BYTES] {
+fn encode_header(marker: u64, length: usize, operations: &[u8]) -> [u8; HEADER_BYTES] {
     let (marker, length) = (marker.to_be_bytes(), length_field(length));
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&marker);
     hasher.update(&length);
     hasher.update(operations);
-    let mut head = [0; HEADER_BYTES];
-    head[..8].copy_from_slice(&marker);
-    head[8..12].copy_from_slice(&length);
-    head[12..].copy_from_slice(&hasher.finalize().to_be_bytes());
-    head
+    let mut header = [0; HEADER_BYTES];
+    header[..8].copy_from_slice(&marker);
+    header[8..12].copy_from_slice(&length);
+    header[12..].copy_from_slice(&hasher.finalize().to_be_bytes());
+    header
 }
 
 /// Returns the byte range of the operations, if a valid frame with this marker begins at `offset`.
-pub(super) fn find(content: &[u8], at: usize, marker: u64) -> Option<Range<usize>> {
-    let stored = content.get(at..)?.first_chunk::<HEADER_BYTES>()?;
+pub(super) fn find(content: &[u8], offset: usize, marker: u64) -> Option<Range<usize>> {
+    let stored = content.get(offset..)?.first_chunk::<HEADER_BYTES>()?;
     if stored[..8] != marker.to_be_bytes() {
         return None;
     }
     let length = usize::try_from(u32::from_be_bytes(*stored[8..].first_chunk()?)).ok()?;
-    let operations = at + HEADER_BYTES..(at + HEADER_BYTES).checked_add(length)?;
-    (head(marker, length, content.get(operations.clone())?) == *stored).then_some(operations)
+    let operations = offset + HEADER_BYTES..(offset + HEADER_BYTES).checked_add(length)?;
+    (encode_header(marker, length, content.get(operations.clone())?) == *stored).then_some(operations)
 }
 
 /// Decodes the operations of a frame. Each put comes with the range of its sealed record in `content`. Returns `None`
 /// if the operations are malformed, which never happens in a valid frame.
 pub(super) fn decode(content: &Bytes, operations: Range<usize>) -> Option<Vec<(LogOp, Range<usize>)>> {
-    let mut at = operations.start;
+    let mut offset = operations.start;
     let mut ops = Vec::new();
-    let take = |at: &mut usize, length: usize| -> Option<Range<usize>> {
-        let range = *at..at.checked_add(length)?;
-        *at = range.end;
+    let take = |offset: &mut usize, length: usize| -> Option<Range<usize>> {
+        let range = *offset..offset.checked_add(length)?;
+        *offset = range.end;
         (range.end <= operations.end).then_some(range)
     };
-    while at < operations.end {
-        let kind = content[take(&mut at, 1)?][0];
+    while offset < operations.end {
+        let kind = content[take(&mut offset, 1)?][0];
         let op = match kind {
             PUT_TAG => {
-                let range = length_at(content, take(&mut at, 4)?).and_then(|length| take(&mut at, length))?;
+                let range = length_at(content, take(&mut offset, 4)?).and_then(|length| take(&mut offset, length))?;
                 let index = u64::from_be_bytes(*content[range.clone()].first_chunk()?);
                 let record = record::unseal(index, &content.slice(range.clone())).ok()?;
                 (LogOp::Put { index, record }, range)
             }
             TRUNCATE_TAG | PURGE_TAG => {
-                let range = take(&mut at, 8)?;
+                let range = take(&mut offset, 8)?;
                 let index = u64::from_be_bytes(*content[range.clone()].first_chunk()?);
                 (if kind == TRUNCATE_TAG { LogOp::TruncateFrom(index) } else { LogOp::PurgeThrough(index) }, range)
             }
             META_TAG => {
-                let code = content[take(&mut at, 1)?][0];
+                let code = content[take(&mut offset, 1)?][0];
                 let key = MetaKey::from_code(code)?;
-                let range = length_at(content, take(&mut at, 4)?).and_then(|length| take(&mut at, length))?;
+                let range = length_at(content, take(&mut offset, 4)?).and_then(|length| take(&mut offset, length))?;
                 (LogOp::PutMeta { key, value: content.slice(range.clone()) }, range)
             }
             _ => return None,
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_has_these_bytes() {
+    fn a_frame_matches_its_golden_bytes() {
         let mut bytes = Vec::new();
         let batch = LogBatch::new().put(7, "abc").truncate_from(9).put_meta(MetaKey::Vote, "x");
         encode(&mut bytes, 0x0102, batch.ops().iter());
@@ -177,7 +177,7 @@ mod tests {
                       04010000000178\
                       00000000";
         assert_eq!(hex::encode(&bytes), golden.replace(' ', ""));
-        assert_eq!(length_of(batch.ops().iter()), 52);
+        assert_eq!(encoded_length(batch.ops().iter()), 52);
     }
 
     #[test]
@@ -187,26 +187,27 @@ mod tests {
         assert_eq!(bytes.len() % ALIGNMENT, 0);
         let content = Bytes::from(bytes);
         let found = find(&content, 8, 0x0102).unwrap();
-        assert_eq!(found.end - 8, length_of(batch().ops().iter()));
+        assert_eq!(found.end - 8, encoded_length(batch().ops().iter()));
         let ops = decode(&content, found).unwrap();
         assert_eq!(ops.iter().map(|(op, _)| op.clone()).collect::<Vec<_>>(), batch().ops());
-        let places: Vec<_> = [&ops[0].1, &ops[4].1].into_iter().map(|range| range.start - 8..range.end - 8).collect();
-        assert_eq!(records, places);
+        let record_ranges: Vec<_> =
+            [&ops[0].1, &ops[4].1].into_iter().map(|range| range.start - 8..range.end - 8).collect();
+        assert_eq!(records, record_ranges);
     }
 
     #[test]
     fn a_frame_with_a_changed_byte_or_another_marker_is_refused() {
         let mut bytes = Vec::new();
         encode(&mut bytes, 0x0102, batch().ops().iter());
-        let length = length_of(batch().ops().iter());
+        let length = encoded_length(batch().ops().iter());
         assert!(find(&bytes, 0, 0x0102).is_some());
         assert!(find(&bytes, 0, 0x0103).is_none());
         assert!(find(&[0; HEADER_BYTES], 0, 0).is_none(), "recovery skips zeros, whatever the marker");
         assert!(find(&bytes[..length - 1], 0, 0x0102).is_none());
         for position in 0..length {
-            let mut damaged = bytes.clone();
-            damaged[position] ^= 0x10;
-            assert!(find(&damaged, 0, 0x0102).is_none(), "byte {position}");
+            let mut corrupted = bytes.clone();
+            corrupted[position] ^= 0x10;
+            assert!(find(&corrupted, 0, 0x0102).is_none(), "byte {position}");
         }
     }
 }

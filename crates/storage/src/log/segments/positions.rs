@@ -15,7 +15,7 @@ pub(super) struct RecordPosition {
 /// Positions of contiguous entries.
 #[derive(Debug, Default)]
 pub(super) struct RecordPositions {
-    begin: u64,
+    first_index: u64,
     positions: VecDeque<RecordPosition>,
 }
 
@@ -33,7 +33,7 @@ impl RecordPosition {
 impl RecordPositions {
     /// The indices whose positions are known.
     pub(super) fn range(&self) -> Range<u64> {
-        self.begin..self.begin + self.count()
+        self.first_index..self.first_index + self.count()
     }
 
     fn count(&self) -> u64 {
@@ -41,26 +41,26 @@ impl RecordPositions {
     }
 
     pub(super) fn get(&self, index: u64) -> Option<RecordPosition> {
-        self.positions.get(usize::try_from(index.checked_sub(self.begin)?).ok()?).copied()
+        self.positions.get(usize::try_from(index.checked_sub(self.first_index)?).ok()?).copied()
     }
 
     /// Adds the entry that follows the last one. The first entry of an empty list may have any index.
     pub(super) fn put(&mut self, index: u64, position: RecordPosition) {
         if self.positions.is_empty() {
-            self.begin = index;
+            self.first_index = index;
         }
         assert_eq!(index, self.range().end, "the extent admitted this entry");
         self.positions.push_back(position);
     }
 
     pub(super) fn truncate_from(&mut self, index: u64) {
-        let kept = usize::try_from(index.saturating_sub(self.begin)).unwrap_or(usize::MAX);
-        self.positions.truncate(kept);
+        let retained_count = usize::try_from(index.saturating_sub(self.first_index)).unwrap_or(usize::MAX);
+        self.positions.truncate(retained_count);
     }
 
     pub(super) fn purge_through(&mut self, index: u64) {
-        let purged = index.saturating_add(1).saturating_sub(self.begin).min(self.count());
+        let purged = index.saturating_add(1).saturating_sub(self.first_index).min(self.count());
         self.positions.drain(..usize::try_from(purged).expect("the purged count is at most the length"));
-        self.begin += purged;
+        self.first_index += purged;
     }
 }

@@ -37,7 +37,7 @@ impl Reclaimer {
 
 fn remove_all(segments: &Receiver<PathBuf>, shared: &SegmentLogInner) {
     for segment in segments {
-        if shared.poison.guard(directory::remove(&segment)).is_err() {
+        if shared.poison.record_failure(directory::remove(&segment)).is_err() {
             return;
         }
     }

@@ -13,27 +13,28 @@ static UNUSED_BLOCK: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
 /// Returns the state, and the number and end of the last segment. `fresh` allows a directory without segments.
 pub(super) fn recover(directory: &Path, fresh: bool) -> Result<(DurableLog, Option<(u64, usize)>), StorageFault> {
     let mut durable = DurableLog::default();
-    let numbers = numbers(directory, fresh)?;
+    let numbers = segment_numbers(directory, fresh)?;
     let Some((&first, &last)) = numbers.first().zip(numbers.last()) else { return Ok((durable, None)) };
     // earlier segments were synced before the next one began
     file::sync_and_evict(directory, last)?;
-    let mut found = file::read(directory, first)?;
-    restore(&mut durable, &found)?;
+    let mut segment = file::read(directory, first)?;
+    restore_from_header(&mut durable, &segment)?;
     for &number in &numbers[1..] {
         let next = file::read(directory, number)?;
         let end = usize::try_from(next.header.previous_end).unwrap_or(usize::MAX);
-        replay(&mut durable, &found, Some(end))?;
+        replay(&mut durable, &segment, Some(end))?;
         check_header(&durable, &next)?;
-        found = next;
+        segment = next;
     }
-    let end = replay(&mut durable, &found, None)?;
+    let end = replay(&mut durable, &segment, None)?;
     check_complete(&durable, directory)?;
-    Ok((durable, Some((found.header.number, end))))
+    Ok((durable, Some((segment.header.number, end))))
 }
 
 /// The numbers of the segments, which must be consecutive.
-fn numbers(directory: &Path, fresh: bool) -> Result<Vec<u64>, StorageFault> {
-    let numbers: Vec<u64> = directory::names(directory)?.iter().filter_map(|name| file::number_of(name)).collect();
+fn segment_numbers(directory: &Path, fresh: bool) -> Result<Vec<u64>, StorageFault> {
+    let numbers: Vec<u64> =
+        directory::list_names(directory)?.iter().filter_map(|name| file::parse_segment_number(name)).collect();
     if numbers.is_empty() && !fresh {
         return Err(StorageFault::corruption(directory, "the log", "it has no segment"));
     }
@@ -48,11 +49,12 @@ fn numbers(directory: &Path, fresh: bool) -> Result<Vec<u64>, StorageFault> {
 
 /// Starts from the state in the oldest segment's header. Older entries have no position: their segments were removed
 /// only after they had been purged, which [`check_complete`] verifies.
-fn restore(durable: &mut DurableLog, found: &ScannedSegment) -> Result<(), StorageFault> {
-    let extent = Extent::from_bytes(&found.header.extent).ok_or_else(|| damaged(found, 0, "the extent is invalid"))?;
+fn restore_from_header(durable: &mut DurableLog, segment: &ScannedSegment) -> Result<(), StorageFault> {
+    let extent = Extent::from_bytes(&segment.header.extent)
+        .ok_or_else(|| corruption_fault(segment, 0, "the extent is invalid"))?;
     durable.extent = extent;
-    for (code, value) in &found.header.meta {
-        let key = MetaKey::from_code(*code).ok_or_else(|| damaged(found, 0, "unknown metadata"))?;
+    for (code, value) in &segment.header.meta {
+        let key = MetaKey::from_code(*code).ok_or_else(|| corruption_fault(segment, 0, "unknown metadata"))?;
         durable.meta.insert(key, Bytes::copy_from_slice(value));
     }
     Ok(())
@@ -60,41 +62,46 @@ fn restore(durable: &mut DurableLog, found: &ScannedSegment) -> Result<(), Stora
 
 /// Applies the frames of a segment, up to `end` if given, otherwise up to the last valid frame. Returns the offset at
 /// which the replay stopped.
-fn replay(durable: &mut DurableLog, found: &ScannedSegment, end: Option<usize>) -> Result<usize, StorageFault> {
-    durable.add_segment(&found.header, &found.path, found.begin)?;
-    let mut at = found.begin;
-    while end.is_none_or(|end| at < end) {
-        let Some(operations) = frame::find(&found.content, at, file::marker(found.header.salt, at)) else {
+fn replay(durable: &mut DurableLog, segment: &ScannedSegment, end: Option<usize>) -> Result<usize, StorageFault> {
+    durable.add_segment(&segment.header, &segment.path, segment.frames_offset)?;
+    let mut offset = segment.frames_offset;
+    while end.is_none_or(|end| offset < end) {
+        let Some(operations) = frame::find(&segment.content, offset, file::marker(segment.header.salt, offset)) else {
             return match end {
-                None if !has_sound_frame_after(found, at) => Ok(at),
-                _ => Err(damaged(found, at, "its checksum does not match, and later writes follow it")),
+                None if !has_valid_frame_after(segment, offset) => Ok(offset),
+                _ => Err(corruption_fault(segment, offset, "its checksum does not match, and later writes follow it")),
             };
         };
         let next = operations.end.next_multiple_of(frame::ALIGNMENT);
-        let ops =
-            frame::decode(&found.content, operations).ok_or_else(|| damaged(found, at, "it holds no operations"))?;
+        let ops = frame::decode(&segment.content, operations)
+            .ok_or_else(|| corruption_fault(segment, offset, "it holds no operations"))?;
         for (op, range) in ops {
-            let after = durable.extent.after_op(&op).map_err(|fault| damaged(found, at, &fault.to_string()))?;
+            let after =
+                durable.extent.after_op(&op).map_err(|fault| corruption_fault(segment, offset, &fault.to_string()))?;
             let records = matches!(op, LogOp::Put { .. }).then_some(range);
-            durable.apply(found.header.number, std::iter::once(&op), records);
+            durable.apply(segment.header.number, std::iter::once(&op), records);
             durable.extent = after;
         }
-        at = next;
-        durable.extend_segment(found.header.number, at);
+        offset = next;
+        durable.extend_segment(segment.header.number, offset);
     }
-    if end.is_some_and(|end| at != end) {
-        return Err(damaged(found, at, "its end does not match the offset recorded in the next segment"));
+    if end.is_some_and(|end| offset != end) {
+        return Err(corruption_fault(
+            segment,
+            offset,
+            "its end does not match the offset recorded in the next segment",
+        ));
     }
-    Ok(at)
+    Ok(offset)
 }
 
 /// Returns whether the segment holds a valid frame after the invalid frame at `offset`.
-fn has_sound_frame_after(found: &ScannedSegment, at: usize) -> bool {
+fn has_valid_frame_after(segment: &ScannedSegment, offset: usize) -> bool {
     // Most of a segment is usually unused. Zeros cannot begin a frame, because their checksum is not zero.
-    let last_used = found.content.chunks(BLOCK_BYTES).rposition(|block| block != &UNUSED_BLOCK[..block.len()]);
+    let last_used = segment.content.chunks(BLOCK_BYTES).rposition(|block| block != &UNUSED_BLOCK[..block.len()]);
     let used_bytes = last_used.map_or(0, |block| (block + 1) * BLOCK_BYTES);
-    let mut candidates = (at..used_bytes).step_by(frame::ALIGNMENT).skip(1);
-    candidates.any(|at| frame::find(&found.content, at, file::marker(found.header.salt, at)).is_some())
+    let mut candidates = (offset..used_bytes).step_by(frame::ALIGNMENT).skip(1);
+    candidates.any(|offset| frame::find(&segment.content, offset, file::marker(segment.header.salt, offset)).is_some())
 }
 
 fn check_header(durable: &DurableLog, next: &ScannedSegment) -> Result<(), StorageFault> {
@@ -102,22 +109,22 @@ fn check_header(durable: &DurableLog, next: &ScannedSegment) -> Result<(), Stora
     if (expected.extent, &expected.meta) == (next.header.extent, &next.header.meta) {
         return Ok(());
     }
-    Err(damaged(next, 0, "its start does not match the end of the preceding segments"))
+    Err(corruption_fault(next, 0, "its start does not match the end of the preceding segments"))
 }
 
 /// Checks that every entry of the extent has a position.
 fn check_complete(durable: &DurableLog, directory: &Path) -> Result<(), StorageFault> {
     let Some((begin, last)) = durable.extent.bounds() else { return Ok(()) };
-    let known = durable.positions.range();
-    if known == (begin..durable.extent.end()) {
+    let indexed_range = durable.positions.range();
+    if indexed_range == (begin..durable.extent.end()) {
         return Ok(());
     }
-    let index = if known.start == begin { known.end } else { begin };
+    let index = if indexed_range.start == begin { indexed_range.end } else { begin };
     debug_assert!(index <= last, "the indexed entries lie inside the extent");
     Err(StorageFault::MissingEntry { location: directory.to_path_buf(), index, begin, end: durable.extent.end() })
 }
 
-fn damaged(found: &ScannedSegment, at: usize, detail: &str) -> StorageFault {
-    let subject = format!("the record at byte {at} of log segment {}", found.header.number);
-    StorageFault::corruption(&found.path, subject, detail)
+fn corruption_fault(segment: &ScannedSegment, offset: usize, detail: &str) -> StorageFault {
+    let subject = format!("the record at byte {offset} of log segment {}", segment.header.number);
+    StorageFault::corruption(&segment.path, subject, detail)
 }

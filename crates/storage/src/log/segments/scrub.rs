@@ -15,7 +15,7 @@ const STEP_BYTES: usize = 1 << 20;
 pub(super) fn items(log: &Arc<SegmentLogInner>) -> Vec<ScrubItem> {
     let durable = log.durable();
     let items = durable.segments.iter().map(|(&number, segment)| {
-        let mut cursor = FrameCursor { path: segment.path.clone(), salt: segment.salt, at: 0, end: segment.end };
+        let mut cursor = FrameCursor { path: segment.path.clone(), salt: segment.salt, offset: 0, end: segment.end };
         let log = Arc::downgrade(log);
         let step = move || {
             cursor.verify_next().or_else(|fault| {
@@ -24,7 +24,7 @@ pub(super) fn items(log: &Arc<SegmentLogInner>) -> Vec<ScrubItem> {
             })
         };
         let name = format!("log/{number:020}");
-        ScrubItem { kind: DataKind::Log, name, bytes: count(segment.end), step: Box::new(step) }
+        ScrubItem { kind: DataKind::Log, name, bytes: to_u64(segment.end), step: Box::new(step) }
     });
     items.collect()
 }
@@ -33,22 +33,22 @@ struct FrameCursor {
     path: PathBuf,
     salt: u64,
     /// The offset of the next frame.
-    at: usize,
+    offset: usize,
     end: usize,
 }
 
 impl FrameCursor {
     fn verify_next(&mut self) -> Result<ScrubStep, StorageFault> {
-        let (begin, base) = (self.at, self.at - self.at % BLOCK_BYTES);
+        let (begin, base) = (self.offset, self.offset - self.offset % BLOCK_BYTES);
         let mut length = STEP_BYTES;
         loop {
-            let content = uncached::read(&self.path, count(base), length.min(self.end - base))
-                .map_err(|error| StorageFault::unreadable(error, &self.path))?;
-            while let Some(found) = frame::find(&content, self.at - base, self.marker()) {
-                self.at = base + found.end.next_multiple_of(frame::ALIGNMENT);
+            let content = uncached::read(&self.path, to_u64(base), length.min(self.end - base))
+                .map_err(|error| StorageFault::from_read_error(error, &self.path))?;
+            while let Some(operations) = frame::find(&content, self.offset - base, self.marker()) {
+                self.offset = base + operations.end.next_multiple_of(frame::ALIGNMENT);
             }
-            if self.at > begin {
-                return Ok(ScrubStep { bytes: count(self.at - begin), is_last: self.at >= self.end });
+            if self.offset > begin {
+                return Ok(ScrubStep { bytes: to_u64(self.offset - begin), is_last: self.offset >= self.end });
             }
             if base + length >= self.end {
                 let subject = format!("the log frame at byte {begin}");
@@ -59,10 +59,10 @@ impl FrameCursor {
     }
 
     fn marker(&self) -> u64 {
-        if self.at == 0 { file::HEADER_MARKER } else { file::marker(self.salt, self.at) }
+        if self.offset == 0 { file::HEADER_MARKER } else { file::marker(self.salt, self.offset) }
     }
 }
 
-fn count(bytes: usize) -> u64 {
+fn to_u64(bytes: usize) -> u64 {
     u64::try_from(bytes).expect("a segment is shorter than 2^64 bytes")
 }

@@ -33,30 +33,32 @@ impl KeyDirectory {
     ///
     /// # Errors
     /// Fails if the stem does not decode to a valid party name.
-    pub fn name_of(stem: &str) -> Result<String, client::NameFault> {
-        let restored =
-            ESCAPES.iter().fold(stem.to_owned(), |text, (sign, _, substitute)| text.replace(substitute, sign));
-        let stem = if Self::stem_of(&restored) == stem { restored.as_str() } else { stem };
-        let unescape = |text: String, (sign, escape, _): &(&str, &str, &str)| {
-            text.replace(escape, sign).replace(&escape.to_ascii_lowercase(), sign)
+    pub fn party_name_from_stem(stem: &str) -> Result<String, client::NameFault> {
+        let restored = ESCAPES
+            .iter()
+            .fold(stem.to_owned(), |text, (character, _, substitute)| text.replace(substitute, character));
+        let stem = if Self::file_stem_for(&restored) == stem { restored.as_str() } else { stem };
+        let unescape = |text: String, (character, escape, _): &(&str, &str, &str)| {
+            text.replace(escape, character).replace(&escape.to_ascii_lowercase(), character)
         };
         AddressBook::valid_name(&ESCAPES.iter().fold(stem.to_owned(), unescape))
     }
 
     /// Returns the file stem for a party name. Special characters are percent-escaped, or replaced with one-byte
     /// substitutes if escaping would make the file name too long.
-    pub(crate) fn stem_of(name: &str) -> String {
-        let escaped = ESCAPES.iter().fold(name.to_owned(), |text, (sign, escape, _)| text.replace(sign, escape));
+    pub(crate) fn file_stem_for(name: &str) -> String {
+        let escaped =
+            ESCAPES.iter().fold(name.to_owned(), |text, (character, escape, _)| text.replace(character, escape));
         if escaped.len() <= STEM_BYTES_MAX {
             return escaped;
         }
-        ESCAPES.iter().fold(name.to_owned(), |text, (sign, _, substitute)| text.replace(sign, substitute))
+        ESCAPES.iter().fold(name.to_owned(), |text, (character, _, substitute)| text.replace(character, substitute))
     }
 
     /// Locks the directory, so that other desks neither read a partly written key nor create a duplicate. Returns
     /// `None` if locking fails, as it does on some file systems.
     fn lock(&self) -> Option<File> {
-        File::open(&self.0).ok().filter(|folder| folder.lock().is_ok())
+        File::open(&self.0).ok().filter(|directory| directory.lock().is_ok())
     }
 
     /// Returns the paths of the party files by party name, including party files next to the target of a symlinked key
@@ -92,7 +94,7 @@ impl KeyDirectory {
             if !is_selected(&path) {
                 continue;
             }
-            files.push((Self::name_of(stem).map_err(|fault| DeskFault::file(&path, fault))?, path));
+            files.push((Self::party_name_from_stem(stem).map_err(|fault| DeskFault::file(&path, fault))?, path));
         }
         Ok(files)
     }
@@ -104,11 +106,11 @@ impl KeyService for KeyDirectory {
         let (mut signers, mut seen) = (BTreeMap::<String, Arc<dyn Signer>>::new(), BTreeMap::new());
         for (name, path) in self.founding_key_paths()? {
             if let Some(other) = seen.insert(AddressBook::name_key(&name).unwrap_or_default(), path.clone()) {
-                let why = format!(
+                let reason = format!(
                     "{} has the same name apart from letter case or spelling: move one of the files away",
                     other.display()
                 );
-                return Err(DeskFault::file(&path, why));
+                return Err(DeskFault::file(&path, reason));
             }
             let unusable = |fault| {
                 DeskFault::Settings(format!(
@@ -132,17 +134,17 @@ impl KeyService for KeyDirectory {
 
     fn create(&self, name: &str) -> Result<Arc<dyn Signer>, DeskFault> {
         let name = AddressBook::valid_name(name).map_err(|fault| DeskFault::Settings(fault.to_string()))?;
-        LocalDisk.create_folder(&self.0).map_err(|fault| DeskFault::file(&self.0, fault))?;
+        LocalDisk.create_directory(&self.0).map_err(|fault| DeskFault::file(&self.0, fault))?;
         let _lock = self.lock();
         let mut existing = self.founding_key_paths()?.into_iter().chain(self.party_paths()?);
         if let Some((_, path)) = existing.find(|(other, _)| AddressBook::is_same_name(other, &name)) {
             return Err(DeskFault::InUse(path));
         }
-        let stem = Self::stem_of(&name);
+        let stem = Self::file_stem_for(&name);
         let (path, key) = (self.0.join(format!("{stem}.key")), Key::generate(&OsEntropy));
         key.save(&path).map_err(|fault| DeskFault::Settings(fault.to_string()))?;
-        for made in [&path, &self.0] {
-            seams::files::sync_directory_of(made).map_err(|fault| DeskFault::file(made, fault))?;
+        for created in [&path, &self.0] {
+            seams::files::sync_directory_of(created).map_err(|fault| DeskFault::file(created, fault))?;
         }
         Ok(Arc::new(key))
     }

@@ -33,7 +33,7 @@ impl DeskDisk for LocalDisk {
         Ok(Box::new(WorkerThread(Some((jobs, thread)))))
     }
 
-    fn create_folder(&self, path: &Path) -> io::Result<()> {
+    fn create_directory(&self, path: &Path) -> io::Result<()> {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(path)
     }
 
@@ -69,16 +69,16 @@ impl DeskDisk for LocalDisk {
         book.save(path).map_err(io::Error::other)
     }
 
-    fn open_outbox(&self, folder: &Path) -> Result<Outbox, OutboxFault> {
-        Outbox::open(folder)
+    fn open_outbox(&self, directory: &Path) -> Result<Outbox, OutboxFault> {
+        Outbox::open(directory)
     }
 
     fn open_database(&self, path: &Path) -> rusqlite::Result<SharedDatabase> {
-        let may_have_other_log = is_newer_than_its_log(path);
+        let may_have_stale_wal = is_newer_than_wal(path);
         let connection = Connection::open(path)?;
         connection.busy_timeout(LOCK_TIMEOUT)?;
-        if may_have_other_log {
-            check_against_log(&connection)?;
+        if may_have_stale_wal {
+            check_wal_consistency(&connection)?;
         }
         // Allow concurrent readers, sync on every commit, use a 64 MiB cache, and checkpoint the WAL at 64 MiB.
         connection.execute_batch(
@@ -103,7 +103,7 @@ impl DeskDisk for LocalDisk {
 
 /// Whether the database file changed after the write-ahead log that a crash left behind, for example because the file
 /// was restored from a backup.
-fn is_newer_than_its_log(path: &Path) -> bool {
+fn is_newer_than_wal(path: &Path) -> bool {
     let (Ok(database), Ok(log)) = (fs::metadata(path), fs::metadata(path.with_extension("sqlite-wal"))) else {
         return false;
     };
@@ -112,16 +112,16 @@ fn is_newer_than_its_log(path: &Path) -> bool {
 
 /// Checks that the database is consistent with its write-ahead log, and modifies neither if it is not. SQLite applies a
 /// WAL file to whichever database is next to it.
-fn check_against_log(connection: &Connection) -> rusqlite::Result<()> {
+fn check_wal_consistency(connection: &Connection) -> rusqlite::Result<()> {
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
-    let found = match connection.query_row("PRAGMA integrity_check(1)", [], |row| row.get::<_, String>(0)) {
+    let integrity = match connection.query_row("PRAGMA integrity_check(1)", [], |row| row.get::<_, String>(0)) {
         Err(fault) if fault.sqlite_error_code() == Some(ErrorCode::DatabaseCorrupt) => fault.to_string(),
-        found => found?,
+        integrity => integrity?,
     };
-    if found != "ok" {
-        let why = "the database does not match its -wal file. If you restored it from a backup, remove the files \
+    if integrity != "ok" {
+        let reason = "the database does not match its -wal file. If you restored it from a backup, remove the files \
             that end in -wal and -shm";
-        return Err(rusqlite::Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_ERROR), Some(why.to_owned())));
+        return Err(rusqlite::Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_ERROR), Some(reason.to_owned())));
     }
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, false).map(drop)
 }
@@ -131,8 +131,8 @@ impl ScratchFile for File {
         Write::write_all(&mut &*self, bytes)
     }
 
-    fn read_at(&self, into: &mut [u8], offset: u64) -> io::Result<usize> {
-        FileExt::read_at(self, into, offset)
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        FileExt::read_at(self, buffer, offset)
     }
 }
 

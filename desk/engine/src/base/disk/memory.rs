@@ -22,9 +22,9 @@ use super::{BlockingJob, DeskDisk, ScratchFile, SharedDatabase, Worker};
 pub struct MemoryDisk {
     files: Arc<Mutex<MemoryFiles>>,
     /// The files whose removal is not durable yet.
-    removed: Arc<Mutex<MemoryFiles>>,
+    unsynced_removals: Arc<Mutex<MemoryFiles>>,
     /// The source of random job delays. If `None`, jobs run immediately.
-    delays: Option<Arc<dyn Entropy>>,
+    delay_entropy: Option<Arc<dyn Entropy>>,
 }
 
 type MemoryFiles = BTreeMap<PathBuf, MemoryFile>;
@@ -45,12 +45,12 @@ impl MemoryDisk {
     /// interleave with them.
     #[must_use]
     pub fn with_delays(entropy: Arc<dyn Entropy>) -> Self {
-        Self { delays: Some(entropy), ..Self::default() }
+        Self { delay_entropy: Some(entropy), ..Self::default() }
     }
 
     /// Returns a new disk with only this disk's durable contents, as after a power failure or a volume snapshot.
     pub fn durable_copy(&self) -> rusqlite::Result<Self> {
-        let mut files = lock(&self.removed).clone();
+        let mut files = lock(&self.unsynced_removals).clone();
         files.extend(self.files().clone());
         for file in files.values_mut() {
             if let MemoryFile::Database(database) = file {
@@ -58,7 +58,11 @@ impl MemoryDisk {
                 *database = Arc::new(Mutex::new(copy));
             }
         }
-        Ok(Self { files: Arc::new(Mutex::new(files)), removed: Arc::default(), delays: self.delays.clone() })
+        Ok(Self {
+            files: Arc::new(Mutex::new(files)),
+            unsynced_removals: Arc::default(),
+            delay_entropy: self.delay_entropy.clone(),
+        })
     }
 
     fn files(&self) -> MutexGuard<'_, MemoryFiles> {
@@ -67,10 +71,10 @@ impl MemoryDisk {
 
     /// How long the next job waits, if at all.
     fn delay(&self) -> Option<Duration> {
-        let mut drawn = [0];
-        self.delays.as_ref()?.fill(&mut drawn);
-        let [drawn] = drawn;
-        (drawn % 4 == 0).then(|| Duration::from_millis(u64::from(drawn / 32)))
+        let mut random = [0];
+        self.delay_entropy.as_ref()?.fill(&mut random);
+        let [random] = random;
+        (random % 4 == 0).then(|| Duration::from_millis(u64::from(random / 32)))
     }
 
     fn run_job(&self, job: BlockingJob) {
@@ -123,7 +127,7 @@ impl DeskDisk for MemoryDisk {
         Ok(Box::new(TaskWorker(jobs)))
     }
 
-    fn create_folder(&self, _path: &Path) -> io::Result<()> {
+    fn create_directory(&self, _path: &Path) -> io::Result<()> {
         Ok(())
     }
 
@@ -163,8 +167,8 @@ impl DeskDisk for MemoryDisk {
         Ok(())
     }
 
-    fn open_outbox(&self, folder: &Path) -> Result<Outbox, OutboxFault> {
-        Ok(Outbox::on_disk(folder, self.clone()))
+    fn open_outbox(&self, directory: &Path) -> Result<Outbox, OutboxFault> {
+        Ok(Outbox::on_disk(directory, self.clone()))
     }
 
     fn open_database(&self, path: &Path) -> rusqlite::Result<SharedDatabase> {
@@ -192,8 +196,8 @@ impl OutboxDisk for MemoryDisk {
         self.run_job(job);
     }
 
-    fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>> {
-        Ok(self.files().keys().filter(|path| path.parent() == Some(folder)).cloned().collect())
+    fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
+        Ok(self.files().keys().filter(|path| path.parent() == Some(directory)).cloned().collect())
     }
 
     fn exists(&self, path: &Path) -> bool {
@@ -213,12 +217,12 @@ impl OutboxDisk for MemoryDisk {
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        lock(&self.removed).extend(self.files().remove_entry(path));
+        lock(&self.unsynced_removals).extend(self.files().remove_entry(path));
         Ok(())
     }
 
-    fn sync(&self, folder: &Path) -> io::Result<()> {
-        lock(&self.removed).retain(|path, _| path.parent() != Some(folder));
+    fn sync(&self, directory: &Path) -> io::Result<()> {
+        lock(&self.unsynced_removals).retain(|path, _| path.parent() != Some(directory));
         Ok(())
     }
 }
@@ -241,8 +245,8 @@ impl ScratchFile for MemoryScratchFile {
         Ok(())
     }
 
-    fn read_at(&self, into: &mut [u8], offset: u64) -> io::Result<usize> {
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         let bytes = lock(&self.0);
-        io::Read::read(&mut bytes.get(usize::try_from(offset).unwrap_or(usize::MAX)..).unwrap_or_default(), into)
+        io::Read::read(&mut bytes.get(usize::try_from(offset).unwrap_or(usize::MAX)..).unwrap_or_default(), buffer)
     }
 }

@@ -13,9 +13,9 @@ use rusqlite::{OptionalExtension, Params, Result, Row, params};
 use trades::{CalendarDay, TradeDifference};
 
 use super::line_state::{LineIdentity, references_of};
-use super::matching::difference;
+use super::matching::first_difference;
 use crate::files::planned::PlannedLine;
-use crate::files::repeats::{FileIndex, ReferenceUse, RelatedLines, content_of, hash_of, integer};
+use crate::files::repeats::{FileIndex, ReferenceUse, RelatedLines, content_hash, hash_legs, sql_integer};
 use crate::model::calendar::DeskTimeZone;
 use crate::model::record::{SettlementRecord, SettlementStatus};
 
@@ -44,7 +44,7 @@ pub(in crate::files) enum Counterpart {
     /// Another message in the file has matching terms.
     Equal { line: u64, instruction: SettlementReference, others: RelatedLines },
     /// Another unpaired message in the file has the same trade reference but different terms.
-    Different { line: u64, how: TradeDifference, legs: Vec<Leg>, date: String },
+    Different { line: u64, mismatch: TradeDifference, legs: Vec<Leg>, date: String },
     /// The counterparty has matching legs under this different reference.
     OtherReference(String),
     /// This third party has proposed a trade to the message's party under the same reference.
@@ -55,13 +55,13 @@ pub(in crate::files) enum Counterpart {
 struct IndexedSide {
     line: u64,
     party: Party,
-    other: Party,
+    counterparty: Party,
     trade: String,
-    terms: [u8; 32],
+    terms_hash: [u8; 32],
     rank: i64,
     instruction: String,
-    content: [u8; 32],
-    moves: [u8; 32],
+    content_hash: [u8; 32],
+    legs_hash: [u8; 32],
     legs: Vec<Leg>,
     date: String,
     is_face_amount: bool,
@@ -69,23 +69,25 @@ struct IndexedSide {
 
 impl FileIndex {
     /// Adds a message to the index, unless its instruction is already indexed.
-    pub(in crate::files) fn note_side(&self, line: &PlannedLine) -> Result<()> {
-        let (Ok(plan), Some(keys), [name]) = (&line.plan, &line.message, line.names.as_slice()) else { return Ok(()) };
+    pub(in crate::files) fn record_side(&self, line: &PlannedLine) -> Result<()> {
+        let (Ok(plan), Some(keys), [name]) = (&line.plan, &line.message, line.identities.as_slice()) else {
+            return Ok(());
+        };
         let mut parties = plan.legs.iter().flat_map(|leg| [leg.payer, leg.receiver]);
-        let Some(other) = parties.find(|party| *party != name.party) else { return Ok(()) };
+        let Some(counterparty) = parties.find(|party| *party != name.party) else { return Ok(()) };
         if self.side_of(name)?.is_some() {
             return Ok(());
         }
         let date = keys.date.map(|day| day.to_string()).unwrap_or_default();
         let row = params![
-            integer(line.number),
+            sql_integer(line.number),
             name.party.as_bytes(),
-            other.as_bytes(),
+            counterparty.as_bytes(),
             plain_text(name.trade.as_str()),
-            hash_of(&plan.legs, &format!("{date} {}", keys.is_face_amount)),
-            plain_text(name.own().as_str()),
-            content_of(line),
-            hash_of(&plan.legs, ""),
+            hash_legs(&plan.legs, &format!("{date} {}", keys.is_face_amount)),
+            plain_text(name.own_reference().as_str()),
+            content_hash(line),
+            hash_legs(&plan.legs, ""),
             canonical_bytes(&plan.legs),
             date,
             keys.is_face_amount,
@@ -96,16 +98,16 @@ impl FileIndex {
     }
 
     /// Adds an open proposal or a payment to the index.
-    pub(in crate::files) fn note_settlement(&self, record: &SettlementRecord, zone: DeskTimeZone) -> Result<()> {
+    pub(in crate::files) fn record_settlement(&self, record: &SettlementRecord, zone: DeskTimeZone) -> Result<()> {
         for leg in &record.legs {
             let Some(reference) = references_of(record, &leg.payer).next() else { continue };
-            let moves = hash_of(&record.legs, "");
+            let legs_hash = hash_legs(&record.legs, "");
             if record.event == EventKind::Paid {
                 let day = zone.date_at(record.time).to_string();
-                self.execute("INSERT INTO paid VALUES (?, ?, ?)", params![moves, day, reference.as_str()])?;
+                self.execute("INSERT INTO paid VALUES (?, ?, ?)", params![legs_hash, day, reference.as_str()])?;
             } else if record.status() == SettlementStatus::Open {
                 let trade = plain_text(reference.as_str().split(" (part ").next().unwrap_or_default());
-                let row = params![leg.payer.as_bytes(), leg.receiver.as_bytes(), trade, moves];
+                let row = params![leg.payer.as_bytes(), leg.receiver.as_bytes(), trade, legs_hash];
                 self.execute("INSERT INTO proposed VALUES (?, ?, ?, ?)", row)?;
             }
         }
@@ -119,19 +121,24 @@ impl FileIndex {
                     RETURNING reference";
         self.0
             .prepare_cached(take)?
-            .query_row(params![hash_of(&[*leg], ""), from.to_string()], |row| row.get(0))
+            .query_row(params![hash_legs(&[*leg], ""), from.to_string()], |row| row.get(0))
             .optional()
     }
 
     /// The parties that have an instruction with this reference in the file.
-    pub(in crate::files) fn instructors(&self, instruction: &str) -> Result<Vec<Party>> {
-        Ok(self.sides("instruction = ?", [plain_text(instruction)])?.into_iter().map(|side| side.party).collect())
+    pub(in crate::files) fn instructing_parties(&self, instruction: &str) -> Result<Vec<Party>> {
+        Ok(
+            self.query_sides("instruction = ?", [plain_text(instruction)])?
+                .into_iter()
+                .map(|side| side.party)
+                .collect(),
+        )
     }
 
     /// Finds the line that stops (for example, cancels or holds) a party's proposal, with the instruction that the line
     /// refers to. A proposal from a table row or an earlier release has no instruction id, so it is found by its trade
     /// reference.
-    pub(in crate::files) fn stop_of(
+    pub(in crate::files) fn find_stopping_line(
         &self,
         party: &Party,
         trade: &str,
@@ -140,12 +147,12 @@ impl FileIndex {
         let instructions = match instruction {
             Some(instruction) => vec![instruction],
             None => {
-                let sides = self.sides("trade = ? AND party = ?", params![trade, party.as_bytes()])?;
+                let sides = self.query_sides("trade = ? AND party = ?", params![trade, party.as_bytes()])?;
                 sides.into_iter().map(|side| side.instruction).chain([trade.to_owned()]).collect()
             }
         };
         for instruction in instructions {
-            if let Some(stop) = self.about(&instruction, party, &[0; 32])?.stop {
+            if let Some(stop) = self.lines_with_reference(&instruction, party, &[0; 32])?.stop {
                 return Ok(Some((instruction, stop)));
             }
         }
@@ -153,50 +160,53 @@ impl FileIndex {
     }
 
     pub(in crate::files) fn counterpart(&self, name: &LineIdentity) -> Result<Option<Counterpart>> {
-        let Some(own) = self.side_of(name)? else { return Ok(None) };
-        if let Some(equal) = self.paired_with(&own)? {
-            let others = self.about(&equal.instruction, &equal.party, &equal.content)?;
-            let instruction = equal.instruction.parse().map_err(|fault| unreadable(Box::new(fault)))?;
+        let Some(own_side) = self.side_of(name)? else { return Ok(None) };
+        if let Some(equal) = self.paired_with(&own_side)? {
+            let others = self.lines_with_reference(&equal.instruction, &equal.party, &equal.content_hash)?;
+            let instruction = equal.instruction.parse().map_err(|fault| conversion_error(Box::new(fault)))?;
             return Ok(Some(Counterpart::Equal { line: equal.line, instruction, others }));
         }
-        let (party, other) = (own.party.as_bytes(), own.other.as_bytes());
-        let mut opposing = self.sides("trade = ? AND party = ?", params![own.trade, other])?;
-        opposing.extend(self.sides("trade = ? AND other = ?", params![own.trade, party])?);
+        let (party, counterparty) = (own_side.party.as_bytes(), own_side.counterparty.as_bytes());
+        let mut opposing = self.query_sides("trade = ? AND party = ?", params![own_side.trade, counterparty])?;
+        opposing.extend(self.query_sides("trade = ? AND other = ?", params![own_side.trade, party])?);
         // Unrelated firms may use the same instruction ids, so without a common id both parties must match.
-        opposing.retain(|side| name.has_common_id || (side.party, side.other) == (own.other, own.party));
+        opposing.retain(|side| {
+            name.has_common_id || (side.party, side.counterparty) == (own_side.counterparty, own_side.party)
+        });
         if let Some(side) = self.first_unpaired(opposing)? {
-            let how = match side.moves == own.moves {
-                true if side.is_face_amount != own.is_face_amount => TradeDifference::QuantityKind,
-                true if side.date == own.date => return Ok(None),
-                _ => difference(&own.party, &own.legs, &side.legs),
+            let mismatch = match side.legs_hash == own_side.legs_hash {
+                true if side.is_face_amount != own_side.is_face_amount => TradeDifference::QuantityKind,
+                true if side.date == own_side.date => return Ok(None),
+                _ => first_difference(&own_side.party, &own_side.legs, &side.legs),
             };
-            return Ok(Some(Counterpart::Different { line: side.line, how, legs: side.legs, date: side.date }));
+            return Ok(Some(Counterpart::Different { line: side.line, mismatch, legs: side.legs, date: side.date }));
         }
-        self.hint(&own)
+        self.find_near_match(&own_side)
     }
 
-    fn hint(&self, own: &IndexedSide) -> Result<Option<Counterpart>> {
-        let (party, other) = (own.party.as_bytes(), own.other.as_bytes());
-        let alike = self.sides("moves = ? AND party = ?", params![own.moves, other])?;
-        if let Some(side) = self.first_unpaired(alike)?.filter(|side| side.trade != own.trade) {
+    fn find_near_match(&self, own_side: &IndexedSide) -> Result<Option<Counterpart>> {
+        let (party, counterparty) = (own_side.party.as_bytes(), own_side.counterparty.as_bytes());
+        let same_legs = self.query_sides("moves = ? AND party = ?", params![own_side.legs_hash, counterparty])?;
+        if let Some(side) = self.first_unpaired(same_legs)?.filter(|side| side.trade != own_side.trade) {
             return Ok(Some(Counterpart::OtherReference(side.trade)));
         }
         // Exclude proposals that another message in the file refers to.
         let query = "SELECT trade FROM (SELECT trade FROM proposed WHERE moves = ?1 AND party = ?2 LIMIT ?4) AS open
                      WHERE NOT EXISTS (SELECT 1 FROM sides WHERE sides.trade = open.trade AND sides.party = ?3)";
-        let row = params![own.moves, other, party, CANDIDATES_MAX];
+        let row = params![own_side.legs_hash, counterparty, party, CANDIDATES_MAX];
         if let Some(trade) = self.0.prepare_cached(query)?.query_row(row, |row| row.get(0)).optional()? {
             return Ok(Some(Counterpart::OtherReference(trade)));
         }
         let mut query =
             self.0.prepare_cached("SELECT party FROM proposed WHERE trade = ? AND other = ? AND party != ?")?;
-        let third = query.query_row(params![own.trade, party, other], |row| decoded(row, 0)).optional()?;
+        let third =
+            query.query_row(params![own_side.trade, party, counterparty], |row| decode_column(row, 0)).optional()?;
         Ok(third.map(Counterpart::OtherParty))
     }
 
     fn first_unpaired(&self, sides: Vec<IndexedSide>) -> Result<Option<IndexedSide>> {
         for side in sides {
-            let stop = self.about(&side.instruction, &side.party, &side.content)?.stop;
+            let stop = self.lines_with_reference(&side.instruction, &side.party, &side.content_hash)?.stop;
             if !matches!(stop, Some((_, ReferenceUse::Cancels))) && self.paired_with(&side)?.is_none() {
                 return Ok(Some(side));
             }
@@ -205,28 +215,28 @@ impl FileIndex {
     }
 
     fn paired_with(&self, side: &IndexedSide) -> Result<Option<IndexedSide>> {
-        let key = params![side.trade, side.other.as_bytes(), side.terms, side.rank];
-        Ok(self.sides("trade = ? AND party = ? AND terms = ? AND rank = ?", key)?.pop())
+        let key = params![side.trade, side.counterparty.as_bytes(), side.terms_hash, side.rank];
+        Ok(self.query_sides("trade = ? AND party = ? AND terms = ? AND rank = ?", key)?.pop())
     }
 
     fn side_of(&self, name: &LineIdentity) -> Result<Option<IndexedSide>> {
-        let key = params![plain_text(name.own().as_str()), name.party.as_bytes()];
-        Ok(self.sides("instruction = ? AND party = ?", key)?.pop())
+        let key = params![plain_text(name.own_reference().as_str()), name.party.as_bytes()];
+        Ok(self.query_sides("instruction = ? AND party = ?", key)?.pop())
     }
 
-    fn sides(&self, condition: &str, values: impl Params) -> Result<Vec<IndexedSide>> {
+    fn query_sides(&self, condition: &str, values: impl Params) -> Result<Vec<IndexedSide>> {
         let side = |row: &Row<'_>| {
             Ok(IndexedSide {
                 line: row.get::<_, i64>(0)?.unsigned_abs(),
-                party: decoded(row, 1)?,
-                other: decoded(row, 2)?,
+                party: decode_column(row, 1)?,
+                counterparty: decode_column(row, 2)?,
                 trade: row.get(3)?,
-                terms: row.get(4)?,
+                terms_hash: row.get(4)?,
                 rank: row.get(5)?,
                 instruction: row.get(6)?,
-                content: row.get(7)?,
-                moves: row.get(8)?,
-                legs: decoded(row, 9)?,
+                content_hash: row.get(7)?,
+                legs_hash: row.get(8)?,
+                legs: decode_column(row, 9)?,
                 date: row.get(10)?,
                 is_face_amount: row.get(11)?,
             })
@@ -236,10 +246,10 @@ impl FileIndex {
     }
 }
 
-fn decoded<T: BorshDeserialize>(row: &Row<'_>, column: usize) -> Result<T> {
-    T::try_from_slice(&row.get::<_, Vec<u8>>(column)?).map_err(|fault| unreadable(Box::new(fault)))
+fn decode_column<T: BorshDeserialize>(row: &Row<'_>, column: usize) -> Result<T> {
+    T::try_from_slice(&row.get::<_, Vec<u8>>(column)?).map_err(|fault| conversion_error(Box::new(fault)))
 }
 
-fn unreadable(fault: Box<dyn std::error::Error + Send + Sync>) -> rusqlite::Error {
+fn conversion_error(fault: Box<dyn std::error::Error + Send + Sync>) -> rusqlite::Error {
     rusqlite::Error::FromSqlConversionFailure(0, Type::Blob, fault)
 }

@@ -7,7 +7,7 @@ use tokio::sync::Mutex;
 use trades::{LineDue, LineReason, LineStatus, TradeDifference};
 
 use super::counterparts::Counterpart;
-use super::line_state::{LineIdentity, LineSettlement, instruction_of};
+use super::line_state::{LineIdentity, LineSettlement, instruction_reference};
 use super::matching::{LineSide, SideWork};
 use super::stops::LineStop;
 use crate::base::error::EngineError;
@@ -23,68 +23,69 @@ use crate::model::instruction::Instruction;
 use crate::model::record::SettlementStatus;
 
 impl FileSession {
-    pub(in crate::files) async fn report(&self, line: &PlannedLine) -> LineReport {
-        let mut report = match self.report_kept(line).await {
+    pub(in crate::files) async fn execute_and_report(&self, line: &PlannedLine) -> LineReport {
+        let mut report = match self.report_queued(line).await {
             Some(report) => report,
-            None => self.name_as_kept(self.at_once(line).await),
+            None => self.with_queued_status(self.execute_immediately(line).await),
         };
         report.mark_if_local();
-        report.party = line.names.first().filter(|_| line.message.is_some()).map(|name| name.party);
+        report.party = line.identities.first().filter(|_| line.message.is_some()).map(|name| name.party);
         if report.error.is_some() {
-            report.written = Some(Box::new((line.own_reference().map(str::to_owned), line.written.clone())));
+            report.written_terms =
+                Some(Box::new((line.own_reference().map(str::to_owned), line.written_terms.clone())));
         }
         report
     }
 
-    async fn at_once(&self, line: &PlannedLine) -> LineReport {
+    async fn execute_immediately(&self, line: &PlannedLine) -> LineReport {
         let mut report = LineReport::new(line.number, line.reference.clone());
         let plan = match &line.plan {
             Ok(plan) => plan,
-            Err(error) => return Box::pin(self.refuse(line, error, report)).await,
+            Err(error) => return Box::pin(self.report_invalid_line(line, error, report)).await,
         };
-        report.understood = Some(plan.sentence.clone());
-        match (self.decide(line, plan, &mut report).await, line.answered_by) {
-            (Ok(()), Some(answer)) if report.status == LineStatus::Open => {
-                report.remark(&format!("open until line {answer} is executed"));
+        report.description = Some(plan.description.clone());
+        match (self.process_line(line, plan, &mut report).await, line.response_line) {
+            (Ok(()), Some(responding_line)) if report.status == LineStatus::Open => {
+                report.add_remark(&format!("open until line {responding_line} is executed"));
                 report
             }
             (Ok(()), _) => report,
-            (Err(EngineError::ProposalEnded(detail)), Some(answer)) => {
-                report.stopped(LineReason::Cancelled, &format!("{detail}: see line {answer}"));
+            (Err(EngineError::ProposalEnded(detail)), Some(responding_line)) => {
+                report.set_stopped(LineReason::Cancelled, &format!("{detail}: see line {responding_line}"));
                 report
             }
-            (Err(error), _) => report.failed(error),
+            (Err(error), _) => report.with_error(error),
         }
     }
 
     /// Reports an invalid line. A cancellation takes effect even if the rest of its line is unreadable. For any other
     /// line, the report mentions a proposal that remains open.
-    async fn refuse(&self, line: &PlannedLine, error: &EngineError, mut report: LineReport) -> LineReport {
+    async fn report_invalid_line(&self, line: &PlannedLine, error: &EngineError, mut report: LineReport) -> LineReport {
         if line.is_cancellation_request() {
-            report.understood = line.own_reference().map(|it| format!("{} is not cancelled", client::quoted_text(it)));
+            report.description = line.own_reference().map(|it| format!("{} is not cancelled", client::quoted_text(it)));
         }
-        if line.own_reference().is_none() || line.is_of_somebody_else() || line.is_cancellation_request() {
-            return report.failed(error.clone());
+        if line.own_reference().is_none() || line.belongs_to_other_party() || line.is_cancellation_request() {
+            return report.with_error(error.clone());
         }
-        let Some(stop) = LineStop::of(line).filter(|_| line.due == LineDue::Cancelled) else {
+        let Some(stop) = LineStop::for_line(line).filter(|_| line.due == LineDue::Cancelled) else {
             if matches!(self.has_open_proposal(line).await, Ok(true)) {
-                report.understood = Some("its proposal stays open, and the counterparty can settle it".to_owned());
+                report.description = Some("its proposal stays open, and the counterparty can settle it".to_owned());
             }
-            return report.failed(error.clone());
+            return report.with_error(error.clone());
         };
-        report.understood = Some("cancels the reference".to_owned());
-        match self.stop(line, &stop, &mut report).await {
+        report.description = Some("cancels the reference".to_owned());
+        match self.stop_line(line, &stop, &mut report).await {
             Ok(()) => report,
-            Err(_nothing_to_cancel) if report.reason == Some(LineReason::Reference) => report.failed(error.clone()),
-            Err(error) => report.failed(error),
+            Err(_nothing_to_cancel) if report.reason == Some(LineReason::Reference) => report.with_error(error.clone()),
+            Err(error) => report.with_error(error),
         }
     }
 
     async fn has_open_proposal(&self, line: &PlannedLine) -> Result<bool, EngineError> {
         let text = line.own_reference().unwrap_or_default();
-        for party in self.owners_of(text).await? {
-            let name = self.named(party, text, line.message.is_some()).await?;
-            let own = self.runner.matcher.standings().own(&name, false).await?;
+        for party in self.reference_owners(text).await? {
+            let name = self.identity_for_reference(party, text, line.message.is_some()).await?;
+            let own = self.runner.matcher.line_states().own_settlement(&name, false).await?;
             if own.is_some_and(|own| own.status() == SettlementStatus::Open) {
                 return Ok(true);
             }
@@ -92,36 +93,41 @@ impl FileSession {
         Ok(false)
     }
 
-    async fn decide(&self, line: &PlannedLine, plan: &LinePlan, report: &mut LineReport) -> Result<(), EngineError> {
-        if let Some(stop) = LineStop::of(line) {
-            if let (LineWork::AwaitDelivery(leg, _), [name]) = (&plan.work, line.names.as_slice()) {
+    async fn process_line(
+        &self,
+        line: &PlannedLine,
+        plan: &LinePlan,
+        report: &mut LineReport,
+    ) -> Result<(), EngineError> {
+        if let Some(stop) = LineStop::for_line(line) {
+            if let (LineWork::AwaitDelivery(leg, _), [name]) = (&plan.work, line.identities.as_slice()) {
                 Box::pin(self.await_delivery(line, name, leg, report)).await?;
                 if report.status == LineStatus::Settled || report.has_settled_before {
-                    report.remark("already delivered, which cannot be undone");
+                    report.add_remark("already delivered, which cannot be undone");
                     return Ok(());
                 }
-                report.remark("the counterparty can still deliver");
+                report.add_remark("the counterparty can still deliver");
             }
-            return Box::pin(self.stop(line, &stop, report)).await;
+            return Box::pin(self.stop_line(line, &stop, report)).await;
         }
-        if line.may_be_stopped && Box::pin(self.is_cancelled(&line.names)).await? {
-            Box::pin(self.stop(line, &LineStop::cancelled_before(), report)).await?;
+        if line.may_be_stopped && Box::pin(self.is_cancelled(&line.identities)).await? {
+            Box::pin(self.stop_line(line, &LineStop::previously_cancelled(), report)).await?;
             let detail = "cancelled by an earlier file: a new trade needs a new reference".to_owned();
             return if report.status == LineStatus::NotDue { Err(EngineError::ProposalEnded(detail)) } else { Ok(()) };
         }
         if line.may_be_stopped && Box::pin(self.awaits_release(line, report)).await? {
             return Ok(());
         }
-        if line.others.different.is_some() || line.counterpart.is_some() {
-            Box::pin(self.expect_no_contradiction(line, plan, report)).await?;
+        if line.related_lines.conflicting.is_some() || line.counterpart.is_some() {
+            Box::pin(self.check_no_contradiction(line, plan, report)).await?;
         }
-        self.expect_no_other_name(line, plan).await?;
-        if let Some(earlier) = line.others.same {
-            report.remark(&format!("repeats line {earlier}, and settles once"));
+        self.check_not_settled_under_other_reference(line, plan).await?;
+        if let Some(earlier) = line.related_lines.identical {
+            report.add_remark(&format!("repeats line {earlier}, and settles once"));
         }
         match self.dry_run {
-            true => Box::pin(self.check(line, plan, report)).await?,
-            false => Box::pin(self.carry_out(line, plan, report)).await?,
+            true => Box::pin(self.dry_run_line(line, plan, report)).await?,
+            false => Box::pin(self.execute_plan(line, plan, report)).await?,
         }
         if matches!(report.status, LineStatus::Open | LineStatus::Understood) && !report.has_settled_before {
             self.add_hint(line, report);
@@ -130,7 +136,7 @@ impl FileSession {
     }
 
     /// Fails if a row may have settled under another reference.
-    pub(in crate::files) async fn expect_no_other_name(
+    pub(in crate::files) async fn check_not_settled_under_other_reference(
         &self,
         line: &PlannedLine,
         plan: &LinePlan,
@@ -138,19 +144,19 @@ impl FileSession {
         if line.message.is_none()
             && line.reference.as_deref().is_some_and(|it| it.bytes().all(|it| it.is_ascii_digit()))
         {
-            Box::pin(self.expect_no_lost_zeros(line, plan)).await?;
+            Box::pin(self.check_no_dropped_leading_zeros(line, plan)).await?;
         }
         if line.message.is_none() && line.may_be_delivered {
-            Box::pin(self.expect_no_delivery(line)).await?;
+            Box::pin(self.check_not_already_delivered(line)).await?;
         }
         Ok(())
     }
 
     /// Fails if a settlement with the same legs exists under a reference that differs only in leading zeros.
-    async fn expect_no_lost_zeros(&self, line: &PlannedLine, plan: &LinePlan) -> Result<(), EngineError> {
-        for name in &line.names {
+    async fn check_no_dropped_leading_zeros(&self, line: &PlannedLine, plan: &LinePlan) -> Result<(), EngineError> {
+        for name in &line.identities {
             self.runner.planner.check_acts_for(&*self.caller, &name.party)?;
-            let others = self.runner.journal.with_other_zeros(name.party, name.own()).await?;
+            let others = self.runner.journal.find_leading_zero_variants(name.party, name.own_reference()).await?;
             if let Some((other, _)) = others.iter().find(|(_, record)| record.has_legs(&plan.legs)) {
                 return Err(EngineError::ReferenceTaken(format!(
                     "the same trade was sent as {other}, and a spreadsheet may have dropped the zeros: use that \
@@ -162,11 +168,11 @@ impl FileSession {
     }
 
     /// Fails if an ISO 20022 message has already delivered this row's trade under a different reference.
-    async fn expect_no_delivery(&self, line: &PlannedLine) -> Result<(), EngineError> {
-        for name in &line.names {
+    async fn check_not_already_delivered(&self, line: &PlannedLine) -> Result<(), EngineError> {
+        for name in &line.identities {
             self.runner.planner.check_acts_for(&*self.caller, &name.party)?;
-            for delivery in self.runner.journal.deliveries_of(name.party, &name.trade).await? {
-                let found = self.runner.matcher.standings().seen_by(name.party, name.party, delivery).await?;
+            for delivery in self.runner.journal.deliveries_of_trade(name.party, &name.trade).await? {
+                let found = self.runner.matcher.line_states().find_visible_to(name.party, name.party, delivery).await?;
                 if let Some(LineSettlement { reference, record }) = found.filter(|it| it.reference != name.trade) {
                     return Err(EngineError::ReferenceTaken(format!(
                         "already delivered by the instruction {reference}, in transaction {}",
@@ -180,7 +186,7 @@ impl FileSession {
 
     pub(in crate::files) async fn is_cancelled(&self, names: &[LineIdentity]) -> Result<bool, EngineError> {
         for name in names {
-            if self.runner.journal.is_cancelled(name.id()).await? {
+            if self.runner.journal.is_cancelled(name.note_id()).await? {
                 return Ok(true);
             }
         }
@@ -189,36 +195,36 @@ impl FileSession {
 
     /// Fails if another line of the file contradicts this line. A line that has already settled is exempt, and is
     /// reported as settled.
-    async fn expect_no_contradiction(
+    async fn check_no_contradiction(
         &self,
         line: &PlannedLine,
         plan: &LinePlan,
         report: &mut LineReport,
     ) -> Result<(), EngineError> {
-        let (reason, error) = match (line.others.different, &line.counterpart) {
+        let (reason, error) = match (line.related_lines.conflicting, &line.counterpart) {
             (Some(other), _) => {
                 let detail =
                     format!("line {other} has the same reference with different details: correct one of the lines");
                 (LineReason::Reference, EngineError::ReferenceTaken(detail))
             }
-            (None, Some(Counterpart::Different { line, how, legs, date })) => {
-                let legs = self.runner.matcher.deliveries(legs).await?;
-                let detail = match (*how == TradeDifference::Date, *how == TradeDifference::QuantityKind) {
+            (None, Some(Counterpart::Different { line, mismatch, legs, date })) => {
+                let legs = self.runner.matcher.describe_legs(legs).await?;
+                let detail = match (*mismatch == TradeDifference::Date, *mismatch == TradeDifference::QuantityKind) {
                     (true, _) => format!("line {line} has the settlement date {date}"),
                     (_, true) => format!("this line and line {line} disagree on whether the quantity is a face amount"),
                     _ => format!("line {line} states that {legs}"),
                 };
-                (LineReason::Mismatch(*how), EngineError::TradeMismatch(detail))
+                (LineReason::Mismatch(*mismatch), EngineError::TradeMismatch(detail))
             }
-            (None, Some(Counterpart::Equal { line, others: RelatedLines { different: Some(other), .. }, .. })) => {
+            (None, Some(Counterpart::Equal { line, others: RelatedLines { conflicting: Some(other), .. }, .. })) => {
                 let detail = format!("the counterparty's lines {line} and {other} contradict each other");
                 (LineReason::Reference, EngineError::TradeMismatch(detail))
             }
             (None, _) => return Ok(()),
         };
-        for name in &line.names {
-            match self.runner.matcher.standings().own(name, false).await? {
-                Some(own) if own.status() == SettlementStatus::Open => report.remark("its proposal stays open"),
+        for name in &line.identities {
+            match self.runner.matcher.line_states().own_settlement(name, false).await? {
+                Some(own) if own.status() == SettlementStatus::Open => report.add_remark("its proposal stays open"),
                 Some(own) if own.status() == SettlementStatus::Settled && own.record.has_legs(&plan.legs) => {
                     return Ok(());
                 }
@@ -248,23 +254,28 @@ impl FileSession {
             Some(Counterpart::Equal { .. } | Counterpart::Different { .. }) | None => return,
         };
         report.reason = report.reason.or(Some(reason));
-        report.remark(&hint);
+        report.add_remark(&hint);
     }
 
     /// Dry-runs a line, detecting the failures that do not depend on available funds.
-    async fn check(&self, line: &PlannedLine, plan: &LinePlan, report: &mut LineReport) -> Result<(), EngineError> {
+    async fn dry_run_line(
+        &self,
+        line: &PlannedLine,
+        plan: &LinePlan,
+        report: &mut LineReport,
+    ) -> Result<(), EngineError> {
         if matches!(plan.work, LineWork::AwaitDelivery(..)) {
             return Ok(());
         }
-        let begun = self.check_references(line, plan).await?;
-        report.has_settled_before = begun.iter().any(|(_, status)| *status == SettlementStatus::Settled);
-        if !report.has_settled_before && line.others.same.is_none() {
-            let is_locked = |party| begun.contains(&(party, SettlementStatus::Open));
+        let submitted = self.check_references(line, plan).await?;
+        report.has_settled_before = submitted.iter().any(|(_, status)| *status == SettlementStatus::Settled);
+        if !report.has_settled_before && line.related_lines.identical.is_none() {
+            let is_locked = |party| submitted.contains(&(party, SettlementStatus::Open));
             report.movements = movements_of(line, plan);
             report.movements.retain(|it| !matches!(it, LineMovement::Delivers(leg) if is_locked(leg.payer)));
         }
         if report.has_settled_before {
-            report.remark("already settled, and will not settle again");
+            report.add_remark("already settled, and will not settle again");
         }
         if !report.has_settled_before || line.message.is_some() {
             for side in sides_of(line, plan) {
@@ -281,53 +292,62 @@ impl FileSession {
         line: &PlannedLine,
         plan: &LinePlan,
     ) -> Result<Vec<(Party, SettlementStatus)>, EngineError> {
-        let mut begun = Vec::new();
-        for name in &line.names {
+        let mut submitted = Vec::new();
+        for name in &line.identities {
             self.runner.planner.check_acts_for(&*self.caller, &name.party)?;
-            let Some(own) = self.runner.matcher.standings().own(name, false).await? else {
+            let Some(own) = self.runner.matcher.line_states().own_settlement(name, false).await? else {
                 self.caller.may_deliver(&name.party, &plan.legs)?;
                 continue;
             };
             if !plan.legs.is_empty() && !own.record.has_legs(&plan.legs) {
-                return Err(reference_taken(name.own(), &own.record));
+                return Err(reference_taken(name.own_reference(), &own.record));
             }
-            begun.push((name.party, own.status()));
+            submitted.push((name.party, own.status()));
         }
-        Ok(begun)
+        Ok(submitted)
     }
 
-    async fn carry_out(&self, line: &PlannedLine, plan: &LinePlan, report: &mut LineReport) -> Result<(), EngineError> {
-        match (&plan.work, line.names.as_slice()) {
+    async fn execute_plan(
+        &self,
+        line: &PlannedLine,
+        plan: &LinePlan,
+        report: &mut LineReport,
+    ) -> Result<(), EngineError> {
+        match (&plan.work, line.identities.as_slice()) {
             (LineWork::Instruct(instruction), _) if line.message.is_none() => {
-                self.instruct(line, plan, instruction, report).await
+                self.execute_instruction(line, plan, instruction, report).await
             }
             (LineWork::AwaitDelivery(leg, _), [name]) => Box::pin(self.await_delivery(line, name, leg, report)).await,
             _ => Box::pin(self.settle_sides(line, plan, report)).await,
         }
     }
 
-    async fn instruct(
+    async fn execute_instruction(
         &self,
         line: &PlannedLine,
         plan: &LinePlan,
         instruction: &Instruction,
         report: &mut LineReport,
     ) -> Result<(), EngineError> {
-        let settle = |it: Instruction| self.runner.settler.settle(Arc::clone(&self.caller), index_of(line.number), it);
+        let settle =
+            |it: Instruction| self.runner.settler.settle(Arc::clone(&self.caller), instruction_index(line.number), it);
         let has_ended = |it: &SettlementView| !matches!(it.status, SettlementStatus::Open | SettlementStatus::Settled);
         let mut settlement = settle(instruction.clone()).await?;
-        if let ([name], true) = (line.names.as_slice(), has_ended(&settlement) && plan.only_proposes())
-            && let Some(own) = Box::pin(self.runner.matcher.standings().own(name, false)).await?
+        if let ([name], true) = (line.identities.as_slice(), has_ended(&settlement) && plan.only_proposes())
+            && let Some(own) = Box::pin(self.runner.matcher.line_states().own_settlement(name, false)).await?
         {
             settlement = match own.status() == SettlementStatus::Settled {
                 true => self.runner.presenter.view(&own.record, Some(name.party)).await?,
-                false => Box::pin(settle(self.runner.matcher.released(name.party, &own, instruction).await?)).await?,
+                false => {
+                    Box::pin(settle(self.runner.matcher.release_instruction(name.party, &own, instruction).await?))
+                        .await?
+                }
             };
         }
         if has_ended(&settlement) && plan.stage() != LineStage::FollowUp {
             return Err(EngineError::ProposalEnded(format!("the proposal is {}", settlement.status.name())));
         }
-        report.reached(settlement);
+        report.set_settlement(settlement);
         Ok(())
     }
 
@@ -342,16 +362,16 @@ impl FileSession {
             LineWork::Trade(sides) => sides.first(),
             LineWork::Instruct(_) | LineWork::AwaitDelivery(..) | LineWork::Cancel(_) => None,
         };
-        if let Some(side) = trade.filter(|_| self.traits.has_stops && line.message.is_some()) {
-            self.stop_counterparty(side).await?;
+        if let Some(side) = trade.filter(|_| self.properties.has_stops && line.message.is_some()) {
+            self.withdraw_stopped_counterparty_proposals(side).await?;
         }
         // Without the lock, two lines of the same trade could each propose it to the other.
         let references =
-            line.names.iter().map(|name| &name.trade).chain(trade.map(|side| &side.counterparty_reference));
+            line.identities.iter().map(|name| &name.trade).chain(trade.map(|side| &side.counterparty_reference));
         let lock = self.trade_lock(references);
         let _guard = lock.lock().await;
         if let [own, theirs] = *sides {
-            if self.swap(line, [own, theirs], report).await? {
+            if self.try_swap(line, [own, theirs], report).await? {
                 return Ok(());
             }
             // Check both sides first, so that the first side locks no funds if the second cannot accept.
@@ -361,40 +381,45 @@ impl FileSession {
             && !self.is_cancelled(std::slice::from_ref(&name)).await?
         {
             let work = SideWork::Trade { side: &side.reversed(), has_counterpart: true };
-            if self.swap(line, [*own, LineSide { name: &name, work }], report).await? {
+            if self.try_swap(line, [*own, LineSide { name: &name, work }], report).await? {
                 return Ok(());
             }
         }
         for side in &sides {
             if report.status != LineStatus::Settled {
-                matcher.settle_side(&self.caller, index_of(line.number), *side, report).await?;
+                matcher.settle_side(&self.caller, instruction_index(line.number), *side, report).await?;
             }
         }
         if let (LineStatus::Open, Some(side), [own]) = (report.status, trade, sides.as_slice())
             && self.settle_counterpart(line, side, report).await?
         {
-            matcher.settle_side(&self.caller, index_of(line.number), *own, report).await?;
+            matcher.settle_side(&self.caller, instruction_index(line.number), *own, report).await?;
         }
         Ok(())
     }
 
     /// Withdraws the counterparty's proposals that another message in the file stops (for example, by a cancellation or
     /// hold), before this side can accept them.
-    async fn stop_counterparty(&self, side: &TradeSide) -> Result<(), EngineError> {
-        let (party, other) = (side.given.payer, side.got.payer);
+    async fn withdraw_stopped_counterparty_proposals(&self, side: &TradeSide) -> Result<(), EngineError> {
+        let (party, other) = (side.delivered.payer, side.received.payer);
         if self.runner.planner.check_acts_for(&*self.caller, &other).is_err() {
             return Ok(());
         }
-        for theirs in self.runner.matcher.standings().parts(other, &side.counterparty_reference, &party).await? {
+        for theirs in self.runner.matcher.line_states().trade_parts(other, &side.counterparty_reference, &party).await?
+        {
             if theirs.status() != SettlementStatus::Open {
                 continue;
             }
-            let (reference, instruction) = (theirs.reference.to_string(), instruction_of(&theirs.record, &other));
+            let (reference, instruction) =
+                (theirs.reference.to_string(), instruction_reference(&theirs.record, &other));
             let instruction = instruction.map(str::to_owned);
-            let stop = self.with_index(move |index| index.stop_of(&other, &reference, instruction)).await?;
+            let stop = self.with_index(move |index| index.find_stopping_line(&other, &reference, instruction)).await?;
             if let Some((instruction, stop)) = stop {
-                let name = LineIdentity { trade: theirs.reference, ..self.named(other, &instruction, true).await? };
-                self.withdraw(stop.0, &name, &LineStop::by(stop)).await?;
+                let name = LineIdentity {
+                    trade: theirs.reference,
+                    ..self.identity_for_reference(other, &instruction, true).await?
+                };
+                self.withdraw(stop.0, &name, &LineStop::from_other_line(stop)).await?;
             }
         }
         Ok(())
@@ -410,31 +435,31 @@ impl FileSession {
     ) -> Result<bool, EngineError> {
         let Some((number, name, stop)) = counterpart_of(line, Some(side)) else { return Ok(false) };
         if stop.is_some() || self.is_cancelled(std::slice::from_ref(&name)).await? {
-            report.remark(&format!("the counterparty's line {number} is not due"));
+            report.add_remark(&format!("the counterparty's line {number} is not due"));
             return Ok(false);
         }
         let work = SideWork::Trade { side: &side.reversed(), has_counterpart: true };
         // Discard this report, because the counterparty's line also runs separately and produces its own.
-        let mut unread = LineReport::new(number, None);
-        let done = self.runner.matcher.settle_side(
+        let mut discarded_report = LineReport::new(number, None);
+        let result = self.runner.matcher.settle_side(
             &self.caller,
-            index_of(number),
+            instruction_index(number),
             LineSide { name: &name, work },
-            &mut unread,
+            &mut discarded_report,
         );
-        match done.await {
+        match result.await {
             Err(EngineError::Insufficient(_)) => {
                 report.reason = Some(LineReason::CounterpartyInsufficientFunds);
-                report.remark("the counterparty has insufficient funds");
+                report.add_remark("the counterparty has insufficient funds");
                 Ok(false)
             }
             Err(error) if error.is_unknown() => Err(error),
-            done => Ok(done.is_ok()),
+            result => Ok(result.is_ok()),
         }
     }
 
     pub(in crate::files) fn report_settled(&self, settlement: SettlementView, report: &mut LineReport) {
-        if self.dry_run { report.has_settled_before = true } else { report.reached(settlement) }
+        if self.dry_run { report.has_settled_before = true } else { report.set_settlement(settlement) }
     }
 
     /// Returns the mutex that serialises the lines of one trade.
@@ -442,19 +467,20 @@ impl FileSession {
         &self,
         references: impl IntoIterator<Item = &'a SettlementReference>,
     ) -> EntryHandle<'_, Mutex<()>> {
-        let least = references.into_iter().map(SettlementReference::as_str).min().unwrap_or_default();
-        self.runner.trade_locks.of(blake3::derive_key("seriatim desk trade", least.as_bytes()))
+        let smallest_reference = references.into_iter().map(SettlementReference::as_str).min().unwrap_or_default();
+        self.runner.trade_locks.acquire(blake3::derive_key("seriatim desk trade", smallest_reference.as_bytes()))
     }
 }
 
 /// Finds the counterparty's matching message in the file. Returns its line number, its name, and the number of any line
 /// that stops it, such as a cancellation.
 fn counterpart_of(line: &PlannedLine, side: Option<&TradeSide>) -> Option<(u64, LineIdentity, Option<u64>)> {
-    let (Some(Counterpart::Equal { line: number, instruction, others }), [own]) = (&line.counterpart, &*line.names)
+    let (Some(Counterpart::Equal { line: number, instruction, others }), [own]) =
+        (&line.counterpart, &*line.identities)
     else {
         return None;
     };
-    let name = LineIdentity { party: side?.got.payer, instruction: Some(instruction.clone()), ..own.clone() };
+    let name = LineIdentity { party: side?.received.payer, instruction: Some(instruction.clone()), ..own.clone() };
     Some((*number, name, others.stop.map(|(line, _)| line)))
 }
 
@@ -466,10 +492,10 @@ fn sides_of<'a>(line: &'a PlannedLine, plan: &'a LinePlan) -> Vec<LineSide<'a>> 
         LineWork::Instruct(payment) if line.message.is_some() => vec![SideWork::Delivery(payment, &plan.legs)],
         LineWork::Instruct(_) | LineWork::AwaitDelivery(..) | LineWork::Cancel(_) => Vec::new(),
     };
-    line.names.iter().zip(works).map(|(name, work)| LineSide { name, work }).collect()
+    line.identities.iter().zip(works).map(|(name, work)| LineSide { name, work }).collect()
 }
 
 /// Converts a line number to the instruction index that the caller records.
-pub(in crate::files) fn index_of(line: u64) -> usize {
+pub(in crate::files) fn instruction_index(line: u64) -> usize {
     usize::try_from(line).unwrap_or(usize::MAX)
 }

@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
-use super::execution::index_of;
-use super::matching::{LineSide, was_overtaken};
+use super::execution::instruction_index;
+use super::matching::{LineSide, is_concurrent_change};
 use crate::base::error::EngineError;
 use crate::files::lines::FileSession;
 use crate::files::planned::PlannedLine;
@@ -16,30 +16,35 @@ use crate::model::instruction::{FurtherReferences, Instruction, InstructionActio
 impl FileSession {
     /// Tries to settle both sides in one transaction. Returns `false` if nothing was done, in which case each side must
     /// be settled separately.
-    pub(in crate::files) async fn swap(
+    pub(in crate::files) async fn try_swap(
         &self,
         line: &PlannedLine,
         sides: [LineSide<'_>; 2],
         report: &mut LineReport,
     ) -> Result<bool, EngineError> {
         let matcher = &self.runner.matcher;
-        let Some(own) = matcher.first_proposal(sides[0]).await else { return Ok(false) };
-        let Some(theirs) = matcher.first_proposal(sides[1]).await else { return Ok(false) };
+        let Some(own_proposal) = matcher.first_proposal(sides[0]).await else { return Ok(false) };
+        let Some(their_proposal) = matcher.first_proposal(sides[1]).await else { return Ok(false) };
         let swap = Instruction {
             action: InstructionAction::Swap,
             expires_in: None,
-            counterparty_reference: theirs.reference.filter(|theirs| Some(theirs) != own.reference.as_ref()),
-            further: FurtherReferences { counterparty_second: theirs.further.second, ..own.further },
-            ..own
+            counterparty_reference: their_proposal
+                .reference
+                .filter(|their_proposal| Some(their_proposal) != own_proposal.reference.as_ref()),
+            further: FurtherReferences {
+                counterparty_second_reference: their_proposal.further.second_reference,
+                ..own_proposal.further
+            },
+            ..own_proposal
         };
-        match self.runner.settler.settle(Arc::clone(&self.caller), index_of(line.number), swap).await {
+        match self.runner.settler.settle(Arc::clone(&self.caller), instruction_index(line.number), swap).await {
             Ok(settlement) => {
-                report.reached(settlement);
+                report.set_settlement(settlement);
                 Ok(true)
             }
             Err(error) if error.is_unknown() => Err(error),
             // A message stays valid even if the other side cannot deliver, and each side gets its own reason.
-            Err(error) if was_overtaken(&error) || line.message.is_some() => {
+            Err(error) if is_concurrent_change(&error) || line.message.is_some() => {
                 matcher.follower().until_current().await?;
                 Ok(false)
             }

@@ -45,27 +45,27 @@ pub(in crate::files) struct LineSettlement {
 }
 
 impl LineIdentity {
-    pub(in crate::files) const fn of_row(party: Party, trade: SettlementReference) -> Self {
+    pub(in crate::files) const fn for_row(party: Party, trade: SettlementReference) -> Self {
         Self { party, trade, instruction: None, has_common_id: false }
     }
 
     /// Returns the reference by which a cancellation identifies the line: the instruction's if there is one, otherwise
     /// the trade's.
-    pub(in crate::files) fn own(&self) -> &SettlementReference {
+    pub(in crate::files) fn own_reference(&self) -> &SettlementReference {
         self.instruction.as_ref().unwrap_or(&self.trade)
     }
 
-    pub(in crate::files) fn id(&self) -> NoteId {
-        NoteId::of_reference(&self.party, self.own())
+    pub(in crate::files) fn note_id(&self) -> NoteId {
+        NoteId::of_reference(&self.party, self.own_reference())
     }
 
     /// Returns the note ids of the line's own reference and of its trade reference.
-    pub(in crate::files) fn ids(&self) -> [NoteId; 2] {
-        [self.id(), NoteId::of_reference(&self.party, &self.trade)]
+    pub(in crate::files) fn note_ids(&self) -> [NoteId; 2] {
+        [self.note_id(), NoteId::of_reference(&self.party, &self.trade)]
     }
 
     /// Whether `reference` is the line's trade reference, or was derived from it.
-    pub(in crate::files) fn is_of_trade(&self, reference: &SettlementReference) -> bool {
+    pub(in crate::files) fn is_trade_reference(&self, reference: &SettlementReference) -> bool {
         look_alike(reference.as_str(), self.trade.as_str())
             || reference.as_str().strip_prefix(self.trade.as_str()).is_some_and(|rest| rest.starts_with(" ("))
     }
@@ -91,20 +91,20 @@ impl LineStates {
 
     /// Returns the line's settlement, if any. With `may_claim`, a settlement that names no instruction is assigned to
     /// this line's instruction.
-    pub(in crate::files) async fn own(
+    pub(in crate::files) async fn own_settlement(
         &self,
         name: &LineIdentity,
-        claims: bool,
+        may_claim: bool,
     ) -> Result<Option<LineSettlement>, EngineError> {
         let first = match &name.instruction {
-            Some(instruction) => Box::pin(self.of_instruction(name, instruction, claims)).await?,
-            None => self.at(name.party, name.trade.clone()).await?,
+            Some(instruction) => Box::pin(self.find_by_instruction(name, instruction, may_claim)).await?,
+            None => self.find_by_reference(name.party, name.trade.clone()).await?,
         };
         let Some(first) = first else { return Ok(None) };
         if matches!(first.status(), SettlementStatus::Open | SettlementStatus::Settled) {
             return Ok(Some(first));
         }
-        let matched = self.at(name.party, matched(&first.reference)).await?;
+        let matched = self.find_by_reference(name.party, matched_reference(&first.reference)).await?;
         Ok(Some(LineSettlement {
             record: matched.map_or(first.record, |it| it.record),
             reference: first.reference,
@@ -114,7 +114,7 @@ impl LineStates {
     /// Whether none of these lines has an open or settled settlement.
     pub(in crate::files) async fn is_idle(&self, names: &[LineIdentity]) -> Result<bool, EngineError> {
         for name in names {
-            let status = self.own(name, false).await?.map(|own| own.status());
+            let status = self.own_settlement(name, false).await?.map(|settlement| settlement.status());
             if matches!(status, Some(SettlementStatus::Open | SettlementStatus::Settled)) {
                 return Ok(false);
             }
@@ -122,31 +122,34 @@ impl LineStates {
         Ok(true)
     }
 
-    async fn of_instruction(
+    async fn find_by_instruction(
         &self,
         name: &LineIdentity,
         instruction: &SettlementReference,
-        claims: bool,
+        may_claim: bool,
     ) -> Result<Option<LineSettlement>, EngineError> {
         let party = name.party;
-        let is_its = |found: &LineSettlement| {
-            instruction_of(&found.record, &party).is_none_or(|named| look_alike(named, instruction.as_str()))
+        let belongs_to_instruction = |found: &LineSettlement| {
+            instruction_reference(&found.record, &party).is_none_or(|named| look_alike(named, instruction.as_str()))
         };
-        for reference in [suffixed(instruction, "TxId"), instruction.clone()] {
-            if let Some(found) = self.at(party, reference).await?.filter(is_its) {
+        for reference in [with_suffix(instruction, "TxId"), instruction.clone()] {
+            if let Some(found) = self.find_by_reference(party, reference).await?.filter(belongs_to_instruction) {
                 let first = references_of(&found.record, &party).next().cloned();
                 return Ok(Some(LineSettlement { reference: first.unwrap_or(found.reference), record: found.record }));
             }
         }
         // An earlier release, a table row or a JSON instruction used only the trade reference.
         if let Some(claimed) = self.journal.claimed_by([party; 2], instruction).await?.pop() {
-            return Ok(self.at(party, claimed).await?);
+            return Ok(self.find_by_reference(party, claimed).await?);
         }
-        let Some(found) = self.at(party, name.trade.clone()).await?.filter(is_its) else { return Ok(None) };
-        if self.journal.trade_of(party, &found.reference).await?.is_some() {
+        let Some(found) = self.find_by_reference(party, name.trade.clone()).await?.filter(belongs_to_instruction)
+        else {
+            return Ok(None);
+        };
+        if self.journal.trade_of_delivery(party, &found.reference).await?.is_some() {
             return Ok(None);
         }
-        match self.journal.claim([party; 2], &found.reference, Some(instruction).filter(|_| claims)).await? {
+        match self.journal.claim([party; 2], &found.reference, Some(instruction).filter(|_| may_claim)).await? {
             Some(other) if other != *instruction => Err(EngineError::ReferenceTaken(format!(
                 "{:?} was used without a TxId, and is assumed to be \"{other}\". If this is a further delivery, give \
                  it a different CmonId",
@@ -158,33 +161,36 @@ impl LineStates {
 
     /// Returns the settlements between `party` and `viewer` under a trade reference, in the order of `party`'s
     /// instructions.
-    pub(in crate::files) async fn parts(
+    pub(in crate::files) async fn trade_parts(
         &self,
         party: Party,
         trade: &SettlementReference,
         viewer: &Party,
     ) -> Result<Vec<LineSettlement>, Problem> {
         let mut found = Vec::new();
-        for reference in parts_of(trade) {
-            let Some(part) = self.seen_by(*viewer, party, reference).await? else { break };
+        for reference in part_references(trade) {
+            let Some(part) = self.find_visible_to(*viewer, party, reference).await? else { break };
             found.extend(Some(part).filter(|part| part.record.involves(viewer)));
         }
         Ok(found)
     }
 
     /// Chooses the references for a line that has no settlement yet.
-    pub(in crate::files) async fn unused(
+    pub(in crate::files) async fn unused_references(
         &self,
         name: &LineIdentity,
     ) -> Result<(SettlementReference, FurtherReferences), EngineError> {
         let Some(instruction) = &name.instruction else {
             return Ok((name.trade.clone(), FurtherReferences::default()));
         };
-        for part in parts_of(&name.trade) {
-            if !self.is_of_another(name, &part).await? {
-                let is_taken = *instruction == part || self.is_of_another(name, instruction).await?;
-                let second = if is_taken { suffixed(instruction, "TxId") } else { instruction.clone() };
-                return Ok((part, FurtherReferences { second: Some(second), ..FurtherReferences::default() }));
+        for part in part_references(&name.trade) {
+            if !self.belongs_to_other_instruction(name, &part).await? {
+                let is_taken = *instruction == part || self.belongs_to_other_instruction(name, instruction).await?;
+                let second = if is_taken { with_suffix(instruction, "TxId") } else { instruction.clone() };
+                return Ok((
+                    part,
+                    FurtherReferences { second_reference: Some(second), ..FurtherReferences::default() },
+                ));
             }
         }
         let detail =
@@ -193,58 +199,61 @@ impl LineStates {
     }
 
     /// Chooses the reference for a new delivery. With `record_trade`, also records the delivery's trade in the journal.
-    pub(in crate::files) async fn unused_for_delivery(
+    pub(in crate::files) async fn unused_delivery_reference(
         &self,
         name: &LineIdentity,
-        notes: bool,
+        record_trade: bool,
     ) -> Result<SettlementReference, Problem> {
-        let is_taken = self.is_of_another(name, name.own()).await?;
-        let reference = if is_taken { suffixed(name.own(), "TxId") } else { name.own().clone() };
-        if notes && name.has_common_id {
-            self.journal.set_trade(name.party, reference.clone(), name.trade.clone()).await?;
+        let is_taken = self.belongs_to_other_instruction(name, name.own_reference()).await?;
+        let reference = if is_taken { with_suffix(name.own_reference(), "TxId") } else { name.own_reference().clone() };
+        if record_trade && name.has_common_id {
+            self.journal.set_delivery_trade(name.party, reference.clone(), name.trade.clone()).await?;
         }
         Ok(reference)
     }
 
     /// Returns the settlement paired with its trade reference, or `None` for a delivery whose trade this desk does not
     /// know.
-    pub(in crate::files) async fn by_trade(
+    pub(in crate::files) async fn with_trade_reference(
         &self,
         party: Party,
-        own: &LineSettlement,
+        settlement: &LineSettlement,
     ) -> Result<Option<LineSettlement>, Problem> {
-        if own.record.terms.is_some() {
-            return Ok(Some(own.clone()));
+        if settlement.record.terms.is_some() {
+            return Ok(Some(settlement.clone()));
         }
         Ok(self
             .journal
-            .trade_of(party, &own.reference)
+            .trade_of_delivery(party, &settlement.reference)
             .await?
-            .map(|reference| LineSettlement { reference, ..own.clone() }))
+            .map(|reference| LineSettlement { reference, ..settlement.clone() }))
     }
 
     /// Records that the party's proposal is withdrawn because of a hold, and may be released later.
-    pub(in crate::files) async fn hold(&self, party: Party, own: &LineSettlement) -> Result<(), Problem> {
-        self.journal.set_held(NoteId::of_reference(&party, &own.reference), releases(&own.record, &party)).await
+    pub(in crate::files) async fn record_hold(&self, party: Party, settlement: &LineSettlement) -> Result<(), Problem> {
+        self.journal
+            .set_held(NoteId::of_reference(&party, &settlement.reference), release_count(&settlement.record, &party))
+            .await
     }
 
     /// Returns the references under which to renew a proposal, or `None` unless this desk put it on hold.
-    pub(in crate::files) async fn release(
+    pub(in crate::files) async fn release_references(
         &self,
         party: Party,
-        own: &LineSettlement,
+        settlement: &LineSettlement,
     ) -> Result<Option<(SettlementReference, FurtherReferences)>, Problem> {
-        let earlier = releases(&own.record, &party);
-        let is_held = matches!(own.status(), SettlementStatus::Withdrawn | SettlementStatus::Expired)
-            && self.journal.is_held(NoteId::of_reference(&party, &own.reference), earlier).await?;
+        let earlier_releases = release_count(&settlement.record, &party);
+        let is_held = matches!(settlement.status(), SettlementStatus::Withdrawn | SettlementStatus::Expired)
+            && self.journal.is_held(NoteId::of_reference(&party, &settlement.reference), earlier_releases).await?;
         if !is_held {
             return Ok(None);
         }
         // A journal with gaps may be missing some releases.
-        for count in (earlier + 1..).take(RELEASES_MISSED_MAX) {
-            let reference = suffixed(&own.reference, &format!("released {count}"));
+        for count in (earlier_releases + 1..).take(RELEASES_MISSED_MAX) {
+            let reference = with_suffix(&settlement.reference, &format!("released {count}"));
             if !self.is_used(party, &reference).await? {
-                let further = FurtherReferences { terms: Some(own.record.nonce), ..FurtherReferences::default() };
+                let further =
+                    FurtherReferences { terms_nonce: Some(settlement.record.nonce), ..FurtherReferences::default() };
                 return Ok(Some((reference, further)));
             }
         }
@@ -252,59 +261,75 @@ impl LineStates {
     }
 
     /// Returns the desk's parties in `candidates` that have used `reference`, each with the position of its settlement.
-    pub(in crate::files) async fn users(
+    pub(in crate::files) async fn parties_using(
         &self,
-        among: &[Party],
+        candidates: &[Party],
         reference: &SettlementReference,
     ) -> Result<Vec<(Party, u64)>, Problem> {
-        let (recorded, mut users) = (self.journal.users_of(reference.clone()).await?, Vec::new());
-        for party in among.iter().filter(|party| recorded.contains(party) || self.lookup.has_gaps(party)) {
-            users.extend(self.lookup.recall(*party, *party, reference).await?.map(|record| (*party, record.position)));
+        let (recorded, mut users) = (self.journal.parties_using(reference.clone()).await?, Vec::new());
+        for party in candidates.iter().filter(|party| recorded.contains(party) || self.lookup.has_gaps(party)) {
+            users.extend(
+                self.lookup.find_recorded(*party, *party, reference).await?.map(|record| (*party, record.position)),
+            );
         }
         Ok(users)
     }
 
     /// Returns the settlement with `party`'s reference, if it involves the desk's party `viewer`. Fails if the
     /// settlement's outcome is unknown.
-    pub(in crate::files) async fn seen_by(
+    pub(in crate::files) async fn find_visible_to(
         &self,
-        own: Party,
+        viewer: Party,
         party: Party,
         reference: SettlementReference,
     ) -> Result<Option<LineSettlement>, Problem> {
-        let found = self.lookup.recall(own, party, &reference).await?.filter(|record| record.involves(&own));
-        found.iter().try_for_each(SettlementRecord::expect_known)?;
+        let found =
+            self.lookup.find_recorded(viewer, party, &reference).await?.filter(|record| record.involves(&viewer));
+        found.iter().try_for_each(SettlementRecord::expect_known_outcome)?;
         Ok(found.map(|record| LineSettlement { reference, record }))
     }
 
-    async fn at(&self, party: Party, reference: SettlementReference) -> Result<Option<LineSettlement>, Problem> {
-        self.seen_by(party, party, reference).await
+    async fn find_by_reference(
+        &self,
+        party: Party,
+        reference: SettlementReference,
+    ) -> Result<Option<LineSettlement>, Problem> {
+        self.find_visible_to(party, party, reference).await
     }
 
     /// Whether `reference` is known to belong to another instruction. If not, the line must not choose a different
     /// reference, because another desk may just have used this one for the same instruction.
-    async fn is_of_another(&self, name: &LineIdentity, reference: &SettlementReference) -> Result<bool, Problem> {
-        let Some(record) = self.lookup.recall(name.party, name.party, reference).await? else { return Ok(false) };
-        Ok(match instruction_of(&record, &name.party) {
-            Some(instruction) => !look_alike(instruction, name.own().as_str()),
-            None => reference != name.own() && self.journal.trade_of(name.party, reference).await?.is_some(),
+    async fn belongs_to_other_instruction(
+        &self,
+        name: &LineIdentity,
+        reference: &SettlementReference,
+    ) -> Result<bool, Problem> {
+        let Some(record) = self.lookup.find_recorded(name.party, name.party, reference).await? else {
+            return Ok(false);
+        };
+        Ok(match instruction_reference(&record, &name.party) {
+            Some(instruction) => !look_alike(instruction, name.own_reference().as_str()),
+            None => {
+                reference != name.own_reference()
+                    && self.journal.trade_of_delivery(name.party, reference).await?.is_some()
+            }
         })
     }
 
     async fn is_used(&self, party: Party, reference: &SettlementReference) -> Result<bool, Problem> {
-        Ok(self.lookup.recall(party, party, reference).await?.is_some())
+        Ok(self.lookup.find_recorded(party, party, reference).await?.is_some())
     }
 }
 
 /// The reference of an acceptance, if the party's own proposal has used up the first one.
-pub(in crate::files) fn matched(first: &SettlementReference) -> SettlementReference {
-    suffixed(first, "matched")
+pub(in crate::files) fn matched_reference(first: &SettlementReference) -> SettlementReference {
+    with_suffix(first, "matched")
 }
 
 /// Returns the `TxId` of the message with which `party` instructed this settlement.
-pub(in crate::files) fn instruction_of<'a>(record: &'a SettlementRecord, party: &Party) -> Option<&'a str> {
+pub(in crate::files) fn instruction_reference<'a>(record: &'a SettlementRecord, party: &Party) -> Option<&'a str> {
     let second = references_of(record, party).nth(1).filter(|second| !is_release(second))?.as_str();
-    let second = Some(second).filter(|second| OfferReference::read(second).is_none())?;
+    let second = Some(second).filter(|second| OfferReference::parse(second).is_none())?;
     Some(second.strip_suffix(" (TxId)").unwrap_or(second))
 }
 
@@ -319,11 +344,11 @@ pub(in crate::files) fn references_of<'a>(
 /// Whether the party proposed the settlement under this reference, or initiated its swap. A proposal that predates the
 /// retained history shows no reference.
 pub(in crate::files) fn is_proposal_of(party: &Party, found: &LineSettlement) -> bool {
-    found.record.given_to(party, &found.reference).is_none_or(|kind| kind == EventKind::Proposed)
-        || found.record.is_made_by(party, &found.reference)
+    found.record.event_with_reference(party, &found.reference).is_none_or(|kind| kind == EventKind::Proposed)
+        || found.record.is_initiated_by(party, &found.reference)
 }
 
-fn releases(record: &SettlementRecord, party: &Party) -> u32 {
+fn release_count(record: &SettlementRecord, party: &Party) -> u32 {
     u32::try_from(references_of(record, party).filter(|it| is_release(it)).count()).unwrap_or(u32::MAX - 1)
 }
 
@@ -331,11 +356,12 @@ fn is_release(reference: &SettlementReference) -> bool {
     reference.as_str().contains(" (released ")
 }
 
-fn parts_of(trade: &SettlementReference) -> impl Iterator<Item = SettlementReference> {
-    (1..=TRADE_PARTS_MAX).map(|part| if part == 1 { trade.clone() } else { suffixed(trade, &format!("part {part}")) })
+fn part_references(trade: &SettlementReference) -> impl Iterator<Item = SettlementReference> {
+    (1..=TRADE_PARTS_MAX)
+        .map(|part| if part == 1 { trade.clone() } else { with_suffix(trade, &format!("part {part}")) })
 }
 
-fn suffixed(reference: &SettlementReference, word: &str) -> SettlementReference {
-    let short = |_too_long| format!("{} ({word})", blake3::hash(reference.as_str().as_bytes())).parse();
-    format!("{reference} ({word})").parse().or_else(short).expect("a hash with a suffix is a valid reference")
+fn with_suffix(reference: &SettlementReference, suffix: &str) -> SettlementReference {
+    let hashed = |_too_long| format!("{} ({suffix})", blake3::hash(reference.as_str().as_bytes())).parse();
+    format!("{reference} ({suffix})").parse().or_else(hashed).expect("a hash with a suffix is a valid reference")
 }

@@ -21,7 +21,7 @@ use ledger::{Leg, Party, SettlementReference};
 use trades::{LineReason, TradeDifference};
 
 use super::line_state::{
-    LineIdentity, LineSettlement, LineStates, instruction_of, is_proposal_of, matched, references_of,
+    LineIdentity, LineSettlement, LineStates, instruction_reference, is_proposal_of, matched_reference, references_of,
 };
 use crate::base::error::{EngineError, outcome_unknown};
 use crate::files::plan::{TradeSide, reference_taken};
@@ -67,7 +67,7 @@ enum MatchingStep {
 #[derive(Debug)]
 pub(crate) struct Matcher {
     client: Client,
-    standings: Arc<LineStates>,
+    line_states: Arc<LineStates>,
     follower: Arc<Follower>,
     names: Arc<Names>,
     presenter: Arc<Presenter>,
@@ -77,7 +77,7 @@ pub(crate) struct Matcher {
 impl Matcher {
     pub(crate) fn new(
         client: &Client,
-        standings: Arc<LineStates>,
+        line_states: Arc<LineStates>,
         follower: &Arc<Follower>,
         names: &Arc<Names>,
         presenter: &Arc<Presenter>,
@@ -85,7 +85,7 @@ impl Matcher {
     ) -> Self {
         Self {
             client: client.clone(),
-            standings,
+            line_states,
             follower: Arc::clone(follower),
             names: Arc::clone(names),
             presenter: Arc::clone(presenter),
@@ -93,8 +93,8 @@ impl Matcher {
         }
     }
 
-    pub(in crate::files) fn standings(&self) -> &LineStates {
-        &self.standings
+    pub(in crate::files) fn line_states(&self) -> &LineStates {
+        &self.line_states
     }
 
     pub(in crate::files) fn follower(&self) -> &Follower {
@@ -112,7 +112,7 @@ impl Matcher {
         side: LineSide<'_>,
         report: &mut LineReport,
     ) -> Result<(), EngineError> {
-        let mut last = outcome_unknown("this trade is being changed concurrently").into();
+        let mut last_error = outcome_unknown("this trade is being changed concurrently").into();
         for step in 0..MATCHING_STEPS_MAX {
             let next = self.next_step(side, true).await.map_err(|error| {
                 match step > 0 && matches!(error, EngineError::Problem(_)) {
@@ -123,42 +123,47 @@ impl Matcher {
             let instruction = match next? {
                 MatchingStep::Instruct(instruction) => *instruction,
                 MatchingStep::Report(record) => {
-                    report.reached(self.presenter.view(&record, Some(side.name.party)).await.map_err(outcome_unknown)?);
+                    report.set_settlement(
+                        self.presenter.view(&record, Some(side.name.party)).await.map_err(outcome_unknown)?,
+                    );
                     return Ok(());
                 }
-                MatchingStep::Mismatch(theirs, how) => return Err(self.mismatch(side, &theirs, how, report).await?),
+                MatchingStep::Mismatch(theirs, trade_difference) => {
+                    return Err(self.mismatch_error(side, &theirs, trade_difference, report).await?);
+                }
             };
             // A message rereads the result, because another message may have used the same reference at another desk.
             let is_last = instruction.action == InstructionAction::Accept && side.name.instruction.is_none();
             match self.settler.settle(Arc::clone(caller), index, instruction).await {
                 Ok(settlement) if is_last => {
-                    report.reached(settlement);
+                    report.set_settlement(settlement);
                     return Ok(());
                 }
-                Ok(_) => last = outcome_unknown("this trade is being changed concurrently").into(),
-                Err(error) if was_overtaken(&error) => {
+                Ok(_) => last_error = outcome_unknown("this trade is being changed concurrently").into(),
+                Err(error) if is_concurrent_change(&error) => {
                     self.follower.until_current().await?;
-                    last = error;
+                    last_error = error;
                 }
                 Err(error) => return Err(error),
             }
         }
-        Err(last)
+        Err(last_error)
     }
 
     /// Returns the proposal that would start this side of a trade, or `None` if a single-transaction swap cannot
     /// replace the proposal.
     pub(in crate::files) async fn first_proposal(&self, LineSide { name, work }: LineSide<'_>) -> Option<Instruction> {
         let SideWork::Trade { side, has_counterpart } = work else { return None };
-        let is_fit = side.proposal.expires_in().is_ok() && self.settler.can_swap([side.given.asset, side.got.asset]);
-        if !is_fit || self.standings.own(name, false).await.ok()?.is_some() {
+        let can_swap =
+            side.proposal.expires_in().is_ok() && self.settler.can_swap([side.delivered.asset, side.received.asset]);
+        if !can_swap || self.line_states.own_settlement(name, false).await.ok()?.is_some() {
             return None;
         }
         // A table row has only one part, so the other side's own reference covers everything that side has done.
         if name.instruction.is_none() {
-            return Some(under(&side.proposal, self.standings.unused(name).await.ok()?));
+            return Some(with_references(&side.proposal, self.line_states.unused_references(name).await.ok()?));
         }
-        match self.next_of_trade(name, None, side, has_counterpart).await.ok()? {
+        match self.next_trade_step(name, None, side, has_counterpart).await.ok()? {
             MatchingStep::Instruct(next) if next.action == InstructionAction::Propose => Some(*next),
             MatchingStep::Instruct(_) | MatchingStep::Report(_) | MatchingStep::Mismatch(..) => None,
         }
@@ -170,7 +175,9 @@ impl Matcher {
         report: &mut LineReport,
     ) -> Result<(), EngineError> {
         match self.next_step(side, false).await? {
-            MatchingStep::Mismatch(theirs, how) => Err(self.mismatch(side, &theirs, how, report).await?),
+            MatchingStep::Mismatch(theirs, trade_difference) => {
+                Err(self.mismatch_error(side, &theirs, trade_difference, report).await?)
+            }
             MatchingStep::Instruct(_) | MatchingStep::Report(_) => Ok(()),
         }
     }
@@ -178,62 +185,67 @@ impl Matcher {
     async fn next_step(
         &self,
         LineSide { name, work }: LineSide<'_>,
-        claims: bool,
+        may_claim: bool,
     ) -> Result<MatchingStep, EngineError> {
-        let own = self.standings.own(name, claims).await?;
+        let own_settlement = self.line_states.own_settlement(name, may_claim).await?;
         let legs = match work {
-            SideWork::Trade { side, .. } => &[side.given, side.got],
+            SideWork::Trade { side, .. } => &[side.delivered, side.received],
             SideWork::Delivery(_, legs) => legs,
         };
-        if let Some(own) = &own {
-            if !own.record.has_legs(legs) {
-                return Err(reference_taken(name.own(), &own.record));
+        if let Some(own_settlement) = &own_settlement {
+            if !own_settlement.record.has_legs(legs) {
+                return Err(reference_taken(name.own_reference(), &own_settlement.record));
             }
-            if own.status() == SettlementStatus::Settled {
-                self.standings
-                    .by_trade(name.party, own)
+            if own_settlement.status() == SettlementStatus::Settled {
+                self.line_states
+                    .with_trade_reference(name.party, own_settlement)
                     .await?
                     .iter()
-                    .try_for_each(|own| expect_same_trade(name, own))?;
-                return Ok(MatchingStep::Report(own.record.clone().into()));
+                    .try_for_each(|own_settlement| expect_same_trade(name, own_settlement))?;
+                return Ok(MatchingStep::Report(own_settlement.record.clone().into()));
             }
         }
         match work {
-            SideWork::Trade { side, has_counterpart } => self.next_of_trade(name, own, side, has_counterpart).await,
+            SideWork::Trade { side, has_counterpart } => {
+                self.next_trade_step(name, own_settlement, side, has_counterpart).await
+            }
             SideWork::Delivery(payment, legs) => {
                 for leg in legs {
-                    let theirs = self.standings.parts(leg.receiver, &name.trade, &name.party).await?;
+                    let theirs = self.line_states.trade_parts(leg.receiver, &name.trade, &name.party).await?;
                     if let Some(open) = theirs.into_iter().find(|it| it.status() == SettlementStatus::Open) {
                         return Ok(MatchingStep::Mismatch(open.into(), TradeDifference::Payment));
                     }
                 }
-                let reference = self.standings.unused_for_delivery(name, claims).await?;
-                Ok(instruct(payment, (reference, FurtherReferences::default())))
+                let reference = self.line_states.unused_delivery_reference(name, may_claim).await?;
+                Ok(instruction_step(payment, (reference, FurtherReferences::default())))
             }
         }
     }
 
-    async fn next_of_trade(
+    async fn next_trade_step(
         &self,
         name: &LineIdentity,
-        own: Option<LineSettlement>,
+        own_settlement: Option<LineSettlement>,
         side: &TradeSide,
         has_counterpart: bool,
     ) -> Result<MatchingStep, EngineError> {
-        let (party, other, legs) = (side.given.payer, side.got.payer, [side.given, side.got]);
-        let mut proposals = self.standings.parts(other, &side.counterparty_reference, &party).await?;
-        proposals.retain(|theirs| is_proposal_of(&other, theirs) && !is_of_other_part(name, side, theirs));
-        let (equal, different): (Vec<_>, Vec<_>) = proposals.into_iter().partition(|it| it.record.has_legs(&legs));
+        let (party, other, legs) = (side.delivered.payer, side.received.payer, [side.delivered, side.received]);
+        let mut proposals = self.line_states.trade_parts(other, &side.counterparty_reference, &party).await?;
+        proposals.retain(|theirs| is_proposal_of(&other, theirs) && !settled_against_other_part(name, side, theirs));
+        let (matching, different): (Vec<_>, Vec<_>) = proposals.into_iter().partition(|it| it.record.has_legs(&legs));
         let now = self.client.now();
         let is_open = |it: &LineSettlement| it.status() == SettlementStatus::Open;
         let is_settled = |it: &LineSettlement| it.status() == SettlementStatus::Settled;
-        let is_live = |it: &LineSettlement| it.record.allocations.iter().any(|(_, locked)| locked.expires_at > now);
-        let theirs = equal.into_iter().find(|it| is_settled(it) || is_live(it));
-        if let Some(different) = different.into_iter().find(is_live).filter(|_| theirs.is_none() && !has_counterpart) {
-            let how = difference(&party, &legs, &different.record.legs);
-            return Ok(MatchingStep::Mismatch(different.into(), how));
+        let is_unexpired =
+            |it: &LineSettlement| it.record.allocations.iter().any(|(_, locked)| locked.expires_at > now);
+        let theirs = matching.into_iter().find(|it| is_settled(it) || is_unexpired(it));
+        if let Some(different) =
+            different.into_iter().find(is_unexpired).filter(|_| theirs.is_none() && !has_counterpart)
+        {
+            let trade_difference = first_difference(&party, &legs, &different.record.legs);
+            return Ok(MatchingStep::Mismatch(different.into(), trade_difference));
         }
-        let bare = |action| Instruction {
+        let without_legs = |action| Instruction {
             action,
             counterparty: None,
             deliver: None,
@@ -243,31 +255,41 @@ impl Matcher {
         };
         let accept = |theirs: LineSettlement| Instruction {
             terms: theirs.record.terms.map(|terms| terms.to_string()),
-            ..bare(InstructionAction::Accept)
+            ..without_legs(InstructionAction::Accept)
         };
-        let alone = |reference| (reference, FurtherReferences::default());
-        Ok(match (own, theirs) {
-            (Some(own), Some(theirs)) if is_open(&own) => {
+        let single_reference = |reference| (reference, FurtherReferences::default());
+        Ok(match (own_settlement, theirs) {
+            (Some(own_settlement), Some(theirs)) if is_open(&own_settlement) => {
                 // The counterparty cannot find a proposal that has a different reference.
-                let is_unseen = !name.is_of_trade(&own.reference);
-                match is_settled(&theirs) || theirs.record.position < own.record.position || !is_live(&own) || is_unseen
+                let is_hidden_from_counterparty = !name.is_trade_reference(&own_settlement.reference);
+                match is_settled(&theirs)
+                    || theirs.record.position < own_settlement.record.position
+                    || !is_unexpired(&own_settlement)
+                    || is_hidden_from_counterparty
                 {
-                    true => instruct(&bare(InstructionAction::Withdraw), alone(own.reference)),
-                    false => MatchingStep::Report(own.record.into()),
+                    true => instruction_step(
+                        &without_legs(InstructionAction::Withdraw),
+                        single_reference(own_settlement.reference),
+                    ),
+                    false => MatchingStep::Report(own_settlement.record.into()),
                 }
             }
             (_, Some(theirs)) if is_settled(&theirs) => {
                 expect_own_acceptance(side, &theirs.record)?;
                 MatchingStep::Report(theirs.record.into())
             }
-            (None, Some(theirs)) => instruct(&accept(theirs), self.standings.unused(name).await?),
-            (Some(own), Some(theirs)) => instruct(&accept(theirs), alone(matched(&own.reference))),
-            (None, None) => instruct(&side.proposal, self.standings.unused(name).await?),
-            (Some(own), None) => {
-                expect_same_trade(name, &own)?;
-                match is_live(&own) {
-                    true => MatchingStep::Report(own.record.into()),
-                    false => MatchingStep::Instruct(self.released(party, &own, &side.proposal).await?.into()),
+            (None, Some(theirs)) => instruction_step(&accept(theirs), self.line_states.unused_references(name).await?),
+            (Some(own_settlement), Some(theirs)) => {
+                instruction_step(&accept(theirs), single_reference(matched_reference(&own_settlement.reference)))
+            }
+            (None, None) => instruction_step(&side.proposal, self.line_states.unused_references(name).await?),
+            (Some(own_settlement), None) => {
+                expect_same_trade(name, &own_settlement)?;
+                match is_unexpired(&own_settlement) {
+                    true => MatchingStep::Report(own_settlement.record.into()),
+                    false => MatchingStep::Instruct(
+                        self.release_instruction(party, &own_settlement, &side.proposal).await?.into(),
+                    ),
                 }
             }
         })
@@ -275,64 +297,69 @@ impl Matcher {
 
     /// Returns the instruction that renews a withdrawn or expired proposal. Fails unless this desk put the proposal on
     /// hold.
-    pub(in crate::files) async fn released(
+    pub(in crate::files) async fn release_instruction(
         &self,
         party: Party,
-        own: &LineSettlement,
+        own_settlement: &LineSettlement,
         proposal: &Instruction,
     ) -> Result<Instruction, EngineError> {
-        if let Some(references) = self.standings.release(party, own).await? {
-            return Ok(under(proposal, references));
+        if let Some(references) = self.line_states.release_references(party, own_settlement).await? {
+            return Ok(with_references(proposal, references));
         }
-        let status = if own.status() == SettlementStatus::Open { SettlementStatus::Expired } else { own.status() };
+        let status = if own_settlement.status() == SettlementStatus::Open {
+            SettlementStatus::Expired
+        } else {
+            own_settlement.status()
+        };
         let advice = match status == SettlementStatus::Withdrawn {
             true => ". If it was only held, release it at the desk that placed the hold, or hold it here first",
             false => "",
         };
         Err(EngineError::ProposalEnded(format!(
             "the proposal {:?} is {}{advice}",
-            own.reference.as_str(),
+            own_settlement.reference.as_str(),
             status.name()
         )))
     }
 
-    async fn mismatch(
+    async fn mismatch_error(
         &self,
         side: LineSide<'_>,
         theirs: &LineSettlement,
-        how: TradeDifference,
+        trade_difference: TradeDifference,
         report: &mut LineReport,
     ) -> Result<EngineError, EngineError> {
-        report.reason = Some(LineReason::Mismatch(how));
+        report.reason = Some(LineReason::Mismatch(trade_difference));
         let other = theirs.record.legs.iter().map(|leg| leg.payer).find(|payer| *payer != side.name.party);
         let other = other.map(|other| self.names.book().party_text(&other)).unwrap_or_default();
-        let (reference, legs) = (theirs.reference.as_str(), self.deliveries(&theirs.record.legs).await?);
+        let (reference, legs) = (theirs.reference.as_str(), self.describe_legs(&theirs.record.legs).await?);
         Ok(EngineError::TradeMismatch(format!("{other}'s proposal {reference:?} states that {legs}")))
     }
 
     /// Describes `legs` in words, such as `bob delivers 5 BOND to alice and alice delivers 502.50 USD to bob`.
-    pub(in crate::files) async fn deliveries(&self, legs: &[Leg]) -> Result<String, EngineError> {
-        let mut words = Vec::new();
+    pub(in crate::files) async fn describe_legs(&self, legs: &[Leg]) -> Result<String, EngineError> {
+        let mut descriptions = Vec::new();
         for leg in legs {
-            let [payer, amount, receiver] = self.presenter.leg_words(leg).await?;
-            words.push(format!("{payer} delivers {amount} to {receiver}"));
+            let [payer, amount, receiver] = self.presenter.format_leg_parts(leg).await?;
+            descriptions.push(format!("{payer} delivers {amount} to {receiver}"));
         }
-        Ok(words.join(" and "))
+        Ok(descriptions.join(" and "))
     }
 }
 
 /// Returns the first difference between a party's own legs and the other legs. If the legs are equal, only the date can
 /// differ.
-pub(in crate::files) fn difference(party: &Party, own: &[Leg], other: &[Leg]) -> TradeDifference {
+pub(in crate::files) fn first_difference(party: &Party, own_legs: &[Leg], other_legs: &[Leg]) -> TradeDifference {
     let split = |legs: &[Leg]| {
         [legs.iter().find(|leg| leg.payer == *party).copied(), legs.iter().find(|leg| leg.receiver == *party).copied()]
     };
-    let partner = |[given, got]: [Option<Leg>; 2]| given.map(|leg| leg.receiver).or(got.map(|leg| leg.payer));
-    let (mine, theirs) = (split(own), split(other));
+    let partner =
+        |[delivered, received]: [Option<Leg>; 2]| delivered.map(|leg| leg.receiver).or(received.map(|leg| leg.payer));
+    let (mine, theirs) = (split(own_legs), split(other_legs));
     let [assets, their_assets] = [mine, theirs].map(|legs| legs.map(|leg| leg.map(|leg| leg.asset)));
     let checks = [
         (partner(mine) != partner(theirs), TradeDifference::Counterparty),
-        (own.len() != other.len(), TradeDifference::Payment),
+        (own_legs.len() != other_legs.len(), TradeDifference::Payment),
         (assets[0] != assets[1] && assets == [their_assets[1], their_assets[0]], TradeDifference::Direction),
         (assets[0] != their_assets[0], TradeDifference::GivenAsset),
         (assets[1] != their_assets[1], TradeDifference::ReceivedAsset),
@@ -344,15 +371,18 @@ pub(in crate::files) fn difference(party: &Party, own: &[Leg], other: &[Leg]) ->
 }
 
 /// Whether another desk or the counterparty has changed the trade since the journal was read.
-pub(in crate::files) fn was_overtaken(error: &EngineError) -> bool {
+pub(in crate::files) fn is_concurrent_change(error: &EngineError) -> bool {
     error.is_conflict() && !matches!(error, EngineError::Insufficient(_) | EngineError::NotSent(_))
 }
 
-fn instruct(instruction: &Instruction, references: (SettlementReference, FurtherReferences)) -> MatchingStep {
-    MatchingStep::Instruct(under(instruction, references).into())
+fn instruction_step(instruction: &Instruction, references: (SettlementReference, FurtherReferences)) -> MatchingStep {
+    MatchingStep::Instruct(with_references(instruction, references).into())
 }
 
-fn under(instruction: &Instruction, (reference, further): (SettlementReference, FurtherReferences)) -> Instruction {
+fn with_references(
+    instruction: &Instruction,
+    (reference, further): (SettlementReference, FurtherReferences),
+) -> Instruction {
     Instruction {
         reference: Some(reference.to_string()),
         further,
@@ -362,23 +392,28 @@ fn under(instruction: &Instruction, (reference, further): (SettlementReference, 
 }
 
 /// Whether the counterparty's proposal has settled against another instruction for the same trade.
-fn is_of_other_part(name: &LineIdentity, side: &TradeSide, theirs: &LineSettlement) -> bool {
-    let is_of_trade = references_of(&theirs.record, &name.party).next().is_some_and(|it| name.is_of_trade(it));
+fn settled_against_other_part(name: &LineIdentity, side: &TradeSide, theirs: &LineSettlement) -> bool {
+    let belongs_to_trade =
+        references_of(&theirs.record, &name.party).next().is_some_and(|it| name.is_trade_reference(it));
     theirs.status() == SettlementStatus::Settled
         && (theirs.reference != side.counterparty_reference
-            || (name.instruction.is_some() && (is_of_trade || instruction_of(&theirs.record, &name.party).is_some())))
+            || (name.instruction.is_some()
+                && (belongs_to_trade || instruction_reference(&theirs.record, &name.party).is_some())))
 }
 
 /// Fails if an instruction is resent with a different `CmonId`, or none, so that it is not confirmed as a different
 /// trade.
-fn expect_same_trade(name: &LineIdentity, own: &LineSettlement) -> Result<(), EngineError> {
-    let mut references = own.record.references.iter().map(|(_, reference, _)| reference).chain([&own.reference]);
-    let is_own =
-        |reference: &SettlementReference| name.instruction.as_ref() == Some(reference) && *reference != own.reference;
-    if references.any(|reference| name.is_of_trade(reference) && !is_own(reference)) {
+fn expect_same_trade(name: &LineIdentity, own_settlement: &LineSettlement) -> Result<(), EngineError> {
+    let mut references =
+        own_settlement.record.references.iter().map(|(_, reference, _)| reference).chain([&own_settlement.reference]);
+    let is_own = |reference: &SettlementReference| {
+        name.instruction.as_ref() == Some(reference) && *reference != own_settlement.reference
+    };
+    if references.any(|reference| name.is_trade_reference(reference) && !is_own(reference)) {
         return Ok(());
     }
-    let (instruction, trade, status) = (name.own().as_str(), own.reference.as_str(), own.status().name());
+    let (instruction, trade, status) =
+        (name.own_reference().as_str(), own_settlement.reference.as_str(), own_settlement.status().name());
     Err(EngineError::ReferenceTaken(format!(
         "the instruction {instruction:?} is already {status} for the trade {trade:?}: a new instruction needs a new \
          TxId"
@@ -388,10 +423,13 @@ fn expect_same_trade(name: &LineIdentity, own: &LineSettlement) -> Result<(), En
 /// Fails if the counterparty's proposal settled against another of our references. Two trades that name the same
 /// counterparty reference must not both be reported as settled.
 fn expect_own_acceptance(side: &TradeSide, settled: &SettlementRecord) -> Result<(), EngineError> {
-    let is_own = |given: &SettlementReference| {
-        [&side.reference, &matched(&side.reference)].iter().any(|own| look_alike(given.as_str(), own.as_str()))
+    let is_own = |reference: &SettlementReference| {
+        [&side.reference, &matched_reference(&side.reference)]
+            .iter()
+            .any(|own_reference| look_alike(reference.as_str(), own_reference.as_str()))
     };
-    let Some(other) = references_of(settled, &side.given.payer).next().filter(|given| !is_own(given)) else {
+    let Some(other) = references_of(settled, &side.delivered.payer).next().filter(|reference| !is_own(reference))
+    else {
         return Ok(());
     };
     let (theirs, other) = (side.counterparty_reference.as_str(), other.as_str());

@@ -8,7 +8,7 @@ use ledger::{Leg, SettlementReference};
 use trades::{LineReason, LineStatus};
 
 use super::line_state::{LineIdentity, LineSettlement};
-use super::matching::difference;
+use super::matching::first_difference;
 use crate::base::error::EngineError;
 use crate::files::lines::FileSession;
 use crate::files::planned::PlannedLine;
@@ -23,63 +23,67 @@ impl FileSession {
         leg: &Leg,
         report: &mut LineReport,
     ) -> Result<(), EngineError> {
-        let (journal, mut different) = (&self.runner.journal, None);
-        let mut named = journal.claimed_by([name.party, leg.payer], name.own()).await?;
-        named.push(name.trade.clone());
-        named.extend(journal.deliveries_of(leg.payer, &name.trade).await?);
-        for reference in named {
-            match self.done_by_payer(leg, reference).await? {
-                Some(found) if !found.record.has_legs(&[*leg]) => different = Some(found.record),
-                Some(found) if self.confirm(name, leg, &found, report).await? => return Ok(()),
+        let (journal, mut mismatched) = (&self.runner.journal, None);
+        let mut candidates = journal.claimed_by([name.party, leg.payer], name.own_reference()).await?;
+        candidates.push(name.trade.clone());
+        candidates.extend(journal.deliveries_of_trade(leg.payer, &name.trade).await?);
+        for reference in candidates {
+            match self.find_delivery(leg, reference).await? {
+                Some(found) if !found.record.has_legs(&[*leg]) => mismatched = Some(found.record),
+                Some(found) if self.confirm_delivery(name, leg, &found, report).await? => return Ok(()),
                 Some(_) | None => {}
             }
         }
         let (leg, date) = (*leg, line.message.as_ref().and_then(|message| message.date));
-        if let Some(date) = date.filter(|_| name.has_common_id && different.is_none()) {
+        if let Some(date) = date.filter(|_| name.has_common_id && mismatched.is_none()) {
             while let Some(reference) = self.with_index(move |index| index.take_payment(&leg, date)).await? {
                 let Ok(reference) = reference.parse() else { continue };
-                if journal.trade_of(leg.payer, &reference).await?.is_none()
-                    && let Some(found) = self.done_by_payer(&leg, reference).await?
-                    && self.confirm(name, &leg, &found, report).await?
+                if journal.trade_of_delivery(leg.payer, &reference).await?.is_none()
+                    && let Some(found) = self.find_delivery(&leg, reference).await?
+                    && self.confirm_delivery(name, &leg, &found, report).await?
                 {
-                    report.remark(&format!("assumed to be the counterparty's {:?}", found.reference.as_str()));
+                    report.add_remark(&format!("assumed to be the counterparty's {:?}", found.reference.as_str()));
                     return Ok(());
                 }
             }
         }
         report.status = LineStatus::Open;
-        if let Some(record) = different {
-            report.reason = Some(LineReason::Mismatch(difference(&name.party, &[leg], &record.legs)));
-            report.remark(&format!("under this reference, {}", self.runner.matcher.deliveries(&record.legs).await?));
+        if let Some(record) = mismatched {
+            report.reason = Some(LineReason::Mismatch(first_difference(&name.party, &[leg], &record.legs)));
+            report.add_remark(&format!(
+                "under this reference, {}",
+                self.runner.matcher.describe_legs(&record.legs).await?
+            ));
         }
         Ok(())
     }
 
-    async fn done_by_payer(
+    async fn find_delivery(
         &self,
         leg: &Leg,
         reference: SettlementReference,
     ) -> Result<Option<LineSettlement>, EngineError> {
-        let found = self.runner.matcher.standings().seen_by(leg.receiver, leg.payer, reference).await?;
-        let counts = |it: &LineSettlement| matches!(it.status(), SettlementStatus::Open | SettlementStatus::Settled);
-        Ok(found.filter(|it| it.record.involves(&leg.receiver) && counts(it)))
+        let found = self.runner.matcher.line_states().find_visible_to(leg.receiver, leg.payer, reference).await?;
+        let is_open_or_settled =
+            |it: &LineSettlement| matches!(it.status(), SettlementStatus::Open | SettlementStatus::Settled);
+        Ok(found.filter(|it| it.record.involves(&leg.receiver) && is_open_or_settled(it)))
     }
 
     /// Claims the delivery for this receipt and reports it as settled. Returns `false` if another receipt has claimed
     /// it.
-    async fn confirm(
+    async fn confirm_delivery(
         &self,
         name: &LineIdentity,
         leg: &Leg,
         found: &LineSettlement,
         report: &mut LineReport,
     ) -> Result<bool, EngineError> {
-        let new = Some(name.own()).filter(|_| !self.dry_run);
-        let claimant = self.runner.journal.claim([name.party, leg.payer], &found.reference, new).await?;
-        let is_its = claimant.is_none_or(|claimant| claimant == *name.own());
-        if is_its {
+        let new_claimant = Some(name.own_reference()).filter(|_| !self.dry_run);
+        let claimant = self.runner.journal.claim([name.party, leg.payer], &found.reference, new_claimant).await?;
+        let is_claimant = claimant.is_none_or(|claimant| claimant == *name.own_reference());
+        if is_claimant {
             self.report_settled(self.runner.presenter.view(&found.record, Some(leg.receiver)).await?, report);
         }
-        Ok(is_its)
+        Ok(is_claimant)
     }
 }

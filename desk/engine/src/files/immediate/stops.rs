@@ -11,7 +11,7 @@
 
 use std::sync::Arc;
 
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use ledger::Party;
 use proto::Problem;
 use trades::{LineDue, LineReason};
@@ -38,11 +38,11 @@ pub(in crate::files) struct LineStop {
 impl LineStop {
     /// Returns the reason not to settle `line`, taken from the line itself or else from another line of its file. A
     /// cancellation always takes precedence.
-    pub(in crate::files) fn of(line: &PlannedLine) -> Option<Self> {
-        let (reason, remark) = match (line.due, line.others.stop) {
+    pub(in crate::files) fn for_line(line: &PlannedLine) -> Option<Self> {
+        let (reason, remark) = match (line.due, line.related_lines.stop) {
             (LineDue::Cancelled, _) => (LineReason::Cancelled, "cancelled".to_owned()),
             (LineDue::Now, Some(other)) | (_, Some(other @ (_, ReferenceUse::Cancels))) => {
-                return Some(Self::by(other));
+                return Some(Self::from_other_line(other));
             }
             (LineDue::Held, _) => (LineReason::Held, "on hold: send it again without the hold".to_owned()),
             (LineDue::On(day), _) => (LineReason::FutureDate, format!("send it again on {day}")),
@@ -55,78 +55,91 @@ impl LineStop {
         Some(Self { reason, remark })
     }
 
-    pub(in crate::files) fn by((line, kind): (u64, ReferenceUse)) -> Self {
-        let (reason, what) = match kind {
+    pub(in crate::files) fn from_other_line((line, kind): (u64, ReferenceUse)) -> Self {
+        let (reason, effect) = match kind {
             ReferenceUse::Cancels => (LineReason::Cancelled, "cancels it"),
             ReferenceUse::Delays => (LineReason::FutureDate, "postpones it"),
             ReferenceUse::Holds | ReferenceUse::Settles | ReferenceUse::IsUnreadable => (LineReason::Held, "holds it"),
         };
-        Self { reason, remark: format!("line {line} has the same reference, and {what}") }
+        Self { reason, remark: format!("line {line} has the same reference, and {effect}") }
     }
 
-    pub(in crate::files) fn cancelled_before() -> Self {
+    pub(in crate::files) fn previously_cancelled() -> Self {
         Self { reason: LineReason::Cancelled, remark: "cancelled".to_owned() }
     }
 }
 
 impl FileSession {
     /// Ensures that the line can no longer settle, and reports its resulting state.
-    pub(in crate::files) async fn stop(
+    pub(in crate::files) async fn stop_line(
         &self,
         line: &PlannedLine,
         stop: &LineStop,
         report: &mut LineReport,
     ) -> Result<(), EngineError> {
         let is_cancellation = line.due == LineDue::Cancelled;
-        let (names, is_in_file) = self.stopped_names(line).await?;
+        let (names, is_in_file) = self.stopped_identities(line).await?;
         let mut found = Vec::new();
-        for name in names.iter().filter(|_| !is_planted(Flaw::HoldLeavesProposal)) {
+        for name in names.iter().filter(|_| !is_injected(Flaw::HoldLeavesProposal)) {
             self.runner.planner.check_acts_for(&*self.caller, &name.party)?;
-            found.extend(self.withdraw(line.number, name, stop).await?.map(|own| (name, own)));
+            found.extend(self.withdraw(line.number, name, stop).await?.map(|own_settlement| (name, own_settlement)));
         }
-        let references: Vec<_> = names.iter().map(LineIdentity::id).collect();
+        let references: Vec<_> = names.iter().map(LineIdentity::note_id).collect();
         if stop.reason == LineReason::Cancelled
             && !self.dry_run
-            && !self.runner.day.for_files().until_cancelled_everywhere(&references).await
+            && !self.runner.instruction_service.file_changes().until_cancelled_everywhere(&references).await
         {
             report.local_only = true;
-            report.remark(LOCAL_ONLY_NOTICE);
+            report.add_remark(LOCAL_ONLY_NOTICE);
         }
         // A row of a queued file may cancel another row of the same file.
-        let has_row = self.keeping == QueueMode::Requested && line.others.same.or(line.others.different).is_some();
+        let has_row = self.queue_mode == QueueMode::Requested
+            && line.related_lines.identical.or(line.related_lines.conflicting).is_some();
         let mut is_known = is_in_file || has_row;
         if let Some(name) = names.first() {
-            is_known |= is_cancellation && self.runner.journal.is_unreleased(name.id()).await?;
+            is_known |= is_cancellation && self.runner.journal.is_awaiting_release(name.note_id()).await?;
             if stop.reason != LineReason::Cancelled && !self.dry_run {
-                self.runner.journal.set_unreleased(name.ids(), true).await?;
+                self.runner.journal.set_awaiting_release(name.note_ids(), true).await?;
             }
         }
-        let rank =
-            |own: &LineSettlement| (own.status() == SettlementStatus::Settled, own.status() == SettlementStatus::Open);
-        let Some((name, own)) = found.into_iter().max_by_key(|(_, own)| rank(own)) else {
+        let rank = |own_settlement: &LineSettlement| {
+            (
+                own_settlement.status() == SettlementStatus::Settled,
+                own_settlement.status() == SettlementStatus::Open,
+            )
+        };
+        let Some((name, own_settlement)) = found.into_iter().max_by_key(|(_, own_settlement)| rank(own_settlement))
+        else {
             if is_cancellation && !is_known {
                 report.reason = Some(LineReason::Reference);
                 return Err(self.nothing_to_cancel(&names).into());
             }
-            report.stopped(stop.reason, &stop.remark);
+            report.set_stopped(stop.reason, &stop.remark);
             return Ok(());
         };
-        let view = self.runner.presenter.view(&own.record, Some(name.party)).await?;
-        if own.status() == SettlementStatus::Open {
-            report.remark(&format!("{}; its proposal is open, and would be withdrawn", stop.remark));
-        } else if own.status() != SettlementStatus::Settled {
-            report.stopped(stop.reason, &format!("{}; its proposal is {}", stop.remark, own.status().name()));
+        let view = self.runner.presenter.view(&own_settlement.record, Some(name.party)).await?;
+        if own_settlement.status() == SettlementStatus::Open {
+            report.add_remark(&format!("{}; its proposal is open, and would be withdrawn", stop.remark));
+        } else if own_settlement.status() != SettlementStatus::Settled {
+            report.set_stopped(
+                stop.reason,
+                &format!("{}; its proposal is {}", stop.remark, own_settlement.status().name()),
+            );
         } else if is_cancellation {
             let detail = format!(
                 "the instruction has settled in transaction {}, and cannot be cancelled",
-                own.record.transaction
+                own_settlement.record.transaction
             );
             report.settlement = Some(view);
             return Err(EngineError::ReferenceTaken(detail));
-        } else if line.plan.as_ref().is_ok_and(|plan| !plan.legs.is_empty() && !own.record.has_legs(&plan.legs)) {
-            return Err(reference_taken(name.own(), &own.record));
+        } else if line
+            .plan
+            .as_ref()
+            .is_ok_and(|plan| !plan.legs.is_empty() && !own_settlement.record.has_legs(&plan.legs))
+        {
+            return Err(reference_taken(name.own_reference(), &own_settlement.record));
         } else {
-            report.remark("already settled, which cannot be undone");
+            report.add_remark("already settled, which cannot be undone");
             self.report_settled(view, report);
             return Ok(());
         }
@@ -141,15 +154,19 @@ impl FileSession {
         line: &PlannedLine,
         report: &mut LineReport,
     ) -> Result<bool, EngineError> {
-        let (journal, Some((own, others))) = (&self.runner.journal, line.names.split_first()) else { return Ok(false) };
-        if !self.dry_run && journal.is_unreleased(own.id()).await? {
-            self.runner.planner.check_acts_for(&*self.caller, &own.party)?;
-            journal.set_unreleased(own.ids(), false).await?;
+        let (journal, Some((own_identity, others))) = (&self.runner.journal, line.identities.split_first()) else {
+            return Ok(false);
+        };
+        if !self.dry_run && journal.is_awaiting_release(own_identity.note_id()).await? {
+            self.runner.planner.check_acts_for(&*self.caller, &own_identity.party)?;
+            journal.set_awaiting_release(own_identity.note_ids(), false).await?;
         }
         for other in others {
-            if journal.is_unreleased(other.id()).await? && self.runner.matcher.standings().is_idle(&line.names).await? {
+            if journal.is_awaiting_release(other.note_id()).await?
+                && self.runner.matcher.line_states().is_idle(&line.identities).await?
+            {
                 let party = self.runner.matcher.names().book().party_text(&other.party);
-                report.stopped(
+                report.set_stopped(
                     LineReason::Held,
                     &format!("{party} has held or postponed the trade, and must send it again"),
                 );
@@ -168,25 +185,34 @@ impl FileSession {
     ) -> Result<Option<LineSettlement>, EngineError> {
         let lock = self.trade_lock([&name.trade]);
         let _guard = lock.lock().await;
-        let (standings, day) = (self.runner.matcher.standings(), self.runner.day.for_files());
+        let (line_states, service) =
+            (self.runner.matcher.line_states(), self.runner.instruction_service.file_changes());
         let cancels = stop.reason == LineReason::Cancelled && !self.dry_run;
-        let claim = if cancels { Some(day.claim_reference(name.party, name.own()).await?) } else { None };
-        let own = standings.own(name, false).await?;
-        if self.dry_run || own.as_ref().is_some_and(|own| own.status() == SettlementStatus::Settled) {
-            return Ok(own);
+        let claim = if cancels { Some(service.claim_reference(name.party, name.own_reference()).await?) } else { None };
+        let own_settlement = line_states.own_settlement(name, false).await?;
+        if self.dry_run
+            || own_settlement
+                .as_ref()
+                .is_some_and(|own_settlement| own_settlement.status() == SettlementStatus::Settled)
+        {
+            return Ok(own_settlement);
         }
         // Record the reason first, so that a crash cannot leave a withdrawal without its reason.
-        self.caller.still_valid()?;
-        match &own {
+        self.caller.check_still_valid()?;
+        match &own_settlement {
             _ if cancels => {
-                day.cancel_reference(name.party, name.own(), self.caller.name()).await?;
-                self.runner.journal.set_cancelled(name.id()).await?;
+                service.cancel_reference(name.party, name.own_reference(), self.caller.name()).await?;
+                self.runner.journal.set_cancelled(name.note_id()).await?;
             }
-            Some(own) => standings.hold(name.party, own).await?,
+            Some(own_settlement) => line_states.record_hold(name.party, own_settlement).await?,
             None => {}
         }
         drop(claim);
-        let Some(open) = own.as_ref().filter(|own| own.status() == SettlementStatus::Open) else { return Ok(own) };
+        let Some(open) =
+            own_settlement.as_ref().filter(|own_settlement| own_settlement.status() == SettlementStatus::Open)
+        else {
+            return Ok(own_settlement);
+        };
         let withdrawal = Instruction {
             action: InstructionAction::Withdraw,
             party: self.runner.matcher.names().book().party_text(&name.party),
@@ -205,12 +231,12 @@ impl FileSession {
         if failure.is_some() {
             self.runner.matcher.follower().until_current().await?;
         }
-        match standings.own(name, false).await? {
-            Some(own) if own.status() == SettlementStatus::Open => Err(still_open(failure)),
+        match line_states.own_settlement(name, false).await? {
+            Some(own_settlement) if own_settlement.status() == SettlementStatus::Open => Err(still_open_error(failure)),
             // A reference no longer resolves to an offer that has ended.
             None => {
                 let Some(terms) = open.record.terms else { return Ok(None) };
-                let ended = self.runner.journal.of_terms(terms).await?;
+                let ended = self.runner.journal.find_by_terms(terms).await?;
                 Ok(ended.map(|record| LineSettlement { reference: open.reference.clone(), record }))
             }
             ended => Ok(ended),
@@ -218,38 +244,38 @@ impl FileSession {
     }
 
     /// Returns the lines that `line` stops, and whether it cancels an instruction in its own file.
-    async fn stopped_names(&self, line: &PlannedLine) -> Result<(Vec<LineIdentity>, bool), EngineError> {
+    async fn stopped_identities(&self, line: &PlannedLine) -> Result<(Vec<LineIdentity>, bool), EngineError> {
         let party = match line.plan.as_ref().map(|plan| &plan.work) {
             Ok(LineWork::Cancel(party)) => Some(*party),
-            Ok(_) => return Ok((line.names.clone(), false)),
+            Ok(_) => return Ok((line.identities.clone(), false)),
             Err(_) => None,
         };
         let text = line.own_reference().unwrap_or_default();
         let instruction = text.to_owned();
-        let mut parties = self.with_index(move |index| index.instructors(&instruction)).await?;
+        let mut parties = self.with_index(move |index| index.instructing_parties(&instruction)).await?;
         parties.retain(|instructor| party.is_none_or(|party| party == *instructor));
         let is_in_file = !parties.is_empty();
         if !is_in_file {
             parties = match party {
                 Some(party) => vec![party],
-                None => self.owners_of(text).await?,
+                None => self.reference_owners(text).await?,
             };
         }
         let mut names = Vec::new();
         for party in parties {
-            names.push(self.named(party, text, line.message.is_some()).await?);
+            names.push(self.identity_for_reference(party, text, line.message.is_some()).await?);
         }
         Ok((names, is_in_file))
     }
 
     /// Infers the party of a line that has only a reference: the file's sole owner, or else the owner that has used the
     /// reference.
-    pub(in crate::files) async fn owners_of(&self, text: &str) -> Result<Vec<Party>, Problem> {
+    pub(in crate::files) async fn reference_owners(&self, text: &str) -> Result<Vec<Party>, Problem> {
         if self.owners.len() == 1 {
             return Ok(self.owners.clone());
         }
-        let reference = crate::model::reference_forms::forms("reference", text)?.plain().clone();
-        let found = self.runner.matcher.standings().users(&self.owners, &reference).await?;
+        let reference = crate::model::reference_forms::parse_reference_forms("reference", text)?.plain().clone();
+        let found = self.runner.matcher.line_states().parties_using(&self.owners, &reference).await?;
         let (users, mut positions): (Vec<Party>, Vec<u64>) = found.into_iter().unzip();
         positions.dedup();
         match positions.len() > 1 {
@@ -264,8 +290,10 @@ impl FileSession {
     fn nothing_to_cancel(&self, names: &[LineIdentity]) -> Problem {
         let book = self.runner.matcher.names().book();
         let parties: Vec<String> = names.iter().map(|name| book.party_text(&name.party)).collect();
-        let why = match (parties.join(" or "), self.dry_run) {
-            (nobody, _) if nobody.is_empty() => "was not found, so nothing was cancelled: specify its party".to_owned(),
+        let reason = match (parties.join(" or "), self.dry_run) {
+            (no_parties, _) if no_parties.is_empty() => {
+                "was not found, so nothing was cancelled: specify its party".to_owned()
+            }
             (parties, true) => format!("was not found: {parties} has no such proposal"),
             (parties, false) => {
                 format!("was not found: {parties} has no such proposal. All desks will refuse this reference")
@@ -275,11 +303,11 @@ impl FileSession {
             true => ". If proposed without TxId, send both messages together",
             false => "",
         };
-        Problem::bad_request("reference", why + advice)
+        Problem::bad_request("reference", reason + advice)
     }
 }
 
-fn still_open(failure: Option<EngineError>) -> EngineError {
+fn still_open_error(failure: Option<EngineError>) -> EngineError {
     let cause = failure.map_or_else(|| "it was proposed again".to_owned(), |error| error.to_string());
     crate::base::error::outcome_unknown(format!(
         "its proposal is still open, and the counterparty can settle it ({cause})"

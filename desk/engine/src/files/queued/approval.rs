@@ -18,34 +18,37 @@ use crate::model::record::SettlementStatus;
 
 impl FileSession {
     /// Whether any party delivers more of an asset in the whole file than it may without an approval.
-    pub(in crate::files) async fn is_above_approval(&self, mut lines: FileLines<SpoolReader>) -> Result<bool, Problem> {
-        let (day, most) = (&self.runner.day, Quantity::new(i128::MAX));
+    pub(in crate::files) async fn exceeds_approval_threshold(
+        &self,
+        mut lines: FileLines<SpoolReader>,
+    ) -> Result<bool, Problem> {
+        let (service, quantity_max) = (&self.runner.instruction_service, Quantity::new(i128::MAX));
         // Bounded, because it covers only the desk's parties and assets that have an approval threshold.
         let mut sums = BTreeMap::<(Party, AssetType), Quantity>::new();
         loop {
             let read;
-            (read, lines) = self.read(lines).await?;
+            (read, lines) = self.read_lines(lines).await?;
             if read.is_empty() {
                 return Ok(false);
             }
             for (line, _) in read {
-                let line = self.planned(line).await;
-                let counts = line.due == LineDue::Now
-                    || (self.keeping == QueueMode::Requested && line.due != LineDue::Cancelled);
-                let Some(plan) = line.plan.as_ref().ok().filter(|_| counts) else { continue };
+                let line = self.plan_line(line).await;
+                let is_counted = line.due == LineDue::Now
+                    || (self.queue_mode == QueueMode::Requested && line.due != LineDue::Cancelled);
+                let Some(plan) = line.plan.as_ref().ok().filter(|_| is_counted) else { continue };
                 let is_own = |leg: &Leg| {
-                    line.names.iter().any(|name| name.party == leg.payer)
+                    line.identities.iter().any(|name| name.party == leg.payer)
                         && self.planner.check_acts_for(&*self.caller, &leg.payer).is_ok()
                 };
                 for leg in self
                     .legs_of(plan)
                     .await?
                     .into_iter()
-                    .filter(|leg| is_own(leg) && day.is_above_approval(&leg.asset, most))
+                    .filter(|leg| is_own(leg) && service.exceeds_approval_threshold(&leg.asset, quantity_max))
                 {
                     let sum = sums.entry((leg.payer, leg.asset)).or_insert(Quantity::ZERO);
-                    *sum = sum.checked_add(leg.quantity).unwrap_or(most);
-                    if day.is_above_approval(&leg.asset, *sum) {
+                    *sum = sum.checked_add(leg.quantity).unwrap_or(quantity_max);
+                    if service.exceeds_approval_threshold(&leg.asset, *sum) {
                         return Ok(true);
                     }
                 }
@@ -60,30 +63,36 @@ impl FileSession {
             LineWork::Instruct(_) | LineWork::Trade(_) | LineWork::AwaitDelivery(..) | LineWork::Cancel(_) => None,
         };
         match terms {
-            Some(terms) => Ok(self.runner.journal.of_terms(terms).await?.map(|record| record.legs).unwrap_or_default()),
+            Some(terms) => {
+                Ok(self.runner.journal.find_by_terms(terms).await?.map(|record| record.legs).unwrap_or_default())
+            }
             None => Ok(plan.legs.clone()),
         }
     }
 
     /// If the file needs an approval, refuses a line that cannot be queued and would deliver something immediately.
-    pub(super) async fn expect_no_approval(&self, line: &PlannedLine) -> Result<(), EngineError> {
-        let delivers = line.plan.as_ref().is_ok_and(|plan| !plan.references.is_empty()) && LineStop::of(line).is_none();
-        if !self.mark.needs_approval || !delivers || (line.may_be_stopped && self.is_cancelled(&line.names).await?) {
+    pub(super) async fn expect_no_approval_needed(&self, line: &PlannedLine) -> Result<(), EngineError> {
+        let delivers =
+            line.plan.as_ref().is_ok_and(|plan| !plan.references.is_empty()) && LineStop::for_line(line).is_none();
+        if !self.source_file.needs_approval
+            || !delivers
+            || (line.may_be_stopped && self.is_cancelled(&line.identities).await?)
+        {
             return Ok(());
         }
         let mut statuses = Vec::new();
-        for name in &line.names {
+        for name in &line.identities {
             self.runner.planner.check_acts_for(&*self.caller, &name.party)?;
-            statuses.push(self.runner.matcher.standings().own(name, false).await?.map(|own| own.status()));
+            statuses.push(self.runner.matcher.line_states().own_settlement(name, false).await?.map(|own| own.status()));
         }
         if statuses.contains(&Some(SettlementStatus::Settled))
             || statuses.iter().all(|it| *it == Some(SettlementStatus::Open))
         {
             return Ok(());
         }
-        let why = "this file's totals need another token's approval, but this line cannot be queued because it \
+        let reason = "this file's totals need another token's approval, but this line cannot be queued because it \
             proposes, accepts or was started unqueued: send it as a `trade` under a new reference, or in a \
             smaller file";
-        Err(Problem::new(ProblemKind::Forbidden, why).into())
+        Err(Problem::new(ProblemKind::Forbidden, reason).into())
     }
 }

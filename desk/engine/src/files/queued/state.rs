@@ -13,47 +13,48 @@ use crate::model::request::{QueuedAction, QueuedChange};
 impl FileSession {
     /// Adds the instruction's current state to `report`, and returns whether that state is final. `changes` are the
     /// changes that a dry run would make.
-    pub(super) async fn describe(
+    pub(super) async fn describe_instruction(
         &self,
         party: Party,
         number: u64,
         changes: &[QueuedChange],
         report: &mut LineReport,
     ) -> Result<bool, Problem> {
-        let (view, is_purchase) = self.runner.day.for_files().view_for_line(&self.caller.sight(), number).await?;
+        let (view, is_purchase) =
+            self.runner.instruction_service.file_changes().view_for_line(&self.caller.visibility(), number).await?;
         let is_final = view.state.is_final();
-        report.understood.get_or_insert_with(|| view.understood.clone());
+        report.description.get_or_insert_with(|| view.understood.clone());
         if view.version > 1 && !self.dry_run {
-            let is_as_stated = report.understood.as_ref() == Some(&view.understood);
-            report.remark(&if is_as_stated {
+            let is_as_stated = report.description.as_ref() == Some(&view.understood);
+            report.add_remark(&if is_as_stated {
                 "as amended".to_owned()
             } else {
                 format!("as amended: {}", view.understood)
             });
         }
-        match status_of(view.state) {
+        match report_status(view.state) {
             None if self.dry_run => {
                 report.has_settled_before = true;
-                report.remark("already settled, and will not settle again");
+                report.add_remark("already settled, and will not settle again");
             }
             None => {
                 report.status = LineStatus::Settled;
                 self.add_settlement(party, &view, report).await?;
             }
             Some(status) if self.dry_run => {
-                let changes: Vec<&str> = changes.iter().map(QueuedChange::participle).collect();
-                let then = if changes.is_empty() {
+                let changes: Vec<&str> = changes.iter().map(QueuedChange::past_participle).collect();
+                let effect = if changes.is_empty() {
                     "would not change".to_owned()
                 } else {
                     format!("would be {}", changes.join(" and "))
                 };
-                report.remark(&format!("the instruction is already queued, is {}, and {then}", status.name()));
+                report.add_remark(&format!("the instruction is already queued, is {}, and {effect}", status.name()));
             }
             Some(status) => {
-                let own = self.planner.names().book().party_text(&party);
-                let is_counterpartys = match status {
+                let party_name = self.planner.names().book().party_text(&party);
+                let is_caused_by_counterparty = match status {
                     QueuedStatus::OnHold => !view.hold,
-                    QueuedStatus::InsufficientFunds => !view.lacking.is_empty() && !view.lacking.contains(&own),
+                    QueuedStatus::InsufficientFunds => !view.lacking.is_empty() && !view.lacking.contains(&party_name),
                     QueuedStatus::AwaitingApproval
                     | QueuedStatus::NotDue
                     | QueuedStatus::Unmatched
@@ -64,10 +65,10 @@ impl FileSession {
                 let is_matched = (view.action != QueuedAction::Pay && view.action != QueuedAction::Issue)
                     .then_some(view.matched || view.action == QueuedAction::Swap);
                 report.status = if is_final { LineStatus::NotDue } else { LineStatus::Open };
-                report.kept = Some(QueuedOutcome { status, is_matched, is_counterpartys });
-                report.remark(&explanation(&view));
+                report.queued_outcome = Some(QueuedOutcome { status, is_matched, is_caused_by_counterparty });
+                report.add_remark(&explanation(&view));
                 let first = view.near_matches.first().and_then(|near| near.differences.first());
-                report.reason = first.map(|difference| reason_of(difference, is_purchase));
+                report.reason = first.map(|difference| mismatch_reason(difference, is_purchase));
             }
         }
         report.instruction = Some(Box::new(view));
@@ -81,11 +82,12 @@ impl FileSession {
         number: u64,
         report: &mut LineReport,
     ) -> Result<(), Problem> {
-        let (view, _) = self.runner.day.for_files().view_for_line(&self.caller.sight(), number).await?;
-        let remark = format!("the queued instruction under its reference is {}", view.state.words());
-        match report.understood.is_some() {
-            true => report.remark(&remark),
-            false => report.understood = Some(remark),
+        let (view, _) =
+            self.runner.instruction_service.file_changes().view_for_line(&self.caller.visibility(), number).await?;
+        let remark = format!("the queued instruction under its reference is {}", view.state.display_name());
+        match report.description.is_some() {
+            true => report.add_remark(&remark),
+            false => report.description = Some(remark),
         }
         self.add_settlement(party, &view, report).await?;
         report.instruction = Some(Box::new(view));
@@ -94,14 +96,14 @@ impl FileSession {
 
     async fn add_settlement(&self, party: Party, view: &QueuedView, report: &mut LineReport) -> Result<(), Problem> {
         let Some(settled) = &view.settlement else { return Ok(()) };
-        let place = settled.position.parse().ok().and_then(ReaderPosition::place);
-        let record = match place {
-            Some(place) => self.runner.journal.at(place).await?,
+        let position = settled.position.parse().ok().and_then(ReaderPosition::journal_position);
+        let record = match position {
+            Some(position) => self.runner.journal.event_at(position).await?,
             None => None,
         };
         match record.filter(|record| record.transaction.to_string() == settled.transaction) {
             Some(record) => report.settlement = Some(self.runner.presenter.view(&record, Some(party)).await?),
-            None => report.remark(&format!("in transaction {}", settled.transaction)),
+            None => report.add_remark(&format!("in transaction {}", settled.transaction)),
         }
         Ok(())
     }
@@ -118,12 +120,12 @@ fn explanation(view: &QueuedView) -> String {
     format!("{}{}{}", view.reason, near.unwrap_or_default(), file.unwrap_or_default())
 }
 
-pub(super) const fn outcome_of(status: QueuedStatus) -> QueuedOutcome {
-    QueuedOutcome { status, is_matched: None, is_counterpartys: false }
+pub(super) const fn queued_outcome(status: QueuedStatus) -> QueuedOutcome {
+    QueuedOutcome { status, is_matched: None, is_caused_by_counterparty: false }
 }
 
 /// Maps an instruction's state to its status in a report. Returns `None` if the instruction has settled.
-const fn status_of(state: QueuedState) -> Option<QueuedStatus> {
+const fn report_status(state: QueuedState) -> Option<QueuedStatus> {
     Some(match state {
         QueuedState::AwaitingApproval => QueuedStatus::AwaitingApproval,
         QueuedState::OnHold => QueuedStatus::OnHold,
@@ -137,7 +139,7 @@ const fn status_of(state: QueuedState) -> Option<QueuedStatus> {
     })
 }
 
-fn reason_of(FieldDifference { field, ours, theirs }: &FieldDifference, is_purchase: bool) -> LineReason {
+fn mismatch_reason(FieldDifference { field, ours, theirs }: &FieldDifference, is_purchase: bool) -> LineReason {
     let asset_of = |amount: &str| amount.split_once(' ').map(|(_, asset)| asset.to_owned());
     LineReason::Mismatch(match (*field, is_purchase) {
         ("direction", _) => TradeDifference::Direction,

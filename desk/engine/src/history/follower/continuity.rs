@@ -34,12 +34,12 @@ pub(super) enum LedgerContinuity {
 #[derive(Debug)]
 pub(super) struct JournalEnd {
     pub(super) head: Option<Head>,
-    pub(super) last: Option<SettlementRecord>,
+    pub(super) last_event: Option<SettlementRecord>,
     /// Whether the journal followed the cluster's current incarnation, if that is known.
-    pub(super) is_same_life: Option<bool>,
+    pub(super) is_same_incarnation: Option<bool>,
 }
 
-pub(super) async fn life_of(client: &Client) -> Result<ClusterIncarnation, Problem> {
+pub(super) async fn fetch_incarnation(client: &Client) -> Result<ClusterIncarnation, Problem> {
     // Fails if the nodes serve a different ledger than the client expects.
     let cluster = client.fetch_cluster().await?;
     Ok(ClusterIncarnation {
@@ -50,26 +50,30 @@ pub(super) async fn life_of(client: &Client) -> Result<ClusterIncarnation, Probl
 }
 
 pub(super) async fn check(client: &Client, journal: &JournalEnd, newest: &Head) -> Result<LedgerContinuity, Problem> {
-    let is_same_life = journal.is_same_life == Some(true);
-    if let Some(known) = &journal.head {
-        if known.cluster != newest.cluster || known.size > newest.size {
+    let is_same_incarnation = journal.is_same_incarnation == Some(true);
+    if let Some(journal_head) = &journal.head {
+        if journal_head.cluster != newest.cluster || journal_head.size > newest.size {
             return Ok(LedgerContinuity::Diverged);
         }
         // Checked even within one incarnation, because all disks of a cluster may have been rolled back.
-        match contains_log(client, newest, known.size, &known.log_root).await? {
+        match contains_log(client, newest, journal_head.size, &journal_head.log_root).await? {
             Some(false) => return Ok(LedgerContinuity::Diverged),
-            Some(true) | None if is_same_life && known.batch <= newest.batch => return Ok(LedgerContinuity::HasHead),
-            Some(true) if has_batch_of(client, known, newest).await? => return Ok(LedgerContinuity::HasHead),
+            Some(true) | None if is_same_incarnation && journal_head.batch <= newest.batch => {
+                return Ok(LedgerContinuity::HasHead);
+            }
+            Some(true) if has_batch_of(client, journal_head, newest).await? => return Ok(LedgerContinuity::HasHead),
             Some(true) => return Ok(LedgerContinuity::HasTransactions),
             None => {}
         }
     }
-    Ok(match &journal.last {
-        None if journal.head.is_none() && journal.is_same_life != Some(false) => LedgerContinuity::HasHead,
-        Some(_) if journal.head.is_none() && is_same_life => LedgerContinuity::HasLastEvent,
-        Some(last) => match remembers(client, last).await? {
+    Ok(match &journal.last_event {
+        None if journal.head.is_none() && journal.is_same_incarnation != Some(false) => LedgerContinuity::HasHead,
+        Some(_) if journal.head.is_none() && is_same_incarnation => LedgerContinuity::HasLastEvent,
+        Some(last) => match retains_event(client, last).await? {
             Some(true) => LedgerContinuity::HasLastEvent,
-            _ if journal.is_same_life.is_none() && has_output_of(client, last).await? => LedgerContinuity::HasLastEvent,
+            _ if journal.is_same_incarnation.is_none() && has_unspent_output(client, last).await? => {
+                LedgerContinuity::HasLastEvent
+            }
             Some(false) => LedgerContinuity::Diverged,
             None => LedgerContinuity::Unverifiable,
         },
@@ -77,12 +81,12 @@ pub(super) async fn check(client: &Client, journal: &JournalEnd, newest: &Head) 
     })
 }
 
-async fn has_batch_of(client: &Client, known: &Head, newest: &Head) -> Result<bool, Problem> {
-    if known.batch == 0 || known.batch >= newest.batch {
-        return Ok(known.batch == 0 || known == newest);
+async fn has_batch_of(client: &Client, journal_head: &Head, newest: &Head) -> Result<bool, Problem> {
+    if journal_head.batch == 0 || journal_head.batch >= newest.batch {
+        return Ok(journal_head.batch == 0 || journal_head == newest);
     }
-    match update_of(client, known.batch).await {
-        Ok(update) => Ok(update.head == *known),
+    match fetch_update(client, journal_head.batch).await {
+        Ok(update) => Ok(update.head == *journal_head),
         Err(pruned) if pruned.kind == ProblemKind::PositionUnavailable => Ok(false),
         Err(problem) => Err(problem),
     }
@@ -90,31 +94,31 @@ async fn has_batch_of(client: &Client, known: &Head, newest: &Head) -> Result<bo
 
 /// Whether the ledger's retained references include the event, with the same log position and time. Returns `None` if
 /// the reference may have been pruned.
-async fn remembers(client: &Client, record: &SettlementRecord) -> Result<Option<bool>, Problem> {
+async fn retains_event(client: &Client, record: &SettlementRecord) -> Result<Option<bool>, Problem> {
     let Some((party, reference, given_to)) = record.references.last() else { return Ok(None) };
     let is_readable = || record.parties().into_iter().any(|party| client.can_read_for(&party));
     if !is_readable() {
         return Ok(None);
     }
     let status = client.reference_status(party, reference, Consistency::Linearizable).await?;
-    let is_remembered = status.found.iter().chain(&status.ended).any(|(event, head)| {
+    let is_retained = status.found.iter().chain(&status.ended).any(|(event, head)| {
         (event.transaction, event.sequence, head.log_time) == (record.transaction, record.sequence(), record.time)
     });
     // A record that was built from the ledger's state has no exact time.
     let is_own_reference = *given_to == record.event && record.batch > 0;
     // the read itself may have revealed that a party is blocked
-    let would_know = is_readable() && status.forgotten.is_none() && (status.found.is_none() || is_own_reference);
-    Ok((is_remembered || would_know).then_some(is_remembered))
+    let is_conclusive = is_readable() && status.forgotten.is_none() && (status.found.is_none() || is_own_reference);
+    Ok((is_retained || is_conclusive).then_some(is_retained))
 }
 
 /// Whether the event's transaction has an unspent output with the same log position. Unspent outputs are never pruned.
-async fn has_output_of(client: &Client, record: &SettlementRecord) -> Result<bool, Problem> {
+async fn has_unspent_output(client: &Client, record: &SettlementRecord) -> Result<bool, Problem> {
     for party in record.parties().into_iter().filter(|party| client.can_read_for(party)) {
         let mut after = None;
         for _ in 0..PAGES_MAX {
             let page = client.holdings(&party, after.as_ref(), PAGE_OUTPUTS, Consistency::Linearizable).await?;
-            let mut made_by = page.outputs.iter().map(|output| (output.origin.transaction, output.place.sequence));
-            if made_by.any(|made_by| made_by == (record.transaction, record.sequence())) {
+            let mut origin = page.outputs.iter().map(|output| (output.origin.transaction, output.place.sequence));
+            if origin.any(|origin| origin == (record.transaction, record.sequence())) {
                 return Ok(true);
             }
             after = page.next;
@@ -127,7 +131,7 @@ async fn has_output_of(client: &Client, record: &SettlementRecord) -> Result<boo
 }
 
 /// Returns the point at which the ledger's retained history starts.
-pub(crate) async fn kept_beginning(client: &Client) -> Result<HistoryPoint, Problem> {
+pub(crate) async fn retained_history_start(client: &Client) -> Result<HistoryPoint, Problem> {
     let mut batch = 1;
     loop {
         let watch = Watch { from_batch: batch, parties: Vec::new(), with_records: true };
@@ -149,7 +153,7 @@ pub(crate) async fn kept_beginning(client: &Client) -> Result<HistoryPoint, Prob
     }
 }
 
-async fn update_of(client: &Client, batch: u64) -> Result<Update, Problem> {
+async fn fetch_update(client: &Client, batch: u64) -> Result<Update, Problem> {
     let mut updates = client.updates(&Watch { from_batch: batch, ..Watch::default() }).await?;
     updates.next().await.unwrap_or_else(|| Err(stream_ended()))
 }

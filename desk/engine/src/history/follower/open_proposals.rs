@@ -26,54 +26,61 @@ pub(super) async fn reconcile(
     gap_end: &HistoryPoint,
     next_batch: u64,
 ) -> Result<(), Interruption> {
-    let open = all_open(client, parties).await?;
-    let read_by = client.position(Consistency::Linearizable).await?.batch;
+    let open = fetch_open_proposals(client, parties).await?;
+    let state_batch = client.position(Consistency::Linearizable).await?.batch;
     let (mut lookups, mut corrections, mut ends) = (Vec::new(), Vec::new(), BTreeMap::new());
     for record in journal.open_proposals().await.map_err(journal_failed)? {
         if !record.parties().into_iter().any(|party| client.can_read_for(&party)) {
             continue;
         }
-        let live = record.terms.and_then(|terms| open.get(&terms));
-        if record.allocations.iter().all(|known| live.is_some_and(|live| is_locked(live, known))) {
+        let open_proposal = record.terms.and_then(|terms| open.get(&terms));
+        if record
+            .allocations
+            .iter()
+            .all(|allocation| open_proposal.is_some_and(|open_proposal| is_locked(open_proposal, allocation)))
+        {
             continue;
         }
-        lookups.push(async move { Ok((remembered_end(client, &record).await?, record)) }.boxed());
+        lookups.push(async move { Ok((retained_end_event(client, &record).await?, record)) }.boxed());
     }
-    for (end, record) in concurrently(lookups).await? {
+    for (end, record) in run_concurrently(lookups).await? {
         match end.filter(|(_, head)| head.batch < next_batch) {
-            Some((event, head)) if ends_whole(&event, &record) => {
+            Some((event, head)) if releases_all_allocations(&event, &record) => {
                 ends.insert(SettlementRecord::position_of(&event), BatchEvents { head, events: vec![event] });
             }
-            Some(_) | None => corrections.push(without_ended(client, record, gap_end, next_batch).boxed()),
+            Some(_) | None => corrections.push(without_ended_allocations(client, record, gap_end, next_batch).boxed()),
         }
     }
-    let corrected = concurrently(corrections).await?.into_iter().flatten().collect();
-    journal.add_past(ends.into_values().collect()).await.map_err(journal_failed)?;
-    journal.correct(corrected, gap_end.position()).await.map_err(journal_failed)?;
+    let corrected = run_concurrently(corrections).await?.into_iter().flatten().collect();
+    journal.backfill(ends.into_values().collect()).await.map_err(journal_failed)?;
+    journal.correct_records(corrected, gap_end.position()).await.map_err(journal_failed)?;
 
     let (mut corrected, mut lookups) = (Vec::new(), Vec::new());
     for (terms, mut proposal) in open {
         proposal.allocations.retain(|output| output.place.sequence < gap_end.sequence);
         proposal.allocations.sort_by_key(|output| (output.place.sequence, output.place.index));
-        match journal.last_of_terms(terms).await.map_err(journal_failed)? {
-            Some(record) => corrected.extend(with_missing(record, &proposal)),
-            None => lookups.push(async move { record_of(client, &proposal, gap_end).await }.boxed()),
+        match journal.find_by_terms_unverified(terms).await.map_err(journal_failed)? {
+            Some(record) => corrected.extend(with_missing_allocations(record, &proposal)),
+            None => lookups.push(async move { proposal_record(client, &proposal, gap_end).await }.boxed()),
         }
     }
-    let mut adopted: Vec<_> = concurrently(lookups).await?.into_iter().flatten().collect();
+    let mut adopted: Vec<_> = run_concurrently(lookups).await?.into_iter().flatten().collect();
     adopted.sort_by_key(|record| (record.position, record.allocations.last().map(|(origin, _)| origin.index)));
-    journal.correct(corrected, gap_end.position()).await.map_err(journal_failed)?;
-    journal.adopt(adopted, read_by).await.map_err(journal_failed)
+    journal.correct_records(corrected, gap_end.position()).await.map_err(journal_failed)?;
+    journal.adopt(adopted, state_batch).await.map_err(journal_failed)
 }
 
 /// Runs lookups concurrently, because anybody can make hundreds of proposals to a party.
-fn concurrently<'a, T: Send + 'a>(
+fn run_concurrently<'a, T: Send + 'a>(
     lookups: Vec<BoxFuture<'a, Result<T, Problem>>>,
 ) -> BoxFuture<'a, Result<Vec<T>, Problem>> {
     stream::iter(lookups).buffered(LOOKUPS_MAX).try_collect().boxed()
 }
 
-async fn all_open(client: &Client, parties: &BTreeSet<Party>) -> Result<BTreeMap<TermsId, Proposal>, Problem> {
+async fn fetch_open_proposals(
+    client: &Client,
+    parties: &BTreeSet<Party>,
+) -> Result<BTreeMap<TermsId, Proposal>, Problem> {
     let mut open = BTreeMap::new();
     for party in parties {
         let mut after = None;
@@ -90,7 +97,7 @@ async fn all_open(client: &Client, parties: &BTreeSet<Party>) -> Result<BTreeMap
 }
 
 /// Returns the event that ended a proposal, if the ledger still retains the proposal's reference.
-async fn remembered_end(
+async fn retained_end_event(
     client: &Client,
     record: &SettlementRecord,
 ) -> Result<Option<(SettlementEvent, Head)>, Problem> {
@@ -101,13 +108,14 @@ async fn remembered_end(
 }
 
 /// Whether the event releases all of the record's allocations.
-fn ends_whole(event: &SettlementEvent, record: &SettlementRecord) -> bool {
-    event.kind == EventKind::Settled || record.allocations.iter().all(|known| event.allocations.contains(known))
+fn releases_all_allocations(event: &SettlementEvent, record: &SettlementRecord) -> bool {
+    event.kind == EventKind::Settled
+        || record.allocations.iter().all(|allocation| event.allocations.contains(allocation))
 }
 
 /// Removes the allocations that have ended and that no upcoming event will report. Returns `None` if the record is
 /// unchanged.
-async fn without_ended(
+async fn without_ended_allocations(
     client: &Client,
     mut record: SettlementRecord,
     gap_end: &HistoryPoint,
@@ -116,7 +124,7 @@ async fn without_ended(
     let Some(terms) = record.terms else { return Ok(None) };
     // Read the proposal before the status, so that an allocation that ends between the two reads appears in one of
     // them.
-    let live = client.proposal(&terms, Consistency::Linearizable).await?;
+    let open_proposal = client.proposal(&terms, Consistency::Linearizable).await?;
     let (end, ended_by) = match client.terms_status(&terms, Consistency::Linearizable).await? {
         TermsStatus::Settled(by) => (EventKind::Settled, Some(by)),
         TermsStatus::Rejected(by) => (EventKind::Rejected, Some(by)),
@@ -125,29 +133,32 @@ async fn without_ended(
         // a proposal to which nothing is locked has the status `unknown`
         TermsStatus::Open | TermsStatus::Expired(None) | TermsStatus::Unknown => (EventKind::Proposed, None),
     };
-    let mut coming = Vec::new();
+    let mut upcoming_events = Vec::new();
     if let Some(transaction) = ended_by {
         let status = client.transaction(&transaction, Consistency::Linearizable, true).await?;
         if status.sequenced.as_ref().is_some_and(|(_, batch)| *batch >= next_batch) {
-            coming.extend(status.events().into_iter().filter(|event| event.terms == Some(terms)));
+            upcoming_events.extend(status.events().into_iter().filter(|event| event.terms == Some(terms)));
         }
     }
-    let before = record.allocations.len();
-    record.allocations.retain(|known| {
-        live.as_ref().is_some_and(|live| is_locked(live, known))
-            || coming.iter().any(|event| event.kind == EventKind::Settled || event.allocations.contains(known))
+    let previous_count = record.allocations.len();
+    record.allocations.retain(|allocation| {
+        open_proposal.as_ref().is_some_and(|open_proposal| is_locked(open_proposal, allocation))
+            || upcoming_events
+                .iter()
+                .any(|event| event.kind == EventKind::Settled || event.allocations.contains(allocation))
     });
     if record.allocations.is_empty() {
         // An upcoming event concerns funds that were locked later, and says nothing about these allocations.
-        let (event, transaction) =
-            ended_by.filter(|_| coming.is_empty()).map_or((EventKind::Proposed, record.transaction), |by| (end, by));
+        let (event, transaction) = ended_by
+            .filter(|_| upcoming_events.is_empty())
+            .map_or((EventKind::Proposed, record.transaction), |by| (end, by));
         record = SettlementRecord { event, transaction, batch: 0, time: gap_end.time, ..record };
     }
-    Ok((record.allocations.len() < before).then_some(record))
+    Ok((record.allocations.len() < previous_count).then_some(record))
 }
 
 /// Adds the allocations that were locked to the record's terms during a gap. Returns `None` if the record is unchanged.
-fn with_missing(mut record: SettlementRecord, proposal: &Proposal) -> Option<SettlementRecord> {
+fn with_missing_allocations(mut record: SettlementRecord, proposal: &Proposal) -> Option<SettlementRecord> {
     let locked = proposal.allocations.iter().filter_map(allocation_of);
     let missing: Vec<_> = locked.filter(|locked| !record.allocations.contains(locked)).collect();
     let is_changed = !missing.is_empty() && record.status() != SettlementStatus::Settled;
@@ -156,24 +167,26 @@ fn with_missing(mut record: SettlementRecord, proposal: &Proposal) -> Option<Set
 }
 
 /// Builds the record of a proposal as of its last allocation, from that allocation's event if the ledger still has it.
-async fn record_of(
+async fn proposal_record(
     client: &Client,
     proposal: &Proposal,
     gap_end: &HistoryPoint,
 ) -> Result<Option<SettlementRecord>, Problem> {
     let (terms, Some(last)) = (proposal.terms.id(), proposal.allocations.last()) else { return Ok(None) };
     let allocations = proposal.allocations.iter().filter_map(allocation_of).collect();
-    let (transaction, fresh) = (last.origin.transaction, Consistency::AtLeast(gap_end.sequence));
-    let (event, when) = match client.referenced_proposal(&terms, fresh).await? {
+    let (transaction, consistency) = (last.origin.transaction, Consistency::AtLeast(gap_end.sequence));
+    let (event, event_time) = match client.referenced_proposal(&terms, consistency).await? {
         Some((event, head)) if event.transaction == transaction => (Some(event), Some((&head).into())),
         Some(_) | None => {
-            let status = client.transaction(&transaction, fresh, true).await?;
+            let status = client.transaction(&transaction, consistency, true).await?;
             let event =
                 status.events().into_iter().find(|it| it.terms == Some(terms) && it.kind == EventKind::Proposed);
             (event, status.sequenced.map(|(line, batch)| EventTime { batch, log_time: line.log_time }))
         }
     };
-    if let Some(record) = event.zip(when).and_then(|(event, when)| SettlementRecord::after(None, &event, when)) {
+    if let Some(record) =
+        event.zip(event_time).and_then(|(event, event_time)| SettlementRecord::after_event(None, &event, event_time))
+    {
         return Ok(Some(SettlementRecord { allocations, ..record }));
     }
     Ok(Some(SettlementRecord {

@@ -7,13 +7,13 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use client::{BatchEvents, Consistency};
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use ledger::{Head, Party};
 use proto::Problem;
 
-use super::continuity::{self, JournalEnd, LedgerContinuity, kept_beginning, stream_ended};
+use super::continuity::{self, JournalEnd, LedgerContinuity, retained_history_start, stream_ended};
 use super::open_proposals::reconcile;
 use super::{COMMIT_BATCHES_MAX, Follower, Interruption, journal_failed};
 use crate::base::error::DeskFault;
@@ -26,7 +26,7 @@ pub(super) struct Resumption {
     pub(super) events: EventBatches,
     /// The first batch of `events`.
     pub(super) next_batch: u64,
-    pub(super) life: ClusterIncarnation,
+    pub(super) incarnation: ClusterIncarnation,
 }
 
 impl Follower {
@@ -36,29 +36,29 @@ impl Follower {
         followed: &mut FollowedLedger,
         parties: BTreeSet<Party>,
     ) -> Result<Resumption, Interruption> {
-        let life = continuity::life_of(&self.client).await?;
+        let incarnation = continuity::fetch_incarnation(&self.client).await?;
         let (parties, unreadable): (BTreeSet<Party>, BTreeSet<Party>) =
             parties.into_iter().partition(|party| self.client.can_read_for(party));
         let newest = self.client.position(Consistency::Linearizable).await?;
-        let before = self.journal.life().await.map_err(journal_failed)?;
-        let mut next = self.verified_end(followed, before.as_ref(), &life, &newest).await?;
+        let previous_incarnation = self.journal.incarnation().await.map_err(journal_failed)?;
+        let mut next = self.verified_end(followed, previous_incarnation.as_ref(), &incarnation, &newest).await?;
         for party in (&followed.parties - &parties).into_iter().filter(|party| self.names.is_followed(party)) {
             tracing::warn!(
                 party = party.address(),
                 "cannot follow the party: the ledger is private, and the desk has no valid read credential"
             );
-            self.journal.note_lapse(party, next).await.map_err(journal_failed)?;
+            self.journal.record_credential_lapse(party, next).await.map_err(journal_failed)?;
         }
         // Once the current keys of an unreadable party arrive, the journal will need the party's whole history.
         for party in unreadable.into_iter().filter(|party| self.names.is_own(party)) {
-            self.names.note_unfollowed(&party);
-            if self.journal.lapse_of(party).await.map_err(journal_failed)?.is_none() {
-                self.journal.note_lapse(party, HistoryPoint::BEGINNING).await.map_err(journal_failed)?;
+            self.names.mark_unfollowed(&party);
+            if self.journal.credential_lapse_point(party).await.map_err(journal_failed)?.is_none() {
+                self.journal.record_credential_lapse(party, HistoryPoint::BEGINNING).await.map_err(journal_failed)?;
             }
         }
         for party in &parties - &followed.parties {
-            if let Some(from) = self.journal.lapse_of(party).await.map_err(journal_failed)? {
-                self.read_lapse(party, from, next).await?;
+            if let Some(from) = self.journal.credential_lapse_point(party).await.map_err(journal_failed)? {
+                self.backfill_lapse(party, from, next).await?;
                 followed.parties.insert(party);
             }
         }
@@ -66,32 +66,33 @@ impl Follower {
             (followed.head, next) = (Some(newest), HistoryPoint::after_head(&newest));
         }
         // Open both streams first, because pruning continues in the meantime.
-        let (events, mut kept) = self.kept_events(next.batch, &parties).await?;
-        let (next_batch, added) = (next.batch.max(kept.batch), &parties - &followed.parties);
-        let mut past = None;
-        if !self.is_verified() && !added.is_empty() && kept.batch < next_batch {
-            let (events, beginning) = self.kept_events(1, &added).await?;
-            (past, kept) = (Some(events).filter(|_| beginning.batch < next_batch), beginning);
-        } else if before.is_none() && kept == HistoryPoint::BEGINNING {
-            kept = kept_beginning(&self.client).await?;
+        let (events, mut retained_from) = self.retained_events(next.batch, &parties).await?;
+        let (next_batch, added) = (next.batch.max(retained_from.batch), &parties - &followed.parties);
+        let mut past_events = None;
+        if !self.is_verified() && !added.is_empty() && retained_from.batch < next_batch {
+            let (events, beginning) = self.retained_events(1, &added).await?;
+            (past_events, retained_from) = (Some(events).filter(|_| beginning.batch < next_batch), beginning);
+        } else if previous_incarnation.is_none() && retained_from == HistoryPoint::BEGINNING {
+            retained_from = retained_history_start(&self.client).await?;
         }
-        let gaps = self.gaps_at(followed, &parties, &next, &kept, before.is_none()).await?;
+        let gaps = self.gaps_at(followed, &parties, &next, &retained_from, previous_incarnation.is_none()).await?;
         for gap in &gaps {
             tracing::warn!(from = gap.from.batch, until = gap.until.batch, cause = ?gap.cause, "the journal is missing batches");
             self.journal.add_gap(gap.clone()).await.map_err(journal_failed)?;
         }
         if let Some(end) = gaps.iter().map(|gap| gap.until).max_by_key(|until| until.sequence)
-            && !is_planted(Flaw::OldProposalsUnlisted)
+            && !is_injected(Flaw::OldProposalsUnlisted)
         {
             reconcile(&self.client, &self.journal, &parties, &end, next_batch).await?;
         }
-        if let Some(past) = past {
+        if let Some(past_events) = past_events {
             let from = HistoryPoint::BEGINNING;
-            self.read_past(past, JournalGap { from, until: next, cause: GapCause::AddedPast, parties: added }).await?;
+            self.backfill(past_events, JournalGap { from, until: next, cause: GapCause::AddedPast, parties: added })
+                .await?;
         }
         followed.parties = parties;
-        self.journal.set_followed(followed.clone(), life.clone()).await.map_err(journal_failed)?;
-        Ok(Resumption { events, next_batch, life })
+        self.journal.set_followed(followed.clone(), incarnation.clone()).await.map_err(journal_failed)?;
+        Ok(Resumption { events, next_batch, incarnation })
     }
 
     /// Returns the point up to which the journal's history matches the ledger's. Fails if the ledger may be missing an
@@ -99,62 +100,71 @@ impl Follower {
     async fn verified_end(
         &self,
         followed: &mut FollowedLedger,
-        before: Option<&ClusterIncarnation>,
-        life: &ClusterIncarnation,
+        previous_incarnation: Option<&ClusterIncarnation>,
+        incarnation: &ClusterIncarnation,
         newest: &Head,
     ) -> Result<HistoryPoint, Interruption> {
-        let is_same_life = before.and_then(|before| before.is_same(life));
+        let is_same_incarnation =
+            previous_incarnation.and_then(|previous_incarnation| previous_incarnation.is_same(incarnation));
         let last = self.journal.last_event().await.map_err(journal_failed)?;
-        let end = JournalEnd { head: followed.head, last, is_same_life };
+        let end = JournalEnd { head: followed.head, last_event: last, is_same_incarnation };
         let mut continuity = continuity::check(&self.client, &end, newest).await?;
-        if is_planted(Flaw::RestoreUnnoticed)
+        if is_injected(Flaw::RestoreUnnoticed)
             && matches!(continuity, LedgerContinuity::Diverged | LedgerContinuity::Unverifiable)
         {
             continuity = LedgerContinuity::HasLastEvent;
         }
-        let batch = end.head.map(|head| head.batch).or(end.last.as_ref().map(|last| last.batch)).unwrap_or_default();
-        let is_vouched_for = self.is_vouched_for.load(Ordering::Relaxed) && !self.is_verified();
-        followed.head = match (continuity, &end.last) {
+        let batch =
+            end.head.map(|head| head.batch).or(end.last_event.as_ref().map(|last| last.batch)).unwrap_or_default();
+        let is_continuity_assumed = self.is_continuity_assumed.load(Ordering::Relaxed) && !self.is_verified();
+        followed.head = match (continuity, &end.last_event) {
             (LedgerContinuity::HasHead, _) => end.head,
             (LedgerContinuity::HasTransactions, last) => {
                 end.head.map(|head| Head { batch: last.as_ref().map_or(0, |last| last.batch), ..head })
             }
             (LedgerContinuity::HasLastEvent, _) => None,
             (LedgerContinuity::Unverifiable | LedgerContinuity::Diverged, None) if !self.is_verified() => {
-                self.journal.begin_again().await.map_err(journal_failed)?;
+                self.journal.reset().await.map_err(journal_failed)?;
                 *followed = FollowedLedger::default();
                 return Ok(HistoryPoint::BEGINNING);
             }
-            (LedgerContinuity::Unverifiable, Some(_)) if is_vouched_for => None,
+            (LedgerContinuity::Unverifiable, Some(_)) if is_continuity_assumed => None,
             (LedgerContinuity::Unverifiable, _) => {
                 return Err(Interruption::Fault(DeskFault::UncheckedLedger { batch }));
             }
             (LedgerContinuity::Diverged, _) => return Err(Interruption::Fault(DeskFault::OtherLedger { batch })),
         };
         let point = followed.head.as_ref().map(HistoryPoint::after_head);
-        let point = point.or(end.last.as_ref().map(HistoryPoint::after_event)).unwrap_or(HistoryPoint::BEGINNING);
+        let point = point.or(end.last_event.as_ref().map(HistoryPoint::after_event)).unwrap_or(HistoryPoint::BEGINNING);
         // Earlier releases did not record the cluster.
-        let is_first_start =
-            before.is_none() && matches!(continuity, LedgerContinuity::HasHead | LedgerContinuity::HasTransactions);
+        let is_first_start = previous_incarnation.is_none()
+            && matches!(continuity, LedgerContinuity::HasHead | LedgerContinuity::HasTransactions);
         // a cluster that has just been formed may have had neither incarnation nor keys
         let is_uninterrupted = self.is_verified() && continuity == LedgerContinuity::HasHead;
-        if is_same_life != Some(true) && !is_first_start && !is_uninterrupted {
-            self.journal.end_life(point.position()).await.map_err(journal_failed)?;
+        if is_same_incarnation != Some(true) && !is_first_start && !is_uninterrupted {
+            self.journal.end_incarnation(point.position()).await.map_err(journal_failed)?;
         }
         Ok(point)
     }
 
     /// Opens the event stream of `parties` at batch `from`. If that batch was pruned, the stream starts with the
     /// retained history, at the returned point.
-    async fn kept_events(&self, from: u64, parties: &BTreeSet<Party>) -> Result<(EventBatches, HistoryPoint), Problem> {
+    async fn retained_events(
+        &self,
+        from: u64,
+        parties: &BTreeSet<Party>,
+    ) -> Result<(EventBatches, HistoryPoint), Problem> {
         // An empty list would select all parties.
-        let watched: Vec<Party> = parties.iter().copied().chain(parties.is_empty().then_some(self.nobody)).collect();
-        let mut kept = HistoryPoint::BEGINNING;
+        let watched: Vec<Party> =
+            parties.iter().copied().chain(parties.is_empty().then_some(self.placeholder_party)).collect();
+        let mut retained_from = HistoryPoint::BEGINNING;
         loop {
-            let first = from.max(kept.batch);
+            let first = from.max(retained_from.batch);
             match self.client.events_with_inferred(first, &watched).await {
-                Err(pruned) if pruned.earliest_batch > Some(first) => kept = kept_beginning(&self.client).await?,
-                events => return Ok((events?, kept)),
+                Err(pruned) if pruned.earliest_batch > Some(first) => {
+                    retained_from = retained_history_start(&self.client).await?
+                }
+                events => return Ok((events?, retained_from)),
             }
         }
     }
@@ -165,7 +175,7 @@ impl Follower {
         followed: &FollowedLedger,
         parties: &BTreeSet<Party>,
         next: &HistoryPoint,
-        kept: &HistoryPoint,
+        retained_from: &HistoryPoint,
         is_first_start: bool,
     ) -> Result<Vec<JournalGap>, Interruption> {
         let gap = |cause, from: &HistoryPoint, until: &HistoryPoint, parties| JournalGap {
@@ -175,19 +185,19 @@ impl Follower {
             parties,
         };
         let (beginning, pruned_end) =
-            (&HistoryPoint::BEGINNING, if kept.sequence < next.sequence { kept } else { next });
+            (&HistoryPoint::BEGINNING, if retained_from.sequence < next.sequence { retained_from } else { next });
         let (old, added): (BTreeSet<Party>, BTreeSet<Party>) =
             parties.iter().partition(|party| followed.parties.contains(party));
         let keyless = |parties: &BTreeSet<Party>| parties.iter().filter(|it| !self.names.is_own(it)).copied().collect();
         let cause = if next == beginning { GapCause::NewJournal } else { GapCause::Pause };
-        let mut gaps = vec![gap(cause, next, kept, parties.clone())];
+        let mut gaps = vec![gap(cause, next, retained_from, parties.clone())];
         gaps.push(match self.is_verified() {
             // A newly generated key has no history, and a party that signs elsewhere is followed only from now on.
             true => gap(GapCause::AddedParty, beginning, next, keyless(&added)),
             false if old.is_empty() => gap(GapCause::NewJournal, beginning, pruned_end, added),
             false => gap(GapCause::AddedParty, beginning, pruned_end, added),
         });
-        if is_first_start && self.journal.plain_positions_until().await.map_err(journal_failed)?.is_some() {
+        if is_first_start && self.journal.untagged_positions_until().await.map_err(journal_failed)?.is_some() {
             gaps.push(gap(GapCause::NotRecorded, beginning, next, keyless(&old)));
             gaps.push(gap(GapCause::NotRecorded, beginning, pruned_end, &old - &keyless(&old)));
         }
@@ -196,24 +206,24 @@ impl Follower {
     }
 
     /// Backfills a party's events from the period in which the desk had no read credential for the party.
-    async fn read_lapse(&self, party: Party, from: HistoryPoint, until: HistoryPoint) -> Result<(), Interruption> {
+    async fn backfill_lapse(&self, party: Party, from: HistoryPoint, until: HistoryPoint) -> Result<(), Interruption> {
         if from.sequence >= until.sequence || from.batch >= until.batch {
             return Ok(());
         }
         let missed = JournalGap { from, until, cause: GapCause::AddedPast, parties: [party].into() };
-        let (events, kept) = self.kept_events(from.batch, &missed.parties).await?;
-        if kept.sequence > from.sequence {
+        let (events, retained_from) = self.retained_events(from.batch, &missed.parties).await?;
+        if retained_from.sequence > from.sequence {
             let pruned = JournalGap { cause: GapCause::Pause, ..missed.clone() };
             self.journal.add_gap(pruned).await.map_err(journal_failed)?;
             return reconcile(&self.client, &self.journal, &missed.parties, &until, until.batch).await;
         }
-        self.read_past(events, missed).await
+        self.backfill(events, missed).await
     }
 
     /// Backfills the events up to the end of `gap`. If there are any, records the gap, because readers may already have
     /// moved past them.
-    async fn read_past(&self, events: EventBatches, passed: JournalGap) -> Result<(), Interruption> {
-        let (until, mut passed) = (passed.until.batch, Some(passed));
+    async fn backfill(&self, events: EventBatches, gap: JournalGap) -> Result<(), Interruption> {
+        let (until, mut gap) = (gap.until.batch, Some(gap));
         tracing::info!(until, "reading the history of newly added parties");
         let mut events = events.ready_chunks(COMMIT_BATCHES_MAX);
         loop {
@@ -221,10 +231,10 @@ impl Follower {
             let mut batches = received.into_iter().collect::<Result<Vec<_>, _>>()?;
             let is_last = batches.last().is_some_and(|last| last.head.batch + 1 >= until);
             batches.retain(|batch| batch.head.batch < until && !batch.events.is_empty());
-            if let Some(passed) = passed.take_if(|_| !batches.is_empty()) {
-                self.journal.add_gap(passed).await.map_err(journal_failed)?;
+            if let Some(gap) = gap.take_if(|_| !batches.is_empty()) {
+                self.journal.add_gap(gap).await.map_err(journal_failed)?;
             }
-            self.journal.add_past(batches).await.map_err(journal_failed)?;
+            self.journal.backfill(batches).await.map_err(journal_failed)?;
             if is_last {
                 return Ok(());
             }

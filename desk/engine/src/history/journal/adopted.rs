@@ -12,7 +12,7 @@ use rusqlite::{OptionalExtension, Result, params};
 
 use super::Journal;
 use super::tables::JournalTables;
-use crate::base::sqlite::{decoded, integer};
+use crate::base::sqlite::{decode_first_column, sql_integer};
 use crate::model::record::SettlementRecord;
 
 impl Journal {
@@ -21,31 +21,35 @@ impl Journal {
         let write = move |tables: &JournalTables<'_>| {
             let transaction = tables.connection.unchecked_transaction()?;
             records.into_iter().try_for_each(|record| tables.adopt(record))?;
-            tables.execute("UPDATE origin SET adopted_at = ?", [integer(batch)])?;
+            tables.execute("UPDATE origin SET adopted_at = ?", [sql_integer(batch)])?;
             transaction.commit()
         };
-        self.run_unverified(write).await.map(|()| _ = self.adoptions.fetch_add(1, Ordering::Relaxed))
+        self.run_unverified(write).await.map(|()| _ = self.adoption_count.fetch_add(1, Ordering::Relaxed))
     }
 
     /// Returns how many times [`Self::adopt`] has run.
-    pub(crate) fn adoptions(&self) -> u64 {
-        self.adoptions.load(Ordering::Relaxed)
+    pub(crate) fn adoption_count(&self) -> u64 {
+        self.adoption_count.load(Ordering::Relaxed)
     }
 
     /// Corrects settlement records from the ledger's state. A settlement that has ended gets a new event, at a free
     /// position before `gap_end`. For any other settlement, the last record is replaced.
-    pub(crate) async fn correct(&self, records: Vec<SettlementRecord>, gap_end: u64) -> Result<(), Problem> {
+    pub(crate) async fn correct_records(&self, records: Vec<SettlementRecord>, gap_end: u64) -> Result<(), Problem> {
         let write = move |tables: &JournalTables<'_>| {
-            let (transaction, mut free) = (tables.connection.unchecked_transaction()?, gap_end.saturating_sub(1));
+            let (transaction, mut free_position) =
+                (tables.connection.unchecked_transaction()?, gap_end.saturating_sub(1));
             for record in records {
-                while free > record.position && tables.at(free)?.is_some() {
-                    free -= 1;
+                while free_position > record.position && tables.event_at(free_position)?.is_some() {
+                    free_position -= 1;
                 }
-                if record.allocations.is_empty() && free > record.position {
-                    tables.execute("UPDATE events SET status = NULL WHERE position = ?", [integer(record.position)])?;
-                    tables.adopt(SettlementRecord { position: free, ..record })?;
+                if record.allocations.is_empty() && free_position > record.position {
+                    tables.execute(
+                        "UPDATE events SET status = NULL WHERE position = ?",
+                        [sql_integer(record.position)],
+                    )?;
+                    tables.adopt(SettlementRecord { position: free_position, ..record })?;
                 } else {
-                    let row = params![record.status().name(), canonical_bytes(&record), integer(record.position)];
+                    let row = params![record.status().name(), canonical_bytes(&record), sql_integer(record.position)];
                     tables.execute("UPDATE events SET status = ?, record = ? WHERE position = ?", row)?;
                 }
             }
@@ -57,36 +61,38 @@ impl Journal {
     /// The last records of all settlements that are open.
     pub(crate) async fn open_proposals(&self) -> Result<Vec<SettlementRecord>, Problem> {
         let query = "SELECT record FROM events WHERE status = 'open' ORDER BY position";
-        self.run_unverified(move |tables| tables.connection.prepare_cached(query)?.query_map([], decoded)?.collect())
-            .await
+        self.run_unverified(move |tables| {
+            tables.connection.prepare_cached(query)?.query_map([], decode_first_column)?.collect()
+        })
+        .await
     }
 
     /// Like [`Self::find_by_terms`], but works before the journal is verified. Used by the follower.
-    pub(crate) async fn last_of_terms(&self, terms: TermsId) -> Result<Option<SettlementRecord>, Problem> {
-        self.run_unverified(move |tables| tables.of_terms(&terms)).await
+    pub(crate) async fn find_by_terms_unverified(&self, terms: TermsId) -> Result<Option<SettlementRecord>, Problem> {
+        self.run_unverified(move |tables| tables.find_by_terms(&terms)).await
     }
 }
 
 impl JournalTables<'_> {
     fn adopt(&self, mut record: SettlementRecord) -> Result<()> {
         // One transaction may have made several proposals, whose event indexes are unknown.
-        while self.at(record.position)?.is_some() {
+        while self.event_at(record.position)?.is_some() {
             record.position += 1;
         }
-        let (position, terms) = (integer(record.position), record.terms.as_ref().map(TermsId::as_bytes));
+        let (position, terms) = (sql_integer(record.position), record.terms.as_ref().map(TermsId::as_bytes));
         // The record's time may be only an upper bound, and the `time` column must never decrease.
         let query = "SELECT time FROM events WHERE position < ? ORDER BY position DESC LIMIT 1";
         let time = match record.is_from_state() {
             true => self.connection.query_row(query, [position], |row| row.get(0)).optional()?.unwrap_or(0),
-            false => integer(record.time.unix_millis()),
+            false => sql_integer(record.time.unix_millis()),
         };
         let row = params![position, terms, record.status().name(), time, canonical_bytes(&record)];
         self.execute("INSERT INTO events VALUES (?, ?, ?, ?, ?)", row)?;
         for (party, reference, _) in &record.references {
-            self.add_given(party, reference, position)?;
+            self.index_reference(party, reference, position)?;
         }
         for (_, locked) in record.allocations.iter().filter(|_| record.references.is_empty()) {
-            self.has_unnamed.store(true, Ordering::Relaxed);
+            self.has_unnamed_proposals.store(true, Ordering::Relaxed);
             let row = params![locked.payer.as_bytes(), record.nonce.to_be_bytes(), position];
             self.execute("INSERT OR IGNORE INTO unnamed VALUES (?, ?, ?)", row)?;
         }
@@ -95,34 +101,34 @@ impl JournalTables<'_> {
 
     /// Attaches `reference` to the adopted proposal that `party` made under that reference. Returns whether such a
     /// proposal exists.
-    pub(super) fn name_adopted(&self, party: &Party, reference: &SettlementReference) -> Result<bool> {
-        if !self.has_unnamed.load(Ordering::Relaxed) {
+    pub(super) fn attach_reference(&self, party: &Party, reference: &SettlementReference) -> Result<bool> {
+        if !self.has_unnamed_proposals.load(Ordering::Relaxed) {
             return Ok(false);
         }
         let nonce = Terms::referenced(Vec::new(), party, reference).nonce;
         let key = params![party.as_bytes(), nonce.to_be_bytes()];
         let query = "SELECT record FROM unnamed JOIN events USING (position) WHERE party = ? AND nonce = ?";
-        let Some(adopted) = self.one::<SettlementRecord>(query, key)? else { return Ok(false) };
+        let Some(adopted) = self.query_one::<SettlementRecord>(query, key)? else { return Ok(false) };
         let transaction = self.connection.unchecked_transaction()?;
         for mut record in self.history_of(adopted.position)? {
-            if record.given_to(party, reference).is_none() {
+            if record.event_with_reference(party, reference).is_none() {
                 record.references.insert(0, (*party, reference.clone(), EventKind::Proposed));
             }
-            let row = params![canonical_bytes(&record), integer(record.position)];
+            let row = params![canonical_bytes(&record), sql_integer(record.position)];
             self.execute("UPDATE events SET record = ? WHERE position = ?", row)?;
         }
-        self.add_given(party, reference, integer(adopted.position))?;
+        self.index_reference(party, reference, sql_integer(adopted.position))?;
         self.execute("DELETE FROM unnamed WHERE party = ? AND nonce = ?", key)?;
         transaction.commit().map(|()| true)
     }
 
     /// Attaches `reference` to the adopted proposals that any party made under that reference.
-    pub(super) fn name_all_adopted(&self, reference: &SettlementReference) -> Result<()> {
-        if !self.has_unnamed.load(Ordering::Relaxed) {
+    pub(super) fn attach_reference_for_all_parties(&self, reference: &SettlementReference) -> Result<()> {
+        if !self.has_unnamed_proposals.load(Ordering::Relaxed) {
             return Ok(());
         }
         let mut statement = self.connection.prepare_cached("SELECT DISTINCT party FROM unnamed")?;
-        let parties = statement.query_map([], decoded)?.collect::<Result<Vec<Party>>>()?;
-        parties.iter().try_for_each(|party| self.name_adopted(party, reference).map(drop))
+        let parties = statement.query_map([], decode_first_column)?.collect::<Result<Vec<Party>>>()?;
+        parties.iter().try_for_each(|party| self.attach_reference(party, reference).map(drop))
     }
 }

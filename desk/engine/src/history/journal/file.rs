@@ -11,7 +11,7 @@ use super::normalised_references;
 use super::tables::{SCHEMA_V1, SCHEMA_V2};
 use crate::base::disk::{DeskDisk, LOCK_TIMEOUT};
 use crate::base::error::DeskFault;
-use crate::base::sqlite::{Database, Schema, format_of, in_transaction, is_locked, rename};
+use crate::base::sqlite::{Database, Schema, format_version, in_transaction, is_locked, rename};
 use crate::model::record::time_text;
 
 /// The journal's file name in the data directory.
@@ -20,7 +20,7 @@ pub(crate) const FILE_NAME: &str = "journal.sqlite";
 const CORRUPTION_ADVICE: &str =
     "Restore it from a backup, or start once with --new-journal to rebuild it from the history that the ledger retains";
 
-const SCHEMA: Schema = Schema { name: "journal", migrations: &[SCHEMA_V1, SCHEMA_V2], explain };
+const SCHEMA: Schema = Schema { name: "journal", migrations: &[SCHEMA_V1, SCHEMA_V2], describe_error };
 
 /// Opens the journal, creating it if necessary. With `set_aside_at`, an existing journal is first renamed with that
 /// timestamp.
@@ -35,15 +35,15 @@ pub(super) fn open(disk: &dyn DeskDisk, path: &Path, set_aside_at: Option<LogTim
     }
     let (database, ()) = Database::open(disk, path, &SCHEMA, |connection, format| match format {
         0 => {
-            let why =
+            let reason =
                 "the file is empty or has no tables, which can happen if it was copied while the desk was running";
             Err(rusqlite::Error::SqliteFailure(
                 ffi::Error::new(ffi::SQLITE_ERROR),
-                Some(format!("{why}. {CORRUPTION_ADVICE}")),
+                Some(format!("{reason}. {CORRUPTION_ADVICE}")),
             ))
         }
         1 => {
-            normalised_references::add_second_rows(connection)?;
+            normalised_references::add_alias_rows(connection)?;
             // The outbox of a format 1 journal, and the cursors that it has issued, belong to its own history.
             connection.execute("UPDATE origin SET is_outbox_own = 1, plain_until = ?", [i64::MAX]).map(drop)
         }
@@ -60,7 +60,7 @@ fn create(disk: &dyn DeskDisk, path: &Path) -> Result<(), DeskFault> {
     let fill = || {
         let database = disk.open_database(&new)?;
         let connection = database.lock().unwrap_or_else(PoisonError::into_inner);
-        if format_of(&connection)? == 0 {
+        if format_version(&connection)? == 0 {
             in_transaction(&connection, |connection| SCHEMA.migrate(connection, 0))?;
         }
         checkpoint(&connection)
@@ -74,8 +74,8 @@ fn create(disk: &dyn DeskDisk, path: &Path) -> Result<(), DeskFault> {
 /// Checkpoints the write-ahead log into the database file, as far as readers in other processes allow.
 pub(super) fn checkpoint(connection: &Connection) -> rusqlite::Result<()> {
     connection.busy_timeout(Duration::ZERO)?;
-    let done = connection.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |_counts| Ok(()));
-    connection.busy_timeout(LOCK_TIMEOUT).and(done)
+    let result = connection.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |_counts| Ok(()));
+    connection.busy_timeout(LOCK_TIMEOUT).and(result)
 }
 
 /// Formats an SQLite error with advice for the operator. A new journal is suggested only for corruption.

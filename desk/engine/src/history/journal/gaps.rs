@@ -13,7 +13,7 @@ use utoipa::ToSchema;
 
 use super::Journal;
 use super::tables::JournalTables;
-use crate::base::sqlite::decoded;
+use crate::base::sqlite::decode_first_column;
 use crate::model::record::{SettlementRecord, first_position_of};
 
 /// A point in the ledger's history, between two transactions.
@@ -66,7 +66,7 @@ pub enum GapCause {
 
 impl GapCause {
     /// Describes the cause as a clause for use in a message.
-    pub const fn words(self) -> &'static str {
+    pub const fn description(self) -> &'static str {
         match self {
             Self::NewJournal => "the ledger had pruned them when this journal was created",
             Self::Pause => "the ledger pruned them before this desk had read them",
@@ -114,18 +114,18 @@ impl Journal {
 
     /// Records, as a zero-length gap, the point from which a party is not followed because its read credential is no
     /// longer valid.
-    pub(crate) async fn note_lapse(&self, party: Party, at: HistoryPoint) -> Result<(), Problem> {
+    pub(crate) async fn record_credential_lapse(&self, party: Party, at: HistoryPoint) -> Result<(), Problem> {
         self.add_gap(JournalGap { from: at, until: at, cause: GapCause::AddedPast, parties: [party].into() }).await
     }
 
     /// Returns the point up to which the journal had followed a party when its read credential lapsed.
-    pub(crate) async fn lapse_of(&self, party: Party) -> Result<Option<HistoryPoint>, Problem> {
+    pub(crate) async fn credential_lapse_point(&self, party: Party) -> Result<Option<HistoryPoint>, Problem> {
         let is_lapse = move |row: &JournalGap| row.from == row.until && row.parties.contains(&party);
         self.run_unverified(move |tables| Ok(tables.gap_rows()?.into_iter().rfind(is_lapse).map(|row| row.from))).await
     }
 
     /// Accepts the operator's assertion that the earlier release that wrote the journal missed no events.
-    pub async fn vouch_for_past(&self) -> Result<(), Problem> {
+    pub async fn assume_history_complete(&self) -> Result<(), Problem> {
         self.change_gaps(|tables| {
             let mut unrecorded = tables.gaps()?.into_iter().filter(|gap| gap.cause == GapCause::NotRecorded);
             unrecorded.try_for_each(|gap| tables.execute("DELETE FROM gaps WHERE gap = ?", [canonical_bytes(&gap)]))
@@ -154,7 +154,7 @@ impl JournalTables<'_> {
 
     fn gap_rows(&self) -> Result<Vec<JournalGap>> {
         let mut statement = self.connection.prepare_cached("SELECT gap FROM gaps")?;
-        let mut gaps = statement.query_map([], decoded)?.collect::<Result<Vec<JournalGap>>>()?;
+        let mut gaps = statement.query_map([], decode_first_column)?.collect::<Result<Vec<JournalGap>>>()?;
         gaps.sort_by_key(|gap| (gap.from.sequence, gap.until.sequence));
         Ok(gaps)
     }

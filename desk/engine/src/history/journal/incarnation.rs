@@ -10,7 +10,7 @@ use rusqlite::{OptionalExtension, Result, params};
 
 use super::Journal;
 use super::tables::{FollowedLedger, JournalTables};
-use crate::base::sqlite::integer;
+use crate::base::sqlite::sql_integer;
 
 /// Identifies one incarnation of a cluster. The encoding is part of the journal's format.
 #[derive(Debug, Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -45,37 +45,43 @@ impl ClusterIncarnation {
 impl Journal {
     /// Returns the incarnation that the journal last followed, or `None` if the journal is new or was written only by
     /// an earlier release.
-    pub(crate) async fn life(&self) -> Result<Option<ClusterIncarnation>, Problem> {
-        self.run_unverified(|tables| tables.one("SELECT life FROM origin WHERE life IS NOT NULL", [])).await
+    pub(crate) async fn incarnation(&self) -> Result<Option<ClusterIncarnation>, Problem> {
+        self.run_unverified(|tables| tables.query_one("SELECT life FROM origin WHERE life IS NOT NULL", [])).await
     }
 
     /// Records the followed parties, the journal's head and the cluster incarnation.
-    pub(crate) async fn set_followed(&self, followed: FollowedLedger, life: ClusterIncarnation) -> Result<(), Problem> {
+    pub(crate) async fn set_followed(
+        &self,
+        followed: FollowedLedger,
+        incarnation: ClusterIncarnation,
+    ) -> Result<(), Problem> {
         let write = move |tables: &JournalTables<'_>| {
             let transaction = tables.connection.unchecked_transaction()?;
             tables.set_followed(&followed)?;
-            tables.execute("UPDATE origin SET life = ?", [canonical_bytes(&life)])?;
-            tables
-                .execute("INSERT OR REPLACE INTO lives VALUES (?, ?)", params![life.tag().to_be_bytes(), i64::MAX])?;
+            tables.execute("UPDATE origin SET life = ?", [canonical_bytes(&incarnation)])?;
+            tables.execute(
+                "INSERT OR REPLACE INTO lives VALUES (?, ?)",
+                params![incarnation.tag().to_be_bytes(), i64::MAX],
+            )?;
             transaction.commit()
         };
         self.run_unverified(write).await
     }
 
     /// Records that the journal's earlier history may differ from the ledger's from `position` onwards.
-    pub(crate) async fn end_life(&self, position: u64) -> Result<(), Problem> {
+    pub(crate) async fn end_incarnation(&self, position: u64) -> Result<(), Problem> {
         let write = move |tables: &JournalTables<'_>| {
             let transaction = tables.connection.unchecked_transaction()?;
-            tables.execute("UPDATE lives SET until = min(until, ?)", [integer(position)])?;
+            tables.execute("UPDATE lives SET until = min(until, ?)", [sql_integer(position)])?;
             let query = "UPDATE origin SET is_outbox_own = 0, plain_until = min(plain_until, ?)";
-            tables.execute(query, [integer(position)])?;
+            tables.execute(query, [sql_integer(position)])?;
             transaction.commit()
         };
         self.run_unverified(write).await
     }
 
     /// Resets a journal that has no events to its initial state.
-    pub(crate) async fn begin_again(&self) -> Result<(), Problem> {
+    pub(crate) async fn reset(&self) -> Result<(), Problem> {
         let write = |tables: &JournalTables<'_>| {
             let transaction = tables.connection.unchecked_transaction()?;
             tables.connection.execute_batch(
@@ -90,13 +96,15 @@ impl Journal {
     /// Whether the incarnation with this tag has the same history as the journal up to `position`.
     pub(crate) async fn shares_history(&self, tag: u64, position: u64) -> Result<bool, Problem> {
         let query = "SELECT 1 FROM lives WHERE tag = ? AND until >= ?";
-        self.run(move |tables| tables.connection.prepare_cached(query)?.exists((tag.to_be_bytes(), integer(position))))
-            .await
+        self.run(move |tables| {
+            tables.connection.prepare_cached(query)?.exists((tag.to_be_bytes(), sql_integer(position)))
+        })
+        .await
     }
 
     /// Returns the position below which the untagged cursors of an earlier release refer to this journal's history, or
     /// `None` if the journal never had format 1.
-    pub(crate) async fn plain_positions_until(&self) -> Result<Option<u64>, Problem> {
+    pub(crate) async fn untagged_positions_until(&self) -> Result<Option<u64>, Problem> {
         let query = "SELECT plain_until FROM origin WHERE plain_until IS NOT NULL";
         let read =
             move |tables: &JournalTables<'_>| tables.connection.query_row(query, [], |row| row.get(0)).optional();
@@ -104,11 +112,11 @@ impl Journal {
     }
 
     /// Whether the transactions in the outbox were built for this history, by the desk that wrote this journal.
-    pub(crate) async fn is_outbox_own(&self) -> Result<bool, Problem> {
+    pub(crate) async fn owns_outbox(&self) -> Result<bool, Problem> {
         self.run(|tables| tables.connection.query_row("SELECT is_outbox_own FROM origin", [], |row| row.get(0))).await
     }
 
-    pub(crate) async fn set_outbox_own(&self) -> Result<(), Problem> {
+    pub(crate) async fn take_outbox_ownership(&self) -> Result<(), Problem> {
         self.run(|tables| tables.execute("UPDATE origin SET is_outbox_own = 1", [])).await
     }
 }

@@ -14,18 +14,18 @@ const DIGITS_MAX: usize = 24;
 impl Journal {
     /// Returns the party's settlements whose references differ from `number` only in leading zeros, each with its
     /// reference. Returns none if the party has used `number` itself.
-    pub(crate) async fn with_other_zeros(
+    pub(crate) async fn find_leading_zero_variants(
         &self,
         party: Party,
         number: &SettlementReference,
     ) -> std::result::Result<Vec<(String, SettlementRecord)>, Problem> {
         let number = number.to_string();
-        self.run(move |tables| tables.with_other_zeros(&party, &number)).await
+        self.run(move |tables| tables.find_leading_zero_variants(&party, &number)).await
     }
 }
 
 impl JournalTables<'_> {
-    fn with_other_zeros(&self, party: &Party, number: &str) -> Result<Vec<(String, SettlementRecord)>> {
+    fn find_leading_zero_variants(&self, party: &Party, number: &str) -> Result<Vec<(String, SettlementRecord)>> {
         // Fast path: most desks have no reference that starts with a zero.
         let padded = "SELECT 1 FROM given WHERE reference >= '0' AND reference < '1' LIMIT 1";
         if !number.starts_with('0') && !self.connection.prepare_cached(padded)?.exists([])? {
@@ -34,7 +34,7 @@ impl JournalTables<'_> {
         let query = "SELECT record FROM given JOIN events USING (position) WHERE reference = ? AND party = ?";
         let (digits, mut found) = (number.trim_start_matches('0'), Vec::new());
         for reference in (digits.len()..=DIGITS_MAX).map(|width| format!("{digits:0>width$}")) {
-            match self.one(query, params![reference, party.as_bytes()])? {
+            match self.query_one(query, params![reference, party.as_bytes()])? {
                 Some(_) if reference == number => return Ok(Vec::new()),
                 record => found.extend(record.map(|record| (reference, record))),
             }

@@ -14,18 +14,18 @@ const REFERENCES_MAX: usize = 100;
 impl Journal {
     /// Records that a proposal is on hold. It may be proposed again as long as its number of releases still equals
     /// `release_count`.
-    pub(crate) async fn set_held(&self, proposal: NoteId, references: u32) -> Result<(), Problem> {
+    pub(crate) async fn set_held(&self, proposal: NoteId, release_count: u32) -> Result<(), Problem> {
         self.run(move |tables| {
             let mut insert = tables.connection.prepare_cached("INSERT OR IGNORE INTO held VALUES (?, ?)")?;
-            insert.execute(params![proposal.as_bytes(), references]).map(drop)
+            insert.execute(params![proposal.as_bytes(), release_count]).map(drop)
         })
         .await
     }
 
-    pub(crate) async fn is_held(&self, proposal: NoteId, references: u32) -> Result<bool, Problem> {
+    pub(crate) async fn is_held(&self, proposal: NoteId, release_count: u32) -> Result<bool, Problem> {
         self.run(move |tables| {
             let query = "SELECT 1 FROM held WHERE reference = ? AND count = ?";
-            tables.connection.prepare_cached(query)?.exists(params![proposal.as_bytes(), references])
+            tables.connection.prepare_cached(query)?.exists(params![proposal.as_bytes(), release_count])
         })
         .await
     }
@@ -47,7 +47,7 @@ impl Journal {
     }
 
     /// Records that a party has held or postponed these references, or has released them.
-    pub(crate) async fn set_unreleased(&self, references: [NoteId; 2], is_stopped: bool) -> Result<(), Problem> {
+    pub(crate) async fn set_awaiting_release(&self, references: [NoteId; 2], is_stopped: bool) -> Result<(), Problem> {
         self.run(move |tables| {
             let statement = match is_stopped {
                 true => "INSERT OR IGNORE INTO unreleased VALUES (?), (?)",
@@ -58,7 +58,7 @@ impl Journal {
         .await
     }
 
-    pub(crate) async fn is_unreleased(&self, reference: NoteId) -> Result<bool, Problem> {
+    pub(crate) async fn is_awaiting_release(&self, reference: NoteId) -> Result<bool, Problem> {
         self.run(move |tables| {
             let query = "SELECT 1 FROM unreleased WHERE reference = ?";
             tables.connection.prepare_cached(query)?.exists([reference.as_bytes()])
@@ -67,7 +67,7 @@ impl Journal {
     }
 
     /// Whether any reference is cancelled or waits for its release.
-    pub(crate) async fn has_stops(&self) -> Result<bool, Problem> {
+    pub(crate) async fn has_holds_or_cancellations(&self) -> Result<bool, Problem> {
         let query = "SELECT 1 FROM cancelled UNION ALL SELECT 1 FROM unreleased";
         self.run(|tables| tables.connection.prepare_cached(query)?.exists([])).await
     }
@@ -76,34 +76,39 @@ impl Journal {
     /// is none, `new_claimant` claims the settlement.
     pub(crate) async fn claim(
         &self,
-        [party, giver]: [Party; 2],
+        [party, reference_owner]: [Party; 2],
         reference: &SettlementReference,
-        new: Option<&SettlementReference>,
+        new_claimant: Option<&SettlementReference>,
     ) -> Result<Option<SettlementReference>, Problem> {
-        if let Some(new) = new.cloned() {
+        if let Some(new_claimant) = new_claimant.cloned() {
             let reference = reference.clone();
             self.run(move |tables| {
                 let mut insert =
                     tables.connection.prepare_cached("INSERT OR IGNORE INTO claims VALUES (?, ?, ?, ?)")?;
-                insert.execute(params![party.as_bytes(), giver.as_bytes(), reference.as_str(), new.as_str()])
+                insert.execute(params![
+                    party.as_bytes(),
+                    reference_owner.as_bytes(),
+                    reference.as_str(),
+                    new_claimant.as_str()
+                ])
             })
             .await?;
         }
         let query = "SELECT instruction FROM claims WHERE party = ?1 AND reference = ?2 AND giver = ?3";
-        Ok(self.references(query, vec![party, giver], reference).await?.pop())
+        Ok(self.query_references(query, vec![party, reference_owner], reference).await?.pop())
     }
 
     /// Returns the references of `reference_owner` whose settlements an instruction of `party` has claimed.
     pub(crate) async fn claimed_by(
         &self,
-        [party, giver]: [Party; 2],
+        [party, reference_owner]: [Party; 2],
         instruction: &SettlementReference,
     ) -> Result<Vec<SettlementReference>, Problem> {
         let query = "SELECT reference FROM claims INDEXED BY claims_by_instruction WHERE party = ?1 AND instruction = ?2 AND giver = ?3";
-        self.references(query, vec![party, giver], instruction).await
+        self.query_references(query, vec![party, reference_owner], instruction).await
     }
 
-    pub(crate) async fn set_trade(
+    pub(crate) async fn set_delivery_trade(
         &self,
         party: Party,
         delivery: SettlementReference,
@@ -121,21 +126,21 @@ impl Journal {
     }
 
     /// Returns a delivery's trade reference, if the delivery was sent to this desk.
-    pub(crate) async fn trade_of(
+    pub(crate) async fn trade_of_delivery(
         &self,
         party: Party,
         delivery: &SettlementReference,
     ) -> Result<Option<SettlementReference>, Problem> {
         let query = "SELECT trade FROM deliveries WHERE party = ?1 AND reference = ?2";
-        Ok(self.references(query, vec![party], delivery).await?.pop())
+        Ok(self.query_references(query, vec![party], delivery).await?.pop())
     }
 
-    pub(crate) async fn deliveries_of(
+    pub(crate) async fn deliveries_of_trade(
         &self,
         party: Party,
         trade: &SettlementReference,
     ) -> Result<Vec<SettlementReference>, Problem> {
-        self.references(
+        self.query_references(
             "SELECT reference FROM deliveries INDEXED BY deliveries_by_trade WHERE party = ?1 AND trade = ?2",
             vec![party],
             trade,
@@ -144,7 +149,7 @@ impl Journal {
     }
 
     /// The first results of a query that takes a party, a reference, and perhaps another party.
-    async fn references(
+    async fn query_references(
         &self,
         query: &'static str,
         parties: Vec<Party>,

@@ -16,14 +16,17 @@ pub(crate) struct MarkerIndex(Mutex<Markers>);
 struct Markers {
     names: BTreeMap<Party, BTreeSet<[u8; NAME_BYTES]>>,
     /// Each party's marker names, in insertion order.
-    in_order: BTreeMap<Party, Vec<[u8; NAME_BYTES]>>,
-    added_at: Instant,
+    insertion_order: BTreeMap<Party, Vec<[u8; NAME_BYTES]>>,
+    last_added_at: Instant,
 }
 
 impl MarkerIndex {
     pub(super) fn load(connection: &Connection) -> rusqlite::Result<Self> {
-        let index =
-            Self(Mutex::new(Markers { names: BTreeMap::new(), in_order: BTreeMap::new(), added_at: Instant::now() }));
+        let index = Self(Mutex::new(Markers {
+            names: BTreeMap::new(),
+            insertion_order: BTreeMap::new(),
+            last_added_at: Instant::now(),
+        }));
         let mut query =
             connection.prepare("SELECT party, reference FROM given WHERE reference > ?1 AND reference < ?1 || 'g'")?;
         for row in query.query_map([MARKER_PREFIX], |row| <([u8; 32], String)>::try_from(row))? {
@@ -47,12 +50,12 @@ impl MarkerIndex {
 
     /// Returns a party's marker at `index`, in insertion order.
     pub(crate) fn nth(&self, party: &Party, index: usize) -> Option<[u8; NAME_BYTES]> {
-        self.lock().in_order.get(party)?.get(index).copied()
+        self.lock().insertion_order.get(party)?.get(index).copied()
     }
 
     /// Returns when the last marker was added. Every marker in the journal had committed by that time.
-    pub(crate) fn added_at(&self) -> Instant {
-        self.lock().added_at
+    pub(crate) fn last_added_at(&self) -> Instant {
+        self.lock().last_added_at
     }
 
     fn insert(&self, party: Party, reference: &str) {
@@ -60,9 +63,9 @@ impl MarkerIndex {
         if reference.strip_prefix(MARKER_PREFIX).is_some_and(|digits| hex::decode_to_slice(digits, &mut name).is_ok()) {
             let mut markers = self.lock();
             if markers.names.entry(party).or_default().insert(name) {
-                markers.in_order.entry(party).or_default().push(name);
+                markers.insertion_order.entry(party).or_default().push(name);
             }
-            markers.added_at = Instant::now();
+            markers.last_added_at = Instant::now();
         }
     }
 

@@ -13,38 +13,38 @@ use crate::model::record::{OfferReference, SettlementRecord};
 
 impl JournalTables<'_> {
     /// Records that a party used a reference for the event at `position`.
-    pub(super) fn add_given(&self, party: &Party, reference: &SettlementReference, position: i64) -> Result<()> {
+    pub(super) fn index_reference(&self, party: &Party, reference: &SettlementReference, position: i64) -> Result<()> {
         let mut insert = self.connection.prepare_cached("INSERT OR IGNORE INTO given VALUES (?, ?, ?)")?;
         let row = params![reference.as_str(), party.as_bytes(), position];
         // the name of a pruned marker can be used again, and the new marker counts
         let is_marker = reference.as_str().starts_with(MARKER_PREFIX);
-        if insert.execute(row)? == 0 && (is_marker || self.is_second_row(party, reference)?) {
+        if insert.execute(row)? == 0 && (is_marker || self.is_alias_row(party, reference)?) {
             self.connection.execute("INSERT OR REPLACE INTO given VALUES (?, ?, ?)", row)?;
         }
-        if let Some(plain) = other_form(reference.as_str()) {
+        if let Some(plain) = normalised_alias(reference.as_str()) {
             insert.execute(params![plain, party.as_bytes(), position])?;
         }
         Ok(())
     }
 
     /// Whether the row of this reference is an alias, which points to a look-alike reference or to an offer.
-    fn is_second_row(&self, party: &Party, reference: &SettlementReference) -> Result<bool> {
+    fn is_alias_row(&self, party: &Party, reference: &SettlementReference) -> Result<bool> {
         let query = "SELECT record FROM given JOIN events USING (position) WHERE reference = ? AND party = ?";
-        let record: Option<SettlementRecord> = self.one(query, params![reference.as_str(), party.as_bytes()])?;
-        Ok(record.is_some_and(|record| match record.given_as(party, reference) {
+        let record: Option<SettlementRecord> = self.query_one(query, params![reference.as_str(), party.as_bytes()])?;
+        Ok(record.is_some_and(|record| match record.find_reference(party, reference) {
             Some((given, _)) => given != reference,
-            None => OfferReference::of(&record).is_some(),
+            None => OfferReference::from_record(&record).is_some(),
         }))
     }
 }
 
 /// Returns the normalised form of a reference, if it differs from the reference.
-pub(super) fn other_form(reference: &str) -> Option<String> {
+pub(super) fn normalised_alias(reference: &str) -> Option<String> {
     Some(plain_text(reference)).filter(|plain| plain != reference && !plain.is_empty()).map(Into::into)
 }
 
 /// Adds the alias rows to a journal of format 1. Idempotent.
-pub(super) fn add_second_rows(connection: &Connection) -> Result<()> {
+pub(super) fn add_alias_rows(connection: &Connection) -> Result<()> {
     for (table, value) in [("given", "position"), ("forgotten", "sent")] {
         let mut unusual = connection.prepare(&format!(
             "SELECT DISTINCT reference FROM {table} WHERE reference GLOB '*[^ -~]*' OR reference GLOB '*  *'"
@@ -55,7 +55,7 @@ pub(super) fn add_second_rows(connection: &Connection) -> Result<()> {
         // Rows that this loop inserts are already normalised, so it does not matter whether the query returns them.
         for reference in unusual.query_map([], |row| row.get::<_, String>(0))? {
             let reference = reference?;
-            if let Some(plain) = other_form(&reference) {
+            if let Some(plain) = normalised_alias(&reference) {
                 copy.execute([plain, reference])?;
             }
         }
@@ -72,7 +72,7 @@ mod tests {
     use crate::history::journal::Journal;
 
     #[tokio::test]
-    async fn a_journal_of_format_1_is_searched_by_plain_forms() {
+    async fn a_format_1_journal_is_searchable_by_normalised_references() {
         let (disk, path) = (crate::MemoryDisk::default(), std::path::Path::new("journal.sqlite"));
         let party = client::Key::from_seed([1; 32]).party();
         let old = format!(
@@ -84,7 +84,7 @@ mod tests {
         let journal = Journal::open(&disk, path, None).unwrap();
         journal.set_verified(true);
         for plain in ["INV-2", "A B", "C", "Müller"] {
-            assert_eq!(journal.users_of(plain.parse().unwrap()).await.unwrap(), [party], "{plain}");
+            assert_eq!(journal.parties_using(plain.parse().unwrap()).await.unwrap(), [party], "{plain}");
         }
     }
 }

@@ -12,7 +12,7 @@ use rusqlite::{OptionalExtension, Result, params};
 
 use super::Journal;
 use super::tables::JournalTables;
-use crate::base::sqlite::integer;
+use crate::base::sqlite::sql_integer;
 use crate::model::record::{SettlementRecord, first_position_of};
 
 /// A transaction's proof, with the statements of the signing policies that authorised the transaction.
@@ -80,17 +80,17 @@ impl Journal {
     /// stage. `skip_to` overrides the stage's stored position.
     pub(crate) async fn pending_proofs(
         &self,
-        pass: ProofStage,
+        stage: ProofStage,
         skip_to: Option<Sequence>,
         limit: usize,
     ) -> Result<Vec<PendingProof>, Problem> {
-        self.run(move |tables| tables.pending_proofs(pass, skip_to, limit)).await
+        self.run(move |tables| tables.pending_proofs(stage, skip_to, limit)).await
     }
 
     /// Stores proofs, and advances `stage` to the log position `next`.
-    pub(crate) async fn keep_proofs(
+    pub(crate) async fn store_proofs(
         &self,
-        pass: ProofStage,
+        stage: ProofStage,
         proofs: Vec<ArchivedProof>,
         next: Sequence,
     ) -> Result<(), Problem> {
@@ -99,11 +99,11 @@ impl Journal {
             for archived @ ArchivedProof { proof, .. } in &proofs {
                 let attestations = u16::try_from(proof.attestations.len()).unwrap_or(u16::MAX);
                 let row =
-                    params![integer(proof.receipt.record.sequence.get()), attestations, canonical_bytes(archived)];
+                    params![sql_integer(proof.receipt.record.sequence.get()), attestations, canonical_bytes(archived)];
                 tables.execute("INSERT OR REPLACE INTO proofs VALUES (?, ?, ?)", row)?;
             }
-            let query = format!("UPDATE proved SET {} = ?", pass.column());
-            tables.execute(&query, [integer(first_position_of(next))])?;
+            let query = format!("UPDATE proved SET {} = ?", stage.column());
+            tables.execute(&query, [sql_integer(first_position_of(next))])?;
             transaction.commit()
         };
         self.run(write).await
@@ -112,30 +112,31 @@ impl Journal {
 
 impl JournalTables<'_> {
     fn proof_at(&self, sequence: Sequence) -> Result<Option<ArchivedProof>> {
-        self.one("SELECT proof FROM proofs WHERE sequence = ?", [integer(sequence.get())])
+        self.query_one("SELECT proof FROM proofs WHERE sequence = ?", [sql_integer(sequence.get())])
     }
 
-    fn pending_proofs(&self, pass: ProofStage, skip_to: Option<Sequence>, limit: usize) -> Result<Vec<PendingProof>> {
-        let query = format!("SELECT {}, receipts FROM proved", pass.column());
+    fn pending_proofs(&self, stage: ProofStage, skip_to: Option<Sequence>, limit: usize) -> Result<Vec<PendingProof>> {
+        let query = format!("SELECT {}, receipts FROM proved", stage.column());
         let (stored, receipts): (i64, i64) =
             self.connection.prepare_cached(&query)?.query_row([], |row| row.try_into())?;
-        let mut from = skip_to.map_or(stored, |sequence| integer(first_position_of(sequence)));
-        let until = if pass == ProofStage::Receipts { i64::MAX } else { receipts };
+        let mut from = skip_to.map_or(stored, |sequence| sql_integer(first_position_of(sequence)));
+        let until = if stage == ProofStage::Receipts { i64::MAX } else { receipts };
         let mut pending = Vec::new();
         // one look-up for each transaction, which may have hundreds of events
         let query = "SELECT record FROM events WHERE position >= ? AND position < ? ORDER BY position LIMIT 1";
         while pending.len() < limit
-            && let Some(record) = self.one::<SettlementRecord>(query, [from, until])?
+            && let Some(record) = self.query_one::<SettlementRecord>(query, [from, until])?
         {
             let SettlementRecord { transaction, batch, .. } = record;
             let (sequence, query) = (record.sequence(), "SELECT provers FROM proofs WHERE sequence = ?");
-            let kept = self.connection.prepare_cached(query)?.query_row([integer(sequence.get())], |row| row.get(0));
-            let mut attestations: Option<u16> = kept.optional()?;
+            let stored_count =
+                self.connection.prepare_cached(query)?.query_row([sql_integer(sequence.get())], |row| row.get(0));
+            let mut attestations: Option<u16> = stored_count.optional()?;
             if attestations > Some(0) && self.proof_at(sequence)?.as_ref().is_some_and(is_disputed) {
                 attestations = Some(0);
             }
             pending.push(PendingProof { transaction, sequence, batch, attestations });
-            from = integer(first_position_of(sequence.plus(1)));
+            from = sql_integer(first_position_of(sequence.plus(1)));
         }
         Ok(pending)
     }

@@ -8,8 +8,8 @@ use proto::Problem;
 use rusqlite::{Result, ToSql};
 
 use super::tables::JournalTables;
-use crate::base::error::parsed;
-use crate::base::sqlite::{decoded, integer};
+use crate::base::error::parse_field;
+use crate::base::sqlite::{decode_first_column, sql_integer};
 use crate::history::names::Names;
 use crate::model::record::{SettlementRecord, SettlementStatus};
 use crate::model::visibility::Visibility;
@@ -25,7 +25,7 @@ const HISTORY_EVENTS_MAX: i64 = 16;
 #[derive(Debug, Clone, Default)]
 pub struct SettlementFilter {
     /// Matches only the settlements that the caller may see.
-    pub sight: Visibility,
+    pub visibility: Visibility,
     /// Matches settlements in which this party pays or receives.
     pub party: Option<Party>,
     /// Matches settlements that move this asset.
@@ -51,7 +51,7 @@ pub struct ReferencePart {
     /// The text as entered, in upper case like `normalised`. Both are needed, because a substring may normalise to a
     /// different script than the whole reference.
     written: String,
-    plain: String,
+    normalised: String,
 }
 
 impl ReferencePart {
@@ -59,14 +59,14 @@ impl ReferencePart {
     ///
     /// # Errors
     /// Fails if the text has no visible characters.
-    pub fn read(field: &str, text: &str) -> std::result::Result<Self, Problem> {
-        let part = Self { written: text.trim().to_uppercase(), plain: plain_text(text).to_uppercase() };
-        (!part.plain.is_empty()).then_some(part).ok_or_else(|| Problem::bad_request(field, "is empty"))
+    pub fn parse(field: &str, text: &str) -> std::result::Result<Self, Problem> {
+        let part = Self { written: text.trim().to_uppercase(), normalised: plain_text(text).to_uppercase() };
+        (!part.normalised.is_empty()).then_some(part).ok_or_else(|| Problem::bad_request(field, "is empty"))
     }
 
     /// Whether `reference` contains this substring.
-    pub fn is_in(&self, reference: &str) -> bool {
-        plain_text(reference).to_uppercase().contains(&self.plain)
+    pub fn is_contained_in(&self, reference: &str) -> bool {
+        plain_text(reference).to_uppercase().contains(&self.normalised)
             || (!reference.is_ascii() && reference.to_uppercase().contains(&self.written))
     }
 }
@@ -85,29 +85,29 @@ impl AmountFilter {
     ///
     /// # Errors
     /// Fails if the text is not an amount, or its asset is unknown.
-    pub fn read(
+    pub fn parse(
         names: &Names,
         field: &str,
         text: &str,
-        usual: Option<AssetType>,
+        default_asset: Option<AssetType>,
     ) -> std::result::Result<Self, Problem> {
         let (number, asset) = match text.contains(char::is_alphabetic) {
             true => names
                 .split_amount(field, text)
                 .and_then(|(number, asset)| Ok((number, Some(names.asset(field, asset)?))))?,
-            false => (text, usual),
+            false => (text, default_asset),
         };
         let digits: String = number.chars().filter(char::is_ascii_digit).collect();
-        Ok(Self { number: parsed(field, number)?, asset, digits: digits.trim_matches('0').to_owned() })
+        Ok(Self { number: parse_field(field, number)?, asset, digits: digits.trim_matches('0').to_owned() })
     }
 
     /// Whether a leg's asset and significant digits match, ignoring the position of the decimal point.
-    pub(crate) fn may_be(&self, leg: &Leg) -> bool {
+    pub(crate) fn may_match(&self, leg: &Leg) -> bool {
         self.asset.is_none_or(|asset| asset == leg.asset)
             && leg.quantity.to_string().trim_end_matches('0') == self.digits
     }
 
-    pub(crate) fn is(&self, leg: &Leg, decimals: u8) -> bool {
+    pub(crate) fn matches_exactly(&self, leg: &Leg, decimals: u8) -> bool {
         self.number.quantity(Some(decimals)) == Ok(leg.quantity)
     }
 }
@@ -140,17 +140,17 @@ pub struct JournalPage {
 
 impl SettlementFilter {
     fn matches(&self, record: &SettlementRecord) -> bool {
-        self.sight.shows(record)
+        self.visibility.can_see(record)
             && self.party.is_none_or(|party| record.involves(&party))
             && self.asset.is_none_or(|asset| record.legs.iter().any(|leg| leg.asset == asset))
-            && self.reference.as_ref().is_none_or(|wanted| {
-                record.references.iter().any(|(_, given, _)| look_alike(given.as_str(), wanted.as_str()))
+            && self.reference.as_ref().is_none_or(|requested| {
+                record.references.iter().any(|(_, stored, _)| look_alike(stored.as_str(), requested.as_str()))
             })
             && self
                 .reference_part
                 .as_ref()
-                .is_none_or(|part| record.references.iter().any(|(_, given, _)| part.is_in(given.as_str())))
-            && self.amount.as_ref().is_none_or(|amount| record.legs.iter().any(|leg| amount.may_be(leg)))
+                .is_none_or(|part| record.references.iter().any(|(_, stored, _)| part.is_contained_in(stored.as_str())))
+            && self.amount.as_ref().is_none_or(|amount| record.legs.iter().any(|leg| amount.may_match(leg)))
             && self.status.is_none_or(|status| record.status() == status)
             && self.since.is_none_or(|since| record.time >= since)
             && self.until.is_none_or(|until| record.time < until)
@@ -160,11 +160,12 @@ impl SettlementFilter {
 impl JournalTables<'_> {
     pub(super) fn search(&self, search: &JournalSearch) -> Result<JournalPage> {
         let JournalSearch { filter, after, newest_first, all_events, .. } = search;
-        filter.reference.iter().try_for_each(|reference| self.name_all_adopted(reference))?;
+        filter.reference.iter().try_for_each(|reference| self.attach_reference_for_all_parties(reference))?;
         // Both bounds are exclusive.
-        let mut low = filter.since.map(|since| self.first_from(since)).transpose()?.map_or(-1, |first| first - 1);
-        let mut high = filter.until.map(|until| self.first_from(until)).transpose()?.unwrap_or(i64::MAX);
-        match after.map(integer) {
+        let mut low =
+            filter.since.map(|since| self.first_position_since(since)).transpose()?.map_or(-1, |first| first - 1);
+        let mut high = filter.until.map(|until| self.first_position_since(until)).transpose()?.unwrap_or(i64::MAX);
+        match after.map(sql_integer) {
             Some(after) if *newest_first => high = high.min(after),
             Some(after) => low = low.max(after),
             None => {}
@@ -186,13 +187,15 @@ impl JournalTables<'_> {
         let query = format!(
             "SELECT record FROM events WHERE position > ?1 AND position < ?2 {condition} ORDER BY position {order}"
         );
-        let plain = reference.filter(|_| !all_events).map(plain_text);
+        let normalised = reference.filter(|_| !all_events).map(plain_text);
         let mut values: Vec<&dyn ToSql> = vec![&low, &high];
         values.extend(value.iter().map(|value| -> &dyn ToSql { value }));
-        values.extend(plain.iter().map(|plain| -> &dyn ToSql { plain }));
+        values.extend(normalised.iter().map(|normalised| -> &dyn ToSql { normalised }));
         let mut statement = self.connection.prepare_cached(&query)?;
         let mut page = JournalPage::default();
-        for (examined, record) in statement.query_map(values.as_slice(), decoded::<SettlementRecord>)?.enumerate() {
+        for (examined, record) in
+            statement.query_map(values.as_slice(), decode_first_column::<SettlementRecord>)?.enumerate()
+        {
             if page.records.len() >= search.limit || examined >= SCANNED_ROWS_MAX {
                 page.has_more = true;
                 break;
@@ -207,7 +210,10 @@ impl JournalTables<'_> {
     pub(super) fn events_in(&self, positions: Range<u64>, limit: usize) -> Result<Vec<SettlementRecord>> {
         let query = "SELECT record FROM events WHERE position >= ? AND position < ? ORDER BY position";
         let mut statement = self.connection.prepare_cached(query)?;
-        statement.query_map([integer(positions.start), integer(positions.end)], decoded)?.take(limit).collect()
+        statement
+            .query_map([sql_integer(positions.start), sql_integer(positions.end)], decode_first_column)?
+            .take(limit)
+            .collect()
     }
 
     /// The last events of the settlement that has an event at this position, oldest first.
@@ -216,16 +222,17 @@ impl JournalTables<'_> {
             "SELECT record FROM events WHERE position = ?1 OR terms = (SELECT terms FROM events WHERE position = ?1)
                      ORDER BY position DESC LIMIT ?2";
         let mut statement = self.connection.prepare_cached(query)?;
-        let mut events =
-            statement.query_map([integer(position), HISTORY_EVENTS_MAX], decoded)?.collect::<Result<Vec<_>>>()?;
+        let mut events = statement
+            .query_map([sql_integer(position), HISTORY_EVENTS_MAX], decode_first_column)?
+            .collect::<Result<Vec<_>>>()?;
         events.reverse();
         Ok(events)
     }
 
     /// The position of the first event at this time or later. Times never run backwards.
-    fn first_from(&self, time: LogTime) -> Result<i64> {
+    fn first_position_since(&self, time: LogTime) -> Result<i64> {
         let query = "SELECT record FROM events WHERE time >= ? ORDER BY time, position LIMIT 1";
-        let first: Option<SettlementRecord> = self.one(query, [integer(time.unix_millis())])?;
-        Ok(first.map_or(i64::MAX, |record| integer(record.position)))
+        let first: Option<SettlementRecord> = self.query_one(query, [sql_integer(time.unix_millis())])?;
+        Ok(first.map_or(i64::MAX, |record| sql_integer(record.position)))
     }
 }

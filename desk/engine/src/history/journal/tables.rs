@@ -11,7 +11,7 @@ use rusqlite::{Connection, OptionalExtension, Params, Result, params};
 
 use super::gaps::{GapCause, HistoryPoint, JournalGap};
 use super::normalised_references;
-use crate::base::sqlite::{decoded, integer};
+use crate::base::sqlite::{decode_first_column, sql_integer};
 use crate::model::record::{OfferReference, SettlementRecord, SettlementStatus};
 
 /// The schema of journal format 1.
@@ -84,15 +84,15 @@ pub(super) enum ReferenceState {
 pub(super) struct JournalTables<'a> {
     pub(super) connection: &'a Connection,
     /// Whether the table `forgotten` (pruned outcomes) has any rows. It rarely does, so most instructions skip a query.
-    pub(super) has_forgotten: &'a AtomicBool,
+    pub(super) has_pruned_outcomes: &'a AtomicBool,
     /// Whether the table `unnamed` (proposals with unknown references) has any rows. If not, lookups skip a query.
-    pub(super) has_unnamed: &'a AtomicBool,
+    pub(super) has_unnamed_proposals: &'a AtomicBool,
 }
 
 impl JournalTables<'_> {
-    pub(super) fn followed(&self) -> Result<FollowedLedger> {
-        let head = self.one("SELECT head FROM followed WHERE head IS NOT NULL", [])?;
-        let parties = self.one("SELECT parties FROM followed WHERE parties IS NOT NULL", [])?;
+    pub(super) fn followed_ledger(&self) -> Result<FollowedLedger> {
+        let head = self.query_one("SELECT head FROM followed WHERE head IS NOT NULL", [])?;
+        let parties = self.query_one("SELECT parties FROM followed WHERE parties IS NOT NULL", [])?;
         Ok(FollowedLedger { head, parties: parties.unwrap_or_default() })
     }
 
@@ -104,35 +104,35 @@ impl JournalTables<'_> {
 
     /// Atomically and durably adds the events of `batches`, and stores the journal's new head. Events that are already
     /// stored are left unchanged. Returns whether a gap was recorded.
-    pub(super) fn add(&self, batches: &[BatchEvents], reached: Option<&Head>) -> Result<bool> {
+    pub(super) fn add(&self, batches: &[BatchEvents], new_head: Option<&Head>) -> Result<bool> {
         let (transaction, mut has_new_gap) = (self.connection.unchecked_transaction()?, false);
         for BatchEvents { head, events } in batches {
             for event in events {
-                has_new_gap |= event.legs.is_empty() && self.note_unknown_proposal(event, head)?;
+                has_new_gap |= event.legs.is_empty() && self.record_unknown_proposal(event, head)?;
                 self.add_event(event, head)?;
             }
         }
-        match reached {
+        match new_head {
             Some(head) => self.execute("UPDATE followed SET head = ?", [canonical_bytes(head)])?,
-            None => self.fetch_proofs_again(batches)?,
+            None => self.rewind_proof_fetching(batches)?,
         }
         transaction.commit().map(|()| has_new_gap)
     }
 
     /// Rewinds proof fetching, so that it covers events that are backfilled before existing events.
-    fn fetch_proofs_again(&self, batches: &[BatchEvents]) -> Result<()> {
+    fn rewind_proof_fetching(&self, batches: &[BatchEvents]) -> Result<()> {
         let Some(first) = batches.iter().flat_map(|batch| &batch.events).next() else { return Ok(()) };
         let query = "UPDATE proved SET receipts = min(receipts, ?1), attestations = min(attestations, ?1)";
-        self.execute(query, [integer(SettlementRecord::position_of(first))])
+        self.execute(query, [sql_integer(SettlementRecord::position_of(first))])
     }
 
     /// Records a gap if a refund's terms are not in the journal and may have been proposed during a gap. A refund does
     /// not reveal its terms, so its event cannot be stored either. Returns whether a gap was recorded.
-    fn note_unknown_proposal(&self, refund: &SettlementEvent, head: &Head) -> Result<bool> {
+    fn record_unknown_proposal(&self, refund: &SettlementEvent, head: &Head) -> Result<bool> {
         // The journal has every proposal of the desk's parties that was still open when the ledger's state was read.
         let query = "SELECT 1 FROM origin WHERE adopted_at >= ?";
-        if !self.connection.prepare_cached(query)?.exists([integer(head.batch)])?
-            || refund.terms.map(|terms| self.of_terms(&terms)).transpose()?.flatten().is_some()
+        if !self.connection.prepare_cached(query)?.exists([sql_integer(head.batch)])?
+            || refund.terms.map(|terms| self.find_by_terms(&terms)).transpose()?.flatten().is_some()
         {
             return Ok(false);
         }
@@ -144,116 +144,118 @@ impl JournalTables<'_> {
     }
 
     fn add_event(&self, event: &SettlementEvent, head: &Head) -> Result<()> {
-        let before = event.terms.map(|terms| self.of_terms(&terms)).transpose()?.flatten();
-        if before.as_ref().is_some_and(|newest| newest.position >= SettlementRecord::position_of(event)) {
+        let previous = event.terms.map(|terms| self.find_by_terms(&terms)).transpose()?.flatten();
+        if previous.as_ref().is_some_and(|newest| newest.position >= SettlementRecord::position_of(event)) {
             return Ok(());
         }
         // Terms can settle again once the ledger has pruned them, and that counts as a separate settlement.
-        let before = before.filter(|it| it.status() != SettlementStatus::Settled || event.references.is_empty());
-        let superseded = before.as_ref().map(|before| before.position);
-        let Some(record) = SettlementRecord::after(before, event, head.into()) else { return Ok(()) };
+        let previous = previous.filter(|it| it.status() != SettlementStatus::Settled || event.references.is_empty());
+        let superseded = previous.as_ref().map(|previous| previous.position);
+        let Some(record) = SettlementRecord::after_event(previous, event, head.into()) else { return Ok(()) };
         if let Some(superseded) = superseded {
-            self.execute("UPDATE events SET status = NULL WHERE position = ?", [integer(superseded)])?;
+            self.execute("UPDATE events SET status = NULL WHERE position = ?", [sql_integer(superseded)])?;
         }
-        let (position, time) = (integer(record.position), integer(record.time.unix_millis()));
+        let (position, time) = (sql_integer(record.position), sql_integer(record.time.unix_millis()));
         let terms = record.terms.as_ref().map(TermsId::as_bytes);
         let row = params![position, terms, record.status().name(), time, canonical_bytes(&record)];
         self.execute("INSERT OR IGNORE INTO events VALUES (?, ?, ?, ?, ?)", row)?;
         for (party, reference) in &event.references {
-            self.add_given(party, reference, position)?;
+            self.index_reference(party, reference, position)?;
         }
-        self.note_offer(&record)
+        self.index_offer(&record)
     }
 
     /// Maps a seller's own reference to its offer while the offer is open, and permanently once it has settled.
-    fn note_offer(&self, record: &SettlementRecord) -> Result<()> {
-        let Some((seller, own)) = OfferReference::own_of(record) else { return Ok(()) };
+    fn index_offer(&self, record: &SettlementRecord) -> Result<()> {
+        let Some((seller, seller_reference)) = OfferReference::seller_reference_of(record) else { return Ok(()) };
         match record.status() {
             SettlementStatus::Open => {
-                let row = params![own.as_str(), seller.as_bytes(), integer(record.position)];
+                let row = params![seller_reference.as_str(), seller.as_bytes(), sql_integer(record.position)];
                 self.execute("INSERT OR IGNORE INTO given VALUES (?, ?, ?)", row)
             }
-            SettlementStatus::Settled => self.add_given(&seller, &own, integer(record.position)),
+            SettlementStatus::Settled => self.index_reference(&seller, &seller_reference, sql_integer(record.position)),
             SettlementStatus::Unknown => Ok(()),
             SettlementStatus::Rejected | SettlementStatus::Withdrawn | SettlementStatus::Expired => {
-                let ended = "DELETE FROM given WHERE reference = ? AND party = ?
+                let delete_alias = "DELETE FROM given WHERE reference = ? AND party = ?
                              AND position IN (SELECT position FROM events WHERE terms = ?)";
-                let is_its_own = record.given_to(&seller, &own).is_some();
-                let row = params![own.as_str(), seller.as_bytes(), record.terms.as_ref().map(TermsId::as_bytes)];
-                if is_its_own { Ok(()) } else { self.execute(ended, row) }
+                let is_ledger_reference = record.event_with_reference(&seller, &seller_reference).is_some();
+                let row =
+                    params![seller_reference.as_str(), seller.as_bytes(), record.terms.as_ref().map(TermsId::as_bytes)];
+                if is_ledger_reference { Ok(()) } else { self.execute(delete_alias, row) }
             }
         }
     }
 
-    pub(super) fn of_terms(&self, terms: &TermsId) -> Result<Option<SettlementRecord>> {
-        self.one("SELECT record FROM events WHERE terms = ? ORDER BY position DESC LIMIT 1", [terms.as_bytes()])
+    pub(super) fn find_by_terms(&self, terms: &TermsId) -> Result<Option<SettlementRecord>> {
+        self.query_one("SELECT record FROM events WHERE terms = ? ORDER BY position DESC LIMIT 1", [terms.as_bytes()])
     }
 
-    pub(super) fn of_reference(&self, party: &Party, reference: &SettlementReference) -> Result<ReferenceState> {
+    pub(super) fn find_by_reference(&self, party: &Party, reference: &SettlementReference) -> Result<ReferenceState> {
         let key = params![reference.as_str(), party.as_bytes()];
-        if let Some(record) =
-            self.one("SELECT record FROM given JOIN events USING (position) WHERE reference = ? AND party = ?", key)?
+        if let Some(record) = self
+            .query_one("SELECT record FROM given JOIN events USING (position) WHERE reference = ? AND party = ?", key)?
         {
-            return Ok(ReferenceState::Used(Box::new(self.newest(record)?)));
+            return Ok(ReferenceState::Used(Box::new(self.latest_record(record)?)));
         }
-        if self.name_adopted(party, reference)? {
-            return self.of_reference(party, reference);
+        if self.attach_reference(party, reference)? {
+            return self.find_by_reference(party, reference);
         }
-        let forgotten = self
-            .has_forgotten
+        let pruned = self
+            .has_pruned_outcomes
             .load(Ordering::Relaxed)
-            .then(|| self.one("SELECT sent FROM forgotten WHERE reference = ? AND party = ?", key));
-        Ok(forgotten.transpose()?.flatten().map_or(ReferenceState::Unused, ReferenceState::OutcomePruned))
+            .then(|| self.query_one("SELECT sent FROM forgotten WHERE reference = ? AND party = ?", key));
+        Ok(pruned.transpose()?.flatten().map_or(ReferenceState::Unused, ReferenceState::OutcomePruned))
     }
 
     /// The parties that have used a reference.
-    pub(super) fn users_of(&self, reference: &SettlementReference) -> Result<Vec<Party>> {
-        self.name_all_adopted(reference)?;
+    pub(super) fn parties_using(&self, reference: &SettlementReference) -> Result<Vec<Party>> {
+        self.attach_reference_for_all_parties(reference)?;
         let query =
             "SELECT party FROM given WHERE reference = ?1 UNION SELECT party FROM forgotten WHERE reference = ?1";
-        self.connection.prepare_cached(query)?.query_map([reference.as_str()], decoded)?.collect()
+        self.connection.prepare_cached(query)?.query_map([reference.as_str()], decode_first_column)?.collect()
     }
 
     /// Returns the latest record of the settlement that `record` belongs to.
-    fn newest(&self, record: SettlementRecord) -> Result<SettlementRecord> {
+    fn latest_record(&self, record: SettlementRecord) -> Result<SettlementRecord> {
         let open_terms = record.terms.filter(|_| record.status() != SettlementStatus::Settled);
-        Ok(open_terms.map(|terms| self.of_terms(&terms)).transpose()?.flatten().unwrap_or(record))
+        Ok(open_terms.map(|terms| self.find_by_terms(&terms)).transpose()?.flatten().unwrap_or(record))
     }
 
-    pub(super) fn set_forgotten(
+    pub(super) fn record_pruned_outcome(
         &self,
-        sent: &TransactionId,
+        transaction_id: &TransactionId,
         references: &[(Party, SettlementReference)],
     ) -> Result<()> {
-        self.has_forgotten.store(true, Ordering::Relaxed);
+        self.has_pruned_outcomes.store(true, Ordering::Relaxed);
         let transaction = self.connection.unchecked_transaction()?;
         for (party, reference) in references {
-            for form in [reference.to_string()].into_iter().chain(normalised_references::other_form(reference.as_str()))
+            for form in
+                [reference.to_string()].into_iter().chain(normalised_references::normalised_alias(reference.as_str()))
             {
-                let row = params![form, party.as_bytes(), sent.as_bytes()];
+                let row = params![form, party.as_bytes(), transaction_id.as_bytes()];
                 self.execute("INSERT OR IGNORE INTO forgotten VALUES (?, ?, ?)", row)?;
             }
         }
         transaction.commit()
     }
 
-    pub(super) fn was_counted(&self, asset: &AssetType) -> Result<bool> {
+    pub(super) fn was_counted_in_minor_units(&self, asset: &AssetType) -> Result<bool> {
         self.connection.prepare_cached("SELECT 1 FROM counted WHERE asset = ?")?.exists([canonical_bytes(asset)])
     }
 
-    pub(super) fn set_counted(&self, asset: &AssetType) -> Result<()> {
+    pub(super) fn set_counted_in_minor_units(&self, asset: &AssetType) -> Result<()> {
         self.execute("INSERT OR IGNORE INTO counted VALUES (?)", [canonical_bytes(asset)])
     }
 
-    pub(super) fn at(&self, position: u64) -> Result<Option<SettlementRecord>> {
-        self.one("SELECT record FROM events WHERE position = ?", [integer(position)])
+    pub(super) fn event_at(&self, position: u64) -> Result<Option<SettlementRecord>> {
+        self.query_one("SELECT record FROM events WHERE position = ?", [sql_integer(position)])
     }
 
     pub(super) fn execute(&self, statement: &str, values: impl Params) -> Result<()> {
         self.connection.prepare_cached(statement)?.execute(values).map(drop)
     }
 
-    pub(super) fn one<T: BorshDeserialize>(&self, query: &str, values: impl Params) -> Result<Option<T>> {
-        self.connection.prepare_cached(query)?.query_row(values, decoded).optional()
+    pub(super) fn query_one<T: BorshDeserialize>(&self, query: &str, values: impl Params) -> Result<Option<T>> {
+        self.connection.prepare_cached(query)?.query_row(values, decode_first_column).optional()
     }
 }

@@ -18,7 +18,7 @@ pub(super) struct NameBindings {
     pub(super) issuers: BTreeMap<Symbol, Party>,
     /// Parties whose keys went missing before the desk started recording name bindings. Any name may have belonged to
     /// them.
-    pub(super) lost: BTreeSet<Party>,
+    pub(super) lost_parties: BTreeSet<Party>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,22 +30,22 @@ pub(super) struct NameBinding {
 }
 
 impl NameBindings {
-    pub(super) fn of(&self, name: &str) -> Option<&NameBinding> {
+    pub(super) fn get(&self, name: &str) -> Option<&NameBinding> {
         let key = AddressBook::name_key(name).ok()?;
         let other_bic = || {
             let other = key.strip_suffix("xxx").map_or_else(|| format!("{key}xxx"), str::to_owned);
-            self.names.get(&other).filter(|known| AddressBook::is_same_name(&known.name, name))
+            self.names.get(&other).filter(|binding| AddressBook::is_same_name(&binding.name, name))
         };
         self.names.get(&key).or_else(other_bic)
     }
 
-    pub(super) fn own(&self) -> impl Iterator<Item = &NameBinding> {
-        self.names.values().filter(|known| known.is_own)
+    pub(super) fn own_bindings(&self) -> impl Iterator<Item = &NameBinding> {
+        self.names.values().filter(|binding| binding.is_own)
     }
 
-    pub(super) fn remember(&mut self, known: NameBinding) {
-        if let Ok(key) = AddressBook::name_key(&known.name) {
-            self.names.insert(key, known);
+    pub(super) fn insert(&mut self, binding: NameBinding) {
+        if let Ok(key) = AddressBook::name_key(&binding.name) {
+            self.names.insert(key, binding);
         }
     }
 
@@ -53,10 +53,10 @@ impl NameBindings {
         let mut words = line.splitn(3, ' ');
         match (words.next()?, words.next()?.parse().ok()?, words.next()) {
             (kind @ ("key" | "name"), party, Some(name)) => {
-                self.remember(NameBinding { name: AddressBook::valid_name(name).ok()?, party, is_own: kind == "key" });
+                self.insert(NameBinding { name: AddressBook::valid_name(name).ok()?, party, is_own: kind == "key" });
             }
             ("issuer", party, Some(symbol)) => _ = self.issuers.insert(symbol.parse().ok()?, party),
-            ("lost", party, None) => _ = self.lost.insert(party),
+            ("lost", party, None) => _ = self.lost_parties.insert(party),
             _ => return None,
         }
         Some(())
@@ -67,15 +67,15 @@ impl FromStr for NameBindings {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let mut memory = Self::default();
+        let mut bindings = Self::default();
         for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim)) {
-            if !line.is_empty() && !line.starts_with('#') && memory.read_line(line).is_none() {
+            if !line.is_empty() && !line.starts_with('#') && bindings.read_line(line).is_none() {
                 return Err(format!(
                     "line {number} is corrupt: restore the file, or delete the line to retire its name"
                 ));
             }
         }
-        Ok(memory)
+        Ok(bindings)
     }
 }
 
@@ -86,6 +86,6 @@ impl fmt::Display for NameBindings {
             writeln!(file, "{} {} {name}", if *is_own { "key" } else { "name" }, party.address())?;
         }
         self.issuers.iter().try_for_each(|(symbol, issuer)| writeln!(file, "issuer {} {symbol}", issuer.address()))?;
-        self.lost.iter().try_for_each(|party| writeln!(file, "lost {}", party.address()))
+        self.lost_parties.iter().try_for_each(|party| writeln!(file, "lost {}", party.address()))
     }
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use client::{PolicySigner, Signer};
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use ledger::Party;
 use proto::{Problem, ProblemKind};
 
@@ -24,12 +24,12 @@ impl Names {
             let state = keys.state();
             (state.file.as_ref().map(|file| file.marker_secret), state.keys.clone())
         };
-        if is_planted(Flaw::MarkerSecretRederived) && in_file.is_some() {
+        if is_injected(Flaw::MarkerSecretRederived) && in_file.is_some() {
             return Ok(*blake3::hash(&ledger::identifier::canonical_bytes(&public_keys(&opened))).as_bytes());
         }
         // the founding key yields a different secret on each ledger
         let name = format!("{}.{}", party.address(), self.client.cluster().await?.identity.cluster);
-        let path = self.secrets_folder.join(&name);
+        let path = self.secrets_directory.join(&name);
         let stored = keys.marker_secret.get().copied().or_else(|| self.stored_secret(&path));
         let secret = match in_file.and_then(|secret| secret.or(stored)) {
             Some(secret) => secret,
@@ -40,7 +40,9 @@ impl Names {
                 let missing = "its party file has no marker secret, so its holds and cancellations cannot be read. Copy \
                     `marker_secret` from another party file of this party. If no copy exists, run `seriatim desk \
                     new-marker-secret`";
-                self.client.marker_secret(&*keys.founding.clone().or(listed).ok_or_else(|| refusal(missing))?).await?
+                self.client
+                    .marker_secret(&*keys.founding_key.clone().or(listed).ok_or_else(|| refusal(missing))?)
+                    .await?
             }
         };
         let used = *keys.marker_secret.get_or_init(|| in_file.and(stored).unwrap_or(secret));
@@ -52,7 +54,7 @@ impl Names {
         }
         let store = |()| self.disk.write_text(&path, &(hex::encode(secret) + "\n"));
         if stored.is_none()
-            && let Err(error) = self.disk.create_folder(&self.secrets_folder).and_then(store)
+            && let Err(error) = self.disk.create_directory(&self.secrets_directory).and_then(store)
         {
             tracing::warn!(%error, file = %path.display(), "a copy of the marker secret cannot be stored");
         }
@@ -64,6 +66,6 @@ impl Names {
     }
 }
 
-fn refusal(why: &str) -> Problem {
-    Problem::new(ProblemKind::Forbidden, format!("{why} (docs/desk/operations.md#marker-secret)"))
+fn refusal(reason: &str) -> Problem {
+    Problem::new(ProblemKind::Forbidden, format!("{reason} (docs/desk/operations.md#marker-secret)"))
 }

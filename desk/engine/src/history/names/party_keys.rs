@@ -17,7 +17,7 @@ use crate::base::keys::KeyService;
 pub(super) struct PartyKeys {
     party: Party,
     /// The founding key from the key service. It still yields the marker secret after it is retired.
-    pub(super) founding: Option<Arc<dyn Signer>>,
+    pub(super) founding_key: Option<Arc<dyn Signer>>,
     pub(super) marker_secret: OnceLock<[u8; 32]>,
     names: Weak<Names>,
     state: Mutex<KeyState>,
@@ -36,11 +36,11 @@ pub(super) struct KeyState {
     /// The errors from the party file's keys that could not be opened.
     faults: Vec<String>,
     /// The entries of `faults` that concern keys in an HSM.
-    unopened_tokens: Vec<String>,
+    hsm_open_faults: Vec<String>,
     /// The policy under which the keys were selected.
-    selected_under: Option<PolicyId>,
+    selection_policy: Option<PolicyId>,
     /// Why the desk cannot act for the party, with the remedy.
-    pub(super) obstacle: Option<String>,
+    pub(super) blocked_reason: Option<String>,
     pub(super) access: ReadAccess,
 }
 
@@ -58,23 +58,23 @@ impl PartyKeys {
         client: &Client,
         names: &Weak<Names>,
         party: Party,
-        founding: Option<Arc<dyn Signer>>,
+        founding_key: Option<Arc<dyn Signer>>,
     ) -> Arc<Self> {
         let state = KeyState {
-            signer: founding.clone().unwrap_or_else(|| Arc::new(PolicySigner::new(client, party, Vec::new()))),
+            signer: founding_key.clone().unwrap_or_else(|| Arc::new(PolicySigner::new(client, party, Vec::new()))),
             policy: None,
             file: None,
             rollback_check: None,
             keys: BTreeMap::new(),
             faults: Vec::new(),
-            unopened_tokens: Vec::new(),
-            selected_under: None,
-            obstacle: None,
+            hsm_open_faults: Vec::new(),
+            selection_policy: None,
+            blocked_reason: None,
             access: ReadAccess::Current,
         };
         Arc::new(Self {
             party,
-            founding,
+            founding_key,
             marker_secret: OnceLock::new(),
             names: Weak::clone(names),
             state: Mutex::new(state),
@@ -92,15 +92,15 @@ impl PartyKeys {
         let opened = {
             let state = self.state();
             if state.file.as_ref() == Some(&file)
-                && state.selected_under == id
+                && state.selection_policy == id
                 && state.faults.is_empty()
-                && state.obstacle.is_none()
+                && state.blocked_reason.is_none()
             {
                 return;
             }
             state.keys.clone()
         };
-        let (mut keys, mut faults, mut unopened_tokens) = (BTreeMap::new(), Vec::new(), Vec::new());
+        let (mut keys, mut faults, mut hsm_open_faults) = (BTreeMap::new(), Vec::new(), Vec::new());
         for source in &file.keys {
             let (public, is_unneeded) =
                 (file.public_key_of(source), |key| file.is_administrative(source, &key, policy));
@@ -108,14 +108,14 @@ impl PartyKeys {
                 continue;
             }
             // a key file may have been replaced
-            let known = opened
+            let cached = opened
                 .get(&source.to_string())
                 .filter(|key| source.is_in_hsm() && public.is_none_or(|it| it == key.public_key()));
-            match known.cloned().map_or_else(|| service.open_key(source, public), Ok) {
+            match cached.cloned().map_or_else(|| service.open_key(source, public), Ok) {
                 Ok(key) if is_unneeded(key.public_key()) => {}
                 Ok(key) => drop(keys.insert(source.to_string(), key)),
                 Err(fault) => {
-                    unopened_tokens.extend(source.is_in_hsm().then(|| fault.to_string()));
+                    hsm_open_faults.extend(source.is_in_hsm().then(|| fault.to_string()));
                     faults.push(fault.to_string());
                 }
             }
@@ -131,20 +131,20 @@ impl PartyKeys {
             state.signer = Arc::new(PolicySigner::new(client, self.party, ordered.collect()));
         }
         (state.file, state.keys, state.faults) = (Some(file), keys, faults);
-        (state.unopened_tokens, state.selected_under) = (unopened_tokens, id);
+        (state.hsm_open_faults, state.selection_policy) = (hsm_open_faults, id);
     }
 
     /// Returns the reasons why keys in an HSM currently cannot sign. Retired keys are ignored.
-    pub(super) fn token_faults(&self, client: &Client) -> BTreeSet<String> {
+    pub(super) fn hsm_faults(&self, client: &Client) -> BTreeSet<String> {
         let (current, mut keys) = (client.known_policy(&self.party), self.key_signers());
         keys.retain(|key| current.as_ref().is_none_or(|state| state.policy.may_read(&key.public_key())));
-        let unopened = self.state().unopened_tokens.clone();
+        let unopened = self.state().hsm_open_faults.clone();
         keys.iter().filter_map(|key| key.known_fault()).chain(unopened).collect()
     }
 
     /// Reloads the keys if the client has seen a newer policy, which it reads after a node has refused a signature. Returns whether
     /// it did.
-    async fn follow_policy(&self) -> bool {
+    async fn reload_if_policy_changed(&self) -> bool {
         let Some(names) = self.names.upgrade() else { return false };
         let is_outdated = names.client.known_policy(&self.party).map(|state| state.id) > self.state().policy;
         is_outdated && Box::pin(names.refresh_keys()).await.is_ok()
@@ -166,17 +166,21 @@ impl Signer for PartyKeys {
 
     fn add_signature(&self, prepared: Prepared) -> BoxFuture<'_, Result<Prepared, Problem>> {
         Box::pin(async move {
-            self.follow_policy().await;
+            self.reload_if_policy_changed().await;
             self.signer().add_signature(prepared).await
         })
     }
 
-    fn sign_read_credential(&self, pass: UnsignedPass) -> BoxFuture<'_, Result<ReadCredential, Problem>> {
+    fn sign_read_credential(&self, credential: UnsignedPass) -> BoxFuture<'_, Result<ReadCredential, Problem>> {
         Box::pin(async move {
-            self.follow_policy().await;
-            let signed = self.signer().sign_read_credential(pass).await;
+            self.reload_if_policy_changed().await;
+            let signed = self.signer().sign_read_credential(credential).await;
             // Signing may have fetched a newer policy, so check again.
-            if self.follow_policy().await { self.signer().sign_read_credential(pass).await } else { signed }
+            if self.reload_if_policy_changed().await {
+                self.signer().sign_read_credential(credential).await
+            } else {
+                signed
+            }
         })
     }
 

@@ -13,19 +13,22 @@ use crate::base::error::{DeskFault, disk_failed};
 
 impl Names {
     /// Registers the desk's signers and stored read credentials with the client.
-    pub(super) fn start_reading(&self) -> Result<(), DeskFault> {
+    pub(super) fn register_read_access(&self) -> Result<(), DeskFault> {
         self.signers.borrow().values().for_each(|signer| self.client.read_for(signer.clone()));
-        let added = self.kept_passes()?.into_iter().try_for_each(|pass| self.client.add_read_credential(pass));
-        added.map_err(|fault| DeskFault::file(&self.passes_file, fault))
+        let added = self
+            .stored_credentials()?
+            .into_iter()
+            .try_for_each(|credential| self.client.add_read_credential(credential));
+        added.map_err(|fault| DeskFault::file(&self.credentials_file, fault))
     }
 
-    fn kept_passes(&self) -> Result<Vec<ReadCredential>, DeskFault> {
-        let text = match self.disk.read_text(&self.passes_file) {
+    fn stored_credentials(&self) -> Result<Vec<ReadCredential>, DeskFault> {
+        let text = match self.disk.read_text(&self.credentials_file) {
             Err(absent) if absent.kind() == ErrorKind::NotFound => String::new(),
-            text => text.map_err(|fault| DeskFault::file(&self.passes_file, fault))?,
+            text => text.map_err(|fault| DeskFault::file(&self.credentials_file, fault))?,
         };
         let lines = text.lines().filter(|line| !line.trim().is_empty());
-        lines.map(|line| line.parse().map_err(|fault| DeskFault::file(&self.passes_file, fault))).collect()
+        lines.map(|line| line.parse().map_err(|fault| DeskFault::file(&self.credentials_file, fault))).collect()
     }
 
     /// Stores and uses a read credential for a followed party, unless the desk has one that lasts longer. Returns the
@@ -33,26 +36,29 @@ impl Names {
     ///
     /// # Errors
     /// Fails if the credential is invalid, its party is not followed, or it cannot be stored.
-    pub fn add_pass(&self, pass: ReadCredential) -> Result<LogTime, Problem> {
-        let invalid = |why: &dyn std::fmt::Display| Problem::bad_request("pass", why.to_string());
-        let (party, now) = (pass.content.party, self.client.now());
+    pub fn add_read_credential(&self, credential: ReadCredential) -> Result<LogTime, Problem> {
+        let invalid = |reason: &dyn std::fmt::Display| Problem::bad_request("pass", reason.to_string());
+        let (party, now) = (credential.content.party, self.client.now());
         let ledger = self.client.ledger_in_use().and_then(|ledger| Some((ledger.ledger(), ledger.incarnation()?)));
         let (cluster, incarnation) =
             ledger.ok_or_else(|| invalid(&"this ledger is not private, and is too old to support read credentials"))?;
-        pass.content.check(cluster, incarnation, now).map_err(|fault| invalid(&fault))?;
-        if !pass.claim().holds() {
+        credential.content.check(cluster, incarnation, now).map_err(|fault| invalid(&fault))?;
+        if !credential.claim().is_valid() {
             return Err(invalid(&ledger::read_credential::PassFault::FalseSignature));
         }
         if !self.is_followed(&party) {
             return Err(invalid(&"the desk does not follow this party: add the party with `follow` first"));
         }
         let _state = self.lock();
-        let mut kept = self.kept_passes().map_err(|fault| disk_failed("read credential file", fault))?;
-        kept.retain(|known| known.content.check(cluster, incarnation, now).is_ok());
-        let of_party = kept.extract_if(.., |known| known.content.party == party).chain([pass]);
-        let longest = of_party.max_by_key(|it| (policy_version(it), it.content.valid_until)).unwrap_or(pass);
-        let lines: String = kept.iter().chain([&longest]).map(|pass| pass.to_string() + "\n").collect();
-        self.disk.write_text(&self.passes_file, &lines).map_err(|fault| disk_failed("read credential file", fault))?;
+        let mut stored = self.stored_credentials().map_err(|fault| disk_failed("read credential file", fault))?;
+        stored.retain(|existing| existing.content.check(cluster, incarnation, now).is_ok());
+        let party_credentials = stored.extract_if(.., |existing| existing.content.party == party).chain([credential]);
+        let longest =
+            party_credentials.max_by_key(|it| (policy_version(it), it.content.valid_until)).unwrap_or(credential);
+        let lines: String = stored.iter().chain([&longest]).map(|credential| credential.to_string() + "\n").collect();
+        self.disk
+            .write_text(&self.credentials_file, &lines)
+            .map_err(|fault| disk_failed("read credential file", fault))?;
         let was_readable = self.client.can_read_for(&party);
         self.client.add_read_credential(longest).map_err(|fault| invalid(&fault))?;
         // Wake the follower, which has skipped the party while it was unreadable.
@@ -68,17 +74,17 @@ impl Names {
         if self.client.can_read_for(party) {
             return Ok(());
         }
-        let why = self.why_blocked(party).unwrap_or_else(|| format!(
+        let reason = self.blocked_reason(party).unwrap_or_else(|| format!(
             "the ledger is private, and the desk has no valid read credential for {}: add one with POST /v1/passes, \
              or under Parties in the web UI",
             self.book().party_text(party)
         ));
         // not 401, which would tell the caller to sign in again
-        Err(Problem { kind: proto::ProblemKind::Forbidden, ..CredentialRefusal::Needed.problem(why) })
+        Err(Problem { kind: proto::ProblemKind::Forbidden, ..CredentialRefusal::Needed.into_problem(reason) })
     }
 
     /// Returns the followed parties whose events the desk currently cannot read.
-    pub fn unreadable(&self) -> Vec<Party> {
+    pub fn unreadable_parties(&self) -> Vec<Party> {
         let mut followed: Vec<Party> = self.followed.borrow().iter().copied().collect();
         followed.retain(|party| !self.client.can_read_for(party));
         followed

@@ -45,51 +45,52 @@ pub(super) struct NameSources<'a> {
     /// The party of each key, by key name.
     pub(super) keys: &'a BTreeMap<String, Party>,
     /// The parties that are known to sign elsewhere.
-    pub(super) elsewhere: &'a BTreeSet<Party>,
+    pub(super) external_parties: &'a BTreeSet<Party>,
     /// Reads the address book file, and adds its entries to the given book.
-    pub(super) read: &'a dyn Fn(AddressBook) -> io::Result<AddressBook>,
+    pub(super) read_book: &'a dyn Fn(AddressBook) -> io::Result<AddressBook>,
 }
 
 #[derive(Debug)]
 pub(super) struct NameReview {
     pub(super) book: AddressBook,
-    pub(super) memory: NameBindings,
+    pub(super) bindings: NameBindings,
     /// Warnings about bindings that have changed since the previous review.
     pub(super) changes: Vec<NameWarning>,
     /// Warnings that persist until an operator resolves them.
-    pub(super) troubles: Vec<NameWarning>,
+    pub(super) open_issues: Vec<NameWarning>,
 }
 
 impl NameSources<'_> {
-    pub(super) fn review(&self, before: &NameBindings) -> Result<NameReview, String> {
-        let held: BTreeSet<Party> = self.keys.values().copied().collect();
-        let book = self.book(before, &held)?;
-        let (memory, changes) = self.remember(before, &book, &held);
-        if memory.lost.is_empty() && !before.lost.is_empty() {
+    pub(super) fn review(&self, previous: &NameBindings) -> Result<NameReview, String> {
+        let parties_with_keys: BTreeSet<Party> = self.keys.values().copied().collect();
+        let book = self.build_book(previous, &parties_with_keys)?;
+        let (bindings, changes) = self.update_bindings(previous, &book, &parties_with_keys);
+        if bindings.lost_parties.is_empty() && !previous.lost_parties.is_empty() {
             // No lost parties remain, so review again to bind the key names that were withheld.
-            return self.review(&memory).map(|again| NameReview { changes, ..again });
+            return self.review(&bindings).map(|second_review| NameReview { changes, ..second_review });
         }
-        let troubles = self.troubles(&memory, &book, &held);
-        Ok(NameReview { book, memory, changes, troubles })
+        let open_issues = self.open_issues(&bindings, &book, &parties_with_keys);
+        Ok(NameReview { book, bindings, changes, open_issues })
     }
 
-    fn book(&self, memory: &NameBindings, held: &BTreeSet<Party>) -> Result<AddressBook, String> {
+    fn build_book(&self, bindings: &NameBindings, parties_with_keys: &BTreeSet<Party>) -> Result<AddressBook, String> {
         let mut trusted = AddressBook::default();
         for (name, party) in self.keys {
-            if memory.of(name).map_or(memory.lost.is_empty(), |known| known.party == *party) {
+            if bindings.get(name).map_or(bindings.lost_parties.is_empty(), |binding| binding.party == *party) {
                 trusted.name_party(name, *party).map_err(|fault| format!("invalid key name: {fault}"))?;
             }
         }
         let with_missing = |mut book: AddressBook| {
-            for known in memory.own().filter(|known| !held.contains(&known.party)) {
+            for binding in bindings.own_bindings().filter(|binding| !parties_with_keys.contains(&binding.party)) {
                 // An entry in the address book file takes precedence.
-                drop(book.name_party(&known.name, known.party));
+                drop(book.name_party(&binding.name, binding.party));
             }
             book
         };
         // an asset in the file may name an issuer whose key is missing
-        let read = (self.read)(trusted.clone()).or_else(|fault| (self.read)(with_missing(trusted)).or(Err(fault)));
-        read.map(with_missing).map_err(|fault| match (self.read)(AddressBook::default()) {
+        let read =
+            (self.read_book)(trusted.clone()).or_else(|fault| (self.read_book)(with_missing(trusted)).or(Err(fault)));
+        read.map(with_missing).map_err(|fault| match (self.read_book)(AddressBook::default()) {
             Ok(_) => format!(
                 "{fault}, according to the key file with that name. Install the correct key, or correct or delete \
                  the entry"
@@ -98,64 +99,75 @@ impl NameSources<'_> {
         })
     }
 
-    fn remember(
+    fn update_bindings(
         &self,
-        before: &NameBindings,
+        previous: &NameBindings,
         book: &AddressBook,
-        held: &BTreeSet<Party>,
+        parties_with_keys: &BTreeSet<Party>,
     ) -> (NameBindings, Vec<NameWarning>) {
-        let (mut memory, mut changes) = (before.clone(), Vec::new());
+        let (mut bindings, mut changes) = (previous.clone(), Vec::new());
         let with_key: BTreeSet<(&str, Party)> =
             self.keys.iter().filter_map(|(name, party)| book.entry(name).filter(|entry| entry.1 == *party)).collect();
-        for known in before.own().filter(|known| held.contains(&known.party)) {
-            if book.entry(&known.name).is_none_or(|entry| !with_key.contains(&entry)) {
-                let now = self.keys.iter().find(|(_, party)| **party == known.party).map_or("", |(name, _)| name);
-                changes.push(about(&known.name, format!("its key is now called {}", quoted_text(now))));
-                memory.remember(NameBinding { is_own: false, ..known.clone() });
+        for binding in previous.own_bindings().filter(|binding| parties_with_keys.contains(&binding.party)) {
+            if book.entry(&binding.name).is_none_or(|entry| !with_key.contains(&entry)) {
+                let new_name =
+                    self.keys.iter().find(|(_, party)| **party == binding.party).map_or("", |(name, _)| name);
+                changes.push(name_warning(&binding.name, format!("its key is now called {}", quoted_text(new_name))));
+                bindings.insert(NameBinding { is_own: false, ..binding.clone() });
             }
         }
         for (name, party) in book.parties() {
-            let known = before.of(name);
-            if let Some(old) = known.map(|known| known.party).filter(|old| *old != party) {
-                changes.push(about(name, moved("party", old, party)));
+            let binding = previous.get(name);
+            if let Some(old) = binding.map(|binding| binding.party).filter(|old| *old != party) {
+                changes.push(name_warning(name, rebinding_message("party", old, party)));
             }
-            let was_own =
-                known.is_some_and(|known| known.is_own && known.party == party) || before.lost.contains(&party);
-            let is_missing = was_own && !held.contains(&party) && !self.elsewhere.contains(&party);
+            let was_own = binding.is_some_and(|binding| binding.is_own && binding.party == party)
+                || previous.lost_parties.contains(&party);
+            let is_missing = was_own && !parties_with_keys.contains(&party) && !self.external_parties.contains(&party);
             let is_own = is_missing || with_key.contains(&(name, party));
-            memory.remember(NameBinding { name: name.to_owned(), party, is_own });
+            bindings.insert(NameBinding { name: name.to_owned(), party, is_own });
         }
         for asset in book.assets() {
-            if let Some(old) = memory.issuers.insert(asset.symbol, asset.issuer).filter(|old| *old != asset.issuer) {
-                let text = format!("{}: {}", asset.symbol, moved("issuer", old, asset.issuer));
+            if let Some(old) = bindings.issuers.insert(asset.symbol, asset.issuer).filter(|old| *old != asset.issuer) {
+                let text = format!("{}: {}", asset.symbol, rebinding_message("issuer", old, asset.issuer));
                 changes.push(NameWarning { subject: WarningSubject::Symbol(asset.symbol), text });
             }
         }
-        memory
-            .lost
-            .retain(|lost| !held.contains(lost) && !self.elsewhere.contains(lost) && book.name_of(lost).is_none());
-        (memory, changes)
+        bindings.lost_parties.retain(|lost| {
+            !parties_with_keys.contains(lost) && !self.external_parties.contains(lost) && book.name_of(lost).is_none()
+        });
+        (bindings, changes)
     }
 
-    fn troubles(&self, memory: &NameBindings, book: &AddressBook, held: &BTreeSet<Party>) -> Vec<NameWarning> {
-        let mut troubles = Vec::new();
+    fn open_issues(
+        &self,
+        bindings: &NameBindings,
+        book: &AddressBook,
+        parties_with_keys: &BTreeSet<Party>,
+    ) -> Vec<NameWarning> {
+        let mut open_issues = Vec::new();
         for (name, party) in self.keys.iter().filter(|(name, party)| book.party(name) != Ok(**party)) {
-            let meant = memory.of(name).map_or_else(
+            let previous_meaning = bindings.get(name).map_or_else(
                 || "may have referred to a party whose key is missing".to_owned(),
-                |known| format!("previously referred to {}", known.party.address()),
+                |binding| format!("previously referred to {}", binding.party.address()),
             );
-            let why = format!("its key belongs to {}, but the name {meant}", party.address());
-            troubles
-                .push(about(name, format!("{why}. Restore the correct key and restart the desk. {REBINDING_ADVICE}")));
+            let reason = format!("its key belongs to {}, but the name {previous_meaning}", party.address());
+            open_issues.push(name_warning(
+                name,
+                format!("{reason}. Restore the correct key and restart the desk. {REBINDING_ADVICE}"),
+            ));
         }
         let is_replaced = |name: &str| self.keys.keys().any(|key| AddressBook::is_same_name(key, name));
-        for known in memory.own().filter(|known| !held.contains(&known.party) && !is_replaced(&known.name)) {
-            let why = format!("its key is missing, so the desk cannot act for {}", known.party.address());
+        for binding in bindings
+            .own_bindings()
+            .filter(|binding| !parties_with_keys.contains(&binding.party) && !is_replaced(&binding.name))
+        {
+            let reason = format!("its key is missing, so the desk cannot act for {}", binding.party.address());
             let advice = "Restore the key or correct --keys, then restart the desk. If the party now signs \
                 externally, add it with `follow`. If it is retired, stop the desk and delete its line in names.txt";
-            troubles.push(about(&known.name, format!("{why}. {advice}. {REBINDING_ADVICE}")));
+            open_issues.push(name_warning(&binding.name, format!("{reason}. {advice}. {REBINDING_ADVICE}")));
         }
-        troubles.extend(memory.lost.iter().map(|lost| NameWarning {
+        open_issues.extend(bindings.lost_parties.iter().map(|lost| NameWarning {
             subject: WarningSubject::Party(*lost),
             text: format!(
                 "the key of {} is missing, and the desk does not know its name. Restore the key or correct --keys, \
@@ -163,15 +175,15 @@ impl NameSources<'_> {
                 lost.address()
             ),
         }));
-        troubles
+        open_issues
     }
 }
 
-fn about(name: &str, text: String) -> NameWarning {
+fn name_warning(name: &str, text: String) -> NameWarning {
     NameWarning { subject: WarningSubject::Name(name.to_owned()), text: format!("{}: {text}", quoted_text(name)) }
 }
 
-fn moved(what: &str, old: Party, new: Party) -> String {
+fn rebinding_message(role: &str, old: Party, new: Party) -> String {
     let (old, new) = (old.address(), new.address());
-    format!("the address book has changed its {what} from {old} to {new}. If this was unintended, revert the change")
+    format!("the address book has changed its {role} from {old} to {new}. If this was unintended, revert the change")
 }

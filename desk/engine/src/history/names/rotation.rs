@@ -14,7 +14,7 @@ use futures::future::join_all;
 use ledger::Party;
 use ledger::policy::Policy;
 use proto::Problem;
-use proto::privacy::party_is_blocked;
+use proto::privacy::blocked_party_problem;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -32,7 +32,7 @@ const HSM_RETRY_SUFFIX: &str = ". The desk resumes when the token works again";
 impl Names {
     /// Reloads the party files, and blocks or unblocks parties. Returns the policies of all followed parties. Call it regularly.
     pub async fn refresh_keys(&self) -> Result<Arc<[PolicyStatus]>, Problem> {
-        self.policies.answer(Box::pin(self.compare_with_ledger())).await
+        self.policies.fetch(Box::pin(self.compare_with_ledger())).await
     }
 
     /// Resumes following the parties that a restore hold no longer blocks. Call this regularly. It is separate from
@@ -49,7 +49,7 @@ impl Names {
         let parties: Vec<Party> = self.followed.borrow().iter().copied().collect();
         let mut is_confirmation = false;
         loop {
-            let names = self.this.upgrade();
+            let names = self.weak_self.upgrade();
             let reload = self.disk.run(move || names.iter().for_each(|names| names.reload_party_files()));
             drop(timeout(KEY_SERVICE_TIMEOUT, reload).await);
             let statuses: Arc<[PolicyStatus]> = self.client.policies(&parties, Consistency::Linearizable).await?.into();
@@ -57,17 +57,18 @@ impl Names {
             for status in &*statuses {
                 if let Some(keys) = self.keys_of(&status.party) {
                     let is_rolled_back = self.is_rolled_back(&keys, status).await?;
-                    found.push((status, self.assess(&keys, status, is_rolled_back).await, keys));
+                    found.push((status, self.assess_keys(&keys, status, is_rolled_back).await, keys));
                 }
             }
             // a whole rotation may have happened between reading the files and reading the ledger
-            let blocks =
-                found.iter().any(|(_, (obstacle, _), keys)| obstacle.is_some() && keys.state().obstacle.is_none());
-            if blocks && !std::mem::replace(&mut is_confirmation, true) {
+            let blocks_new_party = found.iter().any(|(_, (blocked_reason, _), keys)| {
+                blocked_reason.is_some() && keys.state().blocked_reason.is_none()
+            });
+            if blocks_new_party && !std::mem::replace(&mut is_confirmation, true) {
                 continue;
             }
-            for (status, (obstacle, can_read), keys) in found {
-                self.set_obstacle(status, &keys, obstacle, can_read);
+            for (status, (blocked_reason, can_read), keys) in found {
+                self.set_blocked_reason(status, &keys, blocked_reason, can_read);
             }
             return Ok(statuses);
         }
@@ -106,8 +107,8 @@ impl Names {
         let last = keys.state().file.as_ref().and_then(|file| Some(file.changes.last()?.change.hash()));
         let Some(last) = last else { return Ok(false) };
         let compared = (last, status.revision());
-        let known = keys.state().rollback_check.filter(|(earlier, _)| *earlier == compared);
-        if let Some((_, is_lost)) = known {
+        let cached = keys.state().rollback_check.filter(|(earlier, _)| *earlier == compared);
+        if let Some((_, is_lost)) = cached {
             return Ok(is_lost);
         }
         let committed = self.client.policy_changes(&status.party).await?;
@@ -117,9 +118,14 @@ impl Names {
     }
 
     /// Returns why the desk cannot act for a party, and whether it holds a key that may read.
-    async fn assess(&self, keys: &PartyKeys, status: &PolicyStatus, is_rolled_back: bool) -> (Option<String>, bool) {
+    async fn assess_keys(
+        &self,
+        keys: &PartyKeys,
+        status: &PolicyStatus,
+        is_rolled_back: bool,
+    ) -> (Option<String>, bool) {
         let file = keys.state().file.as_ref().map(|file| file.ledger);
-        let block = self.client.is_known_blocked(&status.party).then(|| party_is_blocked(&status.party).message);
+        let block = self.client.is_known_blocked(&status.party).then(|| blocked_party_problem(&status.party).message);
         if file.is_none() && status.id().is_none() {
             return (block, true);
         }
@@ -130,9 +136,9 @@ impl Names {
             .key_signers()
             .into_iter()
             .filter(|key| policy.may_read(&key.public_key()) && key.known_fault().is_none());
-        let held: BTreeSet<_> = usable.map(|key| key.public_key()).collect();
-        let (count, threshold) = (policy.spend.keys.intersection(&held).count(), policy.spend.threshold);
-        let obstacle = if file.flatten().is_some_and(|ledger| ledger != status.head.cluster) {
+        let usable_keys: BTreeSet<_> = usable.map(|key| key.public_key()).collect();
+        let (count, threshold) = (policy.spend.keys.intersection(&usable_keys).count(), policy.spend.threshold);
+        let blocked_reason = if file.flatten().is_some_and(|ledger| ledger != status.head.cluster) {
             Some("its party file is for a different ledger. Install the party file for this ledger".to_owned())
         } else if is_rolled_back {
             Some(
@@ -145,7 +151,7 @@ impl Names {
         } else if block.is_some() {
             block
         } else if count < usize::from(threshold)
-            && let Some(fault) = keys.token_faults(&self.client).pop_first()
+            && let Some(fault) = keys.hsm_faults(&self.client).pop_first()
         {
             Some(format!("{fault}{HSM_RETRY_SUFFIX}"))
         } else if count < usize::from(threshold) {
@@ -159,10 +165,16 @@ impl Names {
                 Err(_elapsed) => Some("its key service is not responding. Check the key service".to_owned()),
             }
         };
-        (obstacle, held.iter().any(|key| policy.may_read(key)))
+        (blocked_reason, usable_keys.iter().any(|key| policy.may_read(key)))
     }
 
-    fn set_obstacle(&self, status: &PolicyStatus, keys: &Arc<PartyKeys>, obstacle: Option<String>, can_read: bool) {
+    fn set_blocked_reason(
+        &self,
+        status: &PolicyStatus,
+        keys: &Arc<PartyKeys>,
+        blocked_reason: Option<String>,
+        can_read: bool,
+    ) {
         let (party, is_revoked) = (&status.party, !can_read && self.client.is_known_private());
         let is_lost = is_revoked || self.client.is_known_blocked(party);
         if is_revoked {
@@ -178,16 +190,16 @@ impl Names {
         if has_access_changed {
             state.access = if is_lost { ReadAccess::Lost } else { ReadAccess::Regained };
         }
-        let before = std::mem::replace(&mut state.obstacle, obstacle.clone());
+        let previous_reason = std::mem::replace(&mut state.blocked_reason, blocked_reason.clone());
         drop(state);
         if has_access_changed && !is_lost {
             self.client.read_for(keys.clone());
         }
         self.followed.send_if_modified(|_| has_access_changed);
-        if before != obstacle {
+        if previous_reason != blocked_reason {
             let name = self.book().party_text(party);
-            match obstacle {
-                Some(why) => tracing::warn!("the desk cannot act for {name}: {why}"),
+            match blocked_reason {
+                Some(reason) => tracing::warn!("the desk cannot act for {name}: {reason}"),
                 None => tracing::info!("the desk can act for {name} again"),
             }
             self.key_changes.send_modify(|count| *count += 1);
@@ -195,7 +207,7 @@ impl Names {
     }
 
     /// Records that the journal continues without one of the desk's parties. The client may notice a revocation before a refresh does.
-    pub(crate) fn note_unfollowed(&self, party: &Party) {
+    pub(crate) fn mark_unfollowed(&self, party: &Party) {
         let is_refused = self.client.known_policy(party).is_some() || self.client.is_known_blocked(party);
         if let Some(keys) = self.keys_of(party).filter(|_| is_refused) {
             keys.state().access = ReadAccess::Lost;
@@ -203,7 +215,7 @@ impl Names {
     }
 
     /// Records that the journal has caught up with the events of these parties.
-    pub(crate) fn note_followed(&self, parties: &BTreeSet<Party>) {
+    pub(crate) fn mark_followed(&self, parties: &BTreeSet<Party>) {
         for keys in parties.iter().filter_map(|party| self.keys_of(party)) {
             let mut state = keys.state();
             if state.access == ReadAccess::Regained {
@@ -214,43 +226,43 @@ impl Names {
     }
 
     /// Whether the journal may be missing events of one of the desk's parties, because its key was revoked or blocked.
-    pub(crate) fn has_lapsed(&self, party: &Party) -> bool {
+    pub(crate) fn has_read_access_lapsed(&self, party: &Party) -> bool {
         self.keys_of(party).is_some_and(|keys| keys.state().access != ReadAccess::Current)
     }
 
     /// Returns the reason why the desk currently cannot act for one of its own parties, with the remedy.
-    pub fn why_blocked(&self, party: &Party) -> Option<String> {
+    pub fn blocked_reason(&self, party: &Party) -> Option<String> {
         let keys = self.keys_of(party)?;
         let state = keys.state();
         let lapse =
             (state.access != ReadAccess::Current).then_some("the desk is catching up with its events. Try again");
-        let why = state.obstacle.as_deref().or(lapse)?;
-        Some(format!("the desk cannot act for {}: {why}", self.book().party_text(party)))
+        let reason = state.blocked_reason.as_deref().or(lapse)?;
+        Some(format!("the desk cannot act for {}: {reason}", self.book().party_text(party)))
     }
 
     /// Returns the reasons why keys in an HSM currently cannot sign. Each message names the HSM token.
-    pub fn token_faults(&self) -> BTreeSet<String> {
+    pub fn hsm_faults(&self) -> BTreeSet<String> {
         let parties: Vec<_> = self.signers.borrow().values().cloned().collect();
-        parties.iter().flat_map(|keys| keys.token_faults(&self.client)).collect()
+        parties.iter().flat_map(|keys| keys.hsm_faults(&self.client)).collect()
     }
 
     pub(crate) fn expect_unblocked(&self, party: &Party) -> Result<(), EngineError> {
-        match self.why_blocked(party) {
+        match self.blocked_reason(party) {
             None => Ok(()),
-            Some(why) if why.ends_with(HSM_RETRY_SUFFIX) => {
-                Err(Problem::new(proto::ProblemKind::Unreachable, why).into())
+            Some(reason) if reason.ends_with(HSM_RETRY_SUFFIX) => {
+                Err(Problem::new(proto::ProblemKind::Unreachable, reason).into())
             }
-            Some(why) => Err(EngineError::NoKey(why)),
+            Some(reason) => Err(EngineError::NoKey(reason)),
         }
     }
 
     pub(crate) fn is_any_blocked(&self, parties: &[Party]) -> bool {
-        parties.iter().any(|party| self.why_blocked(party).is_some())
+        parties.iter().any(|party| self.blocked_reason(party).is_some())
     }
 
     /// Whether the party is the desk's own, and is not blocked.
     pub(crate) fn can_act_for(&self, party: &Party) -> bool {
-        self.is_own(party) && self.why_blocked(party).is_none()
+        self.is_own(party) && self.blocked_reason(party).is_none()
     }
 
     /// Subscribes to a counter that increases whenever a party is blocked or unblocked.

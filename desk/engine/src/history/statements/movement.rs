@@ -76,7 +76,7 @@ impl Movement {
         Self { kind, asset, change, counterparty: None, reference: None, counterparty_reference: None, event: None }
     }
 
-    fn explained_by(self, event: &SettlementRecord, party: &Party, leg: usize) -> Self {
+    fn with_event(self, event: &SettlementRecord, party: &Party, leg: usize) -> Self {
         let other = event.legs.get(leg).map(|leg| if leg.payer == *party { leg.receiver } else { leg.payer });
         let counterparty = other.filter(|other| other != party);
         Self {
@@ -126,13 +126,13 @@ struct TransactionEffect {
 #[derive(Debug, Default)]
 pub(super) struct BatchEffects {
     transactions: BTreeMap<Sequence, TransactionEffect>,
-    outputs: usize,
+    output_count: usize,
 }
 
 impl BatchEffects {
     /// The number of outputs that were created or consumed.
-    pub(super) const fn outputs(&self) -> usize {
-        self.outputs
+    pub(super) const fn output_count(&self) -> usize {
+        self.output_count
     }
 
     /// Adds the next update. Earlier updates must have covered all outputs of these parties that were created before
@@ -149,23 +149,23 @@ impl BatchEffects {
             let transaction = self.transaction(output.place.sequence, time, batch);
             transaction.id = Some(output.origin.transaction);
             transaction.parties.entry(output.contract.holder()).or_default().0.add(&output.contract, true);
-            self.outputs += 1;
+            self.output_count += 1;
         }
         for consumed in consumed {
             let (contract, transaction) = (&consumed.output.contract, self.transaction(consumed.spender, time, batch));
             transaction.parties.entry(contract.holder()).or_default().0.add(contract, false);
-            self.outputs += 1;
+            self.output_count += 1;
         }
     }
 
     /// Adds an event, also for a party whose legs offset each other, so that it has no output in the transaction.
     pub(super) fn add_event(&mut self, event: &SettlementRecord, parties: &BTreeSet<Party>) {
         // a payment without a reference is a `transfer`, whether or not the node has reported it
-        let is_stated = event.terms.is_some() || !event.references.is_empty();
+        let has_terms_or_reference = event.terms.is_some() || !event.references.is_empty();
         for party in event
             .parties()
             .intersection(parties)
-            .filter(|_| is_stated && !event.is_from_state() && !is_marker(&event.legs))
+            .filter(|_| has_terms_or_reference && !event.is_from_state() && !is_marker(&event.legs))
         {
             let transaction = self.transaction(event.sequence(), event.time, event.batch);
             transaction.id = Some(event.transaction);
@@ -174,12 +174,12 @@ impl BatchEffects {
     }
 
     /// Returns the batches with transactions whose ids are unknown because they only consumed outputs.
-    pub(super) fn unnamed_batches(&self) -> BTreeSet<u64> {
+    pub(super) fn batches_missing_ids(&self) -> BTreeSet<u64> {
         self.transactions.values().filter(|effect| effect.id.is_none()).map(|effect| effect.batch).collect()
     }
 
     /// Fills in transaction ids from an update that includes records.
-    pub(super) fn name_transactions(&mut self, update: &Update) {
+    pub(super) fn fill_transaction_ids(&mut self, update: &Update) {
         for record in &update.records {
             self.transactions.entry(record.sequence).and_modify(|effect| effect.id = Some(record.transaction));
         }
@@ -233,7 +233,7 @@ fn movements_of(
         };
         let movement = Movement::without_event(kind, asset, change);
         match leg {
-            Some((event, leg)) => movement.explained_by(&events[event], party, leg),
+            Some((event, leg)) => movement.with_event(&events[event], party, leg),
             None => movement,
         }
     };

@@ -12,7 +12,7 @@ use std::time::Duration;
 use client::{Client, Consistency, Update, Watch};
 use futures::StreamExt;
 use futures::stream::BoxStream;
-use ledger::books::{AssetBalance, AssetBalances, add_to};
+use ledger::books::{AssetBalance, AssetBalances, add_to_balance};
 use ledger::{Head, Party};
 use proto::{Problem, ProblemKind};
 use tokio::sync::watch;
@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::movement::BatchEffects;
 use super::store::{Checkpoint, HistoryCut, MovementStore, RecordingMode, RecordingProgress};
-use crate::history::follower::{Follower, kept_beginning};
+use crate::history::follower::{Follower, retained_history_start};
 use crate::history::holdings::Holdings;
 use crate::history::journal::{HistoryPoint, Journal};
 use crate::history::names::Names;
@@ -75,17 +75,17 @@ pub(super) struct Recorder {
     pub(super) store: MovementStore,
     pub(super) recorded: watch::Sender<RecordedMovements>,
     /// The batch that a caller most recently started waiting for.
-    awaited: watch::Sender<u64>,
+    awaited_batch: watch::Sender<u64>,
     /// The number of consecutive stream timeouts, for the up-to-date parties and for the parties that are behind.
-    silences: [AtomicU32; 2],
+    consecutive_timeouts: [AtomicU32; 2],
 }
 
 /// The progress of reading one update stream.
 struct StreamProgress {
-    pace: RecordingMode,
+    mode: RecordingMode,
     parties: Arc<BTreeSet<Party>>,
     /// The tag of the cluster's incarnation.
-    life: u64,
+    incarnation: u64,
     /// The point up to which the store is committed. `next` is the point that the stream has reached.
     stored: HistoryPoint,
     next: HistoryPoint,
@@ -95,11 +95,11 @@ struct StreamProgress {
 }
 
 impl StreamProgress {
-    fn new(pace: RecordingMode, parties: BTreeSet<Party>, life: u64, next: HistoryPoint) -> Self {
+    fn new(mode: RecordingMode, parties: BTreeSet<Party>, incarnation: u64, next: HistoryPoint) -> Self {
         Self {
-            pace,
+            mode,
             parties: Arc::new(parties),
-            life,
+            incarnation,
             stored: next,
             next,
             head: None,
@@ -107,7 +107,7 @@ impl StreamProgress {
         }
     }
 
-    fn take(&mut self, update: &Update) -> Result<(), Problem> {
+    fn apply(&mut self, update: &Update) -> Result<(), Problem> {
         if update.head.batch < self.next.batch || update.head.size < self.next.sequence {
             return Err(Problem::new(ProblemKind::DoubtfulAnswer, "an update is older than the one before it"));
         }
@@ -134,19 +134,19 @@ impl Recorder {
             holdings: Arc::clone(holdings),
             store,
             recorded: watch::Sender::default(),
-            awaited: watch::Sender::new(0),
-            silences: Default::default(),
+            awaited_batch: watch::Sender::new(0),
+            consecutive_timeouts: Default::default(),
         }
     }
 
     /// Requests that `batch` be committed as soon as it is read, and waits for the commit. With a party, also waits
     /// until the party's balances are known.
     pub(super) async fn until_recorded(&self, batch: u64, party: Option<&Party>) {
-        self.awaited.send_replace(batch);
-        let has = |recorded: &RecordedMovements| {
+        self.awaited_batch.send_replace(batch);
+        let is_recorded = |recorded: &RecordedMovements| {
             recorded.batch >= batch && party.is_none_or(|party| recorded.parties.contains(party))
         };
-        drop(self.recorded.subscribe().wait_for(has).await);
+        drop(self.recorded.subscribe().wait_for(is_recorded).await);
     }
 
     /// Captures the starting point for recording, retrying until a node responds.
@@ -160,9 +160,9 @@ impl Recorder {
         }
     }
 
-    pub(super) async fn record_for_ever(&self, start: RecordingStart) -> ! {
+    pub(super) async fn run(&self, start: RecordingStart) -> ! {
         loop {
-            let problem = Box::pin(self.round(&start)).await.err();
+            let problem = Box::pin(self.run_round(&start)).await.err();
             self.recorded.send_replace(RecordedMovements { problem: problem.clone(), ..RecordedMovements::default() });
             if let Some(problem) = problem {
                 tracing::debug!(%problem, "movements cannot be recorded at the moment");
@@ -172,44 +172,47 @@ impl Recorder {
     }
 
     /// Runs one round of recording. Returns `Ok` if the next round should start immediately.
-    async fn round(&self, start: &RecordingStart) -> Result<(), Problem> {
-        let (head, life) = (start.head, self.journal.life().await?.map(|life| life.tag()).unwrap_or_default());
-        self.store.run(move |tables| tables.begin(&(head, life))).await?;
-        self.forget_undone(life).await?;
-        let mut watched = self.follower.watch_recorded();
-        let wanted = watched.borrow_and_update().clone();
+    async fn run_round(&self, start: &RecordingStart) -> Result<(), Problem> {
+        let (head, incarnation) = (
+            start.head,
+            self.journal.incarnation().await?.map(|incarnation| incarnation.tag()).unwrap_or_default(),
+        );
+        self.store.run(move |tables| tables.initialise(&(head, incarnation))).await?;
+        self.discard_rolled_back(incarnation).await?;
+        let mut watched = self.follower.watch_recorded_parties();
+        let followed_parties = watched.borrow_and_update().clone();
         let is_new = |party: &Party| self.names.is_own(party) && !start.parties.contains(party);
-        let pastless: BTreeSet<Party> = wanted.iter().copied().filter(is_new).collect();
+        let new_parties: BTreeSet<Party> = followed_parties.iter().copied().filter(is_new).collect();
         let enrol = || {
-            let (wanted, pastless) = (wanted.clone(), pastless.clone());
-            self.store.run(move |tables| tables.enrol(&wanted, &pastless))
+            let (followed_parties, new_parties) = (followed_parties.clone(), new_parties.clone());
+            self.store.run(move |tables| tables.set_recorded_parties(&followed_parties, &new_parties))
         };
-        let RecordingProgress { next, in_step, behind, unsummed } = enrol().await?;
+        let RecordingProgress { next, up_to_date, behind, with_unresolved_gap } = enrol().await?;
         self.recorded.send_modify(|recorded| {
-            (recorded.batch, recorded.parties) = (next.batch - 1, &in_step - &unsummed);
+            (recorded.batch, recorded.parties) = (next.batch - 1, &up_to_date - &with_unresolved_gap);
         });
-        let beside = async {
-            for party in unsummed {
-                self.sum_gap(party).await?;
+        let backfill = async {
+            for party in with_unresolved_gap {
+                self.compute_gap_change(party).await?;
             }
             let Some((from, parties)) = behind else { return std::future::pending().await };
-            self.catch_up(StreamProgress::new(RecordingMode::Backfill, parties.clone(), life, from), next)
+            self.catch_up(StreamProgress::new(RecordingMode::Backfill, parties.clone(), incarnation, from), next)
                 .await
                 .map(|()| parties)
         };
-        let changed = async { drop(watched.wait_for(|parties| *parties != wanted).await) };
+        let changed = async { drop(watched.wait_for(|parties| *parties != followed_parties).await) };
         let caught_up = tokio::select! {
             // Poll `changed` first. The follower publishes a new party before it passes any batch of that party, so
             // nothing is committed without the party.
             biased;
             () = changed => return Ok(()),
-            ended = Box::pin(self.follow(StreamProgress::new(RecordingMode::UpToDate, in_step, life, next))) => return ended,
-            caught_up = Box::pin(beside) => caught_up?,
+            ended = Box::pin(self.follow(StreamProgress::new(RecordingMode::UpToDate, up_to_date, incarnation, next))) => return ended,
+            caught_up = Box::pin(backfill) => caught_up?,
         };
         // The up-to-date parties wait while the backfilled parties read the batches that arrived in the meantime.
         match enrol().await? {
             RecordingProgress { next, behind: Some((from, parties)), .. } if !parties.is_disjoint(&caught_up) => {
-                self.catch_up(StreamProgress::new(RecordingMode::Backfill, parties, life, from), next).await
+                self.catch_up(StreamProgress::new(RecordingMode::Backfill, parties, incarnation, from), next).await
             }
             RecordingProgress { .. } => Ok(()),
         }
@@ -217,12 +220,14 @@ impl Recorder {
 
     /// Discards recorded movements that the ledger is not known to have. This is needed because a restore that rolled
     /// back no event does not stop the journal.
-    async fn forget_undone(&self, life: u64) -> Result<(), Problem> {
+    async fn discard_rolled_back(&self, incarnation: u64) -> Result<(), Problem> {
         let (newest, mut before) = (self.client.position(Consistency::Linearizable).await?, u64::MAX);
-        let kept = loop {
+        let valid_until = loop {
             match self.store.run(move |tables| tables.checkpoint_before(before)).await? {
                 None => break HistoryPoint::BEGINNING,
-                Some(checkpoint @ (head, _)) if self.ledger_has(checkpoint, life, &newest).await? => {
+                Some(checkpoint @ (head, _))
+                    if self.ledger_has_checkpoint(checkpoint, incarnation, &newest).await? =>
+                {
                     break HistoryPoint::after_head(&head);
                 }
                 Some((head, _)) => before = head.batch,
@@ -231,71 +236,80 @@ impl Recorder {
         if before == u64::MAX {
             return Ok(());
         }
-        tracing::warn!(from_batch = kept.batch, "the ledger's history has changed: rereading movements");
-        self.store.run(move |tables| tables.rewind(kept)).await
+        tracing::warn!(from_batch = valid_until.batch, "the ledger's history has changed: rereading movements");
+        self.store.run(move |tables| tables.rewind(valid_until)).await
     }
 
-    async fn ledger_has(&self, (head, read_in): Checkpoint, life: u64, newest: &Head) -> Result<bool, Problem> {
-        match self.follower.has_head(head, read_in == life, newest).await? {
-            Some(has) => Ok(has),
-            None => self.journal.shares_history(read_in, HistoryPoint::after_head(&head).position()).await,
+    async fn ledger_has_checkpoint(
+        &self,
+        (head, checkpoint_incarnation): Checkpoint,
+        incarnation: u64,
+        newest: &Head,
+    ) -> Result<bool, Problem> {
+        match self.follower.has_head(head, checkpoint_incarnation == incarnation, newest).await? {
+            Some(has_head) => Ok(has_head),
+            None => {
+                self.journal.shares_history(checkpoint_incarnation, HistoryPoint::after_head(&head).position()).await
+            }
         }
     }
 
     /// Records batches as they come.
-    async fn follow(&self, mut reading: StreamProgress) -> Result<(), Problem> {
-        let Some(mut updates) = self.open(&mut reading, None).await? else { return Ok(()) };
-        let (mut awaited, mut committed_at, mut heard_at) = (self.awaited.subscribe(), Instant::now(), Instant::now());
+    async fn follow(&self, mut progress: StreamProgress) -> Result<(), Problem> {
+        let Some(mut updates) = self.open_stream(&mut progress, None).await? else { return Ok(()) };
+        let (mut awaited_batch, mut committed_at, mut last_update_at) =
+            (self.awaited_batch.subscribe(), Instant::now(), Instant::now());
         let mut is_behind = false;
         loop {
-            let (unstored, outputs) = (reading.stored.batch..reading.next.batch, reading.effects.outputs());
+            let (unstored, outputs) = (progress.stored.batch..progress.next.batch, progress.effects.output_count());
             let due = committed_at + if outputs > 0 { COMMIT_INTERVAL } else { PROGRESS_INTERVAL };
-            let is_needed = unstored.contains(&*awaited.borrow_and_update());
+            let is_needed = unstored.contains(&*awaited_batch.borrow_and_update());
             if is_needed || outputs >= COMMIT_OUTPUTS_MAX || (!unstored.is_empty() && Instant::now() >= due) {
-                self.commit(&mut reading).await?;
+                self.commit(&mut progress).await?;
                 self.recorded.send_modify(|recorded| (recorded.batch, recorded.problem) = (unstored.end - 1, None));
-                (committed_at, heard_at) = (Instant::now(), Instant::now());
+                (committed_at, last_update_at) = (Instant::now(), Instant::now());
                 continue;
             }
             tokio::select! {
                 // no branch loses anything if it is cancelled
                 biased;
                 update = updates.next() => {
-                    reading.take(&update.unwrap_or_else(|| Err(stream_ended()))?)?;
-                    self.silences(reading.pace).store(0, Ordering::Relaxed);
-                    (heard_at, is_behind) = (Instant::now(), false);
+                    progress.apply(&update.unwrap_or_else(|| Err(stream_ended()))?)?;
+                    self.consecutive_timeouts(progress.mode).store(0, Ordering::Relaxed);
+                    (last_update_at, is_behind) = (Instant::now(), false);
                 }
-                _changed = awaited.changed() => {}
+                _changed = awaited_batch.changed() => {}
                 () = sleep_until(due), if !unstored.is_empty() => {}
-                () = sleep_until(heard_at + self.patience(reading.pace)) => {
+                () = sleep_until(last_update_at + self.idle_timeout(progress.mode)) => {
                     if is_behind {
-                        return Err(self.silence(reading.pace));
+                        return Err(self.record_timeout(progress.mode));
                     }
-                    (heard_at, is_behind) = (Instant::now(), self.follower.reached() >= reading.next.batch);
+                    (last_update_at, is_behind) = (Instant::now(), self.follower.reached_batch() >= progress.next.batch);
                 }
             }
         }
     }
 
     /// Records the batches before `end`.
-    async fn catch_up(&self, mut reading: StreamProgress, end: HistoryPoint) -> Result<(), Problem> {
+    async fn catch_up(&self, mut progress: StreamProgress, end: HistoryPoint) -> Result<(), Problem> {
         let mut updates = loop {
-            match self.open(&mut reading, Some(end)).await? {
+            match self.open_stream(&mut progress, Some(end)).await? {
                 Some(updates) => break updates,
-                None if reading.next.batch >= end.batch => return Ok(()),
+                None if progress.next.batch >= end.batch => return Ok(()),
                 None => {}
             }
         };
-        while reading.next.batch < end.batch {
-            let received = timeout(self.patience(reading.pace), updates.next()).await;
-            let update = received.map_err(|_elapsed| self.silence(reading.pace))?.ok_or_else(stream_ended)??;
-            self.silences(reading.pace).store(0, Ordering::Relaxed);
+        while progress.next.batch < end.batch {
+            let received = timeout(self.idle_timeout(progress.mode), updates.next()).await;
+            let update =
+                received.map_err(|_elapsed| self.record_timeout(progress.mode))?.ok_or_else(stream_ended)??;
+            self.consecutive_timeouts(progress.mode).store(0, Ordering::Relaxed);
             match update.head.batch < end.batch {
-                true => reading.take(&update)?,
-                false => reading.next = end,
+                true => progress.apply(&update)?,
+                false => progress.next = end,
             }
-            if reading.effects.outputs() >= COMMIT_OUTPUTS_MAX || reading.next.batch >= end.batch {
-                self.commit(&mut reading).await?;
+            if progress.effects.output_count() >= COMMIT_OUTPUTS_MAX || progress.next.batch >= end.batch {
+                self.commit(&mut progress).await?;
             }
         }
         Ok(())
@@ -303,71 +317,84 @@ impl Recorder {
 
     /// Opens the update stream at the next unread batch. If that batch was pruned, records the gap instead, advances
     /// `progress` to the end of the gap, and returns `None`.
-    async fn open(&self, reading: &mut StreamProgress, end: Option<HistoryPoint>) -> Result<Option<Updates>, Problem> {
-        match self.updates(reading, reading.next.batch, false).await {
-            Err(pruned) if pruned.earliest_batch > Some(reading.next.batch) => {}
+    async fn open_stream(
+        &self,
+        progress: &mut StreamProgress,
+        end: Option<HistoryPoint>,
+    ) -> Result<Option<Updates>, Problem> {
+        match self.updates(progress, progress.next.batch, false).await {
+            Err(pruned) if pruned.earliest_batch > Some(progress.next.batch) => {}
             updates => return updates.map(Some),
         }
-        let kept = kept_beginning(&self.client).await?;
-        let (from, until) = (reading.next, end.filter(|end| end.batch < kept.batch).unwrap_or(kept));
+        let retained_from = retained_history_start(&self.client).await?;
+        let (from, until) = (progress.next, end.filter(|end| end.batch < retained_from.batch).unwrap_or(retained_from));
         if until.batch <= from.batch {
             return Err(Problem::new(ProblemKind::StaleRead, "the nodes have pruned different ranges of history"));
         }
-        let checkpoint = (self.client.position(Consistency::Linearizable).await?, reading.life);
-        let (pace, parties) = (reading.pace, Arc::clone(&reading.parties));
-        let noted = self.store.run(move |tables| {
-            let mut lacking = parties.iter().filter(|_| from.sequence < until.sequence);
-            lacking.try_for_each(|party| tables.add_gap(party, from, until))?;
+        let checkpoint = (self.client.position(Consistency::Linearizable).await?, progress.incarnation);
+        let (mode, parties) = (progress.mode, Arc::clone(&progress.parties));
+        let write = self.store.run(move |tables| {
+            let mut affected = parties.iter().filter(|_| from.sequence < until.sequence);
+            affected.try_for_each(|party| tables.add_gap(party, from, until))?;
             tables.add_checkpoint(&checkpoint, false)?;
-            tables.advance(pace, &parties, &until)
+            tables.advance(mode, &parties, &until)
         });
-        noted.await?;
-        (reading.stored, reading.next) = (until, until);
+        write.await?;
+        (progress.stored, progress.next) = (until, until);
         Ok(None)
     }
 
-    async fn updates(&self, reading: &StreamProgress, from_batch: u64, with_records: bool) -> Result<Updates, Problem> {
+    async fn updates(
+        &self,
+        progress: &StreamProgress,
+        from_batch: u64,
+        with_records: bool,
+    ) -> Result<Updates, Problem> {
         // An empty list would select all parties.
-        let nobody = reading.parties.is_empty().then(|| self.follower.nobody());
-        let parties = reading.parties.iter().copied().chain(nobody).collect();
+        let placeholder = progress.parties.is_empty().then(|| self.follower.placeholder_party());
+        let parties = progress.parties.iter().copied().chain(placeholder).collect();
         self.client.updates(&Watch { from_batch, parties, with_records }).await
     }
 
-    async fn commit(&self, reading: &mut StreamProgress) -> Result<(), Problem> {
-        let late = |_elapsed| Problem::new(ProblemKind::StaleRead, "the desk's journal is behind the ledger");
-        timeout(JOURNAL_TIMEOUT, self.follower.until_reached(reading.next.batch - 1)).await.map_err(late)?;
-        let (mut effects, mut first) = (std::mem::take(&mut reading.effects), reading.stored.position());
+    async fn commit(&self, progress: &mut StreamProgress) -> Result<(), Problem> {
+        let timeout_error = |_elapsed| Problem::new(ProblemKind::StaleRead, "the desk's journal is behind the ledger");
+        timeout(JOURNAL_TIMEOUT, self.follower.until_reached(progress.next.batch - 1)).await.map_err(timeout_error)?;
+        let (mut effects, mut first) = (std::mem::take(&mut progress.effects), progress.stored.position());
         loop {
-            let events = self.journal.events_in(first..reading.next.position(), EVENTS_PER_READ).await?;
-            events.iter().for_each(|event| effects.add_event(event, &reading.parties));
+            let events = self.journal.events_in(first..progress.next.position(), EVENTS_PER_READ).await?;
+            events.iter().for_each(|event| effects.add_event(event, &progress.parties));
             let Some(last) = events.last().filter(|_| events.len() == EVENTS_PER_READ) else { break };
             first = last.position + 1;
         }
-        match self.name_transactions(reading, &mut effects).await {
+        match self.fetch_transaction_ids(progress, &mut effects).await {
             Err(problem) if problem.kind != ProblemKind::PositionUnavailable => return Err(problem),
             Ok(()) | Err(_) => {}
         }
-        let (pace, parties, next) = (reading.pace, Arc::clone(&reading.parties), reading.next);
-        let (checkpoint, gaps) = (reading.head.take().zip(Some(reading.life)), self.journal.gaps());
+        let (mode, parties, next) = (progress.mode, Arc::clone(&progress.parties), progress.next);
+        let (checkpoint, gaps) = (progress.head.take().zip(Some(progress.incarnation)), self.journal.gaps());
         let written = self.store.run(move |tables| {
             let postings = effects.into_postings(&gaps);
             tables.add_postings(&postings)?;
             checkpoint.iter().try_for_each(|checkpoint| tables.add_checkpoint(checkpoint, postings.is_empty()))?;
-            tables.advance(pace, &parties, &next)
+            tables.advance(mode, &parties, &next)
         });
-        written.await.map(|()| reading.stored = next)
+        written.await.map(|()| progress.stored = next)
     }
 
     /// Fetches the missing transaction ids. Records are requested only where needed, because a ledger that is not
     /// private sends the records of all parties.
-    async fn name_transactions(&self, reading: &StreamProgress, effects: &mut BatchEffects) -> Result<(), Problem> {
-        let batches = effects.unnamed_batches();
+    async fn fetch_transaction_ids(
+        &self,
+        progress: &StreamProgress,
+        effects: &mut BatchEffects,
+    ) -> Result<(), Problem> {
+        let batches = effects.batches_missing_ids();
         let (Some(first), Some(last)) = (batches.first(), batches.last()) else { return Ok(()) };
-        let mut updates = self.updates(reading, *first, true).await?;
+        let mut updates = self.updates(progress, *first, true).await?;
         loop {
-            let received = timeout(self.patience(reading.pace).max(JOURNAL_TIMEOUT), updates.next()).await;
+            let received = timeout(self.idle_timeout(progress.mode).max(JOURNAL_TIMEOUT), updates.next()).await;
             let update = received.ok().flatten().ok_or_else(stream_ended)??;
-            effects.name_transactions(&update);
+            effects.fill_transaction_ids(&update);
             if update.head.batch >= *last {
                 return Ok(());
             }
@@ -375,30 +402,31 @@ impl Recorder {
     }
 
     /// Computes the net change in a party's last gap, as the difference between its holdings and its recorded balances.
-    async fn sum_gap(&self, party: Party) -> Result<(), Problem> {
-        let ((sums, head), mut held) = (self.holdings.sums_with_head(&party).await?, AssetBalances::new());
+    async fn compute_gap_change(&self, party: Party) -> Result<(), Problem> {
+        let ((sums, head), mut held) = (self.holdings.balances_with_head(&party).await?, AssetBalances::new());
         for (asset, sum) in sums {
-            add_to(&mut held, asset, AssetBalance { free: sum.free.into(), locked: sum.locked.into() });
+            add_to_balance(&mut held, asset, AssetBalance { free: sum.free.into(), locked: sum.locked.into() });
         }
         self.until_recorded(head.batch, None).await;
-        self.store.run(move |tables| tables.sum_gap(&party, HistoryCut(head.log_time, head.size), held)).await?;
+        self.store.run(move |tables| tables.resolve_gap(&party, HistoryCut(head.log_time, head.size), held)).await?;
         self.recorded.send_modify(|recorded| _ = recorded.parties.insert(party));
         Ok(())
     }
 
-    const fn silences(&self, pace: RecordingMode) -> &AtomicU32 {
-        match pace {
-            RecordingMode::UpToDate => &self.silences[0],
-            RecordingMode::Backfill => &self.silences[1],
+    const fn consecutive_timeouts(&self, mode: RecordingMode) -> &AtomicU32 {
+        match mode {
+            RecordingMode::UpToDate => &self.consecutive_timeouts[0],
+            RecordingMode::Backfill => &self.consecutive_timeouts[1],
         }
     }
 
-    fn patience(&self, pace: RecordingMode) -> Duration {
-        IDLE_TIMEOUT_MIN * (1 << self.silences(pace).load(Ordering::Relaxed).min(IDLE_TIMEOUT_DOUBLINGS_MAX))
+    fn idle_timeout(&self, mode: RecordingMode) -> Duration {
+        IDLE_TIMEOUT_MIN
+            * (1 << self.consecutive_timeouts(mode).load(Ordering::Relaxed).min(IDLE_TIMEOUT_DOUBLINGS_MAX))
     }
 
-    fn silence(&self, pace: RecordingMode) -> Problem {
-        self.silences(pace).fetch_add(1, Ordering::Relaxed);
+    fn record_timeout(&self, mode: RecordingMode) -> Problem {
+        self.consecutive_timeouts(mode).fetch_add(1, Ordering::Relaxed);
         Problem::new(ProblemKind::StaleRead, "the node is not sending updates")
     }
 }

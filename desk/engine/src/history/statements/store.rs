@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use ledger::books::{AssetBalance, AssetBalances, add_to};
+use ledger::books::{AssetBalance, AssetBalances, add_to_balance};
 use ledger::identifier::canonical_bytes;
 use ledger::{AssetType, Head, LogTime, Party, Sequence};
 use proto::{Problem, ProblemKind};
@@ -13,14 +13,17 @@ use rusqlite::{Connection, OptionalExtension, Params, Result, params};
 use super::movement::Posting;
 use crate::base::disk::DeskDisk;
 use crate::base::error::{DeskFault, disk_failed};
-use crate::base::sqlite::{Database, Schema, decoded, in_transaction, integer, is_locked, rename};
+use crate::base::sqlite::{Database, Schema, decode_first_column, in_transaction, is_locked, rename, sql_integer};
 use crate::history::journal::HistoryPoint;
 use crate::model::record::time_text;
 
 /// The movement store's file name in the data directory.
 const FILE_NAME: &str = "movements.sqlite";
-const SCHEMA: Schema =
-    Schema { name: "movements", migrations: &[TABLES], explain: |fault| format!("{fault}. {CORRUPTION_ADVICE}") };
+const SCHEMA: Schema = Schema {
+    name: "movements",
+    migrations: &[TABLES],
+    describe_error: |fault| format!("{fault}. {CORRUPTION_ADVICE}"),
+};
 /// While there are no movements, one head is retained per period of this length, so that a restore requires rereading
 /// at most an hour of history.
 const IDLE_HEAD_PERIOD_MS: u64 = 3_600_000;
@@ -60,12 +63,12 @@ impl HistoryCut {
         Self(time, Sequence::new(0))
     }
 
-    pub(super) const fn of(point: &HistoryPoint) -> Self {
+    pub(super) const fn from_point(point: &HistoryPoint) -> Self {
         Self(point.time, point.sequence)
     }
 
-    fn key(self) -> (i64, i64) {
-        (integer(self.0.unix_millis()), integer(self.1.get()))
+    fn sql_key(self) -> (i64, i64) {
+        (sql_integer(self.0.unix_millis()), sql_integer(self.1.get()))
     }
 }
 
@@ -83,8 +86,8 @@ pub struct MovementGap {
 
 impl MovementGap {
     /// Whether `time` is inside the gap, so that the balances at that time are unknown.
-    pub(super) fn hides(&self, moment: LogTime) -> bool {
-        self.from.time < moment && moment <= self.until.time
+    pub(super) fn covers(&self, time: LogTime) -> bool {
+        self.from.time < time && time <= self.until.time
     }
 }
 
@@ -93,11 +96,11 @@ impl MovementGap {
 pub(super) struct RecordingProgress {
     pub(super) next: HistoryPoint,
     /// The parties whose recording continues at `next`.
-    pub(super) in_step: BTreeSet<Party>,
+    pub(super) up_to_date: BTreeSet<Party>,
     /// The parties that are furthest behind, and the point at which their recording continues.
     pub(super) behind: Option<(HistoryPoint, BTreeSet<Party>)>,
     /// The up-to-date parties for whose last gap the net change is not known yet.
-    pub(super) unsummed: BTreeSet<Party>,
+    pub(super) with_unresolved_gap: BTreeSet<Party>,
 }
 
 /// Selects whose progress a write advances: the up-to-date parties, or the parties being backfilled.
@@ -115,8 +118,12 @@ pub(crate) struct MovementStore {
 impl MovementStore {
     /// Opens the store. With `set_aside_at`, an existing file is renamed with that timestamp, and a new store is
     /// created.
-    pub(crate) fn open(disk: &dyn DeskDisk, folder: &Path, set_aside_at: Option<LogTime>) -> Result<Self, DeskFault> {
-        let path = &folder.join(FILE_NAME);
+    pub(crate) fn open(
+        disk: &dyn DeskDisk,
+        directory: &Path,
+        set_aside_at: Option<LogTime>,
+    ) -> Result<Self, DeskFault> {
+        let path = &directory.join(FILE_NAME);
         match set_aside_at {
             // SQLite would apply the log of a deleted file to the new one
             _ if !disk.exists(path) => rename(disk, path, &path.with_extension("deleted.sqlite"))?,
@@ -134,7 +141,7 @@ impl MovementStore {
         job: impl FnOnce(&MovementTables<'_>) -> Result<T> + Send + 'static,
     ) -> Result<T, Problem> {
         let result = self.database.run(|connection| in_transaction(connection, |it| job(&MovementTables(it))));
-        result.await.map_err(|gone| disk_failed(FILE_NAME, gone))?.map_err(|fault| match is_locked(&fault) {
+        result.await.map_err(|error| disk_failed(FILE_NAME, error))?.map_err(|fault| match is_locked(&fault) {
             true => Problem::new(
                 ProblemKind::Overloaded,
                 format!("another process has locked the desk's {FILE_NAME}: release that lock"),
@@ -153,29 +160,34 @@ impl MovementTables<'_> {
     pub(super) fn balances(&self, party: &Party, cut: HistoryCut) -> Result<AssetBalances> {
         let (mut balances, mut after) = (AssetBalances::new(), Vec::new());
         let next_asset = "SELECT asset FROM sums WHERE party = ? AND asset > ? ORDER BY asset LIMIT 1";
-        while let Some(asset) = self.one::<AssetType>(next_asset, params![party.as_bytes(), after])? {
-            add_to(&mut balances, asset, self.sum(party, &asset, cut)?);
+        while let Some(asset) = self.query_one::<AssetType>(next_asset, params![party.as_bytes(), after])? {
+            add_to_balance(&mut balances, asset, self.running_total(party, &asset, cut)?);
             after = canonical_bytes(&asset);
         }
-        let passed = self.gaps(party)?.into_iter().filter(|gap| HistoryCut::of(&gap.until) <= cut);
-        passed.filter_map(|gap| gap.change).flatten().for_each(|(asset, change)| add_to(&mut balances, asset, change));
+        let earlier_gaps = self.gaps(party)?.into_iter().filter(|gap| HistoryCut::from_point(&gap.until) <= cut);
+        earlier_gaps
+            .filter_map(|gap| gap.change)
+            .flatten()
+            .for_each(|(asset, change)| add_to_balance(&mut balances, asset, change));
         Ok(balances)
     }
 
     /// Calls `visit` with each of a party's postings in the range, in log order, until `visit` returns `false`.
-    pub(super) fn postings(
+    pub(super) fn visit_postings(
         &self,
         party: &Party,
         (from, to): (HistoryCut, HistoryCut),
-        mut take: impl FnMut(Posting) -> bool,
+        mut visit: impl FnMut(Posting) -> bool,
     ) -> Result<()> {
         let mut statement = self.0.prepare_cached(
             "SELECT posting FROM postings WHERE party = ? AND (time, sequence) >= (?, ?) AND (time, sequence) < (?, ?)
              ORDER BY time, sequence",
         )?;
-        let (from, to) = (from.key(), to.key());
-        for posting in statement.query_map(params![party.as_bytes(), from.0, from.1, to.0, to.1], decoded)? {
-            if !take(posting?) {
+        let (from, to) = (from.sql_key(), to.sql_key());
+        for posting in
+            statement.query_map(params![party.as_bytes(), from.0, from.1, to.0, to.1], decode_first_column)?
+        {
+            if !visit(posting?) {
                 break;
             }
         }
@@ -185,46 +197,48 @@ impl MovementTables<'_> {
     /// Returns a party's gaps, oldest first.
     pub(super) fn gaps(&self, party: &Party) -> Result<Vec<MovementGap>> {
         let mut statement = self.0.prepare_cached("SELECT gap FROM gaps WHERE party = ? ORDER BY batch")?;
-        statement.query_map([party.as_bytes()], decoded)?.collect()
+        statement.query_map([party.as_bytes()], decode_first_column)?.collect()
     }
 
     /// Whether the store can determine a party's balances after `batch`.
-    pub(super) fn knows(&self, party: &Party, batch: u64) -> Result<bool> {
+    pub(super) fn has_balances_after(&self, party: &Party, batch: u64) -> Result<bool> {
         let query = "SELECT coalesce(behind, next) FROM parties, progress WHERE party = ?";
         let hides =
             |gap: &MovementGap| gap.from.batch <= batch && (gap.change.is_none() || batch + 1 < gap.until.batch);
-        Ok(self.one::<HistoryPoint>(query, [party.as_bytes()])?.is_some_and(|next| next.batch > batch)
+        Ok(self.query_one::<HistoryPoint>(query, [party.as_bytes()])?.is_some_and(|next| next.batch > batch)
             && !self.gaps(party)?.iter().any(hides))
     }
 
     /// The newest checkpoint before a batch.
     pub(super) fn checkpoint_before(&self, batch: u64) -> Result<Option<Checkpoint>> {
-        self.one("SELECT checkpoint FROM heads WHERE batch < ? ORDER BY batch DESC LIMIT 1", [integer(batch)])
+        self.query_one("SELECT checkpoint FROM heads WHERE batch < ? ORDER BY batch DESC LIMIT 1", [sql_integer(batch)])
     }
 
-    fn sum(&self, party: &Party, asset: &AssetType, cut: HistoryCut) -> Result<AssetBalance> {
+    fn running_total(&self, party: &Party, asset: &AssetType, cut: HistoryCut) -> Result<AssetBalance> {
         let query = "SELECT sum FROM sums WHERE party = ? AND asset = ? AND (time, sequence) < (?, ?)
                      ORDER BY time DESC, sequence DESC LIMIT 1";
-        let (time, sequence) = cut.key();
-        Ok(self.one(query, params![party.as_bytes(), canonical_bytes(asset), time, sequence])?.unwrap_or_default())
+        let (time, sequence) = cut.sql_key();
+        Ok(self
+            .query_one(query, params![party.as_bytes(), canonical_bytes(asset), time, sequence])?
+            .unwrap_or_default())
     }
 
-    fn next(&self) -> Result<Option<HistoryPoint>> {
-        self.one("SELECT next FROM progress", [])
+    fn next_point(&self) -> Result<Option<HistoryPoint>> {
+        self.query_one("SELECT next FROM progress", [])
     }
 
     /// Returns each party with the point at which its backfill continues, or `None` if the party is up to date.
     fn parties(&self) -> Result<BTreeMap<Party, Option<HistoryPoint>>> {
         let mut parties = BTreeMap::new();
-        for party in self.0.prepare_cached("SELECT party FROM parties")?.query_map([], decoded::<Party>)? {
+        for party in self.0.prepare_cached("SELECT party FROM parties")?.query_map([], decode_first_column::<Party>)? {
             let (party, query) = (party?, "SELECT behind FROM parties WHERE party = ? AND behind IS NOT NULL");
-            parties.insert(party, self.one(query, [party.as_bytes()])?);
+            parties.insert(party, self.query_one(query, [party.as_bytes()])?);
         }
         Ok(parties)
     }
 
-    fn one<T: BorshDeserialize>(&self, query: &str, values: impl Params) -> Result<Option<T>> {
-        self.0.prepare_cached(query)?.query_row(values, decoded).optional()
+    fn query_one<T: BorshDeserialize>(&self, query: &str, values: impl Params) -> Result<Option<T>> {
+        self.0.prepare_cached(query)?.query_row(values, decode_first_column).optional()
     }
 }
 
@@ -232,36 +246,40 @@ impl MovementTables<'_> {
 impl MovementTables<'_> {
     /// Initialises a new store to start after the checkpoint's head. Parties with earlier history are backfilled
     /// separately.
-    pub(super) fn begin(&self, checkpoint: &Checkpoint) -> Result<()> {
-        if self.next()?.is_some() {
+    pub(super) fn initialise(&self, checkpoint: &Checkpoint) -> Result<()> {
+        if self.next_point()?.is_some() {
             return Ok(());
         }
         self.add_checkpoint(checkpoint, false)?;
-        self.set_next(&HistoryPoint::after_head(&checkpoint.0))
+        self.set_next_point(&HistoryPoint::after_head(&checkpoint.0))
     }
 
     /// Sets the parties whose movements are recorded from now on. `new_parties` have newly generated keys, and so need
     /// no backfill.
-    pub(super) fn enrol(&self, wanted: &BTreeSet<Party>, pastless: &BTreeSet<Party>) -> Result<RecordingProgress> {
-        let (next, known) = (self.next()?.unwrap_or(HistoryPoint::BEGINNING), self.parties()?);
-        for (party, _) in known.iter().filter(|(party, behind)| behind.is_none() && !wanted.contains(party)) {
-            self.set_behind(party, Some(&next))?;
+    pub(super) fn set_recorded_parties(
+        &self,
+        followed_parties: &BTreeSet<Party>,
+        new_parties: &BTreeSet<Party>,
+    ) -> Result<RecordingProgress> {
+        let (next, known) = (self.next_point()?.unwrap_or(HistoryPoint::BEGINNING), self.parties()?);
+        for (party, _) in known.iter().filter(|(party, behind)| behind.is_none() && !followed_parties.contains(party)) {
+            self.set_backfill_point(party, Some(&next))?;
         }
-        let (mut in_step, mut unsummed, mut behind) = (BTreeSet::new(), BTreeSet::new(), BTreeMap::new());
-        for party in wanted {
-            let first = (!pastless.contains(party)).then_some(HistoryPoint::BEGINNING);
+        let (mut up_to_date, mut with_unresolved_gap, mut behind) = (BTreeSet::new(), BTreeSet::new(), BTreeMap::new());
+        for party in followed_parties {
+            let first = (!new_parties.contains(party)).then_some(HistoryPoint::BEGINNING);
             let point = known.get(party).copied().unwrap_or(first).filter(|point| point.batch < next.batch);
             if known.get(party) != Some(&point) {
-                self.set_behind(party, point.as_ref())?;
+                self.set_backfill_point(party, point.as_ref())?;
             }
             if let Some(point) = point {
                 behind.entry(point.batch).or_insert((point, BTreeSet::new())).1.insert(*party);
                 continue;
             }
-            in_step.insert(*party);
-            unsummed.extend(self.unsummed_gap(party)?.map(|_| *party));
+            up_to_date.insert(*party);
+            with_unresolved_gap.extend(self.unresolved_gap(party)?.map(|_| *party));
         }
-        Ok(RecordingProgress { next, in_step, behind: behind.into_values().next(), unsummed })
+        Ok(RecordingProgress { next, up_to_date, behind: behind.into_values().next(), with_unresolved_gap })
     }
 
     /// Appends postings, which must be in log order.
@@ -269,7 +287,7 @@ impl MovementTables<'_> {
         let mut changes = BTreeMap::<_, BTreeMap<u64, (HistoryCut, AssetBalance)>>::new();
         for (party, posting) in postings {
             let cut = HistoryCut(posting.time, posting.sequence);
-            let row = params![party.as_bytes(), cut.key().0, cut.key().1, canonical_bytes(posting)];
+            let row = params![party.as_bytes(), cut.sql_key().0, cut.sql_key().1, canonical_bytes(posting)];
             self.execute("INSERT INTO postings VALUES (?, ?, ?, ?)", row)?;
             for movement in &posting.movements {
                 let batches = changes.entry((party, movement.asset)).or_default();
@@ -279,10 +297,10 @@ impl MovementTables<'_> {
             }
         }
         for ((party, asset), batches) in changes {
-            let mut sum = self.sum(party, &asset, HistoryCut::at(LogTime::from_unix_millis(u64::MAX)))?;
+            let mut sum = self.running_total(party, &asset, HistoryCut::at(LogTime::from_unix_millis(u64::MAX)))?;
             for (cut, change) in batches.into_values() {
                 sum += change;
-                let (time, sequence) = cut.key();
+                let (time, sequence) = cut.sql_key();
                 let row = params![party.as_bytes(), canonical_bytes(&asset), time, sequence, canonical_bytes(&sum)];
                 self.execute("INSERT INTO sums VALUES (?, ?, ?, ?, ?)", row)?;
             }
@@ -290,17 +308,19 @@ impl MovementTables<'_> {
         Ok(())
     }
 
-    pub(super) fn advance(&self, pace: RecordingMode, parties: &BTreeSet<Party>, next: &HistoryPoint) -> Result<()> {
-        match pace {
-            RecordingMode::UpToDate => self.set_next(next),
-            RecordingMode::Backfill => parties.iter().try_for_each(|party| self.set_behind(party, Some(next))),
+    pub(super) fn advance(&self, mode: RecordingMode, parties: &BTreeSet<Party>, next: &HistoryPoint) -> Result<()> {
+        match mode {
+            RecordingMode::UpToDate => self.set_next_point(next),
+            RecordingMode::Backfill => parties.iter().try_for_each(|party| self.set_backfill_point(party, Some(next))),
         }
     }
 
     pub(super) fn add_checkpoint(&self, checkpoint: &Checkpoint, is_idle: bool) -> Result<()> {
         let (head, _) = checkpoint;
-        let (batch, period) =
-            (integer(head.batch), is_idle.then(|| integer(head.log_time.unix_millis() / IDLE_HEAD_PERIOD_MS)));
+        let (batch, period) = (
+            sql_integer(head.batch),
+            is_idle.then(|| sql_integer(head.log_time.unix_millis() / IDLE_HEAD_PERIOD_MS)),
+        );
         let thinning =
             "DELETE FROM heads WHERE batch = (SELECT max(batch) FROM heads WHERE batch < ?) AND idle_period = ?";
         self.execute(thinning, params![batch, period])?;
@@ -311,53 +331,58 @@ impl MovementTables<'_> {
     /// Records a gap. It is merged with a previous gap whose net change is still unknown, because only their combined
     /// change can be computed.
     pub(super) fn add_gap(&self, party: &Party, from: HistoryPoint, until: HistoryPoint) -> Result<()> {
-        let from = self.unsummed_gap(party)?.map_or(from, |earlier| earlier.from);
+        let from = self.unresolved_gap(party)?.map_or(from, |earlier| earlier.from);
         self.set_gap(party, &MovementGap { from, until, change: None })
     }
 
     /// Sets the net change of the party's last gap, so that the recorded balances at `cut` equal the holdings on the
     /// ledger.
-    pub(super) fn sum_gap(&self, party: &Party, cut: HistoryCut, mut held: AssetBalances) -> Result<()> {
-        let Some(gap) = self.unsummed_gap(party)? else { return Ok(()) };
-        self.balances(party, cut)?.into_iter().for_each(|(asset, recorded)| add_to(&mut held, asset, -recorded));
+    pub(super) fn resolve_gap(&self, party: &Party, cut: HistoryCut, mut held: AssetBalances) -> Result<()> {
+        let Some(gap) = self.unresolved_gap(party)? else { return Ok(()) };
+        self.balances(party, cut)?
+            .into_iter()
+            .for_each(|(asset, recorded)| add_to_balance(&mut held, asset, -recorded));
         self.set_gap(party, &MovementGap { change: Some(held), ..gap })
     }
 
     /// Deletes everything after `valid_until`, because the ledger may have rolled it back.
-    pub(super) fn rewind(&self, kept: HistoryPoint) -> Result<()> {
+    pub(super) fn rewind(&self, valid_until: HistoryPoint) -> Result<()> {
         let earlier = |one: HistoryPoint, other: HistoryPoint| if other.batch < one.batch { other } else { one };
-        let next = self.next()?.unwrap_or(HistoryPoint::BEGINNING);
+        let next = self.next_point()?.unwrap_or(HistoryPoint::BEGINNING);
         for (party, behind) in self.parties()? {
-            let mut point = earlier(behind.unwrap_or(next), kept);
+            let mut point = earlier(behind.unwrap_or(next), valid_until);
             if let Some(gap) = self.gaps(&party)?.into_iter().find(|gap| gap.until.batch > point.batch) {
                 point = earlier(point, gap.from);
             }
-            let (time, sequence) = HistoryCut::of(&point).key();
+            let (time, sequence) = HistoryCut::from_point(&point).sql_key();
             for table in ["postings", "sums"] {
                 let deletion = format!("DELETE FROM {table} WHERE party = ? AND (time, sequence) >= (?, ?)");
                 self.execute(&deletion, params![party.as_bytes(), time, sequence])?;
             }
-            self.execute("DELETE FROM gaps WHERE party = ? AND batch >= ?", (party.as_bytes(), integer(point.batch)))?;
-            self.set_behind(&party, Some(&point))?;
+            self.execute(
+                "DELETE FROM gaps WHERE party = ? AND batch >= ?",
+                (party.as_bytes(), sql_integer(point.batch)),
+            )?;
+            self.set_backfill_point(&party, Some(&point))?;
         }
-        self.execute("DELETE FROM heads WHERE batch >= ?", [integer(kept.batch)])?;
-        self.set_next(&earlier(next, kept))
+        self.execute("DELETE FROM heads WHERE batch >= ?", [sql_integer(valid_until.batch)])?;
+        self.set_next_point(&earlier(next, valid_until))
     }
 
-    fn unsummed_gap(&self, party: &Party) -> Result<Option<MovementGap>> {
+    fn unresolved_gap(&self, party: &Party) -> Result<Option<MovementGap>> {
         Ok(self.gaps(party)?.pop().filter(|gap| gap.change.is_none()))
     }
 
     fn set_gap(&self, party: &Party, gap: &MovementGap) -> Result<()> {
-        let row = params![party.as_bytes(), integer(gap.from.batch), canonical_bytes(gap)];
+        let row = params![party.as_bytes(), sql_integer(gap.from.batch), canonical_bytes(gap)];
         self.execute("INSERT OR REPLACE INTO gaps VALUES (?, ?, ?)", row)
     }
 
-    fn set_next(&self, next: &HistoryPoint) -> Result<()> {
+    fn set_next_point(&self, next: &HistoryPoint) -> Result<()> {
         self.execute("INSERT OR REPLACE INTO progress VALUES (1, ?)", [canonical_bytes(next)])
     }
 
-    fn set_behind(&self, party: &Party, behind: Option<&HistoryPoint>) -> Result<()> {
+    fn set_backfill_point(&self, party: &Party, behind: Option<&HistoryPoint>) -> Result<()> {
         self.execute("INSERT OR REPLACE INTO parties VALUES (?, ?)", (party.as_bytes(), behind.map(canonical_bytes)))
     }
 

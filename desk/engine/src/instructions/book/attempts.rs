@@ -45,34 +45,34 @@ pub(in crate::instructions) struct Attempt {
 
 impl Book {
     pub(in crate::instructions) fn has_work(&self) -> bool {
-        self.attempts < ATTEMPTS_MAX && (self.queues.has_changed() || !self.to_retract.is_empty())
+        self.attempts_in_flight < ATTEMPTS_MAX && (self.queues.has_changed() || !self.to_retract.is_empty())
     }
 
     /// Whether work is in progress that may soon fund an unfunded instruction.
     pub(in crate::instructions) fn is_busy(&self) -> bool {
-        self.attempts > 0 || self.has_work() || self.queues.funds.is_being_read()
+        self.attempts_in_flight > 0 || self.has_work() || self.queues.funds.is_being_read()
     }
 
     /// Begins all attempts that are due.
-    pub(in crate::instructions) fn plan(&mut self) -> Vec<(Attempt, AttemptWork)> {
-        let mut begun = Vec::new();
-        while self.attempts < ATTEMPTS_MAX
+    pub(in crate::instructions) fn begin_due_attempts(&mut self) -> Vec<(Attempt, AttemptWork)> {
+        let mut started = Vec::new();
+        while self.attempts_in_flight < ATTEMPTS_MAX
             && let Some(number) = self.to_retract.pop_first()
         {
             let Some(open) = self.entries.get(&number) else { continue };
             let offer = (open.entry.party(), open.open_offers().next().unwrap_or_else(|| open.entry.terms().id()));
-            begun.push((
+            started.push((
                 self.begin_attempt(&[number], Vec::new(), AttemptKind::Retraction),
                 AttemptWork::Retract(offer),
             ));
         }
-        let plan = self.queues.plan(ATTEMPTS_MAX.saturating_sub(self.attempts));
-        self.stale.extend(plan.lacking.iter().map(|(_, number)| number));
+        let plan = self.queues.plan(ATTEMPTS_MAX.saturating_sub(self.attempts_in_flight));
+        self.stale.extend(plan.unfunded.iter().map(|(_, number)| number));
         for ((_, number), needs) in plan.due {
-            let work = self.work_of(number).expect("only what can be tried is in the queues");
-            begun.push((self.begin_attempt(&self.members(number), needs, AttemptKind::Gross), work));
+            let work = self.next_work(number).expect("only what can be tried is in the queues");
+            started.push((self.begin_attempt(&self.settlement_group(number), needs, AttemptKind::Gross), work));
         }
-        begun
+        started
     }
 
     /// Starts an attempt for these instructions. The caller must already have reserved `needs`.
@@ -87,38 +87,42 @@ impl Book {
             let is_allowed = |open| kind == AttemptKind::Retraction || self.may_submit(open);
             assert!(self.entries.get(number).is_none_or(is_allowed), "a stopped instruction is never submitted");
             self.dequeue(*number);
-            if let Some(open) = self.touch(*number) {
+            if let Some(open) = self.mark_stale(*number) {
                 assert!(open.attempt.replace(kind).is_none(), "an instruction has one attempt at a time");
                 entries.push(open.entry.clone());
             }
         }
-        self.attempts += 1;
+        self.attempts_in_flight += 1;
         Attempt { entries, needs }
     }
 
     /// Ends an attempt and releases its funds. Call this only when nothing that the attempt submitted can still commit,
     /// and the book has applied everything that did.
     pub(in crate::instructions) fn end_attempt(&mut self, attempt: Attempt, failure: Option<&str>) {
-        self.attempts = self.attempts.checked_sub(1).expect("every attempt that ends has begun");
+        self.attempts_in_flight = self.attempts_in_flight.checked_sub(1).expect("every attempt that ends has begun");
         attempt.needs.into_iter().for_each(|need| self.queues.funds.release(need));
         for entry in &attempt.entries {
-            if let Some(open) = self.touch(entry.number) {
+            if let Some(open) = self.mark_stale(entry.number) {
                 (open.attempt, open.failure) = (None, failure.map(str::to_owned));
             }
         }
     }
 
     /// Returns the next ledger operation for an instruction, or `None` while it waits for a match.
-    pub(in crate::instructions) fn work_of(&self, number: u64) -> Option<AttemptWork> {
+    pub(in crate::instructions) fn next_work(&self, number: u64) -> Option<AttemptWork> {
         let entry = &self.entries.get(&number)?.entry;
-        let (own, deliver) = ((entry.party(), entry.reference.clone()), entry.details.deliver);
+        let (party_and_reference, deliver) = ((entry.party(), entry.reference.clone()), entry.details.deliver);
         let swap = |first: &QueuedInstruction, second| {
             let references = [(first.party(), first.reference.clone()), second];
             AttemptWork::Swap(DeskSwap::new(first.terms(), references, &FurtherReferences::default()))
         };
         Some(match (entry.details.action, &entry.partner) {
-            (QueuedAction::Pay, _) => AttemptWork::Commit(own.0, own.1, Commitment::Pay(deliver)),
-            (QueuedAction::Issue, _) => AttemptWork::Commit(own.0, own.1, Commitment::Issue(deliver)),
+            (QueuedAction::Pay, _) => {
+                AttemptWork::Commit(party_and_reference.0, party_and_reference.1, Commitment::Pay(deliver))
+            }
+            (QueuedAction::Issue, _) => {
+                AttemptWork::Commit(party_and_reference.0, party_and_reference.1, Commitment::Issue(deliver))
+            }
             (QueuedAction::Swap, _) => swap(entry, entry.references().pop()?),
             (QueuedAction::Trade, Some((SideId::Queued(partner), _))) => {
                 let partner = &self.entries.get(partner)?.entry;
@@ -126,22 +130,24 @@ impl Book {
                 let (seller, buyer) = if entry.details.is_purchase() { (partner, entry) } else { (entry, partner) };
                 swap(seller, (buyer.party(), buyer.reference.clone()))
             }
-            (QueuedAction::Trade, Some((SideId::Offer(position), _))) => {
-                AttemptWork::Accept(own.0, own.1, Box::new(self.offers.get(position)?.0.clone()))
-            }
+            (QueuedAction::Trade, Some((SideId::Offer(position), _))) => AttemptWork::Accept(
+                party_and_reference.0,
+                party_and_reference.1,
+                Box::new(self.offers.get(position)?.0.clone()),
+            ),
             (QueuedAction::Trade, None) if entry.makes_offers() => AttemptWork::Offer(Box::new(entry.clone())),
             (QueuedAction::Trade, None) => return None,
         })
     }
 
     /// Returns the legs that this desk must fund for an instruction.
-    pub(super) fn paid_legs(&self, number: u64) -> Option<Vec<Leg>> {
-        Some(match self.work_of(number)? {
+    pub(super) fn legs_to_fund(&self, number: u64) -> Option<Vec<Leg>> {
+        Some(match self.next_work(number)? {
             AttemptWork::Commit(_, _, Commitment::Pay(leg)) => vec![leg],
             AttemptWork::Commit(..) | AttemptWork::Retract(_) => Vec::new(),
             AttemptWork::Swap(swap) => swap.terms.legs,
             AttemptWork::Offer(entry) => vec![entry.details.deliver],
-            AttemptWork::Accept(_, _, offer) => vec![offer.open_leg()],
+            AttemptWork::Accept(_, _, offer) => vec![offer.acceptor_leg()],
         })
     }
 }

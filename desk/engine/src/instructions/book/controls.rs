@@ -27,13 +27,13 @@ impl Book {
         &mut self,
         number: u64,
         actor: Actor<'_>,
-        place: fn(&mut QueuedInstruction, Actor<'_>, LogTime),
+        place_hold: fn(&mut QueuedInstruction, Actor<'_>, LogTime),
     ) {
         let Some(entry) = self.entries.get_mut(&number).map(|open| &mut open.entry) else { return };
         let before = entry.holds();
-        place(entry, actor, self.now);
+        place_hold(entry, actor, self.now);
         if entry.holds() != before {
-            entry.note(self.now, actor.name, "put it on hold");
+            entry.add_history_step(self.now, actor.name, "put it on hold");
         }
         self.save(number);
     }
@@ -41,36 +41,37 @@ impl Book {
     /// Marks an instruction to be stored, without adding a step to its history.
     pub(in crate::instructions) fn save(&mut self, number: u64) {
         self.stale.insert(number);
-        self.changed.insert(number);
+        self.unsaved.insert(number);
     }
 
     /// Gives a cancellation request its own marker for each reference, because the ledger may have pruned an earlier one.
     pub(in crate::instructions) fn request_cancellation(
         &mut self,
         references: Vec<(Party, SettlementReference)>,
-        by: &str,
+        actor: &str,
     ) {
         for (party, reference) in references {
             let revision = Some(self.gate.new_revision());
-            self.add_cancellation(Cancellation { party, reference, by: by.to_owned(), revision });
+            self.add_cancellation(Cancellation { party, reference, cancelled_by: actor.to_owned(), revision });
         }
     }
 
     pub(in crate::instructions) fn add_cancellation(&mut self, cancellation: Cancellation) {
-        self.gate.references().cancelled.insert(cancellation.subject(), cancellation);
-        self.wakes_publisher = true;
+        self.gate.references().cancelled.insert(cancellation.reference_id(), cancellation);
+        self.must_wake_publisher = true;
     }
 
     /// Whether the ledger may be missing a change to the controls of these references.
-    pub(in crate::instructions) fn is_unshared(&self, references: &[NoteId]) -> bool {
+    pub(in crate::instructions) fn has_unpublished_controls(&self, references: &[NoteId]) -> bool {
         references.iter().any(|reference| {
-            let open = self.by_note.get(reference).and_then(|number| self.entries.get(number));
-            open.is_some_and(|open| open.entry.is_pending()) || self.gate.references().cancelled.contains_key(reference)
+            let open = self.by_reference_id.get(reference).and_then(|number| self.entries.get(number));
+            open.is_some_and(|open| open.entry.has_unpublished_controls())
+                || self.gate.references().cancelled.contains_key(reference)
         })
     }
 
     /// Records that a token has seen this version of an instruction.
-    pub(in crate::instructions) fn note_seen(&mut self, token: &str, number: u64, version: u32) {
+    pub(in crate::instructions) fn record_seen(&mut self, token: &str, number: u64, version: u32) {
         let entry = self.entries.get_mut(&number).map(|open| &mut open.entry);
         let awaiting = entry.filter(|entry| entry.version == version && entry.approval == Approval::Awaited);
         if awaiting

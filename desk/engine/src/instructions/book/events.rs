@@ -1,7 +1,7 @@
 //! Applies ledger events to the book. Only an event can mark an instruction as settled, regardless of who submitted the
 //! transaction.
 
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use ledger::{EventKind, NoteId};
 
 use super::{AttemptKind, Book};
@@ -16,88 +16,92 @@ use crate::model::record::{OfferReference, SettlementRecord, SettlementStatus};
 impl Book {
     /// Applies an event. Idempotent, and tolerates late events about the desk's own offers.
     pub(in crate::instructions) fn apply(&mut self, record: &SettlementRecord) {
-        if record.event != EventKind::Proposed && !is_planted(Flaw::ArrivalUnnoticed) {
+        if record.event != EventKind::Proposed && !is_injected(Flaw::ArrivalUnnoticed) {
             let is_refund = record.status() != SettlementStatus::Settled;
             record.legs.iter().for_each(|leg| {
-                self.queues.funds.suspect((if is_refund { leg.payer } else { leg.receiver }, leg.asset))
+                self.queues.funds.mark_stale((if is_refund { leg.payer } else { leg.receiver }, leg.asset))
             });
         }
-        self.note_funding(record);
+        self.record_funding(record);
         self.apply_to_offers(record);
         for (party, reference, _) in &record.references {
-            if let Some(number) = self.by_note.get(&NoteId::of_reference(party, reference)) {
-                self.apply_use(*number, record);
+            if let Some(number) = self.by_reference_id.get(&NoteId::of_reference(party, reference)) {
+                self.apply_reference_use(*number, record);
             }
         }
-        if let Some(number) = OfferReference::own_of(record)
-            .and_then(|(seller, own)| self.by_note.get(&NoteId::of_reference(&seller, &own)))
-        {
+        if let Some(number) = OfferReference::seller_reference_of(record).and_then(|(seller, seller_reference)| {
+            self.by_reference_id.get(&NoteId::of_reference(&seller, &seller_reference))
+        }) {
             match record.status() == SettlementStatus::Settled {
-                true => self.apply_use(*number, record),
+                true => self.apply_reference_use(*number, record),
                 false => self.apply_to_seller(*number, record),
             }
         }
     }
 
     /// Applies the settlement that has used up a reference of an instruction.
-    pub(in crate::instructions) fn apply_use(&mut self, number: u64, record: &SettlementRecord) {
+    pub(in crate::instructions) fn apply_reference_use(&mut self, number: u64, record: &SettlementRecord) {
         let Some(open) = self.entries.get_mut(&number) else { return };
         if open.entry.is_offered_by(record) {
             return self.apply_to_seller(number, record);
         }
         let (transaction, is_settled) = (record.transaction, record.status() == SettlementStatus::Settled);
         // other terms may be the amended ones, which another desk has settled properly
-        let stop =
-            open.entry.stop().filter(|stop| *stop != StopReason::OtherTerms || open.entry.has_settled_as(record));
+        let stop = open
+            .entry
+            .stop_reason()
+            .filter(|stop| *stop != StopReason::OtherTerms || open.entry.has_settled_as(record));
         if let Some(stop) = stop.filter(|_| is_settled) {
             open.entry.report_exception(stop, transaction, self.now);
-            self.changed.insert(number);
+            self.unsaved.insert(number);
         }
         // An amendment may have changed the instruction's legs since the proposal.
         let is_proposal =
-            open.entry.is_proposed_by(record) || (open.proposed.is_some() && open.proposed == record.terms);
+            open.entry.is_proposed_by(record) || (open.proposed_terms.is_some() && open.proposed_terms == record.terms);
         if let Some(terms) = record.terms.filter(|_| is_settled || is_proposal) {
-            if open.offered.get(&terms).is_some_and(|(position, _)| record.position < *position && !is_settled) {
+            if open.offered_terms.get(&terms).is_some_and(|(position, _)| record.position < *position && !is_settled) {
                 return;
             }
             let is_open = !is_settled && is_locked_by(record, &open.entry.party());
-            open.offered.insert(terms, (record.position, is_open));
+            open.offered_terms.insert(terms, (record.position, is_open));
             open.entry.is_offered = open.open_offers().count() > 0;
             self.stale.insert(number);
             if is_open {
                 // Treat the proposal as an offer, so that a hold or cancellation withdraws it.
-                open.proposed = Some(terms);
+                open.proposed_terms = Some(terms);
                 return;
             }
         }
         if !open.entry.has_settled_as(record) {
-            let what = if is_proposal && !is_settled { "a proposal that has ended" } else { "something else" };
-            let why = format!("its reference was used for {what}, in transaction {transaction}. Cancel it");
+            let description = if is_proposal && !is_settled { "a proposal that has ended" } else { "something else" };
+            let reason = format!("its reference was used for {description}, in transaction {transaction}. Cancel it");
             // This reason is more informative than any other hold that the desk placed, so it replaces that hold.
-            if !open.entry.is_held_on_request() && open.entry.hold != Some(HoldReason::Suspended(why.clone())) {
+            if !open.entry.is_held_on_request() && open.entry.hold != Some(HoldReason::Suspended(reason.clone())) {
                 open.entry.hold = None;
             }
-            return self.suspend(number, &why);
+            return self.suspend(number, &reason);
         }
         assert!(is_settled, "only a settlement in the journal settles an instruction");
         let counterparty = open.entry.details.counterparty();
-        let theirs = OfferReference::own_of(record).into_iter();
-        let mut theirs =
-            theirs.chain(record.references.iter().map(|(party, reference, _)| (*party, reference.clone())));
-        if let Some((_, theirs)) = theirs.find(|(party, _)| *party == counterparty && open.entry.side().is_some()) {
+        let their_reference = OfferReference::seller_reference_of(record).into_iter();
+        let mut their_reference =
+            their_reference.chain(record.references.iter().map(|(party, reference, _)| (*party, reference.clone())));
+        if let Some((_, their_reference)) =
+            their_reference.find(|(party, _)| *party == counterparty && open.entry.side().is_some())
+        {
             let side = open.entry.partner.as_ref().map_or(SideId::Offer(record.position), |(side, _)| *side);
-            open.entry.partner = Some((side, theirs));
+            open.entry.partner = Some((side, their_reference));
         }
-        let (position, is_netted) = (ReaderPosition::of(record).to_string(), open.is_being_netted());
+        let (position, is_netted) = (ReaderPosition::from_record(record).to_string(), open.is_being_netted());
         let settled = InstructionEnd::Settled { transaction, position, legs: record.legs.clone(), is_netted };
         match open.entry.is_offered {
-            true => self.touch(number).into_iter().for_each(|open| open.settled = Some(settled.clone())),
+            true => self.mark_stale(number).into_iter().for_each(|open| open.deferred_end = Some(settled.clone())),
             false => self.end(number, DESK_ACTOR, settled),
         }
     }
 
     /// Discards the known offers. Used while no instruction is open and events are not being read.
-    pub(in crate::instructions) fn forget_offers(&mut self) {
+    pub(in crate::instructions) fn clear_offers(&mut self) {
         std::mem::take(&mut self.offers)
             .into_keys()
             .for_each(|position| self.unmatched.remove(SideId::Offer(position)));
@@ -105,30 +109,31 @@ impl Book {
     }
 
     /// Notifies the queues of a new payment or issue, unless that payment itself was waiting for funds.
-    fn note_funding(&mut self, record: &SettlementRecord) {
+    fn record_funding(&mut self, record: &SettlementRecord) {
         let is_new = record.position > self.newest_position;
         self.newest_position = self.newest_position.max(record.position);
         let (Some(leg), None, true) = (record.legs.first(), record.terms, is_new) else { return };
-        let mut own =
-            record.references.iter().filter_map(|(by, it, _)| self.by_note.get(&NoteId::of_reference(by, it)));
-        if !own.any(|number| self.entries.get(number).is_some_and(|open| open.entry.state == QueuedState::LackingFunds))
+        let mut numbers =
+            record.references.iter().filter_map(|(by, it, _)| self.by_reference_id.get(&NoteId::of_reference(by, it)));
+        if !numbers
+            .any(|number| self.entries.get(number).is_some_and(|open| open.entry.state == QueuedState::LackingFunds))
         {
-            self.queues.note_funding(&(leg.receiver, leg.asset));
+            self.queues.record_funding(&(leg.receiver, leg.asset));
         }
     }
 
     /// Keeps the offers to the desk's parties up to date.
     fn apply_to_offers(&mut self, record: &SettlementRecord) {
         let Some(terms) = record.terms else { return };
-        let known = self.offers_by_terms.get(&terms).copied();
+        let existing = self.offers_by_terms.get(&terms).copied();
         let is_open = record.status() == SettlementStatus::Open;
-        let offer = is_open.then(|| Offer::of(record, self.now)).flatten();
-        let offer = offer.filter(|offer| self.names.is_own(&offer.open_leg().payer));
-        let is_same = |position| self.offers.get(&position).map(|(known, _)| known) == offer.as_ref();
-        if known.is_some_and(|position| position > record.position || is_same(position)) {
+        let offer = is_open.then(|| Offer::from_record(record, self.now)).flatten();
+        let offer = offer.filter(|offer| self.names.is_own(&offer.acceptor_leg().payer));
+        let is_same = |position| self.offers.get(&position).map(|(existing, _)| existing) == offer.as_ref();
+        if existing.is_some_and(|position| position > record.position || is_same(position)) {
             return;
         }
-        if let Some(position) = known {
+        if let Some(position) = existing {
             self.unmatched.remove(SideId::Offer(position));
             self.offers_by_terms.remove(&terms);
             self.stale.extend(self.offers.remove(&position).and_then(|(_, by)| by));
@@ -136,25 +141,25 @@ impl Book {
         if let Some(offer) = offer {
             self.offers_by_terms.insert(terms, record.position);
             self.offers.insert(record.position, (offer, None));
-            self.pool_offer(record.position);
+            self.match_or_pool_offer(record.position);
         }
     }
 
     fn apply_to_seller(&mut self, number: u64, record: &SettlementRecord) {
-        let (Some(open), Some(terms)) = (self.touch(number), record.terms) else { return };
-        if open.offered.get(&terms).is_some_and(|(position, _)| record.position < *position) {
+        let (Some(open), Some(terms)) = (self.mark_stale(number), record.terms) else { return };
+        if open.offered_terms.get(&terms).is_some_and(|(position, _)| record.position < *position) {
             return;
         }
-        open.offered.insert(terms, (record.position, is_locked_by(record, &open.entry.party())));
+        open.offered_terms.insert(terms, (record.position, is_locked_by(record, &open.entry.party())));
         let is_offered = open.open_offers().count() > 0;
         if is_offered == open.entry.is_offered {
             return;
         }
-        let is_own_doing = open.attempt == Some(AttemptKind::Retraction) || open.stops > 0;
-        let (what, suspension) = match record.event {
+        let is_own_withdrawal = open.attempt == Some(AttemptKind::Retraction) || open.pending_stops > 0;
+        let (description, suspension) = match record.event {
             _ if is_offered => ("offered it on the ledger", None),
             EventKind::Rejected => ("saw its offer end", Some("its offer was rejected")),
-            EventKind::Withdrawn if is_own_doing => ("withdrew its offer", None),
+            EventKind::Withdrawn if is_own_withdrawal => ("withdrew its offer", None),
             EventKind::Withdrawn => ("saw its offer end", Some("its offer was withdrawn")),
             EventKind::Expired => ("saw its offer expire", None),
             EventKind::Proposed | EventKind::Paid | EventKind::Issued | EventKind::Settled => (
@@ -165,7 +170,7 @@ impl Book {
                 ),
             ),
         };
-        self.edit(number, DESK_ACTOR, what, |entry| entry.is_offered = is_offered);
-        suspension.into_iter().for_each(|why| self.suspend(number, why));
+        self.edit(number, DESK_ACTOR, description, |entry| entry.is_offered = is_offered);
+        suspension.into_iter().for_each(|reason| self.suspend(number, reason));
     }
 }

@@ -16,40 +16,43 @@ use crate::settle::resolver::Commitment;
 impl OpenEntry {
     /// Whether a settlement of this instruction that is observed now should be attributed to netting.
     pub(super) fn is_being_netted(&self) -> bool {
-        self.attempt.map_or_else(|| self.was_just_chosen(), |kind| kind == AttemptKind::Netted)
+        self.attempt.map_or_else(|| self.was_just_chosen_for_netting(), |kind| kind == AttemptKind::Netted)
     }
 
-    fn was_just_chosen(&self) -> bool {
-        self.entry.history.last().is_some_and(|step| step.what == HistoryEvent::ChosenForNetting)
+    fn was_just_chosen_for_netting(&self) -> bool {
+        self.entry.history.last().is_some_and(|step| step.event == HistoryEvent::ChosenForNetting)
     }
 }
 
 impl Book {
     /// Returns the settlements that could be netted now, with their funds. `can_reserve` says whether a leg's strategy
     /// can reserve funds for netting.
-    pub(in crate::instructions) fn netting_window(&mut self, can_lend: impl Fn(&Leg) -> bool) -> NettingWindow {
-        let proceeds = |rank: Rank| {
+    pub(in crate::instructions) fn netting_window(&mut self, can_reserve: impl Fn(&Leg) -> bool) -> NettingWindow {
+        let credited_accounts = |rank: Rank| {
             let legs = self.entries.get(&rank.1).map(|open| open.entry.details.legs()).unwrap_or_default();
             legs.iter().map(|leg| (leg.receiver, leg.asset)).collect()
         };
-        let found = self.queues.window(proceeds);
-        self.queues.note_window(&found);
-        let is_own = |leg: &Leg| leg.payer != leg.receiver && self.names.can_act_for(&leg.receiver) && can_lend(leg);
+        let found = self.queues.window(credited_accounts);
+        self.queues.consume_seeds(&found);
+        let is_own = |leg: &Leg| leg.payer != leg.receiver && self.names.can_act_for(&leg.receiver) && can_reserve(leg);
         let candidates = found.ranks.iter().filter_map(|rank| self.candidate(*rank));
         let candidates: Vec<_> = candidates.filter(|it| it.trade.is_some() && it.legs.iter().all(is_own)).collect();
         let mut accounts = BTreeMap::<Account, NettingAccount>::new();
         for account in candidates.iter().flat_map(|it| &it.legs).map(|leg| (leg.payer, leg.asset)) {
             accounts.entry(account).or_insert_with(|| NettingAccount {
                 free: self.queues.funds.free(&account).unwrap_or_default(),
-                saving: self.queues.saving(&account).and_then(|(rank, left)| Some((self.candidate(rank)?, left))),
+                reservation: self
+                    .queues
+                    .reservation(&account)
+                    .and_then(|(rank, left)| Some((self.candidate(rank)?, left))),
             });
         }
-        NettingWindow { candidates, accounts, now: self.now, is_before_gross: self.queues.holds_gross() }
+        NettingWindow { candidates, accounts, now: self.now, is_before_gross: self.queues.is_gross_paused() }
     }
 
     fn candidate(&self, rank: Rank) -> Option<NettingCandidate> {
         let OpenEntry { entry, .. } = self.entries.get(&rank.1).filter(|open| open.rank == Some(rank))?;
-        let (legs, trade) = match self.work_of(rank.1)? {
+        let (legs, trade) = match self.next_work(rank.1)? {
             AttemptWork::Commit(_, reference, Commitment::Pay(leg)) => {
                 (vec![leg], Some(NettedTrade::payment(leg, reference)))
             }
@@ -58,7 +61,12 @@ impl Book {
                 (entry.details.legs(), None)
             }
         };
-        Some(NettingCandidate { rank, since: entry.history.first().map_or(self.now, |step| step.time), legs, trade })
+        Some(NettingCandidate {
+            rank,
+            queued_at: entry.history.first().map_or(self.now, |step| step.time),
+            legs,
+            trade,
+        })
     }
 
     /// Starts the attempt for a netting set, unless a member has changed since the window was built, or the funds no
@@ -73,9 +81,9 @@ impl Book {
             return None;
         }
         needs.iter().for_each(|need| self.queues.funds.reserve(*need));
-        let numbers: Vec<u64> = set.iter().flat_map(|it| self.members(it.rank.1)).collect();
+        let numbers: Vec<u64> = set.iter().flat_map(|it| self.settlement_group(it.rank.1)).collect();
         for number in &numbers {
-            if self.entries.get(number).is_some_and(|open| !open.was_just_chosen()) {
+            if self.entries.get(number).is_some_and(|open| !open.was_just_chosen_for_netting()) {
                 self.edit(*number, DESK_ACTOR, HistoryEvent::ChosenForNetting, |_entry| {});
             }
         }

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use flaws::{Flaw, is_planted};
+use flaws::{Flaw, is_injected};
 use ledger::{LogTime, TransactionId};
 
 use super::{DESK_ACTOR, InstructionDetails, QueuedInstruction};
@@ -43,24 +43,24 @@ pub(in crate::instructions) struct Actor<'a> {
 }
 
 impl<'a> Actor<'a> {
-    pub(in crate::instructions) fn of(caller: &'a dyn Caller, source: HoldSource) -> Self {
+    pub(in crate::instructions) fn from_caller(caller: &'a dyn Caller, source: HoldSource) -> Self {
         Self { name: caller.name(), level: caller.hold_level(), source }
     }
 }
 
 impl QueuedInstruction {
     /// Returns the merged controls of all of the instruction's references.
-    pub(in crate::instructions) fn control(&self) -> Control {
+    pub(in crate::instructions) fn merged_control(&self) -> Control {
         self.controls.replicas.iter().fold(Control::default(), |all, replica| all.join(&replica.control))
     }
 
-    pub(in crate::instructions) fn stop(&self) -> Option<StopReason> {
-        let control = self.control();
-        control.stop(control.terms.is_some().then(|| self.terms_digest()))
+    pub(in crate::instructions) fn stop_reason(&self) -> Option<StopReason> {
+        let control = self.merged_control();
+        control.stop_reason(control.terms.is_some().then(|| self.terms_digest()))
     }
 
     /// Whether the ledger may be missing a change to the instruction's controls.
-    pub(in crate::instructions) fn is_pending(&self) -> bool {
+    pub(in crate::instructions) fn has_unpublished_controls(&self) -> bool {
         self.controls.replicas.iter().any(|replica| replica.is_pending)
     }
 
@@ -70,7 +70,8 @@ impl QueuedInstruction {
 
     /// Returns all holds on the instruction, highest level first.
     pub(in crate::instructions) fn holds(&self) -> Vec<HoldReason> {
-        let requested = self.control().holds.into_values().rev().map(|hold| HoldReason::Caller(hold.by, hold.source));
+        let requested =
+            self.merged_control().holds.into_values().rev().map(|hold| HoldReason::Caller(hold.placed_by, hold.source));
         requested.chain(self.hold.clone()).collect()
     }
 
@@ -78,35 +79,35 @@ impl QueuedInstruction {
     pub(in crate::instructions) fn place_hold(&mut self, actor: Actor<'_>, now: LogTime) {
         self.hold = None;
         for replica in self.replicas() {
-            replica.place_hold(actor.level, Hold { by: actor.name.to_owned(), source: actor.source }, now);
+            replica.place_hold(actor.level, Hold { placed_by: actor.name.to_owned(), source: actor.source }, now);
         }
     }
 
     /// Handles a resubmission that requests a hold. A released instruction stays released. If the response will show a
     /// hold, the actor's hold is placed too, because that response acknowledges it.
     pub(in crate::instructions) fn repeat_hold(&mut self, actor: Actor<'_>, now: LogTime) {
-        if !self.holds().is_empty() || self.stop() == Some(StopReason::OtherTerms) {
+        if !self.holds().is_empty() || self.stop_reason() == Some(StopReason::OtherTerms) {
             self.place_hold(actor, now);
         }
     }
 
     /// Returns the holds that a release by `actor` lifts: the highest that the actor is permitted to lift. A file lifts
     /// only holds placed by files.
-    pub(in crate::instructions) fn releasable(&self, actor: Actor<'_>) -> Vec<HoldLevel> {
-        let holds = self.control().holds.into_iter().rev();
-        let allowed = holds.filter(|(level, _)| *level <= actor.level || is_planted(Flaw::AnyoneReleasesHold));
+    pub(in crate::instructions) fn releasable_holds(&self, actor: Actor<'_>) -> Vec<HoldLevel> {
+        let holds = self.merged_control().holds.into_iter().rev();
+        let allowed = holds.filter(|(level, _)| *level <= actor.level || is_injected(Flaw::AnyoneReleasesHold));
         let is_file = actor.source == HoldSource::File;
         let lifted = allowed.filter(|(_, hold)| !is_file || hold.source == HoldSource::File).map(|(level, _)| level);
         lifted.take(if is_file { usize::MAX } else { 1 }).collect()
     }
 
     pub(in crate::instructions) fn release(&mut self, actor: Actor<'_>, now: LogTime) {
-        let lifted = self.releasable(actor);
+        let lifted = self.releasable_holds(actor);
         self.hold.take_if(|_| actor.source != HoldSource::File);
         if !lifted.is_empty() {
             self.update(now, |control| control.holds.retain(|level, _| !lifted.contains(level)));
             // another desk may have queued the reference with terms that the actor has not seen
-            if self.control().terms.is_none() {
+            if self.merged_control().terms.is_none() {
                 self.bind_terms(0, now);
             }
         }
@@ -129,7 +130,7 @@ impl QueuedInstruction {
         let is_unseen = |it: &LastAmendment| !it.seen_by.contains(approver) && (file.is_none() || it.file != file);
         self.approval == Approval::Awaited
             && self.controls.amendment.as_ref().is_some_and(is_unseen)
-            && !is_planted(Flaw::UnseenAmendmentApproved)
+            && !is_injected(Flaw::UnseenAmendmentApproved)
     }
 
     /// Binds a new instruction's references to its terms, if those need an approval.
@@ -142,7 +143,7 @@ impl QueuedInstruction {
     /// Binds the instruction's references to its amended terms. If another desk has made the same amendment, that
     /// desk's approval applies.
     pub(in crate::instructions) fn bind_amended_terms(&mut self, file: Option<u64>, now: LogTime) {
-        let bound = self.control().terms;
+        let bound = self.merged_control().terms;
         if bound.as_ref().is_some_and(|bound| bound.approval != Approval::NotNeeded) {
             self.approval = Approval::Awaited;
         }
@@ -154,7 +155,7 @@ impl QueuedInstruction {
     }
 
     /// Creates the controls of an instruction that was stored in format 1. Other instructions are unchanged.
-    pub(in crate::instructions) fn upgrade(&mut self, level_of: impl Fn(&str) -> HoldLevel, now: LogTime) {
+    pub(in crate::instructions) fn migrate_controls(&mut self, level_of: impl Fn(&str) -> HoldLevel, now: LogTime) {
         if !self.controls.replicas.is_empty() {
             return;
         }
@@ -162,7 +163,7 @@ impl QueuedInstruction {
             self.place_hold(Actor { name, level: level_of(name), source: *source }, now);
         }
         let mut with_priorities = (1..=9).map(|priority| InstructionDetails { priority, ..self.details.clone() });
-        if self.version > 1 && !with_priorities.any(|details| details.digest() == self.first_digest) {
+        if self.version > 1 && !with_priorities.any(|details| details.digest() == self.original_digest) {
             self.bind_amended_terms(None, now);
         } else {
             self.bind_first_terms(now);
@@ -171,15 +172,15 @@ impl QueuedInstruction {
 
     /// Merges the ledger's markers for the instruction's references, and records any change in its history.
     pub(in crate::instructions) fn merge_controls(&mut self, chains: &[ControlChain], now: LogTime) {
-        let before = self.control();
+        let before = self.merged_control();
         self.controls.replicas.resize_with(chains.len(), ControlReplica::default);
         self.controls.replicas.iter_mut().zip(chains).for_each(|(replica, chain)| replica.merge(chain, now));
         self.adopt_approval();
-        if self.control() != before {
+        if self.merged_control() != before {
             let lifted =
                 if before.holds.is_empty() && self.approval == Approval::Given { "approved" } else { "released" };
-            let state = self.stop().map_or(lifted, StopReason::words);
-            self.note(now, DESK_ACTOR, format!("learned from the ledger that it is {state}"));
+            let state = self.stop_reason().map_or(lifted, StopReason::description);
+            self.add_history_step(now, DESK_ACTOR, format!("learned from the ledger that it is {state}"));
         }
     }
 
@@ -190,11 +191,15 @@ impl QueuedInstruction {
         transaction: TransactionId,
         now: LogTime,
     ) {
-        if self.controls.exception.is_none() && !is_planted(Flaw::ExceptionUnreported) {
-            let what = format!("its reference settled in transaction {transaction} although it was {}", stop.words());
-            tracing::warn!(reference = self.reference.as_str(), "a queued instruction settled despite a stop: {what}");
-            self.note(now, DESK_ACTOR, format!("found that {what}"));
-            self.controls.exception = Some(what);
+        if self.controls.exception.is_none() && !is_injected(Flaw::ExceptionUnreported) {
+            let description =
+                format!("its reference settled in transaction {transaction} although it was {}", stop.description());
+            tracing::warn!(
+                reference = self.reference.as_str(),
+                "a queued instruction settled despite a stop: {description}"
+            );
+            self.add_history_step(now, DESK_ACTOR, format!("found that {description}"));
+            self.controls.exception = Some(description);
         }
     }
 
@@ -205,13 +210,13 @@ impl QueuedInstruction {
     fn bind_terms(&mut self, amendments: u32, now: LogTime) {
         let authors = self.authors[self.authors.len().saturating_sub(SHARED_AUTHORS_MAX)..].to_vec();
         let terms = BoundTerms { amendments, digest: self.terms_digest(), approval: self.approval, authors };
-        let own = Control { terms: Some(terms), ..Control::default() };
-        self.update(now, |control| *control = control.clone().join(&own));
+        let binding = Control { terms: Some(terms), ..Control::default() };
+        self.update(now, |control| *control = control.clone().join(&binding));
         self.adopt_approval();
     }
 
     fn adopt_approval(&mut self) {
-        let Some(mut bound) = self.control().terms else { return };
+        let Some(mut bound) = self.merged_control().terms else { return };
         bound.authors.retain(|author| !self.authors.contains(author));
         self.authors.extend(bound.authors);
         if bound.digest == self.terms_digest() {

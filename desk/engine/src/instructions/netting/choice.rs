@@ -44,12 +44,12 @@ enum ReservedFunds {
 }
 
 pub(super) fn choose(window: &NettingWindow, rules: &NettingRules) -> Vec<Vec<NettingCandidate>> {
-    let weights = Weights::among(&[], &rules.units, window.now);
+    let weights = Weights::for_component(&[], &rules.units, window.now);
     let mut chooser = Chooser { window, rules, weights, spent: BTreeMap::new() };
     let (mut sets, mut taken) = (Vec::new(), BTreeSet::<Rank>::new());
-    for mut scope in scopes(&window.candidates, rules.groups.as_deref()) {
+    for mut scope in netting_scopes(&window.candidates, rules.groups.as_deref()) {
         scope.retain(|candidate| !taken.contains(&candidate.rank));
-        let mut parts = competing(chooser.fundable(scope));
+        let mut parts = competing_components(chooser.retain_fundable(scope));
         while let Some(part) = parts.pop() {
             let (chosen, lighter) = chooser.choose_heaviest(part);
             for set in chosen {
@@ -59,16 +59,16 @@ pub(super) fn choose(window: &NettingWindow, rules: &NettingRules) -> Vec<Vec<Ne
                 taken.extend(set.iter().map(|candidate| candidate.rank));
                 sets.push(set.into_iter().cloned().collect());
             }
-            parts.extend(competing(lighter));
+            parts.extend(competing_components(lighter));
         }
     }
     sets
 }
 
 /// Splits the candidates into components that share no account from which any candidate pays.
-fn competing(set: CandidateSet<'_>) -> Vec<CandidateSet<'_>> {
+fn competing_components(set: CandidateSet<'_>) -> Vec<CandidateSet<'_>> {
     let paying: BTreeSet<Account> = set.iter().flat_map(|it| &it.legs).map(|leg| (leg.payer, leg.asset)).collect();
-    connected_by(set, |leg| {
+    components_by(set, |leg| {
         let (from, to) = ((leg.payer, leg.asset), (leg.receiver, leg.asset));
         [from, if paying.contains(&to) { to } else { from }]
     })
@@ -80,29 +80,29 @@ fn parties_of(candidate: &NettingCandidate) -> BTreeSet<Party> {
 
 /// Returns the sets of candidates that may share a transaction. Without groups, there is one set. Otherwise there is
 /// one per group, and then one per pair of parties that is in no group.
-fn scopes<'a>(candidates: &'a [NettingCandidate], groups: Option<&[BTreeSet<Party>]>) -> Vec<CandidateSet<'a>> {
+fn netting_scopes<'a>(candidates: &'a [NettingCandidate], groups: Option<&[BTreeSet<Party>]>) -> Vec<CandidateSet<'a>> {
     let Some(groups) = groups else { return vec![candidates.iter().collect()] };
     let mut pairs = BTreeMap::<BTreeSet<Party>, CandidateSet<'a>>::new();
     candidates.iter().for_each(|candidate| pairs.entry(parties_of(candidate)).or_default().push(candidate));
-    let of_group = |group: &BTreeSet<Party>| {
+    let group_scope = |group: &BTreeSet<Party>| {
         let within = pairs.iter().filter(|(pair, _)| pair.is_subset(group));
-        let mut scope: CandidateSet<'a> = within.flat_map(|(_, of_pair)| of_pair).copied().collect();
+        let mut scope: CandidateSet<'a> = within.flat_map(|(_, pair_candidates)| pair_candidates).copied().collect();
         scope.sort_by_key(|candidate| candidate.rank);
         scope
     };
-    let mut scopes: Vec<CandidateSet<'a>> = groups.iter().map(of_group).collect();
+    let mut scopes: Vec<CandidateSet<'a>> = groups.iter().map(group_scope).collect();
     pairs.retain(|pair, _| !groups.iter().any(|group| pair.is_subset(group)));
     scopes.extend(pairs.into_values());
     scopes
 }
 
 /// Splits a set into components that have no party in common, preserving the candidates' order.
-fn connected(set: CandidateSet<'_>) -> Vec<CandidateSet<'_>> {
-    connected_by(set, |leg| [leg.payer, leg.receiver])
+fn components_by_party(set: CandidateSet<'_>) -> Vec<CandidateSet<'_>> {
+    components_by(set, |leg| [leg.payer, leg.receiver])
 }
 
 /// Splits a set into components whose legs have no key in common.
-fn connected_by<K: Ord + Copy>(set: CandidateSet<'_>, keys_of: impl Fn(&Leg) -> [K; 2]) -> Vec<CandidateSet<'_>> {
+fn components_by<K: Ord + Copy>(set: CandidateSet<'_>, keys_of: impl Fn(&Leg) -> [K; 2]) -> Vec<CandidateSet<'_>> {
     let mut parents = BTreeMap::<K, K>::new();
     let root = |parents: &BTreeMap<K, K>, key| std::iter::successors(key, |it| parents.get(it).copied()).last();
     let first_key = |candidate: &NettingCandidate| candidate.legs.iter().flat_map(&keys_of).next();
@@ -122,18 +122,18 @@ fn connected_by<K: Ord + Copy>(set: CandidateSet<'_>, keys_of: impl Fn(&Leg) -> 
 
 /// Whether some trades wait for each other's proceeds in a cycle. Without a cycle, any set that can settle can also
 /// settle gross.
-fn has_circle(gridlock: &Gridlock) -> bool {
-    let mut drawers = vec![0_usize; gridlock.balances.len()];
-    gridlock.trades.iter().flat_map(|trade| &trade.legs).for_each(|leg| drawers[leg.from] += 1);
-    let mut left: Vec<&WeightedTrade> = gridlock.trades.iter().collect();
+fn has_cycle(gridlock: &Gridlock) -> bool {
+    let mut debit_counts = vec![0_usize; gridlock.balances.len()];
+    gridlock.trades.iter().flat_map(|trade| &trade.legs).for_each(|leg| debit_counts[leg.from] += 1);
+    let mut remaining: Vec<&WeightedTrade> = gridlock.trades.iter().collect();
     loop {
-        let before = left.len();
-        left.retain(|trade| {
-            let is_needed = trade.legs.iter().any(|leg| drawers[leg.to] > 0);
-            trade.legs.iter().filter(|_| !is_needed).for_each(|leg| drawers[leg.from] -= 1);
+        let before = remaining.len();
+        remaining.retain(|trade| {
+            let is_needed = trade.legs.iter().any(|leg| debit_counts[leg.to] > 0);
+            trade.legs.iter().filter(|_| !is_needed).for_each(|leg| debit_counts[leg.from] -= 1);
             is_needed
         });
-        if left.len() == before {
+        if remaining.len() == before {
             return before > 0;
         }
     }
@@ -150,15 +150,16 @@ struct Chooser<'a> {
 
 impl<'a> Chooser<'a> {
     /// Drops the candidates that pay more than their account could hold if all others settled.
-    fn fundable(&self, mut set: CandidateSet<'a>) -> CandidateSet<'a> {
+    fn retain_fundable(&self, mut set: CandidateSet<'a>) -> CandidateSet<'a> {
         loop {
             let (before, mut incoming) = (set.len(), BTreeMap::<Account, u128>::new());
             let units = |leg: &Leg| leg.quantity.minor_units().unsigned_abs();
             set.iter()
                 .flat_map(|it| &it.legs)
                 .for_each(|leg| *incoming.entry((leg.receiver, leg.asset)).or_default() += units(leg));
-            let most = |account| self.funds(&account)[0] + incoming.get(&account).copied().unwrap_or_default();
-            set.retain(|it| it.legs.iter().all(|leg| units(leg) <= most((leg.payer, leg.asset))));
+            let balance_max =
+                |account| self.remaining_funds(&account)[0] + incoming.get(&account).copied().unwrap_or_default();
+            set.retain(|it| it.legs.iter().all(|leg| units(leg) <= balance_max((leg.payer, leg.asset))));
             if set.len() == before {
                 return set;
             }
@@ -168,31 +169,31 @@ impl<'a> Chooser<'a> {
     /// Chooses the sets of one component. If the much heavier candidates can all settle on their own, also returns the
     /// lighter candidates, which are then weighted separately.
     fn choose_heaviest(&mut self, part: CandidateSet<'a>) -> (Vec<CandidateSet<'a>>, CandidateSet<'a>) {
-        self.weights = Weights::among(&part, &self.rules.units, self.window.now);
-        let heaviest = part.iter().map(|it| self.weights.of(it)).max().unwrap_or_default();
+        self.weights = Weights::for_component(&part, &self.rules.units, self.window.now);
+        let heaviest = part.iter().map(|it| self.weights.weight_of(it)).max().unwrap_or_default();
         let (heavy, light): (CandidateSet<'a>, CandidateSet<'a>) =
-            part.iter().partition(|it| self.weights.of(it) > heaviest / WEIGHT_TIER_RATIO);
-        let is_covered = |need: &FundingNeed| need.quantity.unsigned_abs() <= self.funds(&need.account)[0];
+            part.iter().partition(|it| self.weights.weight_of(it) > heaviest / WEIGHT_TIER_RATIO);
+        let is_covered = |need: &FundingNeed| need.quantity.unsigned_abs() <= self.remaining_funds(&need.account)[0];
         if !light.is_empty() && net_debits(heavy.iter().copied()).iter().all(is_covered) {
-            let sets = self.sets_of(&heavy);
+            let sets = self.choose_sets(&heavy);
             if sets.iter().map(Vec::len).sum::<usize>() == heavy.len() {
                 return (sets, light);
             }
         }
-        (self.sets_of(&part), Vec::new())
+        (self.choose_sets(&part), Vec::new())
     }
 
-    fn sets_of(&self, part: &[&'a NettingCandidate]) -> Vec<CandidateSet<'a>> {
+    fn choose_sets(&self, part: &[&'a NettingCandidate]) -> Vec<CandidateSet<'a>> {
         let mut sets = self.resolve(part, ReservedFunds::Usable);
-        sets.retain(|set| self.is_fair(set));
-        let mut funds = part.iter().flat_map(|it| &it.legs).map(|leg| self.funds(&(leg.payer, leg.asset)));
-        let has_savings = funds.any(|[free, left]| left < free);
-        if sets.is_empty() && has_savings { self.resolve(part, ReservedFunds::Protected) } else { sets }
+        sets.retain(|set| self.respects_reservations(set));
+        let mut funds = part.iter().flat_map(|it| &it.legs).map(|leg| self.remaining_funds(&(leg.payer, leg.asset)));
+        let has_reservations = funds.any(|[free, unreserved]| unreserved < free);
+        if sets.is_empty() && has_reservations { self.resolve(part, ReservedFunds::Protected) } else { sets }
     }
 
-    fn resolve(&self, part: &[&'a NettingCandidate], savings: ReservedFunds) -> Vec<CandidateSet<'a>> {
-        let gridlock = self.gridlock(part, savings);
-        if !has_circle(&gridlock) {
+    fn resolve(&self, part: &[&'a NettingCandidate], reserved_funds: ReservedFunds) -> Vec<CandidateSet<'a>> {
+        let gridlock = self.build_gridlock(part, reserved_funds);
+        if !has_cycle(&gridlock) {
             return Vec::new();
         }
         let gross_weight = gridlock.resolve(NO_SEARCH, &|| true).gross_weight;
@@ -205,69 +206,74 @@ impl<'a> Chooser<'a> {
         if best.weight < gross_weight && self.window.is_before_gross {
             return Vec::new();
         }
-        let mut sets = connected(best.trades.iter().map(|place| part[*place]).collect());
-        sets.retain(|set| self.gridlock(set, savings).resolve(NO_SEARCH, &|| true).gross_weight < self.weight_of(set));
+        let mut sets = components_by_party(best.trades.iter().map(|index| part[*index]).collect());
+        sets.retain(|set| {
+            self.build_gridlock(set, reserved_funds).resolve(NO_SEARCH, &|| true).gross_weight < self.weight_of(set)
+        });
         sets
     }
 
     fn weight_of(&self, set: &[&NettingCandidate]) -> u128 {
-        set.iter().map(|candidate| u128::from(self.weights.of(candidate))).sum()
+        set.iter().map(|candidate| u128::from(self.weights.weight_of(candidate))).sum()
     }
 
     /// Returns the funds that remain in an account after the sets chosen so far: first for the reservation holder, then
     /// for other settlements.
-    fn funds(&self, account: &Account) -> [u128; 2] {
+    fn remaining_funds(&self, account: &Account) -> [u128; 2] {
         let Some(held) = self.window.accounts.get(account) else { return [0; 2] };
         let spent = self.spent.get(account).copied().unwrap_or_default();
-        [held.free, held.saving.as_ref().map_or(held.free, |(_, left)| *left)]
+        [held.free, held.reservation.as_ref().map_or(held.free, |(_, unreserved)| *unreserved)]
             .map(|it| (it - spent).max(0).unsigned_abs())
     }
 
-    fn saver_of(&self, account: &Account) -> Option<&NettingCandidate> {
-        Some(&self.window.accounts.get(account)?.saving.as_ref()?.0)
+    fn reservation_holder(&self, account: &Account) -> Option<&NettingCandidate> {
+        Some(&self.window.accounts.get(account)?.reservation.as_ref()?.0)
     }
 
     /// Whether the set uses reserved funds only where permitted. Each component that shares no account with the rest is
     /// checked alone, because otherwise any cycle would let small settlements overtake a reservation holder.
-    fn is_fair(&self, set: &[&NettingCandidate]) -> bool {
-        let parts = connected_by(set.to_vec(), |leg| [(leg.payer, leg.asset), (leg.receiver, leg.asset)]);
+    fn respects_reservations(&self, set: &[&NettingCandidate]) -> bool {
+        let parts = components_by(set.to_vec(), |leg| [(leg.payer, leg.asset), (leg.receiver, leg.asset)]);
         parts.iter().all(|part| {
             let weight = self.weight_of(part);
-            let is_outweighed = |saver: &NettingCandidate| {
-                part.iter().any(|it| it.rank == saver.rank)
-                    || (weight > self.weights.of(saver).into()
-                        && has_circle(&self.gridlock(part, ReservedFunds::Usable)))
+            let is_outweighed = |holder: &NettingCandidate| {
+                part.iter().any(|it| it.rank == holder.rank)
+                    || (weight > self.weights.weight_of(holder).into()
+                        && has_cycle(&self.build_gridlock(part, ReservedFunds::Usable)))
             };
             net_debits(part.iter().copied()).iter().all(|FundingNeed { account, quantity }| {
-                quantity.unsigned_abs() <= self.funds(account)[1] || self.saver_of(account).is_none_or(is_outweighed)
+                quantity.unsigned_abs() <= self.remaining_funds(account)[1]
+                    || self.reservation_holder(account).is_none_or(is_outweighed)
             })
         })
     }
 
     /// Builds the solver's input. Protected reservations are modelled as separate accounts, from which an extra leg of
     /// the reservation holder draws.
-    fn gridlock(&self, set: &[&NettingCandidate], savings: ReservedFunds) -> Gridlock {
-        let (mut gridlock, mut places) = (Gridlock::default(), BTreeMap::<Account, usize>::new());
+    fn build_gridlock(&self, set: &[&NettingCandidate], reserved_funds: ReservedFunds) -> Gridlock {
+        let (mut gridlock, mut account_indexes) = (Gridlock::default(), BTreeMap::<Account, usize>::new());
         for candidate in set {
             let mut legs = Vec::new();
             for leg in &candidate.legs {
                 let [from, to] = [leg.payer, leg.receiver].map(|party| {
-                    *places.entry((party, leg.asset)).or_insert_with_key(|account| {
-                        gridlock.balances.push(self.funds(account)[usize::from(savings == ReservedFunds::Protected)]);
+                    *account_indexes.entry((party, leg.asset)).or_insert_with_key(|account| {
+                        gridlock.balances.push(
+                            self.remaining_funds(account)[usize::from(reserved_funds == ReservedFunds::Protected)],
+                        );
                         gridlock.balances.len() - 1
                     })
                 });
                 legs.push(Movement { from, to, amount: leg.quantity.minor_units().unsigned_abs() });
                 let account = (leg.payer, leg.asset);
-                if savings == ReservedFunds::Protected
-                    && self.saver_of(&account).is_some_and(|it| it.rank == candidate.rank)
+                if reserved_funds == ReservedFunds::Protected
+                    && self.reservation_holder(&account).is_some_and(|it| it.rank == candidate.rank)
                 {
-                    let [free, left] = self.funds(&account);
-                    legs.push(Movement { from: gridlock.balances.len(), to: from, amount: free - left });
-                    gridlock.balances.push(free - left);
+                    let [free, unreserved] = self.remaining_funds(&account);
+                    legs.push(Movement { from: gridlock.balances.len(), to: from, amount: free - unreserved });
+                    gridlock.balances.push(free - unreserved);
                 }
             }
-            gridlock.trades.push(WeightedTrade { legs, weight: self.weights.of(candidate) });
+            gridlock.trades.push(WeightedTrade { legs, weight: self.weights.weight_of(candidate) });
         }
         gridlock
     }

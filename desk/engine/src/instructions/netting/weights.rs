@@ -36,40 +36,44 @@ pub(super) struct Weights<'a> {
 
 impl<'a> Weights<'a> {
     /// Creates the weights for one component. Only the candidates in `component` determine the prices and the scale.
-    pub(super) fn among(part: &[&NettingCandidate], units: &'a BTreeMap<AssetType, UnitValue>, now: LogTime) -> Self {
+    pub(super) fn for_component(
+        component: &[&NettingCandidate],
+        units: &'a BTreeMap<AssetType, UnitValue>,
+        now: LogTime,
+    ) -> Self {
         let mut weights = Self { units, now, prices: BTreeMap::new(), scale: 0.0 };
         for [security, cash] in
-            part.iter().filter_map(|it| Some(security_and_cash(it.legs.as_slice().try_into().ok()?)))
+            component.iter().filter_map(|it| Some(security_and_cash(it.legs.as_slice().try_into().ok()?)))
         {
             if !is_currency(&security.asset) && units.get(&security.asset).is_none_or(|unit| unit.rate.is_none()) {
-                let price = weights.nominal(&cash) / minor_units(&security);
+                let price = weights.nominal_value(&cash) / minor_units(&security);
                 weights.prices.entry(security.asset).or_insert(price);
             }
         }
-        let heaviest = part.iter().map(|it| weights.exact(it)).fold(f64::MIN_POSITIVE, f64::max);
+        let heaviest = component.iter().map(|it| weights.unscaled_weight(it)).fold(f64::MIN_POSITIVE, f64::max);
         Self { scale: WEIGHT_BITS - heaviest.log2().ceil(), ..weights }
     }
 
     /// Returns a candidate's integer weight for the solver. It is never zero, and saturates for a heavier candidate
     /// from outside the component.
-    pub(super) fn of(&self, candidate: &NettingCandidate) -> u64 {
-        (self.exact(candidate) * self.scale.exp2()).to_u64().unwrap_or(u64::MAX).max(1)
+    pub(super) fn weight_of(&self, candidate: &NettingCandidate) -> u64 {
+        (self.unscaled_weight(candidate) * self.scale.exp2()).to_u64().unwrap_or(u64::MAX).max(1)
     }
 
-    fn exact(&self, candidate: &NettingCandidate) -> f64 {
+    fn unscaled_weight(&self, candidate: &NettingCandidate) -> f64 {
         let value = match *candidate.legs.as_slice() {
-            [one, other] => self.nominal(&security_and_cash([one, other])[1]),
-            [free] => {
-                self.prices.get(&free.asset).map_or_else(|| self.nominal(&free), |price| price * minor_units(&free))
+            [one, other] => self.nominal_value(&security_and_cash([one, other])[1]),
+            [leg] => {
+                self.prices.get(&leg.asset).map_or_else(|| self.nominal_value(&leg), |price| price * minor_units(&leg))
             }
             _ => 0.0,
         };
-        let waited = self.now.unix_millis().saturating_sub(candidate.since.unix_millis()) / 1_000;
-        let age = DAY_SECONDS + waited.min(AGE_DAYS_MAX * DAY_SECONDS);
+        let waited_seconds = self.now.unix_millis().saturating_sub(candidate.queued_at.unix_millis()) / 1_000;
+        let age = DAY_SECONDS + waited_seconds.min(AGE_DAYS_MAX * DAY_SECONDS);
         value * (age << LOWEST_PRIORITY.saturating_sub(candidate.rank.0)).to_f64().unwrap_or_default()
     }
 
-    fn nominal(&self, leg: &Leg) -> f64 {
+    fn nominal_value(&self, leg: &Leg) -> f64 {
         let UnitValue { decimals, rate } = self.units.get(&leg.asset).copied().unwrap_or_default();
         minor_units(leg) * rate.unwrap_or(1.0) / 10_f64.powi(decimals.into())
     }

@@ -39,14 +39,14 @@ enum GrossSettlementState {
 #[derive(Debug, Default)]
 pub(super) struct NettingSeeds {
     /// The settlements that have newly become unfunded, ordered by instruction number.
-    pub(super) lacking: BTreeSet<(u64, Rank)>,
+    pub(super) unfunded: BTreeSet<(u64, Rank)>,
     /// The accounts whose usable funds have increased.
     pub(super) funded: BTreeSet<Account>,
     /// The number of settlements enqueued since the last plan.
     pub(super) arrivals: usize,
     /// Whether funds have been read since the last plan.
-    pub(super) has_read: bool,
-    turn: GrossSettlementState,
+    pub(super) has_read_funds: bool,
+    gross_state: GrossSettlementState,
     /// When new funds last arrived during the current pause of gross settlement.
     funded_at: Option<Instant>,
     /// Until this time, new funds do not pause gross settlement.
@@ -56,55 +56,55 @@ pub(super) struct NettingSeeds {
 }
 
 impl NettingSeeds {
-    pub(super) fn holds_gross(&self) -> bool {
-        self.turn == GrossSettlementState::Paused
+    pub(super) fn is_gross_paused(&self) -> bool {
+        self.gross_state == GrossSettlementState::Paused
     }
 
     /// Whether the scheduler may have balance reads to start, although gross settlement is paused.
-    pub(super) const fn has_news(&self) -> bool {
-        self.arrivals > 0 || self.has_read
+    pub(super) const fn has_changes(&self) -> bool {
+        self.arrivals > 0 || self.has_read_funds
     }
 
     /// Updates the pause state at the start of a plan, and returns whether gross settlement may be planned now.
     pub(super) fn begin_plan(&mut self) -> bool {
         let is_batch = std::mem::take(&mut self.arrivals) >= BATCH_ARRIVALS_MIN;
-        self.has_read = false;
-        self.turn = match self.turn {
+        self.has_read_funds = false;
+        self.gross_state = match self.gross_state {
             GrossSettlementState::Paused => GrossSettlementState::Paused,
             GrossSettlementState::Running if is_batch => GrossSettlementState::Paused,
             GrossSettlementState::Running | GrossSettlementState::JustResumed => GrossSettlementState::Running,
         };
-        !self.holds_gross()
+        !self.is_gross_paused()
     }
 }
 
 impl Queues {
-    pub(in crate::instructions) fn holds_gross(&self) -> bool {
-        self.seeds.holds_gross()
+    pub(in crate::instructions) fn is_gross_paused(&self) -> bool {
+        self.seeds.is_gross_paused()
     }
 
-    pub(in crate::instructions) fn hold_gross(&mut self) {
-        if self.seeds.turn == GrossSettlementState::Running {
-            self.seeds.turn = GrossSettlementState::Paused;
+    pub(in crate::instructions) fn pause_gross(&mut self) {
+        if self.seeds.gross_state == GrossSettlementState::Running {
+            self.seeds.gross_state = GrossSettlementState::Paused;
         }
     }
 
-    pub(in crate::instructions) fn release_gross(&mut self) {
-        if self.holds_gross() {
-            (self.seeds.turn, self.seeds.funded_at) = (GrossSettlementState::JustResumed, None);
+    pub(in crate::instructions) fn resume_gross(&mut self) {
+        if self.is_gross_paused() {
+            (self.seeds.gross_state, self.seeds.funded_at) = (GrossSettlementState::JustResumed, None);
         }
     }
 
     /// Pauses gross settlement, because funds have arrived from outside the queues and more from the same request may
     /// follow.
-    pub(in crate::instructions) fn note_funding(&mut self, account: &Account) {
+    pub(in crate::instructions) fn record_funding(&mut self, account: &Account) {
         let (now, unfunded) = (Instant::now(), self.waiting.len() - self.unexamined.len());
         if unfunded >= COMPETING_SETTLEMENTS_MIN
             && self.queue(account).is_some()
             && self.seeds.funding_ignored_until <= Some(now)
         {
-            self.hold_gross();
-            self.seeds.funded_at = self.holds_gross().then_some(now);
+            self.pause_gross();
+            self.seeds.funded_at = self.is_gross_paused().then_some(now);
         }
     }
 
@@ -119,19 +119,19 @@ impl Queues {
     }
 
     /// Whether netting has new work to examine.
-    pub(in crate::instructions) fn may_net(&self) -> bool {
-        self.holds_gross()
-            || (self.waiting.len() > 1 && !(self.seeds.lacking.is_empty() && self.seeds.funded.is_empty()))
+    pub(in crate::instructions) fn has_netting_work(&self) -> bool {
+        self.is_gross_paused()
+            || (self.waiting.len() > 1 && !(self.seeds.unfunded.is_empty() && self.seeds.funded.is_empty()))
     }
 
     /// Makes netting examine these settlements again.
     pub(in crate::instructions) fn reseed(&mut self, ranks: impl IntoIterator<Item = Rank>) {
         let waiting = ranks.into_iter().filter(|rank| self.waiting.contains_key(rank));
-        self.seeds.lacking.extend(waiting.map(|rank| (rank.1, rank)));
+        self.seeds.unfunded.extend(waiting.map(|rank| (rank.1, rank)));
     }
 
     pub(in crate::instructions) fn reseed_all(&mut self) {
-        self.seeds.lacking.extend(self.waiting.keys().map(|rank| (rank.1, *rank)));
+        self.seeds.unfunded.extend(self.waiting.keys().map(|rank| (rank.1, *rank)));
     }
 
     /// Whether the funds have been read for the newly enqueued settlements, up to one window of them.
@@ -140,44 +140,44 @@ impl Queues {
     }
 
     /// Returns an account's reservation holder, and the amount left for other settlements.
-    pub(in crate::instructions) fn saving(&self, account: &Account) -> Option<(Rank, i128)> {
-        let saver = self.queue(account).and_then(|queue| Some(queue.saver?.0));
-        Some((saver.into_iter().chain(self.first_earmark(account)).min()?, self.usable(account, LAST_RANK)))
+    pub(in crate::instructions) fn reservation(&self, account: &Account) -> Option<(Rank, i128)> {
+        let holder = self.queue(account).and_then(|queue| Some(queue.reservation?.0));
+        Some((holder.into_iter().chain(self.first_earmark(account)).min()?, self.usable_funds(account, LAST_RANK)))
     }
 
     /// Selects unfunded settlements for netting, in rank order. While gross settlement is paused, settlements that may
     /// be funded are included too. `proceeds` returns the accounts that a settlement pays into.
     pub(in crate::instructions) fn window(&self, proceeds: impl Fn(Rank) -> Vec<Account>) -> QueueWindow {
-        let (seeds, is_held) = (&self.seeds, self.holds_gross());
-        let is_wanted = |rank: &Rank| if is_held { self.is_examined(*rank) } else { self.is_lacking(*rank) };
+        let (seeds, is_paused) = (&self.seeds, self.is_gross_paused());
+        let is_candidate = |rank: &Rank| if is_paused { self.is_examined(*rank) } else { self.is_unfunded(*rank) };
         if self.waiting.len() <= WINDOW_SETTLEMENTS_MAX {
-            let ranks = self.waiting.keys().copied().filter(is_wanted).collect();
-            return QueueWindow { ranks, seeds: usize::MAX, cursor: seeds.cursor };
+            let ranks = self.waiting.keys().copied().filter(is_candidate).collect();
+            return QueueWindow { ranks, seeds_used: usize::MAX, cursor: seeds.cursor };
         }
-        let arrivals = self.unexamined.iter().take(if is_held { WINDOW_SETTLEMENTS_MAX } else { 0 });
-        let newest = seeds.lacking.iter().rev().take(SEEDS_MAX).map(|(_, rank)| rank);
+        let arrivals = self.unexamined.iter().take(if is_paused { WINDOW_SETTLEMENTS_MAX } else { 0 });
+        let newest = seeds.unfunded.iter().rev().take(SEEDS_MAX).map(|(_, rank)| rank);
         let mut next: VecDeque<Rank> = newest.chain(arrivals).copied().collect();
         let mut accounts: Vec<Account> = seeds.funded.iter().take(SEEDS_MAX).copied().collect();
         let (mut ranks, mut followed, mut cursor) = (BTreeSet::new(), BTreeSet::new(), None);
         while ranks.len() < WINDOW_SETTLEMENTS_MAX {
             for queue in accounts.drain(..).filter(|it| followed.insert(*it)).filter_map(|it| self.queue(&it)) {
-                let moving = queue.by_rank.range(seeds.cursor..).take(QUEUE_SAMPLE_MAX);
-                cursor = cursor.max(moving.clone().nth(QUEUE_SAMPLE_MAX - 1).copied());
-                next.extend(queue.by_rank.iter().take(QUEUE_SAMPLE_MAX).chain(moving));
+                let from_cursor = queue.by_rank.range(seeds.cursor..).take(QUEUE_SAMPLE_MAX);
+                cursor = cursor.max(from_cursor.clone().nth(QUEUE_SAMPLE_MAX - 1).copied());
+                next.extend(queue.by_rank.iter().take(QUEUE_SAMPLE_MAX).chain(from_cursor));
             }
             let Some(rank) = next.pop_front() else { break };
-            if is_wanted(&rank) && ranks.insert(rank) {
+            if is_candidate(&rank) && ranks.insert(rank) {
                 accounts = proceeds(rank);
             }
         }
-        QueueWindow { ranks: ranks.into_iter().collect(), seeds: SEEDS_MAX, cursor: cursor.unwrap_or_default() }
+        QueueWindow { ranks: ranks.into_iter().collect(), seeds_used: SEEDS_MAX, cursor: cursor.unwrap_or_default() }
     }
 
     /// Removes the seeds that `window` has used.
-    pub(in crate::instructions) fn note_window(&mut self, window: &QueueWindow) {
+    pub(in crate::instructions) fn consume_seeds(&mut self, window: &QueueWindow) {
         let seeds = &mut self.seeds;
-        (0..window.seeds.min(seeds.lacking.len())).for_each(|_| _ = seeds.lacking.pop_last());
-        (0..window.seeds.min(seeds.funded.len())).for_each(|_| _ = seeds.funded.pop_first());
+        (0..window.seeds_used.min(seeds.unfunded.len())).for_each(|_| _ = seeds.unfunded.pop_last());
+        (0..window.seeds_used.min(seeds.funded.len())).for_each(|_| _ = seeds.funded.pop_first());
         seeds.cursor = window.cursor;
     }
 }
@@ -186,6 +186,6 @@ impl Queues {
 pub(in crate::instructions) struct QueueWindow {
     pub(in crate::instructions) ranks: Vec<Rank>,
     /// The maximum number of seeds of each kind that the window has used.
-    seeds: usize,
+    seeds_used: usize,
     cursor: Rank,
 }

@@ -22,12 +22,12 @@ impl Reconciler {
     pub(in crate::instructions) async fn load(&self) -> Result<(), Problem> {
         let position = self.journal.last_position().await?;
         let mut entries = self.scan_unsettled(StoreScan::Open).await?;
-        if self.doubt == Some(RestoreKind::NewJournal) {
+        if self.restore_kind == Some(RestoreKind::NewJournal) {
             entries.extend(self.scan_unsettled(StoreScan::Ended(QueuedState::Settled)).await?);
         }
         let found = stream::iter(entries).map(|entry| async {
-            let recorded = self.on_record(&entry).await?;
-            let chains = if self.is_blocked(&entry) { None } else { Some(self.chains_of(&entry).await?) };
+            let recorded = self.recorded_settlements(&entry).await?;
+            let chains = if self.is_blocked(&entry) { None } else { Some(self.control_chains(&entry).await?) };
             Ok((recorded, chains, entry))
         });
         let found: Vec<_> =
@@ -46,7 +46,7 @@ impl Reconciler {
         let mut open = Vec::new();
         if !found.is_empty() {
             open = self.journal.open_proposals().await?;
-            *self.events_read.lock().await = Some(position);
+            *self.event_cursor.lock().await = Some(position);
         }
         self.state.with_book(|book| {
             book.sums = sums;
@@ -56,16 +56,16 @@ impl Reconciler {
             for ((used, offered), chains, mut entry) in found {
                 let number = entry.number;
                 if entry.end.as_ref().is_some_and(|(_, time)| *time >= since) {
-                    book.sums.add(&TotalsContribution::of(&entry, entry.state), -1);
+                    book.sums.add(&TotalsContribution::new(&entry, entry.state), -1);
                 }
                 let was_settled = entry.end.take().is_some();
                 // Offers are matched again as they are read from the journal.
                 entry.partner.take_if(|(side, _)| was_settled || matches!(side, SideId::Offer(_)));
                 entry.is_offered &= offered.is_some();
                 entry.state = if was_settled { QueuedState::OnHold } else { entry.state };
-                entry.upgrade(level_of, book.now);
+                entry.migrate_controls(level_of, book.now);
                 entry.controls.exception.take_if(|_| was_settled);
-                if entry.is_pending() {
+                if entry.has_unpublished_controls() {
                     book.save(number);
                 }
                 book.insert(entry);
@@ -78,8 +78,8 @@ impl Reconciler {
             book.reserve_deliveries();
             for (number, used, offered) in records {
                 offered.iter().for_each(|record| book.apply(record));
-                used.iter().for_each(|record| book.apply_use(number, record));
-                match self.doubt {
+                used.iter().for_each(|record| book.apply_reference_use(number, record));
+                match self.restore_kind {
                     Some(RestoreKind::Backup) => book.place_desk_hold(number, HoldReason::Backup),
                     Some(RestoreKind::NewJournal) => book.place_desk_hold(number, HoldReason::NewJournal),
                     None => {}
@@ -90,9 +90,9 @@ impl Reconciler {
     }
 
     /// Whether the ledger is known to be missing the instruction's settlement.
-    async fn is_undone(&self, entry: &QueuedInstruction) -> Result<bool, Problem> {
-        if self.on_record(entry).await?.0.is_some()
-            || !self.presenter.warnings().of_unused([entry.party()]).await.is_empty()
+    async fn is_rolled_back(&self, entry: &QueuedInstruction) -> Result<bool, Problem> {
+        if self.recorded_settlements(entry).await?.0.is_some()
+            || !self.presenter.warnings().for_unused_reference([entry.party()]).await.is_empty()
         {
             return Ok(false);
         }
@@ -102,14 +102,14 @@ impl Reconciler {
 
     /// Returns the scanned entries that are open, or whose settlement was rolled back.
     async fn scan_unsettled(&self, scan: StoreScan) -> Result<Vec<QueuedInstruction>, Problem> {
-        let (mut wanted, mut before) = (Vec::new(), u64::MAX);
+        let (mut unsettled, mut before) = (Vec::new(), u64::MAX);
         loop {
             let page = self.state.store.scan(scan, before, PAGE_ENTRIES).await?;
-            let Some(last) = page.last() else { return Ok(wanted) };
+            let Some(last) = page.last() else { return Ok(unsettled) };
             before = last.number;
             for entry in page {
-                if entry.end.is_none() || self.is_undone(&entry).await? {
-                    wanted.push(entry);
+                if entry.end.is_none() || self.is_rolled_back(&entry).await? {
+                    unsettled.push(entry);
                 }
             }
         }

@@ -9,7 +9,7 @@ use ledger::{EventKind, Party, SettlementReference, Terms};
 use proto::Problem;
 
 use super::SettlementRecord;
-use crate::base::error::parsed;
+use crate::base::error::parse_field;
 use crate::model::calendar::SettlementDate;
 
 /// The maximum length of a trade's reference. The rest of the ledger's limit is reserved for an offer's suffix.
@@ -20,46 +20,48 @@ const OFFER_SEPARATOR: &str = " (offer ";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct OfferReference<'a> {
     /// The seller's own reference.
-    pub(crate) own: &'a str,
+    pub(crate) seller_reference: &'a str,
     pub(crate) number: u32,
     pub(crate) date: Option<SettlementDate>,
-    pub(crate) common: Option<u64>,
+    pub(crate) common_reference_hash: Option<u64>,
 }
 
 impl<'a> OfferReference<'a> {
     /// Increments the offer number, and returns the new reference.
     pub(crate) fn advance(&mut self) -> Result<SettlementReference, Problem> {
         self.number = self.number.wrapping_add(1);
-        parsed("reference", &self.text())
+        parse_field("reference", &self.text())
     }
 
     pub(crate) fn text(&self) -> String {
         let date = self.date.map(|date| format!(", {date}")).unwrap_or_default();
-        let common = self.common.map(|link| format!(", #{link:016x}")).unwrap_or_default();
-        format!("{}{OFFER_SEPARATOR}{}{date}{common})", self.own, self.number)
+        let common_reference_hash =
+            self.common_reference_hash.map(|hash| format!(", #{hash:016x}")).unwrap_or_default();
+        format!("{}{OFFER_SEPARATOR}{}{date}{common_reference_hash})", self.seller_reference, self.number)
     }
 
-    pub(crate) fn read(text: &'a str) -> Option<Self> {
-        let (own, rest) = text.strip_suffix(')')?.rsplit_once(OFFER_SEPARATOR)?;
+    pub(crate) fn parse(text: &'a str) -> Option<Self> {
+        let (seller_reference, rest) = text.strip_suffix(')')?.rsplit_once(OFFER_SEPARATOR)?;
         let parts = || rest.split(", ");
-        let common = parts().find_map(|part| u64::from_str_radix(part.strip_prefix('#')?, 16).ok());
+        let common_reference_hash = parts().find_map(|part| u64::from_str_radix(part.strip_prefix('#')?, 16).ok());
         let date = parts().find_map(|part| part.parse().ok());
-        Some(Self { own, number: parts().next()?.parse().ok()?, date, common }).filter(|read| read.text() == text)
+        Some(Self { seller_reference, number: parts().next()?.parse().ok()?, date, common_reference_hash })
+            .filter(|read| read.text() == text)
     }
 
     /// Returns the seller and the reference of the last offer that proposed this settlement.
-    pub(crate) fn of(record: &'a SettlementRecord) -> Option<(Party, Self)> {
+    pub(crate) fn from_record(record: &'a SettlementRecord) -> Option<(Party, Self)> {
         record.references.iter().rev().find_map(|(party, reference, kind)| {
-            let offer = Self::read(reference.as_str()).filter(|_| *kind == EventKind::Proposed)?;
-            let nonce = Terms::referenced(Vec::new(), party, &offer.own.parse().ok()?).nonce;
+            let offer = Self::parse(reference.as_str()).filter(|_| *kind == EventKind::Proposed)?;
+            let nonce = Terms::referenced(Vec::new(), party, &offer.seller_reference.parse().ok()?).nonce;
             (nonce == record.nonce).then_some((*party, offer))
         })
     }
 
     /// The seller's own reference for a settlement that it has offered.
-    pub(crate) fn own_of(record: &'a SettlementRecord) -> Option<(Party, SettlementReference)> {
-        let (seller, offer) = Self::of(record)?;
-        Some((seller, offer.own.parse().ok()?))
+    pub(crate) fn seller_reference_of(record: &'a SettlementRecord) -> Option<(Party, SettlementReference)> {
+        let (seller, offer) = Self::from_record(record)?;
+        Some((seller, offer.seller_reference.parse().ok()?))
     }
 }
 
@@ -68,15 +70,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_reference_of_an_offer_reads_back_and_fits() {
-        let (own, date) = ("x".repeat(TRADE_REFERENCE_BYTES_MAX), "2027-03-31".parse().ok());
-        for (own, number, date, common) in
-            [("S-1", 1, None, None), ("A (offer 1)", 2, date, None), (&own, u32::MAX, date, Some(u64::MAX))]
-        {
-            let offer = OfferReference { own, number, date, common };
-            assert_eq!(OfferReference::read(&offer.text()), Some(offer));
+    fn an_offer_reference_round_trips_and_fits_the_length_limit() {
+        let (seller_reference, date) = ("x".repeat(TRADE_REFERENCE_BYTES_MAX), "2027-03-31".parse().ok());
+        for (seller_reference, number, date, common_reference_hash) in [
+            ("S-1", 1, None, None),
+            ("A (offer 1)", 2, date, None),
+            (&seller_reference, u32::MAX, date, Some(u64::MAX)),
+        ] {
+            let offer = OfferReference { seller_reference, number, date, common_reference_hash };
+            assert_eq!(OfferReference::parse(&offer.text()), Some(offer));
             assert!(offer.text().parse::<SettlementReference>().is_ok());
         }
-        assert_eq!(OfferReference::read("S-1 (offer 1, next week)"), None);
+        assert_eq!(OfferReference::parse("S-1 (offer 1, next week)"), None);
     }
 }

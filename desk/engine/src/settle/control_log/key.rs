@@ -20,13 +20,13 @@ pub(crate) struct MarkerContent {
     pub(crate) control: Control,
     /// The position of the newest marker that the writing desk knew. Release 0.3.0 ignores this field, and writes
     /// padding instead.
-    pub(crate) seen: Option<u64>,
+    pub(crate) last_seen_position: Option<u64>,
 }
 
 impl MarkerContent {
     /// Builds the content of the next marker in `chain`.
-    pub(crate) const fn after(chain: &ControlChain, subject: NoteId, revision: u64, control: Control) -> Self {
-        Self { subject, revision, control, seen: Some(chain.position) }
+    pub(crate) const fn next_in_chain(chain: &ControlChain, subject: NoteId, revision: u64, control: Control) -> Self {
+        Self { subject, revision, control, last_seen_position: Some(chain.position) }
     }
 }
 
@@ -101,11 +101,11 @@ mod tests {
 
     /// Desks of different versions have to find and read each other's markers.
     #[tokio::test]
-    async fn keys_names_and_content_never_change() {
+    async fn marker_keys_names_and_encoding_are_stable() {
         let key = MarkerKey(LocalLedger::new("desk").client().marker_secret(&Key::from_seed([1; 32])).await.unwrap());
         let control = Control {
             cancelled_by: Some("a".to_owned()),
-            holds: [(HoldLevel::Desk, Hold { by: "b".to_owned(), source: HoldSource::File })].into(),
+            holds: [(HoldLevel::Desk, Hold { placed_by: "b".to_owned(), source: HoldSource::File })].into(),
             terms: Some(BoundTerms {
                 amendments: 2,
                 digest: [3; 32],
@@ -113,8 +113,9 @@ mod tests {
                 authors: vec!["c".to_owned()],
             }),
         };
-        let content = MarkerContent { subject: NoteId::from_bytes([4; 32]), revision: 5, control, seen: None };
-        let with_position = MarkerContent { seen: Some(8), ..content.clone() };
+        let content =
+            MarkerContent { subject: NoteId::from_bytes([4; 32]), revision: 5, control, last_seen_position: None };
+        let with_position = MarkerContent { last_seen_position: Some(8), ..content.clone() };
         assert_eq!(key.open(7, key.seal(6, 7, &with_position).iter()), Some(with_position));
         let sealed = key.seal(6, 7, &content);
         assert_eq!(key.open(7, sealed.iter()), Some(content));

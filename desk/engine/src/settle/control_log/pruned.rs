@@ -10,7 +10,7 @@ use futures::future::try_join_all;
 use ledger::{NoteId, Party};
 use proto::Problem;
 
-use super::{ControlLog, content_of};
+use super::{ControlLog, decrypt_marker};
 use crate::model::marker::marker_reference;
 
 /// The maximum number of consecutive pruned markers that a search on the ledger can skip.
@@ -33,13 +33,13 @@ pub(super) struct MarkerSearch {
 #[derive(Debug, Default)]
 struct SubjectIndex {
     /// How many of the journal's markers have been read.
-    read: usize,
+    indexed_count: usize,
     numbers: BTreeSet<(NoteId, u64)>,
 }
 
 impl ControlLog {
     /// The number of a subject's first marker after a missing one. The ledger retains references from `retained_from` on.
-    pub(super) async fn next_retained(
+    pub(super) async fn next_retained_marker(
         &self,
         party: Party,
         subject: NoteId,
@@ -81,13 +81,13 @@ impl ControlLog {
     /// Adds the journal's new markers to the index. Cancel-safe.
     async fn update_index(&self, party: Party, index: &mut SubjectIndex) -> Result<(), Problem> {
         let key = self.key(party).await?;
-        while let Some(name) = self.journal.markers().nth(&party, index.read) {
-            let record = self.journal.of_reference(party, &marker_reference(&name)).await?;
-            if let Some(subject) = record.and_then(|record| content_of(&key, &record)).map(|it| it.subject) {
+        while let Some(name) = self.journal.markers().nth(&party, index.indexed_count) {
+            let record = self.journal.find_by_reference(party, &marker_reference(&name)).await?;
+            if let Some(subject) = record.and_then(|record| decrypt_marker(&key, &record)).map(|it| it.subject) {
                 let number = (0..MARKER_NUMBER_MAX).find(|number| key.name(&subject, *number) == name);
                 index.numbers.extend(number.map(|number| (subject, number)));
             }
-            index.read += 1;
+            index.indexed_count += 1;
         }
         Ok(())
     }

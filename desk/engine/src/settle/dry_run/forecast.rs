@@ -12,7 +12,7 @@ use super::{DryRunRequest, DryRunView, DryRuns, LedgerFindings};
 use crate::base::error::EngineError;
 use crate::model::record::SettlementRecord;
 use crate::settle::ordering::OrderingKey;
-use crate::settle::proposals::{expect_open, has_ended_by, nothing_locked};
+use crate::settle::proposals::{expect_open, is_cancellation_complete, no_locked_funds_problem};
 use crate::settle::resolver::{Commitment, DeskOperation, ProposalName, expect_recorded_as};
 use crate::settle::swap::DeskSwap;
 
@@ -27,16 +27,16 @@ pub(super) struct Forecast {
     references: BTreeMap<OrderingKey, (usize, Commitment)>,
     swaps: BTreeMap<TermsId, ForecastSwap>,
     /// Each party's free balances, read from the ledger when the party first had to pay.
-    held: BTreeMap<Party, BTreeMap<AssetType, i128>>,
+    balances: BTreeMap<Party, BTreeMap<AssetType, i128>>,
     /// The amounts that each party has paid and received in the dry run, as `[paid, received]`.
-    moved: BTreeMap<(Party, AssetType), [i128; 2]>,
+    movements: BTreeMap<(Party, AssetType), [i128; 2]>,
 }
 
 #[derive(Debug, Clone)]
 struct ForecastSwap {
     legs: Vec<Leg>,
     /// The index of each funded leg, and whether its allocation can still settle.
-    locked: Vec<(u16, bool)>,
+    locked_legs: Vec<(u16, bool)>,
     /// The event that would end the swap, and the index of the instruction that causes the event.
     end: Option<(EventKind, usize)>,
 }
@@ -61,7 +61,7 @@ impl Forecast {
         index: usize,
         findings: LedgerFindings,
     ) -> Result<DryRunView, EngineError> {
-        let (desk, LedgerFindings { party, operation, used, proposal }) = (&*request.desk, findings);
+        let (desk, LedgerFindings { party, operation, existing_settlement, proposal }) = (&*request.desk, findings);
         if self.references.len() + self.swaps.len() >= ENTRIES_MAX {
             let message = format!(
                 "the instruction was not checked: a dry run is limited to {ENTRIES_MAX} references and proposals"
@@ -70,46 +70,48 @@ impl Forecast {
         }
         match operation {
             DeskOperation::Referenced(reference, commitment) => {
-                if let Some((why, terms)) = self.repeated(&party, &reference, &commitment, used.as_ref())? {
-                    return Ok(view(Some(&reference), terms, why, true));
+                if let Some((summary, terms)) =
+                    self.find_repeat(&party, &reference, &commitment, existing_settlement.as_ref())?
+                {
+                    return Ok(view(Some(&reference), terms, summary, true));
                 }
-                let step = self.commit(desk, party, index, &commitment, proposal)?;
+                let step = self.plan_step(desk, party, index, &commitment, proposal)?;
                 request.caller.may_deliver(&party, &step.legs)?;
                 if let Commitment::Swap(swap) = &commitment {
                     swap.check_limits(&*request.caller)?;
                     desk.strategies.check_swaps(swap.assets())?;
                 }
-                let view = self.take(desk, party, step, Some(&reference)).await?;
+                let view = self.apply_step(desk, party, step, Some(&reference)).await?;
                 if let Commitment::Swap(swap) = &commitment {
-                    self.references.extend(subjects_of(swap).map(|subject| (subject, (index, commitment.clone()))));
+                    self.references.extend(ordering_keys(swap).map(|key| (key, (index, commitment.clone()))));
                 }
                 self.references.insert(OrderingKey::reference(&party, reference.as_str()), (index, commitment));
                 Ok(view)
             }
             DeskOperation::Cancel(kind, name) => {
-                let terms = self.named(&name).map_or_else(|| terms_of_record(&proposal), Ok)?;
+                let terms = self.resolve_terms(&name).map_or_else(|| terms_of_record(&proposal), Ok)?;
                 let has_ended = match self.swaps.get(&terms) {
                     Some(swap) => swap.end.is_some_and(|(end, _)| end == kind) && swap.involves(&party),
-                    None => proposal.as_ref().is_ok_and(|record| has_ended_by(record, &party, kind)),
+                    None => proposal.as_ref().is_ok_and(|record| is_cancellation_complete(record, &party, kind)),
                 };
                 if has_ended {
                     return Ok(view(None, Some(terms), "the proposal has already ended in this way".to_owned(), true));
                 }
-                let step = self.open_swap(desk, &party, terms, proposal)?.cancelled(party, terms, kind, index)?;
-                self.take(desk, party, step, None).await
+                let step = self.open_swap(desk, &party, terms, proposal)?.cancel(party, terms, kind, index)?;
+                self.apply_step(desk, party, step, None).await
             }
         }
     }
 
     /// If the instruction repeats an earlier use of its reference, returns a description of that use and its terms id.
-    fn repeated(
+    fn find_repeat(
         &self,
         party: &Party,
         reference: &SettlementReference,
         commitment: &Commitment,
-        used: Option<&SettlementRecord>,
+        existing_settlement: Option<&SettlementRecord>,
     ) -> Result<Option<(String, Option<TermsId>)>, EngineError> {
-        if let Some(record) = used {
+        if let Some(record) = existing_settlement {
             expect_recorded_as(record, party, reference, commitment)?;
             return Ok(Some((
                 format!("the instruction was already executed, and is {}", record.status().name()),
@@ -117,7 +119,7 @@ impl Forecast {
             )));
         }
         if let Commitment::Swap(swap) = commitment {
-            return self.repeated_swap(swap);
+            return self.find_repeated_swap(swap);
         }
         let Some((index, earlier)) = self.references.get(&OrderingKey::reference(party, reference.as_str())) else {
             return Ok(None);
@@ -136,13 +138,13 @@ impl Forecast {
         if is_same {
             Ok(Some((format!("this repeats instruction {index}"), terms_of(earlier))))
         } else {
-            Err(taken(*index))
+            Err(reference_conflict(*index))
         }
     }
 
     /// Checks whether a swap repeats an earlier one-step or two-step settlement with the same legs and references.
-    fn repeated_swap(&self, swap: &DeskSwap) -> Result<Option<(String, Option<TermsId>)>, EngineError> {
-        let uses: Vec<_> = subjects_of(swap).map(|subject| self.references.get(&subject)).collect();
+    fn find_repeated_swap(&self, swap: &DeskSwap) -> Result<Option<(String, Option<TermsId>)>, EngineError> {
+        let uses: Vec<_> = ordering_keys(swap).map(|key| self.references.get(&key)).collect();
         let Some((index, earlier)) = uses.iter().flatten().next() else { return Ok(None) };
         let terms = terms_of(earlier);
         let has_settled = terms.and_then(|terms| self.swaps.get(&terms)).is_some_and(|it| {
@@ -152,11 +154,11 @@ impl Forecast {
         });
         match has_settled && uses.iter().all(|used| used.is_some_and(|(_, other)| terms_of(other) == terms)) {
             true => Ok(Some((format!("this repeats instruction {index}"), terms))),
-            false => Err(taken(*index)),
+            false => Err(reference_conflict(*index)),
         }
     }
 
-    fn commit(
+    fn plan_step(
         &self,
         desk: &DryRuns,
         party: Party,
@@ -176,26 +178,26 @@ impl Forecast {
             Commitment::Pay(leg) => payment("pay", EventKind::Paid, leg, vec![*leg]),
             Commitment::Issue(leg) => payment("issue", EventKind::Issued, leg, vec![]),
             Commitment::Propose(terms, _) => {
-                let own = (0..).zip(&terms.legs).filter(|(_, leg)| leg.payer == party);
-                let (locked, paid) = own.map(|(number, leg)| ((number, true), *leg)).unzip();
+                let own_legs = (0..).zip(&terms.legs).filter(|(_, leg)| leg.payer == party);
+                let (locked, paid) = own_legs.map(|(number, leg)| ((number, true), *leg)).unzip();
                 let legs = terms.legs.clone();
-                let swap = Some((terms.id(), ForecastSwap { legs: legs.clone(), locked, end: None }));
+                let swap = Some((terms.id(), ForecastSwap { legs: legs.clone(), locked_legs: locked, end: None }));
                 ForecastStep { verb: "propose", kind: EventKind::Proposed, legs, paid, received: vec![], swap }
             }
             Commitment::Swap(swap) => {
                 let (kind, legs) = (EventKind::Settled, swap.terms.legs.clone());
-                let settled = ForecastSwap { legs: legs.clone(), locked: vec![], end: Some((kind, index)) };
+                let settled = ForecastSwap { legs: legs.clone(), locked_legs: vec![], end: Some((kind, index)) };
                 let (paid, received) = (legs.clone(), legs.iter().map(|leg| (leg.receiver, *leg)).collect());
                 ForecastStep { verb: "swap", kind, legs, paid, received, swap: Some((swap.terms.id(), settled)) }
             }
             Commitment::Accept(terms) => {
-                self.open_swap(desk, &party, *terms, proposal)?.accepted(party, *terms, index)?
+                self.open_swap(desk, &party, *terms, proposal)?.accept(party, *terms, index)?
             }
         })
     }
 
     /// Resolves a proposal name to a terms id using only the dry run's state, which takes precedence over the ledger's.
-    fn named(&self, name: &ProposalName) -> Option<TermsId> {
+    fn resolve_terms(&self, name: &ProposalName) -> Option<TermsId> {
         match name {
             ProposalName::Terms(terms) => Some(*terms),
             ProposalName::Reference(party, reference) => {
@@ -223,13 +225,13 @@ impl Forecast {
                 let (record, now) = (proposal?, desk.client.now());
                 expect_open(&record, party)?;
                 let locked = record.allocations.iter().map(|(_, locked)| (locked.leg, now < locked.expires_at));
-                Ok(ForecastSwap { locked: locked.collect(), legs: record.legs, end: None })
+                Ok(ForecastSwap { locked_legs: locked.collect(), legs: record.legs, end: None })
             }
         }
     }
 
     /// Applies a step to the forecast if its payers have sufficient funds.
-    async fn take(
+    async fn apply_step(
         &mut self,
         desk: &DryRuns,
         party: Party,
@@ -241,7 +243,7 @@ impl Forecast {
             (desk.names.book().party_text(&party), desk.presenter.legs_text(&step.legs, step.kind).await?);
         let paid = step.paid.iter().map(|leg| (0, leg.payer, leg));
         for (side, party, leg) in paid.chain(step.received.iter().map(|(party, leg)| (1, *party, leg))) {
-            let sum = &mut self.moved.entry((party, leg.asset)).or_default()[side];
+            let sum = &mut self.movements.entry((party, leg.asset)).or_default()[side];
             *sum = sum.saturating_add(leg.quantity.minor_units());
         }
         let terms = step.swap.as_ref().map(|(terms, _)| *terms);
@@ -259,31 +261,32 @@ impl Forecast {
         let mut needs_earlier_funds = false;
         for Leg { asset, payer, .. } in paid {
             let party = *payer;
-            let held = match self.held.entry(party) {
+            let balances = match self.balances.entry(party) {
                 Entry::Occupied(known) => known.into_mut(),
                 Entry::Vacant(unknown) => {
-                    let sums = desk.holdings.sums(&party).await?.into_iter();
+                    let sums = desk.holdings.balances(&party).await?.into_iter();
                     // A balance can exceed the largest quantity.
-                    let free = sums.map(|(asset, held)| (asset, held.free.to_string().parse().unwrap_or(i128::MAX)));
+                    let free =
+                        sums.map(|(asset, balances)| (asset, balances.free.to_string().parse().unwrap_or(i128::MAX)));
                     unknown.insert(free.collect())
                 }
             };
-            let [spent, received] = self.moved.get(&(party, *asset)).copied().unwrap_or_default();
-            let own = held.get(asset).copied().unwrap_or(0).saturating_sub(spent);
+            let [spent, received] = self.movements.get(&(party, *asset)).copied().unwrap_or_default();
+            let remaining = balances.get(asset).copied().unwrap_or(0).saturating_sub(spent);
             let legs = paid.iter().filter(|leg| leg.asset == *asset && leg.payer == party);
-            let wanted = legs.fold(0_i128, |sum, leg| sum.saturating_add(leg.quantity.minor_units()));
-            if own.saturating_add(received) < wanted {
-                let (wanted, free) = (Quantity::new(wanted), Quantity::new(own.saturating_add(received)));
-                let shortage = Shortage::Insufficient { wanted, free, claimed: Quantity::ZERO };
+            let required = legs.fold(0_i128, |sum, leg| sum.saturating_add(leg.quantity.minor_units()));
+            if remaining.saturating_add(received) < required {
+                let (required, free) = (Quantity::new(required), Quantity::new(remaining.saturating_add(received)));
+                let shortage = Shortage::Insufficient { wanted: required, free, claimed: Quantity::ZERO };
                 let shortage = Unsettled::Shortage(shortage);
                 return Err(match paid.iter().all(|leg| leg.payer == party) {
                     true => desk.presenter.unsettled_error(shortage, &[*asset]).await,
                     false => {
-                        desk.presenter.error_of_payer(&desk.names.book().party_text(&party), shortage, &[*asset]).await
+                        desk.presenter.payer_error(&desk.names.book().party_text(&party), shortage, &[*asset]).await
                     }
                 });
             }
-            needs_earlier_funds |= own < wanted;
+            needs_earlier_funds |= remaining < required;
         }
         Ok(needs_earlier_funds)
     }
@@ -294,12 +297,12 @@ impl ForecastSwap {
         self.legs.iter().any(|leg| leg.payer == *party || leg.receiver == *party)
     }
 
-    fn accepted(self, party: Party, terms: TermsId, index: usize) -> Result<ForecastStep, EngineError> {
+    fn accept(self, party: Party, terms: TermsId, index: usize) -> Result<ForecastStep, EngineError> {
         let mut paid = Vec::new();
-        for (number, leg) in (0..).zip(&self.legs).filter(|(number, _)| !self.locked.contains(&(*number, true))) {
+        for (number, leg) in (0..).zip(&self.legs).filter(|(number, _)| !self.locked_legs.contains(&(*number, true))) {
             if leg.payer == party {
                 paid.push(*leg);
-            } else if self.locked.contains(&(number, false)) {
+            } else if self.locked_legs.contains(&(number, false)) {
                 return Err(EngineError::ProposalEnded(format!("the proposal with terms {terms} has expired")));
             } else {
                 return Err(Unsettled::Unfunded { leg: number, payer: leg.payer }.into());
@@ -310,28 +313,22 @@ impl ForecastSwap {
         Ok(ForecastStep { verb: "accept", kind, legs, paid, received, swap })
     }
 
-    fn cancelled(
-        self,
-        party: Party,
-        terms: TermsId,
-        kind: EventKind,
-        index: usize,
-    ) -> Result<ForecastStep, EngineError> {
+    fn cancel(self, party: Party, terms: TermsId, kind: EventKind, index: usize) -> Result<ForecastStep, EngineError> {
         let (mut locked, mut received) = (Vec::new(), Vec::new());
-        for (number, can_settle) in self.locked {
+        for (number, can_settle) in self.locked_legs {
             match self.legs.get(usize::from(number)).filter(|leg| kind == EventKind::Rejected || leg.payer == party) {
                 Some(leg) => received.push((leg.payer, *leg)),
                 None => locked.push((number, can_settle)),
             }
         }
         if received.is_empty() {
-            return Err(nothing_locked().into());
+            return Err(no_locked_funds_problem().into());
         }
         let (end, verb) = (
             locked.is_empty().then_some((kind, index)),
             if kind == EventKind::Rejected { "reject" } else { "withdraw" },
         );
-        let swap = Some((terms, Self { legs: self.legs.clone(), locked, end }));
+        let swap = Some((terms, Self { legs: self.legs.clone(), locked_legs: locked, end }));
         Ok(ForecastStep { verb, kind, legs: self.legs, paid: vec![], received, swap })
     }
 }
@@ -345,11 +342,11 @@ fn terms_of(commitment: &Commitment) -> Option<TermsId> {
     }
 }
 
-fn subjects_of(swap: &DeskSwap) -> impl Iterator<Item = OrderingKey> {
+fn ordering_keys(swap: &DeskSwap) -> impl Iterator<Item = OrderingKey> {
     swap.references.iter().map(|(party, reference)| OrderingKey::reference(party, reference.as_str()))
 }
 
-fn taken(index: usize) -> EngineError {
+fn reference_conflict(index: usize) -> EngineError {
     EngineError::ReferenceTaken(format!("instruction {index} uses the same reference with different details"))
 }
 

@@ -27,8 +27,8 @@ impl Caller for UnapprovedCaller {
         self.caller.record_start(index, instruction)
     }
 
-    fn record_change(&self, what: &str, to: serde_json::Value) -> Result<(), Problem> {
-        self.caller.record_change(what, to)
+    fn record_change(&self, change: &str, to: serde_json::Value) -> Result<(), Problem> {
+        self.caller.record_change(change, to)
     }
 
     fn record_refusal(&self, request: &QueuedRequest, error: &EngineError) {
@@ -43,36 +43,36 @@ impl Caller for UnapprovedCaller {
         self.caller.hold_level()
     }
 
-    fn still_valid(&self) -> Result<(), Problem> {
-        self.caller.still_valid()
+    fn check_still_valid(&self) -> Result<(), Problem> {
+        self.caller.check_still_valid()
     }
 
     fn may_act_for(&self, party: &Party) -> Result<(), Problem> {
         self.caller.may_act_for(party)
     }
 
-    fn sight(&self) -> Visibility {
-        self.caller.sight()
+    fn visibility(&self) -> Visibility {
+        self.caller.visibility()
     }
 
     fn may_deliver(&self, party: &Party, legs: &[Leg]) -> Result<(), Problem> {
         self.caller.may_deliver(party, legs)?;
         let (rules, reference) =
-            (self.gate.rules(), self.references.iter().find(|(by, _)| by == party).map(|(_, it)| *it));
+            (self.gate.rules(), self.references.iter().find(|(owner, _)| owner == party).map(|(_, it)| *it));
         let mut paid = legs.iter().filter(|leg| leg.payer == *party);
-        let what = if rules.needs_approval(party, legs) {
+        let cause = if rules.needs_approval(party, legs) {
             "this amount"
         } else if paid.any(|leg| self.gate.totals.reserve(&rules, Delivery { reference, leg: *leg, date: None })) {
             "this amount takes the party's total for today above the daily threshold and"
         } else {
             return Ok(());
         };
-        let why = format!(
-            "{what} needs another token's approval (GET /v1/settings), so it must be queued: send it to POST \
+        let message = format!(
+            "{cause} needs another token's approval (GET /v1/settings), so it must be queued: send it to POST \
              /v1/instructions, or send its file with keep=true"
         );
         let resource = Some((APPROVAL_RESOURCE.to_owned(), "needed".to_owned()));
-        Err(Problem { resource, ..Problem::new(ProblemKind::Forbidden, why) })
+        Err(Problem { resource, ..Problem::new(ProblemKind::Forbidden, message) })
     }
 
     fn record_end(&self, index: usize, instruction: &Instruction, result: Result<TransactionId, &EngineError>) {

@@ -14,13 +14,13 @@ use crate::model::record::SettlementRecord;
 #[derive(Debug)]
 pub(crate) struct NettingFailure {
     /// The index of the trade that caused the failure, if a single trade did.
-    pub(crate) trade: Option<usize>,
+    pub(crate) trade_index: Option<usize>,
     /// The underlying error. It may reveal any party's data, so it must not be shown to callers.
     pub(crate) error: EngineError,
 }
 
-fn of_all(error: impl Into<EngineError>) -> NettingFailure {
-    NettingFailure { trade: None, error: error.into() }
+fn general_failure(error: impl Into<EngineError>) -> NettingFailure {
+    NettingFailure { trade_index: None, error: error.into() }
 }
 
 impl Settler {
@@ -31,31 +31,41 @@ impl Settler {
         // Acquire the locks in the same order as a swap does.
         let references = trades.iter().flat_map(|trade| &trade.references);
         let ids: BTreeSet<NoteId> = references.map(|(by, it)| NoteId::of_reference(by, it)).collect();
-        let locks: Vec<_> = ids.iter().map(|id| committer.locks.of(*id.as_bytes())).collect();
+        let locks: Vec<_> = ids.iter().map(|id| committer.locks.acquire(*id.as_bytes())).collect();
         let mut guards = Vec::with_capacity(locks.len());
         for lock in &locks {
             guards.push(lock.lock().await);
         }
         // The journal also detects references that the ledger has pruned, and lookalike references.
-        for (place, trade) in trades.iter().enumerate() {
-            if committer.lookup.recall_all(&trade.references).await.map_err(of_all)?.iter().any(Option::is_some) {
+        for (index, trade) in trades.iter().enumerate() {
+            if committer
+                .lookup
+                .find_all_recorded(&trade.references)
+                .await
+                .map_err(general_failure)?
+                .iter()
+                .any(Option::is_some)
+            {
                 let error = EngineError::ReferenceTaken("its reference is already in use".to_owned());
-                return Err(NettingFailure { trade: Some(place), error });
+                return Err(NettingFailure { trade_index: Some(index), error });
             }
         }
         let legs = trades.iter().flat_map(|trade| &trade.terms.legs);
         let accounts: BTreeSet<_> = legs.flat_map(|leg| [(leg.payer, leg.asset), (leg.receiver, leg.asset)]).collect();
-        let signed = accounts.into_iter().map(|(party, asset)| Ok((self.names.signer(&party)?, asset)));
-        let signed = signed.collect::<Result<Vec<_>, EngineError>>().map_err(of_all)?;
-        let swappers = committer.strategies.swappers(signed).await.map_err(of_all)?;
+        let signers = accounts.into_iter().map(|(party, asset)| Ok((self.names.signer(&party)?, asset)));
+        let signers = signers.collect::<Result<Vec<_>, EngineError>>().map_err(general_failure)?;
+        let swappers = committer.strategies.swappers(signers).await.map_err(general_failure)?;
         let all_terms: Vec<_> = trades.iter().map(|trade| trade.terms.id()).collect();
-        let failure = |NettingFault { trade, reason, .. }| NettingFailure { trade, error: reason.into() };
+        let failure = |NettingFault { trade, reason, .. }| NettingFailure { trade_index: trade, error: reason.into() };
         let settled = settle_netted(swappers, trades).await.map_err(failure)?;
-        committer.until_recorded(settled.batch, settled.kept).await;
+        committer.wait_until_journalled(settled.batch, settled.kept).await;
         let mut records = Vec::with_capacity(all_terms.len());
         for terms in all_terms {
-            let recorded = committer.journal.of_terms(terms).await.map_err(outcome_unknown).map_err(of_all)?;
-            records.push(recorded.ok_or_else(|| of_all(outcome_unknown("the settlement is not in the journal")))?);
+            let recorded =
+                committer.journal.find_by_terms(terms).await.map_err(outcome_unknown).map_err(general_failure)?;
+            records.push(
+                recorded.ok_or_else(|| general_failure(outcome_unknown("the settlement is not in the journal")))?,
+            );
         }
         Ok(records)
     }

@@ -8,7 +8,7 @@ use super::Settler;
 use crate::base::error::{EngineError, outcome_unknown};
 use crate::model::caller::KeyOwner;
 use crate::model::record::SettlementRecord;
-use crate::settle::proposals::output_of;
+use crate::settle::proposals::allocation_output;
 use crate::settle::resolver::Commitment;
 use crate::settle::swap::DeskSwap;
 
@@ -19,7 +19,7 @@ impl Settler {
         reference: &SettlementReference,
         commitment: &Commitment,
     ) -> Result<SettlementRecord, EngineError> {
-        self.committer.once(&KeyOwner, &self.names.signer(party)?, reference.clone(), None, commitment).await
+        self.committer.commit_once(&KeyOwner, &self.names.signer(party)?, reference.clone(), None, commitment).await
     }
 
     pub(crate) async fn swap_queued(&self, swap: &DeskSwap) -> Result<SettlementRecord, EngineError> {
@@ -33,15 +33,16 @@ impl Settler {
         party: &Party,
         reference: &SettlementReference,
         terms: &Terms,
-        locked: &(Origin, Allocation),
+        allocation: &(Origin, Allocation),
     ) -> Result<SettlementRecord, EngineError> {
         let committer = &self.committer;
-        if committer.lookup.recall(*party, *party, reference).await?.is_some() {
+        if committer.lookup.find_recorded(*party, *party, reference).await?.is_some() {
             return Err(EngineError::ReferenceTaken("its reference is already in use".to_owned()));
         }
-        let request = Request::Settle(Proposal { terms: terms.clone(), allocations: vec![output_of(locked)] });
-        committer.by_strategy(&KeyOwner, &self.names.signer(party)?, request, reference, None).await?;
-        let recorded = committer.journal.of_reference(*party, reference).await.map_err(outcome_unknown)?;
+        let request =
+            Request::Settle(Proposal { terms: terms.clone(), allocations: vec![allocation_output(allocation)] });
+        committer.settle_with_strategy(&KeyOwner, &self.names.signer(party)?, request, reference, None).await?;
+        let recorded = committer.journal.find_by_reference(*party, reference).await.map_err(outcome_unknown)?;
         Ok(recorded.ok_or_else(|| outcome_unknown("the settlement is not in the journal"))?)
     }
 }

@@ -23,27 +23,27 @@ impl Committer {
     ) -> Result<SettlementRecord, EngineError> {
         let signers = swap_signers(names, caller, swap.parties)?;
         // Acquire the locks in sorted order, so that the two sides of a trade cannot deadlock.
-        let ids: BTreeSet<NoteId> = swap.references.iter().map(|(by, it)| NoteId::of_reference(by, it)).collect();
-        let locks: Vec<_> = ids.iter().map(|id| self.locks.of(*id.as_bytes())).collect();
+        let ids: BTreeSet<NoteId> = swap.references.iter().map(|(party, it)| NoteId::of_reference(party, it)).collect();
+        let locks: Vec<_> = ids.iter().map(|id| self.locks.acquire(*id.as_bytes())).collect();
         let mut guards = Vec::with_capacity(locks.len());
         for lock in &locks {
             guards.push(lock.lock().await);
         }
-        if self.lookup.recall_all(&swap.references).await?.iter().any(Option::is_some) {
+        if self.lookup.find_all_recorded(&swap.references).await?.iter().any(Option::is_some) {
             // Recheck against a current journal: a proposal may have settled, and a restore may have undone any
             // settlement.
             Box::pin(self.follower.until_current()).await.map_err(outcome_unknown)?;
-            if let Some(record) = swap.repeated(names, self.lookup.recall_all(&swap.references).await?)? {
+            if let Some(record) = swap.find_repeat(names, self.lookup.find_all_recorded(&swap.references).await?)? {
                 return Ok(record);
             }
         }
         match self.commit_swap(names, caller, &signers, swap).await {
             Ok(()) => {
-                let recorded = self.journal.of_terms(swap.terms.id()).await.map_err(outcome_unknown)?;
+                let recorded = self.journal.find_by_terms(swap.terms.id()).await.map_err(outcome_unknown)?;
                 Ok(recorded.ok_or_else(|| outcome_unknown("the settlement is not in the journal"))?)
             }
             // Another desk may have executed the same swap and consumed the funds.
-            Err(error) if error.is_conflict() => Box::pin(self.swap_on_ledger(names, swap)).await?.ok_or(error),
+            Err(error) if error.is_conflict() => Box::pin(self.find_swap_on_ledger(names, swap)).await?.ok_or(error),
             Err(error) => Err(error),
         }
     }
@@ -57,10 +57,10 @@ impl Committer {
         swap: &DeskSwap,
     ) -> Result<(), EngineError> {
         swap.check_limits(caller)?;
-        let joint = self.strategies.joint(signers, swap.assets()).await?;
+        let joint = self.strategies.joint_swaps(signers, swap.assets()).await?;
         match joint.settle(swap.terms.clone(), swap.references.clone()).await {
             Ok(settled) => {
-                self.until_recorded(settled.batch, settled.kept).await;
+                self.wait_until_journalled(settled.batch, settled.kept).await;
                 Ok(())
             }
             Err(JointFault { party, reason, .. }) => {
@@ -68,16 +68,20 @@ impl Committer {
                     return Err(reason.into());
                 };
                 let payer = names.book().party_text(&leg.payer);
-                Err(Box::pin(self.presenter.error_of_payer(&payer, reason, &[leg.asset])).await)
+                Err(Box::pin(self.presenter.payer_error(&payer, reason, &[leg.asset])).await)
             }
         }
     }
 
-    async fn swap_on_ledger(&self, names: &Names, swap: &DeskSwap) -> Result<Option<SettlementRecord>, EngineError> {
-        let mut used = Vec::new();
+    async fn find_swap_on_ledger(
+        &self,
+        names: &Names,
+        swap: &DeskSwap,
+    ) -> Result<Option<SettlementRecord>, EngineError> {
+        let mut records = Vec::new();
         for (party, reference) in &swap.references {
-            used.push(self.lookup.on_ledger(*party, reference).await?);
+            records.push(self.lookup.find_on_ledger(*party, reference).await?);
         }
-        swap.repeated(names, used)
+        swap.find_repeat(names, records)
     }
 }

@@ -12,7 +12,7 @@ use serde::Deserialize;
 use utoipa::ToSchema;
 
 use super::ExternalSigning;
-use crate::base::error::{EngineError, parsed};
+use crate::base::error::{EngineError, parse_field};
 
 const POLICY_SIGNATURES_FIELD: &str = "policy_signatures";
 const SIGNATURE_FORMAT_HINT: &str = "must be 64 bytes in hexadecimal, or for a P-256 key also DER in hexadecimal";
@@ -38,7 +38,7 @@ impl ExternalSigning {
     }
 
     /// The message to sign for a transaction that the desk has prepared, and the policy of its only signer.
-    pub async fn message_of(&self, prepared: &Prepared) -> Result<([u8; 48], Option<PolicyState>), Problem> {
+    pub async fn message_to_sign(&self, prepared: &Prepared) -> Result<([u8; 48], Option<PolicyState>), Problem> {
         if let [party] = prepared.required_signers()
             && let Some(state) = self.policy_of(party).await?
         {
@@ -53,8 +53,8 @@ impl ExternalSigning {
     /// # Errors
     /// If the text is malformed, or the key may not read for the party now.
     pub async fn read_credential(&self, text: &str, key: Option<&str>) -> Result<ReadCredential, Problem> {
-        let Some(key) = key.map(|key| parsed::<PublicKey>("key", key)).transpose()? else {
-            let credential: ReadCredential = parsed("pass", text)?;
+        let Some(key) = key.map(|key| parse_field::<PublicKey>("key", key)).transpose()? else {
+            let credential: ReadCredential = parse_field("pass", text)?;
             return expect_current(credential, self.policy_of(&credential.content.party).await?.as_ref());
         };
         let bytes = hex::decode(text.trim()).unwrap_or_default();
@@ -77,9 +77,9 @@ impl ExternalSigning {
     ) -> Result<(Prepared, Vec<Party>), EngineError> {
         let mut signers = prepared.required_signers().to_vec();
         let mut quorums = BTreeMap::<Party, (PolicyId, KeySignatures)>::new();
-        for (index, given) in signatures.iter().enumerate() {
+        for (index, entry) in signatures.iter().enumerate() {
             let field = |name: &str| format!("{POLICY_SIGNATURES_FIELD}[{index}].{name}");
-            let party = match (&given.party, signers.as_slice()) {
+            let party = match (&entry.party, signers.as_slice()) {
                 (Some(name), _) => self.decimals.names().party(&field("party"), name)?,
                 (None, [only]) => *only,
                 (None, _) => {
@@ -87,12 +87,12 @@ impl ExternalSigning {
                 }
             };
             let id =
-                parse_policy_id(&given.policy).filter(|id| quorums.get(&party).is_none_or(|(first, _)| first == id));
+                parse_policy_id(&entry.policy).filter(|id| quorums.get(&party).is_none_or(|(first, _)| first == id));
             let id = id.ok_or_else(|| {
                 Problem::bad_request(field("policy"), "must be the `policy.id` returned by `prepare`")
             })?;
-            let key: PublicKey = parsed(&field("key"), &given.key)?;
-            let signature = hex::decode(given.signature.trim()).ok().and_then(|bytes| decode_signature(&key, &bytes));
+            let key: PublicKey = parse_field(&field("key"), &entry.key)?;
+            let signature = hex::decode(entry.signature.trim()).ok().and_then(|bytes| decode_signature(&key, &bytes));
             let signature = signature.ok_or_else(|| Problem::bad_request(field("signature"), SIGNATURE_FORMAT_HINT))?;
             let (_, quorum) = quorums.entry(party).or_insert((id, KeySignatures::new()));
             if quorum.insert(key, signature).is_some() || quorum.len() > ledger::policy::KEYS_MAX {
@@ -120,8 +120,8 @@ impl ExternalSigning {
 }
 
 fn expect_current(credential: ReadCredential, state: Option<&PolicyState>) -> Result<ReadCredential, Problem> {
-    let why = "is not signed under the party's current signing policy: sign a new credential with a current key";
-    if credential.is_current(state) { Ok(credential) } else { Err(Problem::bad_request("pass", why)) }
+    let reason = "is not signed under the party's current signing policy: sign a new credential with a current key";
+    if credential.is_current(state) { Ok(credential) } else { Err(Problem::bad_request("pass", reason)) }
 }
 
 fn parse_policy_id(text: &str) -> Option<PolicyId> {

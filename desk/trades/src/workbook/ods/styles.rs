@@ -9,7 +9,7 @@ use crate::workbook::archive::XmlItem::{Close, Open, Text};
 use crate::workbook::archive::{XmlAttributes, XmlItem};
 use crate::workbook::format::{CODE_BYTES_MAX, NumberFormat};
 use crate::workbook::styles::check_style_count;
-use crate::workbook::too_large;
+use crate::workbook::too_large_error;
 
 /// The following limits bound the memory used by styles and the time to look up a style.
 const NAME_BYTES_MAX: usize = 256;
@@ -19,10 +19,10 @@ const PARENTS_MAX: usize = 16;
 #[derive(Default)]
 pub(super) struct OdsStyles {
     /// The data style and the parent of each cell style.
-    of_cells: BTreeMap<String, (Option<String>, Option<String>)>,
+    cell_styles: BTreeMap<String, (Option<String>, Option<String>)>,
     /// The format code of each data style. A style that refers to an unknown style is omitted.
     formats: BTreeMap<String, (String, NumberFormat)>,
-    open: Option<DataStyle>,
+    current_style: Option<DataStyle>,
 }
 
 /// A data style that is being read.
@@ -31,87 +31,100 @@ struct DataStyle {
     name: Option<String>,
     is_percentage: bool,
     /// The conditional sections, which precede the style's own section.
-    conditional: String,
+    conditional_sections: String,
     code: String,
     /// The offset in `code` at which to insert the next text, while a text element is open.
-    text_at: Option<usize>,
+    text_offset: Option<usize>,
     /// The offset in `code` of each integer digit placeholder, from right to left.
-    places: Vec<usize>,
+    placeholder_offsets: Vec<usize>,
 }
 
 impl OdsStyles {
-    pub(super) fn take(&mut self, item: &XmlItem<'_>) -> Result<(), UnreadableFile> {
-        match (item, &mut self.open) {
-            (Open(b"style", it), _) if it.has("family", "table-cell") => {
+    pub(super) fn handle_item(&mut self, item: &XmlItem<'_>) -> Result<(), UnreadableFile> {
+        match (item, &mut self.current_style) {
+            (Open(b"style", it), _) if it.has_value("family", "table-cell") => {
                 let links = (style_name(it, "data-style-name"), style_name(it, "parent-style-name"));
-                self.of_cells.extend(style_name(it, "name").map(|name| (name, links)));
+                self.cell_styles.extend(style_name(it, "name").map(|name| (name, links)));
             }
-            (Open(kind @ (b"number-style" | b"currency-style" | b"percentage-style" | b"text-style"), it), open) => {
-                *open = Some(DataStyle {
+            (
+                Open(kind @ (b"number-style" | b"currency-style" | b"percentage-style" | b"text-style"), it),
+                current_style,
+            ) => {
+                *current_style = Some(DataStyle {
                     name: style_name(it, "name"),
                     is_percentage: kind == b"percentage-style",
                     ..DataStyle::default()
                 });
             }
             (Close(b"number-style" | b"currency-style" | b"percentage-style" | b"text-style"), Some(style)) => {
-                let format = NumberFormat::parse(&format!("{}{}\"\"", style.conditional, style.code));
-                self.formats.extend(self.open.take().and_then(|style| Some((style.name?, (style.code, format)))));
+                let format = NumberFormat::parse(&format!("{}{}\"\"", style.conditional_sections, style.code));
+                self.formats
+                    .extend(self.current_style.take().and_then(|style| Some((style.name?, (style.code, format)))));
             }
             (Open(b"map", it), Some(style)) => {
                 match it.get("apply-style-name").and_then(|name| self.formats.get(&name)) {
                     Some((code, _)) => {
                         let condition =
                             it.get("condition").unwrap_or_default().replace("value()", "").replace("!=", "<>");
-                        style.conditional += &format!("[{}]{code};", condition.trim());
+                        style.conditional_sections += &format!("[{}]{code};", condition.trim());
                     }
                     None => style.name = None,
                 }
             }
-            (_, Some(style)) => style.take(item)?,
+            (_, Some(style)) => style.handle_item(item)?,
             (_, None) => return Ok(()),
         }
-        if self.open.as_ref().is_some_and(|style| style.conditional.len() + style.code.len() > 4 * CODE_BYTES_MAX) {
-            return Err(too_large("a number format is too long"));
+        if self
+            .current_style
+            .as_ref()
+            .is_some_and(|style| style.conditional_sections.len() + style.code.len() > 4 * CODE_BYTES_MAX)
+        {
+            return Err(too_large_error("a number format is too long"));
         }
         // In an ods, each of a format's up to four sections is a separate style.
-        check_style_count(self.of_cells.len(), self.formats.len() / 4)
+        check_style_count(self.cell_styles.len(), self.formats.len() / 4)
     }
 
     pub(super) fn format(&self, cell_style: &str) -> Option<&NumberFormat> {
-        let styles =
-            std::iter::successors(self.of_cells.get(cell_style), |(_, parent)| self.of_cells.get(parent.as_ref()?));
+        let styles = std::iter::successors(self.cell_styles.get(cell_style), |(_, parent)| {
+            self.cell_styles.get(parent.as_ref()?)
+        });
         let name = styles.take(PARENTS_MAX).find_map(|(data_style, _)| data_style.as_ref())?;
         self.formats.get(name).map(|(_, format)| format)
     }
 }
 
 impl DataStyle {
-    fn take(&mut self, item: &XmlItem<'_>) -> Result<(), UnreadableFile> {
+    fn handle_item(&mut self, item: &XmlItem<'_>) -> Result<(), UnreadableFile> {
         match item {
-            Open(b"number", it) => self.take_number(it)?,
+            Open(b"number", it) => self.append_number_code(it)?,
             Open(b"scientific-number" | b"fraction", _) => self.code += "0E+0",
             Open(b"text-content", _) => self.code.push('@'),
-            Open(b"text" | b"currency-symbol", _) => self.text_at = Some(self.code.len()),
+            Open(b"text" | b"currency-symbol", _) => self.text_offset = Some(self.code.len()),
             Open(b"embedded-text", it) => {
-                let place = it.get("position").and_then(|text| text.parse::<usize>().ok()?.checked_sub(1));
-                self.text_at = Some(place.and_then(|place| self.places.get(place).copied()).unwrap_or(self.code.len()));
+                let position = it.get("position").and_then(|text| text.parse::<usize>().ok()?.checked_sub(1));
+                self.text_offset = Some(
+                    position
+                        .and_then(|position| self.placeholder_offsets.get(position).copied())
+                        .unwrap_or(self.code.len()),
+                );
             }
             Text(text) => {
-                let Some(at) = self.text_at else { return Ok(()) };
-                let text = escaped(text, self.is_percentage);
+                let Some(at) = self.text_offset else { return Ok(()) };
+                let text = escape_literal(text, self.is_percentage);
                 self.code.insert_str(at, &text);
-                self.places
+                self.placeholder_offsets
                     .iter_mut()
-                    .chain(&mut self.text_at)
+                    .chain(&mut self.text_offset)
                     .filter(|it| **it >= at)
                     .for_each(|it| *it += text.len());
             }
-            Open(..) | Close(_) => self.text_at = None,
+            Open(..) | Close(_) => self.text_offset = None,
         }
         Ok(())
     }
 
-    fn take_number(&mut self, number: &XmlAttributes<'_>) -> Result<(), UnreadableFile> {
+    fn append_number_code(&mut self, number: &XmlAttributes<'_>) -> Result<(), UnreadableFile> {
         /// More digits than a spreadsheet stores, so that embedded text always falls between two placeholders.
         const INTEGER_PLACEHOLDERS: usize = 20;
         let count = |name| {
@@ -124,11 +137,11 @@ impl DataStyle {
             None => self.code += "General",
             Some(decimals) => {
                 self.code += if number.is_set("grouping") { "#," } else { "" };
-                let places = format!("{:#>INTEGER_PLACEHOLDERS$}", "0".repeat(zeros));
-                self.places = (self.code.len()..self.code.len() + places.len()).rev().collect();
-                self.code += &places;
+                let placeholders = format!("{:#>INTEGER_PLACEHOLDERS$}", "0".repeat(zeros));
+                self.placeholder_offsets = (self.code.len()..self.code.len() + placeholders.len()).rev().collect();
+                self.code += &placeholders;
                 match number.get("decimal-replacement").filter(|text| !text.trim().is_empty()) {
-                    Some(dashes) => self.code += &format!(".{}", escaped(&dashes, false)),
+                    Some(dashes) => self.code += &format!(".{}", escape_literal(&dashes, false)),
                     None if decimals > 0 => self.code += &format!(".{}", "0".repeat(decimals)),
                     None => {}
                 }
@@ -142,27 +155,29 @@ impl DataStyle {
 }
 
 /// The format of a cell whose style does not explain its displayed text, for example because of conditional formatting.
-pub(super) fn format_of_display(displayed: &str, stored: Decimal, is_percentage: bool) -> NumberFormat {
-    if displayed.trim_matches('#').is_empty() || number::damage(displayed).is_some() {
+pub(super) fn infer_format(displayed: &str, stored: Decimal, is_percentage: bool) -> NumberFormat {
+    if displayed.trim_matches('#').is_empty() || number::describe_corruption(displayed).is_some() {
         return NumberFormat::parse(if is_percentage { "General%" } else { "General" });
     }
     let rest = displayed.trim_start_matches(|it: char| !it.is_ascii_digit());
     let digits = rest.trim_end_matches(|it: char| !it.is_ascii_digit());
     let (before, after) = (&displayed[..displayed.len() - rest.len()], &rest[digits.len()..]);
-    let places = |mark| {
-        let text = number::with_mark(digits, mark)?;
+    let placeholders = |mark| {
+        let text = number::normalise(digits, mark)?;
         let decimals = text.split_once('.').map_or(0, |(_, fraction)| fraction.len());
         let is_match = Decimal::parse(&text)? == stored.rounded(u32::try_from(decimals).ok()?)?;
         is_match.then(|| text.replace(|it: char| it.is_ascii_digit(), "0"))
     };
-    let places = ['.', ','].into_iter().find_map(places).unwrap_or_else(|| escaped(digits, false));
-    NumberFormat::parse(&(escaped(before, is_percentage) + &places + &escaped(after, is_percentage)))
+    let placeholders = ['.', ','].into_iter().find_map(placeholders).unwrap_or_else(|| escape_literal(digits, false));
+    NumberFormat::parse(
+        &(escape_literal(before, is_percentage) + &placeholders + &escape_literal(after, is_percentage)),
+    )
 }
 
 pub(super) fn style_name(element: &XmlAttributes<'_>, attribute: &str) -> Option<String> {
     element.get(attribute).filter(|name| name.len() <= NAME_BYTES_MAX)
 }
 
-fn escaped(text: &str, is_percentage: bool) -> String {
+fn escape_literal(text: &str, is_percentage: bool) -> String {
     text.chars().flat_map(|it| (it != '%' || !is_percentage).then_some('\\').into_iter().chain([it])).collect()
 }

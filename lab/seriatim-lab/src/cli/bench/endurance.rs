@@ -62,8 +62,8 @@ pub(super) async fn run(arguments: EnduranceArguments) -> anyhow::Result<ExitCod
         fill_bytes: u64::from(fill_mb) * 1_000_000,
         duration: Duration::from_secs(duration),
         rate,
-        skipped: skip,
-        control: control.map(Duration::from_secs),
+        skipped_operations: skip,
+        control_duration: control.map(Duration::from_secs),
         readers: ReaderPlan {
             duration: Duration::from_secs(readers.unwrap_or(0)),
             subscribers: subscribers.into(),
@@ -72,11 +72,11 @@ pub(super) async fn run(arguments: EnduranceArguments) -> anyhow::Result<ExitCod
     };
     let report = endurance::run(&plan).await?;
     let json = serde_json::to_string_pretty(&report)?;
-    output.write(&json, || report.page())?;
+    output.write(&json, || report.to_html())?;
     if output.json {
         println!("{json}");
     } else {
-        report.facts().iter().for_each(|(name, value)| println!("{name:<22}{value}"));
+        report.summary_rows().iter().for_each(|(name, value)| println!("{name:<22}{value}"));
     }
     Ok(if report.problems.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -95,19 +95,19 @@ pub(super) async fn run(arguments: ProveArguments) -> anyhow::Result<ExitCode> {
     if let (Some(file), Some(bytes)) = (&arguments.svg, &block) {
         let bytes = bytes.clone();
         let graph = tokio::task::spawn_blocking(move || crate::micro::block_graph(&bytes)).await??;
-        output::write(file, &drawing::svg("Block", &graph))?;
+        output::write(file, &drawing::render_svg("Block", &graph))?;
         eprintln!("Wrote {}", file.display());
     }
     let options = ProveOptions {
         cases: cases(&arguments),
         block,
-        recorded: arguments.evidence.as_deref().map(recorded).transpose()?.unwrap_or_default(),
+        recorded_batches: arguments.evidence.as_deref().map(read_evidence).transpose()?.unwrap_or_default(),
         checker_only: arguments.checker,
     };
     let report = tokio::task::spawn_blocking(move || {
         let bar = progress::bar("Proving", "cases");
-        crate::micro::prove(&options, &mut |done, of| {
-            bar.set_length(u64::try_from(of).unwrap_or(u64::MAX));
+        crate::micro::prove(&options, &mut |done, total| {
+            bar.set_length(u64::try_from(total).unwrap_or(u64::MAX));
             bar.set_position(u64::try_from(done).unwrap_or(u64::MAX));
         })
     });
@@ -118,10 +118,10 @@ pub(super) async fn run(arguments: ProveArguments) -> anyhow::Result<ExitCode> {
     } else {
         print(&report);
     }
-    Ok(if report.is_good() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if report.passed() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn recorded(file: &Path) -> anyhow::Result<Vec<Vec<u8>>> {
+fn read_evidence(file: &Path) -> anyhow::Result<Vec<Vec<u8>>> {
     let mut evidence = EvidenceFile::open(file)?;
     std::iter::from_fn(|| evidence.next_bytes().transpose()).collect()
 }
@@ -145,8 +145,8 @@ fn cases(arguments: &ProveArguments) -> Vec<ProveCase> {
             .map(|(contention, depth)| case(ProveWorkload::Mixed, contention, depth, 10_000));
         return [&sizes[..], &workloads, &contentions, &depths].concat();
     }
-    let or = |given: &[u32], default: u32| if given.is_empty() { vec![default] } else { given.to_vec() };
-    let sizes = or(size, 10_000);
+    let or_default = |given: &[u32], default: u32| if given.is_empty() { vec![default] } else { given.to_vec() };
+    let sizes = or_default(size, 10_000);
     let contentions = if contention.is_empty() { vec![5] } else { contention.clone() };
     let depths = if depth.is_empty() { vec![1] } else { depth.clone() };
     let workloads = if workload.is_empty() { vec![WorkloadName::Mixed] } else { workload.clone() };
@@ -187,12 +187,12 @@ fn print(report: &ProveReport) {
         println!("  the older prover: {} transactions in {:.3} s{result}", figure.transactions, figure.seconds);
     }
     if let Some(block) = &report.block {
-        let yes = |holds: bool| if holds { "yes" } else { "NO" };
-        println!("  block: {} transactions, all proved: {}", block.transactions, yes(block.proved));
+        let yes_or_no = |holds: bool| if holds { "yes" } else { "NO" };
+        println!("  block: {} transactions, all proved: {}", block.transactions, yes_or_no(block.proved));
         println!(
             "  injected double spend refuted: {}, identified: {}",
-            yes(block.planted_refuted),
-            yes(block.planted_named)
+            yes_or_no(block.planted_refuted),
+            yes_or_no(block.planted_named)
         );
     }
     if let Some(recorded) = &report.recorded {

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use crate::html::{SCALE_COLUMNS, scale_cells, scale_page};
-use crate::scale::{ScaleReport, Sweep, SweepPoint, rate, steps};
+use crate::scale::{ScaleReport, Sweep, SweepPoint, offered_rate, sweep_steps};
 use ::bench::load::{Arrivals, LoadOptions};
 use ::bench::schedule::Schedule;
 use ::bench::trade::{SettlementSteps, TradeOptions};
@@ -12,9 +12,9 @@ use anyhow::Context as _;
 use clap::value_parser;
 
 use super::ReportArguments;
-use seriatim::cli::bench::load::pairs_for;
+use seriatim::cli::bench::load::pairs_for_rate;
 use seriatim::cli::bench::run::{self, RunOptions, TargetCluster};
-use seriatim::cli::{fresh_run, parsers};
+use seriatim::cli::{parsers, random_run_id};
 
 const EXAMPLES: &str = "\
 First, a closed loop finds the capacity of the cluster. Then open loops offer 25, 50, 75, 100, 150 and 200 % of it. Finally, \
@@ -60,7 +60,7 @@ pub(crate) struct ScaleArguments {
 }
 
 pub(super) async fn run(arguments: ScaleArguments) -> anyhow::Result<ExitCode> {
-    let steps = steps(arguments.nodes, arguments.validators);
+    let steps = sweep_steps(arguments.nodes, arguments.validators);
     let mut scale = ScaleReport::new();
     if !arguments.output.json {
         println!("{}", table_row(&SCALE_COLUMNS.map(str::to_owned)));
@@ -78,11 +78,12 @@ pub(super) async fn run(arguments: ScaleArguments) -> anyhow::Result<ExitCode> {
             cpu_quota: None,
             topology: Box::default(),
         };
-        let mut report = run::run(&target, load, RunOptions { audited: !arguments.no_audit, shown: false }).await?;
+        let mut report =
+            run::run(&target, load, RunOptions { runs_audit: !arguments.no_audit, shows_progress: false }).await?;
         "bench load".clone_into(&mut report.workload);
         scale.push(*step, report);
         if let (false, Some(point)) = (arguments.output.json, scale.points.last()) {
-            show(point);
+            print_point(point);
         }
     }
     let json = serde_json::to_string_pretty(&scale)?;
@@ -90,7 +91,7 @@ pub(super) async fn run(arguments: ScaleArguments) -> anyhow::Result<ExitCode> {
         println!("{json}");
     }
     arguments.output.write(&json, || scale_page(&scale))?;
-    Ok(if scale.is_good() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if scale.passed() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 impl ScaleArguments {
@@ -101,10 +102,10 @@ impl ScaleArguments {
             Sweep::Capacity | Sweep::Nodes | Sweep::Validators => (Arrivals::ClosedLoop, self.in_flight),
             Sweep::InFlight { pairs } => (Arrivals::ClosedLoop, pairs),
             Sweep::OfferedLoad { percent } => {
-                let capacity = scale.capacity().context("the closed loop comes first")?;
-                let rate = rate(percent, capacity.settlements_committed, duration);
+                let capacity = scale.capacity_report().context("the closed loop comes first")?;
+                let rate = offered_rate(percent, capacity.settlements_committed, duration);
                 let schedule = Schedule::new(rate, self.settlements_per_tx).context("the rate must be at least 1")?;
-                (Arrivals::OpenLoop(schedule), pairs_for(rate, self.settlements_per_tx))
+                (Arrivals::OpenLoop(schedule), pairs_for_rate(rate, self.settlements_per_tx))
             }
         };
         Ok(LoadOptions {
@@ -113,13 +114,13 @@ impl ScaleArguments {
                 pairs: usize::try_from(pairs)?,
                 settlements_per_transaction: usize::from(self.settlements_per_tx),
                 steps: SettlementSteps::Two,
-                hot: false,
-                policies: None,
-                run: fresh_run(),
+                has_hot_party: false,
+                policy_algorithm: None,
+                run_id: random_run_id(),
             },
             connections: usize::from(self.connections),
             signs_observed_head: false,
-            live_outputs: 0,
+            unspent_outputs: 0,
             idle_policies: 0,
             warm_up: Duration::from_secs(self.warm_up),
             duration,
@@ -127,7 +128,7 @@ impl ScaleArguments {
     }
 }
 
-fn show(point: &SweepPoint) {
+fn print_point(point: &SweepPoint) {
     println!("{}", table_row(&scale_cells(point)));
     for problem in &point.report.problems {
         println!("  PROBLEM  {problem}");

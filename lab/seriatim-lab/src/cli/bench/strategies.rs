@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use crate::html::{row_cells, strategies_page};
-use crate::strategies::calibrated::{CalibratedPart, run_command, run_part};
+use crate::strategies::calibrated::{CalibratedPart, run_command_strategy, run_part};
 use crate::strategies::native::{self, LATENCY_RUNS, NativeBenchmark, NativeOptions};
 use crate::strategies::participants::ScenarioFault;
 use crate::strategies::report::StrategiesReport;
@@ -19,8 +19,8 @@ use launcher::{ExtraArguments, LocalCluster, LocalOptions};
 use ledger::{AssetType, Quantity, TransactionId};
 
 use super::ReportArguments;
-use seriatim::cli::demo::single_clients;
-use seriatim::cli::{fresh_run, parsers, progress};
+use seriatim::cli::demo::per_node_clients;
+use seriatim::cli::{parsers, progress, random_run_id};
 
 /// The values of the cost model's `processors` setting with which commands are measured. The command rate must not
 /// depend on this setting.
@@ -63,7 +63,7 @@ pub(crate) struct StrategiesArguments {
     #[arg(long, value_enum, default_value_t = Mode::Calibrated)]
     mode: Mode,
     /// Calibrated: run only this part of the table; can be repeated
-    #[arg(long, value_parser = part)]
+    #[arg(long, value_parser = parse_part)]
     part: Vec<CalibratedPart>,
     /// Calibrated: how many times slower than the model to run
     #[arg(long, default_value_t = 1, value_parser = value_parser!(u32).range(1..=100))]
@@ -105,7 +105,7 @@ enum Mode {
     Native,
 }
 
-fn part(text: &str) -> Result<CalibratedPart, String> {
+fn parse_part(text: &str) -> Result<CalibratedPart, String> {
     let found = CalibratedPart::ALL.into_iter().find(|part| part.name() == text);
     found.ok_or_else(|| {
         let names: Vec<&str> = CalibratedPart::ALL.iter().map(|part| part.name()).collect();
@@ -115,29 +115,29 @@ fn part(text: &str) -> Result<CalibratedPart, String> {
 
 pub(super) async fn run(arguments: StrategiesArguments) -> anyhow::Result<ExitCode> {
     let mut report = match arguments.mode {
-        Mode::Calibrated => arguments.calibrated().await?,
-        Mode::Native => arguments.native().await?,
+        Mode::Calibrated => arguments.run_calibrated().await?,
+        Mode::Native => arguments.run_native().await?,
     };
     report.settings = arguments.settings();
-    finish(&report, &arguments.output)
+    publish_report(&report, &arguments.output)
 }
 
 /// Writes and prints a report.
-pub(super) fn finish(report: &StrategiesReport, output: &ReportArguments) -> anyhow::Result<ExitCode> {
+pub(super) fn publish_report(report: &StrategiesReport, output: &ReportArguments) -> anyhow::Result<ExitCode> {
     output.write(&report.to_json(), || strategies_page(report))?;
     if output.json {
         println!("{}", report.to_json());
     } else {
         print(report);
     }
-    Ok(if report.is_good() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if report.passed() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// The combined result of auditing several clusters. A failure in any cluster fails the combined result.
 #[derive(Debug, Default)]
 pub(super) struct AuditSummary {
-    unsound: bool,
-    unconserved: bool,
+    heads_disagree: bool,
+    conservation_violated: bool,
 }
 
 impl AuditSummary {
@@ -147,25 +147,25 @@ impl AuditSummary {
         &mut self,
         cluster: &LocalCluster,
         report: &mut StrategiesReport,
-        first: usize,
+        first_run: usize,
     ) -> anyhow::Result<()> {
-        let runs = || report.runs.get(first..).unwrap_or_default().iter();
+        let runs = || report.runs.get(first_run..).unwrap_or_default().iter();
         let acknowledged: Vec<TransactionId> = runs().flat_map(|run| run.acknowledged.iter().copied()).collect();
         let supply: Vec<(AssetType, Quantity)> = runs().flat_map(|run| run.supply.iter().copied()).collect();
-        let nodes = single_clients(&cluster.access())?;
+        let nodes = per_node_clients(&cluster.access())?;
         let expected = ExpectedState { acknowledged: &acknowledged, supply: &supply };
         report.audit.audit_skipped = false;
         audit(&nodes, &expected, &progress::audit(), &mut report.audit).await;
-        self.unsound |= !report.audit.heads_agree;
-        self.unconserved |= !report.audit.conserved;
-        report.audit.heads_agree = !self.unsound;
-        report.audit.conserved = !self.unconserved;
+        self.heads_disagree |= !report.audit.heads_agree;
+        self.conservation_violated |= !report.audit.conserved;
+        report.audit.heads_agree = !self.heads_disagree;
+        report.audit.conserved = !self.conservation_violated;
         Ok(())
     }
 }
 
 impl StrategiesArguments {
-    async fn calibrated(&self) -> anyhow::Result<StrategiesReport> {
+    async fn run_calibrated(&self) -> anyhow::Result<StrategiesReport> {
         if !self.strategy.is_empty() || self.rate.is_some() {
             bail!("--strategy and --rate need --mode native; to select parts of the calibrated table, use --part");
         }
@@ -181,29 +181,32 @@ impl StrategiesArguments {
         self.audit(&mut audits, &cluster, &mut report, 0).await?;
         cluster.stop().await?;
         if parts.contains(&CalibratedPart::Command) {
-            for processors in COMMAND_PROCESSOR_COUNTS.into_iter().filter(|processors| *processors != 10) {
-                eprintln!("command lane, with a model of {processors} processors");
+            for model_processors in
+                COMMAND_PROCESSOR_COUNTS.into_iter().filter(|model_processors| *model_processors != 10)
+            {
+                eprintln!("command lane, with a model of {model_processors} processors");
                 let runs_before = report.runs.len();
-                let cluster = self.start(Some(processors)).await?;
-                run_command(&self.testbed(&cluster, Some(processors))?, processors, &mut report).await?;
+                let cluster = self.start(Some(model_processors)).await?;
+                run_command_strategy(&self.testbed(&cluster, Some(model_processors))?, model_processors, &mut report)
+                    .await?;
                 self.audit(&mut audits, &cluster, &mut report, runs_before).await?;
                 cluster.stop().await?;
             }
         }
-        let reasons: Vec<String> = report.failing().map(|row| row.reason(self.slowdown)).collect();
+        let reasons: Vec<String> = report.failing_rows().map(|row| row.explain_deviation(self.slowdown)).collect();
         report.remarks.extend(reasons);
         Ok(report)
     }
 
-    async fn native(&self) -> anyhow::Result<StrategiesReport> {
+    async fn run_native(&self) -> anyhow::Result<StrategiesReport> {
         if !self.part.is_empty() || self.slowdown != 1 {
             bail!("--part and --slowdown need --mode calibrated; to select native runs, use --strategy");
         }
-        let strategies = if self.strategy.is_empty() { native::strategies() } else { self.strategy.clone() };
+        let strategies = if self.strategy.is_empty() { native::default_strategies() } else { self.strategy.clone() };
         let options = NativeOptions {
             sweep: !self.no_sweep && self.rate.is_none(),
             rate: self.rate,
-            length: Duration::from_secs(self.seconds),
+            duration: Duration::from_secs(self.seconds),
             warm_up: Duration::from_secs(self.warm_up),
             strategies,
         };
@@ -211,17 +214,21 @@ impl StrategiesArguments {
         let mut report = StrategiesReport::new("native");
         let mut native = NativeBenchmark::new(&options, &RunPrinter, &mut report);
         if options.sweep {
-            self.on_new_cluster(&mut audits, &mut native, async |native, testbed| native.sweep(testbed).await).await?;
+            self.on_new_cluster(&mut audits, &mut native, async |native, testbed| {
+                native.sweep_batch_sizes(testbed).await
+            })
+            .await?;
         }
         for strategy in &options.strategies {
-            let run =
-                async |native: &mut NativeBenchmark<'_>, testbed: &Testbed| native.strategy(testbed, strategy).await;
+            let run = async |native: &mut NativeBenchmark<'_>, testbed: &Testbed| {
+                native.measure_strategy(testbed, strategy).await
+            };
             self.on_new_cluster(&mut audits, &mut native, run).await?;
         }
-        for mut best in native.best() {
+        for mut best in native.best_strategies() {
             for _ in 0..LATENCY_RUNS {
                 let run = async |native: &mut NativeBenchmark<'_>, testbed: &Testbed| {
-                    native.latency(testbed, &mut best).await
+                    native.measure_latency(testbed, &mut best).await
                 };
                 self.on_new_cluster(&mut audits, &mut native, run).await?;
             }
@@ -237,26 +244,29 @@ impl StrategiesArguments {
         native: &mut NativeBenchmark<'a>,
         run: impl AsyncFnOnce(&mut NativeBenchmark<'a>, &Testbed) -> Result<(), ScenarioFault>,
     ) -> anyhow::Result<()> {
-        let first = native.report().runs.len();
+        let first_run = native.report().runs.len();
         let cluster = self.start(None).await?;
         run(native, &self.testbed(&cluster, None)?).await?;
-        self.audit(audits, &cluster, native.report(), first).await?;
+        self.audit(audits, &cluster, native.report(), first_run).await?;
         Ok(cluster.stop().await?)
     }
 
-    async fn start(&self, processors: Option<usize>) -> anyhow::Result<LocalCluster> {
+    async fn start(&self, model_processors: Option<usize>) -> anyhow::Result<LocalCluster> {
         let options = LocalOptions {
             nodes: usize::from(self.nodes),
             validators: usize::from(self.validators),
             provers: 0,
             name: "bench".to_owned(),
-            usual_ports: false,
+            prefers_default_ports: false,
             directory: None,
             tls: false,
         };
         eprintln!("Starting {} nodes and {} validators", self.nodes, self.validators);
-        let costs = processors.map(|processors| {
-            vec!["--cost-model".to_owned(), format!("slow-ledger,processors={processors},slowdown={}", self.slowdown)]
+        let costs = model_processors.map(|model_processors| {
+            vec![
+                "--cost-model".to_owned(),
+                format!("slow-ledger,processors={model_processors},slowdown={}", self.slowdown),
+            ]
         });
         let extra = ExtraArguments { nodes: costs.unwrap_or_default(), ..ExtraArguments::default() };
         Ok(LocalCluster::start_with(&options, &extra).await?)
@@ -264,23 +274,28 @@ impl StrategiesArguments {
 
     /// Under a cost model, all clients use the first node, because each gateway has its own model clock. Otherwise they use all
     /// nodes.
-    fn testbed(&self, cluster: &LocalCluster, processors: Option<usize>) -> anyhow::Result<Testbed> {
-        let mut used = cluster.access();
-        if processors.is_some() {
-            used.addresses.truncate(1);
+    fn testbed(&self, cluster: &LocalCluster, model_processors: Option<usize>) -> anyhow::Result<Testbed> {
+        let mut access = cluster.access();
+        if model_processors.is_some() {
+            access.addresses.truncate(1);
         }
         let outbox = self.outbox.then(|| Outbox::open(cluster.directory().join("outbox"))).transpose()?;
-        let connect = || used.client().deadline(DEADLINE).connect();
-        let model = CostModel::SLOW_LEDGER.with_processors(processors.unwrap_or(CostModel::SLOW_LEDGER.processors));
+        let connect = || access.client().deadline(DEADLINE).connect();
+        let model =
+            CostModel::SLOW_LEDGER.with_processors(model_processors.unwrap_or(CostModel::SLOW_LEDGER.processors));
         Ok(Testbed {
-            sellers: connect()?,
-            buyers: connect()?,
+            seller_client: connect()?,
+            buyer_client: connect()?,
             model: model.slowed_down(self.slowdown),
             slowdown: self.slowdown,
-            in_steps: processors.is_some(),
-            counterparty_nets_at: if processors.is_some() { usize::MAX } else { COUNTERPARTY_NETTING_THRESHOLD },
+            outcomes_in_lockstep: model_processors.is_some(),
+            counterparty_netting_threshold: if model_processors.is_some() {
+                usize::MAX
+            } else {
+                COUNTERPARTY_NETTING_THRESHOLD
+            },
             outbox,
-            run: fresh_run(),
+            run_id: random_run_id(),
         })
     }
 
@@ -289,9 +304,9 @@ impl StrategiesArguments {
         audits: &mut AuditSummary,
         cluster: &LocalCluster,
         report: &mut StrategiesReport,
-        first: usize,
+        first_run: usize,
     ) -> anyhow::Result<()> {
-        if self.no_audit { Ok(()) } else { audits.audit(cluster, report, first).await }
+        if self.no_audit { Ok(()) } else { audits.audit(cluster, report, first_run).await }
     }
 
     fn settings(&self) -> BTreeMap<String, String> {
@@ -312,8 +327,8 @@ impl StrategiesArguments {
 struct RunPrinter;
 
 impl native::NativeObserver for RunPrinter {
-    fn begins(&self, name: &str, number: usize, of: usize) {
-        eprintln!("[{number}/{of}] {name}");
+    fn on_run_started(&self, name: &str, number: usize, total: usize) {
+        eprintln!("[{number}/{total}] {name}");
     }
 }
 
@@ -329,13 +344,13 @@ fn print(report: &StrategiesReport) {
     for problem in &report.audit.problems {
         println!("  PROBLEM {problem}");
     }
-    let state = match (report.audit.audit_skipped, report.audit.is_good()) {
+    let state = match (report.audit.audit_skipped, report.audit.has_passed()) {
         (true, _) => "not audited",
         (false, true) => "sound: heads agree, nothing lost, unknown or locked, totals conserved, on every node",
         (false, false) => "NOT SOUND",
     };
     println!("  end state: {state}");
-    let verdict = match (report.is_good(), report.failing().count()) {
+    let verdict = match (report.passed(), report.failing_rows().count()) {
         (false, _) => "NOT GOOD: see above.".to_owned(),
         (true, 0) => "Everything holds.".to_owned(),
         (true, some) => format!("The ledger is sound, but {some} figures differ from the model: see above."),

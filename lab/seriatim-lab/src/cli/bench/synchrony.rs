@@ -13,8 +13,8 @@ use client::strategy::CostModel;
 use launcher::{ExtraArguments, LocalCluster, LocalOptions};
 
 use super::ReportArguments;
-use super::strategies::{AuditSummary, finish};
-use seriatim::cli::{fresh_run, parsers};
+use super::strategies::{AuditSummary, publish_report};
+use seriatim::cli::{parsers, random_run_id};
 
 /// The thread counts per node that the thread scaling benchmark measures.
 const THREAD_COUNTS: [usize; 4] = [1, 2, 4, 8];
@@ -76,18 +76,18 @@ pub(super) async fn run(arguments: SynchronyArguments) -> anyhow::Result<ExitCod
     let cores = std::thread::available_parallelism()?;
     let settings = [("nodes", arguments.nodes.to_string()), ("cores", cores.to_string())];
     report.settings = settings.map(|(name, value)| (name.to_owned(), value)).into_iter().collect::<BTreeMap<_, _>>();
-    if arguments.wants(SynchronyPart::Analysis) {
+    if arguments.includes_part(SynchronyPart::Analysis) {
         eprintln!("Analysing dependencies");
-        synchrony::dependency_analysis(&mut report);
+        synchrony::measure_dependency_analysis(&mut report);
     }
     if arguments.part != [SynchronyPart::Analysis] {
-        arguments.on_clusters(&mut report).await?;
+        arguments.run_cluster_parts(&mut report).await?;
         report.remarks.push(format!(
             "nodes, validators and the load share {cores} cores: speed-ups beyond that are not possible here, \
              except with artificially delayed validators."
         ));
     }
-    finish(&report, &arguments.output)
+    publish_report(&report, &arguments.output)
 }
 
 /// The processes of a cluster besides its nodes, and special settings.
@@ -102,75 +102,88 @@ struct ClusterShape {
 }
 
 impl SynchronyArguments {
-    fn wants(&self, part: SynchronyPart) -> bool {
+    fn includes_part(&self, part: SynchronyPart) -> bool {
         self.part.is_empty() || self.part.contains(&part)
     }
 
-    async fn on_clusters(&self, report: &mut StrategiesReport) -> anyhow::Result<()> {
+    async fn run_cluster_parts(&self, report: &mut StrategiesReport) -> anyhow::Result<()> {
         let mut audits = AuditSummary::default();
         if [SynchronyPart::Batches, SynchronyPart::Latency, SynchronyPart::Serial]
             .into_iter()
-            .any(|part| self.wants(part))
+            .any(|part| self.includes_part(part))
         {
-            self.on_one_cluster(&mut audits, report).await?;
+            self.run_single_cluster_parts(&mut audits, report).await?;
         }
-        if self.wants(SynchronyPart::Threads) {
+        if self.includes_part(SynchronyPart::Threads) {
             // without validators, the nodes check transactions themselves
             let shape = |threads| ClusterShape { threads: Some(threads), ..ClusterShape::default() };
-            self.scaling("threads per node", (&THREAD_COUNTS, &shape), None, &mut audits, report).await?;
+            self.measure_scaling("threads per node", (&THREAD_COUNTS, &shape), None, &mut audits, report).await?;
         }
-        if self.wants(SynchronyPart::Validators) {
+        if self.includes_part(SynchronyPart::Validators) {
             let shape = |validators| ClusterShape { validators, ..ClusterShape::default() };
-            self.scaling("validators", (&VALIDATOR_COUNTS, &shape), None, &mut audits, report).await?;
+            self.measure_scaling("validators", (&VALIDATOR_COUNTS, &shape), None, &mut audits, report).await?;
         }
-        if self.wants(SynchronyPart::Waiting) {
+        if self.includes_part(SynchronyPart::Waiting) {
             let shape =
                 |validators| ClusterShape { validators, wait_us: Some(VALIDATOR_DELAY_US), ..ClusterShape::default() };
-            let wanted = Some(DELAYED_EFFICIENCY_MIN);
-            self.scaling("waiting validators", (&DELAYED_VALIDATOR_COUNTS, &shape), wanted, &mut audits, report)
-                .await?;
+            let efficiency_min = Some(DELAYED_EFFICIENCY_MIN);
+            self.measure_scaling(
+                "waiting validators",
+                (&DELAYED_VALIDATOR_COUNTS, &shape),
+                efficiency_min,
+                &mut audits,
+                report,
+            )
+            .await?;
         }
         Ok(())
     }
 
-    async fn on_one_cluster(&self, audits: &mut AuditSummary, report: &mut StrategiesReport) -> anyhow::Result<()> {
+    async fn run_single_cluster_parts(
+        &self,
+        audits: &mut AuditSummary,
+        report: &mut StrategiesReport,
+    ) -> anyhow::Result<()> {
         let (cluster, testbed) =
             self.start(&ClusterShape { validators: 1, provers: 1, ..ClusterShape::default() }).await?;
-        if self.wants(SynchronyPart::Batches) {
+        if self.includes_part(SynchronyPart::Batches) {
             eprintln!("Batches of 10 to 10,000");
-            synchrony::by_batch_size(&testbed, report).await?;
+            synchrony::measure_throughput_by_batch_size(&testbed, report).await?;
         }
-        if self.wants(SynchronyPart::Latency) {
+        if self.includes_part(SynchronyPart::Latency) {
             eprintln!("Single transactions");
-            synchrony::single_latency(&testbed, report).await?;
-            synchrony::settlement_latency(&testbed, report).await?;
+            synchrony::measure_transaction_latency(&testbed, report).await?;
+            synchrony::measure_settlement_latency(&testbed, report).await?;
         }
-        if self.wants(SynchronyPart::Serial) {
+        if self.includes_part(SynchronyPart::Serial) {
             eprintln!("Parallel against serial");
-            synchrony::against_serial(&testbed, report).await?;
+            synchrony::compare_parallel_with_serial(&testbed, report).await?;
         }
         audits.audit(&cluster, report, 0).await?;
         Ok(cluster.stop().await?)
     }
 
     /// Measures the throughput of clusters that differ only in one count, such as threads or validators.
-    async fn scaling(
+    async fn measure_scaling(
         &self,
-        what: &str,
+        dimension: &str,
         (counts, shape): (&[usize], &dyn Fn(usize) -> ClusterShape),
-        wanted: Option<f64>,
+        efficiency_min: Option<f64>,
         audits: &mut AuditSummary,
         report: &mut StrategiesReport,
     ) -> anyhow::Result<()> {
         let mut rates = Vec::with_capacity(counts.len());
         for count in counts {
-            rates.push((*count, self.rate(&format!("{count} {what}"), &shape(*count), audits, report).await?));
+            rates.push((
+                *count,
+                self.measure_rate(&format!("{count} {dimension}"), &shape(*count), audits, report).await?,
+            ));
         }
-        synchrony::scaling(what, &rates, wanted, report);
+        synchrony::report_scaling(dimension, &rates, efficiency_min, report);
         Ok(())
     }
 
-    async fn rate(
+    async fn measure_rate(
         &self,
         name: &str,
         shape: &ClusterShape,
@@ -180,7 +193,8 @@ impl SynchronyArguments {
         eprintln!("{name}");
         let (cluster, testbed) = self.start(shape).await?;
         let runs_before = report.runs.len();
-        let rate = synchrony::saturated(&testbed, name, Duration::from_secs(self.seconds), report).await?;
+        let rate =
+            synchrony::measure_saturated_throughput(&testbed, name, Duration::from_secs(self.seconds), report).await?;
         audits.audit(&cluster, report, runs_before).await?;
         cluster.stop().await?;
         Ok(rate)
@@ -189,8 +203,15 @@ impl SynchronyArguments {
     async fn start(&self, shape: &ClusterShape) -> anyhow::Result<(LocalCluster, Testbed)> {
         let (nodes, name) = (usize::from(self.nodes), "bench".to_owned());
         let ClusterShape { validators, provers, threads, wait_us } = *shape;
-        let options =
-            LocalOptions { nodes, validators, provers, name, usual_ports: false, directory: None, tls: false };
+        let options = LocalOptions {
+            nodes,
+            validators,
+            provers,
+            name,
+            prefers_default_ports: false,
+            directory: None,
+            tls: false,
+        };
         let option = |name: &str, value: Option<String>| {
             value.into_iter().flat_map(|value| [name.to_owned(), value]).collect::<Vec<_>>()
         };
@@ -206,14 +227,14 @@ impl SynchronyArguments {
         let cluster = LocalCluster::start_with(&options, &extra).await?;
         let connect = || Client::builder().endpoints(cluster.endpoints()).connect();
         let testbed = Testbed {
-            sellers: connect()?,
-            buyers: connect()?,
+            seller_client: connect()?,
+            buyer_client: connect()?,
             model: CostModel::SLOW_LEDGER,
             slowdown: 1,
-            in_steps: false,
-            counterparty_nets_at: COUNTERPARTY_NETTING_THRESHOLD,
+            outcomes_in_lockstep: false,
+            counterparty_netting_threshold: COUNTERPARTY_NETTING_THRESHOLD,
             outbox: None,
-            run: fresh_run(),
+            run_id: random_run_id(),
         };
         Ok((cluster, testbed))
     }

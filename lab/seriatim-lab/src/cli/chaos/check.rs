@@ -15,7 +15,7 @@ use seriatim::cli::parsers;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Notify;
 
-use super::live::or_all;
+use super::live::selected_or_all;
 use super::results;
 
 /// The exit code for a violation. Every other failure exits with 1, so none can be mistaken for a violation.
@@ -83,12 +83,12 @@ pub(crate) async fn run(arguments: CheckArguments) -> anyhow::Result<ExitCode> {
             println!("{}", serde_json::json!({ "result": RunResult::Undecided, "error": format!("{error:#}") }));
         }
     })?;
-    let written = results::publish(&report, &directory, json);
+    let publish_result = results::write_and_print(&report, &directory, json);
     match report.result() {
-        RunResult::Passed => written.map(|()| ExitCode::SUCCESS),
-        RunResult::Undecided => written.map(|()| ExitCode::FAILURE),
+        RunResult::Passed => publish_result.map(|()| ExitCode::SUCCESS),
+        RunResult::Undecided => publish_result.map(|()| ExitCode::FAILURE),
         RunResult::Violated => {
-            written.unwrap_or_else(|error| eprintln!("seriatim: {error:#}"));
+            publish_result.unwrap_or_else(|error| eprintln!("seriatim: {error:#}"));
             Ok(ExitCode::from(EXIT_VIOLATION))
         }
     }
@@ -109,16 +109,16 @@ async fn check(mut arguments: CheckArguments) -> anyhow::Result<(LiveReport, Pat
     arguments.endpoints.retain(|address| seen.insert(address.clone()));
     let options = DeploymentOptions {
         access: Access { addresses: arguments.endpoints, tls: arguments.tls.identity()? },
-        cluster: service::settings::unpadded(&arguments.cluster).to_owned(),
+        cluster: service::settings::trim_padding(&arguments.cluster).to_owned(),
         duration: arguments.duration,
         wait: arguments.wait,
         rate: arguments.rate,
         clients: usize::from(arguments.clients),
-        workloads: or_all(arguments.workloads)
+        workloads: selected_or_all(arguments.workloads)
             .into_iter()
             .filter(|it| !matches!(it, ClientWorkload::Policies | ClientWorkload::Books))
             .collect(),
-        directory: results::directory(arguments.out, "check")?,
+        directory: results::output_directory(arguments.out, "check")?,
         command: std::env::args_os()
             .skip(1)
             .fold("seriatim".to_owned(), |line, word| format!("{line} {}", word.display())),

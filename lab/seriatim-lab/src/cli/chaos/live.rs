@@ -88,8 +88,8 @@ pub(crate) struct RunArguments {
     json: bool,
 }
 
-pub(super) fn or_all<T: ValueEnum>(named: Vec<T>) -> Vec<T> {
-    if named.is_empty() { T::value_variants().to_vec() } else { named }
+pub(super) fn selected_or_all<T: ValueEnum>(selected: Vec<T>) -> Vec<T> {
+    if selected.is_empty() { T::value_variants().to_vec() } else { selected }
 }
 
 /// Returns all faults except impairments, which need a separate run: each impairment lasts long, and slow links cannot
@@ -100,20 +100,20 @@ fn default_faults() -> Vec<Fault> {
 
 pub(crate) async fn run(arguments: RunArguments) -> anyhow::Result<ExitCode> {
     telemetry::init(service::settings::LogFormat::Text);
-    let seed = arguments.seed.unwrap_or_else(|| seriatim::cli::fresh_run() % 1_000_000);
-    let directory = results::directory(arguments.out.clone(), &seed.to_string())?;
+    let seed = arguments.seed.unwrap_or_else(|| seriatim::cli::random_run_id() % 1_000_000);
+    let directory = results::output_directory(arguments.out.clone(), &seed.to_string())?;
     let options = LiveOptions {
-        program: launcher::binaries::product()?,
+        binary: launcher::binaries::product_path()?,
         seed,
         duration: arguments.duration,
-        operations: arguments.operations,
+        operations_min: arguments.operations,
         nodes: usize::from(arguments.nodes),
         validators: usize::from(arguments.validators),
         prover: !arguments.no_prover,
-        usual_log: arguments.usual_log,
+        default_log_size: arguments.usual_log,
         clients: usize::from(arguments.clients),
         command: replay_command(&arguments, seed),
-        workloads: or_all(arguments.workloads),
+        workloads: selected_or_all(arguments.workloads),
         driver: arguments.driver,
         faults: if arguments.faults.is_empty() { default_faults() } else { arguments.faults },
         network: arguments.network,
@@ -121,9 +121,9 @@ pub(crate) async fn run(arguments: RunArguments) -> anyhow::Result<ExitCode> {
         directory: directory.clone(),
     };
     eprintln!("seed {seed}; writing everything to {}", directory.display());
-    let ran = tokio::task::spawn_blocking(move || live::run(&options, &|line| eprintln!("{line}")));
-    let report = ran.await.context("the run panicked")??;
-    results::publish(&report, &directory, arguments.json)?;
+    let run_task = tokio::task::spawn_blocking(move || live::run(&options, &|line| eprintln!("{line}")));
+    let report = run_task.await.context("the run panicked")??;
+    results::write_and_print(&report, &directory, arguments.json)?;
     Ok(if report.result() == RunResult::Passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
@@ -148,11 +148,11 @@ fn replay_command(arguments: &RunArguments, seed: u64) -> String {
         command.push_str(" --usual-log");
     }
     if arguments.network != NetworkChoice::Auto {
-        command.push_str(&format!(" --network {}", live::name(&arguments.network)));
+        command.push_str(&format!(" --network {}", live::cli_name(&arguments.network)));
     }
     command.extend(arguments.topology.flags().map(|(flag, value)| format!(" --{flag} {value}")));
-    let faults: Vec<String> = arguments.faults.iter().map(live::name).collect();
-    let workloads: Vec<String> = arguments.workloads.iter().map(live::name).collect();
+    let faults: Vec<String> = arguments.faults.iter().map(live::cli_name).collect();
+    let workloads: Vec<String> = arguments.workloads.iter().map(live::cli_name).collect();
     for (flag, names) in [("--faults", faults), ("--workloads", workloads)] {
         if !names.is_empty() {
             command.push_str(&format!(" {flag} {}", names.join(",")));

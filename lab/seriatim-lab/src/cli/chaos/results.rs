@@ -2,16 +2,16 @@
 
 use std::path::{Path, PathBuf};
 
-use chaos_tests::report::{LiveReport, page};
+use chaos_tests::report::{LiveReport, render_html};
 use seriatim::cli::output;
 
 /// Returns the output directory of a run: `chosen` if given, otherwise the first of `chaos/NAME`, `chaos/NAME-2`, …
 /// that contains no report.
-pub(super) fn directory(chosen: Option<PathBuf>, name: &str) -> anyhow::Result<PathBuf> {
+pub(super) fn output_directory(chosen: Option<PathBuf>, name: &str) -> anyhow::Result<PathBuf> {
     let is_free = |directory: &PathBuf| !directory.join("report.json").exists();
     let first = PathBuf::from(format!("chaos/{name}"));
-    let later = (2_u64..).map(|time| PathBuf::from(format!("chaos/{name}-{time}")));
-    let directory = chosen.or_else(|| [first.clone()].into_iter().chain(later).find(is_free)).unwrap_or(first);
+    let numbered = (2_u64..).map(|suffix| PathBuf::from(format!("chaos/{name}-{suffix}")));
+    let directory = chosen.or_else(|| [first.clone()].into_iter().chain(numbered).find(is_free)).unwrap_or(first);
     anyhow::ensure!(
         is_free(&directory),
         "{} already holds another run: choose another directory with --out, or remove this one",
@@ -21,23 +21,23 @@ pub(super) fn directory(chosen: Option<PathBuf>, name: &str) -> anyhow::Result<P
 }
 
 /// Writes the report into the directory, and prints it. It is printed even if it cannot be written.
-pub(super) fn publish(report: &LiveReport, directory: &Path, json: bool) -> anyhow::Result<()> {
+pub(super) fn write_and_print(report: &LiveReport, directory: &Path, json: bool) -> anyhow::Result<()> {
     let text = report.to_json();
-    let written = output::write(&directory.join("report.json"), &text)
-        .and_then(|()| output::page(&directory.join("report.html"), &page(report)));
+    let write_result = output::write(&directory.join("report.json"), &text)
+        .and_then(|()| output::write_html(&directory.join("report.html"), &render_html(report)));
     if json {
         println!("{text}");
     } else {
         print(report);
     }
-    written
+    write_result
 }
 
 fn print(report: &LiveReport) {
     if let Some(cluster) = &report.setting.cluster {
         println!("\nChecked the cluster {cluster} for {:.0} s", report.seconds);
         let observations = report.observations();
-        observations.iter().for_each(|(at, what)| println!("  at {at:>6.1} s: {what}"));
+        observations.iter().for_each(|(at, observation)| println!("  at {at:>6.1} s: {observation}"));
         if observations.is_empty() {
             println!("  No outage or leader change was observed.");
         }

@@ -141,25 +141,25 @@ fn positive_duration(text: &str) -> Result<Duration, String> {
 /// The state shared by the threads that simulate seeds.
 struct SeedRunner<'a> {
     arguments: &'a SimArguments,
-    begun: Instant,
+    started_at: Instant,
     progress: Mutex<SeedProgress>,
 }
 
 struct SeedProgress {
     /// Seeds that no thread has started yet.
     seeds: RangeInclusive<u64>,
-    begun: u64,
-    done: u64,
-    failed: Vec<u64>,
-    undecided: u64,
+    seeds_started: u64,
+    seeds_finished: u64,
+    failed_seeds: Vec<u64>,
+    seeds_not_fully_checked: u64,
     availability_windows: u64,
-    keep: Option<File>,
+    failing_seeds_file: Option<File>,
     /// The file write error that stopped the run early, if any.
-    fault: Option<anyhow::Error>,
+    write_error: Option<anyhow::Error>,
 }
 
 pub(crate) fn run(arguments: &SimArguments) -> anyhow::Result<ExitCode> {
-    let Some(seeds) = seeds(arguments) else {
+    let Some(seeds) = seed_range(arguments) else {
         eprintln!(
             "error: cannot run {} seeds starting at {}: the largest seed is {}",
             arguments.count,
@@ -168,7 +168,7 @@ pub(crate) fn run(arguments: &SimArguments) -> anyhow::Result<ExitCode> {
         );
         return Ok(ExitCode::from(2));
     };
-    if options(arguments, arguments.seed).desks
+    if simulation_options(arguments, arguments.seed).desks
         && (arguments.governors
             || arguments.archive
             || arguments.impairments
@@ -183,7 +183,7 @@ pub(crate) fn run(arguments: &SimArguments) -> anyhow::Result<ExitCode> {
         );
         return Ok(ExitCode::from(2));
     }
-    if let Some(kind) = arguments.faults.iter().find(|kind| arguments.day && !kind.suits_a_day()) {
+    if let Some(kind) = arguments.faults.iter().find(|kind| arguments.day && !kind.applies_to_settlement_day()) {
         eprintln!(
             "error: the settlement day simulation does not support the fault {kind:?}: remove it, or use --desks"
         );
@@ -193,44 +193,58 @@ pub(crate) fn run(arguments: &SimArguments) -> anyhow::Result<ExitCode> {
         eprintln!("error: the fault {kind:?} needs a ledger with an archive: remove it, or use --archive");
         return Ok(ExitCode::from(2));
     }
-    let keep = arguments.keep.as_deref().map(open_for_append).transpose()?;
+    let failing_seeds_file = arguments.keep.as_deref().map(open_for_append).transpose()?;
     if let Some(out) = &arguments.out {
         fs::create_dir_all(out).with_context(|| format!("creating {}", out.display()))?;
     }
     let progress = SeedProgress {
         seeds,
-        begun: 0,
-        done: 0,
-        failed: Vec::new(),
-        undecided: 0,
+        seeds_started: 0,
+        seeds_finished: 0,
+        failed_seeds: Vec::new(),
+        seeds_not_fully_checked: 0,
         availability_windows: 0,
-        keep,
-        fault: None,
+        failing_seeds_file,
+        write_error: None,
     };
-    let runner = SeedRunner { arguments, begun: Instant::now(), progress: Mutex::new(progress) };
-    let one_by_one = arguments.trace || (arguments.count == 1 && arguments.time.is_none());
-    let threads = if one_by_one { 1 } else { thread::available_parallelism().map_or(1, usize::from) };
-    thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(|| runner.work()))));
-    let SeedRunner { begun, progress, .. } = runner;
-    let SeedProgress { done, mut failed, undecided, availability_windows, fault, .. } =
-        progress.into_inner().unwrap_or_else(PoisonError::into_inner);
-    let not_all = if undecided > 0 { format!(", {undecided} could not be fully checked") } else { String::new() };
+    let runner = SeedRunner { arguments, started_at: Instant::now(), progress: Mutex::new(progress) };
+    let is_sequential = arguments.trace || (arguments.count == 1 && arguments.time.is_none());
+    let threads = if is_sequential { 1 } else { thread::available_parallelism().map_or(1, usize::from) };
+    thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(|| runner.run_worker()))));
+    let SeedRunner { started_at, progress, .. } = runner;
+    let SeedProgress {
+        seeds_finished,
+        mut failed_seeds,
+        seeds_not_fully_checked,
+        availability_windows,
+        write_error,
+        ..
+    } = progress.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let unchecked_note = if seeds_not_fully_checked > 0 {
+        format!(", {seeds_not_fully_checked} could not be fully checked")
+    } else {
+        String::new()
+    };
     if availability_windows > 0 {
         eprintln!("availability was checked in {availability_windows} windows");
     }
-    eprintln!("{} of {done} seeds failed{not_all}, in {:.0} s", failed.len(), begun.elapsed().as_secs_f64());
-    if let Some(fault) = fault {
-        return Err(fault);
+    eprintln!(
+        "{} of {seeds_finished} seeds failed{unchecked_note}, in {:.0} s",
+        failed_seeds.len(),
+        started_at.elapsed().as_secs_f64()
+    );
+    if let Some(write_error) = write_error {
+        return Err(write_error);
     }
-    failed.sort_unstable();
-    for seed in failed.iter().filter(|_| arguments.shrink) {
-        eprintln!("{}", chaos_tests::sim::shrink::shrink(&options(arguments, *seed)));
+    failed_seeds.sort_unstable();
+    for seed in failed_seeds.iter().filter(|_| arguments.shrink) {
+        eprintln!("{}", chaos_tests::sim::shrink::shrink(&simulation_options(arguments, *seed)));
     }
-    Ok(if failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if failed_seeds.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// Returns the range of seeds to simulate, or `None` if the last seed would overflow a `u64`.
-fn seeds(arguments: &SimArguments) -> Option<RangeInclusive<u64>> {
+fn seed_range(arguments: &SimArguments) -> Option<RangeInclusive<u64>> {
     let last = match arguments.time {
         Some(_) => u64::MAX,
         None => arguments.seed.checked_add(arguments.count.checked_sub(1)?)?,
@@ -248,50 +262,54 @@ impl SeedRunner<'_> {
     }
 
     /// Simulates seeds until none remain or the time limit is reached.
-    fn work(&self) {
-        while let Some(seed) = self.next() {
-            let (report, operations) = simulate_with_history(&options(self.arguments, seed));
-            let written = self.write(&report, &operations);
-            self.print_result(&report, written);
+    fn run_worker(&self) {
+        while let Some(seed) = self.next_seed() {
+            let (report, operations) = simulate_with_history(&simulation_options(self.arguments, seed));
+            let write_result = self.write_seed_files(&report, &operations);
+            self.print_result(&report, write_result);
         }
     }
 
     /// Claims the next seed to simulate, if any. The first seed is simulated even if the time limit has passed.
-    fn next(&self) -> Option<u64> {
+    fn next_seed(&self) -> Option<u64> {
         let mut progress = self.progress();
-        let is_over = self.arguments.time.is_some_and(|time| self.begun.elapsed() >= time) && progress.begun > 0;
-        if is_over || progress.fault.is_some() {
+        let is_out_of_time =
+            self.arguments.time.is_some_and(|time| self.started_at.elapsed() >= time) && progress.seeds_started > 0;
+        if is_out_of_time || progress.write_error.is_some() {
             return None;
         }
         let seed = progress.seeds.next()?;
-        progress.begun += 1;
+        progress.seeds_started += 1;
         Some(seed)
     }
 
-    fn print_result(&self, report: &SeedReport, written: anyhow::Result<()>) {
+    fn print_result(&self, report: &SeedReport, write_result: anyhow::Result<()>) {
         let mut progress = self.progress();
         if self.arguments.json {
             println!("{}", report.to_json());
         } else {
             println!("{report}");
         }
-        progress.done += 1;
-        progress.availability_windows += report.findings.checked(Property::Availability);
-        progress.undecided += u64::from(report.is_sound() && report.unjudged.is_some());
-        if progress.done.is_multiple_of(100) {
-            eprintln!("{} seeds after {:.0} s", progress.done, self.begun.elapsed().as_secs_f64());
+        progress.seeds_finished += 1;
+        progress.availability_windows += report.findings.check_count(Property::Availability);
+        progress.seeds_not_fully_checked += u64::from(report.has_passed() && report.undecided_reason.is_some());
+        if progress.seeds_finished.is_multiple_of(100) {
+            eprintln!("{} seeds after {:.0} s", progress.seeds_finished, self.started_at.elapsed().as_secs_f64());
         }
-        let mut kept = Ok(());
-        if !report.is_sound() {
-            progress.failed.push(report.seed);
-            kept = progress.keep.as_mut().map_or(Ok(()), |file| keep(file, &options(self.arguments, report.seed)));
+        let mut save_result = Ok(());
+        if !report.has_passed() {
+            progress.failed_seeds.push(report.seed);
+            save_result = progress
+                .failing_seeds_file
+                .as_mut()
+                .map_or(Ok(()), |file| save_failing_seed(file, &simulation_options(self.arguments, report.seed)));
         }
-        if let Err(fault) = written.and(kept) {
-            progress.fault.get_or_insert(fault);
+        if let Err(write_error) = write_result.and(save_result) {
+            progress.write_error.get_or_insert(write_error);
         }
     }
 
-    fn write(&self, report: &SeedReport, operations: &[history::Operation]) -> anyhow::Result<()> {
+    fn write_seed_files(&self, report: &SeedReport, operations: &[history::Operation]) -> anyhow::Result<()> {
         let Some(out) = &self.arguments.out else { return Ok(()) };
         let directory = out.join(format!("seed-{}", report.seed));
         fs::create_dir_all(&directory).with_context(|| format!("creating {}", directory.display()))?;
@@ -302,17 +320,17 @@ impl SeedRunner<'_> {
 }
 
 /// Writes a failing seed to the file at once, because a long run may be interrupted.
-fn keep(file: &mut File, options: &SimulationOptions) -> anyhow::Result<()> {
-    let kinds: Vec<String> = options.kinds.iter().map(|kind| format!("{kind:?}")).collect();
+fn save_failing_seed(file: &mut File, options: &SimulationOptions) -> anyhow::Result<()> {
+    let kinds: Vec<String> = options.fault_kinds.iter().map(|kind| format!("{kind:?}")).collect();
     let kind = match (options.desks, options.governors) {
         _ if options.archive => "archive ",
         _ if options.impairments => "impairments ",
         _ if options.sdk && options.private => "private sdk ",
         _ if options.sdk => "sdk ",
-        _ if options.day && options.private => "private day ",
-        _ if options.day => "day ",
-        _ if options.books && options.private => "private books ",
-        _ if options.books => "books ",
+        _ if options.settlement_day && options.private => "private day ",
+        _ if options.settlement_day => "day ",
+        _ if options.bookkeeping && options.private => "private books ",
+        _ if options.bookkeeping => "books ",
         (true, _) if options.private => "private desks ",
         (true, _) => "desks ",
         (false, _) if options.private => "private ",
@@ -327,12 +345,12 @@ fn keep(file: &mut File, options: &SimulationOptions) -> anyhow::Result<()> {
     file.sync_data().context("saving a failing seed")
 }
 
-fn options(arguments: &SimArguments, seed: u64) -> SimulationOptions {
+fn simulation_options(arguments: &SimArguments, seed: u64) -> SimulationOptions {
     SimulationOptions {
         steps: arguments.steps,
         desks: arguments.desks || arguments.faults.iter().any(|kind| kind.affects_desks()),
-        day: arguments.day,
-        books: arguments.books,
+        settlement_day: arguments.day,
+        bookkeeping: arguments.books,
         archive: arguments.archive,
         impairments: arguments.impairments,
         swaps: arguments.swaps,
@@ -340,11 +358,11 @@ fn options(arguments: &SimArguments, seed: u64) -> SimulationOptions {
         policies: arguments.policies,
         private: arguments.private,
         governors: arguments.governors,
-        stolen: arguments.steal.clone(),
+        stolen_keys: arguments.steal.clone(),
         faults: !arguments.calm,
-        kinds: arguments.faults.clone(),
-        left_out: arguments.leave_out.iter().copied().collect::<BTreeSet<usize>>(),
-        trace_printed: arguments.trace,
+        fault_kinds: arguments.faults.clone(),
+        skipped_faults: arguments.leave_out.iter().copied().collect::<BTreeSet<usize>>(),
+        prints_trace: arguments.trace,
         ..SimulationOptions::new(seed)
     }
 }

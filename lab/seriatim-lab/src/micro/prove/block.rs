@@ -13,7 +13,7 @@ use ledger::{Intent, RecordedOutcome, TransactionId};
 use prover::graph::Graph;
 use storage::{KvOptions, RocksKv};
 
-use super::{MeasuredChunks, accepted};
+use super::{MeasuredChunks, replay_batch};
 use crate::micro::market::{context, identity};
 use crate::micro::stored::StoredReplica;
 
@@ -25,11 +25,11 @@ pub(super) struct BlockEvidence {
     pub(super) evidence: MeasuredChunks,
     pub(super) depth: usize,
     /// The state of the replay immediately before the forged batch.
-    pub(super) before_planted: Replay,
+    pub(super) replay_before_forgery: Replay,
     /// The forged batch, which claims that the double-spending transaction also committed.
-    pub(super) planted: BatchClaims,
-    pub(super) first: TransactionId,
-    pub(super) second: TransactionId,
+    pub(super) forged_batch: BatchClaims,
+    pub(super) first_spender: TransactionId,
+    pub(super) second_spender: TransactionId,
 }
 
 /// A replica and a replay that have applied a Bitcoin block's funding transactions, together with the block's own
@@ -43,7 +43,7 @@ struct FundedReplica {
     depth: usize,
 }
 
-fn funded(bytes: &[u8]) -> anyhow::Result<FundedReplica> {
+fn fund_replica(bytes: &[u8]) -> anyhow::Result<FundedReplica> {
     let block = parse(bytes)?;
     let mut nonce = 0;
     let plan = plan(&block, 1, || {
@@ -55,24 +55,24 @@ fn funded(bytes: &[u8]) -> anyhow::Result<FundedReplica> {
     let mut replica = StoredReplica::new(Arc::new(kv));
     let (cluster, group) = (identity().cluster, identity().group);
     let mut replay = Replay::genesis(cluster, group, 42);
-    accepted(&replica.testimony(1)?, &mut replay);
+    replay_batch(&replica.testimony(1)?, &mut replay);
     for batch in plan.funding.chunks(TRANSACTIONS_PER_BATCH) {
-        accepted(&BatchClaims::of_record(&replica.submit(batch))?, &mut replay);
+        replay_batch(&BatchClaims::from_record(&replica.submit(batch))?, &mut replay);
     }
     let transactions = plan.transactions.iter().map(|it| it.transaction.clone()).collect();
     Ok(FundedReplica { _directory: directory, replica, replay, transactions, depth: plan.shape.depth })
 }
 
-pub(super) fn evidence(bytes: &[u8]) -> anyhow::Result<BlockEvidence> {
-    let FundedReplica { _directory, mut replica, mut replay, transactions, depth } = funded(bytes)?;
-    let (before, mut chunks): (Replay, Vec<Chunk>) = (replay.clone(), Vec::new());
+pub(super) fn build_evidence(bytes: &[u8]) -> anyhow::Result<BlockEvidence> {
+    let FundedReplica { _directory, mut replica, mut replay, transactions, depth } = fund_replica(bytes)?;
+    let (replay_before, mut chunks): (Replay, Vec<Chunk>) = (replay.clone(), Vec::new());
     for batch in transactions.chunks(TRANSACTIONS_PER_BATCH) {
-        chunks.extend(accepted(&BatchClaims::of_record(&replica.submit(batch))?, &mut replay));
+        chunks.extend(replay_batch(&BatchClaims::from_record(&replica.submit(batch))?, &mut replay));
     }
     let count = chunks.iter().map(|chunk| chunk.entries.len()).sum();
-    let (planted, first, second) = plant(&transactions, &mut replica)?;
-    let evidence = MeasuredChunks { before, lead: Vec::new(), chunks, transactions: count };
-    Ok(BlockEvidence { evidence, depth, before_planted: replay, planted, first, second })
+    let (forged_batch, first_spender, second_spender) = inject_double_spend(&transactions, &mut replica)?;
+    let evidence = MeasuredChunks { replay_before, warm_up_chunks: Vec::new(), chunks, transactions: count };
+    Ok(BlockEvidence { evidence, depth, replay_before_forgery: replay, forged_batch, first_spender, second_spender })
 }
 
 /// The dependency graph of a Bitcoin block in consensus serialization, applied as a single batch.
@@ -80,16 +80,17 @@ pub(super) fn evidence(bytes: &[u8]) -> anyhow::Result<BlockEvidence> {
 /// # Errors
 /// If the bytes are not a block, or it cannot be applied.
 pub fn block_graph(bytes: &[u8]) -> anyhow::Result<Graph> {
-    let FundedReplica { _directory, mut replica, replay, transactions, .. } = funded(bytes)?;
-    let testimony = BatchClaims::of_record(&replica.submit(&transactions))?;
-    let whole = collect::chunks_of(&testimony, &replay, usize::MAX);
-    let [whole] = whole.as_slice() else { anyhow::bail!("the block is not one run of transactions") };
-    Graph::of(whole).map_err(|finding| anyhow::anyhow!("cannot build a dependency graph from the evidence: {finding}"))
+    let FundedReplica { _directory, mut replica, replay, transactions, .. } = fund_replica(bytes)?;
+    let testimony = BatchClaims::from_record(&replica.submit(&transactions))?;
+    let evidence = collect::chunks_with_limit(&testimony, &replay, usize::MAX);
+    let [evidence] = evidence.as_slice() else { anyhow::bail!("the block is not one run of transactions") };
+    Graph::from_chunk(evidence)
+        .map_err(|finding| anyhow::anyhow!("cannot build a dependency graph from the evidence: {finding}"))
 }
 
 /// Submits a transaction of the block again with another nonce. The replica rejects it as a double spend; the returned
 /// evidence claims that it committed.
-fn plant(
+fn inject_double_spend(
     transactions: &[SignedTransaction],
     replica: &mut StoredReplica,
 ) -> anyhow::Result<(BatchClaims, TransactionId, TransactionId)> {
@@ -98,14 +99,14 @@ fn plant(
         Intent::Movements(movements) => !movements.inputs.is_empty(),
         Intent::Command(_) => false,
     };
-    let first =
+    let first_spender =
         transactions.iter().filter_map(read).find(spends).context("no transaction of the block spends anything")?;
-    let mut again = first.transaction().clone();
-    again.body.nonce = again.body.nonce.wrapping_add(1_000_000_007);
-    let record = replica.submit_unchecked(&[again.encode()]);
-    let mut testimony = BatchClaims::of_record(&record)?;
-    let line = testimony.lines.first_mut().context("the second spender has no log position")?;
-    let second = line.record.transaction;
+    let mut double_spend = first_spender.transaction().clone();
+    double_spend.body.nonce = double_spend.body.nonce.wrapping_add(1_000_000_007);
+    let record = replica.submit_unchecked(&[double_spend.encode()]);
+    let mut testimony = BatchClaims::from_record(&record)?;
+    let line = testimony.transactions.first_mut().context("the second spender has no log position")?;
+    let second_spender = line.record.transaction;
     line.record.outcome = RecordedOutcome::Committed { chosen: Vec::new() };
-    Ok((testimony, first.id(), second))
+    Ok((testimony, first_spender.id(), second_spender))
 }

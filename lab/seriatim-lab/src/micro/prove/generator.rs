@@ -30,7 +30,7 @@ impl WorkloadRng {
         usize::try_from(self.next() % u64::try_from(bound.max(1)).unwrap_or(1)).unwrap_or_default()
     }
 
-    fn percent(&mut self, percent: usize) -> bool {
+    fn chance_percent(&mut self, percent: usize) -> bool {
         self.below(100) < percent
     }
 }
@@ -39,7 +39,7 @@ impl WorkloadRng {
 pub(super) struct GeneratedPosition {
     origin: Origin,
     position: Position,
-    place: Place,
+    created_at: Place,
 }
 
 /// A generated transaction, its inputs and, if it is a double spend, the id of the transaction that spent the input
@@ -47,15 +47,15 @@ pub(super) struct GeneratedPosition {
 pub(super) type GeneratedTransaction = (Transaction, Vec<GeneratedPosition>, Option<TransactionId>);
 
 pub(super) struct WorkloadGenerator {
-    random: WorkloadRng,
-    pool: Vec<GeneratedPosition>,
-    spent: VecDeque<(GeneratedPosition, TransactionId)>,
-    chain: Option<(GeneratedPosition, usize)>,
+    rng: WorkloadRng,
+    unspent_positions: Vec<GeneratedPosition>,
+    recently_spent: VecDeque<(GeneratedPosition, TransactionId)>,
+    chain_tip: Option<(GeneratedPosition, usize)>,
     parties: Vec<Party>,
     keys: BTreeMap<Party, SigningKey>,
     assets: Vec<AssetType>,
     nonce: u64,
-    next: Sequence,
+    next_sequence: Sequence,
     log: merkle::MerkleFrontier,
     unspent: UnspentDigest,
     batch: u64,
@@ -77,15 +77,15 @@ impl WorkloadGenerator {
         let issuer = party(9_999);
         let assets = symbols.iter().filter_map(|symbol| Some(AssetType { issuer, symbol: symbol.parse().ok()? }));
         Self {
-            random: WorkloadRng(7),
-            pool: Vec::new(),
-            spent: VecDeque::new(),
-            chain: None,
+            rng: WorkloadRng(7),
+            unspent_positions: Vec::new(),
+            recently_spent: VecDeque::new(),
+            chain_tip: None,
             assets: assets.collect(),
             parties,
             keys,
             nonce: 0,
-            next: Sequence::default(),
+            next_sequence: Sequence::default(),
             log: merkle::MerkleFrontier::new(),
             unspent: UnspentDigest::default(),
             batch: 0,
@@ -110,23 +110,23 @@ impl WorkloadGenerator {
     }
 
     pub(super) fn issue(&mut self) -> GeneratedTransaction {
-        let asset = self.assets[self.random.below(self.assets.len())];
+        let asset = self.assets[self.rng.below(self.assets.len())];
         let outputs: Vec<Contract> = (0..50)
             .map(|_| {
-                let owner = self.parties[self.random.below(self.parties.len())];
-                let quantity = Quantity::new(1_000 + i128::from(self.random.next() % 1_000_000));
+                let owner = self.parties[self.rng.below(self.parties.len())];
+                let quantity = Quantity::new(1_000 + i128::from(self.rng.next() % 1_000_000));
                 Contract::Position(Position { asset, owner, quantity })
             })
             .collect();
         let total: i128 = outputs.iter().filter_map(Contract::value).map(|(_, quantity)| quantity.minor_units()).sum();
         let supply = vec![SupplyChange { asset, quantity: Quantity::new(total) }];
         let body = self.body(vec![asset.issuer], Movements { outputs, supply, ..Movements::default() });
-        (self.signed(body), Vec::new(), None)
+        (self.sign(body), Vec::new(), None)
     }
 
-    fn take(&mut self) -> GeneratedPosition {
-        let position = self.random.below(self.pool.len());
-        self.pool.swap_remove(position)
+    fn take_random_position(&mut self) -> GeneratedPosition {
+        let position = self.rng.below(self.unspent_positions.len());
+        self.unspent_positions.swap_remove(position)
     }
 
     /// Builds a transaction that spends `inputs` and splits each asset's total into `pieces` outputs for random
@@ -134,8 +134,8 @@ impl WorkloadGenerator {
     fn spend(&mut self, inputs: &[GeneratedPosition], pieces: usize) -> Transaction {
         let mut outputs = Vec::new();
         let mut sums: Vec<(AssetType, i128)> = Vec::new();
-        for held in inputs {
-            let (asset, quantity) = (held.position.asset, held.position.quantity.minor_units());
+        for generated in inputs {
+            let (asset, quantity) = (generated.position.asset, generated.position.quantity.minor_units());
             match sums.iter_mut().find(|(other, _)| *other == asset) {
                 Some((_, sum)) => *sum += quantity,
                 None => sums.push((asset, quantity)),
@@ -145,120 +145,124 @@ impl WorkloadGenerator {
             let pieces = if sum < 2 * i128::try_from(pieces).unwrap_or(1) { 1 } else { pieces };
             let mut rest = sum;
             for piece in 0..pieces {
-                let left = i128::try_from(pieces - piece).unwrap_or(1);
-                let quantity =
-                    if left == 1 { rest } else { 1 + i128::from(self.random.next() % 1_000) % (rest / left).max(1) };
+                let remaining = i128::try_from(pieces - piece).unwrap_or(1);
+                let quantity = if remaining == 1 {
+                    rest
+                } else {
+                    1 + i128::from(self.rng.next() % 1_000) % (rest / remaining).max(1)
+                };
                 rest -= quantity;
-                let owner = self.parties[self.random.below(self.parties.len())];
+                let owner = self.parties[self.rng.below(self.parties.len())];
                 outputs.push(Contract::Position(Position { asset, owner, quantity: Quantity::new(quantity) }));
             }
         }
-        let named = inputs.iter().map(|held| Input {
-            origin: held.origin,
-            contract: Contract::Position(held.position),
+        let transaction_inputs = inputs.iter().map(|generated| Input {
+            origin: generated.origin,
+            contract: Contract::Position(generated.position),
             unlock: Unlock::Owner,
         });
-        let movements = Movements { inputs: named.collect(), outputs, ..Movements::default() };
-        let signers = inputs.iter().map(|held| held.position.owner).collect();
+        let movements = Movements { inputs: transaction_inputs.collect(), outputs, ..Movements::default() };
+        let signers = inputs.iter().map(|generated| generated.position.owner).collect();
         let body = self.body(signers, movements);
-        self.signed(body)
+        self.sign(body)
     }
 
-    fn signed(&self, body: Body) -> Transaction {
+    fn sign(&self, body: Body) -> Transaction {
         let signatures = body.signers.iter().map(|signer| self.keys[signer].sign_transaction(&body)).collect();
         Transaction { body, signatures }
     }
 
-    pub(super) fn transaction(
+    pub(super) fn next_transaction(
         &mut self,
         workload: ProveWorkload,
         contention: usize,
         depth: usize,
     ) -> GeneratedTransaction {
-        if !self.spent.is_empty() && self.random.percent(contention) {
-            let position = self.random.below(self.spent.len());
-            let (held, winner) = self.spent[position];
-            return (self.spend(&[held], 2), vec![held], Some(winner));
+        if !self.recently_spent.is_empty() && self.rng.chance_percent(contention) {
+            let position = self.rng.below(self.recently_spent.len());
+            let (generated, winner) = self.recently_spent[position];
+            return (self.spend(&[generated], 2), vec![generated], Some(winner));
         }
         if depth > 1 {
-            let (held, left) = self.chain.take().unwrap_or_else(|| (self.take(), depth));
-            let transaction = self.spend(&[held], 2);
+            let (generated, remaining) = self.chain_tip.take().unwrap_or_else(|| (self.take_random_position(), depth));
+            let transaction = self.spend(&[generated], 2);
             // `commit` replaces this position with the transaction's first output, which the next transaction in the
             // chain spends.
-            self.chain = (left > 1).then_some((held, left - 1));
-            return (transaction, vec![held], None);
+            self.chain_tip = (remaining > 1).then_some((generated, remaining - 1));
+            return (transaction, vec![generated], None);
         }
-        self.of(workload)
+        self.generate(workload)
     }
 
-    fn of(&mut self, workload: ProveWorkload) -> GeneratedTransaction {
+    fn generate(&mut self, workload: ProveWorkload) -> GeneratedTransaction {
         match workload {
             ProveWorkload::Swaps => {
-                let (one, other) = self.two_assets();
-                let pieces = 1 + self.random.below(2);
+                let (one, other) = self.take_two_assets();
+                let pieces = 1 + self.rng.below(2);
                 (self.spend(&[one, other], pieces), vec![one, other], None)
             }
             ProveWorkload::Payments => {
-                let held = self.take();
-                (self.spend(&[held], 2), vec![held], None)
+                let generated = self.take_random_position();
+                (self.spend(&[generated], 2), vec![generated], None)
             }
             ProveWorkload::Splits => {
-                let held = self.take();
-                (self.spend(&[held], 8), vec![held], None)
+                let generated = self.take_random_position();
+                (self.spend(&[generated], 8), vec![generated], None)
             }
             ProveWorkload::Merges => {
-                let first = self.take();
-                let same = self.more_of(first, 4);
-                (self.spend(&same, 1), same, None)
+                let first = self.take_random_position();
+                let positions = self.take_same_asset(first, 4);
+                (self.spend(&positions, 1), positions, None)
             }
             ProveWorkload::Nets => {
-                let (one, other) = self.two_assets();
-                let inputs = [self.more_of(one, 3), self.more_of(other, 3)].concat();
-                let pieces = 2 + self.random.below(2);
+                let (one, other) = self.take_two_assets();
+                let inputs = [self.take_same_asset(one, 3), self.take_same_asset(other, 3)].concat();
+                let pieces = 2 + self.rng.below(2);
                 (self.spend(&inputs, pieces), inputs, None)
             }
             ProveWorkload::Batches => {
-                let inputs: Vec<GeneratedPosition> = (0..2 + self.random.below(15)).map(|_| self.take()).collect();
-                let pieces = 1 + self.random.below(4);
+                let inputs: Vec<GeneratedPosition> =
+                    (0..2 + self.rng.below(15)).map(|_| self.take_random_position()).collect();
+                let pieces = 1 + self.rng.below(4);
                 (self.spend(&inputs, pieces), inputs, None)
             }
             ProveWorkload::Mixed => {
-                let kind = match self.random.below(100) {
+                let kind = match self.rng.below(100) {
                     0..40 => ProveWorkload::Swaps,
                     40..75 => ProveWorkload::Payments,
                     75..85 => ProveWorkload::Splits,
                     85..95 => ProveWorkload::Merges,
                     _ => ProveWorkload::Nets,
                 };
-                self.of(kind)
+                self.generate(kind)
             }
         }
     }
 
-    fn two_assets(&mut self) -> (GeneratedPosition, GeneratedPosition) {
-        let (one, mut other) = (self.take(), self.take());
+    fn take_two_assets(&mut self) -> (GeneratedPosition, GeneratedPosition) {
+        let (one, mut other) = (self.take_random_position(), self.take_random_position());
         while other.position.asset == one.position.asset {
-            let again = self.take();
-            self.pool.push(std::mem::replace(&mut other, again));
+            let replacement = self.take_random_position();
+            self.unspent_positions.push(std::mem::replace(&mut other, replacement));
         }
         (one, other)
     }
 
     /// Returns `first` and up to `count - 1` other positions of the same asset, taken from the pool.
-    fn more_of(&mut self, first: GeneratedPosition, count: usize) -> Vec<GeneratedPosition> {
-        let mut same = vec![first];
+    fn take_same_asset(&mut self, first: GeneratedPosition, count: usize) -> Vec<GeneratedPosition> {
+        let mut positions = vec![first];
         for _ in 0..60 {
-            let held = self.take();
-            if same.len() < count && held.position.asset == first.position.asset {
-                same.push(held);
+            let generated = self.take_random_position();
+            if positions.len() < count && generated.position.asset == first.position.asset {
+                positions.push(generated);
             } else {
-                self.pool.push(held);
+                self.unspent_positions.push(generated);
             }
         }
-        same
+        positions
     }
 
-    pub(super) fn batch(
+    pub(super) fn generate_batch(
         &mut self,
         size: usize,
         make: &mut dyn FnMut(&mut Self) -> GeneratedTransaction,
@@ -269,32 +273,32 @@ impl WorkloadGenerator {
             let (transaction, inputs, winner) = make(self);
             let received = ReceivedTransaction::from(transaction);
             let outcome = match (winner, inputs.first()) {
-                (Some(winner), Some(held)) => {
-                    let output = held.origin.output_id(&Contract::Position(held.position));
+                (Some(winner), Some(generated)) => {
+                    let output = generated.origin.output_id(&Contract::Position(generated.position));
                     RecordedOutcome::Rejected(Rejection::InputSpent { input: 0, output, winner })
                 }
                 _ => RecordedOutcome::Committed { chosen: Vec::new() },
             };
             let consumed = if winner.is_none() { inputs } else { Vec::new() };
-            let created_at = consumed.iter().map(|held| held.place.sequence).collect();
+            let created_at = consumed.iter().map(|generated| generated.created_at.sequence).collect();
             if winner.is_none() {
                 self.commit(&received, &consumed);
             }
             let record = OutcomeRecord {
-                sequence: self.next,
+                sequence: self.next_sequence,
                 transaction: received.id(),
-                stamp: Sequence::new(self.next.get().saturating_sub(3)),
+                stamp: Sequence::new(self.next_sequence.get().saturating_sub(3)),
                 log_time,
                 outcome,
             };
             self.log.append(record.leaf());
-            self.next = self.next.plus(1);
+            self.next_sequence = self.next_sequence.plus(1);
             lines.push(TransactionClaims {
                 record,
                 received,
-                responded: Some(self.next),
+                responded: Some(self.next_sequence),
                 created_at,
-                chosen: Vec::new(),
+                selected_inputs: Vec::new(),
             });
         }
         self.batch += 1;
@@ -302,36 +306,40 @@ impl WorkloadGenerator {
             cluster: cluster(),
             group: 0,
             batch: self.batch,
-            size: self.next,
+            size: self.next_sequence,
             log_root: self.log.root(),
             unspent: self.unspent,
             log_time,
             epoch: 0,
         };
-        BatchClaims { head, lines, groups: Vec::new(), change: None }
+        BatchClaims { head, transactions: lines, groups: Vec::new(), change: None }
     }
 
     fn commit(&mut self, received: &ReceivedTransaction, inputs: &[GeneratedPosition]) {
         let Intent::Movements(movements) = &received.transaction().body.intent else { return };
-        for held in inputs {
-            let contract = Contract::Position(held.position);
-            let id = held.origin.output_id(&contract);
+        for generated in inputs {
+            let contract = Contract::Position(generated.position);
+            let id = generated.origin.output_id(&contract);
             self.unspent.remove(&id);
-            self.spent.push_back((*held, received.id()));
-            if self.spent.len() > 100 {
-                self.spent.pop_front();
+            self.recently_spent.push_back((*generated, received.id()));
+            if self.recently_spent.len() > 100 {
+                self.recently_spent.pop_front();
             }
         }
         for (index, contract) in (0_u16..).zip(&movements.outputs) {
             let Contract::Position(position) = contract else { continue };
             let origin = Origin { transaction: received.id(), index };
             self.unspent.insert(&origin.output_id(contract));
-            let held = GeneratedPosition { origin, position: *position, place: Place { sequence: self.next, index } };
-            match &mut self.chain {
+            let generated = GeneratedPosition {
+                origin,
+                position: *position,
+                created_at: Place { sequence: self.next_sequence, index },
+            };
+            match &mut self.chain_tip {
                 Some((tip, _)) if index == 0 && inputs.first().is_some_and(|input| input.origin == tip.origin) => {
-                    *tip = held
+                    *tip = generated
                 }
-                _ => self.pool.push(held),
+                _ => self.unspent_positions.push(generated),
             }
         }
     }

@@ -3,12 +3,12 @@
 use crate::prove::{ProverStep, RecordedCosts};
 use anyhow::Context as _;
 use checker::collect::Collected;
-use checker::signatures::screen;
+use checker::signatures::precheck;
 use checker::{Chunk, Replay};
 use ledger::batch::BatchRecord;
 use prover::{Prover, ProverSettings};
 
-use super::{SolverTotals, ThreadCpuTime, count, of_count, without_solver_percent};
+use super::{SolverTotals, ThreadCpuTime, count_as_f64, count_verdict, without_solver_percent};
 
 /// The number of rounds measured with a warm pattern cache. One earlier round fills the cache.
 const WARM_ROUNDS: u32 = 3;
@@ -20,13 +20,13 @@ const BATCHES_PER_JOB: usize = 16;
 /// send.
 pub(super) fn measure(batches: &[Vec<u8>], totals: &mut SolverTotals) -> anyhow::Result<RecordedCosts> {
     let mut prover = Prover::new(ProverSettings::default());
-    let cold = StepTimes::over(batches, &mut prover, totals)?;
+    let cold = StepTimes::measure_round(batches, &mut prover, totals)?;
     let mut warm = StepTimes::default();
     for _ in 0..WARM_ROUNDS {
-        warm.add(&StepTimes::over(batches, &mut prover, totals)?);
+        warm.add(&StepTimes::measure_round(batches, &mut prover, totals)?);
     }
     let transactions = cold.transactions;
-    let micros = |seconds: f64, rounds: u32| seconds * 1e6 / of_count(transactions.max(1)) / f64::from(rounds);
+    let micros = |seconds: f64, rounds: u32| seconds * 1e6 / count_as_f64(transactions.max(1)) / f64::from(rounds);
     let step = |(name, seconds): (&&'static str, &f64)| ProverStep {
         name,
         micros_per_transaction: micros(*seconds, WARM_ROUNDS),
@@ -59,7 +59,7 @@ struct StepTimes {
 }
 
 impl StepTimes {
-    fn over(batches: &[Vec<u8>], prover: &mut Prover, totals: &mut SolverTotals) -> anyhow::Result<Self> {
+    fn measure_round(batches: &[Vec<u8>], prover: &mut Prover, totals: &mut SolverTotals) -> anyhow::Result<Self> {
         let mut round = Self::default();
         let mut replay: Option<Replay> = None;
         for job in batches.chunks(BATCHES_PER_JOB) {
@@ -74,13 +74,13 @@ impl StepTimes {
             let records = job.iter().map(|bytes| borsh::from_slice(bytes)).collect::<Result<Vec<BatchRecord>, _>>();
             let records = records.context("a batch in the evidence cannot be decoded")?;
             lap(0);
-            let screened = screen(&records);
+            let screened = precheck(&records);
             lap(1);
             for (record, screened) in records.iter().zip(screened) {
                 let head = record.head;
                 round.transactions += record.records.len();
                 let replay = replay.get_or_insert_with(|| Replay::genesis(head.cluster, head.group, 42));
-                let chunks = screened.with_context(|| format!("batch {}", head.batch))?.collected(replay);
+                let chunks = screened.with_context(|| format!("batch {}", head.batch))?.into_chunks(replay);
                 lap(2);
                 std::hint::black_box(Chunk::digest(chunks.iter().map(Collected::chunk)));
                 lap(3);
@@ -93,7 +93,7 @@ impl StepTimes {
                 let report = prover.solve_batch(&chunks.iter().map(Collected::chunk).collect::<Vec<_>>(), true);
                 lap(5);
                 round.solved_transactions += report.solved_entries.len();
-                count(&report.verdict, totals);
+                count_verdict(&report.verdict, totals);
             }
         }
         Ok(round)

@@ -4,7 +4,7 @@ use std::process::Output;
 
 use super::binary::seriatim;
 
-fn report(output: &Output) -> serde_json::Value {
+fn parse_report(output: &Output) -> serde_json::Value {
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{}\n{errors}", String::from_utf8_lossy(&output.stdout));
     serde_json::from_slice(&output.stdout).unwrap()
@@ -14,7 +14,7 @@ fn report(output: &Output) -> serde_json::Value {
 fn bench_prove_measures_every_mode_and_proves_every_transaction() {
     let arguments =
         ["bench", "prove", "--size", "300", "--contention", "0,50", "--workload", "swaps,batches", "--json"];
-    let report = report(&seriatim(&arguments));
+    let report = parse_report(&seriatim(&arguments));
     let rows = report["rows"].as_array().unwrap();
     assert_eq!(rows.len(), 2 * 2 * 5);
     assert_eq!((report["refuted"].as_u64(), report["inconclusive"].as_u64()), (Some(0), Some(0)));
@@ -32,21 +32,21 @@ fn bench_prove_measures_every_mode_and_proves_every_transaction() {
 }
 
 /// Asserts that nothing is lost, unknown or locked, and that all nodes agree.
-fn assert_sound(audit: &serde_json::Value) {
+fn assert_audit_passed(audit: &serde_json::Value) {
     let counts = ["lost", "unknown", "locked"].map(|count| audit[count].as_u64());
     assert_eq!(counts, [Some(0); 3]);
-    let holds = ["heads_agree", "conserved", "audit_skipped"].map(|what| audit[what].as_bool());
-    assert_eq!(holds, [Some(true), Some(true), Some(false)]);
+    let flags = ["heads_agree", "conserved", "audit_skipped"].map(|field| audit[field].as_bool());
+    assert_eq!(flags, [Some(true), Some(true), Some(false)]);
 }
 
 #[test]
 fn one_of_a_thousand_spenders_of_a_position_wins_in_calibrated_mode() {
     let arguments = ["bench", "strategies", "--mode", "calibrated", "--part", "naive", "--nodes", "1", "--json"];
     // all requests have to be sent before the first outcome arrives, also on a busy machine
-    let report = report(&seriatim(&[&arguments[..], &["--slowdown", "4"]].concat()));
-    let found: Vec<_> = report["rows"].as_array().unwrap().iter().map(|row| row["measured"].as_f64()).collect();
-    assert_eq!(found, [Some(1.0), Some(999.0), Some(1.0)]);
-    assert_sound(&report["audit"]);
+    let report = parse_report(&seriatim(&[&arguments[..], &["--slowdown", "4"]].concat()));
+    let measured: Vec<_> = report["rows"].as_array().unwrap().iter().map(|row| row["measured"].as_f64()).collect();
+    assert_eq!(measured, [Some(1.0), Some(999.0), Some(1.0)]);
+    assert_audit_passed(&report["audit"]);
 }
 
 #[test]
@@ -55,17 +55,17 @@ fn a_native_report_has_every_run_and_compares_equal_to_itself() {
     let path = file.path().to_str().unwrap();
     let arguments = ["bench", "strategies", "--mode", "native", "--strategy", "shards:4:5", "--no-sweep", "--json"];
     let short = ["--seconds", "1", "--warm-up", "0", "--nodes", "1", "--report", path];
-    let native = report(&seriatim(&[&arguments[..], &short].concat()));
+    let native = parse_report(&seriatim(&[&arguments[..], &short].concat()));
     // the peak, two runs below it, one with a large settlement among small ones, and three latency runs of the best strategy
     let runs = native["runs"].as_array().unwrap();
     assert_eq!(runs.len(), 7);
     // `settled` is not checked, because it excludes settlements that a busy machine completes after the one-second
     // measurement
     assert!(runs.iter().all(|run| run["settled_by_strategy"].as_u64() > Some(0)), "{runs:#?}");
-    assert_sound(&native["audit"]);
+    assert_audit_passed(&native["audit"]);
     std::fs::remove_file(file.path().with_extension("html")).unwrap();
 
-    let compared = report(&seriatim(&["bench", "compare", path, path, "--json"]));
+    let compared = parse_report(&seriatim(&["bench", "compare", path, path, "--json"]));
     let comparisons = compared["comparisons"].as_array().unwrap();
     assert_eq!(comparisons.len(), native["rows"].as_array().unwrap().len());
     assert!(comparisons.iter().all(|figure| figure["ratio"].as_f64().is_none_or(|ratio| ratio == 1.0)));
@@ -83,11 +83,11 @@ fn a_native_report_has_every_run_and_compares_equal_to_itself() {
 
 #[test]
 fn bench_synchrony_measures_latency_with_and_without_batching() {
-    let report = report(&seriatim(&["bench", "synchrony", "--part", "latency", "--nodes", "1", "--json"]));
+    let report = parse_report(&seriatim(&["bench", "synchrony", "--part", "latency", "--nodes", "1", "--json"]));
     let rows = report["rows"].as_array().unwrap();
     assert_eq!(rows.len(), 2 * 4 + 1 + 2 * 2 + 1);
     assert!(rows.iter().all(|row| row["measured"].as_f64() > Some(0.0)));
-    assert_sound(&report["audit"]);
+    assert_audit_passed(&report["audit"]);
 }
 
 #[test]
@@ -102,7 +102,7 @@ fn a_file_that_is_not_a_block_is_refused_with_advice() {
 
 /// Returns the path of a real Bitcoin block in the third-party test data. Without that data, only the synthetic blocks
 /// of `block.rs` are tested.
-fn real_block() -> String {
+fn real_block_path() -> String {
     let data = std::env::var("SERIATIM_TEST_DATA").expect("SERIATIM_TEST_DATA is not set: see CONTRIBUTING.md");
     format!("{data}/bitcoin-block-574200.raw")
 }
@@ -110,9 +110,9 @@ fn real_block() -> String {
 #[test]
 #[ignore = "long; needs bitcoin-block"]
 fn a_real_block_commits_every_transaction_in_order_and_shuffled() {
-    let whole = report(&seriatim(&["replay", "--block", &real_block(), "--clients", "16", "--json"]));
-    assert_eq!(whole["runs"].as_array().unwrap().len(), 2);
-    for report in whole["runs"].as_array().unwrap() {
+    let summary = parse_report(&seriatim(&["replay", "--block", &real_block_path(), "--clients", "16", "--json"]));
+    assert_eq!(summary["runs"].as_array().unwrap().len(), 2);
+    for report in summary["runs"].as_array().unwrap() {
         assert_eq!(report["transactions_committed"].as_u64(), report["graph"]["ledger_transactions"].as_u64());
         assert_eq!(report["lost"].as_u64(), Some(0));
         assert_eq!(report["conserved"].as_bool(), Some(true));
@@ -122,7 +122,7 @@ fn a_real_block_commits_every_transaction_in_order_and_shuffled() {
 #[test]
 #[ignore = "long; needs bitcoin-block"]
 fn a_real_block_commits_and_is_proved_with_few_solver_calls() {
-    let report = report(&seriatim(&["bench", "prove", "--size", "1", "--block", &real_block(), "--json"]));
+    let report = parse_report(&seriatim(&["bench", "prove", "--size", "1", "--block", &real_block_path(), "--json"]));
     let mut rows = report["rows"].as_array().unwrap().iter();
     let cold = rows.find(|row| row["workload"] == "block" && row["proving_mode"] == "cold_cache").unwrap();
     assert!(cold["without_solver_percent"].as_f64().unwrap() >= 95.0, "{cold}");
@@ -131,8 +131,8 @@ fn a_real_block_commits_and_is_proved_with_few_solver_calls() {
 
 #[test]
 #[ignore = "long; nightly"]
-fn a_short_endurance_run_goes_through_every_operation_and_all_of_it_is_proved() {
-    let report = report(&seriatim(&[
+fn a_short_endurance_run_performs_every_operation_and_proves_every_batch() {
+    let report = parse_report(&seriatim(&[
         "bench",
         "endurance",
         "--fill-mb",
@@ -148,7 +148,7 @@ fn a_short_endurance_run_goes_through_every_operation_and_all_of_it_is_proved() 
         "--json",
     ]));
     let operations: Vec<_> =
-        report["operations"].as_array().unwrap().iter().map(|done| done["what"].as_str().unwrap()).collect();
+        report["operations"].as_array().unwrap().iter().map(|operation| operation["what"].as_str().unwrap()).collect();
     assert_eq!(operations, ["node_restart", "node_replacement", "backup", "pruning", "prover_restart"]);
     let count = |name: &str| report[name].as_u64().unwrap();
     assert!(count("filled_bytes") >= 20_000_000 && count("settlements") > 0);

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::binary::{path, seriatim};
-use super::skipped::skipped;
+use super::binary::{binary_path, seriatim};
+use super::skipped::report_skipped;
 
 /// The default duration of the fault test with real processes, in seconds. `SERIATIM_CHAOS_SECONDS` overrides it.
 const DEFAULT_RUN_SECONDS: usize = 30;
@@ -48,7 +48,7 @@ fn a_seed_gives_the_same_one_line_report_every_time() {
 fn invalid_seed_options_are_usage_errors() {
     let max = u64::MAX.to_string();
     let before_max = (u64::MAX - 1).to_string();
-    for wrong in [
+    for invalid in [
         ["--seed", before_max.as_str(), "--count", "5"].as_slice(),
         &["--count", "0"],
         &["--for", "0s"],
@@ -58,13 +58,13 @@ fn invalid_seed_options_are_usage_errors() {
         &["--faults", "SplitVote", "--calm"],
         &["--calm", "--keep", "failing"],
     ] {
-        let output = seriatim(&[&["chaos", "sim"], wrong].concat());
-        assert_eq!((output.status.code(), output.stdout.len()), (Some(2), 0), "{wrong:?}: {output:?}");
+        let output = seriatim(&[&["chaos", "sim"], invalid].concat());
+        assert_eq!((output.status.code(), output.stdout.len()), (Some(2), 0), "{invalid:?}: {output:?}");
     }
-    for right in [["--seed", max.as_str()].as_slice(), &["--seed", &max, "--for", "1ns"]] {
-        let output = seriatim(&[&["chaos", "sim", "--steps", "1"], right].concat());
+    for valid in [["--seed", max.as_str()].as_slice(), &["--seed", &max, "--for", "1ns"]] {
+        let output = seriatim(&[&["chaos", "sim", "--steps", "1"], valid].concat());
         let text = String::from_utf8_lossy(&output.stdout);
-        assert!(output.status.success() && text.lines().count() == 1 && text.contains(&max), "{right:?}: {output:?}");
+        assert!(output.status.success() && text.lines().count() == 1 && text.contains(&max), "{valid:?}: {output:?}");
     }
 }
 
@@ -77,23 +77,23 @@ fn a_seed_reports_its_replay_command_and_writes_its_history() {
         assert!(output.status.success(), "{output:?}");
         serde_json::from_slice(&output.stdout).unwrap()
     };
-    let whole = simulate(&["--out", out]);
+    let baseline = simulate(&["--out", out]);
     let others = [("--calm", ""), ("--leave-out", "0,2"), ("--faults", "SplitVote,CrashAll")];
     for (flag, value) in others {
         let arguments: Vec<&str> = [flag, value].into_iter().filter(|argument| !argument.is_empty()).collect();
         let report = simulate(&arguments);
-        assert_ne!(report["trace_hash"], whole["trace_hash"]);
+        assert_ne!(report["trace_hash"], baseline["trace_hash"]);
         let replay = report["replay"].as_str().unwrap();
         assert!(replay.contains(&arguments.join(" ")), "{replay}");
-        let again = seriatim(&[replay.split(' ').skip(1).collect::<Vec<_>>(), vec!["--json"]].concat());
-        assert_eq!(serde_json::from_slice::<Value>(&again.stdout).unwrap(), report);
+        let rerun = seriatim(&[replay.split(' ').skip(1).collect::<Vec<_>>(), vec!["--json"]].concat());
+        assert_eq!(serde_json::from_slice::<Value>(&rerun.stdout).unwrap(), report);
     }
     let seed = directory.path().join("seed-10");
     let read = |name: &str| std::fs::read_to_string(seed.join(name)).unwrap();
     let lines = read("history.jsonl");
     assert_eq!(lines.lines().count(), read("history.edn").lines().count());
-    assert_eq!(u64::try_from(lines.lines().count()).unwrap(), 2 * whole["operations"].as_u64().unwrap());
-    assert_eq!(serde_json::from_str::<Value>(&read("report.json")).unwrap(), whole);
+    assert_eq!(u64::try_from(lines.lines().count()).unwrap(), 2 * baseline["operations"].as_u64().unwrap());
+    assert_eq!(serde_json::from_str::<Value>(&read("report.json")).unwrap(), baseline);
     assert!(lines.lines().all(|line| serde_json::from_str::<Value>(line).is_ok()));
 }
 
@@ -111,32 +111,32 @@ fn skipped_faults(report: &Value) -> Vec<&str> {
 }
 
 /// Scales a long run's `minimum` down to a run of the given duration.
-fn share(minimum: usize, seconds: usize) -> usize {
+fn scaled_minimum(minimum: usize, seconds: usize) -> usize {
     minimum * seconds.min(LONG_RUN_SECONDS) / LONG_RUN_SECONDS
 }
 
 /// Asserts that the run had enough faults and operations for the absence of violations to be meaningful.
-fn assert_enough_was_done(report: &Value, seconds: usize) {
+fn assert_enough_coverage(report: &Value, seconds: usize) {
     let faults: Vec<&str> =
         report["faults"].as_array().unwrap().iter().map(|fault| fault["name"].as_str().unwrap()).collect();
     let kinds: BTreeSet<&str> = faults.iter().copied().collect();
     let power_cuts = faults.iter().filter(|name| name.starts_with("power-cut")).count();
     let operations = usize::try_from(report["totals"]["operations"].as_u64().unwrap()).unwrap();
-    let done = format!(
+    let summary = format!(
         "{} faults of {} kinds, {power_cuts} of them power cuts; {operations} operations",
         faults.len(),
         kinds.len()
     );
-    println!("{done}");
+    println!("{summary}");
     assert!(
-        faults.len() >= share(FAULTS_MIN, seconds) && kinds.len() >= share(FAULT_KINDS_MIN, seconds),
-        "{done}"
+        faults.len() >= scaled_minimum(FAULTS_MIN, seconds) && kinds.len() >= scaled_minimum(FAULT_KINDS_MIN, seconds),
+        "{summary}"
     );
-    assert!(operations >= share(OPERATIONS_MIN, seconds), "{done}");
+    assert!(operations >= scaled_minimum(OPERATIONS_MIN, seconds), "{summary}");
     let windows = report["availability_windows"].as_array().unwrap().len();
-    assert!(windows >= faults.len() / 5, "availability was checked in {windows} windows: {done}");
-    let can_be_cut = !skipped_faults(report).iter().any(|fault| fault.starts_with("power-cut"));
-    assert!(power_cuts >= POWER_CUTS_MIN || seconds < LONG_RUN_SECONDS || !can_be_cut, "{done}");
+    assert!(windows >= faults.len() / 5, "availability was checked in {windows} windows: {summary}");
+    let supports_power_cuts = !skipped_faults(report).iter().any(|fault| fault.starts_with("power-cut"));
+    assert!(power_cuts >= POWER_CUTS_MIN || seconds < LONG_RUN_SECONDS || !supports_power_cuts, "{summary}");
 }
 
 #[test]
@@ -147,7 +147,7 @@ fn real_processes_under_faults_keep_every_invariant_and_write_a_report() {
     let seconds = env::var(RUN_SECONDS_ENV_VAR).ok().and_then(|text| text.parse().ok()).unwrap_or(DEFAULT_RUN_SECONDS);
     let (out, duration) = (out.to_str().unwrap(), format!("{seconds}s"));
     // on a slow machine, the run continues until it reaches this number of operations
-    let operations = share(OPERATIONS_MIN, seconds).to_string();
+    let operations = scaled_minimum(OPERATIONS_MIN, seconds).to_string();
     let arguments = ["chaos", "run", "--seed", "5", "--duration", &duration, "--operations", &operations];
     let output = seriatim(&[&arguments[..], &["--clients", CLIENT_COUNT, "--out", out, "--json"]].concat());
     let errors = String::from_utf8_lossy(&output.stderr);
@@ -155,12 +155,12 @@ fn real_processes_under_faults_keep_every_invariant_and_write_a_report() {
     println!("{errors}");
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
     for fault in skipped_faults(&report) {
-        skipped(&format!("real processes were spared a fault: {fault}"));
+        report_skipped(&format!("real processes were spared a fault: {fault}"));
     }
     let totals = &report["totals"];
     assert_eq!(totals["unknown"], 0);
     assert!(totals["committed"].as_u64().unwrap() > 100 && totals["reads"].as_u64().unwrap() > 10);
-    assert_enough_was_done(&report, seconds);
+    assert_enough_coverage(&report, seconds);
     let network = report["setting"]["network"].as_str().unwrap();
     assert!(errors.contains(if network == "namespaces" { "network: a namespace" } else { "network: loopback" }));
     let verdicts = report["verdicts"].as_array().unwrap();
@@ -182,8 +182,8 @@ fn real_processes_under_faults_keep_every_invariant_and_write_a_report() {
     // the register workload has a separate history, which includes the values
     let registers = std::fs::read_to_string(format!("{out}/registers.edn")).unwrap();
     assert!(registers.lines().count() > 20 && registers.contains(":f :cas"), "{registers}");
-    let again = seriatim(&["chaos", "report", out]);
-    assert!(again.status.success(), "{}", String::from_utf8_lossy(&again.stderr));
+    let rerun = seriatim(&["chaos", "report", out]);
+    assert!(rerun.status.success(), "{}", String::from_utf8_lossy(&rerun.stderr));
     let page = std::fs::read_to_string(format!("{out}/report.html")).unwrap();
     assert!(page.contains("Everything holds.") && page.contains("<svg") && page.contains("chaos run --seed 5"));
     assert!(page.contains(if network == "namespaces" { "Network: each process in" } else { "Network: loopback" }));
@@ -203,7 +203,7 @@ fn real_processes_under_faults_commit_without_their_leader_and_first_name_server
     let report: Value = serde_json::from_slice(&output.stdout).expect(&errors);
     if let Some(fault) = skipped_faults(&report).iter().find(|line| line.starts_with("kill-leader-and-dns")) {
         assert_eq!((output.status.code(), report["result"].as_str()), (Some(1), Some("undecided")));
-        return skipped(fault);
+        return report_skipped(fault);
     }
     assert!(output.status.success(), "{:#}\n{errors}", report["verdicts"]);
     assert_eq!(report["availability_windows"][0]["fault"], "kill-leader-and-dns");
@@ -219,7 +219,7 @@ fn real_processes_commit_during_a_generated_impairment() {
     let output = seriatim(&options.split(' ').chain(directory.path().to_str()).collect::<Vec<_>>());
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
     if let Some(fault) = skipped_faults(&report).iter().find(|line| line.starts_with("impairments")) {
-        return skipped(fault);
+        return report_skipped(fault);
     }
     assert_passes_unless_too_slow(&output);
     assert!(
@@ -233,21 +233,21 @@ fn assert_passes_unless_too_slow(output: &Output) {
     let errors = String::from_utf8_lossy(&output.stderr);
     let report: Value = serde_json::from_slice(&output.stdout).expect(&errors);
     let verdicts = report["verdicts"].as_array().unwrap();
-    let is_open = |verdict: &&Value| verdict["violations"] != 0 || verdict["undecided"] != 0;
-    let open: Vec<&Value> = verdicts.iter().filter(is_open).collect();
-    let was_too_slow = matches!(open[..], [only] if only["label"] == "coverage" && only["violations"] == 0);
-    assert!(output.status.success() || was_too_slow, "{open:#?}\n{errors}");
+    let is_unresolved = |verdict: &&Value| verdict["violations"] != 0 || verdict["undecided"] != 0;
+    let unresolved: Vec<&Value> = verdicts.iter().filter(is_unresolved).collect();
+    let was_too_slow = matches!(unresolved[..], [only] if only["label"] == "coverage" && only["violations"] == 0);
+    assert!(output.status.success() || was_too_slow, "{unresolved:#?}\n{errors}");
 }
 
 /// Returns the ids of the processes whose command line contains `text`.
-fn processes(of: &str) -> Vec<String> {
-    let named = |pid: &String| {
+fn find_processes(text: &str) -> Vec<String> {
+    let is_match = |pid: &String| {
         let command = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-        String::from_utf8_lossy(&command).contains(of)
+        String::from_utf8_lossy(&command).contains(text)
     };
     let all = std::fs::read_dir("/proc").unwrap();
     let pids = all.filter_map(|entry| entry.unwrap().file_name().into_string().ok());
-    pids.filter(|name| name.parse::<u32>().is_ok()).filter(named).collect()
+    pids.filter(|name| name.parse::<u32>().is_ok()).filter(is_match).collect()
 }
 
 #[test]
@@ -255,7 +255,7 @@ fn processes(of: &str) -> Vec<String> {
 fn a_killed_runner_leaves_no_processes_or_mounts() {
     let directory = tempfile::tempdir().unwrap();
     let out = directory.path().to_str().unwrap();
-    let mut runner = Command::new(path())
+    let mut runner = Command::new(binary_path())
         .args(["chaos", "run", "--duration", "10m", "--faults", "snapshot", "--out", out])
         .stderr(Stdio::piped())
         .spawn()
@@ -267,17 +267,17 @@ fn a_killed_runner_leaves_no_processes_or_mounts() {
             break;
         }
     }
-    let ours: Vec<String> = processes(out).into_iter().filter(|pid| *pid != runner.id().to_string()).collect();
-    assert!(ours.len() >= 6, "{ours:?}: {log:#?}");
+    let children: Vec<String> = find_processes(out).into_iter().filter(|pid| *pid != runner.id().to_string()).collect();
+    assert!(children.len() >= 6, "{children:?}: {log:#?}");
     assert!(
         !log.iter().any(|line| line.starts_with("network: loopback")),
         "this test needs namespaces: {log:#?}"
     );
     // suspend one process, so that it cannot notice that the runner has exited
-    assert!(Command::new("kill").args(["-STOP", &ours[0]]).status().unwrap().success());
+    assert!(Command::new("kill").args(["-STOP", &children[0]]).status().unwrap().success());
     runner.kill().unwrap();
     runner.wait().unwrap();
-    while !processes(out).is_empty() {
+    while !find_processes(out).is_empty() {
         sleep(Duration::from_millis(50));
     }
     // the next run unmounts the file systems that the killed run left behind
@@ -291,13 +291,13 @@ fn a_killed_runner_leaves_no_processes_or_mounts() {
 
 #[test]
 fn an_unknown_fault_workload_or_network_is_refused_with_the_valid_names() {
-    let named = [
+    let cases = [
         ("--faults", "earthquake", "kill-leader"),
         ("--workloads", "poetry", "registers"),
         ("--network", "pigeons", "loopback"),
     ];
-    for (flag, wrong, right) in named {
-        let output = seriatim(&["chaos", "run", flag, wrong]);
-        assert!(!output.status.success() && String::from_utf8_lossy(&output.stderr).contains(right));
+    for (flag, invalid, valid) in cases {
+        let output = seriatim(&["chaos", "run", flag, invalid]);
+        assert!(!output.status.success() && String::from_utf8_lossy(&output.stderr).contains(valid));
     }
 }

@@ -9,13 +9,13 @@ use client::{Client, Consistency};
 use proto::wire;
 use serde_json::Value;
 use tempfile::TempDir;
-use test_cluster::cluster::{CLUSTER, TestCluster, commit_something, eventually};
+use test_cluster::cluster::{CLUSTER, TestCluster, commit_sample_transaction, eventually};
 use test_cluster::provers;
 use tls::Role;
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStderr, Command};
 
-use super::binary::path;
+use super::binary::binary_path;
 
 /// A running `chaos check`. Its workloads continue until [`Self::stop`].
 struct RunningCheck {
@@ -28,7 +28,7 @@ struct RunningCheck {
 impl RunningCheck {
     fn spawn(name: &str, endpoints: &[String], options: &[&str]) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let mut command = Command::new(path());
+        let mut command = Command::new(binary_path());
         command.args(["chaos", "check", "--cluster", name, "--endpoints", &endpoints.join(","), "--duration", "15m"]);
         command.args(["--clients", "3", "--out", "."]).args(options).current_dir(&directory);
         let mut child = command.stderr(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
@@ -61,20 +61,20 @@ impl RunningCheck {
 
     async fn stop(&mut self, code: i32) {
         self.interrupt().await;
-        self.exits_with(code).await;
+        self.assert_exit_code(code).await;
     }
 
-    async fn exits_with(&mut self, code: i32) {
+    async fn assert_exit_code(&mut self, code: i32) {
         while self.read_line().await {}
         assert_eq!(self.child.wait().await.unwrap().code(), Some(code), "{}", self.log);
     }
 
-    fn file(&self, name: &str) -> String {
+    fn read_file(&self, name: &str) -> String {
         std::fs::read_to_string(self.directory.path().join(name)).unwrap()
     }
 
     fn report(&self) -> Value {
-        serde_json::from_str(&self.file("report.json")).unwrap()
+        serde_json::from_str(&self.read_file("report.json")).unwrap()
     }
 
     fn verdict(&self, label: &str) -> Value {
@@ -82,12 +82,13 @@ impl RunningCheck {
     }
 
     /// Returns whether `ledger` contains the transaction identified by the first violation of the property `label`.
-    async fn names_a_transaction_of(&self, label: &str, ledger: &Client) -> bool {
+    async fn reported_transaction_is_in(&self, label: &str, ledger: &Client) -> bool {
         let verdict = self.verdict(label);
         let id: ledger::TransactionId =
             verdict["told"][0].as_str().unwrap().split(' ').find_map(|word| word.parse().ok()).unwrap();
         assert!(
-            self.file("history.jsonl").contains(&id.to_string()) && self.file("report.html").contains(&id.to_string())
+            self.read_file("history.jsonl").contains(&id.to_string())
+                && self.read_file("report.html").contains(&id.to_string())
         );
         ledger.transaction(&id, Consistency::Linearizable, false).await.unwrap().sequenced.is_some()
     }
@@ -135,8 +136,8 @@ async fn a_new_cluster_passes_every_check_and_its_outage_is_reported() {
         assert_ne!(check.verdict(&label)["checked"], 0, "{label}");
     }
     assert!(report["leader_changes"].as_array().unwrap().iter().any(|change| change["from"] == leader));
-    assert!(check.file("report.html").contains(&format!("{} did not respond", cluster.address(leader))));
-    assert_eq!(check.file("history.edn").lines().count(), check.file("history.jsonl").lines().count());
+    assert!(check.read_file("report.html").contains(&format!("{} did not respond", cluster.address(leader))));
+    assert_eq!(check.read_file("history.edn").lines().count(), check.read_file("history.jsonl").lines().count());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -150,13 +151,13 @@ async fn two_concurrent_checks_pass_on_a_ledger_that_prunes_their_history_in_ful
     admin.keep_references(wire::KeepReferencesRequest { keep_ms: Some(20_000), allow_repeats: true }).await.unwrap();
     let mut first = RunningCheck::start(&cluster, &["--workloads", "bank,settlements,groups,commands"]).await;
     await_traffic(&client, 1_000).await;
-    let early = commit_something(&client).await;
+    let early = commit_sample_transaction(&client).await;
     eventually(|| async { client.attestations_of(early).await.err()?.earliest_batch }).await;
     let mut second = RunningCheck::start(&cluster, &[]).await;
     await_traffic(&client, 1_000).await;
     for check in [&mut second, &mut first] {
         check.stop(0).await;
-        assert!(check.file("report.html").contains("replays only the transactions of this run"));
+        assert!(check.read_file("report.html").contains("replays only the transactions of this run"));
         assert!(check.verdict("outcomes")["checked"] != 0 && check.verdict("invariant 11")["checked"] != 0);
     }
 }
@@ -166,16 +167,17 @@ async fn a_private_ledger_needs_its_name_and_an_auditor_before_anything_is_writt
     let cluster = TestCluster::start_secured(1).await;
     cluster.node(1).api().make_private(true).await.unwrap();
     let client = cluster.access(Some(Role::Auditor)).client().connect().unwrap();
-    commit_something(&client).await;
-    let files = cluster.issue(Role::Auditor, "auditor").files;
-    let own = files.own.unwrap();
-    let [ca, certificate, key] = [&files.authority, &own.certificate, &own.key].map(|file| file.to_str().unwrap());
+    commit_sample_transaction(&client).await;
+    let files = cluster.issue_certificate(Role::Auditor, "auditor").files;
+    let key_pair = files.own.unwrap();
+    let [ca, certificate, key] =
+        [&files.authority, &key_pair.certificate, &key_pair.key].map(|file| file.to_str().unwrap());
     let options = ["--tls-ca", ca, "--tls-certificate", certificate, "--tls-key", key];
     for (name, options, advice) in
         [("other", &options[..], "Correct --endpoints or --cluster"), (CLUSTER, &options[..2], "cert issue auditor")]
     {
         let mut refused = RunningCheck::spawn(name, &provers::addresses(&cluster), options);
-        refused.exits_with(1).await;
+        refused.assert_exit_code(1).await;
         assert!(refused.log.contains(advice), "{}", refused.log);
     }
     assert_eq!(client.position(Consistency::Linearizable).await.unwrap().size.get(), 1);
@@ -203,16 +205,16 @@ async fn rolling_back_every_disk_is_a_violation_that_names_the_lost_transactions
     check.stop(3).await;
     assert_eq!(check.report()["result"], "violated");
     assert!(check.verdict("invariant 6")["violations"].as_u64().unwrap() > 100);
-    assert!(!check.names_a_transaction_of("invariant 6", &cluster.client()).await);
+    assert!(!check.reported_transaction_is_in("invariant 6", &cluster.client()).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_diverged_clusters_are_a_violation_that_names_a_transaction() {
     let clusters = [TestCluster::start(1).await, TestCluster::start(1).await];
     let mut check = RunningCheck::spawn(CLUSTER, &clusters.each_ref().map(provers::addresses).concat(), &[]);
-    check.exits_with(3).await;
-    assert!(check.names_a_transaction_of("invariant 5", &clusters[0].client()).await);
-    assert!(!check.names_a_transaction_of("invariant 5", &clusters[1].client()).await);
+    check.assert_exit_code(3).await;
+    assert!(check.reported_transaction_is_in("invariant 5", &clusters[0].client()).await);
+    assert!(!check.reported_transaction_is_in("invariant 5", &clusters[1].client()).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -233,15 +235,15 @@ async fn a_node_or_a_prover_that_stays_down_leaves_the_result_undecided() {
 #[ignore = "long"]
 async fn a_cluster_that_is_down_for_most_of_the_run_leaves_the_result_undecided_in_full() {
     let mut cluster = TestCluster::start(1).await;
-    let began = Instant::now();
+    let started_at = Instant::now();
     let mut check = RunningCheck::start(&cluster, &["--workloads", "bank"]).await;
     cluster.stop_node(1).await;
     // However slow this machine is, the node is down for most of the workloads' time.
-    tokio::time::sleep(began.elapsed() * 4).await;
+    tokio::time::sleep(started_at.elapsed() * 4).await;
     check.interrupt().await;
     check.await_message("the workloads have ended").await;
     cluster.start_node(1).await;
-    check.exits_with(1).await;
+    check.assert_exit_code(1).await;
     assert_eq!(check.report()["result"], "undecided");
     assert_eq!(check.verdict("coverage")["undecided"], 1);
 }

@@ -6,21 +6,21 @@ use std::process::Output;
 
 use serde_json::Value;
 
-use super::binary::{path, seriatim};
+use super::binary::{binary_path, seriatim};
 
-fn run_with(driver: &str, directory: &Path) -> Output {
+fn run_with_driver(driver: &str, directory: &Path) -> Output {
     let options = "chaos run --seed 1 --duration 4s --faults kill-leader --workloads bank --clients 1 --validators 0 --no-prover --json";
-    let variable = ["--driver", driver, "--out", directory.to_str().unwrap()];
-    seriatim(&options.split(' ').chain(variable).collect::<Vec<_>>())
+    let driver_arguments = ["--driver", driver, "--out", directory.to_str().unwrap()];
+    seriatim(&options.split(' ').chain(driver_arguments).collect::<Vec<_>>())
 }
 
 #[test]
 #[ignore = "long; exclusive; needs python-sdk"]
 fn python_sdk_clients_settle_once_as_real_processes_under_faults() {
     let directory = tempfile::tempdir().unwrap();
-    let package = path().ancestors().nth(2).unwrap().join("python");
+    let package = binary_path().ancestors().nth(2).unwrap().join("python");
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../client/python/tests/driver.py");
-    let output = run_with(&format!("PYTHONPATH='{}' python3 '{script}'", package.display()), directory.path());
+    let output = run_with_driver(&format!("PYTHONPATH='{}' python3 '{script}'", package.display()), directory.path());
     let read = |file| read_to_string(directory.path().join(file)).unwrap_or_default();
     let errors = format!("{}\n{}", String::from_utf8_lossy(&output.stderr), read("drivers.log"));
     let report: Value = serde_json::from_slice(&output.stdout).expect(&errors);
@@ -40,7 +40,7 @@ fn python_sdk_clients_settle_once_as_real_processes_under_faults() {
 #[test]
 fn a_driver_that_does_not_start_fails_the_run() {
     let directory = tempfile::tempdir().unwrap();
-    let output = run_with("echo no such module >&2", directory.path());
+    let output = run_with_driver("echo no such module >&2", directory.path());
     assert!(
         !output.status.success() && String::from_utf8_lossy(&output.stderr).contains("drivers.log"),
         "{output:?}"

@@ -13,9 +13,9 @@ fn the_help_command_shows_the_options_of_the_test_harness() {
         ("bench help scale", "bench scale"),
     ] {
         let [by_command, by_option] = [line, &format!("{command} --help")].map(|line| {
-            let done = seriatim(&line.split(' ').collect::<Vec<_>>());
-            assert!(done.status.success(), "{line}: {done:?}");
-            String::from_utf8(done.stdout).unwrap()
+            let output = seriatim(&line.split(' ').collect::<Vec<_>>());
+            assert!(output.status.success(), "{line}: {output:?}");
+            String::from_utf8(output.stdout).unwrap()
         });
         assert!(by_command.contains(&format!("Usage: seriatim {command} ")), "{by_command}");
         assert_eq!(by_command, by_option, "{line}");
